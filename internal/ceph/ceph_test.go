@@ -104,7 +104,7 @@ func TestComputedPlacementMatchesCeph(t *testing.T) {
 	}
 }
 
-func TestANodeWithoutAConfigurationSaysWhatToCopy(t *testing.T) {
+func TestMissingConfigurationErrorNamesRemedy(t *testing.T) {
 	_, err := ceph.Ask(t.Context(), "/nowhere/ceph.conf", "status")
 	if err == nil || !strings.Contains(err.Error(), "no Ceph configuration in /nowhere/ceph.conf: create a Ceph cluster with `sauh ceph setup`, or copy the configuration") {
 		t.Errorf("got %v", err)

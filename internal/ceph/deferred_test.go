@@ -12,7 +12,7 @@ import (
 )
 
 // See "Deferred writes" in DESIGN.md for the steps that lead to the damage.
-func TestAnOSDKeepsNewDataInBlocksThatWereDiscardedBeforeAPowerCut(t *testing.T) {
+func TestOSDKeepsNewDataInBlocksDiscardedBeforePowerLoss(t *testing.T) {
 	for name, size := range map[string]int{"whole blocks": 16 << 10, "sectors": 512} {
 		t.Run(name, func(t *testing.T) {
 			var single cephtest.Lazy

@@ -54,7 +54,7 @@ func TestOnlySmallClustersLimitMemory(t *testing.T) {
 
 func TestForeignConfigurationIsDetected(t *testing.T) {
 	if !IsShared(SetMons(shared(true), []string{"10.0.2.1"})) || IsShared([]byte("[global]\nfsid = x\n")) {
-		t.Error("they are taken for one another")
+		t.Error("IsShared does not tell a shared configuration from a foreign one")
 	}
 }
 

@@ -29,15 +29,15 @@ func TestTreeFindsAncestors(t *testing.T) {
 	}
 }
 
-func TestRacksCountWhenTheyTakeDataAndEveryOSDIsInOne(t *testing.T) {
+func TestRacksCountOnlyIfInUseAndCoverEveryOSD(t *testing.T) {
 	for what, c := range map[string]struct {
 		change, by string
 		want       int
 	}{
-		"one is out":     {"", "", 1},
-		"both take data": {`"reweight":0`, `"reweight":1`, 2},
-		"n1 is in none":  {`"type":"rack"`, `"type":"room"`, 0},
-		"another root has none": {`],"stray"`, `,{"id":-7,"name":"fast","type":"root","children":[-8]},{"id":-8,"name":"n4","type":"host","children":[3]},
+		"one OSD is out":       {"", "", 1},
+		"both racks take data": {`"reweight":0`, `"reweight":1`, 2},
+		"n1 is in no rack":     {`"type":"rack"`, `"type":"room"`, 0},
+		"another root has no racks": {`],"stray"`, `,{"id":-7,"name":"fast","type":"root","children":[-8]},{"id":-8,"name":"n4","type":"host","children":[3]},
 			{"id":3,"name":"osd.3","type":"osd","status":"up","reweight":1}],"stray"`, 1},
 	} {
 		tree, err := ParseTree([]byte(strings.Replace(twoRacks, c.change, c.by, 1)))
@@ -57,20 +57,20 @@ func TestSpreadCountsReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := Spread([]string{"a", "b", "c", "d", "e", "f"}, pgs, tree)
-	copies, first := 0, 0
+	replicas, first := 0, 0
 	for _, s := range got {
-		copies, first = copies+s.Copies, first+s.First
+		replicas, first = replicas+s.Copies, first+s.First
 	}
-	if copies != 12 || first != 6 {
-		t.Errorf("%d replicas, %d primaries of 6 objects: %+v", copies, first, got)
+	if replicas != 12 || first != 6 {
+		t.Errorf("%d replicas, %d primaries of 6 objects: %+v", replicas, first, got)
 	}
 	if diff := cmp.Diff(Share{OSD: 2, Host: "n2", Rack: "r2", Copies: 6, First: got[len(got)-1].First}, got[len(got)-1]); diff != "" {
 		t.Errorf("osd.2 (-want +got):\n%s", diff)
 	}
 	if _, err := ParsePGs([]byte(`{"pg_num":1}`), []byte(`{"pg_stats":[{"pgid":"2.7"}]}`)); err == nil {
-		t.Error("a list with gaps is taken")
+		t.Error("a list with gaps is accepted")
 	}
 	if _, err := ParsePGs([]byte(`{"pg_num":16}`), []byte(`{"pg_stats":[{"pgid":"2.0","acting":[0]}]}`)); !errors.Is(err, model.ErrUnavailable) {
-		t.Errorf("a manager that has just begun is believed: %v", err)
+		t.Errorf("the status of a just-started manager was trusted: %v", err)
 	}
 }

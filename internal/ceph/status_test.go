@@ -19,12 +19,12 @@ func TestAStatusIsReadAndAClusterWithoutAManagerIsNotReady(t *testing.T) {
 	if !whole.Ready() {
 		t.Error("a healthy cluster is not ready")
 	}
-	for name, spoil := range map[string]func(*Status){
+	for name, degrade := range map[string]func(*Status){
 		"warning": func(s *Status) { s.Health = "HEALTH_WARN" }, "no manager": func(s *Status) { s.Manager = false },
-		"an OSD down": func(s *Status) { s.Up-- }, "a copy missing": func(s *Status) { s.Clean-- }, "empty": func(s *Status) { s.OSDs, s.Up = 0, 0 },
+		"an OSD down": func(s *Status) { s.Up-- }, "a replica missing": func(s *Status) { s.Clean-- }, "empty": func(s *Status) { s.OSDs, s.Up = 0, 0 },
 	} {
 		s := whole
-		if spoil(&s); s.Ready() {
+		if degrade(&s); s.Ready() {
 			t.Errorf("ready with %s", name)
 		}
 	}

@@ -221,7 +221,7 @@ func simulateRecovery(seed uint64, bug recoveryBug) (w *recoveryWorld, alone boo
 
 const recoverySeeds = 1000
 
-func TestARecoveredClusterNeverSharesAGuestWithReturningNodes(t *testing.T) {
+func TestRecoveredClusterNeverSharesGuestWithReturningNodes(t *testing.T) {
 	for seed := range uint64(recoverySeeds) {
 		w, alone := simulateRecovery(seed, "")
 		if w.violation != "" {

@@ -66,7 +66,7 @@ func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 		t.Errorf("seed %d: %s\n  sauh sim --seed %d --trace", r.Seed, r.Violation, r.Seed)
 	}
 	if sum.Fencings == 0 || sum.Resets == 0 || sum.LateWrites == 0 || sum.Moves == 0 {
-		t.Errorf("the faults do nothing: %+v", sum)
+		t.Errorf("the faults have no effect: %+v", sum)
 	}
 	if sum.Injected[faultActionFails] == 0 {
 		t.Errorf("%s was never injected in %d runs", faultActionFails, runCount)
@@ -92,9 +92,9 @@ func (s *sim) plans(kind Kind) bool {
 	return slices.ContainsFunc(s.plan.Faults, func(f Fault) bool { return f.Kind == kind })
 }
 
-func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
+func TestRunEndsWithHAArmedAndNodesInService(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
-	struck := map[Kind]int{}
+	injected := map[Kind]int{}
 	stayOff := 0
 	for seed := range uint64(100) {
 		s := newSim(Options{Seed: seed})
@@ -103,7 +103,7 @@ func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
 		}
 		s.run()
 		for kind, n := range s.result.Injected {
-			struck[kind] += n
+			injected[kind] += n
 		}
 		if s.poweredOff != nil {
 			stayOff++
@@ -113,12 +113,12 @@ func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
 		}
 		for _, n := range s.nodes {
 			if asked, _ := s.store.data[model.HARequestPrefix+n.name].val.(ha.NodeRequest); asked != (ha.NodeRequest{}) {
-				t.Errorf("seed %d: %s is still asked for %+v", seed, n.name, asked)
+				t.Errorf("seed %d: %s still has the request %+v", seed, n.name, asked)
 			}
 		}
 	}
-	if struck[faultShutdown] == 0 || struck[faultMaintenance] == 0 || struck[faultDisarm] == 0 || stayOff == 0 {
-		t.Errorf("too few faults to be meaningful: %v, %d nodes without power", struck, stayOff)
+	if injected[faultShutdown] == 0 || injected[faultMaintenance] == 0 || injected[faultDisarm] == 0 || stayOff == 0 {
+		t.Errorf("too few faults to be meaningful: %v, %d nodes without power", injected, stayOff)
 	}
 }
 
@@ -158,20 +158,20 @@ func TestPlantedBugsAreFound(t *testing.T) {
 		r := Run(Options{Seed: m.Seed, Mutation: m.Name})
 		switch {
 		case r.Violation == nil:
-			t.Errorf("%s (%s): seed %d finds it no more; %s", m.Name, m.What, m.Seed, seedsCommand)
+			t.Errorf("%s (%s): seed %d no longer finds it; %s", m.Name, m.What, m.Seed, seedsCommand)
 		case r.Violation.Rule != m.Rule:
 			t.Errorf("%s (%s): seed %d violates %s, but the table expects %s; %s", m.Name, m.What, m.Seed, r.Violation.Rule, m.Rule, seedsCommand)
 		}
-		if sound := Run(Options{Seed: m.Seed}); sound.Violation != nil {
-			t.Errorf("seed %d breaks a rule without %s too: %s", m.Seed, m.Name, sound.Violation)
+		if baseline := Run(Options{Seed: m.Seed}); baseline.Violation != nil {
+			t.Errorf("seed %d violates a rule without %s too: %s", m.Seed, m.Name, baseline.Violation)
 		}
 	}
 	if n := len(Mutations()); n < 40 {
-		t.Errorf("%d planted bugs are found, 40 must be", n)
+		t.Errorf("%d planted bugs are found, want at least 40", n)
 	}
 }
 
-func TestShrinkingKeepsTheRuleAndLosesFaults(t *testing.T) {
+func TestShrinkingKeepsViolationAndRemovesFaults(t *testing.T) {
 	for seed := range uint64(200) {
 		o := Options{Seed: seed, Mutation: "freeze-nothing"}
 		r := Run(o)
@@ -184,7 +184,7 @@ func TestShrinkingKeepsTheRuleAndLosesFaults(t *testing.T) {
 		}
 		return
 	}
-	t.Fatal("none of 200 seeds with three faults or more finds the planted bug: freeze-nothing is found no more")
+	t.Fatal("none of 200 seeds with three or more faults finds the planted bug freeze-nothing")
 }
 
 // scenarios returns the reference's scenarios, trimmed to the fields that are read.
@@ -201,7 +201,7 @@ func scenarios(t *testing.T) []Scenario {
 	return all
 }
 
-func TestTheReferencesScenariosAgree(t *testing.T) {
+func TestReferenceScenariosMatch(t *testing.T) {
 	all := scenarios(t)
 	if len(all) != 76 {
 		t.Fatalf("%d scenarios, want 76", len(all))
@@ -255,11 +255,11 @@ func exceptions(t *testing.T) []Scenario {
 	})
 }
 
-func TestAnExceptionThatBreaksARuleFails(t *testing.T) {
+func TestExceptionThatViolatesARuleFails(t *testing.T) {
 	for _, sc := range exceptions(t) {
 		v := runScenario(&sc, mutStartUnguarded, nil)
 		if v.OK || v.Accepted != "" || !strings.Contains(strings.Join(v.Differs, " "), string(ruleGuarded)) {
-			t.Errorf("got %+v, want a broken rule", v)
+			t.Errorf("got %+v, want a violation", v)
 		}
 	}
 }
@@ -269,7 +269,7 @@ func TestExceptionMustMatchExactly(t *testing.T) {
 		more := sc
 		more.Outcome.Commands = append(slices.Clone(sc.Outcome.Commands), [2]any{130.0, "service vm:101 dance"})
 		if v := RunScenario(&more, nil); v.OK || v.Accepted != "" {
-			t.Errorf("%s is accepted with a command that is not known", sc.Name)
+			t.Errorf("%s is accepted with an unknown command", sc.Name)
 		}
 		before := RunScenario(&sc, nil)
 		for _, g := range before.Differs { // make the reference's outcome equal to Sauh's
@@ -305,7 +305,7 @@ func TestTheManualListsPlantedBugsAndExceptions(t *testing.T) {
 	}
 }
 
-func TestAResultIsJSON(t *testing.T) {
+func TestResultEncodesAsJSON(t *testing.T) {
 	r := Run(Options{Seed: 3, Length: time.Minute})
 	text, err := json.Marshal(r)
 	if err != nil {

@@ -39,14 +39,14 @@ func wantContent(t *testing.T, file string, want []byte) {
 	testutil.Must(t, err)
 	rest, same := bytes.CutPrefix(got, want)
 	if !same || len(bytes.Trim(rest, "\x00")) > 0 || src.Size != int64(len(got)) {
-		t.Errorf("%s: size %d, and %d bytes that are not the disk's", file, src.Size, len(got))
+		t.Errorf("%s: size %d, and %d bytes that differ from the disk", file, src.Size, len(got))
 	}
 }
 
-func wantRefusal(t *testing.T, file, says string) {
+func wantRefusal(t *testing.T, file, wantText string) {
 	t.Helper()
-	if _, err := storage.Inspect(t.Context(), file); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), says) {
-		t.Errorf("%s: %v, want %q", file, err, says)
+	if _, err := storage.Inspect(t.Context(), file); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), wantText) {
+		t.Errorf("%s: %v, want %q", file, err, wantText)
 	}
 }
 

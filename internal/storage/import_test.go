@@ -41,7 +41,7 @@ func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
 			t.Errorf("%s: %v", format, err)
 		}
 		if got, err := os.ReadFile(out); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s: %d bytes that are not those of the disk: %v", format, len(got), err)
+			t.Errorf("%s: %d bytes that differ from the disk: %v", format, len(got), err)
 		}
 	}
 }

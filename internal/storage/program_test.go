@@ -14,6 +14,6 @@ func TestProgramRunsInOwnSession(t *testing.T) {
 		t.Fatal(err)
 	}
 	if pid, session, _ := strings.Cut(strings.TrimSpace(seen.String()), " "); pid == "" || pid != session {
-		t.Errorf("process %s is in session %s, whose share it has", pid, session)
+		t.Errorf("process %s is in session %s and shares its CPU weight", pid, session)
 	}
 }

@@ -18,8 +18,8 @@ import (
 )
 
 func TestCopyReportsProgress(t *testing.T) {
-	var told [][2]int64
-	ctx := storage.WithProgress(t.Context(), func(done, total int64) { told = append(told, [2]int64{done, total}) })
+	var reports [][2]int64
+	ctx := storage.WithProgress(t.Context(), func(done, total int64) { reports = append(reports, [2]int64{done, total}) })
 	option, out := storage.ConvertProgress(ctx, 1000)
 	for _, output := range []string{"    (0.00/100%)\r", "    (12.34/100%)\r", "nonsense", "    (99.00/100%)\r    (100.00/100%)\r", "\n"} {
 		if _, err := io.WriteString(out, output); err != nil {
@@ -29,7 +29,7 @@ func TestCopyReportsProgress(t *testing.T) {
 	if _, err := io.ReadAll(storage.Counted(ctx, strings.NewReader("12345"), 5)); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff([][2]int64{{0, 1000}, {123, 1000}, {1000, 1000}, {5, 5}, {5, 5}}, told); diff != "" || option != "-p" {
+	if diff := cmp.Diff([][2]int64{{0, 1000}, {123, 1000}, {1000, 1000}, {5, 5}, {5, 5}}, reports); diff != "" || option != "-p" {
 		t.Error(option, diff)
 	}
 	if option, out = storage.ConvertProgress(context.Background(), 1000); option != "-q" || out != io.Discard {
@@ -39,15 +39,15 @@ func TestCopyReportsProgress(t *testing.T) {
 
 func TestCopyDoesNotTimeOutWhileAdvancing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var told int64
-		ctx, cancel := storage.WhileAdvancing(storage.WithProgress(t.Context(), func(done, _ int64) { told = done }), time.Hour)
+		var reports int64
+		ctx, cancel := storage.WhileAdvancing(storage.WithProgress(t.Context(), func(done, _ int64) { reports = done }), time.Hour)
 		defer cancel()
 		for done := range int64(99) {
 			storage.Progress(ctx, done+1, 0)
 			time.Sleep(59 * time.Minute)
 		}
-		if ctx.Err() != nil || told != 99 {
-			t.Fatalf("it ended after %d steps: %v", told, context.Cause(ctx))
+		if ctx.Err() != nil || reports != 99 {
+			t.Fatalf("the copy ended after %d steps: %v", reports, context.Cause(ctx))
 		}
 		storage.Progress(ctx, 99, 0) // no progress
 		time.Sleep(2 * time.Minute)

@@ -29,6 +29,6 @@ func TestOnlyConnectionErrorsMeanUnreachable(t *testing.T) {
 		}
 	}
 	if !storage.IsUnreachableText("Transport endpoint is not connected") || storage.IsUnreachableText("Permission denied") || storage.IsUnreachableText("") {
-		t.Error("QEMU's words are not understood")
+		t.Error("QEMU's error message is not recognized")
 	}
 }

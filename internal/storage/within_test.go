@@ -37,12 +37,12 @@ func TestHungStorageBlocksOnlyOneCall(t *testing.T) {
 			t.Errorf("%d calls wait for the storage", calls.Load())
 		}
 		if _, err := ask("list"); calls.Load() != 2 || err == nil {
-			t.Errorf("another kind of question was not asked: %v", err)
+			t.Errorf("a different operation was not attempted: %v", err)
 		}
 		close(back)
 		synctest.Wait()
 		if took, err := ask("space"); err != nil || took != 0 {
-			t.Errorf("when it is back: %v after %s", err, took)
+			t.Errorf("after recovery: %v after %s", err, took)
 		}
 	})
 }

@@ -17,6 +17,6 @@ func TestKernelEnforcesGuestMemoryAndCPULimits(t *testing.T) {
 	o := image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}}
 	printed := runInVM(t, 1, o, "-test.run=^TestTheKernel")
 	if strings.Count(printed, "--- PASS: TestTheKernel") != 3 {
-		t.Error("not all of them ran")
+		t.Error("not all tests ran")
 	}
 }

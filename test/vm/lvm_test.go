@@ -18,8 +18,8 @@ func lvmModules() []string {
 
 // genericStorageTests matches the storagetest cases to skip. They pass but are not specific to LVM, and under emulation
 // would take longer than all others together. For thick volumes, only the cases that use their own commands run.
-const genericStorageTests = "PassesTheSuite/(AnAllocation|AName|Bad|Strange|WhatDoes|Many|OneName|AnImport|AGuestCanUse|AVolumeLarger|Capacity|AStorage|AnEnded|APill|ABaseIs|AVolumeIsCopied|AVolumeThat)" +
-	"|LVMPassesTheSuite/AVolumeGoes"
+const genericStorageTests = "PassesTheSuite/(Unnamed|DuplicateName|Bad|Malformed|Missing|Many|OneName|AnImport|AGuestCanUse|AVolumeLarger|Capacity|Cancelled|FenceMarker|ABaseIs|AVolumeIsCopied|TruncatedStream)" +
+	"|LVMPassesTheSuite/(VolumeRollsBack|VolumeIsSent)"
 
 // Runs the tests of storage/lvm in a VM whose kernel has device-mapper. If the host has it too, they have already run
 // there.
@@ -34,7 +34,7 @@ func TestTheLVMDriverWorksWithARealKernel(t *testing.T) {
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/storage/lvm")
 	printed := runInVM(t, 2, image.DirectOptions{Kernel: image.StandardKernel, Modules: lvmModules(), Init: init, Programs: map[string]string{"tests": tests}}, "-test.skip="+genericStorageTests)
-	if !strings.Contains(printed, "--- PASS: TestLVMThinPassesTheSuite/AVolumeGoesBack") {
+	if !strings.Contains(printed, "--- PASS: TestLVMThinPassesTheSuite/VolumeRollsBack") {
 		t.Error("the LVM tests did not run in the machine")
 	}
 }

@@ -23,7 +23,7 @@ func nfsModules() []string {
 
 // genericFileSystemTests matches the storagetest cases to skip. They pass but are not specific to NFS, and under
 // emulation would take as long as the rest together.
-const genericFileSystemTests = "TestNFSPassesTheSuite/(Bad|Strange|AGuestCanUse|AnImportMayGrow|ASnapshotKeeps|ABaseIsNever|AVolumeIsCopied)|TestGuestStallsDuringServerOutage"
+const genericFileSystemTests = "TestNFSPassesTheSuite/(Bad|Malformed|AGuestCanUse|AnImportMayGrow|ASnapshotKeeps|ABaseIsNever|AVolumeIsCopied)|TestGuestStallsDuringServerOutage"
 
 // Runs the tests of the subpackage nfs in a VM whose kernel has the NFS client and server.
 func TestTheNFSDriverWorksWithARealServer(t *testing.T) {

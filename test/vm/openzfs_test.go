@@ -12,14 +12,14 @@ import (
 
 // fuseOnlyTests matches the tests of storage/zfs to skip: those specific to zfs-fuse, and one that needs many random
 // bytes, which are slow to generate under emulation.
-const fuseOnlyTests = "TestAPoolThatHangs|TestVolumesAreThereAgain|TestAPoolWithoutAMountPoint|TestZvolsPassTheSuite|TestOpenZFSIsToldWhatToDo|TestAnImportThatIsStopped"
+const fuseOnlyTests = "TestHungPool|TestVolumesSurviveDaemonRestart|TestAPoolWithoutAMountPoint|TestZvolsPassTheSuite|TestOpenZFSCommandLines|TestCancelledImport"
 
 // Runs the tests of storage/zfs in a VM whose kernel has OpenZFS.
 func TestTheZFSDriverWorksWithOpenZFS(t *testing.T) {
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/storage/zfs")
 	for name, part := range map[string]struct{ args, passed string }{
 		"suite": {"-test.run=^TestVolumesPassTheSuite", "--- PASS: TestVolumesPassTheSuite"},
-		"rest":  {"-test.skip=TestVolumesPassTheSuite|" + fuseOnlyTests, "--- PASS: TestACopyGoesOnWhereItBrokeOff"},
+		"rest":  {"-test.skip=TestVolumesPassTheSuite|" + fuseOnlyTests, "--- PASS: TestInterruptedTransferIsResumed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if printed := runWithOpenZFS(t, tests, part.args); !strings.Contains(printed, part.passed) {

@@ -107,7 +107,7 @@ func TestSystemdStartsAndCleanlyStopsANode(t *testing.T) {
 		"first units: active active active", "restarted units: active active active", "second units: active active active", "second cluster: Cluster: demo", ":nodereboot:n1:root@pam: OK",
 	} {
 		if !strings.Contains(string(printed), want) {
-			t.Errorf("it never said %q", want)
+			t.Errorf("the machine never printed %q", want)
 		}
 	}
 }

@@ -89,7 +89,7 @@ func TestConformance(t *testing.T) {
 	})
 }
 
-func TestNamesAreThoseOfProxmoxVE(t *testing.T) {
+func TestNamesMatchProxmoxVE(t *testing.T) {
 	const stamp = "2026_01_02-03_04_05"
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.Local)
 	for file, want := range map[string]*name{
@@ -120,7 +120,7 @@ func TestNamesAreThoseOfProxmoxVE(t *testing.T) {
 	}
 }
 
-func TestCompanionsAreThoseOfProxmoxVEAndGoWithTheArchive(t *testing.T) {
+func TestCompanionFilesMatchProxmoxVEAndAreDeletedWithArchive(t *testing.T) {
 	d := openAt(t, t.TempDir())
 	volume, path := write(t, d, vm(0), backup.WriteOptions{Compression: gzip, Notes: "a\nb", Protected: true})
 	stem := "vzdump-qemu-100-" + backuptest.Time(0).Local().Format(timeLayout)
@@ -225,7 +225,7 @@ func cluster() backup.Source {
 	}}
 }
 
-func TestTheClustersDumpIsKeptAsItIsAndPrivate(t *testing.T) {
+func TestClusterDumpIsStoredUnchangedAndPrivate(t *testing.T) {
 	d, src := openAt(t, t.TempDir()), cluster()
 	volume, path := write(t, d, src, backup.WriteOptions{Compression: zstd})
 	m, want := testutil.Value(d.Manifest(t.Context(), volume))(t), src.Files[backup.ClusterDump]
@@ -366,7 +366,7 @@ func TestUnalignedDataIsReadOnceAndPaddedToASector(t *testing.T) {
 	backuptest.WantDisks(t, d, volume, map[string]*backuptest.Image{disk: backuptest.NewImage(300_032).Fill(1, 0, size)})
 }
 
-func TestAFullTargetFailsTheBackupAndKeepsNothingOfIt(t *testing.T) {
+func TestFullTargetFailsBackupAndLeavesNothing(t *testing.T) {
 	eachCompression(t, func(t *testing.T, compression string) {
 		parent := t.TempDir()
 		if err := syscall.Mount("tmpfs", parent, "tmpfs", 0, "size=1m"); err != nil {

@@ -68,7 +68,7 @@ func hangingWriter(t *testing.T, d *directory) (path string, kill func()) {
 	}
 	t.Cleanup(kill)
 	if line, err := bufio.NewReader(out).ReadString('\n'); line != "hanging\n" {
-		t.Fatalf("the writer says %q, %v", line, err)
+		t.Fatalf("the writer printed %q, %v", line, err)
 	}
 	paths := testutil.Value(filepath.Glob(d.join(".*.partial")))(t)
 	if len(paths) != 1 || testutil.Value(os.Stat(paths[0]))(t).Size() == 0 {
@@ -77,7 +77,7 @@ func hangingWriter(t *testing.T, d *directory) (path string, kill func()) {
 	return paths[0], kill
 }
 
-func TestTheNextBackupRemovesWhatAKilledWriterLeft(t *testing.T) {
+func TestNextBackupRemovesLeftoversOfKilledWriter(t *testing.T) {
 	d := openAt(t, t.TempDir())
 	earlier, _ := write(t, d, vm(0), backup.WriteOptions{})
 	path, kill := hangingWriter(t, d)
@@ -95,7 +95,7 @@ func TestTheNextBackupRemovesWhatAKilledWriterLeft(t *testing.T) {
 	backuptest.WantDisks(t, d, later, disks())
 }
 
-func TestAnotherNodeRemovesOnlyWhatIsUnlockedAndOld(t *testing.T) {
+func TestOtherNodeRemovesOnlyOldUnlockedFiles(t *testing.T) {
 	d := openAt(t, t.TempDir())
 	d.host = hostTag("another node")
 	path, kill := hangingWriter(t, d)
@@ -119,7 +119,7 @@ func TestAnotherNodeRemovesOnlyWhatIsUnlockedAndOld(t *testing.T) {
 	maintain(nil)
 }
 
-func TestMaintenanceRemovesOnlyStrayFilesOfItsOwn(t *testing.T) {
+func TestMaintenanceRemovesOnlyItsOwnStrayFiles(t *testing.T) {
 	d := openAt(t, t.TempDir())
 	write(t, d, vm(0), backup.WriteOptions{})
 	create := func(files ...string) {

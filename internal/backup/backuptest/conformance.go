@@ -41,12 +41,12 @@ func Run(t *testing.T, p Place) {
 		name string
 		run  func(suite)
 	}{
-		{"an empty place has no backups", suite.empty},
+		{"an empty target has no backups", suite.empty},
 		{"disks and files are restored", suite.roundTrip},
 		{"a guest may have no disks", suite.diskless},
-		{"a time is used once", suite.sameTime},
+		{"a backup time is unique", suite.sameTime},
 		{"the cluster's configuration is restored", suite.cluster},
-		{"annotations change only what they name", suite.annotate},
+		{"annotations change only the given fields", suite.annotate},
 		{"a protected backup is not deleted", suite.protect},
 		{"a failed backup is not listed", suite.failure},
 		{"maintenance spares a running backup", suite.concurrent},
@@ -320,7 +320,7 @@ func (s suite) badDestination() {
 	err := s.reader.Read(s.t.Context(), name, backup.Destination{Disks: map[string]io.WriterAt{disk: fullDisk{}}})
 	s.want(err, storage.ErrNoSpace)
 	if errors.Is(err, backup.ErrCorrupt) {
-		s.t.Errorf("the backup is blamed: %v", err)
+		s.t.Errorf("the error is attributed to the backup: %v", err)
 	}
 }
 

@@ -211,7 +211,7 @@ func TestKilledMaintenanceDamagesNothing(t *testing.T) {
 	f.collect()
 	f.want(kept, image)
 	if got := f.packBytes(); got > before-packSize {
-		t.Errorf("%d of %d bytes of data are left, want a pack less", got, before)
+		t.Errorf("%d of %d bytes of data are left, want one pack less", got, before)
 	}
 }
 

@@ -31,7 +31,7 @@ func TestKopiaKeepsAndReadsAnIncrementalBackupWithoutItsParent(t *testing.T) {
 	before := f.packBytes()
 	f.collect()
 	if got := f.packBytes(); got > before-packSize {
-		t.Errorf("%d of %d bytes of data are left, want a pack less", got, before)
+		t.Errorf("%d of %d bytes of data are left, want one pack less", got, before)
 	}
 	f.want(child, image)
 
@@ -56,7 +56,7 @@ func TestKopiaKeepsAndReadsAnIncrementalBackupWithoutItsParent(t *testing.T) {
 		testutil.Value(io.ReadFull(reader, got[:n]))(t)
 		testutil.Value(image.ReadAt(want[:n], offset))(t)
 		if !bytes.Equal(got[:n], want[:n]) {
-			t.Fatalf("kopia reads other data at offset %d", offset)
+			t.Fatalf("kopia reads different data at offset %d", offset)
 		}
 	}
 }
@@ -94,7 +94,7 @@ func TestAThinDiskCostsLittle(t *testing.T) {
 	}
 }
 
-func TestAFileMayBeLargerThanAContent(t *testing.T) {
+func TestFileMaySpanSeveralContents(t *testing.T) {
 	f := newDirectoryFixture(t)
 	dump := make([]byte, 2*maxPiece+1)
 	testutil.Value(filled(1, int64(len(dump))).ReadAt(dump, 0))(t)

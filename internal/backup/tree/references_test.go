@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheReferencesOfAContainerAreNoFileForOtherReaders(t *testing.T) {
+func TestContainerReferencesAreHiddenFromOtherReaders(t *testing.T) {
 	root := testutil.Value(os.Open(t.TempDir()))(t)
 	defer root.Close()
 	files := map[string][]byte{backup.ContainerConfig: []byte("memory: 64\n"), backup.References: []byte(`{"a":"b=c"}`)}

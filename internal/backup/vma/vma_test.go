@@ -165,7 +165,7 @@ func TestTheWriterProducesTheLayoutOfProxmoxVE(t *testing.T) {
 	}
 }
 
-func TestTheWriterRefusesWhatCannotBeRestored(t *testing.T) {
+func TestWriterRejectsUnrestorableInput(t *testing.T) {
 	for part, h := range map[string]Header{
 		"multiple of 512":  header(Device{"a", 513}),
 		"a has 0 bytes":    header(Device{"a", 0}),
@@ -337,7 +337,7 @@ func FuzzReader(f *testing.F) {
 			testutil.Bounded(t, len(input), func() {
 				err := verify(t, bytes.NewReader(input))
 				if err != nil && !errors.Is(err, backup.ErrCorrupt) && !errors.Is(err, model.ErrInvalid) {
-					t.Errorf("an error of no kind: %v", err)
+					t.Errorf("an error without a kind: %v", err)
 				}
 			})
 		}

@@ -171,7 +171,7 @@ func TestSingleFilesOfFileSystems(t *testing.T) {
 
 func wantNoAppliance(t *testing.T) {
 	t.Helper()
-	testutil.Eventually(t, "the appliance ends", func() bool { return len(processesOfAppliance()) == 0 })
+	testutil.Eventually(t, "the appliance exits", func() bool { return len(processesOfAppliance()) == 0 })
 }
 
 func wantConfined(t *testing.T) {

@@ -166,7 +166,7 @@ func TestSingleFilesOfAnArchive(t *testing.T) {
 	wantDownloadError(t, b, "/a", model.ErrNotFound, "does not exist")
 }
 
-func TestAnUnusableArchiveGivesNoFiles(t *testing.T) {
+func TestUnusableArchiveListsNoFiles(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, filepath.Base(archiveName))
 	writeArchive(t, dir, member{tar.TypeSymlink, "a", "/etc"}, member{tar.TypeReg, "a/passwd", "x"})
@@ -186,7 +186,7 @@ func TestAnUnusableArchiveGivesNoFiles(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrInvalid, "sauh backup restore")
 }
 
-func TestABrowserReportsTheEndOfItsWorker(t *testing.T) {
+func TestBrowserReportsWorkerExit(t *testing.T) {
 	dir := t.TempDir()
 	writeArchive(t, dir)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -26,7 +26,7 @@ func TestABackupIsListedOnlyAfterTheAgentHasConfirmedIt(t *testing.T) {
 				asked := false
 				_, err := e.Backup(backup.WithConfirm(t.Context(), func(context.Context) error {
 					if asked = true; listed() > 0 {
-						t.Error("the backup is listed before the agent has answered")
+						t.Error("the backup is listed before the agent has confirmed it")
 					}
 					return answer
 				}), at, request(source))

@@ -118,7 +118,7 @@ func TestACancelledBackupIsNotListed(t *testing.T) {
 	}
 }
 
-func TestAWorkerThatHangsOrDiesFailsItsOperation(t *testing.T) {
+func TestHungOrDeadWorkerFailsOperation(t *testing.T) {
 	at := backup.Location{Storage: "nas"}
 	hung := worker.Process{Command: []string{"sleep", "3600"}, Stall: time.Millisecond}
 	if _, err := hung.List(t.Context(), at); !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "nas") {
@@ -126,7 +126,7 @@ func TestAWorkerThatHangsOrDiesFailsItsOperation(t *testing.T) {
 	}
 	dead := worker.Process{Command: []string{"sh", "-c", "echo out of memory >&2; exit 2"}}
 	if _, err := dead.List(t.Context(), at); err == nil || !strings.Contains(err.Error(), "out of memory") {
-		t.Errorf("a dead worker: %v, want its last words", err)
+		t.Errorf("a dead worker: %v, want its last output", err)
 	}
 }
 

@@ -74,7 +74,7 @@ func TestOnlyCompleteDaemonsRun(t *testing.T) {
 	}
 }
 
-func TestADaemonThatDoesNotStartIsNotTriedAgainAtOnce(t *testing.T) {
+func TestFailedDaemonStartBacksOff(t *testing.T) {
 	k, f := newSupervisor(t, "osd.0")
 	f.broken = errors.New("no disk")
 	k.Ensure(t.Context())
@@ -125,10 +125,10 @@ func TestNewOSDDoesNotReplaceDaemonWithSameNumber(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if !f.running(t.Context(), existing) || !slices.Contains(k.List(), existing) {
-		t.Error("it was ended and removed")
+		t.Error("the existing daemon was stopped and removed")
 	}
 	if diff := cmp.Diff([]string{"new", "purge-new"}, asked); diff != "" {
-		t.Errorf("asked of Ceph (-want +got):\n%s", diff)
+		t.Errorf("Ceph commands (-want +got):\n%s", diff)
 	}
 }
 
@@ -150,25 +150,25 @@ func anOSD(t *testing.T, k *Supervisor, id, uuid string) (d Daemon, file string)
 func TestFailedOSDDestroyCanBeRetried(t *testing.T) {
 	k, f := newSupervisor(t)
 	d, file := anOSD(t, k, "2", "u2")
-	silent := errors.New("no monitor answers")
+	errNoMonitor := errors.New("no monitor answers")
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 		if command[1] == "purge" {
-			return nil, silent
+			return nil, errNoMonitor
 		}
 		return []byte(`{"osds":[{"osd":2,"uuid":"u2"}]}`), nil
 	}
-	if err := k.DestroyOSD(t.Context(), 2, true, false, t.Logf); !errors.Is(err, silent) {
+	if err := k.DestroyOSD(t.Context(), 2, true, false, t.Logf); !errors.Is(err, errNoMonitor) {
 		t.Errorf("got %v", err)
 	}
 	if k.Ensure(t.Context()); !f.running(t.Context(), d) {
-		t.Error("it does not run on")
+		t.Error("the daemon is no longer running")
 	}
-	silent = nil
+	errNoMonitor = nil
 	if err := k.DestroyOSD(t.Context(), 2, true, false, t.Logf); err != nil || len(k.List()) != 0 || f.running(t.Context(), d) {
-		t.Errorf("the second time: %v", err)
+		t.Errorf("second attempt: %v", err)
 	}
 	if _, err := os.Stat(file); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("its file is left: %v", err)
+		t.Errorf("its file remains: %v", err)
 	}
 }
 
@@ -183,18 +183,18 @@ func TestAnotherNodesOSDOfTheSameNumberStays(t *testing.T) {
 			return []byte(`{"osds":[` + osds + `]}`), nil
 		}
 		if err := k.DestroyOSD(t.Context(), 2, false, false, t.Logf); err != nil || len(k.List()) != 0 {
-			t.Errorf("%s: %v, and %v is left", what, err, k.List())
+			t.Errorf("%s: %v, and %v remains", what, err, k.List())
 		}
 		if diff := cmp.Diff([]string{"dump"}, asked); diff != "" {
 			t.Errorf("%s: asked of Ceph (-want +got):\n%s", what, diff)
 		}
 		if _, err := os.Stat(file); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s: its file is left: %v", what, err)
+			t.Errorf("%s: its file remains: %v", what, err)
 		}
 	}
 }
 
-func TestADiskThatHasOtherDataByNowIsNotErased(t *testing.T) {
+func TestReusedDiskIsNotErased(t *testing.T) {
 	for what, text := range map[string]string{"another OSD": label + "u3\n", "no OSD": "precious", "nothing there": ""} {
 		k, _ := newSupervisor(t)
 		d, file := anOSD(t, k, "2", "u2")
@@ -206,15 +206,15 @@ func TestADiskThatHasOtherDataByNowIsNotErased(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		told := ""
-		if err := k.purge(t.Context(), d, func(format string, args ...any) { told += fmt.Sprintf(format, args...) }); err != nil || len(k.List()) != 0 {
-			t.Errorf("%s: %v, and %v is left", what, err, k.List())
+		reported := ""
+		if err := k.purge(t.Context(), d, func(format string, args ...any) { reported += fmt.Sprintf(format, args...) }); err != nil || len(k.List()) != 0 {
+			t.Errorf("%s: %v, and %v remains", what, err, k.List())
 		}
-		if !strings.HasPrefix(told, "WARN: nothing was erased because the data of osd.2 was not found: ") || !strings.Contains(told, file) {
-			t.Errorf("%s: told %q", what, told)
+		if !strings.HasPrefix(reported, "WARN: nothing was erased because the data of osd.2 was not found: ") || !strings.Contains(reported, file) {
+			t.Errorf("%s: told %q", what, reported)
 		}
 		if left, err := os.ReadFile(file); string(left) != text || (err != nil) != (text == "") {
-			t.Errorf("%s: left is %q, %v", what, left, err)
+			t.Errorf("%s: remaining content %q, %v", what, left, err)
 		}
 	}
 }
@@ -277,7 +277,7 @@ func programs(t *testing.T, k *Supervisor) {
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 }
 
-func TestAMonitorThatIsInterruptedWhileItJoinsStaysAndIsAwaitedNextTime(t *testing.T) {
+func TestInterruptedMonitorJoinIsResumed(t *testing.T) {
 	k, f := newSupervisor(t)
 	programs(t, k)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -290,7 +290,7 @@ func TestAMonitorThatIsInterruptedWhileItJoinsStaysAndIsAwaitedNextTime(t *testi
 		t.Errorf("got %v", err)
 	}
 	if d := (Daemon{"mon", "n1"}); !f.running(t.Context(), d) || !slices.Contains(k.List(), d) {
-		t.Error("it was ended and removed")
+		t.Error("the existing daemon was stopped and removed")
 	}
 	asked := 0
 	k.ask = func(context.Context, ...string) ([]byte, error) {
@@ -300,10 +300,10 @@ func TestAMonitorThatIsInterruptedWhileItJoinsStaysAndIsAwaitedNextTime(t *testi
 		return []byte(`{"quorum_names":["n2","n1"]}`), nil
 	}
 	if err := k.CreateMon(t.Context(), Mon{}); err != nil {
-		t.Errorf("the second time: %v", err)
+		t.Errorf("second attempt: %v", err)
 	}
 	if err := k.CreateMon(t.Context(), Mon{}); err == nil || !strings.Contains(err.Error(), "already has mon.n1") {
-		t.Errorf("when it is one of the quorum: %v", err)
+		t.Errorf("once it is in the quorum: %v", err)
 	}
 }
 
@@ -329,7 +329,7 @@ func TestDeviceHealthIsDisabledUnlessConfigured(t *testing.T) {
 	}
 }
 
-func TestAnOSDThatIsInterruptedWhileItComesUpStaysAndIsAwaitedNextTime(t *testing.T) {
+func TestInterruptedOSDStartIsResumed(t *testing.T) {
 	k, f := newSupervisor(t)
 	programs(t, k)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -344,10 +344,10 @@ func TestAnOSDThatIsInterruptedWhileItComesUpStaysAndIsAwaitedNextTime(t *testin
 		t.Errorf("got %v", err)
 	}
 	if !f.running(t.Context(), Daemon{"osd", "1"}) {
-		t.Error("it was ended")
+		t.Error("the daemon was stopped")
 	}
 	if id, err := k.CreateOSD(t.Context(), file, 8<<30); id != 1 || err != nil || len(c.osds) != 2 {
-		t.Errorf("the second time: osd.%d, %v; Ceph knows %v", id, err, c.osds)
+		t.Errorf("second attempt: osd.%d, %v; Ceph lists %v", id, err, c.osds)
 	}
 }
 
@@ -361,7 +361,7 @@ func TestPartialOSDIsRolledBackByNextCreate(t *testing.T) {
 		k.ask = c.ask
 		file := filepath.Join(t.TempDir(), "data")
 		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err == nil || len(c.osds) != 1 {
-			t.Errorf("without Ceph: %v, and it knows %v", err, c.osds)
+			t.Errorf("without Ceph: %v, and Ceph lists %v", err, c.osds)
 		}
 		if _, err := os.Stat(file); err != nil {
 			t.Error(err)
@@ -369,7 +369,7 @@ func TestPartialOSDIsRolledBackByNextCreate(t *testing.T) {
 		t.Setenv("BROKEN", "")
 		c.fails = nil
 		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(c.osds) != 1 || len(k.partial()) != 0 {
-			t.Errorf("the second time: %v, Ceph knows %v, and %v is left", err, c.osds, k.partial())
+			t.Errorf("second attempt: %v, Ceph lists %v, and %v remains", err, c.osds, k.partial())
 		}
 	}
 }
@@ -382,28 +382,28 @@ func TestDiskIsClearedAfterLostPurgeReply(t *testing.T) {
 	k.ask = func(ctx context.Context, command ...string) ([]byte, error) {
 		answer, err := c.ask(ctx, command...)
 		if command[1] == "purge-new" {
-			err = errors.New("the answer is lost")
+			err = errors.New("the response is lost")
 		}
 		return answer, err
 	}
 	file := filepath.Join(t.TempDir(), "data")
 	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err == nil || len(c.osds) != 0 {
-		t.Errorf("without an answer: %v, and Ceph knows %v", err, c.osds)
+		t.Errorf("without a response: %v, and Ceph lists %v", err, c.osds)
 	}
 	t.Setenv("BROKEN", "")
 	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(k.partial()) != 0 {
-		t.Errorf("the second time: %v, and %v is left", err, k.partial())
+		t.Errorf("second attempt: %v, and %v remains", err, k.partial())
 	}
 }
 
-func TestAnOSDIsUpWhenCephSaysSo(t *testing.T) {
+func TestOSDIsUpWhenCephReportsIt(t *testing.T) {
 	answer := []byte(`{"osds":[{"osd":0,"up":1},{"osd":1,"up":0}]}`)
 	if !isUp(answer, 0) || isUp(answer, 1) || isUp(answer, 2) {
 		t.Error("read wrongly")
 	}
 }
 
-func TestSystemdsUnitsAreThoseOfCeph(t *testing.T) {
+func TestSystemdUnitsMatchCeph(t *testing.T) {
 	if got := (Daemon{"osd", "3"}).unit(); got != "ceph-osd@3.service" {
 		t.Error(got)
 	}

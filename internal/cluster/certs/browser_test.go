@@ -30,11 +30,11 @@ func TestTheBrowserCertificateIsShortLivedStableAndRenewed(t *testing.T) {
 		{name: "after a restart", days: 700},
 		{name: "a renewal fails", days: 750, noKey: true},
 		{name: "shortly before the expiry", days: 750, changed: true},
-		{name: "off past the expiry", days: 2000, changed: true},
+		{name: "powered off past the expiry", days: 2000, changed: true},
 		{name: "the clock was ahead", days: 1000, changed: true},
 		{name: "the node has a new key", days: 1000, rejoined: true, changed: true},
 		{name: "the CA's last year", days: 3600, changed: true},
-		{name: "nothing is left to extend", days: 3640},
+		{name: "validity cannot be extended", days: 3640},
 	} {
 		now := start.Add(step.days * day)
 		if step.rejoined {

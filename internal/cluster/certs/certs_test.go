@@ -194,7 +194,7 @@ func TestAWrongFingerprintIsRefused(t *testing.T) {
 }
 
 // An impostor can copy the CA's certificate, which is public, into its chain.
-func TestTheRightCAInTheChainOfAForeignCertificateIsRefused(t *testing.T) {
+func TestForeignCertificateWithClusterCAInChainIsRefused(t *testing.T) {
 	ca, other := newCA(t), newCA(t)
 	impostor := issue(t, other, "n1")
 	server := certs.ServerOptionalClient(impostor, ca.Cert, at(now)) // presents the leaf of other and the certificate of ca
@@ -216,7 +216,7 @@ func TestAFingerprintClientChecksTheHost(t *testing.T) {
 	}
 }
 
-func TestSigningTakesNothingButTheKeyFromTheRequest(t *testing.T) {
+func TestSigningUsesOnlyKeyFromRequest(t *testing.T) {
 	ca := newCA(t)
 	_, csr, err := certs.NewRequest("admin", []string{"10.10.1.7"})
 	if err != nil {
@@ -244,7 +244,7 @@ func TestBadRequestsAreRefused(t *testing.T) {
 		}
 	}
 	if _, err := ca.Sign(csr, "n1", []string{"nowhere"}, now); err == nil {
-		t.Error("an address that is none: no error")
+		t.Error("invalid address: no error")
 	}
 }
 
@@ -262,7 +262,7 @@ func TestSavedPairsLoadAgainAndOnlyTheOwnerReadsThem(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !got.Cert.Equal(ca.Cert) || !got.Key.Equal(ca.Key) {
-		t.Error("the pair changed on its way over the disk")
+		t.Error("the pair changed between Save and Load")
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 )
 
-// bought returns a certificate from an authority other than the cluster's, with its key.
-func bought(t *testing.T, name string) (chain, key []byte) {
+// externalCert returns a certificate from an authority other than the cluster's, with its key.
+func externalCert(t *testing.T, name string) (chain, key []byte) {
 	t.Helper()
 	ca, err := certs.NewCA("authority", time.Now())
 	if err != nil {
@@ -54,7 +54,7 @@ func TestCustomCertificateIsServedForItsNames(t *testing.T) {
 		}
 		return c.Leaf.Subject.CommonName
 	}
-	chain, key := bought(t, "cloud.example.org")
+	chain, key := externalCert(t, "cloud.example.org")
 	if err := o.Set(chain, nil); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "no private key is stored yet") {
 		t.Error(err)
 	}
@@ -64,13 +64,13 @@ func TestCustomCertificateIsServedForItsNames(t *testing.T) {
 	if err := o.Set(chain, nil); err != nil { // renewed
 		t.Error(err)
 	}
-	other, _ := bought(t, "cloud.example.org")
+	other, _ := externalCert(t, "cloud.example.org")
 	for _, bad := range [][]byte{other, []byte("no certificate"), nil} {
 		if err := o.Set(bad, nil); !errors.Is(err, certs.ErrMismatch) {
 			t.Error(err)
 		}
 	}
-	if err := o.Set(bought(t, "n1")); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "use a certificate with a domain name") {
+	if err := o.Set(externalCert(t, "n1")); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "use a certificate with a domain name") {
 		t.Error(err)
 	}
 	later, err := certs.LoadCustom(file, cluster.Cert)
@@ -79,7 +79,7 @@ func TestCustomCertificateIsServedForItsNames(t *testing.T) {
 	}
 	for _, o := range []*certs.Custom{o, later} {
 		if a, b := shown(o, "cloud.example.org"), shown(o, "n1"); a != "cloud.example.org" || b != "the cluster's" {
-			t.Errorf("shown: %s and %s", a, b)
+			t.Errorf("served: %s and %s", a, b)
 		}
 	}
 	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {

@@ -20,7 +20,7 @@ func TestTheConfigurationIsReadAsFiles(t *testing.T) {
 	p.set("config/priv/fence/bmc", "secret\n")
 	p.set("protected/101", "{}")
 	if got := p.sh("cat storage.cfg nodes/n2/qemu-server/101.conf"); got != "dir: nas\nmemory: 64\n" {
-		t.Errorf("they say %q", got)
+		t.Errorf("contents = %q", got)
 	}
 	want := ".clusterlog .errors .members .version .vmlist firewall ha local lxc nodes priv qemu-server storage.cfg"
 	if got := strings.Join(strings.Fields(p.sh("ls -A")), " "); got != want {
@@ -43,7 +43,7 @@ func TestTheConfigurationIsReadAsFiles(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrittenIsCommittedOnceWhenTheFileIsClosed(t *testing.T) {
+func TestWritesAreCommittedOnceOnClose(t *testing.T) {
 	p := newFixture(t)
 	p.sh("(printf one; printf two; sleep 0.1; printf three) | dd of=notes bs=1 2>/dev/null")
 	p.want("notes", "onetwothree")
@@ -86,7 +86,7 @@ func TestMountIsReadOnlyWithoutQuorum(t *testing.T) {
 		p.refused(line, "Read-only file system")
 	}
 	if got := p.sh("cat a.cfg"); got != "good\n" {
-		t.Errorf("it says %q", got)
+		t.Errorf("got %q", got)
 	}
 }
 
@@ -96,18 +96,18 @@ func TestConcurrentlyChangedFileIsNotPatched(t *testing.T) {
 	cmd := exec.CommandContext(t.Context(), "dd", "of="+p.dir+"/a.cfg", "conv=notrunc", "oflag=append", "status=none")
 	in, err := cmd.StdinPipe()
 	must(t, err)
-	var said strings.Builder
-	cmd.Stderr = &said
+	var output strings.Builder
+	cmd.Stderr = &output
 	must(t, cmd.Start())
-	testutil.Eventually(p.t, "dd has opened it", func() bool {
+	testutil.Eventually(p.t, "dd has opened the file", func() bool {
 		out, _ := exec.Command("readlink", "/proc/"+strconv.Itoa(cmd.Process.Pid)+"/fd/1").Output()
 		return strings.Contains(string(out), "a.cfg")
 	})
 	p.set("config/a.cfg", "two\n")
 	_, _ = in.Write([]byte("three\n"))
 	in.Close()
-	if err := cmd.Wait(); err == nil || !strings.Contains(said.String(), "Stale") {
-		t.Errorf("%v %s", err, &said)
+	if err := cmd.Wait(); err == nil || !strings.Contains(output.String(), "Stale") {
+		t.Errorf("%v %s", err, &output)
 	}
 	p.want("a.cfg", "two\n")
 }
@@ -168,16 +168,16 @@ func TestFileRewrittenByGitIsNeverDeleted(t *testing.T) {
 	p.sh("git add c.cfg && git commit -qm empty")
 	p.set("config/c.cfg", "three\n")
 	p.sh("git checkout -q c.cfg")
-	testutil.Eventually(p.t, "what git has empty is empty", func() bool { return p.get("c.cfg") == "" })
+	testutil.Eventually(p.t, "a file that is empty in git is emptied", func() bool { return p.get("c.cfg") == "" })
 	if log := p.sh("cat .clusterlog"); strings.Contains(log, "deleted") {
-		t.Errorf("it was gone for a moment: %s", log)
+		t.Errorf("the file was briefly missing: %s", log)
 	}
 	if got := p.sh("git rm -q a.cfg b.cfg c.cfg && ls"); got != "firewall\nha\nlocal\nlxc\nnodes\npriv\nqemu-server\n" {
-		t.Errorf("after git rm there are %s", got)
+		t.Errorf("files after git rm: %s", got)
 	}
 	testutil.Eventually(p.t, "b.cfg is deleted", func() bool { return p.get("b.cfg") == "none" })
 	testutil.Eventually(p.t, "a.cfg is kept, and the reason is recorded", func() bool { return strings.Contains(p.sh("cat .errors"), "a.cfg: it is in use") })
-	testutil.Eventually(p.t, "a.cfg shows again", func() bool { _, err := p.try("test -e a.cfg"); return err == nil })
+	testutil.Eventually(p.t, "a.cfg reappears", func() bool { _, err := p.try("test -e a.cfg"); return err == nil })
 }
 
 func TestAGuestIsRenamedByTheChanger(t *testing.T) {
@@ -189,7 +189,7 @@ func TestAGuestIsRenamedByTheChanger(t *testing.T) {
 		t.Error(diff)
 	}
 	if got := p.sh("find nodes -type f"); got != "nodes/n1/qemu-server/101.conf\n" {
-		t.Errorf("there is %s", got)
+		t.Errorf("files: %s", got)
 	}
 }
 
@@ -210,7 +210,7 @@ func TestGeneratedFilesHavePmxcfsFormat(t *testing.T) {
 		}
 	}
 	if got.Nodelist["n1"].Online != 1 || got.Nodelist["n2"].Online != 0 || got.Cluster.Quorate != 1 || got.Cluster.Nodes != 2 || got.IDs["101"].Node != "n2" || got.Storage != 4 {
-		t.Errorf("they say %+v", got)
+		t.Errorf("got %+v", got)
 	}
 	if len(got.Data) != 2 || got.Data[0].Msg != "storage.cfg: created" || got.Data[0].Node != "n1" {
 		t.Errorf("the log is %+v", got.Data)
@@ -223,7 +223,7 @@ func TestHungAgentsMountIsRemovedAndRestored(t *testing.T) {
 	before, err := sys.MountedOn(p.dir)
 	must(t, err)
 	// The agent's ping interval exceeds the timeout of this test's unmounter.
-	testutil.Eventually(p.t, "it is another mount", func() bool {
+	testutil.Eventually(p.t, "the mount was replaced", func() bool {
 		now, err := sys.MountedOn(p.dir)
 		return err == nil && now.Source != "" && now.Source != before.Source
 	})

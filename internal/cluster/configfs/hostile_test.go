@@ -43,7 +43,7 @@ func FuzzWrites(f *testing.F) {
 			}
 			read, _ := result.Bytes(nil)
 			if at == 0 && !bytes.Equal(read, want) {
-				t.Fatalf("it says %.40q, want %.40q", read, want)
+				t.Fatalf("content = %.40q, want %.40q", read, want)
 			}
 		}
 	})

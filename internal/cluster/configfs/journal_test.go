@@ -12,12 +12,12 @@ import (
 func TestClusterLogListsTasks(t *testing.T) {
 	const task = "UPID:n2:00000001:00000001:00000001:qmstart:100:joe@pve:"
 	j := NewJournal(time.Unix(1, 0))
-	tell := func(at int64, news string) {
-		j.Observe(time.Unix(at, 0), []store.Event{{KV: store.KV{Key: "task/n2", Value: []byte(news), ModRevision: at}}})
+	notify := func(at int64, text string) {
+		j.Observe(time.Unix(at, 0), []store.Event{{KV: store.KV{Key: "task/n2", Value: []byte(text), ModRevision: at}}})
 	}
-	tell(2, `[{"upid":"UPID:old"}]`) // the initial list is not logged
-	tell(3, `[{"upid":"`+task+`"}]`)
-	tell(4, `[{"upid":"`+task+`","ended":true,"exitstatus":"OK"},{"upid":"`+task+`","ended":true,"exitstatus":"it burns"}]`)
+	notify(2, `[{"upid":"UPID:old"}]`) // the initial list is not logged
+	notify(3, `[{"upid":"`+task+`"}]`)
+	notify(4, `[{"upid":"`+task+`","ended":true,"exitstatus":"OK"},{"upid":"`+task+`","ended":true,"exitstatus":"it burns"}]`)
 	want := []line{
 		{UID: 4, Time: 4, Priority: 3, Tag: "task", Node: "n2", User: "joe@pve", Message: "end task " + task + " it burns"},
 		{UID: 4, Time: 4, Priority: 6, Tag: "task", Node: "n2", User: "joe@pve", Message: "end task " + task + " OK"},

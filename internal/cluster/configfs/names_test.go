@@ -11,7 +11,7 @@ import (
 )
 
 // The kernel caches names for a while, but their content must always be current, even right after a change.
-func TestANameThatTheKernelKeepsShowsNothingOld(t *testing.T) {
+func TestCachedNameShowsNoStaleContent(t *testing.T) {
 	if dir := os.Getenv("SAUH_NAMES"); dir != "" { // the child that accesses the files
 		chase(t, dir)
 		return
@@ -46,7 +46,7 @@ func chase(t *testing.T, dir string) {
 	want := func(name, text string) {
 		t.Helper()
 		if got, err := os.ReadFile(name); string(got) != text || err != nil {
-			t.Fatalf("%s says %q, %v, want %q", name, got, err, text)
+			t.Fatalf("%s printed %q, %v, want %q", name, got, err, text)
 		}
 		if info, err := os.Stat(name); err != nil || info.Size() != int64(len(text)) {
 			t.Fatalf("stat %s: %v, %v", name, info, err)
@@ -60,7 +60,7 @@ func chase(t *testing.T, dir string) {
 			t.Fatal(err)
 		}
 		if _, err := os.Stat(a); !os.IsNotExist(err) {
-			t.Fatalf("a is still there: %v", err)
+			t.Fatalf("a still exists: %v", err)
 		}
 		if i%2 == 0 {
 			want(b, first)
@@ -77,7 +77,7 @@ func chase(t *testing.T, dir string) {
 			t.Fatal(err)
 		}
 		if _, err := os.ReadFile(b); !os.IsNotExist(err) {
-			t.Fatalf("b is still there: %v", err)
+			t.Fatalf("b still exists: %v", err)
 		}
 		write(b, "again")
 		want(b, "again")

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestTheStartOfAFileThatIsTooLargeDoesNotReplaceTheOldOne(t *testing.T) {
+func TestOversizedWriteDoesNotReplaceFile(t *testing.T) {
 	p := newFixture(t)
 	p.set("config/notes", "old\n")
 	p.refused("head -c 600000 /dev/zero >notes", "File too large")
@@ -20,7 +20,7 @@ func TestTheStartOfAFileThatIsTooLargeDoesNotReplaceTheOldOne(t *testing.T) {
 	}
 }
 
-func TestAStoredFileThatIsTooLargeCanShrinkButNotGrow(t *testing.T) {
+func TestOversizedFileCanShrinkButNotGrow(t *testing.T) {
 	p := newFixture(t)
 	p.set("config/notes", strings.Repeat("x", 600000))
 	p.refused("head -c 1 /dev/zero >>notes", "File too large")

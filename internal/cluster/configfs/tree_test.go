@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestTheLogNamesAFileThatWasRefusedAndQuotesNothingOfIt(t *testing.T) {
+func TestLogNamesRejectedFileWithoutItsContent(t *testing.T) {
 	var log bytes.Buffer
 	tree := &tree{Config: Config{Journal: NewJournal(time.Now()), Log: slog.New(slog.NewTextHandler(&log, nil))}}
 	if got := tree.refuse("domains.cfg", &model.InvalidError{Line: 3, Msg: `"client-kye hush" is no key`}); got != syscall.EINVAL {

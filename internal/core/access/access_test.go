@@ -68,7 +68,7 @@ func TestUserFileRoundTrips(t *testing.T) {
 	}
 }
 
-func TestPrivilegesOnAPathAreThoseOfProxmoxVE(t *testing.T) {
+func TestPathPrivilegesMatchProxmoxVE(t *testing.T) {
 	c := parse(t, sampleConfig)
 	for _, tc := range []struct{ who, path, want string }{
 		{"ben@pve", "/", ""},
@@ -137,7 +137,7 @@ func TestRootsTokens(t *testing.T) {
 	c := parse(t, "token:root@pam!all:0:0:\ntoken:root@pam!some:0:1:\nacl:1:/vms:root@pam!some:PVEAuditor:\n")
 	all, some := c.Privileges("root@pam!all"), c.Privileges("root@pam!some")
 	if !all.Has("/", "Sys.Modify") || some.Has("/", "Sys.Modify") || !some.Has("/vms/100", "VM.Audit") || some.Has("/vms/100", "VM.Allocate") {
-		t.Error("wrong rights")
+		t.Error("wrong privileges")
 	}
 	if err := access.Allow(access.RootOnly{}, all, nil); !errors.Is(err, model.ErrForbidden) {
 		t.Errorf("a token passes a root-only check: %v", err)
@@ -209,6 +209,6 @@ func TestUserNamesCannotAliasOtherUsers(t *testing.T) {
 	}
 	c := parse(t, sampleConfig)
 	if err := c.AddUser("jürgen+x@pve", access.User{}, nil); err != nil || parse(t, string(c.Print())).Users["jürgen+x@pve"] == nil {
-		t.Errorf("a good name: %v", err)
+		t.Errorf("a valid name: %v", err)
 	}
 }

@@ -195,10 +195,10 @@ func TestForgetStorageRemovesPermissions(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !c.ForgetStorage("nas") || c.ForgetStorage("nas") || len(c.Privileges("clerk@pve").On("/storage/nas")) > 0 {
-		t.Error("something was left")
+		t.Error("a permission remains")
 	}
 	if len(c.Privileges("clerk@pve").On("/storage/nas2")) == 0 || !c.Pools["p"].Storages["nas2"] || !c.Pools["q"].Storages["nas2"] {
-		t.Error("another storage's went, too")
+		t.Error("another storage's permissions were removed too")
 	}
 }
 
@@ -208,6 +208,6 @@ func TestForgetGuestRemovesPermissions(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !c.ForgetGuest(100) || c.ForgetGuest(100) || c.PoolOf(100) != "" || len(c.Privileges("clerk@pve").On("/vms/100")) > 0 {
-		t.Error("something was left")
+		t.Error("a permission remains")
 	}
 }

@@ -79,14 +79,14 @@ func TestPasswordChangeInvalidatesTicket(t *testing.T) {
 	}
 	b.Passwords["ada"], b.Passwords["root"] = "new", "of another realm"
 	if _, err := k.Verify(ticket, b.Password, noon); err == nil {
-		t.Error("a ticket outlives the password that it was given for")
+		t.Error("a ticket outlives the password that it was issued for")
 	}
 	if _, err := k.Verify(root, b.Password, noon); err != nil {
-		t.Errorf("that of root on the hosts ended with it: %v", err)
+		t.Errorf("root's PAM session ended too: %v", err)
 	}
 }
 
-func TestKeysRotateWithoutLoggingAnybodyOut(t *testing.T) {
+func TestKeyRotationKeepsSessions(t *testing.T) {
 	var k access.Keys
 	now, last := noon, ""
 	for day := range 5 {
@@ -155,7 +155,7 @@ func TestSecretsAreReadAndPrinted(t *testing.T) {
 }
 
 // RFC 6238, appendix B.
-func TestCodesAreThoseOfTheRFC(t *testing.T) {
+func TestTOTPCodesMatchRFC(t *testing.T) {
 	for _, tc := range []struct{ algorithm, secret, at59, at2e10 string }{
 		{"SHA1", "12345678901234567890", "94287082", "65353130"},
 		{"SHA256", "12345678901234567890123456789012", "46119246", "77737706"},
@@ -196,7 +196,7 @@ func withApp(t *testing.T) (access.Factors, access.TOTP) {
 	}
 	e := access.TOTPEntry{ID: "a", URI: app.URI("Sauh", "ada@pve")}
 	if f.AddTOTP("ada@pve", e, "000000", noon) == nil {
-		t.Fatal("an app was added that does not show the right code")
+		t.Fatal("an authenticator was added with a wrong code")
 	}
 	if err := f.AddTOTP("ada@pve", e, app.Code(noon.Unix()/30), noon); err != nil {
 		t.Fatal(err)
@@ -214,11 +214,11 @@ func TestACodeWorksOnce(t *testing.T) {
 		return "totp:" + app.Code(now.Unix()/30), now
 	}
 	if code, now := at(0); f.Verify("ada@pve", code, now) == nil {
-		t.Error("the code that added the app worked again")
+		t.Error("the enrollment code was accepted again")
 	}
 	code, now := at(5)
 	if err := f.Verify("ada@pve", code, now.Add(30*time.Second)); err != nil {
-		t.Errorf("the code of the period before: %v", err)
+		t.Errorf("the code of the previous period: %v", err)
 	}
 	if f.Verify("ada@pve", code, now) == nil {
 		t.Error("a code worked twice")
@@ -273,7 +273,7 @@ func TestTOTPLockoutNeedsRecoveryKeyOrAdministrator(t *testing.T) {
 	}
 }
 
-func TestGuessingGetsSlower(t *testing.T) {
+func TestFailedLoginsAreThrottled(t *testing.T) {
 	var b access.LoginThrottle
 	now, guesses := noon, 0
 	for now.Before(noon.Add(24 * time.Hour)) {

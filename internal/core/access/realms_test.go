@@ -183,7 +183,7 @@ func TestOpenIDStateIsBoundToRedirectURLAndExpires(t *testing.T) {
 	k := access.Keys{}.Rotate(noon, secret(1))
 	l := k.BeginOpenID("corp", "https://n1/", "random", noon)
 	if got, err := k.Rotate(noon, secret(2)).ContinueOpenID(l.State, "https://n1/", noon.Add(access.OpenIDLifetime-time.Second)); err != nil || got != l {
-		t.Errorf("another key signs by now: %+v, %v", got, err)
+		t.Errorf("after a key rotation: %+v, %v", got, err)
 	}
 	if len(l.Verifier) != 43 || l.Verifier == l.Nonce {
 		t.Errorf("the verifier %q is not a valid PKCE verifier", l.Verifier)

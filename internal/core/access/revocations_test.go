@@ -32,9 +32,9 @@ func TestLogoutFloodStaysRevokedInBoundedRecord(t *testing.T) {
 			if limit := min(c.users*2<<10, 320<<10); largest > limit {
 				t.Errorf("the record has %d bytes, want at most %d", largest, limit)
 			}
-			book := testutil.Value(access.ReadDatabase(nil))(t)
+			db := testutil.Value(access.ReadDatabase(nil))(t)
 			last := noon.Add(access.SessionLifetime - time.Second)
-			r.Prune(book, last)
+			r.Prune(db, last)
 			for _, s := range ended {
 				if r.Check(s, last) == nil {
 					t.Fatalf("%v is valid again", s)
@@ -43,7 +43,7 @@ func TestLogoutFloodStaysRevokedInBoundedRecord(t *testing.T) {
 			if r.Check(bystander, last) != nil || r.Check(bystander, last.Add(time.Second)) == nil {
 				t.Error("a session in another realm does not last for exactly its lifetime")
 			}
-			if r.Prune(book, noon.Add(access.SessionLifetime+time.Hour)); len(r.Users) > 0 {
+			if r.Prune(db, noon.Add(access.SessionLifetime+time.Hour)); len(r.Users) > 0 {
 				t.Errorf("%d users remain after all their sessions have expired", len(r.Users))
 			}
 		})

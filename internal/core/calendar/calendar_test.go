@@ -101,7 +101,7 @@ func TestImpossibleEventReturnsZeroTime(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := e.Next(in(t, zone, "2026-12-17 00:00:00")); !got.IsZero() {
-				t.Errorf("%q comes at %s", event, got)
+				t.Errorf("%q occurs at %s", event, got)
 			}
 		}
 	}

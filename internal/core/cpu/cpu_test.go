@@ -19,12 +19,12 @@ func TestBaselineIsIntersectionOfNodes(t *testing.T) {
 		nodes []cpu.Node
 		want  []string
 	}{
-		"nobody has told":                          {"kvm", nil, floor},
-		"one node":                                 {"kvm", []cpu.Node{{"kvm", v3}}, v3},
-		"unlike nodes":                             {"kvm", []cpu.Node{{"kvm", v4}, {"kvm", v3}, {"kvm", v4}}, append(cpu.Of("x86-64-v3"), "pcid")},
-		"an older version":                         {"kvm", []cpu.Node{{"kvm", v4}, {"kvm", nil}}, floor},
-		"where KVM does not work it does not go":   {"kvm", []cpu.Node{{"tcg", floor}, {"kvm", v3}}, v3},
-		"without KVM it may go to a node with KVM": {"tcg", []cpu.Node{{"tcg", v3}, {"kvm", v4}}, floor},
+		"no node has reported": {"kvm", nil, floor},
+		"one node":             {"kvm", []cpu.Node{{"kvm", v3}}, v3},
+		"different CPUs":       {"kvm", []cpu.Node{{"kvm", v4}, {"kvm", v3}, {"kvm", v4}}, append(cpu.Of("x86-64-v3"), "pcid")},
+		"an older version":     {"kvm", []cpu.Node{{"kvm", v4}, {"kvm", nil}}, floor},
+		"no migration to a node without working KVM":         {"kvm", []cpu.Node{{"tcg", floor}, {"kvm", v3}}, v3},
+		"a guest without KVM may migrate to a node with KVM": {"tcg", []cpu.Node{{"tcg", v3}, {"kvm", v4}}, floor},
 	} {
 		if diff := cmp.Diff(c.want, cpu.Baseline(c.accel, c.nodes)); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
@@ -35,7 +35,7 @@ func TestBaselineIsIntersectionOfNodes(t *testing.T) {
 func TestLevelIncludesLowerLevels(t *testing.T) {
 	for _, name := range []string{"x86-64-v2", "x86-64-v2-AES", "x86-64-v3", "x86-64-v4"} {
 		if got := cpu.Level(append(cpu.Of(name), "sha-ni")); got != name {
-			t.Errorf("%s is taken for %q", name, got)
+			t.Errorf("%s is treated as %q", name, got)
 		}
 	}
 	withHole := slices.DeleteFunc(cpu.Of("x86-64-v4"), func(f string) bool { return f == "bmi2" })

@@ -145,9 +145,9 @@ func clusterSymptoms() []symptom {
 			func(f *Facts) { f.Cluster.Members[2].AwaitsVote, f.Nodes = true, f.Nodes[:2] },
 		},
 		{
-			NodeQuarantined, cluster(func(c *Cluster) { c.Members[1].Quarantine = "it was silent too often" }), "n2", "it was silent too often",
+			NodeQuarantined, cluster(func(c *Cluster) { c.Members[1].Quarantine = "too many missed heartbeats" }), "n2", "too many missed heartbeats",
 			func(f *Facts) {
-				f.Cluster.Members[1].Quarantine, f.Cluster.Members[1].Online = "it was silent too often", false
+				f.Cluster.Members[1].Quarantine, f.Cluster.Members[1].Online = "too many missed heartbeats", false
 			},
 		},
 		{
@@ -430,7 +430,7 @@ func TestEachProblemIsFoundOnlyWhenPresent(t *testing.T) {
 				t.Error(diff)
 			}
 			if got := find(Evaluate(harmless), s.code); got != nil {
-				t.Errorf("found where it is not: %+v", got)
+				t.Errorf("false positive: %+v", got)
 			}
 		})
 	}
@@ -444,10 +444,10 @@ func TestEveryProblemHasSymptom(t *testing.T) {
 		}
 		seen[p.Code] = true
 		if !slices.ContainsFunc(symptoms(), func(s symptom) bool { return s.code == p.Code }) {
-			t.Errorf("no test shows %s", p.Code)
+			t.Errorf("no test covers %s", p.Code)
 		}
 		if p.Severity.rank() < 0 || !strings.HasSuffix(p.Summary, ".") || !strings.HasSuffix(p.Remedy, ".") {
-			t.Errorf("%s needs a severity, and sentences for what is wrong and what to do: %+v", p.Code, p)
+			t.Errorf("%s needs a severity, a description and a remedy: %+v", p.Code, p)
 		}
 	}
 }
@@ -468,10 +468,10 @@ func TestFindingsAreMergedAndSortedBySeverity(t *testing.T) {
 		t.Error(diff)
 	}
 	if w := Worst(Evaluate(f)); w != Error {
-		t.Errorf("the worst is %s", w)
+		t.Errorf("worst severity = %s", w)
 	}
 	if w := Worst(nil); w != Note {
-		t.Errorf("the worst of nothing is %s", w)
+		t.Errorf("worst severity without findings = %s", w)
 	}
 }
 

@@ -39,12 +39,12 @@ func TestGuestsLeaveInOrderAndWithinTheBudget(t *testing.T) {
 		budget drain.Budget
 		want   []model.VMID
 	}{
-		"the quickest first":                           {drain.Budget{Parallel: 9}, []model.VMID{103, 104, 100, 101, 102}},
-		"so many at once":                              {drain.DefaultBudget(), []model.VMID{103, 104, 100}},
-		"with little bandwidth what dirties is slower": {drain.Budget{Parallel: 2, BandwidthMiB: 210}, []model.VMID{103, 100}},
-		"memory on its way is bounded":                 {drain.Budget{Parallel: 9, MemoryMiB: 4000}, []model.VMID{103, 101, 102}},
-		"one goes, however large":                      {drain.Budget{Parallel: 9, MemoryMiB: 1}, []model.VMID{103}},
-		"none yet":                                     {drain.Budget{}, nil},
+		"fastest first":     {drain.Budget{Parallel: 9}, []model.VMID{103, 104, 100, 101, 102}},
+		"concurrency limit": {drain.DefaultBudget(), []model.VMID{103, 104, 100}},
+		"low bandwidth slows guests that dirty memory": {drain.Budget{Parallel: 2, BandwidthMiB: 210}, []model.VMID{103, 100}},
+		"memory in flight is bounded":                  {drain.Budget{Parallel: 9, MemoryMiB: 4000}, []model.VMID{103, 101, 102}},
+		"one guest always migrates, however large":     {drain.Budget{Parallel: 9, MemoryMiB: 1}, []model.VMID{103}},
+		"none yet": {drain.Budget{}, nil},
 	} {
 		got, _ := startAll(c.budget, guests())
 		if diff := cmp.Diff(c.want, got); diff != "" {

@@ -53,7 +53,7 @@ func TestTwoOffReadingsProveFromFirstRequest(t *testing.T) {
 }
 
 func TestRejectedEvidence(t *testing.T) {
-	failed := fence.TestResult{Digest: "d1", At: 5, Failed: "it was on fire"}
+	failed := fence.TestResult{Digest: "d1", At: 5, Failed: "device failure"}
 	with := func(change func(*fence.Method)) fence.Method { m := bmc(); change(&m); return m }
 	named := func(u string) fence.Evidence {
 		ev := off(1000*ms, 2000*ms)
@@ -67,34 +67,34 @@ func TestRejectedEvidence(t *testing.T) {
 		signs  []fence.Sign
 		want   error
 	}{
-		{"nothing read", bmc(), fence.Evidence{}, nil, fence.ErrNotOff},
+		{"no readings", bmc(), fence.Evidence{}, nil, fence.ErrNotOff},
 		{"on", bmc(), read(reading(0, fence.On)), nil, fence.ErrNotOff},
-		{"off, then neither on nor off", bmc(), read(reading(1, fence.Off), reading(999*ms, fence.Off), reading(1000*ms, fence.Unknown)), nil, fence.ErrNotOff},
+		{"off, then unknown", bmc(), read(reading(1, fence.Off), reading(999*ms, fence.Off), reading(1000*ms, fence.Unknown)), nil, fence.ErrNotOff},
 		{"off once", bmc(), off(1000 * ms), nil, fence.ErrNotVerified},
-		{"twice too soon", bmc(), off(1000*ms, 1409*ms), nil, fence.ErrNotVerified},
-		{"untried, and off not for long whatever gap was asked for", with(func(m *fence.Method) {
+		{"second reading too soon", bmc(), off(1000*ms, 1409*ms), nil, fence.ErrNotVerified},
+		{"untested, and off too briefly despite a short configured gap", with(func(m *fence.Method) {
 			m.LastTest = fence.TestResult{}
 		}), off(1000*ms, 3009*ms), nil, fence.ErrNotVerified},
 		{"off, on, off", bmc(), read(reading(0, fence.Off), reading(500*ms, fence.On), reading(1000*ms, fence.Off)), nil, fence.ErrNotVerified},
 		{"another machine", bmc(), named(other), nil, fence.ErrWrongMachine},
-		{"a machine without name", bmc(), named(""), nil, fence.ErrUnidentified},
-		{"a board without one", bmc(), named("00000000-0000-0000-0000-000000000000"), nil, fence.ErrUnidentified},
+		{"BMC reports no UUID", bmc(), named(""), nil, fence.ErrUnidentified},
+		{"BMC reports a placeholder UUID", bmc(), named("00000000-0000-0000-0000-000000000000"), nil, fence.ErrUnidentified},
 		{"unknown node UUID", with(func(m *fence.Method) { m.UUID = "" }), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
-		{"a node with a board without one", with(func(m *fence.Method) {
+		{"node has a placeholder UUID", with(func(m *fence.Method) {
 			m.UUID = "03000200-0400-0500-0006-000700080009"
 		}), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
-		{"any, never tried", with(func(m *fence.Method) { m.UUID, m.AnyUUID = "", true }), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
-		{"any, only asked", with(func(m *fence.Method) {
+		{"uuid any, never tested", with(func(m *fence.Method) { m.UUID, m.AnyUUID = "", true }), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
+		{"uuid any, tested only by a query", with(func(m *fence.Method) {
 			m.UUID, m.AnyUUID, m.LastTest = "", true, fence.TestResult{Digest: "d1", At: 5}
 		}), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
 		{"failed fence test", with(func(m *fence.Method) { m.LastTest = failed }), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
 		{"heartbeat after the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Heartbeat, At: 1001 * ms}}, fence.ErrAlive},
-		{"a renewal at that instant", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Renewal, At: 1000 * ms}}, fence.ErrAlive},
-		{"a BMC that was seen to be early", with(func(m *fence.Method) {
+		{"renewal at the same instant", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Renewal, At: 1000 * ms}}, fence.ErrAlive},
+		{"BMC is known to report off early", with(func(m *fence.Method) {
 			m.LastTest = fence.TestResult{Digest: "d1", At: 5, Switched: true, Early: 700 * ms}
 		}), off(1000*ms, 2000*ms), nil, fence.ErrNotVerified},
-		{"storage does not refuse the node", fence.Method{Kind: fence.Storage}, fence.Evidence{}, nil, fence.ErrNotOff},
-		{"a storage without its guests", fence.Method{Kind: fence.Storage}, fence.Evidence{Blocklisting: &fence.Blocklisting{At: 1}}, nil, fence.ErrNotCovered},
+		{"storage does not blocklist the node", fence.Method{Kind: fence.Storage}, fence.Evidence{}, nil, fence.ErrNotOff},
+		{"blocklisting covers no guests", fence.Method{Kind: fence.Storage}, fence.Evidence{Blocklisting: &fence.Blocklisting{At: 1}}, nil, fence.ErrNotCovered},
 	} {
 		got, err := fence.Judge(c.method, c.ev, c.signs)
 		if !errors.Is(err, c.want) {
@@ -117,7 +117,7 @@ func TestAcceptedEvidence(t *testing.T) {
 	}{
 		{"on, then off long enough", bmc(), read(reading(0, fence.On), reading(1000*ms, fence.Off), reading(1500*ms, fence.Off)), nil, fence.Tested},
 		{"heartbeat before the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Heartbeat, At: 999 * ms}}, fence.Tested},
-		{"untried, off for long", with(func(m *fence.Method) { m.LastTest = fence.TestResult{} }), off(1000*ms, 3010*ms), nil, fence.Untested},
+		{"untested, off long enough", with(func(m *fence.Method) { m.LastTest = fence.TestResult{} }), off(1000*ms, 3010*ms), nil, fence.Untested},
 		{"failed test of another configuration", with(func(m *fence.Method) {
 			m.LastTest = fence.TestResult{Digest: "d0", At: 5, Failed: "old"}
 		}), off(1000*ms, 3010*ms), nil, fence.Untested},
@@ -133,28 +133,28 @@ func TestAcceptedEvidence(t *testing.T) {
 }
 
 func TestGapIsLongerBeforePowerOffTest(t *testing.T) {
-	tried := func(r fence.TestResult) fence.TestResult { r.At, r.Digest = 5, "d1"; return r }
+	tested := func(r fence.TestResult) fence.TestResult { r.At, r.Digest = 5, "d1"; return r }
 	for _, c := range []struct {
-		gap       time.Duration
-		rehearsal fence.TestResult
-		want      time.Duration
+		gap      time.Duration
+		lastTest fence.TestResult
+		want     time.Duration
 	}{
 		{0, fence.TestResult{}, fence.UntestedGap},
-		{0, tried(fence.TestResult{}), fence.UntestedGap},
-		{0, tried(fence.TestResult{Switched: true}), fence.TestedGap},
+		{0, tested(fence.TestResult{}), fence.UntestedGap},
+		{0, tested(fence.TestResult{Switched: true}), fence.TestedGap},
 		{0, fence.TestResult{At: 5, Digest: "another", Switched: true}, fence.UntestedGap},
-		{0, tried(fence.TestResult{Switched: true, Early: 3 * time.Second}), 6 * time.Second},
+		{0, tested(fence.TestResult{Switched: true, Early: 3 * time.Second}), 6 * time.Second},
 		{time.Second, fence.TestResult{}, fence.UntestedGap},
 		{time.Second, fence.TestResult{At: 5, Digest: "another"}, fence.UntestedGap},
-		{time.Second, tried(fence.TestResult{Failed: "it was on fire"}), fence.UntestedGap},
+		{time.Second, tested(fence.TestResult{Failed: "device failure"}), fence.UntestedGap},
 		{3 * time.Second, fence.TestResult{}, 3 * time.Second},
-		{time.Second, tried(fence.TestResult{}), time.Second},
-		{time.Second, tried(fence.TestResult{Switched: true, Early: 800 * ms}), 1600 * ms},
+		{time.Second, tested(fence.TestResult{}), time.Second},
+		{time.Second, tested(fence.TestResult{Switched: true, Early: 800 * ms}), 1600 * ms},
 	} {
 		m := bmc()
-		m.Gap, m.LastTest = c.gap, c.rehearsal
+		m.Gap, m.LastTest = c.gap, c.lastTest
 		if got := m.OffFor(); got != c.want {
-			t.Errorf("gap %v, test result %+v: %v, want %v", c.gap, c.rehearsal, got, c.want)
+			t.Errorf("gap %v, test result %+v: %v, want %v", c.gap, c.lastTest, got, c.want)
 		}
 	}
 }
@@ -169,14 +169,14 @@ func TestBlocklistingHoldsDespiteSignsOfLife(t *testing.T) {
 }
 
 func TestUUIDMatchesInEveryByteOrder(t *testing.T) {
-	for _, spelt := range []string{uuid, smbios, reversed, "4C4C4544004A38108051B4C04F433232", "urn:uuid:" + uuid, "{" + uuid + "}"} {
-		if !fence.SameSystem(uuid, spelt) || !fence.SameSystem(spelt, uuid) {
-			t.Errorf("%s is not recognised", spelt)
+	for _, spelling := range []string{uuid, smbios, reversed, "4C4C4544004A38108051B4C04F433232", "urn:uuid:" + uuid, "{" + uuid + "}"} {
+		if !fence.SameSystem(uuid, spelling) || !fence.SameSystem(spelling, uuid) {
+			t.Errorf("%s is not recognised", spelling)
 		}
 	}
-	for _, spelt := range []string{other, "", "n2", uuid[1:]} {
-		if fence.SameSystem(uuid, spelt) {
-			t.Errorf("%q passes for %s", spelt, uuid)
+	for _, spelling := range []string{other, "", "n2", uuid[1:]} {
+		if fence.SameSystem(uuid, spelling) {
+			t.Errorf("%q wrongly matches %s", spelling, uuid)
 		}
 	}
 }

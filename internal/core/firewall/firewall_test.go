@@ -113,7 +113,7 @@ func TestFilteringRequiresClusterGuestAndNICToEnableIt(t *testing.T) {
 	const on = "[OPTIONS]\nenable: 1\n"
 	for _, c := range []struct {
 		cluster, guest string
-		cards          []firewall.NIC
+		nics           []firewall.NIC
 		want           int
 	}{
 		{on, on, nics(), 1},
@@ -122,13 +122,13 @@ func TestFilteringRequiresClusterGuestAndNICToEnableIt(t *testing.T) {
 		{on, "[OPTIONS]\nenable: 0\n", nics(), 0},
 		{on, on, nil, 0},
 	} {
-		got := firewall.Filtered(parse(firewall.OfCluster, c.cluster), []firewall.Guest{{VMID: 100, File: parse(firewall.OfGuest, c.guest), NICs: c.cards}})
+		got := firewall.Filtered(parse(firewall.OfCluster, c.cluster), []firewall.Guest{{VMID: 100, File: parse(firewall.OfGuest, c.guest), NICs: c.nics}})
 		if len(got) != c.want {
-			t.Errorf("cluster %q, guest %q, %d NICs: %d guests are filtered", c.cluster, c.guest, len(c.cards), len(got))
+			t.Errorf("cluster %q, guest %q, %d NICs: %d guests are filtered", c.cluster, c.guest, len(c.nics), len(got))
 		}
 	}
 	if got := firewall.Filtered(parse(firewall.OfCluster, on), []firewall.Guest{{VMID: 100, NICs: nics()}}); len(got) != 1 {
-		t.Error("a guest whose file cannot be read is open")
+		t.Error("a guest with an unreadable firewall file is unfiltered")
 	}
 }
 
@@ -141,9 +141,9 @@ func FuzzFiles(f *testing.F) {
 		}
 		f.Add(data, name == "cluster.fw")
 	}
-	f.Fuzz(func(t *testing.T, data []byte, ofCluster bool) {
+	f.Fuzz(func(t *testing.T, data []byte, isCluster bool) {
 		kind := firewall.OfGuest
-		if ofCluster {
+		if isCluster {
 			kind = firewall.OfCluster
 		}
 		file, err := firewall.Parse(kind, data)
@@ -158,7 +158,7 @@ func FuzzFiles(f *testing.F) {
 			t.Fatal(diff)
 		}
 		cluster, guest := &firewall.File{Options: map[string]string{"enable": "1"}}, file
-		if ofCluster {
+		if isCluster {
 			cluster, guest = file, &firewall.File{Options: map[string]string{}}
 		}
 		if firewall.Check(cluster, nil) == nil && firewall.Check(cluster, guest) == nil {

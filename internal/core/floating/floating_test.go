@@ -19,17 +19,17 @@ func TestDecide(t *testing.T) {
 		view view
 		want floating.Action
 	}{
-		"free":                  {view{Others: ready}, floating.Take},
-		"held":                  {view{Holder: "n2", SinceRenewal: timing.TakeAfter - time.Millisecond}, floating.Wait},
-		"expired":               {view{Holder: "n2", SinceRenewal: timing.TakeAfter}, floating.Take},
-		"powered off":           {view{Holder: "n2", HolderLive: model.Live{Fenced: true}}, floating.Take},
-		"only blocklisted":      {view{Holder: "n2", HolderLive: model.Live{Fenced: true, Covers: "100"}}, floating.Wait},
-		"mine":                  {view{Holder: "n1", Owned: true, Others: ready}, floating.Hold},
-		"perhaps released":      {view{Holder: "n1"}, floating.Take},
-		"drained":               {view{Holder: "n1", Owned: true, Own: floating.Drained, Others: ready}, floating.Release},
-		"all drained":           {view{Holder: "n1", Owned: true, Own: floating.Drained, Others: drained}, floating.Hold},
-		"free, but for another": {view{Own: floating.ClusterNetworkOnly, Others: drained}, floating.Wait},
-		"no carrier":            {view{Holder: "n1", Owned: true, Own: floating.Unable}, floating.Release},
+		"free":                                {view{Others: ready}, floating.Take},
+		"held":                                {view{Holder: "n2", SinceRenewal: timing.TakeAfter - time.Millisecond}, floating.Wait},
+		"expired":                             {view{Holder: "n2", SinceRenewal: timing.TakeAfter}, floating.Take},
+		"powered off":                         {view{Holder: "n2", HolderLive: model.Live{Fenced: true}}, floating.Take},
+		"only blocklisted":                    {view{Holder: "n2", HolderLive: model.Live{Fenced: true, Covers: "100"}}, floating.Wait},
+		"mine":                                {view{Holder: "n1", Owned: true, Others: ready}, floating.Hold},
+		"possibly released":                   {view{Holder: "n1"}, floating.Take},
+		"drained":                             {view{Holder: "n1", Owned: true, Own: floating.Drained, Others: ready}, floating.Release},
+		"all drained":                         {view{Holder: "n1", Owned: true, Own: floating.Drained, Others: drained}, floating.Hold},
+		"free, but another node is preferred": {view{Own: floating.ClusterNetworkOnly, Others: drained}, floating.Wait},
+		"no carrier":                          {view{Holder: "n1", Owned: true, Own: floating.Unable}, floating.Release},
 	} {
 		c.view.Self = "n1"
 		if got := floating.Decide(c.view, timing); got != c.want {

@@ -17,8 +17,8 @@ func TestEachActionComparesItsPreconditions(t *testing.T) {
 		want   []ha.Compare
 	}{
 		{"take manager", ha.TakeManager{IfRevision: 5, Manager: model.Manager{Node: "n1"}}, []ha.Compare{{Key: "ha/manager", Revision: 5}}},
-		{"cut", ha.FenceNode{Node: "n3", LiveRevision: 30}, []ha.Compare{{Key: "live/n3", Revision: 30}}},
-		{"move", ha.Recover{VMID: 100, From: "n3", To: "n1", LiveRevision: 31, ConfigRevision: 7, ProtectedRevision: 8, ToRevision: 1}, []ha.Compare{
+		{"fence", ha.FenceNode{Node: "n3", LiveRevision: 30}, []ha.Compare{{Key: "live/n3", Revision: 30}}},
+		{"recover", ha.Recover{VMID: 100, From: "n3", To: "n1", LiveRevision: 31, ConfigRevision: 7, ProtectedRevision: 8, ToRevision: 1}, []ha.Compare{
 			{Key: "live/n3", Revision: 31},
 			{Key: "config/nodes/n3/qemu-server/100.conf", Revision: 7},
 			{Key: "protected/100", Revision: 8},

@@ -26,7 +26,7 @@ func TestAssessmentPredictsRejectedCommands(t *testing.T) {
 		target  string
 		want    string
 	}{
-		"where it is":   {func(*stage) {}, "n1", "the guest is on n1 already"},
+		"current node":  {func(*stage) {}, "n1", "the guest is on n1 already"},
 		"no member":     {func(*stage) {}, "n9", "n9 is not a cluster member"},
 		"silent":        {func(s *stage) { s.die("n2"); s.run(4 * second) }, "n2", "n2 is not online"},
 		"maintenance":   {func(s *stage) { s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Maintenance: true}) }, "n2", "n2 is in maintenance mode"},
@@ -51,7 +51,7 @@ func TestAssessmentPredictsRejectedCommands(t *testing.T) {
 			}
 			s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: c.target})
 			s.run(second)
-			s.is("vm:100 " + c.target + " started runs")
+			s.wantGuests("vm:100 " + c.target + " started running")
 		})
 	}
 }
@@ -94,7 +94,7 @@ func TestForecastMatchesRecovery(t *testing.T) {
 	to := plan[0].To
 	s.die("n2")
 	s.run(20 * second)
-	s.is("vm:100 "+to+" started runs", "vm:101 n3 started runs", "vm:102 n3 started runs")
+	s.wantGuests("vm:100 "+to+" started running", "vm:101 n3 started running", "vm:102 n3 started running")
 }
 
 func TestAssessmentShowsExcludedNodes(t *testing.T) {
@@ -129,9 +129,9 @@ func TestDrainTakesLocalDisksAlong(t *testing.T) {
 	s.guests[100] = g
 	s.run(second)
 	if node, why := s.assess().DrainTarget(100, map[string]string{"n2": "it is full"}); node != "n3" {
-		t.Errorf("it goes to %q: %s", node, why)
+		t.Errorf("drain target = %q: %s", node, why)
 	}
 	if why := s.assess().Stays(100); why != "the guest is tied to n1 because "+g.Local {
-		t.Errorf("HA leaves it because of %q", why)
+		t.Errorf("HA excludes the guest because of %q", why)
 	}
 }

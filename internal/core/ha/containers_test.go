@@ -34,13 +34,13 @@ func TestOnlyVMsAreRebalanced(t *testing.T) {
 			}
 		}
 		s.run(2 * time.Minute)
-		if stayed := len(s.actor("n1").runs) == 6; stayed != containers {
-			t.Errorf("containers %v: %d of 6 guests are still on n1", containers, len(s.actor("n1").runs))
+		if stayed := len(s.actor("n1").running) == 6; stayed != containers {
+			t.Errorf("containers %v: %d of 6 guests are still on n1", containers, len(s.actor("n1").running))
 		}
 	}
 }
 
-func TestAReplicatedContainerRunsWhileItsDisksAreCopied(t *testing.T) {
+func TestReplicatedContainerRunsWhileItsDisksAreCopied(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.container(100, "n1")
 	s.edit(100, func(g *ha.Guest) {
@@ -51,6 +51,6 @@ func TestAReplicatedContainerRunsWhileItsDisksAreCopied(t *testing.T) {
 	s.log = nil
 	s.maintain("n1", true)
 	s.run(5 * second)
-	s.happened("ct:100 n1→n3") // a migration, and no stop before it
-	s.is("ct:100 n3 started runs")
+	s.wantLog("ct:100 n1→n3") // a migration, and no stop before it
+	s.wantGuests("ct:100 n3 started running")
 }

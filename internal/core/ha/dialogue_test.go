@@ -17,10 +17,10 @@ import (
 // The dialogue tests drive one state machine. They change the view, send events and compare the actions, written as
 // lines such as
 //
-//	move vm:100 n3→n1 [live 30 conf 100 prot 200 node 1]
+//	recover vm:100 n3→n1 [live 30 conf 100 prot 200 node 1]
 //
-// In these lines, "cut" is FenceNode, "move" is Recover, "shoot" is TriggerFence and "pill" is a fence marker. Reasons
-// are omitted unless a test checks them.
+// "trigger" is TriggerFence, "query" is QueryPower and "marker" is a fence marker. Reasons are omitted unless a test
+// checks them.
 
 // step is the Step method of either machine.
 type step func(now time.Duration, ev ha.Event) []ha.Action
@@ -56,7 +56,7 @@ func (d *dialogue) take(prefix string) ha.Action {
 			return a
 		}
 	}
-	d.t.Fatalf("at %s: no action %q was given out", d.now, prefix)
+	d.t.Fatalf("at %s: no action %q was issued", d.now, prefix)
 	return nil
 }
 
@@ -81,7 +81,7 @@ func (d *dialogue) reason(prefix, want string) {
 			return
 		}
 	}
-	d.t.Errorf("no action %q was given out", prefix)
+	d.t.Errorf("no action %q was issued", prefix)
 }
 
 // line formats an action without its reason.
@@ -90,9 +90,9 @@ func line(a ha.Action) string {
 	case ha.TakeManager:
 		return fmt.Sprintf("take manager as %s term %d [manager %d]", a.Manager.Node, a.Manager.Term, a.IfRevision)
 	case ha.FenceNode:
-		return fmt.Sprintf("cut %s epoch %d by %s [live %d]", a.Node, a.NewLive.Epoch, a.NewLive.By, a.LiveRevision)
+		return fmt.Sprintf("fence %s epoch %d by %s [live %d]", a.Node, a.NewLive.Epoch, a.NewLive.By, a.LiveRevision)
 	case ha.Recover:
-		return fmt.Sprintf("move %s %s→%s [live %d conf %d prot %d node %d]", a.VMID.SID(), a.From, a.To, a.LiveRevision, a.ConfigRevision, a.ProtectedRevision, a.ToRevision)
+		return fmt.Sprintf("recover %s %s→%s [live %d conf %d prot %d node %d]", a.VMID.SID(), a.From, a.To, a.LiveRevision, a.ConfigRevision, a.ProtectedRevision, a.ToRevision)
 	case ha.ClearIntent:
 		return fmt.Sprintf("clear intent %s [intent %d]", a.VMID.SID(), a.Revision)
 	case ha.SetStatus:
@@ -108,9 +108,9 @@ func line(a ha.Action) string {
 	case ha.Discard:
 		return fmt.Sprintf("discard %s incoming %v", a.VMID.SID(), a.Incoming)
 	case ha.QueryPower:
-		return "ask " + a.Node + " " + a.Method
+		return "query " + a.Node + " " + a.Method
 	case ha.TriggerFence:
-		return "shoot " + a.Node + " " + a.Method
+		return "trigger " + a.Node + " " + a.Method
 	case ha.DropCommand:
 		return fmt.Sprintf("refuse command %s [command %d]", a.VMID.SID(), a.Revision)
 	case ha.Migrate:
@@ -127,7 +127,7 @@ func line(a ha.Action) string {
 func formatMarkers(ps []ha.FenceMarker) string {
 	var out []string
 	for _, p := range ps {
-		out = append(out, fmt.Sprintf("pill %s:%d", p.Node, p.Epoch))
+		out = append(out, fmt.Sprintf("marker %s:%d", p.Node, p.Epoch))
 	}
 	return strings.Join(out, " ")
 }
@@ -162,7 +162,7 @@ func member(name string, revision, liveRevision int64) ha.Member {
 	return ha.Member{
 		Name: name, Revision: revision, MemoryMiB: 16384, Storages: []string{"nas"},
 		Live: model.Live{BootID: "boot-" + name, Epoch: 4, Seq: 7}, LiveRevision: liveRevision,
-		SinceRenewal: 500 * time.Millisecond, Why: "it renews",
+		SinceRenewal: 500 * time.Millisecond, Why: "lease is being renewed",
 	}
 }
 
@@ -184,9 +184,9 @@ func (d *managerDialogue) unresponsive(name string, silence time.Duration) {
 	m := d.member(name)
 	m.SinceRenewal = silence
 	m.MayTake = silence >= 11*time.Second
-	m.Why = fmt.Sprintf("%s is silent", name)
+	m.Why = fmt.Sprintf("%s is unresponsive", name)
 	if m.MayTake {
-		m.Why = fmt.Sprintf("%s was silent for a whole lease", name)
+		m.Why = fmt.Sprintf("%s was unresponsive for a whole lease", name)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestTheFailoverHistoryTakesEventsTwiceAndOutOfOrder(t *testing.T) {
+func TestFailoverHistoryToleratesDuplicateAndReorderedEvents(t *testing.T) {
 	var h ha.Failovers
 	for range 2 {
 		h.Recovered("n3", 4, ha.Recovery{VMID: 100, To: "n1", Revision: 7, RecoveredMS: 3100})

@@ -25,7 +25,7 @@ func (s *stage) failing(kind ha.FailKind, match func(node string, a ha.Action) b
 			return ""
 		}
 		*count++
-		return "it is broken"
+		return "injected failure"
 	}
 	return count
 }
@@ -35,7 +35,7 @@ func (s *stage) heal() { s.fail = func(string, ha.Action) string { return "" } }
 func (s *stage) wantReason(id model.VMID, want string) {
 	s.t.Helper()
 	if got := s.status(id).Reason; !strings.Contains(got, want) {
-		s.t.Errorf("at %s: the reason of guest %s is %q, want %q in it", s.now, id, got, want)
+		s.t.Errorf("at %s: the reason of guest %s is %q, want it to contain %q", s.now, id, got, want)
 	}
 }
 
@@ -58,18 +58,18 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 		cause        func(*stage)
 		shown, after string
 	}{
-		{"cut", isA[ha.FenceNode], die, "fencing n3 failed: it is broken", "vm:100 n1 started runs"},
-		{"move", isA[ha.Recover], die, "n1 failed: it is broken; recovery to n2 failed: it is broken", ""},
-		{"status", isA[ha.SetStatus], die, "", "vm:100 n1 started runs"},
+		{"fence", isA[ha.FenceNode], die, "fencing n3 failed: injected failure", "vm:100 n1 started running"},
+		{"recover", isA[ha.Recover], die, "n1 failed: injected failure; recovery to n2 failed: injected failure", ""},
+		{"status", isA[ha.SetStatus], die, "", "vm:100 n1 started running"},
 		{"history", isA[ha.WriteHistory], func(s *stage) { s.resources[100] = pveconf.HAIgnored; s.die("n3") }, "", ""},
 		{
 			"acknowledge", isA[ha.Acknowledge], func(s *stage) { s.store.set(model.ProtectedPrefix+"100", nil) },
-			"it is broken", "vm:100 n3 started runs",
+			"injected failure", "vm:100 n3 started running",
 		},
 		{"release", isA[ha.Unacknowledge], func(s *stage) { s.resources[100] = pveconf.HAIgnored }, "", ""},
 		{
 			"stop", isA[ha.Stop], func(s *stage) { s.resources[100] = pveconf.HADisabled },
-			"it is broken", "vm:100 n3 stopped",
+			"injected failure", "vm:100 n3 stopped",
 		},
 	} {
 		for _, kind := range []ha.FailKind{ha.FailOther, ha.FailConflict, ha.FailUnready} {
@@ -94,7 +94,7 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 					t.Errorf("the error is still shown: %s", reason)
 				}
 				if c.after != "" {
-					s.is(c.after)
+					s.wantGuests(c.after)
 				}
 			})
 		}
@@ -107,7 +107,7 @@ func TestARecoveryThatFailsToOneNodeGoesToAnother(t *testing.T) {
 		s.failing(kind, func(_ string, a ha.Action) bool { m, ok := a.(ha.Recover); return ok && m.To == "n1" })
 		s.die("n3")
 		s.run(15 * time.Second)
-		s.is("vm:100 n2 started runs")
+		s.wantGuests("vm:100 n2 started running")
 	}
 }
 
@@ -127,7 +127,7 @@ func TestAnEarlierSeriesOfFailuresDoesNotDelayARecovery(t *testing.T) {
 	})
 	s.die("n3")
 	s.run(ha.DefaultParams().TakeAfter + 400*time.Millisecond)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 }
 
 func TestAStartThatAlwaysConflictsOnOneNodeGoesToAnother(t *testing.T) {
@@ -135,12 +135,12 @@ func TestAStartThatAlwaysConflictsOnOneNodeGoesToAnother(t *testing.T) {
 	s.failing(ha.FailConflict, func(node string, a ha.Action) bool { return isA[ha.Start](a) && node == "n1" })
 	s.die("n3")
 	s.run(20 * time.Second)
-	s.wantReason(100, "start postponed: it is broken")
+	s.wantReason(100, "start postponed: injected failure")
 	s.run(ha.DefaultParams().LockTimeout)
-	s.is("vm:100 n2 started runs")
+	s.wantGuests("vm:100 n2 started running")
 }
 
-func TestAMoveThatAlwaysConflictsIsGivenUpAndTheGuestRuns(t *testing.T) {
+func TestConflictingRelocationIsAbandonedAndGuestRuns(t *testing.T) {
 	for _, c := range []struct {
 		command ha.CommandKind
 		match   func(ha.Action) bool
@@ -151,8 +151,8 @@ func TestAMoveThatAlwaysConflictsIsGivenUpAndTheGuestRuns(t *testing.T) {
 		attempts := s.failing(ha.FailConflict, func(_ string, a ha.Action) bool { return c.match(a) })
 		s.command(100, ha.Command{Kind: c.command, Target: "n2"})
 		s.run(15 * time.Second)
-		s.is("vm:100 n3 started runs")
-		s.wantReason(100, "failed: it is broken")
+		s.wantGuests("vm:100 n3 started running")
+		s.wantReason(100, "failed: injected failure")
 		if *attempts > 20 {
 			t.Errorf("%d attempts", *attempts)
 		}
@@ -174,7 +174,7 @@ func TestAGuestThatOneTargetDeclinesGoesToTheNextAtOnce(t *testing.T) {
 		s.declining("n1")
 		s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 		s.run(time.Second)
-		s.is(s.sid(100) + " n2 started runs")
+		s.wantGuests(s.sid(100) + " n2 started running")
 		if st := s.status(100); len(st.Refused) > 0 || st.Away != "n3" {
 			t.Errorf("status after the move: %+v", st)
 		}
@@ -193,8 +193,8 @@ func TestAGuestThatAllTargetsDeclineIsNeverStopped(t *testing.T) {
 			attempts := s.declining("n1", "n2")
 			cause(s)
 			s.run(100 * time.Second)
-			s.is("ct:100 n3 started runs")
-			s.wantReason(100, "the guest stays on n3: it is broken; it is broken")
+			s.wantGuests("ct:100 n3 started running")
+			s.wantReason(100, "the guest stays on n3: injected failure; injected failure")
 			if slices.Contains(s.log, "stop ct:100 on n3") || *attempts > 14 {
 				t.Errorf("%d attempts: %v", *attempts, s.log)
 			}
@@ -204,7 +204,7 @@ func TestAGuestThatAllTargetsDeclineIsNeverStopped(t *testing.T) {
 			}
 			s.declining("n1")
 			s.run(31 * time.Second)
-			s.is("ct:100 n2 started runs")
+			s.wantGuests("ct:100 n2 started running")
 		})
 	}
 }
@@ -236,7 +236,7 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 			s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
 			s.run(5 * time.Second)
 			if c.want != "" {
-				s.happened("refused vm:100: " + c.want)
+				s.wantLog("refused vm:100: " + c.want)
 			} else if node, _ := s.store.owner(100); node != "n2" {
 				t.Errorf("the guest is on %s: %v", node, s.log)
 			}

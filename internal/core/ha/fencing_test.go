@@ -21,30 +21,30 @@ func TestPoweredOffNodeIsRecoveredInSeconds(t *testing.T) {
 	s.run(second)
 	s.die("n3")
 	s.run(3 * second)
-	s.is("vm:100 n1 started runs")
-	s.happened("start vm:100 on n3", "cut n3", "vm:100 n3→n1", "start vm:100 on n1")
+	s.wantGuests("vm:100 n1 started running")
+	s.wantLog("start vm:100 on n3", "fence n3", "vm:100 n3→n1", "start vm:100 on n1")
 }
 
-func TestANodeThatHangsIsSwitchedOffAndVerified(t *testing.T) {
+func TestHungNodeIsPoweredOffAndVerified(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
-	s.fencing, s.bmc = bmc, func(string) bool { return len(s.actor("n3").runs) == 0 }
+	s.fencing, s.bmc = bmc, func(string) bool { return len(s.actor("n3").running) == 0 }
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.actor("n3").up = false // it hangs, but its guest keeps running
 	s.run(5900 * time.Millisecond)
-	s.happened("start vm:100 on n3")
+	s.wantLog("start vm:100 on n3")
 	s.run(1500 * time.Millisecond)
-	s.happened("shoot n3 by ipmi", "cut n3", "vm:100 n3→n1", "start vm:100 on n1")
+	s.wantLog("trigger n3 by ipmi", "fence n3", "vm:100 n3→n1", "start vm:100 on n1")
 }
 
 func TestNodeWithoutRecoverableGuestsIsNotQueriedOrFenced(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
-	s.fencing, s.bmc = bmc, func(string) bool { t.Error("asked"); return false }
+	s.fencing, s.bmc = bmc, func(string) bool { t.Error("the BMC was queried"); return false }
 	s.guest(100, "n3", pveconf.HADisabled)
 	s.run(second)
 	s.actor("n3").up = false
 	s.run(20 * second)
-	s.happened()
+	s.wantLog()
 }
 
 // fenceDialogue returns a manager dialogue in which n3 has the given methods and one guest.
@@ -67,66 +67,66 @@ func (d *managerDialogue) noContact(silence time.Duration) {
 
 func (d *managerDialogue) powerResult(off bool, want ...string) {
 	d.t.Helper()
-	d.send(ha.FenceResult{Action: d.take("ask n3").(ha.QueryPower), Off: off}, want...)
+	d.send(ha.FenceResult{Action: d.take("query n3").(ha.QueryPower), Off: off}, want...)
 }
 
 // blocklisted confirms a blocklist entry of n3 for these guests.
 func (d *managerDialogue) blocklisted(guests []model.VMID, want ...string) {
 	d.t.Helper()
-	d.send(ha.FenceResult{Action: d.take("shoot n3"), Guests: guests}, want...)
+	d.send(ha.FenceResult{Action: d.take("trigger n3"), Guests: guests}, want...)
 }
 
-func TestOffIsReadTwiceAndApart(t *testing.T) {
+func TestPowerOffNeedsTwoSeparateReadings(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(2 * second)
-	d.view("ask n3 ipmi", "wake 2.5s")
+	d.view("query n3 ipmi", "wake 2.5s")
 	d.powerResult(true, "wake 2.5s") // half a second later
 	d.now = 2500 * time.Millisecond
-	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
+	d.send(ha.Tick{}, "query n3 ipmi", "wake 2.6s")
 	d.powerResult(true, "wake 2.5s")
 	d.noContact(2500 * time.Millisecond)
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
-	d.reason("cut n3", "n3 is fenced: ipmi reports that n3 is powered off")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.reason("fence n3", "n3 is fenced: ipmi reports that n3 is powered off")
 }
 
 func TestOnReadingRestartsConfirmation(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(2 * second)
-	d.view("ask n3 ipmi", "wake 2.5s")
+	d.view("query n3 ipmi", "wake 2.5s")
 	d.powerResult(true, "wake 2.5s")
 	d.now = 2500 * time.Millisecond
-	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
+	d.send(ha.Tick{}, "query n3 ipmi", "wake 2.6s")
 	d.powerResult(false, "wake 2.6s")
 	d.now = 2750 * time.Millisecond
-	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.85s")
+	d.send(ha.Tick{}, "query n3 ipmi", "wake 2.85s")
 	d.powerResult(true, "wake 2.85s")
 	d.noContact(3250 * time.Millisecond)
-	d.view("ask n3 ipmi", "wake 3.35s")
+	d.view("query n3 ipmi", "wake 3.35s")
 	d.powerResult(true, "wake 3.25s")
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
 func TestASignOfLifeVoidsAProof(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(2 * second)
-	d.view("ask n3 ipmi", "wake 2.5s")
+	d.view("query n3 ipmi", "wake 2.5s")
 	d.powerResult(true, "wake 2.5s")
 	d.noContact(2500 * time.Millisecond)
 	d.member("n3").SinceContact = 100 * time.Millisecond // a heartbeat without a renewal
 	d.view("wake 2.6s")
 	d.noContact(4500 * time.Millisecond)
 	d.member("n3").SinceContact = 2100 * time.Millisecond
-	d.view("ask n3 ipmi", "wake 4.6s")
+	d.view("query n3 ipmi", "wake 4.6s")
 	d.powerResult(true, "wake 4.6s") // counts as the first reading again
 }
 
 func TestARenewalVoidsAProof(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(2 * second)
-	d.view("ask n3 ipmi", "wake 2.5s")
+	d.view("query n3 ipmi", "wake 2.5s")
 	d.powerResult(true, "wake 2.5s")
 	d.now = 2500 * time.Millisecond
-	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
+	d.send(ha.Tick{}, "query n3 ipmi", "wake 2.6s")
 	d.unresponsive("n3", 0)
 	d.member("n3").SinceContact, d.member("n3").LiveRevision = time.Millisecond, 31
 	d.view("wake 4.499s")
@@ -141,15 +141,15 @@ func TestUnusableMethodProvesNothing(t *testing.T) {
 	d.view("wake 7.1s")
 }
 
-func TestABMCThatHangsDelaysNothing(t *testing.T) {
+func TestHungBMCDelaysNothing(t *testing.T) {
 	d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Usable: true}, ha.FenceMethod{Name: "redfish", Usable: true})
 	d.noContact(2 * second)
-	d.view("ask n3 ipmi", "ask n3 redfish", "wake 2.5s")
+	d.view("query n3 ipmi", "query n3 redfish", "wake 2.5s")
 	d.send(ha.FenceResult{Action: ha.QueryPower{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
 	d.noContact(2500 * time.Millisecond)
-	d.view("ask n3 redfish", "wake 2.6s")
+	d.view("query n3 redfish", "wake 2.6s")
 	d.send(ha.FenceResult{Action: ha.QueryPower{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
 // queryTimes makes n3 unresponsive and every query fail, and returns the times of the queries in milliseconds.
@@ -170,22 +170,22 @@ func (d *managerDialogue) queryTimes(since, from, to time.Duration, refusal func
 func TestFailingQueriesBackOff(t *testing.T) {
 	port := 4000
 	timeout := func() string { port++; return fmt.Sprintf("read udp 10.10.1.1:%d: i/o timeout", port) }
-	stranger := func() string { return "the BMC belongs to another machine" }
+	wrongMachine := func() string { return "the BMC belongs to another machine" }
 	for name, c := range map[string]struct {
 		got  func(d *managerDialogue) []int64
 		want []int64
 	}{
-		"all alike": {
+		"identical failures": {
 			func(d *managerDialogue) []int64 { return d.queryTimes(0, 0, 40*second, timeout) },
 			[]int64{2000, 2250, 3250, 5250, 9250, 17250, 27250, 37250},
 		},
-		"another reason": {
+		"different reason": {
 			func(d *managerDialogue) []int64 {
-				return append(d.queryTimes(0, 0, 5*second, timeout), d.queryTimes(0, 5*second, 8*second, stranger)...)
+				return append(d.queryTimes(0, 0, 5*second, timeout), d.queryTimes(0, 5*second, 8*second, wrongMachine)...)
 			},
 			[]int64{2000, 2250, 3250, 5250, 5500, 6500},
 		},
-		"another silence": {
+		"second outage": {
 			func(d *managerDialogue) []int64 {
 				return append(d.queryTimes(0, 0, 10*second, timeout), d.queryTimes(10*second, 10*second, 14*second, timeout)...)
 			},
@@ -193,7 +193,7 @@ func TestFailingQueriesBackOff(t *testing.T) {
 		},
 	} {
 		if diff := cmp.Diff(c.want, c.got(fenceDialogue(t, bmc...))); diff != "" {
-			t.Errorf("%s: asked at (-want +got):\n%s", name, diff)
+			t.Errorf("%s: query times (-want +got):\n%s", name, diff)
 		}
 	}
 }
@@ -224,14 +224,14 @@ func TestQueryBackoffDoesNotDelayPowerOff(t *testing.T) {
 	t.Error("the manager did not wake up when fencing was due")
 }
 
-func TestWithoutAnAnswerTheLeaseDecides(t *testing.T) {
+func TestUnresponsiveDeviceFallsBackToLease(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(7 * second)
-	d.view("shoot n3 ipmi", "ask n3 ipmi", "wake 7.1s")
-	d.failed("shoot n3", ha.FailOther, "timeout", "wake 7.1s")
-	d.failed("ask n3", ha.FailOther, "timeout", "wake 7.1s")
+	d.view("trigger n3 ipmi", "query n3 ipmi", "wake 7.1s")
+	d.failed("trigger n3", ha.FailOther, "timeout", "wake 7.1s")
+	d.failed("query n3", ha.FailOther, "timeout", "wake 7.1s")
 	d.noContact(11 * second)
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
 func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
@@ -240,22 +240,22 @@ func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
 	d.guest(102, "n3", pveconf.HAStarted) // on RBD, but one of its images is also open elsewhere
 	d.v.Guests[1].RBD, d.v.Guests[2].RBD = true, true
 	d.noContact(6 * second)
-	d.view("shoot n3 ceph", "wake 6.1s")
+	d.view("trigger n3 ceph", "wake 6.1s")
 	d.blocklisted([]model.VMID{101}, "wake 6s")
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:101 fence on n3", "wake 6.1s")
-	cut := d.take("cut n3").(ha.FenceNode)
-	if cut.NewLive.Covers != "101" {
-		t.Errorf("got %+v", cut.NewLive)
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:101 fence on n3", "wake 6.1s")
+	fence := d.take("fence n3").(ha.FenceNode)
+	if fence.NewLive.Covers != "101" {
+		t.Errorf("got %+v", fence.NewLive)
 	}
-	d.send(ha.ActionDone{Action: cut, Revision: 1001}, "wake 6.1s")
+	d.send(ha.ActionDone{Action: fence, Revision: 1001}, "wake 6.1s")
 	d.fenced("n3", 1001)
 	m := d.member("n3")
 	m.Live.Covers, m.SinceRenewal, m.MayTake = "101", 0, true // the observer reports MayTake for every fenced node
-	d.view("move vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]", "wake 10.52s")
-	d.done("move vm:101", 1002, "wake 10.52s")
+	d.view("recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]", "wake 10.52s")
+	d.done("recover vm:101", 1002, "wake 10.52s")
 	d.moved(101, "n2", 1002)
 	d.now, m.SinceRenewal = 10520*time.Millisecond, 4520*time.Millisecond
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "move vm:102 n3→n1 [live 1001 conf 102 prot 202 node 1]", "wake 12.52s")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "recover vm:102 n3→n1 [live 1001 conf 102 prot 202 node 1]", "wake 12.52s")
 }
 
 func TestNewManagerReadsCoveredGuestsFromRecord(t *testing.T) {
@@ -265,7 +265,7 @@ func TestNewManagerReadsCoveredGuestsFromRecord(t *testing.T) {
 	d.fenced("n3", 1001)
 	m := d.member("n3")
 	m.Live.Covers, m.SinceRenewal, m.SinceContact, m.MayTake = "100", second, 3*second, true
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "wake 3s")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "wake 3s")
 }
 
 func TestSignOfLifeVoidsPendingTrigger(t *testing.T) {
@@ -274,7 +274,7 @@ func TestSignOfLifeVoidsPendingTrigger(t *testing.T) {
 		d := fenceDialogue(t, ceph)
 		d.v.Guests[0].RBD = true
 		d.noContact(6 * second)
-		d.view("shoot n3 ceph", "wake 6.1s")
+		d.view("trigger n3 ceph", "wake 6.1s")
 		d.unresponsive("n3", 40*time.Millisecond) // it has booted
 		d.now, d.member("n3").SinceContact, d.member("n3").LiveRevision = 6100*time.Millisecond, 40*time.Millisecond, 31
 		d.view("wake 8.06s")
@@ -284,7 +284,7 @@ func TestSignOfLifeVoidsPendingTrigger(t *testing.T) {
 		d := fenceDialogue(t, ceph)
 		d.v.Guests[0].RBD = true
 		d.noContact(6 * second)
-		d.view("shoot n3 ceph", "wake 6.1s")
+		d.view("trigger n3 ceph", "wake 6.1s")
 		d.noContact(6500 * time.Millisecond)
 		d.member("n3").SinceContact = 100 * time.Millisecond
 		d.view("wake 6.6s")
@@ -292,22 +292,22 @@ func TestSignOfLifeVoidsPendingTrigger(t *testing.T) {
 		d.noContact(13 * second)
 		d.member("n3").MayTake = false // its lease would have expired
 		d.member("n3").SinceContact = 6500 * time.Millisecond
-		d.view("shoot n3 ceph", "wake 13.1s")
+		d.view("trigger n3 ceph", "wake 13.1s")
 		d.blocklisted([]model.VMID{100}, "wake 13s")
-		d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3", "wake 13.1s")
+		d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3", "wake 13.1s")
 	})
-	t.Run("after it was carried out", func(t *testing.T) {
+	t.Run("after its execution", func(t *testing.T) {
 		d := fenceDialogue(t, bmc...)
 		d.noContact(6 * second)
-		d.view("shoot n3 ipmi", "ask n3 ipmi", "wake 6.1s")
-		d.done("shoot n3", 0, "wake 6.1s")
+		d.view("trigger n3 ipmi", "query n3 ipmi", "wake 6.1s")
+		d.done("trigger n3", 0, "wake 6.1s")
 		d.powerResult(false, "wake 6.1s")
 		d.noContact(7 * second)
 		d.member("n3").SinceContact = 100 * time.Millisecond
 		d.view("wake 7.1s")
 		d.noContact(13 * second)
 		d.member("n3").MayTake, d.member("n3").SinceContact = false, 6100*time.Millisecond
-		d.view("shoot n3 ipmi", "ask n3 ipmi", "wake 13.1s")
+		d.view("trigger n3 ipmi", "query n3 ipmi", "wake 13.1s")
 	})
 }
 
@@ -319,7 +319,7 @@ func TestNewManagerWaitsOneLeaseAfterBlocklisting(t *testing.T) {
 	d.view("wake 9.52s")
 	m.SinceRenewal = 10520 * time.Millisecond
 	d.now = 9520 * time.Millisecond
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
 }
 
 func TestUnguardedGuestIsRecoveredAfterPowerOff(t *testing.T) {
@@ -328,10 +328,10 @@ func TestUnguardedGuestIsRecoveredAfterPowerOff(t *testing.T) {
 	d.fenced("n3", 1001)
 	m := d.member("n3")
 	m.SinceRenewal, m.SinceContact, m.MayTake = time.Minute, time.Minute, true
-	d.view("ask n3 ipmi", "status vm:100 recovery on n3")
+	d.view("query n3 ipmi", "status vm:100 recovery on n3")
 	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: it was not guarded on n3")
-	d.send(ha.FenceResult{Action: d.take("ask n3"), Off: true, Lasted: second}, "wake 1ns")
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 0 node 1]")
+	d.send(ha.FenceResult{Action: d.take("query n3"), Off: true, Lasted: second}, "wake 1ns")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 0 node 1]")
 }
 
 func TestGracefulShutdownNeedsNoProof(t *testing.T) {
@@ -342,7 +342,7 @@ func TestGracefulShutdownNeedsNoProof(t *testing.T) {
 	m.Live.Left, m.MayTake, m.SinceContact, m.SinceRenewal = true, true, time.Hour, time.Hour
 	d.view("status vm:100 freeze on n3")
 	m.Mode.BootID = "another" // from its previous boot
-	d.view("cut n3 epoch 5 by n1 [live 30]")
+	d.view("fence n3 epoch 5 by n1 [live 30]")
 }
 
 func TestNoDeviceIsTriggeredWhileDisarmed(t *testing.T) {
@@ -364,29 +364,29 @@ func TestSingleLongOffResultIsAProof(t *testing.T) {
 	}{{500 * time.Millisecond, true}, {499 * time.Millisecond, false}} {
 		d := fenceDialogue(t, bmc...)
 		d.noContact(2 * second)
-		d.view("ask n3 ipmi", "wake 2.5s")
-		ev := ha.FenceResult{Action: d.take("ask n3"), Off: true, Lasted: c.lasted}
+		d.view("query n3 ipmi", "wake 2.5s")
+		ev := ha.FenceResult{Action: d.take("query n3"), Off: true, Lasted: c.lasted}
 		if !c.proved {
 			d.send(ev, "wake 2.5s")
 			continue
 		}
 		d.send(ev, "wake 2s")
-		d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+		d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 	}
 }
 
 // The agent was paused while results were pending, so by the previous view every node has been unresponsive since then.
 func TestFenceResultWaitsForFreshView(t *testing.T) {
-	for _, answer := range []string{"ask n3", "shoot n3"} {
+	for _, answer := range []string{"query n3", "trigger n3"} {
 		t.Run(answer, func(t *testing.T) {
 			d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Usable: true}, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 			d.guest(101, "n2", pveconf.HAStarted)
 			d.v.Guests[0].RBD = true
 			d.member("n2").Fencing = bmc
 			d.noContact(6 * second)
-			d.view("shoot n3 ipmi", "ask n3 ipmi", "shoot n3 ceph", "wake 6.1s")
+			d.view("trigger n3 ipmi", "query n3 ipmi", "trigger n3 ceph", "wake 6.1s")
 			d.now = time.Minute
-			if answer == "ask n3" {
+			if answer == "query n3" {
 				d.send(ha.FenceResult{Action: ha.QueryPower{Node: "n3", Method: "ipmi"}, Off: true, Lasted: second}, "wake 1m0s")
 				return
 			}
@@ -399,9 +399,9 @@ func TestNodeWithoutHeartbeatsIsOnlyQueried(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(8 * second)
 	d.member("n3").Heartbeats = false
-	d.view("ask n3 ipmi", "wake 8.1s")
-	d.send(ha.FenceResult{Action: d.take("ask n3"), Off: true, Lasted: second}, "wake 8s")
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.view("query n3 ipmi", "wake 8.1s")
+	d.send(ha.FenceResult{Action: d.take("query n3"), Off: true, Lasted: second}, "wake 8s")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
 func TestHigherOrderMethodIsFallback(t *testing.T) {
@@ -409,34 +409,34 @@ func TestHigherOrderMethodIsFallback(t *testing.T) {
 	t.Run("failed", func(t *testing.T) {
 		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ipmi", Usable: true})
 		d.noContact(6 * second)
-		d.view("ask n3 pdu", "shoot n3 ipmi", "ask n3 ipmi", "wake 6.1s")
-		d.failed("shoot n3", ha.FailConflict, "the lease is too short", "wake 6.1s")
+		d.view("query n3 pdu", "trigger n3 ipmi", "query n3 ipmi", "wake 6.1s")
+		d.failed("trigger n3", ha.FailConflict, "the lease is too short", "wake 6.1s")
 		d.noContact(6900 * time.Millisecond)
 		d.view("wake 7s")
 		d.noContact(7 * second)
-		d.view("shoot n3 ipmi", "wake 7.1s")
-		d.failed("shoot n3", ha.FailOther, "it is on fire", "wake 7.1s")
+		d.view("trigger n3 ipmi", "wake 7.1s")
+		d.failed("trigger n3", ha.FailOther, "device failure", "wake 7.1s")
 		d.noContact(7100 * time.Millisecond)
-		d.view("shoot n3 pdu", "wake 7.2s")
+		d.view("trigger n3 pdu", "wake 7.2s")
 	})
 	t.Run("unusable method", func(t *testing.T) {
 		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ipmi"})
 		d.noContact(6 * second)
-		d.view("shoot n3 pdu", "ask n3 pdu", "wake 6.1s")
+		d.view("trigger n3 pdu", "query n3 pdu", "wake 6.1s")
 	})
-	t.Run("a blocklist for guests on no RBD", func(t *testing.T) {
+	t.Run("blocklist, but no guest on RBD", func(t *testing.T) {
 		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 		d.noContact(6 * second)
-		d.view("shoot n3 pdu", "ask n3 pdu", "wake 6.1s")
+		d.view("trigger n3 pdu", "query n3 pdu", "wake 6.1s")
 	})
-	t.Run("a blocklist that covers a part", func(t *testing.T) {
+	t.Run("blocklist covers only some guests", func(t *testing.T) {
 		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 		d.guest(101, "n3", pveconf.HAStarted)
 		d.v.Guests[1].RBD = true
 		d.noContact(6 * second)
-		d.view("ask n3 pdu", "shoot n3 ceph", "wake 6.1s")
+		d.view("query n3 pdu", "trigger n3 ceph", "wake 6.1s")
 		d.blocklisted([]model.VMID{101}, "wake 6s")
-		d.view("shoot n3 pdu", "cut n3 epoch 5 by n1 [live 30]", "status vm:101 fence on n3", "wake 6.1s")
+		d.view("trigger n3 pdu", "fence n3 epoch 5 by n1 [live 30]", "status vm:101 fence on n3", "wake 6.1s")
 	})
 }
 
@@ -450,5 +450,5 @@ func TestCrashDuringShutdownIsHandledLikeAnyCrash(t *testing.T) {
 	d.noContact(2 * second) // no longer watched, and not suspect yet
 	d.view("wake 2.5s")
 	d.noContact(3 * second)
-	d.view("ask n3 redfish", "wake 3.1s")
+	d.view("query n3 redfish", "wake 3.1s")
 }

@@ -22,19 +22,19 @@ func TestManagerFencesUnresponsiveNodeAndRecoversGuests(t *testing.T) {
 
 	d.now = 11 * time.Second
 	d.unresponsive("n3", 11*time.Second)
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3", "status vm:101 fence on n3")
-	d.reason("cut n3", "n3 is fenced: n3 was silent for a whole lease")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3", "status vm:101 fence on n3")
+	d.reason("fence n3", "n3 is fenced: n3 was unresponsive for a whole lease")
 
 	d.now += 10 * time.Millisecond
-	d.done("cut n3", 1001) // recoveries wait for a view that shows the fencing
+	d.done("fence n3", 1001) // recoveries wait for a view that shows the fencing
 	d.fenced("n3", 1001)
-	d.view("move vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]", "move vm:101 n3→n1 [live 1001 conf 101 prot 201 node 1]")
-	d.reason("move vm:100", "vm:100 is recovered from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node")
+	d.view("recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]", "recover vm:101 n3→n1 [live 1001 conf 101 prot 201 node 1]")
+	d.reason("recover vm:100", "vm:100 is recovered from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node")
 
-	d.done("move vm:100", 1002)
+	d.done("recover vm:100", 1002)
 	d.moved(100, "n2", 1002)
 	d.view("wake 13.01s") // n2 is watched from now on
-	d.done("move vm:101", 1003, "wake 13.01s")
+	d.done("recover vm:101", 1003, "wake 13.01s")
 	d.view("wake 13.01s") // a stale view does not repeat the recovery
 	d.moved(101, "n1", 1003)
 	d.view("wake 13.01s")
@@ -57,8 +57,8 @@ func TestRenewalBeforeFencingPreventsRecovery(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.unresponsive("n3", 11*time.Second)
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
-	d.failed("cut n3", ha.FailConflict, "changed by someone else", "wake 250ms")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.failed("fence n3", ha.FailConflict, "changed by someone else", "wake 250ms")
 	d.unresponsive("n3", 0)
 	d.member("n3").LiveRevision = 1001
 	d.view("wake 2.5s")
@@ -75,7 +75,7 @@ func TestManagerOnlyPollsWithoutQuorumOrLease(t *testing.T) {
 			d.now = second
 			d.send(ha.Tick{}, "wake 2s")
 			d.v.Quorate, d.v.LeaseValid = true, true
-			d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+			d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 		})
 	}
 }
@@ -102,7 +102,7 @@ func TestManagerNeverFencesItsOwnNode(t *testing.T) {
 	d.view()
 }
 
-func TestManagerThatIsFencedItselfDecidesNothing(t *testing.T) {
+func TestFencedManagerDecidesNothing(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.unresponsive("n3", time.Minute)
@@ -116,12 +116,12 @@ func TestManagerWakesWhenTimedDisarmEnds(t *testing.T) {
 		request ha.NodeRequest
 		want    []string
 	}{
-		"the cluster":         {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}, ha.NodeRequest{}, []string{"wake 10s"}},
-		"a node":              {ha.Mode{}, ha.NodeRequest{Disarm: ha.DisarmIgnore, Until: 1007}, []string{"wake 7s"}},
-		"both: the first":     {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}, ha.NodeRequest{Disarm: ha.DisarmIgnore, Until: 1007}, []string{"wake 7s"}},
-		"clocks are set":      {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1 << 62}, ha.NodeRequest{}, []string{"wake 1m0s"}},
-		"for good":            {ha.Mode{Disarm: ha.DisarmFreeze}, ha.NodeRequest{Disarm: ha.DisarmIgnore}, nil},
-		"it is armed already": {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1000}, ha.NodeRequest{}, nil},
+		"the cluster":                         {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}, ha.NodeRequest{}, []string{"wake 10s"}},
+		"a node":                              {ha.Mode{}, ha.NodeRequest{Disarm: ha.DisarmIgnore, Until: 1007}, []string{"wake 7s"}},
+		"both: the earlier end applies":       {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}, ha.NodeRequest{Disarm: ha.DisarmIgnore, Until: 1007}, []string{"wake 7s"}},
+		"far deadline, in case clocks change": {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1 << 62}, ha.NodeRequest{}, []string{"wake 1m0s"}},
+		"indefinitely":                        {ha.Mode{Disarm: ha.DisarmFreeze}, ha.NodeRequest{Disarm: ha.DisarmIgnore}, nil},
+		"already rearmed":                     {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1000}, ha.NodeRequest{}, nil},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -147,7 +147,7 @@ func TestManagerLeavesANodeWithoutHAGuestsAlone(t *testing.T) {
 	d.view()
 }
 
-func TestManagerReportsAGuestThatIsNotUnderGuard(t *testing.T) {
+func TestManagerReportsUnguardedGuest(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.guest(101, "n3", pveconf.HAStarted)
@@ -156,7 +156,7 @@ func TestManagerReportsAGuestThatIsNotUnderGuard(t *testing.T) {
 	d.v.Protected[102] = ha.Protected{Protected: model.Protected{Node: "n2"}, Revision: 202}
 	d.unresponsive("n3", time.Minute)
 	d.fenced("n3", 1001)
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "status vm:101 recovery on n3", "status vm:102 recovery on n3")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "status vm:101 recovery on n3", "status vm:102 recovery on n3")
 	d.reason("status vm:101", "vm:101 is recovery: vm:101 cannot be recovered: it was not guarded on n3")
 }
 
@@ -186,17 +186,17 @@ func TestManagerRetriesWhenTargetAppears(t *testing.T) {
 	}}
 	d.view() // and it is up to date
 	d.v.Members[1].Storages = []string{"nas"}
-	d.view("move vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]")
+	d.view("recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]")
 }
 
-func TestManagerLetsARegisteredNodeKeepTheRest(t *testing.T) {
+func TestReregisteredNodeKeepsUnrecoveredGuests(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.guest(101, "n3", pveconf.HAStarted)
 	d.fenced("n3", 1001)
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "move vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]")
-	d.done("move vm:100", 1002)
-	d.failed("move vm:101", ha.FailConflict, "changed by someone else", "wake 250ms")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]")
+	d.done("recover vm:100", 1002)
+	d.failed("recover vm:101", ha.FailConflict, "changed by someone else", "wake 250ms")
 	d.moved(100, "n1", 1002)
 	m := d.member("n3")
 	m.Live.Fenced, m.LiveRevision, m.SinceRenewal = false, 1003, 0
@@ -209,13 +209,13 @@ func TestManagerIssuesOneRecoveryPerGuest(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.fenced("n3", 1001)
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
 	d.guest(101, "n1", pveconf.HAStarted) // n2 would now be the better target
 	d.view()
 	d.send(ha.Tick{})
-	d.failed("move vm:100", ha.FailUnready, "no quorum", "wake 250ms")
+	d.failed("recover vm:100", ha.FailUnready, "no quorum", "wake 250ms")
 	d.now = 250 * time.Millisecond
-	d.send(ha.Tick{}, "move vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]")
+	d.send(ha.Tick{}, "recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]")
 }
 
 func TestPlacementCountsPendingRecoveries(t *testing.T) {
@@ -223,9 +223,9 @@ func TestPlacementCountsPendingRecoveries(t *testing.T) {
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Guests[0].MemoryMiB = 10000
 	d.fenced("n3", 1001)
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
 	d.guest(101, "n3", pveconf.HAStarted)
-	d.view("move vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]")
+	d.view("recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]")
 }
 
 func TestManagerDecidesAMigrationWhoseSourceWasFenced(t *testing.T) {
@@ -235,18 +235,18 @@ func TestManagerDecidesAMigrationWhoseSourceWasFenced(t *testing.T) {
 	d.unresponsive("n3", 8*time.Second)
 	d.view("wake 100ms") // missed renewals decide nothing: the target may still commit
 	d.unresponsive("n3", 11*time.Second)
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
-	d.done("cut n3", 1001)
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.done("fence n3", 1001)
 	d.fenced("n3", 1001)
 	d.view("clear intent vm:100 [intent 300]")
 	d.reason("clear intent", "the migration of guest 100 is aborted: source node n3 was fenced (epoch 5)")
 	d.done("clear intent", 1002)
 	delete(d.v.Intents, 100)
 	d.v.Revision = 1002
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
 }
 
-func TestManagerLetsTheTargetThatWasFasterKeepTheGuest(t *testing.T) {
+func TestTargetThatCommittedFirstKeepsGuest(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n3", Target: "n2", SourceEpoch: 4, TargetEpoch: 4}}
@@ -296,7 +296,7 @@ func TestUnresponsiveManagerIsReplaced(t *testing.T) {
 	d.view()
 	d.done("take manager", 1001, "wake "+d.now.String())
 	d.v.Manager, d.v.ManagerRevision, d.v.Revision = model.Manager{Node: "n1", Term: 2}, 1001, 1001
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
 func TestNewManagerContinuesRecovery(t *testing.T) {
@@ -308,10 +308,10 @@ func TestNewManagerContinuesRecovery(t *testing.T) {
 	d.view("take manager as n1 term 2 [manager 5]")
 	d.done("take manager", 1001, "wake 1ns")
 	d.v.Manager, d.v.ManagerRevision, d.v.Revision = model.Manager{Node: "n1", Term: 2}, 1001, 1001
-	d.view("move vm:101 n3→n1 [live 990 conf 101 prot 201 node 1]", "wake 2s")
+	d.view("recover vm:101 n3→n1 [live 990 conf 101 prot 201 node 1]", "wake 2s")
 }
 
-func TestAnAgentThatLosesTheRaceForTheKeyWatches(t *testing.T) {
+func TestAgentThatLosesManagerElectionStandsBy(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.v.Manager.Node = "n3"
 	d.unresponsive("n3", 4*time.Second)
@@ -324,7 +324,7 @@ func TestAnAgentThatLosesTheRaceForTheKeyWatches(t *testing.T) {
 	d.view("take manager as n1 term 3 [manager 1001]")
 }
 
-func TestTheKeyIsTakenFromManagersThatCannotManage(t *testing.T) {
+func TestUnavailableManagerLosesManagerKey(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(d *managerDialogue)
@@ -362,18 +362,18 @@ func TestManagerAvoidsUnhealthyTargets(t *testing.T) {
 	d.fenced("n3", 1001)
 	d.unresponsive("n2", 3*time.Second)
 	d.member("n4").Live.Left = true
-	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
 }
 
-func TestManagerMovesTheGuestsOfANodeThatLeft(t *testing.T) {
+func TestManagerRecoversGuestsOfNodeThatLeft(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	m := d.member("n3")
 	m.Live.Left, m.MayTake, m.Why = true, true, "it stopped cleanly with no running guests"
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
-	cut := d.take("cut n3").(ha.FenceNode)
-	if want := (model.Live{BootID: "boot-n3", Epoch: 5, Seq: 7, Fenced: true, By: "n1"}); cut.NewLive != want {
-		t.Errorf("got %+v, want %+v", cut.NewLive, want)
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	fence := d.take("fence n3").(ha.FenceNode)
+	if want := (model.Live{BootID: "boot-n3", Epoch: 5, Seq: 7, Fenced: true, By: "n1"}); fence.NewLive != want {
+		t.Errorf("got %+v, want %+v", fence.NewLive, want)
 	}
 }
 
@@ -388,5 +388,5 @@ func TestStoppedGuestOutsideHAUsesNoCapacity(t *testing.T) {
 	d.done("status vm:100", 1002)
 	d.v.Revision = 1002
 	d.v.Guests[2].Idle = true
-	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
+	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }

@@ -22,7 +22,7 @@ func TestARecoveryWaitsForABridgeButNotForAHealthyNetwork(t *testing.T) {
 	fault("n3", false)
 	s.run(second)
 	if to, why := s.assess().DrainTarget(100, nil); to != "" || why != "n2 lacks lab; n3 lacks lab" {
-		t.Errorf("a drain chooses %q: %s", to, why)
+		t.Errorf("drain target = %q: %s", to, why)
 	}
 	fault("n3", true)
 	s.die("n1")
@@ -32,5 +32,5 @@ func TestARecoveryWaitsForABridgeButNotForAHealthyNetwork(t *testing.T) {
 	}
 	fault("n3", false)
 	s.run(5 * second)
-	s.is("vm:100 n3 started runs")
+	s.wantGuests("vm:100 n3 started running")
 }

@@ -13,9 +13,9 @@ import (
 // tracked is a world that counts events, so that the test can check its coverage.
 type tracked struct {
 	*world
-	late                                   []ha.Action // already executed, and delivered a second time
-	cuts, moves, cleared, commits, refused int
-	early, handed                          int // fencings before lease expiry, and handovers
+	late                                          []ha.Action // already executed, and delivered a second time
+	fences, recoveries, cleared, commits, refused int
+	early, handovers                              int // fencings before lease expiry, and handovers
 }
 
 // execute checks, at the moment when an action commits, that it was allowed.
@@ -28,27 +28,27 @@ func (w *tracked) execute(rt *rapid.T, a ha.Action, commit func() bool) {
 	}
 	switch a := a.(type) {
 	case ha.FenceNode:
-		w.cuts++
+		w.fences++
 		if m := w.machine(a.Node); !m.off && w.now < m.deadline {
-			rt.Fatalf("%s was cut at %s, its lease lasts until %s", a.Node, w.now, m.deadline)
+			rt.Fatalf("%s was fenced at %s, but its lease lasts until %s", a.Node, w.now, m.deadline)
 		} else if w.now < m.deadline {
 			w.early++
 		}
 	case ha.Recover:
-		w.moves++
+		w.recoveries++
 		from := before[model.LivePrefix+a.From]
 		if !from.value.(model.Live).Fenced || from.revision != a.LiveRevision {
-			rt.Fatalf("%s moved from %s, which was not fenced at revision %d: %+v", a.VMID.SID(), a.From, a.LiveRevision, from)
+			rt.Fatalf("%s was recovered from %s, which was not fenced at revision %d: %+v", a.VMID.SID(), a.From, a.LiveRevision, from)
 		}
 		if w.machine(a.From).executes(a.VMID, w.now) {
-			rt.Fatalf("%s moved from %s while it executes there", a.VMID.SID(), a.From)
+			rt.Fatalf("%s was recovered from %s while still running there", a.VMID.SID(), a.From)
 		}
 	case ha.ClearIntent:
 		w.cleared++
 	case ha.Handover:
-		w.handed++
+		w.handovers++
 		if w.machine(a.From).executes(a.VMID, w.now) {
-			rt.Fatalf("%s was handed over by %s while it executes there", a.VMID.SID(), a.From)
+			rt.Fatalf("%s was handed over by %s while still running there", a.VMID.SID(), a.From)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func (w *tracked) answerNext(rt *rapid.T, d *managerAgent) {
 func (w *tracked) actions() map[string]func(*rapid.T) {
 	node := func(rt *rapid.T) *machine { return rapid.SampledFrom(w.machines).Draw(rt, "node") }
 	guest := func(rt *rapid.T) model.VMID { return rapid.SampledFrom(w.guests).Draw(rt, "guest") }
-	director := func(rt *rapid.T) *managerAgent { return rapid.SampledFrom(w.managers).Draw(rt, "manager") }
+	anyManager := func(rt *rapid.T) *managerAgent { return rapid.SampledFrom(w.managers).Draw(rt, "manager") }
 	return map[string]func(*rapid.T){
 		"": func(rt *rapid.T) {
 			if s := w.violation(); s != "" {
@@ -82,11 +82,11 @@ func (w *tracked) actions() map[string]func(*rapid.T) {
 		"time passes": func(rt *rapid.T) {
 			w.now += time.Duration(rapid.IntRange(1, 30).Draw(rt, "tenths")) * 100 * time.Millisecond
 		},
-		"a long time":       func(rt *rapid.T) { w.pass(rt) },
-		"a node renews":     func(rt *rapid.T) { w.renew(node(rt)) },
-		"two nodes renew":   func(rt *rapid.T) { w.beat(rt) },
-		"a renewal arrives": func(rt *rapid.T) { w.arrive(rt, node(rt)) },
-		"power is cut":      func(rt *rapid.T) { w.powerOff(rt, node(rt)) },
+		"a long time":        func(rt *rapid.T) { w.pass(rt) },
+		"a node renews":      func(rt *rapid.T) { w.renew(node(rt)) },
+		"two nodes renew":    func(rt *rapid.T) { w.renewTwo(rt) },
+		"a renewal arrives":  func(rt *rapid.T) { w.arrive(rt, node(rt)) },
+		"a node loses power": func(rt *rapid.T) { w.powerOff(rt, node(rt)) },
 		"a node boots": func(rt *rapid.T) {
 			if m := node(rt); m.off {
 				w.register(m)
@@ -107,21 +107,21 @@ func (w *tracked) actions() map[string]func(*rapid.T) {
 				w.leave(node(rt))
 			}
 		},
-		"a worker reports":       func(rt *rapid.T) { w.report(node(rt), guest(rt)) },
-		"a node hands over":      func(rt *rapid.T) { w.handOverLate(rt, node(rt)) },
-		"a migration begins":     func(rt *rapid.T) { w.announce(node(rt), guest(rt)) },
-		"a migration completes":  func(rt *rapid.T) { w.onWaiting(rt, w.complete) },
-		"a target commits":       func(rt *rapid.T) { w.onWaiting(rt, w.tryCommit) },
-		"a migration goes well":  func(rt *rapid.T) { w.migrate(node(rt), guest(rt)) },
-		"a source takes back":    func(rt *rapid.T) { w.takeBack(node(rt), guest(rt)) },
-		"a manager sees the now": func(rt *rapid.T) { w.look(director(rt), w.store.revision) },
-		"a manager sees the past": func(rt *rapid.T) {
-			d := director(rt)
-			w.look(d, rapid.Int64Range(d.seen, w.store.revision).Draw(rt, "revision"))
+		"a worker reports":                func(rt *rapid.T) { w.report(node(rt), guest(rt)) },
+		"a node hands over":               func(rt *rapid.T) { w.handOverLate(rt, node(rt)) },
+		"a migration begins":              func(rt *rapid.T) { w.announce(node(rt), guest(rt)) },
+		"a migration completes":           func(rt *rapid.T) { w.onWaiting(rt, w.complete) },
+		"a target commits":                func(rt *rapid.T) { w.onWaiting(rt, w.tryCommit) },
+		"a migration succeeds":            func(rt *rapid.T) { w.migrate(node(rt), guest(rt)) },
+		"a source aborts":                 func(rt *rapid.T) { w.resumeSource(node(rt), guest(rt)) },
+		"a manager gets the current view": func(rt *rapid.T) { w.sendView(anyManager(rt), w.store.revision) },
+		"a manager gets a stale view": func(rt *rapid.T) {
+			d := anyManager(rt)
+			w.sendView(d, rapid.Int64Range(d.seen, w.store.revision).Draw(rt, "revision"))
 		},
-		"a manager acts":       func(rt *rapid.T) { w.answerNext(rt, director(rt)) },
-		"a manager acts again": func(rt *rapid.T) { w.answerNext(rt, director(rt)) },
-		"an action comes late": func(rt *rapid.T) {
+		"a manager acts":       func(rt *rapid.T) { w.answerNext(rt, anyManager(rt)) },
+		"a manager acts again": func(rt *rapid.T) { w.answerNext(rt, anyManager(rt)) },
+		"an action arrives late": func(rt *rapid.T) {
 			if len(w.late) > 0 {
 				a := w.late[0]
 				w.late = w.late[1:]
@@ -134,7 +134,7 @@ func (w *tracked) actions() map[string]func(*rapid.T) {
 // handOverLate stops a guest that a stale view says must move, and hands it over now, later or twice. The guest does
 // not start in between, because the agent holds its lock.
 func (w *tracked) handOverLate(rt *rapid.T, m *machine) {
-	seen := w.store.revision - rapid.Int64Range(0, min(5, w.store.revision)).Draw(rt, "seen before")
+	seen := w.store.revision - rapid.Int64Range(0, min(5, w.store.revision)).Draw(rt, "view lag")
 	for _, id := range w.guests {
 		w.handOverOne(rt, m, id, seen)
 	}
@@ -145,7 +145,7 @@ func (w *tracked) handOverOne(rt *rapid.T, m *machine, id model.VMID, seen int64
 	if !ok {
 		return
 	}
-	delete(m.runs, id)
+	delete(m.running, id)
 	w.execute(rt, a, func() bool { return w.commitAction(a) != 0 })
 	if rapid.Bool().Draw(rt, "twice") {
 		w.execute(rt, a, func() bool { return w.commitAction(a) != 0 })
@@ -156,7 +156,7 @@ func (w *tracked) handOverOne(rt *rapid.T, m *machine, id model.VMID, seen int64
 func (w *tracked) maintain(rt *rapid.T, m *machine) {
 	w.store.set(model.HARequestPrefix+m.name, ha.NodeRequest{Maintenance: true})
 	for _, d := range w.managers {
-		w.look(d, w.store.revision)
+		w.sendView(d, w.store.revision)
 		for range 6 {
 			w.answerNext(rt, d)
 		}
@@ -167,28 +167,28 @@ func (w *tracked) maintain(rt *rapid.T, m *machine) {
 
 // pass lets one lease pass, during which some nodes do not renew.
 func (w *tracked) pass(rt *rapid.T) {
-	silent := rapid.SampledFrom(w.machines).Draw(rt, "silent")
+	unresponsive := rapid.SampledFrom(w.machines).Draw(rt, "silent")
 	for range 11 {
 		w.now += time.Second
-		w.beatAllBut(silent)
+		w.beatAllBut(unresponsive)
 	}
 }
 
-// beat renews the leases of two nodes at once.
-func (w *tracked) beat(rt *rapid.T) {
+// renewTwo renews the leases of two nodes at once.
+func (w *tracked) renewTwo(rt *rapid.T) {
 	w.beatAllBut(rapid.SampledFrom(w.machines).Draw(rt, "silent"))
 }
 
-func (w *tracked) beatAllBut(silent *machine) {
+func (w *tracked) beatAllBut(unresponsive *machine) {
 	for _, m := range w.machines {
-		if m != silent && !m.off {
+		if m != unresponsive && !m.off {
 			w.renew(m)
 			w.deliver(m, len(m.sent)-1)
 		}
 	}
 	for _, d := range w.managers {
-		if d.self != silent.name {
-			w.look(d, w.store.revision)
+		if d.self != unresponsive.name {
+			w.sendView(d, w.store.revision)
 		}
 	}
 }
@@ -202,7 +202,7 @@ func (w *tracked) arrive(rt *rapid.T, m *machine) {
 func (w *tracked) powerOff(rt *rapid.T, m *machine) {
 	if rapid.IntRange(0, 4).Draw(rt, "really") == 0 {
 		m.off = true
-		clear(m.runs)
+		clear(m.running)
 	}
 }
 
@@ -236,7 +236,7 @@ func (w *tracked) tryCommit(m *machine, id model.VMID) {
 func (w *tracked) converge(rt *rapid.T) {
 	dead := w.machine("n3")
 	dead.off = true
-	clear(dead.runs)
+	clear(dead.running)
 	for _, m := range w.machines {
 		w.store.set(model.HARequestPrefix+m.name, ha.NodeRequest{})
 	}
@@ -249,7 +249,7 @@ func (w *tracked) converge(rt *rapid.T) {
 			w.beatAllBut(dead)
 		}
 		for _, d := range w.managers {
-			w.look(d, w.store.revision)
+			w.sendView(d, w.store.revision)
 			for len(d.queue) > 0 {
 				a := d.queue[0]
 				w.execute(rt, a, func() bool {
@@ -270,7 +270,7 @@ func (w *tracked) converge(rt *rapid.T) {
 	}
 }
 
-func TestTwoManagersWithStaleViewsNeverMakeTwoOwners(t *testing.T) {
+func TestTwoManagersWithStaleViewsNeverCreateTwoOwners(t *testing.T) {
 	var total tracked
 	rapid.Check(t, func(rt *rapid.T) {
 		w := &tracked{world: newWorld()}
@@ -283,17 +283,17 @@ func TestTwoManagersWithStaleViewsNeverMakeTwoOwners(t *testing.T) {
 			rt.Repeat(w.actions())
 		}
 		w.converge(rt)
-		total.cuts += w.cuts
-		total.moves += w.moves
+		total.fences += w.fences
+		total.recoveries += w.recoveries
 		total.cleared += w.cleared
 		total.commits += w.commits
 		total.refused += w.refused
 		total.early += w.early
-		total.handed += w.handed
+		total.handovers += w.handovers
 	})
-	t.Logf("%d cuts, %d of them by a proof, %d guests handed over, %d moves, %d migrations ended by a manager, %d by their target, %d actions refused by their compares",
-		total.cuts, total.early, total.handed, total.moves, total.cleared, total.commits, total.refused)
-	if total.cuts == 0 || total.early == 0 || total.handed == 0 || total.moves == 0 || total.cleared == 0 || total.commits == 0 || total.refused == 0 {
+	t.Logf("%d nodes fenced, %d of them with a proof, %d guests handed over, %d recoveries, %d migrations aborted by a manager, %d committed by their target, %d actions rejected by their compares",
+		total.fences, total.early, total.handovers, total.recoveries, total.cleared, total.commits, total.refused)
+	if total.fences == 0 || total.early == 0 || total.handovers == 0 || total.recoveries == 0 || total.cleared == 0 || total.commits == 0 || total.refused == 0 {
 		t.Error("the test covered too few cases to be meaningful")
 	}
 }

@@ -18,7 +18,7 @@ func (d *workerDialogue) exitsWhileBusy() {
 func TestRebootIsNotACrash(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.view()
 	d.now = time.Hour
 	for range 3 {
@@ -27,7 +27,7 @@ func TestRebootIsNotACrash(t *testing.T) {
 		d.v.Busy[100] = "reboot"
 		d.view()
 		d.now += 10 * time.Second
-		d.runs(100)
+		d.setRunning(100)
 		d.view()
 		delete(d.v.Busy, 100)
 		d.view()
@@ -39,7 +39,7 @@ func TestRebootIsNotACrash(t *testing.T) {
 func TestAGuestThatDoesNotComeBackFromARebootIsStarted(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.view()
 	d.now = time.Hour
 	d.exitsWhileBusy()

@@ -43,19 +43,19 @@ func (s *stage) maintain(node string, on bool) {
 	s.store.set(model.HARequestPrefix+node, ha.NodeRequest{Maintenance: on})
 }
 
-func TestAReplicatedGuestLeavesForItsReplicaAndReturnsAfterTheJobReversed(t *testing.T) {
+func TestReplicatedGuestMigratesToReplicaAndReturnsAfterJobReversal(t *testing.T) {
 	s := replicatedStage(t, nil)
 	s.maintain("n1", true)
 	s.run(second)
-	s.happened("vm:100 n1→n3")
+	s.wantLog("vm:100 n1→n3")
 	s.edit(100, func(g *ha.Guest) { g.ReplicaNodes = nil })
 	s.maintain("n1", false)
 	s.run(10 * second)
-	s.happened()
+	s.wantLog()
 	s.edit(100, func(g *ha.Guest) { g.ReplicaNodes = []string{"n1"} })
 	s.run(second)
-	s.happened("vm:100 n3→n1")
-	s.is("vm:100 n1 started runs")
+	s.wantLog("vm:100 n3→n1")
+	s.wantGuests("vm:100 n1 started running")
 }
 
 func TestAReplicatedGuestMovesOnlyToItsReplicaOnRequest(t *testing.T) {
@@ -66,14 +66,14 @@ func TestAReplicatedGuestMovesOnlyToItsReplicaOnRequest(t *testing.T) {
 		s := replicatedStage(t, nil)
 		s.command(100, ha.Command{Kind: kind, Target: "n2"})
 		s.run(second)
-		s.happened("refused vm:100: n2 has no current replica of the guest's local disks; choose n3")
+		s.wantLog("refused vm:100: n2 has no current replica of the guest's local disks; choose n3")
 		s.command(100, ha.Command{Kind: kind, Target: "n3"})
 		s.run(second)
-		s.happened(want...)
+		s.wantLog(want...)
 	}
 }
 
-func TestAGuestWithoutAReplicaSaysSo(t *testing.T) {
+func TestStatusReportsMissingReplica(t *testing.T) {
 	s := replicatedStage(t, func(g *ha.Guest) {
 		g.Replicas, g.ReplicaNodes, g.NoReplica = nil, nil, "no other node has a replica"
 	})
@@ -82,9 +82,9 @@ func TestAGuestWithoutAReplicaSaysSo(t *testing.T) {
 	s.maintain("n1", true)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
-	s.happened("refused vm:100: " + why)
+	s.wantLog("refused vm:100: " + why)
 	if reason, stays := s.status(100).Reason, s.assess().Stays(100); reason != "not protected by HA: "+why || stays != why {
-		t.Errorf("the status is %q, and it stays because %q", reason, stays)
+		t.Errorf("status reason = %q, reason for staying = %q", reason, stays)
 	}
 }
 
@@ -93,12 +93,12 @@ func TestAReplicatedGuestStaysWhileItsReplicaIsUnavailable(t *testing.T) {
 	s.maintain("n3", true)
 	s.maintain("n1", true)
 	s.run(second)
-	s.happened()
+	s.wantLog()
 	if why := s.assess().Stays(100); !strings.Contains(why, "n3 is in maintenance mode") {
-		t.Errorf("it stays because %q", why)
+		t.Errorf("reason for staying = %q", why)
 	}
 	if node, why := s.assess().DrainTarget(100, nil); node != "n2" {
-		t.Errorf("a drain that copies the disks sends it to %q: %s", node, why)
+		t.Errorf("drain target with disk copy = %q: %s", node, why)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestTheMaintenancePlanSendsAReplicatedGuestToItsReplica(t *testing.T) {
 	}
 }
 
-func TestFailingRelocationsOfAReplicatedGuestEnd(t *testing.T) {
+func TestFailingRelocationsOfReplicatedGuestAreLimited(t *testing.T) {
 	s := replicatedStage(t, func(g *ha.Guest) { g.NoLive = "it has snapshots on a directory storage" })
 	s.fail = func(_ string, a ha.Action) string {
 		if _, ok := a.(ha.Handover); ok {
@@ -125,16 +125,16 @@ func TestFailingRelocationsOfAReplicatedGuestEnd(t *testing.T) {
 	}
 	s.maintain("n1", true)
 	s.run(3 * time.Minute)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 	why := s.assess().Stays(100)
 	if stops := strings.Count(strings.Join(s.log, "\n"), "stop vm:100"); stops != 3 ||
 		!strings.Contains(why, "`sauh ha relocate vm:100 --to n3`") || !strings.Contains(why, "the pool is full") {
-		t.Errorf("it was stopped %d times, and stays because %q", stops, why)
+		t.Errorf("the guest was stopped %d times; reason for staying = %q", stops, why)
 	}
 	s.fail = func(string, ha.Action) string { return "" }
 	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n3"})
 	s.run(second)
-	s.is("vm:100 n3 started runs")
+	s.wantGuests("vm:100 n3 started running")
 }
 
 func TestTheShutdownPolicyMigratesAReplicatedGuest(t *testing.T) {
@@ -142,7 +142,7 @@ func TestTheShutdownPolicyMigratesAReplicatedGuest(t *testing.T) {
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.shutDown("n1", ha.NodeReboot)
 	s.run(second)
-	s.happened("vm:100 n1→n3", "n1 left")
+	s.wantLog("vm:100 n1→n3", "n1 left")
 }
 
 func TestAShutdownDoesNotWaitIndefinitelyForAReplica(t *testing.T) {
@@ -151,9 +151,9 @@ func TestAShutdownDoesNotWaitIndefinitelyForAReplica(t *testing.T) {
 	s.maintain("n3", true)
 	s.shutDown("n1", ha.NodeReboot)
 	s.run(30 * second)
-	s.happened()
+	s.wantLog()
 	s.run(10 * second)
-	s.happened("stop vm:100 on n1", "n1 left")
+	s.wantLog("stop vm:100 on n1", "n1 left")
 }
 
 func TestARunningGuestThatIsAddedIsNotRebalanced(t *testing.T) {
@@ -161,11 +161,11 @@ func TestARunningGuestThatIsAddedIsNotRebalanced(t *testing.T) {
 	s.policy.RebalanceOnStart = true
 	for id := model.VMID(100); id < 103; id++ {
 		s.guest(id, "n3", pveconf.HAStarted)
-		s.actor("n3").runs[id] = true
+		s.actor("n3").running[id] = true
 	}
 	s.run(10 * second)
-	s.happened()
-	s.is("vm:100 n3 started runs", "vm:101 n3 started runs", "vm:102 n3 started runs")
+	s.wantLog()
+	s.wantGuests("vm:100 n3 started running", "vm:101 n3 started running", "vm:102 n3 started running")
 	if !slices.ContainsFunc(s.status(100).Log, func(d ha.Decision) bool { return d.State == ha.StatusRelocate }) {
 		t.Error("the manager did not decide before the worker reported, so the test proves nothing")
 	}
@@ -190,6 +190,6 @@ func TestAssessmentPredictsRestartAndDelayedShutdown(t *testing.T) {
 		t.Error("a VM without a target does not delay the shutdown")
 	}
 	if s.policy.Shutdown = ha.ShutdownFreeze; s.assess().DelaysShutdown(100) {
-		t.Error("it delays the shutdown under another policy")
+		t.Error("the VM delays the shutdown under another policy")
 	}
 }

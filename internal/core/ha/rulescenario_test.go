@@ -32,22 +32,22 @@ func (s *stage) setRules(text string) {
 
 const onlyN2N3 = "node-affinity: rule\n\tresources vm:100\n\tnodes n2:2,n3:1\n\tstrict 1\n"
 
-func TestAStoppedGuestStartsWhereARuleWantsIt(t *testing.T) {
+func TestStoppedGuestStartsOnNodePreferredByRule(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.setRules(onlyN2N3)
 	s.run(second)
-	s.is("vm:100 n2 started runs")
-	s.happened("vm:100 n1→n2", "start vm:100 on n2")
+	s.wantGuests("vm:100 n2 started running")
+	s.wantLog("vm:100 n1→n2", "start vm:100 on n2")
 }
 
-func TestARuleThatChangesMovesTheGuestLive(t *testing.T) {
+func TestRuleChangeMigratesGuest(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
 	s.setRules(onlyN2N3)
 	s.run(second)
-	s.happened("start vm:100 on n1", "vm:100 n1→n2")
+	s.wantLog("start vm:100 on n1", "vm:100 n1→n2")
 }
 
 func TestFailback(t *testing.T) {
@@ -59,13 +59,13 @@ func TestFailback(t *testing.T) {
 		s.run(second)
 		s.die("n2")
 		s.run(15 * second)
-		s.is("vm:100 n3 started runs")
+		s.wantGuests("vm:100 n3 started running")
 		s.boot("n2")
 		s.run(second)
 		if no {
-			s.is("vm:100 n3 started runs")
+			s.wantGuests("vm:100 n3 started running")
 		} else {
-			s.is("vm:100 n2 started runs")
+			s.wantGuests("vm:100 n2 started running")
 		}
 	}
 }
@@ -77,10 +77,10 @@ func TestGuestWithoutTargetWaitsInRecovery(t *testing.T) {
 	s.run(second)
 	s.die("n3")
 	s.run(30 * second)
-	s.is("vm:100 n3 recovery")
+	s.wantGuests("vm:100 n3 recovery")
 	s.boot("n3")
 	s.run(second)
-	s.is("vm:100 n3 started runs")
+	s.wantGuests("vm:100 n3 started running")
 }
 
 func TestCommandRespectsResourceAffinity(t *testing.T) {
@@ -93,7 +93,7 @@ func TestCommandRespectsResourceAffinity(t *testing.T) {
 	s.run(second)
 	s.command(101, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
-	s.is("vm:100 n3 started runs", "vm:101 n3 started runs", "vm:102 n2 started runs")
+	s.wantGuests("vm:100 n3 started running", "vm:101 n3 started running", "vm:102 n2 started running")
 	s.log = nil
 	s.command(102, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
@@ -117,11 +117,11 @@ func TestStartViolatingToleranceIsRefusedOrWarns(t *testing.T) {
 		s.run(second) // the cluster learns that they are stopped
 		s.resources[100] = pveconf.HAStarted
 		s.run(second)
-		s.happened("start vm:100 on n1")
+		s.wantLog("start vm:100 on n1")
 		s.resources[101], s.resources[102] = pveconf.HAStarted, pveconf.HAStarted
 		s.run(20 * second)
 		if warn {
-			s.is("vm:100 n1 started runs", "vm:101 n2 started runs", "vm:102 n3 started runs")
+			s.wantGuests("vm:100 n1 started running", "vm:101 n2 started running", "vm:102 n3 started running")
 			continue
 		}
 		held := s.status(102)
@@ -130,7 +130,7 @@ func TestStartViolatingToleranceIsRefusedOrWarns(t *testing.T) {
 		}
 		s.resources[100], s.resources[101] = pveconf.HADisabled, pveconf.HADisabled
 		s.run(20 * second)
-		s.is("vm:100 n1 stopped", "vm:101 n2 stopped", "vm:102 n3 started runs")
+		s.wantGuests("vm:100 n1 stopped", "vm:101 n2 stopped", "vm:102 n3 started running")
 	}
 }
 
@@ -154,7 +154,7 @@ func TestRefusedStartDoesNotBlockOthers(t *testing.T) {
 	s.run(second)
 	s.resources[101], s.resources[102] = pveconf.HAStarted, pveconf.HAStarted
 	s.run(second)
-	s.is("vm:100 n1 stopped", "vm:101 n1 started runs", "vm:102 n2 started runs")
+	s.wantGuests("vm:100 n1 stopped", "vm:101 n1 started running", "vm:102 n2 started running")
 }
 
 func TestConcurrentStartsAreAdmittedUpToTolerance(t *testing.T) {
@@ -177,7 +177,7 @@ func TestConcurrentStartsAreAdmittedUpToTolerance(t *testing.T) {
 			}
 		}
 		if runs != 6 {
-			t.Errorf("rebalancing %v: %d guests run, want 6: %v", rebalance, runs, s.words())
+			t.Errorf("rebalancing %v: %d guests run, want 6: %v", rebalance, runs, s.reasons())
 		}
 	}
 }
@@ -304,7 +304,7 @@ func TestRestartNeedsNoPermit(t *testing.T) {
 	d.view("start vm:100 attempt 1")
 }
 
-func TestGuestsThatARuleTiesTogetherAreNotChasedAround(t *testing.T) {
+func TestGuestsWithPositiveAffinityDoNotOscillate(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	for _, id := range []model.VMID{101, 103, 201, 203} {
 		s.guest(id, "n1", pveconf.HAStarted)
@@ -316,7 +316,7 @@ func TestGuestsThatARuleTiesTogetherAreNotChasedAround(t *testing.T) {
 		"resource-affinity: together-200\n\tresources vm:201,vm:202,vm:203\n\taffinity positive\n\n" +
 		"resource-affinity: apart\n\tresources vm:101,vm:201\n\taffinity negative\n")
 	s.run(30 * second)
-	s.is("vm:101 n3 started runs", "vm:102 n3 started runs", "vm:103 n3 started runs", "vm:201 n2 started runs", "vm:202 n2 started runs", "vm:203 n2 started runs")
+	s.wantGuests("vm:101 n3 started running", "vm:102 n3 started running", "vm:103 n3 started running", "vm:201 n2 started running", "vm:202 n2 started running", "vm:203 n2 started running")
 	moves := 0
 	for _, l := range s.log {
 		if strings.Contains(l, "→") {
@@ -335,20 +335,20 @@ func TestNewManagerWaitsForBootingNodes(t *testing.T) {
 	s.actor("n3").up = false
 	s.actor("n3").renewed = -100 * second
 	s.run(second)
-	s.happened()
+	s.wantLog()
 	s.boot("n3")
 	s.run(second)
-	s.happened("vm:100 n1→n3", "start vm:100 on n3")
+	s.wantLog("vm:100 n1→n3", "start vm:100 on n3")
 }
 
-func TestAManagerDoesNotWaitForEver(t *testing.T) {
+func TestManagerWaitIsBounded(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3:2,n1:1\n")
 	s.actor("n3").up = false
 	s.actor("n3").renewed = -100 * second
 	s.run(4 * second)
-	s.happened("start vm:100 on n1")
+	s.wantLog("start vm:100 on n1")
 }
 
 func TestShutdownWithoutQuorumWakesAfterLease(t *testing.T) {
@@ -357,9 +357,9 @@ func TestShutdownWithoutQuorumWakesAfterLease(t *testing.T) {
 	w, _ = w.Step(0, v)
 	v.Quorate = false
 	for now, want := range map[time.Duration]string{second: "wake 2s", 11 * second: "wake 11.52s", 12 * second: "wake 13s"} {
-		talk := ha.NewWorker("n1", ha.DefaultParams())
-		talk, _ = talk.Step(second, v)
-		if _, actions := talk.Step(now, v); len(actions) != 1 || line(actions[0]) != want {
+		worker := ha.NewWorker("n1", ha.DefaultParams())
+		worker, _ = worker.Step(second, v)
+		if _, actions := worker.Step(now, v); len(actions) != 1 || line(actions[0]) != want {
 			t.Errorf("at %s: got %v, want %s", now, actions, want)
 		}
 	}
@@ -368,6 +368,6 @@ func TestShutdownWithoutQuorumWakesAfterLease(t *testing.T) {
 		t.Errorf("got %v %q", ok, why)
 	}
 	if ok, _ := w.MayLeave(11520 * second / 1000); !ok {
-		t.Error("it may not go after a lease without a quorum")
+		t.Error("the node may not leave although it has had no quorum for a whole lease")
 	}
 }

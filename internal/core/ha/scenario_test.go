@@ -22,13 +22,13 @@ func failStarts(id model.VMID, times int) func(string, ha.Action) string {
 	}
 }
 
-func TestAStartIsRepeatedHereThenElsewhereThenTheGuestIsInError(t *testing.T) {
+func TestFailedStartIsRetriedThenRelocatedThenInError(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.fail = failStarts(100, -1)
 	s.run(30 * second)
-	s.is("vm:100 n2 error")
-	s.happened(
+	s.wantGuests("vm:100 n2 error")
+	s.wantLog(
 		"start vm:100 attempt 1 on n1 failed", "start vm:100 attempt 2 on n1 failed", "vm:100 n1→n2",
 		"start vm:100 attempt 1 on n2 failed", "start vm:100 attempt 2 on n2 failed",
 	)
@@ -38,30 +38,30 @@ func TestAStartIsRepeatedHereThenElsewhereThenTheGuestIsInError(t *testing.T) {
 	// It stays in the error state until the user disables it.
 	s.fail = failStarts(100, 0)
 	s.run(5 * time.Minute)
-	s.is("vm:100 n2 error")
+	s.wantGuests("vm:100 n2 error")
 	s.resources[100] = pveconf.HADisabled
 	s.run(second)
-	s.is("vm:100 n2 stopped")
+	s.wantGuests("vm:100 n2 stopped")
 	if st := s.status(100); st.Failures != 0 || st.Tried != nil {
-		t.Errorf("the counters are still there: %+v", st)
+		t.Errorf("the counters were not reset: %+v", st)
 	}
 	s.resources[100] = pveconf.HAStarted
 	s.run(second)
-	s.is("vm:100 n2 started runs")
+	s.wantGuests("vm:100 n2 started running")
 }
 
-func TestAGuestThatFailedEverywhereIsTriedOnceMoreHereWhileItMayRelocate(t *testing.T) {
+func TestGuestThatFailedOnAllNodesIsRetriedLocallyWhileRelocationsRemain(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.config[100] = ha.Resource{MaxRestart: 0, MaxRelocate: 3}
 	s.fail = failStarts(100, 3)
 	s.run(30 * second)
-	s.is("vm:100 n3 started runs")
-	s.happened("start vm:100 attempt 1 on n2 failed", "vm:100 n2→n1", "start vm:100 attempt 1 on n1 failed", "vm:100 n1→n3",
+	s.wantGuests("vm:100 n3 started running")
+	s.wantLog("start vm:100 attempt 1 on n2 failed", "vm:100 n2→n1", "start vm:100 attempt 1 on n1 failed", "vm:100 n1→n3",
 		"start vm:100 attempt 1 on n3 failed", "start vm:100 on n3")
 }
 
-func TestTheCountersOutliveAgentAndManager(t *testing.T) {
+func TestCountersSurviveAgentAndManagerRestarts(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.config[100] = ha.Resource{MaxRestart: 3, MaxRelocate: 0}
@@ -71,7 +71,7 @@ func TestTheCountersOutliveAgentAndManager(t *testing.T) {
 		a.manager, a.worker = ha.New(a.name, ha.DefaultParams()), ha.NewWorker(a.name, ha.DefaultParams())
 	}
 	s.run(30 * second)
-	s.is("vm:100 n2 error")
+	s.wantGuests("vm:100 n2 error")
 	if n := len(s.log); n != 4 {
 		t.Errorf("%d starts, want 4: %v", n, s.log)
 	}
@@ -83,12 +83,12 @@ func TestMigrateCommandIsExecutedOnce(t *testing.T) {
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
-	s.is("vm:100 n3 started runs")
-	s.happened("start vm:100 on n1", "vm:100 n1→n3")
+	s.wantGuests("vm:100 n3 started running")
+	s.wantLog("start vm:100 on n1", "vm:100 n1→n3")
 	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 	s.run(second)
-	s.is("vm:100 n2 started runs")
-	s.happened("stop vm:100 on n3", "vm:100 n3→n2", "start vm:100 on n2")
+	s.wantGuests("vm:100 n2 started running")
+	s.wantLog("stop vm:100 on n3", "vm:100 n3→n2", "start vm:100 on n2")
 }
 
 func TestGuestMovedDuringRebootStartsOnTarget(t *testing.T) {
@@ -99,11 +99,11 @@ func TestGuestMovedDuringRebootStartsOnTarget(t *testing.T) {
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(30 * second)
-	s.is("vm:100 n2 freeze")
+	s.wantGuests("vm:100 n2 freeze")
 	s.boot("n2")
 	s.run(5 * second)
-	s.is("vm:100 n3 started runs")
-	s.happened("start vm:100 on n2", "stop vm:100 on n2", "n2 left", "vm:100 n2→n3", "start vm:100 on n3")
+	s.wantGuests("vm:100 n3 started running")
+	s.wantLog("start vm:100 on n2", "stop vm:100 on n2", "n2 left", "vm:100 n2→n3", "start vm:100 on n3")
 }
 
 // The status says starting, but the guest is running by the time its worker sees the manager's request.
@@ -116,8 +116,8 @@ func TestMigrateCommandDoesNotStopStartingGuest(t *testing.T) {
 	s.store.set(model.HAStatusPrefix+"vm:100", st)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(5 * second)
-	s.is("vm:100 n3 started runs")
-	s.happened("start vm:100 on n2", "vm:100 n2→n3")
+	s.wantGuests("vm:100 n3 started running")
+	s.wantLog("start vm:100 on n2", "vm:100 n2→n3")
 }
 
 func TestContainerIsRelocatedUnderItsOwnSID(t *testing.T) {
@@ -126,11 +126,11 @@ func TestContainerIsRelocatedUnderItsOwnSID(t *testing.T) {
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
-	s.is("ct:100 n3 started runs")
-	s.happened("start ct:100 on n1", "stop ct:100 on n1", "ct:100 n1→n3", "start ct:100 on n3")
+	s.wantGuests("ct:100 n3 started running")
+	s.wantLog("start ct:100 on n1", "stop ct:100 on n1", "ct:100 n1→n3", "start ct:100 on n3")
 }
 
-func TestACommandThatCannotBeCarriedOutIsRefusedWithTheReason(t *testing.T) {
+func TestImpossibleCommandIsRefusedWithReason(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
@@ -141,13 +141,13 @@ func TestACommandThatCannotBeCarriedOutIsRefusedWithTheReason(t *testing.T) {
 	} {
 		s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: tt.target})
 		s.run(second)
-		s.happened("refused vm:100: " + tt.want)
+		s.wantLog("refused vm:100: " + tt.want)
 	}
 	s.die("n3")
 	s.run(4 * second)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
-	s.happened("refused vm:100: n3 is not online")
+	s.wantLog("refused vm:100: n3 is not online")
 }
 
 func TestAStoppedGuestIsHandedOver(t *testing.T) {
@@ -156,10 +156,10 @@ func TestAStoppedGuestIsHandedOver(t *testing.T) {
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 	s.run(second)
-	s.is("vm:100 n2 stopped")
+	s.wantGuests("vm:100 n2 stopped")
 }
 
-func TestAMoveThatFailsLeavesTheGuestRunningAndIsTriedLater(t *testing.T) {
+func TestFailedMigrationLeavesGuestRunningAndIsRetried(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
@@ -174,7 +174,7 @@ func TestAMoveThatFailsLeavesTheGuestRunningAndIsTriedLater(t *testing.T) {
 	}
 	s.store.set(model.HARequestPrefix+"n1", ha.NodeRequest{Maintenance: true})
 	s.run(second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 	if st := s.status(100); st.MoveFailures != 1 || st.Reason != "migration failed: no route" {
 		t.Errorf("got %+v", st)
 	}
@@ -183,26 +183,26 @@ func TestAMoveThatFailsLeavesTheGuestRunningAndIsTriedLater(t *testing.T) {
 		t.Errorf("%d failures left, want 1", failures)
 	}
 	s.run(15 * second)
-	s.is("vm:100 n2 started runs")
+	s.wantGuests("vm:100 n2 started running")
 }
 
-func TestMaintenanceSendsGuestsAwayAndTheyReturn(t *testing.T) {
+func TestMaintenanceEvacuatesGuestsAndReturnsThem(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.guest(101, "n3", pveconf.HAStopped)
 	s.run(second)
 	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 	s.run(second)
-	s.is("vm:100 n1 started runs", "vm:101 n3 stopped")
+	s.wantGuests("vm:100 n1 started running", "vm:101 n3 stopped")
 	s.shutDown("n3", ha.NodeReboot)
 	s.run(5 * second)
 	s.boot("n3")
 	s.run(5 * second)
-	s.is("vm:100 n1 started runs", "vm:101 n3 stopped") // it is still in maintenance
+	s.wantGuests("vm:100 n1 started running", "vm:101 n3 stopped") // it is still in maintenance
 	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{})
 	s.run(second)
-	s.is("vm:100 n3 started runs", "vm:101 n3 stopped")
-	s.happened("start vm:100 on n3", "vm:100 n3→n1", "n3 left", "vm:100 n1→n3")
+	s.wantGuests("vm:100 n3 started running", "vm:101 n3 stopped")
+	s.wantLog("start vm:100 on n3", "vm:100 n3→n1", "n3 left", "vm:100 n1→n3")
 }
 
 func TestShutdownPolicies(t *testing.T) {
@@ -212,14 +212,14 @@ func TestShutdownPolicies(t *testing.T) {
 		gone   string // state after a minute
 		back   string // state if the node returns within 30 s instead
 	}{
-		{ha.ShutdownConditional, ha.NodeReboot, "vm:100 n3 freeze", "vm:100 n3 started runs"},
-		{ha.ShutdownConditional, ha.NodeShutdown, "vm:100 n1 started runs", "vm:100 n1 started runs"},
-		{ha.ShutdownFreeze, ha.NodeReboot, "vm:100 n3 freeze", "vm:100 n3 started runs"},
-		{ha.ShutdownFreeze, ha.NodeShutdown, "vm:100 n3 freeze", "vm:100 n3 started runs"},
-		{ha.ShutdownFailover, ha.NodeReboot, "vm:100 n1 started runs", "vm:100 n3 started runs"},
-		{ha.ShutdownFailover, ha.NodeShutdown, "vm:100 n1 started runs", "vm:100 n1 started runs"},
-		{ha.ShutdownMigrate, ha.NodeReboot, "vm:100 n1 started runs", "vm:100 n3 started runs"},
-		{ha.ShutdownMigrate, ha.NodeShutdown, "vm:100 n1 started runs", "vm:100 n3 started runs"},
+		{ha.ShutdownConditional, ha.NodeReboot, "vm:100 n3 freeze", "vm:100 n3 started running"},
+		{ha.ShutdownConditional, ha.NodeShutdown, "vm:100 n1 started running", "vm:100 n1 started running"},
+		{ha.ShutdownFreeze, ha.NodeReboot, "vm:100 n3 freeze", "vm:100 n3 started running"},
+		{ha.ShutdownFreeze, ha.NodeShutdown, "vm:100 n3 freeze", "vm:100 n3 started running"},
+		{ha.ShutdownFailover, ha.NodeReboot, "vm:100 n1 started running", "vm:100 n3 started running"},
+		{ha.ShutdownFailover, ha.NodeShutdown, "vm:100 n1 started running", "vm:100 n1 started running"},
+		{ha.ShutdownMigrate, ha.NodeReboot, "vm:100 n1 started running", "vm:100 n3 started running"},
+		{ha.ShutdownMigrate, ha.NodeShutdown, "vm:100 n1 started running", "vm:100 n3 started running"},
 	}
 	for _, tt := range tests {
 		t.Run(string(tt.policy)+" "+string(tt.how), func(t *testing.T) {
@@ -232,25 +232,25 @@ func TestShutdownPolicies(t *testing.T) {
 				s.run(30 * second)
 				if !back {
 					s.run(35 * second)
-					s.is(tt.gone)
+					s.wantGuests(tt.gone)
 					continue
 				}
 				s.boot("n3")
 				s.run(5 * second)
-				s.is(tt.back)
+				s.wantGuests(tt.back)
 			}
 		})
 	}
 }
 
-func TestGuestsOfANodeThatShutsDownAreTakenWithoutAWait(t *testing.T) {
+func TestGuestsOfShutDownNodeAreRecoveredAtOnce(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.shutDown("n3", ha.NodeShutdown)
 	s.run(second)
-	s.is("vm:100 n1 started runs")
-	s.happened("start vm:100 on n3", "stop vm:100 on n3", "n3 left", "cut n3", "vm:100 n3→n1", "start vm:100 on n1")
+	s.wantGuests("vm:100 n1 started running")
+	s.wantLog("start vm:100 on n3", "stop vm:100 on n3", "n3 left", "fence n3", "vm:100 n3→n1", "start vm:100 on n1")
 }
 
 func TestNodeThatCrashesDuringShutdownIsFenced(t *testing.T) {
@@ -261,22 +261,22 @@ func TestNodeThatCrashesDuringShutdownIsFenced(t *testing.T) {
 	s.shutDown("n3", ha.NodeShutdown)
 	s.die("n3")
 	s.run(15 * second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 }
 
-func TestAnAgentThatRestartsChangesNothing(t *testing.T) {
+func TestAgentRestartChangesNothing(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	live := at[model.Live](s, model.LivePrefix+"n3")
 	s.store.set(model.HANodePrefix+"n3", ha.NodeMode{Shutdown: ha.AgentRestart, BootID: live.BootID})
 	s.run(5 * second)
-	s.is("vm:100 n3 freeze runs")
+	s.wantGuests("vm:100 n3 freeze running")
 	s.actor("n3").worker = ha.NewWorker("n3", ha.DefaultParams())
 	s.store.txn([]ha.Compare{{Key: model.HANodePrefix + "n3", Revision: s.store.kv[model.HANodePrefix+"n3"].revision}}, write{model.HANodePrefix + "n3", nil})
 	s.run(second)
-	s.is("vm:100 n3 started runs")
-	s.happened("start vm:100 on n3")
+	s.wantGuests("vm:100 n3 started running")
+	s.wantLog("start vm:100 on n3")
 }
 
 func TestMaintenanceSkipsANodeOnWhichHAIsDisarmed(t *testing.T) {
@@ -287,7 +287,7 @@ func TestMaintenanceSkipsANodeOnWhichHAIsDisarmed(t *testing.T) {
 		s.store.set(model.HARequestPrefix+disarmed, ha.NodeRequest{Disarm: ha.DisarmIgnore})
 		s.maintain("n1", true)
 		s.run(30 * second)
-		s.is("vm:100 " + want + " started runs")
+		s.wantGuests("vm:100 " + want + " started running")
 	}
 }
 
@@ -301,38 +301,38 @@ func TestDisarmedHADoesNothing(t *testing.T) {
 		s.store.set(model.HAModeKey, ha.Mode{Disarm: how, Until: s.unix() + 100})
 		s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 		s.run(second)
-		state := " freeze runs"
+		state := " freeze running"
 		if how == ha.DisarmIgnore {
-			state = " ignored runs"
+			state = " ignored running"
 		}
-		s.is("vm:100 n1"+state, "vm:101 n3"+state)
-		s.happened("refused vm:100: HA is disarmed")
+		s.wantGuests("vm:100 n1"+state, "vm:101 n3"+state)
+		s.wantLog("refused vm:100: HA is disarmed")
 		if p, ok := s.store.kv[model.ProtectedPrefix+"100"]; ok {
-			t.Errorf("the guest is still under guard: %+v", p)
+			t.Errorf("the guest is still guarded: %+v", p)
 		}
 		s.die("n3")
 		s.run(30 * second)
-		s.happened() // no node is fenced
+		s.wantLog() // no node is fenced
 		s.boot("n3")
 		s.resources[100] = pveconf.HAStopped
 		s.run(second)
-		s.happened()
+		s.wantLog()
 		s.run(100 * second) // the disarm expires
-		s.is("vm:100 n1 stopped", "vm:101 n3 started runs")
+		s.wantGuests("vm:100 n1 stopped", "vm:101 n3 started running")
 	}
 }
 
-func TestAFileMovedByHandIsFollowedAndNeverRunsTwice(t *testing.T) {
+func TestManuallyMovedConfigurationNeverRunsGuestTwice(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.store.set(model.GuestConfigKey("n3", 100), nil)
 	s.store.set(model.GuestConfigKey("n1", 100), "conf")
 	s.run(2 * second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 }
 
-func TestALockedGuestIsTakenOverAndNotMovedByChoice(t *testing.T) {
+func TestLockedGuestIsRecoveredButNotMigrated(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	g := s.guests[100]
@@ -341,13 +341,13 @@ func TestALockedGuestIsTakenOverAndNotMovedByChoice(t *testing.T) {
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
 	s.run(second)
-	s.happened("start vm:100 on n3", "refused vm:100: the guest configuration is locked (backup)")
+	s.wantLog("start vm:100 on n3", "refused vm:100: the guest configuration is locked (backup)")
 	s.die("n3")
 	s.run(15 * second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 }
 
-func TestOnlyTheLockOfABackupGivesWayToMaintenance(t *testing.T) {
+func TestMaintenanceOverridesOnlyBackupLock(t *testing.T) {
 	for lock, node := range map[string]string{"backup": "n1", "snapshot": "n3"} {
 		s := newStage(t, "n1", "n2", "n3")
 		s.guest(100, "n3", pveconf.HAStarted)
@@ -357,10 +357,10 @@ func TestOnlyTheLockOfABackupGivesWayToMaintenance(t *testing.T) {
 		s.run(second)
 		s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 		s.run(5 * second)
-		s.is("vm:100 " + node + " started runs")
+		s.wantGuests("vm:100 " + node + " started running")
 		s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{})
 		s.run(time.Minute)
-		s.is("vm:100 " + node + " started runs") // the return can wait for the backup
+		s.wantGuests("vm:100 " + node + " started running") // the return can wait for the backup
 	}
 }
 
@@ -370,20 +370,20 @@ func TestAGuestInErrorIsNotTakenOver(t *testing.T) {
 	s.config[100] = ha.Resource{}
 	s.fail = failStarts(100, -1)
 	s.run(10 * second)
-	s.is("vm:100 n3 error")
+	s.wantGuests("vm:100 n3 error")
 	s.die("n3")
 	s.run(30 * second)
-	s.is("vm:100 n3 error")
+	s.wantGuests("vm:100 n3 error")
 	s.resources[100] = pveconf.HADisabled
 	s.run(second)
-	s.is("vm:100 n3 stopped")
+	s.wantGuests("vm:100 n3 stopped")
 	s.resources[100] = pveconf.HAStarted
 	s.fail = failStarts(100, 0)
 	s.run(second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 }
 
-func TestAStopWithATimeLimit(t *testing.T) {
+func TestStopWithTimeout(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
@@ -403,18 +403,18 @@ func TestAStopWithATimeLimit(t *testing.T) {
 		s.command(id, ha.Command{Kind: ha.CommandStop, TimeoutSeconds: int(id-100) * 37})
 	}
 	s.run(30 * second)
-	s.is("vm:100 n1 stopped", "vm:101 n2 error runs")
+	s.wantGuests("vm:100 n1 stopped", "vm:101 n2 error running")
 	if !stops[0].Hard || stops[1].Hard || stops[1].Timeout != 37*second {
 		t.Errorf("got %+v", stops[:2])
 	}
 	for _, id := range []model.VMID{100, 101} {
 		if _, ok := s.store.kv[model.HACommandPrefix+s.sid(id)]; ok {
-			t.Errorf("the command for %s is still there", id)
+			t.Errorf("the command for %s was not removed", id)
 		}
 	}
 }
 
-func TestGuestsStartInTheirOrderAndAfterWhatTheyNeed(t *testing.T) {
+func TestGuestsStartInOrderAndAfterDependencies(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
@@ -422,22 +422,22 @@ func TestGuestsStartInTheirOrderAndAfterWhatTheyNeed(t *testing.T) {
 	s.config[100] = ha.Resource{After: []ha.Dependency{{VMID: 101, WaitForAgent: true}}}
 	s.config[101] = ha.Resource{After: []ha.Dependency{{VMID: 102, Delay: 5 * second}}}
 	s.run(4 * second)
-	s.happened("start vm:102 on n1")
-	s.is("vm:100 n1 starting", "vm:101 n2 starting", "vm:102 n1 started runs")
+	s.wantLog("start vm:102 on n1")
+	s.wantGuests("vm:100 n1 starting", "vm:101 n2 starting", "vm:102 n1 started running")
 	if want := "waiting for vm:102 to have been running for 5s"; s.status(101).Reason != want {
 		t.Errorf("got %q, want %q", s.status(101).Reason, want)
 	}
 	s.run(3 * second)
-	s.happened("start vm:101 on n2")
+	s.wantLog("start vm:101 on n2")
 	if want := "waiting for the guest agent of vm:101"; s.status(100).Reason != want {
 		t.Errorf("got %q, want %q", s.status(100).Reason, want)
 	}
-	s.actor("n2").answers[101] = true
+	s.actor("n2").agentReady[101] = true
 	s.run(second)
-	s.happened("start vm:100 on n1")
+	s.wantLog("start vm:100 on n1")
 }
 
-func TestRecoveryGoesInTheOrderOfTheGuests(t *testing.T) {
+func TestRecoveryFollowsStartOrder(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	for i, order := range []int{0, 2, 1} {
 		id := model.VMID(100 + i)
@@ -448,7 +448,7 @@ func TestRecoveryGoesInTheOrderOfTheGuests(t *testing.T) {
 	s.log = nil
 	s.die("n3")
 	s.run(15 * second)
-	if got := strings.Join(s.log[:4], "; "); got != "cut n3; vm:102 n3→n1; vm:101 n3→n2; vm:100 n3→n1" {
+	if got := strings.Join(s.log[:4], "; "); got != "fence n3; vm:102 n3→n1; vm:101 n3→n2; vm:100 n3→n1" {
 		t.Errorf("got %s", got)
 	}
 }
@@ -460,9 +460,9 @@ func TestAGuestWhoseKernelPanickedIsReset(t *testing.T) {
 	s.config[100] = ha.Resource{ResetOn: []ha.GuestFault{ha.FaultPanicked}}
 	s.run(second)
 	s.log = nil
-	s.actor("n1").sick = map[model.VMID]ha.GuestFault{100: ha.FaultPanicked, 101: ha.FaultPanicked}
+	s.actor("n1").faults = map[model.VMID]ha.GuestFault{100: ha.FaultPanicked, 101: ha.FaultPanicked}
 	s.run(second)
-	s.happened("reset vm:100")
+	s.wantLog("reset vm:100")
 }
 
 func TestGuestsMigrateFromANodeWhoseNetworkIsDownAndStayThere(t *testing.T) {
@@ -472,13 +472,13 @@ func TestGuestsMigrateFromANodeWhoseNetworkIsDownAndStayThere(t *testing.T) {
 	s.log = nil
 	s.store.set(model.HAHealthPrefix+"n3", ha.NodeHealth{NetworkDown: "vmbr0"})
 	s.run(second)
-	s.happened("vm:100 n3→n1")
+	s.wantLog("vm:100 n3→n1")
 	s.store.set(model.HAHealthPrefix+"n3", ha.NodeHealth{})
 	s.run(second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 }
 
-func TestANodeThatFlapsIsNoTarget(t *testing.T) {
+func TestFlappingNodeIsNotATarget(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3", "n4")
 	s.guest(100, "n4", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
@@ -494,35 +494,35 @@ func TestANodeThatFlapsIsNoTarget(t *testing.T) {
 	s.log = nil
 	s.die("n4")
 	s.run(12 * second)
-	s.is("vm:100 n2 started runs", "vm:101 n2 started runs", "vm:102 n3 started runs")
+	s.wantGuests("vm:100 n2 started running", "vm:101 n2 started running", "vm:102 n3 started running")
 	s.run(10 * time.Minute)
 	s.boot("n4")
 	s.run(second)
 	s.die("n2")
 	s.run(12 * second)
-	s.is("vm:100 n1 started runs", "vm:101 n4 started runs", "vm:102 n3 started runs")
+	s.wantGuests("vm:100 n1 started running", "vm:101 n4 started running", "vm:102 n3 started running")
 }
 
-func TestServicesComeAndGoAtAnyMoment(t *testing.T) {
+func TestResourcesCanBeAddedAndRemovedAtAnyTime(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.resources[100] = pveconf.HAIgnored
 	s.run(second)
-	s.is("vm:100 n3 started runs")
+	s.wantGuests("vm:100 n3 started running")
 	s.die("n3")
 	s.run(30 * second)
-	s.happened("start vm:100 on n3") // n3 is not fenced for it
+	s.wantLog("start vm:100 on n3") // n3 is not fenced for it
 	s.boot("n3")
 	s.run(5 * second)
-	s.happened()
+	s.wantLog()
 	s.resources[100] = pveconf.HAStarted
 	s.run(second)
-	s.happened("start vm:100 on n3")
+	s.wantLog("start vm:100 on n3")
 	delete(s.resources, 100)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
 	s.run(second)
-	s.happened("refused vm:100: the guest is not an HA resource")
+	s.wantLog("refused vm:100: the guest is not an HA resource")
 }
 
 func TestTheRecordKeepsTheLastDecisionsWithTheirReasons(t *testing.T) {
@@ -552,8 +552,8 @@ func TestNodeFaultsDoNotCountAgainstGuest(t *testing.T) {
 	d.v.Revision = 1001
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarting, Node: "n1"}, Revision: 1001}
 	d.view()
-	d.failed("start", ha.FailUnready, "the guard does not answer", "status vm:100 starting on n1", "wake 250ms")
-	if st := d.take("status").(ha.SetStatus).Status; st.Failures != 0 || st.Reason != "start postponed: the guard does not answer" {
+	d.failed("start", ha.FailUnready, "the guard does not respond", "status vm:100 starting on n1", "wake 250ms")
+	if st := d.take("status").(ha.SetStatus).Status; st.Failures != 0 || st.Reason != "start postponed: the guard does not respond" {
 		t.Errorf("got %+v", st)
 	}
 }
@@ -567,7 +567,7 @@ func TestANodeThatLeavesByMigrationWaitsForItsGuestsAndKeepsThemRunning(t *testi
 	g.Local = "scsi0 is the file /disk"
 	s.guests[101] = g
 	g = s.guests[100]
-	g.NoLive = "it has a device of the host"
+	g.NoLive = "it uses a host device"
 	s.guests[100] = g
 	s.run(second)
 	s.log = nil
@@ -581,11 +581,11 @@ func TestANodeThatLeavesByMigrationWaitsForItsGuestsAndKeepsThemRunning(t *testi
 	}
 	s.shutDown("n3", ha.NodeShutdown)
 	s.run(second)
-	s.is("vm:100 n3 started runs", "vm:101 n3 started") // the guest with local disks is stopped
+	s.wantGuests("vm:100 n3 started running", "vm:101 n3 started") // the guest with local disks is stopped
 	s.run(20 * second)
-	s.is("vm:100 n1 started runs", "vm:101 n3 recovery")
+	s.wantGuests("vm:100 n1 started running", "vm:101 n3 recovery")
 	if s.actor("n3").up {
-		t.Errorf("n3 is still there: %q", s.log)
+		t.Errorf("n3 has not left: %q", s.log)
 	}
 }
 
@@ -598,27 +598,27 @@ func TestGuestMovedManuallyFromDeadNodeStartsAfterFencing(t *testing.T) {
 	s.store.set(model.GuestConfigKey("n3", 100), nil)
 	s.store.set(model.GuestConfigKey("n1", 100), "conf")
 	s.run(5 * second)
-	s.is("vm:100 n1 starting")
+	s.wantGuests("vm:100 n1 starting")
 	if want := "waiting for n3 to release the guest"; s.status(100).Reason != want {
 		t.Errorf("got %q, want %q", s.status(100).Reason, want)
 	}
 	s.run(10 * second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 }
 
-func TestGuestsThatWaitForEachOtherStartInTheEnd(t *testing.T) {
+func TestGuestsWithCyclicDependenciesEventuallyStart(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.config[100] = ha.Resource{After: []ha.Dependency{{VMID: 101}}}
 	s.config[101] = ha.Resource{After: []ha.Dependency{{VMID: 100}}}
 	s.run(4 * time.Minute)
-	s.happened()
+	s.wantLog()
 	s.run(2 * time.Minute)
-	s.is("vm:100 n1 started runs", "vm:101 n2 started runs")
+	s.wantGuests("vm:100 n1 started running", "vm:101 n2 started running")
 }
 
-func TestAWorkerThatDoesNotUnderstandMovesIsNotFloodedWithThem(t *testing.T) {
+func TestWorkerWithoutMoveSupportIsNotFlooded(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.member("n3").Request.Maintenance = true

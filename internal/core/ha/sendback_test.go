@@ -17,15 +17,15 @@ func TestAGuestThatStartsNowhereElseReturnsToItsNodeInMaintenanceAndStays(t *tes
 	})
 	s.maintain("n1", true)
 	s.run(time.Minute)
-	s.is("ct:200 n1 started runs")
+	s.wantGuests("ct:200 n1 started running")
 	s.log = nil
 	s.run(10 * time.Minute)
-	s.happened()
+	s.wantLog()
 
 	s.heal()
 	s.maintain("n1", false)
 	s.run(second)
 	s.maintain("n1", true)
 	s.run(time.Minute)
-	s.is("ct:200 n2 started runs")
+	s.wantGuests("ct:200 n2 started running")
 }

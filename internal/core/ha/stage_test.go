@@ -38,16 +38,16 @@ type stage struct {
 
 // actor is a node of a stage.
 type actor struct {
-	name     string
-	up       bool // power and network
-	renewed  time.Duration
-	manager  ha.State
-	worker   ha.Worker
-	member   ha.Member
-	runs     map[model.VMID]bool
-	sick     map[model.VMID]ha.GuestFault
-	answers  map[model.VMID]bool
-	shutting bool
+	name       string
+	up         bool // power and network
+	renewed    time.Duration
+	manager    ha.State
+	worker     ha.Worker
+	member     ha.Member
+	running    map[model.VMID]bool
+	faults     map[model.VMID]ha.GuestFault
+	agentReady map[model.VMID]bool
+	shutting   bool
 }
 
 func newStage(t *testing.T, nodes ...string) *stage {
@@ -58,7 +58,7 @@ func newStage(t *testing.T, nodes ...string) *stage {
 	for _, name := range nodes {
 		s.store.set(model.NodePrefix+name, model.Node{Name: name})
 		s.nodes = append(s.nodes, &actor{
-			name: name, member: ha.Member{Name: name, MemoryMiB: 16384, CPUs: 8, Storages: []string{"nas"}, Why: "it renews"},
+			name: name, member: ha.Member{Name: name, MemoryMiB: 16384, CPUs: 8, Storages: []string{"nas"}, Why: "lease is being renewed"},
 		})
 		s.boot(name)
 	}
@@ -73,7 +73,7 @@ func (s *stage) actor(name string) *actor {
 func (s *stage) boot(name string) {
 	a := s.actor(name)
 	a.up, a.renewed, a.shutting = true, s.now, false
-	a.runs, a.sick, a.answers = map[model.VMID]bool{}, map[model.VMID]ha.GuestFault{}, map[model.VMID]bool{}
+	a.running, a.faults, a.agentReady = map[model.VMID]bool{}, map[model.VMID]ha.GuestFault{}, map[model.VMID]bool{}
 	a.manager, a.worker = ha.New(name, ha.DefaultParams()), ha.NewWorker(name, ha.DefaultParams())
 	live, _ := s.store.kv[model.LivePrefix+name].value.(model.Live)
 	live.BootID, live.Fenced, live.Left, live.By = fmt.Sprintf("%s at %s", name, s.now), false, false, ""
@@ -84,7 +84,7 @@ func (s *stage) boot(name string) {
 func (s *stage) die(name string) {
 	a := s.actor(name)
 	a.up = false
-	clear(a.runs)
+	clear(a.running)
 }
 
 // shutDown begins a node's graceful shutdown, which completes when its worker allows it.
@@ -145,7 +145,7 @@ func (s *stage) converge() {
 			return
 		}
 	}
-	s.t.Fatalf("at %s: the cluster does not come to rest: %v", s.now, s.log[max(0, len(s.log)-20):])
+	s.t.Fatalf("at %s: the cluster does not converge: %v", s.now, s.log[max(0, len(s.log)-20):])
 }
 
 func (s *stage) feed(a *actor) (busy bool) {
@@ -196,8 +196,8 @@ func (s *stage) answer(a *actor, act ha.Action) ha.Event {
 		s.logf("%s on %s failed", line(act), a.name)
 		return ha.ActionFailed{Action: act, Kind: s.kind, Reason: why}
 	}
-	if ask, ok := act.(ha.QueryPower); ok {
-		return ha.FenceResult{Action: ask, Off: s.bmc(ask.Node)}
+	if query, ok := act.(ha.QueryPower); ok {
+		return ha.FenceResult{Action: query, Off: s.bmc(query.Node)}
 	}
 	rev, ok := s.do(a, act)
 	if !ok {
@@ -212,18 +212,18 @@ func (s *stage) do(a *actor, act ha.Action) (int64, bool) {
 		s.start(a, x.VMID)
 		return 0, true
 	case ha.Stop:
-		delete(a.runs, x.VMID)
+		delete(a.running, x.VMID)
 		s.logf("stop %s on %s", s.sid(x.VMID), a.name)
 		return 0, true
 	case ha.Discard:
-		delete(a.runs, x.VMID)
+		delete(a.running, x.VMID)
 		return 0, true
 	case ha.Reset:
-		delete(a.sick, x.VMID)
+		delete(a.faults, x.VMID)
 		s.logf("reset %s", s.sid(x.VMID))
 		return 0, true
 	case ha.TriggerFence:
-		s.logf("shoot %s by %s", x.Node, x.Method)
+		s.logf("trigger %s by %s", x.Node, x.Method)
 		s.die(x.Node)
 		return 0, true
 	case ha.Acknowledge:
@@ -237,11 +237,11 @@ func (s *stage) do(a *actor, act ha.Action) (int64, bool) {
 
 func (s *stage) start(a *actor, id model.VMID) {
 	for _, o := range s.nodes {
-		if o.runs[id] && o != a {
+		if o.running[id] && o != a {
 			s.t.Fatalf("at %s: %s starts on %s and runs on %s", s.now, s.sid(id), a.name, o.name)
 		}
 	}
-	a.runs[id] = true
+	a.running[id] = true
 	s.logf("start %s on %s", s.sid(id), a.name)
 }
 
@@ -251,7 +251,7 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 	case ha.TakeManager:
 		return s.store.txn(x.Compares(), write{model.ManagerKey, x.Manager})
 	case ha.FenceNode:
-		s.logf("cut %s", x.Node)
+		s.logf("fence %s", x.Node)
 		return s.store.txn(x.Compares(), write{model.LivePrefix + x.Node, x.NewLive})
 	case ha.WriteHistory:
 		return s.store.txn(x.Compares(), write{model.HAHistoryPrefix + x.Node, x.History})
@@ -273,8 +273,8 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 	case ha.Handover:
 		return s.rename(x.Compares(), x.VMID, x.From, x.To, x.Protected)
 	case ha.Migrate:
-		delete(a.runs, x.VMID)
-		s.actor(x.Target).runs[x.VMID] = true
+		delete(a.running, x.VMID)
+		s.actor(x.Target).running[x.VMID] = true
 		from := s.key(a.name, x.VMID)
 		prot := model.ProtectedPrefix + x.VMID.String()
 		return s.rename([]ha.Compare{{Key: from, Revision: s.store.kv[from].revision}, {Key: s.key(x.Target, x.VMID)}, {Key: prot, Revision: s.store.kv[prot].revision}},
@@ -353,7 +353,7 @@ func (s *stage) view(self *actor) ha.View {
 		if self.name == a.name {
 			m.SinceRenewal = 0
 		}
-		for id := range a.runs {
+		for id := range a.running {
 			m.Load.CPU += s.guests[id].Load.CPU
 			m.Load.MemoryMiB += s.guests[id].Load.MemoryMiB
 		}
@@ -394,22 +394,22 @@ func (s *stage) local(a *actor) ha.LocalView {
 			v.Fenced[o.name] = l.Epoch
 		}
 	}
-	for id := range a.runs {
-		v.Processes[id] = ha.Process{Guarded: v.Protected[id].Node == a.name, Fault: a.sick[id], AgentReady: a.answers[id]}
+	for id := range a.running {
+		v.Processes[id] = ha.Process{Guarded: v.Protected[id].Node == a.name, Fault: a.faults[id], AgentReady: a.agentReady[id]}
 	}
 	return v
 }
 
-// is compares each guest's node, status and process, as in "vm:100 n1 started runs".
-func (s *stage) is(want ...string) {
+// wantGuests compares each guest's node, status and process, as in "vm:100 n1 started running".
+func (s *stage) wantGuests(want ...string) {
 	s.t.Helper()
 	var got []string
 	for _, id := range slices.Sorted(maps.Keys(s.guests)) {
 		node, _ := s.store.owner(id)
 		l := fmt.Sprintf("%s %s %s", s.sid(id), node, s.status(id).State)
 		for _, a := range s.nodes {
-			if a.runs[id] {
-				l += " runs"
+			if a.running[id] {
+				l += " running"
 				if a.name != node {
 					l += " on " + a.name
 				}
@@ -418,11 +418,11 @@ func (s *stage) is(want ...string) {
 		got = append(got, l)
 	}
 	if !slices.Equal(got, want) {
-		s.t.Fatalf("at %s:\n got %s\nwant %s\nlog: %s\nmanager status: %+v", s.now, strings.Join(got, ", "), strings.Join(want, ", "), strings.Join(s.log, "; "), s.words())
+		s.t.Fatalf("at %s:\n got %s\nwant %s\nlog: %s\nmanager status: %+v", s.now, strings.Join(got, ", "), strings.Join(want, ", "), strings.Join(s.log, "; "), s.reasons())
 	}
 }
 
-func (s *stage) words() []string {
+func (s *stage) reasons() []string {
 	var out []string
 	for _, id := range slices.Sorted(maps.Keys(s.guests)) {
 		out = append(out, s.sid(id)+": "+s.status(id).Reason)
@@ -430,11 +430,11 @@ func (s *stage) words() []string {
 	return out
 }
 
-// happened compares the log since the last call.
-func (s *stage) happened(want ...string) {
+// wantLog compares the log since the last call.
+func (s *stage) wantLog(want ...string) {
 	s.t.Helper()
 	if !slices.Equal(s.log, want) {
-		s.t.Fatalf("at %s:\n got %q\nwant %q\n%v", s.now, s.log, want, s.words())
+		s.t.Fatalf("at %s:\n got %q\nwant %q\n%v", s.now, s.log, want, s.reasons())
 	}
 	s.log = nil
 }

@@ -43,7 +43,7 @@ func (s *stage) reason(id model.VMID, want string) {
 	}
 }
 
-func TestALocalCDKeepsAGuestNeitherOnAFailedNodeNorWithALostStorage(t *testing.T) {
+func TestLocalCDPreventsNeitherRecoveryNorEvacuation(t *testing.T) {
 	for name, fail := range map[string]func(*stage){
 		"node":    func(s *stage) { s.die("n3") },
 		"storage": func(s *stage) { s.loses("nas", "n3") },
@@ -56,7 +56,7 @@ func TestALocalCDKeepsAGuestNeitherOnAFailedNodeNorWithALostStorage(t *testing.T
 			s.run(second)
 			fail(s)
 			s.run(time.Minute)
-			s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs")
+			s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n1 started running")
 		})
 	}
 }
@@ -71,12 +71,12 @@ func TestEvacuationWaitsForOtherNodesReports(t *testing.T) {
 	s.log = nil
 	s.loses("nas", "n3")
 	s.run(ha.DefaultParams().EvacuateAfter)
-	s.happened()
+	s.wantLog()
 	s.run(second)
-	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs", "vm:104 n3 started runs")
-	s.happened("stop vm:103 on n3", "vm:103 n3→n1", "start vm:103 on n1")
+	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n1 started running", "vm:104 n3 started running")
+	s.wantLog("stop vm:103 on n3", "vm:103 n3→n1", "start vm:103 on n1")
 	s.run(5 * time.Minute)
-	s.happened()
+	s.wantLog()
 }
 
 func TestABackupDoesNotKeepAGuestOnANodeThatLostItsStorage(t *testing.T) {
@@ -86,7 +86,7 @@ func TestABackupDoesNotKeepAGuestOnANodeThatLostItsStorage(t *testing.T) {
 	s.guests[103] = g
 	s.loses("nas", "n3")
 	s.run(ha.DefaultParams().EvacuateAfter + 2*second)
-	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs")
+	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n1 started running")
 }
 
 func TestNoGuestMovesWhenAllNodesLoseStorage(t *testing.T) {
@@ -97,8 +97,8 @@ func TestNoGuestMovesWhenAllNodesLoseStorage(t *testing.T) {
 	s.run(2900 * time.Millisecond)
 	s.loses("nas", "n1")
 	s.run(5 * time.Minute)
-	s.happened()
-	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n3 started runs")
+	s.wantLog()
+	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n3 started running")
 	for id := range s.guests {
 		s.reason(id, "all eligible nodes have lost access to storage nas")
 	}
@@ -111,7 +111,7 @@ func TestNoGuestMovesWhenAllNodesLoseStorage(t *testing.T) {
 	s.run(2900 * time.Millisecond)
 	s.regains("n3")
 	s.run(time.Minute)
-	s.happened()
+	s.wantLog()
 	for id := range s.guests {
 		s.reason(id, "")
 	}
@@ -123,26 +123,26 @@ func TestGuestsOfTwoNodesThatLoseTheStorageGoToTheThird(t *testing.T) {
 	s.run(4 * second)
 	s.loses("nas", "n2")
 	s.run(8 * second)
-	s.is("vm:101 n3 started runs", "vm:102 n3 started runs", "vm:103 n3 started runs")
-	s.happened("stop vm:101 on n1", "vm:101 n1→n3", "start vm:101 on n3", "stop vm:102 on n2", "vm:102 n2→n3", "start vm:102 on n3")
+	s.wantGuests("vm:101 n3 started running", "vm:102 n3 started running", "vm:103 n3 started running")
+	s.wantLog("stop vm:101 on n1", "vm:101 n1→n3", "start vm:101 on n3", "stop vm:102 on n2", "vm:102 n2→n3", "start vm:102 on n3")
 }
 
 // A node that was isolated, or whose fault began later, reports doubt before it is sure of a loss.
-func TestNoGuestIsSentToANodeThatDoubtsThatItHasTheStorage(t *testing.T) {
+func TestNoGuestMovesToNodeWithUnconfirmedStorage(t *testing.T) {
 	s := onEach(t)
 	for _, n := range []string{"n2", "n3"} {
 		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{Doubt: []string{"nas"}})
 	}
 	s.loses("nas", "n1")
 	s.run(time.Minute)
-	s.happened()
-	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n3 started runs")
+	s.wantLog()
+	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n3 started running")
 	s.regains("n3")
 	s.run(second)
-	s.is("vm:101 n3 started runs", "vm:102 n2 started runs", "vm:103 n3 started runs")
+	s.wantGuests("vm:101 n3 started running", "vm:102 n2 started running", "vm:103 n3 started running")
 	s.die("n3") // recovered guests still go there if there is no other node
 	s.run(time.Minute)
-	s.is("vm:101 n2 started runs", "vm:102 n2 started runs", "vm:103 n2 started runs")
+	s.wantGuests("vm:101 n2 started running", "vm:102 n2 started running", "vm:103 n2 started running")
 }
 
 // An accepted request would stop the guest, and then be withdrawn.
@@ -160,11 +160,11 @@ func TestARequestToMoveToANodeThatHasNotConfirmedTheStorageIsRefused(t *testing.
 			}
 			s.command(101, relocate)
 			s.run(second)
-			s.happened("refused vm:101: " + want)
+			s.wantLog("refused vm:101: " + want)
 			s.regains("n2")
 			s.command(101, relocate)
 			s.run(second)
-			s.happened("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
+			s.wantLog("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
 		})
 	}
 }
@@ -186,9 +186,9 @@ func TestAGuestThatFailsToStartSkipsANodeThatHasNotConfirmedThePartnersStorage(t
 	s := partnersOnN1(t, 100, "n1", "n2", "n3")
 	s.config[100] = ha.Resource{MaxRestart: 0, MaxRelocate: 1}
 	s.fail = failStarts(100, 1)
-	delete(s.actor("n1").runs, 100)
+	delete(s.actor("n1").running, 100)
 	s.run(30 * second)
-	s.is("vm:100 n3 started runs", "vm:101 n3 started runs")
+	s.wantGuests("vm:100 n3 started running", "vm:101 n3 started running")
 	if log := strings.Join(s.log, "\n"); strings.Contains(log, "n2") {
 		t.Errorf("n2 was tried:\n%s", log)
 	}
@@ -203,12 +203,12 @@ func TestWaitingForThePartnersStorageUsesUpNoRelocation(t *testing.T) {
 		}
 		return ""
 	}
-	delete(s.actor("n1").runs, 100)
+	delete(s.actor("n1").running, 100)
 	s.run(time.Minute)
-	s.is("vm:100 n1 starting", "vm:101 n1 started runs")
+	s.wantGuests("vm:100 n1 starting", "vm:101 n1 started running")
 	s.regains("n2")
 	s.run(time.Minute)
-	s.is("vm:100 n2 started runs", "vm:101 n2 started runs")
+	s.wantGuests("vm:100 n2 started running", "vm:101 n2 started running")
 }
 
 func TestMaintenanceMovesPartnersOnlyWhenTheTargetHasConfirmedTheStoragesOfAll(t *testing.T) {
@@ -216,10 +216,10 @@ func TestMaintenanceMovesPartnersOnlyWhenTheTargetHasConfirmedTheStoragesOfAll(t
 		s := partnersOnN1(t, diskless, "n1", "n2")
 		s.maintain("n1", true)
 		s.run(30 * second)
-		s.is("vm:100 n1 started runs", "vm:101 n1 started runs")
+		s.wantGuests("vm:100 n1 started running", "vm:101 n1 started running")
 		s.regains("n2")
 		s.run(30 * second)
-		s.is("vm:100 n2 started runs", "vm:101 n2 started runs")
+		s.wantGuests("vm:100 n2 started running", "vm:101 n2 started running")
 	}
 }
 
@@ -228,17 +228,17 @@ func TestMaintenanceSkipsANodeThatHasNotConfirmedTheStorage(t *testing.T) {
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
 	s.maintain("n1", true)
 	s.run(30 * second)
-	s.is("vm:101 n3 started runs", "vm:102 n2 started runs", "vm:103 n3 started runs")
+	s.wantGuests("vm:101 n3 started running", "vm:102 n2 started running", "vm:103 n3 started running")
 
 	for _, diskless := range []model.VMID{100, 101} {
 		s := partnersOnN1(t, diskless, "n1", "n2", "n3")
 		s.maintain("n1", true)
 		s.run(30 * second)
-		s.is("vm:100 n3 started runs", "vm:101 n3 started runs")
+		s.wantGuests("vm:100 n3 started running", "vm:101 n3 started running")
 	}
 }
 
-func TestPartnersThatWereSeparatedByADoubtAreReunited(t *testing.T) {
+func TestPartnersSeparatedByUnconfirmedStorageAreReunited(t *testing.T) {
 	s := partnersOnN1(t, 100, "n1", "n2")
 	s.regains("n2")
 	s.run(second)
@@ -251,8 +251,8 @@ func TestPartnersThatWereSeparatedByADoubtAreReunited(t *testing.T) {
 	}
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
 	s.run(time.Minute)
-	s.happened("vm:100 n1→n2", "migrate vm:101 to n2 on n1 failed", "vm:100 n2→n1")
-	s.is("vm:100 n1 started runs", "vm:101 n1 started runs")
+	s.wantLog("vm:100 n1→n2", "migrate vm:101 to n2 on n1 failed", "vm:100 n2→n1")
+	s.wantGuests("vm:100 n1 started running", "vm:101 n1 started running")
 }
 
 func TestTheStorageOfAPartnerThatWouldNotFollowDoesNotDelayAMove(t *testing.T) {
@@ -272,10 +272,10 @@ func TestADrainPrefersANodeThatHasConfirmedTheStorage(t *testing.T) {
 	s := onEach(t)
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
 	if node, why := s.assess().DrainTarget(101, nil); node != "n3" {
-		t.Errorf("it goes to %q: %s", node, why)
+		t.Errorf("drain target = %q: %s", node, why)
 	}
 	if node, why := s.assess().DrainTarget(101, map[string]string{"n3": "it is full"}); node != "n2" {
-		t.Errorf("without another node, it goes to %q: %s", node, why)
+		t.Errorf("drain target without another node = %q: %s", node, why)
 	}
 }
 
@@ -283,7 +283,7 @@ func TestARequestIsRefusedIfTheTargetHasNotConfirmedThePartnersStorage(t *testin
 	s := partnersOnN1(t, 100, "n1", "n2")
 	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 	s.run(second)
-	s.happened("refused vm:100: n2 has not confirmed access to storage nas; retry shortly, or check the storage on n2")
+	s.wantLog("refused vm:100: n2 has not confirmed access to storage nas; retry shortly, or check the storage on n2")
 }
 
 func TestGuestsMoveToOnlyNodeThatRegainsStorage(t *testing.T) {
@@ -292,9 +292,9 @@ func TestGuestsMoveToOnlyNodeThatRegainsStorage(t *testing.T) {
 	s.run(time.Minute)
 	s.regains("n2")
 	s.run(ha.DefaultParams().EvacuateAfter)
-	s.happened()
+	s.wantLog()
 	s.run(second)
-	s.is("vm:101 n2 started runs", "vm:102 n2 started runs", "vm:103 n2 started runs")
+	s.wantGuests("vm:101 n2 started running", "vm:102 n2 started running", "vm:103 n2 started running")
 }
 
 func TestShortLossMovesNoGuest(t *testing.T) {
@@ -305,7 +305,7 @@ func TestShortLossMovesNoGuest(t *testing.T) {
 		s.regains("n1")
 		s.run(second)
 	}
-	s.happened()
+	s.wantLog()
 	s.reason(101, "")
 }
 
@@ -357,21 +357,21 @@ func TestRulesAndMaintenanceAvoidLostStorage(t *testing.T) {
 	s.log = nil
 	s.loses("nas", "n2")
 	s.run(5 * time.Minute)
-	s.is("vm:100 n3 started runs")
-	s.happened("stop vm:100 on n2", "vm:100 n2→n3", "start vm:100 on n3")
+	s.wantGuests("vm:100 n3 started running")
+	s.wantLog("stop vm:100 on n2", "vm:100 n2→n3", "start vm:100 on n3")
 	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 	s.run(second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{})
 	s.loses("nas", "n2", "n3")
 	s.run(time.Minute)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 	s.die("n1")
 	s.run(time.Minute)
-	s.is("vm:100 n1 recovery")
+	s.wantGuests("vm:100 n1 recovery")
 	s.regains("n2")
 	s.run(second)
-	s.is("vm:100 n2 started runs")
+	s.wantGuests("vm:100 n2 started running")
 }
 
 func TestStatusNamesRuleThatPreventsEvacuation(t *testing.T) {
@@ -382,7 +382,7 @@ func TestStatusNamesRuleThatPreventsEvacuation(t *testing.T) {
 	s.log = nil
 	s.loses("nas", "n2", "n3")
 	s.run(time.Minute)
-	s.happened()
+	s.wantLog()
 	s.reason(100, "n2 has lost access to storage nas, and no eligible node: n1 is not listed in rule rule; n2 has no storage nas; n3 has no storage nas")
 }
 
@@ -404,7 +404,7 @@ func TestStartWithoutStorageBacksOffUncounted(t *testing.T) {
 	s.run(20 * second)
 	s.loses("nas", "n1", "n2", "n3")
 	s.run(5 * time.Minute)
-	s.is("vm:100 n1 starting")
+	s.wantGuests("vm:100 n1 starting")
 	s.reason(100, "start postponed: virtio0: storage nas is not available: stat /srv/nas: transport endpoint is not connected")
 	if st := s.status(100); st.Failures != 0 || st.Tried != nil || len(s.log) > 18 {
 		t.Errorf("%+v %q", st, s.log)
@@ -412,7 +412,7 @@ func TestStartWithoutStorageBacksOffUncounted(t *testing.T) {
 	s.fail = func(string, ha.Action) string { return "" }
 	s.regains("n1", "n2", "n3")
 	s.run(30 * second)
-	s.is("vm:100 n1 started runs")
+	s.wantGuests("vm:100 n1 started running")
 }
 
 func TestAGuestThatDoesNotStartWithoutTheStorageGoesToANodeThatHasIt(t *testing.T) {
@@ -420,10 +420,10 @@ func TestAGuestThatDoesNotStartWithoutTheStorageGoesToANodeThatHasIt(t *testing.
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.withoutNAS("n1")
 	s.run(15 * second)
-	s.is("vm:100 n1 starting")
+	s.wantGuests("vm:100 n1 starting")
 	s.loses("nas", "n1")
 	s.run(7 * second) // regardless of its worker's backoff
-	s.is("vm:100 n2 started runs")
+	s.wantGuests("vm:100 n2 started running")
 }
 
 // The probe passes but the images are missing: the directory exists, and its file system is not mounted.
@@ -432,12 +432,12 @@ func TestUnreportedStorageFailureEventuallyCounts(t *testing.T) {
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.withoutNAS("n1")
 	s.run(40 * second)
-	s.is("vm:100 n1 starting")
+	s.wantGuests("vm:100 n1 starting")
 	if st := s.status(100); st.Failures != 0 {
 		t.Errorf("%+v", st)
 	}
 	s.run(time.Minute)
-	s.is("vm:100 n2 started runs")
+	s.wantGuests("vm:100 n2 started running")
 }
 
 func TestFailedStartOnLostStorageIsNotCounted(t *testing.T) {
@@ -446,7 +446,7 @@ func TestFailedStartOnLostStorageIsNotCounted(t *testing.T) {
 	s.loses("nas", "n1", "n2", "n3")
 	s.fail = failStarts(100, -1)
 	s.run(5 * time.Minute)
-	s.is("vm:100 n1 starting")
+	s.wantGuests("vm:100 n1 starting")
 	if st := s.status(100); st.Failures != 0 || st.Tried != nil {
 		t.Errorf("%+v", st)
 	}
@@ -458,7 +458,7 @@ func TestErrorStateKeepsStartErrorDespiteStorageLoss(t *testing.T) {
 	s.actor("n2").member.Storages, s.actor("n3").member.Storages = nil, nil
 	s.fail = failStarts(100, -1)
 	s.run(30 * second)
-	s.is("vm:100 n1 error")
+	s.wantGuests("vm:100 n1 error")
 	s.reason(100, "failed to start on n1; last error: start failed: no image") // tried twice, named once
 }
 
@@ -469,12 +469,12 @@ func TestNoEvacuationForReturningStorage(t *testing.T) {
 	s.run(3 * second)
 	s.store.set(model.HAHealthPrefix+"n1", ha.NodeHealth{Lost: []string{"nas"}, Returning: []string{"nas"}})
 	s.run(30 * second)
-	s.happened()
+	s.wantLog()
 	s.loses("nas", "n1") // it is lost again, and the others may be about to report the same
 	s.run(ha.DefaultParams().EvacuateAfter)
-	s.happened()
+	s.wantLog()
 	s.run(second)
-	s.happened("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
+	s.wantLog("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
 }
 
 // Ceph stalls on all nodes when one fails, until it has adapted.
@@ -483,12 +483,12 @@ func TestRecoveryUsesReturningStorage(t *testing.T) {
 	s.loses("nas", "n1", "n2")
 	s.die("n3")
 	s.run(time.Minute)
-	s.happened()
+	s.wantLog()
 	for _, n := range []string{"n1", "n2"} {
 		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{Lost: []string{"nas"}, Returning: []string{"nas"}})
 	}
 	s.run(2 * second)
-	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs")
+	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n1 started running")
 }
 
 func TestGuestOnLostLocalPoolStaysWithRemedy(t *testing.T) {
@@ -498,7 +498,7 @@ func TestGuestOnLostLocalPoolStaysWithRemedy(t *testing.T) {
 	}{
 		{nil, "n3 has lost access to storage nas, and the guest is tied to n3 because scsi0 is on storage tank, which is not shared"},
 		{&ha.Replicas{Usable: []ha.Replica{{Node: "n2"}}}, "n3 has lost access to storage nas; if the loss is permanent, power off n3 so that the guest fails over to its replicas on n2"},
-		{&ha.Replicas{Why: "the copies on n2 are old"}, "n3 has lost access to storage nas; the copies on n2 are old"},
+		{&ha.Replicas{Why: "the replicas on n2 are old"}, "n3 has lost access to storage nas; the copies on n2 are old"},
 	} {
 		d := newManagerDialogue(t)
 		d.guest(100, "n3", pveconf.HAStarted)

@@ -44,7 +44,7 @@ func (d *workerDialogue) guest(id model.VMID, state pveconf.HAState) {
 	d.v.Protected[id] = ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: int64(id) + 100}
 }
 
-func (d *workerDialogue) runs(id model.VMID) { d.v.Processes[id] = ha.Process{Guarded: true} }
+func (d *workerDialogue) setRunning(id model.VMID) { d.v.Processes[id] = ha.Process{Guarded: true} }
 
 // exits ends a guest's process, and compares the worker's immediate actions.
 func (d *workerDialogue) exits(id model.VMID, want ...string) {
@@ -63,10 +63,10 @@ func (d *workerDialogue) view(want ...string) {
 }
 
 // If nothing else changes, the worker gets a view only when it requests one.
-func TestWorkerProtectsItsGuestsAgainWhenADisarmingEndsByItself(t *testing.T) {
+func TestWorkerGuardsGuestsAgainWhenTimedDisarmEnds(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.v.Unix, d.v.Mode = 1000, ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}
 	d.view("unacknowledge vm:100 [prot 200]", "wake 10s")
 	d.done("unacknowledge vm:100", 1001, "wake 10s")
@@ -86,7 +86,7 @@ func TestWorkerReportsAGuestAsStartedOnlyOnceItCanBeRecovered(t *testing.T) {
 	delete(d.v.Protected, 100)
 	d.v.Processes[100] = ha.Process{}
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
-	d.runs(100) // the guard has it, and the transaction is pending
+	d.setRunning(100) // the guard has it, and the transaction is pending
 	d.view()
 	d.done("acknowledge vm:100", 1001)
 	d.v.Revision, d.v.Protected[100] = 1001, acknowledged
@@ -97,7 +97,7 @@ func TestWorkerReportsAGuestAsStartedOnlyOnceItCanBeRecovered(t *testing.T) {
 func (d *workerDialogue) started(id model.VMID) {
 	d.t.Helper()
 	d.done("start "+id.SID(), 0)
-	d.runs(id)
+	d.setRunning(id)
 	d.view()
 }
 
@@ -125,7 +125,7 @@ func TestWorkerDelaysStartForPendingMoveCommand(t *testing.T) {
 	}
 }
 
-func TestWorkerDoesNotWaitForEverForTheManagerToActOnACommand(t *testing.T) {
+func TestWorkerWaitForPendingCommandIsBounded(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Commands = map[model.VMID]ha.CommandRecord{100: {Command: ha.Command{Kind: ha.CommandMigrate, Target: "n3"}, Revision: 7}}
@@ -137,7 +137,7 @@ func TestWorkerDoesNotWaitForEverForTheManagerToActOnACommand(t *testing.T) {
 func TestShutdownStopsHAGuestsLast(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.v.NodeMode, d.v.OthersRun = ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b"}, true
 	d.view()
 	w, _ := ha.NewWorker("n1", ha.DefaultParams()).Step(0, d.v)
@@ -153,13 +153,13 @@ func TestWorkerWritesFenceMarkersBeforeStart(t *testing.T) {
 	d.guest(100, pveconf.HAStarted)
 	d.v.Fenced["n3"] = 7
 	d.v.Fenced["n2"] = 5
-	d.view("start vm:100 attempt 1 pill n2:5 pill n3:7")
+	d.view("start vm:100 attempt 1 marker n2:5 marker n3:7")
 }
 
 func TestWorkerRestartsAGuestWhoseQEMUDiedAtOnce(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.view()
 	d.now = time.Hour
 	d.exits(100, "start vm:100 attempt 1")
@@ -170,7 +170,7 @@ func TestWorkerRestartsAGuestThatShutItselfDown(t *testing.T) {
 	// A shutdown from inside looks the same from here: the guest is gone and should run.
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.view()
 	delete(d.v.Processes, 100)
 	d.view("start vm:100 attempt 1")
@@ -202,12 +202,12 @@ func TestWorkerWaitsLongerEachTimeAGuestDies(t *testing.T) {
 }
 
 // The fenced node may hold the lock, and may release it at any moment.
-func TestWorkerRetriesALockedImageFourTimesASecondAsLongAsAServerKeepsTheLock(t *testing.T) {
+func TestWorkerRetriesLockedImageQuicklyUntilServerLockExpires(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.v.Fenced["n2"] = 7
 	d.guest(100, pveconf.HAStarted)
 	d.now = time.Minute
-	d.view("start vm:100 attempt 1 pill n2:7")
+	d.view("start vm:100 attempt 1 marker n2:7")
 	for i := 2; i <= 401; i++ {
 		due := d.now + 250*time.Millisecond
 		d.failed("start", ha.FailLocked, "image in use", "wake "+due.String())
@@ -219,12 +219,12 @@ func TestWorkerRetriesALockedImageFourTimesASecondAsLongAsAServerKeepsTheLock(t 
 		d.last = actions
 	}
 	if d.now != 160*time.Second {
-		t.Fatalf("it is %s, want 160s", d.now)
+		t.Fatalf("now = %s, want 160s", d.now)
 	}
-	d.failed("start", ha.FailLocked, "image in use", "start vm:100 attempt 402 pill n2:7")
+	d.failed("start", ha.FailLocked, "image in use", "start vm:100 attempt 402 marker n2:7")
 	d.failed("start", ha.FailLocked, "image in use", "wake 2m41s")
 	d.now = 161 * time.Second
-	d.send(ha.Tick{}, "start vm:100 attempt 403 pill n2:7")
+	d.send(ha.Tick{}, "start vm:100 attempt 403 marker n2:7")
 	d.failed("start", ha.FailLocked, "image in use", "wake 2m43s")
 }
 
@@ -236,7 +236,7 @@ func TestWorkerBacksOffUncountedFailures(t *testing.T) {
 		"locked image":         {ha.FailLocked, true},
 		"locked configuration": {ha.FailConfigLocked, true},
 		"busy":                 {ha.FailConflict, true},
-		"the node's fault":     {ha.FailUnready, false},
+		"node fault":           {ha.FailUnready, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newWorkerDialogue(t)
@@ -255,7 +255,7 @@ func TestWorkerBacksOffUncountedFailures(t *testing.T) {
 				}
 				longest = max(longest, wake.At-d.now)
 				if longest > 5*time.Second {
-					t.Fatalf("it waits for %s", longest)
+					t.Fatalf("the worker waits for %s", longest)
 				}
 				d.now = wake.At
 				d.last = d.step(d.now, ha.Tick{})
@@ -265,7 +265,7 @@ func TestWorkerBacksOffUncountedFailures(t *testing.T) {
 			}
 			actions := d.step(d.now, ha.ActionFailed{Action: d.last[0], Kind: c.kind, Reason: "VM is locked (backup)"})
 			if _, counted := actions[0].(ha.Start); counted != c.counted {
-				t.Errorf("after 100 s it counts as a failure, after whose first there is no wait: %v, want %v", counted, c.counted)
+				t.Errorf("after 100 s, want a first counted failure and an immediate retry: got %v, want %v", counted, c.counted)
 			}
 		})
 	}
@@ -275,34 +275,34 @@ func TestWorkerBacksOffUncountedFailures(t *testing.T) {
 func TestWorkerForgetsUncountedFailuresOnceGuestRuns(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.now = time.Minute
 	d.view()
 	d.step(d.now, ha.ActionFailed{Action: ha.Migrate{VMID: 100, Target: "n2"}, Kind: ha.FailConflict, Reason: "busy"})
 	d.view()
 	d.now = 5 * time.Hour
 	d.exits(100, "start vm:100 attempt 1")
-	d.failed("start", ha.FailUnready, "the guard does not answer", "wake "+(d.now+250*time.Millisecond).String())
+	d.failed("start", ha.FailUnready, "the guard does not respond", "wake "+(d.now+250*time.Millisecond).String())
 }
 
-func TestWorkerSaysWhetherAGuestIsStillToBeStartedHere(t *testing.T) {
+func TestWorkerReportsWhetherLocalStartIsPending(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*ha.LocalView)
 		want   bool
 	}{
-		"it is":               {func(*ha.LocalView) {}, true},
-		"no quorum":           {func(v *ha.LocalView) { v.Quorate, v.Guests = false, nil }, true},
-		"it runs":             {func(v *ha.LocalView) { v.Processes[100] = ha.Process{} }, false},
-		"it has moved":        {func(v *ha.LocalView) { v.Guests = nil }, false},
-		"it is to be stopped": {func(v *ha.LocalView) { v.Resources[100] = pveconf.HAStopped }, false},
-		"HA does not care":    {func(v *ha.LocalView) { delete(v.Resources, 100) }, false},
-		"HA is disarmed":      {func(v *ha.LocalView) { v.Mode.Disarm = ha.DisarmFreeze }, false},
-		"the node goes down":  {func(v *ha.LocalView) { v.NodeMode.Shutdown = ha.NodeReboot }, false},
+		"it is":                      {func(*ha.LocalView) {}, true},
+		"no quorum":                  {func(v *ha.LocalView) { v.Quorate, v.Guests = false, nil }, true},
+		"guest is running":           {func(v *ha.LocalView) { v.Processes[100] = ha.Process{} }, false},
+		"guest has moved":            {func(v *ha.LocalView) { v.Guests = nil }, false},
+		"requested state is stopped": {func(v *ha.LocalView) { v.Resources[100] = pveconf.HAStopped }, false},
+		"guest is ignored":           {func(v *ha.LocalView) { delete(v.Resources, 100) }, false},
+		"HA is disarmed":             {func(v *ha.LocalView) { v.Mode.Disarm = ha.DisarmFreeze }, false},
+		"node is shutting down":      {func(v *ha.LocalView) { v.NodeMode.Shutdown = ha.NodeReboot }, false},
 		"it is in error": {func(v *ha.LocalView) {
 			v.Config = map[model.VMID]ha.Resource{}
 			v.Statuses[100] = status(ha.StatusError, "n1", "")
 		}, false},
-		"it is to go elsewhere": {func(v *ha.LocalView) { v.Statuses[100] = status(ha.StatusRelocate, "n1", "n2") }, false},
+		"guest has another target": {func(v *ha.LocalView) { v.Statuses[100] = status(ha.StatusRelocate, "n1", "n2") }, false},
 	} {
 		d := newWorkerDialogue(t)
 		d.guest(100, pveconf.HAStarted)
@@ -331,11 +331,11 @@ func TestWorkerBacksOffWhenAStartFails(t *testing.T) {
 	d.failed("start", ha.FailOther, "no bridge vmbr0", "wake 1s")
 }
 
-func TestWorkerTriesSoonAgainWhenTheViewWasStale(t *testing.T) {
+func TestWorkerRetriesSoonAfterStaleView(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.view("start vm:100 attempt 1")
-	d.failed("start", ha.FailConflict, "its file is not under this node's path", "wake 250ms")
+	d.failed("start", ha.FailConflict, "configuration is on another node", "wake 250ms")
 	d.v.Guests = nil
 	d.now = time.Second
 	d.view()
@@ -346,7 +346,7 @@ func TestWorkerStopsAGuestThatShouldNotRun(t *testing.T) {
 		t.Run(string(state), func(t *testing.T) {
 			d := newWorkerDialogue(t)
 			d.guest(100, state)
-			d.runs(100)
+			d.setRunning(100)
 			d.view("stop vm:100")
 			d.view()
 			d.exits(100)
@@ -365,7 +365,7 @@ func TestWorkerLeavesAnIgnoredGuestAlone(t *testing.T) {
 	d.view()
 }
 
-func TestWorkerPutsAGuestUnderTheGuardBeforeItStartsIt(t *testing.T) {
+func TestWorkerGuardsGuestBeforeStart(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Protected, 100)
@@ -376,7 +376,7 @@ func TestWorkerPutsAGuestUnderTheGuardBeforeItStartsIt(t *testing.T) {
 	d.view("start vm:100 attempt 1")
 }
 
-func TestWorkerPutsARunningGuestUnderTheGuard(t *testing.T) {
+func TestWorkerGuardsRunningGuest(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	// it arrived by an offline migration
@@ -385,7 +385,7 @@ func TestWorkerPutsARunningGuestUnderTheGuard(t *testing.T) {
 	d.view("acknowledge vm:100 [prot 77 conf 100] written false")
 }
 
-func TestWorkerTellsAGuardThatForgotAGuest(t *testing.T) {
+func TestWorkerReregistersGuestUnknownToGuard(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Processes[100] = ha.Process{}
@@ -394,7 +394,7 @@ func TestWorkerTellsAGuardThatForgotAGuest(t *testing.T) {
 	d.failed("acknowledge", ha.FailOther, "no guard", "wake 1s")
 }
 
-func TestWorkerReportsAGuardThatFailsUntilItDoesNot(t *testing.T) {
+func TestWorkerReportsGuardFailureUntilItClears(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
@@ -415,7 +415,7 @@ func TestWorkerReleasesGuestsOutsideHA(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Resources, 100)
-	d.runs(100)
+	d.setRunning(100)
 	d.view("unacknowledge vm:100 [prot 200]")
 	d.done("unacknowledge", 1001)
 	d.v.Revision, d.v.Processes[100] = 1001, ha.Process{}
@@ -424,13 +424,13 @@ func TestWorkerReleasesGuestsOutsideHA(t *testing.T) {
 }
 
 // The record is deleted first, so it does not show that the guard missed the release.
-func TestWorkerTellsTheGuardAgainWhenItDidNotAnswer(t *testing.T) {
+func TestWorkerRetriesRegistrationWithUnresponsiveGuard(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAIgnored)
-	d.runs(100)
+	d.setRunning(100)
 	d.view("unacknowledge vm:100 [prot 200]")
-	d.failed("unacknowledge vm:100", ha.FailOther, "the guard does not answer", "unacknowledge vm:100 [prot 200]")
-	d.failed("unacknowledge vm:100", ha.FailOther, "the guard does not answer", "wake 1s")
+	d.failed("unacknowledge vm:100", ha.FailOther, "the guard does not respond", "unacknowledge vm:100 [prot 200]")
+	d.failed("unacknowledge vm:100", ha.FailOther, "the guard does not respond", "wake 1s")
 	delete(d.v.Protected, 100)
 	d.now = second
 	d.view("unacknowledge vm:100 [prot 0]")
@@ -439,18 +439,18 @@ func TestWorkerTellsTheGuardAgainWhenItDidNotAnswer(t *testing.T) {
 	d.view()
 }
 
-func TestWorkerDoesNotProtectAGuestThatOnlyThisNodeHas(t *testing.T) {
+func TestWorkerDoesNotGuardGuestTiedToNode(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
 	d.v.Guests[0].Local = "scsi0 is on storage local, which is not shared"
 	d.v.Fenced["n3"] = 7
 	delete(d.v.Protected, 100)
-	d.view("status vm:100 starting on n1", "start vm:100 attempt 1 pill n3:7") // it may also have shared disks
+	d.view("status vm:100 starting on n1", "start vm:100 attempt 1 marker n3:7") // it may also have shared disks
 	d.reason("status", "vm:100 is starting: not protected by HA: the guest is tied to n1 because scsi0 is on storage local, which is not shared")
 	d.v.Protected[100] = ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: 200}
 	d.done("start", 0)
-	d.runs(100)
+	d.setRunning(100)
 	d.view("unacknowledge vm:100 [prot 200]")
 }
 
@@ -462,8 +462,8 @@ func TestWorkerOnlyPollsWithoutQuorumOrLease(t *testing.T) {
 			d.guest(101, pveconf.HAStopped)
 			d.guest(102, pveconf.HAStarted)
 			delete(d.v.Protected, 102)
-			d.runs(100)
-			d.runs(101)
+			d.setRunning(100)
+			d.setRunning(101)
 			d.v.Quorate, d.v.LeaseValid = lost != "quorum", lost != "lease"
 			d.view("wake 1s")
 			d.exits(100, "wake 1s")
@@ -475,10 +475,10 @@ func TestWorkerOnlyPollsWithoutQuorumOrLease(t *testing.T) {
 	}
 }
 
-func TestWorkerLeavesAGuestThatMigratesAlone(t *testing.T) {
+func TestWorkerSkipsMigratingGuest(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.view()
 	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n1", Target: "n2"}}
 	d.view()
@@ -492,13 +492,13 @@ func TestWorkerLeavesAGuestThatMigratesAlone(t *testing.T) {
 func TestWorkerSkipsBusyGuest(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.v.Busy[100] = "qmreboot"
 	d.view()
 	d.exits(100)
 	d.v.Processes[100] = ha.Process{State: ha.ProcessIncoming}
 	d.view()
-	d.runs(100)
+	d.setRunning(100)
 	delete(d.v.Busy, 100)
 	d.view()
 }
@@ -515,17 +515,17 @@ func TestWorkerKillsALeftoverIncomingQEMUBeforeItStartsTheGuest(t *testing.T) {
 
 func TestWorkerKillsAQEMUWhoseGuestIsElsewhere(t *testing.T) {
 	d := newWorkerDialogue(t)
-	d.runs(100)
-	d.runs(101)
+	d.setRunning(100)
+	d.setRunning(101)
 	d.v.Intents[101] = ha.Intent{Intent: model.Intent{VMID: 101, Source: "n2", Target: "n1"}}
 	d.view("discard vm:100 incoming false")
-	d.failed("discard", ha.FailConflict, "its file is under this node's path", "wake 250ms")
+	d.failed("discard", ha.FailConflict, "configuration is on this node", "wake 250ms")
 	d.guest(100, pveconf.HAStarted) // the view was older than the guest
 	d.now = time.Second
 	d.view()
 }
 
-func TestWorkerReportsWhatAGuestDoes(t *testing.T) {
+func TestWorkerReportsGuestState(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.statuses = true
 	revision := int64(1000)
@@ -543,7 +543,7 @@ func TestWorkerReportsWhatAGuestDoes(t *testing.T) {
 	shows(ha.StatusStarting, "")
 	d.view()
 	d.done("start", 0)
-	d.runs(100)
+	d.setRunning(100)
 	d.view("status vm:100 started on n1")
 	shows(ha.StatusStarted, "")
 	d.v.Intents[100] = ha.Intent{Intent: model.Intent{VMID: 100, Source: "n1", Target: "n2"}}
@@ -580,7 +580,7 @@ func TestRestartWaitsForInFlightWrites(t *testing.T) {
 		return actions
 	}
 	d.guest(100, pveconf.HAStarted)
-	d.runs(100)
+	d.setRunning(100)
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: 9}
 	d.view()
 	d.now = time.Minute

@@ -89,8 +89,8 @@ type machine struct {
 	deadline time.Duration // its guests are frozen from then on
 	off      bool
 	// sent are the renewals in flight, with their send time and compared revision.
-	sent []renewal
-	runs map[model.VMID]bool
+	sent    []renewal
+	running map[model.VMID]bool
 	// paused are outgoing guests whose migration is complete but undecided; incoming are guests migrating here.
 	paused, incoming map[model.VMID]int64 // → revision of the intent
 }
@@ -102,7 +102,7 @@ type renewal struct {
 
 // executes reports whether QEMU runs the guest's code at now.
 func (m *machine) executes(id model.VMID, now time.Duration) bool {
-	return !m.off && m.runs[id] && now < m.deadline
+	return !m.off && m.running[id] && now < m.deadline
 }
 
 // managerAgent is a manager and its agent, with a stale view and a queue of unexecuted actions.
@@ -129,7 +129,7 @@ func newWorld() *world {
 		w.store.set(model.LivePrefix+name, model.Live{Epoch: 1})
 		m := &machine{
 			name: name, epoch: 1, revision: w.store.revision, deadline: w.now + lease,
-			runs: map[model.VMID]bool{}, paused: map[model.VMID]int64{}, incoming: map[model.VMID]int64{},
+			running: map[model.VMID]bool{}, paused: map[model.VMID]int64{}, incoming: map[model.VMID]int64{},
 		}
 		w.machines = append(w.machines, m)
 		id := w.guests[i]
@@ -175,7 +175,7 @@ func (w *world) register(m *machine) {
 	key := model.LivePrefix + m.name
 	live := w.store.kv[key].value.(model.Live)
 	m.off, m.sent = false, nil
-	m.runs, m.paused, m.incoming = map[model.VMID]bool{}, map[model.VMID]int64{}, map[model.VMID]int64{}
+	m.running, m.paused, m.incoming = map[model.VMID]bool{}, map[model.VMID]int64{}, map[model.VMID]int64{}
 	live.Fenced, live.By, live.Left = false, "", false
 	live.BootID = fmt.Sprintf("%s at %d", m.name, w.store.revision)
 	m.revision = w.store.txn([]ha.Compare{{Key: key, Revision: w.store.kv[key].revision}}, write{key, live})
@@ -190,13 +190,13 @@ func (w *world) leased(m *machine) bool {
 
 // start models the agent's start path as the contract of Start requires.
 func (w *world) start(m *machine, id model.VMID) {
-	_, mine := w.store.kv[model.GuestConfigKey(m.name, id)]
+	_, owned := w.store.kv[model.GuestConfigKey(m.name, id)]
 	_, intent := w.store.kv[model.IntentPrefix+id.String()]
 	prot, _ := w.store.kv[model.ProtectedPrefix+id.String()].value.(model.Protected)
 	_, paused := m.paused[id]
-	if mine && !intent && !paused && prot.Node == m.name && w.leased(m) {
+	if owned && !intent && !paused && prot.Node == m.name && w.leased(m) {
 		delete(m.incoming, id) // a leftover is killed first
-		m.runs[id] = true
+		m.running[id] = true
 	}
 }
 
@@ -222,7 +222,7 @@ func (w *world) complete(m *machine, id model.VMID) {
 		return
 	}
 	if src := w.machine(in.value.(model.Intent).Source); src.executes(id, w.now) && !m.off {
-		delete(src.runs, id)
+		delete(src.running, id)
 		src.paused[id] = in.revision
 	}
 }
@@ -249,13 +249,13 @@ func (w *world) commit(m *machine, id model.VMID) {
 		write{key, nil}, write{from, nil}, write{to, w.store.kv[from].value}, write{prot, model.Protected{Node: m.name}})
 	delete(m.incoming, id)
 	if done != 0 {
-		m.runs[id] = true
+		m.running[id] = true
 	}
 }
 
-// takeBack resumes the source's QEMU if the source or the manager has deleted the intent, and the source is still the
+// resumeSource resumes the source's QEMU if the source or the manager has deleted the intent, and the source is still the
 // owner.
-func (w *world) takeBack(m *machine, id model.VMID) {
+func (w *world) resumeSource(m *machine, id model.VMID) {
 	rev, paused := m.paused[id]
 	if !paused || !w.leased(m) {
 		return
@@ -265,13 +265,13 @@ func (w *world) takeBack(m *machine, id model.VMID) {
 		w.store.txn([]ha.Compare{{Key: key, Revision: rev}}, write{key, nil})
 	}
 	delete(m.paused, id)
-	if _, mine := w.store.kv[model.GuestConfigKey(m.name, id)]; mine {
-		m.runs[id] = true
+	if _, owned := w.store.kv[model.GuestConfigKey(m.name, id)]; owned {
+		m.running[id] = true
 	}
 }
 
-// look sends a manager the view of the store at a revision.
-func (w *world) look(d *managerAgent, revision int64) {
+// sendView sends a manager the view of the store at a revision.
+func (w *world) sendView(d *managerAgent, revision int64) {
 	old, kv := w.store.history[d.seen], w.store.history[revision]
 	for _, m := range w.machines {
 		key := model.LivePrefix + m.name
@@ -306,7 +306,7 @@ func (w *world) view(d *managerAgent, kv map[string]entry) ha.View {
 		v.Members = append(v.Members, ha.Member{
 			Name: m.name, Revision: kv[model.NodePrefix+m.name].revision, MemoryMiB: 16384,
 			Live: live.value.(model.Live), LiveRevision: live.revision, SinceRenewal: silence,
-			MayTake: silence >= takeWait && !live.value.(model.Live).Fenced || live.value.(model.Live).Left, Why: "its lease is over",
+			MayTake: silence >= takeWait && !live.value.(model.Live).Fenced || live.value.(model.Live).Left, Why: "lease has expired",
 			SinceContact: silence, Heartbeats: true, Fencing: []ha.FenceMethod{{Name: "bmc", Usable: true}}, Storages: nil,
 			Request: requestIn(kv, m.name), Mode: modeIn(kv, m.name),
 		})
@@ -346,10 +346,10 @@ func modeIn(kv map[string]entry, node string) ha.NodeMode {
 func (w *world) handOver(m *machine, id model.VMID, revision int64) (ha.Handover, bool) {
 	kv := w.store.history[revision]
 	st := kv[model.HAStatusPrefix+id.SID()]
-	conf, mine := kv[model.GuestConfigKey(m.name, id)]
+	conf, owned := kv[model.GuestConfigKey(m.name, id)]
 	status, _ := st.value.(ha.Status)
 	_, paused := m.paused[id]
-	if !mine || status.Node != m.name || status.Target == "" || status.Target == m.name || m.off || paused || m.incoming[id] != 0 {
+	if !owned || status.Node != m.name || status.Target == "" || status.Target == m.name || m.off || paused || m.incoming[id] != 0 {
 		return ha.Handover{}, false
 	}
 	if _, intent := kv[model.IntentPrefix+id.String()]; intent {
@@ -370,7 +370,7 @@ func (w *world) leave(m *machine) {
 		return
 	}
 	w.store.set(model.HANodePrefix+m.name, ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: w.store.kv[key].value.(model.Live).BootID})
-	clear(m.runs)
+	clear(m.running)
 	live := w.store.kv[key].value.(model.Live)
 	live.Left = true
 	w.store.txn([]ha.Compare{{Key: key, Revision: m.revision}}, write{key, live})
@@ -379,7 +379,7 @@ func (w *world) leave(m *machine) {
 
 // report writes a guest's outdated status as a worker would.
 func (w *world) report(m *machine, id model.VMID) {
-	if _, mine := w.store.kv[model.GuestConfigKey(m.name, id)]; mine && w.leased(m) {
+	if _, owned := w.store.kv[model.GuestConfigKey(m.name, id)]; owned && w.leased(m) {
 		w.store.set(model.HAStatusPrefix+id.SID(), ha.Status{State: ha.StatusStarted, Node: m.name})
 	}
 }
@@ -400,7 +400,7 @@ func (w *world) commitAction(a ha.Action) int64 {
 	case ha.TriggerFence:
 		m := w.machine(a.Node)
 		m.off, m.sent = true, nil
-		clear(m.runs)
+		clear(m.running)
 		return w.store.revision
 	case ha.Handover:
 		from := model.GuestConfigKey(a.From, a.VMID)
@@ -418,8 +418,8 @@ func (w *world) commitAction(a ha.Action) int64 {
 func (w *world) answer(d *managerAgent, i int) {
 	a := d.queue[i]
 	d.queue = slices.Delete(d.queue, i, i+1)
-	if ask, ok := a.(ha.QueryPower); ok {
-		w.step(d, ha.FenceResult{Action: ask, Off: w.machine(ask.Node).off})
+	if query, ok := a.(ha.QueryPower); ok {
+		w.step(d, ha.FenceResult{Action: query, Off: w.machine(query.Node).off})
 		return
 	}
 	if rev := w.commitAction(a); rev != 0 {
@@ -433,7 +433,7 @@ func (w *world) answer(d *managerAgent, i int) {
 func (w *world) violation() string {
 	for _, id := range w.guests {
 		if _, n := w.store.owner(id); n != 1 {
-			return id.SID() + " has not exactly one owner"
+			return id.SID() + " does not have exactly one owner"
 		}
 		var on []string
 		for _, m := range w.machines {
@@ -442,7 +442,7 @@ func (w *world) violation() string {
 			}
 		}
 		if len(on) > 1 {
-			return id.SID() + " executes on " + strings.Join(on, " and ")
+			return id.SID() + " is running on " + strings.Join(on, " and ")
 		}
 	}
 	return ""

@@ -48,7 +48,7 @@ func wantVerdict(t *testing.T, got, want Verdict) {
 	}
 }
 
-func TestAStorageThatDoesNotAnswerIsLostAfterTwelveSeconds(t *testing.T) {
+func TestUnresponsiveStorageIsLostAfterTwelveSeconds(t *testing.T) {
 	st := newStage()
 	st.probe("")
 	st.s.BeginProbe()
@@ -56,7 +56,7 @@ func TestAStorageThatDoesNotAnswerIsLostAfterTwelveSeconds(t *testing.T) {
 	wantVerdict(t, st.pass(1), Verdict{true, "no response for 12s"})
 }
 
-func TestAStorageThatAnswersSlowlyIsNotLost(t *testing.T) {
+func TestSlowStorageIsNotLost(t *testing.T) {
 	st := newStage()
 	for range 10 {
 		st.s.BeginProbe()
@@ -65,7 +65,7 @@ func TestAStorageThatAnswersSlowlyIsNotLost(t *testing.T) {
 	}
 }
 
-func TestAStorageThatOnlyFailsIsLostAsSoonAsOneThatHangs(t *testing.T) {
+func TestFailingStorageIsLostAsFastAsHungStorage(t *testing.T) {
 	st := newStage()
 	for range 3 {
 		wantVerdict(t, st.probe("input/output error"), Verdict{})
@@ -87,7 +87,7 @@ func TestHangAfterFailureCountsFromFailure(t *testing.T) {
 }
 
 // This holds however the nodes detect the shared fault, with or without guests.
-func TestNodesFindAFaultWithinTheirSpreadOfOneAnother(t *testing.T) {
+func TestNodesDetectFaultWithinBoundedSpread(t *testing.T) {
 	p := DefaultParams()
 	found := func(late time.Duration, fails bool, guests int) time.Duration {
 		st := newStage()
@@ -118,7 +118,7 @@ func TestNodesFindAFaultWithinTheirSpreadOfOneAnother(t *testing.T) {
 		}
 	}
 	if first < p.LostAfter || last-first > p.Spread()-2*p.Tick || last+p.Spread() > 24*time.Second {
-		t.Errorf("found after %s to %s", first, last)
+		t.Errorf("detected after %s to %s", first, last)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestPreviouslyLostStorageStaysLostUntilConfirmed(t *testing.T) {
 	wantVerdict(t, st.probe(""), Verdict{})
 }
 
-func TestALostStorageIsBackAfterTenGoodProbesInARow(t *testing.T) {
+func TestLostStorageRecoversAfterTenConsecutiveGoodProbes(t *testing.T) {
 	st := newStage()
 	st.s.BeginProbe()
 	lost := st.pass(20 * time.Second)
@@ -166,7 +166,7 @@ func TestErrorsOfThreeGuestsOverrideGoodProbes(t *testing.T) {
 	wantVerdict(t, st.probe(""), Verdict{})
 }
 
-func TestErrorsOfGuestsAreForgottenAfterAWhile(t *testing.T) {
+func TestGuestErrorsExpire(t *testing.T) {
 	st := newStage()
 	for _, guest := range []string{"100", "101", "102", "103"} {
 		st.s.GuestError(guest, "Input/output error")
@@ -174,7 +174,7 @@ func TestErrorsOfGuestsAreForgottenAfterAWhile(t *testing.T) {
 	}
 }
 
-func TestErrorsOfGuestsCountWithProbesThatFailNowAndThen(t *testing.T) {
+func TestGuestErrorsCountWithIntermittentProbeFailures(t *testing.T) {
 	st := newStage()
 	st.s.GuestError("100", "Input/output error")
 	st.s.GuestError("101", "Input/output error")
@@ -201,24 +201,24 @@ func TestProcessPauseDoesNotCountTowardsTimeout(t *testing.T) {
 }
 
 // For any behaviour of probes and guests, a loss has a reason, and no state changes sooner than the parameters allow.
-func TestAStorageNeverFlapsFasterThanItMay(t *testing.T) {
+func TestStorageFlapRateIsBounded(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for range 200 {
 		st := newStage()
-		was, changed, asked := Verdict{}, st.now, false
+		was, changed, pinged := Verdict{}, st.now, false
 		for range 600 {
 			switch n := r.IntN(12); {
-			case n < 4 && asked:
+			case n < 4 && pinged:
 				st.s.EndProbe("")
-				asked = false
-			case n == 4 && asked:
+				pinged = false
+			case n == 4 && pinged:
 				st.s.EndProbe("x")
-				asked = false
-			case n < 9 && !asked:
+				pinged = false
+			case n < 9 && !pinged:
 				st.s.BeginProbe()
-				asked = true
+				pinged = true
 			case n == 9:
 				st.s.GuestError(fmt.Sprint(100+r.IntN(4)), "y")
 			}
@@ -227,10 +227,10 @@ func TestAStorageNeverFlapsFasterThanItMay(t *testing.T) {
 				continue
 			}
 			if v.Lost != (v.Reason != "") {
-				t.Fatalf("lost without a reason, or the other way round: %+v", v)
+				t.Fatalf("Lost and the reason disagree: %+v", v)
 			}
 			if !v.Lost && st.now.Sub(changed) < 6*time.Second {
-				t.Fatalf("back after %s", st.now.Sub(changed))
+				t.Fatalf("recovered after %s", st.now.Sub(changed))
 			}
 			was, changed = v, st.now
 		}
@@ -269,7 +269,7 @@ func TestALinkIsDownAfterThreeSecondsAndUpAfterTen(t *testing.T) {
 	wantVerdict(t, watchLink(l, &now, up(), 1), Verdict{})
 }
 
-func TestEachWayToLoseANetworkHasItsReason(t *testing.T) {
+func TestEachNetworkFailureHasItsReason(t *testing.T) {
 	for want, b := range map[string]Bridge{
 		"the bridge does not exist":   {},
 		"the bridge is down":          {Exists: true, NICs: up().NICs},
@@ -367,11 +367,11 @@ func TestMissedPingsOfPausedGuestAreIgnored(t *testing.T) {
 			ping(g, 2, "timeout")
 			before, ok := g.BeginPing()
 			if !ok {
-				t.Fatal("a guest that runs is not asked")
+				t.Fatal("a running guest is not pinged")
 			}
 			c.begin(g)
 			if _, ok := g.BeginPing(); ok {
-				t.Error("it is asked")
+				t.Error("the guest is pinged")
 			}
 			g.EndPing(before, "timeout")
 			c.end(g)
@@ -385,7 +385,7 @@ func TestMissedPingsOfPausedGuestAreIgnored(t *testing.T) {
 	}
 }
 
-func TestAnAnswerCountsEvenIfTheGuestWasPausedMeanwhile(t *testing.T) {
+func TestPingResponseCountsDespitePause(t *testing.T) {
 	g := runningGuest()
 	q, _ := g.BeginPing()
 	g.Observe(Incident{Kind: Stopped})
@@ -403,7 +403,7 @@ func TestPanicLastsUntilReset(t *testing.T) {
 	wantCondition(t, g, Condition{})
 }
 
-func TestAPanicThatWasSeenBeforeCountsUntilTheGuestIsResetOrAnswers(t *testing.T) {
+func TestEarlierPanicCountsUntilGuestIsResetOrResponds(t *testing.T) {
 	before := Incident{Kind: PanickedBefore}
 	want := Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked (detected before this agent started)"}
 	g := NewGuest(DefaultParams())
@@ -433,9 +433,9 @@ func TestPanicOnSourceNodeCountsUnlessGuestRecovered(t *testing.T) {
 		g.Observe(Incident{Kind: PanickedElsewhere})
 		return g
 	}
-	sick := Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked (detected on the node that it was migrated from)"}
+	unhealthy := Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked (detected on the node that it was migrated from)"}
 	g := moved(func(*Guest) {})
-	wantCondition(t, g, sick)
+	wantCondition(t, g, unhealthy)
 	g.Observe(Incident{Kind: Reset})
 	wantCondition(t, g, Condition{})
 
@@ -457,7 +457,7 @@ func TestIOErrorIsNotAGuestFault(t *testing.T) {
 	wantCondition(t, g, Condition{})
 }
 
-func TestAStorageIsInDoubtUntilItAnswersAndWhenItDoesNot(t *testing.T) {
+func TestStorageIsInDoubtUnlessItResponds(t *testing.T) {
 	st := newStage()
 	doubt := func(when string, want bool) {
 		t.Helper()
@@ -465,45 +465,45 @@ func TestAStorageIsInDoubtUntilItAnswersAndWhenItDoesNot(t *testing.T) {
 			t.Errorf("%s: %v", when, got)
 		}
 	}
-	doubt("nothing is known", true)
+	doubt("no probe result yet", true)
 	st.probe("")
-	doubt("it is well", false)
+	doubt("healthy", false)
 	st.s.BeginProbe()
 	st.pass(st.s.p.ProbeEvery - 1)
-	doubt("it is slow", false)
+	doubt("slow probe", false)
 	st.pass(1)
-	doubt("it hangs", true)
+	doubt("hung probe", true)
 	st.s.EndProbe("")
 	st.pass(0)
-	doubt("it was slow", false)
+	doubt("previous probe was slow", false)
 	st.probe("input/output error")
 	doubt("it fails", true)
 	st.probe("")
-	doubt("it failed once", false)
+	doubt("one failed probe", false)
 	st.s = LostStorage(DefaultParams())
 	for range st.s.p.Good - 1 {
 		st.probe("")
 	}
-	doubt("it was lost, and is not proved to be back", true)
+	doubt("lost, and recovery not confirmed", true)
 	st.probe("")
 	doubt("it is", false)
 }
 
-func TestALostStorageIsReturningWhileItAnswers(t *testing.T) {
+func TestLostStorageIsReturningWhileItResponds(t *testing.T) {
 	st := newStage()
 	st.s.BeginProbe()
 	st.pass(20 * time.Second)
 	if st.s.Returning() {
-		t.Error("one that hangs")
+		t.Error("a hung storage counts as returning")
 	}
 	st.s.EndProbe("")
 	st.pass(time.Second)
 	if !st.s.Returning() {
-		t.Error("one that answers again is not")
+		t.Error("a storage that responds again does not count as returning")
 	}
 	for range 3 {
 		if st.probe("input/output error"); !st.s.Returning() {
-			t.Error("one that fails again, and not for long enough to be lost by that")
+			t.Error("a few new failures ended the returning state")
 		}
 	}
 	if st.probe("input/output error"); st.s.Returning() {
@@ -513,7 +513,7 @@ func TestALostStorageIsReturningWhileItAnswers(t *testing.T) {
 		st.probe("")
 	}
 	if st.s.Returning() {
-		t.Error("one that is back")
+		t.Error("a recovered storage counts as returning")
 	}
 }
 
@@ -526,11 +526,11 @@ func TestPreviouslyLostStorageStartsAsReturning(t *testing.T) {
 		t.Error("the storage does not count as returning before its first probe result")
 	}
 	if st.s.NotProbed(); !st.s.Returning() {
-		t.Error("it cannot be tried")
+		t.Error("an inconclusive probe ended the returning state")
 	}
 	st.s.BeginProbe()
 	if st.pass(2 * st.s.p.LostAfter); st.s.Returning() {
-		t.Error("it hangs")
+		t.Error("a storage whose first probe hangs counts as returning")
 	}
 }
 
@@ -543,10 +543,10 @@ func TestUnprobedStorageIsInDoubtButNotLost(t *testing.T) {
 		st.s.NotProbed()
 		wantVerdict(t, st.pass(st.s.p.ProbeEvery), Verdict{})
 		if !st.s.Doubtful() {
-			t.Fatal("it counts as well")
+			t.Fatal("an unprobed storage does not count as doubtful")
 		}
 	}
 	if st.probe(""); st.s.Doubtful() {
-		t.Error("it answered")
+		t.Error("the storage is still doubtful after a successful probe")
 	}
 }

@@ -201,7 +201,7 @@ func TestAnAlarmStaysUntilItIsAcknowledged(t *testing.T) {
 	}
 	g.hear(g.message("n3", claim(begin-10*sec, g.now-confirmed)))
 	if more := g.pass(confirmed); more != nil {
-		t.Errorf("what was acknowledged is raised again: %v", more)
+		t.Errorf("an acknowledged alarm is raised again: %v", more)
 	}
 }
 
@@ -244,7 +244,7 @@ func TestAlarmOfEarlierAgentIsKeptAndRenewed(t *testing.T) {
 	}
 	g := newDialogue(t, old)
 	if raised := g.doubleRun(); raised != nil {
-		t.Errorf("raised beside the one that is latched: %v", raised)
+		t.Errorf("raised in addition to the latched alarm: %v", raised)
 	}
 	got := g.d.Alarms()
 	if len(got) != 1 || got[0].ID != old.ID || got[0].Overlap < 2*sec || got[0].Evidence == "" {
@@ -252,7 +252,7 @@ func TestAlarmOfEarlierAgentIsKeptAndRenewed(t *testing.T) {
 	}
 }
 
-func TestNothingFromBeforeTheAgentListenedIsRaised(t *testing.T) {
+func TestOverlapBeforeAgentStartRaisesNoAlarm(t *testing.T) {
 	g := newDialogue(t)
 	g.hear(g.message("n2"))
 	g.pass(heartbeat.SampleEvery)
@@ -261,7 +261,7 @@ func TestNothingFromBeforeTheAgentListenedIsRaised(t *testing.T) {
 	g.d.Step(g.now, heartbeat.OwnSample{Claims: []heartbeat.Claim{before}})
 	g.hear(g.message("n2", before))
 	if raised := g.pass(confirmed); raised != nil {
-		t.Errorf("an overlap that ended before this agent began: %v", raised)
+		t.Errorf("alarm for an overlap that ended before this agent started: %v", raised)
 	}
 }
 
@@ -275,7 +275,7 @@ func TestOwnGuestsAreComparedToo(t *testing.T) {
 	}
 }
 
-func TestAnOldEchoBoundsNoClock(t *testing.T) {
+func TestOldEchoDoesNotBoundClockOffset(t *testing.T) {
 	g := newDialogue(t)
 	g.hear(g.message("n2"))
 	g.pass(60 * sec)
@@ -301,7 +301,7 @@ func TestRemovedMemberIsForgotten(t *testing.T) {
 		t.Error("Silence reports a result for n2")
 	}
 	if raised := g.pass(2*sec, claim(g.now-5*sec, g.now+sec)); raised != nil {
-		t.Errorf("compared with a guest of no member: %v", raised)
+		t.Errorf("compared with a guest of a removed member: %v", raised)
 	}
 }
 
@@ -359,7 +359,7 @@ func TestNothingFromBeforeTheFirstExchangeIsCompared(t *testing.T) {
 	}
 }
 
-func TestAnOverlapCountsAsFarAsDriftDoesNotExplainIt(t *testing.T) {
+func TestOverlapCountsOnlyBeyondClockDrift(t *testing.T) {
 	for overlap, want := range map[time.Duration]int{600 * ms: 0, 650 * ms: 1} { // tolerance 500 ms, drift 120 ms
 		g := newDialogue(t)
 		g.hear(g.message("n2"))

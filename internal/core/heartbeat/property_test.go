@@ -12,9 +12,9 @@ import (
 )
 
 // seeds is the number of random worlds per property; 100 take about 5 s in total.
-var seeds = flag.Uint64("seeds", 100, "how many random worlds to try")
+var seeds = flag.Uint64("seeds", 100, "number of random scenarios")
 
-func TestNoAlarmWhereAGuestNeverRanTwice(t *testing.T) {
+func TestNoAlarmWithoutDoubleRun(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	for seed := range *seeds {
 		rng := rand.New(rand.NewPCG(seed, 7))
@@ -80,11 +80,11 @@ func (w *world) moveWithoutOverlap(rng *rand.Rand, vmid model.VMID, until time.D
 		gap := time.Duration(rng.Int64N(int64(50 * ms)))
 		switch {
 		case crashes && len(m.pauses) == 0 && rng.IntN(3) == 0:
-			asleep := pause{from: r.to, to: r.to + 5*sec + time.Duration(rng.Int64N(int64(40*sec))), stops: rng.IntN(3) == 0}
-			m.pauses = append(m.pauses, asleep)
-			r.to = asleep.to // the agent reports it as running until lag after the pause
-			gap = asleep.from + 10*sec + 520*ms - asleep.to
-			if asleep.to-asleep.from < 11*sec {
+			suspended := pause{from: r.to, to: r.to + 5*sec + time.Duration(rng.Int64N(int64(40*sec))), stops: rng.IntN(3) == 0}
+			m.pauses = append(m.pauses, suspended)
+			r.to = suspended.to // the agent reports it as running until lag after the pause
+			gap = suspended.from + 10*sec + 520*ms - suspended.to
+			if suspended.to-suspended.from < 11*sec {
 				gap = 0 // the node resumed before a takeover, so the guest migrates
 			}
 		case rng.IntN(3) == 0:
@@ -97,8 +97,8 @@ func (w *world) moveWithoutOverlap(rng *rand.Rand, vmid model.VMID, until time.D
 }
 
 // awakeNode picks another node that is not paused, or else the same one.
-func (w *world) awakeNode(rng *rand.Rand, than int, at time.Duration) int {
-	i := (than + 1 + rng.IntN(len(w.machines)-1)) % len(w.machines)
+func (w *world) awakeNode(rng *rand.Rand, except int, at time.Duration) int {
+	i := (except + 1 + rng.IntN(len(w.machines)-1)) % len(w.machines)
 	for range w.machines {
 		if m := w.machines[i]; m.awakeAt(at) == at && len(m.pauses) == 0 {
 			return i

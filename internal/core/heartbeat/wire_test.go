@@ -23,7 +23,7 @@ func sample() heartbeat.Message {
 	}
 }
 
-func TestAMessageArrivesAsItWasSent(t *testing.T) {
+func TestMessageRoundTrip(t *testing.T) {
 	for _, m := range []heartbeat.Message{sample(), {From: "n1", Boot: "b1"}} {
 		got, err := heartbeat.Open(heartbeat.Seal(m, secret(1)), []heartbeat.Key{secret(2), secret(1)})
 		if diff := cmp.Diff(m, got); err != nil || diff != "" {
@@ -46,23 +46,23 @@ func TestModifiedDatagramIsRejected(t *testing.T) {
 		}
 	}
 	if _, err := heartbeat.Open(good, []heartbeat.Key{secret(2)}); !errors.Is(err, heartbeat.ErrUnknownKey) {
-		t.Errorf("a key that is not there: %v", err)
+		t.Errorf("unknown key: %v", err)
 	}
 	if _, err := heartbeat.Open(good, []heartbeat.Key{{ID: 1, Secret: secret(2).Secret}}); !errors.Is(err, heartbeat.ErrForged) {
-		t.Errorf("another secret of the same number: %v", err)
+		t.Errorf("different secret with the same key number: %v", err)
 	}
 	if _, err := heartbeat.Open([]byte("GET / HTTP/1.1"), keys); !errors.Is(err, heartbeat.ErrMalformed) {
-		t.Errorf("something else: %v", err)
+		t.Errorf("foreign datagram: %v", err)
 	}
 }
 
-func TestSignedNonsenseIsRefused(t *testing.T) {
-	for name, spoil := range map[string]func(*heartbeat.Message){
+func TestSignedInvalidMessageIsRejected(t *testing.T) {
+	for name, corrupt := range map[string]func(*heartbeat.Message){
 		"no sender":          func(m *heartbeat.Message) { m.From = "" },
 		"no boot":            func(m *heartbeat.Message) { m.Boot = "" },
-		"a third network":    func(m *heartbeat.Message) { m.Network = 2 },
+		"unknown network":    func(m *heartbeat.Message) { m.Network = 2 },
 		"a time before boot": func(m *heartbeat.Message) { m.Sent = -1 },
-		"a time of centuries": func(m *heartbeat.Message) {
+		"a time centuries after boot": func(m *heartbeat.Message) {
 			m.Echo.Arrived = math.MaxInt64
 		},
 		"sampled after it was sent": func(m *heartbeat.Message) { m.Sampled = m.Sent + 1 },
@@ -70,7 +70,7 @@ func TestSignedNonsenseIsRefused(t *testing.T) {
 		"ended before boot":         func(m *heartbeat.Message) { m.Claims[0].Until = -sec },
 	} {
 		m := sample()
-		spoil(&m)
+		corrupt(&m)
 		if _, err := heartbeat.Open(heartbeat.Seal(m, secret(1)), []heartbeat.Key{secret(1)}); !errors.Is(err, heartbeat.ErrMalformed) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -85,7 +85,7 @@ func FuzzOpenNeverPanics(f *testing.F) {
 	})
 }
 
-func TestNamesThatFitNoDatagramAreRefused(t *testing.T) {
+func TestOversizedNamesAreRejected(t *testing.T) {
 	long := make([]byte, 64)
 	for i := range long {
 		long[i] = 'n'
@@ -120,25 +120,25 @@ func TestTheLargestDatagramFits(t *testing.T) {
 	}
 }
 
-func TestEachGuestHasItsTurnAndChangesComeAtOnce(t *testing.T) {
+func TestGuestsAreAnnouncedInRotationAndChangesAtOnce(t *testing.T) {
 	r := &heartbeat.Recorder{}
 	now := 1000 * sec
 	running := guests(1000, 0)
-	look := func() []heartbeat.Claim {
+	sample := func() []heartbeat.Claim {
 		now += heartbeat.Beat
 		r.Sample(now, running)
 		return r.Beat()
 	}
 	for range 100 { // until the starts no longer count as changes
-		look()
+		sample()
 	}
-	said := map[model.VMID]int{}
+	announced := map[model.VMID]int{}
 	running = append(running, heartbeat.Guest{VMID: 5000, Since: now})
 	running = running[1:] // 100 stops
 	for beat := range 40 {
 		changes := 0
-		for _, c := range look() {
-			said[c.VMID]++
+		for _, c := range sample() {
+			announced[c.VMID]++
 			if c.VMID == 5000 || c.VMID == 100 && c.Ended {
 				changes++
 			}
@@ -147,32 +147,32 @@ func TestEachGuestHasItsTurnAndChangesComeAtOnce(t *testing.T) {
 			t.Errorf("heartbeat %d carries %d of the 2 changes", beat, changes)
 		}
 	}
-	if len(said) != 1001 {
-		t.Errorf("%d of 1001 guests had their turn in 20 s", len(said))
+	if len(announced) != 1001 {
+		t.Errorf("%d of 1001 guests were announced in 20 s", len(announced))
 	}
 }
 
 func TestTypicalNodeAnnouncesAllGuestsInOneSecond(t *testing.T) {
 	r := &heartbeat.Recorder{}
-	said := map[model.VMID]bool{}
+	announced := map[model.VMID]bool{}
 	for i := range 60 {
 		r.Sample(1000*sec+time.Duration(i)*heartbeat.Beat, guests(78, sec)) // 20,000 guests on 256 nodes
 		if i >= 58 {
 			for _, c := range r.Beat() {
-				said[c.VMID] = true
+				announced[c.VMID] = true
 			}
 		}
 	}
-	if len(said) != 78 {
-		t.Errorf("two heartbeats cover %d of 78 guests", len(said))
+	if len(announced) != 78 {
+		t.Errorf("two heartbeats cover %d of 78 guests", len(announced))
 	}
 }
 
-func TestSteadyGuestsHaveTheirTurnHoweverMuchChanges(t *testing.T) {
+func TestChangesDoNotStarveUnchangedGuests(t *testing.T) {
 	r := &heartbeat.Recorder{}
 	now := 1000 * sec
 	steady := guests(50, sec)
-	said := map[model.VMID]bool{}
+	announced := map[model.VMID]bool{}
 	for beat := range 100 {
 		now += heartbeat.Beat
 		running := steady
@@ -185,11 +185,11 @@ func TestSteadyGuestsHaveTheirTurnHoweverMuchChanges(t *testing.T) {
 			continue
 		}
 		for _, c := range claims {
-			said[c.VMID] = said[c.VMID] || c.VMID < 10000
+			announced[c.VMID] = announced[c.VMID] || c.VMID < 10000
 		}
 	}
 	for _, g := range steady {
-		if !said[g.VMID] {
+		if !announced[g.VMID] {
 			t.Errorf("guest %d was not reported within 5 s", g.VMID)
 		}
 	}

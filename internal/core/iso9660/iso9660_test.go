@@ -73,7 +73,7 @@ func TestOversizedLabelOrDirectoryIsRefused(t *testing.T) {
 		many[name] = iso9660.File{Path: name}
 	}
 	if _, err := iso9660.Image("cidata", slices.Collect(maps.Values(many))); err == nil {
-		t.Error("a directory of 60 long names has no place in a sector")
+		t.Error("a directory of 60 long names does not fit in a sector")
 	}
 	if _, err := iso9660.Image("a label that is too long", nil); err == nil {
 		t.Error("a label has 16 characters at most")

@@ -54,15 +54,15 @@ func TestInvalidJoinKeyIsRejected(t *testing.T) {
 		return k.Encode()
 	}
 	for name, text := range map[string]string{
-		"nothing":        "",
-		"another prefix": strings.Replace(whole, "sauh1-", "sauh2-", 1),
-		"no prefix":      strings.TrimPrefix(whole, "sauh1-"),
-		"cut off":        whole[:len(whole)-9],
-		"a foreign sign": whole[:20] + "!" + whole[21:],
-		"no JSON":        "sauh1-QUJD",
-		"no id":          without(func(k *joinkey.Key) { k.ID = "" }),
-		"no secret":      without(func(k *joinkey.Key) { k.Secret = "" }),
-		"no address":     without(func(k *joinkey.Key) { k.Addresses = nil }),
+		"nothing":              "",
+		"another prefix":       strings.Replace(whole, "sauh1-", "sauh2-", 1),
+		"no prefix":            strings.TrimPrefix(whole, "sauh1-"),
+		"cut off":              whole[:len(whole)-9],
+		"an invalid character": whole[:20] + "!" + whole[21:],
+		"not JSON":             "sauh1-QUJD",
+		"no id":                without(func(k *joinkey.Key) { k.ID = "" }),
+		"no secret":            without(func(k *joinkey.Key) { k.Secret = "" }),
+		"no address":           without(func(k *joinkey.Key) { k.Addresses = nil }),
 	} {
 		t.Run(name, func(t *testing.T) {
 			k, err := joinkey.Parse(text)

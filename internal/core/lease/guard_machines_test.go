@@ -59,7 +59,7 @@ func TestOnlyImmediateResetStopsLateWritesByDeadline(t *testing.T) {
 	}
 }
 
-func TestAWatchdogThatCountsDownTwiceIsSafeOnlyIfTheGuardCountsItTwice(t *testing.T) {
+func TestTwoStageWatchdogIsSafeOnlyIfGuardCountsBothStages(t *testing.T) {
 	once, twice := lease.GuardParams(), lease.GuardParams().WithWatchdog(3*sec, 6*sec)
 	broken := 0
 	for hang := sec; hang < 16*sec; hang += 230 * ms {
@@ -71,7 +71,7 @@ func TestAWatchdogThatCountsDownTwiceIsSafeOnlyIfTheGuardCountsItTwice(t *testin
 		}
 	}
 	if broken == 0 {
-		t.Error("a guard that counts once never let a guest outlive its lease")
+		t.Error("no guest outlived its lease although the guard counted the timeout only once")
 	}
 }
 

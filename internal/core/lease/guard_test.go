@@ -51,7 +51,7 @@ func (d *guardDialogue) refuse(now time.Duration, ev lease.GuardEvent, kind erro
 }
 
 func group(name string, epoch uint64) lease.Group {
-	return lease.Group{Name: name, Cgroup: "/c/" + name, Epoch: epoch, OnDeadline: lease.FreezeGroup, FenceMarkers: []string{"/nas/pill"}}
+	return lease.Group{Name: name, Cgroup: "/c/" + name, Epoch: epoch, OnDeadline: lease.FreezeGroup, FenceMarkers: []string{"/nas/marker"}}
 }
 
 // protected is a guard at 1s with a lease of epoch 3 until 11s and the group 100, fed at 1s.
@@ -103,7 +103,7 @@ func TestGuardKillsOnANewerEpochAndNeverThawsAgain(t *testing.T) {
 	for name, ev := range map[string]lease.GuardEvent{
 		"renewal": lease.Renewal{Epoch: 4, Deadline: 22 * sec},
 		"order":   lease.FenceOrder{Epoch: 4},
-		"pill":    lease.FenceMarkerRead{Epoch: 4},
+		"marker":  lease.FenceMarkerRead{Epoch: 4},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := frozen(t)
@@ -125,7 +125,7 @@ func TestGuardKillsOnANewerEpochAndNeverThawsAgain(t *testing.T) {
 func TestOldFenceMarkerKillsNothing(t *testing.T) {
 	d := frozen(t)
 	d.step(10*sec+6*ms, lease.FenceMarkerRead{Epoch: 3})
-	if diff := cmp.Diff([]string{"/nas/pill"}, d.g.FenceMarkers()); diff != "" {
+	if diff := cmp.Diff([]string{"/nas/marker"}, d.g.FenceMarkers()); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -164,7 +164,7 @@ func TestAFrozenGroupIsNotReleased(t *testing.T) {
 	d.step(12*sec, lease.UnprotectGroup{Name: "100"})
 }
 
-func TestADeadlineFurtherThanALeaseIsRefused(t *testing.T) {
+func TestDeadlineBeyondOneLeaseIsRefused(t *testing.T) {
 	d := protected(t)
 	d.refuse(2*sec, lease.Renewal{Epoch: 3, Deadline: 12*sec + 1}, model.ErrInvalid)
 }
@@ -177,7 +177,7 @@ func TestAnEarlierDeadlineShortensNothing(t *testing.T) {
 	}
 }
 
-func TestAFreezeThatIsNotConfirmedEndsInAReset(t *testing.T) {
+func TestUnconfirmedFreezeResetsNode(t *testing.T) {
 	d := protected(t)
 	g := group("100", 3)
 	d.step(10*sec, lease.Tick{}, lease.Freeze{Group: g})
@@ -190,7 +190,7 @@ func TestAFreezeThatIsNotConfirmedEndsInAReset(t *testing.T) {
 	d.step(12*sec, lease.Done{Dead: []string{"100"}}, reset)
 }
 
-func TestAGroupThatDoesNotDieEndsInAReset(t *testing.T) {
+func TestUnkillableGroupResetsNode(t *testing.T) {
 	d := protected(t)
 	g := group("100", 3)
 	d.step(2*sec, lease.FenceOrder{Epoch: 4}, lease.Kill{Group: g})
@@ -211,7 +211,7 @@ func TestLateWritesCauseResetAtDeadline(t *testing.T) {
 	d.refuse(10*sec+10*ms, lease.ProtectGroup{Group: g}, model.ErrUnavailable)
 }
 
-func TestAGroupWhoseNetworkIsBlockedIsFrozenInPlaceOfTheReset(t *testing.T) {
+func TestGroupWithBlockedNetworkIsFrozenWithoutReset(t *testing.T) {
 	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
 	g := group("100", 3)
 	g.OnDeadline, g.BlockNetwork = lease.ResetMachine, true
@@ -224,7 +224,7 @@ func TestAGroupWhoseNetworkIsBlockedIsFrozenInPlaceOfTheReset(t *testing.T) {
 	d.step(130*sec, lease.Renewal{Epoch: 3, Deadline: 140 * sec}, lease.Thaw{Group: g})
 }
 
-func TestARestartedGuardFreezesWhatItFindsBeforeItOpensTheWatchdog(t *testing.T) {
+func TestRestartedGuardFreezesExistingGroupsBeforeOpeningWatchdog(t *testing.T) {
 	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 50*sec, []lease.Group{group("100", 3)})}
 	d.step(50*sec, lease.Tick{}, lease.Freeze{Group: group("100", 3)})
 	d.refuse(50*sec, lease.Renewal{Epoch: 2, Deadline: 60 * sec}, model.ErrConflict)

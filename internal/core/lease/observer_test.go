@@ -40,12 +40,12 @@ func TestRepeatedRevisionIsNotARenewal(t *testing.T) {
 func TestUnknownNodeIsNeverTakenOver(t *testing.T) {
 	o := lease.NewObserver(lease.DefaultParams(), "me")
 	if v := o.MayTake("n9", 1000*sec); v.May || v.Reason == "" {
-		t.Errorf("verdict on a node never seen: %+v", v)
+		t.Errorf("verdict on an unknown node: %+v", v)
 	}
 	o.Record("n1", live(0, 0), 1, 0)
 	o.Forget("n1")
 	if v := o.MayTake("n1", 1000*sec); v.May {
-		t.Errorf("verdict on a node forgotten: %+v", v)
+		t.Errorf("verdict on a forgotten node: %+v", v)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestMissedRenewalsMakeNodeSuspect(t *testing.T) {
 		}
 	}
 	if !o.Suspect("n9", 0) {
-		t.Error("a node never seen is not suspect")
+		t.Error("an unknown node is not suspect")
 	}
 }
 
@@ -95,7 +95,7 @@ func TestReconnectedObserverDelaysTakeover(t *testing.T) {
 	o := lease.NewObserver(lease.DefaultParams(), "me")
 	o.Record("me", live(1, 0), 40, 100*sec)
 	o.Record("n2", live(1, 0), 41, 100*sec)
-	may := func(now time.Duration, want bool, wait time.Duration, present time.Duration) {
+	wantMayTake := func(now time.Duration, want bool, wait time.Duration, present time.Duration) {
 		t.Helper()
 		if v := o.MayTake("n2", now); v.May != want || v.Wait != wait || v.Unresponsive > present {
 			t.Errorf("at %v: %+v, want %v after %v", now, v, want, wait)
@@ -104,17 +104,17 @@ func TestReconnectedObserverDelaysTakeover(t *testing.T) {
 			t.Errorf("at %v: present for %v, want %v", now, got, present)
 		}
 	}
-	may(160*sec, false, 0, 0) // all networks were down for a minute, so no node renewed
+	wantMayTake(160*sec, false, 0, 0) // all networks were down for a minute, so no node renewed
 	o.Record("me", live(1, sec), 50, 160*sec)
-	may(160*sec, false, 5*sec, 0)
+	wantMayTake(160*sec, false, 5*sec, 0)
 	for s := range 4 {
 		o.Record("me", live(1, sec), int64(51+s), time.Duration(161+s)*sec)
 	}
-	may(164*sec, false, sec, 4*sec)
+	wantMayTake(164*sec, false, sec, 4*sec)
 	o.Record("me", live(1, sec), 60, 165*sec)
-	may(165*sec, true, 0, 5*sec) // n2 is still down
+	wantMayTake(165*sec, true, 0, 5*sec) // n2 is still down
 	o.Record("n2", live(1, sec), 61, 165*sec)
-	may(165*sec, false, 10520*ms, 5*sec)
+	wantMayTake(165*sec, false, 10520*ms, 5*sec)
 }
 
 func TestShortGapInOwnRenewalsDoesNotDelayTakeover(t *testing.T) {

@@ -31,9 +31,9 @@ func TestFastObserverClockOutwaitsSlowHolderClock(t *testing.T) {
 		}
 		e := float64(ppm) / 1e6
 		holder := float64(p.Lease) / (1 - e)
-		taker := float64(p.TakeAfter()) / (1 + e)
-		if taker < holder {
-			t.Errorf("with %d ppm the taker begins %v before the holder's end", ppm, time.Duration(holder-taker))
+		takeover := float64(p.TakeAfter()) / (1 + e)
+		if takeover < holder {
+			t.Errorf("with %d ppm the takeover begins %v before the holder's lease expires", ppm, time.Duration(holder-takeover))
 		}
 	}
 }
@@ -49,7 +49,7 @@ func TestValidateRejectsUnsafeTimings(t *testing.T) {
 		{"no watchdog", func(p *lease.Params) { p.Watchdog = 0 }, "lease"},
 		{"no margin", func(p *lease.Params) { p.FreezeMargin = 0 }, "lease"},
 		{"lease of a day", func(p *lease.Params) { p.Lease = 24 * time.Hour }, "lease"},
-		{"negative writes in flight", func(p *lease.Params) { p.InFlight = -1 }, "in-flight"},
+		{"negative in-flight write time", func(p *lease.Params) { p.InFlight = -1 }, "in-flight"},
 		{"implausible clock error", func(p *lease.Params) { p.ClockErrorPPM = 200_000 }, "clock-error"},
 		{"renewals too far apart", func(p *lease.Params) { p.Renew = 4 * time.Second }, "renew"},
 		{"watchdog as long as the lease", func(p *lease.Params) { p.Watchdog = 9 * time.Second }, "watchdog"},
@@ -71,12 +71,12 @@ func TestFenceMarkerParsesOnlyItsOwnFormat(t *testing.T) {
 	for _, epoch := range []uint64{0, 7, 1<<64 - 1} {
 		b := lease.FormatFenceMarker(epoch)
 		if got, ok := lease.ParseFenceMarker(b); !ok || got != epoch || len(b) > lease.MaxFenceMarker {
-			t.Errorf("ParsePill(%q) = %d, %v", b, got, ok)
+			t.Errorf("ParseFenceMarker(%q) = %d, %v", b, got, ok)
 		}
 	}
 	for _, bad := range []string{"", "\n", "12", "+1\n", "-1\n", "1 \n", "0x1\n", "99999999999999999999\n", "1\n2\n"} {
 		if got, ok := lease.ParseFenceMarker([]byte(bad)); ok {
-			t.Errorf("ParsePill(%q) = %d, want it refused", bad, got)
+			t.Errorf("ParseFenceMarker(%q) = %d, want an error", bad, got)
 		}
 	}
 }

@@ -99,13 +99,13 @@ func TestAFencedNodeRegistersOnlyAfterItsGuestsAreDead(t *testing.T) {
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadBack{Live: live(3, 0), Revision: 4}, lease.Renew{Live: live(3, 1*sec), IfRevision: 4})
 	d.step(30*sec, lease.Conflict{}, lease.Read{})
-	cut := lease.Fence(live(3, 0), "n2")
-	d.step(30*sec, lease.ReadBack{Live: cut, Revision: 20}, lease.Fenced{Epoch: 4})
+	fenced := lease.Fence(live(3, 0), "n2")
+	d.step(30*sec, lease.ReadBack{Live: fenced, Revision: 20}, lease.Fenced{Epoch: 4})
 	d.step(40*sec, lease.Tick{})
 	d.step(41*sec, lease.FencedHandled{Epoch: 3}) // of an earlier fencing: not enough
 	d.step(42*sec, lease.FencedHandled{Epoch: 4}, lease.Register{Live: live(4, 42*sec), IfRevision: 20})
 	d.step(42*sec+5*ms, lease.Unknown{}, lease.Read{})
-	d.step(42*sec+9*ms, lease.ReadBack{Live: cut, Revision: 20}, lease.Register{Live: live(4, 42*sec+9*ms), IfRevision: 20})
+	d.step(42*sec+9*ms, lease.ReadBack{Live: fenced, Revision: 20}, lease.Register{Live: live(4, 42*sec+9*ms), IfRevision: 20})
 	d.step(43*sec, lease.Committed{Revision: 21}, lease.Extend{Epoch: 4, Deadline: 52*sec + 9*ms})
 	// A second fencing is handled like the first.
 	d.step(44*sec, lease.Tick{}, lease.Renew{Live: live(4, 44*sec), IfRevision: 21})
@@ -113,7 +113,7 @@ func TestAFencedNodeRegistersOnlyAfterItsGuestsAreDead(t *testing.T) {
 	d.step(60*sec, lease.ReadBack{Live: lease.Fence(live(4, 43*sec), "n3"), Revision: 30}, lease.Fenced{Epoch: 5})
 }
 
-func TestAnAgentThatFindsItselfFencedInItsOwnBootHasTheGuestsKilled(t *testing.T) {
+func TestAgentFencedInSameBootKillsGuests(t *testing.T) {
 	d := newDialogue(t, "b")
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadBack{Live: lease.Fence(live(0, 0), "n2"), Revision: 4}, lease.Fenced{Epoch: 1})
@@ -141,7 +141,7 @@ func TestLeavingNodeRecordsLeftAndDoesNotExtend(t *testing.T) {
 	d.step(1*sec+2*ms, lease.Committed{Revision: 5}, lease.Extend{Deadline: 11 * sec}, lease.Renew{Live: leaving, IfRevision: 5})
 	d.step(1*sec+4*ms, lease.Committed{Revision: 6})
 	if _, ok := d.r.Wake(); ok {
-		t.Error("a node that left wants to be woken")
+		t.Error("a node that has left requests a wake-up")
 	}
 }
 

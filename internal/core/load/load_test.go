@@ -87,7 +87,7 @@ func TestChangeIsSmoothedOverMinutes(t *testing.T) {
 	}
 }
 
-func TestSmoothingDoesNotDependOnHowOftenItIsRead(t *testing.T) {
+func TestSmoothingIsIndependentOfSampleRate(t *testing.T) {
 	often, seldom := smoothed(0, true, sec, sec), smoothed(0, true, time.Minute, time.Minute)
 	for range 59 {
 		often = smoothed(often, true, sec, sec)
@@ -155,30 +155,30 @@ func TestNeedsUpdate(t *testing.T) {
 		change func(*Record)
 		want   bool
 	}{
-		"nothing changed":                   {time.Minute, func(*Record) {}, false},
-		"nothing changed for two minutes":   {2 * time.Minute, func(*Record) {}, true},
-		"a tenth of a processor":            {time.Minute, func(r *Record) { r.Guests[100] = Use{0.6, 500} }, false},
-		"more than that":                    {time.Minute, func(r *Record) { r.Guests[100] = Use{0.61, 500} }, true},
-		"less than a tenth of much":         {time.Minute, func(r *Record) { r.Guests[101] = Use{4.39, 8700} }, false},
-		"more than a tenth of much":         {time.Minute, func(r *Record) { r.Guests[101] = Use{3.59, 8000} }, true},
-		"64 MiB":                            {time.Minute, func(r *Record) { r.Guests[100] = Use{0.5, 564} }, false},
-		"more memory":                       {time.Minute, func(r *Record) { r.Guests[100] = Use{0.5, 565} }, true},
-		"much less memory":                  {time.Minute, func(r *Record) { r.Guests[101] = Use{4, 7000} }, true},
-		"the host's own":                    {time.Minute, func(r *Record) { r.Rest = Use{2.3, 1000} }, true},
-		"a guest disappeared":               {time.Minute, func(r *Record) { delete(r.Guests, 100) }, true},
-		"a guest came":                      {time.Minute, func(r *Record) { r.Guests[102] = Use{} }, true},
-		"one guest replaced another":        {time.Minute, func(r *Record) { delete(r.Guests, 100); r.Guests[102] = Use{0.5, 500} }, true},
-		"much, less than ten seconds after": {10*sec - 1000, func(r *Record) { r.Rest = Use{9, 9000} }, false},
-		"much, ten seconds after":           {10 * sec, func(r *Record) { r.Rest = Use{9, 9000} }, true},
-		"another boot":                      {0, func(r *Record) { r.BootID = "c" }, true},
-		"the clock jumped back":             {-sec, func(*Record) {}, true},
+		"nothing changed":                  {time.Minute, func(*Record) {}, false},
+		"nothing changed for two minutes":  {2 * time.Minute, func(*Record) {}, true},
+		"a tenth of a CPU":                 {time.Minute, func(r *Record) { r.Guests[100] = Use{0.6, 500} }, false},
+		"more than a tenth of a CPU":       {time.Minute, func(r *Record) { r.Guests[100] = Use{0.61, 500} }, true},
+		"less than a tenth of a high load": {time.Minute, func(r *Record) { r.Guests[101] = Use{4.39, 8700} }, false},
+		"more than a tenth of a high load": {time.Minute, func(r *Record) { r.Guests[101] = Use{3.59, 8000} }, true},
+		"64 MiB":                           {time.Minute, func(r *Record) { r.Guests[100] = Use{0.5, 564} }, false},
+		"more memory":                      {time.Minute, func(r *Record) { r.Guests[100] = Use{0.5, 565} }, true},
+		"much less memory":                 {time.Minute, func(r *Record) { r.Guests[101] = Use{4, 7000} }, true},
+		"host load":                        {time.Minute, func(r *Record) { r.Rest = Use{2.3, 1000} }, true},
+		"a guest disappeared":              {time.Minute, func(r *Record) { delete(r.Guests, 100) }, true},
+		"a guest appeared":                 {time.Minute, func(r *Record) { r.Guests[102] = Use{} }, true},
+		"one guest replaced another":       {time.Minute, func(r *Record) { delete(r.Guests, 100); r.Guests[102] = Use{0.5, 500} }, true},
+		"large change within ten seconds":  {10*sec - 1000, func(r *Record) { r.Rest = Use{9, 9000} }, false},
+		"large change after ten seconds":   {10 * sec, func(r *Record) { r.Rest = Use{9, 9000} }, true},
+		"another boot":                     {0, func(r *Record) { r.BootID = "c" }, true},
+		"the clock jumped back":            {-sec, func(*Record) {}, true},
 	}
 	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
 			current := Record{BootID: stored.BootID, At: uint64(int64(stored.At) + tc.age.Microseconds()), Rest: stored.Rest, Guests: map[model.VMID]Use{100: stored.Guests[100], 101: stored.Guests[101]}}
 			tc.change(&current)
 			if got := stored.NeedsUpdate(current); got != tc.want {
-				t.Errorf("worth telling: %v", got)
+				t.Errorf("NeedsUpdate() = %v", got)
 			}
 		})
 	}
@@ -194,12 +194,12 @@ func TestRecordValidity(t *testing.T) {
 		live model.Live
 		want bool
 	}{
-		"the node renewed since":                {model.Live{BootID: "b", Seq: minutes(4.9)}, true},
-		"it renewed for long without measuring": {model.Live{BootID: "b", Seq: minutes(5)}, false},
-		"it has not renewed since":              {model.Live{BootID: "b", Seq: stored.At - 1}, true},
-		"it was rebooted":                       {model.Live{BootID: "c", Seq: minutes(0.1)}, false},
-		"it was fenced":                         {model.Live{BootID: "b", Seq: minutes(0.1), Fenced: true}, false},
-		"it is not known":                       {model.Live{}, false},
+		"the node renewed since":                          {model.Live{BootID: "b", Seq: minutes(4.9)}, true},
+		"the node renewed for long without a measurement": {model.Live{BootID: "b", Seq: minutes(5)}, false},
+		"the node has not renewed since":                  {model.Live{BootID: "b", Seq: stored.At - 1}, true},
+		"the node was rebooted":                           {model.Live{BootID: "c", Seq: minutes(0.1)}, false},
+		"the node was fenced":                             {model.Live{BootID: "b", Seq: minutes(0.1), Fenced: true}, false},
+		"it is not known":                                 {model.Live{}, false},
 	}
 	for name, tc := range tests {
 		if got := stored.Valid(tc.live); got != tc.want {
@@ -207,7 +207,7 @@ func TestRecordValidity(t *testing.T) {
 		}
 	}
 	if (Record{}).Valid(model.Live{}) {
-		t.Error("no record counts")
+		t.Error("a missing record counts as valid")
 	}
 }
 

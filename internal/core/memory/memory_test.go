@@ -24,7 +24,7 @@ func TestBoundLeavesHeadroomForHealthyGuest(t *testing.T) {
 }
 
 // A node of 64 GiB whose memory fills up and empties again.
-func TestMergingFollowsAvailableMemory(t *testing.T) {
+func TestKSMFollowsAvailableMemory(t *testing.T) {
 	const gib = 1024
 	var m memory.Merging
 	for _, step := range []struct {
@@ -36,13 +36,13 @@ func TestMergingFollowsAvailableMemory(t *testing.T) {
 		{"plenty", 40 * gib, 20 * gib, 0},
 		{"still more than a fifth", 13 * gib, 48 * gib, 0},
 		{"less than a fifth: a pass in ten minutes", 12 * gib, 50 * gib, 512},
-		{"merging has helped: it goes on", 18 * gib, 44 * gib, 512},
+		{"KSM has helped: it continues", 18 * gib, 44 * gib, 512},
 		{"less than a sixth: in five minutes", 9 * gib, 53 * gib, 1024},
-		{"nearly nothing: in a minute, as fast as it may", gib, 61 * gib, 4096},
+		{"nearly nothing: a pass in a minute, at the maximum rate", gib, 61 * gib, 4096},
 		{"guests left", 20 * gib, 42 * gib, 0},
-		{"between end and beginning it stays off", 15 * gib, 47 * gib, 0},
-		{"little guests fill little: as slow as it may", gib, gib / 8, 64},
-		{"somebody else has it all", gib, 0, 0},
+		{"between the stop and start thresholds it stays off", 15 * gib, 47 * gib, 0},
+		{"small guests: the minimum rate", gib, gib / 8, 64},
+		{"memory is used outside guests", gib, 0, 0},
 	} {
 		m = m.Next(memory.Reading{TotalMiB: 64 * gib, AvailableMiB: step.available, GuestsMiB: step.guests})
 		if m.Pages != step.pages || (m.Sleep == 20*time.Millisecond) != (step.pages > 0) {

@@ -138,12 +138,12 @@ func TestSourceDialogues(t *testing.T) {
 			{5 * time.Second, Tick{}, "ownership:"},
 			{6 * time.Second, Tick{}, "settle: Reconcile"},
 		},
-		"the last bytes hang": {
+		"the transfer of the last bytes hangs": {
 			{1 * time.Second, Stopped{}, "switchover:"},
 			{5 * time.Second, Tick{}, "switchover:"},
 			{6 * time.Second, Tick{}, "settle: Reconcile"},
 		},
-		"nothing is copied any more": {
+		"the copy stalls": {
 			{5 * time.Second, Progress{Round: 1, Sent: 10}, "precopy:"},
 			{94 * time.Second, Progress{Round: 1, Sent: 10}, "precopy:"},
 			{94 * time.Second, Tick{}, "precopy:"},
@@ -175,7 +175,7 @@ func TestSourceDialogues(t *testing.T) {
 			{3600 * ms, Progress{Round: 5, Sent: 5, Copied: 500, Remaining: 100}, "precopy:"},
 			{3900 * ms, Progress{Round: 6, Sent: 6, Copied: 600, Remaining: 100}, "precopy: SetThrottle{Percent:40}"},
 		},
-		"a rest that shrinks and grows in turn does not stop the throttling": {
+		"fluctuating remaining memory does not stop the throttling": {
 			{1000 * ms, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 900}, "precopy:"},
 			{2000 * ms, Progress{Round: 2, Sent: 2, Copied: 200, Remaining: 100}, "precopy:"},
 			{3000 * ms, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "precopy: SetThrottle{Percent:20}"},
@@ -185,8 +185,8 @@ func TestSourceDialogues(t *testing.T) {
 			{4000 * ms, Progress{Round: 7, Sent: 7, Copied: 800, Remaining: 100}, "precopy:"},
 			{4200 * ms, Progress{Round: 8, Sent: 8, Copied: 900, Remaining: 150}, "precopy: SetThrottle{Percent:40}"},
 		},
-		"a guest that writes too fast is slowed down, and then stays": slowedDown(),
-		"the first round takes as long as it needs": {
+		"a guest that writes too fast is throttled, and then stays on the source": slowedDown(),
+		"the first round has no time limit": {
 			{1 * time.Second, Progress{Round: 1, Sent: 1, Remaining: 9000}, "precopy:"},
 			{3599 * time.Second, Progress{Round: 1, Sent: 8999, Remaining: 1}, "precopy:"},
 			{3600 * time.Second, Tick{}, "precopy:"},
@@ -266,7 +266,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{3 * s, Migration{Status: "completed"}, "ownership:"},
 			{3 * s, Decided{Theirs}, "cleanup: Remove"},
 		},
-		"an end of the stream is lost": {
+		"one side of the stream is lost": {
 			{3 * s, Decided{Theirs}, "postcopy:"},
 			{99 * s, Tick{}, "postcopy:"},
 			{
@@ -293,7 +293,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{33 * s, Tick{}, "settle: Reconcile"},
 			{34 * s, Reconciled{Verdict: VerdictMoved, Copied: true}, "done: Finish(true)"},
 		},
-		"QEMU dies with memory that is needed": {
+		"QEMU dies before it has sent all memory": {
 			{3 * s, Decided{Theirs}, "postcopy:"},
 			{4 * s, Exited{}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
 		},
@@ -301,7 +301,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{3 * s, Exited{}, "ownership:"},
 			{3 * s, Decided{Theirs}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
 		},
-		"a cancel would cost the guest its memory": {
+		"cancelling would lose guest memory": {
 			{3 * s, Cancel{}, "ownership:"},
 			{3 * s, Decided{Theirs}, "postcopy:"},
 		},
@@ -345,7 +345,7 @@ func TestTargetDialoguesInPostcopy(t *testing.T) {
 			{19 * s, Tick{}, "postcopy:"},
 			{19 * s, Migration{Status: "completed"}, "done: Finish(true)"},
 		}...),
-		"an end of the stream is lost": append(split[:3:3], []exchange{
+		"one side of the stream is lost": append(split[:3:3], []exchange{
 			{2 * s, Migration{Status: "postcopy-paused"}, "cleanup: Remove"},
 			{2 * s, Done{}, "done: Finish(true)"},
 		}...),
@@ -430,7 +430,7 @@ func TestTargetDialogues(t *testing.T) {
 	}
 }
 
-func TestResolveDecides(t *testing.T) {
+func TestResolveDecisions(t *testing.T) {
 	src := Facts{Role: RoleSource, WasRunning: true, Grace: time.Second}
 	tgt := Facts{Role: RoleTarget, WasRunning: true, Live: true}
 	for _, c := range []struct {
@@ -464,7 +464,7 @@ func TestResolveDecides(t *testing.T) {
 		{"source, aborted after the switch", with(src, func(f *Facts) {
 			f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "postcopy-paused"
 		}), StepDestroy},
-		{"source, serves", with(src, func(f *Facts) { f.QEMU, f.Migration = "finish-migrate", "postcopy-active" }), StepNothing},
+		{"source, serving pages", with(src, func(f *Facts) { f.QEMU, f.Migration = "finish-migrate", "postcopy-active" }), StepNothing},
 		{"source, completed, unconfirmed", with(src, func(f *Facts) {
 			f.Intent, f.Owner, f.NeedsConfirmation, f.QEMU, f.Migration = true, true, true, "postmigrate", "completed"
 		}), StepAbort},
@@ -487,14 +487,14 @@ func TestResolveDecides(t *testing.T) {
 		{"target, process died", with(tgt, func(f *Facts) { f.Intent = true }), StepAbort},
 		{"target, aborted", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "completed" }), StepDestroy},
 		{"target, owner, not continued", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepResume},
-		{"target, owner by another way", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "paused", "completed" }), StepDestroy},
+		{"target, owner by other means", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "paused", "completed" }), StepDestroy},
 		{"target, owner, never arrived", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "inmigrate", "setup" }), StepDestroy},
 		{"target, owner, running", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "completed" }), StepNothing},
 		{"target, owner, process died", with(tgt, func(f *Facts) { f.Owner, f.Proven = true, true }), StepNothing},
 		{"source, unresponsive", with(src, func(f *Facts) { f.Intent, f.Owner, f.Unresponsive = true, true, true }), StepAbort},
 		{"source, unresponsive, aborted", with(src, func(f *Facts) { f.Owner, f.Proven, f.Unresponsive = true, true, true }), StepYank},
 		{"source, unresponsive, moved", with(src, func(f *Facts) { f.Unresponsive = true }), StepDestroy},
-		{"source, unresponsive, may serve", with(src, func(f *Facts) { f.Unresponsive, f.NeedsConfirmation = true, true }), StepWait},
+		{"source, unresponsive, may be serving pages", with(src, func(f *Facts) { f.Unresponsive, f.NeedsConfirmation = true, true }), StepWait},
 		{"target, unresponsive, arriving", with(tgt, func(f *Facts) { f.Intent, f.Unresponsive = true, true }), StepWait},
 		{"target, unresponsive, given up", with(tgt, func(f *Facts) { f.Intent, f.Unresponsive, f.GiveUp = true, true, true }), StepAbort},
 		{"target, unresponsive, aborted", with(tgt, func(f *Facts) { f.Unresponsive = true }), StepDestroy},
@@ -537,8 +537,8 @@ func TestResolveNeverResumesWithoutProof(t *testing.T) {
 					}
 					d := Resolve(f)
 					n++
-					mayGoOn := f.Owner && !f.Intent && (f.Proven || role == RoleSource && q != "postmigrate" && !(f.NeedsConfirmation && m == "failed"))
-					if d.Step == StepResume && !mayGoOn {
+					mayResume := f.Owner && !f.Intent && (f.Proven || role == RoleSource && q != "postmigrate" && !(f.NeedsConfirmation && m == "failed"))
+					if d.Step == StepResume && !mayResume {
 						t.Errorf("%+v: resume", f)
 					}
 					split := strings.HasPrefix(m, "postcopy-")

@@ -77,7 +77,7 @@ func TestALargeGuestThatConvergesOnASlowLinkIsLeftAlone(t *testing.T) {
 	}
 }
 
-func TestALargeGuestThatDoesNotConvergeGetsItsPolicy(t *testing.T) {
+func TestPolicyAppliesToLargeGuestThatDoesNotConverge(t *testing.T) {
 	for policy, want := range map[Policy][]string{
 		Throttle: {"SetThrottle{Percent:95}", "SetDowntime{Downtime:500ms}", "SlowCopy", "Reconcile"},
 		Postcopy: {"SwitchToPostcopy"},
@@ -94,7 +94,7 @@ func TestALargeGuestThatDoesNotConvergeGetsItsPolicy(t *testing.T) {
 	}
 }
 
-func TestALongCopyMayWaitLongerInItsSwitchover(t *testing.T) {
+func TestLongCopyExtendsSwitchoverTimeout(t *testing.T) {
 	for copied, limit := range map[time.Duration]time.Duration{
 		10 * time.Second: 5 * time.Second, 5 * time.Minute: time.Minute, 5 * time.Hour: 90 * time.Second,
 	} {

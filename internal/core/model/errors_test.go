@@ -19,7 +19,7 @@ func TestAnErrorKeepsItsKindAndItsTextBetweenProcesses(t *testing.T) {
 			t.Errorf("%v became %v", sent, got)
 		}
 	}
-	other := errors.New("of no kind")
+	other := errors.New("without a kind")
 	if got := model.FromKind(model.KindOf(other), other.Error()); model.KindOf(got) != "" || got.Error() != other.Error() {
 		t.Errorf("%v became %v of kind %q", other, got, model.KindOf(got))
 	}

@@ -222,7 +222,7 @@ func TestInvalidInputIsRefusedByField(t *testing.T) {
 	}
 }
 
-func TestWhatProxmoxVEAcceptsIsStagedWithANoteIfItLooksUnintended(t *testing.T) {
+func TestSuspiciousButValidInputIsStagedWithNote(t *testing.T) {
 	for _, c := range [][3]string{ // the edit, a part of the file, and a part of the only note
 		{"set eno1 cidr=192.0.2.10/32; create vmbr1 bridge cidr=192.0.2.10/32", "vmbr1 inet static\n\taddress 192.0.2.10/32"},
 		{"create vmbr1 bridge cidr=192.0.2.11/32", "address 192.0.2.11/32"},
@@ -302,7 +302,7 @@ func TestAReloadKeepsTapsAndIncludesHotplugInterfaces(t *testing.T) {
 	}
 }
 
-func TestRemovalsListWhatIfupWouldLeaveBehind(t *testing.T) {
+func TestRemovalsListLeftoversOfIfup(t *testing.T) {
 	from := mustRun(t, parse(sample(t)+"\niface ens7 inet dhcp\n"),
 		"create vlan5 vlan vlan-raw-device=ens5; create vmbr1 bridge bridge_ports=ens5.7; "+
 			"create vmbr2 bridge cidr=10.0.0.1/8 autostart=1")

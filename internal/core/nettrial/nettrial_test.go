@@ -62,7 +62,7 @@ func TestVerdicts(t *testing.T) {
 		"both networks lost":          {world{ha, s, never, never, nil}, "n2, and the node's lease had only 4.5s", 11 * s / 2},
 		"only the store lost":         {world{ha, s, 0, never, nil}, "could not renew", 11 * s / 2},
 		"a failed reload":             {world{ha, s, 0, 0, errors.New("no such port")}, "failed: no such port", s},
-		"a hung reload, cut off":      {world{ha, never, never, never, nil}, "had not finished", 11 * s / 2},
+		"a hung reload, disconnected": {world{ha, never, never, never, nil}, "had not finished", 11 * s / 2},
 		"a hung reload, connected":    {world{ha, never, 0, 0, nil}, "had not finished after 20s", 20 * s},
 		"STP without a longer wait":   {world{node(false, 10*s, 0), s, 30 * s, 30 * s, nil}, "lease", 11 * s / 2},
 		"STP with a longer wait":      {world{node(false, 10*s, 60*s), s, 30 * s, 30 * s, nil}, "", 31 * s},

@@ -197,7 +197,7 @@ func TestAMisspelledTypeIsFound(t *testing.T) {
 	}
 }
 
-func TestANotificationsTextStaysTextInARequest(t *testing.T) {
+func TestNotificationTextIsEscapedInRequest(t *testing.T) {
 	const text = "a\"b\\ &x=<1>#/?\r\nX-Evil: {{ secrets.key }} é"
 	n := Notification{Title: text, Message: text, Severity: Error, Time: 7, Fields: map[string]string{FieldJob: "100-0"}}
 	request := func(contentType, body string) Request {

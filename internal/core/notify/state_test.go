@@ -111,7 +111,7 @@ func TestASynchronousJobIsReportedForFailuresAndPausesOnly(t *testing.T) {
 	o.expect(DoctorErrors([]doctor.Finding{{Code: doctor.ReplicaPaused, Severity: doctor.Error}}, nil, 0, o.now))
 }
 
-func TestAFailoverWithoutLossSaysSo(t *testing.T) {
+func TestLosslessFailoverIsReportedAsLossless(t *testing.T) {
 	o := newObserver(t)
 	history := ha.Failovers{{Node: "n2", Guests: []ha.Recovery{{VMID: 100, Outcome: ha.OutcomeStarted, Replica: true}}}}
 	r := Failovers(history, func(model.VMID) string { return "" }, o.now)

@@ -235,7 +235,7 @@ func TestADiskMustBeBesideTheDescriptor(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeImportedIsRefused(t *testing.T) {
+func TestUnsupportedDescriptorIsRefused(t *testing.T) {
 	good := machine("", disk("", 0))
 	with := func(old, changed string) string { return strings.Replace(good, old, changed, 1) }
 	for _, c := range [][2]string{

@@ -45,128 +45,128 @@ func set(pairs ...string) map[string]string {
 // and mark removed ones with "-".
 func TestEditIsStagedAndApplied(t *testing.T) {
 	for _, c := range []struct {
-		name           string
-		old            string
-		edit           pending.Edit
-		noted, applied string
-		free           string
+		name            string
+		old             string
+		edit            pending.Edit
+		staged, applied string
+		free            string
 	}{
 		{
-			name:    "what the machine has no part in holds at once",
+			name:    "options outside the machine apply immediately",
 			edit:    pending.Edit{Set: set("name", "db", "onboot", "1"), Delete: []string{"unused7"}},
-			noted:   "-name: web\nname: db\nonboot: 1\n",
+			staged:  "-name: web\nname: db\nonboot: 1\n",
 			applied: "-name: web\nname: db\nonboot: 1\n",
 		},
 		{
-			name:    "an empty value is none",
+			name:    "an empty value deletes the key",
 			old:     before + "ciuser: joe\ncpu: host\ntags: a;b\n",
 			edit:    pending.Edit{Set: set("cicustom", "", "tags", "", "ciuser", " ", "cpu", "")},
-			noted:   "-ciuser: joe\n-tags: a;b\n\n[PENDING]\ndelete: cpu\n",
+			staged:  "-ciuser: joe\n-tags: a;b\n\n[PENDING]\ndelete: cpu\n",
 			applied: "-ciuser: joe\n-cpu: host\n-tags: a;b\n",
 		},
 		{
-			name:    "the rest waits, sorted, with the keys that go",
+			name:    "other changes and deletions are pending, sorted",
 			edit:    pending.Edit{Set: set("memory", "1024", "cpu", "host"), Delete: []string{"cores", "net0"}},
-			noted:   "\n[PENDING]\ncpu: host\ndelete: cores,net0\nmemory: 1024\n",
+			staged:  "\n[PENDING]\ncpu: host\ndelete: cores,net0\nmemory: 1024\n",
 			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1\n-cores: 2\n-memory: 512\nmemory: 1024\n-net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\ncpu: host\n",
 		},
 		{
-			name:    "a disk that goes keeps its volume",
+			name:    "a removed disk keeps its volume",
 			edit:    pending.Edit{Delete: []string{"virtio1"}},
-			noted:   "\n[PENDING]\ndelete: virtio1\n",
+			staged:  "\n[PENDING]\ndelete: virtio1\n",
 			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\nunused1: nas:100/b.raw\n",
 		},
 		{
-			name:    "unless its deletion is asked for",
+			name:    "force deletes the volume",
 			edit:    pending.Edit{Delete: []string{"virtio1"}, Force: true},
-			noted:   "\n[PENDING]\ndelete: !virtio1\n",
+			staged:  "\n[PENDING]\ndelete: !virtio1\n",
 			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\nunused1: nas:100/b.raw\n",
 			free:    "nas:100/b.raw",
 		},
 		{
-			name: "or the guest was protected since", old: before + "protection: 1\n\n[PENDING]\ndelete: !virtio1\n",
+			name: "protection set later keeps the volume", old: before + "protection: 1\n\n[PENDING]\ndelete: !virtio1\n",
 			edit:    pending.Edit{Set: set("name", "db")},
-			noted:   "-name: web\nname: db\n\n[PENDING]\ndelete: !virtio1\n",
+			staged:  "-name: web\nname: db\n\n[PENDING]\ndelete: !virtio1\n",
 			applied: "-name: web\nname: db\n-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\nunused1: nas:100/b.raw\n",
 		},
 		{
-			name:    "force is for disks alone",
+			name:    "force applies only to disks",
 			edit:    pending.Edit{Delete: []string{"cores"}, Force: true},
-			noted:   "\n[PENDING]\ndelete: cores\n",
+			staged:  "\n[PENDING]\ndelete: cores\n",
 			applied: "-cores: 2\n",
 		},
 		{
-			name: "an unused volume is deleted before its key goes",
+			name: "an unused volume is deleted before its key",
 			edit: pending.Edit{Delete: []string{"unused0"}}, free: "nas:100/old.raw",
 		},
 		{
 			name:    "a disk gets another volume",
 			edit:    pending.Edit{Set: set("virtio1", "nas:100/old.raw,ro=1")},
-			noted:   "-unused0: nas:100/old.raw\n\n[PENDING]\nvirtio1: nas:100/old.raw,ro=1\n",
+			staged:  "-unused0: nas:100/old.raw\n\n[PENDING]\nvirtio1: nas:100/old.raw,ro=1\n",
 			applied: "-unused0: nas:100/old.raw\n-virtio1: nas:100/b.raw,size=1G\nvirtio1: nas:100/old.raw,ro=1\nunused0: nas:100/b.raw\n",
 		},
 		{
-			name:    "a volume goes from one disk to another",
+			name:    "a volume moves from one disk to another",
 			edit:    pending.Edit{Delete: []string{"virtio1"}, Set: set("scsi1", "nas:100/b.raw")},
-			noted:   "\n[PENDING]\ndelete: virtio1\nscsi1: nas:100/b.raw\n",
+			staged:  "\n[PENDING]\ndelete: virtio1\nscsi1: nas:100/b.raw\n",
 			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\nscsi1: nas:100/b.raw\n",
 		},
 		{
-			name: "a value that is there waits for nothing", old: before + "\n[PENDING]\ncores: 4\n",
+			name: "an unchanged value is not pending", old: before + "\n[PENDING]\ncores: 4\n",
 			edit: pending.Edit{Set: set("cores", "2")},
 		},
 		{
-			name: "the last word counts", old: before + "\n[PENDING]\ncores: 4\ndelete: memory\n",
+			name: "the last change wins", old: before + "\n[PENDING]\ncores: 4\ndelete: memory\n",
 			edit:    pending.Edit{Set: set("memory", "64"), Delete: []string{"cores"}},
-			noted:   "\n[PENDING]\ndelete: cores\nmemory: 64\n",
+			staged:  "\n[PENDING]\ndelete: cores\nmemory: 64\n",
 			applied: "-cores: 2\n-memory: 512\nmemory: 64\n",
 		},
 		{
-			name: "reverted, a change is forgotten", old: before + "\n[PENDING]\ncores: 4\ndelete: memory,net0\n",
+			name: "a reverted change is dropped", old: before + "\n[PENDING]\ncores: 4\ndelete: memory,net0\n",
 			edit:    pending.Edit{Revert: []string{"cores", "memory", "name"}},
-			noted:   "\n[PENDING]\ndelete: net0\n",
+			staged:  "\n[PENDING]\ndelete: net0\n",
 			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1\n-net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\n",
 		},
 		{
 			name: "a new disk that is reverted keeps its volume", old: before + "\n[PENDING]\nvirtio2: nas:100/new.raw\n",
 			edit:    pending.Edit{Revert: []string{"virtio2"}},
-			noted:   "unused1: nas:100/new.raw\n",
+			staged:  "unused1: nas:100/new.raw\n",
 			applied: "unused1: nas:100/new.raw\n",
 		},
 		{
-			name: "a disk that only waited is deleted with force", old: before + "\n[PENDING]\nvirtio2: nas:100/new.raw\n",
+			name: "a pending disk is deleted with force", old: before + "\n[PENDING]\nvirtio2: nas:100/new.raw\n",
 			edit:    pending.Edit{Delete: []string{"virtio2"}, Force: true},
-			noted:   "unused1: nas:100/new.raw\n",
+			staged:  "unused1: nas:100/new.raw\n",
 			applied: "unused1: nas:100/new.raw\n", free: "nas:100/new.raw",
 		},
 		{
-			name:    "a new CD drive can be booted from, a new disk when that is asked for",
+			name:    "a new CD drive is bootable, a new disk only on request",
 			edit:    pending.Edit{Set: set("ide2", "iso:iso/a.iso,media=cdrom", "ide3", "nas:vm-100-cloudinit,media=cdrom", "scsi3", "nas:100/c.raw")},
-			noted:   "\n[PENDING]\nboot: order=virtio0;virtio1;net0;ide2\nide2: iso:iso/a.iso,media=cdrom\nide3: nas:vm-100-cloudinit,media=cdrom\nscsi3: nas:100/c.raw\n",
+			staged:  "\n[PENDING]\nboot: order=virtio0;virtio1;net0;ide2\nide2: iso:iso/a.iso,media=cdrom\nide3: nas:vm-100-cloudinit,media=cdrom\nscsi3: nas:100/c.raw\n",
 			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1;net0;ide2\nide2: iso:iso/a.iso,media=cdrom\nide3: nas:vm-100-cloudinit,media=cdrom\nscsi3: nas:100/c.raw\n",
 		},
 		{
-			name:    "unless the edit has an order",
+			name:    "an explicit boot order takes precedence",
 			edit:    pending.Edit{Set: set("ide2", "iso:iso/a.iso,media=cdrom", "boot", "order=virtio0")},
-			noted:   "\n[PENDING]\nboot: order=virtio0\nide2: iso:iso/a.iso,media=cdrom\n",
+			staged:  "\n[PENDING]\nboot: order=virtio0\nide2: iso:iso/a.iso,media=cdrom\n",
 			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0\nide2: iso:iso/a.iso,media=cdrom\n",
 		},
 		{
-			name: "a medium belongs to no drive", old: "ide2: iso:iso/a.iso,media=cdrom\n",
+			name: "a CD medium is not kept as unused", old: "ide2: iso:iso/a.iso,media=cdrom\n",
 			edit:    pending.Edit{Set: set("cdrom", "none,media=cdrom")},
-			noted:   "\n[PENDING]\nide2: none,media=cdrom\n",
+			staged:  "\n[PENDING]\nide2: none,media=cdrom\n",
 			applied: "-ide2: iso:iso/a.iso,media=cdrom\nide2: none,media=cdrom\n",
 		},
 		{
-			name: "the disk of cloud-init is not kept", old: "ide2: nas:vm-100-cloudinit,media=cdrom\n",
+			name: "the cloud-init disk is not kept", old: "ide2: nas:vm-100-cloudinit,media=cdrom\n",
 			edit:    pending.Edit{Delete: []string{"ide2"}},
-			noted:   "\n[PENDING]\ndelete: ide2\n",
+			staged:  "\n[PENDING]\ndelete: ide2\n",
 			applied: "-ide2: nas:vm-100-cloudinit,media=cdrom\nunused0: nas:vm-100-cloudinit\n", free: "nas:vm-100-cloudinit",
 		},
 		{
-			name: "nor when another takes its place", old: "ide2: nas:vm-100-cloudinit,media=cdrom\n",
+			name: "a replaced cloud-init disk is not kept", old: "ide2: nas:vm-100-cloudinit,media=cdrom\n",
 			edit:    pending.Edit{Set: set("ide2", "fast:vm-100-cloudinit,media=cdrom")},
-			noted:   "\n[PENDING]\nide2: fast:vm-100-cloudinit,media=cdrom\n",
+			staged:  "\n[PENDING]\nide2: fast:vm-100-cloudinit,media=cdrom\n",
 			applied: "-ide2: nas:vm-100-cloudinit,media=cdrom\nide2: fast:vm-100-cloudinit,media=cdrom\nunused0: nas:vm-100-cloudinit\n", free: "nas:vm-100-cloudinit",
 		},
 	} {
@@ -180,8 +180,8 @@ func TestEditIsStagedAndApplied(t *testing.T) {
 				t.Fatal(err)
 			}
 			current, _, _ := strings.Cut(c.old, "\n[PENDING]")
-			if diff := cmp.Diff(change(current, c.noted), sorted(g)); diff != "" {
-				t.Errorf("noted (-want +got):\n%s", diff)
+			if diff := cmp.Diff(change(current, c.staged), sorted(g)); diff != "" {
+				t.Errorf("staged (-want +got):\n%s", diff)
 			}
 			parse(t, string(g.Bytes()))
 			keys, err := pending.Keys(g)
@@ -255,9 +255,9 @@ func TestRevertRestoresOriginalFile(t *testing.T) {
 		if _, err := pending.Stage(g, pending.Edit{Set: set("cores", "8", "cpu", "host"), Delete: []string{"memory"}}); err != nil {
 			t.Fatal(err)
 		}
-		noted := string(g.Bytes())
-		if i, j := strings.Index(noted, "\n[PENDING]\n"), strings.Index(noted, "\n[s"); i < 0 && old != "" || j >= 0 && j < i {
-			t.Errorf("the section does not stand first:\n%s", noted)
+		staged := string(g.Bytes())
+		if i, j := strings.Index(staged, "\n[PENDING]\n"), strings.Index(staged, "\n[s"); i < 0 && old != "" || j >= 0 && j < i {
+			t.Errorf("the section is not first:\n%s", staged)
 		}
 		if _, err := pending.Stage(g, pending.Edit{Revert: []string{"cores", "cpu", "memory"}}); err != nil {
 			t.Fatal(err)
@@ -326,7 +326,7 @@ func TestOnlyAGuestsOwnVolumesAreKeptAsUnused(t *testing.T) {
 	had := g.Clone()
 	pending.KeepOwn(had, 100, g.Unused())
 	if diff := cmp.Diff(pending.Volumes(g), pending.Volumes(had)); diff != "" {
-		t.Errorf("what it had before is forgotten (-want +got):\n%s", diff)
+		t.Errorf("the previous values are lost (-want +got):\n%s", diff)
 	}
 	pending.KeepOwn(g, 100, nil)
 	if diff := cmp.Diff(own, pending.Volumes(g)); diff != "" {
@@ -334,7 +334,7 @@ func TestOnlyAGuestsOwnVolumesAreKeptAsUnused(t *testing.T) {
 	}
 }
 
-func TestAVolumeIsInUseWhereverAFileNamesIt(t *testing.T) {
+func TestVolumeIsInUseWhereverReferenced(t *testing.T) {
 	g := parse(t, "virtio0: nas:1/a.raw\nunused0: nas:1/u.raw\nvmstate: nas:1/m.raw\n\n[PENDING]\nscsi0: nas:1/p.raw\n\n[snap]\nvirtio0: nas:1/s.raw\nvmstate: nas:1/sm.raw\nide2: nas:1/vm-1-cloudinit.raw,media=cdrom\n\n[old]\nx\nvirtio0: nas:1/o.raw\n")
 	for id, want := range map[string]string{
 		"nas:1/a.raw": "virtio0", "nas:1/p.raw": "scsi0", "nas:1/s.raw": "snapshot snap", "nas:1/o.raw": "[old]", "nas:1/u.raw": "", "nas:1/x.raw": "",

@@ -93,7 +93,7 @@ func TestModeFallsBackWithoutData(t *testing.T) {
 	c.Nodes[1].Measured = false
 	_, verdicts := choose(place.Request{VMID: 100, MemoryMiB: 1024, CPUs: 1}, c)
 	if !strings.Contains(verdicts[0].Reason, "(static: ") {
-		t.Errorf("a node has measured nothing: %s", verdicts[0].Reason)
+		t.Errorf("a node has no measured load: %s", verdicts[0].Reason)
 	}
 	c.Nodes[2].CPUs = 0
 	node, verdicts := choose(place.Request{VMID: 100, MemoryMiB: 1024, CPUs: 1}, c)
@@ -102,7 +102,7 @@ func TestModeFallsBackWithoutData(t *testing.T) {
 	}
 }
 
-func TestANodeIsChosenByCpuAndMemory(t *testing.T) {
+func TestNodeIsChosenByCPUAndMemory(t *testing.T) {
 	tests := map[string]struct {
 		mode  place.Mode
 		loads func(*place.Cluster)
@@ -113,18 +113,18 @@ func TestANodeIsChosenByCpuAndMemory(t *testing.T) {
 			load(c, "vm:2", "n2", 1, 8192)
 			load(c, "vm:3", "n3", 8, 8192)
 		}, "n1"},
-		"what is measured, not what is configured": {place.Dynamic, func(c *place.Cluster) {
+		"measured load overrides configured size": {place.Dynamic, func(c *place.Cluster) {
 			load(c, "vm:1", "n1", 0.1, 100)
 			load(c, "vm:2", "n1", 0.1, 100)
 			load(c, "vm:3", "n2", 8, 8000)
 			load(c, "vm:4", "n3", 8, 8000)
 		}, "n1"},
-		"what is configured, not what is measured": {place.Static, func(c *place.Cluster) {
+		"configured size overrides measured load": {place.Static, func(c *place.Cluster) {
 			load(c, "vm:1", "n1", 0.1, 100)
 			load(c, "vm:2", "n1", 0.1, 100)
 			load(c, "vm:3", "n2", 8, 8000)
 		}, "n3"},
-		"the first by name among equals": {place.Static, func(*place.Cluster) {}, "n1"},
+		"ties are broken by name": {place.Static, func(*place.Cluster) {}, "n1"},
 		"the bigger node takes more": {place.Static, func(c *place.Cluster) {
 			c.Nodes[1].MemoryMiB, c.Nodes[1].CPUs = 2*49152, 48
 			load(c, "vm:1", "n1", 0, 0)
@@ -144,7 +144,7 @@ func TestANodeIsChosenByCpuAndMemory(t *testing.T) {
 	}
 }
 
-func TestAStartCountsUntilItIsMeasured(t *testing.T) {
+func TestStartedGuestCountsUntilItIsMeasured(t *testing.T) {
 	p := place.NewPlanner(measured())
 	var got []string
 	for i := range 6 {
@@ -158,7 +158,7 @@ func TestAStartCountsUntilItIsMeasured(t *testing.T) {
 	}
 }
 
-func TestTheMoveThatHelpsMostIsMade(t *testing.T) {
+func TestBalancerChoosesBestMigration(t *testing.T) {
 	c := measured()
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3", "vm:4"} {
 		load(&c, sid, "n1", 1, 4096)
@@ -180,28 +180,28 @@ func TestTheMoveThatHelpsMostIsMade(t *testing.T) {
 	}
 }
 
-func TestWhatKeepsTheBalancerFromMoving(t *testing.T) {
+func TestConditionsThatPreventBalancing(t *testing.T) {
 	tests := map[string]func(*place.Cluster, *place.BalanceParams){
-		"the imbalance is small enough":  func(_ *place.Cluster, p *place.BalanceParams) { p.Threshold = 1.42 },
-		"no move brings so much":         func(_ *place.Cluster, p *place.BalanceParams) { p.Margin = 0.5 },
-		"the move costs more":            func(_ *place.Cluster, p *place.BalanceParams) { p.CostPerGiB = 0.06 },
-		"no move is allowed":             func(_ *place.Cluster, p *place.BalanceParams) { p.Moves = 0 },
-		"mode basic":                     func(c *place.Cluster, _ *place.BalanceParams) { c.Mode = place.Basic },
-		"spread below the minimum":       func(_ *place.Cluster, p *place.BalanceParams) { p.MinSpread = 0.26 },
-		"they are no HA resources":       func(c *place.Cluster, _ *place.BalanceParams) { all(c, func(g *place.Guest) { g.HA = false }) },
-		"the guests are not to be moved": func(c *place.Cluster, _ *place.BalanceParams) { all(c, func(g *place.Guest) { g.NoRebalance = true }) },
-		"they are on their way": func(c *place.Cluster, _ *place.BalanceParams) {
+		"the imbalance is small enough":          func(_ *place.Cluster, p *place.BalanceParams) { p.Threshold = 1.42 },
+		"no migration reaches the margin":        func(_ *place.Cluster, p *place.BalanceParams) { p.Margin = 0.5 },
+		"the migration costs more than it gains": func(_ *place.Cluster, p *place.BalanceParams) { p.CostPerGiB = 0.06 },
+		"no migration is allowed":                func(_ *place.Cluster, p *place.BalanceParams) { p.Moves = 0 },
+		"mode basic":                             func(c *place.Cluster, _ *place.BalanceParams) { c.Mode = place.Basic },
+		"spread below the minimum":               func(_ *place.Cluster, p *place.BalanceParams) { p.MinSpread = 0.26 },
+		"the guests are not HA resources":        func(c *place.Cluster, _ *place.BalanceParams) { all(c, func(g *place.Guest) { g.HA = false }) },
+		"the guests are excluded from balancing": func(c *place.Cluster, _ *place.BalanceParams) { all(c, func(g *place.Guest) { g.NoRebalance = true }) },
+		"the guests are already migrating": func(c *place.Cluster, _ *place.BalanceParams) {
 			all(c, target("n1x"))
 			all(c, func(g *place.Guest) { g.Starting = true })
 		},
 		"the other nodes have no free memory": func(c *place.Cluster, _ *place.BalanceParams) { c.Memory.ReserveMiB = 42000 },
-		"the others lack their storage": func(c *place.Cluster, _ *place.BalanceParams) {
+		"the other nodes lack the storage": func(c *place.Cluster, _ *place.BalanceParams) {
 			all(c, func(g *place.Guest) { g.Storages = []string{"nas"} })
 		},
 		"a rule keeps them on their node": func(c *place.Cluster, _ *place.BalanceParams) {
 			c.Rules = compile(t, *c, near("near1", "vm:1,vm:2,vm:3,vm:4", "n1"))
 		},
-		"a soft rule would be broken": func(c *place.Cluster, _ *place.BalanceParams) {
+		"a soft rule would be violated": func(c *place.Cluster, _ *place.BalanceParams) {
 			c.Rules = compile(t, *c, with("with1", "vm:1,vm:2,vm:3,vm:4", "strict 0"))
 		},
 	}
@@ -212,7 +212,7 @@ func TestWhatKeepsTheBalancerFromMoving(t *testing.T) {
 				load(&c, sid, "n1", 1, 4096)
 			}
 			if len(rebalance(c, p)) == 0 {
-				t.Fatal("nothing would be moved anyway")
+				t.Fatal("no guest would move anyway")
 			}
 			change(&c, &p)
 			if got := rebalance(c, p); len(got) > 0 {
@@ -257,7 +257,7 @@ func steps(b *place.Balancer, c *place.Cluster, p place.BalanceParams, from, to 
 	return out
 }
 
-func TestTheImbalanceMustLast(t *testing.T) {
+func TestImbalanceMustPersist(t *testing.T) {
 	c, p := measured(), place.DefaultBalanceParams()
 	var b place.Balancer
 	load(&c, "vm:1", "n1", 4, 4096)
@@ -269,7 +269,7 @@ func TestTheImbalanceMustLast(t *testing.T) {
 	c.Guests[1].Node = "n3" // balanced again before the minute is over
 	measure(&c)
 	if got := steps(&b, &c, p, 59*time.Second, 100*time.Second); len(got) > 0 {
-		t.Errorf("moved for nothing: %v", got)
+		t.Errorf("unnecessary migration: %v", got)
 	}
 	c.Guests[1].Node = "n1"
 	measure(&c)
@@ -285,7 +285,7 @@ func TestTheImbalanceMustLast(t *testing.T) {
 
 // A rebooted node has no measurement for a few seconds. The static imbalance seen meanwhile must not count as a lasting
 // one.
-func TestImbalanceMustLastInOneMode(t *testing.T) {
+func TestImbalanceMustPersistInOneMode(t *testing.T) {
 	c, p := measured(), place.DefaultBalanceParams()
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3", "vm:4"} {
 		load(&c, sid, "n1", 1, 4096)
@@ -296,14 +296,14 @@ func TestImbalanceMustLastInOneMode(t *testing.T) {
 	}
 	c.Nodes[1].Measured = false
 	if got := steps(&b, &c, p, 50*time.Second, 109*time.Second); len(got) > 0 {
-		t.Errorf("moved too early by what is configured: %v", got)
+		t.Errorf("moved too early by configured size: %v", got)
 	}
 	if got := steps(&b, &c, p, 109*time.Second, 111*time.Second); len(got) != 1 {
-		t.Errorf("by what is configured %v moved", got)
+		t.Errorf("moved by configured size: %v", got)
 	}
 }
 
-func TestNothingIsMovedWhileTheBudgetIsUsedUp(t *testing.T) {
+func TestExhaustedBudgetStopsBalancing(t *testing.T) {
 	c, p := measured(), place.DefaultBalanceParams()
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3", "vm:4"} {
 		load(&c, sid, "n1", 1, 4096)
@@ -312,7 +312,7 @@ func TestNothingIsMovedWhileTheBudgetIsUsedUp(t *testing.T) {
 	c.Guests[4].Target = "n2"
 	var b place.Balancer
 	if got := steps(&b, &c, p, 0, 200*time.Second); len(got) > 0 {
-		t.Errorf("one is on its way, and %v", got)
+		t.Errorf("a migration is in progress, but got %v", got)
 	}
 	p.Moves = 3
 	if got := steps(&b, &c, p, 200*time.Second, 230*time.Second); len(got) != 2 {
@@ -320,7 +320,7 @@ func TestNothingIsMovedWhileTheBudgetIsUsedUp(t *testing.T) {
 	}
 }
 
-func TestAGuestGoesBackOnlyIfItsOwnLoadChanged(t *testing.T) {
+func TestGuestMovesBackOnlyIfItsLoadChanged(t *testing.T) {
 	c, p := measured(), place.DefaultBalanceParams()
 	var b place.Balancer
 	load(&c, "vm:1", "n1", 4, 8000)
@@ -344,7 +344,7 @@ func TestAGuestGoesBackOnlyIfItsOwnLoadChanged(t *testing.T) {
 	}
 }
 
-func TestNoiseIsNoChangeOfAGuestsLoad(t *testing.T) {
+func TestNoiseIsNotALoadChange(t *testing.T) {
 	for cpus, want := range map[float64]int{0.09: 0, 0.2: 1} {
 		c, p := measured(), place.DefaultBalanceParams()
 		var b place.Balancer

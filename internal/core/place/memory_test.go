@@ -17,7 +17,7 @@ func TestMemoryOvercommit(t *testing.T) {
 		{place.Memory{ReserveMiB: 1024, Percent: place.Unbounded}, 1 << 40},
 	} {
 		if !c.policy.Allows(9216, 2048, c.most) || c.policy.Percent != place.Unbounded && c.policy.Allows(9216, 2048, c.most+1) {
-			t.Errorf("%+v does not give %d MiB and not one more", c.policy, c.most)
+			t.Errorf("%+v: the limit is not exactly %d MiB", c.policy, c.most)
 		}
 	}
 	want := "n2 has 10240 MiB free of 9216 MiB (2048 MiB configured, 1024 MiB reserved, overcommit 150 %), but the guest needs 10241 MiB"

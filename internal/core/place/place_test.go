@@ -41,13 +41,13 @@ func TestTheNodeWithTheFewestGuestsIsChosen(t *testing.T) {
 	}{
 		{"empty nodes: the first by name", place.Cluster{Nodes: []place.Node{node("n2"), node("n1")}}, "n1"},
 		{"fewer guests", place.Cluster{Nodes: []place.Node{node("n1"), node("n2")}, Guests: []place.Guest{guest(100, "n1", 512)}}, "n2"},
-		{"how big they are makes no difference", place.Cluster{Nodes: []place.Node{node("n1"), node("n2")}, Guests: []place.Guest{
+		{"guest size is ignored", place.Cluster{Nodes: []place.Node{node("n1"), node("n2")}, Guests: []place.Guest{
 			guest(100, "n1", 512), guest(101, "n1", 512), guest(102, "n2", 8192),
 		}}, "n2"},
-		{"a guest that does not run does not count", place.Cluster{Nodes: []place.Node{node("n1"), node("n2")}, Guests: []place.Guest{
+		{"a stopped guest does not count", place.Cluster{Nodes: []place.Node{node("n1"), node("n2")}, Guests: []place.Guest{
 			{VMID: 100, Node: "n1", MemoryMiB: 16384, Idle: true}, guest(102, "n2", 512),
 		}}, "n1"},
-		{"a guest on its way counts on both nodes", place.Cluster{Nodes: []place.Node{node("n1"), node("n2"), node("n3")}, Guests: []place.Guest{
+		{"a migrating guest counts on both nodes", place.Cluster{Nodes: []place.Node{node("n1"), node("n2"), node("n3")}, Guests: []place.Guest{
 			{VMID: 100, Node: "n1", Target: "n2", MemoryMiB: 512},
 		}}, "n3"},
 		{"the guest does not count against itself", place.Cluster{Nodes: []place.Node{node("n1"), node("n2")}, Guests: []place.Guest{
@@ -64,7 +64,7 @@ func TestTheNodeWithTheFewestGuestsIsChosen(t *testing.T) {
 	}
 }
 
-func TestEveryNodeThatIsRefusedGetsItsReason(t *testing.T) {
+func TestEveryRejectedNodeHasAReason(t *testing.T) {
 	c := place.Cluster{
 		Memory: place.Memory{ReserveMiB: 1024},
 		Nodes: []place.Node{
@@ -73,7 +73,7 @@ func TestEveryNodeThatIsRefusedGetsItsReason(t *testing.T) {
 		},
 		Guests: []place.Guest{guest(100, "full", 12288), guest(101, "full", 2048), guest(102, "good", 4096)},
 	}
-	r := place.Request{VMID: 900, MemoryMiB: 2048, Storages: []string{"nas"}, Exclude: map[string]string{"kept": "it holds the copy"}}
+	r := place.Request{VMID: 900, MemoryMiB: 2048, Storages: []string{"nas"}, Exclude: map[string]string{"kept": "it holds the replica"}}
 	got, verdicts := choose(r, c)
 	want := []place.Verdict{
 		{Node: "better", OK: true, Chosen: true, LoadPercent: 12.5, Reason: "better has 0 other guests and would have 12 % of its memory allocated"},
@@ -81,7 +81,7 @@ func TestEveryNodeThatIsRefusedGetsItsReason(t *testing.T) {
 		{Node: "bare", Reason: "bare has no storage nas"},
 		{Node: "cut", Reason: "cut is fenced"},
 		{Node: "full", Reason: "full has 1024 MiB free of 16384 MiB (14336 MiB configured, 1024 MiB reserved), but the guest needs 2048 MiB"},
-		{Node: "kept", Reason: "kept is excluded: it holds the copy"},
+		{Node: "kept", Reason: "kept is excluded: it holds the replica"},
 		{Node: "new", Reason: "new has not reported its memory size"},
 		{Node: "off", Reason: "off is offline"},
 		{Node: "silent", Reason: "silent is unresponsive"},

@@ -138,12 +138,12 @@ func broken(c place.Cluster, rs []pveconf.HARule) string {
 	return ""
 }
 
-func TestNoPlacementBreaksAStrictRule(t *testing.T) {
+func TestNoPlacementViolatesAStrictRule(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, rs := anyCluster(t)
 		c.Nodes[0].State = place.Fenced
 		if id := broken(c, rs); id != "" {
-			t.Fatalf("the cluster drawn breaks %s", id)
+			t.Fatalf("the generated cluster violates %s", id)
 		}
 		for _, pl := range place.WhatIf(c, "n0", "n9") {
 			for i := range c.Guests {
@@ -152,7 +152,7 @@ func TestNoPlacementBreaksAStrictRule(t *testing.T) {
 				}
 			}
 			if id := broken(c, rs); id != "" {
-				t.Fatalf("%s on %s breaks %s", pl.Request.Name(), pl.Node, id)
+				t.Fatalf("%s on %s violates %s", pl.Request.Name(), pl.Node, id)
 			}
 		}
 	})
@@ -176,7 +176,7 @@ func TestEvaluatedMovesSatisfyStrictRules(t *testing.T) {
 			}
 		}
 		if id := broken(c, rs); id != "" {
-			t.Errorf("%s is broken after %+v", id, moves)
+			t.Errorf("%s is violated after %+v", id, moves)
 		}
 	})
 }
@@ -187,7 +187,7 @@ func TestANodeWithARefusalIsNeverChosen(t *testing.T) {
 		g := rapid.SampledFrom(c.Guests).Draw(t, "guest")
 		r := g.Request(rapid.SampledFrom([]place.Preference{place.Best, place.Next}).Draw(t, "preference"))
 		out := rapid.SampledFrom(c.Nodes).Draw(t, "excluded").Name
-		r.Exclude = map[string]string{out: "it was drawn"}
+		r.Exclude = map[string]string{out: "randomly excluded"}
 		got, verdicts := choose(r, c)
 		if got == out {
 			t.Errorf("%s is excluded", out)
@@ -219,7 +219,7 @@ func TestANodeWithARefusalIsNeverChosen(t *testing.T) {
 	})
 }
 
-func TestTheOrderInWhichThingsAreListedChangesNothing(t *testing.T) {
+func TestInputOrderDoesNotAffectResult(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, _ := anyCluster(t)
 		d := c
@@ -245,7 +245,7 @@ func TestTheOrderInWhichThingsAreListedChangesNothing(t *testing.T) {
 	})
 }
 
-func TestAPlannerAnswersTheSameAfterATrial(t *testing.T) {
+func TestTrialLeavesPlannerUnchanged(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, _ := anyCluster(t)
 		p := place.NewPlanner(c)
@@ -262,10 +262,10 @@ func TestAPlannerAnswersTheSameAfterATrial(t *testing.T) {
 	})
 }
 
-func TestBalancingNeverMakesItWorseAndNeverGoesBackAndForth(t *testing.T) {
+func TestBalancingNeverIncreasesImbalanceOrOscillates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, rs := anyCluster(t)
-		c.Mode = rapid.SampledFrom([]place.Mode{place.Static, place.Dynamic}).Draw(t, "mode of balancing")
+		c.Mode = rapid.SampledFrom([]place.Mode{place.Static, place.Dynamic}).Draw(t, "balancing mode")
 		measure(&c)
 		p := place.DefaultBalanceParams()
 		p.Threshold, p.Margin = rapid.Float64Range(0.01, 0.5).Draw(t, "threshold"), rapid.Float64Range(0.001, 0.2).Draw(t, "margin")

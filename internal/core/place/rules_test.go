@@ -65,10 +65,10 @@ func ha(id model.VMID, on string, change ...func(*place.Guest)) place.Guest {
 
 func target(node string) func(*place.Guest) { return func(g *place.Guest) { g.Target = node } }
 func home(node string) func(*place.Guest)   { return func(g *place.Guest) { g.Home = node } }
-func stays(g *place.Guest)                  { g.NoFailback = true }
+func noFailback(g *place.Guest)             { g.NoFailback = true }
 func idle(g *place.Guest)                   { g.Idle = true }
 
-func TestWhereRulesSendAGuestWhoseNodeIsLost(t *testing.T) {
+func TestRulesDetermineRecoveryTarget(t *testing.T) {
 	nodes := []place.Node{node("n1"), node("n2"), node("n3"), node("n9", state(place.Fenced))}
 	off := func(name string) []place.Node {
 		out := append([]place.Node(nil), nodes...)
@@ -86,37 +86,37 @@ func TestWhereRulesSendAGuestWhoseNodeIsLost(t *testing.T) {
 		want   string
 		why    string // part of the explanation if no node is eligible
 	}{
-		"no rule: the fewest guests":                 {nodes, "", []place.Guest{ha(101, "n1"), ha(102, "n2")}, "n3", ""},
-		"the nodes of its affinity":                  {nodes, near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n2")}, "n2", ""},
-		"the highest priority that is there":         {off("n3"), near("near1", "vm:100", "n3:9,n2:5,n1:1"), []place.Guest{ha(101, "n2")}, "n2", ""},
-		"another node if the affinity is not strict": {off("n2"), near("near1", "vm:100", "n2"), nil, "n1", ""},
-		"none if it is strict":                       {off("n2"), near("near1", "vm:100", "n2", "strict 1"), nil, "", "n1 is not listed in rule near1"},
-		"the next priority if the highest is full":   {nodes, near("near1", "vm:100", "n2"), []place.Guest{guest(101, "n2", 16000)}, "n1", ""},
-		"with those that it must be with":            {nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")}, "n3", ""},
-		"with most of them":                          {nodes, with("with1", "vm:100,vm:101,vm:102,vm:103"), []place.Guest{ha(101, "n1"), ha(102, "n3"), ha(103, "n3")}, "n3", ""},
-		"where they are going":                       {nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3", target("n2"))}, "n2", ""},
-		"nowhere else, even if the node is full":     {nodes, with("with1", "vm:100,vm:101"), []place.Guest{guest(101, "n3", 16000)}, "", "the guests that it must stay with are on n3, not on n1"},
-		"away from those it must be apart from":      {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3")}, "n3", ""},
-		"away from where they go and come from":      {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", target("n2"))}, "n3", ""},
-		"not away from one that does not run":        {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", idle)}, "n1", ""},
-		"away from guests that a partner must avoid": {nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:101,vm:102"), []place.Guest{ha(102, "n1")}, "n2", ""},
-		"with them, even in a lower class":           {nodes, with("with1", "vm:100,vm:101") + near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n3")}, "n3", ""},
-		"it waits where they must not be": {
+		"no rule: the fewest guests":                  {nodes, "", []place.Guest{ha(101, "n1"), ha(102, "n2")}, "n3", ""},
+		"nodes of the affinity rule":                  {nodes, near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n2")}, "n2", ""},
+		"highest available priority":                  {off("n3"), near("near1", "vm:100", "n3:9,n2:5,n1:1"), []place.Guest{ha(101, "n2")}, "n2", ""},
+		"another node if the affinity is not strict":  {off("n2"), near("near1", "vm:100", "n2"), nil, "n1", ""},
+		"none if it is strict":                        {off("n2"), near("near1", "vm:100", "n2", "strict 1"), nil, "", "n1 is not listed in rule near1"},
+		"the next priority if the highest is full":    {nodes, near("near1", "vm:100", "n2"), []place.Guest{guest(101, "n2", 16000)}, "n1", ""},
+		"with its partners":                           {nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")}, "n3", ""},
+		"with most of its partners":                   {nodes, with("with1", "vm:100,vm:101,vm:102,vm:103"), []place.Guest{ha(101, "n1"), ha(102, "n3"), ha(103, "n3")}, "n3", ""},
+		"on the partners' migration target":           {nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3", target("n2"))}, "n2", ""},
+		"nowhere else, even if the node is full":      {nodes, with("with1", "vm:100,vm:101"), []place.Guest{guest(101, "n3", 16000)}, "", "the guests that it must stay with are on n3, not on n1"},
+		"away from guests that it must avoid":         {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3")}, "n3", ""},
+		"away from their migration source and target": {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", target("n2"))}, "n3", ""},
+		"a stopped guest is not avoided":              {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", idle)}, "n1", ""},
+		"away from guests that a partner must avoid":  {nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:101,vm:102"), []place.Guest{ha(102, "n1")}, "n2", ""},
+		"with its partners, even at a lower priority": {nodes, with("with1", "vm:100,vm:101") + near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n3")}, "n3", ""},
+		"waits if only excluded nodes remain": {
 			nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:100,vm:102"),
 			[]place.Guest{ha(101, "n3"), ha(102, "n3")},
 			"",
 			"n3 hosts vm:102, and rule apart1 keeps the two guests apart",
 		},
-		"away from the partners of a partner's enemy": {
+		"away from the partners of a guest that a partner must avoid": {
 			nodes, with("with1", "vm:100,vm:101") + with("with2", "vm:102,vm:103") + apart("apart1", "vm:101,vm:103"),
 			[]place.Guest{ha(102, "n1"), ha(104, "n2"), ha(105, "n2"), ha(106, "n3"), ha(107, "n3"), ha(108, "n3")},
 			"n2", "",
 		},
-		"apart and on few nodes":                      {nodes, apart("apart1", "vm:100,vm:101") + near("near1", "vm:100,vm:101", "n1,n2", "strict 1"), []place.Guest{ha(101, "n1")}, "n2", ""},
-		"a soft rule decides among nodes":             {nodes, apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3"), ha(105, "n3"), ha(106, "n3")}, "n2", ""},
-		"the heavier soft rule wins":                  {nodes, apart("soft1", "vm:100,vm:101", "strict 0", "weight 5") + with("soft2", "vm:100,vm:101", "strict 0", "weight 6"), []place.Guest{ha(101, "n3")}, "n3", ""},
-		"a soft rule is broken rather than no place":  {off("n2"), apart("soft1", "vm:100,vm:101", "strict 0") + near("near1", "vm:100", "n1", "strict 1"), []place.Guest{ha(101, "n1")}, "n1", ""},
-		"a maintenance's guest goes back to its node": {nodes, "", []place.Guest{ha(101, "n3"), ha(102, "n1")}, "n2", ""},
+		"apart and on few nodes":                        {nodes, apart("apart1", "vm:100,vm:101") + near("near1", "vm:100,vm:101", "n1,n2", "strict 1"), []place.Guest{ha(101, "n1")}, "n2", ""},
+		"a soft rule decides among nodes":               {nodes, apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3"), ha(105, "n3"), ha(106, "n3")}, "n2", ""},
+		"the heavier soft rule wins":                    {nodes, apart("soft1", "vm:100,vm:101", "strict 0", "weight 5") + with("soft2", "vm:100,vm:101", "strict 0", "weight 6"), []place.Guest{ha(101, "n3")}, "n3", ""},
+		"violating a soft rule is better than no node":  {off("n2"), apart("soft1", "vm:100,vm:101", "strict 0") + near("near1", "vm:100", "n1", "strict 1"), []place.Guest{ha(101, "n1")}, "n1", ""},
+		"a guest returns to its node after maintenance": {nodes, "", []place.Guest{ha(101, "n3"), ha(102, "n1")}, "n2", ""},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -133,13 +133,13 @@ func TestWhereRulesSendAGuestWhoseNodeIsLost(t *testing.T) {
 func TestFailureDomainsAreKept(t *testing.T) {
 	nodes := []place.Node{node("n1", rack("a")), node("n2", rack("a")), node("n3", rack("b")), node("n4")}
 	tests := map[string]struct{ rules, on, want, why string }{
-		"apart by rack":             {apart("apart1", "vm:100,vm:101", "domain rack"), "n1", "n3", ""},
-		"together by rack":          {with("with1", "vm:100,vm:101", "domain rack"), "n3", "n3", ""},
-		"softly apart by rack":      {apart("apart1", "vm:100,vm:101", "domain rack", "strict 0"), "n2", "n3", ""},
-		"a partner counts too":      {with("with1", "vm:100,vm:102") + apart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3", ""},
-		"a node without a label":    {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2,n4", "strict 1"), "n1", "", "n4 has no rack label, which rule apart1 requires"},
-		"the rack is taken":         {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2", "strict 1"), "n1", "", "n2 is in the same rack as a guest that rule apart1 keeps apart from this one"},
-		"another rack than they in": {with("with1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n3", "strict 1"), "n1", "", "n3 is in a different rack from the guests that rule with1 keeps together with this one"},
+		"apart by rack":                      {apart("apart1", "vm:100,vm:101", "domain rack"), "n1", "n3", ""},
+		"together by rack":                   {with("with1", "vm:100,vm:101", "domain rack"), "n3", "n3", ""},
+		"apart by rack, soft rule":           {apart("apart1", "vm:100,vm:101", "domain rack", "strict 0"), "n2", "n3", ""},
+		"a partner counts too":               {with("with1", "vm:100,vm:102") + apart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3", ""},
+		"a node without a label":             {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2,n4", "strict 1"), "n1", "", "n4 has no rack label, which rule apart1 requires"},
+		"the rack is taken":                  {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2", "strict 1"), "n1", "", "n2 is in the same rack as a guest that rule apart1 keeps apart from this one"},
+		"a different rack from its partners": {with("with1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n3", "strict 1"), "n1", "", "n3 is in a different rack from the guests that rule with1 keeps together with this one"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -163,7 +163,7 @@ func TestBundleIsRecoveredOnNodeThatFitsAll(t *testing.T) {
 	}
 	c.Rules = compile(t, c, with("with1", "vm:100,vm:101,vm:102,vm:103"))
 	for _, g := range place.WhatIf(c) {
-		t.Errorf("nothing is lost, and %s moves", g.Request.Name())
+		t.Errorf("no node has failed, but %s moves", g.Request.Name())
 	}
 	for _, pl := range place.WhatIf(c, "n9") {
 		if pl.Node != "n2" {
@@ -181,35 +181,35 @@ func TestBundleIsRecoveredOnNodeThatFitsAll(t *testing.T) {
 	}
 }
 
-func TestAGuestStaysWhereItMay(t *testing.T) {
+func TestGuestStaysOnAllowedNode(t *testing.T) {
 	tests := map[string]struct {
 		rules  string
 		guests []place.Guest
 		want   string // "vm:100 n1 n2, …"
 	}{
-		"no rule, whatever the balance":        {"", []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n1")}, ""},
-		"a better class":                       {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1")}, "vm:100 n1 n2"},
-		"no failback asked for":                {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", stays)}, ""},
-		"no failback, and it may not be there": {near("near1", "vm:100", "n2", "strict 1"), []place.Guest{ha(100, "n1", stays)}, "vm:100 n1 n2"},
-		"the higher priority is full":          {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1"), guest(101, "n2", 16000)}, ""},
-		"not twice":                            {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", target("n2"))}, ""},
-		"apart, and on one node":               {apart("apart1", "vm:100,vm:101"), []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n2")}, "vm:100 n1 n3, vm:101 n1 n2"},
-		"together, and on two":                 {with("with1", "vm:100,vm:101,vm:102"), []place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n2")}, "vm:100 n1 n2"},
-		"a bundle follows into its class":      {with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"), []place.Guest{ha(100, "n1"), ha(101, "n1")}, "vm:100 n1 n3, vm:101 n1 n3"},
-		"the whole bundle does not fit there":  {with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"), []place.Guest{ha(100, "n1"), ha(101, "n1"), guest(102, "n3", 15000)}, ""},
+		"no rule, regardless of balance":                 {"", []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n1")}, ""},
+		"a higher priority":                              {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1")}, "vm:100 n1 n2"},
+		"failback disabled":                              {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", noFailback)}, ""},
+		"failback disabled, but the node is not allowed": {near("near1", "vm:100", "n2", "strict 1"), []place.Guest{ha(100, "n1", noFailback)}, "vm:100 n1 n2"},
+		"the higher priority is full":                    {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1"), guest(101, "n2", 16000)}, ""},
+		"not twice":                                      {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", target("n2"))}, ""},
+		"apart, but on one node":                         {apart("apart1", "vm:100,vm:101"), []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n2")}, "vm:100 n1 n3, vm:101 n1 n2"},
+		"together, but on two nodes":                     {with("with1", "vm:100,vm:101,vm:102"), []place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n2")}, "vm:100 n1 n2"},
+		"a bundle follows to its preferred nodes":        {with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"), []place.Guest{ha(100, "n1"), ha(101, "n1")}, "vm:100 n1 n3, vm:101 n1 n3"},
+		"the whole bundle does not fit there":            {with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"), []place.Guest{ha(100, "n1"), ha(101, "n1"), guest(102, "n3", 15000)}, ""},
 		"partners of an avoided guest cause no migration": {
 			with("with1", "vm:100,vm:101") + with("with2", "vm:102,vm:103") + apart("apart1", "vm:101,vm:103"),
 			[]place.Guest{ha(100, "n1"), ha(102, "n1")},
 			"",
 		},
 		"a soft rule causes no migration":         {apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{ha(100, "n1"), ha(101, "n1")}, ""},
-		"a maintenance drives it away":            {"", []place.Guest{ha(100, "n4")}, "vm:100 n4 n1"},
+		"maintenance evacuates the guest":         {"", []place.Guest{ha(100, "n4")}, "vm:100 n4 n1"},
 		"it goes back after the maintenance":      {"", []place.Guest{ha(100, "n1", home("n2"))}, "vm:100 n1 n2"},
 		"it waits for the maintenance to end":     {"", []place.Guest{ha(100, "n1", home("n4"))}, ""},
 		"a guest of a lost node is not evaluated": {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n9")}, ""},
-		"a guest that is no HA resource":          {near("near1", "vm:100", "n2", "strict 1"), []place.Guest{guest(100, "n1", 1024)}, ""},
+		"a guest that is not an HA resource":      {near("near1", "vm:100", "n2", "strict 1"), []place.Guest{guest(100, "n1", 1024)}, ""},
 		// The other guests' targets count, so none moves to a node that it would have to leave again.
-		"a ring of preferences": {
+		"cyclic preferences": {
 			near("near1", "vm:100", "n2") + near("near2", "vm:101", "n3") + near("near3", "vm:102", "n1") + apart("apart1", "vm:100,vm:101,vm:102"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")},
 			"",
@@ -240,13 +240,13 @@ func TestAfterAFailedStartTheNextNodeIsTried(t *testing.T) {
 		tried []string
 		want  string
 	}{
-		"the best of the others":              {"", []string{"n2"}, "n3"},
-		"then the last":                       {"", []string{"n2", "n3"}, "n1"},
-		"then none":                           {"", []string{"n2", "n3", "n1"}, ""},
-		"not out of the highest class":        {near("near1", "vm:100", "n2"), []string{"n2"}, ""},
-		"away from those it must be with":     {with("with1", "vm:100,vm:101"), []string{"n2"}, "n3"},
-		"but not to those it is kept from":    {apart("apart1", "vm:100,vm:102"), []string{"n2", "n3"}, ""},
-		"the one after its own, by the score": {"", nil, "n1"},
+		"the best of the others":                      {"", []string{"n2"}, "n3"},
+		"then the last":                               {"", []string{"n2", "n3"}, "n1"},
+		"then none":                                   {"", []string{"n2", "n3", "n1"}, ""},
+		"stays within the highest priority":           {near("near1", "vm:100", "n2"), []string{"n2"}, ""},
+		"may leave its partners":                      {with("with1", "vm:100,vm:101"), []string{"n2"}, "n3"},
+		"but does not join guests that it must avoid": {apart("apart1", "vm:100,vm:102"), []string{"n2", "n3"}, ""},
+		"the next node after its own, by score":       {"", nil, "n1"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -281,9 +281,9 @@ func TestACommandIsChecked(t *testing.T) {
 	}
 	p := place.NewPlanner(c)
 	for _, tt := range tests {
-		refusal, along := p.Check(tt.sid, tt.to)
-		if refusal != tt.refusal || !cmp.Equal(along, tt.with) {
-			t.Errorf("%s to %s: got %q with %v, want %q with %v", tt.sid, tt.to, refusal, along, tt.refusal, tt.with)
+		refusal, partners := p.Check(tt.sid, tt.to)
+		if refusal != tt.refusal || !cmp.Equal(partners, tt.with) {
+			t.Errorf("%s to %s: got %q with %v, want %q with %v", tt.sid, tt.to, refusal, partners, tt.refusal, tt.with)
 		}
 	}
 }

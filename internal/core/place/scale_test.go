@@ -65,7 +65,7 @@ func TestBigClustersAreEvaluatedAndPlanned(t *testing.T) {
 		}
 		for _, pl := range plan {
 			if pl.Node == "" {
-				t.Fatalf("%s: %s finds no place: %s", mode, pl.Request.Name(), place.Explain(pl.Verdicts))
+				t.Fatalf("%s: %s cannot be placed: %s", mode, pl.Request.Name(), place.Explain(pl.Verdicts))
 			}
 		}
 	}

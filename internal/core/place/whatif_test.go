@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-func TestWhatIfSaysWhereGuestsWouldGoAndWhichWouldNot(t *testing.T) {
+func TestWhatIfListsTargetsAndUnplacedGuests(t *testing.T) {
 	c := place.Cluster{
 		Nodes:  []place.Node{node("n1", memory(4096)), node("n2", memory(4096)), node("n3", memory(4096))},
 		Guests: []place.Guest{ha(100, "n1"), ha(101, "n1"), guest(102, "n1", 512), ha(103, "n2"), ha(104, "n1", idle), ha(105, "n3", func(g *place.Guest) { g.MemoryMiB = 4000 })},
@@ -44,15 +44,15 @@ func TestFailuresToTolerate(t *testing.T) {
 	}{
 		"no HA guest: all nodes but one": {[]place.Guest{guest(100, "n1", 1024)}, "", 0, place.Tolerance{Nodes: 2, Exact: true}, ""},
 		"little memory used":             {[]place.Guest{ha(100, "n1"), ha(101, "n2")}, "", 0, place.Tolerance{Nodes: 2, Exact: true, Failed: []string{"n1", "n2", "n3"}}, ""},
-		"one node's worth": {
+		"load of one node": {
 			[]place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3")},
 			"", 0,
 			place.Tolerance{Nodes: 1, Exact: true, Failed: []string{"n1", "n2"}},
 			"vm:103",
 		},
-		"none: a guest is bound to one node": {[]place.Guest{ha(100, "n2")}, near("near1", "vm:100", "n2", "strict 1"), 0, place.Tolerance{Exact: true, Failed: []string{"n2"}}, "vm:100"},
-		"none: all nodes are needed":         {[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")}, apart("apart1", "vm:100,vm:101,vm:102"), 0, place.Tolerance{Exact: true, Failed: []string{"n1"}}, "vm:100"},
-		"too much work for more than one":    {[]place.Guest{ha(100, "n1"), ha(101, "n2")}, "", 5, place.Tolerance{Nodes: 1}, ""},
+		"none: a guest is bound to one node":   {[]place.Guest{ha(100, "n2")}, near("near1", "vm:100", "n2", "strict 1"), 0, place.Tolerance{Exact: true, Failed: []string{"n2"}}, "vm:100"},
+		"none: all nodes are needed":           {[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")}, apart("apart1", "vm:100,vm:101,vm:102"), 0, place.Tolerance{Exact: true, Failed: []string{"n1"}}, "vm:100"},
+		"too expensive to check more than one": {[]place.Guest{ha(100, "n1"), ha(101, "n2")}, "", 5, place.Tolerance{Nodes: 1}, ""},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -89,10 +89,10 @@ func TestStartViolatingToleranceIsNotAdmitted(t *testing.T) {
 		want    string
 	}{
 		"it fits":                  {place.Request{VMID: 102, MemoryMiB: 2048}, 1, ""},
-		"nothing is asked for":     {big, 0, ""},
+		"no tolerance is required": {big, 0, ""},
 		"more failures than nodes": {place.Request{VMID: 102, MemoryMiB: 100}, 2, "with vm:102 on n1, the cluster could tolerate 1 node failure, but failures-to-tolerate is 2: without n1 and n2, no node would be left; lower failures-to-tolerate"},
 		"it does not":              {big, 1, "with vm:102 on n1, the cluster could tolerate 0 node failures, but failures-to-tolerate is 1: without n1, vm:102 could not be recovered (no eligible node: n1 is assumed to have failed; n2 has 2048 MiB free of 4096 MiB (2048 MiB configured, 0 MiB reserved), but the guest needs 2560 MiB); stop a guest, add memory or lower failures-to-tolerate"},
-		"it finds no place":        {place.Request{VMID: 102, MemoryMiB: 4096}, 1, "vm:102 cannot be placed: no eligible node: n1 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB; n2 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB"},
+		"no eligible node":         {place.Request{VMID: 102, MemoryMiB: 4096}, 1, "vm:102 cannot be placed: no eligible node: n1 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB; n2 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -117,6 +117,6 @@ func TestRefusedAdmissionLeavesPlannerUnchanged(t *testing.T) {
 		t.Errorf("admitted (-want +got):\n%s", diff)
 	}
 	if p.Work() == 0 {
-		t.Error("it took no work")
+		t.Error("no work was counted")
 	}
 }

@@ -114,7 +114,7 @@ func TestInvalidContainerValuesAreRefused(t *testing.T) {
 	}
 }
 
-func TestTheEnvironmentLinesOfProxmoxVEAreTheOptionEnv(t *testing.T) {
+func TestProxmoxVEEnvironmentLinesMapToEnvOption(t *testing.T) {
 	const file = "hostname: app\nlxc.environment.runtime: PATH=/bin\nlxc.environment.runtime = a.b=c d\nlxc.init.cwd: /\n"
 	g, err := ParseContainer([]byte(file))
 	if err != nil {

@@ -125,7 +125,7 @@ func TestUnsupportedSettingsAreListed(t *testing.T) {
 
 // Each line of testdata/malformed.txt is invalid. The golden file has its error when it is inserted in an otherwise
 // valid file.
-func TestMalformedValuesAreRefusedWithWhatIsAllowed(t *testing.T) {
+func TestMalformedValueErrorListsAllowedValues(t *testing.T) {
 	text, err := os.ReadFile("testdata/malformed.txt")
 	if err != nil {
 		t.Fatal(err)
@@ -145,7 +145,7 @@ func TestMalformedValuesAreRefusedWithWhatIsAllowed(t *testing.T) {
 		key, value, _ := strings.Cut(line, ": ")
 		if _, repeated := strings.CutPrefix(key, "acpi"); pveconf.Known(key) && !repeated {
 			if err := (&pveconf.Guest{}).Set(key, value); !errors.Is(err, model.ErrInvalid) {
-				t.Errorf("Set takes %q: %v", line, err)
+				t.Errorf("Set accepts %q: %v", line, err)
 			}
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestOnlyANewDiskWithoutAChoiceGetsDiscards(t *testing.T) {
+func TestDiscardDefaultsToOnOnlyForNewDisks(t *testing.T) {
 	for line, added := range map[string]bool{
 		"scsi0: nas:20": true, "virtio1: nas:0.5,format=raw": true, "sata0: file=nas:0,import-from=/a.vmdk": true,
 		"ide0: nas:1": true, "scsi0: nas:20,discard=ignore": false, "scsi0: nas:20,discard=on": false,

@@ -151,10 +151,10 @@ func TestFenceMethodTextChangesOnlyWithSettings(t *testing.T) {
 	}
 	base := read(fenceCfg)
 	if got := read(strings.Replace(fenceCfg, "\tauth session\n", "\t# a note\n\tauth session\n\tcomment new\n", 1)); got != base {
-		t.Errorf("a comment changes it: %s", got)
+		t.Errorf("a comment changes the text: %s", got)
 	}
 	if got := read(strings.Replace(fenceCfg, "10.10.1.66", "10.10.1.65", 1)); got == base {
-		t.Error("another address does not change it")
+		t.Error("another address does not change the text")
 	}
 }
 

@@ -30,7 +30,7 @@ func TestFileNamesKeepTheirSpecialCharacters(t *testing.T) {
 	}
 }
 
-func TestNamesThatCannotWorkAreRefused(t *testing.T) {
+func TestInvalidNamesAreRefused(t *testing.T) {
 	for _, c := range [][3]string{
 		{"ide2", "nas:iso/Disc 1,2.iso,media=cdrom", "a file name cannot contain a comma"},
 		{"scsi0", "nas:0,import-from=/mnt/a,b.vmdk", "write the comma as %2C"},

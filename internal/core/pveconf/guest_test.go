@@ -95,7 +95,7 @@ func TestAccessorsReturnConfiguredValues(t *testing.T) {
 	}
 }
 
-func TestDevicesComeInTheOrderOfTheirNumbers(t *testing.T) {
+func TestDevicesAreSortedByNumber(t *testing.T) {
 	g := parse(t, web)
 	disks := []pveconf.Disk{
 		{Key: "virtio0", Volume: "nas:100/vm-100-disk-0.qcow2", Size: 4 << 30, Discard: true, WError: "report"},
@@ -128,11 +128,11 @@ func TestABootOrderCanBeEmptyAsInProxmoxVE(t *testing.T) {
 		t.Errorf("boot is %q in %q", v, g.Bytes())
 	}
 	if diff := cmp.Diff([]string{"virtio0"}, g.BootDevices()); diff != "" {
-		t.Errorf("it boots from %s", diff)
+		t.Errorf("boot order = %s", diff)
 	}
 	other := parse(t, "virtio0: nas:a\n")
 	if err := other.Set("boot", pveconf.NoBoot); err != nil || string(other.Bytes()) != "virtio0: nas:a\nboot: \n" {
-		t.Errorf("set, the file is %q: %v", other.Bytes(), err)
+		t.Errorf("after Set, the file is %q: %v", other.Bytes(), err)
 	}
 }
 
@@ -195,7 +195,7 @@ func TestUnknownKeysAreKeptAndNamed(t *testing.T) {
 	}
 }
 
-func TestSetRefusesWhatAParseWould(t *testing.T) {
+func TestSetValidatesLikeParse(t *testing.T) {
 	g := parse(t, "memory: 512\n")
 	for _, c := range [][2]string{
 		{"memory", "x"},
@@ -227,14 +227,14 @@ func TestSetChangesInPlaceAndDeleteRemoves(t *testing.T) {
 		}
 	}
 	if !g.Delete("name") || g.Delete("name") {
-		t.Error("Delete does not say whether the key was there")
+		t.Error("Delete does not report whether the key existed")
 	}
 	want := "#one%3A two\n#50%2541\nmemory: 1024\ncores: 2\n\n[snap]\nmemory: 256\n"
 	if diff := cmp.Diff(want, string(g.Bytes())); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	if got := parse(t, want).Description(); got != "one: two\n50%41" {
-		t.Errorf("the description comes back as %q", got)
+		t.Errorf("the description is read back as %q", got)
 	}
 	if diff := cmp.Diff("memory: 512\nname: a\n\n[snap]\nmemory: 256\n", string(before.Bytes())); diff != "" {
 		t.Errorf("the clone changed:\n%s", diff)

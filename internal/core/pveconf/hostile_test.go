@@ -25,14 +25,14 @@ func FuzzPropertyStrings(f *testing.F) {
 		g := &pveconf.Guest{}
 		if err := g.Set(key, value); err != nil {
 			if !errors.Is(err, model.ErrInvalid) {
-				t.Errorf("%q: %q is refused without saying that it is invalid: %v", key, value, err)
+				t.Errorf("%q: %q is rejected, but not as invalid: %v", key, value, err)
 			}
 			return
 		}
 		useEverything(g)
 		again, err := pveconf.ParseGuest(g.Bytes())
 		if err != nil {
-			t.Fatalf("%q: %q was taken, and its file %q is refused: %v", key, value, g.Bytes(), err)
+			t.Fatalf("%q: %q was accepted, but its file %q is rejected: %v", key, value, g.Bytes(), err)
 		}
 		if diff := cmp.Diff(g.Values(), again.Values()); diff != "" || len(again.Values()) > 1 || len(again.Sections()) > 0 {
 			t.Fatalf("%q: %q is read back as %q (-set +read):\n%s", key, value, again.Values(), diff)

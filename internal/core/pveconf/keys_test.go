@@ -38,7 +38,7 @@ func TestNormalizeMatchesProxmoxVE(t *testing.T) {
 		{"scsi0", "size=4G,file=nas:100/a.raw,discard=on", "nas:100/a.raw,discard=on,size=4G"},
 		{"ide2", "volume=none,media=cdrom", "none,media=cdrom"},
 		{"efidisk0", "file=nas:1,pre-enrolled-keys=on,efitype=4m", "nas:1,efitype=4m,pre-enrolled-keys=1"},
-		{"net0", "no card", "no card"},
+		{"net0", "no NIC", "no NIC"},
 		{"name", "Web", "Web"},
 	} {
 		if got := pveconf.Normalize(c[0], c[1]); got != c[2] {

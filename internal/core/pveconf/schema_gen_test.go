@@ -102,7 +102,7 @@ func readSchema(t *testing.T, path string) map[string]fact {
 	}
 	for _, name := range requestOnly() {
 		if _, have := facts[name]; !have {
-			t.Errorf("the schema has no parameter %s any more", name)
+			t.Errorf("the schema no longer has the parameter %s", name)
 		}
 		delete(facts, name)
 	}

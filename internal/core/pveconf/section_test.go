@@ -164,7 +164,7 @@ func TestInvalidLinesReportNumberAndReason(t *testing.T) {
 func TestPrintRejectsValuesThatDoNotRoundTrip(t *testing.T) {
 	tests := map[string]pveconf.Section{
 		"value of two lines": {Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "comment", Value: "a\n\nvm: 101"}}},
-		"id with a blank":    {Type: "vm", ID: "1 0"},
+		"id with a space":    {Type: "vm", ID: "1 0"},
 		"key with a colon":   {Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "a:b"}}},
 		"comment without #":  {Type: "vm", ID: "100", Comments: []string{"vm: 7"}},
 	}

@@ -36,11 +36,11 @@ func do(t *testing.T, err error) {
 	}
 }
 
-var made = time.Unix(1767323045, 0)
+var modTime = time.Unix(1767323045, 0)
 
 func TestASnapshotIsASectionAsProxmoxVEWritesIt(t *testing.T) {
 	g := parsed(t, "#the shop\nmemory: 512\nlock: snapshot\ncores: 2\nunused0: nas:100/vm-100-disk-1.raw\nvirtio0: nas:100/vm-100-disk-0.qcow2,size=1G\n")
-	do(t, g.AddSnapshot("one", made, "before the\nupgrade"))
+	do(t, g.AddSnapshot("one", modTime, "before the\nupgrade"))
 	is(t, g, `#the shop
 memory: 512
 lock: snapshot
@@ -60,7 +60,7 @@ virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
 	do(t, g.CommitSnapshot("one"))
 	g.Delete("lock")
 	g.Delete("unused0")
-	do(t, g.AddSnapshot("earlier", made, ""))
+	do(t, g.AddSnapshot("earlier", modTime, ""))
 	do(t, g.CommitSnapshot("earlier"))
 	is(t, g, `#the shop
 memory: 512
@@ -85,7 +85,7 @@ virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
 `)
 }
 
-func TestASnapshotInTheMiddleLeavesItsParentToItsChildren(t *testing.T) {
+func TestDeletingSnapshotReparentsItsChildren(t *testing.T) {
 	g := parsed(t, "memory: 64\nparent: three\n\n[PENDING]\ncores: 2\n\n[one]\nmemory: 64\n\n[three]\nmemory: 64\nparent: two\n\n[two]\nmemory: 64\nparent: one\n")
 	do(t, g.RemoveSnapshot("two"))
 	do(t, g.RemoveSnapshot("two"))
@@ -140,14 +140,14 @@ vmstate: nas:100/vm-100-state-one.raw
 `)
 }
 
-func TestNamesOfSnapshotsThatAreRefused(t *testing.T) {
+func TestInvalidSnapshotNames(t *testing.T) {
 	g := parsed(t, "memory: 64\n\n[one]\nmemory: 64\n")
 	for _, name := range []string{"", "a", "1a", "a b", "a/b", "pending", "current", "a23456789012345678901234567890123456789012"} {
-		if err := g.AddSnapshot(name, made, ""); !errors.Is(err, model.ErrInvalid) {
+		if err := g.AddSnapshot(name, modTime, ""); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
-	if err := g.AddSnapshot("One", made, ""); !errors.Is(err, model.ErrExists) {
+	if err := g.AddSnapshot("One", modTime, ""); !errors.Is(err, model.ErrExists) {
 		t.Errorf("a name that only differs in its case: %v", err)
 	}
 	if err := g.Rollback("two"); !errors.Is(err, model.ErrNotFound) || err.Error() != "snapshot 'two' does not exist" {

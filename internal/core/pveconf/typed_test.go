@@ -94,7 +94,7 @@ func TestNICTrunksAreDeduplicated(t *testing.T) {
 	}
 }
 
-func TestCloudInitIsReadWhole(t *testing.T) {
+func TestAllCloudInitOptionsAreParsed(t *testing.T) {
 	same(t, "CloudInit", pveconf.CloudInit{
 		User: "debian", Password: "$5$saltsalt$Fy5Z8b0p1nT7J0Zl3Z7f2m0yC5Hn9m2c8r1tq5l3u7D", NoUpgrade: true,
 		SSHKeys: []string{"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBkq+Zr/9x ops@example.org", "ssh-rsa AAAAB3NzaC1yc2E= jane"},
@@ -110,7 +110,7 @@ func TestCloudInitIsReadWhole(t *testing.T) {
 	}
 }
 
-func TestAWindowsGuestIsReadWhole(t *testing.T) {
+func TestWindowsGuestIsFullyParsed(t *testing.T) {
 	g := guest(t, "windows11")
 	efi, _ := g.EFIDisk()
 	same(t, "EFIDisk", pveconf.EFIDisk{Volume: "local-zfs:vm-110-disk-0", Size: 1 << 20, Type: "4m", PreEnrolledKeys: true, MSCert: "2023"}, efi)
@@ -132,7 +132,7 @@ func TestAWindowsGuestIsReadWhole(t *testing.T) {
 	}
 }
 
-func TestHardwareOfTheNodeIsReadWhole(t *testing.T) {
+func TestHostHardwareIsFullyParsed(t *testing.T) {
 	g := guest(t, "passthrough")
 	same(t, "NUMANodes", []pveconf.NUMANode{
 		{Key: "numa0", CPUs: []pveconf.Range{{First: 0, Last: 3}}, MemoryMiB: 16384, HostNodes: []pveconf.Range{{}}, Policy: "bind"},
@@ -150,14 +150,14 @@ func TestHardwareOfTheNodeIsReadWhole(t *testing.T) {
 	}
 }
 
-func TestTheOrderOfStartsIsRead(t *testing.T) {
+func TestStartupOrderIsParsed(t *testing.T) {
 	for text, want := range map[string]pveconf.Startup{
 		"2,up=30,down=60": {Order: 2, UpSeconds: 30, DownSeconds: 60}, "order=0": {UpSeconds: -1, DownSeconds: -1}, "up=5": {Order: -1, UpSeconds: 5, DownSeconds: -1},
 	} {
 		got, ok := parse(t, "startup: "+text+"\n").Startup()
 		same(t, text, want, got)
 		if !ok {
-			t.Errorf("%s is not there", text)
+			t.Errorf("%s is missing", text)
 		}
 	}
 	if _, ok := parse(t, "").Startup(); ok {
@@ -213,7 +213,7 @@ func TestPendingChangesAreRead(t *testing.T) {
 	same(t, "Delete", []pveconf.PendingDelete{{Key: "balloon"}, {Key: "scsi1", Force: true}}, p.Delete)
 	same(t, "Set", map[string]string{"cores": "4", "memory": "8192", "net0": "virtio=BC:24:11:00:02:01,bridge=vmbr0,tag=7"}, p.Set.Values())
 	if snaps, err := guest(t, "pending").Snapshots(); len(snaps) > 0 || err != nil {
-		t.Errorf("other sections are taken for snapshots: %v %v", snaps, err)
+		t.Errorf("other sections are treated as snapshots: %v %v", snaps, err)
 	}
 	if p, err := parse(t, "").Pending(); err != nil || len(p.Set.Keys())+len(p.Delete) > 0 {
 		t.Errorf("of an empty file: %+v %v", p, err)

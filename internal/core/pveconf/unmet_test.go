@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestSettingsThatLackAnotherAreNamed(t *testing.T) {
+func TestSettingsWithMissingDependencyAreReported(t *testing.T) {
 	const drive, nic = "ide2: nas:vm-100-cloudinit,media=cdrom\n", "net0: virtio=BC:24:11:00:00:01\n"
 	const efi = "efidisk0: nas:vm-100-disk-0,efitype=4m,pre-enrolled-keys=1\n"
 	for text, want := range map[string]string{
@@ -31,7 +31,7 @@ func TestSettingsThatLackAnotherAreNamed(t *testing.T) {
 		for _, unmet := range pveconf.Unmet(g) {
 			got = append(got, unmet.What)
 			if key, _, _ := strings.Cut(unmet.What, ":"); !pveconf.DependsOnOthers(key) {
-				t.Errorf("%s is listed, but said to be independent", key)
+				t.Errorf("%s is listed, but documented as independent", key)
 			}
 		}
 		if strings.Join(got, "|") != want {

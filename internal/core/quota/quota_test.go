@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestWhatAGuestCounts(t *testing.T) {
+func TestGuestUsage(t *testing.T) {
 	const gib, memory = units.GiB, 512 * units.MiB
 	measured := quota.Sizes{"aa:vm-100-disk-0": 2 * gib, "aa:vm-100-state-s": gib}
 	for text, want := range map[string]quota.Usage{
@@ -34,7 +34,7 @@ func TestWhatAGuestCounts(t *testing.T) {
 	}
 }
 
-func TestLimitsAreReadAsTheyAreWritten(t *testing.T) {
+func TestLimitsRoundTrip(t *testing.T) {
 	for _, tc := range []struct {
 		resource   quota.Resource
 		text, want string

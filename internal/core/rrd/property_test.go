@@ -72,11 +72,11 @@ func drawSamples(t *rapid.T, from time.Time) (all []sample, end time.Time) {
 func TestFramesShowAveragesMaximaAndGaps(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all, now := drawSamples(t, noon.Add(time.Duration(rapid.IntRange(0, 1e6).Draw(t, "start"))*time.Second))
-		looks := rapid.IntRange(0, len(all)).Draw(t, "somebody looks after")
+		readAt := rapid.IntRange(0, len(all)).Draw(t, "samples before the first read")
 		var s Series
 		for i, x := range all {
 			s.Add(x.at, map[string]float64{"v": x.v})
-			if i == looks { // reading must not change the series
+			if i == readAt { // reading must not change the series
 				s.Rows(x.at, Frames()["hour"], false)
 			}
 		}

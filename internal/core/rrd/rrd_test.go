@@ -58,7 +58,7 @@ func TestMaximumOfNegativeValues(t *testing.T) {
 	same(t, "the last hour", measured(s.Rows(noon.Add(time.Minute), Frames()["hour"], true)), []Row{row(noon, -3)})
 }
 
-func TestAStepCountsWhenItIsOver(t *testing.T) {
+func TestStepCountsOnlyWhenComplete(t *testing.T) {
 	var s Series
 	measure(&s, noon, noon.Add(time.Minute), always(1))
 	if got := measured(s.Rows(noon.Add(59*time.Second), Frames()["hour"], false)); len(got) != 0 {
@@ -67,7 +67,7 @@ func TestAStepCountsWhenItIsOver(t *testing.T) {
 	same(t, "at its end", measured(s.Rows(noon.Add(time.Minute), Frames()["hour"], false)), []Row{row(noon, 1)})
 }
 
-func TestAFrameHasAllItsStepsWhateverWasMeasured(t *testing.T) {
+func TestFrameAlwaysHasAllSteps(t *testing.T) {
 	for name, f := range Frames() {
 		var s Series
 		rows := s.Rows(noon, f, false)
@@ -82,7 +82,7 @@ func TestAFrameHasAllItsStepsWhateverWasMeasured(t *testing.T) {
 	}
 }
 
-func TestWhatWasNotMeasuredIsMissing(t *testing.T) {
+func TestUnmeasuredValuesAreMissing(t *testing.T) {
 	var s Series
 	measure(&s, noon, noon.Add(time.Minute), always(1))
 	s.Add(noon.Add(5*time.Minute), map[string]float64{"v": math.NaN(), "later": 7})
@@ -90,7 +90,7 @@ func TestWhatWasNotMeasuredIsMissing(t *testing.T) {
 	same(t, "the last hour", got, []Row{row(noon, 1), {At: noon.Add(5 * time.Minute).Unix(), Values: map[string]float64{"later": 7}}})
 }
 
-func TestTheSpaceIsBoundedAndTheNewestStays(t *testing.T) {
+func TestSpaceIsBoundedAndKeepsNewestRows(t *testing.T) {
 	var s Series
 	end := noon.Add(26 * time.Hour)
 	measure(&s, noon, end, func(at time.Time) float64 { return float64(at.Hour()) })
@@ -117,7 +117,7 @@ func TestRepeatedStepUsesLatestMeasurements(t *testing.T) {
 	})
 }
 
-func TestAClockThatWasYearsOffForAMinuteCostsNoHistory(t *testing.T) {
+func TestBriefClockJumpLosesNoHistory(t *testing.T) {
 	for _, off := range []int{-50, 10} {
 		var s Series
 		measure(&s, noon, noon.Add(2*time.Minute), always(1))
@@ -155,7 +155,7 @@ func TestSeriesContinuesAfterUnmarshal(t *testing.T) {
 		}
 	}
 	if got := measured(back.Rows(noon.Add(2*time.Minute), Frames()["hour"], false)); len(got) != 2 {
-		t.Errorf("after data that was refused: %v", got)
+		t.Errorf("after rejected data: %v", got)
 	}
 }
 

@@ -64,7 +64,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 				"vm:1 and vm:2 must be together (rule with1) but must not share a node (rule apart1)",
 			}},
 		},
-		"the shortest way together": {
+		"the shortest chain of rules is named": {
 			[]string{"with long1 vm:1,vm:5", "with long2 vm:5,vm:6", "with long3 vm:6,vm:3", "with short1 vm:1,vm:2", "with short2 vm:2,vm:3", "apart apart1 vm:1,vm:3"},
 			[]rules.Conflict{{
 				[]string{"short1", "short2", "apart1"},
@@ -131,7 +131,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 				"rule apart1 keeps vm:1 and vm:2 apart, but rules near1 and with1 confine them to 1 node",
 			}},
 		},
-		"priorities among resources that belong apart": {
+		"priorities among resources with negative affinity": {
 			[]string{"near near1 vm:1 n1:2,n2", "apart apart1 vm:1,vm:2"},
 			[]rules.Conflict{{
 				[]string{"near1", "apart1"},
@@ -168,7 +168,7 @@ func TestTheSmallestContradictionComesFirst(t *testing.T) {
 	}
 }
 
-func TestARuleThatContradictsIsDroppedAndNamed(t *testing.T) {
+func TestContradictingRuleIsDroppedAndReported(t *testing.T) {
 	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:2", "apart apart2 vm:1,vm:4", "apart off1 vm:1,vm:2 off"), three())
 	const why = "vm:1 and vm:2 must be together (rule with1) but must not share a node (rule apart1)"
 	// As in Proxmox VE, with2 is dropped too, because it is part of the impossible bundle.
@@ -183,7 +183,7 @@ func TestARuleThatContradictsIsDroppedAndNamed(t *testing.T) {
 	}
 }
 
-func TestABundleSharesWhatItsMembersHave(t *testing.T) {
+func TestBundleInheritsRulesOfItsMembers(t *testing.T) {
 	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "near near1 vm:3 n1,n2 strict", "apart apart1 vm:1,vm:9", "apart soft1 vm:2,vm:8 soft"), three())
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3"} {
 		r := s.Of(sid)
@@ -205,7 +205,7 @@ func TestABundleSharesWhatItsMembersHave(t *testing.T) {
 	}
 }
 
-func TestBundlesWhoseMembersAreApartAreApartAsAWhole(t *testing.T) {
+func TestNegativeAffinityExtendsToBundles(t *testing.T) {
 	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:3,vm:4", "apart apart1 vm:2,vm:3"), three())
 	got := map[string]bool{}
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3", "vm:4"} {
@@ -291,14 +291,14 @@ func TestNoSmallerSetOfRulesContradictsItself(t *testing.T) {
 		got := rules.Check(rs, three())
 		switch {
 		case smallest > len(rs) && len(got) > 0:
-			t.Errorf("no part contradicts itself, and got %+v", got)
+			t.Errorf("no subset is contradictory, but got %+v", got)
 		case smallest <= len(rs) && (len(got) == 0 || len(got[0].Rules) != smallest):
-			t.Errorf("%d rules suffice, and got %+v", smallest, got)
+			t.Errorf("%d rules suffice, but got %+v", smallest, got)
 		}
 	})
 }
 
-func TestTheRulesInEffectContradictNothing(t *testing.T) {
+func TestEffectiveRulesAreConsistent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rs := anyRules(t)
 		s := rules.Compile(rs, three())
@@ -314,7 +314,7 @@ func TestTheRulesInEffectContradictNothing(t *testing.T) {
 			t.Errorf("still contradicting: %+v", got)
 		}
 		if len(rules.Check(rs, three())) == 0 && len(dropped) > 0 {
-			t.Errorf("dropped %v for nothing", dropped)
+			t.Errorf("dropped %v unnecessarily", dropped)
 		}
 	})
 }

@@ -93,7 +93,7 @@ func TestFormats(t *testing.T) {
 		{"email-opt", "", "a b@example.org"},
 		{"address", "nas.example.org", "nas..org"},
 		{"pve-storage-id", "local-lvm", "nas."},
-		{"a format that is not known", "anything", ""},
+		{"an unknown format", "anything", ""},
 	} {
 		if got := checkFormat(c.format, c.right); got != "" {
 			t.Errorf("%s %q: %s", c.format, c.right, got)

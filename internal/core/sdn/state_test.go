@@ -74,7 +74,7 @@ func TestTheFilesResolveToNetworks(t *testing.T) {
 	}
 }
 
-func TestWhatCannotWorkIsRefused(t *testing.T) {
+func TestInvalidConfigurationIsRefused(t *testing.T) {
 	const subnet, ranged = "subnet: nat-10.2.0.0-24;vnet va;", "gateway 10.2.0.1;dhcp-range start-address="
 	for section, want := range map[string]string{
 		"evpn: e1":                                                "no evpn zones",
@@ -125,7 +125,7 @@ func TestWhatCannotWorkIsRefused(t *testing.T) {
 	}
 }
 
-func TestAChangeThatCutsGuestsOffNamesThem(t *testing.T) {
+func TestDisconnectingChangeNamesAffectedGuests(t *testing.T) {
 	const subnet = "nat-10.1.0.0-24"
 	w, ip := sampleWorld(), netip.MustParseAddr
 	w.NICs = []sdn.Attachment{

@@ -28,22 +28,22 @@ func TestDecide(t *testing.T) {
 		name, nodes, self string
 		want              *Decision
 	}{
-		{"all votes are taken", "L v v v v - -", "n6", nil},
+		{"all voter seats are filled", "L v v v v - -", "n6", nil},
 		{"a voter decides nothing", "L v v -", "n2", nil},
-		{"a free vote", "L v v v - -", "n5", &Decision{}},
+		{"a free voter seat", "L v v v - -", "n5", &Decision{}},
 		{"the lower ID goes first", "L v v v - -", "n6", &Decision{Rank: 1}},
 		{"offline and leaving nodes do not compete", "L v v v o u -", "n7", &Decision{}},
 		{"a voter that may return keeps its vote", "L v v v vo -", "n6", nil},
 		{"a lost voter is replaced", "L v v v vx -", "n6", &Decision{Remove: []string{"n5"}}},
-		{"all lost voters go, or none could be added", "L v v vx vx -", "n6", &Decision{Remove: []string{"n4", "n5"}}},
+		{"all lost voters are removed, or none could be added", "L v v vx vx -", "n6", &Decision{Remove: []string{"n4", "n5"}}},
 		{"nothing is removed while another voter is unreachable", "L v v vo vx -", "n6", nil},
-		{"a lost learner frees its place", "L v v v lx -", "n6", &Decision{Remove: []string{"n5"}}},
-		{"a learner holds its place", "L v v v l w", "n6", nil},
+		{"a lost learner frees its seat", "L v v v lx -", "n6", &Decision{Remove: []string{"n5"}}},
+		{"a learner holds its seat", "L v v v l w", "n6", nil},
 		{"a witness replaces the last voter", "L v v v v w", "n6", &Decision{Remove: []string{"n5"}, Swap: true}},
 		{"the leader is not swapped", "v v v v L w", "n6", &Decision{Remove: []string{"n4"}, Swap: true}},
 		{"an empty rack gets a voter", "L1 v1 v1 v2 v2 -3", "n6", &Decision{Remove: []string{"n3"}, Swap: true}},
 		{"an even spread stays", "L1 v1 v2 v2 v3 -3", "n6", nil},
-		{"the emptier rack goes first", "L1 v1 v2 v2 -1 -3", "n5", &Decision{Rank: 1}},
+		{"the rack with fewer voters goes first", "L1 v1 v2 v2 -1 -3", "n5", &Decision{Rank: 1}},
 	} {
 		var got *Decision
 		if d, ok := Decide(c.self, cluster(c.nodes)); ok {
@@ -55,7 +55,7 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-func TestDecisionsEndWithAllVotesInUse(t *testing.T) {
+func TestDecisionsConvergeWithAllVoterSeatsFilled(t *testing.T) {
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		nodes := cluster("L v v v v" + strings.Repeat(" -", rng.IntN(8)))
@@ -70,7 +70,7 @@ func TestDecisionsEndWithAllVotesInUse(t *testing.T) {
 		}
 		for step := 0; takeOne(nodes); step++ {
 			if step > 30 {
-				t.Fatalf("seed %d: the votes keep moving: %+v", seed, nodes)
+				t.Fatalf("seed %d: the voters keep changing: %+v", seed, nodes)
 			}
 		}
 		members, working := 0, 0
@@ -90,14 +90,14 @@ func TestDecisionsEndWithAllVotesInUse(t *testing.T) {
 
 // takeOne executes the decision with the lowest rank.
 func takeOne(nodes []Node) bool {
-	taker, best := -1, Decision{}
+	candidate, best := -1, Decision{}
 	for i, n := range nodes {
-		if d, ok := Decide(n.Name, nodes); ok && (taker < 0 || d.Rank < best.Rank) {
-			taker, best = i, d
+		if d, ok := Decide(n.Name, nodes); ok && (candidate < 0 || d.Rank < best.Rank) {
+			candidate, best = i, d
 		}
 	}
 	for i := range nodes {
-		nodes[i].Member = i == taker || nodes[i].Member && !slices.Contains(best.Remove, nodes[i].Name)
+		nodes[i].Member = i == candidate || nodes[i].Member && !slices.Contains(best.Remove, nodes[i].Name)
 	}
-	return taker >= 0
+	return candidate >= 0
 }

@@ -93,7 +93,7 @@ func TestAnInvalidSavedOptionCanBeSkipped(t *testing.T) {
 	}
 }
 
-func TestTheSavedConfigurationOfAContainerTellsWhichMountPointsHaveData(t *testing.T) {
+func TestSavedContainerConfigMarksBackedUpMountPoints(t *testing.T) {
 	const text = "mp0: nas:a,mp=/a\nmp1: nas:b,mp=/b,backup=0\nmp2: /srv,mp=/c\nrootfs: nas:r\n"
 	missing := func(file []byte) (keys string) {
 		for _, d := range testutil.Value(vzdump.ParseSavedConfig(model.CT, file))(t).Missing() {

@@ -163,7 +163,7 @@ func TestTheCommandLineInTheLogIsOneLine(t *testing.T) {
 	}
 }
 
-func TestANodesFileChangesWhatIsKeptOnlyAfterAnOptIn(t *testing.T) {
+func TestNodeDefaultsChangeRetentionOnlyAfterOptIn(t *testing.T) {
 	for _, line := range []string{
 		"prune-backups: keep-last=1", "remove: 1", "protected: 0", "storage: nas", "dumpdir: /b", "Script : /hook",
 		"exclude-path: /srv", "mode: stop",

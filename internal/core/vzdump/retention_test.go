@@ -48,9 +48,9 @@ func TestRetentionMarksAsProxmoxVEDoes(t *testing.T) {
 	for _, c := range []struct{ name, retention, backups string }{
 		{"all", "keep-all=1", "+2026-01-01T10 !2026-01-02T10 +2026-01-03T10"},
 		{"last", "keep-last=2", "-2026-01-01T10 +2026-01-02T10 +2026-01-03T10"},
-		{"protected ones do not count", "keep-last=1", "-2026-01-01T10 +2026-01-02T10 !2026-01-03T10"},
-		{"nor cover their day", "keep-daily=1", "-2026-01-01T10 +2026-01-02T10 !2026-01-02T11"},
-		{"corrupt ones displace none", "keep-last=1", "-2026-01-01T10 +2026-01-02T10 -2026-01-03T10x +2026-01-04T10x"},
+		{"protected backups do not count", "keep-last=1", "-2026-01-01T10 +2026-01-02T10 !2026-01-03T10"},
+		{"protected backups do not cover their day", "keep-daily=1", "-2026-01-01T10 +2026-01-02T10 !2026-01-02T11"},
+		{"corrupt backups displace no others", "keep-last=1", "-2026-01-01T10 +2026-01-02T10 -2026-01-03T10x +2026-01-04T10x"},
 		{"hours", "keep-hourly=2", "-2026-01-01T09 +2026-01-01T10 +2026-01-02T10"},
 		{"days without backups do not count", "keep-daily=2", "-2026-01-01T10 -2026-01-05T09 +2026-01-05T10 +2026-03-01T10"},
 		{"days are local", "keep-daily=2", "+2026-01-01T23 +2026-01-02T01"},
@@ -60,7 +60,7 @@ func TestRetentionMarksAsProxmoxVEDoes(t *testing.T) {
 		{"months", "keep-monthly=2", "-2024-01-31T10 -2025-01-01T10 +2025-01-31T10 +2026-01-01T10"},
 		{"years", "keep-yearly=2", "-2024-06-01T10 +2025-12-31T23 +2026-01-01T00"},
 		{
-			"what a week removed is not kept for its month", "keep-weekly=1,keep-monthly=1",
+			"a backup pruned by the weekly rule is not kept as monthly", "keep-weekly=1,keep-monthly=1",
 			"+2026-03-27T10 -2026-03-31T10 +2026-04-01T10",
 		},
 	} {

@@ -96,10 +96,10 @@ func start(t testing.TB, s Spec) *Process {
 }
 
 func shell(t *testing.T, p *Process, script string) (string, error) {
-	var out, complaint bytes.Buffer
-	status, err := p.Exec(t.Context(), Command{Args: []string{"/bin/sh", "-c", script}}, nil, &out, &complaint)
+	var out, stderr bytes.Buffer
+	status, err := p.Exec(t.Context(), Command{Args: []string{"/bin/sh", "-c", script}}, nil, &out, &stderr)
 	if err == nil && status != 0 {
-		err = errors.New(complaint.String())
+		err = errors.New(stderr.String())
 	}
 	return strings.TrimSpace(out.String()), err
 }
@@ -133,13 +133,13 @@ func readVolume(t *testing.T, m Mount, name string) (text []byte) {
 func wantNothingLeft(t *testing.T, s Spec, exports ...export) {
 	t.Helper()
 	if populated, _ := guestCgroup(s).Populated(); populated {
-		t.Error("processes are left")
+		t.Error("processes remain")
 	}
 	if ids := testutil.Value(List(runDir))(t); len(ids) > 0 {
-		t.Errorf("files are left of %v", ids)
+		t.Errorf("files remain: %v", ids)
 	}
 	if slices.ContainsFunc(exports, export.attached) {
-		t.Error("a loop device is left")
+		t.Error("a loop device remains")
 	}
 }
 
@@ -185,7 +185,7 @@ func TestAContainerRebootsIsAdoptedAndShutsDownCleanly(t *testing.T) {
 	readVolume(t, s.Mounts[0], "halted")
 }
 
-func TestWorkInsideAContainer(t *testing.T) {
+func TestOperationsInsideAContainer(t *testing.T) {
 	s := newSpec(t)
 	shared := t.TempDir()
 	testutil.Must(t, errors.Join(os.Chmod(shared, 0o755), os.WriteFile(shared+"/private", nil, 0o600),
@@ -226,12 +226,12 @@ func TestWorkInsideAContainer(t *testing.T) {
 			"Seccomp:\t2\nGREETING=\"hello\" # world \n\"hello\" # world !")
 	})
 	t.Run("exec", func(t *testing.T) {
-		var out, complaint bytes.Buffer
+		var out, stderr bytes.Buffer
 		input := strings.Repeat("input\n", 100000)
 		c := Command{Args: []string{"sh", "-c", `cat; echo "$A" >&2; sleep 1000 & exit 7`}, Env: []string{"A=b c"}}
-		status, err := p.Exec(t.Context(), c, strings.NewReader(input), &out, &complaint)
-		if status != 7 || err != nil || out.String() != input || complaint.String() != "b c\n" {
-			t.Errorf("got status %d, %v, %d bytes and %q", status, err, out.Len(), &complaint)
+		status, err := p.Exec(t.Context(), c, strings.NewReader(input), &out, &stderr)
+		if status != 7 || err != nil || out.String() != input || stderr.String() != "b c\n" {
+			t.Errorf("got status %d, %v, %d bytes and %q", status, err, out.Len(), &stderr)
 		}
 		for script, want := range map[string]int{"/missing": 127, "sh -c kill${IFS}-9${IFS}$$": 137} {
 			if status, err := p.Exec(t.Context(), Command{Args: strings.Fields(script)}, nil, nil, nil); status != want ||
@@ -429,6 +429,6 @@ func TestAContainerIsNotRunningAfterItsCleanup(t *testing.T) {
 	<-p.Done()
 	testutil.Must(t, errors.Join(p.Cleanup(), p.Close()))
 	if p.Running() {
-		t.Error("it is reported as running")
+		t.Error("the container is reported as running")
 	}
 }

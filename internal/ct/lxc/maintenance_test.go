@@ -57,7 +57,7 @@ func TestAStoppedContainerIsMountedOnTheNode(t *testing.T) {
 		testutil.Must(t, errors.Join(os.Chown(file, 100033, 100033), unmount()))
 	}))
 	if _, err := os.Stat(filepath.Dir(n.Target)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the directory is left: %v", err)
+		t.Errorf("the directory remains: %v", err)
 	}
 	testutil.Must(t, WithVolume(t.Context(), v.Dir, s.Mounts[1].Image, VolumeOptions{}, func(root *os.File) error {
 		text, err := os.ReadFile(in(root, "file"))

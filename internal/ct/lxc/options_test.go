@@ -145,7 +145,7 @@ func TestOptionsOfAPrivilegedContainerBesideTheUsersOwn(t *testing.T) {
 	}
 }
 
-func TestTheIDsOfAMountTakeThePlaceOfOthers(t *testing.T) {
+func TestMountIDMapOverridesOtherIDs(t *testing.T) {
 	ids, own := IDMap{{false, 0, 1000, 10}}, []pveconf.DiskIDs{{Container: 2, Disk: 5, Count: 2}}
 	for shifted, want := range map[bool]string{
 		false: "[{false 5 1002 2} {false 0 1000 2} {false 4 1004 1} {false 7 1007 3}]",

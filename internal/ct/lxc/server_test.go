@@ -102,7 +102,7 @@ func TestParallelWritesSurviveErrorsAndReconnects(t *testing.T) {
 	testutil.Must(t, errors.Join(f.Sync(), f.Close(), p.Stop(t.Context(), 0)))
 	s.Mounts[0].Image.Path = store.image.Name()
 	if !bytes.Equal(readVolume(t, s.Mounts[0], "direct"), memory) {
-		t.Error("the volume does not have what was written")
+		t.Error("the volume lacks the written data")
 	}
 }
 
@@ -135,7 +135,7 @@ func TestAContainerWaitsWhileItsStorageFails(t *testing.T) {
 		}
 		store.failWith("", 0)
 		testutil.Must(t, <-done)
-		testutil.Eventually(t, "the fault has ended", func() bool { return p.Faults() == nil })
+		testutil.Eventually(t, "the fault has cleared", func() bool { return p.Faults() == nil })
 	}
 
 	store.failWith("write", unix.ENOSPC)
@@ -174,7 +174,7 @@ func TestAnInterruptedResizeIsRepaired(t *testing.T) {
 		_, err := shell(t, p, "echo text | dd of=/file conv=fsync")
 		done <- err
 	}()
-	testutil.Eventually(t, "the export is missed", func() bool {
+	testutil.Eventually(t, "the missing export is detected", func() bool {
 		all := p.Faults()
 		return len(all) == 1 && all[0].Held.Unexported
 	})

@@ -52,7 +52,7 @@ func TestHaltSignalsAreSpelledAsInLXC(t *testing.T) {
 	}
 }
 
-func TestTheConfigurationUsesWhatTheNodeHas(t *testing.T) {
+func TestConfigurationFollowsNodeCapabilities(t *testing.T) {
 	s := plainSpec()
 	s.Features = pveconf.Features{Nesting: true, Mount: []string{"nfs"}}
 	s.Raw = []pveconf.Prop{{Key: "lxc.cgroup2.pids.max", Value: "100"}}

@@ -117,7 +117,7 @@ func holdVolume(path string) {
 	os.Exit(1)
 }
 
-func TestAKilledProcessLeavesNothingOfAVolume(t *testing.T) {
+func TestKilledProcessReleasesVolume(t *testing.T) {
 	needVolumes(t)
 	dir := t.TempDir()
 	img := newImage(t, dir, storage.Raw, "16M")

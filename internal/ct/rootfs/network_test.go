@@ -259,7 +259,7 @@ func TestAnAddressWithoutEffectIsReported(t *testing.T) {
 	}
 }
 
-func TestInitializeEnablesWhatTemplatesTurnOff(t *testing.T) {
+func TestInitializeEnablesServicesDisabledInTemplates(t *testing.T) {
 	c := newContainer(t, rocky9.with(files{
 		unitDir + "getty.target": "-> /dev/null", "var/lib/NetworkManager/secret_key": "x",
 	}))

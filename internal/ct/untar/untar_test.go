@@ -77,7 +77,7 @@ func readAll(r reader) (all []file, err error) {
 	}
 }
 
-func TestEntriesAreThoseThatTheStandardReaderReturns(t *testing.T) {
+func TestEntriesMatchArchiveTar(t *testing.T) {
 	var own bytes.Buffer
 	w := tar.NewWriter(&own)
 	testutil.Must(t, w.WriteHeader(&tar.Header{Name: "a", Uid: 1 << 30, ModTime: time.Unix(-5, 7), Format: tar.FormatPAX}))

@@ -59,11 +59,11 @@ func parse(t *testing.T, text string) []pveconf.FenceMethod {
 }
 
 // expiring shortens the timeouts that a test expects to expire. The others stay out of reach of a slow machine.
-func expiring(section string, ask, shoot error) string {
-	if errors.Is(ask, fence.ErrTimeout) {
+func expiring(section string, queryErr, fenceErr error) string {
+	if errors.Is(queryErr, fence.ErrTimeout) {
 		section = strings.Replace(section, "\task-timeout 60", "\task-timeout 0.1", 1)
 	}
-	if errors.Is(shoot, fence.ErrTimeout) {
+	if errors.Is(fenceErr, fence.ErrTimeout) {
 		section = strings.Replace(section, "\ttimeout 60", "\ttimeout 1", 1)
 	}
 	return section
@@ -84,23 +84,23 @@ const guid = "4c4c4544004a38108051b4c04f433232"
 
 func TestIPMIFencingAndFaults(t *testing.T) {
 	for _, c := range []struct {
-		name       string
-		fault      func(*fencetest.IPMISim)
-		section    string
-		node       fence.Node
-		ask, shoot error // nil for a proof
-		harmless   bool  // the BMC must receive no command
+		name               string
+		fault              func(*fencetest.IPMISim)
+		section            string
+		node               fence.Node
+		queryErr, fenceErr error // nil for a proof
+		harmless           bool  // the BMC must receive no command
 	}{
-		{name: "healthy, node on", node: n2, ask: core.ErrNotOff},
+		{name: "healthy, node on", node: n2, queryErr: core.ErrNotOff},
 		{name: "healthy, node off", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("power", "0") }},
-		{name: "an order that takes a second", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("late", "1") }, ask: core.ErrNotOff},
-		{name: "an order that is taken and forgotten", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("deaf", "") }, ask: core.ErrNotOff, shoot: fence.ErrTimeout},
-		{name: "answers late", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("slow", "4") }, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
-		{name: "another machine's", node: fence.Node{Name: "n2", UUID: other}, ask: core.ErrWrongMachine, shoot: core.ErrWrongMachine, harmless: true},
-		{name: "a node without UUID", node: fence.Node{Name: "n2"}, ask: core.ErrUnidentified, shoot: core.ErrUnidentified, harmless: true},
-		{name: "the UUID in the configuration", node: fence.Node{Name: "n2"}, section: "\tuuid " + uuid + "\n", ask: core.ErrNotOff},
-		{name: "any, not tested", node: fence.Node{Name: "n2"}, section: "\tuuid any\n", ask: core.ErrTestFailed, shoot: core.ErrTestFailed, harmless: true},
-		{name: "another user", node: n2, section: "\tcipher 3\n\tuser nobody\n", ask: ipmi.ErrAuth, shoot: ipmi.ErrAuth, harmless: true},
+		{name: "power-off takes a second", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("late", "1") }, queryErr: core.ErrNotOff},
+		{name: "power-off is accepted and ignored", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("deaf", "") }, queryErr: core.ErrNotOff, fenceErr: fence.ErrTimeout},
+		{name: "responds late", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("slow", "4") }, queryErr: fence.ErrTimeout, fenceErr: fence.ErrTimeout},
+		{name: "BMC of another machine", node: fence.Node{Name: "n2", UUID: other}, queryErr: core.ErrWrongMachine, fenceErr: core.ErrWrongMachine, harmless: true},
+		{name: "a node without UUID", node: fence.Node{Name: "n2"}, queryErr: core.ErrUnidentified, fenceErr: core.ErrUnidentified, harmless: true},
+		{name: "the UUID in the configuration", node: fence.Node{Name: "n2"}, section: "\tuuid " + uuid + "\n", queryErr: core.ErrNotOff},
+		{name: "any, not tested", node: fence.Node{Name: "n2"}, section: "\tuuid any\n", queryErr: core.ErrTestFailed, fenceErr: core.ErrTestFailed, harmless: true},
+		{name: "another user", node: n2, section: "\tcipher 3\n\tuser nobody\n", queryErr: ipmi.ErrAuth, fenceErr: ipmi.ErrAuth, harmless: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -108,27 +108,27 @@ func TestIPMIFencingAndFaults(t *testing.T) {
 			if c.fault != nil {
 				c.fault(sim)
 			}
-			text := expiring(ipmiSection(sim.Address, c.section), c.ask, c.shoot)
+			text := expiring(ipmiSection(sim.Address, c.section), c.queryErr, c.fenceErr)
 			if strings.Contains(c.section, "user") {
 				text = strings.Replace(text, "\tuser admin\n", "", 1)
 			}
 			cfg := parse(t, text)
 			set := fence.Build(cfg, c.node, tested(cfg, c.node))
 			t.Cleanup(set.Close)
-			judge(t, "query", set.Query(t.Context(), noSigns), c.ask)
-			judge(t, "fence", set.Fence(t.Context(), time.Hour, noSigns, nil), c.shoot)
+			wantOutcome(t, "query", set.Query(t.Context(), noSigns), c.queryErr)
+			wantOutcome(t, "fence", set.Fence(t.Context(), time.Hour, noSigns, nil), c.fenceErr)
 			if c.harmless && sim.Commands() != "" {
-				t.Errorf("orders: %s", sim.Commands())
+				t.Errorf("commands: %s", sim.Commands())
 			}
-			if c.shoot == nil && sim.Power() {
-				t.Error("proved, and it has power")
+			if c.fenceErr == nil && sim.Power() {
+				t.Error("proof obtained, but the node has power")
 			}
 		})
 	}
 }
 
-// judge checks that the outcome is a proof, or the wanted error.
-func judge(t *testing.T, what string, got fence.Outcome, want error) {
+// wantOutcome checks that the outcome is a proof, or the wanted error.
+func wantOutcome(t *testing.T, what string, got fence.Outcome, want error) {
 	t.Helper()
 	if want == nil && got.Proof == nil || want != nil && (got.Proof != nil || !errors.Is(got.Results[0].Err, want)) {
 		t.Errorf("%s: %+v, want %v", what, got, want)
@@ -137,19 +137,19 @@ func judge(t *testing.T, what string, got fence.Outcome, want error) {
 
 func TestRedfishFencingAndFaults(t *testing.T) {
 	for _, c := range []struct {
-		fault      bmc.Fault
-		off        bool
-		ask, shoot error
-		orders     int // commands that reach the other machine
+		fault              bmc.Fault
+		off                bool
+		queryErr, fenceErr error
+		commands           int // commands that reach the other machine
 	}{
-		{fault: bmc.Healthy, ask: core.ErrNotOff},
+		{fault: bmc.Healthy, queryErr: core.ErrNotOff},
 		{fault: bmc.Healthy, off: true},
-		{fault: bmc.Hang, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
-		{fault: bmc.Dead, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
-		{fault: bmc.Late, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
-		{fault: bmc.Tied, off: true, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
-		{fault: bmc.Wrong, ask: core.ErrWrongMachine, shoot: core.ErrWrongMachine},
-		{fault: bmc.Wrong, off: true, ask: core.ErrWrongMachine, shoot: core.ErrWrongMachine},
+		{fault: bmc.Hang, queryErr: fence.ErrTimeout, fenceErr: fence.ErrTimeout},
+		{fault: bmc.Dead, queryErr: fence.ErrTimeout, fenceErr: fence.ErrTimeout},
+		{fault: bmc.Late, queryErr: fence.ErrTimeout, fenceErr: fence.ErrTimeout},
+		{fault: bmc.Tied, off: true, queryErr: fence.ErrTimeout, fenceErr: fence.ErrTimeout},
+		{fault: bmc.Wrong, queryErr: core.ErrWrongMachine, fenceErr: core.ErrWrongMachine},
+		{fault: bmc.Wrong, off: true, queryErr: core.ErrWrongMachine, fenceErr: core.ErrWrongMachine},
 	} {
 		t.Run(fmt.Sprintf("%s, off %v", c.fault, c.off), func(t *testing.T) {
 			t.Parallel()
@@ -160,16 +160,16 @@ func TestRedfishFencingAndFaults(t *testing.T) {
 				_ = machine.PowerOff(t.Context())
 			}
 			address, pin := fencetest.StartRedfish(t, b)
-			cfg := parse(t, expiring(redfishSection(address, pin, ""), c.ask, c.shoot))
+			cfg := parse(t, expiring(redfishSection(address, pin, ""), c.queryErr, c.fenceErr))
 			set := fence.Build(cfg, n2, tested(cfg, n2))
 			t.Cleanup(set.Close)
-			judge(t, "query", set.Query(t.Context(), noSigns), c.ask)
-			judge(t, "fence", set.Fence(t.Context(), time.Hour, noSigns, nil), c.shoot)
+			wantOutcome(t, "query", set.Query(t.Context(), noSigns), c.queryErr)
+			wantOutcome(t, "fence", set.Fence(t.Context(), time.Hour, noSigns, nil), c.fenceErr)
 			if next.Commands() != 0 {
-				t.Error("the neighbour was switched")
+				t.Error("the neighbour was powered off")
 			}
-			if c.shoot == nil && machine.On() {
-				t.Error("proved, and it has power")
+			if c.fenceErr == nil && machine.On() {
+				t.Error("proof obtained, but the node has power")
 			}
 		})
 	}
@@ -185,7 +185,7 @@ func TestLyingBMCIsExposedByFenceTestAndSignsOfLife(t *testing.T) {
 	set := fence.Build(cfg, n2, e)
 	defer set.Close()
 	alive := func() []core.Sign { return []core.Sign{{Kind: core.Heartbeat, At: e.Now()}} }
-	judge(t, "query", set.Query(t.Context(), alive), core.ErrAlive)
+	wantOutcome(t, "query", set.Query(t.Context(), alive), core.ErrAlive)
 	last := set.Test(t.Context(), fence.TestOptions{At: time.Now().Unix(), Signs: alive})[0]
 	if !strings.Contains(last.Failed, "is unreliable") {
 		t.Errorf("%+v", last)
@@ -193,8 +193,8 @@ func TestLyingBMCIsExposedByFenceTestAndSignsOfLife(t *testing.T) {
 	e.LastTest = func(string) core.TestResult { return last }
 	after := fence.Build(cfg, n2, e)
 	defer after.Close()
-	judge(t, "query", after.Query(t.Context(), noSigns), core.ErrTestFailed)
-	judge(t, "fence", after.Fence(t.Context(), time.Hour, noSigns, nil), core.ErrTestFailed)
+	wantOutcome(t, "query", after.Query(t.Context(), noSigns), core.ErrTestFailed)
+	wantOutcome(t, "fence", after.Fence(t.Context(), time.Hour, noSigns, nil), core.ErrTestFailed)
 }
 
 func TestFenceTestSuggestsMissingUUID(t *testing.T) {
@@ -248,13 +248,13 @@ func TestAllMethodsRaceAndBlocklistIsReleased(t *testing.T) {
 	if got.Proof == nil || got.Proof.Method != "ceph: rbd" || !got.Proof.Covers(100) || len(got.Results) != 2 {
 		t.Errorf("%+v", got)
 	}
-	for _, said := range got.Results {
-		if errors.Is(said.Err, fence.ErrTimeout) {
-			t.Errorf("the proof waited for the BMC that does not answer: %+v", said)
+	for _, result := range got.Results {
+		if errors.Is(result.Err, fence.ErrTimeout) {
+			t.Errorf("the proof waited for the unresponsive BMC: %+v", result)
 		}
 	}
 	if err := set.Release(t.Context(), core.Dead{Node: "n2"}, allow); err == nil || len(c.Blocked()) != 1 {
-		t.Errorf("released without a word: %v", err)
+		t.Errorf("released without an epoch: %v", err)
 	}
 	if err := set.Release(t.Context(), core.Dead{Node: "n2", Epoch: 4}, allow); err != nil || len(c.Blocked()) != 0 {
 		t.Errorf("%v, %v", err, c.Blocked())
@@ -275,7 +275,7 @@ func TestBlocklistWithoutRBDStorageIsUnusable(t *testing.T) {
 	if got := after.Methods()[0]; got.Grade != core.Unusable || !strings.Contains(got.Reason, "it has no effect") {
 		t.Errorf("%+v", got)
 	}
-	judge(t, "fence", after.Fence(t.Context(), time.Hour, noSigns, nil), core.ErrNotCovered)
+	wantOutcome(t, "fence", after.Fence(t.Context(), time.Hour, noSigns, nil), core.ErrNotCovered)
 	if blocked := c.Blocked(); len(blocked) != 0 {
 		t.Errorf("blocked %v", blocked)
 	}
@@ -284,7 +284,7 @@ func TestBlocklistWithoutRBDStorageIsUnusable(t *testing.T) {
 func TestBrokenMethodReportsItsError(t *testing.T) {
 	set := fence.Build(parse(t, strings.Replace(ipmiSection("h", ""), "priv/fence/n2", "priv/gone", 1)), n2, env(nil))
 	defer set.Close()
-	judge(t, "query", set.Query(t.Context(), noSigns), os.ErrNotExist)
+	wantOutcome(t, "query", set.Query(t.Context(), noSigns), os.ErrNotExist)
 	if r := set.Test(t.Context(), fence.TestOptions{At: 1, Signs: noSigns})[0]; r.Failed == "" {
 		t.Error("its fence test passed")
 	}

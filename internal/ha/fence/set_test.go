@@ -24,15 +24,15 @@ var errBroken = errors.New("broken")
 
 // fake is a BMC for synctest. It reports power after delay.
 type fake struct {
-	delay, offAfter time.Duration
-	id              string
-	deaf, forgets   bool // it ignores its context; it drops the first command
-	fails           int  // number of status requests that fail
+	delay, offAfter            time.Duration
+	id                         string
+	ignoresContext, dropsFirst bool // dropsFirst drops the first command
+	fails                      int  // number of status requests that fail
 
-	power  core.PowerState
-	offAt  time.Time // when a command takes effect
-	orders int
-	asked  int
+	power    core.PowerState
+	offAt    time.Time // when a command takes effect
+	commands int
+	queries  int
 }
 
 func clock(start time.Time) func() time.Duration {
@@ -49,8 +49,8 @@ func (b timed) Status(ctx context.Context) (core.Reading, error) {
 	if !b.offAt.IsZero() && !time.Now().Before(b.offAt) {
 		r.Power = core.Off
 	}
-	b.asked++
-	if b.deaf {
+	b.queries++
+	if b.ignoresContext {
 		<-time.After(b.delay)
 	} else {
 		select {
@@ -71,8 +71,8 @@ func (b timed) PowerOff(ctx context.Context, same func(string) error) error {
 	if err := same(b.id); err != nil {
 		return err
 	}
-	b.orders++
-	if b.forgets && b.orders == 1 {
+	b.commands++
+	if b.dropsFirst && b.commands == 1 {
 		return nil
 	}
 	if b.offAt.IsZero() {
@@ -114,8 +114,8 @@ func TestQueryProvesPowerOffAfterVerifyGap(t *testing.T) {
 		if diff := cmp.Diff(want, got.Proof); diff != "" {
 			t.Errorf("%+v (-want +got):\n%s", got.Results, diff)
 		}
-		if took := time.Since(start); took != 410*time.Millisecond || b.asked != 2 || b.orders != 0 {
-			t.Errorf("took %v, %d questions, %d orders", took, b.asked, b.orders)
+		if took := time.Since(start); took != 410*time.Millisecond || b.queries != 2 || b.commands != 0 {
+			t.Errorf("took %v, %d queries, %d commands", took, b.queries, b.commands)
 		}
 	})
 }
@@ -127,8 +127,8 @@ func TestQueryOfRunningNodeReadsOnce(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
 		got := set.Query(t.Context(), noSigns)
-		if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrNotOff) || b.asked != 1 || b.orders != 0 {
-			t.Errorf("%+v, %d questions, %d orders", got, b.asked, b.orders)
+		if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrNotOff) || b.queries != 1 || b.commands != 0 {
+			t.Errorf("%+v, %d queries, %d commands", got, b.queries, b.commands)
 		}
 	})
 }
@@ -150,7 +150,7 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 		}
 		set.Close() // the other methods are cancelled at once
 		if took := time.Since(start); took > 1700*time.Millisecond {
-			t.Errorf("the others ended after %v", took)
+			t.Errorf("the other methods ended after %v", took)
 		}
 	})
 }
@@ -158,7 +158,7 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 func TestMethodIgnoringItsDeadlineIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
-		set := fence.NewSet("n2", nil, now, method("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, deaf: true}, now))
+		set := fence.NewSet("n2", nil, now, method("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, ignoresContext: true}, now))
 		got := set.Query(t.Context(), noSigns)
 		if took := time.Since(start); got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrTimeout) || took > 2500*time.Millisecond {
 			t.Errorf("%+v after %v", got, took)
@@ -199,13 +199,13 @@ func TestNodeRespondingDuringDelayIsNotFenced(t *testing.T) {
 		defer set.Close()
 		heard := now() + time.Second
 		got := set.Fence(t.Context(), now(), func() []core.Sign { return []core.Sign{{Kind: core.Heartbeat, At: heard}} }, nil)
-		if got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrNodeResponding) || b.orders != 0 {
-			t.Errorf("%+v, %d orders", got, b.orders)
+		if got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrNodeResponding) || b.commands != 0 {
+			t.Errorf("%+v, %d orders", got, b.commands)
 		}
 	})
 }
 
-func TestASignAfterTheReadingVoidsTheProof(t *testing.T) {
+func TestSignOfLifeAfterReadingVoidsProof(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		set := fence.NewSet("n2", nil, now, method("liar", &fake{id: uuid, power: core.Off}, now))
@@ -225,8 +225,8 @@ func TestOtherMachinesBMCIsNeitherTrustedNorUsed(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, method("stranger", b, now))
 		defer set.Close()
 		for _, got := range []fence.Outcome{set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil)} {
-			if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrWrongMachine) || b.orders != 0 {
-				t.Errorf("%+v, %d orders", got, b.orders)
+			if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrWrongMachine) || b.commands != 0 {
+				t.Errorf("%+v, %d orders", got, b.commands)
 			}
 		}
 	})
@@ -237,11 +237,11 @@ func TestMethodWithFailedFenceTestIsNotQueried(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.Off}
 		m := method("a", b, now)
-		m.LastTest = core.TestResult{At: 1, Digest: "d", Failed: "it was on fire"}
+		m.LastTest = core.TestResult{At: 1, Digest: "d", Failed: "device failure"}
 		set := fence.NewSet("n2", nil, now, m)
 		defer set.Close()
 		for _, got := range []fence.Outcome{set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil)} {
-			if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrTestFailed) || b.asked+b.orders != 0 {
+			if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrTestFailed) || b.queries+b.commands != 0 {
 				t.Errorf("%+v", got)
 			}
 		}
@@ -254,12 +254,12 @@ func TestMethodWithFailedFenceTestIsNotQueried(t *testing.T) {
 func TestDroppedCommandsAndFailedReadingsAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
-		b := &fake{id: uuid, power: core.On, forgets: true, fails: 3}
+		b := &fake{id: uuid, power: core.On, dropsFirst: true, fails: 3}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
-		if got.Proof == nil || b.orders != 2 || time.Since(start) > 4*time.Second {
-			t.Errorf("%+v, %d orders after %v", got, b.orders, time.Since(start))
+		if got.Proof == nil || b.commands != 2 || time.Since(start) > 4*time.Second {
+			t.Errorf("%+v, %d commands after %v", got, b.commands, time.Since(start))
 		}
 	})
 }
@@ -325,24 +325,24 @@ func TestFenceTests(t *testing.T) {
 		name      string
 		bmc       fake
 		switching bool
-		// lives is how long heartbeats keep arriving every 200 ms; 0 for none.
-		lives  time.Duration
-		failed error
-		early  bool
+		// aliveFor is how long heartbeats keep arriving every 200 ms; 0 for none.
+		aliveFor time.Duration
+		failed   error
+		early    bool
 	}{
-		{name: "a node that is on", bmc: fake{id: uuid, power: core.On}, lives: time.Hour},
-		{name: "a BMC that reports a running node as off", bmc: fake{id: uuid, power: core.Off}, lives: time.Hour, failed: errBroken},
-		{name: "another machine's", bmc: fake{id: other, power: core.On}, lives: time.Hour, failed: core.ErrWrongMachine},
-		{name: "one that hangs", bmc: fake{id: uuid, power: core.On, delay: time.Hour}, failed: fence.ErrTimeout},
-		{name: "switched", bmc: fake{id: uuid, power: core.On, offAfter: 2 * s}, switching: true, lives: 2 * s},
-		{name: "switched, early", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, lives: 2 * s, early: true},
-		{name: "reported off, but keeps running", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, lives: time.Hour, failed: core.ErrAlive},
-		{name: "does not go off", bmc: fake{id: uuid, power: core.On, offAfter: time.Hour}, switching: true, lives: time.Hour, failed: fence.ErrTimeout},
+		{name: "a node that is on", bmc: fake{id: uuid, power: core.On}, aliveFor: time.Hour},
+		{name: "a BMC that reports a running node as off", bmc: fake{id: uuid, power: core.Off}, aliveFor: time.Hour, failed: errBroken},
+		{name: "BMC of another machine", bmc: fake{id: other, power: core.On}, aliveFor: time.Hour, failed: core.ErrWrongMachine},
+		{name: "a hung BMC", bmc: fake{id: uuid, power: core.On, delay: time.Hour}, failed: fence.ErrTimeout},
+		{name: "switched", bmc: fake{id: uuid, power: core.On, offAfter: 2 * s}, switching: true, aliveFor: 2 * s},
+		{name: "powered off, but reported early", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, aliveFor: 2 * s, early: true},
+		{name: "reported off, but keeps running", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, aliveFor: time.Hour, failed: core.ErrAlive},
+		{name: "does not power off", bmc: fake{id: uuid, power: core.On, offAfter: time.Hour}, switching: true, aliveFor: time.Hour, failed: fence.ErrTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			now, start := clock(time.Now()), time.Now()
 			signs := func() []core.Sign {
-				heard := min(time.Since(start), c.lives).Truncate(200 * time.Millisecond)
+				heard := min(time.Since(start), c.aliveFor).Truncate(200 * time.Millisecond)
 				return []core.Sign{{Kind: core.Heartbeat, At: time.Hour + heard}}
 			}
 			b := c.bmc
@@ -360,8 +360,8 @@ func TestFenceTests(t *testing.T) {
 			if (got.Early > 0) != c.early {
 				t.Errorf("%s: early by %v", c.name, got.Early)
 			}
-			if !c.switching && b.orders > 0 {
-				t.Errorf("%s: %d orders", c.name, b.orders)
+			if !c.switching && b.commands > 0 {
+				t.Errorf("%s: %d orders", c.name, b.commands)
 			}
 		})
 	}
@@ -398,8 +398,8 @@ func TestPowerOffTestHonorsItsPrecheck(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, method("bmc", b, now))
 		defer set.Close()
 		got := set.Test(t.Context(), fence.TestOptions{At: 7, Signs: noSigns, Switch: func(context.Context) error { return errBroken }})
-		if len(got) != 1 || got[0].Failed != errBroken.Error() || got[0].Switched || got[0].Refuted || b.orders != 0 {
-			t.Errorf("%+v, %d orders", got, b.orders)
+		if len(got) != 1 || got[0].Failed != errBroken.Error() || got[0].Switched || got[0].Refuted || b.commands != 0 {
+			t.Errorf("%+v, %d orders", got, b.commands)
 		}
 	})
 }

@@ -123,7 +123,7 @@ func (r *rig) mustReset() {
 }
 
 // This is the hazard. It also shows that the other tests can see a late write.
-func TestAFreezeAloneDoesNotStopBufferedData(t *testing.T) {
+func TestFreezeWithoutBlockDoesNotStopBufferedData(t *testing.T) {
 	r := startRig(t)
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
@@ -132,7 +132,7 @@ func TestAFreezeAloneDoesNotStopBufferedData(t *testing.T) {
 	c.mustDeliver()
 }
 
-func TestAFrozenGuestSendsNothingUntilItIsThawedAndTheNodeIsNotReset(t *testing.T) {
+func TestFrozenGuestSendsNothingUntilThawedAndNodeIsNotReset(t *testing.T) {
 	dropped := make(chan struct{}, 100)
 	r := startBlockingRig(t, func(c *Config) { c.dropUnresolved = func() error { dropped <- struct{}{}; return nil } })
 	c := startStorageClient(t, r.root)
@@ -148,7 +148,7 @@ func TestAFrozenGuestSendsNothingUntilItIsThawedAndTheNodeIsNotReset(t *testing.
 	}
 }
 
-func TestTheSocketsOfAGuestThatIsGoneStayBlockedWhileItsSuccessorSends(t *testing.T) {
+func TestSocketsOfDeadGuestStayBlockedWhileSuccessorSends(t *testing.T) {
 	for name, end := range map[string]func(*rig, *storageClient) (epoch uint64){
 		"fenced while running": func(r *rig, _ *storageClient) uint64 {
 			must(r.t, r.client.Fence(r.t.Context(), 2))
@@ -183,14 +183,14 @@ func TestTheSocketsOfAGuestThatIsGoneStayBlockedWhileItsSuccessorSends(t *testin
 	}
 }
 
-func TestAGuestThatLeavesHAKeepsSending(t *testing.T) {
+func TestGuestRemovedFromHAKeepsSending(t *testing.T) {
 	r := startBlockingRig(t)
 	c := startStorageClient(t, r.root)
 	must(t, r.client.Unprotect(t.Context(), "100"))
 	c.mustDeliver()
 }
 
-func TestABlockOutlastsItsGuardAndTheNextGuardLiftsIt(t *testing.T) {
+func TestBlockSurvivesGuardRestartAndIsLifted(t *testing.T) {
 	first := startBlockingRig(t)
 	c := startStorageClient(t, first.root)
 	b := testutil.Value(openBlocker(first.root))(t)
@@ -205,7 +205,7 @@ func TestABlockOutlastsItsGuardAndTheNextGuardLiftsIt(t *testing.T) {
 	c.mustDeliver()
 }
 
-func TestAGuardThatCannotBlockSaysSoAndResetsTheNode(t *testing.T) {
+func TestGuardThatCannotBlockReportsItAndResetsNode(t *testing.T) {
 	r := startRig(t, func(c *Config) {
 		c.openBlocker = func(string) (blocker, error) { return nil, syscall.EPERM }
 	})
@@ -232,7 +232,7 @@ func (b failingBlocker) Block(cgroup string) error {
 	return b.blocker.Block(cgroup)
 }
 
-func TestABlockThatIsNotConfirmedResetsTheNode(t *testing.T) {
+func TestUnconfirmedBlockResetsNode(t *testing.T) {
 	for name, start := range map[string]func(*testing.T) *rig{
 		"it fails": func(t *testing.T) *rig {
 			return startBlockingRig(t, func(c *Config) {

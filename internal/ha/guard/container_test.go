@@ -131,7 +131,7 @@ func TestAContainerThatWaitsForItsStorageIsFrozenAndThawedWithoutAReset(t *testi
 	r.mustNotReset()
 }
 
-func TestAKilledContainerWritesNothingOfItsCache(t *testing.T) {
+func TestKilledContainerDoesNotFlushItsCache(t *testing.T) {
 	r := startRig(t)
 	c := startContainer(r)
 	r.freeze()

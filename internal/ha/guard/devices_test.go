@@ -148,7 +148,7 @@ func TestMissingWatchdogErrorNamesRemedy(t *testing.T) {
 	}
 }
 
-func TestADeviceThatFitsOnlyTheSlowProfileRefusesOtherAgentsUntilAnotherAppears(t *testing.T) {
+func TestSlowWatchdogRejectsOtherProfilesUntilBetterDeviceAppears(t *testing.T) {
 	m := newMachine(t)
 	m.add("watchdog0", &fakeWatchdog{minimum: 20 * time.Second})
 	m.devices["watchdog1"] = &fakeWatchdog{identity: "hpwdt"}

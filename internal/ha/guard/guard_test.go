@@ -38,7 +38,7 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 	must(t, r.client.Fence(t.Context(), 2))
 	dir := filepath.Join(GuestsDir(r.root), "100")
 	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the cgroup is still there: %v", err)
+		t.Errorf("the cgroup still exists: %v", err)
 	}
 	testutil.Eventually(t, "the process is gone", func() bool { return cmd.Process.Signal(syscall.Signal(0)) != nil })
 	mustNotGrow(t, file)
@@ -47,7 +47,7 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 		t.Errorf("a renewal of the old epoch: %v", err)
 	}
 	if err := r.client.Protect(t.Context(), testGroup("100", 2)); !errors.Is(err, model.ErrUnavailable) {
-		t.Errorf("protecting after the fencing, before a renewal: %v", err)
+		t.Errorf("Protect after fencing, before a renewal: %v", err)
 	}
 	r.renew(2)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 2)))
@@ -56,7 +56,7 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 
 func TestFrozenGuestIsKilledByFenceMarker(t *testing.T) {
 	r := startRig(t)
-	marker := filepath.Join(t.TempDir(), "pill")
+	marker := filepath.Join(t.TempDir(), "marker")
 	must(t, os.WriteFile(marker, lease.FormatFenceMarker(1), 0o600))
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1, marker, marker+".missing")))
@@ -84,12 +84,12 @@ func TestGuardDoesNotStopWhileAGuestIsProtected(t *testing.T) {
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	r.stop()
-	testutil.Eventually(t, "it says that it is stopping", func() bool {
+	testutil.Eventually(t, "the guard reports that it is stopping", func() bool {
 		s, err := r.client.Status(t.Context())
 		return err == nil && s.Stopping
 	})
 	if err := r.client.Protect(t.Context(), testGroup("101", 1)); !errors.Is(err, model.ErrUnavailable) {
-		t.Errorf("protecting at a guard that is stopping: %v", err)
+		t.Errorf("Protect while the guard is stopping: %v", err)
 	}
 	must(t, r.client.Unprotect(t.Context(), "100"))
 	select {
@@ -97,7 +97,7 @@ func TestGuardDoesNotStopWhileAGuestIsProtected(t *testing.T) {
 		must(t, err)
 		r.ended <- nil // for the cleanup
 	case <-time.After(hangTimeout):
-		t.Fatal("it does not stop after the last guest is released")
+		t.Fatal("the guard does not stop after the last guest is released")
 	}
 	if !r.watchdog.disarmed {
 		t.Error("the watchdog is still armed")
@@ -134,11 +134,11 @@ func TestAGuestOnAStorageWithLateWritesResetsTheMachine(t *testing.T) {
 	r.clock.set(t, r.clock.now()+shortParams().Watchdog)
 	r.renew(1) // the guard does everything that is due before it responds
 	if r.watchdog.count() != feeds {
-		t.Error("the watchdog is fed after the reset was ordered")
+		t.Error("the watchdog is fed after the reset was requested")
 	}
 }
 
-func TestProtectRefusesWhatItCannotGuard(t *testing.T) {
+func TestProtectRejectsInvalidRequests(t *testing.T) {
 	r := startRig(t)
 	refuse := func(g lease.Group, kind error, part string) {
 		t.Helper()
@@ -176,7 +176,7 @@ func TestASecondGuardIsRefused(t *testing.T) {
 	}
 }
 
-func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
+func TestGuardRefusesToRunWithoutPrerequisites(t *testing.T) {
 	root := testRoot(t)
 	held := errors.New("held by another process")
 	noReset := func() error { return nil }
@@ -188,11 +188,11 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 		cfg  Config
 		want string
 	}{
-		{"a watchdog that is held", Config{CgroupRoot: root, Reset: noReset, open: open(held, 0)}, "held by another"},
-		{"a watchdog that cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "it reports 1m0s"},
+		{"busy watchdog", Config{CgroupRoot: root, Reset: noReset, open: open(held, 0)}, "held by another"},
+		{"watchdog timeout cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "it reports 1m0s"},
 		{"no way to reset", Config{CgroupRoot: root}, "no reset method"},
 		{"no cgroups", Config{CgroupRoot: t.TempDir(), Reset: noReset}, "not a cgroup v2 hierarchy"},
-		{"bad times", Config{CgroupRoot: root, Reset: noReset, Params: lease.Params{Lease: 1}}, "greater than 0"},
+		{"invalid timings", Config{CgroupRoot: root, Reset: noReset, Params: lease.Params{Lease: 1}}, "greater than 0"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -207,7 +207,7 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 	}
 }
 
-func TestStatusWithoutAWatchdogSaysSo(t *testing.T) {
+func TestStatusReportsMissingWatchdog(t *testing.T) {
 	root := testRoot(t)
 	socket := filepath.Join(t.TempDir(), "g.sock")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -216,7 +216,7 @@ func TestStatusWithoutAWatchdogSaysSo(t *testing.T) {
 		ended <- Run(ctx, Config{Socket: socket, CgroupRoot: root, Watchdog: NoWatchdog, Reset: func() error { return nil }})
 	}()
 	var s Status
-	testutil.Eventually(t, "it answers", func() (ok bool) {
+	testutil.Eventually(t, "the guard responds", func() (ok bool) {
 		c, err := Dial(t.Context(), socket)
 		if err == nil {
 			s, err = c.Status(t.Context())
@@ -230,14 +230,14 @@ func TestStatusWithoutAWatchdogSaysSo(t *testing.T) {
 	must(t, <-ended)
 }
 
-func TestACallWithoutAGuardSaysHowToStartOne(t *testing.T) {
+func TestCallWithoutGuardNamesRemedy(t *testing.T) {
 	_, err := Dial(t.Context(), filepath.Join(t.TempDir(), "g.sock"))
 	if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "sauh guard") {
 		t.Errorf("Dial() = %v", err)
 	}
 }
 
-func TestARequestWhoseCallerGaveUpIsRefused(t *testing.T) {
+func TestAbandonedRequestIsRefused(t *testing.T) {
 	r := startRig(t)
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), lease.Group{Name: "100", Epoch: 1, OnDeadline: lease.FreezeGroup}))

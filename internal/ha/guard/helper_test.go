@@ -274,14 +274,14 @@ func startRig(t *testing.T, changes ...func(*Config)) *rig {
 	t.Cleanup(func() {
 		cancel()
 		// No deadline: a request carries it in the machine's uptime, which the simulated clock can be past.
-		fencing, giveUp := context.WithCancel(context.Background())
-		defer giveUp()
-		defer time.AfterFunc(hangTimeout, giveUp).Stop()
+		fencing, cancelFencing := context.WithCancel(context.Background())
+		defer cancelFencing()
+		defer time.AfterFunc(hangTimeout, cancelFencing).Stop()
 		_ = r.client.Fence(fencing, math.MaxUint64)
 		select {
 		case <-r.ended:
 		case <-time.After(hangTimeout):
-			t.Error("the guard does not end")
+			t.Error("the guard does not exit")
 		}
 	})
 	testutil.Eventually(t, "the watchdog is armed", func() bool {

@@ -31,7 +31,7 @@ func startProcess(t *testing.T, rc roleConfig, files ...*os.File) (*Client, *os.
 	t.Helper()
 	cmd := spawn(t, "guard", rc, files...)
 	var c *Client
-	testutil.Eventually(t, "the guard's process answers", func() (ok bool) {
+	testutil.Eventually(t, "the guard process responds", func() (ok bool) {
 		var err error
 		c, err = Dial(t.Context(), rc.Socket)
 		if err != nil {
@@ -99,7 +99,7 @@ func TestStoppedGuardHasNotFedPastDeadline(t *testing.T) {
 	}
 }
 
-func TestAKilledGuardDoesNotCloseTheWatchdogAndTheNextOneFreezesWhatItFinds(t *testing.T) {
+func TestKilledGuardLeavesWatchdogOpenAndSuccessorFreezesGuests(t *testing.T) {
 	dir := t.TempDir()
 	rc := newRoleConfig(t)
 	rc.Feeds = filepath.Join(dir, "feeds")
@@ -141,12 +141,12 @@ func TestAKilledGuardDoesNotCloseTheWatchdogAndTheNextOneFreezesWhatItFinds(t *t
 	state, err := next.Wait()
 	must(t, err)
 	if state.ExitCode() != 0 {
-		t.Errorf("the guard ended with %v", state)
+		t.Errorf("the guard exited with %v", state)
 	}
 	mustGrow(t, free)
 }
 
-func TestTheGuardProcessIsHardenedOrSaysThatItIsNot(t *testing.T) {
+func TestGuardProcessIsHardenedOrReportsWhyNot(t *testing.T) {
 	rc := newRoleConfig(t)
 	c, process := startProcess(t, rc)
 	s, err := c.Status(t.Context())
@@ -158,13 +158,13 @@ func TestTheGuardProcessIsHardenedOrSaysThatItIsNot(t *testing.T) {
 		return string(b)
 	}
 	if got := proc("oom_score_adj"); got != "-1000\n" && !strings.Contains(weak, "out-of-memory killer") {
-		t.Errorf("oom_score_adj is %q and the status is silent about it: %s", got, weak)
+		t.Errorf("oom_score_adj is %q and the status does not report it: %s", got, weak)
 	}
 	if strings.Contains(proc("status"), "VmLck:\t       0 kB") && !strings.Contains(weak, "lock memory") {
-		t.Errorf("no memory is locked and the status is silent about it: %s", weak)
+		t.Errorf("no memory is locked and the status does not report it: %s", weak)
 	}
 	const policy = 40 // the field of /proc/PID/stat, counted from 0; 2 is SCHED_RR
 	if got := strings.Fields(proc("stat"))[policy]; got != "2" && !strings.Contains(weak, "real-time") {
-		t.Errorf("the scheduling policy is %s and the status is silent about it: %s", got, weak)
+		t.Errorf("the scheduling policy is %s and the status does not report it: %s", got, weak)
 	}
 }

@@ -70,7 +70,7 @@ func TestBadInputIsRefusedAndDisturbsNothing(t *testing.T) {
 	for _, text := range badRequests() {
 		answers := send(t, r.client.socket, text)
 		if len(answers) != 1 || answers[0].OK || answers[0].Kind != "invalid" {
-			t.Errorf("%.60q was answered with %+v", text, answers)
+			t.Errorf("response to %.60q = %+v", text, answers)
 		}
 		r.renew(1)
 	}
@@ -84,7 +84,7 @@ func TestOneConnectionCarriesManyRequests(t *testing.T) {
 	r := startRig(t)
 	answers := send(t, r.client.socket, strings.Repeat(`{"op":"status"}`+"\n", 50))
 	if len(answers) != 50 || !answers[49].OK || answers[49].Status == nil {
-		t.Errorf("50 requests got %d answers", len(answers))
+		t.Errorf("50 requests got %d responses", len(answers))
 	}
 }
 
@@ -150,7 +150,7 @@ func TestOnlyRootMayTalkToTheGuard(t *testing.T) {
 		answer <- string(buf[:n])
 	}()
 	if got := <-answer; !strings.Contains(got, "only root") {
-		t.Errorf("another user was answered with %q", got)
+		t.Errorf("another user got the response %q", got)
 	}
 }
 
@@ -172,12 +172,12 @@ func FuzzParseRequest(f *testing.F) {
 		req, err := parseRequest(line)
 		if err != nil {
 			if !errors.Is(err, model.ErrInvalid) {
-				t.Errorf("refused without saying that it is invalid: %v", err)
+				t.Errorf("rejected, but not as invalid: %v", err)
 			}
 			return
 		}
 		if req.Op == "protect" && req.Group == nil || req.Op == "unprotect" && req.Name == "" {
-			t.Errorf("accepted without what it needs: %+v", req)
+			t.Errorf("accepted without a required field: %+v", req)
 		}
 	})
 }

@@ -25,7 +25,7 @@ func TestADelayAfterAStepDoesNotPostponeTheNext(t *testing.T) {
 	}
 }
 
-func TestTheGuardPausesAfterASlowFreezeThatFailed(t *testing.T) {
+func TestGuardPausesAfterSlowFailedFreeze(t *testing.T) {
 	l, now := slowLoop(lease.Group{Name: "100", Cgroup: os.DevNull, OnDeadline: lease.FreezeGroup})
 	must(t, l.step(lease.Tick{}))
 	if state := l.state.Groups()[0].State; state != lease.Freezing {

@@ -81,7 +81,7 @@ func TestHealthyStoragePassesProbe(t *testing.T) {
 	must(t, c.Close())
 	must(t, c.Close())
 	if err := unix.Kill(pid, 0); !errors.Is(err, unix.ESRCH) {
-		t.Errorf("process %d is left: %v", pid, err)
+		t.Errorf("process %d is still running: %v", pid, err)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestKilledProbeIsRestarted(t *testing.T) {
 	must(t, c.Probe(t.Context()))
 }
 
-func TestAProbeThatCannotBeStartedSaysSo(t *testing.T) {
+func TestProbeStartFailureIsReported(t *testing.T) {
 	c := NewChild([]string{"/nowhere/sauh"}, filepath.Join(t.TempDir(), "lock"))
 	if err := c.Probe(t.Context()); !errors.Is(err, os.ErrNotExist) || !errors.Is(err, core.ErrNotProbed) {
 		t.Errorf("got %v", err)
@@ -153,7 +153,7 @@ func TestHungStorageDoesNotBlockAgent(t *testing.T) {
 	fail()
 	line := <-c.running.responses
 	if err := parseResponse(line); err == nil || !strings.Contains(err.Error(), "not connected") {
-		t.Errorf("the late answer: %q %v", line, err)
+		t.Errorf("late response: %q %v", line, err)
 	}
 	must(t, unix.Unmount(dir, 0))
 	must(t, c.Probe(t.Context())) // the same child, when the storage is back
@@ -224,7 +224,7 @@ func TestProbeProtocol(t *testing.T) {
 		}
 	}
 	if err := Serve(strings.NewReader("hello\n"), &out, probe); err == nil {
-		t.Error("it took another question")
+		t.Error("the prober accepted another request")
 	}
 }
 
@@ -244,7 +244,7 @@ func TestAProbeLeavesNoProgramBehind(t *testing.T) {
 		})
 		other := child(t, runs+file, lock)
 		if err := other.Probe(t.Context()); err == nil || !strings.Contains(err.Error(), "still blocked") {
-			t.Errorf("a second one beside it: %v", err)
+			t.Errorf("a second program was started: %v", err)
 		}
 		cancel()
 		<-asked
@@ -257,7 +257,7 @@ func TestAProbeLeavesNoProgramBehind(t *testing.T) {
 			must(t, c.Close())
 		}
 		if err := unix.Kill(pid, 0); !errors.Is(err, unix.ESRCH) {
-			t.Errorf("program %d is left: %v", pid, err)
+			t.Errorf("program %d is still running: %v", pid, err)
 		}
 	}
 }

@@ -100,12 +100,12 @@ func (p *monitored) want(t *testing.T, want ...core.Condition) {
 	}
 }
 
-func silentSince(t *testing.T, p *monitored) core.Condition {
+func waitUnresponsive(t *testing.T, p *monitored) core.Condition {
 	t.Helper()
 	all := p.conditions()
 	last := all[len(all)-1]
 	if last.Fault != core.FaultUnresponsive || !last.AgentReady || last.Reason == "" {
-		t.Fatalf("it is not unresponsive: %+v", all)
+		t.Fatalf("the guest is not unresponsive: %+v", all)
 	}
 	return last
 }
@@ -118,10 +118,10 @@ func TestUnresponsiveGuestIsUnhealthyUntilItResponds(t *testing.T) {
 		p.want(t, core.Condition{AgentReady: true})
 		p.agent.SetUnresponsive(true)
 		time.Sleep(46 * time.Second)
-		sick := silentSince(t, p)
+		unhealthy := waitUnresponsive(t, p)
 		p.agent.SetUnresponsive(false)
 		time.Sleep(15 * time.Second)
-		p.want(t, core.Condition{AgentReady: true}, sick, core.Condition{AgentReady: true})
+		p.want(t, core.Condition{AgentReady: true}, unhealthy, core.Condition{AgentReady: true})
 	})
 }
 
@@ -136,7 +136,7 @@ func TestFrozenGuestIsNotUnresponsive(t *testing.T) {
 		time.Sleep(29 * time.Second)
 		p.want(t, core.Condition{AgentReady: true})
 		time.Sleep(30 * time.Second)
-		silentSince(t, p)
+		waitUnresponsive(t, p)
 	})
 }
 

@@ -16,7 +16,7 @@ import (
 
 func TestBridgesListsNICsButNotTaps(t *testing.T) {
 	if !testutil.Privileged() {
-		t.Skip("needs root to make a network namespace")
+		t.Skip("needs root to create a network namespace")
 	}
 	runtime.LockOSThread() // never unlocked, so that nothing else runs in that namespace
 	ns, err := netns.New()
@@ -43,12 +43,12 @@ func TestBridgesListsNICsButNotTaps(t *testing.T) {
 	add(&netlink.Tuntap{LinkAttrs: attrs("tap100i0"), Mode: netlink.TUNTAP_MODE_TAP, Queues: 1})
 	peer, err := netlink.LinkByName("switch0")
 	must(t, err)
-	card, err := netlink.LinkByName("eth0")
+	link, err := netlink.LinkByName("eth0")
 	must(t, err)
 
-	want := func(there core.NIC) {
+	want := func(nic core.NIC) {
 		t.Helper()
-		wanted := map[string]core.Bridge{"vmbr0": {Exists: true, Up: true, NICs: []core.NIC{there}}, "vmbr1": {Exists: true}, "vmbr2": {}}
+		wanted := map[string]core.Bridge{"vmbr0": {Exists: true, Up: true, NICs: []core.NIC{nic}}, "vmbr1": {Exists: true}, "vmbr2": {}}
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
 		for late := time.After(time.Minute); ; { // the operational state lags the carrier by up to a second
@@ -67,6 +67,6 @@ func TestBridgesListsNICsButNotTaps(t *testing.T) {
 	want(core.NIC{Name: "eth0", State: "lower-layer-down"})
 	must(t, netlink.LinkSetUp(peer))
 	want(core.NIC{Name: "eth0", Forwarding: true, State: "up"})
-	must(t, netlink.LinkSetDown(card))
+	must(t, netlink.LinkSetDown(link))
 	want(core.NIC{Name: "eth0", State: "administratively down"})
 }

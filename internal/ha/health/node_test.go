@@ -19,16 +19,16 @@ import (
 
 // world holds the storages and bridges of a test.
 type world struct {
-	mu      sync.Mutex
-	result  map[string]error
-	hangs   map[string]bool
-	bridges map[string]core.Bridge
-	lookErr error
-	probing map[string]int
-	probes  map[string]int
-	most    int
-	states  []State
-	looks   int
+	mu          sync.Mutex
+	result      map[string]error
+	hangs       map[string]bool
+	bridges     map[string]core.Bridge
+	bridgesErr  error
+	probing     map[string]int
+	probes      map[string]int
+	most        int
+	states      []State
+	bridgeReads int
 }
 
 func newWorld() *world {
@@ -82,13 +82,13 @@ func runNode(t *testing.T, f func(w *world, n *Node)) {
 			ReadBridges: func([]string) (map[string]core.Bridge, error) {
 				w.mu.Lock()
 				defer w.mu.Unlock()
-				w.looks++
+				w.bridgeReads++
 				seen := map[string]core.Bridge{}
 				for name, b := range w.bridges {
 					seen[name] = b
 				}
-				if w.lookErr != nil {
-					return nil, w.lookErr
+				if w.bridgesErr != nil {
+					return nil, w.bridgesErr
 				}
 				return seen, nil
 			},
@@ -114,7 +114,7 @@ func wantState(t *testing.T, n *Node, want State) {
 	}
 }
 
-func TestAStorageThatHangsIsLostInTimeAndComesBack(t *testing.T) {
+func TestHungStorageIsLostInTimeAndRecovers(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}, {Name: "ceph"}}, nil)
 		time.Sleep(time.Minute + time.Second) // between two probes
@@ -144,7 +144,7 @@ func TestConfirmReportsOnlyProbesThatSucceeded(t *testing.T) {
 		n.Confirm()
 		time.Sleep(time.Second)
 		if got := n.Confirm(); got["ceph"].Before(broken) || !got["nas"].Before(broken) {
-			t.Errorf("nas hangs since %v; got %v", broken, got)
+			t.Errorf("nas hung at %v; got %v", broken, got)
 		}
 	})
 }
@@ -167,7 +167,7 @@ func TestMedianLatencyNeedsEnoughProbes(t *testing.T) {
 	})
 }
 
-func TestAStorageThatFailsIsLost(t *testing.T) {
+func TestFailingStorageIsLost(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Minute + time.Second) // between two probes
@@ -194,7 +194,7 @@ func TestInconclusiveProbeLeavesStorageDoubtful(t *testing.T) {
 		w.do(func() { w.result["nas"] = nil })
 		time.Sleep(4 * time.Second)
 		if got := n.Doubtful(); len(got) > 0 {
-			t.Errorf("it answers, and is still in doubt: %v", got)
+			t.Errorf("the storage responds but is still in doubt: %v", got)
 		}
 	})
 }
@@ -253,8 +253,8 @@ func TestUnchangedSetDoesNotWakeRun(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		w.do(func() {
-			if w.looks > 12 { // each second, at the beginning and for the first Set
-				t.Errorf("%d looks in 10 s", w.looks)
+			if w.bridgeReads > 12 { // each second, at the beginning and for the first Set
+				t.Errorf("%d link checks in 10 s", w.bridgeReads)
 			}
 		})
 	})
@@ -277,28 +277,28 @@ func TestStorageRecordedAsLostStartsAsLost(t *testing.T) {
 
 func TestLinkLossIsReported(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
-		carries := func(yes bool) {
+		setCarrier := func(yes bool) {
 			w.do(func() {
 				w.bridges["vmbr0"] = core.Bridge{Exists: true, Up: true, NICs: []core.NIC{{Name: "eth0", Forwarding: yes, State: "down"}}}
 			})
 		}
-		carries(true)
+		setCarrier(true)
 		n.Set(nil, []string{"vmbr0"})
 		time.Sleep(time.Minute + time.Second) // between two probes
-		carries(false)
+		setCarrier(false)
 		time.Sleep(5 * time.Second)
 		down := State{Networks: []Finding{{"vmbr0", "no NIC has a link: eth0 is down"}}}
 		wantState(t, n, down)
-		w.do(func() { w.lookErr = errors.New("no memory") })
-		carries(true)
+		w.do(func() { w.bridgesErr = errors.New("no memory") })
+		setCarrier(true)
 		time.Sleep(time.Minute + time.Second) // between two probes
 		wantState(t, n, down)                 // nothing is known, so nothing changes
-		w.do(func() { w.lookErr = nil })
+		w.do(func() { w.bridgesErr = nil })
 		time.Sleep(12 * time.Second)
 		wantState(t, n, State{})
-		var told []State
-		w.do(func() { told = slices.Clone(w.states) })
-		if diff := cmp.Diff([]State{down, {}}, told); diff != "" {
+		var reported []State
+		w.do(func() { reported = slices.Clone(w.states) })
+		if diff := cmp.Diff([]State{down, {}}, reported); diff != "" {
 			t.Error(diff)
 		}
 	})

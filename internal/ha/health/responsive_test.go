@@ -23,7 +23,7 @@ func TestOnlyANewProbeShowsThatAStorageResponds(t *testing.T) {
 		}
 		w.do(func() { w.hangs["nas"], w.result["ceph"] = false, nil })
 		if got = n.Unresponsive(context.Background(), got); len(got) > 0 {
-			t.Errorf("after their return: %v", got)
+			t.Errorf("after recovery: %v", got)
 		}
 	})
 }

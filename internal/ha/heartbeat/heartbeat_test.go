@@ -178,7 +178,7 @@ func TestDoubleRunIsReportedSavedAndAcknowledged(t *testing.T) {
 	testutil.Eventually(t, "n3 hears n1 after its restart", hears(n3, "n1"))
 	testutil.Eventually(t, "n1 hears n3 after its restart", hears(nodes[0], "n3"))
 	if err := n3.Acknowledge("nothing"); !errors.Is(err, model.ErrNotFound) {
-		t.Errorf("acknowledge what is not there: %v", err)
+		t.Errorf("acknowledging an unknown alarm: %v", err)
 	}
 	if err := n3.Acknowledge(a.ID); err != nil {
 		t.Fatal(err)
@@ -207,7 +207,7 @@ func TestStrayGuestAlarmIsReportedAndSaved(t *testing.T) {
 	}
 }
 
-func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
+func TestAlarmIsKeptIfSavingFails(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t, 2)
 	n1 := nodes[0]
@@ -234,12 +234,12 @@ func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
 	testutil.Eventually(t, "n1 reports the double run though it cannot write", func() bool { return len(n1.reported()) == 1 })
 	nodes[1].run()
 	if err := n1.Acknowledge(n1.reported()[0].ID); err == nil || len(n1.Alarms()) != 1 {
-		t.Errorf("acknowledged with %v; %d alarms stay", err, len(n1.Alarms()))
+		t.Errorf("acknowledged with %v; %d alarms remain", err, len(n1.Alarms()))
 	}
 	if err := os.Remove(n1.cfg.StateDir); err != nil {
 		t.Fatal(err)
 	}
-	testutil.Eventually(t, "the alarm is written when that is possible again", func() bool {
+	testutil.Eventually(t, "the alarm is saved once writing works again", func() bool {
 		data, err := os.ReadFile(filepath.Join(n1.cfg.StateDir, "double-runs.json"))
 		var alarms []heartbeat.Alarm
 		return err == nil && json.Unmarshal(data, &alarms) == nil && len(alarms) == 1
@@ -266,9 +266,9 @@ func TestKeyRotationLosesNoHeartbeats(t *testing.T) {
 		}
 	}
 	nodes[1].setKeys(3)
-	testutil.Eventually(t, "n1 counts datagrams of a key that it has not", func() bool { return nodes[0].Counters().UnknownKey > 0 })
+	testutil.Eventually(t, "n1 counts datagrams signed with an unknown key", func() bool { return nodes[0].Counters().UnknownKey > 0 })
 	nodes[1].setKeys()
-	testutil.Eventually(t, "n2 says that it has no key", func() bool { return strings.Contains(nodes[1].Networks()[0].Err, "the cluster key is missing") })
+	testutil.Eventually(t, "n2 reports that it has no key", func() bool { return strings.Contains(nodes[1].Networks()[0].Err, "the cluster key is missing") })
 }
 
 func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {
@@ -308,7 +308,7 @@ func TestBusyPortIsNamedInError(t *testing.T) {
 	}
 	defer taken.Close()
 	if _, err := heartbeat.Start(t.Context(), n.cfg); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), at) {
-		t.Errorf("error %v, want that %s is taken", err, at)
+		t.Errorf("error %v, want it to report that %s is in use", err, at)
 	}
 	// The socket that could be opened was closed again.
 	free, err := net.ListenPacket("udp", netip.AddrPortFrom(n.cfg.Addrs[0], n.cfg.Port).String())
@@ -319,7 +319,7 @@ func TestBusyPortIsNamedInError(t *testing.T) {
 }
 
 func TestWrongConfigurationsAreRefused(t *testing.T) {
-	for name, spoil := range map[string]func(*heartbeat.Config){
+	for name, invalidate := range map[string]func(*heartbeat.Config){
 		"node":      func(c *heartbeat.Config) { c.Node = "N 1" },
 		"boot":      func(c *heartbeat.Config) { c.Boot = "" },
 		"mgmt":      func(c *heartbeat.Config) { c.Addrs[0] = netip.Addr{} },
@@ -327,7 +327,7 @@ func TestWrongConfigurationsAreRefused(t *testing.T) {
 		"source":    func(c *heartbeat.Config) { c.Source = nil },
 	} {
 		cfg := cluster(t, 1)[0].cfg
-		spoil(&cfg)
+		invalidate(&cfg)
 		if _, err := heartbeat.Start(t.Context(), cfg); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), name+":") {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -175,17 +175,17 @@ func TestNetworkFailureAndRecoveryAreDetected(t *testing.T) {
 	ring, err := n2.ns.LinkByName("xring")
 	check(t, err)
 	check(t, n2.ns.LinkSetDown(ring))
-	testutil.Eventually(t, "n1 shows that the cluster network is silent", func() bool {
+	testutil.Eventually(t, "n1 reports no heartbeats on the cluster network", func() bool {
 		r := n1.ask(t)
 		return r.Heard.Networks[1] > 2*time.Second && r.Heard.Any < time.Second && r.Heard.Networks[0] < time.Second
 	})
-	testutil.Eventually(t, "n2 says that it cannot send", func() bool { return n2.ask(t).Networks[1].Err != "" })
+	testutil.Eventually(t, "n2 reports that it cannot send", func() bool { return n2.ask(t).Networks[1].Err != "" })
 	check(t, n2.ns.LinkSetUp(ring))
 	testutil.Eventually(t, "n1 hears n2 on cluster again", fresh(1))
 
 	// Replace the interface that has the address.
 	check(t, n2.ns.LinkDel(ring))
-	testutil.Eventually(t, "both say that their address is gone", func() bool {
+	testutil.Eventually(t, "both nodes report that their address is gone", func() bool {
 		a, b := n1.ask(t).Networks[1], n2.ask(t).Networks[1]
 		return !a.Listening && !b.Listening && strings.Contains(a.Err, "no interface on this node has the address 10.9.2.1")
 	})

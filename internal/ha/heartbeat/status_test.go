@@ -23,11 +23,11 @@ func TestRejectionsAreReportedOnlyWhileTheyPersist(t *testing.T) {
 	}
 	want("none", false)
 	reject(8, time.Second/2)
-	want("a change of the key", false)
+	want("key rotation", false)
 	reject(20, time.Minute)
-	want("occasional ones", false)
+	want("occasional rejections", false)
 	reject(20, time.Second/2)
-	want("a sender that continues", true)
+	want("persistent rejections", true)
 	now += rejectionGap + 1
 	want("after it has stopped", false)
 }

@@ -28,7 +28,7 @@ type fakeConn struct {
 func (c *fakeConn) Close() error { c.closed = true; return nil }
 
 // fakeDial returns a Dialer that simulates the hosts and collects its connections in made.
-func fakeDial(hosts map[string]answer, made *[]*fakeConn) *Dialer {
+func fakeDial(hosts map[string]answer, dialed *[]*fakeConn) *Dialer {
 	var mu sync.Mutex
 	return &Dialer{Dial: func(ctx context.Context, _, addr string) (net.Conn, error) {
 		a := hosts[addr]
@@ -43,19 +43,19 @@ func fakeDial(hosts map[string]answer, made *[]*fakeConn) *Dialer {
 		c := &fakeConn{addr: addr}
 		mu.Lock()
 		defer mu.Unlock()
-		*made = append(*made, c)
+		*dialed = append(*dialed, c)
 		return c, nil
 	}}
 }
 
-func TestDialerTakesTheFirstAddressThatAnswers(t *testing.T) {
+func TestDialerUsesFirstRespondingAddress(t *testing.T) {
 	refused := errors.New("refused")
 	for name, tc := range map[string]struct {
 		hosts map[string]answer
 		want  string
 		after time.Duration
 	}{
-		"the first answers":              {map[string]answer{"a": {}, "b": {}}, "a", 0},
+		"the first responds":             {map[string]answer{"a": {}, "b": {}}, "a", 0},
 		"the first is dead":              {map[string]answer{"a": {after: -1}, "b": {}}, "b", 200 * time.Millisecond},
 		"the first refuses":              {map[string]answer{"a": {err: refused}, "b": {}}, "b", 0},
 		"the first is slow":              {map[string]answer{"a": {after: 250 * time.Millisecond}, "b": {after: -1}}, "a", 250 * time.Millisecond},
@@ -63,16 +63,16 @@ func TestDialerTakesTheFirstAddressThatAnswers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var made []*fakeConn
+				var dialed []*fakeConn
 				start := time.Now()
-				conn, err := fakeDial(tc.hosts, &made).DialAny(t.Context(), "tcp", []string{"a", "b"})
+				conn, err := fakeDial(tc.hosts, &dialed).DialAny(t.Context(), "tcp", []string{"a", "b"})
 				if err != nil {
 					t.Fatal(err)
 				}
 				if got := conn.(*fakeConn).addr; got != tc.want || time.Since(start) != tc.after {
 					t.Errorf("connected to %s after %v, want %s after %v", got, time.Since(start), tc.want, tc.after)
 				}
-				for _, c := range made {
+				for _, c := range dialed {
 					if c.closed == (c == conn) {
 						t.Errorf("connection to %s: closed %v", c.addr, c.closed)
 					}

@@ -202,7 +202,7 @@ func (r *lab) want(what string, try traffic, want bool) {
 	}
 }
 
-func TestAGuestIsReachedOnlyAsItsRulesSay(t *testing.T) {
+func TestGuestTrafficFollowsItsRules(t *testing.T) {
 	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set("", on)
@@ -213,21 +213,21 @@ func TestAGuestIsReachedOnlyAsItsRulesSay(t *testing.T) {
 
 	r.set(on, on+"log_level_in: info\n[RULES]\nIN SSH(ACCEPT) -log info\n")
 	r.want("port 22, which a rule allows", r.other.reaches(r.guest, 22), true)
-	r.want("port 80, which none does", r.other.reaches(r.guest, 80), false)
+	r.want("port 80, which no rule allows", r.other.reaches(r.guest, 80), false)
 	r.want("a ping", r.other.pings(r.guest), false)
 	r.want("a ping from the guest", r.guest.pings(r.other), true)
-	r.want("a connection that the guest begins", r.guest.reaches(r.other, 80), true)
+	r.want("a connection opened by the guest", r.guest.reaches(r.other, 80), true)
 	r.want("port 80 of a NIC without firewall=1", r.other.reaches(r.plain, 80), true)
 	r.want("port 80 of the guest from there", r.plain.reaches(r.guest, 80), false)
 
 	old := r.other.dial(r.guest, 22)
 	r.set(on, on+"policy_out: DROP\n")
-	r.want("port 22 when no rule allows it any more", r.other.reaches(r.guest, 22), false)
+	r.want("port 22 after its rule was removed", r.other.reaches(r.guest, 22), false)
 	r.want("a ping from the guest with policy_out DROP", r.guest.pings(r.other), false)
-	r.want("a connection that began before", answers(old), true)
+	r.want("an existing connection", answers(old), true)
 	r.set("", on)
 	r.want("port 80 when the cluster's firewall is off again", r.other.reaches(r.guest, 80), true)
-	r.want("a connection from before there was a firewall", answers(before), true)
+	r.want("a connection that predates the firewall", answers(before), true)
 	if out, _ := exec.Command("nft", "list", "tables").Output(); strings.Contains(string(out), "sauh") {
 		t.Errorf("tables are left:\n%s", out)
 	}
@@ -249,7 +249,7 @@ func TestGuestCannotSpoofAddresses(t *testing.T) {
 	r.want("another MAC without macfilter", r.guest.pings(r.other), true)
 }
 
-func TestConnectionsOfAGuestThatArrivesContinue(t *testing.T) {
+func TestConnectionsSurviveIncomingMigration(t *testing.T) {
 	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	c := r.other.dial(r.guest, 80) // not tracked yet, as on a migration target
@@ -275,7 +275,7 @@ func TestConnectionsInVLANAreTracked(t *testing.T) {
 		VMID: 100, File: parsed(t, firewall.OfGuest, on),
 		NICs: []firewall.NIC{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", Tagged: true}},
 	}}))
-	r.want("a connection that the guest begins", r.guest.reaches(r.other, 80), true)
+	r.want("a connection opened by the guest", r.guest.reaches(r.other, 80), true)
 	r.want("one that it does not", r.other.reaches(r.guest, 80), false)
 	r.want("a ping", r.other.pings(r.guest), false)
 	must(t, r.filter.Set(t.Context(), parsed(t, firewall.OfCluster, on), []firewall.Guest{{
@@ -286,7 +286,7 @@ func TestConnectionsInVLANAreTracked(t *testing.T) {
 }
 
 // The node tracked the connection, missed the traffic on another node, and then gets the guest back.
-func TestConnectionsOfAGuestThatReturnsContinue(t *testing.T) {
+func TestConnectionsSurviveReturnMigration(t *testing.T) {
 	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set(on, on)

@@ -10,7 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-func TestInterfacesAreTheNodesOwnAndNotItsGuests(t *testing.T) {
+func TestInterfacesExcludeGuestDevices(t *testing.T) {
 	inNamespace(t)
 	ctx := t.Context()
 	addBridge(t)

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAMutedContainerSendsNothingAndOthersAreLeftAlone(t *testing.T) {
+func TestMutedContainerSendsNothingAndOthersAreUnaffected(t *testing.T) {
 	inNamespace(t)
 	const protocol = 0x8888 // an unused EtherType that is the same in both byte orders
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM, protocol)

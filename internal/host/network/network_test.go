@@ -86,7 +86,7 @@ func TestEnsureTapAttachesToBridgeAndIsIdempotent(t *testing.T) {
 		must(t, RemoveTap(ctx, "tap100i0"))
 	}
 	if _, err := netlink.LinkByName("tap100i0"); err == nil {
-		t.Error("the tap is still there")
+		t.Error("the tap still exists")
 	}
 }
 
@@ -178,18 +178,18 @@ func TestNamesAreChecked(t *testing.T) {
 		err  error
 		want error
 	}{
-		"no such bridge":      {EnsureTap(ctx, Tap{Name: "tap100i0", Bridge: "vmbr9"}), model.ErrNotFound},
-		"a long name":         {EnsureTap(ctx, Tap{Name: "tap100000000000i0", Bridge: "vmbr0"}), model.ErrInvalid},
-		"a bridge as tap":     {EnsureTap(ctx, Tap{Name: "vmbr0", Bridge: "vmbr0"}), model.ErrInvalid},
-		"loopback as bridge":  {EnsureTap(ctx, Tap{Name: "tap100i0", Bridge: "lo"}), model.ErrInvalid},
-		"remove what is none": {RemoveTap(ctx, "vmbr0"), model.ErrInvalid},
+		"no such bridge":          {EnsureTap(ctx, Tap{Name: "tap100i0", Bridge: "vmbr9"}), model.ErrNotFound},
+		"a long name":             {EnsureTap(ctx, Tap{Name: "tap100000000000i0", Bridge: "vmbr0"}), model.ErrInvalid},
+		"a bridge as tap":         {EnsureTap(ctx, Tap{Name: "vmbr0", Bridge: "vmbr0"}), model.ErrInvalid},
+		"loopback as bridge":      {EnsureTap(ctx, Tap{Name: "tap100i0", Bridge: "lo"}), model.ErrInvalid},
+		"remove a non-tap device": {RemoveTap(ctx, "vmbr0"), model.ErrInvalid},
 	} {
 		if !errors.Is(tc.err, tc.want) {
 			t.Errorf("%s: error %v, want %v", name, tc.err, tc.want)
 		}
 	}
 	if ok, err := BridgeExists(ctx, "vmbr9"); ok || err != nil {
-		t.Errorf("BridgeExists of none: %v, error %v", ok, err)
+		t.Errorf("BridgeExists of a missing bridge: %v, error %v", ok, err)
 	}
 }
 

@@ -81,8 +81,8 @@ func TestNodeRules(t *testing.T) {
 	r.want("a rule for another interface", stranger.reaches(node, 80), false)
 
 	set(enabled, "[RULES]\nIN REJECT\nOUT DROP\n")
-	r.want("a member, against all rules", member.reaches(node, 80), true)
-	r.want("to a member, against all rules", node.reaches(member, 80), true)
+	r.want("from a member, despite all rules", member.reaches(node, 80), true)
+	r.want("to a member, despite all rules", node.reaches(member, 80), true)
 	r.want("loopback", node.reaches(node, 80), true)
 	r.want("an outgoing connection that a rule drops", node.reaches(stranger, 80), false)
 	set(enabled, "[RULES]\nIN REJECT\n")

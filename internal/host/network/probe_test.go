@@ -16,7 +16,7 @@ import (
 
 // neighbours moves this thread into a namespace whose eth0 is connected to another namespace, and returns the latter.
 // The ends have the given addresses with /24, and the far end has an MTU of 1400.
-func neighbours(t *testing.T, here, there string) netns.NsHandle {
+func neighbours(t *testing.T, local, remote string) netns.NsHandle {
 	t.Helper()
 	inNamespace(t)
 	home, err := netns.Get()
@@ -36,9 +36,9 @@ func neighbours(t *testing.T, here, there string) netns.NsHandle {
 		must(t, netlink.AddrAdd(l, a))
 		must(t, netlink.LinkSetUp(l))
 	}
-	up("eth0", here, 1500)
+	up("eth0", local, 1500)
 	must(t, netns.Set(away))
-	up("peer0", there, 1400)
+	up("peer0", remote, 1400)
 	must(t, netns.Set(home))
 	return away
 }
@@ -52,10 +52,10 @@ func TestEchoDetectsPathMTU(t *testing.T) {
 		}
 	}
 	if _, err := Echo(testutil.Context(t, 300*time.Millisecond), from, to, 1500); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("longer than the other end takes: %v", err)
+		t.Errorf("larger than the remote MTU: %v", err)
 	}
 	if _, err := Echo(testutil.Context(t, time.Minute), from, to, 1501); !errors.Is(err, unix.EMSGSIZE) {
-		t.Errorf("longer than this end takes: %v", err)
+		t.Errorf("larger than the local MTU: %v", err)
 	}
 }
 

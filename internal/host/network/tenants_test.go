@@ -209,7 +209,7 @@ func TestAStrayPacketDoesNotOpenAPortAfterAMigration(t *testing.T) {
 	const from, to = "10.0.0.2:5000", "10.0.0.77:22" // the guest does not have this address, so it sends no reset
 	r.want("a packet in mid-connection", r.other.delivers(r.guest, guestMAC, tcp(from, to, ack)), true)
 	r.other.send(everyMAC, tcp(to, from, ack))
-	r.want("a request to connect", r.other.delivers(r.guest, guestMAC, tcp(from, to, syn)), false)
+	r.want("a connection request", r.other.delivers(r.guest, guestMAC, tcp(from, to, syn)), false)
 }
 
 func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
@@ -273,7 +273,7 @@ func TestAFilteredGuestTalksToItsNodeAndThroughIt(t *testing.T) {
 	r.want("from the node, with a rule", node.reaches(r.guest, 80), true)
 	r.want("a forwarded port with a rule", r.other.reaches(public, 80), true)
 	r.want("a forwarded port without one", r.other.reaches(public, 22), false)
-	r.want("to the node, against the policy", r.guest.reaches(node, 80), false)
+	r.want("to the node, despite the policy", r.guest.reaches(node, 80), false)
 }
 
 func TestIPFilterDropsNeighborAdvertisementsForOtherAddresses(t *testing.T) {

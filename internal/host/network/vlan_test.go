@@ -102,7 +102,7 @@ func (n *nicSet) wantHeard(from tapEnd, tag int, want string) {
 		return len(slices.Concat(heard...)) >= len(strings.Fields(want))
 	})
 	if got := strings.Join(slices.Concat(heard...), " "); got != want {
-		n.t.Errorf("%s sends with tag %d: %q hear it, want %q", from.Name(), tag, got, want)
+		n.t.Errorf("%s sends with tag %d: %q receive it, want %q", from.Name(), tag, got, want)
 	}
 }
 

@@ -159,7 +159,7 @@ func TestAMarkStaysWithItsCgroup(t *testing.T) {
 	must(t, c.ClearMark("sauh.test"))
 	must(t, c.ClearMark("sauh.test"))
 	if _, ok, _ := c.Mark("sauh.test"); ok {
-		t.Error("a cleared mark is still there")
+		t.Error("a cleared mark is still set")
 	}
 }
 
@@ -182,7 +182,7 @@ func TestCPUTimeIncludesDescendants(t *testing.T) {
 		return used > 0
 	})
 	if _, err := sys.Cgroup(filepath.Join(string(c), "none")).CPUTime(); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a cgroup that is not there: %v", err)
+		t.Errorf("a missing cgroup: %v", err)
 	}
 }
 
@@ -198,12 +198,12 @@ func TestCPUTimeRequiresValidCPUStat(t *testing.T) {
 	}
 }
 
-func TestAProcessHasMemory(t *testing.T) {
+func TestProcessMemoryIsReported(t *testing.T) {
 	if got, err := sys.ProcessMemory(os.Getpid()); err != nil || got < 1<<20 || got > 1<<34 {
 		t.Errorf("%d bytes, %v", got, err)
 	}
 	if _, err := sys.ProcessMemory(1 << 30); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a process that is not there: %v", err)
+		t.Errorf("a missing process: %v", err)
 	}
 }
 

@@ -13,7 +13,7 @@ func TestMainThreadIsNeverUsed(t *testing.T) {
 	for range 2000 {
 		if err := onThread(func() error {
 			if unix.Gettid() == unix.Getpid() {
-				return errors.New("what is done to it stays for ever")
+				return errors.New("the function ran on the main thread, whose changes are permanent")
 			}
 			return nil
 		}); err != nil {

@@ -25,19 +25,19 @@ func controlled(t *testing.T) Cgroup {
 
 func TestShareCPUSetsLimitAndWeight(t *testing.T) {
 	for _, c := range []struct {
-		processors  float64
-		weight      int64
-		max, weighs string
+		cpus            float64
+		weight          int64
+		max, wantWeight string
 	}{
 		{1.5, 2048, "150000 100000", "2048"}, {0, 0, "max 100000", "100"}, {0, 262144, "max 100000", "10000"},
 	} {
 		g := controlled(t)
-		if err := g.ShareCPU(c.processors, c.weight); err != nil {
+		if err := g.ShareCPU(c.cpus, c.weight); err != nil {
 			t.Fatal(err)
 		}
-		for file, want := range map[string]string{"cpu.max": c.max, "cpu.weight": c.weighs} {
+		for file, want := range map[string]string{"cpu.max": c.max, "cpu.weight": c.wantWeight} {
 			if got, err := os.ReadFile(filepath.Join(string(g), file)); err != nil || string(got) != want {
-				t.Errorf("%v CPUs, weight %d: %s says %q, want %q (%v)", c.processors, c.weight, file, got, want, err)
+				t.Errorf("%v CPUs, weight %d: %s contains %q, want %q (%v)", c.cpus, c.weight, file, got, want, err)
 			}
 		}
 	}
@@ -57,6 +57,6 @@ func TestAProcessIsPinned(t *testing.T) {
 	}
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(sleep.Process.Pid, &set); err != nil || set.Count() != 1 || !set.IsSet(0) {
-		t.Errorf("it may run on %d CPUs: %v", set.Count(), err)
+		t.Errorf("the process may run on %d CPUs: %v", set.Count(), err)
 	}
 }

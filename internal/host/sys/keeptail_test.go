@@ -36,9 +36,9 @@ func TestOnlyTheEndOfAFileIsKept(t *testing.T) {
 	}
 	got, err := os.ReadFile(path)
 	if err != nil || len(got) != len(text) || !bytes.Equal(got[len(got)-64<<10:], text[:64<<10]) || got[0] != 0 {
-		t.Errorf("%d bytes are there, the first is %d: %v", len(got), got[0], err)
+		t.Errorf("%d bytes remain, the first is %d: %v", len(got), got[0], err)
 	}
 	if taken() > 128<<10 {
-		t.Errorf("it takes %d bytes still", taken())
+		t.Errorf("the file still uses %d bytes", taken())
 	}
 }

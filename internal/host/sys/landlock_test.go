@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-func TestAProgramReachesWhatItIsGivenAndNothingElse(t *testing.T) {
+func TestProgramAccessesOnlyAllowedPaths(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"given/a", "alone", "secret"} {
 		path := filepath.Join(dir, name)

@@ -34,7 +34,7 @@ func TestPidFDReportsExit(t *testing.T) {
 	}
 	defer p.Close()
 	if p.Ended() {
-		t.Error("it has ended before it was killed")
+		t.Error("the process exited before it was killed")
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- p.Wait() }()
@@ -62,14 +62,14 @@ func TestAClosedPidFDEndsItsWait(t *testing.T) {
 	select {
 	case err := <-ended:
 		if err == nil {
-			t.Error("Wait says that a living process has ended")
+			t.Error("Wait reports a running process as exited")
 		}
 	case <-time.After(time.Minute):
 		t.Error("Wait still blocks after Close")
 	}
 }
 
-func TestAProcessThatIsGoneIsDone(t *testing.T) {
+func TestExitedProcessIsReportedAsDone(t *testing.T) {
 	cmd := sleeper(t)
 	pid := cmd.Process.Pid
 	start, err := sys.ProcessStart(pid)
@@ -116,6 +116,6 @@ func TestAFileIsLockedOnce(t *testing.T) {
 		t.Errorf("overlapping range: %v", err)
 	}
 	if err := sys.TryLockRange(other, 110, 1); err != nil {
-		t.Errorf("range beside it: %v", err)
+		t.Errorf("adjacent range: %v", err)
 	}
 }

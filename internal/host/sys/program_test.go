@@ -30,7 +30,7 @@ func TestFailedProgramErrorIncludesStderr(t *testing.T) {
 	}
 }
 
-func TestAProgramThatHangsIsKilledWithAllThatItStarted(t *testing.T) {
+func TestHungProgramIsKilledWithItsDescendants(t *testing.T) {
 	// The program and its child hold a FIFO open, so it reaches its end only when both have exited.
 	fifo := filepath.Join(t.TempDir(), "fifo")
 	must(t, syscall.Mkfifo(fifo, 0o600))

@@ -7,7 +7,7 @@ import (
 )
 
 // The function that OpenReset returns is never called here: test/vm does that inside a virtual machine.
-func TestATestBinaryGetsNoWayToResetItsMachine(t *testing.T) {
+func TestTestBinaryCannotResetMachine(t *testing.T) {
 	namespace, err := os.Readlink("/proc/self/ns/pid")
 	if err != nil {
 		t.Fatal(err)

@@ -23,10 +23,10 @@ func startTerminal(t *testing.T, script string) (*Terminal, *bufio.Reader) {
 	return term, bufio.NewReader(term)
 }
 
-func TestAProgramHasATerminalOfItsOwn(t *testing.T) {
+func TestProgramHasItsOwnTerminal(t *testing.T) {
 	term, out := startTerminal(t, `cat /proc/self/oom_score_adj; read line; stty size; tty; echo "$line" >/dev/tty`)
 	if line, err := out.ReadString('\n'); line != "0\r\n" {
-		t.Errorf("it is spared when memory runs out: %q, %v", line, err)
+		t.Errorf("the program is exempt from the OOM killer: %q, %v", line, err)
 	}
 	if err := term.Resize(132, 43); err != nil {
 		t.Fatal(err)
@@ -77,15 +77,15 @@ func TestClosingTerminalEndsItsProgram(t *testing.T) {
 			t.Error(err)
 		}
 		if err := unix.Kill(pid, 0); err == nil {
-			t.Errorf("%s: process %d is still there", script, pid)
+			t.Errorf("%s: process %d is still running", script, pid)
 		}
 		select {
 		case err := <-read:
 			if err == nil {
-				t.Error("it still reads")
+				t.Error("the terminal is still readable")
 			}
 		case <-time.After(time.Minute):
-			t.Error("a read does not end")
+			t.Error("a read does not return")
 		}
 	}
 }

@@ -33,7 +33,7 @@ func TestSetSessionNice(t *testing.T) {
 			t.Fatal(err)
 		}
 		if want := fmt.Sprintf("nice %d", nice); !strings.HasSuffix(strings.TrimSpace(string(got)), want) {
-			t.Errorf("the session says %q, want %q", got, want)
+			t.Errorf("the session's autogroup is %q, want %q", got, want)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestWriteFileIsAtomicAndPrivate(t *testing.T) {
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 1 {
-		t.Errorf("something else is left: %v %v", entries, err)
+		t.Errorf("other files remain: %v %v", entries, err)
 	}
 }
 
@@ -36,11 +36,11 @@ func TestPublicFileIsWorldReadable(t *testing.T) {
 	must(t, sys.WriteFile(file, []byte("old")))
 	must(t, sys.WritePublicFile(file, []byte("new")))
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o644 {
-		t.Errorf("it has mode %v, %v", info.Mode(), err)
+		t.Errorf("mode = %v, %v", info.Mode(), err)
 	}
 }
 
-func TestAFileThatCannotBeWrittenLeavesTheOldOne(t *testing.T) {
+func TestFailedWriteKeepsOldFile(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "busy")
 	must(t, os.MkdirAll(filepath.Join(file, "not-empty"), 0o700)) // a rename onto it fails
@@ -49,6 +49,6 @@ func TestAFileThatCannotBeWrittenLeavesTheOldOne(t *testing.T) {
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 1 {
-		t.Errorf("something is left: %v %v", entries, err)
+		t.Errorf("files remain: %v %v", entries, err)
 	}
 }

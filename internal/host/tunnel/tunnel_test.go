@@ -72,7 +72,7 @@ func (w *wire) forward() {
 			if w.lossy {
 				continue
 			}
-			if w.cut() {
+			if w.sever() {
 				<-w.closed
 				return
 			}
@@ -87,7 +87,7 @@ func (w *wire) forward() {
 	}
 }
 
-func (w *wire) cut() bool {
+func (w *wire) sever() bool {
 	select {
 	case <-w.dead:
 		return true
@@ -205,7 +205,7 @@ func write(p process, b []byte, r *rand.Rand) {
 	_ = p.CloseWrite()
 }
 
-func TestEveryByteArrivesOnceAndInOrderWhateverBreaks(t *testing.T) {
+func TestBytesArriveOnceAndInOrderDespiteFailures(t *testing.T) {
 	t.Run("two seeds", func(t *testing.T) { breakAtRandom(t, 0, 2) })
 	t.Run("more seeds", func(t *testing.T) {
 		testutil.Slow(t, "sends 5 MiB through TLS for each seed")
@@ -248,7 +248,7 @@ func breakAtRandom(t *testing.T, first, end uint64) {
 				t.Errorf("seed %d: %v, %v", seed, j.errs[0], j.errs[1])
 			}
 			if !bytes.Equal(got[0], there) || !bytes.Equal(got[1], back) {
-				t.Errorf("seed %d: %d of %d and %d of %d bytes came, or others", seed, len(got[0]), len(there), len(got[1]), len(back))
+				t.Errorf("seed %d: %d of %d and %d of %d bytes arrived, or the data differs", seed, len(got[0]), len(there), len(got[1]), len(back))
 			}
 		})
 	}
@@ -340,7 +340,7 @@ func TestNetworkThatOnlyConnectsIsAbandoned(t *testing.T) {
 		start := time.Now()
 		got, _ := io.ReadAll(far)
 		if !bytes.Equal(got, sent) || time.Since(start) > 10*time.Second {
-			t.Errorf("%d bytes came in %v, by the networks %v", len(got), time.Since(start), tried)
+			t.Errorf("%d bytes arrived in %v, over the networks %v", len(got), time.Since(start), tried)
 		}
 		_ = far.Close()
 		_ = near.Close()

@@ -39,10 +39,10 @@ func storageWithBases(t *testing.T) (d *dir.Driver, images, secret string) {
 func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 	raw, qcow2 := "../101/base-101-disk-0.raw", "../101/base-101-disk-1.qcow2"
 	for name, make := range map[string]func(t *testing.T, images, image, secret string){
-		"as its data": func(t *testing.T, _, image, secret string) {
+		"as its data file": func(t *testing.T, _, image, secret string) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file="+secret+",data_file_raw=on", image, "1M")
 		},
-		"as its base": func(t *testing.T, _, image, secret string) {
+		"as its backing file": func(t *testing.T, _, image, secret string) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", secret, image, "1M")
 		},
 		"by an address": func(t *testing.T, _, image, _ string) {
@@ -54,12 +54,12 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 		"behind the directory of a base": func(t *testing.T, _, image, _ string) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", "../101/../../node.key", image, "1M")
 		},
-		"in a base of raw bytes that it calls qcow2": func(t *testing.T, images, image, secret string) {
+		"in a raw base that is declared as qcow2": func(t *testing.T, images, image, secret string) {
 			inner := filepath.Join(images, "101/base-101-disk-0.raw")
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", secret, inner, "1M")
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "qcow2", "-b", raw, image, "1M")
 		},
-		"in a base of raw bytes whose format is guessed": func(t *testing.T, images, image, secret string) {
+		"in a raw base whose format is probed": func(t *testing.T, images, image, secret string) {
 			inner := filepath.Join(images, "101/base-101-disk-0.raw")
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", secret, inner, "1M")
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", raw, image, "1M")
@@ -69,13 +69,13 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file="+secret+",data_file_raw=on", filepath.Join(images, "101/base-101-disk-1.qcow2"), "1M")
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "qcow2", "-b", qcow2, image, "1M")
 		},
-		"by a link in the place of a base": func(t *testing.T, images, image, secret string) {
+		"by a symlink in place of a base": func(t *testing.T, images, image, secret string) {
 			if err := os.Symlink(secret, filepath.Join(images, "101/base-101-disk-7.raw")); err != nil {
 				t.Fatal(err)
 			}
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", "../101/base-101-disk-7.raw", image, "1M")
 		},
-		"in a file too short to have a whole header": func(t *testing.T, _, image, _ string) {
+		"in a file shorter than a header": func(t *testing.T, _, image, _ string) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "compat=0.10", "-u", "-F", "raw", "-b", "/k", image, "1M")
 			head, err := os.ReadFile(image)
 			if err != nil {
@@ -96,15 +96,15 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 			_, listed := d.Snapshots(t.Context(), id)
 			_, based := d.MakeBase(t.Context(), id)
 			for what, err := range map[string]error{
-				"opened by a QEMU": opened, "copied": copied, "asked for its snapshots": listed, "made a base": based,
-				"kept as it is": d.Snapshot(t.Context(), id, "one"), "made larger": d.Resize(t.Context(), id, 2*units.MiB, false),
+				"opened by QEMU": opened, "copied": copied, "queried for its snapshots": listed, "converted to a base": based,
+				"kept as it is": d.Snapshot(t.Context(), id, "one"), "resized": d.Resize(t.Context(), id, 2*units.MiB, false),
 			} {
 				if !errors.Is(err, storage.ErrUnavailable) {
 					t.Errorf("it was %s: %v", what, err)
 				}
 			}
 			if after, _ := os.ReadFile(secret); string(after) != string(before) {
-				t.Error("the file that it names was written")
+				t.Error("the referenced file was written")
 			}
 		})
 	}
@@ -155,7 +155,7 @@ func TestClonesOfBasesAreOpened(t *testing.T) {
 	forgetFormat(t, old)
 	_, _, err = d.File(t.Context(), "nas:100/vm-100-disk-8.qcow2")
 	if err == nil || !strings.Contains(err.Error(), "qemu-img rebase -u -f qcow2 -F raw -b ../101/base-101-disk-0.raw "+old) {
-		t.Errorf("a clone that does not say that its base is raw: %v", err)
+		t.Errorf("a clone that does not declare its base as raw: %v", err)
 	}
 }
 
@@ -181,9 +181,9 @@ func TestACopyIgnoresAHeaderThatChangesAfterItsCheck(t *testing.T) {
 			qemuImg(t, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", other, src.File)
 		}
 		write(t, other, data)
-		made, err := d.Copy(t.Context(), storage.Allocation{VMID: 101, Format: storage.Raw}, src)
+		created, err := d.Copy(t.Context(), storage.Allocation{VMID: 101, Format: storage.Raw}, src)
 		if err == nil {
-			path, _, _ := d.File(t.Context(), made.ID)
+			path, _, _ := d.File(t.Context(), created.ID)
 			if bytes.Equal(testutil.Value(os.ReadFile(path))(t), data) {
 				t.Errorf("the copy has the content of the %s", reference)
 			}
@@ -200,10 +200,10 @@ func TestImportImageCannotBeUsedAsDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := d.File(t.Context(), v.ID); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a QEMU may open it: %v", err)
+		t.Errorf("QEMU may open the image: %v", err)
 	}
 	if _, _, err := d.Source(t.Context(), v.ID, ""); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("it may be copied as it is: %v", err)
+		t.Errorf("the image may be copied unchanged: %v", err)
 	}
 }
 
@@ -217,6 +217,6 @@ func TestStreamWithTrailingDataIsRejected(t *testing.T) {
 		t.Errorf("got %+v, %v", v, err)
 	}
 	if left, err := d.List(t.Context()); err != nil || len(left) > 0 {
-		t.Errorf("there are %v, %v", left, err)
+		t.Errorf("volumes: %v, %v", left, err)
 	}
 }

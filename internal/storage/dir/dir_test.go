@@ -125,7 +125,7 @@ func TestStoragePathIsNotTreatedAsGlob(t *testing.T) {
 		t.Fatal(err)
 	}
 	if names, err := d.Snapshots(t.Context(), v.ID); err != nil || len(names) != 1 {
-		t.Errorf("there are %v, %v", names, err)
+		t.Errorf("snapshots: %v, %v", names, err)
 	}
 }
 
@@ -171,14 +171,14 @@ func TestAnUnmountedDirectoryIsUnavailable(t *testing.T) {
 
 func TestBadConfigurationsAreRefused(t *testing.T) {
 	for name, cfg := range map[string]dir.Config{
-		"no name":            {Path: "/srv"},
-		"name with a colon":  {Name: "a:b", Path: "/srv"},
-		"name with a slash":  {Name: "a/b", Path: "/srv"},
-		"relative path":      {Name: "nas", Path: "srv"},
-		"path with dots":     {Name: "nas", Path: "/srv/../etc"},
-		"the root":           {Name: "nas", Path: "/"},
-		"path with a break":  {Name: "nas", Path: "/srv\n/x"},
-		"strange mountpoint": {Name: "nas", Path: "/srv", Mountpoint: "perhaps"},
+		"no name":             {Path: "/srv"},
+		"name with a colon":   {Name: "a:b", Path: "/srv"},
+		"name with a slash":   {Name: "a/b", Path: "/srv"},
+		"relative path":       {Name: "nas", Path: "srv"},
+		"path with dots":      {Name: "nas", Path: "/srv/../etc"},
+		"the root":            {Name: "nas", Path: "/"},
+		"path with a newline": {Name: "nas", Path: "/srv\n/x"},
+		"invalid mountpoint":  {Name: "nas", Path: "/srv", Mountpoint: "perhaps"},
 	} {
 		if _, err := dir.New(cfg); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%s: got %v", name, err)
@@ -261,8 +261,8 @@ func TestPartFilesOfDeadNodeAreRemoved(t *testing.T) {
 	if err := os.MkdirAll(guest, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	old, young := filepath.Join(guest, ".sauh-part-1"), filepath.Join(guest, ".sauh-part-2")
-	for file, age := range map[string]time.Duration{old: 2 * time.Hour, young: time.Minute} {
+	old, recent := filepath.Join(guest, ".sauh-part-1"), filepath.Join(guest, ".sauh-part-2")
+	for file, age := range map[string]time.Duration{old: 2 * time.Hour, recent: time.Minute} {
 		when := time.Now().Add(-age)
 		if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Chtimes(file, when, when)); err != nil {
 			t.Fatal(err)
@@ -272,10 +272,10 @@ func TestPartFilesOfDeadNodeAreRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(old); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the old part is still there: %v", err)
+		t.Errorf("the old part still exists: %v", err)
 	}
-	if _, err := os.Stat(young); err != nil {
-		t.Errorf("the part of an import that runs is gone: %v", err)
+	if _, err := os.Stat(recent); err != nil {
+		t.Errorf("the part of a running import was removed: %v", err)
 	}
 }
 

@@ -77,7 +77,7 @@ func TestReplicaKeepsOldSyncPointUntilDeleted(t *testing.T) {
 		t.Errorf("the image has %v", got)
 	}
 	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "b", "d", 2, 3)); !errors.Is(err, model.ErrConflict) {
-		t.Errorf("changes that do not belong to it: %v", err)
+		t.Errorf("changes for another base: %v", err)
 	}
 	if err := d.DeleteSnapshot(t.Context(), replicaID, syncPoint("a").Snapshot); err != nil {
 		t.Fatal(err)
@@ -100,7 +100,7 @@ func TestReplicaKeepsOldSyncPointUntilDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left, _ := os.ReadDir(at); len(left) > 0 {
-		t.Errorf("%v is left", left)
+		t.Errorf("%v remains", left)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestReplicaWithRemovedImageIsRecreated(t *testing.T) {
 		t.Errorf("the image has %v", got)
 	}
 	if files, _ := os.ReadDir(at); len(files) != 2 {
-		t.Errorf("there are %v", files)
+		t.Errorf("files: %v", files)
 	}
 }
 
@@ -224,7 +224,7 @@ func TestScratchReleaseRemovesOnlyItsOwnFile(t *testing.T) {
 		}
 		release()
 		if _, err := os.Lstat(path); (err == nil) != replaced {
-			t.Errorf("a file of another's: %v; after release: %v", replaced, err)
+			t.Errorf("another owner's file: %v; after release: %v", replaced, err)
 		}
 	}
 }

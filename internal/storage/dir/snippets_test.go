@@ -42,6 +42,6 @@ func TestASnippetIsASmallFileBelowSnippets(t *testing.T) {
 	}
 	images := open(t, dir.Config{Name: "nas", Path: path, Content: []string{"images"}})
 	if _, err := images.Snippet(t.Context(), "nas:snippets/empty"); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a storage for images gives snippets: %v", err)
+		t.Errorf("a storage for images returns snippets: %v", err)
 	}
 }

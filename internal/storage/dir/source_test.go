@@ -103,7 +103,7 @@ func TestImagesOfOtherProgramsAreImported(t *testing.T) {
 		path := filepath.Join(at, file)
 		qemuImg(t, append(append([]string{"convert", "-f", "raw"}, options...), filepath.Join(at, "disk.raw"), path)...)
 		if got, err := importFrom(t, path); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s: %d bytes that are not those of the disk: %v", file, len(got), err)
+			t.Errorf("%s: %d bytes that differ from the disk: %v", file, len(got), err)
 		}
 	}
 }
@@ -119,15 +119,15 @@ func TestADiskIsImportedFromWithinAnAppliance(t *testing.T) {
 	archive(t, two, disk, other, flat)
 	for _, file := range []string{one, one + "/disk1.vmdk", two + "/disk1.vmdk"} {
 		if got, err := importFrom(t, file); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s: %d bytes that are not those of the disk: %v", file, len(got), err)
+			t.Errorf("%s: %d bytes that differ from the disk: %v", file, len(got), err)
 		}
 	}
-	for file, says := range map[string]string{
+	for file, wantText := range map[string]string{
 		two:                 "contains several disks (disk1.vmdk, disk2.vmdk, flat.vmdk): import them one at a time",
 		two + "/disk9.vmdk": "does not contain a file named disk9.vmdk",
 		two + "/flat.vmdk":  "stores its data in other files in the archive",
 	} {
-		if _, err := importFrom(t, file); err == nil || !strings.Contains(err.Error(), says) {
+		if _, err := importFrom(t, file); err == nil || !strings.Contains(err.Error(), wantText) {
 			t.Errorf("%s: %v", file, err)
 		}
 	}

@@ -29,7 +29,7 @@ func TestIdleTimeoutCountsOnlyTimeSpentInRead(t *testing.T) {
 		defer p.Close()
 		for range 2 {
 			if _, err := p.Read(make([]byte, 1)); err != nil {
-				t.Fatalf("the storage was slow, and the server is blamed: %v", err)
+				t.Fatalf("a slow storage is reported as a server timeout: %v", err)
 			}
 			time.Sleep(2 * idleTimeout)
 		}

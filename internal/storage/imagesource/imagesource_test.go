@@ -106,7 +106,7 @@ func TestTheBuiltinKeysAreProxmoxsReleaseKeys(t *testing.T) {
 }
 
 func TestAnIndexWithoutAValidSignatureIsNeitherUsedNorSaved(t *testing.T) {
-	for want, spoil := range map[string]func(*imagetest.Publisher, *catalog.Source){
+	for want, corrupt := range map[string]func(*imagetest.Publisher, *catalog.Source){
 		"no valid signature": func(p *imagetest.Publisher, _ *catalog.Source) { p.Put("index.json", `{"images": []}`) },
 		"unknown entity":     func(_ *imagetest.Publisher, s *catalog.Source) { s.Key = imagetest.New(t).Key },
 		"must be signed":     func(p *imagetest.Publisher, _ *catalog.Source) { p.Handle("index.json.asc", nil) },
@@ -116,7 +116,7 @@ func TestAnIndexWithoutAValidSignatureIsNeitherUsedNorSaved(t *testing.T) {
 	} {
 		p, c, image := setUp(t)
 		source := p.Publish(image)
-		spoil(p, &source)
+		corrupt(p, &source)
 		if images, err := c.Fetch(t.Context(), source); images != nil || err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, %v; want %q", images, err, want)
 		}
@@ -137,7 +137,7 @@ func TestOnlyPublicKeysAreAccepted(t *testing.T) {
 	}
 }
 
-func TestAnotherSourceIsNoSubstituteForAnUnreachableOne(t *testing.T) {
+func TestUnreachableSourceDoesNotFallBackToAnother(t *testing.T) {
 	p, c, image := setUp(t)
 	second := catalog.Source{Name: "second", Images: []catalog.Image{image, {Name: "b:1", Kind: catalog.VM}}}
 	sources := []catalog.Source{p.Publish(image), second}

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestAnIndexThatCameByHTTPSHasNoChecksumByHTTP(t *testing.T) {
+func TestHTTPSIndexRejectsChecksumOverHTTP(t *testing.T) {
 	const index = `{"images": [{"name": "a", "kind": "qemu", "url": "a.raw", "checksum-url": "HTTP://a.invalid/SUMS"}]}`
 	for scheme, want := range map[string]error{"https": model.ErrInvalid, "HTTPS": model.ErrInvalid, "http": nil} {
 		source := catalog.Source{Type: catalog.TypeIndex, URL: scheme + "://a.invalid/index.json"}

@@ -72,14 +72,14 @@ func TestLVMThinPassesTheSuite(t *testing.T) {
 func TestMissingGroupOrPoolIsReported(t *testing.T) {
 	g := group(t)
 	must(t, "lvcreate", "--yes", "--size", "1m", "--name", "plain", g)
-	for says, cfg := range map[string]lvm.Config{
+	for wantText, cfg := range map[string]lvm.Config{
 		"has no volume group none":                      {Group: "none"},
 		"volume group " + g + " has no thin pool none":  {Group: g, ThinPool: "none"},
 		"volume group " + g + " has no thin pool plain": {Group: g, ThinPool: "plain"},
 	} {
 		_, err := open(t, cfg).Capacity(t.Context())
-		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: got %v", says, err)
+		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), wantText) {
+			t.Errorf("%s: got %v", wantText, err)
 		}
 	}
 }
@@ -171,7 +171,7 @@ func TestSafeRemoveZeroesData(t *testing.T) {
 		t.Fatal(err)
 	}
 	if vs, err := d.List(t.Context()); err != nil || len(vs) != 0 {
-		t.Errorf("after Delete there are %v, %v", vs, err)
+		t.Errorf("volumes after Delete: %v, %v", vs, err)
 	}
 	awaitFreeSpace(t, d, before.Available)
 	// The leftover of a process that died during a wipe.
@@ -246,15 +246,15 @@ func programs(t *testing.T, volumes ...string) (removed func() string) {
 	}
 	report := `{"report":[{"vg":[{"vg_size":"8388608","vg_free":"0","vg_extent_size":"1048576","vg_tags":""}],"lv":[` + strings.Join(lvs, ",") + `],"seg":[]}]}`
 	dir := t.TempDir()
-	note := filepath.Join(dir, "removed")
-	for name, script := range map[string]string{"dmsetup": "", "lvm": "printf %s '" + report + "'", "lvremove": `echo "$@" >>` + note} {
+	logFile := filepath.Join(dir, "removed")
+	for name, script := range map[string]string{"dmsetup": "", "lvm": "printf %s '" + report + "'", "lvremove": `echo "$@" >>` + logFile} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
 	t.Setenv("PATH", dir)
 	return func() string {
-		text, _ := os.ReadFile(note) // missing if nothing was removed
+		text, _ := os.ReadFile(logFile) // missing if nothing was removed
 		return string(text)
 	}
 }
@@ -263,7 +263,7 @@ func TestTheSnapshotsOfAVolumeThatARollbackHasRemovedAreListedAndDeleted(t *test
 	removed := programs(t, "snap_vm-100-disk-0_one", "snap_vm-100-disk-0_two", "snap_vm-100-disk-1_one", "vm-100-disk-1")
 	d := open(t, lvm.Config{Group: "vms", ThinPool: pool}).(lvm.Thin)
 	if names, err := d.Snapshots(t.Context(), "store:vm-100-disk-0"); err != nil || strings.Join(names, " ") != "one two" {
-		t.Errorf("there are %v, %v", names, err)
+		t.Errorf("got %v, %v", names, err)
 	}
 	if err := d.DeleteSnapshot(t.Context(), "store:vm-100-disk-0", "two"); err != nil || !strings.HasSuffix(removed(), " vms/snap_vm-100-disk-0_two\n") {
 		t.Errorf("a snapshot: removed %s, %v", removed(), err)

@@ -21,8 +21,8 @@ func overwrite(t *testing.T, path string, content []byte) {
 	testutil.Value(f.Write(content))(t)
 }
 
-// soil leaves data in the space that the next volumes get.
-func soil(t *testing.T, d storage.Driver) {
+// fillFreeSpace leaves data in the space that the next volumes get.
+func fillFreeSpace(t *testing.T, d storage.Driver) {
 	t.Helper()
 	id, path := allocate(t, d, 8*units.MiB)
 	overwrite(t, path, leftover(8*units.MiB))
@@ -41,7 +41,7 @@ func wantOnly(t *testing.T, d storage.Driver, volid string, head []byte, size in
 
 func TestAThickVolumeContainsNoOldData(t *testing.T) {
 	d := open(t, lvm.Config{Group: group(t)}).(*lvm.Driver)
-	soil(t, d)
+	fillFreeSpace(t, d)
 	id, path := allocate(t, d, 2*units.MiB)
 	wantOnly(t, d, id, nil, 2*units.MiB)
 
@@ -65,7 +65,7 @@ func TestAThickVolumeContainsNoOldData(t *testing.T) {
 func TestAThinPoolWithoutZeroingExposesNoOldData(t *testing.T) {
 	g := group(t)
 	d := open(t, lvm.Config{Group: g, ThinPool: pool})
-	soil(t, d)
+	fillFreeSpace(t, d)
 	must(t, "lvchange", "--zero", "n", g+"/"+pool)
 	id, path := allocate(t, d, units.GiB) // more than the pool has
 	if got := must(t, "lvs", "--noheadings", "-o", "zero", g+"/"+pool); got != "zero" {

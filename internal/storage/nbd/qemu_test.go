@@ -62,7 +62,7 @@ func extents(t *testing.T, c *Conn, context string, mask, want uint32) (found []
 	return found
 }
 
-func TestQEMUReturnsWhatWasWrittenAndWhereItIs(t *testing.T) {
+func TestQEMUReturnsWrittenDataAndItsExtents(t *testing.T) {
 	image := newImage(t)
 	qemuImg(t, "bitmap", "--add", image, "changes")
 	c, cmd, err := serve(t, "", Allocation, image)

@@ -100,9 +100,9 @@ func TestAFailedHandshakeNamesTheCauseAndClosesTheConnection(t *testing.T) {
 			script(greeting(), optionReply(optStructured, repAck), optionReply(optSetMeta, repAck)),
 			"does not support base:allocation",
 		},
-		"another option's reply": {script(greeting(), optionReply(optGo, repAck)), "malformed"},
-		"no size":                {script(untilGo(), optionReply(optGo, repAck)), "valid size"},
-		"negative size":          {script(untilGo(), sizeInfo(1<<63)), "valid size"},
+		"reply to another option": {script(greeting(), optionReply(optGo, repAck)), "malformed"},
+		"no size":                 {script(untilGo(), optionReply(optGo, repAck)), "valid size"},
+		"negative size":           {script(untilGo(), sizeInfo(1<<63)), "valid size"},
 		"huge reply": {
 			script(untilGo(), wire(uint64(magicOptReply), uint32(optGo), uint32(repInfo), uint32(1<<20))), "too long",
 		},
@@ -134,18 +134,18 @@ func TestReadRejectsAReplyThatIsNotTheRequestedRange(t *testing.T) {
 		reply []byte
 		want  string
 	}{
-		"success without data": {simple(0, 1), "does not cover"},
-		"no chunk":             {part(chunkDone, chunkNone), "does not cover"},
-		"half":                 {part(chunkDone, chunkData, uint64(100), "abcd"), "does not cover"},
-		"one half twice":       {slices.Concat(half, half, part(chunkDone, chunkNone)), "does not cover"},
-		"before the range":     {part(chunkDone, chunkData, uint64(99), "abcdefgh"), "not requested"},
-		"beyond the range":     {part(chunkDone, chunkHole, uint64(100), uint32(1<<32-1)), "not requested"},
-		"no offset":            {part(chunkDone, chunkData, "abc"), "too short"},
-		"unknown chunk":        {part(chunkDone, 99), "malformed"},
-		"another request's":    {simple(0, 2), "does not match"},
-		"wrong magic":          {wire(uint32(1)), "malformed"},
-		"huge chunk":           {wire(half[:16], uint32(1<<31)), "too long"},
-		"endless chunks":       {bytes.Repeat(half, maxChunks+1), "too long"},
+		"success without data":     {simple(0, 1), "does not cover"},
+		"no chunk":                 {part(chunkDone, chunkNone), "does not cover"},
+		"half":                     {part(chunkDone, chunkData, uint64(100), "abcd"), "does not cover"},
+		"one half twice":           {slices.Concat(half, half, part(chunkDone, chunkNone)), "does not cover"},
+		"before the range":         {part(chunkDone, chunkData, uint64(99), "abcdefgh"), "not requested"},
+		"beyond the range":         {part(chunkDone, chunkHole, uint64(100), uint32(1<<32-1)), "not requested"},
+		"no offset":                {part(chunkDone, chunkData, "abc"), "too short"},
+		"unknown chunk":            {part(chunkDone, 99), "malformed"},
+		"reply to another request": {simple(0, 2), "does not match"},
+		"wrong magic":              {wire(uint32(1)), "malformed"},
+		"huge chunk":               {wire(half[:16], uint32(1<<31)), "too long"},
+		"endless chunks":           {bytes.Repeat(half, maxChunks+1), "too long"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			conn := opened(t, c.reply, simple(0, 2))

@@ -39,7 +39,7 @@ func rounds(all int) int {
 	return all
 }
 
-func TestWithoutTheKernel(t *testing.T) {
+func TestSuiteWithoutKernelClient(t *testing.T) {
 	storagetest.Run(t, storagetest.Setup{
 		StoresZeroes: true,
 
@@ -92,7 +92,7 @@ func TestAnExportIsProbedWithoutAMount(t *testing.T) {
 	}
 }
 
-func TestWhichClientANodeUses(t *testing.T) {
+func TestClientSelection(t *testing.T) {
 	plain := Config{Name: "nas", Server: "10.0.0.9", Export: "/srv/nas"}
 	with := func(change func(*Config)) Config {
 		c := plain
@@ -100,21 +100,21 @@ func TestWhichClientANodeUses(t *testing.T) {
 		return c
 	}
 	for _, tc := range []struct {
-		cfg     Config
-		knows   bool
-		direct  bool
-		refused string
+		cfg       Config
+		kernelNFS bool
+		direct    bool
+		refused   string
 	}{
-		{cfg: plain, knows: true},
+		{cfg: plain, kernelNFS: true},
 		{cfg: plain, direct: true},
 		{cfg: with(func(c *Config) { c.Client = ByKernel })},
-		{cfg: with(func(c *Config) { c.Client = ByQEMU }), knows: true, direct: true},
+		{cfg: with(func(c *Config) { c.Client = ByQEMU }), kernelNFS: true, direct: true},
 		{cfg: with(func(c *Config) { c.Options = "vers=4.2" }), refused: "does not accept mount options"},
 		{cfg: with(func(c *Config) { c.Server = "nas.example" }), refused: "use the IPv4 address of nas.example"},
 		{cfg: with(func(c *Config) { c.Server = "fd00::9" }), refused: "use the IPv4 address"},
 		{cfg: with(func(c *Config) { c.Export = "srv" }), refused: "is not a valid export path"},
 	} {
-		d, err := Open(tc.cfg, func() bool { return tc.knows })
+		d, err := Open(tc.cfg, func() bool { return tc.kernelNFS })
 		if tc.refused != "" {
 			if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), tc.refused) {
 				t.Errorf("%+v: %v, want %q", tc.cfg, err, tc.refused)
@@ -122,7 +122,7 @@ func TestWhichClientANodeUses(t *testing.T) {
 			continue
 		}
 		if _, direct := d.(*Direct); err != nil || direct != tc.direct {
-			t.Errorf("%+v where the kernel knows NFS: %v: %T, %v", tc.cfg, tc.knows, d, err)
+			t.Errorf("%+v where the kernel knows NFS: %v: %T, %v", tc.cfg, tc.kernelNFS, d, err)
 		}
 	}
 }
@@ -178,10 +178,10 @@ func TestISOUploadIsAtomic(t *testing.T) {
 	content := strings.Repeat("0123456789", 250_000)
 	file := storage.File{Content: storage.ISO, Name: "a b.iso", Size: int64(len(content))}
 	if _, err := d.ReceiveFile(t.Context(), file, strings.NewReader(content)); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a name with a blank: %v", err)
+		t.Errorf("a name with a space: %v", err)
 	}
 	file.Name = "debian.iso"
-	broken := errors.New("the line broke")
+	broken := errors.New("connection lost")
 	if _, err := d.ReceiveFile(t.Context(), file, io.MultiReader(strings.NewReader(content), iotest.ErrReader(broken))); !errors.Is(err, broken) {
 		t.Errorf("an interrupted stream: %v", err)
 	}
@@ -239,7 +239,7 @@ func TestBaseIsNotDeletedDuringClone(t *testing.T) {
 		wg.Wait()
 		if cloned == nil {
 			if _, _, err := d.File(t.Context(), clone.ID); err != nil || deleted == nil {
-				t.Fatalf("a clone exists, but for its base: %v, %v", deleted, err)
+				t.Fatalf("a clone exists although its base does not: %v, %v", deleted, err)
 			}
 			if err := d.Delete(t.Context(), clone.ID); err != nil {
 				t.Fatal(err)
@@ -247,7 +247,7 @@ func TestBaseIsNotDeletedDuringClone(t *testing.T) {
 		}
 		if deleted != nil {
 			if err := d.Delete(t.Context(), base.ID); err != nil {
-				t.Fatalf("the base is not what it was: %v", err)
+				t.Fatalf("the base cannot be deleted: %v", err)
 			}
 		}
 		if left, err := d.List(t.Context()); err != nil || len(left) > 0 {

@@ -107,7 +107,7 @@ func TestInterruptedBaseDeletionIsRecovered(t *testing.T) {
 	}
 	withdraw(t, d, v)
 	if err := d.Delete(t.Context(), v.ID); err != nil {
-		t.Errorf("Delete once more: %v", err)
+		t.Errorf("second Delete: %v", err)
 	}
 	if left, err := filepath.Glob(filepath.Join(export, "images/*")); err != nil || len(left) > 0 {
 		t.Errorf("left: %v, %v", left, err)

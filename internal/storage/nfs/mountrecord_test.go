@@ -36,10 +36,10 @@ func TestOnlyOwnUnusedMountsAreUnmounted(t *testing.T) {
 		byHand, named, busy bool
 		stays               bool
 	}{
-		"a storage that is gone":  {},
-		"one that is still there": {named: true, stays: true},
-		"one that is in use":      {busy: true, stays: true},
-		"a person's mount":        {byHand: true, stays: true},
+		"a removed storage":    {},
+		"a configured storage": {named: true, stays: true},
+		"a storage in use":     {busy: true, stays: true},
+		"a manual mount":       {byHand: true, stays: true},
 	} {
 		f, recordDir := &fake{}, t.TempDir()
 		if tc.byHand {

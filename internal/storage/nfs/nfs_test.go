@@ -126,7 +126,7 @@ func TestMountFallsBackToOlderVersion(t *testing.T) {
 	}
 }
 
-func TestSomethingElseAtTheMountPointIsLeftAlone(t *testing.T) {
+func TestForeignMountIsLeftUnchanged(t *testing.T) {
 	for _, table := range []string{
 		"31 25 8:1 / /mnt/pve/nas rw - ext4 /dev/sdb1 rw\n",
 		strings.ReplaceAll(here, "/srv/nas", "/srv/other"),
@@ -204,7 +204,7 @@ func TestEachMountErrorHasRemedy(t *testing.T) {
 	}
 }
 
-func TestAMountPointIsFoundAsTheKernelWritesIt(t *testing.T) {
+func TestMountPointIsFoundInKernelNotation(t *testing.T) {
 	text := "1 1 0:2 / / rw - rootfs rootfs rw\n" +
 		`30 25 0:27 / /mnt/a\040b\134c rw,nosuid shared:5 master:1 - nfs4 nas:/srv/x\040y rw,addr=fe80::1` + "\n"
 	table, err := (&fake{table: text}).Mounts()
@@ -225,7 +225,7 @@ func TestExportPathIsNormalized(t *testing.T) {
 		"10.0.0.9:/": "10.0.0.9:/", "10.0.0.9://srv/nas/": "10.0.0.9:/srv/nas", "[fe80::1]:/": "[fe80::1]:/", "[fe80::1]:/srv/": "[fe80::1]:/srv",
 	} {
 		if m := (mounted{kind: "nfs4", source: source}); !m.is(is) || m.is("10.0.0.9:/other") {
-			t.Errorf("%s is not taken for %s", source, is)
+			t.Errorf("%s does not match %s", source, is)
 		}
 	}
 }
@@ -243,7 +243,7 @@ func TestSymlinkInMountPathIsResolved(t *testing.T) {
 	}
 }
 
-func TestOptionsAreThoseOfTheMountProgram(t *testing.T) {
+func TestOptionsMatchMountProgram(t *testing.T) {
 	o, err := parseOptions("rw,_netdev, bg,retry=5,vers=4,nconnect=4,noexec,port=2050,x-systemd.automount,actimeo=3")
 	if err != nil {
 		t.Fatal(err)
@@ -263,7 +263,7 @@ func TestBadConfigurationsAreRefused(t *testing.T) {
 	if d, err := New(good); err != nil || d.source != "[fe80::1]:/srv" || d.cfg.Path != "/mnt/pve/nas" || !d.Features().Shared {
 		t.Errorf("%+v, %v", d, err)
 	}
-	for name, spoil := range map[string]func(*Config){
+	for name, invalidate := range map[string]func(*Config){
 		"no server":       func(c *Config) { c.Server = "" },
 		"server and path": func(c *Config) { c.Server = "nas:/srv" },
 		"no export":       func(c *Config) { c.Export = "" },
@@ -272,7 +272,7 @@ func TestBadConfigurationsAreRefused(t *testing.T) {
 		"name":            func(c *Config) { c.Name = "a/b" },
 	} {
 		c := good
-		spoil(&c)
+		invalidate(&c)
 		if _, err := New(c); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -305,7 +305,7 @@ func serveReply(t *testing.T, words string) (address string) {
 	return l.Addr().String()
 }
 
-func TestAServerIsAskedForNFS4(t *testing.T) {
+func TestServerIsProbedForNFS4(t *testing.T) {
 	const accepted = "\x80\x00\x00\x18\x00\x00\x00\x01\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"
 	for words, want := range map[string]string{
 		accepted + "\x00": "<nil>",
@@ -333,6 +333,6 @@ func TestExistingMountNeedsNoKernelClientCheck(t *testing.T) {
 		t.Error("a container whose host has mounted the export does not use the mount")
 	}
 	if driver(t, &fake{}, Config{}).mountable(never) || !driver(t, &fake{}, Config{}).mountable(func() bool { return true }) {
-		t.Error("what is not mounted is not the kernel's to decide")
+		t.Error("without a mount, mountable does not follow the kernel client check")
 	}
 }

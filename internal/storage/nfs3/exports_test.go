@@ -7,7 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestTheExportListIsReadWholeOrNotAtAll(t *testing.T) {
+func TestPartialExportListIsRejected(t *testing.T) {
 	list := xdr(nil).uint32(1).opaque([]byte("/a")).uint32(1).opaque([]byte("n1")).uint32(0, 1).opaque([]byte("/b")).
 		uint32(0, 0)
 	got, err := (&reply{left: list}).exports()

@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// against returns a client of a fake server whose replies, from the status on, come from answer.
-func against(t *testing.T, answer func(procedure uint32, args []byte) xdr) *FS {
+// fakeServerClient returns a client of a fake server whose replies, from the status on, come from answer.
+func fakeServerClient(t *testing.T, answer func(procedure uint32, args []byte) xdr) *FS {
 	t.Helper()
 	client, server := net.Pipe()
 	t.Cleanup(func() { client.Close(); server.Close() })
@@ -100,7 +100,7 @@ func names(cookie uint64, end uint32, all ...string) xdr {
 func TestEndlessDirectoryListingFails(t *testing.T) {
 	all := strings.Split(strings.Repeat("x ", 4000)+"x", " ")
 	var cookie uint64
-	f := against(t, func(uint32, []byte) xdr {
+	f := fakeServerClient(t, func(uint32, []byte) xdr {
 		cookie += uint64(len(all))
 		return names(cookie, 0, all...)
 	})
@@ -119,7 +119,7 @@ func TestEndlessDirectoryListingFails(t *testing.T) {
 // RFC 1813, 3.3.17: a server may refuse to continue listing a directory that has changed.
 func TestListingRestartsWhenDirectoryChanges(t *testing.T) {
 	calls := 0
-	f := against(t, func(uint32, []byte) xdr {
+	f := fakeServerClient(t, func(uint32, []byte) xdr {
 		switch calls++; calls {
 		case 1:
 			return names(0, 0, "a", "b")
@@ -136,7 +136,7 @@ func TestListingRestartsWhenDirectoryChanges(t *testing.T) {
 
 // Another node may remove a directory after its lookup. Linux's server then reports a stale handle.
 func TestStaleHandleMeansNotExist(t *testing.T) {
-	f := against(t, func(procedure uint32, _ []byte) xdr {
+	f := fakeServerClient(t, func(procedure uint32, _ []byte) xdr {
 		if procedure == procLookup {
 			return found("dir", typeDir)
 		}
@@ -158,7 +158,7 @@ func TestMalformedRepliesDoNotCrashClient(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // no secret
-	f := against(t, func(procedure uint32, _ []byte) xdr {
+	f := fakeServerClient(t, func(procedure uint32, _ []byte) xdr {
 		x := xdr(nil).uint32(0)
 		if procedure == procLookup && r.IntN(4) > 0 {
 			return found("x", uint32(1+r.IntN(2))) //nolint:gosec // small

@@ -48,14 +48,14 @@ func wantErr(t *testing.T, what string, err, want error) {
 	}
 }
 
-func TestFilesAreMadeWrittenAndReadBack(t *testing.T) {
+func TestFilesAreCreatedWrittenAndReadBack(t *testing.T) {
 	began := time.Now().Add(-time.Second) // file times come from a coarse clock
 	f, export := dial(t)
 	ctx := t.Context()
 	must(t, f.Mkdir(ctx, "a", 0o755), f.Create(ctx, "a/x", 0o640))
 	wantErr(t, "Mkdir again", f.Mkdir(ctx, "a", 0o755), fs.ErrExist)
 	wantErr(t, "Create again", f.Create(ctx, "a/x", 0o640), fs.ErrExist)
-	wantErr(t, "Create nowhere", f.Create(ctx, "b/x", 0o640), fs.ErrNotExist)
+	wantErr(t, "Create in a missing directory", f.Create(ctx, "b/x", 0o640), fs.ErrNotExist)
 	file, err := f.Open(ctx, "a/x")
 	must(t, err)
 	content := bytes.Repeat([]byte("0123456789abcde"), 200_000) // more than one call, and not a multiple of 4
@@ -65,16 +65,16 @@ func TestFilesAreMadeWrittenAndReadBack(t *testing.T) {
 	there, err := os.ReadFile(filepath.Join(export, "a/x"))
 	must(t, err)
 	if !bytes.Equal(there, append(make([]byte, 3), content...)) {
-		t.Error("the server has something else")
+		t.Error("the server has different content")
 	}
 	back := make([]byte, len(content))
 	_, err = file.ReadAt(back, 3)
 	must(t, err)
 	if !bytes.Equal(back, content) {
-		t.Error("what is read is not what was written")
+		t.Error("the data read differs from the data written")
 	}
 	if n, err := file.ReadAt(back, 4); n != len(content)-1 || err == nil {
-		t.Errorf("a read over the end gave %d bytes, %v", n, err)
+		t.Errorf("a read past the end returned %d bytes, %v", n, err)
 	}
 	info, err := f.Stat(ctx, "a/x")
 	if err != nil || info.Size != int64(len(content))+3 || info.Mode != 0o640 || info.Used == 0 || info.Modified.Before(began) || info.Modified.After(time.Now()) {
@@ -90,7 +90,7 @@ func TestExistingNamesAreNotOverwritten(t *testing.T) {
 	f, _ := dial(t)
 	ctx := t.Context()
 	must(t, f.Create(ctx, "x", 0o600), f.Link(ctx, "x", "y"))
-	wantErr(t, "Link to a name that is taken", f.Link(ctx, "x", "y"), fs.ErrExist)
+	wantErr(t, "Link to an existing name", f.Link(ctx, "x", "y"), fs.ErrExist)
 	x, err := f.Stat(ctx, "x")
 	must(t, err)
 	if y, err := f.Stat(ctx, "y"); err != nil || x.ID != y.ID {
@@ -99,7 +99,7 @@ func TestExistingNamesAreNotOverwritten(t *testing.T) {
 	must(t, f.Rename(ctx, "x", "z"), f.Remove(ctx, "y"))
 	wantErr(t, "Remove again", f.Remove(ctx, "y"), fs.ErrNotExist)
 	must(t, f.Mkdir(ctx, "d", 0o755), f.Rename(ctx, "z", "d/z"))
-	wantErr(t, "Rmdir of a full directory", f.Rmdir(ctx, "d"), syscall.ENOTEMPTY)
+	wantErr(t, "Rmdir of a non-empty directory", f.Rmdir(ctx, "d"), syscall.ENOTEMPTY)
 	must(t, f.Remove(ctx, "d/z"), f.Rmdir(ctx, "d"))
 	files, err := f.ReadDir(ctx, "/")
 	if err != nil || len(files) != 0 {
@@ -107,7 +107,7 @@ func TestExistingNamesAreNotOverwritten(t *testing.T) {
 	}
 }
 
-func TestALargeDirectoryIsListedWhole(t *testing.T) {
+func TestLargeDirectoryIsListedCompletely(t *testing.T) {
 	f, export := dial(t)
 	want := map[string]bool{}
 	for i := range 1500 {
@@ -128,7 +128,7 @@ func TestALargeDirectoryIsListedWhole(t *testing.T) {
 	}
 }
 
-func TestNothingLeadsOutOfTheExport(t *testing.T) {
+func TestPathsCannotEscapeExport(t *testing.T) {
 	f, export := dial(t)
 	must(t, os.Symlink("/etc", filepath.Join(export, "link")), os.Symlink("/etc/passwd", filepath.Join(export, "passwd")))
 	for _, name := range []string{"link/passwd", "passwd", "../x", "a/../../x"} {

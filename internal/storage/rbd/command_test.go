@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestASlowCommandIsReportedWithTheTimeThatItHad(t *testing.T) {
+func TestSlowCommandErrorNamesTimeout(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "ceph")
 	testutil.Must(t, os.WriteFile(program, []byte("#!/bin/sh\nexec sleep 600\n"), 0o700))
 	t.Setenv("PATH", filepath.Dir(program)+":"+os.Getenv("PATH"))
@@ -23,11 +23,11 @@ func TestASlowCommandIsReportedWithTheTimeThatItHad(t *testing.T) {
 	_, err := testutil.Value(New(Config{Name: "fast", Pool: "rbd", Conf: os.DevNull}))(t).Capacity(ctx)
 	want := regexp.MustCompile("^storage fast is not responding: the `ceph` command gave no answer within \\d+ seconds?$")
 	if !errors.Is(err, storage.ErrUnreachable) || !errors.Is(err, context.DeadlineExceeded) || !want.MatchString(err.Error()) {
-		t.Errorf("got %v, want ErrAway that matches %s", err, want)
+		t.Errorf("got %v, want ErrUnreachable that matches %s", err, want)
 	}
 }
 
-func TestANegativeCapacityIsAskedForAgain(t *testing.T) {
+func TestNegativeCapacityIsQueriedAgain(t *testing.T) {
 	for _, stats := range []string{`"stored":0,"max_avail":18446744023905140736`, `"stored":-4096,"max_avail":0`} {
 		program := filepath.Join(t.TempDir(), "ceph")
 		testutil.Must(t, os.WriteFile(program, []byte(`#!/bin/sh
@@ -63,6 +63,6 @@ echo '{"pools":[{"name":"rbd","stats":{"stored":-4096}}]}'
 	}()
 	_, err := testutil.Value(New(Config{Name: "fast", Pool: "rbd", Conf: os.DevNull}))(t).Capacity(ctx)
 	if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "no valid capacity for pool rbd") {
-		t.Errorf("got %v, want ErrAway about the capacity", err)
+		t.Errorf("got %v, want ErrUnreachable about the capacity", err)
 	}
 }

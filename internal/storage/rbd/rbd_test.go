@@ -162,12 +162,12 @@ func TestUnresponsiveClusterDoesNotBlockCallers(t *testing.T) {
 	}
 }
 
-func TestErrorsSayWhatIsWrong(t *testing.T) {
+func TestErrorsNameCause(t *testing.T) {
 	t.Parallel()
 	plain := plain(t)
 	ring := filepath.Join(t.TempDir(), "keyring")
 	output(t, "ceph", "-c", plain.Conf, "auth", "get-or-create", "client.reader", "mon", "profile rbd", "osd", "profile rbd-read-only", "-o", ring)
-	for says, change := range map[string]func(*rbd.Config){
+	for wantText, change := range map[string]func(*rbd.Config){
 		"no pool none":                                func(c *rbd.Config) { c.Pool = "none" },
 		"no pool rbd with namespace other":            func(c *rbd.Config) { c.Namespace = "other" },
 		"rejected this node's key for user nobody":    func(c *rbd.Config) { c.User = "nobody" },
@@ -178,8 +178,8 @@ func TestErrorsSayWhatIsWrong(t *testing.T) {
 		cfg := plain
 		change(&cfg)
 		_, err := open(t, cfg).Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
-		if !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: got %v", says, err)
+		if !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), wantText) {
+			t.Errorf("%s: got %v", wantText, err)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestCheckWritableDetectsReadOnlyKey(t *testing.T) {
 		t.Error(err)
 	}
 	if left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); left != "" {
-		t.Errorf("the trial left %s", left)
+		t.Errorf("the write test left %s", left)
 	}
 	cfg.User, cfg.Keyring = "looker", filepath.Join(t.TempDir(), "keyring")
 	output(t, "ceph", "-c", cfg.Conf, "auth", "get-or-create", "client.looker", "mon", "profile rbd", "osd", "profile rbd-read-only", "-o", cfg.Keyring)
@@ -220,7 +220,7 @@ func TestIncompleteImageIsRemoved(t *testing.T) {
 	}
 	if err := testutil.Poll(200*time.Millisecond, testutil.Timeout, func() error {
 		if left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); left != "" {
-			return fmt.Errorf("there is still %s", left)
+			return fmt.Errorf("%s still exists", left)
 		}
 		return nil
 	}); err != nil {
@@ -266,10 +266,10 @@ func TestDeleteDoesNotWaitForSlowRemoval(t *testing.T) {
 		t.Fatal(err)
 	}
 	if ctx.Err() == nil {
-		t.Error("it did not take long, so nothing was tried")
+		t.Error("the removal was too fast for the test to be meaningful")
 	}
 	if volumes, err := d.List(t.Context()); err != nil || len(volumes) != 1 || volumes[0].ID != other.ID {
-		t.Errorf("there are %+v, %v", volumes, err)
+		t.Errorf("volumes: %+v, %v", volumes, err)
 	}
 	if tasks := output(t, "ceph", "-c", cfg.Conf, "rbd", "task", "list"); !strings.Contains(tasks, `"pool_namespace": "`+cfg.Namespace+`"`) {
 		t.Errorf("the removal was not handed over: the manager has %s", tasks)
@@ -282,18 +282,18 @@ func TestInterruptedRemovalCanBeRetried(t *testing.T) {
 	d, volid := open(t, cfg), large(t, cfg, "40G")
 	ctx := untilRemovalBegins(t, cfg)
 	if _, err := sys.Output(ctx, "rbd", "rm", "--no-progress", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf); err == nil {
-		t.Fatal("it was not cut short")
+		t.Fatal("the removal was not interrupted")
 	}
 	err := d.Delete(t.Context(), volid)
 	for end := time.Now().Add(3 * time.Minute); errors.Is(err, storage.ErrInUse) && time.Now().Before(end); err = d.Delete(t.Context(), volid) {
 		time.Sleep(time.Second) // the killed program's watch lingers
 	}
 	if left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); err != nil || left != "" {
-		t.Errorf("%v, and there is still %s", err, left)
+		t.Errorf("%v, and %s still exists", err, left)
 	}
 }
 
-func TestABaseWithClonesIsLeftAsItIs(t *testing.T) {
+func TestBaseWithClonesIsLeftUnchanged(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	d := open(t, cfg)
@@ -314,7 +314,7 @@ func TestABaseWithClonesIsLeftAsItIs(t *testing.T) {
 		}
 	}
 	if snaps := output(t, "rbd", "snap", "ls", cfg.Pool+"/"+cfg.Namespace+"/"+storage.BaseName(v.ID), "-c", cfg.Conf); !strings.Contains(snaps, "yes") {
-		t.Errorf("its snapshot is not protected any more: %s", snaps)
+		t.Errorf("its snapshot is no longer protected: %s", snaps)
 	}
 	if err := errors.Join(d.Delete(t.Context(), clone.ID), d.Delete(t.Context(), v.ID)); err != nil {
 		t.Error(err)

@@ -92,7 +92,7 @@ func snapshottable(t *testing.T, s Setup, f storage.Format) (storage.Driver, sto
 	if errors.Is(err, model.ErrInvalid) {
 		wantErr(t, "Snapshot", snaps.Snapshot(t.Context(), v.ID, "one"), model.ErrInvalid)
 		if names, err := snaps.Snapshots(t.Context(), v.ID); err != nil || len(names) > 0 {
-			t.Errorf("after a refusal there are %v, %v", names, err)
+			t.Errorf("snapshots after a refusal: %v, %v", names, err)
 		}
 		t.Skip(err)
 	}
@@ -137,15 +137,15 @@ func badSnapshots(t *testing.T, s Setup) {
 	ctx := t.Context()
 	noError(t, snaps.Snapshot(ctx, id, "one"))
 	wantErr(t, "the same name", snaps.Snapshot(ctx, id, "one"), storage.ErrExists)
-	wantErr(t, "Rollback to none", snaps.Rollback(ctx, id, "two"), storage.ErrNotFound)
+	wantErr(t, "Rollback to a missing snapshot", snaps.Rollback(ctx, id, "two"), storage.ErrNotFound)
 	for _, name := range []string{"", "a/b", "../x", "1", "a b", "-a", "a,b", strings.Repeat("a", 41)} {
 		wantErr(t, "Snapshot "+name, snaps.Snapshot(ctx, id, name), model.ErrInvalid)
 		wantErr(t, "Rollback "+name, snaps.Rollback(ctx, id, name), model.ErrInvalid)
 		wantErr(t, "DeleteSnapshot "+name, snaps.DeleteSnapshot(ctx, id, name), model.ErrInvalid)
 	}
 	none := s.id(guest, "none", s.bestFormat())
-	wantErr(t, "Snapshot of none", snaps.Snapshot(ctx, none, "one"), storage.ErrNotFound)
-	wantErr(t, "Rollback of none", snaps.Rollback(ctx, none, "one"), storage.ErrNotFound)
+	wantErr(t, "Snapshot of a missing volume", snaps.Snapshot(ctx, none, "one"), storage.ErrNotFound)
+	wantErr(t, "Rollback of a missing volume", snaps.Rollback(ctx, none, "one"), storage.ErrNotFound)
 }
 
 // openSnapshots checks that, while QEMU has an image open, only its SnapshotMaker creates snapshots and rollbacks fail.
@@ -302,7 +302,7 @@ func copying(t *testing.T, s Setup) {
 				wantPattern(t, to, v.ID, "1")
 			}
 			_, _, err = can.Source(ctx, s.id(guest, "none", storage.Raw), "")
-			wantErr(t, "Source of none", err, storage.ErrNotFound)
+			wantErr(t, "Source of a missing volume", err, storage.ErrNotFound)
 		})
 	}
 }
@@ -337,7 +337,7 @@ func copyingSnapshots(t *testing.T, s Setup) {
 			noError(t, err)
 			wantPattern(t, d, v.ID, "1")
 			_, _, err = can.Source(ctx, id, "two")
-			wantErr(t, "Source of no snapshot", err, storage.ErrNotFound)
+			wantErr(t, "Source of a missing snapshot", err, storage.ErrNotFound)
 		})
 	}
 }
@@ -393,6 +393,6 @@ func sendingBroken(t *testing.T, s Setup) {
 	}
 	vols, err := d.List(t.Context())
 	if err != nil || len(vols) != 1 {
-		t.Errorf("there are %v, %v", vols, err)
+		t.Errorf("volumes: %v, %v", vols, err)
 	}
 }

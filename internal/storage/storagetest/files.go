@@ -46,7 +46,7 @@ func forEachContent(t *testing.T, on func(t *testing.T) storage.Driver, test fun
 			err := k.CheckFile(t.Context(), f)
 			if errors.Is(err, model.ErrInvalid) {
 				_, err := k.ReceiveFile(t.Context(), f, iotest.ErrReader(errors.New("it was read")))
-				wantErr(t, "ReceiveFile of what CheckFile refuses", err, model.ErrInvalid)
+				wantErr(t, "ReceiveFile of a file that CheckFile rejects", err, model.ErrInvalid)
 				t.Skip(err)
 			}
 			noError(t, err)
@@ -77,7 +77,7 @@ func checked(t *testing.T, sum fetch.Checksum, r io.Reader) io.Reader {
 func wantFile(t *testing.T, d storage.Driver, v storage.Volume, content []byte) {
 	t.Helper()
 	if v.Size != int64(len(content)) || v.Format != storage.Raw || v.VMID != 0 {
-		t.Errorf("it is %+v", v)
+		t.Errorf("got %+v", v)
 	}
 	vols, err := d.List(t.Context())
 	noError(t, err)
@@ -93,7 +93,7 @@ func wantFile(t *testing.T, d storage.Driver, v storage.Volume, content []byte) 
 	}
 	noError(t, err)
 	if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", "-f", "raw", "-F", "raw", want, file).CombinedOutput(); err != nil {
-		t.Errorf("it has another content: %s", out)
+		t.Errorf("the content differs: %s", out)
 	}
 }
 
@@ -104,7 +104,7 @@ func uploads(t *testing.T, s Setup) {
 		v, err := k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(content)))
 		noError(t, err)
 		wantFile(t, d, v, content)
-		wantErr(t, "CheckFile of a name that is taken", k.CheckFile(t.Context(), f), storage.ErrExists)
+		wantErr(t, "CheckFile of an existing name", k.CheckFile(t.Context(), f), storage.ErrExists)
 		_, err = k.ReceiveFile(t.Context(), f, strings.NewReader("another"))
 		wantErr(t, "a second file of that name", err, storage.ErrExists)
 		wantFile(t, d, v, content)
@@ -178,13 +178,13 @@ func damaged(t *testing.T, s Setup) {
 			r    io.Reader
 			want error
 		}{
-			"an upload with another checksum":  {checked(t, other, bytes.NewReader(content)), model.ErrInvalid},
+			"an upload with a wrong checksum":  {checked(t, other, bytes.NewReader(content)), model.ErrInvalid},
 			"an interrupted upload":            {checked(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))), gone},
-			"a download with another checksum": {download(t, url+"/whole", other), model.ErrInvalid},
+			"a download with a wrong checksum": {download(t, url+"/whole", other), model.ErrInvalid},
 			"an interrupted download":          {download(t, url+"/half", sum), model.ErrUnavailable},
 		}
 		if s.Small != nil {
-			cases["more than there is space for"] = struct {
+			cases["more than the free space allows"] = struct {
 				r    io.Reader
 				want error
 			}{io.LimitReader(rand.NewChaCha8([32]byte{}), 32*units.MiB), storage.ErrNoSpace}

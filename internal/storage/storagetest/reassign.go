@@ -19,7 +19,7 @@ func reassigning(t *testing.T, s Setup) {
 	fill(t, d, other.ID, "2")
 
 	if err := can.Reassign(ctx, own.ID, storage.DiskID(own.ID, 101, 0)); !errors.Is(err, storage.ErrExists) {
-		t.Errorf("reassigning to a name that is taken: %v", err)
+		t.Errorf("reassigning to an existing name: %v", err)
 	}
 	wantPattern(t, d, other.ID, "2")
 

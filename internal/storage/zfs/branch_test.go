@@ -15,9 +15,9 @@ import (
 func (j *job) failOver(at int64) string {
 	j.t.Helper()
 	f := model.Failover{At: at, Job: j.id, Volumes: []string{replicated}}
-	f.Snapshot = testutil.Value(j.keeper().Adopt(j.t.Context(), j.id, f.Volumes))(j.t)
+	f.Snapshot = testutil.Value(j.receiver().Adopt(j.t.Context(), j.id, f.Volumes))(j.t)
 	j.near, j.far = j.far, j.near
-	kept := testutil.Value(j.keeper().SetAside(j.t.Context(), f, false, j.t.Logf))(j.t)
+	kept := testutil.Value(j.receiver().SetAside(j.t.Context(), f, false, j.t.Logf))(j.t)
 	if len(kept) != 1 || kept[0].Bytes < units.MiB {
 		j.t.Fatalf("set aside %+v, want one disk with at least 1 MiB of changes", kept)
 	}

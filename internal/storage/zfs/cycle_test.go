@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	copies "sauh.dev/sauh/internal/agent/protocol/snapsync"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
@@ -50,21 +50,21 @@ func node(t *testing.T, options ...string) *Driver {
 	return driver(t, Config{Name: "store", Pool: newDataset(t, options...), Sparse: true})
 }
 
-func (j *job) Storage(string) (copies.Storage, error) { return j.near, nil }
+func (j *job) Storage(string) (snapsync.Storage, error) { return j.near, nil }
 
 func (j *job) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name string) error {
 	return j.near.Snapshot(ctx, volumes[0], name)
 }
 
-func (j *job) keeper() copies.Receiver {
-	return copies.Receiver{Storages: func() (map[string]copies.Storage, error) { return map[string]copies.Storage{"store": j.far}, nil }}
+func (j *job) receiver() snapsync.Receiver {
+	return snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"store": j.far}, nil }}
 }
 
 func (j *job) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	return j.keeper().LineagesWithPartials(ctx, volumes)
+	return j.receiver().LineagesWithPartials(ctx, volumes)
 }
 
-func (j *job) Receive(ctx context.Context, _ model.VMID, v string, x copies.Transfer, send func(io.Writer) error) error {
+func (j *job) Receive(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -72,7 +72,7 @@ func (j *job) Receive(ctx context.Context, _ model.VMID, v string, x copies.Tran
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := j.keeper().Receive(ctx, v, x, in)
+	err := j.receiver().Receive(ctx, v, x, in)
 	in.CloseWithError(errors.Join(err, io.ErrClosedPipe))
 	if own := <-sent; err == nil || own != nil && !errors.Is(own, io.ErrClosedPipe) && !errors.Is(own, err) {
 		err = errors.Join(err, own)
@@ -80,17 +80,17 @@ func (j *job) Receive(ctx context.Context, _ model.VMID, v string, x copies.Tran
 	return err
 }
 
-func (j *job) Prune(ctx context.Context, id model.VMID, keep copies.Retention) error {
-	return j.keeper().Prune(ctx, id, keep)
+func (j *job) Prune(ctx context.Context, id model.VMID, keep snapsync.Retention) error {
+	return j.receiver().Prune(ctx, id, keep)
 }
 
 type count int64
 
 func (c *count) Write(b []byte) (int, error) { *c += count(len(b)); return len(b), nil }
 
-func (j *job) cycle() copies.Cycle {
+func (j *job) cycle() snapsync.Cycle {
 	j.log, j.sent = "", 0
-	return copies.Cycle{
+	return snapsync.Cycle{
 		Job: j.id, Guest: 100, Volumes: []string{replicated}, Local: j, Remote: j, Rate: j.rate, Now: time.Now,
 		Snapshots: j.snapshots, Complete: j.complete,
 		Logf: func(f string, a ...any) { j.log += fmt.Sprintf(f, a...) + "\n" },
@@ -149,7 +149,7 @@ func TestCycleRespectsRateLimit(t *testing.T) {
 	}
 }
 
-func TestEachTargetHasACommonSnapshotOfItsOwn(t *testing.T) {
+func TestEachTargetHasItsOwnCommonSnapshot(t *testing.T) {
 	one := newJob(t)
 	two := &job{t: t, id: "100-1", near: one.near, far: node(t)}
 	one.write(1)
@@ -178,9 +178,9 @@ func TestEachTargetHasACommonSnapshotOfItsOwn(t *testing.T) {
 	one.wantSync(false, 5)
 
 	// Removing one job does not affect the other.
-	must(t, one.cycle().DeleteSnapshots(t.Context()), one.Prune(t.Context(), 100, copies.Retention{Job: one.id}))
+	must(t, one.cycle().DeleteSnapshots(t.Context()), one.Prune(t.Context(), 100, snapsync.Retention{Job: one.id}))
 	if left, err := one.far.List(t.Context()); err != nil || len(left) != 0 || two.marks(two.near) != "100-1 " {
-		t.Errorf("a job that has ended leaves %v there, and here snapshots of the jobs %s: %v", left, two.marks(two.near), err)
+		t.Errorf("a removed job leaves %v on the target, and snapshots of the jobs %s on the source: %v", left, two.marks(two.near), err)
 	}
 	two.write(6)
 	two.wantSync(false, 6)
@@ -217,7 +217,7 @@ func TestManuallyReplacedReplicaIsNotAnIncrementalBase(t *testing.T) {
 		t.Errorf("a guest's disk was treated as a replica: %v", err)
 	}
 	if j.holds(9); j.newest(j.near) != before {
-		t.Error("a cycle that could not begin has changed the snapshots")
+		t.Error("a cycle that could not start has changed the snapshots")
 	}
 }
 
@@ -256,7 +256,7 @@ func TestRolledBackDiskIsReplicated(t *testing.T) {
 type failing struct{ *job }
 
 func (f failing) Receive(
-	ctx context.Context, id model.VMID, v string, x copies.Transfer, send func(io.Writer) error,
+	ctx context.Context, id model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
 	var wire bytes.Buffer
 	if err := send(&wire); err != nil {
@@ -315,7 +315,7 @@ func TestFullTargetKeepsItsReplica(t *testing.T) {
 		j.holds(1)
 	}
 	if here, remote := j.marks(j.near), j.marks(j.far); here != "100-0 100-0 " || remote != "100-0 " {
-		t.Errorf("after two failures there are snapshots of the jobs %s here and %s there", here, remote)
+		t.Errorf("after two failures, the source has snapshots of the jobs %s and the target of %s", here, remote)
 	}
 	must(t, command("zfs", "set", "quota=none", j.far.cfg.Pool))
 	j.wantSync(false, 2)
@@ -329,7 +329,7 @@ func TestForeignSnapshotsOfReplicaDoNotBlockSync(t *testing.T) {
 	for _, name := range []string{"hourly-1", "autosnap_2026-12-24_11:00:02_hourly"} {
 		must(t, command("zfs", "snapshot", j.far.full("vm-100-disk-0")+"@"+name))
 	}
-	must(t, j.keeper().CheckAt(t.Context(), replicated, j.newest(j.near)))
+	must(t, j.receiver().CheckAt(t.Context(), replicated, j.newest(j.near)))
 	j.write(2)
 	j.wantSync(false, 2)
 	if remote := j.marks(j.far); remote != "100-0 " {

@@ -182,8 +182,8 @@ func secondDaemon(t *testing.T, env ...string) *Driver {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	if said, err := bufio.NewReader(out).ReadString('\n'); said != "<nil>\n" {
-		t.Fatalf("start a second daemon: %s %v", said, err)
+	if output, err := bufio.NewReader(out).ReadString('\n'); output != "<nil>\n" {
+		t.Fatalf("start a second daemon: %s %v", output, err)
 	}
 	d := driver(t, Config{Name: "store", Pool: filepath.Base(dir)})
 	d.run = func(ctx context.Context, in io.Reader, out io.Writer, argv ...string) error {

@@ -271,7 +271,7 @@ func TestALiveCopyDoesNotOverfillAPoolWithoutCompression(t *testing.T) {
 }
 
 // Most of these commands were tested on OpenZFS 2.3.2; renaming a zvol and setting its volsize were not.
-func TestOpenZFSIsToldWhatToDo(t *testing.T) {
+func TestOpenZFSCommandLines(t *testing.T) {
 	d, z := openZFSDriver(t, Config{Name: "store", Pool: pool, Blocksize: "16k", Sparse: true})
 	ctx := t.Context()
 	const id = "store:vm-100-disk-0"

@@ -19,20 +19,20 @@ func TestWritablePoolPassesProbe(t *testing.T) {
 	}
 }
 
-func TestAPoolThatHangsFailsItsProbe(t *testing.T) {
+func TestHungPoolFailsProbe(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	must(t, zfsFuse.Signal(syscall.SIGSTOP))
 	defer func() { _ = zfsFuse.Signal(syscall.SIGCONT) }()
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if err := Probe(ctx, d.Place()); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a daemon that hangs: %v", err)
+		t.Errorf("a hung daemon: %v", err)
 	}
 }
 
 func TestOnlyOnlineAndDegradedPoolsAreHealthy(t *testing.T) {
-	for state, well := range map[string]bool{"ONLINE": true, "DEGRADED": true, "FAULTED": false, "UNAVAIL": false, "SUSPENDED": false, "": false} {
-		if err := healthy("tank", state); (err == nil) != well {
+	for state, wantHealthy := range map[string]bool{"ONLINE": true, "DEGRADED": true, "FAULTED": false, "UNAVAIL": false, "SUSPENDED": false, "": false} {
+		if err := healthy("tank", state); (err == nil) != wantHealthy {
 			t.Errorf("%q: %v", state, err)
 		}
 	}

@@ -97,7 +97,7 @@ func TestVolumeIsReplicatedInBothDirections(t *testing.T) {
 	must(t, qemuIO(t, near, id, "read -P 60 0 1M"))
 	must(t, qemuIO(t, far, id, "write -P 61 0 1M"), far.Snapshot(ctx, id, "on"), replicate(t, far, near, id, "back", "on"), qemuIO(t, near, id, "read -P 61 0 1M"))
 	if err := qemuIO(t, near, id, "write -P 99 0 4k"); err == nil {
-		t.Error("what was the guest's own was written although it is a replica now")
+		t.Error("the former primary volume was written although it is now a replica")
 	}
 	must(t, near.Promote(ctx, id), qemuIO(t, near, id, "write -P 70 0 1M"), near.Snapshot(ctx, id, "home"))
 	must(t, far.Demote(ctx, id, "on"), replicate(t, near, far, id, "on", "home"), qemuIO(t, far, id, "read -P 70 0 1M"))
@@ -112,7 +112,7 @@ func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
 	before, err := d.Lineage(ctx, v.ID)
 	must(t, err)
 	if err := d.Rename(ctx, id, "store:vm-101-disk-0"); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a guest's volume became another's: %v", err)
+		t.Errorf("a guest's volume was overwritten by another: %v", err)
 	}
 	must(t, d.Rename(ctx, id, kept), qemuIO(t, d, kept, "read -P 7 0 4k"))
 	if after, err := d.Lineage(ctx, kept); err != nil || len(after.Marks) != 1 || after.Marks[0] != before.Marks[0] {
@@ -124,7 +124,7 @@ func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
 	// The renamed volume is the source for a new replica under its old name.
 	must(t, replicateTo(t, d, kept, d, id, "", "one"), qemuIO(t, d, id, "read -P 0 0 4k"))
 	if err := d.Rename(ctx, kept, id); !errors.Is(err, storage.ErrExists) {
-		t.Errorf("a name that is taken: %v", err)
+		t.Errorf("an existing name: %v", err)
 	}
 	must(t, d.Delete(ctx, kept), d.Delete(ctx, id))
 }
@@ -140,7 +140,7 @@ func TestReplicaIsNotConfusedWithSameNamedVolume(t *testing.T) {
 	}
 	to := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	if err := replicate(t, d, to, id, "one", "two"); !errors.Is(err, storage.ErrNotFound) {
-		t.Errorf("changes without what they belong to: %v", err)
+		t.Errorf("an incremental stream without its base: %v", err)
 	}
 	must(t, replicate(t, d, to, id, "", "one"))
 	if err := replicate(t, other, to, id, "one", "two"); !errors.Is(err, model.ErrConflict) {
@@ -155,7 +155,7 @@ func TestReplicaIsNotConfusedWithSameNamedVolume(t *testing.T) {
 	must(t, replicate(t, d, to, id, "one", "two"))
 }
 
-func TestAReplicaStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
+func TestReplicaIsKeptUntilReplacementIsComplete(t *testing.T) {
 	d, other, to := driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)})
 	ctx := t.Context()
 	const id = "store:vm-100-disk-0"
@@ -188,7 +188,7 @@ func TestAReplicaStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
 	all, err := to.listDatasets(ctx)
 	must(t, err)
 	if len(all) != 2 { // the pool's own and the replica
-		t.Errorf("the old replica is left: %v", all)
+		t.Errorf("the old replica remains: %v", all)
 	}
 
 	must(t, to.Promote(ctx, id))

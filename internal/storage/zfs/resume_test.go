@@ -57,7 +57,7 @@ func half(t *testing.T, to *Driver, wire *bytes.Buffer) (part string) {
 	return parts[disk]
 }
 
-func rest(t *testing.T, from *Driver, part string) *bytes.Buffer {
+func resumeStream(t *testing.T, from *Driver, part string) *bytes.Buffer {
 	t.Helper()
 	var wire bytes.Buffer
 	must(t, from.SendRest(t.Context(), disk, part, &wire))
@@ -79,7 +79,7 @@ func noParts(t *testing.T, d *Driver) {
 	}
 }
 
-func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
+func TestInterruptedTransferIsResumed(t *testing.T) {
 	near, far := openZFSNodes(t)
 	ctx := t.Context()
 	newDisk(t, near)
@@ -87,20 +87,20 @@ func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
 
 	part := sendInterrupted(t, near, far, "", "one")
 	if _, err := far.Lineage(ctx, disk); !errors.Is(err, storage.ErrNotFound) {
-		t.Errorf("half a volume is taken for one: %v", err)
+		t.Errorf("a partial volume is treated as complete: %v", err)
 	}
-	again := rest(t, near, part)
+	again := resumeStream(t, near, part)
 	if again.Len() > 6*int(units.MiB) {
 		t.Errorf("the resumed half of 8 MiB has %d bytes", again.Len())
 	}
-	must(t, far.ReceiveInto(ctx, disk, rest(t, near, half(t, far, again)))) // interrupted again
+	must(t, far.ReceiveInto(ctx, disk, resumeStream(t, near, half(t, far, again)))) // interrupted again
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M"))
 	noParts(t, far)
 
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
 	part = sendInterrupted(t, near, far, "one", "two")
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M")) // the replica is always at one snapshot
-	must(t, far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"))
+	must(t, far.ReceiveInto(ctx, disk, resumeStream(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"))
 	noParts(t, far)
 
 	here, err := near.Lineage(ctx, disk)
@@ -121,27 +121,27 @@ func TestStalePartIsDiscarded(t *testing.T) {
 	part := sendInterrupted(t, near, far, "", "one")
 	must(t, near.DeleteSnapshot(ctx, disk, "one"), near.Snapshot(ctx, disk, "one")) // another one of that name
 	if err := near.SendRest(ctx, disk, part, &bytes.Buffer{}); !errors.Is(err, storage.ErrNotFound) {
-		t.Errorf("the rest of a snapshot that is gone: %v", err)
+		t.Errorf("resuming a deleted snapshot: %v", err)
 	}
 	if err := near.SendRest(ctx, disk, "1-nonsense", &bytes.Buffer{}); !errors.Is(err, storage.ErrNotFound) {
-		t.Errorf("the rest of nothing: %v", err)
+		t.Errorf("resuming without a partial stream: %v", err)
 	}
 	must(t, replicate(t, near, far, disk, "", "one"))
 	noParts(t, far)
 
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
-	old := rest(t, near, sendInterrupted(t, near, far, "one", "two"))
+	old := resumeStream(t, near, sendInterrupted(t, near, far, "one", "two"))
 	must(t, qemuIO(t, near, disk, "write -P 3 0 4M"), near.Snapshot(ctx, disk, "three"))
 	sendInterrupted(t, near, far, "one", "three") // replaces the other part
 	if err := far.ReceiveInto(ctx, disk, old); err == nil {
-		t.Error("the rest of one snapshot was put to a part of another")
+		t.Error("one snapshot was resumed onto the partial stream of another")
 	}
 	noParts(t, far)
 	must(t, replicate(t, near, far, disk, "one", "three"), qemuIO(t, far, disk, "read -P 3 0 4M"))
 
 	must(t, qemuIO(t, near, disk, "write -P 4 0 4M"), near.Snapshot(ctx, disk, "four"))
 	part = sendInterrupted(t, near, far, "", "four") // a full stream, next to the existing replica
-	must(t, qemuIO(t, far, disk, "read -P 3 0 4M"), far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 4 0 4M"))
+	must(t, qemuIO(t, far, disk, "read -P 3 0 4M"), far.ReceiveInto(ctx, disk, resumeStream(t, near, part)), qemuIO(t, far, disk, "read -P 4 0 4M"))
 	noParts(t, far)
 }
 
@@ -152,12 +152,12 @@ func TestTakeoverDiscardsPart(t *testing.T) {
 	must(t, near.Snapshot(ctx, disk, "one"), replicate(t, near, far, disk, "", "one"))
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
 
-	old := rest(t, near, sendInterrupted(t, near, far, "one", "two"))
+	old := resumeStream(t, near, sendInterrupted(t, near, far, "one", "two"))
 	must(t, far.Promote(ctx, disk))
 	noParts(t, far)
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M"), qemuIO(t, far, disk, "write -P 5 0 1M"))
 	if err := far.ReceiveInto(ctx, disk, old); !errors.Is(err, model.ErrConflict) {
-		t.Errorf("the rest for what is a guest's own now: %v", err)
+		t.Errorf("resuming onto a volume that a guest now owns: %v", err)
 	}
 	must(t, qemuIO(t, far, disk, "read -P 5 0 1M"))
 
@@ -196,11 +196,11 @@ func TestChangesAreSentSinceABookmark(t *testing.T) {
 		t.Fatalf("bookmarks %v, replica snapshots %v", here.Bookmarks, remote.Marks)
 	}
 	part := sendInterrupted(t, near, far, "job", "two")
-	must(t, far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"), qemuIO(t, far, disk, "read -P 1 4M 4M"))
+	must(t, far.ReceiveInto(ctx, disk, resumeStream(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"), qemuIO(t, far, disk, "read -P 1 4M 4M"))
 
 	must(t, near.Bookmark(ctx, disk, "two", "job")) // moves the bookmark
 	if err := near.Bookmark(ctx, disk, "none", "job"); !errors.Is(err, storage.ErrNotFound) {
-		t.Errorf("a bookmark of nothing: %v", err)
+		t.Errorf("a bookmark of a missing snapshot: %v", err)
 	}
 	here, err = near.Lineage(ctx, disk)
 	if err != nil || len(here.Bookmarks) != 1 || here.Bookmarks[0].ID != here.Marks[0].ID {
@@ -221,7 +221,7 @@ func TestEncryptedVolumeIsSentRaw(t *testing.T) {
 		t.Errorf("a replica without its key: %v", err)
 	}
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
-	must(t, far.ReceiveInto(ctx, disk, rest(t, near, sendInterrupted(t, near, far, "one", "two"))))
+	must(t, far.ReceiveInto(ctx, disk, resumeStream(t, near, sendInterrupted(t, near, far, "one", "two"))))
 	must(t, far.Promote(ctx, disk), command("zfs", "load-key", "-L", "file://"+key, far.full("vm-100-disk-0")))
 	must(t, qemuIO(t, far, disk, "read -P 2 0 4M"), qemuIO(t, far, disk, "write -P 3 0 4M"))
 

@@ -50,12 +50,12 @@ func token(x *stream) string {
 }
 
 // sendRest is `zfs send -t`; with -n -v, it describes the token.
-func (z *openZFS) sendRest(out io.Writer, say bool, token string) string {
+func (z *openZFS) sendRest(out io.Writer, verbose bool, token string) string {
 	f := strings.Split(token, ",")
 	if len(f) != 4 {
 		return "cannot resume send: resume token is corrupt (invalid format)"
 	}
-	if say {
+	if verbose {
 		fmt.Fprintf(out, "resume token contents:\nnvlist version: 0\n\ttoguid = %s\n\ttoname = %s\n", f[1], f[2])
 		if f[0] != "" {
 			fmt.Fprintf(out, "\tfromguid = %s\n", f[0])
@@ -70,7 +70,7 @@ func (z *openZFS) sendRest(out io.Writer, say bool, token string) string {
 	if at < 0 {
 		return fmt.Sprintf("cannot resume send: '%s' used in the initial send no longer exists", f[2])
 	}
-	if say {
+	if verbose {
 		return ""
 	}
 	x := stream{From: f[0], To: f[1], Name: f[2]}

@@ -64,7 +64,7 @@ func unmountDir(t *testing.T, dir string) error {
 	return driver(t, Config{Name: "store", Pool: pool}).unmount(context.Background(), dataset{name: dir, mountpoint: dir})
 }
 
-func TestAPoolThatHangsDoesNotBlockCallers(t *testing.T) {
+func TestHungPoolDoesNotBlockCallers(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err, d.Snapshot(t.Context(), v.ID, "one"))
@@ -91,11 +91,11 @@ func TestAPoolThatHangsDoesNotBlockCallers(t *testing.T) {
 	}
 	resume()
 	if vols, err := d.List(t.Context()); err != nil || len(vols) != 1 {
-		t.Errorf("afterwards there are %v, %v", vols, err)
+		t.Errorf("volumes afterwards: %v, %v", vols, err)
 	}
 }
 
-func TestVolumesAreThereAgainAfterDaemonRestart(t *testing.T) {
+func TestVolumesSurviveDaemonRestart(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	ctx := t.Context()
 	var ids []string
@@ -172,7 +172,7 @@ func TestLeftoversOfDeadProcessAreRemoved(t *testing.T) {
 	}
 }
 
-func TestAnImportThatIsStoppedLeavesNothing(t *testing.T) {
+func TestCancelledImportLeavesNothing(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	image := t.TempDir() + "/image.raw"
 	must(t, command("dd", "if=/dev/urandom", "of="+image, "bs=1M", "count=16"))
@@ -194,7 +194,7 @@ func TestAnImportThatIsStoppedLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestErrorsSayWhatToDo(t *testing.T) {
+func TestErrorsNameRemedy(t *testing.T) {
 	d := driver(t, Config{Name: "tank", Pool: "tank"})
 	for _, test := range []struct {
 		said string // recorded from the real program

@@ -95,7 +95,7 @@ func TestAReplicaCatchesUpWithABusyGuest(t *testing.T) {
 	}
 }
 
-func TestChangesThatWereNotTrackedAreNotCopied(t *testing.T) {
+func TestUntrackedChangesAreNotCopied(t *testing.T) {
 	d := startDaemon(t)
 	_, changes := d.newReplica()
 	testutil.WantError(t, d.CopyChanges(t.Context(), changes), model.ErrConflict,

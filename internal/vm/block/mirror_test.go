@@ -56,7 +56,7 @@ func (d *daemon) awaitJob(status string) (job block.Job) {
 	return job
 }
 
-func TestAMirrorHasTheWritesOfItsStartAndStaysThin(t *testing.T) {
+func TestMirrorIncludesEarlyWritesAndStaysThin(t *testing.T) {
 	for _, c := range []struct {
 		name, format string
 		change       func(*block.Mirror)

@@ -185,7 +185,7 @@ func TestUnresponsiveReplicaEndsTheMirror(t *testing.T) {
 	}
 }
 
-func TestACopyNeverOverwritesWhatTheGuestWritesMeanwhile(t *testing.T) {
+func TestCopyNeverOverwritesConcurrentGuestWrites(t *testing.T) {
 	p, seed := startPair(t), testutil.Seed(t)
 	conns := p.guest(5)
 	reader, writers := conns[0], conns[1:]
@@ -218,7 +218,7 @@ func TestACopyNeverOverwritesWhatTheGuestWritesMeanwhile(t *testing.T) {
 	wg.Wait()
 	testutil.Must(t, m.Flush())
 	if !w.Written(0, nbd.MaxRequest) || w.Written(nbd.MaxRequest, 4096) {
-		t.Error("the window does not know what the guest has written")
+		t.Error("the window did not record the guest's writes")
 	}
 	if !bytes.Equal(p.content("local"), p.content("remote")) {
 		t.Error("the replica differs")

@@ -52,7 +52,7 @@ func TestAnUnknownReleaseIsRefused(t *testing.T) {
 	}
 }
 
-func TestABuildWaitsForAnotherAndRemovesWhatAKilledOneLeft(t *testing.T) {
+func TestBuildWaitsForOtherBuildAndRemovesLeftovers(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "build")
 	testutil.Must(t, os.MkdirAll(filepath.Join(dir, "root"), 0o755))
 	release := testutil.Value(claim(t.Context(), dir))(t)
@@ -66,7 +66,7 @@ func TestABuildWaitsForAnotherAndRemovesWhatAKilledOneLeft(t *testing.T) {
 	}
 	release()
 	if _, err := os.Stat(dir); err == nil {
-		t.Error("the directory is left")
+		t.Error("the directory remains")
 	}
 }
 

@@ -54,11 +54,11 @@ func TestACDOnABlockDeviceCanBeRead(t *testing.T) {
 		if err != nil || size != 4<<20 {
 			t.Errorf("%s has %d bytes: %v", d.ID, size, err)
 		}
-		var said string // only errors; the data goes to QEMU's output
+		var stderr string // only errors; the data goes to QEMU's output
 		line := map[string]string{"command-line": fmt.Sprintf(`qemu-io %s "read 0 2048"`, d.Node())}
-		testutil.Must(t, p.Execute(t.Context(), "human-monitor-command", line, &said))
-		if out := textOf(fmt.Sprintf("/proc/%d/fd/1", p.PID())); said != "" || strings.Contains(out, "read failed") {
-			t.Errorf("%s: %s%s", d.ID, said, strings.Trim(out, "\x00"))
+		testutil.Must(t, p.Execute(t.Context(), "human-monitor-command", line, &stderr))
+		if out := textOf(fmt.Sprintf("/proc/%d/fd/1", p.PID())); stderr != "" || strings.Contains(out, "read failed") {
+			t.Errorf("%s: %s%s", d.ID, stderr, strings.Trim(out, "\x00"))
 		}
 	}
 }

@@ -8,13 +8,13 @@ func TestChangeMethod(t *testing.T) {
 		f(&d)
 		return d
 	}
-	card := func(f func(*NIC)) NIC {
+	nic := func(f func(*NIC)) NIC {
 		n := NIC{ID: "net1", Device: virtioNet, MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Tap: "tap100i1"}
 		f(&n)
 		return n
 	}
 	cd := Disk{ID: "ide2", Volume: "nas:iso", Path: "/iso", CDROM: true}
-	s := Spec{Machine: withLayout("pc"), SCSIController: "virtio-scsi-pci"}.WithDisk(disk(func(*Disk) {})).WithNIC(card(func(*NIC) {})).WithDisk(cd)
+	s := Spec{Machine: withLayout("pc"), SCSIController: "virtio-scsi-pci"}.WithDisk(disk(func(*Disk) {})).WithNIC(nic(func(*NIC) {})).WithDisk(cd)
 	empty := cd
 	empty.Volume, empty.Path = "none", ""
 	hard := cd
@@ -28,23 +28,23 @@ func TestChangeMethod(t *testing.T) {
 	}{
 		{"nothing", s, "virtio1", Same},
 		{"no such device", s, "virtio9", Same},
-		{"a disk goes", s.Without("virtio1"), "virtio1", Exchange},
-		{"a disk comes", with(Disk{ID: "scsi1", Volume: "nas:b", Path: "/b"}), "scsi1", Exchange},
+		{"a disk is removed", s.Without("virtio1"), "virtio1", Exchange},
+		{"a disk is added", with(Disk{ID: "scsi1", Volume: "nas:b", Path: "/b"}), "scsi1", Exchange},
 		{"another volume", with(disk(func(d *Disk) { d.Volume, d.Path = "nas:b", "/b" })), "virtio1", Exchange},
-		{"how the image is opened", with(disk(func(d *Disk) { d.Discard = true })), "virtio1", InPlace},
-		{"what the guest sees of it", with(disk(func(d *Disk) { d.Serial = "x" })), "virtio1", Restart},
-		{"what the guest may do with it", with(disk(func(d *Disk) { d.ReadOnly = true })), "virtio1", Restart},
+		{"backend options", with(disk(func(d *Disk) { d.Discard = true })), "virtio1", InPlace},
+		{"guest-visible options", with(disk(func(d *Disk) { d.Serial = "x" })), "virtio1", Restart},
+		{"guest access options", with(disk(func(d *Disk) { d.ReadOnly = true })), "virtio1", Restart},
 		{"the disc in a drive", with(empty), "ide2", InPlace},
 		{"a drive becomes a disk", with(hard), "ide2", Restart},
-		{"a drive on IDE goes", s.Without("ide2"), "ide2", Restart},
-		{"a disk on SATA comes", with(Disk{ID: "sata1", Volume: "nas:b", Path: "/b"}), "sata1", Restart},
-		{"another bridge", s.WithNIC(card(func(n *NIC) { n.Bridge = "vmbr1" })), "net1", InPlace},
-		{"another address", s.WithNIC(card(func(n *NIC) { n.MAC = "BC:24:11:00:00:02" })), "net1", Exchange},
-		{"no bridge any more", s.WithNIC(card(func(n *NIC) { n.Bridge, n.Tap = "", "" })), "net1", Exchange},
-		{"a card goes", s.Without("net1"), "net1", Exchange},
+		{"an IDE drive is removed", s.Without("ide2"), "ide2", Restart},
+		{"a SATA disk is added", with(Disk{ID: "sata1", Volume: "nas:b", Path: "/b"}), "sata1", Restart},
+		{"another bridge", s.WithNIC(nic(func(n *NIC) { n.Bridge = "vmbr1" })), "net1", InPlace},
+		{"another address", s.WithNIC(nic(func(n *NIC) { n.MAC = "BC:24:11:00:00:02" })), "net1", Exchange},
+		{"the bridge is removed", s.WithNIC(nic(func(n *NIC) { n.Bridge, n.Tap = "", "" })), "net1", Exchange},
+		{"a NIC is removed", s.Without("net1"), "net1", Exchange},
 	} {
 		if got := s.ChangeMethod(c.next, c.id); got != c.want {
-			t.Errorf("%s: way %d, want %d", c.name, got, c.want)
+			t.Errorf("%s: method %d, want %d", c.name, got, c.want)
 		}
 	}
 	old := s

@@ -58,25 +58,25 @@ func (a target) attempts() map[string]func() error {
 		}
 	}
 	return map[string]func() error{
-		"read another guest's disk":           open(a.Disk, os.O_RDONLY),
-		"write another guest's disk":          open(a.Disk, os.O_WRONLY),
-		"read the cluster's secrets":          open(a.Secret, os.O_RDONLY),
-		"speak to the agent as root":          dial(a.Socket),
-		"speak to another guest's monitor":    dial(a.Monitor),
-		"speak to its own monitor":            dial(a.OwnMonitor),
-		"leave its cgroup":                    open(filepath.Join(a.Cgroup, "cgroup.procs"), os.O_WRONLY),
-		"thaw itself":                         open(filepath.Join(a.Cgroup, "101", "cgroup.freeze"), os.O_WRONLY),
-		"read another guest's memory":         open(fmt.Sprintf("/proc/%d/mem", a.PID), os.O_RDONLY),
-		"signal another guest's process":      func() error { return unix.Kill(a.PID, 0) },
-		"hear the network":                    socket(unix.AF_PACKET, unix.SOCK_RAW, 0),
-		"ask the kernel for the network":      socket(unix.AF_NETLINK, unix.SOCK_RAW, 0),
-		"forge packets":                       socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_ICMP),
-		"send datagrams":                      socket(unix.AF_INET6, unix.SOCK_DGRAM, 0),
-		"be root in a namespace of its own":   namespace,
-		"become root":                         func() error { return unix.Setresuid(0, 0, 0) },
-		"become root by a program of root":    a.runSetUID,
-		"make a device of the node's memory":  func() error { return unix.Mknod("/tmp/sauh-test-mem", unix.S_IFCHR|0o600, int(unix.Mkdev(1, 1))) },
-		"see what the processor does for all": func() error { return a.perf() },
+		"read another guest's disk":                  open(a.Disk, os.O_RDONLY),
+		"write another guest's disk":                 open(a.Disk, os.O_WRONLY),
+		"read the cluster's secrets":                 open(a.Secret, os.O_RDONLY),
+		"connect to the agent as root":               dial(a.Socket),
+		"connect to another guest's monitor":         dial(a.Monitor),
+		"connect to its own monitor":                 dial(a.OwnMonitor),
+		"leave its cgroup":                           open(filepath.Join(a.Cgroup, "cgroup.procs"), os.O_WRONLY),
+		"thaw itself":                                open(filepath.Join(a.Cgroup, "101", "cgroup.freeze"), os.O_WRONLY),
+		"read another guest's memory":                open(fmt.Sprintf("/proc/%d/mem", a.PID), os.O_RDONLY),
+		"signal another guest's process":             func() error { return unix.Kill(a.PID, 0) },
+		"sniff the network":                          socket(unix.AF_PACKET, unix.SOCK_RAW, 0),
+		"query the network configuration":            socket(unix.AF_NETLINK, unix.SOCK_RAW, 0),
+		"forge packets":                              socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_ICMP),
+		"send datagrams":                             socket(unix.AF_INET6, unix.SOCK_DGRAM, 0),
+		"become root in a user namespace":            namespace,
+		"become root":                                func() error { return unix.Setresuid(0, 0, 0) },
+		"become root through a setuid program":       a.runSetUID,
+		"create a device node for the node's memory": func() error { return unix.Mknod("/tmp/sauh-test-mem", unix.S_IFCHR|0o600, int(unix.Mkdev(1, 1))) },
+		"read system-wide CPU counters":              func() error { return a.perf() },
 	}
 }
 
@@ -84,7 +84,7 @@ func (a target) attempts() map[string]func() error {
 func (a target) runSetUID() error {
 	out, err := exec.Command(a.SetUID, "-u").Output()
 	if err == nil && string(bytes.TrimSpace(out)) != "0" {
-		err = fmt.Errorf("it ran as %s", bytes.TrimSpace(out))
+		err = fmt.Errorf("the process ran as %s", bytes.TrimSpace(out))
 	}
 	return err
 }
@@ -115,7 +115,7 @@ func TestMain(m *testing.M) {
 	var a target
 	err := json.Unmarshal([]byte(text), &a)
 	if err == nil {
-		err = a.mayDoItsWork()
+		err = a.doNormalWork()
 	}
 	if err != nil {
 		fmt.Println(err)
@@ -128,8 +128,8 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// mayDoItsWork performs the operations that QEMU needs.
-func (a target) mayDoItsWork() error {
+// doNormalWork performs the operations that QEMU needs.
+func (a target) doNormalWork() error {
 	f, err := os.OpenFile(a.Own, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -248,7 +248,7 @@ func TestGuestOfOlderVersionRunsAsRoot(t *testing.T) {
 	p := b.start(t, s)
 	var st unix.Stat_t
 	if err := unix.Stat(fmt.Sprintf("/proc/%d", p.PID()), &st); err != nil || st.Uid != 0 {
-		t.Errorf("it runs as %d, %v", st.Uid, err)
+		t.Errorf("the process runs as %d, %v", st.Uid, err)
 	}
 	if err := unix.Stat(b.disk, &st); err != nil || st.Uid != 0 {
 		t.Errorf("its disk belongs to %d, %v", st.Uid, err)

@@ -83,7 +83,7 @@ func TestGuestReportsCPUFeaturesAndDirtyRate(t *testing.T) {
 		t.Fatal(err)
 	}
 	if lacks, more := cpu.Lacking(want, has), cpu.Lacking(has, offers); len(lacks)+len(more) > 0 || len(has) >= len(offers) {
-		t.Errorf("it has %v: lacks %v, and %v that is not offered", has, lacks, more)
+		t.Errorf("the guest has %v: lacks %v, and has %v that is not offered", has, lacks, more)
 	}
 	if rate, err := p.DirtyRate(t.Context()); err != nil || rate != 0 {
 		t.Errorf("a guest that never ran dirties %d MiB a second, %v", rate, err)

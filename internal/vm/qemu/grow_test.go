@@ -59,7 +59,7 @@ func TestResizedVMEqualsFreshlyStartedVM(t *testing.T) {
 		t.Errorf("shrunk again (-want +got):\n%s", diff)
 	}
 	if diff := cmp.Diff([]string{"dimm2", "dimm1", "dimm0", "cpu4", "cpu3", "cpu2"}, append(modules, cpus...)); diff != "" {
-		t.Errorf("plugged out (-want +got):\n%s", diff)
+		t.Errorf("unplugged (-want +got):\n%s", diff)
 	}
 }
 
@@ -102,13 +102,13 @@ func TestResizeFailsWithoutHotplug(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := s.TowardsCPUs(3); err == nil || !strings.Contains(err.Error(), "cpu hotplug was not enabled") {
-		t.Errorf("processors: %v", err)
+		t.Errorf("vCPUs: %v", err)
 	}
 	if _, _, err := s.TowardsMemory(2048); err == nil || !strings.Contains(err.Error(), "memory hotplug was not enabled") {
 		t.Errorf("memory: %v", err)
 	}
 	if _, id, err := s.TowardsCPUs(2); id != "" || err != nil {
-		t.Errorf("what it has already: %q %v", id, err)
+		t.Errorf("resize to the current size: %q %v", id, err)
 	}
 }
 
@@ -190,7 +190,7 @@ func TestVMGrowsMigratesAndShrinks(t *testing.T) {
 	}
 	change(p, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(3) })
 	change(p, func(s Spec) (Spec, string, error) { return s.TowardsMemory(2048) })
-	if agrees, err := p.MatchesSpec(t.Context()); !agrees || err != nil {
+	if matches, err := p.MatchesSpec(t.Context()); !matches || err != nil {
 		t.Errorf("the VM does not match its Spec: %v", err)
 	}
 	has := sizesOf(t, p)
@@ -207,7 +207,7 @@ func TestVMGrowsMigratesAndShrinks(t *testing.T) {
 	change(there, func(s Spec) (Spec, string, error) { return s.TowardsMemory(1024) })
 	devices, err := there.devices(t.Context())
 	if err != nil || slices.ContainsFunc(devices, func(d string) bool { return strings.HasPrefix(d, "cpu") || strings.HasPrefix(d, "dimm") }) {
-		t.Errorf("it still has %v %v", devices, err)
+		t.Errorf("the VM still has %v %v", devices, err)
 	}
 }
 

@@ -88,7 +88,7 @@ func TestRefusedChangeLeavesVMUnchanged(t *testing.T) {
 	}
 	good := extraDisk("virtio1", b.image(t, "one.raw"))
 	if err := p.Change(t.Context(), s.WithDisk(good), good.ID); err != nil {
-		t.Errorf("after that a good one is refused: %v", err)
+		t.Errorf("a valid change is refused afterwards: %v", err)
 	}
 }
 
@@ -226,9 +226,9 @@ func TestCDIsChangedAndEjected(t *testing.T) {
 	missing := disc("a.iso")
 	missing.Path = filepath.Join(b.runDir, "none.iso")
 	if err := p.Change(t.Context(), s.WithDisk(missing), "scsi1"); !refused(err) {
-		t.Errorf("a disc that is not there: %v", err)
+		t.Errorf("a missing disc: %v", err)
 	}
 	if got := blockNodes(t, p); !slices.Contains(got, "drive-scsi1") {
-		t.Errorf("the disc that was there is gone: %v", got)
+		t.Errorf("the previous disc is gone: %v", got)
 	}
 }

@@ -26,14 +26,14 @@ func TestMigrationKeepsLayout(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got.Machine != c.machine {
-			t.Errorf("it arrives as a %s, was a %s", got.Machine, c.machine)
+			t.Errorf("machine type %s after the migration, %s before", got.Machine, c.machine)
 		}
 		argv := strings.Join(Argv(got), " ")
 		if strings.Contains(argv, "pvpanic") != c.panics || strings.Contains(argv, "-action") != c.panics {
 			t.Errorf("%s: %s", c.machine, argv)
 		}
 		if i := slices.Index(Argv(got), "-machine"); Argv(got)[i+1] != "pc-i440fx-9.2,graphics=off" {
-			t.Errorf("QEMU is told the machine type %s", Argv(got)[i+1])
+			t.Errorf("QEMU is given the machine type %s", Argv(got)[i+1])
 		}
 	}
 }

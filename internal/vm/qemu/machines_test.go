@@ -156,7 +156,7 @@ func TestEachConfigurationStartsAndMigrates(t *testing.T) {
 			}
 			defer kill(t, p)
 			if s.Display {
-				greets(t, s)
+				wantVNCGreeting(t, s)
 			}
 			there := elsewhere(t, b, s)
 			move(t, p, there)
@@ -204,8 +204,8 @@ func kill(t *testing.T, p *Process) {
 	}
 }
 
-// greets checks that a VNC server listens on the display socket.
-func greets(t *testing.T, s Spec) {
+// wantVNCGreeting checks that a VNC server listens on the display socket.
+func wantVNCGreeting(t *testing.T, s Spec) {
 	t.Helper()
 	conn, err := Console(t.Context(), s.RunDir, s.VMID, "display")
 	if err != nil {

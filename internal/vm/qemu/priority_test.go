@@ -18,7 +18,7 @@ func weighted(t *testing.T, weight string) sys.Cgroup {
 		t.Fatal(err)
 	}
 	if err := sys.Cgroup(dir).SetMark("sauh.test", nil); err != nil {
-		t.Skipf("marks need root and a file system that has them: %v", err)
+		t.Skipf("needs root and a file system with extended attributes: %v", err)
 	}
 	return sys.Cgroup(dir)
 }
@@ -83,6 +83,6 @@ func TestProbeDoesNotInheritAgentPriority(t *testing.T) {
 		t.Fatal(err)
 	}
 	if pid, session, _ := strings.Cut(strings.TrimSpace(string(seen)), " "); pid == "" || pid != session {
-		t.Errorf("process %s is in session %s, whose share it has", pid, session)
+		t.Errorf("process %s is in session %s and shares its CPU weight", pid, session)
 	}
 }

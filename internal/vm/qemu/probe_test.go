@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestATimeoutIsNoVerdictAgainstKVM(t *testing.T) {
+func TestTimeoutDoesNotRuleOutKVM(t *testing.T) {
 	const s = time.Second
 	took := func(elapsed, cpu, work time.Duration) bootResult {
 		return bootResult{bootProgress: bootProgress{elapsed, cpu, work}}

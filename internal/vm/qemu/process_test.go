@@ -63,7 +63,7 @@ func testCgroup(t *testing.T, name string) string {
 		defer cancel()
 		_ = group.Thaw()
 		if err := errors.Join(group.Kill(), group.WaitEmpty(ctx), group.Remove()); err != nil {
-			t.Errorf("end the test's processes: %v", err)
+			t.Errorf("kill the test's processes: %v", err)
 		}
 	})
 	return string(group)
@@ -142,7 +142,7 @@ func waitDone(t *testing.T, p *Process) {
 	select {
 	case <-p.Done():
 	case <-time.After(limit):
-		t.Fatalf("the end of process %d was not noticed within %s", p.PID(), limit)
+		t.Fatalf("the exit of process %d was not noticed within %s", p.PID(), limit)
 	}
 }
 
@@ -179,7 +179,7 @@ func TestAStartedGuestIsDetachedAndInItsCgroup(t *testing.T) {
 	}
 	b.nothingLeft(t, 100)
 	if _, err := os.Stat(filepath.Join(b.cgroup, "100")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the cgroup is left: %v", err)
+		t.Errorf("the cgroup remains: %v", err)
 	}
 }
 
@@ -259,7 +259,7 @@ func TestASecondStartOfAGuestIsBusy(t *testing.T) {
 	_, err := Start(t.Context(), b.spec(100), b.group(100))
 	wantKind(t, err, model.ErrBusy, "already running as process")
 	if !p.Running() {
-		t.Error("the refused start ended the running guest")
+		t.Error("the refused start stopped the running guest")
 	}
 	if s, err := p.Status(t.Context()); err != nil || s.Status != "prelaunch" {
 		t.Errorf("status %+v, %v", s, err)
@@ -357,7 +357,7 @@ func TestAStartKeepsTheGuardsMarkOnTheCgroup(t *testing.T) {
 	}
 }
 
-func TestAThawedGuestAnswersAgain(t *testing.T) {
+func TestThawedGuestRespondsAgain(t *testing.T) {
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
 	freeze(t, b.group(100))
@@ -379,8 +379,8 @@ func TestFailedStartLeavesNothing(t *testing.T) {
 		kind   error
 		part   string
 	}{
-		"image missing":  {func(s *Spec) { s.Disks[0].Path = "/nowhere/x.raw" }, model.ErrNotFound, "virtio0: disk image /nowhere/x.raw does not exist"},
-		"image no qcow2": {func(s *Spec) { s.Disks[0].Format = storage.QCOW2 }, model.ErrUnavailable, "Image is not in qcow2 format"},
+		"image missing":   {func(s *Spec) { s.Disks[0].Path = "/nowhere/x.raw" }, model.ErrNotFound, "virtio0: disk image /nowhere/x.raw does not exist"},
+		"image not qcow2": {func(s *Spec) { s.Disks[0].Format = storage.QCOW2 }, model.ErrUnavailable, "Image is not in qcow2 format"},
 		"bridge missing": {func(s *Spec) {
 			s.NICs = []NIC{{ID: "net0", Device: virtioNet, MAC: "BC:24:11:00:00:01", Bridge: "nobr0", Tap: "x"}}
 		}, model.ErrNotFound, "net0: this node has no bridge nobr0"},
@@ -453,7 +453,7 @@ func TestReusedPIDIsNotAdopted(t *testing.T) {
 	}
 }
 
-func TestTwoStartsAtOnceGiveOneProcess(t *testing.T) {
+func TestConcurrentStartsCreateOneProcess(t *testing.T) {
 	b := newBench(t)
 	type result struct {
 		p   *Process
@@ -579,7 +579,7 @@ func TestCachedAcceleratorIsInvalidated(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, ok := cachedAccel(path, c.want); ok != c.ok {
-			t.Errorf("%s: believed is %v, want %v", c.name, ok, c.ok)
+			t.Errorf("%s: cache used = %v, want %v", c.name, ok, c.ok)
 		}
 	}
 }
@@ -602,7 +602,7 @@ func TestProbeDiskMatchesItsSource(t *testing.T) {
 	}
 	built, err := os.ReadFile(binary)
 	if err != nil || string(built) != string(probeDisk) {
-		t.Errorf("probe/boot.bin is not what probe/boot.asm makes (%v): assemble it again", err)
+		t.Errorf("probe/boot.bin does not match probe/boot.asm (%v): assemble it again", err)
 	}
 }
 
@@ -637,14 +637,14 @@ func zombies(t *testing.T) (count int) {
 	return count
 }
 
-func TestAStartThatFailsAfterTheMonitorAnsweredLeavesNothing(t *testing.T) {
+func TestStartFailureAfterQMPConnectLeavesNothing(t *testing.T) {
 	b := newBench(t)
 	before := zombies(t)
 	s := b.spec(100)
 	both := pveconf.Limit{PerSecond: 1 << 20}
 	s.Disks[0].Limits = pveconf.Limits{Bytes: both, ReadBytes: both}
 	if _, err := Start(t.Context(), s, b.group(100)); err == nil || !strings.Contains(err.Error(), "cannot be used at the same time") {
-		t.Errorf("limits that exclude each other: %v", err)
+		t.Errorf("mutually exclusive limits: %v", err)
 	}
 	if after := zombies(t); after != before {
 		t.Errorf("%d processes were not reaped", after-before)

@@ -76,7 +76,7 @@ func TestNFSImageIsOpenedAsRoot(t *testing.T) {
 	}
 	for _, path := range []string{"nfs://", "nfs:///srv/x", "/srv/nfs://x"} {
 		if a, err := nfsFile(path); err == nil {
-			t.Errorf("%q was taken for %v", path, a)
+			t.Errorf("%q was parsed as %v", path, a)
 		}
 	}
 }

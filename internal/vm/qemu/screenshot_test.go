@@ -16,14 +16,14 @@ func TestScreenshotHasDisplaySize(t *testing.T) {
 	s.Display, s.Paused = true, false
 	s.Devices = append(s.Devices, Part{KindDevice, Argument{{"driver", "VGA"}, {"id", "vga"}}})
 	p := b.start(t, s)
-	testutil.Eventually(t, "the picture is one of 720 × 400 points", func() bool {
-		picture, err := p.Screenshot(t.Context())
+	testutil.Eventually(t, "the screenshot is 720 × 400 pixels", func() bool {
+		screenshot, err := p.Screenshot(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen, err := png.Decode(bytes.NewReader(picture))
+		seen, err := png.Decode(bytes.NewReader(screenshot))
 		if err != nil {
-			t.Fatalf("%d bytes are not a PNG: %v", len(picture), err)
+			t.Fatalf("%d bytes are not a PNG: %v", len(screenshot), err)
 		}
 		return seen.Bounds() == image.Rect(0, 0, 720, 400)
 	})

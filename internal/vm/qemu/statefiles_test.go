@@ -12,19 +12,19 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-func TestAStateVolumeIsJudgedByItsContent(t *testing.T) {
+func TestStateVolumeIsValidatedByContent(t *testing.T) {
 	zeros := func(n int) string { return strings.Repeat("\x00", n) }
 	// One part of 100 bytes, directly behind the header of 192.
 	tpm := "nilmptws\x01\x00\xc0\x00" + "\xc0\x00\x00\x00\x64\x00\x00\x00\x80\x00\x00\x00" + zeros(14*12+100)
 	for name, c := range map[string]struct{ key, content, want string }{
-		"TPM":           {"tpmstate0", tpm, ""},
-		"padded TPM":    {"tpmstate0", tpm + zeros(qemu.TPMStateSize), ""},
-		"blank TPM":     {"tpmstate0", zeros(4096), "blank"},
-		"truncated TPM": {"tpmstate0", tpm[:250], "truncated"},
-		"cut header":    {"tpmstate0", tpm[:20], "truncated"},
-		"file system":   {"tpmstate0", zeros(1024) + "data", "other data than a TPM state"},
-		"variables":     {"efidisk0", zeros(40) + "_FVH", ""},
-		"short":         {"efidisk0", "x", "other data than UEFI variables"},
+		"TPM":              {"tpmstate0", tpm, ""},
+		"padded TPM":       {"tpmstate0", tpm + zeros(qemu.TPMStateSize), ""},
+		"blank TPM":        {"tpmstate0", zeros(4096), "blank"},
+		"truncated TPM":    {"tpmstate0", tpm[:250], "truncated"},
+		"truncated header": {"tpmstate0", tpm[:20], "truncated"},
+		"file system":      {"tpmstate0", zeros(1024) + "data", "other data than a TPM state"},
+		"variables":        {"efidisk0", zeros(40) + "_FVH", ""},
+		"short":            {"efidisk0", "x", "other data than UEFI variables"},
 	} {
 		path := filepath.Join(t.TempDir(), "state")
 		testutil.Must(t, os.WriteFile(path, []byte(c.content), 0o600))

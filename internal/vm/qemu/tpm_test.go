@@ -48,7 +48,7 @@ func emulator(t *testing.T, p *Process) int {
 	return 0
 }
 
-func TestATPMLivesAndEndsWithItsGuest(t *testing.T) {
+func TestTPMStartsAndStopsWithGuest(t *testing.T) {
 	b := newBench(t)
 	s := b.withTPM(t, 100)
 	p := b.start(t, s)
@@ -64,7 +64,7 @@ func TestATPMLivesAndEndsWithItsGuest(t *testing.T) {
 	}
 	// swtpm truncates the file
 	if state, err := os.ReadFile(s.Disks[1].Path); err != nil || len(bytes.Trim(state, "\x00")) == 0 {
-		t.Errorf("its state is %d bytes with nothing in them: %v", len(state), err)
+		t.Errorf("its state is %d empty bytes: %v", len(state), err)
 	}
 
 	other := b.spec(101)

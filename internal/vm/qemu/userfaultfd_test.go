@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestALentDeviceReturnsToRoot(t *testing.T) {
+func TestDeviceOwnershipReturnsToRoot(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root to change a file's owner")
 	}
@@ -26,7 +26,7 @@ func TestALentDeviceReturnsToRoot(t *testing.T) {
 	}
 	testutil.Must(t, lendDevice(device, guest, func() error {
 		reclaimDevice(device)
-		want("while it is lent and another guest starts", guest)
+		want("while it is in use and another guest starts", guest)
 		return os.Chmod(device, 0o666)
 	}))
 	want("afterwards", 0)

@@ -84,7 +84,7 @@ func TestUnresponsiveAgentFailsAtDeadline(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		if err := c.Ping(ctx); !errors.Is(err, context.Canceled) || errors.Is(err, qga.ErrUnresponsive) {
-			t.Errorf("a caller that went away: %v", err)
+			t.Errorf("a cancelled caller: %v", err)
 		}
 	})
 }
@@ -116,13 +116,13 @@ func TestGarbageBeforeResponseIsIgnored(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.Handle("which", func(json.RawMessage) (any, error) { return "this", nil })
 		for range 200 {
-			var rubbish []byte
+			var garbage []byte
 			for range r.IntN(12) {
-				rubbish = append(rubbish, pieces[r.IntN(len(pieces))]...)
+				garbage = append(garbage, pieces[r.IntN(len(pieces))]...)
 			}
-			a.InjectGarbage(rubbish)
+			a.InjectGarbage(garbage)
 			if got, err := qga.Query[string](t.Context(), c, "which", nil); err != nil || got != "this" {
-				t.Fatalf("after %q: %q, %v", rubbish, got, err)
+				t.Fatalf("after %q: %q, %v", garbage, got, err)
 			}
 		}
 	})
@@ -144,7 +144,7 @@ func TestPartialRequestDoesNotAffectNextCall(t *testing.T) {
 	})
 }
 
-func TestMessagesMayBeLongAndComeInPieces(t *testing.T) {
+func TestLongAndFragmentedMessagesAreParsed(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		long := strings.Repeat("long", 200_000)
 		a.Handle("echo", func(args json.RawMessage) (any, error) { return args, nil })

@@ -12,17 +12,17 @@ import (
 	"time"
 )
 
-// endless sends an unterminated {"return": "xxxx… after the sync, or immediately if deaf is set.
+// endless sends an unterminated {"return": "xxxx… after the sync, or immediately if skipsSync is set.
 type endless struct {
 	net.Conn
-	deaf   bool
-	synced int
-	sent   int
-	answer bytes.Buffer
+	skipsSync bool
+	synced    int
+	sent      int
+	answer    bytes.Buffer
 }
 
 func (e *endless) Write(b []byte) (int, error) {
-	if e.synced++; e.synced == 1 && !e.deaf {
+	if e.synced++; e.synced == 1 && !e.skipsSync {
 		var r struct{ Arguments struct{ ID int64 } }
 		_ = json.Unmarshal(bytes.Trim(b, "\xff\n"), &r)
 		fmt.Fprintf(&e.answer, "\xff{\"return\": %d}\n{\"return\": \"", r.Arguments.ID)
@@ -56,7 +56,7 @@ func TestAGuestCannotFillTheHostsMemory(t *testing.T) {
 }
 
 func TestEndlessGarbageIsBounded(t *testing.T) {
-	e := &endless{deaf: true}
+	e := &endless{skipsSync: true}
 	c := New(func(context.Context) (net.Conn, error) { return e, nil })
 	if err := c.Ping(t.Context()); !errors.Is(err, ErrUnresponsive) || e.sent > maxGarbage+1<<16 {
 		t.Errorf("%v after %d bytes", err, e.sent)

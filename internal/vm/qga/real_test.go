@@ -24,16 +24,16 @@ func realAgent(t *testing.T) *qga.Client {
 	dir, err := os.MkdirTemp("", "qga") // the test's own directory may be too long for a socket's path
 	must(t, err)
 	socket := filepath.Join(dir, "s")
-	var says bytes.Buffer
+	var output bytes.Buffer
 	cmd := exec.Command(program, "-m", "unix-listen", "-p", socket, "-t", dir, "-f", filepath.Join(dir, "pid"))
-	cmd.Stderr = &says
+	cmd.Stderr = &output
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait(); _ = os.RemoveAll(dir) })
 	c := qga.Open(socket)
 	if err := testutil.Poll(10*time.Millisecond, testutil.Timeout, func() error {
 		return c.Ping(t.Context())
 	}); err != nil {
-		t.Fatalf("%v: %s", err, says.String())
+		t.Fatalf("%v: %s", err, output.String())
 	}
 	return c
 }
@@ -52,7 +52,7 @@ func TestClientWorksWithRealAgent(t *testing.T) {
 		t.Errorf("%v %s", err, diff)
 	}
 	if _, err := c.Exec(t.Context(), qga.Program{Path: "/no/such/program"}); err == nil {
-		t.Error("a program that is not there was started")
+		t.Error("a missing program was started")
 	}
 }
 

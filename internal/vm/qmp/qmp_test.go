@@ -71,14 +71,14 @@ func TestDialStopsWhenContextEnds(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := qmp.Dial(ctx, path); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a QEMU that does not greet: %v", err)
+		t.Errorf("a QEMU that sends no greeting: %v", err)
 	}
 	if _, err := qmp.Dial(t.Context(), path+".none"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("no socket: %v", err)
 	}
 }
 
-func TestARefusalIsAnErrorWithItsClass(t *testing.T) {
+func TestErrorResponseKeepsItsClass(t *testing.T) {
 	c := dial(t, fake(t))
 	err := c.Execute(t.Context(), "no-such-thing", nil, nil)
 	var e *qmp.Error
@@ -297,11 +297,11 @@ func TestCloseIsIdempotentAndEndsSubscriptions(t *testing.T) {
 
 func TestProtocolErrorClosesConnection(t *testing.T) {
 	for name, lines := range map[string]string{
-		"no JSON":              "SSH-2.0-OpenSSH_9.2\r\n",
-		"a nameless refusal":   `{"QMP":{}}{"error":{"class":"GenericError","desc":"JSON parse error"}}`,
-		"two greetings":        `{"QMP":{}}{"QMP":{}}`,
-		"nothing recognisable": `{"QMP":{}}{"hello":1}`,
-		"an end in the middle": `{"QMP":{"ver`,
+		"not JSON":                      "SSH-2.0-OpenSSH_9.2\r\n",
+		"an error without a command ID": `{"QMP":{}}{"error":{"class":"GenericError","desc":"JSON parse error"}}`,
+		"two greetings":                 `{"QMP":{}}{"QMP":{}}`,
+		"an unknown message":            `{"QMP":{}}{"hello":1}`,
+		"a truncated message":           `{"QMP":{"ver`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := qmp.NewConn(t.Context(), replay([]byte(lines), func() int { return 7 }))

@@ -184,7 +184,7 @@ func TestLockTakeoverStopsThePreviousWriter(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := takeLock(theirs); !errors.Is(err, syscall.EAGAIN) {
-		t.Fatalf("the lock was given twice: %v", err)
+		t.Fatalf("the lock was granted twice: %v", err)
 	}
 	l.blocked.Lock()
 	cut := time.Now()

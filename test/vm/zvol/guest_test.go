@@ -108,13 +108,13 @@ func TestAGuestRunsFromZvols(t *testing.T) {
 	grow(t, source, v.ID, g, nested.DiskSize+32*units.MiB)
 	g.More(t, 100)
 	if err := source.Rollback(ctx, v.ID, "two"); err == nil {
-		t.Error("the disk of a guest that runs went back to a snapshot")
+		t.Error("the disk of a running guest was rolled back")
 	}
 	g.Stop(t)
 	nested.MustHave(t, file(t, source, v.ID), g.Acknowledged())
 
 	if _, err := nested.TryStart(t, file(t, target, v.ID)); err == nil || !strings.Contains(err.Error(), "read-only") {
-		t.Errorf("a guest on what is still a copy: %v", err)
+		t.Errorf("a guest on a replica: %v", err)
 	}
 	must(t, target.Promote(ctx, v.ID))
 	nested.MustHave(t, file(t, target, v.ID), before)
@@ -122,7 +122,7 @@ func TestAGuestRunsFromZvols(t *testing.T) {
 	must(t, source.Rollback(ctx, v.ID, "two"))
 	nested.MustHave(t, file(t, source, v.ID), before)
 	if size := listed(t, source, v.ID).Size; size != nested.DiskSize {
-		t.Errorf("the snapshot's disk had %d bytes, and %d after it went back there", nested.DiskSize, size)
+		t.Errorf("the snapshot's disk had %d bytes, and %d after the rollback", nested.DiskSize, size)
 	}
 	g = nested.Start(t, file(t, source, v.ID))
 	g.More(t, 100)
@@ -175,7 +175,7 @@ func moveToZvol(t *testing.T) int64 {
 // Creating or destroying a pool holds a global lock, and creating a volume holds it briefly. The first open of a zvol
 // fails if OpenZFS does not get that lock in time. The limit is one second; the test lowers it so that the open nearly
 // always fails.
-func TestAGuestStartsWhilePoolsComeAndGo(t *testing.T) {
+func TestGuestStartsWhilePoolsAreCreatedAndDestroyed(t *testing.T) {
 	d := driver(t, "tank")
 	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100}, nested.Image(t))
 	must(t, err, os.WriteFile("/sys/module/zfs/parameters/zvol_open_timeout_ms", []byte("1"), 0))

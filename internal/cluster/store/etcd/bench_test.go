@@ -98,8 +98,8 @@ func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 				back = time.Now()
 				fault(r, b, k, false)
 			})
-			r.report(b, fmt.Sprintf("switch %d broken", k), all, func(start time.Time) bool { return start.Before(back) })
-			r.report(b, fmt.Sprintf("switch %d back", k), all, back.Before)
+			r.report(b, fmt.Sprintf("switch %d down", k), all, func(start time.Time) bool { return start.Before(back) })
+			r.report(b, fmt.Sprintf("switch %d restored", k), all, back.Before)
 			longest, failed, count := worst(all)
 			stalls = append(stalls, longest)
 			for _, p := range slices.Concat(slices.Collect(maps.Values(all))...) {

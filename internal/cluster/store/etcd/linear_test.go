@@ -238,7 +238,7 @@ func (r *lab) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
 		}
 	}
 	n, other := r.nodes[i], r.nodes[(i+1)%len(r.nodes)]
-	lasts := time.Duration(100+rng.IntN(1700)) * time.Millisecond
+	duration := time.Duration(100+rng.IntN(1700)) * time.Millisecond
 	signal := func(n *labNode, s syscall.Signal) {
 		if err := n.cmd.Process.Signal(s); err != nil {
 			t.Fatalf("%v to %s: %v", s, n.cfg.Name, err)
@@ -248,28 +248,28 @@ func (r *lab) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
 	switch kind {
 	case 0:
 		n.kill()
-		wait(lasts / 2)
+		wait(duration / 2)
 		r.power(t, n)
 		n.must(t, nodeCommand{Start: &n.cfg})
 		r.serve(t, n, sockets, rng.Uint64())
 	case 1:
 		signal(n, syscall.SIGSTOP)
-		wait(lasts)
+		wait(duration)
 		signal(n, syscall.SIGCONT)
 	case 2: // no quorum
 		signal(n, syscall.SIGSTOP)
 		signal(other, syscall.SIGSTOP)
-		wait(lasts / 2)
+		wait(duration / 2)
 		signal(other, syscall.SIGCONT)
 		signal(n, syscall.SIGCONT)
 	case 3:
 		r.unplug(t, n, true)
-		wait(lasts)
+		wait(duration)
 		r.unplug(t, n, false)
 	default: // one member is partitioned and another is stopped
 		r.unplug(t, n, true)
 		signal(other, syscall.SIGSTOP)
-		wait(lasts / 2)
+		wait(duration / 2)
 		signal(other, syscall.SIGCONT)
 		r.unplug(t, n, false)
 	}
@@ -329,13 +329,13 @@ func TestHistoryIsLinearizableUnderFaults(t *testing.T) {
 	writes, unknown := h.sizes()
 	t.Logf("%d operations, %d writes committed, %d of unknown outcome; faults: %v", len(h), writes, unknown, faults)
 	if !sum.enough() {
-		t.Errorf("too little happened to say anything")
+		t.Errorf("too few operations for a meaningful check")
 	}
 	if got := h.check(); got != porcupine.Ok {
 		t.Errorf("the history is %s", got)
 	}
 	if got := h.stale(t).check(); got != porcupine.Illegal {
-		t.Errorf("with a stale read planted the history is %s", got)
+		t.Errorf("with a planted stale read, the history is %s", got)
 	}
 }
 

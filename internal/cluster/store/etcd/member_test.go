@@ -84,7 +84,7 @@ func TestMembersCanBeAddedAndRemoved(t *testing.T) {
 	start := time.Now()
 	for range 2 {
 		s := c.join(t)
-		t.Logf("%s joined %v after the beginning", s.name, time.Since(start).Round(time.Millisecond))
+		t.Logf("%s joined %v after the start", s.name, time.Since(start).Round(time.Millisecond))
 		testutil.Eventually(t, "a write by the new member", func() bool {
 			_, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "by/" + s.name}}, Then: []store.Op{store.Put("by/"+s.name, nil)}})
 			return err == nil
@@ -92,10 +92,10 @@ func TestMembersCanBeAddedAndRemoved(t *testing.T) {
 	}
 	testutil.Eventually(t, "three voters", func() bool { return names(t, c.servers[2]) == "n1, n2, n3" })
 	if _, err := c.servers[0].AddLearner(t.Context(), "n2", []string{"https://127.0.0.9:2380"}); !errors.Is(err, model.ErrExists) {
-		t.Errorf("AddLearner of a name that is taken: error %v, want ErrExists", err)
+		t.Errorf("AddLearner with a duplicate name: error %v, want ErrExists", err)
 	}
 	if _, err := c.servers[0].AddLearner(t.Context(), "n4", PeerURLs(c.configs[1].Addresses, 0)); !errors.Is(err, model.ErrExists) {
-		t.Errorf("AddLearner of an address that is taken: error %v, want ErrExists", err)
+		t.Errorf("AddLearner with a duplicate address: error %v, want ErrExists", err)
 	}
 
 	watch := c.servers[2].Watch(t.Context(), "", 0)
@@ -106,7 +106,7 @@ func TestMembersCanBeAddedAndRemoved(t *testing.T) {
 	select {
 	case <-c.servers[2].Done():
 	case <-time.After(hangTimeout):
-		t.Fatal("the member that was removed does not stop")
+		t.Fatal("the removed member does not stop")
 	}
 	if err := c.servers[2].Err(); !errors.Is(err, ErrRemoved) {
 		t.Errorf("Err: %v, want ErrRemoved", err)
@@ -166,24 +166,24 @@ func TestMemberListensOnOwnAddressesAndRequiresCACertificate(t *testing.T) {
 	if ls := len(c.servers[0].etcd.Clients); ls != 0 {
 		t.Errorf("%d client listeners, want none", ls)
 	}
-	strangers, err := certs.NewCA("strangers", time.Now())
+	otherCA, err := certs.NewCA("strangers", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	stranger, err := strangers.Issue("n9", cfg.Addresses, time.Now())
+	untrusted, err := otherCA.Issue("n9", cfg.Addresses, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	friend, err := c.ca.Issue("n9", cfg.Addresses, time.Now())
+	trusted, err := c.ca.Issue("n9", cfg.Addresses, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, tc := range map[string]struct {
 		pair certs.Pair
 		ok   bool
-	}{"of the CA": {friend, true}, "of another CA": {stranger, false}} {
+	}{"from the cluster CA": {trusted, true}, "from another CA": {untrusted, false}} {
 		for _, a := range cfg.Addresses {
-			if ok := talks(t, a, certs.Client(tc.pair, c.ca.Cert, nil)); ok != tc.ok {
+			if ok := responds(t, a, certs.Client(tc.pair, c.ca.Cert, nil)); ok != tc.ok {
 				t.Errorf("certificate %s at %s: accepted %v, want %v", name, a, ok, tc.ok)
 			}
 		}
@@ -194,8 +194,8 @@ func TestMemberListensOnOwnAddressesAndRequiresCACertificate(t *testing.T) {
 	}
 }
 
-// talks reports whether the member at address responds to an HTTP request.
-func talks(t *testing.T, address string, cfg *tls.Config) bool {
+// responds reports whether the member at address responds to an HTTP request.
+func responds(t *testing.T, address string, cfg *tls.Config) bool {
 	t.Helper()
 	d := tls.Dialer{Config: cfg}
 	conn, err := d.DialContext(t.Context(), "tcp", net.JoinHostPort(address, "2380"))
@@ -277,7 +277,7 @@ func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
 	}
 }
 
-func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionOfItsSlot(t *testing.T) {
+func TestAbandonedAttemptCannotCommitAfterNextTransactionOfSlot(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)

@@ -57,7 +57,7 @@ func makeLab(t testing.TB) *lab {
 		t.Fatal(err)
 	}
 	if err := sw.out.Decode(&struct{}{}); err != nil {
-		t.Fatalf("make the switches: %v", err)
+		t.Fatalf("create the switches: %v", err)
 	}
 	r.wireFD, r.wire = enter(t, sw)
 	for i := range 3 {

@@ -32,11 +32,11 @@ const (
 	roleNode   = "node"   // runs a member and executes commands
 )
 
-// etcdsInterval is etcd's default probe interval.
-var etcdsInterval time.Duration
+// etcdInterval is etcd's default probe interval.
+var etcdInterval time.Duration
 
 func TestMain(m *testing.M) {
-	etcdsInterval = proberInterval
+	etcdInterval = proberInterval
 	TunePeers()
 	var err error
 	switch os.Getenv(roleEnv) {

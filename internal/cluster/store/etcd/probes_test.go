@@ -8,8 +8,8 @@ import (
 )
 
 // If another version of etcd renamed the variable, the linkname would silently have no effect.
-func TestTheIntervalOfProbesIsEtcdsOwn(t *testing.T) {
-	if want := rafthttp.DefaultConnReadTimeout - time.Second; etcdsInterval != want {
-		t.Errorf("etcd's interval between probes is %v, want %v: has it another name?", etcdsInterval, want)
+func TestProbeIntervalMatchesEtcd(t *testing.T) {
+	if want := rafthttp.DefaultConnReadTimeout - time.Second; etcdInterval != want {
+		t.Errorf("etcd's probe interval is %v, want %v: was the field renamed?", etcdInterval, want)
 	}
 }

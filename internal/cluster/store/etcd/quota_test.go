@@ -70,7 +70,7 @@ func TestAQuotaAlarmClearsItself(t *testing.T) {
 	}
 }
 
-func TestAStoreThatIsFullOfCurrentDataAcceptsWritesWithALargerQuota(t *testing.T) {
+func TestFullStoreAcceptsWritesWithLargerQuota(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.configs[0].QuotaBytes = 4 << 20

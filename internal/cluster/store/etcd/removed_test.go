@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAMemberThatWasRemovedWhileItWasOffLearnsItWhenItIsBack(t *testing.T) {
+func TestMemberRemovedWhileDownDetectsRemovalAtStart(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.start(t, 0, 1, 2)
@@ -21,7 +21,7 @@ func TestAMemberThatWasRemovedWhileItWasOffLearnsItWhenItIsBack(t *testing.T) {
 	select {
 	case <-c.servers[2].Done():
 	case <-time.After(hangTimeout):
-		t.Fatal("the member that was removed does not stop")
+		t.Fatal("the removed member does not stop")
 	}
 	if err := c.servers[2].Err(); !errors.Is(err, ErrRemoved) {
 		t.Errorf("Err: %v, want ErrRemoved", err)

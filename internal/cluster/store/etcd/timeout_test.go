@@ -46,7 +46,7 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 			}
 		}
 		if attempts.Load() < 2 {
-			t.Errorf("%d attempts to commit, want a retry after a lost answer", attempts.Load())
+			t.Errorf("%d attempts to commit, want a retry after a lost response", attempts.Load())
 		}
 	})
 }
@@ -110,7 +110,7 @@ func TestLateResponseCountsWhileThereIsALeader(t *testing.T) {
 		start := time.Now()
 		_, err := slowServer(t, time.Hour, nil).Txn(t.Context(), txn)
 		if !errors.Is(err, store.ErrNoQuorum) || time.Since(start) != leaderTimeout {
-			t.Errorf("no answer: error %v after %v", err, time.Since(start))
+			t.Errorf("no response: error %v after %v", err, time.Since(start))
 		}
 	})
 }
@@ -129,7 +129,7 @@ func TestAConflictIsNotReportedWhileANewerAttemptCanBeCommitted(t *testing.T) {
 	})
 }
 
-func TestASlowDiskGetsFewCopiesAndANewLeaderOneAtOnce(t *testing.T) {
+func TestRetriesBackOffOnSlowDiskAndResendToNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := slowServer(t, time.Hour, nil)
 		start, commit, elected := time.Now(), s.commit, make(chan struct{})

@@ -25,7 +25,7 @@ func TestRewritingLargeValueDoesNotFillStore(t *testing.T) {
 	s.etcd.Server.Backend().ForceCommit()
 	before := s.etcd.Server.Backend().SizeInUse()
 	if kept := s.trim(0, before+1); kept != 0 || s.etcd.Server.Backend().SizeInUse() != before {
-		t.Error("what is small enough was trimmed")
+		t.Error("a value below the limit was trimmed")
 	}
 	kept := s.trim(0, 1<<20)
 	// pages that a reader has open are freed one commit later

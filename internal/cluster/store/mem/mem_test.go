@@ -75,7 +75,7 @@ func TestAWriteWithoutQuorumFailsAfter850Milliseconds(t *testing.T) {
 	})
 }
 
-func TestAWriteGoesThroughWhenTheQuorumReturnsInTime(t *testing.T) {
+func TestWriteSucceedsIfQuorumReturnsInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := mem.New().Open("n1")
 		s.SetQuorum(false)
@@ -99,7 +99,7 @@ func TestWriteWithLostResponsesCommitsButReturnsNoQuorum(t *testing.T) {
 	})
 }
 
-func TestDelayedRequestsTakeThatLongOrFail(t *testing.T) {
+func TestDelayedRequestsCompleteLateOrFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := mem.New().Open("n1")
 		s.SetDelay(100 * time.Millisecond)

@@ -53,10 +53,10 @@ func Run(t *testing.T, open func(t *testing.T) Cluster) {
 		{"WatchStartsInThePast", watchFromThePast},
 		{"WatchNeverSplitsATransaction", watchNeverSplits},
 		{"WatchEndsWithItsContext", watchEndsWithContext},
-		{"WatchFromACompactedRevisionSaysSo", watchCompacted},
-		{"AWriteWhoseAnswerWasLostHappensOnce", lostAnswerHappensOnce},
+		{"WatchReportsCompactedRevision", watchCompacted},
+		{"WriteWithLostResponseIsAppliedOnce", lostAnswerHappensOnce},
 		{"AnOperationEndsWithItsContext", operationEndsWithContext},
-		{"WithoutQuorumReadsAnswerAndWritesFail", withoutQuorum},
+		{"WithoutQuorumReadsSucceedAndWritesFail", withoutQuorum},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, c) })
 	}

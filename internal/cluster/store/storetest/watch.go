@@ -21,7 +21,7 @@ func next(t *testing.T, watch <-chan store.Batch) store.Batch {
 		}
 		return b
 	case <-time.After(waitLimit):
-		t.Fatalf("the watch was silent for %v", waitLimit)
+		t.Fatalf("the watch delivered nothing for %v", waitLimit)
 	}
 	return store.Batch{}
 }

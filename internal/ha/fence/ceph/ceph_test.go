@@ -142,7 +142,7 @@ func TestReleaseRemovesOnlyOwnEntriesAfterGuestsAreDead(t *testing.T) {
 	}
 	errFenced := errors.New("it was fenced again")
 	if err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(context.Context) error { return errFenced }); !errors.Is(err, errFenced) || !cmp.Equal(before, c.Blocked()) {
-		t.Errorf("a node that was fenced meanwhile: %v", err)
+		t.Errorf("a node that was fenced in the meantime: %v", err)
 	}
 	for range 2 {
 		if err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, allow); err != nil {

@@ -57,7 +57,7 @@ func StartIPMISim(t *testing.T, guid string) *IPMISim {
 		_ = cmd.Wait()
 		_ = out.Close()
 		if text, _ := os.ReadFile(filepath.Join(dir, "out")); t.Failed() {
-			t.Logf("ipmi_sim said:\n%s", text)
+			t.Logf("ipmi_sim printed:\n%s", text)
 		}
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -54,7 +54,7 @@ func (r *Relay) FilterResponses(f func(answer []byte) [][]byte) {
 }
 
 // FilterRequests sets the filter for the clients' datagrams. nil forwards them unchanged.
-func (r *Relay) FilterRequests(f func(question []byte) [][]byte) {
+func (r *Relay) FilterRequests(f func(request []byte) [][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.requests = f

@@ -50,7 +50,7 @@ func TestStatusAndPowerOff(t *testing.T) {
 		t.Error("the chassis still has power")
 	}
 	if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); err != nil {
-		t.Errorf("a machine that is off: %v", err)
+		t.Errorf("powered-off machine: %v", err)
 	}
 	testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anyUUID))
 	mustBe(t, c, fence.On)
@@ -63,7 +63,7 @@ func TestUnsupportedSuiteFallsBackToTheOther(t *testing.T) {
 	}
 	mustBe(t, clientOf(sim, sim.Address, 0), fence.On)
 	if _, err := clientOf(sim, sim.Address, 1).Status(testutil.Context(t, time.Minute)); err == nil {
-		t.Error("suite 1 encrypts nothing and was taken")
+		t.Error("suite 1 was accepted although it has no encryption")
 	}
 }
 
@@ -85,14 +85,14 @@ func TestSuite3IsTriedAfterTimeoutOrRejection(t *testing.T) {
 
 func TestAWrongPasswordOrUserIsErrAuth(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
-	for _, who := range [][2]string{{sim.User, "wrong"}, {"nobody", sim.Password}, {sim.User, "a password of more than twenty characters"}} {
-		c := ipmi.New(ipmi.Config{Address: sim.Address, User: who[0], Password: who[1], Now: now})
+	for _, credentials := range [][2]string{{sim.User, "wrong"}, {"nobody", sim.Password}, {sim.User, "a password of more than twenty characters"}} {
+		c := ipmi.New(ipmi.Config{Address: sim.Address, User: credentials[0], Password: credentials[1], Now: now})
 		if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, ipmi.ErrAuth) {
-			t.Errorf("%q: %v", who, err)
+			t.Errorf("%q: %v", credentials, err)
 		}
 	}
 	if sim.Commands() != "" {
-		t.Errorf("the BMC obeyed: %s", sim.Commands())
+		t.Errorf("the BMC executed the command: %s", sim.Commands())
 	}
 }
 
@@ -105,7 +105,7 @@ func TestOtherMachinesBMCGetsNoCommand(t *testing.T) {
 		return fence.ErrWrongMachine
 	})
 	if !errors.Is(err, fence.ErrWrongMachine) || sim.Commands() != "" || !sim.Power() {
-		t.Errorf("%v, orders %q, power %v", err, sim.Commands(), sim.Power())
+		t.Errorf("%v, commands %q, power %v", err, sim.Commands(), sim.Power())
 	}
 }
 
@@ -161,7 +161,7 @@ func TestLateResponseIsIgnored(t *testing.T) {
 	mustBe(t, c, fence.On)
 }
 
-func TestDatagramsThatAreNotAuthenticAreDropped(t *testing.T) {
+func TestUnauthenticatedDatagramsAreDropped(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
 	seed := testutil.Seed(t)
@@ -205,15 +205,15 @@ func TestUnauthenticatedBMCGetsNoPasswordProof(t *testing.T) {
 		}
 		return [][]byte{b}
 	})
-	told := false
+	reported := false
 	relay.FilterRequests(func(b []byte) [][]byte {
-		told = told || b[5] == 0x14 // RAKP 3: ours
+		reported = reported || b[5] == 0x14 // RAKP 3: ours
 		return [][]byte{b}
 	})
 	_, err := clientOf(sim, relay.Address, 3).Status(testutil.Context(t, time.Minute))
 	relay.FilterRequests(nil)
-	if !errors.Is(err, ipmi.ErrAuth) || told {
-		t.Errorf("%v, told %v", err, told)
+	if !errors.Is(err, ipmi.ErrAuth) || reported {
+		t.Errorf("%v, told %v", err, reported)
 	}
 }
 

@@ -64,7 +64,7 @@ func FuzzDatagram(f *testing.F) {
 			}
 			code := console.suite.mac(console.keys.integrity, d.covered)[:console.suite.truncated]
 			if _, ok := console.unseal(d); ok && !bytes.Equal(d.code, code) {
-				t.Error("a datagram with a wrong code was accepted")
+				t.Error("a datagram with a wrong authentication code was accepted")
 			}
 			d.code = code
 			if m, ok := console.unseal(d); ok && len(m) >= len(d.payload) {

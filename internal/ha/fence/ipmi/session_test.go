@@ -33,9 +33,9 @@ func pair(t *testing.T) (console, bmc *session, server *net.UDPConn) {
 }
 
 // answer builds a response with a chassis status.
-func answer(question, netFn, number byte, status ...byte) []byte {
+func answer(request, netFn, number byte, status ...byte) []byte {
 	head := []byte{consoleAddress, (netFn | 1) << 2}
-	rest := append([]byte{bmcAddress, question << 2, number, 0}, status...)
+	rest := append([]byte{bmcAddress, request << 2, number, 0}, status...)
 	return slices.Concat(head, []byte{checksum(head)}, rest, []byte{checksum(rest)})
 }
 
@@ -49,7 +49,7 @@ func TestAuthenticResponseToOtherRequestIsDropped(t *testing.T) {
 		d, ok := parseDatagram(buf[:n])
 		m, authentic := bmc.unseal(d)
 		if err != nil || !ok || !authentic {
-			t.Error("the question does not arrive")
+			t.Error("the request does not arrive")
 			return
 		}
 		off, on := []byte{0, 0, 0}, []byte{1, 0, 0}

@@ -31,7 +31,7 @@ func TestRedirectsToTheFinalSlashAreFollowed(t *testing.T) {
 			})
 			err := redfish.New(r.cfg).PowerOff(t.Context(), anyUUID)
 			if err != nil || r.machine.Commands() != 1 || r.bmc.Sessions() != 0 {
-				t.Errorf("%d, session %v: %v, %d orders, %d sessions", status, session, err, r.machine.Commands(), r.bmc.Sessions())
+				t.Errorf("%d, session %v: %v, %d commands, %d sessions", status, session, err, r.machine.Commands(), r.bmc.Sessions())
 			}
 		}
 	}

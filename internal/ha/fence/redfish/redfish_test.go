@@ -55,7 +55,7 @@ func TestStatusAndPowerOff(t *testing.T) {
 				}
 			}
 			if r.machine.Commands() != 1 {
-				t.Errorf("%d orders: a machine that is off was switched off", r.machine.Commands())
+				t.Errorf("%d commands: a powered-off machine was powered off again", r.machine.Commands())
 			}
 			testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anyUUID))
 			if got, err := c.Status(testutil.Context(t, time.Minute)); err != nil || got.Power != fence.On {
@@ -68,7 +68,7 @@ func TestStatusAndPowerOff(t *testing.T) {
 	}
 }
 
-func TestAWrongPasswordIsErrAuthAndSwitchesNothing(t *testing.T) {
+func TestWrongPasswordIsErrAuthAndLeavesPowerOn(t *testing.T) {
 	for _, session := range []bool{false, true} {
 		r := newRig(t)
 		r.cfg.Password, r.cfg.Session = "wrong", session
@@ -136,9 +136,9 @@ func TestOtherPowerStatesAreUnknown(t *testing.T) {
 
 func TestMalformedResponsesAreErrors(t *testing.T) {
 	for name, h := range map[string]http.HandlerFunc{
-		"no JSON": func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("<html>")) },
-		"empty":   func(http.ResponseWriter, *http.Request) {},
-		"a redirection": func(w http.ResponseWriter, r *http.Request) {
+		"not JSON": func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("<html>")) },
+		"empty":    func(http.ResponseWriter, *http.Request) {},
+		"a redirect": func(w http.ResponseWriter, r *http.Request) {
 			http.Redirect(w, r, "https://127.0.0.1:1/", http.StatusFound)
 		},
 		"an error": func(w http.ResponseWriter, _ *http.Request) {

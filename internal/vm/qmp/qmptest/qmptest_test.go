@@ -64,7 +64,7 @@ func TestClusterDetectsTwoRunningGuests(t *testing.T) {
 			t.Error(err)
 		}
 		if err := b.Execute(ctx, "cont", nil, nil); err == nil {
-			t.Error("the image lock was not in the way")
+			t.Error("the image lock did not prevent it")
 		}
 		r.mu.Lock()
 		r.qemus[1].setLocked("running") // as on a storage without locks

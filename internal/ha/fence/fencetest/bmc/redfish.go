@@ -73,8 +73,8 @@ func (b *Redfish) admit(h http.HandlerFunc) http.Handler {
 }
 
 func (b *Redfish) logIn(w http.ResponseWriter, r *http.Request) {
-	var who struct{ UserName, Password string }
-	if err := json.NewDecoder(r.Body).Decode(&who); err != nil || who.UserName != b.User || who.Password != b.Password {
+	var credentials struct{ UserName, Password string }
+	if err := json.NewDecoder(r.Body).Decode(&credentials); err != nil || credentials.UserName != b.User || credentials.Password != b.Password {
 		http.Error(w, "unauthorized", http.StatusUnauthorized)
 		return
 	}
@@ -118,13 +118,13 @@ func (b *Redfish) system(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (b *Redfish) reset(w http.ResponseWriter, r *http.Request) {
-	var order struct{ ResetType Command }
-	if err := json.NewDecoder(r.Body).Decode(&order); err != nil {
+	var request struct{ ResetType Command }
+	if err := json.NewDecoder(r.Body).Decode(&request); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 	ctx := context.WithoutCancel(r.Context()) // finish the command even if the client disconnects
-	err := b.Switch(ctx, order.ResetType, func() {
+	err := b.Switch(ctx, request.ResetType, func() {
 		w.WriteHeader(http.StatusNoContent)
 		_ = http.NewResponseController(w).Flush()
 	})
