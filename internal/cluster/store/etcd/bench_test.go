@@ -30,7 +30,7 @@ func puts(t testing.TB, nodes []*labNode, d time.Duration, fault func()) map[str
 			}
 		})
 	}
-	wait(time.Second)
+	sleep(time.Second)
 	fault()
 	wg.Wait()
 	return all
@@ -94,7 +94,7 @@ func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 			var back time.Time
 			all := puts(b, r.nodes, d, func() {
 				fault(r, b, k, true)
-				wait(faultTime)
+				sleep(faultTime)
 				back = time.Now()
 				fault(r, b, k, false)
 			})

@@ -248,28 +248,28 @@ func (r *lab) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
 	switch kind {
 	case 0:
 		n.kill()
-		wait(duration / 2)
+		sleep(duration / 2)
 		r.power(t, n)
 		n.must(t, nodeCommand{Start: &n.cfg})
 		r.serve(t, n, sockets, rng.Uint64())
 	case 1:
 		signal(n, syscall.SIGSTOP)
-		wait(duration)
+		sleep(duration)
 		signal(n, syscall.SIGCONT)
 	case 2: // no quorum
 		signal(n, syscall.SIGSTOP)
 		signal(other, syscall.SIGSTOP)
-		wait(duration / 2)
+		sleep(duration / 2)
 		signal(other, syscall.SIGCONT)
 		signal(n, syscall.SIGCONT)
 	case 3:
 		r.unplug(t, n, true)
-		wait(duration)
+		sleep(duration)
 		r.unplug(t, n, false)
 	default: // one member is partitioned and another is stopped
 		r.unplug(t, n, true)
 		signal(other, syscall.SIGSTOP)
-		wait(duration / 2)
+		sleep(duration / 2)
 		signal(other, syscall.SIGCONT)
 		r.unplug(t, n, false)
 	}
@@ -311,7 +311,7 @@ func TestHistoryIsLinearizableUnderFaults(t *testing.T) {
 	faults := map[string]int{}
 	// A slow machine performs fewer operations, so the test runs longer there.
 	for since := time.Since(began); since < 9*time.Second || !sum.enough() && since < 5*time.Minute; since = time.Since(began) {
-		wait(time.Duration(rng.IntN(300)) * time.Millisecond)
+		sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		faults[r.injectFault(t, rng, dir)]++
 	}
 	cancel()

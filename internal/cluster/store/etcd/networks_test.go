@@ -238,8 +238,8 @@ func (r *lab) quorate(t testing.TB) (string, uint64) {
 	return leader, term
 }
 
-// wait sleeps in real time.
-func wait(d time.Duration) { <-time.After(d) }
+// sleep waits in real time.
+func sleep(d time.Duration) { <-time.After(d) }
 
 // switchFault breaks switch k, or repairs it.
 type switchFault func(r *lab, t testing.TB, k int, broken bool)
@@ -256,7 +256,7 @@ func TestEveryMemberKeepsWritingWhileEitherSwitchIsBroken(t *testing.T) {
 			for k := 1; k <= 2; k++ {
 				fault(r, t, k, true)
 				r.allWrite(t)
-				wait(faultTime) // connections that depend on the broken switch have timed out
+				sleep(faultTime) // connections that depend on the broken switch have timed out
 				r.allWrite(t)
 				fault(r, t, k, false)
 				r.quorate(t)
@@ -296,7 +296,7 @@ func TestStreamsRegainTheirSecondPathAfterOneNodesLinkReturns(t *testing.T) {
 		r.awaitTwoPaths(t)
 		port := testutil.Value(r.wire.LinkByName(fmt.Sprintf("s%dn1", k)))(t)
 		testutil.Must(t, r.wire.LinkSetDown(port))
-		wait(faultTime)
+		sleep(faultTime)
 		r.allWrite(t)
 		testutil.Must(t, r.wire.LinkSetUp(port))
 	}
