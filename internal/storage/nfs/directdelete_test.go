@@ -235,3 +235,16 @@ func TestMakeBaseAndDeleteCanBeRetried(t *testing.T) {
 		}
 	}
 }
+
+// The caller adds the command, which differs between VMs and containers.
+func TestLargeRawImageRefusesSnapshotsBecauseOfItsFormat(t *testing.T) {
+	d := direct(t, nfs3test.Export(t))
+	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 2 * dir.MaxCopied})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = d.SnapshotMaker(t.Context(), v.ID)
+	if e, ok := errors.AsType[*storage.FormatError](err); !ok || e.VMID != 100 || e.Volume != v.ID {
+		t.Errorf("SnapshotMaker: %v", err)
+	}
+}

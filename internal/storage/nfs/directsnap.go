@@ -41,9 +41,7 @@ func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		if err := d.stat(ctx, f, at, &v); err != nil || v.Size <= dir.MaxCopied {
 			return err
 		}
-		return model.Invalidf("snapname", "%s is a raw image and storage %s does not support reflinks, so snapshots are not possible: convert "+
-			"it to qcow2 with `sauh vm disk move %s DISK --storage %s --format qcow2 --delete`",
-			volid, d.cfg.Name, v.VMID, d.cfg.Name)
+		return &storage.FormatError{VMID: v.VMID, Volume: volid, Why: "storage " + d.cfg.Name + " does not support reflinks"}
 	})
 	return storage.ByDriver, err
 }
