@@ -498,7 +498,7 @@ func TestGuestOnLostLocalPoolStaysWithRemedy(t *testing.T) {
 	}{
 		{nil, "n3 has lost access to storage nas, and the guest is tied to n3 because scsi0 is on storage tank, which is not shared"},
 		{&ha.Replicas{Usable: []ha.Replica{{Node: "n2"}}}, "n3 has lost access to storage nas; if the loss is permanent, power off n3 so that the guest fails over to its replicas on n2"},
-		{&ha.Replicas{Why: "the replicas on n2 are old"}, "n3 has lost access to storage nas; the copies on n2 are old"},
+		{&ha.Replicas{Why: "the replicas on n2 are old"}, "n3 has lost access to storage nas; the replicas on n2 are old"},
 	} {
 		d := newManagerDialogue(t)
 		d.guest(100, "n3", pveconf.HAStarted)
