@@ -121,7 +121,7 @@ func storageTypes() map[string]storageType {
 // fileOptionFlags returns the flags of file-based storage types.
 func fileOptionFlags() []storageFlag {
 	return append([]storageFlag{
-		{name: "format", help: "format of new disks: raw (default) or qcow2"},
+		{name: "format", help: "format of new disks: raw or qcow2 (default: qcow2 for VMs)"},
 		{name: "preallocation", help: "preallocation of new disks: off (default), metadata, falloc or full"},
 		{name: "content-dirs", help: "other directories for iso, vztmpl, import, snippets and backup, such as iso=cds"},
 	}, retentionFlags()...)

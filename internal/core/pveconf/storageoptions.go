@@ -210,7 +210,7 @@ func IgnoredStorageOption(s Section, key string) string {
 		applies bool
 		why     string
 	}{
-		"format":       {value == "vmdk" || value == "subvol", "new disks are raw; use raw or qcow2"},
+		"format":       {value == "vmdk" || value == "subvol", "new disks get the default format; use raw or qcow2"},
 		"content-dirs": {cmp.Or(dirs["images"], "images") != "images", "disks are always in the directory images; move them there"},
 		"preallocation": {
 			client == "qemu" && value != "off", "QEMU's built-in NFS client does not preallocate; use client kernel",
