@@ -1,7 +1,7 @@
 version: "2"
 run:
   timeout: 30m
-  build-tags: [room, vm, measure, breaks, os, clients, openzfs, machines]
+  build-tags: [lab, vm, measure, breaks, os, clients, openzfs, machines]
   allow-serial-runners: true # another run on this machine delays this one, and fails nothing
 linters:
   default: none

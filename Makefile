@@ -139,7 +139,7 @@ soak: build fuzz ## run fuzz, then simulate with new seeds for SECONDS (default:
 	bin/sauh sim --seconds $(or $(SECONDS),3600) --first $(or $(FIRST),$(shell date +%s))
 
 lab-soak: setup build ## run random tasks and faults in a lab for MINUTES (root; default: one hour); SEED=N
-	$(IN_SYSTEM) $(GO) test -tags room -timeout 0 -count=1 -v -run '^TestSoak$$' ./test/lab -args \
+	$(IN_SYSTEM) $(GO) test -tags lab -timeout 0 -count=1 -v -run '^TestSoak$$' ./test/lab -args \
 		-soak-minutes $(or $(MINUTES),60) -soak-seed $(or $(SEED),$(shell date +%s)) $(SOAK_FLAGS)
 
 # The targets that run beside build wait for setup-go, which may install certificates with apt.

@@ -213,22 +213,22 @@ func (m *Member) clusterRoles() server.ClusterRoles {
 
 // registerPeers assigns a component to each request that other nodes send.
 func (m *Member) registerPeers() {
-	peer.Handle(m.Peers, peer.JoinPath, func(ctx context.Context, _ string, r membership.JoinRequest) (membership.JoinReply, error) {
+	m.Peers.Handle(peer.JoinPath, func(ctx context.Context, _ string, r membership.JoinRequest) (membership.JoinReply, error) {
 		return m.Membership.Admit(ctx, r, time.Now())
 	})
-	peer.Handle(m.Peers, peer.MembershipPath, func(ctx context.Context, _ string, q voting.MembershipQuery) (voting.MembershipStatus, error) {
+	m.Peers.Handle(peer.MembershipPath, func(ctx context.Context, _ string, q voting.MembershipQuery) (voting.MembershipStatus, error) {
 		return voting.CheckMembership(ctx, m.Store, m.Cluster.UUID, q)
 	})
 	if m.Hybrid != nil {
 		m.Peers.HandleMember(remote.Path, m.Hybrid.Serve)
 	}
-	peer.Handle(m.Peers, peer.GenerationPath, m.Generation.ServeStatus)
-	peer.Handle(m.Peers, "peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) { return time.Now().UnixNano(), nil })
-	peer.Handle(m.Peers, "peer/migrate/history", m.Metrics.ReceiveHistory)
-	peer.Handle(m.Peers, "peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {
+	m.Peers.Handle(peer.GenerationPath, m.Generation.ServeStatus)
+	m.Peers.Handle("peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) { return time.Now().UnixNano(), nil })
+	m.Peers.Handle("peer/migrate/history", m.Metrics.ReceiveHistory)
+	m.Peers.Handle("peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {
 		return m.Inventory.ListLocal(ctx)
 	})
-	peer.Handle(m.Peers, "peer/"+failover.ReleasePath, m.Failovers.Release)
+	m.Peers.Handle("peer/"+failover.ReleasePath, m.Failovers.Release)
 	m.MigrationTarget.Register(m.Peers)
 	m.migrationNetwork().Register(m.Peers)
 	m.Addresses.Register(m.Peers)

@@ -10,10 +10,9 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
-	"sauh.dev/sauh/internal/agent/cluster/peer"
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/agent/node/banner"
 	"sauh.dev/sauh/internal/agent/node/storecache"
@@ -140,7 +139,7 @@ func (m *Member) addDeparting(ctx context.Context, s *api.ClusterStatus, nodes [
 
 // responds reports whether another node's agent responds now.
 func (l *clusterLayer) responds(ctx context.Context, node string) bool {
-	_, err := peer.Call[int64](ctx, l.Peers, node, clockPath, struct{}{})
+	_, err := l.Peers.Call[int64](ctx, node, clockPath, struct{}{})
 	return err == nil
 }
 
@@ -163,7 +162,7 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 	}
 	node.ID, node.Votes = 1, 1
 	now := time.Now()
-	cluster := model.Cluster{Name: r.Name, UUID: state.NewUUID(), Created: now.Unix(), HAProfile: r.HAProfile}
+	cluster := model.Cluster{Name: r.Name, UUID: uuid.New().String(), Created: now.Unix(), HAProfile: r.HAProfile}
 	ca, err := certs.NewCA(r.Name, now)
 	if err != nil {
 		return fmt.Errorf("create the cluster CA: %w", err)

@@ -344,7 +344,7 @@ func offset(ctx context.Context, peers *peer.Client, node string) (core.Offset, 
 	var best core.Offset
 	for i := range clockTries {
 		began := time.Now()
-		theirs, err := peer.Call[int64](ctx, peers, node, clockPath, struct{}{})
+		theirs, err := peers.Call[int64](ctx, node, clockPath, struct{}{})
 		if err != nil {
 			return best, fmt.Errorf("query the time: %w", err)
 		}

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"uuid"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -102,7 +103,7 @@ func TestARefusedJoinChangesNothing(t *testing.T) {
 		want   string
 	}{
 		"the secret is wrong":  {func(r *membership.JoinRequest) { r.Secret += "x" }, 0, model.ErrInvalid, "the join key is invalid" + newKey},
-		"the key is unknown":   {func(r *membership.JoinRequest) { r.ID = state.NewUUID() }, 0, model.ErrInvalid, "the join key is unknown or has already been used" + newKey},
+		"the key is unknown":   {func(r *membership.JoinRequest) { r.ID = uuid.New().String() }, 0, model.ErrInvalid, "the join key is unknown or has already been used" + newKey},
 		"the clock is ahead":   {func(r *membership.JoinRequest) { r.Time += 3e9 }, 0, model.ErrInvalid, "the clock of n2 differs by 3.0 s" + setClock},
 		"the clock is behind":  {func(r *membership.JoinRequest) { r.Time -= 3e9 }, 0, model.ErrInvalid, "the clock of n2 differs by -3.0 s" + setClock},
 		"the request has none": {func(r *membership.JoinRequest) { r.Time = 0 }, 0, model.ErrInvalid, fmt.Sprintf("the clock of n2 differs by -%d.0 s", now.Unix()) + setClock},

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/accounts"
 	"sauh.dev/sauh/internal/agent/cluster/clusteraddress"
@@ -153,7 +154,7 @@ func (l *protocolLayer) wireDiskOps(up *Member, a *Agent) {
 	l.DiskOps = &disks.Service{
 		Files: files, Storage: up.Storages.Driver, UserOf: up.Storages.UserOf, Shared: up.Storages.Shared,
 		ScratchDir: a.Opts.Paths.Scratch(), Hold: up.Storages.Hold, Containers: up.containerDisks(),
-		Now: time.Now, NewUUID: state.NewUUID, NewMAC: func() string { return state.RandomMAC(l.datacenter()) },
+		Now: time.Now, NewUUID: func() string { return uuid.New().String() }, NewMAC: func() string { return state.RandomMAC(l.datacenter()) },
 		Arbiters: l.Arbiters, Synchronous: up.Synchronous, Quotas: up.Quotas,
 		Unresponsive: func(ctx context.Context, names []string) []string { return up.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
@@ -237,7 +238,7 @@ func (l *clusterLayer) wireGuestNetworks(up *Member, a *Agent) {
 func (l *clusterLayer) wireSDN(a *Agent) {
 	const path = "interfaces"
 	local := hostinfo.Settings{}.Interfaces
-	peer.Handle(l.Peers, "peer/"+path, func(ctx context.Context, _ string, _ struct{}) ([]api.Interface, error) {
+	l.Peers.Handle("peer/"+path, func(ctx context.Context, _ string, _ struct{}) ([]api.Interface, error) {
 		return local(ctx)
 	})
 	l.SDN = sdnadmin.New(sdnadmin.Deps{
@@ -247,7 +248,7 @@ func (l *clusterLayer) wireSDN(a *Agent) {
 			if node == l.Name {
 				return local(ctx)
 			}
-			return peer.Call[[]api.Interface](ctx, l.Peers, node, path, struct{}{})
+			return l.Peers.Call[[]api.Interface](ctx, node, path, struct{}{})
 		},
 	})
 }

@@ -179,14 +179,14 @@ func (l *runtimeLayer) wireContainers(up *Member, containers *lxcct.Runtime) {
 
 func (l *runtimeLayer) wireThaws() {
 	l.Thaws = qemuvm.NewThaws(qemuvm.ThawsDeps{
-		Node: l.Name, Log: l.Log, Store: l.Store, Mirror: l.Cache, Processes: l.Processes,
+		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Processes: l.Processes,
 	})
 }
 
 // wireInventory creates the components that list guests and their IP addresses.
 func (l *runtimeLayer) wireInventory(up *Member, a *Agent) {
 	l.Inventory = inventory.New(inventory.Deps{
-		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Mirror: l.Cache, Files: l.Guests, Resources: l.Resources,
+		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Cache: l.Cache, Files: l.Guests, Resources: l.Resources,
 		Roster: l.Roster, Liveness: l.Liveness, Processes: l.Processes, Peers: l.Peers,
 		ContainerPending: l.Containers.PendingReason, Store: l.Store, Storages: l.Storages,
 		BackupIDs: func(ctx context.Context, name string) ([]model.VMID, error) { return up.Backups.GuestIDs(ctx, name) },
@@ -279,7 +279,7 @@ func (m *Member) watchGuest(ctx context.Context, id model.VMID, p *guest.Process
 
 func (l *transferLayer) wireSyncReplication(a *Agent, timings lease.Params) {
 	l.Synchronous = syncrep.New(syncrep.Deps{
-		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Store: l.Store, Mirror: l.Cache, Files: l.Guests, Storages: l.Storages,
+		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Store: l.Store, Cache: l.Cache, Files: l.Guests, Storages: l.Storages,
 		Processes: l.Processes, Locks: l.Tasks.Locks, Arbiters: l.Arbiters, Peers: l.Peers, Quorate: l.Store.Quorate,
 		Online: l.Liveness.Online, Guards: l.Protector.Guards, Timeout: timings.Lease, RestTime: syncrep.RestTime,
 		Volumes:  func(job pveconf.Replication) ([]string, []string, error) { return l.Replication.Volumes(job) },
@@ -290,10 +290,10 @@ func (l *transferLayer) wireSyncReplication(a *Agent, timings lease.Params) {
 // wireReplication creates both sides of scheduled replication.
 func (l *transferLayer) wireReplication(a *Agent) {
 	l.Replicas = replication.NewReplicas(replication.ReplicasDeps{
-		Ctx: l.Ctx, Node: l.Name, Mirror: l.Cache, Files: l.Guests, Keeper: l.replicaKeeper(), Synchronous: l.Synchronous,
+		Ctx: l.Ctx, Node: l.Name, Cache: l.Cache, Files: l.Guests, Keeper: l.replicaKeeper(), Synchronous: l.Synchronous,
 	})
 	l.Replication = replication.NewScheduler(replication.SchedulerDeps{
-		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Mirror: l.Cache, Roster: l.Roster, Files: l.Guests,
+		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Roster: l.Roster, Files: l.Guests,
 		Storages: l.Storages, Quorate: l.Store.Quorate, Tasks: l.Tasks, Disks: l.DiskOps, Processes: l.Processes,
 		Peers: l.Peers, Replicas: l.Replicas, Arbiters: l.Arbiters, Synchronous: l.Synchronous,
 		Recoverable: l.Recoverable,
@@ -313,12 +313,12 @@ func (l *transferLayer) wireMigration(up *Member, a *Agent) {
 		Containers: l.containerDisks(), Start: l.startMigrated, DryRunStart: l.checkArrival, Synchronous: l.Synchronous,
 	}
 	l.MigrationTarget = migration.NewTarget(migration.TargetDeps{
-		Shared: shared, Log: l.Log, Addresses: l.addresses, Peers: l.Peers, Files: l.Guests, Mirror: l.Cache,
+		Shared: shared, Log: l.Log, Addresses: l.addresses, Peers: l.Peers, Files: l.Guests, Cache: l.Cache,
 		Quorate: l.Store.Quorate, Locks: l.Tasks.Locks, Paths: paths, Lease: l.Liveness, Protector: l.Protector,
 		Memory: l.Memory, Replicas: l.Replicas, Keeper: l.replicaKeeper(), Leaving: &l.leaving, Ctx: l.Ctx,
 	})
 	l.MigrationSource = migration.NewSource(migration.SourceDeps{
-		Shared: shared, Files: l.Guests, Roster: l.Roster, Quorate: l.Store.Quorate, Mirror: l.Cache,
+		Shared: shared, Files: l.Guests, Roster: l.Roster, Quorate: l.Store.Quorate, Cache: l.Cache,
 		Liveness: l.Liveness, Tasks: l.Tasks, Peers: l.Peers, Allowed: l.Resources.CheckNotFrozen, Queue: l.Queue,
 		Replication: l.Replication, History: l.History, Hooks: l.Hooks, SaveSnippets: l.Snippets.Save,
 		Undone: func(id model.VMID, target string) string {

@@ -8,7 +8,6 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/configfiles"
 	"sauh.dev/sauh/internal/agent/backup/vzdump"
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/diskfault"
@@ -46,7 +45,7 @@ func (l *haLayer) wireFencing(timings lease.Params) {
 		AskOwner: func(ctx context.Context, node string, r failover.ReleaseRequest) (int64, error) {
 			ctx, cancel := context.WithTimeout(ctx, 2*l.Storages.Timeout()) // the owner may wait for a storage
 			defer cancel()
-			return peer.Call[int64](ctx, l.Peers, node, failover.ReleasePath, r)
+			return l.Peers.Call[int64](ctx, node, failover.ReleasePath, r)
 		},
 	})
 }

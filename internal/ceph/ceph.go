@@ -13,14 +13,6 @@ import (
 	"strings"
 )
 
-// NewUUID returns a random UUID.
-func NewUUID() string {
-	var b [16]byte
-	_, _ = rand.Read(b[:]) // never fails
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
-}
-
 // newKey generates a secret in Ceph's encoding: its type (1, AES), its creation time (zero here), its length, and 16
 // random bytes.
 func newKey() string {

@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"uuid"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -107,7 +108,7 @@ func newIdentity(address string) (identity, error) {
 	var password [8]byte
 	_, _ = rand.Read(password[:]) // never fails
 	return identity{
-		Password: hex.EncodeToString(password[:]), UUID: newUUID(),
+		Password: hex.EncodeToString(password[:]), UUID: uuid.New().String(),
 		Certificate: cert.Certificate[0], Key: key, Fingerprint: fingerprint,
 	}, nil
 }

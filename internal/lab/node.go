@@ -2,7 +2,6 @@ package lab
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +13,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+	"uuid"
 
 	"golang.org/x/sys/unix"
 
@@ -238,8 +238,8 @@ func (n *node) cleanUp(ctx context.Context, res *PowerResult) error {
 	defer cancel()
 	select {
 	case <-n.machine.ended:
-	case <-wait.Done():
-		return fmt.Errorf("power off %s: its init did not exit: %w", n.name, wait.Err())
+	case <-limited.Done():
+		return fmt.Errorf("power off %s: its init did not exit: %w", n.name, limited.Err())
 	}
 	if err := sys.Cgroup(n.cgroup()).WaitEmpty(limited); err != nil {
 		return fmt.Errorf("power off %s: %w", n.name, err)
@@ -404,7 +404,7 @@ func (n *node) plugIn() error {
 
 // prepare creates a new boot ID and cgroup for a boot.
 func (n *node) prepare() (bootID string, err error) {
-	bootID = newUUID()
+	bootID = uuid.New().String()
 	if err := os.WriteFile(filepath.Join(n.runDir(), "boot_id"), []byte(bootID+"\n"), 0o444); err != nil {
 		return "", err
 	}
@@ -415,13 +415,6 @@ func (n *node) prepare() (bootID string, err error) {
 	}
 	// Not sys.MakeCgroup: init starts in this cgroup, which the kernel refuses once the cgroup delegates controllers.
 	return bootID, os.Mkdir(n.cgroup(), 0o755)
-}
-
-func newUUID() string {
-	var b [16]byte
-	_, _ = rand.Read(b[:]) // never fails
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
 func (n *node) startInit(spec, ready *os.File, bootID string) (*machine, error) {

@@ -8,7 +8,7 @@ import (
 // labArea is a part of the lab tests that `make test-full AREA=...` selects.
 type labArea struct {
 	name string
-	// tag is the build tag that its files have besides "room"; "" for none.
+	// tag is the build tag that its files have besides "lab"; "" for none.
 	tag string
 	// files are patterns for the names of its files, without _test.go, after the last part of their directory.
 	files []string
@@ -96,7 +96,7 @@ func isCritical(f testFile) bool {
 }
 
 func (a labArea) has(f testFile) bool {
-	tags := []string{"room"}
+	tags := []string{"lab"}
 	if a.tag != "" {
 		tags = append(tags, a.tag)
 	}
@@ -106,7 +106,7 @@ func (a labArea) has(f testFile) bool {
 	})
 }
 
-func isLabTest(f testFile) bool { return f.tagged("room") && !f.tagged("measure") }
+func isLabTest(f testFile) bool { return f.tagged("lab") && !f.tagged("measure") }
 
 func isUnitTest(f testFile) bool { return len(f.tags) == 0 }
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	telmate "github.com/Telmate/proxmox-api-go/proxmox"
-	room "github.com/Telmate/proxmox-api-go/test"
+	telmatetest "github.com/Telmate/proxmox-api-go/test"
 	"github.com/luthermonson/go-proxmox"
 )
 
@@ -27,9 +27,9 @@ func ptr[T any](v T) *T { return &v }
 // login returns Telmate's client, logged in as root with the settings that its own tests assume.
 func login(t *testing.T) (context.Context, *telmate.Client) {
 	t.Helper()
-	c, err := telmate.NewClient(room.ApiURL, nil, "", &tls.Config{InsecureSkipVerify: true}, "", 300, false)
+	c, err := telmate.NewClient(telmatetest.ApiURL, nil, "", &tls.Config{InsecureSkipVerify: true}, "", 300, false)
 	must(t, err)
-	must(t, c.Login(t.Context(), room.UserID, room.Password, ""))
+	must(t, c.Login(t.Context(), telmatetest.UserID, telmatetest.Password, ""))
 	return t.Context(), c
 }
 
@@ -40,7 +40,7 @@ const diskKiB = 64<<10 + 1
 func guest(id telmate.GuestID, name telmate.GuestName) telmate.ConfigQemu {
 	disk := &telmate.QemuVirtIODisk{Format: telmate.QemuDiskFormat_Qcow2, SizeInKibibytes: diskKiB, Storage: "local", Backup: true, Replicate: true}
 	return telmate.ConfigQemu{
-		ID: &id, Node: ptr(telmate.NodeName(room.FirstNode)), Name: &name, Boot: "order=virtio0", Scsihw: "virtio-scsi-pci",
+		ID: &id, Node: ptr(telmate.NodeName(telmatetest.FirstNode)), Name: &name, Boot: "order=virtio0", Scsihw: "virtio-scsi-pci",
 		CPU:    &telmate.QemuCPU{Cores: ptr(telmate.QemuCpuCores(1)), Sockets: ptr(telmate.QemuCpuSockets(1))},
 		Memory: &telmate.QemuMemory{CapacityMiB: ptr(telmate.QemuMemoryCapacity(64))},
 		Disks:  &telmate.QemuStorages{VirtIO: &telmate.QemuVirtIODisks{Disk_0: &telmate.QemuVirtIOStorage{Disk: disk}}},
@@ -67,7 +67,7 @@ func TestTelmateCreatesChangesAndClonesAGuest(t *testing.T) {
 	}
 
 	_, err = ref.CloneQemu(ctx, telmate.CloneQemuTarget{Full: &telmate.CloneQemuFull{
-		Node: telmate.NodeName(room.FirstNode), ID: ptr(telmate.GuestID(201)), Name: ptr(telmate.GuestName("copy")), Storage: ptr("other-storage"),
+		Node: telmate.NodeName(telmatetest.FirstNode), ID: ptr(telmate.GuestID(201)), Name: ptr(telmate.GuestName("copy")), Storage: ptr("other-storage"),
 	}}, c)
 	must(t, err)
 	must(t, telmate.NewVmRef(201).Delete(ctx, c))
@@ -116,7 +116,7 @@ func TestTelmateCreatesAnHARule(t *testing.T) {
 	defer func() { must(t, telmate.NewVmRef(203).Delete(context.WithoutCancel(ctx), c)) }()
 	must(t, c.Post(ctx, map[string]any{"sid": "vm:203", "state": "stopped"}, "/cluster/ha/resources"))
 	rule := telmate.HaNodeAffinityRule{
-		ID: "here", Guests: &[]telmate.VmRef{*telmate.NewVmRef(203)}, Nodes: &[]telmate.HaNode{{Node: telmate.NodeName(room.FirstNode), Priority: 2}}, Strict: ptr(true),
+		ID: "here", Guests: &[]telmate.VmRef{*telmate.NewVmRef(203)}, Nodes: &[]telmate.HaNode{{Node: telmate.NodeName(telmatetest.FirstNode), Priority: 2}}, Strict: ptr(true),
 	}
 	must(t, rule.Create(ctx, c))
 	read, err := telmate.NewHaRuleFromApi(ctx, "here", c)
@@ -132,11 +132,11 @@ func TestTelmateCreatesAnHARule(t *testing.T) {
 func goProxmox() *proxmox.Client {
 	return proxmox.NewClient(os.Getenv("PROXMOX_URL"),
 		proxmox.WithHTTPClient(&http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}),
-		proxmox.WithCredentials(&proxmox.Credentials{Username: room.UserID, Password: room.Password}))
+		proxmox.WithCredentials(&proxmox.Credentials{Username: telmatetest.UserID, Password: telmatetest.Password}))
 }
 
 func TestNodeDNSServersCanBeChanged(t *testing.T) {
-	c, path := goProxmox(), "/nodes/"+room.FirstNode+"/dns"
+	c, path := goProxmox(), "/nodes/"+telmatetest.FirstNode+"/dns"
 	must(t, c.Put(t.Context(), path, map[string]string{"search": "example.org", "dns1": "192.0.2.1", "dns2": "192.0.2.2"}, nil))
 	got := map[string]string{}
 	must(t, c.Get(t.Context(), path, &got))
@@ -155,7 +155,7 @@ func TestGoProxmoxRunsAVMsLifecycle(t *testing.T) {
 			t.Fatalf("%s: %s", task.Type, task.ExitStatus)
 		}
 	}
-	node, err := c.Node(ctx, room.FirstNode)
+	node, err := c.Node(ctx, telmatetest.FirstNode)
 	must(t, err)
 	networks, err := node.Networks(ctx)
 	must(t, err)

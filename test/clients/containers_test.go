@@ -10,13 +10,13 @@ import (
 	"time"
 
 	telmate "github.com/Telmate/proxmox-api-go/proxmox"
-	room "github.com/Telmate/proxmox-api-go/test"
+	telmatetest "github.com/Telmate/proxmox-api-go/test"
 	"github.com/luthermonson/go-proxmox"
 )
 
 func TestTelmateCreatesChangesAndClonesAContainer(t *testing.T) {
 	ctx, c := login(t)
-	node := telmate.NodeName(room.FirstNode)
+	node := telmate.NodeName(telmatetest.FirstNode)
 	ref, err := telmate.ConfigLXC{
 		ID: ptr(telmate.GuestID(220)), Node: &node, Name: ptr(telmate.GuestName("web")),
 		Memory: ptr(telmate.LxcMemory(64)), State: ptr(telmate.PowerStateRunning),
@@ -25,7 +25,7 @@ func TestTelmateCreatesChangesAndClonesAContainer(t *testing.T) {
 			0: {Name: ptr(telmate.LxcNetworkName("eth0")), Bridge: ptr("vmbr0")},
 		},
 		CreateOptions: &telmate.LxcCreateOptions{
-			OsTemplate:   &telmate.LxcTemplate{Storage: room.CtStorage, File: room.DownloadedLXCTemplate},
+			OsTemplate:   &telmate.LxcTemplate{Storage: telmatetest.CtStorage, File: telmatetest.DownloadedLXCTemplate},
 			UserPassword: ptr("a long password"),
 		},
 	}.Create(ctx, c)
@@ -61,9 +61,9 @@ func TestGoProxmoxRunsAContainersLifecycle(t *testing.T) {
 			t.Fatalf("%s: %s", task.Type, task.ExitStatus)
 		}
 	}
-	node, err := c.Node(ctx, room.FirstNode)
+	node, err := c.Node(ctx, telmatetest.FirstNode)
 	must(t, err)
-	template, err := node.VzTmpl(ctx, room.DownloadedLXCTemplate, room.CtStorage)
+	template, err := node.VzTmpl(ctx, telmatetest.DownloadedLXCTemplate, telmatetest.CtStorage)
 	must(t, err)
 	done(node.NewContainer(ctx, 230,
 		proxmox.ContainerOption{Name: "ostemplate", Value: template.VolID},
@@ -108,7 +108,7 @@ func TestGoProxmoxRunsAContainersLifecycle(t *testing.T) {
 
 	// Snapshots on a directory need qcow2.
 	var upid proxmox.UPID
-	must(t, c.Post(ctx, "/nodes/"+room.FirstNode+"/lxc/230/move_volume",
+	must(t, c.Post(ctx, "/nodes/"+telmatetest.FirstNode+"/lxc/230/move_volume",
 		map[string]any{"volume": "rootfs", "storage": "local-lvm", "format": "qcow2", "delete": 1}, &upid))
 	done(proxmox.NewTask(upid, c), nil)
 	done(ct.NewSnapshot(ctx, "before"))

@@ -1,4 +1,4 @@
-//go:build room
+//go:build lab
 
 package labtest
 
@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/cephtest"
@@ -58,7 +59,7 @@ func (r *testLab) startCeph() *cephtest.Runner {
 	for i, name := range r.names {
 		nodes = append(nodes, cephtest.Node{
 			Name: name, Address: netip.MustParseAddr(fmt.Sprintf("10.10.2.%d", i+1)), Dir: cephDir,
-			OSDs: []cephtest.OSD{{ID: i, UUID: ceph.NewUUID(), Size: 4 * units.GiB}},
+			OSDs: []cephtest.OSD{{ID: i, UUID: uuid.New().String(), Size: 4 * units.GiB}},
 		})
 	}
 	cluster := cephtest.New(nodes, len(nodes))

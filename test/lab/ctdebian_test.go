@@ -1,4 +1,4 @@
-//go:build room && os
+//go:build lab && os
 
 package labtest
 

@@ -1,5 +1,5 @@
 // Package labtest tests Sauh end to end: three lab nodes, real QEMU, the probe guest and injected faults. Its tests
-// need root and take minutes, so they have the build tag "room". `make test-full` runs them.
+// need root and take minutes, so they have the build tag "lab". `make test-full` runs them.
 //
 // Each test checks one statement of the manual, in its own lab. Exhaustive cases belong in the unit tests of the
 // package that implements the rule.

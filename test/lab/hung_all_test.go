@@ -1,4 +1,4 @@
-//go:build room && breaks
+//go:build lab && breaks
 
 package labtest
 

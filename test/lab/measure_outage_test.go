@@ -1,4 +1,4 @@
-//go:build room && measure
+//go:build lab && measure
 
 package labtest
 

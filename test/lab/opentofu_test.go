@@ -1,4 +1,4 @@
-//go:build room && clients
+//go:build lab && clients
 
 package labtest
 

@@ -1,4 +1,4 @@
-//go:build room && (breaks || measure)
+//go:build lab && (breaks || measure)
 
 package labtest
 

@@ -1,4 +1,4 @@
-//go:build room
+//go:build lab
 
 package labtest
 

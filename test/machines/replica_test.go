@@ -1,4 +1,4 @@
-//go:build room && machines
+//go:build lab && machines
 
 package machines
 

@@ -1,4 +1,4 @@
-//go:build room && openzfs
+//go:build lab && openzfs
 
 package vmtest
 

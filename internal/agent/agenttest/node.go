@@ -15,6 +15,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
@@ -267,7 +268,7 @@ func (n *Node) StartCache() {
 }
 
 func NewTestMember(a *agent.Agent, st membership.Store, fingerprint string) *agent.Member {
-	m := agent.NewMember(agent.Identity{Name: "n1", Cluster: model.Cluster{Name: "test", UUID: state.NewUUID()}, CAFingerprint: fingerprint}, a.Log)
+	m := agent.NewMember(agent.Identity{Name: "n1", Cluster: model.Cluster{Name: "test", UUID: uuid.New().String()}, CAFingerprint: fingerprint}, a.Log)
 	m.Wire(a, st, a.Opts.Lease)
 	// The machine's own network stays as it is.
 	m.GuestNetworks.Set = func(context.Context, vnet.Spec) map[string]error { return nil }

@@ -70,14 +70,14 @@ func (m *Members) get(ctx context.Context, limit time.Duration, node, path strin
 }
 
 // QueryAll queries nodes concurrently, this one through local. A node that does not respond within a second is omitted.
-func QueryAll[T any](ctx context.Context, m *Members, nodes []string, path func(node string) string,
+func (m *Members) QueryAll[T any](ctx context.Context, nodes []string, path func(node string) string,
 	local func(context.Context) (T, error),
 ) map[string]T {
-	return QueryAllWithin(ctx, queryTimeout, m, nodes, path, local)
+	return m.QueryAllWithin(ctx, queryTimeout, nodes, path, local)
 }
 
-// QueryAllWithin is [QueryAll] with a different timeout.
-func QueryAllWithin[T any](ctx context.Context, limit time.Duration, m *Members, nodes []string, path func(node string) string,
+// QueryAllWithin is [Members.QueryAll] with a different timeout.
+func (m *Members) QueryAllWithin[T any](ctx context.Context, limit time.Duration, nodes []string, path func(node string) string,
 	local func(context.Context) (T, error),
 ) map[string]T {
 	var mu sync.Mutex

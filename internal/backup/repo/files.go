@@ -67,13 +67,13 @@ type files struct {
 }
 
 // call runs one request that reports no progress.
-func call[T any](ctx context.Context, f *files, request func(fileSystem) (T, error)) (T, error) {
-	return callAdvancing(ctx, f, func(_ context.Context, sys fileSystem) (T, error) { return request(sys) })
+func (f *files) call[T any](ctx context.Context, request func(fileSystem) (T, error)) (T, error) {
+	return f.callAdvancing(ctx, func(_ context.Context, sys fileSystem) (T, error) { return request(sys) })
 }
 
 // callAdvancing runs one request. It abandons a request that hangs, because a system call cannot be interrupted.
-func callAdvancing[T any](
-	ctx context.Context, f *files, request func(context.Context, fileSystem) (T, error),
+func (f *files) callAdvancing[T any](
+	ctx context.Context, request func(context.Context, fileSystem) (T, error),
 ) (T, error) {
 	working := ctx
 	if f.timeout > 0 {
@@ -104,7 +104,7 @@ func callAdvancing[T any](
 }
 
 func (f *files) do(ctx context.Context, request func(fileSystem) error) error {
-	_, err := call(ctx, f, func(sys fileSystem) (struct{}, error) { return struct{}{}, request(sys) })
+	_, err := f.call(ctx, func(sys fileSystem) (struct{}, error) { return struct{}{}, request(sys) })
 	return err
 }
 
@@ -193,7 +193,7 @@ func readFile(sys fileSystem, name string, offset, length int64) ([]byte, error)
 }
 
 func (f *files) get(ctx context.Context, id blob.ID, offset, length int64) ([]byte, error) {
-	return call(ctx, f, func(sys fileSystem) ([]byte, error) {
+	return f.call(ctx, func(sys fileSystem) ([]byte, error) {
 		name, err := f.locate(sys, id)
 		if err != nil {
 			return nil, err
@@ -207,7 +207,7 @@ func (f *files) get(ctx context.Context, id blob.ID, offset, length int64) ([]by
 }
 
 func (f *files) stat(ctx context.Context, id blob.ID) (blob.Metadata, error) {
-	return call(ctx, f, func(sys fileSystem) (blob.Metadata, error) {
+	return f.call(ctx, func(sys fileSystem) (blob.Metadata, error) {
 		name, err := f.locate(sys, id)
 		if err != nil {
 			return blob.Metadata{}, err
@@ -222,7 +222,7 @@ func (f *files) stat(ctx context.Context, id blob.ID) (blob.Metadata, error) {
 
 // walk visits the files below dir whose paths without slashes start with prefix. above is that form of dir.
 func (f *files) walk(ctx context.Context, dir, above, prefix string, visit func(string, string, fs.FileInfo)) error {
-	entries, err := call(ctx, f, func(sys fileSystem) ([]fs.FileInfo, error) {
+	entries, err := f.call(ctx, func(sys fileSystem) ([]fs.FileInfo, error) {
 		entries, err := sys.readDir(dir)
 		if len(entries) == 0 { // the file system may have been unmounted for a moment
 			if err := f.present(sys); err != nil {
@@ -289,7 +289,7 @@ func ignoreMissing(err error) error {
 }
 
 func (f *files) put(ctx context.Context, id blob.ID, data []byte) error {
-	_, err := callAdvancing(ctx, f, func(ctx context.Context, sys fileSystem) (struct{}, error) {
+	_, err := f.callAdvancing(ctx, func(ctx context.Context, sys fileSystem) (struct{}, error) {
 		return struct{}{}, f.write(ctx, sys, id, data)
 	})
 	return err

@@ -19,6 +19,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/core/units"
@@ -94,7 +95,7 @@ func nodes(dir string, n int) []Node {
 		name := fmt.Sprintf("n%d", i+1)
 		all[i] = Node{
 			Name: name, Address: netip.AddrFrom4([4]byte{127, net[0]/2 + 1, net[1], byte(i + 1)}), Dir: filepath.Join(dir, name),
-			OSDs: []OSD{{ID: i, UUID: ceph.NewUUID(), Size: 8 * units.GiB}},
+			OSDs: []OSD{{ID: i, UUID: uuid.New().String(), Size: 8 * units.GiB}},
 		}
 	}
 	return all

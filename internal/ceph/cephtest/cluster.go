@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"uuid"
 
 	"sauh.dev/sauh/internal/ceph"
 )
@@ -36,7 +37,7 @@ type Cluster struct {
 
 // New describes a cluster with new keys. It has no side effects.
 func New(nodes []Node, mons int) Cluster {
-	c := Cluster{FSID: ceph.NewUUID(), Nodes: nodes, Mons: mons}
+	c := Cluster{FSID: uuid.New().String(), Nodes: nodes, Mons: mons}
 	names := []string{"mon.", "client.admin"}
 	for _, n := range c.monNodes() {
 		names = append(names, "mgr."+n.Name)

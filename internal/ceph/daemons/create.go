@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/core/units"
@@ -258,8 +259,8 @@ func (k *Supervisor) CreateOSD(ctx context.Context, path string, size int64) (id
 	if err != nil {
 		return 0, err
 	}
-	uuid := ceph.NewUUID()
-	answer, err := k.askWithRetry(ctx, "osd", "new", uuid)
+	osdUUID := uuid.New().String()
+	answer, err := k.askWithRetry(ctx, "osd", "new", osdUUID)
 	if err != nil {
 		return 0, err
 	}
@@ -270,7 +271,7 @@ func (k *Supervisor) CreateOSD(ctx context.Context, path string, size int64) (id
 	d := Daemon{"osd", strconv.Itoa(made.OSDID)}
 	err = k.begin(d)
 	if err == nil {
-		err = k.recordIdentity(d, uuid, path)
+		err = k.recordIdentity(d, osdUUID, path)
 	}
 	if err != nil { // the directory may belong to another daemon
 		return 0, errors.Join(err, k.purgeNew(context.WithoutCancel(ctx), d))
@@ -278,7 +279,7 @@ func (k *Supervisor) CreateOSD(ctx context.Context, path string, size int64) (id
 	if !file {
 		size = 0
 	}
-	if err := k.makeOSD(ctx, d, uuid, path, size); err != nil {
+	if err := k.makeOSD(ctx, d, osdUUID, path, size); err != nil {
 		return 0, errors.Join(err, k.undo(context.WithoutCancel(ctx), d))
 	}
 	return made.OSDID, k.ready(ctx, d)

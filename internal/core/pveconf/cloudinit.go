@@ -70,10 +70,10 @@ func (g *Guest) CloudInit() CloudInit {
 	c := CloudInit{
 		User: g.value("ciuser", ""), Password: g.value("cipassword", ""), Type: g.value("citype", ""), NoUpgrade: !g.flag("ciupgrade", true),
 		NameServers: SplitList(g.value("nameserver", "")), SearchDomains: SplitList(g.value("searchdomain", "")),
-		Addresses: each(g, ParseIPConfig, "ipconfig"),
+		Addresses: g.each(ParseIPConfig, "ipconfig"),
 	}
-	c.SSHKeys, _ = one(g, "sshkeys", ParseSSHKeys)
-	c.Custom, _ = one(g, "cicustom", ParseCICustom)
+	c.SSHKeys, _ = g.one("sshkeys", ParseSSHKeys)
+	c.Custom, _ = g.one("cicustom", ParseCICustom)
 	return c
 }
 

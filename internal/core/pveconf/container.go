@@ -85,9 +85,9 @@ func (g *Guest) Container() Container {
 		Debug: g.flag("debug", false), Entrypoint: g.value("entrypoint", ""), Timezone: g.value("timezone", ""),
 		Nameservers: SplitList(g.value("nameserver", "")), SearchDomains: SplitList(g.value("searchdomain", "")),
 		Env:    strings.FieldsFunc(g.value("env", ""), func(r rune) bool { return r == 0 }),
-		Mounts: g.mounts(), NICs: each(g, ParseContainerNIC, "net"), Devices: each(g, parseDevice, "dev"),
+		Mounts: g.mounts(), NICs: g.each(ParseContainerNIC, "net"), Devices: g.each(parseDevice, "dev"),
 	}
-	c.Features, _ = one(g, "features", ParseFeatures)
+	c.Features, _ = g.one("features", ParseFeatures)
 	for _, l := range g.lines {
 		if isRawKey(l.key) {
 			c.Raw = append(c.Raw, Prop{l.key, l.value})
@@ -99,8 +99,8 @@ func (g *Guest) Container() Container {
 func (g *Guest) mounts() []Mount { return slices.Clone(g.parsedMounts.get(g.lines, g.parseMounts)) }
 
 func (g *Guest) parseMounts() []Mount {
-	all := each(g, ParseMount, "mp")
-	if root, ok := one(g, "rootfs", func(value string) (Mount, error) { return ParseMount("rootfs", value) }); ok {
+	all := g.each(ParseMount, "mp")
+	if root, ok := g.one("rootfs", func(value string) (Mount, error) { return ParseMount("rootfs", value) }); ok {
 		all = slices.Insert(all, 0, root)
 	}
 	return all

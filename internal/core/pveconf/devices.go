@@ -17,7 +17,7 @@ func readChecked(key, value string) (options, error) {
 }
 
 // one parses the value of a key. ok is false if the key is unset.
-func one[T any](g *Guest, key string, parse func(string) (T, error)) (v T, ok bool) {
+func (g *Guest) one[T any](key string, parse func(string) (T, error)) (v T, ok bool) {
 	value, ok := g.Get(key)
 	if !ok {
 		return v, false
@@ -27,7 +27,7 @@ func one[T any](g *Guest, key string, parse func(string) (T, error)) (v T, ok bo
 }
 
 // each parses the values of numbered keys, ordered by family and then by number.
-func each[T any](g *Guest, parse func(key, value string) (T, error), families ...string) []T {
+func (g *Guest) each[T any](parse func(key, value string) (T, error), families ...string) []T {
 	var out []T
 	for _, key := range g.numbered(families...) {
 		if v, err := parse(key, g.value(key, "")); err == nil {
@@ -100,7 +100,7 @@ func (g *Guest) VCPUs() int { return int(g.number("vcpus", 0)) }
 
 // CPU returns the CPU model and options. The zero value means the default.
 func (g *Guest) CPU() CPU {
-	c, _ := one(g, "cpu", ParseCPU)
+	c, _ := g.one("cpu", ParseCPU)
 	return c
 }
 
@@ -109,7 +109,7 @@ func (g *Guest) Machine() string { return cmp.Or(g.MachineOptions().Type, "pc") 
 
 // MachineOptions returns all options of the machine key.
 func (g *Guest) MachineOptions() Machine {
-	m, _ := one(g, "machine", ParseMachine)
+	m, _ := g.one("machine", ParseMachine)
 	return m
 }
 
@@ -130,7 +130,7 @@ func (g *Guest) Agent() bool { return g.AgentOptions().Enabled }
 
 // AgentOptions returns all options of the agent key.
 func (g *Guest) AgentOptions() Agent {
-	a, ok := one(g, "agent", ParseAgent)
+	a, ok := g.one("agent", ParseAgent)
 	if !ok {
 		a, _ = ParseAgent("0")
 	}
@@ -148,7 +148,7 @@ func (g *Guest) Lock() string { return g.value("lock", "") }
 
 // VGA is the display.
 func (g *Guest) VGA() VGA {
-	v, ok := one(g, "vga", ParseVGA)
+	v, ok := g.one("vga", ParseVGA)
 	if !ok {
 		v, _ = ParseVGA("std")
 	}
@@ -177,7 +177,7 @@ func (g *Guest) Parent() string { return g.value("parent", "") }
 
 // SMBIOS returns the identity that the firmware shows to the guest.
 func (g *Guest) SMBIOS() SMBIOS {
-	s, _ := one(g, "smbios1", ParseSMBIOS)
+	s, _ := g.one("smbios1", ParseSMBIOS)
 	return s
 }
 
@@ -225,7 +225,7 @@ func (g *Guest) Disks() []Disk {
 // they are rootfs and mp[n], including bind mounts.
 func (g *Guest) Drives() []Disk {
 	if !g.container {
-		parse := func() []Disk { return each(g, ParseDisk, "virtio", "scsi", "sata", "ide") }
+		parse := func() []Disk { return g.each(ParseDisk, "virtio", "scsi", "sata", "ide") }
 		return slices.Clone(g.parsedDrives.get(g.lines, parse))
 	}
 	var out []Disk
@@ -238,23 +238,23 @@ func (g *Guest) Drives() []Disk {
 // Nets lists net[n] by number.
 func (g *Guest) Nets() []Net {
 	if !g.container {
-		return each(g, ParseNet, "net")
+		return g.each(ParseNet, "net")
 	}
-	return each(g, func(key, value string) (Net, error) {
+	return g.each(func(key, value string) (Net, error) {
 		n, err := ParseContainerNIC(key, value)
 		return n.Net, err
 	}, "net")
 }
 
 // NUMANodes lists numa[n] by number.
-func (g *Guest) NUMANodes() []NUMANode { return each(g, ParseNUMANode, "numa") }
+func (g *Guest) NUMANodes() []NUMANode { return g.each(ParseNUMANode, "numa") }
 
 // Serials lists the keys serial[n] by number.
 func (g *Guest) Serials() []string { return g.numbered("serial") }
 
 // Unused lists the guest's detached volumes.
 func (g *Guest) Unused() []Prop {
-	return each(g, func(key, value string) (Prop, error) {
+	return g.each(func(key, value string) (Prop, error) {
 		if g.container {
 			os, err := readContainerOptions(key, value)
 			return Prop{key, os.text("volume")}, err
@@ -265,22 +265,22 @@ func (g *Guest) Unused() []Prop {
 }
 
 // EFIDisk is the disk of the firmware's variables; ok is false without one.
-func (g *Guest) EFIDisk() (d EFIDisk, ok bool) { return one(g, "efidisk0", ParseEFIDisk) }
+func (g *Guest) EFIDisk() (d EFIDisk, ok bool) { return g.one("efidisk0", ParseEFIDisk) }
 
 // TPMState is the disk of the TPM; ok is false without one.
-func (g *Guest) TPMState() (s TPMState, ok bool) { return one(g, "tpmstate0", ParseTPMState) }
+func (g *Guest) TPMState() (s TPMState, ok bool) { return g.one("tpmstate0", ParseTPMState) }
 
 // RNG returns the random number generator. ok is false if there is none.
-func (g *Guest) RNG() (r RNG, ok bool) { return one(g, "rng0", ParseRNG) }
+func (g *Guest) RNG() (r RNG, ok bool) { return g.one("rng0", ParseRNG) }
 
 // Watchdog returns the watchdog device. ok is false if there is none.
-func (g *Guest) Watchdog() (w Watchdog, ok bool) { return one(g, "watchdog", ParseWatchdog) }
+func (g *Guest) Watchdog() (w Watchdog, ok bool) { return g.one("watchdog", ParseWatchdog) }
 
 // Audio is the sound card; ok is false without one.
-func (g *Guest) Audio() (a Audio, ok bool) { return one(g, "audio0", ParseAudio) }
+func (g *Guest) Audio() (a Audio, ok bool) { return g.one("audio0", ParseAudio) }
 
 // Startup returns the start order and delays. ok is false if the key is unset.
-func (g *Guest) Startup() (s Startup, ok bool) { return one(g, "startup", ParseStartup) }
+func (g *Guest) Startup() (s Startup, ok bool) { return g.one("startup", ParseStartup) }
 
 // Hotplug lists what may be plugged while the guest runs; network, disk and usb by default.
 func (g *Guest) Hotplug() []string {
@@ -299,6 +299,6 @@ func (g *Guest) BIOS() string { return g.value("bios", "seabios") }
 
 // BootOrder lists the devices to boot from, or nil if unset.
 func (g *Guest) BootOrder() []string {
-	b, _ := one(g, "boot", ParseBoot)
+	b, _ := g.one("boot", ParseBoot)
 	return b.Order
 }

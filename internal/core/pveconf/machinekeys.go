@@ -73,14 +73,14 @@ func (g *Guest) CPUUnits() int64 { return g.number("cpuunits", 0) }
 
 // Affinity returns the host CPUs that the guest may run on, or nil for all.
 func (g *Guest) Affinity() []Range {
-	r, _ := one(g, "affinity", ParseAffinity)
+	r, _ := g.one("affinity", ParseAffinity)
 	return r
 }
 
 // BootDevices returns the effective boot order. The default is the boot disk or else the first disk, then the CD
 // drives. NICs are included only if there is nothing else, because a boot ROM slows every start.
 func (g *Guest) BootDevices() []string {
-	b, set := one(g, "boot", ParseBoot)
+	b, set := g.one("boot", ParseBoot)
 	if set && b.Legacy == "" && len(b.Order) > 0 {
 		return b.Order
 	}
@@ -101,7 +101,7 @@ const NoBoot = " "
 // first NIC.
 func (g *Guest) DefaultBootOrder() []string {
 	var order []string
-	drives := each(g, ParseDisk, "ide", "scsi", "virtio", "sata")
+	drives := g.each(ParseDisk, "ide", "scsi", "virtio", "sata")
 	for _, cdrom := range []bool{false, true} {
 		if i := slices.IndexFunc(drives, func(d Disk) bool { return d.CDROM == cdrom }); i >= 0 {
 			order = append(order, drives[i].Key)

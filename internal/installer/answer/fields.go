@@ -99,7 +99,7 @@ func (f *fields) has(name string) bool {
 }
 
 // take returns the zero value for a missing field.
-func take[T any](f *fields, name, kind string) T {
+func (f *fields) take[T any](name, kind string) T {
 	value, ok := f.values[name].(T)
 	if !ok && f.has(name) {
 		f.fail(name, "must be %s", kind)
@@ -108,13 +108,13 @@ func take[T any](f *fields, name, kind string) T {
 	return value
 }
 
-func (f *fields) text(name string) string { return take[string](f, name, "one text in double quotes") }
+func (f *fields) text(name string) string { return f.take[string](name, "one text in double quotes") }
 
-func (f *fields) flag(name string) bool { return take[bool](f, name, "true or false, without quotes") }
+func (f *fields) flag(name string) bool { return f.take[bool](name, "true or false, without quotes") }
 
 func (f *fields) list(name string) (texts []string) {
 	const kind = `a list of texts, such as ["a"]`
-	for _, item := range take[[]any](f, name, kind) {
+	for _, item := range f.take[[]any](name, kind) {
 		text, ok := item.(string)
 		if !ok {
 			f.fail(name, "must be %s", kind)

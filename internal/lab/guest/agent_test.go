@@ -44,7 +44,7 @@ func TestGuestAgentResponds(t *testing.T) {
 			t.Errorf("%s is not among the supported commands", command)
 		}
 	}
-	if s, err := qga.Query[string](t.Context(), c, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
+	if s, err := c.Query[string](t.Context(), "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
 		t.Errorf("%q %v", s, err)
 	}
 	if err := c.Shutdown(t.Context(), qga.PowerOff); err != nil || off.Load() != 1 {

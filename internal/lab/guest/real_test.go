@@ -244,7 +244,7 @@ func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
 	}
-	if s, err := qga.Query[string](t.Context(), r.qga, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
+	if s, err := r.qga.Query[string](t.Context(), "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
 		t.Errorf("%q %v", s, err)
 	}
 

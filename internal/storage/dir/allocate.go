@@ -38,7 +38,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	return within(ctx, d, "Allocate", func() (storage.Volume, error) {
+	return d.within(ctx, "Allocate", func() (storage.Volume, error) {
 		if err := d.fits(d.need(a.Size, a.ThinNeed())); err != nil {
 			return storage.Volume{}, err
 		}
@@ -53,7 +53,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	return within(ctx, d, "Import", func() (storage.Volume, error) {
+	return d.within(ctx, "Import", func() (storage.Volume, error) {
 		src, err := storage.Inspect(ctx, file)
 		if err != nil {
 			return storage.Volume{}, err

@@ -46,7 +46,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 	if err != nil {
 		return v, err
 	}
-	return within(ctx, d, "MakeBase", func() (storage.Volume, error) {
+	return d.within(ctx, "MakeBase", func() (storage.Volume, error) {
 		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) && exists(to) {
 			return v, d.volumeError(v.ID, d.measure(to, &v)) // already converted
 		}
@@ -87,7 +87,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	if err != nil {
 		return v, err
 	}
-	return within(ctx, d, "Clone", func() (storage.Volume, error) {
+	return d.within(ctx, "Clone", func() (storage.Volume, error) {
 		release, err := d.holdBase(ctx, volid, base)
 		if err != nil {
 			return v, err
@@ -168,7 +168,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 			return src, nil, err
 		}
 	}
-	src, err = within(ctx, d, "Source", func() (storage.Source, error) {
+	src, err = d.within(ctx, "Source", func() (storage.Source, error) {
 		src := storage.Source{File: path, Format: v.Format, Snapshot: snapshot}
 		if snapshot != "" && v.Format == storage.Raw {
 			src.File, src.Snapshot = SnapshotPath(path, snapshot), ""
@@ -194,5 +194,5 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if a.Size, err = CopySize("the source", src.Size, a.Size); err != nil {
 		return storage.Volume{}, err
 	}
-	return within(ctx, d, "Copy", func() (storage.Volume, error) { return d.makeCopy(ctx, a, src) })
+	return d.within(ctx, "Copy", func() (storage.Volume, error) { return d.makeCopy(ctx, a, src) })
 }

@@ -29,7 +29,7 @@ func (d *Driver) Digests(ctx context.Context, volid, base string, ranges []stora
 		}
 		left -= r.Length
 	}
-	return within(ctx, d, stream, func() ([]byte, error) {
+	return d.within(ctx, stream, func() ([]byte, error) {
 		r, err := readReplica(path)
 		switch {
 		case err != nil:

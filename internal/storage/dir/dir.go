@@ -121,7 +121,7 @@ func (d *Driver) FenceMarkerPath(node string) string {
 
 // Capacity returns the space of the file system that holds the directory.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return within(ctx, d, "Capacity", func() (storage.Capacity, error) {
+	return d.within(ctx, "Capacity", func() (storage.Capacity, error) {
 		s, err := sys.StatFS(d.cfg.Path)
 		if err != nil {
 			return storage.Capacity{}, d.unavailable(err)
@@ -134,13 +134,13 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 const stream = ""
 
 // within checks that the storage is available and runs f under storage.WithinOne. kind is the method's name, or stream.
-func within[T any](ctx context.Context, d *Driver, kind string, f func() (T, error)) (T, error) {
+func (d *Driver) within[T any](ctx context.Context, kind string, f func() (T, error)) (T, error) {
 	waits := d.cfg.BlockedCalls
 	if kind == stream {
 		waits = nil
 	}
 	return storage.WithinOne(ctx, waits, d.cfg.Path+" "+kind, func() (T, error) {
-		return checked(d, kind, f)
+		return d.checked(kind, f)
 	}, func(cause error) error {
 		return storage.Unreachablef("storage %s is not responding: %s: %v", d.cfg.Name, d.cfg.Path, cause)
 	})
@@ -174,7 +174,7 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 	if err != nil {
 		return "", "", err
 	}
-	_, err = within(ctx, d, "File", func() (struct{}, error) {
+	_, err = d.within(ctx, "File", func() (struct{}, error) {
 		if r, err := readReplica(path); err == nil && r.exists && r.isReplica() {
 			return struct{}{}, model.Errorf(storage.ErrUnavailable, "volume %s is a replica of a disk on another node: run `sauh vm failover` to fail over its guest to this node", volid)
 		}

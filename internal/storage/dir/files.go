@@ -72,7 +72,7 @@ func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error)
 	if v.Content != storage.Import && v.Content != storage.Template {
 		return "", model.Invalidf("volid", "%s is not an import image", volid)
 	}
-	return within(ctx, d, "FileToImport", func() (string, error) {
+	return d.within(ctx, "FileToImport", func() (string, error) {
 		info, err := os.Lstat(path)
 		if err == nil && !info.Mode().IsRegular() {
 			return "", model.Errorf(storage.ErrUnavailable, "volume %s is not a regular file", volid)
@@ -87,7 +87,7 @@ func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (
 	if err != nil {
 		return v, err
 	}
-	return within(ctx, d, stream, func() (storage.Volume, error) {
+	return d.within(ctx, stream, func() (storage.Volume, error) {
 		if err := d.checkTarget(f, path, v.ID); err != nil {
 			return v, err
 		}

@@ -107,7 +107,7 @@ func (d *Driver) MarkMount(ctx context.Context) (point string, marked bool, err 
 	if d.cfg.Mountpoint != "" {
 		return "", false, nil
 	}
-	r, err := within(ctx, d, "MarkMount", func() (result, error) {
+	r, err := d.within(ctx, "MarkMount", func() (result, error) {
 		m, err := mountOf(resolve(d.cfg.Path))
 		if err != nil || m.Mountpoint == "/" || !below(m.Mountpoint, cmp.Or(d.cfg.KnownMount, "/")) {
 			return result{}, err

@@ -83,7 +83,7 @@ func (l Layout) Parse(volid string) (path string, v storage.Volume, err error) {
 // List returns the disks sorted by guest and name, then ISO images, import images and templates. It skips files that
 // are not volumes. A qcow2 file with a corrupt header is listed with size 0.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return within(ctx, d, "List", func() ([]storage.Volume, error) {
+	return d.within(ctx, "List", func() ([]storage.Volume, error) {
 		guests, err := entries(d.layout.images())
 		if err != nil {
 			return nil, d.unavailable(err)

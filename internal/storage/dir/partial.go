@@ -109,7 +109,7 @@ func (d *Driver) Staging(ctx context.Context, volid string) (storage.Staging, er
 	if err != nil {
 		return storage.Staging{}, err
 	}
-	return within(ctx, d, "Staging", func() (storage.Staging, error) {
+	return d.within(ctx, "Staging", func() (storage.Staging, error) {
 		r, err := readReplica(path)
 		if err == nil && r.exists {
 			err = d.measure(path, &v)

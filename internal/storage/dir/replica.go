@@ -151,7 +151,7 @@ func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, er
 	if err != nil {
 		return storage.Lineage{}, err
 	}
-	return within(ctx, d, "Lineage", func() (storage.Lineage, error) {
+	return d.within(ctx, "Lineage", func() (storage.Lineage, error) {
 		r, err := readReplica(path)
 		if err == nil && !r.exists && len(r.steps) == 0 {
 			err = fs.ErrNotExist
@@ -500,7 +500,7 @@ func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path st
 	if err != nil {
 		return "", nil, err
 	}
-	made, err := within(ctx, d, "Scratch", func() (scratch, error) {
+	made, err := d.within(ctx, "Scratch", func() (scratch, error) {
 		s, err := makeScratch(filepath.Dir(image), size)
 		return s, d.translate("create scratch file for "+volid, err)
 	})
@@ -517,7 +517,7 @@ func (d *Driver) ReadRaw(ctx context.Context, volid string, limit int64) ([]byte
 	if v.Format != storage.Raw {
 		return nil, model.Invalidf("volid", "%s is %s, not raw", volid, v.Format)
 	}
-	return within(ctx, d, "ReadRaw", func() ([]byte, error) {
+	return d.within(ctx, "ReadRaw", func() ([]byte, error) {
 		f, err := os.Open(path)
 		if err != nil {
 			return nil, d.volumeError(volid, err)

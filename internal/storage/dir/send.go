@@ -118,7 +118,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	return within(ctx, d, stream, func() (storage.Volume, error) {
+	return d.within(ctx, stream, func() (storage.Volume, error) {
 		return d.make(ctx, a, func(part string) error {
 			f, err := os.OpenFile(part, os.O_WRONLY, 0)
 			if err != nil {

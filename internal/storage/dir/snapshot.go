@@ -40,7 +40,7 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 	if v.Format == storage.QCOW2 {
 		return storage.ByQEMU, nil
 	}
-	return within(ctx, d, "SnapshotMaker", func() (storage.Maker, error) {
+	return d.within(ctx, "SnapshotMaker", func() (storage.Maker, error) {
 		info, err := os.Stat(path)
 		if err != nil {
 			return 0, d.volumeError(volid, err)
@@ -96,7 +96,7 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 	if err != nil {
 		return nil, err
 	}
-	return within(ctx, d, "Snapshots", func() ([]string, error) {
+	return d.within(ctx, "Snapshots", func() ([]string, error) {
 		if _, err := os.Lstat(path); err != nil {
 			return nil, d.volumeError(volid, err)
 		}
@@ -220,7 +220,7 @@ func (d *Driver) changeSnapshot(ctx context.Context, option, name, path string) 
 
 // change is within for an operation without a result.
 func (d *Driver) change(ctx context.Context, kind string, f func() error) error {
-	_, err := within(ctx, d, kind, func() (struct{}, error) { return struct{}{}, f() })
+	_, err := d.within(ctx, kind, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 

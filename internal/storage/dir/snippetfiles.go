@@ -33,7 +33,7 @@ func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
 	if allowed := storage.CheckContent(d.cfg.Name, d.cfg.Content, storage.Snippets) == nil; !allowed {
 		return nil, nil
 	}
-	return within(ctx, d, "ListSnippets", func() ([]storage.Volume, error) {
+	return d.within(ctx, "ListSnippets", func() ([]storage.Volume, error) {
 		files, err := entries(d.layout.ContentDir(storage.Snippets))
 		if err != nil {
 			return nil, d.unavailable(err)
@@ -95,7 +95,7 @@ func (d *Driver) ReceiveSnippet(ctx context.Context, f storage.File, r io.Reader
 	if len(text) > storage.MaxSnippet {
 		return storage.Volume{}, model.Invalidf("filename", "snippet %s is larger than the limit of 1 MiB", f.Name)
 	}
-	return within(ctx, d, stream, func() (storage.Volume, error) { return d.writeSnippet(f, path, text) })
+	return d.within(ctx, stream, func() (storage.Volume, error) { return d.writeSnippet(f, path, text) })
 }
 
 func (d *Driver) writeSnippet(f storage.File, path string, text []byte) (v storage.Volume, err error) {

@@ -64,7 +64,7 @@ func firstFile(dir string) (found string) {
 }
 
 // checked runs f if the storage is available for that kind of operation.
-func checked[T any](d *Driver, kind string, f func() (T, error)) (result T, err error) {
+func (d *Driver) checked[T any](kind string, f func() (T, error)) (result T, err error) {
 	refusal := d.check()
 	if refusal != nil && (!isStranded(refusal) || !worksStranded(kind)) {
 		return result, refusal

@@ -29,7 +29,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if a.Size <= 0 {
 		return storage.Volume{}, storage.BadSize(a.Size)
 	}
-	return within(ctx, d, func() (storage.Volume, error) {
+	return d.within(ctx, func() (storage.Volume, error) {
 		if d.cfg.ThinPool == "" {
 			return d.allocateThick(ctx, a)
 		}
@@ -201,7 +201,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	src, err := within(ctx, d, func() (storage.Source, error) {
+	src, err := d.within(ctx, func() (storage.Source, error) {
 		if _, err := d.readGroup(ctx); err != nil {
 			return storage.Source{}, err
 		}
@@ -222,7 +222,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if a.Size != 0 && a.Size < src.Size {
 		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
-	return within(ctx, d, func() (storage.Volume, error) {
+	return d.within(ctx, func() (storage.Volume, error) {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return storage.Volume{}, err
@@ -258,7 +258,7 @@ func (d *Driver) fill(ctx context.Context, part string, size int64, src storage.
 
 // Source implements storage.Copier.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.Source, func(), error) {
-	src, err := withVolume(ctx, d, volid, func(g group, v logical) (storage.Source, error) {
+	src, err := d.withVolume(ctx, volid, func(g group, v logical) (storage.Source, error) {
 		if snapshot != "" {
 			s, ok := g.find(snapName(v.Name, snapshot))
 			if !ok {
@@ -292,7 +292,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 	if size <= 0 || size > storage.MaxSize {
 		return storage.BadSize(size)
 	}
-	_, err := withVolume(ctx, d, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.withVolume(ctx, volid, func(g group, v logical) (struct{}, error) {
 		var none struct{}
 		size := storage.RoundUp(size, g.extent)
 		if size < v.Size {

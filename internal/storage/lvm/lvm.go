@@ -93,12 +93,12 @@ func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Ra
 func (d *Driver) FenceMarkerPath(string) string { return "" }
 
 // within is storage.Within for a device that may hang.
-func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, error) {
-	return query(ctx, d, nil, "", f)
+func (d *Driver) within[T any](ctx context.Context, f func() (T, error)) (T, error) {
+	return d.query(ctx, nil, "", f)
 }
 
 // query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
-func query[T any](ctx context.Context, d *Driver, waits *storage.BlockedCalls, kind string, f func() (T, error)) (T, error) {
+func (d *Driver) query[T any](ctx context.Context, waits *storage.BlockedCalls, kind string, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		var none T
 		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
@@ -110,13 +110,13 @@ func query[T any](ctx context.Context, d *Driver, waits *storage.BlockedCalls, k
 
 // change is within for an operation without a result.
 func (d *Driver) change(ctx context.Context, f func() error) error {
-	_, err := within(ctx, d, func() (struct{}, error) { return struct{}{}, f() })
+	_, err := d.within(ctx, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
 // Capacity implements storage.Driver. It reports the thin pool if there is one, or else the volume group.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return query(ctx, d, d.cfg.BlockedCalls, "capacity", func() (storage.Capacity, error) {
+	return d.query(ctx, d.cfg.BlockedCalls, "capacity", func() (storage.Capacity, error) {
 		g, err := d.readGroup(ctx)
 		return g.capacity, err
 	})
@@ -124,7 +124,7 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 
 // List implements storage.Driver. The volumes are sorted by guest and name.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return query(ctx, d, d.cfg.BlockedCalls, "list", func() ([]storage.Volume, error) {
+	return d.query(ctx, d.cfg.BlockedCalls, "list", func() ([]storage.Volume, error) {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return nil, err
@@ -154,7 +154,7 @@ func (d *Driver) volume(v logical) storage.Volume {
 
 // File implements storage.Driver. It activates the volume if necessary.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, err := withVolume(ctx, d, volid, func(_ group, v logical) (string, error) { return d.activate(ctx, v) })
+	path, err := d.withVolume(ctx, volid, func(_ group, v logical) (string, error) { return d.activate(ctx, v) })
 	if err != nil {
 		return "", "", err
 	}
@@ -163,12 +163,12 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 
 // Identity implements storage.Identifier.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
-	return withVolume(ctx, d, volid, func(_ group, v logical) (string, error) { return v.UUID, nil })
+	return d.withVolume(ctx, volid, func(_ group, v logical) (string, error) { return v.UUID, nil })
 }
 
 // withVolume calls f if the volume exists.
-func withVolume[T any](ctx context.Context, d *Driver, volid string, f func(group, logical) (T, error)) (T, error) {
-	return withVolumeOrSnapshots(ctx, d, volid, func(g group, v logical) (T, error) {
+func (d *Driver) withVolume[T any](ctx context.Context, volid string, f func(group, logical) (T, error)) (T, error) {
+	return d.withVolumeOrSnapshots(ctx, volid, func(g group, v logical) (T, error) {
 		if _, ok := g.find(v.Name); !ok {
 			var none T
 			return none, missing(volid)
@@ -179,13 +179,13 @@ func withVolume[T any](ctx context.Context, d *Driver, volid string, f func(grou
 
 // withVolumeOrSnapshots is withVolume, but also calls f if only the volume's snapshots exist, as after an interrupted
 // rollback. Only the name of f's volume is set in that case.
-func withVolumeOrSnapshots[T any](ctx context.Context, d *Driver, volid string, f func(group, logical) (T, error)) (T, error) {
+func (d *Driver) withVolumeOrSnapshots[T any](ctx context.Context, volid string, f func(group, logical) (T, error)) (T, error) {
 	var none T
 	name, _, err := storage.SplitBlock(d.cfg.Name, volid)
 	if err != nil {
 		return none, err
 	}
-	return within(ctx, d, func() (T, error) {
+	return d.within(ctx, func() (T, error) {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return none, err
@@ -205,7 +205,7 @@ func missing(volid string) error {
 
 // CheckUnused implements storage.UseChecker.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
-	_, err := withVolume(ctx, d, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.withVolume(ctx, volid, func(g group, v logical) (struct{}, error) {
 		return struct{}{}, cmp.Or(d.checkNoClones(g, v), d.checkUnused(v))
 	})
 	return err
@@ -224,7 +224,7 @@ func (d *Driver) checkNoClones(g group, v logical) error {
 // Delete implements storage.Driver. With SafeRemove, the volume disappears immediately, and its space is freed once it
 // has been zeroed.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	_, err := withVolumeOrSnapshots(ctx, d, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.withVolumeOrSnapshots(ctx, volid, func(g group, v logical) (struct{}, error) {
 		var none struct{}
 		if err := cmp.Or(d.checkNoClones(g, v), d.checkUnused(v)); err != nil {
 			return none, err

@@ -13,7 +13,7 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 	if err := cmp.Or(err, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}
-	_, err = withVolume(ctx, d, volid, func(g group, v logical) (none struct{}, err error) {
+	_, err = d.withVolume(ctx, volid, func(g group, v logical) (none struct{}, err error) {
 		if g.taken(next) {
 			return none, storage.Taken(to)
 		}

@@ -33,7 +33,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	if storage.IsBase(volid) {
 		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
 	}
-	_, err := withVolume(ctx, d, volid, func(g group, v logical) (none struct{}, err error) {
+	_, err := d.withVolume(ctx, volid, func(g group, v logical) (none struct{}, err error) {
 		if _, err := d.activate(ctx, v); err != nil {
 			return none, err
 		}
@@ -138,7 +138,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	return within(ctx, d, func() (storage.Volume, error) {
+	return d.within(ctx, func() (storage.Volume, error) {
 		part, err := storage.TempName()
 		if err != nil {
 			return storage.Volume{}, d.translate(err)

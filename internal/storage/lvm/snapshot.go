@@ -29,7 +29,7 @@ func (d Thin) SnapshotMaker(_ context.Context, volid string) (storage.Maker, err
 
 // Snapshots implements storage.Snapshotter.
 func (d Thin) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	return withVolumeOrSnapshots(ctx, d.Driver, volid, func(g group, v logical) ([]string, error) {
+	return d.Driver.withVolumeOrSnapshots(ctx, volid, func(g group, v logical) ([]string, error) {
 		var names []string
 		for _, s := range g.snapshots(v.Name) {
 			names = append(names, snapshotOf(s.Name, v.Name))
@@ -43,7 +43,7 @@ func (d Thin) Snapshot(ctx context.Context, volid, name string) error {
 	if err := checkSnapshotArgs(volid, name); err != nil {
 		return err
 	}
-	_, err := withVolume(ctx, d.Driver, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.Driver.withVolume(ctx, volid, func(g group, v logical) (struct{}, error) {
 		var none struct{}
 		if err := cmp.Or(d.fits(g, 0), d.flush(v)); err != nil {
 			return none, err
@@ -85,7 +85,7 @@ func (d Thin) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err := checkSnapshotArgs(volid, name); err != nil {
 		return err
 	}
-	_, err := withVolumeOrSnapshots(ctx, d.Driver, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.Driver.withVolumeOrSnapshots(ctx, volid, func(g group, v logical) (struct{}, error) {
 		s, ok := g.find(snapName(v.Name, name))
 		if !ok {
 			return struct{}{}, nil
@@ -142,7 +142,7 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 		return storage.Volume{}, err
 	}
 	base := "base-" + strings.TrimPrefix(strings.TrimPrefix(name, "base-"), "vm-")
-	return within(ctx, d.Driver, func() (storage.Volume, error) {
+	return d.Driver.within(ctx, func() (storage.Volume, error) {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return storage.Volume{}, err
@@ -183,7 +183,7 @@ func (d Thin) Clone(ctx context.Context, volid string, a storage.Allocation) (st
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	return withVolume(ctx, d.Driver, volid, func(g group, base logical) (storage.Volume, error) {
+	return d.Driver.withVolume(ctx, volid, func(g group, base logical) (storage.Volume, error) {
 		if a.Size != 0 && a.Size < base.Size {
 			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(base.Size), units.FormatBytes(a.Size))
 		}

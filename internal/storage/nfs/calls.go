@@ -9,7 +9,7 @@ import (
 )
 
 // activated calls into package dir once the export is mounted and the server has responded.
-func activated[T any](ctx context.Context, d *Driver, call func() (T, error)) (none T, err error) {
+func (d *Driver) activated[T any](ctx context.Context, call func() (T, error)) (none T, err error) {
 	if err := d.Activate(ctx); err != nil {
 		return none, err
 	}
@@ -26,17 +26,17 @@ func (d *Driver) change(ctx context.Context, call func() error) error {
 
 // Allocate implements storage.Driver.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Allocate(ctx, a) })
+	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Allocate(ctx, a) })
 }
 
 // Import implements storage.Driver.
 func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Import(ctx, a, file) })
+	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Import(ctx, a, file) })
 }
 
 // List implements storage.Driver.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return activated(ctx, d, func() ([]storage.Volume, error) { return d.files.List(ctx) })
+	return d.activated(ctx, func() ([]storage.Volume, error) { return d.files.List(ctx) })
 }
 
 // Delete implements storage.Driver.
@@ -46,7 +46,7 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 
 // Identity implements storage.Identifier.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
-	return activated(ctx, d, func() (string, error) { return d.files.Identity(ctx, volid) })
+	return d.activated(ctx, func() (string, error) { return d.files.Identity(ctx, volid) })
 }
 
 // RemoveParts implements storage.PartRemover.
@@ -56,7 +56,7 @@ func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
 
 // Capacity implements storage.Driver.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return activated(ctx, d, func() (storage.Capacity, error) { return d.files.Capacity(ctx) })
+	return d.activated(ctx, func() (storage.Capacity, error) { return d.files.Capacity(ctx) })
 }
 
 // File implements storage.Driver.
@@ -74,12 +74,12 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker, error) {
-	return activated(ctx, d, func() (storage.Maker, error) { return d.files.SnapshotMaker(ctx, volid) })
+	return d.activated(ctx, func() (storage.Maker, error) { return d.files.SnapshotMaker(ctx, volid) })
 }
 
 // Snapshots implements storage.Snapshotter.
 func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	return activated(ctx, d, func() ([]string, error) { return d.files.Snapshots(ctx, volid) })
+	return d.activated(ctx, func() ([]string, error) { return d.files.Snapshots(ctx, volid) })
 }
 
 // Snapshot implements storage.Snapshotter.
@@ -104,12 +104,12 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 
 // MakeBase implements storage.Cloner.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
-	return activated(ctx, d, func() (storage.Volume, error) { return d.files.MakeBase(ctx, volid) })
+	return d.activated(ctx, func() (storage.Volume, error) { return d.files.MakeBase(ctx, volid) })
 }
 
 // Clone implements storage.Cloner.
 func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) (storage.Volume, error) {
-	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Clone(ctx, volid, a) })
+	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Clone(ctx, volid, a) })
 }
 
 // Source implements storage.Copier.
@@ -122,7 +122,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 
 // Copy implements storage.Copier.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Copy(ctx, a, src) })
+	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Copy(ctx, a, src) })
 }
 
 // Send implements storage.Sender.
@@ -132,7 +132,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 
 // Receive implements storage.Sender.
 func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Receive(ctx, a, from) })
+	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Receive(ctx, a, from) })
 }
 
 // CheckFile implements storage.FileStore.
@@ -142,20 +142,20 @@ func (d *Driver) CheckFile(ctx context.Context, f storage.File) error {
 
 // FileToImport implements storage.FileStore.
 func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error) {
-	return activated(ctx, d, func() (string, error) { return d.files.FileToImport(ctx, volid) })
+	return d.activated(ctx, func() (string, error) { return d.files.FileToImport(ctx, volid) })
 }
 
 // ReceiveFile implements storage.FileStore.
 func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
-	return activated(ctx, d, func() (storage.Volume, error) { return d.files.ReceiveFile(ctx, f, r) })
+	return d.activated(ctx, func() (storage.Volume, error) { return d.files.ReceiveFile(ctx, f, r) })
 }
 
 // Snippet implements storage.SnippetStore.
 func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
-	return activated(ctx, d, func() ([]byte, error) { return d.files.Snippet(ctx, volid) })
+	return d.activated(ctx, func() ([]byte, error) { return d.files.Snippet(ctx, volid) })
 }
 
 // BackupDir implements storage.BackupHolder.
 func (d *Driver) BackupDir(ctx context.Context) (string, error) {
-	return activated(ctx, d, func() (string, error) { return d.files.BackupDir(ctx) })
+	return d.activated(ctx, func() (string, error) { return d.files.BackupDir(ctx) })
 }

@@ -16,7 +16,7 @@ const markerDir = "/.sauh"
 
 // Markers is dir.Driver.Markers on the mounted export.
 func (d *Driver) Markers(ctx context.Context, prefix string) (map[string][]byte, error) {
-	return activated(ctx, d, func() (map[string][]byte, error) { return d.files.Markers(ctx, prefix) })
+	return d.activated(ctx, func() (map[string][]byte, error) { return d.files.Markers(ctx, prefix) })
 }
 
 // SetMarker is dir.Driver.SetMarker on the mounted export.

@@ -12,7 +12,7 @@ func (d *Driver) SnippetPath(volid string) (string, error) { return d.files.Snip
 
 // ListSnippets is dir.Driver.ListSnippets on the mounted export.
 func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
-	return activated(ctx, d, func() ([]storage.Volume, error) { return d.files.ListSnippets(ctx) })
+	return d.activated(ctx, func() ([]storage.Volume, error) { return d.files.ListSnippets(ctx) })
 }
 
 // CheckSnippet is dir.Driver.CheckSnippet on the mounted export.
@@ -22,7 +22,7 @@ func (d *Driver) CheckSnippet(ctx context.Context, f storage.File) error {
 
 // ReceiveSnippet is dir.Driver.ReceiveSnippet on the mounted export.
 func (d *Driver) ReceiveSnippet(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
-	return activated(ctx, d, func() (storage.Volume, error) { return d.files.ReceiveSnippet(ctx, f, r) })
+	return d.activated(ctx, func() (storage.Volume, error) { return d.files.ReceiveSnippet(ctx, f, r) })
 }
 
 // DeleteSnippet is dir.Driver.DeleteSnippet on the mounted export.

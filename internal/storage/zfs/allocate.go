@@ -22,7 +22,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if a.Size <= 0 {
 		return storage.Volume{}, storage.BadSize(a.Size)
 	}
-	return within(ctx, d, func() (storage.Volume, error) {
+	return d.within(ctx, func() (storage.Volume, error) {
 		// Round up in both layouts, so that a guest can use the whole size.
 		a.Size = storage.RoundUp(a.Size, units.MiB)
 		l, err := d.detectLayout(ctx)
@@ -60,7 +60,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if a.Size != 0 && a.Size < src.Size {
 		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
-	return within(ctx, d, func() (storage.Volume, error) {
+	return d.within(ctx, func() (storage.Volume, error) {
 		return d.make(ctx, a, src.Used, func(part string) error {
 			l, err := d.detectLayout(ctx)
 			if err != nil {

@@ -135,7 +135,7 @@ func (d *Driver) ReleaseSnapshots(ctx context.Context, volid, after string) erro
 	if err != nil {
 		return err
 	}
-	later, err := within(ctx, d, func() ([]string, error) {
+	later, err := d.within(ctx, func() ([]string, error) {
 		have, err := d.snapshots(ctx, name)
 		at := slices.Index(have, after)
 		if err != nil || at < 0 && after != "" {

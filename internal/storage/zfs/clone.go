@@ -18,7 +18,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 		return storage.Volume{}, err
 	}
 	base := "base-" + strings.TrimPrefix(strings.TrimPrefix(name, "base-"), "vm-")
-	return within(ctx, d, func() (storage.Volume, error) {
+	return d.within(ctx, func() (storage.Volume, error) {
 		if base != name {
 			if err := d.renameToBase(ctx, name, base); err != nil {
 				return storage.Volume{}, err
@@ -71,7 +71,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	return within(ctx, d, func() (storage.Volume, error) {
+	return d.within(ctx, func() (storage.Volume, error) {
 		x, err := d.find(ctx, base)
 		if err != nil {
 			return storage.Volume{}, err
@@ -109,7 +109,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 		storage.Source
 		part string
 	}
-	r, err := within(ctx, d, func() (r result, err error) {
+	r, err := d.within(ctx, func() (r result, err error) {
 		x, err := d.find(ctx, name)
 		if err != nil {
 			return r, err

@@ -11,7 +11,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	src, err := within(ctx, d, func() (storage.Source, error) {
+	src, err := d.within(ctx, func() (storage.Source, error) {
 		if _, err := d.pool(ctx); err != nil {
 			return storage.Source{}, err
 		}

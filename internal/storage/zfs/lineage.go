@@ -22,7 +22,7 @@ func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, er
 	if err != nil {
 		return storage.Lineage{}, err
 	}
-	return within(ctx, d, func() (l storage.Lineage, err error) {
+	return d.within(ctx, func() (l storage.Lineage, err error) {
 		x, err := d.find(ctx, name)
 		// prepare restores the name of a replica that was being replaced
 		if errors.Is(err, storage.ErrNotFound) && d.prepare(ctx, 0) == nil {

@@ -22,7 +22,7 @@ const incomingPrefix = "sauh-arriving-"
 
 // Parts implements storage.Resumer.
 func (d *Driver) Parts(ctx context.Context) (map[string]string, error) {
-	return within(ctx, d, func() (map[string]string, error) {
+	return d.within(ctx, func() (map[string]string, error) {
 		if supported, err := d.isOpenZFS(ctx); !supported {
 			return nil, err
 		}

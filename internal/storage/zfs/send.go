@@ -248,7 +248,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	return within(ctx, d, func() (storage.Volume, error) {
+	return d.within(ctx, func() (storage.Volume, error) {
 		return d.make(ctx, a, 0, func(part string) error {
 			p, content, err := readStreamHeader(from)
 			if err != nil {

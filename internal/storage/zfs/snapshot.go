@@ -43,7 +43,7 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 	if err != nil {
 		return nil, err
 	}
-	return within(ctx, d, func() ([]string, error) { return d.snapshots(ctx, name) })
+	return d.within(ctx, func() ([]string, error) { return d.snapshots(ctx, name) })
 }
 
 // snapshots lists a volume's snapshots, oldest first, including those of other programs but not Send's temporary one.

@@ -93,12 +93,12 @@ func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Ra
 func (d *Driver) FenceMarkerPath(string) string { return "" }
 
 // within is storage.Within for a pool that may hang.
-func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, error) {
-	return query(ctx, d, nil, "", f)
+func (d *Driver) within[T any](ctx context.Context, f func() (T, error)) (T, error) {
+	return d.query(ctx, nil, "", f)
 }
 
 // query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
-func query[T any](ctx context.Context, d *Driver, waits *storage.BlockedCalls, kind string, f func() (T, error)) (T, error) {
+func (d *Driver) query[T any](ctx context.Context, waits *storage.BlockedCalls, kind string, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		var none T
 		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
@@ -110,7 +110,7 @@ func query[T any](ctx context.Context, d *Driver, waits *storage.BlockedCalls, k
 
 // change is within for an operation without a result.
 func (d *Driver) change(ctx context.Context, f func() error) error {
-	_, err := within(ctx, d, func() (struct{}, error) { return struct{}{}, f() })
+	_, err := d.within(ctx, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
@@ -122,7 +122,7 @@ func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) 
 
 // Capacity implements storage.Driver. Snapshots and reservations count as used.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return query(ctx, d, d.cfg.BlockedCalls, "capacity", func() (storage.Capacity, error) {
+	return d.query(ctx, d.cfg.BlockedCalls, "capacity", func() (storage.Capacity, error) {
 		p, err := d.pool(ctx)
 		if err != nil {
 			return storage.Capacity{}, err
@@ -133,7 +133,7 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 
 // List implements storage.Driver. The volumes are sorted by guest and name.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return query(ctx, d, d.cfg.BlockedCalls, "list", func() ([]storage.Volume, error) {
+	return d.query(ctx, d.cfg.BlockedCalls, "list", func() ([]storage.Volume, error) {
 		all, err := d.listDatasets(ctx)
 		if err != nil {
 			return nil, err
@@ -155,7 +155,7 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 	if err != nil {
 		return "", "", err
 	}
-	path, err := query(ctx, d, d.cfg.BlockedCalls, "file", func() (string, error) { return d.open(ctx, name) })
+	path, err := d.query(ctx, d.cfg.BlockedCalls, "file", func() (string, error) { return d.open(ctx, name) })
 	if err != nil {
 		return "", "", err
 	}
@@ -177,7 +177,7 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return query(ctx, d, d.cfg.BlockedCalls, "identity", func() (string, error) {
+	return d.query(ctx, d.cfg.BlockedCalls, "identity", func() (string, error) {
 		x, err := d.find(ctx, name)
 		if err != nil {
 			return "", err

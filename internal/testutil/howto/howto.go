@@ -1,5 +1,5 @@
 // Package howto reads the shell commands of a how-to page, so that a test runs exactly what the manual tells users to
-// run. It executes nothing itself: the lab tests run the commands on a node with room.HowTo.
+// run. It executes nothing itself: the lab tests run the commands on a node with testLab.HowTo.
 package howto
 
 import (

@@ -8,7 +8,6 @@ package osimage
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
 	_ "embed" // the recipe's script
 	"encoding/hex"
@@ -23,6 +22,7 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
@@ -137,12 +137,12 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 	if o.Mirror == "" {
 		sources = machineSources(ctx, suite)
 	}
-	root, uuid := filepath.Join(dir, "root"), newUUID()
-	if err := r.install(ctx, root, uuid, suite, sources, packages, o.Proxy); err != nil {
+	root, fsID := filepath.Join(dir, "root"), uuid.New().String()
+	if err := r.install(ctx, root, fsID, suite, sources, packages, o.Proxy); err != nil {
 		return "", err
 	}
 	built := filepath.Join(dir, "image"+r.extension)
-	if err := r.pack(ctx, root, uuid, built); err != nil {
+	if err := r.pack(ctx, root, fsID, built); err != nil {
 		return "", err
 	}
 	if err := syncFile(built); err != nil {
@@ -247,12 +247,4 @@ func Convert(ctx context.Context, image, out string) error {
 		return fmt.Errorf("write %s: %w", out, errors.Join(err, os.RemoveAll(out)))
 	}
 	return nil
-}
-
-// newUUID returns a random file system UUID.
-func newUUID() string {
-	var b [16]byte
-	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }

@@ -93,7 +93,7 @@ func (c *Client) Call(ctx context.Context, command string, args, out any) error 
 }
 
 // Query is like Call, but returns the result as a T.
-func Query[T any](ctx context.Context, c *Client, command string, args any) (T, error) {
+func (c *Client) Query[T any](ctx context.Context, command string, args any) (T, error) {
 	var out T
 	err := c.Call(ctx, command, args, &out)
 	return out, err

@@ -95,13 +95,13 @@ func TestLateResponseIsDiscarded(t *testing.T) {
 		a.Handle("count", func(json.RawMessage) (any, error) { n++; return n, nil })
 		a.SetUnresponsive(true)
 		for range 3 {
-			if _, err := qga.Query[int](t.Context(), c, "count", nil); !errors.Is(err, qga.ErrUnresponsive) {
+			if _, err := c.Query[int](t.Context(), "count", nil); !errors.Is(err, qga.ErrUnresponsive) {
 				t.Fatal(err)
 			}
 		}
 		a.SetUnresponsive(false) // three sync responses now arrive late
 		a.InjectGarbage([]byte("{\"return\": 99}\n\xff{\"return\": 98}\n\xff{\"ret"))
-		got, err := qga.Query[int](t.Context(), c, "count", nil)
+		got, err := c.Query[int](t.Context(), "count", nil)
 		if err != nil || got != 1 {
 			t.Errorf("got %d, %v", got, err)
 		}
@@ -121,7 +121,7 @@ func TestGarbageBeforeResponseIsIgnored(t *testing.T) {
 				garbage = append(garbage, pieces[r.IntN(len(pieces))]...)
 			}
 			a.InjectGarbage(garbage)
-			if got, err := qga.Query[string](t.Context(), c, "which", nil); err != nil || got != "this" {
+			if got, err := c.Query[string](t.Context(), "which", nil); err != nil || got != "this" {
 				t.Fatalf("after %q: %q, %v", garbage, got, err)
 			}
 		}
@@ -148,12 +148,12 @@ func TestLongAndFragmentedMessagesAreParsed(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		long := strings.Repeat("long", 200_000)
 		a.Handle("echo", func(args json.RawMessage) (any, error) { return args, nil })
-		got, err := qga.Query[map[string]string](t.Context(), c, "echo", map[string]string{"text": long})
+		got, err := c.Query[map[string]string](t.Context(), "echo", map[string]string{"text": long})
 		if err != nil || got["text"] != long {
 			t.Errorf("%d bytes, %v", len(got["text"]), err)
 		}
 		a.Split()
-		got, err = qga.Query[map[string]string](t.Context(), c, "echo", map[string]string{"text": "short"})
+		got, err = c.Query[map[string]string](t.Context(), "echo", map[string]string{"text": "short"})
 		if err != nil || got["text"] != "short" {
 			t.Errorf("in single bytes: %v, %v", got, err)
 		}
@@ -186,7 +186,7 @@ func TestConcurrentCallsAreSerialized(t *testing.T) {
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() {
-				if got, err := qga.Query[int](t.Context(), c, "slow", nil); err != nil || got != 1 {
+				if got, err := c.Query[int](t.Context(), "slow", nil); err != nil || got != 1 {
 					t.Errorf("%d at once, %v", got, err)
 				}
 			})
@@ -234,11 +234,11 @@ func TestFileSystemsAreFrozenAndThawed(t *testing.T) {
 		})
 		a.Handle("guest-fsfreeze-thaw", func(json.RawMessage) (any, error) { state = qga.Thawed; return 2, nil })
 		n, err := c.Freeze(t.Context())
-		if s, _ := qga.Query[string](t.Context(), c, "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Frozen {
+		if s, _ := c.Query[string](t.Context(), "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Frozen {
 			t.Errorf("%d %q %v", n, s, err)
 		}
 		n, err = c.Thaw(t.Context())
-		if s, _ := qga.Query[string](t.Context(), c, "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Thawed {
+		if s, _ := c.Query[string](t.Context(), "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Thawed {
 			t.Errorf("%d %q %v", n, s, err)
 		}
 	})

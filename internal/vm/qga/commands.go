@@ -35,7 +35,7 @@ type Command struct {
 
 // Info asks the agent for its version and commands.
 func (c *Client) Info(ctx context.Context) (Info, error) {
-	return Query[Info](ctx, c, "guest-info", nil)
+	return c.Query[Info](ctx, "guest-info", nil)
 }
 
 // ShutdownMode is the mode of guest-shutdown.
@@ -85,7 +85,7 @@ type Address struct {
 
 // Interfaces lists the guest's network interfaces.
 func (c *Client) Interfaces(ctx context.Context) ([]Interface, error) {
-	return Query[[]Interface](ctx, c, "guest-network-get-interfaces", nil)
+	return c.Query[[]Interface](ctx, "guest-network-get-interfaces", nil)
 }
 
 // The states of a guest's file systems.
@@ -106,7 +106,7 @@ func (c *Client) Freeze(ctx context.Context) (int, error) {
 	}
 	limited, cancel := limit(ctx)
 	defer cancel()
-	n, err := Query[int](limited, c, command, nil)
+	n, err := c.Query[int](limited, command, nil)
 	if errors.Is(err, context.Canceled) && ctx.Err() == nil {
 		err = fmt.Errorf("%s: %w (%w)", command, ErrUnresponsive, context.Cause(limited))
 	}
@@ -116,7 +116,7 @@ func (c *Client) Freeze(ctx context.Context) (int, error) {
 // Thaw undoes Freeze and returns the number of thawed file systems. It is not an error if none is frozen. The agent
 // responds only after an abandoned Freeze has completed, so retry after ErrUnresponsive.
 func (c *Client) Thaw(ctx context.Context) (int, error) {
-	return Query[int](ctx, c, "guest-fsfreeze-thaw", nil)
+	return c.Query[int](ctx, "guest-fsfreeze-thaw", nil)
 }
 
 // Program is a program for Exec to run in the guest.
@@ -144,15 +144,15 @@ type ExecStatus struct {
 
 // Exec starts a program and returns its PID in the guest.
 func (c *Client) Exec(ctx context.Context, p Program) (int, error) {
-	r, err := Query[struct {
+	r, err := c.Query[struct {
 		PID int `json:"pid"`
-	}](ctx, c, "guest-exec", p)
+	}](ctx, "guest-exec", p)
 	return r.PID, err
 }
 
 // ExecStatus returns the status of program pid. The agent reports an exit only once.
 func (c *Client) ExecStatus(ctx context.Context, pid int) (ExecStatus, error) {
-	return Query[ExecStatus](ctx, c, "guest-exec-status", map[string]int{"pid": pid})
+	return c.Query[ExecStatus](ctx, "guest-exec-status", map[string]int{"pid": pid})
 }
 
 // SetPassword sets the password of a guest user. If crypted is set, password is a crypt(3) hash.
@@ -171,15 +171,15 @@ func (c *Client) ReadFile(ctx context.Context, path string, offset int64, limit 
 	}
 	defer func() { err = errors.Join(err, c.closeFile(ctx, handle)) }()
 	if offset > 0 {
-		if _, err := queryStep[any](ctx, c, "guest-file-seek", map[string]any{"handle": handle, "offset": offset, "whence": "set"}); err != nil {
+		if _, err := c.queryStep[any](ctx, "guest-file-seek", map[string]any{"handle": handle, "offset": offset, "whence": "set"}); err != nil {
 			return nil, false, err
 		}
 	}
 	for {
-		r, err := queryStep[struct {
+		r, err := c.queryStep[struct {
 			Data []byte `json:"buf-b64"`
 			EOF  bool   `json:"eof"`
-		}](ctx, c, "guest-file-read", map[string]int{"handle": handle, "count": min(chunk, limit-len(data)+1)})
+		}](ctx, "guest-file-read", map[string]int{"handle": handle, "count": min(chunk, limit-len(data)+1)})
 		if err != nil {
 			return nil, false, err
 		}
@@ -205,9 +205,9 @@ func (c *Client) WriteFile(ctx context.Context, path string, data []byte, add bo
 	}
 	defer func() { err = errors.Join(err, c.closeFile(ctx, handle)) }()
 	for len(data) > 0 {
-		r, err := queryStep[struct {
+		r, err := c.queryStep[struct {
 			Count int `json:"count"`
-		}](ctx, c, "guest-file-write", map[string]any{"handle": handle, "buf-b64": data[:min(chunk, len(data))]})
+		}](ctx, "guest-file-write", map[string]any{"handle": handle, "buf-b64": data[:min(chunk, len(data))]})
 		if err != nil {
 			return err
 		}
@@ -220,14 +220,14 @@ func (c *Client) WriteFile(ctx context.Context, path string, data []byte, add bo
 }
 
 // queryStep is Query for one step of a longer operation, with its own timeout.
-func queryStep[T any](ctx context.Context, c *Client, command string, args any) (T, error) {
+func (c *Client) queryStep[T any](ctx context.Context, command string, args any) (T, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*DefaultTimeout) // allow for waiting behind another call
 	defer cancel()
-	return Query[T](ctx, c, command, args)
+	return c.Query[T](ctx, command, args)
 }
 
 func (c *Client) openFile(ctx context.Context, path, mode string) (int, error) {
-	return queryStep[int](ctx, c, "guest-file-open", map[string]string{"path": path, "mode": mode})
+	return c.queryStep[int](ctx, "guest-file-open", map[string]string{"path": path, "mode": mode})
 }
 
 // closeFile closes the handle even if ctx has ended. Otherwise it would stay open until the agent exits.

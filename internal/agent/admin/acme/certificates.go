@@ -136,7 +136,7 @@ type forwardedOrder struct {
 
 // Register serves the orders that other nodes pass to the holder of the cluster address.
 func (s *Service) Register(p *peer.Client) {
-	peer.Handle(p, "peer/"+orderPath, func(ctx context.Context, _ string, r forwardedOrder) (string, error) {
+	p.Handle("peer/"+orderPath, func(ctx context.Context, _ string, r forwardedOrder) (string, error) {
 		return s.orderHere(api.WithUser(ctx, r.User), r.ACMEOrder)
 	})
 }
@@ -144,7 +144,7 @@ func (s *Service) Register(p *peer.Client) {
 // OrderClusterCertificate implements api.ACMECertificates. An HTTP challenge reaches only the address's holder.
 func (s *Service) OrderClusterCertificate(ctx context.Context, o api.ACMEOrder) (string, error) {
 	if st := s.d.Address(); st.Name != "" && st.Holder != "" && st.Holder != s.d.Node {
-		return peer.Call[string](ctx, s.d.Peers, st.Holder, orderPath, forwardedOrder{o, api.UserOf(ctx)})
+		return s.d.Peers.Call[string](ctx, st.Holder, orderPath, forwardedOrder{o, api.UserOf(ctx)})
 	}
 	return s.orderHere(ctx, o)
 }

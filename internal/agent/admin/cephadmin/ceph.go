@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
@@ -151,7 +152,7 @@ func (c *Service) InitCeph(ctx context.Context, r api.CephInit) error {
 	if r.MinSize > r.Size {
 		return model.Invalidf("min_size", "%d exceeds the number of replicas (size %d)", r.MinSize, r.Size)
 	}
-	conf := ceph.Shared{FSID: ceph.NewUUID(), Public: public, Private: private, Size: r.Size, MinSize: r.MinSize, Small: r.Small}
+	conf := ceph.Shared{FSID: uuid.New().String(), Public: public, Private: private, Size: r.Size, MinSize: r.MinSize, Small: r.Small}
 	mon, admin := ceph.FirstKeys()
 	err = state.EditKeys(ctx, c.Store, "initialize Ceph", []string{ConfKey, cephMonKey, cephAdminKey}, func(old [][]byte) ([][]byte, error) {
 		if old[0] != nil {

@@ -282,13 +282,13 @@ func (c *Service) callOwner(ctx context.Context, node string, r provision.FileCh
 			"or recover the guest on another node with `%s failover %s --to %s`; "+
 			"if the node is lost for good, run `sauh cluster remove %[1]s --force`", node, r.Kind.Command(), r.VMID, c.Node)
 	}
-	return peer.Call[int64](ctx, c.Peers, node, peerPath(r.Kind), r)
+	return c.Peers.Call[int64](ctx, node, peerPath(r.Kind), r)
 }
 
 // Register serves the requests of nodes on which the configuration of one of this node's guests was written.
 func (c *Service) Register(p *peer.Client) {
 	for _, kind := range model.GuestKinds() {
-		peer.Handle(p, "peer/"+peerPath(kind), func(ctx context.Context, _ string, r provision.FileChange) (int64, error) {
+		p.Handle("peer/"+peerPath(kind), func(ctx context.Context, _ string, r provision.FileChange) (int64, error) {
 			r.Kind = kind
 			return c.Guests.Change(ctx, r)
 		})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -21,7 +22,7 @@ type releaseFunc func(context.Context, store.Op) error
 
 // claim takes a template's key if it is unchanged, and renews the claim until it is released.
 func (s *Service) claim(ctx context.Context, kv store.KV) (releaseFunc, error) {
-	token := state.NewUUID()
+	token := uuid.New().String()
 	renewal := func() store.Op {
 		return store.Put(kv.Key, state.MustJSON(baseRecord{Claim: token, Until: time.Now().Add(claimTime).Unix()}))
 	}

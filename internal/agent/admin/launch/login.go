@@ -163,7 +163,7 @@ func (j *job) leaseOf(nic pveconf.Net) netip.Addr {
 func (j *job) observe(ctx context.Context, mac string) netip.Addr {
 	var texts []string
 	if p := j.Processes.Get(j.id); p != nil {
-		if a, ok := guest.As[guest.Addresser](p); ok {
+		if a, ok := p.As[guest.Addresser](); ok {
 			if query := a.AddressQuery(j.Tasks.Locks.IsHeld(j.id)); query != nil {
 				ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 				defer cancel()

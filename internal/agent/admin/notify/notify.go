@@ -204,10 +204,10 @@ const deliverPath, outagePath = "notify/deliver", "notify/outage"
 
 // Register serves the requests of other nodes.
 func (s *Service) Register(p *peer.Client) {
-	peer.Handle(p, "peer/"+deliverPath, func(ctx context.Context, _ string, d Delivery) (Result, error) {
+	p.Handle("peer/"+deliverPath, func(ctx context.Context, _ string, d Delivery) (Result, error) {
 		return s.Deliver(ctx, d), nil
 	})
-	peer.Handle(p, "peer/"+outagePath, func(context.Context, string, struct{}) (bool, error) {
+	p.Handle("peer/"+outagePath, func(context.Context, string, struct{}) (bool, error) {
 		return s.ReportsOutage(), nil
 	})
 }
@@ -217,10 +217,10 @@ type Agents struct{ Client *peer.Client }
 
 // Deliver implements [Peers].
 func (a Agents) Deliver(ctx context.Context, node string, d Delivery) (Result, error) {
-	return peer.Call[Result](ctx, a.Client, node, deliverPath, d)
+	return a.Client.Call[Result](ctx, node, deliverPath, d)
 }
 
 // ReportsOutage implements [Peers].
 func (a Agents) ReportsOutage(ctx context.Context, node string) (bool, error) {
-	return peer.Call[bool](ctx, a.Client, node, outagePath, struct{}{})
+	return a.Client.Call[bool](ctx, node, outagePath, struct{}{})
 }

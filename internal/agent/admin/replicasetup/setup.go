@@ -64,7 +64,7 @@ type Service struct {
 func New(d Deps) *Service {
 	s := &Service{Deps: d}
 	s.FreeSpace = s.queryFreeSpace
-	peer.Handle(d.Peers, "peer/"+setupPath, func(ctx context.Context, _ string, r request) (api.NewReplication, error) {
+	d.Peers.Handle("peer/"+setupPath, func(ctx context.Context, _ string, r request) (api.NewReplication, error) {
 		return s.setUpHere(api.WithUser(ctx, r.User), r.ReplicationSetup)
 	})
 	return s
@@ -87,7 +87,7 @@ func (s *Service) SetUpReplication(ctx context.Context, r api.ReplicationSetup) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*setupTimeout)
 	defer cancel()
-	return peer.Call[api.NewReplication](ctx, s.Peers, f.Node, setupPath, request{r, api.UserOf(ctx)})
+	return s.Peers.Call[api.NewReplication](ctx, f.Node, setupPath, request{r, api.UserOf(ctx)})
 }
 
 func (s *Service) setUpHere(ctx context.Context, r api.ReplicationSetup) (_ api.NewReplication, err error) {

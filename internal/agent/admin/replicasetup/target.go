@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -143,7 +142,7 @@ func (s *Service) queryFreeSpace(ctx context.Context, node, name string) (int64,
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	status, err := peer.Get[struct{ Active, Avail int64 }](ctx, s.Peers, node, "storage/"+name+"/status")
+	status, err := s.Peers.Get[struct{ Active, Avail int64 }](ctx, node, "storage/"+name+"/status")
 	if err == nil && status.Active == 0 {
 		err = fmt.Errorf("storage %s is not available there", name)
 	}

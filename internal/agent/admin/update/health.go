@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
@@ -193,7 +192,7 @@ func (n *Node) replicaObstacle(ctx context.Context, repair bool) (why string) {
 		if j.Source == n.d.Node {
 			idle, err = n.checkReplica(ctx, n.d.Node, request)
 		} else {
-			idle, err = peer.Call[bool](ctx, n.d.Peers, j.Source, replicaPath, request)
+			idle, err = n.d.Peers.Call[bool](ctx, j.Source, replicaPath, request)
 		}
 		if !idle || err != nil {
 			why = cmp.Or(why, "the replica of job "+j.ID+" is not current; see 'sauh replication list'")

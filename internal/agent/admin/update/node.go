@@ -67,14 +67,14 @@ const inspectPath, migratePath, taskPath, replicaPath = "update/inspect", "updat
 // NewNode returns a [Node], and serves the requests of the other nodes.
 func NewNode(d NodeDeps) *Node {
 	n := &Node{d: d, retried: map[string]time.Time{}}
-	peer.Handle(d.Peers, "peer/"+inspectPath, func(ctx context.Context, _ string, packages bool) (rollout.NodePlan, error) {
+	d.Peers.Handle("peer/"+inspectPath, func(ctx context.Context, _ string, packages bool) (rollout.NodePlan, error) {
 		return n.Inspect(ctx, d.Node, packages)
 	})
-	peer.Handle(d.Peers, "peer/"+migratePath, n.sendBack)
-	peer.Handle(d.Peers, "peer/"+taskPath, func(ctx context.Context, _, upid string) (model.Task, error) {
+	d.Peers.Handle("peer/"+migratePath, n.sendBack)
+	d.Peers.Handle("peer/"+taskPath, func(ctx context.Context, _, upid string) (model.Task, error) {
 		return d.Tasks.Task(ctx, upid)
 	})
-	peer.Handle(d.Peers, "peer/"+replicaPath, n.checkReplica)
+	d.Peers.Handle("peer/"+replicaPath, n.checkReplica)
 	return n
 }
 
@@ -85,7 +85,7 @@ func (n *Node) guests() state.Guests { return state.Guests{Node: n.d.Node, Cache
 // Inspect implements [Machine].
 func (n *Node) Inspect(ctx context.Context, node string, packages bool) (p rollout.NodePlan, err error) {
 	if node != n.d.Node {
-		return peer.Call[rollout.NodePlan](ctx, n.d.Peers, node, inspectPath, packages)
+		return n.d.Peers.Call[rollout.NodePlan](ctx, node, inspectPath, packages)
 	}
 	if packages {
 		list, err := n.d.System.Updates(ctx)
@@ -275,10 +275,10 @@ func (n *Node) fetch(ctx context.Context, id model.VMID, logf Logf) error {
 		if err != nil || g.Node == n.d.Node {
 			return nil // it was deleted, or has arrived
 		}
-		upid, err := peer.Call[string](ctx, n.d.Peers, g.Node, migratePath, id)
+		upid, err := n.d.Peers.Call[string](ctx, g.Node, migratePath, id)
 		var t model.Task
 		for ; err == nil && t.End == 0; wait.Sleep(ctx, returnPoll) {
-			t, err = peer.Call[model.Task](ctx, n.d.Peers, g.Node, taskPath, upid)
+			t, err = n.d.Peers.Call[model.Task](ctx, g.Node, taskPath, upid)
 		}
 		if err == nil && model.TaskFailed(t.ExitStatus) {
 			return fmt.Errorf("its migration from %s has failed: %s", g.Node, t.ExitStatus)

@@ -21,6 +21,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"uuid"
 
 	"golang.org/x/sys/unix"
 
@@ -119,7 +120,7 @@ func (c *Cluster) bootstrap(machines []Machine) {
 	var err error
 	c.ca, err = certs.NewCA("test", time.Now())
 	testutil.Must(c.T, err)
-	c.identity = model.Cluster{Name: "test", UUID: state.NewUUID()}
+	c.identity = model.Cluster{Name: "test", UUID: uuid.New().String()}
 	c.Put(model.ClusterKey, string(state.MustJSON(c.identity)))
 	const section = "dir: %s\n\tpath %s\n\tcontent images,rootdir,iso,snippets\n"
 	c.Put(state.StorageCfgKey, fmt.Sprintf(section+"\tshared 1\n\n"+section+"\n"+section,

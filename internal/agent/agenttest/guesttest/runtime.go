@@ -183,7 +183,7 @@ type runningContainers struct{ lxcct.Disks }
 
 func (r runningContainers) Running(id model.VMID) disks.Container {
 	p := r.Processes.Get(id)
-	if _, ok := guest.As[*container](p); ok {
+	if _, ok := p.As[*container](); ok {
 		return servedContainer{p}
 	}
 	return nil

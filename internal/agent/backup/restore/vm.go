@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -63,7 +64,7 @@ func (s vms) plan(ctx context.Context, j *job) error {
 func (s vms) renewIdentity(j *job) error {
 	set := map[string]string{}
 	if j.conf.VMGenID() != "" {
-		set["vmgenid"] = state.NewUUID()
+		set["vmgenid"] = uuid.New().String()
 	}
 	for _, nic := range j.conf.Nets() {
 		if j.Unique || nic.MAC == "" {
@@ -72,7 +73,7 @@ func (s vms) renewIdentity(j *job) error {
 	}
 	if text, ok := j.conf.Get("smbios1"); ok && j.Unique {
 		others := slices.DeleteFunc(strings.Split(text, ","), func(p string) bool { return strings.HasPrefix(p, "uuid=") })
-		set["smbios1"] = strings.Join(append([]string{"uuid=" + state.NewUUID()}, others...), ",")
+		set["smbios1"] = strings.Join(append([]string{"uuid=" + uuid.New().String()}, others...), ",")
 	}
 	for _, key := range state.SortedKeys(set) {
 		if err := j.conf.Set(key, set[key]); err != nil {

@@ -89,7 +89,7 @@ const (
 
 // Handle registers f for a path below /api2/json/sauh/. peer is the caller's node name, taken from its certificate.
 // Only the paths above are open to non-members.
-func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, peer string, r Req) (Resp, error)) {
+func (p *Client) Handle[Req, Resp any](path string, f func(ctx context.Context, peer string, r Req) (Resp, error)) {
 	open := path == JoinPath || path == MembershipPath || path == GenerationPath
 	p.mux.HandleFunc("POST /api2/json/sauh/"+path, func(w http.ResponseWriter, r *http.Request) {
 		var out Response[Resp]
@@ -121,16 +121,16 @@ func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, p
 }
 
 // Call posts to another member's agent.
-func Call[Resp any](ctx context.Context, p *Client, node, path string, req any) (Resp, error) {
-	return request[Resp](ctx, p, http.MethodPost, node, "sauh/peer/"+path, bytes.NewReader(state.MustJSON(req)))
+func (p *Client) Call[Resp any](ctx context.Context, node, path string, req any) (Resp, error) {
+	return p.request[Resp](ctx, http.MethodPost, node, "sauh/peer/"+path, bytes.NewReader(state.MustJSON(req)))
 }
 
 // Get reads a path below /nodes/NODE/ from another member's public API, as root.
-func Get[Resp any](ctx context.Context, p *Client, node, path string) (Resp, error) {
-	return request[Resp](ctx, p, http.MethodGet, node, "nodes/"+node+"/"+path, http.NoBody)
+func (p *Client) Get[Resp any](ctx context.Context, node, path string) (Resp, error) {
+	return p.request[Resp](ctx, http.MethodGet, node, "nodes/"+node+"/"+path, http.NoBody)
 }
 
-func request[Resp any](ctx context.Context, p *Client, method, node, path string, body io.Reader) (Resp, error) {
+func (p *Client) request[Resp any](ctx context.Context, method, node, path string, body io.Reader) (Resp, error) {
 	var out Response[Resp]
 	tr, err := p.transport(node)
 	if err != nil {
@@ -176,7 +176,7 @@ const WipeTimeout = 6 * time.Hour
 // Stream posts the data that send writes to another member's agent, which responds when it has received everything.
 // send gets io.ErrClosedPipe once the receiver stops reading or a write blocks for longer than timeout. The time
 // between two writes does not count. what names the data in errors.
-func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.Values, what string, timeout time.Duration, send func(io.Writer) error) (Resp, error) {
+func (p *Client) Stream[Resp any](ctx context.Context, node, path string, q url.Values, what string, timeout time.Duration, send func(io.Writer) error) (Resp, error) {
 	var out Response[Resp]
 	tr, err := p.transport(node)
 	if err != nil {

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -71,7 +70,7 @@ func TestCancelledRequestIsNotBlamedOnTheNode(t *testing.T) {
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err := peer.Call[struct{}](ctx, n.Peers(&tls.Config{}), "n2", "guests", struct{}{})
+	_, err := n.Peers(&tls.Config{}).Call[struct{}](ctx, "n2", "guests", struct{}{})
 	if !errors.Is(err, context.Canceled) || errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("got %v", err)
 	}
@@ -84,7 +83,7 @@ func TestStreamTimesOutWhenTheReceiverStalls(t *testing.T) {
 	defer close(done)
 	ended := make(chan error, 1)
 	go func() {
-		_, err := peer.Stream[struct{}](t.Context(), p, "n2", "volume", nil, "own:100/vm-100-disk-0.raw", 100*time.Millisecond, func(w io.Writer) error {
+		_, err := p.Stream[struct{}](t.Context(), "n2", "volume", nil, "own:100/vm-100-disk-0.raw", 100*time.Millisecond, func(w io.Writer) error {
 			_, err := io.Copy(w, endless{})
 			return err
 		})
@@ -124,7 +123,7 @@ func TestStreamToleratesSlowSourceAndSlowFlush(t *testing.T) {
 		p := n.Peers(&tls.Config{})
 		rt := testutil.Value(p.RoundTripper("n2"))(t)
 		rt.(*http.Transport).DialTLSContext = func(context.Context, string, string) (net.Conn, error) { return near, nil }
-		_, err := peer.Stream[struct{}](t.Context(), p, "n2", "volume", nil, "it", timeout, func(w io.Writer) error {
+		_, err := p.Stream[struct{}](t.Context(), "n2", "volume", nil, "it", timeout, func(w io.Writer) error {
 			time.Sleep(2 * timeout)
 			_, err := io.WriteString(w, "something")
 			time.Sleep(2 * timeout)

@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -192,7 +193,7 @@ func (s *Service) RollBackSDN(ctx context.Context, token string, unlock bool) er
 
 // LockSDN implements api.SDN.
 func (s *Service) LockSDN(ctx context.Context, allowPending bool) (string, error) {
-	token := state.NewUUID()
+	token := uuid.New().String()
 	_, err := s.change(ctx, "lock the SDN configuration", func(u *update) error {
 		return u.Acquire(token, allowPending)
 	})

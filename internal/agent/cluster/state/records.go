@@ -3,7 +3,6 @@ package state
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -189,14 +188,6 @@ func Sleep(ctx context.Context, d time.Duration) {
 // node, attempts that time out and are repeated at once would keep each other from ever succeeding.
 func SleepAfterAttempt(ctx context.Context, began time.Time, least, most time.Duration) {
 	wait.Sleep(ctx, max(least, min(2*time.Since(began), most)))
-}
-
-// NewUUID returns a random UUID.
-func NewUUID() string {
-	var b [16]byte
-	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[0:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
 // QuorumTimeout is how long a write that completes a long operation waits for quorum to return.

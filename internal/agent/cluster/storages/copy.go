@@ -164,7 +164,7 @@ func (c *volumeCopy) run(ctx context.Context) (made string, err error) {
 		return "", model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be sent to other nodes", c.from)
 	}
 	q := url.Values{"target": {c.Target}}
-	return peer.Stream[string](ctx, c.Peers, c.TargetNode, copyPath, q, c.Volume, peer.WipeTimeout, func(w io.Writer) error {
+	return c.Peers.Stream[string](ctx, c.TargetNode, copyPath, q, c.Volume, peer.WipeTimeout, func(w io.Writer) error {
 		return sender.Send(ctx, volume, storage.CountedWriter(ctx, w))
 	})
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // As returns the instance of p as the optional interface T. It returns false if p is nil or does not implement T.
-func As[T any](p *Process) (t T, ok bool) {
+func (p *Process) As[T any]() (t T, ok bool) {
 	if p != nil {
 		t, ok = p.Instance.(T)
 	}

@@ -45,7 +45,7 @@ func (p *Process) StopNow(ctx context.Context) error { return p.Stop(ctx, QuitTi
 
 // Control returns the guest's reset and pause operations, or an error if its kind has none.
 func (p *Process) Control() (Controller, error) {
-	c, ok := As[Controller](p)
+	c, ok := p.As[Controller]()
 	if !ok {
 		return nil, model.Errorf(model.ErrInvalid, "this kind of guest cannot be reset, paused or resumed")
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"uuid"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -335,7 +336,7 @@ func TestFenceMarkerNamesAreUnique(t *testing.T) {
 	testutil.Must(t, err)
 	seen := map[string]string{}
 	for range 2 {
-		n.Member.Protector.Cluster = state.NewUUID()
+		n.Member.Protector.Cluster = uuid.New().String()
 		for _, name := range []string{"n1", "n2", strings.Repeat("n", 63), strings.Repeat("n", 62) + "1"} {
 			if model.ValidateNodeName(name) != nil {
 				t.Fatalf("%s is not a valid node name", name)

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -82,7 +83,7 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 	}
 	secret, stored := newSecret()
 	stored.Expires, stored.By = time.Now().Add(valid).Unix(), m.Node
-	k := joinkey.Key{Cluster: m.Cluster.Name, Fingerprint: m.CAFingerprint, ID: state.NewUUID(), Secret: secret, Expires: stored.Expires}
+	k := joinkey.Key{Cluster: m.Cluster.Name, Fingerprint: m.CAFingerprint, ID: uuid.New().String(), Secret: secret, Expires: stored.Expires}
 	if m.Certs != nil {
 		k.Fingerprint = certs.Fingerprint(m.Certs.CA()) // it changes when the CA is renewed
 	}

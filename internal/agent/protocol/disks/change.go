@@ -58,7 +58,7 @@ func (s *Service) volumeSize(ctx context.Context, volume string) (int64, error) 
 
 // inspectVolume describes a volume. Only the sizes remain valid.
 func (s *Service) inspectVolume(ctx context.Context, volume string) (now storage.Source, err error) {
-	err = withCapability(s, volume, "be inspected", func(c storage.Copier) error {
+	err = s.withCapability(volume, "be inspected", func(c storage.Copier) error {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
 		src, release, err := c.Source(ctx, volume, "")
@@ -187,7 +187,7 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 func (s *Service) growVolume(ctx context.Context, volume string, size int64, open bool) error {
 	storage.Phase(ctx, model.PhaseAllocate)
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
-		return withCapability(s, volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, open) })
+		return s.withCapability(volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, open) })
 	})
 }
 
@@ -256,7 +256,7 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 		if err := s.checkExclusive(id, d); err != nil {
 			return err
 		}
-		if err := withCapability(s, d.volume, "be converted to base volumes", func(storage.Cloner) error { return nil }); err != nil {
+		if err := s.withCapability(d.volume, "be converted to base volumes", func(storage.Cloner) error { return nil }); err != nil {
 			return err
 		}
 		if err := s.noSnapshots(ctx, id, d.volume); err != nil {
@@ -316,7 +316,7 @@ func (s *Service) makeBase(ctx context.Context, id model.VMID, d disk, logf Logf
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	var base storage.Volume
-	err := withCapability(s, d.volume, "be converted to base volumes", func(c storage.Cloner) (err error) {
+	err := s.withCapability(d.volume, "be converted to base volumes", func(c storage.Cloner) (err error) {
 		base, err = c.MakeBase(ctx, d.volume)
 		return err
 	})

@@ -98,11 +98,11 @@ func (s *Service) canCopy(all []cloned, to string) error {
 		if d.linked {
 			continue
 		}
-		if err := withCapability(s, d.volume, "be copied", func(storage.Copier) error { return nil }); err != nil {
+		if err := s.withCapability(d.volume, "be copied", func(storage.Copier) error { return nil }); err != nil {
 			return err
 		}
 		if to != "" {
-			if err := withCapability(s, to+":", "be copied", func(storage.Copier) error { return nil }); err != nil {
+			if err := s.withCapability(to+":", "be copied", func(storage.Copier) error { return nil }); err != nil {
 				return err
 			}
 			if err := s.usable(d.disk, to); err != nil {
@@ -297,7 +297,7 @@ func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest, logf 
 		storage.Phase(ctx, model.PhaseAllocate)
 		ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 		defer cancel()
-		err = withCapability(s, d.volume, "have linked clones", func(c storage.Cloner) error {
+		err = s.withCapability(d.volume, "have linked clones", func(c storage.Cloner) error {
 			v, err = c.Clone(ctx, d.volume, a)
 			return err
 		})
@@ -329,13 +329,13 @@ func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a
 func (s *Service) copyTo(
 	ctx context.Context, volume, snapshot, to string, a storage.Allocation,
 ) (v storage.Volume, err error) {
-	err = withCapability(s, volume, "be copied", func(from storage.Copier) error {
+	err = s.withCapability(volume, "be copied", func(from storage.Copier) error {
 		src, release, err := from.Source(ctx, volume, snapshot)
 		if err != nil {
 			return err
 		}
 		defer release()
-		return withCapability(s, to+":", "be the target of a copy", func(into storage.Copier) error {
+		return s.withCapability(to+":", "be the target of a copy", func(into storage.Copier) error {
 			if a.Format == "" {
 				a.Format = storage.FormatOn(into, storage.FormatOf(volume, src.Format))
 			}

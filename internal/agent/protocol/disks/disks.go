@@ -190,7 +190,7 @@ func storageOf(volume string) string {
 
 // withCapability calls f with a volume's storage driver as a T. If the driver is not one, missing completes the error
 // "volumes cannot ...", as in "have snapshots".
-func withCapability[T any](s *Service, volume, missing string, f func(T) error) error {
+func (s *Service) withCapability[T any](volume, missing string, f func(T) error) error {
 	drv, err := s.Storage(storageOf(volume))
 	if err != nil {
 		return err

@@ -87,7 +87,7 @@ func (s *Service) Export(ctx context.Context, id model.VMID, r ExportRequest, lo
 	storage.Phase(ctx, model.PhaseCopy)
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
-	return withCapability(s, d.volume, "be exported", func(from storage.Copier) error {
+	return s.withCapability(d.volume, "be exported", func(from storage.Copier) error {
 		src, release, err := from.Source(ctx, d.volume, r.Snapshot)
 		if err != nil {
 			return err

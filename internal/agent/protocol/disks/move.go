@@ -223,7 +223,7 @@ func (s *Service) awaitUnwatched(ctx context.Context, volume string) bool {
 	type watcher interface {
 		Watched(ctx context.Context, volume string) (bool, error)
 	}
-	return withCapability(s, volume, "be watched", func(w watcher) error {
+	return s.withCapability(volume, "be watched", func(w watcher) error {
 		return wait.Until(ctx, time.Second, func() (bool, error) {
 			watched, err := w.Watched(ctx, volume)
 			return !watched, err

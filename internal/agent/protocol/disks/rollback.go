@@ -43,7 +43,7 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 		if err := s.checkExclusive(id, d); err != nil {
 			return err
 		}
-		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			have, err := ownSnapshots(ctx, snaps, d.volume, name)
 			if err == nil && !slices.Contains(have, name) {
 				err = noSnapshot(d.volume, name)
@@ -132,7 +132,7 @@ func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name strin
 		return errors.Join(err, missing(ok, name))
 	}
 	for _, d := range disksOf(snap.Config) {
-		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			if _, only := snaps.(storage.NewestOnly); !only {
 				return nil
 			}
@@ -178,7 +178,7 @@ func (s *Service) rollBackDisks(ctx context.Context, id model.VMID, logf Logf) (
 	for _, d := range disksOf(snap.Config) {
 		logf("rolling back %s (%s) to %s", d.key, d.volume, snap.Name)
 		storage.Phase(ctx, model.PhaseRollback)
-		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			if err := deleteLaterSyncs(ctx, snaps, d.volume, snap.Name); err != nil {
 				return err
 			}

@@ -56,7 +56,7 @@ func (s *Service) checkNameFree(ctx context.Context, conf *pveconf.Guest, name s
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	for _, d := range disksOf(conf) {
-		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			have, err := snaps.Snapshots(ctx, d.volume)
 			if err == nil && slices.Contains(have, name) {
 				err = model.Errorf(storage.ErrExists, "volume %s already has a snapshot '%s' that does not belong to the guest; use another name", d.volume, name)
@@ -76,7 +76,7 @@ func (s *Service) makers(ctx context.Context, conf *pveconf.Guest) (map[string]s
 	defer cancel()
 	by := map[string]storage.Maker{}
 	for _, d := range disksOf(conf) {
-		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) (err error) {
+		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) (err error) {
 			by[d.key], err = snaps.SnapshotMaker(ctx, d.volume)
 			return err
 		})
@@ -194,7 +194,7 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 	defer cancel()
 	for _, d := range all {
 		logf("creating snapshot of %s (%s)", d.key, d.volume)
-		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error { return snaps.Snapshot(ctx, d.volume, name) })
+		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error { return snaps.Snapshot(ctx, d.volume, name) })
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
 		}
@@ -388,7 +388,7 @@ func (s *Service) deleteSnapshot(ctx context.Context, h holder, d disk, name str
 	if storage.IsBase(d.volume) {
 		return nil // it never had one
 	}
-	return withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+	return s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 		by, err := snaps.SnapshotMaker(ctx, d.volume)
 		if err == nil && h != nil && by == storage.ByQEMU && h.nodeOf(d.volume) != "" {
 			if err := s.suspendReplication(ctx, h); err != nil {

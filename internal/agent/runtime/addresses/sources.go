@@ -27,7 +27,7 @@ func RunningGuests(files state.Guests, processes *guest.Table, busy func(model.V
 				continue
 			}
 			g := Running{Guest: f, PID: p.Info().PID}
-			if a, ok := guest.As[guest.Addresser](p); ok {
+			if a, ok := p.As[guest.Addresser](); ok {
 				g.Query = a.AddressQuery(busy(id))
 			}
 			out = append(out, g)
@@ -38,7 +38,7 @@ func RunningGuests(files state.Guests, processes *guest.Table, busy func(model.V
 
 // Register makes o answer other nodes.
 func (o *Observer) Register(peers *peer.Client) {
-	peer.Handle(peers, "peer/"+peerPath, func(context.Context, string, struct{}) (map[model.VMID]Observed, error) {
+	peers.Handle("peer/"+peerPath, func(context.Context, string, struct{}) (map[model.VMID]Observed, error) {
 		return o.Observed(), nil
 	})
 }
@@ -54,6 +54,6 @@ func (o *Observer) AskNode(
 		case !online(node):
 			return nil, model.Errorf(model.ErrUnavailable, "node %s is offline", node)
 		}
-		return peer.Call[map[model.VMID]Observed](ctx, peers, node, peerPath, struct{}{})
+		return peers.Call[map[model.VMID]Observed](ctx, node, peerPath, struct{}{})
 	}
 }

@@ -39,11 +39,11 @@ type nodeRows struct {
 }
 
 // Changed implements api.Guests.
-func (v *Inventory) Changed() int64 { return v.Mirror.Snapshot().Changed() }
+func (v *Inventory) Changed() int64 { return v.Cache.Snapshot().Changed() }
 
 // PollRunState implements api.Guests.
 func (v *Inventory) PollRunState(ctx context.Context) func(context.Context) []*api.GuestRows {
-	revision := v.Mirror.Snapshot().Revision()
+	revision := v.Cache.Snapshot().Revision()
 	statuses := map[string]*nodeGuests{}
 	for _, f := range v.knownFiles() {
 		statuses[f.node] = &nodeGuests{}
@@ -83,7 +83,7 @@ func (v *Inventory) rows(ctx context.Context, statuses map[string]*nodeGuests, r
 type haState struct{ requested, status string }
 
 func (v *Inventory) haStates() map[model.VMID]haState {
-	snap, requested := v.Mirror.Snapshot(), v.Resources.States()
+	snap, requested := v.Cache.Snapshot(), v.Resources.States()
 	states := make(map[model.VMID]haState, len(requested))
 	for id, want := range requested {
 		// an unreadable record is not shown
@@ -120,7 +120,7 @@ func byID(g model.Guest, id model.VMID) int { return int(g.VMID) - int(id) }
 // knownFiles returns an entry for each node that has guests. It reads only the configurations that changed since the
 // last call.
 func (v *Inventory) knownFiles() []*nodeFiles {
-	snap := v.Mirror.Snapshot()
+	snap := v.Cache.Snapshot()
 	var now []*nodeFiles
 	for kv := range snap.All(model.ConfigPrefix + "nodes/") { // a node's keys are contiguous
 		node, _, ok := state.GuestAt(snap, kv.Key)

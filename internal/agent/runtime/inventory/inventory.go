@@ -30,7 +30,7 @@ import (
 // Deps are the dependencies of [Inventory].
 type Deps struct {
 	Node      string
-	Mirror    *storecache.Cache
+	Cache     *storecache.Cache
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
 	Files     state.Guests
@@ -120,7 +120,7 @@ func (v *Inventory) statusesOf(ctx context.Context, node string) ([]model.Guest,
 	if node == v.Node {
 		return v.localGuests(ctx), nil
 	}
-	return peer.Call[[]model.Guest](ctx, v.Peers, node, "guests", struct{}{})
+	return v.Peers.Call[[]model.Guest](ctx, node, "guests", struct{}{})
 }
 
 // ListLocal implements api.Guests.
@@ -147,7 +147,7 @@ func (v *Inventory) localGuests(ctx context.Context) []model.Guest {
 func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
 	row := rowOf(f)
 	row.Status, row.CPUs = "stopped", cmp.Or(row.CPUs, runtime.NumCPU())
-	if _, migrating := v.Mirror.Snapshot().Get(model.IntentPrefix + f.ID.String()); migrating && row.Lock == "" {
+	if _, migrating := v.Cache.Snapshot().Get(model.IntentPrefix + f.ID.String()); migrating && row.Lock == "" {
 		row.Lock = "migrate" // Proxmox VE writes this lock into the configuration, and clients wait until it is gone
 	}
 	p := v.Processes.Get(f.ID)
@@ -165,7 +165,7 @@ func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
 	}
 	row.Use = p.Usage()
 	row.Frozen = v.Processes.Frozen(f.ID)
-	if m, ok := guest.As[guest.Meter](p); ok {
+	if m, ok := p.As[guest.Meter](); ok {
 		m.Describe(ctx, &row)
 	}
 	return row
@@ -229,7 +229,7 @@ func (v *Inventory) Console(ctx context.Context, id model.VMID, port string) (io
 	if err != nil {
 		return nil, err
 	}
-	if c, ok := guest.As[guest.Console](v.Processes.Get(id)); ok {
+	if c, ok := v.Processes.Get(id).As[guest.Console](); ok {
 		return c.Console(ctx, f.Config, port)
 	}
 	if v.Processes.Unknown(id) == nil {

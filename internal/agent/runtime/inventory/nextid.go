@@ -11,7 +11,7 @@ import (
 
 // NextID implements api.Guests. It returns the lowest ID of the range that has never been used.
 func (v *Inventory) NextID(ctx context.Context) (model.VMID, error) {
-	taken, snap := v.storedIDs(ctx), v.Mirror.Snapshot()
+	taken, snap := v.storedIDs(ctx), v.Cache.Snapshot()
 	for kv := range snap.All(state.NodesPrefix) {
 		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
 			taken[id] = true
@@ -42,6 +42,6 @@ func recorded(snap storecache.Snapshot, id model.VMID) (listed, unnamed bool) {
 
 // MayHaveExisted implements api.Guests.
 func (v *Inventory) MayHaveExisted(id model.VMID) bool {
-	_, ok := v.Mirror.Snapshot().Get(model.DeletedKey(id))
+	_, ok := v.Cache.Snapshot().Get(model.DeletedKey(id))
 	return ok
 }

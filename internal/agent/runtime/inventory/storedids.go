@@ -57,7 +57,7 @@ func (v *Inventory) scannedIDs() map[model.VMID]bool {
 
 // startScans scans the storages that are new or whose last scan is stale, and returns the latest scan of each.
 func (v *Inventory) startScans(ctx context.Context, stale func(*scan) bool) []*scan {
-	file, _ := v.Mirror.Snapshot().Get(state.StorageCfgKey)
+	file, _ := v.Cache.Snapshot().Get(state.StorageCfgKey)
 	set, _ := v.Storages.Cached() // an invalid file has no storages
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -112,7 +112,7 @@ func (v *Inventory) Run(ctx context.Context) {
 func (v *Inventory) RecordStoredIDs(ctx context.Context) error {
 	await(ctx, v.startScans(ctx, func(s *scan) bool { return s.err != nil && time.Since(s.ended) > scanRetry }))
 	for id := range v.scannedIDs() {
-		snap := v.Mirror.Snapshot()
+		snap := v.Cache.Snapshot()
 		_, reserved := snap.Get(model.VMIDPrefix + id.String())
 		if listed, _ := recorded(snap, id); listed || reserved {
 			continue

@@ -253,7 +253,7 @@ func (m *Collector) guests(ctx context.Context, nics map[string]network.Bytes) [
 func (m *Collector) measureGuest(
 	ctx context.Context, x *sample, f state.Guest, p *guest.Process, nics map[string]network.Bytes,
 ) {
-	meter, ok := guest.As[guest.Meter](p)
+	meter, ok := p.As[guest.Meter]()
 	if !ok {
 		return
 	}

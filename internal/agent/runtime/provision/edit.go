@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -247,7 +248,7 @@ func normalize(d pveconf.Datacenter, set map[string]string) error {
 	}
 	for key, value := range set {
 		if set[key] = pveconf.Normalize(key, value); key == "vmgenid" && value == "1" {
-			set[key] = state.NewUUID()
+			set[key] = uuid.New().String()
 		}
 	}
 	if tags, ok := set["tags"]; ok {

@@ -8,6 +8,7 @@ import (
 	"sort"
 	"strings"
 	"time"
+	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -62,7 +63,7 @@ func (vmPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGuestReque
 	if v := c.Host.QEMUVersion(); v != "" {
 		meta = "creation-qemu=" + v + "," + meta
 	}
-	for _, id := range [][2]string{{"smbios1", "uuid=" + state.NewUUID()}, {"vmgenid", state.NewUUID()}} {
+	for _, id := range [][2]string{{"smbios1", "uuid=" + uuid.New().String()}, {"vmgenid", uuid.New().String()}} {
 		if _, ok := plan.Config.Get(id[0]); ok {
 			continue
 		}

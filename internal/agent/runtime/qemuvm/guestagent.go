@@ -113,7 +113,7 @@ func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID,
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	return qga.Query[json.RawMessage](ctx, c, "guest-"+command, nil)
+	return c.Query[json.RawMessage](ctx, "guest-"+command, nil)
 }
 
 // AgentExec implements api.GuestAgent.

@@ -29,7 +29,7 @@ type ThawsDeps struct {
 	Node      string
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Cache
+	Cache     *storecache.Cache
 	Processes *guest.Table
 }
 
@@ -79,7 +79,7 @@ func (t *Thaws) add(ctx context.Context, id model.VMID) (recorded bool) {
 // Run retries thaws until ctx is done.
 func (t *Thaws) Run(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, thawInterval) {
-		snap, due := t.Mirror.Snapshot(), map[model.VMID]bool{}
+		snap, due := t.Cache.Snapshot(), map[model.VMID]bool{}
 		for kv := range snap.All(thawPrefix) {
 			if id, err := model.ParseVMID(strings.TrimPrefix(kv.Key, thawPrefix)); err == nil {
 				due[id] = true

@@ -56,7 +56,7 @@ func (g *GuestAgents) trim(ctx context.Context, c *qga.Client, id model.VMID) (j
 	if err := checkNotCaptured(ctx, id, p); err != nil {
 		return nil, err
 	}
-	answer, err := qga.Query[json.RawMessage](ctx, c, "guest-fstrim", nil)
+	answer, err := c.Query[json.RawMessage](ctx, "guest-fstrim", nil)
 	if err != nil {
 		return nil, err
 	}

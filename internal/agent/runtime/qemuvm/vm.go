@@ -55,7 +55,7 @@ func (p *VM) Disconnect(ctx context.Context) { removeTaps(ctx, p.log, p.Spec()) 
 
 // Of returns the virtual machine behind p. It returns nil if p is nil or another kind of guest.
 func Of(p *guest.Process) *VM {
-	i, _ := guest.As[vmInstance](p)
+	i, _ := p.As[vmInstance]()
 	return i.vm
 }
 

@@ -77,7 +77,7 @@ func (a *Target) start(ctx context.Context, _ string, id model.VMID) (log []stri
 	}
 	ctx, cancel := context.WithTimeout(a.Ctx, startLimit) // it starts even if the source is gone
 	defer cancel()
-	if err := a.Mirror.Await(ctx, o.Config.ModRevision); err != nil { // the firewall reads the cache
+	if err := a.Cache.Await(ctx, o.Config.ModRevision); err != nil { // the firewall reads the cache
 		return nil, err
 	}
 	for {

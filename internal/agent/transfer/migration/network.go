@@ -32,7 +32,7 @@ type Network struct {
 
 // Register serves the requests of other nodes.
 func (n Network) Register(p *peer.Client) {
-	peer.Handle(p, "peer/"+networkPath, func(_ context.Context, _, network string) (bool, error) {
+	p.Handle("peer/"+networkPath, func(_ context.Context, _, network string) (bool, error) {
 		return n.lacksAddress(network), nil
 	})
 }
@@ -60,7 +60,7 @@ func (n Network) Check(ctx context.Context, d pveconf.Datacenter) error {
 			if host.Name == n.Node {
 				lacks = n.lacksAddress(wanted.Network)
 			} else if n.Online(host.Name) {
-				lacks, _ = peer.Call[bool](ctx, n.Peers, host.Name, networkPath, wanted.Network)
+				lacks, _ = n.Peers.Call[bool](ctx, host.Name, networkPath, wanted.Network)
 			}
 			if lacks {
 				lacking[i] = host.Name

@@ -15,7 +15,7 @@ func (d *Source) checkNetworks(f state.Guest, target string) error {
 	for _, nic := range f.Config.Nets() {
 		bridges = append(bridges, nic.Bridge)
 	}
-	snap := d.Mirror.Snapshot()
+	snap := d.Cache.Snapshot()
 	here, there := state.NetworkFaults(snap, d.Node, bridges), state.NetworkFaults(snap, target, bridges)
 	for _, name := range bridges {
 		_, already := here[name]

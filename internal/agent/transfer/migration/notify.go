@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/runtime/metrics"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	corehealth "sauh.dev/sauh/internal/core/health"
@@ -19,7 +18,7 @@ func (d *Source) sendHistory(ctx context.Context, id model.VMID, target string, 
 	if err == nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), notifyTimeout)
 		defer cancel()
-		_, err = peer.Call[struct{}](ctx, d.Peers, target, "migrate/history", metrics.HistoryRequest{VMID: id, History: data})
+		_, err = d.Peers.Call[struct{}](ctx, target, "migrate/history", metrics.HistoryRequest{VMID: id, History: data})
 	}
 	if err != nil {
 		logf("NOTE: the guest's metrics history was not transferred to %s: %v", target, err)
@@ -45,7 +44,7 @@ func (d *Source) notifyPanic(ctx context.Context, id model.VMID, p *qemuvm.VM, t
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), notifyTimeout)
 	defer cancel()
-	if _, err := peer.Call[struct{}](ctx, d.Peers, target, "migrate/panicked", panickedRequest{id}); err != nil {
+	if _, err := d.Peers.Call[struct{}](ctx, target, "migrate/panicked", panickedRequest{id}); err != nil {
 		logf("cannot notify %s of the guest's kernel panic, so it will not reset the guest: %v", target, err)
 		return
 	}

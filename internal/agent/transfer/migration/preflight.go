@@ -52,7 +52,7 @@ func (d *Source) CheckMigration(
 		return api.MigrationCheck{}, err
 	}
 	pf := &preflight{Source: d, guest: f, process: qemuvm.Of(d.Processes.Get(id)), set: set, storage: targetStorage}
-	intents, _ := state.IntentsIn(d.Mirror.Snapshot()) // an unreadable record names no task
+	intents, _ := state.IntentsIn(d.Cache.Snapshot()) // an unreadable record names no task
 	rules := d.rulesOf(id)
 	out := api.MigrationCheck{
 		Running: d.Processes.Get(id) != nil, Task: intents[id].Task, Blockers: pf.checkGuest(ctx),

@@ -24,7 +24,7 @@ type haRules struct {
 
 // rulesOf reads a guest's rules. Rules that cannot be read restrict nothing: HA then makes no decisions either.
 func (d *Source) rulesOf(id model.VMID) haRules {
-	s := d.Mirror.Snapshot()
+	s := d.Cache.Snapshot()
 	resources, _ := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources)
 	states := guest.StatesOf(resources.Value)
 	if _, managed := states[id]; !managed {

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/node/task"
@@ -210,7 +209,7 @@ func (d *Source) transferVolume(ctx context.Context, id model.VMID, target strin
 	t.Logf("%s replaces its replica on %s", x.Volume, target)
 	ctx, cancel := context.WithTimeout(ctx, replication.ReplicaTimeout)
 	defer cancel()
-	return peer.Call[string](ctx, d.Peers, target, adoptPath, adoptRequest{id, x})
+	return d.Peers.Call[string](ctx, target, adoptPath, adoptRequest{id, x})
 }
 
 func trackWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk) error {

@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/dirty"
@@ -229,7 +228,7 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 		}
 		storage.Phase(ctx, model.PhaseCopy)
 		var sent int64
-		into, err = peer.Stream[string](ctx, m.Peers, m.target, changesPath, q, x.Volume, timeout, func(w io.Writer) (err error) {
+		into, err = m.Peers.Stream[string](ctx, m.target, changesPath, q, x.Volume, timeout, func(w io.Writer) (err error) {
 			sent, err = send(ctx, storage.CountedWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
 			return err
 		})

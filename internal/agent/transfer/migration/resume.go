@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
@@ -106,7 +105,7 @@ func (d *Source) startOnTarget(ctx context.Context, id model.VMID, target string
 	logf("starting CT %s on %s", id, target)
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
-	lines, err := peer.Call[[]string](ctx, d.Peers, target, startPath, id)
+	lines, err := d.Peers.Call[[]string](ctx, target, startPath, id)
 	for _, line := range lines {
 		logf("%s", line)
 	}
@@ -145,7 +144,7 @@ func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 // hasIntent reports whether a guest has a migration record. [Target.ResolveInterrupted] needs the guest's lock to
 // delete it.
 func (d *Source) hasIntent(id model.VMID) bool {
-	_, ok := d.Mirror.Snapshot().Get(model.IntentPrefix + id.String())
+	_, ok := d.Cache.Snapshot().Get(model.IntentPrefix + id.String())
 	return ok
 }
 

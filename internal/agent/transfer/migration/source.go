@@ -116,7 +116,7 @@ type SourceDeps struct {
 	Files    state.Guests
 	Roster   state.Roster
 	Quorate  func() bool
-	Mirror   *storecache.Cache
+	Cache    *storecache.Cache
 	Liveness guest.Observer
 	Tasks    guest.Tasks
 	Peers    *peer.Client
@@ -150,24 +150,24 @@ type remoteAgent struct {
 
 // Prepare implements qemumigrate.Peer.
 func (p remoteAgent) Prepare(ctx context.Context, r qemumigrate.PrepareRequest) (qemumigrate.PrepareResponse, error) {
-	return peer.Call[qemumigrate.PrepareResponse](ctx, p.peers, p.node, "migrate/prepare", r)
+	return p.peers.Call[qemumigrate.PrepareResponse](ctx, p.node, "migrate/prepare", r)
 }
 
 // Abort implements qemumigrate.Peer.
 func (p remoteAgent) Abort(ctx context.Context, r qemumigrate.AbortRequest) error {
-	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/abort", r)
+	_, err := p.peers.Call[struct{}](ctx, p.node, "migrate/abort", r)
 	return err
 }
 
 // Confirm implements qemumigrate.Peer.
 func (p remoteAgent) Confirm(ctx context.Context, r qemumigrate.ConfirmRequest) error {
-	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/confirm", r)
+	_, err := p.peers.Call[struct{}](ctx, p.node, "migrate/confirm", r)
 	return err
 }
 
 // Busy implements qemumigrate.Peer.
 func (p remoteAgent) Busy(ctx context.Context, r qemumigrate.BusyRequest) (bool, error) {
-	return peer.Call[bool](ctx, p.peers, p.node, "migrate/busy", r)
+	return p.peers.Call[bool](ctx, p.node, "migrate/busy", r)
 }
 
 // Migrate implements api.Guests.
@@ -189,7 +189,7 @@ func (d *Source) CheckTarget(target string) error {
 	if d.Roster.IsWitness(target) {
 		return state.WitnessError(target)
 	}
-	asked, err := storecache.Get[ha.NodeRequest](d.Mirror.Snapshot(), model.HARequestPrefix+target)
+	asked, err := storecache.Get[ha.NodeRequest](d.Cache.Snapshot(), model.HARequestPrefix+target)
 	if err == nil && asked.Value.Maintenance {
 		return model.Errorf(model.ErrBusy, "node %s is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off %s`", target, target)
 	}
@@ -412,7 +412,7 @@ func sameDisk(a, b qemumigrate.Disk) bool {
 // instead is as in migrationConfig. An unreadable datacenter.cfg is an error, because it may require more than the
 // defaults.
 func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk) (how migrate.Config, instead string, err error) {
-	dc, _, err := state.DecodeConfig(d.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
+	dc, _, err := state.DecodeConfig(d.Cache.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
 	if err != nil {
 		return migrate.Config{}, "", err
 	}
@@ -627,6 +627,6 @@ func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.Storages.Timeout())
 	defer cancel()
-	_, err := peer.Call[struct{}](ctx, d.Peers, target, path, r)
+	_, err := d.Peers.Call[struct{}](ctx, target, path, r)
 	return err
 }

@@ -152,7 +152,7 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x qemum
 		return "", err
 	}
 	storage.Phase(ctx, model.PhaseCopy)
-	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, timeout, func(w io.Writer) error {
+	return d.Peers.Stream[string](ctx, target, volumePath, q, x.Volume, timeout, func(w io.Writer) error {
 		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
 	})
 }

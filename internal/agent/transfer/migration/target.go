@@ -42,7 +42,7 @@ type TargetDeps struct {
 	Addresses []netip.Addr // this node's addresses, with the cluster network's first
 	Peers     *peer.Client
 	Files     state.Guests
-	Mirror    *storecache.Cache
+	Cache     *storecache.Cache
 	Quorate   func() bool
 	Locks     *guest.Locks
 	Paths     nodeconfig.Paths
@@ -385,7 +385,7 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 
 // checkHibernated returns an error if a guest that was hibernated on peer could not resume here.
 func (a *Target) checkHibernated(ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set) error {
-	there := state.Roster{Cache: a.Mirror}
+	there := state.Roster{Cache: a.Cache}
 	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, qemuvm.Resolver{Set: set, Info: a.Host, Roster: there}); err != nil {
 		return err
 	}
@@ -478,22 +478,22 @@ func (a *Target) resolve(ctx context.Context, id model.VMID) {
 
 // intents returns the migration records. It omits unreadable ones, which no node can resolve.
 func (a *Target) intents() map[model.VMID]ha.Intent {
-	all, _ := state.IntentsIn(a.Mirror.Snapshot())
+	all, _ := state.IntentsIn(a.Cache.Snapshot())
 	return all
 }
 
 // Register serves the requests of migration sources.
 func (a *Target) Register(p *peer.Client) {
-	peer.Handle(p, "peer/migrate/check", a.check)
-	peer.Handle(p, "peer/"+adoptPath, a.adopt)
-	peer.Handle(p, "peer/migrate/prepare", a.Prepare)
+	p.Handle("peer/migrate/check", a.check)
+	p.Handle("peer/"+adoptPath, a.adopt)
+	p.Handle("peer/migrate/prepare", a.Prepare)
 	p.HandleStream(volumePath, a.streamHandler(a.receive))
 	p.HandleStream(changesPath, a.streamHandler(a.receiveChanges))
-	peer.Handle(p, "peer/"+checkContainerPath, a.check)
-	peer.Handle(p, "peer/"+startPath, a.start)
-	peer.Handle(p, "peer/"+clearPath, a.clear)
-	peer.Handle(p, "peer/migrate/abort", a.abort)
-	peer.Handle(p, "peer/migrate/busy", a.busy)
-	peer.Handle(p, "peer/migrate/confirm", a.confirm)
-	peer.Handle(p, "peer/migrate/panicked", a.panicked)
+	p.Handle("peer/"+checkContainerPath, a.check)
+	p.Handle("peer/"+startPath, a.start)
+	p.Handle("peer/"+clearPath, a.clear)
+	p.Handle("peer/migrate/abort", a.abort)
+	p.Handle("peer/migrate/busy", a.busy)
+	p.Handle("peer/migrate/confirm", a.confirm)
+	p.Handle("peer/migrate/panicked", a.panicked)
 }

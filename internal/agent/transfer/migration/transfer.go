@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -99,7 +98,7 @@ func (x *transfer) cleanUp(ctx context.Context, failure error) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), x.Storages.Timeout())
 	defer cancel()
-	if _, err := peer.Call[struct{}](ctx, x.Peers, x.target, clearPath, x.id); err != nil {
+	if _, err := x.Peers.Call[struct{}](ctx, x.target, clearPath, x.id); err != nil {
 		x.task.Logf("NOTE: node %s deletes the incomplete copies later: %v", x.target, err)
 	}
 }

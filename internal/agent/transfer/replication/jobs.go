@@ -24,7 +24,7 @@ func noJob(id string) error {
 
 // Replications implements api.Replications.
 func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, error) {
-	jobs, digest, err := state.DecodeConfig(r.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, digest, err := state.DecodeConfig(r.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
 		return nil, "", err
 	}

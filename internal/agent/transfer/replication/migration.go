@@ -139,7 +139,7 @@ func (r *Scheduler) editState(ctx context.Context, job pveconf.Replication, edit
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, r.Store, r.Mirror, key)
+	return state.AwaitCached(ctx, r.Store, r.Cache, key)
 }
 
 // reversing returns a job with its future direction, if its guest has just migrated to its target.
@@ -157,7 +157,7 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 	if s.Source == "" || s.Source == r.Node {
 		return
 	}
-	f, err := storecache.Get[model.Failover](r.Mirror.Snapshot(), model.FailoverKey(job.Guest, s.Source))
+	f, err := storecache.Get[model.Failover](r.Cache.Snapshot(), model.FailoverKey(job.Guest, s.Source))
 	byFailover := f.Value.To == r.Node && f.Value.Job == job.ID && !s.Migrating // the record can predate a migration
 	if err != nil || f.Revision != 0 && (!f.Value.Settled || byFailover) {
 		r.endMigrating(ctx, job)

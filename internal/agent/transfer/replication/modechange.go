@@ -34,7 +34,7 @@ type modeRequest struct {
 
 // Register serves the requests of other nodes to change the mode of this node's jobs.
 func (r *Scheduler) Register(p *peer.Client) {
-	peer.Handle(p, "peer/"+modePath, func(ctx context.Context, _ string, q modeRequest) (struct{}, error) {
+	p.Handle("peer/"+modePath, func(ctx context.Context, _ string, q modeRequest) (struct{}, error) {
 		return struct{}{}, r.changeMode(ctx, q.ID, q.Edit)
 	})
 }
@@ -73,7 +73,7 @@ func (r *Scheduler) requestMode(ctx context.Context, id string, e api.Edit) erro
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*modeTimeout)
 	defer cancel()
-	if _, err := peer.Call[struct{}](ctx, r.Peers, f.Node, modePath, modeRequest{id, e}); err != nil {
+	if _, err := r.Peers.Call[struct{}](ctx, f.Node, modePath, modeRequest{id, e}); err != nil {
 		return fmt.Errorf("change the mode of job %s on the guest's node: %w", id, err)
 	}
 	return nil
@@ -127,7 +127,7 @@ func (r *Scheduler) quiesce(ctx context.Context, job pveconf.Replication) (free 
 	if err != nil {
 		return nil, err
 	}
-	if _, err := peer.Call[struct{}](ctx, r.Peers, job.Target, replicaPrepare, replicaRequest{VMID: job.Guest}); err != nil {
+	if _, err := r.Peers.Call[struct{}](ctx, job.Target, replicaPrepare, replicaRequest{VMID: job.Guest}); err != nil {
 		unclaim()
 		return nil, fmt.Errorf("prepare the replicas of job %s for another mode: %w", job.ID, err)
 	}

@@ -46,7 +46,7 @@ type digestsRequest struct {
 // ReplicasDeps are the dependencies of [Replicas].
 type ReplicasDeps struct {
 	Node   string
-	Mirror *storecache.Cache
+	Cache  *storecache.Cache
 	Files  state.Guests
 	Keeper snapsync.Receiver
 	// Synchronous has the replicas of jobs that were synchronous before.
@@ -115,7 +115,7 @@ func (r *Replicas) hold(ctx context.Context, id model.VMID, seize bool, end func
 // MayChange refuses a peer that does not own the guest. It may not know yet that the guest has changed nodes.
 func (r *Replicas) MayChange(peer string, id model.VMID) error {
 	if f, err := r.Files.Owner(id); err == nil && f.Node == peer {
-		return state.FailoverPending(r.Mirror.Snapshot(), id, r.Node)
+		return state.FailoverPending(r.Cache.Snapshot(), id, r.Node)
 	}
 	return model.Errorf(model.ErrConflict, "guest %s is no longer on node %s", id, peer)
 }
@@ -222,7 +222,7 @@ func (t *replicaTarget) Lineages(
 ) (all map[string]storage.Lineage, err error) {
 	err = t.call(ctx, func(ctx context.Context) error {
 		q := replicaRequest{VMID: id, Volumes: volumes}
-		all, err = peer.Call[map[string]storage.Lineage](ctx, t.Peers, t.Node, replicaLineages, q)
+		all, err = t.Peers.Call[map[string]storage.Lineage](ctx, t.Node, replicaLineages, q)
 		return err
 	})
 	return all, err
@@ -231,7 +231,7 @@ func (t *replicaTarget) Lineages(
 // Prune implements snapsync.Remote.
 func (t *replicaTarget) Prune(ctx context.Context, id model.VMID, keep snapsync.Retention) error {
 	return t.call(ctx, func(ctx context.Context) error {
-		_, err := peer.Call[struct{}](ctx, t.Peers, t.Node, replicaPrune, replicaRequest{VMID: id, Keep: keep})
+		_, err := t.Peers.Call[struct{}](ctx, t.Node, replicaPrune, replicaRequest{VMID: id, Keep: keep})
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return model.Errorf(model.ErrBusy, "node %s did not finish within %s and continues in the background",
 				t.Node, ReplicaTimeout)
@@ -267,7 +267,7 @@ func (t *replicaTarget) Receive(
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	defer stop()
-	_, err := peer.Stream[struct{}](ctx, t.Peers, t.Node, replicaReceive, q, "the replication stream", ReplicaTimeout, func(w io.Writer) error {
+	_, err := t.Peers.Stream[struct{}](ctx, t.Node, replicaReceive, q, "the replication stream", ReplicaTimeout, func(w io.Writer) error {
 		err := send(&countingWriter{ctx, w, &t.Bytes})
 		waiting.Go(func() { // the target writes out its cache without a sign of progress; Stream limits that
 			for answered.Err() == nil {
@@ -283,7 +283,7 @@ func (t *replicaTarget) Receive(
 // digests returns the function for snapsync.Cycle.Digests.
 func (t *replicaTarget) digests(id model.VMID) func(context.Context, string, string, []storage.Range) ([]byte, error) {
 	return func(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error) {
-		return peer.Call[[]byte](ctx, t.Peers, t.Node, replicaDigests, digestsRequest{id, volume, base, ranges})
+		return t.Peers.Call[[]byte](ctx, t.Node, replicaDigests, digestsRequest{id, volume, base, ranges})
 	}
 }
 
@@ -302,9 +302,9 @@ func (w *countingWriter) Write(b []byte) (int, error) {
 
 // Register serves the requests of replication sources.
 func (r *Replicas) Register(p *peer.Client) {
-	peer.Handle(p, "peer/"+replicaLineages, r.lineages)
-	peer.Handle(p, "peer/"+replicaPrune, r.prune)
-	peer.Handle(p, "peer/"+replicaDigests, r.digests)
-	peer.Handle(p, "peer/"+replicaPrepare, r.prepare)
+	p.Handle("peer/"+replicaLineages, r.lineages)
+	p.Handle("peer/"+replicaPrune, r.prune)
+	p.Handle("peer/"+replicaDigests, r.digests)
+	p.Handle("peer/"+replicaPrepare, r.prepare)
 	p.HandleStream(replicaReceive, r.serveReceive)
 }

@@ -43,7 +43,7 @@ type SchedulerDeps struct {
 	BootID    string
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Cache
+	Cache     *storecache.Cache
 	Roster    state.Roster
 	Files     state.Guests
 	Storages  *storages.Service
@@ -81,14 +81,14 @@ func NewScheduler(d SchedulerDeps) *Scheduler {
 
 // Jobs returns the jobs of replication.cfg from the store cache.
 func (r *Scheduler) Jobs() ([]pveconf.Replication, error) {
-	rec, err := storecache.Decode(r.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	rec, err := storecache.Decode(r.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	return rec.Value, err
 }
 
 // State returns what is recorded about a job's last sync.
 func (r *Scheduler) State(id string) model.ReplicationState {
 	// an unreadable record is overwritten
-	rec, _ := storecache.Get[model.ReplicationState](r.Mirror.Snapshot(), model.ReplicationPrefix+id)
+	rec, _ := storecache.Get[model.ReplicationState](r.Cache.Snapshot(), model.ReplicationPrefix+id)
 	return rec.Value
 }
 
@@ -176,7 +176,7 @@ func (r *Scheduler) stopped(g state.Guest) bool {
 	if g.Node == r.Node {
 		return r.Processes.Get(g.ID) == nil
 	}
-	snap := r.Mirror.Snapshot()
+	snap := r.Cache.Snapshot()
 	idle, _ := storecache.Get[ha.NodeIdle](snap, model.HAIdlePrefix+g.Node) // a damaged record lists no guests
 	live, _ := storecache.Get[model.Live](snap, model.LivePrefix+g.Node)
 	return idle.Value.BootID == live.Value.BootID &&
@@ -323,7 +323,7 @@ func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) err
 	if err != nil {
 		return err
 	}
-	return r.Mirror.Await(ctx, kv.ModRevision) // a failure is recorded on top of the cached state
+	return r.Cache.Await(ctx, kv.ModRevision) // a failure is recorded on top of the cached state
 }
 
 // record writes a job's state, unless the guest has left this node, whose successor then does.

@@ -72,7 +72,7 @@ func (s *session) rejoin(ctx context.Context) error {
 	request := openRequest{Rejoin: true, Unflushed: !s.starting && !s.link.unwritten}
 	for end := time.Now().Add(s.Timeout); ; wait.Sleep(ctx, poll) {
 		// if it is unreadable, keep waiting
-		live, _ := storecache.Get[model.Live](s.Mirror.Snapshot(), model.LivePrefix+s.job.Target)
+		live, _ := storecache.Get[model.Live](s.Cache.Snapshot(), model.LivePrefix+s.job.Target)
 		switch {
 		case !replica.Current(s.cached(s.id), s.Node):
 			return errChanged
@@ -111,7 +111,7 @@ func (s *session) recheck(ctx context.Context, c *connection) error {
 func (s *session) openStreams(ctx context.Context, request openRequest) (err error) {
 	s.began, s.sent = time.Now(), 0
 	request.VMID, request.Disks = s.id, s.link.wanted()
-	if s.response, err = call[opened](ctx, s.Service, s.job.Target, openPath, request); err != nil {
+	if s.response, err = s.Service.call[opened](ctx, s.job.Target, openPath, request); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
@@ -154,7 +154,7 @@ func (s *Service) clearOutdatedError(ctx context.Context, id model.VMID) {
 }
 
 // call makes a request that may take as long as the target's storage does. It ends when that node goes offline.
-func call[T any](ctx context.Context, s *Service, node, path string, request any) (response T, err error) {
+func (s *Service) call[T any](ctx context.Context, node, path string, request any) (response T, err error) {
 	if !s.Online(node) {
 		return response, errOffline(node)
 	}
@@ -167,7 +167,7 @@ func call[T any](ctx context.Context, s *Service, node, path string, request any
 			}
 		}
 	}()
-	response, err = peer.Call[T](ctx, s.Peers, node, path, request)
+	response, err = s.Peers.Call[T](ctx, node, path, request)
 	switch {
 	case err == nil:
 		return response, nil

@@ -221,7 +221,7 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, name string, logf
 	defer cancel()
 	err := errors.New("it is not in sync")
 	if r := s.cached(id); s.covers(job, r) && (r.Synchronous.Clean || s.flush(ctx, id)) {
-		_, err = call[struct{}](ctx, s, job.Target, snapshotPath, snapshotRequest{VMID: id, Name: name})
+		_, err = s.call[struct{}](ctx, job.Target, snapshotPath, snapshotRequest{VMID: id, Name: name})
 	}
 	if err != nil {
 		logf("WARN: the replica on node %s does not get this snapshot: %v", job.Target, err)

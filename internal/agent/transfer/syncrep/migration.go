@@ -36,7 +36,7 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 	if f, err := s.Files.Readable(id); err != nil || len(f.Config.KeptVolumes()) == 0 {
 		return volumes, err
 	}
-	lacking, err := call[string](ctx, s, target, lackingPath, id)
+	lacking, err := s.call[string](ctx, target, lackingPath, id)
 	if err == nil && lacking != "" {
 		err = model.Errorf(model.ErrInvalid, "cannot migrate guest %s to node %s, because snapshot %s was taken while its "+
 			"replica there was not in sync; delete that snapshot first", id, target, lacking)
@@ -144,9 +144,9 @@ func (s *Service) CommitStopped(ctx context.Context, txn store.Txn, id model.VMI
 	r := s.cached(id)
 	swaps := replica.Current(r, s.Node) && r.Target == target
 	if swaps {
-		_, err := call[struct{}](ctx, s, target, expectPath, id)
+		_, err := s.call[struct{}](ctx, target, expectPath, id)
 		if swaps = err == nil; errors.Is(err, model.ErrUnavailable) {
-			_, err = call[string](ctx, s, target, lackingPath, id) // release 0.2.0 has only this, and swaps them itself
+			_, err = s.call[string](ctx, target, lackingPath, id) // release 0.2.0 has only this, and swaps them itself
 		}
 		if err != nil {
 			return err

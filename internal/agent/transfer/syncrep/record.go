@@ -22,7 +22,7 @@ var errDeposed = model.Errorf(model.ErrConflict, "the guest belongs to another n
 
 func (s *Service) jobs() []pveconf.Replication {
 	// if it is unreadable, no job runs
-	all, _ := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	all, _ := storecache.Decode(s.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	return all.Value
 }
 
@@ -65,7 +65,7 @@ func newest(all []record) record {
 
 // cached returns a guest's record from the store cache, or the zero value.
 func (s *Service) cached(id model.VMID) replica.Record {
-	return newest(synchronous(slices.Collect(s.Mirror.Snapshot().All(recordsOf(id))))).Record
+	return newest(synchronous(slices.Collect(s.Cache.Snapshot().All(recordsOf(id))))).Record
 }
 
 // read is cached, but linearizable.
@@ -104,7 +104,7 @@ func (s *Service) awaitCache(ctx context.Context, revision int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.closed, cancel)()
-	if err := s.Mirror.Await(ctx, revision); s.closed.Err() == nil {
+	if err := s.Cache.Await(ctx, revision); s.closed.Err() == nil {
 		return err
 	}
 	return nil

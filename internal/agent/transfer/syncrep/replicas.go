@@ -244,7 +244,7 @@ func (s *Service) Discard(ctx context.Context, job pveconf.Replication) (err err
 	if job.Target == s.Node {
 		_, err = s.discard(ctx, s.Node, job.Guest)
 	} else {
-		_, err = call[struct{}](ctx, s, job.Target, discardPath, job.Guest)
+		_, err = s.call[struct{}](ctx, job.Target, discardPath, job.Guest)
 	}
 	return err
 }

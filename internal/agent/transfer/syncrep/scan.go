@@ -111,7 +111,7 @@ func (s *scan) candidates(ctx context.Context, image *nbd.Conn) (offsets []int64
 	if err != nil {
 		return nil, err
 	}
-	there, err := call[blockMap](ctx, s.Service, s.job.Target, mapPath, s.request([]int64{s.offset}))
+	there, err := s.Service.call[blockMap](ctx, s.job.Target, mapPath, s.request([]int64{s.offset}))
 	if err == nil && len(there) != len(here) {
 		err = errors.New("the replica sent a malformed block map")
 	}
@@ -159,7 +159,7 @@ func (s *scan) span(ctx context.Context, images []*nbd.Conn) error {
 
 // digests returns the digests of the replica's blocks at the given offsets.
 func (s *scan) digests(ctx context.Context, offsets []int64) (all []digest, err error) {
-	joined, err := call[[]byte](ctx, s.Service, s.job.Target, digestsPath, s.request(offsets))
+	joined, err := s.Service.call[[]byte](ctx, s.job.Target, digestsPath, s.request(offsets))
 	if err != nil {
 		return nil, err
 	}

@@ -31,13 +31,13 @@ const (
 
 // Register serves the requests of primaries.
 func (s *Service) Register(p *peer.Client) {
-	peer.Handle(p, "peer/"+openPath, s.open)
-	peer.Handle(p, "peer/"+mapPath, s.mapSpan)
-	peer.Handle(p, "peer/"+digestsPath, s.digests)
-	peer.Handle(p, "peer/"+snapshotPath, s.snapshot)
-	peer.Handle(p, "peer/"+lackingPath, s.lacking)
-	peer.Handle(p, "peer/"+discardPath, s.discard)
-	peer.Handle(p, "peer/"+expectPath, s.expect)
+	p.Handle("peer/"+openPath, s.open)
+	p.Handle("peer/"+mapPath, s.mapSpan)
+	p.Handle("peer/"+digestsPath, s.digests)
+	p.Handle("peer/"+snapshotPath, s.snapshot)
+	p.Handle("peer/"+lackingPath, s.lacking)
+	p.Handle("peer/"+discardPath, s.discard)
+	p.Handle("peer/"+expectPath, s.expect)
 	p.HandleMember(streamPath, s.stream)
 }
 

@@ -47,7 +47,7 @@ type Deps struct {
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Cache
+	Cache     *storecache.Cache
 	Files     state.Guests
 	Storages  *storages.Service
 	Processes *guest.Table
@@ -175,7 +175,7 @@ func (s *Service) Wake() {
 
 // Run keeps a session for each guest whose synchronous job needs one, and maintains the replicas, until ctx ends.
 func (s *Service) Run(ctx context.Context) {
-	changed, unsubscribe := s.Mirror.Subscribe(state.ReplicationCfgKey, model.ReplicationPrefix)
+	changed, unsubscribe := s.Cache.Subscribe(state.ReplicationCfgKey, model.ReplicationPrefix)
 	defer unsubscribe()
 	for _, dir := range []string{s.Paths.SyncRun(), s.Paths.SyncReplicas()} {
 		files, _ := os.ReadDir(dir) // there is none before the first job

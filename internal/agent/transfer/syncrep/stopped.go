@@ -55,7 +55,7 @@ func (s *Service) syncStopped(ctx context.Context, e *entry, f state.Guest) erro
 		e.covered = f.Revision
 		return nil
 	}
-	_, migrating := s.Mirror.Snapshot().Get(model.IntentPrefix + e.id.String())
+	_, migrating := s.Cache.Snapshot().Get(model.IntentPrefix + e.id.String())
 	if unfit != nil || migrating || time.Since(e.busy) < s.RestTime {
 		return nil
 	}

@@ -108,7 +108,7 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 		return state.WriteError("promote the replica of guest "+e.id.String(), err)
 	}
 	s.logf(e.id, "the guest has moved to this node; its replica is on node %s now", next.Target)
-	return s.Mirror.Await(ctx, revision)
+	return s.Cache.Await(ctx, revision)
 }
 
 // unmark closes the replicas that the guest uses, and turns them into ordinary volumes.

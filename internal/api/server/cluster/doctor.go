@@ -115,7 +115,7 @@ func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, err
 		verdicts := slices.DeleteFunc(f.Cluster.Verdicts, func(v doctor.Verdict) bool { return other(v.Node) })
 		f.Cluster = &doctor.Cluster{Quorate: st.Quorate, OneNode: true, Members: members, Verdicts: verdicts}
 	}
-	reports := rest.QueryAllWithin(ctx, examineTimeout, h.members, h.running(ctx, st), func(node string) string {
+	reports := h.members.QueryAllWithin(ctx, examineTimeout, h.running(ctx, st), func(node string) string {
 		return "/sauh/nodes/" + node + "/doctor"
 	}, h.examineSelf)
 	for _, n := range st.Nodes {
@@ -132,7 +132,7 @@ func (h *Doctor) running(ctx context.Context, st api.ClusterStatus) []string {
 			offline = append(offline, n.Name)
 		}
 	}
-	responses := rest.QueryAllWithin(ctx, probeTimeout, h.members, offline, func(string) string { return "/version" },
+	responses := h.members.QueryAllWithin(ctx, probeTimeout, offline, func(string) string { return "/version" },
 		func(context.Context) (any, error) { return nil, errors.ErrUnsupported })
 	return slices.AppendSeq(rest.Reachable(st), maps.Keys(responses))
 }

@@ -64,7 +64,7 @@ func (h *Status) Current(ctx context.Context) (api.HAStatus, error) {
 	if err != nil {
 		return st, err
 	}
-	byNode := rest.QueryAll(ctx, h.members, rest.Reachable(cluster), func(node string) string {
+	byNode := h.members.QueryAll(ctx, rest.Reachable(cluster), func(node string) string {
 		return "/sauh/nodes/" + node + "/ha/alarms"
 	}, h.alarms.Alarms)
 	st.Alarms = mergeAlarms(byNode)

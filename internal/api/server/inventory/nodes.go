@@ -44,7 +44,7 @@ func (h *Resources) nodeList(ctx context.Context, c *rest.Call, st api.ClusterSt
 }
 
 func (h *Resources) queryInfos(ctx context.Context, st api.ClusterStatus) map[string]api.NodeInfo {
-	return rest.QueryAll(ctx, h.members, rest.Reachable(st), func(node string) string {
+	return h.members.QueryAll(ctx, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/info"
 	}, h.cluster.Info)
 }

@@ -18,7 +18,7 @@ func storageResources(ctx context.Context, members *rest.Members, storages api.S
 }
 
 func queryStorages(ctx context.Context, members *rest.Members, storages api.Storages, st api.ClusterStatus) map[string][]api.StorageInfo {
-	return rest.QueryAllWithin(ctx, storagesTimeout, members, rest.Reachable(st), func(node string) string {
+	return members.QueryAllWithin(ctx, storagesTimeout, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/storage"
 	}, storages.ListStorages)
 }

@@ -125,7 +125,7 @@ func (h *Handler) tasksByNode(ctx context.Context, c *rest.Call) (all map[string
 	if err != nil {
 		return nil, nil, err
 	}
-	all = rest.QueryAll(ctx, h.members, rest.Reachable(st), func(node string) string {
+	all = h.members.QueryAll(ctx, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/tasks"
 	}, h.tasks.ListTasks)
 	for _, node := range rest.Reachable(st) {
