@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Identity holds a member's name, cluster, addresses and certificates.
@@ -153,7 +154,7 @@ func (m *Member) publishSelf(ctx context.Context, version, webURL string, host *
 		if m.publishOnce(ctx, version, webURL, host) {
 			return
 		}
-		state.Sleep(ctx, time.Second)
+		wait.Sleep(ctx, time.Second)
 	}
 }
 

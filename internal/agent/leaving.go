@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/admin/recovery"
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Leave implements api.Cluster. If the leave stalls, it returns the reason, and the agent keeps trying.
@@ -89,7 +89,7 @@ func (a *Agent) watchLeaving(m *Member) {
 			}
 		}
 		a.joining.Unlock()
-		state.Sleep(m.Ctx, membership.LeaveRetry)
+		wait.Sleep(m.Ctx, membership.LeaveRetry)
 	}
 }
 

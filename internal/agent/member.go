@@ -78,6 +78,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage/zfs"
 )
 
@@ -357,7 +358,7 @@ func (m *Member) WatchQuorum(ctx context.Context) {
 			quorate, leased = q, valid
 			m.leaseChanged()
 		}
-		state.Sleep(ctx, QuorumPollInterval)
+		wait.Sleep(ctx, QuorumPollInterval)
 	}
 }
 

@@ -8,11 +8,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent/admin/recovery"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 func (a *Agent) newRecovery() *recovery.Service {
@@ -129,6 +129,6 @@ func (a *Agent) yieldToKey(ctx context.Context, text string) {
 		return
 	}
 	for a.Current.Load() == m && ctx.Err() == nil {
-		state.Sleep(ctx, QuorumPollInterval)
+		wait.Sleep(ctx, QuorumPollInterval)
 	}
 }

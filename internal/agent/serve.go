@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // stopServer gives requests a second to finish, and then closes their connections.
@@ -144,11 +145,7 @@ func (a *Agent) startSetup(ctx context.Context) (end func()) {
 			if m != nil && m.Ctx.Err() == nil {
 				interval, ended = bannerInterval, m.Ctx.Done()
 			}
-			select {
-			case <-ctx.Done():
-			case <-ended:
-			case <-time.After(interval):
-			}
+			wait.SleepOrWake(ctx, interval, ended)
 		}
 	})
 	return func() {

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // syncInterval is how often the replicas of a scheduled job are updated, whatever its schedule.
@@ -28,7 +29,7 @@ func (c *Cluster) StallReplication(id model.VMID) { c.stalled.Store(id, true) }
 // replicate stands in for the data path of replication until ctx ends. It leaves the files and records that a sync or a
 // session leaves, and like them only for running guests.
 func (c *Cluster) replicate(ctx context.Context) {
-	for ; ctx.Err() == nil; state.Sleep(ctx, time.Second) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second) {
 		jobs, _ := pveconf.ParseReplications([]byte(c.Get(state.ReplicationCfgKey))) // the backends have checked it
 		for _, job := range jobs {
 			source := c.Node(c.RunsOn(job.Guest))

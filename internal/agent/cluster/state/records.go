@@ -179,11 +179,6 @@ func MustJSON(v any) []byte {
 	return data
 }
 
-// Sleep returns after d, or when ctx is done.
-func Sleep(ctx context.Context, d time.Duration) {
-	wait.Sleep(ctx, d)
-}
-
 // SleepAfterAttempt pauses a loop for twice as long as its last attempt took, within the given limits. On an overloaded
 // node, attempts that time out and are repeated at once would keep each other from ever succeeding.
 func SleepAfterAttempt(ctx context.Context, began time.Time, least, most time.Duration) {

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -88,7 +89,7 @@ func (j *job) run(ctx context.Context, all []*entry) error {
 		j.runGroup(ctx, group)
 		if delay := startDelay(group); j.order == startOrder && delay > 0 && i < len(groups)-1 {
 			j.logf("waiting %s (startup delay)", delay)
-			sleep(ctx, delay)
+			wait.Sleep(ctx, delay)
 		}
 	}
 	if ctx.Err() != nil {
@@ -216,16 +217,9 @@ func (j *job) await(ctx context.Context, path string) error {
 		case !errors.Is(err, model.ErrUnavailable) || time.Since(lastResponse) > outageLimit:
 			return fmt.Errorf("the result is unknown: %s", rest.Explain(err))
 		}
-		sleep(ctx, pause)
+		wait.Sleep(ctx, pause)
 	}
 	return ctx.Err()
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 // summary is the task's error, nil if no guest failed.
