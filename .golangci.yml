@@ -2,7 +2,7 @@ version: "2"
 run:
   timeout: 30m
   build-tags: [lab, vm, measure, breaks, os, clients, openzfs, machines]
-  allow-serial-runners: true # another run on this machine delays this one, and fails nothing
+  allow-serial-runners: true # wait for another run on this machine instead of failing
 linters:
   default: none
   enable:
@@ -27,10 +27,28 @@ linters:
       ignore-rules: [implementasi] # in the title of a cited paper
     depguard:
       rules:
-        # what runs inside the probe guest stays small
         exec:
           list-mode: lax
-          files: ["**/internal/**", "!**/internal/host/sys/**", "!**/internal/lab/**", "!**/internal/study/testbed/**", "!**/internal/study/report/**", "!**/internal/vm/qemu/**", "!**/internal/ct/lxc/**", "!**/internal/storage/**", "!**/internal/vm/osimage/**", "!**/internal/cli/**", "!**/internal/ha/fence/fencetest/**", "!**/internal/agent/agenttest/**", "!**/internal/storage/nfs3/nfs3test/**", "!**/internal/backup/repo/repotest/**", "!**/internal/api/directory/directorytest/**", "!**/internal/backup/worker/**", "!**/internal/backup/guestfs/**", "!**/internal/testutil/qemu.go", "!$test"]
+          files:
+            - "**/internal/**"
+            - "!**/internal/host/sys/**"
+            - "!**/internal/lab/**"
+            - "!**/internal/study/testbed/**"
+            - "!**/internal/study/report/**"
+            - "!**/internal/vm/qemu/**"
+            - "!**/internal/ct/lxc/**"
+            - "!**/internal/storage/**"
+            - "!**/internal/vm/osimage/**"
+            - "!**/internal/cli/**"
+            - "!**/internal/ha/fence/fencetest/**"
+            - "!**/internal/agent/agenttest/**"
+            - "!**/internal/storage/nfs3/nfs3test/**"
+            - "!**/internal/backup/repo/repotest/**"
+            - "!**/internal/api/directory/directorytest/**"
+            - "!**/internal/backup/worker/**"
+            - "!**/internal/backup/guestfs/**"
+            - "!**/internal/testutil/qemu.go"
+            - "!$test"
           deny:
             - {pkg: "os/exec", desc: "programs are started by sys and the drivers"}
     errcheck:

@@ -63,7 +63,7 @@ test: ## run the unit tests, a short simulation and the core lab tests (without 
 	@$(RUNTESTS) test
 
 build: setup-go ## build bin/sauh and bin/sauh-guest
-	@[ -d bin ] || { mkdir bin && chown --reference=. bin 2>/dev/null; } || true # so that a build without sudo works later
+	@[ -d bin ] || { mkdir bin && chown --reference=. bin 2>/dev/null; } || true # allows later builds without sudo
 	$(GO) build -ldflags '$(LDFLAGS)' -o $(BIN)/sauh ./cmd/sauh
 	$(GO) build -ldflags '-s -w' -o $(BIN)/sauh-guest ./cmd/sauh-guest
 

@@ -19,7 +19,7 @@ zsh=$to/share/zsh/site-functions/_sauh
 
 die() { printf 'install: %s\n' "$*" >&2; exit 1; }
 
-# The prefix is written into the units, where most other characters have a meaning.
+# The prefix is written into the units, where most other characters are special.
 case "$prefix" in
 [!/]* | *[!A-Za-z0-9/._+-]*) die "PREFIX=$prefix must be an absolute path of letters, digits and /._+-" ;;
 esac

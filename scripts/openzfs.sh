@@ -9,7 +9,9 @@ say() { printf 'openzfs: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 
 . /etc/os-release
-[ "${ID:-} ${VERSION_ID:-}" = 'debian 13' ] || die "this script requires Debian 13, but this is ${PRETTY_NAME:-an unknown system}: run it with 'sauh lab system --'"
+[ "${ID:-} ${VERSION_ID:-}" = 'debian 13' ] ||
+	die "this script requires Debian 13, but this is ${PRETTY_NAME:-an unknown system}:" \
+		"run it with 'sauh lab system --'"
 release=$(apt-cache depends linux-image-amd64 | sed -n 's/.*Depends: linux-image-\([0-9].*\)/\1/p')
 [ -n "$release" ] || die "apt cannot find the package linux-image-amd64: run apt-get update"
 dir=$CACHE/$release
@@ -32,7 +34,8 @@ fetch() { # OpenZFS is in contrib, which the system's package lists may not incl
 	END
 	cd "$dir/debs"
 	APT_CONFIG=$dir/apt/conf apt-get update -qq
-	APT_CONFIG=$dir/apt/conf apt-get download -qq zfs-dkms zfsutils-linux libzfs6linux libzpool6linux libnvpair3linux libuutil3linux
+	APT_CONFIG=$dir/apt/conf apt-get download -qq zfs-dkms zfsutils-linux libzfs6linux \
+		libzpool6linux libnvpair3linux libuutil3linux
 	apt-get download -qq -o APT::Sandbox::User=root "linux-headers-$release" "linux-headers-${release%-*}-common" \
 		"linux-kbuild-${release%-*}" udev libsystemd-shared
 	for deb in *.deb; do dpkg-deb -x "$deb" "$dir/root"; done
@@ -43,7 +46,8 @@ configure() {
 	# The headers expect to be in /usr/src. Debug information would double the build time.
 	echo "include $common/Makefile" >"$headers/Makefile"
 	sed -i '/^CONFIG_DEBUG_INFO/d' "$headers/include/config/auto.conf"
-	./configure --disable-dependency-tracking --prefix=/usr --with-config=kernel --with-linux="$common" --with-linux-obj="$headers" >"$dir/configure.log" 2>&1 ||
+	./configure --disable-dependency-tracking --prefix=/usr --with-config=kernel --with-linux="$common" \
+		--with-linux-obj="$headers" >"$dir/configure.log" 2>&1 ||
 		die "cannot configure OpenZFS for kernel $release: see $dir/configure.log"
 	touch "$dir/configured"
 }

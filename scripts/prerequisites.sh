@@ -1,6 +1,6 @@
 #!/bin/sh
-# Lists all prerequisites of the lab that are missing and cannot be installed, and names the features that this kernel
-# lacks. It changes nothing.
+# Lists all prerequisites of the lab that are missing and cannot be installed, and reports the features that this
+# kernel lacks. It changes nothing.
 #
 #   prerequisites.sh [STORAGE [API_PORT]]   for `make up`
 #   prerequisites.sh --lab                  for a lab that forwards no ports
@@ -26,8 +26,12 @@ check_system() {
 		problem "this is $(uname -sm): use Linux on x86_64, for example in a virtual machine"
 	[ ! -r /etc/os-release ] || . /etc/os-release
 	case "${ID:-} ${ID_LIKE:-}" in
-	'debian '*) ! older "${VERSION_ID:-12}" 12 || problem "${PRETTY_NAME:-this Debian} is too old: use Debian 12 or 13" ;;
-	'ubuntu '*) ! older "${VERSION_ID:-24.04}" 24.04 || problem "${PRETTY_NAME:-this Ubuntu} is too old: use Ubuntu 24.04" ;;
+	'debian '*)
+		! older "${VERSION_ID:-12}" 12 || problem "${PRETTY_NAME:-this Debian} is too old: use Debian 12 or 13"
+		;;
+	'ubuntu '*)
+		! older "${VERSION_ID:-24.04}" 24.04 || problem "${PRETTY_NAME:-this Ubuntu} is too old: use Ubuntu 24.04"
+		;;
 	*debian* | *ubuntu*) ;;
 	*)
 		command -v mmdebstrap >/dev/null ||
@@ -68,7 +72,7 @@ lacks() {
 }
 
 # WSL2 lacks the first two of these.
-name_limits() {
+report_kernel_limits() {
 	if lacks NF_TABLES_BRIDGE; then
 		echo "note: this kernel has no nftables for bridges, so guest and node firewalls do not work in the lab"
 	fi
@@ -76,7 +80,8 @@ name_limits() {
 		echo "note: this kernel has no Multipath TCP, so a migration uses one network, also with --multipath"
 	fi
 	if lacks NF_TABLES_BRIDGE && { lacks NF_TABLES_NETDEV || lacks NETFILTER_EGRESS; }; then
-		echo "note: this kernel has no nftables egress hook either (Linux 5.16), so the lab cannot partition its networks"
+		echo "note: this kernel has no nftables egress hook either (Linux 5.16)," \
+			"so the lab cannot partition its networks"
 	fi
 	if lacks VXLAN; then
 		echo "note: this kernel has no VXLAN, so private guest networks do not work in the lab"
@@ -89,7 +94,10 @@ name_limits() {
 check_storage() {
 	case "$storage" in
 	dir | zfs | ceph | nfs) ;;
-	*) problem "STORAGE=$storage is not a storage back end: use zfs, ceph or nfs, or dir for the lab's shared directory" ;;
+	*)
+		problem "STORAGE=$storage is not a storage back end: use zfs, ceph or nfs," \
+			"or dir for the lab's shared directory"
+		;;
 	esac
 }
 
@@ -119,7 +127,7 @@ check_ports() {
 		problem "API_PORT=$port is not the first of three ports: use a number from 1 to 65533"
 		return
 	fi
-	# Only root can ask a running lab which ports are its own.
+	# Only root can query a running lab's ports.
 	[ "$(id -u)" = 0 ] || [ ! -e /run/sauh-lab/room.json ] || return 0
 	# Without API_PORT, a running lab keeps its current ports.
 	held=$(lab_ports)
@@ -155,4 +163,4 @@ if [ -n "$problems" ]; then
 	printf '%s\n%s' "$heading" "$problems" >&2
 	exit 1
 fi
-name_limits
+report_kernel_limits

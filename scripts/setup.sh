@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs what Sauh and its tests require, and prints what it changes. It is safe to run again. Debian's packages go
-# into a system of their own, /var/cache/sauh/system. Go, Node.js and other tools go to ~/.cache/sauh, or $SAUH_CACHE.
+# into a separate system, /var/cache/sauh/system. Go, Node.js and other tools go to ~/.cache/sauh, or $SAUH_CACHE.
 #
 #   setup.sh go       Go, if the machine has no recent one
 #   setup.sh web      Node.js, if the machine has no recent one, and the packages of the web UI
@@ -24,7 +24,7 @@ PATH=$CACHE/go/bin:$CACHE/node/bin:$PATH:/usr/local/go/bin:/usr/sbin:/sbin
 say() { printf 'setup: %s\n' "$*"; }
 die() { printf 'setup: %s\n' "$*" >&2; exit 1; }
 root() { [ "$(id -u)" = 0 ]; }
-# lock NAME DESCRIPTOR creates the cache and waits for other runs, as those of `make -j`.
+# lock NAME DESCRIPTOR creates the cache and waits for other runs, such as those of `make -j`.
 lock() {
 	mkdir -p "$CACHE" && touch "$CACHE/$1.lock" || die "cannot write to $CACHE: set SAUH_CACHE to another directory"
 	eval "exec $2>\"\$CACHE/$1.lock\""
@@ -34,7 +34,7 @@ lock() {
 older() { [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" != "$2" ]; }
 privileged() { scripts/prerequisites.sh --lab >/dev/null 2>&1; }
 
-# Set-up replaces and removes directories with common names in the cache, so it must not be a directory of the user's.
+# Set-up replaces and removes directories with common names in the cache, so it must not hold the user's files.
 if [ "$(basename "$CACHE")" != sauh ] && [ ! -e "$CACHE/.sauh-cache" ]; then
 	[ -z "$(ls -A "$CACHE" 2>/dev/null)" ] || die "$CACHE has other files: set SAUH_CACHE to a new or empty directory"
 	mkdir -p "$CACHE" && touch "$CACHE/.sauh-cache" || die "cannot write to $CACHE: set SAUH_CACHE to another directory"
@@ -58,7 +58,8 @@ if grep -qs Y /sys/module/apparmor/parameters/enabled; then LAB="$LAB apparmor";
 # The tests start these on loopback.
 SERVERS='docker-registry openssh-server bind9 bind9-dnsutils slapd samba-ad-dc samba-ad-provision samba-dsdb-modules'
 BROWSER='chromium virt-viewer xvfb libatomic1'
-TESTS="$SERVERS $BROWSER git make openssl qemu-guest-agent rsync vim bzip2 restic lvm2 thin-provisioning-tools btrfs-progs"
+TESTS="$SERVERS $BROWSER git make openssl qemu-guest-agent rsync vim bzip2 restic"
+TESTS="$TESTS lvm2 thin-provisioning-tools btrfs-progs"
 COMPILER='gcc libc6-dev'
 STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
 # libguestfs builds its appliance from an installed kernel.
@@ -90,7 +91,7 @@ remove() {
 				"'sudo bin/sauh lab down --name NAME'"
 		(
 			cd ${SYSTEM%/*} 2>/dev/null || exit 0
-			# After an interruption, no incomplete system is left under its name.
+			# Rename it first, so that an interruption leaves no incomplete system at the usual path.
 			[ ! -d system ] || flock system.lock mv system system.$$
 			rm -rf --one-file-system system.* lab images iso machines openzfs
 		)
@@ -98,8 +99,11 @@ remove() {
 	elif [ -e $SYSTEM ]; then
 		die "removing $SYSTEM requires root privileges: use sudo"
 	fi
-	(cd "$CACHE" 2>/dev/null || exit 0; rm -rf go go.part node node.part tools minio opentofu releases apt.log apt.pending \
-		apt.lock go.lock web.lock .sauh-cache)
+	(
+		cd "$CACHE" 2>/dev/null || exit 0
+		rm -rf go go.part node node.part tools minio opentofu releases apt.log apt.pending apt.lock go.lock web.lock \
+			.sauh-cache
+	)
 	rmdir "$CACHE" 2>/dev/null || true
 }
 

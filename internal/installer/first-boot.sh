@@ -10,7 +10,8 @@ notice=$root/etc/issue.d/sauh-setup.issue
 # report TITLE OUTPUT REMEDY. agetty interprets backslashes.
 report() {
 	printf '%s\n' "$@" >&2
-	{ echo "$1" && printf '%s\n' "$2" | tail -n 4 && printf '%s\n\n' "$3"; } | fold -s -w 79 | sed 's/\\/\\\\/g' >"$notice"
+	{ echo "$1" && printf '%s\n' "$2" | tail -n 4 && printf '%s\n\n' "$3"; } | fold -s -w 79 |
+		sed 's/\\/\\\\/g' >"$notice"
 }
 trap 'agetty --reload' EXIT
 
@@ -26,7 +27,7 @@ esac
 
 enter_cluster() {
 	if sauh cluster status >/dev/null 2>&1; then
-		return # an earlier boot, or someone in the web UI, has done it
+		return # already done at an earlier boot or in the web UI
 	elif [ -n "$CLUSTER_NAME" ]; then
 		sauh cluster create "$CLUSTER_NAME" --ha-profile "$HA_PROFILE" >/dev/null # it prints a password
 	elif [ -n "$JOIN_KEY" ]; then

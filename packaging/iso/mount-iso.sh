@@ -13,7 +13,8 @@ mountroot() {
 
 	waited=0
 	until [ -e $device ]; do
-		[ $((waited += 1)) -le 120 ] || panic "The Sauh ISO was not found. Write it to the USB drive unchanged, as with dd."
+		[ $((waited += 1)) -le 120 ] ||
+			panic "The Sauh ISO was not found. Write it to the USB drive unchanged, as with dd."
 		sleep 1
 	done
 	udevadm settle # the label of a USB drive moves to its partition

@@ -20,7 +20,8 @@ say() { printf 'iso: %s\n' "$*" >&2; }
 
 # sources MIRROR SECURITY_MIRROR
 sources() {
-	printf 'deb %s %s %s\n' "$1" $SUITE "$COMPONENTS" "$1" $SUITE-updates "$COMPONENTS" "$2" $SUITE-security "$COMPONENTS"
+	printf 'deb %s %s %s\n' "$1" $SUITE "$COMPONENTS" "$1" $SUITE-updates "$COMPONENTS" \
+		"$2" $SUITE-security "$COMPONENTS"
 }
 DEBIAN=http://deb.debian.org/debian
 
@@ -62,13 +63,13 @@ hook_customize() {
 		apt-ftparchive packages . >Packages"
 }
 
-# generalize ROOT removes what identifies the build machine, and what must differ between nodes.
+# generalize ROOT removes files that identify the build machine or must differ between nodes.
 generalize() {
 	(
 		cd "$1"
-		rm -f etc/ssh/ssh_host_* etc/hostid etc/hostname etc/nvme/hostid etc/nvme/hostnqn etc/iscsi/initiatorname.iscsi \
-			etc/initramfs-tools/hooks/sauh-iso etc/apt/sources.list etc/apt/sources.list.d/* \
-			var/lib/dbus/machine-id var/lib/systemd/random-seed
+		rm -f etc/ssh/ssh_host_* etc/hostid etc/hostname etc/nvme/hostid etc/nvme/hostnqn \
+			etc/iscsi/initiatorname.iscsi etc/initramfs-tools/hooks/sauh-iso etc/apt/sources.list \
+			etc/apt/sources.list.d/* var/lib/dbus/machine-id var/lib/systemd/random-seed
 		: >etc/machine-id
 		: >etc/resolv.conf
 		mkdir -p var/log/journal
@@ -81,7 +82,8 @@ generalize() {
 
 # boot_loaders ROOT DIRECTORY. For UEFI, these are Debian's signed programs, which Secure Boot accepts.
 boot_loaders() {
-	chroot "$1" grub-mkimage --format i386-pc-eltorito --prefix /boot/grub biosdisk iso9660 >"$2/tree/boot/grub/bios.img"
+	chroot "$1" grub-mkimage --format i386-pc-eltorito --prefix /boot/grub biosdisk iso9660 \
+		>"$2/tree/boot/grub/bios.img"
 	cp -R "$1/usr/lib/grub/i386-pc" "$2/tree/boot/grub/"
 	cp "$1/usr/lib/grub/i386-pc/boot_hybrid.img" "$2/mbr.img"
 	efi=$2/tree/EFI/BOOT

@@ -12,7 +12,7 @@ missing() {
 	done
 }
 
-# logged COMMAND... runs apt or mmdebstrap without questions, and shows the output only after a failure.
+# logged COMMAND... runs apt or mmdebstrap noninteractively, and shows the output only after a failure.
 logged() {
 	DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 LC_ALL=C "$@" </dev/null >"$CACHE/apt.log" 2>&1 ||
 		die "the installation failed; its complete output is in $CACHE/apt.log:$(echo && tail -n 15 "$CACHE/apt.log")"
@@ -34,7 +34,7 @@ install_on_host() {
 	exec 9>&-
 }
 
-# unpack_package PACKAGE DIR unpacks a package without installing it. It uses package lists of its own, so it needs no
+# unpack_package PACKAGE DIR unpacks a package without installing it. It uses its own package lists, so it needs no
 # root and does not wait for another apt. On Debian 12, the package comes from bookworm-backports.
 unpack_package() (
 	mkdir -p "$2/lists/partial"

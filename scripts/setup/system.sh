@@ -3,18 +3,19 @@
 SYSTEM=/var/cache/sauh/system
 KEYRING=/usr/share/keyrings/debian-archive-keyring.gpg # apt on Ubuntu does not trust it by itself
 
-# create_system builds a system that has only apt. It appears under its name when it is complete.
+# create_system builds a system that has only apt. It is renamed into place when it is complete.
 create_system() {
 	install_on_host mmdebstrap debian-archive-keyring
 	say "creating a Debian 13 system in $SYSTEM"
 	rm -rf --one-file-system $SYSTEM.part
 	debian=$(mirror Debian debian)
-	# If mmdebstrap is killed, its mounts end with the namespace.
+	# If mmdebstrap is killed, its mounts disappear with the namespace.
 	logged unshare --mount mmdebstrap --mode=root --variant=apt --include=ca-certificates,tzdata \
-		--keyring=$KEYRING \
-		--skip=cleanup/apt/lists --aptopt='APT::Install-Recommends false; Acquire::Languages none;' --aptopt="$(apt_proxy)" \
-		--dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*/*' --dpkgopt='path-exclude=/usr/share/man/*/*' \
-		--dpkgopt='path-exclude=/usr/share/locale/*/*' trixie $SYSTEM.part "deb $debian trixie main" \
+		--keyring=$KEYRING --skip=cleanup/apt/lists \
+		--aptopt='APT::Install-Recommends false; Acquire::Languages none;' --aptopt="$(apt_proxy)" \
+		--dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*/*' \
+		--dpkgopt='path-exclude=/usr/share/man/*/*' --dpkgopt='path-exclude=/usr/share/locale/*/*' \
+		trixie $SYSTEM.part "deb $debian trixie main" \
 		"deb $debian trixie-updates main" "deb $(mirror Debian-Security debian-security) trixie-security main"
 	(
 		cd $SYSTEM.part

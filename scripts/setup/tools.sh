@@ -50,7 +50,8 @@ go_works() {
 
 install_go() {
 	if go_works; then return; fi
-	[ "$GO" = go ] || die "GO=$GO is missing, in /usr, or older than go.mod requires: omit GO, and $GO_VERSION is downloaded"
+	[ "$GO" = go ] ||
+		die "GO=$GO is missing, in /usr, or older than go.mod requires: omit GO, and $GO_VERSION is downloaded"
 	lock go 8
 	if go_works; then return; fi
 	[ -e /etc/ssl/certs/ca-certificates.crt ] || install_on_host ca-certificates
@@ -60,7 +61,8 @@ install_go() {
 	rm -rf "$work"
 	bootstrap=$(bootstrap_go "$work")
 	toolchain=$(cd / && GOTOOLCHAIN=$GO_VERSION GOMODCACHE=$work/mod "$bootstrap" env GOROOT) ||
-		die "cannot download $GO_VERSION: check the network and GOPROXY, or unpack Go from https://go.dev/dl into /usr/local/go"
+		die "cannot download $GO_VERSION: check the network and GOPROXY," \
+			"or unpack Go from https://go.dev/dl into /usr/local/go"
 	grep -qsxF $GO_CHECKSUM "$work"/mod/cache/download/golang.org/toolchain/@v/*.ziphash ||
 		die "the download of $GO_VERSION does not have the checksum $GO_CHECKSUM and was not installed: check GOPROXY"
 	chmod -R u+w "$work"
@@ -84,7 +86,8 @@ download_node() {
 	rm -rf "$work"
 	mkdir "$work"
 	curl -fsSL --connect-timeout 30 -o "$work/archive" "$url" ||
-		die "cannot download Node.js: check the network, set NODEJS_ORG_MIRROR, or install Node.js ${NODE_VERSION%%.*} or micromamba"
+		die "cannot download Node.js: check the network, set NODEJS_ORG_MIRROR," \
+			"or install Node.js ${NODE_VERSION%%.*} or micromamba"
 	[ "$(sha256sum <"$work/archive")" = "$NODE_SHA256  -" ] ||
 		die "$url does not have the SHA-256 $NODE_SHA256 and was not installed: try another NODEJS_ORG_MIRROR"
 	if root; then install_on_host libatomic1; fi # Node.js links to it, and a minimal system lacks it
@@ -105,7 +108,8 @@ install_node() {
 		download_node
 	fi
 	hash -r
-	node_works || die "$(command -v node) does not work or is too old: install libatomic1 and Node.js ${NODE_VERSION%%.*}"
+	node_works ||
+		die "$(command -v node) does not work or is too old: install libatomic1 and Node.js ${NODE_VERSION%%.*}"
 }
 
 install_web() {
@@ -142,7 +146,7 @@ install_opentofu() {
 	fi
 }
 
-# Debian 13 has no Packer. That of Debian 12 includes the Proxmox builders.
+# Debian 13 has no Packer. Debian 12's package includes the Proxmox builders.
 install_packer() {
 	[ ! -x $SYSTEM/usr/bin/packer ] || return 0
 	say "installing Debian 12's Packer into $SYSTEM"
@@ -153,5 +157,6 @@ install_packer() {
 install_linter() {
 	"$CACHE/tools/golangci-lint" version 2>/dev/null | grep -q "${GOLANGCI_VERSION#v}" && return
 	say "building golangci-lint $GOLANGCI_VERSION into $CACHE/tools (about three minutes, once)"
-	GOFLAGS='' GOBIN=$CACHE/tools "$GO" install "github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$GOLANGCI_VERSION"
+	GOFLAGS='' GOBIN=$CACHE/tools \
+		"$GO" install "github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$GOLANGCI_VERSION"
 }

@@ -1,4 +1,4 @@
-// A module of its own, so that the programs of others do not become dependencies of Sauh.
+// A separate module, so that third-party clients do not become dependencies of Sauh.
 module sauh.dev/sauh/test/clients
 
 go 1.27.0

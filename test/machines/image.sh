@@ -3,8 +3,8 @@
 #
 #   image.sh PACKAGE DIRECTORY
 #
-# It writes disk.raw, vmlinuz and initrd into DIRECTORY. The machines have no route to a mirror, so apt resolves and
-# downloads here what PACKAGE and the scenarios will install, and the image's only source is a directory of those files.
+# It writes disk.raw, vmlinuz and initrd into DIRECTORY. The machines have no route to a mirror, so this script
+# downloads the packages that PACKAGE and the scenarios will install. They are the image's only apt source.
 set -eu
 
 # download ROOT PACKAGE runs as a hook of mmdebstrap, while the real mirrors are still configured.
@@ -32,19 +32,23 @@ fi
 package=$1 dir=$2
 root=$dir/root
 mmdebstrap --quiet --mode=root --variant=important --components=main,contrib \
-	--include=linux-image-amd64,initramfs-tools,qemu-guest-agent,dbus,systemd-timesyncd,apt-utils,ca-certificates,e2fsprogs \
+	--include=linux-image-amd64,initramfs-tools,qemu-guest-agent,dbus,systemd-timesyncd \
+	--include=apt-utils,ca-certificates,e2fsprogs \
 	--setup-hook='mkdir -p "$1/etc/initramfs-tools/conf.d"' \
 	--setup-hook='echo MODULES=list >"$1/etc/initramfs-tools/conf.d/modules"' \
 	--essential-hook='mkdir -p "$1/usr/share/initramfs-tools/modules.d"' \
-	--essential-hook='printf "virtio_pci\nvirtio_blk\next4\ncrc32c_generic\n" >"$1/usr/share/initramfs-tools/modules.d/root"' \
+	--essential-hook='printf "virtio_pci\nvirtio_blk\next4\ncrc32c_generic\n" \
+		>"$1/usr/share/initramfs-tools/modules.d/root"' \
 	--customize-hook="sh '$0' download \"\$1\" '$package'" trixie "$root"
 
 : >"$root/etc/machine-id"
 : >"$root/etc/resolv.conf"
 mkdir -p "$root/mnt/share" "$root/var/log/journal"
-printf '%s\n' '/dev/vda / ext4 errors=remount-ro 0 1' 'share /mnt/share 9p trans=virtio,ro,msize=512000,nofail 0 0' >"$root/etc/fstab"
+printf '%s\n' '/dev/vda / ext4 errors=remount-ro 0 1' 'share /mnt/share 9p trans=virtio,ro,msize=512000,nofail 0 0' \
+	>"$root/etc/fstab"
 # Periodic jobs would start at random times and take minutes of emulated CPU time.
-chroot "$root" systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer
+chroot "$root" systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer \
+	e2scrub_reap.service fstrim.timer
 cp -L "$root/vmlinuz" "$dir/vmlinuz"
 cp -L "$root/initrd.img" "$dir/initrd"
 chroot "$root" apt-get update -qq

@@ -3,7 +3,7 @@
 # root.sh enter DIR COMMAND  runs a shell command as that user, in that copy
 set -eu
 dir=$2
-# What a machine behind a proxy needs in order to download.
+# The variables that downloads need behind a proxy.
 NETWORK='http_proxy https_proxy no_proxy GOPROXY NODEJS_ORG_MIRROR NODE_EXTRA_CA_CERTS SSL_CERT_FILE'
 
 case $1 in
@@ -20,7 +20,8 @@ create)
 	printf 'user ALL=(ALL) NOPASSWD: ALL\nDefaults env_keep += "%s"\n' "$NETWORK" >"$dir/etc/sudoers.d/user"
 	mkdir "$dir/home/user/sauh"
 	cp -r "$(git rev-parse --git-common-dir)" "$dir/home/user/sauh/.git"
-	git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x -C "$dir/home/user/sauh"
+	git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - |
+		tar -x -C "$dir/home/user/sauh"
 	chroot "$dir" chown -R user: /home/user
 	;;
 enter)

@@ -66,7 +66,7 @@ disk() {
 }
 
 trap 'status=$?; [ $status = 0 ] || tail -n 5 /run/*.log >&2' EXIT
-# A reset by the guard must end only this PID namespace.
+# A reset by the guard must kill only this PID namespace.
 [ ! -e /proc/sysrq-trigger ] || mount --bind /dev/null /proc/sysrq-trigger
 ip link add to-n1 type veth peer name to-n2
 enter n1 1

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Makes a freshly installed Debian an image that finds its identity at its first boot.
-# $1 is the root of its file system, $2 the UUID that this will have.
+# Turns a new Debian installation into a cloud image.
+# $1 is its root directory, and $2 is the UUID that its file system will have.
 set -eu
 root=$1 uuid=$2
 
-# What makes a machine this one is made when it boots first: by cloud-init, and by systemd for an empty machine-id.
+# At the first boot, cloud-init creates the SSH host keys and the host name, and systemd fills the empty machine-id.
 rm -f "$root"/etc/ssh/ssh_host_* "$root/etc/hostname"
 : >"$root/etc/machine-id"
 echo "UUID=$uuid / ext4 rw,discard,errors=remount-ro 0 1" >"$root/etc/fstab"
@@ -22,7 +22,7 @@ for i in $(seq 0 31); do
 done
 
 cat >"$root/etc/cloud/cloud.cfg.d/90_dpkg.cfg" <<EOF
-# Where this machine's identity comes from: its drive, and nobody on the network.
+# Read the configuration only from the cloud-init drive, never from a network metadata service.
 datasource_list: [ NoCloud, ConfigDrive, None ]
 EOF
 cat >"$root/etc/cloud/cloud.cfg.d/10_image.cfg" <<EOF
@@ -30,8 +30,8 @@ locale: false # C.UTF-8, which needs no generation
 ssh_genkeytypes: [ ed25519, ecdsa ]
 EOF
 
-# The boot loader: from the first MiB of the disk for a BIOS, from the partition below /EFI for UEFI. Both load what
-# stands here, until a new kernel has update-grub write its own.
+# BIOS loads GRUB from the first MiB of the disk, and UEFI loads it from /EFI on the EFI system partition. Both use this
+# grub.cfg until a kernel update runs update-grub, which replaces it.
 console='console=tty0 console=ttyS0,115200'
 cat >"$root/etc/default/grub" <<EOF
 GRUB_TIMEOUT=1

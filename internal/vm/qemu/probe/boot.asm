@@ -1,9 +1,9 @@
-# The acceleration probe's boot disk: what the first tenth of a second of an
-# ordinary 64-bit kernel does. It reads its own second sector by BIOS (with the
-# extensions that kernels ask for, EDD), enters protected mode, builds page tables, enters
-# long mode, takes an exception through an IDT of its own and runs 100 million
-# instructions. Each step is said on port 0xe9: 'S' sector read, 'P' protected mode, 'L' long
-# mode, 'X' exception came back, 'W' work done; then 0x10 on port 0xf4 ends QEMU with status 33.
+# The boot disk of the acceleration probe. It imitates the first tenth of a second of an ordinary 64-bit kernel: it
+# reads its second sector through the BIOS (with the EDD extensions that kernels use), enters protected mode, builds
+# page tables, enters long mode, handles an exception through its own IDT and runs 100 million instructions.
+#
+# It reports each step on port 0xe9: 'S' sector read, 'P' protected mode, 'L' long mode, 'X' exception handled, 'W' work
+# done. It then writes 0x10 to port 0xf4, which makes QEMU exit with status 33.
 #
 # as -o boot.o boot.asm && ld -m elf_x86_64 -Ttext 0x7c00 --oformat binary -o boot.bin boot.o
 	.code16
@@ -60,7 +60,7 @@ prot:
 	rep stosl
 	movl $0x11003, 0x10000
 	movl $0x12003, 0x11000
-	movl $0x00083, 0x12000		# one page of 2 MiB, mapped to itself
+	movl $0x00083, 0x12000		# one identity-mapped 2 MiB page
 	mov $0x10000, %eax
 	mov %eax, %cr3
 	mov %cr4, %eax
@@ -79,7 +79,7 @@ prot:
 long:
 	mov $'L', %al
 	out %al, $0xe9
-	mov $0x13000, %edi		# the gate of #UD in an IDT of its own
+	mov $0x13000, %edi		# the IDT gate for #UD
 	mov $trap, %eax
 	mov %ax, 6*16(%edi)
 	movw $0x18, 6*16+2(%edi)
@@ -89,8 +89,8 @@ long:
 	lidt idtr
 	mov $0x7c00, %esp
 	ud2
-	mov $0x14000, %edi		# 20 million turns of ordinary work: a processor that is
-	mov $20000000, %ecx		# emulated one instruction at a time does not get through
+	mov $0x14000, %edi		# 20 million iterations of ordinary work: a CPU that is
+	mov $20000000, %ecx		# emulated one instruction at a time does not finish in time
 work:	add %ecx, %eax
 	mov %eax, (%rdi)
 	cmp (%rdi), %eax
