@@ -168,7 +168,7 @@ test("a directory is tested before it is added, and gets a sync job", async ({ p
   await finish(page, "Delete");
 });
 
-test("an authenticator app and recovery keys guard the login", async ({ page, context }) => {
+test("an authenticator app and recovery keys work as second factors", async ({ page, context }) => {
   await rootApi("post", "/access/users", { userid: "ops@pve", password: secret });
   await logIn(context, "ops@pve", secret);
   await page.goto("/account");
@@ -187,7 +187,7 @@ test("an authenticator app and recovery keys guard the login", async ({ page, co
   await finish(page, "Close");
   await review(page, "account");
 
-  // No code works twice, and the server also accepts the next period's.
+  // A code is valid only once, so use that of the next period, which the server also accepts.
   for (const code of [() => totp(key, period() + 1), () => recovery]) {
     await context.clearCookies();
     await page.getByLabel("User name").fill("ops@pve");

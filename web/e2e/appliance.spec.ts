@@ -115,7 +115,7 @@ test("an OVF is imported with the disks beside it, and a taken ID is reported at
   });
 });
 
-test("a missing disk is named, and a disk image has no Import action", async ({ page }) => {
+test("a missing disk is reported by name, and a disk image has no Import action", async ({ page }) => {
   await page.goto(fileList);
   await choose(page, "incomplete.ovf", "Import");
   await expect(dialog(page).getByRole("alert")).toContainText("needs the disk image absent.vmdk");

@@ -1,4 +1,4 @@
-// The first test sets Ceph up, the last one removes it, and those between them use it.
+// The first test sets up Ceph, the last one removes it, and the others use it.
 import type { Page } from "@playwright/test";
 
 import { expectCephReady, fillCephSetup, removeCeph } from "./steps/ceph";
@@ -204,7 +204,7 @@ test("monitors can be started while Ceph is unreachable", async ({ page }) => {
   await expect(page.getByText("Ceph is unreachable")).toBeHidden();
 });
 
-test("only root is offered to create and destroy OSDs", async ({ page, context }) => {
+test("only root can create and destroy OSDs", async ({ page, context }) => {
   await logIn(context, "admin@pve");
   await page.goto("/ceph/osds");
   await page.getByRole("button", { name: "Actions for osd.0" }).click();
@@ -213,7 +213,7 @@ test("only root is offered to create and destroy OSDs", async ({ page, context }
   await expect(page.getByRole("button", { name: "Create OSD" })).toHaveCount(0);
 });
 
-test("after its removal, Ceph is not set up, and missing packages are named", async ({ page }) => {
+test("after its removal, Ceph is not set up, and missing packages are listed", async ({ page }) => {
   await removeCeph();
   await page.goto("/ceph");
   await expect(page.getByText("Ceph is not set up in this cluster")).toBeVisible();

@@ -27,7 +27,7 @@ test("the cluster address is validated, and its name gets a certificate dialog",
   await expect(dialog(page)).toContainText("add an ACME account");
   await expect(dialog(page).getByRole("button", { name: "Order certificate" })).toBeDisabled();
 
-  // The lab has no certificate authority, so the order ends at the account.
+  // The lab has no certificate authority, so the order fails on a mocked account that does not exist.
   await rewrite(page, "/cluster/acme/account", () => [{ name: "default" }]);
   await page.goto("/nodes/n2/certificates");
   await page.getByRole("button", { name: "Order certificate" }).click();

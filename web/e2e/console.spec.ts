@@ -130,7 +130,7 @@ test("the serial console keeps its output through a migration and a restart", as
   await expect(terminal(page)).toContainText("SeaBIOS");
 });
 
-test("a node's shell asks for a login, reconnects after a lost connection, and stays closed at its end", async ({
+test("a node's shell asks for a login, reconnects after a lost connection, and stays closed after it exits", async ({
   page,
 }) => {
   const drops: (() => Promise<void>)[] = [];

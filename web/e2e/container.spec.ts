@@ -62,7 +62,7 @@ test.beforeAll(async () => {
 test.afterEach(() => removeGuests(cloneId, vmid));
 test.afterAll(cleanUp);
 
-test("a storage is opened to containers, and takes a template", async ({ page }) => {
+test("a storage is enabled for containers, and accepts a template", async ({ page }) => {
   await page.goto(`/storage/${storage}?node=n1`);
   await chooseWithKeys(page, storage, "Edit");
   await dialog(page).getByLabel("Container volumes").check();

@@ -9,7 +9,7 @@ const configOf = (vmid: number) => rootApi("get", `/sauh/guests/${vmid}/config`)
 
 async function cleanUp() {
   await removeGuests(700, 701, 702, 703);
-  // A launch leaves the template of its image.
+  // A launch leaves a template of its image behind.
   for (const { vmid, name } of await rootApi("get", "/cluster/resources", { type: "vm" }))
     if (name?.startsWith(`image-probe-${address.replaceAll(".", "-")}`)) await removeGuests(vmid);
 }

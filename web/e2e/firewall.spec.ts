@@ -66,7 +66,7 @@ test("a guest uses the cluster's alias, IP set and security group in ordered rul
   expect((await rootApi("get", "/cluster/firewall/options")).enable).toBe(1);
 });
 
-test("a node has its own rules after which those of all nodes apply, and a log", async ({ page }) => {
+test("a node has a log and its own rules, which precede the rules for all nodes", async ({ page }) => {
   await rootApi("put", "/cluster/firewall/options", { enable: 1 });
   await page.goto("/firewall/nodes");
   await page.getByRole("button", { name: "Edit policies" }).click();

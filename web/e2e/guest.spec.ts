@@ -19,7 +19,7 @@ test.beforeEach(async () => {
 });
 test.afterAll(() => removeGuests(151, 150));
 
-test("the summary shows usage, and notes stay text", async ({ page }) => {
+test("the summary shows usage, and notes are rendered as plain text", async ({ page }) => {
   await page.goto("/guests/100");
   await expect(page.getByRole("figure", { name: "Memory" }).locator("canvas")).toBeVisible();
   await review(page, "guest-summary");

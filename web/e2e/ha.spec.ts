@@ -15,7 +15,7 @@ async function create(vmid: number, name: string, node: string, params = {}): Pr
   await rootApi("post", `/nodes/${node}/qemu`, { vmid, name, memory: 64, ...params });
 }
 
-/** Creates a guest that runs on n3 under HA. */
+/** Creates an HA-managed guest on n3. */
 async function createManaged(vmid: number, name: string): Promise<void> {
   await create(vmid, name, "n3");
   await rootApi("post", "/cluster/ha/resources", { sid: `vm:${vmid}` });
@@ -271,7 +271,7 @@ test("maintenance shows its plan, drains the node and ends", async ({ page }) =>
   expect((await findGuest(worker)).node).not.toBe("n3");
 });
 
-test("a power cut appears in the overview and as a failover timeline", async ({ page }) => {
+test("a power loss appears in the overview and as a failover timeline", async ({ page }) => {
   await createManaged(shop, "shop");
   await createManaged(ledger, "ledger");
   await createManaged(worker, "worker");
@@ -285,7 +285,7 @@ test("a power cut appears in the overview and as a failover timeline", async ({ 
     await expect.poll(async () => (await latest())?.fenced_ms ?? 0).toBeGreaterThan(before);
     const timeline = page.getByRole("region", { name: "Failover of n3" }).first();
     await expect(timeline).toContainText(/n3 stopped responding.*n3 was fenced/);
-    // On a slow machine, the lease can end before the device answers.
+    // On a slow machine, the lease can expire before the fence device responds.
     await expect(timeline).toContainText((await latest()).method ? "n3-bmc (Redfish)" : "Its lease ended");
     await expect(timeline).toContainText(/shop \(900\) was recovered to n[12].*shop \(900\) started on n[12]/);
     await expect(timeline).toContainText(/guests started within/);

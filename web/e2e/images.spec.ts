@@ -4,7 +4,7 @@ import { chooseWithKeys, dialog, finish, submit } from "./support/page";
 const source = "spec";
 const index = "http://10.10.1.1:8026/index.json";
 
-/** A publisher on node n1 with a good and a corrupt template. It exits when /exit is requested. */
+/** An image server on node n1 with one valid and one corrupt template. It exits when /exit is requested. */
 const publisher = `
   setTimeout(() => process.exit(1), 180000);
   const checksum = "sha256:" + require("crypto").createHash("sha256").update("good").digest("hex");

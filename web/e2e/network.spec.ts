@@ -3,7 +3,7 @@ import { chooseWithKeys, dialog, finish, pressMenuItem, submit } from "./support
 
 const onNode = (command: string) => lab("exec", "n2", "--", "sh", "-c", command);
 
-// A lab node has no ifupdown2, so a script stands in for it. It fails to bring up a VLAN.
+// A lab node has no ifupdown2, so a stub script replaces it. The stub fails to bring up a VLAN.
 const install = `
   mkdir -p /run/network /etc/network
   rm -f /etc/network/interfaces /usr/sbin/ifup /usr/sbin/ifreload

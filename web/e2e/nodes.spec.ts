@@ -112,14 +112,14 @@ test("packages, certificates and the report are shown", async ({ page }) => {
   await page.getByRole("main").getByRole("button", { name: /n2/ }).click();
   await page.getByRole("menuitem", { name: "System report" }).click();
   await expect(page.getByRole("dialog")).toContainText(/# sauh node status\s+Node:\s+n2/);
-  // APT takes seconds to compute the updates; the first visit has started that.
+  // APT takes seconds to compute the updates. The first visit to the page has started the computation.
   await rootApi("get", "/nodes/n2/apt/update");
   await page.goto("/nodes/n2/updates");
   await expect(page.getByRole("table", { name: "Repositories" })).toBeVisible();
   await review(page, "node-updates");
 });
 
-test("an offline node says so", async ({ page }) => {
+test("an offline node is shown as offline", async ({ page }) => {
   await rewrite(page, "/cluster/resources", (rows) =>
     rows.map((row) => (row.id === "node/n3" ? { id: row.id, type: "node", node: "n3", status: "offline" } : row)),
   );
@@ -129,7 +129,7 @@ test("an offline node says so", async ({ page }) => {
   await review(page, "node-offline");
 });
 
-test("an auditor is offered no changes", async ({ page, context }) => {
+test("an auditor sees no actions that change a node", async ({ page, context }) => {
   const [userid, password] = [`nodes-${Date.now()}@pve`, "a long password"];
   await rootApi("post", "/access/users", { userid, password });
   try {

@@ -45,7 +45,7 @@ test("targets and a matcher are created, tested, changed and deleted", async ({ 
   await review(page, "notifications-smtp-dialog");
   await finish(page, "Add", { "Sender address": "sauh@example.com" });
 
-  // Saving without retyping them keeps the secrets.
+  // Saving without entering the secrets again keeps them.
   for (const name of ["chat", "relay"]) {
     await chooseWithKeys(page, name, "Edit");
     await finish(page, "Save", { Comment: `<b>${name}</b>` });

@@ -13,7 +13,7 @@ test.afterAll(() => rootApi("delete", "/access/users/auditor@pve"));
 const changes =
   /^(Create|Add|Edit|Delete|Destroy|Remove|Start|Stop|Shut|Reboot|Restart|Reset|Migrate|Clone|Enable|Disable|Upload|Download from|Take|Run|Save|Set up|Enter|Leave|Arm|Disarm|Wipe|Initialize|Resize|Move|Revert|Regenerate|Test|Refresh|Change|Pause|Hibernate|Convert|Roll|Detach)\b/;
 
-test("an auditor can open every page without an error, and is offered no change", async ({ page, context }) => {
+test("an auditor can open every page without an error, and sees no write actions", async ({ page, context }) => {
   await logIn(context, "auditor@pve");
   const refused = new Set();
   page.on("response", (response) => response.status() === 403 && refused.add(new URL(response.url()).pathname));

@@ -60,7 +60,7 @@ test("a scheduled job can be run, edited and disabled", async ({ page }) => {
   await expect(row).toContainText("Synced");
 });
 
-test("the dialog says why a guest or a node is not eligible", async ({ page }) => {
+test("the dialog explains why a guest or a node is not eligible", async ({ page }) => {
   await page.goto("/replication");
   await page.getByRole("button", { name: "Add job" }).click();
   const dialog = page.getByRole("dialog");
@@ -112,7 +112,7 @@ test("a job is synchronous by default, and stale until its guest runs", async ({
   await waitForSync(page, syncVmid, "n2");
 });
 
-test("root can give a guest on another node a copy of a set-aside disk", async ({ page, context }) => {
+test("root can copy a disk that a failover set aside to a guest on another node", async ({ page, context }) => {
   const name = `vm-${sharedVmid}-lost-1797614302-disk-0`;
   await rootApi("post", "/nodes/n2/storage/tank/content", { vmid: sharedVmid, filename: name, size: "8M" });
   await logIn(context, "root@pam");
@@ -127,7 +127,7 @@ test("root can give a guest on another node a copy of a set-aside disk", async (
   await rootApi("delete", `/nodes/n2/storage/tank/content/tank:${name}`);
 });
 
-test("root is offered a failover, which the server refuses while the node is alive", async ({ page, context }) => {
+test("root is offered a failover, which the server refuses while the node is online", async ({ page, context }) => {
   // Only the browser sees the node as offline.
   await page.route("**/api2/json/cluster/resources", async (route) => {
     const { data } = await (await route.fetch()).json();

@@ -68,7 +68,7 @@ test("the language and the theme are remembered", async ({ page }) => {
   await expect(page.locator("html")).toHaveAttribute("data-mantine-color-scheme", "dark");
 });
 
-test("unknown addresses say so", async ({ page }) => {
+test("unknown URLs show an error", async ({ page }) => {
   for (const [address, text] of [
     ["/nowhere", "Page not found"],
     ["/guests/99999", "Guest not found"],

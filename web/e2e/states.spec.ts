@@ -1,4 +1,4 @@
-// States that are brief or costly in a lab. Only the browser sees them.
+// Tests states that are brief or expensive to reach in a lab. They are mocked in the browser.
 import { expect, removeGuests, review, rootApi, test } from "./support";
 import { choose, dialog, rewrite } from "./support/page";
 
@@ -12,7 +12,7 @@ test.beforeAll(async () => {
 test.afterAll(() => removeGuests(vmid));
 test.afterEach(({ page }) => page.unrouteAll({ behavior: "ignoreErrors" }));
 
-test("a disk that is being moved and its target say so", async ({ page }) => {
+test("the source and the target of a disk move are marked", async ({ page }) => {
   const target = `tank:vm-${vmid}-disk-0`;
   const task = {
     upid: "UPID:n1:1:1:1:qmmove:955:root@pam:",
@@ -31,7 +31,7 @@ test("a disk that is being moved and its target say so", async ({ page }) => {
   await review(page, "hardware-moving");
 });
 
-test("the move of an HA guest's disk leads to replication", async ({ page }) => {
+test("moving an HA guest's disk offers replication", async ({ page }) => {
   await rewrite(page, "/cluster/resources", (rows) =>
     rows.map((row) => (row.vmid === vmid ? { ...row, hastate: "stopped" } : row)),
   );
@@ -41,7 +41,7 @@ test("the move of an HA guest's disk leads to replication", async ({ page }) => 
   await expect(page.getByRole("dialog")).toContainText(`Replicate states (${vmid})`);
 });
 
-test("an address conflict and limits that do not apply are shown", async ({ page }) => {
+test("an address conflict and unenforced limits are shown", async ({ page }) => {
   await rewrite(page, "/sauh/guests/addresses", () => [{ vmid, macs: [], ips: [], conflicts: ["10.0.0.7"] }]);
   await rewrite(page, `${guestPath}/status/current`, (status) => ({ ...status, "unenforced-limits": "swap,memory" }));
   await page.goto("/guests");
@@ -65,7 +65,7 @@ for (const [qmpstatus, title] of [
   ["io-error", "Waiting for storage"],
   ["read-only", "A file system is read-only"],
 ]) {
-  test(`a guest in the state ${qmpstatus} says so`, async ({ page }) => {
+  test(`the state ${qmpstatus} of a guest is shown`, async ({ page }) => {
     await rewrite(page, "/cluster/resources", (rows) =>
       rows.map((row) => (row.vmid === vmid ? { ...row, status: "running", qmpstatus } : row)),
     );

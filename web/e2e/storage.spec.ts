@@ -61,7 +61,7 @@ test.afterAll(cleanUp);
 test.describe("as root", () => {
   test.use({ user: "root@pam" });
 
-  test("a directory is added, and says why it is inactive on a node", async ({ page }) => {
+  test("a directory is added, and shows why it is inactive on a node", async ({ page }) => {
     await page.goto("/storage");
     await page.getByRole("button", { name: "Add storage" }).click();
     const dialog = page.getByRole("dialog");
@@ -176,7 +176,7 @@ for (const [storage, type, fields, stored] of [
   });
 }
 
-// The spec of Ceph adds an RBD storage that works.
+// ceph.spec.ts covers adding a working RBD storage.
 test("an RBD storage is refused without Ceph, and keeps its input", async ({ page }) => {
   await page.goto("/storage");
   await page.getByRole("button", { name: "Add storage" }).click();

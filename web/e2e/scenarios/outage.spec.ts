@@ -1,7 +1,7 @@
 import { expect, lab, review, test } from "../support";
 import { submit } from "../support/page";
 
-test("the UI outlasts its own node, and stays readable without quorum", async ({ page }) => {
+test("the UI survives the failure of its own node, and stays readable without quorum", async ({ page }) => {
   await page.goto("/guests/100");
   await expect(page.getByRole("region", { name: "Details" })).toContainText("n1");
 

@@ -8,10 +8,10 @@ import { dialog, finish, submit } from "../support/page";
 
 const run = promisify(execFile);
 const secret = "a long password";
-/** The two minutes that a recovery may take, and Debian's boot. */
+/** Allows two minutes for the recovery, plus the time that Debian takes to boot. */
 const recovery = { timeout: 180_000 };
 
-/** An SSH client with a new key. It insists on the host key that it saw first. */
+/** An SSH client with a new key. It accepts only the host key of its first connection. */
 async function newSshClient(dir: string) {
   const key = join(dir, "id");
   mkdirSync(dir, { recursive: true });
@@ -33,7 +33,7 @@ async function newSshClient(dir: string) {
   };
 }
 
-test("a self-service user launches Debian, and reaches it before and after a power cut", async ({ page, context }) => {
+test("a self-service user launches Debian, and reaches it before and after a power loss", async ({ page, context }) => {
   const { publicKey, ssh } = await newSshClient(test.info().outputPath("ssh"));
 
   await test.step("the administrator sets up self-service", async () => {

@@ -9,7 +9,7 @@ const button = (page: Page, name: string) => page.getByRole("button", { name, ex
 const on = (node: string, ...command: string[]) => lab("exec", node, "--", ...command);
 const banner = (node: string) => on(node, "cat", "/run/sauh/issue");
 
-/** Opens the login page of a node without a cluster, once its agent has taken the port back. */
+/** Opens the login page of a standalone node, once its agent serves the port again. */
 async function openLogin(page: Page, address: string): Promise<void> {
   await expect(async () => {
     await page.goto(address);

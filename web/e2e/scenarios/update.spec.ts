@@ -3,7 +3,7 @@ import { dialog, finish } from "../support/page";
 
 const cluster = process.env.SAUH_CLUSTER_URL ?? "https://127.0.0.1:8009";
 
-test("a page at the cluster address follows the reboot of every node, and outlasts a power cut", async ({ page }) => {
+test("a page at the cluster address follows the reboot of every node, and survives a power loss", async ({ page }) => {
   test.setTimeout(900_000);
   // The lab's addresses share a host name, so the login carries over.
   await page.goto(`${cluster}/nodes`);

@@ -1,10 +1,10 @@
 import { migrate } from "../steps/migration";
-import { createProbe, expectProbeAnswers, protect } from "../steps/probe";
+import { createProbe, enableHaFromSummary, expectProbeAnswers } from "../steps/probe";
 import { waitForSync } from "../steps/replication";
 import { countClicks, expect, findGuest, lab, review, rootApi, test } from "../support";
 import { dialog, finish } from "../support/page";
 
-test("from spare disks to a replicated HA guest that migrates and survives a power cut", async ({ page }) => {
+test("from spare disks to a replicated HA guest that migrates and survives a power loss", async ({ page }) => {
   await page.goto("/nodes/n1/disks");
   await page.getByRole("button", { name: "Create ZFS pool" }).click();
   for (const node of ["n1", "n2", "n3"])
@@ -24,12 +24,12 @@ test("from spare disks to a replicated HA guest that migrates and survives a pow
   await waitForSync(page, vmid, "n2");
 
   await page.getByRole("link", { name: "Summary" }).click();
-  await protect(page);
+  await enableHaFromSummary(page);
   await migrate(page, "n2");
   expect(await findGuest(vmid)).toMatchObject({ node: "n2", status: "running", hastate: "started" });
   expect((await rootApi("get", `/nodes/n2/qemu/${vmid}/config`)).virtio0).toMatch(/^tank:/);
   await expectProbeAnswers();
-  // The job now runs the other way.
+  // The job now replicates in the opposite direction.
   await waitForSync(page, vmid, "n1");
   await review(page, "zfs-replicated-guest");
 

@@ -22,7 +22,7 @@ export async function expectCephReady(page: Page): Promise<void> {
   expect(await outcome.textContent()).toBe("Ceph is ready");
 }
 
-/** Takes a lab without Ceph to a usable storage. The browser must be logged in as root@pam, who may create OSDs. */
+/** Sets up Ceph and a storage in a lab without Ceph. The browser must be logged in as root@pam, who may create OSDs. */
 export async function setUpCeph(page: Page, storage = "rbd"): Promise<void> {
   await page.goto("/ceph");
   await page.getByRole("link", { name: "Set up Ceph" }).click();

@@ -11,7 +11,8 @@ export const probeImage = (ip: string) => `probe-${ip}.raw`;
 
 /**
  * Puts tinyIso on the storage nas and, given an address in 10.10.1.0/24, also probeImage(ip). The probe guest ignores
- * cloud-init and always uses that address. It needs 256 MiB. SAUH_GUEST_BINARY names sauh-guest if it is not beside sauh.
+ * cloud-init and always uses that address. It needs 256 MiB. SAUH_GUEST_BINARY names sauh-guest if it is not beside
+ * sauh.
  */
 export async function addImages(ip?: string): Promise<void> {
   await lab("exec", "n1", "--", "mkdir", "-p", "/srv/nas/template/iso", "/srv/nas/import");

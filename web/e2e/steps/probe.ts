@@ -6,13 +6,13 @@ import { enableHa } from "./ha";
 
 const address = "10.10.1.120";
 
-/** Waits until the guest of createProbe has booted from its disk and answers on the network. */
+/** Waits until the guest from createProbe has booted from its disk and responds to ping. */
 export async function expectProbeAnswers(): Promise<void> {
   const ping = () => lab("exec", "room", "--", "ping", "-c", "1", "-W", "1", address).catch(() => "");
   await expect.poll(ping, { timeout: 300_000 }).toContain("1 received");
 }
 
-/** Creates a guest on n1 that really boots and returns its ID. */
+/** Creates a bootable guest on n1 and returns its ID. */
 export async function createProbe(page: Page, storage: string): Promise<number> {
   await addImages(address);
   const source = { cloudImage: probeImage(address) };
@@ -31,7 +31,7 @@ export async function createProbe(page: Page, storage: string): Promise<number> 
 }
 
 /** Enables HA in two clicks, on the guest's summary. */
-export async function protect(page: Page): Promise<void> {
+export async function enableHaFromSummary(page: Page): Promise<void> {
   const clicks = await countClicks(page);
   await enableHa(page);
   expect(await clicks()).toBe(2);

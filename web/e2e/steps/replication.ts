@@ -10,7 +10,7 @@ export function jobRow(page: Page, target: string): Locator {
     .filter({ has: page.locator("td:nth-child(3)").getByRole("link", { name: target, exact: true }) });
 }
 
-/** Makes the job in a dialog a scheduled one. */
+/** Selects a schedule in the replication job dialog. */
 export async function chooseSchedule(dialog: Locator, label: string): Promise<void> {
   await dialog.getByRole("switch", { name: "Synchronous replication" }).uncheck();
   await dialog.getByLabel("Schedule").selectOption({ label });

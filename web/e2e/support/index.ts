@@ -79,19 +79,19 @@ async function setScheme(page: Page, colorScheme: "light" | "dark"): Promise<voi
  * screens/NAME-light.png, -dark.png and -phone.png.
  */
 export async function review(page: Page, name: string): Promise<void> {
-  const shoot = (suffix: string) =>
+  const saveScreenshot = (suffix: string) =>
     page.screenshot({ path: join(out, "screens", `${name}-${suffix}.png`), animations: "disabled" });
   await expect(page.locator("[role=status][aria-busy=true]:visible")).toHaveCount(0);
   await setScheme(page, "dark");
-  await shoot("dark");
+  await saveScreenshot("dark");
   expect.soft(await seriousFindings(page, ["color-contrast"]), `${name}, dark`).toEqual([]);
   await setScheme(page, "light");
-  await shoot("light");
+  await saveScreenshot("light");
   expect.soft(await seriousFindings(page), `${name}, light`).toEqual([]);
 
   const size = page.viewportSize();
   await page.setViewportSize({ width: 390, height: 800 });
-  await shoot("phone");
+  await saveScreenshot("phone");
   const overflow = () =>
     page.evaluate(() =>
       [...document.querySelectorAll("html, main, [role=dialog]")].some((box) => box.scrollWidth > box.clientWidth + 1),

@@ -26,7 +26,7 @@ export async function finish(page: Page, button: string, fields: Record<string, 
   await expect(page.getByRole("dialog")).toHaveCount(0);
 }
 
-/** Waits until the open menu takes keys: the focus moves into it shortly after it appears. */
+/** Waits until the open menu accepts keys: the focus moves into it shortly after it appears. */
 async function menuHasFocus(page: Page): Promise<void> {
   await expect(page.getByRole("menu").and(page.locator(":focus-within"))).toBeVisible();
 }

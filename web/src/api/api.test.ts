@@ -5,11 +5,11 @@ import { resolver } from "./permissions";
 import { parseProperties, printProperties } from "./properties";
 import { guestLabel, guestPath, guestSid } from "./resources";
 
-test("values cannot leave their path segment", () => {
+test("inserted values cannot escape their path segment", () => {
   expect(path`/access/users/${"a/../b?c#d@pve"}/token`).toBe("/access/users/a%2F..%2Fb%3Fc%23d%40pve/token");
 });
 
-test("parameters have the API's form", () => {
+test("parameters are encoded in the API's format", () => {
   expect(encode({ a: true, b: false, c: undefined, d: "", e: [1, 2], f: "x&y" }).toString()).toBe(
     "a=1&b=0&d=&e=1&e=2&f=x%26y",
   );
@@ -38,7 +38,7 @@ describe("an error response", () => {
     expect(errorOf(595, "no route to host", null, "").message).toBe("no route to host");
   });
 
-  test("is also a success that is not JSON", () => {
+  test("includes a 200 whose body is not JSON", () => {
     expect(errorOf(200, "OK", null, "<html>").status).toBe(200);
   });
 });

@@ -3,11 +3,11 @@ export type Params = Record<string, string | number | boolean | undefined | null
 
 export const prefix = "/api2/json";
 
-/** A read that takes longer means that the node is down or cut off. */
+/** A read that takes longer means that the node is down or unreachable. */
 const readTimeoutMs = 30_000;
 
 export class ApiError extends Error {
-  /** The HTTP status; 0 if the node did not respond, and 595 if the node that the path names did not. */
+  /** The HTTP status; 0 if this node did not respond, and 595 if the node in the request path did not. */
   readonly status: number;
   /** The Sauh-Error header: invalid, not-found, exists, no-quorum, conflict, busy, forbidden, unavailable, or "". */
   readonly kind: string;
@@ -22,12 +22,15 @@ export class ApiError extends Error {
   }
 }
 
-/** An error that the browser has found, by parameter or field name. A form shows it like one from the server. */
+/** Creates a client-side validation error, by parameter or field name. A form shows it like a server error. */
 export function invalid(fields: Record<string, string>): ApiError {
   return new ApiError("invalid input", 400, "invalid", fields);
 }
 
-/** The parameters of a write, in which an empty value deletes its setting. Given before, only if that has it. */
+/**
+ * Builds the parameters of a write, and moves keys with empty values into the delete parameter. If `before` is given,
+ * only keys that exist in it are deleted.
+ */
 export function setOrDelete(values: Params, before?: object): Params {
   const entries = Object.entries(values);
   const deleted = entries.filter(([key, value]) => value === "" && (!before || key in before)).map(([key]) => key);
@@ -53,7 +56,7 @@ export function encode(params: Params = {}): URLSearchParams {
   return out;
 }
 
-/** The address of a path, for links, images and WebSockets. */
+/** The URL of an API path, for links, images and WebSockets. */
 export function url(apiPath: string, params?: Params): string {
   const query = encode(params).toString();
   return prefix + apiPath + (query && `?${query}`);
@@ -131,7 +134,7 @@ export async function get<T>(apiPath: string, params?: Params, timeoutMs = readT
 
 let afterWrite = () => {};
 
-/** Sets what happens after each write, whether or not it succeeded. */
+/** Sets the listener that is called after each write, whether or not it succeeded. */
 export function onWrite(listener: () => void): void {
   afterWrite = listener;
 }

@@ -12,7 +12,7 @@ export function useClusterStatus(): Query<ClusterStatus> {
   return useGet("/sauh/cluster/status", undefined, { enabled: useCan()("/", "Sys.Audit") });
 }
 
-/** Returns a function that looks up what HA knows about a node, such as its maintenance mode. */
+/** Returns a function that looks up a node's HA status, such as its maintenance mode. */
 export function useHaNodes(poll?: number): (node: string) => HANodeStatus | undefined {
   const nodes = useHaStatus(poll).data?.nodes;
   return (node) => nodes?.find((one) => one.node === node);

@@ -1,6 +1,6 @@
 /**
- * Parses a property string such as "nas:100/disk.qcow2,size=8G". A value without a name is stored under defaultKey.
- * The order is kept, so that printProperties returns what it did not change as it was.
+ * Parses a property string such as "nas:100/disk.qcow2,size=8G". A value without a name is stored under defaultKey. The
+ * order is kept, so that printProperties reproduces the unchanged properties exactly.
  */
 export function parseProperties(text: string | number | undefined, defaultKey = ""): Record<string, string> {
   const entries = String(text ?? "")

@@ -29,7 +29,7 @@ export interface Guest {
   maxmem: number;
   maxdisk: number;
   uptime: number;
-  /** The volume to which a disk is being moved. Only the guest's own page has this and the next. */
+  /** The target volume of a running disk move. This field and the next are set only on the guest's page. */
   "moving-to"?: string;
   /** The limits of a running container that its node cannot enforce, separated by commas. */
   "unenforced-limits"?: string;
@@ -51,7 +51,7 @@ export interface ClusterNode {
   uptime?: number;
 }
 
-/** One storage as one node sees it. */
+/** The status of one storage on one node. */
 export interface NodeStorage {
   type: "storage";
   storage: string;
@@ -186,7 +186,7 @@ export function freeMemory(node: ClusterNode | undefined): number | undefined {
 }
 
 /** Whether a storage is available and accepts a content type, such as images or iso. */
-export function holds(storage: NodeStorage, content: string): boolean {
+export function acceptsContent(storage: NodeStorage, content: string): boolean {
   return storage.status === "available" && splitList(storage.content).includes(content);
 }
 

@@ -9,7 +9,7 @@ export type { Session };
 
 const sessionKey = ["/sauh/session"];
 const heartbeatMs = 3000;
-/** A node without quorum or under load still answers within this time. */
+/** A node without quorum or under load still responds within this time. */
 const heartbeatTimeoutMs = 8000;
 
 /** Polls the session, which also shows whether this node still responds. The data is null when nobody is logged in. */
@@ -26,7 +26,7 @@ export function useSessionQuery() {
         throw error;
       }
     },
-    // A node without a cluster ends the session when it gets one, and its page must stay to show that result.
+    // A standalone node ends the session when it creates or joins a cluster, and the page must stay to show the result.
     refetchInterval: ({ state: { data } }) => (data === null || data?.cluster === "" ? false : heartbeatMs),
     refetchOnWindowFocus: ({ state: { data } }) => data?.cluster !== "",
   });
@@ -38,7 +38,7 @@ export function reloadSession(): Promise<void> {
 
 export async function logOut(): Promise<void> {
   await api.delete("/sauh/session");
-  // A new page holds nothing that this user has seen.
+  // Loading a new page discards all of this user's cached data.
   location.assign("/");
 }
 
@@ -51,7 +51,7 @@ export function useSession(): Omit<Session, "CSRFPreventionToken"> {
   return session;
 }
 
-/** Some operations reach the machines themselves, and only root@pam may run them. */
+/** Some operations affect the hosts themselves, and only root@pam may run them. */
 export function useIsRoot(): boolean {
   return useSession().username === "root@pam";
 }

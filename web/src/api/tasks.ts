@@ -42,15 +42,15 @@ const unreachableLimitMs = 60_000;
 export async function waitTask(started: unknown): Promise<Task | undefined> {
   const upid = await started;
   if (!isUpid(upid)) return undefined;
-  let seen = Date.now();
+  let lastResponse = Date.now();
   for (let delay = 150; ; delay = Math.min(delay * 1.5, 1500)) {
     let task: Task | undefined;
     try {
       task = await get<Task>(taskPath(upid));
-      seen = Date.now();
+      lastResponse = Date.now();
     } catch (error) {
       const unreachable = error instanceof ApiError && (error.status === 0 || error.status === 595);
-      if (!unreachable || Date.now() - seen > unreachableLimitMs) throw error;
+      if (!unreachable || Date.now() - lastResponse > unreachableLimitMs) throw error;
     }
     if (task?.endtime) {
       refresh();
@@ -61,7 +61,7 @@ export async function waitTask(started: unknown): Promise<Task | undefined> {
   }
 }
 
-/** The path below which a task has its log, and at which it is cancelled. */
+/** The API path that serves a task's log and cancels the task. */
 export function taskApiPath(upid: string): string {
   return path`/nodes/${parseUpid(upid).node}/tasks/${upid}`;
 }
@@ -72,7 +72,7 @@ export function useMayCancel(task: Task | undefined): boolean {
   return task !== undefined && !task.endtime && (task.user === username || can(`/nodes/${task.node}`, "Sys.Modify"));
 }
 
-/** The running tasks that the user may see, of the types named. */
+/** The running tasks of the given types that the user may see. */
 export function useRunningTasks(...types: string[]): Task[] {
   const tasks = useGet<TaskList>("/sauh/tasks", undefined, { poll: 15_000 }).data?.tasks ?? [];
   return tasks.filter((task) => !task.endtime && types.includes(task.type));

@@ -27,7 +27,7 @@ function LoggedIn({ session }: { session: Session }) {
   );
   useEffect(followEvents, []);
   useEffect(() => {
-    // If the renewal fails, the session poll finds out why.
+    // If the renewal fails, the session poll detects the cause.
     const renew = () => void api.post("/sauh/session").catch(() => {});
     const timer = setInterval(renew, renewIntervalMs);
     if (Date.now() - Number(localStorage.getItem("sauh.renewed")) > renewIntervalMs) {

@@ -40,7 +40,7 @@ function Age({ since }: { since: number }) {
   return <span aria-live="off">{t("The data on this page is {{age}} old.", { age })}</span>;
 }
 
-/** Says that this node does not respond, or that it has no quorum. */
+/** Shows a banner if this node is unreachable or has no quorum. */
 export function Banners() {
   const { node, quorate } = useSession();
   const { error, dataUpdatedAt } = useSessionQuery();

@@ -20,8 +20,8 @@ function NodeContent({ node, guests }: { node: ClusterNode; guests: number }) {
   // The tree is on every page and events report a change, so polling is only a fallback.
   const mode = useHaNodes(30_000)(node.node)?.mode;
   const online = node.status === "online";
-  const usual = node.witness ? t("Witness") : formatNumber(guests);
-  const detail = mode ? nodeModeLabel(mode) : usual;
+  const defaultDetail = node.witness ? t("Witness") : formatNumber(guests);
+  const detail = mode ? nodeModeLabel(mode) : defaultDetail;
   return (
     <>
       <Dot tone={!online ? "bad" : mode ? "warn" : "good"} label={online ? t("Online") : t("Offline")} />

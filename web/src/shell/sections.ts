@@ -26,7 +26,7 @@ export interface Section {
   icon: Icon;
 }
 
-/** The top-level pages that the user has any use for. */
+/** The top-level pages that are relevant to the user. */
 export function useSections(): Section[] {
   const can = useCan();
   const audit = can("/", "Sys.Audit");

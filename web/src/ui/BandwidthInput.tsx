@@ -10,7 +10,7 @@ interface Props extends Omit<NumberInputProps, "value" | "onChange"> {
   onChange: (value: Limit) => void;
 }
 
-/** Asks for a limit in MiB/s, while the form holds it in the API's unit. An unchanged limit keeps its exact value. */
+/** An input for a limit in MiB/s; the form holds it in the API's unit. An unchanged limit keeps its exact value. */
 export function BandwidthInput({ unit, value = "", onChange, ...props }: Props) {
   const [initial] = useState(value);
   // Converting the value back would change a number while it is typed, such as "1.0".

@@ -19,7 +19,7 @@ export function Disclosure({ label, children }: { label: string; children: React
   );
 }
 
-/** The fields of a form that most users leave alone. */
+/** The form fields that most users do not need. */
 export function Advanced({ children }: { children: ReactNode }) {
   return <Disclosure label={t("Advanced")}>{children}</Disclosure>;
 }

@@ -92,7 +92,7 @@ export default function Plot(props: PlotProps) {
   const { x, series, height } = props;
   const scheme = useComputedColorScheme();
   // The plot is created again only when its colors or series change; new values are set on the existing one.
-  const look = [scheme, ...series.map(({ label }) => label)].join("\n");
+  const styleKey = [scheme, ...series.map(({ label }) => label)].join("\n");
 
   const create = useEffectEvent((element: HTMLElement) => {
     const data: uPlot.AlignedData = [x, ...series.map(({ values }) => values)];
@@ -101,7 +101,7 @@ export default function Plot(props: PlotProps) {
 
   useEffect(() => {
     const element = box.current;
-    if (!element || !look) return;
+    if (!element || !styleKey) return;
     // The theme's variables change after this effect.
     const frame = requestAnimationFrame(() => (plot.current = create(element)));
     const resize = new ResizeObserver(() => plot.current?.setSize({ width: element.clientWidth, height }));
@@ -112,7 +112,7 @@ export default function Plot(props: PlotProps) {
       plot.current?.destroy();
       plot.current = undefined;
     };
-  }, [look, height]);
+  }, [styleKey, height]);
 
   useEffect(() => plot.current?.setData([x, ...series.map(({ values }) => values)]), [x, series]);
 

@@ -1,6 +1,6 @@
 import { formatNumber } from "./format";
 
-/** The units per second in which the API stores bandwidth limits. The UI always asks in MiB/s. */
+/** The units per second in which the API stores bandwidth limits. The UI always uses MiB/s. */
 const unitBytes = { KiB: 1024, MB: 1e6 };
 export type BandwidthUnit = keyof typeof unitBytes;
 
@@ -16,7 +16,7 @@ export function toMib(stored: Limit, unit: BandwidthUnit): Limit {
   return Number(exact < 1 ? exact.toPrecision(3) : exact.toFixed(2));
 }
 
-/** The limit to store for one in MiB/s. If that is what toMib shows for before, it is exactly before. */
+/** Converts a limit in MiB/s to the stored unit. If `entered` equals toMib(before), it returns `before` unchanged. */
 export function fromMib(entered: Limit, unit: BandwidthUnit, before: Limit = ""): Limit {
   if (entered === "" || Number.isNaN(Number(entered))) return "";
   if (Number(entered) === toMib(before, unit)) return before;

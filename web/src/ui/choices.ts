@@ -14,8 +14,8 @@ export function plainChoices(values: string[]): Choice[] {
   return values.map((value) => ({ value, label: value }));
 }
 
-/** Adds a value that is set but not offered, so that a list does not show another one in its place. */
-export function including(list: Choice[], value: string): Choice[] {
+/** Adds the current value if the list lacks it, so that a select does not show another value in its place. */
+export function withCurrent(list: Choice[], value: string): Choice[] {
   return list.some((choice) => choice.value === value) ? list : [{ value, label: value }, ...list];
 }
 
@@ -23,7 +23,7 @@ export function labelOf(labels: Record<string, string>, value: string): string {
   return labels[value] ?? value;
 }
 
-/** The user's choice if it is still on offer, and otherwise the first. */
+/** The user's choice if it is still available, and otherwise the first. */
 export function pick(wanted: string | undefined, offered: string[]): string {
   return wanted !== undefined && offered.includes(wanted) ? wanted : (offered[0] ?? "");
 }

@@ -69,8 +69,8 @@ export interface DialogProps {
 }
 
 /**
- * The frame of a dialog. So that no input is lost by accident, neither a click beside it closes it, nor
- * Escape once it is edited.
+ * The frame of a dialog. To prevent accidental loss of input, a click outside never closes it, and Escape closes it
+ * only while it is unedited.
  */
 export function Dialog({ title, size = "md", edited, children }: DialogProps & { edited?: boolean }) {
   const { close, onTop } = use(DialogContext);

@@ -20,7 +20,7 @@ interface FormDialogProps<V> extends DialogProps, SubmitOptions<V> {
   stayOpen?: boolean;
 }
 
-/** Returns a function that tells, after an await, whether the component is still on the screen. */
+/** Returns a function that reports, after an await, whether the component is still mounted. */
 export function useIsMounted(): () => boolean {
   const mounted = useRef(true);
   useEffect(() => {

@@ -55,10 +55,10 @@ export async function followTask(title: string, request: Promise<unknown>): Prom
     autoClose: false,
     role: "status",
   });
-  const finish = (look: typeof success | typeof failure | typeof warning, text: string) => {
+  const finish = (appearance: typeof success | typeof failure | typeof warning, text: string) => {
     // The user may have dismissed the first notification, and must still learn of a failure.
     notifications.hide(id);
-    notifications.show({ ...common(), ...look, title, message: withLog(text) });
+    notifications.show({ ...common(), ...appearance, title, message: withLog(text) });
   };
   waitTask(upid).then(
     async (task) => {

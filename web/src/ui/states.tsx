@@ -82,7 +82,7 @@ export function ErrorNotice({ error, title, onRetry }: { error: unknown; title?:
 interface EmptyProps {
   icon?: Icon;
   title: string;
-  /** What the missing thing is for, or how to get one. */
+  /** Explains the purpose of the missing item, or how to add one. */
   children?: ReactNode;
   action?: ReactNode;
 }
@@ -125,7 +125,7 @@ export function Loading() {
  * with its age.
  */
 export function Loaded<T>({ query, children }: { query: Query<T>; children: (data: T) => ReactNode }) {
-  // A failed query without data loses its error while it is repeated. Showing the skeleton again would flicker.
+  // A failed query without data loses its error while it is refetched. Showing the skeleton again would flicker.
   const [lastError, setLastError] = useState(query.error);
   if (query.error && query.error !== lastError) setLastError(query.error);
   const error = query.error ?? (query.data === undefined && query.errorUpdateCount > 0 ? lastError : null);

@@ -42,11 +42,11 @@ export function guestIcon(guest: Pick<Guest, "type">): Icon {
 
 /** Shows whether a guest is a VM or a container. Screen readers announce only containers. */
 export function GuestIcon({ guest, size }: { guest: Guest; size: number }) {
-  const look = { size, stroke: 1.75, className: classes.guestIcon };
+  const iconProps = { size, stroke: 1.75, className: classes.guestIcon };
   return isContainer(guest) ? (
-    <IconCube {...look} role="img" aria-label={t("Container")} />
+    <IconCube {...iconProps} role="img" aria-label={t("Container")} />
   ) : (
-    <IconDeviceDesktop {...look} aria-hidden />
+    <IconDeviceDesktop {...iconProps} aria-hidden />
   );
 }
 
@@ -68,7 +68,7 @@ export function NodeMode({ mode }: { mode: string | undefined }) {
   return mode ? <Status tone="warn">{nodeModeLabel(mode)}</Status> : null;
 }
 
-/** The state of an HA resource, such as a guest's hastate. Without quorum nobody updates it, so it is grey. */
+/** The state of an HA resource, such as a guest's hastate. Without quorum it is not updated, so it is grey. */
 export function HaStatus({ state }: { state: string }) {
   const { quorate } = useSession();
   const states: Record<string, [Tone, string]> = {

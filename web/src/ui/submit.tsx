@@ -45,7 +45,7 @@ export function useSubmit<V>({ form, onSubmit, fields, fieldFor }: SubmitOptions
       if (inputs[index]) form.setFieldError(field, explain(message));
     const topmost = [...document.querySelectorAll<HTMLElement>("[data-path]")].find((input) => inputs.includes(input));
     topmost?.focus();
-    // The focus alone can leave it behind the header or the buttons of a dialog.
+    // Focusing it can leave it hidden behind the header or the buttons of a dialog.
     topmost?.scrollIntoView({ block: "center" });
     return messages.filter((_, index) => !inputs[index]).map(([, message]) => message);
   };

@@ -95,7 +95,7 @@ interface ConfirmedProps {
   send: (password: string | undefined) => Promise<unknown>;
 }
 
-/** A change that needs only the user's own password. */
+/** A dialog for a change whose only input is the user's own password. */
 function ConfirmedDialog({ children, send, ...dialog }: ConfirmedProps) {
   const form = useForm({ initialValues: { password: "" } });
   return (

@@ -30,7 +30,7 @@ export function limitValues(limits: PoolQuota["limits"] = {}): LimitValues {
   return { guests: value("guests"), cores: value("cores"), memory: value("memory"), disk: value("disk") };
 }
 
-/** The API's parameters. An empty field is sent as empty, which is "unlimited" or left out. */
+/** Converts the limits to API parameters. An empty field is sent as `empty`: "unlimited", or omitted if undefined. */
 export function limitParams(values: LimitValues, empty?: "unlimited") {
   const text = (resource: Resource) =>
     values[resource] === "" ? empty : `${values[resource]}${isSize(resource) ? "G" : ""}`;

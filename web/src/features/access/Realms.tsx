@@ -45,7 +45,7 @@ function RealmDialog({ stored }: { stored?: RealmOptions }) {
       fieldFor={(error) => (error.kind === "exists" ? "realm" : undefined)}
       onSubmit={(values) => {
         const changed = Object.entries(values).filter(([key]) => form.isDirty(key));
-        // An empty text and an unchecked box both mean that the option is not set.
+        // An empty string and an unchecked box both mean that the option is not set.
         const params = Object.fromEntries(changed.map(([key, value]) => [key, value || ""]));
         return stored
           ? api.put(realmPath(String(stored.realm)), setOrDelete(params))
@@ -86,7 +86,7 @@ function RealmDialog({ stored }: { stored?: RealmOptions }) {
 
 function EditDialog({ realm }: { realm: string }) {
   const query = useGet<RealmOptions>(realmPath(realm), undefined, { poll: false });
-  // The form must not start from what an earlier dialog has left in the cache.
+  // The form must not be initialized from data that an earlier dialog cached.
   if (query.data && (query.isFetchedAfterMount || !query.isFetching))
     return isDirectory(query.data.type) ? (
       <DirectoryDialog type={String(query.data.type)} stored={query.data} />

@@ -7,7 +7,7 @@ import { AddButton, confirm, DataTable, Empty, FormDialog, Loaded, openDialog, P
 
 import { type Role, useRoles } from "./data";
 
-/** Edits role, or creates a role that starts with the privileges of from. */
+/** Edits `role`, or creates a role that starts with the privileges of `from`. */
 function RoleDialog({ role, from = role }: { role?: Role; from?: Role }) {
   const all = splitList(useRoles().data?.find(({ roleid }) => roleid === "Administrator")?.privs);
   const form = useForm({

@@ -25,8 +25,8 @@ const jobPath = (id: string) => path`/cluster/jobs/realm-sync/${id}`;
 
 type Values = Record<string, string | boolean>;
 
-/** An empty value leaves the choice to the realm's defaults. */
-const given = (values: Values) => Object.fromEntries(Object.entries(values).filter(([, value]) => value !== ""));
+/** Omits empty values, so that the realm's defaults apply. */
+const omitEmpty = (values: Values) => Object.fromEntries(Object.entries(values).filter(([, value]) => value !== ""));
 
 function SyncFields({ form }: { form: UseFormReturnType<Values> }) {
   const removals = [
@@ -52,7 +52,7 @@ export function SyncDialog({ realm }: { realm: string }) {
   const [log, setLog] = useState("");
   const sync = async (values: Values) => {
     setLog("");
-    const task = await waitTask(api.post(`${realmPath(realm)}/sync`, given(values)));
+    const task = await waitTask(api.post(`${realmPath(realm)}/sync`, omitEmpty(values)));
     // A limit of 0 returns all lines. The first and the last are the task's heading and result.
     const lines = task ? await get<LogLine[]>(`${taskApiPath(task.upid)}/log`, { limit: 0 }) : [];
     const messages = lines.slice(1, -1).map((line) => line.t.replace(/^\S+ \S+ /, ""));
@@ -96,10 +96,10 @@ export function JobDialog({ realm, stored }: { realm: string; stored?: RealmSync
       onSubmit={({ id, ...values }) =>
         stored
           ? api.put(jobPath(stored.id), {
-              ...given(values),
+              ...omitEmpty(values),
               delete: values["remove-vanished"] ? undefined : "remove-vanished",
             })
-          : api.post(jobPath(String(id)), { ...given(values), realm })
+          : api.post(jobPath(String(id)), { ...omitEmpty(values), realm })
       }
     >
       {!stored && <TextInput label={t("Name")} {...form.getInputProps("id")} />}

@@ -25,7 +25,7 @@ import { SecretDialog } from "./SecretDialog";
 
 type OwnedToken = Token & { userid: string };
 
-interface Issued {
+interface IssuedToken {
   "full-tokenid": string;
   value: string;
 }
@@ -33,7 +33,7 @@ interface Issued {
 const fullId = (token: OwnedToken) => `${token.userid}!${token.tokenid}`;
 const tokenPath = (userid: string, tokenid: string) => userPath(userid) + path`/token/${tokenid}`;
 
-function showSecret({ "full-tokenid": id, value }: Issued): void {
+function showSecret({ "full-tokenid": id, value }: IssuedToken): void {
   const values: [string, string][] = [
     [t("Token ID"), id],
     [t("Secret"), value],
@@ -63,7 +63,7 @@ function TokenDialog({ token, owners }: { token?: OwnedToken; owners: string[] }
       onSubmit={async ({ userid, tokenid, ...values }) => {
         const params = { ...values, expire: fromDateInput(values.expire, token?.expire) };
         if (token) await api.put(tokenPath(userid, tokenid), changedOnly(form, params));
-        else showSecret(await api.post<Issued>(tokenPath(userid, tokenid.trim()), params));
+        else showSecret(await api.post<IssuedToken>(tokenPath(userid, tokenid.trim()), params));
       }}
     >
       {!token && <TextInput data-autofocus label={t("Name")} {...form.getInputProps("tokenid")} />}
@@ -96,7 +96,7 @@ export function Tokens({ userid }: { userid?: string }) {
     const name = fullId(token);
     const at = tokenPath(token.userid, token.tokenid);
     const hidden = !owners.includes(token.userid);
-    const asked = (label: string, title: string, onConfirm: () => Promise<unknown>) => ({
+    const confirmAction = (label: string, title: string, onConfirm: () => Promise<unknown>) => ({
       label,
       hidden,
       danger: true,
@@ -116,10 +116,10 @@ export function Tokens({ userid }: { userid?: string }) {
         hidden: token.userid !== username && !can("/access", "Sys.Audit"),
         onClick: () => openDialog(<EffectivePermissionsDialog id={name} />),
       },
-      asked(t("Regenerate secret"), t("Regenerate the secret of {{name}}?", { name }), () =>
-        api.put<Issued>(at, { regenerate: true }).then(showSecret),
+      confirmAction(t("Regenerate secret"), t("Regenerate the secret of {{name}}?", { name }), () =>
+        api.put<IssuedToken>(at, { regenerate: true }).then(showSecret),
       ),
-      asked(t("Delete"), t("Delete token {{name}}?", { name }), () => api.delete(at)),
+      confirmAction(t("Delete"), t("Delete token {{name}}?", { name }), () => api.delete(at)),
     ];
   };
   return (

@@ -14,7 +14,7 @@ vi.mock("@/api", async (original) => ({
   useCan: () => () => true,
   useGet: () => ({}),
 }));
-// Without a DOM, a modal renders nothing and nobody can type.
+// Without a DOM, a modal renders nothing and cannot receive input.
 vi.mock("@/ui/dialogs", async (original) => ({
   ...(await original()),
   Dialog: ({ children }: PropsWithChildren) => children,

@@ -48,7 +48,7 @@ export interface Factor {
   enable: number;
 }
 
-// Access data changes only by request, which causes an event.
+// Access data changes only through API requests, which emit an event.
 const slow = { poll: 30_000 };
 
 export const useUsers = () => useGet<User[]>("/access/users", { full: true }, slow);

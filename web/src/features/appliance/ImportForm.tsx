@@ -40,7 +40,7 @@ interface Values {
   bridges: Record<string, string>;
 }
 
-/** Completes what the user has entered with defaults, and lists the choices that fit it. */
+/** Fills in defaults for what the user has not entered, and lists the valid choices. */
 function useTarget(source: Source, values: Values) {
   const can = useCan();
   const resources = useResources();

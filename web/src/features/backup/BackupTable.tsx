@@ -130,7 +130,7 @@ function actionsOf(backup: Backup, can: Can, guestExists: boolean): Action[] {
 
 interface Props {
   backups: Backup[];
-  /** What tells the backups apart besides their time: the guest or the storage. */
+  /** The column that distinguishes the backups besides their time: the guest or the storage. */
   origin: Column<Backup>;
   empty: ReactNode;
 }

@@ -1,6 +1,6 @@
 import { IconCircleCheck } from "@tabler/icons-react";
 
-import { holds, useResources } from "@/api";
+import { acceptsContent, useResources } from "@/api";
 import { t } from "@/i18n";
 import { AddButton, DataTable, Empty, GuestLink, Loaded, Page, Paged, Panel } from "@/ui";
 
@@ -45,7 +45,7 @@ export default function BackupsPage() {
   const resources = useResources();
   const hasTarget = useTargets().length > 0;
   const mayAdd = useMayEditJobs() && hasTarget;
-  const noStorage = resources.query.isSuccess && !resources.storages.some((one) => holds(one, "backup"));
+  const noStorage = resources.query.isSuccess && !resources.storages.some((one) => acceptsContent(one, "backup"));
   return (
     <Page
       title={t("Backups")}

@@ -21,7 +21,7 @@ import {
 
 import { type Backup, backupName } from "./backups";
 
-/** A row of file-restore/list. The guest chooses its text. */
+/** A row of file-restore/list. Its text is controlled by the guest. */
 interface Entry {
   /** In base64, or "/" for the root. */
   filepath: string;

@@ -5,7 +5,7 @@ import { api, useResources } from "@/api";
 import { ScheduleField } from "@/features/replication/ScheduleField";
 import { useStorageConfigs } from "@/features/storage/storages";
 import { t } from "@/i18n";
-import { Advanced, choices, FormDialog, guestChoices, including, Notice, pick, plainChoices, required } from "@/ui";
+import { Advanced, choices, FormDialog, guestChoices, Notice, pick, plainChoices, required, withCurrent } from "@/ui";
 import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { createParams, type JobValues, jobValues, schedulePresets, updateParams } from "./jobForm";
@@ -31,7 +31,7 @@ function SelectionFields({ form }: FieldsProps) {
       label={label}
       searchable
       limit={100}
-      data={form.values[field].reduce(including, guestChoices(guests))}
+      data={form.values[field].reduce(withCurrent, guestChoices(guests))}
       nothingFoundMessage={t("Nothing matches your search.")}
       {...form.getInputProps(field)}
     />
@@ -46,7 +46,10 @@ function SelectionFields({ form }: FieldsProps) {
         />
         <NativeSelect
           label={t("Only guests on node")}
-          data={including([{ value: "", label: t("All nodes") }, ...plainChoices(hosts.map((one) => one.node))], node)}
+          data={withCurrent(
+            [{ value: "", label: t("All nodes") }, ...plainChoices(hosts.map((one) => one.node))],
+            node,
+          )}
           {...form.getInputProps("node")}
         />
       </SimpleGrid>
@@ -55,7 +58,7 @@ function SelectionFields({ form }: FieldsProps) {
       {selection === "pool" && (
         <NativeSelect
           label={t("Pool")}
-          data={including(plainChoices(pools.map((one) => one.pool)), pool)}
+          data={withCurrent(plainChoices(pools.map((one) => one.pool)), pool)}
           {...form.getInputProps("pool")}
         />
       )}

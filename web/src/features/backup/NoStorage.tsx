@@ -4,7 +4,7 @@ import { useCan } from "@/api";
 import { t } from "@/i18n";
 import { Empty, TextLink } from "@/ui";
 
-/** Says how to get a storage for backups. */
+/** Explains how to add a backup storage. */
 export function NoStorage() {
   const mayAdd = useCan()("/storage", "Datastore.Allocate");
   return (

@@ -2,7 +2,7 @@ import { NativeSelect, type NativeSelectProps, Textarea, type TextareaProps } fr
 
 import type { NodeStorage } from "@/api";
 import { t } from "@/i18n";
-import { choices, formatBytes, including } from "@/ui";
+import { choices, formatBytes, withCurrent } from "@/ui";
 
 import { compressionNames, modeHint, modeNames } from "./options";
 
@@ -18,7 +18,7 @@ export function TargetField({ targets, value = "", ...props }: SelectProps & { t
     <NativeSelect
       label={t("Storage")}
       description={local && t("This storage is not shared, so the backups are lost with their node.")}
-      data={including(offered, value)}
+      data={withCurrent(offered, value)}
       value={value}
       {...props}
     />
@@ -34,7 +34,7 @@ export function ModeField(props: SelectProps) {
 /** A repository always compresses, so it has no such field. */
 export function CompressionField({ target, ...props }: SelectProps & { target?: NodeStorage }) {
   if (target?.plugintype === "kopia") return null;
-  const offered = including(choices(compressionNames()), props.value ?? "");
+  const offered = withCurrent(choices(compressionNames()), props.value ?? "");
   return <NativeSelect label={t("Compression")} data={offered} {...props} />;
 }
 

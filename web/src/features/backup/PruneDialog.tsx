@@ -78,7 +78,7 @@ export function PruneDialog({ source, entries, retention }: Props) {
   const params = { "prune-backups": rules || keepAll, type: type || undefined, vmid };
   const apiPath = `${placePath(source)}/prunebackups`;
   const preview = useGet<Verdict[]>(apiPath, params, { poll: false });
-  // Only the rules whose result is on the screen may be applied.
+  // Only the rules whose preview is shown may be applied.
   const current = rules === form.values["prune-backups"] && !preview.error ? preview.data : undefined;
   const count = current?.filter(({ mark }) => mark === "remove").length ?? 0;
   const title = t("Prune backups on {{storage}}", { storage: sourceName(source) });

@@ -2,11 +2,11 @@ import { Checkbox, NativeSelect, Radio, SimpleGrid, Stack, TextInput } from "@ma
 import { useForm } from "@mantine/form";
 
 import {
+  acceptsContent,
   api,
   type Guest,
   guestAcl,
   guestLabel,
-  holds,
   isActive,
   path,
   useCan,
@@ -31,7 +31,7 @@ import {
   typeOf,
 } from "./restore";
 
-/** Why a backup cannot replace the guest that has its ID, if it cannot. */
+/** The reason why a backup cannot replace the guest with the same ID, if any. */
 function obstacle(backup: Backup, guest: Guest, nodes: string[]): string | undefined {
   if (guest.type !== typeOf(backup)) return t("A VM and a container cannot replace each other.");
   if (!nodes.includes(guest.node))
@@ -61,7 +61,7 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
       // Until the user edits it, the name is the suggested one.
       name: undefined as string | undefined,
       pool: "",
-      // Two guests with the same MAC address would disturb each other.
+      // Two guests with the same MAC address would conflict.
       unique: mayCreate && existing !== undefined,
       references: true,
       start: false,
@@ -76,7 +76,7 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
   });
 
   const nodes = resources.storages
-    .filter((one) => one.storage === backup.storage && holds(one, "backup"))
+    .filter((one) => one.storage === backup.storage && acceptsContent(one, "backup"))
     .map((one) => one.node)
     .filter((node) => resources.hosts.some((host) => host.node === node) && (backup.shared || node === backup.node));
   const replaceable = existing && can(guestAcl(existing), "VM.Allocate", "VM.Backup") ? existing : undefined;

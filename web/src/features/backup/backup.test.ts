@@ -82,7 +82,7 @@ scsi2: gone:vm-100-disk-3
   expect(originalStorages(parseConfig("rootfs: tank:subvol-1\nmp0: /srv,mp=/srv\n"))).toEqual(["tank"]);
 });
 
-test("a backup lacks the disks that opted out, and the mount points without backup=1", () => {
+test("a backup omits excluded disks, and mount points without backup=1", () => {
   const vm = "ide2: none,media=cdrom\nscsi0: a:b\nscsi1: a:c,backup=0\n";
   const container = "rootfs: a:b\nmp0: a:c,mp=/c\nmp1: a:d,mp=/d,backup=1\nmp2: /srv,mp=/e,backup=1\n";
   expect([vm, container].map((text) => omittedDisks(parseConfig(text)))).toEqual([["scsi1"], ["mp0", "mp2"]]);
@@ -124,11 +124,11 @@ test("a copy gets a free name, and its static addresses are found", () => {
   expect(staticAddresses(config)).toEqual(["10.0.0.7", "2001:db8::7"]);
 });
 
-test("a size says what it measures", () => {
+test("a size is labelled with what it measures", () => {
   expect(["tar.zst", "kopia-ct"].map((format) => sizeKind({ format }))).toEqual(["Stored size", "Disk size"]);
 });
 
-test("a verification marks only the backup that it reads", () => {
+test("a verification marks only the backup being verified", () => {
   const task = { node: "n1", subject: "dump:backup/a" };
   const marked = [
     { volid: "dump:backup/a", node: "n1" },

@@ -1,10 +1,10 @@
 import { useQueries } from "@tanstack/react-query";
 
 import {
+  acceptsContent,
   api,
   type Can,
   guestAcl,
-  holds,
   type NodeStorage,
   path,
   queryClient,
@@ -37,9 +37,9 @@ export interface Entry {
   protected?: 0 | 1;
   encrypted?: string;
   verification?: Verification;
-  /** Its guest was destroyed, or is in another cluster. A guest that has the ID now is another one. */
+  /** The backup's guest was destroyed, or is in another cluster. The guest that has the ID now is unrelated. */
   former?: 1;
-  /** It is not known which of the guests that have had the ID it is of. */
+  /** Several guests have had this ID, and it is unknown which one the backup belongs to. */
   unassigned?: 1;
 }
 
@@ -64,7 +64,7 @@ export function backupName(backup: Entry): string {
   return backup.ctime ? `${subjectName(backup)}, ${formatTime(backup.ctime)}` : backup.volid.replace(/^.*\//, "");
 }
 
-/** What a backup's size measures. Backups in a repository share their stored data, so each has no stored size. */
+/** The label for a backup's size. Backups in a repository share their data, so they have no individual stored size. */
 export function sizeKind({ format, subtype }: Entry): string {
   if (!format.startsWith("kopia-")) return t("Stored size");
   return subtype === "config" ? t("Original size") : t("Disk size");
@@ -76,17 +76,17 @@ export const verifies = (task: Task, backup: Backup) =>
 
 export const newestFirst = (a: Entry, b: Entry) => (b.ctime ?? 0) - (a.ctime ?? 0);
 
-/** Whether the user may read, change and delete the backups of a guest on a storage, or without a guest, all of them. */
+/** Whether the user may read, change and delete a guest's backups on a storage; without a vmid, all backups there. */
 export function mayUse(can: Can, storage: string, vmid?: number): boolean {
   const acl = storageAcl(storage);
   if (can(acl, "Datastore.Allocate")) return true;
   return Boolean(vmid && can(acl, "Datastore.AllocateSpace") && can(guestAcl({ vmid }), "VM.Backup"));
 }
 
-/** Each place that holds backups. A shared storage appears once, on the preferred node if that can read it. */
+/** All backup locations. A shared storage appears once, on the preferred node if that node can read it. */
 export function sourcesOf(storages: NodeStorage[], preferred: string): Source[] {
   const sources = new Map<string, Source>();
-  for (const { storage, node, shared } of storages.filter((one) => holds(one, "backup"))) {
+  for (const { storage, node, shared } of storages.filter((one) => acceptsContent(one, "backup"))) {
     const key = shared ? storage : `${storage}/${node}`;
     if (!sources.has(key) || node === preferred) sources.set(key, { storage, node, shared: shared === 1 });
   }
@@ -103,7 +103,7 @@ export function useGuestBackups(vmid: number, node: string) {
     queries: sources.map((source) => {
       const [apiPath, params] = [`${placePath(source)}/content`, { content: "backup", vmid }];
       const queryKey = [apiPath, params];
-      // In a large cluster, asking every node after each event would use up the browser's connections.
+      // In a large cluster, querying every node after each event would use up the browser's connections.
       const live = source.node === node || Boolean(queryClient.getQueryData<Entry[]>(queryKey)?.length);
       return { queryKey, queryFn: () => api.get<Entry[]>(apiPath, params), refetchInterval: 30_000, meta: { live } };
     }),

@@ -60,7 +60,7 @@ export function createParams(values: JobValues): Params {
   return { id: values.id.trim() || undefined, ...setOrDelete(options(values), {}) };
 }
 
-/** Only what changed, so that options which the form does not show, or which someone else has changed, stay. */
+/** Sends only changes, to preserve options that the form does not show or that another user has changed. */
 export function updateParams(job: Job, values: JobValues): Params {
   const [before, after] = [options(jobValues(job)), options(values)];
   const changed = Object.fromEntries(Object.entries(after).filter(([name, value]) => value !== before[name]));

@@ -1,5 +1,5 @@
 // The options that a manual backup and a job have in common.
-import { holds, type NodeStorage, useCan, useResources } from "@/api";
+import { acceptsContent, type NodeStorage, useCan, useResources } from "@/api";
 import { storageAcl } from "@/features/storage/storages";
 import { t } from "@/i18n";
 
@@ -29,7 +29,7 @@ export const fromTemplate = (template = "") =>
 export function useTargets(node?: string): NodeStorage[] {
   const can = useCan();
   const usable = useResources()
-    .storages.filter((one) => (!node || one.node === node) && holds(one, "backup"))
+    .storages.filter((one) => (!node || one.node === node) && acceptsContent(one, "backup"))
     .filter(({ storage }) => can(storageAcl(storage), "Datastore.AllocateSpace"));
   return [...new Map(usable.map((one) => [one.storage, one])).values()].sort((a, b) => b.shared - a.shared);
 }

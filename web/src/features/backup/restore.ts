@@ -17,7 +17,7 @@ export function originalStorages(config: Config): string[] {
   return [...new Set(saved.map((key) => storageOf(read(config, `${key}:file`))).filter(Boolean))];
 }
 
-/** The disks and mount points whose data is not in a backup. Of mount points, it has only those with backup=1. */
+/** The disks and mount points whose data is not in a backup. Mount points are included only with backup=1. */
 export function omittedDisks(config: Config): string[] {
   return volumeKeys(config).filter((key) => {
     const mount = key.startsWith("mp");
@@ -26,7 +26,7 @@ export function omittedDisks(config: Config): string[] {
   });
 }
 
-/** Another name for a restored guest, or "" if no guest has its own. */
+/** Suggests a new name for a restored guest, or returns "" if its original name is free. */
 export function suggestName(name: string | undefined, guests: Pick<Guest, "name">[]): string {
   const taken = new Set(guests.map((guest) => guest.name));
   if (!name || !taken.has(name)) return "";

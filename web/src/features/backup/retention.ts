@@ -22,7 +22,7 @@ export function printRetention(counts: Counts): string {
   return printProperties(Object.fromEntries(periods.map((period) => [`keep-${period}`, counts[period] || ""])));
 }
 
-/** The same rules in one spelling; "" if all backups are kept. */
+/** The rules in canonical form; "" if all backups are kept. */
 export const retentionRules = (stored: StoredRetention) => printRetention(parseRetention(stored));
 
 /** "Keep last 3, 7 daily". */

@@ -57,7 +57,7 @@ function Cluster({ local, tab }: { local: LocalState; tab: string | undefined })
   const lacks = (kind: string) => allKnown && !daemons.some((daemon) => daemon.kind === kind);
   const usable = local.external || (local.installed && !lacks("mon"));
   const status = useCephStatus(usable);
-  // The error of a query without data disappears while the query is repeated.
+  // A query without data loses its error while it is refetched.
   const unreachable = usable && status.errorUpdatedAt > status.dataUpdatedAt;
   const incomplete = !local.external && (savedPlan() !== undefined || lacks("mon") || lacks("osd"));
 

@@ -28,7 +28,7 @@ export function HealthBadge({ health }: { health: string }) {
 }
 
 export function HealthTab({ status }: { status: Query<CephStatus> }) {
-  // The page reports an unreachable Ceph, and old figures would claim that it is healthy.
+  // The page reports that Ceph is unreachable, and stale figures would show it as healthy.
   if (status.errorUpdatedAt > status.dataUpdatedAt) return null;
   if (!status.data) return <Loading />;
   const { health, pgmap } = status.data;
@@ -90,7 +90,7 @@ function Figures({ status: { health, quorum_names, monmap, mgrmap, osdmap, pgmap
   );
 }
 
-/** A check can name every placement group. */
+/** A check can list every placement group. */
 const shownDetails = 5;
 
 function Checks({ health }: { health: Health }) {

@@ -5,7 +5,9 @@ import { CopyBlock, Notice } from "@/ui";
 
 import { useCephNodes } from "./state";
 
-/** Names the nodes without Ceph's packages, and the command that installs them. It renders nothing if there is none. */
+/**
+ * Lists the nodes without Ceph's packages, and the command that installs them. It renders nothing if there are none.
+ */
 export function MissingPackages() {
   const missing = useCephNodes().nodes.filter(({ state }) => state && !state.installed);
   if (missing.length === 0) return null;

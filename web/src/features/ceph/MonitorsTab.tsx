@@ -28,17 +28,17 @@ import { cephPath, change, type Daemon, daemonName, expensive, here, useCephNode
 type Kind = "mon" | "mgr";
 
 /** A monitor or a manager as Ceph reports it. */
-interface Reported {
+interface ReportedDaemon {
   name: string;
   state: string;
   addr?: string;
   quorum?: 0 | 1;
 }
 
-/** Ceph does not list a stopped manager, and an offline node does not list its daemons, so either part may be missing. */
+/** Either part may be missing: Ceph does not list a stopped manager, and an offline node does not list its daemons. */
 interface Row {
   id: string;
-  reported?: Reported;
+  reported?: ReportedDaemon;
   daemon?: Daemon;
 }
 
@@ -61,7 +61,7 @@ function rowStatus({ reported, daemon }: Row): ReactNode {
 }
 
 function DaemonPanel({ kind, managed }: { kind: Kind; managed: boolean }) {
-  const query = useGet<Reported[]>(`${here}/${kind}`, undefined, expensive);
+  const query = useGet<ReportedDaemon[]>(`${here}/${kind}`, undefined, expensive);
   const { nodes, daemons, loading } = useCephNodes();
   const mayModify = useMayModify() && managed;
   const monitors = kind === "mon";

@@ -22,7 +22,7 @@ export function UnusedDisks({ node, value, onChange, disabled }: UnusedDisksProp
   return (
     <Loaded query={query}>
       {(disks) => {
-        // A chosen disk stays listed after something else has taken it, so that it can be deselected.
+        // A selected disk stays listed after it becomes used, so that it can be deselected.
         const offered = disks.filter(
           ({ devpath, used, gpt }) => !isOsd(devpath) && ((!used && !gpt) || value.includes(devpath)),
         );

@@ -40,7 +40,7 @@ function useVerdict({ node, kind, id, state }: Daemon, action: "stop" | "destroy
     queryKey: [`${cephPath(node)}/cmd-safety`, kind, id, action],
     queryFn: () => get<{ safe: 0 | 1; status?: string }>(`${cephPath(node)}/cmd-safety`, { service: kind, id, action }),
     refetchInterval: (query) => (query.state.data ? 5000 : false),
-    gcTime: 0, // a verdict from an earlier dialog may be wrong by now
+    gcTime: 0, // a cached verdict from an earlier dialog may be stale
     enabled,
   });
   if (!enabled) return { state: "safe" };
@@ -93,7 +93,7 @@ function StopDialog({ daemon, action }: { daemon: Daemon; action: "stop" | "rest
   );
 }
 
-/** Destroys a monitor or a manager. The server never lets a monitor go that the quorum needs. */
+/** Destroys a monitor or a manager. The server refuses to destroy a monitor that the quorum needs. */
 export function DestroyDaemonDialog({ daemon }: { daemon: Daemon }) {
   const name = daemonName(daemon);
   const form = useForm({ initialValues: {} });

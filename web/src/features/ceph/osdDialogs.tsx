@@ -12,7 +12,7 @@ export function CreateOsdDialog() {
   const nodes = useCephNodes().nodes.flatMap(({ name, state }) => (state?.installed ? [name] : []));
   const form = useForm({ initialValues: { node: useSession().node, disks: [] as string[] } });
   const node = pick(form.values.node, nodes);
-  // A device name means another disk on another node.
+  // The same device name refers to a different disk on another node.
   const disks = node === form.values.node ? form.values.disks : [];
   const submit = async () => {
     for (const dev of disks) {

@@ -15,7 +15,7 @@ export interface Pool extends Replicas {
   pg_num: number;
   pg_autoscale_mode: string;
   crush_rule_name?: string;
-  /** The data without its replicas, and how much more fits. */
+  /** The stored data, not counting replicas, and the available space. */
   stored?: number;
   max_avail?: number;
 }

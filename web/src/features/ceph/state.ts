@@ -16,7 +16,7 @@ export interface LocalDaemon {
 
 export type Daemon = LocalDaemon & { node: string };
 
-/** What a node knows about Ceph without asking a monitor. */
+/** The Ceph state that a node can report without contacting a monitor. */
 export interface LocalState {
   installed: boolean;
   initialized: boolean;

@@ -15,10 +15,10 @@ function outcome({ outcome: kind, node }: RecoveryGuest): string {
 export default function RecoverDialog() {
   const { cluster, node } = useSession();
   const form = useForm({ initialValues: { keep: false } });
-  // The plan asks every node, so it is slow.
+  // Computing the plan queries every node, so it is slow.
   const options = { poll: 10_000, live: false, enabled: !form.submitting };
-  const alone = useGet<RecoveryPlan>("/sauh/cluster/recover", undefined, options);
-  const reachable = alone.data?.reachable?.join(",") ?? "";
+  const singleNodePlan = useGet<RecoveryPlan>("/sauh/cluster/recover", undefined, options);
+  const reachable = singleNodePlan.data?.reachable?.join(",") ?? "";
   const survivors = form.values.keep ? reachable : "";
   const query = useGet<RecoveryPlan>("/sauh/cluster/recover", survivors ? { survivors } : undefined, options);
   const recover = async () => {

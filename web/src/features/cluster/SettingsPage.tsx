@@ -16,15 +16,15 @@ function GroupDialog({ title, settings, options }: { title: string; settings: Se
   const form = useForm({
     initialValues: Object.fromEntries(settings.map((setting) => [fieldName(setting), valueOf(options, setting)])),
   });
-  // The server names an option; its error belongs at the part that changed, preferably a text field.
+  // The server's error names an option. Show it at the changed field of that option, preferably a text field.
   const changed = settings.filter((setting) => form.isDirty(fieldName(setting)));
-  const suspects = [...changed.filter(({ choices }) => choices), ...changed.filter(({ choices }) => !choices)];
+  const errorTargets = [...changed.filter(({ choices }) => choices), ...changed.filter(({ choices }) => !choices)];
   return (
     <FormDialog
       title={title}
       submitLabel={t("Save")}
       form={form}
-      fields={Object.fromEntries(suspects.map((setting) => [setting.option, fieldName(setting)]))}
+      fields={Object.fromEntries(errorTargets.map((setting) => [setting.option, fieldName(setting)]))}
       onSubmit={(values) => api.put("/cluster/options", changes(options, settings, values))}
     >
       {settings.map((setting, index) => {

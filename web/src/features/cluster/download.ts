@@ -2,7 +2,7 @@ import { api, type Params } from "@/api";
 import { t } from "@/i18n";
 import { notifyError } from "@/ui";
 
-/** Saves the backup of the cluster's configuration that a path returns as a file. */
+/** Downloads a cluster configuration backup from an API path and saves it as a file. */
 export async function downloadConfig(apiPath: string, params: Params): Promise<void> {
   try {
     const { filename, data } = await api.post<{ filename: string; data: string }>(apiPath, params);

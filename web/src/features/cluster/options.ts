@@ -13,7 +13,7 @@ export type Options = Record<string, string | Record<string, string | number> | 
 export interface Setting {
   option: string;
   part?: string;
-  /** The part that the option may have without its key. */
+  /** The property whose key may be omitted in the option's value. */
   defaultPart?: string;
   label: string;
   description?: string;
@@ -23,7 +23,7 @@ export interface Setting {
   unit?: BandwidthUnit;
   /** What an empty text field means. */
   unset?: string;
-  /** The value that has the same effect as none. */
+  /** The value that is equivalent to leaving the option unset. */
   fallback?: string;
 }
 

@@ -81,7 +81,7 @@ export function ConsoleFrame(props: FrameProps) {
   const [tone, state] = stateOf(props);
   const FullscreenIcon = fullscreen ? IconMinimize : IconMaximize;
 
-  // The screen takes Tab and Escape, so it needs another way out. `sauh vm console` uses the same key.
+  // The screen captures Tab and Escape, so leaving it needs a shortcut. `sauh vm console` uses the same key.
   const leaveOnShortcut = (event: KeyboardEvent) => {
     if (!event.ctrlKey || event.altKey || (event.key !== "]" && event.code !== "BracketRight")) return;
     event.preventDefault();

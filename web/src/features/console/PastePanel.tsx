@@ -12,7 +12,7 @@ export interface Paster {
   send: (text: string, signal: AbortSignal) => Promise<void>;
 }
 
-/** A panel instead of a dialog, which full screen would hide. Closing it stops the typing. */
+/** This is a panel because full-screen mode would hide a dialog. Closing it stops the typing. */
 export function PastePanel({
   paster,
   connected,

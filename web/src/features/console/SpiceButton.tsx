@@ -11,8 +11,8 @@ type ViewerSettings = Record<string, string | number>;
 
 async function downloadConnectionFile(guest: Guest) {
   const settings = await api.post<ViewerSettings>(`${guestPath(guest)}/spiceproxy`);
-  // The viewer takes the browser's way into the cluster. An address without a port is that of a reverse proxy, which
-  // does not carry SPICE; the viewer then connects to the guest's node.
+  // The viewer connects through the same address as the browser. An address without a port belongs to a reverse proxy,
+  // which does not carry SPICE; the viewer then connects to the guest's node.
   if (location.port) settings.proxy = `http://${location.host}`;
   const lines = Object.entries(settings).map(([key, value]) => `${key}=${value}\n`);
   const link = document.createElement("a");

@@ -50,7 +50,7 @@ function attachTerminal(terminal: Xterm, socket: WebSocket, ticket: Ticket, read
   };
 }
 
-/** A serial console or a node's shell, through xterm.js. Its scrollback outlasts the connections. */
+/** A serial console or a node's shell, through xterm.js. Its scrollback is kept across reconnects. */
 export default function Terminal(props: ConsoleProps) {
   const { label, port } = props;
   const screen = useRef<HTMLDivElement>(null);
@@ -83,7 +83,7 @@ export default function Terminal(props: ConsoleProps) {
   const connection = useConnection(props, !props.unavailable, (socket, ticket, ready) => {
     const xterm = terminal.current;
     if (!xterm) return () => {};
-    // A new shell starts on its own line, below what the previous one has left.
+    // A new shell starts on its own line, below the output of the previous one.
     if (port === "shell" && xterm.buffer.active.cursorX > 0) xterm.write("\r\n");
     return attachTerminal(xterm, socket, ticket, ready);
   });

@@ -33,7 +33,7 @@ export type Attach = (socket: WebSocket, ticket: Ticket, ready: () => void) => (
 const firstDelayMs = 250;
 const maxDelayMs = 4000;
 const loginTimeoutMs = 20_000;
-/** Attempts fail for a moment during every migration and restart, which is no reason to show an error. */
+/** Attempts fail briefly during every migration and restart, so the first failures show no error. */
 const silentFailures = 3;
 const normalClosure = 1000;
 
@@ -67,7 +67,7 @@ function keepConnected(endpoint: Endpoint, attach: Attach, report: (state: Conne
     });
     const onClose = ({ code, reason }: Pick<CloseEvent, "code" | "reason">) => {
       release?.();
-      // A shell that the user has left stays closed. A guest's console also closes normally when the guest migrates.
+      // A shell that the user has exited stays closed. A guest's console also closes normally when the guest migrates.
       if (endpoint.port === "shell" && loggedIn && code === normalClosure) report({ phase: "ended" });
       else
         retry(
@@ -125,7 +125,7 @@ export function useConnection({ base, port }: Endpoint, enabled: boolean, attach
   return { ...state, restart: () => setSession(session + 1) };
 }
 
-/** Whether a console that has just connected may take the focus: not while the user works elsewhere. */
+/** Whether a newly connected console may take the focus. It must not while the user works elsewhere. */
 export function mayTakeFocus(): boolean {
   return !document.activeElement?.closest("input, textarea, select, [role=dialog], [role=menu], [role=tree]");
 }

@@ -1,7 +1,7 @@
 import { Divider, NativeSelect, PasswordInput, SimpleGrid, Textarea, TextInput } from "@mantine/core";
 
 import { t } from "@/i18n";
-import { choices, including } from "@/ui";
+import { choices, withCurrent } from "@/ui";
 
 import type { SectionProps } from "./bind";
 import { AddressFields, AddressingField, DnsField, SshKeysField } from "./commonFields";
@@ -20,7 +20,7 @@ export function CloudInitFields({ plan, input }: SectionProps) {
         <NativeSelect
           label={t("User data")}
           description={draft.userData && t("It must set up the users, SSH keys and host name.")}
-          data={including(sources, draft.userData)}
+          data={withCurrent(sources, draft.userData)}
           {...input.text("userData")}
         />
         {connected && <AddressingField input={input} />}

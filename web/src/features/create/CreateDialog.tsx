@@ -23,14 +23,14 @@ import { MissingChoices, StartFields } from "./commonFields";
 import { type Draft, fieldOf, launchVm } from "./draft";
 import { AdvancedFields, MachineFields } from "./MachineFields";
 import { SourceFields } from "./SourceFields";
-import { awaitListed, create, createdDespite, finish, withUserData } from "./submit";
+import { awaitListed, create, existsAfterFailure, finish, withUserData } from "./submit";
 import { useLaunch } from "./useLaunch";
 import { usePlan } from "./usePlan";
 
 export default function CreateDialog() {
   const [, navigate] = useLocation();
   const form = useForm<Partial<Draft>>({ initialValues: {} });
-  // The default ID and node change as the cluster does, but not for a guest that is being created.
+  // The default ID and node follow the cluster's state, but are frozen once the creation has started.
   const [fixed, setFixed] = useState<Pick<Draft, "vmid" | "node">>();
   const [created, setCreated] = useState(false);
   const [working, setWorking] = useState(false);
@@ -64,7 +64,7 @@ export default function CreateDialog() {
       await finish(plan);
       if (!isOpen()) notify(t("VM {{vmid}} was created", { vmid }));
     } catch (error) {
-      exists ||= createdDespite(error);
+      exists ||= existsAfterFailure(error);
       // A clone gets its settings in a second request, which the user can correct and repeat.
       if (isOpen() && (!exists || draft.source === "template")) {
         setCreated(exists);

@@ -20,7 +20,7 @@ interface Props {
   "data-path": string;
 }
 
-/** Says how to get an image onto a storage, or what prevents that. */
+/** Explains how to add an image to a storage, or why that is not possible. */
 function OwnImageHint({ storage }: { storage: NodeStorage | undefined }) {
   const seesStorage = useResources().storages.length > 0;
   if (storage) {

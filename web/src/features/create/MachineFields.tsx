@@ -3,7 +3,7 @@ import { Checkbox, NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 import { read } from "@/features/hardware/config";
 import { buses, firmwares } from "@/features/hardware/labels";
 import { t } from "@/i18n";
-import { choices, including, NumberInput } from "@/ui";
+import { choices, NumberInput, withCurrent } from "@/ui";
 
 import type { SectionProps } from "./bind";
 import { BridgeFields, IdentityFields } from "./commonFields";
@@ -35,7 +35,7 @@ export function MachineFields({ plan, input, created }: SectionProps) {
         <BridgeFields
           input={input}
           withDhcp={plan.withDhcp}
-          bridges={including([...plan.bridges, { value: "", label: nat ? "NAT" : t("No NIC") }], draft.bridge)}
+          bridges={withCurrent([...plan.bridges, { value: "", label: nat ? "NAT" : t("No NIC") }], draft.bridge)}
         />
         <NumberInput
           label={t("Disk size (GiB)")}

@@ -8,16 +8,16 @@ type Change = string | number | null | { currentTarget: { value: string } };
 /** The names of the fields that hold a T. */
 type Names<D, T> = { [K in keyof D]: D[K] extends T ? K : never }[keyof D] & string;
 
-interface Bound {
+interface InputProps {
   error: ReactNode;
   "data-path": string;
 }
 
 interface Binding<Text, Flag> {
-  text: (name: Text) => Bound & { value: string; onChange: (change: Change) => void };
+  text: (name: Text) => InputProps & { value: string; onChange: (change: Change) => void };
   flag: (
     name: Flag,
-  ) => Bound & { checked: boolean; onChange: (event: { currentTarget: { checked: boolean } }) => void };
+  ) => InputProps & { checked: boolean; onChange: (event: { currentTarget: { checked: boolean } }) => void };
 }
 
 /** Connects inputs to a form that holds only what the user entered; they show the plan's value. */
@@ -48,6 +48,6 @@ export type Inputs<D> = Binding<Names<D, string>, Names<D, boolean>>;
 export interface SectionProps {
   plan: Plan;
   input: Inputs<Draft>;
-  /** The guest exists, so what only its creation uses can no longer change. */
+  /** The guest already exists, so creation-only fields can no longer change. */
   created: boolean;
 }

@@ -84,7 +84,7 @@ function checkCloudInit(draft: Draft): Record<string, Problem> {
   };
 }
 
-/** All problems that the browser can find, by field. The server reports only one at a time, and some too late. */
+/** All client-side validation errors, by field. The server reports only one at a time, and some too late. */
 export function check(plan: Plan, taken: Pick<Guest, "vmid">[]): Record<string, string> {
   const { draft } = plan;
   const { source } = draft;

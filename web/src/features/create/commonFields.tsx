@@ -43,15 +43,15 @@ export function BridgeFields({ input, bridges, withDhcp }: NetworkProps) {
   );
 }
 
-interface Offered {
+interface AvailableChoices {
   loading: boolean;
   nodes: Choice[];
   storages: Choice[];
   bridges: Choice[];
 }
 
-/** Names the privilege behind each list that is empty. */
-export function MissingChoices({ plan }: { plan: Offered }) {
+/** For each empty list of choices, shows the privilege that the user lacks. */
+export function MissingChoices({ plan }: { plan: AvailableChoices }) {
   if (plan.loading || plan.nodes.length === 0) return null;
   return (
     <>

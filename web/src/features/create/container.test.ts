@@ -67,7 +67,7 @@ test("all bad fields are reported at once", () => {
   expect(problems({ ...bad, addressing: "static" })).toEqual(Object.keys(bad));
 });
 
-test("an error of the server goes to its field", () => {
+test("a server error is shown at its field", () => {
   expect(containerFieldOf("net0", "gw is not an IPv4 address")).toBe("gw");
   expect(containerFieldOf("net0", "no such bridge")).toBe("bridge");
   expect(containerFieldOf("ssh-public-keys", "")).toBe("sshkeys");

@@ -41,7 +41,7 @@ export interface Draft {
   agent: boolean;
 }
 
-/** The values that a container has too. */
+/** The values that VMs and containers have in common. */
 export type CommonDraft = Pick<
   Draft,
   | "node"
@@ -136,7 +136,7 @@ export function newGuest(draft: Draft): Params {
   return applySettings(config, draft, cloud);
 }
 
-/** The parameters of a launch that both kinds of guests have. An empty option removes the launch's default. */
+/** The launch parameters common to VMs and containers. An empty option removes the launch's default. */
 export function launchParams(draft: CommonDraft, typedId: boolean, options: Params): Params {
   const { node, storage, memory, start, ha } = draft;
   return {

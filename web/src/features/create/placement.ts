@@ -1,10 +1,10 @@
 // The choices that every new guest needs: its node, its network, its ID and its pool.
 import {
+  acceptsContent,
   byName,
   type ClusterNode,
   freeMemory,
   type Guest,
-  holds,
   useCan,
   useGet,
   usePermissions,
@@ -15,7 +15,7 @@ import { gib } from "@/features/hardware/config";
 import { t } from "@/i18n";
 import { type Choice, formatBytes, pick } from "@/ui";
 
-/** In whole GiB, so that the default does not alternate between nodes with about the same load. */
+/** Rounds to whole GiB, so that the default does not alternate between nodes with about the same load. */
 const roughlyFree = (node: ClusterNode) => Math.round((freeMemory(node) ?? 0) / gib);
 
 function nodeChoice(one: ClusterNode): Choice {
@@ -26,11 +26,14 @@ function nodeChoice(one: ClusterNode): Choice {
   };
 }
 
-/** The online nodes that can read the source, and the chosen one. The default has a storage and the most free memory. */
+/**
+ * The online nodes that can read the source, and the selected node. The default is the node with a suitable storage and
+ * the most free memory.
+ */
 export function useNodes(type: Guest["type"], wanted: string | undefined, withSource: string[] | undefined) {
   const { hosts, storages } = useResources();
   const hasStorage = ({ node }: ClusterNode) =>
-    Number(storages.some((one) => one.node === node && holds(one, diskContent(type))));
+    Number(storages.some((one) => one.node === node && acceptsContent(one, diskContent(type))));
   const ranked = hosts
     .filter(({ node, status }) => status === "online" && (withSource?.includes(node) ?? true))
     .sort((a, b) => hasStorage(b) - hasStorage(a) || roughlyFree(b) - roughlyFree(a));
@@ -54,7 +57,7 @@ interface Network {
   nodes: { node: string }[];
 }
 
-/** The networks and bridges of a node that the user may use, in the order in which a launch into the pool prefers them. */
+/** The networks and bridges of a node that the user may use, in the order of preference of a launch into the pool. */
 export function useNetworks(node: string, pool: string) {
   const can = useCan();
   const local = useBridges(node);
@@ -100,7 +103,7 @@ export function useIdentity(edits: { vmid?: string; pool?: string }) {
   const nextId = useGet<string>("/cluster/nextid");
   const vmid = edits.vmid || String(nextId.data ?? "");
   const outside = can(`/vms/${vmid}`, "VM.Allocate");
-  // The resource list has a pool only with Pool.Audit, which creating a guest in it does not need.
+  // The resource list includes a pool only with Pool.Audit, but creating a guest in the pool does not need that.
   const granted = Object.keys(usePermissions().data ?? {}).flatMap(
     (aclPath) => /^\/pool\/(.+)/.exec(aclPath)?.[1] ?? [],
   );

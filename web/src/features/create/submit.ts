@@ -48,7 +48,7 @@ const apiPathOf = (draft: Draft) => guestPath(guestOf(draft));
 const identity = (draft: Draft) => ({ name: draft.name.trim() || undefined, pool: draft.pool || undefined });
 const readConfig = async (draft: Draft) => toConfig(await api.get<GuestConfig>(`${apiPathOf(draft)}/config`));
 
-/** Creates a guest that is not launched. A cloned disk gets its size afterwards, so a clone starts in finish. */
+/** Creates a guest without the launch API. A cloned disk is resized afterwards, so `finish` starts a clone. */
 export async function create(plan: Plan): Promise<void> {
   const draft = await withUserData(plan);
   const { template } = plan.cloning;
@@ -98,8 +98,8 @@ export async function finish(plan: Plan): Promise<void> {
   else if (start) run(`${t("Start")}: ${plan.draft.name.trim() || vmid}`, api.post(`${apiPath}/status/start`));
 }
 
-/** Whether the guest exists although its creation failed, as when it cannot start. */
-export function createdDespite(error: unknown): boolean {
+/** Whether the guest exists although its creation failed, for example because it could not start. */
+export function existsAfterFailure(error: unknown): boolean {
   return error instanceof TaskError && error.message.includes("the guest was created");
 }
 

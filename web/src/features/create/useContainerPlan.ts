@@ -7,7 +7,7 @@ import { useCatalog } from "./images";
 import { useIdentity, useNetworks, useNodes } from "./placement";
 import { useRememberedKeys } from "./useLaunch";
 
-/** Completes what the user has entered with defaults, and lists the choices that fit it. */
+/** Fills in defaults for what the user has not entered, and lists the valid choices. */
 export function useContainerPlan(edits: Partial<ContainerDraft>) {
   const root = useIsRoot();
   const templates = useFiles("vztmpl");

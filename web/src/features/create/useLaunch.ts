@@ -18,14 +18,14 @@ export function useRememberedKeys(): string {
 async function awaitStarted(upid: string): Promise<void> {
   for (;;) {
     const task = await get<Task>(taskPath(upid)).catch(() => undefined);
-    // waitTask reports a failure, and outlasts an unreachable node.
+    // waitTask reports a failure, and tolerates a temporarily unreachable node.
     if (!task || task.endtime) return void (await waitTask(upid));
     if (task.progress?.phase === "wait-ssh") return refresh();
     await sleep(300);
   }
 }
 
-/** launch resolves to the new guest's ID. upid is its task in the meantime. */
+/** `launch` resolves to the new guest's ID. `upid` is the ID of its task while it runs. */
 export function useLaunch() {
   const { username } = useSession();
   const [upid, setUpid] = useState<string>();

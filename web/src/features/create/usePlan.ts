@@ -49,7 +49,7 @@ function useSnippets(node: string) {
   return { snippets: files, snippetStorage: (writable.find((one) => one.shared) ?? writable[0])?.storage };
 }
 
-/** Completes what the user has entered with defaults, and lists the choices that fit it. */
+/** Fills in defaults for what the user has not entered, and lists the valid choices. */
 export function usePlan(edits: Partial<Draft>) {
   const catalog = useCatalog("qemu");
   const [cloudImages, isoImages] = [useFiles("import"), useFiles("iso")];

@@ -8,7 +8,7 @@ import { confirm, DataTable, Empty, formatBytes, Loaded, notify, noValue, openDi
 import { type Disk, diskModel, diskSerial, disksPath, diskType, useDisks } from "./model";
 import { SmartDialog, SmartStatus } from "./Smart";
 
-function Use({ disk }: { disk: Disk }) {
+function DiskUsage({ disk }: { disk: Disk }) {
   if (!disk.used) return <Status tone="info">{disk.gpt && !disk.parent ? t("Unused, GPT") : t("Unused")}</Status>;
   const names: Record<string, string> = { partitions: t("Partitions"), mounted: t("Mounted"), Ceph: "Ceph OSD" };
   const name = names[disk.used] ?? disk.used;
@@ -70,7 +70,7 @@ export function DiskList({ node }: { node: string }) {
                   </Text>
                 ),
               },
-              { title: t("Use"), render: (disk) => <Use disk={disk} /> },
+              { title: t("Use"), render: (disk) => <DiskUsage disk={disk} /> },
               { title: t("Size"), align: "right", render: (disk) => formatBytes(disk.size) },
               { title: t("Type"), wide: true, render: diskType },
               { title: t("Model"), wide: true, render: (disk) => diskModel(disk) || noValue },

@@ -13,7 +13,7 @@ interface PoolPanelProps<D, T> {
   createLabel: string;
   createDialog: ReactNode;
   primary?: boolean;
-  /** One sentence that says what such a pool is good for. */
+  /** One sentence that describes the purpose of this kind of pool. */
   emptyText: string;
   query: Query<D>;
   rows: (data: D) => T[];

@@ -11,7 +11,7 @@ export function validName(name: string): string | null {
     : t("Use 2 to 48 letters, digits, dots, hyphens or underscores. Start with a letter; end with a letter or digit.");
 }
 
-/** A node's unused disks and partitions. If there are none to choose from, problem says why. */
+/** A node's unused disks and partitions. If there are none to choose from, `problem` gives the reason. */
 export function useUnusedDisks(node: string): { disks: Disk[]; problem?: string } {
   const { data, error } = useDisks(node);
   const disks = data?.filter((disk) => !disk.used) ?? [];

@@ -47,7 +47,9 @@ interface RuleList {
 const isGroupList = ({ scope, list }: RuleList) => list !== `${scope.base}/rules`;
 const sameRule = (a: Rule, b: Rule) => a.enable === b.enable && texts.every((key) => a[key] === b[key]);
 
-/** A rule is addressed by its position, so it must still be the same one. Changes elsewhere in the file do not matter. */
+/**
+ * A rule is addressed by position, so check that the same rule is still there. Other changes to the file are allowed.
+ */
 async function currentDigest(list: string, rule: Rule): Promise<string> {
   const now = (await api.get<Rule[]>(list))[rule.pos];
   if (!now || !sameRule(now, rule))
@@ -230,7 +232,7 @@ export function Rules({
       { label: t("Edit"), onClick: () => openDialog(<RuleDialog {...of} rule={rule} />) },
       change(rule.enable ? t("Disable") : t("Enable"), { enable: !rule.enable }),
       { ...change(t("Move up"), { moveto: rule.pos - 1 }), hidden: rule.pos === 0 },
-      // The rule goes before the one that is at moveto.
+      // The rule is inserted before the one at position moveto.
       { ...change(t("Move down"), { moveto: rule.pos + 2 }), hidden: rule.pos + 1 === query.data?.length },
       {
         label: t("Delete"),

@@ -9,7 +9,7 @@ export interface Scope {
 
 export const clusterBase = "/cluster/firewall";
 
-/** The firewall changes only by request, which causes an event. */
+/** The firewall changes only through API requests, which emit an event. */
 export const slow = { poll: 30_000 };
 
 export type Options = Record<string, string | number | undefined>;

@@ -43,7 +43,7 @@ export default function CloneDialog({ guest: opened }: { guest: Guest }) {
   const mayLink = Boolean(linked.data?.hasFeature);
   const full = !mayLink || form.values.mode === "full";
   const targets = [...new Set([guest.node, ...((full ? copy : linked).data?.nodes ?? [])])].sort();
-  // Another mode or snapshot can withdraw the chosen node, and another node the chosen storage.
+  // Changing the mode or snapshot can invalidate the selected node, and changing the node the selected storage.
   const target = targets.includes(form.values.target) ? form.values.target : guest.node;
   const storages = useDiskStorages(target, guest.type).filter(({ shared }) => shared || target === guest.node);
   const storage = pick(form.values.storage, ["", ...storages.map(({ value }) => value)]);

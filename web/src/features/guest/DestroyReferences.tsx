@@ -4,7 +4,7 @@ import { type Guest, path, useGet } from "@/api";
 import type { GuestReference } from "@/api/wire";
 import { t } from "@/i18n";
 
-/** The types of settings that go with a guest even without purge. */
+/** The types of settings that are removed with a guest even without purge. */
 const alwaysRemoved = ["pool", "permissions", "forward"];
 
 function describe({ type, id = "", sole }: GuestReference): string {

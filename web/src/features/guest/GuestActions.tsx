@@ -39,7 +39,7 @@ const ReplicationJobDialog = lazy(() => import("@/features/replication/Replicati
 function useGuestActions(guest: Guest, suggestReplication = false): GuestAction[] {
   const can = useCan();
   const isRoot = useIsRoot();
-  const alone = useResources().hosts.length < 2;
+  const singleNode = useResources().hosts.length < 2;
   const may = (privilege: string) => can(guestAcl(guest), privilege) && guest.status !== "unknown";
   const template = guest.template === 1;
   const name = guestLabel(guest);
@@ -49,7 +49,7 @@ function useGuestActions(guest: Guest, suggestReplication = false): GuestAction[
       label: t("Migrate"),
       icon: IconArrowsRightLeft,
       prominent: true,
-      hidden: alone || !may("VM.Migrate"),
+      hidden: singleNode || !may("VM.Migrate"),
       onClick: () => openDialog(<MigrateDialog guest={guest} />),
     },
     {
@@ -63,7 +63,7 @@ function useGuestActions(guest: Guest, suggestReplication = false): GuestAction[
       label: t("Add replication"),
       icon: IconCopyPlus,
       prominent: suggestReplication,
-      hidden: alone || template || !can("/vms", "VM.Replicate"),
+      hidden: singleNode || template || !can("/vms", "VM.Replicate"),
       onClick: () => openDialog(<ReplicationJobDialog guest={guest} />),
     },
     {

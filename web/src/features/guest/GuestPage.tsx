@@ -40,7 +40,7 @@ function containerTabs(guest: Guest): Tab[] {
   ];
 }
 
-/** The tree keeps the tab from guest to guest, so a tab of the other kind leads to its closest counterpart. */
+/** The tree keeps the tab when switching guests, so map between the tabs of VMs and their container counterparts. */
 function tabOf(guest: Guest, tab = ""): string {
   const counterparts = new Map(
     isContainer(guest)

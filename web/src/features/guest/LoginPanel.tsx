@@ -18,7 +18,7 @@ import { CopyBlock, Notice, Panel, sentence, TaskProgress } from "@/ui";
 
 import { type Forward, sshCommand } from "./login";
 
-/** The rest of a launch: the wait for SSH, and then why it did not work. */
+/** Shows the last phase of a launch: the wait for SSH, and the reason if it failed. */
 function LaunchState({ upid }: { upid: string }) {
   const log = useGet<LogLine[]>(`${taskApiPath(upid)}/log`, { limit: 0 }, { poll: false });
   const ended = log.data?.at(-1)?.t.startsWith("TASK ") ?? false;
@@ -36,7 +36,7 @@ function LaunchState({ upid }: { upid: string }) {
   );
 }
 
-/** The user's launch of this very guest. Its task tells whether another guest has got the ID since. */
+/** The user's launch of this guest. The task shows whether the ID has since been reused by another guest. */
 function useOwnLaunch(vmid: number) {
   const { username } = useSession();
   const stored = launches.useValue()[vmid];

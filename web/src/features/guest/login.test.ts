@@ -10,6 +10,6 @@ test("a port forward to SSH is preferred to the guest's address", () => {
   expect(sshCommand(101, "root", [forward], [])).toBeUndefined();
 });
 
-test.each(["", "a;reboot", "-oProxyCommand"])("%j does not get into the command", (user) =>
+test.each(["", "a;reboot", "-oProxyCommand"])("%j is not inserted into the command", (user) =>
   expect(sshCommand(100, user, [], ["10.0.0.5"])).toBe("ssh USER@10.0.0.5"),
 );

@@ -9,7 +9,7 @@ export interface Forward {
 
 /** The command that reaches a guest's SSH server, by a port forward if it has one. */
 export function sshCommand(vmid: number, user: string, forwards: Forward[], ips: string[]): string | undefined {
-  // Someone else may have set the name, and the command is pasted into a shell.
+  // Another user may have set the name, and the command is pasted into a shell.
   const name = /^\w[\w.-]*$/.test(user) ? user : "USER";
   const forward = forwards.find((one) => one.vmid === vmid && one.protocol === "tcp" && one["guest-port"] === 22);
   if (forward) return `ssh -p ${forward.port} ${name}@${forward.address}`;

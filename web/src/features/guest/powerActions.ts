@@ -19,7 +19,14 @@ export function powerActions(guest: Guest): GuestAction[] {
   const name = guestLabel(guest);
   const send = (verb: string, params?: Params) => api.post(`${guestPath(guest)}/status/${verb}`, params);
   const direct = (label: string, verb: string) => ({ label, onClick: () => run(`${label}: ${name}`, send(verb)) });
-  const asked = (label: string, title: string, message: string, verb: string, params?: Params, danger?: boolean) => ({
+  const confirmAction = (
+    label: string,
+    title: string,
+    message: string,
+    verb: string,
+    params?: Params,
+    danger?: boolean,
+  ) => ({
     label,
     onClick: () =>
       confirm({
@@ -37,7 +44,7 @@ export function powerActions(guest: Guest): GuestAction[] {
     { ...direct(t("Start"), "start"), icon: IconPlayerPlay, prominent: true, hidden: guest.status !== "stopped" },
     { ...direct(t("Resume"), "resume"), icon: IconPlayerPlay, prominent: true, hidden: guest.status !== "paused" },
     {
-      ...asked(
+      ...confirmAction(
         t("Shut down"),
         t("Shut down {{name}}?", { name }),
         t("The guest's operating system is asked to shut down."),
@@ -48,7 +55,7 @@ export function powerActions(guest: Guest): GuestAction[] {
       hidden: !running,
     },
     {
-      ...asked(
+      ...confirmAction(
         t("Reboot"),
         t("Reboot {{name}}?", { name }),
         t("The guest shuts down and starts again. Pending changes are applied."),
@@ -59,7 +66,7 @@ export function powerActions(guest: Guest): GuestAction[] {
     },
     { ...direct(t("Pause"), "suspend"), icon: IconPlayerPause, hidden: !running },
     {
-      ...asked(
+      ...confirmAction(
         t("Hibernate"),
         t("Hibernate {{name}}?", { name }),
         t("The guest's memory is saved to a storage and the guest stops. It continues from there at its next start."),
@@ -70,7 +77,7 @@ export function powerActions(guest: Guest): GuestAction[] {
       hidden: !runningVm,
     },
     {
-      ...asked(
+      ...confirmAction(
         t("Stop"),
         t("Stop {{name}}?", { name }),
         `${t("This is like cutting the guest's power.")} ${unsaved}`,
@@ -82,7 +89,7 @@ export function powerActions(guest: Guest): GuestAction[] {
       hidden: !isActive(guest),
     },
     {
-      ...asked(
+      ...confirmAction(
         t("Reset"),
         t("Reset {{name}}?", { name }),
         `${t("This is like pressing the reset button.")} ${unsaved}`,

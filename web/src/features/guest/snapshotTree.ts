@@ -1,6 +1,6 @@
 import { type Guest, guestPath, useGet } from "@/api";
 
-/** The entry named current is the guest as it is now. */
+/** The entry named "current" is the guest's present state. */
 export interface Snapshot {
   name: string;
   description?: string;

@@ -9,7 +9,7 @@ interface CurrentStatus extends Pick<Guest, "moving-to" | "unenforced-limits"> {
   mem: number;
 }
 
-/** The cluster's list is a few seconds old, so the guest's own page asks its node. */
+/** The cluster's list is a few seconds old, so the guest's page queries the guest's node. */
 export function useLiveGuest(guest: Guest): Guest {
   const enabled = guest.status !== "unknown";
   const { data, error } = useGet<CurrentStatus>(`${guestPath(guest)}/status/current`, undefined, {

@@ -17,12 +17,12 @@ interface BulkBarProps {
 
 function BulkButtons({ selected }: { selected: Guest[] }) {
   const can = useCan();
-  const alone = useResources().hosts.length < 2;
+  const singleNode = useResources().hosts.length < 2;
   const may = (action: BulkAction, guest: Guest) => action.privileges.every((one) => can(guestAcl(guest), one));
   return (
     <Group gap={6} role="group" aria-label={t("Actions for the selected guests")}>
       {bulkActions()
-        .filter((action) => !(alone && action.id === "migrate") && selected.some((guest) => may(action, guest)))
+        .filter((action) => !(singleNode && action.id === "migrate") && selected.some((guest) => may(action, guest)))
         .map((action) => {
           const eligible = (guest: Guest) => action.appliesTo(guest) && may(action, guest);
           const open = () =>

@@ -81,7 +81,7 @@ function Choice({ label, any, options, value, name, onChange }: ChoiceProps) {
   );
 }
 
-/** It is not rendered again for a keystroke in the search field. */
+/** Memoized, so that a keystroke in the search field does not render it again. */
 const Choices = memo(function Choices(props: Omit<FiltersProps, "filter"> & Omit<Filter, "q">) {
   const { guests, withNode, onChange } = props;
   const pools = distinct(guests.map((guest) => guest.pool));

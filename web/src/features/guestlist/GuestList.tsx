@@ -56,7 +56,7 @@ export function GuestList({ node }: { node?: string }) {
   // Sorting comes first, so that a keystroke only filters.
   const sorted = useMemo(() => sortRows(all, sort), [all, sort]);
   const rows = useMemo(() => filterRows(sorted, filter), [sorted, filter]);
-  // An action never reaches a guest that the filter hides.
+  // An action never applies to a guest that the filter hides.
   const selected = rows.map(({ guest }) => guest).filter(({ vmid }) => selection.ids.has(vmid));
 
   const list = (

@@ -31,7 +31,7 @@ interface GuestTableProps {
   withNode: boolean;
   sort: Sort;
   onSort: (column: ColumnId) => void;
-  /** Undefined if the user may take no bulk action. */
+  /** Undefined if the user may run no bulk action. */
   selection: Selection | undefined;
   selectedCount: number;
   onSelection: Dispatch<SetStateAction<Selection>>;

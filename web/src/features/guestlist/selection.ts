@@ -8,7 +8,9 @@ export interface Selection {
 
 export const noSelection: Selection = { ids: new Set() };
 
-/** Selects or deselects the guests from one to another, in the order of rows. If from is not listed, only to changes. */
+/**
+ * Selects or deselects the guests between `from` and `to`, in row order. If `from` is not listed, only `to` changes.
+ */
 export function setRange(
   selection: Selection,
   rows: Row[],

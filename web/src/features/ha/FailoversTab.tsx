@@ -90,8 +90,12 @@ function guestSteps(guest: HARecovery): Step[] {
 const stayedDown = (count: number) => plural(count, "{{count}} guest stayed down", "{{count}} guests stayed down");
 
 function Summary({ guests, down, start }: { guests: HARecovery[]; down: number; start: number }) {
-  const having = (outcome?: string) => guests.filter((guest) => guest.outcome === outcome);
-  const [waiting, failed, started] = [having(undefined).length, having("error").length, having("started")];
+  const withOutcome = (outcome?: string) => guests.filter((guest) => guest.outcome === outcome);
+  const [waiting, failed, started] = [
+    withOutcome(undefined).length,
+    withOutcome("error").length,
+    withOutcome("started"),
+  ];
   const last = Math.max(...started.map((guest) => guest.outcome_ms ?? 0));
   return (
     <>

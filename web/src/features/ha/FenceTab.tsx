@@ -42,13 +42,13 @@ function rowsOf(status: HAStatus, devices: HAFenceDevice[]): Row[] {
 }
 
 function Grade({ method }: { method?: HAFenceMethod }) {
-  const looks: Record<string, [Tone, string]> = {
+  const badges: Record<string, [Tone, string]> = {
     rehearsed: ["good", method?.switched ? t("Tested with power-off") : t("Tested")],
     untried: ["info", t("Untested")],
     unidentified: ["warn", t("Unidentified")],
     worthless: ["bad", t("Unusable")],
   };
-  const [tone, label] = looks[method?.grade ?? ""] ?? ["neutral", t("Disabled")];
+  const [tone, label] = badges[method?.grade ?? ""] ?? ["neutral", t("Disabled")];
   return (
     <>
       <Status tone={tone}>{label}</Status> <Reason>{method?.reason}</Reason>

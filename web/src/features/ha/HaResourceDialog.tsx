@@ -37,7 +37,7 @@ function localDrives(config: GuestConfig, isLocal: (storage: string) => boolean)
   });
 }
 
-/** Says how local disks are recovered. */
+/** Explains how local disks are recovered. */
 function DiskWarnings({ guest }: { guest: Guest }) {
   const can = useCan();
   const { storages } = useResources();
@@ -87,10 +87,10 @@ async function currentState(guest: Guest): Promise<string> {
 }
 
 /** Adds a guest to HA. Without a guest, the user chooses one. */
-export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
+export default function HaResourceDialog({ guest: preselected }: { guest?: Guest }) {
   const { guests } = useResources();
-  const [vmid, setVmid] = useState(given?.vmid);
-  const guest = guests.find((one) => one.vmid === vmid) ?? given;
+  const [vmid, setVmid] = useState(preselected?.vmid);
+  const guest = guests.find((one) => one.vmid === vmid) ?? preselected;
   const form = useForm({
     initialValues: resourceValues(),
     validate: {
@@ -103,7 +103,7 @@ export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
   const { state } = form.values;
   return (
     <FormDialog
-      title={given ? t("Enable HA for {{name}}", { name: guestLabel(given) }) : t("Add HA resource")}
+      title={preselected ? t("Enable HA for {{name}}", { name: guestLabel(preselected) }) : t("Add HA resource")}
       submitLabel={t("Enable HA")}
       form={form}
       disabled={!guest}
@@ -119,9 +119,9 @@ export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
         if (upid) await followTask(t("First sync of {{name}}", names), Promise.resolve(upid));
       }}
     >
-      {given ? (
+      {preselected ? (
         <Text size="sm">
-          {t("If node {{node}} fails, HA recovers the guest on another node.", { node: given.node })}
+          {t("If node {{node}} fails, HA recovers the guest on another node.", { node: preselected.node })}
         </Text>
       ) : (
         <Select
@@ -137,7 +137,7 @@ export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
       )}
       {guest && guest.status !== "unknown" && <DiskWarnings guest={guest} />}
       <NativeSelect
-        data-autofocus={given ? true : undefined}
+        data-autofocus={preselected ? true : undefined}
         label={t("Requested state")}
         description={guest && guest.status !== "unknown" && states[state || current]?.effect}
         data={[

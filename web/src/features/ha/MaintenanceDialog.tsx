@@ -209,7 +209,7 @@ function Progress({ node, started, onStart }: { node: string; started?: Started;
   );
 }
 
-/** Previews maintenance mode for a node, then follows its guests, and ends it. */
+/** Previews maintenance mode for a node, shows the progress of its guests, and lets the user leave the mode. */
 export default function MaintenanceDialog({ node }: { node: string }) {
   const [started, setStarted] = useState<Started>();
   const active = useHaNodes()(node)?.mode === "maintenance";

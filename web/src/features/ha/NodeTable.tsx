@@ -9,13 +9,13 @@ import MaintenanceButton from "./MaintenanceButton";
 import { deviceLabel, Reason, useMayManage } from "./shared";
 
 function NodeState({ node }: { node: HANodeStatus }) {
-  const looks: Record<string, [Tone, string]> = {
+  const badges: Record<string, [Tone, string]> = {
     online: ["good", t("Online")],
     suspect: ["warn", t("Not responding")],
     fenced: ["bad", t("Fenced")],
     left: ["neutral", t("Powered off")],
   };
-  const [tone, label] = looks[node.state] ?? ["neutral", node.state];
+  const [tone, label] = badges[node.state] ?? ["neutral", node.state];
   return (
     <Group gap={4}>
       <Status tone={tone}>{label}</Status>

@@ -21,17 +21,17 @@ import {
   type Tone,
 } from "@/ui";
 
-import { having } from "./verdict";
+import { withVerdict } from "./verdict";
 
 export function VerdictBadge({ protection }: { protection?: HAProtection }) {
   if (!protection) return noValue;
-  const looks: Record<string, [Tone, string]> = {
+  const badges: Record<string, [Tone, string]> = {
     protected: ["good", t("Protected")],
     unprotected: ["warn", t("Unprotected")],
     down: ["bad", t("Down")],
     inactive: ["neutral", t("Inactive")],
   };
-  const [tone, label] = looks[protection.verdict] ?? ["neutral", protection.verdict];
+  const [tone, label] = badges[protection.verdict] ?? ["neutral", protection.verdict];
   return <Status tone={tone}>{label}</Status>;
 }
 
@@ -43,11 +43,13 @@ export function lossText(seconds = 0): string {
 /** Where a guest would be recovered, or why it would not. */
 export function verdictText({ to, loss_seconds: loss, without, reason = "" }: HAProtection): string {
   if (!to) return sentence(reason);
-  const lacking = without && t("It starts without {{what}}.", { what: without.join("; ") });
-  return [t("Recovery on {{node}}.", { node: to }), lossText(loss), lacking].filter(Boolean).join(" ");
+  const omissions = without && t("It starts without {{what}}.", { what: without.join("; ") });
+  return [t("Recovery on {{node}}.", { node: to }), lossText(loss), omissions].filter(Boolean).join(" ");
 }
 
-/** Has every node plan the start of the other nodes' guests again. The page then reloads, as after any write. */
+/**
+ * Makes every node recheck whether it could start the other nodes' guests. The page then reloads, as after any write.
+ */
 export function CheckButton() {
   const [pending, setPending] = useState(false);
   const check = async () => {
@@ -77,7 +79,7 @@ export function CheckButton() {
 
 export function ProtectionStats({ status }: { status: HAStatus }) {
   const count = (verdict: string, label: string, text: string, tone?: Tone) => {
-    const n = having(status, verdict).length;
+    const n = withVerdict(status, verdict).length;
     return (
       <Stat label={label} value={status.quorate ? formatNumber(n) : noValue} tone={n > 0 ? tone : undefined}>
         {text}

@@ -8,7 +8,7 @@ import { type Action, AddButton, confirm, DataTable, Empty, Loaded, openDialog, 
 import { type Rule, RuleDialog, rulePath, rulePriorities } from "./RuleDialog";
 import { Reason, ResourceLink, useMayManage } from "./shared";
 
-/** What a rule asks of its guests. */
+/** Describes the constraint that a rule places on its guests. */
 export function ruleEffect(rule: Rule): string {
   if (rule.type === "node-affinity") {
     const nodes = Object.entries(rulePriorities(rule))

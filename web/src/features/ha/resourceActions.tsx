@@ -46,7 +46,7 @@ function EditDialog({ resource, name }: { resource: HAResource; name: string }) 
 
 const clearErrorLimitMs = 30_000;
 
-/** HA leaves the error state only for a disabled resource, so the start must wait until it has. */
+/** HA leaves the error state only for a disabled resource, so the start must wait for that transition. */
 async function recover(sid: string): Promise<void> {
   await api.put(resourcePath(sid), { state: "disabled" });
   const deadline = Date.now() + clearErrorLimitMs;

@@ -34,7 +34,7 @@ export function requestedStates(): Record<string, { label: string; effect: strin
   };
 }
 
-/** A reason that the server gives. */
+/** Shows a reason reported by the server. */
 export function Reason({ children }: { children: string | undefined }) {
   return (
     <Text span size="sm" c="dimmed" style={{ overflowWrap: "anywhere" }}>

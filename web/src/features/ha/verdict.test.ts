@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 
-import { having, outcomes, urgency } from "./verdict";
+import { outcomes, urgency, withVerdict } from "./verdict";
 
 const plan = {
   quorate: true,
@@ -14,7 +14,7 @@ const plan = {
 const sids = (changes = {}) =>
   Object.values(outcomes({ ...plan, ...changes })).map((guests) => guests.map(({ sid }) => sid).join());
 
-test("an HA guest without a target is stranded, whichever list has it", () => {
+test("an HA guest without a target is stranded, whichever list it is in", () => {
   expect(sids()).toEqual(["vm:100", "vm:101,vm:102", "vm:103"]);
 });
 
@@ -22,14 +22,14 @@ test("nothing is recovered without quorum", () => {
   expect(sids({ quorate: false })).toEqual(["", "vm:100,vm:101,vm:102", "vm:103"]);
 });
 
-test("the verdict counts, whatever the status says", () => {
+test("resources are selected by verdict, regardless of their status", () => {
   const services = [
     { status: "started", protection: { sid: "vm:100", verdict: "unprotected" } },
     { status: "fence", protection: { sid: "vm:101", verdict: "down" } },
     { status: "error", protection: { sid: "vm:102", verdict: "inactive" } },
     { status: "error" },
   ];
-  expect(having({ services }, "down").map(({ sid }) => sid)).toEqual(["vm:101"]);
-  expect(having({ services: null }, "down")).toEqual([]);
+  expect(withVerdict({ services }, "down").map(({ sid }) => sid)).toEqual(["vm:101"]);
+  expect(withVerdict({ services: null }, "down")).toEqual([]);
   expect(services.map(({ protection }) => urgency(protection))).toEqual([1, 0, 3, 4]);
 });

@@ -9,8 +9,8 @@ export function urgency(protection?: Pick<HAProtection, "verdict">): number {
   return index < 0 ? verdicts.length : index;
 }
 
-/** The resources that have a verdict. There are none without quorum. */
-export const having = ({ services }: Pick<HAStatus, "services">, verdict: string): HAProtection[] =>
+/** The resources with the given verdict. There are none without quorum. */
+export const withVerdict = ({ services }: Pick<HAStatus, "services">, verdict: string): HAProtection[] =>
   (services ?? []).flatMap(({ protection }) => (protection?.verdict === verdict ? [protection] : []));
 
 /** Sorts the guests of a recovery plan by outcome. `others` are not requested to run under HA. */

@@ -32,7 +32,7 @@ export function BootOrder({ config, value, onChange, error, label, ...rest }: Co
     setArranged(order);
     onChange(order.filter((slot) => chosen.includes(slot)).join(";"));
   };
-  const mover = (slot: string, to: number, name: string, Arrow: typeof IconArrowUp) => {
+  const moveButton = (slot: string, to: number, name: string, Arrow: typeof IconArrowUp) => {
     const possible = to >= 0 && to < slots.length;
     const move = () => {
       update(slots.filter((other) => other !== slot).toSpliced(to, 0, slot), selected);
@@ -61,8 +61,8 @@ export function BootOrder({ config, value, onChange, error, label, ...rest }: Co
               data-path={index === 0 ? rest["data-path"] : undefined}
               data-autofocus={index === 0 || undefined}
             />
-            {mover(slot, index - 1, t("Move {{name}} up", { name: slot }), IconArrowUp)}
-            {mover(slot, index + 1, t("Move {{name}} down", { name: slot }), IconArrowDown)}
+            {moveButton(slot, index - 1, t("Move {{name}} up", { name: slot }), IconArrowUp)}
+            {moveButton(slot, index + 1, t("Move {{name}} down", { name: slot }), IconArrowDown)}
           </li>
         ))}
       </ol>

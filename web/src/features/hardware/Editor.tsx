@@ -21,13 +21,13 @@ export interface EditorProps {
   /** Shown below the fields. */
   children?: ReactNode;
   submitLabel?: string;
-  /** current returns what the user has entered for a field, or else the setting of that name. */
+  /** `current` returns the user's input for a field, or else the setting of that name. */
   fields: Field[] | ((current: (id: string) => string, config: Config) => Field[]);
-  /** The first values of a new device, under a key that finish replaces with a free slot. */
+  /** The initial values of a new device, under a key that `finish` replaces with a free slot. */
   seed?: Config;
   /** Completes the new configuration after the fields were written to it. */
   finish?: (draft: Config, values: Values) => void;
-  /** Sends another request than a change of the configuration. */
+  /** Sends a custom request instead of a configuration update. */
   submit?: (apiPath: string, values: Values, config: Config) => Promise<unknown>;
 }
 
@@ -104,7 +104,7 @@ function EditorForm(props: EditorProps & { config: Config; reload: () => Promise
       ))}
     </div>
   );
-  const rare = fields.filter((field) => field.advanced);
+  const advanced = fields.filter((field) => field.advanced);
   return (
     <FormDialog
       title={title}
@@ -114,7 +114,7 @@ function EditorForm(props: EditorProps & { config: Config; reload: () => Promise
     >
       {props.note && <Text size="sm">{props.note}</Text>}
       {grid(fields.filter((field) => !field.advanced))}
-      {rare.length > 0 && <Advanced>{grid(rare)}</Advanced>}
+      {advanced.length > 0 && <Advanced>{grid(advanced)}</Advanced>}
       {props.children}
     </FormDialog>
   );

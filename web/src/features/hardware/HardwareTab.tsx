@@ -11,7 +11,7 @@ import { AddDiskEditor } from "./diskEditors";
 import { AddCloudInitEditor, AddEfiEditor, AddTpmEditor, CdEditor } from "./driveEditors";
 import { LeftBehind } from "./LeftBehind";
 import { NicEditor } from "./NicEditor";
-import { changeSeen } from "./pending";
+import { updateIfUnchanged } from "./pending";
 import { PendingNotice, SettingsTable } from "./SettingsTable";
 import { systemSettings } from "./system";
 import { RngEditor, WatchdogEditor } from "./systemEditors";
@@ -21,7 +21,7 @@ function AddDevice({ guest, may, root, versions: { next } }: Context) {
   const open = (dialog: ReactNode) => () => openDialog(dialog);
   const serial = freeSlot(next, "serial") ?? "";
   const addSerial = () =>
-    changeSeen(guest, next, [serial], { [serial]: "socket" }).catch((error: unknown) =>
+    updateIfUnchanged(guest, next, [serial], { [serial]: "socket" }).catch((error: unknown) =>
       notifyError(t("Serial port"), error),
     );
   const items: AddItem[] = [

@@ -8,7 +8,7 @@ import { confirm, Notice, notify, notifyError } from "@/ui";
 
 import type { Context } from "./devices";
 
-/** What recoveries of a guest have left behind. It renders nothing if there is none. */
+/** Lists what a guest's recoveries have left behind. It renders nothing if the list is empty. */
 export function LeftBehind({ guest, may }: Context) {
   const url = `/sauh${guestPath(guest)}/reattach`;
   const lines = useGet<Reattachment[]>(url, undefined, { poll: 15_000 }).data ?? [];

@@ -20,7 +20,7 @@ export function NicEditor({ guest, slot }: { guest: Guest; slot?: string }) {
       seed={slot ? undefined : { net: "virtio" }}
       fields={(current) => {
         const virtio = current(`${key}:model`) === "virtio";
-        const rare = { half: true, advanced: true };
+        const advanced = { half: true, advanced: true };
         return [
           {
             id: `${key}:bridge`,
@@ -40,9 +40,9 @@ export function NicEditor({ guest, slot }: { guest: Guest; slot?: string }) {
             type: "integer",
             placeholder: t("Same as the bridge"),
             hidden: !virtio,
-            ...rare,
+            ...advanced,
           },
-          { id: `${key}:queues`, label: t("Queues"), type: "integer", placeholder: "1", hidden: !virtio, ...rare },
+          { id: `${key}:queues`, label: t("Queues"), type: "integer", placeholder: "1", hidden: !virtio, ...advanced },
         ];
       }}
       finish={(draft, values) => {

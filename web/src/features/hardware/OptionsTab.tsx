@@ -17,7 +17,7 @@ function Options({ guest, state }: { guest: Guest; state: Versions }) {
   const allowed = ({ key, needs = "Options" }: Option) => {
     if (needs === "nobody") return false;
     if (needs === "root") return root;
-    // The order delays the node's other guests.
+    // The startup order can delay the node's other guests.
     if (key === "startup" && !can("/", "Sys.Modify")) return false;
     return can(guestAcl(guest), needs === "PowerMgmt" || needs === "Allocate" ? `VM.${needs}` : `VM.Config.${needs}`);
   };

@@ -8,7 +8,7 @@ import { type Action, ActionMenu, DataTable, Notice, notifyError, openDialog, se
 
 import type { Config } from "./config";
 import classes from "./hardware.module.css";
-import { changeSeen, type Versions } from "./pending";
+import { updateIfUnchanged, type Versions } from "./pending";
 
 /** One row: a device, or settings that belong together. */
 export interface Setting {
@@ -29,7 +29,7 @@ interface TableProps {
   label: string;
   settings: Setting[];
   versions: Versions;
-  /** The changes are already saved, and only the guest has yet to get them. */
+  /** The changes are already saved, and only remain to be applied to the guest. */
   noRevert?: boolean;
 }
 
@@ -47,7 +47,7 @@ function Value({ guest, setting, versions, noRevert }: Omit<TableProps, "label" 
   const [before, after] = [setting.summary(versions.current), setting.summary(versions.next)];
   const why = pending.find((row) => row.why)?.why;
   const revert = () =>
-    changeSeen(guest, versions.next, keys, { revert: keys.join(",") }).catch((error: unknown) =>
+    updateIfUnchanged(guest, versions.next, keys, { revert: keys.join(",") }).catch((error: unknown) =>
       notifyError(t("Revert {{name}}", { name: setting.label }), error),
     );
   return (

@@ -1,6 +1,6 @@
 import { useQueries } from "@tanstack/react-query";
 
-import { api, byName, type Guest, holds, type NodeStorage, path, useCan, useGet, useResources } from "@/api";
+import { acceptsContent, api, byName, type Guest, type NodeStorage, path, useCan, useGet, useResources } from "@/api";
 import { t } from "@/i18n";
 import { type Choice, formatBytes, plainChoices } from "@/ui";
 
@@ -15,7 +15,7 @@ export const diskContent = (type: Guest["type"]) => (type === "lxc" ? "rootdir" 
 export function useDiskStorages(node: string, type: Guest["type"] = "qemu"): (Choice & { shared: boolean })[] {
   const can = useCan();
   return useResources()
-    .storages.filter((one) => one.node === node && holds(one, diskContent(type)))
+    .storages.filter((one) => one.node === node && acceptsContent(one, diskContent(type)))
     .filter((one) => can(`/storage/${one.storage}`, "Datastore.AllocateSpace"))
     .sort((a, b) => b.shared - a.shared || freeBytes(b) - freeBytes(a))
     .map((one) => ({
@@ -45,7 +45,9 @@ export interface StoredFile extends Choice {
 
 /** The files of one content type on one node, or on all nodes. A shared storage is read once. */
 export function useFiles(content: "iso" | "import" | "snippets" | "vztmpl", node?: string) {
-  const storages = useResources().storages.filter((one) => holds(one, content) && (!node || one.node === node));
+  const storages = useResources().storages.filter(
+    (one) => acceptsContent(one, content) && (!node || one.node === node),
+  );
   const sameAs = (one: NodeStorage) => (one.shared ? storages.filter((other) => other.storage === one.storage) : [one]);
   const sources = storages.filter((one) => sameAs(one)[0] === one);
   const queries = useQueries({

@@ -24,7 +24,7 @@ test("a key without properties is deleted", () => {
   expect(difference(before, after)).toEqual({ cores: "2", delete: "startup" });
 });
 
-test("drives are told apart", () => {
+test("drives are classified by kind", () => {
   const config = {
     ide0: "nas:iso/cloudinit.iso,media=cdrom",
     ide1: "nas:100/vm-100-cloudinit.raw,media=cdrom",

@@ -12,7 +12,7 @@ export function family(key: string): string {
   return key.replace(/\d+$/, "");
 }
 
-/** The property that a key's value may give without its name. */
+/** The property whose name may be omitted in a key's value. */
 function defaultProperty(key: string): string {
   const names: Config = {
     agent: "enabled",

@@ -20,7 +20,7 @@ import { type Config, driveKind, drives, fileName, keysOf, read, storageOf } fro
 import { AddDiskEditor, DiskEditor, MoveEditor, ReassignEditor, ResizeEditor } from "./diskEditors";
 import { CdEditor, insert } from "./driveEditors";
 import { NicEditor } from "./NicEditor";
-import { allKeys, changeSeen, type Versions } from "./pending";
+import { allKeys, updateIfUnchanged, type Versions } from "./pending";
 import type { Setting } from "./SettingsTable";
 import * as summaries from "./summaries";
 import { RngEditor, WatchdogEditor } from "./systemEditors";
@@ -37,7 +37,7 @@ export interface Context {
 
 interface Device extends Omit<Setting, "keys" | "summary"> {
   summary: (config: Config, key: string) => string;
-  /** How the device is taken away, if that differs from a plain removal. */
+  /** The confirmation texts for the device's removal, if they differ from the default. */
   removal?: { label?: string; title?: string; message?: string; typeName?: string; allowed?: boolean };
 }
 
@@ -62,7 +62,7 @@ export function device(context: Context, key: string, { removal = {}, ...row }: 
         submitLabel: label,
         danger: true,
         typeName: removal.typeName,
-        onConfirm: () => changeSeen(guest, next, [key], { delete: key }),
+        onConfirm: () => updateIfUnchanged(guest, next, [key], { delete: key }),
       }),
   };
   const setting = { ...row, keys: [key], summary: (config: Config) => config[key] && row.summary(config, key) };
@@ -130,7 +130,7 @@ function drive(context: Context, all: Config, slot: string): Setting {
     return device(context, slot, { label, icon: IconCloud, summary, allowed: may("Disk") });
   }
   const eject = () =>
-    changeSeen(guest, versions.next, [slot], { [slot]: insert({ ...all }, slot, "none")[slot] }).catch(
+    updateIfUnchanged(guest, versions.next, [slot], { [slot]: insert({ ...all }, slot, "none")[slot] }).catch(
       (error: unknown) => notifyError(t("Eject"), error),
     );
   return device(context, slot, {
@@ -144,7 +144,7 @@ function drive(context: Context, all: Config, slot: string): Setting {
   });
 }
 
-/** Attach is the dialog that puts the volume to use again. */
+/** The row of an unused volume. `Attach` is the dialog that reattaches it. */
 export function unused(
   context: Context,
   all: Config,

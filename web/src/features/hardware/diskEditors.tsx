@@ -79,13 +79,13 @@ export function AddDiskEditor({ guest, volume }: Props & { volume?: string }) {
       submitLabel={volume ? t("Attach") : t("Add")}
       seed={{ disk: "discard=on" }}
       fields={(current, config) => {
-        const usual = family(drives(config, "disk")[0] ?? "virtio");
+        const defaultBus = family(drives(config, "disk")[0] ?? "virtio");
         const hidden = volume !== undefined;
         return [
           { ...sizeField("32"), hidden },
           { ...storageField(storages), half: true, hidden },
-          busField(usual, ...Object.keys(buses)),
-          ...diskOptions("disk", current("bus") || usual, config),
+          busField(defaultBus, ...Object.keys(buses)),
+          ...diskOptions("disk", current("bus") || defaultBus, config),
         ];
       }}
       finish={(draft, { bus, storage, size }) => {
@@ -143,7 +143,7 @@ export function ResizeEditor({ guest, slot }: Props & { slot: string }) {
   );
 }
 
-/** Sends the request that moves a disk to another storage or guest. The API of containers has other names for it. */
+/** Sends the request that moves a disk to another storage or guest. The container API uses different names. */
 function move(guest: Guest, apiPath: string, slot: string, params: Params, targetSlot?: string): Promise<string> {
   const noun = isContainer(guest) ? "volume" : "disk";
   return api.post(`${apiPath}/move_${noun}`, { ...params, [noun]: slot, [`target-${noun}`]: targetSlot });

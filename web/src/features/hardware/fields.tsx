@@ -2,7 +2,7 @@ import { Checkbox, NativeSelect, PasswordInput, Textarea, TextInput } from "@man
 import type { ReactNode } from "react";
 
 import { t } from "@/i18n";
-import { type Choice, including, NumberInput } from "@/ui";
+import { type Choice, NumberInput, withCurrent } from "@/ui";
 
 import { type Config, isOn, read, write } from "./config";
 
@@ -18,7 +18,7 @@ export interface ControlProps {
 
 /** One input of an editor. */
 export interface Field {
-  /** The setting that it edits, such as "cores" or "net0:tag", unless read and write say otherwise. */
+  /** The setting that it edits, such as "cores" or "net0:tag", unless `read` and `write` override that. */
   id: string;
   label: string;
   description?: string;
@@ -68,7 +68,7 @@ export function Control({ field, ...props }: ControlProps & { field: Field }) {
     placeholder: field.placeholder,
     onChange: (event: { currentTarget: { value: string } }) => onChange(event.currentTarget.value),
   };
-  if (field.options) return <NativeSelect {...text} data={including(field.options, value)} />;
+  if (field.options) return <NativeSelect {...text} data={withCurrent(field.options, value)} />;
   switch (field.type) {
     case "check":
       return (

@@ -9,7 +9,7 @@ export function vlanField(key: string): Field {
 }
 
 export function linkFields(key: string): Field[] {
-  const rare = { half: true, advanced: true };
+  const advanced = { half: true, advanced: true };
   return [
     { id: `${key}:firewall`, label: t("Apply the guest's firewall rules"), type: "check" },
     { id: `${key}:link_down`, label: t("Disconnect the link"), type: "check" },
@@ -24,8 +24,8 @@ export function linkFields(key: string): Field[] {
           onChange={(rate) => props.onChange(String(rate))}
         />
       ),
-      ...rare,
+      ...advanced,
     },
-    { id: `${key}:trunks`, label: t("VLAN trunks"), placeholder: "2;10-20", ...rare },
+    { id: `${key}:trunks`, label: t("VLAN trunks"), placeholder: "2;10-20", ...advanced },
   ];
 }

@@ -14,7 +14,7 @@ import { list } from "./summaries";
 export interface Option {
   key: string;
   label: string;
-  /** The NAME of the privilege VM.Config.NAME or VM.NAME, or else root or nobody. The default is Options. */
+  /** The NAME of the required privilege VM.Config.NAME or VM.NAME, or "root" or "nobody". The default is Options. */
   needs?: string;
   summary: (config: Config) => ReactNode;
   fields: EditorProps["fields"];
@@ -128,7 +128,7 @@ function startupSummary(config: Config): string {
   );
 }
 
-/** The options with which a node starts its guests, of both kinds. */
+/** The start-at-boot options of VMs and containers. */
 export function onbootOptions(): Option[] {
   return [
     flag("onboot", t("Start at boot"), t("Starts the guest when its node boots. HA-managed guests ignore this.")),

@@ -8,14 +8,14 @@ export interface PendingRow {
   value?: string | number;
   pending?: string | number;
   delete?: number;
-  /** Why a change that usually applies at once has to wait. */
+  /** The reason why a change that usually applies immediately is pending. */
   why?: string;
 }
 
 export interface Versions {
-  /** What the guest runs with. */
+  /** The configuration of the running guest. */
   current: Config;
-  /** What it gets at its next start. */
+  /** The configuration for its next start. */
   next: Config;
   pending: PendingRow[];
 }
@@ -42,7 +42,7 @@ export function usePending(guest: Guest) {
 }
 
 /** Changes the configuration, unless one of the keys no longer has the value that the user saw. */
-export async function changeSeen(guest: Guest, seen: Config, keys: string[], params: Params): Promise<void> {
+export async function updateIfUnchanged(guest: Guest, seen: Config, keys: string[], params: Params): Promise<void> {
   const apiPath = `${guestPath(guest)}/config`;
   const config = toConfig(await api.get<GuestConfig>(apiPath));
   if (keys.some((key) => config[key] !== seen[key]))

@@ -18,10 +18,10 @@ function useCapabilities<T>(guest: Guest, name: string): T[] {
 }
 
 export function cpuShareFields(): Field[] {
-  const rare = { half: true, advanced: true };
+  const advanced = { half: true, advanced: true };
   return [
-    { id: "cpulimit", label: t("Limit (CPUs)"), type: "decimal", placeholder: t("No limit"), ...rare },
-    { id: "cpuunits", label: t("Weight"), type: "integer", placeholder: "100", ...rare },
+    { id: "cpulimit", label: t("Limit (CPUs)"), type: "decimal", placeholder: t("No limit"), ...advanced },
+    { id: "cpuunits", label: t("Weight"), type: "integer", placeholder: "100", ...advanced },
   ];
 }
 

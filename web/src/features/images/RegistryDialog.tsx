@@ -17,7 +17,7 @@ export function RegistryDialog() {
   });
   const target = targets.find(({ value }) => value === form.values.storage) ?? targets[0];
 
-  // The node contacts the registry, so it is asked only about a finished name, not about each keystroke.
+  // The node contacts the registry, so query only a complete name instead of each keystroke.
   const [repository, setRepository] = useState("");
   const tags = useGet<string[]>(
     path`/nodes/${target?.node ?? ""}/query-oci-repo-tags`,

@@ -59,10 +59,10 @@ function Running({ upid, started }: { upid: string; started: Started }) {
   );
 }
 
-function Follow({ guest, started }: { guest: Guest; started: Started }) {
+function ProgressStep({ guest, started }: { guest: Guest; started: Started }) {
   const upid = useStartedTask(guest, started);
   if (upid) return <Running {...{ upid, started }} />;
-  // A user who may not see the tasks of HA learns only the result.
+  // A user who may not see HA's tasks sees only the result.
   const arrived = guest.node === started.target;
   return (
     <>
@@ -80,9 +80,9 @@ function Follow({ guest, started }: { guest: Guest; started: Started }) {
   );
 }
 
-function Choose({ guest, onStart }: { guest: Guest; onStart: (started: Started) => void }) {
+function TargetStep({ guest, onStart }: { guest: Guest; onStart: (started: Started) => void }) {
   const query = useCheck(guest);
-  // The result from an earlier dialog may name a migration that has ended since.
+  // A cached result from an earlier dialog may name a migration that has since ended.
   const check = query.isFetchedAfterMount || !query.isFetching ? query.data?.check : undefined;
   const source = guest.node;
   const container = isContainer(guest);
@@ -103,7 +103,7 @@ export default function MigrateDialog({ guest: opened }: { guest: Guest }) {
     : t("Migrate {{name}}", { name });
   return (
     <Dialog title={title} size={started?.live ? "xl" : "lg"}>
-      {started ? <Follow {...{ guest, started }} /> : <Choose guest={guest} onStart={setStarted} />}
+      {started ? <ProgressStep {...{ guest, started }} /> : <TargetStep guest={guest} onStart={setStarted} />}
     </Dialog>
   );
 }

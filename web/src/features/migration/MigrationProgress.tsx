@@ -76,7 +76,7 @@ function Outcome({ task }: { task: Task }) {
   );
 }
 
-/** plan says which phases to expect. Without it, they appear as the task reports them. */
+/** `plan` lists the expected phases. Without it, they appear as the task reports them. */
 export function ProgressView({ task, plan }: { task: Task; plan?: { live: boolean; disks: boolean } }) {
   const current = currentStep(task);
   const [sawDisks, setSawDisks] = useState(false);

@@ -20,7 +20,7 @@ export function Steps({ steps, current, outcome }: StepsProps) {
     switchover: t("Switch over"),
   };
   const at = outcome === "done" ? steps.length : steps.indexOf(current);
-  const looks = {
+  const appearances = {
     done: { tone: "good", icon: <IconCheck size={15} aria-hidden />, text: t("done") },
     running: { tone: "info", icon: <Loader size={12} color="var(--info)" aria-hidden />, text: t("in progress") },
     failed: { tone: "bad", icon: <IconX size={15} aria-hidden />, text: t("not completed") },
@@ -28,12 +28,12 @@ export function Steps({ steps, current, outcome }: StepsProps) {
   return (
     <ol className={classes.steps} aria-label={t("Phases")}>
       {steps.map((step, index) => {
-        const look = index < at ? looks.done : index === at ? looks[outcome] : undefined;
+        const appearance = index < at ? appearances.done : index === at ? appearances[outcome] : undefined;
         return (
-          <li key={step} data-tone={look?.tone} aria-current={index === at ? "step" : undefined}>
-            {look?.icon}
+          <li key={step} data-tone={appearance?.tone} aria-current={index === at ? "step" : undefined}>
+            {appearance?.icon}
             {labels[step]}
-            {look && <VisuallyHidden>, {look.text}</VisuallyHidden>}
+            {appearance && <VisuallyHidden>, {appearance.text}</VisuallyHidden>}
           </li>
         );
       })}

@@ -8,7 +8,7 @@ import { formatBytes, formatPercent, Meter, sentence, Status } from "@/ui";
 import classes from "./migration.module.css";
 import { type Check, isSelectable, type Issue, needsStorage, type Target } from "./preflight";
 
-/** The server's text for these two ends with a command-line remedy. */
+/** Replaces the server's text for two codes, because it ends with a command-line remedy. */
 function reasonText({ code, message }: Issue): string {
   if (code === "offline") return t("The node is offline.");
   if (code === "maintenance") return t("The node is in maintenance mode.");

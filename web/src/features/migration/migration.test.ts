@@ -36,7 +36,7 @@ test("the chart has the start, the finished rounds and the current round", () =>
   expect(chartPoints({ progress: { ...progress, round: 2 }, rounds })).toHaveLength(2);
 });
 
-test("the target storage is spelled as each kind's API expects it", () => {
+test("the target storage parameter has the name that the VM or container API expects", () => {
   expect(migrationParams({ type: "qemu" }, { targetstorage: "a" })).toEqual({ targetstorage: "a" });
   expect(migrationParams({ type: "lxc" }, { targetstorage: "a" })).toEqual({ "target-storage": "a" });
 });

@@ -41,7 +41,7 @@ export interface Check {
   dependents?: string[];
 }
 
-/** The API of containers spells the target storage differently. */
+/** The container API uses a different name for the target storage. */
 export function migrationParams(guest: Pick<Guest, "type">, { targetstorage, ...params }: Params = {}): Params {
   return { ...params, [isContainer(guest) ? "target-storage" : "targetstorage"]: targetstorage };
 }

@@ -96,7 +96,7 @@ function Details({ certificate }: { certificate: Certificate }) {
   );
 }
 
-/** The first values of the order dialog, from the node's ACME options. */
+/** The initial values of the order dialog, from the node's ACME options. */
 function savedOrder(config: Record<string, string>) {
   const acme = parseProperties(config.acme ?? "");
   const domains = Object.entries(config)

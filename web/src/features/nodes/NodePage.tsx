@@ -76,7 +76,7 @@ function NodeView({ of: { node, status, witness }, tab }: { of: ClusterNode; tab
   const acl = `/nodes/${node}`;
   const audit = can(acl, "Sys.Audit");
   const mode = useHaNodes()(node)?.mode;
-  /** A tab that only the node itself can answer. */
+  /** A tab whose data only the node itself can provide. */
   const own = (id: string, label: string, allowed: boolean, content: ReactNode): Tab => ({
     id,
     label,

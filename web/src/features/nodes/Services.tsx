@@ -21,7 +21,7 @@ export interface Service {
   state: string;
   "active-state": string;
   "unit-state": string;
-  /** What the server allows in this state. */
+  /** The actions that the server allows in this state. */
   actions: string[];
 }
 

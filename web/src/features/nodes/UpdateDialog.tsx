@@ -26,14 +26,14 @@ function Action({ guest }: { guest: GuestPlan }) {
   return guest.action === "restart" ? t("Restarts twice") : t("Migrates away and back");
 }
 
-/** Refreshes the package lists of the nodes, and then asks for the plan. */
+/** Refreshes the package lists of the nodes, and then requests the plan. */
 function usePlan(rebootOnly: boolean) {
   const online = useResources().nodes.filter(({ status }) => status === "online");
   return useQuery<UpdatePlan, ApiError>({
     queryKey: ["update plan", rebootOnly],
     queryFn: async () => {
       if (!rebootOnly) await Promise.all(online.map(({ node }) => waitTask(api.post(path`/nodes/${node}/apt/update`))));
-      // With shutdown, the blockers are only those that the checkbox does not remove.
+      // With shutdown set, the plan lists only the blockers that the checkbox cannot resolve.
       return get<UpdatePlan>(`${updatePath}/plan`, { "reboot-only": rebootOnly, shutdown: true }, planTimeoutMs);
     },
     gcTime: 0,

@@ -69,12 +69,12 @@ function TestButton({ name }: { name: string }) {
 }
 
 function TargetState({ target }: { target: NotificationTarget }) {
-  const looks: Record<string, [Tone, string]> = {
+  const badges: Record<string, [Tone, string]> = {
     ok: ["good", t("Active")],
     failing: ["bad", t("Failing")],
     unused: ["warn", t("No matcher")],
   };
-  const [tone, label] = looks[target.state] ?? ["neutral", t("Disabled")];
+  const [tone, label] = badges[target.state] ?? ["neutral", t("Disabled")];
   return (
     <>
       <Status tone={tone}>{label}</Status>

@@ -58,7 +58,7 @@ function describe(step: Step, votes: number): { title: string; text: string; act
   }[step];
 }
 
-/** What the cluster still lacks and the user may add. It needs Sys.Audit. */
+/** Lists the missing setup steps that the user may perform. It needs Sys.Audit. */
 export default function Checklist({ cluster, ha }: { cluster: ClusterStatus; ha?: HAStatus }) {
   const [dismissed, setDismissed] = useLocalStorage({
     key: `sauh.checklist.${cluster.uuid}`,

@@ -5,7 +5,7 @@ import { useEffect, useRef } from "react";
 import { useGet, useResources, useSession } from "@/api";
 import type { Examination, Finding, HAStatus, Replication } from "@/api/wire";
 import { healthLabel } from "@/features/ceph/healthText";
-import { having } from "@/features/ha/verdict";
+import { withVerdict } from "@/features/ha/verdict";
 import { plural, t } from "@/i18n";
 import { Empty, Loaded, Notice, Panel, RelativeTime, sentence, Status, TextLink, type Tone } from "@/ui";
 
@@ -18,8 +18,8 @@ const useDoctor = () => useGet<Examination>("/sauh/doctor", undefined, { poll: d
 const severities = ["error", "warning", "note"];
 
 function FindingRow({ finding }: { finding: Finding }) {
-  const looks: Record<string, [Tone, string]> = { error: ["bad", t("Error")], warning: ["warn", t("Warning")] };
-  const [tone, label] = looks[finding.severity] ?? ["neutral", t("Note")];
+  const badges: Record<string, [Tone, string]> = { error: ["bad", t("Error")], warning: ["warn", t("Warning")] };
+  const [tone, label] = badges[finding.severity] ?? ["neutral", t("Note")];
   return (
     <li>
       <Status tone={tone}>{label}</Status>
@@ -42,8 +42,8 @@ function FindingRow({ finding }: { finding: Finding }) {
 export function Findings({ ha }: { ha?: HAStatus }) {
   const query = useDoctor();
   const { refetch } = query;
-  // Findings from before a node or an HA guest failed or returned would contradict the rest of the page.
-  const failing = ["down", "unprotected"].filter((verdict) => ha && having(ha, verdict).length > 0);
+  // Findings from before the failure or return of a node or an HA guest would contradict the rest of the page.
+  const failing = ["down", "unprotected"].filter((verdict) => ha && withVerdict(ha, verdict).length > 0);
   const health = [useSession().quorate, ...useResources().nodes.map((node) => node.status), ...failing].join();
   const checked = useRef(health);
   useEffect(() => {

@@ -2,7 +2,7 @@ import { lazy, Suspense } from "react";
 
 import { useCan, useClusterStatus, useHaStatus, useResources, useSession } from "@/api";
 import type { HAStatus } from "@/api/wire";
-import { having } from "@/features/ha/verdict";
+import { withVerdict } from "@/features/ha/verdict";
 import { plural, t } from "@/i18n";
 import { Loaded, Notice, Page, sentence, TextLink } from "@/ui";
 
@@ -15,7 +15,7 @@ const QuotaPanel = lazy(() => import("../access/Quotas"));
 
 function HaProblems({ ha }: { ha: HAStatus }) {
   const details = <TextLink to="/ha">{t("Details")}</TextLink>;
-  const [down, unprotected] = [having(ha, "down"), having(ha, "unprotected")];
+  const [down, unprotected] = [withVerdict(ha, "down"), withVerdict(ha, "unprotected")];
   return (
     <>
       {ha.alarms?.map((alarm) => (

@@ -2,7 +2,7 @@ import { expect, test } from "vitest";
 
 import { capacity } from "./capacity";
 
-test("a shared storage counts once, and one that is offline or takes no disks not at all", () => {
+test("a shared storage counts once, and offline storages and those without guest disks do not count", () => {
   const storage = (name, node, shared, status = "available") => ({
     storage: name,
     node,

@@ -1,4 +1,4 @@
-import { type ClusterNode, holds, type NodeStorage } from "@/api";
+import { acceptsContent, type ClusterNode, type NodeStorage } from "@/api";
 
 export interface Capacity {
   used: number;
@@ -15,14 +15,14 @@ function sum<T>(rows: T[], figures: (row: T) => [used: number | undefined, total
 }
 
 /**
- * The capacity that is online. A shared storage is listed once for each node, and counts once. A storage that takes no
- * guest disks does not count: it adds no room for guests, and is often a directory of another one.
+ * The online capacity. A shared storage is listed once for each node, and counts once. A storage that accepts no guest
+ * disks does not count: it adds no space for guests, and is often a directory on another storage.
  */
 export function capacity(nodes: ClusterNode[], storages: NodeStorage[]) {
   const online = nodes.filter((node) => node.status === "online");
   const distinct = new Map(
     storages
-      .filter((storage) => (holds(storage, "images") || holds(storage, "rootdir")) && storage.maxdisk)
+      .filter((storage) => (acceptsContent(storage, "images") || acceptsContent(storage, "rootdir")) && storage.maxdisk)
       .map((storage) => [storage.shared ? storage.storage : `${storage.storage}/${storage.node}`, storage]),
   );
   return {

@@ -3,7 +3,7 @@ import type { ClusterStatus, HAStatus } from "@/api/wire";
 
 export type Step = "nodes" | "storage" | "fencing" | "backups";
 
-/** What is undefined is not loaded yet. */
+/** An undefined field has not been loaded yet. */
 export interface ClusterFacts {
   cluster?: Pick<ClusterStatus, "expected_votes">;
   ha?: { nodes: Pick<NonNullable<HAStatus["nodes"]>[number], "fencing">[] | null };

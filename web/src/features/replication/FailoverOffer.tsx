@@ -7,7 +7,7 @@ import { formatTime, FormDialog, Notice, notify, openDialog } from "@/ui";
 
 import { hasReplica, isSynchronous, type Job } from "./jobs";
 
-/** What a failover to the job's replica loses. */
+/** Describes the data loss of a failover to the job's replica. */
 function Loss({ job, node }: { job: Job; node: string }) {
   if (job.status === "in-sync")
     return (

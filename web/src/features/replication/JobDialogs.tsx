@@ -31,7 +31,7 @@ export function LogDialog({ job }: { job: Job }) {
 
 export function RemoveDialog({ job }: { job: Job }) {
   const form = useForm({ initialValues: { keep: false } });
-  // A job that is already being removed waits for a node, so only a forced removal is left to offer.
+  // A job that is already being removed is waiting for a node, so the only option left is a forced removal.
   const force = Boolean(job.remove_job) || !job.source;
   const names = { id: job.id, vmid: job.guest, node: job.target };
   return (

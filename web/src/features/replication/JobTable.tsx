@@ -60,7 +60,7 @@ function Lag({ job }: { job: Job }) {
   if (job.status === "in-sync") return t("None");
   const lag = Math.max(Math.round(now - job.last_sync), 0);
   if (isSynchronous(job)) return <Cell below={t("One copy, no automatic failover")}>{formatDuration(lag)}</Cell>;
-  // Without a schedule or a limit, nobody has accepted a loss.
+  // Without a schedule or a limit, the job allows no data loss.
   const limit = job["max-loss"] ?? (job.schedule ? undefined : 0);
   return (
     <Cell below={limit ? t("Limit {{time}}", { time: formatDuration(limit) }) : limit === 0 && t("Manual failover")}>
@@ -75,7 +75,7 @@ function Schedule({ job }: { job: Job }) {
   return describeSchedule(schedule) ?? <code>{schedule}</code>;
 }
 
-/** obstacle says why there can be no job. */
+/** `obstacle` is the reason why no job can be added. */
 export function JobTable({ jobs, showGuest, obstacle }: { jobs: Job[]; showGuest?: boolean; obstacle?: string }) {
   const mayEdit = useMayReplicate();
   const online = useOnlineNodes();

@@ -7,7 +7,7 @@ import { Notice, openDialog, useCloseDialog } from "@/ui";
 import { useMayReplicate, useReplicable } from "./eligibility";
 import ReplicationJobDialog from "./ReplicationJobDialog";
 
-/** In the dialog that moves a disk, leads an HA guest to the only move to local storage that the server allows. */
+/** Offers replication in the move disk dialog: the server allows no other way to move an HA guest to local storage. */
 export default function MoveOffer({ guest }: { guest: Guest }) {
   const close = useCloseDialog();
   const { movable } = useReplicable(guest);

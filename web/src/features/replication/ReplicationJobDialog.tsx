@@ -189,9 +189,9 @@ function GuestFields({ guest, form }: { guest: Guest; form: Form }) {
 }
 
 /** Creates a job. Without a guest, the user chooses one. */
-export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }) {
+export default function ReplicationJobDialog({ guest: preselected }: { guest?: Guest }) {
   const { guests } = useResources();
-  const form = useForm<Values>({ initialValues: initialValues(given?.vmid), validate });
+  const form = useForm<Values>({ initialValues: initialValues(preselected?.vmid), validate });
   const guest = guests.find(({ vmid }) => String(vmid) === form.values.vmid);
   const create = async (values: Values) => {
     const { id, upid } = await createJob(values);
@@ -200,13 +200,13 @@ export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }
   };
   return (
     <FormDialog
-      title={given ? t("Replicate {{name}}", { name: guestLabel(given) }) : t("Add replication")}
+      title={preselected ? t("Replicate {{name}}", { name: guestLabel(preselected) }) : t("Add replication")}
       submitLabel={t("Create")}
       form={form}
       disabled={!guest || !form.values.target}
       onSubmit={create}
     >
-      {!given && (
+      {!preselected && (
         <Select
           data-autofocus
           label={t("Guest")}
@@ -225,7 +225,7 @@ export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }
 }
 
 export function EditJobDialog({ job }: { job: JobConfig }) {
-  // A job that was stored without a schedule may stay so.
+  // A job that was stored without a schedule does not need one.
   const form = useForm<Values>({
     initialValues: initialValues(job.guest, job),
     validate: isSynchronous(job) || job.schedule ? validate : { rate: validate.rate },

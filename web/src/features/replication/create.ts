@@ -16,7 +16,7 @@ export interface Values {
   comment: string;
 }
 
-/** The options that can be changed later. Each mode refuses those of the other. */
+/** The options that can be changed later. Each mode rejects the options of the other. */
 export function settings({ synchronous, strict, schedule, rate, comment, "max-loss": maxLoss }: Values): Params {
   const own = synchronous ? { strict } : { schedule: schedule.trim(), "max-loss": maxLoss };
   return { ...own, rate, comment: comment.trim() };
@@ -24,7 +24,7 @@ export function settings({ synchronous, strict, schedule, rate, comment, "max-lo
 
 const mode = ({ synchronous }: Values) => (synchronous ? "sync" : "scheduled");
 
-/** The parameter that changes the mode of a job, if the values have another one. */
+/** The parameter that changes a job's mode, if the form has a different mode. */
 export function modeChange(job: JobConfig, values: Values): Params {
   return values.synchronous === isSynchronous(job) ? {} : { mode: mode(values) };
 }

@@ -64,7 +64,7 @@ export function guestObstacle(guest: Guest, disks: LocalDisk[], synchronous = fa
 
 const canMoveNow = (guest: Guest) => !isContainer(guest) || !isActive(guest);
 
-/** How a guest whose disks are all on shared storage gets a job. */
+/** Explains how to replicate a guest whose disks are all on shared storage. */
 export function moveAdvice(guest: Guest): string {
   return canMoveNow(guest)
     ? t("The guest's disks are on shared storage. A new job can move them to a local storage, and then replicate them.")
@@ -91,8 +91,8 @@ export function useMayReplicate(): boolean {
 }
 
 /**
- * A guest's local disks, undefined while they load, and why it cannot be replicated in any mode. If it has none,
- * movable are those that the user may move to a local storage now.
+ * Returns a guest's local disks (undefined while they load), and the reason if it cannot be replicated in any mode. If
+ * it has no local disks, `movable` lists the disks that the user may move to a local storage now.
  */
 export function useReplicable(guest: Guest) {
   const { storages } = useResources();

@@ -27,13 +27,13 @@ export interface Job extends JobConfig {
   bytes: number;
   fail_count: number;
   error?: string;
-  /** Why the job does not run. */
+  /** The reason why the job is not running. */
   rests?: string;
   /** The guest has no local disks any more. */
   needless?: 1;
   /** Set while a sync runs. */
   pid?: number;
-  /** Only a synchronous job has it. Unless it is in sync, last_sync is when it last was. */
+  /** Set only for a synchronous job. Unless the job is in sync, last_sync is the last time that it was. */
   status?: "in-sync" | "syncing" | "stale";
   /** Strict mode has paused the guest. */
   paused?: 1;

@@ -61,13 +61,13 @@ test.each([
   [{ last_sync: 900 }, ["good", "Synced"]],
 ])("state of %j", (job, state) => expect(jobState(job, true)).toEqual(state));
 
-test("a guest on shared storage is told how to get a job", () => {
+test("a guest on shared storage gets advice on how to replicate it", () => {
   expect(moveAdvice({ type: "qemu", status: "running" })).toContain("can move them");
   expect(moveAdvice({ type: "lxc", status: "stopped" })).toContain("can move them");
   expect(moveAdvice({ type: "lxc", status: "running" })).toContain("Shut it down");
 });
 
-test("a job without disks names no command", () => {
+test("a job without disks shows no CLI command", () => {
   const job = { source: "n1", needless: 1, status: "stale", rests: "run `sauh replication remove 100-0`" };
   expect(jobState(job, true)).toEqual(["neutral", "Not needed", "The guest has no local disks to replicate."]);
 });

@@ -18,10 +18,10 @@ import type { NodeInfo } from "@/api/wire";
 import { t } from "@/i18n";
 import { Advanced, choices, FormError, Notice, Panel, required, useSubmit } from "@/ui";
 
-/** The member has another certificate, which the browser accepts only when it loads a page. */
+/** A cluster member has a new certificate, which the browser accepts only on a page load. */
 const reload = () => location.assign("/");
 
-/** A node that gets a cluster ends its sessions, and presents a certificate that the browser does not accept yet. */
+/** Creating or joining a cluster ends the node's sessions, and the browser does not accept its new certificate yet. */
 const mayHaveJoined = (error: unknown) => error instanceof ApiError && [0, 401].includes(error.status);
 
 function ReloadNotice() {
@@ -41,7 +41,7 @@ interface ClusterFormProps<V> {
   form: UseFormReturnType<V>;
   apiPath: string;
   submitLabel: string;
-  /** The node no longer answers as one without a cluster. */
+  /** The node no longer responds as a standalone node. */
   lost: boolean;
   onPending: (pending: boolean) => void;
   onDone: () => void;
@@ -145,7 +145,7 @@ function JoinForm(progress: Progress) {
 function Choice({ onDone }: { onDone: () => void }) {
   const [mode, setMode] = useState("create");
   const [pending, setPending] = useState(false);
-  // The node can also get a cluster from another tab, from its console, or from this page before a reload.
+  // The node can also create or join a cluster from another tab, its console, or this page before a reload.
   const info = useGet<NodeInfo>("/sauh/nodes/localhost/info", undefined, { poll: !pending && 2000, live: false });
   const former = info.data?.standalone?.former;
   const lost = mayHaveJoined(info.error) || Boolean(info.data?.cluster_member);

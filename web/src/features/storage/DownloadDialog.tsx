@@ -30,7 +30,7 @@ export function DownloadDialog({ state: place, content }: { state: Place; conten
     },
   });
 
-  // The node contacts the server, so it is asked only about a finished address, not about each keystroke.
+  // The node contacts the server, so query only a complete URL instead of each keystroke.
   const [finished, setFinished] = useState("");
   const metadata = useGet<{ filename?: string; size?: number }>(
     path`/nodes/${place.node}/query-url-metadata`,

@@ -13,7 +13,7 @@ interface Props {
   content: string;
 }
 
-/** Names the guests that use an ISO image or a snippet. It shows nothing if there are none. */
+/** Lists the guests that use an ISO image or a snippet. It renders nothing if there are none. */
 export function FileUsers({ state, volid, content }: Props) {
   const query = useGet<FileUse>(path`/sauh/nodes/${state.node}/storage/${state.storage}/users`, { volume: volid });
   return (

@@ -26,7 +26,7 @@ interface ScanProps {
   disabled?: boolean;
 }
 
-/** A text field that offers what one of the storage's nodes finds. */
+/** A text field that suggests the results of a scan on one of the storage's nodes. */
 function ScanField({ form, field, label, scan: [scanPath, key], params, ready = true, disabled }: ScanProps) {
   const local = useSession().node;
   const { nodes } = form.values;
@@ -117,7 +117,7 @@ function Directory({ form, editing }: Props) {
 
 function Nfs({ form, editing }: Props) {
   const isRoot = useIsRoot();
-  // A partly typed address is another machine, so the scan waits until the user leaves the field.
+  // A partly typed address would reach a different host, so the scan waits until the user leaves the field.
   const [server, setServer] = useState("");
   return (
     <>

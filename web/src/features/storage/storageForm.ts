@@ -43,7 +43,7 @@ export function formValues(config?: StorageConfig) {
     tls: config?.tls !== 0,
     "ca-cert": config?.["ca-cert"] ?? "",
     port: (config?.port ?? "") as number | string,
-    // The parameter is username, whose field starts with a Ceph user.
+    // The API parameter is username, but the form field of that name defaults to a Ceph user.
     sshUser: config?.username ?? "",
     "host-key": config?.["host-key"] ?? "",
     password: "",
@@ -109,7 +109,7 @@ export function createParams(values: Values): Params {
   return { storage: values.storage.trim(), type: values.type, ...setOrDelete(all, {}) };
 }
 
-/** Only what changed, because some options are reserved for root or for storages without disks. */
+/** Sends only changes, because some options are reserved for root or for storages without disks. */
 export function updateParams(config: StorageConfig, values: Values): Params {
   const before = options(formValues(config));
   const changed = Object.entries(options(values)).filter(([name, value]) => value !== (before[name] ?? ""));

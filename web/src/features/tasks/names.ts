@@ -119,12 +119,12 @@ export function taskGuest(task: { type: string; id: string }): number | undefine
     : undefined;
 }
 
-/** What a task does and to what, such as "Take snapshot: VM 100". */
+/** A task's action and object, such as "Take snapshot: VM 100". */
 export function taskTitle(task: { type: string; id: string }): string {
   const name = taskName(task.type, task.id);
   if (task.id === "networking") return name;
   if (!taskGuest(task) || /^(qm|vz)create$/.test(task.type)) return `${name} ${task.id}`.trim();
   if (task.type.startsWith("qm")) return `${name}: VM ${task.id}`;
-  // Some types, such as resize and vzdump, do not tell the kind of the guest.
+  // Some types, such as resize and vzdump, do not indicate whether the guest is a VM or a container.
   return `${name}: ${/^vz(?!dump)/.test(task.type) ? `CT ${task.id}` : t("Guest {{vmid}}", { vmid: task.id })}`;
 }

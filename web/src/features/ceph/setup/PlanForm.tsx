@@ -15,7 +15,7 @@ import { type Plan, savePlan } from "./plan";
 
 interface PlanFormProps {
   initial: Plan;
-  /** The server's objections to the last attempt, by field. */
+  /** The server's errors from the last attempt, by field. */
   errors: Record<string, string>;
   /** The configuration exists, so its settings can no longer be chosen. */
   initialized: boolean;

@@ -3,7 +3,7 @@ import type { Params } from "@/api";
 import type { CephStatus } from "../reports";
 import type { Daemon } from "../state";
 
-/** What the user has chosen. The fields that the API also has are named after its parameters. */
+/** The user's choices. Fields that map to API parameters have the same names. */
 export interface Plan {
   network: string;
   "cluster-network": string;
@@ -17,7 +17,7 @@ export interface Plan {
   min_size: number;
 }
 
-/** What exists in the cluster. status is missing while no monitor responds. */
+/** The observed state of the cluster. `status` is missing while no monitor responds. */
 export interface Facts {
   initialized: boolean;
   daemons: Daemon[];
@@ -44,7 +44,7 @@ function isReady({ osdmap, pgmap, mgrmap }: CephStatus): boolean {
 
 /**
  * Returns the steps of a plan in phases. A phase starts when the previous one is done, and its nodes work in parallel.
- * Progress is never stored: each step recognizes in the facts whether it is done.
+ * Progress is never stored: each step determines from the observed state whether it is done.
  */
 export function phasesOf(plan: Plan): Step[][] {
   const { network, small, size, min_size, name } = plan;

@@ -20,7 +20,7 @@ const current = createStore<Run | undefined>(undefined);
 
 export const useRun = current.useValue;
 
-/** Forgets a run that has ended. */
+/** Clears a finished run. */
 export function clearRun(): void {
   if (current.get()?.state !== "running") current.set(undefined);
 }
@@ -50,7 +50,7 @@ export async function readFacts(plan: Plan): Promise<Facts> {
 /** Waits for the tasks of an earlier attempt, which keep running after the page is reloaded. */
 async function awaitEarlierTasks(node: string): Promise<void> {
   const tasks = await get<{ upid: string; type: string }[]>(path`/nodes/${node}/tasks`, { source: "active" });
-  // A failed task leaves its step to be done again.
+  // If a task has failed, its step runs again.
   await Promise.allSettled(tasks.filter(({ type }) => type.startsWith("cephcreate")).map(({ upid }) => waitTask(upid)));
 }
 

@@ -49,10 +49,10 @@ function mount(context: Context, all: Config, slot: string): Setting {
   return device(context, slot, { ...row, icon: IconFolder, allowed: context.root, removal });
 }
 
-function Resources(given: Context) {
+function Resources(props: Context) {
   // The volumes of a privileged container hold programs that run as the node's root.
-  const reserved = !given.root && !isOn(given.versions.next.unprivileged);
-  const context = { ...given, may: (name: string) => given.may(name) && !(reserved && name === "Disk") };
+  const reserved = !props.root && !isOn(props.versions.next.unprivileged);
+  const context = { ...props, may: (name: string) => props.may(name) && !(reserved && name === "Disk") };
   const { guest, versions, may, root } = context;
   const all = allKeys(versions);
   const system = limits(context);

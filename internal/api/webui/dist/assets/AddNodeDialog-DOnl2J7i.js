@@ -1,0 +1,1 @@
+export{t as default}from"./AddNodeDialog-hZjzH1O0.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-DTfn2M5V.js";

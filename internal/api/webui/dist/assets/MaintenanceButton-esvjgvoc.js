@@ -1,0 +1,1 @@
+export{t as default}from"./MaintenanceButton-Bl_fruJ1.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./OrderDialog-aJ3h9ns2.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-CJKrw_WG.js";

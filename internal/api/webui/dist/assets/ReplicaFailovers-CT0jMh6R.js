@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-AW2Q-tsB.js";

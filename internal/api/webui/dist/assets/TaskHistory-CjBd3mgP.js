@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-IT7T4hOV.js";

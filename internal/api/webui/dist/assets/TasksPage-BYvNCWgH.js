@@ -1,1 +1,0 @@
-import{A as e,Zn as n}from"./frame-DX1IsM9w.js";import{t}from"./TaskHistory-IT7T4hOV.js";import{jn as r}from"./vendor-C1dswW3Z.js";var i=r();function a(){return i.jsx(e,{title:n(`Tasks`),children:i.jsx(t,{})})}export{a as default};
