@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -244,6 +245,21 @@ func TestWritesWaitForTheTargetOnlyAfterTheFirstPass(t *testing.T) {
 		w.migrate(ctx)
 		if err := <-w.result; err != nil || time.Since(began) < pass {
 			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	}))
+}
+
+func TestMirrorsReportTheirProgressLikeOtherCopies(t *testing.T) {
+	in(t, ownDisks(func(w *world) {
+		phase, reported := "", map[string]bool{}
+		ctx := storage.WithPhases(w.ctx, func(p string) { phase = p })
+		w.migrate(storage.WithProgress(ctx, func(done, total int64) {
+			if done > 0 && total >= done {
+				reported[phase] = true
+			}
+		}))
+		if err := <-w.result; err != nil || len(reported) != 1 || !reported["disks"] {
+			t.Errorf("got %v with progress in the phases %v, want progress in the phase disks", err, reported)
 		}
 	}))
 }
