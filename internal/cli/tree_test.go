@@ -65,7 +65,7 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 }
 
 func TestEditableObjectsHaveSetCommand(t *testing.T) {
-	for _, noun := range strings.Fields("user group role token storage replication realm") {
+	for noun := range strings.FieldsSeq("user group role token storage replication realm") {
 		if cmd, _, err := tree().Find([]string{noun, "set"}); err != nil || cmd.Name() != "set" {
 			t.Errorf("there is no 'sauh %s set'", noun)
 		}

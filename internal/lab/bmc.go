@@ -89,7 +89,7 @@ func newController(n *node) (*controller, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create BMC of %s: %w", n.name, err)
 	}
-	c.redfish = &bmc.Redfish{User: BMCUser, Password: c.Password, Controller: bmc.Controller{Machine: bmcMachine{n}}}
+	c.redfish = &bmc.Redfish{User: BMCUser, Password: c.Password, Machine: bmcMachine{n}}
 	if c.ipmi, err = newIPMISim(n, c.address, c.Password); err != nil {
 		return nil, fmt.Errorf("create IPMI simulator of %s: %w", n.name, err)
 	}

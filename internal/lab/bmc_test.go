@@ -76,8 +76,7 @@ func fenceFrom(t *testing.T, r *Lab, typ, from, what, node string) string {
 	cmd.Stdin = strings.NewReader(cfg)
 	out, err := cmd.Output()
 	if err != nil {
-		var exit *exec.ExitError
-		if errors.As(err, &exit) {
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 			t.Logf("%s", exit.Stderr)
 		}
 		t.Fatalf("%s %s from %s: %v: %s", what, node, from, err, out)

@@ -271,8 +271,7 @@ func awaitBoot(t *testing.T, r *Lab, node string, boots int) {
 }
 
 func exitCode(err error) int {
-	var e *exec.ExitError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*exec.ExitError](err); ok {
 		return e.ExitCode()
 	}
 	return 0

@@ -420,8 +420,7 @@ func (i *image) checkComplete(ctx context.Context, file string, data *io.Section
 		}
 	}
 	_, err := qemuImgOutput(ctx, "check", "-q", "-f", i.Format, i.file)
-	var failed *ToolError
-	if errors.As(err, &failed) && failed.Code != onlyLeaks {
+	if failed, ok := errors.AsType[*ToolError](err); ok && failed.Code != onlyLeaks {
 		return damaged(file, failed.Reason())
 	} else if err != nil && failed == nil {
 		return err

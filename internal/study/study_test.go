@@ -233,7 +233,7 @@ func TestOnlyOneRunWritesToADirectory(t *testing.T) {
 
 func TestTheTimeLeftFollowsTheSpeedSoFar(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := &result.Experiment{Spec: result.Spec{Kind: result.Quorum, Runs: 100}}
+		e := &result.Experiment{Kind: result.Quorum, Runs: 100}
 		p := newProgress(Options{}, []*result.Experiment{e})
 		e.Trials = make([]result.Trial, 50)
 		time.Sleep(3 * 50 * estimate(e.Spec))
@@ -265,8 +265,8 @@ func TestTheEstimateLeavesOutFinishedTrials(t *testing.T) {
 
 func TestTheEstimateCountsEachBootOfAnEmulatedImage(t *testing.T) {
 	p := progress{todo: []*result.Experiment{
-		{Spec: result.Spec{Kind: result.Migration, Storage: "dir", Runs: 5}},
-		{Spec: result.Spec{Kind: result.Recovery, Storage: "dir", Runs: 3}},
+		{Kind: result.Migration, Storage: "dir", Runs: 5},
+		{Kind: result.Recovery, Storage: "dir", Runs: 3},
 	}}
 	probe := p.work()
 	p.boot = emulatedBoot

@@ -17,7 +17,7 @@ import (
 func refusedSetup(t *testing.T, command, tool, want string, fakes map[string]string, env ...string) {
 	t.Helper()
 	bin, cache := t.TempDir(), t.TempDir()
-	for _, program := range strings.Fields("dirname sed sort head mkdir chmod touch flock rm mv grep id curl xz tar sha256sum readlink basename ls") {
+	for program := range strings.FieldsSeq("dirname sed sort head mkdir chmod touch flock rm mv grep id curl xz tar sha256sum readlink basename ls") {
 		path, err := exec.LookPath(program)
 		if err != nil {
 			t.Skip("needs " + program)

@@ -114,13 +114,11 @@ func mark(n int) string { return fmt.Sprint("backup-", n) }
 func (p *target) backup(what string, e backup.Export) time.Duration {
 	p.backups++
 	r := backup.Request{
-		Manifest: backup.Manifest{
-			Type: backup.VM, VMID: 100, Time: time.Now().Add(time.Duration(p.backups) * time.Second),
-			Files: map[string][]byte{backup.VMConfig: []byte("name: benchmark\n")},
-			Disks: []backup.Disk{{Device: device, Mark: mark(p.backups)}},
-		},
-		Exports:      map[string]backup.Export{device: e},
-		WriteOptions: backup.WriteOptions{Compression: "zstd"},
+		Type: backup.VM, VMID: 100, Time: time.Now().Add(time.Duration(p.backups) * time.Second),
+		Files:       map[string][]byte{backup.VMConfig: []byte("name: benchmark\n")},
+		Disks:       []backup.Disk{{Device: device, Mark: mark(p.backups)}},
+		Exports:     map[string]backup.Export{device: e},
+		Compression: "zstd",
 	}
 	return p.measure(what, func() (err error) {
 		p.latest, err = p.engine.Backup(p.b.Context(), p.at, r)

@@ -33,7 +33,7 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 	}))(t)
 	moveDisk := func(to string) { r.Must(source, "vm disk move 155 virtio0 --delete --storage "+to) }
 	// Each ordered pair of storages occurs once.
-	for _, to := range strings.Fields("nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas") {
+	for to := range strings.FieldsSeq("nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas") {
 		w := s.start(integrity.Load{Writers: 4, Rate: 100, NewClusters: 16})
 		l, began := g.Ledger(), time.Now()
 		command := "vm migrate 155 --online --to " + target

@@ -26,7 +26,7 @@ func (r *testLab) newBackup(node, arguments string) string {
 // backupsOn lists the volume IDs of a storage's backups as n1 sees them.
 func (r *testLab) backupsOn(storage string) (volumes []string) {
 	r.t.Helper()
-	for _, word := range strings.Fields(r.Must("n1", "pvesm list "+storage+" --content backup").out) {
+	for word := range strings.FieldsSeq(r.Must("n1", "pvesm list "+storage+" --content backup").out) {
 		if strings.HasPrefix(word, storage+":") {
 			volumes = append(volumes, word)
 		}

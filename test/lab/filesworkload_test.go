@@ -125,7 +125,7 @@ func (s *staticFile) Read(_ context.Context, _ fs.FileHandle, dest []byte, off i
 func serveStaticFile(dir string, text []byte) error {
 	root, second := &fs.Inode{}, time.Second
 	server, err := fs.Mount(dir, root, &fs.Options{
-		MountOptions: fuse.MountOptions{DirectMountStrict: true, DisableXAttrs: true}, EntryTimeout: &second,
+		DirectMountStrict: true, DisableXAttrs: true, EntryTimeout: &second,
 		OnAdd: func(ctx context.Context) {
 			root.AddChild("file", root.NewPersistentInode(ctx, &staticFile{text: text}, fs.StableAttr{}), false)
 		},

@@ -356,8 +356,7 @@ func (r *testLab) Sauh(node, line string) cliResult {
 	begin := time.Now()
 	err := cmd.Run()
 	a := cliResult{line: line, out: stdout.String(), err: stderr.String(), took: time.Since(begin)}
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		a.code = exit.ExitCode()
 	} else if err != nil {
 		r.t.Fatalf("%s: sauh %s: %v", node, line, err)

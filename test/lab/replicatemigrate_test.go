@@ -62,7 +62,7 @@ func (s *subject) addOldData(mib int) {
 func (s *subject) sentBytes(node string) (sum int64) {
 	const counters = `cd /sys/class/net; for i in *; do [ -e $i/bridge -o -e $i/tun_flags -o $i = lo ] ||
 		cat $i/statistics/tx_bytes; done`
-	for _, field := range strings.Fields(s.r.Shell(node, counters)) {
+	for field := range strings.FieldsSeq(s.r.Shell(node, counters)) {
 		sum += testutil.Value(strconv.ParseInt(field, 10, 64))(s.r.t)
 	}
 	return sum

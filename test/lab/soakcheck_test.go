@@ -260,7 +260,7 @@ func (p *soakPart) removeKeptVolumes() {
 		}
 	}
 	if slices.Contains(p.round.storages, "ceph") && slices.Contains([]string{"move", "clone", "restore"}, p.failed) {
-		for _, image := range strings.Fields(p.r.Shell("n1", "rbd ls ceph | grep ^sauh-part- || true")) {
+		for image := range strings.FieldsSeq(p.r.Shell("n1", "rbd ls ceph | grep ^sauh-part- || true")) {
 			p.round.needsOperator("an interrupted copy left a hidden Ceph image for a day", image)
 			p.round.await(image+" is deleted", func() error {
 				return p.r.Exec(p.r.ctx(waitTimeout), "n1", "rbd", "rm", "ceph/"+image).Run()

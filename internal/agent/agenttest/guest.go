@@ -18,7 +18,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
@@ -141,7 +140,7 @@ func (n *Node) Set(digest string, del string, pairs ...string) error {
 	for i := 0; i < len(pairs); i += 2 {
 		values[pairs[i]] = pairs[i+1]
 	}
-	return n.Edit(api.GuestEdit{Edit: pending.Edit{Set: values, Delete: strings.Fields(del)}, Digest: digest})
+	return n.Edit(api.GuestEdit{Set: values, Delete: strings.Fields(del), Digest: digest})
 }
 
 func (n *Node) Edit(e api.GuestEdit) error {

@@ -41,12 +41,12 @@ func NewAPINode(t *testing.T, managed ...model.VMID) *Node {
 		})))
 		n.Put(model.LivePrefix+name, string(state.MustJSON(model.Live{BootID: "b-" + name, Epoch: 1, Seq: 1})))
 	}
-	resources := ""
+	var resources strings.Builder
 	for _, id := range managed {
 		n.Put(model.GuestConfigKey("n1", id), "memory: 1024\nvirtio0: nas:"+id.String()+"/disk.raw,size=1G\n")
-		resources += "vm: " + id.String() + "\n\tstate started\n\n"
+		resources.WriteString("vm: " + id.String() + "\n\tstate started\n\n")
 	}
-	n.Put(state.HAResourcesKey, resources)
+	n.Put(state.HAResourcesKey, resources.String())
 	return n
 }
 
@@ -74,7 +74,7 @@ func (n *Node) StartBMC(id string, m *Machine, more string) (*bmc.Redfish, strin
 	testutil.Must(n.T, err)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	testutil.Must(n.T, err)
-	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: m}}
+	b := &bmc.Redfish{User: "sauh", Password: "secret", Machine: m}
 	srv := bmc.Serve(b, cert)
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.ServeTLS(ln, "", "") }()

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"maps"
 	"net/url"
 
 	"sauh.dev/sauh/internal/api"
@@ -46,9 +47,7 @@ func (c *Client) ACMEPlugins(ctx context.Context) (list []api.ACMEPlugin, err er
 // AddACMEPlugin creates a DNS plugin.
 func (c *Client) AddACMEPlugin(ctx context.Context, id string, settings url.Values) error {
 	v := values("id", id, "type", "dns")
-	for key, list := range settings {
-		v[key] = list
-	}
+	maps.Copy(v, settings)
 	return c.post(ctx, acmePlugins, v, nil)
 }
 

@@ -112,5 +112,5 @@ func editValues(e api.GuestEdit) url.Values {
 
 // SetGuestConfig is a shorthand for EditGuest that sets and deletes keys. An empty digest skips the check.
 func (c *Client) SetGuestConfig(ctx context.Context, node string, id model.VMID, set map[string]string, del []string, digest string) error {
-	return c.EditGuest(ctx, node, id, api.GuestEdit{Edit: pending.Edit{Set: set, Delete: del}, Digest: digest})
+	return c.EditGuest(ctx, node, id, api.GuestEdit{Set: set, Delete: del, Digest: digest})
 }

@@ -195,8 +195,7 @@ func (c console) Close() error { return c.ws.Close(websocket.StatusNormalClosure
 
 func (c console) Read(p []byte) (int, error) {
 	n, err := c.ReadWriter.Read(p)
-	var closed websocket.CloseError
-	if errors.As(err, &closed) {
+	if _, ok := errors.AsType[websocket.CloseError](err); ok {
 		err = io.EOF
 	}
 	return n, err

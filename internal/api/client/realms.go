@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"maps"
 	"net/http"
 	"net/url"
 
@@ -16,9 +17,7 @@ func (c *Client) Realms(ctx context.Context) (list []api.Realm, err error) {
 // AddRealm creates a realm. settings are parameters of Proxmox VE's API; the type is openid unless they have one.
 func (c *Client) AddRealm(ctx context.Context, name string, settings url.Values) error {
 	v := url.Values{"realm": {name}, "type": {"openid"}}
-	for key, values := range settings {
-		v[key] = values
-	}
+	maps.Copy(v, settings)
 	return c.post(ctx, "/access/domains", v, nil)
 }
 

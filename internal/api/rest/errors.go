@@ -104,12 +104,10 @@ func InvalidParam(name, format string, args ...any) *Error {
 
 // AsError converts a backend error to its wire form.
 func AsError(err error) *Error {
-	var e *Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
-	var inv *model.InvalidError
-	if errors.As(err, &inv) {
+	if inv, ok := errors.AsType[*model.InvalidError](err); ok {
 		return fromInvalid(inv)
 	}
 	out := Errorf(http.StatusInternalServerError, "%s", err.Error())

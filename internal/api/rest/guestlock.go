@@ -66,8 +66,7 @@ func blockingOperation(err error, before, after *api.GuestOperation) *api.GuestO
 	if errors.As(err, new(api.AppliedError)) {
 		return nil
 	}
-	var busy *api.GuestBusyError
-	if errors.As(err, &busy) {
+	if busy, ok := errors.AsType[*api.GuestBusyError](err); ok {
 		return &busy.GuestOperation
 	}
 	refusals := []error{model.ErrBusy, model.ErrNotFound, model.ErrExists, model.ErrInvalid}

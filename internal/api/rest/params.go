@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"mime"
 	"net/http"
@@ -150,9 +151,7 @@ func (a Args) List(name string) []string {
 // appears in two of them must have the same value.
 func readArgs(r *http.Request, vars map[string]string, sp Spec) (Args, error) {
 	a := Args{}
-	for k, v := range vars {
-		a[k] = v
-	}
+	maps.Copy(a, vars)
 	query, err := parseForm(r.URL.RawQuery)
 	if err != nil {
 		return nil, err
@@ -429,10 +428,8 @@ func (p Param) checkText(value string) string {
 	if len(p.enum) == 0 {
 		return ""
 	}
-	for _, e := range p.enum {
-		if e == value {
-			return ""
-		}
+	if slices.Contains(p.enum, value) {
+		return ""
 	}
 	return fmt.Sprintf("value '%s' does not have a value in the enumeration '%s'", value, strings.Join(p.enum, ", "))
 }
@@ -440,9 +437,7 @@ func (p Param) checkText(value string) string {
 // Settings returns a copy of a without the named parameters.
 func Settings(a Args, not ...string) map[string]string {
 	out := map[string]string{}
-	for k, v := range a {
-		out[k] = v
-	}
+	maps.Copy(out, a)
 	for _, k := range not {
 		delete(out, k)
 	}

@@ -59,7 +59,7 @@ func matrixUsers(t *testing.T) ([]testUser, *access.Database) {
 			testUser{"without" + strconv.Itoa(i) + "@pve", slices.DeleteFunc(slices.Clone(all), func(other string) bool { return other == p }), p})
 	}
 	lines := "user:joe@pve:1:\ngroup:others:elsewhere@pve:\n"
-	for _, path := range strings.Fields("/vms/999 /storage/other /nodes/n9 /pool/other /access/groups/others /access/realm/pam /sdn/zones/other") {
+	for path := range strings.FieldsSeq("/vms/999 /storage/other /nodes/n9 /pool/other /access/groups/others /access/realm/pam /sdn/zones/other") {
 		lines += "acl:1:" + path + ":elsewhere@pve:Administrator:\n"
 	}
 	for i, p := range users {

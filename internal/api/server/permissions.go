@@ -80,7 +80,7 @@ func ownChecks() map[string]access.Check {
 	maps.Copy(checks, cluster.Checks())
 	maps.Copy(checks, acme.Checks())
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
-	for _, pattern := range strings.Split(rootOnlyRoutes, "\n") {
+	for pattern := range strings.SplitSeq(rootOnlyRoutes, "\n") {
 		checks[pattern] = access.RootOnly{}
 	}
 	return checks
@@ -153,13 +153,13 @@ func generalChecks() map[string]access.Check {
 // addClusterChecks covers the status of the cluster, and HA.
 func addClusterChecks(checks map[string]access.Check) {
 	audit := needs("/", "Sys.Audit")
-	for _, path := range strings.Fields("/sauh/cluster/status /sauh/nodes/{node}/info /sauh/nodes/{node}/storage " +
+	for path := range strings.FieldsSeq("/sauh/cluster/status /sauh/nodes/{node}/info /sauh/nodes/{node}/storage " +
 		"/sauh/ha/status /sauh/ha/check /sauh/ha/explain/{sid} /sauh/ha/what-if /sauh/nodes/{node}/ha/alarms /sauh/replication " +
 		"/sauh/failovers /sauh/metrics /sauh/doctor /sauh/nodes/{node}/doctor /sauh/ceph/health /sauh/ceph/tree /sauh/ceph/pools /sauh/ceph/where") {
 		checks["GET "+path] = audit
 	}
 	checks["POST /sauh/ha/check"] = audit // it changes no guest and no setting
-	for _, pattern := range strings.Split("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,DELETE /sauh/ha/nodes/{node}/maintenance,"+
+	for pattern := range strings.SplitSeq("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,DELETE /sauh/ha/nodes/{node}/maintenance,"+
 		"PUT /sauh/ha/nodes/{node}/disarm,DELETE /sauh/ha/nodes/{node}/disarm,PUT /sauh/ha/nodes/{node}/labels,DELETE /sauh/nodes/{node}/ha/alarms/{sid}", ",") {
 		checks[pattern] = needs("/", "Sys.Console") // like the other HA routes
 	}

@@ -180,10 +180,9 @@ func container(t *testing.T) backup.Source {
 	}
 	root := t.TempDir()
 	testutil.Must(t, os.WriteFile(filepath.Join(root, "data"), containerData(), 0o600))
-	return backup.Source{Tree: openTree(t, root), Manifest: backup.Manifest{
+	return backup.Source{Tree: openTree(t, root),
 		Type: backup.Container, VMID: 200, Time: backuptest.Time(0),
-		Files: map[string][]byte{backup.ContainerConfig: []byte("hostname: a\n")},
-	}}
+		Files: map[string][]byte{backup.ContainerConfig: []byte("hostname: a\n")}}
 }
 
 func containerData() []byte {
@@ -220,9 +219,8 @@ func cluster() backup.Source {
 	w := stdgzip.NewWriter(&dump)
 	w.Write(containerData())
 	w.Close()
-	return backup.Source{Manifest: backup.Manifest{
-		Type: backup.Cluster, Time: backuptest.Time(0), Files: map[string][]byte{backup.ClusterDump: dump.Bytes()},
-	}}
+	return backup.Source{
+		Type: backup.Cluster, Time: backuptest.Time(0), Files: map[string][]byte{backup.ClusterDump: dump.Bytes()}}
 }
 
 func TestClusterDumpIsStoredUnchangedAndPrivate(t *testing.T) {

@@ -73,7 +73,7 @@ func (w *delayedWriter) send(n int) error {
 }
 
 func streamEntry(typ backup.Type) entry {
-	return entry{name: name{file: "on standard input", typ: typ}}
+	return entry{file: "on standard input", typ: typ}
 }
 
 // Manifest reads only Head. It detects the type from the content, and does not know the guest's ID.

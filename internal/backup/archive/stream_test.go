@@ -29,11 +29,9 @@ func openTree(t *testing.T, files ...string) *backup.Tree {
 func streamSources(t *testing.T) []backup.Source {
 	image := backuptest.NewImage(1<<20).Fill(1, 4096, 200_000)
 	return []backup.Source{backuptest.VM(100, 1, map[string]*backuptest.Image{"drive-scsi0": image}), {
-		Manifest: backup.Manifest{
-			Type: backup.Container, VMID: 200, Time: backuptest.Time(1),
-			Files: map[string][]byte{backup.ContainerConfig: []byte("hostname: web\n")},
-		},
-		Tree: openTree(t, "a", "b"),
+		Type: backup.Container, VMID: 200, Time: backuptest.Time(1),
+		Files: map[string][]byte{backup.ContainerConfig: []byte("hostname: web\n")},
+		Tree:  openTree(t, "a", "b"),
 	}}
 }
 

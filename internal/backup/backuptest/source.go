@@ -18,10 +18,10 @@ func Time(n int) time.Time { return time.Date(2026, 1, 2, 3, 4, 5+n, 0, time.UTC
 // VM returns the source of a VM's nth backup, with images by device. Each disk has a unique Mark.
 func VM(id model.VMID, n int, images map[string]*Image) backup.Source {
 	src := backup.Source{
-		Manifest: backup.Manifest{Type: backup.VM, VMID: id, Time: Time(n), Files: map[string][]byte{
+		Type: backup.VM, VMID: id, Time: Time(n), Files: map[string][]byte{
 			backup.VMConfig:   fmt.Appendf(nil, "name: guest%d\n", id),
 			backup.VMFirewall: []byte("[OPTIONS]\nenable: 1\n"),
-		}},
+		},
 		Images: map[string]backup.Image{},
 	}
 	for _, device := range slices.Sorted(maps.Keys(images)) {

@@ -42,15 +42,16 @@ func quote(text string) string {
 // run runs a command, and passes its output to w. After any error but a commandError or model.ErrInvalid, the
 // appliance has ended.
 func (a *appliance) run(ctx context.Context, w io.Writer, argv ...string) error {
-	line := "-" + argv[0] // with the dash, guestfish continues after an error
+	var line strings.Builder
+	line.WriteString("-" + argv[0]) // with the dash, guestfish continues after an error
 	for _, arg := range argv[1:] {
-		line += " " + quote(arg)
+		line.WriteString(" " + quote(arg))
 	}
-	if len(line) > maxLine || strings.Contains(line, `\x00`) {
+	if len(line.String()) > maxLine || strings.Contains(line.String(), `\x00`) {
 		return model.Errorf(model.ErrInvalid, "the path is too long or invalid; download a directory above it")
 	}
 	stop := a.watch(ctx)
-	_, err := fmt.Fprintf(a.input, "%s\necho %s\n", line, a.marker)
+	_, err := fmt.Fprintf(a.input, "%s\necho %s\n", line.String(), a.marker)
 	if err == nil {
 		err = a.copyOutput(w)
 	}

@@ -40,7 +40,7 @@ func (t *target) openDisks(ctx context.Context, name string) (disks []backup.Dis
 	shared.chunks.capacity, shared.indexes.capacity = chunkCacheSize, indexCacheSize
 	for _, d := range r.Disks {
 		disks = append(disks, backup.DiskReader{
-			Disk:     backup.Disk{Device: d.Name, Size: d.Size, Mark: d.Mark},
+			Device: d.Name, Size: d.Size, Mark: d.Mark,
 			ReaderAt: randomDisk{shared, ctx, span{Length: d.Size, Object: d.Object}},
 		})
 	}

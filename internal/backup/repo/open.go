@@ -285,7 +285,7 @@ func (t *target) writeConfig(file string) error {
 			MetadataCacheSizeBytes:     cacheSize,
 		},
 		// A negative duration reads the format from the target.
-		ClientOptions: kopia.ClientOptions{Hostname: client, Username: client, FormatBlobCacheDuration: -1},
+		Hostname: client, Username: client, FormatBlobCacheDuration: -1,
 	})
 	if err != nil {
 		return err

@@ -63,7 +63,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Reader{Header: Header{Time: raw.time(), Files: files, Devices: devices}, from: from, uuid: raw.uuid()}
+	r := &Reader{Time: raw.time(), Files: files, Devices: devices, from: from, uuid: raw.uuid()}
 	for i, id := range ids {
 		r.streams[id] = &stream{Device: devices[i], seen: clusterSet{pages: map[int64]*page{}}}
 		r.total += devices[i].Size

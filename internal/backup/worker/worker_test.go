@@ -61,13 +61,11 @@ func rawImage(t *testing.T, data bool) string {
 
 func request(image string) backup.Request {
 	return backup.Request{
-		Manifest: backup.Manifest{
-			Type: backup.VM, VMID: 100, Time: time.Unix(1767323045, 0),
-			Files: map[string][]byte{backup.VMConfig: []byte("memory: 512\n")},
-			Disks: []backup.Disk{{Device: "drive-scsi0"}},
-		},
-		Exports:      map[string]backup.Export{"drive-scsi0": {Path: image, Format: "raw"}},
-		WriteOptions: backup.WriteOptions{Compression: "zstd"},
+		Type: backup.VM, VMID: 100, Time: time.Unix(1767323045, 0),
+		Files:       map[string][]byte{backup.VMConfig: []byte("memory: 512\n")},
+		Disks:       []backup.Disk{{Device: "drive-scsi0"}},
+		Exports:     map[string]backup.Export{"drive-scsi0": {Path: image, Format: "raw"}},
+		Compression: "zstd",
 	}
 }
 

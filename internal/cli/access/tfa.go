@@ -103,8 +103,7 @@ func tfaAdd(env *command.Env) *cobra.Command {
 			return err
 		}
 		err = c.AddTOTP(ctx, args[0], *comment, uri, strings.ReplaceAll(code, " ", ""), password)
-		var refused *client.Error
-		if errors.As(err, &refused) && refused.Errors["value"] != "" {
+		if refused, ok := errors.AsType[*client.Error](err); ok && refused.Errors["value"] != "" {
 			return errors.New("incorrect TOTP code, nothing was changed; delete the entry in the app, check the device's clock and try again")
 		}
 		if err != nil {

@@ -39,8 +39,7 @@ func eventCommand(env *command.Env) *cobra.Command {
 		if ctx.Err() != nil { // Ctrl-C is the normal way to stop
 			return nil
 		}
-		var lost *client.UnreachableError
-		if errors.As(err, &lost) && last > 0 {
+		if _, ok := errors.AsType[*client.UnreachableError](err); ok && last > 0 {
 			return fmt.Errorf("the agent closed the connection; resume with 'sauh event --after %d'", last)
 		}
 		return err

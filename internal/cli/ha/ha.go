@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 
 	"github.com/spf13/cobra"
 
@@ -163,9 +164,7 @@ func printResources(w io.Writer, list []api.HAResource) {
 			fmt.Fprintln(w)
 		}
 		values := map[string]string{"state": r.State}
-		for k, v := range r.Values {
-			values[k] = v
-		}
+		maps.Copy(values, r.Values)
 		if r.Comment != "" {
 			values["comment"] = r.Comment
 		}

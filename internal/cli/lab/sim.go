@@ -102,7 +102,7 @@ func (o *simOptions) faults(cmd *cobra.Command, plan sim.Plan) ([]sim.Fault, err
 		return nil, nil
 	}
 	var out []sim.Fault
-	for _, s := range strings.Split(o.keep, ",") {
+	for s := range strings.SplitSeq(o.keep, ",") {
 		i, err := strconv.Atoi(s)
 		if err != nil || i < 0 || i >= len(plan.Faults) {
 			return nil, command.UsageError(cmd, "seed %d has no fault %q: it has %d, numbered from 0; use none to inject no faults", o.seed, s, len(plan.Faults))

@@ -54,7 +54,7 @@ utf: "Grüße"
 }
 
 func TestYAMLQuotesStringsThatLookLikeOtherTypes(t *testing.T) {
-	for _, s := range strings.Fields("yes On N NULL ~ 1:30 010 0o17 0x1f 1_000 1e3 .inf 2026-01-02 << = 9007199254740993") {
+	for s := range strings.FieldsSeq("yes On N NULL ~ 1:30 010 0o17 0x1f 1_000 1e3 .inf 2026-01-02 << = 9007199254740993") {
 		var got strings.Builder
 		if err := YAML(&got, s); err != nil || got.String() != `"`+s+"\"\n" {
 			t.Errorf("%s: got %q, %v", s, got.String(), err)

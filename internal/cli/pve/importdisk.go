@@ -58,7 +58,7 @@ func importDisk(r *pveRun) error {
 	if format := r.params.Get("format"); format != "" {
 		value += ",format=" + format
 	}
-	upid, err := r.c.BeginEdit(r.ctx, g.Node, g.VMID, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{disk: value}}})
+	upid, err := r.c.BeginEdit(r.ctx, g.Node, g.VMID, api.GuestEdit{Set: map[string]string{disk: value}})
 	if err == nil {
 		err = r.env.WaitTask(r.ctx, r.c, upid, "import of "+source, nil)
 	}

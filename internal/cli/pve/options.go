@@ -43,7 +43,7 @@ type optionSet []option
 // optionsOf returns the options of a command, whose API method may be nil.
 func (p pveCommand) optionsOf(m *schema.Method) optionSet {
 	var set optionSet
-	for _, name := range strings.Fields(p.options) {
+	for name := range strings.FieldsSeq(p.options) {
 		if name, isSwitch := strings.CutSuffix(name, "?"); isSwitch {
 			set = set.with(option{name: name, kind: kindSwitch})
 		} else {

@@ -112,7 +112,7 @@ func addPVE(env *command.Env, program *cobra.Command, list []pveCommand) {
 			at = subgroup(at, word)
 		}
 		at.AddCommand(newCommand(env, p, program.Name()+" "+p.name, words[len(words)-1]))
-		for _, old := range strings.Fields(p.old) {
+		for old := range strings.FieldsSeq(p.old) {
 			again := newCommand(env, p, program.Name()+" "+old, old)
 			again.Hidden = true
 			program.AddCommand(again)
@@ -347,13 +347,9 @@ func (r *pveRun) call(pattern string) (json.RawMessage, error) {
 	method, path, _ := strings.Cut(pattern, " ")
 	path, always, _ := strings.Cut(path, "?")
 	params := url.Values{}
-	for name, values := range r.params {
-		params[name] = values
-	}
+	maps.Copy(params, r.params)
 	if fixed, err := url.ParseQuery(always); err == nil {
-		for name, values := range fixed {
-			params[name] = values
-		}
+		maps.Copy(params, fixed)
 	}
 	for _, found := range regexp.MustCompile(`\{([a-z]+)\}`).FindAllStringSubmatch(path, -1) {
 		name := found[1]

@@ -220,15 +220,15 @@ func pveshList(r *pveRun) error {
 }
 
 func abilities(may string) string {
-	out := ""
+	var out strings.Builder
 	for _, a := range [][2]string{{"D", "D"}, {http.MethodGet, "r"}, {http.MethodPut, "w"}, {http.MethodPost, "c"}, {http.MethodDelete, "d"}} {
 		if strings.Contains(may, a[0]) {
-			out += a[1]
+			out.WriteString(a[1])
 		} else {
-			out += "-"
+			out.WriteString("-")
 		}
 	}
-	return out
+	return out.String()
 }
 
 // children returns the values of a path variable, taken from the rows that the path itself returns.

@@ -102,11 +102,12 @@ func showFields(first string, more ...string) func(*pveRun, json.RawMessage) err
 			width = max(width, len(text(row[first])))
 		}
 		for _, row := range rows {
-			line := text(row[first])
+			var line strings.Builder
+			line.WriteString(text(row[first]))
 			for _, field := range more {
-				line += strings.Repeat(" ", max(0, width-len(line))+1) + text(row[field])
+				line.WriteString(strings.Repeat(" ", max(0, width-len(line.String()))+1) + text(row[field]))
 			}
-			r.env.Say("%s", line)
+			r.env.Say("%s", line.String())
 		}
 		return err
 	}

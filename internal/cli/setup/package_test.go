@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
 )
 
@@ -38,7 +37,7 @@ func (n *node) NodeInfo(context.Context, string) (api.NodeInfo, error) {
 }
 
 func (n *node) ClusterStatus(context.Context) (api.ClusterStatus, error) {
-	self := api.NodeStatus{Node: model.Node{Name: "n1", Votes: 1, Level: ha.MinLevel}}
+	self := api.NodeStatus{Name: "n1", Votes: 1, Level: ha.MinLevel}
 	if n.noVote {
 		self.Votes = 0
 	}
@@ -82,8 +81,8 @@ func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
 	}
 	disarmed := on("n1")
 	disarmed.Nodes = []api.HANodeStatus{{Node: "n1", Disarm: "ignore"}}
-	old := []api.NodeStatus{{Node: model.Node{Name: "n2", Level: 5}}}
-	lost := []api.NodeStatus{{Node: model.Node{Name: "n2", Level: 5, Lost: true}}}
+	old := []api.NodeStatus{{Name: "n2", Level: 5}}
+	lost := []api.NodeStatus{{Name: "n2", Level: 5, Lost: true}}
 	restart, stop := services.restart, services.stop
 	for name, c := range map[string]struct {
 		node             node

@@ -107,8 +107,7 @@ func (a agentCall) query(ctx context.Context, name string) error {
 		apiName = name
 	}
 	response, err := a.c.AgentCommand(ctx, a.node, a.id, apiName)
-	var refused *client.Error
-	if errors.As(err, &refused) && refused.Errors["command"] != "" {
+	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Errors["command"] != "" {
 		return command.UsageError(a.cmd, "unknown guest agent command %q", name)
 	}
 	if err != nil {

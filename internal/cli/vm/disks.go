@@ -15,7 +15,6 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -219,7 +218,7 @@ func vmDiskImport(env noun) *cobra.Command {
 				value += ",format=" + format
 			}
 			value = pveconf.WithDefaultDiscard(args[0], value)
-			return c.BeginEdit(ctx, node, id, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{args[0]: value}}})
+			return c.BeginEdit(ctx, node, id, api.GuestEdit{Set: map[string]string{args[0]: value}})
 		})
 }
 

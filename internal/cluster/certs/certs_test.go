@@ -136,8 +136,7 @@ func TestClientRefusesAServerOfAnotherCA(t *testing.T) {
 	ca, other := newCA(t), newCA(t)
 	impostor, n2 := issue(t, other, "n1"), issue(t, ca, "n2")
 	_, _, ce := handshake(t, certs.ServerOptionalClient(impostor, ca.Cert, at(now)), clientFor(n2, ca.Cert, at(now), "n1"))
-	var unknown x509.UnknownAuthorityError
-	if !errors.As(ce, &unknown) {
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](ce); !ok {
 		t.Errorf("client error %v, want an unknown authority", ce)
 	}
 }
@@ -199,8 +198,7 @@ func TestForeignCertificateWithClusterCAInChainIsRefused(t *testing.T) {
 	impostor := issue(t, other, "n1")
 	server := certs.ServerOptionalClient(impostor, ca.Cert, at(now)) // presents the leaf of other and the certificate of ca
 	_, _, ce := handshake(t, server, certs.ClientByFingerprint(certs.Fingerprint(ca.Cert), "n1", at(now)))
-	var unknown x509.UnknownAuthorityError
-	if !errors.As(ce, &unknown) {
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](ce); !ok {
 		t.Errorf("client error %v, want an unknown authority", ce)
 	}
 }
@@ -210,8 +208,7 @@ func TestAFingerprintClientChecksTheHost(t *testing.T) {
 	n1 := issue(t, ca, "n1")
 	_, _, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)),
 		certs.ClientByFingerprint(certs.Fingerprint(ca.Cert), "10.10.1.9", at(now)))
-	var host x509.HostnameError
-	if !errors.As(ce, &host) {
+	if _, ok := errors.AsType[x509.HostnameError](ce); !ok {
 		t.Errorf("client error %v, want a wrong host", ce)
 	}
 }

@@ -60,7 +60,7 @@ func (m *memory) snapshot() Snapshot {
 func (m *memory) set(key, value string) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.change(store.Event{KV: store.KV{Key: key, Value: []byte(value)}})
+	return m.change(store.Event{Key: key, Value: []byte(value)})
 }
 
 func (m *memory) change(e store.Event) int64 {
@@ -69,7 +69,7 @@ func (m *memory) change(e store.Event) int64 {
 	if old, ok := m.keys[e.Key]; ok {
 		e.CreateRevision = old.CreateRevision
 	}
-	m.journal.Observe(time.Now(), []store.Event{e, {KV: store.KV{Key: model.AppliedPrefix + "n1/1", ModRevision: m.revision}}})
+	m.journal.Observe(time.Now(), []store.Event{e, {Key: model.AppliedPrefix + "n1/1", ModRevision: m.revision}})
 	if delete(m.keys, e.Key); !e.Deleted {
 		m.keys[e.Key] = e.KV
 	}
@@ -96,7 +96,7 @@ func (m *memory) Put(_ context.Context, path string, data []byte, over int64) (i
 	case over != Any && m.keys[key].ModRevision != over:
 		return 0, model.Errorf(model.ErrConflict, "someone else changed it")
 	}
-	return m.change(store.Event{KV: store.KV{Key: key, Value: data}}), nil
+	return m.change(store.Event{Key: key, Value: data}), nil
 }
 
 func (m *memory) Delete(_ context.Context, path string, over int64) error {
@@ -109,7 +109,7 @@ func (m *memory) Delete(_ context.Context, path string, over int64) error {
 	if over != Any && m.keys[key].ModRevision != over {
 		return model.Errorf(model.ErrConflict, "someone else changed it")
 	}
-	m.change(store.Event{KV: store.KV{Key: key}, Deleted: true})
+	m.change(store.Event{Key: key, Deleted: true})
 	return nil
 }
 
@@ -121,7 +121,7 @@ func (m *memory) Rename(_ context.Context, from, to string) error {
 	}
 	m.renamed = append(m.renamed, from+" "+to)
 	kv := m.keys[model.ConfigPrefix+from]
-	m.change(store.Event{KV: store.KV{Key: model.ConfigPrefix + to, Value: kv.Value}})
+	m.change(store.Event{Key: model.ConfigPrefix + to, Value: kv.Value})
 	m.change(store.Event{KV: kv, Deleted: true})
 	return nil
 }

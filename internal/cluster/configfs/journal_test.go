@@ -13,7 +13,7 @@ func TestClusterLogListsTasks(t *testing.T) {
 	const task = "UPID:n2:00000001:00000001:00000001:qmstart:100:joe@pve:"
 	j := NewJournal(time.Unix(1, 0))
 	notify := func(at int64, text string) {
-		j.Observe(time.Unix(at, 0), []store.Event{{KV: store.KV{Key: "task/n2", Value: []byte(text), ModRevision: at}}})
+		j.Observe(time.Unix(at, 0), []store.Event{{Key: "task/n2", Value: []byte(text), ModRevision: at}})
 	}
 	notify(2, `[{"upid":"UPID:old"}]`) // the initial list is not logged
 	notify(3, `[{"upid":"`+task+`"}]`)

@@ -13,7 +13,7 @@ import (
 
 func TestLogNamesRejectedFileWithoutItsContent(t *testing.T) {
 	var log bytes.Buffer
-	tree := &tree{Config: Config{Journal: NewJournal(time.Now()), Log: slog.New(slog.NewTextHandler(&log, nil))}}
+	tree := &tree{Journal: NewJournal(time.Now()), Log: slog.New(slog.NewTextHandler(&log, nil))}
 	if got := tree.refuse("domains.cfg", &model.InvalidError{Line: 3, Msg: `"client-kye hush" is no key`}); got != syscall.EINVAL {
 		t.Errorf("the program got %v", got)
 	}

@@ -18,7 +18,7 @@ import (
 
 func sample() dump.Dump {
 	return dump.Dump{
-		Header: dump.Header{Cluster: "lab", UUID: "u", Node: "n1", Release: "1.0", Time: 1700000000, Revision: 9},
+		Cluster: "lab", UUID: "u", Node: "n1", Release: "1.0", Time: 1700000000, Revision: 9,
 		KVs: []store.KV{
 			{Key: "config/empty", Value: []byte{}, CreateRevision: 2, ModRevision: 2},
 			{Key: "config/text", Value: []byte("name: <web>\n\u2028"), CreateRevision: 3, ModRevision: 9},

@@ -109,7 +109,7 @@ func TestPathPrivilegesMatchProxmoxVE(t *testing.T) {
 func TestPrivilegesDoNotDependOnLookupOrder(t *testing.T) {
 	c := parse(t, sampleConfig)
 	paths := strings.Fields("/ /vms /vms/999 /vms/100 /vms/101 /vms/102 /vms/200 /vms/201 /vms/300 /vms/301 /storage /storage/x /storage/nas /storage/ssd /storage/y /pool/shop /pool/shop/web /pool/x /nodes/n1")
-	for _, id := range strings.Fields("ada@pve ada@pve!all ada@pve!ci ben@pve cyd@pam eve@pve root@pam nobody@pve") {
+	for id := range strings.FieldsSeq("ada@pve ada@pve!all ada@pve!ci ben@pve cyd@pam eve@pve root@pam nobody@pve") {
 		for _, backwards := range []bool{false, true} {
 			r := c.Privileges(id)
 			for i := range paths {

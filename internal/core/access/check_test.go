@@ -73,7 +73,7 @@ func TestChecksOfTheSchema(t *testing.T) {
 			t.Fatal(err)
 		}
 		params := map[string]string{}
-		for _, p := range strings.Fields(tc.params) {
+		for p := range strings.FieldsSeq(tc.params) {
 			k, v, _ := strings.Cut(p, "=")
 			params[k] = v
 		}

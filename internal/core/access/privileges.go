@@ -209,7 +209,7 @@ func (r *Privileges) Everywhere() map[string]Grants {
 			out[path] = grants
 		}
 	}
-	for _, path := range strings.Fields("/ /access /access/groups /nodes /pool /sdn /storage /vms") {
+	for path := range strings.FieldsSeq("/ /access /access/groups /nodes /pool /sdn /storage /vms") {
 		add(path)
 	}
 	for path := range r.cfg.ACL {
@@ -239,7 +239,7 @@ func (r *Privileges) Capabilities() map[string]map[string]bool {
 	}
 	record := func(part string, grants Grants) {
 		for p := range grants {
-			for _, begin := range strings.Fields(parts[part]) {
+			for begin := range strings.FieldsSeq(parts[part]) {
 				if strings.HasPrefix(p, begin) {
 					out[part][p] = true
 				}

@@ -48,7 +48,7 @@ func builtin() map[string]map[string]bool {
 		if roles[role] == nil {
 			roles[role] = map[string]bool{}
 		}
-		for _, p := range strings.Fields(strings.Join(lists, " ")) {
+		for p := range strings.FieldsSeq(strings.Join(lists, " ")) {
 			roles[role][p] = true
 		}
 	}

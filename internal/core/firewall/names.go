@@ -66,8 +66,7 @@ func (n names) rules(rules []Rule) error {
 			to, err = n.resolve("dest", r.Dest)
 			named += len(to)
 		}
-		var invalid *model.InvalidError
-		if errors.As(err, &invalid) {
+		if invalid, ok := errors.AsType[*model.InvalidError](err); ok {
 			invalid.Msg += fmt.Sprintf(" in rule `%s`", r)
 		}
 		if err != nil {

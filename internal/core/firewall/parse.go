@@ -26,8 +26,7 @@ func Parse(kind Kind, data []byte) (*File, error) {
 			continue
 		}
 		if err := p.line(line); err != nil {
-			var invalid *model.InvalidError
-			if errors.As(err, &invalid) {
+			if invalid, ok := errors.AsType[*model.InvalidError](err); ok {
 				invalid.Line = n
 			}
 			return nil, err
@@ -281,8 +280,8 @@ func parseTarget(param, s string) (target, error) {
 	if isSet || t.scope != "" {
 		return t, model.Invalidf(param, "invalid name %q; use +name for an IP set, or name for an alias", s)
 	}
-	items := strings.Split(s, ",")
-	for _, item := range items {
+	items := strings.SplitSeq(s, ",")
+	for item := range items {
 		one, ok := parseSpan(item)
 		if !ok {
 			return t, model.Invalidf(param,

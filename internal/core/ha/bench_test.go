@@ -35,8 +35,8 @@ func big(dead int) ha.View {
 		v.Guests = append(v.Guests, ha.Guest{VMID: id, Node: node, Revision: 7, MemoryMiB: 2048 + int64(i%7)*1024, CPUs: 2, Storages: []string{"nas"}})
 		v.Resources[id] = pveconf.HAStarted
 		v.Config[id] = ha.Resource{MaxRestart: 1, MaxRelocate: 1}
-		v.Protected[id] = ha.Protected{Protected: model.Protected{Node: node}, Revision: 8}
-		v.Statuses[id] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: node}, Revision: 9}
+		v.Protected[id] = ha.Protected{Node: node, Revision: 8}
+		v.Statuses[id] = ha.StatusRecord{State: ha.StatusStarted, Node: node, Revision: 9}
 	}
 	return v
 }

@@ -2,6 +2,7 @@ package ha_test
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -171,7 +172,7 @@ func member(name string, revision, liveRevision int64) ha.Member {
 func (d *managerDialogue) guest(id model.VMID, node string, state pveconf.HAState) {
 	d.v.Guests = append(d.v.Guests, ha.Guest{VMID: id, Node: node, Revision: int64(id), MemoryMiB: 2048, Storages: []string{"nas"}})
 	d.v.Resources[id] = state
-	d.v.Protected[id] = ha.Protected{Protected: model.Protected{Node: node}, Revision: int64(id) + 100}
+	d.v.Protected[id] = ha.Protected{Node: node, Revision: int64(id) + 100}
 }
 
 func (d *managerDialogue) member(name string) *ha.Member {
@@ -205,7 +206,7 @@ func (d *managerDialogue) moved(id model.VMID, to string, revision int64) {
 			d.v.Guests[i].Node, d.v.Guests[i].Revision = to, revision
 		}
 	}
-	d.v.Protected[id] = ha.Protected{Protected: model.Protected{Node: to}, Revision: revision}
+	d.v.Protected[id] = ha.Protected{Node: to, Revision: revision}
 	d.v.Revision = max(d.v.Revision, revision)
 }
 
@@ -222,8 +223,6 @@ func (d *managerDialogue) view(want ...string) {
 
 func clone[K comparable, V any](m map[K]V) map[K]V {
 	out := make(map[K]V, len(m))
-	for k, v := range m {
-		out[k] = v
-	}
+	maps.Copy(out, m)
 	return out
 }

@@ -86,7 +86,7 @@ func TestManagerIgnoresOwnRecordsFromPreviousBoot(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n1", pveconf.HAStarted)
 	d.v.Policy.Shutdown = ha.ShutdownMigrate
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: 300}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarted, Node: "n1", Revision: 300}
 	self := d.member("n1")
 	self.Mode = ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: self.Live.BootID}
 	d.v.LeaseValid = false
@@ -153,7 +153,7 @@ func TestManagerReportsUnguardedGuest(t *testing.T) {
 	d.guest(101, "n3", pveconf.HAStarted)
 	d.guest(102, "n3", pveconf.HAStarted)
 	delete(d.v.Protected, 101)
-	d.v.Protected[102] = ha.Protected{Protected: model.Protected{Node: "n2"}, Revision: 202}
+	d.v.Protected[102] = ha.Protected{Node: "n2", Revision: 202}
 	d.unresponsive("n3", time.Minute)
 	d.fenced("n3", 1001)
 	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "status vm:101 recovery on n3", "status vm:102 recovery on n3")
@@ -181,9 +181,8 @@ func TestManagerRetriesWhenTargetAppears(t *testing.T) {
 	d.now = time.Minute
 	d.view() // the status is pending, and not written twice
 	d.v.Revision = 1002
-	d.v.Statuses[100] = ha.StatusRecord{Revision: 1002, Status: ha.Status{
-		State: ha.StatusRecovery, Node: "n3", Reason: "no eligible node: n1 has no storage nas; n2 has no storage nas; n3 is fenced",
-	}}
+	d.v.Statuses[100] = ha.StatusRecord{Revision: 1002,
+		State: ha.StatusRecovery, Node: "n3", Reason: "no eligible node: n1 has no storage nas; n2 has no storage nas; n3 is fenced"}
 	d.view() // and it is up to date
 	d.v.Members[1].Storages = []string{"nas"}
 	d.view("recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]")
@@ -231,7 +230,7 @@ func TestPlacementCountsPendingRecoveries(t *testing.T) {
 func TestManagerDecidesAMigrationWhoseSourceWasFenced(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
-	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n3", Target: "n2", SourceEpoch: 4, TargetEpoch: 4}}
+	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n3", Target: "n2", SourceEpoch: 4, TargetEpoch: 4}
 	d.unresponsive("n3", 8*time.Second)
 	d.view("wake 100ms") // missed renewals decide nothing: the target may still commit
 	d.unresponsive("n3", 11*time.Second)
@@ -249,7 +248,7 @@ func TestManagerDecidesAMigrationWhoseSourceWasFenced(t *testing.T) {
 func TestTargetThatCommittedFirstKeepsGuest(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
-	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n3", Target: "n2", SourceEpoch: 4, TargetEpoch: 4}}
+	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n3", Target: "n2", SourceEpoch: 4, TargetEpoch: 4}
 	d.fenced("n3", 1001)
 	d.view("clear intent vm:100 [intent 300]")
 	d.failed("clear intent", ha.FailConflict, "changed by someone else", "wake 250ms")
@@ -262,7 +261,7 @@ func TestTargetThatCommittedFirstKeepsGuest(t *testing.T) {
 func TestManagerDecidesAMigrationWhoseTargetWasFenced(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n2", pveconf.HAStarted)
-	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 4}}
+	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 4}
 	d.fenced("n3", 1001)
 	d.view("clear intent vm:100 [intent 300]", "wake 2s")
 	d.reason("clear intent", "the migration of guest 100 is aborted: target node n3 was fenced (epoch 5)")
@@ -271,14 +270,14 @@ func TestManagerDecidesAMigrationWhoseTargetWasFenced(t *testing.T) {
 func TestManagerDecidesAMigrationWhoseTargetWasFencedAndCameBack(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n2", pveconf.HAStarted)
-	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 3}}
+	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 3}
 	d.view("clear intent vm:100 [intent 300]", "wake 2s")
 }
 
 func TestManagerLeavesAHealthyMigrationAlone(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n2", pveconf.HAStarted)
-	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 4}}
+	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 4}
 	d.view("wake 2s")
 }
 

@@ -188,7 +188,7 @@ func TestAdmissionsPerEvaluationAreBounded(t *testing.T) {
 	v := big(0)
 	v.Policy.Tolerate = 1
 	for id := model.VMID(100); id < 130; id++ {
-		v.Statuses[id] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStopped, Node: v.Statuses[id].Node}, Revision: 9}
+		v.Statuses[id] = ha.StatusRecord{State: ha.StatusStopped, Node: v.Statuses[id].Node, Revision: 9}
 	}
 	for round := range 2 { // a new manager knows only the records
 		_, actions := ha.New("n255", ha.DefaultParams()).Step(0, v)
@@ -300,7 +300,7 @@ func TestRestartNeedsNoPermit(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.AwaitManager = true
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: 9}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarted, Node: "n1", Revision: 9}
 	d.view("start vm:100 attempt 1")
 }
 

@@ -550,7 +550,7 @@ func TestNodeFaultsDoNotCountAgainstGuest(t *testing.T) {
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
 	d.done("status", 1001)
 	d.v.Revision = 1001
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarting, Node: "n1"}, Revision: 1001}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarting, Node: "n1", Revision: 1001}
 	d.view()
 	d.failed("start", ha.FailUnready, "the guard does not respond", "status vm:100 starting on n1", "wake 250ms")
 	if st := d.take("status").(ha.SetStatus).Status; st.Failures != 0 || st.Reason != "start postponed: the guard does not respond" {
@@ -622,7 +622,7 @@ func TestWorkerWithoutMoveSupportIsNotFlooded(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.member("n3").Request.Maintenance = true
-	started := ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n3"}, Revision: 900}
+	started := ha.StatusRecord{State: ha.StatusStarted, Node: "n3", Revision: 900}
 	d.v.Statuses[100] = started
 	d.view("status vm:100 migrate on n3", "wake 2s")
 	d.done("status", 1001, "wake 2s")

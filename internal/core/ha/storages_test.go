@@ -312,7 +312,7 @@ func TestShortLossMovesNoGuest(t *testing.T) {
 func TestNewManagerRestartsEvacuationDelay(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n3"}, Revision: 300}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarted, Node: "n3", Revision: 300}
 	d.member("n3").Health = ha.NodeHealth{Lost: []string{"nas"}}
 	d.now = time.Minute
 	d.view("wake 1m2s") // the wake is for the other nodes' renewals
@@ -325,7 +325,7 @@ func TestNewManagerRestartsEvacuationDelay(t *testing.T) {
 func TestMoveIsCancelledWhenTargetLosesStorage(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusRelocate, Node: "n3", Target: "n1"}, Revision: 300}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusRelocate, Node: "n3", Target: "n1", Revision: 300}
 	d.member("n3").Health = ha.NodeHealth{Lost: []string{"nas"}}
 	d.now = time.Minute
 	d.view("wake 1m2s")
@@ -340,7 +340,7 @@ func TestMoveIsCancelledWhenTargetLosesStorage(t *testing.T) {
 func TestCancelledRelocationDoesNotCountAsAttempt(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusRelocate, Node: "n3", Target: "n1", Tried: []string{"n2", "n3"}}, Revision: 300}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusRelocate, Node: "n3", Target: "n1", Tried: []string{"n2", "n3"}, Revision: 300}
 	d.member("n1").Health = ha.NodeHealth{Lost: []string{"nas"}}
 	d.now = time.Minute
 	d.view("status vm:100 starting on n3", "wake 1m2s")
@@ -503,7 +503,7 @@ func TestGuestOnLostLocalPoolStaysWithRemedy(t *testing.T) {
 		d := newManagerDialogue(t)
 		d.guest(100, "n3", pveconf.HAStarted)
 		d.v.Guests[0].Local, d.v.Guests[0].Replicas = "scsi0 is on storage tank, which is not shared", c.copies
-		d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n3"}, Revision: 300}
+		d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarted, Node: "n3", Revision: 300}
 		d.member("n3").Health = ha.NodeHealth{Lost: []string{"nas"}}
 		d.now = time.Minute
 		d.view("status vm:100 started on n3", "wake 1m2s")

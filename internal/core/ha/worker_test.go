@@ -41,7 +41,7 @@ func newWorkerDialogue(t *testing.T) *workerDialogue {
 func (d *workerDialogue) guest(id model.VMID, state pveconf.HAState) {
 	d.v.Guests = append(d.v.Guests, ha.Guest{VMID: id, Node: "n1", Revision: int64(id), MemoryMiB: 512, Storages: []string{"nas"}})
 	d.v.Resources[id] = state
-	d.v.Protected[id] = ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: int64(id) + 100}
+	d.v.Protected[id] = ha.Protected{Node: "n1", Revision: int64(id) + 100}
 }
 
 func (d *workerDialogue) setRunning(id model.VMID) { d.v.Processes[id] = ha.Process{Guarded: true} }
@@ -315,7 +315,7 @@ func TestWorkerReportsWhetherLocalStartIsPending(t *testing.T) {
 }
 
 func status(s ha.StatusState, node, target string) ha.StatusRecord {
-	return ha.StatusRecord{Status: ha.Status{State: s, Node: node, Target: target}, Revision: 1}
+	return ha.StatusRecord{State: s, Node: node, Target: target, Revision: 1}
 }
 
 func TestWorkerBacksOffWhenAStartFails(t *testing.T) {
@@ -324,7 +324,7 @@ func TestWorkerBacksOffWhenAStartFails(t *testing.T) {
 	d.guest(100, pveconf.HAStarted)
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
 	d.done("status", 1001)
-	d.v.Revision, d.v.Statuses[100] = 1001, ha.StatusRecord{Status: ha.Status{State: ha.StatusStarting, Node: "n1"}, Revision: 1001}
+	d.v.Revision, d.v.Statuses[100] = 1001, ha.StatusRecord{State: ha.StatusStarting, Node: "n1", Revision: 1001}
 	d.view()
 	d.failed("start", ha.FailOther, "no bridge vmbr0", "status vm:100 error on n1", "start vm:100 attempt 2")
 	d.reason("status", "vm:100 is error: start failed: no bridge vmbr0")
@@ -372,7 +372,7 @@ func TestWorkerGuardsGuestBeforeStart(t *testing.T) {
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
 	d.done("acknowledge", 1001)
 	d.view() // does not show the record yet
-	d.v.Revision, d.v.Protected[100] = 1001, ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: 1001}
+	d.v.Revision, d.v.Protected[100] = 1001, ha.Protected{Node: "n1", Revision: 1001}
 	d.view("start vm:100 attempt 1")
 }
 
@@ -380,7 +380,7 @@ func TestWorkerGuardsRunningGuest(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	// it arrived by an offline migration
-	d.v.Protected[100] = ha.Protected{Protected: model.Protected{Node: "n2"}, Revision: 77}
+	d.v.Protected[100] = ha.Protected{Node: "n2", Revision: 77}
 	d.v.Processes[100] = ha.Process{}
 	d.view("acknowledge vm:100 [prot 77 conf 100] written false")
 }
@@ -399,14 +399,14 @@ func TestWorkerReportsGuardFailureUntilItClears(t *testing.T) {
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Protected, 100)
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarting, Node: "n1"}, Revision: 900}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarting, Node: "n1", Revision: 900}
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
 	d.failed("acknowledge", ha.FailOther, "no guard", "status vm:100 error on n1", "acknowledge vm:100 [prot 0 conf 100] written false")
 	d.reason("status", "vm:100 is error: registration with the guard failed: no guard")
 	d.done("status", 1001)
 	d.done("acknowledge", 1002)
-	d.v.Revision, d.v.Protected[100] = 1002, ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: 1002}
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusError, Node: "n1", Reason: "registration with the guard failed: no guard"}, Revision: 1001}
+	d.v.Revision, d.v.Protected[100] = 1002, ha.Protected{Node: "n1", Revision: 1002}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusError, Node: "n1", Reason: "registration with the guard failed: no guard", Revision: 1001}
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
 	d.reason("status", "vm:100 is starting: ")
 }
@@ -448,7 +448,7 @@ func TestWorkerDoesNotGuardGuestTiedToNode(t *testing.T) {
 	delete(d.v.Protected, 100)
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1 marker n3:7") // it may also have shared disks
 	d.reason("status", "vm:100 is starting: not protected by HA: the guest is tied to n1 because scsi0 is on storage local, which is not shared")
-	d.v.Protected[100] = ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: 200}
+	d.v.Protected[100] = ha.Protected{Node: "n1", Revision: 200}
 	d.done("start", 0)
 	d.setRunning(100)
 	d.view("unacknowledge vm:100 [prot 200]")
@@ -480,7 +480,7 @@ func TestWorkerSkipsMigratingGuest(t *testing.T) {
 	d.guest(100, pveconf.HAStarted)
 	d.setRunning(100)
 	d.view()
-	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n1", Target: "n2"}}
+	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n1", Target: "n2"}
 	d.view()
 	d.exits(100)
 	d.view()
@@ -517,7 +517,7 @@ func TestWorkerKillsAQEMUWhoseGuestIsElsewhere(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.setRunning(100)
 	d.setRunning(101)
-	d.v.Intents[101] = ha.Intent{Intent: model.Intent{VMID: 101, Source: "n2", Target: "n1"}}
+	d.v.Intents[101] = ha.Intent{VMID: 101, Source: "n2", Target: "n1"}
 	d.view("discard vm:100 incoming false")
 	d.failed("discard", ha.FailConflict, "configuration is on this node", "wake 250ms")
 	d.guest(100, pveconf.HAStarted) // the view was older than the guest
@@ -535,9 +535,9 @@ func TestWorkerReportsGuestState(t *testing.T) {
 		d.reason("status", "vm:100 is "+string(state)+": "+reason)
 		d.done("status", revision)
 		d.v.Revision = revision
-		d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: state, Node: "n1", Reason: reason}, Revision: revision}
+		d.v.Statuses[100] = ha.StatusRecord{State: state, Node: "n1", Reason: reason, Revision: revision}
 	}
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusFence, Node: "n3"}, Revision: 900}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusFence, Node: "n3", Revision: 900}
 	d.guest(100, pveconf.HAStarted)
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
 	shows(ha.StatusStarting, "")
@@ -546,7 +546,7 @@ func TestWorkerReportsGuestState(t *testing.T) {
 	d.setRunning(100)
 	d.view("status vm:100 started on n1")
 	shows(ha.StatusStarted, "")
-	d.v.Intents[100] = ha.Intent{Intent: model.Intent{VMID: 100, Source: "n1", Target: "n2"}}
+	d.v.Intents[100] = ha.Intent{VMID: 100, Source: "n1", Target: "n2"}
 	d.view("status vm:100 migrate on n1")
 	shows(ha.StatusMigrate, "from n1 to n2")
 	delete(d.v.Intents, 100)
@@ -581,7 +581,7 @@ func TestRestartWaitsForInFlightWrites(t *testing.T) {
 	}
 	d.guest(100, pveconf.HAStarted)
 	d.setRunning(100)
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: 9}
+	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarted, Node: "n1", Revision: 9}
 	d.view()
 	d.now = time.Minute
 	d.exits(100, "status vm:100 starting on n1", "wake 1m0.5s")

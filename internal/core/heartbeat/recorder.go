@@ -67,7 +67,7 @@ func newRun(g Guest, at, floor time.Duration) *ownRun {
 		since = at
 	}
 	since = (since + time.Millisecond - 1).Truncate(time.Millisecond) // rounded up, to never claim too much
-	return &ownRun{Claim: Claim{VMID: g.VMID, Epoch: g.Epoch, Revision: g.Revision, Since: since, Until: at}, given: g.Since}
+	return &ownRun{VMID: g.VMID, Epoch: g.Epoch, Revision: g.Revision, Since: since, Until: at, given: g.Since}
 }
 
 func (r *Recorder) endAll() {

@@ -263,8 +263,8 @@ func (c *Config) setAutostart(name string, on bool) {
 		c.insert(c.stanzasOf(name)[0].head, "auto "+name)
 		return
 	}
-	for i := len(c.lines) - 1; i >= 0; i-- {
-		l := c.lines[i]
+	for i, l := range slices.Backward(c.lines) {
+
 		if !l.starts() || l.file != "" || !slices.Contains(l.words[1:], name) {
 			continue
 		}

@@ -87,11 +87,9 @@ func TestARollbackLeavesTimeBeforeGuestsFreeze(t *testing.T) {
 		}
 		p, _ := lease.Profile(rapid.SampledFrom([]string{lease.ProfileDefault, lease.ProfileFast}).Draw(t, "profile"))
 		w := world{
-			Conditions: nettrial.Conditions{
-				Lease: p, Left: p.Lease - draw("age", p.Lease/2), Check: draw("check", 3*s), Wait: draw("wait", 60*s),
-				Critical: true,
-			},
-			reload: draw("reload", 30*s), probes: draw("probes", 30*s), store: draw("store", 30*s),
+			Lease: p, Left: p.Lease - draw("age", p.Lease/2), Check: draw("check", 3*s), Wait: draw("wait", 60*s),
+			Critical: true,
+			reload:   draw("reload", 30*s), probes: draw("probes", 30*s), store: draw("store", 30*s),
 		}
 		trial, err := nettrial.New(w.Conditions)
 		if errors.Is(err, model.ErrUnavailable) {

@@ -281,7 +281,7 @@ func TestBuiltinEntriesSendNothingUntilTheyAreChanged(t *testing.T) {
 
 func TestAStoredFileBeyondTheLimitCanShrinkButNotGrow(t *testing.T) {
 	large := "matcher: big\n\tcomment " + strings.Repeat("x", maxFile) + "\n"
-	for _, name := range strings.Fields("a b c d e f g h i j k l m n o p q r s t") {
+	for name := range strings.FieldsSeq("a b c d e f g h i j k l m n o p q r s t") {
 		large += "matcher: " + name + "\n" // printing adds more blank lines than a removal saves
 	}
 	_, _, err := Change([]byte(large), nil, "", func(c *Config) error { return c.Remove(TypeMatcher, "a") })

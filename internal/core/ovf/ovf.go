@@ -48,7 +48,7 @@ func Parse(descriptor []byte) (*Machine, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &reader{envelope: envelope, system: system, Machine: Machine{Settings: map[string]string{}}}
+	r := &reader{envelope: envelope, system: system, Settings: map[string]string{}}
 	r.chooseConfiguration()
 	r.items = hardwareItems(system.child("VirtualHardwareSection"), r.configuration)
 	if len(r.items) > maxItems {

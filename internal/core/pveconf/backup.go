@@ -73,7 +73,7 @@ func (g *Guest) BackupDisks() []BackupDisk {
 func (g *Guest) BackupOmissions() []BackupDisk {
 	omitted := slices.DeleteFunc(g.BackupCandidates(), func(d BackupDisk) bool { return d.Excluded == "" })
 	for _, unused := range g.Unused() {
-		omitted = append(omitted, BackupDisk{Disk: Disk{Key: unused.Key, Volume: unused.Value}, Excluded: "not attached"})
+		omitted = append(omitted, BackupDisk{Key: unused.Key, Volume: unused.Value, Excluded: "not attached"})
 	}
 	return omitted
 }

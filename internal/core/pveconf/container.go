@@ -117,11 +117,9 @@ func ParseMount(key, value string) (Mount, error) {
 	}
 	ids, _ := parseMountIDs(os.text("idmap")) // its form has been checked
 	return Mount{
-		Disk: Disk{
-			Key: key, Volume: os.text("volume"), Size: os.size(), ReadOnly: os.flag("ro"), Shared: os.flag("shared"),
-			NoBackup: os.off("backup"), NoReplicate: os.off("replicate"),
-			Discard: slices.Contains(os.list("mountoptions"), "discard"), Props: os.Props,
-		},
+		Key: key, Volume: os.text("volume"), Size: os.size(), ReadOnly: os.flag("ro"), Shared: os.flag("shared"),
+		NoBackup: os.off("backup"), NoReplicate: os.off("replicate"),
+		Discard: slices.Contains(os.list("mountoptions"), "discard"), Props: os.Props,
 		Path: path.Clean("/" + os.text("mp")), Options: os.list("mountoptions"), IDs: ids,
 		KeepAttrs: os.flag("keepattrs"), Quota: os.flag("quota"),
 	}, nil
@@ -140,13 +138,11 @@ func ParseContainerNIC(key, value string) (ContainerNIC, error) {
 		return os.text(name)
 	}
 	return ContainerNIC{
-		Net: Net{
-			Key: key, Model: "veth", MAC: strings.ToUpper(os.text("hwaddr")), Bridge: os.text("bridge"),
-			Firewall: os.flag("firewall"), LinkDown: os.flag("link_down"), MTU: int(os.integer("mtu")),
-			Tag: int(os.integer("tag")), Trunks: merged(parseRanges(os.list("trunks"))), Rate: os.number("rate"),
-			Props: os.Props,
-		},
-		Name: os.text("name"), IP: os.text("ip"), IP6: os.text("ip6"), Gateway: gateway("gw", "ip"),
+		Key: key, Model: "veth", MAC: strings.ToUpper(os.text("hwaddr")), Bridge: os.text("bridge"),
+		Firewall: os.flag("firewall"), LinkDown: os.flag("link_down"), MTU: int(os.integer("mtu")),
+		Tag: int(os.integer("tag")), Trunks: merged(parseRanges(os.list("trunks"))), Rate: os.number("rate"),
+		Props: os.Props,
+		Name:  os.text("name"), IP: os.text("ip"), IP6: os.text("ip6"), Gateway: gateway("gw", "ip"),
 		Gateway6: gateway("gw6", "ip6"), HostManaged: os.flag("host-managed"),
 	}, nil
 }

@@ -13,7 +13,7 @@ func TestEveryKeyAndOptionHasOneEffect(t *testing.T) {
 		if r.Options == "" {
 			count[r.Key]++
 		}
-		for _, name := range strings.Fields(r.Options) {
+		for name := range strings.FieldsSeq(r.Options) {
 			count[r.Key+"/"+name]++
 		}
 	}
@@ -59,7 +59,7 @@ func TestNeutralValuesAreValid(t *testing.T) {
 				}
 				o, ok = all[i], true
 			}
-			for _, v := range strings.Fields(r.Neutral) {
+			for v := range strings.FieldsSeq(r.Neutral) {
 				if err := o.check(key, v, v); !ok || err != nil {
 					t.Errorf("%s %s: %v", r.Key, r.Options, err)
 				}

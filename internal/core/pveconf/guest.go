@@ -287,8 +287,8 @@ func (g *Guest) Set(key, value string) error {
 
 // end is where a new entry goes: after the last line that is not blank.
 func (g *Guest) end() int {
-	for i := len(g.lines) - 1; i >= 0; i-- {
-		if g.lines[i].key != "" || g.lines[i].comment {
+	for i, v := range slices.Backward(g.lines) {
+		if v.key != "" || v.comment {
 			return i + 1
 		}
 	}

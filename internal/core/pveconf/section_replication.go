@@ -191,8 +191,7 @@ func (r *Replication) readSchedule() error {
 	}
 	var err error
 	r.Event, err = calendar.Parse(r.Schedule)
-	var wrong *model.InvalidError
-	if errors.As(err, &wrong) {
+	if wrong, ok := errors.AsType[*model.InvalidError](err); ok {
 		return r.Section.invalid("schedule", "%s", wrong.Msg)
 	}
 	return err

@@ -99,8 +99,7 @@ func (s GuestSection) Config() (*Guest, error) {
 	conf := &Guest{container: s.container}
 	for i, raw := range strings.SplitAfter(s.Text, "\n") {
 		if err := conf.parseLine(raw, s.line+i+1); err != nil {
-			var inv *model.InvalidError
-			if errors.As(err, &inv) {
+			if inv, ok := errors.AsType[*model.InvalidError](err); ok {
 				return nil, &model.InvalidError{Param: "[" + s.Name + "] " + inv.Param, Line: inv.Line, Msg: inv.Msg}
 			}
 			return nil, err

@@ -13,7 +13,7 @@ import (
 // mapped applies a mapping to the guests 100, 101 and so on. nas is a directory, tank has block devices.
 func mapped(m pveimport.Mapping, volumes string, files ...string) (guests []*pveimport.Guest) {
 	m.Targets = map[string]pveimport.Target{"nas": {}, "tank": {Block: true}}
-	for _, id := range strings.Fields(volumes) {
+	for id := range strings.FieldsSeq(volumes) {
 		name, _, _ := strings.Cut(id, ":")
 		m.Targets[name] = pveimport.Target{Block: m.Targets[name].Block, Volumes: append(m.Targets[name].Volumes, id)}
 	}

@@ -145,7 +145,7 @@ func wantNothingLeft(t *testing.T, s Spec, exports ...export) {
 
 func TestAContainerRebootsIsAdoptedAndShutsDownCleanly(t *testing.T) {
 	s := newSpec(t)
-	veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "veth200i0"}, PeerName: "peer200i0"}
+	veth := &netlink.Veth{Name: "veth200i0", PeerName: "peer200i0"}
 	testutil.Must(t, netlink.LinkAdd(veth))
 	defer netlink.LinkDel(veth)
 	s.NICs = []NIC{{

@@ -139,11 +139,12 @@ func (s Spec) enableHook() error {
 	if err != nil {
 		return err
 	}
-	script := `test "$1" = start -o "$LXC_TARGET" = reboot || exit 0` + "\nexec"
+	var script strings.Builder
+	script.WriteString(`test "$1" = start -o "$LXC_TARGET" = reboot || exit 0` + "\nexec")
 	for _, arg := range argv {
-		script += " " + shellQuote(arg)
+		script.WriteString(" " + shellQuote(arg))
 	}
-	return sys.WriteFile(s.path(hookFile), []byte(script+` "$@"`+"\n"))
+	return sys.WriteFile(s.path(hookFile), []byte(script.String()+` "$@"`+"\n"))
 }
 
 func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }

@@ -198,7 +198,7 @@ func TestZeroedRangesReadAsZeroesAndKeepTheirNeighbors(t *testing.T) {
 		testutil.Must(t, exec.Command("qemu-img", "convert", "-O", string(format), m.Image.Path, image.Path).Run())
 		m.Image = image
 		mount := testutil.Value(p.addVolume(t.Context(), m))(t)
-		listed := []pveconf.Mount{{Disk: pveconf.Disk{Key: "rootfs"}}}
+		listed := []pveconf.Mount{{Key: "rootfs"}}
 		testutil.WantErrorWith(t, p.CheckListed(listed), model.ErrBusy, "uses "+m.Key)
 		device := testutil.Value(os.OpenFile(p.exports()[1].Loop, os.O_RDWR, 0))(t)
 		testutil.Must(t, errors.Join(mount.Close(), flush(t.Context(), device, false)))

@@ -65,7 +65,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Proc
 	if o.Logf == nil {
 		o.Logf = func(string, ...any) {}
 	}
-	l := &launch{StartOptions: o, state: state{Spec: s, Cgroup: group, Started: time.Now()}}
+	l := &launch{StartOptions: o, Spec: s, Cgroup: group, Started: time.Now()}
 	// Killing the daemon also ends this process's own I/O on the volumes.
 	stop := context.AfterFunc(ctx, func() { _ = group.Kill() })
 	p, err := l.run(ctx)

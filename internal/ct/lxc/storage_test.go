@@ -31,7 +31,7 @@ func onFaultyStorage(tb testing.TB, m *Mount) *faultyStorage {
 	s.failWith("", 0)
 	dir, root := tb.TempDir(), new(fusefs.Inode)
 	server, err := fusefs.Mount(dir, root, &fusefs.Options{
-		MountOptions: fuse.MountOptions{DirectMountStrict: true, MaxBackground: 128},
+		DirectMountStrict: true, MaxBackground: 128,
 		OnAdd: func(ctx context.Context) {
 			root.AddChild("image", root.NewPersistentInode(ctx, s, fusefs.StableAttr{}), false)
 		},

@@ -121,7 +121,7 @@ func (t tree) osType(release map[string]string) string {
 		"rhel": CentOS, "rocky": CentOS, "almalinux": CentOS, "ol": CentOS, "openeuler": CentOS,
 		"suse": OpenSUSE, "sles": OpenSUSE, "arch": ArchLinux,
 	}
-	for _, id := range strings.Fields(strings.ToLower(release["ID"] + " " + release["ID_LIKE"])) {
+	for id := range strings.FieldsSeq(strings.ToLower(release["ID"] + " " + release["ID_LIKE"])) {
 		id, _, _ = strings.Cut(id, "-") // such as opensuse-leap
 		if id = cmp.Or(aliases[id], id); Managed(id) {
 			return id

@@ -34,7 +34,7 @@ type entry struct {
 func file(name, content string) entry { return entry{tar.Header{Name: name, Mode: 0o644}, content} }
 
 func special(kind byte, name, target string) entry {
-	return entry{Header: tar.Header{Typeflag: kind, Name: name, Linkname: target, Mode: 0o755}}
+	return entry{Typeflag: kind, Name: name, Linkname: target, Mode: 0o755}
 }
 
 func pack(t *testing.T, entries ...entry) []byte {
@@ -131,7 +131,7 @@ func TestAttributesLinksAndHolesArePreserved(t *testing.T) {
 	const netRaw = "\x01\x00\x00\x02\x00\x20\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"
 	when := time.Unix(1e9, 0)
 	dir, _, err := unpack(t, pack(t,
-		entry{Header: tar.Header{Typeflag: tar.TypeDir, Name: "bin/", Mode: 0o1750, Uid: 5, ModTime: when}},
+		entry{Typeflag: tar.TypeDir, Name: "bin/", Mode: 0o1750, Uid: 5, ModTime: when},
 		entry{tar.Header{Name: "bin/ping", Mode: 0o6755, Uid: 7, Gid: 8, ModTime: when, PAXRecords: map[string]string{
 			"SCHILY.xattr.security.capability": netRaw, "SCHILY.xattr.trusted.overlay.opaque": "y",
 		}}, "program"},

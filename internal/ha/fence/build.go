@@ -70,8 +70,8 @@ func Build(cfg []pveconf.FenceMethod, n Node, env Env) *Set {
 
 func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	m := Method{
-		Method: fence.Method{Name: c.Name(), Node: n.Name, Kind: fence.Power, UUID: n.UUID, Gap: c.VerifyGap},
-		Order:  c.Order, Delay: c.Delay, QueryTimeout: c.AskTimeout, Timeout: c.Timeout,
+		Name: c.Name(), Node: n.Name, Kind: fence.Power, UUID: n.UUID, Gap: c.VerifyGap,
+		Order: c.Order, Delay: c.Delay, QueryTimeout: c.AskTimeout, Timeout: c.Timeout,
 	}
 	switch c.UUID {
 	case "":

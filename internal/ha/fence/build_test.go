@@ -154,7 +154,7 @@ func TestRedfishFencingAndFaults(t *testing.T) {
 		t.Run(fmt.Sprintf("%s, off %v", c.fault, c.off), func(t *testing.T) {
 			t.Parallel()
 			machine, next := &fencetest.FakeMachine{ID: uuid}, &fencetest.FakeMachine{ID: other}
-			b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: machine, Other: next}}
+			b := &bmc.Redfish{User: "sauh", Password: "secret", Machine: machine, Other: next}
 			b.SetFault(c.fault)
 			if c.off {
 				_ = machine.PowerOff(t.Context())
@@ -177,7 +177,7 @@ func TestRedfishFencingAndFaults(t *testing.T) {
 
 // A BMC that always reports off is exposed by a fence test, and by any sign of life from the node.
 func TestLyingBMCIsExposedByFenceTestAndSignsOfLife(t *testing.T) {
-	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: &fencetest.FakeMachine{ID: uuid}}}
+	b := &bmc.Redfish{User: "sauh", Password: "secret", Machine: &fencetest.FakeMachine{ID: uuid}}
 	b.SetFault(bmc.Lie)
 	address, pin := fencetest.StartRedfish(t, b)
 	cfg := parse(t, redfishSection(address, pin, ""))
@@ -198,7 +198,7 @@ func TestLyingBMCIsExposedByFenceTestAndSignsOfLife(t *testing.T) {
 }
 
 func TestFenceTestSuggestsMissingUUID(t *testing.T) {
-	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: &fencetest.FakeMachine{ID: uuid}}}
+	b := &bmc.Redfish{User: "sauh", Password: "secret", Machine: &fencetest.FakeMachine{ID: uuid}}
 	address, pin := fencetest.StartRedfish(t, b)
 	set := fence.Build(parse(t, redfishSection(address, pin, "")), fence.Node{Name: "n2"}, env(nil))
 	defer set.Close()
@@ -211,7 +211,7 @@ func TestFenceTestSuggestsMissingUUID(t *testing.T) {
 func TestPowerOffTestMakesUnidentifiedBMCUsable(t *testing.T) {
 	t.Parallel() // mostly waits for late signs of life
 	box := &fencetest.FakeMachine{}
-	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: box}}
+	b := &bmc.Redfish{User: "sauh", Password: "secret", Machine: box}
 	address, pin := fencetest.StartRedfish(t, b)
 	cfg, e := parse(t, redfishSection(address, pin, "\tuuid any\n")), env(nil)
 	set := fence.Build(cfg, n2, e)

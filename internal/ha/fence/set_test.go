@@ -306,7 +306,7 @@ func TestRaceContinuesAfterPartialProof(t *testing.T) {
 		}{{[]model.VMID{100, 101}, "bmc", 1}, {[]model.VMID{100}, "ceph", 0}, {nil, "bmc", 1}} {
 			now := clock(time.Now())
 			ceph := fence.Method{
-				Method: core.Method{Name: "ceph", Node: "n2", Kind: core.Storage}, Timeout: 10 * time.Second,
+				Name: "ceph", Node: "n2", Kind: core.Storage, Timeout: 10 * time.Second,
 				Fencer: storage{after: time.Second, guests: []model.VMID{100}, now: now},
 			}
 			set := fence.NewSet("n2", c.guests, now, method("bmc", &fake{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
@@ -371,7 +371,7 @@ func TestPowerOffTestStopsAfterFirstPowerOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b, failing := &fake{id: uuid, power: core.On}, &fake{id: other, power: core.On}
-		ceph := fence.Method{Method: core.Method{Name: "ceph", Node: "n2", Kind: core.Storage}, Timeout: time.Second, Fencer: storage{now: now}}
+		ceph := fence.Method{Name: "ceph", Node: "n2", Kind: core.Storage, Timeout: time.Second, Fencer: storage{now: now}}
 		set := fence.NewSet("n2", nil, now, method("stranger", failing, now), method("bmc", b, now), ceph, method("pdu", b, now))
 		defer set.Close()
 		try := func(names ...string) (out []string) {

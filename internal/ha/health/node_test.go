@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -84,9 +85,7 @@ func runNode(t *testing.T, f func(w *world, n *Node)) {
 				defer w.mu.Unlock()
 				w.bridgeReads++
 				seen := map[string]core.Bridge{}
-				for name, b := range w.bridges {
-					seen[name] = b
-				}
+				maps.Copy(seen, w.bridges)
 				if w.bridgesErr != nil {
 					return nil, w.bridgesErr
 				}

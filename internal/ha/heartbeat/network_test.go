@@ -134,7 +134,7 @@ func (p *process) ask(t *testing.T) report {
 func cable(t *testing.T, dev string, network int, a, b *process) {
 	t.Helper()
 	far := "x" + dev
-	veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: dev}, PeerName: far, PeerNamespace: netlink.NsPid(b.cmd.Process.Pid)}
+	veth := &netlink.Veth{Name: dev, PeerName: far, PeerNamespace: netlink.NsPid(b.cmd.Process.Pid)}
 	check(t, a.ns.LinkAdd(veth))
 	for i, end := range []struct {
 		p    *process

@@ -15,7 +15,7 @@ import (
 
 func TestAPacketThatWaitsForAnARPReplyIsDiscarded(t *testing.T) {
 	inNamespace(t)
-	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "near"}, PeerName: "far"}))
+	must(t, netlink.LinkAdd(&netlink.Veth{Name: "near", PeerName: "far"}))
 	near := link(t, "near")
 	address, err := netlink.ParseAddr("192.0.2.1/24")
 	must(t, err)

@@ -51,7 +51,7 @@ func DropFloating(addr netip.Addr) error {
 		if !isFloating(a) || !a.IP.Equal(addr.AsSlice()) {
 			continue
 		}
-		link := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: a.LinkIndex}}
+		link := &netlink.Device{Index: a.LinkIndex}
 		if gone := netlink.AddrDel(link, &netlink.Addr{IPNet: a.IPNet}); !errors.Is(gone, unix.EADDRNOTAVAIL) {
 			err = errors.Join(err, gone)
 		}

@@ -36,9 +36,8 @@ const (
 
 // setGate replaces a tap's gate with the one that t needs, or removes it.
 func setGate(tap netlink.Link, t Tap) error {
-	hooks := &netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
-		LinkIndex: tap.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
-	}}
+	hooks := &netlink.Clsact{
+		LinkIndex: tap.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT}
 	if t.Tag == 0 && t.Trunks == nil && t.BytesPerSecond == 0 {
 		if err := netlink.QdiscDel(hooks); err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) {
 			return fmt.Errorf("remove VLAN and rate limit filter: %w", err)
@@ -72,8 +71,8 @@ func install(tap netlink.Link, t Tap, d direction) error {
 	}
 	defer func() { _ = program.Close() }()
 	return netlink.FilterReplace(&netlink.BpfFilter{
-		FilterAttrs: netlink.FilterAttrs{LinkIndex: tap.Attrs().Index, Parent: uint32(d), Handle: 1, Priority: 1, Protocol: unix.ETH_P_ALL},
-		Fd:          program.FD(), Name: "gate", DirectAction: true,
+		LinkIndex: tap.Attrs().Index, Parent: uint32(d), Handle: 1, Priority: 1, Protocol: unix.ETH_P_ALL,
+		Fd: program.FD(), Name: "gate", DirectAction: true,
 	})
 }
 

@@ -42,8 +42,8 @@ func TestInterfacesExcludeGuestDevices(t *testing.T) {
 // Not every test kernel can create these.
 func TestAVLANNamesItsParentAndABondItsMode(t *testing.T) {
 	names := map[int]string{1: "eno1"}
-	vlan := describe(&netlink.Vlan{LinkAttrs: netlink.LinkAttrs{Name: "eno1.7", ParentIndex: 1}, VlanId: 7}, names)
-	bond := describe(&netlink.Bond{LinkAttrs: netlink.LinkAttrs{Name: "bond0"}, Mode: netlink.BOND_MODE_802_3AD}, names)
+	vlan := describe(&netlink.Vlan{Name: "eno1.7", ParentIndex: 1, VlanId: 7}, names)
+	bond := describe(&netlink.Bond{Name: "bond0", Mode: netlink.BOND_MODE_802_3AD}, names)
 	want := []*Interface{{Name: "eno1.7", Kind: "vlan", Tag: 7, Parent: "eno1"}, {Name: "bond0", Kind: "bond", Mode: "802.3ad"}}
 	if diff := cmp.Diff(want, []*Interface{vlan, bond}); diff != "" {
 		t.Error(diff)
@@ -51,8 +51,8 @@ func TestAVLANNamesItsParentAndABondItsMode(t *testing.T) {
 }
 
 func TestOtherKindsAreUnknownAndTapsAreLeftOut(t *testing.T) {
-	dummy := describe(&netlink.Dummy{LinkAttrs: netlink.LinkAttrs{Name: "dummy0", Flags: net.FlagUp}}, nil)
-	tap := describe(&netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "tap100i0"}}, nil)
+	dummy := describe(&netlink.Dummy{Name: "dummy0", Flags: net.FlagUp}, nil)
+	tap := describe(&netlink.Tuntap{Name: "tap100i0"}, nil)
 	if diff := cmp.Diff([]*Interface{{Name: "dummy0", Kind: "unknown", Up: true}, nil}, []*Interface{dummy, tap}); diff != "" {
 		t.Error(diff)
 	}

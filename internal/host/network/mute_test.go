@@ -18,7 +18,7 @@ func TestMutedContainerSendsNothingAndOthersAreUnaffected(t *testing.T) {
 	must(t, err)
 	defer func() { _ = unix.Close(fd) }()
 	for _, id := range []string{"100", "1000"} {
-		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "veth" + id + "i0"}, PeerName: id}))
+		must(t, netlink.LinkAdd(&netlink.Veth{Name: "veth" + id + "i0", PeerName: id}))
 		must(t, netlink.LinkSetUp(link(t, "veth"+id+"i0")))
 		must(t, netlink.LinkSetUp(link(t, id)))
 		testutil.Eventually(t, "the link is up", func() bool { return link(t, id).Attrs().OperState == netlink.OperUp })

@@ -44,7 +44,7 @@ func DelegateControllers(dir string) error {
 	if err != nil {
 		return err
 	}
-	for _, name := range strings.Fields(string(text)) {
+	for name := range strings.FieldsSeq(string(text)) {
 		err := os.WriteFile(filepath.Join(dir, "cgroup.subtree_control"), []byte("+"+name), 0)
 		if err != nil {
 			return fmt.Errorf("enable controller %s below %s: %w", name, dir, err)
@@ -78,7 +78,7 @@ func CgroupProcesses(dir string) ([]int, error) {
 		if readErr != nil {
 			continue // it was removed in between
 		}
-		for _, w := range strings.Fields(string(text)) {
+		for w := range strings.FieldsSeq(string(text)) {
 			if pid, err := strconv.Atoi(w); err == nil {
 				pids = append(pids, pid)
 			}

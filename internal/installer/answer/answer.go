@@ -61,7 +61,7 @@ func keyboards() map[string]string {
 	layouts := map[string]string{
 		"en-us": "", "en-gb": "gb", "de-ch": "ch", "fr-be": "be", "fr-ca": "ca", "fr-ch": "ch:fr", "pt-br": "br",
 	}
-	for _, name := range strings.Fields("de dk es fi fr hu is it jp lt mk nl no pl pt se si tr") {
+	for name := range strings.FieldsSeq("de dk es fi fr hu is it jp lt mk nl no pl pt se si tr") {
 		layouts[name] = name
 	}
 	return layouts

@@ -86,7 +86,7 @@ func packTemplate(shell, probe []byte, applets []string) ([]byte, error) {
 		}
 		errs = append(errs, err)
 	}
-	for _, dir := range strings.Fields(". bin dev etc etc/network etc/network/if-pre-up.d etc/network/if-up.d " +
+	for dir := range strings.FieldsSeq(". bin dev etc etc/network etc/network/if-pre-up.d etc/network/if-up.d " +
 		"etc/network/if-down.d etc/network/if-post-down.d etc/udhcpc mnt proc root run sbin sys var var/lib var/lib/probe") {
 		add(tar.Header{Typeflag: tar.TypeDir, Name: dir + "/", Mode: 0o755}, "")
 	}

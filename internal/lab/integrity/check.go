@@ -42,11 +42,12 @@ type Report struct {
 func (r Report) OK() bool { return r.Acknowledged > 0 && r.Damaged == 0 }
 
 func (r Report) String() string {
-	text := fmt.Sprintf("%d writes acknowledged, %d blocks checked, %d damaged", r.Acknowledged, r.Blocks, r.Damaged)
+	var text strings.Builder
+	text.WriteString(fmt.Sprintf("%d writes acknowledged, %d blocks checked, %d damaged", r.Acknowledged, r.Blocks, r.Damaged))
 	for _, kind := range slices.Sorted(maps.Keys(r.Kinds)) {
-		text += fmt.Sprintf(", %s: %d", kind, r.Kinds[kind])
+		text.WriteString(fmt.Sprintf(", %s: %d", kind, r.Kinds[kind]))
 	}
-	return strings.Join(append([]string{text}, r.Examples...), "\n")
+	return strings.Join(append([]string{text.String()}, r.Examples...), "\n")
 }
 
 func (r *Report) add(kind string, block int64, detail string) {

@@ -24,10 +24,10 @@ func script(ops ...operation) *History {
 func TestCheckerFindsPlantedFaults(t *testing.T) {
 	type blocks = map[int64]content
 	on := func(v verb, block int64) operation {
-		return operation{request: request{Verb: v, Block: block, Count: 1}}
+		return operation{Verb: v, Block: block, Count: 1}
 	}
 	one, two, zero, discard := on(verbWrite, 1), on(verbWrite, 2), on(verbWriteZeroes, 1), on(verbDiscard, 1)
-	flush := operation{request: request{Verb: verbFlush}}
+	flush := operation{Verb: verbFlush}
 	pending, slow, sawZeroes, failed, laterFlush := one, one, one, one, flush
 	pending.acknowledged, slow.acknowledged, sawZeroes.before, laterFlush.boot = never, 32, []content{{}}, "2"
 	failed.acknowledged, failed.failure = never, errIO
@@ -96,7 +96,7 @@ func TestEveryByteOfABlockIsChecked(t *testing.T) {
 }
 
 func TestCheckerCountsTheWritesAfterACopy(t *testing.T) {
-	write := operation{request: request{Verb: verbWrite, Block: 1, Count: 1}}
+	write := operation{Verb: verbWrite, Block: 1, Count: 1}
 	h := script(write, write, write)
 	got, _ := h.Instant(h.began, h.began.Add(time.Second)).check(map[int64]content{1: {7, 1, 2}}, "boot")
 	if got.Later != 2 || got.Acknowledged != 3 {

@@ -83,9 +83,9 @@ func TestPrepareRefusesBadRegions(t *testing.T) {
 
 func TestChangedBytesCountsEachClusterOnce(t *testing.T) {
 	h := &History{operations: []*operation{
-		{request: request{Block: 0, Count: 1}},
-		{request: request{Block: clusterBlocks - 1, Count: 2}},
-		{request: request{Verb: verbFlush, Block: 9 * clusterBlocks}},
+		{Block: 0, Count: 1},
+		{Block: clusterBlocks - 1, Count: 2},
+		{Verb: verbFlush, Block: 9 * clusterBlocks},
 	}}
 	if got := h.ChangedBytes(); got != 2*ClusterSize {
 		t.Errorf("got %d bytes, want two clusters", got)

@@ -91,7 +91,7 @@ func TestTheSetupWaitsForBothKindsOfReplica(t *testing.T) {
 func TestAStepThatTimesOutReportsItsLastRealReason(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		s := &setup{Options: Options{Out: &out}}
+		s := &setup{Out: &out}
 		began, noQuorum := time.Now(), errors.New("no quorum")
 		err := s.retry(t.Context(), "join", func(ctx context.Context) error {
 			if time.Since(began) < time.Minute {

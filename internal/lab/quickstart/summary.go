@@ -2,6 +2,7 @@ package quickstart
 
 import (
 	"fmt"
+	"strings"
 
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/provision"
@@ -35,7 +36,8 @@ func (s *setup) printSummary() {
 	if ct := s.container; ct.VMID != 0 {
 		s.progress("  CT       %d (%s), a container, is on %s under HA, at %s", ct.VMID, ct.Name, ct.Node, guestAddress(ct.VMID))
 	}
-	migrate := s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target)
+	var migrate strings.Builder
+	migrate.WriteString(s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target))
 	for _, j := range s.jobs {
 		// After a migration, HA can use the replica only when it has synced. The job refuses to run until it has
 		// reversed.
@@ -46,8 +48,8 @@ func (s *setup) printSummary() {
 		if j.Synchronous() {
 			comment = "Wait for the replica to resync. A failover then loses no acknowledged write."
 		}
-		migrate += "\n     # " + comment +
-			"\n     until " + s.command("exec %s -- sauh replication run %s", home, j.ID) + "; do sleep 2; done"
+		migrate.WriteString("\n     # " + comment +
+			"\n     until " + s.command("exec %s -- sauh replication run %s", home, j.ID) + "; do sleep 2; done")
 	}
 	kind := "" // a VM, on a machine that cannot run containers
 	if provision.CheckContainers() == nil {
@@ -83,7 +85,7 @@ Open the web UI. Your browser warns about the certificate, because the cluster h
   user      %s
   password  %s
 `,
-		s.command("exec %s -- sauh launch debian:13 web %s--ha", home, kind), id, migrate,
+		s.command("exec %s -- sauh launch debian:13 web %s--ha", home, kind), id, migrate.String(),
 		s.command("power %s off", s.target), s.command("exec %s -- sauh ha status", home), s.command("power %s on", s.target),
 		adminUser, password, s.caPath(), s.web, remove,
 		s.web, adminUser, password)

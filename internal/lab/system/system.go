@@ -80,7 +80,7 @@ func plan(paths []string) ([]sys.Mount, error) {
 	}
 	shared = slices.DeleteFunc(shared, func(path string) bool { return !exists(path) })
 	implied := []string{"."}
-	for _, name := range strings.Fields("HOME TMPDIR SAUH_CACHE GOCACHE GOMODCACHE GOPATH SAUH_LAB_KERNEL") {
+	for name := range strings.FieldsSeq("HOME TMPDIR SAUH_CACHE GOCACHE GOMODCACHE GOPATH SAUH_LAB_KERNEL") {
 		implied = append(implied, os.Getenv(name))
 	}
 	for _, given := range slices.Concat(implied, paths) {

@@ -42,7 +42,7 @@ func Mount(dir string, d *Device, trigger func(letter byte)) (*fuse.Server, erro
 	}
 	root := &dirNode{device: d, trigger: trigger}
 	return fs.Mount(fmt.Sprintf("/dev/fd/%d", dev), root, &fs.Options{
-		MountOptions: fuse.MountOptions{FsName: "sauh-lab", Name: "watchdog"},
+		FsName: "sauh-lab", Name: "watchdog",
 	})
 }
 

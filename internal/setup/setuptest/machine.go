@@ -62,7 +62,7 @@ func New(t testing.TB) *Debian {
 	} {
 		d.Write(name, text)
 	}
-	for _, program := range strings.Fields("lxc-start newuidmap apparmor_parser fusermount3 mke2fs xz zstd") {
+	for program := range strings.FieldsSeq("lxc-start newuidmap apparmor_parser fusermount3 mke2fs xz zstd") {
 		d.Write("/usr/bin/"+program, "")
 	}
 	d.Write("/dev/fuse", "")

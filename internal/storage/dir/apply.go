@@ -68,8 +68,7 @@ func eachData(image *nbd.Conn, at, end int64, f func(offset, length int64) error
 
 // writeError converts an NBD error to a storage error.
 func (d *Driver) writeError(err error) error {
-	var refused *nbd.Error
-	if errors.As(err, &refused) && syscall.Errno(refused.Errno) == syscall.ENOSPC {
+	if refused, ok := errors.AsType[*nbd.Error](err); ok && syscall.Errno(refused.Errno) == syscall.ENOSPC {
 		return d.layout.NoSpace("ran out of space while writing a replica")
 	}
 	if err != nil {

@@ -190,8 +190,7 @@ func request(ctx context.Context, method string, from Source, offset int64) (*ht
 		TLSHandshakeTimeout:   ResponseTimeout, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // requested by the caller
 	}}
 	resp, err := client.Do(req)
-	var failed *url.Error // its text repeats the URL
-	if errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*url.Error](err); ok {
 		err = failed.Err
 	}
 	if err != nil {

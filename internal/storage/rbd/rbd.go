@@ -99,7 +99,7 @@ func New(cfg Config) (*Driver, error) {
 	if cfg.Locks == nil {
 		cfg.Locks = &storage.KeyedMutex{}
 	}
-	return &Driver{cfg: cfg, naming: make(chan struct{}, 1), cluster: cluster{user: cfg.User, conf: cfg.Conf, keyring: cfg.Keyring, monHost: cfg.MonHost}}, nil
+	return &Driver{cfg: cfg, naming: make(chan struct{}, 1), user: cfg.User, conf: cfg.Conf, keyring: cfg.Keyring, monHost: cfg.MonHost}, nil
 }
 
 // Features implements storage.Driver: every node sees the pool, and QEMU reaches it through librbd.

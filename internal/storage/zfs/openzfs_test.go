@@ -198,7 +198,7 @@ func (z *openZFS) get(out io.Writer, args []string, name string) {
 			props["used"] = "57344"
 			props["available"] = strconv.FormatInt(units.GiB, 10)
 		}
-		for _, p := range strings.Split(args[len(args)-1], ",") {
+		for p := range strings.SplitSeq(args[len(args)-1], ",") {
 			value := props[p]
 			if value == "" {
 				value = "-"

@@ -12,7 +12,8 @@ import (
 
 func sec(v float64) time.Duration { return time.Duration(v * float64(time.Second)) }
 
-func ptr(v float64) *float64 { return &v }
+//go:fix inline
+func ptr(v float64) *float64 { return new(v) }
 
 // echoAround makes a series with a gap.
 func echoAround(at, gap time.Duration) []Echo {
@@ -51,12 +52,12 @@ func good() *Run {
 				Checks: []Check{{Name: "quorate", Target: "100 %", Measured: ptr(100), Unit: "%", Pass: true, Note: "390 of 390 polls"}},
 			},
 			{
-				Name: "live migration", Target: "every downtime < 1000 ms", Measured: ptr(151.5), Unit: "ms", What: "median gap", Pass: true,
+				Name: "live migration", Target: "every downtime < 1000 ms", Measured: new(151.5), Unit: "ms", What: "median gap", Pass: true,
 				Decisive: &Figure{What: "longest downtime", Measured: ptr(160), Unit: "ms"},
 				Checks: []Check{
 					{Name: "longest gap", Target: "< 1000 ms", Measured: ptr(160), Unit: "ms", Pass: true},
 					{
-						Name: "ratio", Target: "none", Measured: ptr(1.08), Unit: "×", Pass: true,
+						Name: "ratio", Target: "none", Measured: new(1.08), Unit: "×", Pass: true,
 						Informational: true, Reference: "≤ 1 ×", WithinReference: new(false),
 					},
 				},

@@ -30,7 +30,7 @@ func TestDrainMustBeatSerialMigrationsWithDowntimeBelowASecond(t *testing.T) {
 }
 
 func TestTheBenchmarksTargetAppliesToTheBaselineWithEqualPriority(t *testing.T) {
-	e := &result.Experiment{Spec: result.Spec{Name: "migration-idle", Kind: result.Migration, Runs: 1}, Trials: []result.Trial{{Values: map[string]float64{
+	e := &result.Experiment{Name: "migration-idle", Kind: result.Migration, Runs: 1, Trials: []result.Trial{{Values: map[string]float64{
 		result.DowntimeMS: 110, result.QMPDowntimeMS: 50, result.TunedDowntimeMS: 100,
 		result.TotalMS: 120, result.QMPTotalMS: 240, result.TunedTotalMS: 100,
 	}}}}
@@ -55,7 +55,7 @@ func TestTheBenchmarkFailsOnlyIfTheIntervalLiesAboveTheTarget(t *testing.T) {
 		"too few pairs":  {[]float64{130, 130}, result.Inconclusive, true},
 		"a failed trial": {[]float64{90, 90, 90, 90, 90, 90, 0}, result.Inconclusive, false},
 	} {
-		e := &result.Experiment{Spec: result.Spec{Kind: result.Migration, Runs: len(c.sauh)}}
+		e := &result.Experiment{Kind: result.Migration, Runs: len(c.sauh)}
 		for _, v := range c.sauh {
 			trial := result.Trial{Values: map[string]float64{
 				result.DowntimeMS: 100, result.QMPDowntimeMS: 500, result.TunedDowntimeMS: 100,

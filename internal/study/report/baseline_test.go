@@ -27,7 +27,7 @@ func TestTheReportAndTheSlidesJudgeTheRatioByItsInterval(t *testing.T) {
 			"sauh bench migration --only idle --runs 20”",
 		}},
 	} {
-		e := &result.Experiment{Spec: result.Spec{Name: "migration-idle", Kind: result.Migration, Load: result.Idle}}
+		e := &result.Experiment{Name: "migration-idle", Kind: result.Migration, Load: result.Idle}
 		for _, v := range c.downtimes {
 			e.Trials = append(e.Trials, result.Trial{Values: map[string]float64{
 				result.DowntimeMS: v, result.QMPDowntimeMS: 500, result.TunedDowntimeMS: 100,

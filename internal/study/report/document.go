@@ -59,7 +59,7 @@ func (s *section) table(title, caption string, rows [][]string) {
 func (s *section) addAnswer(sentence string) { s.answer = append(s.answer, sentence) }
 
 func newDocument(s *result.Study) *document {
-	d := &document{language: language{indonesian: s.Language == "id"}, study: s}
+	d := &document{indonesian: s.Language == "id", study: s}
 	d.title = d.t("Quorum, live migration and high availability in a Sauh cluster",
 		"Kuorum, migrasi langsung, dan ketersediaan tinggi pada klaster Sauh")
 	place := d.t("Lab on one machine", "Lab pada satu mesin")

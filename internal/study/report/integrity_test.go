@@ -36,10 +36,9 @@ func TestReportDistinguishesLossFromCorruption(t *testing.T) {
 	for want, trials := range cases {
 		s := example(t)
 		s.BothWorkloads = true
-		s.Experiments = append(s.Experiments, &result.Experiment{Trials: trials, Spec: result.Spec{
+		s.Experiments = append(s.Experiments, &result.Experiment{Trials: trials,
 			Name: "storage-ceph-integrity-recovery", Kind: result.Recovery, Fault: result.PowerCut, Storage: "ceph",
-			Load: result.Scattered, Runs: 1,
-		}})
+			Load: result.Scattered, Runs: 1})
 		text := mustBeSound(t, want, s)
 		for sentence := range cases {
 			if got := strings.Contains(text, sentence); got != (sentence == want) {

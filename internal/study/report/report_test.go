@@ -72,9 +72,8 @@ func withSynchronous(t *testing.T) *result.Study {
 			s.Experiments = append(s.Experiments, e)
 		}
 	}
-	s.Experiments = append(s.Experiments, &result.Experiment{Skipped: "x", Spec: result.Spec{
-		Name: "container-storage-zfs-sync-recovery", Kind: result.Recovery, Storage: storage.Name, Container: true,
-	}})
+	s.Experiments = append(s.Experiments, &result.Experiment{Skipped: "x",
+		Name: "container-storage-zfs-sync-recovery", Kind: result.Recovery, Storage: storage.Name, Container: true})
 	return s
 }
 

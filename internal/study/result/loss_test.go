@@ -10,7 +10,7 @@ func withIntegrity() *Study {
 		v := values{Acknowledged: 1, Lost: 0, IntegrityAcknowledged: 50, IntegrityLost: 0, IntegrityCorrupt: 0}
 		v[map[Kind]string{Migration: DowntimeMS, Recovery: RecoveryS}[kind]] = 100
 		s.Experiments = append(s.Experiments, &Experiment{
-			Spec:   Spec{Name: string(kind) + "-integrity", Kind: kind, Storage: "a", Load: Scattered, Runs: 1},
+			Name: string(kind) + "-integrity", Kind: kind, Storage: "a", Load: Scattered, Runs: 1,
 			Trials: []Trial{{Values: v}},
 		})
 	}

@@ -21,10 +21,10 @@ func passing() *Study {
 	return &Study{
 		Format: Format, ID: "id", Environment: Environment{Host: journal.Host{Cores: 2}, Storages: []Storage{{Name: "a"}, {Name: "unused"}}},
 		Experiments: []*Experiment{
-			{Spec: Spec{Name: "migration", Kind: Migration, Storage: "a", Runs: 1}, Polls: 5, Quorate: 5, Trials: []Trial{
+			{Name: "migration", Kind: Migration, Storage: "a", Runs: 1, Polls: 5, Quorate: 5, Trials: []Trial{
 				{Values: values{DowntimeMS: 999, Acknowledged: 7, Lost: 0}},
 			}},
-			{Spec: Spec{Name: "recovery", Kind: Recovery, Storage: "a", Runs: 1}, Trials: []Trial{
+			{Name: "recovery", Kind: Recovery, Storage: "a", Runs: 1, Trials: []Trial{
 				{Values: values{RecoveryS: 119, Acknowledged: 3, Lost: 0}},
 			}},
 		},
@@ -84,7 +84,7 @@ func TestEachCriterionIsJudgedByItsOwnEvidence(t *testing.T) {
 func TestALossOnOneStorageDoesNotCountAgainstAnother(t *testing.T) {
 	s := passing()
 	s.Experiments = append(s.Experiments, &Experiment{
-		Spec: Spec{Kind: Recovery, Storage: "unused"}, Trials: []Trial{{Values: values{RecoveryS: 1, Acknowledged: 9, Lost: 4}}},
+		Kind: Recovery, Storage: "unused", Trials: []Trial{{Values: values{RecoveryS: 1, Acknowledged: 9, Lost: 4}}},
 	})
 	if v := s.Verdicts(); v[0].Outcome != Met || v[1].Outcome != Missed || *v[1].Criteria[3].Measured != 4 {
 		t.Errorf("got %+v", v)
@@ -146,7 +146,7 @@ func TestARestartMigrationIsNotJudgedAsALiveOne(t *testing.T) {
 	for _, trial := range []Trial{{Values: map[string]float64{RestartDowntimeMS: 3000}}, {Error: "x"}} {
 		s := passing()
 		want := s.Verdicts()[0].Criteria[1]
-		restart := &Experiment{Spec: Spec{Kind: Migration, Container: true, Storage: s.Experiments[0].Storage}, Trials: []Trial{trial}}
+		restart := &Experiment{Kind: Migration, Container: true, Storage: s.Experiments[0].Storage, Trials: []Trial{trial}}
 		s.Experiments = append(s.Experiments, restart)
 		if got := s.Verdicts()[0].Criteria[1]; got.Outcome != Met || got.N != want.N {
 			t.Errorf("with %+v: got %+v", trial, got)

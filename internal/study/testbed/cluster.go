@@ -244,9 +244,8 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 			continue
 		}
 		usable = append(usable, s.Storage)
-		v := volume{id: s.Storage, staging: staging, templates: templates, containers: holds(s, storage.RootDir), Storage: result.Storage{
-			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type == "zfspool", Options: publicOptions(s.Keys),
-		}}
+		v := volume{id: s.Storage, staging: staging, templates: templates, containers: holds(s, storage.RootDir),
+			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type == "zfspool", Options: publicOptions(s.Keys)}
 		v.freeBytes = min(s.Available, there[other].Available)
 		if slices.Contains(c.ClusterConfig.Storages, s.Storage) || c.ClusterConfig.Storages == nil && (v.Shared || v.Replicated) {
 			c.volumes = append(c.volumes, v)

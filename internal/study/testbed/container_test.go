@@ -15,7 +15,7 @@ func TestClusterWithoutContainerSupportReportsWhatIsMissing(t *testing.T) {
 		"add the content type rootdir": func(c *Cluster) { c.volumes[0].containers = false },
 		"add the content type vztmpl":  func(c *Cluster) { c.volumes[0].templates = "" },
 	} {
-		c := &Cluster{volumes: []volume{{Storage: result.Storage{Name: "nas"}, containers: true, templates: "local"}}}
+		c := &Cluster{volumes: []volume{{Name: "nas", containers: true, templates: "local"}}}
 		change(c)
 		spec := result.Spec{Kind: result.Migration, Storage: "nas"}
 		if err := c.Check(spec); err != nil {

@@ -22,7 +22,7 @@ func TestCheckDistinguishesLossCorruptionAndAnUnreadableDisk(t *testing.T) {
 			ctx, file := t.Context(), filepath.Join(t.TempDir(), integrity.FileName)
 			server := httptest.NewServer(&integrity.Server{Boot: "1"})
 			defer server.Close()
-			b := &Bed{Config: Config{Recorder: NewRecorder(journal.Host{}, t.Logf)}, background: ctx}
+			b := &Bed{Recorder: NewRecorder(journal.Host{}, t.Logf), background: ctx}
 			g := &Guest{spec: GuestSpec{Integrity: true}}
 			testutil.Must(t, g.scatter.prepare(ctx, integrity.Config{
 				Target: server.Listener.Addr().String(), Device: file, Size: 16 << 20, OldClusters: 8, Seed: 1,
@@ -56,7 +56,7 @@ func TestCheckDistinguishesLossCorruptionAndAnUnreadableDisk(t *testing.T) {
 }
 
 func TestTheUsersStorageGetsASmallDiskAndOnlyIfItHasSpace(t *testing.T) {
-	v := volume{id: "nas", Storage: result.Storage{Name: "nas", Type: "dir"}, freeBytes: 4 << 30}
+	v := volume{id: "nas", Name: "nas", Type: "dir", freeBytes: 4 << 30}
 	params := map[string]string{}
 	new(Bed).addIntegrityDisk(&Guest{volume: v}, params)
 	if got := params["scsi0"]; got != "nas:1,discard=on,iothread=1" {

@@ -79,8 +79,8 @@ func (b *Bed) removeLeftover(ctx context.Context, g model.Guest) error {
 	if err != nil {
 		return err
 	}
-	v := volume{id: id}
-	v.Replicated = slices.ContainsFunc(all, func(s api.StorageInfo) bool { return s.Storage == id && s.Type == "zfspool" })
+	v := volume{id: id,
+		Replicated: slices.ContainsFunc(all, func(s api.StorageInfo) bool { return s.Storage == id && s.Type == "zfspool" })}
 	return b.destroy(ctx, g.VMID, v)
 }
 

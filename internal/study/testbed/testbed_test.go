@@ -92,7 +92,7 @@ func TestAClusterAllowsOnlyTheFaultsThatWereRequested(t *testing.T) {
 		"an operator":         {manual: true, want: faults[:5]},
 	} {
 		cluster := &Cluster{
-			ClusterConfig: ClusterConfig{BMC: c.bmcs != "", Manual: c.manual}, home: "c", local: c.local,
+			BMC: c.bmcs != "", Manual: c.manual, home: "c", local: c.local,
 			members: []model.Node{{Name: "a"}, {Name: "b"}, {Name: "c"}}, bmcs: map[string]pveconf.FenceMethod{},
 		}
 		for node := range strings.FieldsSeq(c.bmcs) {

@@ -255,8 +255,7 @@ func diskOpenError(path string, err error) error {
 	if errors.Is(err, unix.ENOMEDIUM) {
 		return nil
 	}
-	var reason *fs.PathError
-	if errors.As(err, &reason) {
+	if reason, ok := errors.AsType[*fs.PathError](err); ok {
 		err = reason.Err
 	}
 	if storage.IsUnreachable(err) {

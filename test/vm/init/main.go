@@ -137,7 +137,7 @@ func runTests(ctx context.Context) error {
 	if err := errors.Join(mounts(), guest.LoadModules(guest.ModuleDir), guesttest.MountHost()); err != nil {
 		return err
 	}
-	if err := netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}); err != nil {
+	if err := netlink.LinkSetUp(&netlink.Device{Name: "lo"}); err != nil {
 		return err
 	}
 	cmd := exec.CommandContext(ctx, "/tests", os.Args[1:]...)

@@ -190,9 +190,8 @@ func (s *Service) register(ctx context.Context, r api.ACMERegistration, request 
 		return a, fmt.Errorf("register at %s: %w", r.Directory, err)
 	}
 	text, err := certs.EncodeKey(key)
-	return account{Key: string(text), ACMEAccount: api.ACMEAccount{
-		Account: contactOf(got), Directory: r.Directory, Location: got.URI, TOS: meta.TermsOfService,
-	}}, err
+	return account{Key: string(text),
+		Account: contactOf(got), Directory: r.Directory, Location: got.URI, TOS: meta.TermsOfService}, err
 }
 
 func contactOf(a *acme.Account) api.ACMEContact {

@@ -172,7 +172,7 @@ func (s *Service) errBusy() error {
 // NetworkConfig implements api.NodeNetwork.
 func (s *Service) NetworkConfig() (api.NetworkConfig, error) {
 	manager, refusal := s.manager()
-	out := api.NetworkConfig{NetworkStatus: api.NetworkStatus{Manager: string(manager)}}
+	out := api.NetworkConfig{Manager: string(manager)}
 	if refusal != nil {
 		out.ReadOnly = refusal.Error()
 	}

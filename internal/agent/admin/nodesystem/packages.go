@@ -63,19 +63,20 @@ func (s *System) Updates(ctx context.Context) ([]api.Package, error) {
 	c := &s.updates
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	stamp := "modified"
-	for _, name := range strings.Fields("var/lib/dpkg/status var/lib/apt/lists etc/apt etc/apt/preferences.d etc/apt/sources.list.d") {
+	var stamp strings.Builder
+	stamp.WriteString("modified")
+	for name := range strings.FieldsSeq("var/lib/dpkg/status var/lib/apt/lists etc/apt etc/apt/preferences.d etc/apt/sources.list.d") {
 		if info, err := os.Stat(s.path(name)); err == nil {
-			stamp += fmt.Sprint(" ", info.ModTime().UnixNano())
+			stamp.WriteString(fmt.Sprint(" ", info.ModTime().UnixNano()))
 		}
 	}
-	if stamp != c.stamp {
+	if stamp.String() != c.stamp {
 		// The result is cached even if the client stops waiting.
 		list, err := s.simulateUpgrade(context.WithoutCancel(ctx))
 		if err != nil {
 			return nil, fmt.Errorf("list updates: %w", err)
 		}
-		c.stamp, c.list = stamp, list
+		c.stamp, c.list = stamp.String(), list
 	}
 	return slices.Clone(c.list), nil
 }

@@ -64,10 +64,9 @@ func hasPrefix(key string, prefixes ...string) bool {
 // dumpOf copies a node's view of the store.
 func dumpOf(snap storecache.Snapshot, node, release string, now time.Time) dump.Dump {
 	cluster, _ := storecache.Get[model.Cluster](snap, model.ClusterKey) // a restore refuses a dump without it
-	d := dump.Dump{Header: dump.Header{
+	d := dump.Dump{
 		Cluster: cluster.Value.Name, UUID: cluster.Value.UUID, Node: node, Release: release, Time: now.Unix(),
-		Revision: snap.Revision(),
-	}}
+		Revision: snap.Revision()}
 	for kv := range snap.All("") {
 		if !strings.HasPrefix(kv.Key, model.AppliedPrefix) {
 			d.KVs = append(d.KVs, kv)

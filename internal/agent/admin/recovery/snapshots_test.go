@@ -17,7 +17,7 @@ import (
 )
 
 func dumpAt(at time.Time, revision int64, kvs ...store.KV) dump.Dump {
-	return dump.Dump{Header: dump.Header{Cluster: "lab", UUID: "u", Time: at.Unix(), Revision: revision}, KVs: kvs}
+	return dump.Dump{Cluster: "lab", UUID: "u", Time: at.Unix(), Revision: revision, KVs: kvs}
 }
 
 func TestOnlyADurableChangeCausesASnapshot(t *testing.T) {

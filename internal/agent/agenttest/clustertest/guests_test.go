@@ -16,7 +16,6 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -135,12 +134,12 @@ func toMap(pairs []string) map[string]string {
 }
 
 func (g *guest) set(pairs ...string) error {
-	err := g.node().API().Edits.EditGuest(g.ctx(), g.id, api.GuestEdit{Edit: pending.Edit{Set: toMap(pairs)}})
+	err := g.node().API().Edits.EditGuest(g.ctx(), g.id, api.GuestEdit{Set: toMap(pairs)})
 	return g.record(err, "set %s", strings.Join(pairs, " "))
 }
 
 func (g *guest) delete(key string) error {
-	err := g.node().API().Edits.EditGuest(g.ctx(), g.id, api.GuestEdit{Edit: pending.Edit{Delete: []string{key}}})
+	err := g.node().API().Edits.EditGuest(g.ctx(), g.id, api.GuestEdit{Delete: []string{key}})
 	return g.record(err, "delete %s", key)
 }
 

@@ -65,11 +65,12 @@ func (n *Node) AddArchive(name string, lines ...string) string {
 		return file
 	}
 	src := backuptest.VM(100, 0, map[string]*backuptest.Image{"drive-scsi0": backuptest.NewImage(1 << 20)})
-	conf := "memory: 512\nscsi0: nas:100/vm-100-disk-0.raw,size=1M\n#qmdump#map:scsi0:drive-scsi0:nas:raw:\n"
+	var conf strings.Builder
+	conf.WriteString("memory: 512\nscsi0: nas:100/vm-100-disk-0.raw,size=1M\n#qmdump#map:scsi0:drive-scsi0:nas:raw:\n")
 	for _, line := range lines {
-		conf += line + "\n"
+		conf.WriteString(line + "\n")
 	}
-	src.Files = map[string][]byte{backup.VMConfig: []byte(conf)}
+	src.Files = map[string][]byte{backup.VMConfig: []byte(conf.String())}
 	scratch := n.T.TempDir()
 	target := testutil.Value(archive.Open(scratch))(n.T)
 	result, err := target.Write(n.T.Context(), src, backup.WriteOptions{})

@@ -234,7 +234,7 @@ func (n *Node) addMembers() {
 }
 
 func (n *Node) addStorages() {
-	text := ""
+	var text strings.Builder
 	for _, s := range [][2]string{
 		{"nas", "images,rootdir,backup,iso,snippets,import,vztmpl\n\tshared 1\n\tprune-backups keep-last=3"},
 		{"ssd", "images,iso\n\tshared 1"},
@@ -243,9 +243,9 @@ func (n *Node) addStorages() {
 	} {
 		dir := filepath.Join(n.Dir, s[0])
 		testutil.Must(n.T, os.Mkdir(dir, 0o755))
-		text += fmt.Sprintf("dir: %s\n\tpath %s\n\tcontent %s\n\n", s[0], dir, s[1])
+		text.WriteString(fmt.Sprintf("dir: %s\n\tpath %s\n\tcontent %s\n\n", s[0], dir, s[1]))
 	}
-	n.Put(state.StorageCfgKey, text)
+	n.Put(state.StorageCfgKey, text.String())
 }
 
 // NeedQEMU skips a test that creates, imports, restores or starts guests on a machine without QEMU.

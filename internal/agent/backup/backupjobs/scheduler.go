@@ -236,7 +236,7 @@ func (l *scheduler) collect(ctx context.Context, now time.Time) {
 			l.fail(job, t.ExitStatus)
 		default:
 			own.Done = true
-			l.report(report{Report: vzdump.Report{Node: l.Node, JobID: job, UPID: own.UPID}})
+			l.report(report{Node: l.Node, JobID: job, UPID: own.UPID})
 		}
 	}
 }

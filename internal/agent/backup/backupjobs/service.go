@@ -105,10 +105,10 @@ func (s *Service) report(r report) {
 // announce reports the failures of a plan that no node will report: its problems if it has just begun, and lost parts.
 func (s *Service) announce(job string, p vzdump.Plan, begun bool, lost []string) {
 	if begun && len(p.Problems) > 0 {
-		s.report(report{Report: vzdump.Report{Node: s.Node, JobID: job, Error: strings.Join(p.Problems, "; ")}})
+		s.report(report{Node: s.Node, JobID: job, Error: strings.Join(p.Problems, "; ")})
 	}
 	for _, node := range lost {
-		s.report(report{Report: vzdump.Report{Node: node, JobID: job, Error: p.Parts[node].Lost}})
+		s.report(report{Node: node, JobID: job, Error: p.Parts[node].Lost})
 	}
 }
 

@@ -199,7 +199,7 @@ func TestAnotherClustersBackupsAreNeverPruned(t *testing.T) {
 	for day, uuid := range []string{"another", "this", "this"} { // without an identity, as an earlier release wrote them
 		var file bytes.Buffer
 		kvs := []store.KV{{Key: model.ClusterKey, Value: state.MustJSON(model.Cluster{Name: "demo", UUID: uuid})}}
-		testutil.Must(t, dump.Write(&file, dump.Dump{Header: dump.Header{Cluster: "demo", UUID: uuid}, KVs: kvs}))
+		testutil.Must(t, dump.Write(&file, dump.Dump{Cluster: "demo", UUID: uuid, KVs: kvs}))
 		name := fmt.Sprintf("sauh-config-2026_01_%02d-03_04_05.dump", day+1)
 		testutil.Must(t, os.WriteFile(filepath.Join(dir, name), file.Bytes(), 0o600))
 	}

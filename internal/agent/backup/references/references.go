@@ -77,7 +77,7 @@ type reference struct {
 }
 
 func newReference(typ api.ReferenceType, id string) reference {
-	return reference{GuestReference: api.GuestReference{Type: typ, ID: id}}
+	return reference{Type: typ, ID: id}
 }
 
 // References implements api.GuestReferences. The guest need not exist.

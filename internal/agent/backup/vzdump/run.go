@@ -207,10 +207,8 @@ func (r *run) cluster(ctx context.Context) (backup.Result, error) {
 	}
 	storage.Phase(ctx, model.PhaseBackup)
 	return r.Engine.Backup(ctx, r.at, backup.Request{
-		Manifest: backup.Manifest{
-			Type: backup.Cluster, Time: r.nextTime(ctx, 0), Files: map[string][]byte{backup.ClusterDump: dump},
-		},
-		WriteOptions: backup.WriteOptions{Notes: "Configuration of cluster " + r.Cluster, Identity: identity},
+		Type: backup.Cluster, Time: r.nextTime(ctx, 0), Files: map[string][]byte{backup.ClusterDump: dump},
+		Notes: "Configuration of cluster " + r.Cluster, Identity: identity,
 	})
 }
 

@@ -55,7 +55,7 @@ func imageFor(t *testing.T, architecture string) mutate.IndexAddendum {
 	config := testutil.Value(image.ConfigFile())(t)
 	config.OS, config.Architecture, config.Config.Cmd = "linux", architecture, []string{"/" + architecture}
 	return mutate.IndexAddendum{
-		Add: testutil.Value(mutate.ConfigFile(image, config))(t), Descriptor: v1.Descriptor{Platform: config.Platform()},
+		Add: testutil.Value(mutate.ConfigFile(image, config))(t), Platform: config.Platform(),
 	}
 }
 

@@ -55,10 +55,9 @@ func parseJob(s pveconf.Section) (job, error) {
 		}
 		return 1
 	}
-	j := job{options: v, RealmSyncJob: api.RealmSyncJob{
+	j := job{options: v,
 		ID: s.ID, Realm: v["realm"], Schedule: v["schedule"], Enabled: bit("enabled"), Comment: s.Comment(),
-		Scope: v["scope"], RemoveVanished: v["remove-vanished"],
-	}}
+		Scope: v["scope"], RemoveVanished: v["remove-vanished"]}
 	if v["enable-new"] != "" {
 		j.EnableNew = new(bit("enable-new"))
 	}

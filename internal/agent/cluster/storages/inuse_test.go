@@ -142,8 +142,8 @@ func TestStoragesOfUnsupportedTypesAreKeptInactive(t *testing.T) {
 	n := agenttest.NewNode(t)
 	extra := filepath.Join(t.TempDir(), "extra")
 	kept := "lvm: san\n\tvgname san\n\tshared 1\n"
-	types := strings.Fields("pbs cifs cephfs btrfs iscsi iscsidirect zfs esxi glusterfs drbd")
-	for _, kind := range types {
+	types := strings.FieldsSeq("pbs cifs cephfs btrfs iscsi iscsidirect zfs esxi glusterfs drbd")
+	for kind := range types {
 		kept += "\n" + kind + ": my-" + kind + "\n\t# a note\n\tserver 10.10.1.254\n\tcontent backup,images\n\tdatastore main\n"
 	}
 	file := kept + "\ndir: extra\n\tpath " + extra + "\n\tcontent images,iso\n\tformat qcow2\n\tcontent-dirs iso=cds\n"

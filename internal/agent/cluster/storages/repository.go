@@ -131,13 +131,14 @@ func (s *Service) ReportRepository(version string, err error) {
 
 // BackupVersion identifies a storage with the settings and secrets by which its backups are reached.
 func (s *Service) BackupVersion(st pveconf.Storage) string {
-	version := fmt.Sprintln(st.ID, st.Path, st.Server, st.Export, st.Files.BackupDir, st.Repository)
+	var version strings.Builder
+	version.WriteString(fmt.Sprintln(st.ID, st.Path, st.Server, st.Export, st.Files.BackupDir, st.Repository))
 	snap := s.Cache.Snapshot()
 	for _, key := range secretKeys(st.ID) {
 		kv, _ := snap.Get(key)
-		version += fmt.Sprintln(kv.ModRevision)
+		version.WriteString(fmt.Sprintln(kv.ModRevision))
 	}
-	return version
+	return version.String()
 }
 
 // cacheOf is the cache directory of a repository. A storage that is added again gets another one, since the repository

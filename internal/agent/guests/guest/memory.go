@@ -3,6 +3,7 @@ package guest
 import (
 	"fmt"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"sync"
 
@@ -102,9 +103,7 @@ func (n *Memory) CheckFree(memoryMiB, hugePagesMiB, inUse int64) error {
 // configuredLocked returns the memory in MiB that this node's guests may use, not counting except.
 func (n *Memory) configuredLocked(snap storecache.Snapshot, except model.VMID) int64 {
 	guests := map[model.VMID]int64{}
-	for id, mib := range n.reserved {
-		guests[id] = mib
-	}
+	maps.Copy(guests, n.reserved)
 	for id, p := range n.Processes.List() {
 		guests[id] = max(guests[id], p.Info().MemoryMiB, n.configuredMiB(snap, id))
 	}

@@ -270,9 +270,7 @@ func (ps *Table) List() map[model.VMID]*Process {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	out := make(map[model.VMID]*Process, len(ps.all))
-	for id, p := range ps.all {
-		out[id] = p
-	}
+	maps.Copy(out, ps.all)
 	return out
 }
 

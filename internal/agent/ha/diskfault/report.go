@@ -27,7 +27,7 @@ func (s *Service) Findings() (all []doctor.Defect) {
 	for _, id := range slices.Sorted(maps.Keys(running)) {
 		for _, f := range running[id].DiskFaults() {
 			all = append(all, doctor.Defect{
-				Issue: doctor.Issue{Code: codeOf(f), Text: f.String()}, Guests: []model.VMID{id},
+				Code: codeOf(f), Text: f.String(), Guests: []model.VMID{id},
 			})
 		}
 	}

@@ -290,7 +290,7 @@ func TestCommandIsRecordedUnlessRulesForbidIt(t *testing.T) {
 func TestMoveReportsThatItWaitsForItsNode(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	p := func() ha.Assessment {
-		return haadmin.NewServices(haadmin.ServicesDeps{ManagerView: haadmin.ManagerView{Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View}}).Assessment()
+		return haadmin.NewServices(haadmin.ServicesDeps{Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View}).Assessment()
 	}
 	if reason := p().Frozen(100); reason != "" {
 		t.Errorf("got %q", reason)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 
@@ -94,9 +95,7 @@ func (h *ResourceService) add(ctx context.Context, r api.HAResource, beforeSync 
 	}
 	typ, _, _ := strings.Cut(f.SID(), ":")
 	e := api.Edit{Set: map[string]string{"state": "started"}}
-	for k, v := range r.Values {
-		e.Set[k] = v
-	}
+	maps.Copy(e.Set, r.Values)
 	if r.State != "" && r.State != "enabled" {
 		e.Set["state"] = r.State
 	}

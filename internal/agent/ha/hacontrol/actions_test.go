@@ -246,7 +246,7 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	}
 	n.Member.Processes.SetUnknown(100, nil)
 	g := n.StartGuard()
-	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Killing})
+	g.SetGroups(lease.GroupStatus{Name: "100", State: lease.Killing})
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	refused("its group is being killed", good)
 	g.SetGroups()

@@ -107,7 +107,7 @@ func TestEveryActionGetsExactlyOneResult(t *testing.T) {
 			}
 		}
 		want := map[model.VMID][]ha.Event{}
-		for id := model.VMID(0); id < actions; id++ {
+		for id := range model.VMID(actions) {
 			kind := []ha.FailKind{0, ha.FailConflict, ha.FailLocked, ha.FailConflict, ha.FailOther}[id%5]
 			var ev ha.Event = ha.ActionDone{Action: ha.Start{VMID: id}, Revision: int64(id) + 1000}
 			if err := outcome(id); err != nil {
@@ -384,7 +384,7 @@ func TestDamagedStatusBlocksNothing(t *testing.T) {
 func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
-	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Running})
+	g.SetGroups(lease.GroupStatus{Name: "100", State: lease.Running})
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	n.AddRunning(100)
 	n.AddRunning(777)
@@ -420,7 +420,7 @@ func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 func TestWorkerViewShowsGuardedGuests(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
-	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "101"}, State: lease.Running}, lease.GroupStatus{Group: lease.Group{Name: "102"}, State: lease.Killing})
+	g.SetGroups(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{Name: "102", State: lease.Killing})
 	for id := model.VMID(100); id <= 102; id++ {
 		n.AddRunning(id)
 	}

@@ -44,8 +44,8 @@ func TestAGuestIsNotStoppedForATargetThatDeclinesIt(t *testing.T) {
 func TestReleaseOfAnExitedGuestIsRetried(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
-	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "100"}}, lease.GroupStatus{Group: lease.Group{Name: "101"}},
-		lease.GroupStatus{Group: lease.Group{Name: "102"}})
+	g.SetGroups(lease.GroupStatus{Name: "100"}, lease.GroupStatus{Name: "101"},
+		lease.GroupStatus{Name: "102"})
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	n.AddRunning(101)
 	defer testutil.Value(n.Member.Worker.Locks.TryLock(102, "start"))(t)()

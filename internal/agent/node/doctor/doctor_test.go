@@ -70,7 +70,7 @@ func TestChronyReportsSyncState(t *testing.T) {
 
 func TestNodeCertificateIsVerified(t *testing.T) {
 	dir := t.TempDir()
-	m := Machine{Peer: Peer{Name: "n1"}, CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
+	m := Machine{Name: "n1", CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
 	seen := func() core.Certificate {
 		t.Helper()
 		record, err := m.certificate(t.Context())

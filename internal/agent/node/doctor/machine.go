@@ -122,8 +122,7 @@ func (m Machine) lookup(ctx context.Context, name string) ([]string, error) {
 		r = &net.Resolver{PreferGo: true}
 	}
 	addrs, err := r.LookupHost(ctx, name)
-	var unknown *net.DNSError
-	if errors.As(err, &unknown) && unknown.IsNotFound {
+	if unknown, ok := errors.AsType[*net.DNSError](err); ok && unknown.IsNotFound {
 		return nil, nil
 	}
 	return addrs, err

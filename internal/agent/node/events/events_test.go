@@ -15,11 +15,11 @@ import (
 
 // put returns an event for a key that was created at revision made and changed at revision at.
 func put(key, value string, created, at int64) store.Event {
-	return store.Event{KV: store.KV{Key: key, Value: []byte(value), CreateRevision: created, ModRevision: at}}
+	return store.Event{Key: key, Value: []byte(value), CreateRevision: created, ModRevision: at}
 }
 
 func gone(key string, at int64) store.Event {
-	return store.Event{KV: store.KV{Key: key, ModRevision: at}, Deleted: true}
+	return store.Event{Key: key, ModRevision: at, Deleted: true}
 }
 
 func words(events []api.Event) string {

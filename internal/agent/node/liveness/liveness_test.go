@@ -174,7 +174,7 @@ func (n *node) delete(key string) {
 
 // seen delivers a record of n2 to the node. "" is a deletion.
 func (n *node) seen(rev int64, value string) {
-	n.l.Observe([]store.Event{{KV: store.KV{Key: model.LivePrefix + "n2", Value: []byte(value), ModRevision: rev}, Deleted: value == ""}})
+	n.l.Observe([]store.Event{{Key: model.LivePrefix + "n2", Value: []byte(value), ModRevision: rev, Deleted: value == ""}})
 }
 
 func must(t *testing.T, err error) {
@@ -493,7 +493,7 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 // A status that was requested before a group was registered, and arrives afterwards, lacks that group.
 func TestStatusOverlappingChangeDoesNotUpdateGroups(t *testing.T) {
 	n := newNode(t)
-	n.g.has(lease.GroupStatus{Group: lease.Group{Name: "101"}, State: lease.Running}, lease.GroupStatus{Group: lease.Group{Name: "102"}, State: lease.Killing})
+	n.g.has(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{Name: "102", State: lease.Killing})
 	must(t, n.l.Refresh(t.Context()))
 	if diff := cmp.Diff(map[string]bool{"101": true, "102": false}, n.l.Guarded()); diff != "" {
 		t.Error(diff)
@@ -523,7 +523,7 @@ func TestLastGuardStatusIsKeptWhileItIsUnresponsive(t *testing.T) {
 		t.Error("a guard that was never queried has a status")
 	}
 	n.g.status = guard.Status{Epoch: 3, Leased: true, LeftMS: 5000}
-	n.g.has(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Frozen})
+	n.g.has(lease.GroupStatus{Name: "100", State: lease.Frozen})
 	must(t, n.l.Refresh(t.Context()))
 	errHung := errors.New("guard hangs")
 	n.g.setHandler(func(guardCall) error { return errHung })

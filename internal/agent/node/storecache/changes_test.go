@@ -72,7 +72,7 @@ func TestASubscriberWakesOnlyForItsKeys(t *testing.T) {
 		{model.LivePrefix + "n1", `{"seq":2}`, false},
 	} {
 		rev := int64(i + 1)
-		m.apply(store.Batch{Revision: rev, Events: []store.Event{{KV: store.KV{Key: c.key, Value: []byte(c.value), ModRevision: rev}}}})
+		m.apply(store.Batch{Revision: rev, Events: []store.Event{{Key: c.key, Value: []byte(c.value), ModRevision: rev}}})
 		if woken := len(changed) > 0; woken != c.wakes {
 			t.Errorf("%s = %s: woken %t", c.key, c.value, woken)
 		} else if woken {

@@ -75,7 +75,7 @@ func (s Snapshot) Changes(since Snapshot, prefix string) iter.Seq[store.Event] {
 				is.nextChunk()
 				continue
 			case !is.within(prefix) || was.within(prefix) && was.entry().kv.Key < is.entry().kv.Key:
-				e = store.Event{KV: store.KV{Key: was.entry().kv.Key, ModRevision: s.rev}, Deleted: true}
+				e = store.Event{Key: was.entry().kv.Key, ModRevision: s.rev, Deleted: true}
 				was.next()
 			case !was.within(prefix) || was.entry().kv.Key > is.entry().kv.Key:
 				e = store.Event{KV: is.entry().kv}

@@ -95,7 +95,7 @@ func (m *Cache) replace(kvs []store.KV, rev int64) {
 	}
 	for e := range old.all.from("") {
 		if _, ok := next.Get(e.kv.Key); !ok {
-			events = append(events, store.Event{KV: store.KV{Key: e.kv.Key, ModRevision: rev}, Deleted: true})
+			events = append(events, store.Event{Key: e.kv.Key, ModRevision: rev, Deleted: true})
 		}
 	}
 	m.onBatch(events)

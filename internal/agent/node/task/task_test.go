@@ -260,7 +260,7 @@ func TestUnreadableTaskFileIsSkipped(t *testing.T) {
 func TestOnlyTheNewestTasksAreKept(t *testing.T) {
 	dir := t.TempDir()
 	for i := range kept {
-		rec := storedTask{Task: model.Task{UPID: fmt.Sprintf("UPID:n1:%04d", i), Node: "n1", Start: int64(1000 + i), End: int64(1000 + i), ExitStatus: "OK"}}
+		rec := storedTask{UPID: fmt.Sprintf("UPID:n1:%04d", i), Node: "n1", Start: int64(1000 + i), End: int64(1000 + i), ExitStatus: "OK"}
 		data, err := json.Marshal(rec)
 		must(t, err)
 		must(t, os.WriteFile(fmt.Sprintf("%s/UPID:n1:%04d.json", dir, i), data, 0o600))
@@ -290,7 +290,7 @@ func TestOneUsersTasksDoNotDisplaceAnothers(t *testing.T) {
 		if i <= keptPerUser {
 			user = "quiet@pve"
 		}
-		rec := storedTask{Task: model.Task{UPID: fmt.Sprint("UPID:", i), User: user, End: int64(1000 + i)}}
+		rec := storedTask{UPID: fmt.Sprint("UPID:", i), User: user, End: int64(1000 + i)}
 		data, err := json.Marshal(rec)
 		must(t, err)
 		must(t, os.WriteFile(fmt.Sprintf("%s/UPID:%d.json", dir, i), data, 0o600))

@@ -172,12 +172,11 @@ func (r *fixture) diskOf(volume string) dirty.Volume {
 	if len(r.more) > 0 {
 		guest = busy{r.guest, r}
 	}
-	return dirty.Volume{Storage: r.local, Disk: dirty.Disk{
+	return dirty.Volume{Storage: r.local,
 		QEMU: guest, Device: id, Object: object, Node: "drive-" + id,
 		Scratch: func(ctx context.Context, size int64) (string, func(), error) {
 			return r.local.Scratch(ctx, volume, size)
-		},
-	}}
+		}}
 }
 
 func (r *fixture) Storage(volume string) (snapsync.Storage, error) { return r.diskOf(volume), nil }

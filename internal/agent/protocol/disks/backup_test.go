@@ -191,12 +191,11 @@ func TestReplicationContinuesDuringACapture(t *testing.T) {
 	image, p := b.connect(c.Exports[firstDisk]), b.process(100)
 	var volumes []dirty.Volume
 	for _, d := range p.Spec().Disks {
-		volumes = append(volumes, dirty.Volume{Disk: dirty.Disk{
+		volumes = append(volumes, dirty.Volume{
 			QEMU: p, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: p.Spec().NBDSocket(),
 			Scratch: func(ctx context.Context, size int64) (string, func(), error) {
 				return b.storages["nas"].(*dir.Driver).Scratch(ctx, d.Volume, size)
-			},
-		}})
+			}})
 	}
 	sync := func(from, to string, value int) {
 		t.Helper()

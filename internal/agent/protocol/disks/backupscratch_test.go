@@ -33,10 +33,9 @@ func (b *bench) captureTwoExtents() (*capture.Capture, backup.Request) {
 	if !c.Exports[firstDisk].Discard {
 		b.t.Fatal("the export takes no discards")
 	}
-	return c, backup.Request{Exports: c.Exports, Manifest: backup.Manifest{
+	return c, backup.Request{Exports: c.Exports,
 		Type: backup.VM, VMID: 100, Time: time.Now(), Disks: c.Disks,
-		Files: map[string][]byte{backup.VMConfig: []byte("memory: 32\n")},
-	}}
+		Files: map[string][]byte{backup.VMConfig: []byte("memory: 32\n")}}
 }
 
 func TestAScratchImageKeepsOnlyWhatTheBackupHasYetToRead(t *testing.T) {

@@ -33,7 +33,7 @@ func (s *Service) CopyAttached(
 		return v, err
 	}
 	err = s.copyLive(ctx, all[i:i+1], liveCopy{
-		CloneRequest: CloneRequest{NewID: a.VMID}, name: a.Name, from: conf, process: p, logf: logf,
+		NewID: a.VMID, name: a.Name, from: conf, process: p, logf: logf,
 		record: func(_ disk, made storage.Volume) error {
 			logf("guest %s is running, so %s is copied to %s first", id, all[i].key, made.ID)
 			v = made

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -232,10 +233,8 @@ func (s *Service) unlock(ctx context.Context, id model.VMID, what string, f func
 // one of except.
 func checkUnlocked(conf *pveconf.Guest, except ...string) error {
 	lock := conf.Lock()
-	for _, b := range except {
-		if lock == b {
-			return nil
-		}
+	if slices.Contains(except, lock) {
+		return nil
 	}
 	if lock != "" {
 		return model.Errorf(model.ErrBusy, "%s is locked (%s)", conf.Kind().Noun(), lock)

@@ -61,8 +61,7 @@ func snapshotInside(ctx context.Context, h holder, all []disk, name string, logf
 func deleteInside(ctx context.Context, h holder, d disk, name string) error {
 	args := map[string]string{"device": h.nodeOf(d.volume), "name": name}
 	err := doLong(ctx, h, "blockdev-snapshot-delete-internal-sync", args)
-	var refusal *qmp.Error
-	if errors.As(err, &refusal) && strings.Contains(refusal.Desc, "does not exist") {
+	if refusal, ok := errors.AsType[*qmp.Error](err); ok && strings.Contains(refusal.Desc, "does not exist") {
 		return nil
 	}
 	return err

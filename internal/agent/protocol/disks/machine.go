@@ -132,10 +132,8 @@ func (m machine) await(ctx context.Context, onPoll func(transfer) error, states 
 		if err := m.do(ctx, "query-migrate", nil, &t); err != nil {
 			return err
 		}
-		for _, s := range states {
-			if t.Status == s {
-				return nil
-			}
+		if slices.Contains(states, t.Status) {
+			return nil
 		}
 		if t.Status == "failed" || t.Status == "cancelled" || t.Status == "completed" {
 			return fmt.Errorf("QEMU memory transfer failed (%s): %s", t.Status, t.Error)

@@ -35,11 +35,9 @@ func (d Deps) observeNode(ctx context.Context, n LocalState) *observer {
 
 func begin(ctx context.Context, o *observer, f func(*observer, context.Context)) *observer {
 	ctx, o.cancel = context.WithCancel(ctx)
-	o.wg.Add(1)
-	go func() {
-		defer o.wg.Done()
+	o.wg.Go(func() {
 		f(o, ctx)
-	}()
+	})
 	return o
 }
 

@@ -169,13 +169,11 @@ type fault struct {
 }
 
 func later(w *world, d time.Duration, f func()) {
-	w.wg.Add(1)
-	go func() {
-		defer w.wg.Done()
+	w.wg.Go(func() {
 		if wait.Sleep(w.ctx, d) {
 			f()
 		}
-	}()
+	})
 }
 
 func killAgent(name string) func(*world, context.CancelFunc) {

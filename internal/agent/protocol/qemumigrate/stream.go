@@ -89,9 +89,7 @@ func (m monitor) setUp(ctx context.Context, q QEMU, s side) error {
 	if err != nil {
 		return err
 	}
-	for k, v := range s.params {
-		params[k] = v
-	}
+	maps.Copy(params, s.params)
 	return m.do(ctx, "migrate-set-parameters", params, nil)
 }
 
@@ -123,9 +121,8 @@ func (m monitor) putKeys(ctx context.Context, q QEMU, s side) error {
 
 // dropKeys deletes QEMU's key object, if it exists.
 func (m monitor) dropKeys(ctx context.Context) error {
-	var refusal *qmp.Error
 	err := m.do(ctx, "object-del", map[string]any{"id": keysID}, nil)
-	if errors.As(err, &refusal) {
+	if _, ok := errors.AsType[*qmp.Error](err); ok {
 		return nil // there was none
 	}
 	return err
@@ -260,9 +257,8 @@ func (m monitor) setDowntime(ctx context.Context, d time.Duration) error {
 func (m monitor) yankMigration(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	var refusal *qmp.Error
 	err := m.ExecuteOOB(ctx, "yank", map[string]any{"instances": []any{map[string]any{"type": "migration"}}}, nil)
-	if errors.As(err, &refusal) {
+	if _, ok := errors.AsType[*qmp.Error](err); ok {
 		return nil // there is no connection any more
 	}
 	return err

@@ -119,15 +119,13 @@ func (t *Target) begin(r PrepareRequest) (*target, error) {
 	})
 	run.machine, run.stream, run.key, run.disks, run.content, run.sent = r.Machine, r.Stream, r.Key, r.Disks, r.Content, r.Sent
 	t.runs[r.VMID] = run
-	t.wg.Add(1)
-	go func() {
-		defer t.wg.Done()
+	t.wg.Go(func() {
 		notify := run.run(t.ctx)
 		t.forget(run)
 		free()
 		notify()
 		close(run.done)
-	}()
+	})
 	return run, nil
 }
 
@@ -139,12 +137,12 @@ func (t *Target) forget(run *target) {
 
 func (t *Target) newRun(id model.VMID, n LocalState) *target {
 	run := &target{
-		committer: committer{TargetDeps: t.deps, id: id, local: n},
-		state:     migrate.Target{Limit: sourceTimeout, NeedsConfirmation: n.Postcopy, PostcopyStallLimit: t.deps.Config.PostcopyStallLimit},
-		aborts:    make(chan string, 1),
-		confirms:  make(chan struct{}, 1),
-		prepared:  make(chan struct{}),
-		done:      make(chan struct{}),
+		TargetDeps: t.deps, id: id, local: n,
+		state:    migrate.Target{Limit: sourceTimeout, NeedsConfirmation: n.Postcopy, PostcopyStallLimit: t.deps.Config.PostcopyStallLimit},
+		aborts:   make(chan string, 1),
+		confirms: make(chan struct{}, 1),
+		prepared: make(chan struct{}),
+		done:     make(chan struct{}),
 	}
 	run.aborted, run.stopWork = context.WithCancel(context.Background())
 	run.driver = driver{began: time.Now(), step: run.step, do: run.do}

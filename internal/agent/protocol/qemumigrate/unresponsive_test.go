@@ -223,7 +223,7 @@ func TestBlockedSourceIsFreedOnlyIfItOwnsTheGuest(t *testing.T) {
 			n := LocalState{Role: migrate.RoleSource, Task: "UPID:1", Peers: []string{"127.0.0.1:7"}}
 			n.IntentRevision = write(intentKey(guest), model.Intent{VMID: guest, Source: nodeA, Target: nodeB, Task: n.Task})
 			states, freed := &memStates{}, false
-			d := TargetDeps{Deps: Deps{Node: nodeA, Store: s, States: states}, BreakConnections: func(model.VMID, []netip.AddrPort) error {
+			d := TargetDeps{Node: nodeA, Store: s, States: states, BreakConnections: func(model.VMID, []netip.AddrPort) error {
 				freed = true
 				return nil
 			}}

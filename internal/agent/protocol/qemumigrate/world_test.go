@@ -208,11 +208,9 @@ func (a *agent) kill() {
 	for _, c := range a.conns {
 		_ = c.Close()
 	}
-	a.m.w.wg.Add(1)
-	go func() {
-		defer a.m.w.wg.Done()
+	a.m.w.wg.Go(func() {
 		a.target.Close()
-	}()
+	})
 }
 
 func (a *agent) isDead() bool {
@@ -498,9 +496,7 @@ func (w *world) migrate(ctx context.Context) {
 	w.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	unlink := context.AfterFunc(a.ctx, cancel)
-	w.wg.Add(1)
-	go func() {
-		defer w.wg.Done()
+	w.wg.Go(func() {
 		defer unlink()
 		d := SourceDeps{Deps: a.deps(), Peer: peer{w}, Stopping: a.ctx, Send: a.send, Progress: w.progress}
 		if len(w.disks) > 0 && w.disks[0].Since != "" {
@@ -514,7 +510,7 @@ func (w *world) migrate(ctx context.Context) {
 			err = Source(ctx, d, r)
 		}
 		w.result <- err
-	}()
+	})
 }
 
 // manage is the HA manager on the third node. It fences unresponsive nodes and recovers their guest on a live one.

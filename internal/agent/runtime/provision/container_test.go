@@ -15,7 +15,6 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/inroot"
 	"sauh.dev/sauh/internal/ct/lxc"
@@ -171,7 +170,7 @@ func TestAContainerDoesNotWriteToAnotherGuestsVolume(t *testing.T) {
 	testutil.WantErrorWith(t, n.Set("", "", "mp0", mount), model.ErrInvalid, "in use as virtio0 of guest 101")
 
 	n.Put(model.GuestConfigKey("n1", 102), "memory 1\nvirtio0: 1\ncores: one\n") // unreadable, but unrelated
-	edit := api.GuestEdit{Edit: pending.Edit{Set: map[string]string{"mp1": "nas:1,mp=/new"}}}
+	edit := api.GuestEdit{Set: map[string]string{"mp1": "nas:1,mp=/new"}}
 	testutil.Must(t, n.Member.Editor.CheckEdit(t.Context(), 100, edit))
 }
 

@@ -79,7 +79,7 @@ func TestForcedDiskDeletionDeletesTheVolume(t *testing.T) {
 	n.Storage("nas", "\tshared 1\n")
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "memory: 64\nvirtio0: "+n.Allocate("nas", 100)+"\n")
-	testutil.Must(t, n.Edit(api.GuestEdit{Edit: pending.Edit{Delete: []string{"virtio0"}, Force: true}}))
+	testutil.Must(t, n.Edit(api.GuestEdit{Delete: []string{"virtio0"}, Force: true}))
 	if got := n.Get(key); got != "memory: 64\n" || len(n.Volumes("nas")) > 0 {
 		t.Errorf("%v\n%s", n.Volumes("nas"), got)
 	}
@@ -90,7 +90,7 @@ func TestLockedGuestIsChangedOnlyWithSkiplock(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "lock: backup\n")
 	testutil.WantError(t, n.Set("", "", "cores", "2"), model.ErrBusy, "VM is locked (backup)")
-	testutil.Must(t, n.Edit(api.GuestEdit{Edit: pending.Edit{Delete: []string{"lock"}}, SkipLock: true}))
+	testutil.Must(t, n.Edit(api.GuestEdit{Delete: []string{"lock"}, SkipLock: true}))
 	if got := n.Get(key); got != "" {
 		t.Errorf("the file is\n%s", got)
 	}
@@ -113,7 +113,7 @@ func TestHardwareChangesArePendingWhileRunning(t *testing.T) {
 	if diff := cmp.Diff(want, c.Rows); diff != "" {
 		t.Error(diff)
 	}
-	testutil.Must(t, n.Edit(api.GuestEdit{Edit: pending.Edit{Revert: []string{"memory"}}}))
+	testutil.Must(t, n.Edit(api.GuestEdit{Revert: []string{"memory"}}))
 	ended()
 	testutil.Must(t, n.Set("", "", "tags", "a"))
 	if got := n.Get(key); got != "cores: 2\nmemory: 64\nname: web\ntags: a\n" {
@@ -149,7 +149,7 @@ func TestAnEditIsATask(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\n")
 	e := func(cores string) api.GuestEdit {
-		return api.GuestEdit{Edit: pending.Edit{Set: map[string]string{"cores": cores}}}
+		return api.GuestEdit{Set: map[string]string{"cores": cores}}
 	}
 	if upid, err := n.Member.Backend.Edits.BeginEdit(t.Context(), 100, e("many")); !errors.Is(err, model.ErrInvalid) || upid != "" {
 		t.Errorf("an invalid edit started the task %q: %v", upid, err)
@@ -166,7 +166,7 @@ func TestNewVolumeIsRecordedAfterCallerCancels(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 64\n")
 	ctx, leave := context.WithCancel(t.Context())
 	n.Store.OnTxn(func(store.Txn) error { leave(); return nil })
-	testutil.Must(t, n.Member.Backend.Edits.EditGuest(ctx, 100, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{"virtio0": "nas:0.25"}}}))
+	testutil.Must(t, n.Member.Backend.Edits.EditGuest(ctx, 100, api.GuestEdit{Set: map[string]string{"virtio0": "nas:0.25"}}))
 	if file, volumes := n.Get(model.GuestConfigKey("n1", 100)), n.Volumes("nas"); len(volumes) != 1 || !strings.Contains(file, volumes[0]) {
 		t.Errorf("the storage holds %v and the file is\n%s", volumes, file)
 	}

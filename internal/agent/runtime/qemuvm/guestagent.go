@@ -88,8 +88,7 @@ func (g *GuestAgents) AgentCommand(ctx context.Context, id model.VMID, command s
 		return nil, err
 	}
 	answer, err := g.command(ctx, c, id, command)
-	var refusal *qga.Error
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*qga.Error](err); ok {
 		return state.MustJSON(map[string]*qga.Error{"error": refusal}), nil
 	}
 	return answer, agentError(err)

@@ -56,7 +56,7 @@ func TestDiskHotplugAndUnplug(t *testing.T) {
 		t.Errorf("without hotplug=disk, got\n%s", got)
 	}
 	qmptest.Eject(t, p.Spec().SpareSocket())
-	testutil.Must(t, n.Edit(api.GuestEdit{Edit: pending.Edit{Set: map[string]string{"hotplug": "disk"}, Delete: []string{"virtio1"}}}))
+	testutil.Must(t, n.Edit(api.GuestEdit{Set: map[string]string{"hotplug": "disk"}, Delete: []string{"virtio1"}}))
 	if got, want := n.Get(key), conf+"unused0: nas:100/vm-100-disk-0.qcow2\nhotplug: disk\n"; !sameLines(got, want) {
 		t.Errorf("the file is\n%s\nwant\n%s", got, want)
 	}

@@ -70,8 +70,7 @@ func (m *Monitors) SendKeys(ctx context.Context, id model.VMID, keys []string) e
 		all = append(all, key{"qcode", k})
 	}
 	err = p.Execute(ctx, "send-key", map[string]any{"keys": all}, nil)
-	var refusal *qmp.Error
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*qmp.Error](err); ok {
 		return model.Invalidf("key", "QEMU does not recognize %s; use key names such as ret, f1 or ctrl-alt-delete (%s)", strings.Join(keys, "-"), refusal.Desc)
 	}
 	return err

@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -64,7 +63,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 	testutil.Must(t, check())
 	n.Put(state.ReplicationCfgKey, "")
 	set := func(key, value string) error {
-		return n.Member.Backend.Edits.EditGuest(t.Context(), 101, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{key: value}}})
+		return n.Member.Backend.Edits.EditGuest(t.Context(), 101, api.GuestEdit{Set: map[string]string{key: value}})
 	}
 	testutil.WantError(t, set("scsi1", "own:0.01"), model.ErrInvalid,
 		"HA could no longer recover vm:101: scsi1 is on storage own, which is not shared, and no job replicates it for HA; "+

@@ -10,7 +10,6 @@ import (
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -44,7 +43,7 @@ func (g *Service) ReassignDisk(ctx context.Context, id model.VMID, r api.Reassig
 }
 
 func setting(key, value string) api.GuestEdit {
-	return api.GuestEdit{Edit: pending.Edit{Set: map[string]string{key: value}}}
+	return api.GuestEdit{Set: map[string]string{key: value}}
 }
 
 func (g *Service) planReassign(ctx context.Context, id model.VMID, r api.ReassignDiskRequest) (disks.Reassignment, error) {

@@ -194,7 +194,7 @@ func (p *reattachPlan) apply(ctx context.Context, allow func(map[string]string) 
 	if err := allow(p.set); err != nil {
 		return nil, err
 	}
-	edit := api.GuestEdit{Edit: pending.Edit{Set: p.set}, Digest: pveconf.Digest(p.guest.Raw)}
+	edit := api.GuestEdit{Set: p.set, Digest: pveconf.Digest(p.guest.Raw)}
 	failed := p.Editor.EditLocked(ctx, id, edit, func(format string, args ...any) {
 		p.Log.Info("reattach: "+fmt.Sprintf(format, args...), "vmid", id)
 	})

@@ -55,12 +55,11 @@ func (s *replicaSource) live(volume string, on snapsync.Storage, beside scratche
 		}
 		return &dirty.State{Storage: on, Read: func(ctx context.Context) ([]byte, error) { return beside.ReadRaw(ctx, volume, qemu.TPMStateSize) }}, nil
 	}
-	return dirty.Volume{Storage: on, Disk: dirty.Disk{
+	return dirty.Volume{Storage: on,
 		QEMU: p, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: p.Spec().NBDSocket(),
 		Scratch: func(ctx context.Context, size int64) (string, func(), error) {
 			return beside.Scratch(ctx, volume, size)
-		},
-	}}, nil
+		}}, nil
 }
 
 func errStopped(id model.VMID) error {

@@ -109,7 +109,7 @@ func (p process) disks() (all []disk) {
 	own := &writer{monitored: p.vm, Monitor: block.Of(p.vm), socket: spec.NBDSocket()}
 	for _, d := range spec.Disks {
 		one := disk{
-			Quorum: block.Quorum{Disk: d.ID, Object: d.Object(), Node: d.Node()}, qemu: own,
+			Disk: d.ID, Object: d.Object(), Node: d.Node(), qemu: own,
 			volume: d.Volume, path: d.Path, format: d.Format, dropsDiscards: d.Discard,
 		}
 		if tpm, served := p.vm.TPMDaemon(); d.TPM != "" && served {
@@ -131,8 +131,8 @@ func (p process) mounts() (all []disk) {
 		if m.Bind() || m.ReadOnly {
 			continue
 		}
-		one := disk{qemu: own, volume: m.Volume, path: m.Image.Path, format: m.Image.Format}
-		one.Quorum = block.Quorum{Disk: m.Key, Exported: m.Node(), Node: lxc.ImageNode(m.Key)}
+		one := disk{qemu: own, volume: m.Volume, path: m.Image.Path, format: m.Image.Format,
+			Quorum: block.Quorum{Disk: m.Key, Exported: m.Node(), Node: lxc.ImageNode(m.Key)}}
 		all = append(all, one)
 	}
 	return all

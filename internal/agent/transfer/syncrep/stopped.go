@@ -138,7 +138,7 @@ func (s *session) openDisks(ctx context.Context, stopped *stoppedGuest) error {
 	reader := &writer{Monitor: block.Of(server), socket: socket}
 	for _, image := range images {
 		d := disk{
-			Quorum: block.Quorum{Disk: image.ID, Node: image.Node()}, qemu: reader,
+			Disk: image.ID, Node: image.Node(), qemu: reader,
 			volume: image.Volume, path: image.Path, format: image.Format,
 		}
 		if d.size, err = reader.Size(ctx, d.Node); err != nil {

@@ -150,7 +150,7 @@ func named(c *rest.Call, all []model.Guest, privilege string) ([]*entry, error) 
 	var out []*entry
 	permitted := false
 	for _, id := range ids {
-		e := &entry{Guest: model.Guest{VMID: id}, err: c.Caller.Need("/vms/"+id.String(), privilege)}
+		e := &entry{VMID: id, err: c.Caller.Need("/vms/"+id.String(), privilege)}
 		out = append(out, e)
 		if e.err != nil {
 			continue

@@ -119,7 +119,7 @@ func (h *Handler) poolStatus(ctx context.Context, c *rest.Call) (any, error) {
 		"pg_autoscale_mode": p.Autoscale, "crush_rule": rules[p.Rule],
 		"fast_read": rest.Bit(p.FastRead), "use_gmt_hitset": rest.Bit(p.GMTHitSet),
 	}
-	for _, flag := range strings.Fields("hashpspool nodeep-scrub nodelete nopgchange noscrub nosizechange " +
+	for flag := range strings.FieldsSeq("hashpspool nodeep-scrub nodelete nopgchange noscrub nosizechange " +
 		"write_fadvise_dontneed") {
 		o[flag] = rest.Bit(slices.Contains(strings.Split(p.Flags, ","), flag))
 	}

@@ -124,7 +124,7 @@ func linkAddress(a rest.Args, name string) (string, error) {
 		return "", nil
 	}
 	addr := ""
-	for _, part := range strings.Split(a[name], ",") {
+	for part := range strings.SplitSeq(a[name], ",") {
 		key, value, found := strings.Cut(part, "=")
 		switch {
 		case !found:

@@ -202,7 +202,7 @@ func (h *Config) guestUnlink(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	return nil, editError(h.edits.EditGuest(ctx, id,
-		api.GuestEdit{Edit: pending.Edit{Delete: keys, Force: c.Args.Bool("force")}}))
+		api.GuestEdit{Delete: keys, Force: c.Args.Bool("force")}))
 }
 
 func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.GuestEdit, error) {
@@ -211,7 +211,7 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 		return id, api.GuestEdit{}, err
 	}
 	e := api.GuestEdit{
-		Edit:   pending.Edit{Set: settingsOf(c), Force: c.Args.Bool("force")},
+		Set: settingsOf(c), Force: c.Args.Bool("force"),
 		Digest: c.Args["digest"], SkipLock: c.Args.Bool("skiplock"),
 	}
 	err = cmp.Or(h.mayReplace(ctx, c, e.Set), mayAttach(ctx, h.guests, c, e.Set), h.mayChangeSnippets(ctx, c))

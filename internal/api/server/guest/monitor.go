@@ -2,6 +2,7 @@ package guest
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
@@ -71,10 +72,8 @@ func (h *Monitor) guestScreenshot(ctx context.Context, c *rest.Call) (any, error
 // splitKeys splits "ctrl-alt-delete". It returns nil if a part is empty.
 func splitKeys(s string) []string {
 	keys := strings.Split(s, "-")
-	for _, k := range keys {
-		if k == "" {
-			return nil
-		}
+	if slices.Contains(keys, "") {
+		return nil
 	}
 	return keys
 }

@@ -29,7 +29,7 @@ func keyPrivileges() map[string]string {
 		"VM.Config.Cloudinit": "cicustom cipassword citype ciupgrade ciuser ipconfig nameserver searchdomain sshkeys",
 		"VM.PowerMgmt":        "freeze",
 	} {
-		for _, k := range strings.Fields(keys) {
+		for k := range strings.FieldsSeq(keys) {
 			out[k] = privilege
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 )
 
 // Reattach serves what recoveries have left behind.
@@ -65,5 +64,5 @@ func (h *Reattach) mayEdit(ctx context.Context, c *rest.Call, id model.VMID, set
 	if err != nil {
 		return err
 	}
-	return mayEditContainer(c, cfg, api.GuestEdit{Edit: pending.Edit{Set: set}})
+	return mayEditContainer(c, cfg, api.GuestEdit{Set: set})
 }

@@ -46,7 +46,7 @@ func (h *Fencing) Routes() []rest.Route {
 // fenceParams are the keys of all fence methods. The backend checks which apply to a type.
 func fenceParams() []rest.Param {
 	var out []rest.Param
-	for _, k := range strings.Fields("node nodes address user password-file uuid verify-gap cipher fingerprint system auth tls storages conf " +
+	for k := range strings.FieldsSeq("node nodes address user password-file uuid verify-gap cipher fingerprint system auth tls storages conf " +
 		"order delay timeout ask-timeout disable comment") {
 		out = append(out, rest.Text(k))
 	}

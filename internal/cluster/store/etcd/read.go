@@ -68,11 +68,9 @@ func (s *Server) Watch(ctx context.Context, prefix string, from int64) <-chan st
 		finish(ch, store.ErrClosed)
 		return ch
 	}
-	s.routines.Add(1)
-	go func() {
-		defer s.routines.Done()
+	s.routines.Go(func() {
 		finish(ch, s.watch(ctx, prefix, from, ch))
-	}()
+	})
 	return ch
 }
 
@@ -125,7 +123,7 @@ func batchOf(events []*clientv3.Event) store.Batch {
 	b := store.Batch{Revision: events[len(events)-1].Kv.ModRevision, Events: make([]store.Event, len(events))}
 	for i, ev := range events {
 		if ev.Type == clientv3.EventTypeDelete {
-			b.Events[i] = store.Event{KV: store.KV{Key: string(ev.Kv.Key), ModRevision: ev.Kv.ModRevision}, Deleted: true}
+			b.Events[i] = store.Event{Key: string(ev.Kv.Key), ModRevision: ev.Kv.ModRevision, Deleted: true}
 			continue
 		}
 		b.Events[i] = store.Event{KV: kvOf(ev.Kv)}

@@ -67,8 +67,7 @@ func isTransient(err error) bool {
 
 // clientError converts the error of an in-process call so that it can be compared with those of rpctypes.
 func clientError(err error) error {
-	var ee rpctypes.EtcdError
-	if errors.As(err, &ee) {
+	if _, ok := errors.AsType[rpctypes.EtcdError](err); ok {
 		return err
 	}
 	return rpctypes.Error(err)

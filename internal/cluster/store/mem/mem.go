@@ -96,7 +96,7 @@ func (c *Cluster) applyLocked(op store.Op) (store.Event, bool) {
 	old, existed := c.data[op.Key]
 	if op.Delete {
 		delete(c.data, op.Key)
-		return store.Event{KV: store.KV{Key: op.Key, ModRevision: c.revision}, Deleted: true}, existed
+		return store.Event{Key: op.Key, ModRevision: c.revision, Deleted: true}, existed
 	}
 	kv := store.KV{Key: op.Key, Value: slices.Clone(op.Value), CreateRevision: c.revision, ModRevision: c.revision}
 	if existed {

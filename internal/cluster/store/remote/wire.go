@@ -71,7 +71,7 @@ func changeOf(e store.Event) change {
 
 func (c change) event() store.Event {
 	return store.Event{
-		KV:      store.KV{Key: string(c.Key), Value: c.Value, CreateRevision: c.Create, ModRevision: c.Mod},
+		Key: string(c.Key), Value: c.Value, CreateRevision: c.Create, ModRevision: c.Mod,
 		Deleted: c.Deleted,
 	}
 }

@@ -169,7 +169,7 @@ func listOrderAndRevision(t *testing.T, c Cluster) {
 	want := mustTxn(t, s, create("list/e", "1"))
 	batch := next(t, s.Watch(t.Context(), "list/", revision+1))
 	equal(t, "first change after the list", batch, store.Batch{Revision: want, Events: []store.Event{
-		{KV: store.KV{Key: "list/e", Value: []byte("1"), CreateRevision: want, ModRevision: want}},
+		{Key: "list/e", Value: []byte("1"), CreateRevision: want, ModRevision: want},
 	}})
 }
 

@@ -107,8 +107,8 @@ func watchFromThePast(t *testing.T, c Cluster) {
 	third := mustTxn(t, s, store.Txn{If: []store.Cond{{Key: "past/a", Revision: second}}, Then: []store.Op{store.Delete("past/a")}})
 	for _, st := range c.Stores() {
 		equal(t, "history", collect(t, st.Watch(t.Context(), "past/", second), third), []store.Event{
-			{KV: store.KV{Key: "past/a", Value: []byte("2"), CreateRevision: first, ModRevision: second}},
-			{KV: store.KV{Key: "past/a", ModRevision: third}, Deleted: true},
+			{Key: "past/a", Value: []byte("2"), CreateRevision: first, ModRevision: second},
+			{Key: "past/a", ModRevision: third, Deleted: true},
 		})
 	}
 }

@@ -203,8 +203,7 @@ func wrapTimeout(ctx context.Context, err error) error {
 // guid returns the system GUID with its bytes in wire order, or "" if the BMC has none.
 func (s *session) guid() (string, error) {
 	b, err := s.command(netFnApp, cmdSystemGUID)
-	var code CompletionError
-	if errors.As(err, &code) {
+	if _, ok := errors.AsType[CompletionError](err); ok {
 		return "", nil
 	}
 	if err != nil {

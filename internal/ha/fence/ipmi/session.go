@@ -206,8 +206,7 @@ func (s *session) exchangeNew(next func() []byte, match func(datagram) bool) err
 		_ = s.conn.SetReadDeadline(time.Now().Add(s.resend))
 		for s.ctx.Err() == nil {
 			n, err := s.conn.Read(buf)
-			var timeout net.Error
-			if errors.As(err, &timeout) && timeout.Timeout() {
+			if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 				break
 			}
 			if err != nil {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net"
 	"sync"
 
@@ -139,9 +140,7 @@ func (a *Agent) recordingHandlers() map[string]qga.Handler {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	all := map[string]qga.Handler{}
-	for name, h := range a.handlers {
-		all[name] = h
-	}
+	maps.Copy(all, a.handlers)
 	if all["guest-ping"] == nil {
 		all["guest-ping"] = func(json.RawMessage) (any, error) { return nil, nil }
 	}

@@ -215,8 +215,7 @@ func (q *QEMU) Die() {
 }
 
 func asError(err error) *qmp.Error {
-	var e *qmp.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*qmp.Error](err); ok {
 		return e
 	}
 	return &qmp.Error{Class: "GenericError", Desc: err.Error()}

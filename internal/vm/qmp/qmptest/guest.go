@@ -2,6 +2,7 @@ package qmptest
 
 import (
 	"encoding/json"
+	"maps"
 	"net"
 	"strconv"
 	"time"
@@ -145,9 +146,7 @@ func (q *QEMU) setParameters(args json.RawMessage) error {
 	}
 	q.cluster.mu.Lock()
 	defer q.cluster.mu.Unlock()
-	for k, v := range a {
-		q.params[k] = v
-	}
+	maps.Copy(q.params, a)
 	return nil
 }
 

@@ -35,7 +35,7 @@ func FuzzPages(f *testing.F) {
 		testutil.Value(file.WriteAt(data, 0))(t)
 		visits := 0
 		r := &reader{
-			meta: meta{pageSize: pageSize, root: 2, pages: 8}, file: file, size: uint64(len(data)), seen: map[uint64]bool{},
+			pageSize: pageSize, root: 2, pages: 8, file: file, size: uint64(len(data)), seen: map[uint64]bool{},
 			visit: func(_ string, key, _ []byte) error {
 				if visits++; len(key) == 0 || visits > len(data)*len(data) {
 					t.Fatalf("visit %d has the key %q", visits, key)
