@@ -140,7 +140,7 @@ func (m *Member) guestRoles(a *Agent) server.GuestRoles {
 		Launcher: launch.New(launch.Deps{
 			Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Tasks: m.Tasks,
 			Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner, Disks: m.DiskOps,
-			GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: m.managerView.Assessment,
+			GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Assessment: m.managerView.Assessment,
 			Neighbors: network.Neighbors, SSHPort: 22, Replication: m.ReplicaSetup,
 		}),
 	}

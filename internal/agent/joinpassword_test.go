@@ -103,7 +103,7 @@ func (r runningAgent) join(ctx context.Context, host, fingerprint, password stri
 	if _, err := r.Call(ctx, http.MethodGet, "/nodes/"+node+"/tasks/"+url.PathEscape(upid)+"/status", nil); err != nil {
 		return fmt.Errorf("read the task's status: %w", err)
 	}
-	return r.WaitTask(ctx, upid, func(string) {}, func(model.MigrationProgress) {})
+	return r.WaitTask(ctx, upid, func(string) {}, func(model.Progress) {})
 }
 
 // reportedFingerprint waits until GET /cluster/config/join has the fingerprint of the first node.

@@ -167,7 +167,7 @@ func (l *adminLayer) wireConfiguration(a *Agent, timings lease.Params) {
 	cephLog := l.Log.With("part", "ceph")
 	l.Ceph = cephadmin.New(cephadmin.Deps{
 		Node: l.Name, Roster: l.Roster, Log: cephLog, Store: l.Store, Cache: l.Cache, Tasks: a.Tasks,
-		Storages: l.Storages, Profile: timings, Silence: l.Fencing.SinceContact,
+		Storages: l.Storages, Profile: timings, SinceHeard: l.Fencing.SinceContact,
 		Supervisor: daemons.New(l.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog),
 		Fencing:    l.HAFiles.Fencing,
 	})
@@ -221,7 +221,7 @@ func (l *adminLayer) wireSystem(a *Agent) {
 func (l *adminLayer) wireUpdates(a *Agent) {
 	node := update.NewNode(update.NodeDeps{
 		Node: l.Name, Cache: l.Cache, Tasks: a.Tasks, Peers: l.Peers, Online: l.Liveness.Online, Processes: l.Processes,
-		System: l.system, Drain: l.drain, Nodes: l.haNodes, Picture: l.managerView.Assessment, Managed: l.Worker.Resources, Checks: l.MigrationSource,
+		System: l.system, Drain: l.drain, Nodes: l.haNodes, Assessment: l.managerView.Assessment, Managed: l.Worker.Resources, Checks: l.MigrationSource,
 		Migrate: l.MigrationSource.Migrate, Power: l.Power, Replications: l.Replication, Ceph: l.Ceph, CephDaemons: l.Ceph,
 		Store: l.Store,
 		QEMU:  func(ctx context.Context) error { _, _, err := a.Host.AwaitQEMU(ctx); return err },
@@ -235,7 +235,7 @@ func (l *adminLayer) wireUpdates(a *Agent) {
 func (l *adminLayer) wireReplicaSetup() {
 	l.ReplicaSetup = replicasetup.New(replicasetup.Deps{
 		Node: l.Name, Cache: l.Cache, Files: l.Guests, Storages: l.Storages, Tasks: l.Tasks, Processes: l.Processes,
-		Peers: l.Peers, Disks: l.DiskOps, Jobs: l.Replication, HA: l.HAFiles.Resources, Picture: l.managerView.Assessment,
+		Peers: l.Peers, Disks: l.DiskOps, Jobs: l.Replication, HA: l.HAFiles.Resources, Assessment: l.managerView.Assessment,
 	})
 }
 

@@ -281,9 +281,9 @@ func (l *transferLayer) wireSyncReplication(a *Agent, timings lease.Params) {
 	l.Synchronous = syncrep.New(syncrep.Deps{
 		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Store: l.Store, Cache: l.Cache, Files: l.Guests, Storages: l.Storages,
 		Processes: l.Processes, Locks: l.Tasks.Locks, Arbiters: l.Arbiters, Peers: l.Peers, Quorate: l.Store.Quorate,
-		Online: l.Liveness.Online, Guards: l.Protector.Guards, Timeout: timings.Lease, RestTime: syncrep.RestTime,
-		Volumes:  func(job pveconf.Replication) ([]string, []string, error) { return l.Replication.Volumes(job) },
-		Needless: func(job pveconf.Replication) bool { return l.Replication.Needless(job) },
+		Online: l.Liveness.Online, Guards: l.Protector.Guards, Timeout: timings.Lease, IdleDelay: syncrep.IdleDelay,
+		Volumes:    func(job pveconf.Replication) ([]string, []string, error) { return l.Replication.Volumes(job) },
+		HasNoDisks: func(job pveconf.Replication) bool { return l.Replication.HasNoDisks(job) },
 	})
 }
 
@@ -321,8 +321,8 @@ func (l *transferLayer) wireMigration(up *Member, a *Agent) {
 		Shared: shared, Files: l.Guests, Roster: l.Roster, Quorate: l.Store.Quorate, Cache: l.Cache,
 		Liveness: l.Liveness, Tasks: l.Tasks, Peers: l.Peers, Allowed: l.Resources.CheckNotFrozen, Queue: l.Queue,
 		Replication: l.Replication, History: l.History, Hooks: l.Hooks, SaveSnippets: l.Snippets.Save,
-		Undone: func(id model.VMID, target string) string {
-			return ha.Assess(l.Name, up.Manager.Params, up.Manager.View()).Undone(id, target)
+		WhyHAReverts: func(id model.VMID, target string) string {
+			return ha.Assess(l.Name, up.Manager.Params, up.Manager.View()).WhyHAReverts(id, target)
 		},
 	})
 }

@@ -29,7 +29,7 @@ func (s *sim) userMigrates(g *guest, r *rng) {
 		return
 	}
 	if a.view.prot != nil && s.hasRule() {
-		if why := ha.Assess(n.name, s.haParams, a.managerView()).Undone(g.id, target.name); why != "" {
+		if why := ha.Assess(n.name, s.haParams, a.managerView()).WhyHAReverts(g.id, target.name); why != "" {
 			s.trace(n, "a user's migration is refused: %s", why)
 			return
 		}

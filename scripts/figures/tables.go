@@ -300,7 +300,7 @@ func (r *results) size() table {
 		ratio("HA: evaluate all guests", "BenchmarkLook/healthy"),
 		ratio("HA: the same with a node in maintenance", "BenchmarkLook/maintenance"),
 		ratio("HA: the same with 1,000 rules and rebalancing", "BenchmarkLook/rules"),
-		ratio("HA: build the placement model", "BenchmarkPicture"),
+		ratio("HA: build the placement model", "BenchmarkAssessment"),
 		ratio("HA: recover from the loss of 40 nodes", "BenchmarkRackDies"))
 }
 

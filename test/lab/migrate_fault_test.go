@@ -153,7 +153,7 @@ func TestBusyGuestMigratesByPostcopy(t *testing.T) {
 	// Without compression, a round takes a second.
 	precopy := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: limit, Downtime: pause, Convergence: "none", Compression: "none"})
 	// each round resends as much, so pre-copy never converges
-	precopy.progress(func(p model.MigrationProgress) bool { return p.Round >= 4 })
+	precopy.progress(func(p model.Progress) bool { return p.Round >= 4 })
 	if err := r.API("n3").CancelTask(r.ctx(waitTimeout), precopy.upid); err != nil {
 		t.Fatal(err)
 	}
@@ -181,13 +181,13 @@ func TestMultipathMigrationSurvivesLossOfOneNetwork(t *testing.T) {
 	g.Dirty(busy)
 	m := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Multipath: "1", Downtime: 300 * time.Millisecond})
 	var seen int64
-	m.progress(func(p model.MigrationProgress) bool {
+	m.progress(func(p model.Progress) bool {
 		seen = p.TransferredBytes
 		return p.Phase == "precopy" && seen > 0
 	})
 	r.UnplugNetwork("n2", lab.Cluster)
 	partitioned := time.Now()
-	m.progress(func(p model.MigrationProgress) bool { return p.TransferredBytes > seen+1<<20 })
+	m.progress(func(p model.Progress) bool { return p.TransferredBytes > seen+1<<20 })
 	r.Record("copy resumed", time.Since(partitioned))
 	g.Dirty(0)
 	if err := r.API("n3").WaitTask(r.ctx(waitTimeout), m.upid, nil, nil); err != nil {

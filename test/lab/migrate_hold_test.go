@@ -103,7 +103,7 @@ func (g *guest) crawlAfterFirstPass(node string) (end func()) {
 // awaitData waits until the migration is in a phase and has transferred something.
 func (m *migration) awaitData(phase string) {
 	m.r.t.Helper()
-	m.progress(func(p model.MigrationProgress) bool { return p.Phase == phase && p.TransferredBytes > 0 })
+	m.progress(func(p model.Progress) bool { return p.Phase == phase && p.TransferredBytes > 0 })
 }
 
 // stopIncomingQEMUs makes each QEMU that is to receive a guest on a node stop itself before it does anything, by a
@@ -170,7 +170,7 @@ func (m *migration) holdOwning() {
 	defer source.Close()
 	m.r.Signal(m.to, agentUnit, syscall.SIGSTOP)
 	m.limit(source, math.MaxInt32)
-	m.progress(func(p model.MigrationProgress) bool { return p.Phase == "ownership" })
+	m.progress(func(p model.Progress) bool { return p.Phase == "ownership" })
 }
 
 // source connects to the QEMU that sends the guest. The caller closes the connection.
@@ -265,7 +265,7 @@ func (m *migration) task() (model.Task, error) {
 }
 
 // reach waits for a matching progress report. It returns false if the migration ends first.
-func (m *migration) reach(fits func(model.MigrationProgress) bool) (last model.Task, ok bool) {
+func (m *migration) reach(fits func(model.Progress) bool) (last model.Task, ok bool) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for begin := time.Now(); time.Since(begin) < waitTimeout; <-tick.C {

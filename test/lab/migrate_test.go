@@ -88,7 +88,7 @@ type migration struct {
 }
 
 // progress waits for a matching progress report.
-func (m *migration) progress(fits func(model.MigrationProgress) bool) model.Task {
+func (m *migration) progress(fits func(model.Progress) bool) model.Task {
 	m.r.t.Helper()
 	last, ok := m.reach(fits)
 	if !ok {

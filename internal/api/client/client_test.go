@@ -151,8 +151,8 @@ func TestWaitTaskReportsEachLineAndEachProgressOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	var lines []string
-	var progress []model.MigrationProgress
-	err = c.WaitTask(t.Context(), upid, func(l string) { lines = append(lines, n.Mask(l)) }, func(p model.MigrationProgress) { progress = append(progress, p) })
+	var progress []model.Progress
+	err = c.WaitTask(t.Context(), upid, func(l string) { lines = append(lines, n.Mask(l)) }, func(p model.Progress) { progress = append(progress, p) })
 	if err != nil {
 		t.Error(err)
 	}

@@ -56,7 +56,7 @@ func filesCommand(env *command.Env) *cobra.Command {
 		name := path.Join("/", strings.Join(args[1:], ""))
 		activity := output.NewActivity(env.Stderr, "download")
 		defer activity.Clear()
-		activity.Progress(model.MigrationProgress{Phase: "opening the backup"})
+		activity.Progress(model.Progress{Phase: "opening the backup"})
 		if *save != "" {
 			return download{env: env, activity: activity, node: b.Node, open: func() (client.Download, error) {
 				from, err := c.DownloadFromBackup(ctx, b, name, *asTar)
@@ -156,7 +156,7 @@ func (d download) copyTo(w io.Writer) (summary string, err error) {
 		return "", err
 	}
 	defer from.Close()
-	progress := model.MigrationProgress{Phase: model.PhaseDownload, TotalBytes: max(0, from.Size)}
+	progress := model.Progress{Phase: model.PhaseDownload, TotalBytes: max(0, from.Size)}
 	began := d.env.Now()
 	for buffer, shown := make([]byte, 256<<10), began; ; {
 		n, readErr := from.Read(buffer)

@@ -235,5 +235,5 @@ func runVerify(ctx context.Context, env *command.Env, c *client.Client, node str
 		if _, evidence, ok := strings.Cut(line, api.BootEvidence); ok {
 			env.Say("%s%s", api.BootEvidence, evidence)
 		}
-	}, func(model.MigrationProgress) {})
+	}, func(model.Progress) {})
 }

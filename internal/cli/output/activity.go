@@ -37,7 +37,7 @@ func (a *Activity) Log(line string) {
 }
 
 // Progress shows the progress of the task's current phase.
-func (a *Activity) Progress(p model.MigrationProgress) {
+func (a *Activity) Progress(p model.Progress) {
 	a.show(ProgressBar(p, a.width))
 	a.copying = p.TransferredBytes < p.TotalBytes || p.TotalBytes == 0 && p.TransferredBytes > 0
 }

@@ -14,9 +14,9 @@ func TestActivityIsShownAndThenCleared(t *testing.T) {
 	var out bytes.Buffer
 	a := &Activity{w: &out, width: 100, what: "clone"}
 	a.Log("2026-01-02 03:04:05.000 disk scsi0 is copied")
-	a.Progress(model.MigrationProgress{Phase: "copy", TransferredBytes: 1 << 30, TotalBytes: 4 << 30})
+	a.Progress(model.Progress{Phase: "copy", TransferredBytes: 1 << 30, TotalBytes: 4 << 30})
 	a.Log("2026-01-02 03:04:06.000 not while there is a bar")
-	a.Progress(model.MigrationProgress{Phase: "copy", TransferredBytes: 4 << 30, TotalBytes: 4 << 30})
+	a.Progress(model.Progress{Phase: "copy", TransferredBytes: 4 << 30, TotalBytes: 4 << 30})
 	a.Log("TASK OK")
 	a.Clear()
 	a.Clear()
@@ -32,13 +32,13 @@ func TestActivityIsShownAndThenCleared(t *testing.T) {
 }
 
 func TestACopyOfUnknownSizeShowsWhatWasCopied(t *testing.T) {
-	if got := ProgressLine(model.MigrationProgress{Phase: "copy", TransferredBytes: 3 << 20}); got != "copied 3.0 MiB" {
+	if got := ProgressLine(model.Progress{Phase: "copy", TransferredBytes: 3 << 20}); got != "copied 3.0 MiB" {
 		t.Errorf("got %q", got)
 	}
 }
 
 func TestTheBarHasPhaseBytesRateAndTimeLeftInEightyColumns(t *testing.T) {
-	for want, p := range map[string]model.MigrationProgress{
+	for want, p := range map[string]model.Progress{
 		"backing up [##------]  25 %  256.0 GiB of 1.0 TiB, 100.0 MiB/s, 2h11m left": {
 			Phase: model.PhaseBackup, TransferredBytes: 1 << 38, TotalBytes: 1 << 40, BytesPerSec: 100 << 20, SecondsLeft: 7864,
 		},

@@ -14,7 +14,7 @@ const shortestBar, longestBar = 8, 20
 
 // ProgressBar describes a task's progress for a terminal of the given width:
 // "copying [########------------]  40 %  1.6 GiB of 4.0 GiB, 96.0 MiB/s, 26s left".
-func ProgressBar(p model.MigrationProgress, width int) string {
+func ProgressBar(p model.Progress, width int) string {
 	done := p.TransferredBytes
 	if p.Round > 0 { // pages are sent more than once
 		done = max(0, p.TotalBytes-p.RemainingBytes)
@@ -31,7 +31,7 @@ func ProgressBar(p model.MigrationProgress, width int) string {
 }
 
 // ProgressLine describes a task's progress in one line of a log or a table.
-func ProgressLine(p model.MigrationProgress) string {
+func ProgressLine(p model.Progress) string {
 	if p.Phase == model.PhaseCopy && p.Round == 0 && (p.TotalBytes > 0 || p.TransferredBytes > 0) {
 		if p.TotalBytes == 0 {
 			return "copied " + units.FormatBytes(p.TransferredBytes) + speed(p)
@@ -57,7 +57,7 @@ func bar(done, total int64, length int) string {
 }
 
 // speed returns the rate and the time left, as far as they are known.
-func speed(p model.MigrationProgress) string {
+func speed(p model.Progress) string {
 	s := ""
 	if p.BytesPerSec > 0 {
 		s += ", " + units.FormatBytes(p.BytesPerSec) + "/s"
@@ -70,7 +70,7 @@ func speed(p model.MigrationProgress) string {
 	return s
 }
 
-func memoryFigures(p model.MigrationProgress) string {
+func memoryFigures(p model.Progress) string {
 	if p.Round == 0 {
 		return ""
 	}
@@ -78,7 +78,7 @@ func memoryFigures(p model.MigrationProgress) string {
 		units.FormatBytes(p.DirtyBytesPerSec), Milliseconds(p.ExpectedDowntimeMS))
 }
 
-func stepLabel(p model.MigrationProgress) string {
+func stepLabel(p model.Progress) string {
 	label := cmp.Or(map[string]string{
 		"check":                "checking prerequisites",
 		"intent":               "recording the migration",

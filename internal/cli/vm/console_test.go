@@ -21,8 +21,8 @@ import (
 func TestOnATerminalProgressIsOneLineThatIsRewritten(t *testing.T) {
 	var out bytes.Buffer
 	p := &progress{w: &out, width: 40}
-	p.show(model.MigrationProgress{Phase: "prepare"})
-	p.show(model.MigrationProgress{Phase: "copy", Round: 1})
+	p.show(model.Progress{Phase: "prepare"})
+	p.show(model.Progress{Phase: "copy", Round: 1})
 	p.end()
 	p.end()
 	if diff := cmp.Diff("\rpreparing the target\x1b[K\rcopy, round 1, dirty rate 0 B/s, expect\x1b[K\n", out.String()); diff != "" {

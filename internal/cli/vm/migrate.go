@@ -181,7 +181,7 @@ type progress struct {
 	w     io.Writer
 	width int  // of the terminal, 0 for none
 	dirty bool // the terminal has an unfinished line
-	last  model.MigrationProgress
+	last  model.Progress
 }
 
 func newProgress(env *command.Env, out *command.Printer) *progress {
@@ -194,7 +194,7 @@ func newProgress(env *command.Env, out *command.Printer) *progress {
 	return &progress{w: env.Stdout}
 }
 
-func (p *progress) show(now model.MigrationProgress) {
+func (p *progress) show(now model.Progress) {
 	p.last = now
 	if p.width == 0 {
 		fmt.Fprintln(p.w, output.ProgressLine(now))

@@ -119,7 +119,7 @@ func BenchmarkLook(b *testing.B) {
 	}
 }
 
-func BenchmarkPicture(b *testing.B) {
+func BenchmarkAssessment(b *testing.B) {
 	v := big(0)
 	p := ha.Assess("n255", ha.DefaultParams(), v)
 	testutil.Ratio(b, 4, encoding(b, v), func() { p.Cluster() })

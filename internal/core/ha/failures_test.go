@@ -230,7 +230,7 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 			s := runningOn3(t, "")
 			s.setRules("node-affinity: home\n\tresources vm:100\n\tnodes " + c.nodes + "\n")
 			c.change(s)
-			if got := ha.Assess("n1", ha.DefaultParams(), s.view(s.actor("n1"))).Undone(100, "n2"); got != c.want {
+			if got := ha.Assess("n1", ha.DefaultParams(), s.view(s.actor("n1"))).WhyHAReverts(100, "n2"); got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 			s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})

@@ -71,8 +71,8 @@ func (d *decision) undone(g *Guest, target string, with []string) string {
 	return ""
 }
 
-// Undone returns why HA would at once undo a user's migration of a guest to target, or "".
-func (p Assessment) Undone(id model.VMID, target string) string {
+// WhyHAReverts returns why HA would at once undo a user's migration of a guest to target, or "".
+func (p Assessment) WhyHAReverts(id model.VMID, target string) string {
 	g := p.guest(id)
 	if g.VMID == 0 || !p.d.isHA(id) || p.Disarmed(id) || p.d.nodes[target] == nil {
 		return ""

@@ -21,9 +21,9 @@ const (
 	PhaseDownload    = "download"
 )
 
-// MigrationProgress is the progress of any long task. The rounds, the dirty rate and the downtime belong to live
+// Progress is the progress of any long task. The rounds, the dirty rate and the downtime belong to live
 // migrations.
-type MigrationProgress struct {
+type Progress struct {
 	Phase            string `json:"phase"` // a Phase constant of this package or of core/migrate
 	Round            int    `json:"round"` // pre-copy rounds, counted from 1
 	TransferredBytes int64  `json:"transferred_bytes"`

@@ -265,8 +265,8 @@ type Task struct {
 	// Subject is the disk that the task moves, or the backup that it verifies.
 	Subject string `json:"subject,omitempty"`
 	// Progress is the current step of a long task, or its last transfer after its end. Rounds are a migration's.
-	Progress *MigrationProgress `json:"progress,omitempty"`
-	Rounds   []MigrationRound   `json:"rounds,omitempty"`
+	Progress *Progress        `json:"progress,omitempty"`
+	Rounds   []MigrationRound `json:"rounds,omitempty"`
 }
 
 // TaskFailed reports whether an ExitStatus means failure. A task with warnings has succeeded.

@@ -521,7 +521,7 @@ export interface Machine {
   swap: Capacity;
 }
 
-export interface MigrationProgress {
+export interface Progress {
   phase: string;
   round: number;
   transferred_bytes: number;
@@ -948,7 +948,7 @@ export interface Task {
   exitstatus?: string;
   former?: boolean;
   subject?: string;
-  progress?: MigrationProgress;
+  progress?: Progress;
   rounds?: MigrationRound[];
 }
 

@@ -54,9 +54,9 @@ type Deps struct {
 	Supervisor *daemons.Supervisor
 	Fencing    *haadmin.FenceDevices
 	Profile    lease.Params
-	// Silence returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if this
+	// SinceHeard returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if this
 	// node has no quorum.
-	Silence func(node string) time.Duration
+	SinceHeard func(node string) time.Duration
 }
 
 // Service manages this node's part of the cluster's Ceph. It implements api.Ceph and api.CephNode.

@@ -62,7 +62,7 @@ func askQuickly(ctx context.Context, command ...string) ([]byte, error) {
 // ReportFailures watches the other nodes while this node has a monitor.
 func (c *Service) ReportFailures(ctx context.Context) {
 	r := failureReporter{
-		log: c.Log, profile: c.Profile, silence: c.Silence, quorum: c.Supervisor.Quorum, elect: c.Supervisor.Elect,
+		log: c.Log, profile: c.Profile, silence: c.SinceHeard, quorum: c.Supervisor.Quorum, elect: c.Supervisor.Elect,
 		marked: map[string]markDown{},
 		registered: func(node string) int64 {
 			live, _ := storecache.Get[model.Live](c.Cache.Snapshot(), model.LivePrefix+node) // 0 only limits reports more

@@ -24,7 +24,7 @@ import (
 func (c *Service) Warnings(file string) (out []string) {
 	s := c.Cache.Snapshot()
 	kv, _ := s.Get(model.ConfigPrefix + file)
-	for _, complaint := range c.complaints(file, kv.Value) {
+	for _, complaint := range c.ignoredSettings(file, kv.Value) {
 		out = append(out, strings.TrimPrefix(complaint.Text, file+": "))
 	}
 	out = append(out, notify.MissingSecrets(s, file)...)
@@ -57,7 +57,7 @@ const maxNamedGuests = 10
 func (c *Service) Complaints() (out []doctor.Issue) {
 	s := c.Cache.Snapshot()
 	for kv := range s.All(model.ConfigPrefix) {
-		out = append(out, c.complaints(strings.TrimPrefix(kv.Key, model.ConfigPrefix), kv.Value)...)
+		out = append(out, c.ignoredSettings(strings.TrimPrefix(kv.Key, model.ConfigPrefix), kv.Value)...)
 	}
 	guests := map[doctor.Issue][]string{}
 	for _, g := range state.GuestsBelow(s, c.Node+"/") {
@@ -99,8 +99,8 @@ func guestComplaints(g state.Guest) (out []doctor.Issue) {
 	return out
 }
 
-// complaints reports what has no effect in a file that is not a guest's.
-func (c *Service) complaints(file string, data []byte) (out []doctor.Issue) {
+// ignoredSettings reports what has no effect in a file that is not a guest's.
+func (c *Service) ignoredSettings(file string, data []byte) (out []doctor.Issue) {
 	add := func(code doctor.Code, text string) {
 		out = append(out, doctor.Issue{Code: code, Text: file + ": " + text})
 	}

@@ -51,8 +51,8 @@ type Deps struct {
 	GuestNetworks *guestnet.Service
 	Replication   *replicasetup.Service
 	NextID        func(context.Context) (model.VMID, error)
-	// Picture is the cluster as the HA manager's placement sees it.
-	Picture func() ha.Assessment
+	// Assessment is the cluster as the HA manager's placement sees it.
+	Assessment func() ha.Assessment
 	// Neighbors returns IP addresses by MAC address in upper case.
 	Neighbors func() (map[string][]string, error)
 	// SSHPort is the guests' port, 22.

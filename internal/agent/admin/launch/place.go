@@ -26,7 +26,7 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	cluster := s.Picture().Cluster()
+	cluster := s.Assessment().Cluster()
 	for id, r := range state.ReservationsIn(s.Cache.Snapshot(), time.Now()) {
 		if !slices.ContainsFunc(cluster.Guests, func(g place.Guest) bool { return g.VMID == id }) {
 			cluster.Guests = append(cluster.Guests,

@@ -85,7 +85,7 @@ func (m *move) run(ctx context.Context, logf guest.Logf) error {
 
 // afterFailedMove removes a job that was created for the move if it has nothing to replicate.
 func (s *Service) afterFailedMove(ctx context.Context, job pveconf.Replication, created bool, cause error) error {
-	if !created || !s.Jobs.Needless(job) {
+	if !created || !s.Jobs.HasNoDisks(job) {
 		return fmt.Errorf("%w; job %s replicates the disks that are local, and the same request moves the others",
 			cause, job.ID)
 	}

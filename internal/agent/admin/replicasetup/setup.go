@@ -49,8 +49,8 @@ type Deps struct {
 	Disks     *disks.Service
 	Jobs      *replication.Scheduler
 	HA        *haadmin.ResourceService
-	// Picture is the cluster as the HA manager's placement sees it.
-	Picture func() ha.Assessment
+	// Assessment is the cluster as the HA manager's placement sees it.
+	Assessment func() ha.Assessment
 }
 
 // Service implements api.ReplicationSetups.

@@ -71,7 +71,7 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 	if err != nil {
 		return "", state.InFile(state.ReplicationCfgKey, err)
 	}
-	cluster := s.Picture().Cluster()
+	cluster := s.Assessment().Cluster()
 	unfit, full := s.checkStorages(ctx, cluster.Nodes, n.Local)
 	unfit[s.Node] = "it is the guest's node"
 	for _, job := range jobs {

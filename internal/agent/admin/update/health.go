@@ -66,7 +66,7 @@ func (n *Node) awaitRenewals(ctx context.Context) string {
 
 func (n *Node) guestObstacle() string {
 	running, _ := n.Running()
-	if i := slices.IndexFunc(running, n.d.Picture().DelaysShutdown); i >= 0 {
+	if i := slices.IndexFunc(running, n.d.Assessment().DelaysShutdown); i >= 0 {
 		return fmt.Sprintf("HA cannot move guest %s, and the shutdown policy 'migrate' would keep %s from rebooting; "+
 			"stop the guest, or see 'sauh ha explain %[1]s'", running[i], n.d.Node)
 	}

@@ -42,7 +42,7 @@ type NodeDeps struct {
 	System       *nodesystem.System
 	Drain        *maintenance.Drain
 	Nodes        api.HANodes
-	Picture      func() ha.Assessment
+	Assessment   func() ha.Assessment
 	Managed      func() (func(model.VMID) bool, error)
 	Checks       api.MigrationChecks
 	Migrate      func(context.Context, model.VMID, api.MigrateRequest) (upid string, err error)
@@ -128,7 +128,7 @@ func (n *Node) planGuest(ctx context.Context, id model.VMID) rollout.GuestPlan {
 	if err != nil {
 		reasons = []string{err.Error()}
 	}
-	switch why, noLive := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.Stays(id)), n.d.Picture().NoLive(id); {
+	switch why, noLive := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.Stays(id)), n.d.Assessment().NoLive(id); {
 	case noLive != "":
 		p.Action, p.Reason = rollout.Stays, "HA restarts it on another node: "+noLive
 	case why != "":
@@ -155,7 +155,7 @@ func (n *Node) Running() ([]model.VMID, bool) {
 // Relocated implements [Machine].
 func (n *Node) Relocated() []model.VMID {
 	running, _ := n.Running()
-	picture := n.d.Picture()
+	picture := n.d.Assessment()
 	return slices.DeleteFunc(running, func(id model.VMID) bool { return picture.NoLive(id) == "" })
 }
 
@@ -290,7 +290,7 @@ func (n *Node) fetch(ctx context.Context, id model.VMID, logf Logf) error {
 // awaitHA waits while HA brings its resources back.
 func (n *Node) awaitHA(ctx context.Context, ids []model.VMID, logf Logf) error {
 	for moving := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, returnPoll) {
-		picture := n.d.Picture()
+		picture := n.d.Assessment()
 		ids = slices.DeleteFunc(ids, func(id model.VMID) bool {
 			g, err := n.guests().Owner(id)
 			if slices.Contains(picture.Departing(g.Node), id) {

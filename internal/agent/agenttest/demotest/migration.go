@@ -10,12 +10,12 @@ import (
 )
 
 // Progress is what [Node.ShowProgress] reports.
-func Progress() []model.MigrationProgress {
-	copying := model.MigrationProgress{Phase: "copy", TotalBytes: 512 << 20, DirtyBytesPerSec: 10 << 20}
+func Progress() []model.Progress {
+	copying := model.Progress{Phase: "copy", TotalBytes: 512 << 20, DirtyBytesPerSec: 10 << 20}
 	first, second := copying, copying
 	first.Round, first.TransferredBytes, first.RemainingBytes, first.ExpectedDowntimeMS = 1, 64<<20, 448<<20, 300
 	second.Round, second.TransferredBytes, second.RemainingBytes, second.ExpectedDowntimeMS = 2, 520<<20, 1<<20, 12
-	return []model.MigrationProgress{
+	return []model.Progress{
 		{Phase: "prepare"},
 		first, second,
 		{Phase: "done", Round: 2, TransferredBytes: 521 << 20, TotalBytes: 512 << 20, DowntimeMS: 11, TotalMS: 790},

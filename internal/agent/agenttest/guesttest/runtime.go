@@ -56,7 +56,7 @@ func (ps *Processes) Install(m *agent.Member, h Host) {
 	m.Processes.Watch = nil // health checks need a second monitor
 	// Synchronous replication keeps its records and promotes replicas, but finds no process to attach its data path to.
 	m.Synchronous.Processes = guest.NewTable(m.Processes.TableDeps)
-	m.Synchronous.RestTime = 24 * time.Hour // so it would take every guest for a stopped one
+	m.Synchronous.IdleDelay = 24 * time.Hour // so it would take every guest for a stopped one
 }
 
 // launchVM returns a QEMU that is only a monitor. It runs at once, even if it is to wait for its replica.

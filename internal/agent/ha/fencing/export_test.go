@@ -43,7 +43,7 @@ func (f *Fencer) CheckReturned(ctx context.Context, node string, epoch uint64) e
 
 func (f *Fencer) Mu() *sync.Mutex { return &f.mu }
 
-func (f *Fencer) Occupy(node string) (func(), bool) { return f.occupy(node) }
+func (f *Fencer) Occupy(node string) (func(), bool) { return f.lockNode(node) }
 
 func (f *Fencer) RunDueTests(ctx context.Context) { f.runDueTests(ctx) }
 

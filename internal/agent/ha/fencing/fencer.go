@@ -256,8 +256,8 @@ func (f *Fencer) Describe(snap storecache.Snapshot, m *ha.Member) {
 // IsBlocklist reports whether a method's name is that of a Ceph blocklist method.
 func IsBlocklist(method string) bool { return strings.HasPrefix(method, pveconf.FenceCeph+":") }
 
-// Answer executes the manager's QueryPower and TriggerFence actions.
-func (f *Fencer) Answer(ctx context.Context, a ha.Action) (ha.Event, error) {
+// Execute executes the manager's QueryPower and TriggerFence actions.
+func (f *Fencer) Execute(ctx context.Context, a ha.Action) (ha.Event, error) {
 	switch a := a.(type) {
 	case ha.QueryPower:
 		return f.query(ctx, a)
@@ -289,7 +289,7 @@ func IsRefusal(err error) bool {
 func (f *Fencer) trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, error) {
 	begun := sys.BootTime()
 	if IsBlocklist(a.Method) {
-		done, ok := f.occupy(a.Node)
+		done, ok := f.lockNode(a.Node)
 		if !ok {
 			return nil, model.Errorf(model.ErrBusy, "storage access for %s is being restored", a.Node)
 		}
@@ -364,9 +364,9 @@ func (f *Fencer) checkManager(ctx context.Context) error {
 	return nil
 }
 
-// occupy keeps a node from being added to and removed from the blocklist concurrently, which would have an undefined
+// lockNode keeps a node from being added to and removed from the blocklist concurrently, which would have an undefined
 // result.
-func (f *Fencer) occupy(node string) (done func(), ok bool) {
+func (f *Fencer) lockNode(node string) (done func(), ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.busy[node] {
@@ -698,7 +698,7 @@ func (f *Fencer) recordUnblock(ctx context.Context, node string) error {
 
 // unblock removes a node with this epoch from the blocklist, unless it is being blocklisted right now.
 func (f *Fencer) unblock(ctx context.Context, snap storecache.Snapshot, node string, epoch uint64) {
-	done, ok := f.occupy(node)
+	done, ok := f.lockNode(node)
 	if !ok {
 		return
 	}

@@ -68,7 +68,7 @@ func TestResultReportsHowLongNodeWasOff(t *testing.T) {
 // answer executes a fence action as the manager would.
 func answer(n *agenttest.Node, a ha.Action) ha.Event {
 	n.T.Helper()
-	ev, err := n.Member.Fencing.Answer(n.T.Context(), a)
+	ev, err := n.Member.Fencing.Execute(n.T.Context(), a)
 	testutil.Must(n.T, err)
 	return ev
 }
@@ -103,7 +103,7 @@ func TestNodeIsPoweredOffOnlyByItsOwnBMC(t *testing.T) {
 	b.Other = other
 	b.SetFault(bmc.Wrong)
 	trigger := triggerAction(n, n2BMC)
-	if _, err := n.Member.Fencing.Answer(t.Context(), trigger); !errors.Is(err, corefence.ErrWrongMachine) || hacontrol.FailKind(err) != ha.FailOther {
+	if _, err := n.Member.Fencing.Execute(t.Context(), trigger); !errors.Is(err, corefence.ErrWrongMachine) || hacontrol.FailKind(err) != ha.FailOther {
 		t.Error(err)
 	}
 	if other.PowerOffs.Load()+m.PowerOffs.Load() != 0 {
@@ -135,7 +135,7 @@ func TestOutdatedTriggerIsNotSent(t *testing.T) {
 			n, m, _ := armedNode(t)
 			trigger := triggerAction(n, n2BMC)
 			c.change(n)
-			if _, err := n.Member.Fencing.Answer(t.Context(), trigger); hacontrol.FailKind(err) != ha.FailConflict || m.PowerOffs.Load() != 0 {
+			if _, err := n.Member.Fencing.Execute(t.Context(), trigger); hacontrol.FailKind(err) != ha.FailConflict || m.PowerOffs.Load() != 0 {
 				t.Errorf("%v, powered off %d times", err, m.PowerOffs.Load())
 			}
 		})
@@ -176,7 +176,7 @@ func TestFenceTestIsRecordedAndFailureDisablesMethod(t *testing.T) {
 	}
 	m.Off.Store(true)
 	b.User = "sauh"
-	if _, err := n.Member.Fencing.Answer(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, corefence.ErrTestFailed) {
+	if _, err := n.Member.Fencing.Execute(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, corefence.ErrTestFailed) {
 		t.Errorf("the device is queried despite the failed test: %v", err)
 	}
 	m.Off.Store(false)
@@ -313,7 +313,7 @@ func TestAFenceFileThatCannotBeReadLeavesTheLease(t *testing.T) {
 	if _, err := n.Member.Fencing.Methods("n2"); err == nil {
 		t.Error("the file's error is not returned")
 	}
-	if _, err := n.Member.Fencing.Answer(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, model.ErrNotFound) {
+	if _, err := n.Member.Fencing.Execute(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
 }

@@ -80,7 +80,7 @@ func (m *Manager) Run(ctx context.Context) {
 		},
 		View:  func() ha.Event { return m.view(false) },
 		Do:    history.Recording(m.Do),
-		fence: m.Fencing.Answer,
+		fence: m.Fencing.Execute,
 		Log:   LogAction(m.Log),
 	}.run(ctx, changed, paced, m.Woken)
 }

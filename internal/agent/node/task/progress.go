@@ -22,13 +22,13 @@ type sample struct {
 
 // meter holds a task's progress, and derives the rate and the time left.
 type meter struct {
-	current model.MigrationProgress
+	current model.Progress
 	// transfer is the last report of transferred data. A task that has ended shows it, and not its cleanup.
-	transfer model.MigrationProgress
+	transfer model.Progress
 	samples  []sample // of the current phase, oldest first
 }
 
-func (m *meter) set(p model.MigrationProgress, now time.Time) {
+func (m *meter) set(p model.Progress, now time.Time) {
 	if p.Phase != m.current.Phase || p.TransferredBytes < m.current.TransferredBytes {
 		m.samples = nil
 	}
@@ -45,7 +45,7 @@ func (m *meter) set(p model.MigrationProgress, now time.Time) {
 }
 
 // running returns the progress of a running task, or nil if it has reported none. The rate falls during a stall.
-func (m *meter) running(now time.Time) *model.MigrationProgress {
+func (m *meter) running(now time.Time) *model.Progress {
 	if len(m.samples) == 0 {
 		return nil
 	}
@@ -75,7 +75,7 @@ func (m *meter) rate(now time.Time) int64 {
 }
 
 // final returns the progress of a task that has ended, or nil if it has transferred nothing.
-func (m *meter) final() *model.MigrationProgress {
+func (m *meter) final() *model.Progress {
 	if m.transfer.Phase == "" {
 		return nil
 	}
@@ -84,7 +84,7 @@ func (m *meter) final() *model.MigrationProgress {
 }
 
 // Progress reports the progress of a live migration and its rounds. rounds must not be changed afterwards.
-func (t *Task) Progress(p model.MigrationProgress, rounds []model.MigrationRound) {
+func (t *Task) Progress(p model.Progress, rounds []model.MigrationRound) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.meter.set(p, time.Now())
@@ -104,7 +104,7 @@ func (t *Task) onPhase(phase string) {
 	defer t.mu.Unlock()
 	if t.meter.current.Round == 0 { // the cleanup after a live migration must not replace its figures
 		t.phase = phase
-		t.meter.set(model.MigrationProgress{Phase: phase}, time.Now())
+		t.meter.set(model.Progress{Phase: phase}, time.Now())
 	}
 }
 
@@ -113,7 +113,7 @@ func (t *Task) onProgress(done, total int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.meter.current.Round == 0 {
-		t.meter.set(model.MigrationProgress{
+		t.meter.set(model.Progress{
 			Phase: cmp.Or(t.phase, model.PhaseCopy), TransferredBytes: done, RemainingBytes: max(0, total-done),
 			TotalBytes: total,
 		}, time.Now())

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func wantProgress(t *testing.T, got *model.MigrationProgress, want model.MigrationProgress) {
+func wantProgress(t *testing.T, got *model.Progress, want model.Progress) {
 	t.Helper()
 	if diff := cmp.Diff(&want, got); diff != "" {
 		t.Error(diff)
@@ -28,7 +28,7 @@ func TestATaskReportsPhaseBytesRateAndTimeLeft(t *testing.T) {
 		ts := openTasks(t, t.TempDir())
 		upid := start(t, ts, "qmmove", "100", func(ctx context.Context, tk *Task) error {
 			storage.Phase(ctx, model.PhaseAllocate)
-			wantProgress(t, tk.record().Progress, model.MigrationProgress{Phase: "allocate"})
+			wantProgress(t, tk.record().Progress, model.Progress{Phase: "allocate"})
 			storage.Phase(ctx, model.PhaseCopy)
 			done := int64(0)
 			for _, rate := range []int64{1000, 100} { // only the recent rate counts
@@ -38,7 +38,7 @@ func TestATaskReportsPhaseBytesRateAndTimeLeft(t *testing.T) {
 					storage.Progress(ctx, done, 100_000)
 				}
 			}
-			want := model.MigrationProgress{
+			want := model.Progress{
 				Phase: "copy", TransferredBytes: 66_000, RemainingBytes: 34_000, TotalBytes: 100_000,
 				BytesPerSec: 100, SecondsLeft: 340,
 			}
@@ -53,7 +53,7 @@ func TestATaskReportsPhaseBytesRateAndTimeLeft(t *testing.T) {
 		})
 		must(t, ts.Wait(t.Context(), upid))
 		wantProgress(t, ts.ended(t, upid).Progress,
-			model.MigrationProgress{Phase: "copy", TransferredBytes: 100_000, TotalBytes: 100_000})
+			model.Progress{Phase: "copy", TransferredBytes: 100_000, TotalBytes: 100_000})
 	})
 }
 
@@ -61,7 +61,7 @@ func TestRareReportsGiveASteadyRate(t *testing.T) {
 	var m meter
 	now := time.Now()
 	for percent := range int64(5) {
-		m.set(model.MigrationProgress{TransferredBytes: percent * 1000}, now)
+		m.set(model.Progress{TransferredBytes: percent * 1000}, now)
 		now = now.Add(100 * time.Second)
 		if got := m.running(now).BytesPerSec; percent > 0 && got != 10 {
 			t.Errorf("after %d reports, the rate is %d, want 10", percent+1, got)
@@ -71,10 +71,10 @@ func TestRareReportsGiveASteadyRate(t *testing.T) {
 
 func TestAMigrationKeepsItsFiguresAndCountsTheDirtyRate(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
-	done := model.MigrationProgress{Phase: "done", Round: 3, DowntimeMS: 80}
+	done := model.Progress{Phase: "done", Round: 3, DowntimeMS: 80}
 	upid := start(t, ts, "qmigrate", "100", func(ctx context.Context, tk *Task) error {
 		for dirty, left := range map[int64]int64{0: 10, 50: 20, 100: 0} {
-			tk.Progress(model.MigrationProgress{Round: 2, RemainingBytes: 1000, BytesPerSec: 100, DirtyBytesPerSec: dirty}, nil)
+			tk.Progress(model.Progress{Round: 2, RemainingBytes: 1000, BytesPerSec: 100, DirtyBytesPerSec: dirty}, nil)
 			if got := tk.record().Progress.SecondsLeft; got != left {
 				t.Errorf("at a dirty rate of %d, %d s are left, want %d", dirty, got, left)
 			}

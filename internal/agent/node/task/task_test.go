@@ -148,7 +148,7 @@ func TestProgressIsShownWhileATaskRuns(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	logged, end := make(chan struct{}), make(chan struct{})
 	upid := start(t, ts, "qmigrate", "100", func(_ context.Context, tk *Task) error {
-		tk.Progress(model.MigrationProgress{Phase: "precopy", Round: 3}, nil)
+		tk.Progress(model.Progress{Phase: "precopy", Round: 3}, nil)
 		close(logged)
 		<-end
 		return nil
@@ -156,7 +156,7 @@ func TestProgressIsShownWhileATaskRuns(t *testing.T) {
 	<-logged
 	rec, err := ts.Task(t.Context(), upid)
 	must(t, err)
-	if diff := cmp.Diff(&model.MigrationProgress{Phase: "precopy", Round: 3}, rec.Progress); diff != "" || rec.End != 0 {
+	if diff := cmp.Diff(&model.Progress{Phase: "precopy", Round: 3}, rec.Progress); diff != "" || rec.End != 0 {
 		t.Errorf("ended at %d: %s", rec.End, diff)
 	}
 	close(end)

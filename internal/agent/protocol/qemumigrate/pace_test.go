@@ -23,8 +23,8 @@ func TestRealQEMUKeepsToALowBandwidthLimit(t *testing.T) {
 			d.Config.Stream, d.Config.Bandwidth, d.PID = stream, limit, a.cmd.Process.Pid
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			var seen model.MigrationProgress
-			d.Progress = func(p model.MigrationProgress, _ []model.MigrationRound) {
+			var seen model.Progress
+			d.Progress = func(p model.Progress, _ []model.MigrationRound) {
 				if seen.TransferredBytes < enough {
 					seen = p
 				} else {

@@ -89,8 +89,8 @@ func (m monitor) info(ctx context.Context) (info, error) {
 	return i, err
 }
 
-func (i info) progress(p migrate.Phase) model.MigrationProgress {
-	return model.MigrationProgress{
+func (i info) progress(p migrate.Phase) model.Progress {
+	return model.Progress{
 		Phase:              string(p),
 		Round:              i.RAM.Rounds,
 		TransferredBytes:   i.RAM.Transferred,

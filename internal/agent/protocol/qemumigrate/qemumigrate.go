@@ -212,7 +212,7 @@ type SourceDeps struct {
 	PID int
 	// Progress receives QEMU's memory counters and the completed rounds about ten times a second. It must not block,
 	// and may be nil. Disks report with storage.Progress, like any other copy.
-	Progress func(model.MigrationProgress, []model.MigrationRound)
+	Progress func(model.Progress, []model.MigrationRound)
 }
 
 // TargetDeps are the dependencies of the target.

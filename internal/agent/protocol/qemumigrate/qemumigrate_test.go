@@ -58,9 +58,9 @@ func TestRunningGuestMigrates(t *testing.T) {
 func TestFinalCountersAreReportedIfTheCommitComesFirst(t *testing.T) {
 	in(t, func(w *world) {
 		w.lab.SetTiming(qmptest.Timing{Round: time.Millisecond, Rounds: 1, Slack: 100 * time.Millisecond})
-		var last model.MigrationProgress
+		var last model.Progress
 		var rounds []model.MigrationRound
-		w.progress = func(p model.MigrationProgress, now []model.MigrationRound) { last, rounds = p, now }
+		w.progress = func(p model.Progress, now []model.MigrationRound) { last, rounds = p, now }
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)

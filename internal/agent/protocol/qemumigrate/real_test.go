@@ -333,7 +333,7 @@ func TestRealQEMUAcceptsEveryStream(t *testing.T) {
 			_, d := r.pair(t)
 			d.Config.Stream = s
 			var rounds []model.MigrationRound
-			d.Progress = func(_ model.MigrationProgress, now []model.MigrationRound) { rounds = now }
+			d.Progress = func(_ model.Progress, now []model.MigrationRound) { rounds = now }
 			if err := Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1"}); err != nil {
 				t.Fatalf("%v\n%s", err, r.log())
 			}
@@ -367,7 +367,7 @@ func TestRealQEMUStaysWhenCancelledMidWay(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	d.Config.Bandwidth = 100_000 // the guest's 64 MiB, nearly all zero, are some 700 kB to send
-	d.Progress = func(p model.MigrationProgress, _ []model.MigrationRound) {
+	d.Progress = func(p model.Progress, _ []model.MigrationRound) {
 		if p.TransferredBytes > 0 {
 			cancel()
 		}

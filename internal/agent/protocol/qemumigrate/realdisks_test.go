@@ -108,7 +108,7 @@ func TestRealQEMUMigratesWithALocalDisk(t *testing.T) {
 			write(t, a, 1, 0)
 			d.Config.Stream, d.Config.Disks = stream, true
 			wrote := false
-			d.Progress = func(p model.MigrationProgress, _ []model.MigrationRound) {
+			d.Progress = func(p model.Progress, _ []model.MigrationRound) {
 				if p.Phase == string(migrate.PhasePrecopy) && !wrote {
 					wrote = true
 					write(t, a, 2, 8)
@@ -225,7 +225,7 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 	writeBytes(t, a, 4, 17, 20<<20)
 	d.Config.Disks = true
 	wrote := false
-	d.Progress = func(p model.MigrationProgress, _ []model.MigrationRound) {
+	d.Progress = func(p model.Progress, _ []model.MigrationRound) {
 		if p.Phase == string(migrate.PhasePrecopy) && !wrote {
 			wrote = true
 			write(t, a, 2, 16)

@@ -104,9 +104,9 @@ type source struct {
 	to    PrepareResponse
 	cause error // the first error
 
-	seen         model.MigrationProgress // the latest sample
-	nodeOnly     bool                    // the observer only checks the target's liveness
-	unresponsive bool                    // QEMU did not respond to the last poll
+	seen         model.Progress // the latest sample
+	nodeOnly     bool           // the observer only checks the target's liveness
+	unresponsive bool           // QEMU did not respond to the last poll
 	// firstPass is how many bytes each mirror copies before the guest's writes wait for the target.
 	firstPass map[string]int64
 

@@ -19,9 +19,9 @@ func TestStatusAndLogAccountForEveryRoundAndTheDowntime(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			in(t, func(w *world) {
 				w.lab.SetTiming(timing)
-				var last model.MigrationProgress
+				var last model.Progress
 				var rounds []model.MigrationRound
-				w.progress = func(p model.MigrationProgress, now []model.MigrationRound) { last, rounds = p, now }
+				w.progress = func(p model.Progress, now []model.MigrationRound) { last, rounds = p, now }
 				w.migrate(w.ctx)
 				testutil.Must(t, <-w.result)
 				next := 1

@@ -61,7 +61,7 @@ type world struct {
 	disks       []Disk // the guest's local disks
 	content     map[string][]byte
 	// progress is SourceDeps.Progress. It may be nil.
-	progress func(model.MigrationProgress, []model.MigrationRound)
+	progress func(model.Progress, []model.MigrationRound)
 }
 
 // machine is a node: its processes outlive its agent.

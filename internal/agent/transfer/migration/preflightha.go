@@ -65,7 +65,7 @@ func (d *Source) undone(id model.VMID, target string) string {
 	if r := d.rulesOf(id); r.Affinity == nil && len(r.Together) == 0 || target == d.Node {
 		return ""
 	}
-	return d.Undone(id, target)
+	return d.WhyHAReverts(id, target)
 }
 
 // check adds the rules that forbid the target. undone says why HA would migrate the guest away from it.

@@ -128,8 +128,8 @@ type SourceDeps struct {
 	Hooks       *guest.Hooks
 	// Allowed returns an error if a user may not migrate a guest.
 	Allowed func(node string, id model.VMID) error
-	// Undone returns the reason why HA would at once migrate a guest away from a target again, or "".
-	Undone func(id model.VMID, target string) string
+	// WhyHAReverts returns the reason why HA would at once migrate a guest away from a target again, or "".
+	WhyHAReverts func(id model.VMID, target string) string
 	// SaveSnippets makes a guest's local snippets available to other nodes.
 	SaveSnippets func(ctx context.Context, id model.VMID)
 }

@@ -34,7 +34,7 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 		job = r.reversing(job)
 		row := api.Replication{
 			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target, Values: state.Without(state.APISection(job.Section).Values, "target"),
-			IdleReason: r.idleReason(job), Obsolete: r.Needless(job), State: r.State(job.ID),
+			IdleReason: r.idleReason(job), Obsolete: r.HasNoDisks(job), State: r.State(job.ID),
 		}
 		if job.Comment != "" {
 			row.Values["comment"] = job.Comment // as it was written, not as it is stored

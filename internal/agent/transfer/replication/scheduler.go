@@ -162,7 +162,7 @@ func (r *Scheduler) idleReason(job pveconf.Replication) string {
 	case f.Node == job.Target:
 		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node, "+
 			"or after a failover when its old node is back", job.Guest, job.Target)
-	case r.Needless(job):
+	case r.HasNoDisks(job):
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToReplicate(job), job.ID)
 	case !job.Synchronous && r.stopped(f) && r.Live(job.Guest):
 		return errStopped(job.Guest).Error()
@@ -183,9 +183,9 @@ func (r *Scheduler) stopped(g state.Guest) bool {
 		(slices.Contains(idle.Value.Guests, g.ID) || slices.Contains(idle.Value.Managed, g.ID))
 }
 
-// Needless reports whether a job has nothing left to replicate, because all of its guest's disks are shared or
+// HasNoDisks reports whether a job has nothing left to replicate, because all of its guest's disks are shared or
 // excluded.
-func (r *Scheduler) Needless(job pveconf.Replication) bool {
+func (r *Scheduler) HasNoDisks(job pveconf.Replication) bool {
 	_, _, err := r.Volumes(job)
 	var nothing needlessError
 	return errors.As(err, &nothing)

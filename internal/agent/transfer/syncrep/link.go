@@ -227,7 +227,7 @@ func (s *Service) resume(ctx context.Context, p process) error {
 
 // runs reports whether a job, which may be the zero value, is meant to keep a replica.
 func (s *Service) runs(job pveconf.Replication) bool {
-	return job.Synchronous && !job.Disable && job.Remove == "" && job.Target != s.Node && !s.Needless(job)
+	return job.Synchronous && !job.Disable && job.Remove == "" && job.Target != s.Node && !s.HasNoDisks(job)
 }
 
 // mustWait reports whether a guest may run only while it is in sync. That begins when it first is.

@@ -60,12 +60,12 @@ type Deps struct {
 	Guards func(model.VMID) bool
 	// Timeout is how long a write may wait for the replica before that counts as failed.
 	Timeout time.Duration
-	// RestTime is how long a stopped guest must be left alone before its replica is synced.
-	RestTime time.Duration
+	// IdleDelay is how long a stopped guest must be left alone before its replica is synced.
+	IdleDelay time.Duration
 	// Volumes returns the volumes that a job replicates and their keys, or why it cannot.
 	Volumes func(pveconf.Replication) (volumes, keys []string, err error)
-	// Needless reports whether a job has no disks.
-	Needless func(pveconf.Replication) bool
+	// HasNoDisks reports whether a job has no disks.
+	HasNoDisks func(pveconf.Replication) bool
 }
 
 // Service is both sides of synchronous replication on one node.

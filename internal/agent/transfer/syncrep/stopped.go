@@ -19,9 +19,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// RestTime is the default of [Deps.RestTime]. Operations often follow each other, and each of them would interrupt a
+// IdleDelay is the default of [Deps.IdleDelay]. Operations often follow each other, and each of them would interrupt a
 // sync.
-const RestTime = 3 * time.Second
+const IdleDelay = 3 * time.Second
 
 // stoppedGuest takes the place of the process while the replica of a stopped guest is synced. Nothing writes its disks,
 // because each operation that locks the guest ends the sync first. It counts as stopped cleanly once it is in sync.
@@ -56,7 +56,7 @@ func (s *Service) syncStopped(ctx context.Context, e *entry, f state.Guest) erro
 		return nil
 	}
 	_, migrating := s.Cache.Snapshot().Get(model.IntentPrefix + e.id.String())
-	if unfit != nil || migrating || time.Since(e.busy) < s.RestTime {
+	if unfit != nil || migrating || time.Since(e.busy) < s.IdleDelay {
 		return nil
 	}
 	if err := s.refuseReplicas(e.id, f.Config); err != nil {

@@ -157,7 +157,7 @@ func TestADiskThatAnotherGuestWritesIsNotSynced(t *testing.T) {
 	n.fallBehind()
 	spec := agenttest.RunningSpec(qemu.Disk{ID: "scsi1", Volume: n.volume})
 	n.AddRunningVM(spec)
-	n.Member.Synchronous.RestTime = 0
+	n.Member.Synchronous.IdleDelay = 0
 	testutil.Eventually(t, "the job fails", func() bool {
 		testutil.Must(t, n.Member.Synchronous.Reconcile(t.Context(), 300))
 		return n.record().Error != ""
