@@ -83,4 +83,6 @@ linters:
       - {path-except: internal/core/, linters: [forbidigo]}
       - {path: _test\.go|/agenttest/, linters: [gochecknoglobals, forbidigo, noctx, errcheck, revive, bodyclose]}
 formatters:
-  enable: [gofumpt]
+  enable: [gofumpt, golines]
+  settings:
+    golines: {max-len: 120, tab-len: 4, reformat-tags: false}

@@ -97,7 +97,8 @@ func TestThePackageFromInstallationToPurge(t *testing.T) {
 		ln -s "$PWD/` + old + `" ` + wants)
 	m.expect("DEBIAN/postinst configure; RUNS=/usr/local/bin/sauh DEBIAN/prerm remove",
 		"ln -sf /usr/bin/sauh /usr/local/bin/sauh", "rm /"+old, "!sauh package", "!sauh-guard")
-	m.expect("ln -sf ../../bin/sauh usr/local/bin/sauh; rm "+old+"; DEBIAN/postinst configure 1; readlink "+wants+"/sauh-*",
+	m.expect("ln -sf ../../bin/sauh usr/local/bin/sauh; rm "+old+"; DEBIAN/postinst configure 1; readlink "+wants+
+		"/sauh-*",
 		"sauh package restart", "/usr/lib/systemd/system/sauh-agent.service", "!precedence")
 }
 

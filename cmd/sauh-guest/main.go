@@ -27,7 +27,8 @@ func main() {
 		os.Exit(1)
 	}
 	if os.Getpid() != 1 {
-		fmt.Fprintln(os.Stderr, "sauh-guest only runs as the init process of a probe guest: run `sauh lab image build` to build an image that contains it")
+		fmt.Fprintln(os.Stderr, "sauh-guest only runs as the init process of a probe guest: "+
+			"run `sauh lab image build` to build an image that contains it")
 		os.Exit(1)
 	}
 	if err := guest.Run(context.Background()); err != nil {

@@ -98,7 +98,8 @@ func explainFailure(err error, rebootOnError bool) (text string, reboot bool) {
 	case errors.Is(err, answer.ErrInstalled):
 		return text, false // the error has its own remedy
 	case rebootOnError:
-		return text + fmt.Sprintf("The machine restarts in %v, because the file sets reboot-on-error.\n", rebootDelay), true
+		return text + fmt.Sprintf("The machine restarts in %v, because the file sets reboot-on-error.\n",
+			rebootDelay), true
 	}
 	return text + "Correct this and restart the machine, or install without the file.\n", false
 }

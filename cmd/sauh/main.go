@@ -48,7 +48,10 @@ func run() int {
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the program at once
 	v := buildVersion()
-	o := agent.Options{Paths: nodeconfig.DefaultPaths(), Version: v, Probe: []string{"/proc/self/exe", "agent", "probe"}, Unmount: []string{"/proc/self/exe", "agent", "unmount"}}
+	o := agent.Options{
+		Paths: nodeconfig.DefaultPaths(), Version: v, Probe: []string{"/proc/self/exe", "agent", "probe"},
+		Unmount: []string{"/proc/self/exe", "agent", "unmount"},
+	}
 	o.Paths.PVEFiles = os.Getenv("SAUH_PVE_DIR")
 	o.BackupWorker = []string{"/proc/self/exe", "agent", "backup"}
 	o.ImageSources = catalog.Builtin()

@@ -145,7 +145,9 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 		a.wipeMembership() // leftovers of an interrupted wipe or join; no join can be running yet
 	}
 	a.Recovery = a.newRecovery()
-	a.nonMemberAPI = server.New(server.Backend{Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &examiner{Check: a.examine}, NotMember: a.noMember}, server.Options{Logger: opts.Log})
+	a.nonMemberAPI = server.New(server.Backend{
+		Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &examiner{Check: a.examine}, NotMember: a.noMember,
+	}, server.Options{Logger: opts.Log})
 	a.standalone = standalone.New(standalone.Deps{
 		Config: cfg, Paths: opts.Paths, Log: opts.Log, Cluster: a, HTTP: a.httpServer,
 		API: func(cluster api.Cluster, root api.Access) http.Handler {
@@ -300,7 +302,8 @@ func (a *Agent) refuseWhileStarting() error {
 		if err := storeRefusal(a.Opts.Paths); err != nil {
 			return err
 		}
-		return model.Errorf(model.ErrUnavailable, "this node is a member of cluster %s, but its agent is starting or stopping; retry later", ms.Cluster.Name)
+		return model.Errorf(model.ErrUnavailable,
+			"this node is a member of cluster %s, but its agent is starting or stopping; retry later", ms.Cluster.Name)
 	}
 	return nil
 }

@@ -45,10 +45,12 @@ type guests struct {
 // backend assigns a component to each role of the API. Components that only the API uses are created here.
 func (m *Member) backend(a *Agent) server.Backend {
 	return server.Backend{
-		Cluster:     a,
-		Recovery:    a.Recovery,
-		Tasks:       a.Tasks,
-		Doctor:      &examiner{Check: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
+		Cluster:  a,
+		Recovery: a.Recovery,
+		Tasks:    a.Tasks,
+		Doctor: &examiner{Check: func(ctx context.Context) core.Node {
+			return m.examine(ctx, a, m.Storages, m.Peers)
+		}},
 		ReadOnly:    func() error { return cmp.Or(m.Membership.Writable(), m.Membership.AwaitsUpgrade()) },
 		AwaitWrites: m.Tasks.AwaitCache,
 
@@ -139,7 +141,8 @@ func (m *Member) guestRoles(a *Agent) server.GuestRoles {
 		TaskRunner: a.Tasks,
 		Launcher: launch.New(launch.Deps{
 			Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Tasks: m.Tasks,
-			Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner, Disks: m.DiskOps,
+			Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner,
+			Disks:         m.DiskOps,
 			GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Assessment: m.managerView.Assessment,
 			Neighbors: network.Neighbors, SSHPort: 22, Replication: m.ReplicaSetup,
 		}),
@@ -179,7 +182,8 @@ func (m *Member) haRoles() server.HARoles {
 			ManagerView: view, Cache: m.Cache, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 			Heartbeats: m.Heartbeats, Configured: files.Resources, Methods: files.Fencing.MethodsOf,
 			Verdicts: verdict.New(verdict.Deps{
-				Node: m.Name, Store: m.Store, Cache: m.Cache, Liveness: m.Liveness, Params: view.Params, View: view.View,
+				Node: m.Name, Store: m.Store, Cache: m.Cache, Liveness: m.Liveness, Params: view.Params,
+				View: view.View,
 			}),
 		})},
 		Services: haadmin.NewServices(haadmin.ServicesDeps{
@@ -213,17 +217,23 @@ func (m *Member) clusterRoles() server.ClusterRoles {
 
 // registerPeers assigns a component to each request that other nodes send.
 func (m *Member) registerPeers() {
-	m.Peers.Handle(peer.JoinPath, func(ctx context.Context, _ string, r membership.JoinRequest) (membership.JoinReply, error) {
+	m.Peers.Handle(peer.JoinPath, func(
+		ctx context.Context, _ string, r membership.JoinRequest,
+	) (membership.JoinReply, error) {
 		return m.Membership.Admit(ctx, r, time.Now())
 	})
-	m.Peers.Handle(peer.MembershipPath, func(ctx context.Context, _ string, q voting.MembershipQuery) (voting.MembershipStatus, error) {
+	m.Peers.Handle(peer.MembershipPath, func(
+		ctx context.Context, _ string, q voting.MembershipQuery,
+	) (voting.MembershipStatus, error) {
 		return voting.CheckMembership(ctx, m.Store, m.Cluster.UUID, q)
 	})
 	if m.Hybrid != nil {
 		m.Peers.HandleMember(remote.Path, m.Hybrid.Serve)
 	}
 	m.Peers.Handle(peer.GenerationPath, m.Generation.ServeStatus)
-	m.Peers.Handle("peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) { return time.Now().UnixNano(), nil })
+	m.Peers.Handle("peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) {
+		return time.Now().UnixNano(), nil
+	})
 	m.Peers.Handle("peer/migrate/history", m.Metrics.ReceiveHistory)
 	m.Peers.Handle("peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {
 		return m.Inventory.ListLocal(ctx)

@@ -34,7 +34,8 @@ type certNode struct {
 
 func newCertNode(t *testing.T, number int) *certNode {
 	n := &certNode{t: t, address: fmt.Sprint("127.0.1.", number), opts: agenttest.NewAgentAt(t).Opts}
-	n.opts.Log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})).With("agent", number)
+	n.opts.Log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})).With("agent",
+		number)
 	n.opts.Lease.Renew = 200 * time.Millisecond
 	config := fmt.Sprintf(`{"node":"n%d","mgmt":%q,"cluster":%[2]q,"bridge":"vmbr0"}`, number, n.address)
 	testutil.Must(t, os.WriteFile(n.opts.Paths.Config, []byte(config), 0o600))
@@ -58,7 +59,8 @@ func (n *certNode) start() {
 			return true
 		}
 		_, refused := n.ClusterStatus(ctx)
-		return refused != nil && strings.Contains(refused.Error(), "is not in a cluster") && (err != nil || strings.Contains(refused.Error(), "removed"))
+		return refused != nil && strings.Contains(refused.Error(), "is not in a cluster") &&
+			(err != nil || strings.Contains(refused.Error(), "removed"))
 	})
 }
 
@@ -81,7 +83,10 @@ func (n *certNode) join(member *certNode) {
 }
 
 func (n *certNode) mustWrite() {
-	testutil.Eventually(n.t, n.address+" can write", func() bool { _, err := n.agent.Key(n.t.Context(), 0); return err == nil })
+	testutil.Eventually(n.t, n.address+" can write", func() bool {
+		_, err := n.agent.Key(n.t.Context(), 0)
+		return err == nil
+	})
 }
 
 func (n *certNode) caKey() []byte {
@@ -92,7 +97,10 @@ func (n *certNode) caKey() []byte {
 // accepts counts the ports, of the API and of the store, on which the node serves the client.
 func (n *certNode) accepts(c *http.Client) (ports int) {
 	for _, url := range []string{":8006/api2/json/version", ":2380/version"} {
-		if resp, err := c.Do(testutil.Value(http.NewRequestWithContext(n.t.Context(), http.MethodGet, "https://"+n.address+url, nil))(n.t)); err == nil {
+		if resp, err := c.Do(
+			testutil.Value(http.NewRequestWithContext(n.t.Context(), http.MethodGet, "https://"+n.address+url,
+				nil))(n.t),
+		); err == nil {
 			_, _ = io.Copy(io.Discard, resp.Body)
 			resp.Body.Close()
 			if resp.StatusCode == http.StatusOK {
@@ -121,7 +129,8 @@ func TestARemovedNodesCertificateStopsWorking(t *testing.T) {
 	if got := n1.accepts(established); got != 2 {
 		t.Fatalf("a member is served on %d ports, want 2", got)
 	}
-	request := testutil.Value(http.NewRequestWithContext(t.Context(), http.MethodGet, "https://127.0.1.1:8006/api2/json/sauh/events", nil))(t)
+	request := testutil.Value(http.NewRequestWithContext(t.Context(), http.MethodGet,
+		"https://127.0.1.1:8006/api2/json/sauh/events", nil))(t)
 	events, err := clientWith(fresh).Do(request)
 	if err != nil || events.StatusCode != http.StatusOK {
 		t.Fatalf("event stream: %v, %v", events, err)
@@ -134,13 +143,17 @@ func TestARemovedNodesCertificateStopsWorking(t *testing.T) {
 		t.Error("the removed node's event stream was not closed")
 	}
 	mustRefuse := func(when string) {
-		clients := map[string]*http.Client{"its established connection": established, "its certificate": clientWith(fresh)}
+		clients := map[string]*http.Client{
+			"its established connection": established, "its certificate": clientWith(fresh),
+		}
 		for _, name := range []string{"n2", "n3", "n9"} {
 			signed := testutil.Value(ca.Issue(name, nil, time.Now()))(t)
 			clients["a certificate that it signed for "+name] = clientWith(certs.Client(signed, ca.Cert, nil))
 		}
 		for what, c := range clients {
-			testutil.Eventually(t, when+", "+what+" is refused", func() bool { return n1.accepts(c)+n2.accepts(c) == 0 })
+			testutil.Eventually(t, when+", "+what+" is refused", func() bool {
+				return n1.accepts(c)+n2.accepts(c) == 0
+			})
 		}
 	}
 	mustRefuse("after the removal")
@@ -207,7 +220,8 @@ func TestCertificatesAreRenewedWhileRunningAndAfterExpiry(t *testing.T) {
 		t.Error("the new certificate is not in use, or is refused")
 	}
 	for _, port := range []string{":8006", ":2380"} {
-		conn := testutil.Value((&tls.Dialer{Config: n1.member().Certs.Client()}).DialContext(t.Context(), "tcp", n2.address+port))(t)
+		conn := testutil.Value((&tls.Dialer{Config: n1.member().Certs.Client()}).DialContext(t.Context(), "tcp",
+			n2.address+port))(t)
 		if secure, _ := conn.(*tls.Conn); !secure.ConnectionState().PeerCertificates[0].Equal(keeper.Cert()) {
 			t.Errorf("port %s presents the old certificate", port)
 		}

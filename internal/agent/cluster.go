@@ -49,7 +49,8 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 		info.Guard = a.queryGuard(ctx)
 		if b, err := a.banner(); err == nil && b.Cluster == "" {
 			info.Standalone = &api.StandaloneInfo{
-				URL: b.URL, Fingerprint: banner.Fingerprint(b.Cert), Former: string(a.former()), Unavailable: b.Unavailable,
+				URL: b.URL, Fingerprint: banner.Fingerprint(b.Cert), Former: string(a.former()),
+				Unavailable: b.Unavailable,
 			}
 		}
 	}
@@ -181,7 +182,9 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 		return err
 	}
 	node.PublicKey, node.Certificate = certs.KeyID(cert), certs.Fingerprint(cert)
-	ms := &nodeconfig.Membership{Node: node, Cluster: cluster, Initial: map[string][]string{node.Name: membership.PeerURLs(node)}}
+	ms := &nodeconfig.Membership{
+		Node: node, Cluster: cluster, Initial: map[string][]string{node.Name: membership.PeerURLs(node)},
+	}
 	m, err := a.openMember(ctx, ms)
 	if err != nil {
 		return fmt.Errorf("start the cluster: %w", err)
@@ -251,7 +254,10 @@ func (a *Agent) refuseIfMember() error {
 
 // selfNode describes this machine as a node.
 func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model.Node, error) {
-	n := model.Node{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster, Joined: time.Now().Unix(), Version: a.Opts.Version.Build()}
+	n := model.Node{
+		Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster, Joined: time.Now().Unix(),
+		Version: a.Opts.Version.Build(),
+	}
 	n.Level = ha.Level
 	if name != "" {
 		n.Name = name
@@ -270,7 +276,9 @@ func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model
 			return n, model.Invalidf(param, "%q is not an IP address", addr)
 		}
 		if err := localAddress(ctx, addr); err != nil {
-			return n, model.Invalidf(param, "%s is not an address of this host; configure it on an interface first, or correct %s", addr, a.Opts.Paths.Config)
+			return n, model.Invalidf(param,
+				"%s is not an address of this host; configure it on an interface first, or correct %s",
+				addr, a.Opts.Paths.Config)
 		}
 	}
 	a.Host.Describe(&n)
@@ -352,5 +360,6 @@ func (m *Member) alreadyMember() error {
 	if len(m.Roster.Nodes()) == 1 {
 		advice = "it is the only node, so delete that cluster first with `sauh cluster destroy " + m.Cluster.Name + "`"
 	}
-	return model.Errorf(model.ErrExists, "this node is already a member of cluster %s as %s; %s", m.Cluster.Name, m.Name, advice)
+	return model.Errorf(model.ErrExists, "this node is already a member of cluster %s as %s; %s",
+		m.Cluster.Name, m.Name, advice)
 }

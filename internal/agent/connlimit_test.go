@@ -27,7 +27,9 @@ func secured(n *agenttest.Node) (address string, client *tls.Config) {
 	ca := testutil.Value(certs.NewCA("test", time.Now()))(n.T)
 	self := testutil.Value(ca.Issue("n1", []string{"127.0.0.1"}, time.Now()))(n.T)
 	dir := n.T.TempDir()
-	files := certs.Files{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
+	files := certs.Files{
+		CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key"),
+	}
 	testutil.Must(n.T, self.Save(files.Cert, files.Key))
 	testutil.Must(n.T, os.WriteFile(files.CA, certs.EncodeCert(ca.Cert), 0o600))
 	n.Member.Certs = testutil.Value(certs.Open(files))(n.T)
@@ -73,7 +75,9 @@ func TestIdleConnectionsDoNotLockOutClients(t *testing.T) {
 			closed.Add(1)
 		}()
 	}
-	testutil.Eventually(t, "the excess is closed", func() bool { return len(silent)-int(closed.Load()) <= agent.MaxIdle })
+	testutil.Eventually(t, "the excess is closed", func() bool {
+		return len(silent)-int(closed.Load()) <= agent.MaxIdle
+	})
 }
 
 func TestOversizedHeaderIsRejected(t *testing.T) {
@@ -81,7 +85,8 @@ func TestOversizedHeaderIsRejected(t *testing.T) {
 	address, secure := secured(n)
 	transport := &http.Transport{TLSClientConfig: secure}
 	defer transport.CloseIdleConnections()
-	req := testutil.Value(http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+address+"/api2/json/access/domains", http.NoBody))(t)
+	req := testutil.Value(http.NewRequestWithContext(t.Context(), http.MethodGet,
+		"https://"+address+"/api2/json/access/domains", http.NoBody))(t)
 	req.Header.Set("X", strings.Repeat("x", 2*agent.MaxHeaderBytes))
 	resp, err := transport.RoundTrip(req)
 	if err == nil {
@@ -96,7 +101,8 @@ func TestNodeRecordsEvents(t *testing.T) {
 	n := agenttest.NewNode(t)
 	_, before, _ := n.Member.Backend.Events.Since(0)
 	n.Put(model.GuestConfigKey("n2", 100), "name: web\n")
-	if got, _, _ := n.Member.Backend.Events.Since(before); len(got) != 1 || got[0].Kind != api.EventGuest || got[0].Node != "n2" {
+	if got, _, _ := n.Member.Backend.Events.Since(before); len(got) != 1 || got[0].Kind != api.EventGuest ||
+		got[0].Node != "n2" {
 		t.Errorf("it remembers %+v", got)
 	}
 	n.Close()
@@ -113,7 +119,8 @@ func TestCustomCertificateIsServedForItsName(t *testing.T) {
 	ca := testutil.Value(certs.NewCA("authority", time.Now()))(t)
 	p := testutil.Value(ca.Issue("cloud.example.org", nil, time.Now()))(t)
 	out := hostinfo.Settings{Paths: n.Agent.Opts.Paths, Own: n.Member.CustomCert}
-	testutil.Must(t, out.SetOwnCertificate(string(certs.EncodeCert(p.Cert)), string(testutil.Value(certs.EncodeKey(p.Key))(t))))
+	testutil.Must(t,
+		out.SetOwnCertificate(string(certs.EncodeCert(p.Cert)), string(testutil.Value(certs.EncodeKey(p.Key))(t))))
 	for name, want := range map[string]string{"cloud.example.org": "cloud.example.org", "n1": "n1", "": "n1"} {
 		c := secure.Clone()
 		c.ServerName = name
@@ -123,5 +130,6 @@ func TestCustomCertificateIsServedForItsName(t *testing.T) {
 		}
 		conn.Close()
 	}
-	testutil.WantError(t, out.SetOwnCertificate("nonsense", ""), model.ErrInvalid, "certificates: certificate does not match: tls: failed to find any PEM data in certificate input")
+	testutil.WantError(t, out.SetOwnCertificate("nonsense", ""), model.ErrInvalid,
+		"certificates: certificate does not match: tls: failed to find any PEM data in certificate input")
 }

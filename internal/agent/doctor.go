@@ -107,26 +107,34 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service, peers *peer.Client) core.Node {
 	self, err := m.Roster.Node(m.Name)
 	if err != nil {
-		self = model.Node{Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[len(m.addresses)-1].String()}
+		self = model.Node{
+			Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[len(m.addresses)-1].String(),
+		}
 	}
 	machine := a.Opts.machine(peerOf(self), true)
-	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Check{What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {
-		return m.checkStorages(ctx, stores)
-	}})
+	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Check{
+		What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {
+			return m.checkStorages(ctx, stores)
+		},
+	})
 	checks = append(checks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
 	checks = append(checks, doctor.Check{What: "set-aside disks", Do: m.checkSetAside})
 	if _, used := m.Cache.Snapshot().Get(cephadmin.ConfKey); used {
-		checks = append(checks, doctor.Check{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return checkCeph(ctx, ceph.DefaultConf) }})
+		checks = append(checks, doctor.Check{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) {
+			return checkCeph(ctx, ceph.DefaultConf)
+		}})
 	}
 	for _, n := range m.Roster.Nodes() {
 		if n.Name == m.Name || !m.Liveness.Online(n.Name) {
 			continue
 		}
 		machine.Peers = append(machine.Peers, peerOf(n))
-		checks = append(checks, doctor.Check{What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
-			o, err := offset(ctx, peers, n.Name)
-			return func(x *core.Node) { x.Offsets = append(x.Offsets, o) }, err
-		}})
+		checks = append(checks, doctor.Check{
+			What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
+				o, err := offset(ctx, peers, n.Name)
+				return func(x *core.Node) { x.Offsets = append(x.Offsets, o) }, err
+			},
+		})
 	}
 	n := doctor.Examine(ctx, doctor.Timeout, append(checks, machine.Checks()...))
 	if self.Witness {
@@ -232,7 +240,9 @@ func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 
 // machineChecks returns the checks of what guests need from the machine. found returns the QEMU version and the
 // accelerator.
-func (o Options) machineChecks(found func(context.Context) (version string, accel qemu.Accel, err error)) []doctor.Check {
+func (o Options) machineChecks(
+	found func(context.Context) (version string, accel qemu.Accel, err error),
+) []doctor.Check {
 	return []doctor.Check{
 		{What: "QEMU", Do: func(ctx context.Context) (func(*core.Node), error) {
 			version, accel, err := found(ctx)

@@ -32,10 +32,12 @@ func TestAMemberExaminesItself(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	got := n.Member.Backend.Doctor.Examine(t.Context())
-	if got.Name != "n1" || !got.Agent || !got.Member || got.QEMU == nil || got.QEMU.Version != "10.0.13" || got.Guard == nil || !got.Guard.Responds {
+	if got.Name != "n1" || !got.Agent || !got.Member || got.QEMU == nil || got.QEMU.Version != "10.0.13" ||
+		got.Guard == nil || !got.Guard.Responds {
 		t.Errorf("%+v", got)
 	}
-	if len(got.Storages) != 1 || got.Storages[0].Name != "nas" || got.Storages[0].Failed != "" || got.Storages[0].Total == 0 {
+	if len(got.Storages) != 1 || got.Storages[0].Name != "nas" || got.Storages[0].Failed != "" ||
+		got.Storages[0].Total == 0 {
 		t.Errorf("storages: %+v", got.Storages)
 	}
 	for i, want := range []string{"10.0.0.1", "10.0.1.1"} { // no test machine has these
@@ -76,11 +78,14 @@ func TestExamineWorksWithoutAgent(t *testing.T) {
 	a := agenttest.NewAgentAt(t)
 	testutil.Must(t, os.Remove(a.Opts.Paths.Config))
 	unknown := agent.Examine(t.Context(), a.Opts)
-	if unknown.Agent || unknown.Member || unknown.Guard == nil || unknown.Guard.Responds || len(unknown.Unchecked) == 0 ||
-		!strings.HasPrefix(unknown.Unchecked[len(unknown.Unchecked)-1].Why, "configuration file "+a.Opts.Paths.Config+" does not exist") {
+	if unknown.Agent || unknown.Member || unknown.Guard == nil || unknown.Guard.Responds ||
+		len(unknown.Unchecked) == 0 ||
+		!strings.HasPrefix(unknown.Unchecked[len(unknown.Unchecked)-1].Why,
+			"configuration file "+a.Opts.Paths.Config+" does not exist") {
 		t.Errorf("%+v", unknown)
 	}
-	testutil.Must(t, os.WriteFile(a.Opts.Paths.Config, []byte(`{"node": "n1", "mgmt": "10.0.0.1", "cluster": "10.0.1.1"}`), 0o600))
+	testutil.Must(t,
+		os.WriteFile(a.Opts.Paths.Config, []byte(`{"node": "n1", "mgmt": "10.0.0.1", "cluster": "10.0.1.1"}`), 0o600))
 	if known := agent.Examine(t.Context(), a.Opts); known.Name != "n1" || known.Agent || len(known.Addresses) != 2 {
 		t.Errorf("%+v", known)
 	}
@@ -120,7 +125,9 @@ func TestCephHealthIsChecked(t *testing.T) {
 	testutil.Must(t, os.WriteFile(conf, nil, 0o600))
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	for script, want := range map[string]*core.Ceph{
-		`echo '{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}}}}}'`: {Health: "HEALTH_WARN", Reasons: []string{"1 osds down"}},
+		`echo '{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}}}}}'`: {
+			Health: "HEALTH_WARN", Reasons: []string{"1 osds down"},
+		},
 		`echo "RADOS timed out" >&2; exit 1`:          {Reasons: []string{ceph.ErrUnresponsive.Error()}},
 		`echo "RADOS permission denied" >&2; exit 13`: nil, // unrelated to Ceph's health
 	} {
@@ -145,7 +152,8 @@ func TestCephHealthIsChecked(t *testing.T) {
 
 func TestTheClockOfAnotherNodeIsCompared(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
+	n.Put(model.NodePrefix+"n2",
+		string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `{"data":%d}`, time.Now().Add(time.Hour).UnixNano())
 	}))

@@ -47,7 +47,10 @@ func TestEditGivesUpWithReadableError(t *testing.T) {
 	n := agenttest.NewNode(t)
 	interfere(n, "config/x", 100)
 	tries := 0
-	err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) { tries++; return []byte("mine"), nil })
+	err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) {
+		tries++
+		return []byte("mine"), nil
+	})
 	testutil.WantError(t, err, model.ErrConflict, "change x: modified concurrently; check the current state and retry")
 	if strings.Contains(n.Get("config/x"), "mine") || tries != 5 {
 		t.Errorf("after %d tries: %s", tries, n.Get("config/x"))
@@ -58,15 +61,21 @@ func TestAnEditThatRefusesWritesNothing(t *testing.T) {
 	n := agenttest.NewNode(t)
 	want := n.Put("config/x", "old")
 	no := errors.New("no")
-	if err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) { return []byte("new"), no }); !errors.Is(err, no) {
+	if err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) {
+		return []byte("new"), no
+	}); !errors.Is(err, no) {
 		t.Error(err)
 	}
 	if rev := n.Cluster.Revision(); rev != want {
 		t.Errorf("something was written: revision %d after %d", rev, want)
 	}
 	n.Store.SetQuorate(false)
-	err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) { return []byte("new"), nil })
-	testutil.WantError(t, err, model.ErrNoQuorum, "change x: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`, or `sauh cluster recover --help` if most nodes are lost for good)")
+	err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) {
+		return []byte("new"), nil
+	})
+	testutil.WantError(t, err, model.ErrNoQuorum, "change x: no quorum: changes require a majority of the cluster's "+
+		"nodes to be reachable (see `sauh cluster status`, or `sauh cluster recover --help` if most nodes are lost "+
+		"for good)")
 }
 
 func TestAConfigurationIsChangedUnderItsDigest(t *testing.T) {
@@ -80,7 +89,8 @@ func TestAConfigurationIsChangedUnderItsDigest(t *testing.T) {
 		t.Errorf("the file is now\n%s", got)
 	}
 	before := n.Get(key)
-	testutil.WantError(t, n.Set(c.Digest, "", "cores", "8"), model.ErrConflict, "detected modified configuration - file changed by other user? Try again.")
+	testutil.WantError(t, n.Set(c.Digest, "", "cores", "8"), model.ErrConflict,
+		"detected modified configuration - file changed by other user? Try again.")
 	for name, err := range map[string]error{
 		"cores":  n.Set("", "", "memory", "1024", "cores", "many"),
 		"wheels": n.Set("", "wheels", "memory", "1024"),
@@ -115,7 +125,8 @@ func TestDetachedDiskKeepsItsVolume(t *testing.T) {
 		t.Errorf("another guest's volume was taken away, and the file is now\n%s", got)
 	}
 	err := n.Set("", "", "virtio3", "/disk,import-from=/image")
-	testutil.WantError(t, err, model.ErrInvalid, "virtio3: an image must be imported into a new volume; use STORAGE:0,import-from=/image")
+	testutil.WantError(t, err, model.ErrInvalid,
+		"virtio3: an image must be imported into a new volume; use STORAGE:0,import-from=/image")
 }
 
 func TestAVolumeIsOneDiskOrUnused(t *testing.T) {
@@ -129,7 +140,8 @@ func TestAVolumeIsOneDiskOrUnused(t *testing.T) {
 		t.Errorf("attached again it is\n%s", got)
 	}
 	err := n.Set("", "", "virtio0", "nas:100/a.raw")
-	testutil.WantError(t, err, model.ErrInvalid, "virtio0: nas:100/a.raw is already attached as scsi1; a volume can be attached only once")
+	testutil.WantError(t, err, model.ErrInvalid,
+		"virtio0: nas:100/a.raw is already attached as scsi1; a volume can be attached only once")
 	other := n.Allocate("nas", 100)
 	testutil.Must(t, n.Set("", "", "scsi1", other))
 	if got := n.Get(key); got != "scsi1: "+other+",size=1M\nunused0: nas:100/a.raw\n" {
@@ -159,7 +171,8 @@ func TestADigestIsComparedAgainAfterAConflict(t *testing.T) {
 		return nil
 	})
 	err := n.Set(pveconf.Digest([]byte("cores: 2\n")), "", "cores", "4")
-	testutil.WantError(t, err, model.ErrConflict, "detected modified configuration - file changed by other user? Try again.")
+	testutil.WantError(t, err, model.ErrConflict,
+		"detected modified configuration - file changed by other user? Try again.")
 	if got := n.Get(key); got != "cores: 3\n" {
 		t.Errorf("the file is now\n%s", got)
 	}
@@ -176,7 +189,8 @@ func TestAConfigurationThatCannotBeReadIsReportedWithItsLine(t *testing.T) {
 		"start": n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Log: t.Logf}),
 	} {
 		var inv *model.InvalidError
-		if !errors.As(err, &inv) || inv.Line != 2 || inv.Param != "cores" || !strings.Contains(err.Error(), "line 2: cores: ") {
+		if !errors.As(err, &inv) || inv.Line != 2 || inv.Param != "cores" ||
+			!strings.Contains(err.Error(), "line 2: cores: ") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -189,8 +203,10 @@ func TestAConfigurationThatCannotBeReadIsReportedWithItsLine(t *testing.T) {
 	_, list := stores.ListStorages(t.Context())
 	_, resources := ha.HAResources(t.Context())
 	for what, err := range map[string]error{
-		"list storages": list, "add a storage": stores.AddStorage(t.Context(), "two", map[string]string{"type": "dir", "path": t.TempDir()}),
-		"list resources": resources, "change one": ha.HASet(t.Context(), "vm:100", api.Edit{Set: map[string]string{"comment": "x"}}),
+		"list storages":  list,
+		"add a storage":  stores.AddStorage(t.Context(), "two", map[string]string{"type": "dir", "path": t.TempDir()}),
+		"list resources": resources,
+		"change one":     ha.HASet(t.Context(), "vm:100", api.Edit{Set: map[string]string{"comment": "x"}}),
 	} {
 		var inv *model.InvalidError
 		if !errors.As(err, &inv) || inv.Line != 2 {
@@ -224,7 +240,12 @@ func TestAGuestHasOneOperationAtATime(t *testing.T) {
 func TestATaskHoldsTheGuestsLockUntilItsEnd(t *testing.T) {
 	n := agenttest.NewNode(t)
 	end := make(chan struct{})
-	upid, err := n.Member.Power.Tasks.Start(t.Context(), "qmstart", 100, "start", func(context.Context, *task.Task) error { <-end; return nil })
+	upid, err := n.Member.Power.Tasks.Start(t.Context(), "qmstart", 100, "start", func(
+		context.Context, *task.Task,
+	) error {
+		<-end
+		return nil
+	})
 	testutil.Must(t, err)
 	if _, err := n.Member.Power.Tasks.Start(t.Context(), "qmstop", 100, "stop", nil); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("a second task: %v", err)

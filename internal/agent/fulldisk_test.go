@@ -42,7 +42,9 @@ func TestAVoterWithAFullDiskIsReportedAndCanLoseItsVote(t *testing.T) {
 	awaitRecord("n3 reports its stopped member", 1, true)
 	n3.mustWrite()
 
-	testutil.Eventually(t, "n3 loses its vote", func() bool { return n1.member().Store.RemoveMember(t.Context(), id) == nil })
+	testutil.Eventually(t, "n3 loses its vote", func() bool {
+		return n1.member().Store.RemoveMember(t.Context(), id) == nil
+	})
 	free()
 	awaitRecord("n3 is an ordinary client", 0, false)
 	n3.mustWrite()

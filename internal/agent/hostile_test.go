@@ -25,7 +25,8 @@ func TestCDImageCannotBecomeDisk(t *testing.T) {
 	n.Put(key, cd)
 	for _, disk := range []string{"scsi0", "ide2", "ide3", "efidisk0", "tpmstate0", "virtio0"} {
 		err := n.Set("", "", disk, "nas:iso/a.iso,size=1M")
-		if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "is a shared image and cannot be attached as a writable disk") {
+		if !errors.Is(err, model.ErrInvalid) ||
+			!strings.Contains(err.Error(), "is a shared image and cannot be attached as a writable disk") {
 			t.Errorf("%s: %v", disk, err)
 		}
 		if err := n.Create(200, disk, "nas:iso/a.iso"); !errors.Is(err, model.ErrInvalid) {
@@ -43,7 +44,8 @@ func TestGuestConfigSizeIsLimited(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\n")
 	keys := strings.Repeat("%23%20just%20words%0A", 10_000)
-	const want = "the configuration of guest 100 would be 205 KiB including snapshots, over the limit of 128 KiB; delete snapshots, or shorten descriptions and keys"
+	const want = "the configuration of guest 100 would be 205 KiB including snapshots, over the limit of 128 KiB; " +
+		"delete snapshots, or shorten descriptions and keys"
 	testutil.WantError(t, n.Set("", "", "sshkeys", keys), model.ErrInvalid, want)
 	if err := n.Create(200, "sshkeys", keys); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a new guest: %v", err)
@@ -65,7 +67,9 @@ func TestOnlyChangedAccessFileIsWritten(t *testing.T) {
 		}
 		return nil
 	})
-	testutil.Must(t, n.Member.Backend.Access.UpdateAccessDB(t.Context(), func(b *access.Database) error { return b.AddGroup("ops", "") }))
+	testutil.Must(t, n.Member.Backend.Access.UpdateAccessDB(t.Context(), func(b *access.Database) error {
+		return b.AddGroup("ops", "")
+	}))
 	if len(wrote) != 1 || wrote[0] != "config/user.cfg" {
 		t.Errorf("written: %q", wrote)
 	}

@@ -29,8 +29,11 @@ func TestOnlyBrowsersGetTheShortLivedCertificate(t *testing.T) {
 	if config == nil || !config.Certificates[0].Leaf.Equal(short.Leaf) || config.ClientAuth != m.Server.ClientAuth {
 		t.Error("a browser does not get the short-lived certificate with the server's other settings")
 	}
-	member := &tls.ClientHelloInfo{CipherSuites: []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA, tls.TLS_AES_128_GCM_SHA256}}
-	if testutil.Value(m.configForBrowser(member))(t) != nil || !testutil.Value(m.Server.GetCertificate(member))(t).Leaf.Equal(self.Cert) {
+	member := &tls.ClientHelloInfo{
+		CipherSuites: []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA, tls.TLS_AES_128_GCM_SHA256},
+	}
+	if testutil.Value(m.configForBrowser(member))(t) != nil ||
+		!testutil.Value(m.Server.GetCertificate(member))(t).Leaf.Equal(self.Cert) {
 		t.Error("other clients do not get the node's certificate")
 	}
 }

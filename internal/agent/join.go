@@ -91,7 +91,8 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 	}
 	if err := await(m.Membership, ctx); err != nil {
 		m.Close()
-		return fmt.Errorf("join %s: %w; this node is unchanged; check `sauh cluster status` on a cluster member and retry with a new key", reply.Cluster.Name, err)
+		return fmt.Errorf("join %s: %w; this node is unchanged; check `sauh cluster status` on a cluster member and "+
+			"retry with a new key", reply.Cluster.Name, err)
 	}
 	err = m.Membership.CatchUp(ctx)
 	if err == nil {
@@ -103,7 +104,8 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 		m.Close()
 	}
 	if err != nil {
-		return fmt.Errorf("%w; this node is already a member of %s but cannot operate; run `sauh cluster remove %s` on a cluster member", err, reply.Cluster.Name, self.Name)
+		return fmt.Errorf("%w; this node is already a member of %s but cannot operate; run `sauh cluster remove %s` "+
+			"on a cluster member", err, reply.Cluster.Name, self.Name)
 	}
 	undo = nil
 	if err := m.Membership.AwaitsUpgrade(); err != nil {
@@ -143,8 +145,9 @@ func requestJoin(ctx context.Context, k joinkey.Key, r membership.JoinRequest) (
 		}
 		last = err
 	}
-	return membership.JoinReply{}, model.Errorf(model.ErrUnavailable, "cannot reach any member of cluster %s: %v; check the network and the cluster's addresses, then "+
-		"create a new key on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)", k.Cluster, last)
+	return membership.JoinReply{}, model.Errorf(model.ErrUnavailable, "cannot reach any member of cluster %s: %v; "+
+		"check the network and the cluster's addresses, then create a new key on a cluster member "+
+		"(`sauh cluster key`, or Nodes > Add node in the web UI)", k.Cluster, last)
 }
 
 func reachable(ctx context.Context, addr string) bool {
@@ -174,7 +177,8 @@ func postJoin(ctx context.Context, fingerprint, addr string, r membership.JoinRe
 	defer tr.CloseIdleConnections()
 	client := &http.Client{Transport: tr, Timeout: 20 * time.Second}
 	r.Time = time.Now().UnixNano()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+addr+"/api2/json/sauh/join", bytes.NewReader(state.MustJSON(r)))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+addr+"/api2/json/sauh/join",
+		bytes.NewReader(state.MustJSON(r)))
 	if err != nil {
 		return membership.JoinReply{}, err
 	}

@@ -67,7 +67,9 @@ func TestANodeIsAdmitted(t *testing.T) {
 	if diff := cmp.Diff(want, reply.Node); diff != "" {
 		t.Error(diff)
 	}
-	urls := map[string][]string{"n1": {"https://10.0.0.1:2380"}, "n2": {"https://10.0.1.2:2380", "https://10.0.0.2:2380"}}
+	urls := map[string][]string{
+		"n1": {"https://10.0.0.1:2380"}, "n2": {"https://10.0.1.2:2380", "https://10.0.0.2:2380"},
+	}
 	if diff := cmp.Diff(urls, reply.Initial); diff != "" {
 		t.Error(diff)
 	}
@@ -78,7 +80,8 @@ func TestANodeIsAdmitted(t *testing.T) {
 	testutil.Must(t, err)
 	ca, err := certs.ParseCert([]byte(reply.CA))
 	testutil.Must(t, err)
-	if err := cert.CheckSignatureFrom(ca); err != nil || cert.VerifyHostname("n2") != nil || cert.VerifyHostname("10.0.1.2") != nil {
+	if err := cert.CheckSignatureFrom(ca); err != nil || cert.VerifyHostname("n2") != nil ||
+		cert.VerifyHostname("10.0.1.2") != nil {
 		t.Errorf("the certificate is not the cluster's for n2: %v", err)
 	}
 	close(n.Store.Promoted)
@@ -89,7 +92,8 @@ func TestANodeIsAdmitted(t *testing.T) {
 	second := r
 	second.Node.Name, second.Node.Mgmt, second.Node.Cluster = "n3", "10.0.0.3", "10.0.1.3"
 	_, err = n.Member.Membership.Admit(t.Context(), second, now)
-	testutil.WantError(t, err, model.ErrInvalid, "the join key is unknown or has already been used; create a new one on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)")
+	testutil.WantError(t, err, model.ErrInvalid, "the join key is unknown or has already been used; "+
+		"create a new one on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)")
 }
 
 func TestARefusedJoinChangesNothing(t *testing.T) {
@@ -102,14 +106,29 @@ func TestARefusedJoinChangesNothing(t *testing.T) {
 		kind   error
 		want   string
 	}{
-		"the secret is wrong":  {func(r *membership.JoinRequest) { r.Secret += "x" }, 0, model.ErrInvalid, "the join key is invalid" + newKey},
-		"the key is unknown":   {func(r *membership.JoinRequest) { r.ID = uuid.New().String() }, 0, model.ErrInvalid, "the join key is unknown or has already been used" + newKey},
-		"the clock is ahead":   {func(r *membership.JoinRequest) { r.Time += 3e9 }, 0, model.ErrInvalid, "the clock of n2 differs by 3.0 s" + setClock},
-		"the clock is behind":  {func(r *membership.JoinRequest) { r.Time -= 3e9 }, 0, model.ErrInvalid, "the clock of n2 differs by -3.0 s" + setClock},
-		"the request has none": {func(r *membership.JoinRequest) { r.Time = 0 }, 0, model.ErrInvalid, fmt.Sprintf("the clock of n2 differs by -%d.0 s", now.Unix()) + setClock},
+		"the secret is wrong": {
+			func(r *membership.JoinRequest) { r.Secret += "x" }, 0, model.ErrInvalid,
+			"the join key is invalid" + newKey,
+		},
+		"the key is unknown": {func(r *membership.JoinRequest) {
+			r.ID = uuid.New().String()
+		}, 0, model.ErrInvalid, "the join key is unknown or has already been used" + newKey},
+		"the clock is ahead": {
+			func(r *membership.JoinRequest) { r.Time += 3e9 }, 0, model.ErrInvalid,
+			"the clock of n2 differs by 3.0 s" + setClock,
+		},
+		"the clock is behind": {
+			func(r *membership.JoinRequest) { r.Time -= 3e9 }, 0, model.ErrInvalid,
+			"the clock of n2 differs by -3.0 s" + setClock,
+		},
+		"the request has none": {
+			func(r *membership.JoinRequest) { r.Time = 0 }, 0, model.ErrInvalid,
+			fmt.Sprintf("the clock of n2 differs by -%d.0 s", now.Unix()) + setClock,
+		},
 		"the name is taken": {
 			func(r *membership.JoinRequest) { r.Node.Name = "n1" }, 0, model.ErrExists,
-			"node name n1 is already in use in cluster test; choose another with --node-name, or remove the old node with `sauh cluster remove n1 --force` on a cluster member",
+			"node name n1 is already in use in cluster test; choose another with --node-name, or remove the old node " +
+				"with `sauh cluster remove n1 --force` on a cluster member",
 		},
 		"the management address is taken": {
 			func(r *membership.JoinRequest) { r.Node.Mgmt = "10.0.0.1" }, 0, model.ErrExists,
@@ -128,7 +147,8 @@ func TestARefusedJoinChangesNothing(t *testing.T) {
 		},
 		"the release is too old": {
 			func(r *membership.JoinRequest) { r.Node.Level = 5 }, 0, model.ErrConflict,
-			"n2 last ran a release before Sauh 0.2.0, which cannot run beside this one; upgrade Sauh there and join again",
+			"n2 last ran a release before Sauh 0.2.0, which cannot run beside this one; upgrade Sauh there and " +
+				"join again",
 		},
 		"the name is none": {
 			func(r *membership.JoinRequest) { r.Node.Name = "N_2" }, 0, model.ErrInvalid,
@@ -191,7 +211,8 @@ func TestASixthNodeJoinsWithoutAVote(t *testing.T) {
 	members, err := n.Store.Members(t.Context())
 	testutil.Must(t, err)
 	if !reply.Node.Joining || reply.Initial["n6"] != nil || reply.Initial["n1"] == nil || len(members) != 5 {
-		t.Errorf("n6 was admitted as %+v with the voters %v; the store has %d members", reply.Node, reply.Initial, len(members))
+		t.Errorf("n6 was admitted as %+v with the voters %v; the store has %d members",
+			reply.Node, reply.Initial, len(members))
 	}
 }
 
@@ -230,7 +251,8 @@ func TestOfTwoJoinsAtOnceOneStartsOver(t *testing.T) {
 		t.Fatal("both were refused:", errs)
 	}
 	name := requests[loser].Node.Name
-	testutil.WantError(t, errs[loser], model.ErrConflict, "admit "+name+": modified concurrently; check the current state and retry")
+	testutil.WantError(t, errs[loser], model.ErrConflict,
+		"admit "+name+": modified concurrently; check the current state and retry")
 	if n.Get(model.NodePrefix+name) != "" {
 		t.Error("the refused node has a record")
 	}
@@ -248,7 +270,8 @@ func TestJoinRefusedByStoreIsRolledBack(t *testing.T) {
 	before := n.Dump()
 	n.Store.SetAddErr(model.Errorf(model.ErrBusy, "the store is busy"))
 	_, err := n.Member.Membership.Admit(t.Context(), r, now)
-	testutil.WantError(t, err, model.ErrBusy, "add n2 to the configuration store (retry later if another node is joining): the store is busy")
+	testutil.WantError(t, err, model.ErrBusy,
+		"add n2 to the configuration store (retry later if another node is joining): the store is busy")
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
 		t.Errorf("not everything was rolled back:\n%s", diff)
 	}
@@ -319,7 +342,8 @@ func TestNodeWithoutRecordCanBeRemovedFromStore(t *testing.T) {
 func TestTheLastNodeDoesNotLeave(t *testing.T) {
 	n := agenttest.NewNode(t)
 	err := n.Agent.Leave(t.Context(), "")
-	testutil.WantError(t, err, model.ErrBusy, "n1 is the last node of cluster test and cannot leave; run `sauh cluster destroy test` to delete the cluster permanently")
+	testutil.WantError(t, err, model.ErrBusy, "n1 is the last node of cluster test and cannot leave; "+
+		"run `sauh cluster destroy test` to delete the cluster permanently")
 }
 
 func TestLeaveRequiresNoGuestsOrOperations(t *testing.T) {
@@ -349,7 +373,8 @@ func TestLeaveRequiresNoGuestsOrOperations(t *testing.T) {
 	testutil.WantError(t, err, model.ErrUnavailable, "node n1 is leaving the cluster")
 	testutil.Must(t, leave())
 	n.Closed = true
-	if members, _ := n.Store.Members(t.Context()); len(members) != 0 || n.Get(model.NodePrefix+"n1") != "" || n.Get(model.NodePrefix+"n2") == "" {
+	if members, _ := n.Store.Members(t.Context()); len(members) != 0 || n.Get(model.NodePrefix+"n1") != "" ||
+		n.Get(model.NodePrefix+"n2") == "" {
 		t.Errorf("after it: %v, %v", members, n.Dump().Keys)
 	}
 	if len(g.Calls("fence")) == 0 {
@@ -416,7 +441,9 @@ func TestStartingMemberIsNotTreatedAsFreshNode(t *testing.T) {
 	a := agenttest.NewAgentAt(t)
 	p := a.Opts.Paths
 	testutil.Must(t, os.MkdirAll(p.StoreData(), 0o700))
-	testutil.Must(t, nodeconfig.SaveJSON(p.Membership(), nodeconfig.Membership{Node: model.Node{Name: "n1"}, Cluster: model.Cluster{Name: "test"}}))
+	testutil.Must(t, nodeconfig.SaveJSON(p.Membership(), nodeconfig.Membership{
+		Node: model.Node{Name: "n1"}, Cluster: model.Cluster{Name: "test"},
+	}))
 	const want = "this node is a member of cluster test, but its agent is starting or stopping; retry later"
 	c := a
 	_, err := c.Status(t.Context())

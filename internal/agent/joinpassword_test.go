@@ -177,9 +177,13 @@ func TestANodeJoinsWithTheRootPassword(t *testing.T) {
 		"wrong fingerprint": {n2.join(ctx, "127.0.1.1", wrong, rootPassword), mismatch},
 		"another server":    {n2.join(ctx, "127.0.1.9", fingerprint, rootPassword), mismatch},
 		"no server":         {n2.join(ctx, "127.0.1.8", fingerprint, rootPassword), "127.0.1.8 is not responding"},
-		"wrong password":    {n2.join(ctx, "127.0.1.1", fingerprint, "wrong horse"), "authentication failure; check the"},
-		"foreign link":      {n2.join(ctx, "127.0.1.1", fingerprint, rootPassword, "link0", "192.0.2.1"), "not an address of"},
-		"already a member":  {n1.join(ctx, "127.0.1.1", fingerprint, rootPassword), "already a member of cluster test"},
+		"wrong password": {
+			n2.join(ctx, "127.0.1.1", fingerprint, "wrong horse"), "authentication failure; check the",
+		},
+		"foreign link": {
+			n2.join(ctx, "127.0.1.1", fingerprint, rootPassword, "link0", "192.0.2.1"), "not an address of",
+		},
+		"already a member": {n1.join(ctx, "127.0.1.1", fingerprint, rootPassword), "already a member of cluster test"},
 	} {
 		if tc.err == nil || !strings.Contains(tc.err.Error(), tc.want) {
 			t.Errorf("%s: got %v, want %q", why, tc.err, tc.want)
@@ -206,7 +210,9 @@ func TestANodeJoinsWithTheRootPassword(t *testing.T) {
 	for _, file := range testutil.Value(filepath.Glob(n2.agent.Opts.Paths.Tasks() + "/*.json"))(t) {
 		logged += string(testutil.Value(os.ReadFile(file))(t))
 	}
-	for text, want := range map[string]bool{"horse": false, "sauh1-": false, "hidden=password": true, "TASK ERROR": true} {
+	for text, want := range map[string]bool{
+		"horse": false, "sauh1-": false, "hidden=password": true, "TASK ERROR": true,
+	} {
 		if strings.Contains(logged, text) != want {
 			t.Errorf("the agents' and tasks' logs contain %q: %t, want %t", text, !want, want)
 		}

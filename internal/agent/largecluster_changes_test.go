@@ -60,7 +60,9 @@ func TestCachedResourceListEqualsFreshOne(t *testing.T) {
 	for step := range steps {
 		what := c.change()
 		fresh := c.Member.Backend
-		fresh.Guests = agent.Guests{Inventory: inventory.New(kept.Inventory.Deps), Provisioner: kept.Provisioner, Source: kept.Source}
+		fresh.Guests = agent.Guests{
+			Inventory: inventory.New(kept.Inventory.Deps), Provisioner: kept.Provisioner, Source: kept.Source,
+		}
 		uncached := server.New(fresh, server.Options{})
 		for _, user := range users {
 			got, want := c.guestsSeen(c.Member.Handler, user, "gzip"), c.guestsSeen(uncached, user, "")
@@ -68,7 +70,8 @@ func TestCachedResourceListEqualsFreshOne(t *testing.T) {
 				t.Fatalf("seed %d, step %d: %s sees after %s (-fresh +cached):\n%s", seed, step, user, what, diff)
 			}
 			if diff := cmp.Diff(c.mayBeSeen(user), vmids(got)); diff != "" {
-				t.Fatalf("seed %d, step %d: %s may not see after %s what he does (-may +sees):\n%s", seed, step, user, what, diff)
+				t.Fatalf("seed %d, step %d: %s may not see after %s what he does (-may +sees):\n%s",
+					seed, step, user, what, diff)
 			}
 		}
 	}
@@ -86,7 +89,9 @@ func (c *changing) change() string {
 	file := fmt.Sprintf("name: g%d\nmemory: %d\ntags: t%d\n", c.IntN(100), 512*(1+c.IntN(8)), c.IntN(3))
 	switch c.IntN(9) {
 	case 0:
-		c.runs(node, id, &model.Guest{VMID: id, Node: node, Name: "new", Status: "running", PID: 7, MemoryMiB: 512, Uptime: c.Int64N(1e6)})
+		c.runs(node, id, &model.Guest{
+			VMID: id, Node: node, Name: "new", Status: "running", PID: 7, MemoryMiB: 512, Uptime: c.Int64N(1e6),
+		})
 		c.Put(model.GuestConfigKey(node, id), file)
 		return fmt.Sprintf("guest %s on %s was changed", id, node)
 	case 1:
@@ -105,7 +110,9 @@ func (c *changing) change() string {
 		}
 		c.runs(node, id, nil)
 		c.runs(other, id, &model.Guest{VMID: id, Node: other, Name: "moved", Status: "running", PID: 8})
-		c.commit([]store.Op{store.Delete(model.GuestConfigKey(node, id)), store.Put(model.GuestConfigKey(other, id), []byte(file))})
+		c.commit([]store.Op{
+			store.Delete(model.GuestConfigKey(node, id)), store.Put(model.GuestConfigKey(other, id), []byte(file)),
+		})
 		c.Sync()
 		c.where[id] = other
 		return fmt.Sprintf("guest %s moved from %s to %s", id, node, other)
@@ -147,7 +154,9 @@ func (c *changing) book(f func(*access.Database) error) {
 func (c *changing) grant(path, user, role string) {
 	c.T.Helper()
 	c.book(func(b *access.Database) error {
-		return b.Grant(b.Privileges(access.Root), access.ACLChange{Path: path, Users: []string{user}, Roles: []string{role}, Propagate: true})
+		return b.Grant(b.Privileges(access.Root), access.ACLChange{
+			Path: path, Users: []string{user}, Roles: []string{role}, Propagate: true,
+		})
 	})
 }
 
@@ -177,7 +186,8 @@ var (
 // guestsSeen returns the rows that a user gets, without the volatile fields.
 func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
 	c.T.Helper()
-	r := httptest.NewRequestWithContext(c.T.Context(), http.MethodGet, "https://n1/api2/json/cluster/resources?type=vm", http.NoBody)
+	r := httptest.NewRequestWithContext(c.T.Context(), http.MethodGet, "https://n1/api2/json/cluster/resources?type=vm",
+		http.NoBody)
 	r.Header.Set("Authorization", "PVEAPIToken="+user+"="+simSecret)
 	r.Header.Set("Accept-Encoding", encoding)
 	w := httptest.NewRecorder()

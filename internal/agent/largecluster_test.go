@@ -63,7 +63,9 @@ func newLargeClusterOnEtcd(b testing.TB, nodes, guests int) *largeCluster {
 	testutil.Must(b, err)
 	pair, err := ca.Issue("n1", address, time.Now())
 	testutil.Must(b, err)
-	files := etcd.TLSFiles{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
+	files := etcd.TLSFiles{
+		CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key"),
+	}
 	testutil.Must(b, os.WriteFile(files.CA, certs.EncodeCert(ca.Cert), 0o600))
 	testutil.Must(b, pair.Save(files.Cert, files.Key))
 	server, err := etcd.Start(b.Context(), etcd.Config{
@@ -90,12 +92,17 @@ func largeClusterOf(n *agenttest.Node, nodes, guests int) *largeCluster {
 		}
 	}
 	for i := 2; i <= nodes; i++ {
-		write(model.NodePrefix+simNode(i), string(state.MustJSON(model.Node{Name: simNode(i), ID: i, Mgmt: "10.0.0.1", Cluster: "10.0.1.1", Joined: 1})))
+		write(model.NodePrefix+simNode(i),
+			string(state.MustJSON(model.Node{
+				Name: simNode(i), ID: i, Mgmt: "10.0.0.1", Cluster: "10.0.1.1", Joined: 1,
+			})))
 	}
 	for i := range guests {
 		id := model.MinVMID + model.VMID(i)
-		write(model.GuestConfigKey(simNode(1+i%nodes), id), fmt.Sprintf("agent: 1\nboot: order=scsi0\ncores: 4\nmemory: 4096\nname: guest-%d\nnet0: virtio=BC:24:11:00:%02X:%02X,bridge=vmbr0\n"+
-			"onboot: 1\nostype: l26\nscsi0: ceph:vm-%d-disk-0,iothread=1,size=32G\nscsihw: virtio-scsi-single\nsmbios1: uuid=00000000-0000-4000-8000-%012d\ntags: web;prod\n",
+		write(model.GuestConfigKey(simNode(1+i%nodes), id), fmt.Sprintf("agent: 1\nboot: order=scsi0\ncores: 4\n"+
+			"memory: 4096\nname: guest-%d\nnet0: virtio=BC:24:11:00:%02X:%02X,bridge=vmbr0\n"+
+			"onboot: 1\nostype: l26\nscsi0: ceph:vm-%d-disk-0,iothread=1,size=32G\nscsihw: virtio-scsi-single\n"+
+			"smbios1: uuid=00000000-0000-4000-8000-%012d\ntags: web;prod\n",
 			id, i>>8&255, i&255, id, i))
 	}
 	c.commit(ops)
@@ -103,7 +110,9 @@ func largeClusterOf(n *agenttest.Node, nodes, guests int) *largeCluster {
 	testutil.Must(b, c.Member.Backend.Access.UpdateAccessDB(b.Context(), func(book *access.Database) error {
 		book.Users["mon@pve"] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
 		book.Secrets["mon@pve!tk"] = access.HashToken(simSecret)
-		return book.Grant(book.Privileges(access.Root), access.ACLChange{Path: "/", Users: []string{"mon@pve"}, Roles: []string{"PVEAuditor"}, Propagate: true})
+		return book.Grant(book.Privileges(access.Root), access.ACLChange{
+			Path: "/", Users: []string{"mon@pve"}, Roles: []string{"PVEAuditor"}, Propagate: true,
+		})
 	}))
 	c.Sync()
 	c.srv = httptest.NewTLSServer(c.Member.Handler)
@@ -137,11 +146,15 @@ func (c *largeCluster) others(nodes, guests int) (end func()) {
 	for i := range guests {
 		id, node := model.MinVMID+model.VMID(i), simNode(1+i%nodes)
 		g := model.Guest{
-			VMID: id, Node: node, Name: "guest-" + id.String(), Status: "stopped", MemoryMiB: 4096, CPUs: 4, Tags: "web;prod", Agent: true, DiskSize: 32 << 30,
+			VMID: id, Node: node, Name: "guest-" + id.String(), Status: "stopped", MemoryMiB: 4096, CPUs: 4,
+			Tags: "web;prod", Agent: true, DiskSize: 32 << 30,
 		}
 		if i%3 > 0 {
-			g.Status, g.QMPStatus, g.PID, g.Uptime, g.QEMU, g.Machine = "running", "running", 1000+i, 86400, "10.0.2", "pc-i440fx-10.0"
-			g.Use = model.GuestUse{CPU: 0.37, Memory: 3 << 30, NetIn: 1, NetOut: 1 << 32, DiskRead: 1 << 34, DiskWrite: 1 << 35}
+			g.Status, g.QMPStatus, g.PID, g.Uptime, g.QEMU, g.Machine = "running", "running", 1000+i, 86400, "10.0.2",
+				"pc-i440fx-10.0"
+			g.Use = model.GuestUse{
+				CPU: 0.37, Memory: 3 << 30, NetIn: 1, NetOut: 1 << 32, DiskRead: 1 << 34, DiskWrite: 1 << 35,
+			}
 		}
 		running[node] = append(running[node], g)
 	}
@@ -149,9 +162,14 @@ func (c *largeCluster) others(nodes, guests int) (end func()) {
 	for i := 2; i <= nodes; i++ {
 		n := simNode(i)
 		c.setGuests(n, running[n])
-		c.responses[n+" info"] = state.MustJSON(map[string]any{"data": api.NodeInfo{Node: n, UptimeSec: 86400, CPU: 0.4, CPUs: 64, MemoryTotal: 1 << 39, MemoryUsed: 1 << 38}})
+		c.responses[n+" info"] = state.MustJSON(map[string]any{
+			"data": api.NodeInfo{
+				Node: n, UptimeSec: 86400, CPU: 0.4, CPUs: 64, MemoryTotal: 1 << 39, MemoryUsed: 1 << 38,
+			},
+		})
 		c.responses[n+" storage"] = state.MustJSON(map[string]any{"data": []api.StorageInfo{
-			{Storage: "ceph", Type: "rbd", Content: "images", Shared: true, Active: true, Capacity: space}, {Storage: "local", Type: "dir", Content: "iso", Active: true, Capacity: space},
+			{Storage: "ceph", Type: "rbd", Content: "images", Shared: true, Active: true, Capacity: space},
+			{Storage: "local", Type: "dir", Content: "iso", Active: true, Capacity: space},
 		}})
 	}
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -160,7 +178,9 @@ func (c *largeCluster) others(nodes, guests int) (end func()) {
 		answer := c.responses[r.Host+" "+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]]
 		c.mu.Unlock()
 		// a running guest's counters always change
-		_, _ = w.Write(bytes.ReplaceAll(answer, []byte(`"net_in":1,`), fmt.Appendf(nil, `"net_in":%d,`, time.Now().UnixMicro())))
+		_, _ = w.Write(
+			bytes.ReplaceAll(answer, []byte(`"net_in":1,`), fmt.Appendf(nil, `"net_in":%d,`, time.Now().UnixMicro())),
+		)
 	}))
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -171,7 +191,9 @@ func (c *largeCluster) others(nodes, guests int) (end func()) {
 		}), 8) { // each node writes its own records, some of them concurrently
 			var ops []store.Op
 			for _, i := range batch {
-				ops = append(ops, store.Put(model.LivePrefix+simNode(i), state.MustJSON(model.Live{BootID: "b", Epoch: 1, Seq: seq, Online: 1})))
+				ops = append(ops,
+					store.Put(model.LivePrefix+simNode(i),
+						state.MustJSON(model.Live{BootID: "b", Epoch: 1, Seq: seq, Online: 1})))
 			}
 			if ctx.Err() == nil && c.T.Context().Err() == nil {
 				c.commit(ops)
@@ -232,16 +254,22 @@ func TestPolledResourceListShowsChangesAtOnce(t *testing.T) {
 			}
 		}
 	}
-	want("at first", "qemu/104", map[string]any{"node": "n2", "status": "running", "name": "guest-104", "maxcpu": 4, "uptime": 86400})
+	want("at first", "qemu/104", map[string]any{
+		"node": "n2", "status": "running", "name": "guest-104", "maxcpu": 4, "uptime": 86400,
+	})
 	want("at first", "qemu/100", map[string]any{"node": "n1", "status": "stopped"})
 	want("at first", "node/n3", map[string]any{"status": "online", "maxcpu": 64})
 	want("at first", "storage/n3/ceph", map[string]any{"shared": 1, "status": "available"})
 	c.Put(model.GuestConfigKey("n1", 200), "name: new\nmemory: 512\n")
-	want("after it was created", "qemu/200", map[string]any{"node": "n1", "status": "stopped", "name": "new", "maxmem": float64(512 << 20)})
+	want("after it was created", "qemu/200", map[string]any{
+		"node": "n1", "status": "stopped", "name": "new", "maxmem": float64(512 << 20),
+	})
 	c.Delete(model.GuestConfigKey("n1", 200))
 	want("after it was destroyed", "qemu/200", map[string]any{"node": nil})
 	testutil.Must(t, c.Member.Backend.Access.UpdateAccessDB(t.Context(), func(b *access.Database) error {
-		return b.Grant(b.Privileges(access.Root), access.ACLChange{Path: "/vms/104", Users: []string{"mon@pve"}, Roles: []string{"NoAccess"}, Propagate: true})
+		return b.Grant(b.Privileges(access.Root), access.ACLChange{
+			Path: "/vms/104", Users: []string{"mon@pve"}, Roles: []string{"NoAccess"}, Propagate: true,
+		})
 	}))
 	want("after the user lost the privileges", "qemu/104", map[string]any{"node": nil})
 	want("after the user lost the privileges", "qemu/101", map[string]any{"node": "n2"})

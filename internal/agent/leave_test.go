@@ -29,7 +29,9 @@ func ofTwo(t *testing.T) *agenttest.Node {
 	n.StartGuard()
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1})))
 	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "2", Name: "n2"})
-	testutil.Must(t, nodeconfig.SaveJSON(n.Paths.Membership(), nodeconfig.Membership{Node: model.Node{Name: "n1"}, Cluster: n.Member.Cluster}))
+	testutil.Must(t, nodeconfig.SaveJSON(n.Paths.Membership(), nodeconfig.Membership{
+		Node: model.Node{Name: "n1"}, Cluster: n.Member.Cluster,
+	}))
 	testutil.Must(t, os.MkdirAll(n.Paths.NewVolumes(), 0o700))
 	return n
 }
@@ -56,7 +58,8 @@ func isOut(n *agenttest.Node) {
 	if _, err := os.Stat(n.Paths.NewVolumes()); !errors.Is(err, os.ErrNotExist) {
 		n.T.Errorf("another cluster would act on the records of new volumes: %v", err)
 	}
-	if err := n.Agent.NoMember(); !strings.Contains(err.Error(), "this node is not in a cluster (it left cluster test at 20") {
+	if err := n.Agent.NoMember(); !strings.Contains(err.Error(),
+		"this node is not in a cluster (it left cluster test at 20") {
 		n.T.Errorf("the error does not say how the membership ended: %v", err)
 	}
 }
@@ -101,7 +104,8 @@ func TestInterruptedLeaveIsCompleted(t *testing.T) {
 
 func TestUnmarkedMemberIsNotRemoved(t *testing.T) {
 	n := ofTwo(t)
-	if _, err := n.Member.Membership.CompleteLeave(t.Context()); !errors.Is(err, membership.ErrStays) || n.Member.MigrationTarget.Leaving.Load() {
+	if _, err := n.Member.Membership.CompleteLeave(t.Context()); !errors.Is(err, membership.ErrStays) ||
+		n.Member.MigrationTarget.Leaving.Load() {
 		t.Error(err)
 	}
 }
@@ -118,9 +122,11 @@ func TestGuestArrivingBeforeMarkCancelsLeave(t *testing.T) {
 		return nil
 	})
 	err := n.Agent.Leave(t.Context(), "")
-	testutil.WantError(t, err, model.ErrBusy, "this node received a guest while leaving and remains a cluster member; migrate or destroy guest 100 first")
+	testutil.WantError(t, err, model.ErrBusy,
+		"this node received a guest while leaving and remains a cluster member; migrate or destroy guest 100 first")
 	n.Sync()
-	if n.Member.Membership.Writable() != nil || n.Member.MigrationTarget.Leaving.Load() || n.Agent.Current.Load() == nil {
+	if n.Member.Membership.Writable() != nil || n.Member.MigrationTarget.Leaving.Load() ||
+		n.Agent.Current.Load() == nil {
 		t.Errorf("it is not the member that it was: %v", n.Member.Membership.Writable())
 	}
 }
@@ -138,7 +144,8 @@ func TestOfTwoNodesThatLeaveAtOnceOneStays(t *testing.T) {
 		if first {
 			first = false
 			agenttest.PutKey(t, n.Other, model.ClusterKey, n.Get(model.ClusterKey))
-			agenttest.PutKey(t, n.Other, model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Leaving: true})))
+			agenttest.PutKey(t, n.Other, model.NodePrefix+"n2",
+				string(state.MustJSON(model.Node{Name: "n2", ID: 2, Leaving: true})))
 		}
 		return nil
 	})
@@ -167,13 +174,15 @@ func TestLeavingOrRemovedNodeRefusesChanges(t *testing.T) {
 		t.Errorf("HA may still move guests here: %+v", targets)
 	}
 	n.Delete(model.NodePrefix + "n1")
-	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable, "n1 is no longer a member of cluster test and is removing itself; it cannot accept changes")
+	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable,
+		"n1 is no longer a member of cluster test and is removing itself; it cannot accept changes")
 }
 
 func TestLastNodeDestroysClusterByName(t *testing.T) {
 	n := ofTwo(t)
 	end := func(name string) error { return n.Agent.Leave(t.Context(), name) }
-	testutil.WantError(t, end("test"), model.ErrBusy, "cluster test has other nodes (n2); run `sauh cluster leave` on each of them first")
+	testutil.WantError(t, end("test"), model.ErrBusy,
+		"cluster test has other nodes (n2); run `sauh cluster leave` on each of them first")
 	n.Delete(model.NodePrefix + "n2")
 	testutil.WantError(t, end("other"), model.ErrInvalid, "clustername: this node is in cluster test, not other")
 	n.Put(model.GuestConfigKey("n1", 100), "name: mine\n")
@@ -240,8 +249,8 @@ func ofThree(t *testing.T) (n *agenttest.Node, up *atomic.Bool) {
 }
 
 func TestANodeThatTheQuorumDependsOnStays(t *testing.T) {
-	const refusal = "n1 remains a member, because the cluster would lose quorum without it: the votes of other nodes are " +
-		"missing (n3); bring them back online, or remove them with `sauh cluster remove NODE`, then try again"
+	const refusal = "n1 remains a member, because the cluster would lose quorum without it: the votes of other nodes " +
+		"are missing (n3); bring them back online, or remove them with `sauh cluster remove NODE`, then try again"
 	n, up := ofThree(t)
 	stays := func() {
 		t.Helper()
@@ -265,7 +274,8 @@ func TestANodeThatTheQuorumDependsOnStays(t *testing.T) {
 
 func TestAVoterThatTheQuorumDependsOnIsNotRemoved(t *testing.T) {
 	n, up := ofThree(t)
-	if err := n.Agent.Remove(t.Context(), "n2"); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "missing (n3)") {
+	if err := n.Agent.Remove(t.Context(), "n2"); !errors.Is(err, model.ErrBusy) ||
+		!strings.Contains(err.Error(), "missing (n3)") {
 		t.Errorf("while n3 is off: %v", err)
 	}
 	up.Store(true)
@@ -286,7 +296,8 @@ func TestALeaveThatCannotFinishSaysThatTheNodeMustKeepRunning(t *testing.T) {
 	n, up := ofThree(t)
 	up.Store(true)
 	n.Store.FailRemove(store.ErrNoQuorum)
-	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "n1 has not left yet and must keep running") {
+	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) ||
+		!strings.Contains(err.Error(), "n1 has not left yet and must keep running") {
 		t.Error(err)
 	}
 	n.Store.FailRemove(nil)

@@ -48,7 +48,8 @@ func TestInputBeyondALimitGetsAShortErrorThatNamesIt(t *testing.T) {
 		{"GET /" + huge, "", "not implemented"},
 	} {
 		method, path, _ := strings.Cut(c.request, " ")
-		r := httptest.NewRequestWithContext(rest.WithLocal(t.Context()), method, api.Prefix+path, strings.NewReader(c.body))
+		r := httptest.NewRequestWithContext(rest.WithLocal(t.Context()), method, api.Prefix+path,
+			strings.NewReader(c.body))
 		if strings.HasPrefix(c.body, "{") {
 			r.Header.Set("Content-Type", "application/json")
 		}
@@ -75,7 +76,10 @@ func TestOversizedRequestsAreRefusedReadablyOverHTTPS(t *testing.T) {
 		want string
 	}{
 		{"GET /api2/json/" + long + " HTTP/1.1\r\n", 0, "414 the URL and headers of a request are limited to 64 KiB"},
-		{"GET /api2/json/version HTTP/1.1\r\nX: " + long + "\r\n", 0, "431 the URL and headers of a request are limited"},
+		{
+			"GET /api2/json/version HTTP/1.1\r\nX: " + long + "\r\n", 0,
+			"431 the URL and headers of a request are limited",
+		},
 		{login(100 << 10), 100 << 10, "the limit before login is 16 KiB"},
 		{login(20 << 20), 20 << 20, "501 for data too large: the request body is limited to 512 KiB"},
 		{login(1<<40) + "Expect: 100-continue\r\n", 0, "501 for data too large"},

@@ -303,7 +303,8 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 		if unusable != nil {
 			a.Log.Warn(unavailable, "err", unusable)
 		}
-		if err := network.KeepMultipath(m.Ctx, m.addresses, a.Log.With("part", "network")); err != nil && unusable == nil {
+		if err := network.KeepMultipath(m.Ctx, m.addresses, a.Log.With("part", "network")); err != nil &&
+			unusable == nil {
 			a.Log.Warn(unavailable, "err", err)
 		}
 	})
@@ -449,7 +450,9 @@ func (a *Agent) startWork(m *Member) {
 	m.Routines.Go(func() { m.Bridges.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Verdicts.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Readdress.Run(m.Ctx) })
-	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: a.Tasks}).Runner(m.Ctx))
+	m.Routines.Go(tasklog.New(tasklog.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: a.Tasks,
+	}).Runner(m.Ctx))
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
 	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
@@ -468,8 +471,11 @@ func (a *Agent) startWork(m *Member) {
 // MountConfig mounts the configuration on the directories that agent.json selects.
 func (m *Member) MountConfig(a *Agent) {
 	cfg := configfs.Config{
-		Node: m.Name, Cluster: m.Cluster.Name, Local: a.Opts.Paths.LocalFiles(), Snapshot: func() configfs.Snapshot { return m.Cache.Snapshot() },
-		Changer: m.ConfigFiles, Quorate: m.Store.Quorate, Online: m.Liveness.Online, Journal: m.Journal, Log: m.Log.With("part", "files"),
+		Node: m.Name, Cluster: m.Cluster.Name, Local: a.Opts.Paths.LocalFiles(), Snapshot: func() configfs.Snapshot {
+			return m.Cache.Snapshot()
+		},
+		Changer: m.ConfigFiles, Quorate: m.Store.Quorate, Online: m.Liveness.Online, Journal: m.Journal,
+		Log: m.Log.With("part", "files"),
 	}
 	for _, dir := range a.mounts() {
 		m.Routines.Go(func() { configfs.Serve(m.Ctx, dir, a.Opts.Unmount, cfg) })

@@ -49,9 +49,11 @@ func TestAJoinAgainstARealStore(t *testing.T) {
 	testutil.Must(t, err)
 	testutil.Must(t, a.IssueOwnCert(ca, self, time.Now()))
 	st, err := etcd.Start(t.Context(), etcd.Config{
-		Name: "n1", DataDir: filepath.Join(p.State, "etcd"), Addresses: []string{self.Cluster, self.Mgmt}, Token: "test",
-		TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Initial: map[string][]string{"n1": membership.PeerURLs(self)},
-		Logger: slog.New(slog.DiscardHandler),
+		Name: "n1", DataDir: filepath.Join(p.State, "etcd"), Addresses: []string{self.Cluster, self.Mgmt},
+		Token:   "test",
+		TLS:     etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()},
+		Initial: map[string][]string{"n1": membership.PeerURLs(self)},
+		Logger:  slog.New(slog.DiscardHandler),
 	})
 	testutil.Must(t, err)
 	m := agenttest.NewTestMember(a, st, certs.Fingerprint(ca.Cert))
@@ -63,7 +65,8 @@ func TestAJoinAgainstARealStore(t *testing.T) {
 	})
 	testutil.Must(t, m.Membership.Bootstrap(t.Context(), m.Cluster, self, ca))
 	n.StartCache()
-	if rec, err := storecache.Read[model.Node](t.Context(), st, model.NodePrefix+"n1"); err != nil || rec.Value.MemberID != st.MemberID() {
+	if rec, err := storecache.Read[model.Node](t.Context(), st, model.NodePrefix+"n1"); err != nil ||
+		rec.Value.MemberID != st.MemberID() {
 		t.Errorf("the first record is %+v: %v", rec.Value, err)
 	}
 	if err := m.Membership.Bootstrap(t.Context(), m.Cluster, self, ca); !errors.Is(err, store.ErrConflict) {
@@ -108,6 +111,7 @@ func TestBootstrapSurvivesLostResponses(t *testing.T) {
 		m := membership.New(membership.Deps{Store: st})
 		ca, err := certs.NewCA("lab", time.Now())
 		testutil.Must(t, err)
-		testutil.Must(t, m.Bootstrap(t.Context(), model.Cluster{Name: "lab", UUID: "u"}, model.Node{Name: "n1", ID: 1}, ca))
+		testutil.Must(t,
+			m.Bootstrap(t.Context(), model.Cluster{Name: "lab", UUID: "u"}, model.Node{Name: "n1", ID: 1}, ca))
 	})
 }

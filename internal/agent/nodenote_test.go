@@ -21,10 +21,12 @@ func TestNodeNotesKeepOtherSettings(t *testing.T) {
 		t.Errorf("the options are %q", options)
 	}
 	testutil.Must(t, describe("in the cellar\nbehind the door", digest))
-	if got, want := n.Get(model.ConfigPrefix+"nodes/n1/config"), "#in the cellar\n#behind the door\nwakeonlan: mac=AA:BB:CC:DD:EE:FF\n"; got != want {
+	if got, want := n.Get(model.ConfigPrefix+"nodes/n1/config"),
+		"#in the cellar\n#behind the door\nwakeonlan: mac=AA:BB:CC:DD:EE:FF\n"; got != want {
 		t.Errorf("the file is\n%swant\n%s", got, want)
 	}
-	testutil.WantError(t, describe("x", digest), model.ErrConflict, "detected modified configuration - file changed by other user? Try again.")
+	testutil.WantError(t, describe("x", digest), model.ErrConflict,
+		"detected modified configuration - file changed by other user? Try again.")
 	testutil.Must(t, describe("", ""))
 	if options, _, err := config.NodeConfig(); err != nil || options["description"] != "" {
 		t.Errorf("the options are %q: %v", options, err)

@@ -71,7 +71,9 @@ func TestANodeWithoutAVoteChangesItsAddressAndThenTakesAVote(t *testing.T) {
 	// n2 is the sixth node. n1 has no guard and is offline, and no node takes a vote while a voter is offline.
 	put := func(key string, v any) { agenttest.PutKey(t, n1.member().Store, key, string(state.MustJSON(v))) }
 	for i, name := range []string{"f1", "f2", "f3", "f4"} {
-		put(model.NodePrefix+name, model.Node{Name: name, ID: 10 + i, Mgmt: "127.0.9.1", Cluster: "127.0.9.1", Level: ha.Level})
+		put(model.NodePrefix+name, model.Node{
+			Name: name, ID: 10 + i, Mgmt: "127.0.9.1", Cluster: "127.0.9.1", Level: ha.Level,
+		})
 	}
 	n2.join(n1)
 	if record := n2.moveTo("127.0.1.22", n1); record.Votes != 0 || !hybrid.IsClient(n2.opts.Paths.StoreData()) {

@@ -56,7 +56,8 @@ func (a *Agent) replaceMember(ctx context.Context, old *recovery.Member, p *reco
 	if err != nil {
 		// Only a restart can determine which store is in force.
 		a.fail(fmt.Errorf("recover the cluster: %w", err))
-		return fmt.Errorf("%w; the agent restarts, and continues the recovery if it can (see `sauh cluster status`)", err)
+		return fmt.Errorf("%w; the agent restarts, and continues the recovery if it can (see `sauh cluster status`)",
+			err)
 	}
 	return m.Generation.AwaitStorages(m.Ctx, logf)
 }
@@ -79,7 +80,8 @@ func (a *Agent) switchTo(ctx context.Context, p *recovery.Pending, logf guest.Lo
 	return m, a.activate(m)
 }
 
-// openRecorded is openMember at the agent's start. It completes an interrupted recovery, and a restore can interrupt it.
+// openRecorded is openMember at the agent's start. It completes an interrupted recovery, and a restore can interrupt
+// it.
 func (a *Agent) openRecorded(ctx context.Context, ms *nodeconfig.Membership) (m *Member, err error) {
 	err = a.Recovery.Startup.Run(ctx, func(ctx context.Context) (err error) {
 		m, err = a.openMember(ctx, ms)
@@ -116,8 +118,9 @@ func (a *Agent) watchGeneration(m *Member) {
 	defer a.joining.Unlock()
 	by := m.Generation.Successor()
 	at := time.Unix(cmp.Or(by.Started, by.Number), 0).UTC().Format(time.DateTime)
-	a.endMembership(m, membership.Outcome(fmt.Sprintf("%s, because node %s recovered cluster %s at %s UTC; it left the old cluster",
-		membership.Superseded, by.Node, m.Cluster.Name, at)))
+	a.endMembership(m,
+		membership.Outcome(fmt.Sprintf("%s, because node %s recovered cluster %s at %s UTC; it left the old cluster",
+			membership.Superseded, by.Node, m.Cluster.Name, at)))
 }
 
 // yieldToKey lets a member join a later generation of its own cluster that it has not found by itself. It returns when

@@ -41,7 +41,8 @@ type machine struct {
 
 func newMachine(t *testing.T, number int) *machine {
 	m := &machine{t: t, opts: agenttest.NewAgentAt(t).Opts}
-	m.opts.Log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})).With("node", number)
+	m.opts.Log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})).With("node",
+		number)
 	// The lease only sets how long a recovery watches, and how often nodes poll.
 	m.opts.Lease = lease.Params{
 		Lease: time.Second, Renew: 100 * time.Millisecond, Watchdog: 300 * time.Millisecond,
@@ -157,7 +158,8 @@ func TestARecoveredNodeHasQuorumAndALostNodeJoinsAgain(t *testing.T) {
 	n2.wantNotes("before") // which is not in the new store's log
 	n2.setNotes("after")
 	n1.wantNotes("after")
-	if st := testutil.Value(n2.ClusterStatus(ctx))(t); st.ExpectedVotes != 2 || st.Nodes[1].ID != 2 || st.Nodes[1].Lost || accepted() {
+	if st := testutil.Value(n2.ClusterStatus(ctx))(t); st.ExpectedVotes != 2 || st.Nodes[1].ID != 2 ||
+		st.Nodes[1].Lost || accepted() {
 		t.Errorf("after the join the old certificate works, or the cluster is %+v", st)
 	}
 }
@@ -176,13 +178,18 @@ func TestARecoveryThatIsInterruptedIsCompleteOrHasNotHappened(t *testing.T) {
 	}{{"staging", 0}, {"the commit", 1}, {"setting the old store aside", 2}, {"the installation", 3}} {
 		t.Log("crash after", c.crashAfter)
 		n1.stop()
-		source := testutil.Value(recovery.NewSource(testutil.Value(dump.Read(strings.NewReader(string(backup.Data))))(t)))(t)
-		at := &recovery.Attempt{Source: source, Self: source.Nodes[0], Restore: true, Storages: storages.New(storages.Deps{})}
+		source := testutil.Value(
+			recovery.NewSource(testutil.Value(dump.Read(strings.NewReader(string(backup.Data))))(t)),
+		)(t)
+		at := &recovery.Attempt{
+			Source: source, Self: source.Nodes[0], Restore: true, Storages: storages.New(storages.Deps{}),
+		}
 		pending := testutil.Value(at.Stage(ctx, paths, nil))(t)
 		for _, step := range []func() error{
 			func() error { return pending.Commit(paths) },
 			func() error {
-				return errors.Join(os.RemoveAll(recovery.OldStore(paths)), os.Rename(paths.StoreData(), recovery.OldStore(paths)))
+				return errors.Join(os.RemoveAll(recovery.OldStore(paths)),
+					os.Rename(paths.StoreData(), recovery.OldStore(paths)))
 			},
 			func() error { return recovery.Install(paths) },
 		}[:c.steps] {
@@ -207,8 +214,11 @@ func TestANodeWithoutAnyConfigurationIsRestored(t *testing.T) {
 	ctx, n1 := t.Context(), newCluster(t, 1)[0]
 	backup := testutil.Value(n1.Backup(ctx, ""))(t).Data
 	other := newMachine(t, 2)
-	for want, file := range map[string][]byte{"is working on node n1": backup, "not a complete": backup[:len(backup)/2]} {
-		if _, err := other.Restore(ctx, api.RestoreRequest{NodeName: "n1"}, file); err == nil || !strings.Contains(err.Error(), want) {
+	for want, file := range map[string][]byte{
+		"is working on node n1": backup, "not a complete": backup[:len(backup)/2],
+	} {
+		if _, err := other.Restore(ctx, api.RestoreRequest{NodeName: "n1"}, file); err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
@@ -221,7 +231,8 @@ func TestANodeWithoutAnyConfigurationIsRestored(t *testing.T) {
 	n1.awaitMember(true)
 
 	n1.stop()
-	testutil.Must(t, errors.Join(os.RemoveAll(n1.opts.Paths.StoreData()), os.RemoveAll(string(recovery.SnapshotsIn(n1.opts.Paths)))))
+	testutil.Must(t,
+		errors.Join(os.RemoveAll(n1.opts.Paths.StoreData()), os.RemoveAll(string(recovery.SnapshotsIn(n1.opts.Paths)))))
 	n1.start()
 	testutil.Eventually(t, "the waiting agent takes the backup", func() bool {
 		_, err := n1.Restore(ctx, api.RestoreRequest{}, backup)
@@ -264,9 +275,12 @@ func TestARestoreRepeatsNoRollbackAndDeletesNoClone(t *testing.T) {
 	n2 := newMachine(t, 2)
 	plan := testutil.Value(n2.Restore(ctx, api.RestoreRequest{NodeName: "n1"}, backup))(t)
 	n2.awaitMember(true)
-	for key, want := range map[string]string{rolledBack: "guest 100 was being rolled back", cloned: "sauh vm unlock 101"} {
+	for key, want := range map[string]string{
+		rolledBack: "guest 100 was being rolled back", cloned: "sauh vm unlock 101",
+	} {
 		conf := testutil.Value(pveconf.ParseGuest([]byte(n2.get(key))))(t)
-		if disks.NeedsReconcile(conf, false) || len(conf.Keys()) == 0 || !strings.Contains(strings.Join(plan.Warnings, "\n"), want) {
+		if disks.NeedsReconcile(conf, false) || len(conf.Keys()) == 0 ||
+			!strings.Contains(strings.Join(plan.Warnings, "\n"), want) {
 			t.Errorf("%s is %q, and the warnings are %q", key, n2.get(key), plan.Warnings)
 		}
 	}

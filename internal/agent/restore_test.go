@@ -70,7 +70,8 @@ func TestANodeWithAnOldSnapshotRecommendsARecoveryThatWorks(t *testing.T) {
 	}
 	for _, survivors := range [][]string{nil, {"n2", "n3"}} {
 		plan := testutil.Value(n1.PlanRecovery(ctx, survivors))(t)
-		if want := "node n2 is running and has a newer configuration; run `sauh cluster recover --survivors n1,n3` there"; plan.Refusal != want {
+		if want := "node n2 is running and has a newer configuration; " +
+			"run `sauh cluster recover --survivors n1,n3` there"; plan.Refusal != want {
 			t.Errorf("with survivors %v the refusal is %q", survivors, plan.Refusal)
 		}
 	}
@@ -105,14 +106,16 @@ func TestASupersededNodeLeavesAtOnceAndIsToldOnlyToJoin(t *testing.T) {
 		return err != nil && strings.Contains(err.Error(), "must join again")
 	})
 	started := time.Unix(old.Generation.Successor().Started, 0).UTC().Format(time.DateTime)
-	if text := err.Error(); !strings.Contains(text, "recovered cluster test at "+started) || strings.Contains(text, "cluster create") {
+	if text := err.Error(); !strings.Contains(text, "recovered cluster test at "+started) ||
+		strings.Contains(text, "cluster create") {
 		t.Errorf("after a restore at %s: %s", started, text)
 	}
 	n2.join(n1)
 	if rivals := testutil.Value(n1.agent.Member())(t).Generation.Rivals(); len(rivals) > 0 {
 		t.Errorf("%v count as members of another generation", rivals)
 	}
-	if err := n2.CreateCluster(ctx, api.CreateClusterRequest{Name: "two"}); err == nil || !strings.Contains(err.Error(), "cluster leave") {
+	if err := n2.CreateCluster(ctx, api.CreateClusterRequest{Name: "two"}); err == nil ||
+		!strings.Contains(err.Error(), "cluster leave") {
 		t.Errorf("a create on one of two nodes: %v", err)
 	}
 }

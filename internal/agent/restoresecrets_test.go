@@ -34,7 +34,8 @@ func TestABackupForAnUnencryptedStorageHasNoSecretsAndIsRestored(t *testing.T) {
 		t.Fatalf("the backups have %d and %d secrets", secrets(plain), secrets(full))
 	}
 	fresh, request := newMachine(t, 2), api.RestoreRequest{NodeName: "n1"}
-	if _, err := fresh.Restore(ctx, request, plain); err == nil || !strings.Contains(err.Error(), "while other nodes of the cluster remain") {
+	if _, err := fresh.Restore(ctx, request, plain); err == nil ||
+		!strings.Contains(err.Error(), "while other nodes of the cluster remain") {
 		t.Errorf("a restore while the cluster runs: %v", err)
 	}
 	formerCA := n1.get(state.CACertKey)
@@ -43,7 +44,8 @@ func TestABackupForAnUnencryptedStorageHasNoSecretsAndIsRestored(t *testing.T) {
 	plan := testutil.Value(fresh.Restore(ctx, request, plain))(t)
 	fresh.awaitMember(true)
 	fresh.wantNotes("before")
-	if fresh.get(state.CACertKey) == formerCA || !strings.Contains(strings.Join(plan.Warnings, "\n"), "has no secrets") {
+	if fresh.get(state.CACertKey) == formerCA ||
+		!strings.Contains(strings.Join(plan.Warnings, "\n"), "has no secrets") {
 		t.Errorf("the CA is unchanged, or a warning is missing in %q", plan.Warnings)
 	}
 	newMachine(t, 3).join(fresh)

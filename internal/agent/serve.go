@@ -109,7 +109,8 @@ func (a *Agent) httpServer() *http.Server {
 		MaxHeaderBytes:    maxHeaderBytes,
 		ConnState:         apiport.LimitIdle(),
 		ErrorLog:          slog.NewLogLogger(a.Log.Handler(), slog.LevelDebug),
-		TLSNextProto:      map[string]func(*http.Server, *tls.Conn, http.Handler){}, // HTTP/1.1 only, as the API's clients expect
+		// HTTP/1.1 only, as the API's clients expect
+		TLSNextProto: map[string]func(*http.Server, *tls.Conn, http.Handler){},
 	}
 }
 
@@ -184,7 +185,8 @@ func (a *Agent) banner() (banner.Banner, error) {
 	if ms == nil {
 		own, err := a.standalone.Certificate(time.Now())
 		// Listening also succeeds on an address that the node does not have.
-		unavailable := a.standalone.Unavailable() || hasProxmoxVE() || localAddress(context.Background(), a.Cfg.Mgmt) != nil
+		unavailable := a.standalone.Unavailable() || hasProxmoxVE() ||
+			localAddress(context.Background(), a.Cfg.Mgmt) != nil
 		return banner.Banner{Node: a.Cfg.Node, URL: url(a.Cfg.Mgmt), Unavailable: unavailable, Cert: own.Cert}, err
 	}
 	b := banner.Banner{Node: ms.Node.Name, Cluster: ms.Cluster.Name, URL: url(ms.Node.Mgmt)}

@@ -29,7 +29,8 @@ func connectionFile(t *testing.T, n *agenttest.Node, address string) string {
 	t.Helper()
 	const path = "/api2/spiceconfig/nodes/n1/qemu/100/spiceproxy"
 	w := httptest.NewRecorder()
-	n.Member.Handler.ServeHTTP(w, httptest.NewRequestWithContext(rest.WithLocal(t.Context()), http.MethodPost, path, nil))
+	n.Member.Handler.ServeHTTP(w,
+		httptest.NewRequestWithContext(rest.WithLocal(t.Context()), http.MethodPost, path, nil))
 	before, after, ok := strings.Cut(w.Body.String(), "\nproxy=http://10.0.0.1:8006\n")
 	if !ok {
 		t.Fatalf("status %d: %s", w.Code, w.Body)
@@ -72,7 +73,9 @@ func (d desktop) open(t *testing.T, file string) (log string, stop func()) {
 	defer output.Close()
 	testutil.Must(t, os.WriteFile(output.Name()+".vv", []byte(file), 0o600))
 	viewer := exec.CommandContext(t.Context(), "remote-viewer", "--debug", output.Name()+".vv")
-	viewer.Env = []string{"DISPLAY=" + d.display, "HOME=" + d.dir, "NO_AT_BRIDGE=1", "DBUS_SESSION_BUS_ADDRESS=disabled:"}
+	viewer.Env = []string{
+		"DISPLAY=" + d.display, "HOME=" + d.dir, "NO_AT_BRIDGE=1", "DBUS_SESSION_BUS_ADDRESS=disabled:",
+	}
 	viewer.Env = append(viewer.Env, "G_MESSAGES_DEBUG=all") // since GLib 2.80, --debug is not enough
 	viewer.Stdout, viewer.Stderr = output, output
 	return output.Name(), background(t, viewer)
@@ -141,10 +144,12 @@ func TestTheAPIPortTakesOnlySPICETicketsWithoutTLS(t *testing.T) {
 	address, _ := secured(agenttest.NewNode(t))
 	const login = "GET /api2/json/access/domains HTTP/1.1\r\nHost: n1\r\n\r\n"
 	for request, want := range map[string]string{
-		"CONNECT " + address + " HTTP/1.1\r\nHost: n1\r\n\r\n" + login: "HTTP/1.0 401 invalid or expired SPICE ticket\r\n",
-		"CONNECT /api2/json/access/domains HTTP/1.0\r\n\r\n":           "HTTP/1.0 401 invalid or expired SPICE ticket\r\n",
-		"COPY / HTTP/1.1\r\nHost: n1\r\n\r\n" + login:                  "HTTP/1.1 400 Bad Request\r\n",
-		"COPY / HTTP/1.1\r\nHost: n1\r\nContent-Length: 9\r\n\r\n":     "HTTP/1.1 400 Bad Request\r\n",
+		"CONNECT " + address + " HTTP/1.1\r\nHost: n1\r\n\r\n" +
+			login: "HTTP/1.0 401 invalid or expired SPICE ticket\r\n",
+		"CONNECT /api2/json/access/domains HTTP/1.0\r\n\r\n": "HTTP/1.0 401 invalid or expired SPICE " +
+			"ticket\r\n",
+		"COPY / HTTP/1.1\r\nHost: n1\r\n\r\n" + login:              "HTTP/1.1 400 Bad Request\r\n",
+		"COPY / HTTP/1.1\r\nHost: n1\r\nContent-Length: 9\r\n\r\n": "HTTP/1.1 400 Bad Request\r\n",
 		login: "HTTP/1.0 400 Bad Request\r\n",
 	} {
 		conn := testutil.Value(new(net.Dialer).DialContext(t.Context(), "tcp", address))(t)

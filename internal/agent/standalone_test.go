@@ -112,7 +112,8 @@ func TestANodeWithoutAClusterServesOnlyItsSetupToRoot(t *testing.T) {
 	fingerprint := n.awaitBanner(t, "127.0.1.1", "none")
 
 	join := api.PasswordJoin{Host: "127.0.1.1", Password: rootPassword, Fingerprint: fingerprint}
-	if _, err := client.FetchJoinKey(t.Context(), join, time.Minute); err == nil || !strings.Contains(err.Error(), "is not a cluster member") {
+	if _, err := client.FetchJoinKey(t.Context(), join, time.Minute); err == nil ||
+		!strings.Contains(err.Error(), "is not a cluster member") {
 		t.Errorf("a join through this node: %v", err)
 	}
 
@@ -264,15 +265,18 @@ func TestAClusterCanBeCreatedWhileTheAgentIsStarting(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
-	// The agent's first call of QEMU is slow, as after a boot. It lasts until a cluster has been created, if one can be.
+	// The agent's first call of QEMU is slow, as after a boot. It lasts until a cluster has been created, if one can
+	// be.
 	bin, opts := t.TempDir(), agenttest.NewAgentAt(t).Opts
 	const program = `#!/bin/sh
 mkdir "$0.called" 2>/dev/null && for i in $(seq 20); do [ -e %s ] || sleep 0.1; done
 echo 'QEMU emulator version 10.0.13'
 `
-	testutil.Must(t, os.WriteFile(filepath.Join(bin, qemu.Binary), fmt.Appendf(nil, program, opts.Paths.Membership()), 0o755))
+	testutil.Must(t,
+		os.WriteFile(filepath.Join(bin, qemu.Binary), fmt.Appendf(nil, program, opts.Paths.Membership()), 0o755))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-	testutil.Must(t, os.WriteFile(opts.Paths.Config, []byte(`{"node":"n1","mgmt":"127.0.1.1","cluster":"127.0.1.1"}`), 0o600))
+	testutil.Must(t,
+		os.WriteFile(opts.Paths.Config, []byte(`{"node":"n1","mgmt":"127.0.1.1","cluster":"127.0.1.1"}`), 0o600))
 	log, err := os.Create(filepath.Join(bin, "log"))
 	testutil.Must(t, err)
 	opts.Log = slog.New(slog.NewTextHandler(log, nil))

@@ -22,7 +22,9 @@ import (
 )
 
 // openStore starts this node's store: its own member if it has a vote, and a client of the voters otherwise.
-func (m *Member) openStore(ctx context.Context, p nodeconfig.Paths, ms *nodeconfig.Membership, timings lease.Params, quotaMiB int64) (err error) {
+func (m *Member) openStore(
+	ctx context.Context, p nodeconfig.Paths, ms *nodeconfig.Membership, timings lease.Params, quotaMiB int64,
+) (err error) {
 	_, unrecorded := os.Stat(p.Membership()) // it is written after the store's first start
 	m.client.VerifyConnection = m.verifyServer
 	m.Directory = voting.NewDirectory(ms, p.Nodes(), m.client)
@@ -82,7 +84,9 @@ func (m *Member) storeStatus(p nodeconfig.Paths) *api.StoreStatus {
 		return &api.StoreStatus{State: api.StoreOK}
 	}
 	u := server.Usage()
-	s := &api.StoreStatus{State: api.StoreOK, SizeBytes: u.SizeBytes, InUseBytes: u.InUseBytes, QuotaBytes: u.QuotaBytes}
+	s := &api.StoreStatus{
+		State: api.StoreOK, SizeBytes: u.SizeBytes, InUseBytes: u.InUseBytes, QuotaBytes: u.QuotaBytes,
+	}
 	if u.Alarm {
 		s.State = api.StoreFull
 		s.Problem = fmt.Sprintf("writes are refused; this node's database has %s, and its limit is %s",
@@ -120,8 +124,9 @@ func storeRefusal(p nodeconfig.Paths) error {
 	case s.State == api.StoreNoSpace:
 		return model.Errorf(model.ErrUnavailable, "%s; the agent then continues by itself", s.Problem)
 	default:
-		return model.Errorf(model.ErrUnavailable, "%s; the node waits for the other nodes to have quorum; if no majority "+
-			"of the nodes is intact, run `sauh cluster recover` on one that is, or else `sauh cluster restore FILE` with a backup",
+		return model.Errorf(model.ErrUnavailable, "%s; the node waits for the other nodes to have quorum; "+
+			"if no majority of the nodes is intact, run `sauh cluster recover` on one that is, "+
+			"or else `sauh cluster restore FILE` with a backup",
 			s.Problem)
 	}
 }

@@ -25,12 +25,15 @@ func TestTheLeaderRemovesWhatFormerNodesLeftInTheStore(t *testing.T) {
 	}
 	joining := model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "10.0.1.2"}
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(joining)))
-	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "2", PeerURLs: membership.PeerURLs(joining), Learner: true})
+	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{
+		ID: "2", PeerURLs: membership.PeerURLs(joining), Learner: true,
+	})
 	putState("n2")
 	want := n.Dump()
 
 	n.Store.MemberList = append(n.Store.MemberList,
-		etcd.Member{ID: "3", PeerURLs: []string{"https://10.0.1.3:2380"}, Learner: true}, // of a join that never finished
+		// of a join that never finished
+		etcd.Member{ID: "3", PeerURLs: []string{"https://10.0.1.3:2380"}, Learner: true},
 		etcd.Member{ID: "4", Name: "n4"}, // of a node that left while its disk was full
 	)
 	putState("n4")
@@ -56,6 +59,7 @@ func TestTheStatusDoesNotCountTheVoteOfANodeWithAFullDisk(t *testing.T) {
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1, Suspended: true})))
 	after := testutil.Value(n.Agent.Status(t.Context()))(t)
 	if after.ExpectedVotes != 2 || after.TotalVotes != before.TotalVotes-1 {
-		t.Errorf("%d of %d votes are present, and %d were before", after.TotalVotes, after.ExpectedVotes, before.TotalVotes)
+		t.Errorf("%d of %d votes are present, and %d were before", after.TotalVotes, after.ExpectedVotes,
+			before.TotalVotes)
 	}
 }

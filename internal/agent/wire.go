@@ -138,7 +138,8 @@ func (l *nodeLayer) wireNode(a *Agent, timings lease.Params) {
 		l.Events.Observe(time.Now(), batch)
 	})
 	l.Liveness = liveness.New(liveness.Config{
-		Node: l.Name, BootID: a.BootID, Params: timings, Store: l.leaseStore(), Guard: guard.New(a.Opts.Paths.GuardSocket()).ForProfile(l.Cluster.HAProfile),
+		Node: l.Name, BootID: a.BootID, Params: timings, Store: l.leaseStore(),
+		Guard: guard.New(a.Opts.Paths.GuardSocket()).ForProfile(l.Cluster.HAProfile),
 		Clock: sys.BootTime, FirstEpoch: l.firstEpoch, Changed: l.leaseChanged, Log: l.Log,
 	})
 }
@@ -154,7 +155,9 @@ func (l *protocolLayer) wireDiskOps(up *Member, a *Agent) {
 	l.DiskOps = &disks.Service{
 		Files: files, Storage: up.Storages.Driver, UserOf: up.Storages.UserOf, Shared: up.Storages.Shared,
 		ScratchDir: a.Opts.Paths.Scratch(), Hold: up.Storages.Hold, Containers: up.containerDisks(),
-		Now: time.Now, NewUUID: func() string { return uuid.New().String() }, NewMAC: func() string { return state.RandomMAC(l.datacenter()) },
+		Now: time.Now, NewUUID: func() string { return uuid.New().String() }, NewMAC: func() string {
+			return state.RandomMAC(l.datacenter())
+		},
 		Arbiters: l.Arbiters, Synchronous: up.Synchronous, Quotas: up.Quotas,
 		Unresponsive: func(ctx context.Context, names []string) []string { return up.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{

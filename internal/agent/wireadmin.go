@@ -77,7 +77,8 @@ func (l *backupLayer) wireBackups(up *Member, a *Agent) {
 		},
 	})
 	l.BackupRuns = vzdump.New(vzdump.Deps{
-		Node: l.Name, Cluster: l.Cluster.Name, Store: l.Store, Quorate: l.Store.Quorate, Files: l.Guests, Tasks: l.Tasks,
+		Node: l.Name, Cluster: l.Cluster.Name, Store: l.Store, Quorate: l.Store.Quorate, Files: l.Guests,
+		Tasks:     l.Tasks,
 		Processes: l.Processes, Hooks: l.Hooks, Starter: l.Starter, Storages: l.Storages, Catalog: l.Backups,
 		Engine:      l.BackupEngine,
 		Disks:       l.DiskOps,
@@ -131,15 +132,18 @@ func (l *adminLayer) wireReaddress(a *Agent) {
 
 func (l *adminLayer) wireGeneration(a *Agent, timings lease.Params) {
 	l.Generation = recovery.NewWatcher(recovery.WatcherDeps{
-		Node: l.Name, Cluster: l.Cluster, Paths: a.Opts.Paths, Log: l.Log, Store: l.Store, Cache: l.Cache, Storages: l.Storages,
-		Processes: l.Processes, Lease: l.Liveness, Profile: timings, Quorate: l.Store.Quorate, Online: l.Liveness.Online,
+		Node: l.Name, Cluster: l.Cluster, Paths: a.Opts.Paths, Log: l.Log, Store: l.Store, Cache: l.Cache,
+		Storages:  l.Storages,
+		Processes: l.Processes, Lease: l.Liveness, Profile: timings, Quorate: l.Store.Quorate,
+		Online:   l.Liveness.Online,
 		IsMember: trust.Verifier{Cache: l.Cache}.Member,
 	})
 }
 
 func (l *adminLayer) wireNodeNetwork(a *Agent, timings lease.Params) {
 	l.Network = nodenetwork.New(nodenetwork.Deps{
-		Node: l.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Lease: timings, Nodes: l.Roster.Nodes, Online: l.Liveness.Online,
+		Node: l.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Lease: timings, Nodes: l.Roster.Nodes,
+		Online:   l.Liveness.Online,
 		Storages: l.Health.ConfirmStorages, Addresses: l.Readdress,
 		CheckBridges:   func(removed []string) error { return l.Recoverable.CheckBridges(l.Name, removed) },
 		PublishBridges: func(ctx context.Context) error { return l.Bridges.Flush(ctx) },
@@ -206,9 +210,11 @@ func (l *adminLayer) wireACME(a *Agent) {
 
 func (l *adminLayer) wireRemoval(a *Agent, timings lease.Params) {
 	l.Removal = removal.New(removal.Deps{
-		Node: l.Name, Store: l.Store, Cache: l.Cache, Storages: l.Storages, Liveness: l.Liveness, Signs: l.Fencing.Signs,
-		Failovers: l.Failovers, Protector: l.Protector, Resources: l.Resources, Tasks: l.Tasks, TakeAfter: timings.TakeAfter(),
-		Drop: a.Remove, RemoveHA: l.HAFiles.Resources.HARemove, RemoveJob: l.Replication.RemoveReplication,
+		Node: l.Name, Store: l.Store, Cache: l.Cache, Storages: l.Storages, Liveness: l.Liveness,
+		Signs:     l.Fencing.Signs,
+		Failovers: l.Failovers, Protector: l.Protector, Resources: l.Resources, Tasks: l.Tasks,
+		TakeAfter: timings.TakeAfter(),
+		Drop:      a.Remove, RemoveHA: l.HAFiles.Resources.HARemove, RemoveJob: l.Replication.RemoveReplication,
 	})
 }
 
@@ -221,21 +227,25 @@ func (l *adminLayer) wireSystem(a *Agent) {
 func (l *adminLayer) wireUpdates(a *Agent) {
 	node := update.NewNode(update.NodeDeps{
 		Node: l.Name, Cache: l.Cache, Tasks: a.Tasks, Peers: l.Peers, Online: l.Liveness.Online, Processes: l.Processes,
-		System: l.system, Drain: l.drain, Nodes: l.haNodes, Assessment: l.managerView.Assessment, Managed: l.Worker.Resources, Checks: l.MigrationSource,
-		Migrate: l.MigrationSource.Migrate, Power: l.Power, Replications: l.Replication, Ceph: l.Ceph, CephDaemons: l.Ceph,
-		Store: l.Store,
-		QEMU:  func(ctx context.Context) error { _, _, err := a.Host.AwaitQEMU(ctx); return err },
+		System: l.system, Drain: l.drain, Nodes: l.haNodes, Assessment: l.managerView.Assessment,
+		Managed: l.Worker.Resources, Checks: l.MigrationSource,
+		Migrate: l.MigrationSource.Migrate, Power: l.Power, Replications: l.Replication, Ceph: l.Ceph,
+		CephDaemons: l.Ceph,
+		Store:       l.Store,
+		QEMU:        func(ctx context.Context) error { _, _, err := a.Host.AwaitQEMU(ctx); return err },
 	})
 	l.Updates = update.New(update.Deps{
 		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Tasks: a.Tasks,
-		Online: l.Liveness.Online, Post: l.Notifications.Post, Machine: node, Noout: node, Timing: update.DefaultTiming(),
+		Online: l.Liveness.Online, Post: l.Notifications.Post, Machine: node, Noout: node,
+		Timing: update.DefaultTiming(),
 	})
 }
 
 func (l *adminLayer) wireReplicaSetup() {
 	l.ReplicaSetup = replicasetup.New(replicasetup.Deps{
 		Node: l.Name, Cache: l.Cache, Files: l.Guests, Storages: l.Storages, Tasks: l.Tasks, Processes: l.Processes,
-		Peers: l.Peers, Disks: l.DiskOps, Jobs: l.Replication, HA: l.HAFiles.Resources, Assessment: l.managerView.Assessment,
+		Peers: l.Peers, Disks: l.DiskOps, Jobs: l.Replication, HA: l.HAFiles.Resources,
+		Assessment: l.managerView.Assessment,
 	})
 }
 

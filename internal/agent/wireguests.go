@@ -53,7 +53,8 @@ func (l *guestLayer) wireLocks(up *Member, a *Agent) {
 
 func (l *guestLayer) wireMembership() {
 	l.Membership = membership.New(membership.Deps{
-		Node: l.Name, Cluster: l.Cluster, CAFingerprint: l.CAFingerprint, Certs: l.Certs, Log: l.Log, Store: l.Store, Cache: l.Cache,
+		Node: l.Name, Cluster: l.Cluster, CAFingerprint: l.CAFingerprint, Certs: l.Certs, Log: l.Log, Store: l.Store,
+		Cache:  l.Cache,
 		Roster: l.Roster, Files: l.Guests, Locks: l.Tasks.Locks, Liveness: l.Liveness, Quorate: l.Store.Quorate,
 		Leaving: &l.leaving, Ctx: l.Ctx, Responds: l.responds,
 	})
@@ -70,7 +71,8 @@ func (l *guestLayer) wireHooks(a *Agent) {
 func (l *guestLayer) wireProcesses(up *Member, a *Agent, runtimes []guest.Runtime) {
 	paths := a.Opts.Paths
 	l.Processes = guest.NewTable(guest.TableDeps{
-		Paths: paths, Log: l.Log, Guard: l.Liveness, Runtimes: runtimes, Changed: l.wakeWorker, Busy: l.Tasks.Locks.Blocks,
+		Paths: paths, Log: l.Log, Guard: l.Liveness, Runtimes: runtimes, Changed: l.wakeWorker,
+		Busy:  l.Tasks.Locks.Blocks,
 		After: l.Hooks.PostStop, Watch: up.watchGuest,
 	})
 	l.Memory = guest.NewMemory(guest.MemoryDeps{
@@ -89,7 +91,8 @@ func (l *guestLayer) wireProcesses(up *Member, a *Agent, runtimes []guest.Runtim
 func (l *guestLayer) wireStarter(up *Member, a *Agent, timings lease.Params, starting []guest.Runtime) {
 	l.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
 		Profile: timings, Admit: up.Generation.Admit, Synchronous: up.Synchronous,
-		Node: l.Name, Paths: a.Opts.Paths, Store: l.Store, Storages: l.Storages, Runtimes: starting, Protector: l.Protector,
+		Node: l.Name, Paths: a.Opts.Paths, Store: l.Store, Storages: l.Storages, Runtimes: starting,
+		Protector: l.Protector,
 		Processes: l.Processes, Memory: l.Memory, Volumes: l.Volumes,
 		Disks: qemuvm.Disks{Service: l.DiskOps, Processes: l.Processes}, Hooks: l.Hooks,
 		Adopt: func(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
@@ -102,7 +105,8 @@ func (l *guestLayer) wirePower(up *Member, a *Agent) {
 	l.Power = lifecycle.NewPower(lifecycle.PowerDeps{
 		Node: l.Name, Paths: a.Opts.Paths, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache,
 		Quorate: l.Store.Quorate, Files: l.Guests, Resources: l.Resources, Storages: l.Storages, Processes: l.Processes,
-		Tasks: l.Tasks, Hooks: l.Hooks, Starter: l.Starter, AwaitsManager: up.Worker.AwaitsManager, HAArmed: up.Worker.Armed,
+		Tasks: l.Tasks, Hooks: l.Hooks, Starter: l.Starter, AwaitsManager: up.Worker.AwaitsManager,
+		HAArmed: up.Worker.Armed,
 	})
 }
 
@@ -189,7 +193,9 @@ func (l *runtimeLayer) wireInventory(up *Member, a *Agent) {
 		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Cache: l.Cache, Files: l.Guests, Resources: l.Resources,
 		Roster: l.Roster, Liveness: l.Liveness, Processes: l.Processes, Peers: l.Peers,
 		ContainerPending: l.Containers.PendingReason, Store: l.Store, Storages: l.Storages,
-		BackupIDs: func(ctx context.Context, name string) ([]model.VMID, error) { return up.Backups.GuestIDs(ctx, name) },
+		BackupIDs: func(ctx context.Context, name string) ([]model.VMID, error) {
+			return up.Backups.GuestIDs(ctx, name)
+		},
 	})
 	l.Addresses = addresses.NewObserver(addresses.ObserverDeps{
 		Running: addresses.RunningGuests(l.Guests, l.Processes, l.Tasks.Locks.IsHeld), Neighbors: network.Neighbors,
@@ -238,10 +244,12 @@ func (l *runtimeLayer) wireProvisioner(up *Member) {
 	l.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: l.Store.Quorate, Files: l.Guests, Tasks: l.Tasks, Creator: l.Creator, Starter: l.Starter,
 		Unprotect: up.HAFiles.Resources.HARemove, RemoveReplication: up.Replication.BeforeDestroy,
-		Arbiters:             l.Arbiters,
-		References:           func(id model.VMID) ([]api.GuestReference, error) { return up.References.References(id) },
-		RemoveFromBackupJobs: func(ctx context.Context, id model.VMID) error { return up.BackupJobs.RemoveGuest(ctx, id) },
-		Forget:               l.Metrics.Forget, Protect: up.HAFiles.Resources.HAAdd,
+		Arbiters:   l.Arbiters,
+		References: func(id model.VMID) ([]api.GuestReference, error) { return up.References.References(id) },
+		RemoveFromBackupJobs: func(ctx context.Context, id model.VMID) error {
+			return up.BackupJobs.RemoveGuest(ctx, id)
+		},
+		Forget: l.Metrics.Forget, Protect: up.HAFiles.Resources.HAAdd,
 	})
 }
 
@@ -279,7 +287,8 @@ func (m *Member) watchGuest(ctx context.Context, id model.VMID, p *guest.Process
 
 func (l *transferLayer) wireSyncReplication(a *Agent, timings lease.Params) {
 	l.Synchronous = syncrep.New(syncrep.Deps{
-		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Store: l.Store, Cache: l.Cache, Files: l.Guests, Storages: l.Storages,
+		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Store: l.Store, Cache: l.Cache, Files: l.Guests,
+		Storages:  l.Storages,
 		Processes: l.Processes, Locks: l.Tasks.Locks, Arbiters: l.Arbiters, Peers: l.Peers, Quorate: l.Store.Quorate,
 		Online: l.Liveness.Online, Guards: l.Protector.Guards, Timeout: timings.Lease, IdleDelay: syncrep.IdleDelay,
 		Volumes:    func(job pveconf.Replication) ([]string, []string, error) { return l.Replication.Volumes(job) },
@@ -290,7 +299,8 @@ func (l *transferLayer) wireSyncReplication(a *Agent, timings lease.Params) {
 // wireReplication creates both sides of scheduled replication.
 func (l *transferLayer) wireReplication(a *Agent) {
 	l.Replicas = replication.NewReplicas(replication.ReplicasDeps{
-		Ctx: l.Ctx, Node: l.Name, Cache: l.Cache, Files: l.Guests, Keeper: l.replicaKeeper(), Synchronous: l.Synchronous,
+		Ctx: l.Ctx, Node: l.Name, Cache: l.Cache, Files: l.Guests, Keeper: l.replicaKeeper(),
+		Synchronous: l.Synchronous,
 	})
 	l.Replication = replication.NewScheduler(replication.SchedulerDeps{
 		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Roster: l.Roster, Files: l.Guests,

@@ -59,8 +59,10 @@ func (l *haLayer) wireNodeStatus(up *Member, a *Agent, timings lease.Params) {
 		Place: l.Storages.Place, Mark: l.Protector.MarkerName(l.Name), Held: l.pauseReason, Wake: l.wakeWorker,
 		Retry: nodestatus.RetryInterval, Renew: timings.Renew, Activate: l.Storages.Activate,
 		NetworkChanging: func() bool { return up.Network.Applying() },
-		Settled:         func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(l.Guests, id, p) },
-		Panics:          nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: l.Arbiters.OutOfSpace,
+		Settled: func(id model.VMID, p *guest.Process) error {
+			return guest.CheckNotMigrating(l.Guests, id, p)
+		},
+		Panics: nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: l.Arbiters.OutOfSpace,
 		LostLocks: sys.HasLostLocks,
 		Restart: func(ctx context.Context, id model.VMID, p *guest.Process, why string) error {
 			return l.Power.RestartForDisks(ctx, id, p, why)
@@ -130,9 +132,12 @@ func (l *haLayer) wireHAFiles() {
 
 func (l *haLayer) wireDiskFaults(up *Member) {
 	l.DiskFaults = diskfault.New(diskfault.Deps{
-		Node: l.Name, Log: l.Log, Running: l.Processes.List, Post: up.Notifications.Post, NoSpace: l.Arbiters.OutOfSpace,
+		Node: l.Name, Log: l.Log, Running: l.Processes.List, Post: up.Notifications.Post,
+		NoSpace:      l.Arbiters.OutOfSpace,
 		StorageError: l.Health.GuestError, LostLocks: sys.HasLostLocks, Restart: l.Power.RestartForDisks,
-		KeptRunning: func(id model.VMID) bool { return l.Resources.States()[id] == pveconf.HAStarted && l.Worker.Armed() },
+		KeptRunning: func(id model.VMID) bool {
+			return l.Resources.States()[id] == pveconf.HAStarted && l.Worker.Armed()
+		},
 	})
 }
 
@@ -159,6 +164,7 @@ func (l *haLayer) haStatusForBackups(id model.VMID) vzdump.HAStatus {
 	}
 	state := l.Worker.View().Statuses[id].State
 	return vzdump.HAStatus{
-		Managed: true, Leaving: requested != pveconf.HAStarted || state == ha.StatusMigrate || state == ha.StatusRelocate,
+		Managed: true,
+		Leaving: requested != pveconf.HAStarted || state == ha.StatusMigrate || state == ha.StatusRelocate,
 	}
 }

@@ -92,8 +92,8 @@ type ClusterCertificate struct {
 
 // ACMECertificates orders certificates, in tasks. A failed order leaves the present certificate in place.
 type ACMECertificates interface {
-	// OrderNodeCertificate orders one for the domains in this node's configuration. Without force, it refuses to replace
-	// a certificate, or with renew one that is not due.
+	// OrderNodeCertificate orders one for the domains in this node's configuration. Without force, it refuses to
+	// replace a certificate, or with renew one that is not due.
 	OrderNodeCertificate(ctx context.Context, renew, force bool) (upid string, err error)
 	RevokeNodeCertificate(ctx context.Context) (upid string, err error)
 	ClusterCertificate() ClusterCertificate

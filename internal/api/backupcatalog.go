@@ -15,8 +15,8 @@ import (
 type BackupCatalog interface {
 	// Allows reports whether a storage has the content type backup, and whether it has no other.
 	Allows(storage string) (allowed, only bool)
-	// List returns the backups of a storage by guest, type and time. It returns model.ErrInvalid if the storage does not
-	// allow backups.
+	// List returns the backups of a storage by guest, type and time. It returns model.ErrInvalid if the storage does
+	// not allow backups.
 	List(ctx context.Context, storage string) ([]backup.Info, error)
 	// Find returns the backup with a volume ID, or model.ErrNotFound.
 	Find(ctx context.Context, volid string) (backup.Info, error)

@@ -76,8 +76,8 @@ type CephMaintenance interface {
 	CephLog(ctx context.Context, q ceph.LogQuery) (ceph.LogPage, error)
 }
 
-// CephDaemons controls this node's Ceph daemons. A service is one daemon ("osd.2"), a kind ("osd"), or all of them ("" or
-// "ceph.target"). ErrNotFound means that it matches none.
+// CephDaemons controls this node's Ceph daemons. A service is one daemon ("osd.2"), a kind ("osd"), or all of them (""
+// or "ceph.target"). ErrNotFound means that it matches none.
 type CephDaemons interface {
 	// CephState does not contact Ceph, so it also works while Ceph is missing or down.
 	CephState(ctx context.Context) (CephState, error)

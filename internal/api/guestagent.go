@@ -18,7 +18,9 @@ type GuestAgent interface {
 	// AgentExecStatus returns the program's status. The agent reports an exit only once.
 	AgentExecStatus(ctx context.Context, id model.VMID, pid int) (ExecStatus, error)
 	// AgentReadFile returns at most count bytes starting at offset, and whether more follow.
-	AgentReadFile(ctx context.Context, id model.VMID, path string, offset int64, count int) (data []byte, more bool, err error)
+	AgentReadFile(
+		ctx context.Context, id model.VMID, path string, offset int64, count int,
+	) (data []byte, more bool, err error)
 	// AgentWriteFile creates or replaces a file or, with add, appends to it.
 	AgentWriteFile(ctx context.Context, id model.VMID, path string, data []byte, add bool) error
 	// AgentSetPassword sets a user's password. crypted means that it is a crypt(3) hash.

@@ -13,7 +13,8 @@ type HAResource struct {
 	SID     string `json:"sid"`   // "vm:100"
 	State   string `json:"state"` // requested: started, stopped, disabled, ignored
 	Comment string `json:"comment,omitempty"`
-	// Values are the other keys of its section: max_restart, max_relocate, failback, auto-rebalance, order, after, reset-on.
+	// Values are the other keys of its section: max_restart, max_relocate, failback, auto-rebalance, order, after,
+	// reset-on.
 	Values map[string]string `json:"values,omitempty"`
 	// Digest is that of ha/resources.cfg.
 	Digest string `json:"digest,omitempty"`

@@ -60,8 +60,9 @@ func NotificationStatusOf(c *notify.Config, s *notify.State) NotificationStatus 
 		}
 		if e.Type == notify.TypeMatcher {
 			for _, name := range e.UnknownTypes() {
-				out.Problems = append(out.Problems, fmt.Sprintf("matcher %s: no notification has the type %q; the types are %s",
-					e.Name, name, strings.Join(notify.Types(), ", ")))
+				out.Problems = append(out.Problems,
+					fmt.Sprintf("matcher %s: no notification has the type %q; the types are %s",
+						e.Name, name, strings.Join(notify.Types(), ", ")))
 			}
 			continue
 		}

@@ -13,7 +13,8 @@ import (
 // change needs the lock's token.
 type SDN interface {
 	SDNState() (sdn.State, error)
-	// SDNProblems reports why the pending changes cannot be applied, as far as this node knows without asking the others.
+	// SDNProblems reports why the pending changes cannot be applied, as far as this node knows without asking the
+	// others.
 	SDNProblems() ([]sdn.Problem, error)
 	// EditSDN stages a change of the object id of kind k, or of a new one if id is "". It refuses a change
 	// that could not be applied.

@@ -92,7 +92,8 @@ func TooManyEntries(dir string) error {
 
 // NoSuchEntry is the error for a path that a backup does not have.
 func NoSuchEntry(path string) error {
-	return model.Errorf(model.ErrNotFound, "%q does not exist in the backup; list its parent directory to see the names",
+	return model.Errorf(model.ErrNotFound,
+		"%q does not exist in the backup; list its parent directory to see the names",
 		path)
 }
 

@@ -32,11 +32,12 @@ func (r *Refusal) Error() string { return r.Reason }
 // ends. Errors: ErrUnresponsive, ErrNotInstalled, [Refusal].
 func Ask(ctx context.Context, conf string, command ...string) ([]byte, error) {
 	if _, err := os.Stat(conf); errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("this node has no Ceph configuration in %s: create a Ceph cluster with `sauh ceph setup`, or copy "+
-			"the configuration and the admin keyring from a Ceph node", conf)
+		return nil, fmt.Errorf("this node has no Ceph configuration in %s: create a Ceph cluster with "+
+			"`sauh ceph setup`, or copy the configuration and the admin keyring from a Ceph node", conf)
 	}
 	began := time.Now()
-	output, err := sys.Output(ctx, append([]string{"ceph", "--conf", conf, "--connect-timeout", "5", "--format", "json"}, command...)...)
+	output, err := sys.Output(ctx,
+		append([]string{"ceph", "--conf", conf, "--connect-timeout", "5", "--format", "json"}, command...)...)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, &slowError{sys.TimeoutError{Program: "ceph", Waited: time.Since(began)}}
 	}
@@ -69,10 +70,12 @@ func explain(err error) error {
 		strings.HasSuffix(text, ": timed out"):
 		return ErrUnresponsive
 	case strings.Contains(text, "RADOS permission"), strings.Contains(text, "access denied"):
-		return errors.New("Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or " +
-			"lacks the required capabilities")
+		return errors.New("Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another " +
+			"cluster or lacks the required capabilities")
 	case strings.Contains(text, "RADOS object not found"):
-		return errors.New("the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node")
+		return errors.New(
+			"the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node",
+		)
 	case reason != nil:
 		return &Refusal{Reason: cmp.Or(strings.TrimSpace(reason[2]), reason[1])}
 	}

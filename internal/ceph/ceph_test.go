@@ -49,7 +49,9 @@ func TestClusterSurvivesLossAndReturnOfNode(t *testing.T) {
 	t.Logf("written to %s after the loss", time.Since(begin).Round(time.Millisecond))
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	if err := r.Await(ctx, func(s ceph.Status) bool { return s.Health != ceph.Healthy && s.Up == 2 && len(s.Quorum) == 2 }); err != nil {
+	if err := r.Await(ctx, func(s ceph.Status) bool {
+		return s.Health != ceph.Healthy && s.Up == 2 && len(s.Quorum) == 2
+	}); err != nil {
 		t.Fatal(err)
 	}
 	for _, d := range r.Daemons(lost) {
@@ -76,7 +78,8 @@ func TestAskReturnsClusterStatus(t *testing.T) {
 func TestComputedPlacementMatchesCeph(t *testing.T) {
 	conf := cluster.Get(t).Nodes[0].Conf()
 	var pgs ceph.PGs
-	for until := time.Now().Add(time.Minute); ; time.Sleep(time.Second) { // a manager that has just started has no list yet
+	// a manager that has just started has no list yet
+	for until := time.Now().Add(time.Minute); ; time.Sleep(time.Second) {
 		number, nerr := ceph.Ask(t.Context(), conf, "osd", "pool", "get", "rbd", "pg_num")
 		output, err := ceph.Ask(t.Context(), conf, "pg", "ls-by-pool", "rbd")
 		if err = errors.Join(nerr, err); err == nil {
@@ -89,7 +92,10 @@ func TestComputedPlacementMatchesCeph(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, object := range []string{"a", "rbd_data.1", "rbd_header", "rbd_data.12", "rbd_data.85ac1f2ba9c6.0000000000000000", "rbd_data.85ac1f2ba9c6.00000000000000ff"} {
+	for _, object := range []string{
+		"a", "rbd_data.1", "rbd_header", "rbd_data.12", "rbd_data.85ac1f2ba9c6.0000000000000000",
+		"rbd_data.85ac1f2ba9c6.00000000000000ff",
+	} {
 		output, err := ceph.Ask(t.Context(), conf, "osd", "map", "rbd", object)
 		if err != nil {
 			t.Fatal(err)
@@ -106,7 +112,9 @@ func TestComputedPlacementMatchesCeph(t *testing.T) {
 
 func TestMissingConfigurationErrorNamesRemedy(t *testing.T) {
 	_, err := ceph.Ask(t.Context(), "/nowhere/ceph.conf", "status")
-	if err == nil || !strings.Contains(err.Error(), "no Ceph configuration in /nowhere/ceph.conf: create a Ceph cluster with `sauh ceph setup`, or copy the configuration") {
+	if err == nil ||
+		!strings.Contains(err.Error(), "no Ceph configuration in /nowhere/ceph.conf: create a Ceph cluster with "+
+			"`sauh ceph setup`, or copy the configuration") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -49,11 +49,13 @@ func TestOSDKeepsNewDataInBlocksDiscardedBeforePowerLoss(t *testing.T) {
 			guest("read -P 0 0 4M")
 
 			command(t, r, "ceph", "tell", osd.Name(), "compact")
-			command(t, r, "rbd", "bench", "--io-type", "write", "--io-pattern", "rand", "--io-size", "4K", "--io-total", "8M",
+			command(t, r, "rbd", "bench", "--io-type", "write", "--io-pattern", "rand", "--io-size", "4K",
+				"--io-total", "8M",
 				"--rbd-cache", "false", "rbd/disk")
 			r.Stop(osd)
 			// Like a start, the check first replays the deferred writes. It then verifies every checksum.
-			check := exec.CommandContext(t.Context(), "ceph-bluestore-tool", "fsck", "--deep", "true", "--path", osd.Dir())
+			check := exec.CommandContext(t.Context(), "ceph-bluestore-tool", "fsck", "--deep", "true",
+				"--path", osd.Dir())
 			if out, err := check.CombinedOutput(); err != nil {
 				t.Errorf("%v: %.2000s", err, out)
 			}

@@ -31,7 +31,8 @@ func TestTheLogIsFilteredBeforeItIsPaged(t *testing.T) {
 func TestRecentEntriesHaveTheFormatOfTheLogFile(t *testing.T) {
 	got, err := ceph.FormatLog([]byte(`[{"name":"mon.n1","rank":"mon.0","stamp":"2026-01-02T03:04:05.000000+0000",` +
 		`"seq":7,"channel":"cluster","priority":"[INF]","message":"osd.0 boot"}]`))
-	if want := "2026-01-02T03:04:05.000000+0000 mon.n1 (mon.0) 7 : cluster [INF] osd.0 boot\n"; got != want || err != nil {
+	if want := "2026-01-02T03:04:05.000000+0000 mon.n1 (mon.0) 7 : cluster [INF] osd.0 boot\n"; got != want ||
+		err != nil {
 		t.Errorf("got %q, %v", got, err)
 	}
 }

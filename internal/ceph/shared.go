@@ -45,15 +45,24 @@ func (s Shared) Text() string {
 		{"cluster_network", s.Private.String(), ""},
 		{"osd_pool_default_size", fmt.Sprint(s.Size), ""},
 		{"osd_pool_default_min_size", fmt.Sprint(s.MinSize), ""},
-		{"auth_allow_insecure_global_id_reclaim", "false", "reject clients from before 2021; Ceph reports a health warning otherwise"},
-		{"mon_osd_blocklist_default_expire", "315360000", "ten years: a hung QEMU process that outlasts its blocklist entry could overwrite the recovered guest's data"},
+		{
+			"auth_allow_insecure_global_id_reclaim", "false",
+			"reject clients from before 2021; Ceph reports a health warning otherwise",
+		},
+		{
+			"mon_osd_blocklist_default_expire", "315360000",
+			"ten years: a hung QEMU process that outlasts its blocklist entry could overwrite the recovered " +
+				"guest's data",
+		},
 	}, deferredWrites(), timings())...)
 	section("mon",
 		tuning{"mon_data_avail_warn", "5", "percentage of free space; the disk is shared with other services"},
 		tuning{"mon_data_avail_crit", "1", ""},
 		tuning{"mon_allow_pool_delete", "true", "`sauh ceph pool destroy` asks for confirmation itself"})
 	if s.Small {
-		section("mgr", tuning{"mgr_standby_modules", "false", "this option and the next halve the manager's memory usage"}, tuning{"mgr_disabled_modules", unusedModules, ""})
+		section("mgr", tuning{
+			"mgr_standby_modules", "false", "this option and the next halve the manager's memory usage",
+		}, tuning{"mgr_disabled_modules", unusedModules, ""})
 		section("osd", smallOSD()...)
 	}
 	return b.String()
@@ -92,12 +101,14 @@ func Upgrade(conf []byte) []byte {
 	isSet := func(o tuning) bool { return regexp.MustCompile(pattern(o)).Match(conf) }
 	if o := beacon(); !isSet(o) {
 		const after = "\nosd_mon_report_interval = 1\n"
-		conf = bytes.Replace(conf, []byte(after), fmt.Appendf([]byte(after), "# %s\n%s = %s\n", o.why, o.name, o.value), 1)
+		conf = bytes.Replace(conf, []byte(after), fmt.Appendf([]byte(after), "# %s\n%s = %s\n", o.why, o.name, o.value),
+			1)
 	}
 	for _, o := range deferredWrites() { // a comment must not turn this protection off
 		if !regexp.MustCompile(`(?m)^\s*` + pattern(o)).Match(conf) {
 			const after = "[global]\n"
-			conf = bytes.Replace(conf, []byte(after), fmt.Appendf([]byte(after), "# %s\n%s = %s\n", o.why, o.name, o.value), 1)
+			conf = bytes.Replace(conf, []byte(after),
+				fmt.Appendf([]byte(after), "# %s\n%s = %s\n", o.why, o.name, o.value), 1)
 		}
 	}
 	all := timings()
@@ -107,7 +118,8 @@ func Upgrade(conf []byte) []byte {
 		}
 		interval := all[i-1]
 		if !isSet(interval) {
-			lines := fmt.Appendf(nil, "\n%s = %s\n# %s\n%s = %s\n", o.name, o.value, interval.why, interval.name, interval.value)
+			lines := fmt.Appendf(nil, "\n%s = %s\n# %s\n%s = %s\n", o.name, o.value, interval.why, interval.name,
+				interval.value)
 			conf = bytes.Replace(conf, []byte("\n"+o.name+" = 3\n"), lines, 1)
 		}
 	}

@@ -60,18 +60,25 @@ func TestForeignConfigurationIsDetected(t *testing.T) {
 
 func TestCephErrorsAreExplained(t *testing.T) {
 	for text, want := range map[string]string{
-		"ceph osd pool rm x: exit status 2: Error ENOENT: unrecognized pool 'x'\n":                  "unrecognized pool 'x'",
-		"ceph status: exit status 1: [errno 13] RADOS permission denied (error connecting)":         "Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or lacks the required capabilities",
-		"ceph status: exit status 1: [errno 110] RADOS timed out (error connecting to the cluster)": ErrUnresponsive.Error(),
-		"ceph status: exit status 1: [errno 2] RADOS object not found (error connecting)":           "the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node",
-		"ceph config-key get x: exit status 2: Error ENOENT:":                                       "ENOENT",
-		"ceph status: exit status 9: what nobody has seen":                                          "ceph status: exit status 9: what nobody has seen",
+		"ceph osd pool rm x: exit status 2: Error ENOENT: " +
+			"unrecognized pool 'x'\n": "unrecognized pool 'x'",
+		"ceph status: exit status 1: [errno 13] RADOS permission denied (error connecting)": "Ceph rejected " +
+			"the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or lacks the required " +
+			"capabilities",
+		"ceph status: exit status 1: [errno 110] RADOS timed out (error connecting to the " +
+			"cluster)": ErrUnresponsive.Error(),
+		"ceph status: exit status 1: [errno 2] RADOS object not found (error connecting)": "the Ceph admin " +
+			"keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node",
+		"ceph config-key get x: exit status 2: Error ENOENT:": "ENOENT",
+		"ceph status: exit status 9: what nobody has seen": "ceph status: " +
+			"exit status 9: what nobody has seen",
 	} {
 		if got := explain(errors.New(text)); got.Error() != want {
 			t.Errorf("%q gives %q, want %q", text, got, want)
 		}
 	}
-	if explain(nil) != nil || !errors.Is(explain(context.DeadlineExceeded), ErrUnresponsive) || !strings.Contains(explain(sys.ErrNoProgram).Error(), "sauh ceph install") {
+	if explain(nil) != nil || !errors.Is(explain(context.DeadlineExceeded), ErrUnresponsive) ||
+		!strings.Contains(explain(sys.ErrNoProgram).Error(), "sauh ceph install") {
 		t.Error("invalid output is parsed wrongly")
 	}
 }
@@ -90,7 +97,8 @@ func TestAnUpgradeReplacesTheReleasedTimeoutsUnlessAnAdministratorHasChosenOther
 	const deferred = "bluestore prefer deferred size hdd = 65536\nbluestore_deferred_batch_ops_hdd = 64\n"
 	for _, conf := range []string{
 		string(upgraded), string(shared(false)), "[global]\nmon_client_ping_timeout = 30\n" + deferred,
-		released + deferred + "mon client ping interval = 2\nobjecter-tick-interval = 1\n[osd]\nosd beacon report interval = 60\n",
+		released + deferred +
+			"mon client ping interval = 2\nobjecter-tick-interval = 1\n[osd]\nosd beacon report interval = 60\n",
 	} {
 		if diff := cmp.Diff(conf, string(Upgrade([]byte(conf)))); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)

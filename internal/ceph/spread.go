@@ -42,14 +42,16 @@ func ParsePGs(number, output []byte) (PGs, error) {
 		return nil, fmt.Errorf("parse placement group mapping: %w", err)
 	}
 	if len(all.Stats) < pool.PGs {
-		return nil, model.Errorf(model.ErrUnavailable, "the Ceph manager has just started and reports only %d of the pool's %d placement groups: retry in a few seconds", len(all.Stats), pool.PGs)
+		return nil, model.Errorf(model.ErrUnavailable, "the Ceph manager has just started and reports only %d of the "+
+			"pool's %d placement groups: retry in a few seconds", len(all.Stats), pool.PGs)
 	}
 	pgs := make(PGs, len(all.Stats))
 	for _, s := range all.Stats {
 		_, number, _ := strings.Cut(s.ID, ".")
 		n, err := strconv.ParseUint(number, 16, 32)
 		if err != nil || n >= uint64(len(pgs)) {
-			return nil, fmt.Errorf("parse placement group mapping: %q is not one of the pool's %d placement groups", s.ID, len(pgs))
+			return nil, fmt.Errorf("parse placement group mapping: %q is not one of the pool's %d placement groups",
+				s.ID, len(pgs))
 		}
 		pgs[n] = s.Acting
 	}

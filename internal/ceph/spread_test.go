@@ -37,8 +37,11 @@ func TestRacksCountOnlyIfInUseAndCoverEveryOSD(t *testing.T) {
 		"one OSD is out":       {"", "", 1},
 		"both racks take data": {`"reweight":0`, `"reweight":1`, 2},
 		"n1 is in no rack":     {`"type":"rack"`, `"type":"room"`, 0},
-		"another root has no racks": {`],"stray"`, `,{"id":-7,"name":"fast","type":"root","children":[-8]},{"id":-8,"name":"n4","type":"host","children":[3]},
-			{"id":3,"name":"osd.3","type":"osd","status":"up","reweight":1}],"stray"`, 1},
+		"another root has no racks": {
+			`],"stray"`,
+			`,{"id":-7,"name":"fast","type":"root","children":[-8]},{"id":-8,"name":"n4","type":"host","children":[3]},
+			{"id":3,"name":"osd.3","type":"osd","status":"up","reweight":1}],"stray"`, 1,
+		},
 	} {
 		tree, err := ParseTree([]byte(strings.Replace(twoRacks, c.change, c.by, 1)))
 		if err != nil {
@@ -52,7 +55,10 @@ func TestRacksCountOnlyIfInUseAndCoverEveryOSD(t *testing.T) {
 
 func TestSpreadCountsReplicas(t *testing.T) {
 	tree, _ := ParseTree([]byte(twoRacks))
-	pgs, err := ParsePGs([]byte(`{"pg_num":3}`), []byte(`{"pg_stats":[{"pgid":"2.0","acting":[0,2]},{"pgid":"2.1","acting":[2,1]},{"pgid":"2.2","acting":[1,2]}]}`))
+	pgs, err := ParsePGs([]byte(`{"pg_num":3}`),
+		[]byte(
+			`{"pg_stats":[{"pgid":"2.0","acting":[0,2]},{"pgid":"2.1","acting":[2,1]},{"pgid":"2.2","acting":[1,2]}]}`,
+		))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,13 +70,15 @@ func TestSpreadCountsReplicas(t *testing.T) {
 	if replicas != 12 || first != 6 {
 		t.Errorf("%d replicas, %d primaries of 6 objects: %+v", replicas, first, got)
 	}
-	if diff := cmp.Diff(Share{OSD: 2, Host: "n2", Rack: "r2", Copies: 6, First: got[len(got)-1].First}, got[len(got)-1]); diff != "" {
+	if diff := cmp.Diff(Share{OSD: 2, Host: "n2", Rack: "r2", Copies: 6, First: got[len(got)-1].First},
+		got[len(got)-1]); diff != "" {
 		t.Errorf("osd.2 (-want +got):\n%s", diff)
 	}
 	if _, err := ParsePGs([]byte(`{"pg_num":1}`), []byte(`{"pg_stats":[{"pgid":"2.7"}]}`)); err == nil {
 		t.Error("a list with gaps is accepted")
 	}
-	if _, err := ParsePGs([]byte(`{"pg_num":16}`), []byte(`{"pg_stats":[{"pgid":"2.0","acting":[0]}]}`)); !errors.Is(err, model.ErrUnavailable) {
+	if _, err := ParsePGs([]byte(`{"pg_num":16}`),
+		[]byte(`{"pg_stats":[{"pgid":"2.0","acting":[0]}]}`)); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("the status of a just-started manager was trusted: %v", err)
 	}
 }

@@ -32,7 +32,8 @@ func (s Status) Ready() bool {
 }
 
 func (s Status) String() string {
-	return fmt.Sprintf("%s, monitors %s, %d of %d OSDs up, %d of %d PGs clean: %s", s.Health, strings.Join(s.Quorum, ","), s.Up, s.OSDs, s.Clean, s.PGs, strings.Join(s.Reasons, "; "))
+	return fmt.Sprintf("%s, monitors %s, %d of %d OSDs up, %d of %d PGs clean: %s",
+		s.Health, strings.Join(s.Quorum, ","), s.Up, s.OSDs, s.Clean, s.PGs, strings.Join(s.Reasons, "; "))
 }
 
 // ParseStatus parses the output of `ceph status --format json`.
@@ -59,7 +60,10 @@ func ParseStatus(output []byte) (Status, error) {
 	if err := json.Unmarshal(output, &raw); err != nil {
 		return Status{}, fmt.Errorf("parse Ceph status: %w", err)
 	}
-	s := Status{Health: raw.Health.Status, Quorum: raw.Quorum, OSDs: raw.OSDs.All, Up: raw.OSDs.Up, PGs: raw.PGs.All, Manager: raw.Manager.Available}
+	s := Status{
+		Health: raw.Health.Status, Quorum: raw.Quorum, OSDs: raw.OSDs.All, Up: raw.OSDs.Up, PGs: raw.PGs.All,
+		Manager: raw.Manager.Available,
+	}
 	for _, p := range raw.PGs.States {
 		if strings.HasPrefix(p.Name, "active+clean") { // "active+clean+scrubbing" as well
 			s.Clean += p.Count

@@ -110,24 +110,30 @@ func errorMessage(err error) string {
 	}
 	text := strings.Join(strings.Fields(err.Error()), " ")
 	if flags, ok := strings.CutPrefix(text, "required flag(s) "); ok {
-		return "missing required flags: --" + strings.NewReplacer(`", "`, ", --", `"`, "").Replace(strings.TrimSuffix(flags, " not set"))
+		return "missing required flags: --" + strings.NewReplacer(`", "`, ", --", `"`,
+			"").Replace(strings.TrimSuffix(flags, " not set"))
 	}
 	text = shortName.ReplaceAllString(text, "name '$1' is too short: it must have at least two characters")
-	text = badName.ReplaceAllString(text, "invalid name '$1': it must start with a letter and contain only letters, digits, - and _")
+	text = badName.ReplaceAllString(text,
+		"invalid name '$1': it must start with a letter and contain only letters, digits, - and _")
 	const regexMismatch = ": value does not match the regex pattern"
 	return strings.NewReplacer(
 		"invalid token value!", "your login has ended; run 'sauh logout', and log in again",
-		"size"+regexMismatch, "size: expected a number with an uppercase M or G, such as 20G; resize also accepts an increment such as +4G, but cannot shrink a disk",
-		"remove-vanished"+regexMismatch, "remove-vanished: use none, or any of acl, entry and properties, as in 'acl;entry'",
-		"tokenid"+regexMismatch, "tokenid: a token name must have at least two characters, start with a letter and contain only "+
-			"letters, digits, '.', '-' and '_'",
+		"size"+regexMismatch, "size: expected a number with an uppercase M or G, such as 20G; resize also accepts an "+
+			"increment such as +4G, but cannot shrink a disk",
+		"remove-vanished"+regexMismatch,
+		"remove-vanished: use none, or any of acl, entry and properties, as in 'acl;entry'",
+		"tokenid"+regexMismatch, "tokenid: a token name must have at least two characters, start with a letter and "+
+			"contain only letters, digits, '.', '-' and '_'",
 	).Replace(text)
 }
 
 // These match the API's errors about names, whose Proxmox VE wording does not state the rule.
 var (
-	shortName = regexp.MustCompile(`(?:invalid format - )?(?:invalid configuration ID|storage ID) '(.)'(?: contains illegal characters)?`)
-	badName   = regexp.MustCompile(`(?:invalid format - )?invalid configuration ID '([^']*)'`)
+	shortName = regexp.MustCompile(
+		`(?:invalid format - )?(?:invalid configuration ID|storage ID) '(.)'(?: contains illegal characters)?`,
+	)
+	badName = regexp.MustCompile(`(?:invalid format - )?invalid configuration ID '([^']*)'`)
 )
 
 func (p *Program) root() *cobra.Command {
@@ -135,7 +141,8 @@ func (p *Program) root() *cobra.Command {
 	root := command.Group("sauh", "Sauh: a private cloud for three or more Linux hosts",
 		"  sauh init\n  sauh cluster create demo\n  sauh vm create 100 --memory 512 --virtio0 nas:1 --start")
 	addGroup(root, "guests", "Guests:", vm.Commands(env))
-	addGroup(root, "cluster", "Cluster:", slices.Concat(setup.Commands(env), cluster.Commands(env, p.Examine), network.Commands(env),
+	addGroup(root, "cluster", "Cluster:", slices.Concat(setup.Commands(env), cluster.Commands(env, p.Examine),
+		network.Commands(env),
 		guestnet.Commands(env), notify.Commands(env)))
 	addGroup(root, "storage", "Storage:", slices.Concat(storage.Commands(env), disk.Commands(env), ceph.Commands(env),
 		backup.Commands(env)))
@@ -158,7 +165,9 @@ func (p *Program) root() *cobra.Command {
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.CompletionOptions.DisableDefaultCmd = true // replaced by completionCommand
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
-	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return command.UsageError(cmd, "%s", flagProblem(cmd, err)) })
+	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		return command.UsageError(cmd, "%s", flagProblem(cmd, err))
+	})
 	return root
 }
 

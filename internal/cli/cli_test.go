@@ -77,8 +77,8 @@ func sauh() int {
 	return m.Run(ctx, os.Args[1:])
 }
 
-// Each script in testdata has a real node, which the command "node" prepares. $WEBHOOK is the URL of a server that accepts
-// notifications.
+// Each script in testdata has a real node, which the command "node" prepares. $WEBHOOK is the URL of a server that
+// accepts notifications.
 func TestCommands(t *testing.T) {
 	webhook := httptest.NewServer(&notifytest.Webhook{})
 	t.Cleanup(webhook.Close)
@@ -133,7 +133,11 @@ func TestInterruptedCommandExitsWith130(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var stderr strings.Builder
-	m := &cli.Program{Env: command.Env{Stdout: io.Discard, Stderr: &stderr, Getenv: func(string) string { return "/nowhere" }, Now: now}}
+	m := &cli.Program{
+		Env: command.Env{
+			Stdout: io.Discard, Stderr: &stderr, Getenv: func(string) string { return "/nowhere" }, Now: now,
+		},
+	}
 	if got := m.Run(ctx, []string{"cluster", "status"}); got != 130 || stderr.String() != "sauh: interrupted\n" {
 		t.Errorf("status %d, %q", got, stderr.String())
 	}

@@ -24,7 +24,8 @@ func completionCommand(env *command.Env) *cobra.Command {
 			"while the agent is reachable. Bash requires the bash-completion package.",
 		Example: "  sauh completion bash >/usr/share/bash-completion/completions/sauh\n" +
 			"  sauh completion zsh >/usr/local/share/zsh/site-functions/_sauh\n" +
-			"  sauh completion fish >~/.config/fish/completions/sauh.fish\n  . <(sauh completion bash)    # current shell only",
+			"  sauh completion fish >~/.config/fish/completions/sauh.fish\n  . <(sauh completion bash)    # current " +
+			"shell only",
 		Args: command.Args("bash|zsh|fish"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scripts := map[string]func(io.Writer) error{
@@ -33,7 +34,8 @@ func completionCommand(env *command.Env) *cobra.Command {
 						return err
 					}
 					// the names of the compatibility links
-					_, err := fmt.Fprintf(w, "complete -o default -F __start_sauh %s\n", strings.Join(pve.Programs(), " "))
+					_, err := fmt.Fprintf(w, "complete -o default -F __start_sauh %s\n",
+						strings.Join(pve.Programs(), " "))
 					return err
 				},
 				"zsh":  cmd.Root().GenZshCompletion,
@@ -78,7 +80,8 @@ func addCompletions(env *command.Env, cmd *cobra.Command, path string) {
 		return
 	}
 	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
-		last := strings.HasSuffix(arguments[len(arguments)-1], "...]") || strings.HasSuffix(arguments[len(arguments)-1], "...")
+		last := strings.HasSuffix(arguments[len(arguments)-1], "...]") ||
+			strings.HasSuffix(arguments[len(arguments)-1], "...")
 		if len(args) >= len(arguments) && !last {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
@@ -113,7 +116,9 @@ func complete(env *command.Env, list lister) cobra.CompletionFunc {
 		}
 		found = slices.DeleteFunc(found, func(s string) bool { return !strings.HasPrefix(s, word) })
 		directive := cobra.ShellCompDirectiveNoFileComp
-		if len(found) > 0 && !slices.ContainsFunc(found, func(s string) bool { return !strings.HasSuffix(s, ":") && !strings.HasSuffix(s, "=") }) {
+		if len(found) > 0 && !slices.ContainsFunc(found, func(s string) bool {
+			return !strings.HasSuffix(s, ":") && !strings.HasSuffix(s, "=")
+		}) {
 			directive |= cobra.ShellCompDirectiveNoSpace // "nas:" and "crs=" are only prefixes
 		}
 		return found, directive

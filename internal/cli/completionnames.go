@@ -29,7 +29,8 @@ func argumentLister(path, name string) lister {
 	case "pct move-volume VOLUME":
 		return diskNames
 	case "ct create VMID", "pct create VMID", "pct snapshot SNAPNAME",
-		"vm create VMID", "qm create VMID", "qm snapshot SNAPNAME", "pveum user add USERID", "pveum group add GROUPID", "pveum role add ROLEID", "pveum pool add POOLID",
+		"vm create VMID", "qm create VMID", "qm snapshot SNAPNAME", "pveum user add USERID", "pveum group add GROUPID",
+		"pveum role add ROLEID", "pveum pool add POOLID",
 		"pvesm add STORAGE", "qmrestore VMID",
 		"storage alloc NAME", "user add NAME@REALM", "token add NAME@REALM!TOKEN", "vm snapshot NAME":
 		return nil
@@ -62,16 +63,21 @@ func argumentLister(path, name string) lister {
 	case "pool list NAME", "pool add NAME", "pool take NAME", "pool remove NAME":
 		return poolNames()
 	case "acl add PATH", "acl remove PATH":
-		return union(words("/", "/vms", "/storage", "/nodes", "/pool", "/access"), prefixed("/vms/", guestNumbers()), prefixed("/storage/", storageNames()),
+		return union(words("/", "/vms", "/storage", "/nodes", "/pool", "/access"), prefixed("/vms/", guestNumbers()),
+			prefixed("/storage/", storageNames()),
 			prefixed("/nodes/", nodeNames()), prefixed("/pool/", poolNames()))
 	}
 	return map[string]lister{
 		"VMID": guestsOf(path), "SID": resourceNames(),
-		"NODE": nodeNames(), "NODE[,NODE": commaList(nodeNames()), "STORAGE": storageNames(), "VOLUME": volumeNames, "DISK": diskNames, "TASK": taskNames(),
-		"NAME@REALM": userNames(), "NAME@pve": userNames(), "NAME@REALM!TOKEN": tokenNames, "WHO": union(userNames(), prefixed("@", groupNames()), tokenNames),
-		"TARGET": nodeNames(), "SNAPNAME": snapshotNames, "USERID": userNames(), "GROUPID": groupNames(), "ROLEID": roleNames(), "POOLID": poolNames(),
+		"NODE": nodeNames(), "NODE[,NODE": commaList(nodeNames()), "STORAGE": storageNames(), "VOLUME": volumeNames,
+		"DISK": diskNames, "TASK": taskNames(),
+		"NAME@REALM": userNames(), "NAME@pve": userNames(), "NAME@REALM!TOKEN": tokenNames,
+		"WHO":    union(userNames(), prefixed("@", groupNames()), tokenNames),
+		"TARGET": nodeNames(), "SNAPNAME": snapshotNames, "USERID": userNames(), "GROUPID": groupNames(),
+		"ROLEID": roleNames(), "POOLID": poolNames(),
 		"BACKUP": backupNames,
-		"ROLE":   roleNames(), "JOB": jobNames(), "RULE": ruleNames, "METHOD": methodNames(), "RESOURCE-MODE": words("freeze", "ignore"),
+		"ROLE":   roleNames(), "JOB": jobNames(), "RULE": ruleNames, "METHOD": methodNames(),
+		"RESOURCE-MODE": words("freeze", "ignore"),
 	}[name]
 }
 
@@ -93,12 +99,18 @@ func flagLister(path, name string) lister {
 		return words(netconf.Bridge, netconf.Bond, netconf.VLAN)
 	}
 	return map[string]lister{
-		"bond-mode": words(netconf.BondModes()...), "ports": commaList(interfaceNames()), "slaves": commaList(interfaceNames()),
-		"output": words("table", "json", "yaml"), "node": nodeNames(), "to": nodeNames(), "target": nodeNames(), "nodes": commaList(nodeNames()),
-		"storage": storageNames(), "targetstorage": storageNames(), "statestorage": storageNames(), "storages": commaList(storageNames()),
-		"guests": commaList(guestNumbers()), "resources": commaList(resourceNames()), "groups": commaList(groupNames()),
-		"format": words("raw", "qcow2"), "convergence": words("throttle", "postcopy", "none"), "migration-type": words("secure", "insecure"),
-		"realm": realmNames(), "user": userNames(), "compression": words("zstd", "none"), "state": words("started", "stopped", "disabled", "ignored"),
+		"bond-mode": words(netconf.BondModes()...), "ports": commaList(interfaceNames()),
+		"slaves": commaList(interfaceNames()),
+		"output": words("table", "json", "yaml"), "node": nodeNames(), "to": nodeNames(), "target": nodeNames(),
+		"nodes":   commaList(nodeNames()),
+		"storage": storageNames(), "targetstorage": storageNames(), "statestorage": storageNames(),
+		"storages": commaList(storageNames()),
+		"guests":   commaList(guestNumbers()), "resources": commaList(resourceNames()),
+		"groups": commaList(groupNames()),
+		"format": words("raw", "qcow2"), "convergence": words("throttle", "postcopy", "none"),
+		"migration-type": words("secure", "insecure"),
+		"realm":          realmNames(), "user": userNames(), "compression": words("zstd", "none"),
+		"state": words("started", "stopped", "disabled", "ignored"),
 	}[name]
 }
 
@@ -131,7 +143,9 @@ func resourceNames() lister {
 // templateNames is volumeNames for container templates.
 func templateNames(ctx context.Context, c *client.Client, args []string, word string) ([]string, error) {
 	all, err := volumeNames(ctx, c, args, word)
-	return slices.DeleteFunc(all, func(v string) bool { return !strings.HasSuffix(v, ":") && !strings.Contains(v, ":vztmpl/") }), err
+	return slices.DeleteFunc(all, func(v string) bool {
+		return !strings.HasSuffix(v, ":") && !strings.Contains(v, ":vztmpl/")
+	}), err
 }
 
 func networkNames() lister {
@@ -204,7 +218,9 @@ func cephPoolNames(ctx context.Context, c *client.Client, _ []string, _ string) 
 }
 
 func jobNames() lister {
-	return each((*client.Client).Replications, func(r api.Replication) string { return described(r.ID, r.Source+" to "+r.Target) })
+	return each((*client.Client).Replications, func(r api.Replication) string {
+		return described(r.ID, r.Source+" to "+r.Target)
+	})
 }
 
 func methodNames() lister {
@@ -274,7 +290,11 @@ func backupNames(ctx context.Context, c *client.Client, _ []string, word string)
 }
 
 // ofGuest calls list for the guest in the first argument.
-func ofGuest[T any](ctx context.Context, c *client.Client, args []string, list func(c *client.Client, ctx context.Context, node string, id model.VMID) (T, error)) (found T, err error) {
+func ofGuest[T any](
+	ctx context.Context, c *client.Client, args []string, list func(
+		c *client.Client, ctx context.Context, node string, id model.VMID,
+	) (T, error),
+) (found T, err error) {
 	if len(args) == 0 {
 		return found, nil
 	}
@@ -304,7 +324,8 @@ func diskNames(ctx context.Context, c *client.Client, args []string, _ string) (
 	cfg, err := ofGuest(ctx, c, args, (*client.Client).StoredConfig)
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(cfg.Values)) {
-		if slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate", "rootfs", "mp"}, strings.TrimRight(key, "0123456789")) {
+		if slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate", "rootfs", "mp"},
+			strings.TrimRight(key, "0123456789")) {
 			out = append(out, described(key, cfg.Values[key]))
 		}
 	}

@@ -45,12 +45,14 @@ Destroy guest 240 (shop)? (yes/no): `
 		n.Put(state.UserCfgKey, "pool:web::240::\n")
 		n.Put(backupjobs.JobsKey, "vzdump: own\n\tschedule 2060-01-01\n\tvmid 240\n")
 		n.Put(state.HAResourcesKey, "ct: 240\n\tstate stopped\n")
-		if _, stderr := runWithInput(t, n.Backend, "ct destroy 240", "no"); !strings.Contains(stderr, "web\nOnly --purge") {
+		if _, stderr := runWithInput(t, n.Backend, "ct destroy 240", "no"); !strings.Contains(stderr,
+			"web\nOnly --purge") {
 			t.Errorf("without --purge: %s", stderr)
 		}
 		status, stderr := runWithInput(t, n.Backend, "ct destroy 240 --purge"+a.flags, a.typed)
 		prompts := a.flags == "" && a.typed != "-"
-		if (status == 0) != a.deletes || (n.Get(key) == "") != a.deletes || strings.HasPrefix(stderr, question) != prompts {
+		if (status == 0) != a.deletes || (n.Get(key) == "") != a.deletes ||
+			strings.HasPrefix(stderr, question) != prompts {
 			t.Errorf("%+v: status %d, %s", a, status, stderr)
 		}
 	}
@@ -67,7 +69,8 @@ func TestDeletingABackupAsksOnATerminal(t *testing.T) {
 			status, stderr := runWithInput(t, n.Backend, line+a.flags, a.typed)
 			_, err := os.Stat(filepath.Join(n.Dir, "nas", "dump", demotest.MiddleOf100))
 			prompts := a.flags == "" && a.typed != "-"
-			if (status == 0) != a.deletes || (err != nil) != a.deletes || strings.Contains(stderr, "(yes/no)") != prompts {
+			if (status == 0) != a.deletes || (err != nil) != a.deletes ||
+				strings.Contains(stderr, "(yes/no)") != prompts {
 				t.Errorf("%s, %+v: status %d, %s", line, a, status, stderr)
 			}
 		}

@@ -25,7 +25,8 @@ func findings() string {
 	var out strings.Builder
 	out.WriteString("| Code | Severity | Problem | Remedy |\n|---|---|---|---|\n")
 	for _, p := range all {
-		fmt.Fprintf(&out, "| `%s` | %s | %s | %s |\n", p.Code, p.Severity, p.Summary, regexp.MustCompile(`\B'([^']+)'\B`).ReplaceAllString(p.Remedy, "`$1`"))
+		fmt.Fprintf(&out, "| `%s` | %s | %s | %s |\n",
+			p.Code, p.Severity, p.Summary, regexp.MustCompile(`\B'([^']+)'\B`).ReplaceAllString(p.Remedy, "`$1`"))
 	}
 	return out.String()
 }
@@ -44,7 +45,9 @@ func TestTheCommandsThatFindingsRecommendExist(t *testing.T) {
 			}
 			named++
 			var stdout, stderr strings.Builder
-			m := &cli.Program{Env: command.Env{Stdout: &stdout, Stderr: &stderr, Getenv: func(string) string { return "" }, Now: now}}
+			m := &cli.Program{
+				Env: command.Env{Stdout: &stdout, Stderr: &stderr, Getenv: func(string) string { return "" }, Now: now},
+			}
 			if m.Run(t.Context(), append([]string{"help"}, words...)) != 0 || !strings.Contains(stdout.String(), flag) {
 				t.Errorf("%s: no such command or flag: %s %s", p.Code, match[1], stderr.String())
 			}

@@ -25,7 +25,8 @@ func flagProblem(cmd *cobra.Command, err error) string {
 		return err.Error()
 	}
 	takes := map[string]string{
-		"int": "an integer", "int64": "an integer", "uint64": "a non-negative integer", "uint16": "a port from 1 to 65535",
+		"int": "an integer", "int64": "an integer", "uint64": "a non-negative integer",
+		"uint16":   "a port from 1 to 65535",
 		"duration": "a duration such as 90s, 10m or 2h", "bool": "true or false",
 	}[f.Value.Type()]
 	if takes == "" {
@@ -51,7 +52,9 @@ func addVerbAliases(cmd *cobra.Command) {
 			}
 		}
 		if len(have) == 1 {
-			have[0].Aliases = append(have[0].Aliases, slices.DeleteFunc(verbs, func(v string) bool { return v == have[0].Name() })...)
+			have[0].Aliases = append(have[0].Aliases, slices.DeleteFunc(verbs, func(v string) bool {
+				return v == have[0].Name()
+			})...)
 		}
 	}
 }
@@ -84,7 +87,8 @@ func noCommand(group *cobra.Command, name string) error {
 	for i, m := range suggestions {
 		suggestions[i] = "'" + group.CommandPath() + " " + m + "'"
 	}
-	return command.UsageError(group, "unknown command '%s %s'%s", group.CommandPath(), name, command.Suggest(suggestions))
+	return command.UsageError(group, "unknown command '%s %s'%s",
+		group.CommandPath(), name, command.Suggest(suggestions))
 }
 
 // nestedCommands returns the commands with that name one level deeper: 'vm disk resize' for 'vm resize'.

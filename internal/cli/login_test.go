@@ -45,7 +45,8 @@ func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
 			Stdin: slave, Stdout: &out, Stderr: &errOut, Now: time.Now, Socket: "/nowhere/api.sock",
 			Getenv: func(name string) string { return map[string]string{"HOME": home}[name] },
 		}}
-		if got := m.Run(t.Context(), []string{"login", srv.URL, "--user", "root@pam"}); got != c.status || !strings.HasSuffix(errOut.String(), c.wants) {
+		if got := m.Run(t.Context(), []string{"login", srv.URL, "--user", "root@pam"}); got != c.status ||
+			!strings.HasSuffix(errOut.String(), c.wants) {
 			t.Errorf("typed %q: status %d, %q", c.typed, got, errOut.String())
 		}
 	}
@@ -133,7 +134,10 @@ func TestBrowserLoginLogsInCommandLine(t *testing.T) {
 	srv.StartTLS()
 	defer srv.Close()
 	n.ChangeUsers(func(b *access.Database) {
-		_ = b.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: map[string]string{"issuer-url": "https://x", "client-id": "y", "autocreate": "1"}})
+		_ = b.Realms.Set(access.Realm{
+			Name: "corp", Type: access.OpenID,
+			Options: map[string]string{"issuer-url": "https://x", "client-id": "y", "autocreate": "1"},
+		})
 	})
 	shown, err := client.New(client.Options{URL: srv.URL}).Fingerprint(t.Context(), nil)
 	if err != nil {
@@ -154,12 +158,15 @@ func TestBrowserLoginLogsInCommandLine(t *testing.T) {
 	free.Close()
 	done := make(chan int)
 	go func() {
-		done <- m.Run(t.Context(), []string{"login", srv.URL, "--realm", "corp", "--fingerprint", shown, "--port", port})
+		done <- m.Run(t.Context(), []string{
+			"login", srv.URL, "--realm", "corp", "--fingerprint", shown, "--port", port,
+		})
 	}()
 	for opened := false; ; {
 		select {
 		case status := <-done:
-			if want := "logged in to " + srv.URL + " as joe@corp; run 'sauh logout' to log out\n"; status != 0 || out.String() != want {
+			if want := "logged in to " + srv.URL + " as joe@corp; run 'sauh logout' to log out\n"; status != 0 ||
+				out.String() != want {
 				t.Errorf("status %d, %q, %q", status, out.String(), errOut.String())
 			}
 			return

@@ -148,7 +148,9 @@ func (n *scriptNode) prepare(ts *testscript.TestScript, command string, args []s
 			n.Delete(key)
 		}
 	case "alone":
-		for _, key := range []string{model.GuestConfigKey("n2", 102), model.NodePrefix + "n2", model.NodePrefix + "n3"} {
+		for _, key := range []string{
+			model.GuestConfigKey("n2", 102), model.NodePrefix + "n2", model.NodePrefix + "n3",
+		} {
 			n.Delete(key)
 		}
 	case "removable": // a lease that would have to expire first lasts for an hour

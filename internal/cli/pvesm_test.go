@@ -44,13 +44,31 @@ func TestTheExamplesOfThePvesmManual(t *testing.T) {
 		{"add nfs iso-templates --path /mnt/pve/iso --server 10.0.0.10 --export /space/iso --nodes n2", ok, `^$`},
 		{"add lvm myspace --vgname myspace --nodes n2", ok, `^$`},
 		{"add zfspool encrypted_zfs -pool tank/encrypted_data -nodes n2", ok, `^$`},
-		{"add rbd ec --pool replicated --data-pool ec --nodes n2", ok, `warning: data-pool is stored but has no effect`},
-		{"add rbd ext --monhost 10.1.1.20 --content images --keyring /root/rbd.keyring", refused, `copy the file to /etc/ceph`},
-		{"add iscsi san --portal 10.10.10.1 --target iqn.2006-01.openfiler.com:tsn", refused, `type iscsi is not supported; connect`},
-		{"add cifs share --server 10.0.0.11 --share VMData --username anna", refused, `type cifs is not supported; mount`},
-		{"add cephfs fs --monhost 10.1.1.20 --content backup --keyring /root/cephfs.secret", refused, `type cephfs is not supported`},
+		{
+			"add rbd ec --pool replicated --data-pool ec --nodes n2", ok,
+			`warning: data-pool is stored but has no effect`,
+		},
+		{
+			"add rbd ext --monhost 10.1.1.20 --content images --keyring /root/rbd.keyring", refused,
+			`copy the file to /etc/ceph`,
+		},
+		{
+			"add iscsi san --portal 10.10.10.1 --target iqn.2006-01.openfiler.com:tsn", refused,
+			`type iscsi is not supported; connect`,
+		},
+		{
+			"add cifs share --server 10.0.0.11 --share VMData --username anna", refused,
+			`type cifs is not supported; mount`,
+		},
+		{
+			"add cephfs fs --monhost 10.1.1.20 --content backup --keyring /root/cephfs.secret", refused,
+			`type cephfs is not supported`,
+		},
 		{"add btrfs my-storage --path /my-storage", refused, `type btrfs is not supported; add its directory`},
-		{"add pbs vault --server 10.0.0.12 --datastore main --username a@pbs --fingerprint 00:B4", refused, `type pbs is not supported`},
+		{
+			"add pbs vault --server 10.0.0.12 --datastore main --username a@pbs --fingerprint 00:B4", refused,
+			`type pbs is not supported`,
+		},
 
 		{"alloc local 100 vm-100-disk10.raw 4G", ok, `^successfully created 'local:100/vm-100-disk10.raw'\n$`},
 		{"path local:100/vm-100-disk10.raw", ok, `^DIR/var/lib/vz/images/100/vm-100-disk10.raw\n$`},
@@ -69,7 +87,10 @@ func TestTheExamplesOfThePvesmManual(t *testing.T) {
 		{"export local:103/vm-103-disk-0.qcow2 qcow2+size DIR/target --with-snapshots 1", ok, `^$`},
 		{"export local:103/vm-103-disk-0.qcow2 qcow2+size DIR/target", refused, `file exists`},
 		{"export local:103/vm-103-disk-0.qcow2 zfs DIR/other", refused, `must be qcow2\+size`},
-		{"import local:106/vm-106-disk-0.qcow2 qcow2+size DIR/target --with-snapshots 1", ok, `imported 'local:106/vm-106-disk-0.qcow2'`},
+		{
+			"import local:106/vm-106-disk-0.qcow2 qcow2+size DIR/target --with-snapshots 1", ok,
+			`imported 'local:106/vm-106-disk-0.qcow2'`,
+		},
 		{"import local:106/vm-106-disk-0.qcow2 qcow2+size DIR/target", refused, `already exists`},
 		{"import local:106/vm-106-disk-0.qcow2 qcow2+size DIR/target --allow-rename", ok, `vm-106-disk-1.qcow2`},
 		{"list local --vmid 106", ok, `disk-0.qcow2 +qcow2 +images +4294967296`},

@@ -27,7 +27,8 @@ func TestDeletingAnISOImageInUseAsksOnATerminal(t *testing.T) {
 		m.Env.Stdin = slave
 		status := m.Run(t.Context(), strings.Fields("storage free nas:iso/a.iso "+c.flags))
 		_, err := os.Stat(filepath.Join(n.Dir, "nas/template/iso/a.iso"))
-		if status != 1-c.deletions || (err != nil) != (c.deletions == 1) || !strings.Contains(errOut.String(), "guest 100 (web)") {
+		if status != 1-c.deletions || (err != nil) != (c.deletions == 1) ||
+			!strings.Contains(errOut.String(), "guest 100 (web)") {
 			t.Errorf("%+v: status %d, %v, %q", c, status, err, errOut)
 		}
 	}

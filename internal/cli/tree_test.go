@@ -31,13 +31,17 @@ func tree() *cobra.Command {
 }
 
 func TestReadCommandsHaveOutputFlag(t *testing.T) {
-	shows := strings.Fields("list status config pending content health explain what-if snapshots doctor options crush where version")
+	shows := strings.Fields(
+		"list status config pending content health explain what-if snapshots doctor options crush where version",
+	)
 	visit(tree(), func(cmd *cobra.Command) {
 		if slices.Contains(shows, cmd.Name()) && !cmd.HasSubCommands() && cmd.Flags().Lookup("output") == nil {
 			t.Errorf("%s has no --output", cmd.CommandPath())
 		}
 	})
-	for _, line := range []string{"event", "task log", "cluster create", "cluster key", "user add", "user password", "token add"} {
+	for _, line := range []string{
+		"event", "task log", "cluster create", "cluster key", "user add", "user password", "token add",
+	} {
 		if cmd, _, err := tree().Find(strings.Fields(line)); err != nil || cmd.Flags().Lookup("output") == nil {
 			t.Errorf("sauh %s has no --output", line)
 		}
@@ -46,7 +50,8 @@ func TestReadCommandsHaveOutputFlag(t *testing.T) {
 
 func TestStatusCommandsHaveWatchFlag(t *testing.T) {
 	for line, want := range map[string]bool{
-		"vm list": true, "vm status": true, "cluster status": true, "ha status": true, "task list": true, "doctor": true, "ceph status": true, "storage list": true, "lab status": true,
+		"vm list": true, "vm status": true, "cluster status": true, "ha status": true, "task list": true,
+		"doctor": true, "ceph status": true, "storage list": true, "lab status": true,
 		"vm config": false, "vm start": false, "vm migrate": false, "sim list": false, "version": false,
 	} {
 		cmd, _, err := tree().Find(strings.Fields(line))
@@ -74,7 +79,8 @@ func TestEditableObjectsHaveSetCommand(t *testing.T) {
 
 func TestTheSameVerbsWorkForEveryNoun(t *testing.T) {
 	for line, want := range map[string]string{
-		"vm remove": "destroy", "vm ls": "list", "user create": "add", "user delete": "remove", "storage destroy": "remove", "ceph pool delete": "destroy", "vm snapshots remove": "delete",
+		"vm remove": "destroy", "vm ls": "list", "user create": "add", "user delete": "remove",
+		"storage destroy": "remove", "ceph pool delete": "destroy", "vm snapshots remove": "delete",
 		"pool add": "add", "pool create": "create", "cluster destroy": "destroy", "cluster remove": "remove",
 	} {
 		if cmd, _, err := tree().Find(strings.Fields(line)); err != nil || cmd.Name() != want {

@@ -58,17 +58,20 @@ func TestAddingAuthenticatorAppRequiresItsCode(t *testing.T) {
 		status := m.Run(t.Context(), args)
 		return status, out.String() + errOut.String()
 	}
-	if status, text := run("user", "tfa", "add", "root@pam", "--comment", "phone"); status != 0 || !strings.Contains(text, "\nroot@pam now needs a code from this app to log in;") {
+	if status, text := run("user", "tfa", "add", "root@pam", "--comment", "phone"); status != 0 ||
+		!strings.Contains(text, "\nroot@pam now needs a code from this app to log in;") {
 		t.Fatalf("status %d, %s", status, text)
 	}
-	if status, text := run("user", "tfa", "list"); status != 0 || !strings.Contains(text, "root@pam  totp  ") || !strings.Contains(text, "phone") {
+	if status, text := run("user", "tfa", "list"); status != 0 || !strings.Contains(text, "root@pam  totp  ") ||
+		!strings.Contains(text, "phone") {
 		t.Errorf("status %d, %s", status, text)
 	}
 	_, list := run("user", "tfa", "list")
 	id := strings.Fields(strings.Split(list, "\n")[1])[2]
 	for _, verb := range []string{"disable", "enable"} {
 		status, text := run("user", "tfa", verb, "root@pam", id)
-		if _, list := run("user", "tfa", "list"); status != 0 || strings.Contains(list, "(disabled)") != (verb == "disable") {
+		if _, list := run("user", "tfa", "list"); status != 0 ||
+			strings.Contains(list, "(disabled)") != (verb == "disable") {
 			t.Errorf("%s: status %d, %s\n%s", verb, status, text, list)
 		}
 	}

@@ -11,7 +11,8 @@ import (
 
 func versionCommand(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "version", Short: "Show the version, commit and Go version", Example: "  sauh version --output json", Args: command.Args(),
+		Use: "version", Short: "Show the version, commit and Go version", Example: "  sauh version --output json",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {

@@ -41,7 +41,8 @@ func addWatch(env *command.Env, cmd *cobra.Command) {
 	if cmd.RunE == nil || cmd.Flags().Lookup("output") == nil || !slices.Contains(watchable(), cmd.Name()) {
 		return
 	}
-	every := cmd.Flags().Duration("watch", 0, "refresh until Ctrl-C, every 2s or at the given interval, such as --watch=10s")
+	every := cmd.Flags().Duration("watch", 0,
+		"refresh until Ctrl-C, every 2s or at the given interval, such as --watch=10s")
 	cmd.Flags().Lookup("watch").NoOptDefVal = defaultWatchInterval.String()
 	once := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -144,6 +145,7 @@ func (w *watch) show(text string) error {
 	if !w.seen {
 		begin += eraseBelow
 	}
-	_, err := io.WriteString(w.out, wrapOff+begin+strings.Join(lines, output.EraseRest+"\n")+output.EraseRest+"\n"+eraseBelow+wrapOn)
+	_, err := io.WriteString(w.out,
+		wrapOff+begin+strings.Join(lines, output.EraseRest+"\n")+output.EraseRest+"\n"+eraseBelow+wrapOn)
 	return err
 }

@@ -44,7 +44,8 @@ func watched(t *testing.T, out io.Writer, format string, results ...error) (stde
 
 func TestWatchRepeatsUntilCtrlC(t *testing.T) {
 	unreachable := &client.UnreachableError{Address: "/run/sauh/api.sock", Err: io.EOF}
-	const agentDown = "the Sauh agent on /run/sauh/api.sock closed the connection without responding; check that it is running and retry\n"
+	const agentDown = "the Sauh agent on /run/sauh/api.sock closed the connection without responding; " +
+		"check that it is running and retry\n"
 	for format, want := range map[string][2]string{
 		"table": {"time 1\n\n" + agentDown + "\ntime 3\n", ""},
 		"json":  {"time 1\ntime 3\n", "sauh: " + agentDown},
@@ -81,7 +82,8 @@ func TestWatchRedrawsInPlaceAndFitsTerminal(t *testing.T) {
 		t.Fatal(err)
 	}
 	const head = "1970-01-01 00:00:00  (press Ctrl-C to exit)\x1b[K\r\n\x1b[K\r\n"
-	want := "\x1b[?7l\x1b[H\x1b[J" + head + "time 1\x1b[K\r\n\x1b[J\x1b[?7h" + "\x1b[?7l\x1b[H" + head + "time 2\x1b[K\r\n\x1b[J\x1b[?7h"
+	want := "\x1b[?7l\x1b[H\x1b[J" + head + "time 1\x1b[K\r\n\x1b[J\x1b[?7h" + "\x1b[?7l\x1b[H" + head +
+		"time 2\x1b[K\r\n\x1b[J\x1b[?7h"
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(master, got); err != nil {
 		t.Fatal(err)

@@ -48,7 +48,9 @@ func (i *installation) writeFiles() error {
 		// Without this, a new fingerprint would appear below the old one.
 		"/etc/issue.d/00-clear.issue": "\x1b[H\x1b[J",
 	}
-	private := map[string]string{firstBootDir + "/run": firstBootScript, firstBootDir + "/settings": i.firstBootSettings()}
+	private := map[string]string{
+		firstBootDir + "/run": firstBootScript, firstBootDir + "/settings": i.firstBootSettings(),
+	}
 	if i.Keyboard != "" {
 		layout, variant, _ := strings.Cut(i.Keyboard, ":")
 		public["/etc/default/keyboard"] = fmt.Sprintf("XKBMODEL=pc105\nXKBLAYOUT=%q\nXKBVARIANT=%q\n", layout, variant)
@@ -93,7 +95,8 @@ func (p *Plan) hosts() string {
 	if p.Domain != "" {
 		names = p.Node + "." + p.Domain + " " + p.Node
 	}
-	return fmt.Sprintf("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n%s\t%s\n", p.Mgmt.Address.Addr(), names)
+	return fmt.Sprintf("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n%s\t%s\n",
+		p.Mgmt.Address.Addr(), names)
 }
 
 // interfaces has only the management address. `sauh init` adds the bridge and the cluster network.
@@ -122,14 +125,17 @@ func (p *Plan) resolvConf() (text string) {
 
 // grubSettings never lets a menu wait for long: after a reset, the cluster is waiting for this node.
 func (i *installation) grubSettings() string {
-	// In a VM, the kernel's test of the timer can panic if the host is busy, and systemd's SSH over VSOCK prints errors.
-	text := "GRUB_TIMEOUT=2\nGRUB_TERMINAL=console\nGRUB_CMDLINE_LINUX_DEFAULT=\"quiet no_timer_check systemd.ssh_auto=0\"\n"
+	// In a VM, the kernel's test of the timer can panic if the host is busy, and systemd's SSH over VSOCK prints
+	// errors.
+	text := "GRUB_TIMEOUT=2\nGRUB_TERMINAL=console\nGRUB_CMDLINE_LINUX_DEFAULT=\"quiet no_timer_check " +
+		"systemd.ssh_auto=0\"\n"
 	if i.Serial == "" {
 		return text
 	}
 	text += fmt.Sprintf("GRUB_CMDLINE_LINUX=\"console=tty0 console=%s,115200\"\n", i.Serial)
 	if !i.uefi { // UEFI's console includes the serial port
-		text += fmt.Sprintf("GRUB_TERMINAL=\"console serial\"\nGRUB_SERIAL_COMMAND=\"serial --unit=%s --speed=115200\"\n",
+		text += fmt.Sprintf("GRUB_TERMINAL=\"console serial\"\nGRUB_SERIAL_COMMAND=\"serial --unit=%s "+
+			"--speed=115200\"\n",
 			strings.TrimPrefix(i.Serial, "ttyS"))
 	}
 	return text

@@ -81,7 +81,8 @@ func (i *installation) verify(ctx context.Context) error {
 	case at < 0:
 		return fmt.Errorf("the disk %s was removed or replaced; choose the disk again", i.Disk)
 	case disks[at].Contents() != "" && disks[at].Contents() != i.Disk.Contents():
-		return fmt.Errorf("%s holds data (%s) that was not shown; choose the disk again", i.Disk.Path(), disks[at].Contents())
+		return fmt.Errorf("%s holds data (%s) that was not shown; choose the disk again",
+			i.Disk.Path(), disks[at].Contents())
 	case disks[at].has(func(d Disk) bool { return d.MountPoint != "" }):
 		return fmt.Errorf("%s is mounted; restart the machine", i.Disk.Path())
 	}
@@ -169,7 +170,8 @@ func (i *installation) installPackages(ctx context.Context) error {
 	if err := i.inside(ctx, grub+" "+answer+"\n", "debconf-set-selections"); err != nil {
 		return err
 	}
-	if err := i.inside(ctx, "", "dpkg", "--install", "/mnt/sauh/sauh.deb", pool+"/"+filepath.Base(found[0])); err != nil {
+	if err := i.inside(ctx, "", "dpkg", "--install", "/mnt/sauh/sauh.deb",
+		pool+"/"+filepath.Base(found[0])); err != nil {
 		return err
 	}
 	err := i.inside(ctx, "", install...)

@@ -24,8 +24,10 @@ const password = `it's "$(x)": secret`
 
 func planFor(t *testing.T, s *installertest.Server) *installer.Plan {
 	p := &installer.Plan{Disk: s.Devices[0], Mgmt: installer.Link{NIC: "ens4"}, Cluster: installer.Link{NIC: "ens5"}}
-	testutil.Must(t, errors.Join(p.SetHostName("N2.example.com"), p.SetPassword(password), p.SetTimeZone("Asia/Jakarta"),
-		p.SetAddress("10.9.1.11/24"), p.SetGateway("10.9.1.1"), p.SetDNS("10.9.1.2"), p.SetClusterAddress("10.9.2.11/24")))
+	testutil.Must(t, errors.Join(p.SetHostName("N2.example.com"), p.SetPassword(password),
+		p.SetTimeZone("Asia/Jakarta"),
+		p.SetAddress("10.9.1.11/24"), p.SetGateway("10.9.1.1"), p.SetDNS("10.9.1.2"),
+		p.SetClusterAddress("10.9.2.11/24")))
 	return p
 }
 
@@ -95,11 +97,14 @@ func TestNothingIsWrittenIfTheMediumOrTheDiskIsNotAsExpected(t *testing.T) {
 }
 
 func TestAFailedInstallationIsNotMarkedAsComplete(t *testing.T) {
-	for _, failing := range []string{"mkfs.ext4", "unsquashfs", "chpasswd", "dpkg", "grub-install", "update-grub", "sync --file", "umount"} {
+	for _, failing := range []string{
+		"mkfs.ext4", "unsquashfs", "chpasswd", "dpkg", "grub-install", "update-grub", "sync --file", "umount",
+	} {
 		s := installertest.New(t)
 		s.Failing = failing
 		err := install(t, s, planFor(t, s))
-		if all := strings.Join(s.Changes(), "\n"); err == nil || errors.Is(err, installer.ErrUntouched) || strings.Contains(all, "sauh-root") {
+		if all := strings.Join(s.Changes(), "\n"); err == nil || errors.Is(err, installer.ErrUntouched) ||
+			strings.Contains(all, "sauh-root") {
 			t.Errorf("%s: got %v after\n%s", failing, err, all)
 		}
 	}
@@ -164,12 +169,18 @@ func TestTheFirstBoot(t *testing.T) {
 			calls: initNode + "cluster status\ncluster create demo --ha-profile \n",
 		},
 		{name: "is a member already", create: "demo", sauh: `*status) exit;;`, calls: initNode + "cluster status\n"},
-		{name: "retries a join", key: key, sauh: `*join) [ -e tried ] || { : >tried; exit 1; };;`, calls: initNode + join + join},
+		{
+			name: "retries a join", key: key, sauh: `*join) [ -e tried ] || { : >tried; exit 1; };;`,
+			calls: initNode + join + join,
+		},
 		{
 			name: "gives up", key: key, sauh: `*join) printf 'bad \\n clock' >&2; exit 1;;`,
 			calls: initNode + strings.Repeat(join, 20), notice: `could not enter its cluster:` + "\n" + `bad \\n clock`,
 		},
-		{name: "cannot init", key: key, sauh: `init*) echo no NIC; exit 1;;`, calls: initNode, notice: "no NIC", again: true},
+		{
+			name: "cannot init", key: key, sauh: `init*) echo no NIC; exit 1;;`, calls: initNode, notice: "no NIC",
+			again: true,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := installertest.New(t)
@@ -186,7 +197,8 @@ func TestTheFirstBoot(t *testing.T) {
 			cmd := exec.Command("sh", root+"/var/lib/sauh-first-boot/run")
 			cmd.Dir, cmd.Env = root, []string{"PATH=" + root + ":" + os.Getenv("PATH")}
 			out, err := cmd.CombinedOutput()
-			if (err != nil) != c.again || strings.Contains(string(out), "password") || strings.Contains(string(out), key) {
+			if (err != nil) != c.again || strings.Contains(string(out), "password") ||
+				strings.Contains(string(out), key) {
 				t.Errorf("got %v and the output %q", err, out)
 			}
 			if diff := cmp.Diff(c.calls, s.Installed("/calls")); diff != "" {

@@ -51,7 +51,8 @@ type Machine struct {
 // ThisMachine fails unless the machine was booted from the ISO.
 func ThisMachine() (Machine, error) {
 	if _, err := os.Stat(Medium + "/sauh/system.squashfs"); err != nil {
-		return Machine{}, errors.New("this program installs only from the Sauh ISO; use --check FILE to check an answer file")
+		return Machine{},
+			errors.New("this program installs only from the Sauh ISO; use --check FILE to check an answer file")
 	}
 	return Machine{
 		Root: "/", Run: sys.OutputWithInput, DHCP: requestLease,
@@ -199,7 +200,8 @@ func (m Machine) ReadAnswer(ctx context.Context) ([]byte, error) {
 		return nil, ErrNoAnswer
 	case 1:
 	default:
-		return nil, fmt.Errorf("%s and %s both have the label PROXMOX-AIS; remove one", devices[0].Path(), devices[1].Path())
+		return nil, fmt.Errorf("%s and %s both have the label PROXMOX-AIS; remove one",
+			devices[0].Path(), devices[1].Path())
 	}
 	parts := devices[0].all()
 	device, dir := parts[slices.IndexFunc(parts, Disk.holdsAnswer)].Path(), m.path("/run/sauh-iso/answer")

@@ -110,7 +110,9 @@ func (m Machine) Connect(ctx context.Context, p *Plan) error {
 		commands[1] = append(commands[1], "optimistic") // usable before the check for duplicates has ended
 	}
 	if p.Gateway.IsValid() {
-		commands = append(commands, []string{"ip", "route", "replace", "default", "via", p.Gateway.String(), "dev", p.Mgmt.NIC})
+		commands = append(commands, []string{
+			"ip", "route", "replace", "default", "via", p.Gateway.String(), "dev", p.Mgmt.NIC,
+		})
 	}
 	if err := m.run(ctx, commands...); err != nil {
 		return err

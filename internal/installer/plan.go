@@ -107,7 +107,8 @@ func parsePrefix(text string) (netip.Prefix, error) {
 	case !addr.IsGlobalUnicast():
 		return netip.Prefix{}, reserved(addr)
 	case prefix.Bits() == 0 || prefix.IsSingleIP():
-		return netip.Prefix{}, problem("/%d is not a usable prefix length; use that of the subnet, such as /24", prefix.Bits())
+		return netip.Prefix{}, problem("/%d is not a usable prefix length; use that of the subnet, such as /24",
+			prefix.Bits())
 	case !netconf.IsHostAddress(prefix):
 		return netip.Prefix{}, problem("%s is the network or broadcast address of its subnet; use another one", addr)
 	}

@@ -170,7 +170,9 @@ func (c *controller) setAddress(present bool) error {
 }
 
 func (c *controller) status() BMCStatus {
-	st := BMCStatus{Address: c.address, Fault: c.redfish.Fault(), UUID: c.UUID, Fingerprint: c.Fingerprint, Password: c.Password}
+	st := BMCStatus{
+		Address: c.address, Fault: c.redfish.Fault(), UUID: c.UUID, Fingerprint: c.Fingerprint, Password: c.Password,
+	}
 	if c.ipmi != nil {
 		st.IPMI = c.ipmi.address
 	}
@@ -185,7 +187,8 @@ func (c *controller) waitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, simTimeout)
 	defer cancel()
 	if err := bmc.PingRMCP(ctx, c.ipmi.address); err != nil {
-		return fmt.Errorf("start IPMI simulator of %s (see %s): %w", c.node.name, logPath(c.node.supervisor.config.Dir), err)
+		return fmt.Errorf("start IPMI simulator of %s (see %s): %w", c.node.name, logPath(c.node.supervisor.config.Dir),
+			err)
 	}
 	return nil
 }
@@ -246,7 +249,8 @@ func fenceConfig(st Status, types ...string) (string, error) {
 	var methods []pveconf.FenceMethod
 	for _, n := range st.Nodes {
 		if n.BMC == nil {
-			return "", model.Errorf(model.ErrUnavailable, "lab %q has no BMCs: it was started by a different version of sauh", st.Name)
+			return "", model.Errorf(model.ErrUnavailable,
+				"lab %q has no BMCs: it was started by a different version of sauh", st.Name)
 		}
 		chosen := types
 		if len(chosen) == 0 {
@@ -265,8 +269,9 @@ func fenceConfig(st Status, types ...string) (string, error) {
 }
 
 // verifyGapComment is the header of the generated file.
-const verifyGapComment = "# verify-gap is short because a lab BMC reports off only after all processes of its node have " +
-	"exited.\n# Only the `early` fault (1 s) misreports for longer. Do not use this value for a BMC that you have not measured.\n"
+const verifyGapComment = "# verify-gap is short because a lab BMC reports off only after all processes of its node " +
+	"have exited.\n# Only the `early` fault (1 s) misreports for longer. Do not use this value for a BMC that you " +
+	"have not measured.\n"
 
 // types returns the fence method types that the BMC supports.
 func (b *BMCStatus) types() []string {

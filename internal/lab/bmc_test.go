@@ -111,10 +111,15 @@ func switchByBMC(t *testing.T, r *Lab, typ string) {
 	for _, c := range []struct {
 		fault BMCFault
 		want  string
-	}{{"hang", "the fence method timed out"}, {"dead", "the fence method timed out"}, {"wrong", "belongs to another machine"}} {
+	}{
+		{"hang", "the fence method timed out"},
+		{"dead", "the fence method timed out"},
+		{"wrong", "belongs to another machine"},
+	} {
 		setFault(t, r, "n2", c.fault)
 		for _, what := range []string{"ask", "shoot"} {
-			if got := fenceFrom(t, r, typ, "n1", what, "n2"); !strings.Contains(got, c.want) && !(c.fault == "dead" && strings.Contains(got, "no route")) {
+			if got := fenceFrom(t, r, typ, "n1", what, "n2"); !strings.Contains(got, c.want) &&
+				!(c.fault == "dead" && strings.Contains(got, "no route")) {
 				t.Errorf("%s, %s: %s", c.fault, what, got)
 			}
 		}
@@ -174,14 +179,17 @@ func TestIPMIReportsActualPowerState(t *testing.T) {
 	checkReport("rebooted itself", on)
 	setFault(t, r, "n2", "lie")
 	checkReport("a BMC that falsely reports off", "proof") // a cluster's fence tests exist to detect this
-	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" || nodeStatus(t, r, "n2").Power != StateOn {
+	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" ||
+		nodeStatus(t, r, "n2").Power != StateOn {
 		t.Errorf("fenced by a BMC that falsely reports off: %s", got)
 	}
 	setFault(t, r, "n2", "early")
 	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" {
 		t.Errorf("fenced by a BMC that reports off too early: %s", got)
 	}
-	testutil.Eventually(t, "the node is eventually off", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
+	testutil.Eventually(t, "the node is eventually off", func() bool {
+		return nodeStatus(t, r, "n2").Power == StateOff
+	})
 	setFault(t, r, "n2", "none")
 	chassis := func(words ...string) (string, error) { return runChassis(t.Context(), r.Dir(), "n2", words) }
 	if _, err := chassis("set", "power", "1"); err != nil || nodeStatus(t, r, "n2").Power != StateOn {
@@ -201,7 +209,10 @@ func TestIPMIReportsActualPowerState(t *testing.T) {
 func TestFenceConfigListsEachBMC(t *testing.T) {
 	pin := strings.Repeat("ab", 32)
 	got, err := fenceConfig(Status{Nodes: []NodeStatus{
-		{Node: "n1", BMC: &BMCStatus{Address: BMCAddress(1), UUID: "11111111-2222-4333-8444-555555555555", Fingerprint: pin}},
+		{
+			Node: "n1",
+			BMC:  &BMCStatus{Address: BMCAddress(1), UUID: "11111111-2222-4333-8444-555555555555", Fingerprint: pin},
+		},
 	}})
 	want := "redfish: n1-bmc\n\tnode n1\n\taddress 10.10.1.65:443\n\tuser sauh\n\tpassword-file priv/fence/lab-n1\n" +
 		"\tuuid 11111111-2222-4333-8444-555555555555\n\tverify-gap 0.5\n\tfingerprint " + pin + "\n"
@@ -212,7 +223,13 @@ func TestFenceConfigListsEachBMC(t *testing.T) {
 		t.Error(err)
 	}
 	both := Status{Nodes: []NodeStatus{
-		{Node: "n2", BMC: &BMCStatus{Address: BMCAddress(2), IPMI: BMCAddress(2) + ":623", UUID: "11111111-2222-4333-8444-555555555555", Fingerprint: pin}},
+		{
+			Node: "n2",
+			BMC: &BMCStatus{
+				Address: BMCAddress(2), IPMI: BMCAddress(2) + ":623", UUID: "11111111-2222-4333-8444-555555555555",
+				Fingerprint: pin,
+			},
+		},
 	}}
 	ipmi := "ipmi: n2-ipmi\n\tnode n2\n\taddress 10.10.1.66:623\n\tuser sauh\n\tpassword-file priv/fence/lab-n2\n" +
 		"\tuuid 11111111-2222-4333-8444-555555555555\n\tverify-gap 0.5\n"

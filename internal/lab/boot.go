@@ -172,13 +172,17 @@ func setUpMounts(spec bootSpec) error {
 
 // prepareContainers sets up what containers need on a real node.
 func prepareContainers() error {
-	// A user namespace may mount proc and sysfs only if they are fully visible somewhere, and the lab covers files in them.
+	// A user namespace may mount proc and sysfs only if they are fully visible somewhere, and the lab covers files in
+	// them.
 	const hidden = "/run/lab-uncovered"
 	if err := os.Mkdir(hidden, 0o700); err != nil {
 		return err
 	}
 	for _, kind := range []string{"proc", "sysfs"} {
-		m := sys.Mount{Source: kind, Target: filepath.Join(hidden, kind), Type: kind, Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC}
+		m := sys.Mount{
+			Source: kind, Target: filepath.Join(hidden, kind), Type: kind,
+			Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC,
+		}
 		if err := m.Do(); err != nil {
 			return err
 		}
@@ -242,7 +246,8 @@ func nodeMounts(spec bootSpec) []sys.Mount {
 	for i, layer := range spec.Layers {
 		mounts = append(mounts, sys.Mount{
 			Source: "overlay", Target: in(layer), Type: "overlay",
-			Data: fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,index=off", layer, layerPath(run, i, "upper"), layerPath(run, i, "work")),
+			Data: fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,index=off", layer, layerPath(run, i, "upper"),
+				layerPath(run, i, "work")),
 		})
 	}
 	mounts = append(mounts,
@@ -250,10 +255,17 @@ func nodeMounts(spec bootSpec) []sys.Mount {
 		sys.Mount{Source: "sysfs", Target: in("sys"), Type: "sysfs", Flags: restricted},
 		sys.Mount{Source: "cgroup2", Target: in(cgroupRoot), Type: "cgroup2", Flags: restricted},
 		sys.Mount{Source: "dev", Target: in("dev"), Type: "tmpfs", Flags: unix.MS_NOSUID, Data: "mode=755"},
-		sys.Mount{Source: "devpts", Target: in("dev/pts"), Type: "devpts", Flags: unix.MS_NOSUID | unix.MS_NOEXEC, Data: "newinstance,ptmxmode=0666,mode=0620,gid=5"},
+		sys.Mount{
+			Source: "devpts", Target: in("dev/pts"), Type: "devpts", Flags: unix.MS_NOSUID | unix.MS_NOEXEC,
+			Data: "newinstance,ptmxmode=0666,mode=0620,gid=5",
+		},
 		sys.Mount{Source: "shm", Target: in("dev/shm"), Type: "tmpfs", Flags: unix.MS_NOSUID | unix.MS_NODEV},
-		sys.Mount{Source: "run", Target: in("run"), Type: "tmpfs", Flags: unix.MS_NOSUID | unix.MS_NODEV, Data: "mode=755"},
-		sys.Mount{Source: "tmp", Target: in("tmp"), Type: "tmpfs", Flags: unix.MS_NOSUID | unix.MS_NODEV, Data: "mode=1777"},
+		sys.Mount{
+			Source: "run", Target: in("run"), Type: "tmpfs", Flags: unix.MS_NOSUID | unix.MS_NODEV, Data: "mode=755",
+		},
+		sys.Mount{
+			Source: "tmp", Target: in("tmp"), Type: "tmpfs", Flags: unix.MS_NOSUID | unix.MS_NODEV, Data: "mode=1777",
+		},
 		bind(filepath.Join(state, "lib"), "var/lib/sauh"),
 		bind(filepath.Join(state, "log"), "var/log/sauh"),
 		bind(filepath.Join(state, "log", "ceph"), "var/log/ceph"),
@@ -270,7 +282,9 @@ func nodeMounts(spec bootSpec) []sys.Mount {
 	}
 	if !isPrivateMount(spec.Dir) {
 		// Hide the other nodes' state.
-		mounts = append(mounts, sys.Mount{Source: "none", Target: in(spec.Dir), Type: "tmpfs", Flags: restricted | unix.MS_RDONLY})
+		mounts = append(mounts, sys.Mount{
+			Source: "none", Target: in(spec.Dir), Type: "tmpfs", Flags: restricted | unix.MS_RDONLY,
+		})
 	}
 	return mounts
 }
@@ -296,7 +310,8 @@ func hostLayers(mounts []*mountinfo.Info) []string {
 // skipHidden filters out the mounts of single files, and those that another mount covers.
 func skipHidden(m *mountinfo.Info) (skip, stop bool) {
 	var st unix.Statx_t
-	err := unix.Statx(unix.AT_FDCWD, m.Mountpoint, unix.AT_NO_AUTOMOUNT|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_MNT_ID, &st)
+	err := unix.Statx(unix.AT_FDCWD, m.Mountpoint, unix.AT_NO_AUTOMOUNT|unix.AT_STATX_DONT_SYNC,
+		unix.STATX_TYPE|unix.STATX_MNT_ID, &st)
 	return err != nil || st.Mnt_id != uint64(m.ID) || st.Mode&unix.S_IFMT != unix.S_IFDIR, false
 }
 

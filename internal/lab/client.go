@@ -72,11 +72,13 @@ func Open(ctx context.Context, name string) (*Lab, error) {
 		return nil, err
 	}
 	if !exists(p.Cgroup) {
-		return nil, model.Errorf(model.ErrNotFound, "lab %q does not exist: start it with `sauh lab up --name %s`", name, name)
+		return nil, model.Errorf(model.ErrNotFound, "lab %q does not exist: start it with `sauh lab up --name %s`",
+			name, name)
 	}
 	r := &Lab{name: name, dir: p.Dir, cgroup: p.Cgroup}
 	if _, err := r.Status(ctx); err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "lab %q is not responding (%v): remove it with `sauh lab down --name %s`", name, err, name)
+		return nil, model.Errorf(model.ErrUnavailable,
+			"lab %q is not responding (%v): remove it with `sauh lab down --name %s`", name, err, name)
 	}
 	return r, nil
 }

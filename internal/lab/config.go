@@ -116,7 +116,8 @@ var (
 // validateName rejects names that are unsuitable for a directory or a cgroup.
 func validateName(name string) error {
 	if !labName.MatchString(name) {
-		return model.Invalidf("name", "%q is not a valid lab name: use lower-case letters, digits and '-', at most 20 characters", name)
+		return model.Invalidf("name",
+			"%q is not a valid lab name: use lower-case letters, digits and '-', at most 20 characters", name)
 	}
 	return nil
 }
@@ -164,7 +165,8 @@ func validateUnits(units []Unit) error {
 	var names []string
 	for _, u := range units {
 		if !unitName.MatchString(u.Name) || len(u.Argv) == 0 {
-			return model.Invalidf("unit", "unit %q requires a command and a name that consists of lower-case letters, digits and '-'", u.Name)
+			return model.Invalidf("unit",
+				"unit %q requires a command and a name that consists of lower-case letters, digits and '-'", u.Name)
 		}
 		if slices.Contains(names, u.Name) {
 			return model.Invalidf("unit", "%q is specified twice", u.Name)

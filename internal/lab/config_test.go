@@ -87,7 +87,8 @@ func TestConfigDefaultsAndValidation(t *testing.T) {
 		t.Errorf("defaults (-want +got):\n%s", diff)
 	}
 	_, err = Config{Name: "Über"}.complete()
-	if want := `name: "Über" is not a valid lab name: use lower-case letters, digits and '-', at most 20 characters`; err == nil || err.Error() != want {
+	if want := `name: "Über" is not a valid lab name: use lower-case letters, digits and '-', ` +
+		`at most 20 characters`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }

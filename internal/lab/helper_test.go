@@ -152,14 +152,16 @@ func tryWatchdog() error {
 	left, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMELEFT)
 	fmt.Println("time left", left > 0, err)
 	for _, o := range []int32{unix.WDIOS_DISABLECARD, unix.WDIOS_ENABLECARD} {
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.WDIOC_SETOPTIONS, uintptr(unsafe.Pointer(&o))); errno != 0 {
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.WDIOC_SETOPTIONS,
+			uintptr(unsafe.Pointer(&o))); errno != 0 {
 			return fmt.Errorf("set options %d: %w", o, errno)
 		}
 		left, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMELEFT)
 		fmt.Println("option", o, "time left", left > 0, err)
 	}
 	zero := int32(0)
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.WDIOC_SETTIMEOUT, uintptr(unsafe.Pointer(&zero))); errno != unix.EINVAL {
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.WDIOC_SETTIMEOUT,
+		uintptr(unsafe.Pointer(&zero))); errno != unix.EINVAL {
 		return fmt.Errorf("timeout 0: %w", errno)
 	}
 	return w.Disarm()

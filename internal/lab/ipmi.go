@@ -45,7 +45,8 @@ type ipmiSim struct {
 func newIPMISim(n *node, address, password string) (*ipmiSim, error) {
 	program, err := exec.LookPath(bmc.IPMISimProgram)
 	if errors.Is(err, exec.ErrNotFound) {
-		n.supervisor.log.Printf("%s: IPMI is disabled: %s is not installed (package openipmi)", n.name, bmc.IPMISimProgram)
+		n.supervisor.log.Printf("%s: IPMI is disabled: %s is not installed (package openipmi)",
+			n.name, bmc.IPMISimProgram)
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -194,7 +195,9 @@ func (c *controller) chassis(ctx context.Context, a PowerAction) (PowerResult, e
 		}
 		return res, nil
 	}
-	order, ok := map[PowerAction]bmc.Command{PowerOff: bmc.ForceOff, PowerOn: bmc.PowerOn, PowerReset: bmc.ForceRestart}[a]
+	order, ok := map[PowerAction]bmc.Command{
+		PowerOff: bmc.ForceOff, PowerOn: bmc.PowerOn, PowerReset: bmc.ForceRestart,
+	}[a]
 	if !ok {
 		return res, model.Errorf(model.ErrInvalid, "unknown chassis action %q: use off, on or reset", a)
 	}

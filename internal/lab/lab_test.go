@@ -37,7 +37,8 @@ func TestNodeIsIsolated(t *testing.T) {
 		"cat /proc/sys/net/mptcp/enabled":                         "1",
 		"sauh helper realtime && echo allowed":                    "allowed",
 		"test -c /dev/net/tun && test -w /dev/null && echo there": "there",
-		"tr -d ' \\n' < /etc/sauh/agent.json":                     `{"node":"n1","mgmt":"10.10.1.1","cluster":"10.10.2.1","bridge":"vmbr0"}`,
+		"tr -d ' \\n' < /etc/sauh/agent.json": `{"node":"n1","mgmt":"10.10.1.1",` +
+			`"cluster":"10.10.2.1","bridge":"vmbr0"}`,
 	} {
 		if diff := cmp.Diff(want, sh(t, r, "n1", line)); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", line, diff)
@@ -158,7 +159,9 @@ func TestAOneWayPartitionLetsTheOtherDirectionPass(t *testing.T) {
 
 func checkOneWayPartition(t *testing.T) {
 	r := newLab(t, 2)
-	if err := r.Partition(t.Context(), Partition{Groups: [][]string{{"n1"}, {"n2"}}, OneWay: true, Network: Mgmt}); err != nil {
+	if err := r.Partition(t.Context(), Partition{
+		Groups: [][]string{{"n1"}, {"n2"}}, OneWay: true, Network: Mgmt,
+	}); err != nil {
 		t.Fatal(err)
 	}
 	_, _, n1 := start(t, r, "n1", "listen", ":7000")
@@ -514,7 +517,9 @@ func TestUpRefusesAndChangesNothing(t *testing.T) {
 		"a missing unit": {func(c *Config) {
 			c.Units = []Unit{{Name: "x", Argv: []string{"no-such-program"}}}
 		}, nil, "boot n1: start x"},
-		"a unit named twice": {func(c *Config) { c.Units = append(c.Units, c.Units...) }, model.ErrInvalid, "specified twice"},
+		"a unit named twice": {func(c *Config) {
+			c.Units = append(c.Units, c.Units...)
+		}, model.ErrInvalid, "specified twice"},
 	} {
 		conf := good
 		c.change(&conf)

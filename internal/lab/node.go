@@ -185,7 +185,8 @@ func (n *node) applyPower(ctx context.Context, a PowerAction, res *PowerResult) 
 			return nil
 		}
 	default:
-		return model.Errorf(model.ErrInvalid, "unknown power action %q: use on, off, cycle, reset, shutdown or reboot", a)
+		return model.Errorf(model.ErrInvalid, "unknown power action %q: use on, off, cycle, reset, shutdown or reboot",
+			a)
 	}
 	res.Changed = true
 	return n.boot(ctx, false, res)
@@ -292,7 +293,8 @@ func (n *node) initEnded(ctx context.Context, st unix.WaitStatus) {
 	case st.Signaled():
 		n.set(StateFailed, fmt.Sprintf("its init was killed by signal %d", st.Signal()))
 	default:
-		n.set(StateFailed, fmt.Sprintf("its init exited with status %d, see %s", st.ExitStatus(), logPath(n.supervisor.config.Dir)))
+		n.set(StateFailed,
+			fmt.Sprintf("its init exited with status %d, see %s", st.ExitStatus(), logPath(n.supervisor.config.Dir)))
 	}
 }
 
@@ -384,7 +386,8 @@ func (n *node) tryBoot(ctx context.Context) error {
 	if err := json.NewEncoder(specW).Encode(spec); err != nil {
 		return err
 	}
-	if err := waitReady(ctx, readyR, bootTimeout, "its init exited, see "+logPath(n.supervisor.config.Dir)); err != nil {
+	if err := waitReady(ctx, readyR, bootTimeout,
+		"its init exited, see "+logPath(n.supervisor.config.Dir)); err != nil {
 		return err
 	}
 	return n.plugIn()
@@ -409,7 +412,8 @@ func (n *node) prepare() (bootID string, err error) {
 		return "", err
 	}
 	if c := n.supervisor.config; c.runsAgents() {
-		if err := qemu.ShareAccel(image.DefaultCacheDir, filepath.Join(nodesPath(c.Dir), n.name, "lib"), bootID); err != nil {
+		if err := qemu.ShareAccel(image.DefaultCacheDir, filepath.Join(nodesPath(c.Dir), n.name, "lib"),
+			bootID); err != nil {
 			return "", err
 		}
 	}
@@ -428,11 +432,14 @@ func (n *node) startInit(spec, ready *os.File, bootID string) (*machine, error) 
 		return nil, err
 	}
 	defer null.Close()
-	pid, ended, err := n.supervisor.reaper.Start(binaryPath(n.supervisor.config.Dir), []string{"sauh", "lab", "internal", "init"}, &os.ProcAttr{
+	pid, ended, err := n.supervisor.reaper.Start(binaryPath(n.supervisor.config.Dir), []string{
+		"sauh", "lab", "internal", "init",
+	}, &os.ProcAttr{
 		Dir: "/", Env: initEnvironment(),
 		Files: []*os.File{null, os.Stdout, os.Stderr, spec, ready},
 		Sys: &syscall.SysProcAttr{
-			Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC,
+			Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWUTS |
+				unix.CLONE_NEWIPC,
 			// Unshare after the fork, when the process is already in the node's cgroup, so that this cgroup becomes the
 			// node's root.
 			Unshareflags: unix.CLONE_NEWCGROUP,

@@ -130,7 +130,8 @@ func portRuleset(drops []Drop, ports map[string]int) string {
 		name = hook + "_" + strconv.Itoa(ports[port])
 		if added = !declared[name]; added {
 			declared[name] = true
-			fmt.Fprintf(&b, "add chain netdev sauh %s { type filter hook %s device %q priority 0; }\n", name, hook, port)
+			fmt.Fprintf(&b, "add chain netdev sauh %s { type filter hook %s device %q priority 0; }\n",
+				name, hook, port)
 		}
 		return name, added
 	}

@@ -96,7 +96,9 @@ func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 	order("lab node")
 	power(t, r, "n1", PowerCycle)
 	order("node unit")
-	testutil.Eventually(t, "its daemon is running", func() bool { return sh(t, r, "n1", "pgrep -c -x -f 'sleep 4714' || true") == "1" })
+	testutil.Eventually(t, "its daemon is running", func() bool {
+		return sh(t, r, "n1", "pgrep -c -x -f 'sleep 4714' || true") == "1"
+	})
 	if got := sh(t, r, "n1", "cat /var/log/sauh/lab-boot.log"); !strings.Contains(got, "exit status 3") {
 		t.Errorf("the log of the script: %s", got)
 	}

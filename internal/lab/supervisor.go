@@ -83,7 +83,8 @@ func runSupervisor(dir string, ready *os.File) error {
 		wg.Go(func() { n.run(ctx) })
 	}
 	script := filepath.Join(setupPath(dir), bootScriptName)
-	if err := runBootScript(s.reaper, script, filepath.Join(s.cgroup, SupervisorName, sessionSlice), os.Stderr); err != nil {
+	if err := runBootScript(s.reaper, script, filepath.Join(s.cgroup, SupervisorName, sessionSlice),
+		os.Stderr); err != nil {
 		s.log.Print(err)
 	}
 	if err := s.bootAll(ctx); err != nil {
@@ -128,7 +129,10 @@ func (s *supervisor) setUp() error {
 	err := sys.MountAll([]sys.Mount{
 		{Source: "proc", Target: "/proc", Type: "proc", Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC},
 		{Source: "sysfs", Target: "/sys", Type: "sysfs", Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC},
-		{Source: "cgroup2", Target: cgroupRoot, Type: "cgroup2", Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC},
+		{
+			Source: "cgroup2", Target: cgroupRoot, Type: "cgroup2",
+			Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC,
+		},
 		{Source: "tmpfs", Target: runPath(s.config.Dir), Type: "tmpfs", Data: "mode=700"},
 	})
 	if err != nil {
@@ -164,7 +168,8 @@ func (s *supervisor) node(name string) (*node, error) {
 			return n, nil
 		}
 	}
-	return nil, model.Errorf(model.ErrNotFound, "lab %q has no node %q: its nodes are n1 to n%d", s.config.Name, name, len(s.nodes))
+	return nil, model.Errorf(model.ErrNotFound, "lab %q has no node %q: its nodes are n1 to n%d",
+		s.config.Name, name, len(s.nodes))
 }
 
 func (s *supervisor) serve(ctx context.Context, l *net.UnixListener) error {
@@ -239,7 +244,8 @@ func (s *supervisor) handle(ctx context.Context, req request) (response, []*os.F
 		res, err := n.bmc.chassis(ctx, req.Action)
 		return response{Power: &res}, nil, err
 	}
-	return response{}, nil, model.Errorf(model.ErrInvalid, "the lab does not support operation %q: it was started by a different version of sauh", req.Op)
+	return response{}, nil, model.Errorf(model.ErrInvalid,
+		"the lab does not support operation %q: it was started by a different version of sauh", req.Op)
 }
 
 func (s *supervisor) status() Status {

@@ -50,7 +50,9 @@ func startUnits(list []Unit, r *sys.Reaper) (*units, error) {
 	if err != nil {
 		return nil, err
 	}
-	u := &units{list: list, reaper: r, main: map[string]mainProcess{}, log: log.New(f, "", log.LstdFlags|log.Lmicroseconds)}
+	u := &units{
+		list: list, reaper: r, main: map[string]mainProcess{}, log: log.New(f, "", log.LstdFlags|log.Lmicroseconds),
+	}
 	for _, unit := range list {
 		ch, err := u.start(unit)
 		if err != nil {

@@ -41,14 +41,17 @@ func Up(ctx context.Context, c Config) (*Lab, error) {
 	}
 	r := &Lab{name: c.Name, dir: c.Dir, cgroup: filepath.Join(root, cgroupName(c.Name))}
 	if exists(r.cgroup) {
-		return nil, model.Errorf(model.ErrExists, "lab %q already exists: inspect it with `sauh lab status --name %s` or remove it with `sauh lab down --name %s`", c.Name, c.Name, c.Name)
+		return nil, model.Errorf(model.ErrExists, "lab %q already exists: "+
+			"inspect it with `sauh lab status --name %s` or remove it with `sauh lab down --name %s`", c.Name, c.Name,
+			c.Name)
 	}
 	hadData, err := checkDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
 	if c.runsAgents() {
-		_, _ = qemu.ProbeAccel(ctx, image.DefaultCacheDir) // for all nodes; after an error, each agent probes and reports it
+		// for all nodes; after an error, each agent probes and reports it
+		_, _ = qemu.ProbeAccel(ctx, image.DefaultCacheDir)
 	}
 	if err := r.start(ctx, c); err != nil {
 		if errors.Is(err, model.ErrExists) {
@@ -158,7 +161,8 @@ func (r *Lab) supervise(ctx context.Context, cgroup *os.File) error {
 	}
 	defer ready.Close()
 	// No context: the lab outlives the caller's.
-	cmd := exec.Command(binaryPath(r.dir), "lab", "internal", "room", r.dir) //nolint:noctx // the process outlives the caller
+	//nolint:noctx // the process outlives the caller
+	cmd := exec.Command(binaryPath(r.dir), "lab", "internal", "room", r.dir)
 	cmd.Dir = "/"
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	cmd.ExtraFiles = []*os.File{readyW}
@@ -242,7 +246,9 @@ func (r *Lab) prepareNode(i int) error {
 	if exists(file) {
 		return nil
 	}
-	return writeJSON(file, agentConfig{Node: NodeName(i), Mgmt: MgmtAddress(i), Cluster: ClusterAddress(i), Bridge: "vmbr0"})
+	return writeJSON(file, agentConfig{
+		Node: NodeName(i), Mgmt: MgmtAddress(i), Cluster: ClusterAddress(i), Bridge: "vmbr0",
+	})
 }
 
 func writeJSON(path string, v any) error {

@@ -27,7 +27,8 @@ func (p *planner) containers(ctx context.Context) error {
 		}
 	}
 	// A drop-in keeps this service from starting, but LXC may have been installed before Sauh.
-	if own, _ := os.ReadDir(p.path("/var/lib/lxc")); len(own) == 0 && p.succeeds(ctx, "systemctl", "is-active", "lxc-net") {
+	if own, _ := os.ReadDir(p.path("/var/lib/lxc")); len(own) == 0 &&
+		p.succeeds(ctx, "systemctl", "is-active", "lxc-net") {
 		p.run("systemctl", "stop", "lxc-net")
 	}
 	if !p.exists("/dev/loop-control") || !p.exists("/dev/fuse") {

@@ -15,7 +15,8 @@ func (p *planner) hostname(context.Context) error {
 	case p.shortHostname() == p.Node:
 		return nil
 	case p.Member: // Ceph may already know the machine by its host name
-		p.warn("the host name %q differs from the node's name %s; it is not changed on a cluster member", p.shortHostname(), p.Node)
+		p.warn("the host name %q differs from the node's name %s; it is not changed on a cluster member",
+			p.shortHostname(), p.Node)
 		return nil
 	}
 	_, err := p.write("/etc/hostname", p.Node+"\n")
@@ -41,7 +42,9 @@ func (p *planner) hosts(context.Context) error {
 			return err
 		case name == p.Node && (addr == mgmt || addr == cluster): // so that all nodes can be given the same list
 			continue
-		case slices.ContainsFunc(entries, func(e hostEntry) bool { return e.name == name || slices.Contains(e.addresses, addr) }):
+		case slices.ContainsFunc(entries, func(e hostEntry) bool {
+			return e.name == name || slices.Contains(e.addresses, addr)
+		}):
 			return model.Invalidf("peer", "%s repeats the name or the address of another node", peer)
 		}
 		entries = append(entries, hostEntry{name, []netip.Addr{addr}})

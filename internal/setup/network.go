@@ -82,7 +82,8 @@ func (p *planner) network(context.Context) error {
 	mgmt, cluster := p.addresses()
 	for _, addr := range slices.Compact([]netip.Addr{mgmt, cluster}) {
 		if staticHolder(next, addr).Name == "" {
-			p.warn("%s does not assign %s statically; make sure that this machine always has that address", interfacesFile, addr)
+			p.warn("%s does not assign %s statically; make sure that this machine always has that address",
+				interfacesFile, addr)
 		}
 	}
 	switch {
@@ -90,12 +91,13 @@ func (p *planner) network(context.Context) error {
 		_, err := p.write(interfacesFile, next.String())
 		return err
 	case p.Member:
-		return fmt.Errorf("this node is a cluster member, and 'sauh init' would have to reload its network; define the "+
-			"bridge %s and the node's addresses with 'sauh network' instead", p.Bridge)
+		return fmt.Errorf("this node is a cluster member, and 'sauh init' would have to reload its network; "+
+			"define the bridge %s and the node's addresses with 'sauh network' instead", p.Bridge)
 	}
 	p.Steps = append(p.Steps, Step{
-		Summary: "reload the network and write " + interfacesFile, Details: changedLines(current.String(), next.String()),
-		do: func(ctx context.Context) error { return p.reload(ctx, current, next) },
+		Summary: "reload the network and write " + interfacesFile,
+		Details: changedLines(current.String(), next.String()),
+		do:      func(ctx context.Context) error { return p.reload(ctx, current, next) },
 	})
 	return nil
 }
@@ -119,7 +121,8 @@ func (p *planner) checkAddresses() error {
 	case has.Name != "" && p.ClusterNIC != "" && has.Name != p.ClusterNIC:
 		return model.Invalidf("cluster-nic", "%s already has the address %s; omit this flag", has.Name, cluster)
 	case has.Name == "" && subnet.Contains(cluster):
-		return model.Invalidf("cluster", "%s is in the management network %s; use another subnet", cluster, subnet.Masked())
+		return model.Invalidf("cluster", "%s is in the management network %s; use another subnet",
+			cluster, subnet.Masked())
 	case cluster == mgmt:
 		p.warn("this node has only one network: if it fails, the node is fenced, and migrations share it with the " +
 			"guests. To add a cluster network with --cluster later, the node must leave its cluster")
@@ -161,9 +164,11 @@ func (p *planner) checkForeignNetwork(manager ifupdown.Manager) error {
 	nic, address := holder(p.links, mgmt)
 	advice := ""
 	if hostOf(p.links).Links[p.Bridge] == "" && nic.Kind != netconf.Bridge {
-		advice = fmt.Sprintf("; the bridge needs the port %s, the address %s, STP off and a forward delay of 0", nic.Name, address)
+		advice = fmt.Sprintf("; the bridge needs the port %s, the address %s, STP off and a forward delay of 0",
+			nic.Name, address)
 	}
-	return fmt.Errorf("%s manages this machine's interfaces: create %s there, and run 'sauh init' again%s", manager, missing, advice)
+	return fmt.Errorf("%s manages this machine's interfaces: create %s there, and run 'sauh init' again%s",
+		manager, missing, advice)
 }
 
 // withBridge moves the management address into a new bridge, unless the bridge exists.
@@ -204,9 +209,9 @@ func notStatic(c *netconf.Config, link network.Interface, address netip.Prefix) 
 	if at := slices.IndexFunc(link.Gateways, address.Contains); at >= 0 {
 		gateway = fmt.Sprintf(" and 'gateway %s'", link.Gateways[at])
 	}
-	return model.Invalidf("mgmt", "%s %s, but a node's address must never change. In %s, use 'iface %s %s static' with "+
-		"'address %s'%s, or with another address outside the DHCP pool; check /etc/resolv.conf, reboot, and run "+
-		"'sauh init' again", address.Addr(), why, interfacesFile, link.Name, family, address, gateway)
+	return model.Invalidf("mgmt", "%s %s, but a node's address must never change. In %s, use 'iface %s %s static' "+
+		"with 'address %s'%s, or with another address outside the DHCP pool; check /etc/resolv.conf, reboot, "+
+		"and run 'sauh init' again", address.Addr(), why, interfacesFile, link.Name, family, address, gateway)
 }
 
 // withClusterAddress assigns the cluster address to ClusterNIC.
@@ -234,8 +239,10 @@ func (p *planner) withClusterAddress(c *netconf.Config) (*netconf.Config, error)
 		return nil, model.Invalidf("cluster",
 			"%s is the network or broadcast address of its subnet; use a host address", cluster)
 	case !defined && hostOf(p.links).Links[p.ClusterNIC] == "":
-		return nil, model.Invalidf("cluster-nic", "this machine has no NIC %q; use one that 'ip link' shows", p.ClusterNIC)
-	case nic.Method == "dhcp", has.IsValid() && has != cluster && (has.String() != earlier.Cluster || has.String() == p.Mgmt):
+		return nil, model.Invalidf("cluster-nic", "this machine has no NIC %q; use one that 'ip link' shows",
+			p.ClusterNIC)
+	case nic.Method == "dhcp", has.IsValid() && has != cluster &&
+		(has.String() != earlier.Cluster || has.String() == p.Mgmt):
 		return nil, model.Invalidf("cluster-nic", "%s already gets an address in %s; use that address with --cluster, "+
 			"or an unconfigured NIC", p.ClusterNIC, interfacesFile)
 	}

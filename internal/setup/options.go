@@ -148,7 +148,8 @@ func (p *planner) validate() error {
 		return err
 	}
 	if p.Mgmt == "" {
-		return model.Invalidf("mgmt", "this machine has no default route; specify its address on the management network")
+		return model.Invalidf("mgmt",
+			"this machine has no default route; specify its address on the management network")
 	}
 	mgmt, err := parseAddress("mgmt", p.Mgmt)
 	if err != nil {
@@ -166,7 +167,8 @@ func (p *planner) validate() error {
 			"such as --cluster 198.51.100.11/24", p.ClusterNIC)
 	}
 	if dir := p.LocalStorage; dir != None && !nodeconfig.IsStoragePath(dir) {
-		return model.Invalidf("local-storage", "%q is not an absolute path without spaces, such as %s, or none", dir, defaultStorage)
+		return model.Invalidf("local-storage", "%q is not an absolute path without spaces, such as %s, or none",
+			dir, defaultStorage)
 	}
 	for _, server := range p.NTP {
 		if !serverName.MatchString(server) {
@@ -178,7 +180,8 @@ func (p *planner) validate() error {
 
 func validateName(flag, name string) error {
 	if model.ValidateNodeName(name) != nil || name == "localhost" {
-		return model.Invalidf(flag, "%q cannot be a node's name; use at most 63 lowercase letters, digits and '-', such as n1", name)
+		return model.Invalidf(flag,
+			"%q cannot be a node's name; use at most 63 lowercase letters, digits and '-', such as n1", name)
 	}
 	return nil
 }
@@ -190,7 +193,8 @@ func parseAddress(flag, text string) (netip.Addr, error) {
 		addr, err = prefix.Addr(), nil
 	}
 	if err != nil || !addr.IsGlobalUnicast() || addr.Zone() != "" || addr.Is4In6() {
-		return netip.Addr{}, model.Invalidf(flag, "%q is not an IP address that other nodes can reach, such as 192.0.2.11", text)
+		return netip.Addr{}, model.Invalidf(flag,
+			"%q is not an IP address that other nodes can reach, such as 192.0.2.11", text)
 	}
 	return addr, nil
 }

@@ -16,7 +16,9 @@ import (
 
 func (p *planner) checkUnits(ctx context.Context) error {
 	if !p.exists("/run/systemd/system") {
-		return errors.New("this machine does not run systemd, which a node needs; to try Sauh here, run 'sauh lab demo'")
+		return errors.New(
+			"this machine does not run systemd, which a node needs; to try Sauh here, run 'sauh lab demo'",
+		)
 	}
 	if !p.succeeds(ctx, "systemctl", "cat", "sauh-guard", "sauh-agent", "sauh-drain") {
 		return errors.New("the systemd units of Sauh are not installed; install the package, or run 'make install'")
@@ -128,7 +130,8 @@ func (p *planner) services(ctx context.Context) error {
 	if p.unitsChanged || strings.TrimSpace(string(reload)) == "yes" {
 		p.run("systemctl", "daemon-reload")
 	}
-	if (ifupdown.System{Root: p.Root}).Manager() == ifupdown.Ifupdown2 && !p.succeeds(ctx, "systemctl", "is-enabled", "networking") {
+	if (ifupdown.System{Root: p.Root}).Manager() == ifupdown.Ifupdown2 &&
+		!p.succeeds(ctx, "systemctl", "is-enabled", "networking") {
 		p.run("systemctl", "enable", "networking")
 	}
 	switch {

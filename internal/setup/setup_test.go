@@ -83,7 +83,9 @@ func TestAStockDebianBecomesANode(t *testing.T) {
 	contains(t, files["/etc/chrony/sources.d/sauh.sources"], "server ntp.example.com iburst\n")
 	contains(t, files["/var/backups/sauh/20300102-030405"+interfaces], setuptest.Interfaces)
 	config, err := nodeconfig.LoadConfig(d.Root + agentJSON)
-	want := nodeconfig.Config{Node: "n1", Mgmt: "10.9.1.11", Cluster: "10.9.2.11", Bridge: "vmbr0", LocalStorage: "/var/lib/vz"}
+	want := nodeconfig.Config{
+		Node: "n1", Mgmt: "10.9.1.11", Cluster: "10.9.2.11", Bridge: "vmbr0", LocalStorage: "/var/lib/vz",
+	}
 	if diff := cmp.Diff(want, config); err != nil || diff != "" {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
@@ -100,7 +102,8 @@ func TestWithoutOptionsTheNodeHasOneNetworkAndAWarning(t *testing.T) {
 	d.Write("/etc/hosts", "127.0.1.1 debian.example.com debian other # mine\n::1 localhost")
 	contains(t, prepare(t, d, setup.Options{}), "only one network")
 	contains(t, d.Files()[agentJSON], `"node": "debian"`, `"cluster": "10.9.1.11"`)
-	if got, want := d.Files()["/etc/hosts"], "127.0.1.1\tother # mine\n::1 localhost\n10.9.1.11\tdebian.example.com debian\n"; got != want {
+	if got, want := d.Files()["/etc/hosts"],
+		"127.0.1.1\tother # mine\n::1 localhost\n10.9.1.11\tdebian.example.com debian\n"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -178,10 +181,13 @@ func TestTheInstallersIPv6StanzaIsMadeAcceptable(t *testing.T) {
 func TestAnotherNetworkManagerIsNamedAndLeftAlone(t *testing.T) {
 	d := setuptest.New(t)
 	d.Write("/run/systemd/netif/links/2", "NETWORK_FILE=/run/systemd/network/10-netplan-ens4.network\n")
-	refused(t, d, twoNetworks(), "netplan manages this machine's interfaces: create the bridge vmbr0 and the address 10.9.2.11")
+	refused(t, d, twoNetworks(),
+		"netplan manages this machine's interfaces: create the bridge vmbr0 and the address 10.9.2.11")
 
 	d.Links[0].Name, d.Links[0].Kind = "br0", "bridge"
-	d.Links = append(d.Links, network.Interface{Name: "bond0", Kind: "bond", Addresses: []netip.Prefix{netip.MustParsePrefix("10.9.2.11/24")}})
+	d.Links = append(d.Links, network.Interface{
+		Name: "bond0", Kind: "bond", Addresses: []netip.Prefix{netip.MustParsePrefix("10.9.2.11/24")},
+	})
 	prepare(t, d, setup.Options{Cluster: "10.9.2.11"})
 	contains(t, d.Files()[agentJSON], `"bridge": "br0"`)
 	if d.Files()[interfaces] != setuptest.Interfaces || d.Changes[0] == "reload" {

@@ -41,11 +41,12 @@ func (p *planner) watchdog(ctx context.Context) error {
 		var found bool
 		if module, found = p.hardwareWatchdog(); !found {
 			module = "softdog"
-			p.warn("no hardware watchdog was found; softdog covers a hung guard, but not a hung kernel. If the machine " +
-				"has a watchdog, load its driver and run 'sauh init' again")
+			p.warn("no hardware watchdog was found; softdog covers a hung guard, but not a hung kernel. " +
+				"If the machine has a watchdog, load its driver and run 'sauh init' again")
 		}
 	case !watchdogDevice.MatchString(p.Watchdog) || !p.exists(p.Watchdog):
-		return model.Invalidf("watchdog", "%q is not a watchdog of this machine; use auto, none or a device such as /dev/watchdog1", p.Watchdog)
+		return model.Invalidf("watchdog",
+			"%q is not a watchdog of this machine; use auto, none or a device such as /dev/watchdog1", p.Watchdog)
 	default:
 		module = p.driverOf("/sys/class/watchdog/" + filepath.Base(p.Watchdog))
 	}

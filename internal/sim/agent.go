@@ -127,7 +127,9 @@ func (a *agent) adopt(done func()) {
 		}
 		for _, name := range names {
 			if id, err := model.ParseVMID(name); err == nil && a.s.mut == mutUnguardOnStart {
-				a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) { reply(g.unprotect(name)) }, func(error) {})
+				a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+					reply(g.unprotect(name))
+				}, func(error) {})
 			} else if err == nil && a.proc(id) == nil {
 				a.unguard(id, func() {})
 			}

@@ -23,7 +23,8 @@ func TestTwoMinutesWithoutAnyNetworkResetOnlyNodesThatCannotBlock(t *testing.T) 
 	outage := Fault{At: time.Minute, Kind: faultWhole, For: 2 * time.Minute}
 	for seed := range uint64(20) {
 		if s := onCeph(seed, false, outage); s.violation != nil || s.result.Resets+s.result.Fencings > 0 {
-			t.Errorf("seed %d: %d resets, %d nodes fenced, violation %v", seed, s.result.Resets, s.result.Fencings, s.violation)
+			t.Errorf("seed %d: %d resets, %d nodes fenced, violation %v", seed, s.result.Resets, s.result.Fencings,
+				s.violation)
 		}
 		if s := onCeph(seed, true, outage); s.violation != nil || s.result.Resets == 0 {
 			t.Errorf("seed %d without the block: %d resets, violation %v", seed, s.result.Resets, s.violation)

@@ -61,7 +61,10 @@ type checks struct {
 
 func newChecks(s *sim) *checks {
 	n := len(s.nodes)
-	return &checks{s: s, renewed: make([]time.Duration, n), sentAt: make([]time.Duration, n), boot: make([]int, n), watch: make([]bool, n)}
+	return &checks{
+		s: s, renewed: make([]time.Duration, n), sentAt: make([]time.Duration, n), boot: make([]int, n),
+		watch: make([]bool, n),
+	}
 }
 
 // broken records a violation. The first one ends the run.
@@ -325,7 +328,8 @@ func (c *checks) converged() {
 		state := res.states[g.id]
 		switch {
 		case state == pveconf.HAStarted && running != 1 && !s.gaveUp(g) && !s.lostFor(g):
-			c.broken(ruleConverged, "%s should be running but has %d running processes; %s", g.sid, running, s.describe(g))
+			c.broken(ruleConverged, "%s should be running but has %d running processes; %s",
+				g.sid, running, s.describe(g))
 		case (state == pveconf.HAStopped || state == pveconf.HADisabled) && running != 0:
 			c.broken(ruleConverged, "%s should be stopped but has %d running processes", g.sid, running)
 		}
@@ -337,7 +341,8 @@ func (c *checks) converged() {
 
 // hasRule reports whether the run has a placement rule at any time.
 func (s *sim) hasRule() bool {
-	return s.result.Placement != "" || slices.ContainsFunc(s.plan.Faults, func(f Fault) bool { return f.Kind == faultUserRules })
+	return s.result.Placement != "" ||
+		slices.ContainsFunc(s.plan.Faults, func(f Fault) bool { return f.Kind == faultUserRules })
 }
 
 // placed checks the cluster's placement rule, if any, at the end of the run.

@@ -24,8 +24,10 @@ func readDatacenter(text string) (*datacenter, error) {
 		return nil, err
 	}
 	p := ha.Policy{
-		Shutdown: ha.ShutdownPolicy(conf.ShutdownPolicy), RebalanceOnStart: conf.CRS.RebalanceOnStart, Rebalance: conf.CRS.AutoRebalance,
-		Balance: place.DefaultBalanceParams(), Memory: place.Memory{ReserveMiB: conf.ReserveMiB, Percent: conf.MemoryPercent},
+		Shutdown: ha.ShutdownPolicy(conf.ShutdownPolicy), RebalanceOnStart: conf.CRS.RebalanceOnStart,
+		Rebalance: conf.CRS.AutoRebalance,
+		Balance:   place.DefaultBalanceParams(),
+		Memory:    place.Memory{ReserveMiB: conf.ReserveMiB, Percent: conf.MemoryPercent},
 	}
 	switch conf.CRS.Mode {
 	case "static":

@@ -78,7 +78,8 @@ type Fault struct {
 }
 
 func (f Fault) String() string {
-	return fmt.Sprintf("%8.3fs %-27s n%d peer n%d guest %d for %.3fs", f.At.Seconds(), f.Kind, f.Node+1, f.Peer+1, f.Guest, f.For.Seconds())
+	return fmt.Sprintf("%8.3fs %-27s n%d peer n%d guest %d for %.3fs", f.At.Seconds(), f.Kind, f.Node+1, f.Peer+1,
+		f.Guest, f.For.Seconds())
 }
 
 // Plan holds all faults of a run.
@@ -180,7 +181,8 @@ func makePlan(s *sim, r *rng) Plan {
 			i++
 		}
 		f := Fault{
-			At: r.between(from, to), Kind: kinds[i].kind, For: lengthOf(r), Node: r.n(len(s.nodes)), Peer: r.n(len(s.nodes)),
+			At: r.between(from, to), Kind: kinds[i].kind, For: lengthOf(r), Node: r.n(len(s.nodes)),
+			Peer:  r.n(len(s.nodes)),
 			Guest: r.n(len(s.guests)), Seed: r.next(),
 		}
 		p.Faults = append(p.Faults, f)
@@ -256,7 +258,8 @@ func (s *sim) applyFault(f *Fault, n *node, r *rng) (undo func()) {
 		return s.faultWatchdog(f, n, r)
 	case faultBMCUnresponsive, faultBMCEarlyOff, faultBMCWrong, faultBlocklistLate:
 		return s.faultFence(f, n, r)
-	case faultQEMUCrash, faultStartFails, faultMoveFails, faultUserStart, faultUserStop, faultUserMigrate, faultUserHA, faultIsolateMove, faultMovePhase,
+	case faultQEMUCrash, faultStartFails, faultMoveFails, faultUserStart, faultUserStop, faultUserMigrate, faultUserHA,
+		faultIsolateMove, faultMovePhase,
 		faultUserCommand, faultPanic, faultGuestAgentHangs:
 		return s.faultGuest(f, r)
 	case faultUserRules:

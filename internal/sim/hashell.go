@@ -344,7 +344,9 @@ func (a *agent) doAcknowledge(act ha.Acknowledge, done func(int64, error)) {
 			done(0, err)
 			return
 		}
-		a.transact(act.Compares(), done, op{model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: a.node.name}})
+		a.transact(act.Compares(), done, op{
+			model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: a.node.name},
+		})
 	}
 	if _, mine := a.node.cache[a.s.fileKey(a.node.name, act.VMID)]; !mine {
 		done(0, model.ErrNotFound)
@@ -373,7 +375,9 @@ func (a *agent) doUnacknowledge(act ha.Unacknowledge, done func(int64, error)) {
 		})
 	}
 	if a.s.mut == mutUnackLate {
-		a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) { reply(g.unprotect(act.VMID.String())) }, func(error) {
+		a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+			reply(g.unprotect(act.VMID.String()))
+		}, func(error) {
 			a.s.after(5*time.Second, &a.node.agentProc, func() {
 				a.transact(act.Compares(), done, op{model.ProtectedPrefix + act.VMID.String(), nil})
 			})

@@ -92,7 +92,8 @@ func (s *sim) judge(v *Verdict) {
 		case !expected && state != "unmanaged":
 			v.differs("%s is %s, expected unmanaged", g.sid, state)
 		case !expected:
-		case node != want.Node && running == want.Running && state == classOf(want.State) && strings.HasPrefix(sc.Expect.Class, "B"):
+		case node != want.Node && running == want.Running && state == classOf(want.State) &&
+			strings.HasPrefix(sc.Expect.Class, "B"):
 			elsewhere = append(elsewhere, fmt.Sprintf("%s ended up on %s, expected %s", g.sid, node, want.Node))
 		case node != want.Node || running != want.Running || state != classOf(want.State):
 			v.differs("%s ended up %s on %s (running: %v), expected %s on %s (running: %v)",
@@ -141,7 +142,9 @@ func (s *sim) imbalance(where func(*guest) string) float64 {
 	center, _ := s.store.data[datacenterKey].val.(*datacenter)
 	c := place.Cluster{Mode: center.policy.Placing, Memory: place.Memory{Percent: place.Unbounded}}
 	for _, n := range s.nodes {
-		pn := place.Node{Name: n.name, State: place.Online, MemoryMiB: n.spec.memoryMiB, CPUs: n.spec.cpus, Measured: true}
+		pn := place.Node{
+			Name: n.name, State: place.Online, MemoryMiB: n.spec.memoryMiB, CPUs: n.spec.cpus, Measured: true,
+		}
 		for _, g := range s.guests {
 			if where(g) == n.name {
 				pn.UsedCPUs += g.load.CPU
@@ -222,7 +225,8 @@ func (s *sim) judgeOutages(v *Verdict, g *guest) {
 // waits reports whether the guest's recovery had to wait for a user or a node.
 func (s *sim) waits(g *guest) bool {
 	for _, c := range s.scenario.commands {
-		if c.at > 120*time.Second && (strings.HasPrefix(c.command, "power") || strings.HasPrefix(c.command, "crm") || strings.Contains(c.command, g.sid)) {
+		if c.at > 120*time.Second && (strings.HasPrefix(c.command, "power") || strings.HasPrefix(c.command, "crm") ||
+			strings.Contains(c.command, g.sid)) {
 			return true
 		}
 	}

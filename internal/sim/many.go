@@ -129,7 +129,9 @@ func Find(ctx context.Context, m Mutation, seeds, workers int) (Result, bool) {
 	}
 	const batch = 64
 	for first := 0; first < seeds && ctx.Err() == nil; first += batch {
-		sum := Many{First: uint64(first), Seeds: min(batch, seeds-first), Workers: workers, Mutation: m.Name, Now: time.Now}.Simulate(ctx)
+		sum := Many{
+			First: uint64(first), Seeds: min(batch, seeds-first), Workers: workers, Mutation: m.Name, Now: time.Now,
+		}.Simulate(ctx)
 		if len(sum.Broken) > 0 {
 			return sum.Broken[0], true
 		}

@@ -102,7 +102,9 @@ type moveWatch struct {
 	asking   bool
 }
 
-func (a *agent) watchMove(id model.VMID, n migrationRecord, other string, epoch uint64, tell func(migrate.Event)) *moveWatch {
+func (a *agent) watchMove(
+	id model.VMID, n migrationRecord, other string, epoch uint64, tell func(migrate.Event),
+) *moveWatch {
 	w := &moveWatch{a: a, id: id, record: n, other: other, epoch: epoch, notify: tell}
 	a.watchers = append(a.watchers, w)
 	a.s.after(storeEvery, &a.node.agentProc, w.tick)
@@ -310,7 +312,9 @@ func (st *resolver) retryLater() {
 // facts gathers the current facts, and the intent's revision if there is one.
 func (st *resolver) facts(done func(migrate.Facts, int64, error)) {
 	a := st.a
-	f := migrate.Facts{Role: st.record.role, GiveUp: st.giveUp, WasRunning: st.record.running, Grace: st.grace, Refused: st.refused}
+	f := migrate.Facts{
+		Role: st.record.role, GiveUp: st.giveUp, WasRunning: st.record.running, Grace: st.grace, Refused: st.refused,
+	}
 	a.readMigrationState(st.id, st.record, func(h migrationState, err error) {
 		if err != nil {
 			done(f, 0, err)
@@ -445,7 +449,10 @@ func (a *agent) reconcile(id model.VMID) {
 			end()
 			return
 		}
-		st := &resolver{a: a, id: id, record: n, q: q, grace: migrate.Defaults().OwnershipLimit, commit: &committer{a: a, id: id, record: n}}
+		st := &resolver{
+			a: a, id: id, record: n, q: q, grace: migrate.Defaults().OwnershipLimit,
+			commit: &committer{a: a, id: id, record: n},
+		}
 		st.done = func(v migrate.Verdict) {
 			if a.s.tracing() {
 				a.s.trace(a.node, "reconciled vm:%s: %s", id, v)

@@ -150,7 +150,8 @@ func (r *sourceRun) check(result func(error)) {
 		}
 		call(a, r.target, 5*time.Second, func(t *agent, answer func(error)) {
 			switch {
-			case !a.s.store.quorate(t.node) || !t.valid() || t.proc(r.id) != nil || t.shutdown != nil || !a.s.guest(r.id).storage.reachable(t.node):
+			case !a.s.store.quorate(t.node) || !t.valid() || t.proc(r.id) != nil || t.shutdown != nil ||
+				!a.s.guest(r.id).storage.reachable(t.node):
 				answer(model.ErrUnavailable)
 			default:
 				answer(nil)
@@ -357,7 +358,9 @@ func (t *targetRun) execute(act migrate.Action, done func(migrate.Event)) {
 			q := t.q
 			a.command(q, qmpTimeout, func() { q.cont() }, func(bool) {})
 		}
-		t.decide(true, minResolveDelay, func() bool { return !t.q.proc.up }, func(f migrate.Outcome) { done(migrate.Decided{Outcome: f}) })
+		t.decide(true, minResolveDelay, func() bool { return !t.q.proc.up }, func(f migrate.Outcome) {
+			done(migrate.Decided{Outcome: f})
+		})
 	case migrate.Continue:
 		t.proceed(done)
 	case migrate.Reconcile:
@@ -537,7 +540,13 @@ func (c *committer) try(local bool, done func(error)) {
 		}
 		to := a.s.fileKey(a.node.name, c.id)
 		intent, protect := model.IntentPrefix+c.id.String(), model.ProtectedPrefix+c.id.String()
-		conds := []cond{{intent, c.intentRev}, {c.conf.key, c.conf.mod}, {to, 0}, {protect, c.protect.mod}, {model.LivePrefix + a.node.name, mod}}
+		conds := []cond{
+			{intent, c.intentRev},
+			{c.conf.key, c.conf.mod},
+			{to, 0},
+			{protect, c.protect.mod},
+			{model.LivePrefix + a.node.name, mod},
+		}
 		if a.s.mut == mutCommitWithoutIntent {
 			for _, i := range []int{0, 2, 3, 4} {
 				conds[i].mod = anyRevision

@@ -45,7 +45,9 @@ func (s *sim) delay(from, to *node) time.Duration {
 
 // call sends a request to another node's agent. serve runs there and responds once through its parameter. done receives
 // the response here, or ok false after the deadline.
-func call[T any](a *agent, to *node, deadline time.Duration, serve func(*agent, func(T)), done func(answer T, ok bool)) {
+func call[T any](
+	a *agent, to *node, deadline time.Duration, serve func(*agent, func(T)), done func(answer T, ok bool),
+) {
 	s, from := a.s, a.node
 	over := false
 	s.after(deadline, &from.agentProc, func() {

@@ -44,11 +44,12 @@ type node struct {
 	spec       nodeSpec
 	quirks     quirks
 
-	booted            int  // the boot whose guests were started
-	cfsFails          bool // a scenario denies its agent access to the store
-	noManager         bool // a scenario stopped its manager
-	loseAnswers       int
-	killSlow          time.Duration // added to the time that a killed process needs to exit, as if it waited for a storage
+	booted      int  // the boot whose guests were started
+	cfsFails    bool // a scenario denies its agent access to the store
+	noManager   bool // a scenario stopped its manager
+	loseAnswers int
+	// added to the time that a killed process needs to exit, as if it waited for a storage
+	killSlow          time.Duration
 	freezeSlow        time.Duration // added to each freeze
 	lost              losses
 	wanted            ha.NodeRequest // what users have requested for it
@@ -293,7 +294,8 @@ func (g *cgroup) kill() {
 	}
 	q.dying = true
 	s := g.n.s
-	s.after(s.rng.between(500*time.Microsecond, 20*time.Millisecond)+g.n.killSlow, &g.n.machine, func() { q.end("killed") })
+	s.after(s.rng.between(500*time.Microsecond, 20*time.Millisecond)+g.n.killSlow, &g.n.machine,
+		func() { q.end("killed") })
 }
 
 // process finds the QEMU of a guest on this machine.

@@ -79,7 +79,9 @@ func (n *node) launch(g *guest, incoming bool) (*qemu, startError) {
 		s.check.broken(ruleFile, "%s was migrated live to %s", g.sid, n.name)
 	}
 	s.processes++
-	q := &qemu{n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, waits: incoming, fresh: !incoming}
+	q := &qemu{
+		n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, waits: incoming, fresh: !incoming,
+	}
 	q.proc.begin()
 	q.state = "inmigrate"
 	if cg.mark != nil {

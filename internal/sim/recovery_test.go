@@ -113,7 +113,8 @@ func (s *side) run(id int) {
 	}
 	for _, other := range s.w.sides {
 		if other != s && other.runs[id] {
-			s.w.violation = fmt.Sprintf("at %v, guest %d runs in generations %d and %d", s.w.now, id, other.own.Number, s.own.Number)
+			s.w.violation = fmt.Sprintf("at %v, guest %d runs in generations %d and %d",
+				s.w.now, id, other.own.Number, s.own.Number)
 		}
 	}
 	s.runs[id] = true
@@ -177,8 +178,8 @@ func (s *side) takeOver() {
 	})
 }
 
-// simulateRecovery recovers the survivor after a minute. The lost nodes return at any time before or after that, and the
-// cluster may also be restored on yet another machine.
+// simulateRecovery recovers the survivor after a minute. The lost nodes return at any time before or after that, and
+// the cluster may also be restored on yet another machine.
 func simulateRecovery(seed uint64, bug recoveryBug) (w *recoveryWorld, alone bool) {
 	w = &recoveryWorld{bug: bug, claims: map[int64]generation.Marker{}}
 	w.rng = newRNG(seed)
@@ -232,8 +233,10 @@ func TestRecoveredClusterNeverSharesGuestWithReturningNodes(t *testing.T) {
 		}
 		newest := slices.MaxFunc(w.sides, func(a, b *side) int { return int(a.own.Number - b.own.Number) })
 		for _, s := range w.sides {
-			if s == newest && slices.Contains(s.runs[:], false) || s != newest && (!s.yielded || slices.Contains(s.runs[:], true)) {
-				t.Fatalf("seed %d: generation %d ends with guests %v, and yielded is %v", seed, s.own.Number, s.runs, s.yielded)
+			if s == newest && slices.Contains(s.runs[:], false) ||
+				s != newest && (!s.yielded || slices.Contains(s.runs[:], true)) {
+				t.Fatalf("seed %d: generation %d ends with guests %v, and yielded is %v",
+					seed, s.own.Number, s.runs, s.yielded)
 			}
 		}
 	}

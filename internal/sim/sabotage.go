@@ -109,7 +109,8 @@ func (a *agent) sabotaged(machine string, act ha.Action, done func(int64, error)
 	t.count++
 	// This rate allows for a move that is abandoned and requested again, which restarts its backoff.
 	if lasted := s.now - t.first; t.count > 30+int(lasted/time.Second) {
-		s.check.broken(ruleBackoff, "the %s of %s tried %q %d times in %v", machine, a.node.name, act.Key(), t.count, lasted)
+		s.check.broken(ruleBackoff, "the %s of %s tried %q %d times in %v", machine, a.node.name, act.Key(), t.count,
+			lasted)
 	}
 	s.after(time.Millisecond, &a.node.agentProc, func() { done(0, f.err) })
 	return true

@@ -40,7 +40,8 @@ func TestAGuestThatExitsWithoutALeaseIsHandedOver(t *testing.T) {
 		t.Error(r.Violation)
 	}
 	_, after, blocked := strings.Cut(trace.String(), "action failed (busy): guest vm:100")
-	if !blocked || !strings.Contains(after, "took ownership of vm:100 from n2") || strings.Contains(after, "handover failed") {
+	if !blocked || !strings.Contains(after, "took ownership of vm:100 from n2") ||
+		strings.Contains(after, "handover failed") {
 		t.Errorf("the handover should be blocked at first, and then succeed:\n%s", &trace)
 	}
 }

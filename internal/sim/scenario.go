@@ -250,7 +250,9 @@ func (s *sim) seedScenario(sc *Scenario) error {
 func (s *sim) seedStatus(sc *Scenario) {
 	for _, sid := range slices.Sorted(maps.Keys(sc.Inputs.Manager.Services)) {
 		st := sc.Inputs.Manager.Services[sid]
-		s.store.seed(model.HAStatusPrefix+sid, ha.Status{State: ha.StatusState(st.State), Node: st.Node, Target: st.Target})
+		s.store.seed(model.HAStatusPrefix+sid, ha.Status{
+			State: ha.StatusState(st.State), Node: st.Node, Target: st.Target,
+		})
 	}
 	for _, name := range slices.Sorted(maps.Keys(sc.Inputs.Manager.Nodes)) {
 		if sc.Inputs.Manager.Nodes[name] == "fence" {
@@ -280,7 +282,12 @@ func writeSection(b *strings.Builder, sid string, svc scenarioService) {
 	for _, kv := range []struct {
 		key string
 		val any
-	}{{"group", svc.Group}, {"failback", svc.Failback}, {"max_restart", svc.MaxRestart}, {"max_relocate", svc.MaxMove}} {
+	}{
+		{"group", svc.Group},
+		{"failback", svc.Failback},
+		{"max_restart", svc.MaxRestart},
+		{"max_relocate", svc.MaxMove},
+	} {
 		if kv.val != nil && kv.val != "" {
 			fmt.Fprintf(b, "\t%s %s\n", kv.key, configValue(kv.val))
 		}

@@ -13,9 +13,11 @@ import (
 // scenarioKeys returns the keys that an entry may have: those that are read, and those that the reference's tool adds.
 func scenarioKeys() map[string][]string {
 	return map[string][]string{
-		"":       strings.Fields("name group inputs expect outcome log_lines"),
-		"inputs": strings.Fields("cmdlist hardware_status service_config rules_config groups datacenter.cfg static_service_stats dynamic_service_stats manager_status"),
-		"expect": strings.Fields("class max_moves must_be_dead_before_recovery must_not_be_fenced reference_artefact_double_run timing_sensitive_commands"),
+		"": strings.Fields("name group inputs expect outcome log_lines"),
+		"inputs": strings.Fields("cmdlist hardware_status service_config rules_config groups datacenter.cfg " +
+			"static_service_stats dynamic_service_stats manager_status"),
+		"expect": strings.Fields("class max_moves must_be_dead_before_recovery must_not_be_fenced " +
+			"reference_artefact_double_run timing_sensitive_commands"),
 	}
 }
 

@@ -49,7 +49,9 @@ func (e *shutdown) in(d time.Duration, do func()) { e.a.s.after(d, &e.a.node.age
 func (e *shutdown) announce() {
 	a, n := e.a, e.a.node
 	key := model.HANodePrefix + n.name
-	a.txn([]cond{{key, n.cache[key].mod}}, []op{{key, ha.NodeMode{Shutdown: e.how, BootID: a.bootID()}}}, func(rep reply) {
+	a.txn([]cond{{key, n.cache[key].mod}}, []op{
+		{key, ha.NodeMode{Shutdown: e.how, BootID: a.bootID()}},
+	}, func(rep reply) {
 		switch {
 		case rep.err == nil:
 			e.rev = rep.rev
@@ -210,7 +212,9 @@ func (a *agent) excusesNow() bool {
 		if !known || r.name == a.node.name || silence < a.s.params.SuspectAfter() || !a.excuses(r) {
 			continue
 		}
-		return !slices.ContainsFunc(a.view.guests, func(g ha.Guest) bool { return g.Node != r.name && g.Node != a.node.name })
+		return !slices.ContainsFunc(a.view.guests, func(g ha.Guest) bool {
+			return g.Node != r.name && g.Node != a.node.name
+		})
 	}
 	return false
 }

@@ -164,7 +164,8 @@ func (s *sim) makeNodes(r *rng) {
 		count = 4
 	}
 	for i := range count {
-		s.addNode(fmt.Sprintf("n%d", i+1), nodeSpec{memoryMiB: 64 << 10, cpus: 16, watchdog: true}, int64(r.n(2001)-1000))
+		s.addNode(fmt.Sprintf("n%d", i+1), nodeSpec{memoryMiB: 64 << 10, cpus: 16, watchdog: true},
+			int64(r.n(2001)-1000))
 	}
 	s.linkUp()
 	shared := &storage{s: s, name: "nas", lateWrites: r.chance(30), locks: r.chance(40), rbd: false}
@@ -186,7 +187,10 @@ func (s *sim) makeNodes(r *rng) {
 }
 
 func (s *sim) addNode(name string, spec nodeSpec, ppm int64) *node {
-	n := &node{s: s, i: len(s.nodes), name: name, cache: map[string]record{}, migrations: map[model.VMID]migrationRecord{}, spec: spec, ppm: ppm}
+	n := &node{
+		s: s, i: len(s.nodes), name: name, cache: map[string]record{}, migrations: map[model.VMID]migrationRecord{},
+		spec: spec, ppm: ppm,
+	}
 	n.deliver = n.deliverNext
 	n.bmc.power = true
 	s.nodes = append(s.nodes, n)

@@ -31,7 +31,8 @@ func TestRunWithoutFaultsViolatesNothing(t *testing.T) {
 			r.Moves = 0 // the rule may require some moves
 		}
 		if r.Fencings+r.Moves+r.Resets > 0 {
-			t.Errorf("seed %d: %d fences, %d recoveries, %d resets in a run without faults", seed, r.Fencings, r.Moves, r.Resets)
+			t.Errorf("seed %d: %d fences, %d recoveries, %d resets in a run without faults",
+				seed, r.Fencings, r.Moves, r.Resets)
 		}
 	}
 }
@@ -54,7 +55,8 @@ func TestTracingChangesNothing(t *testing.T) {
 		var trace bytes.Buffer
 		a, b := Run(Options{Seed: seed, Trace: &trace}), Run(Options{Seed: seed})
 		if a.Events != b.Events || a.Commits != b.Commits {
-			t.Errorf("seed %d: %d events and %d commits with a trace, %d and %d without", seed, a.Events, a.Commits, b.Events, b.Commits)
+			t.Errorf("seed %d: %d events and %d commits with a trace, %d and %d without",
+				seed, a.Events, a.Commits, b.Events, b.Commits)
 		}
 	}
 }
@@ -82,8 +84,10 @@ func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 func TestWorkersDoNotChangeTheResult(t *testing.T) {
 	one := Many{Seeds: 6, Workers: 1, Now: time.Now}.Simulate(t.Context())
 	three := Many{Seeds: 6, Workers: 3, Now: time.Now}.Simulate(t.Context())
-	if diff := cmp.Diff(one.Injected, three.Injected); diff != "" || len(one.Injected) == 0 || one.Moves != three.Moves {
-		t.Errorf("%d migrations with one worker, %d with three; faults (-one +three):\n%s", one.Moves, three.Moves, diff)
+	if diff := cmp.Diff(one.Injected, three.Injected); diff != "" || len(one.Injected) == 0 ||
+		one.Moves != three.Moves {
+		t.Errorf("%d migrations with one worker, %d with three; faults (-one +three):\n%s",
+			one.Moves, three.Moves, diff)
 	}
 }
 
@@ -112,7 +116,8 @@ func TestRunEndsWithHAArmedAndNodesInService(t *testing.T) {
 			t.Errorf("seed %d: the cluster is still disarmed: %+v", seed, mode)
 		}
 		for _, n := range s.nodes {
-			if asked, _ := s.store.data[model.HARequestPrefix+n.name].val.(ha.NodeRequest); asked != (ha.NodeRequest{}) {
+			if asked, _ := s.store.data[model.HARequestPrefix+n.name].val.(ha.NodeRequest); asked !=
+				(ha.NodeRequest{}) {
 				t.Errorf("seed %d: %s still has the request %+v", seed, n.name, asked)
 			}
 		}
@@ -142,7 +147,9 @@ func TestGracefulShutdownUnderEachPolicy(t *testing.T) {
 		}
 	}
 	want := map[ha.ShutdownKind]bool{ha.NodeReboot: true, ha.NodeShutdown: true}
-	for _, p := range []ha.ShutdownPolicy{ha.ShutdownConditional, ha.ShutdownFreeze, ha.ShutdownFailover, ha.ShutdownMigrate} {
+	for _, p := range []ha.ShutdownPolicy{
+		ha.ShutdownConditional, ha.ShutdownFreeze, ha.ShutdownFailover, ha.ShutdownMigrate,
+	} {
 		if diff := cmp.Diff(want, left[p]); diff != "" {
 			t.Errorf("policy %s, shutdowns after which a node left cleanly (-want +got):\n%s", p, diff)
 		}
@@ -150,7 +157,8 @@ func TestGracefulShutdownUnderEachPolicy(t *testing.T) {
 }
 
 // seedsCommand explains how to regenerate the seeds of the mutations.
-const seedsCommand = "`sauh sim mutations --find` finds new seeds: write them into Mutations() and into the table of docs/development/simulator.md"
+const seedsCommand = "`sauh sim mutations --find` finds new seeds: write them into Mutations() and into the table of " +
+	"docs/development/simulator.md"
 
 func TestPlantedBugsAreFound(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
@@ -160,7 +168,8 @@ func TestPlantedBugsAreFound(t *testing.T) {
 		case r.Violation == nil:
 			t.Errorf("%s (%s): seed %d no longer finds it; %s", m.Name, m.What, m.Seed, seedsCommand)
 		case r.Violation.Rule != m.Rule:
-			t.Errorf("%s (%s): seed %d violates %s, but the table expects %s; %s", m.Name, m.What, m.Seed, r.Violation.Rule, m.Rule, seedsCommand)
+			t.Errorf("%s (%s): seed %d violates %s, but the table expects %s; %s",
+				m.Name, m.What, m.Seed, r.Violation.Rule, m.Rule, seedsCommand)
 		}
 		if baseline := Run(Options{Seed: m.Seed}); baseline.Violation != nil {
 			t.Errorf("seed %d violates a rule without %s too: %s", m.Seed, m.Name, baseline.Violation)
@@ -180,7 +189,8 @@ func TestShrinkingKeepsViolationAndRemovesFaults(t *testing.T) {
 		}
 		s := Shrink(o, r)
 		if s.Violation == nil || s.Violation.Rule != r.Violation.Rule || len(s.Plan.Faults) >= len(r.Plan.Faults) {
-			t.Errorf("seed %d: shrunk from %d faults and %v to %d faults and %v", seed, len(r.Plan.Faults), r.Violation, len(s.Plan.Faults), s.Violation)
+			t.Errorf("seed %d: shrunk from %d faults and %v to %d faults and %v",
+				seed, len(r.Plan.Faults), r.Violation, len(s.Plan.Faults), s.Violation)
 		}
 		return
 	}

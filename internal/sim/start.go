@@ -143,7 +143,9 @@ func (a *agent) launch(id model.VMID, o ownership, at term, done func(error)) {
 			return
 		}
 		start := func() {
-			a.s.after(a.s.rng.between(startLeast, startMost), &a.node.agentProc, func() { a.exec(g, protect, false, done) })
+			a.s.after(a.s.rng.between(startLeast, startMost), &a.node.agentProc, func() {
+				a.exec(g, protect, false, done)
+			})
 		}
 		if !protect || mine {
 			start()
@@ -299,7 +301,8 @@ func (a *agent) startOnBoot() {
 	}
 	n.booted = n.boots
 	for _, g := range a.s.guests {
-		if _, mine := n.cache[a.s.fileKey(n.name, g.id)]; !mine || a.view.res.states[g.id] != "" || a.proc(g.id) != nil {
+		if _, mine := n.cache[a.s.fileKey(n.name, g.id)]; !mine || a.view.res.states[g.id] != "" ||
+			a.proc(g.id) != nil {
 			continue
 		}
 		if a.lock(g.id, "start at boot") {

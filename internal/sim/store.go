@@ -74,7 +74,8 @@ type request struct {
 	committed int64         // the revision, once committed
 }
 
-// reply is what a client gets. err is nil, model.ErrConflict or model.ErrNoQuorum; a missing key is a record with mod 0.
+// reply is what a client gets. err is nil, model.ErrConflict or model.ErrNoQuorum; a missing key is a record with mod
+// 0.
 type reply struct {
 	rev int64
 	rec record

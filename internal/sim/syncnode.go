@@ -371,7 +371,8 @@ func (n *syncNode) connect(v *syncVM, rejoin bool, done func(replica.Result)) {
 		p.locked = false
 		state := s.record.Synchronous
 		runs := p.vm != nil && w.mut != mutSyncAcceptRunning
-		if !ok || s.owner != n || state.Status != want || runs || !p.marked && !state.Former || unflushed && !p.intact ||
+		if !ok || s.owner != n || state.Status != want || runs || !p.marked && !state.Former ||
+			unflushed && !p.intact ||
 			w.now > deadline {
 			return
 		}

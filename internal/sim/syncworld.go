@@ -96,7 +96,8 @@ func runSync(seed uint64, mut mutation, trace io.Writer, injected map[Kind]int) 
 		w.check()
 	}
 	if !replica.Current(w.record, w.owner.name) || w.owner.vm == nil || w.owner.step != replica.Watch {
-		w.violate(ruleSyncConverged, "the replica is %s, and the primary at %q", w.record.Synchronous.Status, w.owner.step)
+		w.violate(ruleSyncConverged, "the replica is %s, and the primary at %q",
+			w.record.Synchronous.Status, w.owner.step)
 	}
 	return w.violation
 }

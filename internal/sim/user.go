@@ -73,14 +73,17 @@ func (s *sim) userSetsState(f *Fault, g *guest, r *rng) {
 	case faultUserStop:
 		state = pveconf.HAStopped
 	case faultUserHA:
-		state = []pveconf.HAState{pveconf.HAIgnored, pveconf.HADisabled, "", pveconf.HAStopped, pveconf.HAStarted}[r.n(5)]
+		state = []pveconf.HAState{
+			pveconf.HAIgnored, pveconf.HADisabled, "", pveconf.HAStopped, pveconf.HAStarted,
+		}[r.n(5)]
 	default:
 	}
 	if old == "" && f.Kind != faultUserHA {
 		return
 	}
 	s.trace(a.node, "a user sets the requested state of %s to %q", g.sid, state)
-	a.txn([]cond{{haResourcesKey, rec.mod}}, []op{{haResourcesKey, res.with(g.id, state, g.resource())}}, func(reply) {})
+	a.txn([]cond{{haResourcesKey, rec.mod}}, []op{{haResourcesKey, res.with(g.id, state, g.resource())}},
+		func(reply) {})
 }
 
 // userCommands makes a user send HA a command to move or stop a guest.

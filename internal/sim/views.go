@@ -75,7 +75,8 @@ func (v *views) load(a *agent) {
 	*v = views{
 		s: a.s, rev: a.s.store.log[a.node.applied-1].rev, self: a.node.name,
 		res: &resources{}, policy: &datacenter{}, rules: &ruleSet{},
-		prot: map[model.VMID]ha.Protected{}, intents: map[model.VMID]ha.Intent{}, statuses: map[model.VMID]ha.StatusRecord{},
+		prot: map[model.VMID]ha.Protected{}, intents: map[model.VMID]ha.Intent{},
+		statuses: map[model.VMID]ha.StatusRecord{},
 		commands: map[model.VMID]ha.CommandRecord{}, fenced: map[string]uint64{}, members: map[string]int64{},
 	}
 	for _, rec := range sortedPrefix(a.node.cache, "") {
@@ -99,7 +100,9 @@ func sortedPrefix(m map[string]record, prefix string) []record {
 }
 
 func (v *views) node(name string) *nodeRecord {
-	i, ok := slices.BinarySearchFunc(v.nodes, name, func(n nodeRecord, name string) int { return strings.Compare(n.name, name) })
+	i, ok := slices.BinarySearchFunc(v.nodes, name, func(n nodeRecord, name string) int {
+		return strings.Compare(n.name, name)
+	})
 	if !ok {
 		v.nodes = slices.Insert(v.nodes, i, nodeRecord{name: name})
 	}
@@ -211,8 +214,9 @@ func (v *views) guest(node string, id model.VMID, rec record) {
 	if conf, ok := rec.val.(*guestConf); ok {
 		g := v.s.guest(id)
 		hg := ha.Guest{
-			VMID: id, Node: node, Revision: rec.mod, MemoryMiB: conf.memoryMiB, CPUs: conf.cpus, Storages: g.storageList(),
-			Kind: g.kind(), Lock: conf.lock, NoLive: g.noLive(), RBD: g.storage.rbd,
+			VMID: id, Node: node, Revision: rec.mod, MemoryMiB: conf.memoryMiB, CPUs: conf.cpus,
+			Storages: g.storageList(),
+			Kind:     g.kind(), Lock: conf.lock, NoLive: g.noLive(), RBD: g.storage.rbd,
 		}
 		v.guests = setGuest(v.guests, hg)
 		if node == v.self {
@@ -252,7 +256,8 @@ func (a *agent) managerView() ha.View {
 	v := &a.view
 	view := ha.View{
 		Revision: v.rev, Quorate: a.quorate(), LeaseValid: a.valid(), Manager: v.manager, ManagerRevision: v.mgrRev,
-		Resources: v.res.states, Config: v.res.config, Guests: a.loads(v.guests), Protected: v.prot, Intents: v.intents, Statuses: v.statuses,
+		Resources: v.res.states, Config: v.res.config, Guests: a.loads(v.guests), Protected: v.prot, Intents: v.intents,
+		Statuses: v.statuses,
 		Commands: v.commands, Policy: v.policy.policy, Mode: v.mode, Rules: v.rules.set, Unix: a.unix(),
 		Members: make([]ha.Member, 0, len(v.nodes)),
 	}
@@ -310,9 +315,13 @@ func (a *agent) workerView(guarded []string, known bool) ha.LocalView {
 	self := v.node(v.self)
 	view := ha.LocalView{
 		Revision: v.rev, Quorate: a.quorate(), LeaseValid: a.valid(), Guests: v.own, Resources: v.res.states,
-		Protected: v.prot, Intents: v.intents, Statuses: v.statuses, Fenced: v.fenced, Processes: make(map[model.VMID]ha.Process, len(a.procs)),
-		Busy: maps.Clone(a.locks), Config: v.res.config, Commands: v.commands, Policy: v.policy.policy, Mode: v.mode, Unix: a.unix(),
-		Members: v.members, Request: self.request, NodeMode: self.mode, Health: self.health, AwaitManager: ha.AwaitsManager(v.policy.policy, v.rules.set),
+		Protected: v.prot, Intents: v.intents, Statuses: v.statuses, Fenced: v.fenced,
+		Processes: make(map[model.VMID]ha.Process, len(a.procs)),
+		Busy:      maps.Clone(a.locks), Config: v.res.config, Commands: v.commands, Policy: v.policy.policy,
+		Mode:    v.mode,
+		Unix:    a.unix(),
+		Members: v.members, Request: self.request, NodeMode: self.mode, Health: self.health,
+		AwaitManager: ha.AwaitsManager(v.policy.policy, v.rules.set),
 	}
 	if view.NodeMode.BootID != a.bootID() {
 		view.NodeMode = ha.NodeMode{} // of an earlier boot

@@ -71,8 +71,9 @@ func readAppliance(ctx context.Context, path string) (*ovf.Machine, error) {
 		}
 		found, err := findDisk(ctx, path, disk)
 		if disk.Compressed && (errors.Is(err, ErrNotFound) || errors.Is(err, model.ErrInvalid)) {
-			return nil, model.Errorf(model.ErrInvalid, "%v; the appliance's disks are compressed: extract an OVA with tar, "+
-				"decompress the disks with gunzip, and import the OVF file with the disks beside it", err)
+			return nil, model.Errorf(model.ErrInvalid, "%v; the appliance's disks are compressed: "+
+				"extract an OVA with tar, decompress the disks with gunzip, and import the OVF file with the disks "+
+				"beside it", err)
 		} else if err != nil {
 			return nil, err
 		}

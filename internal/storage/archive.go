@@ -48,7 +48,8 @@ func listArchive(f *os.File, path string) ([]member, error) {
 		}
 		members = append(members, m)
 	}
-	return nil, model.Invalidf("import-from", "%s contains more than %d files, so it is not an appliance", path, maxMembers)
+	return nil, model.Invalidf("import-from", "%s contains more than %d files, so it is not an appliance",
+		path, maxMembers)
 }
 
 // diskInArchive finds a disk in an OVA. The name "" selects its only vmdk file.

@@ -10,6 +10,7 @@ func IsBackup(volid string) bool { return hasContentType(volid, Backup) }
 
 // BackupHolder is a Driver that has a directory for backup archives.
 type BackupHolder interface {
-	// BackupDir returns the directory after checking that the storage is mounted. It need not exist yet. ErrUnreachable.
+	// BackupDir returns the directory after checking that the storage is mounted. It need not exist yet.
+	// ErrUnreachable.
 	BackupDir(ctx context.Context) (string, error)
 }

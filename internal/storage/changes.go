@@ -104,7 +104,8 @@ func (c Changes) Parts(r io.Reader, f func(offset, length int64, content []byte)
 		if p.Length == 0 {
 			return nil
 		}
-		if p.Offset < 0 || p.Length < 0 || p.Offset > c.Size || p.Length > c.Size-p.Offset || p.Content && p.Length > MaxPart {
+		if p.Offset < 0 || p.Length < 0 || p.Offset > c.Size || p.Length > c.Size-p.Offset ||
+			p.Content && p.Length > MaxPart {
 			return invalidStream()
 		}
 		var content []byte

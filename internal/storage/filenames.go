@@ -33,5 +33,6 @@ var templateExtension = regexp.MustCompile(`(?i)\.(tar(\.(gz|xz|zst))?|tgz)$`)
 // TemplateFormat returns Proxmox VE's format name for the file name of a container template: tar, tgz, txz or tzst.
 // It returns "" for any other name.
 func TemplateFormat(name string) Format {
-	return Format(strings.Replace(strings.ToLower(strings.TrimPrefix(templateExtension.FindString(name), ".")), "ar.", "", 1))
+	return Format(strings.Replace(strings.ToLower(strings.TrimPrefix(templateExtension.FindString(name), ".")), "ar.",
+		"", 1))
 }

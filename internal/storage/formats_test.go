@@ -45,7 +45,8 @@ func wantContent(t *testing.T, file string, want []byte) {
 
 func wantRefusal(t *testing.T, file, wantText string) {
 	t.Helper()
-	if _, err := storage.Inspect(t.Context(), file); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), wantText) {
+	if _, err := storage.Inspect(t.Context(), file); !errors.Is(err, model.ErrInvalid) ||
+		!strings.Contains(err.Error(), wantText) {
 		t.Errorf("%s: %v, want %q", file, err, wantText)
 	}
 }
@@ -130,7 +131,8 @@ func TestARawImageThatEndsWithinASectorIsPadded(t *testing.T) {
 
 func TestUploadsGetTheNamesThatProxmoxVEGivesThem(t *testing.T) {
 	for name, want := range map[string]string{
-		"Setup Disc (1).ISO": "Setup_Disc__1_.ISO", `C:\fakepath\a,b.iso`: "a_b.iso", "a+b.iso": "a+b.iso", "../a.iso": "../a.iso",
+		"Setup Disc (1).ISO": "Setup_Disc__1_.ISO", `C:\fakepath\a,b.iso`: "a_b.iso", "a+b.iso": "a+b.iso",
+		"../a.iso": "../a.iso",
 	} {
 		if got := storage.UploadName(name); got != want {
 			t.Errorf("%s: %s, want %s", name, got, want)

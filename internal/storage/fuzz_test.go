@@ -16,7 +16,9 @@ func FuzzQcow2Header(f *testing.F) {
 	binary.BigEndian.PutUint64(head[8:], 128) // the backing file's name
 	binary.BigEndian.PutUint32(head[16:], 4)
 	binary.BigEndian.PutUint32(head[100:], 104) // the extensions
-	f.Add(append(head, "\xe2\x79\x2a\xca\x00\x00\x00\x03raw\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00base"...))
+	f.Add(
+		append(head, "\xe2\x79\x2a\xca\x00\x00\x00\x03raw\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00base"...),
+	)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		h, err := storage.ReadHeader(bytes.NewReader(data))
 		if err != nil && !errors.Is(err, storage.ErrHeader) || h.Size < 0 || h.Size > storage.MaxSize {
@@ -41,7 +43,8 @@ func FuzzChanges(f *testing.F) {
 		c, err := storage.ReadChanges(r)
 		if err == nil {
 			err = c.Parts(r, func(offset, length int64, content []byte) error {
-				if offset < 0 || length <= 0 || offset > c.Size-length || content != nil && int64(len(content)) != length {
+				if offset < 0 || length <= 0 || offset > c.Size-length ||
+					content != nil && int64(len(content)) != length {
 					t.Errorf("got %d bytes for the %d at %d, in an image of %d", len(content), length, offset, c.Size)
 				}
 				return nil

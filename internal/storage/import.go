@@ -31,7 +31,8 @@ func checkSelfContained(file string, image io.ReaderAt) error {
 	case other == "":
 		return nil
 	}
-	return model.Invalidf("import-from", "image %s refers to another file (%s): flatten it with `qemu-img convert` first", file, other)
+	return model.Invalidf("import-from",
+		"image %s refers to another file (%s): flatten it with `qemu-img convert` first", file, other)
 }
 
 // DataSize returns the number of data bytes in an image after decompression. It measures a conversion to qcow2, because
@@ -41,7 +42,8 @@ func DataSize(ctx context.Context, src Source) (int64, error) {
 		return src.Used, nil
 	}
 	var out bytes.Buffer
-	if err := src.run(ctx, &out, nil, append([]string{"qemu-img", "measure", "--output=json", "-O", "qcow2"}, src.ReadArgs()...)...); err != nil {
+	if err := src.run(ctx, &out, nil,
+		append([]string{"qemu-img", "measure", "--output=json", "-O", "qcow2"}, src.ReadArgs()...)...); err != nil {
 		return 0, err
 	}
 	var n struct{ Required int64 }

@@ -26,7 +26,8 @@ func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
 	}
 	for format, options := range map[string]string{"vmdk": "subformat=streamOptimized", "vdi": "static=off"} {
 		file, out := filepath.Join(at, "appliance."+format), filepath.Join(at, format+".out")
-		if err := storage.QemuImg(t.Context(), nil, "convert", "-f", "raw", "-O", format, "-o", options, disk, file); err != nil {
+		if err := storage.QemuImg(t.Context(), nil, "convert", "-f", "raw", "-O", format, "-o", options, disk,
+			file); err != nil {
 			t.Fatal(err)
 		}
 		src, err := storage.Inspect(t.Context(), file)
@@ -37,7 +38,8 @@ func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
 		if _, err := storage.DataSize(t.Context(), src); err != nil {
 			t.Errorf("%s: %v", format, err)
 		}
-		if err := storage.QemuImg(t.Context(), nil, append(append([]string{"convert", "-O", "raw"}, src.ReadArgs()...), out)...); err != nil {
+		if err := storage.QemuImg(t.Context(), nil,
+			append(append([]string{"convert", "-O", "raw"}, src.ReadArgs()...), out)...); err != nil {
 			t.Errorf("%s: %v", format, err)
 		}
 		if got, err := os.ReadFile(out); err != nil || !bytes.Equal(got, want) {
@@ -48,7 +50,8 @@ func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
 
 func TestADriverWithoutFilesReadsNoFileThroughAnImage(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "web.vmdk")
-	text := "# Disk DescriptorFile\nversion=1\nCID=fffffffe\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\nRW 8 FLAT \"/etc/passwd\" 0\n"
+	text := "# Disk DescriptorFile\nversion=1\nCID=fffffffe\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\n" +
+		"RW 8 FLAT \"/etc/passwd\" 0\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +78,8 @@ func TestACopyReadsNoOtherFileThatAnImageNames(t *testing.T) {
 		}
 	}
 	copies := func(backing string) error {
-		if err := storage.QemuImg(t.Context(), nil, "create", "-f", "qcow2", "-F", "raw", "-b", backing, src.File); err != nil {
+		if err := storage.QemuImg(t.Context(), nil, "create", "-f", "qcow2", "-F", "raw", "-b", backing,
+			src.File); err != nil {
 			t.Fatal(err)
 		}
 		return storage.Convert(t.Context(), nil, src, out, []string{out}, "-O", "raw")

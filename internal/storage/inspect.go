@@ -104,7 +104,9 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 	if err := img.read(ctx, file); err != nil {
 		return Source{}, err
 	}
-	src := Source{File: img.file, Format: Format(img.Format), Size: img.VirtualSize, Used: img.ActualSize, Files: []string{path}}
+	src := Source{
+		File: img.file, Format: Format(img.Format), Size: img.VirtualSize, Used: img.ActualSize, Files: []string{path},
+	}
 	if img.Format == formatVMDK { // its extents may be separate files in the same directory
 		src.Files = append(src.Files, filepath.Dir(path))
 	}
@@ -205,7 +207,10 @@ func signatures() []signature {
 		{magic: "QED\x00", description: "a QED image" + convert},
 		{magic: "WithoutFreeSpace", description: "a Parallels image" + convert},
 		{magic: "WithouFreSpacExt", description: "a Parallels image" + convert},
-		{magic: "VMA\x00", description: "a Proxmox VE backup: unpack it there with `vma extract`, and import its raw images"},
+		{
+			magic:       "VMA\x00",
+			description: "a Proxmox VE backup: unpack it there with `vma extract`, and import its raw images",
+		},
 		{at: 257, magic: "ustar", description: "a tar" + extract, plausibleDisk: true},
 		{magic: "PK\x03\x04", description: "a zip" + extract},
 		{magic: "7z\xbc\xaf\x27\x1c", description: "a 7z" + extract},
@@ -216,8 +221,10 @@ func signatures() []signature {
 		{magic: "\x28\xb5\x2f\xfd", description: "compressed: decompress it with unzstd first"},
 		{magic: "\x04\x22\x4d\x18", description: "compressed: decompress it with unlz4 first"},
 		{magic: "\x89LZO\x00", description: "compressed: decompress it with `lzop -d` first"},
-		{magic: "<?xml", description: "an XML file, such as an OVF descriptor: import the accompanying disk image, or the " +
-			"whole appliance with `sauh vm import`"},
+		{
+			magic: "<?xml", description: "an XML file, such as an OVF descriptor: import the accompanying disk " +
+				"image, or the whole appliance with `sauh vm import`",
+		},
 		{magic: "<!DOCTYPE", description: page},
 		{magic: "<!doctype", description: page},
 		{magic: "<html", description: page},
@@ -298,12 +305,14 @@ func checkExtents(file string, data *io.SectionReader, archive bool) error {
 	}
 	if !bytes.HasPrefix(head, []byte("#")) {
 		if isDescriptorOnly(head) {
-			return model.Invalidf("import-from", "%s is only a descriptor and contains no data: import the disk that it describes", file)
+			return model.Invalidf("import-from",
+				"%s is only a descriptor and contains no data: import the disk that it describes", file)
 		}
 		return nil
 	}
 	if archive {
-		return model.Invalidf("import-from", "%s stores its data in other files in the archive: extract the archive and import the extracted disk", file)
+		return model.Invalidf("import-from",
+			"%s stores its data in other files in the archive: extract the archive and import the extracted disk", file)
 	}
 	text, err := io.ReadAll(io.NewSectionReader(data, 0, maxDescriptor))
 	if err != nil {
@@ -324,7 +333,8 @@ func checkExtent(file, name, sectors, kind, offset string) error {
 	}
 	info, err := os.Lstat(filepath.Join(filepath.Dir(file), name))
 	if err != nil || !info.Mode().IsRegular() {
-		return model.Errorf(ErrNotFound, "%s stores its data in %s, which is missing: copy that file to the same directory", file, name)
+		return model.Errorf(ErrNotFound,
+			"%s stores its data in %s, which is missing: copy that file to the same directory", file, name)
 	}
 	if kind != "FLAT" && kind != "VMFS" { // other kinds record their own length
 		return checkInner(file, name)
@@ -364,7 +374,8 @@ func ownExtent(file, name string) bool {
 }
 
 func refersTo(file, other string) error {
-	return model.Invalidf("import-from", "image %s refers to another file (%s): flatten it with `qemu-img convert` first", file, other)
+	return model.Invalidf("import-from",
+		"image %s refers to another file (%s): flatten it with `qemu-img convert` first", file, other)
 }
 
 func damaged(file, why string) error {
@@ -392,7 +403,8 @@ func (i *image) read(ctx context.Context, file string) error {
 		return refersTo(file, i.Backing)
 	}
 	for _, x := range i.Specific.Data.Extents {
-		if !i.isItself(x.Name) && (filepath.Dir(x.Name) != filepath.Dir(file) || !ownExtent(file, filepath.Base(x.Name))) {
+		if !i.isItself(x.Name) &&
+			(filepath.Dir(x.Name) != filepath.Dir(file) || !ownExtent(file, filepath.Base(x.Name))) {
 			return refersTo(file, x.Name)
 		}
 	}

@@ -81,7 +81,8 @@ var (
 // CheckID validates a storage ID.
 func CheckID(id string) error {
 	if !storageID.MatchString(id) {
-		return model.Invalidf("storage", "%q is not a valid storage ID: use a letter followed by letters, digits, '-', '_' and '.'", id)
+		return model.Invalidf("storage",
+			"%q is not a valid storage ID: use a letter followed by letters, digits, '-', '_' and '.'", id)
 	}
 	return nil
 }
@@ -89,7 +90,8 @@ func CheckID(id string) error {
 // CheckSnapshot validates the name of a user-visible snapshot. Internal snapshots of drivers start with '_'.
 func CheckSnapshot(name string) error {
 	if !snapName.MatchString(name) {
-		return model.Invalidf("snapname", "%q is not a valid snapshot name: use a letter followed by letters, digits, '-' and '_', at most 40 characters", name)
+		return model.Invalidf("snapname", "%q is not a valid snapshot name: use a letter followed by letters, "+
+			"digits, '-' and '_', at most 40 characters", name)
 	}
 	return nil
 }
@@ -98,7 +100,8 @@ func CheckSnapshot(name string) error {
 // type.
 func CheckContent(id string, allowed []string, content string) error {
 	if allowed != nil && !slices.Contains(allowed, content) {
-		return model.Invalidf("content", "storage %s does not allow content type %s: its content types are %s", id, content, cmp.Or(strings.Join(allowed, ","), "none"))
+		return model.Invalidf("content", "storage %s does not allow content type %s: its content types are %s",
+			id, content, cmp.Or(strings.Join(allowed, ","), "none"))
 	}
 	return nil
 }
@@ -127,10 +130,14 @@ func CheckBlock(id string, a Allocation) error {
 		return err
 	}
 	if a.Format != "" && a.Format != Raw {
-		return model.Invalidf("format", "%q is not supported by storage %s, whose volumes are always raw: omit the format", a.Format, id)
+		return model.Invalidf("format",
+			"%q is not supported by storage %s, whose volumes are always raw: omit the format", a.Format, id)
 	}
-	if prefix := "vm-" + a.VMID.String() + "-"; a.Name != "" && (!strings.HasPrefix(a.Name, prefix) || !blockName.MatchString(a.Name)) {
-		return model.Invalidf("filename", "%q is not allowed: use %s followed by letters, digits, '.', '-' and '_', for example %sdisk-0", a.Name, prefix, prefix)
+	if prefix := "vm-" + a.VMID.String() + "-"; a.Name != "" &&
+		(!strings.HasPrefix(a.Name, prefix) || !blockName.MatchString(a.Name)) {
+		return model.Invalidf("filename",
+			"%q is not allowed: use %s followed by letters, digits, '.', '-' and '_', for example %sdisk-0",
+			a.Name, prefix, prefix)
 	}
 	if a.Size < 0 || a.Size > MaxSize {
 		return BadSize(a.Size)

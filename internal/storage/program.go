@@ -90,7 +90,9 @@ func (s Source) run(ctx context.Context, out io.Writer, files []string, argv ...
 	if s.Format == Raw {
 		return explainMissingQemuImg(Run(ctx, nil, out, argv...))
 	}
-	err := run(ctx, func(c *exec.Cmd) error { return sys.StartWithin(c, slices.Concat(s.Files, files)...) }, nil, nil, out, argv)
+	err := run(ctx, func(c *exec.Cmd) error {
+		return sys.StartWithin(c, slices.Concat(s.Files, files)...)
+	}, nil, nil, out, argv)
 	if errors.Is(err, errors.ErrUnsupported) {
 		err = Run(ctx, nil, out, argv...)
 	}
@@ -110,7 +112,10 @@ func RunAsNobody(ctx context.Context, in io.Reader, out io.Writer, argv ...strin
 	return run(ctx, (*exec.Cmd).Start, user, in, out, argv)
 }
 
-func run(ctx context.Context, start func(*exec.Cmd) error, user *syscall.Credential, in io.Reader, out io.Writer, argv []string) error {
+func run(
+	ctx context.Context, start func(*exec.Cmd) error, user *syscall.Credential, in io.Reader, out io.Writer,
+	argv []string,
+) error {
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	var stderr bytes.Buffer
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = "/", in, out, &stderr

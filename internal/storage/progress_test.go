@@ -19,9 +19,13 @@ import (
 
 func TestCopyReportsProgress(t *testing.T) {
 	var reports [][2]int64
-	ctx := storage.WithProgress(t.Context(), func(done, total int64) { reports = append(reports, [2]int64{done, total}) })
+	ctx := storage.WithProgress(t.Context(), func(done, total int64) {
+		reports = append(reports, [2]int64{done, total})
+	})
 	option, out := storage.ConvertProgress(ctx, 1000)
-	for _, output := range []string{"    (0.00/100%)\r", "    (12.34/100%)\r", "nonsense", "    (99.00/100%)\r    (100.00/100%)\r", "\n"} {
+	for _, output := range []string{
+		"    (0.00/100%)\r", "    (12.34/100%)\r", "nonsense", "    (99.00/100%)\r    (100.00/100%)\r", "\n",
+	} {
 		if _, err := io.WriteString(out, output); err != nil {
 			t.Fatal(err)
 		}
@@ -29,7 +33,8 @@ func TestCopyReportsProgress(t *testing.T) {
 	if _, err := io.ReadAll(storage.Counted(ctx, strings.NewReader("12345"), 5)); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff([][2]int64{{0, 1000}, {123, 1000}, {1000, 1000}, {5, 5}, {5, 5}}, reports); diff != "" || option != "-p" {
+	if diff := cmp.Diff([][2]int64{{0, 1000}, {123, 1000}, {1000, 1000}, {5, 5}, {5, 5}}, reports); diff != "" ||
+		option != "-p" {
 		t.Error(option, diff)
 	}
 	if option, out = storage.ConvertProgress(context.Background(), 1000); option != "-q" || out != io.Discard {
@@ -40,7 +45,8 @@ func TestCopyReportsProgress(t *testing.T) {
 func TestCopyDoesNotTimeOutWhileAdvancing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reports int64
-		ctx, cancel := storage.WhileAdvancing(storage.WithProgress(t.Context(), func(done, _ int64) { reports = done }), time.Hour)
+		ctx, cancel := storage.WhileAdvancing(storage.WithProgress(t.Context(), func(done, _ int64) { reports = done }),
+			time.Hour)
 		defer cancel()
 		for done := range int64(99) {
 			storage.Progress(ctx, done+1, 0)
@@ -86,12 +92,14 @@ func TestQemuImgProgressIsParsed(t *testing.T) {
 		t.Skip("needs qemu-img")
 	}
 	from, last := filepath.Join(t.TempDir(), "from"), int64(-1)
-	if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", from, "8M").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", from,
+		"8M").CombinedOutput(); err != nil {
 		t.Fatal(err, string(out))
 	}
 	ctx := storage.WithProgress(t.Context(), func(done, _ int64) { last = done })
 	option, out := storage.ConvertProgress(ctx, 8<<20)
-	if err := storage.Run(ctx, nil, out, "qemu-img", "convert", option, "-O", "raw", from, from+".raw"); err != nil || last != 8<<20 {
+	if err := storage.Run(ctx, nil, out, "qemu-img", "convert", option, "-O", "raw", from, from+".raw"); err != nil ||
+		last != 8<<20 {
 		t.Errorf("it ended at %d of %d bytes: %v", last, 8<<20, err)
 	}
 }

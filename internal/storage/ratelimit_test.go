@@ -56,7 +56,8 @@ func TestASlowWriterEndsWithItsContext(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer time.AfterFunc(time.Second, cancel).Stop()
 		began := time.Now()
-		if _, err := storage.RateLimited(ctx, io.Discard, 1000).Write(make([]byte, 1e6)); !errors.Is(err, context.Canceled) || time.Since(began) != time.Second {
+		if _, err := storage.RateLimited(ctx, io.Discard,
+			1000).Write(make([]byte, 1e6)); !errors.Is(err, context.Canceled) || time.Since(began) != time.Second {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})

@@ -38,7 +38,8 @@ type Replicator interface {
 	// stream is complete; an incremental stream updates it. The replica always has the content of the old or the new
 	// snapshot. It returns model.ErrConflict if the changes do not apply or the volume is not a replica.
 	ReceiveInto(ctx context.Context, volid string, from io.Reader) error
-	// Promote turns a replica into a volume that a guest can write. It is idempotent. The caller must ensure that no node writes the source volume.
+	// Promote turns a replica into a volume that a guest can write. It is idempotent. The caller must ensure that no
+	// node writes the source volume.
 	Promote(ctx context.Context, volid string) error
 	// Demote turns a volume back into a replica at a snapshot, discarding later writes. Errors: ErrInUse, ErrNotFound.
 	Demote(ctx context.Context, volid, snapshot string) error

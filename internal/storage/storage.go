@@ -48,8 +48,8 @@ const (
 	Template = "vztmpl"
 )
 
-// Volume is one disk image. Its ID is "<storage>:<name>" with name such as "100/vm-100-disk-0.qcow2", "iso/debian.iso" or
-// "import/appliance.vmdk".
+// Volume is one disk image. Its ID is "<storage>:<name>" with name such as "100/vm-100-disk-0.qcow2", "iso/debian.iso"
+// or "import/appliance.vmdk".
 type Volume struct {
 	ID     string     `json:"volid"`
 	VMID   model.VMID `json:"vmid,omitempty"` // the owner; 0 if none
@@ -89,7 +89,8 @@ type Allocation struct {
 	Name   string // "" lets the driver choose vm-<vmid>-disk-<n>
 	Format Format // "" is the driver's default
 	Size   int64  // bytes; the driver rounds up so that a guest can use all of it
-	// Content is the type that the storage must allow: Images or RootDir. If it is "", the driver's [ContentOf] decides.
+	// Content is the type that the storage must allow: Images or RootDir. If it is "", the driver's [ContentOf]
+	// decides.
 	Content string
 
 	// The other fields are for Allocate, when QEMU is about to copy a running guest's disk into the volume.
@@ -109,8 +110,8 @@ func MirrorDoesNotFit(err error) error {
 	if !errors.Is(err, ErrNoSpace) {
 		return err
 	}
-	return fmt.Errorf("%w; on this storage, a raw disk takes its full size if it is copied while its guest runs, so you "+
-		"can also stop the guest first", err)
+	return fmt.Errorf("%w; on this storage, a raw disk takes its full size if it is copied while its guest runs, "+
+		"so you can also stop the guest first", err)
 }
 
 // ContentOf returns the content type of a guest's volumes: RootDir for a container, and Images otherwise.

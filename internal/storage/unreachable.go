@@ -41,8 +41,10 @@ func IsUnreachableText(text string) bool {
 
 func isUnreachableErrno(errno syscall.Errno) bool {
 	switch errno {
-	case syscall.EIO, syscall.ENOTCONN, syscall.ESTALE, syscall.ETIMEDOUT, syscall.EHOSTDOWN, syscall.EHOSTUNREACH, syscall.ENETUNREACH,
-		syscall.ENETDOWN, syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.ECONNABORTED, syscall.ESHUTDOWN, syscall.EREMOTEIO, syscall.ENXIO, syscall.ENODEV:
+	case syscall.EIO, syscall.ENOTCONN, syscall.ESTALE, syscall.ETIMEDOUT, syscall.EHOSTDOWN, syscall.EHOSTUNREACH,
+		syscall.ENETUNREACH,
+		syscall.ENETDOWN, syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.ECONNABORTED, syscall.ESHUTDOWN,
+		syscall.EREMOTEIO, syscall.ENXIO, syscall.ENODEV:
 		return true
 	default:
 		return false

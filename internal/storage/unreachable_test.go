@@ -11,7 +11,8 @@ import (
 
 func TestUnreachableImpliesUnavailable(t *testing.T) {
 	err := storage.Unreachablef("storage %s does not answer", "nas")
-	if !errors.Is(err, storage.ErrUnreachable) || !errors.Is(err, storage.ErrUnavailable) || err.Error() != "storage nas does not answer" {
+	if !errors.Is(err, storage.ErrUnreachable) || !errors.Is(err, storage.ErrUnavailable) ||
+		err.Error() != "storage nas does not answer" {
 		t.Errorf("got %v", err)
 	}
 	if errors.Is(storage.ErrUnavailable, storage.ErrUnreachable) {
@@ -28,7 +29,8 @@ func TestOnlyConnectionErrorsMeanUnreachable(t *testing.T) {
 			t.Errorf("%v: %v", errno, got)
 		}
 	}
-	if !storage.IsUnreachableText("Transport endpoint is not connected") || storage.IsUnreachableText("Permission denied") || storage.IsUnreachableText("") {
+	if !storage.IsUnreachableText("Transport endpoint is not connected") ||
+		storage.IsUnreachableText("Permission denied") || storage.IsUnreachableText("") {
 		t.Error("QEMU's error message is not recognized")
 	}
 }

@@ -42,7 +42,8 @@ func checkVHD(file string, data *io.SectionReader) error {
 	if _, err := data.ReadAt(footer, 0); err != nil {
 		return damaged(file, "it is shorter than its header")
 	}
-	if kind := binary.BigEndian.Uint32(footer[vhdTypeAt:]); string(footer[:len(vhdMagic)]) == vhdMagic && kind > vhdDynamic {
+	if kind := binary.BigEndian.Uint32(footer[vhdTypeAt:]); string(footer[:len(vhdMagic)]) == vhdMagic &&
+		kind > vhdDynamic {
 		return differencing(file)
 	}
 	return nil

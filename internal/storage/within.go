@@ -69,7 +69,9 @@ func (errHung) Error() string { return "an earlier request is still blocked" }
 
 // WithinOne is Within for one storage and kind of operation. While an abandoned call of that kind is hung, further
 // calls fail immediately.
-func WithinOne[T any](ctx context.Context, w *BlockedCalls, kind string, f func() (T, error), onTimeout func(cause error) error) (T, error) {
+func WithinOne[T any](
+	ctx context.Context, w *BlockedCalls, kind string, f func() (T, error), onTimeout func(cause error) error,
+) (T, error) {
 	type result struct {
 		value T
 		err   error

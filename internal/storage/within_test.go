@@ -57,7 +57,11 @@ func TestShortTimeoutsLeaveFewBlockedCalls(t *testing.T) {
 			go func() {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
-				_, _ = storage.WithinOne(ctx, &waits, "space", func() (int, error) { calls.Add(1); <-back; return 0, nil }, func(cause error) error { return cause })
+				_, _ = storage.WithinOne(ctx, &waits, "space", func() (int, error) {
+					calls.Add(1)
+					<-back
+					return 0, nil
+				}, func(cause error) error { return cause })
 			}()
 			time.Sleep(250 * time.Millisecond)
 		}
@@ -76,11 +80,15 @@ func TestQuicklyCancelledCallDoesNotBlockOthers(t *testing.T) {
 		onTimeout := func(cause error) error { return cause }
 		gone, cancel := context.WithCancel(t.Context())
 		cancel()
-		_, err := storage.WithinOne(gone, &waits, "list", func() (int, error) { time.Sleep(time.Second); return 0, nil }, onTimeout)
+		_, err := storage.WithinOne(gone, &waits, "list", func() (int, error) {
+			time.Sleep(time.Second)
+			return 0, nil
+		}, onTimeout)
 		if !errors.Is(err, context.Canceled) {
 			t.Fatal(err)
 		}
-		if got, err := storage.WithinOne(t.Context(), &waits, "list", func() (int, error) { return 7, nil }, onTimeout); err != nil || got != 7 {
+		if got, err := storage.WithinOne(t.Context(), &waits, "list", func() (int, error) { return 7, nil },
+			onTimeout); err != nil || got != 7 {
 			t.Errorf("%d, %v", got, err)
 		}
 		time.Sleep(2 * time.Second) // the first call returns

@@ -11,7 +11,9 @@ import (
 
 // compare runs trials in which the same container is started by Sauh and by bare LXC, in alternating order. measure is
 // called while it runs, with the time that it took to respond.
-func (r *runner) compare(ctx context.Context, measure func(*testbed.Guest, time.Duration) (map[string]float64, error)) error {
+func (r *runner) compare(
+	ctx context.Context, measure func(*testbed.Guest, time.Duration) (map[string]float64, error),
+) error {
 	g, err := r.guest(ctx)
 	if err != nil {
 		return err

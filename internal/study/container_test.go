@@ -54,7 +54,9 @@ func TestMemoryThatTheAgentReleasesDoesNotHideOverhead(t *testing.T) {
 	var trial result.Trial
 	recordOverhead(&trial, testbed.Footprint{ServiceBytes: 90 << 20, KernelBytes: 100 << 20},
 		testbed.Footprint{HelperBytes: 50 << 20, ServiceBytes: 60 << 20, KernelBytes: 110 << 20}, 5)
-	want := map[string]float64{result.HelpersMiB: 10, result.ServicesMiB: 0, result.KernelMiB: 2, result.OverheadMiB: 12}
+	want := map[string]float64{
+		result.HelpersMiB: 10, result.ServicesMiB: 0, result.KernelMiB: 2, result.OverheadMiB: 12,
+	}
 	if diff := cmp.Diff(want, trial.Values); diff != "" {
 		t.Error(diff)
 	}

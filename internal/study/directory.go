@@ -34,7 +34,8 @@ func lockDirectory(dir string) (io.Closer, error) {
 	// Some network file systems cannot lock a directory, which is no reason to refuse them.
 	if errors.Is(unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) {
 		_ = f.Close()
-		return nil, model.Errorf(model.ErrConflict, "another run is writing to %s: wait for it, or choose another --out", dir)
+		return nil, model.Errorf(model.ErrConflict,
+			"another run is writing to %s: wait for it, or choose another --out", dir)
 	}
 	return f, nil
 }
@@ -56,7 +57,8 @@ func openStudy(o Options) (*result.Study, error) {
 	s, err := result.Load(o.Out)
 	switch {
 	case err == nil && s.Preset == "" && o.Preset != nil:
-		return nil, model.Invalidf("out", "%s holds a study, which this command would overwrite: choose another directory", o.Out)
+		return nil, model.Invalidf("out",
+			"%s holds a study, which this command would overwrite: choose another directory", o.Out)
 	case o.Preset != nil:
 		// The files that presets have always replaced, and those that an earlier run has provably written.
 		names := []string{"summary.json", "report.html", "run.json", "probes", "logs"}
@@ -82,13 +84,16 @@ func openStudy(o Options) (*result.Study, error) {
 	default:
 		for _, name := range outputs() {
 			if _, err := os.Lstat(filepath.Join(o.Out, name)); err == nil {
-				return nil, model.Invalidf("out", "%s already contains %s, which is not from a study: choose another directory", o.Out, name)
+				return nil, model.Invalidf("out",
+					"%s already contains %s, which is not from a study: choose another directory", o.Out, name)
 			}
 		}
 	}
 	s = &result.Study{
-		Format: result.Format, ID: strings.ToLower(rand.Text()[:8]), Language: cmp.Or(o.Language, "en"), Settings: settings,
-		Begin: time.Now().Truncate(time.Second), Environment: result.Environment{Host: journal.DescribeHost(o.Version)},
+		Format: result.Format, ID: strings.ToLower(rand.Text()[:8]), Language: cmp.Or(o.Language, "en"),
+		Settings:    settings,
+		Begin:       time.Now().Truncate(time.Second),
+		Environment: result.Environment{Host: journal.DescribeHost(o.Version)},
 	}
 	if s.BothWorkloads = o.Preset == nil; o.Preset != nil {
 		s.Preset = o.Preset.Name
@@ -125,7 +130,9 @@ func difference(then, now result.Settings) string {
 // trials keeps its settings, and is skipped if those have changed.
 func merge(s *result.Study, site testbed.Site, specs []result.Spec) (todo []*result.Experiment) {
 	for _, storage := range site.Storages() {
-		if !slices.ContainsFunc(s.Environment.Storages, func(old result.Storage) bool { return old.Name == storage.Name }) {
+		if !slices.ContainsFunc(s.Environment.Storages, func(old result.Storage) bool {
+			return old.Name == storage.Name
+		}) {
 			s.Environment.Storages = append(s.Environment.Storages, storage)
 		}
 	}

@@ -23,14 +23,17 @@ const (
 )
 
 // withIdenticalGuests calls f while the experiment's identical guests run on one node, with no other guests in the lab.
-func (r *runner) withIdenticalGuests(ctx context.Context, memoryMiB int, f func(node string, all []*testbed.Guest) error) error {
+func (r *runner) withIdenticalGuests(
+	ctx context.Context, memoryMiB int, f func(node string, all []*testbed.Guest) error,
+) error {
 	if err := r.bed.RemoveGuests(ctx); err != nil {
 		return err
 	}
 	var all []*testbed.Guest
 	for i := range r.experiment.Guests {
 		spec := testbed.GuestSpec{
-			Slot: firstGroupSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, SlowEcho: true, Container: r.experiment.Container,
+			Slot: firstGroupSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, SlowEcho: true,
+			Container: r.experiment.Container,
 		}
 		g, err := r.bed.StartGuest(ctx, spec)
 		if err != nil {

@@ -59,7 +59,8 @@ func (r *runner) migration(ctx context.Context) error {
 		if r.lastTrial() {
 			errs = append(errs, load.stop(ctx), r.baselineError(ctx, twinLoad.stop(ctx)))
 		}
-		if e.Load != result.Idle && (r.lastTrial() || r.number()%ledgerCheckInterval == 0 || e.Load == result.Transfers) {
+		if e.Load != result.Idle &&
+			(r.lastTrial() || r.number()%ledgerCheckInterval == 0 || e.Load == result.Transfers) {
 			errs = append(errs, r.checkLedger(ctx, g, t))
 		}
 		return errors.Join(errs...)
@@ -82,7 +83,8 @@ func (r *runner) startTwin(ctx context.Context, g *testbed.Guest) (*workload, er
 	return load, r.baselineError(ctx, err)
 }
 
-// baselineError turns a failure of the bare-QMP guest into a warning, if the preset allows that, and ends the comparison.
+// baselineError turns a failure of the bare-QMP guest into a warning, if the preset allows that, and ends the
+// comparison.
 func (r *runner) baselineError(ctx context.Context, err error) error {
 	switch {
 	case err == nil:
@@ -158,7 +160,9 @@ func (r *runner) migrateAll(ctx context.Context, g *testbed.Guest, load *workloa
 }
 
 // migrateOnce migrates the guest with Sauh and records what that cost.
-func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) (m journal.MigrationResult, err error) {
+func (r *runner) migrateOnce(
+	ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial,
+) (m journal.MigrationResult, err error) {
 	e := r.experiment
 	if err := r.bed.AwaitInSync(ctx, g); err != nil {
 		return m, err

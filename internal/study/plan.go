@@ -26,7 +26,9 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	storages, methods := site.Storages(), site.FenceMethods()
 	base := storages[0].Name
 	migration := func(name, load string) result.Spec {
-		return result.Spec{Name: "migration-" + name, Kind: result.Migration, Storage: base, Load: load, Runs: pick(7, 3)}
+		return result.Spec{
+			Name: "migration-" + name, Kind: result.Migration, Storage: base, Load: load, Runs: pick(7, 3),
+		}
 	}
 	var all []result.Spec
 	for _, name := range []string{"encrypted", "unencrypted"} {
@@ -36,7 +38,8 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	}
 	stress := migration("stress", result.Writes)
 	stress.Kind, stress.Runs = result.Stress, pick(50, 10)
-	all = append(all, migration("idle", result.Idle), migration("video", result.Video), migration("file", result.Download), stress)
+	all = append(all, migration("idle", result.Idle), migration("video", result.Video),
+		migration("file", result.Download), stress)
 	for _, rate := range []int{10, 50, 200} {
 		s := migration("dirty-"+strconv.Itoa(rate), result.Dirty)
 		s.DirtyMiBPS = rate
@@ -47,9 +50,15 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	for _, q := range []struct {
 		name  string
 		fault result.Fault
-	}{{"link", result.LinkCut}, {"isolated", result.CablePull}, {"one-way", result.OneWay}, {"majority", result.MajorityOff}} {
+	}{
+		{"link", result.LinkCut},
+		{"isolated", result.CablePull},
+		{"one-way", result.OneWay},
+		{"majority", result.MajorityOff},
+	} {
 		all = append(all, result.Spec{
-			Name: "quorum-" + q.name, Kind: result.Quorum, Storage: base, Fault: q.fault, Fencing: methods[0], Runs: pick(3, 1),
+			Name: "quorum-" + q.name, Kind: result.Quorum, Storage: base, Fault: q.fault, Fencing: methods[0],
+			Runs: pick(3, 1),
 		})
 	}
 	recoveries := func(storage, method string) {
@@ -74,7 +83,9 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	}
 	// The integrity workload has experiments of its own, so that it does not affect the times of the others.
 	integrity := func(migration, recovery string, s result.Storage, container bool) {
-		spec := result.Spec{Kind: result.Migration, Storage: s.Name, Container: container, Load: result.Scattered, Runs: pick(2, 1)}
+		spec := result.Spec{
+			Kind: result.Migration, Storage: s.Name, Container: container, Load: result.Scattered, Runs: pick(2, 1),
+		}
 		spec.Name = migration
 		if all = append(all, spec); s.Shared || s.Replicated {
 			spec.Name, spec.Kind, spec.Fault, spec.Fencing = recovery, result.Recovery, result.PowerCut, recommended
@@ -84,11 +95,13 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	compared := func(s result.Storage) bool { return o.Cluster != nil || slices.Contains(o.Storages, s.Name) }
 	containers := func(name string, s result.Storage) {
 		all = append(all, result.Spec{
-			Name: name + "-migration", Kind: result.Migration, Container: true, Storage: s.Name, Load: result.Writes, Runs: pick(5, 2),
+			Name: name + "-migration", Kind: result.Migration, Container: true, Storage: s.Name, Load: result.Writes,
+			Runs: pick(5, 2),
 		})
 		if s.Shared || s.Replicated {
 			all = append(all, result.Spec{
-				Name: name + "-recovery", Kind: result.Recovery, Container: true, Storage: s.Name, Fault: result.PowerCut,
+				Name: name + "-recovery", Kind: result.Recovery, Container: true, Storage: s.Name,
+				Fault:   result.PowerCut,
 				Fencing: recommended, Runs: pick(3, 1),
 			})
 		}
@@ -111,10 +124,13 @@ func plan(site testbed.Site, o Options) []result.Spec {
 			continue
 		}
 		name := "storage-" + s.Name
-		all = append(all, result.Spec{Name: name + "-migration", Kind: result.Migration, Storage: s.Name, Load: result.Writes, Runs: pick(5, 2)})
+		all = append(all, result.Spec{
+			Name: name + "-migration", Kind: result.Migration, Storage: s.Name, Load: result.Writes, Runs: pick(5, 2),
+		})
 		if s.Shared || s.Replicated {
 			all = append(all, result.Spec{
-				Name: name + "-recovery", Kind: result.Recovery, Storage: s.Name, Fault: result.PowerCut, Fencing: recommended, Runs: pick(3, 1),
+				Name: name + "-recovery", Kind: result.Recovery, Storage: s.Name, Fault: result.PowerCut,
+				Fencing: recommended, Runs: pick(3, 1),
 			})
 		}
 		if s.Type == "rbd" && slices.Contains(methods, pveconf.FenceCeph) {
@@ -146,8 +162,9 @@ func choose(all []result.Spec, only []string) ([]result.Spec, error) {
 	}
 	for _, name := range only {
 		if !slices.ContainsFunc(all, func(s result.Spec) bool { return selects(name, s) }) {
-			return nil, model.Invalidf("only", "no experiment is named %q: use quorum, migration, recovery, storage, container, "+
-				"integrity, ksm, or a name that --list prints; --storage adds the experiments of other storages", name)
+			return nil, model.Invalidf("only", "no experiment is named %q: use quorum, migration, recovery, storage, "+
+				"container, integrity, ksm, or a name that --list prints; --storage adds the experiments of other "+
+				"storages", name)
 		}
 	}
 	return slices.DeleteFunc(all, func(s result.Spec) bool {
@@ -163,7 +180,8 @@ func skipReason(site testbed.Site, s result.Spec) string {
 	}
 	for _, storage := range site.Storages() {
 		if storage.Name == s.Storage && s.InjectsFaults() && !storage.Shared && !storage.Replicated {
-			err = fmt.Errorf("a guest on the local storage %s cannot be recovered: add a shared one to --storage", s.Storage)
+			err = fmt.Errorf("a guest on the local storage %s cannot be recovered: add a shared one to --storage",
+				s.Storage)
 		}
 	}
 	if err != nil {

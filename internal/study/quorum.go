@@ -49,7 +49,10 @@ func (r *runner) quorum(ctx context.Context) error {
 		if err := r.bed.AwaitResponse(ctx, g); err != nil {
 			return err
 		}
-		t.Events = []result.Event{{What: string(r.experiment.Fault)}, {At: result.Round((q.repaired - q.at).Seconds()), What: result.EventRepair}}
+		t.Events = []result.Event{
+			{What: string(r.experiment.Fault)},
+			{At: result.Round((q.repaired - q.at).Seconds()), What: result.EventRepair},
+		}
 		recordOutages(t, g.Echoes(begin, end), begin, end, q.at)
 		return errors.Join(q.recordQuorum(series), recordWriters(t, series, q.at))
 	})
@@ -145,7 +148,8 @@ func (q *quorumTrial) checkMinority(ctx context.Context) error {
 // checkMajority allows for the election of a new leader.
 func (q *quorumTrial) checkMajority(ctx context.Context) error {
 	for _, n := range q.majority {
-		if err := testbed.Await(ctx, n+" to accept a change", holdFault, func(ctx context.Context) error { return q.write(ctx, n) }); err != nil {
+		if err := testbed.Await(ctx, n+" to accept a change", holdFault,
+			func(ctx context.Context) error { return q.write(ctx, n) }); err != nil {
 			return err
 		}
 	}

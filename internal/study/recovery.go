@@ -89,7 +89,8 @@ func (r *runner) prepareFault(ctx context.Context, g *testbed.Guest) (string, er
 // failover injects a fault, waits for the recovery, checks the data and repairs the fault. Of several failovers in
 // one trial, the slowest is recorded.
 func (r *runner) failover(
-	ctx context.Context, g *testbed.Guest, fault result.Fault, node string, t *result.Trial, during func(time.Duration) error,
+	ctx context.Context, g *testbed.Guest, fault result.Fault, node string, t *result.Trial,
+	during func(time.Duration) error,
 ) (f journal.Failover, err error) {
 	t.Node = node
 	f, err = r.bed.Failover(ctx, g, fault, node, during)
@@ -197,7 +198,12 @@ type scheduled struct {
 
 // schedule has the events that this site can inject and that leave time for a recovery before the end.
 func (r *runner) schedule() []scheduled {
-	all := []scheduled{{5 * time.Second, ""}, {15 * time.Second, result.PowerCut}, {105 * time.Second, result.CablePull}, {195 * time.Second, result.Hang}}
+	all := []scheduled{
+		{5 * time.Second, ""},
+		{15 * time.Second, result.PowerCut},
+		{105 * time.Second, result.CablePull},
+		{195 * time.Second, result.Hang},
+	}
 	return slices.DeleteFunc(all, func(s scheduled) bool {
 		spec := r.experiment.Spec
 		spec.Fault = cmp.Or(s.fault, spec.Fault)

@@ -72,7 +72,8 @@ func (r *runner) run(ctx context.Context) (out Outcome) {
 		r.study.Resumed++
 		r.progress.printf("resuming the study in %s", r.Out)
 	case started:
-		r.progress.printf("the study in %s has no experiment left to run; choose another --out to start a new one", r.Out)
+		r.progress.printf("the study in %s has no experiment left to run; choose another --out to start a new one",
+			r.Out)
 		if r.Cluster != nil { // a run that was killed may have left its guest
 			out.Stopped = r.openBed(ctx)
 		}
@@ -258,7 +259,9 @@ func (r *runner) checkLedger(ctx context.Context, g *testbed.Guest, t *result.Tr
 	if err != nil {
 		return err
 	}
-	for name, n := range map[string]int{result.Acknowledged: l.Acknowledged, result.Lost: l.Lost, result.Wrong: l.Wrong} {
+	for name, n := range map[string]int{
+		result.Acknowledged: l.Acknowledged, result.Lost: l.Lost, result.Wrong: l.Wrong,
+	} {
 		t.Set(name, t.Values[name]+float64(n))
 	}
 	_, recovered := t.Values[result.RecoveryS]

@@ -89,8 +89,12 @@ func (r *runner) snapshotAndClone(ctx context.Context, g *testbed.Guest, t *resu
 		{"clone the guest", result.CloneS, func(c *client.Client) (string, error) {
 			return c.CloneGuest(ctx, node, g.ID, api.CloneRequest{NewID: cloneID, Snapshot: snapshot})
 		}},
-		{"remove the clone", "", func(c *client.Client) (string, error) { return c.DestroyGuest(ctx, node, cloneID, false, false) }},
-		{"remove the snapshot", "", func(c *client.Client) (string, error) { return c.DeleteSnapshot(ctx, node, g.ID, snapshot, false) }},
+		{"remove the clone", "", func(c *client.Client) (string, error) {
+			return c.DestroyGuest(ctx, node, cloneID, false, false)
+		}},
+		{"remove the snapshot", "", func(c *client.Client) (string, error) {
+			return c.DeleteSnapshot(ctx, node, g.ID, snapshot, false)
+		}},
 	} {
 		took, err := r.bed.TimeTask(ctx, node, testbed.FastPoll, step.begin)
 		if err != nil {

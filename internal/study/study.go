@@ -109,7 +109,8 @@ func (o *Options) validatePaths() (err error) {
 		return model.Invalidf("out", "specify a directory for the results")
 	}
 	if info, err := os.Stat(o.GuestBinary); err != nil || !info.Mode().IsRegular() {
-		return model.Invalidf("guest-binary", "%q is not an executable: specify the path of sauh-guest, or omit the flag", o.GuestBinary)
+		return model.Invalidf("guest-binary",
+			"%q is not an executable: specify the path of sauh-guest, or omit the flag", o.GuestBinary)
 	}
 	o.Out, err = filepath.Abs(o.Out)
 	return err

@@ -182,7 +182,8 @@ func TestAnInterruptedRunResumesAtTheTrialThatWasCutShort(t *testing.T) {
 		}
 		return nil
 	})
-	if diff := cmp.Diff([]string{"done [1 2 3 4] 0", "incomplete [1 2] 0", "incomplete [] 0"}, states(t, o.Out)); diff != "" || out.Stopped == nil {
+	if diff := cmp.Diff([]string{"done [1 2 3 4] 0", "incomplete [1 2] 0", "incomplete [] 0"},
+		states(t, o.Out)); diff != "" || out.Stopped == nil {
 		t.Errorf("%v: %s", out.Stopped, diff)
 	}
 	trials := 0
@@ -313,7 +314,8 @@ func TestThePhasesOfAMigrationAddUpToItsTotal(t *testing.T) {
 		},
 	})
 	want := map[string]float64{
-		result.DowntimeMS: 90, result.TotalMS: 1000, result.PingLossPct: 0.5, result.Rounds: 4, result.SentMiB: 10, result.DirtyMiBPS: 7,
+		result.DowntimeMS: 90, result.TotalMS: 1000, result.PingLossPct: 0.5, result.Rounds: 4, result.SentMiB: 10,
+		result.DirtyMiBPS:  7,
 		result.FirstCopyMS: 700, result.IterativeMS: 70, result.StopCopyMS: 30, result.OverheadMS: 200,
 	}
 	if diff := cmp.Diff(want, trial.Values); diff != "" {
@@ -323,7 +325,13 @@ func TestThePhasesOfAMigrationAddUpToItsTotal(t *testing.T) {
 
 func TestOutagesCountFromReplyToReplyAndToTheEnd(t *testing.T) {
 	const ms = time.Millisecond
-	echoes := []journal.Echo{{At: 10 * ms, Trip: ms}, {At: 20 * ms, Trip: -1}, {At: 30 * ms, Trip: 481 * ms}, {At: 599 * ms, Trip: ms}, {At: 700 * ms, Trip: -1}}
+	echoes := []journal.Echo{
+		{At: 10 * ms, Trip: ms},
+		{At: 20 * ms, Trip: -1},
+		{At: 30 * ms, Trip: 481 * ms},
+		{At: 599 * ms, Trip: ms},
+		{At: 700 * ms, Trip: -1},
+	}
 	var trial result.Trial
 	if got := recordOutages(&trial, echoes, 0, time.Second, 0); got != 900*ms {
 		t.Errorf("got %v: %v", got, trial.Series)
@@ -332,7 +340,9 @@ func TestOutagesCountFromReplyToReplyAndToTheEnd(t *testing.T) {
 
 func TestTwoWritersFailATrial(t *testing.T) {
 	var trial result.Trial
-	err := recordWriters(&trial, map[string][]testbed.Sample{result.WritersSeries: {{Value: 1}, {Value: 2}, {Value: 1}}}, 0)
+	err := recordWriters(&trial, map[string][]testbed.Sample{
+		result.WritersSeries: {{Value: 1}, {Value: 2}, {Value: 1}},
+	}, 0)
 	if err == nil || trial.Values[result.Writers] != 2 {
 		t.Errorf("got %v, %v", trial.Values, err)
 	}

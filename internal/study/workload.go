@@ -37,7 +37,8 @@ func (r *runner) startWorkload(ctx context.Context, g *testbed.Guest) (w *worklo
 	case result.Dirty:
 		w.end = func(ctx context.Context) error { return r.bed.Dirty(ctx, g, 0, false) }
 		// Bare QMP does not throttle a guest, and would never finish with incompressible data.
-		if err = r.bed.Dirty(ctx, g, e.DirtyMiBPS, !e.Baseline); err == nil && e.Baseline { // until it has touched its whole area
+		// until it has touched its whole area
+		if err = r.bed.Dirty(ctx, g, e.DirtyMiBPS, !e.Baseline); err == nil && e.Baseline {
 			wait.Sleep(ctx, testbed.DirtyMiB*time.Second/time.Duration(e.DirtyMiBPS))
 			err = ctx.Err()
 		}

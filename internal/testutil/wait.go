@@ -27,9 +27,9 @@ func Eventually(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// Poll calls check at the given interval until it returns nil. After the timeout it returns an error that wraps the last
-// one of check. Use it instead of Eventually when the interval or the timeout matters, when the failure should show the
-// last state, or outside the test's goroutine.
+// Poll calls check at the given interval until it returns nil. After the timeout it returns an error that wraps the
+// last one of check. Use it instead of Eventually when the interval or the timeout matters, when the failure should
+// show the last state, or outside the test's goroutine.
 func Poll(interval, timeout time.Duration, check func() error) error {
 	deadline := time.Now().Add(timeout)
 	tick := time.NewTicker(interval)

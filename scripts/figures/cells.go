@@ -95,7 +95,9 @@ func outcome(o result.Outcome) string {
 
 // ratio compares a metric with bare QMP.
 func (r *results) ratio(dir, experiment, metric string) cell {
-	baseline := map[string]string{result.DowntimeMS: result.TunedDowntimeMS, result.TotalMS: result.TunedTotalMS}[metric]
+	baseline := map[string]string{
+		result.DowntimeMS: result.TunedDowntimeMS, result.TotalMS: result.TunedTotalMS,
+	}[metric]
 	e, from := r.experiment(dir, experiment, baseline)
 	if e == nil || e.Ratio(metric) == nil {
 		return cell{missing: true}

@@ -139,13 +139,16 @@ type output struct {
 
 func testHost(cpu, commit string) journal.Host {
 	return journal.Host{
-		CPU: cpu, Cores: 2, MemoryMiB: 24102, System: "Debian 13", Kernel: "6.12", Commit: commit, QEMU: "10", Accel: "tcg",
+		CPU: cpu, Cores: 2, MemoryMiB: 24102, System: "Debian 13", Kernel: "6.12", Commit: commit, QEMU: "10",
+		Accel: "tcg",
 	}
 }
 
 // add records a run that began on that day.
 func (o output) add(file string, day int, h journal.Host, figures ...figure.Figure) {
-	o.lines[file] = append(o.lines[file], map[string]any{"host": h, "began": time.Date(2027, 1, day, 0, 0, 0, 0, time.UTC)})
+	o.lines[file] = append(o.lines[file], map[string]any{
+		"host": h, "began": time.Date(2027, 1, day, 0, 0, 0, 0, time.UTC),
+	})
 	for _, f := range figures {
 		o.lines[file] = append(o.lines[file], f)
 	}
@@ -234,7 +237,8 @@ func TestEachRowShowsItsNewestResultWithItsCommitAndHost(t *testing.T) {
 	got, messages := o.generate(t, page)
 	const usual = "3 ms (2–4, median of 3) = 1.5 × 2 ms"
 	for _, want := range []string{
-		"|---|\n| A | Some CPU, 2 cores, 24 GiB, Debian 13, Linux 6.12 |\n| B | Other CPU, 2 cores, 24 GiB, Debian 13, Linux 6.12 |\n\n",
+		"|---|\n| A | Some CPU, 2 cores, 24 GiB, Debian 13, Linux 6.12 |\n| B | Other CPU, 2 cores, 24 GiB, " +
+			"Debian 13, Linux 6.12 |\n\n",
 		"; a trial of `ksm` failed | ",
 		") **a trial failed** | 01234567, A |\n",
 		"| 20,000 guests: median latency | 1.23 s **missed** | ≤ 60 ms | ba987654-dirty, B |\n",

@@ -102,7 +102,8 @@ func (r *results) merge(t table, old []string, letters hostLetters) []string {
 			if i >= 0 && old[0] == lines[0] {
 				lines = append(lines, old[i])
 			} else {
-				lines = append(lines, line(append([]string{label, "not measured"}, make([]string, len(t.columns)-1)...)...))
+				lines = append(lines,
+					line(append([]string{label, "not measured"}, make([]string, len(t.columns)-1)...)...))
 			}
 			continue
 		}

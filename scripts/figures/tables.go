@@ -294,7 +294,8 @@ func (r *results) size() table {
 	}
 	return list("Measurement",
 		r.of("CPU of an idle agent and guard with 20 halted guests, three nodes", "idle/CPU"),
-		r.of("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests without HA", "verdict/CPU"),
+		r.of("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests without HA",
+			"verdict/CPU"),
 		r.of("CPU of a non-voter, 32 nodes against 8", "size/growth of CPU"),
 		r.of("Creating the last 300 of 3,000 guests, against the first", "creation/elapsed time"),
 		ratio("HA: evaluate all guests", "BenchmarkLook/healthy"),

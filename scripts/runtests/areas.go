@@ -22,12 +22,19 @@ const (
 	idleLabs = 3 // mostly waiting for timers
 )
 
-// labAreas are the lab areas that `make test-full` runs by default. Quick areas come first. Together with onDemandAreas,
-// they put each lab test into exactly one area; a test checks that.
+// labAreas are the lab areas that `make test-full` runs by default. Quick areas come first. Together with
+// onDemandAreas, they put each lab test into exactly one area; a test checks that.
 func labAreas() []labArea {
 	return []labArea{
-		{"cluster", "", lab("access", "address", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore"), idleLabs},
-		{"guests", "", lab("console", "disks", "firewall", "guestnet", "hotplug", "import", "lifecycle", "nodefirewall"), busyLabs},
+		{
+			"cluster", "",
+			lab("access", "address", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress",
+				"repairstore"), idleLabs,
+		},
+		{
+			"guests", "",
+			lab("console", "disks", "firewall", "guestnet", "hotplug", "import", "lifecycle", "nodefirewall"), busyLabs,
+		},
 		{"migration", "", lab("drain", "migrate*", "movedisk"), busyLabs},
 		{"integrity", "", lab("integrity*"), busyLabs},
 		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "outage", "verdict"), idleLabs},
@@ -90,7 +97,8 @@ const coreWebTest = "TestTheWebUICreatesAndMigratesAGuest"
 // fencing, the store, the start path, migration, replication and backup capture. CI runs the race detector on these.
 func isCritical(f testFile) bool {
 	return f.in("ha", "cluster", "vm/qmp", "vm/block", "storage/nbd", "agent/protocol", "agent/node/storecache",
-		"agent/node/liveness", "agent/node/task", "agent/cluster/voting", "agent/guests/guest", "agent/guests/lifecycle",
+		"agent/node/liveness", "agent/node/task", "agent/cluster/voting", "agent/guests/guest",
+		"agent/guests/lifecycle",
 		"agent/ha/fencing", "agent/ha/hacontrol", "agent/ha/failover", "agent/transfer/migration",
 		"agent/transfer/replication", "agent/transfer/syncrep")
 }

@@ -38,7 +38,9 @@ func benchAreas(src source) []area {
 	}
 	preset := func(name string, flags ...string) area {
 		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
-		return area{name: name, steps: []step{{name: "sauh bench " + name, argv: append(argv, flags...), verbose: true}}}
+		return area{
+			name: name, steps: []step{{name: "sauh bench " + name, argv: append(argv, flags...), verbose: true}},
+		}
 	}
 	runs := func(usual int) string { return fmt.Sprint("--runs=", figure.Runs(usual)) }
 	onDemand := func(a area) area {

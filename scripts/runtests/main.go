@@ -1,5 +1,5 @@
-// Command runtests runs a tier of Sauh's tests for the Makefile, shows progress, and ends with a summary that fits on one
-// screen. It installs nothing, and it never repeats a test.
+// Command runtests runs a tier of Sauh's tests for the Makefile, shows progress, and ends with a summary that fits on
+// one screen. It installs nothing, and it never repeats a test.
 //
 //	runtests check           pure tests
 //	runtests test            unit tests but the slow ones, a short simulation and the core lab tests
@@ -151,7 +151,8 @@ func parseBudget(minutes, tier string) (time.Duration, error) {
 
 func isSeparator(r rune) bool { return r == ',' || r == ' ' }
 
-// createLog falls back to a temporary file, because `sudo make test` leaves out/ to root and `make check` needs no root.
+// createLog falls back to a temporary file, because `sudo make test` leaves out/ to root and `make check` needs no
+// root.
 func createLog(name string) (*os.File, error) {
 	if err := os.MkdirAll(filepath.Dir(name), 0o755); err == nil {
 		if f, err := os.Create(name); err == nil {

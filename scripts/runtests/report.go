@@ -23,7 +23,8 @@ type event struct {
 type id struct{ pkg, test string }
 
 func (i id) String() string {
-	return strings.TrimSpace(strings.TrimPrefix(strings.TrimPrefix(i.pkg, "sauh.dev/sauh/"), "internal/") + " " + i.test)
+	return strings.TrimSpace(strings.TrimPrefix(strings.TrimPrefix(i.pkg, "sauh.dev/sauh/"), "internal/") + " " +
+		i.test)
 }
 
 // contains reports whether other is a test of this package, or a subtest of this test.
@@ -156,7 +157,8 @@ func (p *progress) finish(t id, e event) {
 // finishRest accounts for the tests of an ended package that have no result. Benchmarks that pass never get one; the
 // others were running when the package crashed or timed out.
 func (p *progress) finishRest(pkg id, failed bool) {
-	rest := slices.SortedFunc(maps.Keys(p.running), func(a, b id) int { return cmp.Compare(b.test, a.test) }) // subtests first
+	// subtests first
+	rest := slices.SortedFunc(maps.Keys(p.running), func(a, b id) int { return cmp.Compare(b.test, a.test) })
 	for _, t := range rest {
 		if !pkg.contains(t) {
 			continue

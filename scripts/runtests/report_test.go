@@ -32,7 +32,8 @@ func TestTheSummaryAccountsForWhatGoTestReports(t *testing.T) {
 			func TestB(t *testing.T) { t.Log("starting"); t.Skip("needs a tape drive") }
 			func TestC(t *testing.T) { t.Skip("` + testutil.SlowPrefix + `boots a guest") }
 			func TestD(t *testing.T) { t.SkipNow() }`, want: []string{
-			"Skipped:\n     1  slow by nature (make test-full AREA=unit)\n     1  needs a tape drive\n     1  no reason given\n",
+			"Skipped:\n     1  slow by nature (make test-full AREA=unit)\n     1  needs a tape drive\n" +
+				"     1  no reason given\n",
 			"1 passed, 0 failed, 3 skipped",
 		}},
 		"failed subtest": {
@@ -63,7 +64,9 @@ func TestTheSummaryAccountsForWhatGoTestReports(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
-			for file, text := range map[string]string{"go.mod": "module m\n", "m_test.go": "package m\nimport \"testing\"\n" + tt.code} {
+			for file, text := range map[string]string{
+				"go.mod": "module m\n", "m_test.go": "package m\nimport \"testing\"\n" + tt.code,
+			} {
 				if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 					t.Fatal(err)
 				}
@@ -86,14 +89,17 @@ func TestAFailedCommandFailsTheRunAndLaterStepsStillRun(t *testing.T) {
 	got, ok := outcome(t.Context(),
 		step{name: "first", argv: []string{"sh", "-c", "echo seed 7 breaks a rule; exit 1"}},
 		step{name: "second", argv: []string{"true"}})
-	if ok || !strings.Contains(got, "seed 7 breaks a rule") || !strings.HasSuffix(got, "\n1 passed, 1 failed, 0 skipped\n") {
+	if ok || !strings.Contains(got, "seed 7 breaks a rule") ||
+		!strings.HasSuffix(got, "\n1 passed, 1 failed, 0 skipped\n") {
 		t.Errorf("passed: %v\n%s", ok, got)
 	}
 }
 
 func TestALabStepFailsIfASelectedTestDidNotRun(t *testing.T) {
 	const events = `{"Action":"pass","Package":"m","Test":"TestA"}`
-	got, ok := outcome(t.Context(), step{name: "lab", argv: []string{"echo", events}, events: true, perTest: true, total: 2})
+	got, ok := outcome(t.Context(), step{
+		name: "lab", argv: []string{"echo", events}, events: true, perTest: true, total: 2,
+	})
 	if ok || !strings.Contains(got, "only 1 of 2 ran") {
 		t.Errorf("passed: %v\n%s", ok, got)
 	}
@@ -114,7 +120,9 @@ func TestTheSummaryFitsOnOneScreenAndTheLogHasTheLists(t *testing.T) {
 	for i := range 200 {
 		test := id{"m", fmt.Sprint("Test", i)}
 		r.skipped = append(r.skipped, result{test, fmt.Sprint("reason ", min(i, 100))})
-		r.failed = append(r.failed, result{test, strings.Repeat("    m_test.go:1: "+strings.Repeat("long ", 99)+"\n", 50)})
+		r.failed = append(r.failed, result{
+			test, strings.Repeat("    m_test.go:1: "+strings.Repeat("long ", 99)+"\n", 50),
+		})
 		r.times = append(r.times, "a step")
 	}
 	r.summarize([]string{"a note"})
@@ -138,7 +146,9 @@ func TestBackgroundStepsRunBesideTheNextStepOnly(t *testing.T) {
 	t.Chdir(t.TempDir())
 	sh := func(script string) []string { return []string{"timeout", "60", "sh", "-c", script} }
 	got, ok := outcome(t.Context(),
-		step{name: "behind", argv: sh("until [ -e a ]; do sleep 0.01; done; touch b"), background: true, prepares: true},
+		step{
+			name: "behind", argv: sh("until [ -e a ]; do sleep 0.01; done; touch b"), background: true, prepares: true,
+		},
 		step{name: "also behind", argv: sh("test -e b && touch c"), background: true},
 		step{name: "in front", argv: sh("touch a")},
 		step{name: "after", argv: sh("test -e c")})

@@ -131,7 +131,9 @@ func (h history) run(ctx context.Context, areas []area, resume bool, r *report) 
 	}
 	for _, a := range areas {
 		if r.ok() && h.read(a.name).Outcome == failed {
-			r.failed = append(r.failed, result{id{pkg: "area " + a.name}, "failed in an earlier run: " + h.path(a.name, ".log")})
+			r.failed = append(r.failed, result{
+				id{pkg: "area " + a.name}, "failed in an earlier run: " + h.path(a.name, ".log"),
+			})
 		}
 	}
 	return nil
@@ -193,7 +195,8 @@ func (h history) status(all []area) []string {
 	lines := []string{fmt.Sprintf("Areas on this revision (results in %s):", filepath.Join(h.dir, h.revision))}
 	for _, outcome := range []string{passed, failed, unfinished, "not run"} {
 		if len(names[outcome]) > 0 {
-			lines = append(lines, fmt.Sprintf("%6d  %s: %s", len(names[outcome]), outcome, strings.Join(names[outcome], ", ")))
+			lines = append(lines,
+				fmt.Sprintf("%6d  %s: %s", len(names[outcome]), outcome, strings.Join(names[outcome], ", ")))
 		}
 	}
 	return lines

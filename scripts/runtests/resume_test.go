@@ -107,7 +107,9 @@ func TestEveryChangeOfTheCodeIsAnotherRevision(t *testing.T) {
 	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
 	const commit = "git add . && git -c user.name=test -c user.email=test@example.org commit -qm change"
 	var seen []string
-	for _, change := range []string{"git init -q && echo 1 >a && " + commit, "echo 2 >a", "echo 1 >b", "echo 2 >b", commit} {
+	for _, change := range []string{
+		"git init -q && echo 1 >a && " + commit, "echo 2 >a", "echo 1 >b", "echo 2 >b", commit,
+	} {
 		if out, err := exec.Command("sh", "-c", change).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v\n%s", change, err, out)
 		}

@@ -23,8 +23,8 @@ const (
 // errOutOfTime ends a run that has used its time budget. It is not a failure.
 var errOutOfTime = errors.New("the time budget is used up")
 
-// runSteps runs all steps, also after one has failed, so that one run shows every failure. Background steps run in their
-// order beside the next other step. It returns the steps that began.
+// runSteps runs all steps, also after one has failed, so that one run shows every failure. Background steps run in
+// their order beside the next other step. It returns the steps that began.
 func runSteps(ctx context.Context, steps []step, r *report) []*progress {
 	var (
 		mu         sync.Mutex // guards r and ran

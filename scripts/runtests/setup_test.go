@@ -12,12 +12,14 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// refusedSetup runs setup.sh with fake programs and an empty cache, and without any that could install Node.js in another
-// way. It must fail with want, and must not install tool.
+// refusedSetup runs setup.sh with fake programs and an empty cache, and without any that could install Node.js in
+// another way. It must fail with want, and must not install tool.
 func refusedSetup(t *testing.T, command, tool, want string, fakes map[string]string, env ...string) {
 	t.Helper()
 	bin, cache := t.TempDir(), t.TempDir()
-	for program := range strings.FieldsSeq("dirname sed sort head mkdir chmod touch flock rm mv grep id curl xz tar sha256sum readlink basename ls") {
+	for program := range strings.FieldsSeq(
+		"dirname sed sort head mkdir chmod touch flock rm mv grep id curl xz tar sha256sum readlink basename ls",
+	) {
 		path, err := exec.LookPath(program)
 		if err != nil {
 			t.Skip("needs " + program)
@@ -30,13 +32,16 @@ func refusedSetup(t *testing.T, command, tool, want string, fakes map[string]str
 	cmd := exec.CommandContext(t.Context(), "../setup.sh", command)
 	cmd.Env = append(env, "PATH="+bin, "SAUH_CACHE="+cache)
 	out, err := cmd.CombinedOutput()
-	if _, absent := os.Stat(filepath.Join(cache, tool)); err == nil || absent == nil || !strings.Contains(string(out), want) {
+	if _, absent := os.Stat(filepath.Join(cache, tool)); err == nil || absent == nil ||
+		!strings.Contains(string(out), want) {
 		t.Errorf("got %v, installed: %v; want a failure with %q:\n%s", err, absent == nil, want, out)
 	}
 }
 
 func TestSetupRefusesANodeJSWithAnotherChecksum(t *testing.T) {
-	mirror := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("other")) }))
+	mirror := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Write([]byte("other"))
+	}))
 	defer mirror.Close()
 	refusedSetup(t, "web", "node", "does not have the SHA-256", map[string]string{"node": "exit 1"},
 		"NODEJS_ORG_MIRROR="+mirror.URL)

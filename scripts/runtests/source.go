@@ -134,5 +134,7 @@ func (f testFile) tagged(tag string) bool { return slices.Contains(f.tags, tag) 
 
 // in reports whether the file is in one of these packages below internal, or in a subpackage.
 func (f testFile) in(packages ...string) bool {
-	return slices.ContainsFunc(packages, func(p string) bool { return strings.HasPrefix(f.dir+"/", "./internal/"+p+"/") })
+	return slices.ContainsFunc(packages, func(p string) bool {
+		return strings.HasPrefix(f.dir+"/", "./internal/"+p+"/")
+	})
 }

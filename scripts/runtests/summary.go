@@ -21,8 +21,8 @@ const (
 	excerptLines  = 2
 )
 
-// summarize prints the skip reasons, the notes on what the run left out, the failures, the time of each step and, as the
-// last line, the counts.
+// summarize prints the skip reasons, the notes on what the run left out, the failures, the time of each step and, as
+// the last line, the counts.
 func (r *report) summarize(notes []string) {
 	r.logLists()
 	fmt.Fprintln(r.out)
@@ -93,7 +93,9 @@ var logged = regexp.MustCompile(`^ +[\w.-]+\.go:\d+: `)
 
 // messages are the first lines of what a test logged, and the headline of a crash.
 func messages(output string) []string {
-	return slices.DeleteFunc(strings.Split(output, "\n"), func(line string) bool { return !logged.MatchString(line) && !crashed(line) })
+	return slices.DeleteFunc(strings.Split(output, "\n"), func(line string) bool {
+		return !logged.MatchString(line) && !crashed(line)
+	})
 }
 
 var crash = regexp.MustCompile(`(?m)^(panic: |fatal error: |WARNING: DATA RACE)`)

@@ -83,7 +83,10 @@ func planTier(src source, m machine, tier string, areas []string) (plan, error) 
 // planTest uses the time in which the lab tests wait for the work that only needs a CPU.
 func planTest(src source, m machine) plan {
 	lab, core := src.where(isLabTest), coreTests()
-	p := plan{omitted: fmt.Sprintf("%d lab tests (make test-full), the race detector (make race)", len(lab.tests())-len(core))}
+	p := plan{
+		omitted: fmt.Sprintf("%d lab tests (make test-full), the race detector (make race)",
+			len(lab.tests())-len(core)),
+	}
 	leaveOut := func(what, why string) { p.impossible = append(p.impossible, result{id{pkg: what}, why}) }
 	impure := src.where(isImpure).dirs()
 	compile := step{
@@ -161,8 +164,11 @@ func raceAreas(src source) []area {
 }
 
 func fullAreas(src source) []area {
-	// The complete fault sweeps of agent/protocol/qemumigrate are too slow for the race detector; make race runs a sample with it.
-	unraced := src.where(func(f testFile) bool { return isPure(f) || isUnitTest(f) && f.in("agent/protocol/qemumigrate") })
+	// The complete fault sweeps of agent/protocol/qemumigrate are too slow for the race detector; make race runs a
+	// sample with it.
+	unraced := src.where(func(f testFile) bool {
+		return isPure(f) || isUnitTest(f) && f.in("agent/protocol/qemumigrate")
+	})
 	raced := src.where(func(f testFile) bool { return isImpure(f) && !f.in("agent/protocol/qemumigrate") })
 	unit := []step{
 		unitTests("unit tests without the race detector", unraced.dirs()),
@@ -223,12 +229,14 @@ func labStep(name string, files source, tests []string) step {
 		tags = append(tags, f.tags...)
 	}
 	slices.Sort(tags)
-	s := goTest(name, files.dirs(), "-tags", strings.Join(slices.Compact(tags), ","), "-p", "1", "-timeout", "6h", "-run", only(tests...))
+	s := goTest(name, files.dirs(), "-tags", strings.Join(slices.Compact(tags), ","), "-p", "1", "-timeout", "6h",
+		"-run", only(tests...))
 	s.perTest, s.total = true, len(tests)
 	return s
 }
 
-// goTest never uses cached results, since the cache does not know the programs that tests start. Vet is part of make lint.
+// goTest never uses cached results, since the cache does not know the programs that tests start. Vet is part of make
+// lint.
 func goTest(name string, dirs []string, flags ...string) step {
 	argv := []string{goProgram(), "test", "-json", "-count=1", "-vet=off"}
 	return step{name: name, argv: slices.Concat(argv, flags, dirs), events: true, total: len(dirs)}

@@ -63,7 +63,8 @@ func TestEveryTestRunsOnceInTheFullTierOrInTheBenchmarks(t *testing.T) {
 				want = 2
 			}
 			if got := runs(full, f, test) + runs(bench, f, test); got != want {
-				t.Errorf("%s in %s/%s_test.go runs %d times, want %d: see labAreas in areas.go", test, f.dir, f.name, got, want)
+				t.Errorf("%s in %s/%s_test.go runs %d times, want %d: see labAreas in areas.go",
+					test, f.dir, f.name, got, want)
 			}
 		}
 	}

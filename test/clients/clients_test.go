@@ -38,9 +38,12 @@ const diskKiB = 64<<10 + 1
 
 // guest returns the configuration of a VM with a disk and a NIC.
 func guest(id telmate.GuestID, name telmate.GuestName) telmate.ConfigQemu {
-	disk := &telmate.QemuVirtIODisk{Format: telmate.QemuDiskFormat_Qcow2, SizeInKibibytes: diskKiB, Storage: "local", Backup: true, Replicate: true}
+	disk := &telmate.QemuVirtIODisk{
+		Format: telmate.QemuDiskFormat_Qcow2, SizeInKibibytes: diskKiB, Storage: "local", Backup: true, Replicate: true,
+	}
 	return telmate.ConfigQemu{
-		ID: &id, Node: ptr(telmate.NodeName(telmatetest.FirstNode)), Name: &name, Boot: "order=virtio0", Scsihw: "virtio-scsi-pci",
+		ID: &id, Node: ptr(telmate.NodeName(telmatetest.FirstNode)), Name: &name, Boot: "order=virtio0",
+		Scsihw: "virtio-scsi-pci",
 		CPU:    &telmate.QemuCPU{Cores: ptr(telmate.QemuCpuCores(1)), Sockets: ptr(telmate.QemuCpuSockets(1))},
 		Memory: &telmate.QemuMemory{CapacityMiB: ptr(telmate.QemuMemoryCapacity(64))},
 		Disks:  &telmate.QemuStorages{VirtIO: &telmate.QemuVirtIODisks{Disk_0: &telmate.QemuVirtIOStorage{Disk: disk}}},
@@ -62,12 +65,14 @@ func TestTelmateCreatesChangesAndClonesAGuest(t *testing.T) {
 	must(t, err)
 	got, err := telmate.NewConfigQemuFromApi(ctx, ref, c)
 	must(t, err)
-	if *got.Memory.CapacityMiB != 96 || got.Boot != "order=virtio0" || got.Disks.VirtIO.Disk_0.Disk.SizeInKibibytes != diskKiB {
+	if *got.Memory.CapacityMiB != 96 || got.Boot != "order=virtio0" ||
+		got.Disks.VirtIO.Disk_0.Disk.SizeInKibibytes != diskKiB {
 		t.Errorf("the guest is %+v", got)
 	}
 
 	_, err = ref.CloneQemu(ctx, telmate.CloneQemuTarget{Full: &telmate.CloneQemuFull{
-		Node: telmate.NodeName(telmatetest.FirstNode), ID: ptr(telmate.GuestID(201)), Name: ptr(telmate.GuestName("copy")), Storage: ptr("other-storage"),
+		Node: telmate.NodeName(telmatetest.FirstNode), ID: ptr(telmate.GuestID(201)),
+		Name: ptr(telmate.GuestName("copy")), Storage: ptr("other-storage"),
 	}}, c)
 	must(t, err)
 	must(t, telmate.NewVmRef(201).Delete(ctx, c))
@@ -116,7 +121,8 @@ func TestTelmateCreatesAnHARule(t *testing.T) {
 	defer func() { must(t, telmate.NewVmRef(203).Delete(context.WithoutCancel(ctx), c)) }()
 	must(t, c.Post(ctx, map[string]any{"sid": "vm:203", "state": "stopped"}, "/cluster/ha/resources"))
 	rule := telmate.HaNodeAffinityRule{
-		ID: "here", Guests: &[]telmate.VmRef{*telmate.NewVmRef(203)}, Nodes: &[]telmate.HaNode{{Node: telmate.NodeName(telmatetest.FirstNode), Priority: 2}}, Strict: ptr(true),
+		ID: "here", Guests: &[]telmate.VmRef{*telmate.NewVmRef(203)},
+		Nodes: &[]telmate.HaNode{{Node: telmate.NodeName(telmatetest.FirstNode), Priority: 2}}, Strict: ptr(true),
 	}
 	must(t, rule.Create(ctx, c))
 	read, err := telmate.NewHaRuleFromApi(ctx, "here", c)
@@ -131,13 +137,17 @@ func TestTelmateCreatesAnHARule(t *testing.T) {
 
 func goProxmox() *proxmox.Client {
 	return proxmox.NewClient(os.Getenv("PROXMOX_URL"),
-		proxmox.WithHTTPClient(&http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}),
+		proxmox.WithHTTPClient(&http.Client{
+			Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
+		}),
 		proxmox.WithCredentials(&proxmox.Credentials{Username: telmatetest.UserID, Password: telmatetest.Password}))
 }
 
 func TestNodeDNSServersCanBeChanged(t *testing.T) {
 	c, path := goProxmox(), "/nodes/"+telmatetest.FirstNode+"/dns"
-	must(t, c.Put(t.Context(), path, map[string]string{"search": "example.org", "dns1": "192.0.2.1", "dns2": "192.0.2.2"}, nil))
+	must(t,
+		c.Put(t.Context(), path, map[string]string{"search": "example.org", "dns1": "192.0.2.1", "dns2": "192.0.2.2"},
+			nil))
 	got := map[string]string{}
 	must(t, c.Get(t.Context(), path, &got))
 	if len(got) != 3 || got["search"] != "example.org" || got["dns2"] != "192.0.2.2" {
@@ -163,8 +173,11 @@ func TestGoProxmoxRunsAVMsLifecycle(t *testing.T) {
 		t.Error("the node has no network")
 	}
 	done(node.NewVirtualMachine(ctx, 210,
-		proxmox.VirtualMachineOption{Name: "name", Value: "life"}, proxmox.VirtualMachineOption{Name: "memory", Value: 64},
-		proxmox.VirtualMachineOption{Name: "virtio0", Value: "local:1,format=qcow2"}, proxmox.VirtualMachineOption{Name: "net0", Value: "virtio,bridge=vmbr0"}))
+		proxmox.VirtualMachineOption{Name: "name", Value: "life"},
+		proxmox.VirtualMachineOption{Name: "memory", Value: 64},
+		proxmox.VirtualMachineOption{Name: "virtio0", Value: "local:1,format=qcow2"}, proxmox.VirtualMachineOption{
+			Name: "net0", Value: "virtio,bridge=vmbr0",
+		}))
 	vm, err := node.VirtualMachine(ctx, 210)
 	must(t, err)
 	if boot := vm.VirtualMachineConfig.Boot; boot != "order=virtio0;net0" {

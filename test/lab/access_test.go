@@ -27,7 +27,8 @@ type httpSession struct {
 
 func (r *testLab) newSession(node string) *httpSession {
 	r.t.Helper()
-	ca, err := os.ReadFile(fmt.Sprintf("/proc/%d/root%s", r.initOf(node), filepath.Join(nodeconfig.DefaultPaths().State, "certs", "ca.pem")))
+	ca, err := os.ReadFile(fmt.Sprintf("/proc/%d/root%s",
+		r.initOf(node), filepath.Join(nodeconfig.DefaultPaths().State, "certs", "ca.pem")))
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -84,7 +85,8 @@ func (v *httpSession) mustGet(line, want string) {
 // through n3.
 func (r *testLab) checkPermissions(created string) {
 	r.t.Helper()
-	password := regexp.MustCompile(`log in on port 8006 as admin@pve with the password (\S+) \(shown only once\),`).FindStringSubmatch(created)
+	password := regexp.MustCompile(`log in on port 8006 as admin@pve with the password (\S+) \(shown only once\),`).
+		FindStringSubmatch(created)
 	if password == nil {
 		r.t.Fatalf("cluster create printed no password: %s", created)
 	}
@@ -104,7 +106,9 @@ func (r *testLab) checkPermissions(created string) {
 
 	output := strings.Fields(r.Must("n2", "user add joe@pve").out)
 	joe := r.newSession("n3")
-	r.Eventually("joe can log in at n3", waitTimeout, func() error { return joe.login("joe@pve", output[len(output)-1]) })
+	r.Eventually("joe can log in at n3", waitTimeout, func() error {
+		return joe.login("joe@pve", output[len(output)-1])
+	})
 	joe.mustGet("GET /version", "200 OK")
 	joe.mustGet(status, "403 Permission check failed (/nodes/n1, Sys.Audit)")
 	r.Must("n1", "acl add /nodes joe@pve PVEAuditor")

@@ -109,21 +109,25 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 	f := r.useAddress()
 	holder := f.movesFrom("", "it was set")
 	r.Refused("n2", "node address n2 --mgmt "+lab.FloatingAddress, "is the cluster address")
-	if now := r.Must("n1", "api get /nodes/"+holder+"/network").out; strings.Contains(now+network, lab.FloatingAddress) {
+	if now := r.Must("n1", "api get /nodes/"+holder+"/network").out; strings.Contains(now+network,
+		lab.FloatingAddress) {
 		t.Errorf("the address is listed as %s's own:\n%s", holder, now)
 	}
 	heal := func(string) { testutil.Must(t, r.Heal(r.ctx(waitTimeout))) }
 	partition := func(network lab.Network) func(string) {
 		return func(node string) {
 			others := slices.DeleteFunc(nodes(), func(n string) bool { return n == node })
-			testutil.Must(t, r.Partition(r.ctx(waitTimeout), lab.Partition{Groups: [][]string{{node}, others}, Network: network}))
+			testutil.Must(t,
+				r.Partition(r.ctx(waitTimeout), lab.Partition{Groups: [][]string{{node}, others}, Network: network}))
 		}
 	}
 	for _, fault := range []struct {
 		name       string
 		begin, end func(node string)
 	}{
-		{"a drain", func(n string) { r.Must(n, "node drain "+n) }, func(n string) { r.Must(n, "ha maintenance off "+n) }},
+		{"a drain", func(n string) { r.Must(n, "node drain "+n) }, func(n string) {
+			r.Must(n, "ha maintenance off "+n)
+		}},
 		{"a power loss", func(n string) { r.PowerOff(n) }, func(n string) { r.PowerOn(n) }},
 		{
 			"a hang", func(n string) { r.Signal(n, agentUnit, syscall.SIGSTOP) },

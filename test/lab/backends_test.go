@@ -33,7 +33,9 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 	}))(t)
 	moveDisk := func(to string) { r.Must(source, "vm disk move 155 virtio0 --delete --storage "+to) }
 	// Each ordered pair of storages occurs once.
-	for to := range strings.FieldsSeq("nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas") {
+	for to := range strings.FieldsSeq(
+		"nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas",
+	) {
 		w := s.start(integrity.Load{Writers: 4, Rate: 100, NewClusters: 16})
 		l, began := g.Ledger(), time.Now()
 		command := "vm migrate 155 --online --to " + target
@@ -49,7 +51,9 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 		}
 		took := time.Since(began)
 		l.MustProgress(waitTimeout)
-		s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(r.ctx(waitTimeout), w.Stop().Latest()) })
+		s.judge("disk", func() (integrity.Report, error) {
+			return s.data.Verify(r.ctx(waitTimeout), w.Stop().Latest())
+		})
 		if conf := r.Must("n3", "vm config 155").out; !strings.Contains(conf, "virtio0: "+to+":") {
 			t.Errorf("after the move from %s to %s the configuration is\n%s", from, to, conf)
 		}

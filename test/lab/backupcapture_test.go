@@ -180,7 +180,8 @@ func TestBackupYieldsToHA(t *testing.T) {
 	g := r.Guest(163).On("n3")
 	interrupted := func(node, upid, by string) {
 		t.Helper()
-		if err := r.API(node).WaitTask(r.ctx(waitTimeout), upid, nil, nil); err == nil || !strings.Contains(err.Error(), by) {
+		if err := r.API(node).WaitTask(r.ctx(waitTimeout), upid, nil, nil); err == nil ||
+			!strings.Contains(err.Error(), by) {
 			t.Errorf("the backup ended with %v, want an interruption by %q", err, by)
 		}
 	}

@@ -36,7 +36,8 @@ func (r *testLab) catalogIDs(node, args string) (ids []string) {
 func (r *testLab) catalogGuest() {
 	r.t.Helper()
 	r.Must("n1", "storage add dir own --path /var/lib/own --content images,backup")
-	r.Shell("n1", "mkdir -p /root && echo "+catalogPassword+" >/root/password && head -c 2M /dev/urandom >/root/disk.raw")
+	r.Shell("n1",
+		"mkdir -p /root && echo "+catalogPassword+" >/root/password && head -c 2M /dev/urandom >/root/disk.raw")
 	r.Must("n1", "vm create 150 --set scsi0=own:0,import-from=/root/disk.raw")
 }
 

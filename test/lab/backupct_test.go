@@ -236,7 +236,8 @@ func (r *testLab) onHost(script string) {
 func TestBackupOfAProxmoxContainerRestores(t *testing.T) {
 	r := open(t)
 	const config = "arch: amd64\nhostname: old\nmemory: 128\nostype: centos\nfeatures: nesting=1\n" +
-		"rootfs: local-zfs:subvol-101-disk-0,size=0T\nmp0: local-zfs:subvol-101-disk-1,mp=/srv,backup=1,quota=1,size=64M\n" +
+		"rootfs: local-zfs:subvol-101-disk-0,size=0T\nmp0: local-zfs:subvol-101-disk-1,mp=/srv,backup=1,quota=1," +
+		"size=64M\n" +
 		"mp1: local-zfs:subvol-101-disk-2,mp=/media,size=32M\n"
 	plain := r.proxmoxArchive(101, config+"unprivileged: 1\n", "")
 	privileged := r.proxmoxArchive(102, config, "")

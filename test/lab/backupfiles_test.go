@@ -40,7 +40,8 @@ func TestBackupFilesHowTo(t *testing.T) {
 			t.Errorf("%s lacks /etc/hosts:\n%s", source.volume, list)
 		}
 		p.Run(source.node, append(replace, "--save ", "--save /root/")...)
-		got := r.Shell(source.node, "cd /root; cat hosts; busybox unzip -p etc.zip etc/hosts; tar -xOf etc.tar.zst etc/hosts")
+		got := r.Shell(source.node,
+			"cd /root; cat hosts; busybox unzip -p etc.zip etc/hosts; tar -xOf etc.tar.zst etc/hosts")
 		if strings.Count(got, "10.0.0.1 saved") != 3 {
 			t.Errorf("the downloads from %s have %q", source.volume, got)
 		}

@@ -49,8 +49,9 @@ func (g *guest) withRealAgent() {
 	testutil.Must(t, os.WriteFile(init, []byte(freezeInit), 0o600))
 	kernel, _, err := image.Direct(t.Context(), r.NAS(), image.DirectOptions{
 		Kernel: "linux-image-cloud-amd64", Init: init, Programs: programs,
-		Modules: strings.Fields("virtio_ring virtio virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk " +
-			"virtio_console"),
+		Modules: strings.Fields(
+			"virtio_ring virtio virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk virtio_console",
+		),
 	})
 	testutil.Must(t, errors.Join(err, image.Copy(filepath.Join(r.NAS(), "vmlinuz"), kernel)))
 	r.Shell("n1", "mkfs.ext4 -q -b 4096 -E lazy_itable_init=0 /srv/nas/ext4.raw 128M")
@@ -74,7 +75,8 @@ func (g *guest) writeUnsynced(file string, mib int) (line string) {
 	r.t.Helper()
 	line = rand.Text()
 	script := fmt.Sprintf("{ echo %s; dd if=/dev/zero bs=1M count=%d; } >/data/%s", line, mib, file)
-	pid := testutil.Value(r.API("n1").AgentExec(r.ctx(waitTimeout), "n1", g.id, []string{"/bin/sh", "-c", script}, nil))(r.t)
+	pid := testutil.Value(r.API("n1").AgentExec(r.ctx(waitTimeout), "n1", g.id, []string{"/bin/sh", "-c", script},
+		nil))(r.t)
 	r.Eventually("the guest has written "+file, waitTimeout, func() error {
 		status, err := r.API("n1").AgentExecStatus(r.ctx(waitTimeout), "n1", g.id, pid)
 		if err == nil && (!status.Exited || status.Code != 0) {

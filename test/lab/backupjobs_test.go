@@ -37,7 +37,8 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 		return nil
 	})
 
-	r.Must("n3", "backup job create pooled --pool saved --schedule *:*:0/20 --storage nas --keep-last 1 --notes {{guestname}}")
+	r.Must("n3",
+		"backup job create pooled --pool saved --schedule *:*:0/20 --storage nas --keep-last 1 --notes {{guestname}}")
 	if got := uncovered(); strings.Contains(got, "first") || strings.Contains(got, "second") {
 		t.Errorf("the job does not cover its guests:\n%s", got)
 	}
@@ -73,7 +74,9 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 	t.Log(messages[0])
 
 	volumes := func(pattern, text string) []string {
-		return slices.Compact(slices.Sorted(slices.Values(regexp.MustCompile("nas:backup/"+pattern+`\S+`).FindAllString(text, -1))))
+		return slices.Compact(
+			slices.Sorted(slices.Values(regexp.MustCompile("nas:backup/"+pattern+`\S+`).FindAllString(text, -1))),
+		)
 	}
 	listed := r.Must("n1", "backup list --storage nas").out
 	for _, kind := range []string{"vzdump-qemu-181", "vzdump-qemu-182", "sauh-config"} {
@@ -91,7 +94,8 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 	}
 	mustExtract("n3", volumes("sauh-config", listed)[0], false)
 
-	r.Shell("n2", "echo 'long password' | sauh storage add kopia sealed --path /run/sealed --nodes n2 --password-file -")
+	r.Shell("n2",
+		"echo 'long password' | sauh storage add kopia sealed --path /run/sealed --nodes n2 --password-file -")
 	r.Must("n2", "backup job set pooled --storage sealed --node n2")
 	r.Must("n2", "backup job run pooled")
 	listed = r.Must("n2", "backup list --storage sealed").out

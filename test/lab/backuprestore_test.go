@@ -172,7 +172,8 @@ func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 		{"blank UEFI", "--virtio0 nas:0.01 --bios ovmf --efidisk0 nas:1", "20s", "failed", "only firmware"},
 	}...)
 	for i, tc := range cases {
-		r.Must("n1", fmt.Sprintf("qm create %d --memory 256 --serial0 socket --net0 virtio,bridge=vmbr0 %s", 150+i, tc.options))
+		r.Must("n1", fmt.Sprintf("qm create %d --memory 256 --serial0 socket --net0 virtio,bridge=vmbr0 %s",
+			150+i, tc.options))
 		volumes[tc.vm] = r.newBackup("n1", fmt.Sprintf("%d --storage files", 150+i))
 	}
 	traces := r.traces()

@@ -38,14 +38,16 @@ func (r *testLab) backupsOn(storage string) (volumes []string) {
 // bothTargets adds the storage "files" for archives and the repository "repo", below a directory of n1.
 func (r *testLab) bothTargets(dir string) {
 	r.t.Helper()
-	r.Shell("n1", "mkdir -p "+dir+"/files && sauh storage add dir files --nodes n1 --content backup --path "+dir+"/files")
+	r.Shell("n1", "mkdir -p "+dir+"/files && sauh storage add dir files --nodes n1 --content backup --path "+dir+
+		"/files")
 	r.Shell("n1", "echo correct-horse | sauh storage add kopia repo --nodes n1 --path "+dir+"/repo")
 }
 
 // randomDisk fills the beginning of VM 150's disk with new data, and returns the disk's checksum.
 func (r *testLab) randomDisk(mib int) string {
 	r.t.Helper()
-	r.Shell("n1", fmt.Sprintf("dd if=/dev/urandom of=/srv/nas/images/150/vm-150-disk-0.raw bs=1M count=%d conv=notrunc", mib))
+	r.Shell("n1", fmt.Sprintf("dd if=/dev/urandom of=/srv/nas/images/150/vm-150-disk-0.raw bs=1M count=%d conv=notrunc",
+		mib))
 	return r.Shell("n1", "sha256sum </srv/nas/images/150/vm-150-disk-0.raw")
 }
 
@@ -74,7 +76,9 @@ func TestBackupFaultsLeaveEarlierBackupsIntact(t *testing.T) {
 	for storage, volume := range first {
 		for _, fault := range faults {
 			r.randomDisk(64)
-			params := map[string]string{"vmid": "150", "storage": storage, "bwlimit": "4096", "prune-backups": "keep-last=1"}
+			params := map[string]string{
+				"vmid": "150", "storage": storage, "bwlimit": "4096", "prune-backups": "keep-last=1",
+			}
 			upid, err := r.API("n1").StartBackup(r.ctx(waitTimeout), "n1", params)
 			if err != nil {
 				t.Fatal(err)
@@ -131,7 +135,8 @@ func TestBackupInStopModeRestartsTheGuestAndRunsTheScript(t *testing.T) {
 	r.bothTargets("/srv/nas/targets")
 	g := r.Guest(142).On("n1").WithHA()
 	boot := g.MustRespond(waitTimeout).BootID
-	r.Shell("n1", `printf '#!/bin/sh\necho $* $STOREID ${TARGET:+target} >>/run/phases\n' >/srv/nas/hook; chmod +x /srv/nas/hook`)
+	r.Shell("n1",
+		`printf '#!/bin/sh\necho $* $STOREID ${TARGET:+target} >>/run/phases\n' >/srv/nas/hook; chmod +x /srv/nas/hook`)
 
 	r.Must("n1", "vzdump 142 --storage files --mode suspend")
 	if now := g.MustRespond(waitTimeout).BootID; now != boot {

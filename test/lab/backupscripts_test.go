@@ -76,7 +76,8 @@ func TestBackupThroughAPipeSucceedsOnlyIfItIsComplete(t *testing.T) {
 		"vzdump 150 151 --stdout":                           "a single VM",
 		"vzdump 150 --stdout --storage nas":                 "at the same time",
 		"pvesh create /nodes/n1/vzdump --vmid 150 --stdout": "only allowed on the command line",
-		`vzdump 150 --stdout --bwlimit 1024 | { head -c 100 >/dev/null; vzdump --stop 1; tail -n 1; }`: "backup has failed",
+		`vzdump 150 --stdout --bwlimit 1024 | { head -c 100 >/dev/null; vzdump --stop 1; ` +
+			`tail -n 1; }`: "backup has failed",
 	} {
 		r.mustPrint("if "+script+"; then exit 1; fi\nvzdump --stop 1 --quiet 1", message)
 	}

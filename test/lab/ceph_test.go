@@ -49,7 +49,8 @@ func (p inNode) Kill() {
 	if p.r.initOf(p.name) != p.init {
 		return // after a reboot the pid belongs to another process
 	}
-	_, _ = p.Output(context.Background(), "sh", "-c", "kill -9 "+p.pid+"; while kill -0 "+p.pid+" 2>/dev/null; do sleep 0.05; done")
+	_, _ = p.Output(context.Background(), "sh",
+		"-c", "kill -9 "+p.pid+"; while kill -0 "+p.pid+" 2>/dev/null; do sleep 0.05; done")
 }
 
 // startCeph starts a Ceph cluster on all nodes, with the pool rbd and the storage "fast" on it.
@@ -67,7 +68,8 @@ func (r *testLab) startCeph() *cephtest.Runner {
 	ctx := r.ctx(waitTimeout)
 	for _, n := range nodes {
 		r.insideOf(n.Name, func() error { return cephtest.NewRunner(cluster, nil).Create(ctx, n) })
-		r.Shell(n.Name, "mkdir -p /etc/ceph && cp "+n.Conf()+" /etc/ceph/ceph.conf && cp "+n.Keyring()+" /etc/ceph/ceph.client.admin.keyring")
+		r.Shell(n.Name, "mkdir -p /etc/ceph && cp "+n.Conf()+" /etc/ceph/ceph.conf && cp "+n.Keyring()+
+			" /etc/ceph/ceph.client.admin.keyring")
 	}
 	if err := run.StartNew(ctx); err != nil {
 		r.t.Fatal(err)
@@ -172,7 +174,9 @@ func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
 	if err := run.Await(r.ctx(waitTimeout), ceph.Status.Ready); err != nil {
 		t.Fatal(err)
 	}
-	r.Eventually(owner+" reaches Ceph", waitTimeout, func() error { return r.Exec(r.ctx(attemptTimeout), owner, "rbd", "ls").Run() })
+	r.Eventually(owner+" reaches Ceph", waitTimeout, func() error {
+		return r.Exec(r.ctx(attemptTimeout), owner, "rbd", "ls").Run()
+	})
 	r.AwaitHealthy()
 	g.Migrate(other, owner, true)
 	l.MustProgress(waitTimeout)

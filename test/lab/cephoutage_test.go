@@ -100,7 +100,8 @@ func (g *guest) survivesOSDsMarkedDown() {
 	})
 	r.Shell(leader, "pkill -CONT -x ceph-mon")
 	r.Eventually("the monitor is the leader again", waitTimeout, func() error {
-		if status := r.Shell(leader, "ceph daemon mon."+leader+" mon_status"); !strings.Contains(status, `"state": "leader"`) {
+		if status := r.Shell(leader, "ceph daemon mon."+leader+" mon_status"); !strings.Contains(status,
+			`"state": "leader"`) {
 			return errors.New(status)
 		}
 		return r.checkCeph("n1")

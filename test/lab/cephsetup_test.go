@@ -57,7 +57,8 @@ func (r *testLab) purgeCeph(storage string) {
 // cephMemory returns the resident memory of a node's Ceph daemons in MiB. Shared pages count once.
 func (r *testLab) cephMemory(node string) int {
 	r.t.Helper()
-	out := r.Shell(node, `for p in $(cat /sys/fs/cgroup/sauh/ceph/*/cgroup.procs); do cat /proc/$p/smaps_rollup; done | awk '/^Pss:/ {n += $2} END {print int(n / 1024)}'`)
+	out := r.Shell(node, `for p in $(cat /sys/fs/cgroup/sauh/ceph/*/cgroup.procs); do cat /proc/$p/smaps_rollup; `+
+		`done | awk '/^Pss:/ {n += $2} END {print int(n / 1024)}'`)
 	mib, err := strconv.Atoi(strings.TrimSpace(out))
 	if err != nil {
 		r.t.Fatal(err)
@@ -101,7 +102,8 @@ func TestCephSetupSurvivesNodeLossAndReturn(t *testing.T) {
 		t.Errorf("Ceph's daemons exited with the agent: %q, previously %q", now, before)
 	}
 	r.Eventually("n3 has a new key, and non-members have none", waitTimeout, func() error {
-		if out := r.Shell("n3", "rbd --id sauh.node.n3 ls own 2>&1 | grep -v ^sauh-health$; ceph auth ls 2>/dev/null | grep sauh.node.n9 || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
+		if out := r.Shell("n3", "rbd --id sauh.node.n3 ls own 2>&1 | grep -v ^sauh-health$; ceph auth ls 2>/dev/null "+
+			"| grep sauh.node.n9 || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
 			return errors.New(out)
 		}
 		return nil
@@ -115,7 +117,8 @@ func TestCephSetupSurvivesNodeLossAndReturn(t *testing.T) {
 	l.MustBeIntact()
 	r.Must("n2", "api put /nodes/n2/ceph/pool/own size=2")
 	r.Eventually("the pool has two replicas", waitTimeout, func() error {
-		if out := r.Must("n1", "ceph pool list").out; !strings.Contains(strings.Join(strings.Fields(out), " "), " own 2 2 ") {
+		if out := r.Must("n1", "ceph pool list").out; !strings.Contains(strings.Join(strings.Fields(out), " "),
+			" own 2 2 ") {
 			return errors.New(out)
 		}
 		return nil
@@ -133,7 +136,9 @@ func (r *testLab) switchToNodeKeys(l *ledger) {
 	r.Refused("n1", "storage set early --username nobody", "while a storage has guest disks")
 	r.Must("n1", "storage set early --username sauh.nodes")
 	r.Eventually("n2 has a key for it", waitTimeout, func() error {
-		if out := r.Shell("n2", "rbd --id sauh.node.n2 ls early 2>&1 | grep -v ^sauh-health$ || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
+		if out := r.Shell("n2",
+			"rbd --id sauh.node.n2 ls early 2>&1 | grep -v ^sauh-health$ || true"); strings.TrimSpace(out) !=
+			"vm-146-disk-0" {
 			return errors.New(out)
 		}
 		return nil
@@ -183,13 +188,16 @@ func TestCephAdministration(t *testing.T) {
 	r.setUpOwnCeph("own", " --resume")
 	awaitHealthy := func(what string) {
 		t.Helper()
-		t.Logf("%s: healthy after %s", what, r.Eventually("Ceph is healthy after "+what, waitTimeout, func() error { return r.checkCeph("n1") }).Round(time.Millisecond))
+		t.Logf("%s: healthy after %s", what, r.Eventually("Ceph is healthy after "+what, waitTimeout, func() error {
+			return r.checkCeph("n1")
+		}).Round(time.Millisecond))
 	}
 
 	// Each node has its own key, which opens only the pools of its storages.
 	r.Must("n2", "ceph pool create other --pgs 8 --no-storage")
 	r.Refused("n1", "storage add rbd wrong --pool nowhere", "nowhere")
-	r.Shell("n3", "rbd --id sauh.node.n3 ls own && ! rbd --id sauh.node.n3 ls other 2>/dev/null && ! ls /etc/ceph/*sauh.node.n1*")
+	r.Shell("n3",
+		"rbd --id sauh.node.n3 ls own && ! rbd --id sauh.node.n3 ls other 2>/dev/null && ! ls /etc/ceph/*sauh.node.n1*")
 	r.Refused("n1", "ceph pool destroy nowhere", "pool nowhere does not exist (available pools: ")
 	r.Refused("n1", "ceph pool destroy own", "storage own uses pool own")
 	r.Must("n1", "ceph pool destroy other")
@@ -254,7 +262,9 @@ func TestCephAdministration(t *testing.T) {
 		}
 		return nil
 	})
-	if left := r.Shell("n1", "ceph osd tree; ceph mon dump; ceph auth ls; cat /etc/ceph/ceph.conf"); regexp.MustCompile(`host n3|mon\.n3|mgr\.n3|10\.10\.2\.3`).MatchString(left) {
+	if left := r.Shell("n1", "ceph osd tree; ceph mon dump; ceph auth ls; cat /etc/ceph/ceph.conf"); regexp.MustCompile(
+		`host n3|mon\.n3|mgr\.n3|10\.10\.2\.3`,
+	).MatchString(left) {
 		t.Errorf("Ceph still lists n3:\n%s", left)
 	}
 	if rule := r.Shell("n1", "ceph osd pool get own crush_rule"); rule != "crush_rule: replicated_rule" {

@@ -18,7 +18,8 @@ func TestRollingRebootsWaitForCeph(t *testing.T) {
 	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	r.Must("n3", "api post /nodes/n3/ceph/stop service=osd")
 	r.Eventually("the plan is refused", waitTimeout, func() error {
-		if out := r.Sauh("n1", "cluster update --reboot-only --dry-run").String(); !strings.Contains(out, "Ceph has OSDs that are down") {
+		if out := r.Sauh("n1", "cluster update --reboot-only --dry-run").String(); !strings.Contains(out,
+			"Ceph has OSDs that are down") {
 			return errors.New(out)
 		}
 		return nil
@@ -34,7 +35,8 @@ func TestRollingRebootsWaitForCeph(t *testing.T) {
 	}
 	r.awaitUpdate("is done", func(u rollout.Update) bool { return u.State == rollout.Done && !u.Noout })
 	r.mustHaveRebooted(1, 1, 1)
-	if flags := r.Shell("n1", "ceph osd dump | grep ^flags"); strings.Contains(flags, "noout") || g.MustRespond(waitTimeout).BootID != boot {
+	if flags := r.Shell("n1", "ceph osd dump | grep ^flags"); strings.Contains(flags, "noout") ||
+		g.MustRespond(waitTimeout).BootID != boot {
 		t.Errorf("the guest has restarted, or Ceph still has the %s", flags)
 	}
 	l.MustProgress(waitTimeout)

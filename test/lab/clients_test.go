@@ -38,8 +38,14 @@ func suites() []suite {
 		{telmateCLI + "Nodes", ""},
 		{telmateCLI + "Users", "^Test_User_[01]_|_Cleanup$"},
 		{telmateCLI + "Group", "^Test_Group_[01]_|_Cleanup$|_Get_Members_"},
-		{telmateCLI + "Storage", "^Test_Storage_(LVM|NFS)_(0_|.*_Full$)|^Test_Storage_(CephFS|GlusterFS|ISCSI|PBS|RBD|SMB|ZFSoverISCSI)_"},
-		{"github.com/luthermonson/go-proxmox/tests/integration", "^(TestNode_Appliances|TestNode_DownloadAppliance|TestNode_TermProxy|TestNode_VncProxy)$"},
+		{
+			telmateCLI + "Storage",
+			"^Test_Storage_(LVM|NFS)_(0_|.*_Full$)|^Test_Storage_(CephFS|GlusterFS|ISCSI|PBS|RBD|SMB|ZFSoverISCSI)_",
+		},
+		{
+			"github.com/luthermonson/go-proxmox/tests/integration",
+			"^(TestNode_Appliances|TestNode_DownloadAppliance|TestNode_TermProxy|TestNode_VncProxy)$",
+		},
 		{".", ""},
 	}
 }
@@ -90,14 +96,16 @@ func (r *testLab) onNode(line string) {
 // runSuite builds a suite's tests on the host and runs them on the node.
 func (r *testLab) runSuite(t *testing.T, s suite) {
 	name := strings.ReplaceAll(strings.Trim(s.pkg, "."), "/", "-") + ".test"
-	build := exec.CommandContext(t.Context(), "go", "test", "-tags", "clients", "-c", "-o", filepath.Join(r.NAS(), name), s.pkg)
+	build := exec.CommandContext(t.Context(), "go", "test", "-tags", "clients",
+		"-c", "-o", filepath.Join(r.NAS(), name), s.pkg)
 	build.Dir = filepath.Join("..", "clients")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
 	line := []string{
-		"env", "PROXMOX_URL=https://127.0.0.1:8006/api2/json", "PROXMOX_USERNAME=root@pam", "PROXMOX_PASSWORD=" + suitePassword,
+		"env", "PROXMOX_URL=https://127.0.0.1:8006/api2/json", "PROXMOX_USERNAME=root@pam",
+		"PROXMOX_PASSWORD=" + suitePassword,
 		"PROXMOX_NODE_NAME=pve", "PROXMOX_NODE_STORAGE=local", "PROXMOX_VNC_VMID=900",
 		"/srv/nas/" + name, "-test.v", "-test.parallel", "1", "-test.timeout", "20m",
 	}

@@ -83,7 +83,8 @@ func TestClusterCreateJoinLeaveAndRejoin(t *testing.T) {
 	r.PowerOn("n3")
 	r.AwaitAgents("n3")
 	r.Eventually("n3 learns that it was removed", waitTimeout, func() error {
-		if a := r.Sauh("n3", "cluster status"); a.code == 0 || !strings.Contains(a.err, "is not in a cluster (it was removed from cluster first at ") {
+		if a := r.Sauh("n3", "cluster status"); a.code == 0 ||
+			!strings.Contains(a.err, "is not in a cluster (it was removed from cluster first at ") {
 			return fmt.Errorf("%s", a)
 		}
 		return nil
@@ -101,8 +102,14 @@ func (r *testLab) refusesToJoin(t *testing.T, used string) {
 	for _, c := range []struct{ node, line, want string }{
 		{"n3", "cluster join " + used, "unknown or has already been used"},
 		{"n3", "cluster join " + expired, "expired"},
-		{"n3", "cluster join " + altered(t, good, "secret", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"), "the join key is invalid"},
-		{"n3", "cluster join " + altered(t, good, "fingerprint", strings.Repeat("00", 32)), "does not belong to the cluster that issued this key"},
+		{
+			"n3", "cluster join " + altered(t, good, "secret", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"),
+			"the join key is invalid",
+		},
+		{
+			"n3", "cluster join " + altered(t, good, "fingerprint", strings.Repeat("00", 32)),
+			"does not belong to the cluster that issued this key",
+		},
 		{"n3", "cluster join sauh1-AAAA", "invalid join key"},
 		{"n3", "cluster join " + good[:len(good)-20], "invalid join key"},
 		{"n3", "cluster join " + good + " --node-name n2", "node name n2 is already in use"},
@@ -179,7 +186,10 @@ func (r *testLab) storeMembers(node string) string {
 	}
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
-	tr := &http.Transport{DisableKeepAlives: true, DialContext: r.dial, TLSClientConfig: &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: pool}}
+	tr := &http.Transport{
+		DisableKeepAlives: true, DialContext: r.dial,
+		TLSClientConfig: &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: pool},
+	}
 	url := fmt.Sprintf("https://10.10.1.%s:%d/members", strings.TrimPrefix(node, "n"), etcd.DefaultPeerPort)
 	req, err := http.NewRequestWithContext(r.ctx(waitTimeout), http.MethodGet, url, nil)
 	if err != nil {
@@ -265,7 +275,9 @@ Membership information
 		r.t.Errorf("pvecm status (-want +got):\n%s", diff)
 	}
 	table := r.Must(node, "cluster status").out
-	for _, w := range []string{"Cluster:", "Expected votes:", "Total votes:", "Quorum:", "Quorate:", "ONLINE SINCE", "n2 (local)", "10.10.2.3"} {
+	for _, w := range []string{
+		"Cluster:", "Expected votes:", "Total votes:", "Quorum:", "Quorate:", "ONLINE SINCE", "n2 (local)", "10.10.2.3",
+	} {
 		if !strings.Contains(table, w) {
 			r.t.Errorf("cluster status has no %q:\n%s", w, table)
 		}

@@ -25,7 +25,9 @@ func TestAUserSeesAGuestsConsolesThroughAnotherNode(t *testing.T) {
 	g.On("n1")
 	created := strings.Fields(r.Must("n2", "user add viewer@pve").out)
 	v := r.newSession("n3")
-	r.Eventually("the user can log in at n3", waitTimeout, func() error { return v.login("viewer@pve", created[len(created)-1]) })
+	r.Eventually("the user can log in at n3", waitTimeout, func() error {
+		return v.login("viewer@pve", created[len(created)-1])
+	})
 	v.mustGet("POST /nodes/n1/qemu/130/vncproxy", "403 Permission check failed (/vms/130, VM.Console)")
 	r.Must("n1", "acl add /vms/130 viewer@pve PVEVMUser")
 	r.Eventually("the user can open the console", waitTimeout, func() error {
@@ -96,9 +98,11 @@ func (v *httpSession) open(path, what string) (conn net.Conn, ticket string) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	v.r.t.Cleanup(cancel)
-	at := fmt.Sprintf("https://10.10.1.%s:8006/api2/json%svncwebsocket?port=%s&vncticket=%s", strings.TrimPrefix(v.node, "n"), path, data["port"], url.QueryEscape(ticket))
+	at := fmt.Sprintf("https://10.10.1.%s:8006/api2/json%svncwebsocket?port=%s&vncticket=%s",
+		strings.TrimPrefix(v.node, "n"), path, data["port"], url.QueryEscape(ticket))
 	ws, _, err := websocket.Dial(ctx, at, &websocket.DialOptions{
-		HTTPClient: v.client, Subprotocols: []string{"binary"}, HTTPHeader: http.Header{"Cookie": {"PVEAuthCookie=" + url.QueryEscape(v.ticket)}},
+		HTTPClient: v.client, Subprotocols: []string{"binary"},
+		HTTPHeader: http.Header{"Cookie": {"PVEAuthCookie=" + url.QueryEscape(v.ticket)}},
 	})
 	if err != nil {
 		v.r.t.Fatalf("%s: %v", what, err)

@@ -25,7 +25,8 @@ func TestContainerIsManagedThroughTheAPIOfAnotherNode(t *testing.T) {
 
 	r.Eventually("the metrics have the container's type", waitTimeout, func() error {
 		const want = `sauh_guest_info{name="probe160",type="lxc",vmid="160"} 1`
-		if got := r.Shell("n1", "curl -s --unix-socket /run/sauh/api.sock http://localhost/metrics"); !strings.Contains(got, want) {
+		if got := r.Shell("n1",
+			"curl -s --unix-socket /run/sauh/api.sock http://localhost/metrics"); !strings.Contains(got, want) {
 			return errors.New("missing: " + want)
 		}
 		return nil
@@ -58,7 +59,9 @@ func (c *probeContainer) streamsWork() {
 
 	idle, keyboard := io.Pipe()
 	defer keyboard.Close()
-	status, err = c.client().Exec(r.ctx(waitTimeout), c.node, c.id, api.ExecRequest{Command: []string{"false"}, Stdin: idle})
+	status, err = c.client().Exec(r.ctx(waitTimeout), c.node, c.id, api.ExecRequest{
+		Command: []string{"false"}, Stdin: idle,
+	})
 	if status != 1 || err != nil {
 		t.Errorf("a command whose input stays open: status %d, %v", status, err)
 	}
@@ -106,5 +109,6 @@ func (c *probeContainer) userNeedsRootForTheNode() {
 	joe.mustGet("PUT "+c.path()+"/config mp0=/srv,mp=/srv", refused)
 	joe.mustGet("PUT "+c.path()+"/config memory=96&features=nesting=1", "200 OK")
 	joe.mustGet("POST "+c.path()+"/termproxy", "200 OK")
-	joe.mustGet("GET /nodes/n1/qemu/160/config", "500 Configuration file 'nodes/n1/qemu-server/160.conf' does not exist")
+	joe.mustGet("GET /nodes/n1/qemu/160/config",
+		"500 Configuration file 'nodes/n1/qemu-server/160.conf' does not exist")
 }

@@ -39,7 +39,8 @@ func newDataContainer(r *testLab, storage string) *dataContainer {
 		t.Skip(err)
 	}
 	cache := filepath.Join(r.NAS(), "template", "cache")
-	testutil.Must(t, errors.Join(err, os.MkdirAll(cache, 0o755), image.Copy(filepath.Join(cache, "data.tar.gz"), template)))
+	testutil.Must(t,
+		errors.Join(err, os.MkdirAll(cache, 0o755), image.Copy(filepath.Join(cache, "data.tar.gz"), template)))
 	r.Must("n1", "storage set nas --content images,rootdir,vztmpl --format qcow2")
 	upid := testutil.Value(r.API("n1").CreateGuest(r.ctx(waitTimeout), "n1", api.CreateGuestRequest{
 		VMID: 200, Start: true, Container: &api.ContainerSource{Template: "nas:vztmpl/data.tar.gz"},
@@ -69,7 +70,8 @@ const dataSums = "md5sum /*.bin /data/*.bin"
 // write adds a file to each volume. It does not sync them: the operations must.
 func (c *dataContainer) write(name string, bytes int) {
 	c.r.t.Helper()
-	c.sums = c.sh(fmt.Sprintf("for d in / /data/; do head -c %d /dev/urandom >${d}%s.bin; done; %s", bytes, name, dataSums))
+	c.sums = c.sh(fmt.Sprintf("for d in / /data/; do head -c %d /dev/urandom >${d}%s.bin; done; %s",
+		bytes, name, dataSums))
 }
 
 // mustHaveData checks the files, and that the container runs on the node and can write.
@@ -260,11 +262,15 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	boot := c.sh("cut -d\\  -f22 /proc/1/stat")
 	r.Must("n2", "task cancel "+slow())
 	c.mustLeaveNothing("n1", "own")
-	r.Eventually("the container is unlocked", waitTimeout, func() error { return r.asError("n2", "ct disk rescan 200") })
+	r.Eventually("the container is unlocked", waitTimeout, func() error {
+		return r.asError("n2", "ct disk rescan 200")
+	})
 	slow()
 	r.Signal("n2", agentUnit, syscall.SIGKILL)
 	c.mustLeaveNothing("n1", "own")
-	r.Eventually("the container is unlocked", waitTimeout, func() error { return r.asError("n2", "ct disk rescan 200") })
+	r.Eventually("the container is unlocked", waitTimeout, func() error {
+		return r.asError("n2", "ct disk rescan 200")
+	})
 	if now := c.sh("cut -d\\  -f22 /proc/1/stat"); now != boot {
 		t.Errorf("the container was restarted: its init started at %s, then at %s", boot, now)
 	}

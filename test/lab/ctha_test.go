@@ -160,7 +160,8 @@ func (c *haContainer) survive() {
 // them would damage its file system.
 func (c *haContainer) dirtyCache() {
 	c.r.t.Helper()
-	const script = `rm -rf /cached; mkdir /cached && for i in $(seq 32); do head -c 131072 /dev/urandom >/cached/$i; done`
+	const script = `rm -rf /cached; mkdir /cached && for i in $(seq 32); do head -c 131072 /dev/urandom ` +
+		`>/cached/$i; done`
 	c.r.Shell(c.owner, fmt.Sprintf("sauh ct exec %s -- sh -c '%s' </dev/null", c.id, script))
 }
 
@@ -220,7 +221,9 @@ func (c *haContainer) awaitReturn(node string) {
 	if c.ceph == nil {
 		return
 	}
-	r.Eventually(node+" reaches Ceph", waitTimeout, func() error { return r.Exec(r.ctx(attemptTimeout), node, "rbd", "ls").Run() })
+	r.Eventually(node+" reaches Ceph", waitTimeout, func() error {
+		return r.Exec(r.ctx(attemptTimeout), node, "rbd", "ls").Run()
+	})
 	testutil.Must(r.t, c.ceph.Await(r.ctx(waitTimeout), ceph.Status.Ready))
 	r.AwaitFenceTests()
 	r.AwaitHealthy()

@@ -27,7 +27,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// probeContainer is a container with the probe in it. The probes of a guest, such as MustRespond and Ledger, work on it.
+// probeContainer is a container with the probe in it. The probes of a guest, such as MustRespond and Ledger, work on
+// it.
 type probeContainer struct {
 	*guest
 	node string
@@ -248,7 +249,8 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 	a, b := tagged(131, "n1"), tagged(132, "n2")
 	pings := func(from *probeContainer, arguments string, want bool) {
 		t.Helper()
-		r.Eventually(fmt.Sprintf("ping %s from CT %s succeeds: %t", arguments, from.id, want), waitTimeout, func() error {
+		r.Eventually(fmt.Sprintf("ping %s from CT %s succeeds: %t",
+			arguments, from.id, want), waitTimeout, func() error {
 			if out, err := from.TrySh("ping -c1 -W2 " + arguments + " >/dev/null; echo $?"); err != nil ||
 				(out == "0") != want {
 				return errors.Join(errors.New("ping exits with "+out), err)

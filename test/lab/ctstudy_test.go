@@ -30,7 +30,8 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 	nodes := testutil.Value(testutil.Value(lab.Open(t.Context(), u.name))(t).Status(t.Context()))(t).Nodes
 	study := func() string {
 		t.Helper()
-		text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, append(inLab, strings.Fields("study run --cluster --address 10.10.1.200/24 "+
+		text, code := runStudy(t, nodes[1].BMC.Password+
+			"\n", nil, append(inLab, strings.Fields("study run --cluster --address 10.10.1.200/24 "+
 			"--runs 1 --only container-migration,container-recovery,container-integrity --faults bmc --node n2 --yes "+
 			"--fence-config "+fenceFile+
 			" --out "+out+" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t))...)...)
@@ -52,7 +53,8 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 		t.Errorf("the verdict on data loss is %+v", loss)
 	}
 	for _, list := range []string{"ct list", "ha status", "storage content nas"} {
-		if text := u.lab("exec n1 -- sauh " + list); strings.Contains(text, "9000") || strings.Contains(text, "sauh-study") {
+		if text := u.lab("exec n1 -- sauh " + list); strings.Contains(text, "9000") ||
+			strings.Contains(text, "sauh-study") {
 			t.Errorf("the study left resources behind:\n%s", text)
 		}
 	}

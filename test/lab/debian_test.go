@@ -37,8 +37,10 @@ func TestDebianCloudInitMigrationAndClone(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	r.Must("n1", "vm create 120 --name web --memory 768 --virtio0 nas:4,format=qcow2,discard=on,import-from=/srv/nas/debian.qcow2 --net0 virtio,bridge=vmbr0"+
-		" --set scsihw=virtio-scsi-pci --set scsi9=nas:cloudinit --set agent=1 --set ciuser=ann --set ciupgrade=0 --set ipconfig0=ip=10.10.1.120/24,gw=10.10.1.254 --start")
+	r.Must("n1", "vm create 120 --name web --memory 768 --virtio0 nas:4,format=qcow2,discard=on,"+
+		"import-from=/srv/nas/debian.qcow2 --net0 virtio,bridge=vmbr0 --set scsihw=virtio-scsi-pci --set "+
+		"scsi9=nas:cloudinit --set agent=1 --set ciuser=ann --set ciupgrade=0 --set ipconfig0=ip=10.10.1.120/24,"+
+		"gw=10.10.1.254 --start")
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +188,8 @@ func (d debian) checkRollback() {
 func (d debian) checkClone() {
 	d.r.t.Helper()
 	d.r.Must("n1", "vm disk resize "+d.id+" virtio0 +1G")
-	if size := strings.TrimSpace(d.inside("cat /sys/block/vda/size")); !strings.Contains(size, "10485760") { // 5 GiB in sectors
+	// 5 GiB in sectors
+	if size := strings.TrimSpace(d.inside("cat /sys/block/vda/size")); !strings.Contains(size, "10485760") {
 		d.r.t.Errorf("the guest sees a disk of %s sectors", size)
 	}
 	d.inside("touch /root/fresh") // reaches the clone only if the guest's file systems are flushed first

@@ -28,7 +28,8 @@ func TestGuestIsRecoveredDuringASnapshot(t *testing.T) {
 		}
 		return conf.Values["lock"]
 	}
-	for end := time.Now().Add(waitTimeout); lock() != "snapshot" && time.Now().Before(end); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); lock() != "snapshot" &&
+		time.Now().Before(end); time.Sleep(time.Millisecond) {
 	}
 	r.PowerOff("n2")
 	if got := lock(); got != "snapshot" {

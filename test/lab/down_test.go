@@ -30,7 +30,9 @@ func TestLabLeavesNothingBehindEvenAfterACrash(t *testing.T) {
 		r := fresh(t, kind, 1)
 		r.Must("n1", "cluster create lonely")
 		r.Must("n1", "storage add dir nas --path /srv/nas --shared --late-writes no")
-		r.Eventually("n1 can start a guest", waitTimeout, func() error { return r.asError("n1", "vm create 100 --memory 64 --start") })
+		r.Eventually("n1 can start a guest", waitTimeout, func() error {
+			return r.asError("n1", "vm create 100 --memory 64 --start")
+		})
 		r.Must("n1", "ha add vm:100")
 		if now := hostResources(t); cmp.Equal(before, now) {
 			t.Fatal("found no trace of a running lab on the host: this test searches the wrong places")
@@ -92,7 +94,9 @@ func hostResources(t *testing.T) []string {
 			}
 		}
 	}
-	for _, pattern := range []string{"/run/sauh-lab/*", "/var/lib/sauh-lab/*", "/sys/fs/cgroup/*", "/sys/fs/cgroup/unified/*", "/run/netns/*"} {
+	for _, pattern := range []string{
+		"/run/sauh-lab/*", "/var/lib/sauh-lab/*", "/sys/fs/cgroup/*", "/sys/fs/cgroup/unified/*", "/run/netns/*",
+	} {
 		files, err := filepath.Glob(pattern)
 		if err != nil {
 			t.Fatal(err)

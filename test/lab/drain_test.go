@@ -51,7 +51,9 @@ func TestDrainedNodeStaysEmptyWhileGuestsAreCreated(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
 	configured := r.Guest(103)
-	configured.params = map[string]string{"scsihw": "virtio-scsi-pci", "scsi9": "own:cloudinit", "ciuser": "ann", "tpmstate0": "nas:1,version=v2.0"}
+	configured.params = map[string]string{
+		"scsihw": "virtio-scsi-pci", "scsi9": "own:cloudinit", "ciuser": "ann", "tpmstate0": "nas:1,version=v2.0",
+	}
 	guests := []*guest{r.Guest(102).On("n2"), configured.On("n1")}
 	cd, tpm := configured.CD(), configured.TPM()
 	if !strings.Contains(cd, "user: ann") {

@@ -86,7 +86,8 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 	g.MustRespond(waitTimeout)
 	responding := time.Since(poweredOff)
 	lost, span := l.MustBeIntactUntil(snapsync.SnapshotTime(f.Snapshot))
-	t.Logf("running %.1f s after the power loss, responding after %.1f s; %d of %d acknowledged records (the last %.1f s) are lost; Sauh reports %.1f s",
+	t.Logf("running %.1f s after the power loss, responding after %.1f s; %d of %d acknowledged records (the last "+
+		"%.1f s) are lost; Sauh reports %.1f s",
 		took.Seconds(), responding.Seconds(), lost, l.Acknowledged(), span.Seconds(), f.Lost)
 	// The reported loss is an upper bound that cannot reach beyond the recovery itself.
 	reported := time.Duration(f.Lost * float64(time.Second))
@@ -111,7 +112,8 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 	r.SyncNow("n3", "147-0")
 	t.Log(r.Must("n3", "replication status").out)
 	t.Log(r.Must("n3", "replication list").out)
-	if content := r.Must("n3", "storage content tank --node n1").out; !strings.Contains(content, f.Kept[0].Volume) || !strings.Contains(content, "tank:vm-147-disk-0") {
+	if content := r.Must("n3", "storage content tank --node n1").out; !strings.Contains(content, f.Kept[0].Volume) ||
+		!strings.Contains(content, "tank:vm-147-disk-0") {
 		t.Errorf("n1 has\n%s", content)
 	}
 	next.MustBeIntact()

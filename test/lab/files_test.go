@@ -30,22 +30,29 @@ func TestClusterFilesAreTheSameOnAllNodes(t *testing.T) {
 		}
 	}
 	for _, node := range nodes() {
-		r.Eventually(node+" shows the configuration files", waitTimeout, func() error { return at(node, "test -e .version") })
+		r.Eventually(node+" shows the configuration files", waitTimeout, func() error {
+			return at(node, "test -e .version")
+		})
 	}
 	r.Must("n1", "vm create 118 --name idle --memory 64")
 
 	const onN1, onN3 = "nodes/n1/qemu-server/118.conf", "nodes/n3/qemu-server/118.conf"
 	must("n3", "sed -i 's/memory: 64/memory: 96/' "+onN1+" && grep 'memory: 96' "+onN1)
 	r.Eventually("n2 shows the change", waitTimeout, func() error { return at("n2", "grep 'memory: 96' "+onN1) })
-	if err := at("n2", "echo 'memory: much' >/tmp/bad; cp /tmp/bad "+onN1); err == nil || !strings.Contains(err.Error(), "Invalid argument") {
+	if err := at("n2", "echo 'memory: much' >/tmp/bad; cp /tmp/bad "+onN1); err == nil ||
+		!strings.Contains(err.Error(), "Invalid argument") {
 		t.Errorf("a file that does not parse: %v", err)
 	}
 	must("n2", "grep 'memory: 96' "+onN1+" && grep '118.conf: line 1: memory' .errors")
 	must("n2", "mv "+onN1+" "+onN3)
-	r.Eventually("n3 owns the guest", waitTimeout, func() error { return at("n1", "test -e "+onN3+" && test ! -e "+onN1) })
+	r.Eventually("n3 owns the guest", waitTimeout, func() error {
+		return at("n1", "test -e "+onN3+" && test ! -e "+onN1)
+	})
 
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
-	r.Eventually("the restarted agent mounts the files again", waitTimeout, func() error { return at("n1", "grep 'memory: 96' "+onN3) })
+	r.Eventually("the restarted agent mounts the files again", waitTimeout, func() error {
+		return at("n1", "grep 'memory: 96' "+onN3)
+	})
 
 	r.Unplug("n1")
 	r.Eventually("n1 refuses writes", waitTimeout, func() error {

@@ -172,7 +172,9 @@ func (g *guest) create(node string) {
 		options += "format=raw,"
 	}
 	params := map[string]string{
-		"name": g.name(), "memory": "256", "virtio0": cmp.Or(g.storage, "nas") + ":0," + options + "import-from=" + file, "net0": "virtio,bridge=vmbr0", "serial0": "socket", "vga": "serial0",
+		"name": g.name(), "memory": "256",
+		"virtio0": cmp.Or(g.storage, "nas") + ":0," + options + "import-from=" + file, "net0": "virtio,bridge=vmbr0",
+		"serial0": "socket", "vga": "serial0",
 	}
 	maps.Copy(params, g.params)
 	g.task(func(ctx context.Context, c *client.Client) (string, error) {
@@ -197,7 +199,8 @@ func (g *guest) disk(c image.Config) string {
 	if err := image.Copy(file, src); err != nil {
 		g.r.t.Fatal(err)
 	}
-	c.IP, c.Gateway, c.Hostname = netip.MustParsePrefix(g.ip+"/24"), netip.MustParseAddr(lab.SupervisorAddress), g.name()
+	c.IP, c.Gateway, c.Hostname = netip.MustParsePrefix(g.ip+"/24"), netip.MustParseAddr(lab.SupervisorAddress),
+		g.name()
 	if err := image.Personalize(file, c); err != nil {
 		g.r.t.Fatal(err)
 	}
@@ -277,11 +280,14 @@ func (g *guest) connect(port int, timeout time.Duration) (net.Conn, error) {
 
 // fetch makes one attempt at a request to the guest. Call it from a polling loop.
 func (g *guest) fetch(path string, read func(body io.Reader) error) error {
-	req, err := http.NewRequestWithContext(g.r.ctx(attemptTimeout), http.MethodGet, fmt.Sprintf("http://%s%s", g.ip, path), nil)
+	req, err := http.NewRequestWithContext(g.r.ctx(attemptTimeout), http.MethodGet,
+		fmt.Sprintf("http://%s%s", g.ip, path), nil)
 	if err != nil {
 		return err
 	}
-	tr := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
+	tr := &http.Transport{DisableKeepAlives: true, DialContext: func(
+		context.Context, string, string,
+	) (net.Conn, error) {
 		return g.connect(labguest.HTTPPort, connectTimeout)
 	}}
 	resp, err := (&http.Client{Transport: tr}).Do(req)

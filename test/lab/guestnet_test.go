@@ -42,12 +42,14 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 	vm := r.Guest(101)
 	disk := vm.disk(image.Config{Quiet: true})
 	testutil.Must(t, image.Personalize(filepath.Join(r.NAS(), filepath.Base(disk)), image.Config{
-		Quiet: true, Hostname: "web", IP: netip.MustParsePrefix("10.50.0.10/24"), Gateway: netip.MustParseAddr("10.50.0.1"),
+		Quiet: true, Hostname: "web", IP: netip.MustParsePrefix("10.50.0.10/24"),
+		Gateway: netip.MustParseAddr("10.50.0.1"),
 	}))
 	vm.ip = "10.10.1.3"
 	vm.task(func(ctx context.Context, c *client.Client) (string, error) {
 		return c.CreateGuest(ctx, "n1", api.CreateGuestRequest{VMID: 101, Start: true, Params: map[string]string{
-			"name": "web", "memory": "256", "virtio0": "nas:0,import-from=" + disk, "net0": "virtio,bridge=office,firewall=1",
+			"name": "web", "memory": "256", "virtio0": "nas:0,import-from=" + disk,
+			"net0":      "virtio,bridge=office,firewall=1",
 			"ipconfig0": "ip=10.50.0.10/24", "serial0": "socket", "vga": "serial0",
 		}})
 	})
@@ -124,10 +126,17 @@ func TestARunningGuestFollowsItsNICToAnotherNetwork(t *testing.T) {
 	r.Must("n1", "net forward add 200 22")
 	in := func(network, prefix string) {
 		t.Helper()
-		script := fmt.Sprintf(`set -ex; grep -x 'nameserver %[1]s1' /etc/resolv.conf; ip route | grep 'default via %[1]s1'
+		script := fmt.Sprintf(
+			`set -ex; grep -x 'nameserver %[1]s1' /etc/resolv.conf; ip route | grep 'default via %[1]s1'
 			own=$(ip -4 -o address show eth0 | sed 's,.*inet \([0-9.]*\).*,\1,')
-			nslookup -type=a mover.%[2]s.internal | grep -x "Address: $own"`, prefix, network)
-		r.Eventually("the container works in "+network, waitTimeout, func() error { _, err := ct.TrySh(script); return err })
+			nslookup -type=a mover.%[2]s.internal | grep -x "Address: $own"`,
+			prefix,
+			network,
+		)
+		r.Eventually("the container works in "+network, waitTimeout, func() error {
+			_, err := ct.TrySh(script)
+			return err
+		})
 		r.Eventually("the port forward reaches "+network, waitTimeout, func() error {
 			if got := r.Must("n1", "net forward list").out; !strings.Contains(got, network) {
 				return fmt.Errorf("got %s", got)

@@ -67,7 +67,8 @@ func keepLogs(t *testing.T, labDir string) {
 	target := filepath.Join("..", "..", kept)
 	testutil.Must(t, os.MkdirAll(target, 0o755))
 	copyLogs := `cd "$1" && find room.log nodes/*/log -type f -exec cp --parents -t "$2" {} +`
-	out, err := exec.Command("sh", "-c", copyLogs, "sh", labDir, testutil.Value(filepath.Abs(target))(t)).CombinedOutput()
+	out, err := exec.Command("sh", "-c", copyLogs, "sh", labDir, testutil.Value(filepath.Abs(target))(t)).
+		CombinedOutput()
 	if err != nil {
 		t.Logf("copy the lab's logs: %v: %s", err, out)
 	}

@@ -146,7 +146,9 @@ func (r *testLab) monitoredGuest() *guest {
 	g := r.Guest(103)
 	g.params = map[string]string{"agent": "1"}
 	g.On("n2").WithHA()
-	if err := r.API("n1").HASet(r.ctx(waitTimeout), g.id.SID(), api.Edit{Set: map[string]string{"reset-on": "panicked,silent"}}); err != nil {
+	if err := r.API("n1").HASet(r.ctx(waitTimeout), g.id.SID(), api.Edit{
+		Set: map[string]string{"reset-on": "panicked,silent"},
+	}); err != nil {
 		r.t.Fatal(err)
 	}
 	return g

@@ -44,7 +44,10 @@ func (g *guest) sizes() string {
 func TestCPUAndMemoryHotplugAcrossMigration(t *testing.T) {
 	r := open(t)
 	g := r.Guest(142)
-	g.params = map[string]string{"cores": "3", "vcpus": "1", "hotplug": "cpu,disk,memory,network", "numa": "1", "memory": "1024", "machine": "q35"}
+	g.params = map[string]string{
+		"cores": "3", "vcpus": "1", "hotplug": "cpu,disk,memory,network", "numa": "1", "memory": "1024",
+		"machine": "q35",
+	}
 	g.WithSnapshots().On("n1")
 	g.MustHave(1, 1024)
 	// Linux uses hotplugged vCPUs only under a hypervisor that it knows, which QEMU's emulation is not.

@@ -42,7 +42,8 @@ snaptime: 1710000000
 virtio0: nas:160/vm-160-disk-0.qcow2
 vmstate: nas:160/vm-160-state-before.raw
 `
-	oldStorages = "lvmthin: local-lvm\n\tthinpool data\n\tvgname pve\n\tcontent rootdir,images\n\nnfs: nas\n\texport /tank\n\tpath /mnt/pve/nas\n\tserver 192.168.1.9\n\tcontent images\n"
+	oldStorages = "lvmthin: local-lvm\n\tthinpool data\n\tvgname pve\n\tcontent rootdir,images\n\nnfs: nas\n" +
+		"\texport /tank\n\tpath /mnt/pve/nas\n\tserver 192.168.1.9\n\tcontent images\n"
 )
 
 func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
@@ -70,7 +71,9 @@ func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
 	}
 	disk := filepath.Join(disks, "vm-160-disk-0.qcow2")
 	from := filepath.Join(r.NAS(), strings.TrimPrefix(g.disk(image.Config{}), "/srv/nas"))
-	for _, args := range [][]string{{"convert", "-f", "raw", "-O", "qcow2", from, disk}, {"snapshot", "-c", "before", disk}} {
+	for _, args := range [][]string{
+		{"convert", "-f", "raw", "-O", "qcow2", from, disk}, {"snapshot", "-c", "before", disk},
+	} {
 		if out, err := exec.CommandContext(t.Context(), "qemu-img", args...).CombinedOutput(); err != nil {
 			t.Fatalf("qemu-img %v: %v %s", args, err, out)
 		}

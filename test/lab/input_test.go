@@ -132,7 +132,9 @@ func (r *testLab) snapshot() string {
 		show("content of "+name, volumes, err)
 	}
 	b.WriteString(r.members("n1"))
-	for _, dir := range []string{filepath.Join(r.NAS(), "images"), fmt.Sprintf("/proc/%d/root/srv/small", r.initOf("n1"))} {
+	for _, dir := range []string{
+		filepath.Join(r.NAS(), "images"), fmt.Sprintf("/proc/%d/root/srv/small", r.initOf("n1")),
+	} {
 		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 			b.WriteString(path + "\n")
 			return err
@@ -187,7 +189,8 @@ func badInput() []struct {
 		refusal("vm set 118 --memory many", "memory"),
 		refusal("vm set 118 --set bogus=1", "bogus"),
 		refusal("vm set 118 --delete bogus", "bogus"),
-		refusal("vm set 118 --memory 128 --digest 0123456789012345678901234567890123456789", "no longer matches digest"),
+		refusal("vm set 118 --memory 128 --digest 0123456789012345678901234567890123456789",
+			"no longer matches digest"),
 		refusal("vm migrate 199 --to n2", "199", none),
 		refusal("ha add vm:199", "199", none),
 		refusal("ha add 101x", "101x"),
@@ -218,14 +221,17 @@ func badInput() []struct {
 }
 
 func (r *testLab) createsAGuestThatDoesNotStart() {
-	r.Refused("n1", "vm create 150 --net0 virtio,bridge=vmbr77 --start", "was created", "failed to start", "bridge 'vmbr77' does not exist on node n1")
+	r.Refused("n1", "vm create 150 --net0 virtio,bridge=vmbr77 --start", "was created", "failed to start",
+		"bridge 'vmbr77' does not exist on node n1")
 	r.Guest(150).MustBe("stopped", "n1", waitTimeout)
 }
 
 // refusesLineBreaks checks that a value cannot inject a line into a configuration.
 func (r *testLab) refusesLineBreaks() {
 	t := r.t
-	for key, value := range map[string]string{"name": "a\nlock: migrate", "tags": "a\r\nprotection: 1", "net0": "virtio,bridge=vmbr0\nonboot: 1"} {
+	for key, value := range map[string]string{
+		"name": "a\nlock: migrate", "tags": "a\r\nprotection: 1", "net0": "virtio,bridge=vmbr0\nonboot: 1",
+	} {
 		err := r.API("n1").SetGuestConfig(r.ctx(waitTimeout), "n1", 118, map[string]string{key: value}, nil, "")
 		if err == nil || !strings.Contains(err.Error(), key) {
 			t.Errorf("%s with a line break: %v", key, err)

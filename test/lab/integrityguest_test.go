@@ -179,7 +179,8 @@ func (s *subject) under(load integrity.Load, restarts int, action func()) outcom
 	to := time.Now()
 	s.mustWrite(w, 8*load.Writers)
 	h := w.Stop()
-	s.r.t.Logf("took %v, longest pause %v", to.Sub(from).Round(time.Millisecond), h.LongestPause().Round(time.Millisecond))
+	s.r.t.Logf("took %v, longest pause %v", to.Sub(from).Round(time.Millisecond),
+		h.LongestPause().Round(time.Millisecond))
 	s.mustHold(h.Latest(), restarts)
 	return outcome{h, h.Instant(from, to)}
 }

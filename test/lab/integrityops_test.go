@@ -22,7 +22,9 @@ func (s *subject) move() {
 	for _, to := range []struct{ storage, format string }{{target, "qcow2"}, {s.row.storage, s.row.format}} {
 		const move = "disk move 100 %s --delete --storage %s"
 		if s.row.isVM() {
-			done := s.under(s.mirrorLoad(), 0, func() { s.must(move+" --format %s", s.row.disk, to.storage, to.format) })
+			done := s.under(s.mirrorLoad(), 0, func() {
+				s.must(move+" --format %s", s.row.disk, to.storage, to.format)
+			})
 			s.r.Record("pause in a move", done.LongestPause())
 		} else {
 			s.stopped(move, s.row.disk, to.storage)
@@ -180,7 +182,8 @@ func (s *subject) backUp() {
 	for i, target := range []string{"files", "repo", "repo"} {
 		taken[i] = s.under(busyLoad, 0, func() { volumes[i] = s.r.newBackup(s.node, "100 --storage "+target) })
 		log := s.lastTaskLog(s.node, "vzdump")
-		if incremental := regexp.MustCompile("only the changes of .*" + s.row.disk); incremental.MatchString(log) != (i == 2) {
+		if incremental := regexp.MustCompile("only the changes of .*" +
+			s.row.disk); incremental.MatchString(log) != (i == 2) {
 			s.r.t.Errorf("only the third backup must be incremental, but number %d logged\n%s", i+1, log)
 		}
 	}

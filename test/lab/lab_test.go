@@ -342,7 +342,8 @@ type cliResult struct {
 }
 
 func (a cliResult) String() string {
-	return fmt.Sprintf("sauh %s: exit status %d after %v\n%s%s", a.line, a.code, a.took.Round(time.Millisecond), a.out, a.err)
+	return fmt.Sprintf("sauh %s: exit status %d after %v\n%s%s", a.line, a.code, a.took.Round(time.Millisecond), a.out,
+		a.err)
 }
 
 // Sauh runs a command line in a node. Words are separated by blanks.
@@ -472,7 +473,9 @@ func (r *testLab) printLogs() {
 		}
 		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 		// While a peer is off, etcd's warnings would push everything else out.
-		lines = slices.DeleteFunc(lines, func(l string) bool { return strings.Contains(l, " level=WARN ") && strings.Contains(l, " from=etcd") })
+		lines = slices.DeleteFunc(lines, func(l string) bool {
+			return strings.Contains(l, " level=WARN ") && strings.Contains(l, " from=etcd")
+		})
 		lines = lines[max(0, len(lines)-tailLines):]
 		r.t.Logf("%s:\n%s", strings.TrimPrefix(f, r.Dir()+"/"), strings.Join(lines, "\n"))
 	}

@@ -19,7 +19,8 @@ import (
 // destination address and port), and adds up the bytes that wait in them.
 func (g *guest) connections(node string) (elements []string, queued int) {
 	g.r.t.Helper()
-	socket := regexp.MustCompile(`(?m)^ESTAB +\d+ +(\d+) +\S+:(\d+) +(\S+):(\d+) .*cgroup:/sauh/guests/` + g.id.String())
+	socket := regexp.MustCompile(`(?m)^ESTAB +\d+ +(\d+) +\S+:(\d+) +(\S+):(\d+) .*cgroup:/sauh/guests/` +
+		g.id.String())
 	for _, m := range socket.FindAllStringSubmatch(g.r.Shell(node, "ss -HOtne"), -1) {
 		n, _ := strconv.Atoi(m[1])
 		elements, queued = append(elements, strings.Join(m[2:], " . ")), queued+n

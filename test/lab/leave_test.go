@@ -38,7 +38,8 @@ func rebootByMigration(r *testLab) time.Duration {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("n2 went down %v after the command, and is up after %v", res.CutAt.Sub(began).Round(time.Millisecond), time.Since(began).Round(time.Millisecond))
+	t.Logf("n2 went down %v after the command, and is up after %v", res.CutAt.Sub(began).Round(time.Millisecond),
+		time.Since(began).Round(time.Millisecond))
 	if res.CutAt.IsZero() {
 		t.Fatal("n2 never went down")
 	}

@@ -82,7 +82,8 @@ func TestGuestLifecycle(t *testing.T) {
 	r := open(t)
 	g := r.Guest(110)
 	file := g.disk(image.Config{})
-	created := r.Must("n2", "vm create 110 --name life --memory 256 --virtio0 nas:0,import-from="+file+" --net0 virtio,bridge=vmbr0 --serial0 socket")
+	created := r.Must("n2", "vm create 110 --name life --memory 256 --virtio0 nas:0,import-from="+file+
+		" --net0 virtio,bridge=vmbr0 --serial0 socket")
 	if !strings.Contains(created.out, "guest 110 created on node n2") {
 		t.Errorf("vm create prints %q", created.out)
 	}

@@ -41,7 +41,8 @@ func (f addressClient) powerCut(g *guest) (address, guest time.Duration) {
 	r, holder := f.r, f.movesFrom("", "the last run")
 	if row, _ := g.Find(); row.Node != holder {
 		r.Eventually(holder+" accepts guests", waitTimeout, func() error {
-			check, err := r.API("n1").CheckMigration(r.ctx(attemptTimeout), row.Node, g.id, api.MigrateRequest{Target: holder})
+			check, err := r.API("n1").CheckMigration(r.ctx(attemptTimeout), row.Node, g.id,
+				api.MigrateRequest{Target: holder})
 			if err == nil && !check.Targets[0].Eligible {
 				err = errors.New("not yet")
 			}
@@ -65,7 +66,8 @@ func (f addressClient) powerCut(g *guest) (address, guest time.Duration) {
 func (f addressClient) firstAnswer() time.Time {
 	var first atomic.Pointer[time.Time]
 	var wg sync.WaitGroup
-	for end := time.Now().Add(waitTimeout); first.Load() == nil && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); first.Load() == nil &&
+		time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		wg.Go(func() {
 			if _, err := f.holder(time.Second); err == nil {
 				first.CompareAndSwap(nil, new(time.Now()))

@@ -59,7 +59,8 @@ func (r *testLab) watchers(n int) (all []watcher) {
 	header := client.TokenHeader("mon@pve!tk", secret)
 	header.Set("Accept-Encoding", "gzip")
 	for i := range n {
-		tr := &http.Transport{DialContext: r.dial, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} //nolint:gosec // who answers is no question here
+		//nolint:gosec // who answers is no question here
+		tr := &http.Transport{DialContext: r.dial, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 		r.t.Cleanup(tr.CloseIdleConnections)
 		url := "https://" + lab.MgmtAddress(i%len(r.names)+1) + ":8006/api2/json/cluster/resources"
 		all = append(all, watcher{&http.Client{Transport: tr}, url, header})
@@ -78,9 +79,12 @@ func TestMeasureManyClients(t *testing.T) {
 	for i := range guests {
 		g := r.Guest(model.VMID(200 + i))
 		g.task(func(ctx context.Context, c *client.Client) (string, error) {
-			return c.CreateGuest(ctx, r.names[i%len(r.names)], api.CreateGuestRequest{VMID: g.id, Start: i < running, Params: map[string]string{
-				"name": "guest-" + g.id.String(), "memory": "32", "net0": "virtio,bridge=vmbr0", "args": "-boot reboot-timeout=-1",
-			}})
+			return c.CreateGuest(ctx, r.names[i%len(r.names)], api.CreateGuestRequest{
+				VMID: g.id, Start: i < running, Params: map[string]string{
+					"name": "guest-" + g.id.String(), "memory": "32", "net0": "virtio,bridge=vmbr0",
+					"args": "-boot reboot-timeout=-1",
+				},
+			})
 		})
 	}
 	all := r.watchers(clients)

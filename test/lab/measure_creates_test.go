@@ -78,7 +78,8 @@ func creationGrowth(t *testing.T) map[string]float64 {
 	t.Helper()
 	const (
 		guests, batch, firstID = 3000, 300, 1000 // a node remembers 500 tasks, so a batch must be smaller
-		// The agents do part of the work once a second. Waiting for it charges its CPU time to the batch that caused it.
+		// The agents do part of the work once a second. Waiting for it charges its CPU time to the batch that caused
+		// it.
 		deferred = 1100 * time.Millisecond
 	)
 	r := open(t)
@@ -141,7 +142,8 @@ func (r *testLab) accountFor(all []creation) {
 			}
 			missing := slices.DeleteFunc(slices.Clone(created), func(id model.VMID) bool { return listed[id] })
 			if err == nil && (len(missing) > 0 || len(list) != len(created)) {
-				err = fmt.Errorf("%d guests are listed and %d were created; missing: %v", len(list), len(created), missing)
+				err = fmt.Errorf("%d guests are listed and %d were created; missing: %v",
+					len(list), len(created), missing)
 			}
 			return err
 		}
@@ -151,5 +153,6 @@ func (r *testLab) accountFor(all []creation) {
 			r.t.Errorf("right after the last task, on n1: %v", err)
 		}
 	}
-	fmt.Printf("%d requests, %d successful tasks; compared with the list on %d nodes\n", len(all), len(created), len(r.names))
+	fmt.Printf("%d requests, %d successful tasks; compared with the list on %d nodes\n",
+		len(all), len(created), len(r.names))
 }

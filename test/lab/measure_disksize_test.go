@@ -31,7 +31,8 @@ func (g *sizedGuest) write(count int) {
 		var reported string
 		line := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio1/virtio-backend "write -P %d %dM 1M"`,
 			g.pattern, i*(96<<10)/count)
-		err := monitor.Execute(g.r.ctx(waitTimeout), "human-monitor-command", map[string]string{"command-line": line}, &reported)
+		err := monitor.Execute(g.r.ctx(waitTimeout), "human-monitor-command", map[string]string{"command-line": line},
+			&reported)
 		if err != nil || strings.Contains(reported, "rror") || strings.Contains(reported, "failed") {
 			t.Fatal(line, reported, err)
 		}

@@ -52,7 +52,8 @@ func TestMeasureAnIdleAgent(t *testing.T) {
 		was, is := initial[node+unit], r.usage(node, unit)
 		took := time.Since(since)
 		cost := 100 * float64(is.cpu-was.cpu) / float64(took)
-		t.Logf("%s of %s: %.2f %% of a CPU, %.0f thread wakeups per second", unit, node, cost, float64(is.runs-was.runs)/took.Seconds())
+		t.Logf("%s of %s: %.2f %% of a CPU, %.0f thread wakeups per second",
+			unit, node, cost, float64(is.runs-was.runs)/took.Seconds())
 		return cost
 	}
 	for _, n := range r.names {
@@ -112,9 +113,12 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	for i := range guests {
 		g := r.Guest(model.VMID(first + i))
 		g.task(func(ctx context.Context, c *client.Client) (string, error) {
-			return c.CreateGuest(ctx, r.names[i%len(r.names)], api.CreateGuestRequest{VMID: g.id, Params: map[string]string{
-				"memory": "16", "virtio0": "nas:0.001,format=raw", "ide2": "nas:iso/x.iso,media=cdrom", "net0": "virtio,bridge=vmbr0",
-			}})
+			return c.CreateGuest(ctx, r.names[i%len(r.names)], api.CreateGuestRequest{
+				VMID: g.id, Params: map[string]string{
+					"memory": "16", "virtio0": "nas:0.001,format=raw", "ide2": "nas:iso/x.iso,media=cdrom",
+					"net0": "virtio,bridge=vmbr0",
+				},
+			})
 		})
 		fmt.Fprintf(&resources, "vm: %d\n\tstate stopped\n\n", g.id)
 	}
@@ -135,7 +139,8 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	r.Shell("n1", "cat /srv/nas/resources.cfg >/etc/sauh/cluster/ha/resources.cfg")
 	r.Eventually("HA manages all guests", 5*waitTimeout, func() error {
 		st, err := r.API("n1").HAStatus(r.ctx(waitTimeout))
-		if err == nil && (len(st.Services) != guests || slices.ContainsFunc(st.Services, func(s api.HAResource) bool { return s.Status != "stopped" })) {
+		if err == nil && (len(st.Services) != guests ||
+			slices.ContainsFunc(st.Services, func(s api.HAResource) bool { return s.Status != "stopped" })) {
 			err = errors.New("not yet")
 		}
 		return err

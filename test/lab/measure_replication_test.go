@@ -43,7 +43,8 @@ func (g *guest) DeviceWriter(node string) *deviceWriter {
 // MiB writes the next MiB, cycling through the disk's unused part.
 func (w *deviceWriter) MiB(ctx context.Context) error {
 	var reported string
-	line := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio0/virtio-backend "write -P %d %dM 1M"`, 1+w.next/unusedMiB%250, unusedMiB+w.next%unusedMiB)
+	line := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio0/virtio-backend "write -P %d %dM 1M"`,
+		1+w.next/unusedMiB%250, unusedMiB+w.next%unusedMiB)
 	w.next++
 	err := w.conn.Execute(ctx, "human-monitor-command", map[string]string{"command-line": line}, &reported)
 	if err == nil && strings.Contains(reported, "rror") {
@@ -68,7 +69,9 @@ func TestMeasureImageReplication(t *testing.T) {
 	r.Must("n1", "vm disk move 149 virtio0 --delete --storage own --format qcow2")
 	r.Must("n1", "vm disk resize 149 virtio0 1G")
 	w := g.DeviceWriter("n1")
-	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{"target": "n2", "schedule": "daily"}); err != nil {
+	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{
+		"target": "n2", "schedule": "daily",
+	}); err != nil {
 		t.Fatal(err)
 	}
 	r.SyncedAfter("149-0", 0)
@@ -96,7 +99,9 @@ func TestMeasureImageReplication(t *testing.T) {
 		}
 		return nil
 	})
-	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{"target": "n2", "schedule": "every 1s"}); err != nil {
+	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{
+		"target": "n2", "schedule": "every 1s",
+	}); err != nil {
 		t.Fatal(err)
 	}
 	r.SyncedAfter("149-0", r.SyncedAfter("149-0", 0).Sync)

@@ -64,7 +64,8 @@ func failoverAfter(inject fault, leader bool) scenario {
 		l := g.Ledger()
 		st := r.Cluster(lost)
 		if is := st.Manager == lost && st.Leader == lost; is != leader {
-			r.t.Fatalf("%s should be manager and leader: %v; manager %s, leader %s", lost, leader, st.Manager, st.Leader)
+			r.t.Fatalf("%s should be manager and leader: %v; manager %s, leader %s",
+				lost, leader, st.Manager, st.Leader)
 		}
 		r.waitOut(rand.N(anyPhase))
 		since := inject(r, lost)
@@ -127,7 +128,8 @@ func (r *testLab) isolateAll(hold time.Duration) time.Duration {
 		r.Unplug(n)
 	}
 	for _, b := range guests {
-		r.Eventually(fmt.Sprintf("guest %d is frozen", b.g.id), lease.DefaultParams().Lease-time.Since(since), func() error {
+		r.Eventually(fmt.Sprintf("guest %d is frozen",
+			b.g.id), lease.DefaultParams().Lease-time.Since(since), func() error {
 			if p := b.g.QEMU(); !p.frozen {
 				return errors.New("it is running")
 			}

@@ -65,7 +65,9 @@ func TestMeasureSpeedTargets(t *testing.T) {
 		return
 	}
 	if b == (baseline{}) {
-		t.Fatal("the limits need the baseline: select it too, as in -run 'TestMeasureSpeedTargets/(baseline|migration)'")
+		t.Fatal(
+			"the limits need the baseline: select it too, as in -run 'TestMeasureSpeedTargets/(baseline|migration)'",
+		)
 	}
 	const (
 		elsewhere = "QEMU started elsewhere"
@@ -87,8 +89,14 @@ func TestMeasureSpeedTargets(t *testing.T) {
 			"pause in a move": downtime, "pause in a migration": downtime,
 		}},
 		{"migration by post-copy", TestBusyGuestMigratesByPostcopy, limits{"downtime": 3*downtime + b.stall}},
-		{"migration over both networks", TestMultipathMigrationSurvivesLossOfOneNetwork, limits{"copy resumed": 3*p.Renew + b.stall}},
-		{"migration to an offline node", TestImpossibleMigrationIsRefusedAndChangesNothing, limits{"migration refused": p.Renew + b.command}},
+		{
+			"migration over both networks", TestMultipathMigrationSurvivesLossOfOneNetwork,
+			limits{"copy resumed": 3*p.Renew + b.stall},
+		},
+		{
+			"migration to an offline node", TestImpossibleMigrationIsRefusedAndChangesNothing,
+			limits{"migration refused": p.Renew + b.command},
+		},
 		{"quorum loss", TestWithoutAQuorumReadsWorkAndWritesAreRefused, limits{
 			"write refused": 3*p.Renew/2 + b.command, "guest frozen": frozen, "guest stall": 2*p.Renew + b.stall,
 			"writes accepted again": p.Lease/2 + b.command,
@@ -102,8 +110,14 @@ func TestMeasureSpeedTargets(t *testing.T) {
 			"guest frozen": frozen, elsewhere: byLease, "old QEMU killed": p.Renew + b.command,
 		}},
 		{"stopped agent and QEMU", TestResumedOwnerCannotWriteAfterRecovery, limits{elsewhere: byLease}},
-		{"killed guard", TestANodeWhoseGuardDiesIsResetByTheWatchdog, limits{"node reset": lease.GuardParams().Watchdog + b.start}},
-		{"stopped guard", TestANodeWhoseGuardHangsIsResetByTheWatchdog, limits{"node reset": lease.GuardParams().Watchdog + b.start}},
+		{
+			"killed guard", TestANodeWhoseGuardDiesIsResetByTheWatchdog,
+			limits{"node reset": lease.GuardParams().Watchdog + b.start},
+		},
+		{
+			"stopped guard", TestANodeWhoseGuardHangsIsResetByTheWatchdog,
+			limits{"node reset": lease.GuardParams().Watchdog + b.start},
+		},
 		{"shutdown", TestAShutdownFailsOverWithoutWaitingForTheLease, limits{elsewhere: p.Lease/2 + b.start}},
 		{"IPMI and cut cables", TestIsolatedNodeIsFencedByIPMI, limits{elsewhere: h.FenceDelay + h.Confirm + recovery}},
 		{"Redfish hangs", TestFencingFallsBackToTheLeaseWhenTheBMCHangs, limits{elsewhere: byLease}},

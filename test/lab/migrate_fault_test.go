@@ -151,7 +151,9 @@ func TestBusyGuestMigratesByPostcopy(t *testing.T) {
 	g.Dirty(busy)
 	const limit, pause = 40000, 50 * time.Millisecond
 	// Without compression, a round takes a second.
-	precopy := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: limit, Downtime: pause, Convergence: "none", Compression: "none"})
+	precopy := g.Begin("n1", api.MigrateRequest{
+		Target: "n2", Online: true, BandwidthKiB: limit, Downtime: pause, Convergence: "none", Compression: "none",
+	})
 	// each round resends as much, so pre-copy never converges
 	precopy.progress(func(p model.Progress) bool { return p.Round >= 4 })
 	if err := r.API("n3").CancelTask(r.ctx(waitTimeout), precopy.upid); err != nil {
@@ -160,7 +162,8 @@ func TestBusyGuestMigratesByPostcopy(t *testing.T) {
 	g.MustStabilize()
 	g.MustOnlyBeOn("n1")
 	e, since := g.Echo(), time.Now()
-	out := r.Must("n3", fmt.Sprintf("vm migrate 101 --to n2 --online --convergence postcopy --bwlimit %d --downtime %s", limit, pause)).out
+	out := r.Must("n3", fmt.Sprintf("vm migrate 101 --to n2 --online --convergence postcopy --bwlimit %d --downtime %s",
+		limit, pause)).out
 	r.Record("downtime", longestGap(e, since))
 	t.Log(out)
 	l.MustProgress(waitTimeout)
@@ -179,7 +182,9 @@ func TestMultipathMigrationSurvivesLossOfOneNetwork(t *testing.T) {
 	g := r.Guest(101).On("n1")
 	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	g.Dirty(busy)
-	m := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Multipath: "1", Downtime: 300 * time.Millisecond})
+	m := g.Begin("n1", api.MigrateRequest{
+		Target: "n2", Online: true, BandwidthKiB: slow, Multipath: "1", Downtime: 300 * time.Millisecond,
+	})
 	var seen int64
 	m.progress(func(p model.Progress) bool {
 		seen = p.TransferredBytes

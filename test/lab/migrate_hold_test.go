@@ -74,8 +74,8 @@ func (b migrationFault) hold(g *guest) *migration {
 	return m
 }
 
-// crawlAfterFirstPass slows the next migration's pre-copy so much that it cannot converge, even if the guest gets little
-// CPU time.
+// crawlAfterFirstPass slows the next migration's pre-copy so much that it cannot converge, even if the guest gets
+// little CPU time.
 func (g *guest) crawlAfterFirstPass(node string) (end func()) {
 	ctx, cancel := context.WithCancel(g.r.t.Context())
 	source, err := g.monitor(ctx, node)
@@ -124,7 +124,8 @@ func (m *migration) holdPreparing() {
 	m.r.t.Helper()
 	m.r.Eventually("the target's QEMU is stopped", waitTimeout, func() error {
 		for _, pid := range m.qemus(m.to) {
-			if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)); err == nil && strings.Contains(string(stat), ") T ") {
+			if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)); err == nil &&
+				strings.Contains(string(stat), ") T ") {
 				m.r.stopped = append(m.r.stopped, pid)
 				return nil
 			}
@@ -186,7 +187,8 @@ func (m *migration) source() *qmp.Conn {
 // set changes a parameter of the running migration.
 func (m *migration) set(source *qmp.Conn, name string, value int) {
 	m.r.t.Helper()
-	if err := source.Execute(m.r.ctx(waitTimeout), "migrate-set-parameters", map[string]int{name: value}, nil); err != nil {
+	if err := source.Execute(m.r.ctx(waitTimeout), "migrate-set-parameters", map[string]int{name: value},
+		nil); err != nil {
 		m.r.t.Fatal(err)
 	}
 }
@@ -198,7 +200,8 @@ func (m *migration) limit(source *qmp.Conn, bytesPerSecond int) {
 	m.r.Eventually("the migration's connections are rate-limited", waitTimeout, func() error {
 		var rates []uint64
 		m.eachConnection(func(fd int) {
-			rates = append(rates, testutil.Value(unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE))(m.r.t))
+			rates = append(rates,
+				testutil.Value(unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE))(m.r.t))
 		})
 		if len(rates) == 0 || slices.Contains(rates, math.MaxUint64) {
 			return fmt.Errorf("their rates are %v", rates)

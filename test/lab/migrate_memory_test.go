@@ -55,7 +55,8 @@ func (m *migration) fillMemory() {
 		}
 		return nil
 	})
-	if control, err := os.ReadFile(filepath.Join(group, "memory.oom_control")); err != nil || strings.Contains(string(control), "oom_kill 0\n") {
+	if control, err := os.ReadFile(filepath.Join(group, "memory.oom_control")); err != nil ||
+		strings.Contains(string(control), "oom_kill 0\n") {
 		t.Fatalf("the OOM killer killed nothing: %s, %v", control, err)
 	}
 	t.Logf("%s: the OOM killer killed QEMU %v on %s", clock(), receivers, m.to)
@@ -66,7 +67,8 @@ func (m *migration) refuseMemory() (allow func()) {
 	receivers := m.qemus(m.to)
 	bound := func(bytes string) {
 		for _, pid := range receivers {
-			if out, err := asOwner(pid, "prlimit", "--pid", strconv.Itoa(pid), "--as="+bytes+":unlimited"); err != nil && isQEMU(pid) {
+			if out, err := asOwner(pid, "prlimit", "--pid", strconv.Itoa(pid),
+				"--as="+bytes+":unlimited"); err != nil && isQEMU(pid) {
 				m.r.t.Errorf("limit the memory of QEMU %d: %v: %s", pid, err, out)
 			}
 		}

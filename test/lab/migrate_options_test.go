@@ -23,7 +23,8 @@ func (g *guest) migratesOverOneNetworkWithoutMultipath() {
 	r.Shell("n2", "echo 0 >/proc/sys/net/mptcp/enabled")
 	for _, to := range []string{"n2", "n1"} { // n2 is the target, then the source
 		a := r.Must("n3", "vm migrate 101 --online --multipath --to "+to)
-		if !strings.Contains(a.out+a.err, "Multipath TCP is missing or disabled on n2; the migration uses one network") {
+		if !strings.Contains(a.out+a.err,
+			"Multipath TCP is missing or disabled on n2; the migration uses one network") {
 			t.Errorf("the migration to %s did not report the fallback: %s", to, a)
 		}
 		l.MustProgress(waitTimeout)

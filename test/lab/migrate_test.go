@@ -144,8 +144,10 @@ func (g *guest) MustOnlyBeOn(node string) {
 // which are never removed.
 func (g *guest) leftOn(node string) string {
 	g.r.t.Helper()
-	return g.r.Shell(node, fmt.Sprintf("ls -d /sys/fs/cgroup/sauh/guests/%[1]d /run/sauh/qemu/%[1]d.* /sys/class/net/tap%[1]d* 2>/dev/null"+
-		` | grep -v -e '\.log$' -e '\.lock$' || true`, g.id))
+	return g.r.Shell(node,
+		fmt.Sprintf("ls -d /sys/fs/cgroup/sauh/guests/%[1]d /run/sauh/qemu/%[1]d.* /sys/class/net/tap%[1]d* "+
+			"2>/dev/null"+
+			` | grep -v -e '\.log$' -e '\.lock$' || true`, g.id))
 }
 
 // checkMigratable requests a change that is refused while a migration is recorded.
@@ -157,7 +159,8 @@ func (g *guest) checkMigratable(node string) error {
 	if lock := cfg.Values["lock"]; lock != "" {
 		return errors.New("locked: " + lock)
 	}
-	return g.r.API(node).SetGuestConfig(g.r.ctx(waitTimeout), node, g.id, map[string]string{"description": "moved"}, nil, cfg.Digest)
+	return g.r.API(node).SetGuestConfig(g.r.ctx(waitTimeout), node, g.id, map[string]string{"description": "moved"},
+		nil, cfg.Digest)
 }
 
 func TestImpossibleMigrationIsRefusedAndChangesNothing(t *testing.T) {

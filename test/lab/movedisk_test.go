@@ -25,7 +25,8 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 	r.ownStorage()
 	g := r.Guest(142).On("n1")
 	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
-	r.Shell("n1", "mkdir -p "+images+"; cd "+images+"; echo kept >vm-142-disk-7.raw; truncate -s 1M vm-142-disk-7.raw; head -c 40M /dev/urandom >vm-142-disk-8.raw")
+	r.Shell("n1", "mkdir -p "+images+"; cd "+images+
+		"; echo kept >vm-142-disk-7.raw; truncate -s 1M vm-142-disk-7.raw; head -c 40M /dev/urandom >vm-142-disk-8.raw")
 	r.Must("n1", "vm disk rescan 142")
 	r.Must("n1", "vm disk move 142 virtio0 --delete --storage own") // else the others stay
 	sums := "sha256sum " + images + "/vm-142-disk-[78].raw"

@@ -35,7 +35,9 @@ func TestClusterWorksWithEitherNetworkDown(t *testing.T) {
 		for _, n := range c.nodes {
 			r.UnplugNetwork(n, c.network)
 		}
-		r.Eventually("a write is accepted without "+c.name, waitTimeout, func() error { return r.write(r.Guest(118), c.name) })
+		r.Eventually("a write is accepted without "+c.name, waitTimeout, func() error {
+			return r.write(r.Guest(118), c.name)
+		})
 		for _, n := range nodes() {
 			r.Eventually(n+" has the write", waitTimeout, func() error {
 				conf, err := r.API(n).StoredConfig(r.ctx(waitTimeout), n, 118)

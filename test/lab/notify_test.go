@@ -73,7 +73,8 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 	received := func(title string) (texts []string) {
 		for _, request := range hook.Requests()[1:] {
 			var body struct{ Text string }
-			if err := json.Unmarshal([]byte(request.Body), &body); err != nil || request.Header.Get("Authorization") != "Bearer t0ken" {
+			if err := json.Unmarshal([]byte(request.Body), &body); err != nil ||
+				request.Header.Get("Authorization") != "Bearer t0ken" {
 				t.Fatalf("got %+v: %v", request, err)
 			}
 			if strings.HasPrefix(body.Text, title) {
@@ -92,7 +93,8 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 		})
 		t.Logf("%s: %s", clock(), received(title)[0])
 	}
-	if len(received(fenced)) != 1 || len(received(failover)) != 1 || !strings.Contains(received(failover)[0], "(probe100): started on") {
+	if len(received(fenced)) != 1 || len(received(failover)) != 1 ||
+		!strings.Contains(received(failover)[0], "(probe100): started on") {
 		t.Errorf("the webhook got %q", received(""))
 	}
 	if len(received(unprotected)) != 1 || len(received("[rt] HA guest 100 is down")) > 0 {

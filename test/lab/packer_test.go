@@ -81,14 +81,17 @@ func TestThirdPartyClientsPacker(t *testing.T) {
 		r.packerBuild(id, map[string]any{
 			"type": "proxmox-iso", "iso_url": "http://127.0.0.1:8099/installer.iso", "iso_storage_pool": "local",
 			"iso_checksum": fmt.Sprintf("sha256:%x", sha256.Sum256(iso)),
-			"cloud_init":   true, "cloud_init_storage_pool": "local", "boot_wait": "1s", "boot_command": []string{"a<enter>"},
+			"cloud_init":   true, "cloud_init_storage_pool": "local", "boot_wait": "1s",
+			"boot_command": []string{"a<enter>"},
 			"disks": []map[string]string{{
-				"type": "scsi", "disk_size": "1G", "storage_pool": "local", "storage_pool_type": "directory", "format": "qcow2",
+				"type": "scsi", "disk_size": "1G", "storage_pool": "local", "storage_pool_type": "directory",
+				"format": "qcow2",
 			}},
 		}, "cloudinit", "base-"+fmt.Sprint(id), "installer.iso,media=cdrom,size=")
 	}
 
-	r.Must("n1", "vm create 610 --name base --memory 64 --net0 virtio,bridge=vmbr0 --scsi0 local:0,import-from=/srv/nas/base.raw")
+	r.Must("n1", "vm create 610 --name base --memory 64 --net0 virtio,bridge=vmbr0 --scsi0 local:0,"+
+		"import-from=/srv/nas/base.raw")
 	r.Must("n1", "vm template 610")
 	r.packerBuild(611, map[string]any{"type": "proxmox-clone", "clone_vm": "base"}, "base-611")
 }
@@ -114,7 +117,8 @@ func (r *testLab) packerBuild(id int, builder map[string]any, want ...string) {
 	name := fmt.Sprintf("template-%d", id)
 	maps.Copy(builder, map[string]any{
 		"proxmox_url": "https://127.0.0.1:8006/api2/json", "insecure_skip_tls_verify": true, "username": "root@pam",
-		"password": suitePassword, "node": "pve", "vm_id": id, "vm_name": "building", "template_name": name, "memory": 64,
+		"password": suitePassword, "node": "pve", "vm_id": id, "vm_name": "building", "template_name": name,
+		"memory":       64,
 		"communicator": "none", "network_adapters": []map[string]string{{"model": "virtio", "bridge": "vmbr0"}},
 	})
 	// The shutdown must not begin before the guest has enabled the power button.
@@ -127,7 +131,8 @@ func (r *testLab) packerBuild(id int, builder map[string]any, want ...string) {
 	testutil.Must(r.t, os.WriteFile(filepath.Join(r.NAS(), "packer.json"), template, 0o644))
 	// Without CHECKPOINT_DISABLE, Packer asks its vendor for the newest version.
 	out, err := r.Exec(r.ctx(2*time.Minute), "n1", "env", "CHECKPOINT_DISABLE=1", "HOME=/srv/nas", "no_proxy=127.0.0.1",
-		"PACKER_CACHE_DIR=/srv/nas/packer-cache", "packer", "build", "-color=false", "/srv/nas/packer.json").CombinedOutput()
+		"PACKER_CACHE_DIR=/srv/nas/packer-cache", "packer", "build",
+		"-color=false", "/srv/nas/packer.json").CombinedOutput()
 	if err != nil {
 		r.t.Fatalf("packer build of %s: %v\n%s", name, err, out)
 	}

@@ -28,7 +28,9 @@ func TestPartitionedOwnersOnZFSNeverWriteAgain(t *testing.T) {
 	r.Must("n3", "storage add zfspool tank --pool tank --nodes n1,n2")
 	g := r.Guest(147).On("n1")
 	r.Must("n1", "vm disk move 147 virtio0 --delete --storage tank")
-	if err := r.API("n3").AddReplication(r.ctx(waitTimeout), "147-0", map[string]string{"target": "n2", "schedule": "every 10s"}); err != nil {
+	if err := r.API("n3").AddReplication(r.ctx(waitTimeout), "147-0", map[string]string{
+		"target": "n2", "schedule": "every 10s",
+	}); err != nil {
 		t.Fatal(err)
 	}
 	first := r.SyncedAfter("147-0", 0)

@@ -128,7 +128,9 @@ func writes() map[string]string {
 func (r *testLab) dumpConfig() string {
 	r.t.Helper()
 	var b strings.Builder
-	for _, line := range []string{"vm config 100", "vm config 101", "vm config 118", "ha list", "storage list --output json"} {
+	for _, line := range []string{
+		"vm config 100", "vm config 101", "vm config 118", "ha list", "storage list --output json",
+	} {
 		out := r.Must("n1", line).out
 		if strings.HasPrefix(line, "storage") {
 			out = regexp.MustCompile(`\d+`).ReplaceAllString(out, "N") // capacities change

@@ -119,8 +119,8 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	}
 }
 
-// The majority takes over the guest of an isolated node. Then it loses one node, and the agent of the other hangs, so that
-// the recovery misses a node that still runs guests.
+// The majority takes over the guest of an isolated node. Then it loses one node, and the agent of the other hangs, so
+// that the recovery misses a node that still runs guests.
 func TestARecoveryCopesWithATakeoverAndANodeThatStillRuns(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n1").WithHA()
@@ -170,7 +170,8 @@ func TestAClusterIsRestoredFromABackup(t *testing.T) {
 	if out := p.Step("n3"); !strings.Contains(out, "/var/lib/sauh/snapshots/") {
 		t.Errorf("the snapshots are:\n%s", out)
 	}
-	if out := r.HowTo(recoverPage, "Read one file from a backup").Step("n3", onPage, file); !strings.Contains(out, first.name()) {
+	if out := r.HowTo(recoverPage, "Read one file from a backup").Step("n3", onPage, file); !strings.Contains(out,
+		first.name()) {
 		t.Errorf("the backup has %q", out)
 	}
 	r.Refused("n1", "cluster restore --yes "+file, "has quorum")
@@ -225,7 +226,8 @@ func TestTwoSurvivorsOfFiveRecoverTogether(t *testing.T) {
 	r.awaitNoQuorum("n1")
 	r.awaitNoQuorum("n2")
 	r.Eventually("only n2 sends heartbeats", waitTimeout, func() error {
-		if a := r.Sauh("n1", "cluster recover --yes"); !strings.Contains(a.err, "`sauh cluster recover --survivors n2`") {
+		if a := r.Sauh("n1", "cluster recover --yes"); !strings.Contains(a.err,
+			"`sauh cluster recover --survivors n2`") {
 			return errors.New(a.String())
 		}
 		return nil

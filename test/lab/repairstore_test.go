@@ -19,7 +19,8 @@ import (
 const (
 	repairPage = "repair-store.md"
 	storeFile  = "/var/lib/sauh/etcd/member/snap/db"
-	truncated  = "this node's copy of the configuration store is damaged: " + storeFile + ": the file is truncated to 20000 bytes"
+	truncated  = "this node's copy of the configuration store is damaged: " + storeFile +
+		": the file is truncated to 20000 bytes"
 )
 
 // truncateStore damages the store of nodes whose agents are between two runs.
@@ -42,7 +43,8 @@ func (r *testLab) awaitStore(node, state string) {
 	r.t.Helper()
 	r.Eventually("the store of "+node+" is "+state, waitTimeout, func() error {
 		in, err := r.API(node).NodeInfo(r.ctx(waitTimeout), node)
-		if err == nil && (in.Store == nil || in.Store.State != state || state == api.StoreOK && in.Store.SizeBytes == 0) {
+		if err == nil &&
+			(in.Store == nil || in.Store.State != state || state == api.StoreOK && in.Store.SizeBytes == 0) {
 			err = fmt.Errorf("it is %+v", in.Store)
 		}
 		return err

@@ -18,7 +18,8 @@ func TestALostNodeIsRemovedAndReplaced(t *testing.T) {
 	for _, id := range []string{"100", "101", "102"} {
 		r.Must("n3", "vm create "+id+" --memory 64 --virtio0 local:0.01")
 	}
-	r.Shell("n3", "echo kept | dd of=$(find /var/lib/sauh/local -name 'vm-102-disk-0.*') bs=1 seek=300000 conv=notrunc status=none")
+	r.Shell("n3", "echo kept | dd of=$(find /var/lib/sauh/local -name 'vm-102-disk-0.*') bs=1 seek=300000 "+
+		"conv=notrunc status=none")
 	r.Shell("n3", "find /var/lib/sauh/local -name 'vm-10[01]-disk-0.*' -delete")
 	r.Unplug("n3")
 	r.Eventually("n1 sees that n3 is offline", waitTimeout, func() error { return r.votes("n1", 3, 2, 2) })

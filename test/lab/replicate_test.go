@@ -71,7 +71,8 @@ func TestMigrationToReplicaNodeReusesTheReplica(t *testing.T) {
 				err = fmt.Errorf("%+v", j)
 			}
 			if j.State.Bytes*4 > first.Bytes {
-				t.Errorf("the leftover replica was not reused: %d bytes were sent, and %d in the first sync", j.State.Bytes, first.Bytes)
+				t.Errorf("the leftover replica was not reused: %d bytes were sent, and %d in the first sync",
+					j.State.Bytes, first.Bytes)
 			}
 			return err
 		})

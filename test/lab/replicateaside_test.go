@@ -42,7 +42,8 @@ func TestOperationsThatASetAsideDiskBlocksNameIt(t *testing.T) {
 		t.Errorf("the copy of %s has the digest %s, want %s", disk.volume, digest, disk.digest)
 	}
 	s.Must("n2", "storage free nas:150/vm-150-data.raw")
-	if a := s.Sauh("n3", "storage free "+disk.volume); a.code != 1 || !strings.Contains(a.err, "content tank --node n3") {
+	if a := s.Sauh("n3", "storage free "+disk.volume); a.code != 1 ||
+		!strings.Contains(a.err, "content tank --node n3") {
 		t.Errorf("on the wrong node: %s", a)
 	}
 	s.freeSetAsideDisks()

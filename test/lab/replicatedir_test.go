@@ -19,7 +19,9 @@ func TestGuestOnDirectoryStorageFailsOverToItsReplica(t *testing.T) {
 	boot := g.MustRespond(waitTimeout).BootID
 	r.Must("n1", "vm disk move 149 virtio0 --delete --storage own --format qcow2")
 	l := g.Ledger()
-	if err := r.API("n3").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{"target": "n2", "schedule": "every 5s"}); err != nil {
+	if err := r.API("n3").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{
+		"target": "n2", "schedule": "every 5s",
+	}); err != nil {
 		t.Fatal(err)
 	}
 	first := r.SyncedAfter("149-0", 0)

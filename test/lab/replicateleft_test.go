@@ -41,8 +41,9 @@ func TestWhatARecoveryLeftBehindIsAttachedAgain(t *testing.T) {
 		return r.asError("n3", "vm failover 102 --to n2 --node-is-off")
 	})
 	r.Refused("n3", "vm reattach 100", "start node n1, which is offline")
-	r.Must("n3", "vm set 101 --set virtio6=own:0.01,format=raw") // the first free name on n2 is that of the volume on n1
-	r.Sauh("n3", "vm stop 102")                                  // if the failover has started it
+	// the first free name on n2 is that of the volume on n1
+	r.Must("n3", "vm set 101 --set virtio6=own:0.01,format=raw")
+	r.Sauh("n3", "vm stop 102") // if the failover has started it
 	r.Must("n3", "vm set 102 --set virtio6=own:0.01,format=raw")
 
 	r.PowerOn("n1")

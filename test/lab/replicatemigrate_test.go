@@ -51,7 +51,8 @@ func (s *subject) addOldData(mib int) {
 	for at := 0; at < mib; at += 16 {
 		var reported string
 		line := fmt.Sprintf(`qemu-io -d %s "write -P 7 %dM 16M"`, s.row.disk, s.row.size/units.MiB+int64(at))
-		err := monitor.Execute(s.r.ctx(waitTimeout), "human-monitor-command", map[string]string{"command-line": line}, &reported)
+		err := monitor.Execute(s.r.ctx(waitTimeout), "human-monitor-command", map[string]string{"command-line": line},
+			&reported)
 		if err != nil || reported != "" {
 			s.r.t.Fatal(line, reported, err)
 		}

@@ -52,7 +52,8 @@ type process struct {
 
 func (p *process) String() string {
 	const format = "15:04:05.000"
-	s := fmt.Sprintf("%d on %s pid %d: started %s, seen %s to %s", p.vmid, p.node, p.pid, p.started.Format(format), p.first.Format(format), p.last.Format(format))
+	s := fmt.Sprintf("%d on %s pid %d: started %s, seen %s to %s", p.vmid, p.node, p.pid, p.started.Format(format),
+		p.first.Format(format), p.last.Format(format))
 	if !p.frozenAt.IsZero() {
 		s += ", frozen " + p.frozenAt.Format(format)
 	}
@@ -87,7 +88,9 @@ type sampler struct {
 
 func newSampler(r *lab.Lab, nodes int) *sampler {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &sampler{lab: r, cancel: cancel, done: make(chan struct{}), live: map[string]*process{}, exempt: map[model.VMID]bool{}}
+	s := &sampler{
+		lab: r, cancel: cancel, done: make(chan struct{}), live: map[string]*process{}, exempt: map[model.VMID]bool{},
+	}
 	for i := range nodes {
 		s.nodes = append(s.nodes, lab.NodeName(i+1))
 	}
@@ -329,7 +332,9 @@ func (s *sampler) alive(id model.VMID) []process {
 // violationsSince describes the double runs that no Ceph blocklist covers.
 func (r *testLab) violationsSince(since time.Time) []string {
 	r.sampler.mu.Lock()
-	doubleRuns := slices.DeleteFunc(slices.Clone(r.sampler.doubleRuns), func(d doubleRun) bool { return !d.at.After(since) })
+	doubleRuns := slices.DeleteFunc(slices.Clone(r.sampler.doubleRuns), func(d doubleRun) bool {
+		return !d.at.After(since)
+	})
 	r.sampler.mu.Unlock()
 	if len(doubleRuns) == 0 {
 		return nil

@@ -99,7 +99,8 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 	r.PowerOn("n7")
 	r.AwaitAgents("n7")
 	r.Eventually("n7 learns that it was removed", waitTimeout, func() error {
-		if _, err := r.API("n7").ClusterStatus(r.ctx(waitTimeout)); err == nil || !strings.Contains(err.Error(), "was removed") {
+		if _, err := r.API("n7").ClusterStatus(r.ctx(waitTimeout)); err == nil ||
+			!strings.Contains(err.Error(), "was removed") {
 			return fmt.Errorf("its status: %w", err)
 		}
 		return nil
@@ -140,10 +141,13 @@ func TestNonVoterSurvivesNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	epoch := r.epoch("n6")
 	awaitPaths := func(perConnection int) {
 		t.Helper()
-		r.Eventually(fmt.Sprintf("each connection of n6 to another agent has %d paths", perConnection), waitTimeout, func() error {
-			out, err := r.Exec(r.ctx(waitTimeout), "n6", "ss", "-HtnM", "state", "established", "dport = :8006").Output()
+		r.Eventually(fmt.Sprintf("each connection of n6 to another agent has %d paths",
+			perConnection), waitTimeout, func() error {
+			out, err := r.Exec(r.ctx(waitTimeout), "n6", "ss", "-HtnM", "state", "established",
+				"dport = :8006").Output()
 			connections := strings.Count(string(out), "mptcp ")
-			if paths := strings.Count(string(out), "\n") - connections; err != nil || connections == 0 || paths != perConnection*connections {
+			if paths := strings.Count(string(out), "\n") - connections; err != nil || connections == 0 ||
+				paths != perConnection*connections {
 				return errors.Join(err, fmt.Errorf("its connections are\n%s", out))
 			}
 			return nil

@@ -26,7 +26,8 @@ func TestAllDisksLeaveAStorageWhileTheirGuestsWrite(t *testing.T) {
 	l.MustProgress(waitTimeout)
 	k.MustProgress(waitTimeout)
 	r.Must("n1", "storage remove old")
-	if now := []string{g.MustRespond(waitTimeout).BootID, h.MustRespond(waitTimeout).BootID}; now[0] != boot[0] || now[1] != boot[1] {
+	if now := []string{g.MustRespond(waitTimeout).BootID, h.MustRespond(waitTimeout).BootID}; now[0] != boot[0] ||
+		now[1] != boot[1] {
 		t.Error("a guest rebooted")
 	}
 	l.MustBeIntact()

@@ -24,7 +24,9 @@ import (
 )
 
 // runStudy runs a command line and calls onLine for each line of its progress. interrupt is Ctrl-C on its terminal.
-func runStudy(t *testing.T, stdin string, onLine func(line string, interrupt func()), argv ...string) (text string, code int) {
+func runStudy(
+	t *testing.T, stdin string, onLine func(line string, interrupt func()), argv ...string,
+) (text string, code int) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), argv[0], argv[1:]...)
 	var stdout, stderr bytes.Buffer
@@ -50,7 +52,8 @@ func labStudy(t *testing.T, out string, flags ...string) (name string, argv []st
 	overlap(t)
 	name = fmt.Sprintf("%s%d-%s", labPrefix, os.Getpid(), unique("study"))
 	t.Cleanup(func() { _, _ = lab.Down(context.Background(), name, false) })
-	sauh, guest := testutil.Value(binary("SAUH_BIN", "sauh"))(t), testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)
+	sauh, guest := testutil.Value(binary("SAUH_BIN", "sauh"))(t),
+		testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)
 	return name, append([]string{sauh, "study", "run", "--name", name, "--guest-binary", guest, "--out", out}, flags...)
 }
 
@@ -71,7 +74,8 @@ func mustHaveMeasured(t *testing.T, s *result.Study, name string, metrics ...str
 
 func TestAStudyIsInterruptedResumedAndReported(t *testing.T) {
 	out := t.TempDir()
-	name, argv := labStudy(t, out, "--only", "migration-baseline-unencrypted,migration-video,quorum-isolated", "--runs", "2", "--lang", "id")
+	name, argv := labStudy(t, out, "--only", "migration-baseline-unencrypted,migration-video,quorum-isolated",
+		"--runs", "2", "--lang", "id")
 	text, code := runStudy(t, "", func(line string, interrupt func()) {
 		if strings.Contains(line, "1 of 2") && strings.Contains(line, "lost frames") {
 			interrupt()
@@ -88,16 +92,23 @@ func TestAStudyIsInterruptedResumedAndReported(t *testing.T) {
 		t.Fatalf("exit status %d:\n%s", code, text)
 	}
 	s := testutil.Value(result.Load(out))(t)
-	mustHaveMeasured(t, s, "migration-baseline-unencrypted", result.DowntimeMS, result.QMPDowntimeMS, result.TunedTotalMS)
-	video := mustHaveMeasured(t, s, "migration-video", result.Frames, result.FirstCopyMS, result.SourceCPUPct, result.TargetMiB, result.PingDuringMS)
-	isolated := mustHaveMeasured(t, s, "quorum-isolated", result.RecoveryS, result.FencingS, result.ReadOnlyS, result.Acknowledged)
+	mustHaveMeasured(t, s, "migration-baseline-unencrypted", result.DowntimeMS, result.QMPDowntimeMS,
+		result.TunedTotalMS)
+	video := mustHaveMeasured(t, s, "migration-video", result.Frames, result.FirstCopyMS, result.SourceCPUPct,
+		result.TargetMiB, result.PingDuringMS)
+	isolated := mustHaveMeasured(t, s, "quorum-isolated", result.RecoveryS, result.FencingS, result.ReadOnlyS,
+		result.Acknowledged)
 	if s.Resumed != 1 || !video.Trials[0].Begin.Equal(before.Begin) {
-		t.Errorf("resumed %d times, and the first trial began at %v instead of %v", s.Resumed, video.Trials[0].Begin, before.Begin)
+		t.Errorf("resumed %d times, and the first trial began at %v instead of %v",
+			s.Resumed, video.Trials[0].Begin, before.Begin)
 	}
 	if writers := isolated.Stats(result.Writers); writers.Max != 1 || isolated.Trials[0].FencedBy != "lease" {
 		t.Errorf("%+v writers, fenced by %q", writers, isolated.Trials[0].FencedBy)
 	}
-	for _, file := range []string{"report.html", "report.pdf", "report.docx", "slides.pptx", "summary.json", "csv/values.csv", "logs/n1/sauh-agent.log"} {
+	for _, file := range []string{
+		"report.html", "report.pdf", "report.docx", "slides.pptx", "summary.json", "csv/values.csv",
+		"logs/n1/sauh-agent.log",
+	} {
 		if info, err := os.Stat(filepath.Join(out, file)); err != nil || info.Size() == 0 {
 			t.Errorf("%s: %v", file, err)
 		}
@@ -108,9 +119,13 @@ func TestAStudyIsInterruptedResumedAndReported(t *testing.T) {
 func (u *upLab) logInFromLab() []string {
 	t := u.t
 	t.Helper()
-	inLab := []string{"env", "XDG_CONFIG_HOME=" + t.TempDir(), u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh}
-	fingerprint := strings.TrimSpace(u.lab(`exec n1 -- sh -c "openssl s_client -connect 10.10.1.1:8006 </dev/null 2>/dev/null | openssl x509 -noout -fingerprint -sha256 | cut -d= -f2"`))
-	if text, code := runStudy(t, u.password+"\n", nil, append(inLab, "login", "https://10.10.1.1:8006", "--user", "admin@pve", "--fingerprint", fingerprint)...); code != 0 {
+	inLab := []string{
+		"env", "XDG_CONFIG_HOME=" + t.TempDir(), u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh,
+	}
+	fingerprint := strings.TrimSpace(u.lab(`exec n1 -- sh -c "openssl s_client -connect 10.10.1.1:8006 </dev/null ` +
+		`2>/dev/null | openssl x509 -noout -fingerprint -sha256 | cut -d= -f2"`))
+	if text, code := runStudy(t, u.password+"\n", nil, append(inLab, "login", "https://10.10.1.1:8006",
+		"--user", "admin@pve", "--fingerprint", fingerprint)...); code != 0 {
 		t.Fatal(text)
 	}
 	return inLab
@@ -128,18 +143,23 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
 	study := func(stdin string, onLine func(string, func()), flags string) (string, int) {
 		flags = strings.Replace(flags, "--faults", "--fence-config "+fenceFile+" --faults", 1)
-		return runStudy(t, stdin, onLine, append(inLab, strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory 256 "+
-			"--out "+out+" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)+" "+flags)...)...)
+		return runStudy(t, stdin, onLine,
+			append(inLab,
+				strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory 256 --out "+out+
+					" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)+" "+flags)...)...)
 	}
 	inventory := func() (all string) {
 		for _, n := range nodes {
 			for _, storage := range []string{"nas", "tank"} {
 				var volumes []struct{ Volid string }
-				testutil.Must(t, json.Unmarshal([]byte(u.lab("exec "+n.Node+" -- sauh storage content "+storage+" --output json")), &volumes))
+				testutil.Must(t,
+					json.Unmarshal([]byte(u.lab("exec "+n.Node+" -- sauh storage content "+storage+" --output json")),
+						&volumes))
 				all += fmt.Sprintln(volumes)
 			}
 		}
-		return all + u.lab("exec n1 -- sauh vm list") + u.lab("exec n1 -- sauh ha status") + u.lab("exec n1 -- sauh replication list")
+		return all + u.lab("exec n1 -- sauh vm list") + u.lab("exec n1 -- sauh ha status") +
+			u.lab("exec n1 -- sauh replication list")
 	}
 	mustBeClean := func() {
 		t.Helper()
@@ -154,7 +174,10 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	}
 	password := nodes[1].BMC.Password + "\n"
 	for _, c := range []struct{ stdin, flags, want string }{
-		{nodes[2].BMC.Password + "\nno\n", "--only recovery-power --faults bmc --node n3", "100 probe-zfs on n3 (HA-managed)"},
+		{
+			nodes[2].BMC.Password + "\nno\n", "--only recovery-power --faults bmc --node n3",
+			"100 probe-zfs on n3 (HA-managed)",
+		},
 		{password, "--only recovery-power --faults bmc --node n2", "require a confirmation"},
 		{"wrong\nyes\n", "--only recovery-power --faults bmc --node n2", "check the password"},
 		{"", "--only migration-idle --address 10.10.1.100/24", "is in use"},
@@ -168,7 +191,8 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	}
 
 	// A run that was killed has left its guest, on a storage that the next run does not use.
-	u.lab("exec n3 -- sauh vm create 9000 --name sauh-study-" + testutil.Value(result.Load(out))(t).ID + " --virtio0 tank:1")
+	u.lab("exec n3 -- sauh vm create 9000 --name sauh-study-" + testutil.Value(result.Load(out))(t).ID +
+		" --virtio0 tank:1")
 
 	// Ctrl-C while the node is off.
 	text, code := study(password+"yes\n", func(line string, interrupt func()) {
@@ -190,14 +214,17 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 			u.lab("link n2 cluster down")
 		case strings.Contains(line, "ACTION: on n2, run: systemctl kill --signal=SIGSTOP"):
 			for _, unit := range []string{guardUnit, agentUnit} {
-				for _, pid := range testutil.Value(sys.Cgroup(filepath.Join(l.Cgroup("n2"), "system.slice", unit+".service")).Procs())(t) {
+				for _, pid := range testutil.Value(
+					sys.Cgroup(filepath.Join(l.Cgroup("n2"), "system.slice", unit+".service")).Procs(),
+				)(t) {
 					_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have exited
 				}
 			}
 		case strings.Contains(line, "ACTION: reconnect"):
 			u.lab("link n2 all up")
 		}
-	}, "--only migration-idle,quorum-link,recovery-cable,recovery-hang,storage-tank-recovery --faults bmc,manual --node n2")
+	}, "--only migration-idle,quorum-link,recovery-cable,recovery-hang,storage-tank-recovery --faults bmc,manual "+
+		"--node n2")
 	if code != 0 {
 		t.Fatalf("exit status %d:\n%s", code, text)
 	}
@@ -225,8 +252,8 @@ func TestAStudyChecksDiskIntegrityOnAClusterAndLeavesNothing(t *testing.T) {
 	nodes := testutil.Value(testutil.Value(lab.Open(t.Context(), u.name))(t).Status(t.Context()))(t).Nodes
 	out, fenceFile := t.TempDir(), filepath.Join(t.TempDir(), "fence.cfg")
 	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
-	argv := append(u.logInFromLab(), strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory 256 "+
-		"--only storage-tank-integrity --faults bmc --node n2 --yes --fence-config "+fenceFile+" --out "+out+
+	argv := append(u.logInFromLab(), strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory "+
+		"256 --only storage-tank-integrity --faults bmc --node n2 --yes --fence-config "+fenceFile+" --out "+out+
 		" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t))...)
 	if text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, argv...); code != 0 {
 		t.Fatalf("exit status %d:\n%s", code, text)
@@ -234,11 +261,13 @@ func TestAStudyChecksDiskIntegrityOnAClusterAndLeavesNothing(t *testing.T) {
 	s := testutil.Value(result.Load(out))(t)
 	mustHaveMeasured(t, s, "storage-tank-integrity-migration", result.DowntimeMS, result.IntegrityAcknowledged)
 	e := mustHaveMeasured(t, s, "storage-tank-integrity-recovery", result.RecoveryS, result.IntegrityLost)
-	if w := result.IntegrityOf(e); w.Corrupt != 0 || w.Lost >= w.Acknowledged || s.Verdicts()[0].Loss().Outcome != result.Missed {
+	if w := result.IntegrityOf(e); w.Corrupt != 0 || w.Lost >= w.Acknowledged ||
+		s.Verdicts()[0].Loss().Outcome != result.Missed {
 		t.Errorf("got %+v, want the loss of only the last writes", w)
 	}
 	argv[slices.Index(argv, "storage-tank-integrity")] = "storage-tank-sync-integrity"
-	if text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, append(argv, "--storage", "tank-sync")...); code != 0 {
+	if text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil,
+		append(argv, "--storage", "tank-sync")...); code != 0 {
 		t.Fatalf("exit status %d:\n%s", code, text)
 	}
 	s = testutil.Value(result.Load(out))(t)

@@ -90,7 +90,8 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 			s.step("verify", func() { s.under(busyLoad, 0, func() { s.mustBeInSync() }) })
 			s.step("migrate", func() {
 				s.migrateUnder(busyLoad)
-				if s.mustBeInSync(); s.comparisons() > 0 || strings.Contains(s.lastTaskLog(s.other, "qmigrate"), "disks copied") {
+				if s.mustBeInSync(); s.comparisons() > 0 ||
+					strings.Contains(s.lastTaskLog(s.other, "qmigrate"), "disks copied") {
 					s.r.t.Error("the migration or the resync after it read the whole disks")
 				}
 			})
@@ -107,7 +108,9 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 			})
 			s.step("resize", func() { s.withoutComparing(s.resize) })
 			if row == syncQcow2 || allRows() {
-				s.step("restart", func() { s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") }) })
+				s.step("restart", func() {
+					s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") })
+				})
 				s.step("offline", func() {
 					s.stopped("migrate 100 --to %s", s.other)
 					s.node, s.other = s.other, s.node
@@ -174,7 +177,8 @@ func (s *subject) surviveFaults() {
 		(&haContainer{guest: s.guest}).mustRunOn("n1")
 	}
 	rounds := *syncFaults
-	if !s.row.isVM() && !allRows() { // the other faults differ from a VM's only in the fencing, which ctha_test.go tests
+	// the other faults differ from a VM's only in the fencing, which ctha_test.go tests
+	if !s.row.isVM() && !allRows() {
 		rounds = (rounds + len(nodeFaults) - 1) / len(nodeFaults)
 	}
 	for i := range rounds {
@@ -271,7 +275,8 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 			return nil
 		})
 		for _, v := range testutil.Value(r.API("n3").Content(r.ctx(waitTimeout), "n1", "own"))(r.t) {
-			r.HowTo("sync-replication.md", "Restore replication after an accepted loss").Run("n1", "tank:vm-100-disk-0", v.ID)
+			r.HowTo("sync-replication.md", "Restore replication after an accepted loss").Run("n1", "tank:vm-100-disk-0",
+				v.ID)
 		}
 		r.Must("n2", "replication run "+syncJob)
 		s.mustBeInSync()

@@ -16,10 +16,13 @@ func TestEveryOperationKeepsTheSynchronousReplicaOfAContainer(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
 			s.step("verify", func() { s.under(busyLoad, 0, func() { s.mustBeInSync() }) })
-			s.step("restart", func() { s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") }) })
+			s.step("restart", func() {
+				s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") })
+			})
 			s.step("migrate", func() {
 				s.migrateUnder(busyLoad)
-				if s.mustBeInSync(); s.comparisons() > 0 || strings.Contains(s.lastTaskLog(s.other, "vzmigrate"), "copying") {
+				if s.mustBeInSync(); s.comparisons() > 0 ||
+					strings.Contains(s.lastTaskLog(s.other, "vzmigrate"), "copying") {
 					s.r.t.Error("the migration or the resync after it read the whole volumes")
 				}
 			})
@@ -52,7 +55,9 @@ func TestEveryOperationKeepsTheSynchronousReplicaOfAContainer(t *testing.T) {
 				}
 				s.mustBeInSync()
 			})
-			s.step("remove", func() { s.under(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) }) })
+			s.step("remove", func() {
+				s.under(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) })
+			})
 		})
 	}
 }
@@ -86,7 +91,9 @@ func TestTrimFreesSpaceOnBothNodes(t *testing.T) {
 	t.Run("container", func(t *testing.T) {
 		s := newSynchronous(t, syncCTRaw)
 		inVolume := func(script string) {
-			s.r.Shell("n1", "cd /run/sauh-lxc/100 && nsenter -m -t $(cat monitor.pid) sh -ec \"cd $PWD/mnt/volumes/mp0; "+script+`"`)
+			s.r.Shell("n1",
+				"cd /run/sauh-lxc/100 && nsenter -m -t $(cat monitor.pid) sh -ec \"cd $PWD/mnt/volumes/mp0; "+script+
+					`"`)
 		}
 		inVolume(fill + "filler")
 		s.mustFree("mp0", func() { inVolume("rm filler; sync -f .; fstrim .") })
@@ -99,7 +106,9 @@ func TestTrimFreesSpaceOnBothNodes(t *testing.T) {
 		s.must("start 100")
 		s.r.Must("n1", "replication add 100 --to n2 --mode sync")
 		s.mustBeInSync()
-		s.r.Eventually("the guest agent responds", waitTimeout, func() error { return s.r.asError("n1", "vm agent 100 ping") })
+		s.r.Eventually("the guest agent responds", waitTimeout, func() error {
+			return s.r.asError("n1", "vm agent 100 ping")
+		})
 		s.mustFree("virtio2", func() { s.must("agent 100 trim") })
 	})
 }

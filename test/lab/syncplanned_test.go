@@ -26,7 +26,8 @@ func (s *subject) neverStale(action func()) {
 		s.r.NeverLogged(node, agentUnit, since, "cannot stay in sync")
 	}
 	// Each commit of the status stale, and each swap of the roles, sets Try.
-	if now := testutil.Value(s.r.job(syncJob))(s.r.t).State; now.Source == attempted.Source && now.Try != attempted.Try {
+	if now := testutil.Value(s.r.job(syncJob))(s.r.t).State; now.Source == attempted.Source &&
+		now.Try != attempted.Try {
 		s.r.t.Errorf("the replica was stale at %v", time.Unix(now.Try, 0))
 	}
 }
@@ -88,7 +89,9 @@ func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
 					s.mustWrite(w, 200)
 					testutil.Must(s.r.t, s.cgroup(s.node).Kill())
 					s.MustBe("stopped", s.node, waitTimeout)
-					s.r.Eventually("the guest starts", waitTimeout, func() error { return s.r.asError(s.node, s.command("start 100")) })
+					s.r.Eventually("the guest starts", waitTimeout, func() error {
+						return s.r.asError(s.node, s.command("start 100"))
+					})
 					s.mustHold(w.Stop().Latest(), 1)
 				})
 			})

@@ -59,8 +59,9 @@ func newUpLab(t *testing.T, kind string) *upLab {
 	}
 	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", labPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
 	for {
-		u.port = 10000 + os.Getpid()%10000 + int(upPorts.Add(5)) // below the ports that the cluster and the kernel assign
-		ls, err := lab.ListenLoopback(u.port, 5)                 // one more, for a change of ports
+		// below the ports that the cluster and the kernel assign
+		u.port = 10000 + os.Getpid()%10000 + int(upPorts.Add(5))
+		ls, err := lab.ListenLoopback(u.port, 5) // one more, for a change of ports
 		if ls.Close(); err == nil {
 			break
 		} else if !errors.Is(err, model.ErrConflict) {
@@ -70,7 +71,8 @@ func newUpLab(t *testing.T, kind string) *upLab {
 	t.Cleanup(func() {
 		if t.Failed() {
 			logs, _ := filepath.Glob(u.path("nodes/*/log/*.log"))
-			out, _ := exec.Command("tail", append([]string{"-n", "25", u.path("room.log")}, logs...)...).CombinedOutput()
+			out, _ := exec.Command("tail", append([]string{"-n", "25", u.path("room.log")}, logs...)...).
+				CombinedOutput()
 			t.Logf("%s", out)
 			unlessExiting(func() { keepLogs(t, u.path("")) })
 		}
@@ -135,7 +137,9 @@ func (u *upLab) api(ctx context.Context, node string, f func(*client.Client) err
 	if err != nil {
 		return err
 	}
-	o := client.Options{URL: u.find(node + ` +(https://127\.0\.0\.1:\d+)`), TLS: &tls.Config{RootCAs: x509.NewCertPool()}}
+	o := client.Options{
+		URL: u.find(node + ` +(https://127\.0\.0\.1:\d+)`), TLS: &tls.Config{RootCAs: x509.NewCertPool()},
+	}
 	o.TLS.RootCAs.AppendCertsFromPEM(ca)
 	anonymous := client.New(o)
 	defer anonymous.Close()
@@ -186,7 +190,8 @@ func (u *upLab) rebootHost() {
 		u.t.Fatal(err)
 	}
 	all := sys.Cgroup(filepath.Join(root, "sauh-lab-"+u.name))
-	err = errors.Join(all.Kill(), all.WaitEmpty(u.t.Context()), all.Remove(), os.Remove("/run/sauh-lab/"+u.name+".json"))
+	err = errors.Join(all.Kill(), all.WaitEmpty(u.t.Context()), all.Remove(),
+		os.Remove("/run/sauh-lab/"+u.name+".json"))
 	if err != nil {
 		u.t.Fatal(err)
 	}

@@ -131,7 +131,9 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 
 	refused := r.Sauh("n1", "cluster update --yes")
 	t.Log(refused)
-	for _, want := range []string{"probe-tool", "restarts twice", "guest 104 on n2 cannot migrate; stop it, or add --shutdown"} {
+	for _, want := range []string{
+		"probe-tool", "restarts twice", "guest 104 on n2 cannot migrate; stop it, or add --shutdown",
+	} {
 		if !strings.Contains(refused.String(), want) {
 			t.Errorf("the plan lacks %q", want)
 		}
@@ -159,7 +161,8 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 	moving.MustBe("running", "n3", attemptTimeout)
 	staying.MustBe("running", "n2", attemptTimeout)
 	address.movesFrom("", "the update")
-	if out := r.Must("n1", "cluster update").out + r.Must("n1", "ha status").out; !strings.Contains(out, "up to date") ||
+	if out := r.Must("n1", "cluster update").out + r.Must("n1", "ha status").out; !strings.Contains(out,
+		"up to date") ||
 		strings.Contains(out, "maintenance") {
 		t.Errorf("after the update:\n%s", out)
 	}
@@ -215,7 +218,8 @@ func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
 	r.PowerOn("n1")
 	r.awaitUpdate("is done", inState(rollout.Done))
 	r.mustHaveRebooted(1, 1, 1)
-	if got := r.installedVersions(); got != strings.Repeat("2:installed;", 3) || g.MustRespond(waitTimeout).BootID != boot {
+	if got := r.installedVersions(); got != strings.Repeat("2:installed;", 3) ||
+		g.MustRespond(waitTimeout).BootID != boot {
 		t.Errorf("the guest has restarted, or not all packages are installed: %s", got)
 	}
 	l.MustProgress(waitTimeout)

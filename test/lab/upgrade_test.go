@@ -51,7 +51,8 @@ const installedBinary = "/usr/local/sbin/sauh"
 // install replaces a node's binary by a rename, as dpkg does. Running programs keep the old one.
 func (r *testLab) install(node, binary string) {
 	r.t.Helper()
-	cmd := r.Exec(r.ctx(waitTimeout), node, "sh", "-ec", `cat >"$0.new"; chmod 755 "$0.new"; mv "$0.new" "$0"`, installedBinary)
+	cmd := r.Exec(r.ctx(waitTimeout), node, "sh", "-ec", `cat >"$0.new"; chmod 755 "$0.new"; mv "$0.new" "$0"`,
+		installedBinary)
 	file := testutil.Value(os.Open(binary))(r.t)
 	defer file.Close()
 	cmd.Stdin = file
@@ -162,7 +163,9 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 		before := []int{resident.QEMU().pid, migrating.QEMU().pid, r.PID(n, guardUnit)}
 		versions[n] = r.upgradeAgent(n, previous, current)
 		undisturbed()
-		if after := []int{resident.QEMU().pid, migrating.QEMU().pid, r.PID(n, guardUnit)}; !slices.Equal(before, after) {
+		if after := []int{
+			resident.QEMU().pid, migrating.QEMU().pid, r.PID(n, guardUnit),
+		}; !slices.Equal(before, after) {
 			t.Fatalf("upgrading %s changed the processes of the guests and the guard from %v to %v", n, before, after)
 		}
 		check := r.HowTo("upgrade.md", "Check the versions")

@@ -36,7 +36,8 @@ func (u *upLab) runSpecs(specs ...string) {
 			cmd.Dir = "../../web"
 			cmd.Env = append(os.Environ(), "SAUH_URL="+u.find(`n1 +(https://\S+)`),
 				"SAUH_CLUSTER_URL="+u.find(`address +(https://[^/]+)/`), "SAUH_PASSWORD="+u.find(`(\S+)\s*$`),
-				"SAUH_BINARY="+u.sauh, "SAUH_GUEST_BINARY="+guest, "SAUH_LAB="+u.name, "SAUH_WEB_OUT="+out, "SAUH_WEB_DIST=", "FORCE_COLOR=0")
+				"SAUH_BINARY="+u.sauh, "SAUH_GUEST_BINARY="+guest, "SAUH_LAB="+u.name, "SAUH_WEB_OUT="+out,
+				"SAUH_WEB_DIST=", "FORCE_COLOR=0")
 			output, err := cmd.CombinedOutput()
 			t.Logf("%s", output)
 			if err != nil {

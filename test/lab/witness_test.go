@@ -25,7 +25,8 @@ func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
 	g := r.Guest(100).On("n1")
 	r.Refused("n3", "vm create 101", "n3 is a witness")
 	r.Refused("n1", "vm migrate 100 --to n3", "n3 is a witness")
-	if out := r.Must("n1", "ha maintenance on n3"); !strings.Contains(out.out+out.err, "n3 is a witness and has no guests") {
+	if out := r.Must("n1", "ha maintenance on n3"); !strings.Contains(out.out+out.err,
+		"n3 is a witness and has no guests") {
 		t.Errorf("maintenance mode of the witness: %s", out)
 	}
 	r.Must("n1", "ha maintenance off n3")
@@ -37,7 +38,8 @@ func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
 	if out := r.Sauh("n1", "doctor").out; strings.Contains(out, "nas") {
 		t.Errorf("doctor complains about the storage:\n%s", out)
 	}
-	if out := r.Must("n1", "api get /cluster/resources type=storage").out; strings.Contains(out, "n3") || !strings.Contains(out, "storage/n2/nas") {
+	if out := r.Must("n1", "api get /cluster/resources type=storage").out; strings.Contains(out, "n3") ||
+		!strings.Contains(out, "storage/n2/nas") {
 		t.Errorf("the storages are not those of n1 and n2:\n%s", out)
 	}
 	failover(r, g, "n1")

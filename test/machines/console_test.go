@@ -50,7 +50,8 @@ func (m *machine) screenshot(name string) {
 func (m *machine) press(text string) {
 	m.t.Helper()
 	names := map[rune]string{
-		'\n': "ret", 0x1b: "esc", ' ': "spc", '.': "dot", '/': "slash", '-': "minus", rune(keyDown[0]): "down", rune(keyClear[0]): "ctrl u",
+		'\n': "ret", 0x1b: "esc", ' ': "spc", '.': "dot", '/': "slash", '-': "minus", rune(keyDown[0]): "down",
+		rune(keyClear[0]): "ctrl u",
 	}
 	for _, r := range text {
 		name, special := names[r]

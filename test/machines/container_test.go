@@ -23,8 +23,8 @@ func containerIsLimitedAndConfined(t *testing.T) {
 	}
 	m.run("sauh storage upload local " + s.shared(template) + " --name probe.tar.gz")
 	create := func(id int, options string) container {
-		m.run(fmt.Sprintf("sauh pct create %d local:vztmpl/probe.tar.gz --rootfs local:1 --memory 128 --swap 0 --cores 1 "+
-			"--net0 name=eth0,bridge=vmbr0,ip=%s%[1]d/24 %[3]s --start 1", id, mgmtNetwork, options))
+		m.run(fmt.Sprintf("sauh pct create %d local:vztmpl/probe.tar.gz --rootfs local:1 --memory 128 --swap 0 "+
+			"--cores 1 --net0 name=eth0,bridge=vmbr0,ip=%s%[1]d/24 %[3]s --start 1", id, mgmtNetwork, options))
 		s.ping(mgmtBridge, fmt.Sprint(mgmtNetwork, id))
 		return container{m, id}
 	}
@@ -135,7 +135,8 @@ func (c container) wantConfinement() {
 	labels := c.run("for pid in $(find " + c.cgroup() + " -name cgroup.procs -exec cat {} +); do " +
 		"echo $(cat /proc/$pid/comm /proc/$pid/attr/current || true); done")
 	for _, program := range []string{"init", "sleep"} {
-		if !regexp.MustCompile(fmt.Sprintf(`(?m)^%s lxc-%d_.*\((enforce|mixed)\)$`, program, c.id)).MatchString(labels) {
+		if !regexp.MustCompile(fmt.Sprintf(`(?m)^%s lxc-%d_.*\((enforce|mixed)\)$`, program, c.id)).
+			MatchString(labels) {
 			c.t.Errorf("%s is not confined by the container's AppArmor profile:\n%s", program, labels)
 		}
 	}

@@ -37,11 +37,13 @@ func (m *machine) createGuestAt(address string, id int, storage, options string)
 	m.t.Helper()
 	name := fmt.Sprintf("guest%d", id)
 	disk := filepath.Join(m.site.share(), name+".raw")
-	online(m.t, repository+"/bin/sauh", "lab", "image", "build", "--out", disk, "--ip", address+"/24", "--hostname", name)
+	online(m.t, repository+"/bin/sauh", "lab", "image", "build", "--out", disk, "--ip", address+"/24",
+		"--hostname", name)
 	// Unlike the raw file, a qcow2 image lets the node skip the empty part.
 	host(m.t, "qemu-img", "convert", "-O", "qcow2", disk, disk+".qcow2")
 	m.run("cp /mnt/share/" + name + ".raw.qcow2 /root") // the import's Landlock rules do not work on uncached 9p
-	m.run(fmt.Sprintf("sauh vm create %d --memory 192 --serial0 socket --virtio0 %s:0,import-from=/root/%s.raw.qcow2 %s --start",
+	m.run(fmt.Sprintf("sauh vm create %d --memory 192 --serial0 socket --virtio0 %s:0,import-from=/root/%s.raw.qcow2 "+
+		"%s --start",
 		id, storage, name, options))
 	g := &probeGuest{t: m.t, id: id, address: address, history: m.site.log(name + "-ledger")}
 	g.startClient()
@@ -50,7 +52,9 @@ func (m *machine) createGuestAt(address string, id int, storage, options string)
 
 func (g *probeGuest) startClient() {
 	out := testutil.Value(os.OpenFile(g.history, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644))(g.t)
-	client := probe.NewLedger(probe.LedgerConfig{Target: g.address, Interval: 500 * time.Millisecond, Timeout: 15 * time.Second}, out)
+	client := probe.NewLedger(probe.LedgerConfig{
+		Target: g.address, Interval: 500 * time.Millisecond, Timeout: 15 * time.Second,
+	}, out)
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -81,7 +85,8 @@ func (g *probeGuest) awaitWrites() {
 	})
 }
 
-// verify checks that the guest still writes, that every acknowledged record is on its disk, and how often it has booted.
+// verify checks that the guest still writes, that every acknowledged record is on its disk, and how often it has
+// booted.
 func (g *probeGuest) verify(wantBoots int) {
 	g.t.Helper()
 	g.awaitWrites()
@@ -110,7 +115,8 @@ func (g *probeGuest) verify(wantBoots int) {
 // get returns a page of the guest's web server.
 func (g *probeGuest) get(path string) []byte {
 	g.t.Helper()
-	request := testutil.Value(http.NewRequestWithContext(g.t.Context(), http.MethodGet, "http://"+g.address+path, nil))(g.t)
+	request := testutil.Value(http.NewRequestWithContext(g.t.Context(), http.MethodGet, "http://"+g.address+path,
+		nil))(g.t)
 	response, err := http.DefaultClient.Do(request)
 	testutil.Must(g.t, err)
 	defer response.Body.Close()
@@ -144,5 +150,6 @@ func (g *probeGuest) addToHA(m *machine) {
 	g.t.Helper()
 	m.run(fmt.Sprintf("sauh ha add vm:%d", g.id))
 	m.until("HA to manage the guest", fmt.Sprintf("sauh ha status | grep -E 'vm:%d .*started'", g.id))
-	m.until("the guard to cover the guest", fmt.Sprintf("journalctl -b -u sauh-guard | grep -E 'guest is now running.*guest=%d'", g.id))
+	m.until("the guard to cover the guest",
+		fmt.Sprintf("journalctl -b -u sauh-guard | grep -E 'guest is now running.*guest=%d'", g.id))
 }

@@ -27,7 +27,8 @@ func blankMachinesBecomeAClusterFromTheISO(t *testing.T) {
 	s := newEmptySite(t)
 	n1, n2, n3 := s.addBlank(1, iso), s.addBlank(2, iso), s.addBlank(3, iso)
 	s.leaseAddresses()
-	n1.writeAnswer(fmt.Sprintf("source = 'from-answer'\ncidr = '%s/24'", n1.mgmt()), "create = 'test'\nha-profile = 'slow'")
+	n1.writeAnswer(fmt.Sprintf("source = 'from-answer'\ncidr = '%s/24'", n1.mgmt()),
+		"create = 'test'\nha-profile = 'slow'")
 	n3.writeAnswer("", "create = 'not valid'")
 	n1.boot()
 	n3.boot()
@@ -37,7 +38,8 @@ func blankMachinesBecomeAClusterFromTheISO(t *testing.T) {
 	n1.awaitUnattended()
 	fingerprint := regexp.MustCompile(`(?:[0-9A-F]{2}:){15}[0-9A-F]{2}`).FindAllString(n1.awaitBanner(), 2)
 
-	n3.writeAnswer("", fmt.Sprintf("join = %q\nfingerprint = %q\npassword = %q", n1.mgmt(), strings.Join(fingerprint, ":"), rootPassword))
+	n3.writeAnswer("", fmt.Sprintf("join = %q\nfingerprint = %q\npassword = %q",
+		n1.mgmt(), strings.Join(fingerprint, ":"), rootPassword))
 	n3.boot()
 	n2.typeTheRest(n1, strings.Join(fingerprint, " "))
 	n3.awaitUnattended()
@@ -88,8 +90,10 @@ func (s *site) addBlank(number int, iso string) *machine {
 		host(s.t, "cp", "/usr/share/OVMF/OVMF_VARS_"+firmware, m.file(".vars"))
 		add("-machine q35,smm=on -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_%s", firmware)
 		add("-drive if=pflash,format=raw,file=%s", m.file(".vars"))
-		add("-drive if=none,id=answer,format=raw,readonly=on,file=%s -device ide-cd,drive=answer,bus=sata.2", m.file(".iso"))
-		add("-device %s,drive=disk,addr=3,serial=system,bootindex=2", map[int]string{1: "virtio-blk-pci", 3: "nvme"}[number])
+		add("-drive if=none,id=answer,format=raw,readonly=on,file=%s -device ide-cd,drive=answer,bus=sata.2",
+			m.file(".iso"))
+		add("-device %s,drive=disk,addr=3,serial=system,bootindex=2",
+			map[int]string{1: "virtio-blk-pci", 3: "nvme"}[number])
 	}
 	m.plug(4, mgmtBridge)
 	m.plug(5, clusterBridge)
@@ -141,7 +145,8 @@ serial = "ttyS0"
 
 func (m *machine) wantBlankDisk() {
 	m.t.Helper()
-	if extents := host(m.t, "qemu-img", "map", "--force-share", "--output=json", m.file(".qcow2")); strings.Contains(extents, `"data": true`) {
+	if extents := host(m.t, "qemu-img", "map", "--force-share", "--output=json",
+		m.file(".qcow2")); strings.Contains(extents, `"data": true`) {
 		m.t.Fatalf("the disk of %s was written: %s", m.name, extents)
 	}
 }
@@ -169,7 +174,8 @@ func (m *machine) awaitUnattended() {
 			m.t.Fatalf("%s:\n%s", m.name, output)
 		}
 		_, after, _ := strings.Cut(output, "Finishing")
-		return is(strings.Contains(after, "Start the installed system"), "it ends with %q", output[max(len(output)-200, 0):])
+		return is(strings.Contains(after, "Start the installed system"), "it ends with %q",
+			output[max(len(output)-200, 0):])
 	})
 }
 
@@ -181,7 +187,8 @@ func (m *machine) awaitBanner() string {
 	m.run("sauh cluster status")
 	until(m.t, "the login prompt of "+m.name+" to name the cluster", func() error {
 		screen, err := m.screen()
-		return is(err == nil && strings.Contains(screen, " test") && !strings.Contains(screen, "setting up"), "%v: %s", err, screen)
+		return is(err == nil && strings.Contains(screen, " test") && !strings.Contains(screen, "setting up"), "%v: %s",
+			err, screen)
 	})
 	return m.awaitScreen("login", "login:")
 }

@@ -27,7 +27,12 @@ func guestRunsAndMigratesUnderKVM(t *testing.T) {
 	g.awaitWrites()
 	wantLimits(n1)
 	for _, hop := range [][2]*machine{{n1, n2}, {n2, n1}} {
-		t.Log(hop[0].run(fmt.Sprintf("sauh vm migrate %d --to %s --online >log 2>&1 || { cat log; false; }; tail -n 1 log", g.id, hop[1].name)))
+		t.Log(
+			hop[0].run(
+				fmt.Sprintf("sauh vm migrate %d --to %s --online >log 2>&1 || { cat log; false; }; tail -n 1 log",
+					g.id, hop[1].name),
+			),
+		)
 		g.awaitWrites()
 		wantLimits(hop[1])
 		hop[0].until("the source's cgroup to be removed", "test ! -e "+g.cgroup())

@@ -148,7 +148,9 @@ func (m *machine) try(script string) (string, error) {
 	}
 	pid, err := m.agent.Exec(ctx, qga.Program{
 		Path: "/bin/sh", Args: []string{"-ec", script}, Capture: true,
-		Env: []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin", "HOME=/root", "DEBIAN_FRONTEND=noninteractive"},
+		Env: []string{
+			"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin", "HOME=/root", "DEBIAN_FRONTEND=noninteractive",
+		},
 	})
 	for pause := 100 * time.Millisecond; err == nil; pause = min(pause*3/2, 2*time.Second) {
 		time.Sleep(pause) // each request costs the machine CPU time

@@ -79,7 +79,8 @@ sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 	}
 	guests := map[int]*probeGuest{}
 	for _, vlan := range []int{10, 20} {
-		guests[vlan] = n1.createGuestAt(fmt.Sprint(vlanNetwork, 100+vlan), 100+vlan, "nas", fmt.Sprint("--net0 virtio,bridge=vmbr1,tag=", vlan))
+		guests[vlan] = n1.createGuestAt(fmt.Sprint(vlanNetwork, 100+vlan), 100+vlan, "nas",
+			fmt.Sprint("--net0 virtio,bridge=vmbr1,tag=", vlan))
 	}
 	wantSeparation := func() {
 		t.Helper()
@@ -89,8 +90,10 @@ sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 			for _, other := range []string{fmt.Sprint("vlan", 30-vlan), clusterBridge} {
 				// The guest would answer the ARP request, even if it had no route for the echo reply.
 				_ = exec.CommandContext(t.Context(), "ping", "-c", "1", "-w", "5", "-I", other, g.address).Run()
-				if entry := host(t, "ip", "neighbour", "show", g.address, "dev", other); entry == "" || strings.Contains(entry, "lladdr") {
-					t.Errorf("guest %d in VLAN %d: the neighbour entry on %s is %q, want an unanswered one", g.id, vlan, other, entry)
+				if entry := host(t, "ip", "neighbour", "show", g.address, "dev", other); entry == "" ||
+					strings.Contains(entry, "lladdr") {
+					t.Errorf("guest %d in VLAN %d: the neighbour entry on %s is %q, want an unanswered one",
+						g.id, vlan, other, entry)
 				}
 			}
 		}
@@ -104,7 +107,8 @@ sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 
 	// Without the management network, the store depends on the bonds alone.
 	each(s.nodes, func(m *machine) {
-		m.until("the store's four streams to use the bond", "test $(ss -Htn state established dst "+clusterNetwork+"0/24 dport = :2380 | wc -l) -ge 4")
+		m.until("the store's four streams to use the bond",
+			"test $(ss -Htn state established dst "+clusterNetwork+"0/24 dport = :2380 | wc -l) -ge 4")
 	})
 	before := s.leaders()
 	for _, m := range s.nodes {
@@ -119,7 +123,9 @@ sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 				step(t, "%s ens%d: link up: %v", m.name, slot, link.up)
 				m.control("set_link", map[string]any{"name": fmt.Sprint("ens", slot), "up": link.up})
 				sw.control("set_link", map[string]any{"name": fmt.Sprint("ens", switchPort(m, slot)), "up": link.up})
-				m.until("the bond to notice", fmt.Sprintf("test $(cat /sys/class/net/ens[67]/bonding_slave/mii_status | grep -c up) = %d", link.ports))
+				m.until("the bond to notice",
+					fmt.Sprintf("test $(cat /sys/class/net/ens[67]/bonding_slave/mii_status | grep -c up) = %d",
+						link.ports))
 				m.run("sauh vm set 110 --description " + m.name)
 				guests[10].awaitWrites()
 			}
@@ -153,12 +159,14 @@ func badNetworkChangeIsRolledBack(t *testing.T) {
 	g.awaitWrites()
 	g.addToHA(n1)
 	check := s.undisturbed()
-	n1.run("sauh network create vmbr9 --type bridge --cidr 10.9.9.1/24; sauh network apply; ip address show vmbr9 | grep 10.9.9.1")
+	n1.run("sauh network create vmbr9 --type bridge --cidr 10.9.9.1/24; sauh network apply; ip address show vmbr9 | " +
+		"grep 10.9.9.1")
 	const state = "cat /etc/network/interfaces; ip -4 -br address; ip -4 route; ls /sys/class/net/vmbr0/brif"
 	before := n1.run(state)
 
 	wrongPort := "sauh network set vmbr0 --ports ens6"
-	wrongCable := fmt.Sprintf("sauh network set %s --delete cidr; sauh network set ens7 --cidr %s/24 --autostart", clusterNIC, n1.cluster())
+	wrongCable := fmt.Sprintf("sauh network set %s --delete cidr; sauh network set ens7 --cidr %s/24 --autostart",
+		clusterNIC, n1.cluster())
 	// The switch carries only 1500 bytes. That matters as soon as two nodes use more.
 	jumbo := "sauh network set " + clusterNIC + " --mtu 9000"
 	s.nodes[1].run(jumbo + "; sauh network apply")

@@ -137,7 +137,8 @@ func (s *site) addNode(number int, image, diskDir string) *machine {
 
 // addDisk attaches a disk. Flushes stop at the host's page cache, which a killed machine does not lose.
 func (m *machine) addDisk(slot int, file string) {
-	m.options = append(m.options, "-drive", fmt.Sprintf("if=none,id=disk%d,format=qcow2,cache=unsafe,discard=unmap,file=%s", slot, file),
+	m.options = append(m.options,
+		"-drive", fmt.Sprintf("if=none,id=disk%d,format=qcow2,cache=unsafe,discard=unmap,file=%s", slot, file),
 		"-device", fmt.Sprintf("virtio-blk-pci,drive=disk%d,addr=%x,serial=%s-%d", slot, slot, m.name, slot))
 }
 
@@ -238,7 +239,8 @@ func (s *site) undisturbed() func() {
 	s.t.Helper()
 	state := func() (lines []string) {
 		for i, n := range testutil.Value(s.nodes[0].status())(s.t).Nodes {
-			lines = append(lines, fmt.Sprintf("%s: epoch %d, %d resets", n.Name, n.Epoch, len(s.nodes[i].eventTimes("RESET"))))
+			lines = append(lines,
+				fmt.Sprintf("%s: epoch %d, %d resets", n.Name, n.Epoch, len(s.nodes[i].eventTimes("RESET"))))
 		}
 		return lines
 	}
@@ -253,8 +255,8 @@ func (s *site) undisturbed() func() {
 }
 
 // addNFS exports a directory of the host as the storage nas. It offers no NFS 4.2, because nfs-ganesha is known
-// to answer READ_PLUS wrongly (seen in 4.3), which Linux 6.12 uses. Like a real server's, its lease outlasts the trial of
-// a network change.
+// to answer READ_PLUS wrongly (seen in 4.3), which Linux 6.12 uses. Like a real server's, its lease outlasts the trial
+// of a network change.
 func (s *site) addNFS() { s.addNFSWithLease(120) }
 
 func (s *site) addNFSWithLease(seconds int) {
@@ -262,7 +264,9 @@ func (s *site) addNFSWithLease(seconds int) {
 	export := filepath.Join(s.dir, "export")
 	testutil.Must(s.t, os.Mkdir(export, 0o755))
 	config := filepath.Join(s.dir, "ganesha.conf")
-	testutil.Must(s.t, os.WriteFile(config, fmt.Appendf(nil, `NFS_CORE_PARAM { Enable_NLM = false; Enable_RQUOTA = false; Allow_Set_IO_Flusher_Fail = true; }
+	testutil.Must(s.t, os.WriteFile(config,
+		fmt.Appendf(nil,
+			`NFS_CORE_PARAM { Enable_NLM = false; Enable_RQUOTA = false; Allow_Set_IO_Flusher_Fail = true; }
 NFSV4 { Minor_Versions = 0, 1; Graceless = true; RecoveryBackend = fs; Lease_Lifetime = %d; Only_Numeric_Owners = true; }
 EXPORT {
 	Export_Id = 1; Path = "%s"; Pseudo = /export; Protocols = 4; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys;

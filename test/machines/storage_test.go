@@ -98,7 +98,8 @@ func device(id int, option string) string {
 
 func cloudInitAndTPMWork(m *machine, id int, storage string) {
 	g := m.createGuest(id, storage, fmt.Sprintf(
-		"--set scsihw=virtio-scsi-pci --set scsi0=%[1]s:cloudinit --set ciuser=user-of-%[1]s --set tpmstate0=%[1]s:1,version=v2.0", storage))
+		"--set scsihw=virtio-scsi-pci --set scsi0=%[1]s:cloudinit --set ciuser=user-of-%[1]s --set tpmstate0=%[1]s:1,"+
+			"version=v2.0", storage))
 	g.awaitWrites()
 	if cd := g.get("/cd"); !bytes.Contains(cd, []byte("user-of-"+storage)) {
 		m.t.Errorf("%s: the cloud-init drive (%d bytes) lacks the user", storage, len(cd))
@@ -113,8 +114,10 @@ sauh vm start %[2]d; sauh vm stop %[2]d; sauh vm destroy %[2]d`, device(id, "tpm
 // efiVariablesPersist relies on OVMF storing its boot entries in the variables when it boots for the first time.
 // The guest is emulated, because OVMF under nested KVM makes the emulated node's QEMU exit.
 func efiVariablesPersist(m *machine, id int, storage string) {
-	m.run(fmt.Sprintf("sauh vm create %d --memory 192 --set bios=ovmf --set efidisk0=%s:1 --set vga=none --set kvm=0", id, storage))
-	hasEntries := fmt.Sprintf(`d=%s; test -b $d; head -c 540672 $d | tr -d '\0' | grep -qa BootOrder`, device(id, "efidisk0"))
+	m.run(fmt.Sprintf("sauh vm create %d --memory 192 --set bios=ovmf --set efidisk0=%s:1 --set vga=none --set kvm=0",
+		id, storage))
+	hasEntries := fmt.Sprintf(`d=%s; test -b $d; head -c 540672 $d | tr -d '\0' | grep -qa BootOrder`,
+		device(id, "efidisk0"))
 	if _, err := m.try(hasEntries); err == nil {
 		m.t.Fatalf("%s: a new EFI disk already has boot entries", storage)
 	}

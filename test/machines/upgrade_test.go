@@ -27,7 +27,9 @@ func packageUpgradeRestartsNoGuest(t *testing.T) {
 	for _, m := range s.nodes {
 		t.Log(m.run(aptInstall + deb))
 		s.awaitCluster()
-		if running := m.run("/proc/$(systemctl show --value -p MainPID sauh-agent)/exe version"); !strings.Contains(running, version) {
+		if running := m.run(
+			"/proc/$(systemctl show --value -p MainPID sauh-agent)/exe version",
+		); !strings.Contains(running, version) {
 			t.Errorf("the agent of %s is still %s", m.name, running)
 		}
 		managed.awaitWrites()

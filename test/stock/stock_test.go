@@ -88,15 +88,18 @@ func (m machine) followTutorial(t *testing.T, want ...string) {
 	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllSubmatch(page, -1) {
 		script.Write(block[1])
 	}
-	m.run(t, script.String(), append(want, "The cluster is ready", "Debian GNU/Linux 13", "written before the power cut",
+	m.run(t, script.String(), append(want, "The cluster is ready", "Debian GNU/Linux 13",
+		"written before the power cut",
 		"fenced", "probe-dir 10.10.1.100, up")...)
 }
 
 // firstRun returns the durations of `make up` and `make test`.
 func (m machine) firstRun(t *testing.T) (up, test time.Duration) {
 	t.Helper()
-	m.run(t, "ls /etc/apt/sources.list* /etc/init.d /usr/lib/systemd/system >/tmp/before; cat /etc/sub?id >>/tmp/before")
-	up = m.run(t, "sudo make up", "setup: downloading go1.", "setup: creating a Debian 13 system", "The cluster is ready")
+	m.run(t,
+		"ls /etc/apt/sources.list* /etc/init.d /usr/lib/systemd/system >/tmp/before; cat /etc/sub?id >>/tmp/before")
+	up = m.run(t, "sudo make up", "setup: downloading go1.", "setup: creating a Debian 13 system",
+		"The cluster is ready")
 	m.followTutorial(t)
 	test = m.run(t, "sudo CI=true make test", "core lab tests: ", " 0 failed, ")
 	m.run(t, `test ! -e /usr/bin/qemu-img
@@ -140,7 +143,8 @@ case $* in *'-f -') set -- -f $file ;; esac
 func (m machine) unprivileged(t *testing.T) {
 	const docker = "-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+net_bind_service," +
 		"+net_raw,+sys_chroot,+mknod,+audit_write,+setfcap" // its default capabilities
-	m.run(t, "sudo setpriv --bounding-set="+docker+" make test", "core lab tests, because root cannot create namespaces")
+	m.run(t, "sudo setpriv --bounding-set="+docker+" make test",
+		"core lab tests, because root cannot create namespaces")
 }
 
 func (m machine) withoutRoot(t *testing.T) {

@@ -14,7 +14,10 @@ func TestKernelEnforcesGuestMemoryAndCPULimits(t *testing.T) {
 	t.Parallel()
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")
 	tests := compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/internal/agent/guests/guest")
-	o := image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}}
+	o := image.DirectOptions{
+		Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init,
+		Programs: map[string]string{"tests": tests},
+	}
 	printed := runInVM(t, 1, o, "-test.run=^TestTheKernel")
 	if strings.Count(printed, "--- PASS: TestTheKernel") != 3 {
 		t.Error("not all tests ran")

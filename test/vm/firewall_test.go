@@ -22,7 +22,8 @@ func TestTheFirewallWorksWithADebianKernel(t *testing.T) {
 	}
 	names := []string{
 		"TestForgedConnections", "TestTwoFilteredGuests", "TestANewGuest", "TestAStrayPacket",
-		"TestBridgedPackets", "TestAFilteredGuest", "TestIPFilter", "TestMalformedPackets", "TestConnectionsSurviveIncoming",
+		"TestBridgedPackets", "TestAFilteredGuest", "TestIPFilter", "TestMalformedPackets",
+		"TestConnectionsSurviveIncoming",
 	}
 	printed := runInVM(t, 1, o, "-test.run="+strings.Join(names, "|"))
 	for _, name := range names {

@@ -39,8 +39,14 @@ func TestTheGuardBlocksConnectionsWithADebianKernel(t *testing.T) {
 	t.Parallel()
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/ha/guard")
-	o := image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}}
-	names := []string{"TestFreezeWithoutBlock", "TestFrozenGuestSendsNothing", "TestSocketsOfDeadGuest", "TestBlockSurvivesGuardRestart"}
+	o := image.DirectOptions{
+		Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init,
+		Programs: map[string]string{"tests": tests},
+	}
+	names := []string{
+		"TestFreezeWithoutBlock", "TestFrozenGuestSendsNothing", "TestSocketsOfDeadGuest",
+		"TestBlockSurvivesGuardRestart",
+	}
 	printed := runInVM(t, 1, o, "-test.run="+strings.Join(names, "|"))
 	for _, name := range names {
 		if !strings.Contains(printed, "--- PASS: "+name) {

@@ -13,13 +13,16 @@ import (
 
 // lvmModules are the kernel modules for device-mapper with thin pools and for loop devices.
 func lvmModules() []string {
-	return strings.Fields(hostModules + `loop crc32c_generic libcrc32c dm_mod dm_bufio dm_persistent_data dm_bio_prison dm_thin_pool`)
+	return strings.Fields(
+		hostModules + `loop crc32c_generic libcrc32c dm_mod dm_bufio dm_persistent_data dm_bio_prison dm_thin_pool`,
+	)
 }
 
 // genericStorageTests matches the storagetest cases to skip. They pass but are not specific to LVM, and under emulation
 // would take longer than all others together. For thick volumes, only the cases that use their own commands run.
-const genericStorageTests = "PassesTheSuite/(Unnamed|DuplicateName|Bad|Malformed|Missing|Many|OneName|AnImport|AGuestCanUse|AVolumeLarger|Capacity|Cancelled|FenceMarker|ABaseIs|AVolumeIsCopied|TruncatedStream)" +
-	"|LVMPassesTheSuite/(VolumeRollsBack|VolumeIsSent)"
+const genericStorageTests = "PassesTheSuite/(Unnamed|DuplicateName|Bad|Malformed|Missing|Many|OneName|AnImport|" +
+	"AGuestCanUse|AVolumeLarger|Capacity|Cancelled|FenceMarker|ABaseIs|AVolumeIsCopied|TruncatedStream)|" +
+	"LVMPassesTheSuite/(VolumeRollsBack|VolumeIsSent)"
 
 // Runs the tests of storage/lvm in a VM whose kernel has device-mapper. If the host has it too, they have already run
 // there.
@@ -33,7 +36,9 @@ func TestTheLVMDriverWorksWithARealKernel(t *testing.T) {
 	}
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/storage/lvm")
-	printed := runInVM(t, 2, image.DirectOptions{Kernel: image.StandardKernel, Modules: lvmModules(), Init: init, Programs: map[string]string{"tests": tests}}, "-test.skip="+genericStorageTests)
+	printed := runInVM(t, 2, image.DirectOptions{
+		Kernel: image.StandardKernel, Modules: lvmModules(), Init: init, Programs: map[string]string{"tests": tests},
+	}, "-test.skip="+genericStorageTests)
 	if !strings.Contains(printed, "--- PASS: TestLVMThinPassesTheSuite/VolumeRollsBack") {
 		t.Error("the LVM tests did not run in the machine")
 	}

@@ -23,13 +23,15 @@ func nfsModules() []string {
 
 // genericFileSystemTests matches the storagetest cases to skip. They pass but are not specific to NFS, and under
 // emulation would take as long as the rest together.
-const genericFileSystemTests = "TestNFSPassesTheSuite/(Bad|Malformed|AGuestCanUse|AnImportMayGrow|ASnapshotKeeps|ABaseIsNever|AVolumeIsCopied)|TestGuestStallsDuringServerOutage"
+const genericFileSystemTests = "TestNFSPassesTheSuite/(Bad|Malformed|AGuestCanUse|AnImportMayGrow|ASnapshotKeeps|" +
+	"ABaseIsNever|AVolumeIsCopied)|TestGuestStallsDuringServerOutage"
 
 // Runs the tests of the subpackage nfs in a VM whose kernel has the NFS client and server.
 func TestTheNFSDriverWorksWithARealServer(t *testing.T) {
 	t.Parallel()
 	init := compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/test/vm/nfs")
-	runInVM(t, 1, image.DirectOptions{Kernel: image.StandardKernel, Modules: nfsModules(), Init: init}, "-test.skip="+genericFileSystemTests)
+	runInVM(t, 1, image.DirectOptions{Kernel: image.StandardKernel, Modules: nfsModules(), Init: init},
+		"-test.skip="+genericFileSystemTests)
 }
 
 // compile builds a static program with a go command whose last argument is a package.
@@ -37,7 +39,8 @@ func compile(t *testing.T, args ...string) (program string) {
 	t.Helper()
 	last := len(args) - 1
 	program = filepath.Join(t.TempDir(), filepath.Base(args[last]))
-	cmd := exec.CommandContext(t.Context(), "go", append(args[:last:last], "-trimpath", "-ldflags=-s -w", "-o", program, args[last])...)
+	cmd := exec.CommandContext(t.Context(), "go",
+		append(args[:last:last], "-trimpath", "-ldflags=-s -w", "-o", program, args[last])...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
@@ -65,9 +68,11 @@ func runInVMWith(t *testing.T, cpus int, o image.DirectOptions, devices []string
 	if err != nil {
 		t.Fatal(err)
 	}
-	machine := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(devices, "-accel", "tcg", "-machine", "pc", "-m", "1536", "-smp", strconv.Itoa(cpus), "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
+	machine := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(devices, "-accel", "tcg", "-machine", "pc",
+		"-m", "1536", "-smp", strconv.Itoa(cpus), "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", kernel, "-initrd", initrd,
-		"-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init -- -test.v -test.timeout="+hangGuard.String()+" "+strings.Join(args, " "),
+		"-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init -- -test.v "+
+			"-test.timeout="+hangGuard.String()+" "+strings.Join(args, " "),
 		"-serial", "stdio", "-virtfs", "local,path=/usr,mount_tag=usr,security_model=none,readonly=on")...)
 	machine.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	out, err := machine.StdoutPipe()

@@ -12,7 +12,8 @@ import (
 
 // fuseOnlyTests matches the tests of storage/zfs to skip: those specific to zfs-fuse, and one that needs many random
 // bytes, which are slow to generate under emulation.
-const fuseOnlyTests = "TestHungPool|TestVolumesSurviveDaemonRestart|TestAPoolWithoutAMountPoint|TestZvolsPassTheSuite|TestOpenZFSCommandLines|TestCancelledImport"
+const fuseOnlyTests = "TestHungPool|TestVolumesSurviveDaemonRestart|TestAPoolWithoutAMountPoint|" +
+	"TestZvolsPassTheSuite|TestOpenZFSCommandLines|TestCancelledImport"
 
 // Runs the tests of storage/zfs in a VM whose kernel has OpenZFS.
 func TestTheZFSDriverWorksWithOpenZFS(t *testing.T) {
@@ -42,6 +43,9 @@ func runWithOpenZFS(t *testing.T, tests string, args ...string) (printed string)
 		t.Fatal("needs OpenZFS for a kernel of its own: run make test-full AREA=openzfs")
 	}
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/openzfs")
-	return runInVMWith(t, 2, image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}},
+	return runInVMWith(t, 2, image.DirectOptions{
+		Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init,
+		Programs: map[string]string{"tests": tests},
+	},
 		[]string{"-virtfs", "local,path=" + made + ",mount_tag=openzfs,security_model=none,readonly=on"}, args...)
 }

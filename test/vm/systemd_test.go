@@ -65,9 +65,14 @@ func TestSystemdStartsAndCleanlyStopsANode(t *testing.T) {
 	run("qemu-img", "create", "-q", "-f", "qcow2", "-b", disk, "-F", "qcow2", own, "4G")
 	files := []iso9660.File{
 		{Path: "meta-data", Data: []byte("instance-id: n1\nlocal-hostname: n1\n")},
-		{Path: "user-data", Data: []byte("#cloud-config\npackage_update: false\nruncmd:\n- [sh, -c, 'mkdir -p /mnt; mount -o ro /dev/disk/by-label/cidata /mnt; sh /mnt/install > /dev/ttyS1 2>&1']\n")},
+		{
+			Path: "user-data",
+			Data: []byte("#cloud-config\npackage_update: false\nruncmd:\n- [sh, -c, 'mkdir -p /mnt; " +
+				"mount -o ro /dev/disk/by-label/cidata /mnt; sh /mnt/install > /dev/ttyS1 2>&1']\n"),
+		},
 		{Path: "network-config", Data: []byte("version: 2\nethernets:\n" +
-			"  a: {match: {macaddress: '52:54:00:09:01:01'}, addresses: [10.9.1.1/24]}\n  b: {match: {macaddress: '52:54:00:09:02:01'}, addresses: [10.9.2.1/24]}\n")},
+			"  a: {match: {macaddress: '52:54:00:09:01:01'}, addresses: [10.9.1.1/24]}\n  b: {match: {macaddress: " +
+			"'52:54:00:09:02:01'}, addresses: [10.9.2.1/24]}\n")},
 		{Path: "install", Data: []byte(installScript)},
 	}
 	units, err := filepath.Glob("../../packaging/systemd/*.service")
@@ -95,8 +100,10 @@ func TestSystemdStartsAndCleanlyStopsANode(t *testing.T) {
 			t.Logf("%s", text)
 		}
 	})
-	machine(t, 45*time.Minute, "-chardev", "file,id=scripts,path="+output, "-device", "isa-serial,index=1,chardev=scripts",
-		"-m", "1024", "-smp", "2", "-drive", "if=virtio,file="+own, "-drive", "if=virtio,format=raw,readonly=on,file="+seed,
+	machine(t, 45*time.Minute, "-chardev", "file,id=scripts,path="+output,
+		"-device", "isa-serial,index=1,chardev=scripts",
+		"-m", "1024", "-smp", "2", "-drive", "if=virtio,file="+own,
+		"-drive", "if=virtio,format=raw,readonly=on,file="+seed,
 		"-netdev", "user,id=a,restrict=on", "-device", "virtio-net-pci,netdev=a,mac=52:54:00:09:01:01",
 		"-netdev", "user,id=b,restrict=on", "-device", "virtio-net-pci,netdev=b,mac=52:54:00:09:02:01")
 	printed, err := os.ReadFile(output)
@@ -104,7 +111,8 @@ func TestSystemdStartsAndCleanlyStopsANode(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
-		"first units: active active active", "restarted units: active active active", "second units: active active active", "second cluster: Cluster: demo", ":nodereboot:n1:root@pam: OK",
+		"first units: active active active", "restarted units: active active active",
+		"second units: active active active", "second cluster: Cluster: demo", ":nodereboot:n1:root@pam: OK",
 	} {
 		if !strings.Contains(string(printed), want) {
 			t.Errorf("the machine never printed %q", want)
@@ -116,7 +124,8 @@ func TestSystemdStartsAndCleanlyStopsANode(t *testing.T) {
 func machine(t *testing.T, within time.Duration, options ...string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(options,
-		"-accel", "tcg,thread=multi", "-machine", "pc", "-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio")...)
+		"-accel", "tcg,thread=multi", "-machine", "pc", "-nodefaults", "-no-user-config", "-display", "none",
+		"-serial", "stdio")...)
 	stop := time.AfterFunc(within, func() { _ = cmd.Process.Kill() })
 	defer stop.Stop()
 	out, err := cmd.CombinedOutput()

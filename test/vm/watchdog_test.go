@@ -53,7 +53,8 @@ func boot(t *testing.T, scenario, modules string, options ...string) []line {
 	cmd := exec.CommandContext(t.Context(), "qemu-system-x86_64", append([]string{
 		"-accel", "tcg", "-icount", "shift=2,sleep=off", "-rtc", "clock=vm",
 		"-machine", "pc", "-m", "512", "-nodefaults", "-no-user-config", "-display", "none",
-		"-kernel", kernel, "-initrd", initrd, "-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init scenario=" + scenario,
+		"-kernel", kernel, "-initrd", initrd, "-append",
+		"console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init scenario=" + scenario,
 		"-serial", "stdio", "-device", "i6300esb", "-action", "watchdog=reset",
 	}, options...)...)
 	cmd.Stdout, cmd.Stderr = write, write
@@ -160,7 +161,8 @@ func pausedWithoutReset(t *testing.T, printed []line) {
 	}
 	var before, after int
 	rested := find(t, printed, frozen, "RESTED")
-	if _, err := fmt.Sscanf(printed[rested].text, "RESTED from %d to %d", &before, &after); err != nil || before != after || before == 0 {
+	if _, err := fmt.Sscanf(printed[rested].text, "RESTED from %d to %d", &before, &after); err != nil ||
+		before != after || before == 0 {
 		t.Errorf("%s, %v", printed[rested].text, err)
 	}
 	find(t, printed, rested, "THAWED")

@@ -33,12 +33,16 @@ func (n *Node) AddRunningVM(spec qemu.Spec) {
 	sleep := exec.Command("sleep", "600")
 	testutil.Must(n.T, sleep.Start())
 	n.T.Cleanup(func() { _ = sleep.Process.Kill(); _ = sleep.Wait() })
-	facts := qemu.Facts{PID: sleep.Process.Pid, BootID: n.Agent.BootID, Cgroup: n.Paths.CgroupOf(spec.VMID.String()), Started: time.Now()}
+	facts := qemu.Facts{
+		PID: sleep.Process.Pid, BootID: n.Agent.BootID, Cgroup: n.Paths.CgroupOf(spec.VMID.String()),
+		Started: time.Now(),
+	}
 	var err error
 	facts.StartTicks, err = sys.ProcessStart(facts.PID)
 	testutil.Must(n.T, err)
 	current := map[string]any{"spec": spec, "facts": facts}
-	testutil.Must(n.T, os.WriteFile(filepath.Join(n.Paths.QEMURun(), spec.VMID.String()+".json"), state.MustJSON(current), 0o600))
+	testutil.Must(n.T,
+		os.WriteFile(filepath.Join(n.Paths.QEMURun(), spec.VMID.String()+".json"), state.MustJSON(current), 0o600))
 	if !n.Member.Processes.Adopt(n.T.Context(), spec.VMID) || n.Member.Processes.Get(spec.VMID) == nil {
 		n.T.Fatal("the process was not adopted")
 	}
@@ -48,8 +52,9 @@ func (n *Node) AddRunningVM(spec qemu.Spec) {
 // configuration.
 func RunningSpec(disks ...qemu.Disk) qemu.Spec {
 	return qemu.Spec{
-		VMID: 100, Name: "web", Accel: qemu.TCG, Machine: "pc-i440fx-10.0", CPU: "qemu64", Sockets: 1, Cores: 2, MemoryMiB: 48,
-		Serials: []string{"socket"}, Disks: disks,
+		VMID: 100, Name: "web", Accel: qemu.TCG, Machine: "pc-i440fx-10.0", CPU: "qemu64", Sockets: 1, Cores: 2,
+		MemoryMiB: 48,
+		Serials:   []string{"socket"}, Disks: disks,
 	}
 }
 

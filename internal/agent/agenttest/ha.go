@@ -25,7 +25,8 @@ func NewHANode(t *testing.T) *Node {
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1, MemoryMiB: 4096})))
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 256\nvirtio0: nas:100/vm-100-disk-0.raw\n")
 	n.Put(model.GuestConfigKey("n2", 200), "memory: 512\nvirtio0: nas:200/vm-200-disk-0.raw\n")
-	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\nvm: 200\n\tstate stopped\n\nvm: 300\n\tstate ignored\n\nfa: 400\n\tstate started\n")
+	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\nvm: 200\n\tstate stopped\n\nvm: 300\n\tstate ignored\n\n"+
+		"fa: 400\n\tstate started\n")
 	return n
 }
 
@@ -37,7 +38,8 @@ func NewAPINode(t *testing.T, managed ...model.VMID) *Node {
 	n.Storage("nas", "\tshared 1\n")
 	for i, name := range []string{"n1", "n2", "n3"} {
 		n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{
-			Name: name, ID: i + 1, Votes: 1, Mgmt: fmt.Sprintf("10.0.0.%d", i+1), Cluster: fmt.Sprintf("10.0.1.%d", i+1), MemoryMiB: 8192, CPUs: 4,
+			Name: name, ID: i + 1, Votes: 1, Mgmt: fmt.Sprintf("10.0.0.%d", i+1),
+			Cluster: fmt.Sprintf("10.0.1.%d", i+1), MemoryMiB: 8192, CPUs: 4,
 		})))
 		n.Put(model.LivePrefix+name, string(state.MustJSON(model.Live{BootID: "b-" + name, Epoch: 1, Seq: 1})))
 	}
@@ -79,7 +81,8 @@ func (n *Node) StartBMC(id string, m *Machine, more string) (*bmc.Redfish, strin
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.ServeTLS(ln, "", "") }()
 	n.T.Cleanup(func() { n.Member.Fencing.Wait(); _ = srv.Close(); <-done })
-	return b, fmt.Sprintf("redfish: %s\n\tnode n2\n\taddress %s\n\tuser sauh\n\tpassword-file priv/fence/%s\n\tfingerprint %s\n\tverify-gap 0.1\n%s\n",
+	return b, fmt.Sprintf("redfish: %s\n\tnode n2\n\taddress %s\n\tuser sauh\n\tpassword-file priv/fence/%s\n"+
+		"\tfingerprint %s\n\tverify-gap 0.1\n%s\n",
 		id, ln.Addr(), id, fingerprint, more)
 }
 
@@ -88,7 +91,10 @@ func NewFencingNode(t *testing.T) (*Node, *Machine, *bmc.Redfish) {
 	n := NewHANode(t)
 	m := &Machine{SystemUUID: N2UUID}
 	b, section := n.StartBMC("n2-bmc", m, "")
-	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "10.0.1.2", UUID: strings.ToUpper(N2UUID)})))
+	n.Put(model.NodePrefix+"n2",
+		string(state.MustJSON(model.Node{
+			Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "10.0.1.2", UUID: strings.ToUpper(N2UUID),
+		})))
 	n.Put(model.ConfigPrefix+"priv/fence/n2-bmc", "secret\n")
 	n.Put(state.FenceCfgKey, section)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1}`)

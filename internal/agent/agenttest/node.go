@@ -59,8 +59,9 @@ var _ membership.Store = (*Store)(nil)
 
 func NewStore(c *mem.Cluster) *Store {
 	return &Store{
-		Store: c.Open("n1"), MemberList: []etcd.Member{{ID: "1", Name: "n1", PeerURLs: []string{"https://10.0.0.1:2380"}}},
-		nextID: 2, Promoted: make(chan struct{}),
+		Store:      c.Open("n1"),
+		MemberList: []etcd.Member{{ID: "1", Name: "n1", PeerURLs: []string{"https://10.0.0.1:2380"}}},
+		nextID:     2, Promoted: make(chan struct{}),
 	}
 }
 
@@ -216,9 +217,15 @@ func NewAgentAt(t testing.TB) *agent.Agent {
 	dir, err := os.MkdirTemp("", "sauh")
 	testutil.Must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	p := nodeconfig.Paths{Config: filepath.Join(dir, "agent.json"), State: filepath.Join(dir, "state"), Run: filepath.Join(dir, "run"), CgroupRoot: filepath.Join(dir, "cg")}
-	testutil.Must(t, os.WriteFile(p.Config, []byte(`{"node":"n1","mgmt":"10.0.0.1","cluster":"10.0.1.1","bridge":"vmbr0"}`), 0o600))
-	a, err := agent.New(t.Context(), agent.Options{Paths: p, Lease: testLease(), Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	p := nodeconfig.Paths{
+		Config: filepath.Join(dir, "agent.json"), State: filepath.Join(dir, "state"), Run: filepath.Join(dir, "run"),
+		CgroupRoot: filepath.Join(dir, "cg"),
+	}
+	testutil.Must(t,
+		os.WriteFile(p.Config, []byte(`{"node":"n1","mgmt":"10.0.0.1","cluster":"10.0.1.1","bridge":"vmbr0"}`), 0o600))
+	a, err := agent.New(t.Context(), agent.Options{
+		Paths: p, Lease: testLease(), Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	})
 	testutil.Must(t, err)
 	a.Host.SetVersion("10.0.13", nil)
 	a.Host.SetProbed(qemu.Accel{Name: qemu.TCG}, qemu.Host{}, nil)
@@ -246,10 +253,12 @@ func (n *Node) Bootstrap(st membership.Store) {
 	testutil.Must(n.T, err)
 	n.CA = ca
 	n.Member = NewTestMember(n.Agent, st, certs.Fingerprint(ca.Cert))
-	n.Member.Membership.Responds = func(context.Context, string) bool { return true } // the other nodes are only records
+	// the other nodes are only records
+	n.Member.Membership.Responds = func(context.Context, string) bool { return true }
 	n.HoldLease()
 	n.T.Cleanup(n.Close)
-	testutil.Must(n.T, n.Member.Membership.Bootstrap(n.T.Context(), n.Member.Cluster, model.Node{Name: "n1", ID: 1, Votes: 1, Mgmt: "10.0.0.1", Cluster: "10.0.1.1"}, ca))
+	testutil.Must(n.T, n.Member.Membership.Bootstrap(n.T.Context(), n.Member.Cluster,
+		model.Node{Name: "n1", ID: 1, Votes: 1, Mgmt: "10.0.0.1", Cluster: "10.0.1.1"}, ca))
 	n.StartCache()
 }
 
@@ -268,7 +277,9 @@ func (n *Node) StartCache() {
 }
 
 func NewTestMember(a *agent.Agent, st membership.Store, fingerprint string) *agent.Member {
-	m := agent.NewMember(agent.Identity{Name: "n1", Cluster: model.Cluster{Name: "test", UUID: uuid.New().String()}, CAFingerprint: fingerprint}, a.Log)
+	m := agent.NewMember(agent.Identity{
+		Name: "n1", Cluster: model.Cluster{Name: "test", UUID: uuid.New().String()}, CAFingerprint: fingerprint,
+	}, a.Log)
 	m.Wire(a, st, a.Opts.Lease)
 	// The machine's own network stays as it is.
 	m.GuestNetworks.Set = func(context.Context, vnet.Spec) map[string]error { return nil }
@@ -299,8 +310,11 @@ func PutKey(t testing.TB, st store.Store, key, value string) int64 {
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		t.Fatal(err)
 	}
-	txn := store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, []byte(value))}}
-	if node, id, ok := model.ParseGuestConfigKey(key); ok && model.KindOfKey(key) == model.CT { // or it would be a stray file
+	txn := store.Txn{
+		If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, []byte(value))},
+	}
+	// or it would be a stray file
+	if node, id, ok := model.ParseGuestConfigKey(key); ok && model.KindOfKey(key) == model.CT {
 		number := model.VMIDPrefix + id.String()
 		if _, err := st.Get(t.Context(), number, store.Linearizable); errors.Is(err, store.ErrNotFound) {
 			txn.If = append(txn.If, store.Cond{Key: number})
@@ -316,7 +330,9 @@ func (n *Node) Delete(key string) {
 	n.T.Helper()
 	kv, err := n.Other.Get(n.T.Context(), key, store.Linearizable)
 	testutil.Must(n.T, err)
-	_, err = n.Other.Txn(n.T.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)}})
+	_, err = n.Other.Txn(n.T.Context(), store.Txn{
+		If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)},
+	})
 	testutil.Must(n.T, err)
 	n.Sync()
 }
@@ -326,7 +342,9 @@ func (n *Node) Sync() {
 	n.T.Helper()
 	_, want, err := n.Other.List(n.T.Context(), "none/", store.Linearizable)
 	testutil.Must(n.T, err)
-	testutil.Eventually(n.T, "the store cache is current", func() bool { return n.Member.Cache.Snapshot().Revision() >= want })
+	testutil.Eventually(n.T, "the store cache is current", func() bool {
+		return n.Member.Cache.Snapshot().Revision() >= want
+	})
 }
 
 // Get returns a key's value, "" if there is none.
@@ -544,7 +562,10 @@ func (n *Node) Fence() model.Live {
 		var l model.Live
 		testutil.Must(n.T, json.Unmarshal(kv.Value, &l))
 		fenced := lease.Fence(l, "n2")
-		_, err = n.Other.Txn(n.T.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, state.MustJSON(fenced))}})
+		_, err = n.Other.Txn(n.T.Context(), store.Txn{
+			If:   []store.Cond{{Key: key, Revision: kv.ModRevision}},
+			Then: []store.Op{store.Put(key, state.MustJSON(fenced))},
+		})
 		if !errors.Is(err, store.ErrConflict) {
 			testutil.Must(n.T, err)
 			return fenced
@@ -554,7 +575,9 @@ func (n *Node) Fence() model.Live {
 
 // Peers returns a peer client of the node that uses these TLS settings.
 func (n *Node) Peers(config *tls.Config) *peer.Client {
-	return peer.New(peer.Deps{Node: "n1", Log: n.Agent.Log, Cache: n.Member.Cache, Roster: n.Member.Roster, TLS: config})
+	return peer.New(peer.Deps{
+		Node: "n1", Log: n.Agent.Log, Cache: n.Member.Cache, Roster: n.Member.Roster, TLS: config,
+	})
 }
 
 // UpdateMember implements membership.Store. Tests with this store never change addresses.

@@ -21,7 +21,9 @@ import (
 )
 
 func TestKey() joinkey.Key {
-	return joinkey.Key{Cluster: "test", Fingerprint: "ab", Addresses: []string{"10.0.0.1:8006"}, ID: "id", Secret: "s", Expires: 7}
+	return joinkey.Key{
+		Cluster: "test", Fingerprint: "ab", Addresses: []string{"10.0.0.1:8006"}, ID: "id", Secret: "s", Expires: 7,
+	}
 }
 
 // JoinRequest creates a join key, and returns the request with which node number i uses it.
@@ -31,7 +33,9 @@ func (n *Node) JoinRequest(i int, now time.Time) membership.JoinRequest {
 	testutil.Must(n.T, err)
 	k, err := joinkey.Parse(text.Key)
 	testutil.Must(n.T, err)
-	self := model.Node{Name: fmt.Sprintf("n%d", i), Mgmt: fmt.Sprintf("10.0.0.%d", i), Cluster: fmt.Sprintf("10.0.1.%d", i)}
+	self := model.Node{
+		Name: fmt.Sprintf("n%d", i), Mgmt: fmt.Sprintf("10.0.0.%d", i), Cluster: fmt.Sprintf("10.0.1.%d", i),
+	}
 	self.Level = ha.Level
 	_, csr, err := certs.NewRequest(self.Name, []string{self.Mgmt, self.Cluster})
 	testutil.Must(n.T, err)
@@ -54,7 +58,8 @@ func RouteTo(t testing.TB, p *peer.Client, server *httptest.Server) http.RoundTr
 // Receiver returns a peer client whose requests to n2 are served by f.
 func (n *Node) Receiver(f http.HandlerFunc) *peer.Client {
 	n.T.Helper()
-	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
+	n.Put(model.NodePrefix+"n2",
+		string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	server := httptest.NewTLSServer(f)
 	n.T.Cleanup(server.Close)
 	p := n.Peers(&tls.Config{})

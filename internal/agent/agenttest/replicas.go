@@ -50,7 +50,9 @@ func (k *ReplicaStorage) Rename(_ context.Context, v, to string) error {
 }
 
 func (k *ReplicaStorage) Snapshot(_ context.Context, v, name string) error {
-	k.Volumes[v] = storage.Lineage{Marks: append(slices.Clone(k.Volumes[v].Marks), storage.Mark{Snapshot: name, ID: name})}
+	k.Volumes[v] = storage.Lineage{
+		Marks: append(slices.Clone(k.Volumes[v].Marks), storage.Mark{Snapshot: name, ID: name}),
+	}
 	return nil
 }
 
@@ -87,20 +89,32 @@ func NewFailoverNode(t *testing.T) (*Node, *LastSeen, *ReplicaStorage) {
 	t.Helper()
 	n := NewNode(t)
 	now := time.Now().Unix()
-	n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\n\ndir: own\n\tpath /srv/own\n\tnodes n2\n\tcontent images,iso\n")
+	n.Put(state.StorageCfgKey,
+		"zfspool: tank\n\tpool tank\n\tcontent images\n\ndir: own\n\tpath /srv/own\n\tnodes n2\n\tcontent images,iso\n")
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1, MemoryMiB: 4096})))
-	n.Put(model.GuestConfigKey("n2", 300), "ide2: own:iso/x.iso,media=cdrom\nmemory: 256\nlock: migrate\nunused0: tank:vm-300-disk-7\nvirtio0: "+DiskOf300+",size=1G\n")
+	n.Put(model.GuestConfigKey("n2", 300),
+		"ide2: own:iso/x.iso,media=cdrom\nmemory: 256\nlock: migrate\nunused0: tank:vm-300-disk-7\nvirtio0: "+DiskOf300+
+			",size=1G\n")
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 60\n")
 	n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(model.ReplicationState{
 		Source: "n2", Target: "n1", Try: now, Sync: now - 30, BootID: "b", Clock: 100e6, Volumes: []string{DiskOf300},
 	})))
 	live := model.Live{BootID: "b", Epoch: 3, Seq: 130e6}
 	rev := n.Put(model.LivePrefix+"n2", string(state.MustJSON(live)))
-	h := &LastSeen{Result: lease.Verdict{May: true, Reason: "silent for 1m0s", Live: live, Revision: rev}, Unresponsive: time.Minute}
-	k := &ReplicaStorage{Volumes: map[string]storage.Lineage{DiskOf300: {Replica: true, Marks: []storage.Mark{{Snapshot: "rep_300-0_1000", ID: "a"}}}}}
+	h := &LastSeen{
+		Result:       lease.Verdict{May: true, Reason: "silent for 1m0s", Live: live, Revision: rev},
+		Unresponsive: time.Minute,
+	}
+	k := &ReplicaStorage{
+		Volumes: map[string]storage.Lineage{
+			DiskOf300: {Replica: true, Marks: []storage.Mark{{Snapshot: "rep_300-0_1000", ID: "a"}}},
+		},
+	}
 	f := n.Member.Failovers
 	f.Liveness, f.TakeAfter, f.VanishAfter = h, 0, 0
-	f.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": k}, nil }
+	f.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
+		return map[string]snapsync.Storage{"tank": k}, nil
+	}
 	f.Replicas.Keeper = f.Keeper
 	return n, h, k
 }

@@ -83,7 +83,8 @@ func ExitingQEMU(t *testing.T) (ran string) {
 	// QEMU runs as an unprivileged user
 	testutil.Must(t, errors.Join(os.Chmod(filepath.Dir(bin), 0o711), os.Chmod(bin, 0o777)))
 	ran = filepath.Join(bin, "was-run")
-	program := "#!/bin/sh\nif [ \"$1\" = -machine ] && [ \"$2\" = help ]; then echo 'pc  PC (alias of pc-i440fx-10.0)'; echo 'pc-i440fx-10.0  PC'; exit 0; fi\n" +
+	program := "#!/bin/sh\nif [ \"$1\" = -machine ] && [ \"$2\" = help ]; then echo 'pc  PC (alias of " +
+		"pc-i440fx-10.0)'; echo 'pc-i440fx-10.0  PC'; exit 0; fi\n" +
 		"if [ \"$1\" = --version ]; then echo 'QEMU emulator version 10.0.13'; exit 0; fi\n" +
 		"echo run >" + ran + "\ncat " + bin + "/says >&2\nexit 1\n"
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, qemu.Binary), []byte(program), 0o755))
@@ -122,16 +123,21 @@ func (n *Node) RealGuard() *guard.Client {
 		t.Skip("needs a writable cgroup v2:", err)
 	}
 	n.Paths.CgroupRoot, n.Member.Starter.Paths.CgroupRoot, n.Member.Processes.Paths.CgroupRoot = dir, dir, dir
-	n.Member.Protector.Paths, n.Member.Runtime.Paths, n.Member.MigrationTarget.Paths, n.Member.Metrics.Paths, n.Member.Load.Paths = n.Paths, n.Paths, n.Paths, n.Paths, n.Paths
+	n.Member.Protector.Paths, n.Member.Runtime.Paths, n.Member.MigrationTarget.Paths, n.Member.Metrics.Paths, n.Member.Load.Paths = n.Paths,
+		n.Paths, n.Paths, n.Paths, n.Paths
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	cfg := guard.Config{
-		Socket: n.Paths.GuardSocket(), Watchdog: guard.NoWatchdog, CgroupRoot: dir, Params: testLease(), Log: n.Agent.Log,
+		Socket: n.Paths.GuardSocket(), Watchdog: guard.NoWatchdog, CgroupRoot: dir, Params: testLease(),
+		Log:   n.Agent.Log,
 		Reset: func() error { t.Error("the guard resets the machine"); return nil },
 	}
 	go func() { ended <- guard.Run(ctx, cfg) }()
 	var c *guard.Client
-	testutil.Eventually(t, "the guard answers", func() bool { c, err = guard.Dial(t.Context(), cfg.Socket); return err == nil })
+	testutil.Eventually(t, "the guard answers", func() bool {
+		c, err = guard.Dial(t.Context(), cfg.Socket)
+		return err == nil
+	})
 	t.Cleanup(func() {
 		n.Close()
 		within, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -89,7 +89,8 @@ func (c *Client) ClusterCertificate(ctx context.Context) (cert api.ClusterCertif
 
 // OrderClusterCertificate starts an order for the cluster's name.
 func (c *Client) OrderClusterCertificate(ctx context.Context, o api.ACMEOrder) (upid string, err error) {
-	return upid, c.post(ctx, clusterCertificate, values("account", o.Account, "plugin", o.Plugin, "alias", o.Alias), &upid)
+	return upid, c.post(ctx, clusterCertificate, values("account", o.Account, "plugin", o.Plugin, "alias", o.Alias),
+		&upid)
 }
 
 // RevokeClusterCertificate starts the task that revokes and removes that certificate.

@@ -69,7 +69,8 @@ func (c *Client) BackupPlaces(ctx context.Context, f BackupFilter) (places []Bac
 			continue
 		}
 		wg.Go(func() {
-			errs[i] = c.get(ctx, "/nodes/"+esc(n.Node)+"/storage", values("content", "backup", "storage", f.Storage), &lists[i])
+			errs[i] = c.get(ctx, "/nodes/"+esc(n.Node)+"/storage", values("content", "backup", "storage", f.Storage),
+				&lists[i])
 		})
 	}
 	wg.Wait()

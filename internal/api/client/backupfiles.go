@@ -26,7 +26,8 @@ func (c *Client) BackupFiles(ctx context.Context, b Backup, dir string) (rows []
 	for {
 		err := c.get(ctx, path, params, &rows)
 		var refused *Error
-		if !errors.As(err, &refused) || refused.Status != http.StatusServiceUnavailable || !errors.Is(err, model.ErrBusy) {
+		if !errors.As(err, &refused) || refused.Status != http.StatusServiceUnavailable ||
+			!errors.Is(err, model.ErrBusy) {
 			return rows, err
 		}
 		if !wait.Sleep(ctx, 100*time.Millisecond) {

@@ -19,7 +19,8 @@ func (c *Client) RestoreBackup(ctx context.Context, node string, r api.GuestRest
 	}
 	maps.Copy(v, values("vmid", r.VMID.String(), "storage", r.Storage, "pool", r.Pool))
 	for name, on := range map[string]bool{
-		"force": r.Force, "unique": r.Unique, "start": r.Start, "ha-managed": r.HAManaged, "restore": r.Kind == model.CT,
+		"force": r.Force, "unique": r.Unique, "start": r.Start, "ha-managed": r.HAManaged,
+		"restore":              r.Kind == model.CT,
 		"ignore-unpack-errors": r.Container != nil && r.Container.IgnoreUnpackErrors, "guest-only": r.GuestOnly,
 	} {
 		if on {

@@ -19,7 +19,8 @@ func cephPath(node, what string) string { return "/nodes/" + esc(node) + "/ceph/
 // InitCeph initializes a Ceph cluster on a node.
 func (c *Client) InitCeph(ctx context.Context, node string, r api.CephInit) error {
 	return c.post(ctx, cephPath(node, "init"), values(
-		"network", r.Network, "cluster-network", r.ClusterNetwork, "size", strconv.Itoa(r.Size), "min_size", strconv.Itoa(r.MinSize), "small", b01(r.Small),
+		"network", r.Network, "cluster-network", r.ClusterNetwork, "size", strconv.Itoa(r.Size), "min_size",
+		strconv.Itoa(r.MinSize), "small", b01(r.Small),
 	), nil)
 }
 
@@ -45,13 +46,15 @@ func (c *Client) CreateCephOSD(ctx context.Context, node, path string, size int6
 
 // DestroyCephOSD removes an OSD of a node; see api.Ceph.
 func (c *Client) DestroyCephOSD(ctx context.Context, node string, id int, wipe, force bool) (upid string, err error) {
-	return upid, c.del(ctx, cephPath(node, "osd/"+strconv.Itoa(id)), values("cleanup", b01(wipe), "force", b01(force)), &upid)
+	return upid, c.del(ctx, cephPath(node, "osd/"+strconv.Itoa(id)), values("cleanup", b01(wipe), "force", b01(force)),
+		&upid)
 }
 
 // CreateCephPool creates a pool.
 func (c *Client) CreateCephPool(ctx context.Context, node string, p api.CephPool) (upid string, err error) {
 	return upid, c.post(ctx, cephPath(node, "pool"), values(
-		"name", p.Name, "size", strconv.Itoa(p.Size), "min_size", strconv.Itoa(p.MinSize), "pg_num", strconv.Itoa(p.PGs), "add_storages", b01(p.Storage),
+		"name", p.Name, "size", strconv.Itoa(p.Size), "min_size", strconv.Itoa(p.MinSize), "pg_num",
+		strconv.Itoa(p.PGs), "add_storages", b01(p.Storage),
 	), &upid)
 }
 
@@ -118,8 +121,11 @@ func (c *Client) SetCephOSD(ctx context.Context, id int, in bool) error {
 }
 
 // DestroyCephPool removes a pool; see api.Ceph.
-func (c *Client) DestroyCephPool(ctx context.Context, node, name string, storages, force bool) (upid string, err error) {
-	return upid, c.del(ctx, cephPath(node, "pool/"+esc(name)), values("remove_storages", b01(storages), "force", b01(force)), &upid)
+func (c *Client) DestroyCephPool(
+	ctx context.Context, node, name string, storages, force bool,
+) (upid string, err error) {
+	return upid, c.del(ctx, cephPath(node, "pool/"+esc(name)),
+		values("remove_storages", b01(storages), "force", b01(force)), &upid)
 }
 
 // RestartCeph restarts the daemons of a node that service selects; see [api.CephDaemons].

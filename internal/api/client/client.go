@@ -148,22 +148,32 @@ func (e *UnreachableError) Error() string {
 	var other *CertificateError
 	switch {
 	case errors.As(e.Err, &other):
-		return fmt.Sprintf("%s presented a certificate that differs from the trusted one, so nothing was sent; if the change is "+
-			"expected, run 'sauh logout' and log in again (%s)",
+		return fmt.Sprintf("%s presented a certificate that differs from the trusted one, so nothing was sent; "+
+			"if the change is expected, run 'sauh logout' and log in again (%s)",
 			e.Address, other.Presented)
 	case errors.Is(e.Err, syscall.EACCES):
-		return fmt.Sprintf("permission denied for %s; run sauh as root, or log in with 'sauh login https://localhost:8006'", e.Address)
+		return fmt.Sprintf(
+			"permission denied for %s; run sauh as root, or log in with 'sauh login https://localhost:8006'", e.Address,
+		)
 	case errors.Is(e.Err, io.EOF), errors.Is(e.Err, syscall.ECONNRESET), errors.Is(e.Err, syscall.EPIPE):
-		return fmt.Sprintf("the Sauh agent on %s closed the connection without responding; check that it is running and retry", e.Address)
+		return fmt.Sprintf(
+			"the Sauh agent on %s closed the connection without responding; check that it is running and retry",
+			e.Address,
+		)
 	}
 	if strings.HasPrefix(e.Address, "https://") {
-		return fmt.Sprintf("the Sauh agent on %s is not responding; check that it is running and reachable from this machine (%v)", e.Address, innermost(e.Err))
+		return fmt.Sprintf(
+			"the Sauh agent on %s is not responding; check that it is running and reachable from this machine (%v)",
+			e.Address, innermost(e.Err),
+		)
 	}
 	where := ""
 	if errors.Is(e.Err, fs.ErrNotExist) { // the agent may never have been set up
-		where = ", or run 'sauh init' on a new node; if this machine is not a node, log in to one with 'sauh login https://NODE:8006'"
+		where = ", or run 'sauh init' on a new node; if this machine is not a node, log in to one with 'sauh login " +
+			"https://NODE:8006'"
 	}
-	return fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh agent'%s (%v)",
+	return fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh "+
+		"agent'%s (%v)",
 		e.Address, where, innermost(e.Err))
 }
 
@@ -232,7 +242,8 @@ func (c *Client) send(req *http.Request, into any) error {
 		Data any `json:"data"`
 	}{into}
 	if err := json.Unmarshal(b, &data); err != nil {
-		return fmt.Errorf("decode the response to %s %s: %w", req.Method, strings.TrimPrefix(req.URL.Path, api.Prefix), err)
+		return fmt.Errorf("decode the response to %s %s: %w", req.Method, strings.TrimPrefix(req.URL.Path, api.Prefix),
+			err)
 	}
 	return nil
 }

@@ -66,10 +66,14 @@ func TestBackendResultsArriveUnchanged(t *testing.T) {
 	assertSame(t, func(ctx context.Context) (api.NodeInfo, error) { return c.NodeInfo(ctx, "n1") }, b.Cluster.Info)
 	assertSame(t, func(ctx context.Context) (api.HAExplanation, error) { return c.HAExplain(ctx, "vm:100") },
 		func(ctx context.Context) (api.HAExplanation, error) { return b.HA.HAExplain(ctx, "vm:100") })
-	assertSame(t, func(ctx context.Context) ([]storage.Volume, error) { return c.Content(ctx, client.LocalNode, "nas") },
+	assertSame(t, func(ctx context.Context) ([]storage.Volume, error) {
+		return c.Content(ctx, client.LocalNode, "nas")
+	},
 		func(ctx context.Context) ([]storage.Volume, error) { return b.Storages.Content(ctx, "nas") })
 	assertSame(t, c.Version, func(context.Context) (client.Version, error) {
-		return client.Version{Release: "9.2", Version: "9.2.0", Commit: "0123456789abcdef", Sauh: "0.1.0", Go: "go1.27"}, nil
+		return client.Version{
+			Release: "9.2", Version: "9.2.0", Commit: "0123456789abcdef", Sauh: "0.1.0", Go: "go1.27",
+		}, nil
 	})
 }
 
@@ -79,20 +83,25 @@ func TestChangesReachTheBackendUnchanged(t *testing.T) {
 	values := map[string]string{"tags": "a;b", "description": "50% & more=less\nü"}
 	testutil.Must(t, c.SetGuestConfig(ctx, "n1", 100, values, []string{"cores"}, ""))
 	got := testutil.Value(c.GuestConfig(ctx, "n1", 100, false))(t).Values
-	if got["tags"] != values["tags"] || strings.TrimSpace(got["description"]) != values["description"] || got["cores"] != "" {
+	if got["tags"] != values["tags"] || strings.TrimSpace(got["description"]) != values["description"] ||
+		got["cores"] != "" {
 		t.Errorf("the configuration is %q", got)
 	}
 	testutil.Must(t, c.SetFenceSecret(ctx, "b", "a & b"))
 	if got := n.Get(model.ConfigPrefix + "priv/fence/b"); strings.TrimSpace(got) != "a & b" {
 		t.Errorf("the secret is %q", got)
 	}
-	if err := c.DeleteVolume(ctx, "n1", "nas:100/a b#?.raw"); err == nil || !strings.Contains(err.Error(), "a b#?.raw") {
+	if err := c.DeleteVolume(ctx, "n1", "nas:100/a b#?.raw"); err == nil ||
+		!strings.Contains(err.Error(), "a b#?.raw") {
 		t.Errorf("deleting a volume with special characters: %v", err)
 	}
 }
 
 func TestErrorResponseMatchesItsSentinel(t *testing.T) {
-	for _, kind := range []error{model.ErrNoQuorum, model.ErrBusy, model.ErrConflict, model.ErrUnavailable, model.ErrExists, model.ErrInvalid, model.ErrNotFound} {
+	for _, kind := range []error{
+		model.ErrNoQuorum, model.ErrBusy, model.ErrConflict, model.ErrUnavailable, model.ErrExists, model.ErrInvalid,
+		model.ErrNotFound,
+	} {
 		n := demotest.New(t)
 		n.Fail("Power.Start", model.Errorf(kind, "a sentence"))
 		_, err := agent(t, n).StartGuest(t.Context(), "n1", 101)
@@ -107,8 +116,11 @@ func TestErrorResponseMatchesItsSentinel(t *testing.T) {
 }
 
 func TestErrorListsAllInvalidParameters(t *testing.T) {
-	_, err := agent(t, demotest.New(t)).CreateGuest(t.Context(), "n1", api.CreateGuestRequest{VMID: 200, Params: map[string]string{"cores": "x", "acpi": "y"}})
-	if want := "acpi: type check ('boolean') failed - got 'y'; cores: type check ('integer') failed - got 'x'"; err == nil || err.Error() != want {
+	_, err := agent(t, demotest.New(t)).CreateGuest(t.Context(), "n1", api.CreateGuestRequest{
+		VMID: 200, Params: map[string]string{"cores": "x", "acpi": "y"},
+	})
+	if want := "acpi: type check ('boolean') failed - got 'y'; cores: type check ('integer') failed - " +
+		"got 'x'"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
@@ -126,8 +138,9 @@ func TestErrorWithoutBodyUsesStatusLine(t *testing.T) {
 func TestMissingAgentErrorNamesSocket(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "none")
 	_, err := client.New(client.Options{Socket: socket}).ClusterStatus(t.Context())
-	want := fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh agent', "+
-		"or run 'sauh init' on a new node; if this machine is not a node, log in to one with 'sauh login https://NODE:8006' (no such file or directory)", socket)
+	want := fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh "+
+		"agent', or run 'sauh init' on a new node; if this machine is not a node, log in to one with 'sauh login "+
+		"https://NODE:8006' (no such file or directory)", socket)
 	var lost *client.UnreachableError
 	if !errors.As(err, &lost) || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
@@ -136,7 +149,8 @@ func TestMissingAgentErrorNamesSocket(t *testing.T) {
 
 func TestAgentCrashIsNotReportedAsMissingAgent(t *testing.T) {
 	c := dial(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
-	if _, err := c.StartGuest(t.Context(), "n1", 100); err == nil || !strings.Contains(err.Error(), "closed the connection without responding") {
+	if _, err := c.StartGuest(t.Context(), "n1", 100); err == nil ||
+		!strings.Contains(err.Error(), "closed the connection without responding") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -152,7 +166,9 @@ func TestWaitTaskReportsEachLineAndEachProgressOnce(t *testing.T) {
 	}
 	var lines []string
 	var progress []model.Progress
-	err = c.WaitTask(t.Context(), upid, func(l string) { lines = append(lines, n.Mask(l)) }, func(p model.Progress) { progress = append(progress, p) })
+	err = c.WaitTask(t.Context(), upid, func(l string) { lines = append(lines, n.Mask(l)) }, func(p model.Progress) {
+		progress = append(progress, p)
+	})
 	if err != nil {
 		t.Error(err)
 	}

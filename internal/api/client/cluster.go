@@ -32,7 +32,8 @@ func (c *Client) ClusterStatus(ctx context.Context) (st api.ClusterStatus, err e
 
 // CreateCluster creates a cluster on the agent's node, and returns when it is running.
 func (c *Client) CreateCluster(ctx context.Context, r api.CreateClusterRequest) error {
-	v := values("clustername", r.Name, "nodename", r.NodeName, "link0", r.Mgmt, "link1", r.Cluster, "ha-profile", r.HAProfile)
+	v := values("clustername", r.Name, "nodename", r.NodeName, "link0", r.Mgmt, "link1", r.Cluster, "ha-profile",
+		r.HAProfile)
 	return c.post(ctx, "/cluster/config", v, nil)
 }
 

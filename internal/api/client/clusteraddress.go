@@ -14,7 +14,9 @@ func (c *Client) ClusterAddress(ctx context.Context) (st api.ClusterAddressStatu
 }
 
 // SetClusterAddress sets the cluster address, and its DNS name unless that is nil.
-func (c *Client) SetClusterAddress(ctx context.Context, address string, name *string) (st api.ClusterAddressStatus, err error) {
+func (c *Client) SetClusterAddress(
+	ctx context.Context, address string, name *string,
+) (st api.ClusterAddressStatus, err error) {
 	v := values("address", address)
 	if name != nil {
 		v.Set("name", *name)

@@ -125,7 +125,9 @@ func receiveOutput(conn *execstream.Conn, r api.ExecRequest) (int, error) {
 }
 
 // Push writes a file in a container.
-func (c *Client) Push(ctx context.Context, node string, id model.VMID, file api.ContainerFile, content io.Reader) error {
+func (c *Client) Push(
+	ctx context.Context, node string, id model.VMID, file api.ContainerFile, content io.Reader,
+) error {
 	v := values("path", file.Path, "user", file.User, "group", file.Group)
 	if file.Mode != 0 {
 		v.Set("perms", strconv.FormatUint(uint64(file.Mode), 8))

@@ -36,7 +36,8 @@ func (c *Client) Factors(ctx context.Context, user string) (list []Factor, err e
 // AddTOTP adds an authenticator app with the secret in uri, verified by its current code. password is the caller's;
 // root needs none.
 func (c *Client) AddTOTP(ctx context.Context, user, description, uri, code, password string) error {
-	return c.post(ctx, factorPath(user), values("type", "totp", "description", description, "totp", uri, "value", code, "password", password), nil)
+	return c.post(ctx, factorPath(user),
+		values("type", "totp", "description", description, "totp", uri, "value", code, "password", password), nil)
 }
 
 // AddRecovery replaces a user's recovery keys and returns the new ones, which cannot be retrieved again. password is as
@@ -61,5 +62,6 @@ func (c *Client) UnlockFactors(ctx context.Context, user string) (wasLocked bool
 
 // EnableFactor enables or disables an authenticator app; password is as for AddTOTP.
 func (c *Client) EnableFactor(ctx context.Context, user, id string, enable bool, password string) error {
-	return c.put(ctx, factorPath(user)+"/"+esc(id), values("enable", cmp.Or(b01(enable), "0"), "password", password), nil)
+	return c.put(ctx, factorPath(user)+"/"+esc(id), values("enable", cmp.Or(b01(enable), "0"), "password", password),
+		nil)
 }

@@ -23,7 +23,9 @@ func (c *Client) StoredConfig(ctx context.Context, node string, id model.VMID) (
 	return c.config(ctx, "/sauh/guests/"+id.String()+"/config", nil, node, id)
 }
 
-func (c *Client) config(ctx context.Context, path string, params url.Values, node string, id model.VMID) (api.GuestConfig, error) {
+func (c *Client) config(
+	ctx context.Context, path string, params url.Values, node string, id model.VMID,
+) (api.GuestConfig, error) {
 	var raw map[string]json.RawMessage
 	if err := c.get(ctx, path, params, &raw); err != nil {
 		return api.GuestConfig{}, err
@@ -111,6 +113,8 @@ func editValues(e api.GuestEdit) url.Values {
 }
 
 // SetGuestConfig is a shorthand for EditGuest that sets and deletes keys. An empty digest skips the check.
-func (c *Client) SetGuestConfig(ctx context.Context, node string, id model.VMID, set map[string]string, del []string, digest string) error {
+func (c *Client) SetGuestConfig(
+	ctx context.Context, node string, id model.VMID, set map[string]string, del []string, digest string,
+) error {
 	return c.EditGuest(ctx, node, id, api.GuestEdit{Set: set, Delete: del, Digest: digest})
 }

@@ -24,7 +24,9 @@ func (c *Client) Snapshots(ctx context.Context, node string, id model.VMID) (lis
 }
 
 // CreateSnapshot takes a snapshot of a guest.
-func (c *Client) CreateSnapshot(ctx context.Context, node string, id model.VMID, r api.SnapshotRequest) (upid string, err error) {
+func (c *Client) CreateSnapshot(
+	ctx context.Context, node string, id model.VMID, r api.SnapshotRequest,
+) (upid string, err error) {
 	v := values("snapname", r.Name, "description", r.Description, "vmstate", b01(r.Memory))
 	return upid, c.post(ctx, c.guestPath(node, id)+"/snapshot", v, &upid)
 }
@@ -34,17 +36,23 @@ func (c *Client) snapshotPath(node string, id model.VMID, name string) string {
 }
 
 // DeleteSnapshot deletes a snapshot.
-func (c *Client) DeleteSnapshot(ctx context.Context, node string, id model.VMID, name string, force bool) (upid string, err error) {
+func (c *Client) DeleteSnapshot(
+	ctx context.Context, node string, id model.VMID, name string, force bool,
+) (upid string, err error) {
 	return upid, c.del(ctx, c.snapshotPath(node, id, name), values("force", b01(force)), &upid)
 }
 
 // Rollback reverts a guest to a snapshot.
-func (c *Client) Rollback(ctx context.Context, node string, id model.VMID, name string, start bool) (upid string, err error) {
+func (c *Client) Rollback(
+	ctx context.Context, node string, id model.VMID, name string, start bool,
+) (upid string, err error) {
 	return upid, c.post(ctx, c.snapshotPath(node, id, name)+"/rollback", values("start", b01(start)), &upid)
 }
 
 // CloneGuest clones a guest.
-func (c *Client) CloneGuest(ctx context.Context, node string, id model.VMID, r api.CloneRequest) (upid string, err error) {
+func (c *Client) CloneGuest(
+	ctx context.Context, node string, id model.VMID, r api.CloneRequest,
+) (upid string, err error) {
 	v := values("newid", r.NewID.String(), c.byKind("name", "hostname"), r.Name, "description", r.Description,
 		"full", b01(r.Full), "snapname", r.Snapshot,
 		"storage", r.Storage, "format", r.Format, "target", r.Target, "bwlimit", bwlimit(r.Bandwidth.KiB))
@@ -66,24 +74,33 @@ func (c *Client) MakeTemplate(ctx context.Context, node string, id model.VMID, d
 }
 
 // SuspendToDisk hibernates a guest to a storage; "" selects one of its own. The next start resumes it.
-func (c *Client) SuspendToDisk(ctx context.Context, node string, id model.VMID, storage string) (upid string, err error) {
-	return upid, c.post(ctx, c.guestPath(node, id)+"/status/suspend", values("todisk", "1", "statestorage", storage), &upid)
+func (c *Client) SuspendToDisk(
+	ctx context.Context, node string, id model.VMID, storage string,
+) (upid string, err error) {
+	return upid, c.post(ctx, c.guestPath(node, id)+"/status/suspend", values("todisk", "1", "statestorage", storage),
+		&upid)
 }
 
 // ResizeDisk grows a disk to a size such as "20G", or by one such as "+4G".
-func (c *Client) ResizeDisk(ctx context.Context, node string, id model.VMID, disk, size string) (upid string, err error) {
+func (c *Client) ResizeDisk(
+	ctx context.Context, node string, id model.VMID, disk, size string,
+) (upid string, err error) {
 	return upid, c.put(ctx, c.guestPath(node, id)+"/resize", values("disk", disk, "size", size), &upid)
 }
 
 // MoveDisk moves a disk to another storage or format. With r.Check, it only checks the request.
-func (c *Client) MoveDisk(ctx context.Context, node string, id model.VMID, r api.MoveDiskRequest) (upid string, err error) {
+func (c *Client) MoveDisk(
+	ctx context.Context, node string, id model.VMID, r api.MoveDiskRequest,
+) (upid string, err error) {
 	v := values(c.byKind("disk", "volume"), r.Disk, "storage", r.Storage, "format", r.Format, "delete", b01(r.Delete),
 		"check", b01(r.Check), "bwlimit", bwlimit(r.Bandwidth.KiB))
 	return upid, c.post(ctx, c.guestPath(node, id)+c.byKind("/move_disk", "/move_volume"), v, &upid)
 }
 
 // ReassignDisk reassigns a disk to another guest on the same node.
-func (c *Client) ReassignDisk(ctx context.Context, node string, id model.VMID, r api.ReassignDiskRequest) (upid string, err error) {
+func (c *Client) ReassignDisk(
+	ctx context.Context, node string, id model.VMID, r api.ReassignDiskRequest,
+) (upid string, err error) {
 	v := values(c.byKind("disk", "volume"), r.Disk, "target-vmid", r.Target.String(),
 		c.byKind("target-disk", "target-volume"), r.TargetDisk,
 		"digest", r.Digest, "target-digest", r.TargetDigest, "check", b01(r.Check))
@@ -91,8 +108,11 @@ func (c *Client) ReassignDisk(ctx context.Context, node string, id model.VMID, r
 }
 
 // ExportDisk exports a disk to a new file on the guest's node.
-func (c *Client) ExportDisk(ctx context.Context, node string, id model.VMID, r api.ExportDiskRequest) (upid string, err error) {
-	return upid, c.post(ctx, c.ownGuestPath(node, id)+"/export", values("disk", r.Disk, "snapshot", r.Snapshot, "file", r.File, "format", r.Format), &upid)
+func (c *Client) ExportDisk(
+	ctx context.Context, node string, id model.VMID, r api.ExportDiskRequest,
+) (upid string, err error) {
+	return upid, c.post(ctx, c.ownGuestPath(node, id)+"/export",
+		values("disk", r.Disk, "snapshot", r.Snapshot, "file", r.File, "format", r.Format), &upid)
 }
 
 func (c *Client) ownGuestPath(node string, id model.VMID) string {

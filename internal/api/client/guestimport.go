@@ -12,7 +12,9 @@ func importPath(node string, id model.VMID) string {
 }
 
 // CheckImport reports the effect of importing a configuration file on node.
-func (c *Client) CheckImport(ctx context.Context, node string, id model.VMID, file []byte) (check api.ImportCheck, err error) {
+func (c *Client) CheckImport(
+	ctx context.Context, node string, id model.VMID, file []byte,
+) (check api.ImportCheck, err error) {
 	return check, c.post(ctx, importPath(node, id)+"/check", values("config", string(file)), &check)
 }
 

@@ -124,24 +124,32 @@ func (c *Client) CreateGuest(ctx context.Context, node string, r api.CreateGuest
 
 // DestroyGuest deletes a guest and its volumes. purge also removes it from HA, and unreferenced deletes its volumes
 // that are missing from its configuration.
-func (c *Client) DestroyGuest(ctx context.Context, node string, id model.VMID, purge, unreferenced bool) (upid string, err error) {
+func (c *Client) DestroyGuest(
+	ctx context.Context, node string, id model.VMID, purge, unreferenced bool,
+) (upid string, err error) {
 	return c.Destroy(ctx, node, id, api.DestroyRequest{Purge: purge, Unreferenced: unreferenced})
 }
 
 // Destroy deletes a guest with the options in r. Only containers support Force.
-func (c *Client) Destroy(ctx context.Context, node string, id model.VMID, r api.DestroyRequest) (upid string, err error) {
+func (c *Client) Destroy(
+	ctx context.Context, node string, id model.VMID, r api.DestroyRequest,
+) (upid string, err error) {
 	v := values("purge", b01(r.Purge), "destroy-unreferenced-disks", b01(r.Unreferenced), "skiplock", b01(r.SkipLock),
 		"force", b01(r.Force))
 	return upid, c.del(ctx, c.guestPath(node, id), v, &upid)
 }
 
 // MigrateGuest migrates a guest to target, live if online is set.
-func (c *Client) MigrateGuest(ctx context.Context, node string, id model.VMID, target string, online bool) (upid string, err error) {
+func (c *Client) MigrateGuest(
+	ctx context.Context, node string, id model.VMID, target string, online bool,
+) (upid string, err error) {
 	return c.Migrate(ctx, node, id, api.MigrateRequest{Target: target, Online: online})
 }
 
 // Migrate migrates a guest with the options in r.
-func (c *Client) Migrate(ctx context.Context, node string, id model.VMID, r api.MigrateRequest) (upid string, err error) {
+func (c *Client) Migrate(
+	ctx context.Context, node string, id model.VMID, r api.MigrateRequest,
+) (upid string, err error) {
 	v := r.Values()
 	if c.kind == model.CT && r.TargetStorage != "" {
 		v.Del("targetstorage")

@@ -138,7 +138,9 @@ func (c *Client) HAMove(ctx context.Context, sid, kind, node string) (m api.HAMo
 		Blocking []api.HABlocking `json:"blocking-resources"`
 	}
 	err = c.post(ctx, "/cluster/ha/resources/"+esc(sid)+"/"+kind, values("node", node), &result)
-	return api.HAMove{SID: result.SID, Node: result.Node, With: result.With, WaitReason: result.Waits, Blocking: result.Blocking}, err
+	return api.HAMove{
+		SID: result.SID, Node: result.Node, With: result.With, WaitReason: result.Waits, Blocking: result.Blocking,
+	}, err
 }
 
 // wholeSeconds formats a duration in seconds; 0 is "0".

@@ -15,7 +15,9 @@ func (c *Client) StartGuest(ctx context.Context, node string, id model.VMID) (up
 }
 
 // PowerAction starts a task for a power action: start, stop, shutdown, reboot, reset, suspend or resume.
-func (c *Client) PowerAction(ctx context.Context, node string, id model.VMID, verb string, r api.PowerRequest) (upid string, err error) {
+func (c *Client) PowerAction(
+	ctx context.Context, node string, id model.VMID, verb string, r api.PowerRequest,
+) (upid string, err error) {
 	v := values("forceStop", b01(r.Force), "overrule-shutdown", b01(r.Overrule), "skiplock", b01(r.SkipLock))
 	if r.Timeout > 0 {
 		v.Set("timeout", strconv.FormatInt(int64((r.Timeout+time.Second-1)/time.Second), 10))

@@ -7,7 +7,9 @@ import (
 )
 
 // ChangeAddresses switches a node to new addresses. Its record follows when its agent has restarted.
-func (c *Client) ChangeAddresses(ctx context.Context, node string, r api.AddressChange) (out api.AddressResult, err error) {
+func (c *Client) ChangeAddresses(
+	ctx context.Context, node string, r api.AddressChange,
+) (out api.AddressResult, err error) {
 	params := values("mgmt", r.Mgmt, "cluster", r.Cluster, "keep-old", b01(r.KeepOld))
 	err = c.put(ctx, "/sauh/nodes/"+esc(node)+"/addresses", params, &out)
 	return out, err

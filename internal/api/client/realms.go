@@ -69,7 +69,9 @@ func (c *Client) OpenIDAddress(ctx context.Context, realm, back string) (address
 }
 
 // OpenIDLogin exchanges the code and state for an authentication header that is valid for two hours.
-func (c *Client) OpenIDLogin(ctx context.Context, code, state, back string) (user string, header http.Header, err error) {
+func (c *Client) OpenIDLogin(
+	ctx context.Context, code, state, back string,
+) (user string, header http.Header, err error) {
 	var result struct {
 		User string `json:"username"`
 		ticket

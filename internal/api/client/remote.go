@@ -19,7 +19,8 @@ import (
 type CertificateError struct{ Trusted, Presented string }
 
 func (e *CertificateError) Error() string {
-	return fmt.Sprintf("the server presented certificate %s instead of the trusted certificate %s", e.Presented, e.Trusted)
+	return fmt.Sprintf("the server presented certificate %s instead of the trusted certificate %s",
+		e.Presented, e.Trusted)
 }
 
 // errSeen aborts a handshake once the certificate has been received.
@@ -49,7 +50,8 @@ func (c *Client) Fingerprint(ctx context.Context, expected func(fingerprint stri
 	}
 	_, _ = dialTLS(ctx, address, "", probeConfig) // a proxy may refuse it
 	named, plain := seen[0], seen[len(seen)-1]
-	if expected != nil && expected(fingerprint(named)) || !slices.Contains(plain.PeerCertificates[0].Issuer.Organization, "Sauh") {
+	if expected != nil && expected(fingerprint(named)) ||
+		!slices.Contains(plain.PeerCertificates[0].Issuer.Organization, "Sauh") {
 		return fingerprint(named), nil
 	}
 	return fingerprint(plain), nil
@@ -140,7 +142,8 @@ func (c *Client) Login(ctx context.Context, user, password, code string) (header
 		ticket
 		NeedTFA int `json:"NeedTFA"`
 	}
-	if err := c.post(ctx, "/access/ticket", values("username", user, "password", password, "otp", code), &result); err != nil {
+	if err := c.post(ctx, "/access/ticket", values("username", user, "password", password, "otp", code),
+		&result); err != nil {
 		return nil, false, err
 	}
 	if result.NeedTFA != 0 {
@@ -156,5 +159,8 @@ type ticket struct {
 }
 
 func (t ticket) header() http.Header {
-	return http.Header{"Cookie": {"PVEAuthCookie=" + url.QueryEscape(t.Ticket)}, http.CanonicalHeaderKey("CSRFPreventionToken"): {t.CSRF}}
+	return http.Header{
+		"Cookie": {"PVEAuthCookie=" + url.QueryEscape(t.Ticket)},
+		http.CanonicalHeaderKey("CSRFPreventionToken"): {t.CSRF},
+	}
 }

@@ -23,7 +23,9 @@ func (c *Client) Orphans(ctx context.Context) (all []api.OrphanedGuest, err erro
 }
 
 // RestoreOrphan starts the restore of an orphaned guest onto a node.
-func (c *Client) RestoreOrphan(ctx context.Context, node string, id model.VMID, r api.RestoreOrphanRequest) (upid string, err error) {
+func (c *Client) RestoreOrphan(
+	ctx context.Context, node string, id model.VMID, r api.RestoreOrphanRequest,
+) (upid string, err error) {
 	v := values("accept-loss", b01(r.AcceptLoss), "node-is-off", b01(r.NodeIsOff))
 	return upid, c.post(ctx, "/sauh/nodes/"+esc(node)+"/orphans/"+id.String()+"/restore", v, &upid)
 }

@@ -21,7 +21,8 @@ func (c *Client) AddReplication(ctx context.Context, id string, set map[string]s
 	return c.post(ctx, "/cluster/replication", v, nil)
 }
 
-// SetUpReplication creates a job under a free ID; see api.ReplicationSetup. set may lack the target, and moveTo may be "".
+// SetUpReplication creates a job under a free ID; see api.ReplicationSetup. set may lack the target, and moveTo may be
+// "".
 func (c *Client) SetUpReplication(
 	ctx context.Context, id model.VMID, moveTo string, set map[string]string,
 ) (job api.NewReplication, err error) {
@@ -43,7 +44,9 @@ func (c *Client) RemoveReplication(ctx context.Context, id string, keep, force b
 }
 
 // FailOver reassigns a failed node's guest to node; see api.Failovers.
-func (c *Client) FailOver(ctx context.Context, node string, id model.VMID, r api.FailoverRequest) (upid string, err error) {
+func (c *Client) FailOver(
+	ctx context.Context, node string, id model.VMID, r api.FailoverRequest,
+) (upid string, err error) {
 	v := values("accept-loss", b01(r.AcceptLoss), "node-is-off", b01(r.NodeIsOff), "start", b01(r.Start))
 	return upid, c.post(ctx, c.ownGuestPath(node, id)+"/failover", v, &upid)
 }

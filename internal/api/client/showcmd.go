@@ -8,6 +8,8 @@ import (
 )
 
 // CommandLine returns the QEMU command for a guest's current configuration, or for that of a snapshot.
-func (c *Client) CommandLine(ctx context.Context, node string, id model.VMID, snapshot string) (argv []string, err error) {
+func (c *Client) CommandLine(
+	ctx context.Context, node string, id model.VMID, snapshot string,
+) (argv []string, err error) {
 	return argv, c.do(ctx, http.MethodGet, c.ownGuestPath(node, id)+"/showcmd", values("snapshot", snapshot), &argv)
 }

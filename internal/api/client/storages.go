@@ -48,7 +48,9 @@ func (c *Client) Content(ctx context.Context, node, name string) (list []storage
 }
 
 // AllocateVolume creates a volume and returns its ID. a.Size is rounded up to whole KiB.
-func (c *Client) AllocateVolume(ctx context.Context, node, name string, a storage.Allocation) (volid string, err error) {
+func (c *Client) AllocateVolume(
+	ctx context.Context, node, name string, a storage.Allocation,
+) (volid string, err error) {
 	kib := strconv.FormatInt((a.Size+1023)/1024, 10)
 	v := values("vmid", a.VMID.String(), "filename", a.Name, "format", string(a.Format), "size", kib)
 	return volid, c.post(ctx, contentPath(node, name), v, &volid)
@@ -60,7 +62,8 @@ func (c *Client) FileUse(ctx context.Context, node, volid string) (use api.FileU
 	return use, c.get(ctx, "/sauh/nodes/"+esc(node)+"/storage/"+esc(name)+"/users", values("volume", volid), &use)
 }
 
-// DeleteVolume deletes a volume, "<storage>:<name>", and returns when it is gone. Its errors are also those of WaitTask.
+// DeleteVolume deletes a volume, "<storage>:<name>", and returns when it is gone. Its errors are also those of
+// WaitTask.
 func (c *Client) DeleteVolume(ctx context.Context, node, volid string) error {
 	name, _, _ := strings.Cut(volid, ":")
 	var upid string
@@ -83,7 +86,9 @@ func fileValues(f storage.File, sum api.Checksum) url.Values {
 
 // Upload sends f.Size bytes of r to a storage. After the transfer, it returns the ID of the task that finishes the
 // upload.
-func (c *Client) Upload(ctx context.Context, node, name string, f storage.File, sum api.Checksum, r io.Reader) (upid string, err error) {
+func (c *Client) Upload(
+	ctx context.Context, node, name string, f storage.File, sum api.Checksum, r io.Reader,
+) (upid string, err error) {
 	var head bytes.Buffer
 	form := multipart.NewWriter(&head)
 	if _, err := form.CreateFormFile("filename", f.Name); err != nil {
@@ -101,7 +106,8 @@ func (c *Client) Upload(ctx context.Context, node, name string, f storage.File, 
 		v.Set("overwrite", "1")
 	}
 	target := c.base + api.Prefix + "/nodes/" + esc(node) + "/storage/" + esc(name) + "/upload?" + v.Encode()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, target, io.MultiReader(&head, io.LimitReader(r, f.Size), bytes.NewReader(end)))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, target,
+		io.MultiReader(&head, io.LimitReader(r, f.Size), bytes.NewReader(end)))
 	if err != nil {
 		return "", err
 	}
@@ -112,7 +118,9 @@ func (c *Client) Upload(ctx context.Context, node, name string, f storage.File, 
 }
 
 // Download has a node fetch a file into a storage.
-func (c *Client) Download(ctx context.Context, node, name string, f storage.File, sum api.Checksum, from api.Source) (upid string, err error) {
+func (c *Client) Download(
+	ctx context.Context, node, name string, f storage.File, sum api.Checksum, from api.Source,
+) (upid string, err error) {
 	v := fileValues(f, sum)
 	v.Set("url", from.URL)
 	if from.Compression != "" {

@@ -28,7 +28,9 @@ func (c *Client) SetTimeZone(ctx context.Context, node, zone string) error {
 }
 
 // Journal returns a node's log lines, and the cursor after which the next ones follow. It ignores q.Before and q.Until.
-func (c *Client) Journal(ctx context.Context, node string, q api.JournalQuery) (lines []string, next string, err error) {
+func (c *Client) Journal(
+	ctx context.Context, node string, q api.JournalQuery,
+) (lines []string, next string, err error) {
 	v := values("lastentries", strconv.Itoa(q.Limit), "service", q.Service, "startcursor", q.After)
 	if !q.Since.IsZero() {
 		v.Set("since", strconv.FormatInt(q.Since.Unix(), 10))

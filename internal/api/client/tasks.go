@@ -80,7 +80,9 @@ const unreachableTimeout = 5 * time.Second
 // WaitTask waits until a task has finished. It calls onLog for each log line and onProgress for each change of
 // progress; both may be nil. It returns a *TaskError if the task failed. If ctx is done first, it returns the context's
 // error and the task continues.
-func (c *Client) WaitTask(ctx context.Context, upid string, onLog func(line string), onProgress func(model.Progress)) error {
+func (c *Client) WaitTask(
+	ctx context.Context, upid string, onLog func(line string), onProgress func(model.Progress),
+) error {
 	w := waiter{c: c, upid: upid, onLog: onLog, onProgress: onProgress}
 	return w.wait(ctx, unreachableTimeout)
 }

@@ -90,7 +90,8 @@ func TestPasswordLoginForEachRFBVersion(t *testing.T) {
 		}()
 		received, err := view(far, tc.version, tc.password)
 		if string(received) != tc.received || err != nil {
-			t.Errorf("version 3.%c with %s receives %q, %v; want %q", tc.version, tc.password, received, err, tc.received)
+			t.Errorf("version 3.%c with %s receives %q, %v; want %q", tc.version, tc.password, received, err,
+				tc.received)
 		}
 		if err := <-served; !errors.Is(err, tc.end) {
 			t.Errorf("version 3.%c with %s ends with %v, want %v", tc.version, tc.password, err, tc.end)
@@ -125,9 +126,11 @@ func TestConnectDisplayWithoutPassword(t *testing.T) {
 		t.Errorf("the server received %q", got)
 	}
 	for data, want := range map[string]string{
-		greeting:                              "EOF",
-		greeting + "\x01\x02":                 `unsupported display server (version "RFB 003.008\n", security types [2])`,
-		"RFB 004.000\n\x01\x01":               `unsupported display server (version "RFB 004.000\n", security types [1])`,
+		greeting: "EOF",
+		greeting +
+			"\x01\x02": `unsupported display server (version "RFB 003.008\n", security types [2])`,
+		"RFB 004.000\n\x01\x01": `unsupported display server (version "RFB 004.000\n", ` +
+			`security types [1])`,
 		greeting + "\x01\x01\x00\x00\x00\x01": "the server requires a password",
 	} {
 		if err := ConnectDisplay(scripted(data)); err == nil || err.Error() != want {
@@ -139,10 +142,13 @@ func TestConnectDisplayWithoutPassword(t *testing.T) {
 const login = "joe@pve:s3cret..:PVEVNC:12345678::c2ln"
 
 func TestTerminalDecodesInput(t *testing.T) {
-	client := scripted(login+"\n", "1:80:24:", "1:-1:-1:", "0:3:ls\r", "2", "0:0:", "0:5:0:1:2", "2", "0:2:é", "0:4:rest")
+	client := scripted(login+"\n", "1:80:24:", "1:-1:-1:", "0:3:ls\r", "2", "0:0:", "0:5:0:1:2", "2", "0:2:é",
+		"0:4:rest")
 	client.Reader = iotest.OneByteReader(client.Reader) // simulate maximal fragmentation
 	var sizes [][2]uint16
-	keys, err := ServeTerminal(client, login, func(columns, rows uint16) { sizes = append(sizes, [2]uint16{columns, rows}) })
+	keys, err := ServeTerminal(client, login, func(columns, rows uint16) {
+		sizes = append(sizes, [2]uint16{columns, rows})
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +164,9 @@ func TestTerminalDecodesInput(t *testing.T) {
 }
 
 func TestTerminalRejectsWrongLogin(t *testing.T) {
-	for _, data := range []string{"\n", login[:len(login)-1] + "\n", "x" + login + "\n", login + "\r\n", strings.Repeat("x", 1<<20)} {
+	for _, data := range []string{
+		"\n", login[:len(login)-1] + "\n", "x" + login + "\n", login + "\r\n", strings.Repeat("x", 1<<20),
+	} {
 		client := scripted(data)
 		if _, err := ServeTerminal(client, login, nil); !errors.Is(err, ErrLogin) || client.received.Len() > 0 {
 			t.Errorf("%.50q: %v, heard %q", data, err, client.received.String())
@@ -168,10 +176,11 @@ func TestTerminalRejectsWrongLogin(t *testing.T) {
 
 func TestTerminalFailsOnInvalidMessage(t *testing.T) {
 	for data, want := range map[string]string{
-		"ls\r":              `invalid terminal message prefix "ls"`,
-		"3:1:x":             `unknown terminal message type '3'`,
-		"0:-1:x":            `invalid number in terminal message: strconv.ParseUint: parsing "-1": invalid syntax`,
-		"0:99999999999:x":   `invalid number in terminal message: strconv.ParseUint: parsing "99999999999": value out of range`,
+		"ls\r":   `invalid terminal message prefix "ls"`,
+		"3:1:x":  `unknown terminal message type '3'`,
+		"0:-1:x": `invalid number in terminal message: strconv.ParseUint: parsing "-1": invalid syntax`,
+		"0:99999999999:x": `invalid number in terminal message: strconv.ParseUint: parsing "99999999999": ` +
+			`value out of range`,
 		"0:1":               `invalid number in terminal message: EOF`,
 		"1:80:":             "truncated terminal message: EOF",
 		"0:" + zeros + ":x": `invalid number in terminal message: bufio: buffer full`,
@@ -189,7 +198,9 @@ func TestTerminalFailsOnInvalidMessage(t *testing.T) {
 var zeros = strings.Repeat("0", 5000)
 
 func FuzzTerminal(f *testing.F) {
-	for _, s := range []string{"0:3:ls\r", "1:80:24:", "2", "0:0:", "0:2147483647:x", "0:2147483648:", "22220:1:x1:1:1:", ":", "0::"} {
+	for _, s := range []string{
+		"0:3:ls\r", "1:80:24:", "2", "0:0:", "0:2147483647:x", "0:2147483648:", "22220:1:x1:1:1:", ":", "0::",
+	} {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {

@@ -67,9 +67,10 @@ func readAccounts(conn *ldap.Conn, d access.Directory, names []string, into map[
 	for _, e := range result.Entries {
 		matched := false
 		for _, name := range names {
-			if len(names) == 1 || slices.ContainsFunc(e.GetEqualFoldAttributeValues(attribute(name)), func(v string) bool {
-				return strings.EqualFold(v, name)
-			}) {
+			if len(names) == 1 ||
+				slices.ContainsFunc(e.GetEqualFoldAttributeValues(attribute(name)), func(v string) bool {
+					return strings.EqualFold(v, name)
+				}) {
 				found[name], matched = append(found[name], e), true
 			}
 		}

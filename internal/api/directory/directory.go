@@ -175,7 +175,9 @@ func withServer(ctx context.Context, d access.Directory, timeout time.Duration, 
 	return model.Errorf(model.ErrUnavailable, "directory of realm '%s': %s", d.Realm, strings.Join(failures, "; "))
 }
 
-func withConn(ctx context.Context, d access.Directory, server string, timeout time.Duration, f func(*ldap.Conn) error) error {
+func withConn(
+	ctx context.Context, d access.Directory, server string, timeout time.Duration, f func(*ldap.Conn) error,
+) error {
 	socket, err := (&net.Dialer{Timeout: connectTimeout}).DialContext(ctx, "tcp", server)
 	if err != nil {
 		return fmt.Errorf("%w; check the server's name and port", err)
@@ -223,9 +225,10 @@ func start(ctx context.Context, d access.Directory, server string, socket net.Co
 
 func handshakeError(d access.Directory, err error) error {
 	if strings.Contains(err.Error(), "x509: ") { // go-ldap does not wrap the error of StartTLS
-		return fmt.Errorf("%w; set capath to the CA's certificate ('sauh realm set %s --capath FILE'), and use a server "+
-			"name that the certificate has, or accept any certificate with --verify=false", err, d.Realm)
+		return fmt.Errorf("%w; set capath to the CA's certificate ('sauh realm set %s --capath FILE'), "+
+			"and use a server name that the certificate has, or accept any certificate with --verify=false", err,
+			d.Realm)
 	}
-	return fmt.Errorf("start TLS: %w; check mode and port, and enable TLS on the server, or send passwords unencrypted "+
-		"with 'sauh realm set %s --mode ldap'", err, d.Realm)
+	return fmt.Errorf("start TLS: %w; check mode and port, and enable TLS on the server, "+
+		"or send passwords unencrypted with 'sauh realm set %s --mode ldap'", err, d.Realm)
 }

@@ -81,7 +81,9 @@ func listGroups(s *searcher, d access.Directory, names map[string]string) (group
 		g := access.DirectoryGroup{
 			Name: e.GetEqualFoldAttributeValue(d.GroupAttr), Members: e.GetEqualFoldAttributeValues("memberUid"),
 		}
-		members, err := allMembers(e, func(attribute string) (*ldap.Entry, error) { return readEntry(s.conn, e.DN, attribute) })
+		members, err := allMembers(e, func(attribute string) (*ldap.Entry, error) {
+			return readEntry(s.conn, e.DN, attribute)
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -150,7 +152,9 @@ func (s *searcher) search(base, filter string, attributes []string) ([]*ldap.Ent
 }
 
 func readEntry(conn *ldap.Conn, dn, attribute string) (*ldap.Entry, error) {
-	result, err := conn.Search(&ldap.SearchRequest{BaseDN: dn, Filter: "(objectClass=*)", Attributes: []string{attribute}})
+	result, err := conn.Search(&ldap.SearchRequest{
+		BaseDN: dn, Filter: "(objectClass=*)", Attributes: []string{attribute},
+	})
 	if err == nil && len(result.Entries) != 1 {
 		err = errors.New("the server does not show it")
 	}

@@ -17,7 +17,8 @@ const maxPEMBytes = 2 << 20
 func tlsConfig(d access.Directory, server string) (*tls.Config, error) {
 	host, _, _ := net.SplitHostPort(server) // access has joined them
 	config := &tls.Config{ServerName: host, InsecureSkipVerify: !d.Verify, MinVersion: map[string]uint16{
-		"tlsv1": tls.VersionTLS10, "tlsv1_1": tls.VersionTLS11, "tlsv1_2": tls.VersionTLS12, "tlsv1_3": tls.VersionTLS13,
+		"tlsv1": tls.VersionTLS10, "tlsv1_1": tls.VersionTLS11, "tlsv1_2": tls.VersionTLS12,
+		"tlsv1_3": tls.VersionTLS13,
 	}[d.MinTLS]}
 	if d.Verify && d.CAPath != "" {
 		if config.RootCAs = readCAs(d.CAPath); config.RootCAs == nil {
@@ -50,7 +51,8 @@ func readCAs(path string) *x509.CertPool {
 
 // readPEM returns nil for anything but a small, regular file: opening a device such as the watchdog has effects.
 func readPEM(path string) []byte {
-	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || info.Size() == 0 || info.Size() > maxPEMBytes {
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || info.Size() == 0 ||
+		info.Size() > maxPEMBytes {
 		return nil
 	}
 	data, _ := os.ReadFile(path) // the callers report a file without content

@@ -57,7 +57,10 @@ type provider struct {
 
 // New returns a client with an empty cache.
 func New() *Client {
-	return &Client{http: &http.Client{Timeout: requestTimeout, Transport: limitedTransport{http.DefaultTransport}}, providers: map[string]provider{}, discovering: map[string]chan struct{}{}}
+	return &Client{
+		http:      &http.Client{Timeout: requestTimeout, Transport: limitedTransport{http.DefaultTransport}},
+		providers: map[string]provider{}, discovering: map[string]chan struct{}{},
+	}
 }
 
 // limitedTransport truncates responses at maxResponse.
@@ -114,13 +117,16 @@ func (c *Client) provider(ctx context.Context, r access.Realm) (rp.RelyingParty,
 	}
 	scopes := append([]string{oidc.ScopeOpenID}, strings.Fields(cmp.Or(r.Options["scopes"], "email profile"))...)
 	nonce := func(ctx context.Context) string { s, _ := ctx.Value(nonceKey{}).(string); return s }
-	party, err := rp.NewRelyingPartyOIDC(ctx, r.Options["issuer-url"], r.Options["client-id"], r.Options["client-key"], "", scopes,
-		rp.WithHTTPClient(c.http), rp.WithSigningAlgsFromDiscovery(), rp.WithVerifierOpts(rp.WithNonce(nonce), rp.WithIssuedAtOffset(skew)))
+	party, err := rp.NewRelyingPartyOIDC(ctx, r.Options["issuer-url"], r.Options["client-id"], r.Options["client-key"],
+		"", scopes,
+		rp.WithHTTPClient(c.http), rp.WithSigningAlgsFromDiscovery(),
+		rp.WithVerifierOpts(rp.WithNonce(nonce), rp.WithIssuedAtOffset(skew)))
 	if ctx.Err() != nil {
 		return nil, ctx.Err() // not the provider's failure, so not cached
 	}
 	if err != nil {
-		err = model.Errorf(model.ErrUnavailable, "query the provider of realm '%s' at %s: %v", r.Name, r.Options["issuer-url"], err)
+		err = model.Errorf(model.ErrUnavailable, "query the provider of realm '%s' at %s: %v",
+			r.Name, r.Options["issuer-url"], err)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -135,7 +141,8 @@ func (c *Client) AuthURL(ctx context.Context, r access.Realm, back string, l acc
 		return "", err
 	}
 	options := []rp.AuthURLOpt{
-		rp.WithCodeChallenge(oidc.NewSHACodeChallenge(l.Verifier)), rp.AuthURLOpt(rp.WithURLParam("nonce", l.Nonce)), rp.AuthURLOpt(rp.WithURLParam("redirect_uri", back)),
+		rp.WithCodeChallenge(oidc.NewSHACodeChallenge(l.Verifier)), rp.AuthURLOpt(rp.WithURLParam("nonce", l.Nonce)),
+		rp.AuthURLOpt(rp.WithURLParam("redirect_uri", back)),
 	}
 	for option, name := range map[string]string{"prompt": "prompt", "acr-values": "acr_values"} {
 		if value := r.Options[option]; value != "" {
@@ -146,21 +153,26 @@ func (c *Client) AuthURL(ctx context.Context, r access.Realm, back string, l acc
 }
 
 // Claims exchanges the code that the browser delivered to back. Errors: model.ErrUnavailable, model.ErrForbidden.
-func (c *Client) Claims(ctx context.Context, r access.Realm, back, code string, l access.OpenIDLogin) (map[string]any, error) {
+func (c *Client) Claims(
+	ctx context.Context, r access.Realm, back, code string, l access.OpenIDLogin,
+) (map[string]any, error) {
 	party, err := c.provider(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	ctx = context.WithValue(ctx, nonceKey{}, l.Nonce)
-	tokens, err := rp.CodeExchange[*oidc.IDTokenClaims](ctx, code, party, rp.WithCodeVerifier(l.Verifier), rp.CodeExchangeOpt(rp.WithURLParam("redirect_uri", back)))
+	tokens, err := rp.CodeExchange[*oidc.IDTokenClaims](ctx, code, party, rp.WithCodeVerifier(l.Verifier),
+		rp.CodeExchangeOpt(rp.WithURLParam("redirect_uri", back)))
 	if err != nil {
-		return nil, model.Errorf(model.ErrForbidden, "the provider of realm '%s' did not confirm the login: %v", r.Name, err)
+		return nil, model.Errorf(model.ErrForbidden, "the provider of realm '%s' did not confirm the login: %v",
+			r.Name, err)
 	}
 	claims := maps.Clone(tokens.IDTokenClaims.Claims)
 	if r.Options["query-userinfo"] == "0" || party.UserinfoEndpoint() == "" {
 		return claims, nil
 	}
-	info, err := rp.Userinfo[*oidc.UserInfo](ctx, tokens.AccessToken, tokens.Type(), tokens.IDTokenClaims.GetSubject(), party)
+	info, err := rp.Userinfo[*oidc.UserInfo](ctx, tokens.AccessToken, tokens.Type(), tokens.IDTokenClaims.GetSubject(),
+		party)
 	if err != nil {
 		return nil, fmt.Errorf("get user information from the provider of realm '%s': %w", r.Name, err)
 	}

@@ -28,7 +28,8 @@ func (c *Call) Audit(r *http.Request, err error) {
 	if err != nil {
 		result = AsError(err).Phrase()
 	}
-	c.server.log.Info("audit", "user", c.auditUser(err), "from", c.From, "method", r.Method, "path", limits.Shorten(r.URL.Path), "result", result, slog.GroupAttrs("with", c.LogAttrs...))
+	c.server.log.Info("audit", "user", c.auditUser(err), "from", c.From, "method", r.Method, "path",
+		limits.Shorten(r.URL.Path), "result", result, slog.GroupAttrs("with", c.LogAttrs...))
 }
 
 // auditUser returns the user to log, or "" if the client presented no valid credentials.

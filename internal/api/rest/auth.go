@@ -104,7 +104,9 @@ func decoded(s string) string {
 	return s
 }
 
-func (s *Server) authenticateTicket(r *http.Request, path []string, session *access.Session) (*access.Privileges, error) {
+func (s *Server) authenticateTicket(
+	r *http.Request, path []string, session *access.Session,
+) (*access.Privileges, error) {
 	db, err := LoadAccessDB(s.cfg.Access)
 	if err != nil {
 		return nil, err
@@ -113,7 +115,8 @@ func (s *Server) authenticateTicket(r *http.Request, path []string, session *acc
 		return nil, notLoggedIn("permission denied - invalid PVE ticket")
 	}
 	user, now := session.User, time.Now()
-	if r.Method == http.MethodGet && r.Header.Get("Upgrade") == "" || db.Keys.VerifyCSRF(r.Header.Get(csrfHeader), user, now) {
+	if r.Method == http.MethodGet && r.Header.Get("Upgrade") == "" ||
+		db.Keys.VerifyCSRF(r.Header.Get(csrfHeader), user, now) {
 		return db.Privileges(user), nil
 	}
 	// Clients upload files and open consoles without the CSRF token. Browsers mark cross-origin requests, which are
@@ -123,7 +126,10 @@ func (s *Server) authenticateTicket(r *http.Request, path []string, session *acc
 		return db.Privileges(user), nil // it requires a console ticket, which another site cannot know
 	}
 	if !exempt || http.NewCrossOriginProtection().Check(asPost(r)) != nil {
-		return nil, &Error{status: http.StatusUnauthorized, message: "Permission denied - invalid csrf token", noBody: true, user: user}
+		return nil, &Error{
+			status: http.StatusUnauthorized, message: "Permission denied - invalid csrf token", noBody: true,
+			user: user,
+		}
 	}
 	return db.Privileges(user), nil
 }

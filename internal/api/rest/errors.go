@@ -16,7 +16,8 @@ import (
 )
 
 // noQuorumText starts with Proxmox VE's message.
-const noQuorumText = "cluster not ready - no quorum? Nothing can be changed until more than half of the votes are online; see 'sauh cluster status', or 'sauh cluster recover --help' if most nodes are lost for good"
+const noQuorumText = "cluster not ready - no quorum? Nothing can be changed until more than half of the votes are " +
+	"online; see 'sauh cluster status', or 'sauh cluster recover --help' if most nodes are lost for good"
 
 // badParams is the message of every error that has its details in `errors`.
 const badParams = "Parameter verification failed."

@@ -29,7 +29,8 @@ const forwardTimeout = 30 * time.Second
 
 // remote reports whether a request for node must be forwarded.
 func (s *Server) remote(r *http.Request, node string) (string, bool, error) {
-	if node == Localhost || s.cfg.Peers == nil && s.cfg.NotMember == nil || s.cfg.Peers != nil && node == s.cfg.Peers.LocalNode() {
+	if node == Localhost || s.cfg.Peers == nil && s.cfg.NotMember == nil ||
+		s.cfg.Peers != nil && node == s.cfg.Peers.LocalNode() {
 		return "", false, nil
 	}
 	if model.ValidateNodeName(node) != nil {
@@ -119,7 +120,8 @@ func (s *Server) unreachable(r *http.Request, node string, err error) *Error {
 		_, guest, _ := strings.Cut(r.URL.Path, "/"+kind.Type()+"/")
 		guest, _, _ = strings.Cut(guest, "/")
 		if !st.Quorate {
-			next = "see 'sauh cluster recover --help' if most nodes are lost for good, because the cluster has no quorum"
+			next = "see 'sauh cluster recover --help' if most nodes are lost for good, because the cluster has " +
+				"no quorum"
 		} else if id, err := model.ParseVMID(guest); err == nil {
 			next = fmt.Sprintf("wait if HA manages the guest, or "+
 				"recover the guest on another node with '%s failover %s --to NODE'; "+

@@ -20,7 +20,10 @@ func FuzzParameters(f *testing.F) {
 		if isJSON {
 			r.Header.Set("Content-Type", "application/json")
 		}
-		sp := Spec{Params: []Param{Required(VMID()), Required(Text("node")), Flag("force"), List("command")}, guestKeys: model.VM}
+		sp := Spec{
+			Params:    []Param{Required(VMID()), Required(Text("node")), Flag("force"), List("command")},
+			guestKeys: model.VM,
+		}
 		a, err := readArgs(r, map[string]string{"vmid": "100", "node": "n1"}, sp)
 		if err != nil {
 			_ = AsError(err).body()
@@ -29,7 +32,8 @@ func FuzzParameters(f *testing.F) {
 		if a["vmid"] != "100" || a["node"] != "n1" {
 			t.Errorf("the path's parameters became %q", fmt.Sprint(a))
 		}
-		if errs := sp.Check(a); len(errs) == 0 && (a.VMID() != model.VMID(100) || a.Has("force") && a["force"] != "0" && a["force"] != "1") {
+		if errs := sp.Check(a); len(errs) == 0 &&
+			(a.VMID() != model.VMID(100) || a.Has("force") && a["force"] != "0" && a["force"] != "1") {
 			t.Errorf("taken: %q", fmt.Sprint(a))
 		}
 	})

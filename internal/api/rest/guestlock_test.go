@@ -45,9 +45,15 @@ func TestARequestWaitsForTheOperationOnItsGuest(t *testing.T) {
 			phrase: "can't lock file '/run/lock/lxc/pve-config-100.lock' - got timeout",
 		},
 		{name: "failure", route: config, refusal: context.Canceled, duration: short, phrase: "context canceled"},
-		{name: "partly applied", route: config, refusal: api.Applied(model.Errorf(model.ErrBusy, "half")), duration: short, phrase: "half"},
+		{
+			name: "partly applied", route: config, refusal: api.Applied(model.Errorf(model.ErrBusy, "half")),
+			duration: short, phrase: "half",
+		},
 		{name: "read", route: "GET /nodes/{node}/qemu/{vmid}/config", duration: short, phrase: "guest 100 is busy"},
-		{name: "agent", route: "POST /nodes/{node}/qemu/{vmid}/agent/exec", duration: short, phrase: "guest 100 is busy"},
+		{
+			name: "agent", route: "POST /nodes/{node}/qemu/{vmid}/agent/exec", duration: short,
+			phrase: "guest 100 is busy",
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			done := make(chan struct{})

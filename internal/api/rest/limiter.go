@@ -60,7 +60,8 @@ func (t *Limiter) acquireWithin(ctx context.Context, id string, timeout time.Dur
 			return nil, ctx.Err()
 		case <-expired:
 			release()
-			return nil, model.Errorf(model.ErrBusy, "this node is sending too many large guest responses; finish reading your pending responses, or retry later")
+			return nil, model.Errorf(model.ErrBusy, "this node is sending too many large guest responses; "+
+				"finish reading your pending responses, or retry later")
 		}
 	}
 	return release, nil

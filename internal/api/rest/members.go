@@ -28,7 +28,8 @@ func (m *Members) transport(node string) (http.RoundTripper, error) {
 	rt, err := m.peers.RoundTripper(node)
 	if errors.Is(err, model.ErrNotFound) {
 		e := NotFoundf("no such cluster node '%s'", node)
-		e.line = fmt.Sprintf("hostname lookup '%s' failed - failed to get address info for: %s: %s", node, node, e.message)
+		e.line = fmt.Sprintf("hostname lookup '%s' failed - failed to get address info for: %s: %s",
+			node, node, e.message)
 		return nil, e
 	}
 	return rt, err
@@ -77,7 +78,8 @@ func (m *Members) QueryAll[T any](ctx context.Context, nodes []string, path func
 }
 
 // QueryAllWithin is [Members.QueryAll] with a different timeout.
-func (m *Members) QueryAllWithin[T any](ctx context.Context, limit time.Duration, nodes []string, path func(node string) string,
+func (m *Members) QueryAllWithin[T any](
+	ctx context.Context, limit time.Duration, nodes []string, path func(node string) string,
 	local func(context.Context) (T, error),
 ) map[string]T {
 	var mu sync.Mutex

@@ -18,7 +18,8 @@ import (
 type Call struct {
 	Args Args
 	Node string // this node's name, for responses and error messages
-	// Kind is the kind of guest that the path is about: below /nodes/{node}/qemu or /nodes/{node}/lxc. Otherwise it is "".
+	// Kind is the kind of guest that the path is about: below /nodes/{node}/qemu or /nodes/{node}/lxc. Otherwise it is
+	// "".
 	Kind     model.GuestKind
 	From     string // the client's address
 	Caller   *access.Privileges
@@ -52,7 +53,8 @@ type Route struct {
 	// limiter is nil unless a guest controls the size of the response; see WithLimiter.
 	limiter *Limiter
 	do      func(ctx context.Context, c *Call) (any, error)
-	// Stream, if set, replaces the handler and writes the response itself. It returns an error only if it wrote nothing.
+	// Stream, if set, replaces the handler and writes the response itself. It returns an error only if it wrote
+	// nothing.
 	Stream func(w http.ResponseWriter, r *http.Request, c *Call) error
 }
 
@@ -154,7 +156,8 @@ func Index(path string) Handler {
 		}
 		below := map[string]bool{}
 		for _, rt := range c.server.table.Routes {
-			if n := len(at); len(rt.segments) > n && slices.Equal(rt.segments[:n], at) && !strings.HasPrefix(rt.segments[n], "{") {
+			if n := len(at); len(rt.segments) > n && slices.Equal(rt.segments[:n], at) &&
+				!strings.HasPrefix(rt.segments[n], "{") {
 				below[rt.segments[n]] = true
 			}
 		}

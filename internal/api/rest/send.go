@@ -79,7 +79,8 @@ func (s *Server) sendAs(r *http.Request, path []string, caller *access.Privilege
 		return nil, err
 	}
 	c := &Call{
-		Args: a, Node: s.members.LocalName(vars["node"]), From: from, Caller: caller, LogAttrs: rt.auditAttrs(a, vars), server: s,
+		Args: a, Node: s.members.LocalName(vars["node"]), From: from, Caller: caller, LogAttrs: rt.auditAttrs(a, vars),
+		server: s,
 	}
 	c.Kind, _ = guestKind(rt.segments)
 	w := &responseBuffer{header: http.Header{}}

@@ -131,7 +131,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // isJoinPath reports whether nodes that are not members may call path.
 func isJoinPath(path []string) bool {
-	return len(path) == 2 && path[0] == "sauh" && (path[1] == "join" || path[1] == "standing" || path[1] == "generation")
+	return len(path) == 2 && path[0] == "sauh" &&
+		(path[1] == "join" || path[1] == "standing" || path[1] == "generation")
 }
 
 func isPeerPath(path []string) bool {
@@ -237,7 +238,9 @@ func (s *Server) execute(w http.ResponseWriter, r *http.Request, rt *Route, c *C
 	return Reply(w, r, data)
 }
 
-func (s *Server) forwardOr(w http.ResponseWriter, r *http.Request, c *Call, target string, timeout time.Duration, err error) error {
+func (s *Server) forwardOr(
+	w http.ResponseWriter, r *http.Request, c *Call, target string, timeout time.Duration, err error,
+) error {
 	if err != nil {
 		return err
 	}
@@ -288,7 +291,8 @@ func encoded(data any) ([]byte, error) {
 func send(w http.ResponseWriter, b []byte) {
 	setHeaders(w.Header(), len(b))
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(responseTimeout)) // unsupported by test recorders
-	_, _ = w.Write(b)                                                                   // an error here means that the client has gone
+	// an error here means that the client has gone
+	_, _ = w.Write(b)
 }
 
 // Marshal encodes v as JSON without escaping < and >, as Proxmox VE does.

@@ -12,7 +12,9 @@ func TestProxiedConnectionTimesOutWithoutReader(t *testing.T) {
 	near, far := net.Pipe()
 	defer far.Close()
 	defer near.Close()
-	if _, err := (timeoutConn{near, 10 * time.Millisecond}).Write([]byte("x")); !errors.Is(err, os.ErrDeadlineExceeded) {
+	if _, err := (timeoutConn{
+		near, 10 * time.Millisecond,
+	}).Write([]byte("x")); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("got %v", err)
 	}
 }

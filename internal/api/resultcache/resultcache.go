@@ -76,7 +76,9 @@ func (a *Cache[T]) Get(ctx context.Context, valid func(T) bool, query func(conte
 	}
 }
 
-func (a *Cache[T]) refresh(ctx context.Context, next *flight[T], query func(context.Context) (T, error), delay time.Duration) {
+func (a *Cache[T]) refresh(
+	ctx context.Context, next *flight[T], query func(context.Context) (T, error), delay time.Duration,
+) {
 	time.Sleep(delay)
 	start := time.Now()
 	next.result, next.err = query(ctx)

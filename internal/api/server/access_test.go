@@ -56,7 +56,9 @@ func newAccessDB(t *testing.T, lines string) *access.Database {
 	return db
 }
 
-var joesHash = sync.OnceValue(func() string { return access.HashPassword("joes password", make([]byte, access.SaltSize)) })
+var joesHash = sync.OnceValue(func() string {
+	return access.HashPassword("joes password", make([]byte, access.SaltSize))
+})
 
 // reply is an HTTP response.
 type reply struct {
@@ -104,11 +106,14 @@ func login(t *testing.T, srv *httptest.Server, user, password string) (cookie, c
 	return "Cookie: PVEAuthCookie=" + url.QueryEscape(ticket), "CSRFPreventionToken: " + token
 }
 
-const joe = "user:joe@pve:1:\ntoken:joe@pve!ci:0:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms:joe@pve:PVEVMUser:\nacl:1:/vms/100:joe@pve!ci:PVEVMAdmin:\n"
+const joe = "user:joe@pve:1:\ntoken:joe@pve!ci:0:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms:joe@pve:PVEVMUser:\n" +
+	"acl:1:/vms/100:joe@pve!ci:PVEVMAdmin:\n"
 
 func TestUsersOfBothRealmsLogIn(t *testing.T) {
 	srv, _, log := newAuthServer(t, joe)
-	for user, password := range map[string]string{"joe@pve": "joes password", "root@pam": demotest.HostPassword, "root&realm=pam": demotest.HostPassword} {
+	for user, password := range map[string]string{
+		"joe@pve": "joes password", "root@pam": demotest.HostPassword, "root&realm=pam": demotest.HostPassword,
+	} {
 		r := doRequest(t, srv, "POST /access/ticket username="+user+"&password="+url.QueryEscape(password))
 		if r.status != "200 OK" || r.data["NeedTFA"] != nil {
 			t.Fatalf("%s: %s %s", user, r.status, r.body)
@@ -118,7 +123,8 @@ func TestUsersOfBothRealmsLogIn(t *testing.T) {
 		}
 	}
 	for _, wrong := range []string{
-		"username=joe@pve&password=x", "username=joe@pam&password=of the host", "username=nobody@pve&password=x", "username=joe&password=joes password",
+		"username=joe@pve&password=x", "username=joe@pam&password=of the host", "username=nobody@pve&password=x",
+		"username=joe&password=joes password",
 		"username=joe@pve&password=PVE:root@pam:00000000::x",
 	} {
 		r := doRequest(t, srv, "POST /access/ticket "+strings.ReplaceAll(wrong, " ", "%20"))
@@ -146,7 +152,10 @@ func TestTicketHasItsUsersPrivileges(t *testing.T) {
 		{"GET /nodes/n1/status", "403 Permission check failed (/nodes/n1, Sys.Audit)", []string{cookie}},
 		{"POST /nodes/n1/qemu/101/status/start", "401 Permission denied - invalid csrf token", []string{cookie}},
 		{"POST /nodes/n1/qemu/101/status/start", "200 OK", []string{cookie, csrf}},
-		{"POST /nodes/n1/qemu/100/config cores=2", "403 Permission check failed (/vms/100, VM.Config.CPU)", []string{cookie, csrf}},
+		{
+			"POST /nodes/n1/qemu/100/config cores=2", "403 Permission check failed (/vms/100, VM.Config.CPU)",
+			[]string{cookie, csrf},
+		},
 		{"GET /sauh/peer/anything", "401 No ticket", []string{cookie}},
 		{"POST /sauh/cluster/key", "403 Permission check failed (user != root@pam)", []string{cookie, csrf}},
 		{"GET /version", "401 permission denied - invalid PVE ticket", []string{cookie + "x"}},
@@ -157,7 +166,8 @@ func TestTicketHasItsUsersPrivileges(t *testing.T) {
 			t.Errorf("%s with %q: got %s, want %s", tc.line, tc.headers, r.status, tc.want)
 		}
 	}
-	if want := `msg=audit user=joe@pve from=127.0.0.1 method=POST path=/api2/json/nodes/n1/qemu/101/status/start result=OK`; !strings.Contains(log.String(), want) {
+	if want := `msg=audit user=joe@pve from=127.0.0.1 method=POST path=/api2/json/nodes/n1/qemu/101/status/start ` +
+		`result=OK`; !strings.Contains(log.String(), want) {
 		t.Errorf("no %q in\n%s", want, log)
 	}
 	n.ChangeUsers(func(b *access.Database) { b.Users["joe@pve"].Enabled = false })
@@ -173,7 +183,8 @@ func TestAnotherSitesPageCannotUpload(t *testing.T) {
 	if r := doRequest(t, srv, upload, cookie); strings.HasPrefix(r.status, "401") {
 		t.Errorf("a program cannot upload without the token: %s", r.status)
 	}
-	if r := doRequest(t, srv, upload, cookie, "Origin: https://elsewhere.example"); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, upload, cookie, "Origin: https://elsewhere.example"); !strings.HasPrefix(r.status,
+		"401") {
 		t.Errorf("another site's page uploads: %s", r.status)
 	}
 }
@@ -193,7 +204,8 @@ func TestTokenHasItsOwnPrivileges(t *testing.T) {
 		{"joe@pve=" + tokenSecret, "GET /version", "401 invalid token value!"},
 	} {
 		for _, separator := range []string{"=", " "} {
-			if r := doRequest(t, srv, tc.line, "Authorization: PVEAPIToken"+separator+tc.token); !strings.HasPrefix(r.status, tc.want) {
+			if r := doRequest(t, srv, tc.line,
+				"Authorization: PVEAPIToken"+separator+tc.token); !strings.HasPrefix(r.status, tc.want) {
 				t.Errorf("%s with %s: got %s, want %s", tc.line, tc.token, r.status, tc.want)
 			}
 		}
@@ -214,7 +226,8 @@ func TestSecondFactorIsRequired(t *testing.T) {
 	if r.data["NeedTFA"] != 1.0 || r.data["cap"] != nil {
 		t.Fatalf("got %s", r.body)
 	}
-	if r := doRequest(t, srv, "GET /version", "Authorization: PVEAuthCookie="+challenge); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, "GET /version", "Authorization: PVEAuthCookie="+challenge); !strings.HasPrefix(r.status,
+		"401") {
 		t.Errorf("the password without a second factor grants access: %s", r.status)
 	}
 	second := "POST /access/ticket username=joe@pve&tfa-challenge=" + url.QueryEscape(challenge) + "&password=totp:"
@@ -234,7 +247,8 @@ func TestSecondFactorsAreAddedWithTheOldPassword(t *testing.T) {
 	srv, n, _ := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
-	add := "POST /access/tfa/joe@pve type=totp&description=phone&totp=" + url.QueryEscape(app.URI("Sauh", "joe@pve")) + "&value=" + app.Code(time.Now().Unix()/30)
+	add := "POST /access/tfa/joe@pve type=totp&description=phone&totp=" + url.QueryEscape(app.URI("Sauh", "joe@pve")) +
+		"&value=" + app.Code(time.Now().Unix()/30)
 	if r := doRequest(t, srv, add, cookie, csrf); !strings.HasPrefix(r.status, "400") {
 		t.Errorf("without the password: %s", r.status)
 	}
@@ -247,7 +261,8 @@ func TestSecondFactorsAreAddedWithTheOldPassword(t *testing.T) {
 	if keys, _ := r.data["recovery"].([]any); len(keys) != 10 {
 		t.Errorf("recovery keys: %s %s", r.status, r.body)
 	}
-	if r := doRequest(t, srv, "DELETE /access/tfa/joe@pve/"+id+"?password=joes%20password", cookie, csrf); r.status != "200 OK" || len(n.Users().Factors["joe@pve"].TOTP) > 0 {
+	if r := doRequest(t, srv, "DELETE /access/tfa/joe@pve/"+id+"?password=joes%20password", cookie,
+		csrf); r.status != "200 OK" || len(n.Users().Factors["joe@pve"].TOTP) > 0 {
 		t.Errorf("not removed: %s", r.status)
 	}
 }
@@ -257,7 +272,8 @@ func TestFailedLoginsAreThrottled(t *testing.T) {
 	for range 5 {
 		doRequest(t, srv, "POST /access/ticket username=joe@pve&password=PVE:guess")
 	}
-	if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv,
+		"POST /access/ticket username=joe@pve&password=joes%20password"); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("the sixth immediate attempt: %s", r.status)
 	}
 }
@@ -271,7 +287,8 @@ func TestValidSecondFactorWithoutQuorumIsNotThrottled(t *testing.T) {
 	})
 	n.Store.SetQuorate(false)
 	logIn := func() string {
-		return doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password&otp="+app.Code(time.Now().Unix()/30)).status
+		return doRequest(t, srv,
+			"POST /access/ticket username=joe@pve&password=joes%20password&otp="+app.Code(time.Now().Unix()/30)).status
 	}
 	for range 6 {
 		if status := logIn(); !strings.HasPrefix(status, "401") {
@@ -305,7 +322,8 @@ func TestCancelledQueuedLoginIsNotAFailure(t *testing.T) {
 	logIn := func(ctx context.Context, user, password string) int {
 		form := url.Values{"username": {user}, "password": {password}}.Encode()
 		w := httptest.NewRecorder()
-		srv.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, api.Prefix+"/access/ticket", strings.NewReader(form)))
+		srv.ServeHTTP(w,
+			httptest.NewRequestWithContext(ctx, http.MethodPost, api.Prefix+"/access/ticket", strings.NewReader(form)))
 		return w.Code
 	}
 	var others sync.WaitGroup
@@ -329,11 +347,13 @@ func TestOtherUsersLoginDoesNotResetThrottle(t *testing.T) {
 	srv, _, _ := newAuthServer(t, joe)
 	for range 5 {
 		doRequest(t, srv, "POST /access/ticket username=root@pam&password=PVE:guess")
-		if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "200 OK" {
+		if r := doRequest(t, srv,
+			"POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "200 OK" {
 			t.Fatalf("joe: %s", r.status)
 		}
 	}
-	if r := doRequest(t, srv, "POST /access/ticket username=root@pam&password="+url.QueryEscape(demotest.HostPassword)); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, "POST /access/ticket username=root@pam&password="+
+		url.QueryEscape(demotest.HostPassword)); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("the sixth immediate attempt: %s", r.status)
 	}
 }
@@ -351,13 +371,15 @@ func TestConcurrentGuessesAreThrottled(t *testing.T) {
 }
 
 func TestMigrationNetworkAndStorageNeedPrivileges(t *testing.T) {
-	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\n"+
+		"acl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	for more, ok := range map[string]bool{
 		"": true, "&targetstorage=1": true, "&targetstorage=nas": true, "&targetstorage=ssd": false,
 		"&targetstorage=ssd:nas": true, "&targetstorage=ssd:nas,nas:ssd": false, "&targetstorage=ssd:nas,ssd": false,
 		"&migration_type=insecure": false, "&migration_network=10.0.0.0/8": false,
 	} {
-		r := doRequest(t, srv, "POST /nodes/n1/qemu/101/migrate target=n2"+more, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "POST /nodes/n1/qemu/101/migrate target=n2"+more,
+			"Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if strings.HasPrefix(r.status, "403") == ok {
 			t.Errorf("%s: %s", more, r.status)
 		}
@@ -365,17 +387,23 @@ func TestMigrationNetworkAndStorageNeedPrivileges(t *testing.T) {
 }
 
 func TestSideEffectsNeedTheirOwnPrivileges(t *testing.T) {
-	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\nrole:Keeper:VM.Allocate,VM.Migrate,VM.Snapshot.Rollback:\n"+
-		"acl:1:/vms/100:joe@pve:Keeper:\nacl:1:/vms/101:joe@pve:Keeper,PVEVMAdmin:\nacl:1:/vms/200:joe@pve:Keeper:\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\n"+
+		"role:Keeper:VM.Allocate,VM.Migrate,VM.Snapshot.Rollback:\n"+
+		"acl:1:/vms/100:joe@pve:Keeper:\nacl:1:/vms/101:joe@pve:Keeper,PVEVMAdmin:\nacl:1:/vms/200:joe@pve:Keeper:\n"+
+		"acl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	for line, want := range map[string]string{
-		"POST /nodes/n1/qemu/100/snapshot/one/rollback start=0":         "200 OK",
-		"POST /nodes/n1/qemu/100/snapshot/one/rollback start=1":         "403 Permission check failed (/vms/100, VM.PowerMgmt)",
-		"POST /nodes/n1/qemu vmid=200":                                  "200 OK",
-		"POST /nodes/n1/qemu vmid=200&start=1":                          "403 Permission check failed (/vms/200, VM.PowerMgmt)",
-		"POST /nodes/n1/qemu vmid=201&start=1&pool=mine":                "200 OK",
-		"POST /nodes/n1/qemu/100/migrate target=n2&targetstorage=1":     "200 OK",
-		"POST /nodes/n1/qemu/100/migrate target=n2&targetstorage=nas":   "403 Permission check failed (/vms/100, VM.Config.Disk)",
-		"POST /nodes/n1/qemu/101/migrate target=n2&targetstorage=local": "403 Permission check failed (/storage/local, Datastore.AllocateSpace)",
+		"POST /nodes/n1/qemu/100/snapshot/one/rollback start=0": "200 OK",
+		"POST /nodes/n1/qemu/100/snapshot/one/rollback start=1": "403 Permission check failed (/vms/100, " +
+			"VM.PowerMgmt)",
+		"POST /nodes/n1/qemu vmid=200": "200 OK",
+		"POST /nodes/n1/qemu vmid=200&start=1": "403 Permission check failed (/vms/200, " +
+			"VM.PowerMgmt)",
+		"POST /nodes/n1/qemu vmid=201&start=1&pool=mine":            "200 OK",
+		"POST /nodes/n1/qemu/100/migrate target=n2&targetstorage=1": "200 OK",
+		"POST /nodes/n1/qemu/100/migrate target=n2&targetstorage=nas": "403 Permission check failed (/vms/100, " +
+			"VM.Config.Disk)",
+		"POST /nodes/n1/qemu/101/migrate target=n2&targetstorage=local": "403 Permission check failed " +
+			"(/storage/local, Datastore.AllocateSpace)",
 	} {
 		if r := doRequest(t, srv, line, hostileToken); !strings.HasPrefix(r.status, want) {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
@@ -384,18 +412,26 @@ func TestSideEffectsNeedTheirOwnPrivileges(t *testing.T) {
 }
 
 func TestOnlyRootSetsStorageLocation(t *testing.T) {
-	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/:joe@pve:PVEAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreAdmin:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/:joe@pve:PVEAdmin:\n"+
+		"acl:1:/storage:joe@pve:PVEDatastoreAdmin:\n")
 	for line, want := range map[string]string{
-		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x&path=/root/.ssh": "403 Permission check failed (only root can set 'path' of a storage)",
-		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x":                 "403 Permission check failed (only root can set 'server' of a storage)",
-		"POST /storage storage=mine&type=dir&path=/tmp/mine":                             "403 Permission check failed (only root can set 'path' of a storage)",
-		"PUT /storage/nas server=192.0.2.1":                                              "403 Permission check failed (only root can set 'server' of a storage)",
-		"PUT /storage/nas options=addr%3D192.0.2.1":                                      "403 Permission check failed (only root can set 'options' of a storage)",
-		"PUT /storage/nas delete=content,options":                                        "403 Permission check failed (only root can set 'options' of a storage)",
-		"POST /storage storage=fast&type=zfspool&pool=tank&nodes=n2":                     "200 OK",
-		"PUT /storage/nas content=images,iso":                                            "200 OK",
+		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x&path=/root/.ssh": "403 Permission check " +
+			"failed (only root can set 'path' of a storage)",
+		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x": "403 Permission check " +
+			"failed (only root can set 'server' of a storage)",
+		"POST /storage storage=mine&type=dir&path=/tmp/mine": "403 Permission check " +
+			"failed (only root can set 'path' of a storage)",
+		"PUT /storage/nas server=192.0.2.1": "403 Permission check " +
+			"failed (only root can set 'server' of a storage)",
+		"PUT /storage/nas options=addr%3D192.0.2.1": "403 Permission check " +
+			"failed (only root can set 'options' of a storage)",
+		"PUT /storage/nas delete=content,options": "403 Permission check " +
+			"failed (only root can set 'options' of a storage)",
+		"POST /storage storage=fast&type=zfspool&pool=tank&nodes=n2": "200 OK",
+		"PUT /storage/nas content=images,iso":                        "200 OK",
 	} {
-		if r := doRequest(t, srv, line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, want) {
+		if r := doRequest(t, srv, line,
+			"Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, want) {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
 		}
 	}
@@ -405,8 +441,10 @@ func TestOnlyRootSetsStorageLocation(t *testing.T) {
 }
 
 func TestPoolAdminCreatesGuestsInPool(t *testing.T) {
-	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs:::\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
-		"acl:1:/vms/250:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs:::\n"+
+		"acl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
+		"acl:1:/vms/250:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n"+
+		"acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	n.Storage("old", "\tdisable 1\n")
 	n.AddFile("nas/images/500/vm-500-disk-0.raw", 1<<20)
 	for _, tc := range []struct{ line, want string }{
@@ -414,7 +452,11 @@ func TestPoolAdminCreatesGuestsInPool(t *testing.T) {
 		{" vmid=200&pool=mine&cores=2&scsi0=nas:1&net0=virtio,bridge=vmbr0", "200 OK"},
 		{" vmid=201&pool=theirs", "403 Permission check failed"},
 		{" vmid=250&pool=theirs", "403 Permission check failed (/pool/theirs, VM.Allocate|Pool.Allocate)"},
-		{" vmid=202&pool=mine&scsi0=nas:202/vm-202-disk-0.raw", "403 Permission check failed (/vms/202, VM.Config.Disk)"}, // an earlier guest's
+		// an earlier guest's
+		{
+			" vmid=202&pool=mine&scsi0=nas:202/vm-202-disk-0.raw",
+			"403 Permission check failed (/vms/202, VM.Config.Disk)",
+		},
 		{" vmid=202&pool=mine&args=-x", "403 Permission check failed (only root can set 'args' config)"},
 		{" vmid=202&pool=mine&scsi0=ssd:1", "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"},
 		// the caller would get them with the guest
@@ -422,9 +464,13 @@ func TestPoolAdminCreatesGuestsInPool(t *testing.T) {
 		{"/100/clone newid=500&pool=mine", "403 storage 'nas' has volumes"},
 		{"/100/clone newid=300", "403 Permission check failed"},
 		{"/100/clone newid=300&pool=mine", "200 OK"}, // on the storage and the bridge that the original has
-		{"/100/clone newid=301&pool=mine&full=1&storage=ssd", "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"},
+		{
+			"/100/clone newid=301&pool=mine&full=1&storage=ssd",
+			"403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)",
+		},
 	} {
-		if r := doRequest(t, srv, "POST /nodes/n1/qemu"+tc.line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, tc.want) {
+		if r := doRequest(t, srv, "POST /nodes/n1/qemu"+tc.line,
+			"Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, tc.want) {
 			t.Errorf("%s: got %s, want %s", tc.line, r.status, tc.want)
 		}
 	}
@@ -434,7 +480,9 @@ func TestPoolAdminCreatesGuestsInPool(t *testing.T) {
 }
 
 func TestAddingPoolMemberNeedsGrantPrivilege(t *testing.T) {
-	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs::102::\nacl:1:/pool/mine:joe@pve:PVEPoolAdmin:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs::102::\n"+
+		"acl:1:/pool/mine:joe@pve:PVEPoolAdmin:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\n"+
+		"acl:1:/vms/102:joe@pve:PVEVMAdmin:\n")
 	for _, tc := range []struct{ form, want string }{
 		{"vms=100", "200 OK"},
 		{"vms=101", "403 Permission check failed (/vms/101, "},
@@ -442,7 +490,8 @@ func TestAddingPoolMemberNeedsGrantPrivilege(t *testing.T) {
 		{"vms=102", "403 Permission check failed (/pool/theirs, "},
 		{"vms=102&allow-move=1", "403 Permission check failed (/pool/theirs, "},
 	} {
-		if r := doRequest(t, srv, "PUT /pools poolid=mine&"+tc.form, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, tc.want) {
+		if r := doRequest(t, srv, "PUT /pools poolid=mine&"+tc.form,
+			"Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, tc.want) {
 			t.Errorf("%s: got %s, want %s", tc.form, r.status, tc.want)
 		}
 	}
@@ -479,12 +528,14 @@ func TestListsAreFilteredByPrivileges(t *testing.T) {
 
 // Each of these lists has an entry that joe may see and one that he may not.
 func TestListsHideOtherUsersObjects(t *testing.T) {
-	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\npool:mine:::\npool:theirs:::\n"+
-		"acl:1:/pool/mine:joe@pve:PVEPoolUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
+	srv, n, _ := newAuthServer(t,
+		"user:joe@pve:1:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\npool:mine:::\npool:theirs:::\n"+
+			"acl:1:/pool/mine:joe@pve:PVEPoolUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	joe, _ := login(t, srv, "joe@pve", "joes password")
 	n.ChangeUsers(func(b *access.Database) {
 		b.Factors = access.Factors{
-			"joe@pve": {TOTP: []access.TOTPEntry{{ID: "joes-app"}}}, "ann@pve": {TOTP: []access.TOTPEntry{{ID: "anns-app"}}},
+			"joe@pve": {TOTP: []access.TOTPEntry{{ID: "joes-app"}}},
+			"ann@pve": {TOTP: []access.TOTPEntry{{ID: "anns-app"}}},
 		}
 	})
 	for _, user := range []string{"joe@pve", "ann@pve"} {
@@ -502,51 +553,70 @@ func TestListsHideOtherUsersObjects(t *testing.T) {
 		if r.status != "200 OK" || !strings.Contains(r.body, want[0]) || strings.Contains(r.body, want[1]) {
 			t.Errorf("%s: %s %s, want %s and not %s", line, r.status, r.body, want[0], want[1])
 		}
-		if r := doRequest(t, srv, line, "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret); r.status != "200 OK" || strings.Contains(r.body, want[0]) {
+		if r := doRequest(t, srv, line, "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret); r.status != "200 OK" ||
+			strings.Contains(r.body, want[0]) {
 			t.Errorf("%s shows ann %s: %s %s", line, want[0], r.status, r.body)
 		}
 	}
 }
 
 func TestTaskIsVisibleToItsUser(t *testing.T) {
-	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms:ann@pve,joe@pve:PVEVMUser:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\n"+
+		"acl:1:/vms:ann@pve,joe@pve:PVEVMUser:\n")
 	of := func(user string) string { return "Authorization: PVEAPIToken=" + user + "@pve!tk=" + tokenSecret }
 	r := doRequest(t, srv, "POST /nodes/n1/qemu/101/status/start", of("joe"))
 	upid := regexp.MustCompile(`UPID:[^"]*`).FindString(r.body)
 	if !strings.HasSuffix(upid, ":joe@pve!tk:") {
 		t.Errorf("joe's task is %s", upid)
 	}
-	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+strings.Replace(upid, "joe", "ann", 1)+"/status", of("ann")).status; !strings.HasPrefix(got, "400") {
+	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+strings.Replace(upid, "joe", "ann", 1)+"/status",
+		of("ann")).status; !strings.HasPrefix(got, "400") {
 		t.Errorf("ann, with her own name substituted in the ID: %s", got)
 	}
 	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+upid+"/status", of("joe")).status; got != "200 OK" {
 		t.Errorf("joe: %s", got)
 	}
-	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+upid+"/status", of("ann")).status; !strings.HasPrefix(got, "403") {
+	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+upid+"/status", of("ann")).status; !strings.HasPrefix(got,
+		"403") {
 		t.Errorf("ann: %s", got)
 	}
 }
 
 func TestGuestConfigCannotReferenceForbiddenResources(t *testing.T) {
-	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\n"+
+		"acl:1:/vms/102:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n"+
+		"acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	for value, ok := range map[string]bool{
-		"cores=2": true, "scsi1=nas:5": true, "scsi1=nas:100/vm-100-disk-1.qcow2": true, "scsi1=nas:vm-100-disk-1": true,
-		"scsi1=ssd:vm-100-disk-1,discard=on": true, "scsi1=nas:9000/base-9000-disk-0.raw/100/vm-100-disk-0.qcow2": true, "scsi1=ssd:base-9000-disk-0/vm-100-disk-0": true,
-		"scsi1=nas:9000/base-9000-disk-0.raw/101/vm-101-disk-0.qcow2": false, "scsi1=nas:9000/base-9000-disk-0.raw": false,
-		"scsi1=nas:102/vm-102-disk-0.qcow2": true, "scsi1=ssd:vm-102-disk-0": false, "ide2=nas:iso/debian.iso,media=cdrom": true, "ide2=none,media=cdrom": true,
-		"net0=virtio,bridge=vmbr0": true, "net0=virtio": false, "serial0=socket": true, "delete=scsi1": true, "delete=scsi1\tnet0": true,
-		"scsi1=nas:101/vm-101-disk-0.qcow2": false, "scsi1=nas:101/vm-100-disk-0.qcow2": false, "scsi1=iothread=1,nas:101/vm-101-disk-0.qcow2": false,
-		"scsi1=file=nas:101/vm-101-disk-0.qcow2": false, "scsi1=nas:0,import-from=/etc/shadow": false, "scsi1=nas:0,import-from=nas:101/vm-101-disk-0.qcow2": false,
-		"scsi1=/dev/sda": false, "scsi1=ssd:5": false, "ide2=nas:101/vm-101-disk-0.qcow2,media=cdrom": false, "net0=virtio,bridge=vmbr1": false,
-		"args=-device x": false, "hookscript=nas:snippets/x": false, "serial0=/dev/ttyS0": false, "hostpci0=01:00": false, "lock=backup": false, "delete=args": false, "skiplock=1": false,
+		"cores=2": true, "scsi1=nas:5": true, "scsi1=nas:100/vm-100-disk-1.qcow2": true,
+		"scsi1=nas:vm-100-disk-1":            true,
+		"scsi1=ssd:vm-100-disk-1,discard=on": true, "scsi1=nas:9000/base-9000-disk-0.raw/100/vm-100-disk-0.qcow2": true,
+		"scsi1=ssd:base-9000-disk-0/vm-100-disk-0":                    true,
+		"scsi1=nas:9000/base-9000-disk-0.raw/101/vm-101-disk-0.qcow2": false,
+		"scsi1=nas:9000/base-9000-disk-0.raw":                         false,
+		"scsi1=nas:102/vm-102-disk-0.qcow2":                           true, "scsi1=ssd:vm-102-disk-0": false,
+		"ide2=nas:iso/debian.iso,media=cdrom": true, "ide2=none,media=cdrom": true,
+		"net0=virtio,bridge=vmbr0": true, "net0=virtio": false, "serial0=socket": true, "delete=scsi1": true,
+		"delete=scsi1\tnet0":                true,
+		"scsi1=nas:101/vm-101-disk-0.qcow2": false, "scsi1=nas:101/vm-100-disk-0.qcow2": false,
+		"scsi1=iothread=1,nas:101/vm-101-disk-0.qcow2": false,
+		"scsi1=file=nas:101/vm-101-disk-0.qcow2":       false, "scsi1=nas:0,import-from=/etc/shadow": false,
+		"scsi1=nas:0,import-from=nas:101/vm-101-disk-0.qcow2": false,
+		"scsi1=/dev/sda": false, "scsi1=ssd:5": false, "ide2=nas:101/vm-101-disk-0.qcow2,media=cdrom": false,
+		"net0=virtio,bridge=vmbr1": false,
+		"args=-device x":           false, "hookscript=nas:snippets/x": false, "serial0=/dev/ttyS0": false,
+		"hostpci0=01:00": false, "lock=backup": false, "delete=args": false, "skiplock=1": false,
 		"cores=2&vmid=0100": true,
-		"scsi1=nas:0,import-from=nas:import/a.ova/disk.vmdk": true, "scsi1=nas:0,import-from=ssd:import/a.ova/disk.vmdk": false,
-		"scsi1=nas:0,import-from=nas:import/a/disk.vmdk": false, "scsi1=nas:0,import-from=nas:iso/a.ova/disk.vmdk": false,
-		"cicustom=user=nas:snippets/a.yaml": false, "cicustom=user=nas:snippets/a.yaml,vendor=ssd:snippets/a.yaml": false, "delete=cicustom": true,
+		"scsi1=nas:0,import-from=nas:import/a.ova/disk.vmdk":           true,
+		"scsi1=nas:0,import-from=ssd:import/a.ova/disk.vmdk":           false,
+		"scsi1=nas:0,import-from=nas:import/a/disk.vmdk":               false,
+		"scsi1=nas:0,import-from=nas:iso/a.ova/disk.vmdk":              false,
+		"cicustom=user=nas:snippets/a.yaml":                            false,
+		"cicustom=user=nas:snippets/a.yaml,vendor=ssd:snippets/a.yaml": false, "delete=cicustom": true,
 	} {
 		key, v, _ := strings.Cut(value, "=")
 		v, more, _ := strings.Cut(v, "&")
-		r := doRequest(t, srv, "PUT /nodes/n1/qemu/100/config "+key+"="+url.QueryEscape(v)+"&"+more, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "PUT /nodes/n1/qemu/100/config "+key+"="+url.QueryEscape(v)+"&"+more,
+			"Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if strings.HasPrefix(r.status, "403") == ok {
 			t.Errorf("%s: %s", value, r.status)
 		}
@@ -593,7 +663,8 @@ func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
 		t.Errorf("her old ticket outlives her old password: %s", r.status)
 	}
 	login(t, srv, "ann@pve", "another-one")
-	do("PUT /access/password userid=root@pam&password=123456789", "passwords in realm pam are managed by the node's operating system")
+	do("PUT /access/password userid=root@pam&password=123456789",
+		"passwords in realm pam are managed by the node's operating system")
 	do("DELETE /access/users/ann@pve", "200")
 	if r := doRequest(t, srv, "GET /version", token); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("a token outlives its user: %s", r.status)

@@ -43,7 +43,8 @@ func TestImportMetadataRequiresReadAccessToTheStorage(t *testing.T) {
 		"/storage/ssd Datastore.Allocate": "403", "/ VM.Allocate": "403",
 	} {
 		path, privilege, _ := strings.Cut(grant, " ")
-		srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nrole:One:"+privilege+":\nacl:1:"+path+":joe@pve:One:\n")
+		srv, n, _ := newAuthServer(t,
+			"user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nrole:One:"+privilege+":\nacl:1:"+path+":joe@pve:One:\n")
 		addAppliance(t, n)
 		r := doRequest(t, srv, "GET /nodes/n1/storage/nas/import-metadata?volume=import/router.ovf",
 			"Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)

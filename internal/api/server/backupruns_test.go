@@ -14,7 +14,8 @@ acl:1:/storage/nas:ann@pve:PVEDatastoreUser:
 	for selection, want := range map[string]string{
 		"vmid=100,101": "(/vms/101, VM.Backup)", "vmid=999": "(/vms/999, VM.Backup)", "all=1": "200",
 	} {
-		if r := doRequest(t, srv, "POST /nodes/n1/vzdump storage=nas&"+selection, as("ann")); !strings.Contains(r.status, want) {
+		if r := doRequest(t, srv, "POST /nodes/n1/vzdump storage=nas&"+selection,
+			as("ann")); !strings.Contains(r.status, want) {
 			t.Errorf("%s: got %s, want %s", selection, r.status, want)
 		}
 	}

@@ -179,7 +179,8 @@ func TestABulkActionFollowsTheStartupOrder(t *testing.T) {
 				}
 			}
 			began := time.Now()
-			sendAs(serverWithACL(t, n, ""), access.Root, "POST", "/cluster/bulk-action/guest/"+c.action, "vms=200&vms=201&vms=202")
+			sendAs(serverWithACL(t, n, ""), access.Root, "POST", "/cluster/bulk-action/guest/"+c.action,
+				"vms=200&vms=201&vms=202")
 			n.Settle()
 			if !slices.Equal(n.Calls(), c.calls) || time.Since(began).Truncate(10*time.Second) != c.duration {
 				t.Errorf("%s: %q in %s, want %q in %s", c.action, n.Calls(), time.Since(began), c.calls, c.duration)
@@ -225,7 +226,8 @@ func TestABulkActionReachesOtherNodesAsTheCallingUser(t *testing.T) {
 	sendAs(srv.Config.Handler, "joe@pve", "POST", "/cluster/bulk-action/guest/shutdown", "force-stop=0")
 	wantBulkLog(t, n, "guest 102 (mail): shut down", "TASK OK")
 	tasks := testutil.Value(n2.Backend.Tasks.ListTasks(t.Context()))(t)
-	if len(tasks) != 1 || tasks[0].User != "joe@pve" || !slices.Equal(n2.Calls(), []string{"Power.Shutdown 102 Timeout:3m0s"}) {
+	if len(tasks) != 1 || tasks[0].User != "joe@pve" ||
+		!slices.Equal(n2.Calls(), []string{"Power.Shutdown 102 Timeout:3m0s"}) {
 		t.Errorf("n2 has the tasks %+v after %q", tasks, n2.Calls())
 	}
 }
@@ -235,7 +237,10 @@ type reportedAddresses struct{}
 
 func (reportedAddresses) GuestAddresses(context.Context) []api.GuestAddresses {
 	return []api.GuestAddresses{
-		{VMID: 100, MACs: []string{"BC:24:11:00:00:01"}, IPs: []string{"10.0.0.5"}, Reported: []string{"10.0.0.5", "2001:db8::5"}},
+		{
+			VMID: 100, MACs: []string{"BC:24:11:00:00:01"}, IPs: []string{"10.0.0.5"},
+			Reported: []string{"10.0.0.5", "2001:db8::5"},
+		},
 		{VMID: 101, MACs: []string{"BC:24:11:00:00:02"}},
 	}
 }

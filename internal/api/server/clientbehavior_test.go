@@ -36,7 +36,8 @@ func clientRows(t *testing.T, n *demotest.Node, path string) []map[string]any {
 	return rows
 }
 
-// wantClientRow fails unless a row of the answer has all fields of want, which is JSON. null stands for a missing field.
+// wantClientRow fails unless a row of the answer has all fields of want, which is JSON. null stands for a missing
+// field.
 func wantClientRow(t *testing.T, n *demotest.Node, path, want string) {
 	t.Helper()
 	var fields map[string]any
@@ -72,7 +73,9 @@ func TestResourcesHaveTheStatesOfTheHAManager(t *testing.T) {
 	n := demotest.New(t)
 	n.ShowHAHistory().Change(func(s *api.HAStatus, _ *api.HAPlan) {
 		s.Nodes = []api.HANodeStatus{
-			{Node: "n1", State: "online"}, {Node: "n2", State: "online", Mode: "maintenance"}, {Node: "n3", State: "fenced"},
+			{Node: "n1", State: "online"},
+			{Node: "n2", State: "online", Mode: "maintenance"},
+			{Node: "n3", State: "fenced"},
 		}
 	})
 	wantClientRow(t, n, "/cluster/resources", `{"id":"node/n1","hastate":"online"}`)
@@ -114,7 +117,9 @@ func TestGuestStatusHasTheOptionalFieldsOfProxmoxVE(t *testing.T) {
 func TestANodesTaskListIsThatOfProxmoxVE(t *testing.T) {
 	n := demotest.New(t)
 	startEndlessTask(t, n, "joe@pve!ci")
-	testutil.Must(t, n.Run(n.Agent.Tasks.Start(t.Context(), "qmstart", "101", func(_ context.Context, t *task.Task) error {
+	testutil.Must(t, n.Run(n.Agent.Tasks.Start(t.Context(), "qmstart", "101", func(
+		_ context.Context, t *task.Task,
+	) error {
 		t.Logf("WARN: look")
 		return nil
 	})))

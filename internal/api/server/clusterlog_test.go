@@ -23,12 +23,16 @@ type pastTasks struct {
 func (p pastTasks) ListTasks(context.Context) ([]model.Task, error) { return slices.Clone(p.list), nil }
 
 func TestClusterLogHasTaskStartsAndEnds(t *testing.T) {
-	const good, bad, runs = "UPID:n1:00000001:00000001:00000001:qmstart:100:root@pam:", "UPID:n1:00000001:00000002:00000002:qmstop:101:joe@pve:",
+	const good, bad, runs = "UPID:n1:00000001:00000001:00000001:qmstart:100:root@pam:",
+		"UPID:n1:00000001:00000002:00000002:qmstop:101:joe@pve:",
 		"UPID:n1:00000001:00000003:00000005:qmigrate:100:root@pam:"
 	n := demotest.New(t)
 	n.Backend.Tasks = pastTasks{n.Backend.Tasks, []model.Task{
 		{UPID: good, Node: "n1", Type: "qmstart", ID: "100", User: "root@pam", Start: 1, End: 4, ExitStatus: "OK"},
-		{UPID: bad, Node: "n1", Type: "qmstop", ID: "101", User: "joe@pve", Start: 2, End: 3, ExitStatus: "disk failure"},
+		{
+			UPID: bad, Node: "n1", Type: "qmstop", ID: "101", User: "joe@pve", Start: 2, End: 3,
+			ExitStatus: "disk failure",
+		},
 		{UPID: runs, Node: "n1", Type: "qmigrate", ID: "100", User: "root@pam", Start: 5},
 	}}
 	srv := serve(t, n)

@@ -53,7 +53,8 @@ func newContainerBench(t *testing.T) *containerBench {
 	n.PlanOnly = true
 	n.Put(model.CT.ConfigKey("n1", 201), "unprivileged: 1\n")
 	n.Put(model.CT.ConfigKey("n1", 202), "unprivileged: 0\n")
-	testutil.Must(t, n.Backend.Containers.Push(t.Context(), 200, api.ContainerFile{Path: "/a"}, strings.NewReader("text")))
+	testutil.Must(t,
+		n.Backend.Containers.Push(t.Context(), 200, api.ContainerFile{Path: "/a"}, strings.NewReader("text")))
 	return &containerBench{newBench(n.Backend, n.Fingerprint), n}
 }
 

@@ -96,7 +96,8 @@ func TestExecReportsWhyItCannotRun(t *testing.T) {
 	testutil.WantError(t, exec(200, nil), model.ErrForbidden,
 		"Permission check failed (/vms/200, VM.GuestAgent.Unrestricted)")
 	c.setRole(access.Administrator)
-	testutil.WantError(t, exec(201, nil), model.ErrNotFound, "Configuration file 'nodes/n2/lxc/201.conf' does not exist")
+	testutil.WantError(t, exec(201, nil), model.ErrNotFound,
+		"Configuration file 'nodes/n2/lxc/201.conf' does not exist")
 	testutil.WantError(t, exec(200, iotest.ErrReader(io.ErrNoProgress)), io.ErrNoProgress,
 		"read the command's input: "+io.ErrNoProgress.Error())
 	c.n2.Stop(200)

@@ -158,9 +158,11 @@ the unsupported parameters with any value that would have no effect, and gives t
 
 func document(c api.Coverage) string {
 	var b strings.Builder
-	b.WriteString(strings.ReplaceAll(fmt.Sprintf(introduction, len(c.Built), len(c.Built)+len(c.Missing), c.Version), "~", "`"))
+	b.WriteString(strings.ReplaceAll(fmt.Sprintf(introduction, len(c.Built), len(c.Built)+len(c.Missing), c.Version),
+		"~", "`"))
 	for _, m := range c.Built {
-		fmt.Fprintf(&b, "| `%s %s` | %s | %s |\n", m.Method, m.Path, strings.Join(m.Unsupported, ", "), strings.Join(m.Extra, ", "))
+		fmt.Fprintf(&b, "| `%s %s` | %s | %s |\n", m.Method, m.Path, strings.Join(m.Unsupported, ", "),
+			strings.Join(m.Extra, ", "))
 	}
 	b.WriteString("\n### Unimplemented endpoints\n\n| Path | Methods |\n|---|---|\n")
 	for i, m := range c.Missing {
@@ -182,10 +184,12 @@ func document(c api.Coverage) string {
 func TestUnimplementedMethodIsNamedInError(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	for line, want := range map[string]string{
-		"GET /nodes/n1/lxc/100/rrd":    "501 Method 'GET /nodes/n1/lxc/100/rrd' not implemented: Sauh does not support the Proxmox VE method GET /nodes/{node}/lxc/{vmid}/rrd yet",
-		"POST /cluster/sdn/dns dns=d1": "501 Method 'POST /cluster/sdn/dns' not implemented: Sauh does not support the Proxmox VE method POST /cluster/sdn/dns yet",
-		"GET /no/such/path":            "501 Method 'GET /no/such/path' not implemented\n",
-		"PUT /version":                 "501 Method 'PUT /version' not implemented\n",
+		"GET /nodes/n1/lxc/100/rrd": "501 Method 'GET /nodes/n1/lxc/100/rrd' not implemented: " +
+			"Sauh does not support the Proxmox VE method GET /nodes/{node}/lxc/{vmid}/rrd yet",
+		"POST /cluster/sdn/dns dns=d1": "501 Method 'POST /cluster/sdn/dns' not implemented: Sauh does not support " +
+			"the Proxmox VE method POST /cluster/sdn/dns yet",
+		"GET /no/such/path": "501 Method 'GET /no/such/path' not implemented\n",
+		"PUT /version":      "501 Method 'PUT /version' not implemented\n",
 	} {
 		if got := exchange(t, srv, line); !strings.Contains(got, "< "+want) {
 			t.Errorf("got\n%swant %s", got, want)

@@ -40,7 +40,8 @@ func TestDoctorReportsUnreplicatedGuest(t *testing.T) {
 		{ID: "102-1", Guest: 102, Source: "n2", Target: "n1"},
 	}...)
 	got := exchange(t, front, "GET /sauh/doctor")
-	if !strings.Contains(got, "job 101-0 to n2: guest 101 is on the target node; replicate it to another node with 'sauh replication add 101 --to NODE'") || strings.Contains(got, "job 102") {
+	if !strings.Contains(got, "job 101-0 to n2: guest 101 is on the target node; replicate it to another node with "+
+		"'sauh replication add 101 --to NODE'") || strings.Contains(got, "job 102") {
 		t.Error(got)
 	}
 }
@@ -75,7 +76,8 @@ func TestDoctorExaminesStandaloneNode(t *testing.T) {
 	for _, path := range []string{"/sauh/doctor", "/sauh/nodes/localhost/doctor"} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("GET", api.Prefix+path, nil))
-		if want := `{"data":{"findings":[{"code":"no-cluster","severity":"note","nodes":["n1"],`; w.Code != http.StatusOK || !strings.HasPrefix(w.Body.String(), want) {
+		if want := `{"data":{"findings":[{"code":"no-cluster","severity":"note","nodes":["n1"],`; w.Code !=
+			http.StatusOK || !strings.HasPrefix(w.Body.String(), want) {
 			t.Errorf("%s: %d %s", path, w.Code, w.Body)
 		}
 	}

@@ -37,12 +37,14 @@ func TestManagingUsersGivesNoAccountWithMorePrivileges(t *testing.T) {
 	w.must(access.Root, "POST /access/groups groupid=customers", "POST /access/groups groupid=admins",
 		"POST /access/users userid="+helpdesk, "POST /access/users userid="+operator,
 		"POST /access/users groups=customers,admins userid="+boss, "PUT /access/users/"+userA+" groups=customers",
-		"PUT /access/acl path=/ roles=Administrator groups=admins", "PUT /access/acl path=/ roles=PVEAdmin users="+operator,
+		"PUT /access/acl path=/ roles=Administrator groups=admins",
+		"PUT /access/acl path=/ roles=PVEAdmin users="+operator,
 		"PUT /access/acl path=/vms/100 roles=PVEVMUser groups=customers",
 		"PUT /access/acl path=/access/groups/customers roles=PVEUserAdmin users="+helpdesk,
 		"PUT /access/acl path=/access/realm/pve roles=PVEUserAdmin users="+helpdesk,
 		"POST /access/users/"+boss+"/token/old", "POST /access/users/"+userA+"/token/old")
-	w.must(helpdesk, "POST /access/users groups=customers userid="+customer, "POST /access/users/"+customer+"/token/new")
+	w.must(helpdesk, "POST /access/users groups=customers userid="+customer,
+		"POST /access/users/"+customer+"/token/new")
 	w.must(operator, "POST /access/users/"+userA+"/token/new", "PUT /access/users/"+boss+" groups=admins,customers")
 	w.must(boss, "POST /access/users/"+operator+"/token/new", "POST /access/users groups=admins userid=deputy@pve")
 	for _, c := range [][2]string{{helpdesk, boss}, {helpdesk, userA}, {operator, boss}} {
@@ -57,5 +59,6 @@ func TestManagingUsersGivesNoAccountWithMorePrivileges(t *testing.T) {
 		}
 	}
 	w.refused(operator, "PUT /access/users/"+operator+" groups=admins", "group admins has administrative privileges")
-	w.refused(operator, "POST /access/users groups=admins userid=other@pve", "group admins has administrative privileges")
+	w.refused(operator, "POST /access/users groups=admins userid=other@pve",
+		"group admins has administrative privileges")
 }

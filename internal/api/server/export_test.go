@@ -47,7 +47,8 @@ func AuditedParameters() string {
 		}
 	}
 	list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), "\n") }
-	return "logged with their values, like all guest options except cipassword and description:\n\n" + list(logged) + "\n\nlogged by name only:\n\n" + list(hidden) + "\n"
+	return "logged with their values, like all guest options except cipassword and description:\n\n" + list(logged) +
+		"\n\nlogged by name only:\n\n" + list(hidden) + "\n"
 }
 
 // Requirement is what a route requires of its caller.

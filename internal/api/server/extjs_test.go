@@ -15,7 +15,8 @@ func extjs(t *testing.T, srv *httptest.Server, line string) string {
 	t.Helper()
 	method, rest, _ := strings.Cut(line, " ")
 	path, body, _ := strings.Cut(rest, " ")
-	request := fmt.Sprintf("%s /api2/extjs%s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", method, path, len(body), body)
+	request := fmt.Sprintf("%s /api2/extjs%s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s",
+		method, path, len(body), body)
 	head, got, _ := strings.Cut(raw(t, srv, request), "\r\n\r\n")
 	status, _, _ := strings.Cut(head, "\r\n")
 	return strings.TrimPrefix(status, "HTTP/1.1 ") + " " + got
@@ -30,17 +31,22 @@ func TestExtjsBodyReportsSuccess(t *testing.T) {
 		{"PUT /nodes/n1/qemu/100/config cores=2", `200 OK {"data":null,"success":1}`},
 		{
 			"GET /nodes/n1/qemu/999/config",
-			`200 OK {"data":null,"message":"Configuration file 'nodes/n1/qemu-server/999.conf' does not exist\n","status":500,"success":0}`,
+			`200 OK {"data":null,"message":"Configuration file 'nodes/n1/qemu-server/999.conf' does not exist\n",` +
+				`"status":500,"success":0}`,
 		},
 		{"PUT /nodes/n1/qemu/100/config cores=x", `200 OK {"data":null,"errors":{"cores":"`},
-		{"PUT /nodes/n1/qemu/100/config cores=x", `"message":"Parameter verification failed.\n","status":400,"success":0}`},
+		{
+			"PUT /nodes/n1/qemu/100/config cores=x",
+			`"message":"Parameter verification failed.\n","status":400,"success":0}`,
+		},
 		{"GET /nonsense", `"status":501,"success":0}`},
 		// forwarded to another node
 		{"PUT /nodes/n2/qemu/102/config cores=2", `200 OK {"data":null,"success":1}`},
 		{"GET /nodes/n2/status", `,"success":1}`},
 		{
 			"GET /nodes/n2/qemu/999/config",
-			`200 OK {"data":null,"message":"Configuration file 'nodes/n2/qemu-server/999.conf' does not exist\n","status":500,"success":0}`,
+			`200 OK {"data":null,"message":"Configuration file 'nodes/n2/qemu-server/999.conf' does not exist\n",` +
+				`"status":500,"success":0}`,
 		},
 		{"GET /nodes/n3/qemu", `"status":595,"success":0}`},
 	} {

@@ -70,7 +70,8 @@ func TestAForwardedDownloadIsAnAttachmentAndFailsVisibly(t *testing.T) {
 	n.AddBackups()
 	n.Settle()
 	get := func(path, options string) (http.Header, string, error) {
-		resp, err := front.Client().Get(front.URL + api.Prefix + fileRestore("n2", "download", archiveOf100, path) + options)
+		resp, err := front.Client().Get(front.URL + api.Prefix + fileRestore("n2", "download", archiveOf100, path) +
+			options)
 		if err != nil {
 			return nil, "", err
 		}

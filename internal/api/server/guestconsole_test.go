@@ -41,7 +41,8 @@ func (l logLines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-const consoleUsers = joe + "user:eve@pve:1:\ntoken:eve@pve!all:0:0:\nacl:1:/vms/102:eve@pve:PVEVMUser:\nuser:max@pve:1:\ntoken:max@pve!all:0:0:\nacl:1:/vms/102:max@pve:PVEAuditor:\n" +
+const consoleUsers = joe + "user:eve@pve:1:\ntoken:eve@pve!all:0:0:\nacl:1:/vms/102:eve@pve:PVEVMUser:\n" +
+	"user:max@pve:1:\ntoken:max@pve!all:0:0:\nacl:1:/vms/102:max@pve:PVEAuditor:\n" +
 	"user:sam@pve:1:\ntoken:sam@pve!all:0:0:\nacl:1:/nodes/n2:sam@pve:PVESysAdmin:\n"
 
 func openConsoles(t *testing.T, opts server.Options) *consoles {
@@ -75,7 +76,8 @@ func (c *consoles) proxy(what string, headers ...string) map[string]any {
 }
 
 func address(guest string, of map[string]any) string {
-	return "/nodes/n2/qemu/" + guest + "/vncwebsocket?port=" + of["port"].(string) + "&vncticket=" + url.QueryEscape(of["ticket"].(string))
+	return "/nodes/n2/qemu/" + guest + "/vncwebsocket?port=" + of["port"].(string) + "&vncticket=" +
+		url.QueryEscape(of["ticket"].(string))
 }
 
 func (c *consoles) dial(path string, headers ...string) (*websocket.Conn, string) {
@@ -136,7 +138,9 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 	}
 	cookie, csrf := login(t, c.front, "joe@pve", "joes password")
 	for _, tc := range []struct{ form, password string }{
-		{"vncproxy websocket=1&generate-password=1", "password"}, {"vncproxy websocket=1", "ticket"}, {"vncproxy", "ticket"},
+		{"vncproxy websocket=1&generate-password=1", "password"},
+		{"vncproxy websocket=1", "ticket"},
+		{"vncproxy", "ticket"},
 	} {
 		data := c.proxy(tc.form, cookie, csrf)
 		if data["user"] != "joe@pve" || data["port"] != "5900" {
@@ -159,7 +163,10 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 		}
 	}
 	c.n2.WaitForConsoles()
-	for _, want := range []string{"method=POST path=/api2/json/nodes/n2/qemu/102/vncproxy result=OK", "method=GET path=/api2/json/nodes/n2/qemu/102/vncwebsocket result=OK with.port=5900 with.hidden=vncticket"} {
+	for _, want := range []string{
+		"method=POST path=/api2/json/nodes/n2/qemu/102/vncproxy result=OK",
+		"method=GET path=/api2/json/nodes/n2/qemu/102/vncwebsocket result=OK with.port=5900 with.hidden=vncticket",
+	} {
 		if line := <-c.log; !strings.Contains(line, "msg=audit user=joe@pve from=127.0.0.1 "+want) {
 			t.Errorf("the log has %s", line)
 		}
@@ -195,7 +202,9 @@ func TestATerminalTalksToTheSerialPort(t *testing.T) {
 	if ws == nil {
 		t.Fatal(status)
 	}
-	for i, text := range []string{data["user"].(string) + ":" + data["ticket"].(string) + "\n", "1:80:24:", "0:6:h", "ällo", "2", "0:1:\n"} {
+	for i, text := range []string{
+		data["user"].(string) + ":" + data["ticket"].(string) + "\n", "1:80:24:", "0:6:h", "ällo", "2", "0:1:\n",
+	} {
 		if err := ws.Write(t.Context(), websocket.MessageText, []byte(text)); err != nil { // as browsers do
 			t.Fatal(err)
 		}
@@ -241,14 +250,16 @@ func TestMissingConsoleIsRefusedBeforeUpgrade(t *testing.T) {
 		}
 	}
 	c.n2.Stop(102)
-	if r := doRequest(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("joe")); !strings.HasPrefix(r.status, "500 guest 102 is stopped") {
+	if r := doRequest(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("joe")); !strings.HasPrefix(r.status,
+		"500 guest 102 is stopped") {
 		t.Errorf("a stopped guest: %s", r.status)
 	}
 }
 
 func TestConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
-	if r := doRequest(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
+	if r := doRequest(t, c.front, "POST /nodes/n2/qemu/102/vncproxy",
+		as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
 		t.Errorf("a user without the privilege requests a ticket: %s", r.status)
 	}
 	data := c.proxy("vncproxy", as("joe"))
@@ -257,9 +268,15 @@ func TestConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 	for _, tc := range []struct{ name, address, user, want string }{
 		{"nobody", address("102", data), "X: y", "401 No ticket"},
 		{"another user with the privilege", address("102", data), as("eve"), refused},
-		{"another user without the privilege", address("102", data), as("max"), "403 Permission check failed (/vms/102, VM.Console)"},
+		{
+			"another user without the privilege", address("102", data), as("max"),
+			"403 Permission check failed (/vms/102, VM.Console)",
+		},
 		{"another port", serial, as("joe"), refused},
-		{"an invalid port", "/nodes/n2/qemu/102/vncwebsocket?port=22&vncticket=x", as("joe"), "400 Parameter verification failed."},
+		{
+			"an invalid port", "/nodes/n2/qemu/102/vncwebsocket?port=22&vncticket=x", as("joe"),
+			"400 Parameter verification failed.",
+		},
 		{"a port that no guest has", "/nodes/n2/qemu/102/vncwebsocket?port=5999&vncticket=x", as("joe"), refused},
 		{"another guest", address("100", data), as("joe"), refused},
 	} {
@@ -267,7 +284,8 @@ func TestConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", tc.name, got, tc.want)
 		}
 	}
-	if r := doRequest(t, c.front, "GET "+address("102", data), as("joe")); r.status != "400 the console of VM 102 requires a WebSocket connection; use 'sauh vm console 102'" {
+	if r := doRequest(t, c.front, "GET "+address("102", data),
+		as("joe")); r.status != "400 the console of VM 102 requires a WebSocket connection; use 'sauh vm console 102'" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
 	c.n1.ChangeUsers(func(b *access.Database) { delete(b.ACL, "/vms") })
@@ -287,9 +305,13 @@ func (frozen) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, 
 func TestUnresponsiveDisplayTimesOut(t *testing.T) {
 	b := demotest.New(t).Backend
 	b.Guests = frozen{b.Guests}
-	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }, StreamTimeout: 10 * time.Millisecond}))
+	srv := httptest.NewServer(server.New(b, server.Options{
+		Local: func(*http.Request) bool { return true }, StreamTimeout: 10 * time.Millisecond,
+	}))
 	defer srv.Close()
-	if r := doRequest(t, srv, "POST /nodes/n1/qemu/100/vncproxy"); r.status != "500 cannot open the display of VM 100: no response within 10ms" {
+	if r := doRequest(
+		t, srv, "POST /nodes/n1/qemu/100/vncproxy",
+	); r.status != "500 cannot open the display of VM 100: no response within 10ms" {
 		t.Errorf("got %s", r.status)
 	}
 }

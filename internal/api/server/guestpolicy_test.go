@@ -29,11 +29,13 @@ func TestTagRulesLimitUsersWithoutSysModify(t *testing.T) {
 	} {
 		n.Put(state.DatacenterKey, "registered-tags: prod\nuser-tag-access: "+c.access+"\n")
 		for _, request := range []string{"PUT /nodes/n1/qemu/101/config tags=", "POST /nodes/n1/qemu vmid=500&tags="} {
-			if got := doRequest(t, srv, request+c.refused, auth); !strings.Contains(got.body, "Sys.Modify for modifying tag") {
+			if got := doRequest(t, srv, request+c.refused, auth); !strings.Contains(got.body,
+				"Sys.Modify for modifying tag") {
 				t.Errorf("%q, %s%s: %s", c.access, request, c.refused, got.status)
 			}
 		}
-		if got := doRequest(t, srv, "POST /nodes/n1/qemu vmid=500&tags="+c.allowed, auth); strings.HasPrefix(got.status, "403") {
+		if got := doRequest(t, srv, "POST /nodes/n1/qemu vmid=500&tags="+c.allowed, auth); strings.HasPrefix(got.status,
+			"403") {
 			t.Errorf("%q, tag %s: %s", c.access, c.allowed, got.status)
 		}
 		offered, _ := doRequest(t, srv, "GET /cluster/options", auth).data["allowed-tags"].([]any)
@@ -47,7 +49,8 @@ func TestAPrivateKeyIsInNoResponseAndNoLog(t *testing.T) {
 	srv, _, log := newAuthServer(t, tagUsers)
 	const key = "-----BEGIN EC PRIVATE KEY-----\nSECRET\n"
 	for _, value := range []string{key, "SECRET SECRET\n", sshkeys.Encode(key)} {
-		got := doRequest(t, srv, "PUT /nodes/n1/qemu/101/config sshkeys="+url.QueryEscape(value), "Authorization: PVEAPIToken=joe@pve!ci="+tokenSecret)
+		got := doRequest(t, srv, "PUT /nodes/n1/qemu/101/config sshkeys="+url.QueryEscape(value),
+			"Authorization: PVEAPIToken=joe@pve!ci="+tokenSecret)
 		if strings.Contains(got.status+got.body+log.String(), "SECRET") {
 			t.Errorf("%s %s\n%s", got.status, got.body, log)
 		}

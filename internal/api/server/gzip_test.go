@@ -18,8 +18,11 @@ func TestResponsesAreCompressedOnRequest(t *testing.T) {
 		n.Put(model.GuestConfigKey("n1", model.VMID(1000+i)), "memory: 64\n")
 	}
 	srv := serve(t, n)
-	for accepts, want := range map[string]string{"gzip": "gzip", "br;q=1.0, gzip;q=0.8": "gzip", "gzip;q=0": "", "identity": "", "": ""} {
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+api.Prefix+"/nodes/n1/qemu", http.NoBody)
+	for accepts, want := range map[string]string{
+		"gzip": "gzip", "br;q=1.0, gzip;q=0.8": "gzip", "gzip;q=0": "", "identity": "", "": "",
+	} {
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+api.Prefix+"/nodes/n1/qemu",
+			http.NoBody)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -36,7 +39,8 @@ func TestResponsesAreCompressedOnRequest(t *testing.T) {
 			}
 		}
 		b, err := io.ReadAll(body)
-		if got := resp.Header.Get("Content-Encoding"); err != nil || got != want || !strings.HasPrefix(string(b), `{"data":[{`) {
+		if got := resp.Header.Get("Content-Encoding"); err != nil || got != want ||
+			!strings.HasPrefix(string(b), `{"data":[{`) {
 			t.Errorf("for %q: %q, %v, %.20s", accepts, got, err, b)
 		}
 	}

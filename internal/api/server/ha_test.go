@@ -15,9 +15,10 @@ func newHANode(t *testing.T) *demotest.Node {
 	n.SetOnline("n2")
 	n.SetOnline("n3")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\tcomment the shop\n\tmax_restart 3\n\nvm: 101\n")
-	n.Put(model.ConfigPrefix+"ha/rules.cfg", "node-affinity: shop-near\n\tresources vm:100\n\tnodes n1:2,n2\n\tstrict 1\n"+
-		"\tcomment the fast ones\n\nresource-affinity: two-shops\n\tresources vm:100,vm:101\n\taffinity negative\n"+
-		"\tdomain rack\n\tstrict 0\n\tweight 50\n")
+	n.Put(model.ConfigPrefix+"ha/rules.cfg",
+		"node-affinity: shop-near\n\tresources vm:100\n\tnodes n1:2,n2\n\tstrict 1\n"+
+			"\tcomment the fast ones\n\nresource-affinity: two-shops\n\tresources vm:100,vm:101\n\taffinity negative\n"+
+			"\tdomain rack\n\tstrict 0\n\tweight 50\n")
 	return n
 }
 
@@ -166,8 +167,9 @@ POST /nodes/n1/status
 func TestHAMoveListsComigratedAndBlockingResources(t *testing.T) {
 	n := newHANode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\nvm: 101\n\nvm: 102\n")
-	n.Put(model.ConfigPrefix+"ha/rules.cfg", "resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\n"+
-		"resource-affinity: apart\n\tresources vm:100,vm:102\n\taffinity negative\n")
+	n.Put(model.ConfigPrefix+"ha/rules.cfg",
+		"resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\n"+
+			"resource-affinity: apart\n\tresources vm:100,vm:102\n\taffinity negative\n")
 	transcript(t, "hamove", n, `
 POST /cluster/ha/resources/vm:100/migrate node=n2
 POST /cluster/ha/resources/vm:100/migrate node=n3
@@ -201,8 +203,9 @@ POST /sauh/ha/fence-test/n9
 
 func TestOptionEndpoints(t *testing.T) {
 	n := demotest.New(t)
-	n.Put(state.DatacenterKey, "crs: ha=static,ha-rebalance-on-start=1,ha-auto-rebalance=on,ha-auto-rebalance-margin=5\n"+
-		"failures-to-tolerate: 1,policy=warn\nha: shutdown_policy=migrate\nkeyboard: de\n")
+	n.Put(state.DatacenterKey,
+		"crs: ha=static,ha-rebalance-on-start=1,ha-auto-rebalance=on,ha-auto-rebalance-margin=5\n"+
+			"failures-to-tolerate: 1,policy=warn\nha: shutdown_policy=migrate\nkeyboard: de\n")
 	transcript(t, "haoptions", n, `
 GET /cluster/options
 PUT /cluster/options ha=shutdown_policy=freeze&failures-to-tolerate=1&digest=$DIGEST

@@ -35,7 +35,8 @@ func TestAGuestLeavesTheNetworkOfItsFormerPool(t *testing.T) {
 	w.createOwnVM(formerVM)
 	w.must(userA, "POST /nodes/n1/vzdump storage=nas vmid="+formerVM)
 	var backups struct{ Data []struct{ VolID string } }
-	testutil.Must(t, json.Unmarshal([]byte(w.must(userA, "GET /nodes/n1/storage/nas/content content=backup")), &backups))
+	testutil.Must(t,
+		json.Unmarshal([]byte(w.must(userA, "GET /nodes/n1/storage/nas/content content=backup")), &backups))
 	restore := "POST /nodes/n1/qemu archive=" + backups.Data[0].VolID
 	w.must(access.Root, "POST /pools poolid=plain",
 		"PUT"+ct+"/config net0=name=eth0,ip=10.100.1.77/24,bridge="+netA)
@@ -108,7 +109,8 @@ func TestATenantRestoresIntoTheirOnlyPool(t *testing.T) {
 	w.createOwnVM(formerVM)
 	w.must(userA, "POST /nodes/n1/vzdump storage=nas vmid="+formerVM, "DELETE /nodes/n1/qemu/"+formerVM)
 	var backups struct{ Data []struct{ VolID string } }
-	testutil.Must(t, json.Unmarshal([]byte(w.must(userA, "GET /nodes/n1/storage/nas/content content=backup")), &backups))
+	testutil.Must(t,
+		json.Unmarshal([]byte(w.must(userA, "GET /nodes/n1/storage/nas/content content=backup")), &backups))
 	restore := "sauh backup restore " + backups.Data[0].VolID
 	clitest.RunAs(t, w.Backend, userB, "! "+restore+" => ask an administrator")
 	clitest.RunAs(t, w.Backend, userA, restore+"\nsauh vm config "+formerVM+"\nsauh vm create 888000077 --pool "+poolA)
@@ -118,7 +120,8 @@ func TestATenantDoesNotSeeTheNamesOfSnippets(t *testing.T) {
 	w := newTenants(t)
 	dir := filepath.Join(w.StorageFor("scripts", "snippets"), "snippets")
 	testutil.Must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, marker), []byte("x"), 0o600)))
-	w.must(access.Root, "POST /access/users userid=auditor@pve", "PUT /access/acl path=/ roles=PVEAuditor users=auditor@pve",
+	w.must(access.Root, "POST /access/users userid=auditor@pve",
+		"PUT /access/acl path=/ roles=PVEAuditor users=auditor@pve",
 		"PUT /access/acl path=/storage/scripts roles=PVEDatastoreUser users="+userB)
 	for user, want := range map[string]bool{access.Root: true, "auditor@pve": true, userB: false} {
 		if list := w.must(user, "GET /nodes/n1/storage/scripts/content"); strings.Contains(list, marker) != want {

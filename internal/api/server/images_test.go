@@ -50,7 +50,8 @@ func TestImagesRequirePrivileges(t *testing.T) {
 		srv, n, _ := newAuthServer(t,
 			"user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nrole:One:"+privilege+":\nacl:1:"+path+":joe@pve:One:\n")
 		n.AddImageSources()
-		testutil.Value(n.Member.Images.Ensure(t.Context(), images.Request{Name: "debian:13", Kind: model.VM}, t.Logf))(t)
+		testutil.Value(n.Member.Images.Ensure(t.Context(), images.Request{Name: "debian:13", Kind: model.VM},
+			t.Logf))(t)
 		r := doRequest(t, srv, c.request, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if !strings.HasPrefix(r.status, c.status) || !strings.Contains(string(r.body), c.body) {
 			t.Errorf("%s with %s: got %s %s", c.request, c.grant, r.status, r.body)

@@ -124,7 +124,9 @@ func newTenants(t *testing.T) *tenants {
 	n.Put(state.DatacenterKey, "http_proxy: "+proxy.URL+"\n")
 	w := &tenants{
 		Node: n, t: t, api: server.New(n.Backend, server.Options{}), guest: vmB,
-		names:   []string{vmA, containerA, userA, poolA, netA, "/vms/" + vmA, "/pool/" + poolA, "vm:" + vmA, "first", "0"},
+		names: []string{
+			vmA, containerA, userA, poolA, netA, "/vms/" + vmA, "/pool/" + poolA, "vm:" + vmA, "first", "0",
+		},
 		secrets: []string{vmA, containerA, "lovelace", netA, macA},
 	}
 	const setup = "POST /sauh/pools/setup poolid=class each=1 storage=nas users=" + userA + "," + userB
@@ -193,10 +195,15 @@ func (w *tenants) checkNetworks(request string) {
 		if other == "" || g.Err != nil {
 			continue
 		}
-		_ = networks.Ready(w.t.Context(), g.ID) // as the agent's loop does; B may have configured a NIC that gets no address
+		// as the agent's loop does; B may have configured a NIC that gets no address
+		_ = networks.Ready(w.t.Context(), g.ID)
 		if slices.ContainsFunc(g.Config.Nets(), func(n pveconf.Net) bool { return n.Bridge == other }) ||
-			slices.ContainsFunc(networks.Leases(), func(l sdn.Lease) bool { return l.VMID == g.ID && l.Network == other }) ||
-			slices.ContainsFunc(networks.Forwards(), func(f sdn.Forward) bool { return f.VMID == g.ID && f.Network == other }) {
+			slices.ContainsFunc(networks.Leases(), func(l sdn.Lease) bool {
+				return l.VMID == g.ID && l.Network == other
+			}) ||
+			slices.ContainsFunc(networks.Forwards(), func(f sdn.Forward) bool {
+				return f.VMID == g.ID && f.Network == other
+			}) {
 			w.t.Fatalf("after %s, guest %s is in the other tenant's network %s", request, g.ID, other)
 		}
 	}

@@ -27,7 +27,9 @@ func (s stalledReader) Write(p []byte) (int, error) {
 func TestUnreadLargeGuestAgentResponsesAreLimited(t *testing.T) {
 	n := demotest.New(t)
 	n.AddDisk()
-	n.Boot(100).Handle("guest-get-users", func(json.RawMessage) (any, error) { return strings.Repeat("x", 100<<10), nil })
+	n.Boot(100).Handle("guest-get-users", func(json.RawMessage) (any, error) {
+		return strings.Repeat("x", 100<<10), nil
+	})
 	handler := serve(t, n).Config.Handler
 	request := func(command string) *http.Request {
 		return httptest.NewRequest(http.MethodGet, "/api2/json/nodes/n1/qemu/100/agent/"+command, nil)

@@ -23,7 +23,8 @@ func TestAPoolUserCannotReuseAnIDWithVolumesOnAnotherNode(t *testing.T) {
 	n2.Sync()
 	want := func(line, status string) {
 		t.Helper()
-		r := doRequest(t, srv, "POST /nodes/n1/qemu"+line+"&pool=mine", "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "POST /nodes/n1/qemu"+line+"&pool=mine",
+			"Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if !strings.HasPrefix(r.status, status) {
 			t.Errorf("%s: got %s, want %s", line, r.status, status)
 		}

@@ -56,10 +56,15 @@ func matrixUsers(t *testing.T) ([]testUser, *access.Database) {
 	all := slices.Sorted(maps.Keys(empty.Roles[access.Administrator]))
 	for i, p := range all {
 		users = append(users, testUser{"only" + strconv.Itoa(i) + "@pve", []string{p}, p},
-			testUser{"without" + strconv.Itoa(i) + "@pve", slices.DeleteFunc(slices.Clone(all), func(other string) bool { return other == p }), p})
+			testUser{
+				"without" + strconv.Itoa(i) + "@pve",
+				slices.DeleteFunc(slices.Clone(all), func(other string) bool { return other == p }), p,
+			})
 	}
 	lines := "user:joe@pve:1:\ngroup:others:elsewhere@pve:\n"
-	for path := range strings.FieldsSeq("/vms/999 /storage/other /nodes/n9 /pool/other /access/groups/others /access/realm/pam /sdn/zones/other") {
+	for path := range strings.FieldsSeq(
+		"/vms/999 /storage/other /nodes/n9 /pool/other /access/groups/others /access/realm/pam /sdn/zones/other",
+	) {
 		lines += "acl:1:" + path + ":elsewhere@pve:Administrator:\n"
 	}
 	for i, p := range users {
@@ -81,12 +86,16 @@ var placeholder = regexp.MustCompile(`\{[^}]*\}`)
 // request fills a pattern with objects that exist on the node.
 func request(pattern string) (method, path string, form map[string]string) {
 	method, path, _ = strings.Cut(pattern, " ")
-	for name, value := range map[string]string{"node": "n1", "vmid": "100", "storage": "nas", "userid": "joe@pve", "tokenid": "ci", "sid": "vm:100"} {
+	for name, value := range map[string]string{
+		"node": "n1", "vmid": "100", "storage": "nas", "userid": "joe@pve", "tokenid": "ci", "sid": "vm:100",
+	} {
 		path = strings.ReplaceAll(path, "{"+name+"}", value)
 	}
 	form = map[string]map[string]string{
-		"POST /nodes/{node}/qemu/{vmid}/monitor": {"command": "info"}, "POST /access/users": {"userid": "new@pve"}, "PUT /access/acl": {"path": "/vms/100"},
-		"PUT /access/password": {"userid": "joe@pve"}, "POST /pools": {"poolid": "p1"}, "PUT /pools": {"poolid": "p1"}, "DELETE /pools": {"poolid": "p1"},
+		"POST /nodes/{node}/qemu/{vmid}/monitor": {"command": "info"}, "POST /access/users": {"userid": "new@pve"},
+		"PUT /access/acl":      {"path": "/vms/100"},
+		"PUT /access/password": {"userid": "joe@pve"}, "POST /pools": {"poolid": "p1"}, "PUT /pools": {"poolid": "p1"},
+		"DELETE /pools":           {"poolid": "p1"},
 		"POST /nodes/{node}/qemu": {"vmid": "200"}, "POST /nodes/{node}/lxc": {"vmid": "200"},
 	}[pattern]
 	return method, placeholder.ReplaceAllString(path, "x1"), form
@@ -207,7 +216,8 @@ func callEveryRoute(t *testing.T, concerned bool) {
 	srv, before := server.New(backend, server.Options{}), n.Fingerprint()
 	var permitted []func()
 	for pattern, required := range server.RequirementsByRoute() {
-		if got := callRoute(srv, "", pattern).Code; got != http.StatusUnauthorized && required.Schema != `{"user":"world"}` {
+		if got := callRoute(srv, "", pattern).Code; got != http.StatusUnauthorized &&
+			required.Schema != `{"user":"world"}` {
 			t.Errorf("%s returns %d without authentication", pattern, got)
 		}
 		_, _, form := request(pattern)
@@ -216,7 +226,8 @@ func callEveryRoute(t *testing.T, concerned bool) {
 			case p.concerns(required) != concerned:
 			case isAllowed(t, required, form, p):
 				permitted = append(permitted, func() {
-					if got := callRoute(srv, p.name, pattern); got.Code == http.StatusForbidden && !required.Conditional {
+					if got := callRoute(srv, p.name, pattern); got.Code == http.StatusForbidden &&
+						!required.Conditional {
 						t.Errorf("%s refuses %s, who has %q: %s", pattern, p.name, p.has, got.Body)
 					}
 				})

@@ -65,7 +65,8 @@ func TestMetricsAreServedAtPrometheusPath(t *testing.T) {
 		}
 		text, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
-		if err != nil || resp.StatusCode != http.StatusOK || !strings.HasPrefix(resp.Header.Get("Content-Type"), "text/plain") || !strings.Contains(string(text), "\nsauh_cluster_quorate 1\n") {
+		if err != nil || resp.StatusCode != http.StatusOK || !strings.HasPrefix(resp.Header.Get("Content-Type"),
+			"text/plain") || !strings.Contains(string(text), "\nsauh_cluster_quorate 1\n") {
 			t.Errorf("%s: %s %v %q, %v", path, resp.Status, resp.Header, text, err)
 		}
 	}

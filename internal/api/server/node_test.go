@@ -23,7 +23,8 @@ import (
 var (
 	// last finds what a later request can refer to.
 	last = map[string]*regexp.Regexp{
-		"$UUID": regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`), "$DIGEST": regexp.MustCompile(`\b[0-9a-f]{40}\b`),
+		"$UUID":   regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`),
+		"$DIGEST": regexp.MustCompile(`\b[0-9a-f]{40}\b`),
 	}
 	// varying matches the fields that depend on the time, on randomness or on the host's file system.
 	varying = regexp.MustCompile(`"(pid|pstart|timestamp|next-run|silence_ms|used_fraction|pem|key)":` +
@@ -41,7 +42,8 @@ func mask(n *demotest.Node, text string) string {
 	text = mac.ReplaceAllLiteralString(date.ReplaceAllString(text, "DATE"), "virtio=$MAC")
 	return number.ReplaceAllStringFunc(text, func(digits string) string {
 		value, _ := strconv.ParseInt(digits, 10, 64)
-		if seconds, _ := strconv.ParseInt(digits[:10], 10, 64); seconds < time.Now().Unix()-7*86400 || value%(1<<20) == 0 {
+		if seconds, _ := strconv.ParseInt(digits[:10], 10, 64); seconds < time.Now().Unix()-7*86400 ||
+			value%(1<<20) == 0 {
 			return digits // a fixed time, or a size
 		}
 		return "TIME"

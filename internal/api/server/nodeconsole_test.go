@@ -17,7 +17,8 @@ import (
 )
 
 func nodeAddress(node string, of map[string]any) string {
-	return "/nodes/" + node + "/vncwebsocket?port=" + of["port"].(string) + "&vncticket=" + url.QueryEscape(of["ticket"].(string))
+	return "/nodes/" + node + "/vncwebsocket?port=" + of["port"].(string) + "&vncticket=" +
+		url.QueryEscape(of["ticket"].(string))
 }
 
 // root is logged in directly; other permitted users get the node's login prompt.
@@ -44,12 +45,16 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 		if ws == nil {
 			t.Fatal(status)
 		}
-		for _, text := range []string{r.data["user"].(string) + ":" + r.data["ticket"].(string) + "\n", "1:80:24:", "0:3:ls\n"} {
+		for _, text := range []string{
+			r.data["user"].(string) + ":" + r.data["ticket"].(string) + "\n", "1:80:24:", "0:3:ls\n",
+		} {
 			if err := ws.Write(t.Context(), websocket.MessageText, []byte(text)); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if b, err := io.ReadAll(websocket.NetConn(t.Context(), ws, websocket.MessageBinary)); string(b) != "OKyou typed ls\n" || err != nil {
+		if b, err := io.ReadAll(
+			websocket.NetConn(t.Context(), ws, websocket.MessageBinary),
+		); string(b) != "OKyou typed ls\n" || err != nil {
 			t.Errorf("got %q, %v", b, err)
 		}
 		c.n2.WaitForConsoles()
@@ -61,17 +66,22 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 
 func TestNodeConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
-	if r := doRequest(t, c.front, "POST /nodes/n2/termproxy", as("joe")); r.status != "403 Permission check failed (/nodes/n2, Sys.Console)" {
+	if r := doRequest(t, c.front, "POST /nodes/n2/termproxy",
+		as("joe")); r.status != "403 Permission check failed (/nodes/n2, Sys.Console)" {
 		t.Errorf("a user without the privilege requests a ticket: %s", r.status)
 	}
-	if r := doRequest(t, c.front, "POST /nodes/n2/termproxy cmd=upgrade", as("sam")); !strings.HasPrefix(r.status, "400 ") {
+	if r := doRequest(t, c.front, "POST /nodes/n2/termproxy cmd=upgrade", as("sam")); !strings.HasPrefix(r.status,
+		"400 ") {
 		t.Errorf("a command other than login: %s", r.status)
 	}
 	data, guest := doRequest(t, c.front, "POST /nodes/n2/termproxy", as("sam")).data, c.proxy("termproxy", as("joe"))
 	const refused = "401 permission denied - invalid PVEVNC ticket"
 	for _, tc := range []struct{ name, address, user, want string }{
 		{"nobody", nodeAddress("n2", data), "X: y", "401 No ticket"},
-		{"a user without the privilege", nodeAddress("n2", data), as("joe"), "403 Permission check failed (/nodes/n2, Sys.Console)"},
+		{
+			"a user without the privilege", nodeAddress("n2", data), as("joe"),
+			"403 Permission check failed (/nodes/n2, Sys.Console)",
+		},
 		{"a guest's ticket", nodeAddress("n2", guest), as("sam"), refused},
 		{"a ticket of the node for a guest", address("102", data), as("joe"), refused},
 	} {
@@ -79,7 +89,8 @@ func TestNodeConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", tc.name, got, tc.want)
 		}
 	}
-	if r := doRequest(t, c.front, "GET "+nodeAddress("n2", data), as("sam")); r.status != "400 the console of node n2 requires a WebSocket connection" {
+	if r := doRequest(t, c.front, "GET "+nodeAddress("n2", data),
+		as("sam")); r.status != "400 the console of node n2 requires a WebSocket connection" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
 	c.n1.ChangeUsers(func(b *access.Database) { delete(b.ACL, "/nodes/n2") })

@@ -38,11 +38,15 @@ type openIDEnv struct {
 func newOpenIDEnv(t *testing.T) *openIDEnv {
 	w := &openIDEnv{t: t, n: demotest.New(t)}
 	var handler http.Handler
-	w.provider = httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { handler.ServeHTTP(rw, r) }))
+	w.provider = httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		handler.ServeHTTP(rw, r)
+	}))
 	t.Cleanup(w.provider.Close)
 	client := storage.WebClient("sauh", "of the cluster", back)
-	store := storage.NewStorageWithClients(storage.NewUserStore(w.provider.URL), map[string]*storage.Client{"sauh": client})
-	handler = exampleop.SetupServer(w.provider.URL, store, nil, false, op.WithAllowInsecure(), op.WithLogger(slog.New(slog.DiscardHandler)))
+	store := storage.NewStorageWithClients(storage.NewUserStore(w.provider.URL),
+		map[string]*storage.Client{"sauh": client})
+	handler = exampleop.SetupServer(w.provider.URL, store, nil, false, op.WithAllowInsecure(),
+		op.WithLogger(slog.New(slog.DiscardHandler)))
 	w.node = httptest.NewTLSServer(server.New(w.n.Backend, server.StopLoginClock(server.Options{})))
 	t.Cleanup(w.node.Close)
 	return w
@@ -113,7 +117,9 @@ func (w *openIDEnv) browse(to string) url.Values {
 	_ = page.Body.Close()
 	_, id, _ := strings.Cut(string(text), `name="id" value="`)
 	id, _, _ = strings.Cut(id, `"`)
-	done, err := browser.PostForm(w.provider.URL+"/login/username", url.Values{"id": {id}, "username": {"test-user2"}, "password": {"verysecure"}})
+	done, err := browser.PostForm(w.provider.URL+"/login/username", url.Values{
+		"id": {id}, "username": {"test-user2"}, "password": {"verysecure"},
+	})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -125,7 +131,8 @@ func (w *openIDEnv) browse(to string) url.Values {
 }
 
 func (w *openIDEnv) login(redirect url.Values) (status int, user, ticket string) {
-	status, data := w.send("/access/openid/login", "code", redirect.Get("code"), "state", redirect.Get("state"), "redirect-url", back)
+	status, data := w.send("/access/openid/login", "code", redirect.Get("code"), "state", redirect.Get("state"),
+		"redirect-url", back)
 	var decoded struct{ Username, Ticket string }
 	_ = json.Unmarshal(data, &decoded)
 	return status, decoded.Username, decoded.Ticket
@@ -140,7 +147,10 @@ func TestOpenIDLoginIssuesValidTicket(t *testing.T) {
 		t.Fatalf("%d %q", status, user)
 	}
 	created := w.n.Users().Users[user]
-	if diff := cmp.Diff(&access.User{Enabled: true, FirstName: "Test", LastName: "User2", Email: "test-user2@zitadel.ch", Tokens: map[string]*access.Token{}}, created); diff != "" {
+	if diff := cmp.Diff(&access.User{
+		Enabled: true, FirstName: "Test", LastName: "User2", Email: "test-user2@zitadel.ch",
+		Tokens: map[string]*access.Token{},
+	}, created); diff != "" {
 		t.Error(diff)
 	}
 	req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, w.node.URL+"/api2/json/version", http.NoBody)
@@ -220,7 +230,8 @@ func TestAnOpenIDLoginIsBoundToTheClientThatBeganIt(t *testing.T) {
 			b.OpenID = openid.New()
 			w.node = httptest.NewTLSServer(server.New(b, server.Options{}))
 			defer w.node.Close()
-			status, _ := w.send(c.route, "code", redirect.Get("code"), "state", redirect.Get("state"), "redirect-url", back)
+			status, _ := w.send(c.route, "code", redirect.Get("code"), "state", redirect.Get("state"), "redirect-url",
+				back)
 			if status != c.want {
 				t.Errorf("got status %d, want %d", status, c.want)
 			}

@@ -88,8 +88,11 @@ func ownChecks() map[string]access.Check {
 
 // generalChecks covers guests, replication, sessions, tasks and node settings.
 func generalChecks() map[string]access.Check {
-	audit, guestAudit, replicate := needs("/", "Sys.Audit"), needs("/vms/{vmid}", "VM.Audit"), needs("/vms", "VM.Replicate")
-	create := access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate"), needs("/vms/{vmid}", "VM.Backup")}
+	audit, guestAudit, replicate := needs("/", "Sys.Audit"), needs("/vms/{vmid}", "VM.Audit"),
+		needs("/vms", "VM.Replicate")
+	create := access.AnyOf{
+		needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate"), needs("/vms/{vmid}", "VM.Backup"),
+	}
 	checks := map[string]access.Check{
 		"GET /cluster/options":                                 audit,
 		"GET /sauh/cluster/snapshots":                          audit,
@@ -123,11 +126,12 @@ func generalChecks() map[string]access.Check {
 		"PUT /sauh/nodes/{node}/network":                       needs("/nodes/{node}", "Sys.Modify"),
 		"POST /sauh/nodes/{node}/certificate/renew":            needs("/nodes/{node}", "Sys.Modify"),
 		"GET /sauh/orphans":                                    audit,
-		"PUT /sauh/nodes/{node}/addresses":                     needs("/", "Sys.Modify"), // it changes every node's firewall
-		"PUT /sauh/cluster/addresses":                          needs("/", "Sys.Modify"),
-		"GET /sauh/tasks":                                      access.LoggedIn{}, // and visibleTasks
-		"GET /sauh/nodes/{node}/tasks":                         access.LoggedIn{}, // and visibleTasks
-		"GET /sauh/nodes/{node}/tasks/{upid}":                  access.LoggedIn{}, // and checkUPID
+		// it changes every node's firewall
+		"PUT /sauh/nodes/{node}/addresses":    needs("/", "Sys.Modify"),
+		"PUT /sauh/cluster/addresses":         needs("/", "Sys.Modify"),
+		"GET /sauh/tasks":                     access.LoggedIn{}, // and visibleTasks
+		"GET /sauh/nodes/{node}/tasks":        access.LoggedIn{}, // and visibleTasks
+		"GET /sauh/nodes/{node}/tasks/{upid}": access.LoggedIn{}, // and checkUPID
 	}
 	const ct = "/nodes/{node}/lxc/{vmid}"
 	enter := needs("/vms/{vmid}", rest.EnterPrivilege) // and guest.MayEnter
@@ -154,16 +158,21 @@ func generalChecks() map[string]access.Check {
 func addClusterChecks(checks map[string]access.Check) {
 	audit := needs("/", "Sys.Audit")
 	for path := range strings.FieldsSeq("/sauh/cluster/status /sauh/nodes/{node}/info /sauh/nodes/{node}/storage " +
-		"/sauh/ha/status /sauh/ha/check /sauh/ha/explain/{sid} /sauh/ha/what-if /sauh/nodes/{node}/ha/alarms /sauh/replication " +
-		"/sauh/failovers /sauh/metrics /sauh/doctor /sauh/nodes/{node}/doctor /sauh/ceph/health /sauh/ceph/tree /sauh/ceph/pools /sauh/ceph/where") {
+		"/sauh/ha/status /sauh/ha/check /sauh/ha/explain/{sid} /sauh/ha/what-if /sauh/nodes/{node}/ha/alarms " +
+		"/sauh/replication /sauh/failovers /sauh/metrics /sauh/doctor /sauh/nodes/{node}/doctor /sauh/ceph/health " +
+		"/sauh/ceph/tree /sauh/ceph/pools /sauh/ceph/where") {
 		checks["GET "+path] = audit
 	}
 	checks["POST /sauh/ha/check"] = audit // it changes no guest and no setting
-	for pattern := range strings.SplitSeq("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,DELETE /sauh/ha/nodes/{node}/maintenance,"+
-		"PUT /sauh/ha/nodes/{node}/disarm,DELETE /sauh/ha/nodes/{node}/disarm,PUT /sauh/ha/nodes/{node}/labels,DELETE /sauh/nodes/{node}/ha/alarms/{sid}", ",") {
+	for pattern := range strings.SplitSeq("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,"+
+		"DELETE /sauh/ha/nodes/{node}/maintenance,PUT /sauh/ha/nodes/{node}/disarm,DELETE "+
+		"/sauh/ha/nodes/{node}/disarm,PUT /sauh/ha/nodes/{node}/labels,DELETE /sauh/nodes/{node}/ha/alarms/{sid}",
+		",") {
 		checks[pattern] = needs("/", "Sys.Console") // like the other HA routes
 	}
-	for _, pattern := range []string{"GET /sauh/ha/fence/methods", "POST /sauh/ha/fence-test/{node}", "POST /sauh/nodes/{node}/drain"} {
+	for _, pattern := range []string{
+		"GET /sauh/ha/fence/methods", "POST /sauh/ha/fence-test/{node}", "POST /sauh/nodes/{node}/drain",
+	} {
 		checks[pattern] = needs("/", "Sys.Console") // and conditions
 	}
 }

@@ -144,7 +144,8 @@ func TestNoRouteIsOpenByMistake(t *testing.T) {
 			t.Errorf("%s is a Sauh route: add its check to ownChecks", rt.Pattern())
 		}
 		_, anybody := p.Check.(access.Anybody)
-		if anybody && !strings.Contains("GET /access/domains GET /access/ticket POST /access/ticket POST /access/openid/auth-url POST /access/openid/login POST /sauh/session DELETE /sauh/session", rt.Pattern()) {
+		if anybody && !strings.Contains("GET /access/domains GET /access/ticket POST /access/ticket POST "+
+			"/access/openid/auth-url POST /access/openid/login POST /sauh/session DELETE /sauh/session", rt.Pattern()) {
 			t.Errorf("%s is open to everybody", rt.Pattern())
 		}
 		if _, all := p.Check.(access.LoggedIn); all && !strings.Contains(decidedByHandlers, rt.Pattern()+"\n") {

@@ -49,7 +49,8 @@ POST /sauh/nodes/n1/replication/110-0/verify`)
 }
 
 func TestReplicationJobIsVisibleWithItsGuest(t *testing.T) {
-	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nuser:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/vms/101:ann@pve:PVEVMUser:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n"+
+		"user:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/vms/101:ann@pve:PVEVMUser:\n")
 	n.AddReplication()
 	for _, path := range []string{"/cluster/replication", "/nodes/n1/replication"} {
 		if r := doRequest(t, srv, "GET "+path, as("joe")); !strings.Contains(r.body, `"id":"100-0"`) {
@@ -61,7 +62,8 @@ func TestReplicationJobIsVisibleWithItsGuest(t *testing.T) {
 		if r := doRequest(t, srv, "GET "+path+"/100-0", as("joe")); r.status != "200 OK" {
 			t.Errorf("%s/100-0 returns %s to joe", path, r.status)
 		}
-		if r := doRequest(t, srv, "GET "+path+"/100-0", as("ann")); r.status != "403 Permission check failed (/vms/100, VM.Audit)" {
+		if r := doRequest(t, srv, "GET "+path+"/100-0",
+			as("ann")); r.status != "403 Permission check failed (/vms/100, VM.Audit)" {
 			t.Errorf("%s/100-0 returns %s to ann", path, r.status)
 		}
 	}

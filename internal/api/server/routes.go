@@ -63,7 +63,8 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		cluster.NewMembership(b.Cluster, b.Guests).Routes(),
 		cluster.NewRecovery(b.Recovery).Routes(),
 		newDoctor(b).Routes(),
-		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, b.HA, s.members, s.sdnStatus.Resources).Routes(),
+		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, b.HA, s.members,
+			s.sdnStatus.Resources).Routes(),
 		node.NewStatus(b.Cluster).Routes(),
 		task.New(b.Tasks, b.Cluster, s.members).Routes(),
 		[]rest.Route{rest.Handle("GET /sauh/coverage", rest.ServeCoverage)},
@@ -84,7 +85,8 @@ func guestRoutes(b Backend, s shared) []rest.Route {
 	restore := guest.NewRestore(b.Restores, b.BackupCatalog, b.Guests, b.Access, b.Storages, policy)
 	polls := rest.NewLimiter() // separate from s.reads, so that polling does not wait for downloads
 	return slices.Concat(
-		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, s.checkOwner, s.haResources.Find, restore).Routes()),
+		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, s.checkOwner, s.haResources.Find,
+			restore).Routes()),
 		restore.Routes(),
 		backup.NewRuns(b.BackupRuns, b.BackupJobs).Routes(),
 		guest.NewPower(b.Disks, b.Power, s.checkOwner).Routes(),
@@ -103,7 +105,8 @@ func guestRoutes(b Backend, s shared) []rest.Route {
 		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, b.Tasks, s.checkOwner).Routes(),
 		guest.NewContainerVolumes(b.ContainerVolumes, s.checkOwner).Routes(),
 		guest.NewContainers(b.Containers, b.Guests, s.checkOwner).Routes(),
-		console.New(b.Access, b.Guests, b.Containers, guest.MayEnter, b.Login, s.checkOwner, s.consoleTimeouts).Routes(),
+		console.New(b.Access, b.Guests, b.Containers, guest.MayEnter, b.Login, s.checkOwner,
+			s.consoleTimeouts).Routes(),
 		s.spice.Routes(),
 	)
 }

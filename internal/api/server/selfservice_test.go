@@ -70,7 +70,8 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 	want("boss", class, "200 OK")
 	same("the second setup", once)
 
-	want("ada", "GET /pools", `[{"limits":{"cores":2,"disk":8589934592},"network":"class1","poolid":"class/ada","usage":{"guests":0,`)
+	want("ada", "GET /pools",
+		`[{"limits":{"cores":2,"disk":8589934592},"network":"class1","poolid":"class/ada","usage":{"guests":0,`)
 	want("boss", "GET /pools", `"network":"class2","poolid":"class/bob"`)
 	const create = "POST /nodes/n1/qemu vmid=300&scsi0=nas:1&net0=virtio,bridge=class1"
 	want("ada", create+"&pool=class/ada&net1=virtio,bridge=class2", "(/sdn/zones/class2/class2, SDN.Use)")
@@ -78,7 +79,8 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 	want("ada", create, "or /pool/{pool}, VM.Allocate with the parameter 'pool'")
 	want("ada", create+"&pool=class/bob", "or /pool/class/bob, VM.Allocate")
 	want("ada", create+"&pool=class/ada", "200 OK")
-	want("ada", "POST /nodes/n1/storage/nas/content vmid=999&filename=vm-999-disk-0.raw&size=1G", "add a disk to the guest")
+	want("ada", "POST /nodes/n1/storage/nas/content vmid=999&filename=vm-999-disk-0.raw&size=1G",
+		"add a disk to the guest")
 
 	// Not even the administrator of the pool gets around its limits.
 	want("boss", "PUT /access/acl path=/pool/class/ada&users=ada@pve&roles=Administrator", "200 OK")
@@ -119,7 +121,8 @@ func TestRepeatingASetupOfSauh020SeparatesItsPools(t *testing.T) {
 		as("boss", "PUT /nodes/n1/qemu/"+id.String()+"/config net0=virtio,bridge=students")
 		testutil.Must(t, n.Member.GuestNetworks.Ready(t.Context(), id))
 	}
-	if got := as("ada", "GET /cluster/sdn/ipams/pve/status"); !strings.Contains(got, `"web"`) || strings.Count(got, `"mac"`) != 1 {
+	if got := as("ada", "GET /cluster/sdn/ipams/pve/status"); !strings.Contains(got, `"web"`) ||
+		strings.Count(got, `"mac"`) != 1 {
 		t.Errorf("in the shared network, a user sees %s", got)
 	}
 	w := requestAs(t, srv.Config.Handler, "boss@pve", "POST", "/sauh/pools/setup",
@@ -128,7 +131,8 @@ func TestRepeatingASetupOfSauh020SeparatesItsPools(t *testing.T) {
 	if want := "change the bridge of their NICs: 100 to student1, 101 to student2"; !strings.Contains(got, want) {
 		t.Errorf("got %s, want %q", got, want)
 	}
-	if got := as("ada", "GET /sauh/sdn/networks"); !strings.Contains(got, "student1") || strings.Count(got, `"zone"`) != 1 {
+	if got := as("ada", "GET /sauh/sdn/networks"); !strings.Contains(got, "student1") ||
+		strings.Count(got, `"zone"`) != 1 {
 		t.Errorf("the user's networks are %s", got)
 	}
 	as("ada", "PUT /nodes/n1/qemu/100/config net0=virtio,bridge=student1")

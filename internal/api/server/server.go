@@ -1,6 +1,6 @@
 // Package server assembles Sauh's HTTP API. It gives each handler group in the packages below it the part of the
-// [Backend] that the group uses, and serves their routes with package rest. It has no handlers of its own. Start reading
-// at the route table in routes.go.
+// [Backend] that the group uses, and serves their routes with package rest. It has no handlers of its own. Start
+// reading at the route table in routes.go.
 package server
 
 import (
@@ -67,8 +67,8 @@ func New(b Backend, opts Options) http.Handler {
 	}, routes)))
 }
 
-// LocalConnContext marks the connections of a Unix socket as local. Set it as ConnContext of the http.Server that serves
-// the handler; the socket's file mode decides who may connect.
+// LocalConnContext marks the connections of a Unix socket as local. Set it as ConnContext of the http.Server that
+// serves the handler; the socket's file mode decides who may connect.
 func LocalConnContext(ctx context.Context, c net.Conn) context.Context {
 	if _, unix := c.(*net.UnixConn); unix {
 		return rest.WithLocal(ctx)

@@ -60,11 +60,13 @@ func TestErrorIsInStatusLineAndClosesConnection(t *testing.T) {
 	if want := "HTTP/1.1 500 Configuration file 'nodes/n1/qemu-server/999.conf' does not exist"; lines[0] != want {
 		t.Errorf("status line %q, want %q", lines[0], want)
 	}
-	if want := `{"data":null,"message":"Configuration file 'nodes/n1/qemu-server/999.conf' does not exist\n"}`; body != want {
+	if want := `{"data":null,"message":"Configuration file 'nodes/n1/qemu-server/999.conf' does not exist\n"}`; body !=
+		want {
 		t.Errorf("body %q, want %q", body, want)
 	}
 	for _, want := range []string{
-		"Connection: close", "Content-Type: application/json;charset=UTF-8", "Server: pve-api-daemon/3.0", "Cache-Control: max-age=0",
+		"Connection: close", "Content-Type: application/json;charset=UTF-8", "Server: pve-api-daemon/3.0",
+		"Cache-Control: max-age=0",
 		fmt.Sprintf("Content-Length: %d", len(body)), "Sauh-Error: not-found",
 	} {
 		if !strings.Contains(head, want) {
@@ -76,7 +78,8 @@ func TestErrorIsInStatusLineAndClosesConnection(t *testing.T) {
 func TestAnErrorArrivesAlthoughTheBodyWasNotRead(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	body := strings.Repeat("x", 300<<10)
-	got := raw(t, srv, fmt.Sprintf("POST /api2/json/nonsense HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body))
+	got := raw(t, srv, fmt.Sprintf("POST /api2/json/nonsense HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s",
+		len(body), body))
 	if want := "HTTP/1.1 501 Method 'POST /nonsense' not implemented\r\n"; !strings.HasPrefix(got, want) {
 		t.Errorf("got %.200q, want prefix %q", got, want)
 	}
@@ -85,7 +88,8 @@ func TestAnErrorArrivesAlthoughTheBodyWasNotRead(t *testing.T) {
 func TestStatusLineHasOnlyFirstLineOfMessage(t *testing.T) {
 	n := demotest.New(t)
 	n.Fail("Power.Start", errors.New("first\tline\nInjected: header\r\n\r\nbody"))
-	got := raw(t, serve(t, n), "POST /api2/json/nodes/n1/qemu/101/status/start HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
+	got := raw(t, serve(t, n),
+		"POST /api2/json/nodes/n1/qemu/101/status/start HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
 	if want := "HTTP/1.1 500 first line\r\n"; !strings.HasPrefix(got, want) {
 		t.Errorf("got %.200q, want prefix %q", got, want)
 	}
@@ -97,7 +101,8 @@ func TestStatusLineHasOnlyFirstLineOfMessage(t *testing.T) {
 func TestABodyWithoutAContentTypeIsAForm(t *testing.T) {
 	n := demotest.New(t)
 	srv := serve(t, n)
-	got := raw(t, srv, "POST /api2/json/storage HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 38\r\n\r\nstorage=s1;type=dir&nodes=n2&path=%2Fm")
+	got := raw(t, srv, "POST /api2/json/storage HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 38\r\n"+
+		"\r\nstorage=s1;type=dir&nodes=n2&path=%2Fm")
 	if !strings.HasPrefix(got, "HTTP/1.1 200 OK\r\n") {
 		t.Fatalf("got %q", got)
 	}
@@ -111,18 +116,28 @@ func TestNonAPIRequestsAreRefused(t *testing.T) {
 	for _, tc := range []struct{ request, want string }{
 		{"PATCH /api2/json/version HTTP/1.1\r\nHost: x\r\n\r\n", "501 method 'PATCH' not available"},
 		{"GET /index.html HTTP/1.1\r\nHost: x\r\n\r\n", "404 no such file '/index.html'"},
-		{"GET /api2/json/version HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx", "501 Unexpected content for method 'GET'"},
-		{"DELETE /api2/json/storage/nas HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx", "501 Unexpected content for method 'DELETE'"},
+		{
+			"GET /api2/json/version HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx",
+			"501 Unexpected content for method 'GET'",
+		},
+		{
+			"DELETE /api2/json/storage/nas HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx",
+			"501 Unexpected content for method 'DELETE'",
+		},
 		{
 			"POST /api2/json/storage HTTP/1.1\r\nHost: x\r\nContent-Type: text/plain\r\nContent-Length: 1\r\n\r\nx",
 			"506 upload 'Content-Type 'text/plain' not implemented",
 		},
 		{
-			"POST /api2/json/storage HTTP/1.1\r\nHost: x\r\nContent-Length: 600000\r\n\r\n" + strings.Repeat("x", 600000),
+			"POST /api2/json/storage HTTP/1.1\r\nHost: x\r\nContent-Length: 600000\r\n\r\n" +
+				strings.Repeat("x", 600000),
 			"501 for data too large: the request body is limited to 512 KiB",
 		},
 		{"GET /api2/json/version?_dc=1&x=1 HTTP/1.1\r\nHost: x\r\n\r\n", "400 Parameter verification failed."},
-		{"GET /api2/json/version?a=%zz HTTP/1.1\r\nHost: x\r\n\r\n", "400 the parameters are not form-encoded: invalid URL escape \"%zz\""},
+		{
+			"GET /api2/json/version?a=%zz HTTP/1.1\r\nHost: x\r\n\r\n",
+			"400 the parameters are not form-encoded: invalid URL escape \"%zz\"",
+		},
 	} {
 		line, _, _ := strings.Cut(raw(t, srv, tc.request), "\r\n")
 		if want := "HTTP/1.1 " + tc.want; line != want {
@@ -140,7 +155,8 @@ func TestBackendErrorWireFormat(t *testing.T) {
 	}{
 		{
 			"Power.Start", start, model.Errorf(model.ErrNoQuorum, "the store has no majority"),
-			"500 cluster not ready - no quorum? Nothing can be changed until more than half of the votes are online; see 'sauh cluster status', or 'sauh cluster recover --help' if most nodes are lost for good",
+			"500 cluster not ready - no quorum? Nothing can be changed until more than half of the votes are online; " +
+				"see 'sauh cluster status', or 'sauh cluster recover --help' if most nodes are lost for good",
 		},
 		{"Power.Start", start, model.Errorf(model.ErrBusy, "VM is locked (migrate)"), "500 VM is locked (migrate)"},
 		{"Power.Start", start, context.DeadlineExceeded, "500 got timeout: context deadline exceeded"},
@@ -149,14 +165,18 @@ func TestBackendErrorWireFormat(t *testing.T) {
 			"500 detected modified configuration - file changed by other user? Try again.",
 		},
 		{
-			"Edits.EditGuest", "PUT /nodes/n1/qemu/100/config cores=1", &model.InvalidError{Param: "net0", Line: 3, Msg: "duplicate key"},
+			"Edits.EditGuest", "PUT /nodes/n1/qemu/100/config cores=1",
+			&model.InvalidError{Param: "net0", Line: 3, Msg: "duplicate key"},
 			`400 Parameter verification failed.|"net0":"line 3: duplicate key"`,
 		},
 		{
 			"Power.Start", start, model.Errorf(model.ErrNotFound, "volume nas:1/x.raw does not exist"),
 			"500 volume nas:1/x.raw does not exist",
 		},
-		{"Cluster.Create", "POST /cluster/config clustername=Bad", model.Invalidf("", "%q is no name", "Bad"), `400 "Bad" is no name`},
+		{
+			"Cluster.Create", "POST /cluster/config clustername=Bad", model.Invalidf("", "%q is no name", "Bad"),
+			`400 "Bad" is no name`,
+		},
 	} {
 		n := demotest.New(t)
 		n.Fail(tc.method, tc.err)
@@ -173,7 +193,9 @@ func TestUnnamedGuestIsNamedAfterItsID(t *testing.T) {
 	n := demotest.New(t)
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 64\n")
 	srv := serve(t, n)
-	for _, line := range []string{"GET /nodes/n1/qemu", "GET /nodes/n1/qemu/101/status/current", "GET /cluster/resources"} {
+	for _, line := range []string{
+		"GET /nodes/n1/qemu", "GET /nodes/n1/qemu/101/status/current", "GET /cluster/resources",
+	} {
 		if got := exchange(t, srv, line); !strings.Contains(got, `"name":"VM 101"`) {
 			t.Errorf("%s: got\n%s", line, got)
 		}
@@ -185,7 +207,8 @@ func TestDestroyingHAGuestRequiresPurge(t *testing.T) {
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	srv := serve(t, n)
 	got := exchange(t, srv, "DELETE /nodes/n1/qemu/100")
-	if want := "500 unable to remove VM 100 - used in HA resources and purge parameter not set; run `sauh vm destroy 100 --purge` to also remove the HA resource"; !strings.Contains(got, want) {
+	if want := "500 unable to remove VM 100 - used in HA resources and purge parameter not set; " +
+		"run `sauh vm destroy 100 --purge` to also remove the HA resource"; !strings.Contains(got, want) {
 		t.Errorf("got\n%swant %s", got, want)
 	}
 	exchange(t, srv, "DELETE /nodes/n1/qemu/100?purge=1")
@@ -229,7 +252,8 @@ func TestQueryTimeoutAllowsHungStorageReport(t *testing.T) {
 func TestATemplateFlagOfZeroIsLeftOut(t *testing.T) {
 	n := demotest.New(t)
 	n.Put(model.GuestConfigKey("n1", 100), "kvm: 1\ntemplate: 0\n")
-	if got := exchange(t, serve(t, n), "GET /nodes/n1/qemu/100/config"); !strings.Contains(n.Mask(got), `{"data":{"digest":"$DIGEST","kvm":1}}`) {
+	if got := exchange(t, serve(t, n), "GET /nodes/n1/qemu/100/config"); !strings.Contains(n.Mask(got),
+		`{"data":{"digest":"$DIGEST","kvm":1}}`) {
 		t.Errorf("got %s", got)
 	}
 }
@@ -244,7 +268,8 @@ func TestAnEmptyLogHasALine(t *testing.T) {
 	n := demotest.New(t)
 	const upid = "UPID:n1:00001267:00000000:695735A5:qmstart:101:root@pam:"
 	n.Backend.Tasks = emptyLogs{n.Backend.Tasks}
-	if got := exchange(t, serve(t, n), "GET /nodes/n1/tasks/"+upid+"/log"); !strings.Contains(got, `{"data":[{"n":1,"t":"no content"}],"total":1}`) {
+	if got := exchange(t, serve(t, n), "GET /nodes/n1/tasks/"+upid+"/log"); !strings.Contains(got,
+		`{"data":[{"n":1,"t":"no content"}],"total":1}`) {
 		t.Errorf("got %s", got)
 	}
 }
@@ -284,7 +309,8 @@ func TestForwardedErrorKeepsPhraseBodyAndKind(t *testing.T) {
 		}
 	}
 	got = exchange(t, front, "GET /nodes/n2/qemu/102/config?bogus=1;x=2")
-	if want := `"errors":{"bogus":"property is not defined`; !strings.Contains(got, want) || !strings.Contains(got, `"x":"property`) {
+	if want := `"errors":{"bogus":"property is not defined`; !strings.Contains(got, want) ||
+		!strings.Contains(got, `"x":"property`) {
 		t.Errorf("%q is missing in\n%s", want, got)
 	}
 }
@@ -301,8 +327,9 @@ func TestUnresponsiveNodeReturns595(t *testing.T) {
 func TestOfflineNodeIsReportedAsOffline(t *testing.T) {
 	n1, _, front := pair(t)
 	for request, want := range map[string]string{
-		"POST /nodes/n3/qemu vmid=300":         "check 'sauh cluster status'",
-		"POST /nodes/n3/qemu/103/status/start": "wait if HA manages the guest, or recover the guest on another node with 'sauh vm failover 103 --to NODE'; if the node is lost for good, run 'sauh cluster remove n3 --force'",
+		"POST /nodes/n3/qemu vmid=300": "check 'sauh cluster status'",
+		"POST /nodes/n3/qemu/103/status/start": "wait if HA manages the guest, or recover the guest on another node " +
+			"with 'sauh vm failover 103 --to NODE'; if the node is lost for good, run 'sauh cluster remove n3 --force'",
 	} {
 		want = "< 595 node 'n3' is offline and not responding; power it on, or " + want + "\n"
 		if got := exchange(t, front, request); !strings.Contains(got, want) {
@@ -310,7 +337,8 @@ func TestOfflineNodeIsReportedAsOffline(t *testing.T) {
 		}
 	}
 	n1.Store.SetQuorate(false)
-	if got := exchange(t, front, "POST /nodes/n3/qemu/103/status/start"); !strings.Contains(got, "cluster recover") || strings.Contains(got, "failover") {
+	if got := exchange(t, front, "POST /nodes/n3/qemu/103/status/start"); !strings.Contains(got, "cluster recover") ||
+		strings.Contains(got, "failover") {
 		t.Errorf("without quorum: got %s", got)
 	}
 	// Data in the store needs no other node.
@@ -324,7 +352,8 @@ func TestAForwardedRequestIsNotForwardedAgain(t *testing.T) {
 	srv := serve(t, n)
 	got := raw(t, srv, "GET /api2/json/nodes/n2/qemu HTTP/1.1\r\nHost: x\r\nSauh-Forwarded: n3\r\n\r\n")
 	line, _, _ := strings.Cut(got, "\r\n")
-	if want := "HTTP/1.1 595 node 'n3' sent a request for node 'n2' to node 'n1'; check for duplicate node addresses"; line != want {
+	if want := "HTTP/1.1 595 node 'n3' sent a request for node 'n2' to node 'n1'; check for duplicate node " +
+		"addresses"; line != want {
 		t.Errorf("got %q, want %q", line, want)
 	}
 }
@@ -333,7 +362,9 @@ func TestNodeListShowsLoadOfResponsiveNodes(t *testing.T) {
 	n1, _, front := pair(t)
 	n1.SetOnline("n3")
 	got := exchange(t, front, "GET /nodes")
-	for _, want := range []string{`{"cpu":0.25,"disk":4294967296,"id":"node/n2"`, `{"id":"node/n3","level":"","node":"n3",`} {
+	for _, want := range []string{
+		`{"cpu":0.25,"disk":4294967296,"id":"node/n2"`, `{"id":"node/n3","level":"","node":"n3",`,
+	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q is missing in %s", want, got)
 		}
@@ -376,7 +407,8 @@ func TestTheConsoleCarriesBytesBothWaysAlsoThroughAnotherNode(t *testing.T) {
 func TestAConsoleThatCannotBeOpenedIsAnOrdinaryError(t *testing.T) {
 	n := demotest.New(t)
 	_, resp, err := dialConsole(t, serve(t, n), "/sauh/nodes/n1/qemu/100/console")
-	if err == nil || resp == nil || resp.Status != "500 guest 100 is stopped and has no console; start it with `sauh vm start 100`" {
+	if err == nil || resp == nil ||
+		resp.Status != "500 guest 100 is stopped and has no console; start it with `sauh vm start 100`" {
 		t.Errorf("got %v, %v", resp, err)
 	}
 }
@@ -417,7 +449,8 @@ func (c ca) issue(t *testing.T, name string) tls.Certificate {
 	}
 	tmpl := &x509.Certificate{
 		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(time.Hour),
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, c.cert, &key.PublicKey, c.key)
 	if err != nil {
@@ -442,7 +475,9 @@ func TestPeerPathsExceptJoinNeedClusterCertificate(t *testing.T) {
 	srv.Config.ErrorLog = nil
 	pool := x509.NewCertPool()
 	pool.AddCert(ours.cert)
-	srv.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: pool, Certificates: []tls.Certificate{ours.issue(t, "n1")}}
+	srv.TLS = &tls.Config{
+		ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: pool, Certificates: []tls.Certificate{ours.issue(t, "n1")},
+	}
 	srv.StartTLS()
 	t.Cleanup(srv.Close)
 	member := []tls.Certificate{ours.issue(t, "n2")}
@@ -461,7 +496,9 @@ func TestPeerPathsExceptJoinNeedClusterCertificate(t *testing.T) {
 		{"nobody", "/sauh/join/../../version", nil, "401 No ticket"},
 		{"stranger", "/version", []tls.Certificate{theirs.issue(t, "n2")}, "tls: "},
 	} {
-		client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool, Certificates: tc.certs}}}
+		client := &http.Client{
+			Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool, Certificates: tc.certs}},
+		}
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+api.Prefix, http.NoBody)
 		if err != nil {
 			t.Fatal(err)
@@ -491,7 +528,8 @@ func TestPlainTCPIsRefusedAndTheUnixSocketIsNot(t *testing.T) {
 	srv.Config.ConnContext = server.LocalConnContext
 	srv.Start()
 	t.Cleanup(srv.Close)
-	if got := raw(t, srv, "GET /api2/json/version HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 401 No ticket\r\n") {
+	if got := raw(t, srv, "GET /api2/json/version HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.HasPrefix(got,
+		"HTTP/1.1 401 No ticket\r\n") {
 		t.Errorf("plain TCP got %q", got)
 	}
 	ln, err := net.Listen("unix", filepath.Join(t.TempDir(), "api.sock"))
@@ -568,14 +606,17 @@ func TestReadOnlyMemberServesReadsAndCanLeave(t *testing.T) {
 		{"PUT", "/nodes/n1/qemu/100/config"},
 		{"POST", "/sauh/cluster/key"},
 	} {
-		if w := request(c.method, c.path); w.Code != http.StatusInternalServerError || !strings.Contains(w.Body.String(), "n1 is leaving") {
+		if w := request(c.method, c.path); w.Code != http.StatusInternalServerError ||
+			!strings.Contains(w.Body.String(), "n1 is leaving") {
 			t.Errorf("%s %s: %d %s", c.method, c.path, w.Code, w.Body)
 		}
 	}
 	if n.Fingerprint() != before {
 		t.Error("something has changed")
 	}
-	for _, c := range []struct{ method, path string }{{"GET", "/cluster/status"}, {"GET", "/sauh/guests"}, {"POST", "/sauh/cluster/leave"}} {
+	for _, c := range []struct{ method, path string }{
+		{"GET", "/cluster/status"}, {"GET", "/sauh/guests"}, {"POST", "/sauh/cluster/leave"},
+	} {
 		if w := request(c.method, c.path); w.Code != http.StatusOK {
 			t.Errorf("%s %s: %d %s", c.method, c.path, w.Code, w.Body)
 		}
@@ -588,7 +629,8 @@ func TestGuestsAreListedWithTheirPool(t *testing.T) {
 	exchange(t, srv, "PUT /pools poolid=shop&vms=100")
 	all, guests := exchange(t, srv, "GET /cluster/resources"), exchange(t, srv, "GET /cluster/resources?type=vm")
 	const pool, member = `{"id":"/pool/shop","pool":"shop","type":"pool"}`, `"node":"n1","pool":"shop"`
-	if !strings.Contains(all, pool) || !strings.Contains(all, member) || strings.Contains(guests, pool) || !strings.Contains(guests, member) {
+	if !strings.Contains(all, pool) || !strings.Contains(all, member) || strings.Contains(guests, pool) ||
+		!strings.Contains(guests, member) {
 		t.Errorf("all resources:\n%s\nguests:\n%s", all, guests)
 	}
 }

@@ -17,7 +17,8 @@ import (
 // changeSession sends a request to /sauh/session and returns the cookie that the response sets, if any.
 func changeSession(t *testing.T, srv *httptest.Server, method, form string, headers ...string) (*http.Cookie, string) {
 	t.Helper()
-	req, err := http.NewRequestWithContext(t.Context(), method, srv.URL+api.Prefix+"/sauh/session", strings.NewReader(form))
+	req, err := http.NewRequestWithContext(t.Context(), method, srv.URL+api.Prefix+"/sauh/session",
+		strings.NewReader(form))
 	testutil.Must(t, err)
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
@@ -44,22 +45,26 @@ func TestASessionKeepsItsTicketInAnHttpOnlyCookie(t *testing.T) {
 	}
 	sent := "Cookie: PVEAuthCookie=" + cookie.Value
 	session := doRequest(t, srv, "GET /sauh/session", sent)
-	if session.data["username"] != "joe@pve" || session.data["quorate"] != true || !strings.Contains(session.body, `"url":"https://`) {
+	if session.data["username"] != "joe@pve" || session.data["quorate"] != true ||
+		!strings.Contains(session.body, `"url":"https://`) {
 		t.Errorf("a user without Sys.Audit sees the session %s", session.body)
 	}
-	if all := body + session.body + log.String(); strings.Contains(all, "PVE:") || strings.Contains(all, "joes password") {
+	if all := body + session.body + log.String(); strings.Contains(all, "PVE:") ||
+		strings.Contains(all, "joes password") {
 		t.Errorf("the ticket or the password is in a response or the log:\n%s", all)
 	}
 
 	csrf := "CSRFPreventionToken: " + session.data["CSRFPreventionToken"].(string)
 	const start = "POST /nodes/n1/qemu/100/status/start"
-	if without, with := doRequest(t, srv, start, sent), doRequest(t, srv, start, sent, csrf); !strings.HasPrefix(without.status, "401") || with.status != "200 OK" {
+	if without, with := doRequest(t, srv, start, sent),
+		doRequest(t, srv, start, sent, csrf); !strings.HasPrefix(without.status, "401") || with.status != "200 OK" {
 		t.Errorf("a write without the CSRF token: %s; with it: %s", without.status, with.status)
 	}
 	if renewed, body := changeSession(t, srv, "POST", "", sent, csrf); renewed == nil {
 		t.Errorf("the session was not renewed: %s", body)
 	}
-	if ended, body := changeSession(t, srv, "DELETE", "", sent); ended == nil || ended.Value != "" || ended.MaxAge >= 0 {
+	if ended, body := changeSession(t, srv, "DELETE", "", sent); ended == nil || ended.Value != "" ||
+		ended.MaxAge >= 0 {
 		t.Errorf("the logout set the cookie %v: %s", ended, body)
 	}
 }
@@ -97,8 +102,9 @@ func TestSessionPermissionsListWhereInheritanceEnds(t *testing.T) {
 }
 
 func TestAdministratorsDrainAndTestFencingButDoNotCutPower(t *testing.T) {
-	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\ntoken:joe@pve!ha:0:1:\nrole:HA:Sys.Console:\n"+
-		"acl:1:/:joe@pve:Administrator:\nacl:1:/:joe@pve!ha:HA:\n")
+	srv, _, _ := newAuthServer(t,
+		"user:joe@pve:1:\ntoken:joe@pve!all:0:0:\ntoken:joe@pve!ha:0:1:\nrole:HA:Sys.Console:\n"+
+			"acl:1:/:joe@pve:Administrator:\nacl:1:/:joe@pve!ha:HA:\n")
 	for _, c := range []struct {
 		token, line string
 		refused     bool
@@ -122,7 +128,8 @@ func TestSecondFactorIsRequiredUntilDisabled(t *testing.T) {
 	n.ChangeUsers(func(b *access.Database) {
 		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "app", Description: "phone"}}}}
 	})
-	if set, body := changeSession(t, srv, "POST", joesLogin); set != nil || !strings.Contains(body, `"tfa-challenge":"PVE:`) {
+	if set, body := changeSession(t, srv, "POST", joesLogin); set != nil ||
+		!strings.Contains(body, `"tfa-challenge":"PVE:`) {
 		t.Errorf("the password alone sets the cookie %v: %s", set, body)
 	}
 

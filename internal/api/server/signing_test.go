@@ -65,7 +65,8 @@ func TestOldKeyKeepsSigningWithoutQuorum(t *testing.T) {
 	}
 	n.Store.SetQuorate(true)
 	n.Store.OnTxn(func(store.Txn) error { return errors.New("the disk is full") })
-	if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "401 authentication failure" {
+	if r := doRequest(t, srv,
+		"POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "401 authentication failure" {
 		t.Errorf("the old key still signs although the cluster has quorum: %s", r.status)
 	}
 }

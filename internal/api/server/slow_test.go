@@ -47,7 +47,8 @@ func TestSlowSenderGetsResponse(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			conn, began := make(pipeListener).client(t, demotest.New(t)), time.Now()
-			fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: x\r\nContent-Type: multipart/form-data; boundary=border\r\nContent-Length: 1000\r\n\r\n%s", tc.head, tc.body)
+			fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: x\r\nContent-Type: multipart/form-data; boundary=border\r\n"+
+				"Content-Length: 1000\r\n\r\n%s", tc.head, tc.body)
 			line, err := bufio.NewReader(conn).ReadString('\n')
 			if err != nil || !strings.HasPrefix(line, tc.want) {
 				t.Errorf("%s: %q, %v", tc.head, line, err)
@@ -73,7 +74,8 @@ func TestUnreadGuestFilesBlockFurtherReads(t *testing.T) {
 		p := make(pipeListener)
 		conn := p.client(t, n)
 		request := func() {
-			fmt.Fprint(conn, "GET /api2/json/nodes/n1/qemu/100/agent/file-read?file=/dev/zero HTTP/1.1\r\nHost: x\r\n\r\n")
+			fmt.Fprint(conn,
+				"GET /api2/json/nodes/n1/qemu/100/agent/file-read?file=/dev/zero HTTP/1.1\r\nHost: x\r\n\r\n")
 			synctest.Wait()
 		}
 		another := func() {
@@ -85,7 +87,9 @@ func TestUnreadGuestFilesBlockFurtherReads(t *testing.T) {
 		}
 		request()
 		another()
-		for _, want := range []string{"HTTP/1.1 500 this node is sending too many large guest responses", "HTTP/1.1 200 OK"} {
+		for _, want := range []string{
+			"HTTP/1.1 500 this node is sending too many large guest responses", "HTTP/1.1 200 OK",
+		} {
 			another()
 			if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || !strings.HasPrefix(line, want) {
 				t.Errorf("%q, %v, want %q", line, err, want)

@@ -134,7 +134,8 @@ func TestSpiceconfigIsAConnectionFile(t *testing.T) {
 		response, err := c.front.Client().Do(request)
 		testutil.Must(t, err)
 		defer response.Body.Close()
-		return response.Status, response.Header.Get("Content-Type"), string(testutil.Value(io.ReadAll(response.Body))(t))
+		return response.Status, response.Header.Get("Content-Type"),
+			string(testutil.Value(io.ReadAll(response.Body))(t))
 	}
 	status, contentType, body := post("joe")
 	if status != "200 OK" || contentType != "application/x-virt-viewer;charset=UTF-8" ||

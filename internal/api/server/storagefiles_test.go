@@ -36,7 +36,8 @@ func TestUploadIsStreamed(t *testing.T) {
 	srv := serve(t, n)
 	upload := func(query, body string) string {
 		t.Helper()
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+api.Prefix+"/nodes/n1/storage/nas/upload"+query, strings.NewReader(body))
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost,
+			srv.URL+api.Prefix+"/nodes/n1/storage/nas/upload"+query, strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -56,24 +57,43 @@ func TestUploadIsStreamed(t *testing.T) {
 	}
 	large := strings.Repeat("x", 3<<20) // more than any other body may have
 	for _, c := range []struct{ name, query, body, want string }{
-		{"as sent by Proxmox VE's clients", "", form("content=iso", "checksum-algorithm=sha256", fmt.Sprintf("checksum=%x", sha256.Sum256([]byte(large))), "filename@a.iso="+large), "200 OK {\"data\":\"UPID:n1:"},
-		{"all parameters in the URL", "?content=import&filename=b.raw", form("filename@b.raw=xyz"), "200 OK {\"data\":\"UPID:n1:"},
+		{
+			"as sent by Proxmox VE's clients", "",
+			form("content=iso", "checksum-algorithm=sha256", fmt.Sprintf("checksum=%x", sha256.Sum256([]byte(large))),
+				"filename@a.iso="+large), "200 OK {\"data\":\"UPID:n1:",
+		},
+		{
+			"all parameters in the URL", "?content=import&filename=b.raw", form("filename@b.raw=xyz"),
+			"200 OK {\"data\":\"UPID:n1:",
+		},
 		{"two names", "?content=iso&filename=c.iso", form("filename@b.iso=x"), "conflicting values"},
 		{"no content", "", form("filename@c.iso=x"), `"content":"property is missing`},
 		{"a wrong content type", "", form("content=backup", "filename@a.iso="+large), `"content":"value 'backup'`},
-		{"an unknown field", "", form("content=iso", "colour=red", "filename@c.iso=x"), `"colour":"property is not defined`},
+		{
+			"an unknown field", "", form("content=iso", "colour=red", "filename@c.iso=x"),
+			`"colour":"property is not defined`,
+		},
 		{"half a checksum", "", form("content=iso", "checksum=ab", "filename@c.iso=x"), "requires this property"},
-		{"a name with non-ASCII letters", "?overwrite=1", form("content=iso", "filename@é.iso=x"), "may be an unrelated file"},
+		{
+			"a name with non-ASCII letters", "?overwrite=1", form("content=iso", "filename@é.iso=x"),
+			"may be an unrelated file",
+		},
 		{"no file", "", form("content=iso"), "no file was sent"},
 		{"a field after the file", "", form("content=iso", "filename@c.iso=x", "checksum=ab"), "send the file last"},
-		{"a truncated file", "", strings.TrimSuffix(form("content=iso", "filename@c.iso="+large), "\r\n--border--\r\n"), "the upload was interrupted"},
+		{
+			"a truncated file", "",
+			strings.TrimSuffix(form("content=iso", "filename@c.iso="+large), "\r\n--border--\r\n"),
+			"the upload was interrupted",
+		},
 		{"not a form", "", "hello", "no file was sent"},
 	} {
 		if got := upload(c.query, c.body); !strings.Contains(got, c.want) {
 			t.Errorf("%s: %.1000s", c.name, got)
 		}
 	}
-	for name, want := range map[string]string{"template/iso/a.iso": large, "import/b.raw": "xyz", "template/iso/c.iso": ""} {
+	for name, want := range map[string]string{
+		"template/iso/a.iso": large, "import/b.raw": "xyz", "template/iso/c.iso": "",
+	} {
 		if got, err := os.ReadFile(filepath.Join(n.Dir, "nas", name)); string(got) != want {
 			t.Errorf("%s has %d bytes: %v", name, len(got), err)
 		}
@@ -91,7 +111,8 @@ func (u unread) Read([]byte) (int, error) {
 func TestExpectContinueSkipsRefusedUpload(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	body := io.MultiReader(bytes.NewReader(nil), unread{t})
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+api.Prefix+"/nodes/n1/storage/tank/upload?content=iso&filename=a.iso", body)
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost,
+		srv.URL+api.Prefix+"/nodes/n1/storage/tank/upload?content=iso&filename=a.iso", body)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +126,8 @@ func TestExpectContinueSkipsRefusedUpload(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	if content, err := io.ReadAll(resp.Body); resp.StatusCode == http.StatusOK || !bytes.Contains(content, []byte("tank")) {
+	if content, err := io.ReadAll(resp.Body); resp.StatusCode == http.StatusOK ||
+		!bytes.Contains(content, []byte("tank")) {
 		t.Errorf("%s: %s, %v", resp.Status, content, err)
 	}
 }

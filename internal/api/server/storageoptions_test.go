@@ -27,7 +27,10 @@ func TestATargetNodeLeavesTheStoragesSharedWithIt(t *testing.T) {
 	n := demotest.New(t)
 	n.Put(state.StorageCfgKey, "")
 	storages := [][2]string{
-		{"all", "\tshared 1\n"}, {"local", ""}, {"pair", "\tshared 1\n\tnodes n1,n2\n"}, {"there", "\tshared 1\n\tnodes n2,n3\n"},
+		{"all", "\tshared 1\n"},
+		{"local", ""},
+		{"pair", "\tshared 1\n\tnodes n1,n2\n"},
+		{"there", "\tshared 1\n\tnodes n2,n3\n"},
 	}
 	for _, s := range storages {
 		n.Storage(s[0], s[1])
@@ -61,8 +64,10 @@ func (c copies) CopyVolume(_ context.Context, v api.VolumeCopy) (string, error) 
 func TestTheVolumeCopyTakesTheRequestsOfTheCSIDriver(t *testing.T) {
 	const content = "POST /nodes/n1/storage/nas/content/"
 	for request, want := range map[string]string{
-		"vm-9999-pvc-1 target=vm-9999-snap":                                  `nas:vm-9999-pvc-1 to nas:vm-9999-snap on ""`,
-		"9999/vm-9999-pvc-1.raw target=tank:vm-9999-pvc-1":                   `nas:9999/vm-9999-pvc-1.raw to tank:vm-9999-pvc-1 on ""`,
+		"vm-9999-pvc-1 target=vm-9999-snap": `nas:vm-9999-pvc-1 to ` +
+			`nas:vm-9999-snap on ""`,
+		"9999/vm-9999-pvc-1.raw target=tank:vm-9999-pvc-1": `nas:9999/vm-9999-pvc-1.raw to ` +
+			`tank:vm-9999-pvc-1 on ""`,
 		"vm-9999-a node=n1&volume=vm-9999-a&target=vm-9999-a&target_node=n2": `nas:vm-9999-a to nas:vm-9999-a on "n2"`,
 	} {
 		n := demotest.New(t)
@@ -75,9 +80,10 @@ func TestTheVolumeCopyTakesTheRequestsOfTheCSIDriver(t *testing.T) {
 }
 
 func TestUploadingASnippetRequiresDatastoreAllocate(t *testing.T) {
-	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nrole:Uploader:Datastore.AllocateTemplate:\n"+
-		"acl:1:/storage/nas:joe@pve:Uploader:\n"+
-		"user:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/storage/nas:ann@pve:PVEDatastoreAdmin:\n")
+	srv, _, _ := newAuthServer(t,
+		"user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nrole:Uploader:Datastore.AllocateTemplate:\n"+
+			"acl:1:/storage/nas:joe@pve:Uploader:\n"+
+			"user:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/storage/nas:ann@pve:PVEDatastoreAdmin:\n")
 	const refused = "403 Permission check failed (/storage/nas, Datastore.Allocate)"
 	for _, c := range []struct{ user, query, body, want string }{
 		{"joe", "", form("content=iso", "filename@a.iso=x"), "200 OK"},
@@ -106,7 +112,8 @@ func TestUploadingASnippetRequiresDatastoreAllocate(t *testing.T) {
 
 // The transcript hides times.
 func TestEachRunOfAScheduleFollowsThePreviousOne(t *testing.T) {
-	got := doRequest(t, serve(t, demotest.New(t)), "GET /cluster/jobs/schedule-analyze?schedule=*/5&starttime=1200&iterations=2")
+	got := doRequest(t, serve(t, demotest.New(t)),
+		"GET /cluster/jobs/schedule-analyze?schedule=*/5&starttime=1200&iterations=2")
 	const want = `{"data":[{"timestamp":1500,"utc":"Thu Jan  1 00:25:00 1970"},` +
 		`{"timestamp":1800,"utc":"Thu Jan  1 00:30:00 1970"}]}`
 	if got.body != want {

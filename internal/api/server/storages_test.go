@@ -20,11 +20,14 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 	n.Storage("there", "\tnodes n2\n")
 	srv := serve(t, n)
 	for path, want := range map[string][]string{
-		"/cluster/resources?type=storage":               {"here", "here", "nas", "nas", "nas", "there"}, // n2 and n3 do not answer
-		"/nodes/n1/storage":                             {"here enabled", "nas enabled", "off", "there"},
-		"/nodes/n1/storage?enabled=1":                   {"here enabled", "nas enabled", "there"},
-		"/nodes/n1/storage?content=images":              {"here enabled", "nas enabled"},
-		"/nodes/n1/storage?content=images&format=1":     {"here enabled raw of raw,qcow2", "nas enabled raw of raw,qcow2"},
+		// n2 and n3 do not answer
+		"/cluster/resources?type=storage":  {"here", "here", "nas", "nas", "nas", "there"},
+		"/nodes/n1/storage":                {"here enabled", "nas enabled", "off", "there"},
+		"/nodes/n1/storage?enabled=1":      {"here enabled", "nas enabled", "there"},
+		"/nodes/n1/storage?content=images": {"here enabled", "nas enabled"},
+		"/nodes/n1/storage?content=images&format=1": {
+			"here enabled raw of raw,qcow2", "nas enabled raw of raw,qcow2",
+		},
 		"/nodes/localhost/storage?storage=off&format=1": {"off"},
 	} {
 		var decoded struct {
@@ -64,7 +67,8 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 // Python libraries send a list as a repeated parameter.
 func TestStorageListsAcceptRepeatedParameters(t *testing.T) {
 	n := demotest.New(t)
-	r := doRequest(t, serve(t, n), "POST /storage storage=s1&type=dir&nodes=n3&nodes=n2&content=images&content=iso&path=/x")
+	r := doRequest(t, serve(t, n),
+		"POST /storage storage=s1&type=dir&nodes=n3&nodes=n2&content=images&content=iso&path=/x")
 	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "\tcontent images,iso\n\tnodes n3,n2\n") {
 		t.Errorf("%s:\n%s", r.body, file)
 	}

@@ -56,7 +56,9 @@ func TestATaskLogDownloadsAsTextWithASafeName(t *testing.T) {
 	upid := testutil.Value(n.Agent.Tasks.Start(t.Context(), "download", `my"disk".iso`,
 		func(context.Context, *task.Task) error { return nil }))(t)
 	n.Settle()
-	resp := testutil.Value(http.Get(serve(t, n).URL + api.Prefix + "/nodes/n1/tasks/" + url.PathEscape(upid) + "/log?download=1"))(t)
+	resp := testutil.Value(
+		http.Get(serve(t, n).URL + api.Prefix + "/nodes/n1/tasks/" + url.PathEscape(upid) + "/log?download=1"),
+	)(t)
 	defer resp.Body.Close()
 	got := resp.Header.Get("Content-Disposition") + "\n" + string(testutil.Value(io.ReadAll(resp.Body))(t))
 	want := `^attachment; filename="task-n1-download-my-disk-iso-\d{8}T\d{6}Z\.log"\n.* on node n1\nTASK OK\n$`

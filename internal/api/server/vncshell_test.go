@@ -85,10 +85,13 @@ func TestAVNCShellRefusesInvalidRequests(t *testing.T) {
 		{"vncshell cmd=upgrade", "sam", "does not have a value in the enumeration"},
 		{"vncshell width=4097", "sam", "maximum value of 4096"},
 		{"vncshell websocket=0", "sam", "Sauh opens no VNC port"},
-		{"spiceshell", "sam", "501 Method 'POST /nodes/n2/spiceshell' not implemented: Sauh has no SPICE server for a " +
-			"node's shell; use termproxy or vncshell instead"},
+		{
+			"spiceshell", "sam", "501 Method 'POST /nodes/n2/spiceshell' not implemented: Sauh has no SPICE server " +
+				"for a node's shell; use termproxy or vncshell instead",
+		},
 	} {
-		if r := doRequest(t, c.front, "POST /nodes/n2/"+tc.line, as(tc.user)); !strings.Contains(r.status+r.body, tc.want) {
+		if r := doRequest(t, c.front, "POST /nodes/n2/"+tc.line, as(tc.user)); !strings.Contains(r.status+r.body,
+			tc.want) {
 			t.Errorf("%s: got %s %s, want %q", tc.line, r.status, r.body, tc.want)
 		}
 	}

@@ -52,7 +52,9 @@ func send(method, path string, headers ...string) *httptest.ResponseRecorder {
 		r.Header.Set(header[0], header[1])
 	}
 	w := httptest.NewRecorder()
-	webui.New(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(apiStatus) })).ServeHTTP(w, r)
+	webui.New(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(apiStatus)
+	})).ServeHTTP(w, r)
 	return w
 }
 
@@ -85,12 +87,15 @@ func TestBrowsersGetThePageForEveryViewAndTheAPIKeepsItsPaths(t *testing.T) {
 func TestThePageRunsOnlyItsOwnScriptFiles(t *testing.T) {
 	w := send("GET", "/")
 	policy := strings.Split(w.Header().Get("Content-Security-Policy"), "; ")
-	for _, want := range []string{"default-src 'none'", "script-src 'self'", "connect-src 'self'", "frame-ancestors 'none'"} {
+	for _, want := range []string{
+		"default-src 'none'", "script-src 'self'", "connect-src 'self'", "frame-ancestors 'none'",
+	} {
 		if !slices.Contains(policy, want) {
 			t.Errorf("the policy %q lacks %q", policy, want)
 		}
 	}
-	if page := w.Body.String(); strings.Contains(page, "//") || strings.Count(page, "<script") != strings.Count(page, `.js"></script>`) {
+	if page := w.Body.String(); strings.Contains(page, "//") ||
+		strings.Count(page, "<script") != strings.Count(page, `.js"></script>`) {
 		t.Errorf("the page has an inline script or an outside address:\n%s", page)
 	}
 }
@@ -113,7 +118,8 @@ func TestAssetsAreCompressedAndCachedButThePageIsRevalidated(t *testing.T) {
 		testutil.Must(t, err)
 		unpacked, err := io.ReadAll(reader)
 		testutil.Must(t, err)
-		if string(unpacked) != send("GET", asset).Body.String() || !strings.Contains(w.Header().Get("Cache-Control"), "immutable") {
+		if string(unpacked) != send("GET", asset).Body.String() ||
+			!strings.Contains(w.Header().Get("Cache-Control"), "immutable") {
 			t.Errorf("%s differs when compressed, or is not cached: %v", asset, w.Header())
 		}
 	}

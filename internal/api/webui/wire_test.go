@@ -82,7 +82,9 @@ func storageTypes() string {
 	list := func(name string, names []string) string {
 		return fmt.Sprintf("export const %s = [%s];\n", name, quote(names, ", "))
 	}
-	files := slices.DeleteFunc(pveconf.StorageTypeNames(), func(n string) bool { return !pveconf.StorageTypeOf(n).Files })
+	files := slices.DeleteFunc(pveconf.StorageTypeNames(), func(n string) bool {
+		return !pveconf.StorageTypeOf(n).Files
+	})
 	return "\nexport type StorageType = " + quote(pveconf.StorageTypeNames(), " | ") + ";\n" +
 		list("fileStorageTypes", files) +
 		list("scheduledReplicationTypes", pveconf.ReplicatingTypes(pveconf.ReplicatesVMs)) +

@@ -50,7 +50,8 @@ func (d *directory) explain(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return model.Errorf(storage.ErrNoSpace, "no space left in %s; remove old backups or use another storage", d.path)
+		return model.Errorf(storage.ErrNoSpace, "no space left in %s; remove old backups or use another storage",
+			d.path)
 	}
 	return model.Errorf(model.ErrUnavailable, "%v; check the storage of %s", err, d.path)
 }
@@ -100,12 +101,14 @@ type entry struct {
 }
 
 func (d *directory) find(volume string) (entry, error) {
-	notFound := model.Errorf(model.ErrNotFound, "backup %q does not exist in %s", strings.TrimPrefix(volume, namePrefix),
+	notFound := model.Errorf(model.ErrNotFound, "backup %q does not exist in %s",
+		strings.TrimPrefix(volume, namePrefix),
 		d.path)
 	n, ok := parseName(volume)
 	if !ok {
-		return entry{}, fmt.Errorf("%w; the name of an archive must end in .vma or .tar, followed by .zst, .gz or .lzo "+
-			"if it is compressed", notFound)
+		return entry{},
+			fmt.Errorf("%w; the name of an archive must end in .vma or .tar, followed by .zst, .gz or .lzo if it is "+
+				"compressed", notFound)
 	}
 	stat, err := os.Stat(d.join(n.file))
 	if isAbsent(err) || err == nil && !stat.Mode().IsRegular() {

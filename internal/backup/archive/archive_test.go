@@ -77,7 +77,9 @@ func wantFiles(t *testing.T, d *directory, want []string) {
 
 func logged(t *testing.T) (context.Context, *strings.Builder) {
 	var log strings.Builder
-	return backup.WithLog(t.Context(), func(format string, args ...any) { fmt.Fprintf(&log, format+"\n", args...) }), &log
+	return backup.WithLog(t.Context(), func(format string, args ...any) {
+		fmt.Fprintf(&log, format+"\n", args...)
+	}), &log
 }
 
 func TestConformance(t *testing.T) {
@@ -180,9 +182,11 @@ func container(t *testing.T) backup.Source {
 	}
 	root := t.TempDir()
 	testutil.Must(t, os.WriteFile(filepath.Join(root, "data"), containerData(), 0o600))
-	return backup.Source{Tree: openTree(t, root),
+	return backup.Source{
+		Tree: openTree(t, root),
 		Type: backup.Container, VMID: 200, Time: backuptest.Time(0),
-		Files: map[string][]byte{backup.ContainerConfig: []byte("hostname: a\n")}}
+		Files: map[string][]byte{backup.ContainerConfig: []byte("hostname: a\n")},
+	}
 }
 
 func containerData() []byte {
@@ -220,7 +224,8 @@ func cluster() backup.Source {
 	w.Write(containerData())
 	w.Close()
 	return backup.Source{
-		Type: backup.Cluster, Time: backuptest.Time(0), Files: map[string][]byte{backup.ClusterDump: dump.Bytes()}}
+		Type: backup.Cluster, Time: backuptest.Time(0), Files: map[string][]byte{backup.ClusterDump: dump.Bytes()},
+	}
 }
 
 func TestClusterDumpIsStoredUnchangedAndPrivate(t *testing.T) {
@@ -286,7 +291,8 @@ func TestVerificationIsDroppedWhenTheFileChanges(t *testing.T) {
 	if got := listed(); got == nil || got.State != backup.Failed {
 		t.Errorf("got %+v, want a failure", got)
 	}
-	testutil.WantErrorWith(t, d.Read(t.Context(), volume, backup.Destination{}), backup.ErrCorrupt, "truncated to 20000")
+	testutil.WantErrorWith(t, d.Read(t.Context(), volume, backup.Destination{}), backup.ErrCorrupt,
+		"truncated to 20000")
 }
 
 func TestRenamedArchivesOfOtherProgramsAreRead(t *testing.T) {
@@ -361,7 +367,9 @@ func TestUnalignedDataIsReadOnceAndPaddedToASector(t *testing.T) {
 	if image.BytesRead != size {
 		t.Errorf("read %d bytes", image.BytesRead)
 	}
-	backuptest.WantDisks(t, d, volume, map[string]*backuptest.Image{disk: backuptest.NewImage(300_032).Fill(1, 0, size)})
+	backuptest.WantDisks(t, d, volume, map[string]*backuptest.Image{
+		disk: backuptest.NewImage(300_032).Fill(1, 0, size),
+	})
 }
 
 func TestFullTargetFailsBackupAndLeavesNothing(t *testing.T) {
@@ -380,7 +388,9 @@ func TestFullTargetFailsBackupAndLeavesNothing(t *testing.T) {
 			testutil.WantErrorWith(t, err, storage.ErrNoSpace, "no space left in "+d.path)
 			wantFiles(t, d, before)
 		}
-		wantFull(backuptest.VM(100, 1, map[string]*backuptest.Image{disk: backuptest.NewImage(24*mib).Fill(1, 0, 24*mib)}))
+		wantFull(backuptest.VM(100, 1, map[string]*backuptest.Image{
+			disk: backuptest.NewImage(24*mib).Fill(1, 0, 24*mib),
+		}))
 
 		// There is space for the archive and its notes, but not for its other companions.
 		var fs syscall.Statfs_t

@@ -32,7 +32,9 @@ const (
 const bufferSize = 1 << 20
 
 // compress passes what produce writes to out. Compression runs concurrently with produce.
-func compress(ctx context.Context, out io.Writer, compression string, threads int, produce func(io.Writer) error) error {
+func compress(
+	ctx context.Context, out io.Writer, compression string, threads int, produce func(io.Writer) error,
+) error {
 	// The default leaves at least half of the CPUs to the guests.
 	const maxDefaultThreads = 4
 	threads = min(cmp.Or(threads, min(maxDefaultThreads, runtime.NumCPU()/2)), runtime.NumCPU())

@@ -91,7 +91,8 @@ type fileReader struct {
 	total   int64 // for reports of progress; 0 for none
 	sum     checksum
 	dropped int64
-	// err is a failure to read. It is the cause of whatever a decoder reports, and does not mean that the archive is bad.
+	// err is a failure to read. It is the cause of whatever a decoder reports, and does not mean that the archive is
+	// bad.
 	err error
 }
 

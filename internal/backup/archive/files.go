@@ -23,8 +23,8 @@ func OpenFiles(dir, volume string) (Files, error) {
 	f := Files{&directory{path: dir}, volume}
 	a, err := f.dir.find(volume)
 	if err == nil && a.typ != backup.Container {
-		err = model.Errorf(model.ErrInvalid, "%s is not a container's archive, and a VMA archive can only be read as a "+
-			"whole; restore it to a new VM with `sauh backup restore`, or back up VMs to a repository", a.file)
+		err = model.Errorf(model.ErrInvalid, "%s is not a container's archive, and a VMA archive can only be read as "+
+			"a whole; restore it to a new VM with `sauh backup restore`, or back up VMs to a repository", a.file)
 	}
 	return f, err
 }

@@ -59,7 +59,9 @@ func (d *directory) begin(n name) (*partial, error) {
 		return nil, d.explain(err)
 	}
 	files, err := d.files()
-	if err == nil && slices.ContainsFunc(files, func(file string) bool { return file != own && hasStem(file, n.stem) }) {
+	if err == nil && slices.ContainsFunc(files, func(file string) bool {
+		return file != own && hasStem(file, n.stem)
+	}) {
 		err = errExists(n)
 	}
 	if err != nil {

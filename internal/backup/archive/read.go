@@ -41,7 +41,8 @@ func (d *directory) Manifest(ctx context.Context, volume string) (backup.Manifes
 		})
 	case backup.Cluster:
 		if a.size > maxClusterDump {
-			return backup.Manifest{}, contentError(a, model.Errorf(backup.ErrCorrupt, "it exceeds %d MiB", maxClusterDump>>20))
+			return backup.Manifest{}, contentError(a,
+				model.Errorf(backup.ErrCorrupt, "it exceeds %d MiB", maxClusterDump>>20))
 		}
 		err = d.readAll(ctx, a, func(plain io.Reader) error {
 			dump, err := io.ReadAll(io.LimitReader(plain, maxClusterDump))
@@ -86,8 +87,9 @@ func (d *directory) readAll(ctx context.Context, a entry, consume func(io.Reader
 		return err
 	}
 	mismatch := func(format string, args ...any) error {
-		return model.Errorf(backup.ErrCorrupt, "backup %s is corrupt: %s; use another backup, or remove %s if you have "+
-			"replaced the archive on purpose", a.file, fmt.Sprintf(format, args...), d.join(a.file+recordSuffix))
+		return model.Errorf(backup.ErrCorrupt,
+			"backup %s is corrupt: %s; use another backup, or remove %s if you have replaced the archive on purpose",
+			a.file, fmt.Sprintf(format, args...), d.join(a.file+recordSuffix))
 	}
 	switch want := r.Checksum; {
 	case want != nil && a.size < want.Size:
@@ -115,8 +117,9 @@ func (d *directory) readAll(ctx context.Context, a entry, consume func(io.Reader
 // read passes the uncompressed content to consume, and returns the checksum of as much of the file as was read.
 func (d *directory) read(ctx context.Context, a entry, consume func(*plainReader) error) (checksum, error) {
 	if a.typ == backup.VM && !a.isVMA() {
-		return checksum{}, model.Errorf(model.ErrInvalid, "%s has the tar format of Proxmox VE 2.2 and earlier; restore "+
-			"it with Proxmox VE and back it up again", a.file)
+		return checksum{}, model.Errorf(model.ErrInvalid,
+			"%s has the tar format of Proxmox VE 2.2 and earlier; restore it with Proxmox VE and back it up again",
+			a.file)
 	}
 	f, err := os.OpenFile(d.join(a.file), os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {

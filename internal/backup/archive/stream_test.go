@@ -41,7 +41,9 @@ func readStream(t *testing.T, typ backup.Type, data []byte) error {
 	if typ == backup.Container {
 		dst = backup.Destination{Tree: openTree(t)}
 	}
-	return archive.Stream{Head: data[:len(data)/2], Pipe: bytes.NewBuffer(data[len(data)/2:])}.Read(t.Context(), "", dst)
+	return archive.Stream{
+		Head: data[:len(data)/2], Pipe: bytes.NewBuffer(data[len(data)/2:]),
+	}.Read(t.Context(), "", dst)
 }
 
 func TestATruncatedStreamIsNeverRestored(t *testing.T) {

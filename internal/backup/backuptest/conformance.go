@@ -178,7 +178,8 @@ func (s suite) roundTrip() {
 	})
 	s.equal("list", s.list(), []backup.Info{info})
 	if result.Read < mib || result.Stored < mib || reports.Swap(0) == 0 {
-		s.t.Errorf("read %d and stored %d bytes, want at least 1 MiB and reports of progress", result.Read, result.Stored)
+		s.t.Errorf("read %d and stored %d bytes, want at least 1 MiB and reports of progress",
+			result.Read, result.Stored)
 	}
 	s.equal("bytes read from an empty disk", images["drive-scsi1"].BytesRead, int64(0))
 	s.wantManifest(info.Name, src.Manifest)

@@ -134,7 +134,8 @@ func (a *appliance) takeMessage() string {
 	var words []string
 	for line := range strings.Lines(string(data[:n])) {
 		if !strings.HasPrefix(line, "libguestfs: warning: ") {
-			words = append(words, strings.FieldsFunc(strings.TrimPrefix(line, "libguestfs: error: "), func(r rune) bool {
+			words = append(words, strings.FieldsFunc(strings.TrimPrefix(line,
+				"libguestfs: error: "), func(r rune) bool {
 				return r == ' ' || !unicode.IsPrint(r)
 			})...)
 		}

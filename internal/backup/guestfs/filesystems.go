@@ -85,13 +85,16 @@ func (f fileSystem) mount(ctx context.Context, a *appliance) error {
 	options := "ro" // it still replays the journal
 	switch f.kind {
 	case "crypto_LUKS", "BitLocker":
-		return model.Errorf(model.ErrInvalid, "%q is encrypted with %s, so its files cannot be read; %s, and unlock it there",
+		return model.Errorf(model.ErrInvalid,
+			"%q is encrypted with %s, so its files cannot be read; %s, and unlock it there",
 			f.name, strings.TrimPrefix(f.kind, "crypto_"), remedy)
 	case "":
-		return model.Errorf(model.ErrInvalid, "%q has no known file system, so it is empty, encrypted or damaged; if it "+
-			"should have files, %s", f.name, remedy)
+		return model.Errorf(model.ErrInvalid,
+			"%q has no known file system, so it is empty, encrypted or damaged; if it should have files, %s",
+			f.name, remedy)
 	case "zfs_member":
-		return model.Errorf(model.ErrInvalid, "%q is part of a ZFS pool, whose files cannot be read; %s", f.name, remedy)
+		return model.Errorf(model.ErrInvalid, "%q is part of a ZFS pool, whose files cannot be read; %s",
+			f.name, remedy)
 	case "btrfs":
 		options += ",subvolid=5" // the top level, which contains all subvolumes
 	}

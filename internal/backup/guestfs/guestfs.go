@@ -182,7 +182,8 @@ func (s *source) Walk(ctx context.Context, top string, _ bool, visit files.Visit
 	return s.with(ctx, top, func(f file) error {
 		switch h := f.status.header(top); {
 		case top == "/":
-			return model.Errorf(model.ErrInvalid, "the file systems of a backup cannot be downloaded together; select one")
+			return model.Errorf(model.ErrInvalid,
+				"the file systems of a backup cannot be downloaded together; select one")
 		case f.entry.Type.IsDir():
 			return s.consume(ctx, func(r io.Reader) error { return visitTar(top, r, visit) },
 				"tar-out", f.path, "-", "numericowner:true", "xattrs:true", "acls:true")

@@ -30,8 +30,8 @@ func locate() (guestfish, recipe string, err error) {
 			return guestfish, found[0], nil
 		}
 	}
-	return "", "", model.Errorf(model.ErrUnavailable, "reading files from a backup in a repository requires libguestfs; "+
-		"run `apt install --no-install-recommends guestfish libguestfs-xfs` on this node")
+	return "", "", model.Errorf(model.ErrUnavailable, "reading files from a backup in a repository requires "+
+		"libguestfs; run `apt install --no-install-recommends guestfish libguestfs-xfs` on this node")
 }
 
 // buildImage builds the appliance from the node's packages and kernel, unless cache has a current one. It returns the

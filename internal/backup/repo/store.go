@@ -63,8 +63,9 @@ func refusef(format string, args ...any) error {
 }
 
 var (
-	errNoRepository = refusef("the repository is missing: check that the location is correct and that its file system " +
-		"is mounted")
+	errNoRepository = refusef(
+		"the repository is missing: check that the location is correct and that its file system is mounted",
+	)
 	errOldFormat = refusef("its format is too old: create a new repository")
 )
 

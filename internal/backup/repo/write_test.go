@@ -99,7 +99,8 @@ func TestFileMaySpanSeveralContents(t *testing.T) {
 	dump := make([]byte, 2*maxPiece+1)
 	testutil.Value(filled(1, int64(len(dump))).ReadAt(dump, 0))(t)
 	src := backup.Source{
-		Type: backup.Cluster, Time: backuptest.Time(0), Files: map[string][]byte{backup.ClusterDump: dump, "empty": {}}}
+		Type: backup.Cluster, Time: backuptest.Time(0), Files: map[string][]byte{backup.ClusterDump: dump, "empty": {}},
+	}
 	info := testutil.Value(f.Write(t.Context(), src, backup.WriteOptions{}))(t).Info
 	equal(t, "name", info.Name, "backup/config/0/2026-01-02T03:04:05Z")
 	got := testutil.Value(f.Manifest(t.Context(), info.Name))(t)

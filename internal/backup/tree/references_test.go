@@ -24,7 +24,8 @@ func TestContainerReferencesAreHiddenFromOtherReaders(t *testing.T) {
 	}
 	list := exec.Command("tar", "tf", "-")
 	list.Stdin = &archive
-	if got, err := list.CombinedOutput(); err != nil || string(got) != "./etc/vzdump/pct.conf\n./etc/vzdump/pct.fw\n./\n" {
+	if got, err := list.CombinedOutput(); err != nil ||
+		string(got) != "./etc/vzdump/pct.conf\n./etc/vzdump/pct.fw\n./\n" {
 		t.Errorf("tar lists %q: %v", got, err)
 	}
 }

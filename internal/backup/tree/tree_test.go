@@ -97,7 +97,8 @@ func sample(t *testing.T) string {
 		must(t, unix.Setxattr(dir+"/shared", name, value, 0))
 	}
 	must(t, unix.Setxattr(dir+"/etc/a", "user.a=b%25", []byte("\x00\n\xff"), 0))
-	must(t, unix.Setxattr(dir+"/ping", "security.capability", append([]byte{1, 0, 0, 2, 0, 0x20}, make([]byte, 14)...), 0))
+	must(t,
+		unix.Setxattr(dir+"/ping", "security.capability", append([]byte{1, 0, 0, 2, 0, 0x20}, make([]byte, 14)...), 0))
 	return dir
 }
 

@@ -14,15 +14,17 @@ import (
 
 func (h Header) validate() error {
 	if len(h.Devices) > maxDevices || len(h.Files) > tableEntries {
-		return model.Errorf(model.ErrInvalid, "an archive holds at most %d disks and %d files", maxDevices, tableEntries)
+		return model.Errorf(model.ErrInvalid, "an archive holds at most %d disks and %d files",
+			maxDevices, tableEntries)
 	}
 	for name, data := range h.Files {
 		if !validName(name) {
 			return model.Errorf(model.ErrInvalid, "invalid file name %q", name)
 		}
 		if len(data) > maxBlobSize {
-			return model.Errorf(model.ErrInvalid, "%s has %d bytes, but a VMA archive allows %d: shorten it, or back up "+
-				"to a storage of type kopia", name, len(data), maxBlobSize)
+			return model.Errorf(model.ErrInvalid,
+				"%s has %d bytes, but a VMA archive allows %d: shorten it, or back up to a storage of type kopia",
+				name, len(data), maxBlobSize)
 		}
 	}
 	for i, d := range h.Devices {
@@ -30,8 +32,9 @@ func (h Header) validate() error {
 			return model.Errorf(model.ErrInvalid, "invalid or repeated device name %q", d.Name)
 		}
 		if d.Size <= 0 || d.Size > maxDeviceSize || d.Size%SectorSize != 0 {
-			return model.Errorf(model.ErrInvalid, "%s has %d bytes, but a VMA archive needs a positive multiple of %d up "+
-				"to 256 TiB", d.Name, d.Size, SectorSize)
+			return model.Errorf(model.ErrInvalid,
+				"%s has %d bytes, but a VMA archive needs a positive multiple of %d up to 256 TiB",
+				d.Name, d.Size, SectorSize)
 		}
 	}
 	return nil

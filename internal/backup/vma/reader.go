@@ -155,7 +155,8 @@ func (r *Reader) account(s *stream, cluster int64, mask uint16) error {
 		return corrupt("cluster %d of %s appears twice", cluster, s.Name)
 	}
 	if r.pages += len(s.seen.pages) - before; r.pages > maxPages {
-		return model.Errorf(model.ErrInvalid, "the clusters are scattered over more than %d TiB, which is not supported",
+		return model.Errorf(model.ErrInvalid,
+			"the clusters are scattered over more than %d TiB, which is not supported",
 			maxPages*pageClusters*ClusterSize>>40)
 	}
 	return nil

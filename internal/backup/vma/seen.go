@@ -3,8 +3,8 @@ package vma
 const (
 	// pageClusters covers 256 MiB of a disk with 512 bytes.
 	pageClusters = 4096
-	// maxPages limits the bitmaps of an archive to about 70 MiB. That suffices for 32 TiB of disks in any order, and for
-	// any size in ascending order.
+	// maxPages limits the bitmaps of an archive to about 70 MiB. That suffices for 32 TiB of disks in any order, and
+	// for any size in ascending order.
 	maxPages = 128 << 10
 )
 

@@ -95,7 +95,8 @@ func verify(t testing.TB, archive io.Reader) error {
 			continue
 		}
 		i := slices.IndexFunc(r.Devices, func(d Device) bool { return d.Name == c.Device })
-		if c.Offset < 0 || len(c.Data) == 0 || len(c.Data) > maxChunk || c.Offset+int64(len(c.Data)) > r.Devices[i].Size {
+		if c.Offset < 0 || len(c.Data) == 0 || len(c.Data) > maxChunk ||
+			c.Offset+int64(len(c.Data)) > r.Devices[i].Size {
 			t.Fatalf("got %d bytes at offset %d of %v", len(c.Data), c.Offset, r.Devices[i])
 		}
 	}

@@ -67,7 +67,8 @@ func processesOfAppliance() []string {
 	all, _ := filepath.Glob("/proc/[0-9]*")
 	return slices.DeleteFunc(all, func(dir string) bool {
 		status, _ := os.ReadFile(dir + "/status")
-		return !bytes.Contains(status, fmt.Append(nil, "Uid:\t", applianceUser)) || bytes.Contains(status, []byte("zombie"))
+		return !bytes.Contains(status, fmt.Append(nil, "Uid:\t", applianceUser)) ||
+			bytes.Contains(status, []byte("zombie"))
 	})
 }
 

@@ -74,7 +74,9 @@ func (p Process) Browse(
 	if _, err := control.Read(make([]byte, 1)); err != nil { // the worker sends one byte when it is ready
 		_ = b.Close()
 		if errors.Is(context.Cause(opening), model.ErrUnavailable) {
-			return nil, storage.Unreachablef("backup storage %s is not responding; check its disk or server and the network", at.Storage)
+			return nil, storage.Unreachablef(
+				"backup storage %s is not responding; check its disk or server and the network", at.Storage,
+			)
 		}
 		return nil, cmp.Or(b.err, err)
 	}

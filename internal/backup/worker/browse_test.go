@@ -84,7 +84,9 @@ func unzipped(t *testing.T, data []byte) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	for _, f := range testutil.Value(zip.NewReader(bytes.NewReader(data), int64(len(data))))(t).File {
-		if all[f.Name] = string(testutil.Value(io.ReadAll(testutil.Value(f.Open())(t)))(t)); f.Mode()&fs.ModeSymlink != 0 {
+		if all[f.Name] = string(
+			testutil.Value(io.ReadAll(testutil.Value(f.Open())(t)))(t),
+		); f.Mode()&fs.ModeSymlink != 0 {
 			all[f.Name] = "-> " + all[f.Name]
 		}
 	}
@@ -122,7 +124,8 @@ func wantDownloadError(t *testing.T, b backup.Browser, name string, kind error, 
 func TestSingleFilesOfAnArchive(t *testing.T) {
 	dir := t.TempDir()
 	writeArchive(t, dir,
-		member{tar.TypeDir, "./", ""}, member{tar.TypeReg, "./bin/busybox", "program"}, member{tar.TypeDir, "./srv/", ""},
+		member{tar.TypeDir, "./", ""}, member{tar.TypeReg, "./bin/busybox", "program"},
+		member{tar.TypeDir, "./srv/", ""},
 		member{tar.TypeReg, "./srv/twice", "old"}, member{tar.TypeReg, "./srv/" + hostileName, "hostile"},
 		member{tar.TypeLink, "./srv/ls", "./bin/busybox"}, member{tar.TypeLink, "./srv/sh", "./bin/busybox"},
 		member{tar.TypeSymlink, "./srv/passwd", "/etc/passwd"}, member{tar.TypeFifo, "./srv/pipe", ""},
@@ -142,7 +145,8 @@ func TestSingleFilesOfAnArchive(t *testing.T) {
 		"srv/passwd": "-> /etc/passwd", "srv/twice": "newer",
 	})
 	same(t, "tar", untarred(t, download(t, b, "/srv", backup.Tar)), map[string]string{
-		"srv/": "5 33  ", `srv/..\up`: "0 33 b inside", "srv/" + hostileName: "0 33 b hostile", "srv/ls": "0 33 b program",
+		"srv/": "5 33  ", `srv/..\up`: "0 33 b inside", "srv/" + hostileName: "0 33 b hostile",
+		"srv/ls": "0 33 b program",
 		"srv/sh": "1 33 b srv/ls", "srv/passwd": "2 33  /etc/passwd", "srv/pipe": "6 33  ", "srv/twice": "0 33 b newer",
 	})
 	same(t, "members of the root", len(unzipped(t, download(t, b, "/", backup.Zip))), 9)

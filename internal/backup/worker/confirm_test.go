@@ -12,8 +12,10 @@ import (
 
 func TestABackupIsListedOnlyAfterTheAgentHasConfirmedIt(t *testing.T) {
 	for name, at := range map[string]backup.Location{
-		"archive":    {Dump: filepath.Join(t.TempDir(), "dump")},
-		"repository": {Repository: &backup.Repository{Password: "correct-horse", Cache: t.TempDir(), Path: t.TempDir()}},
+		"archive": {Dump: filepath.Join(t.TempDir(), "dump")},
+		"repository": {
+			Repository: &backup.Repository{Password: "correct-horse", Cache: t.TempDir(), Path: t.TempDir()},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if at.Repository != nil {

@@ -62,7 +62,9 @@ func openExport(ctx context.Context, device string, e backup.Export, f *limiter,
 		if err != nil {
 			return nil, err
 		}
-		s := &nbdImage{Conn: c, device: device, export: e, limiter: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break)}
+		s := &nbdImage{
+			Conn: c, device: device, export: e, limiter: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break),
+		}
 		if e.Discard {
 			s.cursor = d.add(c)
 		}
@@ -76,7 +78,9 @@ func openExport(ctx context.Context, device string, e backup.Export, f *limiter,
 		if err != nil {
 			return nil, err
 		}
-		return &nbdImage{Conn: i.Conn, device: device, limiter: f, end: i.Close, stop: context.AfterFunc(ctx, i.Break)}, nil
+		return &nbdImage{
+			Conn: i.Conn, device: device, limiter: f, end: i.Close, stop: context.AfterFunc(ctx, i.Break),
+		}, nil
 	}
 	return memoryImage{bytes.NewReader(e.Data)}, nil
 }

@@ -119,7 +119,8 @@ func TestACancelledBackupIsNotListed(t *testing.T) {
 func TestHungOrDeadWorkerFailsOperation(t *testing.T) {
 	at := backup.Location{Storage: "nas"}
 	hung := worker.Process{Command: []string{"sleep", "3600"}, Stall: time.Millisecond}
-	if _, err := hung.List(t.Context(), at); !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "nas") {
+	if _, err := hung.List(t.Context(), at); !errors.Is(err, model.ErrUnavailable) ||
+		!strings.Contains(err.Error(), "nas") {
 		t.Errorf("a hung worker: %v, want ErrUnavailable and the storage's name", err)
 	}
 	dead := worker.Process{Command: []string{"sh", "-c", "echo out of memory >&2; exit 2"}}

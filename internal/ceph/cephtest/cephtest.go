@@ -32,8 +32,8 @@ func programs() []string {
 	return []string{"ceph", "ceph-mon", "ceph-mgr", "ceph-osd", "monmaptool", "rbd", "qemu-img", "qemu-io"}
 }
 
-// Lazy is one cluster for all tests of a binary, started by the first that needs it. Its zero value has one node, one OSD and the pool "rbd".
-// TestMain calls Stop.
+// Lazy is one cluster for all tests of a binary, started by the first that needs it. Its zero value has one node, one
+// OSD and the pool "rbd". TestMain calls Stop.
 type Lazy struct {
 	// Nodes is the number of nodes; 0 means one. Each has a monitor, a manager and an OSD.
 	Nodes int
@@ -52,7 +52,8 @@ func (l *Lazy) Get(t testing.TB) *Runner {
 		t.Skip("needs root")
 	}
 	if _, err := sys.Output(t.Context(), append([]string{"which"}, programs()...)...); err != nil {
-		t.Skipf("needs %s: install ceph-mon ceph-mgr ceph-osd ceph-common qemu-utils qemu-block-extra", strings.Join(programs(), ", "))
+		t.Skipf("needs %s: install ceph-mon ceph-mgr ceph-osd ceph-common qemu-utils qemu-block-extra",
+			strings.Join(programs(), ", "))
 	}
 	l.once.Do(func() { l.err = l.start() })
 	if l.err != nil {
@@ -80,7 +81,9 @@ func (l *Lazy) start() error {
 	if err := l.runner.Up(ctx); err != nil {
 		return err
 	}
-	if err := l.runner.CreatePool(ctx, Pool{Name: "rbd", PGs: 16, Size: len(nodes), MinSize: len(nodes)/2 + 1}); err != nil {
+	if err := l.runner.CreatePool(ctx, Pool{
+		Name: "rbd", PGs: 16, Size: len(nodes), MinSize: len(nodes)/2 + 1,
+	}); err != nil {
 		return err
 	}
 	return l.runner.Await(ctx, ceph.Status.Ready)
@@ -94,7 +97,8 @@ func nodes(dir string, n int) []Node {
 	for i := range all {
 		name := fmt.Sprintf("n%d", i+1)
 		all[i] = Node{
-			Name: name, Address: netip.AddrFrom4([4]byte{127, net[0]/2 + 1, net[1], byte(i + 1)}), Dir: filepath.Join(dir, name),
+			Name: name, Address: netip.AddrFrom4([4]byte{127, net[0]/2 + 1, net[1], byte(i + 1)}),
+			Dir:  filepath.Join(dir, name),
 			OSDs: []OSD{{ID: i, UUID: uuid.New().String(), Size: 8 * units.GiB}},
 		}
 	}
@@ -125,7 +129,8 @@ func newReaper(dir string) (*reaper, error) {
 		return nil, err
 	}
 	defer read.Close()
-	shell, err := sys.StartHolder([]string{"/bin/sh", "-c", `cat <&3; until rm -rf "$0"; do sleep 0.1; done`, dir}, read)
+	shell, err := sys.StartHolder([]string{"/bin/sh", "-c", `cat <&3; until rm -rf "$0"; do sleep 0.1; done`, dir},
+		read)
 	return &reaper{shell, held}, err
 }
 

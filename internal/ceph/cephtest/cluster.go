@@ -74,7 +74,8 @@ func (c Cluster) Text(n Node) string {
 	_, text, _ := strings.Cut(string(ceph.SetMons([]byte(shared.Text()), mons)), "\n")
 	own := "public_addr = " + n.Address.String() + "\nlog_file = " + n.Dir + "/$name.log\n"
 	for section, lines := range map[string]string{
-		"global": "keyring = " + n.Keyring() + "\nrun_dir = " + n.Dir + "\ncrash_dir = " + n.Dir + "/crash\nlog_to_stderr = false\n",
+		"global": "keyring = " + n.Keyring() + "\nrun_dir = " + n.Dir + "\ncrash_dir = " + n.Dir +
+			"/crash\nlog_to_stderr = false\n",
 		"mon": own + "mon_data = " + n.Dir + "/mon.$id\n" +
 			// with the shared keyring, monitors reject each other and never form a quorum
 			"keyring = $mon_data/keyring\n" +

@@ -60,7 +60,8 @@ func (r *Runner) Create(ctx context.Context, n Node) error {
 		}
 	}
 	// The keys grant full access, so only root may read them.
-	if err := errors.Join(os.WriteFile(n.Conf(), []byte(r.Text(n)), 0o644), os.WriteFile(n.Keyring(), []byte(r.keys), 0o600)); err != nil {
+	if err := errors.Join(os.WriteFile(n.Conf(), []byte(r.Text(n)), 0o644),
+		os.WriteFile(n.Keyring(), []byte(r.keys), 0o600)); err != nil {
 		return err
 	}
 	if err := daemons.WritePythonPath(n.pythonPath()); err != nil {
@@ -220,9 +221,13 @@ type Pool struct {
 // CreatePool creates a pool. It is idempotent.
 func (r *Runner) CreatePool(ctx context.Context, p Pool) error {
 	pgs := strconv.Itoa(p.PGs)
-	err := r.commands(ctx, []string{"osd", "pool", "create", p.Name, pgs, pgs, "replicated", "--size", strconv.Itoa(p.Size)})
+	err := r.commands(ctx, []string{
+		"osd", "pool", "create", p.Name, pgs, pgs, "replicated", "--size", strconv.Itoa(p.Size),
+	})
 	if err == nil {
-		err = r.commands(ctx, []string{"osd", "pool", "set", p.Name, "min_size", strconv.Itoa(p.MinSize)}, []string{"osd", "pool", "application", "enable", p.Name, "rbd"})
+		err = r.commands(ctx, []string{"osd", "pool", "set", p.Name, "min_size", strconv.Itoa(p.MinSize)}, []string{
+			"osd", "pool", "application", "enable", p.Name, "rbd",
+		})
 	}
 	if err != nil {
 		return fmt.Errorf("create pool %s: %w", p.Name, err)

@@ -76,7 +76,8 @@ func (k *Supervisor) Stop(ctx context.Context, service string, force bool, logf 
 		}
 		logf("stopped %s", d.Name())
 		if !force && !k.awaitAbsence(ctx, d) { // after a forced stop, Ceph may be unable to respond
-			logf("WARN: Ceph has not noticed that %s is stopped; check `sauh ceph status` before you stop more", d.Name())
+			logf("WARN: Ceph has not noticed that %s is stopped; check `sauh ceph status` before you stop more",
+				d.Name())
 		}
 	}
 	return nil

@@ -89,7 +89,8 @@ func TestAnOSDWithRequiredDataIsDestroyedOnlyByForce(t *testing.T) {
 		return []byte(`{"osds":[{"osd":2,"uuid":"u2"}]}`), nil
 	}
 	testutil.Must(t, k.Stop(t.Context(), "osd.2", false, t.Logf))
-	if err := k.DestroyOSD(t.Context(), 2, true, false, t.Logf); err == nil || !strings.Contains(err.Error(), "32 pgs") {
+	if err := k.DestroyOSD(t.Context(), 2, true, false, t.Logf); err == nil ||
+		!strings.Contains(err.Error(), "32 pgs") {
 		t.Errorf("got %v", err)
 	}
 	if _, err := os.Stat(file); err != nil {

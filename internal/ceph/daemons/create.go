@@ -64,7 +64,8 @@ func (k *Supervisor) makeMon(ctx context.Context, d Daemon, m Mon) error {
 	}
 	if m.First {
 		at := ceph.MonAddress(m.Address)
-		_, err = sys.Output(ctx, "monmaptool", "--create", "--clobber", "--enable-all-features", "--fsid", m.FSID, "--addv", k.node, at, monmap)
+		_, err = sys.Output(ctx, "monmaptool", "--create", "--clobber", "--enable-all-features", "--fsid", m.FSID,
+			"--addv", k.node, at, monmap)
 	} else {
 		_, err = k.askWithRetry(ctx, "mon", "getmap", "--out-file", monmap)
 	}
@@ -74,7 +75,9 @@ func (k *Supervisor) makeMon(ctx context.Context, d Daemon, m Mon) error {
 	if err := chownToCeph(monmap); err != nil {
 		return err
 	}
-	if _, err := sys.Output(ctx, append([]string{"ceph-mon", "--mkfs", "--id", k.node, "--monmap", monmap, "--keyring", keyring}, asCeph()...)...); err != nil {
+	if _, err := sys.Output(ctx,
+		append([]string{"ceph-mon", "--mkfs", "--id", k.node, "--monmap", monmap, "--keyring", keyring},
+			asCeph()...)...); err != nil {
 		return err
 	}
 	return k.finish(ctx, d)
@@ -139,7 +142,8 @@ func (k *Supervisor) DestroyMon(ctx context.Context) error {
 	}
 	left := slices.DeleteFunc(quorum(answer), func(n string) bool { return n == k.node })
 	if all := len(q.Monmap.Mons) - 1; len(left) <= all/2 {
-		return fmt.Errorf("removing the monitor on %s would leave Ceph without quorum and block all I/O: only %d of the %d other monitors are running", k.node, len(left), all)
+		return fmt.Errorf("removing the monitor on %s would leave Ceph without quorum and block all I/O: "+
+			"only %d of the %d other monitors are running", k.node, len(left), all)
 	}
 	if _, err := k.ask(ctx, "mon", "remove", k.node); err != nil {
 		return err
@@ -149,7 +153,10 @@ func (k *Supervisor) DestroyMon(ctx context.Context) error {
 
 func (k *Supervisor) has(d Daemon) error {
 	if !slices.Contains(k.List(), d) {
-		return fmt.Errorf("node %s has no %s: run `sauh ceph status` or `sauh ceph crush` to list the daemons of each node", k.node, d.Name())
+		return fmt.Errorf(
+			"node %s has no %s: run `sauh ceph status` or `sauh ceph crush` to list the daemons of each node",
+			k.node, d.Name(),
+		)
 	}
 	return nil
 }
@@ -288,7 +295,8 @@ func (k *Supervisor) CreateOSD(ctx context.Context, path string, size int64) (id
 // recordIdentity writes an OSD's UUID and device link to its directory. Both Ceph and undo need them.
 func (k *Supervisor) recordIdentity(d Daemon, uuid, path string) error {
 	fsid := filepath.Join(d.dir(k.lib), "fsid")
-	return errors.Join(sys.WriteFile(fsid, []byte(uuid+"\n")), chownToCeph(fsid), os.Symlink(stableName(path), filepath.Join(d.dir(k.lib), "block")))
+	return errors.Join(sys.WriteFile(fsid, []byte(uuid+"\n")), chownToCeph(fsid),
+		os.Symlink(stableName(path), filepath.Join(d.dir(k.lib), "block")))
 }
 
 // makeOSD initializes and starts an OSD. It first creates a file unless size is 0.
@@ -300,10 +308,13 @@ func (k *Supervisor) makeOSD(ctx context.Context, d Daemon, uuid, path string, s
 	} else if err := eraseLabelCopies(path); err != nil {
 		return err
 	}
-	if err := errors.Join(chownToCeph(filepath.Join(d.dir(k.lib), "block")), k.createKey(ctx, d, "mon", "allow profile osd", "mgr", "allow profile osd", "osd", "allow *")); err != nil {
+	if err := errors.Join(chownToCeph(filepath.Join(d.dir(k.lib), "block")),
+		k.createKey(ctx, d, "mon", "allow profile osd", "mgr", "allow profile osd", "osd", "allow *")); err != nil {
 		return err
 	}
-	if _, err := sys.Output(ctx, append([]string{"ceph-osd", "--mkfs", "--id", d.ID, "--osd-uuid", uuid, "--no-mon-config"}, asCeph()...)...); err != nil {
+	if _, err := sys.Output(ctx,
+		append([]string{"ceph-osd", "--mkfs", "--id", d.ID, "--osd-uuid", uuid, "--no-mon-config"},
+			asCeph()...)...); err != nil {
 		return err
 	}
 	return k.finish(ctx, d)
@@ -395,7 +406,9 @@ func CheckOSDPath(ctx context.Context, path string, size int64) error {
 // checkOSDPath validates the location of a new OSD, and reports whether it is a file to be created.
 func checkOSDPath(ctx context.Context, path string, size int64) (file bool, err error) {
 	if !filepath.IsAbs(path) {
-		return false, fmt.Errorf("%s is not an absolute path: specify a device such as /dev/sdb, or the path and size of a new file", path)
+		return false, fmt.Errorf(
+			"%s is not an absolute path: specify a device such as /dev/sdb, or the path and size of a new file", path,
+		)
 	}
 	info, err := os.Stat(path)
 	switch {
@@ -404,13 +417,15 @@ func checkOSDPath(ctx context.Context, path string, size int64) (file bool, err 
 	case errors.Is(err, os.ErrNotExist) && size == 0:
 		return false, fmt.Errorf("%s does not exist: specify a device, or use --size to create a file", path)
 	case errors.Is(err, os.ErrNotExist) && size < minOSDSize:
-		return false, fmt.Errorf("an OSD requires at least %s, got %s", units.FormatBytes(minOSDSize), units.FormatBytes(size))
+		return false, fmt.Errorf("an OSD requires at least %s, got %s",
+			units.FormatBytes(minOSDSize), units.FormatBytes(size))
 	case errors.Is(err, os.ErrNotExist):
 		return true, nil
 	case err != nil:
 		return false, err
 	case info.Mode()&os.ModeDevice == 0 || info.Mode()&os.ModeCharDevice != 0:
-		return false, fmt.Errorf("%s exists and is not a block device: specify a device, or a file that does not exist yet", path)
+		return false,
+			fmt.Errorf("%s exists and is not a block device: specify a device, or a file that does not exist yet", path)
 	case size != 0:
 		return false, fmt.Errorf("%s is a device, and an OSD uses the whole device: omit the size", path)
 	}
@@ -459,7 +474,8 @@ func (k *Supervisor) DestroyOSD(ctx context.Context, id int, wipe, force bool, l
 		return err
 	}
 	if !known {
-		logf("NOTE: this node's %s was already removed from Ceph, and any OSD with that ID is a different one: removing only the local data", d.Name())
+		logf("NOTE: this node's %s was already removed from Ceph, and any OSD with that ID is a different one: "+
+			"removing only the local data", d.Name())
 	}
 	if known && !force {
 		objection, err := ceph.Objection(ctx, k.ask, "destroy", "osd", d.ID)
@@ -467,8 +483,8 @@ func (k *Supervisor) DestroyOSD(ctx context.Context, id int, wipe, force bool, l
 			return fmt.Errorf("check whether %s can be destroyed: %w", d.Name(), err)
 		}
 		if objection != "" {
-			return fmt.Errorf("%s still holds required data (%s): run `sauh ceph osd out %d` and wait for rebalancing to finish, "+
-				"or use --force to destroy it anyway", d.Name(), objection, id)
+			return fmt.Errorf("%s still holds required data (%s): run `sauh ceph osd out %d` and wait for "+
+				"rebalancing to finish, or use --force to destroy it anyway", d.Name(), objection, id)
 		}
 	}
 	k.mu.Lock() // prevents a restart meanwhile

@@ -72,7 +72,10 @@ type Supervisor struct {
 
 // New returns the supervisor for a node. It uses systemd if that is running, and otherwise child cgroups of cgroup.
 func New(node, cgroup string, log *slog.Logger) *Supervisor {
-	k := &Supervisor{node: node, log: log, service: cgroups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask, lastStart: map[Daemon]time.Time{}}
+	k := &Supervisor{
+		node: node, log: log, service: cgroups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask,
+		lastStart: map[Daemon]time.Time{},
+	}
 	k.logFile, k.dev, k.sockets, k.held = ceph.LogFile, "/dev", "/run/ceph", map[Daemon]Hold{}
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		k.service = systemd{"/run/systemd/system"}
@@ -104,7 +107,10 @@ func KeyringOf(user string) string { return "ceph.client." + user + ".keyring" }
 func WriteConfig(files map[string][]byte) error {
 	existing, err := os.ReadFile(filepath.Join(etc, Conf))
 	if err == nil && !ceph.IsShared(existing) {
-		return fmt.Errorf("this node has the configuration of another Ceph cluster in %s: move it and its keyrings elsewhere first", filepath.Join(etc, Conf))
+		return fmt.Errorf(
+			"this node has the configuration of another Ceph cluster in %s: move it and its keyrings elsewhere first",
+			filepath.Join(etc, Conf),
+		)
 	}
 	for name, content := range files {
 		file, mode := filepath.Join(etc, name), os.FileMode(0o600)
@@ -167,7 +173,9 @@ func (k *Supervisor) Ensure(ctx context.Context) {
 func (k *Supervisor) ensure(ctx context.Context, d Daemon) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !slices.Contains(k.List(), d) || k.stopped(d) || k.service.running(ctx, d) || time.Since(k.lastStart[d]) < restartDelay { // it may have been removed since
+	// it may have been removed since
+	if !slices.Contains(k.List(), d) || k.stopped(d) || k.service.running(ctx, d) ||
+		time.Since(k.lastStart[d]) < restartDelay {
 		return
 	}
 	hold := k.service.hold(ctx, d)
@@ -340,7 +348,8 @@ func (k *Supervisor) await(ctx context.Context, what string, ok func([]byte) boo
 		if err == nil && ok(answer) {
 			return nil
 		}
-		if !wait.Sleep(ctx, max(pollInterval, time.Since(asked))) { // on a slow node, leave half of the time to the daemons
+		// on a slow node, leave half of the time to the daemons
+		if !wait.Sleep(ctx, max(pollInterval, time.Since(asked))) {
 			return fmt.Errorf("%s: the daemon keeps retrying; if this persists, check /var/log/ceph on this node", what)
 		}
 	}

@@ -121,7 +121,8 @@ func TestNewOSDDoesNotReplaceDaemonWithSameNumber(t *testing.T) {
 		return []byte(`{"osdid":987654}`), nil
 	}
 	file := filepath.Join(t.TempDir(), "data")
-	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err == nil || !strings.Contains(err.Error(), "already has osd.987654") {
+	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err == nil ||
+		!strings.Contains(err.Error(), "already has osd.987654") {
 		t.Errorf("got %v", err)
 	}
 	if !f.running(t.Context(), existing) || !slices.Contains(k.List(), existing) {
@@ -138,7 +139,9 @@ func anOSD(t *testing.T, k *Supervisor, id, uuid string) (d Daemon, file string)
 	d, file = Daemon{"osd", id}, filepath.Join(t.TempDir(), "data")
 	dir := d.dir(k.lib)
 	err := errors.Join(os.MkdirAll(dir, 0o700), os.Symlink(file, filepath.Join(dir, "block")))
-	for name, text := range map[string]string{file: label + uuid + "\n", filepath.Join(dir, "fsid"): uuid + "\n", filepath.Join(k.records, d.Name()): ""} {
+	for name, text := range map[string]string{
+		file: label + uuid + "\n", filepath.Join(dir, "fsid"): uuid + "\n", filepath.Join(k.records, d.Name()): "",
+	} {
 		err = errors.Join(err, os.WriteFile(name, []byte(text), 0o600))
 	}
 	if err != nil {
@@ -164,7 +167,8 @@ func TestFailedOSDDestroyCanBeRetried(t *testing.T) {
 		t.Error("the daemon is no longer running")
 	}
 	errNoMonitor = nil
-	if err := k.DestroyOSD(t.Context(), 2, true, false, t.Logf); err != nil || len(k.List()) != 0 || f.running(t.Context(), d) {
+	if err := k.DestroyOSD(t.Context(), 2, true, false, t.Logf); err != nil || len(k.List()) != 0 ||
+		f.running(t.Context(), d) {
 		t.Errorf("second attempt: %v", err)
 	}
 	if _, err := os.Stat(file); !errors.Is(err, os.ErrNotExist) {
@@ -174,7 +178,9 @@ func TestFailedOSDDestroyCanBeRetried(t *testing.T) {
 
 // A node that was removed from Ceph returns, and its OSD's number now belongs to another node.
 func TestAnotherNodesOSDOfTheSameNumberStays(t *testing.T) {
-	for what, osds := range map[string]string{"another one": `{"osd":2,"uuid":"new"}`, "none": `{"osd":1,"uuid":"old"}`} {
+	for what, osds := range map[string]string{
+		"another one": `{"osd":2,"uuid":"new"}`, "none": `{"osd":1,"uuid":"old"}`,
+	} {
 		k, _ := newSupervisor(t)
 		_, file := anOSD(t, k, "2", "old")
 		var asked []string
@@ -195,7 +201,9 @@ func TestAnotherNodesOSDOfTheSameNumberStays(t *testing.T) {
 }
 
 func TestReusedDiskIsNotErased(t *testing.T) {
-	for what, text := range map[string]string{"another OSD": label + "u3\n", "no OSD": "precious", "nothing there": ""} {
+	for what, text := range map[string]string{
+		"another OSD": label + "u3\n", "no OSD": "precious", "nothing there": "",
+	} {
 		k, _ := newSupervisor(t)
 		d, file := anOSD(t, k, "2", "u2")
 		if err := errors.Join(os.Remove(file), os.WriteFile(file, []byte(text), 0o600)); err != nil {
@@ -207,10 +215,13 @@ func TestReusedDiskIsNotErased(t *testing.T) {
 			}
 		}
 		reported := ""
-		if err := k.purge(t.Context(), d, func(format string, args ...any) { reported += fmt.Sprintf(format, args...) }); err != nil || len(k.List()) != 0 {
+		if err := k.purge(t.Context(), d, func(format string, args ...any) {
+			reported += fmt.Sprintf(format, args...)
+		}); err != nil || len(k.List()) != 0 {
 			t.Errorf("%s: %v, and %v remains", what, err, k.List())
 		}
-		if !strings.HasPrefix(reported, "WARN: nothing was erased because the data of osd.2 was not found: ") || !strings.Contains(reported, file) {
+		if !strings.HasPrefix(reported, "WARN: nothing was erased because the data of osd.2 was not found: ") ||
+			!strings.Contains(reported, file) {
 			t.Errorf("%s: told %q", what, reported)
 		}
 		if left, err := os.ReadFile(file); string(left) != text || (err != nil) != (text == "") {
@@ -231,7 +242,8 @@ func (f *fakeCeph) ask(ctx context.Context, command ...string) ([]byte, error) {
 	if f.asked != nil {
 		f.asked(line)
 	}
-	if ctx.Err() != nil || slices.ContainsFunc(f.fails, func(begin string) bool { return strings.HasPrefix(line, begin) }) {
+	if ctx.Err() != nil ||
+		slices.ContainsFunc(f.fails, func(begin string) bool { return strings.HasPrefix(line, begin) }) {
 		return nil, errors.New("no monitor answers")
 	}
 	switch {
@@ -268,7 +280,8 @@ func programs(t *testing.T, k *Supervisor) {
 	for name, script := range map[string]string{
 		"monmaptool": `for last; do :; done; echo map >"$last"`,
 		"ceph-mon":   "",
-		"ceph-osd":   `printf 'bluestore block device\n%s\n' "$5" | dd conv=notrunc status=none of="` + k.lib + `/osd/ceph-$3/block"; [ -z "$BROKEN" ]`,
+		"ceph-osd": `printf 'bluestore block device\n%s\n' "$5" | dd conv=notrunc status=none of="` + k.lib +
+			`/osd/ceph-$3/block"; [ -z "$BROKEN" ]`,
 	} {
 		if err := os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
 			t.Fatal(err)
@@ -286,7 +299,8 @@ func TestInterruptedMonitorJoinIsResumed(t *testing.T) {
 			cancel() // the others already have it in their monitor map
 		}
 	}}).ask
-	if err := k.CreateMon(ctx, Mon{First: true, Address: netip.MustParseAddr("10.0.2.1")}); err == nil || !strings.Contains(err.Error(), "keeps retrying") {
+	if err := k.CreateMon(ctx, Mon{First: true, Address: netip.MustParseAddr("10.0.2.1")}); err == nil ||
+		!strings.Contains(err.Error(), "keeps retrying") {
 		t.Errorf("got %v", err)
 	}
 	if d := (Daemon{"mon", "n1"}); !f.running(t.Context(), d) || !slices.Contains(k.List(), d) {
@@ -308,7 +322,9 @@ func TestInterruptedMonitorJoinIsResumed(t *testing.T) {
 }
 
 func TestDeviceHealthIsDisabledUnlessConfigured(t *testing.T) {
-	for dump, want := range map[string]int{`[]`: 1, `[{"section":"mgr","name":"mgr/devicehealth/enable_monitoring","value":"true"}]`: 0} {
+	for dump, want := range map[string]int{
+		`[]`: 1, `[{"section":"mgr","name":"mgr/devicehealth/enable_monitoring","value":"true"}]`: 0,
+	} {
 		k, f := newSupervisor(t)
 		programs(t, k)
 		set := 0

@@ -24,7 +24,8 @@ func checkBlank(ctx context.Context, device string) error {
 		return fmt.Errorf("check %s for existing data: %w", device, err)
 	}
 	if found := strings.Fields(string(out)); len(found) > 0 {
-		return fmt.Errorf("%s contains data (%s): use another device, or erase it with `wipefs --all %s` if the data is no longer needed",
+		return fmt.Errorf("%s contains data (%s): use another device, or erase it with `wipefs --all %s` if the data "+
+			"is no longer needed",
 			device, strings.Join(found, ", "), device)
 	}
 	return nil
@@ -109,12 +110,14 @@ func (k *Supervisor) relink(d Daemon) error {
 	}
 	var found []string
 	for _, e := range entries {
-		if path := filepath.Join(k.dev, e.Name()); kernelName.MatchString(e.Name()) && checkLabel(path, k.uuid(d)) == nil {
+		if path := filepath.Join(k.dev, e.Name()); kernelName.MatchString(e.Name()) &&
+			checkLabel(path, k.uuid(d)) == nil {
 			found = append(found, path)
 		}
 	}
 	if len(found) != 1 {
-		return fmt.Errorf("%s no longer contains the data of %s, and %d other disks do: attach its disk and detach any copies",
+		return fmt.Errorf("%s no longer contains the data of %s, and %d other disks do: attach its disk and detach "+
+			"any copies",
 			old, d.Name(), len(found))
 	}
 	_ = os.Remove(link + ".new") // left by a crash

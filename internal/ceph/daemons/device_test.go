@@ -36,7 +36,8 @@ func TestADeviceWithDataIsRefusedByNameAndNothingIsWritten(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := checkBlank(t.Context(), used); err == nil || !strings.Contains(err.Error(), used+" contains data (swap)") {
+	if err := checkBlank(t.Context(), used); err == nil ||
+		!strings.Contains(err.Error(), used+" contains data (swap)") {
 		t.Errorf("got %v", err)
 	}
 	if after, err := os.ReadFile(used); err != nil || string(after) != string(before) {
@@ -52,7 +53,8 @@ func TestBlankDeviceIsAccepted(t *testing.T) {
 
 func TestMissingDeviceIsNamed(t *testing.T) {
 	missing := device(t, false) + "x"
-	if err := checkBlank(t.Context(), missing); err == nil || !strings.Contains(err.Error(), "check "+missing+" for existing data") {
+	if err := checkBlank(t.Context(), missing); err == nil ||
+		!strings.Contains(err.Error(), "check "+missing+" for existing data") {
 		t.Errorf("got %v", err)
 	}
 }

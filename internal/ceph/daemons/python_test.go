@@ -14,7 +14,8 @@ func TestAManagerLoadsBcryptOnlyWhenItIsUsed(t *testing.T) {
 	k, _ := newSupervisor(t, "mgr.n1")
 	k.Ensure(t.Context())
 	installed := t.TempDir()
-	if err := os.WriteFile(filepath.Join(installed, "bcrypt.py"), []byte("print('loaded')\nsalt = 7\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(installed, "bcrypt.py"), []byte("print('loaded')\nsalt = 7\n"),
+		0o600); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PYTHONPATH", Daemon{"mgr", "n1"}.pythonPath(k.lib)+":"+installed)

@@ -13,9 +13,12 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// serveOSD answers on an OSD's admin socket with a state, and sends the OSD's name to updated when it is told to fetch the map.
+// serveOSD answers on an OSD's admin socket with a state, and sends the OSD's name to updated when it is told to fetch
+// the map.
 func serveOSD(t *testing.T, k *Supervisor, name, state string, updated chan<- string) {
-	l := testutil.Value(new(net.ListenConfig).Listen(t.Context(), "unix", filepath.Join(k.sockets, "ceph-"+name+".asok")))(t)
+	l := testutil.Value(
+		new(net.ListenConfig).Listen(t.Context(), "unix", filepath.Join(k.sockets, "ceph-"+name+".asok")),
+	)(t)
 	t.Cleanup(func() { l.Close() })
 	go func() {
 		for {
@@ -40,10 +43,13 @@ func TestOnlyOwnActiveOSDsThatAreMarkedDownFetchTheMap(t *testing.T) {
 	k.sockets = "."
 	updated := make(chan string, 10)
 	// osd.2 is stopped, and osd.4 is not managed by Sauh.
-	for name, state := range map[string]string{"osd.0": "active", "osd.1": "booting", "osd.3": "active", "osd.4": "active", "osd.5": "active"} {
+	for name, state := range map[string]string{
+		"osd.0": "active", "osd.1": "booting", "osd.3": "active", "osd.4": "active", "osd.5": "active",
+	} {
 		serveOSD(t, k, name, state, updated)
 	}
-	dump := `{"osds": [{"osd": 0, "up": 1}, {"osd": 1, "up": 0}, {"osd": 2, "up": 0}, {"osd": 3, "up": 0}, {"osd": 4, "up": 0}, {"osd": 5, "up": 0}]}`
+	dump := `{"osds": [{"osd": 0, "up": 1}, {"osd": 1, "up": 0}, {"osd": 2, "up": 0}, {"osd": 3, "up": 0}, {"osd": ` +
+		`4, "up": 0}, {"osd": 5, "up": 0}]}`
 	testutil.Must(t, k.Rejoin(t.Context(), []byte(dump)))
 	var got []string
 	for len(updated) > 0 {

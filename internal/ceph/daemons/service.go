@@ -90,7 +90,9 @@ func (g cgroups) start(ctx context.Context, d Daemon) error {
 		env = slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, "PYTHONPATH=") })
 		env = append(env, "PYTHONPATH="+d.pythonPath(lib))
 	}
-	p, err := os.StartProcess("/bin/sh", argv, &os.ProcAttr{Dir: "/", Env: env, Files: []*os.File{wait, out, out}, Sys: &syscall.SysProcAttr{Setsid: true}})
+	p, err := os.StartProcess("/bin/sh", argv, &os.ProcAttr{
+		Dir: "/", Env: env, Files: []*os.File{wait, out, out}, Sys: &syscall.SysProcAttr{Setsid: true},
+	})
 	if err != nil {
 		return fmt.Errorf("start %s: %w", d.Name(), err)
 	}

@@ -21,7 +21,8 @@ func TestADaemonRunsAsSoonAsItWasStarted(t *testing.T) {
 		t.Skip("needs a writable cgroup v2: ", err)
 	}
 	programs := t.TempDir()
-	if err := os.WriteFile(filepath.Join(programs, "ceph-mgr"), []byte("#!/bin/sh\nexec sleep 100\n"), 0o755); err != nil {
+	if err := os.WriteFile(filepath.Join(programs, "ceph-mgr"), []byte("#!/bin/sh\nexec sleep 100\n"),
+		0o755); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", programs+":"+os.Getenv("PATH"))

@@ -58,7 +58,9 @@ func TestSystemdDecidesWhichDaemonsStayDown(t *testing.T) {
 			if logged("start") != c.started || s.Stopped != c.stopped || problem != c.problem {
 				t.Errorf("started: %v, state: %+v", logged("start"), s)
 			}
-			k.ask = func(context.Context, ...string) ([]byte, error) { return []byte(`{"osds":[{"osd":0,"up":1}]}`), nil }
+			k.ask = func(context.Context, ...string) ([]byte, error) {
+				return []byte(`{"osds":[{"osd":0,"up":1}]}`), nil
+			}
 			if err := k.ready(t.Context(), s.Daemon); (err != nil) != c.problem {
 				t.Errorf("waiting for it: %v", err)
 			}
@@ -67,7 +69,8 @@ func TestSystemdDecidesWhichDaemonsStayDown(t *testing.T) {
 				t.Errorf("an explicit start did not reset, start and enable the unit: %v", err)
 			}
 			dropIn, _ := os.ReadFile(filepath.Join(units, "ceph-osd@.service.d", "sauh.conf"))
-			if !strings.Contains(string(dropIn), "ExecStartPre=+/bin/chown ceph:ceph /var/lib/ceph/osd/ceph-%i/block\n") {
+			if !strings.Contains(string(dropIn),
+				"ExecStartPre=+/bin/chown ceph:ceph /var/lib/ceph/osd/ceph-%i/block\n") {
 				t.Errorf("the OSD does not get its disk: %q", dropIn)
 			}
 			if err := k.stop(t.Context(), s.Daemon); err != nil || logged("disable --runtime") != c.enabled {

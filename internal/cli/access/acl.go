@@ -17,7 +17,8 @@ import (
 )
 
 func aclCommand(env *command.Env) *cobra.Command {
-	return command.Group("acl", "Manage access control lists", "  sauh acl add /vms/100 joe@pve PVEVMUser\n  sauh acl add / @ops PVEAdmin",
+	return command.Group("acl", "Manage access control lists",
+		"  sauh acl add /vms/100 joe@pve PVEVMUser\n  sauh acl add / @ops PVEAdmin",
 		aclList(env), aclChange(env, "add", false), aclChange(env, "remove", true))
 }
 
@@ -105,7 +106,9 @@ func checkHasRoles(ctx context.Context, c *client.Client, path, who, roles strin
 }
 
 func roleCommand(env *command.Env) *cobra.Command {
-	list := &cobra.Command{Use: "list", Short: "List roles and their privileges", Example: "  sauh role list", Args: command.Args()}
+	list := &cobra.Command{
+		Use: "list", Short: "List roles and their privileges", Example: "  sauh role list", Args: command.Args(),
+	}
 	out := env.OutputFlag(list)
 	list.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		roles, err := c.Roles(ctx)
@@ -126,7 +129,8 @@ func roleCommand(env *command.Env) *cobra.Command {
 		})
 	})
 	add := &cobra.Command{
-		Use: "add NAME PRIVILEGES", Short: "Create a role", Example: "  sauh role add Watcher VM.Audit,Datastore.Audit", Args: command.Args("NAME", "PRIVILEGES"),
+		Use: "add NAME PRIVILEGES", Short: "Create a role", Example: "  sauh role add Watcher VM.Audit,Datastore.Audit",
+		Args: command.Args("NAME", "PRIVILEGES"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.AddRole(ctx, args[0], args[1]); err != nil {
 				return err
@@ -136,7 +140,8 @@ func roleCommand(env *command.Env) *cobra.Command {
 		}),
 	}
 	return command.Group("role", "Manage roles", "  sauh role list",
-		list, add, roleSet(env), remover(env, "role", "NAME", "Watcher", "Delete a role and its ACL entries", (*client.Client).RemoveRole))
+		list, add, roleSet(env),
+		remover(env, "role", "NAME", "Watcher", "Delete a role and its ACL entries", (*client.Client).RemoveRole))
 }
 
 // privilegesWidth returns the number of terminal columns left for the roles' privileges, or 0 for no limit.
@@ -183,14 +188,19 @@ func roleSet(env *command.Env) *cobra.Command {
 }
 
 func poolCommand(env *command.Env) *cobra.Command {
-	return command.Group("pool", "Manage resource pools", "  sauh pool create shop\n  sauh pool add shop --guests 100,101\n  sauh acl add /pool/shop joe@pve PVEVMAdmin",
-		poolList(env), poolCreate(env), poolChange(env, "add", "Add guests and storages to a pool", false), poolChange(env, "take", "Remove guests and storages from a pool", true),
+	return command.Group("pool", "Manage resource pools",
+		"  sauh pool create shop\n  sauh pool add shop --guests 100,101\n  sauh acl add /pool/shop joe@pve PVEVMAdmin",
+		poolList(env), poolCreate(env), poolChange(env, "add", "Add guests and storages to a pool", false),
+		poolChange(env, "take", "Remove guests and storages from a pool", true),
 		poolQuota(env), poolSetup(env), poolTeardown(env),
 		remover(env, "pool", "NAME", "shop", "Delete an empty pool and its ACL entries", (*client.Client).RemovePool))
 }
 
 func poolList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list [NAME]", Short: "List pools or the members of a pool", Example: "  sauh pool list\n  sauh pool list shop", Args: command.OptionalArgs(0, "NAME")}
+	cmd := &cobra.Command{
+		Use: "list [NAME]", Short: "List pools or the members of a pool",
+		Example: "  sauh pool list\n  sauh pool list shop", Args: command.OptionalArgs(0, "NAME"),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(args) > 0 {
@@ -220,7 +230,10 @@ func poolList(env *command.Env) *cobra.Command {
 }
 
 func poolCreate(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "create NAME", Short: "Create a pool", Example: "  sauh pool create shop\n  sauh pool create shop/web", Args: command.Args("NAME")}
+	cmd := &cobra.Command{
+		Use: "create NAME", Short: "Create a pool", Example: "  sauh pool create shop\n  sauh pool create shop/web",
+		Args: command.Args("NAME"),
+	}
 	comment := cmd.Flags().String("comment", "", "comment")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.AddPool(ctx, args[0], *comment); err != nil {
@@ -247,7 +260,10 @@ func checkGuestsExist(ctx context.Context, c *client.Client, guests []string) er
 }
 
 func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Command {
-	cmd := &cobra.Command{Use: verb + " NAME", Short: short, Example: "  sauh pool " + verb + " shop --guests 100,101 --storages nas", Args: command.Args("NAME")}
+	cmd := &cobra.Command{
+		Use: verb + " NAME", Short: short, Example: "  sauh pool " + verb + " shop --guests 100,101 --storages nas",
+		Args: command.Args("NAME"),
+	}
 	guests := cmd.Flags().StringSlice("guests", nil, "comma-separated list of guest IDs")
 	storages := cmd.Flags().StringSlice("storages", nil, "comma-separated list of storages")
 	var move bool
@@ -263,7 +279,8 @@ func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Comman
 				return err
 			}
 		}
-		if err := c.ChangePool(ctx, args[0], strings.Join(*guests, ","), strings.Join(*storages, ","), remove, move); err != nil {
+		if err := c.ChangePool(ctx, args[0], strings.Join(*guests, ","), strings.Join(*storages, ","), remove,
+			move); err != nil {
 			return err
 		}
 		env.Say("pool %s updated", args[0])

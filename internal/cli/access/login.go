@@ -47,12 +47,15 @@ user is disabled; for scripts, create a token with 'sauh token add'.
 The node's certificate is verified by its fingerprint. To print it, run this on the node:
   openssl x509 -in /var/lib/sauh/certs/node.pem -noout -fingerprint -sha256
 For the cluster address, run 'sauh cluster address show' instead.`,
-		Example: "  sauh login https://n1:8006 --user joe@pve\n  sauh login https://n1:8006 --realm corp\n  sauh login https://n1:8006 --fingerprint AB:CD:… <password-file",
+		Example: "  sauh login https://n1:8006 --user joe@pve\n  sauh login https://n1:8006 --realm corp\n" +
+			"  sauh login https://n1:8006 --fingerprint AB:CD:… <password-file",
 	}
 	cmd.Flags().StringVar(&f.user, "user", "admin@pve", "user to log in as")
-	cmd.Flags().StringVar(&f.realm, "realm", "", "log in with a browser through this OpenID Connect realm (see 'sauh realm list') instead of with a password")
+	cmd.Flags().StringVar(&f.realm, "realm", "",
+		"log in with a browser through this OpenID Connect realm (see 'sauh realm list') instead of with a password")
 	cmd.Flags().Uint16Var(&f.port, "port", loginPort, "with --realm: local port for the browser redirect")
-	cmd.Flags().StringVar(&f.fingerprint, "fingerprint", "", "expected SHA-256 fingerprint of the node certificate, as printed by openssl; skips the prompt")
+	cmd.Flags().StringVar(&f.fingerprint, "fingerprint", "",
+		"expected SHA-256 fingerprint of the node certificate, as printed by openssl; skips the prompt")
 	cmd.Flags().StringVar(&f.code, "code", "", "second factor: TOTP code or recovery:KEY")
 	cmd.Flags().DurationVar(&f.lifetime, "expires-in", 30*24*time.Hour,
 		"lifetime of the login, if its realm allows it; 0 means no expiry")
@@ -62,14 +65,16 @@ For the cluster address, run 'sauh cluster address show' instead.`,
 			return err
 		}
 		if f.realm != "" && (cmd.Flags().Changed("user") || f.code != "") {
-			return command.UsageError(cmd, "--realm cannot be combined with --user or --code: the provider authenticates the user; "+
-				"for a realm with passwords, use only --user NAME@REALM")
+			return command.UsageError(cmd, "--realm cannot be combined with --user or --code: "+
+				"the provider authenticates the user; for a realm with passwords, use only --user NAME@REALM")
 		}
 		if f.realm == "" && !strings.Contains(f.user, "@") {
-			return command.UsageError(cmd, "--user must include the realm: %s@pve, or %s@pam for a system user of the node", f.user, f.user)
+			return command.UsageError(cmd,
+				"--user must include the realm: %s@pve, or %s@pam for a system user of the node", f.user, f.user)
 		}
 		if f.fingerprint != "" && fingerprint(f.fingerprint) == "" {
-			return command.UsageError(cmd, "--fingerprint must be a SHA-256 fingerprint of 64 hexadecimal digits, not %q", f.fingerprint)
+			return command.UsageError(cmd,
+				"--fingerprint must be a SHA-256 fingerprint of 64 hexadecimal digits, not %q", f.fingerprint)
 		}
 		if f.port == 0 {
 			return command.UsageError(cmd, "--port must be from 1 to 65535")
@@ -107,7 +112,9 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	ctx := cmd.Context()
 	unverified := client.New(client.Options{URL: address})
 	defer unverified.Close()
-	shown, err := unverified.Fingerprint(ctx, func(shown string) bool { return fingerprint(shown) == fingerprint(f.fingerprint) })
+	shown, err := unverified.Fingerprint(ctx, func(shown string) bool {
+		return fingerprint(shown) == fingerprint(f.fingerprint)
+	})
 	if err != nil {
 		return err
 	}
@@ -129,7 +136,9 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	name := access.LoginTokenPrefix + strings.ToLower(rand.Text()[:8])
 	l := command.Login{URL: address, Fingerprint: shown, Token: f.user + "!" + name}
 	host, _ := os.Hostname() // the comment works without it
-	settings := map[string]string{"privsep": "0", "expire": expiry(env, f.lifetime), "comment": access.LoginTokenComment + host}
+	settings := map[string]string{
+		"privsep": "0", "expire": expiry(env, f.lifetime), "comment": access.LoginTokenComment + host,
+	}
 	if l.Secret, err = c.AddToken(ctx, l.Token, settings); err != nil {
 		return fmt.Errorf("create API token for %s: %w", f.user, err)
 	}
@@ -138,7 +147,8 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	}
 	env.Say("logged in to %s as %s; run 'sauh logout' to log out", address, f.user)
 	if unix.Access(cmp.Or(env.Socket, client.DefaultSocket), unix.W_OK) == nil {
-		fmt.Fprintln(env.Stderr, "this host is a node: while its agent is running, commands go to the local agent instead of "+address)
+		fmt.Fprintln(env.Stderr,
+			"this host is a node: while its agent is running, commands go to the local agent instead of "+address)
 	}
 	return nil
 }
@@ -147,14 +157,19 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 func trust(env *command.Env, address, shown, expected string) error {
 	if expected != "" {
 		if fingerprint(expected) != fingerprint(shown) {
-			return fmt.Errorf("the certificate of %s has a different fingerprint, %s; no credentials were sent", address, shown)
+			return fmt.Errorf("the certificate of %s has a different fingerprint, %s; no credentials were sent",
+				address, shown)
 		}
 		return nil
 	}
 	if _, tty := output.Terminal(env.Stdin); !tty {
-		return fmt.Errorf("the certificate of %s has the fingerprint %s; verify it on the node and pass it with --fingerprint", address, shown)
+		return fmt.Errorf(
+			"the certificate of %s has the fingerprint %s; verify it on the node and pass it with --fingerprint",
+			address, shown,
+		)
 	}
-	own, err := env.Confirm(fmt.Sprintf("The certificate of %s has the fingerprint\n  %s\nDoes it match the node's certificate (see 'sauh login --help')?", address, shown))
+	own, err := env.Confirm(fmt.Sprintf("The certificate of %s has the fingerprint\n  %s\n"+
+		"Does it match the node's certificate (see 'sauh login --help')?", address, shown))
 	if err == nil && !own {
 		err = errors.New("certificate not trusted; no credentials were sent")
 	}
@@ -222,7 +237,10 @@ func logoutCommand(env *command.Env) *cobra.Command {
 				if other, ok := errors.AsType[*client.CertificateError](err); ok {
 					err = other // without the advice to log out
 				}
-				return fmt.Errorf("the saved login was removed, but its token was not revoked (run 'sauh token remove' for %s): %w", output.ShellQuote(l.Token), err)
+				return fmt.Errorf(
+					"the saved login was removed, but its token was not revoked (run 'sauh token remove' for %s): %w",
+					output.ShellQuote(l.Token), err,
+				)
 			}
 			env.Say("logged out of %s", l.URL)
 			return nil

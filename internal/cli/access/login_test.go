@@ -14,7 +14,8 @@ func TestFingerprintAcceptsOpenSSLFormat(t *testing.T) {
 	}
 	full := strings.Join(colons, ":")
 	for text, want := range map[string]string{
-		digits: digits, strings.ToLower(digits): digits, full: digits, "sha256 Fingerprint=" + full: digits, " SHA256 Fingerprint=" + strings.ToLower(full) + "\n": digits,
+		digits: digits, strings.ToLower(digits): digits, full: digits, "sha256 Fingerprint=" + full: digits,
+		" SHA256 Fingerprint=" + strings.ToLower(full) + "\n": digits,
 		"": "", "AB:CD": "", "sha1 Fingerprint=" + full[:59]: "", "x" + digits[1:]: "",
 	} {
 		if got := fingerprint(text); got != want {

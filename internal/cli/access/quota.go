@@ -19,8 +19,10 @@ func limitFlags(cmd *cobra.Command) func() map[quota.Resource]string {
 	texts := map[quota.Resource]*string{
 		quota.Guests: cmd.Flags().String("guests", "", "maximum `number` of guests, or unlimited"),
 		quota.Cores:  cmd.Flags().String("cores", "", "total `number` of cores, or unlimited"),
-		quota.Memory: cmd.Flags().String("memory", "", "total memory `size`, such as 8G (MiB without a unit), or unlimited"),
-		quota.Disk:   cmd.Flags().String("disk", "", "total disk `size`, such as 100G (GiB without a unit), or unlimited"),
+		quota.Memory: cmd.Flags().String("memory", "",
+			"total memory `size`, such as 8G (MiB without a unit), or unlimited"),
+		quota.Disk: cmd.Flags().String("disk", "",
+			"total disk `size`, such as 100G (GiB without a unit), or unlimited"),
 	}
 	return func() map[quota.Resource]string {
 		given := map[quota.Resource]string{}
@@ -39,7 +41,8 @@ func poolQuota(env *command.Env) *cobra.Command {
 		Args: command.OptionalArgs(0, "NAME"),
 		Long: "Without NAME, the command shows all pools that have limits. Stopped guests count too.\n" +
 			"A limit below the current usage stops nothing, but refuses further growth.",
-		Example: "  sauh pool quota\n  sauh pool quota shop --cores 8 --memory 16G\n  sauh pool quota shop --disk unlimited",
+		Example: "  sauh pool quota\n  sauh pool quota shop --cores 8 --memory 16G\n  sauh pool quota shop --disk " +
+			"unlimited",
 	}
 	limits, out := limitFlags(cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -86,10 +89,13 @@ func poolSetup(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "setup NAME", Short: "Give users a pool with storage, a network and a quota", Args: command.Args("NAME"),
 		Long: "The users can then create and manage their own guests in the pool, within its limits.\n" +
-			"The command adds what is missing and sets the given limits, so you can repeat it, for example for new users.\n" +
+			"The command adds what is missing and sets the given limits, so you can repeat it, " +
+			"for example for new users.\n" +
 			"'sauh pool teardown' undoes it.",
-		Example: "  sauh pool setup shop --users joe@pve --storages nas --bridge vmbr0 --cores 8 --memory 16G --disk 200G\n" +
-			"  sauh pool setup class --users @students --each --storages nas --new-network class --guests 2 --memory 2G",
+		Example: "  sauh pool setup shop --users joe@pve --storages nas --bridge vmbr0 --cores 8 --memory 16G " +
+			"--disk 200G\n" +
+			"  sauh pool setup class --users @students --each --storages nas --new-network class --guests 2 " +
+			"--memory 2G",
 	}
 	var s client.PoolSetup
 	f := cmd.Flags()
@@ -127,7 +133,8 @@ func poolSetup(env *command.Env) *cobra.Command {
 func poolTeardown(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "teardown NAME", Short: "Undo the setup of a pool that has no guests", Args: command.Args("NAME"),
-		Long: "The command deletes the pool and the pools inside it, their limits and permissions, and the networks that\n" +
+		Long: "The command deletes the pool and the pools inside it, their limits and permissions, " +
+			"and the networks that\n" +
 			"'sauh pool setup' created. Users, groups and storages remain.",
 		Example: "  sauh pool teardown class",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

@@ -18,9 +18,11 @@ import (
 
 func realmCommand(env *command.Env) *cobra.Command {
 	return command.Group("realm", "Manage authentication realms",
-		"  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin <file\n  sauh login https://n1:8006 --realm corp",
+		"  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin <file\n"+
+			"  sauh login https://n1:8006 --realm corp",
 		realmList(env), realmAdd(env), realmSet(env), realmSync(env), realmJob(env),
-		remover(env, "realm", "NAME", "corp", "Delete a realm; its users are kept but cannot log in", (*client.Client).RemoveRealm))
+		remover(env, "realm", "NAME", "corp", "Delete a realm; its users are kept but cannot log in",
+			(*client.Client).RemoveRealm))
 }
 
 func realmList(env *command.Env) *cobra.Command {
@@ -64,7 +66,8 @@ func realmFlags(env *command.Env, cmd *cobra.Command) func() (url.Values, error)
 		param, what := "client-key", "client key"
 		switch {
 		case *secret && *password:
-			return nil, command.UsageError(cmd, "--client-key-stdin is for OpenID Connect, and --password-stdin for a directory")
+			return nil, command.UsageError(cmd,
+				"--client-key-stdin is for OpenID Connect, and --password-stdin for a directory")
 		case *password:
 			param, what = "password", "bind password"
 		case !*secret:
@@ -94,19 +97,25 @@ func givenFlags(cmd *cobra.Command, except ...string) url.Values {
 func realmAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME", Short: "Add an OpenID Connect, LDAP or Active Directory realm", Args: command.Args("NAME"),
-		Long: "For OpenID Connect, first register the cluster with the provider as a web application. It issues a client ID\n" +
+		Long: "For OpenID Connect, first register the cluster with the provider as a web application. " +
+			"It issues a client ID\n" +
 			"and usually a client key. Add two redirect URLs: the URL of the web interface, and\n" +
 			fmt.Sprintf("http://localhost:%d/", loginPort) + " for 'sauh login'.\n\n" +
 			"An LDAP realm needs --server1, --base-dn and --user-attr, and an Active Directory realm --server1 and\n" +
-			"--domain. Their users can log in after 'sauh realm sync' or 'sauh user add'. By default, the connection\n" +
+			"--domain. Their users can log in after 'sauh realm sync' or 'sauh user add'. By default, " +
+			"the connection\n" +
 			"uses StartTLS and verifies the server's certificate; name a private CA with --capath.",
-		Example: "  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin --username-claim username --autocreate <file\n" +
-			"  sauh realm add lab --type ldap --server1 ldap.example.com --base-dn dc=example,dc=com --user-attr uid\n" +
-			"  sauh realm add office --type ad --server1 dc1.example.com --domain example.com --bind-dn sauh@example.com --password-stdin <file",
+		Example: "  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin " +
+			"--username-claim username --autocreate <file\n" +
+			"  sauh realm add lab --type ldap --server1 ldap.example.com --base-dn dc=example,dc=com " +
+			"--user-attr uid\n" +
+			"  sauh realm add office --type ad --server1 dc1.example.com --domain example.com --bind-dn " +
+			"sauh@example.com --password-stdin <file",
 	}
 	settings := realmFlags(env, cmd)
 	typ := cmd.Flags().String("type", "openid", "openid, ldap or ad")
-	cmd.Flags().String("username-claim", "", "claim used as the user name: subject, username, email or another claim; cannot be changed later (default: subject)")
+	cmd.Flags().String("username-claim", "", "claim used as the user name: subject, username, "+
+		"email or another claim; cannot be changed later (default: subject)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		v, err := settings()
 		if err != nil {
@@ -132,7 +141,10 @@ func realmAdd(env *command.Env) *cobra.Command {
 }
 
 func realmSet(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "set NAME", Short: "Update a realm", Example: "  sauh realm set corp --autocreate=false --delete prompt", Args: command.Args("NAME")}
+	cmd := &cobra.Command{
+		Use: "set NAME", Short: "Update a realm", Example: "  sauh realm set corp --autocreate=false --delete prompt",
+		Args: command.Args("NAME"),
+	}
 	settings := realmFlags(env, cmd)
 	remove := cmd.Flags().String("delete", "", "comma-separated list of settings to reset to their defaults")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

@@ -64,8 +64,10 @@ func syncFlags(f *pflag.FlagSet) {
 
 func realmSync(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "sync NAME", Short: "Copy the users and groups of an LDAP or Active Directory realm", Args: command.Args("NAME"),
-		Long: "The directory's group ops becomes ops-NAME. A sync that fails changes nothing. Users who have left the\n" +
+		Use: "sync NAME", Short: "Copy the users and groups of an LDAP or Active Directory realm",
+		Args: command.Args("NAME"),
+		Long: "The directory's group ops becomes ops-NAME. A sync that fails changes nothing. " +
+			"Users who have left the\n" +
 			"directory stay in the list until a sync with --remove-vanished entry deletes them.",
 		Example: "  sauh realm sync corp --dry-run\n  sauh realm sync corp --remove-vanished entry",
 	}

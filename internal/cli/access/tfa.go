@@ -16,14 +16,18 @@ import (
 )
 
 func userTFA(env *command.Env) *cobra.Command {
-	return command.Group("tfa", "Manage two-factor authentication (TOTP and recovery keys)", "  sauh user tfa add joe@pve --comment phone\n  sauh user tfa recovery joe@pve",
+	return command.Group("tfa", "Manage two-factor authentication (TOTP and recovery keys)",
+		"  sauh user tfa add joe@pve --comment phone\n  sauh user tfa recovery joe@pve",
 		tfaList(env), tfaAdd(env), tfaRecovery(env), tfaRemove(env), tfaUnlock(env),
 		tfaSwitch(env, "disable", "Stop asking for the codes of an authenticator app, but keep it"),
 		tfaSwitch(env, "enable", "Ask for the codes of a disabled authenticator app again"))
 }
 
 func tfaList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list [NAME@REALM]", Short: "List second factors", Example: "  sauh user tfa list\n  sauh user tfa list joe@pve", Args: command.OptionalArgs(0, "NAME@REALM")}
+	cmd := &cobra.Command{
+		Use: "list [NAME@REALM]", Short: "List second factors",
+		Example: "  sauh user tfa list\n  sauh user tfa list joe@pve", Args: command.OptionalArgs(0, "NAME@REALM"),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		var list []client.UserFactors
@@ -57,9 +61,14 @@ func tfaList(env *command.Env) *cobra.Command {
 
 // withPasswordLogin sets a RunE whose client authenticates with the user's password. 'sauh login' saves a token, and
 // tokens may not change authentication settings. On a node the user is root, who needs no password.
-func withPasswordLogin(env *command.Env, cmd *cobra.Command, run func(ctx context.Context, c *client.Client, args []string, password string) error) {
+func withPasswordLogin(
+	env *command.Env, cmd *cobra.Command, run func(
+		ctx context.Context, c *client.Client, args []string, password string,
+	) error,
+) {
 	f := loginFlags{}
-	cmd.Flags().StringVar(&f.code, "code", "", "after 'sauh login': your own second factor, if you have one (TOTP code or recovery:KEY)")
+	cmd.Flags().StringVar(&f.code, "code", "",
+		"after 'sauh login': your own second factor, if you have one (TOTP code or recovery:KEY)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		l, remote, err := env.RemoteLogin()
 		if err != nil {
@@ -84,9 +93,11 @@ func withPasswordLogin(env *command.Env, cmd *cobra.Command, run func(ctx contex
 
 func tfaAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME@REALM", Short: "Add a TOTP authenticator app as a required second factor", Args: command.Args("NAME@REALM"),
+		Use: "add NAME@REALM", Short: "Add a TOTP authenticator app as a required second factor",
+		Args: command.Args("NAME@REALM"),
 		Long: "The command prints a URI. Scan it into the app as a QR code ('qrencode -t ansiutf8 URI' displays\n" +
-			"one), or enter its secret manually. The code that the app then shows is prompted for or read from\nstandard input.",
+			"one), or enter its secret manually. The code that the app then shows is prompted for or read from\n" +
+			"standard input.",
 		Example: "  sauh user tfa add joe@pve --comment phone",
 	}
 	comment := cmd.Flags().String("comment", "", "comment, such as the device name")
@@ -104,7 +115,8 @@ func tfaAdd(env *command.Env) *cobra.Command {
 		}
 		err = c.AddTOTP(ctx, args[0], *comment, uri, strings.ReplaceAll(code, " ", ""), password)
 		if refused, ok := errors.AsType[*client.Error](err); ok && refused.Errors["value"] != "" {
-			return errors.New("incorrect TOTP code, nothing was changed; delete the entry in the app, check the device's clock and try again")
+			return errors.New("incorrect TOTP code, nothing was changed; delete the entry in the app, " +
+				"check the device's clock and try again")
 		}
 		if err != nil {
 			return err
@@ -118,7 +130,8 @@ func tfaAdd(env *command.Env) *cobra.Command {
 
 func tfaRecovery(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "recovery NAME@REALM", Short: "Generate new recovery keys (shown only once) and revoke the old ones", Args: command.Args("NAME@REALM"),
+		Use: "recovery NAME@REALM", Short: "Generate new recovery keys (shown only once) and revoke the old ones",
+		Args: command.Args("NAME@REALM"),
 		Long: "Each key can be used once instead of a TOTP code: 'sauh login --code recovery:KEY'. A user who has\n" +
 			"recovery keys needs a second factor to log in, even without an authenticator app.",
 		Example: "  sauh user tfa recovery joe@pve",
@@ -136,7 +149,8 @@ func tfaRecovery(env *command.Env) *cobra.Command {
 
 func tfaRemove(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove NAME@REALM ID", Short: "Delete an authenticator app, or all recovery keys (ID \"recovery\")", Args: command.Args("NAME@REALM", "ID"),
+		Use: "remove NAME@REALM ID", Short: "Delete an authenticator app, or all recovery keys (ID \"recovery\")",
+		Args:    command.Args("NAME@REALM", "ID"),
 		Example: "  sauh user tfa remove joe@pve recovery",
 	}
 	withPasswordLogin(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
@@ -151,7 +165,8 @@ func tfaRemove(env *command.Env) *cobra.Command {
 
 func tfaUnlock(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "unlock NAME@REALM", Short: "Unlock a user's second factors after too many failed attempts", Example: "  sauh user tfa unlock joe@pve", Args: command.Args("NAME@REALM"),
+		Use: "unlock NAME@REALM", Short: "Unlock a user's second factors after too many failed attempts",
+		Example: "  sauh user tfa unlock joe@pve", Args: command.Args("NAME@REALM"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			was, err := c.UnlockFactors(ctx, args[0])
 			if err != nil {

@@ -27,8 +27,10 @@ func Commands(env *command.Env) []*cobra.Command {
 }
 
 func userCommand(env *command.Env) *cobra.Command {
-	return command.Group("user", "Manage users", "  sauh user add joe@pve --groups ops\n  sauh acl add /vms joe@pve PVEVMAdmin",
-		userList(env), userAdd(env), userSet(env), userPassword(env), userSwitch(env, "enable", "1"), userSwitch(env, "disable", "0"), userTFA(env), userRemove(env))
+	return command.Group("user", "Manage users",
+		"  sauh user add joe@pve --groups ops\n  sauh acl add /vms joe@pve PVEVMAdmin",
+		userList(env), userAdd(env), userSet(env), userPassword(env), userSwitch(env, "enable", "1"),
+		userSwitch(env, "disable", "0"), userTFA(env), userRemove(env))
 }
 
 func userList(env *command.Env) *cobra.Command {
@@ -42,7 +44,9 @@ func userList(env *command.Env) *cobra.Command {
 		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"USER", "ENABLED", "EXPIRES", "GROUPS", "EMAIL", "COMMENT"}}
 			for _, u := range list {
-				rows = append(rows, []string{u.ID, output.YesNo(u.Enabled != 0), env.FormatTime(u.Expire), u.Groups, u.Email, u.Comment})
+				rows = append(rows, []string{
+					u.ID, output.YesNo(u.Enabled != 0), env.FormatTime(u.Expire), u.Groups, u.Email, u.Comment,
+				})
 			}
 			output.Table(w, rows...)
 		})
@@ -65,7 +69,8 @@ func expiry(env *command.Env, in time.Duration) string {
 // passwordFlag adds --password-stdin; passwords are never accepted on the command line. Without the flag, the returned
 // function generates one.
 func passwordFlag(env *command.Env, cmd *cobra.Command) func() (password string, generated bool, err error) {
-	stdin := cmd.Flags().Bool("password-stdin", false, "read the password from standard input (default: generate and print one)")
+	stdin := cmd.Flags().Bool("password-stdin", false,
+		"read the password from standard input (default: generate and print one)")
 	return func() (string, bool, error) {
 		if !*stdin {
 			return rand.Text(), true, nil
@@ -78,7 +83,8 @@ func passwordFlag(env *command.Env, cmd *cobra.Command) func() (password string,
 func userAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME@REALM", Short: "Create a user in the pve (cluster), pam (node system users) or another realm",
-		Example: "  sauh user add joe@pve --groups ops\n  sauh user add joe@pve --password-stdin <file\n  sauh user add joe@pam", Args: command.Args("NAME@REALM"),
+		Example: "  sauh user add joe@pve --groups ops\n  sauh user add joe@pve --password-stdin <file\n" +
+			"  sauh user add joe@pam", Args: command.Args("NAME@REALM"),
 	}
 	password, expires := passwordFlag(env, cmd), expireFlag(cmd)
 	groups := cmd.Flags().String("groups", "", "comma-separated list of groups")
@@ -93,7 +99,9 @@ func userAdd(env *command.Env) *cobra.Command {
 				return err
 			}
 		}
-		settings := map[string]string{"groups": *groups, "email": *email, "comment": *comment, "expire": expiry(env, *expires)}
+		settings := map[string]string{
+			"groups": *groups, "email": *email, "comment": *comment, "expire": expiry(env, *expires),
+		}
 		if err := c.AddUser(ctx, id, secret, settings); err != nil {
 			return err
 		}
@@ -122,14 +130,19 @@ func expireChange(env *command.Env, cmd *cobra.Command) func(set map[string]stri
 
 func userSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME@REALM", Short: "Update a user's groups, expiry, email or comment", Args: command.Args("NAME@REALM"),
-		Example: "  sauh user set joe@pve --groups dev --append\n  sauh user set joe@pve --expires-in 720h --comment 'Temporary account'",
+		Use: "set NAME@REALM", Short: "Update a user's groups, expiry, email or comment",
+		Args: command.Args("NAME@REALM"),
+		Example: "  sauh user set joe@pve --groups dev --append\n  sauh user set joe@pve --expires-in 720h --comment " +
+			"'Temporary account'",
 	}
 	settings := command.SettingFlags(cmd.Flags(),
-		command.Setting{Flag: "groups", Key: "groups", Help: "comma-separated list of groups, replacing the current ones"},
+		command.Setting{
+			Flag: "groups", Key: "groups", Help: "comma-separated list of groups, replacing the current ones",
+		},
 		command.Setting{Flag: "email", Key: "email", Help: "email address"},
 		command.Setting{Flag: "comment", Key: "comment", Help: "comment"})
-	more, expires := cmd.Flags().Bool("append", false, "with --groups: keep the existing group memberships"), expireChange(env, cmd)
+	more, expires := cmd.Flags().Bool("append", false, "with --groups: keep the existing group memberships"),
+		expireChange(env, cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		set := settings.Values(cmd.Flags())
 		if err := expires(set); err != nil {
@@ -175,8 +188,9 @@ func credentials(id, password string, generated bool) NewUser {
 
 func userPassword(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "password NAME@pve", Short: "Change a user's password", Example: "  sauh user password joe@pve\n  sauh user password joe@pve --password-stdin <file",
-		Args: command.Args("NAME@pve"),
+		Use: "password NAME@pve", Short: "Change a user's password",
+		Example: "  sauh user password joe@pve\n  sauh user password joe@pve --password-stdin <file",
+		Args:    command.Args("NAME@pve"),
 	}
 	password, out := passwordFlag(env, cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -197,9 +211,12 @@ func userPassword(env *command.Env) *cobra.Command {
 
 // userSwitch returns the command that enables or disables a user, immediately and including all tokens.
 func userSwitch(env *command.Env, verb, enable string) *cobra.Command {
-	short := map[string]string{"1": "Enable a user", "0": "Disable a user immediately, including all tickets and API tokens"}[enable]
+	short := map[string]string{
+		"1": "Enable a user", "0": "Disable a user immediately, including all tickets and API tokens",
+	}[enable]
 	cmd := &cobra.Command{
-		Use: verb + " NAME@REALM", Short: short, Example: "  sauh user " + verb + " joe@pve", Args: command.Args("NAME@REALM"),
+		Use: verb + " NAME@REALM", Short: short, Example: "  sauh user " + verb + " joe@pve",
+		Args: command.Args("NAME@REALM"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.SetUser(ctx, args[0], map[string]string{"enable": enable}); err != nil {
 				return err
@@ -231,7 +248,9 @@ func confirmOwnAccount(env *command.Env, cmd *cobra.Command, verb string) {
 			own = login.User()
 		}
 		if err == nil && args[0] == own {
-			err = confirm(func() string { return verb + " your own account " + own + "? You cannot log in afterwards." })
+			err = confirm(func() string {
+				return verb + " your own account " + own + "? You cannot log in afterwards."
+			})
 		}
 		if err != nil {
 			return err
@@ -241,7 +260,9 @@ func confirmOwnAccount(env *command.Env, cmd *cobra.Command, verb string) {
 }
 
 // remover returns a command that deletes one object by name.
-func remover(env *command.Env, what, arg, example, short string, remove func(*client.Client, context.Context, string) error) *cobra.Command {
+func remover(
+	env *command.Env, what, arg, example, short string, remove func(*client.Client, context.Context, string) error,
+) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove " + arg, Short: short, Example: "  sauh " + what + " remove " + example, Args: command.Args(arg),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -255,7 +276,9 @@ func remover(env *command.Env, what, arg, example, short string, remove func(*cl
 }
 
 func groupCommand(env *command.Env) *cobra.Command {
-	add := &cobra.Command{Use: "add NAME", Short: "Create a group", Example: "  sauh group add ops", Args: command.Args("NAME")}
+	add := &cobra.Command{
+		Use: "add NAME", Short: "Create a group", Example: "  sauh group add ops", Args: command.Args("NAME"),
+	}
 	comment := add.Flags().String("comment", "", "comment")
 	add.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.AddGroup(ctx, args[0], *comment); err != nil {
@@ -280,12 +303,15 @@ func groupCommand(env *command.Env) *cobra.Command {
 		})
 	})
 	return command.Group("group", "Manage user groups", "  sauh group add ops\n  sauh acl add /vms @ops PVEVMAdmin",
-		list, add, groupSet(env), remover(env, "group", "NAME", "ops", "Delete a group and its permissions, but not its members", (*client.Client).RemoveGroup))
+		list, add, groupSet(env),
+		remover(env, "group", "NAME", "ops", "Delete a group and its permissions, but not its members",
+			(*client.Client).RemoveGroup))
 }
 
 func groupSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Update a group's comment (use 'sauh user set' for membership)", Example: "  sauh group set ops --comment 'Operations team'", Args: command.Args("NAME"),
+		Use: "set NAME", Short: "Update a group's comment (use 'sauh user set' for membership)",
+		Example: "  sauh group set ops --comment 'Operations team'", Args: command.Args("NAME"),
 	}
 	comment := cmd.Flags().String("comment", "", "comment")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -302,12 +328,17 @@ func groupSet(env *command.Env) *cobra.Command {
 }
 
 func tokenCommand(env *command.Env) *cobra.Command {
-	return command.Group("token", "Manage API tokens", "  sauh token add 'joe@pve!backup'\n  sauh acl add /vms 'joe@pve!backup' PVEVMUser",
-		tokenList(env), tokenAdd(env), tokenSet(env), remover(env, "token", "NAME@REALM!TOKEN", "'joe@pve!backup'", "Delete an API token and its permissions", (*client.Client).RemoveToken))
+	return command.Group("token", "Manage API tokens",
+		"  sauh token add 'joe@pve!backup'\n  sauh acl add /vms 'joe@pve!backup' PVEVMUser",
+		tokenList(env), tokenAdd(env), tokenSet(env), remover(env, "token", "NAME@REALM!TOKEN", "'joe@pve!backup'",
+			"Delete an API token and its permissions", (*client.Client).RemoveToken))
 }
 
 func tokenList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list NAME@REALM", Short: "List a user's API tokens", Example: "  sauh token list joe@pve", Args: command.Args("NAME@REALM")}
+	cmd := &cobra.Command{
+		Use: "list NAME@REALM", Short: "List a user's API tokens", Example: "  sauh token list joe@pve",
+		Args: command.Args("NAME@REALM"),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		list, err := c.Tokens(ctx, args[0])
@@ -336,7 +367,8 @@ func tokenAdd(env *command.Env) *cobra.Command {
 			"or --all-rights to give it all of them.",
 		Example: "  sauh token add 'joe@pve!backup'", Args: command.Args("NAME@REALM!TOKEN"),
 	}
-	all, expires, out := cmd.Flags().Bool("all-rights", false, "give the token all permissions of its user"), expireFlag(cmd), env.OutputFlag(cmd)
+	all, expires, out := cmd.Flags().Bool("all-rights", false, "give the token all permissions of its user"),
+		expireFlag(cmd), env.OutputFlag(cmd)
 	comment := cmd.Flags().String("comment", "", "comment")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := checkToken(cmd, args[0]); err != nil {
@@ -346,7 +378,9 @@ func tokenAdd(env *command.Env) *cobra.Command {
 		if *all {
 			privsep = "0"
 		}
-		secret, err := c.AddToken(ctx, args[0], map[string]string{"privsep": privsep, "comment": *comment, "expire": expiry(env, *expires)})
+		secret, err := c.AddToken(ctx, args[0], map[string]string{
+			"privsep": privsep, "comment": *comment, "expire": expiry(env, *expires),
+		})
 		if err != nil {
 			return err
 		}
@@ -370,10 +404,13 @@ func checkToken(cmd *cobra.Command, id string) error {
 
 func tokenSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME@REALM!TOKEN", Short: "Update a token's expiry, privileges or comment, keeping its secret", Args: command.Args("NAME@REALM!TOKEN"),
-		Example: "  sauh token set 'joe@pve!backup' --expires-in 720h\n  sauh token set 'joe@pve!backup' --all-rights=false",
+		Use: "set NAME@REALM!TOKEN", Short: "Update a token's expiry, privileges or comment, keeping its secret",
+		Args: command.Args("NAME@REALM!TOKEN"),
+		Example: "  sauh token set 'joe@pve!backup' --expires-in 720h\n  sauh token set 'joe@pve!backup' " +
+			"--all-rights=false",
 	}
-	all, expires := cmd.Flags().Bool("all-rights", false, "give the token all permissions of its user; =false limits it to its own ACL entries"), expireChange(env, cmd)
+	all, expires := cmd.Flags().Bool("all-rights", false,
+		"give the token all permissions of its user; =false limits it to its own ACL entries"), expireChange(env, cmd)
 	comment := cmd.Flags().String("comment", "", "comment")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := checkToken(cmd, args[0]); err != nil {
@@ -406,10 +443,12 @@ func CreateFirstUser(ctx context.Context, c *client.Client) (NewUser, error) {
 	const admin, everything = "admin@pve", "Administrator"
 	password := rand.Text()
 	if err := c.AddUser(ctx, admin, password, map[string]string{"comment": "created with the cluster"}); err != nil {
-		return NewUser{}, fmt.Errorf("the cluster was created, but its first user was not; run 'sauh user add %s' and 'sauh acl add / %s %s': %w", admin, admin, everything, err)
+		return NewUser{}, fmt.Errorf("the cluster was created, but its first user was not; run 'sauh user add %s' "+
+			"and 'sauh acl add / %s %s': %w", admin, admin, everything, err)
 	}
 	if err := c.Grant(ctx, "/", admin, everything, true, false); err != nil {
-		return NewUser{}, fmt.Errorf("the cluster was created, but its first user has no permissions; run 'sauh user password %s' and 'sauh acl add / %s %s': %w", admin, admin, everything, err)
+		return NewUser{}, fmt.Errorf("the cluster was created, but its first user has no permissions; "+
+			"run 'sauh user password %s' and 'sauh acl add / %s %s': %w", admin, admin, everything, err)
 	}
 	return NewUser{admin, password}, nil
 }

@@ -41,7 +41,8 @@ func listBackups(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list [VMID]", Short: "List the backups in the cluster", Args: command.OptionalArgs(0, "VMID"),
 		Long: "The size of a backup in a repository is that of the guest's disks; backups there share their data.\n" +
-			"The notes begin with [former] if the guest was destroyed or is in another cluster, and with [unassigned] if\n" +
+			"The notes begin with [former] if the guest was destroyed or is in another cluster, " +
+			"and with [unassigned] if\n" +
 			"it is not known which guest the backup is of. Only the backups of this cluster's guests are pruned.\n" +
 			"A node or storage that cannot be reached is reported as a warning.",
 		Example: "  sauh backup list\n  sauh backup list 100 --storage backups",
@@ -63,7 +64,8 @@ func listBackups(env *command.Env) *cobra.Command {
 				notes, _, _ := strings.Cut(b.Notes, "\n")
 				notes = strings.TrimSpace(relation(b) + " " + notes)
 				rows = append(rows, []string{
-					b.ID, output.Number(int(b.VMID)), backupKind(b.Type), env.FormatTime(b.Time), units.FormatBytes(b.Size),
+					b.ID, output.Number(int(b.VMID)), backupKind(b.Type), env.FormatTime(b.Time),
+					units.FormatBytes(b.Size),
 					backupNode(b), output.YesNo(b.Protected), verified(b), notes,
 				})
 			}
@@ -146,7 +148,8 @@ func showBackup(env *command.Env) *cobra.Command {
 			}
 			output.Fields(w, "backup", b.ID, "guest", output.Number(int(b.VMID)), "type", backupKind(b.Type),
 				"time", env.FormatTime(b.Time), "format", b.Format, "size", describeSize(b), "node", backupNode(b),
-				"encrypted", output.YesNo(b.Encrypted), "protected", output.YesNo(b.Protected), "verified", verification)
+				"encrypted", output.YesNo(b.Encrypted), "protected", output.YesNo(b.Protected), "verified",
+				verification)
 			printBlock(w, "notes", b.Notes)
 			printBlock(w, "not in this backup", strings.Join(shown.Omitted, "\n"))
 			printBlock(w, "configuration", shown.Config)

@@ -20,8 +20,10 @@ import (
 func createCommand(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create [VMID...]", Short: "Back up guests now",
-		Long: "Back up VMs and containers, on whichever nodes they are. Running guests keep running: their disks are\n" +
-			"captured at one instant. Older backups are then pruned by the storage's retention, or by the --keep flags.",
+		Long: "Back up VMs and containers, on whichever nodes they are. Running guests keep running: " +
+			"their disks are\n" +
+			"captured at one instant. Older backups are then pruned by the storage's retention, " +
+			"or by the --keep flags.",
 		Example: "  sauh backup create 100 --storage backups\n" +
 			"  sauh backup create --all --exclude 105 --storage backups --keep-last 7\n" +
 			"  sauh backup create 100 --storage backups --notes 'before the upgrade' --protected",
@@ -43,7 +45,9 @@ func createCommand(env *command.Env) *cobra.Command {
 }
 
 // splitByNode returns the parameters for each node that has a selected guest.
-func splitByNode(ctx context.Context, c *client.Client, params map[string]string) (map[string]map[string]string, error) {
+func splitByNode(
+	ctx context.Context, c *client.Client, params map[string]string,
+) (map[string]map[string]string, error) {
 	o, err := vzdump.ParseOptions(params)
 	if err != nil {
 		return nil, err

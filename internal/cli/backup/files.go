@@ -27,9 +27,12 @@ import (
 func filesCommand(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "files BACKUP [PATH]", Short: "List or download single files of a backup",
-		Long: "The root of a backup in a repository lists the guest's file systems. The root of a container's archive is\n" +
-			"that of the container. The first command for a backup can take minutes. Symbolic links are not followed.\n\n" +
-			"With --save, a directory becomes a zip archive. Add --tar to keep owners, hard links, devices and extended\n" +
+		Long: "The root of a backup in a repository lists the guest's file systems. The root of a container's " +
+			"archive is\n" +
+			"that of the container. The first command for a backup can take minutes. Symbolic links are not " +
+			"followed.\n\n" +
+			"With --save, a directory becomes a zip archive. Add --tar to keep owners, hard links, " +
+			"devices and extended\n" +
 			"attributes. An existing file is never replaced.",
 		Example: "  sauh backup files " + exampleBackup + "\n" +
 			"  sauh backup files " + exampleBackup + " /scsi0-part1/etc/hosts --save hosts\n" +
@@ -47,7 +50,8 @@ func filesCommand(env *command.Env) *cobra.Command {
 		case *save != "" && (len(args) < 2 || out.Structured()):
 			return command.UsageError(cmd, "--save requires a PATH, and cannot be combined with --output")
 		case *save == "-" && tty:
-			return command.UsageError(cmd, "the file could control the terminal; redirect standard output, or specify a file")
+			return command.UsageError(cmd,
+				"the file could control the terminal; redirect standard output, or specify a file")
 		}
 		b, err := c.FindBackup(ctx, *node, args[0])
 		if err != nil {
@@ -171,8 +175,11 @@ func (d download) copyTo(w io.Writer) (summary string, err error) {
 		case errors.Is(readErr, context.Canceled):
 			return "", readErr
 		case readErr != nil:
-			return "", fmt.Errorf("the download failed after %s (%w); retry, or look for the cause in the agent's log on "+
-				"node %s", done, readErr, d.node)
+			return "",
+				fmt.Errorf(
+					"the download failed after %s (%w); retry, or look for the cause in the agent's log on node %s",
+					done, readErr, d.node,
+				)
 		case now.Sub(shown) >= 200*time.Millisecond:
 			progress.BytesPerSec = int64(float64(progress.TransferredBytes) / now.Sub(began).Seconds())
 			progress.SecondsLeft = max(0, progress.TotalBytes-progress.TransferredBytes) / max(1, progress.BytesPerSec)

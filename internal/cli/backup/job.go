@@ -302,7 +302,8 @@ func noteOmittedVolumes(ctx context.Context, env *command.Env, c *client.Client,
 		}
 		for _, v := range omitted {
 			if !noted[v] && !slices.ContainsFunc(left, func(g client.UncoveredGuest) bool { return g.VMID == v.VMID }) {
-				env.Warn(fmt.Sprintf("NOTE: the backups of guest %s omit %s (%s): %s", v.VMID, v.Key, v.Volume, v.Reason))
+				env.Warn(fmt.Sprintf("NOTE: the backups of guest %s omit %s (%s): %s",
+					v.VMID, v.Key, v.Volume, v.Reason))
 			}
 			noted[v] = true
 		}

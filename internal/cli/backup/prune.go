@@ -19,7 +19,8 @@ func pruneBackups(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "prune [VMID]", Short: "Delete the backups that a retention does not keep",
 		Args: command.OptionalArgs(0, "VMID"),
-		Long: "The rules apply to each guest, from --keep-last to --keep-yearly. Each rule keeps the newest backup of\n" +
+		Long: "The rules apply to each guest, from --keep-last to --keep-yearly. Each rule keeps the newest " +
+			"backup of\n" +
 			"as many periods as it names, and skips the periods in which an earlier rule keeps one. Without rules,\n" +
 			"the storage's prune-backups setting applies. Protected backups and renamed archives are always kept.\n" +
 			"On a terminal, the command names the backups and asks for confirmation.",
@@ -66,7 +67,9 @@ func pruneBackups(env *command.Env) *cobra.Command {
 		if !slices.Contains(failures, nil) {
 			return failures[0]
 		}
-		return errors.Join(append(failures, out.Print(marks, func(w io.Writer) { printMarks(env, w, marks, *dryRun) }))...)
+		return errors.Join(append(failures, out.Print(marks, func(w io.Writer) {
+			printMarks(env, w, marks, *dryRun)
+		}))...)
 	})
 	return cmd
 }

@@ -24,7 +24,9 @@ import (
 
 func restoreCommand(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore VOLUME [VMID]", Short: "Restore a guest from a backup", Args: command.OptionalArgs(1, "VOLUME", "VMID"),
+		Use:   "restore VOLUME [VMID]",
+		Short: "Restore a guest from a backup",
+		Args:  command.OptionalArgs(1, "VOLUME", "VMID"),
 		Long: `Restore a VM or a container. VOLUME is a backup as shown by 'sauh backup list', or the path of an archive on
 the node. Without VMID, the guest gets the ID that it had.
 
@@ -96,10 +98,12 @@ func restoreTarget(cmd *cobra.Command, args []string) (archive string, kind mode
 	}
 	switch {
 	case strings.Contains(archive, "backup/config/") || strings.HasSuffix(archive, ".dump"):
-		return "", "", 0, command.UsageError(cmd, "%s is a backup of the cluster configuration; see 'sauh cluster restore'",
+		return "", "", 0, command.UsageError(cmd,
+			"%s is a backup of the cluster configuration; see 'sauh cluster restore'",
 			archive)
 	case !path.IsAbs(archive) && !strings.Contains(archive, ":"):
-		return "", "", 0, command.UsageError(cmd, "%s is neither a file nor a volume ID from 'sauh backup list'", archive)
+		return "", "", 0, command.UsageError(cmd, "%s is neither a file nor a volume ID from 'sauh backup list'",
+			archive)
 	case len(args) > 1:
 		number = args[1]
 	case number == "":
@@ -114,7 +118,8 @@ func overrides(cmd *cobra.Command, kind model.GuestKind, pairs []string) (map[st
 	for _, pair := range pairs {
 		key, value, ok := strings.Cut(pair, "=")
 		if !ok || !pveconf.KeysOf(kind).Settable(key) {
-			return nil, command.UsageError(cmd, "--set must be KEY=VALUE with an option of a %s, not %q", kind.Noun(), key)
+			return nil, command.UsageError(cmd, "--set must be KEY=VALUE with an option of a %s, not %q", kind.Noun(),
+				key)
 		}
 		params[key] = value
 	}
@@ -190,7 +195,9 @@ func confirmReplace(env *command.Env, g model.Guest) error {
 
 func verifyCommand(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "verify VOLUME", Short: "Check a backup, and optionally whether it boots", Args: command.Args("VOLUME"),
+		Use:   "verify VOLUME",
+		Short: "Check a backup, and optionally whether it boots",
+		Args:  command.Args("VOLUME"),
 		Long: `Read all data of a backup and check it. The result is recorded and shown by 'sauh backup list'. The exit status
 is not 0 if the check fails.
 

@@ -16,7 +16,8 @@ const cephPackages = "ceph-mon ceph-mgr ceph-osd ceph-common qemu-block-extra"
 
 func cephInstall(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "install", Short: "Install the Ceph packages on this node", Example: "  sauh ceph install", Args: command.Args(),
+		Use: "install", Short: "Install the Ceph packages on this node", Example: "  sauh ceph install",
+		Args: command.Args(),
 		Long: "Run apt-get as root to update the package lists and install these packages:\n" + cephPackages + ".",
 	}
 	dry := cmd.Flags().Bool("dry-run", false, "print the command without running it")
@@ -37,8 +38,8 @@ func cephInstall(env *command.Env) *cobra.Command {
 			return nil
 		}
 		if err := apt(args...); err != nil {
-			return fmt.Errorf("install %s: %w; run this command as root or, without apt-get, install the Ceph monitor, "+
-				"manager and OSD packages manually", cephPackages, err)
+			return fmt.Errorf("install %s: %w; run this command as root or, without apt-get, "+
+				"install the Ceph monitor, manager and OSD packages manually", cephPackages, err)
 		}
 		return nil
 	}

@@ -17,7 +17,8 @@ import (
 
 func cephFlags(env *command.Env) *cobra.Command {
 	list := &cobra.Command{
-		Use: "list", Short: "List the OSD flags and their state", Example: "  sauh ceph flag list", Args: command.Args(),
+		Use: "list", Short: "List the OSD flags and their state", Example: "  sauh ceph flag list",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(list)
 	list.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -44,7 +45,8 @@ func cephSetFlag(env *command.Env, verb, short string, set bool) *cobra.Command 
 	}
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if !slices.Contains(ceph.FlagNames(), args[0]) {
-			return command.UsageError(cmd, "unknown flag %q: use one of %s", args[0], strings.Join(ceph.FlagNames(), ", "))
+			return command.UsageError(cmd, "unknown flag %q: use one of %s",
+				args[0], strings.Join(ceph.FlagNames(), ", "))
 		}
 		if err := c.SetCephFlag(ctx, args[0], set); err != nil {
 			return err
@@ -103,7 +105,8 @@ func cephLog(env *command.Env) *cobra.Command {
 }
 
 // serviceHelp explains the argument of start, stop and restart.
-const serviceHelp = "SERVICE is one daemon (osd.2, mon.n1) or a kind (mon, mgr, osd). The default is all of the node's.\n"
+const serviceHelp = "SERVICE is one daemon (osd.2, mon.n1) or a kind (mon, mgr, osd). The default is all of the " +
+	"node's.\n"
 
 // serviceCommand returns a command that applies verb to the daemons of --node; done is the verb's past tense.
 func serviceCommand(env *command.Env, cmd *cobra.Command, done string,
@@ -123,8 +126,9 @@ func serviceCommand(env *command.Env, cmd *cobra.Command, done string,
 
 func cephStart(env *command.Env) *cobra.Command {
 	return serviceCommand(env, &cobra.Command{
-		Use: "start [SERVICE]", Short: "Start stopped Ceph daemons of a node", Example: "  sauh ceph start osd.2 --node n3",
-		Long: "The command waits until a monitor has joined the quorum and an OSD is up.",
+		Use: "start [SERVICE]", Short: "Start stopped Ceph daemons of a node",
+		Example: "  sauh ceph start osd.2 --node n3",
+		Long:    "The command waits until a monitor has joined the quorum and an OSD is up.",
 	}, "started", func(ctx context.Context, c *client.Client, node, service string) (string, error) {
 		return c.StartCeph(ctx, node, service)
 	})

@@ -38,7 +38,8 @@ Each step is also available as a separate command; see 'sauh ceph --help'.`,
 		Example: "  sauh ceph setup --osd /dev/sdb\n  sauh ceph setup --osd /var/lib/ceph/disk --osd-size 8G --small",
 	}
 	initFlags(cmd, &s.init)
-	cmd.Flags().StringVar(&s.path, "osd", "", "OSD disk on each node, such as /dev/sdb, or the path of a new file (required)")
+	cmd.Flags().StringVar(&s.path, "osd", "",
+		"OSD disk on each node, such as /dev/sdb, or the path of a new file (required)")
 	size := cmd.Flags().String("osd-size", "", "size of the OSD file, such as 8G")
 	cmd.Flags().StringVar(&s.pool, "pool", "ceph", "name of the pool and the storage")
 	cmd.Flags().BoolVar(&s.resume, "resume", false, "resume an interrupted setup and create only what is missing")
@@ -76,12 +77,17 @@ func (s *cephSetup) run(ctx context.Context) error {
 	var nodes []string
 	for _, n := range st.Nodes {
 		if !n.Online {
-			return fmt.Errorf("node %s is offline, but the setup requires all nodes; start it or remove it from the cluster", n.Name)
+			return fmt.Errorf(
+				"node %s is offline, but the setup requires all nodes; start it or remove it from the cluster", n.Name,
+			)
 		}
 		nodes = append(nodes, n.Name)
 	}
 	if len(nodes) < s.init.Size {
-		return fmt.Errorf("%d replicas require as many nodes, but the cluster has %d; add nodes or lower --size and --min-size", s.init.Size, len(nodes))
+		return fmt.Errorf(
+			"%d replicas require as many nodes, but the cluster has %d; add nodes or lower --size and --min-size",
+			s.init.Size, len(nodes),
+		)
 	}
 	if err := s.begin(ctx, st.Local, nodes); err != nil {
 		return err
@@ -120,7 +126,9 @@ func (s *cephSetup) create(ctx context.Context, local string, nodes []string) er
 		return err
 	}
 	pool := api.CephPool{Name: s.pool, Size: s.init.Size, MinSize: s.init.MinSize, PGs: 32, Storage: true}
-	return s.runAll(ctx, steps("pool "+s.pool, []string{local}, func(n string) (string, error) { return s.c.CreateCephPool(ctx, n, pool) }))
+	return s.runAll(ctx, steps("pool "+s.pool, []string{local}, func(n string) (string, error) {
+		return s.c.CreateCephPool(ctx, n, pool)
+	}))
 }
 
 // begin creates the Ceph configuration, unless the setup is being resumed.
@@ -209,7 +217,8 @@ func (s *cephSetup) waitHealthy(ctx context.Context) error {
 		if err == nil {
 			now, err := ceph.ParseStatus(response)
 			if err == nil && now.Ready() {
-				s.env.Say("Ceph is healthy and available as storage %s; for example: sauh vm create 100 --virtio0 %s:8", s.pool, s.pool)
+				s.env.Say("Ceph is healthy and available as storage %s; for example: sauh vm create 100 --virtio0 %s:8",
+					s.pool, s.pool)
 				return nil
 			}
 			last = now.String()
@@ -218,15 +227,20 @@ func (s *cephSetup) waitHealthy(ctx context.Context) error {
 			reported = time.Now()
 			s.env.Say("setup completed; waiting for Ceph to become healthy (status: %s)", last)
 		}
-		if !wait.Sleep(ctx, max(500*time.Millisecond, time.Since(queried))) { // each query takes CPU time from the daemons
-			return fmt.Errorf("setup completed, but Ceph is not healthy after %s (last status: %s); see 'sauh ceph status'", healthTimeout, last)
+		// each query takes CPU time from the daemons
+		if !wait.Sleep(ctx, max(500*time.Millisecond, time.Since(queried))) {
+			return fmt.Errorf(
+				"setup completed, but Ceph is not healthy after %s (last status: %s); see 'sauh ceph status'",
+				healthTimeout, last,
+			)
 		}
 	}
 }
 
 func cephPurge(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "purge", Short: "Remove Ceph and all its data from all nodes", Args: command.Args(), Example: "  sauh ceph purge --destroy-all-data",
+		Use: "purge", Short: "Remove Ceph and all its data from all nodes", Args: command.Args(),
+		Example: "  sauh ceph purge --destroy-all-data",
 		Long: "Remove the storages that use Ceph first. The OSD disks can be reused afterwards. Offline nodes are\n" +
 			"skipped; run the command again when they are back online.",
 	}
@@ -245,7 +259,9 @@ func cephPurge(env *command.Env) *cobra.Command {
 				env.Say("skipping node %s: it is offline and keeps its Ceph data", n.Name)
 				continue
 			}
-			if err := s.runAll(ctx, steps("Ceph purge", []string{n.Name}, func(n string) (string, error) { return c.PurgeCeph(ctx, n) })); err != nil {
+			if err := s.runAll(ctx, steps("Ceph purge", []string{n.Name}, func(n string) (string, error) {
+				return c.PurgeCeph(ctx, n)
+			})); err != nil {
 				return err
 			}
 		}

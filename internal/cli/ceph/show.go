@@ -20,7 +20,9 @@ import (
 )
 
 // cephQuery completes a command that prints the result of a Ceph query.
-func cephQuery(env *command.Env, cmd *cobra.Command, query string, show func(w io.Writer, response json.RawMessage) error) *cobra.Command {
+func cephQuery(
+	env *command.Env, cmd *cobra.Command, query string, show func(w io.Writer, response json.RawMessage) error,
+) *cobra.Command {
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		response, err := c.QueryCeph(ctx, query)
@@ -37,7 +39,9 @@ func cephQuery(env *command.Env, cmd *cobra.Command, query string, show func(w i
 }
 
 func cephHealth(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "health", Short: "Show Ceph health details", Example: "  sauh ceph health", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "health", Short: "Show Ceph health details", Example: "  sauh ceph health", Args: command.Args(),
+	}
 	return cephQuery(env, cmd, "health", func(w io.Writer, response json.RawMessage) error {
 		var h struct {
 			Status string
@@ -62,10 +66,12 @@ func cephHealth(env *command.Env) *cobra.Command {
 
 func cephCrush(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "crush", Short: "Show the CRUSH tree of racks, nodes and OSDs", Example: "  sauh ceph crush\n  sauh ceph crush rack n1 r1", Args: command.Args(),
+		Use: "crush", Short: "Show the CRUSH tree of racks, nodes and OSDs",
+		Example: "  sauh ceph crush\n  sauh ceph crush rack n1 r1", Args: command.Args(),
 	}
 	rack := &cobra.Command{
-		Use: "rack NODE [RACK]", Short: "Set or clear the CRUSH rack of a node", Example: "  sauh ceph crush rack n1 r1", Args: command.OptionalArgs(1, "NODE", "RACK"),
+		Use: "rack NODE [RACK]", Short: "Set or clear the CRUSH rack of a node",
+		Example: "  sauh ceph crush rack n1 r1", Args: command.OptionalArgs(1, "NODE", "RACK"),
 		Long: "Omit RACK to remove the node from its rack. Once every node with an OSD is in a rack and there are\n" +
 			"at least as many racks as a pool has replicas, each replica is placed in a different rack. Until\n" +
 			"then, each is placed on a different node. Ceph rebalances the data automatically.",
@@ -95,7 +101,8 @@ func cephCrush(env *command.Env) *cobra.Command {
 		for _, p := range tree {
 			row := []string{strings.Repeat("  ", tree.Depth(p.ID)) + p.Name, p.Type, "", "", ""}
 			if p.Type == "osd" {
-				row[2], row[3], row[4] = strconv.FormatFloat(p.Weight, 'f', 3, 64), p.Status, output.YesNo(p.Reweight > 0)
+				row[2], row[3], row[4] = strconv.FormatFloat(p.Weight, 'f', 3, 64), p.Status,
+					output.YesNo(p.Reweight > 0)
 			}
 			rows = append(rows, row)
 		}
@@ -106,7 +113,8 @@ func cephCrush(env *command.Env) *cobra.Command {
 
 func cephWhere(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "where VOLUME", Short: "Show which OSDs store a volume", Example: "  sauh ceph where ceph:vm-100-disk-0", Args: command.Args("VOLUME"),
+		Use: "where VOLUME", Short: "Show which OSDs store a volume", Example: "  sauh ceph where ceph:vm-100-disk-0",
+		Args: command.Args("VOLUME"),
 		Long: "A volume is split into 4 MiB objects, each replicated to different nodes. Reads and writes go to an\n" +
 			"object's primary OSD. For a linked clone, only the clone's own objects are counted.",
 	}
@@ -119,7 +127,9 @@ func cephWhere(env *command.Env) *cobra.Command {
 		return out.Print(shares, func(w io.Writer) {
 			rows := [][]string{{"OSD", "NODE", "RACK", "OBJECTS", "PRIMARY"}}
 			for _, s := range shares {
-				rows = append(rows, []string{fmt.Sprintf("osd.%d", s.OSD), s.Host, s.Rack, strconv.Itoa(s.Copies), strconv.Itoa(s.First)})
+				rows = append(rows, []string{
+					fmt.Sprintf("osd.%d", s.OSD), s.Host, s.Rack, strconv.Itoa(s.Copies), strconv.Itoa(s.First),
+				})
 			}
 			output.Table(w, rows...)
 		})
@@ -146,7 +156,9 @@ func cephPoolList(env *command.Env) *cobra.Command {
 			if p.Quota > 0 {
 				quota = units.FormatBytes(p.Quota)
 			}
-			rows = append(rows, []string{p.Name, strconv.Itoa(p.Size), strconv.Itoa(p.MinSize), strconv.Itoa(p.PGs), quota})
+			rows = append(rows, []string{
+				p.Name, strconv.Itoa(p.Size), strconv.Itoa(p.MinSize), strconv.Itoa(p.PGs), quota,
+			})
 		}
 		output.Table(w, rows...)
 		return nil
@@ -155,7 +167,8 @@ func cephPoolList(env *command.Env) *cobra.Command {
 
 func cephConf(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "conf", Short: "Show or replace the cluster's ceph.conf", Example: "  sauh ceph conf > new\n  sauh ceph conf --from new", Args: command.Args(),
+		Use: "conf", Short: "Show or replace the cluster's ceph.conf",
+		Example: "  sauh ceph conf > new\n  sauh ceph conf --from new", Args: command.Args(),
 		Long: "Settings that differ from the Ceph defaults are listed with their reason. Delete a line to restore\n" +
 			"the Ceph default. Daemons read the file at startup, so apply changes by running\n" +
 			"'sauh ceph restart --node NODE' for one node at a time.",

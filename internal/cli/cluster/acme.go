@@ -29,7 +29,9 @@ func acmeCommand(env *command.Env) *cobra.Command {
 }
 
 // followTask prints the log of the task that start starts, and then done.
-func followTask(ctx context.Context, env *command.Env, c *client.Client, what, done string, start func() (string, error)) error {
+func followTask(
+	ctx context.Context, env *command.Env, c *client.Client, what, done string, start func() (string, error),
+) error {
 	upid, err := start()
 	if err == nil {
 		err = env.PrintTask(ctx, c, upid, what, command.Messages())
@@ -42,12 +44,14 @@ func followTask(ctx context.Context, env *command.Env, c *client.Client, what, d
 
 func acmeAccountAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add [NAME]", Short: "Register an account at a certificate authority", Args: command.OptionalArgs(0, "NAME"),
+		Use: "add [NAME]", Short: "Register an account at a certificate authority",
+		Args:    command.OptionalArgs(0, "NAME"),
 		Example: "  sauh acme account add --contact admin@example.com --accept-tos",
 	}
 	f := cmd.Flags()
 	contact := f.String("contact", "", "email addresses, separated by commas")
-	directory := f.String("directory", api.LetsEncrypt, "URL of the ACME directory, or 'staging' for Let's Encrypt's test service")
+	directory := f.String("directory", api.LetsEncrypt,
+		"URL of the ACME directory, or 'staging' for Let's Encrypt's test service")
 	accept := f.Bool("accept-tos", false, "accept the terms of service")
 	keyID := f.String("eab-kid", "", "key ID for external account binding; its key is read from standard input")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -81,7 +85,9 @@ func acmeAccountAdd(env *command.Env) *cobra.Command {
 }
 
 func acmeAccountList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List ACME accounts", Example: "  sauh acme account list", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List ACME accounts", Example: "  sauh acme account list", Args: command.Args(),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		type account struct {
@@ -162,7 +168,9 @@ The other lines are its environment.`,
 }
 
 func acmePluginList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List ACME plugins", Example: "  sauh acme plugin list", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List ACME plugins", Example: "  sauh acme plugin list", Args: command.Args(),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.ACMEPlugins(ctx)
@@ -172,7 +180,9 @@ func acmePluginList(env *command.Env) *cobra.Command {
 		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"ID", "TYPE", "API", "NODES", "ENABLED"}}
 			for _, p := range list {
-				rows = append(rows, []string{p.Plugin, p.Type, cmp.Or(p.API, "-"), cmp.Or(p.Nodes, "all"), output.YesNo(p.Disable == 0)})
+				rows = append(rows, []string{
+					p.Plugin, p.Type, cmp.Or(p.API, "-"), cmp.Or(p.Nodes, "all"), output.YesNo(p.Disable == 0),
+				})
 			}
 			output.Table(w, rows...)
 		})
@@ -182,7 +192,8 @@ func acmePluginList(env *command.Env) *cobra.Command {
 
 func acmePluginRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove ID", Short: "Delete a DNS plugin", Example: "  sauh acme plugin remove dns", Args: command.Args("ID"),
+		Use: "remove ID", Short: "Delete a DNS plugin", Example: "  sauh acme plugin remove dns",
+		Args: command.Args("ID"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveACMEPlugin(ctx, args[0]); err != nil {
 				return err

@@ -32,7 +32,8 @@ func certificateOrder(env *command.Env) *cobra.Command {
 		Example: "  sauh node certificate order n1 --domain n1.example.com\n  sauh node certificate order n1 --force",
 	}
 	o := orderFlags(cmd)
-	domains := cmd.Flags().StringSlice("domain", nil, "DNS name of the node; repeat it for several (default: the saved ones)")
+	domains := cmd.Flags().StringSlice("domain", nil,
+		"DNS name of the node; repeat it for several (default: the saved ones)")
 	force := cmd.Flags().Bool("force", false, "replace the node's present certificate")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		switch {
@@ -69,7 +70,8 @@ func nodeOptions(o api.ACMEOrder, domains []string) (url.Values, error) {
 		if err != nil {
 			return nil, err
 		}
-		v.Set(keys[i], strings.TrimSuffix(fmt.Sprintf("domain=%s,plugin=%s,alias=%s", d.Name, d.Plugin, d.Alias), ",alias="))
+		v.Set(keys[i],
+			strings.TrimSuffix(fmt.Sprintf("domain=%s,plugin=%s,alias=%s", d.Name, d.Plugin, d.Alias), ",alias="))
 	}
 	return v, acmeconf.CheckID("--account", account)
 }
@@ -79,7 +81,8 @@ func certificateRevoke(env *command.Env) *cobra.Command {
 		Use: "revoke NODE", Short: "Revoke and remove a node's ACME certificate", Args: command.Args("NODE"),
 		Example: "  sauh node certificate revoke n1",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			return followTask(ctx, env, c, "revocation", "node "+args[0]+" now uses the cluster certificate", func() (string, error) {
+			return followTask(ctx, env, c, "revocation", "node "+args[0]+
+				" now uses the cluster certificate", func() (string, error) {
 				return c.RevokeNodeCertificate(ctx, args[0])
 			})
 		}),
@@ -89,7 +92,8 @@ func certificateRevoke(env *command.Env) *cobra.Command {
 func clusterCertificate(env *command.Env) *cobra.Command {
 	order := &cobra.Command{
 		Use: "order", Short: "Order a trusted certificate for the cluster's name by ACME", Args: command.Args(),
-		Long: "The name is that of 'sauh cluster address set --name'. All nodes present the certificate, and the holder\n" +
+		Long: "The name is that of 'sauh cluster address set --name'. All nodes present the certificate, " +
+			"and the holder\n" +
 			"of the address renews it automatically.",
 		Example: "  sauh cluster certificate order\n  sauh cluster certificate order --plugin dns",
 	}
@@ -100,7 +104,8 @@ func clusterCertificate(env *command.Env) *cobra.Command {
 		})
 	})
 	show := &cobra.Command{
-		Use: "show", Short: "Show the certificate of the cluster's name", Example: "  sauh cluster certificate show", Args: command.Args(),
+		Use: "show", Short: "Show the certificate of the cluster's name", Example: "  sauh cluster certificate show",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(show)
 	show.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -113,7 +118,8 @@ func clusterCertificate(env *command.Env) *cobra.Command {
 				fmt.Fprintln(w, "the cluster's name has no trusted certificate; run 'sauh cluster certificate order'")
 				return
 			}
-			output.Fields(w, "Name", strings.Join(cert.Names, ", "), "Issuer", cert.Issuer, "Expires", env.FormatTime(cert.NotAfter),
+			output.Fields(w, "Name", strings.Join(cert.Names, ", "), "Issuer", cert.Issuer, "Expires",
+				env.FormatTime(cert.NotAfter),
 				"Renewal", env.FormatTime(cert.Renewal), "Account", cert.Account, "Plugin", cert.Plugin)
 		})
 	})
@@ -126,5 +132,6 @@ func clusterCertificate(env *command.Env) *cobra.Command {
 			})
 		}),
 	}
-	return command.Group("certificate", "Manage the trusted certificate of the cluster's name", order.Example, order, show, revoke)
+	return command.Group("certificate", "Manage the trusted certificate of the cluster's name", order.Example, order,
+		show, revoke)
 }

@@ -24,17 +24,21 @@ func nodeAddress(env *command.Env) *cobra.Command {
 	var moved, noWait bool
 	cmd := &cobra.Command{
 		Use: "address NODE", Short: "Change a node's management or cluster address",
-		Long: "Assign the new address to an interface of the node first. The node's agent restarts, and its guests keep\n" +
+		Long: "Assign the new address to an interface of the node first. The node's agent restarts, " +
+			"and its guests keep\n" +
 			"running. On a node with a single network, --mgmt changes both addresses. An interrupted change can be\n" +
 			"repeated.\n\n" +
-			"If a node has changed its addresses and cannot reach the others, run the command with --moved on one of\n" +
+			"If a node has changed its addresses and cannot reach the others, run the command with --moved on " +
+			"one of\n" +
 			"the others.",
-		Example: "  sauh node address n2 --mgmt 10.0.1.22\n  sauh node address n2 --moved --mgmt 10.8.1.2 --cluster 10.8.2.2",
-		Args:    command.Args("NODE"),
+		Example: "  sauh node address n2 --mgmt 10.0.1.22\n  sauh node address n2 --moved --mgmt 10.8.1.2 --cluster " +
+			"10.8.2.2",
+		Args: command.Args("NODE"),
 	}
 	cmd.Flags().StringVar(&r.Mgmt, "mgmt", "", "new address on the management network")
 	cmd.Flags().StringVar(&r.Cluster, "cluster", "", "new address on the cluster network")
-	cmd.Flags().BoolVar(&r.KeepOld, "keep-old", false, "the old address stays assigned, so a Ceph monitor can keep using it")
+	cmd.Flags().BoolVar(&r.KeepOld, "keep-old", false,
+		"the old address stays assigned, so a Ceph monitor can keep using it")
 	cmd.Flags().BoolVar(&moved, "moved", false, "only record where an unreachable node is now")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait until the node is back under its new addresses")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -52,7 +56,10 @@ func nodeAddress(env *command.Env) *cobra.Command {
 		case err != nil:
 			return err
 		case to.LocalOnly:
-			env.Say("this node now connects to %s at its new addresses; the cluster records them as soon as it has quorum", node)
+			env.Say(
+				"this node now connects to %s at its new addresses; the cluster records them as soon as it has quorum",
+				node,
+			)
 			return nil
 		case noWait && !moved:
 			env.Say("node %s is switching to %s (management) and %s (cluster)", node, to.Mgmt, to.Cluster)
@@ -82,9 +89,9 @@ func awaitAddresses(ctx context.Context, c *client.Client, node string, to api.A
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-limit:
-			return fmt.Errorf("node %s has switched to its new addresses, but this command cannot see them in the cluster yet; "+
-				"check `sauh cluster status` on another node, and if %[1]s is offline there, run `sauh node address %[1]s "+
-				"--moved --mgmt %s --cluster %s` on it", node, to.Mgmt, to.Cluster)
+			return fmt.Errorf("node %s has switched to its new addresses, but this command cannot see them in the "+
+				"cluster yet; check `sauh cluster status` on another node, and if %[1]s is offline there, "+
+				"run `sauh node address %[1]s --moved --mgmt %s --cluster %s` on it", node, to.Mgmt, to.Cluster)
 		case <-time.After(addressPoll):
 		}
 	}

@@ -17,11 +17,15 @@ import (
 )
 
 func apiCommand(env *command.Env) *cobra.Command {
-	return command.Group("api", "Send raw API requests", "  sauh api get /nodes\n  sauh api get /cluster/resources type=vm\n  sauh api get /sauh/coverage",
+	return command.Group("api", "Send raw API requests",
+		"  sauh api get /nodes\n  sauh api get /cluster/resources type=vm\n  sauh api get /sauh/coverage",
 		apiRequest(env, "get", http.MethodGet, "Send a GET request", "  sauh api get /nodes/n1/qemu/100/config"),
-		apiRequest(env, "post", http.MethodPost, "Send a POST request", "  sauh api post /nodes/n1/qemu/100/status/start"),
-		apiRequest(env, "put", http.MethodPut, "Send a PUT request", "  sauh api put /nodes/n1/qemu/100/config cores=2 delete=net1\n  sauh api put /access/password userid=joe@pve --params - <file"),
-		apiRequest(env, "delete", http.MethodDelete, "Send a DELETE request", "  sauh api delete /nodes/n1/qemu/100 purge=1"))
+		apiRequest(env, "post", http.MethodPost, "Send a POST request",
+			"  sauh api post /nodes/n1/qemu/100/status/start"),
+		apiRequest(env, "put", http.MethodPut, "Send a PUT request", "  sauh api put /nodes/n1/qemu/100/config "+
+			"cores=2 delete=net1\n  sauh api put /access/password userid=joe@pve --params - <file"),
+		apiRequest(env, "delete", http.MethodDelete, "Send a DELETE request",
+			"  sauh api delete /nodes/n1/qemu/100 purge=1"))
 }
 
 func apiRequest(env *command.Env, use, method, short, example string) *cobra.Command {
@@ -31,10 +35,12 @@ func apiRequest(env *command.Env, use, method, short, example string) *cobra.Com
 		Long: "Paths and parameters follow the Proxmox VE API. Sauh's extensions are under /sauh.\n" +
 			"String responses are printed as plain text, all others as JSON.",
 	}
-	cmd.Flags().StringVar(&file, "params", "", "read more parameters from a file (- for standard input), one NAME=VALUE per line; use this for passwords")
+	cmd.Flags().StringVar(&file, "params", "",
+		"read more parameters from a file (- for standard input), one NAME=VALUE per line; use this for passwords")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(args) == 0 || !strings.HasPrefix(args[0], "/") || strings.Contains(args[0], "?") {
-			return command.UsageError(cmd, "%s needs a path such as /nodes, followed by NAME=VALUE parameters", cmd.CommandPath())
+			return command.UsageError(cmd, "%s needs a path such as /nodes, followed by NAME=VALUE parameters",
+				cmd.CommandPath())
 		}
 		more, err := paramLines(env, file)
 		if err != nil {
@@ -49,7 +55,8 @@ func apiRequest(env *command.Env, use, method, short, example string) *cobra.Com
 			case i < len(args)-1:
 				return command.UsageError(cmd, "invalid parameter %q: expected NAME=VALUE", a)
 			default: // do not print the line, which may be a secret
-				return command.UsageError(cmd, "invalid parameter on line %d of --params: expected NAME=VALUE", i-len(args)+2)
+				return command.UsageError(cmd, "invalid parameter on line %d of --params: expected NAME=VALUE",
+					i-len(args)+2)
 			}
 		}
 		data, err := c.Request(ctx, method, args[0], params)

@@ -12,7 +12,8 @@ import (
 func nodeCertificate(env *command.Env) *cobra.Command {
 	return command.Group("certificate", "Manage node certificates",
 		"  sauh node certificate set n1 --chain fullchain.pem --key privkey.pem\n  sauh node certificate remove n1",
-		certificateSet(env), certificateRemove(env), certificateRenew(env), certificateOrder(env), certificateRevoke(env))
+		certificateSet(env), certificateRemove(env), certificateRenew(env), certificateOrder(env),
+		certificateRevoke(env))
 }
 
 func certificateSet(env *command.Env) *cobra.Command {
@@ -54,7 +55,8 @@ Run the command again after renewing the certificate. Without --key, the existin
 
 func certificateRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove NODE", Short: "Remove the custom TLS certificate from a node", Example: "  sauh node certificate remove n1", Args: command.Args("NODE"),
+		Use: "remove NODE", Short: "Remove the custom TLS certificate from a node",
+		Example: "  sauh node certificate remove n1", Args: command.Args("NODE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveCertificate(ctx, args[0]); err != nil {
 				return err
@@ -67,7 +69,8 @@ func certificateRemove(env *command.Env) *cobra.Command {
 
 func certificateRenew(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "renew [NODE]", Short: "Renew a node's certificate from the cluster CA", Args: command.OptionalArgs(0, "NODE"),
+		Use: "renew [NODE]", Short: "Renew a node's certificate from the cluster CA",
+		Args:    command.OptionalArgs(0, "NODE"),
 		Example: "  sauh node certificate renew\n  sauh node certificate renew n2",
 		Long: `Nodes renew their certificates by themselves, a year before expiry. This command renews that of NODE,
 or of this node, now. The key stays the same, and nothing restarts.

@@ -25,14 +25,17 @@ import (
 // Commands returns the top-level commands for the cluster and its nodes. local may be nil.
 func Commands(env *command.Env, local Examiner) []*cobra.Command {
 	return []*cobra.Command{
-		clusterCommand(env), witnessCommand(env), nodeCommand(env), configCommand(env), taskCommand(env), eventCommand(env),
+		clusterCommand(env), witnessCommand(env), nodeCommand(env), configCommand(env), taskCommand(env),
+		eventCommand(env),
 		acmeCommand(env), doctorCommand(env, local), apiCommand(env),
 	}
 }
 
 func clusterCommand(env *command.Env) *cobra.Command {
-	return command.Group("cluster", "Manage the cluster and its members", "  sauh cluster create demo\n  sauh cluster key\n  sauh cluster status",
-		clusterCreate(env), clusterKey(env), clusterJoin(env), clusterStatus(env), clusterLeave(env), clusterRemove(env),
+	return command.Group("cluster", "Manage the cluster and its members",
+		"  sauh cluster create demo\n  sauh cluster key\n  sauh cluster status",
+		clusterCreate(env), clusterKey(env), clusterJoin(env), clusterStatus(env), clusterLeave(env),
+		clusterRemove(env),
 		clusterDestroy(env), clusterRecover(env), clusterBackup(env), clusterSnapshots(env), clusterRestore(env),
 		clusterAddress(env), clusterCertificate(env), clusterUpdate(env))
 }
@@ -41,11 +44,15 @@ func clusterCreate(env *command.Env) *cobra.Command {
 	var r api.CreateClusterRequest
 	cmd := &cobra.Command{
 		Use: "create NAME", Short: "Create a cluster with this node as its first member",
-		Example: "  sauh cluster create demo\n  sauh cluster create demo --node-name n1 --mgmt 10.10.1.1 --cluster 10.10.2.1", Args: command.Args("NAME"),
+		Example: "  sauh cluster create demo\n  sauh cluster create demo --node-name n1 --mgmt 10.10.1.1 --cluster " +
+			"10.10.2.1", Args: command.Args("NAME"),
 	}
-	cmd.Flags().StringVar(&r.NodeName, "node-name", "", "name of this node (default: from agent.json, or the host name)")
-	cmd.Flags().StringVar(&r.Mgmt, "mgmt", "", "address of this node on the management network (default: from agent.json)")
-	cmd.Flags().StringVar(&r.Cluster, "cluster", "", "address of this node on the cluster network (default: from agent.json)")
+	cmd.Flags().StringVar(&r.NodeName, "node-name", "",
+		"name of this node (default: from agent.json, or the host name)")
+	cmd.Flags().StringVar(&r.Mgmt, "mgmt", "",
+		"address of this node on the management network (default: from agent.json)")
+	cmd.Flags().StringVar(&r.Cluster, "cluster", "",
+		"address of this node on the cluster network (default: from agent.json)")
 	cmd.Flags().StringVar(&r.HAProfile, "ha-profile", "",
 		"HA lease timing, cannot be changed later: default (recovery starts after 10.5 s), fast (5.5 s; "+
 			"network outages must stay under 4 s) or slow (42 s; for emulated or very slow machines)")
@@ -68,7 +75,8 @@ func clusterCreate(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(admin, func(io.Writer) {
-			env.Say("log in on port 8006 as %s with the password %s (shown only once), or as root@pam with the node's root password", admin.ID, admin.Password)
+			env.Say("log in on port 8006 as %s with the password %s (shown only once), or as root@pam with the "+
+				"node's root password", admin.ID, admin.Password)
 		})
 	})
 	return cmd
@@ -100,7 +108,9 @@ func clusterKey(env *command.Env) *cobra.Command {
 		// Only the key goes to standard output, so that scripts can use it directly.
 		return out.Print(k, func(w io.Writer) {
 			fmt.Fprintln(w, k.Key)
-			fmt.Fprintf(env.Stderr, "valid for one join until %s; run 'sauh cluster join' on the new node and enter this key\n", env.FormatTime(k.Expires))
+			fmt.Fprintf(env.Stderr,
+				"valid for one join until %s; run 'sauh cluster join' on the new node and enter this key\n",
+				env.FormatTime(k.Expires))
 		})
 	})
 	return cmd
@@ -110,9 +120,11 @@ func witnessCommand(env *command.Env) *cobra.Command {
 	return command.Group("witness", "Add a node that only votes, so that two nodes can have HA", "  sauh witness join",
 		joinCommand(env, (*client.Client).JoinAsWitness, &cobra.Command{
 			Use: "join [KEY]", Short: "Join this machine to a cluster as a witness",
-			Long: "A witness votes, but has neither guests nor storages. KEY is the output of 'sauh cluster key'. Omit it to\n" +
+			Long: "A witness votes, but has neither guests nor storages. KEY is the output of 'sauh cluster key'. " +
+				"Omit it to\n" +
 				"be prompted, or use - to read it from standard input. Remove the witness with 'sauh cluster leave'.",
-			Example: "  sauh witness join\n  ssh n1 sauh cluster key | sauh witness join -", Args: command.OptionalArgs(0, "KEY"),
+			Example: "  sauh witness join\n  ssh n1 sauh cluster key | sauh witness join -",
+			Args:    command.OptionalArgs(0, "KEY"),
 		}))
 }
 
@@ -121,12 +133,15 @@ func clusterJoin(env *command.Env) *cobra.Command {
 		Use: "join [KEY]", Short: "Join this node to a cluster",
 		Long: "KEY is the output of 'sauh cluster key'. Omit it to be prompted, or use - to read it from standard\n" +
 			"input. A key on the command line is visible to other users of this host.",
-		Example: "  sauh cluster join\n  ssh n1 sauh cluster key | sauh cluster join -", Args: command.OptionalArgs(0, "KEY"),
+		Example: "  sauh cluster join\n  ssh n1 sauh cluster key | sauh cluster join -",
+		Args:    command.OptionalArgs(0, "KEY"),
 	})
 }
 
 // joinCommand completes a command that reads a join key and passes it to join.
-func joinCommand(env *command.Env, join func(c *client.Client, ctx context.Context, key, name string) error, cmd *cobra.Command) *cobra.Command {
+func joinCommand(
+	env *command.Env, join func(c *client.Client, ctx context.Context, key, name string) error, cmd *cobra.Command,
+) *cobra.Command {
 	var name string
 	cmd.Flags().StringVar(&name, "node-name", "", "name of this node (default: from agent.json, or the host name)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -148,7 +163,8 @@ func joinCommand(env *command.Env, join func(c *client.Client, ctx context.Conte
 			return err
 		}
 		if slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool { return n.Name == st.Local && n.Witness }) {
-			env.Say("node %s joined cluster %s as a witness; the cluster now has %d nodes", st.Local, st.Name, len(st.Nodes))
+			env.Say("node %s joined cluster %s as a witness; the cluster now has %d nodes",
+				st.Local, st.Name, len(st.Nodes))
 			return nil
 		}
 		env.Say("node %s joined cluster %s, which now has %d nodes", st.Local, st.Name, len(st.Nodes))
@@ -159,7 +175,8 @@ func joinCommand(env *command.Env, join func(c *client.Client, ctx context.Conte
 
 func clusterStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show cluster members, votes and quorum", Example: "  sauh cluster status --output json", Args: command.Args(),
+		Use: "status", Short: "Show cluster members, votes and quorum", Example: "  sauh cluster status --output json",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -175,10 +192,12 @@ func clusterStatus(env *command.Env) *cobra.Command {
 func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 	quorate := output.YesNo(st.Quorate)
 	if !st.Quorate {
-		quorate = "no: changes are blocked until more nodes are online; if they are lost for good, see 'sauh cluster recover --help'"
+		quorate = "no: changes are blocked until more nodes are online; if they are lost for good, " +
+			"see 'sauh cluster recover --help'"
 	}
 	output.Fields(w, "Cluster", st.Name, "Id", st.UUID, "Quorate", quorate,
-		"Expected votes", strconv.Itoa(st.ExpectedVotes), "Total votes", strconv.Itoa(st.TotalVotes), "Quorum", strconv.Itoa(st.Quorum),
+		"Expected votes", strconv.Itoa(st.ExpectedVotes), "Total votes", strconv.Itoa(st.TotalVotes), "Quorum",
+		strconv.Itoa(st.Quorum),
 		"Store leader", st.Leader, "HA manager", st.Manager, "Config revision", strconv.FormatInt(st.ConfigVersion, 10))
 	fmt.Fprintln(w)
 	rows := [][]string{{"NODE", "ID", "MANAGEMENT", "CLUSTER", "VOTES", "STATE", "ONLINE SINCE", "EPOCH", "VERSION"}}
@@ -194,7 +213,8 @@ func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 			name += " (witness)"
 		}
 		rows = append(rows, []string{
-			name, strconv.Itoa(n.ID), n.Mgmt, n.Cluster, strconv.Itoa(n.Votes), state, env.FormatTime(n.OnlineSince), strconv.FormatUint(n.Epoch, 10),
+			name, strconv.Itoa(n.ID), n.Mgmt, n.Cluster, strconv.Itoa(n.Votes), state, env.FormatTime(n.OnlineSince),
+			strconv.FormatUint(n.Epoch, 10),
 			n.Version,
 		})
 	}
@@ -203,7 +223,8 @@ func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 		fmt.Fprintf(w, "\n%s is leaving but still has a vote. Keep it running until this line disappears.\n", name)
 	}
 	if len(st.Departing) > 0 && st.Quorate && st.TotalVotes < st.ExpectedVotes {
-		fmt.Fprintln(w, "If other voters are offline, bring them back online or remove them with 'sauh cluster remove NODE'.")
+		fmt.Fprintln(w,
+			"If other voters are offline, bring them back online or remove them with 'sauh cluster remove NODE'.")
 	}
 }
 
@@ -224,7 +245,8 @@ func NodeState(n api.NodeStatus) string {
 
 func clusterLeave(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "leave", Short: "Remove this node from the cluster", Example: "  sauh cluster leave\n  sauh cluster leave --yes", Args: command.Args(),
+		Use: "leave", Short: "Remove this node from the cluster",
+		Example: "  sauh cluster leave\n  sauh cluster leave --yes", Args: command.Args(),
 		Long: "Remove this node from the cluster. The node must have no guests, and the remaining voters that are\n" +
 			"online must have quorum without it. On a terminal, the command asks for confirmation.",
 	}
@@ -235,7 +257,10 @@ func clusterLeave(env *command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			switch yes, err := env.Confirm(fmt.Sprintf("Remove node %s from cluster %s and delete its copy of the cluster configuration?", st.Local, st.Name)); {
+			switch yes, err := env.Confirm(
+				fmt.Sprintf("Remove node %s from cluster %s and delete its copy of the cluster configuration?",
+					st.Local, st.Name),
+			); {
 			case err != nil:
 				return err
 			case !yes:
@@ -243,7 +268,8 @@ func clusterLeave(env *command.Env) *cobra.Command {
 			}
 		}
 		if err := c.Leave(ctx); err != nil {
-			return explainInterrupt(ctx, err, "this node is still leaving the cluster; run 'sauh cluster status' on another node")
+			return explainInterrupt(ctx, err,
+				"this node is still leaving the cluster; run 'sauh cluster status' on another node")
 		}
 		env.Say("this node left the cluster")
 		return nil

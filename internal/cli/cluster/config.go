@@ -17,15 +17,17 @@ import (
 )
 
 func configCommand(env *command.Env) *cobra.Command {
-	return command.Group("config", "Manage cluster-wide options (datacenter.cfg)", "  sauh config list\n  sauh config set migration=type=insecure",
+	return command.Group("config", "Manage cluster-wide options (datacenter.cfg)",
+		"  sauh config list\n  sauh config set migration=type=insecure",
 		configList(env), configSet(env))
 }
 
 // OptionDefaults returns the values of the cluster options that apply when datacenter.cfg does not set them.
 func OptionDefaults() map[string]string {
 	return map[string]string{
-		"ha": "shutdown_policy=conditional", "crs": "ha=basic", "failures-to-tolerate": "0", "memory-overcommit": "100,reserve=1024",
-		"migration": "type=secure", "convergence": "throttle", "multipath": "0", "bwlimit": "no limit",
+		"ha": "shutdown_policy=conditional", "crs": "ha=basic", "failures-to-tolerate": "0",
+		"memory-overcommit": "100,reserve=1024",
+		"migration":         "type=secure", "convergence": "throttle", "multipath": "0", "bwlimit": "no limit",
 		"keyboard": "none", "console": "html5", "tag-style": "automatic colors", "description": "none",
 		"next-id": "lower=100,upper=1000000", "mac_prefix": "BC:24:11", "max_workers": "depends on the action",
 		"http_proxy": "none", "registered-tags": "none", "user-tag-access": "user-allow=free",
@@ -34,7 +36,9 @@ func OptionDefaults() map[string]string {
 }
 
 func configList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List cluster options", Example: "  sauh config list", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List cluster options", Example: "  sauh config list", Args: command.Args(),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		values, err := c.Options(ctx)
@@ -67,7 +71,8 @@ func configSet(env *command.Env) *cobra.Command {
 			"convergence and multipath are the defaults for all migrations, including those started by a drain " +
 			"or\nby HA; see 'sauh vm migrate --help'. For ha, crs, failures-to-tolerate and memory-overcommit, " +
 			"see\n'sauh ha options --help'.",
-		Example: "  sauh config set migration=type=insecure,network=10.10.3.0/24\n  sauh config set bwlimit=migration=51200\n  sauh config set --delete migration",
+		Example: "  sauh config set migration=type=insecure,network=10.10.3.0/24\n" +
+			"  sauh config set bwlimit=migration=51200\n  sauh config set --delete migration",
 	}
 	remove := cmd.Flags().StringSlice("delete", nil, "comma-separated list of options to reset to their defaults")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -75,16 +80,19 @@ func configSet(env *command.Env) *cobra.Command {
 		for _, a := range args {
 			key, value, _ := strings.Cut(a, "=")
 			if key == "" || value == "" {
-				return command.UsageError(cmd, "invalid argument %q: expected OPTION=VALUE, such as migration=type=insecure", a)
+				return command.UsageError(cmd,
+					"invalid argument %q: expected OPTION=VALUE, such as migration=type=insecure", a)
 			}
 			e.Set[key] = value
 		}
 		if len(e.Set)+len(e.Delete) == 0 {
-			return command.UsageError(cmd, "nothing to change: specify OPTION=VALUE, such as migration=type=insecure, or --delete")
+			return command.UsageError(cmd,
+				"nothing to change: specify OPTION=VALUE, such as migration=type=insecure, or --delete")
 		}
 		for _, key := range slices.Sorted(maps.Keys(e.Set)) {
 			if !slices.Contains(append(api.OptionKeys(), pveconf.ForeignDatacenterKeys()...), key) {
-				return command.UsageError(cmd, "unsupported option %q; supported options: %s", key, strings.Join(api.OptionKeys(), ", "))
+				return command.UsageError(cmd, "unsupported option %q; supported options: %s",
+					key, strings.Join(api.OptionKeys(), ", "))
 			}
 		}
 		if err := c.SetOptions(ctx, e); err != nil {

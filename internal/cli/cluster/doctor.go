@@ -81,7 +81,8 @@ func examine(ctx context.Context, env *command.Env, local Examiner, node string)
 	wait.Retry(ctx, startupWait, startupPoll, func() bool {
 		e, err = c.Doctor(ctx, node)
 		var gone *client.UnreachableError
-		noAgent = errors.As(err, &gone) && !strings.HasPrefix(gone.Address, "https://") && !errors.Is(err, fs.ErrPermission)
+		noAgent = errors.As(err, &gone) && !strings.HasPrefix(gone.Address, "https://") &&
+			!errors.Is(err, fs.ErrPermission)
 		return noAgent || errors.Is(err, model.ErrUnavailable) // for example while it rejoins the cluster
 	})
 	if node != "" || local == nil || !noAgent {

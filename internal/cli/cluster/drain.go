@@ -25,11 +25,14 @@ names each with the reason.`,
 		Example: "  sauh node drain n2\n  sauh node drain n2 --parallel 2 --bandwidth 500", Args: command.Args("NODE"),
 	}
 	cmd.Flags().IntVar(&o.Parallel, "parallel", o.Parallel, "maximum number of concurrent migrations")
-	cmd.Flags().Int64Var(&o.BandwidthMiB, "bandwidth", 0, "total bandwidth limit for all migrations in MiB/s; 0 means no limit")
-	cmd.Flags().Int64Var(&o.MemoryMiB, "memory", 0, "maximum total memory of concurrently migrating guests in MiB; 0 means no limit")
+	cmd.Flags().Int64Var(&o.BandwidthMiB, "bandwidth", 0,
+		"total bandwidth limit for all migrations in MiB/s; 0 means no limit")
+	cmd.Flags().Int64Var(&o.MemoryMiB, "memory", 0,
+		"maximum total memory of concurrently migrating guests in MiB; 0 means no limit")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if o.Parallel < 1 || o.BandwidthMiB < 0 || o.MemoryMiB < 0 {
-			return command.UsageError(cmd, "--parallel must be at least 1, and --bandwidth and --memory must not be negative")
+			return command.UsageError(cmd,
+				"--parallel must be at least 1, and --bandwidth and --memory must not be negative")
 		}
 		upid, err := c.DrainNode(ctx, args[0], o)
 		if err != nil {
@@ -38,7 +41,8 @@ names each with the reason.`,
 		if err := env.WaitTask(ctx, c, upid, "drain of node "+args[0], nil); err != nil {
 			return err
 		}
-		env.Say("node %s drained; it stays in maintenance mode until you run 'sauh ha maintenance off %s'", args[0], args[0])
+		env.Say("node %s drained; it stays in maintenance mode until you run 'sauh ha maintenance off %s'",
+			args[0], args[0])
 		return nil
 	})
 	return cmd

@@ -20,9 +20,11 @@ func eventCommand(env *command.Env) *cobra.Command {
 	var after int64
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "event", Short: "Stream cluster events", Example: "  sauh event\n  sauh event --output json | jq .id\n  sauh event --after 4711", Args: command.Args(),
+		Use: "event", Short: "Stream cluster events",
+		Example: "  sauh event\n  sauh event --output json | jq .id\n  sauh event --after 4711", Args: command.Args(),
 		Long: "Print cluster events until you press Ctrl-C: changes to guests, nodes, HA and configuration files,\n" +
-			"and the start and end of tasks.\n\nEach line reports only that an object changed. Use other commands to show its current state.",
+			"and the start and end of tasks.\n\nEach line reports only that an object changed. Use other commands to " +
+			"show its current state.",
 	}
 	cmd.Flags().Int64Var(&after, "after", 0, "first replay the events after this revision, if they are still available")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line (same as --output json)")
@@ -62,9 +64,11 @@ func printEvent(env *command.Env, e api.Event, format string) {
 		fmt.Fprintf(env.Stdout, "%s\n", text)
 		return
 	}
-	what := strings.TrimSuffix(output.OneLine(e.Kind+" "+e.ID), ":") + ": " + describeEvent(e) // a UPID ends with a colon
+	// a UPID ends with a colon
+	what := strings.TrimSuffix(output.OneLine(e.Kind+" "+e.ID), ":") + ": " + describeEvent(e)
 	if e.Kind == api.EventLost {
-		what = fmt.Sprintf("some events before revision %d are no longer available; reload the current state", e.Revision)
+		what = fmt.Sprintf("some events before revision %d are no longer available; reload the current state",
+			e.Revision)
 	}
 	env.Say("%s  %d  %s", env.FormatTime(e.Time), e.Revision, what)
 }

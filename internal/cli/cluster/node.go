@@ -24,7 +24,8 @@ func nodeCommand(env *command.Env) *cobra.Command {
 		nodeList(env), nodeStatus(env), nodeLabel(env), nodeAddress(env), nodeCertificate(env),
 		nodeServices(env), nodeService(env), nodeTime(env), nodeJournal(env), nodeReport(env),
 		nodePower(env, "shutdown", "Shut down a node after applying the shutdown policy to its guests"),
-		nodePower(env, "reboot", "Reboot a node after applying the shutdown policy to its guests"), nodeDrain(env), nodeDown(env))
+		nodePower(env, "reboot", "Reboot a node after applying the shutdown policy to its guests"), nodeDrain(env),
+		nodeDown(env))
 }
 
 // nodeDown returns the command that the unit sauh-drain runs while the machine shuts down.
@@ -54,7 +55,8 @@ func nodePower(env *command.Env, action, short string) *cobra.Command {
 		Use: action + " NODE", Short: short,
 		Long: "Set the shutdown policy with 'sauh ha options'. Guests that are not HA-managed are shut down first,\n" +
 			"each with a timeout of three minutes or the one in its startup option. HA-managed guests that are\n" +
-			"not migrated keep running until then. The command returns once the operation has started, and prints\nits task ID.",
+			"not migrated keep running until then. The command returns once the operation has started, and prints\n" +
+			"its task ID.",
 		Example: "  sauh node " + action + " n2", Args: command.Args("NODE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.NodeCommand(ctx, args[0], action); err != nil {
@@ -64,7 +66,8 @@ func nodePower(env *command.Env, action, short string) *cobra.Command {
 				"its startup option sets another timeout)",
 				action, args[0])
 			if upid := shutdownTask(ctx, c, args[0]); upid != "" {
-				env.Say("run 'sauh task log %s --follow' to follow the progress, or 'sauh task cancel %s' to cancel", upid, upid)
+				env.Say("run 'sauh task log %s --follow' to follow the progress, or 'sauh task cancel %s' to cancel",
+					upid, upid)
 			}
 			return nil
 		}),
@@ -78,7 +81,9 @@ func shutdownTask(ctx context.Context, c *client.Client, node string) string {
 	if err != nil {
 		return ""
 	}
-	i := slices.IndexFunc(tasks, func(t model.Task) bool { return t.End == 0 && (t.Type == "nodereboot" || t.Type == "nodeshutdown") })
+	i := slices.IndexFunc(tasks, func(t model.Task) bool {
+		return t.End == 0 && (t.Type == "nodereboot" || t.Type == "nodeshutdown")
+	})
 	if i < 0 {
 		return ""
 	}
@@ -117,7 +122,9 @@ func nodeLabel(env *command.Env) *cobra.Command {
 }
 
 func nodeList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List nodes and their load", Example: "  sauh node list", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List nodes and their load", Example: "  sauh node list", Args: command.Args(),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		nodes, err := c.Nodes(ctx)
@@ -129,7 +136,8 @@ func nodeList(env *command.Env) *cobra.Command {
 			for _, n := range nodes {
 				cpu, mem, of := "", "", ""
 				if n.CPUs > 0 { // the node responded
-					cpu, mem, of = units.FormatPercent(n.CPU), units.FormatBytes(n.Memory), units.FormatBytes(n.MaxMemory)
+					cpu, mem, of = units.FormatPercent(n.CPU), units.FormatBytes(n.Memory),
+						units.FormatBytes(n.MaxMemory)
 				}
 				rows = append(rows, []string{
 					n.Node, n.Status, cpu, output.Number(n.CPUs), mem, of, output.Seconds(n.UptimeSec), n.Version,
@@ -167,9 +175,12 @@ func printNode(w io.Writer, in api.NodeInfo) {
 		accel += " (" + in.AccelReason + ")"
 	}
 	output.Fields(w, append([]string{
-		"Node", in.Node, "Uptime", output.Seconds(in.UptimeSec), "CPU", fmt.Sprintf("%s of %d", units.FormatPercent(in.CPU), in.CPUs),
-		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM", ksmSummary(in.KSM), "Sauh", in.Version, "QEMU", in.QEMU,
-		"Acceleration", accel, "CPU level", cpuLevels(in), "Agent PID", output.Number(in.AgentPID), "Cluster member", output.YesNo(in.ClusterMember),
+		"Node", in.Node, "Uptime", output.Seconds(in.UptimeSec), "CPU",
+		fmt.Sprintf("%s of %d", units.FormatPercent(in.CPU), in.CPUs),
+		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM",
+		ksmSummary(in.KSM), "Sauh", in.Version, "QEMU", in.QEMU,
+		"Acceleration", accel, "CPU level", cpuLevels(in), "Agent PID", output.Number(in.AgentPID), "Cluster member",
+		output.YesNo(in.ClusterMember),
 	}, append(storeFacts(in.Store), guardFacts(in)...)...)...)
 }
 
@@ -188,7 +199,10 @@ func storeFacts(s *api.StoreStatus) []string {
 func guardFacts(in api.NodeInfo) []string {
 	g := in.Guard
 	if !g.Connected {
-		return []string{"Guard", "not responding: this node cannot run HA-managed guests; start the guard with 'systemctl start sauh-guard' or 'sauh guard'"}
+		return []string{
+			"Guard", "not responding: this node cannot run HA-managed guests; start the guard with 'systemctl start " +
+				"sauh-guard' or 'sauh guard'",
+		}
 	}
 	lease := "expired " + (-time.Duration(g.LeaseMS) * time.Millisecond).String() + " ago"
 	if g.LeaseMS >= 0 {

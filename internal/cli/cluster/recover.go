@@ -26,8 +26,10 @@ import (
 func clusterSnapshots(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "snapshots", Short: "List this node's snapshots of the cluster configuration",
-		Long: "Each node saves the configuration within five minutes of a change, and within seconds when a node joins or\n" +
-			"leaves. It keeps the newest 12 snapshots and one for each of 14 days. Pass a file to 'sauh cluster restore'\n" +
+		Long: "Each node saves the configuration within five minutes of a change, and within seconds when a node " +
+			"joins or\n" +
+			"leaves. It keeps the newest 12 snapshots and one for each of 14 days. Pass a file to 'sauh cluster " +
+			"restore'\n" +
 			"to rebuild a cluster from it.",
 		Example: "  sauh cluster snapshots", Args: command.Args(),
 	}
@@ -44,7 +46,9 @@ func clusterSnapshots(env *command.Env) *cobra.Command {
 				if s.Error != "" {
 					cluster = "(unreadable)"
 				}
-				rows = append(rows, []string{s.Name, cluster, env.FormatTime(s.Time), units.FormatBytes(s.Size), s.Path})
+				rows = append(rows, []string{
+					s.Name, cluster, env.FormatTime(s.Time), units.FormatBytes(s.Size), s.Path,
+				})
 			}
 			output.Table(w, rows...)
 		})
@@ -55,12 +59,15 @@ func clusterSnapshots(env *command.Env) *cobra.Command {
 func clusterBackup(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "backup FILE", Short: "Save the cluster configuration to a file",
-		Long: "The file has guest configurations, storages, users and all secrets of the cluster, unencrypted, but no disks.\n" +
+		Long: "The file has guest configurations, storages, users and all secrets of the cluster, unencrypted, " +
+			"but no disks.\n" +
 			"If FILE is a directory, the backup gets a name with the time. Use - for standard output.\n" +
 			"An existing file is replaced only if it is a backup or empty.",
-		Example: "  sauh cluster backup /root/cluster.gz\n  ssh n1 sauh cluster backup - > cluster.gz", Args: command.Args("FILE"),
+		Example: "  sauh cluster backup /root/cluster.gz\n  ssh n1 sauh cluster backup - > cluster.gz",
+		Args:    command.Args("FILE"),
 	}
-	snapshot := cmd.Flags().String("snapshot", "", "save this snapshot of 'sauh cluster snapshots' instead of the current configuration")
+	snapshot := cmd.Flags().String("snapshot", "",
+		"save this snapshot of 'sauh cluster snapshots' instead of the current configuration")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		file := args[0]
 		if _, tty := output.Terminal(env.Stdout); file == "-" && tty {
@@ -80,7 +87,8 @@ func clusterBackup(env *command.Env) *cobra.Command {
 		if err := sys.WriteFile(file, b.Data); err != nil {
 			return err
 		}
-		env.Say("configuration saved to %s; it contains the cluster's secrets, so keep it safe and off the cluster", file)
+		env.Say("configuration saved to %s; it contains the cluster's secrets, so keep it safe and off the cluster",
+			file)
 		return nil
 	})
 	return cmd
@@ -134,7 +142,8 @@ func newRebuildFlags(env *command.Env, cmd *cobra.Command) *rebuildFlags {
 	f := &rebuildFlags{out: env.OutputFlag(cmd)}
 	cmd.Flags().BoolVarP(&f.yes, "yes", "y", false, "confirm that the lost nodes are powered off and stay off")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "only show what would happen")
-	cmd.Flags().StringSliceVar(&f.survivors, "survivors", nil, "other nodes that are still running and will join again, such as n2,n6")
+	cmd.Flags().StringSliceVar(&f.survivors, "survivors", nil,
+		"other nodes that are still running and will join again, such as n2,n6")
 	return f
 }
 
@@ -153,7 +162,8 @@ func (f *rebuildFlags) confirm(env *command.Env, p api.RecoveryPlan) (bool, erro
 		return !f.dryRun, nil
 	}
 	if _, tty := output.Terminal(env.Stdin); !tty {
-		return false, errors.New("nothing was changed; make sure that the lost nodes are powered off, and repeat with --yes")
+		return false,
+			errors.New("nothing was changed; make sure that the lost nodes are powered off, and repeat with --yes")
 	}
 	yes, err := env.Confirm("Are the lost nodes powered off, and shall " + p.Node + " continue without them?")
 	if err == nil && !yes {
@@ -203,11 +213,14 @@ func (f *rebuildFlags) done(env *command.Env, p api.RecoveryPlan, verb string) {
 func clusterRecover(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recover", Short: "Continue on this node after most nodes were lost for good",
-		Long: "Make this node the only voter of a cluster that has lost its majority, with the configuration that this node\n" +
-			"has. Its guests keep running, and HA recovers the guests of the lost nodes where it can. Power off the lost\n" +
+		Long: "Make this node the only voter of a cluster that has lost its majority, with the configuration that " +
+			"this node\n" +
+			"has. Its guests keep running, and HA recovers the guests of the lost nodes where it can. " +
+			"Power off the lost\n" +
 			"nodes first: the command refuses while it detects one. Run it on one node only.",
-		Example: "  sauh cluster recover --dry-run\n  sauh cluster recover --yes\n  sauh cluster recover --survivors n2 --yes",
-		Args:    command.Args(),
+		Example: "  sauh cluster recover --dry-run\n  sauh cluster recover --yes\n  sauh cluster recover --survivors " +
+			"n2 --yes",
+		Args: command.Args(),
 	}
 	f := newRebuildFlags(env, cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -259,10 +272,13 @@ func followRecovery(ctx context.Context, env *command.Env, c *client.Client, upi
 func clusterRestore(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "restore FILE", Short: "Rebuild a lost cluster on this node from a backup",
-		Long: "FILE is from 'sauh cluster backup' or 'sauh cluster snapshots'; - reads standard input. This node must not be\n" +
-			"in a cluster, unless its store is damaged and it has no quorum. It takes the place of the node of its name.\n" +
+		Long: "FILE is from 'sauh cluster backup' or 'sauh cluster snapshots'; - reads standard input. " +
+			"This node must not be\n" +
+			"in a cluster, unless its store is damaged and it has no quorum. It takes the place of the node of its " +
+			"name.\n" +
 			"The other nodes then join under their old names, and get their guests back.",
-		Example: "  sauh cluster restore cluster.gz --dry-run\n  sauh cluster restore cluster.gz --yes", Args: command.Args("FILE"),
+		Example: "  sauh cluster restore cluster.gz --dry-run\n  sauh cluster restore cluster.gz --yes",
+		Args:    command.Args("FILE"),
 	}
 	f := newRebuildFlags(env, cmd)
 	name := cmd.Flags().String("node-name", "", "name of this node (default: from agent.json, or the host name)")

@@ -46,16 +46,19 @@ discard them with 'sauh vm orphan'. If the command is interrupted, run it again.
 
 func forceRemove(ctx context.Context, env *command.Env, c *client.Client, node string, sure bool) error {
 	plan, err := c.PlanRemoval(ctx, node)
-	if err != nil && (!sure || !errors.Is(err, model.ErrNotFound)) { // an interrupted removal may have deleted the record
+	// an interrupted removal may have deleted the record
+	if err != nil && (!sure || !errors.Is(err, model.ErrNotFound)) {
 		return err
 	}
 	printGuestsToOrphan(env.Stdout, plan)
 	printReferences(env.Stdout, plan)
 	if !sure {
 		if _, tty := output.Terminal(env.Stdin); !tty {
-			return fmt.Errorf("nothing was changed; to remove the node, run 'sauh cluster remove %s --force --yes'", node)
+			return fmt.Errorf("nothing was changed; to remove the node, run 'sauh cluster remove %s --force --yes'",
+				node)
 		}
-		switch yes, err := env.Confirm(fmt.Sprintf("Remove node %s and orphan %s?", node, output.Plural(len(plan.Guests), "guest"))); {
+		switch yes, err := env.Confirm(fmt.Sprintf("Remove node %s and orphan %s?",
+			node, output.Plural(len(plan.Guests), "guest"))); {
 		case err != nil:
 			return err
 		case !yes:
@@ -80,11 +83,14 @@ func printGuestsToOrphan(w io.Writer, plan api.NodeRemoval) {
 	if len(plan.Guests) == 0 {
 		return
 	}
-	fmt.Fprintf(w, "Removing %s orphans these guests. Their local disks are lost unless the machine or a replica has them.\n", plan.Node)
+	fmt.Fprintf(w,
+		"Removing %s orphans these guests. Their local disks are lost unless the machine or a replica has them.\n",
+		plan.Node)
 	rows := [][]string{{"VMID", "NAME", "LOCAL DISKS", "SHARED DISKS", "REPLICAS"}}
 	for _, g := range plan.Guests {
 		rows = append(rows, []string{
-			g.VMID.String(), g.Name, strings.Join(g.LocalDisks, ","), strings.Join(g.SharedDisks, ","), strings.Join(g.Replicas, ","),
+			g.VMID.String(), g.Name, strings.Join(g.LocalDisks, ","), strings.Join(g.SharedDisks, ","),
+			strings.Join(g.Replicas, ","),
 		})
 	}
 	output.Table(w, rows...)

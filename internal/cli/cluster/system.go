@@ -73,7 +73,8 @@ func nodeService(env *command.Env) *cobra.Command {
 func nodeTime(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "time [NODE]", Short: "Show a node's time, or set its time zone",
-		Example: "  sauh node time n2\n  sauh node time n2 --timezone Asia/Jakarta", Args: command.OptionalArgs(0, "NODE"),
+		Example: "  sauh node time n2\n  sauh node time n2 --timezone Asia/Jakarta",
+		Args:    command.OptionalArgs(0, "NODE"),
 	}
 	zone := cmd.Flags().String("timezone", "", "set the time zone, such as Asia/Jakarta")
 	out := env.OutputFlag(cmd)
@@ -88,7 +89,8 @@ func nodeTime(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(t, func(w io.Writer) {
-			output.Fields(w, "Local time", time.Unix(t.LocalTime, 0).UTC().Format(time.DateTime), "Time zone", t.TimeZone,
+			output.Fields(w, "Local time", time.Unix(t.LocalTime, 0).UTC().Format(time.DateTime), "Time zone",
+				t.TimeZone,
 				"Synchronized", output.YesNo(t.Synchronized == 1))
 		})
 	})
@@ -107,7 +109,8 @@ func nodeJournal(env *command.Env) *cobra.Command {
 	follow := cmd.Flags().BoolP("follow", "f", false, "keep printing new messages")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if q.Limit < 1 || q.Limit > api.MaxJournalEntries || *since < 0 {
-			return command.UsageError(cmd, "--lines must be 1 to %d, and --since must not be negative", api.MaxJournalEntries)
+			return command.UsageError(cmd, "--lines must be 1 to %d, and --since must not be negative",
+				api.MaxJournalEntries)
 		}
 		if *since > 0 {
 			q.Since = env.Now().Add(-*since)

@@ -17,13 +17,17 @@ import (
 )
 
 func taskCommand(env *command.Env) *cobra.Command {
-	return command.Group("task", "Manage tasks", "  sauh task list\n  sauh task log UPID:n1:…", taskList(env), taskLog(env), taskStatus(env), taskCancel(env))
+	return command.Group("task", "Manage tasks", "  sauh task list\n  sauh task log UPID:n1:…", taskList(env),
+		taskLog(env), taskStatus(env), taskCancel(env))
 }
 
 func taskList(env *command.Env) *cobra.Command {
 	var node string
 	var limit int
-	cmd := &cobra.Command{Use: "list", Short: "List recent tasks on all nodes", Example: "  sauh task list --node n1", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List recent tasks on all nodes", Example: "  sauh task list --node n1",
+		Args: command.Args(),
+	}
 	cmd.Flags().StringVar(&node, "node", "", "list only tasks on this node")
 	cmd.Flags().IntVar(&limit, "limit", 50, "maximum number of tasks; 0 lists all")
 	out := env.OutputFlag(cmd)
@@ -42,7 +46,9 @@ func taskList(env *command.Env) *cobra.Command {
 		return out.Print(tasks, func(w io.Writer) {
 			rows := [][]string{{"START", "END", "TYPE", "ID", "TASK", "STATUS"}}
 			for _, t := range tasks {
-				rows = append(rows, []string{env.FormatTime(t.Start), env.FormatTime(t.End), t.Type, t.ID, t.UPID, output.TaskState(t)})
+				rows = append(rows, []string{
+					env.FormatTime(t.Start), env.FormatTime(t.End), t.Type, t.ID, t.UPID, output.TaskState(t),
+				})
 			}
 			output.Table(w, rows...)
 		})
@@ -52,12 +58,16 @@ func taskList(env *command.Env) *cobra.Command {
 
 func taskLog(env *command.Env) *cobra.Command {
 	var follow bool
-	cmd := &cobra.Command{Use: "log TASK", Short: "Show a task's log", Example: "  sauh task log UPID:n1:… --follow", Args: command.Args("TASK")}
+	cmd := &cobra.Command{
+		Use: "log TASK", Short: "Show a task's log", Example: "  sauh task log UPID:n1:… --follow",
+		Args: command.Args("TASK"),
+	}
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "follow the log until the task finishes")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if follow && out.Structured() {
-			return command.UsageError(cmd, "--follow cannot be combined with --output: omit --output, or poll 'sauh task status' until the task finishes")
+			return command.UsageError(cmd, "--follow cannot be combined with --output: omit --output, "+
+				"or poll 'sauh task status' until the task finishes")
 		}
 		if follow {
 			return c.WaitTask(ctx, args[0], func(line string) { env.Say("%s", line) }, nil)
@@ -76,7 +86,10 @@ func taskLog(env *command.Env) *cobra.Command {
 }
 
 func taskStatus(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "status TASK", Short: "Show a task's status", Example: "  sauh task status UPID:n1:…", Args: command.Args("TASK")}
+	cmd := &cobra.Command{
+		Use: "status TASK", Short: "Show a task's status", Example: "  sauh task status UPID:n1:…",
+		Args: command.Args("TASK"),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		t, err := c.Task(ctx, args[0])
@@ -103,7 +116,8 @@ func roundRows(rounds []model.MigrationRound) [][]string {
 	rows := [][]string{{"ROUND", "PHASE", "PAGES", "SENT", "TIME", "DIRTY RATE"}}
 	for _, r := range rounds {
 		rows = append(rows, []string{
-			r.Number(), r.Phase, strconv.FormatInt(r.Pages, 10), units.FormatBytes(r.Bytes), output.Milliseconds(r.MS), units.FormatBytes(r.DirtyBytesPerSec) + "/s",
+			r.Number(), r.Phase, strconv.FormatInt(r.Pages, 10), units.FormatBytes(r.Bytes), output.Milliseconds(r.MS),
+			units.FormatBytes(r.DirtyBytesPerSec) + "/s",
 		})
 	}
 	return rows
@@ -111,7 +125,8 @@ func roundRows(rounds []model.MigrationRound) [][]string {
 
 func taskCancel(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "cancel TASK", Short: "Cancel a running task and roll back where possible", Example: "  sauh task cancel UPID:n1:…", Args: command.Args("TASK"),
+		Use: "cancel TASK", Short: "Cancel a running task and roll back where possible",
+		Example: "  sauh task cancel UPID:n1:…", Args: command.Args("TASK"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			t, err := c.Task(ctx, args[0])
 			if err != nil {

@@ -41,7 +41,8 @@ failure. It runs in the cluster, so it continues if this command is interrupted 
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if out.Structured() && !*dryRun {
-			return command.UsageError(cmd, "--output needs --dry-run; for the progress, use 'sauh cluster update status'")
+			return command.UsageError(cmd,
+				"--output needs --dry-run; for the progress, use 'sauh cluster update status'")
 		}
 		plan, err := planUpdate(ctx, c, o, *dryRun)
 		if err == nil {
@@ -72,7 +73,9 @@ failure. It runs in the cluster, so it continues if this command is interrupted 
 }
 
 // planUpdate first refreshes the package lists of the nodes that are online.
-func planUpdate(ctx context.Context, c *client.Client, o rollout.UpdateOptions, dryRun bool) (p rollout.UpdatePlan, err error) {
+func planUpdate(
+	ctx context.Context, c *client.Client, o rollout.UpdateOptions, dryRun bool,
+) (p rollout.UpdatePlan, err error) {
 	last, err := c.LastUpdate(ctx)
 	if err == nil && (!dryRun || last.State == rollout.Running) {
 		err = last.CheckStart()
@@ -95,8 +98,8 @@ func planUpdate(ctx context.Context, c *client.Client, o rollout.UpdateOptions, 
 			continue
 		}
 		if err := c.WaitTask(ctx, upid, func(string) {}, nil); err != nil {
-			return p, fmt.Errorf("cannot refresh the package lists of %s; check its DNS server, proxy and APT sources, and see "+
-				"'sauh task log %s': %w", st.Nodes[i].Name, upid, err)
+			return p, fmt.Errorf("cannot refresh the package lists of %s; check its DNS server, "+
+				"proxy and APT sources, and see 'sauh task log %s': %w", st.Nodes[i].Name, upid, err)
 		}
 	}
 	return c.PlanUpdate(ctx, o)
@@ -137,7 +140,8 @@ func printUpdatePlan(w io.Writer, plan rollout.UpdatePlan, o rollout.UpdateOptio
 		fmt.Fprintln(w)
 		output.Table(w, guests...)
 	}
-	if len(plan.Blockers) == 0 && !slices.ContainsFunc(plan.Nodes, func(n rollout.NodePlan) bool { return n.Needed(o) }) {
+	if len(plan.Blockers) == 0 &&
+		!slices.ContainsFunc(plan.Nodes, func(n rollout.NodePlan) bool { return n.Needed(o) }) {
 		fmt.Fprintln(w, "all nodes are up to date")
 	}
 }
@@ -199,7 +203,8 @@ func followUpdate(ctx context.Context, env *command.Env, c *client.Client, u rol
 func reportEnd(env *command.Env, u rollout.Update) error {
 	n := u.Current()
 	if u.State == rollout.Failed {
-		return fmt.Errorf("the update has stopped at %s; correct the cause, and run 'sauh cluster update resume'", u.Error)
+		return fmt.Errorf("the update has stopped at %s; correct the cause, and run 'sauh cluster update resume'",
+			u.Error)
 	}
 	env.Say("the update is %s", u.State)
 	if n != nil && n.Drained && !n.Maintenance {
@@ -252,7 +257,8 @@ func updateResume(env *command.Env) *cobra.Command {
 		Use: "resume", Short: "Continue an update at the step that has failed", Args: command.Args(),
 		Example: "  sauh cluster update resume",
 	}
-	shutdown, noWait := cmd.Flags().Bool("shutdown", false, shutdownHelp), cmd.Flags().Bool("no-wait", false, noWaitHelp)
+	shutdown, noWait := cmd.Flags().Bool("shutdown", false, shutdownHelp),
+		cmd.Flags().Bool("no-wait", false, noWaitHelp)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		u, err := c.ResumeUpdate(ctx, *shutdown)
 		if err != nil {

@@ -44,7 +44,8 @@ func OptionalArgs(n int, names ...string) cobra.PositionalArgs {
 		case len(args) < n:
 			return UsageError(cmd, "%s needs %s", cmd.CommandPath(), strings.Join(names[len(args):n], " and "))
 		case slices.Contains(args, ""):
-			return UsageError(cmd, "%s needs %s; arguments must not be empty", cmd.CommandPath(), strings.Join(names, " and "))
+			return UsageError(cmd, "%s needs %s; arguments must not be empty",
+				cmd.CommandPath(), strings.Join(names, " and "))
 		case len(args) > len(names):
 			return UsageError(cmd, "%s does not take the argument %q", cmd.CommandPath(), args[len(names)])
 		}

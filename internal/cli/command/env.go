@@ -71,7 +71,9 @@ func (env *Env) RemoteLogin() (l Login, remote bool, err error) {
 }
 
 // WithClient turns run into a cobra RunE function that opens a client and closes it afterwards.
-func (env *Env) WithClient(run func(ctx context.Context, c *client.Client, args []string) error) func(*cobra.Command, []string) error {
+func (env *Env) WithClient(run func(ctx context.Context, c *client.Client, args []string) error) func(
+	*cobra.Command, []string,
+) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c, err := env.Client()
 		if err != nil {

@@ -35,7 +35,8 @@ func (l Login) User() string {
 
 // LoginPath returns the path of the login file in the user's configuration directory.
 func (env *Env) LoginPath() string {
-	return filepath.Join(cmp.Or(env.Getenv("XDG_CONFIG_HOME"), filepath.Join(env.Getenv("HOME"), ".config")), "sauh", "login.json")
+	return filepath.Join(cmp.Or(env.Getenv("XDG_CONFIG_HOME"), filepath.Join(env.Getenv("HOME"), ".config")), "sauh",
+		"login.json")
 }
 
 // ReadLogin reads the saved login. It returns [fs.ErrNotExist] if the user has not logged in.
@@ -46,7 +47,8 @@ func (env *Env) ReadLogin() (l Login, err error) {
 		return l, err
 	}
 	if info.Mode().Perm()&0o077 != 0 {
-		return l, fmt.Errorf("%s contains a secret and is accessible to other users; run 'chmod 600' on it, or run 'sauh logout' and log in again", path)
+		return l, fmt.Errorf("%s contains a secret and is accessible to other users; run 'chmod 600' on it, "+
+			"or run 'sauh logout' and log in again", path)
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {

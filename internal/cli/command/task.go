@@ -17,7 +17,9 @@ const PollMin, PollMax = 50 * time.Millisecond, time.Second
 
 // WaitTask follows a task until it ends and returns its error. what describes the task ("start of guest 100"). If
 // onProgress is nil, a terminal shows the task's activity.
-func (env *Env) WaitTask(ctx context.Context, c *client.Client, upid, what string, onProgress func(model.Progress)) error {
+func (env *Env) WaitTask(
+	ctx context.Context, c *client.Client, upid, what string, onProgress func(model.Progress),
+) error {
 	a, onLine := &output.Activity{}, func(string) {}
 	if onProgress == nil {
 		a = output.NewActivity(env.Stderr, what)

@@ -69,7 +69,8 @@ func agentBackup(d Daemons) *cobra.Command {
 // process.
 func agentProbe() *cobra.Command {
 	return &cobra.Command{
-		Use: "probe PLACE NAME", Hidden: true, Short: "Probe a storage once for each line on standard input", Args: command.Args("PLACE", "NAME"),
+		Use: "probe PLACE NAME", Hidden: true, Short: "Probe a storage once for each line on standard input",
+		Args: command.Args("PLACE", "NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return health.Serve(cmd.InOrStdin(), cmd.OutOrStdout(), storageProbe(args[0], args[1]))
 		},
@@ -98,7 +99,9 @@ func storageProbe(place, name string) func(context.Context) error {
 // agentUnmount is the child process that the agent starts for each mount of the configuration file system.
 func agentUnmount() *cobra.Command {
 	return &cobra.Command{
-		Use: "unmount DIRECTORY NAME", Hidden: true, Short: "Unmount the configuration file system when the agent hangs or exits", Args: command.Args("DIRECTORY", "NAME"),
+		Use: "unmount DIRECTORY NAME", Hidden: true,
+		Short: "Unmount the configuration file system when the agent hangs or exits",
+		Args:  command.Args("DIRECTORY", "NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return configfs.Unmounter(cmd.InOrStdin(), args[0], args[1], configfs.PingTimeout)
 		},

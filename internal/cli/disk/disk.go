@@ -35,7 +35,9 @@ func nodeFlag(cmd *cobra.Command) *string {
 func listCommand[T any](env *command.Env, group, short string,
 	list func(*client.Client, context.Context, string) ([]T, error), header []string, row func(T) []string,
 ) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: short, Example: "  sauh " + group + " list --node n2", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: short, Example: "  sauh " + group + " list --node n2", Args: command.Args(),
+	}
 	node, out := nodeFlag(cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		items, err := list(c, ctx, *node)
@@ -85,7 +87,8 @@ func diskSMART(env *command.Env) *cobra.Command {
 			rows := [][]string{{"ID", "ATTRIBUTE", "VALUE", "WORST", "THRESHOLD", "FAILED", "RAW"}}
 			for _, a := range h.Attributes {
 				rows = append(rows, []string{
-					a.ID, a.Name, strconv.Itoa(a.Value), strconv.Itoa(a.Worst), strconv.Itoa(a.Threshold), a.Fail, a.Raw,
+					a.ID, a.Name, strconv.Itoa(a.Value), strconv.Itoa(a.Worst), strconv.Itoa(a.Threshold), a.Fail,
+					a.Raw,
 				})
 			}
 			output.Table(w, rows...)

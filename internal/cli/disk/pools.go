@@ -25,13 +25,16 @@ func zfsCommand(env *command.Env) *cobra.Command {
 	}
 	create.Example += "\n  sauh disk zfs create tank /dev/sdb /dev/sdc --raid mirror --add-storage --node n2"
 	f := create.Flags()
-	f.StringVar(&p.RAIDLevel, "raid", "single", "single, mirror, raid10, raidz, raidz2, raidz3, draid, draid2 or draid3")
+	f.StringVar(&p.RAIDLevel, "raid", "single",
+		"single, mirror, raid10, raidz, raidz2, raidz3, draid, draid2 or draid3")
 	f.IntVar(&p.Ashift, "ashift", 12, "sector size as a power of two, from 9 to 16")
 	f.StringVar(&p.Compression, "compression", "on", "on, off, gzip, lz4, lzjb, zle or zstd")
 	f.StringVar(&p.DRAID, "draid-config", "", "dRAID layout, such as data=4,spares=1")
 	list := listCommand(env, "disk zfs", "List a node's ZFS pools", (*client.Client).ZFSPools,
 		[]string{"POOL", "HEALTH", "SIZE", "ALLOCATED", "FREE"}, func(p api.ZFSPool) []string {
-			return []string{p.Name, p.Health, units.FormatBytes(p.Size), units.FormatBytes(p.Alloc), units.FormatBytes(p.Free)}
+			return []string{
+				p.Name, p.Health, units.FormatBytes(p.Size), units.FormatBytes(p.Alloc), units.FormatBytes(p.Free),
+			}
 		})
 	return command.Group("zfs", "Manage ZFS pools", create.Example,
 		list, zfsStatus(env), create, destroyCommand(env, "ZFS pool", api.PoolZFS))
@@ -59,7 +62,8 @@ func thinCommand(env *command.Env) *cobra.Command {
 	list := listCommand(env, "disk lvmthin", "List a node's thin pools", (*client.Client).ThinPools,
 		[]string{"POOL", "GROUP", "SIZE", "USED", "METADATA SIZE", "METADATA USED"}, func(p api.ThinPool) []string {
 			return []string{
-				p.Name, p.Group, units.FormatBytes(p.Size), units.FormatBytes(p.Used), units.FormatBytes(p.MetadataSize),
+				p.Name, p.Group, units.FormatBytes(p.Size), units.FormatBytes(p.Used),
+				units.FormatBytes(p.MetadataSize),
 				units.FormatBytes(p.MetadataUsed),
 			}
 		})
@@ -82,7 +86,8 @@ func directoryCommand(env *command.Env) *cobra.Command {
 // createCommand returns a command that completes p from its arguments. The caller may add flags that set more of p.
 func createCommand(env *command.Env, noun string, p *api.NewDiskPool) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "create NAME DEVICE", Short: "Create a " + noun + " on unused disk space", Args: command.Args("NAME", "DEVICE"),
+		Use: "create NAME DEVICE", Short: "Create a " + noun + " on unused disk space",
+		Args:    command.Args("NAME", "DEVICE"),
 		Example: fmt.Sprintf("  sauh disk %s create data /dev/sdb --add-storage", p.Kind),
 	}
 	cmd.Flags().BoolVar(&p.AddStorage, "add-storage", false,
@@ -141,7 +146,11 @@ func zfsStatus(env *command.Env) *cobra.Command {
 		}
 		return out.Print(st, func(w io.Writer) {
 			for _, field := range [][2]string{
-				{"state", st.State}, {"status", st.Status}, {"action", st.Action}, {"scan", st.Scan}, {"errors", st.Errors},
+				{"state", st.State},
+				{"status", st.Status},
+				{"action", st.Action},
+				{"scan", st.Scan},
+				{"errors", st.Errors},
 			} {
 				if field[1] != "" {
 					fmt.Fprintf(w, "%s: %s\n", field[0], output.Escape(field[1]))

@@ -19,12 +19,15 @@ import (
 func haCheck(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check that each HA resource would be recovered if its node failed",
-		Long: "Each node plans the recovery and the start of the other nodes' HA resources, and changes nothing. The\n" +
-			"result says where each guest would be recovered and with what loss, or why it would not. The exit status\n" +
+		Long: "Each node plans the recovery and the start of the other nodes' HA resources, " +
+			"and changes nothing. The\n" +
+			"result says where each guest would be recovered and with what loss, or why it would not. " +
+			"The exit status\n" +
 			"is 1 if a guest is down or would stay down, or if a node has not taken part.",
 		Example: "  sauh ha check\n  sauh ha check --cached --output json", Args: command.Args(),
 	}
-	cached := cmd.Flags().Bool("cached", false, "show the verdict that the cluster keeps, without asking the nodes again")
+	cached := cmd.Flags().Bool("cached", false,
+		"show the verdict that the cluster keeps, without asking the nodes again")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		check, err := c.HACheck(ctx, !*cached)
@@ -94,13 +97,15 @@ func protection(p *api.HAProtection) string {
 	case p.Verdict != api.HAProtected:
 		return "no: " + p.Reason
 	}
-	return strings.TrimSuffix(fmt.Sprintf("yes, on %s (data loss: %s), %s", p.To, dataLoss(p.LossSeconds), details(*p)), ", ")
+	return strings.TrimSuffix(fmt.Sprintf("yes, on %s (data loss: %s), %s", p.To, dataLoss(p.LossSeconds), details(*p)),
+		", ")
 }
 
 // printLeft reports what earlier recoveries have left behind.
 func printLeft(w io.Writer, p api.HAProtection) {
 	kind, _, _ := strings.Cut(p.SID, ":")
 	for _, l := range p.Left {
-		fmt.Fprintf(w, "%s was recovered without %s (%s); see `sauh %s reattach %s --list`.\n", p.SID, l.Key, l.Volume, kind, p.VMID)
+		fmt.Fprintf(w, "%s was recovered without %s (%s); see `sauh %s reattach %s --list`.\n",
+			p.SID, l.Key, l.Volume, kind, p.VMID)
 	}
 }

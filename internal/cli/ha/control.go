@@ -21,7 +21,8 @@ import (
 func haMove(env *command.Env, kind, short string) *cobra.Command {
 	to := ""
 	cmd := &cobra.Command{
-		Use: kind + " SID --to NODE", Short: short, Example: "  sauh ha " + kind + " vm:100 --to n2", Args: command.ArgsWithTarget("SID"),
+		Use: kind + " SID --to NODE", Short: short, Example: "  sauh ha " + kind + " vm:100 --to n2",
+		Args: command.ArgsWithTarget("SID"),
 	}
 	cmd.Flags().StringVar(&to, "to", "", "target node")
 	out := env.OutputFlag(cmd)
@@ -44,9 +45,11 @@ func MoveResource(ctx context.Context, c *client.Client, out *command.Printer, s
 		return fmt.Errorf("%s cannot %s to %s: %s; see 'sauh ha rules list'", mv.SID, kind, mv.Node, blocking(mv))
 	}
 	return out.Print(mv, func(w io.Writer) {
-		fmt.Fprintf(w, "%s: requested to %s to %s; run 'sauh ha status' to follow the progress\n", mv.SID, kind, mv.Node)
+		fmt.Fprintf(w, "%s: requested to %s to %s; run 'sauh ha status' to follow the progress\n",
+			mv.SID, kind, mv.Node)
 		if mv.WaitReason != "" {
-			fmt.Fprintf(w, "the request is deferred: %s; if the guest is stopped by then, it starts on %s\n", mv.WaitReason, mv.Node)
+			fmt.Fprintf(w, "the request is deferred: %s; if the guest is stopped by then, it starts on %s\n",
+				mv.WaitReason, mv.Node)
 		}
 		if len(mv.With) > 0 {
 			fmt.Fprintf(w, "also moving because of affinity rules: %s\n", strings.Join(mv.With, ", "))
@@ -70,8 +73,9 @@ func blocking(mv api.HAMove) string {
 func haStop(env *command.Env) *cobra.Command {
 	timeout := time.Minute
 	cmd := &cobra.Command{
-		Use: "stop SID", Short: "Shut down an HA resource, forcing a stop after the timeout", Example: "  sauh ha stop vm:100 --timeout 30s",
-		Args: command.Args("SID"),
+		Use: "stop SID", Short: "Shut down an HA resource, forcing a stop after the timeout",
+		Example: "  sauh ha stop vm:100 --timeout 30s",
+		Args:    command.Args("SID"),
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "shutdown timeout; 0 stops the guest immediately")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -89,11 +93,13 @@ func haStop(env *command.Env) *cobra.Command {
 
 func haMaintenance(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "maintenance on|off NODE", Short: "Turn maintenance mode on (HA resources migrate away) or off (they return)",
+		Use:     "maintenance on|off NODE",
+		Short:   "Turn maintenance mode on (HA resources migrate away) or off (they return)",
 		Example: "  sauh ha maintenance on n2\n  sauh ha maintenance off n2", Args: command.Args("on|off", "NODE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if args[0] != "on" && args[0] != "off" {
-				return fmt.Errorf("maintenance mode must be on or off, not %q; see 'sauh ha maintenance --help'", args[0])
+				return fmt.Errorf("maintenance mode must be on or off, not %q; see 'sauh ha maintenance --help'",
+					args[0])
 			}
 			return SetMaintenance(ctx, env, c, args[1], args[0] == "on")
 		}),
@@ -110,7 +116,9 @@ func SetMaintenance(ctx context.Context, env *command.Env, c *client.Client, nod
 	if err := c.HAMaintenance(ctx, node, on); err != nil {
 		return err
 	}
-	was := slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Node == node && n.Mode == "maintenance" })
+	was := slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool {
+		return n.Node == node && n.Mode == "maintenance"
+	})
 	arm := rearmCommands(st, node)
 	switch {
 	case !slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Node == node }):
@@ -118,11 +126,14 @@ func SetMaintenance(ctx context.Context, env *command.Env, c *client.Client, nod
 	case !on && !was:
 		env.Say("%s was not in maintenance mode; nothing was changed", node)
 	case on && arm != "":
-		env.Say("maintenance mode enabled on %s, but HA is disarmed: guests are not migrated until you run %s", node, arm)
+		env.Say("maintenance mode enabled on %s, but HA is disarmed: guests are not migrated until you run %s",
+			node, arm)
 	case on:
-		env.Say("maintenance mode enabled on %s: its HA-managed guests are being migrated; run 'sauh ha status' to follow the progress", node)
+		env.Say("maintenance mode enabled on %s: its HA-managed guests are being migrated; run 'sauh ha status' to "+
+			"follow the progress", node)
 	case arm != "":
-		env.Say("maintenance mode disabled on %s, but HA is disarmed: its guests do not return until you run %s", node, arm)
+		env.Say("maintenance mode disabled on %s, but HA is disarmed: its guests do not return until you run %s",
+			node, arm)
 	default:
 		env.Say("maintenance mode disabled on %s: its guests are being migrated back", node)
 	}
@@ -172,7 +183,8 @@ func haDisarm(env *command.Env) *cobra.Command {
 		if d.For > 0 {
 			until = "for " + d.For.String()
 		}
-		env.Say("%s is disarmed (%s) %s; guests are not recovered during this time", cmp.Or(d.Node, "the cluster"), d.Mode, until)
+		env.Say("%s is disarmed (%s) %s; guests are not recovered during this time",
+			cmp.Or(d.Node, "the cluster"), d.Mode, until)
 		return nil
 	})
 	return cmd
@@ -181,7 +193,8 @@ func haDisarm(env *command.Env) *cobra.Command {
 func haArm(env *command.Env) *cobra.Command {
 	node := ""
 	cmd := &cobra.Command{
-		Use: "arm", Short: "Re-arm HA for the cluster or a node", Example: "  sauh ha arm\n  sauh ha arm --node n2", Args: command.Args(),
+		Use: "arm", Short: "Re-arm HA for the cluster or a node", Example: "  sauh ha arm\n  sauh ha arm --node n2",
+		Args: command.Args(),
 	}
 	cmd.Flags().StringVar(&node, "node", "", "apply to this node only")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -224,9 +237,18 @@ memory-overcommit applies to all guests and is relative to the node's memory min
 	}
 	set := command.SettingFlags(cmd.Flags(),
 		command.Setting{Flag: "shutdown-policy", Key: "ha", Help: "conditional, freeze, failover or migrate"},
-		command.Setting{Flag: "crs", Key: "crs", Help: "scheduler: ha=basic|static|dynamic,ha-rebalance-on-start=1,ha-auto-rebalance=1,…"},
-		command.Setting{Flag: "failures-to-tolerate", Key: "failures-to-tolerate", Help: "number of node failures to tolerate: N, or N,policy=warn to warn only"},
-		command.Setting{Flag: "memory-overcommit", Key: "memory-overcommit", Help: "percentage of a node's memory available to guests: N, or N,reserve=MIB"},
+		command.Setting{
+			Flag: "crs", Key: "crs",
+			Help: "scheduler: ha=basic|static|dynamic,ha-rebalance-on-start=1,ha-auto-rebalance=1,…",
+		},
+		command.Setting{
+			Flag: "failures-to-tolerate", Key: "failures-to-tolerate",
+			Help: "number of node failures to tolerate: N, or N,policy=warn to warn only",
+		},
+		command.Setting{
+			Flag: "memory-overcommit", Key: "memory-overcommit",
+			Help: "percentage of a node's memory available to guests: N, or N,reserve=MIB",
+		},
 	).WithEditFlags(cmd.Flags())
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {

@@ -73,7 +73,8 @@ func printFailover(formatTime func(unix int64) string, w io.Writer, f api.HAFail
 	case f.FencedMS == 0:
 		fmt.Fprintf(w, "%s was fenced; the time and the method were not recorded.\n", f.Node)
 	case f.Shutdown:
-		fmt.Fprintf(w, "%s shut down (%s) and was fenced %s.\n", f.Node, formatTime(f.LastSeenMS/1000), after(f.FencedMS))
+		fmt.Fprintf(w, "%s shut down (%s) and was fenced %s.\n", f.Node, formatTime(f.LastSeenMS/1000),
+			after(f.FencedMS))
 	default:
 		fmt.Fprintf(w, "%s stopped responding (%s) and was fenced by %s %s.\n",
 			f.Node, formatTime(f.LastSeenMS/1000), cmp.Or(f.Method, "lease expiry"), after(f.FencedMS))

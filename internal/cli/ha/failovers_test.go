@@ -39,7 +39,9 @@ func failoverHistory() []api.HAFailover {
 		},
 		{
 			Node: "n2", Epoch: 4, LastSeenMS: at - 60_000, FencedMS: at - 49_500,
-			Guests: []api.HARecovery{{VMID: 102, To: "n1", RecoveredMS: at - 49_400, Outcome: "stopped", OutcomeMS: at - 49_400}},
+			Guests: []api.HARecovery{
+				{VMID: 102, To: "n1", RecoveredMS: at - 49_400, Outcome: "stopped", OutcomeMS: at - 49_400},
+			},
 		},
 	}
 }

@@ -18,13 +18,15 @@ import (
 
 func fenceCommand(env *command.Env) *cobra.Command {
 	return command.Group("fence", "Manage fence devices, which allow recovery before a node's lease expires",
-		"  sauh ha fence set redfish n2-bmc node=n2 address=10.0.9.2 user=sauh fingerprint=AB:CD… --password-stdin <secret\n  sauh ha fence test n2",
+		"  sauh ha fence set redfish n2-bmc node=n2 address=10.0.9.2 user=sauh fingerprint=AB:CD… --password-stdin "+
+			"<secret\n  sauh ha fence test n2",
 		fenceList(env), fenceSet(env), fenceRemove(env), fenceFile(env), fenceTest(env, "test"))
 }
 
 func fenceList(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List fence devices with their grade and last test result", Example: "  sauh ha fence list", Args: command.Args(),
+		Use: "list", Short: "List fence devices with their grade and last test result", Example: "  sauh ha fence list",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -49,7 +51,9 @@ func printMethods(env *command.Env, w io.Writer, list []api.HAFenceMethod) {
 		case f.TestError == "":
 			result = fmt.Sprintf("responded in %.1f s", float64(f.TookMS)/1000)
 		}
-		rows = append(rows, []string{f.Node, f.Method, gradeLabel(f.Grade), cmp.Or(env.FormatTime(f.TestedAt), "never"), result})
+		rows = append(rows, []string{
+			f.Node, f.Method, gradeLabel(f.Grade), cmp.Or(env.FormatTime(f.TestedAt), "never"), result,
+		})
 	}
 	output.Table(w, rows...)
 	for _, f := range list {
@@ -67,12 +71,14 @@ func fenceSet(env *command.Env) *cobra.Command {
 		Use: "set TYPE METHOD [KEY=VALUE]…", Short: "Create or update a fence device (ipmi, redfish or ceph)",
 		Long: "METHOD is the name of the fence device. The keys are described in docs/how-to/fencing.md.\n" +
 			"The password is read from standard input and stored in priv/fence/METHOD. It cannot be read back.",
-		Example: "  sauh ha fence set redfish n2-bmc node=n2 address=10.0.9.2 user=sauh fingerprint=AB:CD… --password-stdin <secret\n" +
+		Example: "  sauh ha fence set redfish n2-bmc node=n2 address=10.0.9.2 user=sauh fingerprint=AB:CD… " +
+			"--password-stdin <secret\n" +
 			"  sauh ha fence set ipmi n3-bmc timeout=20 --delete verify-gap",
 	}
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) < 2 {
-			return command.UsageError(cmd, "%s needs %s", cmd.CommandPath(), strings.Join([]string{"TYPE", "METHOD"}[len(args):], " and "))
+			return command.UsageError(cmd, "%s needs %s",
+				cmd.CommandPath(), strings.Join([]string{"TYPE", "METHOD"}[len(args):], " and "))
 		}
 		return nil
 	}
@@ -81,7 +87,8 @@ func fenceSet(env *command.Env) *cobra.Command {
 	cmd.Flags().BoolVar(&stdin, "password-stdin", false, "read the password from standard input")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if strings.ContainsAny(args[1], "/\\ ") {
-			return command.UsageError(cmd, "invalid fence device name %q: use letters, digits, '-' and '_', such as n2-bmc", args[1])
+			return command.UsageError(cmd,
+				"invalid fence device name %q: use letters, digits, '-' and '_', such as n2-bmc", args[1])
 		}
 		e := api.Edit{Set: map[string]string{}, Delete: del, Digest: digest}
 		for _, a := range args[2:] {
@@ -99,7 +106,8 @@ func fenceSet(env *command.Env) *cobra.Command {
 		}
 		secret := ""
 		if _, given := e.Set["password-file"]; given && stdin {
-			return command.UsageError(cmd, "--password-stdin creates its own password file and cannot be combined with password-file")
+			return command.UsageError(cmd,
+				"--password-stdin creates its own password file and cannot be combined with password-file")
 		}
 		if stdin {
 			var err error
@@ -113,7 +121,8 @@ func fenceSet(env *command.Env) *cobra.Command {
 		if err := c.SetFenceMethod(ctx, args[0], args[1], e, secret); err != nil {
 			return err
 		}
-		env.Say("%s: %s configured; test it with 'sauh ha fence test %s'", args[0], args[1], cmp.Or(e.Set["node"], "NODE"))
+		env.Say("%s: %s configured; test it with 'sauh ha fence test %s'",
+			args[0], args[1], cmp.Or(e.Set["node"], "NODE"))
 		return nil
 	})
 	return cmd
@@ -121,16 +130,18 @@ func fenceSet(env *command.Env) *cobra.Command {
 
 func fenceRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove METHOD", Short: "Delete a fence device and, unless shared, its password", Example: "  sauh ha fence remove n2-bmc",
-		Args: command.Args("METHOD"),
-		RunE: env.CallWithName((*client.Client).RemoveFenceMethod, "%s removed"),
+		Use: "remove METHOD", Short: "Delete a fence device and, unless shared, its password",
+		Example: "  sauh ha fence remove n2-bmc",
+		Args:    command.Args("METHOD"),
+		RunE:    env.CallWithName((*client.Client).RemoveFenceMethod, "%s removed"),
 	}
 }
 
 func fenceFile(env *command.Env) *cobra.Command {
 	from, digest := "", ""
 	cmd := &cobra.Command{
-		Use: "file", Short: "Show or replace ha/fence.cfg", Example: "  sauh ha fence file >fence.cfg\n  sauh ha fence file --from fence.cfg", Args: command.Args(),
+		Use: "file", Short: "Show or replace ha/fence.cfg",
+		Example: "  sauh ha fence file >fence.cfg\n  sauh ha fence file --from fence.cfg", Args: command.Args(),
 	}
 	cmd.Flags().StringVar(&from, "from", "", "replace ha/fence.cfg with this file (- for standard input)")
 	cmd.Flags().StringVar(&digest, "digest", "", "reject the change if the file's current digest differs")
@@ -148,7 +159,8 @@ func fenceFile(env *command.Env) *cobra.Command {
 			return err
 		}
 		if !hasSection(text) {
-			return fmt.Errorf("%s defines no fence device and would delete all existing ones; use 'sauh ha fence remove METHOD' to delete a device", from)
+			return fmt.Errorf("%s defines no fence device and would delete all existing ones; "+
+				"use 'sauh ha fence remove METHOD' to delete a device", from)
 		}
 		if err := c.SetFenceFile(ctx, text, digest); err != nil {
 			return err
@@ -192,7 +204,8 @@ back on yourself.`,
 		if err := out.Print(list, func(w io.Writer) { printMethods(env, w, list) }); err != nil {
 			return err
 		}
-		if switching && !out.Structured() && slices.ContainsFunc(list, func(f api.HAFenceMethod) bool { return f.PoweredOff && f.TestError == "" }) {
+		if switching && !out.Structured() &&
+			slices.ContainsFunc(list, func(f api.HAFenceMethod) bool { return f.PoweredOff && f.TestError == "" }) {
 			env.Say("%s is powered off; power it back on manually", args[0])
 		}
 		failed := 0
@@ -215,5 +228,6 @@ back on yourself.`,
 
 // gradeLabel is the word that tables show for a fence device's grade in the API.
 func gradeLabel(grade string) string {
-	return cmp.Or(map[string]string{"rehearsed": "tested", "untried": "untested", "worthless": "unusable"}[grade], grade)
+	return cmp.Or(map[string]string{"rehearsed": "tested", "untried": "untested", "worthless": "unusable"}[grade],
+		grade)
 }

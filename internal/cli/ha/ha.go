@@ -24,35 +24,57 @@ func Commands(env *command.Env) []*cobra.Command {
 const haStates = "started (or enabled), stopped, disabled or ignored"
 
 func haCommand(env *command.Env) *cobra.Command {
-	return command.Group("ha", "Manage high availability", "  sauh ha add vm:100\n  sauh ha status\n  sauh ha explain vm:100",
+	return command.Group("ha", "Manage high availability",
+		"  sauh ha add vm:100\n  sauh ha status\n  sauh ha explain vm:100",
 		haAdd(env), haSet(env), haRemove(env), haList(env), haConfig(env), haStatus(env), haCheck(env),
 		haAcknowledge(env), haExplain(env), haWhatIf(env),
 		haFailovers(env),
 		haMove(env, "migrate", "Migrate an HA resource and the resources that must run with it; a container restarts"),
 		haMove(env, "relocate", "Stop an HA resource and restart it on another node"), haStop(env),
-		haMaintenance(env), haDisarm(env), haArm(env), rulesCommand(env), fenceCommand(env), fenceTest(env, "fence-test"), haOptions(env))
+		haMaintenance(env), haDisarm(env), haArm(env), rulesCommand(env), fenceCommand(env),
+		fenceTest(env, "fence-test"), haOptions(env))
 }
 
 func resourceSettings() []command.Setting {
 	return []command.Setting{
 		{Flag: "state", Key: "state", Help: "requested state: " + haStates},
 		{Flag: "comment", Key: "comment", Help: "comment"},
-		{Flag: "max-restart", Key: "max_restart", Help: "maximum number of restart attempts on the same node after a failed start (default: 1)"},
-		{Flag: "max-relocate", Key: "max_relocate", Help: "maximum number of attempts on other nodes after the restarts fail (default: 1)"},
-		{Flag: "failback", Key: "failback", Help: "migrate back when a node that its rule prefers becomes available (default: true)", Bool: true},
-		{Flag: "auto-rebalance", Key: "auto-rebalance", Help: "allow automatic rebalancing to migrate a VM (default: true)", Bool: true},
+		{
+			Flag: "max-restart", Key: "max_restart",
+			Help: "maximum number of restart attempts on the same node after a failed start (default: 1)",
+		},
+		{
+			Flag: "max-relocate", Key: "max_relocate",
+			Help: "maximum number of attempts on other nodes after the restarts fail (default: 1)",
+		},
+		{
+			Flag: "failback", Key: "failback",
+			Help: "migrate back when a node that its rule prefers becomes available (default: true)", Bool: true,
+		},
+		{
+			Flag: "auto-rebalance", Key: "auto-rebalance",
+			Help: "allow automatic rebalancing to migrate a VM (default: true)", Bool: true,
+		},
 		{Flag: "order", Key: "order", Help: "start order among resources that start together, 1 to 9999, lowest first"},
-		{Flag: "after", Key: "after", Help: "comma-separated start dependencies: vm:101 or ct:101 (running), vm:101:agent (guest agent responds) or vm:101:30 (running for 30 s)"},
-		{Flag: "reset-on", Key: "reset-on", Help: "comma-separated conditions that reset a VM: panicked (kernel panic), silent (guest agent unresponsive)"},
+		{
+			Flag: "after", Key: "after", Help: "comma-separated start dependencies: vm:101 or ct:101 (running), " +
+				"vm:101:agent (guest agent responds) or vm:101:30 (running for 30 s)",
+		},
+		{
+			Flag: "reset-on", Key: "reset-on", Help: "comma-separated conditions that reset a VM: " +
+				"panicked (kernel panic), silent (guest agent unresponsive)",
+		},
 	}
 }
 
 func haAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add SID", Short: "Add a guest to HA, so that it is recovered if its node fails",
-		Example: "  sauh ha add vm:100 --comment 'the shop'\n  sauh ha add vm:101 --max-restart 3 --after vm:100:agent\n" +
+		Example: "  sauh ha add vm:100 --comment 'the shop'\n  sauh ha add vm:101 --max-restart 3 --after " +
+			"vm:100:agent\n" +
 			"  sauh ha add ct:200",
-		Long: "Add a guest to HA, so that it is recovered if its node fails. SID is vm:ID, ct:ID, or just the guest's ID.\n\n" +
+		Long: "Add a guest to HA, so that it is recovered if its node fails. SID is vm:ID, ct:ID, " +
+			"or just the guest's ID.\n\n" +
 			"A guest with local disks gets a synchronous replication job unless it has a job, and the command waits\n" +
 			"for the first sync. To choose the target node or the mode, run 'sauh replication add' first.",
 		Args: command.Args("SID"),
@@ -89,7 +111,8 @@ func haAdd(env *command.Env) *cobra.Command {
 func haSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set SID", Short: "Update the requested state or settings of an HA resource",
-		Example: "  sauh ha set vm:100 --state stopped\n  sauh ha set vm:100 --delete comment,max-restart", Args: command.Args("SID"),
+		Example: "  sauh ha set vm:100 --state stopped\n  sauh ha set vm:100 --delete comment,max-restart",
+		Args:    command.Args("SID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), resourceSettings()...).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -144,7 +167,8 @@ func haList(env *command.Env) *cobra.Command {
 
 func haConfig(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "config", Short: "Show the HA resource configuration (ha/resources.cfg)", Example: "  sauh ha config", Args: command.Args(),
+		Use: "config", Short: "Show the HA resource configuration (ha/resources.cfg)", Example: "  sauh ha config",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {

@@ -27,9 +27,18 @@ func ruleSettings() []command.Setting {
 		{Flag: "resources", Key: "resources", Help: "comma-separated list of HA resources, such as vm:100,ct:101"},
 		{Flag: "nodes", Key: "nodes", Help: "node-affinity: nodes with optional priorities, such as n1:2,n2"},
 		{Flag: "affinity", Key: "affinity", Help: "resource-affinity: positive (together) or negative (apart)"},
-		{Flag: "strict", Key: "strict", Help: "enforce the rule instead of treating it as a preference (default: false for node-affinity, true for resource-affinity)", Bool: true},
-		{Flag: "domain", Key: "domain", Help: "resource-affinity: failure domain, one of node, rack or site (default: node)"},
-		{Flag: "weight", Key: "weight", Help: "resource-affinity with --strict=false: cost of violating the rule, 1 to 1000 (default: 100)"},
+		{
+			Flag: "strict", Key: "strict", Help: "enforce the rule instead of treating it as a preference (default: " +
+				"false for node-affinity, true for resource-affinity)", Bool: true,
+		},
+		{
+			Flag: "domain", Key: "domain",
+			Help: "resource-affinity: failure domain, one of node, rack or site (default: node)",
+		},
+		{
+			Flag: "weight", Key: "weight",
+			Help: "resource-affinity with --strict=false: cost of violating the rule, 1 to 1000 (default: 100)",
+		},
 		{Flag: "disable", Key: "disable", Help: "disable the rule", Bool: true},
 		{Flag: "comment", Key: "comment", Help: "comment"},
 	}
@@ -78,7 +87,9 @@ func describeRule(r api.Section) string {
 }
 
 func rulesConfig(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "config", Short: "Show the HA rule configuration", Example: "  sauh ha rules config", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "config", Short: "Show the HA rule configuration", Example: "  sauh ha rules config", Args: command.Args(),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Rules(ctx)
@@ -101,7 +112,8 @@ func rulesAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add TYPE RULE", Short: "Create a node-affinity or resource-affinity rule",
 		Long:    "A rule that conflicts with others is rejected. The error lists the smallest conflicting set.",
-		Example: "  sauh ha rules add node-affinity shop-near --resources vm:100 --nodes n1:2,n2 --strict", Args: command.Args("TYPE", "RULE"),
+		Example: "  sauh ha rules add node-affinity shop-near --resources vm:100 --nodes n1:2,n2 --strict",
+		Args:    command.Args("TYPE", "RULE"),
 	}
 	set := command.SettingFlags(cmd.Flags(), ruleSettings()...)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -148,8 +160,9 @@ func checkRuleType(cmd *cobra.Command, typ string) error {
 
 func rulesSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set RULE", Short: "Update an HA rule", Example: "  sauh ha rules set shop-near --nodes n1:2,n2:2\n  sauh ha rules set shop-near --disable=false",
-		Args: command.Args("RULE"),
+		Use: "set RULE", Short: "Update an HA rule",
+		Example: "  sauh ha rules set shop-near --nodes n1:2,n2:2\n  sauh ha rules set shop-near --disable=false",
+		Args:    command.Args("RULE"),
 	}
 	set := command.SettingFlags(cmd.Flags(), ruleSettings()...).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -171,7 +184,8 @@ func rulesSet(env *command.Env) *cobra.Command {
 
 func rulesRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove RULE", Short: "Delete an HA rule", Example: "  sauh ha rules remove shop-near", Args: command.Args("RULE"),
+		Use: "remove RULE", Short: "Delete an HA rule", Example: "  sauh ha rules remove shop-near",
+		Args: command.Args("RULE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveRule(ctx, args[0]); err != nil {
 				return err

@@ -24,7 +24,8 @@ import (
 func haStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show HA nodes, resources and failure tolerance",
-		Long:    "Alarms about guests that were detected running on two nodes are shown first.\nThe states are described in docs/reference/ha-options.md.",
+		Long: "Alarms about guests that were detected running on two nodes are shown first.\n" +
+			"The states are described in docs/reference/ha-options.md.",
 		Example: "  sauh ha status\n  sauh ha status --output json", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
@@ -61,7 +62,8 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 		if len(t.Failed) > 1 {
 			together = " together"
 		}
-		fmt.Fprintf(w, "If %s failed%s, these resources could not be recovered:\n", output.Enumerate(t.Failed), together)
+		fmt.Fprintf(w, "If %s failed%s, these resources could not be recovered:\n",
+			output.Enumerate(t.Failed), together)
 		for _, l := range t.Lost {
 			fmt.Fprintf(w, "  %s: %s\n", l.SID, l.Reason)
 		}
@@ -125,13 +127,16 @@ func printMinority(w io.Writer, st api.HAStatus) {
 	}
 	fmt.Fprintf(w, "\nQUORUM LOST: %d of %d voters are online, but %d are required.\n", all-len(offline), all, needed)
 	if st.Disarm == "" {
-		fmt.Fprintln(w, "HA-managed guests here are frozen or stopped so that they cannot run twice. Other guests keep running.")
+		fmt.Fprintln(w,
+			"HA-managed guests here are frozen or stopped so that they cannot run twice. Other guests keep running.")
 	}
 	fmt.Fprintln(w, "Guests cannot be started or migrated, and the configuration is read-only.")
-	fmt.Fprintf(w, "Power on %s, or repair the network between the nodes. The cluster then recovers automatically.\n", output.Enumerate(offline))
+	fmt.Fprintf(w, "Power on %s, or repair the network between the nodes. The cluster then recovers automatically.\n",
+		output.Enumerate(offline))
 	fmt.Fprintln(w, "If those nodes are running, run 'sauh doctor' to find out why they do not vote.")
 	if len(offline) >= needed {
-		fmt.Fprintf(w, "They may also have quorum among themselves and recover the HA-managed guests; run 'sauh ha status' on %s.\n", offline[0])
+		fmt.Fprintf(w, "They may also have quorum among themselves and recover the HA-managed guests; "+
+			"run 'sauh ha status' on %s.\n", offline[0])
 	}
 	fmt.Fprintln(w, "If they are lost for good, see 'sauh cluster recover --help'.")
 }
@@ -160,7 +165,8 @@ func PrintAlarms(env *command.Env, w io.Writer, alarms []api.HAAlarm) {
 	for _, a := range alarms {
 		fmt.Fprintf(w, "!! ALARM %s (%s, SEEN BY %s): %s\n", strings.ToUpper(a.SID), env.FormatTime(a.Unix),
 			strings.ToUpper(strings.Join(a.SeenBy, ", ")), strings.ToUpper(a.Text))
-		fmt.Fprintf(w, "!! once only one instance is running and its disks are checked, run: sauh ha acknowledge %s\n", a.SID)
+		fmt.Fprintf(w, "!! once only one instance is running and its disks are checked, run: sauh ha acknowledge %s\n",
+			a.SID)
 	}
 	fmt.Fprintln(w, bar)
 	fmt.Fprintln(w)
@@ -218,7 +224,10 @@ func printHANodes(env *command.Env, w io.Writer, st api.HAStatus) {
 			fencing += " and " + output.Plural(len(n.Fencing), "fence device")
 		}
 		methods = append(methods, n.Fencing...)
-		row := []string{n.Node, haNodeState(env, n), strconv.FormatUint(n.Epoch, 10), lastSeen, strings.Trim(n.Site+"/"+n.Rack, "/"), fencing}
+		row := []string{
+			n.Node, haNodeState(env, n), strconv.FormatUint(n.Epoch, 10), lastSeen,
+			strings.Trim(n.Site+"/"+n.Rack, "/"), fencing,
+		}
 		if measured {
 			row = append(row, haLoad(n.Load))
 		}
@@ -239,7 +248,8 @@ func haLoad(l *api.HALoad) string {
 	case !l.Measured:
 		return "not measured"
 	}
-	return fmt.Sprintf("%.2f of %s, %s of %s", l.CPU, output.Plural(l.CPUs, "CPU"), units.FormatBytes(l.MemoryMiB<<20), units.FormatBytes(l.MaxMemoryMiB<<20))
+	return fmt.Sprintf("%.2f of %s, %s of %s", l.CPU, output.Plural(l.CPUs, "CPU"), units.FormatBytes(l.MemoryMiB<<20),
+		units.FormatBytes(l.MaxMemoryMiB<<20))
 }
 
 func haNodeState(env *command.Env, n api.HANodeStatus) string {
@@ -323,12 +333,15 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 	if e.Target != "" {
 		status += " to " + e.Target
 	}
-	output.Fields(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since", env.FormatTime(e.Since), "Reason", e.Reason,
-		"Start blocked", e.Hold, "Protected", protection(e.Protection), "Pending command", e.Command, "Failed starts", output.Number(e.Failures),
-		"Failed nodes", strings.Join(e.Tried, ", "), "Failed migrations", output.Number(e.MoveFailures), "Returns to", e.Away)
+	output.Fields(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since",
+		env.FormatTime(e.Since), "Reason", e.Reason,
+		"Start blocked", e.Hold, "Protected", protection(e.Protection), "Pending command", e.Command, "Failed starts",
+		output.Number(e.Failures),
+		"Failed nodes", strings.Join(e.Tried, ", "), "Failed migrations", output.Number(e.MoveFailures), "Returns to",
+		e.Away)
 	if e.Status == "error" {
-		fmt.Fprintf(w, "HA does not start a guest in this state. Fix the cause, run `sauh ha set %s --state disabled`, "+
-			"then `sauh ha set %[1]s --state started`.\n", e.SID)
+		fmt.Fprintf(w, "HA does not start a guest in this state. Fix the cause, "+
+			"run `sauh ha set %s --state disabled`, then `sauh ha set %[1]s --state started`.\n", e.SID)
 	}
 	for _, r := range e.Rules {
 		fmt.Fprintln(w, "Rule "+r)
@@ -367,7 +380,8 @@ func haWhatIf(env *command.Env) *cobra.Command {
 		Use: "what-if NODE[,NODE]", Short: "Show the recovery plan for a failure of the given nodes",
 		Long: "Show where each HA resource would be recovered, and which ones could not be. The plan comes from " +
 			"the\nsame planner as a real recovery. The command changes nothing.",
-		Example: "  sauh ha what-if n2\n  sauh ha what-if n2,n3\n  sauh ha what-if n2 --maintenance", Args: command.Args("NODE"),
+		Example: "  sauh ha what-if n2\n  sauh ha what-if n2,n3\n  sauh ha what-if n2 --maintenance",
+		Args:    command.Args("NODE"),
 	}
 	maintenance := cmd.Flags().Bool("maintenance", false, "show the plan for maintenance mode and a drain instead")
 	out := env.OutputFlag(cmd)

@@ -40,8 +40,9 @@ takes a long time; use --only to select benchmarks.
 
 The exit status is 1 if a target is missed. A ratio misses its target only if its 95 % confidence
 interval lies above 1.1. If the interval includes 1.1, the verdict is inconclusive: increase --runs.`,
-		Example: "  sudo sauh bench migration\n  sudo sauh bench migration --only idle,dirty-50 --runs 80 --output json",
-		Args:    command.Args(),
+		Example: "  sudo sauh bench migration\n  sudo sauh bench migration --only idle,dirty-50 --runs 80 " +
+			"--output json",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -73,7 +74,8 @@ interval lies above 1.1. If the interval includes 1.1, the verdict is inconclusi
 	f.BoolVar(&insecure, "insecure", false, "transfer guest memory unencrypted, with both Sauh and bare QMP")
 	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(preset.BenchNames(), ", "))
 	f.StringVar(&o.Out, "out", "out/bench", "output directory for report.html, probe records and node logs")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "",
+		"path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }
@@ -129,7 +131,8 @@ func printRatioVerdict(w io.Writer, rows []preset.BenchRow, insecure bool) {
 			result.BaselineRatio, strings.Join(counts, ", "))
 	}
 	if inconclusive != nil {
-		fmt.Fprintf(w, "This run cannot tell whether the inconclusive ratios are within it. For more pairs, run:\n  %s\n",
+		fmt.Fprintf(w,
+			"This run cannot tell whether the inconclusive ratios are within it. For more pairs, run:\n  %s\n",
 			report.BenchCommand(slices.Compact(inconclusive), result.MorePairs(pairs), insecure))
 	}
 }
@@ -178,7 +181,8 @@ func benchStorage(env *command.Env) *cobra.Command {
 	f := cmd.Flags()
 	f.StringSliceVar(&o.Only, "only", nil, "compare only these storages: "+strings.Join(preset.StorageNames(), ", "))
 	f.StringVar(&o.Out, "out", "out/bench-storage", "output directory for report.html, summary.json and node logs")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "",
+		"path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }
@@ -213,12 +217,14 @@ func benchContainers(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "containers",
 		Short: "Benchmark containers against bare LXC",
-		Long: "Start a three-node lab on this host, and measure a container's start time against bare lxc-start, its\n" +
+		Long: "Start a three-node lab on this host, and measure a container's start time against bare " +
+			"lxc-start, its\n" +
 			"disk against a plain loop mount, its memory overhead, and its recovery from a power cut. Requires\n" +
 			"root and changes nothing outside the lab. A full run takes a few minutes; use --only to select\n" +
 			"benchmarks. The exit status is 1 if a target is missed.",
-		Example: "  sudo sauh bench containers\n  sudo sauh bench containers --only start,memory --runs 3 --output json",
-		Args:    command.Args(),
+		Example: "  sudo sauh bench containers\n  sudo sauh bench containers --only start,memory --runs 3 " +
+			"--output json",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -243,9 +249,11 @@ func benchContainers(env *command.Env) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.IntVar(&o.Runs, "runs", 5, "number of trials of each benchmark")
-	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(preset.ContainerBenchNames(), ", "))
+	f.StringSliceVar(&o.Only, "only", nil,
+		"run only these benchmarks: "+strings.Join(preset.ContainerBenchNames(), ", "))
 	f.StringVar(&o.Out, "out", "out/bench-containers", "output directory for report.html, probe records and node logs")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "",
+		"path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }

@@ -42,7 +42,8 @@ corrupt, no stream was interrupted and every step completed. Otherwise it is 1.`
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Out, "out", "out/demo", "output directory for summary.json, report.html and probe records")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "",
+		"path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", "demo", "lab name")
 	f.BoolVar(&o.Keep, "keep", false, "keep the lab running and print how to inspect it")
 	return cmd

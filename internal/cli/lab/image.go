@@ -65,7 +65,8 @@ func imageBuildCommand() *cobra.Command {
 	f.StringVar(&out, "out", "", "output file, which must not exist (required)")
 	f.StringVar(&o.Guest, "guest", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.CacheDir, "cache", image.DefaultCacheDir, "cache directory for kernels and images")
-	f.StringVar(&o.KernelPackage, "kernel", "", "Debian kernel package or its .deb file (default: the one that linux-image-cloud-amd64 depends on)")
+	f.StringVar(&o.KernelPackage, "kernel", "",
+		"Debian kernel package or its .deb file (default: the one that linux-image-cloud-amd64 depends on)")
 	f.StringVar(&ip, "ip", "", "guest address in CIDR notation, such as 10.10.1.100/24")
 	f.StringVar(&gateway, "gateway", "", "default gateway of the guest")
 	f.StringVar(&hostname, "hostname", "probe", "host name of the guest")

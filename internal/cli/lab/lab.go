@@ -84,7 +84,8 @@ func labUp(name *string) *cobra.Command {
 	cmd.Flags().IntVar(&config.Nodes, "nodes", lab.DefaultNodes, "number of nodes")
 	cmd.Flags().IntVar(&config.Disks, "disks", 0, "number of spare 8 GiB disks in each node")
 	cmd.Flags().StringVar(&config.Dir, "dir", "", "directory for the lab's data (default "+lab.StateRoot+"/NAME)")
-	cmd.Flags().StringArrayVar(&units, "unit", nil, "run name=command instead of the guard and agent; use name! to disable restarts")
+	cmd.Flags().StringArrayVar(&units, "unit", nil,
+		"run name=command instead of the guard and agent; use name! to disable restarts")
 	_ = cmd.Flags().MarkHidden("unit")
 	return cmd
 }
@@ -139,7 +140,8 @@ func labStatus(name *string) *cobra.Command {
 }
 
 func printLab(w io.Writer, st lab.Status) error {
-	fmt.Fprintf(w, "lab %s, up since %s, supervisor %d, %s\n\n", st.Name, st.Since.Format(time.TimeOnly), st.PID, st.Dir)
+	fmt.Fprintf(w, "lab %s, up since %s, supervisor %d, %s\n\n", st.Name, st.Since.Format(time.TimeOnly), st.PID,
+		st.Dir)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tPOWER\tSINCE\tRESETS\tMGMT\tCLUSTER\tWATCHDOG\tINIT\tPROCESSES")
 	for _, n := range st.Nodes {
@@ -224,7 +226,8 @@ func labExec(name *string) *cobra.Command {
 
 func labPower(name *string) *cobra.Command {
 	actions := []string{
-		string(lab.PowerOn), string(lab.PowerOff), string(lab.PowerCycle), string(lab.PowerReset), string(lab.PowerShutdown), string(lab.PowerReboot),
+		string(lab.PowerOn), string(lab.PowerOff), string(lab.PowerCycle), string(lab.PowerReset),
+		string(lab.PowerShutdown), string(lab.PowerReboot),
 	}
 	return &cobra.Command{
 		Use:       "power NODE on|off|cycle|reset|shutdown|reboot",
@@ -331,7 +334,8 @@ is provided by ipmi_sim (Debian package openipmi). The faults are:
 			return printBMCs(cmd.OutOrStdout(), st)
 		},
 	}
-	cmd.Flags().StringSliceVar(&types, "type", nil, "with config: print only fence devices of this type, redfish or ipmi (default: both)")
+	cmd.Flags().StringSliceVar(&types, "type", nil,
+		"with config: print only fence devices of this type, redfish or ipmi (default: both)")
 	return cmd
 }
 
@@ -355,12 +359,14 @@ func printBMCs(w io.Writer, st lab.Status) error {
 		if ipmi == "" {
 			ipmi, missing = "-", true
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Node, n.Power, n.BMC.Address, ipmi, n.BMC.Fault, n.BMC.UUID, lab.BMCUser, n.BMC.Password)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Node, n.Power, n.BMC.Address, ipmi, n.BMC.Fault,
+			n.BMC.UUID, lab.BMCUser, n.BMC.Password)
 	}
 	if err := t.Flush(); err != nil || !missing {
 		return err
 	}
-	_, err := fmt.Fprintln(w, "ipmi_sim was not installed when the lab was created; to use IPMI, install openipmi and recreate the lab")
+	_, err := fmt.Fprintln(w,
+		"ipmi_sim was not installed when the lab was created; to use IPMI, install openipmi and recreate the lab")
 	return err
 }
 
@@ -383,7 +389,8 @@ func labPartition(name *string) *cobra.Command {
 				return command.UsageError(cmd, "heal removes all partitions and does not take the argument %q", args[1])
 			}
 			if !heal && len(args) < 2 {
-				return command.UsageError(cmd, "%s needs two groups of nodes, such as n1 n2,n3, or heal", cmd.CommandPath())
+				return command.UsageError(cmd, "%s needs two groups of nodes, such as n1 n2,n3, or heal",
+					cmd.CommandPath())
 			}
 			if !heal {
 				p.Groups = parseGroups(args)
@@ -406,7 +413,8 @@ func labPartition(name *string) *cobra.Command {
 			if p.OneWay {
 				arrow = "→"
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "dropping packets on network %s: %s\n", network, strings.Join(args, " "+arrow+" "))
+			fmt.Fprintf(cmd.OutOrStdout(), "dropping packets on network %s: %s\n",
+				network, strings.Join(args, " "+arrow+" "))
 			return nil
 		},
 	}

@@ -21,7 +21,8 @@ import (
 // lines until it gets SIGTERM or SIGINT, and then a summary.
 func probeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "probe", Short: "Run measurements against a probe guest"}
-	cmd.AddCommand(probeEcho(), probeStream(), probeVideo(), probeDownload(), probeLedger(), probeVerify(), probeDirty(), probeDisk())
+	cmd.AddCommand(probeEcho(), probeStream(), probeVideo(), probeDownload(), probeLedger(), probeVerify(),
+		probeDirty(), probeDisk())
 	return cmd
 }
 
@@ -142,7 +143,8 @@ func probeVerify() *cobra.Command {
 			err = os.WriteFile(out, append(text, '\n'), 0o644)
 		}
 		if err == nil && !v.OK() {
-			err = fmt.Errorf("ledger of %s: %d of %d acknowledged records lost, %d wrong, %d written twice, %d breaks in the chain",
+			err = fmt.Errorf("ledger of %s: %d of %d acknowledged records lost, %d wrong, %d written twice, "+
+				"%d breaks in the chain",
 				target, v.Lost, v.Acknowledged, v.Wrong, v.Twice, len(v.Chain.Problems))
 		}
 		return err

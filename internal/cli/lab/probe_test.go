@@ -47,7 +47,8 @@ func TestAProbeWritesItsFileUntilItIsStopped(t *testing.T) {
 			return nil
 		})
 	}()
-	if _, err := execute(ctx, probeCommand(), "echo", "--target", conn.LocalAddr().String(), "--out", file, "--timeout", "10ms"); err != nil {
+	if _, err := execute(ctx, probeCommand(), "echo", "--target", conn.LocalAddr().String(), "--out", file,
+		"--timeout", "10ms"); err != nil {
 		t.Fatal(err)
 	}
 	text, err := os.ReadFile(file)
@@ -55,7 +56,8 @@ func TestAProbeWritesItsFileUntilItIsStopped(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
-	if !strings.HasPrefix(lines[0], `{"kind":"start","probe":"echo"`) || !strings.HasPrefix(lines[len(lines)-1], `{"kind":"summary"`) {
+	if !strings.HasPrefix(lines[0], `{"kind":"start","probe":"echo"`) ||
+		!strings.HasPrefix(lines[len(lines)-1], `{"kind":"summary"`) {
 		t.Errorf("first line %s\nlast line %s", lines[0], lines[len(lines)-1])
 	}
 	series, err := probe.ReadEcho(bytes.NewReader(text))
@@ -76,9 +78,19 @@ func TestBadProbeAndImageFlagsSuggestFix(t *testing.T) {
 		"lost history":  {probeCommand(), []string{"verify", "--target", "127.0.0.1", dir + "/none"}, "none"},
 		"no image file": {imageCommand(), []string{"build"}, "out"},
 		"no guest":      {imageCommand(), []string{"build", "--out", dir + "/x"}, "lib/sauh/sauh-guest"},
-		"bad address":   {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1"}, "such as 10.10.1.100/24"},
-		"bad gateway":   {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--gateway", "x"}, "--gateway x"},
-		"bad host name": {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--hostname", "A B"}, "lower-case"},
+		"bad address": {
+			imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1"}, "such as 10.10.1.100/24",
+		},
+		"bad gateway": {
+			imageCommand(),
+			[]string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--gateway", "x"},
+			"--gateway x",
+		},
+		"bad host name": {
+			imageCommand(),
+			[]string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--hostname", "A B"},
+			"lower-case",
+		},
 	} {
 		if _, err := execute(t.Context(), c.cmd, c.args...); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)

@@ -25,7 +25,8 @@ func labQuickstart(name *string) *cobra.Command {
 		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if cmd.Flags().Changed("port") && (o.Port < 1 || o.Port > 65533) {
-				return command.UsageError(cmd, "--port is the first of three ports and must be from 1 to 65533, not %d", o.Port)
+				return command.UsageError(cmd, "--port is the first of three ports and must be from 1 to 65533, not %d",
+					o.Port)
 			}
 			if err := quickstart.CheckStorage(o.Storage); err != nil {
 				return command.UsageError(cmd, "%v", err)
@@ -53,6 +54,7 @@ func labQuickstart(name *string) *cobra.Command {
 	f.BoolVar(&internet, "internet", false,
 		"let nodes and guests connect to the host's network and the internet, until --internet=false")
 	f.BoolVar(&o.NoContainer, "no-container", false, "do not create or start the probe container")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "",
+		"path to the probe guest binary (default: the installed sauh-guest)")
 	return cmd
 }

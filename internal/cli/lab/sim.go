@@ -24,8 +24,9 @@ func simCommand(env *command.Env) *cobra.Command {
 	o := simOptions{env: env}
 	cmd := &cobra.Command{
 		Use: "sim", Short: "Simulate cluster faults and verify that no disk ever has two writers",
-		Example: "  sauh sim --seeds 1000\n  sauh sim --seed 42 --trace\n  sauh sim --seconds 3600\n  sauh sim scenarios FILE.json",
-		Args:    command.Args(),
+		Example: "  sauh sim --seeds 1000\n  sauh sim --seed 42 --trace\n  sauh sim --seconds 3600\n" +
+			"  sauh sim scenarios FILE.json",
+		Args: command.Args(),
 	}
 	f := cmd.Flags()
 	f.IntVar(&o.seeds, "seeds", 1000, "number of simulation runs, each with its own seed")
@@ -69,7 +70,12 @@ func (o *simOptions) check(cmd *cobra.Command) error {
 	for _, f := range []struct {
 		name       string
 		value, min int64
-	}{{"seed", o.seed, 0}, {"seeds", int64(o.seeds), 1}, {"seconds", int64(o.seconds), 1}, {"workers", int64(o.workers), 1}} {
+	}{
+		{"seed", o.seed, 0},
+		{"seeds", int64(o.seeds), 1},
+		{"seconds", int64(o.seconds), 1},
+		{"workers", int64(o.workers), 1},
+	} {
 		if given(f.name) && f.value < f.min {
 			return command.UsageError(cmd, "--%s must be at least %d, not %d", f.name, f.min, f.value)
 		}
@@ -105,7 +111,9 @@ func (o *simOptions) faults(cmd *cobra.Command, plan sim.Plan) ([]sim.Fault, err
 	for s := range strings.SplitSeq(o.keep, ",") {
 		i, err := strconv.Atoi(s)
 		if err != nil || i < 0 || i >= len(plan.Faults) {
-			return nil, command.UsageError(cmd, "seed %d has no fault %q: it has %d, numbered from 0; use none to inject no faults", o.seed, s, len(plan.Faults))
+			return nil, command.UsageError(cmd,
+				"seed %d has no fault %q: it has %d, numbered from 0; use none to inject no faults",
+				o.seed, s, len(plan.Faults))
 		}
 		out = append(out, plan.Faults[i])
 	}
@@ -170,7 +178,8 @@ func printRun(w io.Writer, r sim.Result) {
 	if r.Violation != nil {
 		verdict = r.Violation.String()
 	}
-	output.Fields(w, "Seed", strconv.FormatUint(r.Seed, 10), "Events", output.Number(r.Events), "Nodes fenced", output.Number(r.Fencings),
+	output.Fields(w, "Seed", strconv.FormatUint(r.Seed, 10), "Events", output.Number(r.Events), "Nodes fenced",
+		output.Number(r.Fencings),
 		"Guest moves", output.Number(r.Moves), "Node resets", output.Number(r.Resets), "Verdict", verdict)
 }
 
@@ -183,7 +192,9 @@ func (o *simOptions) runMany(ctx context.Context) error {
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(o.seconds)*time.Second)
 		defer cancel()
 	}
-	sum := sim.Many{First: o.first, Seeds: seeds, Workers: o.workers, Mutation: o.mutation, Now: o.env.Now}.Simulate(ctx)
+	sum := sim.Many{
+		First: o.first, Seeds: seeds, Workers: o.workers, Mutation: o.mutation, Now: o.env.Now,
+	}.Simulate(ctx)
 	if err := o.out.Print(sum, func(w io.Writer) { printRuns(w, sum) }); err != nil {
 		return err
 	}
@@ -192,13 +203,17 @@ func (o *simOptions) runMany(ctx context.Context) error {
 	}
 	r := sum.Broken[0]
 	o.printShrunk(sim.Options{Seed: r.Seed, Mutation: o.mutation}, r)
-	return fmt.Errorf("%d of %d runs violated an invariant; the first is seed %d: %s", len(sum.Broken), sum.Seeds, r.Seed, r.Violation)
+	return fmt.Errorf("%d of %d runs violated an invariant; the first is seed %d: %s",
+		len(sum.Broken), sum.Seeds, r.Seed, r.Violation)
 }
 
 func printRuns(w io.Writer, s sim.Summary) {
-	output.Fields(w, "Runs", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.RunsPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
-		"Faults", output.Number(s.Faults), "Nodes fenced", output.Number(s.Fencings), "Fence device actions", output.Number(s.FenceTriggers), "Node resets", output.Number(s.Resets),
-		"Guest moves", output.Number(s.Moves), "Late writes", output.Number(s.LateWrites), "Failed runs", strconv.Itoa(len(s.Broken)))
+	output.Fields(w, "Runs", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.RunsPerSecond), "Simulated",
+		fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
+		"Faults", output.Number(s.Faults), "Nodes fenced", output.Number(s.Fencings), "Fence device actions",
+		output.Number(s.FenceTriggers), "Node resets", output.Number(s.Resets),
+		"Guest moves", output.Number(s.Moves), "Late writes", output.Number(s.LateWrites), "Failed runs",
+		strconv.Itoa(len(s.Broken)))
 	rows := [][]string{{"FAULT", "INJECTED"}}
 	for _, k := range slices.Sorted(maps.Keys(s.Injected)) {
 		rows = append(rows, []string{string(k), strconv.Itoa(s.Injected[k])})
@@ -218,8 +233,9 @@ func printRuns(w io.Writer, s sim.Summary) {
 func simScenarios(env *command.Env) *cobra.Command {
 	only, trace := "", false
 	cmd := &cobra.Command{
-		Use: "scenarios FILE", Short: "Run scenarios from a file and check their expected outcomes", Example: "  sauh sim scenarios ha-scenarios.json --only test-basic1",
-		Args: command.Args("a scenario file"),
+		Use: "scenarios FILE", Short: "Run scenarios from a file and check their expected outcomes",
+		Example: "  sauh sim scenarios ha-scenarios.json --only test-basic1",
+		Args:    command.Args("a scenario file"),
 	}
 	cmd.Flags().StringVar(&only, "only", "", "run only this scenario")
 	cmd.Flags().BoolVar(&trace, "trace", false, "with --only: print every event")
@@ -344,7 +360,8 @@ func findMutations(ctx context.Context, all []sim.Mutation, seeds int) error {
 		all[i].Seed, all[i].Rule = r.Seed, r.Violation.Rule
 	}
 	if ctx.Err() == nil && len(missed) > 0 {
-		return fmt.Errorf("%d of %d mutations were not detected within %d runs: %s", len(missed), len(all), seeds, strings.Join(missed, ", "))
+		return fmt.Errorf("%d of %d mutations were not detected within %d runs: %s",
+			len(missed), len(all), seeds, strings.Join(missed, ", "))
 	}
 	return ctx.Err()
 }

@@ -103,7 +103,8 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 		err = renderStudy(context.WithoutCancel(cmd.Context()), env, out, o.Out, outcome.Study)
 		switch failed := outcome.Study.WithStatus(result.Failed); {
 		case outcome.Stopped != nil:
-			return errors.Join(fmt.Errorf("%w; the results so far are saved, and the same command resumes the study", outcome.Stopped), err)
+			return errors.Join(fmt.Errorf("%w; the results so far are saved, and the same command resumes the study",
+				outcome.Stopped), err)
 		case len(failed) > 0:
 			return errors.Join(fmt.Errorf("%s failed; see the report, and the nodes' logs in %s",
 				output.Plural(len(failed), "experiment"), filepath.Join(o.Out, "logs")), err)
@@ -113,7 +114,8 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 	f := cmd.Flags()
 	f.StringVar(&o.Out, "out", "", "directory for the results; a study in it is resumed")
 	f.BoolVar(&o.Quick, "quick", false, "use fewer repetitions and a shorter fault schedule")
-	f.StringSliceVar(&o.Only, "only", nil, "run only these: quorum, migration, recovery, storage, container, integrity, ksm, or names from --list")
+	f.StringSliceVar(&o.Only, "only", nil,
+		"run only these: quorum, migration, recovery, storage, container, integrity, ksm, or names from --list")
 	f.BoolVar(&list, "list", false, "list the experiments instead of running them")
 	f.IntVar(&o.Runs, "runs", 0, "repetitions of each experiment (default: depends on the experiment)")
 	f.StringVar(&o.Language, "lang", "", "language of the report: en or id (default: en)")
@@ -122,7 +124,8 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 	f.StringSliceVar(&o.Storages, "storage", nil,
 		"storages to compare; append -sync to a ZFS storage for synchronous replication "+
 			"(default: zfs,zfs-sync,nfs,ceph; with --cluster, all shared and ZFS storages)")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "",
+		"path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", "study", "lab name")
 	cluster.add(cmd)
 	return cmd
@@ -223,7 +226,8 @@ func renderStudy(ctx context.Context, env *command.Env, out *command.Printer, di
 			fmt.Fprintln(w, output.Escape(remark))
 		}
 		if restarts := s.Restarts(); restarts.N > 0 {
-			fmt.Fprintf(w, "The downtime criterion does not apply to containers, which migrate with a restart: up to %s.\n",
+			fmt.Fprintf(w,
+				"The downtime criterion does not apply to containers, which migrate with a restart: up to %s.\n",
 				journal.Value(&restarts.Max, "ms"))
 		}
 		for _, e := range s.Experiments {

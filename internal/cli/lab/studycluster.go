@@ -30,12 +30,15 @@ type clusterFlags struct {
 func (c *clusterFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.BoolVar(&c.enabled, "cluster", false, "use the cluster of 'sauh login' instead of a lab")
-	f.StringVar(&c.address, "address", "", "with --cluster: unused IPv4 address for the guest, such as 192.168.1.200/24")
+	f.StringVar(&c.address, "address", "",
+		"with --cluster: unused IPv4 address for the guest, such as 192.168.1.200/24")
 	f.StringVar(&c.gateway, "gateway", "", "with --cluster: the guest's gateway, if this machine is in another network")
 	f.StringVar(&c.config.Bridge, "bridge", "vmbr0", "with --cluster: bridge for the guest")
 	f.IntVar(&c.config.VLAN, "vlan", 0, "with --cluster: VLAN tag for the guest")
-	f.StringVar(&c.config.Node, "node", "", "with --cluster: node that runs the guest and fails (default: the one with the fewest guests)")
-	f.StringSliceVar(&c.faults, "faults", nil, "with --cluster: allow faults: bmc (power cuts through the BMCs), manual (you pull the cables), or both")
+	f.StringVar(&c.config.Node, "node", "",
+		"with --cluster: node that runs the guest and fails (default: the one with the fewest guests)")
+	f.StringSliceVar(&c.faults, "faults", nil,
+		"with --cluster: allow faults: bmc (power cuts through the BMCs), manual (you pull the cables), or both")
 	f.StringVar(&c.fenceFile, "fence-config", "", "with --faults bmc: file with the output of 'sauh ha fence file'")
 	f.BoolVar(&c.yes, "yes", false, "with --faults: do not ask for confirmation")
 }
@@ -43,13 +46,14 @@ func (c *clusterFlags) add(cmd *cobra.Command) {
 func (c *clusterFlags) parse(cmd *cobra.Command) (err error) {
 	config := &c.config
 	if config.Address, err = netip.ParsePrefix(c.address); err != nil || !usableAddress(config.Address) {
-		return command.UsageError(cmd, "--cluster requires --address with an unused IPv4 address and the prefix length of "+
-			"its network, such as 192.168.1.200/24")
+		return command.UsageError(cmd, "--cluster requires --address with an unused IPv4 address and the prefix "+
+			"length of its network, such as 192.168.1.200/24")
 	}
 	if c.gateway != "" {
 		config.Gateway, err = netip.ParseAddr(c.gateway)
 		if err != nil || !config.Address.Contains(config.Gateway) || config.Gateway == config.Address.Addr() {
-			return command.UsageError(cmd, "--gateway must be another address in the guest's network %s", config.Address.Masked())
+			return command.UsageError(cmd, "--gateway must be another address in the guest's network %s",
+				config.Address.Masked())
 		}
 	}
 	if cmd.Flags().Changed("vlan") && (config.VLAN < 1 || config.VLAN > 4094) {
@@ -78,7 +82,9 @@ func (c *clusterFlags) parse(cmd *cobra.Command) (err error) {
 		config.FenceDevices, err = pveconf.ParseFence([]byte(text))
 	}
 	if err != nil {
-		return fmt.Errorf("read --fence-config: %w; create the file as root on a node with `sauh ha fence file >fence.cfg`", err)
+		return fmt.Errorf(
+			"read --fence-config: %w; create the file as root on a node with `sauh ha fence file >fence.cfg`", err,
+		)
 	}
 	return nil
 }
@@ -90,13 +96,17 @@ func usableAddress(p netip.Prefix) bool {
 }
 
 // connect sets o.Cluster. The caller calls the returned function when the study is over.
-func (c *clusterFlags) connect(cmd *cobra.Command, env *command.Env, o *study.Options) (closeCluster func(), err error) {
+func (c *clusterFlags) connect(
+	cmd *cobra.Command, env *command.Env, o *study.Options,
+) (closeCluster func(), err error) {
 	if err := c.parse(cmd); err != nil {
 		return nil, err
 	}
 	login, err := env.ReadLogin()
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, errors.New("--cluster uses the cluster that you have logged in to: run `sauh login` first, as the same user")
+		return nil, errors.New(
+			"--cluster uses the cluster that you have logged in to: run `sauh login` first, as the same user",
+		)
 	} else if err != nil {
 		return nil, err
 	}

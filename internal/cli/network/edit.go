@@ -32,7 +32,10 @@ func settings() []setting {
 		{"comment", "comments", "description", false},
 		{"ports", "bridge_ports", "ports of a bridge, separated by commas", false},
 		{"vlan-aware", "bridge_vlan_aware", "let a bridge filter VLANs", true},
-		{"vids", "bridge_vids", "VLANs on the ports of a VLAN-aware bridge, such as 10,100-199 (default 2-4094)", false},
+		{
+			"vids", "bridge_vids", "VLANs on the ports of a VLAN-aware bridge, such as 10,100-199 (default 2-4094)",
+			false,
+		},
 		{"slaves", "slaves", "NICs of a bond, separated by commas", false},
 		{"bond-mode", "bond_mode", "mode of a bond: " + strings.Join(netconf.BondModes(), ", "), false},
 		{"bond-primary", "bond-primary", "preferred NIC of an active-backup bond", false},
@@ -162,7 +165,8 @@ func set(env *command.Env) *cobra.Command {
 			return inFlagTerms(err)
 		}
 		// An address has no effect on an interface that is not started.
-		if (params.Has("cidr") || params.Has("cidr6")) && !params.Has("autostart") && !slices.Contains(deleted, "autostart") {
+		if (params.Has("cidr") || params.Has("cidr6")) && !params.Has("autostart") &&
+			!slices.Contains(deleted, "autostart") {
 			params.Set("autostart", "1")
 		}
 		params.Set("type", field(old, "type"))

@@ -125,8 +125,9 @@ func show(env *command.Env) *cobra.Command {
 
 func diff(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "diff", Short: "Show the staged changes to /etc/network/interfaces", Example: "  sauh network diff --node n2",
-		Args: command.Args(),
+		Use: "diff", Short: "Show the staged changes to /etc/network/interfaces",
+		Example: "  sauh network diff --node n2",
+		Args:    command.Args(),
 	}
 	node, out := nodeFlag(cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -155,13 +156,15 @@ func diff(env *command.Env) *cobra.Command {
 func apply(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "apply", Short: "Apply the staged changes, and roll them back if they cut the node off",
-		Long: "Apply the staged changes. The node rolls them back if the reload fails, or if it no longer reaches a node, " +
-			"gateway or storage that it reached before. The command then exits with status 1, and the changes stay staged.",
+		Long: "Apply the staged changes. The node rolls them back if the reload fails, or if it no longer reaches a " +
+			"node, gateway or storage that it reached before. The command then exits with status 1, " +
+			"and the changes stay staged.",
 		Example: "  sauh network apply\n  sauh network apply --node n2 --wait 60s", Args: command.Args(),
 	}
 	node := nodeFlag(cmd)
 	wait := cmd.Flags().Duration("wait", 0,
-		"how long the network may take to work again; outlasts the lease only if no HA-managed guest depends on the node")
+		"how long the network may take to work again; outlasts the lease only if no HA-managed guest depends on "+
+			"the node")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if cmd.Flags().Changed("wait") && (*wait < time.Second || *wait > nettrial.MaxWait) {
 			return command.UsageError(cmd, "--wait must be between 1s and %.0fs", nettrial.MaxWait.Seconds())
@@ -186,7 +189,8 @@ func apply(env *command.Env) *cobra.Command {
 
 func revert(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "revert", Short: "Discard the staged changes", Example: "  sauh network revert --node n2", Args: command.Args(),
+		Use: "revert", Short: "Discard the staged changes", Example: "  sauh network revert --node n2",
+		Args: command.Args(),
 	}
 	node := nodeFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {

@@ -158,7 +158,10 @@ func addCommand(env *command.Env, typ, use, short, example string) *cobra.Comman
 		if typ == notify.TypeMatcher {
 			env.Say("matcher %s added", args[0])
 		} else {
-			env.Say("target %s added; route notifications to it with 'sauh notification matcher add NAME --target %[1]s'", args[0])
+			env.Say(
+				"target %s added; route notifications to it with 'sauh notification matcher add NAME --target %[1]s'",
+				args[0],
+			)
 		}
 		return nil
 	})

@@ -69,12 +69,14 @@ func printStatus(env *command.Env, w io.Writer, st api.NotificationStatus) {
 			t.Name, t.Type, t.State, env.FormatTime(t.LastSuccess), output.Number(t.Queued), output.Number(t.Dropped),
 		})
 		if t.Error != "" {
-			notes = append(notes, fmt.Sprintf("%s has been failing since %s: %s", t.Name, env.FormatTime(t.FailingSince), t.Error))
+			notes = append(notes,
+				fmt.Sprintf("%s has been failing since %s: %s", t.Name, env.FormatTime(t.FailingSince), t.Error))
 		}
 	}
 	inUse := func(t api.NotificationTarget) bool { return t.State == api.TargetOK || t.State == api.TargetFailing }
 	if len(notes) == 0 && !slices.ContainsFunc(st.Targets, inUse) {
-		notes = append(notes, "nothing is sent, because no matcher has an enabled target; see 'sauh notification --help'")
+		notes = append(notes,
+			"nothing is sent, because no matcher has an enabled target; see 'sauh notification --help'")
 	}
 	output.Fields(w, "Sender", st.Sender)
 	if len(st.Targets) > 0 {
@@ -90,7 +92,9 @@ func text(e client.NotificationEntry, key string) string { return strings.Join(e
 func enabled(e client.NotificationEntry) string { return output.YesNo(text(e, "disable") != "1") }
 
 func targetList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List targets", Example: "  sauh notification target list", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List targets", Example: "  sauh notification target list", Args: command.Args(),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.NotificationTargets(ctx)
@@ -107,7 +111,9 @@ func targetList(env *command.Env) *cobra.Command {
 }
 
 func matcherList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List matchers", Example: "  sauh notification matcher list", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List matchers", Example: "  sauh notification matcher list", Args: command.Args(),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.NotificationEntries(ctx, notify.TypeMatcher)
@@ -158,8 +164,9 @@ func typeOf(ctx context.Context, c *client.Client, noun, name string) (string, e
 
 func configCommand(env *command.Env, noun string) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "config NAME", Short: "Show the settings of a " + noun, Example: "  sauh notification " + noun + " config ops",
-		Args: command.Args("NAME"),
+		Use: "config NAME", Short: "Show the settings of a " + noun,
+		Example: "  sauh notification " + noun + " config ops",
+		Args:    command.Args("NAME"),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -215,8 +222,9 @@ func removeCommand(env *command.Env, noun string) *cobra.Command {
 
 func testCommand(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "test NAME", Short: "Send a test notification to a target", Example: "  sauh notification target test chat",
-		Args: command.Args("NAME"),
-		RunE: env.CallWithName((*client.Client).TestNotificationTarget, "test notification sent to %s"),
+		Use: "test NAME", Short: "Send a test notification to a target",
+		Example: "  sauh notification target test chat",
+		Args:    command.Args("NAME"),
+		RunE:    env.CallWithName((*client.Client).TestNotificationTarget, "test notification sent to %s"),
 	}
 }

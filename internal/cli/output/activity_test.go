@@ -40,10 +40,13 @@ func TestACopyOfUnknownSizeShowsWhatWasCopied(t *testing.T) {
 func TestTheBarHasPhaseBytesRateAndTimeLeftInEightyColumns(t *testing.T) {
 	for want, p := range map[string]model.Progress{
 		"backing up [##------]  25 %  256.0 GiB of 1.0 TiB, 100.0 MiB/s, 2h11m left": {
-			Phase: model.PhaseBackup, TransferredBytes: 1 << 38, TotalBytes: 1 << 40, BytesPerSec: 100 << 20, SecondsLeft: 7864,
+			Phase: model.PhaseBackup, TransferredBytes: 1 << 38, TotalBytes: 1 << 40, BytesPerSec: 100 << 20,
+			SecondsLeft: 7864,
 		},
-		"replicating: 3.0 MiB, 1.0 MiB/s": {Phase: model.PhaseReplicate, TransferredBytes: 3 << 20, BytesPerSec: 1 << 20},
-		"rolling back":                    {Phase: model.PhaseRollback},
+		"replicating: 3.0 MiB, 1.0 MiB/s": {
+			Phase: model.PhaseReplicate, TransferredBytes: 3 << 20, BytesPerSec: 1 << 20,
+		},
+		"rolling back": {Phase: model.PhaseRollback},
 	} {
 		if got := ProgressBar(p, 80); got != want || len(got) >= 80 {
 			t.Errorf("got %q, want %q", got, want)

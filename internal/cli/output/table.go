@@ -53,14 +53,17 @@ func stateColour(state string) colour {
 	switch {
 	case strings.Contains(state, "DISARMED"), strings.Contains(state, "lost "):
 		return red
-	case strings.Contains(rest, "maintenance"), strings.Contains(rest, "shutting down"), strings.Contains(rest, "but not"):
+	case strings.Contains(rest, "maintenance"), strings.Contains(rest, "shutting down"),
+		strings.Contains(rest, "but not"):
 		return yellow
 	case is("running online started active ok yes up available health_ok"):
 		return green
-	case is("paused suspended prelaunch postmigrate inmigrate starting stopping leaving maintenance migrate relocate request_start request_start_balance request_stop " +
-		"recovery queued freeze frozen warning health_warn warnings interrupted"):
+	case is("paused suspended prelaunch postmigrate inmigrate starting stopping leaving maintenance migrate relocate " +
+		"request_start request_start_balance request_stop recovery queued freeze frozen warning health_warn warnings " +
+		"interrupted"):
 		return yellow
-	case is("error fence fenced offline unknown lost no down inactive failed panicked io-error guest-panicked internal-error health_err"):
+	case is("error fence fenced offline unknown lost no down inactive failed panicked io-error guest-panicked " +
+		"internal-error health_err"):
 		return red
 	case is("stopped disabled ignored deleting shutdown"), rest == "":
 		return ""

@@ -17,7 +17,10 @@ func TestStatesAreColouredOnlyOnTerminal(t *testing.T) {
 		to   io.Writer
 		env  string
 		want bool
-	}{"a terminal": {slave, "", true}, "NO_COLOR": {slave, "NO_COLOR=1", false}, "a simple terminal": {slave, "TERM=dumb", false}, "no terminal": {io.Discard, "", false}} {
+	}{
+		"a terminal": {slave, "", true}, "NO_COLOR": {slave, "NO_COLOR=1", false},
+		"a simple terminal": {slave, "TERM=dumb", false}, "no terminal": {io.Discard, "", false},
+	} {
 		getenv := func(key string) string {
 			value, _ := strings.CutPrefix(c.env, key+"=")
 			return strings.TrimSuffix(value, c.env)
@@ -27,10 +30,16 @@ func TestStatesAreColouredOnlyOnTerminal(t *testing.T) {
 		}
 	}
 	var b bytes.Buffer
-	rows := [][]string{{"NAME", "STATUS", "NODE"}, {"running", "running", "n1"}, {"x", "stopped", "n2"}, {"x", "QEMU did not end", "n2"}}
+	rows := [][]string{
+		{"NAME", "STATUS", "NODE"},
+		{"running", "running", "n1"},
+		{"x", "stopped", "n2"},
+		{"x", "QEMU did not end", "n2"},
+	}
 	Table(Screen{&b}, rows...)
 	Fields(Screen{&b}, "Name", "no", "Quorate", "no: most are away", "Status", "OK")
-	want := "NAME     STATUS            NODE\nrunning  \x1b[32mrunning\x1b[0m           n1\nx        stopped           n2\nx        \x1b[31mQEMU did not end\x1b[0m  n2\n" +
+	want := "NAME     STATUS            NODE\nrunning  \x1b[32mrunning\x1b[0m           n1\n" +
+		"x        stopped           n2\nx        \x1b[31mQEMU did not end\x1b[0m  n2\n" +
 		"Name:     no\nQuorate:  \x1b[31mno: most are away\x1b[0m\nStatus:   \x1b[32mOK\x1b[0m\n"
 	if diff := cmp.Diff(want, b.String()); diff != "" {
 		t.Error(diff)
@@ -39,10 +48,16 @@ func TestStatesAreColouredOnlyOnTerminal(t *testing.T) {
 
 func TestStateColours(t *testing.T) {
 	for c, states := range map[colour][]string{
-		green:  {"running", "online", "started", "OK", "yes", "HEALTH_OK"},
-		yellow: {"online, maintenance", "freeze", "migrate to n2", "paused", "WARNINGS: 2", "yes, but NOT n2: no guest of it is brought back"},
-		red:    {"online, DISARMED (freeze)", "fenced", "offline", "online, lost nas", "NO: the cluster is disarmed", "storage nas is full"},
-		"":     {"stopped", "disabled", "something"},
+		green: {"running", "online", "started", "OK", "yes", "HEALTH_OK"},
+		yellow: {
+			"online, maintenance", "freeze", "migrate to n2", "paused", "WARNINGS: 2",
+			"yes, but NOT n2: no guest of it is brought back",
+		},
+		red: {
+			"online, DISARMED (freeze)", "fenced", "offline", "online, lost nas", "NO: the cluster is disarmed",
+			"storage nas is full",
+		},
+		"": {"stopped", "disabled", "something"},
 	} {
 		for _, s := range states {
 			if got := stateColour(s); got != c {

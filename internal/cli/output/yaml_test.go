@@ -45,7 +45,9 @@ utf: "Grüße"
 	if diff := cmp.Diff(want, got.String()); diff != "" {
 		t.Error(diff)
 	}
-	for in, want := range map[string]string{`[]`: "[]\n", `"x"`: "x\n", `[1]`: "- 1\n", `{}`: "{}\n", `[{"a":1,"b":2}]`: "- a: 1\n  b: 2\n"} {
+	for in, want := range map[string]string{
+		`[]`: "[]\n", `"x"`: "x\n", `[1]`: "- 1\n", `{}`: "{}\n", `[{"a":1,"b":2}]`: "- a: 1\n  b: 2\n",
+	} {
 		got.Reset()
 		if err := YAML(&got, json.RawMessage(in)); err != nil || got.String() != want {
 			t.Errorf("%s: got %q, %v", in, got.String(), err)
@@ -54,7 +56,9 @@ utf: "Grüße"
 }
 
 func TestYAMLQuotesStringsThatLookLikeOtherTypes(t *testing.T) {
-	for s := range strings.FieldsSeq("yes On N NULL ~ 1:30 010 0o17 0x1f 1_000 1e3 .inf 2026-01-02 << = 9007199254740993") {
+	for s := range strings.FieldsSeq(
+		"yes On N NULL ~ 1:30 010 0o17 0x1f 1_000 1e3 .inf 2026-01-02 << = 9007199254740993",
+	) {
 		var got strings.Builder
 		if err := YAML(&got, s); err != nil || got.String() != `"`+s+"\"\n" {
 			t.Errorf("%s: got %q, %v", s, got.String(), err)

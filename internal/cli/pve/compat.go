@@ -17,13 +17,15 @@ import (
 const compatDir = "/usr/local/sbin"
 
 func compatCommand(env *command.Env) *cobra.Command {
-	return command.Group("compat", "Manage the Proxmox VE-compatible commands", "  sauh compat install\n  qm list", compatInstall(env))
+	return command.Group("compat", "Manage the Proxmox VE-compatible commands", "  sauh compat install\n  qm list",
+		compatInstall(env))
 }
 
 func compatInstall(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "install [DIR]", Short: "Create symlinks for " + strings.Join(Programs(), ", "),
-		Long: "When invoked through one of these symlinks, sauh accepts the arguments of the Proxmox VE command.\nDIR defaults to " + compatDir + ". If another program already has one of the names, no symlinks are\n" +
+		Long: "When invoked through one of these symlinks, sauh accepts the arguments of the Proxmox VE command.\n" +
+			"DIR defaults to " + compatDir + ". If another program already has one of the names, no symlinks are\n" +
 			"created. The commands also work without symlinks, for example 'sauh qm list'.",
 		Example: "  sauh compat install\n  sauh compat install ~/bin", Args: command.OptionalArgs(0, "DIR"),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -38,7 +40,8 @@ func compatInstall(env *command.Env) *cobra.Command {
 			if err := link(self, dir, Programs()); err != nil {
 				return err
 			}
-			env.Say("%s now link to %s; to uninstall, delete the symlinks in %s", strings.Join(Programs(), ", "), self, dir)
+			env.Say("%s now link to %s; to uninstall, delete the symlinks in %s",
+				strings.Join(Programs(), ", "), self, dir)
 			return nil
 		},
 	}
@@ -54,9 +57,11 @@ func link(to, dir string, names []string) error {
 		case errors.Is(err, fs.ErrNotExist):
 			missing = append(missing, path)
 		case err != nil:
-			return fmt.Errorf("%s already exists and is not a symlink; no symlinks were created; choose another directory with 'sauh compat install DIR'", path)
+			return fmt.Errorf("%s already exists and is not a symlink; no symlinks were created; "+
+				"choose another directory with 'sauh compat install DIR'", path)
 		case has != to:
-			return fmt.Errorf("%s already links to %s; no symlinks were created; delete it or choose another directory", path, has)
+			return fmt.Errorf("%s already links to %s; no symlinks were created; delete it or choose another directory",
+				path, has)
 		}
 	}
 	for _, path := range missing {

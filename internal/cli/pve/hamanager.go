@@ -19,33 +19,78 @@ const groupsAreRules = "as in Proxmox VE 9, HA groups have been replaced by rule
 func haManagerCommand(env *command.Env) *cobra.Command {
 	const resource, rule = "/cluster/ha/resources/{sid}", "/cluster/ha/rules/{rule}"
 	return pveProgram(env, "ha-manager", "Manage high availability (Proxmox VE-compatible)", "status", []pveCommand{
-		{name: "status", call: "GET /cluster/ha/status/current", short: "Show quorum, manager, nodes and services", example: "--verbose", own: []string{"verbose"}, show: showHAStatus},
-		{name: "config", call: "GET /cluster/ha/resources", short: "List HA resources and their settings", show: showSections("sid", "")},
-		{name: "add", args: "SID", call: "POST /cluster/ha/resources", short: "Add an HA resource", example: "vm:100 --state started --max_restart 2"},
-		{name: "set", args: "SID", call: "PUT " + resource, short: "Update an HA resource", example: "vm:100 --state disabled"},
+		{
+			name: "status", call: "GET /cluster/ha/status/current", short: "Show quorum, manager, nodes and services",
+			example: "--verbose", own: []string{"verbose"}, show: showHAStatus,
+		},
+		{
+			name: "config", call: "GET /cluster/ha/resources", short: "List HA resources and their settings",
+			show: showSections("sid", ""),
+		},
+		{
+			name: "add", args: "SID", call: "POST /cluster/ha/resources", short: "Add an HA resource",
+			example: "vm:100 --state started --max_restart 2",
+		},
+		{
+			name: "set", args: "SID", call: "PUT " + resource, short: "Update an HA resource",
+			example: "vm:100 --state disabled",
+		},
 		{name: "remove", args: "SID", call: "DELETE " + resource, short: "Remove an HA resource", example: "vm:100"},
-		{name: "crm-command migrate", old: "migrate", args: "SID NODE", do: haManagerMove("migrate"), short: "Request live migration of a resource to another node", example: "vm:100 n2"},
-		{name: "crm-command relocate", old: "relocate", args: "SID NODE", do: haManagerMove("relocate"), short: "Request relocation of a resource (stop, then start on another node)", example: "vm:100 n2"},
+		{
+			name: "crm-command migrate", old: "migrate", args: "SID NODE", do: haManagerMove("migrate"),
+			short: "Request live migration of a resource to another node", example: "vm:100 n2",
+		},
+		{
+			name: "crm-command relocate", old: "relocate", args: "SID NODE", do: haManagerMove("relocate"),
+			short: "Request relocation of a resource (stop, then start on another node)", example: "vm:100 n2",
+		},
 		{
 			name: "crm-command stop", args: "SID TIMEOUT", call: "POST /sauh/ha/resources/{sid}/stop",
 			short: "Stop a resource, forcibly after TIMEOUT seconds (0: immediately)", example: "vm:100 60",
 		},
-		{name: "crm-command node-maintenance enable", args: "NODE", do: haManagerMaintenance(true), short: "Enable maintenance mode on a node", example: "n2"},
-		{name: "crm-command node-maintenance disable", args: "NODE", do: haManagerMaintenance(false), short: "Disable maintenance mode on a node", example: "n2"},
-		{name: "crm-command arm-ha", call: "POST /cluster/ha/status/arm-ha", short: "Arm HA for the cluster"},
-		{name: "crm-command disarm-ha", args: "RESOURCE-MODE", call: "POST /cluster/ha/status/disarm-ha", short: "Disarm HA for the cluster", example: "freeze"},
-		{name: "rules list", call: "GET /cluster/ha/rules", short: "List HA rule names", example: "--resource vm:100", columns: []string{"rule"}},
-		{name: "rules config", call: "GET /cluster/ha/rules", do: showRules, short: "List HA rules and their resources", example: "--type node-affinity"},
 		{
-			name: "rules add", args: "TYPE RULE", call: "POST /cluster/ha/rules", short: "Create a node-affinity or resource-affinity rule",
+			name: "crm-command node-maintenance enable", args: "NODE", do: haManagerMaintenance(true),
+			short: "Enable maintenance mode on a node", example: "n2",
+		},
+		{
+			name: "crm-command node-maintenance disable", args: "NODE", do: haManagerMaintenance(false),
+			short: "Disable maintenance mode on a node", example: "n2",
+		},
+		{name: "crm-command arm-ha", call: "POST /cluster/ha/status/arm-ha", short: "Arm HA for the cluster"},
+		{
+			name: "crm-command disarm-ha", args: "RESOURCE-MODE", call: "POST /cluster/ha/status/disarm-ha",
+			short: "Disarm HA for the cluster", example: "freeze",
+		},
+		{
+			name: "rules list", call: "GET /cluster/ha/rules", short: "List HA rule names",
+			example: "--resource vm:100", columns: []string{"rule"},
+		},
+		{
+			name: "rules config", call: "GET /cluster/ha/rules", do: showRules,
+			short: "List HA rules and their resources", example: "--type node-affinity",
+		},
+		{
+			name: "rules add", args: "TYPE RULE", call: "POST /cluster/ha/rules",
+			short:   "Create a node-affinity or resource-affinity rule",
 			example: "resource-affinity apart --affinity negative --resources vm:100,vm:101",
 		},
-		{name: "rules set", args: "TYPE RULE", call: "PUT " + rule, short: "Update an HA rule", example: "node-affinity near --strict 1"},
+		{
+			name: "rules set", args: "TYPE RULE", call: "PUT " + rule, short: "Update an HA rule",
+			example: "node-affinity near --strict 1",
+		},
 		{name: "rules remove", args: "RULE", call: "DELETE " + rule, short: "Delete an HA rule", example: "near"},
-		{name: "groupconfig", call: "GET /cluster/ha/groups", short: "Show legacy HA groups from ha/groups.cfg", show: showGroups},
-		{name: "groupadd", refuse: groupsAreRules + "create a node-affinity rule with 'sauh ha-manager rules add node-affinity RULE --resources vm:100 " +
-			"--nodes n1:2,n2', and use --strict 1 instead of --restricted"},
-		{name: "groupset", refuse: groupsAreRules + "update the rule with 'sauh ha-manager rules set node-affinity RULE'"},
+		{
+			name: "groupconfig", call: "GET /cluster/ha/groups", short: "Show legacy HA groups from ha/groups.cfg",
+			show: showGroups,
+		},
+		{
+			name: "groupadd", refuse: groupsAreRules + "create a node-affinity rule with 'sauh ha-manager rules add " +
+				"node-affinity RULE --resources vm:100 --nodes n1:2,n2', and use --strict 1 instead of --restricted",
+		},
+		{
+			name:   "groupset",
+			refuse: groupsAreRules + "update the rule with 'sauh ha-manager rules set node-affinity RULE'",
+		},
 		{name: "groupremove", refuse: groupsAreRules + "delete the rule with 'sauh ha-manager rules remove RULE'"},
 	})
 }
@@ -134,7 +179,8 @@ func haManagerMove(kind string) func(*pveRun) error {
 		if err := r.allowed("sid", "node"); err != nil {
 			return err
 		}
-		return ha.MoveResource(r.ctx, r.c, &command.Printer{Env: r.env, Format: "table"}, r.params.Get("sid"), kind, r.params.Get("node"))
+		return ha.MoveResource(r.ctx, r.c, &command.Printer{Env: r.env, Format: "table"}, r.params.Get("sid"), kind,
+			r.params.Get("node"))
 	}
 }
 

@@ -17,11 +17,13 @@ import (
 func importCommands() []pveCommand {
 	return []pveCommand{
 		{
-			name: "disk import", old: "importdisk", args: "VMID SOURCE STORAGE", options: "vmid source storage format target-disk",
-			do: importDisk, short: "Import a disk image into a guest", example: "100 debian-12.qcow2 nas",
+			name: "disk import", old: "importdisk", args: "VMID SOURCE STORAGE",
+			options: "vmid source storage format target-disk",
+			do:      importDisk, short: "Import a disk image into a guest", example: "100 debian-12.qcow2 nas",
 		},
 		{
-			name: "importovf", args: "VMID MANIFEST STORAGE", options: "vmid manifest storage format dryrun?", do: importOVF,
+			name: "importovf", args: "VMID MANIFEST STORAGE", options: "vmid manifest storage format dryrun?",
+			do:    importOVF,
 			short: "Create a guest from an OVF or OVA appliance", example: "100 appliance.ovf nas",
 		},
 	}
@@ -102,7 +104,8 @@ func (r *pveRun) spareSlot(g model.Guest, next api.GuestConfig) (string, error) 
 			return slot, nil
 		}
 	}
-	return "", fmt.Errorf("guest %s has no spare drive slot; specify where to attach the disk with --target-disk", g.VMID)
+	return "", fmt.Errorf("guest %s has no spare drive slot; specify where to attach the disk with --target-disk",
+		g.VMID)
 }
 
 // slotError hides the spare slot, which the user did not name.
@@ -122,10 +125,12 @@ func (r *pveRun) printImported(g model.Guest, before api.GuestConfig) error {
 		return err
 	}
 	for _, key := range slices.Sorted(maps.Keys(after.Values)) {
-		if volume, _, _ := strings.Cut(after.Values[key], ","); strings.Contains(volume, ":") && before.Values[key] != after.Values[key] {
+		if volume, _, _ := strings.Cut(after.Values[key], ","); strings.Contains(volume, ":") &&
+			before.Values[key] != after.Values[key] {
 			r.env.Say("%s: successfully imported disk '%s'", key, volume)
 			return nil
 		}
 	}
-	return errors.New("the image was imported, but the guest configuration does not reference the disk; run 'sauh vm disk rescan' to add it")
+	return errors.New("the image was imported, but the guest configuration does not reference the disk; " +
+		"run 'sauh vm disk rescan' to add it")
 }

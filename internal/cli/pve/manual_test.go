@@ -56,7 +56,8 @@ func TestSynopsisOfPveum(t *testing.T) {
 	n.Storage("nas", "")
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 64\n")
 	n.Put(model.ConfigPrefix+"user.cfg", "user:bob@pve:1:0::::::\n")
-	n.Put(model.ConfigPrefix+"priv/tfa.cfg", `{"bob@pve":{"totp":[{"id":"one"},{"id":"two"}],"recovery":{"hashes":["a"]}}}`)
+	n.Put(model.ConfigPrefix+"priv/tfa.cfg",
+		`{"bob@pve":{"totp":[{"id":"one"},{"id":"two"}],"recovery":{"hashes":["a"]}}}`)
 	clitest.Run(t, n.Member.Backend, `
 pveum help --verbose => Manage users
 pveum help --extra-args 'user token permissions' --verbose 1 => effective permissions

@@ -84,7 +84,9 @@ func kindOf(param *schema.Param, pvesh bool) optionKind {
 
 // guessKind is the kind of an option that no schema describes.
 func guessKind(name string) optionKind {
-	switches := []string{"dryrun", "human-readable", "noborder", "noheader", "quiet", "returns", "synchronous", "verbose"}
+	switches := []string{
+		"dryrun", "human-readable", "noborder", "noheader", "quiet", "returns", "synchronous", "verbose",
+	}
 	if slices.Contains(switches, name) {
 		return kindSwitch
 	}

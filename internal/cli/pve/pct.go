@@ -38,7 +38,8 @@ func pctCommand(env *command.Env) *cobra.Command {
 		},
 		{
 			name: "create", args: "VMID OSTEMPLATE", call: pctCreate, short: "Create a container",
-			example: "200 local:vztmpl/debian.tar.zst --hostname web --rootfs nas:8 --net0 name=eth0,bridge=vmbr0,ip=dhcp",
+			example: "200 local:vztmpl/debian.tar.zst --hostname web --rootfs nas:8 --net0 name=eth0,bridge=vmbr0," +
+				"ip=dhcp",
 		},
 		{
 			name: "restore", args: "VMID OSTEMPLATE", call: pctCreate, do: pctRestore,
@@ -65,7 +66,10 @@ func pctCommand(env *command.Env) *cobra.Command {
 			name: "template", args: "VMID", call: "POST " + ct + "/template",
 			short: "Convert a container to a template", example: "200",
 		},
-		{name: "unlock", args: "VMID", call: "POST /sauh" + ct + "/unlock", short: "Unlock a container", example: "200"},
+		{
+			name: "unlock", args: "VMID", call: "POST /sauh" + ct + "/unlock", short: "Unlock a container",
+			example: "200",
+		},
 		{
 			name: "snapshot", args: "VMID SNAPNAME", call: "POST " + ct + "/snapshot",
 			short: "Create a snapshot", example: "200 before",
@@ -88,7 +92,8 @@ func pctCommand(env *command.Env) *cobra.Command {
 		},
 		{
 			name: "move-volume", old: "move_volume", args: "VMID VOLUME [STORAGE] [TARGET-VMID] [TARGET-VOLUME]",
-			call: "POST " + ct + "/move_volume", short: "Move a volume to another storage or container", example: "200 rootfs nas",
+			call: "POST " + ct + "/move_volume", short: "Move a volume to another storage or container",
+			example: "200 rootfs nas",
 		},
 		{
 			name: "rescan", options: "vmid dryrun?", do: rescanDisks, example: "--vmid 200",
@@ -114,11 +119,20 @@ func pctCommand(env *command.Env) *cobra.Command {
 			name: "pull", as: "ct pull", args: "VMID PATH DESTINATION",
 			short: "Copy a file out of a container", example: "200 /etc/motd motd",
 		},
-		{name: "df", args: "VMID", do: pctDF, short: "Show the size and use of a container's file systems", example: "200"},
+		{
+			name: "df", args: "VMID", do: pctDF, short: "Show the size and use of a container's file systems",
+			example: "200",
+		},
 		{name: "fstrim", as: "ct fstrim", args: "VMID", short: "Trim a container's volumes", example: "200"},
-		{name: "mount", as: "ct mount", args: "VMID", short: "Mount a container's file systems on its node", example: "200"},
+		{
+			name: "mount", as: "ct mount", args: "VMID", short: "Mount a container's file systems on its node",
+			example: "200",
+		},
 		{name: "unmount", as: "ct unmount", args: "VMID", short: "Unmount a container's file systems", example: "200"},
-		{name: "fsck", as: "ct fsck", args: "VMID", short: "Check a stopped container's file system", example: "200 --force"},
+		{
+			name: "fsck", as: "ct fsck", args: "VMID", short: "Check a stopped container's file system",
+			example: "200 --force",
+		},
 		{name: "cpusets", do: pctCPUSets, short: "Show the CPUs of the running containers on this node"},
 		{name: "start", args: "VMID", call: pctStartCall, do: pctStart, short: "Start a container", example: "200"},
 		{name: "remote-migrate", refuse: "Sauh cannot migrate a container to another cluster"},
@@ -181,7 +195,8 @@ func pctAttach(verb string) func(*pveRun) error {
 // keptEnvironment returns an --env flag for each variable, except for Sauh's own and the host's certificate paths.
 func keptEnvironment() (flags []string) {
 	for _, entry := range os.Environ() {
-		if strings.Index(entry, "=") > 0 && !strings.HasPrefix(entry, "SAUH_") && !strings.HasPrefix(entry, "SSL_CERT_") {
+		if strings.Index(entry, "=") > 0 && !strings.HasPrefix(entry, "SAUH_") &&
+			!strings.HasPrefix(entry, "SSL_CERT_") {
 			flags = append(flags, "--env="+entry)
 		}
 	}
@@ -206,7 +221,9 @@ func showPCTList(r *pveRun, data json.RawMessage) error {
 	if err != nil || len(rows) == 0 {
 		return err
 	}
-	slices.SortFunc(rows, func(a, b map[string]any) int { return cmp.Compare(intValue(a["vmid"]), intValue(b["vmid"])) })
+	slices.SortFunc(rows, func(a, b map[string]any) int {
+		return cmp.Compare(intValue(a["vmid"]), intValue(b["vmid"]))
+	})
 	const columns = "%-10s %-10s %-12s %s"
 	r.env.Say(columns, "VMID", "Status", "Lock", "Name")
 	for _, g := range rows {

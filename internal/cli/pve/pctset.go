@@ -17,7 +17,8 @@ func warnOfPending(r *pveRun, _ json.RawMessage) error {
 	}
 	rows, _ := r.c.For(r.kind()).PendingConfig(r.ctx, g.Node, g.VMID)
 	for _, row := range rows {
-		if row.IsPending() && (r.params.Has(row.Key) || slices.Contains(pveconf.SplitList(r.params.Get("delete")), row.Key)) {
+		if row.IsPending() &&
+			(r.params.Has(row.Key) || slices.Contains(pveconf.SplitList(r.params.Get("delete")), row.Key)) {
 			note := fmt.Sprintf("NOTE: %s is pending until `pct reboot %s`: %s", row.Key, g.VMID, row.Why)
 			r.env.Warn(strings.TrimSuffix(note, ": "))
 		}

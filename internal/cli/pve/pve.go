@@ -134,7 +134,8 @@ func subgroup(cmd *cobra.Command, name string) *cobra.Command {
 
 func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: strings.TrimSpace(name + " " + p.args), Short: p.short, Example: strings.TrimRight("  sauh "+path+" "+p.example, " "),
+		Use: strings.TrimSpace(name + " " + p.args), Short: p.short,
+		Example:            strings.TrimRight("  sauh "+path+" "+p.example, " "),
 		DisableFlagParsing: true, // an option may be any parameter
 	}
 	switch {
@@ -144,7 +145,8 @@ func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Comman
 		cmd.Long = fmt.Sprintf("%s.\n\nThis is an alias for 'sauh %s' and accepts the same flags.", p.short, p.as)
 	case p.call != "":
 		method, _, _ := strings.Cut(p.call, "?")
-		cmd.Long = fmt.Sprintf("%s.\n\nPass the parameters of this Proxmox VE API call as --NAME VALUE:\n  %s", p.short, method)
+		cmd.Long = fmt.Sprintf("%s.\n\nPass the parameters of this Proxmox VE API call as --NAME VALUE:\n  %s",
+			p.short, method)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 && slices.Contains([]string{"--help", "-h", "-help", "-?"}, args[0]) ||
@@ -208,7 +210,9 @@ func runPVE(env *command.Env, cmd *cobra.Command, p pveCommand, args []string) e
 // format extracts the output options from the parameters.
 func (r *pveRun) format() (*pveFormat, error) {
 	p := &pveFormat{format: "text", noborder: "0", noheader: "0", quiet: "0"}
-	for name, value := range map[string]*string{"output-format": &p.format, "noborder": &p.noborder, "noheader": &p.noheader, "quiet": &p.quiet} {
+	for name, value := range map[string]*string{
+		"output-format": &p.format, "noborder": &p.noborder, "noheader": &p.noheader, "quiet": &p.quiet,
+	} {
 		if r.params.Has(name) {
 			*value = r.params.Get(name)
 			r.params.Del(name)
@@ -216,7 +220,8 @@ func (r *pveRun) format() (*pveFormat, error) {
 	}
 	// Values are always printed as the API returns them. These two programs have none that Proxmox VE would convert.
 	path := r.cmd.CommandPath()
-	if pveBool(r.params.Get("human-readable")) == "0" || strings.Contains(path, " pveum ") || strings.Contains(path, " ha-manager ") {
+	if pveBool(r.params.Get("human-readable")) == "0" || strings.Contains(path, " pveum ") ||
+		strings.Contains(path, " ha-manager ") {
 		r.params.Del("human-readable")
 	}
 	return p, p.check(r.cmd)
@@ -415,7 +420,8 @@ func (r *pveRun) explainRejection(err error) error {
 
 func (r *pveRun) unknown(names ...string) error {
 	suggestions := command.SimilarParams(r.method(), names[0], "--")
-	return command.UsageError(r.cmd, "%s does not support --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(suggestions))
+	return command.UsageError(r.cmd, "%s does not support --%s in Sauh%s",
+		r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(suggestions))
 }
 
 // pveRows decodes a list, or one object as a list of keys and values. Numbers keep their original form.

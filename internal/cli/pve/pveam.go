@@ -77,7 +77,8 @@ func availableTemplates(r *pveRun) error {
 	}
 	for _, t := range rows {
 		if section == "" || section == field(t, "section") {
-			r.env.Say("%-15s %-60s %s", field(t, "section"), field(t, "template"), cmp.Or(field(t, "architecture"), "unknown"))
+			r.env.Say("%-15s %-60s %s", field(t, "section"), field(t, "template"),
+				cmp.Or(field(t, "architecture"), "unknown"))
 		}
 	}
 	if len(rows) == 0 {

@@ -16,7 +16,8 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 )
 
-const joinWithKey = "nodes join with a key: run 'sauh cluster key' on a member, then pass the key to 'sauh cluster join' on the new node"
+const joinWithKey = "nodes join with a key: run 'sauh cluster key' on a member, then pass the key to 'sauh cluster " +
+	"join' on the new node"
 
 func pvecmCommand(env *command.Env) *cobra.Command {
 	program := command.Group("pvecm", "Manage the cluster (Proxmox VE-compatible)", "  sauh pvecm status",
@@ -27,8 +28,14 @@ func pvecmCommand(env *command.Env) *cobra.Command {
 			membership(w, st, func(n api.NodeStatus) (string, string) { return fmt.Sprintf("%10d", n.ID), n.Name })
 		}))
 	addPVE(env, program, []pveCommand{
-		{name: "create", as: "cluster create", args: "NAME", short: "Create a cluster with this node as its first member", example: "demo"},
-		{name: "delnode", as: "cluster remove", args: "NODE", short: "Remove a permanently powered-off node from the cluster", example: "n3"},
+		{
+			name: "create", as: "cluster create", args: "NAME",
+			short: "Create a cluster with this node as its first member", example: "demo",
+		},
+		{
+			name: "delnode", as: "cluster remove", args: "NODE",
+			short: "Remove a permanently powered-off node from the cluster", example: "n3",
+		},
 		{
 			name: "updatecerts", options: "force? silent? unmerge-known-hosts?", do: updateCerts, example: "--force",
 			short: "Renew this node's certificate if it expires soon, or with --force in any case",
@@ -37,7 +44,10 @@ func pvecmCommand(env *command.Env) *cobra.Command {
 		{name: "qdevice", refuse: "Sauh has no QDevice; for a third vote, add a witness (see 'sauh witness --help')"},
 		{name: "keygen", refuse: "Sauh does not use Corosync keys; 'sauh cluster key' prints a key for joining nodes"},
 		{name: "add", refuse: joinWithKey},
-		{name: "expected", refuse: "expected votes cannot be overridden to regain quorum: bring nodes back online, or if they are lost for good, run 'sauh cluster recover'"},
+		{
+			name: "expected", refuse: "expected votes cannot be overridden to regain quorum: " +
+				"bring nodes back online, or if they are lost for good, run 'sauh cluster recover'",
+		},
 	})
 	return program
 }
@@ -60,7 +70,8 @@ func updateCerts(r *pveRun) error {
 	case force || time.Unix(expires, 0).Sub(r.env.Now()) < expiresSoon:
 		err = r.env.Dispatch(r.ctx, "node", "certificate", "renew")
 	case !silent:
-		r.env.Say("the certificate of this node is valid until %s; use --force to renew it now", r.env.FormatTime(expires))
+		r.env.Say("the certificate of this node is valid until %s; use --force to renew it now",
+			r.env.FormatTime(expires))
 	}
 	if silent {
 		return nil
@@ -127,10 +138,12 @@ func printPvecmStatus(env *command.Env, w io.Writer, st api.ClusterStatus) {
 		}
 	}
 	heading(w, "Cluster information")
-	pairs(w, "Name", st.Name, "Config Version", strconv.FormatInt(st.ConfigVersion, 10), "Transport", "etcd", "Secure auth", "on")
+	pairs(w, "Name", st.Name, "Config Version", strconv.FormatInt(st.ConfigVersion, 10), "Transport", "etcd",
+		"Secure auth", "on")
 	heading(w, "Quorum information")
 	pairs(w, "Date", env.Now().Format(time.ANSIC), "Quorum provider", "etcd (raft)", "Nodes", strconv.Itoa(online),
-		"Node ID", fmt.Sprintf("0x%08x", local), "Ring ID", fmt.Sprintf("%x.%x", leader, st.ConfigVersion), "Quorate", quorate)
+		"Node ID", fmt.Sprintf("0x%08x", local), "Ring ID", fmt.Sprintf("%x.%x", leader, st.ConfigVersion), "Quorate",
+		quorate)
 	heading(w, "Votequorum information")
 	pairs(w, "Expected votes", strconv.Itoa(st.ExpectedVotes), "Highest expected", strconv.Itoa(st.ExpectedVotes),
 		"Total votes", strconv.Itoa(st.TotalVotes), "Quorum", quorum, "Flags", flags)

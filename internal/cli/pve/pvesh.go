@@ -19,7 +19,9 @@ import (
 
 // pveVerbs returns pvesh's names for the HTTP methods, in the order of its listings.
 func pveVerbs() [][2]string {
-	return [][2]string{{"get", http.MethodGet}, {"set", http.MethodPut}, {"create", http.MethodPost}, {"delete", http.MethodDelete}}
+	return [][2]string{
+		{"get", http.MethodGet}, {"set", http.MethodPut}, {"create", http.MethodPost}, {"delete", http.MethodDelete},
+	}
 }
 
 // pveshPath is the name of the first argument.
@@ -27,16 +29,28 @@ const pveshPath = "API_PATH"
 
 func pveshCommand(env *command.Env) *cobra.Command {
 	list := []pveCommand{
-		{name: "ls", args: "API_PATH", do: pveshList, short: "List the children of an API path and their methods", example: "/nodes"},
-		{name: "usage", args: "API_PATH", do: pveshUsage, short: "Show the parameters of an API path", example: "/nodes/n1/qemu --command create"},
+		{
+			name: "ls", args: "API_PATH", do: pveshList, short: "List the children of an API path and their methods",
+			example: "/nodes",
+		},
+		{
+			name: "usage", args: "API_PATH", do: pveshUsage, short: "Show the parameters of an API path",
+			example: "/nodes/n1/qemu --command create",
+		},
 	}
 	for _, verb := range pveVerbs() {
 		method := verb[1]
 		list = append(list, pveCommand{
-			name: verb[0], args: pveshPath, call: method + " " + pveshPath, do: func(r *pveRun) error { return pveshCall(r, method) },
-			short: map[string]string{"get": "Send a GET request", "set": "Send a PUT request", "create": "Send a POST request", "delete": "Send a DELETE request"}[verb[0]],
+			name: verb[0], args: pveshPath, call: method + " " + pveshPath, do: func(r *pveRun) error {
+				return pveshCall(r, method)
+			},
+			short: map[string]string{
+				"get": "Send a GET request", "set": "Send a PUT request", "create": "Send a POST request",
+				"delete": "Send a DELETE request",
+			}[verb[0]],
 			example: map[string]string{
-				"get": "/cluster/resources --type vm --output-format json", "set": "/nodes/n1/qemu/100/config --cores 2",
+				"get":    "/cluster/resources --type vm --output-format json",
+				"set":    "/nodes/n1/qemu/100/config --cores 2",
 				"create": "/nodes/n1/qemu/100/status/start", "delete": "/nodes/n1/qemu/100 --purge",
 			}[verb[0]],
 		})
@@ -50,7 +64,8 @@ func (r *pveRun) requestedPath() ([]string, error) {
 	path := r.params.Get("api_path")
 	r.params.Del("api_path")
 	if strings.ContainsAny(path, "?#") {
-		return nil, command.UsageError(r.cmd, "invalid path %q: use a path such as /nodes, followed by --NAME VALUE parameters", path)
+		return nil, command.UsageError(r.cmd,
+			"invalid path %q: use a path such as /nodes, followed by --NAME VALUE parameters", path)
 	}
 	return command.PathSegments(path), nil
 }
@@ -221,7 +236,9 @@ func pveshList(r *pveRun) error {
 
 func abilities(may string) string {
 	var out strings.Builder
-	for _, a := range [][2]string{{"D", "D"}, {http.MethodGet, "r"}, {http.MethodPut, "w"}, {http.MethodPost, "c"}, {http.MethodDelete, "d"}} {
+	for _, a := range [][2]string{
+		{"D", "D"}, {http.MethodGet, "r"}, {http.MethodPut, "w"}, {http.MethodPost, "c"}, {http.MethodDelete, "d"},
+	} {
 		if strings.Contains(may, a[0]) {
 			out.WriteString(a[1])
 		} else {
@@ -271,7 +288,9 @@ func pveshUsage(r *pveRun) error {
 	known, found := schema.Load(), false
 	for _, verb := range pveVerbs() {
 		m := known.Find(verb[1], path)
-		if m == nil || only != "" && only != verb[0] || !slices.ContainsFunc(all, func(b []string) bool { return strings.Join(b, "/") == strings.Replace(m.Name, " ", "", 1) }) {
+		if m == nil || only != "" && only != verb[0] || !slices.ContainsFunc(all, func(b []string) bool {
+			return strings.Join(b, "/") == strings.Replace(m.Name, " ", "", 1)
+		}) {
 			continue
 		}
 		if found {
@@ -286,7 +305,8 @@ func pveshUsage(r *pveRun) error {
 		}
 	}
 	if !found {
-		return fmt.Errorf("no such method at /%s; run 'pvesh ls' to list the available methods", strings.Join(path, "/"))
+		return fmt.Errorf("no such method at /%s; run 'pvesh ls' to list the available methods",
+			strings.Join(path, "/"))
 	}
 	return nil
 }

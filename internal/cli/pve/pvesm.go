@@ -14,31 +14,67 @@ import (
 func pvesmCommand(env *command.Env) *cobra.Command {
 	const storage, scan = "/nodes/{node}/storage", "GET /nodes/{node}/scan/"
 	return pveProgram(env, "pvesm", "Manage storages (Proxmox VE-compatible)", "status", []pveCommand{
-		{name: "status", call: "GET " + storage, short: "List storages and their usage", example: "--storage nas", show: showStorages},
-		{name: "list", args: "STORAGE", call: "GET " + storage + "/{storage}/content", short: "List a storage's volumes", example: "nas --vmid 100", show: showVolumes},
 		{
-			name: "alloc", args: "STORAGE VMID FILENAME SIZE", call: "POST " + storage + "/{storage}/content", do: allocVolume,
+			name: "status", call: "GET " + storage, short: "List storages and their usage", example: "--storage nas",
+			show: showStorages,
+		},
+		{
+			name: "list", args: "STORAGE", call: "GET " + storage + "/{storage}/content",
+			short: "List a storage's volumes", example: "nas --vmid 100", show: showVolumes,
+		},
+		{
+			name: "alloc", args: "STORAGE VMID FILENAME SIZE", call: "POST " + storage + "/{storage}/content",
+			do:    allocVolume,
 			short: "Allocate a volume (FILENAME may be ''; SIZE defaults to KiB)", example: "nas 100 '' 4G",
 		},
-		{name: "free", args: "VOLUME", options: "storage delay", do: freeVolume, short: "Delete a volume", example: "nas:100/vm-100-disk-1.qcow2"},
-		{name: "add", args: "TYPE STORAGE", call: "POST /storage", do: addStorage, short: "Add a storage", example: "dir nas --path /mnt/nas --shared 1"},
-		{name: "remove", args: "STORAGE", call: "DELETE /storage/{storage}", short: "Remove a storage without deleting its volumes", example: "nas"},
-		{name: "set", args: "STORAGE", call: "PUT /storage/{storage}", do: setStorage, short: "Update a storage", example: "nas --content images,iso"},
-		{name: "path", args: "VOLUME", do: volumePath, short: "Show the path of a volume on this node", example: "nas:100/vm-100-disk-0.qcow2"},
 		{
-			name: "export", args: "VOLUME FORMAT FILENAME", options: "with-snapshots? base snapshot snapshot-list", do: exportVolume,
+			name: "free", args: "VOLUME", options: "storage delay", do: freeVolume, short: "Delete a volume",
+			example: "nas:100/vm-100-disk-1.qcow2",
+		},
+		{
+			name: "add", args: "TYPE STORAGE", call: "POST /storage", do: addStorage, short: "Add a storage",
+			example: "dir nas --path /mnt/nas --shared 1",
+		},
+		{
+			name: "remove", args: "STORAGE", call: "DELETE /storage/{storage}",
+			short: "Remove a storage without deleting its volumes", example: "nas",
+		},
+		{
+			name: "set", args: "STORAGE", call: "PUT /storage/{storage}", do: setStorage, short: "Update a storage",
+			example: "nas --content images,iso",
+		},
+		{
+			name: "path", args: "VOLUME", do: volumePath, short: "Show the path of a volume on this node",
+			example: "nas:100/vm-100-disk-0.qcow2",
+		},
+		{
+			name: "export", args: "VOLUME FORMAT FILENAME", options: "with-snapshots? base snapshot snapshot-list",
+			do:      exportVolume,
 			short:   "Write a volume as a raw+size or qcow2+size stream to a file, or to - for standard output",
 			example: "nas:100/vm-100-disk-0.qcow2 qcow2+size disk.stream --with-snapshots 1",
 		},
 		{
 			name: "import", args: "VOLUME FORMAT FILENAME", do: importVolume,
 			options: "with-snapshots? allow-rename? base snapshot delete-snapshot",
-			short:   "Create a volume from a stream that 'pvesm export' wrote", example: "nas:101/vm-101-disk-0.raw raw+size disk.stream",
+			short:   "Create a volume from a stream that 'pvesm export' wrote",
+			example: "nas:101/vm-101-disk-0.raw raw+size disk.stream",
 		},
-		{name: "scan nfs", old: "nfsscan", args: "SERVER", call: scan + "nfs", show: showFields("path", "options"), short: "List the exports of an NFS server", example: "10.0.0.9"},
-		{name: "scan lvm", old: "lvmscan", call: scan + "lvm", show: showFields("vg"), short: "List this node's volume groups"},
-		{name: "scan lvmthin", old: "lvmthinscan", args: "VG", call: scan + "lvmthin", show: showFields("lv"), short: "List the thin pools of a volume group", example: "pve"},
-		{name: "scan zfs", old: "zfsscan", call: scan + "zfs", show: showFields("pool"), short: "List this node's ZFS pools and datasets"},
+		{
+			name: "scan nfs", old: "nfsscan", args: "SERVER", call: scan + "nfs", show: showFields("path", "options"),
+			short: "List the exports of an NFS server", example: "10.0.0.9",
+		},
+		{
+			name: "scan lvm", old: "lvmscan", call: scan + "lvm", show: showFields("vg"),
+			short: "List this node's volume groups",
+		},
+		{
+			name: "scan lvmthin", old: "lvmthinscan", args: "VG", call: scan + "lvmthin", show: showFields("lv"),
+			short: "List the thin pools of a volume group", example: "pve",
+		},
+		{
+			name: "scan zfs", old: "zfsscan", call: scan + "zfs", show: showFields("pool"),
+			short: "List this node's ZFS pools and datasets",
+		},
 		{name: "scan cifs", old: "cifsscan", refuse: unsupportedStorage("cifs")},
 		{name: "scan iscsi", old: "iscsiscan", refuse: unsupportedStorage("iscsi")},
 		{name: "scan pbs", refuse: unsupportedStorage("pbs")},
@@ -47,10 +83,15 @@ func pvesmCommand(env *command.Env) *cobra.Command {
 			short: "Delete the backups that a retention does not keep", example: "nas --keep-last 3 --dry-run",
 		},
 		{
-			name: "extractconfig", args: "VOLUME", call: "GET /nodes/{node}/vzdump/extractconfig", show: showBackupConfig,
-			short: "Show the guest configuration in a backup", example: "nas:backup/vzdump-qemu-100-2026_01_02-03_04_05.vma.zst",
+			name: "extractconfig", args: "VOLUME", call: "GET /nodes/{node}/vzdump/extractconfig",
+			show:    showBackupConfig,
+			short:   "Show the guest configuration in a backup",
+			example: "nas:backup/vzdump-qemu-100-2026_01_02-03_04_05.vma.zst",
 		},
-		{name: "apiinfo", refuse: "Sauh has no API for storage plugins; see 'sauh storage add --help' for its storage types"},
+		{
+			name:   "apiinfo",
+			refuse: "Sauh has no API for storage plugins; see 'sauh storage add --help' for its storage types",
+		},
 	})
 }
 

@@ -59,8 +59,8 @@ func (r *pveRun) openVolume(volid string) (*os.File, error) {
 		return nil, err
 	}
 	if !filepath.IsAbs(volume.Path) {
-		return nil, fmt.Errorf("volumes on storage %s are not files or devices of this node; use 'sauh vm disk export' "+
-			"or 'sauh vm disk import'", name)
+		return nil, fmt.Errorf("volumes on storage %s are not files or devices of this node; "+
+			"use 'sauh vm disk export' or 'sauh vm disk import'", name)
 	}
 	if storage.IsBase(volid) { // it is read-only
 		return os.Open(volume.Path)

@@ -21,7 +21,8 @@ func runJobs(r *pveRun) error {
 			return err
 		}
 		for _, j := range jobs {
-			if j.Source == status.Local && j.IdleReason == "" && !j.Running && j.Next > 0 && j.Next <= r.env.Now().Unix() {
+			if j.Source == status.Local && j.IdleReason == "" && !j.Running && j.Next > 0 &&
+				j.Next <= r.env.Now().Unix() {
 				ids = append(ids, j.ID)
 			}
 		}

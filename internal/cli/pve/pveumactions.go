@@ -14,7 +14,9 @@ import (
 const formatOptions = "human-readable? noborder? noheader? output-format quiet?"
 
 // callFormatted calls a method and prints its response as JSON or, with --output-format text, as a table.
-func (r *pveRun) callFormatted(call string, table func(map[string]any) (rows []map[string]any, columns []string)) error {
+func (r *pveRun) callFormatted(
+	call string, table func(map[string]any) (rows []map[string]any, columns []string),
+) error {
 	if !r.params.Has("output-format") {
 		r.params.Set("output-format", "json-pretty")
 	}

@@ -24,7 +24,8 @@ func pveversionCommand(env *command.Env) *cobra.Command {
 			return cmd.Help()
 		}
 		if err != nil || len(line.options)+len(line.words)+len(line.rest) > 0 {
-			return command.UsageError(cmd, "%s takes only --verbose, not %q", cmd.CommandPath(), strings.Join(args, " "))
+			return command.UsageError(cmd, "%s takes only --verbose, not %q",
+				cmd.CommandPath(), strings.Join(args, " "))
 		}
 		var system unix.Utsname
 		if err := unix.Uname(&system); err != nil {

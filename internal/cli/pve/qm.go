@@ -25,57 +25,165 @@ import (
 func qmCommand(env *command.Env) *cobra.Command {
 	const guest = "/nodes/{node}/qemu/{vmid}"
 	list := []pveCommand{
-		{name: "list", call: "GET /nodes/{node}/qemu?full=1", short: "List virtual machines on this node", show: showQMList},
-		{name: "status", args: "VMID", call: "GET " + guest + "/status/current", short: "Show a guest's status", example: "100", own: []string{"verbose"}, show: showQMStatus},
-		{name: "config", args: "VMID", call: "GET " + guest + "/config", short: "Show a guest's configuration", example: "100 --current", show: showConfig},
-		{name: "pending", args: "VMID", call: "GET " + guest + "/pending", short: "Show a guest's configuration with pending changes", example: "100", show: showQMPending},
-		{name: "create", args: "VMID", call: "POST /nodes/{node}/qemu", short: "Create a guest", example: "100 --name web --memory 512 --scsi0 nas:8 --net0 virtio,bridge=vmbr0"},
-		{name: "set", args: "VMID", call: "PUT " + guest + "/config", short: "Update a guest's configuration", example: "100 --memory 1024 --delete net1"},
-		{name: "destroy", args: "VMID", call: "DELETE " + guest, short: "Delete a stopped guest and its volumes", example: "100 --purge"},
-		{name: "migrate", args: "VMID TARGET", call: "POST " + guest + "/migrate", short: "Migrate a guest to another node", example: "100 n2 --online"},
-		{name: "clone", args: "VMID NEWID", call: "POST " + guest + "/clone", short: "Clone a guest", example: "100 101 --name web-1 --full"},
-		{name: "template", args: "VMID", call: "POST " + guest + "/template", short: "Convert a guest to a template", example: "100"},
-		{name: "unlock", args: "VMID", call: "POST /sauh" + guest + "/unlock", short: "Unlock a guest", example: "100"},
-		{name: "snapshot", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot", short: "Create a snapshot", example: "100 before-upgrade --vmstate"},
-		{name: "delsnapshot", args: "VMID SNAPNAME", call: "DELETE " + guest + "/snapshot/{snapname}", short: "Delete a snapshot", example: "100 before-upgrade"},
-		{name: "rollback", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot/{snapname}/rollback", short: "Roll back a guest to a snapshot", example: "100 before-upgrade"},
-		{name: "listsnapshot", args: "VMID", call: "GET " + guest + "/snapshot", short: "List a guest's snapshots", example: "100", show: showSnapshots},
-		{name: "disk resize", old: "resize", args: "VMID DISK SIZE", call: "PUT " + guest + "/resize", short: "Grow a disk", example: "100 scsi0 +4G"},
-		{name: "disk move", old: "move-disk move_disk", args: "VMID DISK [STORAGE]", call: "POST " + guest + "/move_disk", short: "Move a disk to another storage or guest", example: "100 scsi0 nas --delete"},
-		{name: "disk unlink", old: "unlink", args: "VMID", call: "PUT " + guest + "/unlink", short: "Detach disks from a guest", example: "100 --idlist scsi1"},
-		{name: "disk rescan", old: "rescan", options: "vmid dryrun?", do: rescanDisks, short: "Rescan volumes and update disk sizes for one or all guests on this node", example: "--vmid 100"},
-		{name: "sendkey", args: "VMID KEY", call: "PUT " + guest + "/sendkey", short: "Send a key to a guest", example: "100 ctrl-alt-delete"},
-		{name: "terminal", as: "vm console", args: "VMID", short: "Attach to a guest's serial console (Ctrl-] to detach)", example: "100"},
-		{name: "monitor", args: "VMID", do: qmMonitor, short: "Run QEMU monitor commands from standard input", example: "100"},
-		{name: "wait", args: "VMID", options: "timeout", do: qmWait, short: "Wait until a guest is stopped", example: "100 --timeout 60"},
-		{name: "guest cmd", old: "agent", args: "VMID COMMAND", do: guestCommand, short: "Run a guest agent command", example: "100 ping"},
-		{name: "guest exec", args: "VMID COMMAND...", options: "synchronous? timeout pass-stdin?", do: guestExec, short: "Run a command in a guest", example: "100 -- uname -a"},
-		{name: "guest exec-status", args: "VMID PID", call: "GET " + guest + "/agent/exec-status", short: "Show the status of a command started in a guest", example: "100 1234", show: showJSON},
-		{name: "guest passwd", args: "VMID USERNAME", call: "POST " + guest + "/agent/set-user-password", do: guestPassword, short: "Set a user's password in a guest (from the terminal or standard input)", example: "100 root"},
-		{name: "cloudinit dump", args: "VMID TYPE", call: "GET " + guest + "/cloudinit/dump", short: "Show the generated cloud-init data: user, network or meta", example: "100 user", show: showText},
-		{name: "cloudinit update", args: "VMID", call: "PUT " + guest + "/cloudinit", short: "Regenerate the cloud-init drive", example: "100"},
-		{name: "cloudinit pending", args: "VMID", call: "GET " + guest + "/cloudinit", short: "Show the cloud-init options with pending changes", example: "100", show: showQMPending},
-		{name: "showcmd", as: "vm showcmd", args: "VMID", short: "Show the QEMU command line of a guest", example: "100 --pretty"},
 		{
-			name: "import", args: "VMID SOURCE", call: "POST /nodes/{node}/qemu", options: "source delete format dryrun? live-import?",
-			do: qmImport, short: "Create a guest from an appliance on a storage", example: "100 nas:import/appliance.ova --storage nas",
+			name: "list", call: "GET /nodes/{node}/qemu?full=1", short: "List virtual machines on this node",
+			show: showQMList,
 		},
-		{name: "enroll-efi-keys", refuse: "Sauh cannot add certificates to an existing EFI disk; update them from within the guest, " +
-			"or replace efidisk0 with STORAGE:1,efitype=4m,pre-enrolled-keys=1, which resets the boot entries"},
-		{name: "remote-migrate", refuse: "Sauh cannot migrate a guest to another cluster; export its disks with 'sauh vm disk export' " +
-			"and import them there"},
-		{name: "vncproxy", refuse: "Sauh does not serve VNC on standard input and output; use the web UI's console or 'sauh vm spice'"},
+		{
+			name: "status", args: "VMID", call: "GET " + guest + "/status/current", short: "Show a guest's status",
+			example: "100", own: []string{"verbose"}, show: showQMStatus,
+		},
+		{
+			name: "config", args: "VMID", call: "GET " + guest + "/config", short: "Show a guest's configuration",
+			example: "100 --current", show: showConfig,
+		},
+		{
+			name: "pending", args: "VMID", call: "GET " + guest + "/pending",
+			short: "Show a guest's configuration with pending changes", example: "100", show: showQMPending,
+		},
+		{
+			name: "create", args: "VMID", call: "POST /nodes/{node}/qemu", short: "Create a guest",
+			example: "100 --name web --memory 512 --scsi0 nas:8 --net0 virtio,bridge=vmbr0",
+		},
+		{
+			name: "set", args: "VMID", call: "PUT " + guest + "/config", short: "Update a guest's configuration",
+			example: "100 --memory 1024 --delete net1",
+		},
+		{
+			name: "destroy", args: "VMID", call: "DELETE " + guest, short: "Delete a stopped guest and its volumes",
+			example: "100 --purge",
+		},
+		{
+			name: "migrate", args: "VMID TARGET", call: "POST " + guest + "/migrate",
+			short: "Migrate a guest to another node", example: "100 n2 --online",
+		},
+		{
+			name: "clone", args: "VMID NEWID", call: "POST " + guest + "/clone", short: "Clone a guest",
+			example: "100 101 --name web-1 --full",
+		},
+		{
+			name: "template", args: "VMID", call: "POST " + guest + "/template", short: "Convert a guest to a template",
+			example: "100",
+		},
+		{name: "unlock", args: "VMID", call: "POST /sauh" + guest + "/unlock", short: "Unlock a guest", example: "100"},
+		{
+			name: "snapshot", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot", short: "Create a snapshot",
+			example: "100 before-upgrade --vmstate",
+		},
+		{
+			name: "delsnapshot", args: "VMID SNAPNAME", call: "DELETE " + guest + "/snapshot/{snapname}",
+			short: "Delete a snapshot", example: "100 before-upgrade",
+		},
+		{
+			name: "rollback", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot/{snapname}/rollback",
+			short: "Roll back a guest to a snapshot", example: "100 before-upgrade",
+		},
+		{
+			name: "listsnapshot", args: "VMID", call: "GET " + guest + "/snapshot", short: "List a guest's snapshots",
+			example: "100", show: showSnapshots,
+		},
+		{
+			name: "disk resize", old: "resize", args: "VMID DISK SIZE", call: "PUT " + guest + "/resize",
+			short: "Grow a disk", example: "100 scsi0 +4G",
+		},
+		{
+			name: "disk move", old: "move-disk move_disk", args: "VMID DISK [STORAGE]",
+			call: "POST " + guest + "/move_disk", short: "Move a disk to another storage or guest",
+			example: "100 scsi0 nas --delete",
+		},
+		{
+			name: "disk unlink", old: "unlink", args: "VMID", call: "PUT " + guest + "/unlink",
+			short: "Detach disks from a guest", example: "100 --idlist scsi1",
+		},
+		{
+			name: "disk rescan", old: "rescan", options: "vmid dryrun?", do: rescanDisks,
+			short: "Rescan volumes and update disk sizes for one or all guests on this node", example: "--vmid 100",
+		},
+		{
+			name: "sendkey", args: "VMID KEY", call: "PUT " + guest + "/sendkey", short: "Send a key to a guest",
+			example: "100 ctrl-alt-delete",
+		},
+		{
+			name: "terminal", as: "vm console", args: "VMID",
+			short: "Attach to a guest's serial console (Ctrl-] to detach)", example: "100",
+		},
+		{
+			name: "monitor", args: "VMID", do: qmMonitor, short: "Run QEMU monitor commands from standard input",
+			example: "100",
+		},
+		{
+			name: "wait", args: "VMID", options: "timeout", do: qmWait, short: "Wait until a guest is stopped",
+			example: "100 --timeout 60",
+		},
+		{
+			name: "guest cmd", old: "agent", args: "VMID COMMAND", do: guestCommand, short: "Run a guest agent command",
+			example: "100 ping",
+		},
+		{
+			name: "guest exec", args: "VMID COMMAND...", options: "synchronous? timeout pass-stdin?", do: guestExec,
+			short: "Run a command in a guest", example: "100 -- uname -a",
+		},
+		{
+			name: "guest exec-status", args: "VMID PID", call: "GET " + guest + "/agent/exec-status",
+			short: "Show the status of a command started in a guest", example: "100 1234", show: showJSON,
+		},
+		{
+			name: "guest passwd", args: "VMID USERNAME", call: "POST " + guest + "/agent/set-user-password",
+			do: guestPassword, short: "Set a user's password in a guest (from the terminal or standard input)",
+			example: "100 root",
+		},
+		{
+			name: "cloudinit dump", args: "VMID TYPE", call: "GET " + guest + "/cloudinit/dump",
+			short: "Show the generated cloud-init data: user, network or meta", example: "100 user", show: showText,
+		},
+		{
+			name: "cloudinit update", args: "VMID", call: "PUT " + guest + "/cloudinit",
+			short: "Regenerate the cloud-init drive", example: "100",
+		},
+		{
+			name: "cloudinit pending", args: "VMID", call: "GET " + guest + "/cloudinit",
+			short: "Show the cloud-init options with pending changes", example: "100", show: showQMPending,
+		},
+		{
+			name: "showcmd", as: "vm showcmd", args: "VMID", short: "Show the QEMU command line of a guest",
+			example: "100 --pretty",
+		},
+		{
+			name: "import", args: "VMID SOURCE", call: "POST /nodes/{node}/qemu",
+			options: "source delete format dryrun? live-import?",
+			do:      qmImport, short: "Create a guest from an appliance on a storage",
+			example: "100 nas:import/appliance.ova --storage nas",
+		},
+		{
+			name: "enroll-efi-keys", refuse: "Sauh cannot add certificates to an existing EFI disk; " +
+				"update them from within the guest, or replace efidisk0 with STORAGE:1,efitype=4m," +
+				"pre-enrolled-keys=1, which resets the boot entries",
+		},
+		{
+			name: "remote-migrate", refuse: "Sauh cannot migrate a guest to another cluster; export its disks with " +
+				"'sauh vm disk export' and import them there",
+		},
+		{
+			name:   "vncproxy",
+			refuse: "Sauh does not serve VNC on standard input and output; use the web UI's console or 'sauh vm spice'",
+		},
 	}
 	for _, name := range []string{"cleanup", "mtunnel", "nbdstop"} {
-		list = append(list, pveCommand{name: name, refuse: "only Proxmox VE's own services run this command; Sauh does not need it"})
+		list = append(list, pveCommand{
+			name: name, refuse: "only Proxmox VE's own services run this command; Sauh does not need it",
+		})
 	}
 	for verb, short := range map[string]string{
-		"start": "Start a guest", "stop": "Stop a guest immediately", "shutdown": "Shut down a guest gracefully", "reboot": "Reboot a guest",
-		"reset": "Reset a guest", "suspend": "Suspend a guest", "resume": "Resume a guest",
+		"start": "Start a guest", "stop": "Stop a guest immediately", "shutdown": "Shut down a guest gracefully",
+		"reboot": "Reboot a guest",
+		"reset":  "Reset a guest", "suspend": "Suspend a guest", "resume": "Resume a guest",
 	} {
-		list = append(list, pveCommand{name: verb, args: "VMID", call: "POST " + guest + "/status/" + verb, short: short, example: "100"})
+		list = append(list, pveCommand{
+			name: verb, args: "VMID", call: "POST " + guest + "/status/" + verb, short: short, example: "100",
+		})
 	}
-	return pveProgram(env, "qm", "Manage virtual machines (Proxmox VE-compatible)", "start 100", append(list, importCommands()...))
+	return pveProgram(env, "qm", "Manage virtual machines (Proxmox VE-compatible)", "start 100",
+		append(list, importCommands()...))
 }
 
 // qmImport runs 'sauh vm import'. Guest options override those of the appliance.
@@ -87,7 +195,8 @@ func qmImport(r *pveRun) error {
 		switch {
 		case name == "vmid", name == "source", name == "live-import" && value == "0":
 		case name == "live-import":
-			fmt.Fprintln(r.env.Stderr, "warning: the guest starts after its disks have been imported, not during the import")
+			fmt.Fprintln(r.env.Stderr,
+				"warning: the guest starts after its disks have been imported, not during the import")
 			args = append(args, "--start")
 		case flags[name] != "":
 			args = append(args, "--"+flags[name]+"="+value)
@@ -108,7 +217,8 @@ func showQMList(r *pveRun, data json.RawMessage) error {
 	slices.SortFunc(rows, func(a, b map[string]any) int { return int(intValue(a["vmid"]) - intValue(b["vmid"])) })
 	r.env.Say("%10s %-20s %-10s %-10s %12s %s", "VMID", "NAME", "STATUS", "MEM(MB)", "BOOTDISK(GB)", "PID")
 	for _, g := range rows {
-		r.env.Say("%10d %-20s %-10s %-10d %12.2f %d", intValue(g["vmid"]), text(g["name"]), cmp.Or(text(g["qmpstatus"]), text(g["status"])), intValue(g["maxmem"])>>20,
+		r.env.Say("%10d %-20s %-10s %-10d %12.2f %d", intValue(g["vmid"]), text(g["name"]),
+			cmp.Or(text(g["qmpstatus"]), text(g["status"])), intValue(g["maxmem"])>>20,
 			float64(intValue(g["maxdisk"]))/(1<<30), intValue(g["pid"]))
 	}
 	return nil
@@ -199,7 +309,10 @@ func showSnapshots(r *pveRun, data json.RawMessage) error {
 				continue
 			}
 			name := text(row["name"])
-			r.env.Say("%s`-> %s", strings.Repeat(" ", depth+1), strings.TrimRight(fmt.Sprintf("%-*s %-19s %s", max(24-depth, 1), name, r.env.FormatTime(intValue(row["snaptime"])), output.OneLine(text(row["description"]))), " "))
+			r.env.Say("%s`-> %s",
+				strings.Repeat(" ", depth+1),
+				strings.TrimRight(fmt.Sprintf("%-*s %-19s %s", max(24-depth, 1), name,
+					r.env.FormatTime(intValue(row["snaptime"])), output.OneLine(text(row["description"]))), " "))
 			if name != "" {
 				below(name, depth+1)
 			}
@@ -428,5 +541,7 @@ func (r *pveRun) oneOrAll() ([]model.Guest, error) {
 		return nil, err
 	}
 	guests, err := r.c.Guests(r.ctx)
-	return slices.DeleteFunc(guests, func(g model.Guest) bool { return g.Node != st.Local || g.Kind() != r.kind() }), err
+	return slices.DeleteFunc(guests, func(g model.Guest) bool {
+		return g.Node != st.Local || g.Kind() != r.kind()
+	}), err
 }

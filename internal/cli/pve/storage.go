@@ -20,12 +20,15 @@ func showStorages(r *pveRun, data json.RawMessage) error {
 	if err != nil {
 		return err
 	}
-	slices.SortFunc(rows, func(a, b map[string]any) int { return strings.Compare(text(a["storage"]), text(b["storage"])) })
+	slices.SortFunc(rows, func(a, b map[string]any) int {
+		return strings.Compare(text(a["storage"]), text(b["storage"]))
+	})
 	width := len("Name")
 	for _, s := range rows {
 		width = max(width, len(text(s["storage"])))
 	}
-	r.env.Say("%-*s %10s %10s %15s %15s %15s %8s", width, "Name", "Type", "Status", "Total (KiB)", "Used (KiB)", "Available (KiB)", "%")
+	r.env.Say("%-*s %10s %10s %15s %15s %15s %8s", width, "Name", "Type", "Status", "Total (KiB)", "Used (KiB)",
+		"Available (KiB)", "%")
 	for _, s := range rows {
 		status, percent, total, used := "inactive", "N/A", intValue(s["total"]), intValue(s["used"])
 		switch {
@@ -37,7 +40,8 @@ func showStorages(r *pveRun, data json.RawMessage) error {
 		if total > 0 {
 			percent = fmt.Sprintf("%.2f%%", 100*float64(used)/float64(total))
 		}
-		r.env.Say("%-*s %10s %10s %15d %15d %15d %8s", width, text(s["storage"]), text(s["type"]), status, total>>10, used>>10, intValue(s["avail"])>>10, percent)
+		r.env.Say("%-*s %10s %10s %15d %15d %15d %8s", width, text(s["storage"]), text(s["type"]), status, total>>10,
+			used>>10, intValue(s["avail"])>>10, percent)
 	}
 	return nil
 }
@@ -53,7 +57,9 @@ func showVolumes(r *pveRun, data json.RawMessage) error {
 	}
 	r.env.Say("%-*s %-7s %-9s %10s %s", width, "Volid", "Format", "Type", "Size", "VMID")
 	for _, v := range rows {
-		r.env.Say("%s", strings.TrimRight(fmt.Sprintf("%-*s %-7s %-9s %10d %s", width, text(v["volid"]), text(v["format"]), text(v["content"]), intValue(v["size"]), text(v["vmid"])), " "))
+		r.env.Say("%s",
+			strings.TrimRight(fmt.Sprintf("%-*s %-7s %-9s %10d %s", width, text(v["volid"]), text(v["format"]),
+				text(v["content"]), intValue(v["size"]), text(v["vmid"])), " "))
 	}
 	return nil
 }
@@ -75,7 +81,8 @@ func allocVolume(r *pveRun) error {
 func (r *pveRun) storageOf(volid string) (string, error) {
 	name, volume, ok := strings.Cut(volid, ":")
 	if !ok || name == "" || volume == "" {
-		return "", command.UsageError(r.cmd, "invalid volume ID %q: expected STORAGE:NAME, as listed by 'sauh pvesm list STORAGE'", volid)
+		return "", command.UsageError(r.cmd,
+			"invalid volume ID %q: expected STORAGE:NAME, as listed by 'sauh pvesm list STORAGE'", volid)
 	}
 	return name, nil
 }
@@ -109,16 +116,35 @@ func pvesrCommand(env *command.Env) *cobra.Command {
 		"run a job with 'sauh pvesr run --id ID'"
 	return pveProgram(env, "pvesr", "Manage replication (Proxmox VE-compatible)", "status", []pveCommand{
 		{name: "list", call: "GET /cluster/replication", short: "List replication jobs", show: showJobs},
-		{name: "status", call: "GET /nodes/{node}/replication", short: "Show the status of this node's replication jobs", show: showJobStates},
-		{name: "read", args: "ID", call: "GET " + job, short: "Show a replication job", example: "100-0", show: showConfig},
 		{
-			name: "create-local-job", args: "ID TARGET", call: "POST /cluster/replication?type=local", short: "Create a replication job",
+			name: "status", call: "GET /nodes/{node}/replication",
+			short: "Show the status of this node's replication jobs", show: showJobStates,
+		},
+		{
+			name: "read", args: "ID", call: "GET " + job, short: "Show a replication job", example: "100-0",
+			show: showConfig,
+		},
+		{
+			name: "create-local-job", args: "ID TARGET", call: "POST /cluster/replication?type=local",
+			short:   "Create a replication job",
 			example: "100-0 n2 --schedule '*/5' --rate 10",
 		},
-		{name: "update", args: "ID", call: "PUT " + job, short: "Update a replication job", example: "100-0 --schedule '*/30'"},
-		{name: "enable", args: "ID", call: "PUT " + job + "?disable=0", short: "Enable a replication job", example: "100-0"},
-		{name: "disable", args: "ID", call: "PUT " + job + "?disable=1", short: "Disable a replication job", example: "100-0"},
-		{name: "delete", args: "ID", call: "DELETE " + job, short: "Delete a replication job and its replicas", example: "100-0 --keep"},
+		{
+			name: "update", args: "ID", call: "PUT " + job, short: "Update a replication job",
+			example: "100-0 --schedule '*/30'",
+		},
+		{
+			name: "enable", args: "ID", call: "PUT " + job + "?disable=0", short: "Enable a replication job",
+			example: "100-0",
+		},
+		{
+			name: "disable", args: "ID", call: "PUT " + job + "?disable=1", short: "Disable a replication job",
+			example: "100-0",
+		},
+		{
+			name: "delete", args: "ID", call: "DELETE " + job, short: "Delete a replication job and its replicas",
+			example: "100-0 --keep",
+		},
 		{name: "prepare-local-job", refuse: internal},
 		{name: "finalize-local-job", refuse: internal},
 		{name: "set-state", refuse: internal},
@@ -170,7 +196,9 @@ func showJobStates(r *pveRun, data json.RawMessage) error {
 		case text(j["status"]) == model.SyncStale:
 			state = cmp.Or(text(j["error"]), "STALE")
 		}
-		r.env.Say(form, text(j["id"]), enabled, "local/"+text(j["target"]), stamp(j["last_sync"]), stamp(j["next_sync"]), cmp.Or(text(j["duration"]), "-"), cmp.Or(text(j["fail_count"]), "0"), output.OneLine(state))
+		r.env.Say(form, text(j["id"]), enabled, "local/"+text(j["target"]), stamp(j["last_sync"]),
+			stamp(j["next_sync"]), cmp.Or(text(j["duration"]), "-"), cmp.Or(text(j["fail_count"]), "0"),
+			output.OneLine(state))
 	}
 	return nil
 }

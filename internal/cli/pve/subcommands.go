@@ -14,18 +14,20 @@ import (
 func upstreamCommands() map[string]string {
 	const daemon, edit = "create destroy", "add delete list modify"
 	return map[string]string{
-		"qm": "cleanup clone cloudinit config create delsnapshot destroy disk enroll-efi-keys guest help import importovf " +
-			"list listsnapshot migrate monitor mtunnel nbdstop pending reboot remote-migrate reset resume rollback " +
-			"sendkey set showcmd shutdown snapshot start status stop suspend template terminal unlock vncproxy wait",
+		"qm": "cleanup clone cloudinit config create delsnapshot destroy disk enroll-efi-keys guest help import " +
+			"importovf list listsnapshot migrate monitor mtunnel nbdstop pending reboot remote-migrate reset resume " +
+			"rollback sendkey set showcmd shutdown snapshot start status stop suspend template terminal unlock " +
+			"vncproxy wait",
 		"qm cloudinit": "dump pending update",
 		"qm disk":      "import move rescan resize unlink",
 		"qm guest":     "cmd exec exec-status passwd",
 
-		"pct": "clone config console cpusets create delsnapshot destroy df enter exec fsck fstrim help list listsnapshot " +
-			"migrate mount move-volume pending pull push reboot remote-migrate rescan resize restore resume rollback set " +
-			"shutdown snapshot start status stop suspend template unlock unmount",
+		"pct": "clone config console cpusets create delsnapshot destroy df enter exec fsck fstrim help list " +
+			"listsnapshot migrate mount move-volume pending pull push reboot remote-migrate rescan resize restore " +
+			"resume rollback set shutdown snapshot start status stop suspend template unlock unmount",
 
-		"pvesm":      "add alloc apiinfo export extractconfig free help import list path prune-backups remove scan set status",
+		"pvesm": "add alloc apiinfo export extractconfig free help import list path prune-backups remove scan " +
+			"set status",
 		"pvesm scan": "cifs iscsi lvm lvmthin nfs pbs zfs",
 
 		"pvecm": "add addnode apiver create delnode expected help keygen mtunnel nodes qdevice status updatecerts",

@@ -23,7 +23,8 @@ const vzdumpCall = "POST /nodes/{node}/vzdump"
 func vzdumpCommand(env *command.Env) *cobra.Command {
 	return newCommand(env, pveCommand{
 		args: "VMID...", call: vzdumpCall, short: "Back up guests of this node", do: runVZDump,
-		example: "100 101 --storage backups --compress zstd", options: "node maxfiles", own: []string{"node", "maxfiles"},
+		example: "100 101 --storage backups --compress zstd", options: "node maxfiles",
+		own: []string{"node", "maxfiles"},
 	}, "vzdump", "vzdump")
 }
 
@@ -122,7 +123,9 @@ func followVZDump(r *pveRun, upid string, out io.Writer) error {
 // dumpToStdout succeeds only if the task does, and the whole archive has been written.
 func dumpToStdout(r *pveRun) error {
 	if _, tty := output.Terminal(r.env.Stdout); tty {
-		return errors.New("standard output is a terminal, which would damage the archive; redirect it to a file or a pipe")
+		return errors.New(
+			"standard output is a terminal, which would damage the archive; redirect it to a file or a pipe",
+		)
 	}
 	p, err := r.openPipe()
 	if err != nil {

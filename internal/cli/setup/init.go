@@ -62,8 +62,9 @@ The command asks for what the flags do not specify, shows its plan and waits for
 backs up the files that it changes in /var/backups/sauh. Running it again completes what is missing.
 
 It ends with 'sauh doctor'. The exit status is 0 unless a step fails (1) or doctor finds errors (3).`,
-		Example: "  sauh init\n  sauh init --yes --node n1 --mgmt 192.0.2.11 --cluster 198.51.100.11/24 --cluster-nic eno2",
-		Args:    command.Args(),
+		Example: "  sauh init\n  sauh init --yes --node n1 --mgmt 192.0.2.11 --cluster 198.51.100.11/24 " +
+			"--cluster-nic eno2",
+		Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			m, err := machine()
 			if err != nil {
@@ -74,12 +75,16 @@ It ends with 'sauh doctor'. The exit status is 0 unless a step fails (1) or doct
 	}
 	f := cmd.Flags()
 	f.StringVar(&r.Node, "node", "", "name of the node, which also becomes its host name (default: the host name)")
-	f.StringVar(&r.Mgmt, "mgmt", "", "existing address on the management network (default: the one with the default route)")
-	f.StringVar(&r.Cluster, "cluster", "", "existing address on the cluster network, ADDRESS/LENGTH with --cluster-nic, or none (default: none)")
+	f.StringVar(&r.Mgmt, "mgmt", "",
+		"existing address on the management network (default: the one with the default route)")
+	f.StringVar(&r.Cluster, "cluster", "",
+		"existing address on the cluster network, ADDRESS/LENGTH with --cluster-nic, or none (default: none)")
 	f.StringVar(&r.ClusterNIC, "cluster-nic", "", "unconfigured NIC that gets the cluster address")
 	f.StringVar(&r.Bridge, "bridge", "", "bridge for guests, created if it does not exist (default: vmbr0)")
-	f.StringVar(&r.Watchdog, "watchdog", "", "watchdog device, none, or auto for a hardware watchdog or else softdog (default: auto)")
-	f.StringVar(&r.LocalStorage, "local-storage", "", "directory of the storage 'local', or none (default: /var/lib/vz)")
+	f.StringVar(&r.Watchdog, "watchdog", "",
+		"watchdog device, none, or auto for a hardware watchdog or else softdog (default: auto)")
+	f.StringVar(&r.LocalStorage, "local-storage", "",
+		"directory of the storage 'local', or none (default: /var/lib/vz)")
 	f.StringSliceVar(&r.NTP, "ntp", nil, "additional time servers for chrony")
 	f.StringSliceVar(&r.Peers, "peer", nil, "other nodes to add to /etc/hosts, as NAME=ADDRESS")
 	f.BoolVarP(&r.yes, "yes", "y", false, "use the defaults and do not ask for confirmation")
@@ -127,7 +132,9 @@ func (r *initRun) plan(ctx context.Context, m setup.Machine) (*setup.Plan, error
 	if r.yes || r.dryRun {
 		return m.Plan(ctx, r.Options)
 	}
-	asked := map[string]*string{"node": &r.Node, "mgmt": &r.Mgmt, "cluster": &r.Cluster, "cluster-nic": &r.ClusterNIC, "bridge": &r.Bridge}
+	asked := map[string]*string{
+		"node": &r.Node, "mgmt": &r.Mgmt, "cluster": &r.Cluster, "cluster-nic": &r.ClusterNIC, "bridge": &r.Bridge,
+	}
 	maps.DeleteFunc(asked, func(_ string, value *string) bool { return *value != "" })
 	for {
 		if err := r.interview(ctx, m); err != nil {

@@ -58,7 +58,9 @@ func TestInitAsksAgainForAWrongAnswer(t *testing.T) {
 	d := setuptest.New(t)
 	out, err := runInit(t, d, "Bad Name\n\n10.9.2.11/24\nens4\n\n"+"n1\n"+"10.9.2.11/24\n\nyes\n", "", nil)
 	testutil.Must(t, err)
-	for _, want := range []string{`error: "Bad Name" cannot`, "error: ens4 has the management address", "node is ready"} {
+	for _, want := range []string{
+		`error: "Bad Name" cannot`, "error: ens4 has the management address", "node is ready",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing from:\n%s", want, out)
 		}
@@ -78,7 +80,8 @@ func TestInitChangesNothingWithoutConsent(t *testing.T) {
 		if err != nil {
 			out = err.Error()
 		}
-		if !strings.Contains(out, c.want) || (err == nil) != (c.args == "--dry-run") || len(d.Changes) > 0 || len(d.Files()) != files {
+		if !strings.Contains(out, c.want) || (err == nil) != (c.args == "--dry-run") || len(d.Changes) > 0 ||
+			len(d.Files()) != files {
 			t.Errorf("%+v: got %q, %v and the changes %v", c, out, err, d.Changes)
 		}
 	}

@@ -153,13 +153,17 @@ func (s services) restart(ctx context.Context) error {
 		err = fmt.Errorf("the agent was not restarted: %w; run 'sauh node drain %s', %s", err, d.node, again)
 	} else if err := s.restartAgent(ctx, d.node != ""); err != nil {
 		// Arming a node without a lease would have it fenced.
-		return fmt.Errorf("the agent did not return after its restart: %w; see 'journalctl -u sauh-agent' and 'sauh ha status'", err)
+		return fmt.Errorf(
+			"the agent did not return after its restart: %w; see 'journalctl -u sauh-agent' and 'sauh ha status'", err,
+		)
 	}
 	if !disarm {
 		return err
 	}
 	ctx = context.WithoutCancel(ctx)
-	if armErr := await(ctx, queryTimeout, func(ctx context.Context) error { return s.agent.HAArm(ctx, d.node) }); armErr != nil {
+	if armErr := await(ctx, queryTimeout, func(ctx context.Context) error {
+		return s.agent.HAArm(ctx, d.node)
+	}); armErr != nil {
 		return errors.Join(err, fmt.Errorf("HA is still disarmed: %w; run 'sauh ha arm --node %s'", armErr, d.node))
 	}
 	return err
@@ -197,16 +201,19 @@ func (s services) stop(ctx context.Context) error {
 	if inactive == nil {
 		var err error
 		if d, err = s.dependents(ctx); err != nil {
-			return fmt.Errorf("cannot check for HA-managed guests: %w; if there are none, run 'systemctl stop sauh-agent' first", err)
+			return fmt.Errorf(
+				"cannot check for HA-managed guests: %w; if there are none, run 'systemctl stop sauh-agent' first", err,
+			)
 		}
 	}
 	switch {
 	case len(d.own) > 0:
 		return fmt.Errorf("this node has HA resources (%s), and would be fenced without its agent; first move them "+
-			"with 'sauh node drain' or 'sauh vm migrate', or take them out of HA with 'sauh ha remove'", strings.Join(d.own, ", "))
+			"with 'sauh node drain' or 'sauh vm migrate', or take them out of HA with 'sauh ha remove'",
+			strings.Join(d.own, ", "))
 	case d.holdsQuorum && len(d.foreign) > 0:
-		return errors.New("without this node, the others would lose quorum and stop their HA-managed guests; first run " +
-			"'sauh cluster leave' or 'sauh ha disarm'")
+		return errors.New("without this node, the others would lose quorum and stop their HA-managed guests; " +
+			"first run 'sauh cluster leave' or 'sauh ha disarm'")
 	}
 	if _, err := s.run(ctx, "systemctl", "stop", "sauh-agent"); err != nil {
 		return err

@@ -33,7 +33,9 @@ func (n *node) NodeInfo(context.Context, string) (api.NodeInfo, error) {
 	if n.noLease && !n.restarted.IsZero() {
 		age = time.Since(n.restarted)
 	}
-	return api.NodeInfo{ClusterMember: true, Guard: api.GuardStatus{LeaseMS: (10*time.Second - age).Milliseconds()}}, nil
+	return api.NodeInfo{
+		ClusterMember: true, Guard: api.GuardStatus{LeaseMS: (10*time.Second - age).Milliseconds()},
+	}, nil
 }
 
 func (n *node) ClusterStatus(context.Context) (api.ClusterStatus, error) {
@@ -89,24 +91,39 @@ func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
 		do               func(services, context.Context) error
 		wantActions, err string
 	}{
-		"upgrade without HA":             {node{offline: 1}, restart, "restart sauh-agent", "<nil>"},
-		"upgrade with a guest":           {node{ha: on("n1"), guarded: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
+		"upgrade without HA": {node{offline: 1}, restart, "restart sauh-agent", "<nil>"},
+		"upgrade with a guest": {
+			node{ha: on("n1"), guarded: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>",
+		},
 		"upgrade of a disarmed node":     {node{ha: disarmed}, restart, "restart sauh-agent", "<nil>"},
 		"upgrade that would lose quorum": {node{ha: on("n2"), offline: 1}, restart, "", "lose quorum"},
-		"upgrade without a vote":         {node{ha: on("n2"), offline: 1, noVote: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
-		"upgrade, guest not released":    {node{ha: on("n1"), guarded: true, keepsGuest: true}, restart, "disarm n1, arm n1", "sauh node drain n1"},
-		"upgrade, lease not reacquired":  {node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed"},
-		"upgrade with a 0.1.0 peer":      {node{ha: on("n1"), others: old}, restart, "", "not restarted: n2 last ran"},
-		"upgrade with a lost 0.1.0":      {node{others: lost}, restart, "restart sauh-agent", "<nil>"},
-		"removal with a 0.1.0 peer":      {node{others: old}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
-		"removal":                        {node{ha: on("n2")}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
+		"upgrade without a vote": {
+			node{ha: on("n2"), offline: 1, noVote: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>",
+		},
+		"upgrade, guest not released": {
+			node{ha: on("n1"), guarded: true, keepsGuest: true}, restart, "disarm n1, arm n1", "sauh node drain n1",
+		},
+		"upgrade, lease not reacquired": {
+			node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed",
+		},
+		"upgrade with a 0.1.0 peer": {node{ha: on("n1"), others: old}, restart, "", "not restarted: n2 last ran"},
+		"upgrade with a lost 0.1.0": {node{others: lost}, restart, "restart sauh-agent", "<nil>"},
+		"removal with a 0.1.0 peer": {
+			node{others: old}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>",
+		},
+		"removal": {
+			node{ha: on("n2")}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>",
+		},
 		"removal with a guest":           {node{ha: on("n1"), guarded: true}, stop, "", "vm:100"},
 		"removal that would lose quorum": {node{ha: on("n2"), offline: 1}, stop, "", "lose quorum"},
-		"removal as a guest arrives":     {node{ha: on("n2"), guarded: true}, stop, "stop sauh-agent, start sauh-agent", "sauh node drain"},
+		"removal as a guest arrives": {
+			node{ha: on("n2"), guarded: true}, stop, "stop sauh-agent, start sauh-agent", "sauh node drain",
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			err := c.do(c.node.services(), t.Context())
-			if wantActions := strings.Join(c.node.actions, ", "); wantActions != c.wantActions || !strings.Contains(fmt.Sprint(err), c.err) {
+			if wantActions := strings.Join(c.node.actions, ", "); wantActions != c.wantActions ||
+				!strings.Contains(fmt.Sprint(err), c.err) {
 				t.Errorf("%s: did %q with %v, want %q with %q", name, wantActions, err, c.wantActions, c.err)
 			}
 		})

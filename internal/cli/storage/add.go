@@ -54,7 +54,10 @@ func storageTypes() map[string]storageType {
 			append([]storageFlag{
 				{name: "path", help: "directory path; created if it is missing", required: true},
 				{name: "shared", help: "the directory is shared by all nodes", isBool: true},
-				{name: "mountpoint", key: "is_mountpoint", help: "yes or a mount point: use the directory only while a file system is mounted there"},
+				{
+					name: "mountpoint", key: "is_mountpoint",
+					help: "yes or a mount point: use the directory only while a file system is mounted there",
+				},
 			}, fileOptionFlags()...),
 		},
 		"nfs": {
@@ -70,7 +73,10 @@ func storageTypes() map[string]storageType {
 				{name: "export", help: "export path on the server", required: true},
 				{name: "path", help: "mount point on the nodes (default: /mnt/pve/NAME)"},
 				{name: "options", help: "mount options, as for mount -o"},
-				{name: "client", help: "NFS client: kernel, or qemu for nodes that cannot mount the export (default: detected per node)"},
+				{
+					name: "client", help: "NFS client: kernel, or qemu for nodes that cannot mount the export " +
+						"(default: detected per node)",
+				},
 			}, fileOptionFlags()...),
 		},
 		"zfspool": {
@@ -86,8 +92,9 @@ func storageTypes() map[string]storageType {
 		"lvm": {
 			"Add a local LVM volume group",
 			"Each node stores its own volumes in its local volume group of that name. Volumes are fully " +
-				"allocated\nand do not support snapshots. New volumes are zeroed, which takes as long as writing them. A " +
-				"volume\ngroup that is visible to several nodes is rejected, because access without locking would corrupt it.",
+				"allocated\nand do not support snapshots. New volumes are zeroed, which takes as long as writing " +
+				"them. A volume\ngroup that is visible to several nodes is rejected, because access without locking " +
+				"would corrupt it.",
 			"sauh storage add lvm vms --vgname vms --saferemove",
 			[]storageFlag{
 				{name: "vgname", help: "volume group name, as shown by vgs", required: true},
@@ -111,7 +118,11 @@ func storageTypes() map[string]storageType {
 				{name: "pool", help: "Ceph pool (default: rbd)"},
 				{name: "namespace", help: "namespace in the pool"},
 				{name: "monhost", help: "monitor addresses, if not set in /etc/ceph/ceph.conf"},
-				{name: "username", help: "Ceph user (default: admin), or sauh.nodes for per-node keys on a Ceph cluster managed by Sauh"},
+				{
+					name: "username",
+					help: "Ceph user (default: admin), or sauh.nodes for per-node keys on a Ceph cluster managed " +
+						"by Sauh",
+				},
 			},
 		},
 		pveconf.TypeKopia: repositoryType(),
@@ -141,7 +152,8 @@ func storageAdd(env *command.Env) *cobra.Command {
 	for _, name := range names {
 		types = append(types, storageAddType(env, name, described[name]))
 	}
-	add := command.Group("add", "Add a storage to the cluster", "  sauh storage add dir nas --path /mnt/nas --shared", types...)
+	add := command.Group("add", "Add a storage to the cluster", "  sauh storage add dir nas --path /mnt/nas --shared",
+		types...)
 	// Report an unknown storage type instead of its unknown flags.
 	add.FParseErrWhitelist.UnknownFlags = true
 	add.Args = cobra.ArbitraryArgs
@@ -149,14 +161,17 @@ func storageAdd(env *command.Env) *cobra.Command {
 		if len(args) == 0 {
 			return cmd.Help()
 		}
-		return command.UsageError(cmd, "unknown storage type '%s' (supported: %s); to add any other file system that all nodes mount at the "+
-			"same path, use 'sauh storage add dir NAME --path PATH --shared'", args[0], strings.Join(names, ", "))
+		return command.UsageError(cmd, "unknown storage type '%s' (supported: %s); to add any other file system that "+
+			"all nodes mount at the same path, use 'sauh storage add dir NAME --path PATH --shared'", args[0],
+			strings.Join(names, ", "))
 	}
 	return add
 }
 
 func storageAddType(env *command.Env, name string, t storageType) *cobra.Command {
-	cmd := &cobra.Command{Use: name + " NAME", Short: t.short, Long: t.long, Example: "  " + t.example, Args: command.Args("NAME")}
+	cmd := &cobra.Command{
+		Use: name + " NAME", Short: t.short, Long: t.long, Example: "  " + t.example, Args: command.Args("NAME"),
+	}
 	flags := slices.Concat(t.flags, commonFlags())
 	content, isRepository := new(pveconf.ContentBackup), name == pveconf.TypeKopia
 	if isRepository {
@@ -210,29 +225,50 @@ func storageSet(env *command.Env) *cobra.Command {
 			"volume group cannot be changed; add another storage instead.\n\n" +
 			"New connection settings and secrets of a repository are stored only if they open it. --password-file\n" +
 			"corrects the stored password; --new-password-file changes the password of the repository itself.",
-		Example: "  sauh storage set nas --content images,iso\n  sauh storage set nas --disable\n  sauh storage set nas --delete nodes",
+		Example: "  sauh storage set nas --content images,iso\n  sauh storage set nas --disable\n" +
+			"  sauh storage set nas --delete nodes",
 	}
 	set := command.SettingFlags(cmd.Flags(),
 		command.Setting{Flag: "content", Key: "content", Help: contentHelp},
 		command.Setting{Flag: "nodes", Key: "nodes", Help: "comma-separated list of nodes that can use the storage"},
-		command.Setting{Flag: "disable", Key: "disable", Help: "disable the storage on all nodes; use --disable=false to enable it", Bool: true},
-		command.Setting{Flag: "late-writes", Key: "late-writes", Help: "yes or no: whether writes from an isolated node can still reach the storage"},
+		command.Setting{
+			Flag: "disable", Key: "disable", Help: "disable the storage on all nodes; use --disable=false to enable it",
+			Bool: true,
+		},
+		command.Setting{
+			Flag: "late-writes", Key: "late-writes",
+			Help: "yes or no: whether writes from an isolated node can still reach the storage",
+		},
 		command.Setting{Flag: "shared", Key: "shared", Help: "dir: the directory is shared by all nodes", Bool: true},
-		command.Setting{Flag: "mountpoint", Key: "is_mountpoint", Help: "dir: yes or a mount point; use the directory only while a file system is mounted there"},
+		command.Setting{
+			Flag: "mountpoint", Key: "is_mountpoint",
+			Help: "dir: yes or a mount point; use the directory only while a file system is mounted there",
+		},
 		command.Setting{Flag: "format", Key: "format", Help: "dir and nfs: format of new disks, raw or qcow2"},
-		command.Setting{Flag: "preallocation", Key: "preallocation", Help: "dir and nfs: off, metadata, falloc or full"},
-		command.Setting{Flag: "content-dirs", Key: "content-dirs", Help: "dir and nfs: other directories for content types, such as iso=cds"},
-		command.Setting{Flag: "bwlimit", Key: "bwlimit", Help: "limits for copies in KiB/s, such as default=51200,move=10240"},
+		command.Setting{
+			Flag: "preallocation", Key: "preallocation", Help: "dir and nfs: off, metadata, falloc or full",
+		},
+		command.Setting{
+			Flag: "content-dirs", Key: "content-dirs",
+			Help: "dir and nfs: other directories for content types, such as iso=cds",
+		},
+		command.Setting{
+			Flag: "bwlimit", Key: "bwlimit", Help: "limits for copies in KiB/s, such as default=51200,move=10240",
+		},
 		command.Setting{Flag: "server", Key: "server", Help: "nfs and sftp: server name or address"},
 		command.Setting{Flag: "options", Key: "options", Help: "nfs: mount options, as for mount -o"},
-		command.Setting{Flag: "client", Key: "client", Help: "nfs: kernel, or qemu for nodes that cannot mount the export"},
+		command.Setting{
+			Flag: "client", Key: "client", Help: "nfs: kernel, or qemu for nodes that cannot mount the export",
+		},
 		command.Setting{Flag: "pool", Key: "pool", Help: "zfspool and rbd: pool name"},
 		command.Setting{Flag: "blocksize", Key: "blocksize", Help: "zfspool: block size of new volumes, such as 16k"},
 		command.Setting{Flag: "sparse", Key: "sparse", Help: "zfspool: create thin-provisioned volumes", Bool: true},
 		command.Setting{Flag: "saferemove", Key: "saferemove", Help: "lvm: overwrite deleted volumes", Bool: true},
 		command.Setting{Flag: "namespace", Key: "namespace", Help: "rbd: namespace in the pool"},
 		command.Setting{Flag: "monhost", Key: "monhost", Help: "rbd: monitor addresses"},
-		command.Setting{Flag: "username", Key: "username", Help: "rbd: Ceph user, or sauh.nodes for per-node keys; sftp: user"},
+		command.Setting{
+			Flag: "username", Key: "username", Help: "rbd: Ceph user, or sauh.nodes for per-node keys; sftp: user",
+		},
 		command.Setting{Flag: "prune-backups", Key: "prune-backups", Help: retentionFlags()[0].help},
 		command.Setting{Flag: "max-protected-backups", Key: "max-protected-backups", Help: retentionFlags()[1].help},
 		command.Setting{Flag: "endpoint", Key: "endpoint", Help: "s3: host and optional port"},

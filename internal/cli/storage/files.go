@@ -31,9 +31,10 @@ func newFileFlags(cmd *cobra.Command) fileFlags {
 		cmd: cmd,
 		content: f.String("content", "", "content type: iso for an ISO image, import for a disk image, "+
 			"vztmpl for a container template, snippets for an uploaded snippet (default: based on the file extension)"),
-		name:     f.String("name", "", "file name on the storage (default: the source file name)"),
-		checksum: f.String("checksum", "", "expected checksum as ALGORITHM:VALUE, such as sha256:9f86…; the file is discarded on a mismatch"),
-		node:     nodeFlag(cmd),
+		name: f.String("name", "", "file name on the storage (default: the source file name)"),
+		checksum: f.String("checksum", "",
+			"expected checksum as ALGORITHM:VALUE, such as sha256:9f86…; the file is discarded on a mismatch"),
+		node: nodeFlag(cmd),
 	}
 }
 
@@ -56,7 +57,8 @@ func (f fileFlags) read(name string) (file storage.File, sum api.Checksum, err e
 	}
 	algorithm, value, ok := strings.Cut(*f.checksum, ":")
 	if !ok {
-		return file, sum, command.UsageError(f.cmd, "checksum %q has no algorithm: use a prefix, such as sha256:%s", *f.checksum, *f.checksum)
+		return file, sum, command.UsageError(f.cmd, "checksum %q has no algorithm: use a prefix, such as sha256:%s",
+			*f.checksum, *f.checksum)
 	}
 	return file, api.Checksum{Algorithm: strings.ToLower(algorithm), Value: value}, nil
 }
@@ -67,7 +69,8 @@ func storageUpload(env *command.Env) *cobra.Command {
 		Long: "The upload fails if a different file has the same name, unless you add --overwrite.\n\n" +
 			"To insert an ISO image into a guest's CD-ROM drive, use --set ide2=STORAGE:iso/FILE,media=cdrom.\n" +
 			"To create a disk from a disk image, use --set scsi0=STORAGE:0,import-from=STORAGE:import/FILE.",
-		Example: "  sauh storage upload nas debian-12.iso --checksum sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08\n" +
+		Example: "  sauh storage upload nas debian-12.iso --checksum " +
+			"sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08\n" +
 			"  sauh storage upload nas appliance.ova\n" +
 			"  sauh storage upload nas user.yaml --content snippets",
 		Args: command.Args("STORAGE", "FILE"),
@@ -106,11 +109,13 @@ func storageUpload(env *command.Env) *cobra.Command {
 func storageDownload(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "download STORAGE URL", Short: "Download an ISO or disk image from a URL to a storage",
-		Example: "  sauh storage download nas https://cloud.debian.org/images/cloud/bookworm/latest/debian-12-generic-amd64.qcow2",
-		Args:    command.Args("STORAGE", "URL"),
+		Example: "  sauh storage download nas " +
+			"https://cloud.debian.org/images/cloud/bookworm/latest/debian-12-generic-amd64.qcow2",
+		Args: command.Args("STORAGE", "URL"),
 	}
 	flags := newFileFlags(cmd)
-	insecure := cmd.Flags().Bool("insecure", false, "do not verify the server certificate; use together with --checksum")
+	insecure := cmd.Flags().Bool("insecure", false,
+		"do not verify the server certificate; use together with --checksum")
 	compression := cmd.Flags().String("compression", "", "decompress the download: "+
 		"gz, bz2, xz, zst, lzo or none (default: based on the URL's extension)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

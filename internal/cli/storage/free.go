@@ -64,7 +64,8 @@ func warnOfUse(env *command.Env, volume string, use api.FileUse) bool {
 	if len(guests) == 0 {
 		return false
 	}
-	env.Warn(fmt.Sprintf("WARN: %s is used by %s; eject it from their CD-ROM drives, or starting them manually will fail",
+	env.Warn(fmt.Sprintf("WARN: %s is used by %s; eject it from their CD-ROM drives, or starting them manually "+
+		"will fail",
 		volume, strings.Join(guests, ", ")))
 	return true
 }

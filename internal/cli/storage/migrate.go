@@ -22,7 +22,8 @@ import (
 
 func storageMigrate(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "migrate FROM TO", Short: "Move all guest disks to another storage without stopping the guests", Args: command.Args("FROM", "TO"),
+		Use: "migrate FROM TO", Short: "Move all guest disks to another storage without stopping the guests",
+		Args: command.Args("FROM", "TO"),
 		Long: `Disks are moved one at a time, as with 'sauh vm disk move --delete'. Nothing is moved if TO lacks
 the free space for all of them, or cannot hold disks on a node that needs it.
 The volumes of a container move only while it is stopped.
@@ -156,9 +157,11 @@ func volumeOf(key, value string) (volume string, medium bool) {
 func (l *evacuation) obstacle(ctx context.Context, d sourceDisk, medium bool) string {
 	switch {
 	case strings.HasPrefix(d.key, "unused"):
-		return fmt.Sprintf("unused disk; attach it, or delete it with '%s set %d --delete %s'", d.kind.Command(), d.guest, d.key)
+		return fmt.Sprintf("unused disk; attach it, or delete it with '%s set %d --delete %s'",
+			d.kind.Command(), d.guest, d.key)
 	case pveconf.IsCloudInit(d.volume):
-		return fmt.Sprintf("cloud-init drive; recreate it with 'sauh vm set %d --set %s=%s:cloudinit'", d.guest, d.key, l.to)
+		return fmt.Sprintf("cloud-init drive; recreate it with 'sauh vm set %d --set %s=%s:cloudinit'",
+			d.guest, d.key, l.to)
 	case medium:
 		return fmt.Sprintf("ISO image; eject it with 'sauh vm set %d --set %s=none,media=cdrom'", d.guest, d.key)
 	}
@@ -202,7 +205,8 @@ func (l *evacuation) checkTarget(ctx context.Context, disks []sourceDisk) error 
 		case err != nil:
 			return err
 		case missing != nil:
-			return fmt.Errorf("storage %s does not allow disk images (content: %s); choose another storage, or run 'sauh storage set %s --content %s'",
+			return fmt.Errorf("storage %s does not allow disk images (content: %s); choose another storage, "+
+				"or run 'sauh storage set %s --content %s'",
 				l.to, cmp.Or(to.Content, "none"), l.to, strings.Trim(to.Content+","+strings.Join(missing, ","), ","))
 		case len(going) == 0:
 			return nil
@@ -217,8 +221,8 @@ func (l *evacuation) checkTarget(ctx context.Context, disks []sourceDisk) error 
 			need = all
 		}
 		if need > to.Available {
-			return fmt.Errorf("storage %s has %s free, but the disks on %s need %s; nothing was moved: free up space, or move "+
-				"individual disks with 'sauh vm disk move'",
+			return fmt.Errorf("storage %s has %s free, but the disks on %s need %s; nothing was moved: "+
+				"free up space, or move individual disks with 'sauh vm disk move'",
 				l.to, units.FormatBytes(to.Available), l.from, units.FormatBytes(need))
 		}
 	}
@@ -241,7 +245,9 @@ func missingContent(to api.StorageInfo, disks []sourceDisk) (missing []string) {
 
 // spaceNeeded returns the space that a node's disks need on the target: their used size, or their full size with thick
 // provisioning.
-func (l *evacuation) spaceNeeded(ctx context.Context, node string, to api.StorageInfo, disks []sourceDisk) (int64, error) {
+func (l *evacuation) spaceNeeded(
+	ctx context.Context, node string, to api.StorageInfo, disks []sourceDisk,
+) (int64, error) {
 	volumes, err := l.c.Content(ctx, node, l.from)
 	if err != nil {
 		return 0, err
@@ -264,7 +270,8 @@ func (l *evacuation) spaceNeeded(ctx context.Context, node string, to api.Storag
 func storageIn(list []api.StorageInfo, name string) (api.StorageInfo, error) {
 	i := slices.IndexFunc(list, func(s api.StorageInfo) bool { return s.Storage == name })
 	if i < 0 {
-		return api.StorageInfo{}, fmt.Errorf("storage '%s' does not exist; run 'sauh storage list' to list the storages", name)
+		return api.StorageInfo{},
+			fmt.Errorf("storage '%s' does not exist; run 'sauh storage list' to list the storages", name)
 	}
 	return list[i], nil
 }
@@ -305,7 +312,8 @@ func (l *evacuation) run(ctx context.Context, disks []sourceDisk) error {
 	for _, d := range stay {
 		l.env.Say("%s was not moved (%s): %s", d, d.volume, d.obstacle)
 	}
-	return fmt.Errorf("%d of %d disks remain on storage %s; resolve the listed problems and run the command again", len(stay), len(disks), l.from)
+	return fmt.Errorf("%d of %d disks remain on storage %s; resolve the listed problems and run the command again",
+		len(stay), len(disks), l.from)
 }
 
 // reportObsoleteJobs lists the replication jobs that have nothing to replicate now that the disks are shared. It prints
@@ -314,7 +322,8 @@ func (l *evacuation) reportObsoleteJobs(ctx context.Context) {
 	all, _ := l.c.Replications(ctx) // the disks were moved regardless
 	for _, r := range all {
 		if r.Obsolete {
-			l.env.Say("replication job %s has no disks left to replicate; delete it with 'sauh replication remove %s'", r.ID, r.ID)
+			l.env.Say("replication job %s has no disks left to replicate; delete it with 'sauh replication remove %s'",
+				r.ID, r.ID)
 		}
 	}
 }

@@ -47,7 +47,10 @@ sync. This requires ZFS or directory storages. The schedule is a Proxmox VE cale
 	}
 	set := command.SettingFlags(cmd.Flags(), append([]command.Setting{
 		{Flag: "to", Key: "target", Help: "target node for the replicas (default: one that could run the guest)"},
-		{Flag: "mode", Key: "mode", Help: "sync or scheduled (default: sync, unless --schedule or --max-loss is given)"},
+		{
+			Flag: "mode", Key: "mode",
+			Help: "sync or scheduled (default: sync, unless --schedule or --max-loss is given)",
+		},
 	}, replicationSettings()...)...)
 	moveTo := cmd.Flags().String("move-to", "",
 		"move the disks from shared storages to this local storage, and wait for the first sync")
@@ -68,8 +71,8 @@ sync. This requires ZFS or directory storages. The schedule is a Proxmox VE cale
 		}
 		env.Say("replication job %s created: guest %s is replicated to node %s", job.ID, guest, job.Target)
 		if job.UPID == "" && values["schedule"] == "" && values["max-loss"] == "" {
-			env.Say("the guest can fail over once the replica is in sync; wait for that with 'sauh replication run %s' "+
-				"while the guest runs", job.ID)
+			env.Say("the guest can fail over once the replica is in sync; wait for that with 'sauh replication run "+
+				"%s' while the guest runs", job.ID)
 		}
 		return nil
 	})
@@ -94,10 +97,15 @@ func addReplication(
 // replicationSettings returns the settings that can also be changed later.
 func replicationSettings() []command.Setting {
 	return []command.Setting{
-		{Flag: "schedule", Key: "schedule", Help: "schedule of a scheduled job; a failover loses the writes since the last sync"},
+		{
+			Flag: "schedule", Key: "schedule",
+			Help: "schedule of a scheduled job; a failover loses the writes since the last sync",
+		},
 		{Flag: "rate", Key: "rate", Help: "rate limit in MB/s (default: no limit)"},
-		{Flag: "max-loss", Key: "max-loss", Help: "maximum data loss in seconds that HA accepts on failover; 0 allows manual failover only (default: " +
-			"two schedule intervals, at least 60)"},
+		{
+			Flag: "max-loss", Key: "max-loss", Help: "maximum data loss in seconds that HA accepts on failover; " +
+				"0 allows manual failover only (default: two schedule intervals, at least 60)",
+		},
 		{Flag: "strict", Key: "strict", Bool: true, Help: "with mode sync, pause the guest if its replica fails"},
 		{Flag: "comment", Key: "comment", Help: "comment"},
 	}
@@ -106,15 +114,19 @@ func replicationSettings() []command.Setting {
 func replicationSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set JOB", Short: "Update or disable a replication job", Args: jobArg,
-		Long: "After a change of the mode, the guest cannot fail over until the job has synced in its new mode. Both\n" +
+		Long: "After a change of the mode, the guest cannot fail over until the job has synced in its new " +
+			"mode. Both\n" +
 			"nodes must be online for that change.",
-		Example: "  sauh replication set 100-0 --mode sync\n  sauh replication set 100-0 --mode scheduled --schedule '*/5'\n" +
+		Example: "  sauh replication set 100-0 --mode sync\n  sauh replication set 100-0 --mode scheduled --schedule " +
+			"'*/5'\n" +
 			"  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n" +
 			"  sauh replication set 100-0 --delete rate\n  sauh replication set 101-0 --strict=false",
 	}
 	set := command.SettingFlags(cmd.Flags(), append(replicationSettings(),
 		command.Setting{Flag: "mode", Key: "mode", Help: "sync, or scheduled together with --schedule or --max-loss"},
-		command.Setting{Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it", Bool: true},
+		command.Setting{
+			Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it", Bool: true,
+		},
 	)...).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		e, err := set.Edit(cmd)
@@ -140,7 +152,8 @@ func jobArg(cmd *cobra.Command, args []string) error {
 		if _, err := model.ParseVMID(guest); err != nil {
 			guest = "100"
 		}
-		return command.UsageError(cmd, "invalid replication job ID %q: expected VMID-NUMBER, such as %s-0; run 'sauh replication list' to list the jobs", args[0], guest)
+		return command.UsageError(cmd, "invalid replication job ID %q: expected VMID-NUMBER, such as %s-0; "+
+			"run 'sauh replication list' to list the jobs", args[0], guest)
 	}
 	return nil
 }
@@ -156,7 +169,10 @@ func freeJobID(all []api.Replication, guest model.VMID) string {
 }
 
 func replicationList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List replication jobs and their lag", Example: "  sauh replication list", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List replication jobs and their lag", Example: "  sauh replication list",
+		Args: command.Args(),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Replications(ctx)
@@ -164,7 +180,12 @@ func replicationList(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(all, func(w io.Writer) {
-			rows := [][]string{{"JOB", "FROM", "TO", "SCHEDULE", "LAST SYNC", "LAG", "NEXT SYNC", "DURATION", "SENT", "FAILURES", "STATUS"}}
+			rows := [][]string{
+				{
+					"JOB", "FROM", "TO", "SCHEDULE", "LAST SYNC", "LAG", "NEXT SYNC", "DURATION", "SENT", "FAILURES",
+					"STATUS",
+				},
+			}
 			for _, r := range all {
 				rows = append(rows, replicationRow(env, r))
 			}
@@ -198,7 +219,10 @@ func replicationRow(env *command.Env, r api.Replication) []string {
 	case r.State.Error != "":
 		status = r.State.Error
 	}
-	return []string{r.ID, r.Source, r.Target, cmp.Or(r.Values["schedule"], "*/15"), last, lag, next, took, sent, strconv.Itoa(r.State.Failures), status}
+	return []string{
+		r.ID, r.Source, r.Target, cmp.Or(r.Values["schedule"], "*/15"), last, lag, next, took, sent,
+		strconv.Itoa(r.State.Failures), status,
+	}
 }
 
 func replicationStatus(env *command.Env) *cobra.Command {
@@ -233,7 +257,9 @@ func replicationStatus(env *command.Env) *cobra.Command {
 }
 
 func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
-	row := []string{f.Guest.String(), f.From, f.To, env.FormatTime(f.At), env.FormatTime(f.Sync), fmt.Sprintf("%.1fs", f.Lost)}
+	row := []string{
+		f.Guest.String(), f.From, f.To, env.FormatTime(f.At), env.FormatTime(f.Sync), fmt.Sprintf("%.1fs", f.Lost),
+	}
 	switch {
 	case f.Synchronous && f.Lost == 0:
 		return [][]string{append(row[:len(row)-1], "none", "nothing; the disks on "+f.From+" become the replica", "")}
@@ -257,7 +283,8 @@ func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
 
 func replicationRun(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "run JOB", Short: "Run a replication job now and wait for it to finish", Example: "  sauh replication run 100-0", Args: jobArg,
+		Use: "run JOB", Short: "Run a replication job now and wait for it to finish",
+		Example: "  sauh replication run 100-0", Args: jobArg,
 		Long: "For a synchronous job, the command waits until the replica is in sync.",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			node, err := jobNode(ctx, c, args[0])
@@ -292,13 +319,15 @@ func replicationRemove(env *command.Env) *cobra.Command {
 	var keep, force bool
 	timeout := 20 * time.Second // the replicas are deleted within seconds if the target responds
 	cmd := &cobra.Command{
-		Use: "remove JOB", Short: "Delete a replication job and its replicas", Example: "  sauh replication remove 100-0", Args: jobArg,
+		Use: "remove JOB", Short: "Delete a replication job and its replicas",
+		Example: "  sauh replication remove 100-0", Args: jobArg,
 		Long: "The guest's node removes the job within seconds, or as soon as the target node is reachable. Until\n" +
 			"then, the job remains listed and the guest cannot have another job to that node.",
 	}
 	cmd.Flags().BoolVar(&keep, "keep", false, "keep the replicas on the target node")
 	cmd.Flags().BoolVar(&force, "force", false, "remove the job immediately, without any cleanup")
-	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "how long to wait for the removal, which continues in the background afterwards")
+	cmd.Flags().DurationVar(&timeout, "timeout", timeout,
+		"how long to wait for the removal, which continues in the background afterwards")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.RemoveReplication(ctx, args[0], keep, force); err != nil {
 			return err
@@ -312,7 +341,8 @@ func replicationRemove(env *command.Env) *cobra.Command {
 		case !exists:
 			env.Say("replication job %s removed", args[0])
 		default:
-			env.Say("replication job %s is being removed and remains listed until then: %s", args[0], cmp.Or(left.State.Error, "waiting for its current operation to finish"))
+			env.Say("replication job %s is being removed and remains listed until then: %s",
+				args[0], cmp.Or(left.State.Error, "waiting for its current operation to finish"))
 		}
 		return nil
 	})
@@ -320,7 +350,9 @@ func replicationRemove(env *command.Env) *cobra.Command {
 }
 
 // awaitRemoval waits until a job has been removed. It returns the job if it still exists after the timeout.
-func awaitRemoval(ctx context.Context, c *client.Client, id string, timeout time.Duration) (job api.Replication, exists bool, err error) {
+func awaitRemoval(
+	ctx context.Context, c *client.Client, id string, timeout time.Duration,
+) (job api.Replication, exists bool, err error) {
 	const interval = 200 * time.Millisecond // the node looks for jobs once a second
 	for deadline := time.Now().Add(timeout); ; {
 		all, err := c.Replications(ctx)

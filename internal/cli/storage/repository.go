@@ -18,8 +18,10 @@ func repositoryType() storageType {
 			"A directory that is not shared becomes a separate repository on each node. The S3 bucket must exist.\n" +
 			"Without --host-key, the command shows the fingerprint of the SFTP server for you to compare.",
 		"sauh storage add kopia backups --path /mnt/nas/backups --shared --mountpoint /mnt/nas\n" +
-			"  sauh storage add kopia offsite --backend s3 --endpoint s3.example.com --bucket backups --access-key AKIA123\n" +
-			"  sauh storage add kopia vault --backend sftp --server 10.0.0.9 --username backup --path /srv/backups \\\n" +
+			"  sauh storage add kopia offsite --backend s3 --endpoint s3.example.com --bucket backups --access-key " +
+			"AKIA123\n" +
+			"  sauh storage add kopia vault --backend sftp --server 10.0.0.9 --username backup --path " +
+			"/srv/backups \\\n" +
 			"    --ssh-key-file id_ed25519 --host-key SHA256:tEx4mpl3",
 		append([]storageFlag{
 			{name: "backend", help: "dir (default), s3 or sftp"},

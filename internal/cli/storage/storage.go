@@ -27,13 +27,15 @@ func Commands(env *command.Env) []*cobra.Command {
 
 func storageCommand(env *command.Env) *cobra.Command {
 	return command.Group("storage", "Manage storages and volumes", "  sauh storage list\n  sauh storage content nas",
-		storageAdd(env), storageSet(env), storageRemove(env), storageList(env), storageContent(env), storageAlloc(env), storageFree(env),
+		storageAdd(env), storageSet(env), storageRemove(env), storageList(env), storageContent(env), storageAlloc(env),
+		storageFree(env),
 		storageCopy(env), storageUpload(env), storageDownload(env), storageMigrate(env))
 }
 
 func storageRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove NAME", Short: "Remove a storage without deleting its volumes", Example: "  sauh storage remove nas", Args: command.Args("NAME"),
+		Use: "remove NAME", Short: "Remove a storage without deleting its volumes",
+		Example: "  sauh storage remove nas", Args: command.Args("NAME"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveStorage(ctx, args[0]); err != nil {
 				return err
@@ -49,7 +51,10 @@ func nodeFlag(cmd *cobra.Command) *string {
 }
 
 func storageList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List storages and their status on a node", Example: "  sauh storage list --node n2", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List storages and their status on a node", Example: "  sauh storage list --node n2",
+		Args: command.Args(),
+	}
 	node, out := nodeFlag(cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.Storages(ctx, *node)
@@ -57,13 +62,17 @@ func storageList(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(list, func(w io.Writer) {
-			rows := [][]string{{"STORAGE", "TYPE", "CONTENT", "SHARED", "LATE WRITES", "ACTIVE", "TOTAL", "USED", "AVAILABLE", "PATH"}}
+			rows := [][]string{
+				{"STORAGE", "TYPE", "CONTENT", "SHARED", "LATE WRITES", "ACTIVE", "TOTAL", "USED", "AVAILABLE", "PATH"},
+			}
 			for _, s := range list {
 				active := output.YesNo(s.Active)
 				if s.Reason != "" {
 					active += ": " + s.Reason
 				}
-				space := []string{units.FormatBytes(s.Total), units.FormatBytes(s.Used), units.FormatBytes(s.Available), s.Path}
+				space := []string{
+					units.FormatBytes(s.Total), units.FormatBytes(s.Used), units.FormatBytes(s.Available), s.Path,
+				}
 				if server := cmp.Or(s.Keys["endpoint"], s.Keys["server"]); s.Type == pveconf.TypeKopia && server != "" {
 					place := path.Join("/", s.Keys["bucket"], s.Keys["prefix"], s.Keys["path"])
 					space = []string{"", "", "", s.Keys["backend"] + "://" + server + place} // it reports no capacity
@@ -79,7 +88,10 @@ func storageList(env *command.Env) *cobra.Command {
 }
 
 func storageContent(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "content NAME", Short: "List a storage's volumes", Example: "  sauh storage content nas", Args: command.Args("NAME")}
+	cmd := &cobra.Command{
+		Use: "content NAME", Short: "List a storage's volumes", Example: "  sauh storage content nas",
+		Args: command.Args("NAME"),
+	}
 	node, out := nodeFlag(cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		vols, err := c.Content(ctx, *node, args[0])
@@ -93,7 +105,9 @@ func storageContent(env *command.Env) *cobra.Command {
 				if v.Content == storage.Backup {
 					used = "" // not known
 				}
-				rows = append(rows, []string{v.ID, output.Number(int(v.VMID)), string(v.Format), units.FormatBytes(v.Size), used})
+				rows = append(rows, []string{
+					v.ID, output.Number(int(v.VMID)), string(v.Format), units.FormatBytes(v.Size), used,
+				})
 			}
 			output.Table(w, rows...)
 		})
@@ -123,7 +137,9 @@ func storageAlloc(env *command.Env) *cobra.Command {
 		if strings.Trim(args[2], "0123456789.") == "" { // a number means GiB in nas:4, and bytes elsewhere
 			return command.UsageError(cmd, "size %s has no unit: use M, G or T, such as %sG for GiB", args[2], args[2])
 		}
-		volid, err := c.AllocateVolume(ctx, *node, args[0], storage.Allocation{VMID: id, Name: name, Format: storage.Format(format), Size: size})
+		volid, err := c.AllocateVolume(ctx, *node, args[0], storage.Allocation{
+			VMID: id, Name: name, Format: storage.Format(format), Size: size,
+		})
 		if err != nil {
 			return err
 		}

@@ -58,8 +58,9 @@ func vmAgent(env noun) *cobra.Command {
 
 All other guest agent commands of the Proxmox VE API (get-users, get-fsinfo, fsfreeze-status,
 suspend-ram and so on) are also supported and print JSON.`,
-		Example: "  sauh vm agent 100 ping\n  sauh vm agent 100 exec -- df -h /\n  sauh vm agent 100 write /etc/motd < motd",
-		Args:    cobra.ArbitraryArgs,
+		Example: "  sauh vm agent 100 ping\n  sauh vm agent 100 exec -- df -h /\n  sauh vm agent 100 write " +
+			"/etc/motd < motd",
+		Args: cobra.ArbitraryArgs,
 	}
 	cmd.Flags().BoolVar(&a.stdin, "stdin", false, "with exec: pass standard input to the command, up to 64 KiB")
 	a.out = env.OutputFlag(cmd)
@@ -100,7 +101,8 @@ func (a agentCall) run(ctx context.Context) error {
 // query runs a command without arguments.
 func (a agentCall) query(ctx context.Context, name string) error {
 	short := map[string]string{
-		"osinfo": "get-osinfo", "interfaces": "network-get-interfaces", "freeze": "fsfreeze-freeze", "thaw": "fsfreeze-thaw", "trim": "fstrim",
+		"osinfo": "get-osinfo", "interfaces": "network-get-interfaces", "freeze": "fsfreeze-freeze",
+		"thaw": "fsfreeze-thaw", "trim": "fstrim",
 	}
 	apiName, known := short[name]
 	if !known {
@@ -129,7 +131,8 @@ func (a agentCall) query(ctx context.Context, name string) error {
 	case "interfaces":
 		return a.interfaces(response)
 	case "freeze", "thaw":
-		a.env.Say("guest %d: %s file systems %s", a.id, output.OneLine(string(response)), map[string]string{"freeze": "frozen", "thaw": "thawed"}[name])
+		a.env.Say("guest %d: %s file systems %s", a.id, output.OneLine(string(response)),
+			map[string]string{"freeze": "frozen", "thaw": "thawed"}[name])
 	case "trim":
 		a.env.Say("guest %d: unused disk blocks trimmed", a.id)
 	default:
@@ -182,7 +185,8 @@ func (a agentCall) osInfo(response json.RawMessage) error {
 	if err := json.Unmarshal(response, &os); err != nil {
 		return fmt.Errorf("parse guest agent response: %w", err)
 	}
-	output.Fields(a.env.Stdout, "System", output.OneLine(os.Name), "Kernel", output.OneLine(os.Kernel), "Machine", output.OneLine(os.Machine))
+	output.Fields(a.env.Stdout, "System", output.OneLine(os.Name), "Kernel", output.OneLine(os.Kernel), "Machine",
+		output.OneLine(os.Machine))
 	return nil
 }
 
@@ -222,7 +226,8 @@ func (a agentCall) exec(ctx context.Context) error {
 			return fmt.Errorf("read standard input: %w", err)
 		}
 		if len(input) > maxAgentInput {
-			return fmt.Errorf("standard input exceeds 64 KiB; write it to a file in the guest first with 'sauh vm agent %d write FILE'", a.id)
+			return fmt.Errorf("standard input exceeds 64 KiB; write it to a file in the guest first with 'sauh vm "+
+				"agent %d write FILE'", a.id)
 		}
 	}
 	pid, err := a.c.AgentExec(ctx, a.node, a.id, a.args, input)

@@ -98,7 +98,9 @@ func vmImport(env noun) *cobra.Command {
 }
 
 // readAppliance asks the node about a volume. The API has no method for other files, so it reads those itself.
-func readAppliance(ctx context.Context, env *command.Env, c *client.Client, node, appliance string) (api.ImportMetadata, error) {
+func readAppliance(
+	ctx context.Context, env *command.Env, c *client.Client, node, appliance string,
+) (api.ImportMetadata, error) {
 	if name, _, found := strings.Cut(appliance, ":"); found && !strings.Contains(name, "/") {
 		return c.ImportMetadata(ctx, node, appliance)
 	}
@@ -158,7 +160,8 @@ func (t *applianceTarget) fitFormat(ctx context.Context, env *command.Env, c *cl
 // warnOfMissingBridges prints nothing if the node's interfaces cannot be listed.
 func warnOfMissingBridges(ctx context.Context, env *command.Env, c *client.Client, node string, bridges []string) {
 	var links []struct{ Iface string }
-	data, err := c.Call(ctx, http.MethodGet, "/nodes/"+url.PathEscape(node)+"/network", url.Values{"type": {"include_sdn"}})
+	data, err := c.Call(ctx, http.MethodGet, "/nodes/"+url.PathEscape(node)+"/network",
+		url.Values{"type": {"include_sdn"}})
 	if err != nil || json.Unmarshal(data, &links) != nil {
 		return
 	}

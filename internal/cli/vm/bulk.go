@@ -54,7 +54,8 @@ func bulkShutdown(env *command.Env) *cobra.Command {
 		Use: "shutdown [VMID...]", Short: "Shut down guests in reverse startup order",
 		Example: "  sauh vm bulk shutdown --all --timeout 5m --force",
 	}
-	timeout := cmd.Flags().Duration("timeout", 0, "shutdown timeout per guest (default: from the startup option, or 3m)")
+	timeout := cmd.Flags().Duration("timeout", 0,
+		"shutdown timeout per guest (default: from the startup option, or 3m)")
 	force := cmd.Flags().Bool("force", false, "stop a guest when the timeout expires")
 	return bulkAction(env, "shutdown", func() (map[string]string, error) {
 		options := map[string]string{"force-stop": bit(*force)}
@@ -70,10 +71,12 @@ func bulkShutdown(env *command.Env) *cobra.Command {
 
 func bulkSuspend(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "suspend [VMID...]", Short: "Suspend or hibernate guests", Example: "  sauh vm bulk suspend --node n1 --todisk",
+		Use: "suspend [VMID...]", Short: "Suspend or hibernate guests",
+		Example: "  sauh vm bulk suspend --node n1 --todisk",
 	}
 	toDisk := cmd.Flags().Bool("todisk", false, "hibernate: save the memory to a storage and stop the guests")
-	storage := cmd.Flags().String("statestorage", "", "storage for --todisk (default: that of one of the guest's disks)")
+	storage := cmd.Flags().String("statestorage", "",
+		"storage for --todisk (default: that of one of the guest's disks)")
 	return bulkAction(env, "suspend", func() (map[string]string, error) {
 		options := map[string]string{"to-disk": bit(*toDisk)}
 		if *storage != "" && !*toDisk {

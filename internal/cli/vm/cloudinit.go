@@ -22,7 +22,8 @@ With a file name, print that file as it will be generated at the next start, wit
 
 Create the cloud-init drive with 'sauh vm set VMID --set scsi9=STORAGE:cloudinit'. It is regenerated
 at every start.`,
-		Example: "  sauh vm set 100 --set ciuser=ann --set ipconfig0=ip=dhcp\n  sauh vm cloudinit 100\n  sauh vm cloudinit 100 user",
+		Example: "  sauh vm set 100 --set ciuser=ann --set ipconfig0=ip=dhcp\n  sauh vm cloudinit 100\n" +
+			"  sauh vm cloudinit 100 user",
 	}
 	cmd.Args = command.OptionalArgs(1, "VMID", "FILE")
 	out := env.OutputFlag(cmd)

@@ -69,7 +69,9 @@ func consoleCommand(env noun) *cobra.Command {
 
 // console connects the terminal to the port until the guest closes it, the escape key is pressed or ctx is done. None
 // of these is an error.
-func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, node string, id model.VMID, escapeKey byte) error {
+func console(
+	ctx context.Context, env *command.Env, port io.ReadWriteCloser, node string, id model.VMID, escapeKey byte,
+) error {
 	fd, tty := output.Terminal(env.Stdin)
 	if tty {
 		state, err := term.MakeRaw(fd)

@@ -25,7 +25,8 @@ func TestOnATerminalProgressIsOneLineThatIsRewritten(t *testing.T) {
 	p.show(model.Progress{Phase: "copy", Round: 1})
 	p.end()
 	p.end()
-	if diff := cmp.Diff("\rpreparing the target\x1b[K\rcopy, round 1, dirty rate 0 B/s, expect\x1b[K\n", out.String()); diff != "" {
+	if diff := cmp.Diff("\rpreparing the target\x1b[K\rcopy, round 1, dirty rate 0 B/s, expect\x1b[K\n",
+		out.String()); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -60,7 +61,8 @@ func TestEscapeKeyEndsConsoleAndRestoresTerminal(t *testing.T) {
 	if diff := cmp.Diff(before, settings()); diff != "" {
 		t.Error(diff)
 	}
-	if want := "connected to guest 100 on node n1; press Ctrl-] to detach\r\n\r\ndetached from the console of guest 100\r\n"; errOut.String() != want {
+	if want := "connected to guest 100 on node n1; press Ctrl-] to detach\r\n\r\ndetached from the console of guest " +
+		"100\r\n"; errOut.String() != want {
 		t.Errorf("got %q, want %q", errOut.String(), want)
 	}
 }

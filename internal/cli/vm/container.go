@@ -18,7 +18,8 @@ import (
 func ctCommand(env noun) *cobra.Command {
 	cmd := command.Group("ct", "Manage containers",
 		"  sauh ct create 200 nas:vztmpl/debian.tar.zst --storage nas --ip dhcp --start\n  sauh ct enter 200",
-		ctCreate(env), ctSet(env), ctMigrate(env), ctInterfaces(env), ctExec(env), ctEnter(env), ctPush(env), ctPull(env),
+		ctCreate(env), ctSet(env), ctMigrate(env), ctInterfaces(env), ctExec(env), ctEnter(env), ctPush(env),
+		ctPull(env),
 		ctMount(env), ctUnmount(env), ctTrim(env), ctFsck(env), ctDF(env))
 	status := statusCommand(env)
 	status.Aliases = []string{"show"}

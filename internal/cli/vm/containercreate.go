@@ -52,7 +52,8 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 	f.StringVar(&o.sshKeys, "sshkeys", "", "file with public SSH keys for root")
 	f.BoolVar(&o.prompt, "password", false, "prompt for root's password")
 	f.BoolVar(&o.stdinPassword, "password-stdin", false, "read root's password from standard input")
-	f.BoolVar(&o.privileged, "privileged", false, "make the container's root the node's root; only for trusted workloads")
+	f.BoolVar(&o.privileged, "privileged", false,
+		"make the container's root the node's root; only for trusted workloads")
 	f.BoolVar(&o.request.Start, "start", false, "start the container after creating it")
 	f.BoolVar(&o.request.HAManaged, "ha", false, "make the container HA-managed; its volumes must be on shared storage")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -100,7 +101,8 @@ func (o *containerFlags) params() (map[string]string, error) {
 	if o.disk != "" {
 		gib, err := parseGiB(o.disk)
 		if err != nil {
-			return nil, command.UsageError(o.cmd, "--disk must be a size of at least 16M, such as 8, 8G or 512M, not %q", o.disk)
+			return nil, command.UsageError(o.cmd,
+				"--disk must be a size of at least 16M, such as 8, 8G or 512M, not %q", o.disk)
 		}
 		params["rootfs"] = cmp.Or(o.storage, "local") + ":" + strconv.FormatFloat(gib, 'f', -1, 64)
 	}

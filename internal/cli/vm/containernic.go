@@ -34,11 +34,15 @@ func newNICFlags(cmd *cobra.Command) *nicFlags {
 }
 
 func (n *nicFlags) given() []command.Setting {
-	return slices.DeleteFunc(slices.Clone(n.parts), func(s command.Setting) bool { return !n.cmd.Flags().Changed(s.Flag) })
+	return slices.DeleteFunc(slices.Clone(n.parts), func(s command.Setting) bool {
+		return !n.cmd.Flags().Changed(s.Flag)
+	})
 }
 
 // edit applies the flags to the NIC of an existing container. A nil receiver has no flags.
-func (n *nicFlags) edit(ctx context.Context, c *client.Client, node string, id model.VMID, set map[string]string) error {
+func (n *nicFlags) edit(
+	ctx context.Context, c *client.Client, node string, id model.VMID, set map[string]string,
+) error {
 	if n == nil || len(n.given()) == 0 {
 		return nil
 	}
@@ -56,7 +60,8 @@ func (n *nicFlags) apply(old string, set map[string]string) error {
 		return nil
 	}
 	if _, both := set["net0"]; both {
-		return command.UsageError(n.cmd, "--%s changes net0, which is also set as a whole; use one of them", given[0].Flag)
+		return command.UsageError(n.cmd, "--%s changes net0, which is also set as a whole; use one of them",
+			given[0].Flag)
 	}
 	if old == "" {
 		if old = "name=eth0,bridge=vmbr0"; !n.cmd.Flags().Changed("ip6") {
@@ -81,8 +86,10 @@ func (n *nicFlags) apply(old string, set map[string]string) error {
 	}
 	for _, version := range []string{"", "6"} {
 		static := func(o string) bool { return strings.HasPrefix(o, "ip"+version+"=") && strings.Contains(o, "/") }
-		if gateway, _ := n.cmd.Flags().GetString("gateway" + version); gateway != "" && !slices.ContainsFunc(options, static) {
-			return command.UsageError(n.cmd, "--gateway%s requires a static address: use --ip%[1]s ADDRESS/PREFIX", version)
+		if gateway, _ := n.cmd.Flags().GetString("gateway" + version); gateway != "" &&
+			!slices.ContainsFunc(options, static) {
+			return command.UsageError(n.cmd, "--gateway%s requires a static address: use --ip%[1]s ADDRESS/PREFIX",
+				version)
 		}
 	}
 	set["net0"] = strings.Join(options, ",")

@@ -87,7 +87,8 @@ func volumeTask(
 		if err != nil {
 			return err
 		}
-		return env.PrintTask(ctx, c, upid, fmt.Sprintf("%s of container %d", what, id), func(line string) (string, bool) {
+		return env.PrintTask(ctx, c, upid, fmt.Sprintf("%s of container %d",
+			what, id), func(line string) (string, bool) {
 			_, result, ok := strings.Cut(line, "INFO: ")
 			return result, ok
 		})
@@ -108,7 +109,8 @@ func ctDF(env noun) *cobra.Command {
 		rows := [][]string{{"NAME", "VOLUME", "SIZE", "USED", "AVAILABLE", "PATH"}}
 		for _, s := range all {
 			rows = append(rows, []string{
-				s.Key, s.Volume, units.FormatBytes(s.Total), units.FormatBytes(s.Used), units.FormatBytes(s.Available), s.Path,
+				s.Key, s.Volume, units.FormatBytes(s.Total), units.FormatBytes(s.Used), units.FormatBytes(s.Available),
+				s.Path,
 			})
 		}
 		return out.Print(all, func(w io.Writer) { output.Table(w, rows...) })

@@ -15,7 +15,8 @@ import (
 func destroyCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "destroy VMID", Short: "Delete a stopped guest and its volumes",
-		Long: "Delete a stopped guest with its volumes, snapshots, port forwards, permissions and pool membership. Its\n" +
+		Long: "Delete a stopped guest with its volumes, snapshots, port forwards, permissions and pool " +
+			"membership. Its\n" +
 			"backups stay. On a terminal, the command names these settings and asks for confirmation.",
 		Example: "  sauh vm destroy 100 --purge",
 	}

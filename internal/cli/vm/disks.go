@@ -72,7 +72,9 @@ func snapshotCommand(env noun) *cobra.Command {
 		cmd.Flags().BoolVar(&r.Memory, "vmstate", false, "include the memory of a running guest")
 	}
 	cmd.Flags().StringVar(&r.Description, "description", "", "description")
-	return diskTask(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string { return "snapshot created: " + args[0] },
+	return diskTask(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string {
+		return "snapshot created: " + args[0]
+	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Name = args[0]
 			return c.CreateSnapshot(ctx, node, id, r)
@@ -80,7 +82,10 @@ func snapshotCommand(env noun) *cobra.Command {
 }
 
 func snapshotsCommand(env noun) *cobra.Command {
-	cmd := &cobra.Command{Use: "snapshots VMID", Short: "List or delete a guest's snapshots", Example: "  sauh vm snapshots 100\n  sauh vm snapshots delete 100 before-upgrade", Args: command.Args("VMID")}
+	cmd := &cobra.Command{
+		Use: "snapshots VMID", Short: "List or delete a guest's snapshots",
+		Example: "  sauh vm snapshots 100\n  sauh vm snapshots delete 100 before-upgrade", Args: command.Args("VMID"),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		list, err := c.Snapshots(ctx, node, id)
@@ -94,7 +99,9 @@ func snapshotsCommand(env noun) *cobra.Command {
 				if s.State != "" {
 					name += " (" + s.State + ")"
 				}
-				rows = append(rows, []string{name, s.Parent, env.FormatTime(s.Time), output.YesNo(s.Memory == 1), s.Description})
+				rows = append(rows, []string{
+					name, s.Parent, env.FormatTime(s.Time), output.YesNo(s.Memory == 1), s.Description,
+				})
 			}
 			if env.containers() {
 				for i := range rows {
@@ -110,9 +117,15 @@ func snapshotsCommand(env noun) *cobra.Command {
 
 func snapshotDeleteCommand(env noun) *cobra.Command {
 	force := false
-	cmd := &cobra.Command{Use: "delete VMID NAME", Short: "Delete a snapshot at any position in the snapshot tree", Example: "  sauh vm snapshots delete 100 before-upgrade"}
-	cmd.Flags().BoolVar(&force, "force", false, "remove the snapshot from the configuration even if a storage fails to delete it")
-	return diskTask(env, cmd, "snapshot deletion", []string{"NAME"}, func(args []string) string { return "snapshot " + args[0] + " removed" },
+	cmd := &cobra.Command{
+		Use: "delete VMID NAME", Short: "Delete a snapshot at any position in the snapshot tree",
+		Example: "  sauh vm snapshots delete 100 before-upgrade",
+	}
+	cmd.Flags().BoolVar(&force, "force", false,
+		"remove the snapshot from the configuration even if a storage fails to delete it")
+	return diskTask(env, cmd, "snapshot deletion", []string{"NAME"}, func(args []string) string {
+		return "snapshot " + args[0] + " removed"
+	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.DeleteSnapshot(ctx, node, id, args[0], force)
 		})
@@ -122,13 +135,16 @@ func rollbackCommand(env noun) *cobra.Command {
 	start := false
 	cmd := &cobra.Command{
 		Use: "rollback VMID NAME", Short: "Roll back a guest to a snapshot, discarding later changes",
-		Long: env.either("A running guest is stopped first. If the snapshot includes memory, the guest resumes from that\n"+
+		Long: env.either("A running guest is stopped first. If the snapshot includes memory, "+
+			"the guest resumes from that\n"+
 			"state. Otherwise it remains stopped unless you use --start.",
 			"A running container is stopped first. It remains stopped unless you use --start."),
 		Example: "  sauh vm rollback 100 before-upgrade --start",
 	}
 	cmd.Flags().BoolVar(&start, "start", false, "start the guest after the rollback")
-	return diskTask(env, cmd, "rollback", []string{"NAME"}, func(args []string) string { return "rolled back to snapshot " + args[0] },
+	return diskTask(env, cmd, "rollback", []string{"NAME"}, func(args []string) string {
+		return "rolled back to snapshot " + args[0]
+	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.Rollback(ctx, node, id, args[0], start)
 		})
@@ -154,7 +170,9 @@ func cloneCommand(env noun) *cobra.Command {
 	f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: the format of each source disk)")
 	f.StringVar(&r.Target, "target", "", "target node")
 	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
-	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string { return "cloned to " + env.word() + " " + args[0] },
+	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string {
+		return "cloned to " + env.word() + " " + args[0]
+	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			var err error
 			if r.NewID, err = model.ParseVMID(args[0]); err != nil {
@@ -168,13 +186,16 @@ func cloneCommand(env noun) *cobra.Command {
 func templateCommand(env noun) *cobra.Command {
 	disk := ""
 	cmd := &cobra.Command{
-		Use: "template VMID", Short: "Convert a stopped guest to a template for linked clones; it cannot be started again",
+		Use:     "template VMID",
+		Short:   "Convert a stopped guest to a template for linked clones; it cannot be started again",
 		Example: "  sauh vm template 100",
 	}
 	if !env.containers() {
 		cmd.Flags().StringVar(&disk, "disk", "", "convert only this disk to a base image for linked clones")
 	}
-	return diskTask(env, cmd, "template", nil, fixedResult("converted to a template"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+	return diskTask(env, cmd, "template", nil, fixedResult("converted to a template"), func(
+		ctx context.Context, c *client.Client, node string, id model.VMID, _ []string,
+	) (string, error) {
 		return c.MakeTemplate(ctx, node, id, disk)
 	})
 }
@@ -186,7 +207,9 @@ func unlockCommand(env noun) *cobra.Command {
 			env.either(" A hibernated guest loses its saved memory and\nboots normally at its next start.", ""),
 		Example: "  sauh vm unlock 100",
 	}
-	return diskTask(env, cmd, "unlock", nil, fixedResult("unlocked"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+	return diskTask(env, cmd, "unlock", nil, fixedResult("unlocked"), func(
+		ctx context.Context, c *client.Client, node string, id model.VMID, _ []string,
+	) (string, error) {
 		return c.UnlockGuest(ctx, node, id)
 	})
 }
@@ -194,7 +217,8 @@ func unlockCommand(env noun) *cobra.Command {
 func vmDisk(env noun) *cobra.Command {
 	return command.Group("disk", "Import, export, resize, move, reassign and rescan guest disks",
 		"  sauh vm disk resize 100 virtio0 +4G\n  sauh vm disk move 100 virtio0 --storage fast --delete",
-		diskResizeCommand(env), diskMoveCommand(env), diskReassignCommand(env), diskRescanCommand(env), vmDiskImport(env), vmDiskExport(env))
+		diskResizeCommand(env), diskMoveCommand(env), diskReassignCommand(env), diskRescanCommand(env),
+		vmDiskImport(env), vmDiskExport(env))
 }
 
 func vmDiskImport(env noun) *cobra.Command {
@@ -208,7 +232,9 @@ func vmDiskImport(env noun) *cobra.Command {
 	}
 	cmd.Flags().StringVar(&name, "storage", "", "target storage (required)")
 	cmd.Flags().StringVar(&format, "format", "", "raw or qcow2 (default: the storage's default format)")
-	return diskTask(env, cmd, "import", []string{"DISK", "IMAGE"}, func(args []string) string { return "disk " + args[0] + " imported from " + args[1] },
+	return diskTask(env, cmd, "import", []string{"DISK", "IMAGE"}, func(args []string) string {
+		return "disk " + args[0] + " imported from " + args[1]
+	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			if name == "" {
 				return "", command.UsageError(cmd, "%s needs --storage", cmd.CommandPath())
@@ -226,10 +252,13 @@ func vmDiskExport(env noun) *cobra.Command {
 	var r api.ExportDiskRequest
 	cmd := &cobra.Command{
 		Use: "export VMID DISK FILE", Short: "Export a disk to a new file on the guest's node",
-		Long:    "The guest must be stopped, unless you export a snapshot with --snapshot.\nExisting files are never overwritten.",
-		Example: "  sauh vm disk export 100 virtio0 /root/web.qcow2\n  sauh vm disk export 100 virtio0 /root/web.vmdk --snapshot before-upgrade",
+		Long: "The guest must be stopped, unless you export a snapshot with --snapshot.\n" +
+			"Existing files are never overwritten.",
+		Example: "  sauh vm disk export 100 virtio0 /root/web.qcow2\n  sauh vm disk export 100 virtio0 " +
+			"/root/web.vmdk --snapshot before-upgrade",
 	}
-	cmd.Flags().StringVar(&r.Format, "format", "", "raw, qcow2 or vmdk (default: based on the file extension; .img is raw)")
+	cmd.Flags().StringVar(&r.Format, "format", "",
+		"raw, qcow2 or vmdk (default: based on the file extension; .img is raw)")
 	cmd.Flags().StringVar(&r.Snapshot, "snapshot", "", "snapshot to export (default: the current disk content)")
 	return diskTask(env, cmd, "export", []string{"DISK", "FILE"}, func(args []string) string {
 		return "disk " + args[0] + " exported to " + r.File + " on its node"
@@ -254,7 +283,8 @@ func fileOn(ctx context.Context, env *command.Env, c *client.Client, node, file 
 		return "", err
 	}
 	if elsewhere {
-		return "", fmt.Errorf("the guest is on node %s, but %s is relative to this host; specify an absolute path on that node, such as /root/%s", node, file, filepath.Base(file))
+		return "", fmt.Errorf("the guest is on node %s, but %s is relative to this host; specify an absolute path on "+
+			"that node, such as /root/%s", node, file, filepath.Base(file))
 	}
 	return filepath.Abs(file)
 }
@@ -277,12 +307,17 @@ func diskResizeCommand(env noun) *cobra.Command {
 		cmd.Short = "Grow a volume and its file system to SIZE (20G) or by SIZE (+4G)"
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		if flag, ok := strings.CutPrefix(err.Error(), "unknown shorthand flag: '"); ok && flag[0] >= '0' && flag[0] <= '9' { // -1G
-			return command.UsageError(cmd, "disks cannot be shrunk: specify a new size such as 20G or an increment such as +4G")
+		// -1G
+		if flag, ok := strings.CutPrefix(err.Error(), "unknown shorthand flag: '"); ok && flag[0] >= '0' &&
+			flag[0] <= '9' {
+			return command.UsageError(cmd,
+				"disks cannot be shrunk: specify a new size such as 20G or an increment such as +4G")
 		}
 		return cmd.Root().FlagErrorFunc()(cmd, err)
 	})
-	return diskTask(env, cmd, "resizing", []string{"DISK", "SIZE"}, func(args []string) string { return "disk resized: " + args[0] },
+	return diskTask(env, cmd, "resizing", []string{"DISK", "SIZE"}, func(args []string) string {
+		return "disk resized: " + args[0]
+	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.ResizeDisk(ctx, node, id, args[0], args[1])
 		})
@@ -298,7 +333,9 @@ func diskMoveCommand(env noun) *cobra.Command {
 	cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: the current format)")
 	cmd.Flags().BoolVar(&r.Delete, "delete", false, "delete the source volume instead of keeping it as an unused disk")
 	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
-	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string { return "disk " + args[0] + " moved" },
+	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string {
+		return "disk " + args[0] + " moved"
+	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Disk = args[0]
 			r.Bandwidth.KiB = limit()
@@ -310,14 +347,17 @@ func diskReassignCommand(env noun) *cobra.Command {
 	var r api.ReassignDiskRequest
 	cmd := &cobra.Command{
 		Use: "reassign VMID DISK TARGET-VMID", Short: "Give a disk to another guest on the same node",
-		Long: "The volume is renamed and keeps its options. The source guest must be stopped, unless DISK is an unused\n" +
+		Long: "The volume is renamed and keeps its options. The source guest must be stopped, " +
+			"unless DISK is an unused\n" +
 			"disk. A disk that a snapshot uses cannot be reassigned.",
 		Example: "  sauh vm disk reassign 100 scsi1 101 --as scsi3",
 	}
 	cmd.Flags().StringVar(&r.TargetDisk, "as", "", "key of the disk in the target guest (default: DISK)")
 	result := func(args []string) string { return "disk " + args[0] + " reassigned to " + env.word() + " " + args[1] }
 	return diskTask(env, cmd, "disk reassignment", []string{"DISK", "TARGET-VMID"}, result,
-		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (upid string, err error) {
+		func(
+			ctx context.Context, c *client.Client, node string, id model.VMID, args []string,
+		) (upid string, err error) {
 			r.Disk = args[0]
 			if r.Target, err = model.ParseVMID(args[1]); err != nil {
 				return "", err

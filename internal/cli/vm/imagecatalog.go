@@ -67,7 +67,8 @@ func imagePull(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pull NAME", Short: "Download the current version of an image, and print its volume ID",
 		Long: "Download and verify an image of the catalog. New guests then use this version; older ones are kept.\n" +
-			"A name that starts with " + registryScheme + " is an image in an OCI registry, which becomes a container template.",
+			"A name that starts with " + registryScheme +
+			" is an image in an OCI registry, which becomes a container template.",
 		Example: "  sauh image pull debian:13\n  sauh image pull ubuntu:24.04 --container --storage nas\n" +
 			"  sauh image pull docker://docker.io/library/nginx:1.28 --storage nas",
 		Args: command.Args("NAME"),

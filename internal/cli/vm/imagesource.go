@@ -64,9 +64,13 @@ func sourceRow(s api.ImageSource) []string {
 func sourceFlags(cmd *cobra.Command) *command.Settings {
 	return command.SettingFlags(cmd.Flags(),
 		command.Setting{Flag: "url", Key: "url", Help: "URL of the index, or of the builder's Debian mirror"},
-		command.Setting{Flag: "key", Key: "key", Help: "file with the OpenPGP public key that must have signed the index"},
+		command.Setting{
+			Flag: "key", Key: "key", Help: "file with the OpenPGP public key that must have signed the index",
+		},
 		command.Setting{Flag: "comment", Key: "comment", Help: "description of the source"},
-		command.Setting{Flag: "disable", Key: "disable", Help: "disable the source, or enable it with =false", Bool: true},
+		command.Setting{
+			Flag: "disable", Key: "disable", Help: "disable the source, or enable it with =false", Bool: true,
+		},
 	)
 }
 
@@ -98,7 +102,8 @@ func readKey(settings map[string]string) error {
 func sourceAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME", Short: "Add an image source",
-		Long: "Add an image source, which takes precedence over the built-in ones. Its index is read and verified first.\n" +
+		Long: "Add an image source, which takes precedence over the built-in ones. Its index is read and verified " +
+			"first.\n" +
 			"The type is index for Sauh's JSON index, aplinfo for Proxmox VE's template index, or builder to build\n" +
 			"Debian on the nodes from a package mirror.",
 		Example: "  sauh image source add site --url https://images.example.org/index.json --key site.asc\n" +

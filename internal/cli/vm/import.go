@@ -24,7 +24,8 @@ import (
 
 // importCommand is `sauh import`, which imports guests from another system.
 func importCommand(env *command.Env) *cobra.Command {
-	return command.Group("import", "Import guests from another platform", "  sauh import pve /root/etc-pve", importPVE(env))
+	return command.Group("import", "Import guests from another platform", "  sauh import pve /root/etc-pve",
+		importPVE(env))
 }
 
 // pveImport is one run of `sauh import pve`.
@@ -58,7 +59,8 @@ disks to another storage and map it with --storage OLD=NEW. Stop the guests in P
 		"also import each guest's pool, firewall rules, replication jobs and HA resource")
 	flags.StringToStringVar(&im.mapping.Storages, "storage", nil,
 		"map a Proxmox VE storage to the storage that now holds its disks, as OLD=NEW")
-	volumes := flags.StringArray("volume", nil, "map one volume or path, as OLD=NEW; OLD=none leaves it out (repeatable)")
+	volumes := flags.StringArray("volume", nil,
+		"map one volume or path, as OLD=NEW; OLD=none leaves it out (repeatable)")
 	flags.StringVar(&im.node, "node", client.LocalNode, "target node")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -105,7 +107,8 @@ func (im *pveImport) apply(ctx context.Context, guests []*pveimport.Guest) error
 		failed += im.restoreSettings(ctx, g)
 	}
 	if failed > 0 {
-		return fmt.Errorf("the guests were imported, but without %s; see the warnings", output.Plural(failed, "setting"))
+		return fmt.Errorf("the guests were imported, but without %s; see the warnings",
+			output.Plural(failed, "setting"))
 	}
 	return nil
 }
@@ -281,12 +284,14 @@ func (im *pveImport) subvolumeRemedy(g *pveimport.Guest, move pveimport.Move) st
 	from, _, _ := strings.Cut(move.Volume, ":")
 	to, name, _ := strings.Cut(im.mapping.CopyName(g.ID, move), ":")
 	if target, exists := im.mapping.Targets[to]; !exists || target.Block {
-		return text + "map its storage to a directory or NFS storage with --storage " + from + "=NEW, and run the import " +
-			"again for the command that creates the image"
+		return text + "map its storage to a directory or NFS storage with --storage " + from +
+			"=NEW, and run the import again for the command that creates the image"
 	}
 	return fmt.Sprintf("%sin Proxmox VE, run `d=$(pvesm path %s) && mke2fs -t ext4 -d \"$d\" "+
-		"-E root_owner=$(stat -c %%u:%%g \"$d\") part %s && mv -n part %s`, and put that file in images/%s on storage %s",
-		text, output.ShellQuote(move.Volume), pveimport.SizeOf(g.File, move.Reference), path.Base(name), path.Dir(name), to)
+		"-E root_owner=$(stat -c %%u:%%g \"$d\") part %s && mv -n part "+
+		"%s`, and put that file in images/%s on storage %s",
+		text, output.ShellQuote(move.Volume), pveimport.SizeOf(g.File, move.Reference), path.Base(name), path.Dir(name),
+		to)
 }
 
 func storageRemedy(name string, storages []pveconf.Section) string {
@@ -301,13 +306,16 @@ func storageRemedy(name string, storages []pveconf.Section) string {
 	}
 	switch s.Type {
 	case "dir":
-		return fmt.Sprintf("; once its files are in place, run `sauh storage add dir %s --path %s`", s.ID, output.ShellQuote(dir))
+		return fmt.Sprintf("; once its files are in place, run `sauh storage add dir %s --path %s`",
+			s.ID, output.ShellQuote(dir))
 	case "cifs", "cephfs", "glusterfs":
 		dir = output.ShellQuote(cmp.Or(dir, "/mnt/pve/"+s.ID))
-		return fmt.Sprintf("; mount it at %s on each node, then run `sauh storage add dir %s --path %s --shared`", dir, s.ID, dir)
+		return fmt.Sprintf("; mount it at %s on each node, then run `sauh storage add dir %s --path %s --shared`",
+			dir, s.ID, dir)
 	}
 	if pveconf.StorageTypeOf(s.Type).Formats != nil {
 		return fmt.Sprintf(": `%s`", storage.AddCommandLine(s))
 	}
-	return fmt.Sprintf(" (its type was %s); copy its disks to a directory storage and use --storage %s=NEW", s.Type, s.ID)
+	return fmt.Sprintf(" (its type was %s); copy its disks to a directory storage and use --storage %s=NEW",
+		s.Type, s.ID)
 }

@@ -67,7 +67,8 @@ func readPVE(dir string) (*pveTree, error) {
 			_, err = textfile.Decode(text)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			t.warnings = append(t.warnings, fmt.Sprintf("cannot read %s, so the report may omit its settings: %v", name, err))
+			t.warnings = append(t.warnings,
+				fmt.Sprintf("cannot read %s, so the report may omit its settings: %v", name, err))
 		}
 	}
 	return t, nil
@@ -146,11 +147,12 @@ func (t *pveTree) add(path, root, node string, container bool) {
 	switch {
 	case i < 0:
 		t.guests = append(t.guests, g)
-	case bytes.Equal(t.guests[i].File, text) && (t.guests[i].Node == "" || node == ""): // scp follows the links of /etc/pve
+	case bytes.Equal(t.guests[i].File, text) && (t.guests[i].Node == "" || node == ""):
+		// scp follows the links of /etc/pve
 		t.guests[i].Node = cmp.Or(t.guests[i].Node, node)
 	default:
-		t.guests[i].Problems = append(t.guests[i].Problems, fmt.Sprintf("guest %d has a second configuration file, %s; "+
-			"remove the outdated one", id, path))
+		t.guests[i].Problems = append(t.guests[i].Problems,
+			fmt.Sprintf("guest %d has a second configuration file, %s; remove the outdated one", id, path))
 	}
 }
 

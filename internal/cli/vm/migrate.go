@@ -53,8 +53,11 @@ func migrationCommand(env noun, cmd *cobra.Command, r *api.MigrateRequest, apply
 		}
 		applyFlags()
 		if *check {
-			if *r != (api.MigrateRequest{Target: r.Target, Online: r.Online, Restart: r.Restart, TargetStorage: r.TargetStorage}) {
-				return command.UsageError(cmd, "--check uses the default migration settings; only --to and --targetstorage apply")
+			if *r != (api.MigrateRequest{
+				Target: r.Target, Online: r.Online, Restart: r.Restart, TargetStorage: r.TargetStorage,
+			}) {
+				return command.UsageError(cmd,
+					"--check uses the default migration settings; only --to and --targetstorage apply")
 			}
 			return checkMigration(ctx, c, out, node, id, *r)
 		}
@@ -104,13 +107,20 @@ func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f := cmd.Flags()
 	limit := bandwidthFlag(cmd, "datacenter.cfg, storage.cfg, migrate_speed")
 	targetStorageFlag(cmd, r)
-	f.StringVar(&r.Type, "migration-type", "", "secure (encrypted) or insecure memory transfer (default: datacenter.cfg, or secure)")
-	f.StringVar(&r.Network, "migration-network", "", "migration network, such as 10.10.3.0/24 (default: datacenter.cfg, or the cluster network)")
-	f.DurationVar(&r.Downtime, "downtime", 0, "initial downtime limit, such as 300ms (default: migrate_downtime, or 100ms)")
-	f.StringVar(&r.Convergence, "convergence", "", "strategy if the migration does not converge: throttle, postcopy or none (default throttle)")
-	f.IntVar(&r.Channels, "channels", 0, "number of additional parallel connections (default 2; none with post-copy or without encryption, and never with encryption on QEMU 10.0 or 10.1)")
-	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd for encrypted migrations; none with post-copy, or with encryption on QEMU 10.0 or 10.1)")
-	multipath := f.Bool("multipath", false, "use both networks at once, which adds 200 ms of downtime (default: datacenter.cfg, or one network)")
+	f.StringVar(&r.Type, "migration-type", "",
+		"secure (encrypted) or insecure memory transfer (default: datacenter.cfg, or secure)")
+	f.StringVar(&r.Network, "migration-network", "",
+		"migration network, such as 10.10.3.0/24 (default: datacenter.cfg, or the cluster network)")
+	f.DurationVar(&r.Downtime, "downtime", 0,
+		"initial downtime limit, such as 300ms (default: migrate_downtime, or 100ms)")
+	f.StringVar(&r.Convergence, "convergence", "",
+		"strategy if the migration does not converge: throttle, postcopy or none (default throttle)")
+	f.IntVar(&r.Channels, "channels", 0, "number of additional parallel connections (default 2; "+
+		"none with post-copy or without encryption, and never with encryption on QEMU 10.0 or 10.1)")
+	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd for encrypted migrations; "+
+		"none with post-copy, or with encryption on QEMU 10.0 or 10.1)")
+	multipath := f.Bool("multipath", false,
+		"use both networks at once, which adds 200 ms of downtime (default: datacenter.cfg, or one network)")
 	return func() {
 		r.BandwidthKiB = limit()
 		if f.Changed("multipath") {
@@ -156,13 +166,15 @@ func (mv *migration) follow(ctx context.Context) error {
 	case errors.As(err, &ended):
 		return fmt.Errorf("%s cancelled: the guest remains on node %s", what, mv.from)
 	}
-	return fmt.Errorf("cancelled the %s, but could not confirm that it stopped: %w; see 'sauh task status %s'", what, err, mv.upid)
+	return fmt.Errorf("cancelled the %s, but could not confirm that it stopped: %w; see 'sauh task status %s'",
+		what, err, mv.upid)
 }
 
 func (mv *migration) report(out *command.Printer) error {
 	p := mv.progress.last
 	result := map[string]any{
-		"vmid": mv.id, "from": mv.from, "to": mv.to, "task": mv.upid, "total_ms": p.TotalMS, "downtime_ms": p.DowntimeMS,
+		"vmid": mv.id, "from": mv.from, "to": mv.to, "task": mv.upid, "total_ms": p.TotalMS,
+		"downtime_ms":       p.DowntimeMS,
 		"transferred_bytes": p.TransferredBytes, "rounds": p.Round,
 	}
 	return out.Print(result, func(w io.Writer) {
@@ -170,7 +182,8 @@ func (mv *migration) report(out *command.Printer) error {
 			fmt.Fprintf(w, "%s %d migrated from node %s to node %s\n", mv.env.word(), mv.id, mv.from, mv.to)
 			return
 		}
-		fmt.Fprintf(w, "%s %d migrated from node %s to node %s in %s, downtime %s\n", mv.env.word(), mv.id, mv.from, mv.to,
+		fmt.Fprintf(w, "%s %d migrated from node %s to node %s in %s, downtime %s\n",
+			mv.env.word(), mv.id, mv.from, mv.to,
 			output.Milliseconds(p.TotalMS), output.Milliseconds(p.DowntimeMS))
 	})
 }

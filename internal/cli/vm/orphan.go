@@ -18,13 +18,15 @@ import (
 )
 
 func vmOrphan(env *command.Env) *cobra.Command {
-	return command.Group("orphan", "Manage the guests of removed nodes", "  sauh vm orphan list\n  sauh vm orphan restore 100 --to n2",
+	return command.Group("orphan", "Manage the guests of removed nodes",
+		"  sauh vm orphan list\n  sauh vm orphan restore 100 --to n2",
 		orphanList(env), orphanRestore(env), orphanDiscard(env))
 }
 
 func orphanList(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the guests whose node was removed", Example: "  sauh vm orphan list", Args: command.Args(),
+		Use: "list", Short: "List the guests whose node was removed", Example: "  sauh vm orphan list",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -51,7 +53,9 @@ func orphanList(env *command.Env) *cobra.Command {
 }
 
 // selectOrphans returns the orphaned guests with the IDs in args, or all of those that the node from owned.
-func selectOrphans(ctx context.Context, cmd *cobra.Command, c *client.Client, args []string, from string) ([]api.OrphanedGuest, error) {
+func selectOrphans(
+	ctx context.Context, cmd *cobra.Command, c *client.Client, args []string, from string,
+) ([]api.OrphanedGuest, error) {
 	if (len(args) == 0) == (from == "") {
 		return nil, command.UsageError(cmd, "specify either guest IDs or --from NODE")
 	}
@@ -81,7 +85,9 @@ func selectOrphans(ctx context.Context, cmd *cobra.Command, c *client.Client, ar
 }
 
 // eachOrphan continues after a failure, so that one guest does not hold up the others.
-func eachOrphan(ctx context.Context, env *command.Env, guests []api.OrphanedGuest, do func(api.OrphanedGuest) error) error {
+func eachOrphan(
+	ctx context.Context, env *command.Env, guests []api.OrphanedGuest, do func(api.OrphanedGuest) error,
+) error {
 	failed := 0
 	for _, g := range guests {
 		err := do(g)
@@ -113,7 +119,8 @@ also requires --node-is-off.`,
 	}
 	to := cmd.Flags().String("to", "", "target node (required)")
 	from := cmd.Flags().String("from", "", "restore all orphaned guests of this removed node")
-	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "use replicas, and remove missing disks from the configuration")
+	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false,
+		"use replicas, and remove missing disks from the configuration")
 	cmd.Flags().BoolVar(&r.NodeIsOff, "node-is-off", false,
 		"confirm that the removed machine is powered off or reinstalled; if it is not, the guest runs twice")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -154,7 +161,8 @@ On a terminal, the command asks for confirmation.`,
 			return err
 		}
 		if _, tty := output.Terminal(env.Stdin); tty && !*sure {
-			switch yes, err := env.Confirm("Delete the configuration of " + output.Plural(len(guests), "orphaned guest") + "?"); {
+			switch yes, err := env.Confirm("Delete the configuration of " + output.Plural(len(guests),
+				"orphaned guest") + "?"); {
 			case err != nil:
 				return err
 			case !yes:
@@ -167,7 +175,8 @@ On a terminal, the command asks for confirmation.`,
 			}
 			env.Say("guest %s discarded", g.VMID)
 			for _, volume := range g.SharedDisks {
-				env.Say("%s is kept; delete it with 'sauh storage free %s' once the removed machine is off", volume, output.ShellQuote(volume))
+				env.Say("%s is kept; delete it with 'sauh storage free %s' once the removed machine is off",
+					volume, output.ShellQuote(volume))
 			}
 			return nil
 		})

@@ -46,7 +46,8 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 	cmd.Flags().BoolVar(&r.Start, "start", false, "start the guest on the target node")
 	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false,
 		"proceed even if replicas are stale or older than their job allows, and omit disks that have no replica")
-	cmd.Flags().BoolVar(&r.NodeIsOff, "node-is-off", false, "confirm that the failed node is powered off; if it is not, the guest runs twice")
+	cmd.Flags().BoolVar(&r.NodeIsOff, "node-is-off", false,
+		"confirm that the failed node is powered off; if it is not, the guest runs twice")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])
 		if err != nil {
@@ -78,13 +79,16 @@ func powerCommand(env noun, cmd *cobra.Command, verb, result string, r *api.Powe
 	if verb != "reboot" {
 		cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	}
-	return guestTask(env, cmd, verb, result, func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
+	return guestTask(env, cmd, verb, result, func(
+		ctx context.Context, c *client.Client, node string, id model.VMID,
+	) (string, error) {
 		return c.PowerAction(ctx, node, id, verb, *r)
 	})
 }
 
 func switchCommand(env noun, verb, short, result string) *cobra.Command {
-	return powerCommand(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}, verb, result, &api.PowerRequest{})
+	return powerCommand(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"},
+		verb, result, &api.PowerRequest{})
 }
 
 func startCommand(env noun) *cobra.Command {
@@ -101,7 +105,8 @@ func runCommand(env noun, verb, short, result string) *cobra.Command {
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 			state = func() string {
 				if st, err := c.GuestStatus(ctx, node, id); err == nil && st.HA.Managed == 1 && st.Status == "stopped" {
-					return "start requested from HA; if it does not start, see `sauh ha explain " + env.kind.SID(id) + "`"
+					return "start requested from HA; if it does not start, see `sauh ha explain " + env.kind.SID(id) +
+						"`"
 				}
 				return result + " on node " + node
 			}
@@ -112,7 +117,8 @@ func runCommand(env noun, verb, short, result string) *cobra.Command {
 func stopCommand(env noun) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
-		Use: "stop VMID", Short: "Stop a guest immediately, like a power loss", Example: "  sauh vm stop 100\n  sauh vm stop 100 --overrule-shutdown",
+		Use: "stop VMID", Short: "Stop a guest immediately, like a power loss",
+		Example: "  sauh vm stop 100\n  sauh vm stop 100 --overrule-shutdown",
 	}
 	if !env.containers() {
 		cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "time to wait for QEMU to exit before killing it")
@@ -148,14 +154,18 @@ func rebootCommand(env noun) *cobra.Command {
 func vmSuspend(env noun) *cobra.Command {
 	r, toDisk, where := api.PowerRequest{}, false, ""
 	cmd := &cobra.Command{
-		Use: "suspend VMID", Short: "Suspend or hibernate a guest", Example: "  sauh vm suspend 100\n  sauh vm suspend 100 --todisk",
+		Use: "suspend VMID", Short: "Suspend or hibernate a guest",
+		Example: "  sauh vm suspend 100\n  sauh vm suspend 100 --todisk",
 		Long: "With --todisk, the guest is hibernated: its memory is saved to a storage and it is stopped.\n" +
 			"Run 'sauh vm start' or 'sauh vm resume' to resume it.",
 	}
 	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	cmd.Flags().BoolVar(&toDisk, "todisk", false, "hibernate: save the memory to a storage and stop the guest")
-	cmd.Flags().StringVar(&where, "statestorage", "", "storage for --todisk (default: the storage of one of the guest's disks)")
-	return guestTask(env, cmd, "suspend", "suspended", func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
+	cmd.Flags().StringVar(&where, "statestorage", "",
+		"storage for --todisk (default: the storage of one of the guest's disks)")
+	return guestTask(env, cmd, "suspend", "suspended", func(
+		ctx context.Context, c *client.Client, node string, id model.VMID,
+	) (string, error) {
 		if toDisk {
 			return c.SuspendToDisk(ctx, node, id, where)
 		}
@@ -226,7 +236,8 @@ func vmMonitor(env noun) *cobra.Command {
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 			reply, err := c.Monitor(ctx, node, id, strings.Join(args[1:], " "))
 			if unknown, ok := strings.CutPrefix(reply, "unknown command: "); ok && err == nil {
-				return fmt.Errorf("unknown QEMU monitor command %s; run 'sauh vm monitor %d help' to list the commands", strings.TrimSpace(unknown), id)
+				return fmt.Errorf("unknown QEMU monitor command %s; run 'sauh vm monitor %d help' to list the commands",
+					strings.TrimSpace(unknown), id)
 			}
 			if err == nil && reply != "" {
 				env.Say("%s", strings.TrimRight(strings.ReplaceAll(reply, "\r\n", "\n"), "\n"))

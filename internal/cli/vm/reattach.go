@@ -24,8 +24,9 @@ the guest back to the node that has it.
 
 A disk becomes an unused volume if its key is taken, or if HA could not recover the guest with it.
 Saved memory always does, and is never resumed.`,
-		Example: "  sauh vm reattach 100 --list\n  sauh vm reattach 100\n  sauh vm reattach 100 --only unused0 --discard",
-		Args:    command.Args("VMID"),
+		Example: "  sauh vm reattach 100 --list\n  sauh vm reattach 100\n  sauh vm reattach 100 --only unused0 " +
+			"--discard",
+		Args: command.Args("VMID"),
 	}
 	only := cmd.Flags().String("only", "", "only the line with this key or volume")
 	discard := cmd.Flags().Bool("discard", false, "stop reporting the lines instead; no volume is deleted")

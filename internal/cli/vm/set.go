@@ -32,7 +32,8 @@ next start. List them with 'sauh vm pending' and discard them with --revert.
 
 Deleting a disk keeps its volume as unused[n]. To delete the volume, delete that entry or use
 --force.`,
-		Example: "  sauh vm set 100 --memory 1024 --set onboot=1 --delete net1\n  sauh vm set 100 --virtio1 nas:4\n  sauh vm set 100 --revert memory",
+		Example: "  sauh vm set 100 --memory 1024 --set onboot=1 --delete net1\n  sauh vm set 100 --virtio1 nas:4\n" +
+			"  sauh vm set 100 --revert memory",
 	}
 	cmd.Flags().BoolVar(&e.Force, "force", false, "with --delete: also delete the disks' volumes")
 	cmd.Flags().BoolVar(&e.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
@@ -58,7 +59,8 @@ func editCommand(env noun, cmd *cobra.Command, e *api.GuestEdit, keys *settings)
 		}
 		err = c.EditGuest(ctx, node, id, *e)
 		if e.Digest != "" && errors.Is(err, model.ErrConflict) {
-			return fmt.Errorf("nothing was changed: the configuration of %s %d no longer matches digest %s; see '%s config %d --output json'",
+			return fmt.Errorf("nothing was changed: the configuration of %s %d no longer matches digest %s; "+
+				"see '%s config %d --output json'",
 				env.word(), id, e.Digest, env.kind.Command(), id)
 		}
 		if err != nil {
@@ -114,7 +116,8 @@ func pendingHint(ctx context.Context, c *client.Client, node string, id model.VM
 	case len(now) == 0:
 		return "; pending until the next start: " + strings.Join(later, ", ")
 	}
-	return "; applied immediately: " + strings.Join(now, ", ") + "; pending until the next start: " + strings.Join(later, ", ")
+	return "; applied immediately: " + strings.Join(now, ", ") + "; pending until the next start: " +
+		strings.Join(later, ", ")
 }
 
 func pendingCommand(env noun) *cobra.Command {

@@ -32,7 +32,8 @@ func Commands(env *command.Env) []*cobra.Command {
 }
 
 func vmCommand(env noun) *cobra.Command {
-	cmd := command.Group("vm", "Manage virtual machines", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
+	cmd := command.Group("vm", "Manage virtual machines",
+		"  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
 		vmCreate(env), vmImport(env), statusCommand(env), listCommand(env), destroyCommand(env),
 		configCommand(env), vmSet(env), pendingCommand(env),
 		consoleCommand(env),
@@ -96,7 +97,10 @@ func vmSettingFlags(cmd *cobra.Command) *settings {
 		{"boot", "boot order, such as order=virtio0"},
 		{"description", "description"},
 		{"tags", "tags, separated by ;"},
-		{"virtio0", "first disk: STORAGE:GIB[,format=qcow2] (new), STORAGE:0,import-from=FILE (import) or STORAGE:VOLUME (existing)"},
+		{
+			"virtio0", "first disk: STORAGE:GIB[,format=qcow2] (new), STORAGE:0,import-from=FILE (import) or " +
+				"STORAGE:VOLUME (existing)",
+		},
 		{"virtio1", "second disk"},
 		{"scsi0", "first SCSI disk, in the same forms as --virtio0"},
 		{"scsi1", "second SCSI disk"},
@@ -147,8 +151,9 @@ func vmCreate(env noun) *cobra.Command {
 		Long: "Specify a disk as STORAGE:GIB to allocate a new volume, as STORAGE:0,import-from=FILE to import an\n" +
 			"image, or as an existing volume. A new volume gets discard=on unless you add discard=ignore.\n" +
 			"Use --set onboot=1 to start the guest whenever its node boots.",
-		Example: "  sauh vm create 100 --name web --memory 512 --cores 2 --virtio0 nas:4,format=qcow2 --net0 virtio,bridge=vmbr0 --serial0 socket --start",
-		Args:    command.Args("VMID"),
+		Example: "  sauh vm create 100 --name web --memory 512 --cores 2 --virtio0 nas:4,format=qcow2 --net0 virtio," +
+			"bridge=vmbr0 --serial0 socket --start",
+		Args: command.Args("VMID"),
 	}
 	cmd.Flags().BoolVar(&start, "start", false, "start the guest after creating it")
 	cmd.Flags().BoolVar(&ha, "ha", false, "make the guest HA-managed; its disks must be on shared storage")
@@ -190,7 +195,10 @@ func createGuest(
 }
 
 func configCommand(env noun) *cobra.Command {
-	cmd := &cobra.Command{Use: "config VMID", Short: "Show a guest's configuration", Example: "  sauh vm config 100", Args: command.Args("VMID")}
+	cmd := &cobra.Command{
+		Use: "config VMID", Short: "Show a guest's configuration", Example: "  sauh vm config 100",
+		Args: command.Args("VMID"),
+	}
 	current := cmd.Flags().Bool("current", false, "show the running configuration, without pending changes")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
@@ -226,7 +234,9 @@ func configCommand(env noun) *cobra.Command {
 }
 
 func statusCommand(env noun) *cobra.Command {
-	cmd := &cobra.Command{Use: "status VMID", Short: "Show a guest's status", Example: "  sauh vm status 100", Args: command.Args("VMID")}
+	cmd := &cobra.Command{
+		Use: "status VMID", Short: "Show a guest's status", Example: "  sauh vm status 100", Args: command.Args("VMID"),
+	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		st, err := c.GuestStatus(ctx, node, id)
@@ -254,9 +264,12 @@ func statusCommand(env noun) *cobra.Command {
 				}
 				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
 			}
-			output.Fields(w, env.either("Guest", "Container"), id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node,
-				"Status", displayStatus(env.kind, st.Status, st.QMPStatus, st.Frozen == 1), "QEMU", env.either(st.QMPStatus, ""), "Lock", st.Lock,
-				"PID", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", output.Seconds(st.Uptime), "HA", ha)
+			output.Fields(w, env.either("Guest", "Container"), id.String(), "Name", st.Name, "Tags", st.Tags, "Node",
+				st.Node,
+				"Status", displayStatus(env.kind, st.Status, st.QMPStatus, st.Frozen == 1), "QEMU",
+				env.either(st.QMPStatus, ""), "Lock", st.Lock,
+				"PID", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network,
+				"Uptime", output.Seconds(st.Uptime), "HA", ha)
 		})
 	})
 	return cmd
@@ -264,7 +277,10 @@ func statusCommand(env noun) *cobra.Command {
 
 func listCommand(env noun) *cobra.Command {
 	var node string
-	cmd := &cobra.Command{Use: "list", Short: env.either("List virtual machines", "List containers"), Example: "  sauh vm list --node n2", Args: command.Args()}
+	cmd := &cobra.Command{
+		Use: "list", Short: env.either("List virtual machines", "List containers"), Example: "  sauh vm list --node n2",
+		Args: command.Args(),
+	}
 	cmd.Flags().StringVar(&node, "node", "", "list only guests on this node")
 	addresses := cmd.Flags().Bool("addresses", false, "show MAC and IP addresses")
 	out := env.OutputFlag(cmd)
@@ -332,7 +348,9 @@ func printGuests(w io.Writer, guests []model.Guest) {
 			mem = strconv.FormatInt(g.MemoryMiB, 10) + " MiB"
 		}
 		status := displayStatus(g.Kind(), g.Status, g.QMPStatus, g.Frozen)
-		rows = append(rows, []string{g.VMID.String(), g.Name, g.Node, status, mem, output.Number(g.CPUs), output.Seconds(g.Uptime), g.HA})
+		rows = append(rows, []string{
+			g.VMID.String(), g.Name, g.Node, status, mem, output.Number(g.CPUs), output.Seconds(g.Uptime), g.HA,
+		})
 	}
 	output.Table(w, rows...)
 }

@@ -54,7 +54,9 @@ func SelfSigned(node string, addresses []string, now time.Time) (Pair, error) {
 // IsBrowser reports whether a client offers one of the reserved GREASE cipher suites of RFC 8701. Apple's TLS stack and
 // Chromium do. Go, OpenSSL and Firefox do not, and they accept a certificate of any lifetime from a private CA.
 func IsBrowser(hello *tls.ClientHelloInfo) bool {
-	return slices.ContainsFunc(hello.CipherSuites, func(id uint16) bool { return id&0x0f0f == 0x0a0a && id>>8 == id&0xff })
+	return slices.ContainsFunc(hello.CipherSuites, func(id uint16) bool {
+		return id&0x0f0f == 0x0a0a && id>>8 == id&0xff
+	})
 }
 
 // Certificate returns the certificate to present at now, and renews it first if necessary; caKey returns the CA's key

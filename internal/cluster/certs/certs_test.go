@@ -106,7 +106,8 @@ func TestMembersRecogniseEachOther(t *testing.T) {
 	ca := newCA(t)
 	n1, n2 := issue(t, ca, "n1"), issue(t, ca, "n2")
 	for _, host := range []string{"10.10.1.1", "10.10.2.1", "n1"} {
-		peer, se, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)), clientFor(n2, ca.Cert, at(now), host))
+		peer, se, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)),
+			clientFor(n2, ca.Cert, at(now), host))
 		if se != nil || ce != nil || peer != "n2" {
 			t.Errorf("host %s: server %v, client %v, peer %q; want no errors and n2", host, se, ce, peer)
 		}
@@ -116,7 +117,8 @@ func TestMembersRecogniseEachOther(t *testing.T) {
 func TestServerRefusesAClientOfAnotherCA(t *testing.T) {
 	ca, other := newCA(t), newCA(t)
 	n1, stranger := issue(t, ca, "n1"), issue(t, other, "n2")
-	_, se, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)), clientFor(stranger, ca.Cert, at(now), "n1"))
+	_, se, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)),
+		clientFor(stranger, ca.Cert, at(now), "n1"))
 	if se == nil || ce == nil {
 		t.Errorf("server %v, client %v; want errors", se, ce)
 	}
@@ -135,7 +137,8 @@ func TestClientWithoutCertificateIsAnonymous(t *testing.T) {
 func TestClientRefusesAServerOfAnotherCA(t *testing.T) {
 	ca, other := newCA(t), newCA(t)
 	impostor, n2 := issue(t, other, "n1"), issue(t, ca, "n2")
-	_, _, ce := handshake(t, certs.ServerOptionalClient(impostor, ca.Cert, at(now)), clientFor(n2, ca.Cert, at(now), "n1"))
+	_, _, ce := handshake(t, certs.ServerOptionalClient(impostor, ca.Cert, at(now)),
+		clientFor(n2, ca.Cert, at(now), "n1"))
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](ce); !ok {
 		t.Errorf("client error %v, want an unknown authority", ce)
 	}
@@ -155,7 +158,8 @@ func TestExpiredCertificatesAreRefused(t *testing.T) {
 			t.Errorf("%s: client error %v, want expired", name, ce)
 		}
 	}
-	if _, se, _ := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, later), clientFor(n2, ca.Cert, at(now), "n1")); se == nil {
+	if _, se, _ := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, later),
+		clientFor(n2, ca.Cert, at(now), "n1")); se == nil {
 		t.Error("the server accepts an expired client")
 	}
 }
@@ -170,7 +174,8 @@ func TestAFingerprintIsTrustedInBothForms(t *testing.T) {
 	}
 	colon := strings.Join(pairs, ":")
 	for _, f := range []string{colon, certs.Fingerprint(ca.Cert)} {
-		_, se, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)), certs.ClientByFingerprint(f, "n1", at(now)))
+		_, se, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)),
+			certs.ClientByFingerprint(f, "n1", at(now)))
 		if se != nil || ce != nil {
 			t.Errorf("%s: server %v, client %v; want no errors", f, se, ce)
 		}
@@ -185,7 +190,8 @@ func TestAWrongFingerprintIsRefused(t *testing.T) {
 		"the node's":   certs.Fingerprint(n1.Cert), // only the CA may be pinned: a leaf does not sign itself
 		"empty":        "",
 	} {
-		_, _, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)), certs.ClientByFingerprint(f, "n1", at(now)))
+		_, _, ce := handshake(t, certs.ServerOptionalClient(n1, ca.Cert, at(now)),
+			certs.ClientByFingerprint(f, "n1", at(now)))
 		if ce == nil {
 			t.Errorf("%s: no error", name)
 		}
@@ -196,7 +202,8 @@ func TestAWrongFingerprintIsRefused(t *testing.T) {
 func TestForeignCertificateWithClusterCAInChainIsRefused(t *testing.T) {
 	ca, other := newCA(t), newCA(t)
 	impostor := issue(t, other, "n1")
-	server := certs.ServerOptionalClient(impostor, ca.Cert, at(now)) // presents the leaf of other and the certificate of ca
+	// presents the leaf of other and the certificate of ca
+	server := certs.ServerOptionalClient(impostor, ca.Cert, at(now))
 	_, _, ce := handshake(t, server, certs.ClientByFingerprint(certs.Fingerprint(ca.Cert), "n1", at(now)))
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](ce); !ok {
 		t.Errorf("client error %v, want an unknown authority", ce)
@@ -223,8 +230,10 @@ func TestSigningUsesOnlyKeyFromRequest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if cert.Subject.CommonName != "n7" || cert.VerifyHostname("10.10.1.7") == nil || cert.VerifyHostname("admin") == nil || cert.IsCA {
-		t.Errorf("subject %s, names %v, addresses %v, CA %v; want only those of n7", cert.Subject, cert.DNSNames, cert.IPAddresses, cert.IsCA)
+	if cert.Subject.CommonName != "n7" || cert.VerifyHostname("10.10.1.7") == nil ||
+		cert.VerifyHostname("admin") == nil || cert.IsCA {
+		t.Errorf("subject %s, names %v, addresses %v, CA %v; want only those of n7",
+			cert.Subject, cert.DNSNames, cert.IPAddresses, cert.IsCA)
 	}
 }
 
@@ -235,7 +244,9 @@ func TestBadRequestsAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	broken := []byte(strings.Replace(string(csr), "MI", "NI", 1))
-	for name, request := range map[string][]byte{"no PEM": []byte("hello"), "broken": broken, "a certificate": certs.EncodeCert(ca.Cert)} {
+	for name, request := range map[string][]byte{
+		"no PEM": []byte("hello"), "broken": broken, "a certificate": certs.EncodeCert(ca.Cert),
+	} {
 		if _, err := ca.Sign(request, "n1", nil, now); err == nil {
 			t.Errorf("%s: no error", name)
 		}

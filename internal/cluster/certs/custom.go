@@ -81,9 +81,12 @@ func (o *Custom) set(mark string, chain, key []byte) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrMismatch, err)
 	}
-	if !slices.ContainsFunc(cert.Leaf.DNSNames, func(name string) bool { return o.cluster.VerifyHostname(name) != nil }) {
-		return fmt.Errorf("%w: it covers only names that the cluster certificate already covers (%s), so it would never be "+
-			"served: use a certificate with a domain name", ErrMismatch, strings.Join(o.cluster.DNSNames, ", "))
+	if !slices.ContainsFunc(cert.Leaf.DNSNames, func(name string) bool {
+		return o.cluster.VerifyHostname(name) != nil
+	}) {
+		return fmt.Errorf("%w: it covers only names that the cluster certificate already covers (%s), "+
+			"so it would never be served: use a certificate with a domain name", ErrMismatch,
+			strings.Join(o.cluster.DNSNames, ", "))
 	}
 	text, err := encodeWithKey(cert)
 	if err != nil {
@@ -120,7 +123,8 @@ func (o *Custom) Remove() error {
 
 // For is a tls.Config's GetCertificate, which is called for clients that send a server name.
 func (o *Custom) For(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	if c := o.cert.Load(); c != nil && c.Leaf.VerifyHostname(hello.ServerName) == nil && o.cluster.VerifyHostname(hello.ServerName) != nil {
+	if c := o.cert.Load(); c != nil && c.Leaf.VerifyHostname(hello.ServerName) == nil &&
+		o.cluster.VerifyHostname(hello.ServerName) != nil {
 		return c, nil
 	}
 	return nil, nil // use the cluster certificate

@@ -55,7 +55,8 @@ func TestCustomCertificateIsServedForItsNames(t *testing.T) {
 		return c.Leaf.Subject.CommonName
 	}
 	chain, key := externalCert(t, "cloud.example.org")
-	if err := o.Set(chain, nil); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "no private key is stored yet") {
+	if err := o.Set(chain, nil); !errors.Is(err, certs.ErrMismatch) ||
+		!strings.Contains(err.Error(), "no private key is stored yet") {
 		t.Error(err)
 	}
 	if err := o.Set(chain, key); err != nil {
@@ -70,7 +71,8 @@ func TestCustomCertificateIsServedForItsNames(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if err := o.Set(externalCert(t, "n1")); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "use a certificate with a domain name") {
+	if err := o.Set(externalCert(t, "n1")); !errors.Is(err, certs.ErrMismatch) ||
+		!strings.Contains(err.Error(), "use a certificate with a domain name") {
 		t.Error(err)
 	}
 	later, err := certs.LoadCustom(file, cluster.Cert)

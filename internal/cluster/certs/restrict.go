@@ -16,9 +16,13 @@ type connKey struct{}
 // Restrict makes a TLS server pass the client's certificate, if there is one, to check before each request and while
 // the request lasts. refuse answers a request that fails the first check; a later failure closes the connection. A
 // handshake alone would not do, because a connection can outlive its client's membership.
-func Restrict(srv *http.Server, check func(*x509.Certificate) error, refuse func(http.ResponseWriter, *http.Request, error)) {
+func Restrict(
+	srv *http.Server, check func(*x509.Certificate) error, refuse func(http.ResponseWriter, *http.Request, error),
+) {
 	next := srv.Handler
-	srv.ConnContext = func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) }
+	srv.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
+		return context.WithValue(ctx, connKey{}, c)
+	}
 	srv.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
 			next.ServeHTTP(w, r)

@@ -67,7 +67,9 @@ func CAOf(cs tls.ConnectionState, fingerprint string) (*x509.Certificate, error)
 	return nil, fmt.Errorf("%w: the server did not present the cluster CA", ErrMismatch)
 }
 
-func verifyByFingerprint(chain []*x509.Certificate, fingerprint, serverName string, clock Clock) (*x509.Certificate, error) {
+func verifyByFingerprint(
+	chain []*x509.Certificate, fingerprint, serverName string, clock Clock,
+) (*x509.Certificate, error) {
 	ca, err := CAOf(tls.ConnectionState{PeerCertificates: chain}, fingerprint)
 	if err != nil {
 		return nil, err

@@ -69,7 +69,9 @@ func TestABadFileIsRefusedAndTheOldOneStays(t *testing.T) {
 	p.refused("cp /dev/stdin a.cfg <<E\nbad\nE", "Invalid argument")
 	p.refused("printf bad >.a.tmp && mv .a.tmp a.cfg", "cannot move") // mv's message for EINVAL
 	p.want("a.cfg", "good\n")
-	if got := p.sh("cat a.cfg .errors"); !strings.HasPrefix(got, "good\n") || strings.Count(got, "Z a.cfg: line 1: word: it is bad\n") < 2 { // a newer cp tries twice
+	// a newer cp tries twice
+	if got := p.sh("cat a.cfg .errors"); !strings.HasPrefix(got, "good\n") ||
+		strings.Count(got, "Z a.cfg: line 1: word: it is bad\n") < 2 {
 		t.Errorf("the reasons are\n%s", got)
 	}
 	p.refused("rm .version", "Operation not permitted")
@@ -82,7 +84,9 @@ func TestMountIsReadOnlyWithoutQuorum(t *testing.T) {
 	p.mu.Lock()
 	p.quorum = false
 	p.mu.Unlock()
-	for _, line := range []string{"cp /etc/hostname a.cfg", "touch new", "rm a.cfg", "echo x >.a.tmp; mv .a.tmp a.cfg"} {
+	for _, line := range []string{
+		"cp /etc/hostname a.cfg", "touch new", "rm a.cfg", "echo x >.a.tmp; mv .a.tmp a.cfg",
+	} {
 		p.refused(line, "Read-only file system")
 	}
 	if got := p.sh("cat a.cfg"); got != "good\n" {
@@ -126,11 +130,16 @@ func TestCommonToolsWork(t *testing.T) {
 	p.sh("mkdir -p some/where && echo x >some/where/file && mv some/where/file some/else && rmdir some/where")
 	p.want("some/else", "x\n")
 	for tool, lines := range map[string][]string{
-		"vim":   {`vim -Nu NONE -es +'%s/three/four/' +wq a.cfg`},
-		"rsync": {`rsync -a a.cfg b.cfg copy/`, `sed s/three/four/ a.cfg >copy.tmp && touch -d 2001-01-01 copy.tmp && rsync -a copy.tmp a.cfg`},
+		"vim": {`vim -Nu NONE -es +'%s/three/four/' +wq a.cfg`},
+		"rsync": {
+			`rsync -a a.cfg b.cfg copy/`,
+			`sed s/three/four/ a.cfg >copy.tmp && touch -d 2001-01-01 copy.tmp && rsync -a copy.tmp a.cfg`,
+		},
 		"git": {
-			"git init -q . && git config user.email a@b && git config user.name a && git add a.cfg && git commit -qm one", `sed -i 's/^/#/' a.cfg && git commit -qam two`,
-			"git show HEAD~:a.cfg >a.cfg && test -n \"$(git diff)\"", `sed 's/three/four/' a.cfg >a.tmp && mv a.tmp a.cfg`,
+			"git init -q . && git config user.email a@b && git config user.name a && git add a.cfg && git commit " +
+				"-qm one", `sed -i 's/^/#/' a.cfg && git commit -qam two`,
+			"git show HEAD~:a.cfg >a.cfg && test -n \"$(git diff)\"",
+			`sed 's/three/four/' a.cfg >a.tmp && mv a.tmp a.cfg`,
 		},
 	} {
 		t.Run(tool, func(t *testing.T) {
@@ -158,7 +167,8 @@ func TestFileRewrittenByGitIsNeverDeleted(t *testing.T) {
 	}
 	p.set("config/a.cfg", "one used\n")
 	p.set("config/b.cfg", "one\n")
-	p.sh("git init -q . && git config user.email a@b && git config user.name a && git add a.cfg b.cfg && git commit -qm one")
+	p.sh("git init -q . && git config user.email a@b && git config user.name a && git add a.cfg b.cfg && git commit " +
+		"-qm one")
 	p.set("config/a.cfg", "two used\n")
 	p.set("config/b.cfg", "two\n")
 	p.sh("git checkout -q a.cfg b.cfg && git diff --exit-code")
@@ -176,7 +186,9 @@ func TestFileRewrittenByGitIsNeverDeleted(t *testing.T) {
 		t.Errorf("files after git rm: %s", got)
 	}
 	testutil.Eventually(p.t, "b.cfg is deleted", func() bool { return p.get("b.cfg") == "none" })
-	testutil.Eventually(p.t, "a.cfg is kept, and the reason is recorded", func() bool { return strings.Contains(p.sh("cat .errors"), "a.cfg: it is in use") })
+	testutil.Eventually(p.t, "a.cfg is kept, and the reason is recorded", func() bool {
+		return strings.Contains(p.sh("cat .errors"), "a.cfg: it is in use")
+	})
 	testutil.Eventually(p.t, "a.cfg reappears", func() bool { _, err := p.try("test -e a.cfg"); return err == nil })
 }
 
@@ -209,7 +221,8 @@ func TestGeneratedFilesHavePmxcfsFormat(t *testing.T) {
 			must(t, json.Unmarshal([]byte(p.sh("cat "+name)), &got))
 		}
 	}
-	if got.Nodelist["n1"].Online != 1 || got.Nodelist["n2"].Online != 0 || got.Cluster.Quorate != 1 || got.Cluster.Nodes != 2 || got.IDs["101"].Node != "n2" || got.Storage != 4 {
+	if got.Nodelist["n1"].Online != 1 || got.Nodelist["n2"].Online != 0 || got.Cluster.Quorate != 1 ||
+		got.Cluster.Nodes != 2 || got.IDs["101"].Node != "n2" || got.Storage != 4 {
 		t.Errorf("got %+v", got)
 	}
 	if len(got.Data) != 2 || got.Data[0].Msg != "storage.cfg: created" || got.Data[0].Node != "n1" {

@@ -107,7 +107,9 @@ func (t *tree) names(here string) map[string]uint32 {
 	kinds := map[string]uint32{}
 	entries, _ := os.ReadDir(t.localPath(here)) // most directories have no local files
 	for _, e := range entries {
-		kinds[e.Name()] = map[os.FileMode]uint32{os.ModeDir: fuse.S_IFDIR, os.ModeSymlink: fuse.S_IFLNK, 0: fuse.S_IFREG}[e.Type()]
+		kinds[e.Name()] = map[os.FileMode]uint32{
+			os.ModeDir: fuse.S_IFDIR, os.ModeSymlink: fuse.S_IFLNK, 0: fuse.S_IFREG,
+		}[e.Type()]
 	}
 	if here == "" {
 		for _, name := range generatedFiles() {
@@ -175,7 +177,9 @@ func (d *dir) ensureLocal() syscall.Errno {
 }
 
 // Create implements fs.NodeCreater.
-func (d *dir) Create(ctx context.Context, name string, flags, mode uint32, out *fuse.EntryOut) (*fs.Inode, fs.FileHandle, uint32, syscall.Errno) {
+func (d *dir) Create(
+	ctx context.Context, name string, flags, mode uint32, out *fuse.EntryOut,
+) (*fs.Inode, fs.FileHandle, uint32, syscall.Errno) {
 	p := d.at(name)
 	switch {
 	case isNumber(name):
@@ -191,7 +195,10 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32, out *
 	}
 	f := &file{t: d.t, path: p}
 	over := d.t.cancelDelete(p)
-	h := &handle{f: f, base: over, writes: true, emptied: true, replaces: over != 0 || flags&syscall.O_EXCL == 0, appends: flags&syscall.O_APPEND != 0}
+	h := &handle{
+		f: f, base: over, writes: true, emptied: true, replaces: over != 0 || flags&syscall.O_EXCL == 0,
+		appends: flags&syscall.O_APPEND != 0,
+	}
 	d.t.mu.Lock()
 	d.t.drafts[p] = h
 	d.t.mu.Unlock()
@@ -245,7 +252,9 @@ func (d *dir) Symlink(ctx context.Context, target, name string, out *fuse.EntryO
 }
 
 // Link implements fs.NodeLinker.
-func (d *dir) Link(ctx context.Context, target fs.InodeEmbedder, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
+func (d *dir) Link(
+	ctx context.Context, target fs.InodeEmbedder, name string, out *fuse.EntryOut,
+) (*fs.Inode, syscall.Errno) {
 	if _, ok := target.(*local); !ok {
 		return nil, syscall.EPERM
 	}
@@ -264,7 +273,9 @@ func (d *dir) Mknod(ctx context.Context, name string, mode, dev uint32, out *fus
 }
 
 // Rename implements fs.NodeRenamer.
-func (d *dir) Rename(ctx context.Context, name string, to fs.InodeEmbedder, newName string, flags uint32) syscall.Errno {
+func (d *dir) Rename(
+	ctx context.Context, name string, to fs.InodeEmbedder, newName string, flags uint32,
+) syscall.Errno {
 	errno := d.t.rename(ctx, d.at(name), path.Join(to.EmbeddedInode().Path(nil), newName), flags)
 	if child := d.GetChild(name); errno == 0 && child != nil {
 		if f, ours := child.Operations().(*file); ours {
@@ -299,12 +310,16 @@ func (t *tree) localNode(node fs.InodeEmbedder) fs.InodeEmbedder {
 }
 
 // Rename implements fs.NodeRenamer.
-func (l *local) Rename(ctx context.Context, name string, to fs.InodeEmbedder, newName string, flags uint32) syscall.Errno {
+func (l *local) Rename(
+	ctx context.Context, name string, to fs.InodeEmbedder, newName string, flags uint32,
+) syscall.Errno {
 	return l.t.rename(ctx, path.Join(l.Path(nil), name), path.Join(to.EmbeddedInode().Path(nil), newName), flags)
 }
 
 // Link implements fs.NodeLinker.
-func (l *local) Link(ctx context.Context, target fs.InodeEmbedder, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
+func (l *local) Link(
+	ctx context.Context, target fs.InodeEmbedder, name string, out *fuse.EntryOut,
+) (*fs.Inode, syscall.Errno) {
 	if _, ok := target.(*local); !ok {
 		return nil, syscall.EPERM
 	}

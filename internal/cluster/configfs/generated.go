@@ -103,7 +103,9 @@ func guestsIn(s Snapshot, version int64) guests {
 
 // versions returns the revisions of the files outside nodes/.
 func (t *tree) versions(s Snapshot) map[string]int64 {
-	v := map[string]int64{"starttime": t.Journal.begun.Unix(), "clinfo": t.Journal.nodes.Load(), "vmlist": t.Journal.guests.Load()}
+	v := map[string]int64{
+		"starttime": t.Journal.begun.Unix(), "clinfo": t.Journal.nodes.Load(), "vmlist": t.Journal.guests.Load(),
+	}
 	for kv := range s.All(model.ConfigPrefix) {
 		if path := strings.TrimPrefix(kv.Key, model.ConfigPrefix); !strings.HasPrefix(path, "nodes/") {
 			v[path] = kv.ModRevision

@@ -144,11 +144,15 @@ func newFixture(t testing.TB, unmounter ...string) *fixture {
 	} else {
 		f.Close()
 	}
-	p := &fixture{t: t, dir: filepath.Join(t.TempDir(), "cluster"), memory: &memory{keys: map[string]store.KV{}, quorum: true, journal: NewJournal(time.Now())}}
+	p := &fixture{
+		t: t, dir: filepath.Join(t.TempDir(), "cluster"),
+		memory: &memory{keys: map[string]store.KV{}, quorum: true, journal: NewJournal(time.Now())},
+	}
 	p.set("node/n1", `{"name":"n1","id":1,"mgmt":"10.0.0.1"}`)
 	p.set("node/n2", `{"name":"n2","id":2,"mgmt":"10.0.0.2"}`)
 	p.config = Config{
-		Node: "n1", Cluster: "test", Local: filepath.Join(t.TempDir(), "local"), Snapshot: p.snapshot, Changer: p.memory, Journal: p.journal,
+		Node: "n1", Cluster: "test", Local: filepath.Join(t.TempDir(), "local"), Snapshot: p.snapshot,
+		Changer: p.memory, Journal: p.journal,
 		Quorate: func() bool { p.mu.Lock(); defer p.mu.Unlock(); return p.quorum },
 		Online:  func(node string) bool { return node == "n1" }, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}

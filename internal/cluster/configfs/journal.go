@@ -102,7 +102,10 @@ func (j *Journal) record(now time.Time, path, node string, e store.Event) {
 	if j.changed.Store(path, now); e.Deleted {
 		j.changed.Delete(path)
 	}
-	j.write(line{UID: e.ModRevision, Time: now.Unix(), Priority: 6, Tag: "config", Node: node, User: "root@pam", Message: path + ": " + what})
+	j.write(line{
+		UID: e.ModRevision, Time: now.Unix(), Priority: 6, Tag: "config", Node: node, User: "root@pam",
+		Message: path + ": " + what,
+	})
 }
 
 // tasks logs the starts and ends of a node's tasks in the wording of Proxmox VE.
@@ -110,7 +113,10 @@ func (j *Journal) tasks(now time.Time, node string, e store.Event) {
 	var news []model.TaskEvent
 	_ = json.Unmarshal(e.Value, &news) // an invalid record yields no lines
 	for _, t := range news {
-		l := line{UID: e.ModRevision, Time: now.Unix(), Priority: 6, Tag: "task", Node: node, User: model.UserOfTask(t.UPID), Message: "starting task " + t.UPID}
+		l := line{
+			UID: e.ModRevision, Time: now.Unix(), Priority: 6, Tag: "task", Node: node, User: model.UserOfTask(t.UPID),
+			Message: "starting task " + t.UPID,
+		}
 		if t.Ended {
 			l.Message = "end task " + t.UPID + " " + t.ExitStatus
 		}

@@ -17,9 +17,13 @@ func TestClusterLogListsTasks(t *testing.T) {
 	}
 	notify(2, `[{"upid":"UPID:old"}]`) // the initial list is not logged
 	notify(3, `[{"upid":"`+task+`"}]`)
-	notify(4, `[{"upid":"`+task+`","ended":true,"exitstatus":"OK"},{"upid":"`+task+`","ended":true,"exitstatus":"it burns"}]`)
+	notify(4,
+		`[{"upid":"`+task+`","ended":true,"exitstatus":"OK"},{"upid":"`+task+`","ended":true,"exitstatus":"it burns"}]`)
 	want := []line{
-		{UID: 4, Time: 4, Priority: 3, Tag: "task", Node: "n2", User: "joe@pve", Message: "end task " + task + " it burns"},
+		{
+			UID: 4, Time: 4, Priority: 3, Tag: "task", Node: "n2", User: "joe@pve",
+			Message: "end task " + task + " it burns",
+		},
 		{UID: 4, Time: 4, Priority: 6, Tag: "task", Node: "n2", User: "joe@pve", Message: "end task " + task + " OK"},
 		{UID: 3, Time: 3, Priority: 6, Tag: "task", Node: "n2", User: "joe@pve", Message: "starting task " + task},
 	}

@@ -44,7 +44,8 @@ func Serve(ctx context.Context, dir string, unmounter []string, c Config) {
 		}
 		if err.Error() != lastErr {
 			lastErr = err.Error()
-			c.Log.Warn("cannot mount the configuration file system; other functions are not affected", "dir", dir, "err", err)
+			c.Log.Warn("cannot mount the configuration file system; other functions are not affected", "dir", dir,
+				"err", err)
 		}
 		wait.Sleep(ctx, retryDelay)
 	}
@@ -99,7 +100,8 @@ func mount(dir string, c Config) (*mounted, error) {
 			return nil, err
 		}
 	case there.Type != "":
-		return nil, fmt.Errorf("a file system of type %s is mounted on %s: unmount it, or remove the directory from \"mounts\" in agent.json", there.Type, dir)
+		return nil, fmt.Errorf("a file system of type %s is mounted on %s: unmount it, or remove the directory from "+
+			"\"mounts\" in agent.json", there.Type, dir)
 	}
 	// Open and mount it here, because the library would leak the descriptor to children and needs fusermount.
 	dev, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -117,7 +119,8 @@ func mount(dir string, c Config) (*mounted, error) {
 	}
 	server, err := fs.Mount(fmt.Sprintf("/dev/fd/%d", dev), root, &fs.Options{
 		MountOptions: fuse.MountOptions{
-			FsName: m.name, Name: fileSystem, DisableXAttrs: true, Logger: slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug),
+			FsName: m.name, Name: fileSystem, DisableXAttrs: true,
+			Logger: slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug),
 			// By default, go-fuse recovers, which would hide the bug and could leave locks held.
 			PanicHandler: func(p any) fuse.Status { panic(p) },
 		},

@@ -30,7 +30,8 @@ func generatedFiles() []string {
 
 // isLocal reports whether a path exists only on this node, because one of its components is a temporary name.
 func isLocal(path string) bool {
-	return !slices.Contains(generatedFiles(), path) && slices.ContainsFunc(strings.Split(path, "/"), temporary.MatchString)
+	return !slices.Contains(generatedFiles(), path) &&
+		slices.ContainsFunc(strings.Split(path, "/"), temporary.MatchString)
 }
 
 // isNumber reports whether a name is numeric. vi creates such a file to test whether it can move a file away. When that

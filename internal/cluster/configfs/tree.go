@@ -37,8 +37,8 @@ type Snapshot interface {
 // Any is a revision that matches every version of a file.
 const Any = -1
 
-// Changer changes the configuration. Paths are those of the store below model.ConfigPrefix. Each method returns once [Config.Snapshot] shows the change. Errors: the
-// sentinels of model, ErrFixed, ErrCopy.
+// Changer changes the configuration. Paths are those of the store below model.ConfigPrefix. Each method returns once
+// [Config.Snapshot] shows the change. Errors: the sentinels of model, ErrFixed, ErrCopy.
 type Changer interface {
 	// Put replaces a file's content with data, provided that it is still at revision over. 0 means that it must not
 	// exist.
@@ -165,7 +165,8 @@ func (t *tree) refuse(path string, err error) syscall.Errno {
 	if errors.Is(err, ErrCopy) {
 		return syscall.EXDEV // not a refusal: mv falls back to copying
 	}
-	t.Log.Info("configuration change rejected; see .errors for the reason", "file", path) // the error may quote a secret
+	// the error may quote a secret
+	t.Log.Info("configuration change rejected; see .errors for the reason", "file", path)
 	t.Journal.refused(time.Now(), path, err)
 	return errnoOf(err)
 }
@@ -203,5 +204,7 @@ func (t *tree) writable(path string) syscall.Errno {
 	if t.Quorate() {
 		return 0
 	}
-	return t.refuse(path, model.Errorf(model.ErrNoQuorum, "no quorum: a majority of the nodes is not responding, so the configuration is read-only (see `sauh cluster status`)"))
+	return t.refuse(path,
+		model.Errorf(model.ErrNoQuorum, "no quorum: a majority of the nodes is not responding, so the configuration "+
+			"is read-only (see `sauh cluster status`)"))
 }

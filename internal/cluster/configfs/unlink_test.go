@@ -13,7 +13,10 @@ import (
 func TestDelayedDeletionSparesNewerFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &memory{quorum: true, keys: map[string]store.KV{}, journal: NewJournal(time.Now())}
-		files := &tree{Snapshot: m.snapshot, Changer: m, Journal: m.journal, Log: slog.New(slog.DiscardHandler), deleting: map[string]int64{}}
+		files := &tree{
+			Snapshot: m.snapshot, Changer: m, Journal: m.journal, Log: slog.New(slog.DiscardHandler),
+			deleting: map[string]int64{},
+		}
 		exists := func() bool { _, ok := m.snapshot().Get(model.ConfigPrefix + "a.cfg"); return ok }
 
 		files.deleteLater("a.cfg", m.set("config/a.cfg", "one"))

@@ -104,7 +104,8 @@ func TestADecompressedDumpIsReadUnlessItWasConverted(t *testing.T) {
 		strings.Repeat("memory: 64\n", 9):      "another format",
 		strings.ReplaceAll(text, "\n", "\r\n"): "checksum",
 	} {
-		if _, err := dump.Read(strings.NewReader(file)); !errors.Is(err, dump.ErrDamaged) || !strings.Contains(err.Error(), want) {
+		if _, err := dump.Read(strings.NewReader(file)); !errors.Is(err, dump.ErrDamaged) ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%.20q: got %v, want %q", file, err, want)
 		}
 	}

@@ -56,7 +56,8 @@ func parse(t *testing.T, text string) *access.Config {
 
 func TestUserFileRoundTrips(t *testing.T) {
 	got := string(parse(t, sampleConfig).Print())
-	want := strings.ReplaceAll(sampleConfig, "acl:1:/vms/200:@night:NoAccess:\nacl:1:/vms/200:ada@pve!ci:Administrator:\nacl:1:/vms/200:@ops:Power:\n",
+	want := strings.ReplaceAll(sampleConfig,
+		"acl:1:/vms/200:@night:NoAccess:\nacl:1:/vms/200:ada@pve!ci:Administrator:\nacl:1:/vms/200:@ops:Power:\n",
 		// sorted by role
 		"acl:1:/vms/200:ada@pve!ci:Administrator:\nacl:1:/vms/200:@night:NoAccess:\nacl:1:/vms/200:@ops:Power:\n")
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -108,7 +109,8 @@ func TestPathPrivilegesMatchProxmoxVE(t *testing.T) {
 // Privileges caches results for the siblings of a path.
 func TestPrivilegesDoNotDependOnLookupOrder(t *testing.T) {
 	c := parse(t, sampleConfig)
-	paths := strings.Fields("/ /vms /vms/999 /vms/100 /vms/101 /vms/102 /vms/200 /vms/201 /vms/300 /vms/301 /storage /storage/x /storage/nas /storage/ssd /storage/y /pool/shop /pool/shop/web /pool/x /nodes/n1")
+	paths := strings.Fields("/ /vms /vms/999 /vms/100 /vms/101 /vms/102 /vms/200 /vms/201 /vms/300 /vms/301 /storage " +
+		"/storage/x /storage/nas /storage/ssd /storage/y /pool/shop /pool/shop/web /pool/x /nodes/n1")
 	for id := range strings.FieldsSeq("ada@pve ada@pve!all ada@pve!ci ben@pve cyd@pam eve@pve root@pam nobody@pve") {
 		for _, backwards := range []bool{false, true} {
 			r := c.Privileges(id)
@@ -126,7 +128,8 @@ func TestPrivilegesDoNotDependOnLookupOrder(t *testing.T) {
 }
 
 func TestPoolNoAccessOverridesMemberRole(t *testing.T) {
-	c := parse(t, "user:u@pve:1:\npool:p::100:\nacl:1:/pool/p:u@pve:NoAccess:\nacl:1:/vms/100:u@pve:PVEAdmin:\nacl:1:/vms/101:u@pve:PVEAdmin:\n")
+	c := parse(t, "user:u@pve:1:\npool:p::100:\nacl:1:/pool/p:u@pve:NoAccess:\nacl:1:/vms/100:u@pve:PVEAdmin:\n"+
+		"acl:1:/vms/101:u@pve:PVEAdmin:\n")
 	r := c.Privileges("u@pve")
 	if r.Has("/vms/100", "VM.Audit") || !r.Has("/vms/101", "VM.Audit") {
 		t.Error("the pool's NoAccess does not apply to exactly its members")
@@ -136,7 +139,8 @@ func TestPoolNoAccessOverridesMemberRole(t *testing.T) {
 func TestRootsTokens(t *testing.T) {
 	c := parse(t, "token:root@pam!all:0:0:\ntoken:root@pam!some:0:1:\nacl:1:/vms:root@pam!some:PVEAuditor:\n")
 	all, some := c.Privileges("root@pam!all"), c.Privileges("root@pam!some")
-	if !all.Has("/", "Sys.Modify") || some.Has("/", "Sys.Modify") || !some.Has("/vms/100", "VM.Audit") || some.Has("/vms/100", "VM.Allocate") {
+	if !all.Has("/", "Sys.Modify") || some.Has("/", "Sys.Modify") || !some.Has("/vms/100", "VM.Audit") ||
+		some.Has("/vms/100", "VM.Allocate") {
 		t.Error("wrong privileges")
 	}
 	if err := access.Allow(access.RootOnly{}, all, nil); !errors.Is(err, model.ErrForbidden) {
@@ -147,9 +151,11 @@ func TestRootsTokens(t *testing.T) {
 func TestBuiltInRoles(t *testing.T) {
 	c := parse(t, "")
 	want := map[string]int{
-		"Administrator": 47, "NoAccess": 0, "PVEAdmin": 0, "PVEAuditor": 7, "PVEDatastoreAdmin": 4, "PVEDatastoreUser": 2, "PVEMappingAdmin": 3,
-		"PVEMappingUser": 2, "PVEPoolAdmin": 2, "PVEPoolUser": 1, "PVESDNAdmin": 3, "PVESDNUser": 2, "PVESysAdmin": 3, "PVETemplateUser": 2,
-		"PVEUserAdmin": 3, "PVEVMAdmin": 23, "PVEVMUser": 10,
+		"Administrator": 47, "NoAccess": 0, "PVEAdmin": 0, "PVEAuditor": 7, "PVEDatastoreAdmin": 4,
+		"PVEDatastoreUser": 2, "PVEMappingAdmin": 3,
+		"PVEMappingUser": 2, "PVEPoolAdmin": 2, "PVEPoolUser": 1, "PVESDNAdmin": 3, "PVESDNUser": 2, "PVESysAdmin": 3,
+		"PVETemplateUser": 2,
+		"PVEUserAdmin":    3, "PVEVMAdmin": 23, "PVEVMUser": 10,
 	}
 	// All except the four root-only Sys privileges, Realm.Allocate, Permissions.Modify and Mapping.Modify.
 	want["PVEAdmin"] = want["Administrator"] - 7
@@ -163,15 +169,21 @@ func TestBuiltInRoles(t *testing.T) {
 }
 
 func TestInvalidLinesAreSkippedWithWarning(t *testing.T) {
-	_, warnings := access.Parse([]byte("# by hand\nuser:no realm:1:\nuser:a@pve:1:soon:\ntoken:x@pve!t:0:\ngroup:a b::\nrole:r:VM.Fly:\nrole:PVEAdmin:Sys.Modify:\n" +
-		"pool:a/b/c/d::\npool:p::100,x,100:-:\nacl:1:/vms:b@pve!t,!:NoAccess:\nacl:1:/v s:root@pam:NoAccess:\nacl:1:/vms:root@pam:Nothing:\n"))
+	_, warnings := access.Parse([]byte("# by hand\nuser:no realm:1:\nuser:a@pve:1:soon:\ntoken:x@pve!t:0:\n" +
+		"group:a b::\nrole:r:VM.Fly:\nrole:PVEAdmin:Sys.Modify:\n" +
+		"pool:a/b/c/d::\npool:p::100,x,100:-:\nacl:1:/vms:b@pve!t,!:NoAccess:\nacl:1:/v s:root@pam:NoAccess:\n" +
+		"acl:1:/vms:root@pam:Nothing:\n"))
 	got := strings.Join(warnings, "\n")
-	for n, want := range strings.Split("by hand|no realm|a@pve|x@pve!t|a b|VM.Fly|PVEAdmin|a/b/c/d|'x'|b@pve!t|/v s|Nothing", "|") {
+	for n, want := range strings.Split(
+		"by hand|no realm|a@pve|x@pve!t|a b|VM.Fly|PVEAdmin|a/b/c/d|'x'|b@pve!t|/v s|Nothing", "|",
+	) {
 		if !strings.Contains(got, want) {
 			t.Errorf("line %d: %q is not named in\n%s", n+1, want, got)
 		}
 	}
-	if c, _ := access.Parse([]byte("role:PVEAuditor:Sys.Modify:\nuser:a@pve:1:\nacl:1:/:a@pve:PVEAuditor:")); c.Privileges("a@pve").Has("/", "Sys.Modify") {
+	if c, _ := access.Parse(
+		[]byte("role:PVEAuditor:Sys.Modify:\nuser:a@pve:1:\nacl:1:/:a@pve:PVEAuditor:"),
+	); c.Privileges("a@pve").Has("/", "Sys.Modify") {
 		t.Error("a line of the file changed a built-in role")
 	}
 }
@@ -179,7 +191,8 @@ func TestInvalidLinesAreSkippedWithWarning(t *testing.T) {
 func TestMayLogIn(t *testing.T) {
 	c := parse(t, sampleConfig+"token:ada@pve!old:5:0::\ntoken:dan@pve!t1:0:0::\n")
 	for id, want := range map[string]string{
-		"ada@pve": "", "ada@pve!ci": "", "dan@pve": "disabled", "dan@pve!t1": "disabled", "eve@pve": "expired", "ada@pve!old": "expired", "x@pve": "no such user", "ada@pve!xx": "no such token",
+		"ada@pve": "", "ada@pve!ci": "", "dan@pve": "disabled", "dan@pve!t1": "disabled", "eve@pve": "expired",
+		"ada@pve!old": "expired", "x@pve": "no such user", "ada@pve!xx": "no such token",
 	} {
 		err := c.MayLogIn(id, time.Unix(2000, 0))
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
@@ -200,7 +213,8 @@ func TestEveryCheckOfTheSchemaIsKnown(t *testing.T) {
 // These characters are separators or are trimmed, so such a name would be read back as another user's.
 func TestUserNamesCannotAliasOtherUsers(t *testing.T) {
 	for _, name := range []string{
-		"x,ada@pve", "x;ada@pve", "x ada@pve", "\u00a0ada@pve", "\u0085ada@pve", "\u2028ada@pve", "\vada@pve", "x\nada@pve", "x:ada@pve", "\xffada@pve",
+		"x,ada@pve", "x;ada@pve", "x ada@pve", "\u00a0ada@pve", "\u0085ada@pve", "\u2028ada@pve", "\vada@pve",
+		"x\nada@pve", "x:ada@pve", "\xffada@pve",
 	} {
 		c := parse(t, sampleConfig)
 		if err := c.AddUser(name, access.User{Enabled: true}, []string{"night"}); !errors.Is(err, model.ErrInvalid) {
@@ -208,7 +222,8 @@ func TestUserNamesCannotAliasOtherUsers(t *testing.T) {
 		}
 	}
 	c := parse(t, sampleConfig)
-	if err := c.AddUser("jürgen+x@pve", access.User{}, nil); err != nil || parse(t, string(c.Print())).Users["jürgen+x@pve"] == nil {
+	if err := c.AddUser("jürgen+x@pve", access.User{}, nil); err != nil ||
+		parse(t, string(c.Print())).Users["jürgen+x@pve"] == nil {
 		t.Errorf("a valid name: %v", err)
 	}
 }

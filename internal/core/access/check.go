@@ -69,8 +69,8 @@ func forbidden(what string) error {
 	return model.Errorf(model.ErrForbidden, "%s (%s)", permissionDenied, what)
 }
 
-// missing describes what would satisfy a check that has failed with err. It depends only on the request and on the caller's
-// privileges, so it does not reveal which objects exist.
+// missing describes what would satisfy a check that has failed with err. It depends only on the request and on the
+// caller's privileges, so it does not reveal which objects exist.
 func missing(c Check, r *Privileges, params map[string]string, err error) string {
 	switch c := c.(type) {
 	case Self:
@@ -126,7 +126,8 @@ func fill(path string, params map[string]string) string {
 func (c Needs) allows(r *Privileges, params map[string]string) error {
 	if _, given := params[c.Param]; c.Param != "" && !given {
 		separator := map[bool]string{false: " and ", true: "|"}[c.Any]
-		return forbidden(c.Path + ", " + strings.Join(c.Privileges, separator) + " with the parameter '" + c.Param + "'")
+		return forbidden(c.Path + ", " + strings.Join(c.Privileges, separator) + " with the parameter '" + c.Param +
+			"'")
 	}
 	return r.need(fill(c.Path, params), c.Any, c.Privileges...)
 }
@@ -229,7 +230,9 @@ func (r *Privileges) MayGrant(path string) error {
 		return forbidden("invalid ACL path, " + permissionsModify)
 	}
 	enough := []string{permissionsModify}
-	for below, privilege := range map[string]string{"/storage/": "Datastore.Allocate", "/vms/": "VM.Allocate", "/pool/": "Pool.Allocate"} {
+	for below, privilege := range map[string]string{
+		"/storage/": "Datastore.Allocate", "/vms/": "VM.Allocate", "/pool/": "Pool.Allocate",
+	} {
 		if strings.HasPrefix(path, below) {
 			enough = append(enough, privilege)
 		}

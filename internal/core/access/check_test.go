@@ -28,8 +28,9 @@ pool:p:::
 func TestChecksOfTheSchema(t *testing.T) {
 	c := parse(t, office)
 	const (
-		self     = `{"check":["or",["userid-param","self"],["userid-group",["User.Modify"]]]}`
-		newUser  = `{"check":["and",["userid-param","Realm.AllocateUser"],["userid-group",["User.Modify"],"groups_param","create"]]}`
+		self    = `{"check":["or",["userid-param","self"],["userid-group",["User.Modify"]]]}`
+		newUser = `{"check":["and",["userid-param","Realm.AllocateUser"],["userid-group",["User.Modify"],` +
+			`"groups_param","create"]]}`
 		update   = `{"check":["userid-group",["User.Modify"],"groups_param","update"]}`
 		onVM     = `{"check":["perm","/vms/{vmid}",["VM.Audit","VM.Config.Disk"]]}`
 		anyOnVM  = `{"check":["perm","/vms/{vmid}",["Sys.Modify","VM.Config.Disk"],"any",1]}`
@@ -51,8 +52,14 @@ func TestChecksOfTheSchema(t *testing.T) {
 		{"clerk@pve", withPool, "pool=p", ""},
 		{"clerk@pve", withPool, "", "(/pool/{pool}, VM.Audit with the parameter 'pool')"},
 		{"clerk@pve", self, "userid=clerk@pve", ""},
-		{"clerk@pve", self, "userid=guest@pve", "(user != guest@pve; or /access/groups or a group of that user, User.Modify)"},
-		{"clerk@pve", self, "userid=none@pve", "(user != none@pve; or /access/groups or a group of that user, User.Modify)"},
+		{
+			"clerk@pve", self, "userid=guest@pve",
+			"(user != guest@pve; or /access/groups or a group of that user, User.Modify)",
+		},
+		{
+			"clerk@pve", self, "userid=none@pve",
+			"(user != none@pve; or /access/groups or a group of that user, User.Modify)",
+		},
 		{"boss@pve!t1", self, "userid=boss@pve", "Permission check failed"},
 		{"boss@pve", self, "userid=temp@pve", ""},
 		{"boss@pve", self, "userid=guest@pve", "Permission check failed"},
@@ -90,7 +97,8 @@ func TestChecksOfTheSchema(t *testing.T) {
 
 func TestAnUnknownCheckIsAnError(t *testing.T) {
 	for _, text := range []string{
-		`{"check":["moon","/"]}`, `{"check":["perm"]}`, `{"check":["perm","/"]}`, `{"check":["perm","/",["VM.Audit"],"unless",1]}`, `{"check":["and",["or"]]}`,
+		`{"check":["moon","/"]}`, `{"check":["perm"]}`, `{"check":["perm","/"]}`,
+		`{"check":["perm","/",["VM.Audit"],"unless",1]}`, `{"check":["and",["or"]]}`,
 		`{"check":["userid-param","other"]}`, `{"check":1}`, `[]`,
 	} {
 		if c, err := access.ParseCheck([]byte(text)); err == nil {
@@ -102,7 +110,9 @@ func TestAnUnknownCheckIsAnError(t *testing.T) {
 func TestCallerCannotGrantMoreThanOwnPrivileges(t *testing.T) {
 	grant := func(subject, path, role string, propagate, remove bool) (*access.Config, error) {
 		c := parse(t, office)
-		return c, c.Grant(c.Privileges(subject), access.ACLChange{Path: path, Users: []string{"guest@pve"}, Roles: []string{role}, Propagate: propagate, Remove: remove})
+		return c, c.Grant(c.Privileges(subject), access.ACLChange{
+			Path: path, Users: []string{"guest@pve"}, Roles: []string{role}, Propagate: propagate, Remove: remove,
+		})
 	}
 	for _, tc := range []struct {
 		who, path, role string
@@ -128,7 +138,9 @@ func TestCallerCannotGrantMoreThanOwnPrivileges(t *testing.T) {
 		t.Fatalf("not granted: %v", err)
 	}
 	before := parse(t, office).Print()
-	if err := c.Grant(c.Privileges(access.Root), access.ACLChange{Path: "/", Users: []string{"guest@pve"}, Roles: []string{"PVEAuditor"}, Remove: true}); err != nil {
+	if err := c.Grant(c.Privileges(access.Root), access.ACLChange{
+		Path: "/", Users: []string{"guest@pve"}, Roles: []string{"PVEAuditor"}, Remove: true,
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(before), string(c.Print())); diff != "" {
@@ -139,35 +151,51 @@ func TestCallerCannotGrantMoreThanOwnPrivileges(t *testing.T) {
 func TestRecreatedNameInheritsNothing(t *testing.T) {
 	c := parse(t, office+"acl:1:/vms:@staff:PVEVMUser:\nrole:R:VM.Audit:\nacl:1:/:@others:R:\nacl:1:/:boss@pve!t1:R:\n")
 	for _, err := range []error{
-		c.RemoveUser("boss@pve"), c.RemoveUser("clerk@pve"), c.RemoveGroup("staff"), c.RemoveRole("R"), c.RemovePool("p"),
+		c.RemoveUser("boss@pve"), c.RemoveUser("clerk@pve"), c.RemoveGroup("staff"), c.RemoveRole("R"),
+		c.RemovePool("p"),
 	} {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if diff := cmp.Diff("user:guest@pve:1:0::::::\nuser:root@pam:1:0::::::\nuser:temp@pve:1:0::::::\n\ngroup:others:guest@pve::\n\n\n\n", string(c.Print())); diff != "" {
+	if diff := cmp.Diff("user:guest@pve:1:0::::::\nuser:root@pam:1:0::::::\nuser:temp@pve:1:0::::::\n\n"+
+		"group:others:guest@pve::\n\n\n\n", string(c.Print())); diff != "" {
 		t.Error(diff)
 	}
 }
 
 func TestErrorsUseProxmoxVEMessages(t *testing.T) {
 	for want, f := range map[string]func(*access.Config) error{
-		"user 'boss@pve' already exists":         func(c *access.Config) error { return c.AddUser("boss@pve", access.User{}, nil) },
-		"no such group 'x'":                      func(c *access.Config) error { return c.AddUser("n@pve", access.User{}, []string{"x"}) },
-		"email":                                  func(c *access.Config) error { return c.AddUser("n@pve", access.User{Email: "a:1:b\nuser:x@pve"}, nil) },
-		"no such user ('x@pve')":                 func(c *access.Config) error { return c.RemoveUser("x@pve") },
-		"root@pam cannot be deleted":             func(c *access.Config) error { return c.RemoveUser("root@pam") },
-		"Token already exists.":                  func(c *access.Config) error { return c.AddToken("boss@pve!t1", access.Token{}) },
+		"user 'boss@pve' already exists": func(c *access.Config) error {
+			return c.AddUser("boss@pve", access.User{}, nil)
+		},
+		"no such group 'x'": func(c *access.Config) error {
+			return c.AddUser("n@pve", access.User{}, []string{"x"})
+		},
+		"email": func(c *access.Config) error {
+			return c.AddUser("n@pve", access.User{Email: "a:1:b\nuser:x@pve"}, nil)
+		},
+		"no such user ('x@pve')":     func(c *access.Config) error { return c.RemoveUser("x@pve") },
+		"root@pam cannot be deleted": func(c *access.Config) error { return c.RemoveUser("root@pam") },
+		"Token already exists.": func(c *access.Config) error {
+			return c.AddToken("boss@pve!t1", access.Token{})
+		},
 		"no such token 'xx' for user 'boss@pve'": func(c *access.Config) error { return c.RemoveToken("boss@pve!xx") },
 		"delete group failed: group 'x' does":    func(c *access.Config) error { return c.RemoveGroup("x") },
 		"group 'staff' already exists":           func(c *access.Config) error { return c.AddGroup("staff", "") },
-		"role 'PVEAdmin' cannot be modified":     func(c *access.Config) error { return c.SetRole("PVEAdmin", nil, false, false) },
-		"role 'PVEAdmin' already exists":         func(c *access.Config) error { return c.SetRole("PVEAdmin", nil, true, false) },
-		"role 'PVEAdmin' can not be deleted":     func(c *access.Config) error { return c.RemoveRole("PVEAdmin") },
-		"invalid privilege 'VM.Fly'":             func(c *access.Config) error { return c.SetRole("r", []string{"VM.Fly"}, true, false) },
-		"pool 'x' does not exist":                func(c *access.Config) error { return c.RemovePool("x") },
-		"parent 'x' of pool 'x/y'":               func(c *access.Config) error { return c.AddPool("x/y", "") },
-		"pool 'p' already exists":                func(c *access.Config) error { return c.AddPool("p", "") },
+		"role 'PVEAdmin' cannot be modified": func(c *access.Config) error {
+			return c.SetRole("PVEAdmin", nil, false, false)
+		},
+		"role 'PVEAdmin' already exists": func(c *access.Config) error {
+			return c.SetRole("PVEAdmin", nil, true, false)
+		},
+		"role 'PVEAdmin' can not be deleted": func(c *access.Config) error { return c.RemoveRole("PVEAdmin") },
+		"invalid privilege 'VM.Fly'": func(c *access.Config) error {
+			return c.SetRole("r", []string{"VM.Fly"}, true, false)
+		},
+		"pool 'x' does not exist":  func(c *access.Config) error { return c.RemovePool("x") },
+		"parent 'x' of pool 'x/y'": func(c *access.Config) error { return c.AddPool("x/y", "") },
+		"pool 'p' already exists":  func(c *access.Config) error { return c.AddPool("p", "") },
 		"is not empty (contains pool 'p/q')": func(c *access.Config) error {
 			return errors.Join(c.AddPool("p/q", ""), c.RemovePool("p"))
 		},
@@ -175,10 +203,12 @@ func TestErrorsUseProxmoxVEMessages(t *testing.T) {
 			return errors.Join(c.AddToPool("p", []model.VMID{100}, nil, false), c.RemovePool("p"))
 		},
 		"VM 100 belongs already to pool 'p'": func(c *access.Config) error {
-			return errors.Join(c.AddPool("q", ""), c.AddToPool("p", []model.VMID{100}, nil, false), c.AddToPool("q", []model.VMID{100}, nil, false))
+			return errors.Join(c.AddPool("q", ""), c.AddToPool("p", []model.VMID{100}, nil, false),
+				c.AddToPool("q", []model.VMID{100}, nil, false))
 		},
 		"VM 100 is not a pool member": func(c *access.Config) error {
-			return errors.Join(c.AddPool("q", ""), c.AddToPool("p", []model.VMID{100}, nil, false), c.AddToPool("q", []model.VMID{100}, []string{"nas"}, true),
+			return errors.Join(c.AddPool("q", ""), c.AddToPool("p", []model.VMID{100}, nil, false),
+				c.AddToPool("q", []model.VMID{100}, []string{"nas"}, true),
 				c.RemoveFromPool("q", nil, []string{"nas"}), c.RemoveFromPool("p", []model.VMID{100}, nil))
 		},
 	} {
@@ -189,15 +219,18 @@ func TestErrorsUseProxmoxVEMessages(t *testing.T) {
 }
 
 func TestForgetStorageRemovesPermissions(t *testing.T) {
-	c := parse(t, office+"acl:1:/storage/nas:clerk@pve:PVEDatastoreUser:\nacl:1:/storage/nas2:clerk@pve:PVEDatastoreUser:\n")
+	c := parse(t,
+		office+"acl:1:/storage/nas:clerk@pve:PVEDatastoreUser:\nacl:1:/storage/nas2:clerk@pve:PVEDatastoreUser:\n")
 	both := []string{"nas", "nas2"}
-	if err := errors.Join(c.AddPool("q", ""), c.AddToPool("p", nil, both, false), c.AddToPool("q", nil, both, false)); err != nil {
+	if err := errors.Join(c.AddPool("q", ""), c.AddToPool("p", nil, both, false),
+		c.AddToPool("q", nil, both, false)); err != nil {
 		t.Fatal(err)
 	}
 	if !c.ForgetStorage("nas") || c.ForgetStorage("nas") || len(c.Privileges("clerk@pve").On("/storage/nas")) > 0 {
 		t.Error("a permission remains")
 	}
-	if len(c.Privileges("clerk@pve").On("/storage/nas2")) == 0 || !c.Pools["p"].Storages["nas2"] || !c.Pools["q"].Storages["nas2"] {
+	if len(c.Privileges("clerk@pve").On("/storage/nas2")) == 0 || !c.Pools["p"].Storages["nas2"] ||
+		!c.Pools["q"].Storages["nas2"] {
 		t.Error("another storage's permissions were removed too")
 	}
 }
@@ -207,7 +240,8 @@ func TestForgetGuestRemovesPermissions(t *testing.T) {
 	if err := c.AddToPool("p", []model.VMID{100}, nil, false); err != nil {
 		t.Fatal(err)
 	}
-	if !c.ForgetGuest(100) || c.ForgetGuest(100) || c.PoolOf(100) != "" || len(c.Privileges("clerk@pve").On("/vms/100")) > 0 {
+	if !c.ForgetGuest(100) || c.ForgetGuest(100) || c.PoolOf(100) != "" ||
+		len(c.Privileges("clerk@pve").On("/vms/100")) > 0 {
 		t.Error("a permission remains")
 	}
 }

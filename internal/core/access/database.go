@@ -43,7 +43,9 @@ func ReadDatabase(files map[string][]byte) (*Database, error) {
 	c, _ := Parse(files[UsersFile])
 	_ = c.ReadPools(files[PoolsFile]) // it is validated when it is written, and must not prevent a login
 	c.ReadIdentities(files[IdentitiesFile])
-	b := &Database{Config: c, Passwords: ParseSecrets(files[PasswordsFile], ":"), Secrets: ParseSecrets(files[TokensFile], " ")}
+	b := &Database{
+		Config: c, Passwords: ParseSecrets(files[PasswordsFile], ":"), Secrets: ParseSecrets(files[TokensFile], " "),
+	}
 	var err error
 	if b.Factors, err = ParseFactors(files[FactorsFile]); err != nil {
 		return nil, err

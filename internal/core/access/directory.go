@@ -83,8 +83,10 @@ func (x Realm) Directory() (Directory, error) {
 		MinTLS: o["sslversion"], BaseDN: o["base_dn"], GroupDN: o["group_dn"], BindDN: o["bind_dn"],
 		Password: o[bindPassword], UserAttr: o["user_attr"], GroupAttr: cmp.Or(o["group_name_attr"], "cn"),
 		UserFilter: o["filter"], GroupFilter: o["group_filter"], CaseSensitive: o["case-sensitive"] != "0",
-		UserClasses:  pveconf.SplitList(cmp.Or(o["user_classes"], "inetorgperson, posixaccount, person, user")),
-		GroupClasses: pveconf.SplitList(cmp.Or(o["group_classes"], "groupOfNames, group, univentionGroup, ipausergroup")),
+		UserClasses: pveconf.SplitList(cmp.Or(o["user_classes"], "inetorgperson, posixaccount, person, user")),
+		GroupClasses: pveconf.SplitList(
+			cmp.Or(o["group_classes"], "groupOfNames, group, univentionGroup, ipausergroup"),
+		),
 	}
 	required := []string{"server1", "base_dn", "user_attr"}
 	if x.Type == AD {
@@ -96,10 +98,13 @@ func (x Realm) Directory() (Directory, error) {
 	}
 	for _, key := range required {
 		if o[key] == "" {
-			return d, model.Invalidf(key, "is required for a realm of type %s; use a value such as %s", x.Type, examples[key])
+			return d, model.Invalidf(key, "is required for a realm of type %s; use a value such as %s",
+				x.Type, examples[key])
 		}
 	}
-	for _, read := range []func(map[string]string) error{d.readServers, d.readFiles, d.readAttributes, d.readSyncDefaults} {
+	for _, read := range []func(map[string]string) error{
+		d.readServers, d.readFiles, d.readAttributes, d.readSyncDefaults,
+	} {
 		if err := read(o); err != nil {
 			return d, err
 		}
@@ -135,7 +140,8 @@ func (d *Directory) readServers(o map[string]string) error {
 func (d *Directory) readFiles(o map[string]string) error {
 	for _, key := range []string{"capath", "cert", "certkey"} {
 		if o[key] != "" && !path.IsAbs(o[key]) {
-			return model.Invalidf(key, "must be an absolute path that every node has, such as one in /etc/sauh/cluster/priv")
+			return model.Invalidf(key,
+				"must be an absolute path that every node has, such as one in /etc/sauh/cluster/priv")
 		}
 	}
 	if (d.Cert == "") != (d.CertKey == "") {
@@ -153,7 +159,8 @@ func (d *Directory) readAttributes(o map[string]string) error {
 	for _, pair := range pveconf.SplitList(o["sync_attributes"]) {
 		property, attribute, _ := strings.Cut(pair, "=")
 		if !slices.Contains(userProperties(), property) {
-			return model.Invalidf("sync_attributes", "unknown property '%s'; use pairs such as email=mail, with one of %s",
+			return model.Invalidf("sync_attributes",
+				"unknown property '%s'; use pairs such as email=mail, with one of %s",
 				property, strings.Join(userProperties(), ", "))
 		}
 		d.Attributes[property] = attribute
@@ -196,7 +203,8 @@ func (d Directory) Warnings() (out []string) {
 	case d.Mode == ModePlain:
 		out = append(out, "passwords are sent to the directory unencrypted; set mode to ldaps or ldap+starttls")
 	case !d.Verify:
-		out = append(out, "the directory's certificate is not verified, so an impostor can collect passwords; set verify to 1")
+		out = append(out,
+			"the directory's certificate is not verified, so an impostor can collect passwords; set verify to 1")
 	}
 	if d.BindDN != "" && d.Password == "" {
 		out = append(out, "bind_dn has no password, so the directory cannot be searched; set the password")

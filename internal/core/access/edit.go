@@ -188,8 +188,8 @@ func (c *Config) SetRole(name string, privileges []string, create, add bool) err
 	}
 	for _, p := range privileges {
 		if p == "VM.Monitor" { // most guides for Terraform and Packer list it
-			return model.Invalidf("privs", "invalid privilege '%s': Proxmox VE 9 has dropped it; leave it out, and add "+
-				"VM.GuestAgent.Audit if the role must read a guest's addresses", p)
+			return model.Invalidf("privs", "invalid privilege '%s': Proxmox VE 9 has dropped it; leave it out, "+
+				"and add VM.GuestAgent.Audit if the role must read a guest's addresses", p)
 		}
 		if !c.Roles[Administrator][p] {
 			return model.Invalidf("privs", "invalid privilege '%s'", p)
@@ -311,10 +311,12 @@ func (c *Config) mayGrantRole(own Grants, role string, g ACLChange) error {
 	for p := range c.Roles[role] {
 		propagated, has := own[p]
 		if !has {
-			return model.Invalidf("role", "Cannot %s role '%s' - requires 'Permissions.Modify' or superset of privileges.", verb, role)
+			return model.Invalidf("role",
+				"Cannot %s role '%s' - requires 'Permissions.Modify' or superset of privileges.", verb, role)
 		}
 		if g.Propagate && !propagated && !g.Remove {
-			return model.Invalidf("role", "Cannot add role '%s' with propagation - requires 'Permissions.Modify' or propagated superset of privileges.", role)
+			return model.Invalidf("role", "Cannot add role '%s' with propagation - requires 'Permissions.Modify' or "+
+				"propagated superset of privileges.", role)
 		}
 	}
 	return nil

@@ -16,7 +16,8 @@ func FuzzTickets(f *testing.F) {
 	k := access.Keys{}.Rotate(noon, secret(1))
 	c := access.Console{User: "ada@pve", Path: "/vms/100", Port: 5900}
 	good := []string{
-		k.Ticket(ada, "", noon), k.ConsoleTicket(c, "12345678", noon), k.CSRF("ada@pve", noon), k.ChallengeTicket(ada, "", access.Challenge{TOTP: true}, noon),
+		k.Ticket(ada, "", noon), k.ConsoleTicket(c, "12345678", noon), k.CSRF("ada@pve", noon),
+		k.ChallengeTicket(ada, "", access.Challenge{TOTP: true}, noon),
 	}
 	state := k.BeginOpenID("corp", "https://n1/", "random", noon).State
 	for _, ticket := range append([]string{state}, good...) {
@@ -28,10 +29,13 @@ func FuzzTickets(f *testing.F) {
 		_, login := k.Verify(ticket, none, noon)
 		_, console := k.VerifyConsole(ticket, c, noon)
 		_, challenge := k.VerifyChallenge(ticket, none, noon)
-		if l, err := k.ContinueOpenID(ticket, "https://n1/", noon); (err == nil) != (ticket == state) || err == nil && l.Realm != "corp" {
+		if l, err := k.ContinueOpenID(ticket, "https://n1/", noon); (err == nil) != (ticket == state) ||
+			err == nil && l.Realm != "corp" {
 			t.Errorf("%q is accepted as an OpenID state: %+v", ticket, l)
 		}
-		for i, ok := range []bool{login == nil, console == nil, k.VerifyCSRF(ticket, "ada@pve", noon), challenge == nil} {
+		for i, ok := range []bool{
+			login == nil, console == nil, k.VerifyCSRF(ticket, "ada@pve", noon), challenge == nil,
+		} {
 			if ok != (ticket == good[i]) {
 				t.Errorf("%q is accepted as %q: %v", ticket, good[i], ok)
 			}
@@ -49,7 +53,11 @@ func FuzzRealms(f *testing.F) {
 			return
 		}
 		before := len(r.All())
-		x := access.Realm{Name: "corp2", Type: access.OpenID, Options: map[string]string{"issuer-url": "https://x", "client-id": claimed, "comment": option, "groups-claim": "g"}}
+		x := access.Realm{
+			Name: "corp2", Type: access.OpenID, Options: map[string]string{
+				"issuer-url": "https://x", "client-id": claimed, "comment": option, "groups-claim": "g",
+			},
+		}
 		if r.Set(x) != nil {
 			return
 		}
@@ -91,7 +99,8 @@ func FuzzUserFile(f *testing.F) {
 		_, _ = c.AddPool(said, said), c.AddGroup(said, said)
 		_ = c.SetRole(said, nil, true, false)
 		again, warnings := access.Parse(c.Print())
-		warnings = slices.DeleteFunc(warnings, func(w string) bool { // an entry without effect is kept, with its warning
+		// an entry without effect is kept, with its warning
+		warnings = slices.DeleteFunc(warnings, func(w string) bool {
 			_, w, _ = strings.Cut(w, ": ")
 			return (strings.Contains(w, "has no effect") || strings.Contains(w, "would get these rights")) &&
 				slices.ContainsFunc(known, func(k string) bool { return strings.HasSuffix(k, w) })
@@ -112,7 +121,9 @@ func TestUserCannotFillConfigFiles(t *testing.T) {
 	c := parse(t, office)
 	var err error
 	for i := range 100 {
-		if err = c.AddToken(fmt.Sprintf("guest@pve!t%d", i), access.Token{Comment: strings.Repeat("€", 100)}); err != nil {
+		if err = c.AddToken(fmt.Sprintf("guest@pve!t%d", i), access.Token{
+			Comment: strings.Repeat("€", 100),
+		}); err != nil {
 			break
 		}
 	}

@@ -18,11 +18,14 @@ func (r Realms) Ignored() (out []pveconf.Loss) {
 			}
 			x, _ := r.Realm(s.ID) // it is in the file
 			if _, err := x.Directory(); err != nil {
-				out = append(out, pveconf.Loss{What: s.Type + " " + s.ID, Why: "its users cannot log in: " + err.Error()})
+				out = append(out, pveconf.Loss{
+					What: s.Type + " " + s.ID, Why: "its users cannot log in: " + err.Error(),
+				})
 			}
 		default:
 			out = append(out, pveconf.Loss{
-				What: s.Type + " " + s.ID, Why: "its users cannot log in; Sauh supports the realm types pam, pve, ldap, ad and openid",
+				What: s.Type + " " + s.ID,
+				Why:  "its users cannot log in; Sauh supports the realm types pam, pve, ldap, ad and openid",
 			})
 			continue
 		}
@@ -34,7 +37,8 @@ func (r Realms) Ignored() (out []pveconf.Loss) {
 			})
 		} else if ok {
 			out = append(out, pveconf.Loss{
-				What: s.Type + " " + s.ID + ": tfa", Why: "a realm cannot require a second factor; add one for each user",
+				What: s.Type + " " + s.ID + ": tfa",
+				Why:  "a realm cannot require a second factor; add one for each user",
 			})
 		}
 	}

@@ -18,7 +18,8 @@ func (r *Privileges) MayActAs(user string) error {
 		return !r.Has("/access/groups/"+group, "User.Modify") && !r.Has("/access/groups", "User.Modify")
 	})
 	if !r.covers(r.cfg.Privileges(user), r.cfg.memberOf(managed)) {
-		return model.Errorf(model.ErrForbidden, "%s (%s has privileges that you lack); ask an administrator who has them",
+		return model.Errorf(model.ErrForbidden,
+			"%s (%s has privileges that you lack); ask an administrator who has them",
 			permissionDenied, user)
 	}
 	return nil
@@ -32,8 +33,9 @@ func (r *Privileges) MayJoin(user string, groups []string) error {
 			continue
 		}
 		if member := r.cfg.memberOf([]string{group}); !r.covers(member, member) {
-			return model.Errorf(model.ErrForbidden, "%s (group %s has administrative privileges that you lack); ask an "+
-				"administrator who has them", permissionDenied, group)
+			return model.Errorf(model.ErrForbidden,
+				"%s (group %s has administrative privileges that you lack); ask an administrator who has them",
+				permissionDenied, group)
 		}
 	}
 	return nil

@@ -37,7 +37,13 @@ func TestTicketIsValidForTwoHoursAndOneUser(t *testing.T) {
 	for _, tc := range []struct {
 		at time.Duration
 		ok bool
-	}{{0, true}, {-4 * time.Minute, true}, {-6 * time.Minute, false}, {119 * time.Minute, true}, {2 * time.Hour, false}} {
+	}{
+		{0, true},
+		{-4 * time.Minute, true},
+		{-6 * time.Minute, false},
+		{119 * time.Minute, true},
+		{2 * time.Hour, false},
+	} {
 		s, err := k.Verify(ticket, none, noon.Add(tc.at))
 		if (err == nil) != tc.ok || tc.ok && s != ada || k.VerifyCSRF(csrf, "ada@pve", noon.Add(tc.at)) != tc.ok {
 			t.Errorf("after %s: %v, %v", tc.at, s, err)
@@ -45,9 +51,12 @@ func TestTicketIsValidForTwoHoursAndOneUser(t *testing.T) {
 	}
 	challenge := k.ChallengeTicket(ada, "", access.Challenge{TOTP: true}, noon)
 	for _, forged := range []string{
-		"", "::", "PVE:", strings.Replace(ticket, "ada", "root", 1), strings.Replace(ticket, "@pve", "@pam", 1), ticket + "x", challenge,
-		strings.Replace(ticket, ada.Encode(), access.Session{User: ada.User, ID: "other", Start: ada.Start}.Encode(), 1),
-		access.Keys{}.Rotate(noon, secret(2)).Ticket(ada, "", noon), "PVE:ada@pve:" + csrf, strings.Replace(csrf, ":", "::", 1),
+		"", "::", "PVE:", strings.Replace(ticket, "ada", "root", 1), strings.Replace(ticket, "@pve", "@pam", 1),
+		ticket + "x", challenge,
+		strings.Replace(ticket, ada.Encode(), access.Session{User: ada.User, ID: "other", Start: ada.Start}.Encode(),
+			1),
+		access.Keys{}.Rotate(noon, secret(2)).Ticket(ada, "", noon), "PVE:ada@pve:" + csrf,
+		strings.Replace(csrf, ":", "::", 1),
 	} {
 		if s, err := k.Verify(forged, none, noon); err == nil {
 			t.Errorf("%q is a ticket of %s", forged, s.User)
@@ -73,7 +82,8 @@ func TestPasswordChangeInvalidatesTicket(t *testing.T) {
 		t.Fatal(err)
 	}
 	k := access.Keys{}.Rotate(noon, secret(1))
-	ticket, root := k.Ticket(ada, b.Password("ada@pve"), noon), k.Ticket(access.Session{User: access.Root}, b.Password(access.Root), noon)
+	ticket, root := k.Ticket(ada, b.Password("ada@pve"), noon), k.Ticket(access.Session{User: access.Root},
+		b.Password(access.Root), noon)
 	if _, err := k.Verify(ticket, b.Password, noon); err != nil {
 		t.Fatal(err)
 	}
@@ -125,7 +135,10 @@ func TestPasswordIsStoredOnlyAsHash(t *testing.T) {
 	if !access.VerifyPassword(hash, "correct horse") {
 		t.Error("the password was refused")
 	}
-	for _, h := range []string{hash[:len(hash)-1] + "!", "", "$5$salt$abc", strings.Replace(hash, "m=19456", "m=4294967295", 1), strings.Replace(hash, "t=2", "t=0", 1)} {
+	for _, h := range []string{
+		hash[:len(hash)-1] + "!", "", "$5$salt$abc", strings.Replace(hash, "m=19456", "m=4294967295", 1),
+		strings.Replace(hash, "t=2", "t=0", 1),
+	} {
 		if access.VerifyPassword(h, "correct horse") {
 			t.Errorf("%q was accepted", h)
 		}
@@ -141,13 +154,16 @@ func TestTokenIsStoredAsHash(t *testing.T) {
 		t.Errorf("got %s", s)
 	}
 	kept := access.HashToken(s)
-	if !access.VerifyToken(kept, s) || !access.VerifyToken(s, s) || access.VerifyToken(kept, kept) || access.VerifyToken("", "") || access.VerifyToken(kept, "") {
+	if !access.VerifyToken(kept, s) || !access.VerifyToken(s, s) || access.VerifyToken(kept, kept) ||
+		access.VerifyToken("", "") || access.VerifyToken(kept, "") {
 		t.Error("wrong")
 	}
 }
 
 func TestSecretsAreReadAndPrinted(t *testing.T) {
-	for separator, text := range map[string]string{":": "ada:$argon2id$v=19$m=1,t=1,p=1$a$b:\nben:$5$x$y:\n", " ": "ada@pve!t 1234-5\nroot@pam!x sha256:00\n"} {
+	for separator, text := range map[string]string{
+		":": "ada:$argon2id$v=19$m=1,t=1,p=1$a$b:\nben:$5$x$y:\n", " ": "ada@pve!t 1234-5\nroot@pam!x sha256:00\n",
+	} {
 		if got := string(access.ParseSecrets([]byte("\nnonsense\n"+text), separator).Print(separator)); got != text {
 			t.Errorf("got %q, want %q", got, text)
 		}
@@ -178,8 +194,10 @@ func TestTOTPCodesMatchRFC(t *testing.T) {
 func TestInvalidTOTPURIErrorOmitsSecret(t *testing.T) {
 	const s = "GEZDGNBVGY3TQOJQ"
 	for _, uri := range []string{
-		"", "http://totp/x?secret=" + s, "otpauth://hotp/x?secret=" + s, "otpauth://totp/x?secret=1" + s, "otpauth://totp/x?secret=GEZD", "otpauth://totp/x?secret=" + s + "&digits=9",
-		"otpauth://totp/x?secret=" + s + "&period=0", "otpauth://totp/x?secret=" + s + "&algorithm=MD5", "otpauth://totp/%zz?secret=" + s,
+		"", "http://totp/x?secret=" + s, "otpauth://hotp/x?secret=" + s, "otpauth://totp/x?secret=1" + s,
+		"otpauth://totp/x?secret=GEZD", "otpauth://totp/x?secret=" + s + "&digits=9",
+		"otpauth://totp/x?secret=" + s + "&period=0", "otpauth://totp/x?secret=" + s + "&algorithm=MD5",
+		"otpauth://totp/%zz?secret=" + s,
 	} {
 		if _, err := access.ParseTOTP(uri); err == nil || strings.Contains(err.Error(), s) {
 			t.Errorf("%s: got %v", uri, err)
@@ -226,7 +244,8 @@ func TestACodeWorksOnce(t *testing.T) {
 	if code, now := at(7); f.Verify("ada@pve", strings.TrimPrefix(code, "totp:"), now) != nil {
 		t.Error("a bare code was refused")
 	}
-	if code, now := at(9); f.Verify("ada@pve", code, now.Add(61*time.Second)) == nil || f.Verify("ben@pve", code, now) == nil {
+	if code, now := at(9); f.Verify("ada@pve", code, now.Add(61*time.Second)) == nil ||
+		f.Verify("ben@pve", code, now) == nil {
 		t.Error("an old code or another user's code worked")
 	}
 }

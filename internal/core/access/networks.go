@@ -34,7 +34,9 @@ func (c *Config) isForeignNetwork(pool, network string) bool {
 
 // ForeignNICs returns the NICs of a guest's configuration that are in a network that is foreign to a pool.
 func (c *Config) ForeignNICs(pool string, kind model.GuestKind, values map[string]string) []pveconf.Net {
-	return slices.DeleteFunc(NICsIn(kind, values), func(n pveconf.Net) bool { return !c.isForeignNetwork(pool, n.Bridge) })
+	return slices.DeleteFunc(NICsIn(kind, values), func(n pveconf.Net) bool {
+		return !c.isForeignNetwork(pool, n.Bridge)
+	})
 }
 
 // NICsIn returns the NICs among the values of a guest's configuration.

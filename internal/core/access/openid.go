@@ -76,7 +76,10 @@ func (k Keys) BeginOpenID(realm, address, random string, now time.Time) OpenIDLo
 
 func (k Key) openID(realm, state string) OpenIDLogin {
 	inURL := strings.NewReplacer("+", "-", "/", "_", "=", "")
-	return OpenIDLogin{Realm: realm, State: state, Nonce: inURL.Replace(k.sign(forNonce, state)), Verifier: inURL.Replace(k.sign(forVerifier, state))}
+	return OpenIDLogin{
+		Realm: realm, State: state, Nonce: inURL.Replace(k.sign(forNonce, state)),
+		Verifier: inURL.Replace(k.sign(forVerifier, state)),
+	}
 }
 
 // ContinueOpenID returns the login that a state belongs to, or ErrTicket.

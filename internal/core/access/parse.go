@@ -32,7 +32,8 @@ func CheckEdit(old, next []byte) error {
 
 func parse(text []byte) *parser {
 	p := &parser{Config: &Config{
-		Users: map[string]*User{Root: newUser()}, Groups: map[string]*Group{}, Pools: map[string]*Pool{}, Roles: builtin(), ACL: map[string]*Entry{},
+		Users: map[string]*User{Root: newUser()}, Groups: map[string]*Group{}, Pools: map[string]*Pool{},
+		Roles: builtin(), ACL: map[string]*Entry{},
 	}, pooled: map[model.VMID]bool{}}
 	for i, line := range strings.Split(string(text), "\n") {
 		p.line, p.text = i+1, strings.TrimSpace(line)
@@ -87,7 +88,9 @@ type unreadableLine struct {
 
 // reject marks the current line as unreadable.
 func (p *parser) reject(param, remedy string) {
-	p.unreadable = append(p.unreadable, unreadableLine{p.text, &model.InvalidError{Param: param, Line: p.line, Msg: remedy}})
+	p.unreadable = append(p.unreadable, unreadableLine{
+		p.text, &model.InvalidError{Param: param, Line: p.line, Msg: remedy},
+	})
 }
 
 // flag reads a field that is 0 or 1. As in Proxmox VE, any other word is 1.

@@ -18,7 +18,8 @@ func (c *Config) AddPool(name, comment string) error {
 		return model.Errorf(model.ErrExists, "create pool failed: pool '%s' already exists", name)
 	}
 	if i := strings.LastIndexByte(name, '/'); i > 0 && c.Pools[name[:i]] == nil {
-		return model.Errorf(model.ErrNotFound, "create pool failed: parent '%s' of pool '%s' does not exist", name[:i], name)
+		return model.Errorf(model.ErrNotFound, "create pool failed: parent '%s' of pool '%s' does not exist",
+			name[:i], name)
 	}
 	p := newPool()
 	p.Comment = comment
@@ -34,7 +35,8 @@ func (c *Config) RemovePool(name string) error {
 	}
 	for other := range sorted(c.Pools) {
 		if strings.HasPrefix(other, name+"/") {
-			return model.Errorf(model.ErrBusy, "delete pool failed: pool '%s' is not empty (contains pool '%s')", name, other)
+			return model.Errorf(model.ErrBusy, "delete pool failed: pool '%s' is not empty (contains pool '%s')",
+				name, other)
 		}
 	}
 	var members []string
@@ -45,7 +47,8 @@ func (c *Config) RemovePool(name string) error {
 		members = append(members, "storage '"+s+"'")
 	}
 	if len(members) > 0 {
-		return model.Errorf(model.ErrBusy, "delete pool failed: pool '%s' is not empty (contains %s)", name, strings.Join(members, ", "))
+		return model.Errorf(model.ErrBusy, "delete pool failed: pool '%s' is not empty (contains %s)",
+			name, strings.Join(members, ", "))
 	}
 	delete(c.Pools, name)
 	delete(c.ACL, "/pool/"+name)
@@ -71,7 +74,8 @@ func (c *Config) AddToPool(name string, guests []model.VMID, storages []string, 
 		case other == name:
 			return model.Errorf(model.ErrExists, "VM %s is already a pool member", id)
 		case other != "" && !move:
-			return model.Errorf(model.ErrExists, "VM %s belongs already to pool '%s' and 'allow-move' is not set", id, other)
+			return model.Errorf(model.ErrExists, "VM %s belongs already to pool '%s' and 'allow-move' is not set",
+				id, other)
 		case other != "":
 			delete(c.Pools[other].Guests, id)
 		}

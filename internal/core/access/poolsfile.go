@@ -34,7 +34,9 @@ func (c *Config) ReadPools(text []byte) (first error) {
 		p := cmp.Or(c.Pools[s.ID], newPool())
 		for _, o := range s.Options {
 			if err := p.readOption(o); err != nil && first == nil {
-				first = &model.InvalidError{Line: o.Line, Param: o.Key, Msg: strings.TrimPrefix(err.Error(), o.Key+": ")}
+				first = &model.InvalidError{
+					Line: o.Line, Param: o.Key, Msg: strings.TrimPrefix(err.Error(), o.Key+": "),
+				}
 			}
 		}
 	}

@@ -13,7 +13,8 @@ import (
 func (c *Config) Print() []byte {
 	var b strings.Builder
 	for id, u := range sorted(c.Users) {
-		line(&b, "user", id, flag(u.Enabled), fmt.Sprint(u.Expire), encode(u.FirstName), encode(u.LastName), u.Email, encode(u.Comment), u.Keys)
+		line(&b, "user", id, flag(u.Enabled), fmt.Sprint(u.Expire), encode(u.FirstName), encode(u.LastName), u.Email,
+			encode(u.Comment), u.Keys)
 		for name, t := range sorted(u.Tokens) {
 			line(&b, "token", id+"!"+name, fmt.Sprint(t.Expire), flag(t.Separate), encode(t.Comment))
 		}

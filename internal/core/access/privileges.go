@@ -229,8 +229,9 @@ func (r *Privileges) Everywhere() map[string]Grants {
 // Capabilities tells a user interface what to offer: for each area of the API, the privileges granted anywhere in it.
 func (r *Privileges) Capabilities() map[string]map[string]bool {
 	parts := map[string]string{ // area → prefixes of its privileges
-		"vms": "VM. Permissions.Modify", "access": "User. Group. Permissions.Modify", "storage": "Datastore. Permissions.Modify",
-		"nodes": "Sys. Permissions.Modify", "sdn": "SDN. Permissions.Modify", "dc": "Sys.Audit Sys.Modify SDN.",
+		"vms": "VM. Permissions.Modify", "access": "User. Group. Permissions.Modify",
+		"storage": "Datastore. Permissions.Modify",
+		"nodes":   "Sys. Permissions.Modify", "sdn": "SDN. Permissions.Modify", "dc": "Sys.Audit Sys.Modify SDN.",
 		"mapping": "Mapping. Permissions.Modify",
 	}
 	out := map[string]map[string]bool{}

@@ -66,8 +66,10 @@ func (r *Privileges) MayAllocateVolume(storage string, id model.VMID) error {
 	if len(free.Pools) == len(r.cfg.Pools) {
 		return nil
 	}
-	if err := free.Privileges(r.id).NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
-		return model.Errorf(model.ErrForbidden, "%v: a pool with a disk quota grants space only for its guests' disks; %s",
+	if err := free.Privileges(r.id).NeedAny("/storage/"+storage, "Datastore.Allocate",
+		"Datastore.AllocateSpace"); err != nil {
+		return model.Errorf(model.ErrForbidden,
+			"%v: a pool with a disk quota grants space only for its guests' disks; %s",
 			err, remedy)
 	}
 	if r.cfg.IsLimited(r.cfg.PoolOf(id), quota.Disk) && r.Has("/vms/"+id.String(), "VM.Audit") {

@@ -214,7 +214,8 @@ func (r *Realms) Remove(name string) error {
 	if x.IsDirectory() {
 		r.setPassword(name, "")
 	}
-	r.file.Sections = slices.DeleteFunc(slices.Clone(r.file.Sections), func(s pveconf.Section) bool { return s.ID == name })
+	r.file.Sections = slices.DeleteFunc(slices.Clone(r.file.Sections),
+		func(s pveconf.Section) bool { return s.ID == name })
 	r.keys = withKey(r.keys, "", name, "")
 	return nil
 }
@@ -238,10 +239,14 @@ func (x Realm) UserFromClaims(claims map[string]any) (OpenIDUser, error) {
 		claim = "preferred_username"
 	}
 	if claim == "email" && claims["email_verified"] == false {
-		return OpenIDUser{}, model.Errorf(model.ErrForbidden, "the provider of realm '%s' has not verified the email address '%s', "+
-			"so it cannot be used as an identity", x.Name, text(claim))
+		return OpenIDUser{}, model.Errorf(model.ErrForbidden,
+			"the provider of realm '%s' has not verified the email address '%s', so it cannot be used as an identity",
+			x.Name, text(claim))
 	}
-	p := OpenIDUser{ID: text(claim) + "@" + x.Name, FirstName: text("given_name"), LastName: text("family_name"), Email: text("email")}
+	p := OpenIDUser{
+		ID: text(claim) + "@" + x.Name, FirstName: text("given_name"), LastName: text("family_name"),
+		Email: text("email"),
+	}
 	if _, realm, ok := SplitUser(p.ID); !ok || realm != x.Name {
 		return p, model.Errorf(model.ErrForbidden,
 			"the provider of realm '%s' returned '%s' for claim '%s', which is not a valid user name",
@@ -272,7 +277,8 @@ func (b *Database) ProvisionUser(x Realm, p OpenIDUser) error {
 			return model.Errorf(model.ErrForbidden,
 				"user '%s' does not exist, and realm '%s' does not create users automatically", p.ID, x.Name)
 		}
-		if err := b.AddUser(p.ID, User{Enabled: true, FirstName: p.FirstName, LastName: p.LastName, Email: p.Email}, nil); err != nil {
+		if err := b.AddUser(p.ID, User{Enabled: true, FirstName: p.FirstName, LastName: p.LastName, Email: p.Email},
+			nil); err != nil {
 			return err
 		}
 	}

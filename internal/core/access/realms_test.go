@@ -12,7 +12,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-const domains = "# who is where\nopenid: corp\n\tclient-id sauh\n\tissuer-url https://login.example.com\n\nldap: old\n\tserver1 10.0.0.1\n"
+const domains = "# who is where\nopenid: corp\n\tclient-id sauh\n\tissuer-url https://login.example.com\n\nldap: " +
+	"old\n\tserver1 10.0.0.1\n"
 
 func TestRealmsRoundTrip(t *testing.T) {
 	r, err := access.ParseRealms([]byte(domains))
@@ -30,17 +31,22 @@ func TestRealmsRoundTrip(t *testing.T) {
 	if err := r.Set(corp); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.Set(access.Realm{Name: "pve", Type: "pve", Options: map[string]string{"default": "1", "comment": "ours"}}); err != nil {
+	if err := r.Set(access.Realm{
+		Name: "pve", Type: "pve", Options: map[string]string{"default": "1", "comment": "ours"},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.Remove("old"); err != nil {
 		t.Fatal(err)
 	}
-	want := "# who is where\nopenid: corp\n\tclient-id sauh\n\tissuer-url https://login.example.com\n\npve: pve\n\tcomment ours\n\tdefault 1\n"
+	want := "# who is where\nopenid: corp\n\tclient-id sauh\n\tissuer-url https://login.example.com\n\npve: pve\n" +
+		"\tcomment ours\n\tdefault 1\n"
 	if diff := cmp.Diff(want, string(r.Print())); diff != "" {
 		t.Error(diff)
 	}
-	if err := r.Set(access.Realm{Name: "x2", Type: "pve", Options: map[string]string{"comment": "a\nopenid: evil"}}); err == nil {
+	if err := r.Set(access.Realm{
+		Name: "x2", Type: "pve", Options: map[string]string{"comment": "a\nopenid: evil"},
+	}); err == nil {
 		t.Error("a comment injects a realm")
 	}
 }
@@ -48,7 +54,9 @@ func TestRealmsRoundTrip(t *testing.T) {
 func TestRealmSecretIsStoredInSeparateFile(t *testing.T) {
 	files := map[string][]byte{}
 	// written by an earlier version
-	files[access.RealmsFile] = []byte("openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n")
+	files[access.RealmsFile] = []byte(
+		"openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n",
+	)
 	b, err := access.ReadDatabase(files)
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +72,9 @@ func TestRealmSecretIsStoredInSeparateFile(t *testing.T) {
 	written := func(domains, secrets string) {
 		t.Helper()
 		files := b.Print()
-		if diff := cmp.Diff([]string{domains, secrets}, []string{string(files[access.RealmsFile]), string(files[access.ClientKeysFile])}); diff != "" {
+		if diff := cmp.Diff([]string{domains, secrets}, []string{
+			string(files[access.RealmsFile]), string(files[access.ClientKeysFile]),
+		}); diff != "" {
 			t.Error(diff)
 		}
 		if b, err = access.ReadDatabase(files); err != nil {
@@ -103,20 +113,29 @@ func TestRealmSecretIsStoredInSeparateFile(t *testing.T) {
 }
 
 func TestUserFromClaims(t *testing.T) {
-	claims := map[string]any{"sub": "4711", "email": "joe@example.com", "preferred_username": "joe", "given_name": "Joe", "groups": []any{"ops", "a:b", 5}}
-	for claim, want := range map[string]string{"": "4711@corp", "subject": "4711@corp", "username": "joe@corp", "email": "joe@example.com@corp", "given_name": "Joe@corp", "none": "", "groups": ""} {
+	claims := map[string]any{
+		"sub": "4711", "email": "joe@example.com", "preferred_username": "joe", "given_name": "Joe",
+		"groups": []any{"ops", "a:b", 5},
+	}
+	for claim, want := range map[string]string{
+		"": "4711@corp", "subject": "4711@corp", "username": "joe@corp", "email": "joe@example.com@corp",
+		"given_name": "Joe@corp", "none": "", "groups": "",
+	} {
 		p, err := access.Realm{Name: "corp", Options: map[string]string{"username-claim": claim}}.UserFromClaims(claims)
 		if (err == nil) != (want != "") || err == nil && p.ID != want {
 			t.Errorf("%s: %q, %v", claim, p.ID, err)
 		}
 	}
 	claims["email_verified"] = false
-	if _, err := (access.Realm{Name: "corp", Options: map[string]string{"username-claim": "email"}}).UserFromClaims(claims); !errors.Is(err, model.ErrForbidden) {
+	if _, err := (access.Realm{
+		Name: "corp", Options: map[string]string{"username-claim": "email"},
+	}).UserFromClaims(claims); !errors.Is(err, model.ErrForbidden) {
 		t.Errorf("an unverified email address: %v", err)
 	}
 	for _, evil := range []string{"root@pam:1:", "joe@corp!token", "a/b", "", "x\ny", strings.Repeat("x", 70)} {
 		claims["sub"] = evil
-		if p, err := (access.Realm{Name: "corp"}).UserFromClaims(claims); err == nil && !strings.HasSuffix(p.ID, "@corp") {
+		if p, err := (access.Realm{Name: "corp"}).UserFromClaims(claims); err == nil &&
+			!strings.HasSuffix(p.ID, "@corp") {
 			t.Errorf("%q is %+v", evil, p)
 		}
 	}
@@ -161,7 +180,8 @@ func TestProviderGroupsFollowRealmOptions(t *testing.T) {
 
 func TestUsersOfDeletedRealmCannotLogIn(t *testing.T) {
 	b, err := access.ReadDatabase(map[string][]byte{
-		access.UsersFile: []byte("user:joe@corp:1:0::::::\ntoken:joe@corp!t1:0:0::\n"), access.RealmsFile: []byte(domains),
+		access.UsersFile:  []byte("user:joe@corp:1:0::::::\ntoken:joe@corp!t1:0:0::\n"),
+		access.RealmsFile: []byte(domains),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -182,7 +202,8 @@ func TestUsersOfDeletedRealmCannotLogIn(t *testing.T) {
 func TestOpenIDStateIsBoundToRedirectURLAndExpires(t *testing.T) {
 	k := access.Keys{}.Rotate(noon, secret(1))
 	l := k.BeginOpenID("corp", "https://n1/", "random", noon)
-	if got, err := k.Rotate(noon, secret(2)).ContinueOpenID(l.State, "https://n1/", noon.Add(access.OpenIDLifetime-time.Second)); err != nil || got != l {
+	if got, err := k.Rotate(noon, secret(2)).ContinueOpenID(l.State, "https://n1/",
+		noon.Add(access.OpenIDLifetime-time.Second)); err != nil || got != l {
 		t.Errorf("after a key rotation: %+v, %v", got, err)
 	}
 	if len(l.Verifier) != 43 || l.Verifier == l.Nonce {
@@ -191,8 +212,14 @@ func TestOpenIDStateIsBoundToRedirectURLAndExpires(t *testing.T) {
 	for _, wrong := range []struct {
 		state, back string
 		later       int
-	}{{l.State, "https://evil/", 0}, {l.State, "https://n1/", 600}, {strings.Replace(l.State, "corp", "pve1", 1), "https://n1/", 0}, {"", "https://n1/", 0}} {
-		if _, err := k.ContinueOpenID(wrong.state, wrong.back, noon.Add(time.Duration(wrong.later)*time.Second)); !errors.Is(err, access.ErrTicket) {
+	}{
+		{l.State, "https://evil/", 0},
+		{l.State, "https://n1/", 600},
+		{strings.Replace(l.State, "corp", "pve1", 1), "https://n1/", 0},
+		{"", "https://n1/", 0},
+	} {
+		if _, err := k.ContinueOpenID(wrong.state, wrong.back,
+			noon.Add(time.Duration(wrong.later)*time.Second)); !errors.Is(err, access.ErrTicket) {
 			t.Errorf("%+v is accepted: %v", wrong, err)
 		}
 	}

@@ -76,7 +76,8 @@ func (r *Revocations) Check(s Session, now time.Time) error {
 		_, loggedOut := r.Users[user].Logouts[id]
 		return loggedOut || s.Serial < r.MinSerial(user)
 	}
-	if now.Sub(time.Unix(s.Start, 0)) >= SessionLifetime || revoked(s.User, s.ID) || s.RootID != "" && revoked(Root, s.RootID) {
+	if now.Sub(time.Unix(s.Start, 0)) >= SessionLifetime || revoked(s.User, s.ID) ||
+		s.RootID != "" && revoked(Root, s.RootID) {
 		return ErrSessionEnded
 	}
 	return nil
@@ -133,7 +134,8 @@ func (r *Revocations) EndChanged(before, after *Database, now time.Time) {
 	wasUsable, isUsable := usableIn(before, now), usableIn(after, now)
 	for id := range before.Users {
 		name, stored := strings.CutSuffix(id, "@pve")
-		if after.Users[id] == nil || wasUsable(id) != isUsable(id) || stored && before.Passwords[name] != after.Passwords[name] {
+		if after.Users[id] == nil || wasUsable(id) != isUsable(id) ||
+			stored && before.Passwords[name] != after.Passwords[name] {
 			r.EndUser(id, now)
 		}
 	}

@@ -78,7 +78,8 @@ func TestADirectoryEndsSessionsOnceForEachChange(t *testing.T) {
 		s := r.Begin("ada@corp", "a", noon)
 		r.SetAccount("ada@corp", step.account, noon)
 		if ended := r.Check(s, noon) != nil; ended != step.ends || r.Disabled("ada@corp!ci") != step.account.Disabled {
-			t.Errorf("step %d: the session has ended: %v; the token is blocked: %v", i, ended, r.Disabled("ada@corp!ci"))
+			t.Errorf("step %d: the session has ended: %v; the token is blocked: %v",
+				i, ended, r.Disabled("ada@corp!ci"))
 		}
 	}
 }

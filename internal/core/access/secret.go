@@ -36,7 +36,8 @@ func (a argon) hash(password string, salt []byte) []byte {
 // bytes.
 func HashPassword(password string, salt []byte) string {
 	a, b64 := defaultCost(), base64.RawStdEncoding
-	return fmt.Sprintf("$argon2id$v=%d$m=%d,t=%d,p=%d$%s$%s", argon2.Version, a.memory, a.time, a.lanes, b64.EncodeToString(salt), b64.EncodeToString(a.hash(password, salt)))
+	return fmt.Sprintf("$argon2id$v=%d$m=%d,t=%d,p=%d$%s$%s", argon2.Version, a.memory, a.time, a.lanes,
+		b64.EncodeToString(salt), b64.EncodeToString(a.hash(password, salt)))
 }
 
 // VerifyPassword reports whether hash matches the password. Hashes of other kinds, such as Proxmox VE's, never match.

@@ -111,8 +111,8 @@ func (c *Config) ownersByPool(s Setup) (map[string][]string, error) {
 			}
 			pool := s.Pool + "/" + notInPoolName.ReplaceAllString(name, "-")
 			if other := c.otherOwner(pool, user, owners[pool]); other != "" {
-				return nil, model.Invalidf("users", "%s and %s would share the pool '%s'; set up a pool of another name "+
-					"for %[1]s", user, other, pool)
+				return nil, model.Invalidf("users",
+					"%s and %s would share the pool '%s'; set up a pool of another name for %[1]s", user, other, pool)
 			}
 			owners[pool] = []string{user}
 		}

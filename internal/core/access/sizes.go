@@ -43,7 +43,9 @@ func FactorSizes(file []byte) (out []limits.Size) {
 	factors, _ := ParseFactors(file) // an unreadable file has no entries
 	for _, id := range slices.Sorted(maps.Keys(factors)) {
 		if u := factors[id]; u != nil {
-			out = append(out, limits.Size{Item: "user " + id, N: len(u.TOTP), Limit: maxApps, Unit: "authenticator apps"})
+			out = append(out, limits.Size{
+				Item: "user " + id, N: len(u.TOTP), Limit: maxApps, Unit: "authenticator apps",
+			})
 		}
 	}
 	return out

@@ -59,7 +59,8 @@ func ParseSyncOptions(given, defaults map[string]string) (SyncOptions, error) {
 		return o, model.Invalidf("scope", "unknown scope '%s'; use users, groups or both", scope)
 	}
 	for _, key := range []string{"enable-new", "full", "purge"} {
-		if v := value(key, "0"); !isTrue(v) && !slices.Contains([]string{"0", "no", "off", "false"}, strings.ToLower(v)) {
+		if v := value(key, "0"); !isTrue(v) &&
+			!slices.Contains([]string{"0", "no", "off", "false"}, strings.ToLower(v)) {
 			return o, model.Invalidf(key, "invalid value '%s'; use 1 or 0", v)
 		}
 	}
@@ -77,7 +78,8 @@ func ParseSyncOptions(given, defaults map[string]string) (SyncOptions, error) {
 		if what[word] != nil {
 			*what[word] = true
 		} else if remove != "none" {
-			return o, model.Invalidf("remove-vanished", "invalid value '%s'; use none, or any of acl;entry;properties", remove)
+			return o, model.Invalidf("remove-vanished", "invalid value '%s'; use none, or any of acl;entry;properties",
+				remove)
 		}
 	}
 	return o, nil
@@ -113,7 +115,8 @@ func (b *Database) Sync(d Directory, l Listing, o SyncOptions) ([]string, error)
 	}
 	removes := o.RemoveEntries || o.RemoveACL
 	if removes && o.Groups && len(l.Groups) == 0 && len(s.realmGroups()) > 0 {
-		return nil, fmt.Errorf(empty+", or use the scope users", "groups", "group_dn, group_name_attr, group_classes and group_filter")
+		return nil, fmt.Errorf(empty+", or use the scope users", "groups",
+			"group_dn, group_name_attr, group_classes and group_filter")
 	}
 	const partial = "the server refers to another one for a part of the directory, which is not read"
 	if l.Partial && removes {
@@ -299,7 +302,8 @@ func (s *syncRun) syncGroups(l Listing) error {
 			s.logf("group '%s' is not in the directory; it keeps no permissions", name)
 			s.pruneACL(func(e *Entry) { delete(e.Groups, name) })
 		default:
-			s.logf("group '%s' is not in the directory, but keeps its members and permissions; see remove-vanished", name)
+			s.logf("group '%s' is not in the directory, but keeps its members and permissions; see remove-vanished",
+				name)
 		}
 	}
 	return nil

@@ -36,18 +36,23 @@ func TestSyncChanges(t *testing.T) {
 			{Name: "double"},
 		},
 	}
-	const ada, eve, local = "user:Ada@corp:1:0:Ada:New%3A a%0Ab:ada@example.com:mine::", "user:eve@corp:1:0::::::", "group:local:bob@corp::"
-	const ops, old, bob = "group:ops-corp:Ada@corp,eve@corp,joe@pve::", "group:old-corp:Ada@corp::", "user:bob@corp:1:0::::::|token:bob@corp!ci:0:0::"
+	const ada, eve, local = "user:Ada@corp:1:0:Ada:New%3A a%0Ab:ada@example.com:mine::", "user:eve@corp:1:0::::::",
+		"group:local:bob@corp::"
+	const ops, old, bob = "group:ops-corp:Ada@corp,eve@corp,joe@pve::", "group:old-corp:Ada@corp::",
+		"user:bob@corp:1:0::::::|token:bob@corp!ci:0:0::"
 	const acl, localACL = "acl:1:/:@local,@old-corp,bob@corp:PVEAuditor:", "acl:1:/:@local:PVEAuditor:"
 	for options, want := range map[string][]string{
-		"scope=both":                 {ada, bob, eve, local, old, ops, acl},
-		"remove-vanished=acl":        {ada, bob, eve, local, old, ops, localACL},
-		"remove-vanished=entry":      {ada, eve, "group:local:::", ops, localACL},
-		"remove-vanished=properties": {"user:Ada@corp:1:0::New%3A a%0Ab:ada@example.com:::", bob, eve, local, old, ops, acl},
-		"enable-new=0":               {ada, bob, "user:eve@corp:0:0::::::", local, old, ops, acl},
-		"scope=users":                {ada, bob, eve, local, old, "group:ops-corp:Ada@corp,bob@corp,joe@pve::", acl},
+		"scope=both":            {ada, bob, eve, local, old, ops, acl},
+		"remove-vanished=acl":   {ada, bob, eve, local, old, ops, localACL},
+		"remove-vanished=entry": {ada, eve, "group:local:::", ops, localACL},
+		"remove-vanished=properties": {
+			"user:Ada@corp:1:0::New%3A a%0Ab:ada@example.com:::", bob, eve, local, old, ops, acl,
+		},
+		"enable-new=0": {ada, bob, "user:eve@corp:0:0::::::", local, old, ops, acl},
+		"scope=users":  {ada, bob, eve, local, old, "group:ops-corp:Ada@corp,bob@corp,joe@pve::", acl},
 		"scope=groups": {
-			"user:Ada@corp:1:0:Ada:Old:ada@example.com:mine::", bob, local, old, "group:ops-corp:Ada@corp,joe@pve::", acl,
+			"user:Ada@corp:1:0:Ada:Old:ada@example.com:mine::", bob, local, old,
+			"group:ops-corp:Ada@corp,joe@pve::", acl,
 		},
 	} {
 		key, value, _ := strings.Cut(options, "=")
@@ -69,8 +74,10 @@ func TestSyncChanges(t *testing.T) {
 func TestDuplicateGroupLosesMembersButGainsNone(t *testing.T) {
 	b := testutil.Value(access.ReadDatabase(map[string][]byte{access.UsersFile: []byte(synced)}))(t)
 	testutil.Value(b.Sync(access.Directory{Realm: "corp"}, access.Listing{
-		Users:  []access.DirectoryUser{{Name: "ada"}, {Name: "bob"}, {Name: "eve"}},
-		Groups: []access.DirectoryGroup{{Name: "ops", Members: []string{"ada"}}, {Name: "ops", Members: []string{"eve"}}},
+		Users: []access.DirectoryUser{{Name: "ada"}, {Name: "bob"}, {Name: "eve"}},
+		Groups: []access.DirectoryGroup{
+			{Name: "ops", Members: []string{"ada"}}, {Name: "ops", Members: []string{"eve"}},
+		},
 	}, access.SyncOptions{Users: true, Groups: true}))(t)
 	if got := string(b.Config.Print()); !strings.Contains(got, "group:ops-corp:Ada@corp,joe@pve::") {
 		t.Errorf("user.cfg is\n%s", got)
@@ -78,7 +85,8 @@ func TestDuplicateGroupLosesMembersButGainsNone(t *testing.T) {
 }
 
 func TestProxmoxVERealmLoadsItsBindPassword(t *testing.T) {
-	const realm = "ldap: corp\n\tbase_dn dc=example\n\tserver1 ::1\n\tsecure\n\tuser_attr uid\n\tsync-defaults-options full=1\n"
+	const realm = "ldap: corp\n\tbase_dn dc=example\n\tserver1 ::1\n\tsecure\n\tuser_attr uid\n" +
+		"\tsync-defaults-options full=1\n"
 	b := testutil.Value(access.ReadDatabase(map[string][]byte{
 		access.RealmsFile: []byte(realm), access.BindPasswordFile("corp"): []byte(" hush \r\n"),
 	}))(t)
@@ -89,7 +97,8 @@ func TestProxmoxVERealmLoadsItsBindPassword(t *testing.T) {
 	if o := testutil.Value(access.ParseSyncOptions(nil, d.SyncDefaults))(t); !o.RemoveEntries || o.RemoveACL {
 		t.Errorf("full=1 is read as %+v", o)
 	}
-	if o := testutil.Value(access.ParseSyncOptions(map[string]string{"remove-vanished": "none"}, d.SyncDefaults))(t); o.RemoveEntries {
+	if o := testutil.Value(access.ParseSyncOptions(map[string]string{"remove-vanished": "none"},
+		d.SyncDefaults))(t); o.RemoveEntries {
 		t.Error("the realm's default overrides the request")
 	}
 }

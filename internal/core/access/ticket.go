@@ -62,7 +62,8 @@ func (k Keys) Print() []byte {
 
 // Due reports whether the keys need rotation.
 func (k Keys) Due(now time.Time) bool {
-	return len(k) == 0 || now.Sub(time.Unix(k[0].Created, 0)) >= KeyLifetime || now.Add(skew).Before(time.Unix(k[0].Created, 0))
+	return len(k) == 0 || now.Sub(time.Unix(k[0].Created, 0)) >= KeyLifetime ||
+		now.Add(skew).Before(time.Unix(k[0].Created, 0))
 }
 
 // Rotate returns the keys with a new one, whose secret is KeySize random bytes, and without those whose tickets have

@@ -36,7 +36,8 @@ func ParseTOTP(uri string) (TOTP, error) {
 	}
 	q := u.Query()
 	t := TOTP{Digits: 6, Period: 30, Algorithm: "SHA1"}
-	t.Secret, err = base32.StdEncoding.WithPadding(base32.NoPadding).DecodeString(strings.ToUpper(strings.TrimRight(q.Get("secret"), "=")))
+	t.Secret, err = base32.StdEncoding.WithPadding(base32.NoPadding).
+		DecodeString(strings.ToUpper(strings.TrimRight(q.Get("secret"), "=")))
 	if err != nil || len(t.Secret) < 10 {
 		return invalid("the secret must be Base32-encoded and at least 80 bits long")
 	}
@@ -65,7 +66,8 @@ func ParseTOTP(uri string) (TOTP, error) {
 func (t TOTP) URI(issuer, account string) string {
 	q := url.Values{
 		"secret": {base32.StdEncoding.WithPadding(base32.NoPadding).EncodeToString(t.Secret)},
-		"issuer": {issuer}, "digits": {strconv.Itoa(t.Digits)}, "period": {strconv.FormatInt(t.Period, 10)}, "algorithm": {t.Algorithm},
+		"issuer": {issuer}, "digits": {strconv.Itoa(t.Digits)}, "period": {strconv.FormatInt(t.Period, 10)},
+		"algorithm": {t.Algorithm},
 	}
 	return "otpauth://totp/" + url.PathEscape(issuer+":"+account) + "?" + strings.ReplaceAll(q.Encode(), "+", "%20")
 }

@@ -30,7 +30,8 @@ var id = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_-]{1,63}$`)
 // CheckID validates the name of an account or a plugin.
 func CheckID(param, name string) error {
 	if !id.MatchString(name) {
-		return model.Invalidf(param, "invalid name %q; start with a letter, followed by letters, digits, '-' or '_'", name)
+		return model.Invalidf(param, "invalid name %q; start with a letter, followed by letters, digits, '-' or '_'",
+			name)
 	}
 	return nil
 }

@@ -12,7 +12,8 @@ import (
 
 func FuzzSettings(f *testing.F) {
 	f.Add("account=main,domains=a.example;b.example", "c.example,plugin=dns1,alias=d.example")
-	f.Add("dns: dns1\n\tapi hook\n\tdata SE9PSz0vYmluL3RydWU=\n\tvalidation-delay 5\n", `key "k" { algorithm hmac-sha256; secret "YWJj"; };`)
+	f.Add("dns: dns1\n\tapi hook\n\tdata SE9PSz0vYmluL3RydWU=\n\tvalidation-delay 5\n",
+		`key "k" { algorithm hmac-sha256; secret "YWJj"; };`)
 	f.Fuzz(func(t *testing.T, first, second string) {
 		check := func(err error) bool {
 			if err != nil && !errors.Is(err, model.ErrInvalid) {

@@ -47,8 +47,8 @@ func ParsePlugin(s pveconf.Section) (Plugin, error) {
 		return p, model.Invalidf("type", "use the type dns, or standalone without api and data")
 	}
 	if p.API != NSUpdate && p.API != Hook {
-		return p, model.Invalidf("api", "unsupported DNS API %q; use nsupdate for RFC 2136, or hook with a program that "+
-			"calls your provider", p.API)
+		return p, model.Invalidf("api",
+			"unsupported DNS API %q; use nsupdate for RFC 2136, or hook with a program that calls your provider", p.API)
 	}
 	seconds, err := strconv.Atoi(cmp.Or(get("validation-delay"), "30"))
 	if err != nil || seconds < 0 || seconds > 172800 {
@@ -108,7 +108,8 @@ func checkNSUpdate(data map[string]string) error {
 	case portErr != nil:
 		return model.Invalidf("data", "NSUPDATE_SERVER_PORT must be a port number")
 	case (file == "") == (inline == "") || file != "" && !path.IsAbs(file):
-		return model.Invalidf("data", "add either NSUPDATE_TSIG=ALGORITHM:NAME:SECRET or NSUPDATE_KEY=/path/of/a/key/file")
+		return model.Invalidf("data",
+			"add either NSUPDATE_TSIG=ALGORITHM:NAME:SECRET or NSUPDATE_KEY=/path/of/a/key/file")
 	case inline != "":
 		_, err := ParseTSIG(inline)
 		return err
@@ -124,7 +125,9 @@ func (p Plugin) Server() string {
 // TSIG is a key that signs DNS updates. Secret is in base64.
 type TSIG struct{ Algorithm, Name, Secret string }
 
-var keyFile = regexp.MustCompile(`(?m)^\s*key\s+"?([^"\s{]+)"?\s*\{\s*algorithm\s+"?([\w-]+)"?\s*;\s*secret\s+"([^"]+)"`)
+var keyFile = regexp.MustCompile(
+	`(?m)^\s*key\s+"?([^"\s{]+)"?\s*\{\s*algorithm\s+"?([\w-]+)"?\s*;\s*secret\s+"([^"]+)"`,
+)
 
 // ParseTSIG reads ALGORITHM:NAME:SECRET, or the file that tsig-keygen writes.
 func ParseTSIG(text string) (TSIG, error) {

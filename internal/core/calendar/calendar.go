@@ -110,7 +110,8 @@ func (e Event) at(day, after time.Time) time.Time {
 			continue
 		}
 		for s := range 3600 {
-			if t := hour.Add(time.Duration(s) * time.Second); t.After(after) && e.minutes.has(s/60) && e.seconds.has(s%60) {
+			if t := hour.Add(time.Duration(s) * time.Second); t.After(after) && e.minutes.has(s/60) &&
+				e.seconds.has(s%60) {
 				return t
 			}
 		}
@@ -121,7 +122,8 @@ func (e Event) at(day, after time.Time) time.Time {
 // shorthands maps the keywords to their full schedules.
 func shorthands() map[string]string {
 	return map[string]string{
-		"minutely": "*:*", "hourly": "*:0", "daily": "0:0", "weekly": "mon 0:0", "monthly": "*-1 0:0", "quarterly": "1,4,7,10-1 0:0",
+		"minutely": "*:*", "hourly": "*:0", "daily": "0:0", "weekly": "mon 0:0", "monthly": "*-1 0:0",
+		"quarterly":    "1,4,7,10-1 0:0",
 		"semiannually": "1,7-1 0:0", "semi-annually": "1,7-1 0:0", "yearly": "1-1 0:0", "annually": "1-1 0:0",
 	}
 }
@@ -152,7 +154,8 @@ func Parse(text string) (Event, error) {
 		}
 	}
 	if len(words) > 0 {
-		return Event{}, invalid("unexpected %q; specify weekdays, date and time in that order, as in sat *-1..7 3:15", words[0])
+		return Event{}, invalid("unexpected %q; specify weekdays, date and time in that order, as in sat *-1..7 3:15",
+			words[0])
 	}
 	return e, nil
 }
@@ -162,7 +165,8 @@ func invalid(format string, args ...any) error { return model.Invalidf("schedule
 func parseEvery(text string) (Event, error) {
 	d, err := time.ParseDuration(text)
 	if err != nil || d < minInterval || d > maxInterval {
-		return Event{}, invalid("invalid interval %q; use at least one second, as in every 10s, every 5m or every 2h", text)
+		return Event{}, invalid("invalid interval %q; use at least one second, as in every 10s, every 5m or every 2h",
+			text)
 	}
 	return Event{every: d}, nil
 }

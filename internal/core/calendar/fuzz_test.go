@@ -10,7 +10,9 @@ import (
 )
 
 func FuzzSchedules(f *testing.F) {
-	for _, text := range []string{"*/15", "mon..fri 8..18/2:0/10", "sat 2030-*-1..7 3:15:20 UTC", "every 10s", "daily", "sun,tue-wed 9-17:30"} {
+	for _, text := range []string{
+		"*/15", "mon..fri 8..18/2:0/10", "sat 2030-*-1..7 3:15:20 UTC", "every 10s", "daily", "sun,tue-wed 9-17:30",
+	} {
 		f.Add(text)
 	}
 	now := time.Date(2027, 1, 1, 12, 0, 0, 0, time.UTC)

@@ -115,7 +115,8 @@ var versionPart = regexp.MustCompile(`\d+|\D+`)
 
 // CompareVersions orders two texts, comparing the numbers in them by value.
 func CompareVersions(a, b string) int {
-	return slices.CompareFunc(versionPart.FindAllString(a, -1), versionPart.FindAllString(b, -1), func(x, y string) int {
+	return slices.CompareFunc(versionPart.FindAllString(a, -1), versionPart.FindAllString(b,
+		-1), func(x, y string) int {
 		if strings.Trim(x+y, "0123456789") != "" {
 			return strings.Compare(x, y)
 		}

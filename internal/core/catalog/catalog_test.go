@@ -64,7 +64,8 @@ func TestAnApplianceIndexGivesShortNamesAndTheNewestVersionFirst(t *testing.T) {
 	}
 	text := "Package: pve-web-news\nDescription: News\n  text\n\n" +
 		stanza("debian-13-standard", "13.9-1", "Location: system/old.tar.zst") +
-		stanza("debian-13-standard", "13.10-1", "Location: system/new.tar.zst\nDescription: Debian\n A small\n system.") +
+		stanza("debian-13-standard", "13.10-1",
+			"Location: system/new.tar.zst\nDescription: Debian\n A small\n system.") +
 		stanza("debian-13-standard", "14", "Location: arm.tar.zst\nArchitecture: arm64") +
 		stanza("rockylinux-9-default", "1", "Location: http://other/r.tar.xz\nInfopage: https://linuxcontainers.org") +
 		stanza("turnkey-wiki", "18.0-1", "Architecture: amd64")

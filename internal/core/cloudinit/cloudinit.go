@@ -31,8 +31,8 @@ const (
 	maxText = 3 << 20
 )
 
-// PasswordLogin makes the SSH server accept the password if it is the only line of sshkeys. It is a comment, so that the
-// configuration stays valid for earlier releases and for Proxmox VE.
+// PasswordLogin makes the SSH server accept the password if it is the only line of sshkeys. It is a comment, so that
+// the configuration stays valid for earlier releases and for Proxmox VE.
 const PasswordLogin = "# SSH accepts the password"
 
 // Node holds the node's DNS settings, which are the defaults for nameserver and searchdomain.
@@ -67,7 +67,9 @@ func New(id model.VMID, conf *pveconf.Guest, node Node) Guest {
 	g := Guest{id: id, conf: conf, ci: conf.CloudInit(), node: node}
 	for _, n := range conf.Nets() {
 		index := strings.TrimPrefix(n.Key, "net")
-		if i := slices.IndexFunc(g.ci.Addresses, func(a pveconf.IPConfig) bool { return a.Key == "ipconfig"+index }); i >= 0 {
+		if i := slices.IndexFunc(g.ci.Addresses, func(a pveconf.IPConfig) bool {
+			return a.Key == "ipconfig"+index
+		}); i >= 0 {
 			g.nics = append(g.nics, nic{n, g.ci.Addresses[i], "eth" + index})
 		}
 	}
@@ -107,7 +109,9 @@ func (g Guest) Files(custom Custom) (label string, files []iso9660.File, err err
 		return "CONTEXT", []iso9660.File{{Path: "context.sh", Data: []byte(g.context())}}, nil
 	}
 	user, network := orGenerated(custom.User, g.UserData), orGenerated(custom.Network, g.Network)
-	meta := orGenerated(custom.Meta, func() string { return g.meta(string(user), string(orGenerated(custom.Network, g.identifyingNetwork))) })
+	meta := orGenerated(custom.Meta, func() string {
+		return g.meta(string(user), string(orGenerated(custom.Network, g.identifyingNetwork)))
+	})
 	if g.Format() == ConfigDrive {
 		return "config-2", []iso9660.File{
 			{Path: "openstack/latest/user_data", Data: user},
@@ -139,8 +143,8 @@ func (g Guest) UserData() string {
 	t.line("hostname: %s", scalar(host))
 	t.line("manage_etc_hosts: true")
 	t.line("fqdn: %s", scalar(fqdn))
-	// Older versions of cloud-init apply password and ssh_pwauth only after the SSH server has started, and then restart
-	// it. They create users and write files before that.
+	// Older versions of cloud-init apply password and ssh_pwauth only after the SSH server has started, and then
+	// restart it. They create users and write files before that.
 	passwordLogin := slices.Equal(g.ci.SSHKeys, []string{PasswordLogin})
 	if g.ci.User != "" && passwordLogin && strings.HasPrefix(g.ci.Password, "$") {
 		t.line("user:")

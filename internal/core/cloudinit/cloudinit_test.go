@@ -23,7 +23,9 @@ func guest(t *testing.T, conf string) cloudinit.Guest {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return cloudinit.New(100, g, cloudinit.Node{NameServers: []string{"198.51.100.1"}, SearchDomain: "node.example.net"})
+	return cloudinit.New(100, g, cloudinit.Node{
+		NameServers: []string{"198.51.100.1"}, SearchDomain: "node.example.net",
+	})
 }
 
 func TestDriveMatchesConfiguration(t *testing.T) {
@@ -53,7 +55,9 @@ func TestDriveMatchesConfiguration(t *testing.T) {
 
 func TestCustomFileReplacesGeneratedOne(t *testing.T) {
 	g := guest(t, "name: web\n")
-	_, files, err := g.Files(cloudinit.Custom{User: []byte("#cloud-config\nruncmd: [date]\n"), Vendor: []byte("#cloud-config\n")})
+	_, files, err := g.Files(cloudinit.Custom{
+		User: []byte("#cloud-config\nruncmd: [date]\n"), Vendor: []byte("#cloud-config\n"),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,20 +65,24 @@ func TestCustomFileReplacesGeneratedOne(t *testing.T) {
 	for _, f := range files {
 		got[f.Path] = string(f.Data)
 	}
-	if got["user-data"] != "#cloud-config\nruncmd: [date]\n" || got["vendor-data"] != "#cloud-config\n" || got["network-config"] != g.Network() {
+	if got["user-data"] != "#cloud-config\nruncmd: [date]\n" || got["vendor-data"] != "#cloud-config\n" ||
+		got["network-config"] != g.Network() {
 		t.Errorf("files: %q", got)
 	}
 	if got["meta-data"] == g.Dump("meta") {
 		t.Error("the instance ID did not change with the user-data")
 	}
-	if _, _, err := g.Files(cloudinit.Custom{User: make([]byte, cloudinit.DriveSize)}); !errors.Is(err, model.ErrInvalid) {
+	if _, _, err := g.Files(cloudinit.Custom{
+		User: make([]byte, cloudinit.DriveSize),
+	}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a text as large as the drive: %v", err)
 	}
 }
 
 func TestDumpHidesPassword(t *testing.T) {
 	for _, system := range []string{"win11", "l26"} {
-		g := guest(t, "ostype: "+system+"\ncitype: configdrive2\ncipassword: Secret-1\nsshkeys: ssh-ed25519%20AAAA%20joe\n")
+		g := guest(t,
+			"ostype: "+system+"\ncitype: configdrive2\ncipassword: Secret-1\nsshkeys: ssh-ed25519%20AAAA%20joe\n")
 		_, files, err := g.Files(cloudinit.Custom{})
 		if err != nil {
 			t.Fatal(err)
@@ -86,7 +94,8 @@ func TestDumpHidesPassword(t *testing.T) {
 			}
 		}
 		// Nothing that is shown depends on the password, but the drive's instance ID does.
-		other := guest(t, "ostype: "+system+"\ncitype: configdrive2\ncipassword: guess\nsshkeys: ssh-ed25519%20AAAA%20joe\n")
+		other := guest(t,
+			"ostype: "+system+"\ncitype: configdrive2\ncipassword: guess\nsshkeys: ssh-ed25519%20AAAA%20joe\n")
 		if diff := cmp.Diff(other.Dump("meta"), shown["meta"]); diff != "" {
 			t.Errorf("%s (-with another password +shown):\n%s", system, diff)
 		}

@@ -17,7 +17,9 @@ const Hidden = "**********"
 func IsKey(key string) bool {
 	family, _, indexed := pveconf.SplitIndex(key)
 	return indexed && family == "ipconfig" ||
-		slices.Contains(strings.Fields("cicustom cipassword citype ciupgrade ciuser name nameserver searchdomain sshkeys"), key)
+		slices.Contains(
+			strings.Fields("cicustom cipassword citype ciupgrade ciuser name nameserver searchdomain sshkeys"), key,
+		)
 }
 
 // Settings returns the configuration values from which a drive is generated. The password is replaced by its digest.

@@ -23,7 +23,9 @@ func (t *text) list(indent, key string, values []string) {
 var (
 	// These expressions decide whether a string is safe as a plain YAML scalar.
 	plainStart = regexp.MustCompile(`^[A-Za-z0-9/$._]`)
-	unlikeText = regexp.MustCompile(`(?i)^(y|n|yes|no|on|off|true|false|null|\.nan|[-+.]?[0-9][0-9a-fox_.,:+-]*|\.inf|[0-9-]+[t ][0-9:. z+-]*)$`)
+	unlikeText = regexp.MustCompile(
+		`(?i)^(y|n|yes|no|on|off|true|false|null|\.nan|[-+.]?[0-9][0-9a-fox_.,:+-]*|\.inf|[0-9-]+[t ][0-9:. z+-]*)$`,
+	)
 	breaksText = regexp.MustCompile(`: |:$| #|[^ -~]|^ | $`)
 )
 

@@ -33,8 +33,10 @@ const Floor = "x86-64-v2-AES"
 // for CPU vulnerability mitigations. QEMU 7.2 knows them all, and they are migratable.
 func extras() []string {
 	return []string{
-		"3dnowprefetch", "adx", "clflushopt", "clwb", "cx16", "erms", "fsgsbase", "fsrm", "gfni", "invpcid", "lahf-lm", "pcid", "pclmulqdq", "pdpe1gb",
-		"rdpid", "rdrand", "rdseed", "rdtscp", "sha-ni", "smap", "smep", "umip", "vaes", "vpclmulqdq", "xgetbv1", "xsavec", "xsaveopt",
+		"3dnowprefetch", "adx", "clflushopt", "clwb", "cx16", "erms", "fsgsbase", "fsrm", "gfni", "invpcid", "lahf-lm",
+		"pcid", "pclmulqdq", "pdpe1gb",
+		"rdpid", "rdrand", "rdseed", "rdtscp", "sha-ni", "smap", "smep", "umip", "vaes", "vpclmulqdq", "xgetbv1",
+		"xsavec", "xsaveopt",
 		"avx512-vpopcntdq", "avx512bitalg", "avx512ifma", "avx512vbmi", "avx512vbmi2", "avx512vnni",
 		"amd-ssbd", "amd-stibp", "ibpb", "md-clear", "spec-ctrl", "ssbd", "stibp", "virt-ssbd",
 	}
@@ -94,7 +96,9 @@ type Node struct {
 // not reported its features, or has done so for another accelerator, is assumed to have [Floor].
 func Baseline(accel string, nodes []Node) []string {
 	common := Of(Floor)
-	for i, n := range slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return accel == kvm && n.Accel != kvm && n.Accel != "" }) {
+	for i, n := range slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool {
+		return accel == kvm && n.Accel != kvm && n.Accel != ""
+	}) {
 		offers := n.Features
 		if offers == nil || n.Accel != accel {
 			offers = Of(Floor)

@@ -21,8 +21,10 @@ func TestBaselineIsIntersectionOfNodes(t *testing.T) {
 	}{
 		"no node has reported": {"kvm", nil, floor},
 		"one node":             {"kvm", []cpu.Node{{"kvm", v3}}, v3},
-		"different CPUs":       {"kvm", []cpu.Node{{"kvm", v4}, {"kvm", v3}, {"kvm", v4}}, append(cpu.Of("x86-64-v3"), "pcid")},
-		"an older version":     {"kvm", []cpu.Node{{"kvm", v4}, {"kvm", nil}}, floor},
+		"different CPUs": {
+			"kvm", []cpu.Node{{"kvm", v4}, {"kvm", v3}, {"kvm", v4}}, append(cpu.Of("x86-64-v3"), "pcid"),
+		},
+		"an older version":                                   {"kvm", []cpu.Node{{"kvm", v4}, {"kvm", nil}}, floor},
 		"no migration to a node without working KVM":         {"kvm", []cpu.Node{{"tcg", floor}, {"kvm", v3}}, v3},
 		"a guest without KVM may migrate to a node with KVM": {"tcg", []cpu.Node{{"tcg", v3}, {"kvm", v4}}, floor},
 	} {

@@ -28,7 +28,8 @@ func (f *findings) cluster(c Cluster, checked []Node) {
 	if !c.Quorate {
 		f.advise(NodeOff, "Power it on, or repair its network. Without quorum, it cannot be removed and its guests "+
 			"cannot be moved; if it will not return, see 'sauh cluster recover --help'.")
-		f.advise(NodeLost, "Restore quorum first. Then run 'sauh cluster key' here and 'sauh cluster join KEY' on that node.")
+		f.advise(NodeLost,
+			"Restore quorum first. Then run 'sauh cluster key' here and 'sauh cluster join KEY' on that node.")
 	}
 	f.fencing(c)
 	f.verdicts(c.Verdicts)
@@ -194,7 +195,8 @@ func (f *findings) clocks(nodes []Node) {
 			if d < 0 {
 				word = "behind"
 			}
-			f.add(o.Node, ClocksApart, "the clock of %s is %s %s that of %s", o.Node, round(d.Abs()), word, enumerate(right))
+			f.add(o.Node, ClocksApart, "the clock of %s is %s %s that of %s",
+				o.Node, round(d.Abs()), word, enumerate(right))
 		}
 	}
 }

@@ -19,7 +19,9 @@ func now() time.Time { return time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC) }
 func healthy() Facts {
 	f := Facts{Now: now(), Cluster: &Cluster{
 		Quorate: true, Votes: 3, Online: 3, Quorum: 2, Tolerance: &Tolerance{Nodes: 1, Wanted: 1},
-		Jobs: []ReplicationJob{{Job: "100-0", From: "n1", To: "n2", Synced: now().Add(-time.Hour), Due: now().Add(-maxSyncDelay)}},
+		Jobs: []ReplicationJob{
+			{Job: "100-0", From: "n1", To: "n2", Synced: now().Add(-time.Hour), Due: now().Add(-maxSyncDelay)},
+		},
 	}}
 	names := []string{"n1", "n2", "n3"}
 	for _, name := range names {
@@ -32,7 +34,9 @@ func healthy() Facts {
 			}
 			n.Offsets = append(n.Offsets, Offset{Node: other, Within: time.Millisecond})
 			for _, network := range []string{Management, ClusterNetwork} {
-				n.Paths = append(n.Paths, Path{To: other, Network: network, RoundTrip: time.Millisecond, MTU: 9000, Passes: 9000})
+				n.Paths = append(n.Paths, Path{
+					To: other, Network: network, RoundTrip: time.Millisecond, MTU: 9000, Passes: 9000,
+				})
 			}
 		}
 		f.Nodes = append(f.Nodes, n)
@@ -48,11 +52,15 @@ func machine(name string) Node {
 		Names: []Name{{Name: name, Resolved: []string{"127.0.1.1"}, Known: []string{address}}},
 		Addresses: []Address{
 			{Network: Management, Address: address, Interface: "vmbr0", Subnet: "10.0.1.0/24", MTU: 1500, Up: true},
-			{Network: ClusterNetwork, Address: "10.0.2." + name[1:], Interface: "eth1", Subnet: "10.0.2.0/24", MTU: 9000, Up: true},
+			{
+				Network: ClusterNetwork, Address: "10.0.2." + name[1:], Interface: "eth1", Subnet: "10.0.2.0/24",
+				MTU: 9000, Up: true,
+			},
 		},
 		Disks:    []Disk{{Name: "/var/lib/sauh", Took: time.Millisecond, Total: 100 << 30, Available: 50 << 30}},
 		Storages: []Storage{{Name: "nas", Took: time.Millisecond, Total: 100 << 30, Available: 50 << 30}},
-		QEMU:     &QEMU{Version: "10.0.13", Accel: "kvm"}, Guard: &Guard{Responds: true, Grade: "hardware"}, KSM: &KSM{Available: true},
+		QEMU:     &QEMU{Version: "10.0.13", Accel: "kvm"}, Guard: &Guard{Responds: true, Grade: "hardware"},
+		KSM:          &KSM{Available: true},
 		Certificates: []Certificate{{Name: "node.pem", Expires: now().Add(agingCertificate)}},
 	}
 }
@@ -89,7 +97,8 @@ func clusterSymptoms() []symptom {
 	cluster := func(change func(c *Cluster)) func(*Facts) { return func(f *Facts) { change(f.Cluster) } }
 	return []symptom{
 		{
-			GuestTwice, cluster(func(c *Cluster) { c.Alarms = []string{"vm:100: on n1 and n2"} }), "", "vm:100: on n1 and n2",
+			GuestTwice, cluster(func(c *Cluster) { c.Alarms = []string{"vm:100: on n1 and n2"} }), "",
+			"vm:100: on n1 and n2",
 			cluster(func(c *Cluster) { c.Alarms = []string{} }),
 		},
 		reported(NotificationsFail),
@@ -98,11 +107,14 @@ func clusterSymptoms() []symptom {
 		nodeSymptom(HeartbeatLinkDown), nodeSymptom(HeartbeatRejected), nodeSymptom(MigrationNetwork),
 		configured(SettingIgnored), configured(BackupsIgnored), configured(BackupFails), configured(SSHKeyInvalid),
 		{
-			NotChecked, cluster(func(c *Cluster) { c.Unchecked = []Unchecked{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",
+			NotChecked, cluster(func(c *Cluster) {
+				c.Unchecked = []Unchecked{{What: "replication", Why: "no answer"}}
+			}), "", "replication: no answer",
 			cluster(func(c *Cluster) { c.Unchecked = []Unchecked{} }),
 		},
 		{
-			NoQuorum, cluster(func(c *Cluster) { c.Quorate, c.Online = false, 1 }), "", "1 of 3 votes present, 2 required",
+			NoQuorum, cluster(func(c *Cluster) { c.Quorate, c.Online = false, 1 }), "",
+			"1 of 3 votes present, 2 required",
 			cluster(func(c *Cluster) { c.Online = 2 }),
 		},
 		{
@@ -119,12 +131,14 @@ func clusterSymptoms() []symptom {
 			}),
 		},
 		{
-			NoCapacity, cluster(func(c *Cluster) { c.Tolerance.Wanted = 2 }), "", "tolerated node failures: 1, but failures-to-tolerate is 2",
+			NoCapacity, cluster(func(c *Cluster) { c.Tolerance.Wanted = 2 }), "",
+			"tolerated node failures: 1, but failures-to-tolerate is 2",
 			cluster(func(c *Cluster) { c.Tolerance.Wanted, c.Tolerance.More = 2, true }),
 		},
 		{
 			NodeOff, func(f *Facts) {
-				f.Cluster.Members[2].Online, f.Cluster.Members[2].SinceSeen, f.Nodes = false, 1500*time.Millisecond, f.Nodes[:2]
+				f.Cluster.Members[2].Online, f.Cluster.Members[2].SinceSeen, f.Nodes = false, 1500*time.Millisecond,
+					f.Nodes[:2]
 			}, "n3",
 			"last seen 2s ago", func(f *Facts) { f.Nodes = f.Nodes[:2] },
 		},
@@ -145,13 +159,15 @@ func clusterSymptoms() []symptom {
 			func(f *Facts) { f.Cluster.Members[2].AwaitsVote, f.Nodes = true, f.Nodes[:2] },
 		},
 		{
-			NodeQuarantined, cluster(func(c *Cluster) { c.Members[1].Quarantine = "too many missed heartbeats" }), "n2", "too many missed heartbeats",
+			NodeQuarantined, cluster(func(c *Cluster) { c.Members[1].Quarantine = "too many missed heartbeats" }), "n2",
+			"too many missed heartbeats",
 			func(f *Facts) {
 				f.Cluster.Members[1].Quarantine, f.Cluster.Members[1].Online = "too many missed heartbeats", false
 			},
 		},
 		{
-			VersionsDiffer, cluster(func(c *Cluster) { c.Members[1].Version = "1.1" }), "", "1.0 on n1 and n3 and 1.1 on n2",
+			VersionsDiffer, cluster(func(c *Cluster) { c.Members[1].Version = "1.1" }), "",
+			"1.0 on n1 and n3 and 1.1 on n2",
 			cluster(func(c *Cluster) { c.Members[1].Version = "" }),
 		},
 		{
@@ -159,7 +175,8 @@ func clusterSymptoms() []symptom {
 			cluster(func(c *Cluster) { c.Members[1].QEMU = "" }),
 		},
 		{
-			BMCFails, cluster(func(c *Cluster) { c.Fencing[0].Grade, c.Fencing[0].Reason = "worthless", "no answer" }), "n1", "ipmi: n1: no answer",
+			BMCFails, cluster(func(c *Cluster) { c.Fencing[0].Grade, c.Fencing[0].Reason = "worthless", "no answer" }),
+			"n1", "ipmi: n1: no answer",
 			cluster(func(c *Cluster) { c.Fencing[0].Grade = "untried" }),
 		},
 		{
@@ -167,7 +184,8 @@ func clusterSymptoms() []symptom {
 			cluster(func(c *Cluster) { c.Fencing[0].Grade = "unidentified" }),
 		},
 		{
-			FencingNone, cluster(func(c *Cluster) { c.Members[0].NoFencing, c.Members[2].NoFencing = true, true }), "n1 n3", "",
+			FencingNone, cluster(func(c *Cluster) { c.Members[0].NoFencing, c.Members[2].NoFencing = true, true }),
+			"n1 n3", "",
 			cluster(func(c *Cluster) { c.Members = c.Members[:1]; c.Members[0].NoFencing = true }),
 		},
 		{
@@ -176,7 +194,9 @@ func clusterSymptoms() []symptom {
 			cluster(func(c *Cluster) { c.Jobs[0].Due = time.Time{} }),
 		},
 		{
-			ReplicationLate, cluster(func(c *Cluster) { c.Jobs[0].Failed, c.Jobs[0].Synced = "n2 does not answer", time.Time{} }), "n1",
+			ReplicationLate, cluster(func(c *Cluster) {
+				c.Jobs[0].Failed, c.Jobs[0].Synced = "n2 does not answer", time.Time{}
+			}), "n1",
 			"job 100-0 to n2: n2 does not answer; never synced", cluster(func(c *Cluster) { c.Jobs = nil }),
 		},
 		{
@@ -200,7 +220,9 @@ func clusterSymptoms() []symptom {
 			cluster(func(c *Cluster) { c.Problems = nil }),
 		},
 		{
-			ReplicationObsolete, cluster(func(c *Cluster) { c.Jobs[0].Obsolete, c.Jobs[0].Failed = true, "there is nothing to replicate" }), "n1", "job 100-0 to n2",
+			ReplicationObsolete, cluster(func(c *Cluster) {
+				c.Jobs[0].Obsolete, c.Jobs[0].Failed = true, "there is nothing to replicate"
+			}), "n1", "job 100-0 to n2",
 			cluster(func(c *Cluster) { c.Jobs = nil }),
 		},
 	}
@@ -208,7 +230,9 @@ func clusterSymptoms() []symptom {
 
 // reported is a symptom that another component has found.
 func reported(c Code) symptom {
-	return symptom{c, func(f *Facts) { f.Cluster.Problems = []Issue{{c, "line 3"}} }, "", "line 3", func(f *Facts) { f.Cluster.Problems = []Issue{} }}
+	return symptom{c, func(f *Facts) { f.Cluster.Problems = []Issue{{c, "line 3"}} }, "", "line 3", func(f *Facts) {
+		f.Cluster.Problems = []Issue{}
+	}}
 }
 
 func nodeSymptom(code Code) symptom {
@@ -238,19 +262,25 @@ func crossNodeSymptoms() []symptom {
 		return first(func(n *Node) { n.Offsets[1].Ahead = d })
 	}
 	return []symptom{
-		{ClocksApart, ahead(-3 * time.Second), "n3", "the clock of n3 is 3s behind that of n1 and n2", ahead(maxClockSkew)},
 		{
-			PathDown, between(func(p *Path) { *p = Path{To: p.To, Network: p.Network, MTU: 9000, Lost: true} }), "n3", "between n3 and n1 and n2 on the cluster network",
+			ClocksApart, ahead(-3 * time.Second), "n3", "the clock of n3 is 3s behind that of n1 and n2",
+			ahead(maxClockSkew),
+		},
+		{
+			PathDown, between(func(p *Path) { *p = Path{To: p.To, Network: p.Network, MTU: 9000, Lost: true} }), "n3",
+			"between n3 and n1 and n2 on the cluster network",
 			between(func(*Path) {}),
 		},
 		{
 			PathMTU, between(func(p *Path) { p.Passes = 1500 }), "n3",
-			"between n3 and n1 and n2 on the cluster network: packets of 9000 bytes are dropped, packets of 1500 bytes arrive",
+			"between n3 and n1 and n2 on the cluster network: packets of 9000 bytes are dropped, " +
+				"packets of 1500 bytes arrive",
 			between(func(p *Path) { p.MTU, p.Passes = 1500, 1500 }),
 		},
 		{
 			PathSlow, between(func(p *Path) { p.RoundTrip = 25 * time.Millisecond }), "n3",
-			"between n3 and n1 and n2 on the cluster network: 25ms round trip", between(func(p *Path) { p.RoundTrip = slowPath }),
+			"between n3 and n1 and n2 on the cluster network: 25ms round trip",
+			between(func(p *Path) { p.RoundTrip = slowPath }),
 		},
 	}
 }
@@ -264,47 +294,96 @@ func machineSymptoms() []symptom {
 	return []symptom{
 		{AgentDown, first(func(n *Node) { n.Agent = false }), "n1", "", first(func(*Node) {})},
 		storeSymptom(StoreDamaged), storeSymptom(StoreNoSpace), storeSymptom(StoreFull),
-		{AgentStarting, first(func(n *Node) { n.Starting = true }), "n1", "", first(func(n *Node) { n.Agent, n.Starting = false, true })},
-		{NoCluster, first(func(n *Node) { n.Member = false }), "n1", "", first(func(n *Node) { n.Agent, n.Member = false, false })},
 		{
-			NotChecked, first(func(n *Node) { n.Unchecked = []Unchecked{{"the clock", "no answer"}} }), "n1", "the clock: no answer",
+			AgentStarting, first(func(n *Node) { n.Starting = true }), "n1", "",
+			first(func(n *Node) { n.Agent, n.Starting = false, true }),
+		},
+		{
+			NoCluster, first(func(n *Node) { n.Member = false }), "n1", "",
+			first(func(n *Node) { n.Agent, n.Member = false, false }),
+		},
+		{
+			NotChecked, first(func(n *Node) { n.Unchecked = []Unchecked{{"the clock", "no answer"}} }), "n1",
+			"the clock: no answer",
 			first(func(n *Node) { n.Unchecked = []Unchecked{} }),
 		},
 		{
-			ClockUnsynchronized, first(func(n *Node) { n.Clock.Synchronized, n.Clock.Status = false, "not synchronised" }), "n1", "chrony reports: not synchronised",
+			ClockUnsynchronized, first(func(n *Node) {
+				n.Clock.Synchronized, n.Clock.Status = false, "not synchronised"
+			}), "n1", "chrony reports: not synchronised",
 			first(func(n *Node) { n.Clock = nil }),
 		},
 		{
 			NameWrong, first(func(n *Node) {
 				n.Names = append(n.Names, Name{"n2", []string{"127.0.1.1", "10.0.1.2"}, []string{"10.0.1.2"}})
 			}), "n1",
-			"n2 resolves to 127.0.1.1; the node has 10.0.1.2", first(func(n *Node) { n.Names = append(n.Names, Name{"n2", nil, []string{"10.0.1.2"}}) }),
+			"n2 resolves to 127.0.1.1; the node has 10.0.1.2",
+			first(func(n *Node) { n.Names = append(n.Names, Name{"n2", nil, []string{"10.0.1.2"}}) }),
 		},
-		{DNSUnresponsive, first(func(n *Node) { n.DNSError = "no answer" }), "n1", "no answer", first(func(n *Node) { n.Names = nil })},
+		{
+			DNSUnresponsive, first(func(n *Node) { n.DNSError = "no answer" }), "n1", "no answer",
+			first(func(n *Node) { n.Names = nil }),
+		},
 		{
 			AddressMissing, address(func(a *Address) { *a = Address{Network: a.Network, Address: a.Address} }), "n1",
 			"10.0.2.1 (cluster network) is not assigned to any interface", address(func(a *Address) { a.Subnet = "" }),
 		},
-		{AddressTwice, address(func(a *Address) { a.Taken = "02:00:00:00:00:01" }), "n1", "10.0.2.1 is also used by the machine with MAC address 02:00:00:00:00:01", address(func(a *Address) { a.Taken = "" })},
-		{LinkDown, address(func(a *Address) { a.Up = false }), "n1", "eth1 (cluster network)", address(func(a *Address) { a.Interface = "" })},
-		{OneNetwork, address(func(a *Address) { a.Subnet = "10.0.1.0/24" }), "n1", "both are in 10.0.1.0/24", first(func(n *Node) { n.Addresses[0].Subnet, n.Addresses[1].Subnet = "", "" })},
-		{OneNetwork, address(func(a *Address) { a.Interface = "vmbr0" }), "n1", "both are on vmbr0", first(func(n *Node) { n.Addresses[0].Interface, n.Addresses[1].Interface = "", "" })},
-		{DiskFails, disk(func(d *Disk) { d.Failed = "input/output error" }), "n1", "/var/lib/sauh: input/output error", disk(func(d *Disk) { d.Took = 0 })},
-		{DiskFull, disk(func(d *Disk) { d.Available = 2 << 30 }), "n1", "/var/lib/sauh: 2.0 GiB of 100.0 GiB free", disk(func(d *Disk) { d.Available = 4 << 30 })},
-		{DiskFull, disk(func(d *Disk) { d.Total, d.Available = 1<<30, 200<<20 }), "n1", "/var/lib/sauh: 200.0 MiB of 1.0 GiB free", disk(func(d *Disk) { d.Total, d.Available = 1<<30, minStateSpace })},
-		{DiskFilling, disk(func(d *Disk) { d.Available = 9 << 30 }), "n1", "/var/lib/sauh: 9.0 GiB of 100.0 GiB free", disk(func(d *Disk) { d.Available = 10 << 30 })},
-		{DiskSlow, disk(func(d *Disk) { d.Took = 123456 * time.Microsecond }), "n1", "/var/lib/sauh: 120ms per block", disk(func(d *Disk) { d.Took = slowDisk })},
-		{CertificateBad, certificate(func(c *Certificate) { c.Bad = "not of this CA" }), "n1", "node.pem: not of this CA", certificate(func(*Certificate) {})},
 		{
-			CertificateAging, certificate(func(c *Certificate) { c.Expires = now().Add(24 * time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
+			AddressTwice, address(func(a *Address) { a.Taken = "02:00:00:00:00:01" }), "n1",
+			"10.0.2.1 is also used by the machine with MAC address 02:00:00:00:00:01",
+			address(func(a *Address) { a.Taken = "" }),
+		},
+		{
+			LinkDown, address(func(a *Address) { a.Up = false }), "n1", "eth1 (cluster network)",
+			address(func(a *Address) { a.Interface = "" }),
+		},
+		{
+			OneNetwork, address(func(a *Address) { a.Subnet = "10.0.1.0/24" }), "n1", "both are in 10.0.1.0/24",
+			first(func(n *Node) { n.Addresses[0].Subnet, n.Addresses[1].Subnet = "", "" }),
+		},
+		{
+			OneNetwork, address(func(a *Address) { a.Interface = "vmbr0" }), "n1", "both are on vmbr0",
+			first(func(n *Node) { n.Addresses[0].Interface, n.Addresses[1].Interface = "", "" }),
+		},
+		{
+			DiskFails, disk(func(d *Disk) { d.Failed = "input/output error" }), "n1",
+			"/var/lib/sauh: input/output error", disk(func(d *Disk) { d.Took = 0 }),
+		},
+		{
+			DiskFull, disk(func(d *Disk) { d.Available = 2 << 30 }), "n1", "/var/lib/sauh: 2.0 GiB of 100.0 GiB free",
+			disk(func(d *Disk) { d.Available = 4 << 30 }),
+		},
+		{
+			DiskFull, disk(func(d *Disk) { d.Total, d.Available = 1<<30, 200<<20 }), "n1",
+			"/var/lib/sauh: 200.0 MiB of 1.0 GiB free", disk(func(d *Disk) {
+				d.Total, d.Available = 1<<30, minStateSpace
+			}),
+		},
+		{
+			DiskFilling, disk(func(d *Disk) { d.Available = 9 << 30 }), "n1",
+			"/var/lib/sauh: 9.0 GiB of 100.0 GiB free", disk(func(d *Disk) { d.Available = 10 << 30 }),
+		},
+		{
+			DiskSlow, disk(func(d *Disk) { d.Took = 123456 * time.Microsecond }), "n1",
+			"/var/lib/sauh: 120ms per block", disk(func(d *Disk) { d.Took = slowDisk }),
+		},
+		{
+			CertificateBad, certificate(func(c *Certificate) { c.Bad = "not of this CA" }), "n1",
+			"node.pem: not of this CA", certificate(func(*Certificate) {}),
+		},
+		{
+			CertificateAging, certificate(func(c *Certificate) { c.Expires = now().Add(24 * time.Hour) }), "n1",
+			"node.pem: expires on 2026-03-02",
 			certificate(func(c *Certificate) { c.Expires = now().Add(agingCertificate) }),
 		},
 		{
-			CustomCertBad, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now() }), "n1", "node.pem: expired on 2026-03-01",
+			CustomCertBad, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now() }), "n1",
+			"node.pem: expired on 2026-03-01",
 			certificate(func(c *Certificate) { c.Bad = "not of this CA" }),
 		},
 		{
-			CustomCertAging, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(24*time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
+			CustomCertAging, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(24*time.Hour) }),
+			"n1", "node.pem: expires on 2026-03-02",
 			certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(agingCustom) }),
 		},
 	}
@@ -314,19 +393,26 @@ func machineSymptoms() []symptom {
 func guestSymptoms() []symptom {
 	return []symptom{
 		{
-			StorageLost, first(func(n *Node) { n.Storages[0] = Storage{Name: "nas", Failed: "not mounted", Total: 100} }), "n1", "nas: not mounted",
+			StorageLost, first(func(n *Node) {
+				n.Storages[0] = Storage{Name: "nas", Failed: "not mounted", Total: 100}
+			}), "n1", "nas: not mounted",
 			first(func(n *Node) { n.Storages = nil }),
 		},
 		{
-			CephFails, first(func(n *Node) { n.Ceph = &Ceph{Reasons: []string{"no monitor answers"}} }), "n1", "no monitor answers",
+			CephFails, first(func(n *Node) { n.Ceph = &Ceph{Reasons: []string{"no monitor answers"}} }), "n1",
+			"no monitor answers",
 			first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN"} }),
 		},
 		{
-			CephFilling, first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN", Filling: []string{"1 nearfull osd(s)"}} }), "n1", "1 nearfull osd(s)",
+			CephFilling, first(func(n *Node) {
+				n.Ceph = &Ceph{Health: "HEALTH_WARN", Filling: []string{"1 nearfull osd(s)"}}
+			}), "n1", "1 nearfull osd(s)",
 			first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down"}} }),
 		},
 		{
-			CephWarns, first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down", "noout is set"}} }), "n1",
+			CephWarns, first(func(n *Node) {
+				n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down", "noout is set"}}
+			}), "n1",
 			"1 osds down; noout is set", first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_OK"} }),
 		},
 		{OtherGeneration, first(func(n *Node) { n.Rivals = []string{"n3"} }), "n1", "node n3", first(func(*Node) {})},
@@ -336,9 +422,18 @@ func guestSymptoms() []symptom {
 			}, "n3", "", func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes = false, f.Nodes[:2] },
 		},
 		{FirewallFailed, first(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", first(func(*Node) {})},
-		{NetworkFailed, first(func(n *Node) { n.Networks = []string{"no dnsmasq"} }), "n1", "no dnsmasq", first(func(*Node) {})},
-		{GuestsCutOff, first(func(n *Node) { n.NoUplink = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
-		{QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program", first(func(n *Node) { n.QEMU.Accel = "tcg" })},
+		{
+			NetworkFailed, first(func(n *Node) { n.Networks = []string{"no dnsmasq"} }), "n1", "no dnsmasq",
+			first(func(*Node) {}),
+		},
+		{
+			GuestsCutOff, first(func(n *Node) { n.NoUplink = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier",
+			first(func(*Node) {}),
+		},
+		{
+			QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program",
+			first(func(n *Node) { n.QEMU.Accel = "tcg" }),
+		},
 		{
 			QEMUDefect, first(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.2")) }), "n1",
 			"guest 100: still on QEMU 10.0.2", first(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.13")) }),
@@ -352,11 +447,13 @@ func guestSymptoms() []symptom {
 			first(func(n *Node) { n.QEMU.Version = "10.0.11" }),
 		},
 		{
-			KVMMissing, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }), "n1", "there is no /dev/kvm",
+			KVMMissing, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }), "n1",
+			"there is no /dev/kvm",
 			first(func(n *Node) { n.QEMU = nil }),
 		},
 		{
-			KVMUndecided, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Undecided, n.QEMU.Reason = "", true, "slow" }), "n1", "slow",
+			KVMUndecided, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Undecided, n.QEMU.Reason = "", true, "slow" }),
+			"n1", "slow",
 			first(func(*Node) {}),
 		},
 		{VhostMissing, first(func(n *Node) { n.QEMU.Vhost = &Vhost{0, 509} }), "n1", "", first(func(*Node) {})},
@@ -365,11 +462,15 @@ func guestSymptoms() []symptom {
 			first(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
 		},
 		{
-			GuestIOHeld, first(func(n *Node) { n.DiskFaults = []Defect{{Issue{GuestIOHeld, "mp0"}, []model.VMID{200}}} }),
+			GuestIOHeld, first(func(n *Node) {
+				n.DiskFaults = []Defect{{Issue{GuestIOHeld, "mp0"}, []model.VMID{200}}}
+			}),
 			"n1", "guest 200: mp0", first(func(*Node) {}),
 		},
 		{
-			GuestReadOnly, first(func(n *Node) { n.DiskFaults = []Defect{{Issue{GuestReadOnly, "mp1"}, []model.VMID{200}}} }),
+			GuestReadOnly, first(func(n *Node) {
+				n.DiskFaults = []Defect{{Issue{GuestReadOnly, "mp1"}, []model.VMID{200}}}
+			}),
 			"n1", "guest 200: mp1", first(func(*Node) {}),
 		},
 		{
@@ -381,25 +482,40 @@ func guestSymptoms() []symptom {
 		},
 		{KSMMissing, first(func(n *Node) { n.KSM.Available = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
 		{
-			ContainersFail, first(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }), "n1", "no LXC",
+			ContainersFail, first(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }), "n1",
+			"no LXC",
 			first(func(n *Node) { n.Containers = &Containers{Total: 1} }),
 		},
-		{LXCMissing, first(func(n *Node) { n.Containers = &Containers{Missing: "no LXC"} }), "n1", "no LXC", first(func(*Node) {})},
+		{
+			LXCMissing, first(func(n *Node) { n.Containers = &Containers{Missing: "no LXC"} }), "n1", "no LXC",
+			first(func(*Node) {}),
+		},
 		{
 			AppArmorMissing, first(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1} }), "n1", "",
 			first(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1, AppArmor: true} }),
 		},
 		{LVMUnfiltered, first(func(n *Node) { n.LVMUnfiltered = true }), "n1", "", first(func(*Node) {})},
 		{GuardDown, first(func(n *Node) { n.Guard = &Guard{} }), "n1", "", first(func(n *Node) { n.Guard = nil })},
-		{GuardWeak, first(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1", "it is not locked into memory", first(func(*Node) {})},
+		{
+			GuardWeak, first(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1",
+			"it is not locked into memory", first(func(*Node) {}),
+		},
 		{
 			GuardResets,
-			first(func(n *Node) { n.Guard.CannotBlock, n.Storages = "no BPF", []Storage{{Name: "ceph", NeedsBlock: true}} }),
+			first(func(n *Node) {
+				n.Guard.CannotBlock, n.Storages = "no BPF", []Storage{{Name: "ceph", NeedsBlock: true}}
+			}),
 			"n1", "no BPF",
 			first(func(n *Node) { n.Guard.CannotBlock, n.Storages = "no BPF", []Storage{{Name: "local"}} }),
 		},
-		{WatchdogNone, first(func(n *Node) { n.Guard.Grade = "none" }), "n1", "", first(func(n *Node) { n.Guard.Grade = "software" })},
-		{WatchdogSoft, first(func(n *Node) { n.Guard.Grade = "software" }), "n1", "", first(func(n *Node) { n.Guard.Grade = "hardware" })},
+		{
+			WatchdogNone, first(func(n *Node) { n.Guard.Grade = "none" }), "n1", "",
+			first(func(n *Node) { n.Guard.Grade = "software" }),
+		},
+		{
+			WatchdogSoft, first(func(n *Node) { n.Guard.Grade = "software" }), "n1", "",
+			first(func(n *Node) { n.Guard.Grade = "hardware" }),
+		},
 	}
 }
 
@@ -426,7 +542,9 @@ func TestEachProblemIsFoundOnlyWhenPresent(t *testing.T) {
 			if got == nil {
 				t.Fatalf("problem not found; findings: %+v", Evaluate(faulty))
 			}
-			if diff := cmp.Diff([]string{s.nodes, s.reason}, []string{strings.Join(got.Nodes, " "), got.Reason}); diff != "" {
+			if diff := cmp.Diff([]string{s.nodes, s.reason}, []string{
+				strings.Join(got.Nodes, " "), got.Reason,
+			}); diff != "" {
 				t.Error(diff)
 			}
 			if got := find(Evaluate(harmless), s.code); got != nil {
@@ -491,7 +609,8 @@ func TestARemedyFitsTheStateOfTheCluster(t *testing.T) {
 	} {
 		f := healthy()
 		c.change(&f)
-		if got := find(Evaluate(f), c.code); got == nil || !strings.Contains(got.Remedy, c.want) || strings.Contains(got.Remedy, c.not) {
+		if got := find(Evaluate(f), c.code); got == nil || !strings.Contains(got.Remedy, c.want) ||
+			strings.Contains(got.Remedy, c.not) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

@@ -268,7 +268,8 @@ type QEMU struct {
 
 // Vhost is the kernel's backend for virtio NICs.
 type Vhost struct {
-	// Regions is how many memory regions it takes from a guest, 0 if it cannot be opened. Wanted is enough for any guest.
+	// Regions is how many memory regions it takes from a guest, 0 if it cannot be opened. Wanted is enough for any
+	// guest.
 	Regions int `json:"regions"`
 	Wanted  int `json:"wanted"`
 }

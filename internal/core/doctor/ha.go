@@ -54,7 +54,9 @@ func nameResources(sids []string) string {
 
 func (f *findings) verdicts(all []Verdict) {
 	for code, down := range map[Code]bool{HAGuestDown: true, HAUnprotected: false} {
-		for _, line := range Causes(slices.DeleteFunc(slices.Clone(all), func(v Verdict) bool { return v.Down != down })) {
+		for _, line := range Causes(
+			slices.DeleteFunc(slices.Clone(all), func(v Verdict) bool { return v.Down != down }),
+		) {
 			f.add("", code, "%s", line)
 		}
 	}

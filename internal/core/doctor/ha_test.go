@@ -11,7 +11,9 @@ import (
 func haSymptoms() []symptom {
 	verdict := func(down bool) func(*Facts) {
 		return func(f *Facts) {
-			f.Cluster.Verdicts = []Verdict{{SID: "vm:100", Down: down, Reason: "why"}, {SID: "ct:101", Down: down, Reason: "why"}}
+			f.Cluster.Verdicts = []Verdict{
+				{SID: "vm:100", Down: down, Reason: "why"}, {SID: "ct:101", Down: down, Reason: "why"},
+			}
 		}
 	}
 	return []symptom{
@@ -36,7 +38,8 @@ func TestUnprotectedGuestsAreGroupedByCauseAndReportedOnce(t *testing.T) {
 		t.Fatalf("%d findings, the worst is a %s", len(got), Worst(got))
 	}
 	for i, want := range map[int]string{
-		0: "vm:149 and 950 more: no quorum", 1: "vm:100: cause 0", listedCauses: "vm:128 and 1 more: see 'sauh ha check'",
+		0: "vm:149 and 950 more: no quorum", 1: "vm:100: cause 0",
+		listedCauses: "vm:128 and 1 more: see 'sauh ha check'",
 	} {
 		if !strings.HasSuffix(got[i].Reason, want) {
 			t.Errorf("finding %d is %q, want %q", i, got[i].Reason, want)

@@ -148,8 +148,9 @@ func Problems() []Problem {
 		{
 			StoreDamaged, Error,
 			"A node's copy of the configuration store is damaged.",
-			"While its agent runs, the node keeps its guests and resynchronizes as soon as the other nodes have quorum. " +
-				"If no majority of the nodes is intact, run 'sauh cluster recover', preferably on an intact node. Check the disk.",
+			"While its agent runs, the node keeps its guests and resynchronizes as soon as the other nodes have " +
+				"quorum. If no majority of the nodes is intact, run 'sauh cluster recover', preferably on an intact " +
+				"node. Check the disk.",
 		},
 		{
 			StoreNoSpace, Error,
@@ -183,18 +184,20 @@ func Problems() []Problem {
 		{
 			GuestsOrphaned, Warning,
 			"Guests of a removed node belong to no node and cannot start.",
-			"See 'sauh vm orphan list', then run 'sauh vm orphan restore VMID --to NODE' or 'sauh vm orphan discard VMID'.",
+			"See 'sauh vm orphan list', then run 'sauh vm orphan restore VMID --to NODE' or 'sauh vm orphan " +
+				"discard VMID'.",
 		},
 		{
 			AgentDown, Error,
 			"The agent is not running on this node.",
-			"Start it with 'systemctl start sauh-agent', or with 'sauh init' on a new node; 'journalctl -u sauh-agent' shows why it stopped. " +
-				"Until then, other nodes and guests are not checked.",
+			"Start it with 'systemctl start sauh-agent', or with 'sauh init' on a new node; " +
+				"'journalctl -u sauh-agent' shows why it stopped. Until then, other nodes and guests are not checked.",
 		},
 		{
 			NodeOff, Error,
 			"A node is offline or unreachable.",
-			"Power it on, or repair its network. If it will not return, remove it with 'sauh cluster remove NODE --force'.",
+			"Power it on, or repair its network. If it will not return, remove it with 'sauh cluster remove NODE " +
+				"--force'.",
 		},
 		{
 			NodeNoLease, Error,
@@ -216,8 +219,8 @@ func Problems() []Problem {
 		{
 			AddressMissing, Error,
 			"A node does not have the address that is registered in the cluster.",
-			"Assign the address to an interface, or switch to another one with 'sauh node address NODE --mgmt ADDRESS' or " +
-				"'--cluster ADDRESS'. If the node is not in a cluster, correct /etc/sauh/agent.json.",
+			"Assign the address to an interface, or switch to another one with 'sauh node address NODE --mgmt " +
+				"ADDRESS' or '--cluster ADDRESS'. If the node is not in a cluster, correct /etc/sauh/agent.json.",
 		},
 		{
 			AddressTwice, Error,
@@ -281,8 +284,8 @@ func Problems() []Problem {
 		},
 		{
 			GuestReadOnly, Error, "A container's file system has become read-only after an error.",
-			"Restart it with 'sauh ct reboot VMID'; HA does that by itself. If the error returns, shut it down and run " +
-				"'pct fsck VMID --device KEY', where KEY is rootfs or the mount point.",
+			"Restart it with 'sauh ct reboot VMID'; HA does that by itself. If the error returns, " +
+				"shut it down and run 'pct fsck VMID --device KEY', where KEY is rootfs or the mount point.",
 		},
 		{
 			ReplicaPaused, Error,
@@ -438,7 +441,8 @@ func Problems() []Problem {
 			MigrationNetwork, Warning,
 			"A node has no address in the migration network, so live migrations to it fail.",
 			"Give the node an address in that network, " +
-				"or choose another one with 'sauh config set migration=network=CIDR', repeating the option's other values.",
+				"or choose another one with 'sauh config set migration=network=CIDR', repeating the option's other " +
+				"values.",
 		},
 		{
 			ClocksApart, Warning,
@@ -521,7 +525,8 @@ func Problems() []Problem {
 		},
 		{
 			GuardResets, Warning,
-			"The guard cannot block guests' connections, so a node with HA-managed guests on Ceph or NFS is reset when it loses quorum.",
+			"The guard cannot block guests' connections, so a node with HA-managed guests on Ceph or NFS is reset " +
+				"when it loses quorum.",
 			"Run `sauh node reboot NODE` to start the installed guard. The kernel must have CONFIG_CGROUP_BPF.",
 		},
 		{
@@ -542,11 +547,13 @@ func Problems() []Problem {
 		{
 			AppArmorMissing, Warning,
 			"The node's containers are not confined by AppArmor.",
-			"Install the package apparmor, boot a kernel with AppArmor enabled, such as Debian's, and restart the containers.",
+			"Install the package apparmor, boot a kernel with AppArmor enabled, such as Debian's, " +
+				"and restart the containers.",
 		},
 		{
 			LVMUnfiltered, Warning,
-			"LVM on the node can activate the volume groups inside guests' zvols, which then cannot be deleted or moved.",
+			"LVM on the node can activate the volume groups inside guests' zvols, which then cannot be deleted " +
+				"or moved.",
 			"Run `sauh init`. It sets a `global_filter` for LVM, or shows what to add to yours.",
 		},
 		{
@@ -614,7 +621,8 @@ func Problems() []Problem {
 		{
 			VolumeLeft, Note,
 			"A guest was recovered without some of its volumes.",
-			"Attach them with the reported command or in the web UI, once their node or image is back. Add --discard to end the report instead.",
+			"Attach them with the reported command or in the web UI, once their node or image is back. " +
+				"Add --discard to end the report instead.",
 		},
 		{
 			DiskSetAside, Note,

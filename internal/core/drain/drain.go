@@ -67,7 +67,8 @@ func (b Budget) Next(waiting, moving []Guest) (model.VMID, bool) {
 		underWay += g.MemoryMiB
 	}
 	order := slices.SortedFunc(slices.Values(waiting), func(x, y Guest) int {
-		return cmp.Or(cmp.Compare(b.seconds(x), b.seconds(y)), cmp.Compare(x.DirtyMiB, y.DirtyMiB), cmp.Compare(x.VMID, y.VMID))
+		return cmp.Or(cmp.Compare(b.seconds(x), b.seconds(y)), cmp.Compare(x.DirtyMiB, y.DirtyMiB),
+			cmp.Compare(x.VMID, y.VMID))
 	})
 	for _, g := range order {
 		if b.MemoryMiB == 0 || len(moving) == 0 || underWay+g.MemoryMiB <= b.MemoryMiB {

@@ -41,9 +41,13 @@ func TestGuestsLeaveInOrderAndWithinTheBudget(t *testing.T) {
 	}{
 		"fastest first":     {drain.Budget{Parallel: 9}, []model.VMID{103, 104, 100, 101, 102}},
 		"concurrency limit": {drain.DefaultBudget(), []model.VMID{103, 104, 100}},
-		"low bandwidth slows guests that dirty memory": {drain.Budget{Parallel: 2, BandwidthMiB: 210}, []model.VMID{103, 100}},
-		"memory in flight is bounded":                  {drain.Budget{Parallel: 9, MemoryMiB: 4000}, []model.VMID{103, 101, 102}},
-		"one guest always migrates, however large":     {drain.Budget{Parallel: 9, MemoryMiB: 1}, []model.VMID{103}},
+		"low bandwidth slows guests that dirty memory": {
+			drain.Budget{Parallel: 2, BandwidthMiB: 210}, []model.VMID{103, 100},
+		},
+		"memory in flight is bounded": {
+			drain.Budget{Parallel: 9, MemoryMiB: 4000}, []model.VMID{103, 101, 102},
+		},
+		"one guest always migrates, however large": {drain.Budget{Parallel: 9, MemoryMiB: 1}, []model.VMID{103}},
 		"none yet": {drain.Budget{}, nil},
 	} {
 		got, _ := startAll(c.budget, guests())
@@ -58,7 +62,10 @@ func TestMigrationsShareBandwidth(t *testing.T) {
 		budget drain.Budget
 		want   int64
 	}{
-		{drain.DefaultBudget(), 0}, {drain.Budget{Parallel: 4, BandwidthMiB: 1000}, 250}, {drain.Budget{Parallel: 4, BandwidthMiB: 1}, 1}, {drain.Budget{BandwidthMiB: 7}, 7},
+		{drain.DefaultBudget(), 0},
+		{drain.Budget{Parallel: 4, BandwidthMiB: 1000}, 250},
+		{drain.Budget{Parallel: 4, BandwidthMiB: 1}, 1},
+		{drain.Budget{BandwidthMiB: 7}, 7},
 	} {
 		if got := c.budget.ShareMiB(); got != c.want {
 			t.Errorf("%+v: got %d, want %d", c.budget, got, c.want)

@@ -245,7 +245,8 @@ func Judge(m Method, ev Evidence, signs []Sign) (Proof, error) {
 	}
 	for _, s := range signs {
 		if p.VoidedBy(s) {
-			return Proof{}, fmt.Errorf("%w: a %s from %s arrived %v after it was reported off", ErrAlive, s.Kind, m.Node, s.At-p.Since)
+			return Proof{}, fmt.Errorf("%w: a %s from %s arrived %v after it was reported off",
+				ErrAlive, s.Kind, m.Node, s.At-p.Since)
 		}
 	}
 	return p, nil
@@ -281,7 +282,8 @@ func (p *Proof) checkOff(m Method, readings []Reading) error {
 		return fmt.Errorf("%w: its power state is %s", ErrNotOff, readings[len(readings)-1].Power)
 	}
 	p.Since = readings[first].Asked
-	if p.Lasted = readings[len(readings)-1].Asked - readings[first].Answered; p.Lasted < m.OffFor() || first == len(readings)-1 {
+	if p.Lasted = readings[len(readings)-1].Asked - readings[first].Answered; p.Lasted < m.OffFor() ||
+		first == len(readings)-1 {
 		return fmt.Errorf("%w: the readings must be at least %v apart", ErrNotVerified, m.OffFor())
 	}
 	return nil

@@ -23,7 +23,8 @@ const ms = time.Millisecond
 // bmc returns an identified method that has passed a query-only test and has a gap of 400 ms.
 func bmc() fence.Method {
 	return fence.Method{
-		Name: "ipmi: b", Node: "n2", Kind: fence.Power, UUID: uuid, Gap: 400 * ms, Digest: "d1", LastTest: fence.TestResult{Digest: "d1", At: 5},
+		Name: "ipmi: b", Node: "n2", Kind: fence.Power, UUID: uuid, Gap: 400 * ms, Digest: "d1",
+		LastTest: fence.TestResult{Digest: "d1", At: 5},
 	}
 }
 
@@ -43,7 +44,9 @@ func off(at ...time.Duration) fence.Evidence {
 
 func TestTwoOffReadingsProveFromFirstRequest(t *testing.T) {
 	got, err := fence.Judge(bmc(), off(1000*ms, 1410*ms), nil)
-	want := fence.Proof{Node: "n2", Method: "ipmi: b", Kind: fence.Power, Grade: fence.Tested, Since: 1000 * ms, Lasted: 400 * ms}
+	want := fence.Proof{
+		Node: "n2", Method: "ipmi: b", Kind: fence.Power, Grade: fence.Tested, Since: 1000 * ms, Lasted: 400 * ms,
+	}
 	if diff := cmp.Diff(want, got); diff != "" || err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
@@ -69,38 +72,77 @@ func TestRejectedEvidence(t *testing.T) {
 	}{
 		{"no readings", bmc(), fence.Evidence{}, nil, fence.ErrNotOff},
 		{"on", bmc(), read(reading(0, fence.On)), nil, fence.ErrNotOff},
-		{"off, then unknown", bmc(), read(reading(1, fence.Off), reading(999*ms, fence.Off), reading(1000*ms, fence.Unknown)), nil, fence.ErrNotOff},
+		{
+			"off, then unknown", bmc(),
+			read(reading(1, fence.Off), reading(999*ms, fence.Off), reading(1000*ms, fence.Unknown)), nil,
+			fence.ErrNotOff,
+		},
 		{"off once", bmc(), off(1000 * ms), nil, fence.ErrNotVerified},
 		{"second reading too soon", bmc(), off(1000*ms, 1409*ms), nil, fence.ErrNotVerified},
 		{"untested, and off too briefly despite a short configured gap", with(func(m *fence.Method) {
 			m.LastTest = fence.TestResult{}
 		}), off(1000*ms, 3009*ms), nil, fence.ErrNotVerified},
-		{"off, on, off", bmc(), read(reading(0, fence.Off), reading(500*ms, fence.On), reading(1000*ms, fence.Off)), nil, fence.ErrNotVerified},
+		{
+			"off, on, off", bmc(), read(reading(0, fence.Off), reading(500*ms, fence.On), reading(1000*ms, fence.Off)),
+			nil, fence.ErrNotVerified,
+		},
 		{"another machine", bmc(), named(other), nil, fence.ErrWrongMachine},
 		{"BMC reports no UUID", bmc(), named(""), nil, fence.ErrUnidentified},
-		{"BMC reports a placeholder UUID", bmc(), named("00000000-0000-0000-0000-000000000000"), nil, fence.ErrUnidentified},
-		{"unknown node UUID", with(func(m *fence.Method) { m.UUID = "" }), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
+		{
+			"BMC reports a placeholder UUID", bmc(), named("00000000-0000-0000-0000-000000000000"), nil,
+			fence.ErrUnidentified,
+		},
+		{
+			"unknown node UUID", with(func(m *fence.Method) { m.UUID = "" }), off(1000*ms, 2000*ms), nil,
+			fence.ErrUnidentified,
+		},
 		{"node has a placeholder UUID", with(func(m *fence.Method) {
 			m.UUID = "03000200-0400-0500-0006-000700080009"
 		}), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
-		{"uuid any, never tested", with(func(m *fence.Method) { m.UUID, m.AnyUUID = "", true }), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
+		{
+			"uuid any, never tested", with(func(m *fence.Method) { m.UUID, m.AnyUUID = "", true }),
+			off(1000*ms, 2000*ms), nil, fence.ErrTestFailed,
+		},
 		{"uuid any, tested only by a query", with(func(m *fence.Method) {
 			m.UUID, m.AnyUUID, m.LastTest = "", true, fence.TestResult{Digest: "d1", At: 5}
 		}), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
-		{"failed fence test", with(func(m *fence.Method) { m.LastTest = failed }), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
-		{"heartbeat after the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Heartbeat, At: 1001 * ms}}, fence.ErrAlive},
-		{"renewal at the same instant", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Renewal, At: 1000 * ms}}, fence.ErrAlive},
+		{
+			"failed fence test", with(func(m *fence.Method) { m.LastTest = failed }), off(1000*ms, 2000*ms), nil,
+			fence.ErrTestFailed,
+		},
+		{
+			"heartbeat after the readings", bmc(), off(1000*ms, 2000*ms),
+			[]fence.Sign{{Kind: fence.Heartbeat, At: 1001 * ms}},
+			fence.ErrAlive,
+		},
+		{
+			"renewal at the same instant", bmc(), off(1000*ms, 2000*ms),
+			[]fence.Sign{{Kind: fence.Renewal, At: 1000 * ms}},
+			fence.ErrAlive,
+		},
 		{"BMC is known to report off early", with(func(m *fence.Method) {
 			m.LastTest = fence.TestResult{Digest: "d1", At: 5, Switched: true, Early: 700 * ms}
 		}), off(1000*ms, 2000*ms), nil, fence.ErrNotVerified},
-		{"storage does not blocklist the node", fence.Method{Kind: fence.Storage}, fence.Evidence{}, nil, fence.ErrNotOff},
-		{"blocklisting covers no guests", fence.Method{Kind: fence.Storage}, fence.Evidence{Blocklisting: &fence.Blocklisting{At: 1}}, nil, fence.ErrNotCovered},
+		{
+			"storage does not blocklist the node",
+			fence.Method{Kind: fence.Storage},
+			fence.Evidence{},
+			nil,
+			fence.ErrNotOff,
+		},
+		{
+			"blocklisting covers no guests",
+			fence.Method{Kind: fence.Storage},
+			fence.Evidence{Blocklisting: &fence.Blocklisting{At: 1}},
+			nil, fence.ErrNotCovered,
+		},
 	} {
 		got, err := fence.Judge(c.method, c.ev, c.signs)
 		if !errors.Is(err, c.want) {
 			t.Errorf("%s: %+v, %v, want %v", c.name, got, err, c.want)
 		}
-		if verified := fence.Verified(c.method, c.ev.Readings); verified && c.method.Kind == fence.Power && errors.Is(err, fence.ErrNotVerified) {
+		if verified := fence.Verified(c.method, c.ev.Readings); verified && c.method.Kind == fence.Power &&
+			errors.Is(err, fence.ErrNotVerified) {
 			t.Errorf("%s: counts as verified", c.name)
 		}
 	}
@@ -115,9 +157,19 @@ func TestAcceptedEvidence(t *testing.T) {
 		signs  []fence.Sign
 		grade  fence.Grade
 	}{
-		{"on, then off long enough", bmc(), read(reading(0, fence.On), reading(1000*ms, fence.Off), reading(1500*ms, fence.Off)), nil, fence.Tested},
-		{"heartbeat before the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Heartbeat, At: 999 * ms}}, fence.Tested},
-		{"untested, off long enough", with(func(m *fence.Method) { m.LastTest = fence.TestResult{} }), off(1000*ms, 3010*ms), nil, fence.Untested},
+		{
+			"on, then off long enough", bmc(),
+			read(reading(0, fence.On), reading(1000*ms, fence.Off), reading(1500*ms, fence.Off)), nil, fence.Tested,
+		},
+		{
+			"heartbeat before the readings", bmc(), off(1000*ms, 2000*ms),
+			[]fence.Sign{{Kind: fence.Heartbeat, At: 999 * ms}},
+			fence.Tested,
+		},
+		{
+			"untested, off long enough", with(func(m *fence.Method) { m.LastTest = fence.TestResult{} }),
+			off(1000*ms, 3010*ms), nil, fence.Untested,
+		},
 		{"failed test of another configuration", with(func(m *fence.Method) {
 			m.LastTest = fence.TestResult{Digest: "d0", At: 5, Failed: "old"}
 		}), off(1000*ms, 3010*ms), nil, fence.Untested},
@@ -162,14 +214,18 @@ func TestGapIsLongerBeforePowerOffTest(t *testing.T) {
 func TestBlocklistingHoldsDespiteSignsOfLife(t *testing.T) {
 	m := fence.Method{Name: "ceph: c", Node: "n2", Kind: fence.Storage}
 	ev := fence.Evidence{Blocklisting: &fence.Blocklisting{At: 1000 * ms, Guests: []model.VMID{100, 102}}}
-	p, err := fence.Judge(m, ev, []fence.Sign{{Kind: fence.Heartbeat, At: 2000 * ms}, {Kind: fence.Renewal, At: 2000 * ms}})
+	p, err := fence.Judge(m, ev, []fence.Sign{
+		{Kind: fence.Heartbeat, At: 2000 * ms}, {Kind: fence.Renewal, At: 2000 * ms},
+	})
 	if err != nil || !p.Covers(100) || p.Covers(101) || !p.Covers(102) {
 		t.Errorf("%+v, %v", p, err)
 	}
 }
 
 func TestUUIDMatchesInEveryByteOrder(t *testing.T) {
-	for _, spelling := range []string{uuid, smbios, reversed, "4C4C4544004A38108051B4C04F433232", "urn:uuid:" + uuid, "{" + uuid + "}"} {
+	for _, spelling := range []string{
+		uuid, smbios, reversed, "4C4C4544004A38108051B4C04F433232", "urn:uuid:" + uuid, "{" + uuid + "}",
+	} {
 		if !fence.SameSystem(uuid, spelling) || !fence.SameSystem(spelling, uuid) {
 			t.Errorf("%s is not recognised", spelling)
 		}
@@ -182,7 +238,9 @@ func TestUUIDMatchesInEveryByteOrder(t *testing.T) {
 }
 
 func TestAllOnRequiresEveryWritableDisk(t *testing.T) {
-	rbd, local, iso := fence.Disk{Storage: "rbd", Writable: true}, fence.Disk{Storage: "local", Writable: true}, fence.Disk{Storage: "local"}
+	rbd, local, iso := fence.Disk{Storage: "rbd", Writable: true}, fence.Disk{
+		Storage: "local", Writable: true,
+	}, fence.Disk{Storage: "local"}
 	for _, c := range []struct {
 		disks []fence.Disk
 		want  bool
@@ -202,8 +260,10 @@ func TestAllOnRequiresEveryWritableDisk(t *testing.T) {
 
 func TestUnusableMethodNamesRemedy(t *testing.T) {
 	for want, r := range map[string]fence.TestResult{
-		"the fence device has not passed a test: the last test failed: it hangs; repair the device and test it again":             {Digest: "d1", At: 5, Failed: "it hangs"},
-		"the fence device has not passed a test: the last test failed: it lies; repair the device and test it by powering n2 off": {Digest: "d1", At: 5, Failed: "it lies", Refuted: true},
+		"the fence device has not passed a test: the last test failed: it hangs; repair the device and test " +
+			"it again": {Digest: "d1", At: 5, Failed: "it hangs"},
+		"the fence device has not passed a test: the last test failed: it lies; repair the device and test it by " +
+			"powering n2 off": {Digest: "d1", At: 5, Failed: "it lies", Refuted: true},
 	} {
 		m := bmc()
 		m.LastTest = r
@@ -217,7 +277,8 @@ func TestUnknownUUIDErrorSuggestsReportedUUID(t *testing.T) {
 	m := bmc()
 	m.UUID = ""
 	for named, want := range map[string]string{
-		uuid: "the BMC cannot be identified: the system UUID of n2 is unknown, and the BMC reports " + uuid + "; if this is the BMC of n2, set uuid=" + uuid,
+		uuid: "the BMC cannot be identified: the system UUID of n2 is unknown, and the BMC reports " + uuid +
+			"; if this is the BMC of n2, set uuid=" + uuid,
 		"": "the BMC cannot be identified: the system UUID of n2 is unknown, and the BMC reports none; set uuid=any, " +
 			"which takes effect after a test that powers n2 off",
 	} {

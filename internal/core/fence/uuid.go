@@ -8,7 +8,8 @@ import (
 
 // parseUUID reads a UUID in any usual spelling.
 func parseUUID(s string) (u [16]byte, ok bool) {
-	text := strings.NewReplacer("-", "", "{", "", "}", "").Replace(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(s)), "urn:uuid:"))
+	text := strings.NewReplacer("-", "", "{", "", "}",
+		"").Replace(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(s)), "urn:uuid:"))
 	b, err := hex.DecodeString(text)
 	if err != nil || len(b) != len(u) {
 		return u, false

@@ -1,8 +1,8 @@
 // Package firewall parses the firewall files of the cluster, its nodes and its guests, in Proxmox VE's format, and
 // compiles them to nftables rulesets. It reads no files and runs no programs.
 //
-// A file that passes [Parse] and [Check] always compiles. A line that is invalid or unsupported is an error and is never
-// skipped, because it could be the rule that blocks something.
+// A file that passes [Parse] and [Check] always compiles. A line that is invalid or unsupported is an error and is
+// never skipped, because it could be the rule that blocks something.
 //
 // Start reading with [File], then [Ruleset] and [NodeRuleset].
 package firewall

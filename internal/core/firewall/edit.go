@@ -200,7 +200,9 @@ func (r *Rule) Field(name string) *string {
 // CheckRule validates a rule in a file of the given kind, or in one of its groups. Names are left to [Check].
 func CheckRule(kind Kind, inGroup bool, r *Rule) error {
 	r.Comment = oneLine(r.Comment)
-	for _, s := range []string{r.Action, r.Macro, r.Iface, r.Source, r.Dest, r.Proto, r.DPort, r.SPort, r.ICMPType, r.Log} {
+	for _, s := range []string{
+		r.Action, r.Macro, r.Iface, r.Source, r.Dest, r.Proto, r.DPort, r.SPort, r.ICMPType, r.Log,
+	} {
 		if strings.ContainsAny(s, " \t\r\n#|") {
 			return model.Invalidf("rule", "%q contains a character that is not allowed in a rule", s)
 		}

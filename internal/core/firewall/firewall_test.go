@@ -48,7 +48,8 @@ func TestAGuestsFileBecomesARuleset(t *testing.T) {
 		}
 		guests := []firewall.Guest{{VMID: 100, File: f, NICs: nics()}}
 		got := "# " + "the file as it is printed\n" + string(f.Bytes()) +
-			"# in a kernel that follows connections in bridges\n" + firewall.Ruleset(cluster, guests, firewall.InBridge) +
+			"# in a kernel that follows connections in bridges\n" + firewall.Ruleset(cluster, guests,
+			firewall.InBridge) +
 			"# in another one\n" + firewall.Ruleset(cluster, guests, firewall.ByMark)
 		golden.Check(t, strings.TrimSuffix(file, ".fw")+".golden", got)
 	}
@@ -122,12 +123,16 @@ func TestFilteringRequiresClusterGuestAndNICToEnableIt(t *testing.T) {
 		{on, "[OPTIONS]\nenable: 0\n", nics(), 0},
 		{on, on, nil, 0},
 	} {
-		got := firewall.Filtered(parse(firewall.OfCluster, c.cluster), []firewall.Guest{{VMID: 100, File: parse(firewall.OfGuest, c.guest), NICs: c.nics}})
+		got := firewall.Filtered(parse(firewall.OfCluster, c.cluster), []firewall.Guest{
+			{VMID: 100, File: parse(firewall.OfGuest, c.guest), NICs: c.nics},
+		})
 		if len(got) != c.want {
 			t.Errorf("cluster %q, guest %q, %d NICs: %d guests are filtered", c.cluster, c.guest, len(c.nics), len(got))
 		}
 	}
-	if got := firewall.Filtered(parse(firewall.OfCluster, on), []firewall.Guest{{VMID: 100, NICs: nics()}}); len(got) != 1 {
+	if got := firewall.Filtered(parse(firewall.OfCluster, on), []firewall.Guest{
+		{VMID: 100, NICs: nics()},
+	}); len(got) != 1 {
 		t.Error("a guest with an unreadable firewall file is unfiltered")
 	}
 }

@@ -153,7 +153,9 @@ func (n names) entries(all []Entry) ([]span, error) {
 		nets = append(nets, network{spans[0], e.Not})
 	}
 	// Two networks are either nested or disjoint. After sorting, the networks that contain an address form a stack.
-	slices.SortStableFunc(nets, func(a, b network) int { return cmp.Or(a.first.Compare(b.first), b.last.Compare(a.last)) })
+	slices.SortStableFunc(nets, func(a, b network) int {
+		return cmp.Or(a.first.Compare(b.first), b.last.Compare(a.last))
+	})
 	var out []span
 	var around []network
 	var at netip.Addr // the first address not yet decided

@@ -33,7 +33,9 @@ func TestNarrowestSetEntryWins(t *testing.T) {
 					bits, want = p.Bits(), !e.Not
 				}
 			}
-			if got := slices.ContainsFunc(spans, func(s span) bool { return !a.Less(s.first) && !s.last.Less(a) }); got != want {
+			if got := slices.ContainsFunc(spans, func(s span) bool {
+				return !a.Less(s.first) && !s.last.Less(a)
+			}); got != want {
 				t.Fatalf("seed %d: %s is in %v: %t, in %v", seed, a, all, want, spans)
 			}
 		}

@@ -44,7 +44,8 @@ func NodeFiltered(cluster, host *File) bool {
 	enabled := func(r Rule) bool { return !r.Disabled }
 	policies := File{Options: cluster.Options}
 	return cluster.Options["enable"] == "1" && host.Options["enable"] != "0" &&
-		(policies.HasNodeRules() || slices.ContainsFunc(cluster.Rules, enabled) || slices.ContainsFunc(host.Rules, enabled))
+		(policies.HasNodeRules() || slices.ContainsFunc(cluster.Rules, enabled) ||
+			slices.ContainsFunc(host.Rules, enabled))
 }
 
 // NodeRuleset returns the input for `nft -f` that replaces [NodeTable] in one step, or removes it if the node is not
@@ -98,7 +99,8 @@ func NodeRuleset(cluster *File, n Node) string {
 			if c.way == "in" {
 				b.management(n.Networks)
 			}
-			b.policy(cmp.Or(cluster.Options["policy_"+c.way], c.policy), host.Options["log_level_"+c.way], "node", c.way)
+			b.policy(cmp.Or(cluster.Options["policy_"+c.way], c.policy), host.Options["log_level_"+c.way], "node",
+				c.way)
 		})
 	}
 	b.line(0, "}")

@@ -229,7 +229,8 @@ func (r *Rule) checkIface(in Kind, inGroup bool) error {
 			"the rules of a security group apply to all NICs; "+
 				"specify the NIC in the rule that references the group")
 	case in != OfGuest && !interfaceForm.MatchString(r.Iface):
-		return model.Invalidf("iface", "invalid interface %q; use the name of a node's interface, such as vmbr0", r.Iface)
+		return model.Invalidf("iface", "invalid interface %q; use the name of a node's interface, such as vmbr0",
+			r.Iface)
 	case in == OfGuest && !isNIC(r.Iface):
 		return model.Invalidf("iface", "invalid guest NIC %q; use net0, net1, …", r.Iface)
 	}
@@ -324,7 +325,10 @@ func (r *Rule) packets() ([]packets, error) {
 			dport, icmp = "", f[1]
 		}
 		for _, c := range []struct{ param, given, macros string }{
-			{"proto", r.Proto, proto}, {"dport", r.DPort, dport}, {"sport", r.SPort, sport}, {"icmp-type", r.ICMPType, icmp},
+			{"proto", r.Proto, proto},
+			{"dport", r.DPort, dport},
+			{"sport", r.SPort, sport},
+			{"icmp-type", r.ICMPType, icmp},
 		} {
 			if c.given != "" && c.macros != "" && c.given != c.macros {
 				return nil, model.Invalidf(c.param, "already set by macro %s; remove either the macro or this argument",

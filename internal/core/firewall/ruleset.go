@@ -216,7 +216,8 @@ func (b *builder) antiSpoofing(own names, c NIC) {
 	if f.Options["dhcp"] != "0" {
 		b.line(2, "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept")
 	}
-	arpSenders := append(spans, span{netip.IPv4Unspecified(), netip.IPv4Unspecified()}) // ARP probes have no sender address
+	// ARP probes have no sender address
+	arpSenders := append(spans, span{netip.IPv4Unspecified(), netip.IPv4Unspecified()})
 	for _, m := range addresses("saddr", isNot, merge(arpSenders)) {
 		if m.family == 4 && b.cluster.Options["ebtables"] != "0" {
 			b.line(2, "meta protocol arp arp saddr ip != %sdrop", strings.TrimPrefix(m.text, "ip saddr != "))
@@ -296,7 +297,8 @@ func (b *builder) essentials(f *File, dir string) {
 		b.line(2, "meta protocol ip6 udp sport %d udp dport %d accept", from6, to6)
 	}
 	if f.Options["ndp"] != "0" { // a guest's own router advertisements were filtered earlier
-		b.line(2, "meta protocol ip6 icmpv6 type { nd-router-solicit, nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert } accept")
+		b.line(2, "meta protocol ip6 icmpv6 type { nd-router-solicit, nd-router-advert, nd-neighbor-solicit, "+
+			"nd-neighbor-advert } accept")
 		// IPv6 neighbor discovery uses multicast, which bridges forward only to group members, so MLD reports and
 		// queries must pass.
 		groups := "mld-listener-report, mld-listener-reduction, mld2-listener-report"

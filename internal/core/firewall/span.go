@@ -55,7 +55,8 @@ func parseSpan(s string) (span, bool) {
 	first, ok := parseNetwork(from)
 	last, ok2 := parseNetwork(to)
 	out := span{first.Addr(), last.Addr()}
-	ok = ok && ok2 && first.IsSingleIP() && last.IsSingleIP() && out.first.BitLen() == out.last.BitLen() && !out.last.Less(out.first)
+	ok = ok && ok2 && first.IsSingleIP() && last.IsSingleIP() && out.first.BitLen() == out.last.BitLen() &&
+		!out.last.Less(out.first)
 	return out, ok
 }
 
@@ -65,7 +66,8 @@ func merge(in []span) []span {
 	slices.SortFunc(in, func(a, b span) int { return cmp.Or(a.first.Compare(b.first), a.last.Compare(b.last)) })
 	var out []span
 	for _, s := range in {
-		if n := len(out) - 1; n >= 0 && out[n].v6() == s.v6() && (!out[n].last.Less(s.first) || out[n].last.Next() == s.first) {
+		if n := len(out) - 1; n >= 0 && out[n].v6() == s.v6() &&
+			(!out[n].last.Less(s.first) || out[n].last.Next() == s.first) {
 			if out[n].last.Less(s.last) {
 				out[n].last = s.last
 			}

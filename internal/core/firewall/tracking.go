@@ -96,7 +96,8 @@ func (b *builder) connections(id NICID, dir string, arrived bool) {
 	}
 	b.line(2, "meta mark & 0x%08x != 0 drop", invalid)
 	owned := func(d direction, id NICID) {
-		b.line(2, "meta mark & 0x%08x == 0x%08x jump established", known|reply|d.end.mask(), known|d.flag|d.end.value(id))
+		b.line(2, "meta mark & 0x%08x == 0x%08x jump established",
+			known|reply|d.end.mask(), known|d.flag|d.end.value(id))
 	}
 	for _, d := range directions(dir) {
 		owned(d, id)
@@ -122,13 +123,15 @@ func (b *builder) claim(c NIC, dir string) {
 			set := fmt.Sprintf("& 0x%08x | 0x%08x", ^d.end.mask(), d.end.value(c.ID))
 			mark, match := "ct mark", "ct state new,established ct direction "+d.name
 			if b.tracking != InBridge {
-				mark, match = "meta mark", fmt.Sprintf("meta mark & 0x%08x == 0x%08x", uint32(claimable|reply), claimable|d.flag)
+				mark, match = "meta mark", fmt.Sprintf("meta mark & 0x%08x == 0x%08x",
+					uint32(claimable|reply), claimable|d.flag)
 			}
 			if dir == "out" || c.MAC == "" {
 				b.line(2, "%s %s set %[2]s %s", match, mark, set)
 				continue
 			}
-			// A bridge floods a packet for an unknown address to all NICs. They must not take the connection from its owner.
+			// A bridge floods a packet for an unknown address to all NICs. They must not take the connection from its
+			// owner.
 			b.line(2, "ether daddr %s %s %s set %[3]s %s", strings.ToLower(c.MAC), match, mark, set)
 			b.line(2, "%s & 0x%08x == 0 %s %[1]s set %[1]s %[4]s", mark, d.end.mask(), match, set)
 		}
@@ -165,7 +168,8 @@ func (b *builder) zones(guests []Guest) {
 			braces(taps), uint32(guestToNode)))
 	}
 	b.hook("zone", "prerouting", -300, rules...)
-	b.hook("zoned", "prerouting", 5, fmt.Sprintf("%s meta mark set meta mark & 0x%08x", flagged(bridged), ^uint32(flags)))
+	b.hook("zoned", "prerouting", 5,
+		fmt.Sprintf("%s meta mark set meta mark & 0x%08x", flagged(bridged), ^uint32(flags)))
 }
 
 // zoneByMark writes the chain of an inet table that completes [builder.zones] with [ByMark].

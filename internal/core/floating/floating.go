@@ -1,4 +1,5 @@
-// Package floating decides which node holds the cluster address. It has no I/O; agent/cluster/clusteraddress executes it.
+// Package floating decides which node holds the cluster address. It has no I/O; agent/cluster/clusteraddress executes
+// it.
 //
 // Invariant: two nodes never have the address. The holder gives it a lifetime in the kernel that ends [Timing.Hold]
 // after it sent a lease renewal, and only after a linearizable read, made after that renewal, has shown that it is
@@ -145,17 +146,19 @@ func ParseAddress(text string, subnet netip.Prefix, nodes []model.Node) (netip.P
 	case p.Bits() != subnet.Bits():
 		return p, model.Invalidf("address", "the management subnet is %s; use %s/%d", subnet, addr, subnet.Bits())
 	case addr == subnet.Addr() || addr.Is4() && !subnet.Contains(addr.Next()):
-		return p, model.Invalidf("address", "%s is the network or broadcast address of %s; use another one", addr, subnet)
+		return p, model.Invalidf("address", "%s is the network or broadcast address of %s; use another one",
+			addr, subnet)
 	}
 	for _, n := range nodes {
 		for _, own := range n.AllAddresses() {
 			if other, _ := netip.ParseAddr(own); other == addr {
-				return p, model.Invalidf("address", "%s belongs to node %s; use an unused address in %s", addr, n.Name, subnet)
+				return p, model.Invalidf("address", "%s belongs to node %s; use an unused address in %s",
+					addr, n.Name, subnet)
 			}
 		}
 		if mgmt, _ := netip.ParseAddr(n.Mgmt); !n.Witness && !subnet.Contains(mgmt) {
-			return p, model.Invalidf("address", "node %s (%s) is outside %s; a cluster address needs one management subnet "+
-				"for all nodes, so use a load balancer instead", n.Name, n.Mgmt, subnet)
+			return p, model.Invalidf("address", "node %s (%s) is outside %s; a cluster address needs one management "+
+				"subnet for all nodes, so use a load balancer instead", n.Name, n.Mgmt, subnet)
 		}
 	}
 	return p, nil

@@ -19,17 +19,29 @@ func TestDecide(t *testing.T) {
 		view view
 		want floating.Action
 	}{
-		"free":                                {view{Others: ready}, floating.Take},
-		"held":                                {view{Holder: "n2", SinceRenewal: timing.TakeAfter - time.Millisecond}, floating.Wait},
-		"expired":                             {view{Holder: "n2", SinceRenewal: timing.TakeAfter}, floating.Take},
-		"powered off":                         {view{Holder: "n2", HolderLive: model.Live{Fenced: true}}, floating.Take},
-		"only blocklisted":                    {view{Holder: "n2", HolderLive: model.Live{Fenced: true, Covers: "100"}}, floating.Wait},
-		"mine":                                {view{Holder: "n1", Owned: true, Others: ready}, floating.Hold},
-		"possibly released":                   {view{Holder: "n1"}, floating.Take},
-		"drained":                             {view{Holder: "n1", Owned: true, Own: floating.Drained, Others: ready}, floating.Release},
-		"all drained":                         {view{Holder: "n1", Owned: true, Own: floating.Drained, Others: drained}, floating.Hold},
+		"free": {view{Others: ready}, floating.Take},
+		"held": {
+			view{Holder: "n2", SinceRenewal: timing.TakeAfter - time.Millisecond}, floating.Wait,
+		},
+		"expired": {view{Holder: "n2", SinceRenewal: timing.TakeAfter}, floating.Take},
+		"powered off": {
+			view{Holder: "n2", HolderLive: model.Live{Fenced: true}}, floating.Take,
+		},
+		"only blocklisted": {
+			view{Holder: "n2", HolderLive: model.Live{Fenced: true, Covers: "100"}}, floating.Wait,
+		},
+		"mine":              {view{Holder: "n1", Owned: true, Others: ready}, floating.Hold},
+		"possibly released": {view{Holder: "n1"}, floating.Take},
+		"drained": {
+			view{Holder: "n1", Owned: true, Own: floating.Drained, Others: ready}, floating.Release,
+		},
+		"all drained": {
+			view{Holder: "n1", Owned: true, Own: floating.Drained, Others: drained}, floating.Hold,
+		},
 		"free, but another node is preferred": {view{Own: floating.ClusterNetworkOnly, Others: drained}, floating.Wait},
-		"no carrier":                          {view{Holder: "n1", Owned: true, Own: floating.Unable}, floating.Release},
+		"no carrier": {
+			view{Holder: "n1", Owned: true, Own: floating.Unable}, floating.Release,
+		},
 	} {
 		c.view.Self = "n1"
 		if got := floating.Decide(c.view, timing); got != c.want {
@@ -42,7 +54,8 @@ func TestTheAddressOutlastsLateRenewalsAndMovesBeforeGuests(t *testing.T) {
 	for _, profile := range []string{lease.ProfileDefault, lease.ProfileFast, lease.ProfileSlow} {
 		p := testutil.Value(lease.Profile(profile))(t)
 		timing := floating.TimingOf(p)
-		if timing.Hold-time.Second < 3*p.Renew || timing.TakeAfter <= timing.Hold+time.Second || timing.TakeAfter >= p.Lease {
+		if timing.Hold-time.Second < 3*p.Renew || timing.TakeAfter <= timing.Hold+time.Second ||
+			timing.TakeAfter >= p.Lease {
 			t.Errorf("%s: %+v", profile, timing)
 		}
 	}
@@ -50,7 +63,9 @@ func TestTheAddressOutlastsLateRenewalsAndMovesBeforeGuests(t *testing.T) {
 
 func TestInvalidAddressesAreRejected(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.0.0.0/24")
-	nodes := []model.Node{{Name: "n1", Mgmt: "10.0.0.1", Aliases: "10.0.0.7"}, {Name: "w", Mgmt: "10.9.0.1", Witness: true}}
+	nodes := []model.Node{
+		{Name: "n1", Mgmt: "10.0.0.1", Aliases: "10.0.0.7"}, {Name: "w", Mgmt: "10.9.0.1", Witness: true},
+	}
 	for text, want := range map[string]string{
 		"": "not an IP address", "10.0.0.9/33": "not an IP address", "10.0.1.9/24": "outside", "fd00::9": "outside",
 		"::ffff:10.0.0.9": "outside", "10.0.0.9/16": "use 10.0.0.9/24", "10.0.0.0/24": "network or broadcast",

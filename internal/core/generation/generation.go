@@ -4,8 +4,8 @@
 // can still form a quorum among themselves, so leases do not exclude them. A marker on each shared storage does.
 //
 // Invariant: a generation starts a guest on a storage only if its marker is the newest there, and has been there long
-// enough for every earlier generation to have stopped its guests. The argument is in agent/admin/recovery/DESIGN.md. Start
-// reading with [Timing.Judge].
+// enough for every earlier generation to have stopped its guests. The argument is in agent/admin/recovery/DESIGN.md.
+// Start reading with [Timing.Judge].
 package generation
 
 import (

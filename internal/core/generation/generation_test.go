@@ -19,7 +19,8 @@ func TestNewGenerationOutranksKnownOnesDespiteWrongClock(t *testing.T) {
 
 func TestStorageIsUsedOnlyByNewestEstablishedGeneration(t *testing.T) {
 	timing := TimingOf(lease.DefaultParams())
-	first, own, rival := Generation{Number: 5, Node: "n3"}, Generation{Number: 9, Node: "n1"}, Generation{Number: 9, Node: "n2"}
+	first, own, rival := Generation{Number: 5, Node: "n3"}, Generation{Number: 9, Node: "n1"},
+		Generation{Number: 9, Node: "n2"}
 	for name, c := range map[string]struct {
 		own     Generation
 		markers []Marker

@@ -16,9 +16,15 @@ func TestEachActionComparesItsPreconditions(t *testing.T) {
 		action comparer
 		want   []ha.Compare
 	}{
-		{"take manager", ha.TakeManager{IfRevision: 5, Manager: model.Manager{Node: "n1"}}, []ha.Compare{{Key: "ha/manager", Revision: 5}}},
+		{
+			"take manager",
+			ha.TakeManager{IfRevision: 5, Manager: model.Manager{Node: "n1"}},
+			[]ha.Compare{{Key: "ha/manager", Revision: 5}},
+		},
 		{"fence", ha.FenceNode{Node: "n3", LiveRevision: 30}, []ha.Compare{{Key: "live/n3", Revision: 30}}},
-		{"recover", ha.Recover{VMID: 100, From: "n3", To: "n1", LiveRevision: 31, ConfigRevision: 7, ProtectedRevision: 8, ToRevision: 1}, []ha.Compare{
+		{"recover", ha.Recover{
+			VMID: 100, From: "n3", To: "n1", LiveRevision: 31, ConfigRevision: 7, ProtectedRevision: 8, ToRevision: 1,
+		}, []ha.Compare{
 			{Key: "live/n3", Revision: 31},
 			{Key: "config/nodes/n3/qemu-server/100.conf", Revision: 7},
 			{Key: "protected/100", Revision: 8},
@@ -32,9 +38,15 @@ func TestEachActionComparesItsPreconditions(t *testing.T) {
 			{Key: "ha/service/ct:100", Revision: 3},
 			{Key: "ha/command/ct:100", Revision: 4},
 		}},
-		{"refused command", ha.DropCommand{VMID: 100, Revision: 4}, []ha.Compare{{Key: "ha/command/vm:100", Revision: 4}}},
+		{
+			"refused command",
+			ha.DropCommand{VMID: 100, Revision: 4},
+			[]ha.Compare{{Key: "ha/command/vm:100", Revision: 4}},
+		},
 		{"history", ha.WriteHistory{Node: "n3", Revision: 6}, []ha.Compare{{Key: "ha/history/n3", Revision: 6}}},
-		{"hand over", ha.Handover{VMID: 100, From: "n1", To: "n2", ConfigRevision: 7, ProtectedRevision: 8, StatusRevision: 3, ToRevision: 2}, []ha.Compare{
+		{"hand over", ha.Handover{
+			VMID: 100, From: "n1", To: "n2", ConfigRevision: 7, ProtectedRevision: 8, StatusRevision: 3, ToRevision: 2,
+		}, []ha.Compare{
 			{Key: "config/nodes/n1/qemu-server/100.conf", Revision: 7},
 			{Key: "config/nodes/n2/qemu-server/100.conf", Revision: 0},
 			{Key: "protected/100", Revision: 8},

@@ -6,7 +6,7 @@ import "strconv"
 func (TakeManager) Key() string { return "manager" }
 
 // Key implements Action.
-func (a FenceNode) Key() string { return "cut " + a.Node }
+func (a FenceNode) Key() string { return "fence " + a.Node }
 
 // Key implements Action.
 func (a Recover) Key() string { return "guest " + a.VMID.SID() }
@@ -39,10 +39,10 @@ func (Wake) Key() string { return "wake" }
 func (a TakeManager) Why() string { return a.Manager.Node + " becomes the HA manager: " + a.Reason }
 
 // Key implements Action.
-func (a QueryPower) Key() string { return "ask " + a.Node + " " + a.Method }
+func (a QueryPower) Key() string { return "query " + a.Node + " " + a.Method }
 
 // Key implements Action.
-func (a TriggerFence) Key() string { return "shoot " + a.Node + " " + a.Method }
+func (a TriggerFence) Key() string { return "trigger " + a.Node + " " + a.Method }
 
 // Key implements Action.
 func (a WriteHistory) Key() string { return "history " + a.Node }

@@ -26,16 +26,30 @@ func TestAssessmentPredictsRejectedCommands(t *testing.T) {
 		target  string
 		want    string
 	}{
-		"current node":  {func(*stage) {}, "n1", "the guest is on n1 already"},
-		"no member":     {func(*stage) {}, "n9", "n9 is not a cluster member"},
-		"silent":        {func(s *stage) { s.die("n2"); s.run(4 * second) }, "n2", "n2 is not online"},
-		"maintenance":   {func(s *stage) { s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Maintenance: true}) }, "n2", "n2 is in maintenance mode"},
-		"disarmed":      {func(s *stage) { s.store.set(model.HAModeKey, ha.Mode{Disarm: ha.DisarmFreeze}) }, "n2", "HA is disarmed"},
-		"rule":          {func(s *stage) { s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n") }, "n2", "n2 is not listed in rule rule"},
-		"nothing":       {func(*stage) {}, "n3", ""},
-		"no resource":   {func(s *stage) { delete(s.resources, 100) }, "n3", "the guest is not an HA resource"},
-		"locked":        {func(s *stage) { g := s.guests[100]; g.Lock = "backup"; s.guests[100] = g }, "n3", "the guest configuration is locked (backup)"},
-		"local storage": {func(s *stage) { g := s.guests[100]; g.Local = "scsi0 is the file /disk"; s.guests[100] = g }, "n3", "the guest is tied to n1 because scsi0 is the file /disk"},
+		"current node": {func(*stage) {}, "n1", "the guest is on n1 already"},
+		"no member":    {func(*stage) {}, "n9", "n9 is not a cluster member"},
+		"silent":       {func(s *stage) { s.die("n2"); s.run(4 * second) }, "n2", "n2 is not online"},
+		"maintenance": {func(s *stage) {
+			s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Maintenance: true})
+		}, "n2", "n2 is in maintenance mode"},
+		"disarmed": {func(s *stage) {
+			s.store.set(model.HAModeKey, ha.Mode{Disarm: ha.DisarmFreeze})
+		}, "n2", "HA is disarmed"},
+		"rule": {func(s *stage) {
+			s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n")
+		}, "n2", "n2 is not listed in rule rule"},
+		"nothing":     {func(*stage) {}, "n3", ""},
+		"no resource": {func(s *stage) { delete(s.resources, 100) }, "n3", "the guest is not an HA resource"},
+		"locked": {func(s *stage) {
+			g := s.guests[100]
+			g.Lock = "backup"
+			s.guests[100] = g
+		}, "n3", "the guest configuration is locked (backup)"},
+		"local storage": {func(s *stage) {
+			g := s.guests[100]
+			g.Local = "scsi0 is the file /disk"
+			s.guests[100] = g
+		}, "n3", "the guest is tied to n1 because scsi0 is the file /disk"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStage(t, "n1", "n2", "n3")
@@ -61,7 +75,8 @@ func TestAssessmentNamesBlockersAndPartners(t *testing.T) {
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.guest(102, "n1", pveconf.HAStarted)
-	s.setRules("resource-affinity: apart\n\tresources vm:100,vm:101\n\taffinity negative\n\nresource-affinity: with\n\tresources vm:100,vm:102\n\taffinity positive\n")
+	s.setRules("resource-affinity: apart\n\tresources vm:100,vm:101\n\taffinity negative\n\nresource-affinity: with\n" +
+		"\tresources vm:100,vm:102\n\taffinity positive\n")
 	s.run(second)
 	p := s.assess()
 	if diff := cmp.Diff([]ha.Block{{SID: "vm:101", Rule: "apart"}}, p.Blocks(100, "n2")); diff != "" {
@@ -72,7 +87,8 @@ func TestAssessmentNamesBlockersAndPartners(t *testing.T) {
 		t.Errorf("%q %s", refusal, diff)
 	}
 	s.setRules("node-affinity: near\n\tresources vm:100\n\tnodes n1\n\tstrict 1\n")
-	if diff := cmp.Diff([]ha.Block{{SID: "vm:100", ByNodes: true, Rule: "near"}}, s.assess().Blocks(100, "n3")); diff != "" {
+	if diff := cmp.Diff([]ha.Block{{SID: "vm:100", ByNodes: true, Rule: "near"}},
+		s.assess().Blocks(100, "n3")); diff != "" {
 		t.Error(diff)
 	}
 	if got := s.assess().Blocks(101, "n3"); got != nil {

@@ -18,8 +18,10 @@ import (
 // big returns a cluster of 256 nodes in racks of 40 with 20,000 running guests.
 func big(dead int) ha.View {
 	v := ha.View{
-		Revision: 1000, Quorate: true, LeaseValid: true, Manager: model.Manager{Node: "n255", Term: 1}, ManagerRevision: 5,
-		Resources: map[model.VMID]pveconf.HAState{}, Protected: map[model.VMID]ha.Protected{}, Intents: map[model.VMID]ha.Intent{},
+		Revision: 1000, Quorate: true, LeaseValid: true, Manager: model.Manager{Node: "n255", Term: 1},
+		ManagerRevision: 5,
+		Resources:       map[model.VMID]pveconf.HAState{}, Protected: map[model.VMID]ha.Protected{},
+		Intents:  map[model.VMID]ha.Intent{},
 		Statuses: map[model.VMID]ha.StatusRecord{}, Config: map[model.VMID]ha.Resource{}, Unix: 1_000_000,
 	}
 	for i := range 256 {
@@ -32,7 +34,9 @@ func big(dead int) ha.View {
 	}
 	for i := range 20_000 {
 		id, node := model.VMID(100+i), fmt.Sprintf("n%d", i%256)
-		v.Guests = append(v.Guests, ha.Guest{VMID: id, Node: node, Revision: 7, MemoryMiB: 2048 + int64(i%7)*1024, CPUs: 2, Storages: []string{"nas"}})
+		v.Guests = append(v.Guests, ha.Guest{
+			VMID: id, Node: node, Revision: 7, MemoryMiB: 2048 + int64(i%7)*1024, CPUs: 2, Storages: []string{"nas"},
+		})
 		v.Resources[id] = pveconf.HAStarted
 		v.Config[id] = ha.Resource{MaxRestart: 1, MaxRelocate: 1}
 		v.Protected[id] = ha.Protected{Node: node, Revision: 8}
@@ -46,7 +50,8 @@ func bigWithRules(t testing.TB) ha.View {
 	v := big(0)
 	var text strings.Builder
 	for i := range 1000 {
-		fmt.Fprintf(&text, "resource-affinity: apart-%d\n\tresources vm:%d,vm:%d\n\taffinity negative\n\n", i, 100+2*i, 101+2*i)
+		fmt.Fprintf(&text, "resource-affinity: apart-%d\n\tresources vm:%d,vm:%d\n\taffinity negative\n\n",
+			i, 100+2*i, 101+2*i)
 	}
 	parsed, err := pveconf.ParseHARules([]byte(text.String()))
 	if err != nil {
@@ -114,7 +119,9 @@ func encoding(b *testing.B, v ha.View) func() {
 }
 
 func BenchmarkLook(b *testing.B) {
-	for name, v := range map[string]ha.View{"healthy": big(0), "maintenance": bigInMaintenance(), "rules": bigWithRules(b)} {
+	for name, v := range map[string]ha.View{
+		"healthy": big(0), "maintenance": bigInMaintenance(), "rules": bigWithRules(b),
+	} {
 		b.Run(name, func(b *testing.B) { testutil.Ratio(b, 12, encoding(b, v), func() { recoveries(v) }) })
 	}
 }

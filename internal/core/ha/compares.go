@@ -22,7 +22,9 @@ func (a Recover) Compares() []Compare {
 		{model.NodePrefix + a.To, a.ToRevision},
 	}
 	if a.Replica != nil {
-		c = append(c, Compare{model.ReplicationPrefix + a.Replica.Failover.Job, a.Replica.Revision}, Compare{model.FailoverKey(a.VMID, a.From), a.Replica.Replaces})
+		c = append(c, Compare{model.ReplicationPrefix + a.Replica.Failover.Job, a.Replica.Revision}, Compare{
+			model.FailoverKey(a.VMID, a.From), a.Replica.Replaces,
+		})
 	}
 	return c
 }

@@ -93,17 +93,20 @@ func line(a ha.Action) string {
 	case ha.FenceNode:
 		return fmt.Sprintf("fence %s epoch %d by %s [live %d]", a.Node, a.NewLive.Epoch, a.NewLive.By, a.LiveRevision)
 	case ha.Recover:
-		return fmt.Sprintf("recover %s %s→%s [live %d conf %d prot %d node %d]", a.VMID.SID(), a.From, a.To, a.LiveRevision, a.ConfigRevision, a.ProtectedRevision, a.ToRevision)
+		return fmt.Sprintf("recover %s %s→%s [live %d conf %d prot %d node %d]",
+			a.VMID.SID(), a.From, a.To, a.LiveRevision, a.ConfigRevision, a.ProtectedRevision, a.ToRevision)
 	case ha.ClearIntent:
 		return fmt.Sprintf("clear intent %s [intent %d]", a.VMID.SID(), a.Revision)
 	case ha.SetStatus:
 		return fmt.Sprintf("status %s %s on %s", a.VMID.SID(), a.Status.State, a.Status.Node)
 	case ha.Acknowledge:
-		return fmt.Sprintf("acknowledge %s [prot %d conf %d] written %v", a.VMID.SID(), a.Revision, a.ConfigRevision, a.Written)
+		return fmt.Sprintf("acknowledge %s [prot %d conf %d] written %v", a.VMID.SID(), a.Revision, a.ConfigRevision,
+			a.Written)
 	case ha.Unacknowledge:
 		return fmt.Sprintf("unacknowledge %s [prot %d]", a.VMID.SID(), a.Revision)
 	case ha.Start:
-		return strings.TrimSpace(fmt.Sprintf("start %s attempt %d %s", a.VMID.SID(), a.Attempt, formatMarkers(a.FenceMarkers)))
+		return strings.TrimSpace(fmt.Sprintf("start %s attempt %d %s",
+			a.VMID.SID(), a.Attempt, formatMarkers(a.FenceMarkers)))
 	case ha.Stop:
 		return "stop " + a.VMID.SID()
 	case ha.Discard:
@@ -170,7 +173,9 @@ func member(name string, revision, liveRevision int64) ha.Member {
 // guest adds a guarded HA resource with 2 GiB on nas. Its configuration has revision id, and its protection record
 // id+100.
 func (d *managerDialogue) guest(id model.VMID, node string, state pveconf.HAState) {
-	d.v.Guests = append(d.v.Guests, ha.Guest{VMID: id, Node: node, Revision: int64(id), MemoryMiB: 2048, Storages: []string{"nas"}})
+	d.v.Guests = append(d.v.Guests, ha.Guest{
+		VMID: id, Node: node, Revision: int64(id), MemoryMiB: 2048, Storages: []string{"nas"},
+	})
 	d.v.Resources[id] = state
 	d.v.Protected[id] = ha.Protected{Node: node, Revision: int64(id) + 100}
 }

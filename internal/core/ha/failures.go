@@ -63,7 +63,9 @@ func (r Refusals) with(node, reason string) Refusals {
 
 // String joins the reasons in the order of the nodes' names, so that it does not change with each attempt.
 func (r Refusals) String() (all string) {
-	for i, x := range slices.SortedFunc(slices.Values(r), func(a, b Refusal) int { return cmp.Compare(a.Node, b.Node) }) {
+	for i, x := range slices.SortedFunc(slices.Values(r), func(a, b Refusal) int {
+		return cmp.Compare(a.Node, b.Node)
+	}) {
 		if i > 0 {
 			all += "; "
 		}

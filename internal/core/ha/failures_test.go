@@ -145,7 +145,9 @@ func TestConflictingRelocationIsAbandonedAndGuestRuns(t *testing.T) {
 		command ha.CommandKind
 		match   func(ha.Action) bool
 	}{
-		{ha.CommandRelocate, isA[ha.Handover]}, {ha.CommandRelocate, isA[ha.Stop]}, {ha.CommandMigrate, isA[ha.Migrate]},
+		{ha.CommandRelocate, isA[ha.Handover]},
+		{ha.CommandRelocate, isA[ha.Stop]},
+		{ha.CommandMigrate, isA[ha.Migrate]},
 	} {
 		s := runningOn3(t, "")
 		attempts := s.failing(ha.FailConflict, func(_ string, a ha.Action) bool { return c.match(a) })
@@ -230,7 +232,8 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 			s := runningOn3(t, "")
 			s.setRules("node-affinity: home\n\tresources vm:100\n\tnodes " + c.nodes + "\n")
 			c.change(s)
-			if got := ha.Assess("n1", ha.DefaultParams(), s.view(s.actor("n1"))).WhyHAReverts(100, "n2"); got != c.want {
+			if got := ha.Assess("n1", ha.DefaultParams(), s.view(s.actor("n1"))).WhyHAReverts(100,
+				"n2"); got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 			s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})

@@ -125,7 +125,9 @@ func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Dura
 }
 
 // onPowerState records a power state. Being off for Params.Confirm is a proof.
-func (s *State) onPowerState(now time.Duration, q *probe, t *methodState, ev FenceResult) (next time.Duration, proved bool) {
+func (s *State) onPowerState(
+	now time.Duration, q *probe, t *methodState, ev FenceResult,
+) (next time.Duration, proved bool) {
 	t.next, t.failures = now+s.p.QueryInterval, 0
 	switch {
 	case !ev.Off || q.lastContact > t.queriedAt:
@@ -259,7 +261,9 @@ func (d *decision) probeNode(n *node, q *probe, lost []placed) {
 		}
 		t := q.of(m.Name)
 		if d.mayTrigger(n, m, t, lost) && d.inTurn(n, q, m, lost) {
-			if d.issue(TriggerFence{n.Name, m.Name, m.Blocklist, n.LiveRevision, reason + ", and its guests are waiting for recovery"}) {
+			if d.issue(TriggerFence{
+				n.Name, m.Name, m.Blocklist, n.LiveRevision, reason + ", and its guests are waiting for recovery",
+			}) {
 				t.triggeredAt = d.now
 			}
 		}
@@ -310,7 +314,8 @@ func (d *decision) inTurn(n *node, q *probe, m FenceMethod, lost []placed) bool 
 			continue
 		}
 		t := q.of(first.Name)
-		enough := !first.Blocklist || !t.proved || !slices.ContainsFunc(lost, func(g placed) bool { return !slices.Contains(t.guests, g.guest.VMID) })
+		enough := !first.Blocklist || !t.proved ||
+			!slices.ContainsFunc(lost, func(g placed) bool { return !slices.Contains(t.guests, g.guest.VMID) })
 		if !t.triggerFailed && enough {
 			return false
 		}

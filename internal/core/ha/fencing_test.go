@@ -181,13 +181,15 @@ func TestFailingQueriesBackOff(t *testing.T) {
 		},
 		"different reason": {
 			func(d *managerDialogue) []int64 {
-				return append(d.queryTimes(0, 0, 5*second, timeout), d.queryTimes(0, 5*second, 8*second, wrongMachine)...)
+				return append(d.queryTimes(0, 0, 5*second, timeout),
+					d.queryTimes(0, 5*second, 8*second, wrongMachine)...)
 			},
 			[]int64{2000, 2250, 3250, 5250, 5500, 6500},
 		},
 		"second outage": {
 			func(d *managerDialogue) []int64 {
-				return append(d.queryTimes(0, 0, 10*second, timeout), d.queryTimes(10*second, 10*second, 14*second, timeout)...)
+				return append(d.queryTimes(0, 0, 10*second, timeout),
+					d.queryTimes(10*second, 10*second, 14*second, timeout)...)
 			},
 			[]int64{2000, 2250, 3250, 5250, 9250, 12000, 12250, 13250},
 		},
@@ -211,7 +213,8 @@ func TestQueryBackoffDoesNotDelayPowerOff(t *testing.T) {
 			case ha.Wake:
 				next = a.At
 			case ha.QueryPower:
-				actions = append(actions, d.step(now, ha.ActionFailed{Action: a, Kind: ha.FailOther, Reason: "timeout"})...)
+				actions = append(actions,
+					d.step(now, ha.ActionFailed{Action: a, Kind: ha.FailOther, Reason: "timeout"})...)
 			case ha.TriggerFence:
 				if now != 6*second {
 					t.Errorf("fencing was triggered at %s", now)
@@ -255,7 +258,8 @@ func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
 	d.done("recover vm:101", 1002, "wake 10.52s")
 	d.moved(101, "n2", 1002)
 	d.now, m.SinceRenewal = 10520*time.Millisecond, 4520*time.Millisecond
-	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "recover vm:102 n3→n1 [live 1001 conf 102 prot 202 node 1]", "wake 12.52s")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]",
+		"recover vm:102 n3→n1 [live 1001 conf 102 prot 202 node 1]", "wake 12.52s")
 }
 
 func TestNewManagerReadsCoveredGuestsFromRecord(t *testing.T) {
@@ -379,7 +383,9 @@ func TestSingleLongOffResultIsAProof(t *testing.T) {
 func TestFenceResultWaitsForFreshView(t *testing.T) {
 	for _, answer := range []string{"query n3", "trigger n3"} {
 		t.Run(answer, func(t *testing.T) {
-			d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Usable: true}, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
+			d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Usable: true}, ha.FenceMethod{
+				Name: "ceph", Blocklist: true, Usable: true,
+			})
 			d.guest(101, "n2", pveconf.HAStarted)
 			d.v.Guests[0].RBD = true
 			d.member("n2").Fencing = bmc
@@ -387,10 +393,13 @@ func TestFenceResultWaitsForFreshView(t *testing.T) {
 			d.view("trigger n3 ipmi", "query n3 ipmi", "trigger n3 ceph", "wake 6.1s")
 			d.now = time.Minute
 			if answer == "query n3" {
-				d.send(ha.FenceResult{Action: ha.QueryPower{Node: "n3", Method: "ipmi"}, Off: true, Lasted: second}, "wake 1m0s")
+				d.send(ha.FenceResult{Action: ha.QueryPower{Node: "n3", Method: "ipmi"}, Off: true, Lasted: second},
+					"wake 1m0s")
 				return
 			}
-			d.send(ha.FenceResult{Action: ha.TriggerFence{Node: "n3", Method: "ceph", Blocklist: true}, Guests: []model.VMID{100}}, "wake 1m0s")
+			d.send(ha.FenceResult{
+				Action: ha.TriggerFence{Node: "n3", Method: "ceph", Blocklist: true}, Guests: []model.VMID{100},
+			}, "wake 1m0s")
 		})
 	}
 }

@@ -78,8 +78,8 @@ func (n *node) takesBack() bool {
 	return n != nil && n.Request.Maintenance && n.shutdown == "" && n.disarm == Armed
 }
 
-// sendBack returns a guest to the node that it left for maintenance, if it starts nowhere else. This manager then leaves
-// it there for the rest of that maintenance, because each further attempt would be an outage.
+// sendBack returns a guest to the node that it left for maintenance, if it starts nowhere else. This manager then
+// leaves it there for the rest of that maintenance, because each further attempt would be an outage.
 func (d *decision) sendBack(g *Guest, next Status) bool {
 	home := d.nodes[next.Away]
 	if !home.takesBack() || !home.online(d.p) || len(home.lostOf(g)) > 0 || slices.Contains(next.Tried, home.Name) ||

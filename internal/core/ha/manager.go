@@ -46,7 +46,8 @@ type wait struct {
 func New(self string, p Params) State {
 	return State{
 		self: self, p: p, ledger: newLedger(), probes: make(map[string]*probe),
-		waits: make(map[model.VMID]wait), sent: make(map[model.VMID]moveAttempts), sentBack: make(map[model.VMID]string),
+		waits: make(map[model.VMID]wait), sent: make(map[model.VMID]moveAttempts),
+		sentBack: make(map[model.VMID]string),
 	}
 }
 
@@ -245,7 +246,8 @@ func (d *decision) set(g Guest, st Status, command int64) {
 		return
 	}
 	d.out.add(SetStatus{
-		VMID: g.VMID, Kind: g.Kind, IfRevision: old.Revision, Command: command, Status: st.after(old.Status, d.self, d.view.Unix),
+		VMID: g.VMID, Kind: g.Kind, IfRevision: old.Revision, Command: command,
+		Status: st.after(old.Status, d.self, d.view.Unix),
 	})
 }
 

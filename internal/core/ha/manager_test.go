@@ -28,8 +28,10 @@ func TestManagerFencesUnresponsiveNodeAndRecoversGuests(t *testing.T) {
 	d.now += 10 * time.Millisecond
 	d.done("fence n3", 1001) // recoveries wait for a view that shows the fencing
 	d.fenced("n3", 1001)
-	d.view("recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]", "recover vm:101 n3→n1 [live 1001 conf 101 prot 201 node 1]")
-	d.reason("recover vm:100", "vm:100 is recovered from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node")
+	d.view("recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]",
+		"recover vm:101 n3→n1 [live 1001 conf 101 prot 201 node 1]")
+	d.reason("recover vm:100", "vm:100 is recovered from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and "+
+		"would have 12 % of its memory allocated, which makes it the best eligible node")
 
 	d.done("recover vm:100", 1002)
 	d.moved(100, "n2", 1002)
@@ -116,12 +118,24 @@ func TestManagerWakesWhenTimedDisarmEnds(t *testing.T) {
 		request ha.NodeRequest
 		want    []string
 	}{
-		"the cluster":                         {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}, ha.NodeRequest{}, []string{"wake 10s"}},
-		"a node":                              {ha.Mode{}, ha.NodeRequest{Disarm: ha.DisarmIgnore, Until: 1007}, []string{"wake 7s"}},
-		"both: the earlier end applies":       {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}, ha.NodeRequest{Disarm: ha.DisarmIgnore, Until: 1007}, []string{"wake 7s"}},
-		"far deadline, in case clocks change": {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1 << 62}, ha.NodeRequest{}, []string{"wake 1m0s"}},
-		"indefinitely":                        {ha.Mode{Disarm: ha.DisarmFreeze}, ha.NodeRequest{Disarm: ha.DisarmIgnore}, nil},
-		"already rearmed":                     {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1000}, ha.NodeRequest{}, nil},
+		"the cluster": {
+			ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}, ha.NodeRequest{}, []string{"wake 10s"},
+		},
+		"a node": {
+			ha.Mode{}, ha.NodeRequest{Disarm: ha.DisarmIgnore, Until: 1007}, []string{"wake 7s"},
+		},
+		"both: the earlier end applies": {
+			ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010},
+			ha.NodeRequest{Disarm: ha.DisarmIgnore, Until: 1007},
+			[]string{"wake 7s"},
+		},
+		"far deadline, in case clocks change": {
+			ha.Mode{Disarm: ha.DisarmFreeze, Until: 1 << 62}, ha.NodeRequest{}, []string{"wake 1m0s"},
+		},
+		"indefinitely": {
+			ha.Mode{Disarm: ha.DisarmFreeze}, ha.NodeRequest{Disarm: ha.DisarmIgnore}, nil,
+		},
+		"already rearmed": {ha.Mode{Disarm: ha.DisarmFreeze, Until: 1000}, ha.NodeRequest{}, nil},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -156,7 +170,8 @@ func TestManagerReportsUnguardedGuest(t *testing.T) {
 	d.v.Protected[102] = ha.Protected{Node: "n2", Revision: 202}
 	d.unresponsive("n3", time.Minute)
 	d.fenced("n3", 1001)
-	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "status vm:101 recovery on n3", "status vm:102 recovery on n3")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "status vm:101 recovery on n3",
+		"status vm:102 recovery on n3")
 	d.reason("status vm:101", "vm:101 is recovery: vm:101 cannot be recovered: it was not guarded on n3")
 }
 
@@ -168,7 +183,8 @@ func TestManagerDoesNotFenceForUnplaceableGuests(t *testing.T) {
 	d.view("status vm:100 recovery on n3")
 	d.reason("status vm:100", "vm:100 is recovery: no eligible node: "+
 		"n1 has 15360 MiB free of 16384 MiB (0 MiB configured, 1024 MiB reserved), but the guest needs 20000 MiB; "+
-		"n2 has 15360 MiB free of 16384 MiB (0 MiB configured, 1024 MiB reserved), but the guest needs 20000 MiB; n3 is unresponsive")
+		"n2 has 15360 MiB free of 16384 MiB (0 MiB configured, 1024 MiB reserved), but the guest needs 20000 MiB; "+
+		"n3 is unresponsive")
 }
 
 func TestManagerRetriesWhenTargetAppears(t *testing.T) {
@@ -181,8 +197,11 @@ func TestManagerRetriesWhenTargetAppears(t *testing.T) {
 	d.now = time.Minute
 	d.view() // the status is pending, and not written twice
 	d.v.Revision = 1002
-	d.v.Statuses[100] = ha.StatusRecord{Revision: 1002,
-		State: ha.StatusRecovery, Node: "n3", Reason: "no eligible node: n1 has no storage nas; n2 has no storage nas; n3 is fenced"}
+	d.v.Statuses[100] = ha.StatusRecord{
+		Revision: 1002,
+		State:    ha.StatusRecovery, Node: "n3", Reason: "no eligible node: n1 has no storage nas; " +
+			"n2 has no storage nas; n3 is fenced",
+	}
 	d.view() // and it is up to date
 	d.v.Members[1].Storages = []string{"nas"}
 	d.view("recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]")
@@ -193,7 +212,8 @@ func TestReregisteredNodeKeepsUnrecoveredGuests(t *testing.T) {
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.guest(101, "n3", pveconf.HAStarted)
 	d.fenced("n3", 1001)
-	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]")
+	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]",
+		"recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]")
 	d.done("recover vm:100", 1002)
 	d.failed("recover vm:101", ha.FailConflict, "changed by someone else", "wake 250ms")
 	d.moved(100, "n1", 1002)
@@ -329,10 +349,19 @@ func TestUnavailableManagerLosesManagerKey(t *testing.T) {
 		change func(d *managerDialogue)
 		want   string
 	}{
-		{"no record", func(d *managerDialogue) { d.v.Manager, d.v.ManagerRevision = model.Manager{}, 0 }, "n1 becomes the HA manager: the cluster has no manager"},
-		{"removed", func(d *managerDialogue) { d.v.Members = d.v.Members[:2] }, "n1 becomes the HA manager: n3, the previous manager, is not a cluster member"},
-		{"fenced", func(d *managerDialogue) { d.fenced("n3", 1000) }, "n1 becomes the HA manager: n3, the previous manager, is fenced"},
-		{"left", func(d *managerDialogue) { d.member("n3").Live.Left = true }, "n1 becomes the HA manager: n3, the previous manager, has stopped"},
+		{"no record", func(d *managerDialogue) {
+			d.v.Manager, d.v.ManagerRevision = model.Manager{}, 0
+		}, "n1 becomes the HA manager: the cluster has no manager"},
+		{"removed", func(d *managerDialogue) {
+			d.v.Members = d.v.Members[:2]
+		}, "n1 becomes the HA manager: n3, the previous manager, is not a cluster member"},
+		{
+			"fenced", func(d *managerDialogue) { d.fenced("n3", 1000) },
+			"n1 becomes the HA manager: n3, the previous manager, is fenced",
+		},
+		{"left", func(d *managerDialogue) {
+			d.member("n3").Live.Left = true
+		}, "n1 becomes the HA manager: n3, the previous manager, has stopped"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -350,7 +379,8 @@ func TestManagerReportsAGuestOfANodeThatWasRemoved(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n9", pveconf.HAStarted)
 	d.view("status vm:100 recovery on n9")
-	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: n9 is not a cluster member, so the guest configuration must be moved manually")
+	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: n9 is not a cluster member, "+
+		"so the guest configuration must be moved manually")
 }
 
 func TestManagerAvoidsUnhealthyTargets(t *testing.T) {
@@ -380,7 +410,9 @@ func TestStoppedGuestOutsideHAUsesNoCapacity(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	for i, node := range []string{"n1", "n2"} {
-		d.v.Guests = append(d.v.Guests, ha.Guest{VMID: model.VMID(200 + i), Node: node, Revision: 300, MemoryMiB: 15360})
+		d.v.Guests = append(d.v.Guests, ha.Guest{
+			VMID: model.VMID(200 + i), Node: node, Revision: 300, MemoryMiB: 15360,
+		})
 	}
 	d.unresponsive("n3", time.Minute)
 	d.view("status vm:100 recovery on n3") // they may be running

@@ -27,7 +27,8 @@ func TestARecoveryWaitsForABridgeButNotForAHealthyNetwork(t *testing.T) {
 	fault("n3", true)
 	s.die("n1")
 	s.run(20 * second)
-	if st := s.status(100); st.State != ha.StatusRecovery || !strings.Contains(st.Reason, "n2 lacks lab; n3 lacks lab") {
+	if st := s.status(100); st.State != ha.StatusRecovery ||
+		!strings.Contains(st.Reason, "n2 lacks lab; n3 lacks lab") {
 		t.Fatalf("without a bridge: %+v", st)
 	}
 	fault("n3", false)

@@ -180,7 +180,8 @@ func (d *decision) recordOutages() {
 	for _, name := range d.names {
 		n := d.nodes[name]
 		known := func(s Outage) bool { return s.Revision == n.LiveRevision }
-		if n.LiveRevision == 0 || n.Live.Fenced || n.Live.Left || n.sinceRenewal < d.p.Suspect || slices.ContainsFunc(n.History.Outages, known) {
+		if n.LiveRevision == 0 || n.Live.Fenced || n.Live.Left || n.sinceRenewal < d.p.Suspect ||
+			slices.ContainsFunc(n.History.Outages, known) {
 			continue
 		}
 		h := append(slices.Clone(n.History.Outages), Outage{n.LiveRevision, d.view.Unix})

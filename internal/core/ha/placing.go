@@ -95,7 +95,8 @@ func (p *placing) avoidFor(g Guest) map[string]string {
 }
 
 func (p *placing) request(g Guest, how place.Request) place.Request {
-	how.VMID, how.SID, how.MemoryMiB, how.CPUs, how.Storages = g.VMID, g.SID(), g.MemoryMiB, float64(g.CPUs), p.d.needs(&g)
+	how.VMID, how.SID, how.MemoryMiB, how.CPUs, how.Storages = g.VMID, g.SID(), g.MemoryMiB, float64(g.CPUs),
+		p.d.needs(&g)
 	how.Networks, how.Refusals = g.Networks, g.Refusals
 	how.Node, how.NoFailback, how.Home = g.Node, p.d.view.Config[g.VMID].NoFailback, p.d.view.Statuses[g.VMID].Away
 	return how
@@ -127,7 +128,8 @@ func (d *decision) placeNode(n *node) place.Node {
 		storages = slices.Concat(storages, copied)
 	}
 	return place.Node{
-		Name: n.Name, State: d.state(n), MemoryMiB: n.MemoryMiB, CPUs: n.CPUs, Storages: storages, Rack: n.Rack, Site: n.Site,
+		Name: n.Name, State: d.state(n), MemoryMiB: n.MemoryMiB, CPUs: n.CPUs, Storages: storages, Rack: n.Rack,
+		Site:     n.Site,
 		Measured: n.Load != Load{}, UsedCPUs: n.Load.CPU, UsedMiB: n.Load.MemoryMiB, NetworkFaults: n.NetworkFaults,
 	}
 }
@@ -165,7 +167,8 @@ func (d *decision) oneByOne() bool {
 
 // target returns the node to which g is moving according to its intent, status or pending status, or "".
 func (d *decision) target(g Guest, st StatusRecord) string {
-	if a, ok := d.ledger.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus); ok && a.IfRevision >= st.Revision {
+	if a, ok := d.ledger.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus); ok &&
+		a.IfRevision >= st.Revision {
 		st.Status = a.Status
 	}
 	if in, ok := d.view.Intents[g.VMID]; ok {

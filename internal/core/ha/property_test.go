@@ -38,7 +38,8 @@ func (w *tracked) execute(rt *rapid.T, a ha.Action, commit func() bool) {
 		w.recoveries++
 		from := before[model.LivePrefix+a.From]
 		if !from.value.(model.Live).Fenced || from.revision != a.LiveRevision {
-			rt.Fatalf("%s was recovered from %s, which was not fenced at revision %d: %+v", a.VMID.SID(), a.From, a.LiveRevision, from)
+			rt.Fatalf("%s was recovered from %s, which was not fenced at revision %d: %+v",
+				a.VMID.SID(), a.From, a.LiveRevision, from)
 		}
 		if w.machine(a.From).executes(a.VMID, w.now) {
 			rt.Fatalf("%s was recovered from %s while still running there", a.VMID.SID(), a.From)
@@ -99,7 +100,9 @@ func (w *tracked) actions() map[string]func(*rapid.T) {
 			}
 		},
 		"a user changes maintenance mode": func(rt *rapid.T) {
-			w.store.set(model.HARequestPrefix+node(rt).name, ha.NodeRequest{Maintenance: rapid.Bool().Draw(rt, "maintenance")})
+			w.store.set(model.HARequestPrefix+node(rt).name, ha.NodeRequest{
+				Maintenance: rapid.Bool().Draw(rt, "maintenance"),
+			})
 		},
 		"guests must leave a node": func(rt *rapid.T) { w.maintain(rt, node(rt)) },
 		"a node leaves": func(rt *rapid.T) {
@@ -291,9 +294,11 @@ func TestTwoManagersWithStaleViewsNeverCreateTwoOwners(t *testing.T) {
 		total.early += w.early
 		total.handovers += w.handovers
 	})
-	t.Logf("%d nodes fenced, %d of them with a proof, %d guests handed over, %d recoveries, %d migrations aborted by a manager, %d committed by their target, %d actions rejected by their compares",
+	t.Logf("%d nodes fenced, %d of them with a proof, %d guests handed over, %d recoveries, %d migrations aborted by "+
+		"a manager, %d committed by their target, %d actions rejected by their compares",
 		total.fences, total.early, total.handovers, total.recoveries, total.cleared, total.commits, total.refused)
-	if total.fences == 0 || total.early == 0 || total.handovers == 0 || total.recoveries == 0 || total.cleared == 0 || total.commits == 0 || total.refused == 0 {
+	if total.fences == 0 || total.early == 0 || total.handovers == 0 || total.recoveries == 0 || total.cleared == 0 ||
+		total.commits == 0 || total.refused == 0 {
 		t.Error("the test covered too few cases to be meaningful")
 	}
 }

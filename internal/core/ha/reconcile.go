@@ -34,7 +34,9 @@ func (w *Worker) decide(now time.Duration) []Action {
 	}
 	for _, id := range slices.Sorted(maps.Keys(w.view.Processes)) {
 		if !mine[id] && !w.leaveAlone(id) {
-			w.act(&o, Discard{VMID: id, Reason: "its configuration is not on this node, and there is no incoming migration"})
+			w.act(&o, Discard{
+				VMID: id, Reason: "its configuration is not on this node, and there is no incoming migration",
+			})
 		}
 	}
 	w.release(&o, mine)
@@ -44,7 +46,8 @@ func (w *Worker) decide(now time.Duration) []Action {
 // awaitArming requests a wake for when a timed disarm ends.
 func (w *Worker) awaitArming(o *outbox) {
 	for _, left := range []time.Duration{
-		endsIn(w.view.Mode.Disarm, w.view.Mode.Until, w.view.Unix), endsIn(w.view.Request.Disarm, w.view.Request.Until, w.view.Unix),
+		endsIn(w.view.Mode.Disarm, w.view.Mode.Until, w.view.Unix),
+		endsIn(w.view.Request.Disarm, w.view.Request.Until, w.view.Unix),
 	} {
 		if left > 0 {
 			o.wake(o.now + left)
@@ -238,8 +241,9 @@ func (w *Worker) nextMoveStep(o *outbox, g Guest, st StatusRecord, prot Protecte
 		}
 	default:
 		return Handover{
-			VMID: g.VMID, Kind: g.Kind, From: w.self, To: st.Target, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision,
-			StatusRevision: st.Revision, ToRevision: to, Protected: prot.Node == w.self, Reason: st.Reason,
+			VMID: g.VMID, Kind: g.Kind, From: w.self, To: st.Target, ConfigRevision: g.Revision,
+			ProtectedRevision: prot.Revision,
+			StatusRevision:    st.Revision, ToRevision: to, Protected: prot.Node == w.self, Reason: st.Reason,
 			WithDisks: g.needsLocal(),
 		}
 	}
@@ -264,7 +268,9 @@ func (w *Worker) start(o *outbox, g Guest, st StatusRecord) Action {
 	if w.writesInFlight(o, g, t) {
 		return nil
 	}
-	return Start{VMID: g.VMID, Kind: g.Kind, Attempt: t.attempts + 1, FenceMarkers: w.fenceMarkers(), Reason: startReason(t)}
+	return Start{
+		VMID: g.VMID, Kind: g.Kind, Attempt: t.attempts + 1, FenceMarkers: w.fenceMarkers(), Reason: startReason(t),
+	}
 }
 
 // writesInFlight reports whether writes of the guest's exited process may still be in flight.
@@ -320,7 +326,8 @@ func (w *Worker) trackPermitWait(o *outbox, g Guest, state pveconf.HAState) {
 	t := w.guests[g.VMID]
 	st := w.view.Statuses[g.VMID]
 	_, runs := w.view.Processes[g.VMID]
-	waits := state == pveconf.HAStarted && !runs && (w.view.AwaitManager && needsPermit(st, w.self) || w.moveRequested(g.VMID))
+	waits := state == pveconf.HAStarted && !runs &&
+		(w.view.AwaitManager && needsPermit(st, w.self) || w.moveRequested(g.VMID))
 	if waits && !t.permitWait {
 		t.permitWaitAt = o.now
 	}

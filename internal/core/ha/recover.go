@@ -23,7 +23,9 @@ func (d *decision) clearIntents() {
 		}{{"source", in.Source, in.SourceEpoch}, {"target", in.Target, in.TargetEpoch}} {
 			m := d.nodes[end.node]
 			if m != nil && m.LiveRevision != 0 && (m.Live.Fenced || m.Live.Epoch > end.epoch) {
-				d.out.add(ClearIntent{id, in.Revision, fmt.Sprintf("%s node %s was fenced (epoch %d)", end.role, end.node, m.Live.Epoch)})
+				d.out.add(ClearIntent{
+					id, in.Revision, fmt.Sprintf("%s node %s was fenced (epoch %d)", end.role, end.node, m.Live.Epoch),
+				})
 				break
 			}
 		}
@@ -57,14 +59,18 @@ type plan struct {
 
 // plan places all guests of fenced or unresponsive nodes in one pass, so that each counts for the next.
 func (d *decision) plan() plan {
-	p := plan{lost: make(map[string][]placed), held: make(map[string]int), unguarded: make(map[string]bool), holds: make(map[string]string)}
+	p := plan{
+		lost: make(map[string][]placed), held: make(map[string]int), unguarded: make(map[string]bool),
+		holds: make(map[string]string),
+	}
 	guests := d.lostGuests(&p)
 	if len(guests) == 0 {
 		return p
 	}
 	slices.SortStableFunc(guests, func(a, b Guest) int {
 		started := cmp.Compare(d.view.Resources[a.VMID], d.view.Resources[b.VMID]) // "started" sorts before "stopped"
-		return cmp.Or(started, d.byOrder(a, b), byChoice(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB), cmp.Compare(a.VMID, b.VMID))
+		return cmp.Or(started, d.byOrder(a, b), byChoice(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB),
+			cmp.Compare(a.VMID, b.VMID))
 	})
 	for i, first := 0, len(guests); i < len(guests); i++ {
 		g := guests[i]
@@ -131,12 +137,17 @@ func (d *decision) lostGuests(p *plan) []Guest {
 		if state == pveconf.HADisabled && d.abandoned(n, g) {
 			p.disabled = append(p.disabled, *g)
 		}
-		if state != pveconf.HAStarted && state != pveconf.HAStopped || d.view.Statuses[g.VMID].State == StatusError || d.recovering(*g) {
+		if state != pveconf.HAStarted && state != pveconf.HAStopped || d.view.Statuses[g.VMID].State == StatusError ||
+			d.recovering(*g) {
 			continue
 		}
 		switch {
 		case n == nil:
-			p.stuck = append(p.stuck, placed{guest: *g, reason: cannot(*g, "%s is not a cluster member, so the guest configuration must be moved manually", g.Node)})
+			p.stuck = append(p.stuck, placed{
+				guest: *g,
+				reason: cannot(*g, "%s is not a cluster member, so the guest configuration must be moved manually",
+					g.Node),
+			})
 		case n.LiveRevision == 0 || n.frozen != "" || n.disarm != Armed:
 		case state == pveconf.HAStopped && len(g.usableReplicas()) > 0:
 			// Until it is requested to run, it loses nothing by waiting for its own disks.
@@ -247,10 +258,12 @@ func (n *node) needsOwnDisks(g *Guest) string {
 	switch {
 	case !g.needsLocal():
 		return ""
-	case len(g.usableReplicas()) > 0 && !g.usableReplicas()[0].Failover.Synchronous && n.shutdown != "" && n.shutdown != AgentRestart:
+	case len(g.usableReplicas()) > 0 && !g.usableReplicas()[0].Failover.Synchronous && n.shutdown != "" &&
+		n.shutdown != AgentRestart:
 		return fmt.Sprintf(
 			"%s; %s was stopped cleanly (%s), so its disks hold writes that the replicas lack; "+
-				"to fail over to the replicas anyway, run `%s failover`", only, n.Name, n.shutdown, GuestKind(g.Kind).Command())
+				"to fail over to the replicas anyway, run `%s failover`", only, n.Name, n.shutdown,
+			GuestKind(g.Kind).Command())
 	case len(g.usableReplicas()) > 0:
 		return ""
 	case g.Replicas != nil && g.Replicas.Why != "":
@@ -329,7 +342,9 @@ func (d *decision) recoverGuest(g placed) {
 	id := g.guest.VMID
 	if _, ok := d.view.Intents[id]; ok {
 		if s, failing := d.failure(ClearIntent{VMID: id}); failing {
-			d.reportRecovery(placed{guest: g.guest, reason: "aborting the guest's migration failed: " + s.reason + "; retrying"})
+			d.reportRecovery(placed{
+				guest: g.guest, reason: "aborting the guest's migration failed: " + s.reason + "; retrying",
+			})
 		}
 		return
 	}
@@ -350,7 +365,8 @@ func (d *decision) recoverGuest(g placed) {
 		if a.Replica.Failover.Synchronous {
 			a.Reason += "; failing over to a replica that is in sync"
 		} else {
-			a.Reason += fmt.Sprintf("; failing over to a replica, so up to %.1f s of writes are lost", a.Replica.Failover.Lost)
+			a.Reason += fmt.Sprintf("; failing over to a replica, so up to %.1f s of writes are lost",
+				a.Replica.Failover.Lost)
 		}
 	}
 	d.out.add(a)

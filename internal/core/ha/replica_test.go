@@ -31,10 +31,13 @@ func TestReplicatedGuestFailsOverToReplica(t *testing.T) {
 	}
 	d.fenced("n3", 1001)
 	d.view(
-		"recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]", "recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]",
+		"recover vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]",
+		"recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]",
 		"recover vm:102 n3→n2 [live 1001 conf 102 prot 202 node 2]",
 	)
-	d.reason("recover vm:100", "vm:100 is recovered from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node; failing over to a replica, so up to 7.5 s of writes are lost")
+	d.reason("recover vm:100", "vm:100 is recovered from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and "+
+		"would have 12 % of its memory allocated, which makes it the best eligible node; failing over to a replica, "+
+		"so up to 7.5 s of writes are lost")
 }
 
 func TestGuestWithOutdatedReplicaWaitsForItsNode(t *testing.T) {
@@ -43,7 +46,9 @@ func TestGuestWithOutdatedReplicaWaitsForItsNode(t *testing.T) {
 	*d.replicated(100, 0).Replicas = ha.Replicas{Why: "the replicas on n2 lack the last 2h0m0s, and 30m0s may be lost"}
 	d.unresponsive("n3", time.Minute)
 	d.view("status vm:100 recovery on n3")
-	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: the guest is tied to n3 because virtio0 is on storage tank, which is not shared; the replicas on n2 lack the last 2h0m0s, and 30m0s may be lost")
+	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: the guest is tied to n3 because "+
+		"virtio0 is on storage tank, which is not shared; the replicas on n2 lack the last 2h0m0s, "+
+		"and 30m0s may be lost")
 }
 
 func TestNoFailoverAfterGracefulShutdown(t *testing.T) {
@@ -64,7 +69,10 @@ func TestStoppedGuestDoesNotFailOver(t *testing.T) {
 }
 
 func TestFailoverComparesReplicationState(t *testing.T) {
-	m := ha.Recover{VMID: 100, From: "n1", To: "n2", Replica: &ha.Replica{Revision: 7, Replaces: 8, Failover: model.Failover{Job: "100-0"}}}
+	m := ha.Recover{
+		VMID: 100, From: "n1", To: "n2",
+		Replica: &ha.Replica{Revision: 7, Replaces: 8, Failover: model.Failover{Job: "100-0"}},
+	}
 	all := map[string]int64{}
 	for _, c := range m.Compares() {
 		all[c.Key] = c.Revision

@@ -83,7 +83,8 @@ func TestStatusReportsMissingReplica(t *testing.T) {
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
 	s.wantLog("refused vm:100: " + why)
-	if reason, stays := s.status(100).Reason, s.assess().Stays(100); reason != "not protected by HA: "+why || stays != why {
+	if reason, stays := s.status(100).Reason, s.assess().Stays(100); reason != "not protected by HA: "+why ||
+		stays != why {
 		t.Errorf("status reason = %q, reason for staying = %q", reason, stays)
 	}
 }

@@ -23,8 +23,9 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 	w.write(o, g, st)
 }
 
-// acknowledging reports whether the guest's acknowledgement is under way. Until it is committed, no other node may recover
-// the guest on the lease, so the record must not say `started` yet. If it fails or must wait, the record says why.
+// acknowledging reports whether the guest's acknowledgement is under way. Until it is committed, no other node may
+// recover the guest on the lease, so the record must not say `started` yet. If it fails or must wait, the record says
+// why.
 func (w *Worker) acknowledging(g Guest, t guestState) bool {
 	prot := w.view.Protected[g.VMID]
 	return !g.tied() && prot.Node != w.self && !w.heldElsewhere(prot) && t.message == ""
@@ -162,7 +163,8 @@ func (w *Worker) reportMigration(o *outbox, g Guest, in Intent) {
 func (w *Worker) write(o *outbox, g Guest, st Status) {
 	old := w.view.Statuses[g.VMID]
 	var command int64
-	if c, ok := w.view.Commands[g.VMID]; ok && c.Kind == CommandStop && (st.State == StatusStopped || st.State == StatusError) {
+	if c, ok := w.view.Commands[g.VMID]; ok && c.Kind == CommandStop &&
+		(st.State == StatusStopped || st.State == StatusError) {
 		command = c.Revision
 	}
 	if old.Equivalent(st) && command == 0 {
@@ -170,7 +172,8 @@ func (w *Worker) write(o *outbox, g Guest, st Status) {
 	}
 	before := len(o.list)
 	o.add(SetStatus{
-		VMID: g.VMID, Kind: g.Kind, IfRevision: old.Revision, Command: command, Status: st.after(old.Status, w.self, w.view.Unix),
+		VMID: g.VMID, Kind: g.Kind, IfRevision: old.Revision, Command: command,
+		Status: st.after(old.Status, w.self, w.view.Unix),
 	})
 	if len(o.list) > before {
 		w.change(g.VMID, func(t *guestState) { t.reporting = t.unreported })

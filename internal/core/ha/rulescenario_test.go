@@ -89,7 +89,8 @@ func TestCommandRespectsResourceAffinity(t *testing.T) {
 		s.guest(id, "n1", pveconf.HAStarted)
 	}
 	s.guest(102, "n2", pveconf.HAStarted)
-	s.setRules("resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\nresource-affinity: apart\n\tresources vm:100,vm:102\n\taffinity negative\n")
+	s.setRules("resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\nresource-affinity: " +
+		"apart\n\tresources vm:100,vm:102\n\taffinity negative\n")
 	s.run(second)
 	s.command(101, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
@@ -205,7 +206,8 @@ func TestAdmissionsPerEvaluationAreBounded(t *testing.T) {
 				v.Statuses[st.VMID] = ha.StatusRecord{Status: st.Status, Revision: 10}
 			}
 		}
-		if wake, ok := actions[len(actions)-1].(ha.Wake); !ok || wake.At > ha.DefaultParams().Poll || admitted == 0 || admitted > 2 || round == 0 && queued != 30-admitted {
+		if wake, ok := actions[len(actions)-1].(ha.Wake); !ok || wake.At > ha.DefaultParams().Poll || admitted == 0 ||
+			admitted > 2 || round == 0 && queued != 30-admitted {
 			t.Errorf("round %d: %d admitted, %d queued, then %+v", round, admitted, queued, actions[len(actions)-1])
 		}
 	}
@@ -253,7 +255,9 @@ func TestMeasuredLoadIsPolled(t *testing.T) {
 	s := newStage(t, "n1")
 	s.policy.Rebalance, s.policy.Balance = true, place.DefaultBalanceParams()
 	s.run(second)
-	for mode, want := range map[place.Mode][]ha.Action{place.Static: nil, place.Dynamic: {ha.Wake{At: s.now + 10*second}}} {
+	for mode, want := range map[place.Mode][]ha.Action{
+		place.Static: nil, place.Dynamic: {ha.Wake{At: s.now + 10*second}},
+	} {
 		v := s.view(s.nodes[0])
 		v.Policy.Placing = mode
 		s.nodes[0].manager, _ = s.nodes[0].manager.Step(s.now, v)
@@ -316,7 +320,8 @@ func TestGuestsWithPositiveAffinityDoNotOscillate(t *testing.T) {
 		"resource-affinity: together-200\n\tresources vm:201,vm:202,vm:203\n\taffinity positive\n\n" +
 		"resource-affinity: apart\n\tresources vm:101,vm:201\n\taffinity negative\n")
 	s.run(30 * second)
-	s.wantGuests("vm:101 n3 started running", "vm:102 n3 started running", "vm:103 n3 started running", "vm:201 n2 started running", "vm:202 n2 started running", "vm:203 n2 started running")
+	s.wantGuests("vm:101 n3 started running", "vm:102 n3 started running", "vm:103 n3 started running",
+		"vm:201 n2 started running", "vm:202 n2 started running", "vm:203 n2 started running")
 	moves := 0
 	for _, l := range s.log {
 		if strings.Contains(l, "→") {
@@ -356,7 +361,9 @@ func TestShutdownWithoutQuorumWakesAfterLease(t *testing.T) {
 	v := ha.LocalView{Quorate: true, LeaseValid: true, NodeMode: ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: "b"}}
 	w, _ = w.Step(0, v)
 	v.Quorate = false
-	for now, want := range map[time.Duration]string{second: "wake 2s", 11 * second: "wake 11.52s", 12 * second: "wake 13s"} {
+	for now, want := range map[time.Duration]string{
+		second: "wake 2s", 11 * second: "wake 11.52s", 12 * second: "wake 13s",
+	} {
 		worker := ha.NewWorker("n1", ha.DefaultParams())
 		worker, _ = worker.Step(second, v)
 		if _, actions := worker.Step(now, v); len(actions) != 1 || line(actions[0]) != want {

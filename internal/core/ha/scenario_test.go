@@ -57,7 +57,8 @@ func TestGuestThatFailedOnAllNodesIsRetriedLocallyWhileRelocationsRemain(t *test
 	s.fail = failStarts(100, 3)
 	s.run(30 * second)
 	s.wantGuests("vm:100 n3 started running")
-	s.wantLog("start vm:100 attempt 1 on n2 failed", "vm:100 n2→n1", "start vm:100 attempt 1 on n1 failed", "vm:100 n1→n3",
+	s.wantLog("start vm:100 attempt 1 on n2 failed", "vm:100 n2→n1", "start vm:100 attempt 1 on n1 failed",
+		"vm:100 n1→n3",
 		"start vm:100 attempt 1 on n3 failed", "start vm:100 on n3")
 }
 
@@ -273,7 +274,8 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 	s.run(5 * second)
 	s.wantGuests("vm:100 n3 freeze running")
 	s.actor("n3").worker = ha.NewWorker("n3", ha.DefaultParams())
-	s.store.txn([]ha.Compare{{Key: model.HANodePrefix + "n3", Revision: s.store.kv[model.HANodePrefix+"n3"].revision}}, write{model.HANodePrefix + "n3", nil})
+	s.store.txn([]ha.Compare{{Key: model.HANodePrefix + "n3", Revision: s.store.kv[model.HANodePrefix+"n3"].revision}},
+		write{model.HANodePrefix + "n3", nil})
 	s.run(second)
 	s.wantGuests("vm:100 n3 started running")
 	s.wantLog("start vm:100 on n3")
@@ -537,7 +539,8 @@ func TestTheRecordKeepsTheLastDecisionsWithTheirReasons(t *testing.T) {
 		t.Fatalf("%d decisions, want %d", len(log), ha.MaxLog)
 	}
 	d := log[len(log)-2]
-	if d.State != ha.StatusMigrate || d.Target != "n1" || d.Reason != "requested by a user" || d.By != "n1" || d.Unix == 0 {
+	if d.State != ha.StatusMigrate || d.Target != "n1" || d.Reason != "requested by a user" || d.By != "n1" ||
+		d.Unix == 0 {
 		t.Errorf("got %+v", d)
 	}
 }
@@ -553,7 +556,8 @@ func TestNodeFaultsDoNotCountAgainstGuest(t *testing.T) {
 	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarting, Node: "n1", Revision: 1001}
 	d.view()
 	d.failed("start", ha.FailUnready, "the guard does not respond", "status vm:100 starting on n1", "wake 250ms")
-	if st := d.take("status").(ha.SetStatus).Status; st.Failures != 0 || st.Reason != "start postponed: the guard does not respond" {
+	if st := d.take("status").(ha.SetStatus).Status; st.Failures != 0 ||
+		st.Reason != "start postponed: the guard does not respond" {
 		t.Errorf("got %+v", st)
 	}
 }

@@ -153,7 +153,9 @@ func (d *decision) strayCommands() {
 	for _, id := range slices.Sorted(maps.Keys(d.view.Commands)) {
 		if !d.isHA(id) {
 			c := d.view.Commands[id]
-			d.out.add(DropCommand{VMID: id, Kind: c.ResourceKind, Revision: c.Revision, Reason: "the guest is not an HA resource"})
+			d.out.add(DropCommand{
+				VMID: id, Kind: c.ResourceKind, Revision: c.Revision, Reason: "the guest is not an HA resource",
+			})
 		}
 	}
 }
@@ -263,7 +265,8 @@ func (d *decision) movePartners(g *Guest, with []string, target string) {
 			continue
 		}
 		st := d.view.Statuses[o.VMID]
-		if _, migrating := d.view.Intents[o.VMID]; migrating || st.moving() && st.Node == o.Node || st.State == StatusError {
+		if _, migrating := d.view.Intents[o.VMID]; migrating || st.moving() && st.Node == o.Node ||
+			st.State == StatusError {
 			continue
 		}
 		d.send(o, st, target, "following "+g.SID()+" because of an affinity rule")
@@ -316,7 +319,8 @@ func (d *decision) relocateFailed(g *Guest, st StatusRecord) {
 			return
 		}
 		next.State, next.Target = StatusError, ""
-		next.Reason = "failed to start on " + strings.Join(slices.Compact(slices.Clone(next.Tried)), ", ") + "; last error: " + st.Reason
+		next.Reason = "failed to start on " + strings.Join(slices.Compact(slices.Clone(next.Tried)), ", ") +
+			"; last error: " + st.Reason
 		d.set(*g, next, 0)
 		return
 	}

@@ -58,7 +58,9 @@ func newStage(t *testing.T, nodes ...string) *stage {
 	for _, name := range nodes {
 		s.store.set(model.NodePrefix+name, model.Node{Name: name})
 		s.nodes = append(s.nodes, &actor{
-			name: name, member: ha.Member{Name: name, MemoryMiB: 16384, CPUs: 8, Storages: []string{"nas"}, Why: "lease is being renewed"},
+			name: name, member: ha.Member{
+				Name: name, MemoryMiB: 16384, CPUs: 8, Storages: []string{"nas"}, Why: "lease is being renewed",
+			},
 		})
 		s.boot(name)
 	}
@@ -277,7 +279,9 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 		s.actor(x.Target).running[x.VMID] = true
 		from := s.key(a.name, x.VMID)
 		prot := model.ProtectedPrefix + x.VMID.String()
-		return s.rename([]ha.Compare{{Key: from, Revision: s.store.kv[from].revision}, {Key: s.key(x.Target, x.VMID)}, {Key: prot, Revision: s.store.kv[prot].revision}},
+		return s.rename([]ha.Compare{{Key: from, Revision: s.store.kv[from].revision}, {Key: s.key(x.Target, x.VMID)}, {
+			Key: prot, Revision: s.store.kv[prot].revision,
+		}},
 			x.VMID, a.name, x.Target, true)
 	}
 	s.t.Fatalf("unknown action %s", act.Key())
@@ -302,7 +306,10 @@ func at[T any](s *stage, key string) T {
 }
 
 // records returns the records that both machines see.
-func (s *stage) records() (prot map[model.VMID]ha.Protected, st map[model.VMID]ha.StatusRecord, cmds map[model.VMID]ha.CommandRecord, guests []ha.Guest) {
+func (s *stage) records() (
+	prot map[model.VMID]ha.Protected, st map[model.VMID]ha.StatusRecord, cmds map[model.VMID]ha.CommandRecord,
+	guests []ha.Guest,
+) {
 	prot, st, cmds = map[model.VMID]ha.Protected{}, map[model.VMID]ha.StatusRecord{}, map[model.VMID]ha.CommandRecord{}
 	for id := range s.guests {
 		if e := s.store.kv[model.ProtectedPrefix+id.String()]; e.value != nil {
@@ -339,9 +346,11 @@ func (s *stage) unix() int64 { return int64(1_000_000 + s.now/time.Second) }
 
 func (s *stage) view(self *actor) ha.View {
 	v := ha.View{
-		Revision: s.store.revision, Quorate: s.quorate(), LeaseValid: true, Manager: at[model.Manager](s, model.ManagerKey),
-		ManagerRevision: s.store.kv[model.ManagerKey].revision, Resources: maps.Clone(s.resources), Intents: map[model.VMID]ha.Intent{},
-		Config: s.config, Policy: s.policy, Mode: at[ha.Mode](s, model.HAModeKey), Rules: s.rules, Unix: s.unix(),
+		Revision: s.store.revision, Quorate: s.quorate(), LeaseValid: true,
+		Manager:         at[model.Manager](s, model.ManagerKey),
+		ManagerRevision: s.store.kv[model.ManagerKey].revision, Resources: maps.Clone(s.resources),
+		Intents: map[model.VMID]ha.Intent{},
+		Config:  s.config, Policy: s.policy, Mode: at[ha.Mode](s, model.HAModeKey), Rules: s.rules, Unix: s.unix(),
 	}
 	v.Protected, v.Statuses, v.Commands, v.Guests = s.records()
 	for _, a := range s.nodes {
@@ -360,7 +369,8 @@ func (s *stage) view(self *actor) ha.View {
 		m.Load.CPU += 0.001 // the host's own load
 		m.MayTake = m.SinceRenewal >= ha.DefaultParams().TakeAfter || m.Live.Left
 		m.SinceContact, m.Heartbeats, m.Fencing = m.SinceRenewal+time.Millisecond, true, s.fencing
-		m.Request, m.Mode = at[ha.NodeRequest](s, model.HARequestPrefix+a.name), at[ha.NodeMode](s, model.HANodePrefix+a.name)
+		m.Request, m.Mode = at[ha.NodeRequest](s, model.HARequestPrefix+a.name),
+			at[ha.NodeMode](s, model.HANodePrefix+a.name)
 		m.Health = at[ha.NodeHealth](s, model.HAHealthPrefix+a.name)
 		h := s.store.kv[model.HAHistoryPrefix+a.name]
 		m.History, _ = h.value.(ha.History)
@@ -372,8 +382,10 @@ func (s *stage) view(self *actor) ha.View {
 
 func (s *stage) local(a *actor) ha.LocalView {
 	v := ha.LocalView{
-		Revision: s.store.revision, Quorate: s.quorate(), LeaseValid: true, Resources: maps.Clone(s.resources), Intents: map[model.VMID]ha.Intent{},
-		Fenced: map[string]uint64{}, Processes: map[model.VMID]ha.Process{}, Config: s.config, Policy: s.policy, Mode: at[ha.Mode](s, model.HAModeKey),
+		Revision: s.store.revision, Quorate: s.quorate(), LeaseValid: true, Resources: maps.Clone(s.resources),
+		Intents: map[model.VMID]ha.Intent{},
+		Fenced:  map[string]uint64{}, Processes: map[model.VMID]ha.Process{}, Config: s.config, Policy: s.policy,
+		Mode: at[ha.Mode](s, model.HAModeKey),
 		Unix: s.unix(), Members: map[string]int64{}, Request: at[ha.NodeRequest](s, model.HARequestPrefix+a.name),
 		Health: at[ha.NodeHealth](s, model.HAHealthPrefix+a.name), AwaitManager: ha.AwaitsManager(s.policy, s.rules),
 	}
@@ -395,7 +407,9 @@ func (s *stage) local(a *actor) ha.LocalView {
 		}
 	}
 	for id := range a.running {
-		v.Processes[id] = ha.Process{Guarded: v.Protected[id].Node == a.name, Fault: a.faults[id], AgentReady: a.agentReady[id]}
+		v.Processes[id] = ha.Process{
+			Guarded: v.Protected[id].Node == a.name, Fault: a.faults[id], AgentReady: a.agentReady[id],
+		}
 	}
 	return v
 }
@@ -418,7 +432,8 @@ func (s *stage) wantGuests(want ...string) {
 		got = append(got, l)
 	}
 	if !slices.Equal(got, want) {
-		s.t.Fatalf("at %s:\n got %s\nwant %s\nlog: %s\nmanager status: %+v", s.now, strings.Join(got, ", "), strings.Join(want, ", "), strings.Join(s.log, "; "), s.reasons())
+		s.t.Fatalf("at %s:\n got %s\nwant %s\nlog: %s\nmanager status: %+v",
+			s.now, strings.Join(got, ", "), strings.Join(want, ", "), strings.Join(s.log, "; "), s.reasons())
 	}
 }
 

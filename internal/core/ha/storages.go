@@ -191,7 +191,8 @@ func (d *decision) reportStranded(n *node, g *Guest, st StatusRecord) {
 func (d *decision) storageAvailable(g *Guest) bool {
 	for _, n := range d.nodes {
 		has := func(s string) bool { return slices.Contains(n.Storages, s) }
-		if n.online(d.p) && n.excluded == "" && len(n.lostOf(g)) == 0 && n.doubts(g) == "" && !slices.ContainsFunc(g.Storages, func(s string) bool { return !has(s) }) {
+		if n.online(d.p) && n.excluded == "" && len(n.lostOf(g)) == 0 && n.doubts(g) == "" &&
+			!slices.ContainsFunc(g.Storages, func(s string) bool { return !has(s) }) {
 			return true
 		}
 	}

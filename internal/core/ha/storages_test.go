@@ -73,7 +73,8 @@ func TestEvacuationWaitsForOtherNodesReports(t *testing.T) {
 	s.run(ha.DefaultParams().EvacuateAfter)
 	s.wantLog()
 	s.run(second)
-	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n1 started running", "vm:104 n3 started running")
+	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n1 started running",
+		"vm:104 n3 started running")
 	s.wantLog("stop vm:103 on n3", "vm:103 n3→n1", "start vm:103 on n1")
 	s.run(5 * time.Minute)
 	s.wantLog()
@@ -124,7 +125,8 @@ func TestGuestsOfTwoNodesThatLoseTheStorageGoToTheThird(t *testing.T) {
 	s.loses("nas", "n2")
 	s.run(8 * second)
 	s.wantGuests("vm:101 n3 started running", "vm:102 n3 started running", "vm:103 n3 started running")
-	s.wantLog("stop vm:101 on n1", "vm:101 n1→n3", "start vm:101 on n3", "stop vm:102 on n2", "vm:102 n2→n3", "start vm:102 on n3")
+	s.wantLog("stop vm:101 on n1", "vm:101 n1→n3", "start vm:101 on n3", "stop vm:102 on n2", "vm:102 n2→n3",
+		"start vm:102 on n3")
 }
 
 // A node that was isolated, or whose fault began later, reports doubt before it is sure of a loss.
@@ -340,7 +342,9 @@ func TestMoveIsCancelledWhenTargetLosesStorage(t *testing.T) {
 func TestCancelledRelocationDoesNotCountAsAttempt(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
-	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusRelocate, Node: "n3", Target: "n1", Tried: []string{"n2", "n3"}, Revision: 300}
+	d.v.Statuses[100] = ha.StatusRecord{
+		State: ha.StatusRelocate, Node: "n3", Target: "n1", Tried: []string{"n2", "n3"}, Revision: 300,
+	}
 	d.member("n1").Health = ha.NodeHealth{Lost: []string{"nas"}}
 	d.now = time.Minute
 	d.view("status vm:100 starting on n3", "wake 1m2s")
@@ -383,7 +387,8 @@ func TestStatusNamesRuleThatPreventsEvacuation(t *testing.T) {
 	s.loses("nas", "n2", "n3")
 	s.run(time.Minute)
 	s.wantLog()
-	s.reason(100, "n2 has lost access to storage nas, and no eligible node: n1 is not listed in rule rule; n2 has no storage nas; n3 has no storage nas")
+	s.reason(100, "n2 has lost access to storage nas, and no eligible node: n1 is not listed in rule rule; "+
+		"n2 has no storage nas; n3 has no storage nas")
 }
 
 // withoutNAS makes every start on these nodes fail.
@@ -405,7 +410,8 @@ func TestStartWithoutStorageBacksOffUncounted(t *testing.T) {
 	s.loses("nas", "n1", "n2", "n3")
 	s.run(5 * time.Minute)
 	s.wantGuests("vm:100 n1 starting")
-	s.reason(100, "start postponed: virtio0: storage nas is not available: stat /srv/nas: transport endpoint is not connected")
+	s.reason(100,
+		"start postponed: virtio0: storage nas is not available: stat /srv/nas: transport endpoint is not connected")
 	if st := s.status(100); st.Failures != 0 || st.Tried != nil || len(s.log) > 18 {
 		t.Errorf("%+v %q", st, s.log)
 	}
@@ -496,9 +502,19 @@ func TestGuestOnLostLocalPoolStaysWithRemedy(t *testing.T) {
 		copies *ha.Replicas
 		want   string
 	}{
-		{nil, "n3 has lost access to storage nas, and the guest is tied to n3 because scsi0 is on storage tank, which is not shared"},
-		{&ha.Replicas{Usable: []ha.Replica{{Node: "n2"}}}, "n3 has lost access to storage nas; if the loss is permanent, power off n3 so that the guest fails over to its replicas on n2"},
-		{&ha.Replicas{Why: "the replicas on n2 are old"}, "n3 has lost access to storage nas; the replicas on n2 are old"},
+		{
+			nil, "n3 has lost access to storage nas, and the guest is tied to n3 because scsi0 is on storage tank, " +
+				"which is not shared",
+		},
+		{
+			&ha.Replicas{Usable: []ha.Replica{{Node: "n2"}}},
+			"n3 has lost access to storage nas; if the loss is permanent, power off n3 so that the guest fails over " +
+				"to its replicas on n2",
+		},
+		{
+			&ha.Replicas{Why: "the replicas on n2 are old"},
+			"n3 has lost access to storage nas; the replicas on n2 are old",
+		},
 	} {
 		d := newManagerDialogue(t)
 		d.guest(100, "n3", pveconf.HAStarted)

@@ -31,7 +31,10 @@ type Worker struct {
 
 // NewWorker returns the worker for the node self.
 func NewWorker(self string, p Params) Worker {
-	return Worker{self: self, p: p, ledger: newLedger(), guests: make(map[model.VMID]guestState), seen: make(map[model.VMID]time.Duration)}
+	return Worker{
+		self: self, p: p, ledger: newLedger(), guests: make(map[model.VMID]guestState),
+		seen: make(map[model.VMID]time.Duration),
+	}
 }
 
 // Step applies an event at now and returns the actions to execute. All calls must use the same clock. Step consumes w:
@@ -196,7 +199,8 @@ func (w Worker) ToStart(id model.VMID) bool {
 	}
 	_, runs := w.view.Processes[id]
 	st, state := w.view.Statuses[id], w.view.Resources[id]
-	return !runs && state == pveconf.HAStarted && !w.stuck(st, state) && !w.mustMove(id) && w.view.NodeMode.Shutdown == ""
+	return !runs && state == pveconf.HAStarted && !w.stuck(st, state) && !w.mustMove(id) &&
+		w.view.NodeMode.Shutdown == ""
 }
 
 // observe records which guests are running and which have exited.
@@ -206,7 +210,9 @@ func (w *Worker) observe(now time.Duration) {
 		known[g.VMID] = true
 		t := w.guests[g.VMID]
 		if state := w.view.Resources[g.VMID]; t.state != state {
-			t = guestState{state: state, stale: t.stale, hasProcess: t.hasProcess, hasExited: t.hasExited, exitedAt: t.exitedAt}
+			t = guestState{
+				state: state, stale: t.stale, hasProcess: t.hasProcess, hasExited: t.hasExited, exitedAt: t.exitedAt,
+			}
 		}
 		p, runs := w.view.Processes[g.VMID]
 		runs = runs && p.State == ProcessRunning

@@ -23,8 +23,10 @@ func newWorkerDialogue(t *testing.T) *workerDialogue {
 	w := ha.NewWorker("n1", p)
 	d := &workerDialogue{v: ha.LocalView{
 		Revision: 1000, Quorate: true, LeaseValid: true,
-		Resources: map[model.VMID]pveconf.HAState{}, Protected: map[model.VMID]ha.Protected{}, Intents: map[model.VMID]ha.Intent{},
-		Statuses: map[model.VMID]ha.StatusRecord{}, Fenced: map[string]uint64{}, Processes: map[model.VMID]ha.Process{}, Busy: map[model.VMID]string{},
+		Resources: map[model.VMID]pveconf.HAState{}, Protected: map[model.VMID]ha.Protected{},
+		Intents:  map[model.VMID]ha.Intent{},
+		Statuses: map[model.VMID]ha.StatusRecord{}, Fenced: map[string]uint64{}, Processes: map[model.VMID]ha.Process{},
+		Busy: map[model.VMID]string{},
 	}}
 	d.dialogue = dialogue{t: t, step: func(now time.Duration, ev ha.Event) []ha.Action {
 		var out []ha.Action
@@ -39,7 +41,9 @@ func newWorkerDialogue(t *testing.T) *workerDialogue {
 
 // guest adds a stopped, acknowledged guest on n1.
 func (d *workerDialogue) guest(id model.VMID, state pveconf.HAState) {
-	d.v.Guests = append(d.v.Guests, ha.Guest{VMID: id, Node: "n1", Revision: int64(id), MemoryMiB: 512, Storages: []string{"nas"}})
+	d.v.Guests = append(d.v.Guests, ha.Guest{
+		VMID: id, Node: "n1", Revision: int64(id), MemoryMiB: 512, Storages: []string{"nas"},
+	})
 	d.v.Resources[id] = state
 	d.v.Protected[id] = ha.Protected{Node: "n1", Revision: int64(id) + 100}
 }
@@ -57,7 +61,8 @@ func (d *workerDialogue) view(want ...string) {
 	d.t.Helper()
 	v := d.v
 	v.Guests = slices.Clone(v.Guests)
-	v.Resources, v.Protected, v.Intents, v.Statuses = clone(v.Resources), clone(v.Protected), clone(v.Intents), clone(v.Statuses)
+	v.Resources, v.Protected, v.Intents, v.Statuses = clone(v.Resources), clone(v.Protected), clone(v.Intents),
+		clone(v.Statuses)
 	v.Fenced, v.Processes, v.Busy = clone(v.Fenced), clone(v.Processes), clone(v.Busy)
 	d.send(v, want...)
 }
@@ -118,7 +123,9 @@ func TestWorkerDelaysStartForPendingMoveCommand(t *testing.T) {
 		d.guest(100, pveconf.HAStarted)
 		d.v.Members = map[string]int64{"n1": 1, "n3": 3}
 		d.v.Statuses[100] = status(ha.StatusFreeze, "n1", "")
-		d.v.Commands = map[model.VMID]ha.CommandRecord{100: {Command: ha.Command{Kind: kind, Target: "n3"}, Revision: 7}}
+		d.v.Commands = map[model.VMID]ha.CommandRecord{
+			100: {Command: ha.Command{Kind: kind, Target: "n3"}, Revision: 7},
+		}
 		d.view("wake 5s")
 		d.v.Commands, d.v.Statuses[100] = nil, status(ha.StatusMigrate, "n1", "n3")
 		d.view("hand over vm:100 to n3")
@@ -128,7 +135,9 @@ func TestWorkerDelaysStartForPendingMoveCommand(t *testing.T) {
 func TestWorkerWaitForPendingCommandIsBounded(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.v.Commands = map[model.VMID]ha.CommandRecord{100: {Command: ha.Command{Kind: ha.CommandMigrate, Target: "n3"}, Revision: 7}}
+	d.v.Commands = map[model.VMID]ha.CommandRecord{
+		100: {Command: ha.Command{Kind: ha.CommandMigrate, Target: "n3"}, Revision: 7},
+	}
 	d.view("wake 5s")
 	d.now = 5 * time.Second
 	d.view("start vm:100 attempt 1")
@@ -141,7 +150,8 @@ func TestShutdownStopsHAGuestsLast(t *testing.T) {
 	d.v.NodeMode, d.v.OthersRun = ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b"}, true
 	d.view()
 	w, _ := ha.NewWorker("n1", ha.DefaultParams()).Step(0, d.v)
-	if may, why := w.MayLeave(0); may || why != "guests without HA have not shut down yet; HA-managed guests keep running until they have" {
+	if may, why := w.MayLeave(0); may ||
+		why != "guests without HA have not shut down yet; HA-managed guests keep running until they have" {
 		t.Errorf("got %v, %q", may, why)
 	}
 	d.v.OthersRun = false
@@ -245,7 +255,9 @@ func TestWorkerBacksOffUncountedFailures(t *testing.T) {
 			d.view("start vm:100 attempt 1")
 			tries, soon := 0, 0
 			for longest := time.Duration(0); d.now < time.Minute+100*time.Second; tries++ {
-				actions := d.step(d.now, ha.ActionFailed{Action: d.last[0], Kind: c.kind, Reason: "VM is locked (backup)"})
+				actions := d.step(d.now, ha.ActionFailed{
+					Action: d.last[0], Kind: c.kind, Reason: "VM is locked (backup)",
+				})
 				wake, ok := actions[len(actions)-1].(ha.Wake)
 				if !ok {
 					t.Fatalf("at %s: %v", d.now, actions)
@@ -265,7 +277,8 @@ func TestWorkerBacksOffUncountedFailures(t *testing.T) {
 			}
 			actions := d.step(d.now, ha.ActionFailed{Action: d.last[0], Kind: c.kind, Reason: "VM is locked (backup)"})
 			if _, counted := actions[0].(ha.Start); counted != c.counted {
-				t.Errorf("after 100 s, want a first counted failure and an immediate retry: got %v, want %v", counted, c.counted)
+				t.Errorf("after 100 s, want a first counted failure and an immediate retry: got %v, want %v",
+					counted, c.counted)
 			}
 		})
 	}
@@ -302,7 +315,9 @@ func TestWorkerReportsWhetherLocalStartIsPending(t *testing.T) {
 			v.Config = map[model.VMID]ha.Resource{}
 			v.Statuses[100] = status(ha.StatusError, "n1", "")
 		}, false},
-		"guest has another target": {func(v *ha.LocalView) { v.Statuses[100] = status(ha.StatusRelocate, "n1", "n2") }, false},
+		"guest has another target": {func(v *ha.LocalView) {
+			v.Statuses[100] = status(ha.StatusRelocate, "n1", "n2")
+		}, false},
 	} {
 		d := newWorkerDialogue(t)
 		d.guest(100, pveconf.HAStarted)
@@ -401,12 +416,15 @@ func TestWorkerReportsGuardFailureUntilItClears(t *testing.T) {
 	delete(d.v.Protected, 100)
 	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarting, Node: "n1", Revision: 900}
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
-	d.failed("acknowledge", ha.FailOther, "no guard", "status vm:100 error on n1", "acknowledge vm:100 [prot 0 conf 100] written false")
+	d.failed("acknowledge", ha.FailOther, "no guard", "status vm:100 error on n1",
+		"acknowledge vm:100 [prot 0 conf 100] written false")
 	d.reason("status", "vm:100 is error: registration with the guard failed: no guard")
 	d.done("status", 1001)
 	d.done("acknowledge", 1002)
 	d.v.Revision, d.v.Protected[100] = 1002, ha.Protected{Node: "n1", Revision: 1002}
-	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusError, Node: "n1", Reason: "registration with the guard failed: no guard", Revision: 1001}
+	d.v.Statuses[100] = ha.StatusRecord{
+		State: ha.StatusError, Node: "n1", Reason: "registration with the guard failed: no guard", Revision: 1001,
+	}
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
 	d.reason("status", "vm:100 is starting: ")
 }
@@ -447,7 +465,8 @@ func TestWorkerDoesNotGuardGuestTiedToNode(t *testing.T) {
 	d.v.Fenced["n3"] = 7
 	delete(d.v.Protected, 100)
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1 marker n3:7") // it may also have shared disks
-	d.reason("status", "vm:100 is starting: not protected by HA: the guest is tied to n1 because scsi0 is on storage local, which is not shared")
+	d.reason("status", "vm:100 is starting: not protected by HA: the guest is tied to n1 because scsi0 is on storage "+
+		"local, which is not shared")
 	d.v.Protected[100] = ha.Protected{Node: "n1", Revision: 200}
 	d.done("start", 0)
 	d.setRunning(100)

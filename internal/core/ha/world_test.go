@@ -138,7 +138,10 @@ func newWorld() *world {
 		w.store.set(model.HAStatusPrefix+id.SID(), ha.Status{State: ha.StatusStarted, Node: name})
 	}
 	for _, name := range []string{"n1", "n2"} {
-		w.managers = append(w.managers, &managerAgent{self: name, state: ha.New(name, ha.DefaultParams()), seen: w.store.revision, arrived: map[string]time.Duration{}})
+		w.managers = append(w.managers, &managerAgent{
+			self: name, state: ha.New(name, ha.DefaultParams()), seen: w.store.revision,
+			arrived: map[string]time.Duration{},
+		})
 	}
 	return w
 }
@@ -238,7 +241,8 @@ func (w *world) commit(m *machine, id model.VMID) {
 	if src := w.machine(in.Source); src.paused[id] != rev {
 		return // not complete
 	}
-	from, to, prot := model.GuestConfigKey(in.Source, id), model.GuestConfigKey(m.name, id), model.ProtectedPrefix+id.String()
+	from, to, prot := model.GuestConfigKey(in.Source, id), model.GuestConfigKey(m.name, id), model.ProtectedPrefix+
+		id.String()
 	done := w.store.txn([]ha.Compare{
 		{Key: key, Revision: rev},
 		{Key: from, Revision: w.store.kv[from].revision},
@@ -246,15 +250,17 @@ func (w *world) commit(m *machine, id model.VMID) {
 		{Key: prot, Revision: w.store.kv[prot].revision},
 		{Key: model.LivePrefix + m.name, Revision: w.store.kv[model.LivePrefix+m.name].revision},
 	},
-		write{key, nil}, write{from, nil}, write{to, w.store.kv[from].value}, write{prot, model.Protected{Node: m.name}})
+		write{key, nil}, write{from, nil}, write{to, w.store.kv[from].value}, write{
+			prot, model.Protected{Node: m.name},
+		})
 	delete(m.incoming, id)
 	if done != 0 {
 		m.running[id] = true
 	}
 }
 
-// resumeSource resumes the source's QEMU if the source or the manager has deleted the intent, and the source is still the
-// owner.
+// resumeSource resumes the source's QEMU if the source or the manager has deleted the intent, and the source is still
+// the owner.
 func (w *world) resumeSource(m *machine, id model.VMID) {
 	rev, paused := m.paused[id]
 	if !paused || !w.leased(m) {
@@ -295,8 +301,9 @@ func (w *world) step(d *managerAgent, ev ha.Event) {
 
 func (w *world) view(d *managerAgent, kv map[string]entry) ha.View {
 	v := ha.View{
-		Revision: d.seen, Quorate: true, LeaseValid: true, Resources: map[model.VMID]pveconf.HAState{}, Protected: map[model.VMID]ha.Protected{},
-		Intents: map[model.VMID]ha.Intent{}, Statuses: map[model.VMID]ha.StatusRecord{},
+		Revision: d.seen, Quorate: true, LeaseValid: true, Resources: map[model.VMID]pveconf.HAState{},
+		Protected: map[model.VMID]ha.Protected{},
+		Intents:   map[model.VMID]ha.Intent{}, Statuses: map[model.VMID]ha.StatusRecord{},
 	}
 	v.Manager, _ = kv[model.ManagerKey].value.(model.Manager)
 	v.ManagerRevision = kv[model.ManagerKey].revision
@@ -306,9 +313,11 @@ func (w *world) view(d *managerAgent, kv map[string]entry) ha.View {
 		v.Members = append(v.Members, ha.Member{
 			Name: m.name, Revision: kv[model.NodePrefix+m.name].revision, MemoryMiB: 16384,
 			Live: live.value.(model.Live), LiveRevision: live.revision, SinceRenewal: silence,
-			MayTake: silence >= takeWait && !live.value.(model.Live).Fenced || live.value.(model.Live).Left, Why: "lease has expired",
-			SinceContact: silence, Heartbeats: true, Fencing: []ha.FenceMethod{{Name: "bmc", Usable: true}}, Storages: nil,
-			Request: requestIn(kv, m.name), Mode: modeIn(kv, m.name),
+			MayTake:      silence >= takeWait && !live.value.(model.Live).Fenced || live.value.(model.Live).Left,
+			Why:          "lease has expired",
+			SinceContact: silence, Heartbeats: true, Fencing: []ha.FenceMethod{{Name: "bmc", Usable: true}},
+			Storages: nil,
+			Request:  requestIn(kv, m.name), Mode: modeIn(kv, m.name),
 		})
 	}
 	for _, key := range slices.Sorted(maps.Keys(kv)) {
@@ -349,7 +358,8 @@ func (w *world) handOver(m *machine, id model.VMID, revision int64) (ha.Handover
 	conf, owned := kv[model.GuestConfigKey(m.name, id)]
 	status, _ := st.value.(ha.Status)
 	_, paused := m.paused[id]
-	if !owned || status.Node != m.name || status.Target == "" || status.Target == m.name || m.off || paused || m.incoming[id] != 0 {
+	if !owned || status.Node != m.name || status.Target == "" || status.Target == m.name || m.off || paused ||
+		m.incoming[id] != 0 {
 		return ha.Handover{}, false
 	}
 	if _, intent := kv[model.IntentPrefix+id.String()]; intent {
@@ -357,8 +367,9 @@ func (w *world) handOver(m *machine, id model.VMID, revision int64) (ha.Handover
 	}
 	prot := kv[model.ProtectedPrefix+id.String()]
 	return ha.Handover{
-		VMID: id, From: m.name, To: status.Target, ConfigRevision: conf.revision, ProtectedRevision: prot.revision, StatusRevision: st.revision,
-		ToRevision: kv[model.NodePrefix+status.Target].revision, Protected: true,
+		VMID: id, From: m.name, To: status.Target, ConfigRevision: conf.revision, ProtectedRevision: prot.revision,
+		StatusRevision: st.revision,
+		ToRevision:     kv[model.NodePrefix+status.Target].revision, Protected: true,
 	}, true
 }
 
@@ -369,7 +380,9 @@ func (w *world) leave(m *machine) {
 	if m.off || !w.leased(m) {
 		return
 	}
-	w.store.set(model.HANodePrefix+m.name, ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: w.store.kv[key].value.(model.Live).BootID})
+	w.store.set(model.HANodePrefix+m.name, ha.NodeMode{
+		Shutdown: ha.NodeShutdown, BootID: w.store.kv[key].value.(model.Live).BootID,
+	})
 	clear(m.running)
 	live := w.store.kv[key].value.(model.Live)
 	live.Left = true
@@ -404,11 +417,13 @@ func (w *world) commitAction(a ha.Action) int64 {
 		return w.store.revision
 	case ha.Handover:
 		from := model.GuestConfigKey(a.From, a.VMID)
-		return w.store.txn(a.Compares(), write{from, nil}, write{model.GuestConfigKey(a.To, a.VMID), w.store.kv[from].value},
+		return w.store.txn(a.Compares(), write{from, nil},
+			write{model.GuestConfigKey(a.To, a.VMID), w.store.kv[from].value},
 			write{model.ProtectedPrefix + a.VMID.String(), model.Protected{Node: a.To}})
 	case ha.Recover:
 		from := model.GuestConfigKey(a.From, a.VMID)
-		return w.store.txn(a.Compares(), write{from, nil}, write{model.GuestConfigKey(a.To, a.VMID), w.store.kv[from].value},
+		return w.store.txn(a.Compares(), write{from, nil},
+			write{model.GuestConfigKey(a.To, a.VMID), w.store.kv[from].value},
 			write{model.ProtectedPrefix + a.VMID.String(), model.Protected{Node: a.To}})
 	}
 	panic("unknown action " + a.Key())

@@ -73,7 +73,8 @@ func (p *parser) call() (*expr, error) {
 		return nil, err
 	}
 	if n := len(e.args); n < fewest || n > most {
-		return nil, fmt.Errorf("the helper %s takes %d values, not %d; put an inner call in parentheses", name, fewest, n)
+		return nil, fmt.Errorf("the helper %s takes %d values, not %d; put an inner call in parentheses",
+			name, fewest, n)
 	}
 	return e, nil
 }

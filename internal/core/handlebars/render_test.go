@@ -27,12 +27,18 @@ func TestTemplatesRender(t *testing.T) {
 		{`{{#if (eq severity 'info')}}1{{else if (ne time 7)}}2{{else unless zero}}3{{else}}4{{/if}}`, "3"},
 		{`{{#if (and (or none text) (not zero) list)}}y{{^}}n{{/if}}`, "y"},
 		{`{{#if zero}}a{{/if}}{{#if zero includeZero=true}}b{{/if}}{{#unless fields.none}}c{{/unless}}`, "bc"},
-		{`{{gt time 6}} {{gte time 7.5}} {{lt fields.vmid 20}} {{lte "a" "b"}} {{gt none 1}}`, "true false false true false"},
+		{
+			`{{gt time 6}} {{gte time 7.5}} {{lt fields.vmid 20}} {{lte "a" "b"}} {{gt none 1}}`,
+			"true false false true false",
+		},
 		{
 			`{{#each fields}}{{@key}}={{this}}{{#unless @last}},{{/unless}}{{/each}}`,
 			"a.b=dotted,job-id=j1,type=vzdump,vmid=100",
 		},
-		{`{{#each list as |v i|}}{{i}}{{v}}{{@first}}{{../zero}}{{@root.time}}{{time}} {{/each}}`, "0atrue07 1bfalse07 "},
+		{
+			`{{#each list as |v i|}}{{i}}{{v}}{{@first}}{{../zero}}{{@root.time}}{{time}} {{/each}}`,
+			"0atrue07 1bfalse07 ",
+		},
 		{`{{#each rows}}{{this.id}}{{id}}{{./id}}{{/each}}{{#each none}}a{{else}}b{{/each}}`, "111b"},
 		{`{{#each ["x", 2]}}{{.}}{{/each}}`, "x2"},
 		{`{{#with fields}}{{job-id}}{{/with}}{{#with fields as |f|}}{{f.vmid}}{{/with}}`, "j1100"},
@@ -77,7 +83,8 @@ func TestBadTemplatesAreRefusedWithTheirCause(t *testing.T) {
 }
 
 func FuzzRender(f *testing.F) {
-	f.Add("{{#each fields as |v k|}}\n{{~lookup ../list 0}}{{else if (eq [a].b 'c')}}{{{twice \"x\"}}}{{/each}}{{!--x--}}")
+	f.Add("{{#each fields as |v k|}}\n{{~lookup ../list 0}}{{else if (eq [a].b 'c')}}{{{twice " +
+		"\"x\"}}}{{/each}}{{!--x--}}")
 	f.Fuzz(func(t *testing.T, template string) {
 		got, err := render(template)
 		if len(got) > handlebars.MaxOutput || err == nil && !strings.Contains(template, "{{") && got != template {

@@ -157,8 +157,9 @@ func (g *Guest) Condition() Condition {
 	case g.panicked != "":
 		c.Fault, c.Reason = FaultPanicked, g.panicked
 	case g.agentReady && g.misses >= g.p.Misses:
-		c.Fault, c.Reason = FaultUnresponsive, fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
-			g.misses, g.missed)
+		c.Fault, c.Reason = FaultUnresponsive,
+			fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
+				g.misses, g.missed)
 	}
 	return c
 }

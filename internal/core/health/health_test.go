@@ -74,7 +74,9 @@ func TestFailingStorageIsLostAsFastAsHungStorage(t *testing.T) {
 	for range 3 {
 		wantVerdict(t, st.probe("input/output error"), Verdict{})
 	}
-	wantVerdict(t, st.probe("read-only file system"), Verdict{true, "4 consecutive probes failed: read-only file system"})
+	wantVerdict(t, st.probe("read-only file system"), Verdict{
+		true, "4 consecutive probes failed: read-only file system",
+	})
 }
 
 func TestHangAfterFailureCountsFromFailure(t *testing.T) {
@@ -324,7 +326,9 @@ func TestAgentThatStopsRespondingIsUnresponsive(t *testing.T) {
 	ping(g, 2, "timeout")
 	wantCondition(t, g, Condition{AgentReady: true})
 	ping(g, 1, "timeout")
-	wantCondition(t, g, Condition{true, FaultUnresponsive, "the guest agent did not respond to 3 consecutive requests: timeout"})
+	wantCondition(t, g, Condition{
+		true, FaultUnresponsive, "the guest agent did not respond to 3 consecutive requests: timeout",
+	})
 	ping(g, 1, "")
 	wantCondition(t, g, Condition{AgentReady: true})
 }
@@ -433,7 +437,9 @@ func TestPanicOnSourceNodeCountsUnlessGuestRecovered(t *testing.T) {
 		g.Observe(Incident{Kind: PanickedElsewhere})
 		return g
 	}
-	unhealthy := Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked (detected on the node that it was migrated from)"}
+	unhealthy := Condition{
+		Fault: FaultPanicked, Reason: "the guest kernel panicked (detected on the node that it was migrated from)",
+	}
 	g := moved(func(*Guest) {})
 	wantCondition(t, g, unhealthy)
 	g.Observe(Incident{Kind: Reset})
@@ -441,7 +447,9 @@ func TestPanicOnSourceNodeCountsUnlessGuestRecovered(t *testing.T) {
 
 	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Reset}) }), Condition{})
 	wantCondition(t, moved(func(g *Guest) { ping(g, 1, "") }), Condition{AgentReady: true})
-	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Panicked}) }), Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked"})
+	wantCondition(t, moved(func(g *Guest) {
+		g.Observe(Incident{Kind: Panicked})
+	}), Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked"})
 }
 
 func TestMissedPanicIsReadFromQEMUStatus(t *testing.T) {

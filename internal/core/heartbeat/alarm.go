@@ -71,7 +71,8 @@ func (a *Alarm) describe(now time.Duration) {
 }
 
 func (r Run) describe(now time.Duration) string {
-	s := fmt.Sprintf("%s: epoch %d, revision %d, running from %v to %v ago", r.Node, r.Epoch, r.Revision, round(now-r.Since), round(now-r.Until))
+	s := fmt.Sprintf("%s: epoch %d, revision %d, running from %v to %v ago",
+		r.Node, r.Epoch, r.Revision, round(now-r.Since), round(now-r.Until))
 	if r.Clock > 0 {
 		s += fmt.Sprintf(" (clock ±%v)", round(r.Clock))
 	}

@@ -22,7 +22,9 @@ func BenchmarkASecondOf256Nodes(b *testing.B) {
 		names = append(names, fmt.Sprintf("n%d", n))
 		recorders[n] = &heartbeat.Recorder{}
 		for i := range each {
-			running[n] = append(running[n], heartbeat.Guest{VMID: model.VMID(100 + n*each + i), Epoch: 3, Revision: 1000})
+			running[n] = append(running[n], heartbeat.Guest{
+				VMID: model.VMID(100 + n*each + i), Epoch: 3, Revision: 1000,
+			})
 		}
 	}
 	d.Step(now, heartbeat.Members{Names: names})
@@ -35,7 +37,10 @@ func BenchmarkASecondOf256Nodes(b *testing.B) {
 			b.StopTimer()
 			for n := 1; n < nodes; n++ {
 				recorders[n].Sample(now, running[n])
-				m := heartbeat.Message{From: names[n], To: "n0", Boot: "b", Seq: seq, Sent: now, Sampled: now, Echo: heartbeat.Echo{Boot: "b1", Sent: now, Arrived: now}, Claims: recorders[n].Beat()}
+				m := heartbeat.Message{
+					From: names[n], To: "n0", Boot: "b", Seq: seq, Sent: now, Sampled: now,
+					Echo: heartbeat.Echo{Boot: "b1", Sent: now, Arrived: now}, Claims: recorders[n].Beat(),
+				}
 				in = append(in, heartbeat.Seal(m, secret(1)))
 				m.Network = heartbeat.Cluster
 				in = append(in, heartbeat.Seal(m, secret(1)))
@@ -53,7 +58,10 @@ func BenchmarkASecondOf256Nodes(b *testing.B) {
 			claims := recorders[0].Beat()
 			for n := 1; n < nodes; n++ {
 				for k := range heartbeat.Network(2) {
-					heartbeat.Seal(heartbeat.Message{Network: k, From: "n0", To: names[n], Boot: "b1", Seq: seq, Sent: now, Sampled: now, Echo: d.Echo(names[n]), Claims: claims}, secret(1))
+					heartbeat.Seal(heartbeat.Message{
+						Network: k, From: "n0", To: names[n], Boot: "b1", Seq: seq, Sent: now, Sampled: now,
+						Echo: d.Echo(names[n]), Claims: claims,
+					}, secret(1))
 				}
 			}
 		}

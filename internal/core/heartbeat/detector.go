@@ -125,7 +125,8 @@ type run struct {
 func NewDetector(now time.Duration, self, boot string, alarms []Alarm) *Detector {
 	d := &Detector{
 		self: self, boot: boot, began: now, sampled: now, awake: now, pruned: now,
-		peers: map[string]*peer{}, guests: map[model.VMID][]*run{}, alarms: map[pair]*Alarm{}, acked: map[pair]time.Duration{},
+		peers: map[string]*peer{}, guests: map[model.VMID][]*run{}, alarms: map[pair]*Alarm{},
+		acked:      map[pair]time.Duration{},
 		suspicions: map[pair]suspicion{},
 	}
 	for _, a := range alarms {
@@ -277,7 +278,8 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 // updateEcho records the sender's newest message. It switches to another boot only after two heartbeats without a
 // message from the current one, so that replays of an old boot cannot interfere.
 func (p *peer) updateEcho(now time.Duration, m Message) {
-	if m.Boot == p.echo.Boot && m.Sent > p.echo.Sent || m.Boot != p.echo.Boot && now-p.echo.Arrived > 2*Beat || p.echo.Boot == "" {
+	if m.Boot == p.echo.Boot && m.Sent > p.echo.Sent || m.Boot != p.echo.Boot && now-p.echo.Arrived > 2*Beat ||
+		p.echo.Boot == "" {
 		p.echo = Echo{Boot: m.Boot, Sent: m.Sent, Arrived: now}
 	}
 }

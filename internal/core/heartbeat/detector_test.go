@@ -212,8 +212,9 @@ func TestStrayProcessRaisesAlarm(t *testing.T) {
 	if len(raised) != 1 || len(g.d.Alarms()) != 1 || len(g.d.Step(g.now, found)) != 0 {
 		t.Fatalf("raised %v, kept %v", raised, g.d.Alarms())
 	}
-	want := "guest 100 ran on n1 although it belongs to n3, so it may have run on both nodes at the same time; check its disks, then acknowledge alarm 100-n1-n3-100000 " +
-		"(n1 found an unfrozen process of the guest 2.2s after that process started and is killing it; epoch 4)"
+	want := "guest 100 ran on n1 although it belongs to n3, so it may have run on both nodes at the same time; " +
+		"check its disks, then acknowledge alarm 100-n1-n3-100000 (n1 found an unfrozen process of the guest 2.2s " +
+		"after that process started and is killing it; epoch 4)"
 	if got := raised[0].String(); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
@@ -239,7 +240,8 @@ func TestOverlapAfterAcknowledgementRaisesNewAlarm(t *testing.T) {
 
 func TestAlarmOfEarlierAgentIsKeptAndRenewed(t *testing.T) {
 	old := heartbeat.Alarm{
-		ID: "100-n2-n3-7", VMID: 100, Overlap: sec, Raised: 5000 * sec, Last: 5000 * sec, // on the clock of another boot
+		// on the clock of another boot
+		ID: "100-n2-n3-7", VMID: 100, Overlap: sec, Raised: 5000 * sec, Last: 5000 * sec,
 		Runs: [2]heartbeat.Run{{Node: "n2"}, {Node: "n3"}},
 	}
 	g := newDialogue(t, old)
@@ -270,7 +272,8 @@ func TestOwnGuestsAreComparedToo(t *testing.T) {
 	g.hear(g.message("n2"))
 	g.pass(2 * sec)
 	g.hear(g.message("n2", claim(g.now-sec, g.now)))
-	if raised := g.pass(confirmed+heartbeat.SampleEvery, claim(g.now-5*sec, g.now)); len(raised) != 1 || raised[0].Runs[0].Node != "n1" {
+	if raised := g.pass(confirmed+heartbeat.SampleEvery, claim(g.now-5*sec, g.now)); len(raised) != 1 ||
+		raised[0].Runs[0].Node != "n1" {
 		t.Errorf("alarms: %v", raised)
 	}
 }
@@ -282,7 +285,8 @@ func TestOldEchoDoesNotBoundClockOffset(t *testing.T) {
 	for range 3 {
 		g.pass(sec)
 		m := g.message("n2")
-		m.Echo = heartbeat.Echo{Boot: "b1", Sent: 100 * sec, Arrived: 100*sec - 500*ms} // clocks that drifted apart since
+		// clocks that drifted apart since
+		m.Echo = heartbeat.Echo{Boot: "b1", Sent: 100 * sec, Arrived: 100*sec - 500*ms}
 		g.hear(m)
 	}
 	if n := g.d.Counters().ClockBreaks; n != 0 {

@@ -28,7 +28,8 @@ func TestNoAlarmWithoutDoubleRun(t *testing.T) {
 		w.addFillers(rng)
 		w.run(100 * sec)
 		if raised := w.raised(); len(raised) > 0 {
-			t.Fatalf("seed %d: %d alarms, the first: %s\ntruth: %+v", seed, len(raised), raised[0], w.actualRuns[:min(20, len(w.actualRuns))])
+			t.Fatalf("seed %d: %d alarms, the first: %s\ntruth: %+v",
+				seed, len(raised), raised[0], w.actualRuns[:min(20, len(w.actualRuns))])
 		}
 	}
 }
@@ -73,14 +74,17 @@ func (w *world) moveWithoutOverlap(rng *rand.Rand, vmid model.VMID, until time.D
 	at, node, revision := 5*sec, rng.IntN(len(w.machines)), int64(10)
 	for at < until {
 		r := actualRun{
-			node: w.machines[node].name, vmid: vmid, from: at, to: at + 300*ms + time.Duration(rng.Int64N(int64(15*sec))),
+			node: w.machines[node].name, vmid: vmid, from: at,
+			to:  at + 300*ms + time.Duration(rng.Int64N(int64(15*sec))),
 			lag: time.Duration(rng.Int64N(int64(300 * ms))), revision: revision,
 		}
 		m := w.machines[node]
 		gap := time.Duration(rng.Int64N(int64(50 * ms)))
 		switch {
 		case crashes && len(m.pauses) == 0 && rng.IntN(3) == 0:
-			suspended := pause{from: r.to, to: r.to + 5*sec + time.Duration(rng.Int64N(int64(40*sec))), stops: rng.IntN(3) == 0}
+			suspended := pause{
+				from: r.to, to: r.to + 5*sec + time.Duration(rng.Int64N(int64(40*sec))), stops: rng.IntN(3) == 0,
+			}
 			m.pauses = append(m.pauses, suspended)
 			r.to = suspended.to // the agent reports it as running until lag after the pause
 			gap = suspended.from + 10*sec + 520*ms - suspended.to
@@ -115,7 +119,9 @@ func (w *world) addFillers(rng *rand.Rand) {
 	}
 	for i, m := range w.machines {
 		for n := range rng.IntN(200) {
-			w.actualRuns = append(w.actualRuns, actualRun{node: m.name, vmid: model.VMID(1000*(i+1) + n), to: 1000 * sec, revision: 3})
+			w.actualRuns = append(w.actualRuns, actualRun{
+				node: m.name, vmid: model.VMID(1000*(i+1) + n), to: 1000 * sec, revision: 3,
+			})
 		}
 	}
 }

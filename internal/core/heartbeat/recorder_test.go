@@ -32,16 +32,19 @@ func TestClaimCoversOnlyObservedRunTime(t *testing.T) {
 			[]heartbeat.Claim{run(10*sec+ms, 10400*ms, false)},
 		},
 		"an end between two samples": {
-			[]sample{{9900 * ms, nil}, {10150 * ms, []heartbeat.Guest{g}}, {10400 * ms, nil}}, []heartbeat.Claim{run(10*sec+ms, 10150*ms, true)},
+			[]sample{{9900 * ms, nil}, {10150 * ms, []heartbeat.Guest{g}}, {10400 * ms, nil}},
+			[]heartbeat.Claim{run(10*sec+ms, 10150*ms, true)},
 		},
 		"a start time before a sample that lacked the guest is not trusted": {
-			[]sample{{20 * sec, nil}, {20250 * ms, []heartbeat.Guest{g}}}, []heartbeat.Claim{run(20*sec, 20250*ms, false)},
+			[]sample{{20 * sec, nil}, {20250 * ms, []heartbeat.Guest{g}}},
+			[]heartbeat.Claim{run(20*sec, 20250*ms, false)},
 		},
 		"a start after the query is deferred": {
 			[]sample{{9 * sec, nil}, {10 * sec, []heartbeat.Guest{g}}}, []heartbeat.Claim{},
 		},
 		"an unknown start time defaults to now": {
-			[]sample{{20 * sec, nil}, {20250 * ms, []heartbeat.Guest{{VMID: 100, Epoch: 1, Revision: 5}}}}, []heartbeat.Claim{run(20250*ms, 20250*ms, false)},
+			[]sample{{20 * sec, nil}, {20250 * ms, []heartbeat.Guest{{VMID: 100, Epoch: 1, Revision: 5}}}},
+			[]heartbeat.Claim{run(20250*ms, 20250*ms, false)},
 		},
 		"a suspend ends all runs and begins new ones": {
 			[]sample{{20 * sec, []heartbeat.Guest{g}}, {22*sec + 1*ms, []heartbeat.Guest{g}}},
@@ -49,7 +52,9 @@ func TestClaimCoversOnlyObservedRunTime(t *testing.T) {
 		},
 		"a new revision is a new run": {
 			[]sample{{20 * sec, []heartbeat.Guest{g}}, {20250 * ms, []heartbeat.Guest{moved}}},
-			[]heartbeat.Claim{run(20*sec, 20*sec, true), {VMID: 100, Epoch: 1, Revision: 6, Since: 20 * sec, Until: 20250 * ms}},
+			[]heartbeat.Claim{
+				run(20*sec, 20*sec, true), {VMID: 100, Epoch: 1, Revision: 6, Since: 20 * sec, Until: 20250 * ms},
+			},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

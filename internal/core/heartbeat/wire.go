@@ -61,7 +61,9 @@ func Seal(m Message, k Key) []byte {
 		b = append(b, byte(len(s)))
 		b = append(b, s...)
 	}
-	for _, n := range []uint64{m.Epoch, m.Seq, uint64(m.Sent), uint64(m.Sampled), uint64(m.Echo.Sent), uint64(m.Echo.Arrived)} {
+	for _, n := range []uint64{
+		m.Epoch, m.Seq, uint64(m.Sent), uint64(m.Sampled), uint64(m.Echo.Sent), uint64(m.Echo.Arrived),
+	} {
 		b = binary.BigEndian.AppendUint64(b, n)
 	}
 	b = binary.BigEndian.AppendUint16(b, uint16(len(m.Claims)))

@@ -14,8 +14,9 @@ import (
 
 func sample() heartbeat.Message {
 	return heartbeat.Message{
-		Network: heartbeat.Cluster, From: "n1", To: "n2", Boot: "b1", Epoch: 3, Seq: 9, Sent: 5*sec + 1, Sampled: 5 * sec,
-		Echo: heartbeat.Echo{Boot: "b2", Sent: 77, Arrived: 78},
+		Network: heartbeat.Cluster, From: "n1", To: "n2", Boot: "b1", Epoch: 3, Seq: 9, Sent: 5*sec + 1,
+		Sampled: 5 * sec,
+		Echo:    heartbeat.Echo{Boot: "b2", Sent: 77, Arrived: 78},
 		Claims: []heartbeat.Claim{
 			{VMID: 100, Epoch: 3, Revision: 41, Since: sec, Until: 5 * sec},
 			{VMID: model.MaxVMID, Epoch: 2, Revision: math.MaxInt64, Since: 2 * sec, Until: 3 * sec, Ended: true},
@@ -48,7 +49,9 @@ func TestModifiedDatagramIsRejected(t *testing.T) {
 	if _, err := heartbeat.Open(good, []heartbeat.Key{secret(2)}); !errors.Is(err, heartbeat.ErrUnknownKey) {
 		t.Errorf("unknown key: %v", err)
 	}
-	if _, err := heartbeat.Open(good, []heartbeat.Key{{ID: 1, Secret: secret(2).Secret}}); !errors.Is(err, heartbeat.ErrForged) {
+	if _, err := heartbeat.Open(good, []heartbeat.Key{
+		{ID: 1, Secret: secret(2).Secret},
+	}); !errors.Is(err, heartbeat.ErrForged) {
 		t.Errorf("different secret with the same key number: %v", err)
 	}
 	if _, err := heartbeat.Open([]byte("GET / HTTP/1.1"), keys); !errors.Is(err, heartbeat.ErrMalformed) {
@@ -71,7 +74,8 @@ func TestSignedInvalidMessageIsRejected(t *testing.T) {
 	} {
 		m := sample()
 		corrupt(&m)
-		if _, err := heartbeat.Open(heartbeat.Seal(m, secret(1)), []heartbeat.Key{secret(1)}); !errors.Is(err, heartbeat.ErrMalformed) {
+		if _, err := heartbeat.Open(heartbeat.Seal(m, secret(1)),
+			[]heartbeat.Key{secret(1)}); !errors.Is(err, heartbeat.ErrMalformed) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -81,7 +85,8 @@ func FuzzOpenNeverPanics(f *testing.F) {
 	whole := heartbeat.Seal(sample(), secret(1))
 	f.Add(whole[8 : len(whole)-32])
 	f.Fuzz(func(_ *testing.T, body []byte) {
-		_, _ = heartbeat.Open(heartbeat.Sign(append([]byte("SBn1\x00\x00\x00\x01"), body...), secret(1)), []heartbeat.Key{secret(1)})
+		_, _ = heartbeat.Open(heartbeat.Sign(append([]byte("SBn1\x00\x00\x00\x01"), body...), secret(1)),
+			[]heartbeat.Key{secret(1)})
 	})
 }
 
@@ -114,7 +119,10 @@ func TestTheLargestDatagramFits(t *testing.T) {
 	r.Sample(3e7*sec, guests(500, sec))
 	name := "n23456789012345678901234567890123456789012345678901234567890123"
 	boot := "01234567-0123-0123-0123-0123456789ab"
-	m := heartbeat.Message{From: name, To: name, Boot: boot, Echo: heartbeat.Echo{Boot: boot}, Sent: 3e7 * sec, Sampled: r.Sampled(), Claims: r.Beat()}
+	m := heartbeat.Message{
+		From: name, To: name, Boot: boot, Echo: heartbeat.Echo{Boot: boot}, Sent: 3e7 * sec, Sampled: r.Sampled(),
+		Claims: r.Beat(),
+	}
 	if n := len(heartbeat.Seal(m, secret(1))); n > heartbeat.MaxDatagram || n < heartbeat.MaxDatagram-20 {
 		t.Errorf("%d bytes, want nearly %d", n, heartbeat.MaxDatagram)
 	}
@@ -177,7 +185,9 @@ func TestChangesDoNotStarveUnchangedGuests(t *testing.T) {
 		now += heartbeat.Beat
 		running := steady
 		for i := range 50 { // 100 starts and ends a second
-			running = append(running[:len(running):len(running)], heartbeat.Guest{VMID: model.VMID(10000 + 50*beat + i), Since: now})
+			running = append(running[:len(running):len(running)], heartbeat.Guest{
+				VMID: model.VMID(10000 + 50*beat + i), Since: now,
+			})
 		}
 		r.Sample(now, running)
 		claims := r.Beat()

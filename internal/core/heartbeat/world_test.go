@@ -188,8 +188,9 @@ func (w *world) beat(m *machine, t time.Duration) {
 		}
 		for n := range heartbeat.Network(2) {
 			data := heartbeat.Seal(heartbeat.Message{
-				Network: n, From: m.name, To: to.name, Boot: m.boot, Epoch: 1, Seq: m.seq, Sent: m.clock(t), Sampled: m.recorder.Sampled(),
-				Echo: m.detector.Echo(to.name), Claims: claims,
+				Network: n, From: m.name, To: to.name, Boot: m.boot, Epoch: 1, Seq: m.seq, Sent: m.clock(t),
+				Sampled: m.recorder.Sampled(),
+				Echo:    m.detector.Echo(to.name), Claims: claims,
 			}, secret(1))
 			if len(data) > heartbeat.MaxDatagram {
 				w.t.Fatalf("a datagram of %d bytes", len(data))

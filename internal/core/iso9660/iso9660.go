@@ -103,7 +103,9 @@ func newTree(files []File) *entry {
 
 // child finds or creates an entry of a directory.
 func (e *entry) child(name string, entries []*entry) *entry {
-	i, found := slices.BinarySearchFunc(e.entries, name, func(c *entry, name string) int { return cmp.Compare(c.name, name) })
+	i, found := slices.BinarySearchFunc(e.entries, name, func(c *entry, name string) int {
+		return cmp.Compare(c.name, name)
+	})
 	if !found {
 		e.entries = slices.Insert(e.entries, i, &entry{name: name, parent: e, entries: entries})
 	}

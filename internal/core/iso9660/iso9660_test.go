@@ -23,11 +23,15 @@ func TestAFileIsFoundByItsNameInBothTrees(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := map[string]string{"openstack/latest/user_data": long, "openstack/content/0000": "auto lo\n", "meta-data": ""}
+	want := map[string]string{
+		"openstack/latest/user_data": long, "openstack/content/0000": "auto lo\n", "meta-data": "",
+	}
 	if diff := cmp.Diff(want, read(img, 17, joliet)); diff != "" {
 		t.Errorf("Joliet (-want +got):\n%s", diff)
 	}
-	want = map[string]string{"OPENSTACK/LATEST/USER_DATA.": long, "OPENSTACK/CONTENT/0000.": "auto lo\n", "META_DATA.": ""}
+	want = map[string]string{
+		"OPENSTACK/LATEST/USER_DATA.": long, "OPENSTACK/CONTENT/0000.": "auto lo\n", "META_DATA.": "",
+	}
 	if diff := cmp.Diff(want, read(img, 16, func(b []byte) string { return string(b) })); diff != "" {
 		t.Errorf("ISO 9660 (-want +got):\n%s", diff)
 	}

@@ -28,7 +28,9 @@ func TestJoinKeyRoundTrip(t *testing.T) {
 
 func TestAJoinKeyIsFoundInAPastedCommand(t *testing.T) {
 	want := validKey()
-	for _, around := range []string{"echo 'KEY' | sauh cluster join -", "sauh cluster join KEY", "`KEY`", `"KEY"`, "KEY."} {
+	for _, around := range []string{
+		"echo 'KEY' | sauh cluster join -", "sauh cluster join KEY", "`KEY`", `"KEY"`, "KEY.",
+	} {
 		got, err := joinkey.Parse(strings.Replace(around, "KEY", want.Encode(), 1))
 		if diff := cmp.Diff(want, got); err != nil || diff != "" {
 			t.Errorf("%s: %v\n%s", around, err, diff)

@@ -28,9 +28,9 @@ type Group struct {
 	// Epoch is the node's epoch under which the guest was started.
 	Epoch      uint64     `json:"epoch"`
 	OnDeadline OnDeadline `json:"on_deadline"`
-	// BlockNetwork says that late writes can come only from the group's own sockets. It replaces ResetMachine: the group
-	// is frozen, and counts as frozen or dead only when its sockets can no longer send. A guard that does not know the
-	// field, or cannot block, resets the machine.
+	// BlockNetwork says that late writes can come only from the group's own sockets. It replaces ResetMachine: the
+	// group is frozen, and counts as frozen or dead only when its sockets can no longer send. A guard that does not
+	// know the field, or cannot block, resets the machine.
 	BlockNetwork bool `json:"block_network,omitempty"`
 	// FenceMarkers are the files from which the guard learns of a newer epoch while the group is frozen.
 	FenceMarkers []string `json:"pills,omitempty"`
@@ -449,7 +449,9 @@ func (g *Guard) mayFeed(now time.Duration) bool {
 }
 
 func (g *Guard) find(name string) (int, bool) {
-	return slices.BinarySearchFunc(g.members, name, func(m member, name string) int { return strings.Compare(m.Name, name) })
+	return slices.BinarySearchFunc(g.members, name, func(m member, name string) int {
+		return strings.Compare(m.Name, name)
+	})
 }
 
 func (g *Guard) put(m member) {

@@ -42,7 +42,8 @@ func isolate(t *testing.T, w *world, c *cgroup, hang time.Duration) error {
 func TestAGroupWithAKernelThreadIsResetUnlessItsUserThreadsAreChecked(t *testing.T) {
 	for _, eventsOnly := range []bool{true, false} {
 		w := &world{p: lease.GuardParams(), eventsOnly: eventsOnly}
-		if err := isolate(t, w, &cgroup{Group: group("100", 1), kthread: true}, 0); err != nil || w.reset != eventsOnly {
+		if err := isolate(t, w, &cgroup{Group: group("100", 1), kthread: true}, 0); err != nil ||
+			w.reset != eventsOnly {
 			t.Errorf("cgroup.events only: %v; reset %v, error %v", eventsOnly, w.reset, err)
 		}
 	}

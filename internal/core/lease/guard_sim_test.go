@@ -66,7 +66,8 @@ func (w *world) advance(t time.Duration) error {
 				c.running = false
 			}
 			if c.running && w.now >= w.permitted[c.Epoch] {
-				return fmt.Errorf("at %v guest %s of epoch %d runs, permitted until %v", w.now, c.Name, c.Epoch, w.permitted[c.Epoch])
+				return fmt.Errorf("at %v guest %s of epoch %d runs, permitted until %v",
+					w.now, c.Name, c.Epoch, w.permitted[c.Epoch])
 			}
 		}
 	}

@@ -51,7 +51,10 @@ func (d *guardDialogue) refuse(now time.Duration, ev lease.GuardEvent, kind erro
 }
 
 func group(name string, epoch uint64) lease.Group {
-	return lease.Group{Name: name, Cgroup: "/c/" + name, Epoch: epoch, OnDeadline: lease.FreezeGroup, FenceMarkers: []string{"/nas/marker"}}
+	return lease.Group{
+		Name: name, Cgroup: "/c/" + name, Epoch: epoch, OnDeadline: lease.FreezeGroup,
+		FenceMarkers: []string{"/nas/marker"},
+	}
 }
 
 // protected is a guard at 1s with a lease of epoch 3 until 11s and the group 100, fed at 1s.

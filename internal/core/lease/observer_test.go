@@ -14,7 +14,10 @@ func TestTakeoverWaitsForLeaseExpiry(t *testing.T) {
 	o := lease.NewObserver(lease.DefaultParams(), "")
 	o.Record("n1", live(3, 0), 40, 100*sec)
 	v := o.MayTake("n1", 110*sec)
-	want := lease.Verdict{Wait: 520 * ms, Reason: "unresponsive for 10s of the required 10.52s", Live: live(3, 0), Revision: 40, Present: math.MaxInt64, Unresponsive: 10 * sec}
+	want := lease.Verdict{
+		Wait: 520 * ms, Reason: "unresponsive for 10s of the required 10.52s", Live: live(3, 0), Revision: 40,
+		Present: math.MaxInt64, Unresponsive: 10 * sec,
+	}
 	if diff := cmp.Diff(want, v); diff != "" {
 		t.Error(diff)
 	}

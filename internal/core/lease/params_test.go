@@ -33,7 +33,8 @@ func TestFastObserverClockOutwaitsSlowHolderClock(t *testing.T) {
 		holder := float64(p.Lease) / (1 - e)
 		takeover := float64(p.TakeAfter()) / (1 + e)
 		if takeover < holder {
-			t.Errorf("with %d ppm the takeover begins %v before the holder's lease expires", ppm, time.Duration(holder-takeover))
+			t.Errorf("with %d ppm the takeover begins %v before the holder's lease expires",
+				ppm, time.Duration(holder-takeover))
 		}
 	}
 }
@@ -53,7 +54,9 @@ func TestValidateRejectsUnsafeTimings(t *testing.T) {
 		{"implausible clock error", func(p *lease.Params) { p.ClockErrorPPM = 200_000 }, "clock-error"},
 		{"renewals too far apart", func(p *lease.Params) { p.Renew = 4 * time.Second }, "renew"},
 		{"watchdog as long as the lease", func(p *lease.Params) { p.Watchdog = 9 * time.Second }, "watchdog"},
-		{"drift that the wait does not cover", func(p *lease.Params) { p.ClockErrorPPM, p.InFlight = 100_000, 0 }, "in-flight"},
+		{"drift that the wait does not cover", func(p *lease.Params) {
+			p.ClockErrorPPM, p.InFlight = 100_000, 0
+		}, "in-flight"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

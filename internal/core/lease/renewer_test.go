@@ -72,7 +72,9 @@ func TestAnAgentRestartedInTheSameBootKeepsTheEpochAndRenewsBeforeItExtends(t *t
 	renewed.Online = 11
 	d.step(100*sec, lease.Tick{}, lease.Read{})
 	d.step(100*sec, lease.ReadBack{Live: old, Revision: 8}, lease.Renew{Live: renewed, IfRevision: 8})
-	d.step(101*sec, lease.Committed{Revision: 9}, lease.Extend{Epoch: 4, Deadline: 110 * sec}, lease.Renew{Live: func() model.Live {
+	d.step(101*sec, lease.Committed{Revision: 9}, lease.Extend{
+		Epoch: 4, Deadline: 110 * sec,
+	}, lease.Renew{Live: func() model.Live {
 		l := live(4, 101*sec)
 		l.Online = 11
 		return l
@@ -105,7 +107,9 @@ func TestAFencedNodeRegistersOnlyAfterItsGuestsAreDead(t *testing.T) {
 	d.step(41*sec, lease.FencedHandled{Epoch: 3}) // of an earlier fencing: not enough
 	d.step(42*sec, lease.FencedHandled{Epoch: 4}, lease.Register{Live: live(4, 42*sec), IfRevision: 20})
 	d.step(42*sec+5*ms, lease.Unknown{}, lease.Read{})
-	d.step(42*sec+9*ms, lease.ReadBack{Live: fenced, Revision: 20}, lease.Register{Live: live(4, 42*sec+9*ms), IfRevision: 20})
+	d.step(42*sec+9*ms, lease.ReadBack{Live: fenced, Revision: 20}, lease.Register{
+		Live: live(4, 42*sec+9*ms), IfRevision: 20,
+	})
 	d.step(43*sec, lease.Committed{Revision: 21}, lease.Extend{Epoch: 4, Deadline: 52*sec + 9*ms})
 	// A second fencing is handled like the first.
 	d.step(44*sec, lease.Tick{}, lease.Renew{Live: live(4, 44*sec), IfRevision: 21})
@@ -138,7 +142,9 @@ func TestLeavingNodeRecordsLeftAndDoesNotExtend(t *testing.T) {
 	d.step(1*sec+ms, lease.Leave{}) // waits for the outstanding renewal
 	leaving := live(0, 1*sec+2*ms)
 	leaving.Left = true
-	d.step(1*sec+2*ms, lease.Committed{Revision: 5}, lease.Extend{Deadline: 11 * sec}, lease.Renew{Live: leaving, IfRevision: 5})
+	d.step(1*sec+2*ms, lease.Committed{Revision: 5}, lease.Extend{Deadline: 11 * sec}, lease.Renew{
+		Live: leaving, IfRevision: 5,
+	})
 	d.step(1*sec+4*ms, lease.Committed{Revision: 6})
 	if _, ok := d.r.Wake(); ok {
 		t.Error("a node that has left requests a wake-up")

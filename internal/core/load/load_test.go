@@ -21,7 +21,9 @@ type node struct {
 }
 
 func newNode() *node {
-	return &node{now: 100 * sec, r: Reading{Node: Counter{CPU: time.Hour, MemoryMiB: 1000}, Guests: map[model.VMID]Counter{}}}
+	return &node{
+		now: 100 * sec, r: Reading{Node: Counter{CPU: time.Hour, MemoryMiB: 1000}, Guests: map[model.VMID]Counter{}},
+	}
 }
 
 // pass advances time in steps of Interval, during which the host and the guests use the given numbers of CPUs.
@@ -149,7 +151,9 @@ func TestDecreasedCounterRestarts(t *testing.T) {
 }
 
 func TestNeedsUpdate(t *testing.T) {
-	stored := Record{BootID: "b", At: 1_000_000_000, Rest: Use{2, 1000}, Guests: map[model.VMID]Use{100: {0.5, 500}, 101: {4, 8000}}}
+	stored := Record{
+		BootID: "b", At: 1_000_000_000, Rest: Use{2, 1000}, Guests: map[model.VMID]Use{100: {0.5, 500}, 101: {4, 8000}},
+	}
 	tests := map[string]struct {
 		age    time.Duration
 		change func(*Record)
@@ -167,15 +171,21 @@ func TestNeedsUpdate(t *testing.T) {
 		"host load":                        {time.Minute, func(r *Record) { r.Rest = Use{2.3, 1000} }, true},
 		"a guest disappeared":              {time.Minute, func(r *Record) { delete(r.Guests, 100) }, true},
 		"a guest appeared":                 {time.Minute, func(r *Record) { r.Guests[102] = Use{} }, true},
-		"one guest replaced another":       {time.Minute, func(r *Record) { delete(r.Guests, 100); r.Guests[102] = Use{0.5, 500} }, true},
-		"large change within ten seconds":  {10*sec - 1000, func(r *Record) { r.Rest = Use{9, 9000} }, false},
-		"large change after ten seconds":   {10 * sec, func(r *Record) { r.Rest = Use{9, 9000} }, true},
-		"another boot":                     {0, func(r *Record) { r.BootID = "c" }, true},
-		"the clock jumped back":            {-sec, func(*Record) {}, true},
+		"one guest replaced another": {time.Minute, func(r *Record) {
+			delete(r.Guests, 100)
+			r.Guests[102] = Use{0.5, 500}
+		}, true},
+		"large change within ten seconds": {10*sec - 1000, func(r *Record) { r.Rest = Use{9, 9000} }, false},
+		"large change after ten seconds":  {10 * sec, func(r *Record) { r.Rest = Use{9, 9000} }, true},
+		"another boot":                    {0, func(r *Record) { r.BootID = "c" }, true},
+		"the clock jumped back":           {-sec, func(*Record) {}, true},
 	}
 	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
-			current := Record{BootID: stored.BootID, At: uint64(int64(stored.At) + tc.age.Microseconds()), Rest: stored.Rest, Guests: map[model.VMID]Use{100: stored.Guests[100], 101: stored.Guests[101]}}
+			current := Record{
+				BootID: stored.BootID, At: uint64(int64(stored.At) + tc.age.Microseconds()), Rest: stored.Rest,
+				Guests: map[model.VMID]Use{100: stored.Guests[100], 101: stored.Guests[101]},
+			}
 			tc.change(&current)
 			if got := stored.NeedsUpdate(current); got != tc.want {
 				t.Errorf("NeedsUpdate() = %v", got)
@@ -198,8 +208,10 @@ func TestRecordValidity(t *testing.T) {
 		"the node renewed for long without a measurement": {model.Live{BootID: "b", Seq: minutes(5)}, false},
 		"the node has not renewed since":                  {model.Live{BootID: "b", Seq: stored.At - 1}, true},
 		"the node was rebooted":                           {model.Live{BootID: "c", Seq: minutes(0.1)}, false},
-		"the node was fenced":                             {model.Live{BootID: "b", Seq: minutes(0.1), Fenced: true}, false},
-		"it is not known":                                 {model.Live{}, false},
+		"the node was fenced": {
+			model.Live{BootID: "b", Seq: minutes(0.1), Fenced: true}, false,
+		},
+		"it is not known": {model.Live{}, false},
 	}
 	for name, tc := range tests {
 		if got := stored.Valid(tc.live); got != tc.want {
@@ -240,7 +252,8 @@ func TestARecordIsShortAndReadsBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := string(data), `{"boot_id":"b","at":12,"rest":{"cpu":0.25,"mem":488},"guests":{"100":{"cpu":1.5,"mem":256}}}`; got != want {
+	if got, want := string(data),
+		`{"boot_id":"b","at":12,"rest":{"cpu":0.25,"mem":488},"guests":{"100":{"cpu":1.5,"mem":256}}}`; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	var back Record

@@ -22,9 +22,17 @@ func TestBalloonsReclaimTheDeficit(t *testing.T) {
 		want      wanted
 	}{
 		{"a fifth is available: no change", 2000, []memory.Guest{guest(1, 1000, 4000, 4000, 1000)}, wanted{}},
-		{"less is available: the deficit is reclaimed", 1500, []memory.Guest{guest(1, 1000, 4000, 4000, 1000)}, wanted{1: 3500}},
+		{
+			"less is available: the deficit is reclaimed", 1500,
+			[]memory.Guest{guest(1, 1000, 4000, 4000, 1000)},
+			wanted{1: 3500},
+		},
 		{"never below the minimum", 100, []memory.Guest{guest(1, 3000, 4000, 4000, 1000)}, wanted{1: 3000}},
-		{"equal guests shrink equally", 1000, []memory.Guest{guest(1, 1000, 4000, 4000, 1000), guest(2, 1000, 4000, 4000, 1000)}, wanted{1: 3500, 2: 3500}},
+		{
+			"equal guests shrink equally", 1000, []memory.Guest{
+				guest(1, 1000, 4000, 4000, 1000), guest(2, 1000, 4000, 4000, 1000),
+			}, wanted{1: 3500, 2: 3500},
+		},
 		{
 			"more shares keep more memory above the minimum", 500,
 			[]memory.Guest{guest(1, 1000, 4000, 4000, 2000), guest(2, 1000, 4000, 4000, 1000)},
@@ -36,11 +44,23 @@ func TestBalloonsReclaimTheDeficit(t *testing.T) {
 			wanted{2: 3500},
 		},
 		{"no shares: always the minimum", 9000, []memory.Guest{guest(1, 1000, 4000, 4000, 0)}, wanted{1: 1000}},
-		{"a raised minimum holds under pressure", 100, []memory.Guest{guest(1, 2000, 4000, 1000, 1000)}, wanted{1: 2000}},
+		{
+			"a raised minimum holds under pressure", 100,
+			[]memory.Guest{guest(1, 2000, 4000, 1000, 1000)},
+			wanted{1: 2000},
+		},
 		{"small surplus: no change", 2300, []memory.Guest{guest(1, 1000, 4000, 3000, 1000)}, wanted{}},
-		{"surplus: memory is returned gradually", 6000, []memory.Guest{guest(1, 1000, 4000, 3000, 1000)}, wanted{1: 3256}},
+		{
+			"surplus: memory is returned gradually", 6000,
+			[]memory.Guest{guest(1, 1000, 4000, 3000, 1000)},
+			wanted{1: 3256},
+		},
 		{"growth is limited by the surplus", 2600, []memory.Guest{guest(1, 1000, 4000, 3000, 1000)}, wanted{1: 3100}},
-		{"growth is limited by the configured size", 6000, []memory.Guest{guest(1, 1000, 4000, 3900, 1000)}, wanted{1: 4000}},
+		{
+			"growth is limited by the configured size", 6000,
+			[]memory.Guest{guest(1, 1000, 4000, 3900, 1000)},
+			wanted{1: 4000},
+		},
 	} {
 		got := memory.Balloons(memory.Reading{TotalMiB: 10000, AvailableMiB: c.available}, c.guests)
 		if diff := cmp.Diff(c.want, got); diff != "" {
@@ -53,7 +73,9 @@ func TestBalloonsReclaimTheDeficit(t *testing.T) {
 func TestBalloonsConverge(t *testing.T) {
 	const total = 64 << 10
 	guests := []memory.Guest{
-		{VMID: 1, Min: 2048, Max: 16384, Now: 16384, Shares: 1000}, {VMID: 2, Min: 4096, Max: 24576, Now: 24576, Shares: 3000}, {VMID: 3, Min: 1024, Max: 8192, Now: 8192, Shares: 500},
+		{VMID: 1, Min: 2048, Max: 16384, Now: 16384, Shares: 1000}, {
+			VMID: 2, Min: 4096, Max: 24576, Now: 24576, Shares: 3000,
+		}, {VMID: 3, Min: 1024, Max: 8192, Now: 8192, Shares: 500},
 	}
 	for _, others := range []int64{1 << 10, 16 << 10, 40 << 10, 8 << 10, 0} {
 		rounds, used := 0, int64(0)
@@ -76,7 +98,8 @@ func TestBalloonsConverge(t *testing.T) {
 			}
 		}
 		if used > total*80/100 && guests[0].Now > guests[0].Min {
-			t.Errorf("with %d MiB for others %d MiB are in use, and guests have more than their minimum: %v", others, used, guests)
+			t.Errorf("with %d MiB for others %d MiB are in use, and guests have more than their minimum: %v",
+				others, used, guests)
 		}
 		t.Logf("others have %d MiB, after %d rounds: %v", others, rounds, guests)
 	}

@@ -89,7 +89,9 @@ func (s Source) throttle(now time.Duration, p Period) (Source, []Action) {
 	case s.step < len(steps):
 		s.Throttle, s.misses = steps[s.step], 0
 		s.step++
-		actions := []Action{report("%s; throttling its vCPUs by %d %%", p, s.Throttle), SetThrottle{Percent: s.Throttle}}
+		actions := []Action{
+			report("%s; throttling its vCPUs by %d %%", p, s.Throttle), SetThrottle{Percent: s.Throttle},
+		}
 		if s.step == len(steps) && s.Downtime < s.Config.MaxDowntime {
 			s.Downtime = s.Config.MaxDowntime
 			actions = append(actions, SetDowntime{Downtime: s.Downtime})

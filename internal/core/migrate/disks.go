@@ -46,7 +46,9 @@ func (s Source) mirrored(now time.Duration, m Mirrored) (Source, []Action) {
 		return s, nil
 	}
 	s, actions := s.transfer(now)
-	return s, append([]Action{report("disks copied (%.1f MiB); guest writes are now mirrored to both nodes", mib(m.Copied))}, actions...)
+	return s, append([]Action{
+		report("disks copied (%.1f MiB); guest writes are now mirrored to both nodes", mib(m.Copied)),
+	}, actions...)
 }
 
 // mirroring reports whether the disk mirrors are running.

@@ -164,7 +164,11 @@ func TestSourceDialogues(t *testing.T) {
 		"a guest that needs a longer pause gets it": {
 			{1000 * ms, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 900}, "precopy:"},
 			{2000 * ms, Progress{Round: 2, Sent: 2, Copied: 200, Remaining: 100}, "precopy:"},
-			{2300 * ms, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "precopy: SetDowntime{Downtime:400ms}"},
+			{
+				2300 * ms,
+				Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100},
+				"precopy: SetDowntime{Downtime:400ms}",
+			},
 			{2600 * ms, Progress{Round: 4, Sent: 4, Copied: 400, Remaining: 100}, "precopy:"},
 		},
 		"a throttled guest is throttled further before its pause grows": {
@@ -215,10 +219,14 @@ func slowedDown() []exchange {
 
 func TestSourceAbortsBeforeCopying(t *testing.T) {
 	for name, d := range map[string][]exchange{
-		"a failed check changes nothing":    {{0, Begin{}, "check: Check"}, {0, Failed{Reason: "no memory"}, "done: Finish(false)"}},
+		"a failed check changes nothing": {
+			{0, Begin{}, "check: Check"}, {0, Failed{Reason: "no memory"}, "done: Finish(false)"},
+		},
 		"a cancelled check changes nothing": {{0, Begin{}, "check: Check"}, {0, Cancel{}, "done: Finish(false)"}},
 		"a refused intent changes nothing": {
-			{0, Begin{}, "check: Check"}, {0, Done{}, "intent: WriteIntent"}, {0, Failed{Reason: "busy"}, "done: Finish(false)"},
+			{0, Begin{}, "check: Check"},
+			{0, Done{}, "intent: WriteIntent"},
+			{0, Failed{Reason: "busy"}, "done: Finish(false)"},
 		},
 		"an uncertain intent is resolved": {
 			{0, Begin{}, "check: Check"},
@@ -272,7 +280,8 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{
 				99 * s,
 				Migration{Status: "postcopy-paused"},
-				"cleanup: AbortTarget{Reason:the connection to the target was lost before it had received all guest memory} Remove",
+				"cleanup: AbortTarget{Reason:the connection to the target was lost before it had received all guest " +
+					"memory} Remove",
 			},
 			{99 * s, Done{}, "done: Finish(false)"},
 		},
@@ -286,7 +295,8 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{
 				4 * s,
 				Migration{Status: "failed"},
-				"cleanup: AbortTarget{Reason:the connection to the target was lost before it had received all guest memory} Remove",
+				"cleanup: AbortTarget{Reason:the connection to the target was lost before it had received all guest " +
+					"memory} Remove",
 			},
 		},
 		"all was copied while the store was unavailable": {
@@ -295,11 +305,19 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 		},
 		"QEMU dies before it has sent all memory": {
 			{3 * s, Decided{Theirs}, "postcopy:"},
-			{4 * s, Exited{}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
+			{
+				4 * s,
+				Exited{},
+				"done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)",
+			},
 		},
 		"QEMU dies before the store has decided": {
 			{3 * s, Exited{}, "ownership:"},
-			{3 * s, Decided{Theirs}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
+			{
+				3 * s,
+				Decided{Theirs},
+				"done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)",
+			},
 		},
 		"cancelling would lose guest memory": {
 			{3 * s, Cancel{}, "ownership:"},
@@ -349,7 +367,9 @@ func TestTargetDialoguesInPostcopy(t *testing.T) {
 			{2 * s, Migration{Status: "postcopy-paused"}, "cleanup: Remove"},
 			{2 * s, Done{}, "done: Finish(true)"},
 		}...),
-		"the stream breaks with the last pages": append(split[:3:3], exchange{2 * s, Migration{Status: "failed"}, "cleanup: Remove"}),
+		"the stream breaks with the last pages": append(split[:3:3], exchange{
+			2 * s, Migration{Status: "failed"}, "cleanup: Remove",
+		}),
 		"QEMU waits for a page that does not come": append(split[:3:3], []exchange{
 			{2 * s, Migration{Status: "postcopy-active"}, "postcopy:"},
 			{11 * s, Tick{}, "postcopy:"},
@@ -357,11 +377,21 @@ func TestTargetDialoguesInPostcopy(t *testing.T) {
 			{20 * s, Tick{}, "postcopy:"},
 			{21 * s, Tick{}, "cleanup: Remove"},
 		}...),
-		"the source's QEMU died":                append(split[:3:3], exchange{2 * s, Abort{Reason: "it died"}, "cleanup: Remove"}),
-		"the source node is lost":               append(split[:3:3], exchange{2 * s, Failed{Reason: "fenced"}, "cleanup: Remove"}),
-		"the copy completes without the switch": {{1 * s, Migration{Status: "completed"}, "precopy:"}, {1 * s, Confirmed{}, "ownership: Commit"}},
-		"the confirmation arrives first":        {{1 * s, Confirmed{}, "precopy:"}, {1 * s, Migration{Status: "completed"}, "ownership: Commit"}},
-		"the confirmation never arrives":        {{1 * s, Migration{Status: "completed"}, "precopy:"}, {2 * s, Decided{Theirs}, "settle: Reconcile"}},
+		"the source's QEMU died": append(split[:3:3], exchange{
+			2 * s, Abort{Reason: "it died"}, "cleanup: Remove",
+		}),
+		"the source node is lost": append(split[:3:3], exchange{
+			2 * s, Failed{Reason: "fenced"}, "cleanup: Remove",
+		}),
+		"the copy completes without the switch": {
+			{1 * s, Migration{Status: "completed"}, "precopy:"}, {1 * s, Confirmed{}, "ownership: Commit"},
+		},
+		"the confirmation arrives first": {
+			{1 * s, Confirmed{}, "precopy:"}, {1 * s, Migration{Status: "completed"}, "ownership: Commit"},
+		},
+		"the confirmation never arrives": {
+			{1 * s, Migration{Status: "completed"}, "precopy:"}, {2 * s, Decided{Theirs}, "settle: Reconcile"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := Target{Limit: time.Minute, NeedsConfirmation: true, PostcopyStallLimit: 10 * s}
@@ -378,7 +408,9 @@ func TestTargetDialoguesInPostcopy(t *testing.T) {
 func TestTheJournalOfRoundsIsBounded(t *testing.T) {
 	var j Journal
 	for n := 1; n <= 3*maxRounds; n++ {
-		j, _ = j.Record(time.Duration(n)*time.Second, PhasePrecopy, Progress{Round: n, Sent: int64(n * 10), Pages: int64(n), Dirty: 7})
+		j, _ = j.Record(time.Duration(n)*time.Second, PhasePrecopy, Progress{
+			Round: n, Sent: int64(n * 10), Pages: int64(n), Dirty: 7,
+		})
 	}
 	if len(j.Rounds) != maxRounds || j.Rounds[0].Round != 1 || j.Rounds[maxRounds-1].Round != 3*maxRounds-1 {
 		t.Errorf("%d rounds, from %+v to %+v", len(j.Rounds), j.Rounds[0], j.Rounds[len(j.Rounds)-1])
@@ -415,7 +447,11 @@ func TestTargetDialogues(t *testing.T) {
 		"the memory copy fails":             {{1 * ms, Migration{Status: "failed"}, "settle: Reconcile"}},
 		"QEMU dies":                         {{1 * ms, Exited{}, "settle: Reconcile"}},
 		"the source node is fenced":         {{1 * ms, Failed{Reason: "node n1 was fenced"}, "settle: Reconcile"}},
-		"the source disappears":             {{time.Minute - 1, Tick{}, "precopy:"}, {time.Minute, Tick{}, "precopy: AskSource"}, {2 * time.Minute, Tick{}, "settle: Reconcile"}},
+		"the source disappears": {
+			{time.Minute - 1, Tick{}, "precopy:"},
+			{time.Minute, Tick{}, "precopy: AskSource"},
+			{2 * time.Minute, Tick{}, "settle: Reconcile"},
+		},
 		"QEMU refuses to continue": {
 			{2 * ms, Migration{Status: "completed"}, "ownership: Commit"},
 			{3 * ms, Decided{Mine}, "cleanup: Continue"},
@@ -438,21 +474,53 @@ func TestResolveDecisions(t *testing.T) {
 		f    func() Facts
 		want Step
 	}{
-		{"source, agent restarted while copying", with(src, func(f *Facts) { f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "running", "active" }), StepAbort},
-		{"source, completed, target may still come", with(src, func(f *Facts) { f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "postmigrate", "completed" }), StepWait},
+		{
+			"source, agent restarted while copying", with(src, func(f *Facts) {
+				f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "running", "active"
+			}), StepAbort,
+		},
+		{
+			"source, completed, target may still come", with(src, func(f *Facts) {
+				f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "postmigrate", "completed"
+			}), StepWait,
+		},
 		{"source, completed, target did not come", with(src, func(f *Facts) {
 			f.Intent, f.Owner, f.QEMU, f.Migration, f.Waited = true, true, "postmigrate", "completed", time.Second
 		}), StepAbort},
 		{"source, node was off", with(src, func(f *Facts) { f.Intent, f.Owner = true, true }), StepAbort},
-		{"source, aborted, still copying", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "active" }), StepCancel},
-		{"source, aborted, sending the rest", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "device" }), StepCancel},
-		{"source, aborted, cancelling", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelling" }), StepWait},
-		{"source, aborted, cancelled", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelled" }), StepNothing},
-		{"source, aborted, paused", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "postmigrate", "completed" }), StepResume},
+		{
+			"source, aborted, still copying", with(src, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "active"
+			}), StepCancel,
+		},
+		{
+			"source, aborted, sending the rest", with(src, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "device"
+			}), StepCancel,
+		},
+		{
+			"source, aborted, cancelling", with(src, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelling"
+			}), StepWait,
+		},
+		{
+			"source, aborted, cancelled", with(src, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelled"
+			}), StepNothing,
+		},
+		{
+			"source, aborted, paused", with(src, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "postmigrate", "completed"
+			}), StepResume,
+		},
 		{"source, aborted, was paused before", with(src, func(f *Facts) {
 			f.Owner, f.Proven, f.QEMU, f.Migration, f.WasRunning = true, true, "postmigrate", "completed", false
 		}), StepNothing},
-		{"source, configuration left and returned", with(src, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "postmigrate", "completed" }), StepDestroy},
+		{
+			"source, configuration left and returned", with(src, func(f *Facts) {
+				f.Owner, f.QEMU, f.Migration = true, "postmigrate", "completed"
+			}), StepDestroy,
+		},
 		{"source, refused too often", with(src, func(f *Facts) {
 			f.Owner, f.Proven, f.QEMU, f.Migration, f.Refused = true, true, "postmigrate", "completed", maxRefused
 		}), StepDestroy},
@@ -464,41 +532,125 @@ func TestResolveDecisions(t *testing.T) {
 		{"source, aborted after the switch", with(src, func(f *Facts) {
 			f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "postcopy-paused"
 		}), StepDestroy},
-		{"source, serving pages", with(src, func(f *Facts) { f.QEMU, f.Migration = "finish-migrate", "postcopy-active" }), StepNothing},
+		{
+			"source, serving pages", with(src, func(f *Facts) {
+				f.QEMU, f.Migration = "finish-migrate", "postcopy-active"
+			}), StepNothing,
+		},
 		{"source, completed, unconfirmed", with(src, func(f *Facts) {
 			f.Intent, f.Owner, f.NeedsConfirmation, f.QEMU, f.Migration = true, true, true, "postmigrate", "completed"
 		}), StepAbort},
-		{"target, arrived, unconfirmed", with(tgt, func(f *Facts) { f.Intent, f.NeedsConfirmation, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepWait},
+		{
+			"target, arrived, unconfirmed", with(tgt, func(f *Facts) {
+				f.Intent, f.NeedsConfirmation, f.QEMU, f.Migration = true, true, "paused", "completed"
+			}), StepWait,
+		},
 		{"target, arrived, never confirmed", with(tgt, func(f *Facts) {
 			f.Intent, f.NeedsConfirmation, f.GiveUp, f.QEMU, f.Migration = true, true, true, "paused", "completed"
 		}), StepAbort},
 		{"target, post-copy", with(tgt, func(f *Facts) {
 			f.Intent, f.NeedsConfirmation, f.QEMU, f.Migration = true, true, "paused", "postcopy-active"
 		}), StepCommit},
-		{"target, post-copy, owner, not continued", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "postcopy-paused" }), StepResume},
-		{"target, fetching", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "postcopy-active" }), StepNothing},
-		{"target, post-copy and aborted", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "postcopy-active" }), StepDestroy},
-		{"target, arriving", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "inmigrate", "active" }), StepWait},
-		{"target, arriving, given up", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "inmigrate", "active", true }), StepAbort},
-		{"target, copy failed", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "inmigrate", "failed" }), StepAbort},
-		{"target, arrived", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "paused", "completed" }), StepCommit},
-		{"target, arrived, source gone", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "paused", "completed", true }), StepCommit},
-		{"target, arrived, fenced meanwhile", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.Live = true, "paused", "completed", false }), StepAbort},
+		{
+			"target, post-copy, owner, not continued", with(tgt, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "postcopy-paused"
+			}), StepResume,
+		},
+		{
+			"target, fetching", with(tgt, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "postcopy-active"
+			}), StepNothing,
+		},
+		{
+			"target, post-copy and aborted", with(tgt, func(f *Facts) {
+				f.QEMU, f.Migration = "paused", "postcopy-active"
+			}), StepDestroy,
+		},
+		{
+			"target, arriving", with(tgt, func(f *Facts) {
+				f.Intent, f.QEMU, f.Migration = true, "inmigrate", "active"
+			}), StepWait,
+		},
+		{
+			"target, arriving, given up", with(tgt, func(f *Facts) {
+				f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "inmigrate", "active", true
+			}), StepAbort,
+		},
+		{
+			"target, copy failed", with(tgt, func(f *Facts) {
+				f.Intent, f.QEMU, f.Migration = true, "inmigrate", "failed"
+			}), StepAbort,
+		},
+		{
+			"target, arrived", with(tgt, func(f *Facts) {
+				f.Intent, f.QEMU, f.Migration = true, "paused", "completed"
+			}), StepCommit,
+		},
+		{
+			"target, arrived, source gone", with(tgt, func(f *Facts) {
+				f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "paused", "completed", true
+			}), StepCommit,
+		},
+		{
+			"target, arrived, fenced meanwhile", with(tgt, func(f *Facts) {
+				f.Intent, f.QEMU, f.Migration, f.Live = true, "paused", "completed", false
+			}), StepAbort,
+		},
 		{"target, process died", with(tgt, func(f *Facts) { f.Intent = true }), StepAbort},
 		{"target, aborted", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "completed" }), StepDestroy},
-		{"target, owner, not continued", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepResume},
-		{"target, owner by other means", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "paused", "completed" }), StepDestroy},
-		{"target, owner, never arrived", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "inmigrate", "setup" }), StepDestroy},
-		{"target, owner, running", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "completed" }), StepNothing},
+		{
+			"target, owner, not continued", with(tgt, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "completed"
+			}), StepResume,
+		},
+		{
+			"target, owner by other means", with(tgt, func(f *Facts) {
+				f.Owner, f.QEMU, f.Migration = true, "paused", "completed"
+			}), StepDestroy,
+		},
+		{
+			"target, owner, never arrived", with(tgt, func(f *Facts) {
+				f.Owner, f.QEMU, f.Migration = true, "inmigrate", "setup"
+			}), StepDestroy,
+		},
+		{
+			"target, owner, running", with(tgt, func(f *Facts) {
+				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "completed"
+			}), StepNothing,
+		},
 		{"target, owner, process died", with(tgt, func(f *Facts) { f.Owner, f.Proven = true, true }), StepNothing},
-		{"source, unresponsive", with(src, func(f *Facts) { f.Intent, f.Owner, f.Unresponsive = true, true, true }), StepAbort},
-		{"source, unresponsive, aborted", with(src, func(f *Facts) { f.Owner, f.Proven, f.Unresponsive = true, true, true }), StepYank},
+		{
+			"source, unresponsive", with(src, func(f *Facts) {
+				f.Intent, f.Owner, f.Unresponsive = true, true, true
+			}), StepAbort,
+		},
+		{
+			"source, unresponsive, aborted", with(src, func(f *Facts) {
+				f.Owner, f.Proven, f.Unresponsive = true, true, true
+			}), StepYank,
+		},
 		{"source, unresponsive, moved", with(src, func(f *Facts) { f.Unresponsive = true }), StepDestroy},
-		{"source, unresponsive, may be serving pages", with(src, func(f *Facts) { f.Unresponsive, f.NeedsConfirmation = true, true }), StepWait},
-		{"target, unresponsive, arriving", with(tgt, func(f *Facts) { f.Intent, f.Unresponsive = true, true }), StepWait},
-		{"target, unresponsive, given up", with(tgt, func(f *Facts) { f.Intent, f.Unresponsive, f.GiveUp = true, true, true }), StepAbort},
+		{
+			"source, unresponsive, may be serving pages", with(src, func(f *Facts) {
+				f.Unresponsive, f.NeedsConfirmation = true, true
+			}), StepWait,
+		},
+		{
+			"target, unresponsive, arriving", with(tgt, func(f *Facts) {
+				f.Intent, f.Unresponsive = true, true
+			}), StepWait,
+		},
+		{
+			"target, unresponsive, given up", with(tgt, func(f *Facts) {
+				f.Intent, f.Unresponsive, f.GiveUp = true, true, true
+			}), StepAbort,
+		},
 		{"target, unresponsive, aborted", with(tgt, func(f *Facts) { f.Unresponsive = true }), StepDestroy},
-		{"target, unresponsive, owner", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.Unresponsive = true, true, true }), StepWait},
+		{
+			"target, unresponsive, owner", with(tgt, func(f *Facts) {
+				f.Owner, f.Proven, f.Unresponsive = true, true, true
+			}), StepWait,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := Resolve(c.f())
@@ -524,7 +676,10 @@ func with(f Facts, change func(*Facts)) func() Facts {
 func TestResolveNeverResumesWithoutProof(t *testing.T) {
 	bools := []bool{false, true}
 	states := []string{"", "running", "paused", "inmigrate", "finish-migrate", "postmigrate", "io-error"}
-	migrations := []string{"", "setup", "active", "device", "completed", "failed", "cancelling", "cancelled", "postcopy-active", "postcopy-paused"}
+	migrations := []string{
+		"", "setup", "active", "device", "completed", "failed", "cancelling", "cancelled", "postcopy-active",
+		"postcopy-paused",
+	}
 	n := 0
 	for _, role := range []Role{RoleSource, RoleTarget} {
 		for bits := range 1 << 8 {
@@ -533,11 +688,13 @@ func TestResolveNeverResumesWithoutProof(t *testing.T) {
 					bit := func(i int) bool { return bools[bits>>i&1] }
 					f := Facts{
 						Role: role, QEMU: q, Migration: m,
-						Intent: bit(0), Owner: bit(1), Proven: bit(2), Live: bit(3), GiveUp: bit(4), WasRunning: bit(5), NeedsConfirmation: bit(6), Unresponsive: bit(7),
+						Intent: bit(0), Owner: bit(1), Proven: bit(2), Live: bit(3), GiveUp: bit(4), WasRunning: bit(5),
+						NeedsConfirmation: bit(6), Unresponsive: bit(7),
 					}
 					d := Resolve(f)
 					n++
-					mayResume := f.Owner && !f.Intent && (f.Proven || role == RoleSource && q != "postmigrate" && !(f.NeedsConfirmation && m == "failed"))
+					mayResume := f.Owner && !f.Intent && (f.Proven || role == RoleSource && q != "postmigrate" &&
+						!(f.NeedsConfirmation && m == "failed"))
 					if d.Step == StepResume && !mayResume {
 						t.Errorf("%+v: resume", f)
 					}
@@ -545,7 +702,8 @@ func TestResolveNeverResumesWithoutProof(t *testing.T) {
 					if d.Step == StepResume && role == RoleSource && split {
 						t.Errorf("%+v: resumes a source after the switch", f)
 					}
-					if d.Step == StepCommit && !(f.Intent && f.Live && (m == "completed" && !f.NeedsConfirmation || split) && q != "") {
+					if d.Step == StepCommit &&
+						!(f.Intent && f.Live && (m == "completed" && !f.NeedsConfirmation || split) && q != "") {
 						t.Errorf("%+v: commit", f)
 					}
 					if d.Step == StepDestroy && q == "running" && f.Owner {
@@ -588,7 +746,9 @@ func TestLocalDisksAreMirroredFirstAndCompletedWhilePaused(t *testing.T) {
 			{6 * ms, Failed{Reason: "No space left on device"}, "settle: Reconcile"},
 			{7 * ms, Reconciled{Verdict: VerdictHere}, "done: Finish(false)"},
 		}},
-		"a mirror fails during the memory copy": {ready, []exchange{{5 * ms, Failed{Reason: "Input/output error"}, "settle: SlowCopy Reconcile"}}},
+		"a mirror fails during the memory copy": {
+			ready, []exchange{{5 * ms, Failed{Reason: "Input/output error"}, "settle: SlowCopy Reconcile"}},
+		},
 		"the mirrors stall": {begin, []exchange{
 			{30 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},
 			{119 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},

@@ -75,7 +75,9 @@ func (m meter) record(now time.Duration, p Progress) (_ meter, period Period, en
 		return m, period, false
 	}
 	copied := p.Copied - m.start.Copied
-	period = Period{Copied: copied, Dirtied: p.Remaining - m.start.Remaining + copied, Left: p.Remaining, Took: now - m.began}
+	period = Period{
+		Copied: copied, Dirtied: p.Remaining - m.start.Remaining + copied, Left: p.Remaining, Took: now - m.began,
+	}
 	valid := m.start.Round > 0 && (!stalled || m.stalled)
 	if valid && (copied <= 0 || m.gap > period.Took/4 || 2*copied < m.start.Remaining && period.Took < longPeriod) {
 		return m, period, false // too short to judge

@@ -100,9 +100,13 @@ func Resolve(f Facts) Decision {
 	case !f.Owner && f.QEMU == "":
 		return Decision{StepNothing, VerdictMoved, "the guest belongs to another node"}
 	case !f.Owner && f.Role == RoleSource && postcopying(f.Migration):
-		return Decision{StepNothing, VerdictPostcopy, "the guest belongs to another node and is fetching its memory from this node"}
+		return Decision{
+			StepNothing, VerdictPostcopy, "the guest belongs to another node and is fetching its memory from this node",
+		}
 	case !f.Owner:
-		return Decision{Step: StepDestroy, Reason: "the guest belongs to another node; its local process must never run again"}
+		return Decision{
+			Step: StepDestroy, Reason: "the guest belongs to another node; its local process must never run again",
+		}
 	case f.QEMU == "":
 		return Decision{StepNothing, VerdictStopped, "the guest belongs to this node and has no process"}
 	default:
@@ -117,9 +121,15 @@ func resolveUnresponsive(f Facts) Decision {
 	case f.Intent && (f.Role == RoleSource || f.GiveUp || !f.Live):
 		return Decision{Step: StepAbort, Reason: "QEMU does not respond; the guest stays on the source"}
 	case !f.Intent && !f.Owner && (f.Role == RoleTarget || !f.NeedsConfirmation):
-		return Decision{Step: StepDestroy, Reason: "the guest belongs to another node; its unresponsive local process must never run again"}
+		return Decision{
+			Step:   StepDestroy,
+			Reason: "the guest belongs to another node; its unresponsive local process must never run again",
+		}
 	case !f.Intent && f.Owner && f.Role == RoleSource:
-		return Decision{Step: StepYank, Reason: "QEMU is blocked on the target and does not respond; closing the migration connection"}
+		return Decision{
+			Step:   StepYank,
+			Reason: "QEMU is blocked on the target and does not respond; closing the migration connection",
+		}
 	default:
 		return Decision{Step: StepWait, Reason: "QEMU does not respond"}
 	}
@@ -139,11 +149,18 @@ func resolveSource(f Facts) Decision {
 func resolveTarget(f Facts) Decision {
 	switch {
 	case f.QEMU == "":
-		return Decision{Step: StepAbort, Reason: "this node has no process for the incoming guest; the guest stays on the source"}
+		return Decision{
+			Step: StepAbort, Reason: "this node has no process for the incoming guest; the guest stays on the source",
+		}
 	case !f.Live:
-		return Decision{Step: StepAbort, Reason: "this node was fenced during the migration; the guest stays on the source"}
+		return Decision{
+			Step: StepAbort, Reason: "this node was fenced during the migration; the guest stays on the source",
+		}
 	case f.Migration == "completed" && f.NeedsConfirmation && !f.GiveUp:
-		return Decision{Step: StepWait, Reason: "the guest state was received; waiting for the source to confirm that it cannot resume the guest"}
+		return Decision{
+			Step:   StepWait,
+			Reason: "the guest state was received; waiting for the source to confirm that it cannot resume the guest",
+		}
 	case f.Migration == "completed" && !f.NeedsConfirmation || postcopying(f.Migration):
 		return Decision{Step: StepCommit, Reason: "the guest state was received; this node is taking ownership"}
 	case f.Migration == "failed" || f.Migration == "" || f.GiveUp:
@@ -163,16 +180,25 @@ func resolveOwn(f Facts) Decision {
 	case f.Migration == "cancelling":
 		return Decision{Step: StepWait, Reason: "QEMU is stopping the transfer"}
 	case postcopying(f.Migration) && f.Role == RoleSource && f.QEMU != "running":
-		return Decision{Step: StepDestroy, Reason: "a post-copy migration had started, and QEMU cannot resume the guest on this node"}
+		return Decision{
+			Step:   StepDestroy,
+			Reason: "a post-copy migration had started, and QEMU cannot resume the guest on this node",
+		}
 	case postcopying(f.Migration) && f.Proven && (f.QEMU == "running" || !f.WasRunning):
-		return Decision{StepNothing, VerdictPostcopy, "the guest is running on this node and fetching its memory from the source"}
+		return Decision{
+			StepNothing, VerdictPostcopy, "the guest is running on this node and fetching its memory from the source",
+		}
 	case f.QEMU == "running":
 		return Decision{StepNothing, VerdictHere, "the guest is running on this node"}
 	case f.Role == RoleTarget && f.Migration != "completed" && !postcopying(f.Migration):
 		return Decision{Step: StepDestroy, Reason: "the guest state was not received completely"}
 	// a switch to post-copy can also end in "failed"
-	case !f.Proven && (f.QEMU == "postmigrate" || f.Role == RoleTarget || f.NeedsConfirmation && f.Migration == "failed"):
-		return Decision{Step: StepDestroy, Reason: "another node may have run the guest in the meantime; the local memory state is stale"}
+	case !f.Proven &&
+		(f.QEMU == "postmigrate" || f.Role == RoleTarget || f.NeedsConfirmation && f.Migration == "failed"):
+		return Decision{
+			Step:   StepDestroy,
+			Reason: "another node may have run the guest in the meantime; the local memory state is stale",
+		}
 	case !f.WasRunning:
 		return Decision{StepNothing, VerdictHere, "the guest is on this node and remains paused"}
 	case f.Refused >= maxRefused:

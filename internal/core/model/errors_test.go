@@ -20,7 +20,8 @@ func TestAnErrorKeepsItsKindAndItsTextBetweenProcesses(t *testing.T) {
 		}
 	}
 	other := errors.New("without a kind")
-	if got := model.FromKind(model.KindOf(other), other.Error()); model.KindOf(got) != "" || got.Error() != other.Error() {
+	if got := model.FromKind(model.KindOf(other), other.Error()); model.KindOf(got) != "" ||
+		got.Error() != other.Error() {
 		t.Errorf("%v became %v of kind %q", other, got, model.KindOf(got))
 	}
 }

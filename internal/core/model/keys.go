@@ -31,17 +31,21 @@ const (
 	HACheckKey        = "ha/check"    // a number; changing it makes all nodes refresh that record
 	HAHistoryPrefix   = "ha/history/" // + name: when the node was unresponsive
 	// + name: when the node was last removed from Ceph's blocklist, in Unix nanoseconds
-	HAServedPrefix          = "ha/served/"
-	HAModeKey               = "ha/mode"             // whether HA is disarmed
-	HAFenceTestPrefix       = "ha/rehearsal/"       // + name: []core/fence.TestResult
-	ReplicationPrefix       = "replication/"        // + id: ReplicationState
-	FailoverPrefix          = "failover/"           // + vmid + "/" + the lost node: Failover
-	LeftPrefix              = "left/"               // + vmid + "/" + the lost node: the configuration lines that a guest was recovered without
-	BackupJobPrefix         = "backup-job/"         // the plans of backup jobs and the nodes' progress; see agent/backup/backupjobs
-	StorageUsePrefix        = "storage-use/"        // + name: the storages on which a node's tasks are creating volumes
-	BackupChangePrefix      = "backup/change/"      // + storage: written after a shared repository has changed; the writer's name
-	BackupMaintenancePrefix = "backup/maintenance/" // + storage [+ "/" + name]: when it was last maintained, and the lock
-	AppliedPrefix           = "applied/"            // internal to the store: committed transactions
+	HAServedPrefix    = "ha/served/"
+	HAModeKey         = "ha/mode"       // whether HA is disarmed
+	HAFenceTestPrefix = "ha/rehearsal/" // + name: []core/fence.TestResult
+	ReplicationPrefix = "replication/"  // + id: ReplicationState
+	FailoverPrefix    = "failover/"     // + vmid + "/" + the lost node: Failover
+	// + vmid + "/" + the lost node: the configuration lines that a guest was recovered without
+	LeftPrefix = "left/"
+	// the plans of backup jobs and the nodes' progress; see agent/backup/backupjobs
+	BackupJobPrefix  = "backup-job/"
+	StorageUsePrefix = "storage-use/" // + name: the storages on which a node's tasks are creating volumes
+	// + storage: written after a shared repository has changed; the writer's name
+	BackupChangePrefix = "backup/change/"
+	// + storage [+ "/" + name]: when it was last maintained, and the lock
+	BackupMaintenancePrefix = "backup/maintenance/"
+	AppliedPrefix           = "applied/" // internal to the store: committed transactions
 )
 
 // Cluster is the record written by `sauh cluster create`.

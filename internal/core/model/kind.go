@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// GuestKind is a kind of guest. Its value is the directory below nodes/NODE that holds the configurations of such guests.
-// The methods treat the zero value as VM.
+// GuestKind is a kind of guest. Its value is the directory below nodes/NODE that holds the configurations of such
+// guests. The methods treat the zero value as VM.
 type GuestKind string
 
 // The kinds of guests. They share one range of IDs.

@@ -33,8 +33,8 @@ func (c *Config) Create(h Host, name, kind string, p Params) (*Config, error) {
 	case !slices.Contains([]string{Bridge, Bond, VLAN, Eth, Alias}, kind):
 		return nil, model.Invalidf("type", "%q is not supported; use bridge, bond, vlan, eth or alias", kind)
 	case isAlias != (kind == Alias), isAlias && (!hasDevice || !isLabel(label) || len(name) > maxName):
-		return nil, model.Invalidf("iface", "an alias, and only that, is named after an existing interface, a colon and "+
-			"a number, as in eth0:1, with at most %d characters", maxName)
+		return nil, model.Invalidf("iface", "an alias, and only that, is named after an existing interface, "+
+			"a colon and a number, as in eth0:1, with at most %d characters", maxName)
 	case defined:
 		return nil, model.Invalidf("iface", "interface already exists")
 	case running != "" && running != kind:
@@ -43,7 +43,8 @@ func (c *Config) Create(h Host, name, kind string, p Params) (*Config, error) {
 		return nil, model.Invalidf("iface", "ifupdown2 treats a name such as %s as a VLAN; use another name", name)
 	}
 	if _, tag := splitVLAN(device); tag == 0 && strings.Contains(name, ".") {
-		return nil, model.Invalidf("iface", "a dot must be followed by a VLAN ID between 1 and %d, as in bond0.20", maxVLAN)
+		return nil, model.Invalidf("iface", "a dot must be followed by a VLAN ID between 1 and %d, as in bond0.20",
+			maxVLAN)
 	}
 	return c.edit(h, Interface{Name: name, Kind: kind, Method: "manual"}, p)
 }
@@ -59,7 +60,8 @@ func (c *Config) Update(h Host, name, kind string, p Params) (*Config, error) {
 		return nil, err
 	}
 	if kind != "" && kind != old.Kind {
-		return nil, model.Invalidf("type", "%s has type %s; to change the type, remove it and create it again", name, old.Kind)
+		return nil, model.Invalidf("type", "%s has type %s; to change the type, remove it and create it again",
+			name, old.Kind)
 	}
 	return c.edit(h, old, p)
 }
@@ -87,8 +89,9 @@ func checkStrays(before, after *Config, name string) error {
 	all := after.Interfaces()
 	for _, old := range before.Interfaces() {
 		if next, _ := named(all, old.Name); old.Name != name && !reflect.DeepEqual(old.settings(), next.settings()) {
-			return model.Invalidf("iface", "/etc/network/interfaces has options directly after the auto line of %s; move "+
-				"them into a stanza first", name)
+			return model.Invalidf("iface",
+				"/etc/network/interfaces has options directly after the auto line of %s; move them into a stanza first",
+				name)
 		}
 	}
 	return nil
@@ -117,13 +120,15 @@ func (c *Config) editable(h Host, name string) error {
 	case i.File != "":
 		return sourced("iface", i)
 	case i.Kind == Loopback || i.Kind == Unknown:
-		return model.Invalidf("iface", "Sauh does not edit interfaces like %s; edit /etc/network/interfaces instead", name)
+		return model.Invalidf("iface", "Sauh does not edit interfaces like %s; edit /etc/network/interfaces instead",
+			name)
 	}
 	return nil
 }
 
 func sourced(key string, i Interface) error {
-	return model.Invalidf(key, "%s is defined in %s; edit that file, or move its stanza to /etc/network/interfaces", i.Name, i.File)
+	return model.Invalidf(key, "%s is defined in %s; edit that file, or move its stanza to /etc/network/interfaces",
+		i.Name, i.File)
 }
 
 func (c *Config) edit(h Host, old Interface, p Params) (*Config, error) {
@@ -143,7 +148,8 @@ func (c *Config) edit(h Host, old Interface, p Params) (*Config, error) {
 		return nil, err
 	}
 	if got, _ := next.Interface(old.Name); got.Autostart != want.Autostart {
-		return nil, model.Invalidf("autostart", "%s is started by \"auto all\" or by a sourced file; edit that line instead", old.Name)
+		return nil, model.Invalidf("autostart",
+			"%s is started by \"auto all\" or by a sourced file; edit that line instead", old.Name)
 	}
 	if err := newProblem(h, c, next, old.Name); err != nil {
 		return nil, err
@@ -204,7 +210,9 @@ func (i Interface) options() []option {
 			aware = "yes"
 		}
 		return []option{
-			{[]string{"bridge-ports"}, ports}, {[]string{"bridge-vlan-aware"}, aware}, {[]string{"bridge-vids"}, i.VIDs},
+			{[]string{"bridge-ports"}, ports},
+			{[]string{"bridge-vlan-aware"}, aware},
+			{[]string{"bridge-vids"}, i.VIDs},
 		}
 	case Bond:
 		return []option{
@@ -268,7 +276,8 @@ func (c *Config) setAutostart(name string, on bool) {
 		if !l.starts() || l.file != "" || !slices.Contains(l.words[1:], name) {
 			continue
 		}
-		if rest := slices.DeleteFunc(slices.Clone(l.words[1:]), func(w string) bool { return w == name }); len(rest) > 0 {
+		if rest := slices.DeleteFunc(slices.Clone(l.words[1:]),
+			func(w string) bool { return w == name }); len(rest) > 0 {
 			c.replace(i, append([]string{l.words[0]}, rest...)...)
 		} else {
 			c.delete(i, i+1)
@@ -453,6 +462,8 @@ func (c *Config) MoveToBridge(h Host, nic, bridge, mac string) (*Config, error) 
 
 // ofDevice reports whether an option configures the device and not its addresses.
 func (l line) ofDevice() bool {
-	return slices.ContainsFunc([]string{"bond-", "slaves", "vlan-", "link-", "ethernet-", "offload-", "mtu", "hwaddress"},
+	return slices.ContainsFunc([]string{
+		"bond-", "slaves", "vlan-", "link-", "ethernet-", "offload-", "mtu", "hwaddress",
+	},
 		func(prefix string) bool { return strings.HasPrefix(l.key(), prefix) })
 }

@@ -26,11 +26,13 @@ func FuzzInterfaces(f *testing.F) {
 		reread := func(edited *netconf.Config, name string) *netconf.Config {
 			again := testutil.Value(netconf.Parse(edited.String(), nil))(t)
 			if !reflect.DeepEqual(again.Interfaces(), edited.Interfaces()) {
-				t.Fatalf("%q became %q, which is read as\n%+v, want\n%+v", text, edited, again.Interfaces(), edited.Interfaces())
+				t.Fatalf("%q became %q, which is read as\n%+v, want\n%+v",
+					text, edited, again.Interfaces(), edited.Interfaces())
 			}
 			for _, old := range c.Interfaces() {
 				i, kept := again.Interface(old.Name)
-				if old.Name != name && (!kept || !slices.Equal(i.Addresses, old.Addresses) || i.Autostart != old.Autostart) {
+				if old.Name != name &&
+					(!kept || !slices.Equal(i.Addresses, old.Addresses) || i.Autostart != old.Autostart) {
 					t.Errorf("%q became %q, where %+v is %+v", text, edited, old, i)
 				}
 			}

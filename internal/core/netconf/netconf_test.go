@@ -26,7 +26,9 @@ func sample(t testing.TB) string {
 
 func parse(text string) *netconf.Config {
 	c, err := netconf.Parse(text, func(string, string, bool) ([]netconf.Source, error) {
-		return []netconf.Source{{Name: "/etc/network/interfaces.d/san", Text: "auto san\niface san\n bridge-ports ens9"}}, nil
+		return []netconf.Source{
+			{Name: "/etc/network/interfaces.d/san", Text: "auto san\niface san\n bridge-ports ens9"},
+		}, nil
 	})
 	if err != nil {
 		panic(err)
@@ -94,18 +96,21 @@ func TestInterfacesAreReadInEverySpelling(t *testing.T) {
 			Addresses: []netip.Prefix{netip.MustParsePrefix("192.0.2.11/24"), netip.MustParsePrefix("2001:db8::11/64")},
 			Gateways:  []netip.Addr{netip.MustParseAddr("192.0.2.1")},
 			Options: []string{
-				"broadcast 192.0.2.255", "dns-nameservers 192.0.2.1", "post-up ip route add 198.51.100.0/24 via 192.0.2.2",
+				"broadcast 192.0.2.255", "dns-nameservers 192.0.2.1",
+				"post-up ip route add 198.51.100.0/24 via 192.0.2.2",
 			},
 		},
 		{Name: "eno2", Kind: "eth", Autostart: true, Method: "manual"},
 		{
-			Name: "vmbr0", Kind: "bridge", Autostart: true, Method: "manual", Ports: []string{"eno2"}, Comment: "guests",
+			Name: "vmbr0", Kind: "bridge", Autostart: true, Method: "manual", Ports: []string{"eno2"},
+			Comment: "guests",
 			Options: []string{"bridge_stp off"},
 		},
 	}
 	text := sample(t)
 	for _, variant := range []string{
-		text, strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r"), "\ufeff" + strings.TrimSpace(text),
+		text, strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r"),
+		"\ufeff" + strings.TrimSpace(text),
 	} {
 		if d := diff(want, parse(variant).Interfaces()); d != "" {
 			t.Error(d)
@@ -120,24 +125,29 @@ func TestAnEditChangesOnlyItsLines(t *testing.T) {
 		"create vmbr1 bridge; remove vmbr1":       nil,
 		"set eno1 cidr=192.0.2.12/24":             {"192.0.2.11\n    netmask 255.255.255.0", "192.0.2.12/24"},
 		"set eno1 cidr=": {
-			"inet static\n    address 192.0.2.11\n    netmask 255.255.255.0\n    broadcast 192.0.2.255\n    gateway 192.0.2.1",
+			"inet static\n    address 192.0.2.11\n    netmask 255.255.255.0\n    broadcast 192.0.2.255\n" +
+				"    gateway 192.0.2.1",
 			"inet manual",
 		},
-		"set eno1 mtu=9000":    {"via 192.0.2.2\n", "via 192.0.2.2\n    mtu 9000\n", "netmask 64\n", "netmask 64\n    mtu 9000\n"},
+		"set eno1 mtu=9000": {
+			"via 192.0.2.2\n", "via 192.0.2.2\n    mtu 9000\n", "netmask 64\n", "netmask 64\n    mtu 9000\n",
+		},
 		"set eno2 autostart=0": {"auto lo eno2", "auto lo"},
 		"set vmbr0 bridge_ports=ens7 mtu=9000 comments=": {
-			"eno2\n\tbridge_stp   off\n#guests\n", "ens7\n\tbridge_stp   off\n\tmtu 9000\n\niface ens7 inet manual\n\tmtu 9000\n",
+			"eno2\n\tbridge_stp   off\n#guests\n",
+			"ens7\n\tbridge_stp   off\n\tmtu 9000\n\niface ens7 inet manual\n\tmtu 9000\n",
 		},
 		"set vmbr0 address=10.0.0.1 netmask=255.0.0.0 cidr6=fd00::1/64": {
 			"vmbr0 inet manual", "vmbr0 inet static", "#guests", "\taddress 10.0.0.1/8\n\taddress fd00::1/64\n#guests",
 		},
 		"create bond0 bond slaves=ens5,ens6 bond_mode=802.3ad bond_xmit_hash_policy=layer3+4; " +
-			"set bond0 bond_mode=active-backup bond-primary=ens5; create bond0.20 vlan autostart=1 cidr=10.9.2.11/24; " +
-			"create vmbr1 bridge bridge_ports=bond0 bridge_vlan_aware=1": {
+			"set bond0 bond_mode=active-backup bond-primary=ens5; create bond0.20 vlan autostart=1 " +
+			"cidr=10.9.2.11/24; create vmbr1 bridge bridge_ports=bond0 bridge_vlan_aware=1": {
 			"#guests\n", "#guests\n\niface bond0 inet manual\n\tbond-slaves ens5 ens6\n\tbond-mode active-backup\n" +
 				"\tbond-miimon 100\n\tbond-primary ens5\n\niface ens5 inet manual\n\niface ens6 inet manual\n\n" +
 				"auto bond0.20\niface bond0.20 inet static\n\taddress 10.9.2.11/24\n\n" +
-				"iface vmbr1 inet manual\n\tbridge-ports bond0\n\tbridge-vlan-aware yes\n\tbridge-vids 2-4094\n" + bridge,
+				"iface vmbr1 inet manual\n\tbridge-ports bond0\n\tbridge-vlan-aware yes\n\tbridge-vids 2-4094\n" +
+				bridge,
 		},
 	} {
 		for _, eol := range []string{"\n", "\r\n"} {
@@ -160,7 +170,8 @@ func TestABridgeTakesOverTheSettingsOfANIC(t *testing.T) {
 		t.Error(d)
 	}
 	old.Name, old.Kind, old.Ports = "vmbr1", "bridge", []string{"eno1"}
-	old.Options = append(old.Options, "bridge-stp off", "bridge-fd 0", "bridge-ports-condone-regex ^(tap|veth)[0-9]+i[0-9]+$",
+	old.Options = append(old.Options, "bridge-stp off", "bridge-fd 0",
+		"bridge-ports-condone-regex ^(tap|veth)[0-9]+i[0-9]+$",
 		"hwaddress 02:00:00:00:00:01")
 	if d := diff(old, bridge); d != "" {
 		t.Error(d)
@@ -169,48 +180,56 @@ func TestABridgeTakesOverTheSettingsOfANIC(t *testing.T) {
 
 func TestInvalidInputIsRefusedByField(t *testing.T) {
 	for script, want := range map[string]string{
-		"create vmbr0 bridge":                                                "iface: interface already exists",
-		"create a234567890123456 bridge":                                     "iface: \"a234567890123456\" is not a valid",
-		"create a\nb bridge":                                                 "iface: \"a\\nb\" is not a valid",
-		"create tap100i1 bridge":                                             "iface: the name tap100i1 is reserved",
-		"create ens5 bridge":                                                 "iface: ens5 already exists",
-		"create br.5 bridge":                                                 "iface: ifupdown2 treats",
-		"create vmbr1 OVSBridge":                                             "type: ",
-		"create vmbr1 bridge ovs_tag=5":                                      "ovs_tag: this setting is not supported",
-		"create vmbr1 bridge slaves=ens5":                                    "slaves: applies only to a bond",
-		"create vmbr1 bridge bridge_ports=ens8":                              "bridge_ports: vmbr1 uses ens8",
-		"create vmbr1 bridge bridge_ports=eno2":                              "bridge_ports: eno2 cannot be part of both",
-		"create vmbr1 bridge bridge_ports=ens9":                              "bridge_ports: ens9 cannot be part of both",
-		"create vmbr1 bridge bridge_ports=eno1":                              "bridge_ports: eno1 cannot both have an address",
-		"create vmbr1 bridge bridge_ports=vmbr0":                             "bridge_ports: vmbr0 has type bridge",
-		"create vmbr1 bridge bridge_ports=vmbr1.5":                           "bridge_ports: vmbr1 would be built on itself",
+		"create vmbr0 bridge": "iface: interface already exists",
+		"create a234567890123456 bridge": "iface: \"a234567890123456\" is not " +
+			"a valid",
+		"create a\nb bridge":                    "iface: \"a\\nb\" is not a valid",
+		"create tap100i1 bridge":                "iface: the name tap100i1 is reserved",
+		"create ens5 bridge":                    "iface: ens5 already exists",
+		"create br.5 bridge":                    "iface: ifupdown2 treats",
+		"create vmbr1 OVSBridge":                "type: ",
+		"create vmbr1 bridge ovs_tag=5":         "ovs_tag: this setting is not supported",
+		"create vmbr1 bridge slaves=ens5":       "slaves: applies only to a bond",
+		"create vmbr1 bridge bridge_ports=ens8": "bridge_ports: vmbr1 uses ens8",
+		"create vmbr1 bridge bridge_ports=eno2": "bridge_ports: " +
+			"eno2 cannot be part of both",
+		"create vmbr1 bridge bridge_ports=ens9": "bridge_ports: " +
+			"ens9 cannot be part of both",
+		"create vmbr1 bridge bridge_ports=eno1": "bridge_ports: eno1 cannot both have " +
+			"an address",
+		"create vmbr1 bridge bridge_ports=vmbr0": "bridge_ports: vmbr0 has type bridge",
+		"create vmbr1 bridge bridge_ports=vmbr1.5": "bridge_ports: vmbr1 would be built " +
+			"on itself",
 		"create vmbr1 bridge bridge_vlan_aware=1 bridge_vids=9-5":            "bridge_vids: \"9-5\"",
 		"create bond0 bond slaves=ens5 bond_mode=balance-slb":                "bond_mode: ",
 		"create b0 bond slaves=ens5 bond_mode=balance-tlb bond-primary=ens6": "bond-primary: the primary",
-		"create ens5.4095 vlan":                                              "iface: the VLAN ID",
-		"create ens5.5 vlan vlan-id=6":                                       "vlan-id: the name ens5.5 implies",
-		"create vlan5 vlan":                                                  "vlan-raw-device: specify",
-		"create ens5.5 vlan mtu=9000":                                        "mtu: the MTU 9000 of ens5.5 exceeds",
-		"create ens5.5 vlan; create vlan5 vlan vlan-raw-device=ens5":         "vlan-id: ens5.5 and vlan5",
-		"set eno2 cidr=10.0.0.1/8":                                           "cidr: eno2 cannot both",
-		"set ens5 cidr=192.0.2.99/24":                                        "cidr: 192.0.2.99 is an address of node n2",
-		"set ens5 cidr=10.0.0.1":                                             "cidr: \"10.0.0.1\" is not a valid",
-		"set ens5 cidr6=10.0.0.1/8":                                          "cidr6: ",
-		"set ens5 address=10.0.0.1 netmask=255.0.255.0":                      "netmask: ",
-		"set ens5 cidr=10.0.0.2/8 gateway=10.0.0.1":                          "gateway: eno1 and ens5 would both",
-		"create ens8:1 alias":                                                "iface: an alias",
-		"create eno1:x alias":                                                "iface: an alias",
-		"create eno1:1 bridge":                                               "iface: an alias",
-		"set ens5 mtu=100":                                                   "mtu: ",
-		"set ens5 comments=a\rup":                                            "comments: use text without",
-		"set ens5 comments=a\\":                                              "comments: remove \\",
-		"set ens5 comments6=${x}":                                            "comments6: remove ${",
-		"set san mtu=1400":                                                   "iface: san is defined in /etc/network/interfaces.d/san",
-		"set lo mtu=1400":                                                    "iface: Sauh does not edit",
-		"set vmbr0 bridge_vlan_aware=1":                                      "bridge_vlan_aware: running guests use vmbr0 (tap100i0)",
-		"remove vmbr0":                                                       "iface: running guests use vmbr0",
-		"remove eno2":                                                        "iface: eno2 is used by vmbr0",
-		"remove vmbr9":                                                       "iface: interface does not exist",
+		"create ens5.4095 vlan":                                      "iface: the VLAN ID",
+		"create ens5.5 vlan vlan-id=6":                               "vlan-id: the name ens5.5 implies",
+		"create vlan5 vlan":                                          "vlan-raw-device: specify",
+		"create ens5.5 vlan mtu=9000":                                "mtu: the MTU 9000 of ens5.5 exceeds",
+		"create ens5.5 vlan; create vlan5 vlan vlan-raw-device=ens5": "vlan-id: ens5.5 and vlan5",
+		"set eno2 cidr=10.0.0.1/8":                                   "cidr: eno2 cannot both",
+		"set ens5 cidr=192.0.2.99/24": "cidr: 192.0.2.99 is an address of " +
+			"node n2",
+		"set ens5 cidr=10.0.0.1":                        "cidr: \"10.0.0.1\" is not a valid",
+		"set ens5 cidr6=10.0.0.1/8":                     "cidr6: ",
+		"set ens5 address=10.0.0.1 netmask=255.0.255.0": "netmask: ",
+		"set ens5 cidr=10.0.0.2/8 gateway=10.0.0.1":     "gateway: eno1 and ens5 would both",
+		"create ens8:1 alias":                           "iface: an alias",
+		"create eno1:x alias":                           "iface: an alias",
+		"create eno1:1 bridge":                          "iface: an alias",
+		"set ens5 mtu=100":                              "mtu: ",
+		"set ens5 comments=a\rup":                       "comments: use text without",
+		"set ens5 comments=a\\":                         "comments: remove \\",
+		"set ens5 comments6=${x}":                       "comments6: remove ${",
+		"set san mtu=1400": "iface: san is defined in " +
+			"/etc/network/interfaces.d/san",
+		"set lo mtu=1400": "iface: Sauh does not edit",
+		"set vmbr0 bridge_vlan_aware=1": "bridge_vlan_aware: " +
+			"running guests use vmbr0 (tap100i0)",
+		"remove vmbr0": "iface: running guests use vmbr0",
+		"remove eno2":  "iface: eno2 is used by vmbr0",
+		"remove vmbr9": "iface: interface does not exist",
 	} {
 		c := parse(sample(t))
 		if _, err := run(c, script); !errors.Is(err, model.ErrInvalid) || !strings.HasPrefix(err.Error(), want) {
@@ -224,14 +243,20 @@ func TestInvalidInputIsRefusedByField(t *testing.T) {
 
 func TestSuspiciousButValidInputIsStagedWithNote(t *testing.T) {
 	for _, c := range [][3]string{ // the edit, a part of the file, and a part of the only note
-		{"set eno1 cidr=192.0.2.10/32; create vmbr1 bridge cidr=192.0.2.10/32", "vmbr1 inet static\n\taddress 192.0.2.10/32"},
+		{
+			"set eno1 cidr=192.0.2.10/32; create vmbr1 bridge cidr=192.0.2.10/32",
+			"vmbr1 inet static\n\taddress 192.0.2.10/32",
+		},
 		{"create vmbr1 bridge cidr=192.0.2.11/32", "address 192.0.2.11/32"},
 		{"set ens5 cidr=192.0.2.11/25", "address 192.0.2.11/25", "eno1 and ens5 both have"},
 		{"set ens5 cidr=10.0.0.0/24", "address 10.0.0.0/24", "network or broadcast"},
 		{"set eno1 cidr=10.0.0.2/8", "gateway 192.0.2.1", "outside the subnet"},
 		{"set ens5 gateway6=fe80::1", "gateway fe80::1"},
 		{"set ens5 gateway6=fd00::1", "gateway fd00::1", "no static address"},
-		{"create eno1:1 alias cidr=10.0.0.2/8 autostart=1", "auto eno1:1\niface eno1:1 inet static\n\taddress 10.0.0.2/8"},
+		{
+			"create eno1:1 alias cidr=10.0.0.2/8 autostart=1",
+			"auto eno1:1\niface eno1:1 inet static\n\taddress 10.0.0.2/8",
+		},
 		{"create ens8 eth; create vmbr1 bridge bridge_ports=ens8", "bridge-ports ens8", "no NIC ens8"},
 		{"create b0 bond", "bond-slaves none", "has no NICs"},
 		{"create b0 bond slaves=ens5,ens5; create b1 bond slaves=b0,ens6", "bond-slaves ens5\n"},
@@ -283,8 +308,9 @@ func TestAHandWrittenAddressOfAPeerIsNotApplied(t *testing.T) {
 
 func TestAVLANThatItsBridgeDoesNotCarryIsNoted(t *testing.T) {
 	for tag, want := range map[string]int{"1": 0, "10": 0, "11": 1, "150": 0, "200": 1} {
-		c := mustRun(t, parse(sample(t)), "create vmbr1 bridge bridge_ports=ens5 bridge_vlan_aware=1 bridge_vids=10,100-199; "+
-			"create vmbr1."+tag+" vlan autostart=1")
+		c := mustRun(t, parse(sample(t)),
+			"create vmbr1 bridge bridge_ports=ens5 bridge_vlan_aware=1 bridge_vids=10,100-199; create vmbr1."+tag+
+				" vlan autostart=1")
 		if notes := c.Notes(host()); len(notes) != want {
 			t.Errorf("VLAN %s: got %q", tag, notes)
 		}
@@ -332,7 +358,8 @@ func TestAnyFileSurvivesAnEdit(t *testing.T) {
 		}
 		name := rapid.SampledFrom([]string{"eno1", "ens5", "vmbr0"}).Draw(t, "name")
 		setting := rapid.SampledFrom([]string{
-			"cidr=10.1.1.1/24", "cidr6=fd00::1/64", "mtu=1300", "comments=x", "comments6=x", "autostart=1", "autostart=0",
+			"cidr=10.1.1.1/24", "cidr6=fd00::1/64", "mtu=1300", "comments=x", "comments6=x", "autostart=1",
+			"autostart=0",
 		}).Draw(t, "setting")
 		after, err := run(before, "set "+name+" "+setting)
 		if err != nil {

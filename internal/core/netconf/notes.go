@@ -83,7 +83,8 @@ func (i Interface) addressNotes() (notes []string) {
 	add := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
 	for _, a := range i.Addresses {
 		if !IsHostAddress(a) {
-			add("%s on %s is the network or broadcast address of its subnet, which some hosts cannot reach", a.Addr(), i.Name)
+			add("%s on %s is the network or broadcast address of its subnet, which some hosts cannot reach",
+				a.Addr(), i.Name)
 		}
 	}
 	for _, g := range i.Gateways {

@@ -126,15 +126,18 @@ func (i *Interface) setVLAN() error {
 	i.Parent, i.Tag = cmp.Or(i.Parent, parent), cmp.Or(i.Tag, tag)
 	switch {
 	case i.Parent == "":
-		return model.Invalidf("vlan-raw-device", "specify the interface that carries the VLAN, or use a name such as bond0.20")
+		return model.Invalidf("vlan-raw-device",
+			"specify the interface that carries the VLAN, or use a name such as bond0.20")
 	case i.Tag == 0:
 		return model.Invalidf("vlan-id", "specify the VLAN ID, or use a name such as bond0.20")
 	case i.Tag > maxVLAN:
 		return model.Invalidf("iface", "the VLAN ID in %s must be between 1 and %d", i.Name, maxVLAN)
 	case parent != "" && parent != i.Parent:
-		return model.Invalidf("vlan-raw-device", "the name %s implies %s; omit this setting or use another name", i.Name, parent)
+		return model.Invalidf("vlan-raw-device", "the name %s implies %s; omit this setting or use another name",
+			i.Name, parent)
 	case tag != 0 && tag != i.Tag:
-		return model.Invalidf("vlan-id", "the name %s implies VLAN %d; omit this setting or use another name", i.Name, tag)
+		return model.Invalidf("vlan-id", "the name %s implies VLAN %d; omit this setting or use another name",
+			i.Name, tag)
 	}
 	return nil
 }
@@ -209,7 +212,8 @@ func parseAddress(p Params, six bool, old netip.Prefix) (_ netip.Prefix, given b
 	case text != "" && address+mask != "":
 		return old, false, model.Invalidf(key, "use either %s, or %s with %s", key, addressKey, maskKey)
 	case address != "" && (maskBits(mask) < 0 || maskBits(mask) > example(six).Addr().BitLen()):
-		return old, false, model.Invalidf(maskKey, "%s needs a valid netmask, such as %d", addressKey, example(six).Bits())
+		return old, false, model.Invalidf(maskKey, "%s needs a valid netmask, such as %d",
+			addressKey, example(six).Bits())
 	case address == "" && mask != "":
 		return old, false, model.Invalidf(addressKey, "%s needs an address", maskKey)
 	case address != "":
@@ -221,7 +225,8 @@ func parseAddress(p Params, six bool, old netip.Prefix) (_ netip.Prefix, given b
 	addr := prefix.Addr()
 	if err != nil || addr.Is6() != six || addr.Is4In6() || prefix.Bits() == 0 ||
 		!addr.IsGlobalUnicast() && !addr.IsLinkLocalUnicast() {
-		return old, false, model.Invalidf(key, "%q is not a valid address with a prefix length, such as %s", text, example(six))
+		return old, false, model.Invalidf(key, "%q is not a valid address with a prefix length, such as %s",
+			text, example(six))
 	}
 	return prefix, true, nil
 }
@@ -271,7 +276,8 @@ func parseVIDs(value string) (string, error) {
 		first, err1 := parseNumber("", from, 1, maxVLAN)
 		last, err2 := parseNumber("", to, first, maxVLAN)
 		if err1 != nil || err2 != nil || first == 0 || isRange && last == 0 {
-			return "", model.Invalidf("bridge_vids", "%q is not a VLAN ID or a range within 1-%d, such as 10 or 100-199", item, maxVLAN)
+			return "", model.Invalidf("bridge_vids",
+				"%q is not a VLAN ID or a range within 1-%d, such as 10 or 100-199", item, maxVLAN)
 		}
 		if item = strconv.Itoa(first); last > first {
 			item += "-" + strconv.Itoa(last)
@@ -287,7 +293,9 @@ func checkName(key, name string) error {
 	case len(name) < 2 || len(name) > maxName:
 		return model.Invalidf(key, "%q is not a valid interface name: use 2 to %d characters", name, maxName)
 	case !strings.Contains(letters, name[:1]) || strings.Trim(name, letters+"0123456789_-.") != "":
-		return model.Invalidf(key, "%q is not a valid interface name: start with a letter, and use only letters, digits, '_', '-' and '.'", name)
+		return model.Invalidf(key,
+			"%q is not a valid interface name: start with a letter, and use only letters, digits, '_', '-' and '.'",
+			name)
 	case slices.Contains([]string{"all", "none", "regex", "glob", "default", "lo"}, name) || IsTap(name):
 		return model.Invalidf(key, "the name %s is reserved; use another one", name)
 	}

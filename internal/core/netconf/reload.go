@@ -114,7 +114,9 @@ func Removals(from, to *Config) Removal {
 }
 
 func (i Interface) hasDownCommand() bool {
-	return slices.ContainsFunc(i.Options, func(o string) bool { return strings.HasSuffix(newLine(o, "").key(), "down") })
+	return slices.ContainsFunc(i.Options, func(o string) bool {
+		return strings.HasSuffix(newLine(o, "").key(), "down")
+	})
 }
 
 // withImplicit adds the VLANs that exist only because another interface names them.

@@ -122,7 +122,8 @@ func (k *checker) checkOwn(i Interface) {
 	}
 	for _, a := range i.Addresses {
 		if peer := k.host.Peers[a.Addr()]; peer != "" {
-			k.report(map[string]string{i.Name: "cidr" + suffix(a.Addr().Is6())}, "%v", errPeerAddress(i.Name, a.Addr(), peer))
+			k.report(map[string]string{i.Name: "cidr" + suffix(a.Addr().Is6())}, "%v",
+				errPeerAddress(i.Name, a.Addr(), peer))
 		}
 	}
 }
@@ -140,7 +141,8 @@ func (k *checker) checkPair(a, b Interface) {
 	lowers := map[string]string{a.Name: lowerParam(a), b.Name: lowerParam(b)}
 	for _, six := range []bool{false, true} {
 		if a.Gateway(six).IsValid() && b.Gateway(six).IsValid() {
-			k.report(both("gateway"+suffix(six)), "%s and %s would both have a default gateway; a node can have only one",
+			k.report(both("gateway"+suffix(six)),
+				"%s and %s would both have a default gateway; a node can have only one",
 				a.Name, b.Name)
 		}
 	}
@@ -179,7 +181,8 @@ func CheckApply(h Host, current, staged *Config, keep []netip.Addr) error {
 	for _, addr := range keep {
 		if name := current.holder(addr); name != "" && staged.holder(addr) == "" {
 			return model.Errorf(model.ErrInvalid, "the cluster reaches this node at %s, which %s has now; "+
-				"assign that address to an interface with autostart, replace it by one new address on %[2]s, or revert the changes", addr, name)
+				"assign that address to an interface with autostart, replace it by one new address on %[2]s, "+
+				"or revert the changes", addr, name)
 		}
 	}
 	for addr, peer := range h.Peers { // the staged file may have been written by hand

@@ -91,8 +91,9 @@ func New(c Conditions) (*Trial, error) {
 	t.hang = max(t.Wait, 5*reload, minHang)
 	fits := c.Left > t.Reserve+reload
 	if t.leased && c.Critical && !fits {
-		return nil, model.Errorf(model.ErrUnavailable, "a reload and a rollback would need %v, but the node's lease ends "+
-			"in %v; retry when the node is less busy, or first move its HA-managed guests away with `sauh node drain`",
+		return nil, model.Errorf(model.ErrUnavailable, "a reload and a rollback would need %v, but the node's lease "+
+			"ends in %v; retry when the node is less busy, or first move its HA-managed guests away with "+
+			"`sauh node drain`",
 			round(t.Reserve+reload), round(c.Left))
 	}
 	t.Bounded = t.leased && fits && c.Wait == 0

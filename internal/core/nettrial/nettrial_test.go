@@ -47,7 +47,9 @@ func (w world) run(trial *nettrial.Trial) (nettrial.Verdict, nettrial.Observatio
 
 func TestVerdicts(t *testing.T) {
 	node := func(critical bool, left, wait time.Duration) nettrial.Conditions {
-		return nettrial.Conditions{Lease: lease.DefaultParams(), Left: left, Check: s / 2, Wait: wait, Critical: critical}
+		return nettrial.Conditions{
+			Lease: lease.DefaultParams(), Left: left, Check: s / 2, Wait: wait, Critical: critical,
+		}
 	}
 	ha := node(true, 10*s, 0)
 	for name, tc := range map[string]struct {
@@ -55,11 +57,13 @@ func TestVerdicts(t *testing.T) {
 		rollback string
 		at       time.Duration
 	}{
-		"a harmless change":           {world{ha, s, 0, 0, nil}, "", 2 * s},
-		"LACP on one network":         {world{ha, s, 8 * s, 0, nil}, "", 9 * s},
-		"a short outage of both":      {world{ha, s, 3 * s, 3 * s, nil}, "", 4 * s},
-		"one network lost":            {world{ha, s, never, 0, nil}, "no connection to n2 after 11s", 11 * s},
-		"both networks lost":          {world{ha, s, never, never, nil}, "n2, and the node's lease had only 4.5s", 11 * s / 2},
+		"a harmless change":      {world{ha, s, 0, 0, nil}, "", 2 * s},
+		"LACP on one network":    {world{ha, s, 8 * s, 0, nil}, "", 9 * s},
+		"a short outage of both": {world{ha, s, 3 * s, 3 * s, nil}, "", 4 * s},
+		"one network lost":       {world{ha, s, never, 0, nil}, "no connection to n2 after 11s", 11 * s},
+		"both networks lost": {
+			world{ha, s, never, never, nil}, "n2, and the node's lease had only 4.5s", 11 * s / 2,
+		},
 		"only the store lost":         {world{ha, s, 0, never, nil}, "could not renew", 11 * s / 2},
 		"a failed reload":             {world{ha, s, 0, 0, errors.New("no such port")}, "failed: no such port", s},
 		"a hung reload, disconnected": {world{ha, never, never, never, nil}, "had not finished", 11 * s / 2},

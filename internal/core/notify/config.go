@@ -145,7 +145,9 @@ func Parse(public, secrets []byte) (*Config, error) {
 
 // Change parses both files, applies change, and returns their new content. A digest that is not empty must be the
 // current one.
-func Change(public, secrets []byte, digest string, change func(*Config) error) (newPublic, newSecrets []byte, err error) {
+func Change(
+	public, secrets []byte, digest string, change func(*Config) error,
+) (newPublic, newSecrets []byte, err error) {
 	c, err := Parse(public, secrets)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w; correct the file in /etc/sauh/cluster", err)

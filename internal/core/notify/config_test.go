@@ -65,20 +65,25 @@ func TestAChangeKeepsTheRestOfBothFiles(t *testing.T) {
 			c.Add(entry(TypeGotify, "phone", "server", "https://g.example.com", "token", "t0ken", "disable", "1")))
 	})
 	testutil.Must(t, err)
-	if diff := cmp.Diff(publicFile+"\ngotify: phone\n\tserver https://g.example.com\n\tdisable true\n", public); diff != "" {
+	if diff := cmp.Diff(publicFile+"\ngotify: phone\n\tserver https://g.example.com\n\tdisable true\n",
+		public); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff(secretsFile+"\tsecret name=key,value=eA==\n\ngotify: phone\n\ttoken t0ken\n", secrets); diff != "" {
+	if diff := cmp.Diff(secretsFile+"\tsecret name=key,value=eA==\n\ngotify: phone\n\ttoken t0ken\n",
+		secrets); diff != "" {
 		t.Error(diff)
 	}
 }
 
 func TestRemovingATargetRemovesItsSecrets(t *testing.T) {
-	if _, _, err := change(func(c *Config) error { return c.Remove(TypeSMTP, "mail") }); !errors.Is(err, model.ErrInvalid) {
+	if _, _, err := change(func(c *Config) error {
+		return c.Remove(TypeSMTP, "mail")
+	}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a target in use was removed: %v", err)
 	}
 	public, secrets, err := change(func(c *Config) error {
-		return errors.Join(c.Remove(TypeMatcher, "all"), c.Remove(TypeSMTP, "mail"), c.Remove(TypeSendmail, "mail-to-root"))
+		return errors.Join(c.Remove(TypeMatcher, "all"), c.Remove(TypeSMTP, "mail"),
+			c.Remove(TypeSendmail, "mail-to-root"))
 	})
 	if err != nil || strings.Contains(public+secrets, "mail") {
 		t.Errorf("got %v and\n%s%s", err, public, secrets)
@@ -122,7 +127,8 @@ func TestInvalidSettingsAreRefusedByName(t *testing.T) {
 	} {
 		typ := map[string]string{"mail": TypeSMTP, "hook": TypeWebhook, "all": TypeMatcher}[c[0]]
 		_, _, err := change(func(config *Config) error { return config.Update(entry(typ, c[0], c[1], c[2]), nil) })
-		if got, ok := errors.AsType[*model.InvalidError](err); !ok || got.Param != c[1] || !strings.Contains(got.Msg, c[3]) {
+		if got, ok := errors.AsType[*model.InvalidError](err); !ok || got.Param != c[1] ||
+			!strings.Contains(got.Msg, c[3]) {
 			t.Errorf("%s=%q: got %v, want %q", c[1], c[2], err, c[3])
 		}
 	}
@@ -145,7 +151,8 @@ func TestADirectEditMayKeepErrorsButNotAddThem(t *testing.T) {
 	} {
 		next, err := Parse([]byte(publicFile+addition), []byte(secretsFile))
 		testutil.Must(t, err)
-		if err := CheckEdit(old, next); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if err := CheckEdit(old, next); (err == nil) != (want == "") ||
+			err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", addition, err, want)
 		}
 	}
@@ -181,7 +188,8 @@ func TestMatchers(t *testing.T) {
 		"match-calendar sat,sun 0-24":                                 true,
 		"match-severity fatal;invert-match":                           false,
 	} {
-		c, err := Parse([]byte("webhook: a\nwebhook: off\n\tdisable\nmatcher: m\n\ttarget a\n\ttarget a\n\ttarget off\n\t"+
+		c, err := Parse([]byte("webhook: a\nwebhook: off\n\tdisable\nmatcher: m\n\ttarget a\n\ttarget a\n"+
+			"\ttarget off\n\t"+
 			strings.ReplaceAll(rules, ";", "\n\t")), nil)
 		testutil.Must(t, err)
 		if got := c.Route(n, time.UTC); slices.Equal(got, []string{"a"}) != want || len(got) > 1 {
@@ -191,7 +199,11 @@ func TestMatchers(t *testing.T) {
 }
 
 func TestAMisspelledTypeIsFound(t *testing.T) {
-	e := Entry{Values: map[string][]string{"match-field": {"exact:type=fencing, failovr,vzdump", "regex:type=x", "exact:vmid=1"}}}
+	e := Entry{
+		Values: map[string][]string{
+			"match-field": {"exact:type=fencing, failovr,vzdump", "regex:type=x", "exact:vmid=1"},
+		},
+	}
 	if got := e.UnknownTypes(); len(got) != 1 || got[0] != "failovr" {
 		t.Errorf("got %q", got)
 	}
@@ -199,7 +211,9 @@ func TestAMisspelledTypeIsFound(t *testing.T) {
 
 func TestNotificationTextIsEscapedInRequest(t *testing.T) {
 	const text = "a\"b\\ &x=<1>#/?\r\nX-Evil: {{ secrets.key }} é"
-	n := Notification{Title: text, Message: text, Severity: Error, Time: 7, Fields: map[string]string{FieldJob: "100-0"}}
+	n := Notification{
+		Title: text, Message: text, Severity: Error, Time: 7, Fields: map[string]string{FieldJob: "100-0"},
+	}
 	request := func(contentType, body string) Request {
 		r, err := entry(TypeWebhook, "hook", "method", "put", "secret", pair("key", "s/1"), "body", b64(body),
 			"url", "https://example.com/{{ secrets.key }}?a={{ title }}&b={{url-encode message}}",
@@ -208,11 +222,13 @@ func TestNotificationTextIsEscapedInRequest(t *testing.T) {
 		return r
 	}
 	r := request("application/json", `{"a":"{{ title }}","b":"{{ escape message }}","c":"{{{ severity }}}",`+
-		`"d":{{ timestamp }},"e":"{{ fields.[job-id] }}{{ fields.none }}\{{x}}","f":{{ json fields }},"g":{{ json title }}}`)
+		`"d":{{ timestamp }},"e":"{{ fields.[job-id] }}{{ fields.none }}\{{x}}","f":{{ json fields }},"g":{{ json `+
+		`title }}}`)
 	var got map[string]any
 	testutil.Must(t, json.Unmarshal([]byte(r.Body), &got))
 	want := map[string]any{
-		"a": text, "b": text, "c": "error", "d": 7.0, "e": "100-0{{x}}", "f": map[string]any{"job-id": "100-0"}, "g": text,
+		"a": text, "b": text, "c": "error", "d": 7.0, "e": "100-0{{x}}", "f": map[string]any{"job-id": "100-0"},
+		"g": text,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
@@ -225,7 +241,9 @@ func TestNotificationTextIsEscapedInRequest(t *testing.T) {
 	if got := r.Headers[1].Value; got != strings.ReplaceAll(text, "\r\n", "  ") {
 		t.Errorf("the header is %q", got)
 	}
-	if form, _ := url.ParseQuery(request("application/x-www-form-urlencoded", "m={{message}}").Body); form.Get("m") != text {
+	if form, _ := url.ParseQuery(
+		request("application/x-www-form-urlencoded", "m={{message}}").Body,
+	); form.Get("m") != text {
 		t.Errorf("the form is %v", form)
 	}
 	if got := request("text/plain", "{{message}}").Body; got != text {

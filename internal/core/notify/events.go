@@ -30,8 +30,9 @@ func Fencings(history ha.Failovers, live map[string]model.Live, now time.Time) R
 			Keys: []string{fmt.Sprintf("%s/%d", node, epoch)}, Hold: hold,
 			Describe: func([]string) Notification {
 				return Notification{
-					Severity: Error, Title: "Node " + node + " was fenced", Fields: map[string]string{FieldHostname: node},
-					Data: map[string]any{"failed-node": node},
+					Severity: Error, Title: "Node " + node + " was fenced",
+					Fields: map[string]string{FieldHostname: node},
+					Data:   map[string]any{"failed-node": node},
 					Message: "Node " + node + " stopped responding and was fenced." + details +
 						"\n\nHA now recovers its guests where it can; see 'sauh ha status'.",
 				}
@@ -82,7 +83,8 @@ func Replications(jobs map[string]model.ReplicationState, now time.Time) Report 
 					Fields: map[string]string{FieldHostname: job.Source, FieldJob: id, FieldVMID: vmid},
 					Data:   replicationData(id, job),
 					Message: fmt.Sprintf("Node %s could not replicate guest %s: %s\n\nLast successful sync: %s\n\n"+
-						"The job is retried, and not reported again until it has succeeded. See 'sauh replication list'.",
+						"The job is retried, and not reported again until it has succeeded. "+
+						"See 'sauh replication list'.",
 						job.Source, vmid, job.Error, last),
 				}
 			},
@@ -93,7 +95,8 @@ func Replications(jobs map[string]model.ReplicationState, now time.Time) Report 
 
 func replicationData(id string, job model.ReplicationState) map[string]any {
 	return map[string]any{
-		"job-id": id, "job-target": job.Target, "last-sync": job.Sync, "failure-count": job.Failures, "error": job.Error,
+		"job-id": id, "job-target": job.Target, "last-sync": job.Sync, "failure-count": job.Failures,
+		"error": job.Error,
 	}
 }
 
@@ -203,7 +206,8 @@ func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.D
 
 // aboutAgent reports whether any response of the node shows that the error with this key has ended.
 func aboutAgent(key string) bool {
-	return strings.Contains(key, "/"+string(doctor.NodeOff)+"/") || strings.Contains(key, "/"+string(doctor.NodeUnresponsive)+"/")
+	return strings.Contains(key, "/"+string(doctor.NodeOff)+"/") ||
+		strings.Contains(key, "/"+string(doctor.NodeUnresponsive)+"/")
 }
 
 // subject distinguishes findings with the same code on one node. The rest of a reason has figures that change.
@@ -224,7 +228,9 @@ func subject(f doctor.Finding) string {
 }
 
 func describeFinding(f doctor.Finding) Notification {
-	n := Notification{Severity: Error, Title: f.Summary, Message: f.Summary, Fields: map[string]string{FieldCode: string(f.Code)}}
+	n := Notification{
+		Severity: Error, Title: f.Summary, Message: f.Summary, Fields: map[string]string{FieldCode: string(f.Code)},
+	}
 	if len(f.Nodes) > 0 {
 		n.Title = strings.Join(f.Nodes, ", ") + ": " + f.Summary
 		n.Message += "\n\nNodes: " + strings.Join(f.Nodes, ", ")
@@ -245,7 +251,8 @@ func QuorumLost(node string, since, now time.Time) Report {
 		Describe: func([]string) Notification {
 			return describeFinding(doctor.Finding{
 				Code: p.Code, Nodes: []string{node}, Summary: p.Summary, Remedy: p.Remedy,
-				Reason: fmt.Sprintf("%s has not reached a majority since %s; if only it is cut off, the other nodes continue",
+				Reason: fmt.Sprintf("%s has not reached a majority since %s; if only it is cut off, "+
+					"the other nodes continue",
 					node, formatTime(since)),
 			})
 		},
@@ -261,7 +268,8 @@ func WritesRefused(node string, refusal error, since, now time.Time) Report {
 				Severity: Error, Title: node + ": The configuration store refuses changes.",
 				Fields: map[string]string{FieldHostname: node},
 				Message: fmt.Sprintf("Node %s has been unable to write to the configuration store since %s: %v\n\n"+
-					"Other notifications wait until it can. Run 'sauh doctor' for the cause.", node, formatTime(since), refusal),
+					"Other notifications wait until it can. Run 'sauh doctor' for the cause.", node, formatTime(since),
+					refusal),
 			}
 		},
 	}}}

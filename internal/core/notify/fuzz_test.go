@@ -10,7 +10,8 @@ import (
 // Rewriting the files keeps their entries, and any entries can be checked and matched.
 func FuzzConfig(f *testing.F) {
 	f.Add([]byte(publicFile), []byte(secretsFile))
-	f.Add([]byte("matcher: m\n\tmatch-field regex:type=a.*\n\tmatch-calendar mon 8-12\n\tmatch-severity error\n\tmode any\n\n"+
+	f.Add([]byte("matcher: m\n\tmatch-field regex:type=a.*\n\tmatch-calendar mon 8-12\n\tmatch-severity error\n"+
+		"\tmode any\n\n"+
 		"gotify: g\n\tserver https://push.example\n"), []byte("gotify: g\n\ttoken t\n"))
 	now := time.Unix(1e9, 0)
 	f.Fuzz(func(t *testing.T, public, secrets []byte) {

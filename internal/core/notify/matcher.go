@@ -60,7 +60,8 @@ func (e Entry) matches(n Notification, at time.Time) (bool, error) {
 		severities := commaList(rule)
 		for _, s := range severities {
 			if !slices.Contains(Severities(), s) {
-				return false, model.Invalidf("match-severity", "unknown severity %q; use info, notice, warning or error", s)
+				return false, model.Invalidf("match-severity",
+					"unknown severity %q; use info, notice, warning or error", s)
 			}
 		}
 		results = append(results, slices.Contains(severities, n.Severity))
@@ -89,7 +90,9 @@ func (e Entry) UnknownTypes() (unknown []string) {
 	known := append(Types(), "system-mail")
 	for _, rule := range e.Values["match-field"] {
 		if types, ok := strings.CutPrefix(rule, "exact:"+FieldType+"="); ok {
-			unknown = append(unknown, slices.DeleteFunc(commaList(types), func(t string) bool { return slices.Contains(known, t) })...)
+			unknown = append(unknown, slices.DeleteFunc(commaList(types), func(t string) bool {
+				return slices.Contains(known, t)
+			})...)
 		}
 	}
 	return unknown
@@ -101,7 +104,8 @@ func matchField(rule string, fields map[string]string) (bool, error) {
 	m := fieldRule.FindStringSubmatch(rule)
 	if m == nil {
 		return false, model.Invalidf("match-field",
-			"invalid rule %q; use exact:FIELD=VALUE[,VALUE] or regex:FIELD=EXPRESSION, such as exact:type=fencing", rule)
+			"invalid rule %q; use exact:FIELD=VALUE[,VALUE] or regex:FIELD=EXPRESSION, such as exact:type=fencing",
+			rule)
 	}
 	value, present := fields[m[2]]
 	if m[1] == "exact" {

@@ -59,7 +59,8 @@ func (n Notification) Override(cluster string, zone *time.Location, read func(pa
 func (n Notification) renderFile(file []byte, suffix, cluster string, zone *time.Location) (string, *scope, error) {
 	s := newScope(n)
 	maps.Copy(s.data, n.Data)
-	s.data["hostname"], s.data["fqdn"], s.data["cluster-name"] = n.Fields[FieldHostname], n.Fields[FieldHostname], cluster
+	s.data["hostname"], s.data["fqdn"], s.data["cluster-name"] = n.Fields[FieldHostname],
+		n.Fields[FieldHostname], cluster
 	formats := formatters(zone)
 	for name, format := range formats {
 		s.helpers[name] = func(value any) (any, error) { return format.text(value), nil }

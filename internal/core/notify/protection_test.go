@@ -99,7 +99,9 @@ func TestPlannedWorkHidesNeitherOtherGuestsNorAFailedStart(t *testing.T) {
 }
 
 func TestFailoverReportsUnrecoveredGuestsOnce(t *testing.T) {
-	w, name := newWatcher(t, verdictOn(101, "n1", true), verdictOn(102, "n2", true)), func(model.VMID) string { return "" }
+	w, name := newWatcher(t, verdictOn(101, "n1", true), verdictOn(102, "n2", true)), func(model.VMID) string {
+		return ""
+	}
 	history := ha.Failovers{{Node: "n2", Down: []ha.Stranded{{VMID: 102, Reason: "no replica"}}}}
 	w.step()
 	w.expect(Failovers(history, name, w.now))

@@ -45,9 +45,12 @@ func (o *observer) expect(r Report, titles ...string) []Notification {
 func TestAFencingIsReportedOnceFromEitherRecord(t *testing.T) {
 	o := newObserver(t)
 	live := map[string]model.Live{"n2": {Epoch: 4, Fenced: true}, "n3": {Epoch: 2, Fenced: true, Left: true}}
-	history := ha.Failovers{{Node: "n2", Epoch: 4, FencedMS: 1, Method: "ipmi: b"}, {Node: "n3", FencedMS: 1, Shutdown: true}}
+	history := ha.Failovers{
+		{Node: "n2", Epoch: 4, FencedMS: 1, Method: "ipmi: b"}, {Node: "n3", FencedMS: 1, Shutdown: true},
+	}
 	o.expect(Fencings(nil, live, o.now))
-	if n := o.expect(Fencings(history, live, o.after(time.Second)), "Node n2 was fenced")[0]; !strings.Contains(n.Message, "ipmi: b") {
+	if n := o.expect(Fencings(history, live, o.after(time.Second)),
+		"Node n2 was fenced")[0]; !strings.Contains(n.Message, "ipmi: b") {
 		t.Errorf("the message lacks the fence device: %s", n.Message)
 	}
 	o.expect(Fencings(history, live, o.after(time.Hour)))
@@ -65,7 +68,8 @@ func TestAFailoverIsReportedWhenItsGuestsHaveStarted(t *testing.T) {
 	o.expect(Failovers(history, name, o.now))
 	history[0].Guests[1].Outcome = ha.OutcomeStarted
 	n := o.expect(Failovers(history, name, o.after(time.Second)), "Failover of 2 guests from node n2")[0]
-	if want := "Guest 101 (db): started on n3, from a replica; up to 42 s"; !strings.Contains(n.Message, want) || n.Severity != Warning {
+	if want := "Guest 101 (db): started on n3, from a replica; up to 42 s"; !strings.Contains(n.Message, want) ||
+		n.Severity != Warning {
 		t.Errorf("got %+v, want a warning with %q", n, want)
 	}
 
@@ -73,7 +77,8 @@ func TestAFailoverIsReportedWhenItsGuestsHaveStarted(t *testing.T) {
 	o.expect(Failovers(history, name, o.now))
 	o.expect(Failovers(history, name, o.after(outcomeWait)), "Failover of guest 102 from node n2")
 	history[0].Guests[2].Outcome = ha.OutcomeError
-	if n := o.expect(Failovers(history, name, o.now), "Failover from node n2: guest 102 stayed down")[0]; n.Severity != Error {
+	if n := o.expect(Failovers(history, name, o.now), "Failover from node n2: guest 102 stayed down")[0]; n.Severity !=
+		Error {
 		t.Errorf("a failed start has the severity %s", n.Severity)
 	}
 }
@@ -81,7 +86,8 @@ func TestAFailoverIsReportedWhenItsGuestsHaveStarted(t *testing.T) {
 func TestAReplicationJobIsReportedOncePerStreak(t *testing.T) {
 	o := newObserver(t)
 	job := func(sync int64, failures int) Report {
-		return Replications(map[string]model.ReplicationState{"100-0": {Sync: sync, Failures: failures}}, o.after(time.Minute))
+		return Replications(map[string]model.ReplicationState{"100-0": {Sync: sync, Failures: failures}},
+			o.after(time.Minute))
 	}
 	o.expect(job(1, 0))
 	o.expect(job(1, 1), "Replication job 100-0 failed")
@@ -134,7 +140,9 @@ func TestADoubleRunIsReportedOnceUntilItIsAcknowledged(t *testing.T) {
 func TestADoctorErrorIsReportedOnceAfterItIsConfirmed(t *testing.T) {
 	o := newObserver(t)
 	run := func(nodes []doctor.Node, reasons ...string) Report {
-		findings := []doctor.Finding{{Code: doctor.DiskSlow, Severity: doctor.Warning}, {Code: doctor.GuestTwice, Severity: doctor.Error}}
+		findings := []doctor.Finding{
+			{Code: doctor.DiskSlow, Severity: doctor.Warning}, {Code: doctor.GuestTwice, Severity: doctor.Error},
+		}
 		for _, reason := range reasons {
 			findings = append(findings, doctor.Finding{
 				Code: doctor.DiskFull, Severity: doctor.Error, Nodes: []string{"n1"}, Summary: "Full.", Reason: reason,
@@ -169,7 +177,8 @@ func TestRetriesBackOffAndEndAfterADay(t *testing.T) {
 	for len(s.Queue) > 0 {
 		s.Record(Attempt{Target: "down", At: now, Error: "refused"})
 		next := time.Unix(s.Targets["down"].NextAttempt, 0)
-		if s.Due("down", now) || !s.Due("down", next) || !s.Due("down", now.Add(-time.Hour)) || len(s.Waiting("up")) > 0 {
+		if s.Due("down", now) || !s.Due("down", next) || !s.Due("down", now.Add(-time.Hour)) ||
+			len(s.Waiting("up")) > 0 {
 			t.Fatalf("at %v the state is %+v", now, s)
 		}
 		pauses, now = append(pauses, next.Unix()-now.Unix()), next
@@ -191,7 +200,8 @@ func TestTheQueueDropsTheOldestNotificationsAtItsLimit(t *testing.T) {
 	s.Prune([]string{"down"}, now)
 	text, err := json.Marshal(s)
 	testutil.Must(t, err)
-	if last := s.Queue[len(s.Queue)-1]; len(text) > maxQueue || last.Time != now.Unix()+99 || s.Targets["down"].Dropped != 100-len(s.Queue) {
+	if last := s.Queue[len(s.Queue)-1]; len(text) > maxQueue || last.Time != now.Unix()+99 ||
+		s.Targets["down"].Dropped != 100-len(s.Queue) {
 		t.Errorf("%d bytes, %d queued, %+v", len(text), len(s.Queue), s.Targets)
 	}
 }

@@ -182,8 +182,10 @@ func (e Entry) gotify(n Notification) (Request, error) {
 	priority := map[string]int{Info: 1, Notice: 3, Warning: 5, Error: 9}[n.Severity]
 	return Request{
 		Method: "POST", URL: strings.TrimRight(e.Get("server"), "/") + "/message",
-		Headers: []Pair{{Name: "Content-Type", Value: "application/json"}, {Name: "X-Gotify-Key", Value: e.Get("token")}},
-		Body:    toJSON(map[string]any{"title": n.Title, "message": n.Message, "priority": priority}),
+		Headers: []Pair{
+			{Name: "Content-Type", Value: "application/json"}, {Name: "X-Gotify-Key", Value: e.Get("token")},
+		},
+		Body: toJSON(map[string]any{"title": n.Title, "message": n.Message, "priority": priority}),
 	}, checkURL("server", e.Get("server"))
 }
 

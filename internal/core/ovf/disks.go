@@ -72,7 +72,8 @@ func (c *catalog) disk(kind, id string) (Disk, error) {
 			"as a full clone", clip(id))
 	}
 	capacity := disk.attr("capacity")
-	size, ok := byteCount(cmp.Or(c.properties[capacity], capacity), cmp.Or(disk.attr("capacityAllocationUnits"), "byte"))
+	size, ok := byteCount(cmp.Or(c.properties[capacity], capacity),
+		cmp.Or(disk.attr("capacityAllocationUnits"), "byte"))
 	if file := disk.attr("fileRef"); file != "" {
 		return c.image(file, size)
 	}

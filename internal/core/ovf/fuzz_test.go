@@ -15,7 +15,10 @@ func FuzzParse(f *testing.F) {
 	for _, name := range []string{"vmware", "virtualbox", "cloudimage"} {
 		f.Add([]byte(descriptor(f, name)))
 	}
-	f.Add([]byte(machine(`id="36"`, controller("a", 6, "lsilogic", 0), disk("a", 1), item(4, "VirtualQuantity", 64), item(15))))
+	f.Add(
+		[]byte(machine(`id="36"`, controller("a", 6, "lsilogic", 0), disk("a", 1), item(4, "VirtualQuantity", 64),
+			item(15))),
+	)
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if m, err := ovf.Parse(text); err == nil {
 			checkMachine(t, m)
@@ -37,7 +40,8 @@ func checkMachine(t *testing.T, m *ovf.Machine) {
 	}
 	for _, d := range m.Disks {
 		set(d.Key, "nas:1")
-		if d.File == "" && d.Size <= 0 || d.File != "" && (!filepath.IsLocal(d.File) || filepath.Base(d.File) != d.File) {
+		if d.File == "" && d.Size <= 0 ||
+			d.File != "" && (!filepath.IsLocal(d.File) || filepath.Base(d.File) != d.File) {
 			t.Errorf("disk %+v", d)
 		}
 	}

@@ -45,7 +45,8 @@ func TestDescriptorsOfExportersAreRead(t *testing.T) {
 	}{
 		"vmware": {
 			map[string]string{
-				"name": "File-Server-2022", "description": "Shares for R&D.\nAsk Ann.", "ostype": "win11", "bios": "ovmf",
+				"name": "File-Server-2022", "description": "Shares for R&D.\nAsk Ann.", "ostype": "win11",
+				"bios":  "ovmf",
 				"cores": "4", "memory": "8192", "boot": "order=sata0;sata1", "sata2": "none,media=cdrom",
 			},
 			[]ovf.Disk{
@@ -56,7 +57,8 @@ func TestDescriptorsOfExportersAreRead(t *testing.T) {
 			[]string{
 				"efi-state-lost|bios|ovmf", "controller-replaced|sata0|LSI Logic SAS", "nvme-unsupported|sata1|",
 				"cdrom-image-ignored|sata2|setup.iso", "new-mac-address||net0", "devices-ignored||USB controller, TPM",
-				"settings-ignored||Secure Boot, cpuHotAddEnabled, disconnected link of net1, CoresPerSocket, memory reservation",
+				"settings-ignored||Secure Boot, cpuHotAddEnabled, disconnected link of net1, CoresPerSocket, " +
+					"memory reservation",
 			},
 		},
 		"virtualbox": {
@@ -76,7 +78,9 @@ func TestDescriptorsOfExportersAreRead(t *testing.T) {
 				"name": "server-24.04-cloudimg", "ostype": "l26", "cores": "4", "memory": "4096", "boot": "order=scsi0",
 				"scsihw": "pvscsi", "ide2": "none,media=cdrom", "serial0": "socket",
 			},
-			[]ovf.Disk{{Key: "scsi0", File: "server-24.04-cloudimg.vmdk", Size: 10 << 30}, {Key: "scsi1", Size: 50 << 30}},
+			[]ovf.Disk{
+				{Key: "scsi0", File: "server-24.04-cloudimg.vmdk", Size: 10 << 30}, {Key: "scsi1", Size: 50 << 30},
+			},
 			[]ovf.NIC{{Model: "vmxnet3", Network: "VM Network"}},
 			[]string{
 				"default-configuration||Large", "serial-port-socket-only|serial0|",
@@ -118,7 +122,8 @@ func controller(id string, resourceType int, model string, address int) string {
 }
 
 func disk(parent string, unit int) string {
-	return item(17, "HostResource", "ovf:/disk/d", "Parent", parent, "AddressOnParent", unit, "InstanceID", parent+fmt.Sprint(unit))
+	return item(17, "HostResource", "ovf:/disk/d", "Parent", parent, "AddressOnParent", unit, "InstanceID",
+		parent+fmt.Sprint(unit))
 }
 
 func TestMemoryIsConvertedToMiB(t *testing.T) {
@@ -149,10 +154,12 @@ func TestMemoryIsConvertedToMiB(t *testing.T) {
 
 func TestTheVendorsOSNameComesBeforeTheStandardID(t *testing.T) {
 	for attrs, want := range map[string]string{
-		`id="107"`: "l26", `id="105"`: "win7", `id="1"`: "other", ``: "other", `id="78" osType="freebsd64Guest"`: "other",
+		`id="107"`: "l26", `id="105"`: "win7", `id="1"`: "other", ``: "other",
+		`id="78" osType="freebsd64Guest"`:         "other",
 		`id="112" osType="windows9Server64Guest"`: "win10", `id="1" osType="windows11_64Guest"`: "win11",
 		`id="102" osType="Windows2019_64"`: "win10", `osType="windows2019srv_64Guest"`: "win10",
-		`osType="winNetStandardGuest"`: "w2k3", `osType="other24xLinuxGuest"`: "l24", `osType="rockylinux_64Guest"`: "l26",
+		`osType="winNetStandardGuest"`: "w2k3", `osType="other24xLinuxGuest"`: "l24",
+		`osType="rockylinux_64Guest"`: "l26",
 		`id="96" osType="otherGuest"`: "l26",
 	} {
 		if got := parse(t, machine(attrs)).Settings["ostype"]; got != want {
@@ -172,15 +179,25 @@ func TestEveryDiskGetsItsOwnSlot(t *testing.T) {
 		name, os, items, want string
 		replaced              int
 	}{
-		{"second IDE channel", linux, controller("a", 5, "", 0) + controller("b", 5, "", 1) + disk("a", 1) + disk("b", 1), "ide1 ide3 ", 0},
-		{"two SCSI controllers", linux, paravirtual + controller("b", 6, "VirtualSCSI", 1) + disk("b", 0) + disk("a", 0) + disk("a", 2), "scsi3 scsi0 scsi2 pvscsi", 0},
+		{
+			"second IDE channel", linux,
+			controller("a", 5, "", 0) + controller("b", 5, "", 1) + disk("a", 1) + disk("b", 1), "ide1 ide3 ", 0,
+		},
+		{
+			"two SCSI controllers", linux,
+			paravirtual + controller("b", 6, "VirtualSCSI", 1) + disk("b", 0) + disk("a", 0) + disk("a", 2),
+			"scsi3 scsi0 scsi2 pvscsi", 0,
+		},
 		{"LSI Logic with Linux", linux, lsi + disk("a", 0), "scsi0 virtio-scsi-single", 1},
 		{"LSI Logic with Windows", windows, lsi + disk("a", 0), "sata0 ", 1},
 		{"LSI Logic with Windows XP", xp, lsi + disk("a", 0), "ide0 ", 1},
 		{"PVSCSI with UEFI", linux, paravirtual + disk("a", 0) + uefi, "scsi0 virtio-scsi-single", 1},
 		{"no controller", linux, disk("", 0) + disk("", 0), "scsi0 scsi1 virtio-scsi-single", 0},
 		{"high SATA port", linux, controller("a", 20, "AHCI", 0) + disk("a", 0) + disk("a", 29), "sata0 sata1 ", 0},
-		{"full SATA bus", linux, controller("a", 20, "AHCI", 0) + seven, "sata0 sata1 sata2 sata3 sata4 sata5 scsi0 virtio-scsi-single", 1},
+		{
+			"full SATA bus", linux, controller("a", 20, "AHCI", 0) + seven,
+			"sata0 sata1 sata2 sata3 sata4 sata5 scsi0 virtio-scsi-single", 1,
+		},
 	} {
 		m, got := parse(t, machine(c.os, c.items)), ""
 		for _, d := range m.Disks {
@@ -195,7 +212,8 @@ func TestEveryDiskGetsItsOwnSlot(t *testing.T) {
 
 func TestVMwaresBootOrderIsKept(t *testing.T) {
 	text := strings.Replace(machine("", controller("a", 20, "AHCI", 0), disk("a", 0), disk("a", 1)), "</VirtualSystem>",
-		`<BootOrderSection instanceId="n" type="net"/><BootOrderSection instanceId="a1" type="disk"/></VirtualSystem>`, 1)
+		`<BootOrderSection instanceId="n" type="net"/><BootOrderSection instanceId="a1" type="disk"/></VirtualSystem>`,
+		1)
 	m := parse(t, text)
 	want := []string{"order=sata1;sata0", "settings-ignored||booting from net"}
 	if diff := cmp.Diff(want, append([]string{m.Settings["boot"]}, warningsOf(m)...)); diff != "" {
@@ -204,7 +222,8 @@ func TestVMwaresBootOrderIsKept(t *testing.T) {
 }
 
 func TestAnUnknownNICBecomesAnE1000(t *testing.T) {
-	m := parse(t, machine("", disk("", 0), item(10, "ResourceSubType", "VmxNet2"), item(10), item(10, "ResourceSubType", "x, VMXNET3")))
+	m := parse(t, machine("", disk("", 0), item(10, "ResourceSubType", "VmxNet2"), item(10),
+		item(10, "ResourceSubType", "x, VMXNET3")))
 	diff := cmp.Diff([]ovf.NIC{{Model: "e1000"}, {Model: "e1000"}, {Model: "vmxnet3"}}, m.NICs) +
 		cmp.Diff([]string{"nic-model-replaced|net0|VmxNet2"}, warningsOf(m))
 	if diff != "" {
@@ -218,7 +237,8 @@ func TestVersion09AndLatin1AreRead(t *testing.T) {
 		<Section type="ovf:DiskSection_Type"><Disk diskId="d" fileRef="f" capacity="512"/></Section>
 		<Content type="ovf:VirtualSystem_Type" id="old"><Section type="ovf:VirtualHardwareSection_Type">`+
 		item(5, "InstanceId", "a", "BusNumber", 1)+disk("a", 0)+`</Section></Content></Envelope>`)
-	if diff := cmp.Diff([]ovf.Disk{{Key: "ide2", File: "café.vmdk", Compressed: true, Size: 512}}, m.Disks); diff != "" {
+	if diff := cmp.Diff([]ovf.Disk{{Key: "ide2", File: "café.vmdk", Compressed: true, Size: 512}},
+		m.Disks); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -226,7 +246,8 @@ func TestVersion09AndLatin1AreRead(t *testing.T) {
 func TestADiskMustBeBesideTheDescriptor(t *testing.T) {
 	for _, href := range []string{
 		"../disk.vmdk", "/srv/disk.vmdk", "sub/disk.vmdk", `sub\disk.vmdk`, "..%2Fdisk.vmdk", "file:disk.vmdk",
-		"https://example.invalid/disk.vmdk", "..", ".hidden.vmdk", "", "a%00.vmdk", "a&#10;.vmdk", strings.Repeat("a", 256),
+		"https://example.invalid/disk.vmdk", "..", ".hidden.vmdk", "", "a%00.vmdk", "a&#10;.vmdk",
+		strings.Repeat("a", 256),
 	} {
 		_, err := ovf.Parse([]byte(strings.Replace(machine("", disk("", 0)), "disk.vmdk", href, 1)))
 		if err == nil || !strings.Contains(err.Error(), "not the name of a file beside it") {
@@ -249,7 +270,10 @@ func TestUnsupportedDescriptorIsRefused(t *testing.T) {
 		{machine("", strings.Repeat(item(10), 600)), "has 600 devices"},
 		{machine("", strings.Repeat(disk("", 0), 40)), "more disks than a guest has slots for"},
 		{"<Envelope/>", "no virtual machine"},
-		{"<Envelope><VirtualSystemCollection><VirtualSystem/><VirtualSystem/></VirtualSystemCollection></Envelope>", "2 virtual machines"},
+		{
+			"<Envelope><VirtualSystemCollection><VirtualSystem/><VirtualSystem/></VirtualSystemCollection></Envelope>",
+			"2 virtual machines",
+		},
 		{machine(`osType="Ubuntu_arm64"`), "ARM processors"},
 		{with(`diskId="d"`, `diskId="e"`), `uses disk "d", but does not define it`},
 		{with(`fileRef="f"`, `fileRef="g"`), `uses file "g", but does not define it`},

@@ -41,11 +41,12 @@ const (
 
 func messageOf(kind, key, value string) string {
 	return strings.NewReplacer("KEY", key, "VALUE", value).Replace(map[string]string{
-		WarnCDImageIgnored:       "CD-ROM drive KEY is empty: the image VALUE is not imported",
-		WarnEFIStateLost:         "UEFI variables are not imported; you may have to add the boot entry again",
-		WarnNVMe:                 "NVMe is not available, so that disk becomes KEY",
-		WarnSerialPort:           "serial port KEY is connected to a socket, not to its original device or file",
-		WarnControllerReplaced:   "disk KEY was on another controller (VALUE); the guest needs a driver for the new one",
+		WarnCDImageIgnored: "CD-ROM drive KEY is empty: the image VALUE is not imported",
+		WarnEFIStateLost:   "UEFI variables are not imported; you may have to add the boot entry again",
+		WarnNVMe:           "NVMe is not available, so that disk becomes KEY",
+		WarnSerialPort:     "serial port KEY is connected to a socket, not to its original device or file",
+		WarnControllerReplaced: "disk KEY was on another controller (VALUE); the guest needs a driver for the " +
+			"new one",
 		WarnDefaultConfiguration: "the appliance offers several configurations; its default is used: VALUE",
 		WarnDevicesIgnored:       "devices that are not imported: VALUE",
 		WarnDiskSize:             "disk KEY gets the size of its image; resize it if you need the declared VALUE",
@@ -53,8 +54,9 @@ func messageOf(kind, key, value string) string {
 		WarnLicense:              "the descriptor contains a license agreement; read it before you use the appliance",
 		WarnNewMACAddress:        "NICs that get a new MAC address: VALUE",
 		WarnNICReplaced:          "the NIC model VALUE is not available, so KEY becomes an Intel E1000",
-		WarnPropertiesIgnored:    "OVF properties are not passed to the guest (a cloud image can use cloud-init): VALUE",
-		WarnSettingsIgnored:      "settings that are not imported: VALUE",
+		WarnPropertiesIgnored: "OVF properties are not passed to the guest (a cloud image can use " +
+			"cloud-init): VALUE",
+		WarnSettingsIgnored: "settings that are not imported: VALUE",
 	}[kind])
 }
 
@@ -63,7 +65,9 @@ func (m *Machine) Warn(kind, key, value string) { m.warn(kind, key, clip(value))
 
 func (m *Machine) warn(kind, key, value string) {
 	if !slices.ContainsFunc(m.Warnings, func(w Warning) bool { return w.Type == kind && w.Key == key }) {
-		m.Warnings = append(m.Warnings, Warning{Type: kind, Key: key, Value: value, Message: messageOf(kind, key, value)})
+		m.Warnings = append(m.Warnings, Warning{
+			Type: kind, Key: key, Value: value, Message: messageOf(kind, key, value),
+		})
 	}
 }
 

@@ -65,29 +65,34 @@ func TestEditIsStagedAndApplied(t *testing.T) {
 			applied: "-ciuser: joe\n-cpu: host\n-tags: a;b\n",
 		},
 		{
-			name:    "other changes and deletions are pending, sorted",
-			edit:    pending.Edit{Set: set("memory", "1024", "cpu", "host"), Delete: []string{"cores", "net0"}},
-			staged:  "\n[PENDING]\ncpu: host\ndelete: cores,net0\nmemory: 1024\n",
-			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1\n-cores: 2\n-memory: 512\nmemory: 1024\n-net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\ncpu: host\n",
+			name:   "other changes and deletions are pending, sorted",
+			edit:   pending.Edit{Set: set("memory", "1024", "cpu", "host"), Delete: []string{"cores", "net0"}},
+			staged: "\n[PENDING]\ncpu: host\ndelete: cores,net0\nmemory: 1024\n",
+			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1\n-cores: 2\n-memory: 512\n" +
+				"memory: 1024\n-net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\ncpu: host\n",
 		},
 		{
-			name:    "a removed disk keeps its volume",
-			edit:    pending.Edit{Delete: []string{"virtio1"}},
-			staged:  "\n[PENDING]\ndelete: virtio1\n",
-			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\nunused1: nas:100/b.raw\n",
+			name:   "a removed disk keeps its volume",
+			edit:   pending.Edit{Delete: []string{"virtio1"}},
+			staged: "\n[PENDING]\ndelete: virtio1\n",
+			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\n" +
+				"unused1: nas:100/b.raw\n",
 		},
 		{
-			name:    "force deletes the volume",
-			edit:    pending.Edit{Delete: []string{"virtio1"}, Force: true},
-			staged:  "\n[PENDING]\ndelete: !virtio1\n",
-			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\nunused1: nas:100/b.raw\n",
-			free:    "nas:100/b.raw",
+			name:   "force deletes the volume",
+			edit:   pending.Edit{Delete: []string{"virtio1"}, Force: true},
+			staged: "\n[PENDING]\ndelete: !virtio1\n",
+			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\n" +
+				"unused1: nas:100/b.raw\n",
+			free: "nas:100/b.raw",
 		},
 		{
-			name: "protection set later keeps the volume", old: before + "protection: 1\n\n[PENDING]\ndelete: !virtio1\n",
-			edit:    pending.Edit{Set: set("name", "db")},
-			staged:  "-name: web\nname: db\n\n[PENDING]\ndelete: !virtio1\n",
-			applied: "-name: web\nname: db\n-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\nunused1: nas:100/b.raw\n",
+			name:   "protection set later keeps the volume",
+			old:    before + "protection: 1\n\n[PENDING]\ndelete: !virtio1\n",
+			edit:   pending.Edit{Set: set("name", "db")},
+			staged: "-name: web\nname: db\n\n[PENDING]\ndelete: !virtio1\n",
+			applied: "-name: web\nname: db\n-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: " +
+				"nas:100/b.raw,size=1G\nunused1: nas:100/b.raw\n",
 		},
 		{
 			name:    "force applies only to disks",
@@ -100,16 +105,18 @@ func TestEditIsStagedAndApplied(t *testing.T) {
 			edit: pending.Edit{Delete: []string{"unused0"}}, free: "nas:100/old.raw",
 		},
 		{
-			name:    "a disk gets another volume",
-			edit:    pending.Edit{Set: set("virtio1", "nas:100/old.raw,ro=1")},
-			staged:  "-unused0: nas:100/old.raw\n\n[PENDING]\nvirtio1: nas:100/old.raw,ro=1\n",
-			applied: "-unused0: nas:100/old.raw\n-virtio1: nas:100/b.raw,size=1G\nvirtio1: nas:100/old.raw,ro=1\nunused0: nas:100/b.raw\n",
+			name:   "a disk gets another volume",
+			edit:   pending.Edit{Set: set("virtio1", "nas:100/old.raw,ro=1")},
+			staged: "-unused0: nas:100/old.raw\n\n[PENDING]\nvirtio1: nas:100/old.raw,ro=1\n",
+			applied: "-unused0: nas:100/old.raw\n-virtio1: nas:100/b.raw,size=1G\nvirtio1: nas:100/old.raw,ro=1\n" +
+				"unused0: nas:100/b.raw\n",
 		},
 		{
-			name:    "a volume moves from one disk to another",
-			edit:    pending.Edit{Delete: []string{"virtio1"}, Set: set("scsi1", "nas:100/b.raw")},
-			staged:  "\n[PENDING]\ndelete: virtio1\nscsi1: nas:100/b.raw\n",
-			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\nscsi1: nas:100/b.raw\n",
+			name:   "a volume moves from one disk to another",
+			edit:   pending.Edit{Delete: []string{"virtio1"}, Set: set("scsi1", "nas:100/b.raw")},
+			staged: "\n[PENDING]\ndelete: virtio1\nscsi1: nas:100/b.raw\n",
+			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;net0\n-virtio1: nas:100/b.raw,size=1G\n" +
+				"scsi1: nas:100/b.raw\n",
 		},
 		{
 			name: "an unchanged value is not pending", old: before + "\n[PENDING]\ncores: 4\n",
@@ -123,12 +130,14 @@ func TestEditIsStagedAndApplied(t *testing.T) {
 		},
 		{
 			name: "a reverted change is dropped", old: before + "\n[PENDING]\ncores: 4\ndelete: memory,net0\n",
-			edit:    pending.Edit{Revert: []string{"cores", "memory", "name"}},
-			staged:  "\n[PENDING]\ndelete: net0\n",
-			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1\n-net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\n",
+			edit:   pending.Edit{Revert: []string{"cores", "memory", "name"}},
+			staged: "\n[PENDING]\ndelete: net0\n",
+			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1\n-net0: " +
+				"virtio=BC:24:11:00:00:01,bridge=vmbr0\n",
 		},
 		{
-			name: "a new disk that is reverted keeps its volume", old: before + "\n[PENDING]\nvirtio2: nas:100/new.raw\n",
+			name:    "a new disk that is reverted keeps its volume",
+			old:     before + "\n[PENDING]\nvirtio2: nas:100/new.raw\n",
 			edit:    pending.Edit{Revert: []string{"virtio2"}},
 			staged:  "unused1: nas:100/new.raw\n",
 			applied: "unused1: nas:100/new.raw\n",
@@ -140,10 +149,15 @@ func TestEditIsStagedAndApplied(t *testing.T) {
 			applied: "unused1: nas:100/new.raw\n", free: "nas:100/new.raw",
 		},
 		{
-			name:    "a new CD drive is bootable, a new disk only on request",
-			edit:    pending.Edit{Set: set("ide2", "iso:iso/a.iso,media=cdrom", "ide3", "nas:vm-100-cloudinit,media=cdrom", "scsi3", "nas:100/c.raw")},
-			staged:  "\n[PENDING]\nboot: order=virtio0;virtio1;net0;ide2\nide2: iso:iso/a.iso,media=cdrom\nide3: nas:vm-100-cloudinit,media=cdrom\nscsi3: nas:100/c.raw\n",
-			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1;net0;ide2\nide2: iso:iso/a.iso,media=cdrom\nide3: nas:vm-100-cloudinit,media=cdrom\nscsi3: nas:100/c.raw\n",
+			name: "a new CD drive is bootable, a new disk only on request",
+			edit: pending.Edit{
+				Set: set("ide2", "iso:iso/a.iso,media=cdrom", "ide3", "nas:vm-100-cloudinit,media=cdrom", "scsi3",
+					"nas:100/c.raw"),
+			},
+			staged: "\n[PENDING]\nboot: order=virtio0;virtio1;net0;ide2\nide2: iso:iso/a.iso,media=cdrom\nide3: " +
+				"nas:vm-100-cloudinit,media=cdrom\nscsi3: nas:100/c.raw\n",
+			applied: "-boot: order=virtio0;virtio1;net0\nboot: order=virtio0;virtio1;net0;ide2\nide2: " +
+				"iso:iso/a.iso,media=cdrom\nide3: nas:vm-100-cloudinit,media=cdrom\nscsi3: nas:100/c.raw\n",
 		},
 		{
 			name:    "an explicit boot order takes precedence",
@@ -161,13 +175,15 @@ func TestEditIsStagedAndApplied(t *testing.T) {
 			name: "the cloud-init disk is not kept", old: "ide2: nas:vm-100-cloudinit,media=cdrom\n",
 			edit:    pending.Edit{Delete: []string{"ide2"}},
 			staged:  "\n[PENDING]\ndelete: ide2\n",
-			applied: "-ide2: nas:vm-100-cloudinit,media=cdrom\nunused0: nas:vm-100-cloudinit\n", free: "nas:vm-100-cloudinit",
+			applied: "-ide2: nas:vm-100-cloudinit,media=cdrom\nunused0: nas:vm-100-cloudinit\n",
+			free:    "nas:vm-100-cloudinit",
 		},
 		{
 			name: "a replaced cloud-init disk is not kept", old: "ide2: nas:vm-100-cloudinit,media=cdrom\n",
-			edit:    pending.Edit{Set: set("ide2", "fast:vm-100-cloudinit,media=cdrom")},
-			staged:  "\n[PENDING]\nide2: fast:vm-100-cloudinit,media=cdrom\n",
-			applied: "-ide2: nas:vm-100-cloudinit,media=cdrom\nide2: fast:vm-100-cloudinit,media=cdrom\nunused0: nas:vm-100-cloudinit\n", free: "nas:vm-100-cloudinit",
+			edit:   pending.Edit{Set: set("ide2", "fast:vm-100-cloudinit,media=cdrom")},
+			staged: "\n[PENDING]\nide2: fast:vm-100-cloudinit,media=cdrom\n",
+			applied: "-ide2: nas:vm-100-cloudinit,media=cdrom\nide2: fast:vm-100-cloudinit,media=cdrom\nunused0: " +
+				"nas:vm-100-cloudinit\n", free: "nas:vm-100-cloudinit",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -250,13 +266,19 @@ func sortLines(text string) string {
 }
 
 func TestRevertRestoresOriginalFile(t *testing.T) {
-	for _, old := range []string{before, before + "\n[snap]\ncores: 1\n", "#text\n" + before + "\n[special:cloudinit]\nname: web\n\n[snap]\ncores: 1\n", ""} {
+	for _, old := range []string{
+		before, before + "\n[snap]\ncores: 1\n",
+		"#text\n" + before + "\n[special:cloudinit]\nname: web\n\n[snap]\ncores: 1\n", "",
+	} {
 		g := parse(t, old)
-		if _, err := pending.Stage(g, pending.Edit{Set: set("cores", "8", "cpu", "host"), Delete: []string{"memory"}}); err != nil {
+		if _, err := pending.Stage(g, pending.Edit{
+			Set: set("cores", "8", "cpu", "host"), Delete: []string{"memory"},
+		}); err != nil {
 			t.Fatal(err)
 		}
 		staged := string(g.Bytes())
-		if i, j := strings.Index(staged, "\n[PENDING]\n"), strings.Index(staged, "\n[s"); i < 0 && old != "" || j >= 0 && j < i {
+		if i, j := strings.Index(staged, "\n[PENDING]\n"), strings.Index(staged, "\n[s"); i < 0 && old != "" ||
+			j >= 0 && j < i {
 			t.Errorf("the section is not first:\n%s", staged)
 		}
 		if _, err := pending.Stage(g, pending.Edit{Revert: []string{"cores", "cpu", "memory"}}); err != nil {
@@ -277,8 +299,16 @@ func TestInvalidEditIsRefused(t *testing.T) {
 		{pending.Edit{Delete: []string{"wheels"}}, model.ErrInvalid, "wheels: no such option"},
 		{pending.Edit{Set: set("cores", "many")}, model.ErrInvalid, "cores:"},
 		{pending.Edit{Set: set("name", "-")}, model.ErrInvalid, "name:"},
-		{pending.Edit{Set: set("scsi0", "nas:100/a.raw")}, model.ErrInvalid, "scsi0: nas:100/a.raw is already attached as virtio0; a volume can be attached only once"},
-		{pending.Edit{Set: set("scsi0", "nas:1/n.raw", "scsi1", "nas:1/n.raw")}, model.ErrInvalid, "a volume can be attached only once"},
+		{
+			pending.Edit{Set: set("scsi0", "nas:100/a.raw")},
+			model.ErrInvalid,
+			"scsi0: nas:100/a.raw is already attached as virtio0; a volume can be attached only once",
+		},
+		{
+			pending.Edit{Set: set("scsi0", "nas:1/n.raw", "scsi1", "nas:1/n.raw")},
+			model.ErrInvalid,
+			"a volume can be attached only once",
+		},
 	} {
 		_, err := pending.Stage(parse(t, before), c.edit)
 		if !errors.Is(err, c.kind) || !strings.Contains(err.Error(), c.want) {
@@ -294,7 +324,8 @@ func TestInvalidEditIsRefused(t *testing.T) {
 }
 
 func TestRowsShowCurrentAndPendingValues(t *testing.T) {
-	g := parse(t, "cores: 2\nmemory: 512\nvirtio1: nas:1/b.raw\n\n[PENDING]\ncores: 4\ndelete: memory,!virtio1\nvga: std\n")
+	g := parse(t,
+		"cores: 2\nmemory: 512\nvirtio1: nas:1/b.raw\n\n[PENDING]\ncores: 4\ndelete: memory,!virtio1\nvga: std\n")
 	got, err := pending.Rows(g)
 	want := []pending.Row{
 		{Key: "cores", Value: "2", Pending: "4"},
@@ -315,8 +346,13 @@ func TestRowsShowCurrentAndPendingValues(t *testing.T) {
 }
 
 func TestOnlyAGuestsOwnVolumesAreKeptAsUnused(t *testing.T) {
-	own := []string{"nas:100/a.raw", "lvm:vm-100-disk-0", "nas:9000/base-9000-disk-0.raw/100/vm-100-disk-1.qcow2", "ceph:base-9000-disk-0/vm-100-disk-0", "zfs:old"}
-	others := []string{"lvm:vm-101-disk-0", "lvm:vm-9999-pvc-100", "nas:100/base-100-disk-0.raw/101/vm-101-disk-0.qcow2"}
+	own := []string{
+		"nas:100/a.raw", "lvm:vm-100-disk-0", "nas:9000/base-9000-disk-0.raw/100/vm-100-disk-1.qcow2",
+		"ceph:base-9000-disk-0/vm-100-disk-0", "zfs:old",
+	}
+	others := []string{
+		"lvm:vm-101-disk-0", "lvm:vm-9999-pvc-100", "nas:100/base-100-disk-0.raw/101/vm-101-disk-0.qcow2",
+	}
 	g := &pveconf.Guest{}
 	for _, volume := range slices.Concat(others, own) {
 		if err := g.AddUnused(volume); err != nil {
@@ -335,9 +371,12 @@ func TestOnlyAGuestsOwnVolumesAreKeptAsUnused(t *testing.T) {
 }
 
 func TestVolumeIsInUseWhereverReferenced(t *testing.T) {
-	g := parse(t, "virtio0: nas:1/a.raw\nunused0: nas:1/u.raw\nvmstate: nas:1/m.raw\n\n[PENDING]\nscsi0: nas:1/p.raw\n\n[snap]\nvirtio0: nas:1/s.raw\nvmstate: nas:1/sm.raw\nide2: nas:1/vm-1-cloudinit.raw,media=cdrom\n\n[old]\nx\nvirtio0: nas:1/o.raw\n")
+	g := parse(t, "virtio0: nas:1/a.raw\nunused0: nas:1/u.raw\nvmstate: nas:1/m.raw\n\n[PENDING]\nscsi0: "+
+		"nas:1/p.raw\n\n[snap]\nvirtio0: nas:1/s.raw\nvmstate: nas:1/sm.raw\nide2: "+
+		"nas:1/vm-1-cloudinit.raw,media=cdrom\n\n[old]\nx\nvirtio0: nas:1/o.raw\n")
 	for id, want := range map[string]string{
-		"nas:1/a.raw": "virtio0", "nas:1/p.raw": "scsi0", "nas:1/s.raw": "snapshot snap", "nas:1/o.raw": "[old]", "nas:1/u.raw": "", "nas:1/x.raw": "",
+		"nas:1/a.raw": "virtio0", "nas:1/p.raw": "scsi0", "nas:1/s.raw": "snapshot snap", "nas:1/o.raw": "[old]",
+		"nas:1/u.raw": "", "nas:1/x.raw": "",
 		"nas:1/m.raw": "vmstate", "nas:1/sm.raw": "snapshot snap",
 		"nas:1/vm-1-cloudinit.raw": "", // it is regenerated after a rollback
 	} {
@@ -357,7 +396,8 @@ func TestPendingKeysAgreeWithEffectsTable(t *testing.T) {
 		if r.Effect == pveconf.Immediate && !pending.Immediate(key) && pending.PartOf(key) == pending.Fixed {
 			t.Errorf("%s applies immediately but is pending", key)
 		}
-		if r.Effect == pveconf.AtStart && pending.Immediate(key) && !cloudinit.IsKey(key) { // which the guest reads when it starts
+		// which the guest reads when it starts
+		if r.Effect == pveconf.AtStart && pending.Immediate(key) && !cloudinit.IsKey(key) {
 			t.Errorf("%s applies at the start but is never pending", key)
 		}
 	}

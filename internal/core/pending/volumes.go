@@ -104,7 +104,9 @@ func Snippets(g *pveconf.Guest) (ids []string) {
 func keepVolumes(g *pveconf.Guest, before []volume, free []string) ([]string, error) {
 	now := volumesOf(g)
 	for _, v := range now {
-		if isUnused(v.key) && slices.ContainsFunc(now, func(o volume) bool { return o.id == v.id && !isUnused(o.key) }) {
+		if isUnused(v.key) && slices.ContainsFunc(now, func(o volume) bool {
+			return o.id == v.id && !isUnused(o.key)
+		}) {
 			g.Delete(v.key)
 		}
 	}

@@ -14,8 +14,9 @@ func Immediate(key string) bool {
 		return true
 	}
 	return slices.Contains(strings.Fields(
-		"autostart cicustom cipassword citype ciupgrade ciuser description hookscript lock migrate_downtime migrate_speed name nameserver "+
-			"onboot protection searchdomain shares sshkeys startup tags vmstatestorage"), key)
+		"autostart cicustom cipassword citype ciupgrade ciuser description hookscript lock migrate_downtime "+
+			"migrate_speed name nameserver onboot protection searchdomain shares sshkeys startup tags vmstatestorage"),
+		key)
 }
 
 // Part is the part of a running VM that a key affects.
@@ -45,7 +46,10 @@ func PartOf(key string) Part {
 	case indexed && (family == "virtio" || family == "scsi" || family == "sata" || family == "ide"):
 		return Disk
 	}
-	return map[string]Part{"vcpus": CPUs, "memory": Memory, "balloon": Balloon, "cpulimit": Share, "cpuunits": Share, "hotplug": HotplugOption}[key]
+	return map[string]Part{
+		"vcpus": CPUs, "memory": Memory, "balloon": Balloon, "cpulimit": Share, "cpuunits": Share,
+		"hotplug": HotplugOption,
+	}[key]
 }
 
 // Pluggable reports whether the guest's hotplug option allows a part to be added and removed while it runs.

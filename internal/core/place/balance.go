@@ -47,7 +47,10 @@ type BalanceParams struct {
 
 // DefaultBalanceParams returns Proxmox VE's defaults. DESIGN.md explains the additional ones.
 func DefaultBalanceParams() BalanceParams {
-	return BalanceParams{Threshold: 0.3, MinSpread: 0.05, Margin: 0.1, CostPerGiB: 0.0005, Moves: 1, Hold: time.Minute, Cooldown: 10 * time.Minute}
+	return BalanceParams{
+		Threshold: 0.3, MinSpread: 0.05, Margin: 0.1, CostPerGiB: 0.0005, Moves: 1, Hold: time.Minute,
+		Cooldown: 10 * time.Minute,
+	}
 }
 
 // Balancer holds the state that balancing needs across calls: since when the cluster has been unbalanced, and the
@@ -68,7 +71,9 @@ type departure struct {
 
 // Step evaluates the cluster at now and returns the moves to make, which it assumes will be executed. wake is when to
 // call again even if nothing changes, or 0. All calls must use the same clock. b is not modified.
-func (b Balancer) Step(now time.Duration, c Cluster, p BalanceParams) (next Balancer, moves []Move, wake time.Duration) {
+func (b Balancer) Step(
+	now time.Duration, c Cluster, p BalanceParams,
+) (next Balancer, moves []Move, wake time.Duration) {
 	pl := NewPlanner(c)
 	if !pl.uneven(p) {
 		b.unbalanced = false

@@ -16,7 +16,9 @@ import (
 func measured() place.Cluster {
 	c := place.Cluster{Mode: place.Dynamic}
 	for _, name := range []string{"n1", "n2", "n3"} {
-		c.Nodes = append(c.Nodes, place.Node{Name: name, State: place.Online, CPUs: 24, MemoryMiB: 49152, Measured: true})
+		c.Nodes = append(c.Nodes, place.Node{
+			Name: name, State: place.Online, CPUs: 24, MemoryMiB: 49152, Measured: true,
+		})
 	}
 	return c
 }
@@ -182,19 +184,33 @@ func TestBalancerChoosesBestMigration(t *testing.T) {
 
 func TestConditionsThatPreventBalancing(t *testing.T) {
 	tests := map[string]func(*place.Cluster, *place.BalanceParams){
-		"the imbalance is small enough":          func(_ *place.Cluster, p *place.BalanceParams) { p.Threshold = 1.42 },
-		"no migration reaches the margin":        func(_ *place.Cluster, p *place.BalanceParams) { p.Margin = 0.5 },
-		"the migration costs more than it gains": func(_ *place.Cluster, p *place.BalanceParams) { p.CostPerGiB = 0.06 },
-		"no migration is allowed":                func(_ *place.Cluster, p *place.BalanceParams) { p.Moves = 0 },
-		"mode basic":                             func(c *place.Cluster, _ *place.BalanceParams) { c.Mode = place.Basic },
-		"spread below the minimum":               func(_ *place.Cluster, p *place.BalanceParams) { p.MinSpread = 0.26 },
-		"the guests are not HA resources":        func(c *place.Cluster, _ *place.BalanceParams) { all(c, func(g *place.Guest) { g.HA = false }) },
-		"the guests are excluded from balancing": func(c *place.Cluster, _ *place.BalanceParams) { all(c, func(g *place.Guest) { g.NoRebalance = true }) },
+		"the imbalance is small enough":   func(_ *place.Cluster, p *place.BalanceParams) { p.Threshold = 1.42 },
+		"no migration reaches the margin": func(_ *place.Cluster, p *place.BalanceParams) { p.Margin = 0.5 },
+		"the migration costs more than it gains": func(
+			_ *place.Cluster, p *place.BalanceParams,
+		) {
+			p.CostPerGiB = 0.06
+		},
+		"no migration is allowed": func(_ *place.Cluster, p *place.BalanceParams) { p.Moves = 0 },
+		"mode basic": func(
+			c *place.Cluster, _ *place.BalanceParams,
+		) {
+			c.Mode = place.Basic
+		},
+		"spread below the minimum": func(_ *place.Cluster, p *place.BalanceParams) { p.MinSpread = 0.26 },
+		"the guests are not HA resources": func(c *place.Cluster, _ *place.BalanceParams) {
+			all(c, func(g *place.Guest) { g.HA = false })
+		},
+		"the guests are excluded from balancing": func(c *place.Cluster, _ *place.BalanceParams) {
+			all(c, func(g *place.Guest) { g.NoRebalance = true })
+		},
 		"the guests are already migrating": func(c *place.Cluster, _ *place.BalanceParams) {
 			all(c, target("n1x"))
 			all(c, func(g *place.Guest) { g.Starting = true })
 		},
-		"the other nodes have no free memory": func(c *place.Cluster, _ *place.BalanceParams) { c.Memory.ReserveMiB = 42000 },
+		"the other nodes have no free memory": func(c *place.Cluster, _ *place.BalanceParams) {
+			c.Memory.ReserveMiB = 42000
+		},
 		"the other nodes lack the storage": func(c *place.Cluster, _ *place.BalanceParams) {
 			all(c, func(g *place.Guest) { g.Storages = []string{"nas"} })
 		},
@@ -366,8 +382,8 @@ func TestNoiseIsNotALoadChange(t *testing.T) {
 	}
 }
 
-// Seven guests on three nodes of 24 cpus and 48 GiB, whose load changes twice. The moves are those of Proxmox VE's balancer for the
-// same loads, one run for each of its methods.
+// Seven guests on three nodes of 24 cpus and 48 GiB, whose load changes twice. The moves are those of Proxmox VE's
+// balancer for the same loads, one run for each of its methods.
 func TestChangingLoadsAreFollowed(t *testing.T) {
 	tests := map[place.Method][]string{
 		place.BruteForce: {"vm:105 n3 n2", "vm:103 n2 n1", "vm:105 n2 n3"},

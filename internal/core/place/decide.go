@@ -37,7 +37,8 @@ type query struct {
 
 func (p *Planner) query(r Request) query {
 	q := query{
-		sid: r.Name(), self: -1, memMiB: r.MemoryMiB, cpus: r.CPUs, storages: r.Storages, exclude: r.Exclude, tried: r.Tried,
+		sid: r.Name(), self: -1, memMiB: r.MemoryMiB, cpus: r.CPUs, storages: r.Storages, exclude: r.Exclude,
+		tried:  r.Tried,
 		prefer: r.Prefer, node: p.index(r.Node), home: p.index(r.Home), keep: r.NoFailback,
 		networks: r.Networks, ownNetworks: r.Networks, planned: r.Planned || r.Prefer == Stay, refusals: r.Refusals,
 	}
@@ -276,7 +277,8 @@ func (p *Planner) keepTogether(q *query, nodes []int) []int {
 func (p *Planner) order(q *query, nodes []int) {
 	p.scores(q)
 	slices.SortFunc(nodes, func(a, b int) int {
-		return cmp.Or(cmp.Compare(p.s.penalty[a], p.s.penalty[b]), cmp.Compare(p.s.score[b], p.s.score[a]), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(p.s.penalty[a], p.s.penalty[b]), cmp.Compare(p.s.score[b], p.s.score[a]),
+			cmp.Compare(a, b))
 	})
 }
 

@@ -28,7 +28,9 @@ func (p *Planner) Evaluate() []Move {
 		if !p.isOnline(g.node) && !joinsPartner && p.Unready != nil && p.Unready(g.sid, p.nodes[d.node].Name) {
 			d = p.preferReady(&q)
 		}
-		m := Move{SID: g.sid, From: g.Node, To: p.nodes[d.node].Name, Reason: p.because(&q, d), With: p.along(&q, d.node)}
+		m := Move{
+			SID: g.sid, From: g.Node, To: p.nodes[d.node].Name, Reason: p.because(&q, d), With: p.along(&q, d.node),
+		}
 		p.Move(m.SID, m.To)
 		out = append(out, m)
 	}

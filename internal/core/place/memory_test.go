@@ -16,11 +16,13 @@ func TestMemoryOvercommit(t *testing.T) {
 		{place.Memory{ReserveMiB: 1024, Percent: 150}, 10240},
 		{place.Memory{ReserveMiB: 1024, Percent: place.Unbounded}, 1 << 40},
 	} {
-		if !c.policy.Allows(9216, 2048, c.most) || c.policy.Percent != place.Unbounded && c.policy.Allows(9216, 2048, c.most+1) {
+		if !c.policy.Allows(9216, 2048, c.most) || c.policy.Percent != place.Unbounded &&
+			c.policy.Allows(9216, 2048, c.most+1) {
 			t.Errorf("%+v: the limit is not exactly %d MiB", c.policy, c.most)
 		}
 	}
-	want := "n2 has 10240 MiB free of 9216 MiB (2048 MiB configured, 1024 MiB reserved, overcommit 150 %), but the guest needs 10241 MiB"
+	want := "n2 has 10240 MiB free of 9216 MiB (2048 MiB configured, 1024 MiB reserved, overcommit 150 %), " +
+		"but the guest needs 10241 MiB"
 	if got := (place.Memory{ReserveMiB: 1024, Percent: 150}).Refusal("n2", 9216, 2048, 10241); got != want {
 		t.Errorf("got %q", got)
 	}

@@ -110,7 +110,9 @@ func NewPlanner(c Cluster) *Planner {
 }
 
 func newNode(n Node) node {
-	out := node{Node: n, storages: make(map[string]bool, len(n.Storages)), usedMilli: milli(n.UsedCPUs), usedMiB: n.UsedMiB}
+	out := node{
+		Node: n, storages: make(map[string]bool, len(n.Storages)), usedMilli: milli(n.UsedCPUs), usedMiB: n.UsedMiB,
+	}
 	for _, s := range n.Storages {
 		out.storages[s] = true
 	}

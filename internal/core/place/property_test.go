@@ -24,12 +24,16 @@ func anyCluster(t *rapid.T) (place.Cluster, []pveconf.HARule) {
 		Mode:   rapid.SampledFrom([]place.Mode{place.Basic, place.Static, place.Dynamic}).Draw(t, "mode"),
 		Memory: place.Memory{ReserveMiB: int64(rapid.SampledFrom([]int{0, 512}).Draw(t, "reserve"))},
 	}
-	states := []place.NodeState{place.Online, place.Online, place.Online, place.Online, place.Maintenance, place.Suspect, place.Fenced, place.Offline}
+	states := []place.NodeState{
+		place.Online, place.Online, place.Online, place.Online, place.Maintenance, place.Suspect, place.Fenced,
+		place.Offline,
+	}
 	for i := range rapid.IntRange(1, 6).Draw(t, "nodes") {
 		n := place.Node{
 			Name: fmt.Sprintf("n%d", i), State: place.Online, CPUs: rapid.IntRange(1, 16).Draw(t, "cpus"),
 			MemoryMiB: int64(rapid.IntRange(1024, 8192).Draw(t, "memory")), Measured: true, Storages: []string{"nas"},
-			UsedCPUs: rapid.Float64Range(0, 8).Draw(t, "used cpus"), UsedMiB: int64(rapid.IntRange(0, 2048).Draw(t, "used memory")),
+			UsedCPUs: rapid.Float64Range(0, 8).Draw(t, "used cpus"),
+			UsedMiB:  int64(rapid.IntRange(0, 2048).Draw(t, "used memory")),
 		}
 		if rapid.Bool().Draw(t, "labelled") {
 			n.Rack, n.Site = fmt.Sprintf("r%d", i%3), fmt.Sprintf("s%d", i%2)
@@ -43,9 +47,12 @@ func anyCluster(t *rapid.T) (place.Cluster, []pveconf.HARule) {
 	rs := effective(t, &c)
 	for i := range rapid.IntRange(1, 10).Draw(t, "guests") {
 		g := place.Guest{
-			VMID: model.VMID(100 + i), Node: "n9", HA: true, MemoryMiB: int64(rapid.IntRange(128, 4096).Draw(t, "memory")),
-			CPUs: float64(rapid.IntRange(0, 4).Draw(t, "cpus")), UsedCPUs: rapid.Float64Range(0, 4).Draw(t, "used cpus"),
-			UsedMiB: int64(rapid.IntRange(0, 2048).Draw(t, "used memory")), NoFailback: rapid.Bool().Draw(t, "no failback"),
+			VMID: model.VMID(100 + i), Node: "n9", HA: true,
+			MemoryMiB:  int64(rapid.IntRange(128, 4096).Draw(t, "memory")),
+			CPUs:       float64(rapid.IntRange(0, 4).Draw(t, "cpus")),
+			UsedCPUs:   rapid.Float64Range(0, 4).Draw(t, "used cpus"),
+			UsedMiB:    int64(rapid.IntRange(0, 2048).Draw(t, "used memory")),
+			NoFailback: rapid.Bool().Draw(t, "no failback"),
 		}
 		if rapid.Bool().Draw(t, "fast disk") {
 			g.Storages = []string{"fast"}
@@ -77,17 +84,23 @@ func effective(t *rapid.T, c *place.Cluster) []pveconf.HARule {
 	}
 	var rs []pveconf.HARule
 	for i := range rapid.IntRange(0, 4).Draw(t, "rules") {
-		r := pveconf.HARule{ID: fmt.Sprintf("rule%d", i), Resources: rapid.SliceOfNDistinct(rapid.SampledFrom(sids), 2, 4, rapid.ID[string]).Draw(t, "resources")}
+		r := pveconf.HARule{
+			ID:        fmt.Sprintf("rule%d", i),
+			Resources: rapid.SliceOfNDistinct(rapid.SampledFrom(sids), 2, 4, rapid.ID[string]).Draw(t, "resources"),
+		}
 		r.Strict = rapid.IntRange(0, 3).Draw(t, "soft") > 0
 		if rapid.Bool().Draw(t, "node affinity") {
 			r.Type = pveconf.NodeAffinity
-			for _, n := range rapid.SliceOfNDistinct(rapid.SampledFrom(names), 1, 3, rapid.ID[string]).Draw(t, "nodes") {
+			for _, n := range rapid.SliceOfNDistinct(rapid.SampledFrom(names), 1, 3, rapid.ID[string]).Draw(t,
+				"nodes") {
 				r.Nodes = append(r.Nodes, pveconf.RuleNode{Name: n, Priority: rapid.IntRange(0, 1).Draw(t, "priority")})
 			}
 		} else {
 			r.Type, r.Weight = pveconf.ResourceAffinity, 100
 			r.Affinity = rapid.SampledFrom([]pveconf.Affinity{pveconf.Positive, pveconf.Negative}).Draw(t, "affinity")
-			r.Domain = rapid.SampledFrom([]pveconf.Domain{pveconf.DomainNode, pveconf.DomainNode, pveconf.DomainRack, pveconf.DomainSite}).Draw(t, "domain")
+			r.Domain = rapid.SampledFrom([]pveconf.Domain{
+				pveconf.DomainNode, pveconf.DomainNode, pveconf.DomainRack, pveconf.DomainSite,
+			}).Draw(t, "domain")
 		}
 		rs = append(rs, r)
 	}
@@ -122,7 +135,8 @@ func broken(c place.Cluster, rs []pveconf.HARule) string {
 				continue
 			}
 			placed++
-			if r.Type == pveconf.NodeAffinity && !slices.ContainsFunc(r.Nodes, func(o pveconf.RuleNode) bool { return o.Name == n.Name }) {
+			if r.Type == pveconf.NodeAffinity &&
+				!slices.ContainsFunc(r.Nodes, func(o pveconf.RuleNode) bool { return o.Name == n.Name }) {
 				return r.ID
 			}
 			d := n.Domain(r.Domain) // a node-affinity rule has no domain: its node's name
@@ -171,7 +185,9 @@ func TestEvaluatedMovesSatisfyStrictRules(t *testing.T) {
 		}
 		for i, g := range c.Guests {
 			// Evaluate is not to blame for a guest that cannot leave a node in maintenance.
-			if n := slices.IndexFunc(c.Nodes, func(n place.Node) bool { return n.Name == g.Node }); c.Nodes[n].State != place.Online {
+			if n := slices.IndexFunc(c.Nodes, func(n place.Node) bool {
+				return n.Name == g.Node
+			}); c.Nodes[n].State != place.Online {
 				c.Guests[i].Idle = true
 			}
 		}
@@ -212,7 +228,8 @@ func TestANodeWithARefusalIsNeverChosen(t *testing.T) {
 					used += o.MemoryMiB
 				}
 			}
-			if n.State != place.Online || used > n.MemoryMiB || len(g.Storages) > 0 && !slices.Contains(n.Storages, g.Storages[0]) {
+			if n.State != place.Online || used > n.MemoryMiB ||
+				len(g.Storages) > 0 && !slices.Contains(n.Storages, g.Storages[0]) {
 				t.Errorf("%s takes %s: state %d, %d MiB of %d", n.Name, g.Name(), n.State, used, n.MemoryMiB)
 			}
 		}
@@ -268,8 +285,11 @@ func TestBalancingNeverIncreasesImbalanceOrOscillates(t *testing.T) {
 		c.Mode = rapid.SampledFrom([]place.Mode{place.Static, place.Dynamic}).Draw(t, "balancing mode")
 		measure(&c)
 		p := place.DefaultBalanceParams()
-		p.Threshold, p.Margin = rapid.Float64Range(0.01, 0.5).Draw(t, "threshold"), rapid.Float64Range(0.001, 0.2).Draw(t, "margin")
-		p.Moves, p.Method = rapid.IntRange(1, 3).Draw(t, "moves"), rapid.SampledFrom([]place.Method{place.BruteForce, place.TOPSIS}).Draw(t, "method")
+		p.Threshold, p.Margin = rapid.Float64Range(0.01, 0.5).Draw(t, "threshold"),
+			rapid.Float64Range(0.001, 0.2).Draw(t, "margin")
+		p.Moves, p.Method = rapid.IntRange(1, 3).Draw(t, "moves"), rapid.SampledFrom([]place.Method{
+			place.BruteForce, place.TOPSIS,
+		}).Draw(t, "method")
 		var b place.Balancer
 		var history []string
 		was := broken(c, rs)

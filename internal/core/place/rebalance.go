@@ -301,7 +301,8 @@ func (p *Planner) targets(c *candidate) []int {
 	}
 	var out []int
 	for _, n := range classes[0].nodes {
-		if n != g.node && p.s.why[n].kind == fine && p.s.penalty[n] <= p.s.penalty[g.node] && p.capacity(&q, n).kind == fine {
+		if n != g.node && p.s.why[n].kind == fine && p.s.penalty[n] <= p.s.penalty[g.node] &&
+			p.capacity(&q, n).kind == fine {
 			out = append(out, n)
 		}
 	}

@@ -4,7 +4,8 @@ package place
 type Refusal struct {
 	// Reason is a clause for the operator: "n2 cannot start it: ...".
 	Reason string
-	// Uncertain means that the start may succeed all the same. The node is then the last resort of a guest that is down.
+	// Uncertain means that the start may succeed all the same. The node is then the last resort of a guest that is
+	// down.
 	Uncertain bool
 }
 

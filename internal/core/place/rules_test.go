@@ -86,21 +86,61 @@ func TestRulesDetermineRecoveryTarget(t *testing.T) {
 		want   string
 		why    string // part of the explanation if no node is eligible
 	}{
-		"no rule: the fewest guests":                  {nodes, "", []place.Guest{ha(101, "n1"), ha(102, "n2")}, "n3", ""},
-		"nodes of the affinity rule":                  {nodes, near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n2")}, "n2", ""},
-		"highest available priority":                  {off("n3"), near("near1", "vm:100", "n3:9,n2:5,n1:1"), []place.Guest{ha(101, "n2")}, "n2", ""},
-		"another node if the affinity is not strict":  {off("n2"), near("near1", "vm:100", "n2"), nil, "n1", ""},
-		"none if it is strict":                        {off("n2"), near("near1", "vm:100", "n2", "strict 1"), nil, "", "n1 is not listed in rule near1"},
-		"the next priority if the highest is full":    {nodes, near("near1", "vm:100", "n2"), []place.Guest{guest(101, "n2", 16000)}, "n1", ""},
-		"with its partners":                           {nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")}, "n3", ""},
-		"with most of its partners":                   {nodes, with("with1", "vm:100,vm:101,vm:102,vm:103"), []place.Guest{ha(101, "n1"), ha(102, "n3"), ha(103, "n3")}, "n3", ""},
-		"on the partners' migration target":           {nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3", target("n2"))}, "n2", ""},
-		"nowhere else, even if the node is full":      {nodes, with("with1", "vm:100,vm:101"), []place.Guest{guest(101, "n3", 16000)}, "", "the guests that it must stay with are on n3, not on n1"},
-		"away from guests that it must avoid":         {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3")}, "n3", ""},
-		"away from their migration source and target": {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", target("n2"))}, "n3", ""},
-		"a stopped guest is not avoided":              {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", idle)}, "n1", ""},
-		"away from guests that a partner must avoid":  {nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:101,vm:102"), []place.Guest{ha(102, "n1")}, "n2", ""},
-		"with its partners, even at a lower priority": {nodes, with("with1", "vm:100,vm:101") + near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n3")}, "n3", ""},
+		"no rule: the fewest guests": {
+			nodes, "", []place.Guest{ha(101, "n1"), ha(102, "n2")}, "n3", "",
+		},
+		"nodes of the affinity rule": {
+			nodes, near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n2")}, "n2", "",
+		},
+		"highest available priority": {
+			off("n3"), near("near1", "vm:100", "n3:9,n2:5,n1:1"), []place.Guest{ha(101, "n2")}, "n2", "",
+		},
+		"another node if the affinity is not strict": {off("n2"), near("near1", "vm:100", "n2"), nil, "n1", ""},
+		"none if it is strict": {
+			off("n2"), near("near1", "vm:100", "n2", "strict 1"), nil, "", "n1 is not listed in rule near1",
+		},
+		"the next priority if the highest is full": {
+			nodes, near("near1", "vm:100", "n2"), []place.Guest{guest(101, "n2", 16000)}, "n1", "",
+		},
+		"with its partners": {
+			nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")}, "n3", "",
+		},
+		"with most of its partners": {
+			nodes, with("with1", "vm:100,vm:101,vm:102,vm:103"),
+			[]place.Guest{ha(101, "n1"), ha(102, "n3"), ha(103, "n3")},
+			"n3", "",
+		},
+		"on the partners' migration target": {
+			nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3", target("n2"))}, "n2", "",
+		},
+		"nowhere else, even if the node is full": {
+			nodes, with("with1", "vm:100,vm:101"),
+			[]place.Guest{guest(101, "n3", 16000)},
+			"",
+			"the guests that it must stay with are on n3, not on n1",
+		},
+		"away from guests that it must avoid": {
+			nodes, apart("apart1", "vm:100,vm:101"),
+			[]place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3")},
+			"n3", "",
+		},
+		"away from their migration source and target": {
+			nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", target("n2"))}, "n3", "",
+		},
+		"a stopped guest is not avoided": {
+			nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", idle)}, "n1", "",
+		},
+		"away from guests that a partner must avoid": {
+			nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:101,vm:102"),
+			[]place.Guest{ha(102, "n1")},
+			"n2", "",
+		},
+		"with its partners, even at a lower priority": {
+			nodes, with("with1", "vm:100,vm:101") + near("near1", "vm:100", "n2"),
+			[]place.Guest{ha(101, "n3")},
+			"n3",
+			"",
+		},
 		"waits if only excluded nodes remain": {
 			nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:100,vm:102"),
 			[]place.Guest{ha(101, "n3"), ha(102, "n3")},
@@ -112,11 +152,31 @@ func TestRulesDetermineRecoveryTarget(t *testing.T) {
 			[]place.Guest{ha(102, "n1"), ha(104, "n2"), ha(105, "n2"), ha(106, "n3"), ha(107, "n3"), ha(108, "n3")},
 			"n2", "",
 		},
-		"apart and on few nodes":                        {nodes, apart("apart1", "vm:100,vm:101") + near("near1", "vm:100,vm:101", "n1,n2", "strict 1"), []place.Guest{ha(101, "n1")}, "n2", ""},
-		"a soft rule decides among nodes":               {nodes, apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3"), ha(105, "n3"), ha(106, "n3")}, "n2", ""},
-		"the heavier soft rule wins":                    {nodes, apart("soft1", "vm:100,vm:101", "strict 0", "weight 5") + with("soft2", "vm:100,vm:101", "strict 0", "weight 6"), []place.Guest{ha(101, "n3")}, "n3", ""},
-		"violating a soft rule is better than no node":  {off("n2"), apart("soft1", "vm:100,vm:101", "strict 0") + near("near1", "vm:100", "n1", "strict 1"), []place.Guest{ha(101, "n1")}, "n1", ""},
-		"a guest returns to its node after maintenance": {nodes, "", []place.Guest{ha(101, "n3"), ha(102, "n1")}, "n2", ""},
+		"apart and on few nodes": {
+			nodes, apart("apart1", "vm:100,vm:101") + near("near1", "vm:100,vm:101", "n1,n2", "strict 1"),
+			[]place.Guest{ha(101, "n1")},
+			"n2", "",
+		},
+		"a soft rule decides among nodes": {
+			nodes, apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{
+				ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3"), ha(105, "n3"), ha(106, "n3"),
+			}, "n2", "",
+		},
+		"the heavier soft rule wins": {
+			nodes,
+			apart("soft1", "vm:100,vm:101", "strict 0", "weight 5") + with("soft2", "vm:100,vm:101", "strict 0",
+				"weight 6"),
+			[]place.Guest{ha(101, "n3")},
+			"n3", "",
+		},
+		"violating a soft rule is better than no node": {
+			off("n2"), apart("soft1", "vm:100,vm:101", "strict 0") + near("near1", "vm:100", "n1", "strict 1"),
+			[]place.Guest{ha(101, "n1")},
+			"n1", "",
+		},
+		"a guest returns to its node after maintenance": {
+			nodes, "", []place.Guest{ha(101, "n3"), ha(102, "n1")}, "n2", "",
+		},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -133,13 +193,26 @@ func TestRulesDetermineRecoveryTarget(t *testing.T) {
 func TestFailureDomainsAreKept(t *testing.T) {
 	nodes := []place.Node{node("n1", rack("a")), node("n2", rack("a")), node("n3", rack("b")), node("n4")}
 	tests := map[string]struct{ rules, on, want, why string }{
-		"apart by rack":                      {apart("apart1", "vm:100,vm:101", "domain rack"), "n1", "n3", ""},
-		"together by rack":                   {with("with1", "vm:100,vm:101", "domain rack"), "n3", "n3", ""},
-		"apart by rack, soft rule":           {apart("apart1", "vm:100,vm:101", "domain rack", "strict 0"), "n2", "n3", ""},
-		"a partner counts too":               {with("with1", "vm:100,vm:102") + apart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3", ""},
-		"a node without a label":             {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2,n4", "strict 1"), "n1", "", "n4 has no rack label, which rule apart1 requires"},
-		"the rack is taken":                  {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2", "strict 1"), "n1", "", "n2 is in the same rack as a guest that rule apart1 keeps apart from this one"},
-		"a different rack from its partners": {with("with1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n3", "strict 1"), "n1", "", "n3 is in a different rack from the guests that rule with1 keeps together with this one"},
+		"apart by rack":    {apart("apart1", "vm:100,vm:101", "domain rack"), "n1", "n3", ""},
+		"together by rack": {with("with1", "vm:100,vm:101", "domain rack"), "n3", "n3", ""},
+		"apart by rack, soft rule": {
+			apart("apart1", "vm:100,vm:101", "domain rack", "strict 0"), "n2", "n3", "",
+		},
+		"a partner counts too": {
+			with("with1", "vm:100,vm:102") + apart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3", "",
+		},
+		"a node without a label": {
+			apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2,n4", "strict 1"), "n1", "",
+			"n4 has no rack label, which rule apart1 requires",
+		},
+		"the rack is taken": {
+			apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2", "strict 1"), "n1", "",
+			"n2 is in the same rack as a guest that rule apart1 keeps apart from this one",
+		},
+		"a different rack from its partners": {
+			with("with1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n3", "strict 1"), "n1", "",
+			"n3 is in a different rack from the guests that rule with1 keeps together with this one",
+		},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -176,7 +249,8 @@ func TestBundleIsRecoveredOnNodeThatFitsAll(t *testing.T) {
 	for _, pl := range place.WhatIf(c, "n9") {
 		nodes[pl.Node]++
 	}
-	if diff := cmp.Diff(map[string]int{"n2": 3, "": 1}, nodes); diff != "" && !cmp.Equal(map[string]int{"n1": 2, "": 2}, nodes) {
+	if diff := cmp.Diff(map[string]int{"n2": 3, "": 1}, nodes); diff != "" &&
+		!cmp.Equal(map[string]int{"n1": 2, "": 2}, nodes) {
 		t.Errorf("nodes differ (-want +got):\n%s", diff)
 	}
 }
@@ -187,37 +261,78 @@ func TestGuestStaysOnAllowedNode(t *testing.T) {
 		guests []place.Guest
 		want   string // "vm:100 n1 n2, …"
 	}{
-		"no rule, regardless of balance":                 {"", []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n1")}, ""},
-		"a higher priority":                              {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1")}, "vm:100 n1 n2"},
-		"failback disabled":                              {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", noFailback)}, ""},
-		"failback disabled, but the node is not allowed": {near("near1", "vm:100", "n2", "strict 1"), []place.Guest{ha(100, "n1", noFailback)}, "vm:100 n1 n2"},
-		"the higher priority is full":                    {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1"), guest(101, "n2", 16000)}, ""},
-		"not twice":                                      {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", target("n2"))}, ""},
-		"apart, but on one node":                         {apart("apart1", "vm:100,vm:101"), []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n2")}, "vm:100 n1 n3, vm:101 n1 n2"},
-		"together, but on two nodes":                     {with("with1", "vm:100,vm:101,vm:102"), []place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n2")}, "vm:100 n1 n2"},
-		"a bundle follows to its preferred nodes":        {with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"), []place.Guest{ha(100, "n1"), ha(101, "n1")}, "vm:100 n1 n3, vm:101 n1 n3"},
-		"the whole bundle does not fit there":            {with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"), []place.Guest{ha(100, "n1"), ha(101, "n1"), guest(102, "n3", 15000)}, ""},
+		"no rule, regardless of balance": {
+			"", []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n1")}, "",
+		},
+		"a higher priority": {
+			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1")}, "vm:100 n1 n2",
+		},
+		"failback disabled": {
+			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", noFailback)}, "",
+		},
+		"failback disabled, but the node is not allowed": {
+			near("near1", "vm:100", "n2", "strict 1"), []place.Guest{ha(100, "n1", noFailback)}, "vm:100 n1 n2",
+		},
+		"the higher priority is full": {
+			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1"), guest(101, "n2", 16000)}, "",
+		},
+		"not twice": {
+			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", target("n2"))}, "",
+		},
+		"apart, but on one node": {
+			apart("apart1", "vm:100,vm:101"),
+			[]place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n2")},
+			"vm:100 n1 n3, vm:101 n1 n2",
+		},
+		"together, but on two nodes": {
+			with("with1", "vm:100,vm:101,vm:102"),
+			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n2")},
+			"vm:100 n1 n2",
+		},
+		"a bundle follows to its preferred nodes": {
+			with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"),
+			[]place.Guest{ha(100, "n1"), ha(101, "n1")},
+			"vm:100 n1 n3, vm:101 n1 n3",
+		},
+		"the whole bundle does not fit there": {
+			with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"),
+			[]place.Guest{ha(100, "n1"), ha(101, "n1"), guest(102, "n3", 15000)},
+			"",
+		},
 		"partners of an avoided guest cause no migration": {
 			with("with1", "vm:100,vm:101") + with("with2", "vm:102,vm:103") + apart("apart1", "vm:101,vm:103"),
 			[]place.Guest{ha(100, "n1"), ha(102, "n1")},
 			"",
 		},
-		"a soft rule causes no migration":         {apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{ha(100, "n1"), ha(101, "n1")}, ""},
-		"maintenance evacuates the guest":         {"", []place.Guest{ha(100, "n4")}, "vm:100 n4 n1"},
-		"it goes back after the maintenance":      {"", []place.Guest{ha(100, "n1", home("n2"))}, "vm:100 n1 n2"},
-		"it waits for the maintenance to end":     {"", []place.Guest{ha(100, "n1", home("n4"))}, ""},
-		"a guest of a lost node is not evaluated": {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n9")}, ""},
-		"a guest that is not an HA resource":      {near("near1", "vm:100", "n2", "strict 1"), []place.Guest{guest(100, "n1", 1024)}, ""},
+		"a soft rule causes no migration": {
+			apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{ha(100, "n1"), ha(101, "n1")}, "",
+		},
+		"maintenance evacuates the guest":     {"", []place.Guest{ha(100, "n4")}, "vm:100 n4 n1"},
+		"it goes back after the maintenance":  {"", []place.Guest{ha(100, "n1", home("n2"))}, "vm:100 n1 n2"},
+		"it waits for the maintenance to end": {"", []place.Guest{ha(100, "n1", home("n4"))}, ""},
+		"a guest of a lost node is not evaluated": {
+			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n9")}, "",
+		},
+		"a guest that is not an HA resource": {
+			near("near1", "vm:100", "n2", "strict 1"), []place.Guest{guest(100, "n1", 1024)}, "",
+		},
 		// The other guests' targets count, so none moves to a node that it would have to leave again.
 		"cyclic preferences": {
-			near("near1", "vm:100", "n2") + near("near2", "vm:101", "n3") + near("near3", "vm:102", "n1") + apart("apart1", "vm:100,vm:101,vm:102"),
+			near("near1", "vm:100", "n2") + near("near2", "vm:101", "n3") + near("near3", "vm:102", "n1") +
+				apart("apart1", "vm:100,vm:101,vm:102"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")},
 			"",
 		},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			c := place.Cluster{Guests: tt.guests, Nodes: []place.Node{node("n1"), node("n2"), node("n3"), node("n4", state(place.Maintenance)), node("n9", state(place.Fenced))}}
+			c := place.Cluster{
+				Guests: tt.guests,
+				Nodes: []place.Node{
+					node("n1"), node("n2"), node("n3"), node("n4", state(place.Maintenance)),
+					node("n9", state(place.Fenced)),
+				},
+			}
 			c.Rules = compile(t, c, tt.rules)
 			var got []string
 			for _, m := range place.NewPlanner(c).Evaluate() {
@@ -234,7 +349,10 @@ func TestGuestStaysOnAllowedNode(t *testing.T) {
 }
 
 func TestAfterAFailedStartTheNextNodeIsTried(t *testing.T) {
-	c := place.Cluster{Nodes: []place.Node{node("n1"), node("n2"), node("n3")}, Guests: []place.Guest{ha(100, "n2"), ha(101, "n2"), ha(102, "n1"), ha(103, "n1")}}
+	c := place.Cluster{
+		Nodes:  []place.Node{node("n1"), node("n2"), node("n3")},
+		Guests: []place.Guest{ha(100, "n2"), ha(101, "n2"), ha(102, "n1"), ha(103, "n1")},
+	}
 	tests := map[string]struct {
 		rules string
 		tried []string
@@ -251,7 +369,9 @@ func TestAfterAFailedStartTheNextNodeIsTried(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			c.Rules = compile(t, c, tt.rules)
-			got, verdicts := choose(place.Request{VMID: 100, MemoryMiB: 1024, Node: "n2", Prefer: place.Next, Tried: tt.tried}, c)
+			got, verdicts := choose(place.Request{
+				VMID: 100, MemoryMiB: 1024, Node: "n2", Prefer: place.Next, Tried: tt.tried,
+			}, c)
 			if got != tt.want {
 				t.Errorf("got %q, want %q: %s", got, tt.want, place.Explain(verdicts))
 			}
@@ -264,7 +384,8 @@ func TestACommandIsChecked(t *testing.T) {
 		Nodes:  []place.Node{node("n1"), node("n2"), node("n3", memory(2048)), node("n4", state(place.Offline))},
 		Guests: []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n1"), ha(103, "n2"), ha(104, "n1"), ha(105, "n1")},
 	}
-	c.Rules = compile(t, c, with("with1", "vm:100,vm:101,vm:102")+apart("apart1", "vm:103,vm:104")+near("near1", "vm:104", "n1")+near("near2", "vm:105", "n1", "strict 1"))
+	c.Rules = compile(t, c, with("with1", "vm:100,vm:101,vm:102")+apart("apart1", "vm:103,vm:104")+
+		near("near1", "vm:104", "n1")+near("near2", "vm:105", "n1", "strict 1"))
 	tests := []struct {
 		sid, to, refusal string
 		with             []string
@@ -272,7 +393,10 @@ func TestACommandIsChecked(t *testing.T) {
 		{"vm:100", "n2", "", []string{"vm:101", "vm:102"}},
 		{"vm:100", "n1", "", nil},
 		{"vm:104", "n3", "", nil}, // a non-strict rule does not block a command
-		{"vm:100", "n3", "n3 has 2048 MiB free of 2048 MiB (0 MiB configured, 0 MiB reserved), but the guest needs 3072 MiB", nil},
+		{
+			"vm:100", "n3",
+			"n3 has 2048 MiB free of 2048 MiB (0 MiB configured, 0 MiB reserved), but the guest needs 3072 MiB", nil,
+		},
 		{"vm:104", "n2", "n2 hosts vm:103, and rule apart1 keeps the two guests apart", nil},
 		{"vm:105", "n2", "n2 is not listed in rule near2", nil},
 		{"vm:100", "n4", "n4 is offline", nil},

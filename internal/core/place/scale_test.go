@@ -18,15 +18,17 @@ const (
 	rackSize              = 40
 )
 
-// big is a cluster of racks of 40 nodes; of each 20 guests two are a bundle, two are apart by node, two by rack, two prefer
-// nodes of their rack, and some go there.
+// big is a cluster of racks of 40 nodes; of each 20 guests two are a bundle, two are apart by node, two by rack, two
+// prefer nodes of their rack, and some go there.
 func big(t testing.TB, mode place.Mode) place.Cluster {
 	r := rand.New(rand.NewPCG(7, 11))
 	c := place.Cluster{Mode: mode, Memory: place.Memory{ReserveMiB: 1024}}
 	for i := range manyNodes {
 		c.Nodes = append(c.Nodes, place.Node{
-			Name: fmt.Sprintf("n%03d", i), State: place.Online, MemoryMiB: 1 << 20, CPUs: 128, Storages: []string{"ceph"},
-			Rack: fmt.Sprintf("r%d", i/rackSize), Site: "s1", Measured: true, UsedCPUs: 20 + 60*r.Float64(), UsedMiB: int64(300_000 + r.IntN(400_000)),
+			Name: fmt.Sprintf("n%03d", i), State: place.Online, MemoryMiB: 1 << 20, CPUs: 128,
+			Storages: []string{"ceph"},
+			Rack:     fmt.Sprintf("r%d", i/rackSize), Site: "s1", Measured: true, UsedCPUs: 20 + 60*r.Float64(),
+			UsedMiB: int64(300_000 + r.IntN(400_000)),
 		})
 	}
 	var text strings.Builder
@@ -36,15 +38,17 @@ func big(t testing.TB, mode place.Mode) place.Cluster {
 			n = (i - 1) % manyNodes // with its partner
 		}
 		c.Guests = append(c.Guests, place.Guest{
-			VMID: model.VMID(1000 + i), Node: c.Nodes[n].Name, HA: true, CPUs: 4, MemoryMiB: int64(2048 + 1024*r.IntN(8)),
-			UsedCPUs: r.Float64() * 4, UsedMiB: int64(1024 + r.IntN(6000)), Storages: []string{"ceph"},
+			VMID: model.VMID(1000 + i), Node: c.Nodes[n].Name, HA: true, CPUs: 4,
+			MemoryMiB: int64(2048 + 1024*r.IntN(8)),
+			UsedCPUs:  r.Float64() * 4, UsedMiB: int64(1024 + r.IntN(6000)), Storages: []string{"ceph"},
 		})
 		if i%20 == 0 {
 			id := func(k int) string { return fmt.Sprintf("vm:%d", 1000+i+k) }
 			text.WriteString(with(fmt.Sprintf("with%d", i), id(0)+","+id(1)))
 			text.WriteString(apart(fmt.Sprintf("apart%d", i), id(2)+","+id(3)))
 			text.WriteString(apart(fmt.Sprintf("racks%d", i), id(4)+","+id(5), "domain rack", "strict 0"))
-			text.WriteString(near(fmt.Sprintf("near%d", i), id(6)+","+id(7), fmt.Sprintf("n%03d:1,n%03d:2", (i+6)%manyNodes, (i+9)%manyNodes)))
+			text.WriteString(near(fmt.Sprintf("near%d", i), id(6)+","+id(7),
+				fmt.Sprintf("n%03d:1,n%03d:2", (i+6)%manyNodes, (i+9)%manyNodes)))
 		}
 	}
 	c.Rules = compile(t, c, text.String())

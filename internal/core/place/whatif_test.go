@@ -12,8 +12,11 @@ import (
 
 func TestWhatIfListsTargetsAndUnplacedGuests(t *testing.T) {
 	c := place.Cluster{
-		Nodes:  []place.Node{node("n1", memory(4096)), node("n2", memory(4096)), node("n3", memory(4096))},
-		Guests: []place.Guest{ha(100, "n1"), ha(101, "n1"), guest(102, "n1", 512), ha(103, "n2"), ha(104, "n1", idle), ha(105, "n3", func(g *place.Guest) { g.MemoryMiB = 4000 })},
+		Nodes: []place.Node{node("n1", memory(4096)), node("n2", memory(4096)), node("n3", memory(4096))},
+		Guests: []place.Guest{
+			ha(100, "n1"), ha(101, "n1"), guest(102, "n1", 512), ha(103, "n2"), ha(104, "n1", idle),
+			ha(105, "n3", func(g *place.Guest) { g.MemoryMiB = 4000 }),
+		},
 	}
 	c.Rules = compile(t, c, near("near1", "vm:101", "n1", "strict 1"))
 	got := map[string]string{}
@@ -25,7 +28,8 @@ func TestWhatIfListsTargetsAndUnplacedGuests(t *testing.T) {
 	}
 	want := map[string]string{
 		"vm:100": "n2",
-		"vm:101": "no eligible node: n1 is assumed to have failed; n2 is not listed in rule near1; n3 is not listed in rule near1",
+		"vm:101": "no eligible node: n1 is assumed to have failed; n2 is not listed in rule near1; " +
+			"n3 is not listed in rule near1",
 		"vm:104": "n3", // it takes no memory until it starts
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -34,7 +38,10 @@ func TestWhatIfListsTargetsAndUnplacedGuests(t *testing.T) {
 }
 
 func TestFailuresToTolerate(t *testing.T) {
-	four := []place.Node{node("n1", memory(4096)), node("n2", memory(4096)), node("n3", memory(4096)), node("n4", state(place.Maintenance))}
+	four := []place.Node{
+		node("n1", memory(4096)), node("n2", memory(4096)), node("n3", memory(4096)),
+		node("n4", state(place.Maintenance)),
+	}
 	tests := map[string]struct {
 		guests []place.Guest
 		rules  string
@@ -42,17 +49,36 @@ func TestFailuresToTolerate(t *testing.T) {
 		want   place.Tolerance
 		missed string
 	}{
-		"no HA guest: all nodes but one": {[]place.Guest{guest(100, "n1", 1024)}, "", 0, place.Tolerance{Nodes: 2, Exact: true}, ""},
-		"little memory used":             {[]place.Guest{ha(100, "n1"), ha(101, "n2")}, "", 0, place.Tolerance{Nodes: 2, Exact: true, Failed: []string{"n1", "n2", "n3"}}, ""},
+		"no HA guest: all nodes but one": {
+			[]place.Guest{guest(100, "n1", 1024)}, "", 0, place.Tolerance{Nodes: 2, Exact: true}, "",
+		},
+		"little memory used": {
+			[]place.Guest{ha(100, "n1"), ha(101, "n2")},
+			"", 0,
+			place.Tolerance{Nodes: 2, Exact: true, Failed: []string{"n1", "n2", "n3"}},
+			"",
+		},
 		"load of one node": {
 			[]place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3")},
 			"", 0,
 			place.Tolerance{Nodes: 1, Exact: true, Failed: []string{"n1", "n2"}},
 			"vm:103",
 		},
-		"none: a guest is bound to one node":   {[]place.Guest{ha(100, "n2")}, near("near1", "vm:100", "n2", "strict 1"), 0, place.Tolerance{Exact: true, Failed: []string{"n2"}}, "vm:100"},
-		"none: all nodes are needed":           {[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")}, apart("apart1", "vm:100,vm:101,vm:102"), 0, place.Tolerance{Exact: true, Failed: []string{"n1"}}, "vm:100"},
-		"too expensive to check more than one": {[]place.Guest{ha(100, "n1"), ha(101, "n2")}, "", 5, place.Tolerance{Nodes: 1}, ""},
+		"none: a guest is bound to one node": {
+			[]place.Guest{ha(100, "n2")},
+			near("near1", "vm:100", "n2", "strict 1"), 0,
+			place.Tolerance{Exact: true, Failed: []string{"n2"}},
+			"vm:100",
+		},
+		"none: all nodes are needed": {
+			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")},
+			apart("apart1", "vm:100,vm:101,vm:102"), 0,
+			place.Tolerance{Exact: true, Failed: []string{"n1"}},
+			"vm:100",
+		},
+		"too expensive to check more than one": {
+			[]place.Guest{ha(100, "n1"), ha(101, "n2")}, "", 5, place.Tolerance{Nodes: 1}, "",
+		},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -90,9 +116,25 @@ func TestStartViolatingToleranceIsNotAdmitted(t *testing.T) {
 	}{
 		"it fits":                  {place.Request{VMID: 102, MemoryMiB: 2048}, 1, ""},
 		"no tolerance is required": {big, 0, ""},
-		"more failures than nodes": {place.Request{VMID: 102, MemoryMiB: 100}, 2, "with vm:102 on n1, the cluster could tolerate 1 node failure, but failures-to-tolerate is 2: without n1 and n2, no node would be left; lower failures-to-tolerate"},
-		"it does not":              {big, 1, "with vm:102 on n1, the cluster could tolerate 0 node failures, but failures-to-tolerate is 1: without n1, vm:102 could not be recovered (no eligible node: n1 is assumed to have failed; n2 has 2048 MiB free of 4096 MiB (2048 MiB configured, 0 MiB reserved), but the guest needs 2560 MiB); stop a guest, add memory or lower failures-to-tolerate"},
-		"no eligible node":         {place.Request{VMID: 102, MemoryMiB: 4096}, 1, "vm:102 cannot be placed: no eligible node: n1 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB; n2 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB"},
+		"more failures than nodes": {
+			place.Request{VMID: 102, MemoryMiB: 100},
+			2,
+			"with vm:102 on n1, the cluster could tolerate 1 node failure, but failures-to-tolerate is 2: " +
+				"without n1 and n2, no node would be left; lower failures-to-tolerate",
+		},
+		"it does not": {
+			big, 1, "with vm:102 on n1, the cluster could tolerate 0 node failures, but failures-to-tolerate is 1: " +
+				"without n1, vm:102 could not be recovered (no eligible node: n1 is assumed to have failed; " +
+				"n2 has 2048 MiB free of 4096 MiB (2048 MiB configured, 0 MiB reserved), but the guest needs 2560 " +
+				"MiB); stop a guest, add memory or lower failures-to-tolerate",
+		},
+		"no eligible node": {
+			place.Request{VMID: 102, MemoryMiB: 4096},
+			1,
+			"vm:102 cannot be placed: no eligible node: n1 has 3072 MiB free of 4096 MiB (1024 MiB configured, " +
+				"0 MiB reserved), but the guest needs 4096 MiB; n2 has 3072 MiB free of 4096 MiB (1024 MiB " +
+				"configured, 0 MiB reserved), but the guest needs 4096 MiB",
+		},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {

@@ -68,7 +68,8 @@ func ParseSSHKeys(value string) ([]string, error) {
 // CloudInit returns the guest's cloud-init settings.
 func (g *Guest) CloudInit() CloudInit {
 	c := CloudInit{
-		User: g.value("ciuser", ""), Password: g.value("cipassword", ""), Type: g.value("citype", ""), NoUpgrade: !g.flag("ciupgrade", true),
+		User: g.value("ciuser", ""), Password: g.value("cipassword", ""), Type: g.value("citype", ""),
+		NoUpgrade:   !g.flag("ciupgrade", true),
 		NameServers: SplitList(g.value("nameserver", "")), SearchDomains: SplitList(g.value("searchdomain", "")),
 		Addresses: g.each(ParseIPConfig, "ipconfig"),
 	}

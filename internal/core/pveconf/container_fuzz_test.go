@@ -14,8 +14,10 @@ import (
 
 // A container's file is printed byte for byte, and is read back after a change with that change and no other.
 func FuzzParseContainer(f *testing.F) {
-	f.Add([]byte("#text\narch: amd64\nfeatures: nesting=1,mount=nfs;cifs\nrootfs: local:100/vm-100-disk-0.raw,size=1G\n" +
-		"mp0: /srv,mp=/a,ro=1\nnet0: name=eth0,bridge=vmbr0,ip=192.0.2.2/24,gw=192.0.2.1,ip6=auto\ndev0: /dev/null,mode=0660\n" +
+	f.Add([]byte("#text\narch: amd64\nfeatures: nesting=1,mount=nfs;cifs\nrootfs: local:100/vm-100-disk-0.raw," +
+		"size=1G\n" +
+		"mp0: /srv,mp=/a,ro=1\nnet0: name=eth0,bridge=vmbr0,ip=192.0.2.2/24,gw=192.0.2.1,ip6=auto\ndev0: " +
+		"/dev/null,mode=0660\n" +
 		"lxc.idmap: u 0 100000 65536\n\n[a]\nmemory: 64\nsnaptime: 1\n\n[pve:pending]\nswap: 0\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		g, err := pveconf.ParseContainer(text)

@@ -115,12 +115,14 @@ func TestInvalidContainerValuesAreRefused(t *testing.T) {
 }
 
 func TestProxmoxVEEnvironmentLinesMapToEnvOption(t *testing.T) {
-	const file = "hostname: app\nlxc.environment.runtime: PATH=/bin\nlxc.environment.runtime = a.b=c d\nlxc.init.cwd: /\n"
+	const file = "hostname: app\nlxc.environment.runtime: PATH=/bin\nlxc.environment.runtime = a.b=c d\n" +
+		"lxc.init.cwd: /\n"
 	g, err := ParseContainer([]byte(file))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if env, _ := g.Get("env"); env != "PATH=/bin\x00a.b=c d" || len(g.Container().Raw) != 1 || string(g.Bytes()) != file {
+	if env, _ := g.Get("env"); env != "PATH=/bin\x00a.b=c d" || len(g.Container().Raw) != 1 ||
+		string(g.Bytes()) != file {
 		t.Errorf("env is %q, and the file\n%s", env, g.Bytes())
 	}
 	if err := g.Set("env", "A=1"); err != nil || string(g.Bytes()) != "hostname: app\nenv: A=1\nlxc.init.cwd: /\n" {
@@ -130,7 +132,8 @@ func TestProxmoxVEEnvironmentLinesMapToEnvOption(t *testing.T) {
 
 func TestOptionsThatProxmoxVEIgnoresAreAcceptedAndNamed(t *testing.T) {
 	g, err := ParseContainer([]byte("unprivileged: 1\nfeatures: nesting=1,mknod=1\nrootfs: nas:a,acl=0,quota=1\n" +
-		"mp0: volume=nas:1,mp=/data,acl=0,quota=0\nmp1: /srv,mp=/b,idmap=passthrough,keepattrs=1,mountoptions=discard\n" +
+		"mp0: volume=nas:1,mp=/data,acl=0,quota=0\nmp1: /srv,mp=/b,idmap=passthrough,keepattrs=1," +
+		"mountoptions=discard\n" +
 		"net0: name=eth0,gw=192.0.2.1\ndev0: /dev/kvm,gid=100000\n" +
 		"lxc.cgroup.cpu.shares: 5\nlxc.cgroup.devices.allow: a\n"))
 	if err != nil {
@@ -140,7 +143,8 @@ func TestOptionsThatProxmoxVEIgnoresAreAcceptedAndNamed(t *testing.T) {
 	for _, l := range Unmet(g) {
 		got = append(got, l.What)
 	}
-	if diff := cmp.Diff([]string{"net0: gw", "rootfs: quota", "mp1: discard", "lxc.cgroup.cpu.shares"}, got); diff != "" {
+	if diff := cmp.Diff([]string{"net0: gw", "rootfs: quota", "mp1: discard", "lxc.cgroup.cpu.shares"},
+		got); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -87,7 +87,8 @@ func containerOptions(key string) (all []option, unnamed string) {
 	case "rootfs":
 		return volume, "volume"
 	case "mp[n]":
-		return append(volume, option{name: "mp", form: "ct-path", required: true}, flag("backup"), flag("keepattrs")), "volume"
+		return append(volume, option{name: "mp", form: "ct-path", required: true}, flag("backup"),
+			flag("keepattrs")), "volume"
 	case "unused[n]":
 		return []option{{name: "volume", form: "pve-volume-id", required: true}}, "volume"
 	case "dev[n]":
@@ -149,8 +150,9 @@ func containerForm(name string) form {
 	switch name {
 	case "ct-volume":
 		return form{
-			what: "a volume", write: "use STORAGE:SIZE_IN_GIB for a new volume, STORAGE:NAME, or a directory of the node",
-			ok: func(s string) bool { return volid.MatchString(s) || isCleanPath(s) },
+			what:  "a volume",
+			write: "use STORAGE:SIZE_IN_GIB for a new volume, STORAGE:NAME, or a directory of the node",
+			ok:    func(s string) bool { return volid.MatchString(s) || isCleanPath(s) },
 		}
 	case "ct-path":
 		return form{
@@ -176,29 +178,47 @@ func containerForm(name string) form {
 			ok: func(s string) bool { return inList(known, s) }, split: at(";"),
 		}
 	case "ct-filesystems":
-		return form{what: "a file system type", write: "use a list such as nfs;cifs", ok: filesystem.MatchString, split: SplitList}
+		return form{
+			what: "a file system type", write: "use a list such as nfs;cifs", ok: filesystem.MatchString,
+			split: SplitList,
+		}
 	case "ct-interface":
-		return form{what: "an interface name", write: "use name=eth0, or another name of at most 15 characters", ok: func(s string) bool {
-			return interfaceName.MatchString(s) && s != "lo"
-		}}
+		return form{
+			what: "an interface name", write: "use name=eth0, or another name of at most 15 characters",
+			ok: func(s string) bool {
+				return interfaceName.MatchString(s) && s != "lo"
+			},
+		}
 	case "ct-trunks":
 		return form{what: "a VLAN ID", write: "use a list such as 10;20", split: at(";"), ok: func(s string) bool {
 			r, ok := parseRange(s)
 			return ok && r.First >= 1 && r.Last <= 4094
 		}}
 	case "ct-entrypoint":
-		return form{what: "a command", write: "use a program and its arguments, without control characters", ok: isPrintable}
+		return form{
+			what: "a command", write: "use a program and its arguments, without control characters", ok: isPrintable,
+		}
 	case "ct-env":
-		return form{what: "a variable", write: "use NAME=VALUE, and separate several with NUL", ok: envEntry.MatchString, split: at("\x00")}
+		return form{
+			what: "a variable", write: "use NAME=VALUE, and separate several with NUL", ok: envEntry.MatchString,
+			split: at("\x00"),
+		}
 	case "ct-nameserver":
-		return form{what: "an IP address", write: "use addresses separated by spaces", split: SplitList, ok: func(s string) bool {
-			a, err := netip.ParseAddr(s)
-			return err == nil && (a.Zone() == "" || interfaceName.MatchString(a.Zone()))
-		}}
+		return form{
+			what: "an IP address", write: "use addresses separated by spaces", split: SplitList,
+			ok: func(s string) bool {
+				a, err := netip.ParseAddr(s)
+				return err == nil && (a.Zone() == "" || interfaceName.MatchString(a.Zone()))
+			},
+		}
 	case "ct-searchdomain":
-		return form{what: "a domain", write: "use domain names separated by spaces", ok: dnsName.MatchString, split: SplitList}
+		return form{
+			what: "a domain", write: "use domain names separated by spaces", ok: dnsName.MatchString, split: SplitList,
+		}
 	case "ct-timezone":
-		return form{what: "a time zone", write: "use host, or a name such as Asia/Jakarta", ok: timezoneName.MatchString}
+		return form{
+			what: "a time zone", write: "use host, or a name such as Asia/Jakarta", ok: timezoneName.MatchString,
+		}
 	}
 	return form{}
 }

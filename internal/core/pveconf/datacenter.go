@@ -175,7 +175,8 @@ func (d Datacenter) HA() (DatacenterHA, error) {
 	}
 	if needs != "" && !auto {
 		_, line, _ := d.Get("crs")
-		return DatacenterHA{}, invalidLine(line, "crs", "%s requires ha-auto-rebalance; add ha-auto-rebalance=1 or remove the option", needs)
+		return DatacenterHA{}, invalidLine(line, "crs",
+			"%s requires ha-auto-rebalance; add ha-auto-rebalance=1 or remove the option", needs)
 	}
 	return out, nil
 }

@@ -77,7 +77,8 @@ func CheckDatacenterOption(key, value string) error {
 		}
 	case "forward-address":
 		if d.ForwardAddress() == "" {
-			err = model.Invalidf(key, "%s is not an IPv4 address or a host name; omit any scheme and port", quote(value))
+			err = model.Invalidf(key, "%s is not an IPv4 address or a host name; omit any scheme and port",
+				quote(value))
 		}
 	case "http_proxy":
 		_, err = d.HTTPProxy()
@@ -207,7 +208,8 @@ func (d Datacenter) HTTPProxy() (*url.URL, error) {
 	}
 	u, err := url.Parse(value)
 	if err != nil || u.Scheme != "http" || u.Hostname() == "" {
-		return nil, model.Invalidf("http_proxy", "invalid proxy; use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")
+		return nil, model.Invalidf("http_proxy",
+			"invalid proxy; use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")
 	}
 	return u, nil
 }

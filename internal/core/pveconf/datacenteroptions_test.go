@@ -35,7 +35,8 @@ func TestInvalidDatacenterValuesAreNamedAndTheDefaultsApply(t *testing.T) {
 		testutil.Must(t, err)
 		testutil.WantErrorWith(t, d.Check(pveconf.Datacenter{}), model.ErrInvalid, want)
 		testutil.Must(t, d.Check(d))
-		if got := d.Ignored(); len(got) != 1 || !strings.Contains(got[0].Why, want) || strings.Contains(got[0].Why, "secret") {
+		if got := d.Ignored(); len(got) != 1 || !strings.Contains(got[0].Why, want) ||
+			strings.Contains(got[0].Why, "secret") {
 			t.Errorf("%s: ignored %v", line, got)
 		}
 		if lower, _, _ := d.IDRange(); lower != 100 || d.MACPrefix() != "BC:24:11" || d.MaxWorkers() != 0 {

@@ -14,7 +14,9 @@ type tagStyle struct{ keepOrder, keepCase bool }
 
 func (d Datacenter) tagStyle() (style tagStyle, err error) {
 	const name = "tag-style"
-	err = d.props(name, []string{"case-sensitive", "color-map", "ordering", "shape"}, func(key, value string) (err error) {
+	err = d.props(name, []string{
+		"case-sensitive", "color-map", "ordering", "shape",
+	}, func(key, value string) (err error) {
 		switch key {
 		case "case-sensitive":
 			style.keepCase, err = flag(name, key, value)
@@ -98,8 +100,8 @@ func checkTags(param string, tags []string) error {
 	return nil
 }
 
-// Allows reports whether the user may add or remove tag. existing are the tags of the guests that the user sees. Case is
-// ignored, because tags are usually stored in lower case.
+// Allows reports whether the user may add or remove tag. existing are the tags of the guests that the user sees. Case
+// is ignored, because tags are usually stored in lower case.
 func (a TagAccess) Allows(tag string, existing []string) bool {
 	in := func(list []string) bool {
 		return slices.ContainsFunc(list, func(t string) bool { return strings.EqualFold(t, tag) })

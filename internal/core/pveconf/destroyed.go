@@ -11,7 +11,8 @@ func (g *Guest) Incomplete() bool { return g.Lock() == LockCreate || g.Lock() ==
 // CheckNotDestroyed refuses a guest that is being destroyed.
 func (g *Guest) CheckNotDestroyed() error {
 	if g.Lock() == LockDestroyed {
-		return model.Errorf(model.ErrBusy, "%s is locked (%s): its volumes are being deleted", g.Kind().Noun(), g.Lock())
+		return model.Errorf(model.ErrBusy, "%s is locked (%s): its volumes are being deleted",
+			g.Kind().Noun(), g.Lock())
 	}
 	return nil
 }

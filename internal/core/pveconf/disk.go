@@ -111,7 +111,8 @@ func ParseEFIDisk(value string) (EFIDisk, error) {
 	}
 	return EFIDisk{
 		Volume: os.text("file"), Format: os.text("format"), Size: os.size(), Type: os.text("efitype"),
-		PreEnrolledKeys: os.flag("pre-enrolled-keys"), MSCert: os.text("ms-cert"), ImportFrom: os.text("import-from"), Props: os.Props,
+		PreEnrolledKeys: os.flag("pre-enrolled-keys"), MSCert: os.text("ms-cert"), ImportFrom: os.text("import-from"),
+		Props: os.Props,
 	}, nil
 }
 
@@ -152,7 +153,8 @@ func (os options) byteLimit(kind string) Limit {
 
 func (os options) ioLimit(kind string) Limit {
 	return Limit{
-		PerSecond: os.integer("iops" + kind), Burst: os.integer("iops" + kind + "_max"), BurstSeconds: os.integer("iops" + kind + "_max_length"),
+		PerSecond: os.integer("iops" + kind), Burst: os.integer("iops" + kind + "_max"),
+		BurstSeconds: os.integer("iops" + kind + "_max_length"),
 	}
 }
 

@@ -34,7 +34,8 @@ type EffectRow struct {
 // implement a key.
 func Effects() []EffectRow {
 	return slices.Concat(
-		systemEffects(), deviceEffects(), diskEffects("ide[n]"), diskEffects("sata[n]"), diskEffects("scsi[n]"), diskEffects("virtio[n]"), otherEffects(),
+		systemEffects(), deviceEffects(), diskEffects("ide[n]"), diskEffects("sata[n]"), diskEffects("scsi[n]"),
+		diskEffects("virtio[n]"), otherEffects(),
 	)
 }
 
@@ -112,9 +113,18 @@ func deviceEffects() []EffectRow {
 // diskEffects returns the rows for the options that the disks of a bus have.
 func diskEffects(key string) []EffectRow {
 	rows := []EffectRow{
-		{key, "aio cache detect_zeroes discard file format import-from iothread media model product queues rerror ro scsiblock serial ssd vendor werror wwn", AtStart, ""},
-		{key, "bps bps_max_length bps_rd bps_rd_max_length bps_wr bps_wr_max_length mbps mbps_max mbps_rd mbps_rd_max mbps_wr mbps_wr_max", AtStart, ""},
-		{key, "iops iops_max iops_max_length iops_rd iops_rd_max iops_rd_max_length iops_wr iops_wr_max iops_wr_max_length", AtStart, ""},
+		{
+			key, "aio cache detect_zeroes discard file format import-from iothread media model product queues rerror " +
+				"ro scsiblock serial ssd vendor werror wwn", AtStart, "",
+		},
+		{
+			key, "bps bps_max_length bps_rd bps_rd_max_length bps_wr bps_wr_max_length mbps mbps_max mbps_rd " +
+				"mbps_rd_max mbps_wr mbps_wr_max", AtStart, "",
+		},
+		{
+			key, "iops iops_max iops_max_length iops_rd iops_rd_max iops_rd_max_length iops_wr iops_wr_max " +
+				"iops_wr_max_length", AtStart, "",
+		},
 		{key, "backup replicate size", Informational, ""},
 		{key, "shared snapshot", NoEffect, "0"},
 	}

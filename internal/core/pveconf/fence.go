@@ -130,7 +130,8 @@ func FenceFromSection(s Section) (FenceMethod, error) {
 	for _, o := range s.Options {
 		// A misspelled key must not be ignored silently.
 		if !slices.Contains(keys, o.Key) {
-			return FenceMethod{}, invalidLine(o.Line, o.Key, "not a valid option for type %s; use %s", s.Type, strings.Join(keys, ", "))
+			return FenceMethod{}, invalidLine(o.Line, o.Key, "not a valid option for type %s; use %s",
+				s.Type, strings.Join(keys, ", "))
 		}
 	}
 	if err := m.readCommon(s); err != nil {

@@ -54,8 +54,9 @@ func TestFenceConfigIsRead(t *testing.T) {
 	}
 	want := []pveconf.FenceMethod{
 		{
-			Type: "redfish", ID: "n2-bmc", Nodes: []string{"n2"}, Timeout: 10 * time.Second, AskTimeout: 5 * time.Second,
-			Address: "10.10.1.66:8443", User: "sauh", PasswordFile: "priv/fence/n2",
+			Type: "redfish", ID: "n2-bmc", Nodes: []string{"n2"}, Timeout: 10 * time.Second,
+			AskTimeout: 5 * time.Second,
+			Address:    "10.10.1.66:8443", User: "sauh", PasswordFile: "priv/fence/n2",
 			Fingerprint: pin, System: "/redfish/v1/Systems/1", Session: true,
 		},
 		{
@@ -64,10 +65,14 @@ func TestFenceConfigIsRead(t *testing.T) {
 			UUID: "4c4c4544-004a-3810-8051-b4c04f433232", Cipher: 17, Order: 1, Delay: 2 * time.Second,
 		},
 		{
-			Type: "ceph", ID: "rbd", Nodes: []string{"n1", "n2"}, Timeout: 20 * time.Second, AskTimeout: 5 * time.Second,
-			Disable: true, Storages: []string{"fast", "slow"}, Conf: "/etc/ceph/ceph.conf", CephUser: "admin",
+			Type: "ceph", ID: "rbd", Nodes: []string{"n1", "n2"}, Timeout: 20 * time.Second,
+			AskTimeout: 5 * time.Second,
+			Disable:    true, Storages: []string{"fast", "slow"}, Conf: "/etc/ceph/ceph.conf", CephUser: "admin",
 		},
-		{Type: "plug", ID: "strange", Unsupported: `fence device type "plug" is not supported by this version; use ipmi, redfish or ceph`},
+		{
+			Type: "plug", ID: "strange",
+			Unsupported: `fence device type "plug" is not supported by this version; use ipmi, redfish or ceph`,
+		},
 	}
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(pveconf.FenceMethod{}, "Section")); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -132,7 +137,8 @@ ceph: other
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff([]pveconf.FenceMethod{m, added}, again, cmpopts.IgnoreFields(pveconf.FenceMethod{}, "Section"), cmpopts.EquateEmpty()); diff != "" {
+	if diff := cmp.Diff([]pveconf.FenceMethod{m, added}, again, cmpopts.IgnoreFields(pveconf.FenceMethod{}, "Section"),
+		cmpopts.EquateEmpty()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
@@ -150,7 +156,8 @@ func TestFenceMethodTextChangesOnlyWithSettings(t *testing.T) {
 		return string(b)
 	}
 	base := read(fenceCfg)
-	if got := read(strings.Replace(fenceCfg, "\tauth session\n", "\t# a note\n\tauth session\n\tcomment new\n", 1)); got != base {
+	if got := read(strings.Replace(fenceCfg, "\tauth session\n", "\t# a note\n\tauth session\n\tcomment new\n",
+		1)); got != base {
 		t.Errorf("a comment changes the text: %s", got)
 	}
 	if got := read(strings.Replace(fenceCfg, "10.10.1.66", "10.10.1.65", 1)); got == base {
@@ -225,7 +232,8 @@ func TestFenceMethodWithUnknownStorageIsRefused(t *testing.T) {
 		t.Error(err)
 	}
 	err = pveconf.FenceStorages(methods, []string{"nas", "fast"})
-	if want := `line 2: storages: storage "slow" does not exist in storage.cfg; available storages: nas, fast`; err == nil || err.Error() != want {
+	if want := `line 2: storages: storage "slow" does not exist in storage.cfg; available storages: ` +
+		`nas, fast`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }

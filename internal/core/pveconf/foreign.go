@@ -17,7 +17,8 @@ func (k KindKeys) DropUnknownOptions(file []byte) (out []byte, losses []Loss) {
 		if m := entryLine.FindStringSubmatch(strings.TrimSpace(line)); m != nil && m[1] != "meta" {
 			if known, unknown := k.splitUnknown(m[1], m[2]); len(unknown) > 0 && k.Validate(m[1], known) == nil {
 				line = m[1] + ": " + known + "\n"
-				if loss := (Loss{m[1] + ": " + strings.Join(unknown, ","), "unknown option"}); !slices.Contains(losses, loss) {
+				if loss := (Loss{m[1] + ": " + strings.Join(unknown, ","), "unknown option"}); !slices.Contains(losses,
+					loss) {
 					losses = append(losses, loss)
 				}
 			}
@@ -38,7 +39,8 @@ func (k KindKeys) splitUnknown(key, value string) (known string, unknown []strin
 	}
 	kept := slices.DeleteFunc(strings.Split(value, ","), func(part string) bool {
 		name, _, named := strings.Cut(part, "=")
-		if !named || strings.ContainsAny(name, ":/") || slices.ContainsFunc(all, func(o option) bool { return o.name == name }) {
+		if !named || strings.ContainsAny(name, ":/") ||
+			slices.ContainsFunc(all, func(o option) bool { return o.name == name }) {
 			return false
 		}
 		unknown = append(unknown, part)

@@ -36,12 +36,17 @@ func at(sep string) func(string) []string {
 }
 
 var (
-	dnsName      = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?(\.[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?)*$`)
-	machine      = regexp.MustCompile(`^(pc|pc(-i440fx)?-\d+(\.\d+)+(\+(pve|sauh)\d+)?(\.pxe)?|q35|pc-q35-\d+(\.\d+)+(\+(pve|sauh)\d+)?(\.pxe)?|virt(-\d+(\.\d+)+)?(\+pve\d+)?)$`)
-	macAddr      = regexp.MustCompile(`^[0-9a-fA-F][02468aceACE](:[0-9a-fA-F]{2}){5}$`)
-	uuidText     = regexp.MustCompile(`^[a-fA-F0-9]{8}(-[a-fA-F0-9]{4}){3}-[a-fA-F0-9]{12}$`)
-	bridge       = regexp.MustCompile(`^[-_.\w]{1,15}$`)
-	volid        = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9\-_.]*[a-zA-Z0-9]:(\S+|(iso|snippets|import)/[^\x00-\x1f]*\S)$`)
+	dnsName = regexp.MustCompile(
+		`^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?(\.[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?)*$`,
+	)
+	machine = regexp.MustCompile(`^(pc|pc(-i440fx)?-\d+(\.\d+)+(\+(pve|sauh)\d+)?(\.pxe)?|q35|` +
+		`pc-q35-\d+(\.\d+)+(\+(pve|sauh)\d+)?(\.pxe)?|virt(-\d+(\.\d+)+)?(\+pve\d+)?)$`)
+	macAddr  = regexp.MustCompile(`^[0-9a-fA-F][02468aceACE](:[0-9a-fA-F]{2}){5}$`)
+	uuidText = regexp.MustCompile(`^[a-fA-F0-9]{8}(-[a-fA-F0-9]{4}){3}-[a-fA-F0-9]{12}$`)
+	bridge   = regexp.MustCompile(`^[-_.\w]{1,15}$`)
+	volid    = regexp.MustCompile(
+		`^[a-zA-Z][a-zA-Z0-9\-_.]*[a-zA-Z0-9]:(\S+|(iso|snippets|import)/[^\x00-\x1f]*\S)$`,
+	)
 	cpuType      = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9\-_.]*$`)
 	cpuFlag      = regexp.MustCompile(`^[+-][a-zA-Z0-9\-_.]+$`)
 	diskSize     = regexp.MustCompile(`^\d+(\.\d+)?[KMGT]?$`)
@@ -53,18 +58,20 @@ var (
 	parallelPort = regexp.MustCompile(`^(/dev/parport\d+|/dev/usb/lp\d+)$`)
 	serialPort   = regexp.MustCompile(`^(/dev/[^,]+|socket)$`)
 	startDate    = regexp.MustCompile(`^(now|\d{4}-\d{1,2}-\d{1,2}(T\d{1,2}:\d{1,2}:\d{1,2})?)$`)
-	usbHost      = regexp.MustCompile(`^((0x)?[0-9A-Fa-f]{4}:(0x)?[0-9A-Fa-f]{4}|\d+-\d+(\.\d+)*|[Ss][Pp][Ii][Cc][Ee])$`)
-	pciAddress   = regexp.MustCompile(`^([0-9a-fA-F]{4,}:)?[0-9a-fA-F]{2}:[0-9a-fA-F]{2}(\.[0-9a-fA-F])?$`)
-	pciID        = regexp.MustCompile(`^0x[0-9a-fA-F]{4}$`)
-	mdevType     = regexp.MustCompile(`^[^/.:;,]+$`)
-	fileName     = regexp.MustCompile(`^[^,;]+$`)
-	hvVendor     = regexp.MustCompile(`^[a-zA-Z0-9]{1,12}$`)
-	guestTag     = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.+-]*$`)
-	bootDisk     = regexp.MustCompile(`^(ide|sata|scsi|virtio)\d+$`)
-	bootLegacy   = regexp.MustCompile(`^[acdn]{1,4}$`)
-	qemuVersion  = regexp.MustCompile(`^\d+(\.\d+)+$`)
-	runningCPU   = regexp.MustCompile(`^[+\w\-.=,]+$`)
-	runningMTU   = regexp.MustCompile(`^net\d+=\d+(,net\d+=\d+)*$`)
+	usbHost      = regexp.MustCompile(
+		`^((0x)?[0-9A-Fa-f]{4}:(0x)?[0-9A-Fa-f]{4}|\d+-\d+(\.\d+)*|[Ss][Pp][Ii][Cc][Ee])$`,
+	)
+	pciAddress  = regexp.MustCompile(`^([0-9a-fA-F]{4,}:)?[0-9a-fA-F]{2}:[0-9a-fA-F]{2}(\.[0-9a-fA-F])?$`)
+	pciID       = regexp.MustCompile(`^0x[0-9a-fA-F]{4}$`)
+	mdevType    = regexp.MustCompile(`^[^/.:;,]+$`)
+	fileName    = regexp.MustCompile(`^[^,;]+$`)
+	hvVendor    = regexp.MustCompile(`^[a-zA-Z0-9]{1,12}$`)
+	guestTag    = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.+-]*$`)
+	bootDisk    = regexp.MustCompile(`^(ide|sata|scsi|virtio)\d+$`)
+	bootLegacy  = regexp.MustCompile(`^[acdn]{1,4}$`)
+	qemuVersion = regexp.MustCompile(`^\d+(\.\d+)+$`)
+	runningCPU  = regexp.MustCompile(`^[+\w\-.=,]+$`)
+	runningMTU  = regexp.MustCompile(`^net\d+=\d+(,net\d+=\d+)*$`)
 )
 
 // formOf returns a form by its name in the tables, which is the schema's format name, or Sauh's own name for a pattern.
@@ -81,11 +88,16 @@ func formOf(name string) (form, bool) {
 func deviceForm(name string) form {
 	switch name {
 	case "pve-volume-id-or-qm-path":
-		return form{what: "a volume", write: "use storage:name (such as nas:100/vm-100-disk-0.qcow2), an absolute path or none", ok: func(s string) bool {
-			return volid.MatchString(s) || isPath(s) || s == "none" || s == "cdrom"
-		}}
+		return form{
+			what: "a volume", write: "use storage:name (such as nas:100/vm-100-disk-0.qcow2), an absolute path or none",
+			ok: func(s string) bool {
+				return volid.MatchString(s) || isPath(s) || s == "none" || s == "cdrom"
+			},
+		}
 	case "pve-volume-id-or-absolute-path":
-		return form{what: "a volume or a file", write: "use storage:name or an absolute path", ok: func(s string) bool { return volid.MatchString(s) || isPath(s) }}
+		return form{what: "a volume or a file", write: "use storage:name or an absolute path", ok: func(s string) bool {
+			return volid.MatchString(s) || isPath(s)
+		}}
 	case "pve-volume-id":
 		return form{what: "a volume", write: "use storage:name, such as nas:snippets/guest.yaml", ok: volid.MatchString}
 	case "disk-size":
@@ -93,21 +105,40 @@ func deviceForm(name string) form {
 	case "wwn":
 		return form{what: "a World Wide Name", write: "use 0x followed by 16 hexadecimal digits", ok: wwn.MatchString}
 	case "scsi-vendor":
-		return form{what: "a vendor", write: "use at most 8 letters, digits, '-', '_' and spaces", ok: scsiVendor.MatchString}
+		return form{
+			what: "a vendor", write: "use at most 8 letters, digits, '-', '_' and spaces", ok: scsiVendor.MatchString,
+		}
 	case "scsi-product":
-		return form{what: "a product", write: "use at most 16 letters, digits, '-', '_' and spaces", ok: scsiProduct.MatchString}
+		return form{
+			what: "a product", write: "use at most 16 letters, digits, '-', '_' and spaces",
+			ok: scsiProduct.MatchString,
+		}
 	case "serial-port":
-		return form{what: "a serial port", write: "use socket or a device such as /dev/ttyS0", ok: serialPort.MatchString}
+		return form{
+			what: "a serial port", write: "use socket or a device such as /dev/ttyS0", ok: serialPort.MatchString,
+		}
 	case "parallel-port":
-		return form{what: "a parallel port", write: "use a device such as /dev/parport0 or /dev/usb/lp0", ok: parallelPort.MatchString}
+		return form{
+			what: "a parallel port", write: "use a device such as /dev/parport0 or /dev/usb/lp0",
+			ok: parallelPort.MatchString,
+		}
 	case "usb-host":
-		return form{what: "a USB device", write: "use vendor:product (such as 046d:c52b), a port (such as 1-1.4) or spice", ok: usbHost.MatchString}
+		return form{
+			what: "a USB device", write: "use vendor:product (such as 046d:c52b), a port (such as 1-1.4) or spice",
+			ok: usbHost.MatchString,
+		}
 	case "pci-addresses":
-		return form{what: "a PCI address", write: "use an address such as 0000:01:00.0, and separate multiple addresses with ';'", ok: pciAddress.MatchString, split: at(";")}
+		return form{
+			what:  "a PCI address",
+			write: "use an address such as 0000:01:00.0, and separate multiple addresses with ';'",
+			ok:    pciAddress.MatchString, split: at(";"),
+		}
 	case "pci-id":
 		return form{what: "a PCI ID", write: "use 0x followed by four hexadecimal digits", ok: pciID.MatchString}
 	case "mdev":
-		return form{what: "a mediated device", write: "use a device type such as i915-GVTg_V5_4", ok: mdevType.MatchString}
+		return form{
+			what: "a mediated device", write: "use a device type such as i915-GVTg_V5_4", ok: mdevType.MatchString,
+		}
 	case "file-name":
 		return form{what: "a file name", write: "use a name without ',' or ';'", ok: fileName.MatchString}
 	case "boot-legacy":
@@ -122,36 +153,59 @@ func deviceForm(name string) form {
 func systemForm(name string) form {
 	switch name {
 	case "machine-type":
-		return form{what: "a machine type", write: "use pc, q35 or a versioned type such as pc-i440fx-10.0", ok: machine.MatchString}
+		return form{
+			what: "a machine type", write: "use pc, q35 or a versioned type such as pc-i440fx-10.0",
+			ok: machine.MatchString,
+		}
 	case "cpu-model":
-		return form{what: "a CPU model", write: "use letters, digits, '-', '_' and '.', such as x86-64-v2-AES", ok: cpuType.MatchString}
+		return form{
+			what: "a CPU model", write: "use letters, digits, '-', '_' and '.', such as x86-64-v2-AES",
+			ok: cpuType.MatchString,
+		}
 	case "cpu-flags":
-		return form{what: "a CPU flag", write: "use +flag or -flag, separated by ';'", ok: cpuFlag.MatchString, split: at(";")}
+		return form{
+			what: "a CPU flag", write: "use +flag or -flag, separated by ';'", ok: cpuFlag.MatchString, split: at(";"),
+		}
 	case "phys-bits":
 		return form{what: "a number of address bits", write: "use an integer from 8 to 64, or host", ok: isPhysBits}
 	case "hv-vendor-id":
 		return form{what: "a vendor ID", write: "use at most 12 letters and digits", ok: hvVendor.MatchString}
 	case "uuid":
-		return form{what: "a UUID", write: "use a form such as 6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", ok: uuidText.MatchString}
+		return form{
+			what: "a UUID", write: "use a form such as 6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", ok: uuidText.MatchString,
+		}
 	case "generation-id":
-		return form{what: "a generation ID", write: "use a UUID, 1 to generate one, or 0 to disable it", ok: func(s string) bool {
-			return s == "0" || s == "1" || uuidText.MatchString(s)
-		}}
+		return form{
+			what: "a generation ID", write: "use a UUID, 1 to generate one, or 0 to disable it",
+			ok: func(s string) bool {
+				return s == "0" || s == "1" || uuidText.MatchString(s)
+			},
+		}
 	case "pve-cpuset":
-		return form{what: "a CPU number or range", write: "use numbers and ranges such as 0,4-7", ok: isRange, split: at(",")}
+		return form{
+			what: "a CPU number or range", write: "use numbers and ranges such as 0,4-7", ok: isRange, split: at(","),
+		}
 	case "ranges":
-		return form{what: "a number or range", write: "use numbers and ranges such as 0-3;8", ok: isRange, split: at(";")}
+		return form{
+			what: "a number or range", write: "use numbers and ranges such as 0-3;8", ok: isRange, split: at(";"),
+		}
 	case "pve-hotplug-features":
 		return form{
-			what: "a hotplug feature", write: "use a comma-separated list of network, disk, cpu, memory, usb and cloudinit, or just 1 or 0",
-			ok: func(s string) bool { return inList("network disk cpu memory usb cloudinit", s) }, split: splitHotplug,
+			what:  "a hotplug feature",
+			write: "use a comma-separated list of network, disk, cpu, memory, usb and cloudinit, or just 1 or 0",
+			ok: func(s string) bool {
+				return inList("network disk cpu memory usb cloudinit", s)
+			}, split: splitHotplug,
 		}
 	case "start-date":
 		return form{what: "a date", write: "use now, 2006-06-17 or 2006-06-17T16:01:21", ok: startDate.MatchString}
 	case "qemu-version":
 		return form{what: "a QEMU version", write: "use a version such as 10.0.2", ok: qemuVersion.MatchString}
 	case "running-cpu":
-		return form{what: "a QEMU CPU specification", write: "use letters, digits and '+', '-', '_', '.', '=', ','", ok: runningCPU.MatchString}
+		return form{
+			what: "a QEMU CPU specification", write: "use letters, digits and '+', '-', '_', '.', '=', ','",
+			ok: runningCPU.MatchString,
+		}
 	}
 	return form{}
 }
@@ -162,30 +216,51 @@ func networkForm(name string) form {
 	case "dns-name":
 		return form{what: "a host name", write: "use letters, digits, '-' and '.'", ok: dnsName.MatchString}
 	case "mac-addr":
-		return form{what: "a unicast MAC address", write: "use six hexadecimal bytes with an even first byte, such as BC:24:11:00:00:01", ok: macAddr.MatchString}
+		return form{
+			what:  "a unicast MAC address",
+			write: "use six hexadecimal bytes with an even first byte, such as BC:24:11:00:00:01",
+			ok:    macAddr.MatchString,
+		}
 	case "pve-bridge-id":
-		return form{what: "a bridge name", write: "use at most 15 letters, digits, '-', '_' and '.'", ok: bridge.MatchString}
+		return form{
+			what: "a bridge name", write: "use at most 15 letters, digits, '-', '_' and '.'", ok: bridge.MatchString,
+		}
 	case "running-mtu":
 		return form{what: "a list of MTUs", write: "use a form such as net0=1500,net1=9000", ok: runningMTU.MatchString}
 	case "ipv4":
-		return form{what: "an IPv4 address", write: "use an address such as 192.0.2.1", ok: func(s string) bool { a, ok := ipAddr(s); return ok && a.Is4() }}
+		return form{what: "an IPv4 address", write: "use an address such as 192.0.2.1", ok: func(s string) bool {
+			a, ok := ipAddr(s)
+			return ok && a.Is4()
+		}}
 	case "ipv6":
-		return form{what: "an IPv6 address", write: "use an address such as 2001:db8::1", ok: func(s string) bool { a, ok := ipAddr(s); return ok && a.Is6() }}
+		return form{what: "an IPv6 address", write: "use an address such as 2001:db8::1", ok: func(s string) bool {
+			a, ok := ipAddr(s)
+			return ok && a.Is6()
+		}}
 	case "ipv4-config":
-		return form{what: "an IPv4 address in CIDR notation", write: "use an address such as 192.0.2.10/24, dhcp or manual", ok: func(s string) bool {
-			p, ok := ipPrefix(s)
-			return s == "dhcp" || s == "manual" || ok && p.Addr().Is4()
-		}}
+		return form{
+			what: "an IPv4 address in CIDR notation", write: "use an address such as 192.0.2.10/24, dhcp or manual",
+			ok: func(s string) bool {
+				p, ok := ipPrefix(s)
+				return s == "dhcp" || s == "manual" || ok && p.Addr().Is4()
+			},
+		}
 	case "ipv6-config":
-		return form{what: "an IPv6 address in CIDR notation", write: "use an address such as 2001:db8::10/64, dhcp, auto or manual", ok: func(s string) bool {
-			p, ok := ipPrefix(s)
-			return s == "dhcp" || s == "auto" || s == "manual" || ok && p.Addr().Is6()
-		}}
+		return form{
+			what:  "an IPv6 address in CIDR notation",
+			write: "use an address such as 2001:db8::10/64, dhcp, auto or manual", ok: func(s string) bool {
+				p, ok := ipPrefix(s)
+				return s == "dhcp" || s == "auto" || s == "manual" || ok && p.Addr().Is6()
+			},
+		}
 	case "address-list":
-		return form{what: "an address", write: "use IP addresses or host names, separated by spaces or ','", ok: func(s string) bool {
-			_, ok := ipAddr(s)
-			return ok || dnsName.MatchString(s)
-		}, split: SplitList}
+		return form{
+			what: "an address", write: "use IP addresses or host names, separated by spaces or ','",
+			ok: func(s string) bool {
+				_, ok := ipAddr(s)
+				return ok || dnsName.MatchString(s)
+			}, split: SplitList,
+		}
 	}
 	return form{}
 }
@@ -194,15 +269,27 @@ func networkForm(name string) form {
 func textForm(name string) form {
 	switch name {
 	case "pve-configid":
-		return form{what: "a name", write: "start with a letter, followed by one or more letters, digits, '-' or '_'", ok: configID.MatchString}
+		return form{
+			what: "a name", write: "start with a letter, followed by one or more letters, digits, '-' or '_'",
+			ok: configID.MatchString,
+		}
 	case "pve-storage-id":
-		return form{what: "a storage name", write: "start with a letter, followed by letters, digits, '-', '_' or '.'", ok: storageID.MatchString}
+		return form{
+			what: "a storage name", write: "start with a letter, followed by letters, digits, '-', '_' or '.'",
+			ok: storageID.MatchString,
+		}
 	case "word":
 		return form{what: "a word", write: "use letters, digits and '-'", ok: word.MatchString}
 	case "urlencoded":
-		return form{what: "URL-encoded", write: "percent-encode all characters except letters, digits and -_.!~*'()", ok: urlEncoded.MatchString}
+		return form{
+			what: "URL-encoded", write: "percent-encode all characters except letters, digits and -_.!~*'()",
+			ok: urlEncoded.MatchString,
+		}
 	case "pve-tag-list":
-		return form{what: "a tag", write: "use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'", ok: guestTag.MatchString, split: SplitList}
+		return form{
+			what: "a tag", write: "use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'",
+			ok: guestTag.MatchString, split: SplitList,
+		}
 	}
 	return form{}
 }

@@ -31,7 +31,9 @@ func roundTrip(t *testing.T, text string) (accepted bool) {
 		t.Fatalf("%q is printed as %q", text, got)
 	}
 	useEverything(g)
-	for key, value := range map[string]string{"memory": "777", "description": "new: 50%25\n\ntext", "net31": "virtio,tag=5"} {
+	for key, value := range map[string]string{
+		"memory": "777", "description": "new: 50%25\n\ntext", "net31": "virtio,tag=5",
+	} {
 		if err := g.Set(key, value); err != nil {
 			t.Fatal(err)
 		}
@@ -60,7 +62,10 @@ func useEverything(g *pveconf.Guest) {
 }
 
 func FuzzParseGuest(f *testing.F) {
-	for _, text := range []string{web, "", "memory: 512\n", "# x\n", "[a]\n[b]\nx", "cdrom: none\n", "name: a\r\ncores: 1\r\n", "net0: virtio\n", "[\n]"} {
+	for _, text := range []string{
+		web, "", "memory: 512\n", "# x\n", "[a]\n[b]\nx", "cdrom: none\n", "name: a\r\ncores: 1\r\n", "net0: virtio\n",
+		"[\n]",
+	} {
 		f.Add([]byte(text))
 	}
 	for _, text := range corpus(f) {

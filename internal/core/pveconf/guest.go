@@ -124,7 +124,10 @@ func (g *Guest) parseLine(raw string, n int) error {
 		return nil
 	}
 	if i := g.find(key); i >= 0 {
-		return &model.InvalidError{Param: key, Line: n, Msg: fmt.Sprintf("duplicate option, first set in line %d; remove one of the two", g.lines[i].number)}
+		return &model.InvalidError{
+			Param: key, Line: n,
+			Msg: fmt.Sprintf("duplicate option, first set in line %d; remove one of the two", g.lines[i].number),
+		}
 	}
 	if keys := KeysOf(g.Kind()); keys.Known(key) {
 		if err := keys.Validate(key, value); err != nil {
@@ -156,10 +159,14 @@ func (g *Guest) parseSections(lines []string, before int) error {
 		}
 		for _, s := range g.sections {
 			if strings.EqualFold(s.Name, m[1]) {
-				return &model.InvalidError{Param: "[" + m[1] + "]", Line: before + i + 1, Msg: "duplicate section; remove one of the two"}
+				return &model.InvalidError{
+					Param: "[" + m[1] + "]", Line: before + i + 1, Msg: "duplicate section; remove one of the two",
+				}
 			}
 		}
-		g.sections = append(g.sections, GuestSection{Name: m[1], head: raw, line: before + i + 1, container: g.container})
+		g.sections = append(g.sections, GuestSection{
+			Name: m[1], head: raw, line: before + i + 1, container: g.container,
+		})
 		text.Reset()
 	}
 	return nil
@@ -206,7 +213,8 @@ func Digest(file []byte) string {
 // always matches.
 func CheckDigest(file []byte, digest string) error {
 	if digest != "" && digest != Digest(file) && digest != GuestDigest(file) {
-		return model.Errorf(model.ErrConflict, "detected modified configuration - file changed by other user? Try again.")
+		return model.Errorf(model.ErrConflict,
+			"detected modified configuration - file changed by other user? Try again.")
 	}
 	return nil
 }

@@ -79,16 +79,20 @@ func TestAccessorsReturnConfiguredValues(t *testing.T) {
 		SMBIOS                                           pveconf.SMBIOS
 	}
 	got := scalars{
-		g.Name(), g.Machine(), g.OSType(), g.VGA().Type, g.VMGenID(), g.Description(), g.MemoryMiB(), g.Cores(), g.Sockets(),
+		g.Name(), g.Machine(), g.OSType(), g.VGA().Type, g.VMGenID(), g.Description(), g.MemoryMiB(), g.Cores(),
+		g.Sockets(),
 		g.OnBoot(), g.Agent(), g.ACPI(), g.KVM(), g.Template(), g.CPU(), g.BootOrder(), g.Serials(), g.SMBIOS(),
 	}
 	want := scalars{
-		Name: "web.example", Machine: "pc-i440fx-9.2+pve1", OSType: "l26", VGA: "serial0", VMGenID: "0f6f3a54-94a5-4a1c-8a8e-1e2d3c4b5a69",
+		Name: "web.example", Machine: "pc-i440fx-9.2+pve1", OSType: "l26", VGA: "serial0",
+		VMGenID:     "0f6f3a54-94a5-4a1c-8a8e-1e2d3c4b5a69",
 		Description: "The web server: ask Jane\n\n100% uptime", MemoryMiB: 2048, Cores: 2, Sockets: 2,
 		OnBoot: true, Agent: true, ACPI: true, KVM: true,
 		CPU:  pveconf.CPU{Type: "x86-64-v2-AES", Flags: []string{"+aes", "-svm"}},
 		Boot: []string{"virtio0", "net0"}, Serials: []string{"serial0"},
-		SMBIOS: pveconf.SMBIOS{UUID: "6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", Fields: pveconf.Props{{Key: "product", Value: "Anchor"}}},
+		SMBIOS: pveconf.SMBIOS{
+			UUID: "6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", Fields: pveconf.Props{{Key: "product", Value: "Anchor"}},
+		},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -105,7 +109,10 @@ func TestDevicesAreSortedByNumber(t *testing.T) {
 		t.Errorf("Disks (-want +got):\n%s", diff)
 	}
 	nets := []pveconf.Net{
-		{Key: "net0", Model: "virtio", MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Firewall: true, LinkDown: true, MTU: 1400},
+		{
+			Key: "net0", Model: "virtio", MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Firewall: true, LinkDown: true,
+			MTU: 1400,
+		},
 		{Key: "net2", Model: "rtl8139", MAC: "BC:24:11:00:00:02"},
 		{Key: "net10", Model: "e1000", MAC: "BC:24:11:00:00:0A"},
 	}
@@ -116,7 +123,8 @@ func TestDevicesAreSortedByNumber(t *testing.T) {
 
 func TestAnEmptyFileHasProxmoxVEsDefaults(t *testing.T) {
 	g := parse(t, "")
-	if g.MemoryMiB() != 512 || g.Cores() != 1 || g.Sockets() != 1 || g.Machine() != "pc" || g.OSType() != "other" || !g.ACPI() || g.OnBoot() || g.Agent() {
+	if g.MemoryMiB() != 512 || g.Cores() != 1 || g.Sockets() != 1 || g.Machine() != "pc" || g.OSType() != "other" ||
+		!g.ACPI() || g.OnBoot() || g.Agent() {
 		t.Errorf("memory %d cores %d sockets %d machine %s", g.MemoryMiB(), g.Cores(), g.Sockets(), g.Machine())
 	}
 }
@@ -153,22 +161,28 @@ func TestParseErrorsNameTheLine(t *testing.T) {
 		"net0: tulip=BC:24:11:00:00:01\n":  "line 1: net0: invalid key in comma-separated list property: tulip",
 		"net0: virtio,bridge=a b\n":        "line 1: net0: bridge=a b is not a bridge name",
 		"net0: virtio,mtu=99999\n":         "line 1: net0:",
-		"net0: virtio=BC:24:11:00:00:01,e1000=BC:24:11:00:00:01\n": "line 1: net0: key alias 'model' is already defined",
-		"virtio0: nas:100/x,size=big\n":                            "line 1: virtio0: size=big is not a size",
-		"virtio0: nas:100/x,size=9G,size=8G\n":                     "line 1: virtio0: duplicate key in comma-separated list property: size",
-		"virtio0: nas:100/x,nas:100/y\n":                           "line 1: virtio0: duplicate key in comma-separated list property: file",
-		"virtio0: size=4G\n":                                       "line 1: virtio0: file is missing; use storage:name",
-		"virtio0: nas:100/x,cache=fast\n":                          "line 1: virtio0: cache=fast is not allowed; use one of none,",
-		"boot: order=virtio0;floppy0\n":                            "line 1: boot:",
-		"boot: order=virtio0;virtio0\n":                            "line 1: boot: virtio0 is listed twice in the boot order",
-		"machine: vax\n":                                           "line 1: machine:",
-		"smbios1: uuid=x\n":                                        "line 1: smbios1:",
-		"smbios1: base64=1,serial=%%\n":                            "line 1: smbios1:",
-		"serial0: tcp\n":                                           "line 1: serial0:",
-		"cpu: max,flags=aes\n":                                     "line 1: cpu: flags=aes is not a CPU flag",
-		"agent: perhaps\n":                                         "line 1: agent:",
-		"vmgenid: 7\n":                                             "line 1: vmgenid:",
-		"name: a\n[snap]\nx: 1\n[snap]\n":                          "line 4: [snap]: duplicate section",
+		"net0: virtio=BC:24:11:00:00:01,e1000=BC:24:11:00:00:01\n": "line 1: net0: key alias 'model' is already " +
+			"defined",
+		"virtio0: nas:100/x,size=big\n": "line 1: virtio0: size=big is not a size",
+		"virtio0: nas:100/x,size=9G,size=8G\n": "line 1: virtio0: " +
+			"duplicate key in comma-separated list property: size",
+		"virtio0: nas:100/x,nas:100/y\n": "line 1: virtio0: " +
+			"duplicate key in comma-separated list property: file",
+		"virtio0: size=4G\n": "line 1: virtio0: file is missing; " +
+			"use storage:name",
+		"virtio0: nas:100/x,cache=fast\n": "line 1: virtio0: cache=fast is not allowed; " +
+			"use one of none,",
+		"boot: order=virtio0;floppy0\n": "line 1: boot:",
+		"boot: order=virtio0;virtio0\n": "line 1: boot: virtio0 is listed twice in the " +
+			"boot order",
+		"machine: vax\n":                  "line 1: machine:",
+		"smbios1: uuid=x\n":               "line 1: smbios1:",
+		"smbios1: base64=1,serial=%%\n":   "line 1: smbios1:",
+		"serial0: tcp\n":                  "line 1: serial0:",
+		"cpu: max,flags=aes\n":            "line 1: cpu: flags=aes is not a CPU flag",
+		"agent: perhaps\n":                "line 1: agent:",
+		"vmgenid: 7\n":                    "line 1: vmgenid:",
+		"name: a\n[snap]\nx: 1\n[snap]\n": "line 4: [snap]: duplicate section",
 	} {
 		g, err := pveconf.ParseGuest([]byte(text))
 		var invalid *model.InvalidError
@@ -183,14 +197,16 @@ func TestUnknownKeysAreKeptAndNamed(t *testing.T) {
 	if v, ok := g.Get("frobnicate"); !ok || v != "kept as it is" {
 		t.Errorf("frobnicate is %q, %v", v, ok)
 	}
-	if diff := cmp.Diff([]string{"agent: fstrim_cloned_disks=1", "frobnicate", "hostpci0"}, pveconf.Unsupported(g)); diff != "" {
+	if diff := cmp.Diff([]string{"agent: fstrim_cloned_disks=1", "frobnicate", "hostpci0"},
+		pveconf.Unsupported(g)); diff != "" {
 		t.Errorf("Unsupported (-want +got):\n%s", diff)
 	}
 	neutral := parse(t, "autostart: 0\narch: x86_64\nkeephugepages: 0\ndescription: x\nmeta: creation-qemu=10.0.2\n")
 	if got := pveconf.Unsupported(neutral); len(got) > 0 {
 		t.Errorf("neutral values are reported: %v", got)
 	}
-	if diff := cmp.Diff([]string{"ivshmem", "net99", "vga: clipboard=vnc"}, pveconf.Unsupported(parse(t, "vga: std,clipboard=vnc\nivshmem: size=8\nnet99: x\n"))); diff != "" {
+	if diff := cmp.Diff([]string{"ivshmem", "net99", "vga: clipboard=vnc"},
+		pveconf.Unsupported(parse(t, "vga: std,clipboard=vnc\nivshmem: size=8\nnet99: x\n"))); diff != "" {
 		t.Errorf("Unsupported (-want +got):\n%s", diff)
 	}
 }
@@ -269,7 +285,10 @@ func TestPropertyStringsArePrintedShort(t *testing.T) {
 		format     pveconf.Format
 		text, want string
 	}{
-		{pveconf.NetFormat(), "model=virtio,macaddr=BC:24:11:00:00:01,bridge=vmbr0", "virtio=BC:24:11:00:00:01,bridge=vmbr0"},
+		{
+			pveconf.NetFormat(), "model=virtio,macaddr=BC:24:11:00:00:01,bridge=vmbr0",
+			"virtio=BC:24:11:00:00:01,bridge=vmbr0",
+		},
 		{pveconf.NetFormat(), "bridge=vmbr0,virtio=BC:24:11:00:00:01", "virtio=BC:24:11:00:00:01,bridge=vmbr0"},
 		{pveconf.NetFormat(), "virtio,bridge=vmbr0", "virtio,bridge=vmbr0"},
 		{pveconf.DiskFormat(), "size=4G,volume=nas:100/x", "nas:100/x,size=4G"},

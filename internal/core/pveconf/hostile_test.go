@@ -14,10 +14,14 @@ import (
 // A user's value stays one line and one value, whatever it contains.
 func FuzzPropertyStrings(f *testing.F) {
 	for key, value := range map[string]string{
-		"scsi0": "nas:100/vm-100-disk-0.qcow2,discard=on,size=4G", "net0": "virtio=BC:24:11:00:00:01,bridge=vmbr0,tag=5,trunks=1-3;7", "ide2": "none,media=cdrom",
-		"description": "a\nargs: -x\r\n[PENDING]\n%25 \x00", "tags": "a;b", "smbios1": "base64=1,uuid=6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", "boot": "order=scsi0;net0",
-		"cpu": "x86-64-v2-AES,flags=+aes;-pcid", "ipconfig0": "ip=192.0.2.1/24,gw=192.0.2.254", "sshkeys": "ssh-ed25519%20AAAA%0A", "hostpci0": "0000:01:00.0;0000:01:00.1,pcie=1",
-		"usb0": "host=046d:c52b", "startup": "order=1,up=2", "vga": "std,memory=16", "cdrom": "nas:iso/a.iso", "args": "-device 'a b'", "affinity": "0,4-7",
+		"scsi0": "nas:100/vm-100-disk-0.qcow2,discard=on,size=4G",
+		"net0":  "virtio=BC:24:11:00:00:01,bridge=vmbr0,tag=5,trunks=1-3;7", "ide2": "none,media=cdrom",
+		"description": "a\nargs: -x\r\n[PENDING]\n%25 \x00", "tags": "a;b",
+		"smbios1": "base64=1,uuid=6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", "boot": "order=scsi0;net0",
+		"cpu": "x86-64-v2-AES,flags=+aes;-pcid", "ipconfig0": "ip=192.0.2.1/24,gw=192.0.2.254",
+		"sshkeys": "ssh-ed25519%20AAAA%0A", "hostpci0": "0000:01:00.0;0000:01:00.1,pcie=1",
+		"usb0": "host=046d:c52b", "startup": "order=1,up=2", "vga": "std,memory=16", "cdrom": "nas:iso/a.iso",
+		"args": "-device 'a b'", "affinity": "0,4-7",
 	} {
 		f.Add(key, value)
 	}
@@ -34,14 +38,16 @@ func FuzzPropertyStrings(f *testing.F) {
 		if err != nil {
 			t.Fatalf("%q: %q was accepted, but its file %q is rejected: %v", key, value, g.Bytes(), err)
 		}
-		if diff := cmp.Diff(g.Values(), again.Values()); diff != "" || len(again.Values()) > 1 || len(again.Sections()) > 0 {
+		if diff := cmp.Diff(g.Values(), again.Values()); diff != "" || len(again.Values()) > 1 ||
+			len(again.Sections()) > 0 {
 			t.Fatalf("%q: %q is read back as %q (-set +read):\n%s", key, value, again.Values(), diff)
 		}
 		d, err := pveconf.ParseDisk(key, value)
 		if err != nil {
 			return
 		}
-		if again, err := pveconf.ParseDisk(key, d.Props.Print(pveconf.DiskFormat())); err != nil || again.Volume != d.Volume || again.ImportFrom != d.ImportFrom {
+		if again, err := pveconf.ParseDisk(key, d.Props.Print(pveconf.DiskFormat())); err != nil ||
+			again.Volume != d.Volume || again.ImportFrom != d.ImportFrom {
 			t.Errorf("%q: %q is printed as %q: %v", key, value, d.Props.Print(pveconf.DiskFormat()), err)
 		}
 	})
@@ -50,9 +56,12 @@ func FuzzPropertyStrings(f *testing.F) {
 // Any accepted cluster file is printed in a form that is accepted again.
 func FuzzFilesOfTheCluster(f *testing.F) {
 	for _, text := range []string{
-		storageCfg, resourcesCfg, "ha: shutdown_policy=migrate\ncrs: ha=static\n", "node-affinity: a\n\tresources vm:100\n\tnodes n1:2,n2\n\tstrict 1\n",
-		"resource-affinity: b\n\tresources vm:100,vm:101\n\taffinity negative\n", "local: 100-0\n\ttarget n2\n\tschedule */15\n", "group: g\n\tnodes n1:1,n2\n\trestricted 1\n",
-		"redfish: n2-bmc\n\tnode n2\n\taddress 192.0.2.1\n\tusername sauh\n", "zfspool: z\n\tpool a/b\n", "rbd: c\n\tpool p\n\tmonhost 192.0.2.1\n",
+		storageCfg, resourcesCfg, "ha: shutdown_policy=migrate\ncrs: ha=static\n",
+		"node-affinity: a\n\tresources vm:100\n\tnodes n1:2,n2\n\tstrict 1\n",
+		"resource-affinity: b\n\tresources vm:100,vm:101\n\taffinity negative\n",
+		"local: 100-0\n\ttarget n2\n\tschedule */15\n", "group: g\n\tnodes n1:1,n2\n\trestricted 1\n",
+		"redfish: n2-bmc\n\tnode n2\n\taddress 192.0.2.1\n\tusername sauh\n", "zfspool: z\n\tpool a/b\n",
+		"rbd: c\n\tpool p\n\tmonhost 192.0.2.1\n",
 	} {
 		f.Add([]byte(text))
 	}

@@ -63,7 +63,8 @@ func Known(key string) bool {
 // Settable reports whether a user may set key. The other known keys are internal, mostly for snapshots.
 func Settable(key string) bool {
 	switch key {
-	case "digest", "parent", "running-nets-host-mtu", "runningcpu", "runningmachine", "snapstate", "snaptime", "vmstate":
+	case "digest", "parent", "running-nets-host-mtu", "runningcpu", "runningmachine", "snapstate", "snaptime",
+		"vmstate":
 		return false
 	}
 	return Known(key)

@@ -25,7 +25,8 @@ func TestKnownKeys(t *testing.T) {
 		{"digest", true, false},
 		{"vmid", false, false},
 	} {
-		if known, settable := pveconf.Known(c.key), pveconf.Settable(c.key); known != c.known || settable != c.settable {
+		if known, settable := pveconf.Known(c.key), pveconf.Settable(c.key); known != c.known ||
+			settable != c.settable {
 			t.Errorf("%s: known %t, settable %t", c.key, known, settable)
 		}
 	}

@@ -77,7 +77,8 @@ func (k KindKeys) IsNone(key, value string) bool {
 	if !k.container {
 		return IsNone(key, value)
 	}
-	return strings.TrimSpace(value) == "" && inList("entrypoint env features nameserver searchdomain startup tags timezone", key)
+	return strings.TrimSpace(value) == "" &&
+		inList("entrypoint env features nameserver searchdomain startup tags timezone", key)
 }
 
 // Normalize returns a value in its stored spelling. An invalid value stays invalid.

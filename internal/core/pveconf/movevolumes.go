@@ -8,7 +8,9 @@ import (
 
 var (
 	// volumeLine is a line of a guest's file that can name a volume.
-	volumeLine = regexp.MustCompile(`(?m)^(?:(?:scsi|virtio|ide|sata|efidisk|tpmstate|unused|mp)\d+|vmstate|rootfs):.*$`)
+	volumeLine = regexp.MustCompile(
+		`(?m)^(?:(?:scsi|virtio|ide|sata|efidisk|tpmstate|unused|mp)\d+|vmstate|rootfs):.*$`,
+	)
 	// volumeOption matches an option that names a volume. Its groups are the prefix, the storage and the volume name.
 	volumeOption = regexp.MustCompile(`^([ \t]*(?:file=|volume=)?)([A-Za-z][A-Za-z0-9_.-]*):(.*\S)`)
 )

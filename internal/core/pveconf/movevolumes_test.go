@@ -11,7 +11,11 @@ import (
 )
 
 func TestLossesExplainConsequences(t *testing.T) {
-	g, err := pveconf.ParseGuest([]byte("hostpci0: 0000:01:00.0\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nmemory: 512\nwings: 2\n"))
+	g, err := pveconf.ParseGuest(
+		[]byte(
+			"hostpci0: 0000:01:00.0\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nmemory: 512\nwings: 2\n",
+		),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +30,10 @@ func TestLossesExplainConsequences(t *testing.T) {
 
 func TestVolumeIsFoundInAnyPosition(t *testing.T) {
 	const old, renamed = "local:100/vm-100-disk-0.raw", "local:100/vm-100-disk-7.raw"
-	for _, form := range []string{"%s", "%s,cache=none", "file=%s,cache=none", "cache=none,file=%s", "cache=none,volume=%s,size=1G", "cache=none,%s"} {
+	for _, form := range []string{
+		"%s", "%s,cache=none", "file=%s,cache=none", "cache=none,file=%s", "cache=none,volume=%s,size=1G",
+		"cache=none,%s",
+	} {
 		file := "virtio0: " + fmt.Sprintf(form, old) + "\n\n[one]\nscsi1: " + fmt.Sprintf(form, old) + "\n"
 		g, err := pveconf.ParseGuest([]byte(file))
 		if err != nil {

@@ -33,8 +33,9 @@ func ParseNet(key, value string) (Net, error) {
 	return Net{
 		Key: key, Model: os.text("model"), MAC: strings.ToUpper(os.text("macaddr")), Bridge: os.text("bridge"),
 		Firewall: os.flag("firewall"), LinkDown: os.flag("link_down"), MTU: int(os.integer("mtu")),
-		Tag: int(os.integer("tag")), Trunks: merged(parseRanges(os.list("trunks"))), Rate: os.number("rate"), Queues: int(os.integer("queues")),
-		Props: os.Props,
+		Tag: int(os.integer("tag")), Trunks: merged(parseRanges(os.list("trunks"))), Rate: os.number("rate"),
+		Queues: int(os.integer("queues")),
+		Props:  os.Props,
 	}, nil
 }
 

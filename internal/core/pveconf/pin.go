@@ -63,5 +63,6 @@ func (g *Guest) PinMachine(v MachineVersion) error {
 		props = os.Props
 	}
 	board := map[string]string{"pc": "i440fx", "q35": "q35"}[g.Machine()]
-	return g.Set("machine", props.Set("type", fmt.Sprintf("pc-%s-%d.%d", board, v.Major, v.Minor)).Print(formatOf("machine")))
+	return g.Set("machine",
+		props.Set("type", fmt.Sprintf("pc-%s-%d.%d", board, v.Major, v.Minor)).Print(formatOf("machine")))
 }

@@ -94,10 +94,12 @@ func (ps Props) addKey(param string, f Format, key, value string) (Props, error)
 		return ps.add(param, a.Key, value)
 	}
 	if lower := strings.ToLower(key); !slices.Contains(f.Keys, key) && slices.Contains(f.names(), lower) {
-		return nil, model.Invalidf(param, "invalid key in comma-separated list property: %s; keys are lowercase, so use %s", key, lower)
+		return nil, model.Invalidf(param,
+			"invalid key in comma-separated list property: %s; keys are lowercase, so use %s", key, lower)
 	}
 	if !slices.Contains(f.Keys, key) {
-		return nil, model.Invalidf(param, "invalid key in comma-separated list property: %s (allowed: %s)", key, strings.Join(f.names(), ", "))
+		return nil, model.Invalidf(param, "invalid key in comma-separated list property: %s (allowed: %s)",
+			key, strings.Join(f.names(), ", "))
 	}
 	return ps.add(param, key, value)
 }

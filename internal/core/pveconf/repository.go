@@ -84,7 +84,8 @@ func (st *Storage) readRepository() error {
 	for _, o := range s.Options {
 		for _, other := range []string{BackendDir, BackendS3, BackendSFTP} {
 			if slices.Contains(backendKeys()[other], o.Key) && !slices.Contains(own, o.Key) {
-				return s.invalid(o.Key, "backend %s has no option %s; omit it, or use backend %s", backend, o.Key, other)
+				return s.invalid(o.Key, "backend %s has no option %s; omit it, or use backend %s",
+					backend, o.Key, other)
 			}
 		}
 	}

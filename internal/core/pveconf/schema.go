@@ -41,7 +41,8 @@ func keyOption(key string) (option, bool) {
 	name := collapse(Canonical(key))
 	o, ok := schemaKey(name)
 	switch name {
-	case "boot", "cpu", "cicustom", "hostpci[n]", "ipconfig[n]", "rng0", "smbios1", "startup", "watchdog", "amd-sev", "intel-tdx":
+	case "boot", "cpu", "cicustom", "hostpci[n]", "ipconfig[n]", "rng0", "smbios1", "startup", "watchdog", "amd-sev",
+		"intel-tdx":
 		o.kind, o.form = kindStructured, ""
 	case "cores", "sockets", "vcpus", "smp":
 		o.high = "256" // more than QEMU's machine types have
@@ -163,7 +164,8 @@ func readOptionsWith(key, value string, all []option, f Format) (options, error)
 		if err := o.check(key, name, v); err != nil {
 			return options{}, err
 		}
-		if yes, err := parseBool("", v); o.kind == kindBoolean && err == nil && v != "0" && v != "1" { // as Proxmox VE keeps it
+		// as Proxmox VE keeps it
+		if yes, err := parseBool("", v); o.kind == kindBoolean && err == nil && v != "0" && v != "1" {
 			ps = ps.Set(o.name, map[bool]string{false: "0", true: "1"}[yes])
 		}
 	}

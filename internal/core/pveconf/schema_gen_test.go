@@ -32,13 +32,16 @@ type fact struct {
 // requestOnly are parameters of the request that no file has.
 func requestOnly() []string {
 	return []string{
-		"archive", "bwlimit", "force", "ha-managed", "import-working-storage", "live-restore", "node", "pool", "start", "storage", "unique", "vmid",
+		"archive", "bwlimit", "force", "ha-managed", "import-working-storage", "live-restore", "node", "pool", "start",
+		"storage", "unique", "vmid",
 	}
 }
 
-// patternNames are our forms for the patterns of the schema. A pattern that changes has no name, and the generator stops.
+// patternNames are our forms for the patterns of the schema. A pattern that changes has no name, and the generator
+// stops.
 func patternNames() map[string]string {
-	const machineType = `(pc|pc(-i440fx)?-\d+(\.\d+)+(\+pve\d+)?(\.pxe)?|q35|pc-q35-\d+(\.\d+)+(\+pve\d+)?(\.pxe)?|virt(?:-\d+(\.\d+)+)?(\+pve\d+)?)`
+	const machineType = `(pc|pc(-i440fx)?-\d+(\.\d+)+(\+pve\d+)?(\.pxe)?|q35|pc-q35-\d+(\.\d+)+(\+pve\d+)?(\.pxe)?|` +
+		`virt(?:-\d+(\.\d+)+)?(\+pve\d+)?)`
 	return map[string]string{
 		machineType:                                              "machine-type",
 		`(?^:\d+(?:-\d+)?(?:;\d+(?:-\d+)?)*)`:                    "ranges",
@@ -53,8 +56,9 @@ func patternNames() map[string]string {
 		`(?^u:^((?>[+-]?[\w\-\._=]+,?)+)$)`:                      "running-cpu",
 		`(ide|sata|scsi|virtio)\d+`:                              "pve-qm-bootdisk",
 		`(now|\d{4}-\d{1,2}-\d{1,2}(T\d{1,2}:\d{1,2}:\d{1,2})?)`: "start-date",
-		`(?:[a-fA-F0-9]{8}(?:-[a-fA-F0-9]{4}){3}-[a-fA-F0-9]{12}|[01])`:                                                    "generation-id",
-		`(?^:(?:(?:(?^:(0x)?([0-9A-Fa-f]{4}):(0x)?([0-9A-Fa-f]{4})))|(?:(?^:(\d+)\-(\d+(\.\d+)*)))|[Ss][Pp][Ii][Cc][Ee]))`: "usb-host",
+		`(?:[a-fA-F0-9]{8}(?:-[a-fA-F0-9]{4}){3}-[a-fA-F0-9]{12}|[01])`: "generation-id",
+		`(?^:(?:(?:(?^:(0x)?([0-9A-Fa-f]{4}):(0x)?([0-9A-Fa-f]{4})))|(?:(?^:(\d+)\-(\d+(\.\d+)*)))|` +
+			`[Ss][Pp][Ii][Cc][Ee]))`: "usb-host",
 	}
 }
 
@@ -163,7 +167,8 @@ func generate(t *testing.T, facts map[string]fact) []byte {
 		if json.Unmarshal(f.Format, &inside) != nil || len(inside) == 0 {
 			continue
 		}
-		function := "options" + strings.ToUpper(name[:1]) + strings.NewReplacer("[n]", "", "0", "", "_", "").Replace(name[1:])
+		function := "options" + strings.ToUpper(name[:1]) + strings.NewReplacer("[n]", "", "0", "", "_",
+			"").Replace(name[1:])
 		if name == "numa[n]" {
 			function = "optionsNUMANode"
 		}

@@ -54,7 +54,8 @@ func ParseSectionsWithLists(text []byte, lists []string) (SectionFile, error) {
 		switch {
 		case line == "":
 		case strings.ContainsRune(line, '\r'):
-			return SectionFile{}, invalidLine(i+1, "line", "contains a carriage return; put one key and its value on each line")
+			return SectionFile{}, invalidLine(i+1, "line",
+				"contains a carriage return; put one key and its value on each line")
 		case strings.HasPrefix(strings.TrimLeft(line, " \t"), "#"):
 			comments = append(comments, strings.TrimLeft(line, " \t"))
 		case line[0] == ' ' || line[0] == '\t':

@@ -40,7 +40,8 @@ func groupFromSection(s Section) (g HAGroup, err error) {
 	case s.Type != "group":
 		return HAGroup{}, invalidLine(s.Line, "type", "invalid type %q; use group", s.Type)
 	case !configID.MatchString(s.ID):
-		return HAGroup{}, invalidLine(s.Line, "group", "invalid group name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", s.ID)
+		return HAGroup{}, invalidLine(s.Line, "group",
+			"invalid group name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", s.ID)
 	}
 	if g.Nodes, err = s.ruleNodes("nodes"); err != nil {
 		return HAGroup{}, err
@@ -81,7 +82,10 @@ func GroupsToRules(groups []HAGroup, rules []HARule, resources []HAResource) ([]
 			continue
 		}
 		slices.Sort(sids)
-		rule := HARule{Type: NodeAffinity, ID: "ha-group-" + g.ID, Resources: sids, Nodes: g.Nodes, Strict: g.Restricted, Comment: g.Comment}
+		rule := HARule{
+			Type: NodeAffinity, ID: "ha-group-" + g.ID, Resources: sids, Nodes: g.Nodes, Strict: g.Restricted,
+			Comment: g.Comment,
+		}
 		if rule.Comment == "" {
 			rule.Comment = "Generated from HA group '" + g.ID + "'."
 		}

@@ -121,13 +121,16 @@ func HAResourceFromSection(s Section) (HAResource, error) {
 	r := HAResource{Type: s.Type, ID: s.ID, Section: s}
 	var err error
 	if r.VMID, err = model.ParseVMID(s.ID); err != nil {
-		return HAResource{}, invalidLine(s.Line, s.Type, "invalid guest ID %q; use a number from %d to %d", s.ID, model.MinVMID, model.MaxVMID)
+		return HAResource{}, invalidLine(s.Line, s.Type, "invalid guest ID %q; use a number from %d to %d",
+			s.ID, model.MinVMID, model.MaxVMID)
 	}
 	if s.Type != "vm" && s.Type != "ct" {
-		r.Unsupported = fmt.Sprintf("resource type %q is not supported by this version; only vm and ct are supported", s.Type)
+		r.Unsupported = fmt.Sprintf("resource type %q is not supported by this version; only vm and ct are supported",
+			s.Type)
 	}
 	if !haSID.MatchString(r.SID()) {
-		return HAResource{}, invalidLine(s.Line, "type", "invalid HA resource type %q; use lowercase letters, such as vm", s.Type)
+		return HAResource{}, invalidLine(s.Line, "type",
+			"invalid HA resource type %q; use lowercase letters, such as vm", s.Type)
 	}
 	if r.State, err = haState(s); err != nil {
 		return HAResource{}, err
@@ -145,7 +148,8 @@ func HAResourceFromSection(s Section) (HAResource, error) {
 		return HAResource{}, err
 	}
 	if r.Group, _ = s.Get("group"); r.Group != "" && !configID.MatchString(r.Group) {
-		return HAResource{}, s.invalid("group", "invalid group name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", r.Group)
+		return HAResource{}, s.invalid("group",
+			"invalid group name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", r.Group)
 	}
 	r.Comment, _ = s.Get("comment")
 	return r, r.readOrder(s)

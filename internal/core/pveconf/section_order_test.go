@@ -17,8 +17,11 @@ func TestTheOrderOfResourcesIsReadAndPrintedBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []pveconf.HAAfter{{VMID: 101}, {VMID: 102, Kind: model.VM, Answers: true}, {VMID: 103, Kind: model.CT, Delay: 30 * time.Second}}
-	if diff := cmp.Diff(want, all[0].After); diff != "" || all[0].Order != 5 || !cmp.Equal(all[0].ResetOn, []string{"panicked", "silent"}) {
+	want := []pveconf.HAAfter{
+		{VMID: 101}, {VMID: 102, Kind: model.VM, Answers: true}, {VMID: 103, Kind: model.CT, Delay: 30 * time.Second},
+	}
+	if diff := cmp.Diff(want, all[0].After); diff != "" || all[0].Order != 5 ||
+		!cmp.Equal(all[0].ResetOn, []string{"panicked", "silent"}) {
 		t.Errorf("%s %+v", diff, all[0])
 	}
 	if back, err := pveconf.PrintHAResources(all); err != nil || string(back) != text {
@@ -33,8 +36,10 @@ func TestTheOrderOfResourcesIsReadAndPrintedBack(t *testing.T) {
 
 func TestAWrongOrderIsNamedByKeyAndLine(t *testing.T) {
 	for line, key := range map[string]string{
-		"order 0": "order", "order first": "order", "order 10000": "order", "after vm:100": "after", "after vm:5": "after", "after vm:101:soon": "after",
-		"after vm:101:241": "after", "after vm:101,vm:101:agent": "after", "after fa:101": "after", "reset-on bored": "reset-on",
+		"order 0": "order", "order first": "order", "order 10000": "order", "after vm:100": "after",
+		"after vm:5": "after", "after vm:101:soon": "after",
+		"after vm:101:241": "after", "after vm:101,vm:101:agent": "after", "after fa:101": "after",
+		"reset-on bored": "reset-on",
 	} {
 		_, err := pveconf.ParseHAResources([]byte("vm: 100\n\tstate started\n\t" + line + "\n"))
 		var inv *model.InvalidError
@@ -46,8 +51,9 @@ func TestAWrongOrderIsNamedByKeyAndLine(t *testing.T) {
 
 func TestFailuresToTolerateIsANumberWithAPolicy(t *testing.T) {
 	for line, want := range map[string]pveconf.DatacenterHA{
-		"": {}, "failures-to-tolerate: 2": {Tolerate: 2}, "failures-to-tolerate: nodes=1,policy=warn": {Tolerate: 1, TolerateWarn: true},
-		"failures-to-tolerate: 1,policy=refuse": {Tolerate: 1},
+		"": {}, "failures-to-tolerate: 2": {Tolerate: 2},
+		"failures-to-tolerate: nodes=1,policy=warn": {Tolerate: 1, TolerateWarn: true},
+		"failures-to-tolerate: 1,policy=refuse":     {Tolerate: 1},
 	} {
 		d, err := pveconf.ParseDatacenter([]byte("# ours\n" + line + "\n"))
 		if err != nil {
@@ -58,7 +64,10 @@ func TestFailuresToTolerateIsANumberWithAPolicy(t *testing.T) {
 			t.Errorf("%s: %+v, %v", line, got, err)
 		}
 	}
-	for _, line := range []string{"failures-to-tolerate: -1", "failures-to-tolerate: some", "failures-to-tolerate: 100", "failures-to-tolerate: 1,policy=maybe", "failures-to-tolerate: 1,racks=2"} {
+	for _, line := range []string{
+		"failures-to-tolerate: -1", "failures-to-tolerate: some", "failures-to-tolerate: 100",
+		"failures-to-tolerate: 1,policy=maybe", "failures-to-tolerate: 1,racks=2",
+	} {
 		d, err := pveconf.ParseDatacenter([]byte("# ours\n" + line + "\n"))
 		if err != nil {
 			t.Fatal(err)

@@ -52,8 +52,8 @@ const longestLoss = 10 * 24 * time.Hour
 // leastLoss is the lower bound of the default max-loss, because a sync takes time too.
 const leastLoss = time.Minute
 
-// AcceptsLoss reports whether the user has accepted that HA fails over to a replica that lacks the latest writes: the job
-// is scheduled, and has a max-loss above 0, or an explicit schedule and no max-loss.
+// AcceptsLoss reports whether the user has accepted that HA fails over to a replica that lacks the latest writes: the
+// job is scheduled, and has a max-loss above 0, or an explicit schedule and no max-loss.
 func (r Replication) AcceptsLoss() bool {
 	_, explicit := r.Section.Get("schedule")
 	return !r.Synchronous && (r.MaxLoss > 0 || r.MaxLoss < 0 && explicit)
@@ -110,8 +110,9 @@ func ParseReplications(text []byte) ([]Replication, error) {
 				r.Guest, old.ID, r.Target)
 		}
 		if old, second := guests[r.Guest]; second && (old.Synchronous || r.Synchronous) {
-			return nil, s.invalid("mode", "guest %s already has replication job %s, and a synchronous job must be its only "+
-				"one; remove a job, or accept data loss in a failover and make both scheduled, with a schedule each",
+			return nil, s.invalid("mode", "guest %s already has replication job %s, and a synchronous job must be "+
+				"its only one; remove a job, or accept data loss in a failover and make both scheduled, "+
+				"with a schedule each",
 				r.Guest, old.ID)
 		}
 		targets[key], guests[r.Guest] = r, r
@@ -174,7 +175,8 @@ func (r *Replication) readMode() (err error) {
 		return err
 	}
 	if r.Strict && !r.Synchronous {
-		return s.invalid("strict", "only a synchronous job can be strict; set the mode to %s, or omit this option", ModeSync)
+		return s.invalid("strict", "only a synchronous job can be strict; set the mode to %s, or omit this option",
+			ModeSync)
 	}
 	for _, key := range []string{"schedule", "max-loss"} {
 		if _, set := s.Get(key); set && r.Synchronous {

@@ -31,7 +31,10 @@ func TestReplicationJobsAreReadTypedAndPrintedUnchanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []pveconf.Replication{
-		{ID: "100-0", Guest: 100, Target: "n2", Schedule: "*/5", Rate: 10, Comment: "at night", Disable: true, MaxLoss: 90 * time.Second},
+		{
+			ID: "100-0", Guest: 100, Target: "n2", Schedule: "*/5", Rate: 10, Comment: "at night", Disable: true,
+			MaxLoss: 90 * time.Second,
+		},
 		{ID: "100-1", Guest: 100, Number: 1, Target: "n3", Schedule: "*/15", Remove: pveconf.RemoveFull, MaxLoss: -1},
 	}
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(pveconf.Replication{}, "Section", "Event")); diff != "" {
@@ -48,14 +51,28 @@ func TestReplicationJobsAreReadTypedAndPrintedUnchanged(t *testing.T) {
 
 func TestInvalidReplicationJobReportsLineAndReason(t *testing.T) {
 	for name, tt := range map[string]struct{ text, want string }{
-		"type":     {"remote: 100-0\n\ttarget n2\n", `line 1: type: invalid replication type "remote"; use local`},
-		"id":       {"local: 100\n\ttarget n2\n", `line 1: id: invalid replication job ID "100"; use the guest ID and a job number, such as 100-0`},
-		"target":   {"\nlocal: 100-0\n", `line 2: target: job 100-0 requires the name of the target node`},
-		"rate":     {"local: 100-0\n\ttarget n2\n\trate NaN\n", `line 3: rate: invalid rate "NaN"; use a number in MB/s, at least 1`},
-		"loss":     {"local: 100-0\n\ttarget n2\n\tmax-loss 1h\n", `line 3: max-loss: invalid value "1h"; use 0 to 864000 seconds`},
+		"type": {"remote: 100-0\n\ttarget n2\n", `line 1: type: invalid replication type "remote"; use local`},
+		"id": {
+			"local: 100\n\ttarget n2\n",
+			`line 1: id: invalid replication job ID "100"; use the guest ID and a job number, such as 100-0`,
+		},
+		"target": {"\nlocal: 100-0\n", `line 2: target: job 100-0 requires the name of the target node`},
+		"rate": {
+			"local: 100-0\n\ttarget n2\n\trate NaN\n",
+			`line 3: rate: invalid rate "NaN"; use a number in MB/s, at least 1`,
+		},
+		"loss": {
+			"local: 100-0\n\ttarget n2\n\tmax-loss 1h\n",
+			`line 3: max-loss: invalid value "1h"; use 0 to 864000 seconds`,
+		},
 		"schedule": {"local: 100-0\n\ttarget n2\n\tschedule 25:00\n", `line 3: schedule: "25" is not a valid hour`},
-		"remove":   {"local: 100-0\n\ttarget n2\n\tremove_job all\n", `line 3: remove_job: invalid value "all"; use local or full`},
-		"mode":     {"local: 100-0\n\ttarget n2\n\tmode async\n", `line 3: mode: invalid mode "async"; use scheduled or sync`},
+		"remove": {
+			"local: 100-0\n\ttarget n2\n\tremove_job all\n",
+			`line 3: remove_job: invalid value "all"; use local or full`,
+		},
+		"mode": {
+			"local: 100-0\n\ttarget n2\n\tmode async\n", `line 3: mode: invalid mode "async"; use scheduled or sync`,
+		},
 		"strict": {
 			"local: 100-0\n\ttarget n2\n\tstrict 1\n",
 			`line 3: strict: only a synchronous job can be strict; set the mode to sync, or omit this option`,

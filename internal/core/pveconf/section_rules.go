@@ -98,7 +98,8 @@ func ParseHARules(text []byte) ([]HARule, error) {
 func HARuleFromSection(s Section) (HARule, error) {
 	r := HARule{Type: RuleType(s.Type), ID: s.ID, Section: s}
 	if !configID.MatchString(s.ID) {
-		return HARule{}, invalidLine(s.Line, "rule", "invalid rule name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", s.ID)
+		return HARule{}, invalidLine(s.Line, "rule",
+			"invalid rule name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", s.ID)
 	}
 	if err := r.readCommon(s); err != nil {
 		return HARule{}, err

@@ -339,7 +339,8 @@ func (st Storage) section() (Section, error) {
 	if st.Type == "dir" {
 		set("path", st.Path == old.Path, st.Path, "")
 	}
-	set("content", slices.Equal(st.Content, old.Content), strings.Join(st.Content, ","), strings.Join(kind.content, ","))
+	set("content", slices.Equal(st.Content, old.Content), strings.Join(st.Content, ","),
+		strings.Join(kind.content, ","))
 	set("nodes", slices.Equal(st.Nodes, old.Nodes), strings.Join(st.Nodes, ","), "")
 	if st.Type == "dir" {
 		set("shared", st.Shared == old.Shared, digit(st.Shared), "0")

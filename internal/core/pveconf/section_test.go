@@ -64,7 +64,10 @@ rbd: fast
 
 // sortOfSame ignores line numbers.
 func sortOfSame() cmp.Option {
-	return cmp.Options{cmpopts.IgnoreFields(pveconf.Option{}, "Line"), cmpopts.IgnoreFields(pveconf.Section{}, "Line"), cmpopts.EquateEmpty()}
+	return cmp.Options{
+		cmpopts.IgnoreFields(pveconf.Option{}, "Line"), cmpopts.IgnoreFields(pveconf.Section{}, "Line"),
+		cmpopts.EquateEmpty(),
+	}
 }
 
 func TestSectionFileIsPrintedAsItWasRead(t *testing.T) {
@@ -82,7 +85,9 @@ func TestSectionFileIsPrintedAsItWasRead(t *testing.T) {
 }
 
 func TestSectionFileOfRulesIsReadWithItsLines(t *testing.T) {
-	got, err := pveconf.ParseSections([]byte("\n\nnode-affinity: db-near\r\n    nodes n1:2,n2\r\n\tresources vm:100,vm:101\n\tstrict\n"))
+	got, err := pveconf.ParseSections(
+		[]byte("\n\nnode-affinity: db-near\r\n    nodes n1:2,n2\r\n\tresources vm:100,vm:101\n\tstrict\n"),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,8 +105,13 @@ func TestSectionFileOfRulesIsReadWithItsLines(t *testing.T) {
 }
 
 func TestSectionOptionsAreChangedInPlace(t *testing.T) {
-	s := pveconf.Section{Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "state", Value: "started"}, {Key: "comment", Value: "a"}}}
-	f := pveconf.SectionFile{Sections: []pveconf.Section{s.With("state", "stopped").With("group", "g1").Without("comment")}}
+	s := pveconf.Section{
+		Type: "vm", ID: "100",
+		Options: []pveconf.Option{{Key: "state", Value: "started"}, {Key: "comment", Value: "a"}},
+	}
+	f := pveconf.SectionFile{
+		Sections: []pveconf.Section{s.With("state", "stopped").With("group", "g1").Without("comment")},
+	}
 	got, err := f.Print()
 	if err != nil {
 		t.Fatal(err)
@@ -122,28 +132,97 @@ func TestInvalidLinesReportNumberAndReason(t *testing.T) {
 		parse      func(string) error
 		want       string
 	}{
-		{"header", "dir: nas\n\tpath /a\nrubbish\n", storages, `line 3: section: invalid section header "rubbish"; use "type: id", and indent the lines that belong to the section`},
-		{"option first", "\tpath /a\n", storages, `line 1: path: appears before the first section; add a header such as "dir: nas" above it`},
-		{"option twice", "dir: nas\n\tpath /a\n\tpath /b\n", storages, `line 3: path: already set in line 2; remove one of the two`},
-		{"key", "dir: nas\n\t=path /a\n", storages, `line 2: key: invalid key "=path"; start with a letter, followed by letters, digits, '-' or '_'`},
-		{"carriage return", "vm: 100\n\tcomment a\rb\n", resources, `line 2: line: contains a carriage return; put one key and its value on each line`},
-		{"section twice", "vm: 100\n\nvm: 100\n", resources, `line 3: section: vm: 100 is already defined in line 1; remove one of the two`},
-		{"storage twice", "dir: nas\n\tpath /a\nnfs: nas\n", storages, `line 3: storage: nas is already defined in line 1; rename one of the two`},
-		{"storage name", "dir: -nas\n\tpath /a\n", storages, `line 1: storage: invalid storage name "-nas"; use at least two letters, digits, '-', '_' or '.', starting with a letter and ending with a letter or digit`},
-		{"path missing", "# c\ndir: nas\n", storages, `line 2: path: storage nas requires an absolute path, such as /mnt/nas`},
-		{"path relative", "dir: nas\n\tpath mnt\n", storages, `line 2: path: storage nas requires an absolute path, such as /mnt/nas`},
-		{"boolean", "dir: nas\n\tpath /a\n\tshared maybe\n", storages, `line 3: shared: "maybe" is not a boolean; use 1 or 0`},
-		{"content", "dir: nas\n\tpath /a\n\tcontent images,pictures\n", storages, `line 3: content: invalid content type "pictures"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`},
-		{"nodes", "dir: nas\n\tpath /a\n\tnodes n1,N2\n", storages, `line 3: nodes: invalid node name "N2"; separate names with commas`},
-		{"late writes", "dir: nas\n\tpath /a\n\tlate-writes 1\n", storages, `line 3: late-writes: invalid value "1"; use yes, or no if a node's writes can never reach the storage after its guests have been killed`},
-		{"mount point", "dir: nas\n\tpath /a\n\tis_mountpoint mnt\n", storages, `line 3: is_mountpoint: invalid value "mnt"; use yes, no or the path of the mount point`},
-		{"NFS client", "nfs: nas\n\tserver 10.0.0.9\n\texport /vms\n\tclient fuse\n", storages, `line 4: client: invalid value "fuse"; use kernel to mount storage nas on the nodes, or qemu for QEMU's built-in NFS client`},
+		{
+			"header", "dir: nas\n\tpath /a\nrubbish\n", storages,
+			`line 3: section: invalid section header "rubbish"; use "type: id", and indent the lines that belong to ` +
+				`the section`,
+		},
+		{
+			"option first", "\tpath /a\n", storages,
+			`line 1: path: appears before the first section; add a header such as "dir: nas" above it`,
+		},
+		{
+			"option twice", "dir: nas\n\tpath /a\n\tpath /b\n", storages,
+			`line 3: path: already set in line 2; remove one of the two`,
+		},
+		{
+			"key", "dir: nas\n\t=path /a\n", storages,
+			`line 2: key: invalid key "=path"; start with a letter, followed by letters, digits, '-' or '_'`,
+		},
+		{
+			"carriage return", "vm: 100\n\tcomment a\rb\n", resources,
+			`line 2: line: contains a carriage return; put one key and its value on each line`,
+		},
+		{
+			"section twice", "vm: 100\n\nvm: 100\n", resources,
+			`line 3: section: vm: 100 is already defined in line 1; remove one of the two`,
+		},
+		{
+			"storage twice", "dir: nas\n\tpath /a\nnfs: nas\n", storages,
+			`line 3: storage: nas is already defined in line 1; rename one of the two`,
+		},
+		{
+			"storage name", "dir: -nas\n\tpath /a\n", storages,
+			`line 1: storage: invalid storage name "-nas"; use at least two letters, digits, '-', '_' or '.', ` +
+				`starting with a letter and ending with a letter or digit`,
+		},
+		{
+			"path missing", "# c\ndir: nas\n", storages,
+			`line 2: path: storage nas requires an absolute path, such as /mnt/nas`,
+		},
+		{
+			"path relative", "dir: nas\n\tpath mnt\n", storages,
+			`line 2: path: storage nas requires an absolute path, such as /mnt/nas`,
+		},
+		{
+			"boolean", "dir: nas\n\tpath /a\n\tshared maybe\n", storages,
+			`line 3: shared: "maybe" is not a boolean; use 1 or 0`,
+		},
+		{
+			"content", "dir: nas\n\tpath /a\n\tcontent images,pictures\n", storages,
+			`line 3: content: invalid content type "pictures"; use images, rootdir, vztmpl, iso, backup, snippets, ` +
+				`import, none`,
+		},
+		{
+			"nodes", "dir: nas\n\tpath /a\n\tnodes n1,N2\n", storages,
+			`line 3: nodes: invalid node name "N2"; separate names with commas`,
+		},
+		{
+			"late writes", "dir: nas\n\tpath /a\n\tlate-writes 1\n", storages,
+			`line 3: late-writes: invalid value "1"; use yes, or no if a node's writes can never reach the storage ` +
+				`after its guests have been killed`,
+		},
+		{
+			"mount point", "dir: nas\n\tpath /a\n\tis_mountpoint mnt\n", storages,
+			`line 3: is_mountpoint: invalid value "mnt"; use yes, no or the path of the mount point`,
+		},
+		{
+			"NFS client", "nfs: nas\n\tserver 10.0.0.9\n\texport /vms\n\tclient fuse\n", storages,
+			`line 4: client: invalid value "fuse"; use kernel to mount storage nas on the nodes, ` +
+				`or qemu for QEMU's built-in NFS client`,
+		},
 		{"guest id", "vm: 99\n", resources, `line 1: vm: invalid guest ID "99"; use a number from 100 to 999999999`},
-		{"state", "vm: 100\n\tstate run\n", resources, `line 2: state: invalid state "run"; use started, stopped, disabled or ignored`},
-		{"auto-rebalance", "ct: 100\n\tauto-rebalance maybe\n", resources, `line 2: auto-rebalance: "maybe" is not a boolean; use 1 or 0`},
-		{"group", "vm: 100\n\tgroup 1\n", resources, `line 2: group: invalid group name "1"; start with a letter, followed by one or more letters, digits, '-' or '_'`},
-		{"type", "v1: 100\n", resources, `line 1: type: invalid HA resource type "v1"; use lowercase letters, such as vm`},
-		{"count", "vm: 100\n\tmax_restart -1\n", resources, `line 2: max_restart: invalid number of attempts "-1"; use 0 or more`},
+		{
+			"state", "vm: 100\n\tstate run\n", resources,
+			`line 2: state: invalid state "run"; use started, stopped, disabled or ignored`,
+		},
+		{
+			"auto-rebalance", "ct: 100\n\tauto-rebalance maybe\n", resources,
+			`line 2: auto-rebalance: "maybe" is not a boolean; use 1 or 0`,
+		},
+		{
+			"group", "vm: 100\n\tgroup 1\n", resources,
+			`line 2: group: invalid group name "1"; start with a letter, followed by one or more letters, digits, ` +
+				`'-' or '_'`,
+		},
+		{
+			"type", "v1: 100\n", resources,
+			`line 1: type: invalid HA resource type "v1"; use lowercase letters, such as vm`,
+		},
+		{
+			"count", "vm: 100\n\tmax_restart -1\n", resources,
+			`line 2: max_restart: invalid number of attempts "-1"; use 0 or more`,
+		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -163,10 +242,12 @@ func TestInvalidLinesReportNumberAndReason(t *testing.T) {
 
 func TestPrintRejectsValuesThatDoNotRoundTrip(t *testing.T) {
 	tests := map[string]pveconf.Section{
-		"value of two lines": {Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "comment", Value: "a\n\nvm: 101"}}},
-		"id with a space":    {Type: "vm", ID: "1 0"},
-		"key with a colon":   {Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "a:b"}}},
-		"comment without #":  {Type: "vm", ID: "100", Comments: []string{"vm: 7"}},
+		"value of two lines": {
+			Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "comment", Value: "a\n\nvm: 101"}},
+		},
+		"id with a space":   {Type: "vm", ID: "1 0"},
+		"key with a colon":  {Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "a:b"}}},
+		"comment without #": {Type: "vm", ID: "100", Comments: []string{"vm: 7"}},
 	}
 	for name, s := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -184,22 +265,35 @@ func TestStoragesAreReadTyped(t *testing.T) {
 	}
 	want := []pveconf.Storage{
 		{ID: "local", Type: "dir", Path: "/var/lib/vz", Content: []string{"iso", "vztmpl", "backup"}},
-		{ID: "nas", Type: "dir", Path: "/mnt/nas", Shared: true, Content: []string{"images"}, Nodes: []string{"n1", "n2"}, Mountpoint: "/mnt/nas"},
 		{
-			ID: "old", Type: "nfs", Path: "/mnt/pve/old", Server: "10.0.0.9", Export: "/vol1", Shared: true, LateWrites: true, Disable: true,
+			ID: "nas", Type: "dir", Path: "/mnt/nas", Shared: true, Content: []string{"images"},
+			Nodes: []string{"n1", "n2"}, Mountpoint: "/mnt/nas",
+		},
+		{
+			ID: "old", Type: "nfs", Path: "/mnt/pve/old", Server: "10.0.0.9", Export: "/vol1", Shared: true,
+			LateWrites: true, Disable: true,
 			Content: []string{"images"},
 		},
-		{ID: "older", Type: "cifs", Unsupported: `storage type "cifs" is not supported by this version; use one of dir, nfs, zfspool, lvm, lvmthin, rbd, kopia`},
+		{
+			ID: "older", Type: "cifs", Unsupported: `storage type "cifs" is not supported by this version; ` +
+				`use one of dir, nfs, zfspool, lvm, lvmthin, rbd, kopia`,
+		},
 		{ID: "tank", Type: "zfspool", Pool: "tank/vms", Sparse: true, Content: []string{"images", "rootdir"}},
 		{ID: "local-lvm", Type: "lvmthin", Group: "pve", ThinPool: "data", Content: []string{"images", "rootdir"}},
 		{ID: "slow", Type: "lvm", Group: "slow", SafeRemove: true, Content: []string{"images"}},
 		{
 			ID: "san", Type: "lvm", Group: "san", Content: []string{"images"},
-			Unsupported: "shared LVM is not supported: concurrent changes from two nodes corrupt a volume group, and this version has no lock to prevent them; use a separate volume group on each node, or use Ceph or NFS",
+			Unsupported: "shared LVM is not supported: concurrent changes from two nodes corrupt a volume group, " +
+				"and this version has no lock to prevent them; use a separate volume group on each node, " +
+				"or use Ceph or NFS",
 		},
-		{ID: "fast", Type: "rbd", Pool: "rbd", Monitors: "10.10.2.1", Shared: true, LateWrites: true, Content: []string{"images"}, Nodes: []string{"n1"}},
+		{
+			ID: "fast", Type: "rbd", Pool: "rbd", Monitors: "10.10.2.1", Shared: true, LateWrites: true,
+			Content: []string{"images"}, Nodes: []string{"n1"},
+		},
 	}
-	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(pveconf.Storage{}, "Section"), cmpopts.EquateEmpty()); diff != "" {
+	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(pveconf.Storage{}, "Section"),
+		cmpopts.EquateEmpty()); diff != "" {
 		t.Errorf("storages differ (-want +got):\n%s", diff)
 	}
 	for node, wanted := range map[string]bool{"n1": true, "n3": false} {
@@ -238,7 +332,9 @@ func TestStoragesArePrintedWithUnknownKeysAndTypes(t *testing.T) {
 	storages[0].Disable = true
 	storages[1].LateWrites = true
 	storages[1].Nodes = nil
-	storages = append(storages, pveconf.Storage{ID: "new", Type: "dir", Path: "/srv/new", Shared: true, Content: []string{"images"}})
+	storages = append(storages, pveconf.Storage{
+		ID: "new", Type: "dir", Path: "/srv/new", Shared: true, Content: []string{"images"},
+	})
 	got, err := pveconf.PrintStorages(storages)
 	if err != nil {
 		t.Fatal(err)
@@ -246,7 +342,8 @@ func TestStoragesArePrintedWithUnknownKeysAndTypes(t *testing.T) {
 	want := strings.NewReplacer(
 		"content iso,vztmpl,backup\n", "content iso,vztmpl,backup\n\tdisable 1\n",
 		"\tlate-writes no\n", "", "\tnodes n1,n2\n", "",
-		"\n# no more\n", "\ndir: new\n\tpath /srv/new\n\tcontent images\n\tshared 1\n\tlate-writes no\n").Replace(storageCfg)
+		"\n# no more\n",
+		"\ndir: new\n\tpath /srv/new\n\tcontent images\n\tshared 1\n\tlate-writes no\n").Replace(storageCfg)
 	if diff := cmp.Diff(want, string(got)); diff != "" {
 		t.Errorf("storage.cfg differs (-want +got):\n%s", diff)
 	}
@@ -254,7 +351,8 @@ func TestStoragesArePrintedWithUnknownKeysAndTypes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(storages, again, cmpopts.IgnoreFields(pveconf.Storage{}, "Section"), cmpopts.EquateEmpty()); diff != "" {
+	if diff := cmp.Diff(storages, again, cmpopts.IgnoreFields(pveconf.Storage{}, "Section"),
+		cmpopts.EquateEmpty()); diff != "" {
 		t.Errorf("storages read again differ (-want +got):\n%s", diff)
 	}
 }
@@ -306,9 +404,15 @@ func TestHAResourcesAreReadTyped(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []pveconf.HAResource{
-		{Type: "vm", ID: "100", VMID: 100, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true, Group: "prefer-n1", Comment: "the ledger's guest"},
+		{
+			Type: "vm", ID: "100", VMID: 100, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true,
+			AutoRebalance: true, Group: "prefer-n1", Comment: "the ledger's guest",
+		},
 		{Type: "vm", ID: "101", VMID: 101, State: pveconf.HAStopped, MaxRestart: 3, MaxRelocate: 1},
-		{Type: "ct", ID: "102", VMID: 102, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true},
+		{
+			Type: "ct", ID: "102", VMID: 102, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true,
+			AutoRebalance: true,
+		},
 	}
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(pveconf.HAResource{}, "Section")); diff != "" {
 		t.Errorf("resources differ (-want +got):\n%s", diff)
@@ -332,12 +436,16 @@ func TestHAResourcesArePrintedBack(t *testing.T) {
 	}
 	resources[0].State = pveconf.HADisabled
 	resources[0].Comment = ""
-	resources = append(resources, pveconf.HAResource{Type: "vm", ID: "103", VMID: 103, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true})
+	resources = append(resources, pveconf.HAResource{
+		Type: "vm", ID: "103", VMID: 103, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true,
+		AutoRebalance: true,
+	})
 	got, err := pveconf.PrintHAResources(resources)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := strings.Replace(resourcesCfg, "\tstate started\n\tgroup prefer-n1\n\tcomment the ledger's guest\n", "\tstate disabled\n\tgroup prefer-n1\n", 1) +
+	want := strings.Replace(resourcesCfg, "\tstate started\n\tgroup prefer-n1\n\tcomment the ledger's guest\n",
+		"\tstate disabled\n\tgroup prefer-n1\n", 1) +
 		"\nvm: 103\n\tstate started\n"
 	if diff := cmp.Diff(want, string(got)); diff != "" {
 		t.Errorf("changed file differs (-want +got):\n%s", diff)
@@ -363,7 +471,8 @@ func TestNamesOfHAResourcesAreParsed(t *testing.T) {
 		}
 	}
 	_, err := pveconf.ParseSID("fa:100")
-	if err == nil || err.Error() != `sid: invalid HA resource ID "fa:100"; use vm:<guest ID> or ct:<guest ID>, such as vm:100` {
+	if err == nil ||
+		err.Error() != `sid: invalid HA resource ID "fa:100"; use vm:<guest ID> or ct:<guest ID>, such as vm:100` {
 		t.Errorf("fa:100: got %v", err)
 	}
 }

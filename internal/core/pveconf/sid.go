@@ -23,7 +23,8 @@ func ParseSID(sid string) (model.VMID, error) {
 	_, number := cutSID(sid)
 	id, err := model.ParseVMID(number)
 	if err != nil {
-		return 0, model.Invalidf("sid", "invalid HA resource ID %q; use vm:<guest ID> or ct:<guest ID>, such as vm:100", sid)
+		return 0, model.Invalidf("sid", "invalid HA resource ID %q; use vm:<guest ID> or ct:<guest ID>, such as vm:100",
+			sid)
 	}
 	return id, nil
 }

@@ -85,7 +85,10 @@ func (g *Guest) Pending() (Pending, error) {
 		for _, key := range SplitList(conf.lines[at].value) {
 			name, force := strings.CutPrefix(key, "!")
 			if !KeysOf(g.Kind()).Known(name) {
-				return Pending{}, &model.InvalidError{Param: "delete", Line: conf.lines[at].number, Msg: quote(name) + " is not a guest configuration option"}
+				return Pending{}, &model.InvalidError{
+					Param: "delete", Line: conf.lines[at].number,
+					Msg: quote(name) + " is not a guest configuration option",
+				}
 			}
 			p.Delete = append(p.Delete, PendingDelete{Canonical(name), force})
 		}

@@ -30,7 +30,9 @@ func TestSpellingsThatProxmoxVEAcceptsBecomeValid(t *testing.T) {
 			t.Errorf("%s: %q became %q (%v), want %q", key, given, got, err, want)
 		}
 	}
-	for _, test := range [][2]string{{"cpulimit", "NaN"}, {"cpulimit", "0x1p1"}, {"boot", "order=;"}, {"affinity", ","}} {
+	for _, test := range [][2]string{
+		{"cpulimit", "NaN"}, {"cpulimit", "0x1p1"}, {"boot", "order=;"}, {"affinity", ","},
+	} {
 		if got := pveconf.Normalize(test[0], test[1]); pveconf.Validate(test[0], got) == nil {
 			t.Errorf("%s: the invalid %q became the valid %q", test[0], test[1], got)
 		}

@@ -19,7 +19,8 @@ func TestAStorageMapPrefersPairsToItsDefault(t *testing.T) {
 		"local:ssd, 1":          "ssd tank other / ssd",
 	} {
 		m, err := pveconf.ParseStorageMap(text)
-		got := m.Target("local") + " " + m.Target("tank") + " " + m.Target("other") + " / " + strings.Join(m.Targets(), " ")
+		got := m.Target("local") + " " + m.Target("tank") + " " + m.Target("other") + " / " +
+			strings.Join(m.Targets(), " ")
 		if err != nil || got != want {
 			t.Errorf("%q: got %q, %v, want %q", text, got, err, want)
 		}

@@ -44,7 +44,8 @@ func readFileOptions(s Section) FileOptions {
 	}
 	dirs, _ := contentDirs(s)
 	o := FileOptions{
-		Preallocation: valid("preallocation"), ISODir: dirs["iso"], ImportDir: dirs["import"], SnippetDir: dirs["snippets"],
+		Preallocation: valid("preallocation"), ISODir: dirs["iso"], ImportDir: dirs["import"],
+		SnippetDir:  dirs["snippets"],
 		TemplateDir: dirs["vztmpl"], BackupDir: dirs[ContentBackup],
 		NoBasePath: off("create-base-path", off("mkdir", false)), NoSubdirs: off("create-subdirs", off("mkdir", false)),
 	}
@@ -149,7 +150,8 @@ func checkStorageValue(s Section, key string) error {
 	case "format":
 		return expect(slices.Contains([]string{"raw", "qcow2", "vmdk", "subvol"}, value), "raw or qcow2")
 	case "preallocation":
-		return expect(slices.Contains([]string{"off", "metadata", "falloc", "full"}, value), "off, metadata, falloc or full")
+		return expect(slices.Contains([]string{"off", "metadata", "falloc", "full"}, value),
+			"off, metadata, falloc or full")
 	case "content-dirs":
 		_, err := contentDirs(s)
 		return err
@@ -210,8 +212,10 @@ func IgnoredStorageOption(s Section, key string) string {
 		applies bool
 		why     string
 	}{
-		"format":       {value == "vmdk" || value == "subvol", "new disks get the default format; use raw or qcow2"},
-		"content-dirs": {cmp.Or(dirs["images"], "images") != "images", "disks are always in the directory images; move them there"},
+		"format": {value == "vmdk" || value == "subvol", "new disks get the default format; use raw or qcow2"},
+		"content-dirs": {
+			cmp.Or(dirs["images"], "images") != "images", "disks are always in the directory images; move them there",
+		},
 		"preallocation": {
 			client == "qemu" && value != "off", "QEMU's built-in NFS client does not preallocate; use client kernel",
 		},

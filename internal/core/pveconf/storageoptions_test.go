@@ -22,7 +22,9 @@ func TestFileOptionsAreReadAndInvalidValuesCountAsAbsent(t *testing.T) {
 		"mkdir 0;create-subdirs 1":                          {NoBasePath: true, BasePathSet: true},
 		"create-base-path 1;create-subdirs 0;mkdir perhaps": {NoSubdirs: true, BasePathSet: true},
 	} {
-		all, err := pveconf.ParseStorages([]byte("dir: nas\n\tpath /mnt\n\t" + strings.ReplaceAll(options, ";", "\n\t")))
+		all, err := pveconf.ParseStorages(
+			[]byte("dir: nas\n\tpath /mnt\n\t" + strings.ReplaceAll(options, ";", "\n\t")),
+		)
 		if err != nil {
 			t.Fatalf("%s: %v", options, err)
 		}

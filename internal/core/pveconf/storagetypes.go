@@ -48,20 +48,23 @@ func storageTypes() []StorageType {
 		read: (*Storage).readDir, content: both, keys: slices.Concat(files, []string{"shared", "is_mountpoint"}),
 	}, {
 		Name: "nfs", Formats: rawOrQCOW2, Stream: "dir", Files: true, Backups: true, Shared: true,
-		read: (*Storage).readNFS, content: disks, keys: append(strings.Fields("server export options client"), files...),
+		read: (*Storage).readNFS, content: disks,
+		keys: append(strings.Fields("server export options client"), files...),
 	}, {
 		Name: "zfspool", Formats: raw, Stream: "zfspool", Thick: true, StoresZeroes: true, Replicates: ReplicatesAll,
 		read: (*Storage).readZFS, content: both, keys: strings.Fields("pool blocksize sparse mountpoint"),
 	}, {
 		Name: "lvm", Formats: raw, Stream: "lvm", Thick: true, Wipes: true, Replicates: ReplicatesSynchronously,
-		read: (*Storage).readLVM, content: both, keys: strings.Fields("vgname saferemove shared saferemove_throughput " +
-			"saferemove-stepsize tagged_only base snapshot-as-volume-chain"),
+		read: (*Storage).readLVM, content: both,
+		keys: strings.Fields("vgname saferemove shared saferemove_throughput saferemove-stepsize tagged_only base " +
+			"snapshot-as-volume-chain"),
 	}, {
 		Name: "lvmthin", Formats: raw, Stream: "lvm", StoresZeroes: true, Replicates: ReplicatesSynchronously,
 		read: (*Storage).readLVMThin, content: both, keys: strings.Fields("vgname thinpool"),
 	}, {
 		Name: "rbd", Formats: raw, Stream: "rbd", Shared: true,
-		read: (*Storage).readRBD, content: disks, keys: strings.Fields("pool namespace monhost username krbd data-pool"),
+		read: (*Storage).readRBD, content: disks,
+		keys: strings.Fields("pool namespace monhost username krbd data-pool"),
 	}, {
 		Name: TypeKopia, Backups: true, Secrets: strings.Fields("password secret-key ssh-key ssh-password"),
 		read: (*Storage).readRepository, content: []string{ContentBackup}, keys: repositoryKeys(),

@@ -74,8 +74,9 @@ type RNG struct {
 
 // Watchdog is a watchdog device.
 type Watchdog struct {
-	Model  string // "i6300esb" or "ib700"
-	Action string // when it is not fed: "reset", "shutdown", "poweroff", "pause", "debug", "none", or "" for QEMU's default
+	Model string // "i6300esb" or "ib700"
+	// when it is not fed: "reset", "shutdown", "poweroff", "pause", "debug", "none", or "" for QEMU's default
+	Action string
 }
 
 // Audio is audio0.
@@ -98,8 +99,9 @@ func ParseCPU(value string) (CPU, error) {
 		return CPU{}, err
 	}
 	c := CPU{
-		Type: os.text("cputype"), Flags: os.list("flags"), Hidden: os.flag("hidden"), HVVendorID: os.text("hv-vendor-id"),
-		PhysBits: os.text("phys-bits"), GuestPhysBits: int(os.integer("guest-phys-bits")), Level: os.integer("level"),
+		Type: os.text("cputype"), Flags: os.list("flags"), Hidden: os.flag("hidden"),
+		HVVendorID: os.text("hv-vendor-id"),
+		PhysBits:   os.text("phys-bits"), GuestPhysBits: int(os.integer("guest-phys-bits")), Level: os.integer("level"),
 	}
 	c.ReportedModel, _ = os.Get("reported-model")
 	return c, nil
@@ -143,7 +145,9 @@ func ParseNUMANode(key, value string) (NUMANode, error) {
 	if err != nil {
 		return NUMANode{}, err
 	}
-	return NUMANode{key, parseRanges(os.list("cpus")), os.number("memory"), parseRanges(os.list("hostnodes")), os.text("policy")}, nil
+	return NUMANode{
+		key, parseRanges(os.list("cpus")), os.number("memory"), parseRanges(os.list("hostnodes")), os.text("policy"),
+	}, nil
 }
 
 // ParseVGA reads the value of vga.
@@ -212,7 +216,8 @@ func smbiosOf(os options) (SMBIOS, error) {
 		if os.flag("base64") {
 			decoded, err := base64.StdEncoding.DecodeString(p.Value)
 			if err != nil {
-				return SMBIOS{}, model.Invalidf("smbios1", "%s=%s is not valid Base64, but base64=1 is set", p.Key, p.Value)
+				return SMBIOS{}, model.Invalidf("smbios1", "%s=%s is not valid Base64, but base64=1 is set",
+					p.Key, p.Value)
 			}
 			p.Value = string(decoded)
 		}

@@ -62,7 +62,9 @@ func (g *Guest) AddSnapshot(name string, made time.Time, description string) err
 			return err
 		}
 	}
-	for key, value := range map[string]string{"snapstate": SnapshotPrepare, "snaptime": strconv.FormatInt(made.Unix(), 10)} {
+	for key, value := range map[string]string{
+		"snapstate": SnapshotPrepare, "snaptime": strconv.FormatInt(made.Unix(), 10),
+	} {
 		if err := conf.Set(key, value); err != nil {
 			return err
 		}
@@ -158,9 +160,12 @@ func (g *Guest) Rollback(name string) error {
 		had = append(had, volumesOf(p.Set)...)
 	}
 	have := volumesOf(g)
-	g.lines = slices.DeleteFunc(g.lines, func(l line) bool { return strings.HasPrefix(l.key, "unused") && slices.Contains(have, l.value) })
+	g.lines = slices.DeleteFunc(g.lines, func(l line) bool {
+		return strings.HasPrefix(l.key, "unused") && slices.Contains(have, l.value)
+	})
 	for _, volume := range had {
-		if !slices.Contains(have, volume) && !slices.ContainsFunc(kept.Unused(), func(p Prop) bool { return p.Value == volume }) {
+		if !slices.Contains(have, volume) &&
+			!slices.ContainsFunc(kept.Unused(), func(p Prop) bool { return p.Value == volume }) {
 			if err := g.AddUnused(volume); err != nil {
 				return err
 			}
@@ -192,7 +197,9 @@ func (g *Guest) OwnDisks() []Prop {
 	if d, ok := g.TPMState(); ok {
 		out = append(out, Prop{"tpmstate0", d.Volume})
 	}
-	return slices.DeleteFunc(out, func(p Prop) bool { return strings.HasPrefix(p.Value, "/") || !strings.Contains(p.Value, ":") })
+	return slices.DeleteFunc(out, func(p Prop) bool {
+		return strings.HasPrefix(p.Value, "/") || !strings.Contains(p.Value, ":")
+	})
 }
 
 // ConfigForClone returns a copy of the configuration without its description, snapshots, unused volumes, template flag
@@ -233,7 +240,10 @@ func (g *Guest) copySettings(from *Guest) {
 		family, _, _ := SplitIndex(l.key)
 		switch {
 		case l.key == "" || family == "unused":
-		case slices.Contains([]string{"lock", "digest", "snapstate", "snaptime", "vmstate", "runningmachine", "runningcpu", "running-nets-host-mtu"}, l.key):
+		case slices.Contains([]string{
+			"lock", "digest", "snapstate", "snaptime", "vmstate", "runningmachine", "runningcpu",
+			"running-nets-host-mtu",
+		}, l.key):
 		default:
 			g.lines = append(g.lines, line{key: l.key, value: l.value})
 		}

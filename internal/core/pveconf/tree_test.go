@@ -39,7 +39,8 @@ func do(t *testing.T, err error) {
 var modTime = time.Unix(1767323045, 0)
 
 func TestASnapshotIsASectionAsProxmoxVEWritesIt(t *testing.T) {
-	g := parsed(t, "#the shop\nmemory: 512\nlock: snapshot\ncores: 2\nunused0: nas:100/vm-100-disk-1.raw\nvirtio0: nas:100/vm-100-disk-0.qcow2,size=1G\n")
+	g := parsed(t, "#the shop\nmemory: 512\nlock: snapshot\ncores: 2\nunused0: nas:100/vm-100-disk-1.raw\nvirtio0: "+
+		"nas:100/vm-100-disk-0.qcow2,size=1G\n")
 	do(t, g.AddSnapshot("one", modTime, "before the\nupgrade"))
 	is(t, g, `#the shop
 memory: 512
@@ -86,10 +87,12 @@ virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
 }
 
 func TestDeletingSnapshotReparentsItsChildren(t *testing.T) {
-	g := parsed(t, "memory: 64\nparent: three\n\n[PENDING]\ncores: 2\n\n[one]\nmemory: 64\n\n[three]\nmemory: 64\nparent: two\n\n[two]\nmemory: 64\nparent: one\n")
+	g := parsed(t, "memory: 64\nparent: three\n\n[PENDING]\ncores: 2\n\n[one]\nmemory: 64\n\n[three]\nmemory: 64\n"+
+		"parent: two\n\n[two]\nmemory: 64\nparent: one\n")
 	do(t, g.RemoveSnapshot("two"))
 	do(t, g.RemoveSnapshot("two"))
-	is(t, g, "memory: 64\nparent: three\n\n[PENDING]\ncores: 2\n\n[one]\nmemory: 64\n\n[three]\nmemory: 64\nparent: one\n")
+	is(t, g,
+		"memory: 64\nparent: three\n\n[PENDING]\ncores: 2\n\n[one]\nmemory: 64\n\n[three]\nmemory: 64\nparent: one\n")
 	do(t, g.RemoveSnapshot("one"))
 	do(t, g.RemoveSnapshot("three"))
 	is(t, g, "memory: 64\n\n[PENDING]\ncores: 2\n")
@@ -142,7 +145,9 @@ vmstate: nas:100/vm-100-state-one.raw
 
 func TestInvalidSnapshotNames(t *testing.T) {
 	g := parsed(t, "memory: 64\n\n[one]\nmemory: 64\n")
-	for _, name := range []string{"", "a", "1a", "a b", "a/b", "pending", "current", "a23456789012345678901234567890123456789012"} {
+	for _, name := range []string{
+		"", "a", "1a", "a b", "a/b", "pending", "current", "a23456789012345678901234567890123456789012",
+	} {
 		if err := g.AddSnapshot(name, modTime, ""); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%q: %v", name, err)
 		}

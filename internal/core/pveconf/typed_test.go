@@ -36,19 +36,33 @@ func TestADiskHasAllOfItsOptions(t *testing.T) {
 	}
 	for _, want := range []pveconf.Disk{
 		{
-			Key: "scsi0", Volume: "ceph:vm-105-disk-3", Size: 100 << 30, AIO: "native", Cache: "none", NoDetectZeroes: true,
-			Discard: true, IOThread: true, Queues: 8, NoReplicate: true, SSD: true,
+			Key: "scsi0", Volume: "ceph:vm-105-disk-3", Size: 100 << 30, AIO: "native", Cache: "none",
+			NoDetectZeroes: true,
+			Discard:        true, IOThread: true, Queues: 8, NoReplicate: true, SSD: true,
 		},
-		{Key: "scsi1", Volume: "/dev/disk/by-id/ata-WDC_WD40EFRX-68N32N0_WD-WCC7K0", Size: 3907018584 << 10, NoBackup: true, SCSIBlock: true},
-		{Key: "scsi30", Volume: "ceph:vm-105-disk-4", Size: 4 << 40, Product: "ANCHOR DISK", Vendor: "SAUH", ReadOnly: true},
+		{
+			Key: "scsi1", Volume: "/dev/disk/by-id/ata-WDC_WD40EFRX-68N32N0_WD-WCC7K0", Size: 3907018584 << 10,
+			NoBackup: true, SCSIBlock: true,
+		},
+		{
+			Key: "scsi30", Volume: "ceph:vm-105-disk-4", Size: 4 << 40, Product: "ANCHOR DISK", Vendor: "SAUH",
+			ReadOnly: true,
+		},
 		{Key: "ide0", Volume: "local:105/vm-105-disk-0.raw", Size: 1 << 30, Model: "Big Disk 40"},
 		{Key: "ide2", Volume: "local:iso/debian-12.iso", Size: 628 << 20, CDROM: true},
-		{Key: "sata0", Volume: "local:105/vm-105-disk-1.qcow2", Size: 10 << 30, Cache: "directsync", Serial: "S3Z-001", SSD: true},
-		{Key: "sata5", Volume: "local:105/vm-105-disk-2.vmdk", Size: 10 << 30, NoBackup: true, WWN: "0x5000c500a1b2c3d4"},
+		{
+			Key: "sata0", Volume: "local:105/vm-105-disk-1.qcow2", Size: 10 << 30, Cache: "directsync",
+			Serial: "S3Z-001", SSD: true,
+		},
+		{
+			Key: "sata5", Volume: "local:105/vm-105-disk-2.vmdk", Size: 10 << 30, NoBackup: true,
+			WWN: "0x5000c500a1b2c3d4",
+		},
 		{
 			Key: "virtio0", Volume: "local-lvm:vm-105-disk-5", Size: 64 << 30, AIO: "io_uring",
 			Limits: pveconf.Limits{
-				ReadBytes: pveconf.Limit{PerSecond: 1 << 20, BurstSeconds: 10}, IOPS: pveconf.Limit{PerSecond: 500, Burst: 1000, BurstSeconds: 5},
+				ReadBytes: pveconf.Limit{PerSecond: 1 << 20, BurstSeconds: 10},
+				IOPS:      pveconf.Limit{PerSecond: 500, Burst: 1000, BurstSeconds: 5},
 			},
 		},
 		{
@@ -60,23 +74,30 @@ func TestADiskHasAllOfItsOptions(t *testing.T) {
 		},
 		{
 			Key: "virtio15", Volume: "local-lvm:vm-105-disk-7", Size: 1 << 40, Shared: true, Snapshot: true,
-			Limits: pveconf.Limits{ReadIOPS: pveconf.Limit{PerSecond: 100, Burst: 200, BurstSeconds: 3}, WriteIOPS: pveconf.Limit{PerSecond: 100, Burst: 200, BurstSeconds: 3}},
+			Limits: pveconf.Limits{
+				ReadIOPS:  pveconf.Limit{PerSecond: 100, Burst: 200, BurstSeconds: 3},
+				WriteIOPS: pveconf.Limit{PerSecond: 100, Burst: 200, BurstSeconds: 3},
+			},
 		},
 	} {
 		same(t, want.Key, want, disks[want.Key])
 	}
 	g := guest(t, "many-disks")
-	same(t, "Unused", []pveconf.Prop{{Key: "unused0", Value: "local:105/vm-105-disk-9.qcow2"}, {Key: "unused255", Value: "ceph:vm-105-disk-10"}}, g.Unused())
+	same(t, "Unused", []pveconf.Prop{
+		{Key: "unused0", Value: "local:105/vm-105-disk-9.qcow2"}, {Key: "unused255", Value: "ceph:vm-105-disk-10"},
+	}, g.Unused())
 	if n := len(g.Disks()); n != 10 {
 		t.Errorf("the machine is given %d disks, want all 10", n)
 	}
 }
 
 func TestNICHasAllItsOptions(t *testing.T) {
-	g := parse(t, "net0: virtio=bc:24:11:00:00:01,bridge=vmbr0,tag=42,trunks=2;10-20,rate=12.5,queues=4,link_down=1,firewall=1,mtu=1\n")
+	g := parse(t, "net0: virtio=bc:24:11:00:00:01,bridge=vmbr0,tag=42,trunks=2;10-20,rate=12.5,queues=4,link_down=1,"+
+		"firewall=1,mtu=1\n")
 	same(t, "Nets", []pveconf.Net{{
-		Key: "net0", Model: "virtio", MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Tag: 42, Trunks: []pveconf.Range{{First: 2, Last: 2}, {First: 10, Last: 20}},
-		Rate: 12.5, Queues: 4, LinkDown: true, Firewall: true, MTU: 1,
+		Key: "net0", Model: "virtio", MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Tag: 42,
+		Trunks: []pveconf.Range{{First: 2, Last: 2}, {First: 10, Last: 20}},
+		Rate:   12.5, Queues: 4, LinkDown: true, Firewall: true, MTU: 1,
 	}}, g.Nets())
 }
 
@@ -97,7 +118,9 @@ func TestNICTrunksAreDeduplicated(t *testing.T) {
 func TestAllCloudInitOptionsAreParsed(t *testing.T) {
 	same(t, "CloudInit", pveconf.CloudInit{
 		User: "debian", Password: "$5$saltsalt$Fy5Z8b0p1nT7J0Zl3Z7f2m0yC5Hn9m2c8r1tq5l3u7D", NoUpgrade: true,
-		SSHKeys: []string{"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBkq+Zr/9x ops@example.org", "ssh-rsa AAAAB3NzaC1yc2E= jane"},
+		SSHKeys: []string{
+			"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBkq+Zr/9x ops@example.org", "ssh-rsa AAAAB3NzaC1yc2E= jane",
+		},
 		Addresses: []pveconf.IPConfig{
 			{Key: "ipconfig0", IP: "192.0.2.10/24", Gateway: "192.0.2.1", IP6: "auto"},
 			{Key: "ipconfig1", IP: "dhcp", IP6: "2001:db8::10/64", Gateway6: "2001:db8::1"},
@@ -113,7 +136,9 @@ func TestAllCloudInitOptionsAreParsed(t *testing.T) {
 func TestWindowsGuestIsFullyParsed(t *testing.T) {
 	g := guest(t, "windows11")
 	efi, _ := g.EFIDisk()
-	same(t, "EFIDisk", pveconf.EFIDisk{Volume: "local-zfs:vm-110-disk-0", Size: 1 << 20, Type: "4m", PreEnrolledKeys: true, MSCert: "2023"}, efi)
+	same(t, "EFIDisk", pveconf.EFIDisk{
+		Volume: "local-zfs:vm-110-disk-0", Size: 1 << 20, Type: "4m", PreEnrolledKeys: true, MSCert: "2023",
+	}, efi)
 	tpm, _ := g.TPMState()
 	same(t, "TPMState", pveconf.TPMState{Volume: "local-zfs:vm-110-disk-2", Size: 4 << 20, Version: "v2.0"}, tpm)
 	rng, _ := g.RNG()
@@ -121,12 +146,17 @@ func TestWindowsGuestIsFullyParsed(t *testing.T) {
 	audio, _ := g.Audio()
 	same(t, "Audio", pveconf.Audio{Device: "ich9-intel-hda", Driver: "spice"}, audio)
 	same(t, "VGA", pveconf.VGA{Type: "qxl2", MemoryMiB: 64, Clipboard: "vnc"}, g.VGA())
-	same(t, "CPU", pveconf.CPU{Type: "host", Flags: []string{"+hv-evmcs", "+hv-tlbflush", "-pcid"}, Hidden: true, HVVendorID: "proxmox", PhysBits: "host"}, g.CPU())
-	same(t, "Machine", pveconf.Machine{Type: "pc-q35-9.0", VIOMMU: "virtio", AWBits: 48, EnableS3: "0", EnableS4: "0"}, g.MachineOptions())
+	same(t, "CPU", pveconf.CPU{Type: "host", Flags: []string{
+		"+hv-evmcs", "+hv-tlbflush", "-pcid",
+	}, Hidden: true, HVVendorID: "proxmox", PhysBits: "host"}, g.CPU())
+	same(t, "Machine", pveconf.Machine{Type: "pc-q35-9.0", VIOMMU: "virtio", AWBits: 48, EnableS3: "0", EnableS4: "0"},
+		g.MachineOptions())
 	same(t, "Hotplug", []string{"disk", "network", "usb"}, g.Hotplug())
 	same(t, "BIOS", "ovmf", g.BIOS())
 	same(t, "Agent", pveconf.Agent{Enabled: true, FreezeFS: true, Type: "virtio"}, g.AgentOptions())
-	same(t, "SMBIOS", pveconf.Props{{Key: "manufacturer", Value: "Sauh"}, {Key: "product", Value: "Anchor"}, {Key: "serial", Value: "123456"}}, g.SMBIOS().Fields)
+	same(t, "SMBIOS", pveconf.Props{
+		{Key: "manufacturer", Value: "Sauh"}, {Key: "product", Value: "Anchor"}, {Key: "serial", Value: "123456"},
+	}, g.SMBIOS().Fields)
 	if l := g.Nets()[0]; !l.LinkDown || l.Queues != 4 || l.Model != "e1000e" {
 		t.Errorf("net0 is %+v", l)
 	}
@@ -135,9 +165,13 @@ func TestWindowsGuestIsFullyParsed(t *testing.T) {
 func TestHostHardwareIsFullyParsed(t *testing.T) {
 	g := guest(t, "passthrough")
 	same(t, "NUMANodes", []pveconf.NUMANode{
-		{Key: "numa0", CPUs: []pveconf.Range{{First: 0, Last: 3}}, MemoryMiB: 16384, HostNodes: []pveconf.Range{{}}, Policy: "bind"},
 		{
-			Key: "numa1", CPUs: []pveconf.Range{{First: 4, Last: 4}, {First: 5, Last: 5}, {First: 6, Last: 7}}, MemoryMiB: 16384,
+			Key: "numa0", CPUs: []pveconf.Range{{First: 0, Last: 3}}, MemoryMiB: 16384, HostNodes: []pveconf.Range{{}},
+			Policy: "bind",
+		},
+		{
+			Key: "numa1", CPUs: []pveconf.Range{{First: 4, Last: 4}, {First: 5, Last: 5}, {First: 6, Last: 7}},
+			MemoryMiB: 16384,
 			HostNodes: []pveconf.Range{{First: 1, Last: 1}}, Policy: "preferred",
 		},
 	}, g.NUMANodes())
@@ -152,7 +186,8 @@ func TestHostHardwareIsFullyParsed(t *testing.T) {
 
 func TestStartupOrderIsParsed(t *testing.T) {
 	for text, want := range map[string]pveconf.Startup{
-		"2,up=30,down=60": {Order: 2, UpSeconds: 30, DownSeconds: 60}, "order=0": {UpSeconds: -1, DownSeconds: -1}, "up=5": {Order: -1, UpSeconds: 5, DownSeconds: -1},
+		"2,up=30,down=60": {Order: 2, UpSeconds: 30, DownSeconds: 60}, "order=0": {UpSeconds: -1, DownSeconds: -1},
+		"up=5": {Order: -1, UpSeconds: 5, DownSeconds: -1},
 	} {
 		got, ok := parse(t, "startup: "+text+"\n").Startup()
 		same(t, text, want, got)
@@ -197,10 +232,12 @@ func TestABrokenSnapshotIsNamedWhenItIsNeeded(t *testing.T) {
 	g := parse(t, "name: a\n\n[old]\n#x\nmemory: lots\n")
 	_, err := g.Snapshots()
 	var invalid *model.InvalidError
-	if !errors.As(err, &invalid) || invalid.Line != 5 || !strings.Contains(err.Error(), "line 5: [old] memory: \"lots\" is not allowed") {
+	if !errors.As(err, &invalid) || invalid.Line != 5 ||
+		!strings.Contains(err.Error(), "line 5: [old] memory: \"lots\" is not allowed") {
 		t.Errorf("got %v", err)
 	}
-	if _, err = parse(t, "[PENDING]\ndelete: nothing\n").Pending(); err == nil || !strings.Contains(err.Error(), "line 2: delete: \"nothing\" is not a guest configuration option") {
+	if _, err = parse(t, "[PENDING]\ndelete: nothing\n").Pending(); err == nil ||
+		!strings.Contains(err.Error(), "line 2: delete: \"nothing\" is not a guest configuration option") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -211,7 +248,9 @@ func TestPendingChangesAreRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	same(t, "Delete", []pveconf.PendingDelete{{Key: "balloon"}, {Key: "scsi1", Force: true}}, p.Delete)
-	same(t, "Set", map[string]string{"cores": "4", "memory": "8192", "net0": "virtio=BC:24:11:00:02:01,bridge=vmbr0,tag=7"}, p.Set.Values())
+	same(t, "Set", map[string]string{
+		"cores": "4", "memory": "8192", "net0": "virtio=BC:24:11:00:02:01,bridge=vmbr0,tag=7",
+	}, p.Set.Values())
 	if snaps, err := guest(t, "pending").Snapshots(); len(snaps) > 0 || err != nil {
 		t.Errorf("other sections are treated as snapshots: %v %v", snaps, err)
 	}
@@ -230,7 +269,8 @@ func TestCDROMIsAliasOfIDE2(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := string(g.Bytes())
-	if !strings.Contains(text, "\nide2: local:iso/x.iso,media=cdrom\n") || strings.Contains(text, "cdrom:") || !g.Delete("cdrom") {
+	if !strings.Contains(text, "\nide2: local:iso/x.iso,media=cdrom\n") || strings.Contains(text, "cdrom:") ||
+		!g.Delete("cdrom") {
 		t.Errorf("got\n%s", text)
 	}
 }

@@ -34,7 +34,9 @@ func Unmet(g *Guest) (out []Loss) {
 		out = append(out, Loss{"vga: " + port, fmt.Sprintf("the guest has no such port; set %s=socket", port)})
 	}
 	if mib, _ := g.BalloonMiB(); mib > g.MemoryMiB() {
-		out = append(out, Loss{"balloon", fmt.Sprintf("this minimum is larger than the memory of %d MiB", g.MemoryMiB())})
+		out = append(out, Loss{
+			"balloon", fmt.Sprintf("this minimum is larger than the memory of %d MiB", g.MemoryMiB()),
+		})
 	}
 	switch d, ok := g.EFIDisk(); {
 	case ok && g.BIOS() != "ovmf":

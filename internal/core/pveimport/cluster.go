@@ -62,7 +62,9 @@ func (c Cluster) Annotate(g *Guest) {
 			continue
 		}
 		g.lose("high availability", fmt.Sprintf("run `sauh ha add %s` to restore it", sid))
-		g.restorable(Setting{Kind: HA, Name: sid, Values: options(s, "comment", "failback", "max_relocate", "max_restart")})
+		g.restorable(Setting{
+			Kind: HA, Name: sid, Values: options(s, "comment", "failback", "max_relocate", "max_restart"),
+		})
 		if group := option(s, "group"); group != "" {
 			g.lose("HA group "+group, "create a node affinity rule to restore it")
 		}
@@ -76,7 +78,10 @@ func (c Cluster) Annotate(g *Guest) {
 		if strings.HasPrefix(s.ID, id+"-") {
 			g.lose("replication job "+s.ID, "create it again with `sauh replication add`")
 			if _, leaving := s.Get("remove_job"); !leaving {
-				g.restorable(Setting{Kind: Replication, Name: s.ID, Values: options(s, "target", "schedule", "rate", "disable", "comment")})
+				g.restorable(Setting{
+					Kind: Replication, Name: s.ID,
+					Values: options(s, "target", "schedule", "rate", "disable", "comment"),
+				})
 			}
 		}
 	}
@@ -86,7 +91,8 @@ func (c Cluster) Annotate(g *Guest) {
 			g.lose("backup job "+job.ID, "copy it to /etc/sauh/cluster/jobs.cfg, or run `sauh backup job create`")
 		}
 	}
-	if file := "firewall/" + id + ".fw"; strings.TrimSpace(c[file]) != "" && strings.Contains(string(g.File), "firewall=1") {
+	if file := "firewall/" + id + ".fw"; strings.TrimSpace(c[file]) != "" &&
+		strings.Contains(string(g.File), "firewall=1") {
 		g.lose("firewall rules", "to restore them, copy "+file+" to /etc/sauh/cluster/firewall, after cluster.fw")
 		g.restorable(Setting{Kind: Firewall, Text: c[file]})
 	}

@@ -262,8 +262,8 @@ func collide(g *Guest, mine Move, other *Guest, theirs Move) {
 	switch {
 	case same && apart && strings.HasPrefix(mine.Volume, "/"): // each node's own device or file
 	case same && apart && mine.Kind == Snippet:
-		addOnce(&g.Notes, "guest %s on %s also uses %s; if each node has its own version of that file, import the guests "+
-			"separately, and map it with --volume OLD=NEW", other.ID, other.Node, mine.Volume)
+		addOnce(&g.Notes, "guest %s on %s also uses %s; if each node has its own version of that file, "+
+			"import the guests separately, and map it with --volume OLD=NEW", other.ID, other.Node, mine.Volume)
 	case same && other != g && mine.Kind == Disk && theirs.Kind == Disk:
 		addOnce(&g.Problems, "%s is also a disk%s, and guests cannot share a disk; detach it from one of them in "+
 			"Proxmox VE", mine.Volume, of)

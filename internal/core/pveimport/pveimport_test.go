@@ -51,8 +51,10 @@ vmstate: fast:vm-100-state-before
 `
 	want := strings.NewReplacer(
 		"fast:vm-100-disk-9", "fast:vm-100-disk-9", "fast:iso", "nas:iso", "fast:snippets", "nas:snippets",
-		"fast:vm-100-disk-1", "nas:100/vm-100-disk-1.raw", "slow", "nas", "fast:vm-100-cloudinit", "nas:100/vm-100-cloudinit.raw",
-		"fast:vm-100-disk-0,format=raw", "nas:100/vm-100-disk-0.raw", "zfs:", "tank:", "fast:vm-100-disk-4", "nas:100/vm-100-disk-4.raw",
+		"fast:vm-100-disk-1", "nas:100/vm-100-disk-1.raw", "slow", "nas", "fast:vm-100-cloudinit",
+		"nas:100/vm-100-cloudinit.raw",
+		"fast:vm-100-disk-0,format=raw", "nas:100/vm-100-disk-0.raw", "zfs:", "tank:", "fast:vm-100-disk-4",
+		"nas:100/vm-100-disk-4.raw",
 		"fast:vm-100-state-before", "nas:100/vm-100-state-before.raw",
 	).Replace(file)
 	g := mapped(toNAS(), "", file)[0]
@@ -64,10 +66,16 @@ vmstate: fast:vm-100-state-before
 func TestAVolumeIsFoundUnderTheNameOfItsCopy(t *testing.T) {
 	const clone = "nas:900/base-900-disk-0.raw/100/vm-100-disk-0.qcow2"
 	for _, c := range []struct{ old, present, want string }{
-		{"fast:vm-100-disk-0", "nas:100/vm-100-disk-0.raw nas:100/vm-100-disk-0-fast.raw", "nas:100/vm-100-disk-0-fast.raw"},
+		{
+			"fast:vm-100-disk-0", "nas:100/vm-100-disk-0.raw nas:100/vm-100-disk-0-fast.raw",
+			"nas:100/vm-100-disk-0-fast.raw",
+		},
 		{"fast:vm-100-disk-0", "nas:100/vm-100-disk-0.qcow2", "nas:100/vm-100-disk-0.qcow2"},
 		{"fast:base-900-disk-0/vm-100-disk-0", "nas:100/vm-100-disk-0.raw", "nas:100/vm-100-disk-0.raw"},
-		{"fast:vm-100-disk-0.qcow2", "nas:100/vm-100-disk-0.raw nas:100/vm-100-disk-0.qcow2", "nas:100/vm-100-disk-0.qcow2"},
+		{
+			"fast:vm-100-disk-0.qcow2", "nas:100/vm-100-disk-0.raw nas:100/vm-100-disk-0.qcow2",
+			"nas:100/vm-100-disk-0.qcow2",
+		},
 		{"fast:900/base-900-disk-0.raw/100/vm-100-disk-0.qcow2", clone, clone},
 		{clone, "nas:100/vm-100-disk-0.qcow2", "nas:100/vm-100-disk-0.qcow2"},
 		{"nas:100/vm-100-disk-0.vmdk", "", "nas:100/vm-100-disk-0.vmdk"},
@@ -93,7 +101,9 @@ func TestTwoVolumesNeverBecomeOne(t *testing.T) {
 		both + " of guest 101 would":                       {one, "scsi0: slow:vm-100-disk-0\n"},
 		"fast:vm-100-disk-0 and nas:100/vm-100-disk-0.raw": {one + "scsi1: nas:100/vm-100-disk-0.raw\n"},
 		"fast:vm-100-disk-0 is also a disk of guest 101":   {one, one},
-		"fast:snippets/u and slow:snippets/u of guest 101": {"hookscript: fast:snippets/u\n", "hookscript: slow:snippets/u\n"},
+		"fast:snippets/u and slow:snippets/u of guest 101": {
+			"hookscript: fast:snippets/u\n", "hookscript: slow:snippets/u\n",
+		},
 	} {
 		for i, g := range mapped(toNAS(), "", files...) {
 			if len(g.Problems) != 1 || i == 0 && !strings.HasPrefix(g.Problems[0], want) {
@@ -123,8 +133,11 @@ func TestEqualNamesOnTwoNodesCanBeDifferentFiles(t *testing.T) {
 
 func TestSingleVolumesAreMappedOrLeftOut(t *testing.T) {
 	m := toNAS()
-	m.Volumes = map[string]string{"fast:iso/a.iso": "none", "/dev/sdb": "none", "fast:snippets/u": "none", "san:0.0.1.lun": "tank:vm-100-lun"}
-	g := mapped(m, "", "cicustom: user=fast:snippets/u\nide2: fast:iso/a.iso,media=cdrom,size=1G\nscsi0: san:0.0.1.lun\nscsi1: /dev/sdb\n")[0]
+	m.Volumes = map[string]string{
+		"fast:iso/a.iso": "none", "/dev/sdb": "none", "fast:snippets/u": "none", "san:0.0.1.lun": "tank:vm-100-lun",
+	}
+	g := mapped(m, "", "cicustom: user=fast:snippets/u\nide2: fast:iso/a.iso,media=cdrom,size=1G\nscsi0: "+
+		"san:0.0.1.lun\nscsi1: /dev/sdb\n")[0]
 	if got := string(g.File); got != "ide2: none,media=cdrom\nscsi0: tank:vm-100-lun\n" || len(g.Losses) != 3 {
 		t.Errorf("%v\n%s", g.Losses, got)
 	}
@@ -135,15 +148,18 @@ func TestSettingsOfTheClusterAreNamedForEachGuest(t *testing.T) {
 		"ha/resources.cfg": "vm: 100\n\tgroup rack1\n\nnot a section\nct: 101\n",
 		"ha/rules.cfg":     "resource-affinity: apart\n\tresources vm:100,vm:1010\n\taffinity negative\n",
 		"replication.cfg":  "\ufefflocal: 100-0\r\n\ttarget pve2\r\n\r\nlocal: 1010-0\r\n",
-		"jobs.cfg": "vzdump: listed\n\tvmid 100,1010\n\texclude-path /a\n\texclude-path /b\n\nvzdump: rest\n\tall 1\n\texclude 100\n\n" +
-			"vzdump: pooled\n\tpool web\n\nvzdump: off\n\tall 1\n\tenabled 0\n\nvzdump: there\n\tall 1\n\tnode pve2\n\nrealm-sync: ad\n\tall 1\n",
-		"vzdump.cron":     "PATH=/bin\n0 2 * * 6  root vzdump 100 102 --mode snapshot\n0 3 * * *  root vzdump --all 1 --exclude 100 --quiet 1\n",
+		"jobs.cfg": "vzdump: listed\n\tvmid 100,1010\n\texclude-path /a\n\texclude-path /b\n\nvzdump: rest\n\tall 1\n" +
+			"\texclude 100\n\n" +
+			"vzdump: pooled\n\tpool web\n\nvzdump: off\n\tall 1\n\tenabled 0\n\nvzdump: there\n\tall 1\n\tnode pve2\n" +
+			"\nrealm-sync: ad\n\tall 1\n",
+		"vzdump.cron": "PATH=/bin\n0 2 * * 6  root vzdump 100 102 --mode snapshot\n0 3 * * *  root vzdump --all " +
+			"1 --exclude 100 --quiet 1\n",
 		"user.cfg":        "pool:web:Shops:100,102:nas:\nacl:1:/vms/100,/vms/102:ann@pve,@ops:PVEVMUser:\n",
 		"firewall/100.fw": "[OPTIONS]\nenable: 1\n",
 	}
 	for id, want := range map[model.VMID]string{
-		100: "high availability|HA group rack1|HA rule apart|replication job 100-0|pool web|permissions of @ops, ann@pve|" +
-			"backup job listed|backup job pooled|backup job in line 2 of vzdump.cron|firewall rules",
+		100: "high availability|HA group rack1|HA rule apart|replication job 100-0|pool web|permissions of @ops, " +
+			"ann@pve|backup job listed|backup job pooled|backup job in line 2 of vzdump.cron|firewall rules",
 		101: "backup job rest|backup job in line 3 of vzdump.cron",
 	} {
 		g := &pveimport.Guest{ID: id, Node: "pve1", File: []byte("net0: virtio,firewall=1\n")}
@@ -159,7 +175,10 @@ func TestSettingsOfTheClusterAreNamedForEachGuest(t *testing.T) {
 }
 
 func TestACustomCPUModelIsReplacedByItsDefinition(t *testing.T) {
-	cluster := pveimport.Cluster{"virtual-guest/cpu-models.conf": "cpu-model: office\n\tflags +aes;+avx\n\thidden 1\n\treported-model Westmere\n"}
+	cluster := pveimport.Cluster{
+		"virtual-guest/cpu-models.conf": "cpu-model: office\n\tflags +aes;+avx\n\thidden 1\n" +
+			"\treported-model Westmere\n",
+	}
 	g := &pveimport.Guest{ID: 100, File: []byte("cpu: custom-office,flags=-aes\n[s1]\ncpu: custom-other\n")}
 	cluster.Annotate(g)
 	if got := string(g.File); got != "cpu: Westmere,flags=+avx;-aes,hidden=1\n[s1]\ncpu: custom-other\n" {

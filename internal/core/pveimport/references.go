@@ -91,7 +91,9 @@ func Rewrite(file []byte, to func(Reference) string) []byte {
 }
 
 func rewriteValue(r Reference, value string, to func(Reference) string) string {
-	if kind, whole := map[string]Kind{"vmstate": Memory, "hookscript": Snippet, "vmstatestorage": Storage}[r.Key]; whole {
+	if kind, whole := map[string]Kind{
+		"vmstate": Memory, "hookscript": Snippet, "vmstatestorage": Storage,
+	}[r.Key]; whole {
 		r.Kind, r.Volume = kind, value
 		return to(r)
 	}

@@ -42,7 +42,8 @@ func Volumes(id model.VMID, conf *pveconf.Guest) Sizes {
 		}
 		for _, d := range g.Disks() {
 			owner, _ := pveconf.OwnerOf(d.Volume)
-			if size, isDisk := out[d.Volume]; isDisk || owner == id && !d.CloudInit() { // a disk can be attached as a CD
+			// a disk can be attached as a CD
+			if size, isDisk := out[d.Volume]; isDisk || owner == id && !d.CloudInit() {
 				out[d.Volume] = max(size, d.Size)
 			}
 		}

@@ -1,4 +1,5 @@
-// Package quota defines the limits of a pool and what a guest counts against them. Package agent/cluster/quotas enforces them.
+// Package quota defines the limits of a pool and what a guest counts against them. Package agent/cluster/quotas
+// enforces them.
 //
 // A guest counts with what it is configured to have, whether it runs or not, so that a start, a migration or an HA
 // recovery never changes a pool's usage. Start reading with [Of] and [Limits.Check].
@@ -98,8 +99,8 @@ func (l Limits) Check(pool string, before, after Usage) error {
 	for _, r := range Resources() {
 		was, is := before.Of(r), after.Of(r)
 		if l.Has(r) && is > was && is > l[r] {
-			return model.Errorf(model.ErrForbidden, "quota of pool '%s' exceeded: %s: %s of %s in use, %s more requested; "+
-				"free some, or ask an administrator to raise the limit",
+			return model.Errorf(model.ErrForbidden, "quota of pool '%s' exceeded: %s: %s of %s in use, "+
+				"%s more requested; free some, or ask an administrator to raise the limit",
 				pool, r, r.Format(was), r.Format(l[r]), r.Format(is-was))
 		}
 	}
@@ -172,6 +173,7 @@ type Gate interface {
 	// Check returns the error that Reserve would return now. It changes nothing.
 	Check(ctx context.Context, c Change) error
 	// Reserve counts a change against the limits until release is called, or returns model.ErrForbidden. Call it before
-	// the first write to a storage, and release when the guest's configuration has the change or the operation has failed.
+	// the first write to a storage, and release when the guest's configuration has the change or the operation has
+	// failed.
 	Reserve(ctx context.Context, c Change) (release func(), err error)
 }

@@ -17,11 +17,19 @@ func TestGuestUsage(t *testing.T) {
 		"cores: 2\nsockets: 3\nvcpus: 1\n":                                        {Cores: 6, Memory: memory},
 		"cores: 4\n[PENDING]\ncores: 1\nmemory: 1024\n":                           {Cores: 4, Memory: gib},
 		"ide2: aa:iso/x.iso,media=cdrom,size=3G\nefidisk0: aa:vm-100-e,size=4M\n": {Cores: 1, Memory: memory},
-		"scsi0: aa:vm-100-disk-0,size=1M\n":                                       {Cores: 1, Memory: memory, Disk: 2 * gib},
-		"[PENDING]\nscsi1: aa:vm-100-disk-1,size=5G\n":                            {Cores: 1, Memory: memory, Disk: 5 * gib},
-		"unused0: bb:vm-100-disk-7\n":                                             {Cores: 1, Memory: memory, Disk: 3 * gib},
-		"vmstate: aa:vm-100-state-s\n":                                            {Cores: 1, Memory: memory, Disk: gib},
-		"lock: rollback\nparent: s1\n[s1]\ncores: 8\n":                            {Cores: 8, Memory: memory},
+		"scsi0: aa:vm-100-disk-0,size=1M\n": {
+			Cores: 1, Memory: memory, Disk: 2 * gib,
+		},
+		"[PENDING]\nscsi1: aa:vm-100-disk-1,size=5G\n": {
+			Cores: 1, Memory: memory, Disk: 5 * gib,
+		},
+		"unused0: bb:vm-100-disk-7\n": {
+			Cores: 1, Memory: memory, Disk: 3 * gib,
+		},
+		"vmstate: aa:vm-100-state-s\n": {
+			Cores: 1, Memory: memory, Disk: gib,
+		},
+		"lock: rollback\nparent: s1\n[s1]\ncores: 8\n": {Cores: 8, Memory: memory},
 		"[s1]\ncores: 8\nscsi0: aa:vm-100-disk-0,size=4G\nvmstate: aa:vm-100-state-s\n": {
 			Cores: 1, Memory: memory, Disk: 5 * gib,
 		},

@@ -10,8 +10,8 @@ type Step string
 
 // The steps. A primary begins with [First], and holds the guest's writes until a Release, Copy or Recheck.
 const (
-	// Rejoin opens a new connection to a replica that is in sync, while the guest's writes are held. If the relay may have
-	// acknowledged writes that were not flushed, it fails unless the replica still has them.
+	// Rejoin opens a new connection to a replica that is in sync, while the guest's writes are held. If the relay may
+	// have acknowledged writes that were not flushed, it fails unless the replica still has them.
 	Rejoin Step = "rejoin"
 	// Recheck is Copy after a Rejoin. A guest that is starting does not run before it or a MarkStale is done.
 	Recheck Step = "recheck"
@@ -23,8 +23,8 @@ const (
 	Connect Step = "connect"
 	// MarkSyncing commits [Syncing].
 	MarkSyncing Step = "mark-syncing"
-	// Copy makes each write wait for the replica, sends what the replica has missed, and flushes it. When the connection
-	// fails, the writes are held, and this step or a later one fails.
+	// Copy makes each write wait for the replica, sends what the replica has missed, and flushes it. When the
+	// connection fails, the writes are held, and this step or a later one fails.
 	Copy Step = "copy"
 	// MarkInSync commits [InSync].
 	MarkInSync Step = "mark-in-sync"

@@ -60,11 +60,17 @@ func TestRecordTransitions(t *testing.T) {
 			"resync", Syncing(behind, copies), "a>b", "",
 			state{Status: syncing, Since: 30, Partial: true, Replicas: copies},
 		},
-		{"recreated", Syncing(behind, recreated), "a>b", "", state{Status: syncing, Partial: true, Replicas: recreated}},
+		{
+			"recreated", Syncing(behind, recreated), "a>b", "",
+			state{Status: syncing, Partial: true, Replicas: recreated},
+		},
 		{"stop", Clean(synced), "a>b", "a", state{Status: inSync, Since: 20, Clean: true, Replicas: copies}},
 		{"stop while stale", Clean(behind), "a>b", "", state{Status: stale, Since: 30, Replicas: copies}},
 		{"start", Started(Clean(synced)), "a>b", "a", state{Status: inSync, Since: 20, Replicas: copies}},
-		{"migration", Migrated(synced, 50), "b>a", "b", state{Status: inSync, Since: 50, Former: true, Replicas: copies}},
+		{
+			"migration", Migrated(synced, 50), "b>a", "b",
+			state{Status: inSync, Since: 50, Former: true, Replicas: copies},
+		},
 		{
 			"rejoin after a migration", InSync(Migrated(synced, 50), nil, nil, 60), "b>a", "b",
 			state{Status: inSync, Since: 60, Replicas: copies},

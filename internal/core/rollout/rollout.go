@@ -86,7 +86,8 @@ func NewPlan(nodes []NodePlan, o UpdateOptions) UpdatePlan {
 	for _, n := range nodes {
 		for _, id := range n.Staying() {
 			if n.Needed(o) && !o.Shutdown {
-				p.Blockers = append(p.Blockers, fmt.Sprintf("guest %s on %s cannot migrate; stop it, or allow a shutdown", id, n.Node))
+				p.Blockers = append(p.Blockers,
+					fmt.Sprintf("guest %s on %s cannot migrate; stop it, or allow a shutdown", id, n.Node))
 			}
 		}
 	}

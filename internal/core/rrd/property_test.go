@@ -61,7 +61,10 @@ func rounded(rows map[int64]float64) map[int64]float64 {
 
 // drawSamples generates measurements starting at from, with gaps from seconds to weeks.
 func drawSamples(t *rapid.T, from time.Time) (all []sample, end time.Time) {
-	gaps := []time.Duration{time.Second, 10 * time.Second, 10 * time.Second, time.Minute, 20 * time.Minute, 7 * time.Hour, 9 * 24 * time.Hour}
+	gaps := []time.Duration{
+		time.Second, 10 * time.Second, 10 * time.Second, time.Minute, 20 * time.Minute, 7 * time.Hour,
+		9 * 24 * time.Hour,
+	}
 	for range rapid.IntRange(1, 80).Draw(t, "measurements") {
 		all = append(all, sample{from, float64(rapid.IntRange(-1000, 1000).Draw(t, "value"))})
 		from = from.Add(rapid.SampledFrom(gaps).Draw(t, "gap"))
@@ -82,7 +85,8 @@ func TestFramesShowAveragesMaximaAndGaps(t *testing.T) {
 		}
 		for name, f := range Frames() {
 			for _, greatest := range []bool{false, true} {
-				if diff := cmp.Diff(rounded(plain(all, now, f, greatest)), shown(s.Rows(now, f, greatest))); diff != "" {
+				if diff := cmp.Diff(rounded(plain(all, now, f, greatest)),
+					shown(s.Rows(now, f, greatest))); diff != "" {
 					t.Fatalf("%s, greatest %t (-want +got):\n%s", name, greatest, diff)
 				}
 			}
@@ -182,7 +186,9 @@ func TestClockJumpsKeepSpaceBoundedAndLaterRowsCorrect(t *testing.T) {
 
 func BenchmarkAdd(b *testing.B) {
 	values := map[string]float64{}
-	for _, name := range []string{"cpu", "maxcpu", "mem", "maxmem", "memhost", "maxdisk", "netin", "netout", "diskread", "diskwrite"} {
+	for _, name := range []string{
+		"cpu", "maxcpu", "mem", "maxmem", "memhost", "maxdisk", "netin", "netout", "diskread", "diskwrite",
+	} {
 		values[name] = 1
 	}
 	var s Series

@@ -149,7 +149,8 @@ func (a *archive) closeStep() {
 		return
 	}
 	if width := len(a.Sum); len(a.At) >= int(a.Keep) {
-		a.At, a.Mean, a.Most = slices.Delete(a.At, 0, 1), slices.Delete(a.Mean, 0, width), slices.Delete(a.Most, 0, width)
+		a.At, a.Mean, a.Most = slices.Delete(a.At, 0, 1), slices.Delete(a.Mean, 0, width),
+			slices.Delete(a.Most, 0, width)
 	}
 	a.At = append(a.At, a.Open)
 	for c, n := range a.Count {

@@ -48,7 +48,9 @@ func TestStepHasAverageAndMaximum(t *testing.T) {
 		greatest bool
 		want     float64
 	}{{false, 2.5}, {true, 5}} {
-		same(t, "the last hour", measured(s.Rows(noon.Add(2*time.Minute), Frames()["hour"], tc.greatest)), []Row{row(noon, tc.want), row(noon.Add(time.Minute), tc.want)})
+		same(t, "the last hour", measured(s.Rows(noon.Add(2*time.Minute), Frames()["hour"], tc.greatest)), []Row{
+			row(noon, tc.want), row(noon.Add(time.Minute), tc.want),
+		})
 	}
 }
 
@@ -71,7 +73,8 @@ func TestFrameAlwaysHasAllSteps(t *testing.T) {
 	for name, f := range Frames() {
 		var s Series
 		rows := s.Rows(noon, f, false)
-		if len(rows) != f.Rows || rows[len(rows)-1].At+f.Step > noon.Unix() || rows[len(rows)-1].At+2*f.Step <= noon.Unix() {
+		if len(rows) != f.Rows || rows[len(rows)-1].At+f.Step > noon.Unix() ||
+			rows[len(rows)-1].At+2*f.Step <= noon.Unix() {
 			t.Errorf("%s: %d rows, the last at %d", name, len(rows), rows[len(rows)-1].At)
 		}
 		for i, r := range rows[1:] {
@@ -87,7 +90,9 @@ func TestUnmeasuredValuesAreMissing(t *testing.T) {
 	measure(&s, noon, noon.Add(time.Minute), always(1))
 	s.Add(noon.Add(5*time.Minute), map[string]float64{"v": math.NaN(), "later": 7})
 	got := measured(s.Rows(noon.Add(6*time.Minute), Frames()["hour"], false))
-	same(t, "the last hour", got, []Row{row(noon, 1), {At: noon.Add(5 * time.Minute).Unix(), Values: map[string]float64{"later": 7}}})
+	same(t, "the last hour", got, []Row{
+		row(noon, 1), {At: noon.Add(5 * time.Minute).Unix(), Values: map[string]float64{"later": 7}},
+	})
 }
 
 func TestSpaceIsBoundedAndKeepsNewestRows(t *testing.T) {
@@ -100,7 +105,8 @@ func TestSpaceIsBoundedAndKeepsNewestRows(t *testing.T) {
 		}
 	}
 	day := s.Rows(end, Frames()["day"], false)
-	if first, last := day[0], day[len(day)-1]; first.Values["v"] != 14 || last.Values["v"] != 13 || len(measured(day)) != 1440 {
+	if first, last := day[0], day[len(day)-1]; first.Values["v"] != 14 || last.Values["v"] != 13 ||
+		len(measured(day)) != 1440 {
 		t.Errorf("%d rows from %v to %v", len(measured(day)), first, last)
 	}
 	same(t, "the last year", measured(s.Rows(end, Frames()["year"], true)), []Row{
@@ -125,7 +131,9 @@ func TestBriefClockJumpLosesNoHistory(t *testing.T) {
 		measure(&s, wrong, wrong.Add(time.Minute), always(9))
 		measure(&s, noon.Add(3*time.Minute), noon.Add(4*time.Minute), always(2))
 		got := measured(s.Rows(noon.Add(4*time.Minute), Frames()["hour"], false))
-		same(t, "the last hour", got, []Row{row(noon, 1), row(noon.Add(time.Minute), 1), row(noon.Add(3*time.Minute), 2)})
+		same(t, "the last hour", got, []Row{
+			row(noon, 1), row(noon.Add(time.Minute), 1), row(noon.Add(3*time.Minute), 2),
+		})
 	}
 }
 
@@ -134,7 +142,9 @@ func TestSmallClockStepBackDoesNotRestartStep(t *testing.T) {
 	measure(&s, noon, noon.Add(6*time.Hour), always(4))
 	s.Add(noon.Add(6*time.Hour), map[string]float64{"v": 1})
 	s.Add(noon.Add(6*time.Hour-time.Second), map[string]float64{"v": 1})
-	same(t, "the last year", measured(s.Rows(noon.Add(12*time.Hour), Frames()["year"], false)), []Row{row(noon, 4), row(noon.Add(6*time.Hour), 1)})
+	same(t, "the last year", measured(s.Rows(noon.Add(12*time.Hour), Frames()["year"], false)), []Row{
+		row(noon, 4), row(noon.Add(6*time.Hour), 1),
+	})
 }
 
 func TestSeriesContinuesAfterUnmarshal(t *testing.T) {
@@ -148,8 +158,12 @@ func TestSeriesContinuesAfterUnmarshal(t *testing.T) {
 		t.Fatal(err)
 	}
 	measure(&back, noon.Add(90*time.Second), noon.Add(2*time.Minute), always(3))
-	same(t, "the last hour", measured(back.Rows(noon.Add(2*time.Minute), Frames()["hour"], false)), []Row{row(noon, 1), row(noon.Add(time.Minute), 2)})
-	for name, bad := range map[string][]byte{"cut": data[:len(data)/2], "empty": nil, "text": []byte("hello, this is no series")} {
+	same(t, "the last hour", measured(back.Rows(noon.Add(2*time.Minute), Frames()["hour"], false)), []Row{
+		row(noon, 1), row(noon.Add(time.Minute), 2),
+	})
+	for name, bad := range map[string][]byte{
+		"cut": data[:len(data)/2], "empty": nil, "text": []byte("hello, this is no series"),
+	} {
 		if err := back.UnmarshalBinary(bad); err == nil {
 			t.Errorf("%s data was read", name)
 		}

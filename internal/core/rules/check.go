@@ -45,7 +45,9 @@ type finding struct {
 }
 
 func newRuleset(rs []pveconf.HARule, nodes []Node) *ruleset {
-	s := &ruleset{nodes: nodes, byName: map[string]Node{}, affinities: map[string][]int{}, positives: map[string][]int{}}
+	s := &ruleset{
+		nodes: nodes, byName: map[string]Node{}, affinities: map[string][]int{}, positives: map[string][]int{},
+	}
 	for _, n := range nodes {
 		s.byName[n.Name] = n
 	}

@@ -167,7 +167,9 @@ func (s *ruleset) togetherAndApart(i int, r pveconf.HARule) []finding {
 	var best finding
 	var dropped []int
 	for _, from := range r.Resources {
-		to, path, ok := s.path(from, r.Domain, func(sid string) bool { return sid != from && slices.Contains(r.Resources, sid) })
+		to, path, ok := s.path(from, r.Domain, func(sid string) bool {
+			return sid != from && slices.Contains(r.Resources, sid)
+		})
 		if !ok {
 			continue
 		}
@@ -238,7 +240,8 @@ func (s *ruleset) crowded(i int, r pveconf.HARule) []finding {
 	slices.Sort(f.resources)
 	f.rules = set(f.rules...)
 	f.reason = fmt.Sprintf("rule %s keeps %s apart, but %s %s them to %s", r.ID, words(f.resources),
-		s.named(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })), confine(len(f.rules)-1), count(len(domains), r.Domain))
+		s.named(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })), confine(len(f.rules)-1),
+		count(len(domains), r.Domain))
 	return []finding{f}
 }
 

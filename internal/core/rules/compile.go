@@ -14,7 +14,8 @@ func Compile(rs []pveconf.HARule, nodes []Node) *Set {
 	why := map[string]string{}
 	var all *ruleset
 	for {
-		all = newRuleset(slices.DeleteFunc(slices.Clone(rs), func(r pveconf.HARule) bool { return why[r.ID] != "" }), nodes)
+		all = newRuleset(slices.DeleteFunc(slices.Clone(rs), func(r pveconf.HARule) bool { return why[r.ID] != "" }),
+			nodes)
 		found := all.findings()
 		if len(found) == 0 {
 			break

@@ -82,7 +82,8 @@ type Apart struct {
 type NodeAffinity struct {
 	Rule   string
 	Strict bool
-	// Priority maps the rule's nodes to their priorities. For a rule that is not strict, all other nodes follow in one class.
+	// Priority maps the rule's nodes to their priorities. For a rule that is not strict, all other nodes follow in one
+	// class.
 	Priority map[string]int
 }
 

@@ -15,16 +15,23 @@ import (
 
 // three nodes, n1 and n2 in rack r1 of site s1, n3 in rack r1 of site s2.
 func three() []rules.Node {
-	return []rules.Node{{Name: "n1", Rack: "r1", Site: "s1"}, {Name: "n2", Rack: "r1", Site: "s1"}, {Name: "n3", Rack: "r1", Site: "s2"}}
+	return []rules.Node{
+		{Name: "n1", Rack: "r1", Site: "s1"},
+		{Name: "n2", Rack: "r1", Site: "s1"},
+		{Name: "n3", Rack: "r1", Site: "s2"},
+	}
 }
 
-// parse reads one rule a line: "near db vm:1,vm:2 n1:2,n2 strict", "apart web vm:1,vm:2 rack", "with web vm:1,vm:2 soft".
+// parse reads one rule a line: "near db vm:1,vm:2 n1:2,n2 strict", "apart web vm:1,vm:2 rack", "with web vm:1,vm:2
+// soft".
 func parse(t testing.TB, lines ...string) []pveconf.HARule {
 	t.Helper()
 	var text strings.Builder
 	for _, line := range lines {
 		f := strings.Fields(line)
-		typ := map[string]string{"near": "node-affinity", "with": "resource-affinity", "apart": "resource-affinity"}[f[0]]
+		typ := map[string]string{
+			"near": "node-affinity", "with": "resource-affinity", "apart": "resource-affinity",
+		}[f[0]]
 		fmt.Fprintf(&text, "%s: %s\n\tresources %s\n", typ, f[1], f[2])
 		rest := f[3:]
 		switch f[0] {
@@ -65,7 +72,10 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			}},
 		},
 		"the shortest chain of rules is named": {
-			[]string{"with long1 vm:1,vm:5", "with long2 vm:5,vm:6", "with long3 vm:6,vm:3", "with short1 vm:1,vm:2", "with short2 vm:2,vm:3", "apart apart1 vm:1,vm:3"},
+			[]string{
+				"with long1 vm:1,vm:5", "with long2 vm:5,vm:6", "with long3 vm:6,vm:3", "with short1 vm:1,vm:2",
+				"with short2 vm:2,vm:3", "apart apart1 vm:1,vm:3",
+			},
 			[]rules.Conflict{{
 				[]string{"short1", "short2", "apart1"},
 				[]string{"vm:1", "vm:3"},
@@ -80,9 +90,15 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 				"vm:1 and vm:2 must be together (rule with1) but must not share a rack (rule apart1)",
 			}},
 		},
-		"in one rack and on two nodes is possible": {[]string{"with with1 vm:1,vm:2 rack", "apart apart1 vm:1,vm:2"}, nil},
-		"soft rules contradict nothing":            {[]string{"with with1 vm:1,vm:2", "apart apart1 vm:1,vm:2 soft"}, nil},
-		"disabled rules contradict nothing":        {[]string{"with with1 vm:1,vm:2", "apart apart1 vm:1,vm:2 off"}, nil},
+		"in one rack and on two nodes is possible": {
+			[]string{"with with1 vm:1,vm:2 rack", "apart apart1 vm:1,vm:2"}, nil,
+		},
+		"soft rules contradict nothing": {
+			[]string{"with with1 vm:1,vm:2", "apart apart1 vm:1,vm:2 soft"}, nil,
+		},
+		"disabled rules contradict nothing": {
+			[]string{"with with1 vm:1,vm:2", "apart apart1 vm:1,vm:2 off"}, nil,
+		},
 		"two node affinities of one resource": {
 			[]string{"near near1 vm:1,vm:2 n1", "near near2 vm:2,vm:3,vm:1 n1"},
 			[]rules.Conflict{{
@@ -96,7 +112,8 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"near1", "with1", "with2", "near2"},
 				[]string{"vm:1", "vm:3"},
-				"vm:1 and vm:3 must share a node (rules with1 and with2), but rule near1 sets the node affinity of vm:1 and rule near2 sets that of vm:3",
+				"vm:1 and vm:3 must share a node (rules with1 and with2), but rule near1 sets the node affinity of " +
+					"vm:1 and rule near2 sets that of vm:3",
 			}},
 		},
 		"more resources apart than nodes": {
@@ -116,7 +133,10 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			}},
 		},
 		"more resources apart than nodes allowed": {
-			[]string{"near near1 vm:1 n1", "near near2 vm:2 n2", "near near3 vm:3 n1,n2", "near near4 vm:4 n1,n2,n3", "apart apart1 vm:1,vm:2,vm:3"},
+			[]string{
+				"near near1 vm:1 n1", "near near2 vm:2 n2", "near near3 vm:3 n1,n2", "near near4 vm:4 n1,n2,n3",
+				"apart apart1 vm:1,vm:2,vm:3",
+			},
 			[]rules.Conflict{{
 				[]string{"near1", "near2", "near3", "apart1"},
 				[]string{"vm:1", "vm:2", "vm:3"},
@@ -136,12 +156,19 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"near1", "apart1"},
 				[]string{"vm:1"},
-				"vm:1 is in rule apart1 and in rule near1, whose nodes have different priorities; resource affinity requires nodes of equal priority",
+				"vm:1 is in rule apart1 and in rule near1, whose nodes have different priorities; " +
+					"resource affinity requires nodes of equal priority",
 			}},
 		},
 		"a rule for one resource": {
 			[]string{"with with1 vm:1"},
-			[]rules.Conflict{{[]string{"with1"}, []string{"vm:1"}, "rule with1 contains only vm:1, but positive affinity requires at least two resources"}},
+			[]rules.Conflict{
+				{
+					[]string{"with1"},
+					[]string{"vm:1"},
+					"rule with1 contains only vm:1, but positive affinity requires at least two resources",
+				},
+			},
 		},
 		"no rack in common": {
 			[]string{"with with1 vm:1,vm:2 rack", "near near1 vm:1 n1 strict", "near near2 vm:2 n3 strict"},
@@ -162,14 +189,16 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 }
 
 func TestTheSmallestContradictionComesFirst(t *testing.T) {
-	got := rules.Check(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:3", "apart many1 vm:4,vm:5,vm:6,vm:7"), three())
+	got := rules.Check(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:3",
+		"apart many1 vm:4,vm:5,vm:6,vm:7"), three())
 	if len(got) != 2 || len(got[0].Rules) != 1 || len(got[1].Rules) != 3 {
 		t.Errorf("got %+v", got)
 	}
 }
 
 func TestContradictingRuleIsDroppedAndReported(t *testing.T) {
-	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:2", "apart apart2 vm:1,vm:4", "apart off1 vm:1,vm:2 off"), three())
+	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:2",
+		"apart apart2 vm:1,vm:4", "apart off1 vm:1,vm:2 off"), three())
 	const why = "vm:1 and vm:2 must be together (rule with1) but must not share a node (rule apart1)"
 	// As in Proxmox VE, with2 is dropped too, because it is part of the impossible bundle.
 	if diff := cmp.Diff([]rules.Dropped{{"with1", why}, {"with2", why}, {"apart1", why}}, s.Dropped()); diff != "" {
@@ -184,7 +213,8 @@ func TestContradictingRuleIsDroppedAndReported(t *testing.T) {
 }
 
 func TestBundleInheritsRulesOfItsMembers(t *testing.T) {
-	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "near near1 vm:3 n1,n2 strict", "apart apart1 vm:1,vm:9", "apart soft1 vm:2,vm:8 soft"), three())
+	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "near near1 vm:3 n1,n2 strict",
+		"apart apart1 vm:1,vm:9", "apart soft1 vm:2,vm:8 soft"), three())
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3"} {
 		r := s.Of(sid)
 		if r.Bundle == 0 || len(r.Together) != 2 || slices.Contains(r.Together, sid) {
@@ -214,7 +244,8 @@ func TestNegativeAffinityExtendsToBundles(t *testing.T) {
 		}
 	}
 	want := map[string]bool{
-		"vm:1 vm:3": false, "vm:2 vm:3": false, "vm:2 vm:4": false, "vm:3 vm:1": false, "vm:3 vm:2": false, "vm:4 vm:2": false,
+		"vm:1 vm:3": false, "vm:2 vm:3": false, "vm:2 vm:4": false, "vm:3 vm:1": false, "vm:3 vm:2": false,
+		"vm:4 vm:2": false,
 		"vm:1 vm:4": true, "vm:4 vm:1": true,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -235,16 +266,24 @@ func anyRules(t *rapid.T) []pveconf.HARule {
 	nodes := []string{"n1", "n2", "n3"}
 	var rs []pveconf.HARule
 	for i := range rapid.IntRange(1, 6).Draw(t, "rules") {
-		r := pveconf.HARule{ID: fmt.Sprintf("rule%d", i), Resources: rapid.SliceOfNDistinct(rapid.SampledFrom(sids), 1, 4, rapid.ID[string]).Draw(t, "resources")}
+		r := pveconf.HARule{
+			ID:        fmt.Sprintf("rule%d", i),
+			Resources: rapid.SliceOfNDistinct(rapid.SampledFrom(sids), 1, 4, rapid.ID[string]).Draw(t, "resources"),
+		}
 		if rapid.IntRange(0, 2).Draw(t, "type") == 0 {
 			r.Type, r.Strict = pveconf.NodeAffinity, rapid.Bool().Draw(t, "strict")
-			for _, n := range rapid.SliceOfNDistinct(rapid.SampledFrom(nodes), 1, 3, rapid.ID[string]).Draw(t, "nodes") {
-				r.Nodes = append(r.Nodes, pveconf.RuleNode{Name: n, Priority: max(0, rapid.IntRange(-6, 1).Draw(t, "priority"))})
+			for _, n := range rapid.SliceOfNDistinct(rapid.SampledFrom(nodes), 1, 3, rapid.ID[string]).Draw(t,
+				"nodes") {
+				r.Nodes = append(r.Nodes, pveconf.RuleNode{
+					Name: n, Priority: max(0, rapid.IntRange(-6, 1).Draw(t, "priority")),
+				})
 			}
 		} else {
 			r.Type, r.Strict = pveconf.ResourceAffinity, rapid.IntRange(0, 3).Draw(t, "soft") > 0
 			r.Affinity = rapid.SampledFrom([]pveconf.Affinity{pveconf.Positive, pveconf.Negative}).Draw(t, "affinity")
-			r.Domain = rapid.SampledFrom([]pveconf.Domain{pveconf.DomainNode, pveconf.DomainNode, pveconf.DomainRack, pveconf.DomainSite}).Draw(t, "domain")
+			r.Domain = rapid.SampledFrom([]pveconf.Domain{
+				pveconf.DomainNode, pveconf.DomainNode, pveconf.DomainRack, pveconf.DomainSite,
+			}).Draw(t, "domain")
 		}
 		rs = append(rs, r)
 	}
@@ -266,7 +305,8 @@ func TestNoRuleOfAContradictionCouldBeLeftOut(t *testing.T) {
 			}
 			for i := range part {
 				if left := slices.Delete(slices.Clone(part), i, i+1); len(rules.Check(left, three())) > 0 {
-					t.Errorf("%v contradict one another without %s too: %+v", c.Rules, part[i].ID, rules.Check(left, three()))
+					t.Errorf("%v contradict one another without %s too: %+v",
+						c.Rules, part[i].ID, rules.Check(left, three()))
 				}
 			}
 		}
@@ -309,7 +349,9 @@ func TestEffectiveRulesAreConsistent(t *testing.T) {
 				t.Errorf("%s is dropped without a reason", d.Rule)
 			}
 		}
-		left := slices.DeleteFunc(slices.Clone(rs), func(r pveconf.HARule) bool { return slices.Contains(dropped, r.ID) })
+		left := slices.DeleteFunc(slices.Clone(rs), func(r pveconf.HARule) bool {
+			return slices.Contains(dropped, r.ID)
+		})
 		if got := rules.Check(left, three()); len(got) > 0 {
 			t.Errorf("still contradicting: %+v", got)
 		}
@@ -329,9 +371,18 @@ func BenchmarkCompile(b *testing.B) {
 		sids := []string{fmt.Sprintf("vm:%d", 1000+3*i), fmt.Sprintf("vm:%d", 1001+3*i), fmt.Sprintf("vm:%d", 1002+3*i)}
 		rs = append(
 			rs,
-			pveconf.HARule{Type: pveconf.ResourceAffinity, ID: fmt.Sprintf("w%d", i), Strict: true, Affinity: pveconf.Positive, Domain: pveconf.DomainNode, Resources: sids[:2]},
-			pveconf.HARule{Type: pveconf.ResourceAffinity, ID: fmt.Sprintf("a%d", i), Strict: true, Affinity: pveconf.Negative, Domain: pveconf.DomainNode, Resources: sids[1:]},
-			pveconf.HARule{Type: pveconf.NodeAffinity, ID: fmt.Sprintf("n%d", i), Resources: sids[:1], Nodes: []pveconf.RuleNode{{Name: "n1"}, {Name: "n2"}}},
+			pveconf.HARule{
+				Type: pveconf.ResourceAffinity, ID: fmt.Sprintf("w%d", i), Strict: true, Affinity: pveconf.Positive,
+				Domain: pveconf.DomainNode, Resources: sids[:2],
+			},
+			pveconf.HARule{
+				Type: pveconf.ResourceAffinity, ID: fmt.Sprintf("a%d", i), Strict: true, Affinity: pveconf.Negative,
+				Domain: pveconf.DomainNode, Resources: sids[1:],
+			},
+			pveconf.HARule{
+				Type: pveconf.NodeAffinity, ID: fmt.Sprintf("n%d", i), Resources: sids[:1],
+				Nodes: []pveconf.RuleNode{{Name: "n1"}, {Name: "n2"}},
+			},
 		)
 	}
 	for b.Loop() {

@@ -35,7 +35,8 @@ func checkFormat(format, value string) string {
 		ok, what = isUnicastMAC(value), "unicast MAC address"
 	case "email", "email-opt":
 		name, at, found := strings.Cut(value, "@")
-		ok, what = value == "" && format == "email-opt" || found && name != "" && isDNSName(at) && !strings.ContainsAny(name, " \t\r\n"), "email address"
+		ok, what = value == "" && format == "email-opt" || found && name != "" && isDNSName(at) &&
+			!strings.ContainsAny(name, " \t\r\n"), "email address"
 	case "address":
 		ok, what = isIP(value, "46") || isDNSName(value), "address: "+value
 	default:
@@ -55,7 +56,8 @@ func checkID(format, value string) string {
 			return fmt.Sprintf("invalid configuration ID '%s'", value)
 		}
 	case "pve-storage-id":
-		if len(value) < 2 || !consistsOf(value[:1], letters) || !consistsOf(value, letters+digits+"-_.") || !consistsOf(value[len(value)-1:], letters+digits) {
+		if len(value) < 2 || !consistsOf(value[:1], letters) || !consistsOf(value, letters+digits+"-_.") ||
+			!consistsOf(value[len(value)-1:], letters+digits) {
 			return fmt.Sprintf("storage ID '%s' contains illegal characters", value)
 		}
 	case "urlencoded":

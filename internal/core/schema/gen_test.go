@@ -113,7 +113,9 @@ func render(t *testing.T, file []byte) string {
 			break
 		}
 	}
-	slices.SortFunc(methods, func(a, b source) int { return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(a.Method, b.Method)) })
+	slices.SortFunc(methods, func(a, b source) int {
+		return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(a.Method, b.Method))
+	})
 	var out strings.Builder
 	for _, m := range methods {
 		permissions, err := json.Marshal(m.Permissions)
@@ -142,7 +144,8 @@ func (p sourceParam) line(name string) string {
 	}
 	fields := []string{name, p.Type}
 	add := func(key string, value any) {
-		if text := fmt.Sprint(value); value != nil && text != "" && text != "0" || key == "min" && value != nil || key == "default" && value != nil {
+		if text := fmt.Sprint(value); value != nil && text != "" && text != "0" || key == "min" && value != nil ||
+			key == "default" && value != nil {
 			fields = append(fields, key+"="+text)
 		}
 	}
@@ -164,7 +167,8 @@ func (p sourceParam) line(name string) string {
 // defaultValue returns a parameter's default as a client would send it.
 func defaultValue(p sourceParam) string {
 	value := fmt.Sprint(number(p.Default))
-	if flag, ok := map[string]string{"yes": "1", "true": "1", "no": "0", "false": "0"}[value]; ok && p.Type == "boolean" {
+	if flag, ok := map[string]string{"yes": "1", "true": "1", "no": "0", "false": "0"}[value]; ok &&
+		p.Type == "boolean" {
 		return flag
 	}
 	return value
@@ -172,7 +176,9 @@ func defaultValue(p sourceParam) string {
 
 // isValue reports whether a default is a valid value; some are prose.
 func isValue(param []string, value string) bool {
-	p, err := parser{params: map[string]*Param{}, patterns: map[string]func() *regexp.Regexp{}}.param(strings.Join(param, "\t"))
+	p, err := parser{
+		params: map[string]*Param{}, patterns: map[string]func() *regexp.Regexp{},
+	}.param(strings.Join(param, "\t"))
 	return err == nil && p.Check(value) == ""
 }
 
@@ -186,5 +192,6 @@ func number(v any) any {
 
 // pattern translates a Perl regular expression to Go, which limits repetition counts to 1000.
 func pattern(perl string) string {
-	return strings.NewReplacer("(?^:", "(?:", "(?^u:", "(?:", "(?^i:", "(?i:", `\0`, `\x00`, "{0,4096}", "*").Replace(perl)
+	return strings.NewReplacer("(?^:", "(?:", "(?^u:", "(?:", "(?^i:", "(?i:", `\0`, `\x00`, "{0,4096}",
+		"*").Replace(perl)
 }

@@ -185,7 +185,9 @@ func (p parser) attribute(to *Param, attr string) error {
 		to.min, err = bound(value)
 	case "pattern":
 		if p.patterns[value] == nil {
-			p.patterns[value] = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile("^(?:" + value + ")$") })
+			p.patterns[value] = sync.OnceValue(func() *regexp.Regexp {
+				return regexp.MustCompile("^(?:" + value + ")$")
+			})
 		}
 		to.pattern = p.patterns[value]
 	case "requires":

@@ -40,18 +40,33 @@ func TestValidationErrorsUseProxmoxVEMessages(t *testing.T) {
 		{"POST /nodes/{node}/qemu", "onboot", "1", ""},
 		{"POST /nodes/{node}/qemu", "onboot", "true", "type check ('boolean') failed - got 'true'"},
 		{"POST /nodes/{node}/qemu", "cores", "0", "value must have a minimum value of 1"},
-		{"POST /nodes/{node}/qemu", "cores", "99999999999999999999", "value must have a maximum value of 9223372036854775807"},
+		{
+			"POST /nodes/{node}/qemu", "cores", "99999999999999999999",
+			"value must have a maximum value of 9223372036854775807",
+		},
 		{"POST /nodes/{node}/qemu", "cpulimit", "0.5", ""},
 		{"POST /nodes/{node}/qemu", "cpulimit", "129", "value must have a maximum value of 128"},
 		{"POST /nodes/{node}/qemu", "cpulimit", "Inf", "type check ('number') failed - got 'Inf'"},
-		{"POST /nodes/{node}/qemu", "bios", "coreboot", "value 'coreboot' does not have a value in the enumeration 'seabios, ovmf'"},
+		{
+			"POST /nodes/{node}/qemu", "bios", "coreboot",
+			"value 'coreboot' does not have a value in the enumeration 'seabios, ovmf'",
+		},
 		{"POST /nodes/{node}/qemu", "startdate", "soon", "value does not match the regex pattern"},
 		{"POST /nodes/{node}/qemu", "name", "a..b", "invalid format - value does not look like a valid DNS name"},
-		{"GET /cluster/resources", "type", "badcall", "value 'badcall' does not have a value in the enumeration 'vm, storage, node, sdn'"},
+		{
+			"GET /cluster/resources", "type", "badcall",
+			"value 'badcall' does not have a value in the enumeration 'vm, storage, node, sdn'",
+		},
 		{"PUT /nodes/{node}/qemu/{vmid}/config", "delete", "net0,scsi1", ""},
 		{"PUT /nodes/{node}/qemu/{vmid}/config", "delete", "net0,1", "invalid format - invalid configuration ID '1'"},
-		{"PUT /nodes/{node}/qemu/{vmid}/config", "digest", strings.Repeat("a", 41), "value may only be 40 characters long"},
-		{"PUT /nodes/{node}/qemu/{vmid}/config", "sshkeys", "ssh-rsa A", "invalid format - invalid urlencoded string: ssh-rsa A"},
+		{
+			"PUT /nodes/{node}/qemu/{vmid}/config", "digest", strings.Repeat("a", 41),
+			"value may only be 40 characters long",
+		},
+		{
+			"PUT /nodes/{node}/qemu/{vmid}/config", "sshkeys", "ssh-rsa A",
+			"invalid format - invalid urlencoded string: ssh-rsa A",
+		},
 	} {
 		if got := api.Method(c.method).Param(c.param).Check(c.value); got != c.want {
 			t.Errorf("%s %s=%s: %q, want %q", c.method, c.param, c.value, got, c.want)
@@ -62,7 +77,9 @@ func TestValidationErrorsUseProxmoxVEMessages(t *testing.T) {
 // Proxmox VE writes some of them as yes or false, and clients send 1 or 0.
 func TestBooleanDefaultsAreValidValues(t *testing.T) {
 	m := Load().Method("POST /storage")
-	for param, want := range map[string]string{"create-subdirs": "1", "skip-cert-verification": "0", "krbd": "0", "preallocation": "metadata"} {
+	for param, want := range map[string]string{
+		"create-subdirs": "1", "skip-cert-verification": "0", "krbd": "0", "preallocation": "metadata",
+	} {
 		if got := m.Param(param); !got.HasDefault || got.Default != want {
 			t.Errorf("the default of %s is %q", param, got.Default)
 		}
@@ -106,7 +123,9 @@ func TestFormats(t *testing.T) {
 
 func TestNumberedParameterUsesFamilyDefinition(t *testing.T) {
 	m := Load().Method("PUT /nodes/{node}/qemu/{vmid}/config")
-	for name, want := range map[string]string{"net0": "net[n]", "net12": "net[n]", "net01": "", "net": "", "efidisk0": "efidisk0", "x1": ""} {
+	for name, want := range map[string]string{
+		"net0": "net[n]", "net12": "net[n]", "net01": "", "net": "", "efidisk0": "efidisk0", "x1": "",
+	} {
 		got := ""
 		if p := m.Param(name); p != nil {
 			got = p.Name

@@ -2,8 +2,8 @@ package sdn
 
 import "strings"
 
-// The interfaces of a network on a node are its bridge, and those named by one of these prefixes and the network's name.
-// A port is the other end of the device before it.
+// The interfaces of a network on a node are its bridge, and those named by one of these prefixes and the network's
+// name. A port is the other end of the device before it.
 const (
 	TunnelDevice  = "sauhvx_"
 	GatewayDevice = "sauhgw_"
@@ -19,7 +19,9 @@ const DeviceAlias = "sauh guest network"
 
 // IsDevice reports whether an interface belongs to a network.
 func IsDevice(name, alias string) bool {
-	for _, prefix := range []string{TunnelDevice, GatewayDevice, GatewayPort, NodeDevice, NodePort, VLANDevice, VLANPort} {
+	for _, prefix := range []string{
+		TunnelDevice, GatewayDevice, GatewayPort, NodeDevice, NodePort, VLANDevice, VLANPort,
+	} {
 		if strings.HasPrefix(name, prefix) {
 			return true
 		}

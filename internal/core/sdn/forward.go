@@ -77,7 +77,8 @@ func reservedFor(port int, a Applied) string {
 		return "storage"
 	case port >= 32768:
 		return "migrations and outgoing connections"
-	case port == VXLANPort, port != 0 && slices.ContainsFunc(a.Networks, func(n Network) bool { return n.Port == port }):
+	case port == VXLANPort,
+		port != 0 && slices.ContainsFunc(a.Networks, func(n Network) bool { return n.Port == port }):
 		return "tunnels"
 	}
 	return ""

@@ -40,7 +40,8 @@ type NIC struct {
 // Check refuses settings with which the NIC would not reach the network's gateway.
 func (nic NIC) Check(n Network) error {
 	if nic.Tagged {
-		return model.Invalidf(nic.Key, "network %s has no VLANs; remove tag and trunks, or use a bridge of the node", n.Name)
+		return model.Invalidf(nic.Key, "network %s has no VLANs; remove tag and trunks, or use a bridge of the node",
+			n.Name)
 	}
 	inside := slices.ContainsFunc(n.Subnets, func(s Subnet) bool { return s.Prefix.Contains(nic.Static) })
 	if nic.Static.IsValid() && !inside && n.BindsNICs() {
@@ -73,7 +74,8 @@ func (n Network) CheckAddress(a netip.Addr) error {
 
 func (s Subnet) checkAddress(a netip.Addr) error {
 	if a == s.Gateway || a == s.Prefix.Addr() || !s.Prefix.Contains(a.Next()) {
-		return model.Invalidf("ip", "%s is the gateway, or the first or last address, of %s; use another one", a, s.Prefix)
+		return model.Invalidf("ip", "%s is the gateway, or the first or last address, of %s; use another one",
+			a, s.Prefix)
 	}
 	return nil
 }

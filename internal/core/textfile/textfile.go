@@ -79,7 +79,9 @@ var (
 	leadingKey  = regexp.MustCompile(`^[ \t]*[A-Za-z][\w-]*`)
 	spacedColon = regexp.MustCompile(`^([\w-]+)[ \t]+:`)
 	// freeText matches where the part of a line starts whose characters are the user's to choose.
-	freeText = regexp.MustCompile(`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|client-key|env|token|\w*password)[:\s\p{Zs}]+`)
+	freeText = regexp.MustCompile(
+		`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|client-key|env|token|\w*password)[:\s\p{Zs}]+`,
+	)
 )
 
 func lowerKey(line string) string { return leadingKey.ReplaceAllStringFunc(line, strings.ToLower) }

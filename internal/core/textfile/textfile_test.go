@@ -48,7 +48,8 @@ func TestDataThatIsNotTextIsRefused(t *testing.T) {
 func TestExplainNamesTheLookalikeInTheLineOfTheError(t *testing.T) {
 	data := []byte("# “notes”\nnext–id: 5\nname: “web”\nname\xa0x\ncores：2\ncores: x\n")
 	for line, want := range map[int]string{
-		0: "line 2 contains the typographic dash", 3: "typographic quote “ (U+201C)", 4: "not UTF-8", 5: "replace it with :",
+		0: "line 2 contains the typographic dash", 3: "typographic quote “ (U+201C)", 4: "not UTF-8",
+		5: "replace it with :",
 	} {
 		testutil.WantErrorWith(t, textfile.Explain(data, &model.InvalidError{Line: line}), model.ErrInvalid, want)
 	}

@@ -22,7 +22,10 @@ func TestSizesAreReadAsProxmoxVEWritesThem(t *testing.T) {
 }
 
 func TestInvalidSizeIsRejected(t *testing.T) {
-	for _, text := range []string{"", "G", "-1", "+1", "1g", "1 G", "1GB", "0x10", "1e3", "Inf", "NaN", ".5G", "5.G", "1.2.3", "1_0", "9223372036854775808", "9000000T", "8388608.0T"} {
+	for _, text := range []string{
+		"", "G", "-1", "+1", "1g", "1 G", "1GB", "0x10", "1e3", "Inf", "NaN", ".5G", "5.G", "1.2.3", "1_0",
+		"9223372036854775808", "9000000T", "8388608.0T",
+	} {
 		if got, err := units.ParseBytes(text); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("ParseBytes(%q) = %d, %v", text, got, err)
 		}
@@ -41,7 +44,8 @@ func TestFormatSizeRoundTrip(t *testing.T) {
 func TestHumanReadableFormats(t *testing.T) {
 	for got, want := range map[string]string{
 		units.FormatSize(4 << 30): "4G", units.FormatSize(1536 << 20): "1536M", units.FormatSize(0): "0",
-		units.FormatBytes(1536): "1.5 KiB", units.FormatBytes(5 << 40): "5.0 TiB", units.FormatBytes(-2048): "-2.0 KiB", units.FormatBytes(7): "7 B",
+		units.FormatBytes(1536): "1.5 KiB", units.FormatBytes(5 << 40): "5.0 TiB", units.FormatBytes(-2048): "-2.0 KiB",
+		units.FormatBytes(7):       "7 B",
 		units.FormatPercent(0.125): "12.5 %", units.FormatPercent(1): "100.0 %",
 	} {
 		if got != want {

@@ -77,8 +77,8 @@ func Decide(self string, nodes []Node) (d Decision, ok bool) {
 	return d, true
 }
 
-// leastSuitable returns the index of the voter that the candidate should replace. The leader stays, because replacing it
-// would cause an election.
+// leastSuitable returns the index of the voter that the candidate should replace. The leader stays, because replacing
+// it would cause an election.
 func leastSuitable(candidate Node, voters []Node) (index int, found bool) {
 	if slices.ContainsFunc(voters, func(n Node) bool { return n.Learner }) {
 		return 0, false

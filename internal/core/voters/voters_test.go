@@ -16,7 +16,8 @@ func cluster(words string) (nodes []Node) {
 	for i, w := range strings.Fields(words) {
 		has := func(letters string) bool { return strings.ContainsAny(w, letters) }
 		nodes = append(nodes, Node{
-			Name: fmt.Sprint("n", i+1), ID: i + 1, Rack: strings.Trim(w, "vlLoxwu-"), Witness: has("w"), Member: has("vlL"),
+			Name: fmt.Sprint("n", i+1), ID: i + 1, Rack: strings.Trim(w, "vlLoxwu-"), Witness: has("w"),
+			Member:  has("vlL"),
 			Learner: has("l"), Leader: has("L"), Online: !has("ox"), Lost: has("x"), Ineligible: has("u"),
 		})
 	}
@@ -35,7 +36,10 @@ func TestDecide(t *testing.T) {
 		{"offline and leaving nodes do not compete", "L v v v o u -", "n7", &Decision{}},
 		{"a voter that may return keeps its vote", "L v v v vo -", "n6", nil},
 		{"a lost voter is replaced", "L v v v vx -", "n6", &Decision{Remove: []string{"n5"}}},
-		{"all lost voters are removed, or none could be added", "L v v vx vx -", "n6", &Decision{Remove: []string{"n4", "n5"}}},
+		{
+			"all lost voters are removed, or none could be added", "L v v vx vx -", "n6",
+			&Decision{Remove: []string{"n4", "n5"}},
+		},
 		{"nothing is removed while another voter is unreachable", "L v v vo vx -", "n6", nil},
 		{"a lost learner frees its seat", "L v v v lx -", "n6", &Decision{Remove: []string{"n5"}}},
 		{"a learner holds its seat", "L v v v l w", "n6", nil},

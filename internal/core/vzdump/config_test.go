@@ -103,7 +103,8 @@ func TestSavedContainerConfigMarksBackedUpMountPoints(t *testing.T) {
 	}
 	conf := testutil.Value(pveconf.ParseKind(model.CT, []byte(text)))(t)
 	file := vzdump.SavedConfig(conf, nil)
-	if want := strings.Replace(text, "mp=/a", "mp=/a,backup=1", 1); string(file) != want || string(conf.Bytes()) != text {
+	if want := strings.Replace(text, "mp=/a", "mp=/a,backup=1", 1); string(file) != want ||
+		string(conf.Bytes()) != text {
 		t.Errorf("saved %q, want %q; the guest has %q", file, want, conf.Bytes())
 	}
 	if now, earlier := missing(file), missing([]byte(text)); now != "mp1mp2" || earlier != "mp0mp1mp2" {

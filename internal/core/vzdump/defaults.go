@@ -135,8 +135,10 @@ const keepEverything = "keep-all=1"
 // UnreadableDefaults stands for a node's file of which nothing is known, not even its retention.
 func UnreadableDefaults(cause error) NodeDefaults {
 	return NodeDefaults{
-		Values:  map[string]string{"prune-backups": keepEverything},
-		Skipped: []string{fmt.Sprintf("the file is skipped: %v; prune-backups %s applies instead", cause, keepEverything)},
+		Values: map[string]string{"prune-backups": keepEverything},
+		Skipped: []string{
+			fmt.Sprintf("the file is skipped: %v; prune-backups %s applies instead", cause, keepEverything),
+		},
 	}
 }
 

@@ -13,11 +13,13 @@ import (
 
 // A guest that was restored from any backup has the same settings after the next backup and restore.
 func FuzzSavedConfigAndDefaults(f *testing.F) {
-	f.Add([]byte("#text\nmemory: 512\nscsi0: nas:100/vm-100-disk-0.qcow2,size=4G\nlock: backup\nfuture: 1\n[a]\nmemory: 64\n" +
+	f.Add([]byte("#text\nmemory: 512\nscsi0: nas:100/vm-100-disk-0.qcow2,size=4G\nlock: backup\nfuture: 1\n[a]\n" +
+		"memory: 64\n" +
 		"#qmdump#map:scsi0:drive-scsi0:nas:qcow2:\n"))
 	f.Add([]byte("hostname: a\nrootfs: local:100/vm-100-disk-0.raw,size=1G\nlxc.idmap: u 0 100000 65536\n"))
 	f.Add([]byte("rootfs: nas:a\nmp0: nas:b,mp=/b\nmp1: mp=/c,volume=nas:c,\n"))
-	f.Add([]byte("compress: zstd\nprune-backups: keep-last=2,keep-daily=7\nperformance: max-workers=4\nexclude-path: /a \"/b c\"\n"))
+	f.Add([]byte("compress: zstd\nprune-backups: keep-last=2,keep-daily=7\nperformance: max-workers=4\nexclude-path: " +
+		"/a \"/b c\"\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if _, _, err := vzdump.ParseDefaults(text); err != nil && !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("defaults: got %v, want ErrInvalid", err)

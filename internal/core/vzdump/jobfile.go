@@ -194,7 +194,9 @@ func (f JobFile) Ignored() (warnings []string) {
 				warnings = append(warnings, "job "+b.id+": "+w)
 			}
 		case b.typ == RealmSyncType:
-			for _, loss := range b.section.UnknownKeys("realm schedule enabled comment scope enable-new remove-vanished full purge") {
+			for _, loss := range b.section.UnknownKeys(
+				"realm schedule enabled comment scope enable-new remove-vanished full purge",
+			) {
 				warnings = append(warnings, loss.Warning())
 			}
 		case b.typ != "" && b.syntax == nil:

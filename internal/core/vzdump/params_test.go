@@ -124,7 +124,8 @@ func TestParametersTakePrecedenceOverTheStorageAndTheDefaults(t *testing.T) {
 	} {
 		all := params(want)
 		all["exclude-path"] = "/a b\n/c\n/d"
-		if diff := cmp.Diff(all, vzdump.WithDefaults(params("exclude-path=/d "+text), defaults, retention)); diff != "" {
+		if diff := cmp.Diff(all,
+			vzdump.WithDefaults(params("exclude-path=/d "+text), defaults, retention)); diff != "" {
 			t.Errorf("%s: %s", text, diff)
 		}
 	}
@@ -136,7 +137,8 @@ func TestParametersTakePrecedenceOverTheStorageAndTheDefaults(t *testing.T) {
 
 func TestPigzSetsTheThreadsOfGzip(t *testing.T) {
 	for pigz, want := range map[string]int{"0": 0, "1": 0, "3": 3} {
-		if o, err := vzdump.ParseOptions(params("all=1 compress=gzip zstd=8 pigz=" + pigz)); err != nil || o.Threads != want {
+		if o, err := vzdump.ParseOptions(params("all=1 compress=gzip zstd=8 pigz=" + pigz)); err != nil ||
+			o.Threads != want {
 			t.Errorf("pigz=%s: got %d threads, %v", pigz, o.Threads, err)
 		}
 	}

@@ -143,7 +143,8 @@ func (p *Plan) Begin(j Job, inv Inventory, v View, self, id string, now time.Tim
 	for _, node := range busy {
 		p.Parts[node] = before[node]
 		p.Problems = append(p.Problems,
-			"node "+node+" skipped this run, because it was still working on an earlier one; schedule the job less often")
+			"node "+node+
+				" skipped this run, because it was still working on an earlier one; schedule the job less often")
 	}
 	o, err := inv.Options(j)
 	if err != nil {

@@ -50,9 +50,15 @@ func TestRetentionMarksAsProxmoxVEDoes(t *testing.T) {
 		{"last", "keep-last=2", "-2026-01-01T10 +2026-01-02T10 +2026-01-03T10"},
 		{"protected backups do not count", "keep-last=1", "-2026-01-01T10 +2026-01-02T10 !2026-01-03T10"},
 		{"protected backups do not cover their day", "keep-daily=1", "-2026-01-01T10 +2026-01-02T10 !2026-01-02T11"},
-		{"corrupt backups displace no others", "keep-last=1", "-2026-01-01T10 +2026-01-02T10 -2026-01-03T10x +2026-01-04T10x"},
+		{
+			"corrupt backups displace no others", "keep-last=1",
+			"-2026-01-01T10 +2026-01-02T10 -2026-01-03T10x +2026-01-04T10x",
+		},
 		{"hours", "keep-hourly=2", "-2026-01-01T09 +2026-01-01T10 +2026-01-02T10"},
-		{"days without backups do not count", "keep-daily=2", "-2026-01-01T10 -2026-01-05T09 +2026-01-05T10 +2026-03-01T10"},
+		{
+			"days without backups do not count", "keep-daily=2",
+			"-2026-01-01T10 -2026-01-05T09 +2026-01-05T10 +2026-03-01T10",
+		},
 		{"days are local", "keep-daily=2", "+2026-01-01T23 +2026-01-02T01"},
 		{"covered days", "keep-last=1,keep-daily=1", "-2026-01-01T10 +2026-01-02T10 -2026-01-03T09 +2026-01-03T10"},
 		{"weeks begin on Monday", "keep-weekly=2", "-2026-01-10T10 +2026-01-11T10 +2026-01-12T10"},
@@ -69,7 +75,9 @@ func TestRetentionMarksAsProxmoxVEDoes(t *testing.T) {
 		for b := range strings.FieldsSeq(c.backups) {
 			b, corrupt := strings.CutSuffix(b, "x")
 			at := testutil.Value(time.ParseInLocation("2006-01-02T15", b[1:], zone))(t)
-			backups = append(backups, vzdump.Candidate{VMID: 100, Time: at.UTC(), Protected: b[0] == '!', Corrupt: corrupt})
+			backups = append(backups, vzdump.Candidate{
+				VMID: 100, Time: at.UTC(), Protected: b[0] == '!', Corrupt: corrupt,
+			})
 			want = append(want, map[byte]vzdump.Mark{'+': vzdump.Keep, '-': vzdump.Remove, '!': vzdump.Protected}[b[0]])
 		}
 		got := vzdump.MarkBackups(backups, testutil.Value(vzdump.ParseRetention(c.retention))(t), zone)
@@ -116,7 +124,8 @@ func TestRetentionProperties(t *testing.T) {
 				kept++
 			}
 		}
-		if slices.Contains(marks[:max(1, min(r.Last, len(marks)))], vzdump.Remove) || !r.KeepsAll() && kept > r.Total() {
+		if slices.Contains(marks[:max(1, min(r.Last, len(marks)))], vzdump.Remove) ||
+			!r.KeepsAll() && kept > r.Total() {
 			t.Fatalf("%s removes one of the newest backups or keeps too many: %v", r, marks)
 		}
 

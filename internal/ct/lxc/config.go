@@ -162,7 +162,8 @@ func (s Spec) writeConfinement(w *configWriter, h host) {
 }
 
 // writeLXCFS mounts the files of lxcfs without its hook. LXC runs these hooks with the container's environment and
-// before it confines the container, so a variable such as PATH or LD_PRELOAD would run the container's code on the node.
+// before it confines the container, so a variable such as PATH or LD_PRELOAD would run the container's code on the
+// node.
 func writeLXCFS(w *configWriter, h host) {
 	for _, hook := range []string{"pre-mount", "mount", "autodev"} {
 		w.set("lxc.hook."+hook, "")

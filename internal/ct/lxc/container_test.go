@@ -216,8 +216,8 @@ func TestOperationsInsideAContainer(t *testing.T) {
 	t.Run("mounts and devices", func(t *testing.T) {
 		wantOutput(t, p, "touch /srv/data/a /shifted/a; stat -c %u /srv/data/a /shifted/a; cat /srv/data/shared/public",
 			"0\n0\npublic")
-		wantOutput(t, p, "grep -c ' /srv/data .*lazytime,nodev,noexec,noatime' /proc/mounts; touch /fixed/a 2>&1 | grep -c "+
-			"Read-only", "1\n1")
+		wantOutput(t, p, "grep -c ' /srv/data .*lazytime,nodev,noexec,noatime' /proc/mounts; touch /fixed/a 2>&1 | "+
+			"grep -c Read-only", "1\n1")
 		wantOutput(t, p, "chmod 666 /srv/data/zero; head -c 1 /srv/data/zero 2>&1 | grep -c denied; cat /proc/meminfo",
 			"1\nfrom lxcfs")
 		wantOutput(t, p, "stat -c '%u %a' /dev/loop-control /dev/fuse; ( (: < /dev/loop-control); (: > "+
@@ -234,7 +234,8 @@ func TestOperationsInsideAContainer(t *testing.T) {
 			t.Errorf("got status %d, %v, %d bytes and %q", status, err, out.Len(), &stderr)
 		}
 		for script, want := range map[string]int{"/missing": 127, "sh -c kill${IFS}-9${IFS}$$": 137} {
-			if status, err := p.Exec(t.Context(), Command{Args: strings.Fields(script)}, nil, nil, nil); status != want ||
+			if status, err := p.Exec(t.Context(), Command{Args: strings.Fields(script)}, nil, nil,
+				nil); status != want ||
 				err != nil {
 				t.Errorf("%s: got status %d, %v; want %d", script, status, err, want)
 			}
@@ -372,7 +373,9 @@ func TestAdoptCleansUpAfterAnApplicationThatExitedUnobserved(t *testing.T) {
 func TestTheOutputOfAnApplicationOutlastsItAndIsBounded(t *testing.T) {
 	s := newSpec(t)
 	s.Console = true
-	s.Entrypoint = []string{"/bin/sh", "-c", "seq 60000; until test -e /stop; do sleep 0.05; done; echo boom >&2; exit 7"}
+	s.Entrypoint = []string{
+		"/bin/sh", "-c", "seq 60000; until test -e /stop; do sleep 0.05; done; echo boom >&2; exit 7",
+	}
 	p := start(t, s)
 	testutil.Must(t, os.WriteFile(p.volumePath("rootfs")+"/stop", nil, 0o600))
 	testutil.Must(t, p.Wait(t.Context()))
@@ -390,9 +393,10 @@ func TestTheOutputOfAnApplicationOutlastsItAndIsBounded(t *testing.T) {
 func TestFailedStartReportsWhyAndLeavesNothing(t *testing.T) {
 	base := newSpec(t)
 	outside := t.TempDir()
-	testutil.Must(t, WithVolume(t.Context(), t.TempDir(), base.Mounts[0].Image, VolumeOptions{}, func(root *os.File) error {
-		return os.Symlink(outside, in(root, "link"))
-	}))
+	testutil.Must(t,
+		WithVolume(t.Context(), t.TempDir(), base.Mounts[0].Image, VolumeOptions{}, func(root *os.File) error {
+			return os.Symlink(outside, in(root, "link"))
+		}))
 	for want, change := range map[string]func(*Spec){
 		`Failed to exec "/missing"`: func(s *Spec) { s.Entrypoint = []string{"/missing"} },
 		"lxc.nonsense":              func(s *Spec) { s.Raw = []pveconf.Prop{{Key: "lxc.nonsense", Value: "1"}} },
@@ -401,7 +405,9 @@ func TestFailedStartReportsWhyAndLeavesNothing(t *testing.T) {
 			s.Mounts = append(s.Mounts, Mount{Key: "mp0", Volume: outside, Path: "/a"}, newVolume(t, "mp1", "/a/new"))
 		},
 		"no ext4 file system": func(s *Spec) {
-			s.Mounts = append(s.Mounts, Mount{Key: "mp0", Path: "/a", Image: newImage(t, t.TempDir(), storage.Raw, "8M")})
+			s.Mounts = append(s.Mounts, Mount{
+				Key: "mp0", Path: "/a", Image: newImage(t, t.TempDir(), storage.Raw, "8M"),
+			})
 		},
 	} {
 		s := base

@@ -206,7 +206,8 @@ var openFailed = regexp.MustCompile(`Could not open '([^']+)': (.+)`)
 // explain says why the daemon did not start.
 func (d *daemon) explain(ctx context.Context, cause error) error {
 	if ctx.Err() != nil {
-		return storage.Unreachablef("timed out opening the container's volumes: the storage is not responding (%v)", ctx.Err())
+		return storage.Unreachablef("timed out opening the container's volumes: the storage is not responding (%v)",
+			ctx.Err())
 	}
 	text, what := readOutput(d.output), "a volume"
 	for _, e := range d.exports {

@@ -314,8 +314,8 @@ func (p *Process) growFilesystem(ctx context.Context, e export, size int64) erro
 	case 0:
 		return nil
 	case unix.EPERM:
-		return model.Errorf(model.ErrUnavailable, "the kernel refuses, because the file system has errors or the agent "+
-			"lacks CAP_SYS_RESOURCE; shut the container down and repeat the resize")
+		return model.Errorf(model.ErrUnavailable, "the kernel refuses, because the file system has errors or the "+
+			"agent lacks CAP_SYS_RESOURCE; shut the container down and repeat the resize")
 	default:
 		return errno
 	}

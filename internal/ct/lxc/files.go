@@ -88,7 +88,8 @@ func (p *Process) Push(ctx context.Context, file File, content io.Reader) error 
 		file.Mode = 0o644
 	}
 	if err = p.fill(ctx, f, content, uid, gid, file.Mode); err != nil && created {
-		_ = p.asRoot(file.Path, func(a access) error { return a.remove(file.Path) }) // the first error is the one to report
+		// the first error is the one to report
+		_ = p.asRoot(file.Path, func(a access) error { return a.remove(file.Path) })
 	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", file.Path, err)
@@ -190,7 +191,8 @@ func (p *Process) hostID(group bool, name string) (int, error) {
 			return 0, err
 		}
 		if entry == nil {
-			return 0, model.Invalidf(field, "the container's %s has no %s %q; use an existing name or a number", database,
+			return 0, model.Invalidf(field, "the container's %s has no %s %q; use an existing name or a number",
+				database,
 				field, name)
 		}
 		number = entry[2]
@@ -279,7 +281,9 @@ func (a access) resolve(name string) (*os.File, error) {
 		if err := override(privileged); err != nil {
 			return nil, err
 		}
-		how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+		how := unix.OpenHow{
+			Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS,
+		}
 		const attempts = 100 // the kernel gives up if anything is renamed or mounted meanwhile
 		fd, err := -1, error(unix.EAGAIN)
 		for try := 0; try < attempts && errors.Is(err, unix.EAGAIN); try++ {

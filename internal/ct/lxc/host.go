@@ -35,7 +35,8 @@ func CheckHost(s Spec) error {
 	}
 	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
 		if _, err := os.Stat(device); err != nil {
-			return model.Errorf(model.ErrUnavailable, "containers need %s: load the kernel modules fuse and loop", device)
+			return model.Errorf(model.ErrUnavailable, "containers need %s: load the kernel modules fuse and loop",
+				device)
 		}
 	}
 	var fs unix.Statfs_t
@@ -111,7 +112,8 @@ func openBindSource(m Mount) (*os.File, error) {
 	case errors.Is(err, unix.ENOTDIR):
 		return nil, model.Invalidf(m.Key, "%s is neither a directory nor a block device", m.Volume)
 	case err != nil:
-		return nil, model.Errorf(model.ErrNotFound, "%s: cannot open directory %s on this node: %v", m.Key, m.Volume, err)
+		return nil, model.Errorf(model.ErrNotFound, "%s: cannot open directory %s on this node: %v",
+			m.Key, m.Volume, err)
 	}
 	return os.NewFile(uintptr(fd), m.Volume), nil
 }

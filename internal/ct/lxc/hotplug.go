@@ -231,7 +231,8 @@ func (s Spec) attachDevice(node *os.File, name string) error {
 		dir.Close()
 		dir = next
 	}
-	if err := unix.Mknodat(int(dir.Fd()), path.Base(name), unix.S_IFREG, 0); err != nil && !errors.Is(err, unix.EEXIST) {
+	if err := unix.Mknodat(int(dir.Fd()), path.Base(name), unix.S_IFREG, 0); err != nil &&
+		!errors.Is(err, unix.EEXIST) {
 		return err
 	}
 	return unix.MoveMount(int(node.Fd()), "", int(dir.Fd()), path.Base(name), unix.MOVE_MOUNT_F_EMPTY_PATH)
@@ -287,8 +288,8 @@ func (p *Process) WithRoot(f func(root *os.File) error) error {
 func (p *Process) CheckListed(listed []pveconf.Mount) error {
 	for _, e := range p.exports() {
 		if !slices.ContainsFunc(listed, func(m pveconf.Mount) bool { return m.Key == e.Key }) {
-			return model.Errorf(model.ErrBusy, "container %s uses %s, but adding it was interrupted, so it would be left "+
-				"out; run `sauh ct reboot %[1]s`", p.Spec().VMID, e.Key)
+			return model.Errorf(model.ErrBusy, "container %s uses %s, but adding it was interrupted, "+
+				"so it would be left out; run `sauh ct reboot %[1]s`", p.Spec().VMID, e.Key)
 		}
 	}
 	return nil

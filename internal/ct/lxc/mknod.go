@@ -210,7 +210,8 @@ func (a access) mknod(name string, mode uint32, device uint64) error {
 		return err
 	}
 	defer parent.Close()
-	// A node in the container's own tmpfs would not work. Programs such as systemd use a bind mount if they are refused.
+	// A node in the container's own tmpfs would not work. Programs such as systemd use a bind mount if they are
+	// refused.
 	var fs unix.Statfs_t
 	if err := unix.Fstatfs(int(parent.Fd()), &fs); err != nil || fs.Type == unix.TMPFS_MAGIC {
 		return errNotEmulated

@@ -21,7 +21,9 @@ import (
 
 // superblockFlags are the options that belong to the file system, not to the mount.
 func (m Mount) superblockFlags() []string {
-	flags := slices.DeleteFunc(slices.Clone(m.Options), func(o string) bool { return o != "discard" && o != "lazytime" })
+	flags := slices.DeleteFunc(slices.Clone(m.Options), func(o string) bool {
+		return o != "discard" && o != "lazytime"
+	})
 	if m.Quota {
 		flags = append(flags, "usrjquota=aquota.user", "grpjquota=aquota.group", "jqfmt=vfsv0")
 	}
@@ -269,7 +271,8 @@ func (t *tree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
 
 func openBeneath(dir *os.File, name string) (*os.File, error) {
 	fd, err := unix.Openat2(int(dir.Fd()), name, &unix.OpenHow{
-		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS,
+		Flags:   unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS,
 	})
 	if err != nil {
 		return nil, err

@@ -215,7 +215,8 @@ func (n NodeMount) unmount() error {
 	defer func() { sys.CloseAll(removed) }()
 	for _, m := range mounts {
 		path := filepath.Join(n.Target, m.Path)
-		fd, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_SYMLINK_NOFOLLOW)
+		fd, err := unix.OpenTree(unix.AT_FDCWD, path,
+			unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_SYMLINK_NOFOLLOW)
 		if err == nil {
 			if err = unix.Unmount(path, unix.UMOUNT_NOFOLLOW); err == nil {
 				removed = append(removed, os.NewFile(uintptr(fd), path))

@@ -96,9 +96,10 @@ func TestOptionsOfAnUnprivilegedApplication(t *testing.T) {
 	s.Mounts = append(s.Mounts, newVolume(t, "mp0", "/home"), Mount{Key: "mp1", Volume: shared, Path: "/own", IDs: own},
 		Mount{Key: "mp2", Volume: shared, Path: "/all", IDs: pveconf.MountIDs{Passthrough: true}})
 	s.Mounts[1].KeepAttrs = true
-	testutil.Must(t, WithVolume(t.Context(), t.TempDir(), s.Mounts[0].Image, VolumeOptions{}, func(root *os.File) error {
-		return errors.Join(os.Chown(in(root, "home"), 33, 44), os.Chmod(in(root, "home"), 0o750))
-	}))
+	testutil.Must(t,
+		WithVolume(t.Context(), t.TempDir(), s.Mounts[0].Image, VolumeOptions{}, func(root *os.File) error {
+			return errors.Join(os.Chown(in(root, "home"), 33, 44), os.Chmod(in(root, "home"), 0o750))
+		}))
 	testutil.Must(t, exec.Command("debugfs", "-w", "-R", "mknod control c 10 237", s.Mounts[1].Image.Path).Run())
 	const script = `(cd /home; umask 027; mknod z c 1 5; mknod /n c 1 3; stat -c '%u %a %t:%T' z /n; head -c 2 z | wc -c
 		chmod 666 control; (mknod mem c 1 1; mknod disk b 7 0; mknod /dev/shm/n c 1 3; cat control) 2>&1 | grep -c permitted
@@ -106,7 +107,8 @@ func TestOptionsOfAnUnprivilegedApplication(t *testing.T) {
 		mknod console c 5 1; (: <console) 2>&1 | grep -c permitted) >/part 2>&1; mv /part /result; sleep 1000`
 	s.Entrypoint, s.Features.Mknod = []string{"/bin/sh", "-c", script}, true
 	p := start(t, s)
-	wantOutput(t, p, "stat -c '%u:%g %a' /home /own/a /all/a /dev/shm", "33:44 750\n1000:7 644\n1005:65534 644\n0:0 1777")
+	wantOutput(t, p, "stat -c '%u:%g %a' /home /own/a /all/a /dev/shm",
+		"33:44 750\n1000:7 644\n1005:65534 644\n0:0 1777")
 	awaitOutput(t, p, "ls /result", "/result")
 	wantOutput(t, p, "cat /result", "0 640 1:5\n0 640 1:3\n2\n4\n1\n1")
 
@@ -119,7 +121,8 @@ func TestOptionsOfAnUnprivilegedApplication(t *testing.T) {
 	}
 	got := []string{
 		tool("lxc-ls", "--running"), tool("lxc-info", "-n", "200", "-sH"),
-		tool("lxc-attach", "-n", "200", "--", "/bin/sh", "-c", "echo $(hostname; id -u; grep Seccomp: /proc/$$/status)"),
+		tool("lxc-attach", "-n", "200", "--", "/bin/sh",
+			"-c", "echo $(hostname; id -u; grep Seccomp: /proc/$$/status)"),
 	}
 	if diff := cmp.Diff([]string{"200", "RUNNING", "box 0 Seccomp: 2"}, got); diff != "" {
 		t.Error(diff)

@@ -212,7 +212,8 @@ func (p *Process) Shutdown(ctx context.Context, timeout time.Duration) error {
 	defer cancel()
 	p.release()
 	if err := p.signalUntil(ctx, p.done); errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the container did not shut down within %s; its init may be ignoring the halt signal", timeout)
+		return fmt.Errorf("the container did not shut down within %s; its init may be ignoring the halt signal",
+			timeout)
 	} else if err != nil {
 		return err
 	}

@@ -125,10 +125,12 @@ func (s Spec) heldError(exports []export) error {
 		switch f := s.served(e).Failure(); {
 		case f == nil:
 		case f.NoSpace:
-			return model.Errorf(storage.ErrNoSpace, "%s: cannot write to %s: its storage is full; free some space and retry",
+			return model.Errorf(storage.ErrNoSpace,
+				"%s: cannot write to %s: its storage is full; free some space and retry",
 				e.Key, e.Image.Path)
 		default:
-			return storage.Unreachablef("%s: cannot access %s: %s; check that its storage is online", e.Key, e.Image.Path, f.Reason)
+			return storage.Unreachablef("%s: cannot access %s: %s; check that its storage is online",
+				e.Key, e.Image.Path, f.Reason)
 		}
 	}
 	return nil

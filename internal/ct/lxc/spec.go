@@ -175,7 +175,8 @@ func (s Spec) Validate() error {
 			"lxc.cgroup.dir", "lxc.cgroup.relative", "lxc.rootfs", "lxc.ephemeral", "lxc.monitor",
 		} {
 			if strings.HasPrefix(p.Key, prefix) && p.Key != "lxc.rootfs.mount" {
-				return model.Invalidf(p.Key, "Sauh manages the container's cgroups and root file system; remove this key")
+				return model.Invalidf(p.Key,
+					"Sauh manages the container's cgroups and root file system; remove this key")
 			}
 		}
 		if p.Value = unquote(p.Value); p.Value != "" && deviceKey.MatchString(p.Key) {
@@ -197,7 +198,8 @@ func (m Mount) validate(earlier []Mount) error {
 	}
 	for _, special := range []string{"/dev", "/proc", "/sys"} {
 		if isBelow(m.Path, special) {
-			return model.Invalidf(m.Key, "cannot mount on %s, because LXC manages %s; choose another path", m.Path, special)
+			return model.Invalidf(m.Key, "cannot mount on %s, because LXC manages %s; choose another path",
+				m.Path, special)
 		}
 	}
 	if i := slices.IndexFunc(earlier, func(o Mount) bool { return o.Path == m.Path }); i >= 0 {

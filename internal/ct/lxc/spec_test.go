@@ -24,10 +24,12 @@ func plainSpec() Spec {
 func TestInvalidSpecsAreRefused(t *testing.T) {
 	mount := func(m Mount) func(*Spec) { return func(s *Spec) { s.Mounts = append(s.Mounts, m) } }
 	for want, change := range map[string]func(*Spec){
-		"control character":    func(s *Spec) { s.Env = []string{"A=b\nlxc.hook.pre-start = /bin/true"} },
-		"NAME=VALUE":           func(s *Spec) { s.Env = []string{"PATH"} },
-		"Sauh manages":         func(s *Spec) { s.Raw = []pveconf.Prop{{Key: "lxc.cgroup.dir", Value: "elsewhere"}} },
-		"not a signal":         func(s *Spec) { s.Raw = []pveconf.Prop{{Key: "lxc.signal.halt", Value: "SIGRTMIN+99"}} },
+		"control character": func(s *Spec) { s.Env = []string{"A=b\nlxc.hook.pre-start = /bin/true"} },
+		"NAME=VALUE":        func(s *Spec) { s.Env = []string{"PATH"} },
+		"Sauh manages":      func(s *Spec) { s.Raw = []pveconf.Prop{{Key: "lxc.cgroup.dir", Value: "elsewhere"}} },
+		"not a signal": func(s *Spec) {
+			s.Raw = []pveconf.Prop{{Key: "lxc.signal.halt", Value: "SIGRTMIN+99"}}
+		},
 		"not to the node's":    func(s *Spec) { s.IDMap[0].Host = 0 },
 		"also called eth0":     func(s *Spec) { s.NICs = []NIC{{Name: "eth0"}, {Name: "eth0"}} },
 		"must be a volume":     func(s *Spec) { s.Mounts[0].Image = Image{} },

@@ -56,7 +56,8 @@ func fio(b *testing.B, dir, pattern, size string, depth int) float64 {
 		Jobs []struct{ Read, Write struct{ IOPS float64 } }
 	}
 	text := output(b, "fio", "--name=file", "--directory="+dir, "--size=512M", "--direct=1", "--ioengine=libaio",
-		"--time_based", "--runtime=1", "--output-format=json", "--rw="+pattern, "--bs="+size, fmt.Sprint("--iodepth=", depth))
+		"--time_based", "--runtime=1", "--output-format=json", "--rw="+pattern, "--bs="+size,
+		fmt.Sprint("--iodepth=", depth))
 	testutil.Must(b, json.Unmarshal([]byte(text), &result))
 	return result.Jobs[0].Read.IOPS + result.Jobs[0].Write.IOPS
 }
@@ -132,7 +133,9 @@ func BenchmarkVolume(b *testing.B) {
 		})
 		for _, pattern := range []string{"randread", "randwrite"} {
 			compare(b, "2 ms of latency, depth 32 against 1/"+pattern, 16,
-				func() float64 { return fio(b, dir, pattern, "4k", 32) }, func() float64 { return fio(b, dir, pattern, "4k", 1) })
+				func() float64 { return fio(b, dir, pattern, "4k", 32) }, func() float64 {
+					return fio(b, dir, pattern, "4k", 1)
+				})
 		}
 	})
 	b.Run("pgbench", func(b *testing.B) {
@@ -141,7 +144,8 @@ func BenchmarkVolume(b *testing.B) {
 	const limitMiB = 30
 	var total float64
 	for name, pid := range map[string]int{"monitor": p.PID(), "daemon": p.DaemonPID(), "server": p.state.Server.PID} {
-		_, rest, _ := strings.Cut(string(testutil.Value(os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid)))(b)), "Pss:")
+		_, rest, _ := strings.Cut(string(testutil.Value(os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid)))(b)),
+			"Pss:")
 		mib := testutil.Value(strconv.ParseFloat(strings.Fields(rest)[0], 64))(b) / 1024
 		fmt.Printf("memory (PSS) of the %s after these workloads: %.1f MiB\n", name, mib)
 		total += mib

@@ -70,7 +70,8 @@ func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Proc
 	stop := context.AfterFunc(ctx, func() { _ = group.Kill() })
 	p, err := l.run(ctx)
 	if !stop() {
-		err = storage.Unreachablef("timed out starting container %s: its storage is not responding, or its cgroup was frozen (%v)",
+		err = storage.Unreachablef("timed out starting container %s: its storage is not responding, "+
+			"or its cgroup was frozen (%v)",
 			s.VMID, context.Cause(ctx))
 	}
 	if err != nil {
@@ -95,12 +96,12 @@ func clearOld(ctx context.Context, s Spec, group sys.Cgroup) error {
 		return err
 	}
 	if populated, _ := group.Populated(); populated {
-		return model.Errorf(model.ErrBusy, "cgroup %s contains processes that do not belong to container %s: stop them "+
-			"first", group, s.VMID)
+		return model.Errorf(model.ErrBusy,
+			"cgroup %s contains processes that do not belong to container %s: stop them first", group, s.VMID)
 	}
 	if frozen, _ := group.Frozen(); frozen {
-		return model.Errorf(model.ErrUnavailable, "cannot start container %s: its cgroup is frozen because this node's "+
-			"lease has expired", s.VMID)
+		return model.Errorf(model.ErrUnavailable,
+			"cannot start container %s: its cgroup is frozen because this node's lease has expired", s.VMID)
 	}
 	return errors.Join(removeCgroups(group), os.RemoveAll(s.path()))
 }
@@ -359,7 +360,8 @@ func reason(log, output string, cause error) string {
 func lockGuest(runDir string, id model.VMID) (*os.File, error) {
 	lock, err := sys.TryLockFile(runDir + "/" + id.String() + ".lock")
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, model.Errorf(model.ErrBusy, "another task is starting or reattaching to container %s: retry later", id)
+		return nil, model.Errorf(model.ErrBusy, "another task is starting or reattaching to container %s: retry later",
+			id)
 	}
 	return lock, err
 }

@@ -77,7 +77,9 @@ func (s *faultyStorage) Open(context.Context, uint32) (fusefs.FileHandle, uint32
 	return nil, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES, 0
 }
 
-func (s *faultyStorage) Read(_ context.Context, _ fusefs.FileHandle, p []byte, at int64) (fuse.ReadResult, syscall.Errno) {
+func (s *faultyStorage) Read(
+	_ context.Context, _ fusefs.FileHandle, p []byte, at int64,
+) (fuse.ReadResult, syscall.Errno) {
 	if errno := (*s.before.Load())("read"); errno != 0 {
 		return nil, errno
 	}

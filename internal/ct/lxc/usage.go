@@ -33,7 +33,8 @@ func (p *Process) Usage() Usage {
 	if current := readCgroup(p.payload(), "memory.current"); current != "" {
 		_, inactive, _ := strings.Cut(readCgroup(p.payload(), "memory.stat"), "\ninactive_file ")
 		inactive, _, _ = strings.Cut(inactive, "\n")
-		u.Memory, u.Swap = max(0, number(current)-number(inactive)), number(readCgroup(p.payload(), "memory.swap.current"))
+		u.Memory, u.Swap = max(0, number(current)-number(inactive)),
+			number(readCgroup(p.payload(), "memory.swap.current"))
 	} else { // without the controller; shared pages count several times
 		eachProcess(p.payload(), func(pid int) bool {
 			resident, _ := sys.ProcessMemory(pid)

@@ -182,7 +182,8 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 		select {
 		case <-exited:
 		case <-time.After(releaseTimeout):
-			err = errors.Join(err, storage.Unreachablef("%s does not exit: the storage of %s is not responding", DaemonBinary,
+			err = errors.Join(err, storage.Unreachablef("%s does not exit: the storage of %s is not responding",
+				DaemonBinary,
 				img.Path))
 		}
 	}()
@@ -249,7 +250,8 @@ func explainWrite(img Image, err error) error {
 		return err
 	}
 	const nearlyFull = 4 << 20 // a failed write of one request can leave this much
-	if fs, bad := sys.StatFS(img.Path); bad == nil && !strings.HasPrefix(img.Path, "/dev/") && fs.Available < nearlyFull {
+	if fs, bad := sys.StatFS(img.Path); bad == nil && !strings.HasPrefix(img.Path, "/dev/") &&
+		fs.Available < nearlyFull {
 		return model.Errorf(storage.ErrNoSpace, "cannot write to %s: its storage is full (%v)", img.Path, err)
 	}
 	if errors.Is(err, unix.EIO) {

@@ -105,14 +105,15 @@ func TestAFullStorageIsReported(t *testing.T) {
 }
 
 func holdVolume(path string) {
-	err := WithVolume(context.Background(), filepath.Dir(path), Image{path, storage.Raw}, VolumeOptions{Format: true}, func(root *os.File) error {
-		var st unix.Stat_t
-		unix.Fstat(int(root.Fd()), &st)
-		os.WriteFile(in(root, "dirty"), make([]byte, 1<<20), 0o600)
-		fmt.Println(unix.Minor(st.Dev))
-		_, err := io.ReadAll(os.Stdin)
-		return err
-	})
+	err := WithVolume(context.Background(), filepath.Dir(path), Image{path, storage.Raw}, VolumeOptions{Format: true},
+		func(root *os.File) error {
+			var st unix.Stat_t
+			unix.Fstat(int(root.Fd()), &st)
+			os.WriteFile(in(root, "dirty"), make([]byte, 1<<20), 0o600)
+			fmt.Println(unix.Minor(st.Dev))
+			_, err := io.ReadAll(os.Stdin)
+			return err
+		})
 	fmt.Fprintln(os.Stderr, err)
 	os.Exit(1)
 }

@@ -57,8 +57,8 @@ func EditTree(ctx context.Context, dir string, volumes []TreeVolume, f func(root
 
 // HoldsSystem reports whether a mount at path can hold files by which the operating system is identified or configured.
 func HoldsSystem(path string) bool {
-	const dirs = "/ /bin /etc /lib /lib64 /nix /nix/store /sbin /usr /usr/bin /usr/lib /usr/lib64 /usr/sbin /usr/share " +
-		"/var /var/lib"
+	const dirs = "/ /bin /etc /lib /lib64 /nix /nix/store /sbin /usr /usr/bin /usr/lib /usr/lib64 /usr/sbin " +
+		"/usr/share /var /var/lib"
 	return slices.Contains(strings.Fields(dirs), path) || isBelow(path, "/etc")
 }
 
@@ -118,7 +118,8 @@ func (t *tree) detach(dir string) (root *os.File, err error) {
 		if err := t.build(); err != nil {
 			return err
 		}
-		fd, err := unix.OpenTree(unix.AT_FDCWD, t.path("root"), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
+		fd, err := unix.OpenTree(unix.AT_FDCWD, t.path("root"),
+			unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 		if err != nil {
 			return fmt.Errorf("detach the container's file systems: %w", err)
 		}

@@ -43,7 +43,8 @@ func TestAViewOfVolumesHasUnshiftedOwnersAndChangesNothing(t *testing.T) {
 	volumes = append(volumes, TreeVolume{Key: "mp1", Path: "/new/dir", Image: shifted})
 	before := testutil.Value(os.ReadFile(volumes[0].Image.Path))(t)
 	testutil.Must(t, ViewTree(t.Context(), dir, volumes, DefaultIDMap(), func(root *os.File) error {
-		got := runIn(t, root, "stat -c %u:%g a new/dir new/dir/c; cat a srv/data/b new/dir/c; touch x || echo read-only")
+		got := runIn(t, root,
+			"stat -c %u:%g a new/dir new/dir/c; cat a srv/data/b new/dir/c; touch x || echo read-only")
 		if diff := cmp.Diff("5:6\n0:0\n33:34\na\nb\nc\nread-only\n", got); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}

@@ -178,7 +178,8 @@ func (t tree) setTimezone(zone string, node fs.FS) error {
 	var err error
 	if info, missing := t.Stat(zoneDir + zone); missing == nil && info.Mode().IsRegular() {
 		err = t.Symlink(zoneDir+zone, localtime)
-	} else if data, missing := fs.ReadFile(node, source[1:]); missing == nil && strings.HasPrefix(string(data), "TZif") {
+	} else if data, missing := fs.ReadFile(node, source[1:]); missing == nil &&
+		strings.HasPrefix(string(data), "TZif") {
 		if old, _ := t.ReadFile(localtime, maxFile); string(old) != string(data) {
 			err = t.WriteFile(localtime, data, 0o644)
 		}

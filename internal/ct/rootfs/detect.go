@@ -53,7 +53,8 @@ type System struct {
 	Arch string
 	// Init is Systemd, BusyBox, SysVinit, or "" if there is no /sbin/init.
 	Init string
-	// HaltSignal and RebootSignal are what init expects, spelled as in LXC's configuration. They are "" without an init.
+	// HaltSignal and RebootSignal are what init expects, spelled as in LXC's configuration. They are "" without an
+	// init.
 	HaltSignal, RebootSignal string
 	// Network is a service such as Ifupdown, or "" if the container cannot configure its own interfaces.
 	Network string

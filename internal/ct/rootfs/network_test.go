@@ -95,7 +95,9 @@ func TestTheRedHatFamilyGetsIfcfgFiles(t *testing.T) {
 		networkScriptLink: rocky8, wantedUnits + "NetworkManager.service": rocky9,
 	} {
 		c := newContainer(t, content.with(files{
-			dir + "ifcfg-eth0": "DEVICE=eth0\nBOOTPROTO=dhcp\nONBOOT=yes\nTYPE=Ethernet\nDHCP_HOSTNAME=LXC_NAME\nZONE=dmz\n",
+			dir +
+				"ifcfg-eth0": "DEVICE=eth0\nBOOTPROTO=dhcp\nONBOOT=yes\nTYPE=Ethernet\nDHCP_HOSTNAME=LXC_NAME\n" +
+				"ZONE=dmz\n",
 			dir + "route-eth1": "10.0.0.0/8 via 192.0.2.1\n", redHatGlobals[1:]: "NETWORKING=yes\nHOSTNAME=LXC_NAME\n",
 		}))
 		c.configure(Settings{
@@ -105,7 +107,9 @@ func TestTheRedHatFamilyGetsIfcfgFiles(t *testing.T) {
 		c.want(files{
 			dir + "ifcfg-eth0": "ZONE=dmz\n<\nDEVICE=eth0\nONBOOT=yes\nBOOTPROTO=none\nIPADDR=192.0.2.10\n" +
 				"NETMASK=255.255.255.0\nGATEWAY=192.0.2.1\n" + dns,
-			dir + "ifcfg-eth1": "<\nDEVICE=eth1\nONBOOT=yes\nBOOTPROTO=none\nIPADDR=192.0.2.10\nNETMASK=255.255.255.255\n" +
+			dir +
+				"ifcfg-eth1": "<\nDEVICE=eth1\nONBOOT=yes\nBOOTPROTO=none\nIPADDR=192.0.2.10\n" +
+				"NETMASK=255.255.255.255\n" +
 				"GATEWAY=192.0.2.1\nIPV6INIT=yes\nIPV6_AUTOCONF=no\nIPV6ADDR=2001:db8::10/128\n" + dns,
 			dir + "ifcfg-eth2":  "<\nDEVICE=eth2\nONBOOT=yes\nBOOTPROTO=dhcp\nIPV6INIT=yes\nDHCPV6C=yes\n" + dns,
 			dir + "route-eth1":  "<\n192.0.2.1 dev eth1\ndefault via 192.0.2.1 dev eth1\n>\n10.0.0.0/8 via 192.0.2.1\n",
@@ -132,9 +136,11 @@ func TestNetworkManagerWithoutIfcfgGetsKeyfiles(t *testing.T) {
 	}})
 	c.want(files{
 		file: rewritten + "\n[connection]\nid=eth0\ntype=ethernet\ninterface-name=eth0\nautoconnect-priority=100\n\n" +
-			"[ipv4]\nmethod=manual\naddress1=192.0.2.10/24\ngateway=192.0.2.1\ndns=192.0.2.2\ndns-search=node.test\n\n" +
+			"[ipv4]\nmethod=manual\naddress1=192.0.2.10/24\ngateway=192.0.2.1\ndns=192.0.2.2\n" +
+			"dns-search=node.test\n\n" +
 			"[ipv6]\nmethod=auto\ndns=2001:db8::2\ndns-search=node.test\n",
-		deviceSettings[1:]: rewritten + "\n[device-sauh]\nmatch-device=interface-name:eth0\nmanaged=1\nkeep-configuration=no\n",
+		deviceSettings[1:]: rewritten +
+			"\n[device-sauh]\nmatch-device=interface-name:eth0\nmanaged=1\nkeep-configuration=no\n",
 	})
 	if mode := testutil.Value(os.Stat(c.path(file)))(t).Mode(); mode != 0o600 {
 		t.Errorf("the mode is %v", mode)
@@ -175,8 +181,9 @@ func TestGentooGetsNetifrcVariablesAndLoginPrompts(t *testing.T) {
 	out, err := exec.Command("sh", "-c",
 		`. "$0"; echo $config_eth0, $routes_eth0, $config_eth1, $routes_eth1, $config_lan_2`,
 		c.path(netifrcFile)).Output()
-	const want = "192.0.2.10/24, default via 192.0.2.1 10.0.0.0/8 via 192.0.2.9, 192.0.2.10/32 2001:db8::10/128, -host " +
-		"192.0.2.1 dev eth1 default via 192.0.2.1 -6 -host 2001:db8::1 dev eth1 -6 default via 2001:db8::1 , null\n"
+	const want = "192.0.2.10/24, default via 192.0.2.1 10.0.0.0/8 via 192.0.2.9, 192.0.2.10/32 2001:db8::10/128, " +
+		"-host 192.0.2.1 dev eth1 default via 192.0.2.1 -6 -host 2001:db8::1 dev eth1 -6 default via 2001:db8::1 " +
+		", null\n"
 	if err != nil || string(out) != want {
 		t.Errorf("the shell reads %q, %v", out, err)
 	}

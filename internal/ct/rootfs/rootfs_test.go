@@ -39,7 +39,9 @@ var (
 		"usr/lib/systemd/systemd": "", "sbin/init": "-> /usr/lib/systemd/systemd",
 		"usr/lib/systemd/system/systemd-networkd.service": "", "usr/lib/systemd/system/container-getty@.service": "",
 	}
-	debian = systemdFiles.with(files{"etc/os-release": "-> ../usr/lib/os-release", "usr/lib/os-release": "ID=debian\n", "sbin/ifup": ""})
+	debian = systemdFiles.with(files{
+		"etc/os-release": "-> ../usr/lib/os-release", "usr/lib/os-release": "ID=debian\n", "sbin/ifup": "",
+	})
 	ubuntu = systemdFiles.with(files{"etc/os-release": "ID=ubuntu\nID_LIKE=debian\n", "etc/netplan/10-lxc.yaml": ""})
 	alpine = files{"etc/os-release": `ID="alpine"`, "bin/busybox": "", "sbin/init": "-> /bin/busybox", "sbin/ifup": ""}
 
@@ -126,7 +128,8 @@ func TestDetectIdentifiesDistributionInitAndNetwork(t *testing.T) {
 		"unmanaged   ":                       {"app": ""},
 	} {
 		s := testutil.Value(Detect(newContainer(t, content).root))(t)
-		if got := strings.Join([]string{s.OSType, s.Init, s.HaltSignal, s.Network}, " "); got != want || s.Arch != runtime.GOARCH {
+		if got := strings.Join([]string{s.OSType, s.Init, s.HaltSignal, s.Network}, " "); got != want ||
+			s.Arch != runtime.GOARCH {
 			t.Errorf("got %+v, want %q", s, want)
 		}
 	}
@@ -139,10 +142,12 @@ func TestDetectIdentifiesDistributionInitAndNetwork(t *testing.T) {
 func TestDebianKeepsTheAdministratorsContent(t *testing.T) {
 	const lo = "auto lo\niface lo inet loopback\n\n"
 	c := newContainer(t, debian.with(files{
-		"etc/network/interfaces": lo + "allow-hotplug eth0\niface eth0 inet dhcp\n\tpost-up mine\n\niface wg0 inet manual\n",
-		"etc/hosts":              "127.0.0.1 localhost\n127.0.1.1 LXC_NAME\n# --- BEGIN PVE ---\n10.0.0.1 old\n# --- END PVE ---\n10.0.0.2 db\n",
-		"etc/resolv.conf":        "nameserver 10.0.0.3\noptions ndots:2\n",
-		"etc/timezone":           "Etc/UTC\n", "usr/share/zoneinfo/Europe/Vienna": "TZif",
+		"etc/network/interfaces": lo +
+			"allow-hotplug eth0\niface eth0 inet dhcp\n\tpost-up mine\n\niface wg0 inet manual\n",
+		"etc/hosts": "127.0.0.1 localhost\n127.0.1.1 LXC_NAME\n# --- BEGIN PVE ---\n10.0.0.1 old\n" +
+			"# --- END PVE ---\n10.0.0.2 db\n",
+		"etc/resolv.conf": "nameserver 10.0.0.3\noptions ndots:2\n",
+		"etc/timezone":    "Etc/UTC\n", "usr/share/zoneinfo/Europe/Vienna": "TZif",
 	}))
 	c.configure(Settings{
 		Hostname: "web.example.test", Nameservers: []string{"192.0.2.2"}, Timezone: "Europe/Vienna",
@@ -150,17 +155,20 @@ func TestDebianKeepsTheAdministratorsContent(t *testing.T) {
 	})
 	c.want(files{
 		"etc/network/interfaces": lo + "allow-hotplug eth0\niface eth0 inet static\n\t<\n\taddress 192.0.2.10\n" +
-			"\tnetmask 255.255.255.0\n\tgateway 192.0.2.1\n\t>\n\tpost-up mine\n\niface wg0 inet manual\n\nauto eth0\n\n" +
+			"\tnetmask 255.255.255.0\n\tgateway 192.0.2.1\n\t>\n\tpost-up mine\n\niface wg0 inet manual\n\n" +
+			"auto eth0\n\n" +
 			"auto eth1\niface eth1 inet dhcp\n\t<\n\t>\n\niface eth1 inet6 auto\n\t<\n\t>\n",
 		"etc/hosts":       "127.0.0.1 localhost\n<\n192.0.2.10 web.example.test web\n>\n10.0.0.2 db\n",
 		"etc/resolv.conf": "options ndots:2\n<\nsearch node.test\nnameserver 192.0.2.2\n>\n",
-		"etc/hostname":    "web\n", "etc/timezone": "Europe/Vienna\n", "etc/localtime": "-> /usr/share/zoneinfo/Europe/Vienna",
+		"etc/hostname":    "web\n", "etc/timezone": "Europe/Vienna\n",
+		"etc/localtime": "-> /usr/share/zoneinfo/Europe/Vienna",
 	})
 	c.configure(Settings{Hostname: "new", NICs: []NIC{{Name: "eth0", IP: "manual"}}})
 	c.want(files{
-		"etc/network/interfaces": lo + "allow-hotplug eth0\niface eth0 inet manual\n\tpost-up mine\n\niface wg0 inet manual\n\nauto eth0\n\n",
-		"etc/hosts":              "127.0.0.1 localhost\n<\n127.0.1.1 new.node.test new\n>\n10.0.0.2 db\n",
-		"etc/resolv.conf":        "options ndots:2\n<\nsearch node.test\nnameserver 192.0.2.53\n>\n",
+		"etc/network/interfaces": lo +
+			"allow-hotplug eth0\niface eth0 inet manual\n\tpost-up mine\n\niface wg0 inet manual\n\nauto eth0\n\n",
+		"etc/hosts":       "127.0.0.1 localhost\n<\n127.0.1.1 new.node.test new\n>\n10.0.0.2 db\n",
+		"etc/resolv.conf": "options ndots:2\n<\nsearch node.test\nnameserver 192.0.2.53\n>\n",
 	})
 }
 
@@ -180,16 +188,20 @@ func TestUbuntuGetsNetworkdFiles(t *testing.T) {
 	})
 	c.configure(Settings{TTYs: 1})
 	c.want(files{
-		file: "the template's", first: "", first + ".d": "",
+		file:         "the template's",
+		first:        "",
+		first + ".d": "",
 		"etc/systemd/system/getty.target.wants/container-getty@1.service": "-> /usr/lib/systemd/system/container-getty@.service",
 	})
 }
 
 func TestAlpineGetsLoginPromptsAndTheNodesTimeZone(t *testing.T) {
-	c := newContainer(t, alpine.with(files{"etc/inittab": "::sysinit:/sbin/openrc\ntty6::respawn:/sbin/getty 38400 tty6\n"}))
+	c := newContainer(t,
+		alpine.with(files{"etc/inittab": "::sysinit:/sbin/openrc\ntty6::respawn:/sbin/getty 38400 tty6\n"}))
 	c.configure(Settings{TTYs: 1, Console: true, Timezone: "host"})
 	c.want(files{
-		"etc/inittab":   "::sysinit:/sbin/openrc\n<\nconsole::respawn:/sbin/getty 38400 console\ntty1::respawn:/sbin/getty 38400 tty1\n>\n",
+		"etc/inittab": "::sysinit:/sbin/openrc\n<\nconsole::respawn:/sbin/getty 38400 console\n" +
+			"tty1::respawn:/sbin/getty 38400 tty1\n>\n",
 		"etc/localtime": "TZif Tokyo",
 	})
 }
@@ -202,7 +214,8 @@ func TestUnmanagedContainersAndIgnoredFilesStayUnchanged(t *testing.T) {
 	if diff := cmp.Diff(content, c.files()); diff != "" {
 		t.Error(diff)
 	}
-	c = newContainer(t, debian.with(files{"etc/.pve-ignore.hosts": "", "etc/hosts": "mine", "etc/network/.pve-ignore.interfaces": ""}))
+	c = newContainer(t,
+		debian.with(files{"etc/.pve-ignore.hosts": "", "etc/hosts": "mine", "etc/network/.pve-ignore.interfaces": ""}))
 	c.configure(Settings{Hostname: "web", NICs: []NIC{eth0}})
 	c.want(files{"etc/hosts": "mine", "etc/network/interfaces": "", "etc/hostname": "web\n"})
 }
@@ -230,7 +243,8 @@ const publicKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAA
 func TestInitializeSetsCredentialsAndANewIdentity(t *testing.T) {
 	const hostKey = "etc/ssh/ssh_host_ed25519_key"
 	c := newContainer(t, debian.with(files{
-		"etc/shadow": "root::1:0:99999:7:::\nbin:*:1::::::\n", "etc/machine-id": "old\n", "var/lib/dbus/machine-id": "old\n",
+		"etc/shadow": "root::1:0:99999:7:::\nbin:*:1::::::\n", "etc/machine-id": "old\n",
+		"var/lib/dbus/machine-id":  "old\n",
 		"etc/ssh/ssh_host_rsa_key": "old", "root/.ssh/authorized_keys": "mine\n",
 	}))
 	testutil.Must(t, os.Chown(c.path(""), 100000, 100000)) // as in a volume of Proxmox VE
@@ -238,15 +252,19 @@ func TestInitializeSetsCredentialsAndANewIdentity(t *testing.T) {
 	testutil.Must(t, Initialize(c.root, Secrets{Password: "a:b c", SSHKeys: "# comment\r\n" + publicKey + "\r\n"}))
 	first := c.files()
 	hash := strings.Split(first["etc/shadow"], ":")[1]
-	if hash != crypt.SHA512("a:b c", strings.Split(hash, "$")[2]) || !strings.HasSuffix(first["etc/shadow"], ":0:99999:7:::\nbin:*:1::::::\n") {
+	if hash != crypt.SHA512("a:b c", strings.Split(hash, "$")[2]) ||
+		!strings.HasSuffix(first["etc/shadow"], ":0:99999:7:::\nbin:*:1::::::\n") {
 		t.Errorf("shadow is %q", first["etc/shadow"])
 	}
 	key := testutil.Value(ssh.ParsePrivateKey([]byte(first[hostKey])))(t)
 	c.want(files{
-		"root/.ssh/authorized_keys": "mine\n<\n" + publicKey + "\n>\n", "var/lib/dbus/machine-id": first["etc/machine-id"],
-		"etc/ssh/ssh_host_rsa_key": "", hostKey + ".pub": string(ssh.MarshalAuthorizedKey(key.PublicKey())),
+		"root/.ssh/authorized_keys": "mine\n<\n" + publicKey + "\n>\n",
+		"var/lib/dbus/machine-id":   first["etc/machine-id"],
+		"etc/ssh/ssh_host_rsa_key":  "", hostKey + ".pub": string(ssh.MarshalAuthorizedKey(key.PublicKey())),
 	})
-	for name, want := range map[string][3]uint32{"etc/shadow": {0o640, 100000, 100042}, hostKey: {0o600, 100000, 100000}} {
+	for name, want := range map[string][3]uint32{
+		"etc/shadow": {0o640, 100000, 100042}, hostKey: {0o600, 100000, 100000},
+	} {
 		var st unix.Stat_t
 		if unix.Stat(c.path(name), &st); [3]uint32{st.Mode & 0o777, st.Uid, st.Gid} != want {
 			t.Errorf("%s has mode %o and owner %d:%d", name, st.Mode, st.Uid, st.Gid)
@@ -254,7 +272,8 @@ func TestInitializeSetsCredentialsAndANewIdentity(t *testing.T) {
 	}
 	testutil.Must(t, Initialize(c.root, Secrets{}))
 	second := c.files()
-	if second[hostKey] == first[hostKey] || second["etc/machine-id"] == first["etc/machine-id"] || len(second["etc/machine-id"]) != 33 {
+	if second[hostKey] == first[hostKey] || second["etc/machine-id"] == first["etc/machine-id"] ||
+		len(second["etc/machine-id"]) != 33 {
 		t.Error("the identity is not new")
 	}
 	if !strings.HasPrefix(second["etc/shadow"], "root:*:") {
@@ -298,15 +317,18 @@ func TestLinksDoNotLeadOutOfTheRoot(t *testing.T) {
 func TestSpecialAndHugeFilesAreRefused(t *testing.T) {
 	for want, create := range map[string]func(name string) error{
 		"not a regular file": func(name string) error { return unix.Mkfifo(name, 0o600) },
-		"too large":          func(name string) error { return errors.Join(os.WriteFile(name, nil, 0o600), os.Truncate(name, 1<<36)) },
-		"too many levels":    func(name string) error { return os.Symlink(filepath.Base(name), name) },
+		"too large": func(name string) error {
+			return errors.Join(os.WriteFile(name, nil, 0o600), os.Truncate(name, 1<<36))
+		},
+		"too many levels": func(name string) error { return os.Symlink(filepath.Base(name), name) },
 	} {
 		c := newContainer(t, files{"etc/debian_version": "", "sbin/ifup": ""})
 		for _, name := range []string{"etc/hosts", "etc/os-release", "sbin/init"} {
 			testutil.Must(t, create(c.path(name)))
 		}
 		err := c.try(Settings{Hostname: "web"})
-		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "/etc/.pve-ignore.hosts") {
+		if err == nil || !strings.Contains(err.Error(), want) ||
+			!strings.Contains(err.Error(), "/etc/.pve-ignore.hosts") {
 			t.Errorf("got %v, want %q and a remedy", err, want)
 		}
 	}

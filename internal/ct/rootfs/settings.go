@@ -139,5 +139,6 @@ func parseFamily(address, gateway string, v6 bool) (f family, err error) {
 }
 
 func unknownZone(name string) error {
-	return model.Invalidf("timezone", "unknown time zone %q; use host, or a name from `timedatectl list-timezones`", name)
+	return model.Invalidf("timezone", "unknown time zone %q; use host, or a name from `timedatectl list-timezones`",
+		name)
 }

@@ -26,7 +26,8 @@ func FuzzLayers(f *testing.F) {
 		testutil.Must(t, os.Mkdir(outside, 0o755))
 		testutil.Must(t, os.WriteFile(filepath.Join(outside, "f"), []byte("kept"), 0o600))
 		names := []string{
-			"a", "b", "a/f", "b/f", "a/b", "a/.wh.f", "a/.wh..wh..opq", ".wh.a", ".wh..wh..opq", "b/.wh.f", ".wh.", ".wh..",
+			"a", "b", "a/f", "b/f", "a/b", "a/.wh.f", "a/.wh..wh..opq", ".wh.a", ".wh..wh..opq", "b/.wh.f", ".wh.",
+			".wh..",
 			"../outside/f", "../outside/.wh.f", outside + "/f", ".",
 		}
 		targets := []string{outside, "../outside", outside + "/f", "a/f", "../outside/f", "a", "b"}
@@ -52,7 +53,8 @@ func FuzzLayers(f *testing.F) {
 		_, _ = unpackInto(t.Context(), t, root, newImage(t).archive(runtime.GOARCH, packed...), template.Options{})
 		wantFiles(t, outside, map[string]string{"f": "kept"})
 		var stat unix.Stat_t
-		if err := unix.Stat(filepath.Join(outside, "f"), &stat); err != nil || stat.Nlink != 1 || stat.Mode&0o777 != 0o600 {
+		if err := unix.Stat(filepath.Join(outside, "f"), &stat); err != nil || stat.Nlink != 1 ||
+			stat.Mode&0o777 != 0o600 {
 			t.Errorf("the file outside has %d links and the mode %o: %v", stat.Nlink, stat.Mode, err)
 		}
 	})

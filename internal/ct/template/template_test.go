@@ -58,7 +58,9 @@ func compress(t *testing.T, program string, data []byte) []byte {
 	return testutil.Value(cmd.Output())(t)
 }
 
-func unpackInto(ctx context.Context, t *testing.T, root *os.File, data []byte, o template.Options) (template.Info, error) {
+func unpackInto(
+	ctx context.Context, t *testing.T, root *os.File, data []byte, o template.Options,
+) (template.Info, error) {
 	if !testutil.Privileged() {
 		t.Skip("setting owners requires root")
 	}
@@ -108,7 +110,8 @@ func TestEveryCompressionIsDetectedAndEveryTruncationReported(t *testing.T) {
 			dir, _, err := unpack(t, data)
 			testutil.Must(t, err)
 			wantFiles(t, dir, map[string]string{"a": "first", "etc/b": strings.Repeat("x", 512)})
-			for _, size := range []int{7, len(data) / 3, len(data) * 2 / 3, len(data) - 1} { // a third is an entry's end
+			// a third is an entry's end
+			for _, size := range []int{7, len(data) / 3, len(data) * 2 / 3, len(data) - 1} {
 				_, err := unpackInto(t.Context(), t, newRoot(t), data[:size], template.Options{IgnoreErrors: true})
 				wantInvalid(t, err, "truncated or damaged")
 			}
@@ -147,7 +150,8 @@ func TestAttributesLinksAndHolesArePreserved(t *testing.T) {
 		}
 	}
 	value := make([]byte, 100)
-	if n, err := unix.Getxattr(dir+"/bin/ping", "security.capability", value); err != nil || string(value[:n]) != netRaw {
+	if n, err := unix.Getxattr(dir+"/bin/ping", "security.capability", value); err != nil ||
+		string(value[:n]) != netRaw {
 		t.Errorf("the capability was lost: %v", err)
 	}
 	if _, err := unix.Getxattr(dir+"/bin/ping", "trusted.overlay.opaque", value); err == nil {
@@ -177,9 +181,11 @@ func TestNoEntryChangesAnythingOutsideTheRoot(t *testing.T) {
 		"hard link":          {special(tar.TypeLink, "h", victim), special(tar.TypeLink, "i", up+victim)},
 		"hard link via link": {special(tar.TypeSymlink, "l", outside), special(tar.TypeLink, "h", "l/victim")},
 		"hard link to link":  {special(tar.TypeSymlink, "l", victim), special(tar.TypeLink, "h", "l")},
-		"whiteout":           {special(tar.TypeSymlink, "l", outside), file("l/.wh.victim", ""), file("l/.wh..wh..opq", "")},
-		"parent whiteout":    {file(".wh...", "")},
-		"root as a link":     {special(tar.TypeSymlink, ".", outside), file("victim", "x")},
+		"whiteout": {
+			special(tar.TypeSymlink, "l", outside), file("l/.wh.victim", ""), file("l/.wh..wh..opq", ""),
+		},
+		"parent whiteout": {file(".wh...", "")},
+		"root as a link":  {special(tar.TypeSymlink, ".", outside), file("victim", "x")},
 	} {
 		layer := pack(t, entries...)
 		for _, data := range [][]byte{layer, newImage(t).archive(runtime.GOARCH, layer)} {
@@ -195,7 +201,8 @@ func TestNoEntryChangesAnythingOutsideTheRoot(t *testing.T) {
 }
 
 func TestAnAbsoluteLinkLeadsIntoTheRoot(t *testing.T) {
-	dir, _, err := unpack(t, pack(t, file("usr/lib/a", "1"), special(tar.TypeSymlink, "lib", "/usr/lib"), file("lib/b", "2")))
+	dir, _, err := unpack(t,
+		pack(t, file("usr/lib/a", "1"), special(tar.TypeSymlink, "lib", "/usr/lib"), file("lib/b", "2")))
 	testutil.Must(t, err)
 	wantFiles(t, dir, map[string]string{"usr/lib/a": "1", "usr/lib/b": "2"})
 }
@@ -208,7 +215,8 @@ func TestAFullDetachedMountIsReported(t *testing.T) {
 	defer root.Close()
 	testutil.Value(unpackInto(t.Context(), t, root, pack(t, file("d/a", "1"), file("d", "2")), template.Options{}))(t)
 	data := pack(t, file("large", strings.Repeat("x", 1<<17)))
-	if _, err := unpackInto(t.Context(), t, root, data, template.Options{IgnoreErrors: true}); !errors.Is(err, template.ErrNoSpace) {
+	if _, err := unpackInto(t.Context(), t, root, data,
+		template.Options{IgnoreErrors: true}); !errors.Is(err, template.ErrNoSpace) {
 		t.Errorf("got %v, want ErrNoSpace", err)
 	}
 }
@@ -264,8 +272,11 @@ func TestAnImageIsChosenByPlatformAndItsLayersAreApplied(t *testing.T) {
 	i := newImage(t)
 	native := i.manifest(runtime.GOARCH,
 		compress(t, "gzip", pack(t, file("keep", "1"), file("gone/a", "1"), file("o/old", "1"), file("o/d/old", "1"))),
-		pack(t, file(".wh.gone", ""), file("o/d/new", "2"), file("o/.wh..wh..opq", ""), file("own", "2"), file(".wh.own", "")))
-	absent := object{"digest": "sha256:" + strings.Repeat("0", 64), "platform": object{"os": "linux", "architecture": "s390x"}}
+		pack(t, file(".wh.gone", ""), file("o/d/new", "2"), file("o/.wh..wh..opq", ""), file("own", "2"),
+			file(".wh.own", "")))
+	absent := object{
+		"digest": "sha256:" + strings.Repeat("0", 64), "platform": object{"os": "linux", "architecture": "s390x"},
+	}
 	data := i.index(i.blob("index.v1+json", i.json(object{"manifests": []object{absent, i.manifest("386"), native}})))
 	for _, data := range [][]byte{data, compress(t, "gzip", data)} {
 		dir, info, err := unpack(t, data)

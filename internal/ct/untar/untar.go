@@ -30,8 +30,8 @@ type Reader struct {
 // NewReader reads from r. If r is an io.Seeker, unread content is skipped by seeking.
 func NewReader(r io.Reader) *Reader { return &Reader{r: r} }
 
-// Next advances to the next entry. A sparse file has the type tar.TypeReg, and its real name and size. Errors: io.EOF at
-// the end of the archive, tar.ErrHeader, tar.ErrFieldTooLong, io.ErrUnexpectedEOF, and those of the stream.
+// Next advances to the next entry. A sparse file has the type tar.TypeReg, and its real name and size. Errors: io.EOF
+// at the end of the archive, tar.ErrHeader, tar.ErrFieldTooLong, io.ErrUnexpectedEOF, and those of the stream.
 func (r *Reader) Next() (*tar.Header, error) {
 	if r.err != nil {
 		return nil, r.err

@@ -80,7 +80,8 @@ func readAll(r reader) (all []file, err error) {
 func TestEntriesMatchArchiveTar(t *testing.T) {
 	var own bytes.Buffer
 	w := tar.NewWriter(&own)
-	testutil.Must(t, w.WriteHeader(&tar.Header{Name: "a", Uid: 1 << 30, ModTime: time.Unix(-5, 7), Format: tar.FormatPAX}))
+	testutil.Must(t,
+		w.WriteHeader(&tar.Header{Name: "a", Uid: 1 << 30, ModTime: time.Unix(-5, 7), Format: tar.FormatPAX}))
 	testutil.Must(t, w.Close())
 	for i, archive := range append(samples(t), own.Bytes()) {
 		want := testutil.Value(readAll(tar.NewReader(bytes.NewReader(archive))))(t)
@@ -135,7 +136,8 @@ func TestASparseMapAboveOneMiBIsRead(t *testing.T) {
 		r := untar.NewReader(bytes.NewReader(archive))
 		testutil.Value(r.Next())(t)
 		got := make([]byte, len(want))
-		if _, err := io.ReadFull(r, got); err != nil || !bytes.Equal(got, want) || r.SkipHole() != int64(len(want))+1<<20 {
+		if _, err := io.ReadFull(r, got); err != nil || !bytes.Equal(got, want) ||
+			r.SkipHole() != int64(len(want))+1<<20 {
 			t.Errorf("%s: wrong content, or: %v", format, err)
 		}
 	}

@@ -158,7 +158,9 @@ func (d *disk) flush(ctx context.Context) error { return d.do(ctx, false, (*nbd.
 func (d *disk) zero(ctx context.Context, offset, end int64, mode nbd.ZeroMode) error {
 	for ; offset < end; offset += nbd.MaxTrim {
 		length := min(end-offset, nbd.MaxTrim)
-		err := d.do(ctx, mode == nbd.DeallocateOnly, func(c *nbd.Pipeline) error { return c.Zero(offset, length, mode) })
+		err := d.do(ctx, mode == nbd.DeallocateOnly, func(c *nbd.Pipeline) error {
+			return c.Zero(offset, length, mode)
+		})
 		if err != nil {
 			return err
 		}

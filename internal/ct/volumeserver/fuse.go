@@ -101,7 +101,8 @@ func (f *file) serve(ctx context.Context, cancel func()) {
 // as returns the start of a message as one of the kernel's structures.
 func as[T any](message []byte) *T { return (*T)(unsafe.Pointer(&message[0])) } //nolint:gosec // it is larger than all
 
-func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) } //nolint:gosec // exact
+//nolint:gosec // exact
+func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }
 
 // handle does not keep message.
 func (f *file) handle(ctx context.Context, message []byte) {
@@ -119,7 +120,8 @@ func (f *file) handle(ctx context.Context, message []byte) {
 		in := as[fuse.InitIn](message)
 		f.reply(id, bytesOf(&fuse.InitOut{
 			Major: 7, Minor: min(in.Minor, 31), MaxWrite: maxRequest, MaxPages: maxRequest / page,
-			Flags:         in.Flags & (fuse.CAP_ASYNC_READ | fuse.CAP_ASYNC_DIO | fuse.CAP_BIG_WRITES | fuse.CAP_MAX_PAGES),
+			Flags: in.Flags &
+				(fuse.CAP_ASYNC_READ | fuse.CAP_ASYNC_DIO | fuse.CAP_BIG_WRITES | fuse.CAP_MAX_PAGES),
 			MaxBackground: maxRequests, CongestionThreshold: maxRequests,
 		}), nil)
 	case opGetattr:

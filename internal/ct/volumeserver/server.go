@@ -47,7 +47,8 @@ func Command(daemon int) (args, env []string) {
 
 // Volume is an export that the server presents as a file.
 type Volume struct {
-	// Socket is that of the NBD server. The server reconnects whenever the export disappears, and then has its new size.
+	// Socket is that of the NBD server. The server reconnects whenever the export disappears, and then has its new
+	// size.
 	Socket, Export string
 	// File is created in the server's mount namespace.
 	File string

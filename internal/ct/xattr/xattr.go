@@ -87,7 +87,8 @@ type aclEntry struct {
 
 func formatACL(acl []byte) string {
 	kinds := map[uint16]string{
-		tagOwner: "user", tagUser: "user", tagOwnerGroup: "group", tagGroup: "group", tagMask: "mask", tagOther: "other",
+		tagOwner: "user", tagUser: "user", tagOwnerGroup: "group", tagGroup: "group", tagMask: "mask",
+		tagOther: "other",
 	}
 	var text strings.Builder
 	for data := range slices.Chunk(acl[min(4, len(acl)):], aclEntrySize) {
@@ -124,7 +125,9 @@ func parseACL(text string) ([]byte, error) {
 			entries = append(entries, e)
 		}
 	}
-	slices.SortFunc(entries, func(a, b aclEntry) int { return cmp.Or(cmp.Compare(a.Tag, b.Tag), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(entries, func(a, b aclEntry) int {
+		return cmp.Or(cmp.Compare(a.Tag, b.Tag), cmp.Compare(a.ID, b.ID))
+	})
 	return binary.Append(binary.LittleEndian.AppendUint32(nil, aclVersion), binary.LittleEndian, entries)
 }
 

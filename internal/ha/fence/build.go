@@ -95,7 +95,8 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 			m.Useless = NoRBD(c.Storages)
 		}
 		b := ceph.New(ceph.Config{
-			Node: n.Name, Addresses: n.Addresses, Guests: n.Guests, Storages: c.Storages, Conf: c.Conf, User: c.CephUser,
+			Node: n.Name, Addresses: n.Addresses, Guests: n.Guests, Storages: c.Storages, Conf: c.Conf,
+			User:    c.CephUser,
 			Members: env.Members, Run: env.Run, Now: env.Now, Wall: env.Wall, Profile: env.Profile,
 		})
 		m.Fencer, m.Release = b, b.Release
@@ -123,7 +124,9 @@ type PowerSwitch interface {
 func NewPowerSwitch(c pveconf.FenceMethod, password string, now func() time.Duration) (PowerSwitch, error) {
 	switch c.Type {
 	case pveconf.FenceIPMI:
-		return ipmi.New(ipmi.Config{Address: c.Address, User: c.User, Password: password, Cipher: c.Cipher, Now: now}), nil
+		return ipmi.New(ipmi.Config{
+			Address: c.Address, User: c.User, Password: password, Cipher: c.Cipher, Now: now,
+		}), nil
 	case pveconf.FenceRedfish:
 		return redfish.New(redfish.Config{
 			Address: c.Address, User: c.User, Password: password, Fingerprint: c.Fingerprint,
@@ -135,7 +138,8 @@ func NewPowerSwitch(c pveconf.FenceMethod, password string, now func() time.Dura
 
 // NoRBD returns the reason why a Ceph method without a usable RBD storage has no effect.
 func NoRBD(storages []string) string {
-	return fmt.Sprintf("it has no effect because none of its storages (%s) is an rbd storage that guests can use", strings.Join(storages, ", "))
+	return fmt.Sprintf("it has no effect because none of its storages (%s) is an rbd storage that guests can use",
+		strings.Join(storages, ", "))
 }
 
 // broken is a Fencer that could not be created. Every call returns err.

@@ -70,7 +70,8 @@ func expiring(section string, queryErr, fenceErr error) string {
 }
 
 func ipmiSection(address, more string) string {
-	return "ipmi: bmc\n\tnode n2\n\taddress " + address + "\n\tuser admin\n\tpassword-file priv/fence/n2\n\ttimeout 60\n\task-timeout 60\n\tverify-gap 0.05\n" + more
+	return "ipmi: bmc\n\tnode n2\n\taddress " + address +
+		"\n\tuser admin\n\tpassword-file priv/fence/n2\n\ttimeout 60\n\task-timeout 60\n\tverify-gap 0.05\n" + more
 }
 
 func redfishSection(address, pin, more string) string {
@@ -93,14 +94,39 @@ func TestIPMIFencingAndFaults(t *testing.T) {
 	}{
 		{name: "healthy, node on", node: n2, queryErr: core.ErrNotOff},
 		{name: "healthy, node off", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("power", "0") }},
-		{name: "power-off takes a second", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("late", "1") }, queryErr: core.ErrNotOff},
-		{name: "power-off is accepted and ignored", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("deaf", "") }, queryErr: core.ErrNotOff, fenceErr: fence.ErrTimeout},
-		{name: "responds late", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("slow", "4") }, queryErr: fence.ErrTimeout, fenceErr: fence.ErrTimeout},
-		{name: "BMC of another machine", node: fence.Node{Name: "n2", UUID: other}, queryErr: core.ErrWrongMachine, fenceErr: core.ErrWrongMachine, harmless: true},
-		{name: "a node without UUID", node: fence.Node{Name: "n2"}, queryErr: core.ErrUnidentified, fenceErr: core.ErrUnidentified, harmless: true},
-		{name: "the UUID in the configuration", node: fence.Node{Name: "n2"}, section: "\tuuid " + uuid + "\n", queryErr: core.ErrNotOff},
-		{name: "any, not tested", node: fence.Node{Name: "n2"}, section: "\tuuid any\n", queryErr: core.ErrTestFailed, fenceErr: core.ErrTestFailed, harmless: true},
-		{name: "another user", node: n2, section: "\tcipher 3\n\tuser nobody\n", queryErr: ipmi.ErrAuth, fenceErr: ipmi.ErrAuth, harmless: true},
+		{
+			name: "power-off takes a second", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("late", "1") },
+			queryErr: core.ErrNotOff,
+		},
+		{
+			name: "power-off is accepted and ignored", node: n2,
+			fault: func(s *fencetest.IPMISim) { s.Set("deaf", "") }, queryErr: core.ErrNotOff,
+			fenceErr: fence.ErrTimeout,
+		},
+		{
+			name: "responds late", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("slow", "4") },
+			queryErr: fence.ErrTimeout, fenceErr: fence.ErrTimeout,
+		},
+		{
+			name: "BMC of another machine", node: fence.Node{Name: "n2", UUID: other}, queryErr: core.ErrWrongMachine,
+			fenceErr: core.ErrWrongMachine, harmless: true,
+		},
+		{
+			name: "a node without UUID", node: fence.Node{Name: "n2"}, queryErr: core.ErrUnidentified,
+			fenceErr: core.ErrUnidentified, harmless: true,
+		},
+		{
+			name: "the UUID in the configuration", node: fence.Node{Name: "n2"}, section: "\tuuid " + uuid + "\n",
+			queryErr: core.ErrNotOff,
+		},
+		{
+			name: "any, not tested", node: fence.Node{Name: "n2"}, section: "\tuuid any\n",
+			queryErr: core.ErrTestFailed, fenceErr: core.ErrTestFailed, harmless: true,
+		},
+		{
+			name: "another user", node: n2, section: "\tcipher 3\n\tuser nobody\n", queryErr: ipmi.ErrAuth,
+			fenceErr: ipmi.ErrAuth, harmless: true,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -237,7 +263,8 @@ func TestAllMethodsRaceAndBlocklistIsReleased(t *testing.T) {
 	c := fencetest.NewCeph(t)
 	c.Image("rbd/vm-100", "10.77.0.12:0/1000")
 	hole := fencetest.StartRelay(t, "")
-	text := ipmiSection(hole.Address, "") + "\nceph: rbd\n\tstorages fast\n\nipmi: n3\n\tnode n3\n\taddress h\n\tuser u\n\tpassword-file priv/x\n"
+	text := ipmiSection(hole.Address, "") +
+		"\nceph: rbd\n\tstorages fast\n\nipmi: n3\n\tnode n3\n\taddress h\n\tuser u\n\tpassword-file priv/x\n"
 	node := n2
 	node.Addresses = []string{"10.77.0.12"}
 	node.RBD = []string{"fast"}

@@ -130,7 +130,8 @@ func (p power) Test(ctx context.Context) error {
 		return err
 	}
 	if r.Power != fence.On {
-		return fmt.Errorf("the BMC reports the power of %s as %s although the node is running: the BMC is unreliable", p.method.Node, r.Power)
+		return fmt.Errorf("the BMC reports the power of %s as %s although the node is running: the BMC is unreliable",
+			p.method.Node, r.Power)
 	}
 	return nil
 }

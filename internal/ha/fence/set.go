@@ -113,7 +113,9 @@ func (s *Set) Query(ctx context.Context, signs Signs) Outcome {
 // delay, a method is skipped if precheck (which may be nil) returns an error, or if the node has shown a sign of life
 // since begun. A sign of life during the attempt aborts it with ErrNodeResponding; the command may or may not have
 // reached the device.
-func (s *Set) Fence(ctx context.Context, begun time.Duration, signs Signs, precheck func(context.Context) error) Outcome {
+func (s *Set) Fence(
+	ctx context.Context, begun time.Duration, signs Signs, precheck func(context.Context) error,
+) Outcome {
 	fire := func(ctx context.Context, e *entry) (fence.Evidence, error) {
 		if !wait.Sleep(ctx, e.Delay) {
 			return fence.Evidence{}, context.Cause(ctx)
@@ -147,7 +149,9 @@ const signPollInterval = 20 * time.Millisecond
 
 // fenceUnlessResponding runs one method and aborts it if the node shows a sign of life. An unreachable BMC can become
 // reachable just as the node returns.
-func (s *Set) fenceUnlessResponding(ctx context.Context, e *entry, begun time.Duration, signs Signs) (fence.Evidence, error) {
+func (s *Set) fenceUnlessResponding(
+	ctx context.Context, e *entry, begun time.Duration, signs Signs,
+) (fence.Evidence, error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	watched := make(chan struct{})
 	s.wg.Go(func() {
@@ -208,7 +212,9 @@ const grace = 250 * time.Millisecond
 type operation func(context.Context, *entry) (fence.Evidence, error)
 
 // race runs op on all methods concurrently. It returns at most grace after the longest limit, even if a method hangs.
-func (s *Set) race(ctx context.Context, signs Signs, methods []*entry, op operation, limit func(*entry) time.Duration) Outcome {
+func (s *Set) race(
+	ctx context.Context, signs Signs, methods []*entry, op operation, limit func(*entry) time.Duration,
+) Outcome {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(ErrSuperseded)
 	out := Outcome{Node: s.node, Results: make([]Result, len(methods))}
@@ -363,7 +369,9 @@ func (s *Set) named(names []string) []*entry {
 }
 
 // testMethod tests one method. ordered reports whether it attempted to power the node off, successfully or not.
-func (s *Set) testMethod(ctx context.Context, e *entry, opts TestOptions, r *fence.TestResult) (ordered bool, err error) {
+func (s *Set) testMethod(
+	ctx context.Context, e *entry, opts TestOptions, r *fence.TestResult,
+) (ordered bool, err error) {
 	select {
 	case <-e.idle:
 	default:
@@ -410,7 +418,10 @@ func (s *Set) switchOff(ctx context.Context, e *entry, opts TestOptions, r *fenc
 			continue
 		}
 		if sign.At > verified+lateSignWindow {
-			return fmt.Errorf("%w: activity (%s) was detected %v after the node was reported off: the fence device is unreliable", fence.ErrAlive, sign.Kind, sign.At-proof.Since)
+			return fmt.Errorf(
+				"%w: activity (%s) was detected %v after the node was reported off: the fence device is unreliable",
+				fence.ErrAlive, sign.Kind, sign.At-proof.Since,
+			)
 		}
 		r.Early = max(r.Early, sign.At-proof.Since)
 	}

@@ -84,9 +84,12 @@ func (b timed) PowerOff(ctx context.Context, same func(string) error) error {
 // method returns a Method for b that has passed its fence test.
 func method(name string, b *fake, now func() time.Duration) fence.Method {
 	m := core.Method{
-		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, Gap: 400 * time.Millisecond, Digest: "d", LastTest: core.TestResult{Digest: "d", At: 1},
+		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, Gap: 400 * time.Millisecond, Digest: "d",
+		LastTest: core.TestResult{Digest: "d", At: 1},
 	}
-	return fence.Method{Method: m, Fencer: fence.Power(timed{b, now}, m), QueryTimeout: 2 * time.Second, Timeout: 10 * time.Second}
+	return fence.Method{
+		Method: m, Fencer: fence.Power(timed{b, now}, m), QueryTimeout: 2 * time.Second, Timeout: 10 * time.Second,
+	}
 }
 
 func noSigns() []core.Sign { return nil }
@@ -110,7 +113,10 @@ func TestQueryProvesPowerOffAfterVerifyGap(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
 		got := set.Query(t.Context(), noSigns)
-		want := &core.Proof{Node: "n2", Method: "a", Kind: core.Power, Grade: core.Tested, Since: time.Hour, Lasted: 400 * time.Millisecond}
+		want := &core.Proof{
+			Node: "n2", Method: "a", Kind: core.Power, Grade: core.Tested, Since: time.Hour,
+			Lasted: 400 * time.Millisecond,
+		}
 		if diff := cmp.Diff(want, got.Proof); diff != "" {
 			t.Errorf("%+v (-want +got):\n%s", got.Results, diff)
 		}
@@ -141,7 +147,9 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 			method("slow", &fake{id: uuid, power: core.On, offAfter: 5 * time.Second}, now),
 			method("fast", &fake{id: uuid, power: core.On, offAfter: time.Second}, now))
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
-		want := map[string]string{"hangs": fence.ErrSuperseded.Error(), "slow": fence.ErrSuperseded.Error(), "fast": "proof"}
+		want := map[string]string{
+			"hangs": fence.ErrSuperseded.Error(), "slow": fence.ErrSuperseded.Error(), "fast": "proof",
+		}
 		if diff := cmp.Diff(want, reasons(got)); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}
@@ -158,9 +166,11 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 func TestMethodIgnoringItsDeadlineIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
-		set := fence.NewSet("n2", nil, now, method("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, ignoresContext: true}, now))
+		set := fence.NewSet("n2", nil, now,
+			method("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, ignoresContext: true}, now))
 		got := set.Query(t.Context(), noSigns)
-		if took := time.Since(start); got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrTimeout) || took > 2500*time.Millisecond {
+		if took := time.Since(start); got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrTimeout) ||
+			took > 2500*time.Millisecond {
 			t.Errorf("%+v after %v", got, took)
 		}
 		if again := set.Query(t.Context(), noSigns); !errors.Is(again.Results[0].Err, fence.ErrBusy) {
@@ -180,7 +190,8 @@ func TestHigherOrderMethodsRunAfterLowerOnesFail(t *testing.T) {
 		defer set.Close()
 		start := time.Now()
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
-		if got.Proof == nil || got.Proof.Method != "second" || time.Since(start) < 10*time.Second || time.Since(start) > 11*time.Second {
+		if got.Proof == nil || got.Proof.Method != "second" || time.Since(start) < 10*time.Second ||
+			time.Since(start) > 11*time.Second {
 			t.Errorf("%+v after %v", got, time.Since(start))
 		}
 		if got.Results[0].Method != "first" || !errors.Is(got.Results[0].Err, fence.ErrTimeout) {
@@ -198,7 +209,9 @@ func TestNodeRespondingDuringDelayIsNotFenced(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, m)
 		defer set.Close()
 		heard := now() + time.Second
-		got := set.Fence(t.Context(), now(), func() []core.Sign { return []core.Sign{{Kind: core.Heartbeat, At: heard}} }, nil)
+		got := set.Fence(t.Context(), now(), func() []core.Sign {
+			return []core.Sign{{Kind: core.Heartbeat, At: heard}}
+		}, nil)
 		if got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrNodeResponding) || b.commands != 0 {
 			t.Errorf("%+v, %d orders", got, b.commands)
 		}
@@ -224,7 +237,9 @@ func TestOtherMachinesBMCIsNeitherTrustedNorUsed(t *testing.T) {
 		b := &fake{id: other, power: core.Off}
 		set := fence.NewSet("n2", nil, now, method("stranger", b, now))
 		defer set.Close()
-		for _, got := range []fence.Outcome{set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil)} {
+		for _, got := range []fence.Outcome{
+			set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil),
+		} {
 			if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrWrongMachine) || b.commands != 0 {
 				t.Errorf("%+v, %d orders", got, b.commands)
 			}
@@ -240,7 +255,9 @@ func TestMethodWithFailedFenceTestIsNotQueried(t *testing.T) {
 		m.LastTest = core.TestResult{At: 1, Digest: "d", Failed: "device failure"}
 		set := fence.NewSet("n2", nil, now, m)
 		defer set.Close()
-		for _, got := range []fence.Outcome{set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil)} {
+		for _, got := range []fence.Outcome{
+			set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil),
+		} {
 			if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrTestFailed) || b.queries+b.commands != 0 {
 				t.Errorf("%+v", got)
 			}
@@ -309,7 +326,8 @@ func TestRaceContinuesAfterPartialProof(t *testing.T) {
 				Name: "ceph", Node: "n2", Kind: core.Storage, Timeout: 10 * time.Second,
 				Fencer: storage{after: time.Second, guests: []model.VMID{100}, now: now},
 			}
-			set := fence.NewSet("n2", c.guests, now, method("bmc", &fake{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
+			set := fence.NewSet("n2", c.guests, now,
+				method("bmc", &fake{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
 			got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 			if got.Proof == nil || got.Proof.Method != c.winner || len(got.Partial) != c.partial {
 				t.Errorf("%v: %+v", c.guests, got)
@@ -331,13 +349,28 @@ func TestFenceTests(t *testing.T) {
 		early    bool
 	}{
 		{name: "a node that is on", bmc: fake{id: uuid, power: core.On}, aliveFor: time.Hour},
-		{name: "a BMC that reports a running node as off", bmc: fake{id: uuid, power: core.Off}, aliveFor: time.Hour, failed: errBroken},
-		{name: "BMC of another machine", bmc: fake{id: other, power: core.On}, aliveFor: time.Hour, failed: core.ErrWrongMachine},
+		{
+			name: "a BMC that reports a running node as off", bmc: fake{id: uuid, power: core.Off}, aliveFor: time.Hour,
+			failed: errBroken,
+		},
+		{
+			name: "BMC of another machine", bmc: fake{id: other, power: core.On}, aliveFor: time.Hour,
+			failed: core.ErrWrongMachine,
+		},
 		{name: "a hung BMC", bmc: fake{id: uuid, power: core.On, delay: time.Hour}, failed: fence.ErrTimeout},
 		{name: "switched", bmc: fake{id: uuid, power: core.On, offAfter: 2 * s}, switching: true, aliveFor: 2 * s},
-		{name: "powered off, but reported early", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, aliveFor: 2 * s, early: true},
-		{name: "reported off, but keeps running", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, aliveFor: time.Hour, failed: core.ErrAlive},
-		{name: "does not power off", bmc: fake{id: uuid, power: core.On, offAfter: time.Hour}, switching: true, aliveFor: time.Hour, failed: fence.ErrTimeout},
+		{
+			name: "powered off, but reported early", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true,
+			aliveFor: 2 * s, early: true,
+		},
+		{
+			name: "reported off, but keeps running", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true,
+			aliveFor: time.Hour, failed: core.ErrAlive,
+		},
+		{
+			name: "does not power off", bmc: fake{id: uuid, power: core.On, offAfter: time.Hour}, switching: true,
+			aliveFor: time.Hour, failed: fence.ErrTimeout,
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			now, start := clock(time.Now()), time.Now()
@@ -354,7 +387,8 @@ func TestFenceTests(t *testing.T) {
 			}
 			got := set.Test(t.Context(), opts)[0]
 			passed := c.failed == nil
-			if (got.Failed == "") != passed || got.Switched != (c.switching && passed) || got.Refuted != (c.switching && !passed) || got.Digest != "d" || got.At != 7 {
+			if (got.Failed == "") != passed || got.Switched != (c.switching && passed) ||
+				got.Refuted != (c.switching && !passed) || got.Digest != "d" || got.At != 7 {
 				t.Errorf("%s: %+v", c.name, got)
 			}
 			if (got.Early > 0) != c.early {
@@ -371,12 +405,17 @@ func TestPowerOffTestStopsAfterFirstPowerOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b, failing := &fake{id: uuid, power: core.On}, &fake{id: other, power: core.On}
-		ceph := fence.Method{Name: "ceph", Node: "n2", Kind: core.Storage, Timeout: time.Second, Fencer: storage{now: now}}
-		set := fence.NewSet("n2", nil, now, method("stranger", failing, now), method("bmc", b, now), ceph, method("pdu", b, now))
+		ceph := fence.Method{
+			Name: "ceph", Node: "n2", Kind: core.Storage, Timeout: time.Second, Fencer: storage{now: now},
+		}
+		set := fence.NewSet("n2", nil, now, method("stranger", failing, now), method("bmc", b, now), ceph,
+			method("pdu", b, now))
 		defer set.Close()
 		try := func(names ...string) (out []string) {
 			b.offAt = time.Time{} // powered on again
-			opts := fence.TestOptions{At: 7, Signs: noSigns, Switch: func(context.Context) error { return nil }, Names: names}
+			opts := fence.TestOptions{
+				At: 7, Signs: noSigns, Switch: func(context.Context) error { return nil }, Names: names,
+			}
 			for _, r := range set.Test(t.Context(), opts) {
 				out = append(out, fmt.Sprint(r.Method, " ", r.Switched, " ", r.Failed == ""))
 			}
@@ -397,7 +436,9 @@ func TestPowerOffTestHonorsItsPrecheck(t *testing.T) {
 		b := &fake{id: uuid, power: core.On}
 		set := fence.NewSet("n2", nil, now, method("bmc", b, now))
 		defer set.Close()
-		got := set.Test(t.Context(), fence.TestOptions{At: 7, Signs: noSigns, Switch: func(context.Context) error { return errBroken }})
+		got := set.Test(t.Context(), fence.TestOptions{
+			At: 7, Signs: noSigns, Switch: func(context.Context) error { return errBroken },
+		})
 		if len(got) != 1 || got[0].Failed != errBroken.Error() || got[0].Switched || got[0].Refuted || b.commands != 0 {
 			t.Errorf("%+v, %d orders", got, b.commands)
 		}

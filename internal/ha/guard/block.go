@@ -24,7 +24,8 @@ func openBlocker(cgroupRoot string) (blocker, error) {
 		return nil, err
 	}
 	probe := sys.Cgroup(filepath.Join(filepath.Dir(GuestsDir(cgroupRoot)), "guard-probe"))
-	if err := errors.Join(probe.Create(), b.Block(string(probe)), b.Unblock(string(probe)), probe.Remove()); err != nil {
+	if err := errors.Join(probe.Create(), b.Block(string(probe)), b.Unblock(string(probe)),
+		probe.Remove()); err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
 	return b, nil

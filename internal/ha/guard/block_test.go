@@ -62,7 +62,9 @@ func startStorageClientIn(t *testing.T, group sys.Cgroup) *storageClient {
 		`exec 5<>/dev/tcp/127.0.0.1/"$0"; head -c 200000 /dev/zero >&5; echo; exec cat /dev/zero >&5`, port)
 	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(dir.Fd())}
 	raw := testutil.Value(l.SyscallConn())(t)
-	must(t, raw.Control(func(fd uintptr) { must(t, unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 32<<10)) }))
+	must(t, raw.Control(func(fd uintptr) {
+		must(t, unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 32<<10))
+	}))
 	out := testutil.Value(cmd.StdoutPipe())(t)
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() })

@@ -93,7 +93,8 @@ func (c *Client) call(ctx context.Context, req request) (response, error) {
 	if ctx.Err() != nil {
 		return response{}, fmt.Errorf("%s request to guard at %s: %w", req.Op, c.socket, ctx.Err())
 	}
-	return response{}, model.Errorf(model.ErrUnavailable, "the guard at %s is not responding: %v; start it with `sauh guard`", c.socket, err)
+	return response{}, model.Errorf(model.ErrUnavailable,
+		"the guard at %s is not responding: %v; start it with `sauh guard`", c.socket, err)
 }
 
 func (c *Client) exchange(ctx context.Context, req request) (response, error) {

@@ -115,7 +115,8 @@ func (c Config) validate() error {
 		return err
 	}
 	if _, err := os.Stat(filepath.Join(c.CgroupRoot, "cgroup.procs")); err != nil {
-		return model.Invalidf("cgroup-root", "%s is not a cgroup v2 hierarchy: mount one with `mount -t cgroup2 none %s`", c.CgroupRoot, c.CgroupRoot)
+		return model.Invalidf("cgroup-root",
+			"%s is not a cgroup v2 hierarchy: mount one with `mount -t cgroup2 none %s`", c.CgroupRoot, c.CgroupRoot)
 	}
 	return nil
 }

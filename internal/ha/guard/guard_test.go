@@ -170,7 +170,9 @@ func TestProtectRejectsInvalidRequests(t *testing.T) {
 
 func TestASecondGuardIsRefused(t *testing.T) {
 	r := startRig(t)
-	err := Run(t.Context(), Config{Socket: r.client.socket, CgroupRoot: r.root, Watchdog: NoWatchdog, Reset: func() error { return nil }})
+	err := Run(t.Context(), Config{
+		Socket: r.client.socket, CgroupRoot: r.root, Watchdog: NoWatchdog, Reset: func() error { return nil },
+	})
 	if !errors.Is(err, model.ErrExists) {
 		t.Errorf("a second guard: %v", err)
 	}
@@ -189,7 +191,11 @@ func TestGuardRefusesToRunWithoutPrerequisites(t *testing.T) {
 		want string
 	}{
 		{"busy watchdog", Config{CgroupRoot: root, Reset: noReset, open: open(held, 0)}, "held by another"},
-		{"watchdog timeout cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "it reports 1m0s"},
+		{
+			"watchdog timeout cannot be set",
+			Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)},
+			"it reports 1m0s",
+		},
 		{"no way to reset", Config{CgroupRoot: root}, "no reset method"},
 		{"no cgroups", Config{CgroupRoot: t.TempDir(), Reset: noReset}, "not a cgroup v2 hierarchy"},
 		{"invalid timings", Config{CgroupRoot: root, Reset: noReset, Params: lease.Params{Lease: 1}}, "greater than 0"},
@@ -213,7 +219,9 @@ func TestStatusReportsMissingWatchdog(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- Run(ctx, Config{Socket: socket, CgroupRoot: root, Watchdog: NoWatchdog, Reset: func() error { return nil }})
+		ended <- Run(ctx, Config{
+			Socket: socket, CgroupRoot: root, Watchdog: NoWatchdog, Reset: func() error { return nil },
+		})
 	}()
 	var s Status
 	testutil.Eventually(t, "the guard responds", func() (ok bool) {

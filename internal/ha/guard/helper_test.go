@@ -205,7 +205,8 @@ func (w *fakeWatchdog) count() int   { w.mu.Lock(); defer w.mu.Unlock(); return 
 // recorded counts the feedings whose time the guard has recorded.
 func (w *fakeWatchdog) recorded() int { w.mu.Lock(); defer w.mu.Unlock(); return w.stamped }
 
-// now is the guard's clock. If the test advanced it between a feeding and this reading, no further feeding would be due.
+// now is the guard's clock. If the test advanced it between a feeding and this reading, no further feeding would be
+// due.
 func (r *rig) now() time.Duration {
 	r.watchdog.mu.Lock()
 	defer r.watchdog.mu.Unlock()
@@ -252,7 +253,10 @@ type rig struct {
 
 func startRig(t *testing.T, changes ...func(*Config)) *rig {
 	t.Helper()
-	r := &rig{t: t, root: testRoot(t), watchdog: &fakeWatchdog{}, ended: make(chan error, 1), resets: make(chan struct{}, 100)}
+	r := &rig{
+		t: t, root: testRoot(t), watchdog: &fakeWatchdog{}, ended: make(chan error, 1),
+		resets: make(chan struct{}, 100),
+	}
 	r.clock = newClock(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stop = cancel

@@ -54,7 +54,8 @@ func Run(ctx context.Context, cfg Config) error {
 	go l.muter.run(srv.done) // not waited for, like the fence marker readers
 	if l.blocker, err = cfg.openBlocker(cfg.CgroupRoot); err != nil {
 		l.cannotBlock = err.Error()
-		l.log.Warn("cannot block guests' connections; guests on Ceph or NFS reset this node when its lease expires", "err", err)
+		l.log.Warn("cannot block guests' connections; guests on Ceph or NFS reset this node when its lease expires",
+			"err", err)
 	} else {
 		defer func() { _ = l.blocker.Close() }()
 		go l.dropUnresolved(srv.done) // not waited for, like the fence marker readers
@@ -66,7 +67,8 @@ func Run(ctx context.Context, cfg Config) error {
 	l.watchdog.init(cfg)
 	defer l.watchdog.close()
 	for _, g := range found {
-		l.log.Warn("found an HA-managed guest left by a previous guard; it stays frozen until the lease is renewed", "guest", g.Name, "epoch", g.Epoch)
+		l.log.Warn("found an HA-managed guest left by a previous guard; it stays frozen until the lease is renewed",
+			"guest", g.Name, "epoch", g.Epoch)
 	}
 	return l.run(ctx)
 }
@@ -255,7 +257,8 @@ func (l *loop) feed() error {
 		l.state = l.state.Retime(l.cfg.now(), p)
 		return nil
 	}
-	if l.profile.name == "" && l.cfg.Params == (lease.Params{}) && len(l.state.Groups()) == 0 && !l.watchdog.mayRetry() {
+	if l.profile.name == "" && l.cfg.Params == (lease.Params{}) && len(l.state.Groups()) == 0 &&
+		!l.watchdog.mayRetry() {
 		// The cluster may use the slow profile, which allows a device with a long minimum timeout. If it does not, the
 		// agent's requests fail with the reason.
 		if slow, _ := lease.GuardProfile(lease.ProfileSlow); l.switchTo(lease.ProfileSlow, slow) == nil {
@@ -354,7 +357,9 @@ func (l *loop) completeFences() {
 // handle carries out one request.
 func (l *loop) handle(c call) {
 	if c.req.NotAfterNS != 0 && int64(l.cfg.now()) > c.req.NotAfterNS {
-		c.reply <- errorResponse(model.Errorf(model.ErrUnavailable, "the request expired: the caller is no longer waiting"))
+		c.reply <- errorResponse(
+			model.Errorf(model.ErrUnavailable, "the request expired: the caller is no longer waiting"),
+		)
 		return
 	}
 	err := l.follow(c.req.Profile)

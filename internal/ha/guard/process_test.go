@@ -16,7 +16,9 @@ import (
 
 func newRoleConfig(t *testing.T) roleConfig {
 	t.Helper()
-	return roleConfig{Socket: filepath.Join(t.TempDir(), "g.sock"), CgroupRoot: testRoot(t), Epoch: 7, Clock: newClock(t)}
+	return roleConfig{
+		Socket: filepath.Join(t.TempDir(), "g.sock"), CgroupRoot: testRoot(t), Epoch: 7, Clock: newClock(t),
+	}
 }
 
 // suspend sends SIGSTOP to a child and waits until it has stopped.
@@ -88,7 +90,10 @@ func TestStoppedGuardHasNotFedPastDeadline(t *testing.T) {
 	must(t, c.Renew(t.Context(), 7, deadline))
 	must(t, c.Protect(t.Context(), testGroup("100", 7)))
 	startGuest(t, rc.CgroupRoot, "100")
-	testutil.Eventually(t, "the holder listens", func() bool { _, err := os.Stat(holderSocket(rc.Socket)); return err == nil })
+	testutil.Eventually(t, "the holder listens", func() bool {
+		_, err := os.Stat(holderSocket(rc.Socket))
+		return err == nil
+	})
 	for now := rc.Clock.now(); now < deadline-shortParams().FreezeMargin; now += 50 * time.Millisecond {
 		rc.Clock.set(t, now)
 		must(t, c.Renew(t.Context(), 7, deadline)) // extends nothing; the guard does what is due before it responds
@@ -114,7 +119,10 @@ func TestKilledGuardLeavesWatchdogOpenAndSuccessorFreezesGuests(t *testing.T) {
 	file, _ := startGuest(t, rc.CgroupRoot, "100")
 	must(t, os.MkdirAll(filepath.Join(GuestsDir(rc.CgroupRoot), "200"), 0o755))
 	free, _ := startGuest(t, rc.CgroupRoot, "200") // never protected
-	testutil.Eventually(t, "the holder listens", func() bool { _, err := os.Stat(holderSocket(rc.Socket)); return err == nil })
+	testutil.Eventually(t, "the holder listens", func() bool {
+		_, err := os.Stat(holderSocket(rc.Socket))
+		return err == nil
+	})
 
 	must(t, process.Kill())
 	_, _ = process.Wait()

@@ -106,7 +106,8 @@ func parseRequest(line []byte) (request, error) {
 			return request{}, model.Invalidf("name", "unprotect requires a group name")
 		}
 	default:
-		return request{}, model.Invalidf("op", "unknown operation %q: use renew, protect, unprotect, fence or status", req.Op)
+		return request{}, model.Invalidf("op", "unknown operation %q: use renew, protect, unprotect, fence or status",
+			req.Op)
 	}
 	return req, nil
 }

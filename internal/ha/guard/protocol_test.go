@@ -121,7 +121,8 @@ func TestRequestFloodDoesNotStarveGuard(t *testing.T) {
 func TestOnlyRootMayTalkToTheGuard(t *testing.T) {
 	r := startRig(t)
 	socket := r.client.socket
-	for dir := filepath.Dir(socket); strings.HasPrefix(dir, os.TempDir()) && dir != os.TempDir(); dir = filepath.Dir(dir) {
+	for dir := filepath.Dir(socket); strings.HasPrefix(dir, os.TempDir()) &&
+		dir != os.TempDir(); dir = filepath.Dir(dir) {
 		must(t, os.Chmod(dir, 0o755))
 	}
 	must(t, os.Chmod(socket, 0o666)) // leaves only the SO_PEERCRED check
@@ -155,7 +156,9 @@ func TestOnlyRootMayTalkToTheGuard(t *testing.T) {
 }
 
 func TestErrorsKeepTheirKindAcrossTheSocket(t *testing.T) {
-	for _, kind := range []error{model.ErrExists, model.ErrBusy, model.ErrUnavailable, model.ErrConflict, model.ErrInvalid} {
+	for _, kind := range []error{
+		model.ErrExists, model.ErrBusy, model.ErrUnavailable, model.ErrConflict, model.ErrInvalid,
+	} {
 		err := errorResponse(model.Errorf(kind, "a sentence")).err()
 		if !errors.Is(err, kind) || err.Error() != "a sentence" {
 			t.Errorf("%v came back as %v", kind, err)

@@ -43,7 +43,8 @@ func listen(ctx context.Context, path string, calls chan<- call) (*server, error
 	d := net.Dialer{Timeout: time.Second}
 	if conn, err := d.DialContext(ctx, "unix", path); err == nil {
 		_ = conn.Close()
-		return nil, model.Errorf(model.ErrExists, "another guard is listening on %s: only one guard can run per node", path)
+		return nil, model.Errorf(model.ErrExists, "another guard is listening on %s: only one guard can run per node",
+			path)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil { // the guard may be the first of the node's processes
 		return nil, fmt.Errorf("listen on %s: %w", path, err)

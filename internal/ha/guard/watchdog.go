@@ -108,7 +108,8 @@ func (d *watchdogManager) try(c candidate, p lease.Params) (lease.Params, error)
 	delete(d.unstoppable, c.path)
 	d.device, d.chosen = w, c
 	if w.CardReset() {
-		d.log.Warn("the last reboot was a watchdog reset: the previous guard hung, crashed or could not freeze a guest", "device", c.path)
+		d.log.Warn("the last reboot was a watchdog reset: the previous guard hung, crashed or could not freeze a guest",
+			"device", c.path)
 	}
 	d.startHolder()
 	return fitted, nil
@@ -155,7 +156,9 @@ func (d *watchdogManager) startHolder() {
 func (d *watchdogManager) weaknesses() []string {
 	switch {
 	case d.cfg.Watchdog == NoWatchdog:
-		return []string{"no watchdog: if the guard hangs or crashes, HA-managed guests keep running after the lease expires"}
+		return []string{
+			"no watchdog: if the guard hangs or crashes, HA-managed guests keep running after the lease expires",
+		}
 	case d.holderError != nil:
 		return []string{"cannot start the watchdog holder process: " + d.holderError.Error()}
 	case len(d.cfg.Holder) == 0:
@@ -228,7 +231,9 @@ func dismiss(socket string) bool {
 func Hold(socket string) error {
 	device := os.NewFile(3, "watchdog")
 	if _, err := device.Stat(); err != nil {
-		return errors.New("hold watchdog: file descriptor 3 is not an open watchdog; this command is for internal use by the guard")
+		return errors.New(
+			"hold watchdog: file descriptor 3 is not an open watchdog; this command is for internal use by the guard",
+		)
 	}
 	sys.IgnoreSignals()
 	if err := sys.NeverOOM(); err != nil {

@@ -125,7 +125,8 @@ func start(command []string, lock string) (_ *process, err error) {
 	}
 	held, err := sys.TryLockFile(lock)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, model.Errorf(model.ErrUnavailable, "a probe process started by a previous agent is still blocked (%s is locked)", lock)
+		return nil, model.Errorf(model.ErrUnavailable,
+			"a probe process started by a previous agent is still blocked (%s is locked)", lock)
 	} else if err != nil {
 		return nil, inconclusive("start the probe", err)
 	}

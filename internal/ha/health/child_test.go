@@ -122,7 +122,8 @@ func hang(t *testing.T, dir string) (fail func()) {
 	if err != nil {
 		t.Skipf("needs /dev/fuse: %v", err)
 	}
-	if err := unix.Mount("test", dir, "fuse", 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", fd)); err != nil {
+	if err := unix.Mount("test", dir, "fuse", 0,
+		fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", fd)); err != nil {
 		_ = unix.Close(fd)
 		t.Skipf("needs to mount: %v", err)
 	}
@@ -147,7 +148,8 @@ func TestHungStorageDoesNotBlockAgent(t *testing.T) {
 	// As after a restart of the agent, while the child still hangs.
 	other := child(t, dir, lock)
 	err := other.Probe(t.Context())
-	if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "still blocked") || other.running != nil {
+	if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "still blocked") ||
+		other.running != nil {
 		t.Errorf("a second process for one storage: %v", err)
 	}
 	fail()

@@ -19,8 +19,8 @@ type Follower interface {
 
 // Pinger pings a guest agent. *qga.Client implements it.
 type Pinger interface {
-	// Ping returns an error that wraps qga.ErrUnresponsive if the guest did not respond in time. Other errors imply nothing
-	// about the guest.
+	// Ping returns an error that wraps qga.ErrUnresponsive if the guest did not respond in time. Other errors imply
+	// nothing about the guest.
 	Ping(ctx context.Context) error
 }
 

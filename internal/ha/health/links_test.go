@@ -48,7 +48,9 @@ func TestBridgesListsNICsButNotTaps(t *testing.T) {
 
 	want := func(nic core.NIC) {
 		t.Helper()
-		wanted := map[string]core.Bridge{"vmbr0": {Exists: true, Up: true, NICs: []core.NIC{nic}}, "vmbr1": {Exists: true}, "vmbr2": {}}
+		wanted := map[string]core.Bridge{
+			"vmbr0": {Exists: true, Up: true, NICs: []core.NIC{nic}}, "vmbr1": {Exists: true}, "vmbr2": {},
+		}
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
 		for late := time.After(time.Minute); ; { // the operational state lags the carrier by up to a second

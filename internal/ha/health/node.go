@@ -376,7 +376,8 @@ func (n *Node) evaluate() {
 	}
 	sortFindings(next.Storages)
 	sortFindings(next.Networks)
-	changed := !slices.EqualFunc(next.Storages, n.state.Storages, sameName) || !slices.EqualFunc(next.Networks, n.state.Networks, sameName)
+	changed := !slices.EqualFunc(next.Storages, n.state.Storages, sameName) ||
+		!slices.EqualFunc(next.Networks, n.state.Networks, sameName)
 	n.state = next
 	n.mu.Unlock()
 	if changed {

@@ -33,7 +33,10 @@ type world struct {
 }
 
 func newWorld() *world {
-	return &world{result: map[string]error{}, hangs: map[string]bool{}, bridges: map[string]core.Bridge{}, probing: map[string]int{}, probes: map[string]int{}}
+	return &world{
+		result: map[string]error{}, hangs: map[string]bool{}, bridges: map[string]core.Bridge{},
+		probing: map[string]int{}, probes: map[string]int{},
+	}
 }
 
 func (w *world) do(f func()) {
@@ -278,7 +281,9 @@ func TestLinkLossIsReported(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		setCarrier := func(yes bool) {
 			w.do(func() {
-				w.bridges["vmbr0"] = core.Bridge{Exists: true, Up: true, NICs: []core.NIC{{Name: "eth0", Forwarding: yes, State: "down"}}}
+				w.bridges["vmbr0"] = core.Bridge{
+					Exists: true, Up: true, NICs: []core.NIC{{Name: "eth0", Forwarding: yes, State: "down"}},
+				}
 			})
 		}
 		setCarrier(true)

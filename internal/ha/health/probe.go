@@ -100,7 +100,9 @@ func ProbeDir(dir, name string) error {
 		return err
 	}
 	if !bytes.Equal(wrote, got) {
-		return &fs.PathError{Op: "read", Path: path, Err: errors.New("the data read back differs from the data written")}
+		return &fs.PathError{
+			Op: "read", Path: path, Err: errors.New("the data read back differs from the data written"),
+		}
 	}
 	return nil
 }

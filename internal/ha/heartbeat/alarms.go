@@ -46,7 +46,8 @@ func (b *Service) Acknowledge(id string) error {
 	all := b.Alarms()
 	rest := slices.DeleteFunc(slices.Clone(all), func(a Alarm) bool { return a.ID == id })
 	if len(rest) == len(all) {
-		return model.Errorf(model.ErrNotFound, "alarm %q does not exist on %s, or was already acknowledged", id, b.cfg.Node)
+		return model.Errorf(model.ErrNotFound, "alarm %q does not exist on %s, or was already acknowledged",
+			id, b.cfg.Node)
 	}
 	if err := saveAlarms(b.file, rest); err != nil {
 		return fmt.Errorf("acknowledge alarm %s: %w", id, err)

@@ -130,8 +130,9 @@ func cluster(t *testing.T, count int) []*node {
 	for _, m := range members {
 		n := &node{source: &source{members: members, keys: []heartbeat.Key{key(1)}}}
 		n.cfg = heartbeat.Config{
-			Node: m.Name, Boot: "boot of " + m.Name, Addrs: m.Addrs, Port: port, StateDir: filepath.Join(t.TempDir(), "state"),
-			Source: n.source, Log: slog.New(slog.DiscardHandler), OnAlarm: func(a heartbeat.Alarm) {
+			Node: m.Name, Boot: "boot of " + m.Name, Addrs: m.Addrs, Port: port,
+			StateDir: filepath.Join(t.TempDir(), "state"),
+			Source:   n.source, Log: slog.New(slog.DiscardHandler), OnAlarm: func(a heartbeat.Alarm) {
 				n.mu.Lock()
 				defer n.mu.Unlock()
 				n.alarms = append(n.alarms, a)
@@ -164,7 +165,8 @@ func TestDoubleRunIsReportedSavedAndAcknowledged(t *testing.T) {
 	}
 	n3 := nodes[2]
 	a := n3.reported()[0]
-	if a.VMID != 100 || a.Runs[0].Node != "n1" || a.Runs[1].Node != "n2" || a.Runs[1].Epoch != 3 || a.Runs[1].Revision != 7 || a.Observer != "n3" || a.At.IsZero() {
+	if a.VMID != 100 || a.Runs[0].Node != "n1" || a.Runs[1].Node != "n2" || a.Runs[1].Epoch != 3 ||
+		a.Runs[1].Revision != 7 || a.Observer != "n3" || a.At.IsZero() {
 		t.Errorf("alarm: %+v", a)
 	}
 	nodes[1].run(102)
@@ -231,7 +233,9 @@ func TestAlarmIsKeptIfSavingFails(t *testing.T) {
 	for _, n := range nodes {
 		n.run(100)
 	}
-	testutil.Eventually(t, "n1 reports the double run though it cannot write", func() bool { return len(n1.reported()) == 1 })
+	testutil.Eventually(t, "n1 reports the double run though it cannot write", func() bool {
+		return len(n1.reported()) == 1
+	})
 	nodes[1].run()
 	if err := n1.Acknowledge(n1.reported()[0].ID); err == nil || len(n1.Alarms()) != 1 {
 		t.Errorf("acknowledged with %v; %d alarms remain", err, len(n1.Alarms()))
@@ -266,9 +270,13 @@ func TestKeyRotationLosesNoHeartbeats(t *testing.T) {
 		}
 	}
 	nodes[1].setKeys(3)
-	testutil.Eventually(t, "n1 counts datagrams signed with an unknown key", func() bool { return nodes[0].Counters().UnknownKey > 0 })
+	testutil.Eventually(t, "n1 counts datagrams signed with an unknown key", func() bool {
+		return nodes[0].Counters().UnknownKey > 0
+	})
 	nodes[1].setKeys()
-	testutil.Eventually(t, "n2 reports that it has no key", func() bool { return strings.Contains(nodes[1].Networks()[0].Err, "the cluster key is missing") })
+	testutil.Eventually(t, "n2 reports that it has no key", func() bool {
+		return strings.Contains(nodes[1].Networks()[0].Err, "the cluster key is missing")
+	})
 }
 
 func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {
@@ -307,7 +315,8 @@ func TestBusyPortIsNamedInError(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	if _, err := heartbeat.Start(t.Context(), n.cfg); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), at) {
+	if _, err := heartbeat.Start(t.Context(), n.cfg); !errors.Is(err, model.ErrBusy) ||
+		!strings.Contains(err.Error(), at) {
 		t.Errorf("error %v, want it to report that %s is in use", err, at)
 	}
 	// The socket that could be opened was closed again.
@@ -328,7 +337,8 @@ func TestWrongConfigurationsAreRefused(t *testing.T) {
 	} {
 		cfg := cluster(t, 1)[0].cfg
 		invalidate(&cfg)
-		if _, err := heartbeat.Start(t.Context(), cfg); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), name+":") {
+		if _, err := heartbeat.Start(t.Context(), cfg); !errors.Is(err, model.ErrInvalid) ||
+			!strings.Contains(err.Error(), name+":") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -76,7 +76,8 @@ func (l *link) open(ctx context.Context, index int) error {
 	}}
 	pc, err := lc.ListenPacket(ctx, "udp", at.String())
 	if errors.Is(err, unix.EADDRINUSE) {
-		return model.Errorf(model.ErrBusy, "listen for heartbeats on %s/udp: the port is in use by another process, possibly a second agent: stop that process", at)
+		return model.Errorf(model.ErrBusy, "listen for heartbeats on %s/udp: the port is in use by another process, "+
+			"possibly a second agent: stop that process", at)
 	}
 	if err != nil {
 		return fmt.Errorf("listen for heartbeats on %s/udp: %w", at, err)

@@ -187,7 +187,8 @@ func TestNetworkFailureAndRecoveryAreDetected(t *testing.T) {
 	check(t, n2.ns.LinkDel(ring))
 	testutil.Eventually(t, "both nodes report that their address is gone", func() bool {
 		a, b := n1.ask(t).Networks[1], n2.ask(t).Networks[1]
-		return !a.Listening && !b.Listening && strings.Contains(a.Err, "no interface on this node has the address 10.9.2.1")
+		return !a.Listening && !b.Listening &&
+			strings.Contains(a.Err, "no interface on this node has the address 10.9.2.1")
 	})
 	cable(t, "ring2", 1, n1, n2)
 	testutil.Eventually(t, "n1 hears n2 on the new interface", func() bool {

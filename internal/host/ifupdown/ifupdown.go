@@ -58,7 +58,8 @@ func (s System) sources(from, pattern string, directory bool) ([]netconf.Source,
 	for _, path := range paths {
 		base := filepath.Base(path)
 		hidden := strings.HasPrefix(base, ".") && !strings.HasPrefix(filepath.Base(pattern), ".")
-		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || hidden || directory && strings.Contains(base, ".") {
+		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || hidden ||
+			directory && strings.Contains(base, ".") {
 			continue
 		}
 		text, err := os.ReadFile(path)
@@ -152,6 +153,6 @@ func (m Manager) Refusal() error {
 			"this node; run `apt install ifupdown2` on its console")
 	case NetworkManager, Networkd, Netplan:
 	}
-	return model.Errorf(model.ErrUnavailable, "%s manages the network interfaces of this node; configure them there, or "+
-		"define them in /etc/network/interfaces, install ifupdown2 and disable %s", m, m)
+	return model.Errorf(model.ErrUnavailable, "%s manages the network interfaces of this node; configure them there, "+
+		"or define them in /etc/network/interfaces, install ifupdown2 and disable %s", m, m)
 }

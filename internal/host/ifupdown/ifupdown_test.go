@@ -44,7 +44,8 @@ func TestTheCheckAcceptsWrongAndOldWarnings(t *testing.T) {
 	} {
 		s, c := system(t, script)
 		c = testutil.Value(s.Parse(c.String() + "\niface new\n"))(t)
-		if err := s.Check(t.Context(), c); (err == nil) != (want == "") || err != nil && !strings.HasSuffix(err.Error(), want) {
+		if err := s.Check(t.Context(), c); (err == nil) != (want == "") ||
+			err != nil && !strings.HasSuffix(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", script, err, want)
 		}
 	}

@@ -14,10 +14,12 @@ func TestReadFindsTheFilterInEffect(t *testing.T) {
 		main, local string
 		want        State
 	}{
-		"no LVM":    {"", "", State{}},
-		"stock":     {stock, "local {\n}\n", State{Installed: true}},
-		"added":     {stock, "local {\n}\n" + Section, State{true, LocalFile, true}},
-		"allowlist": {"devices { global_filter = [ \"a|^/dev/sd[a-c]|\", # ]\n \"r/.*/\" ] }", "", State{true, mainFile, true}},
+		"no LVM": {"", "", State{}},
+		"stock":  {stock, "local {\n}\n", State{Installed: true}},
+		"added":  {stock, "local {\n}\n" + Section, State{true, LocalFile, true}},
+		"allowlist": {
+			"devices { global_filter = [ \"a|^/dev/sd[a-c]|\", # ]\n \"r/.*/\" ] }", "", State{true, mainFile, true},
+		},
 		"only ZFS":  {`devices { global_filter = "r|/dev/zd.*|" dir = "r|rbd|" }`, "", State{true, mainFile, false}},
 		"accepted":  {`devices { global_filter = [ "a|.*|", ` + Rules + ` ] }`, "", State{true, mainFile, false}},
 		"overruled": {Section, `devices/global_filter = [ "r|cdrom|" ]`, State{true, LocalFile, false}},

@@ -55,11 +55,17 @@ func TestDialerUsesFirstRespondingAddress(t *testing.T) {
 		want  string
 		after time.Duration
 	}{
-		"the first responds":             {map[string]answer{"a": {}, "b": {}}, "a", 0},
-		"the first is dead":              {map[string]answer{"a": {after: -1}, "b": {}}, "b", 200 * time.Millisecond},
-		"the first refuses":              {map[string]answer{"a": {err: refused}, "b": {}}, "b", 0},
-		"the first is slow":              {map[string]answer{"a": {after: 250 * time.Millisecond}, "b": {after: -1}}, "a", 250 * time.Millisecond},
-		"the second overtakes the first": {map[string]answer{"a": {after: 900 * time.Millisecond}, "b": {after: 100 * time.Millisecond}}, "b", 900 * time.Millisecond},
+		"the first responds": {map[string]answer{"a": {}, "b": {}}, "a", 0},
+		"the first is dead":  {map[string]answer{"a": {after: -1}, "b": {}}, "b", 200 * time.Millisecond},
+		"the first refuses":  {map[string]answer{"a": {err: refused}, "b": {}}, "b", 0},
+		"the first is slow": {
+			map[string]answer{"a": {after: 250 * time.Millisecond}, "b": {after: -1}}, "a", 250 * time.Millisecond,
+		},
+		"the second overtakes the first": {
+			map[string]answer{"a": {after: 900 * time.Millisecond}, "b": {after: 100 * time.Millisecond}},
+			"b",
+			900 * time.Millisecond,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -84,7 +90,8 @@ func TestDialerUsesFirstRespondingAddress(t *testing.T) {
 
 func TestDialerReportsEachAddressesError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := fakeDial(map[string]answer{"a": {err: errors.New("a is off")}, "b": {err: errors.New("b is off")}}, new([]*fakeConn))
+		d := fakeDial(map[string]answer{"a": {err: errors.New("a is off")}, "b": {err: errors.New("b is off")}},
+			new([]*fakeConn))
 		_, err := d.DialAny(t.Context(), "tcp", []string{"a", "b"})
 		if !errors.Is(err, model.ErrUnavailable) || err.Error() != "connect: a is off\nb is off" {
 			t.Errorf("error %v, want both reasons as ErrUnavailable", err)
@@ -101,7 +108,8 @@ func TestDialerEndsWithItsContext(t *testing.T) {
 		defer cancel()
 		d := fakeDial(map[string]answer{"a": {after: -1}, "b": {after: -1}}, new([]*fakeConn))
 		start := time.Now()
-		if _, err := d.DialAny(ctx, "tcp", []string{"a", "b"}); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != time.Second {
+		if _, err := d.DialAny(ctx, "tcp", []string{"a", "b"}); !errors.Is(err, context.DeadlineExceeded) ||
+			time.Since(start) != time.Second {
 			t.Errorf("error %v after %v, want the deadline's after 1s", err, time.Since(start))
 		}
 	})

@@ -66,7 +66,9 @@ func findDuplicate(ctx context.Context, addr netip.Addr) (net.HardwareAddr, erro
 			}
 			hw := replySender(frame[:n], addr)
 			// Linux replies for its addresses on every interface, so ignore this machine's other ones.
-			if hw != nil && !slices.ContainsFunc(own, func(x net.Interface) bool { return slices.Equal(x.HardwareAddr, hw) }) {
+			if hw != nil && !slices.ContainsFunc(own, func(x net.Interface) bool {
+				return slices.Equal(x.HardwareAddr, hw)
+			}) {
 				return hw, nil
 			}
 		}

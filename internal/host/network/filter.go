@@ -170,7 +170,8 @@ func (f *Filter) track(ctx context.Context, guests []firewall.Guest) error {
 		f.tracking = &t
 	}
 	// A guest that migrates back continues connections of which this node has an outdated state.
-	if err := enableSysctl("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"); err != nil || *f.tracking == firewall.InBridge {
+	if err := enableSysctl("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"); err != nil ||
+		*f.tracking == firewall.InBridge {
 		return err
 	}
 	return enableBridgeNetfilter(ctx, guests)
@@ -178,7 +179,8 @@ func (f *Filter) track(ctx context.Context, guests []firewall.Guest) error {
 
 // enableSysctl sets a kernel setting to 1, if it exists.
 func enableSysctl(path string) error {
-	if now, err := os.ReadFile(path); errors.Is(err, fs.ErrNotExist) || err == nil && strings.TrimSpace(string(now)) == "1" {
+	if now, err := os.ReadFile(path); errors.Is(err, fs.ErrNotExist) ||
+		err == nil && strings.TrimSpace(string(now)) == "1" {
 		return nil
 	}
 	return os.WriteFile(path, []byte("1"), 0)
@@ -210,7 +212,8 @@ func tracking(ctx context.Context) (firewall.Tracking, error) {
 		return firewall.InBridge, nil
 	}
 	if _, err := os.Stat(bridgeSettings + "bridge-nf-call-iptables"); err != nil {
-		return 0, model.Errorf(model.ErrUnavailable, "the kernel does not support connection tracking on bridges: load the nf_conntrack_bridge module")
+		return 0, model.Errorf(model.ErrUnavailable,
+			"the kernel does not support connection tracking on bridges: load the nf_conntrack_bridge module")
 	}
 	return firewall.ByMark, nil
 }

@@ -168,11 +168,13 @@ func newLab(t *testing.T) *lab {
 		t.Skipf("needs a kernel with nftables for bridges: %s", out)
 	}
 	addBridge(t)
-	if err := os.WriteFile(bridgeSettings+"bridge-nf-call-iptables", []byte("0"), 0); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.WriteFile(bridgeSettings+"bridge-nf-call-iptables", []byte("0"), 0); err != nil &&
+		!errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err) // as on a node that enables it for no other bridge
 	}
 	r := &lab{
-		t: t, guest: plug(t, "tap100i0", "bc:24:11:00:00:01", "10.0.0.1"), other: plug(t, "eth9", "02:00:00:00:00:02", "10.0.0.2"),
+		t: t, guest: plug(t, "tap100i0", "bc:24:11:00:00:01", "10.0.0.1"),
+		other: plug(t, "eth9", "02:00:00:00:00:02", "10.0.0.2"),
 		plain: plug(t, "tap101i0", "bc:24:11:00:00:03", "10.0.0.3"),
 	}
 	for _, b := range []*box{r.guest, r.other, r.plain} {

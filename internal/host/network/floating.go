@@ -101,7 +101,8 @@ func FindNeighbor(ctx context.Context, iface string, addr netip.Addr) (net.Hardw
 	if err := netlink.NeighSet(&entry); err != nil {
 		return nil, fmt.Errorf("look for %s on %s: %w", addr, iface, err)
 	}
-	for end := time.Now().Add(neighborTimeout); time.Now().Before(end) && ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(neighborTimeout); time.Now().Before(end) &&
+		ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
 		all, _ := netlink.NeighList(entry.LinkIndex, entry.Family) // an interrupted list is read again
 		for _, n := range all {
 			if n.IP.Equal(entry.IP) && n.State&(unix.NUD_REACHABLE|unix.NUD_STALE|unix.NUD_DELAY) != 0 {

@@ -37,7 +37,8 @@ const (
 // setGate replaces a tap's gate with the one that t needs, or removes it.
 func setGate(tap netlink.Link, t Tap) error {
 	hooks := &netlink.Clsact{
-		LinkIndex: tap.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT}
+		LinkIndex: tap.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
+	}
 	if t.Tag == 0 && t.Trunks == nil && t.BytesPerSecond == 0 {
 		if err := netlink.QdiscDel(hooks); err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) {
 			return fmt.Errorf("remove VLAN and rate limit filter: %w", err)
@@ -56,16 +57,21 @@ func setGate(tap netlink.Link, t Tap) error {
 }
 
 func gateError(err error) error {
-	return model.Errorf(model.ErrUnavailable, "this node's kernel does not support VLAN filtering or rate limits: the sch_ingress and cls_bpf modules are required (%v)", err)
+	return model.Errorf(model.ErrUnavailable, "this node's kernel does not support VLAN filtering or rate limits: "+
+		"the sch_ingress and cls_bpf modules are required (%v)", err)
 }
 
 func install(tap netlink.Link, t Tap, d direction) error {
-	bucket, err := ebpf.NewMap(&ebpf.MapSpec{Name: "bucket", Type: ebpf.Array, KeySize: 4, ValueSize: 16, MaxEntries: 1})
+	bucket, err := ebpf.NewMap(&ebpf.MapSpec{
+		Name: "bucket", Type: ebpf.Array, KeySize: 4, ValueSize: 16, MaxEntries: 1,
+	})
 	if err != nil {
 		return err
 	}
 	defer func() { _ = bucket.Close() }()
-	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: "gate", Type: ebpf.SchedCLS, Instructions: gate(t, d, bucket.FD())})
+	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Name: "gate", Type: ebpf.SchedCLS, Instructions: gate(t, d, bucket.FD()),
+	})
 	if err != nil {
 		return err
 	}

@@ -61,7 +61,8 @@ func WithTunnels(ctx context.Context) ([]Interface, error) {
 		}
 	}
 	for _, l := range links {
-		if i, master := out[l.Attrs().Index], out[l.Attrs().MasterIndex]; i != nil && i.Kind != unknownKind && master != nil {
+		if i, master := out[l.Attrs().Index], out[l.Attrs().MasterIndex]; i != nil && i.Kind != unknownKind &&
+			master != nil {
 			master.Ports = append(master.Ports, i.Name)
 		}
 	}
@@ -131,7 +132,8 @@ func addAddresses(to map[int]*Interface) error {
 		}
 		gateway, ok := netip.AddrFromSlice(r.Gw)
 		gateway = gateway.Unmap()
-		if i == nil || !isDefault || !ok || slices.ContainsFunc(i.Gateways, func(g netip.Addr) bool { return g.Is4() == gateway.Is4() }) {
+		if i == nil || !isDefault || !ok ||
+			slices.ContainsFunc(i.Gateways, func(g netip.Addr) bool { return g.Is4() == gateway.Is4() }) {
 			continue
 		}
 		i.Gateways = append(i.Gateways, gateway)

@@ -31,7 +31,8 @@ func TestInterfacesExcludeGuestDevices(t *testing.T) {
 		{Name: "eth1", Kind: "eth", MTU: 1500},
 		{
 			Name: "vmbr0", Kind: "bridge", Up: true, MTU: 1500, Ports: []string{"eth0"},
-			Addresses: []netip.Prefix{netip.MustParsePrefix("192.0.2.11/24")}, Gateways: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+			Addresses: []netip.Prefix{netip.MustParsePrefix("192.0.2.11/24")},
+			Gateways:  []netip.Addr{netip.MustParseAddr("192.0.2.1")},
 		},
 	}
 	if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Prefix{}, netip.Addr{})); diff != "" {
@@ -44,7 +45,9 @@ func TestAVLANNamesItsParentAndABondItsMode(t *testing.T) {
 	names := map[int]string{1: "eno1"}
 	vlan := describe(&netlink.Vlan{Name: "eno1.7", ParentIndex: 1, VlanId: 7}, names)
 	bond := describe(&netlink.Bond{Name: "bond0", Mode: netlink.BOND_MODE_802_3AD}, names)
-	want := []*Interface{{Name: "eno1.7", Kind: "vlan", Tag: 7, Parent: "eno1"}, {Name: "bond0", Kind: "bond", Mode: "802.3ad"}}
+	want := []*Interface{
+		{Name: "eno1.7", Kind: "vlan", Tag: 7, Parent: "eno1"}, {Name: "bond0", Kind: "bond", Mode: "802.3ad"},
+	}
 	if diff := cmp.Diff(want, []*Interface{vlan, bond}); diff != "" {
 		t.Error(diff)
 	}
@@ -53,7 +56,8 @@ func TestAVLANNamesItsParentAndABondItsMode(t *testing.T) {
 func TestOtherKindsAreUnknownAndTapsAreLeftOut(t *testing.T) {
 	dummy := describe(&netlink.Dummy{Name: "dummy0", Flags: net.FlagUp}, nil)
 	tap := describe(&netlink.Tuntap{Name: "tap100i0"}, nil)
-	if diff := cmp.Diff([]*Interface{{Name: "dummy0", Kind: "unknown", Up: true}, nil}, []*Interface{dummy, tap}); diff != "" {
+	if diff := cmp.Diff([]*Interface{{Name: "dummy0", Kind: "unknown", Up: true}, nil},
+		[]*Interface{dummy, tap}); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -38,7 +38,9 @@ func TestClosingAListenerFreesItsPortAlthoughAChildHasTheSocket(t *testing.T) {
 		ln := testutil.Value(listen(t.Context(), "127.0.0.1:0"))(t)
 		var inherited int // as between a child's fork and its exec
 		raw := testutil.Value(ln.(syscall.Conn).SyscallConn())(t)
-		must(t, raw.Control(func(fd uintptr) { inherited = testutil.Value(unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0))(t) }))
+		must(t, raw.Control(func(fd uintptr) {
+			inherited = testutil.Value(unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0))(t)
+		}))
 		accepted := make(chan error)
 		go func() { _, err := ln.Accept(); accepted <- err }()
 		must(t, ln.Close())

@@ -58,7 +58,8 @@ func must(t *testing.T, err error) {
 func addBridge(t *testing.T) {
 	t.Helper()
 	for _, command := range []string{"add vmbr0 type bridge forward_delay 0", "set vmbr0 up"} {
-		if out, err := exec.CommandContext(t.Context(), "ip", append([]string{"link"}, strings.Fields(command)...)...).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(t.Context(), "ip", append([]string{"link"}, strings.Fields(command)...)...).
+			CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
@@ -73,7 +74,8 @@ func TestEnsureTapAttachesToBridgeAndIsIdempotent(t *testing.T) {
 	}
 	tap, bridge := link(t, "tap100i0").Attrs(), link(t, "vmbr0").Attrs()
 	if tap.MasterIndex != bridge.Index || tap.MTU != 1400 || tap.RawFlags&1 == 0 {
-		t.Errorf("tap: master %d, MTU %d, flags %x; want %d, 1400 and up", tap.MasterIndex, tap.MTU, tap.RawFlags, bridge.Index)
+		t.Errorf("tap: master %d, MTU %d, flags %x; want %d, 1400 and up", tap.MasterIndex, tap.MTU, tap.RawFlags,
+			bridge.Index)
 	}
 	if got := tap.HardwareAddr[0]; got != 0xfe {
 		t.Errorf("the tap's address begins with %02x, want fe", got)
@@ -242,7 +244,9 @@ func TestEnableMultipathIsIdempotent(t *testing.T) {
 	if timeout, err := os.ReadFile(blackholeFile); err == nil && string(timeout) != "0\n" {
 		t.Errorf("an outage would turn multipath TCP off for %q seconds", timeout)
 	}
-	if err := EnableMultipath(t.Context(), []netip.Addr{netip.MustParseAddr("10.9.3.1")}); !errors.Is(err, errNoInterface) {
+	if err := EnableMultipath(t.Context(), []netip.Addr{
+		netip.MustParseAddr("10.9.3.1"),
+	}); !errors.Is(err, errNoInterface) {
 		t.Errorf("an address that no interface has: error %v, want errNoInterface", err)
 	}
 }

@@ -129,8 +129,10 @@ func TestLoggedPacketsNameTheirGuestOrNode(t *testing.T) {
 	})
 	defer func() { stop(); <-done }()
 	for want, send := range map[string]traffic{
-		`^100 6 tap100i0-IN .* policy DROP: IN=tap100i0 SRC=10.0.0.2 DST=10.0.0.1 LEN=\d+ PROTO=TCP SPT=\d+ DPT=22$`: r.other.reaches(r.guest, 22),
-		`^100 4 tap100i0-OUT .* DROP: OUT=tap100i0 SRC=10.0.0.1 DST=10.0.0.2 .* DPT=80$`:                             r.guest.reaches(r.other, 80),
+		`^100 6 tap100i0-IN .* policy DROP: IN=tap100i0 SRC=10.0.0.2 DST=10.0.0.1 LEN=\d+ PROTO=TCP SPT=\d+ ` +
+			`DPT=22$`: r.other.reaches(r.guest, 22),
+		`^100 4 tap100i0-OUT .* DROP: OUT=tap100i0 SRC=10.0.0.1 DST=10.0.0.2 .* ` +
+			`DPT=80$`: r.guest.reaches(r.other, 80),
 		`^0 3 host-IN .* DROP: IN=vmbr0 SRC=10.0.0.2 DST=10.0.0.9 LEN=84 PROTO=ICMP TYPE=8 CODE=0$`: r.other.pings(&box{
 			t: t, ip: node.ip, work: r.other.work, // the node's thread is busy reading the log
 		}),

@@ -51,7 +51,8 @@ func TestEchoDetectsPathMTU(t *testing.T) {
 			t.Errorf("%d bytes: %s, %v", size, took, err)
 		}
 	}
-	if _, err := Echo(testutil.Context(t, 300*time.Millisecond), from, to, 1500); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := Echo(testutil.Context(t, 300*time.Millisecond), from, to,
+		1500); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("larger than the remote MTU: %v", err)
 	}
 	if _, err := Echo(testutil.Context(t, time.Minute), from, to, 1501); !errors.Is(err, unix.EMSGSIZE) {

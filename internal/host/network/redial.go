@@ -27,7 +27,8 @@ const (
 // Redialer dials connections and reports those that should be replaced because they have only one path.
 type Redialer struct {
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// TLS secures trial connections, because peers log every failed handshake. Without a ServerName, the address is used.
+	// TLS secures trial connections, because peers log every failed handshake. Without a ServerName, the address is
+	// used.
 	TLS *tls.Config
 	// Replace is called for a connection that has one path, or has fallen back to plain TCP, when a new one would get
 	// two. It is called again from time to time until the connection is closed.

@@ -30,7 +30,9 @@ func TestAConnectionIsReplacedOnlyWhenANewOneGetsASecondPath(t *testing.T) {
 				dials.Add(1)
 				near, far := net.Pipe()
 				go func() {
-					_, _ = io.Copy(io.Discard, tls.Server(far, &tls.Config{Certificates: server.TLS.Certificates, SessionTicketsDisabled: true}))
+					_, _ = io.Copy(io.Discard, tls.Server(far, &tls.Config{
+						Certificates: server.TLS.Certificates, SessionTicketsDisabled: true,
+					}))
 				}()
 				return pipeWithPaths{near, int(networks.Load())}, nil
 			},

@@ -80,7 +80,8 @@ func removeLink(link netlink.Link) error {
 	for _, port := range all {
 		if link.Type() == "bridge" && port.Attrs().MasterIndex == link.Attrs().Index {
 			// The file is missing on a node without IPv6.
-			_ = os.WriteFile(filepath.Join("/proc/sys/net/ipv6/conf", port.Attrs().Name, "disable_ipv6"), []byte("0"), 0)
+			_ = os.WriteFile(filepath.Join("/proc/sys/net/ipv6/conf", port.Attrs().Name, "disable_ipv6"), []byte("0"),
+				0)
 		}
 	}
 	return nil

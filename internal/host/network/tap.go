@@ -96,7 +96,8 @@ func findOrAddTap(ctx context.Context, t Tap) (netlink.Link, error) {
 	if err != nil {
 		return nil, err
 	}
-	if old, ok := tap.(*netlink.Tuntap); ok && (old.Owner != t.Owner || (old.Flags&netlink.TUNTAP_MULTI_QUEUE != 0) != t.MultiQueue) {
+	if old, ok := tap.(*netlink.Tuntap); ok &&
+		(old.Owner != t.Owner || (old.Flags&netlink.TUNTAP_MULTI_QUEUE != 0) != t.MultiQueue) {
 		if err := RemoveTap(ctx, t.Name); err != nil {
 			return nil, err
 		}
@@ -119,7 +120,10 @@ func findOrAddTap(ctx context.Context, t Tap) (netlink.Link, error) {
 func addTap(t Tap) error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = t.Name
-	tap := &netlink.Tuntap{LinkAttrs: attrs, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR, Owner: t.Owner, Group: t.Owner}
+	tap := &netlink.Tuntap{
+		LinkAttrs: attrs, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
+		Owner: t.Owner, Group: t.Owner,
+	}
 	if t.MultiQueue {
 		tap.Flags |= netlink.TUNTAP_MULTI_QUEUE
 	}

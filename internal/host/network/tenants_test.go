@@ -68,7 +68,8 @@ func tcp(from, to string, flags byte) []byte {
 // icmpError is an ICMP error about a packet, addressed to its sender.
 func icmpError(from string, about []byte) []byte {
 	to, _ := netip.AddrFromSlice(about[12:16])
-	return ipPacket(netip.MustParseAddr(from), to, unix.IPPROTO_ICMP, append([]byte{3, 3, 0, 0, 0, 0, 0, 0}, about...), 2)
+	return ipPacket(netip.MustParseAddr(from), to, unix.IPPROTO_ICMP, append([]byte{3, 3, 0, 0, 0, 0, 0, 0}, about...),
+		2)
 }
 
 func bigEndian(n uint16) uint16 {
@@ -168,7 +169,8 @@ func TestTwoFilteredGuestsEachApplyTheirOwnRules(t *testing.T) {
 	r.filter = Filter{}
 	r.setBoth(closed, closed)
 	r.want("the connection after a restart of the agent", answers(c), true)
-	r.want("a stray packet after the restart", r.other.delivers(r.guest, guestMAC, tcp("10.0.0.2:1", "10.0.0.1:2", ack)), false)
+	r.want("a stray packet after the restart",
+		r.other.delivers(r.guest, guestMAC, tcp("10.0.0.2:1", "10.0.0.1:2", ack)), false)
 }
 
 func TestANewGuestDoesNotInheritConnections(t *testing.T) {
@@ -222,7 +224,8 @@ func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
 	}
 	defer service.Close()
 	run(t, "link set vmbr0 type bridge nf_call_iptables 1")
-	must(t, new(NodeFilter).Set(t.Context(), parsed(t, firewall.OfCluster, enabled+"[RULES]\nIN ACCEPT -p udp -sport 1\n"),
+	must(t, new(NodeFilter).Set(t.Context(),
+		parsed(t, firewall.OfCluster, enabled+"[RULES]\nIN ACCEPT -p udp -sport 1\n"),
 		firewall.Node{}))
 	reaches := func(mac, from string) traffic {
 		return func(timeout time.Duration) bool {
@@ -288,7 +291,8 @@ func TestIPFilterDropsNeighborAdvertisementsForOtherAddresses(t *testing.T) {
 	r.want("without ipfilter", advertises("fd00::2"), true)
 	r.set(enabled, enabled+"[IPSET ipfilter-net0]\n10.0.0.1\nfd00::1\n2001:db8:1::/64\n")
 	for target, want := range map[string]bool{
-		linkLocal: true, "fd00::1": true, "2001:db8:1::ffff": true, "fd00::2": false, "2001:db8:2::1": false, "fe80::1": false,
+		linkLocal: true, "fd00::1": true, "2001:db8:1::ffff": true, "fd00::2": false, "2001:db8:2::1": false,
+		"fe80::1": false,
 	} {
 		r.want(target, advertises(target), want)
 	}

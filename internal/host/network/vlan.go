@@ -43,7 +43,8 @@ func portVLANs(t Tap) []portVLAN {
 
 // setPortVLANs gives a port the VLANs of its NIC and removes all others.
 func setPortVLANs(port netlink.Link, t Tap) error {
-	if err := netlink.BridgeVlanDelRange(port, 1, maxVLAN, false, false, false, false); err != nil && !errors.Is(err, unix.ENOENT) {
+	if err := netlink.BridgeVlanDelRange(port, 1, maxVLAN, false, false, false, false); err != nil &&
+		!errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("remove port from its VLANs: %w", err)
 	}
 	for _, v := range portVLANs(t) {

@@ -166,8 +166,14 @@ func TestPortVLANsMatchNIC(t *testing.T) {
 	}{
 		"no VLAN option": {Tap{}, []portVLAN{{Range{1, 1}, true}, {Range{2, 4094}, false}}},
 		"a tag":          {Tap{Tag: 5}, []portVLAN{{Range{5, 5}, true}}},
-		"trunks":         {Tap{Trunks: []Range{{2, 2}, {10, 20}}}, []portVLAN{{Range{1, 1}, true}, {Range{2, 2}, false}, {Range{10, 20}, false}}},
-		"both, crossing": {Tap{Tag: 5, Trunks: []Range{{4, 6}}}, []portVLAN{{Range{5, 5}, true}, {Range{4, 4}, false}, {Range{6, 6}, false}}},
+		"trunks": {
+			Tap{Trunks: []Range{{2, 2}, {10, 20}}},
+			[]portVLAN{{Range{1, 1}, true}, {Range{2, 2}, false}, {Range{10, 20}, false}},
+		},
+		"both, crossing": {
+			Tap{Tag: 5, Trunks: []Range{{4, 6}}},
+			[]portVLAN{{Range{5, 5}, true}, {Range{4, 4}, false}, {Range{6, 6}, false}},
+		},
 	} {
 		if diff := cmp.Diff(c.want, portVLANs(c.tap), cmp.AllowUnexported(portVLAN{})); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)

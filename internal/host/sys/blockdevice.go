@@ -34,7 +34,8 @@ const blkZName = 0x8100127d
 // ZvolName returns the volume name of an OpenZFS block device, or errors.ErrUnsupported for any other file.
 func ZvolName(f *os.File) (string, error) {
 	var name [256]byte
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), blkZName, uintptr(unsafe.Pointer(&name))); errno == unix.ENOTTY || errno == unix.EINVAL {
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), blkZName,
+		uintptr(unsafe.Pointer(&name))); errno == unix.ENOTTY || errno == unix.EINVAL {
 		return "", fmt.Errorf("%s is not a zvol: %w", f.Name(), errors.ErrUnsupported)
 	} else if errno != 0 {
 		return "", fmt.Errorf("read zvol name of %s: %w", f.Name(), errno)

@@ -21,17 +21,20 @@ func TestOpenDiskRetriesWhileOpenZFSIsBusy(t *testing.T) {
 				return os.Stdin, nil
 			}
 		}
-		if f, err := retryOpen(t.Context(), busy(3*time.Second)); err != nil || f == nil || time.Since(began) > 4*time.Second {
+		if f, err := retryOpen(t.Context(), busy(3*time.Second)); err != nil || f == nil ||
+			time.Since(began) > 4*time.Second {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began = time.Now()
-		if _, err := retryOpen(ctx, busy(time.Hour)); !errors.Is(err, syscall.ETIMEDOUT) || time.Since(began) > 2*time.Second {
+		if _, err := retryOpen(ctx, busy(time.Hour)); !errors.Is(err, syscall.ETIMEDOUT) ||
+			time.Since(began) > 2*time.Second {
 			t.Errorf("a start that is over waited for %v: %v", time.Since(began), err)
 		}
 		began = time.Now()
-		if _, err := retryOpen(t.Context(), busy(time.Hour)); !errors.Is(err, syscall.ETIMEDOUT) || time.Since(began) > time.Minute {
+		if _, err := retryOpen(t.Context(), busy(time.Hour)); !errors.Is(err, syscall.ETIMEDOUT) ||
+			time.Since(began) > time.Minute {
 			t.Errorf("it was waited for %v: %v", time.Since(began), err)
 		}
 	})

@@ -170,7 +170,8 @@ func (c Cgroup) SetCPUWeight(weight int) error { return c.write("cpu.weight", st
 // LimitMemory sets memory.high, above which the kernel throttles the cgroup and reclaims its memory, and memory.max,
 // above which it kills its processes. Both are in bytes.
 func (c Cgroup) LimitMemory(high, limit int64) error {
-	return errors.Join(c.write("memory.max", strconv.FormatInt(limit, 10)), c.write("memory.high", strconv.FormatInt(high, 10)))
+	return errors.Join(c.write("memory.max", strconv.FormatInt(limit, 10)),
+		c.write("memory.high", strconv.FormatInt(high, 10)))
 }
 
 func (c Cgroup) write(file, value string) error {
@@ -209,7 +210,9 @@ func (c Cgroup) CPUTime() (time.Duration, error) {
 			return time.Duration(usec) * time.Microsecond, nil
 		}
 	}
-	return 0, fmt.Errorf("read CPU time of cgroup %s: cpu.stat has no usage_usec; cgroup v2 on Linux 5.8 or later is required", c)
+	return 0, fmt.Errorf(
+		"read CPU time of cgroup %s: cpu.stat has no usage_usec; cgroup v2 on Linux 5.8 or later is required", c,
+	)
 }
 
 // event reads one of the flags in cgroup.events.
@@ -223,7 +226,8 @@ func (c Cgroup) event(key string) (bool, error) {
 			return value == "1", nil
 		}
 	}
-	return false, fmt.Errorf("read events of cgroup %s: %q is missing; cgroup v2 on Linux 5.2 or later is required", c, key)
+	return false, fmt.Errorf("read events of cgroup %s: %q is missing; cgroup v2 on Linux 5.2 or later is required",
+		c, key)
 }
 
 // wait evaluates done at each change of cgroup.events, which the kernel signals with POLLPRI, and every pollMS to

@@ -188,7 +188,9 @@ func TestCPUTimeIncludesDescendants(t *testing.T) {
 
 func TestCPUTimeRequiresValidCPUStat(t *testing.T) {
 	dir := t.TempDir()
-	for text, want := range map[string]time.Duration{"usage_usec 1500\nuser_usec 3\n": 1500 * time.Microsecond, "user_usec 3\n": -1, "usage_usec x\n": -1} {
+	for text, want := range map[string]time.Duration{
+		"usage_usec 1500\nuser_usec 3\n": 1500 * time.Microsecond, "user_usec 3\n": -1, "usage_usec x\n": -1,
+	} {
 		if err := os.WriteFile(filepath.Join(dir, "cpu.stat"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -227,7 +229,8 @@ func TestNonWatchdogDeviceIsRefused(t *testing.T) {
 			t.Errorf("OpenWatchdog(%s) = %v, want %q", path, err, want)
 		}
 	}
-	if err := new(sys.Watchdog).SetTimeout(1500 * time.Millisecond); err == nil || !strings.Contains(err.Error(), "whole") {
+	if err := new(sys.Watchdog).SetTimeout(1500 * time.Millisecond); err == nil ||
+		!strings.Contains(err.Error(), "whole") {
 		t.Errorf("a timeout of 1.5 s: %v", err)
 	}
 }

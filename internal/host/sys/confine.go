@@ -49,7 +49,9 @@ func (c Confinement) Start(cmd *exec.Cmd) error {
 	// whole agent, including lease renewals. The kernel checks the credentials of the process that opened the file
 	// (Linux 5.16), so the shell needs no privileges. It also resets oom_score_adj, so that children do not inherit the
 	// agent's OOM protection.
-	cmd.Args = append([]string{"sh", "-c", `echo 0 >/proc/self/oom_score_adj; echo 0 >&0 && exec "$0" "$@" </dev/null`, cmd.Path}, cmd.Args[1:]...)
+	cmd.Args = append([]string{
+		"sh", "-c", `echo 0 >/proc/self/oom_score_adj; echo 0 >&0 && exec "$0" "$@" </dev/null`, cmd.Path,
+	}, cmd.Args[1:]...)
 	cmd.Path = "/bin/sh"
 	cmd.Stdin = procs
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -113,7 +115,9 @@ func OpenAs(user uint32, path string, flags int) (f *os.File, err error) {
 	err = onThread(func() error {
 		// Raw system calls, because those of package syscall change every thread. The kernel drops root's file
 		// capabilities when the thread's fsuid changes.
-		for _, call := range [][3]uintptr{{unix.SYS_SETGROUPS}, {unix.SYS_SETFSGID, uintptr(user)}, {unix.SYS_SETFSUID, uintptr(user)}} {
+		for _, call := range [][3]uintptr{
+			{unix.SYS_SETGROUPS}, {unix.SYS_SETFSGID, uintptr(user)}, {unix.SYS_SETFSUID, uintptr(user)},
+		} {
 			if _, _, errno := unix.RawSyscall(call[0], call[1], call[2], 0); errno != 0 {
 				return fmt.Errorf("switch to user %d: %w", user, errno)
 			}

@@ -31,7 +31,8 @@ func TestTheConnectionsOfAProcessToOnePeerAreBroken(t *testing.T) {
 		listeners[i] = l
 		_, peers[i], _ = net.SplitHostPort(l.Addr().String())
 	}
-	cmd := exec.CommandContext(t.Context(), "bash", "-c", `exec 5<>/dev/tcp/127.0.0.1/"$0" 6<>/dev/tcp/127.0.0.1/"$1"; echo; exec sleep 60`, peers[0], peers[1])
+	cmd := exec.CommandContext(t.Context(), "bash",
+		"-c", `exec 5<>/dev/tcp/127.0.0.1/"$0" 6<>/dev/tcp/127.0.0.1/"$1"; echo; exec sleep 60`, peers[0], peers[1])
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -55,7 +56,9 @@ func TestTheConnectionsOfAProcessToOnePeerAreBroken(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	n, err := p.BreakConnections(cmd.Process.Pid, []netip.AddrPort{netip.MustParseAddrPort(listeners[0].Addr().String())})
+	n, err := p.BreakConnections(cmd.Process.Pid, []netip.AddrPort{
+		netip.MustParseAddrPort(listeners[0].Addr().String()),
+	})
 	if err != nil || n != 1 {
 		t.Fatalf("%d connections were broken, %v", n, err)
 	}
@@ -77,7 +80,8 @@ func TestUnsentDataIsDiscardedOnExit(t *testing.T) {
 		}
 		defer l.Close()
 		_, port, _ := net.SplitHostPort(l.Addr().String())
-		cmd := exec.CommandContext(t.Context(), "bash", "-c", `exec 5<>/dev/tcp/127.0.0.1/"$0"; exec cat /dev/zero >&5`, port)
+		cmd := exec.CommandContext(t.Context(), "bash", "-c", `exec 5<>/dev/tcp/127.0.0.1/"$0"; exec cat /dev/zero >&5`,
+			port)
 		if err := cmd.Start(); err != nil {
 			t.Skip(err)
 		}
@@ -154,7 +158,8 @@ func TestOnlyAnExitingProcessMayHideItsConnections(t *testing.T) {
 	// CAP_DAC_OVERRIDE allows listing another user's descriptors, but not seeing what they are.
 	for _, capabilities := range []uint32{0, 1 << unix.CAP_DAC_OVERRIDE} {
 		if err := use(capabilities); root && !errors.Is(err, os.ErrPermission) {
-			t.Errorf("running process of another user, capabilities %#x: %v, want a permission error", capabilities, err)
+			t.Errorf("running process of another user, capabilities %#x: %v, want a permission error",
+				capabilities, err)
 		}
 	}
 	if err := cmd.Process.Kill(); err != nil {

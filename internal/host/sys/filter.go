@@ -10,8 +10,8 @@ import (
 	"sync"
 )
 
-// Filter starts a program that reads input, and returns its standard output. If the program fails, the last Read returns
-// its error message in place of io.EOF. Close kills the program and waits for it. Errors: [ErrNoProgram].
+// Filter starts a program that reads input, and returns its standard output. If the program fails, the last Read
+// returns its error message in place of io.EOF. Close kills the program and waits for it. Errors: [ErrNoProgram].
 func Filter(ctx context.Context, input io.Reader, argv ...string) (io.ReadCloser, error) {
 	f := &filterOutput{cmd: exec.CommandContext(ctx, argv[0], argv[1:]...)}
 	f.cmd.Stdin, f.cmd.Stderr = input, &f.stderr

@@ -133,7 +133,8 @@ func openBelow(path string) (*os.File, error) {
 
 // AttachMount attaches the result of CreateMount to a directory.
 func AttachMount(mount, dir *os.File) error {
-	err := unix.MoveMount(int(mount.Fd()), "", int(dir.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+	err := unix.MoveMount(int(mount.Fd()), "", int(dir.Fd()), "",
+		unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
 	if err != nil {
 		return fmt.Errorf("mount on %s: %w", dir.Name(), err)
 	}

@@ -31,7 +31,8 @@ func TestMountIsAttachedOnlyToFreeMountPoint(t *testing.T) {
 	if _, err := sys.HoldMountPoint(dir); !errors.Is(err, unix.EWOULDBLOCK) {
 		t.Errorf("held twice: %v", err)
 	}
-	mount, err := sys.CreateMount("tmpfs", []sys.FileSystemOption{{Key: "size", Value: "1m"}, {Key: "ro"}}, unix.MOUNT_ATTR_NODEV)
+	mount, err := sys.CreateMount("tmpfs", []sys.FileSystemOption{{Key: "size", Value: "1m"}, {Key: "ro"}},
+		unix.MOUNT_ATTR_NODEV)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +59,8 @@ func TestMountErrorNamesRejectedOption(t *testing.T) {
 	}
 	_, err := sys.CreateMount("tmpfs", []sys.FileSystemOption{{Key: "sometimes"}}, 0)
 	var failed *sys.MountError
-	if !errors.As(err, &failed) || failed.Option != "sometimes" || !errors.Is(err, unix.EINVAL) || !strings.Contains(err.Error(), "Unknown parameter 'sometimes'") {
+	if !errors.As(err, &failed) || failed.Option != "sometimes" || !errors.Is(err, unix.EINVAL) ||
+		!strings.Contains(err.Error(), "Unknown parameter 'sometimes'") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -26,7 +26,8 @@ func KeepTail(path string, bytes int64) error {
 	if st, ok := info.Sys().(*syscall.Stat_t); !ok || st.Blocks*512 <= 2*bytes {
 		return nil
 	}
-	if err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, info.Size()-bytes); err != nil {
+	if err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0,
+		info.Size()-bytes); err != nil {
 		return fmt.Errorf("deallocate the start of %s: %w", path, err)
 	}
 	return nil

@@ -51,7 +51,9 @@ type KSMCounters struct {
 func (k KSM) Read() (KSMCounters, error) {
 	var c KSMCounters
 	var run int64
-	for name, to := range map[string]*int64{"run": &run, "pages_sharing": &c.Saved, "pages_shared": &c.Kept, "full_scans": &c.Passes} {
+	for name, to := range map[string]*int64{
+		"run": &run, "pages_sharing": &c.Saved, "pages_shared": &c.Kept, "full_scans": &c.Passes,
+	} {
 		text, err := os.ReadFile(filepath.Join(string(k), name))
 		if err == nil {
 			*to, err = strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)

@@ -27,7 +27,9 @@ type Reaper struct {
 func NewReaper() *Reaper { return &Reaper{waiting: map[int]chan unix.WaitStatus{}} }
 
 // Start starts a child. Its status is sent once to the buffered channel ended.
-func (r *Reaper) Start(path string, argv []string, attr *os.ProcAttr) (pid int, ended <-chan unix.WaitStatus, err error) {
+func (r *Reaper) Start(
+	path string, argv []string, attr *os.ProcAttr,
+) (pid int, ended <-chan unix.WaitStatus, err error) {
 	// Under the lock, so that Run cannot collect the child before it is known.
 	r.mu.Lock()
 	defer r.mu.Unlock()

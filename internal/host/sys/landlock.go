@@ -15,7 +15,8 @@ import (
 // systemPaths returns the paths that ordinary programs need. None of them holds a secret of the node.
 func systemPaths() []string {
 	return []string{
-		"/usr", "/lib", "/lib64", "/bin", "/etc/ld.so.cache", "/etc/ssl/openssl.cnf", "/etc/passwd", "/etc/nsswitch.conf", "/etc/hosts", "/etc/resolv.conf",
+		"/usr", "/lib", "/lib64", "/bin", "/etc/ld.so.cache", "/etc/ssl/openssl.cnf", "/etc/passwd",
+		"/etc/nsswitch.conf", "/etc/hosts", "/etc/resolv.conf",
 		"/dev/null", "/dev/zero", "/dev/urandom", "/sys/devices", "/sys/dev",
 	}
 }
@@ -36,7 +37,8 @@ func StartWithin(cmd *exec.Cmd, paths ...string) error {
 func restrictTo(paths []string) error {
 	const open = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_WRITE_FILE
 	rules := unix.LandlockRulesetAttr{Handled_access_fs: open}
-	set, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&rules)), unsafe.Sizeof(rules.Handled_access_fs), 0)
+	set, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&rules)),
+		unsafe.Sizeof(rules.Handled_access_fs), 0)
 	if errno == unix.ENOSYS || errno == unix.EOPNOTSUPP {
 		return fmt.Errorf("landlock: %w", errors.ErrUnsupported)
 	} else if errno != 0 {
@@ -64,7 +66,8 @@ func allowPath(set int, path string, access uint64) error {
 	}
 	defer func() { _ = unix.Close(fd) }()
 	beneath := unix.LandlockPathBeneathAttr{Allowed_access: access, Parent_fd: int32(fd)}
-	if _, _, errno := unix.Syscall6(unix.SYS_LANDLOCK_ADD_RULE, uintptr(set), unix.LANDLOCK_RULE_PATH_BENEATH, uintptr(unsafe.Pointer(&beneath)), 0, 0, 0); errno != 0 {
+	if _, _, errno := unix.Syscall6(unix.SYS_LANDLOCK_ADD_RULE, uintptr(set), unix.LANDLOCK_RULE_PATH_BENEATH,
+		uintptr(unsafe.Pointer(&beneath)), 0, 0, 0); errno != 0 {
 		return errno
 	}
 	return nil

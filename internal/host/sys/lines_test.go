@@ -24,7 +24,8 @@ func lines(ctx context.Context, script string) ([]string, error) {
 
 func TestLinesReportsEachLine(t *testing.T) {
 	got, err := lines(t.Context(), "echo one; echo two >&2; printf three; exit 4")
-	if diff := cmp.Diff([]string{"one", "two", "three"}, got); diff != "" || err == nil || !strings.Contains(err.Error(), "exit status 4") {
+	if diff := cmp.Diff([]string{"one", "two", "three"}, got); diff != "" || err == nil ||
+		!strings.Contains(err.Error(), "exit status 4") {
 		t.Errorf("%v %s", err, diff)
 	}
 }

@@ -29,7 +29,8 @@ func TestALoopDeviceIsDetachedWithItsLastUser(t *testing.T) {
 	}
 	attached := func() error {
 		for number := range nodes {
-			if name, _ := os.ReadFile("/sys/dev/block/" + number + "/loop/backing_file"); strings.Contains(string(name), dir) {
+			if name, _ := os.ReadFile("/sys/dev/block/" + number + "/loop/backing_file"); strings.Contains(string(name),
+				dir) {
 				return fmt.Errorf("device %s is attached", number)
 			}
 		}

@@ -22,7 +22,8 @@ func TestAProgramsOutputIsReturned(t *testing.T) {
 }
 
 func TestFailedProgramErrorIncludesStderr(t *testing.T) {
-	if _, err := sys.Output(t.Context(), "sh", "-c", "echo broken >&2; exit 3"); err == nil || !strings.Contains(err.Error(), "exit status 3: broken") {
+	if _, err := sys.Output(t.Context(), "sh", "-c", "echo broken >&2; exit 3"); err == nil ||
+		!strings.Contains(err.Error(), "exit status 3: broken") {
 		t.Error(err)
 	}
 	if _, err := sys.Output(t.Context(), "sauh-has-no-such-program"); !errors.Is(err, sys.ErrNoProgram) {

@@ -18,7 +18,8 @@ func (q QuickIO) Read(p []byte) (n int, err error) {
 	var failed error
 	err = q.RawConn.Read(func(fd uintptr) bool {
 		n, failed = quickCall(unix.SYS_READ, fd, unsafe.Pointer(unsafe.SliceData(p)), len(p)) //nolint:gosec // a buffer
-		return failed != unix.EAGAIN                                                          //nolint:errorlint // an Errno
+		//nolint:errorlint // an Errno
+		return failed != unix.EAGAIN
 	})
 	if err = cmp.Or(err, failed); err == nil && n == 0 {
 		err = io.EOF
@@ -38,7 +39,8 @@ func (q QuickIO) WriteAll(parts [][]byte) error {
 				vectors[len(vectors)-1].SetLen(len(p))
 			}
 			var n int
-			n, failed = quickCall(unix.SYS_WRITEV, fd, unsafe.Pointer(&vectors[0]), len(vectors)) //nolint:gosec // a buffer
+			//nolint:gosec // a buffer
+			n, failed = quickCall(unix.SYS_WRITEV, fd, unsafe.Pointer(&vectors[0]), len(vectors))
 			for ; len(parts) > 0 && n >= len(parts[0]); parts = parts[1:] {
 				n -= len(parts[0])
 			}

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Reflink gives dst the content of src without copying it: both share blocks until one of them is written to. Errors of file
-// systems that cannot do it, or of two different ones, have unix.EOPNOTSUPP, EINVAL or EXDEV in their chain.
+// Reflink gives dst the content of src without copying it: both share blocks until one of them is written to. Errors of
+// file systems that cannot do it, or of two different ones, have unix.EOPNOTSUPP, EINVAL or EXDEV in their chain.
 func Reflink(dst, src *os.File) error {
 	if err := unix.IoctlFileClone(int(dst.Fd()), int(src.Fd())); err != nil {
 		return fmt.Errorf("reflink %s: %w", src.Name(), err)

@@ -24,7 +24,8 @@ const (
 const (
 	allow = unix.SECCOMP_RET_ALLOW
 	// namespaces are the clone flags that create a namespace.
-	namespaces = unix.CLONE_NEWNS | unix.CLONE_NEWCGROUP | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC | unix.CLONE_NEWUSER | unix.CLONE_NEWPID | unix.CLONE_NEWNET
+	namespaces = unix.CLONE_NEWNS | unix.CLONE_NEWCGROUP | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC | unix.CLONE_NEWUSER |
+		unix.CLONE_NEWPID | unix.CLONE_NEWNET
 	// otherABI marks the x32 ABI, which offers a second number for every x86-64 call.
 	otherABI = 0x40000000
 	typeMask = 0xf // of a socket type; the higher bits are flags
@@ -65,7 +66,8 @@ func (c Confinement) filter() filter {
 	f.load(dataNumber)
 	f.when(unix.BPF_JGE, otherABI, refuse(unix.EPERM))
 	for _, number := range []uint32{
-		unix.SYS_UNSHARE, unix.SYS_SETNS, unix.SYS_PTRACE, unix.SYS_PROCESS_VM_READV, unix.SYS_PROCESS_VM_WRITEV, unix.SYS_PIDFD_GETFD,
+		unix.SYS_UNSHARE, unix.SYS_SETNS, unix.SYS_PTRACE, unix.SYS_PROCESS_VM_READV, unix.SYS_PROCESS_VM_WRITEV,
+		unix.SYS_PIDFD_GETFD,
 		unix.SYS_BPF, unix.SYS_PERF_EVENT_OPEN, unix.SYS_ADD_KEY, unix.SYS_REQUEST_KEY, unix.SYS_KEYCTL,
 	} {
 		f.when(unix.BPF_JEQ, number, refuse(unix.EPERM))

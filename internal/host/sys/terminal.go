@@ -68,7 +68,9 @@ func StartTerminal(argv []string, columns, rows uint16) (_ *Terminal, err error)
 		return nil, fmt.Errorf("open a terminal: %w", err)
 	}
 	// Children must not inherit this process's OOM protection.
-	cmd := exec.Command("/bin/sh", append([]string{"-c", `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"`}, argv...)...) //nolint:noctx // it lasts as long as its terminal
+	//nolint:noctx // it lasts as long as its terminal
+	cmd := exec.Command("/bin/sh",
+		append([]string{"-c", `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"`}, argv...)...)
 	cmd.Dir, cmd.Env = "/", []string{"TERM=xterm-256color", "PATH=" + os.Getenv("PATH")}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = slave, slave, slave
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}

@@ -35,7 +35,8 @@ func TestProgramHasItsOwnTerminal(t *testing.T) {
 		t.Fatal(err)
 	}
 	rest, err := io.ReadAll(out)
-	if got := strings.ReplaceAll(string(rest), "\r", ""); err != nil || !strings.HasPrefix(got, "hello\n43 132\n/dev/pts/") || !strings.HasSuffix(got, "\nhello\n") {
+	if got := strings.ReplaceAll(string(rest), "\r", ""); err != nil ||
+		!strings.HasPrefix(got, "hello\n43 132\n/dev/pts/") || !strings.HasSuffix(got, "\nhello\n") {
 		t.Errorf("%q, %v", got, err)
 	}
 }

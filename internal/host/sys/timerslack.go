@@ -19,7 +19,8 @@ const defaultSlack = 50 * time.Microsecond
 func SetTimerSlack(slack time.Duration) error {
 	err := eachThread(func(tid int) error {
 		// Below /proc/self/task the file is missing.
-		return os.WriteFile(fmt.Sprintf("/proc/%d/timerslack_ns", tid), strconv.AppendInt(nil, slack.Nanoseconds(), 10), 0)
+		return os.WriteFile(fmt.Sprintf("/proc/%d/timerslack_ns", tid), strconv.AppendInt(nil, slack.Nanoseconds(), 10),
+			0)
 	})
 	if err != nil {
 		return fmt.Errorf("set the timer slack: %w", err)

@@ -91,8 +91,8 @@ func (w *Watchdog) setUp() error {
 	}
 	w.identity, w.version = string(bytes.TrimRight(info.Identity[:], "\x00")), info.FirmwareVersion
 	if info.Options&unix.WDIOF_MAGICCLOSE == 0 && w.identity != ipmiIdentity {
-		return fmt.Errorf("%q does not support magic close and stops when its holder exits, so it cannot be used for fencing: "+
-			"use another watchdog device", w.identity)
+		return fmt.Errorf("%q does not support magic close and stops when its holder exits, so it cannot be used for "+
+			"fencing: use another watchdog device", w.identity)
 	}
 	var status int32 // not every driver supports it
 	if err := w.ioctl(unix.WDIOC_GETBOOTSTATUS, unsafe.Pointer(&status)); err == nil {

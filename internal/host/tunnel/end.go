@@ -68,7 +68,9 @@ func connect(ctx context.Context, local io.ReadWriteCloser, key []byte, dial dia
 	h := stallTimer{session: s}
 	for first := 0; ; {
 		began := time.Now()
-		conn, err := handshake(ctx, func(ctx context.Context) (net.Conn, error) { return dial(ctx, first) }, func(c net.Conn) *tls.Conn { return tls.Client(c, config) })
+		conn, err := handshake(ctx, func(ctx context.Context) (net.Conn, error) {
+			return dial(ctx, first)
+		}, func(c net.Conn) *tls.Conn { return tls.Client(c, config) })
 		if err == nil {
 			if err = s.carry(conn); !h.progressed(time.Since(began)) {
 				first++ // it connected but carried nothing, so try another network
@@ -114,7 +116,9 @@ func (h *stallTimer) expired(d time.Duration) bool {
 }
 
 // handshake opens a connection to a peer that has the key.
-func handshake(ctx context.Context, open func(context.Context) (net.Conn, error), side func(net.Conn) *tls.Conn) (*tls.Conn, error) {
+func handshake(
+	ctx context.Context, open func(context.Context) (net.Conn, error), side func(net.Conn) *tls.Conn,
+) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	raw, err := open(ctx)
@@ -192,7 +196,8 @@ func acceptLoop(ctx context.Context, l net.Listener, config *tls.Config, conns c
 			continue
 		}
 		go func() {
-			conn, err := handshake(ctx, func(context.Context) (net.Conn, error) { return raw, nil }, func(c net.Conn) *tls.Conn { return tls.Server(c, config) })
+			conn, err := handshake(ctx, func(context.Context) (net.Conn, error) { return raw, nil },
+				func(c net.Conn) *tls.Conn { return tls.Server(c, config) })
 			if err != nil {
 				return
 			}

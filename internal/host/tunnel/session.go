@@ -186,7 +186,8 @@ func (s *session) greet(conn *tls.Conn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if next < s.acked || next > s.acked+uint64(len(s.out)) {
-		return fmt.Errorf("the peer expects frame %d, outside the buffered range %d to %d", next, s.acked, s.acked+uint64(len(s.out)))
+		return fmt.Errorf("the peer expects frame %d, outside the buffered range %d to %d",
+			next, s.acked, s.acked+uint64(len(s.out)))
 	}
 	s.sent = next
 	s.change.Broadcast()
@@ -226,7 +227,8 @@ func (l *link) send() error {
 		if have {
 			size = uint32(len(frame))
 		}
-		header := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(make([]byte, 0, headerSize), size), l.reported)
+		header := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(make([]byte, 0, headerSize), size),
+			l.reported)
 		if _, err := w.Write(header); err != nil {
 			return err
 		}

@@ -46,8 +46,10 @@ func tlsConfig(key []byte) (*tls.Config, error) {
 	pool := x509.NewCertPool()
 	pool.AddCert(cert)
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, ServerName: name, RootCAs: pool, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert,
-		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private, Leaf: cert}}, SessionTicketsDisabled: true,
+		MinVersion: tls.VersionTLS13, ServerName: name, RootCAs: pool, ClientCAs: pool,
+		ClientAuth:             tls.RequireAndVerifyClientCert,
+		Certificates:           []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private, Leaf: cert}},
+		SessionTicketsDisabled: true,
 	}, nil
 }
 

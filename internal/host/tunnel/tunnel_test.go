@@ -248,7 +248,8 @@ func breakAtRandom(t *testing.T, first, end uint64) {
 				t.Errorf("seed %d: %v, %v", seed, j.errs[0], j.errs[1])
 			}
 			if !bytes.Equal(got[0], there) || !bytes.Equal(got[1], back) {
-				t.Errorf("seed %d: %d of %d and %d of %d bytes arrived, or the data differs", seed, len(got[0]), len(there), len(got[1]), len(back))
+				t.Errorf("seed %d: %d of %d and %d of %d bytes arrived, or the data differs",
+					seed, len(got[0]), len(there), len(got[1]), len(back))
 			}
 		})
 	}

@@ -38,7 +38,9 @@ func (s server) argument() string { return "--conf-file=" + s.path("dnsmasq.conf
 func (h *Host) removeServers(ctx context.Context, spec Spec) error {
 	entries, err := os.ReadDir(h.Dir)
 	for _, e := range entries {
-		if e.IsDir() && !slices.ContainsFunc(spec.Networks, func(n Network) bool { return n.Name == e.Name() && n.Served() }) {
+		if e.IsDir() && !slices.ContainsFunc(spec.Networks, func(n Network) bool {
+			return n.Name == e.Name() && n.Served()
+		}) {
 			s := h.server(e.Name())
 			if err := s.stop(ctx); err != nil {
 				return err
@@ -88,7 +90,8 @@ func (s server) ensure(ctx context.Context, n Network, mtu int) error {
 	} else if slices.Equal(s.read("leases"), leases) && slices.Equal(s.read("hosts"), hosts) {
 		return nil
 	}
-	err = errors.Join(s.write("served", served), s.write("dnsmasq.conf", conf), s.write("leases", leases), s.write("hosts", hosts))
+	err = errors.Join(s.write("served", served), s.write("dnsmasq.conf", conf), s.write("leases", leases),
+		s.write("hosts", hosts))
 	switch {
 	case err != nil:
 		return err
@@ -120,7 +123,8 @@ func extend(served, leases []string) (_ []string, reassigned bool) {
 func (s server) configuration(n Network, mtu, device int) []string {
 	lines := []string{
 		fmt.Sprintf("# Interface index %d. The server's sockets are bound to it.", device),
-		"interface=" + sdn.GatewayDevice + n.Name, "except-interface=lo", "bind-interfaces", "pid-file=" + s.path("pid"),
+		"interface=" + sdn.GatewayDevice + n.Name, "except-interface=lo", "bind-interfaces",
+		"pid-file=" + s.path("pid"),
 		"no-hosts", "addn-hosts=" + s.path("hosts"), "domain=" + n.DNSDomain(), "local=/" + n.DNSDomain() + "/",
 		"domain-needed", "dhcp-hostsfile=" + s.path("leases"), "leasefile-ro", "dhcp-lease-max=65536",
 		"dhcp-authoritative", "dhcp-ignore-clid", "dhcp-ignore-names", "no-ping", "quiet-dhcp",

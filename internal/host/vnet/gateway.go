@@ -53,7 +53,9 @@ func ensureGateway(node string, n Network, bridge netlink.Link, mtu int) error {
 }
 
 // attach gives the node an interface with these addresses on the bridge, and routes with that metric.
-func attach(n Network, attrs netlink.LinkAttrs, port string, bridge netlink.Link, addresses []netip.Prefix, metric int) error {
+func attach(
+	n Network, attrs netlink.LinkAttrs, port string, bridge netlink.Link, addresses []netip.Prefix, metric int,
+) error {
 	pair := netlink.NewVeth(attrs)
 	pair.PeerName = port
 	link, err := ensureLink(pair, nil)
@@ -99,7 +101,9 @@ func setAddresses(link netlink.Link, want []netip.Prefix, metric int) error {
 	}
 	for _, p := range want {
 		if !slices.Contains(has, p) {
-			if err := netlink.AddrAdd(link, &netlink.Addr{IPNet: ipNet(p), Flags: unix.IFA_F_NOPREFIXROUTE}); err != nil {
+			if err := netlink.AddrAdd(link, &netlink.Addr{
+				IPNet: ipNet(p), Flags: unix.IFA_F_NOPREFIXROUTE,
+			}); err != nil {
 				return fmt.Errorf("add address %s: %w", p, err)
 			}
 		}
@@ -125,7 +129,8 @@ func forgetNeighbors(link netlink.Link, guests []Guest) error {
 		macs[g.Address] = g.MAC
 	}
 	for _, e := range entries {
-		if mac := macs[addrOf(e.IP)]; mac != "" && len(e.HardwareAddr) > 0 && !strings.EqualFold(mac, e.HardwareAddr.String()) {
+		if mac := macs[addrOf(e.IP)]; mac != "" && len(e.HardwareAddr) > 0 &&
+			!strings.EqualFold(mac, e.HardwareAddr.String()) {
 			_ = netlink.NeighDel(&e) // it may have expired
 		}
 	}

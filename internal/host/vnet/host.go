@@ -144,7 +144,8 @@ func withoutConflicts(networks []Network, uplinks []network.Interface, problems 
 		for _, s := range n.Routed() {
 			for _, i := range uplinks {
 				if slices.ContainsFunc(i.Addresses, s.Prefix.Overlaps) {
-					problems[n.Name] = fmt.Errorf("subnet %s overlaps an address of interface %s; change one", s.Prefix, i.Name)
+					problems[n.Name] = fmt.Errorf("subnet %s overlaps an address of interface %s; change one",
+						s.Prefix, i.Name)
 					n.Subnets, n.Own = nil, nil
 				}
 			}

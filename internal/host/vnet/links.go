@@ -99,7 +99,9 @@ func underlay(n Network, uplinks []network.Interface) (local netip.Addr, mtu int
 	for _, i := range uplinks {
 		most := i.MTU
 		if n.Type == sdn.VXLAN {
-			at := slices.IndexFunc(i.Addresses, func(p netip.Prefix) bool { return slices.Contains(n.Endpoints, p.Addr()) })
+			at := slices.IndexFunc(i.Addresses, func(p netip.Prefix) bool {
+				return slices.Contains(n.Endpoints, p.Addr())
+			})
 			if at < 0 {
 				continue
 			}
@@ -112,12 +114,14 @@ func underlay(n Network, uplinks []network.Interface) (local netip.Addr, mtu int
 			continue
 		}
 		if n.MTU > most {
-			return local, 0, fmt.Errorf("MTU %d does not fit through %s; set the zone's MTU to at most %d", n.MTU, i.Name, most)
+			return local, 0, fmt.Errorf("MTU %d does not fit through %s; set the zone's MTU to at most %d",
+				n.MTU, i.Name, most)
 		}
 		return local, cmp.Or(n.MTU, min(most, ethernetMTU)), nil
 	}
 	if n.Type == sdn.VLAN {
-		return local, 0, fmt.Errorf("the node has no bridge %s; create it, or take the node out of zone %s", n.Bridge, n.Zone)
+		return local, 0, fmt.Errorf("the node has no bridge %s; create it, or take the node out of zone %s",
+			n.Bridge, n.Zone)
 	}
 	return local, 0, fmt.Errorf("no address of the node is among the peers of zone %s; add one", n.Zone)
 }

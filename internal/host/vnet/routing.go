@@ -47,7 +47,8 @@ func (h *Host) planRouting(spec Spec, uplinks []network.Interface) ([]string, er
 }
 
 func needsRouting(spec Spec) bool {
-	return len(spec.Forwards) > 0 || slices.ContainsFunc(spec.Networks, func(n Network) bool { return len(translated(n)) > 0 })
+	return len(spec.Forwards) > 0 ||
+		slices.ContainsFunc(spec.Networks, func(n Network) bool { return len(translated(n)) > 0 })
 }
 
 // translated returns the subnets with NAT.

@@ -14,8 +14,8 @@ import (
 const (
 	table         = "sauh-net"
 	handoverTable = "sauh-net-handover"
-	// storagePorts are those of NFS and of Ceph's monitors. Such servers trust a node's address, and a node may use some
-	// that the configuration does not name.
+	// storagePorts are those of NFS and of Ceph's monitors. Such servers trust a node's address, and a node may use
+	// some that the configuration does not name.
 	storagePorts = "{ 111, 2049, 3300, 6789 }"
 )
 
@@ -136,8 +136,8 @@ type layout struct {
 func (t *layout) input() {
 	t.chain("untracked", "filter", "prerouting", -310, func() {
 		t.add("iifname %s meta mark set 0", t.ends) // the mark of the guest's firewall
-		// With br_netfilter, a packet would be tracked on the bridge before the gateway gets it, which would settle that
-		// its connection is not translated. The firewall marks those that it tracks in a zone of its own.
+		// With br_netfilter, a packet would be tracked on the bridge before the gateway gets it, which would settle
+		// that its connection is not translated. The firewall marks those that it tracks in a zone of its own.
 		t.add("iifname %s meta mark 0 notrack", t.bridges)
 		t.untrackTunnels()
 	})

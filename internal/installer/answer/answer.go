@@ -185,7 +185,9 @@ func (a *File) membership(f *fields) {
 		f.set("cluster.fingerprint", func(text string) error {
 			sum, err := hex.DecodeString(strings.Join(strings.Fields(strings.ReplaceAll(text, ":", " ")), ""))
 			if err != nil || len(sum) != 32 {
-				return errors.New("is not a SHA-256 fingerprint; copy both of its lines from the member's console into one")
+				return errors.New(
+					"is not a SHA-256 fingerprint; copy both of its lines from the member's console into one",
+				)
 			}
 			a.join.Fingerprint = strings.ReplaceAll(fmt.Sprintf("% X", sum), " ", ":")
 			return nil

@@ -171,7 +171,10 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 		{"cluster.join: authentication failure", create, join, installertest.Password, "top secret"},
 		{"cluster.join-key: invalid join key", create, "join-key = 'sauh1-abc'"},
 		{"cluster.join-key: the join key has expired", create, key(-time.Hour)},
-		{"cluster.join-key: a node of cluster demo has the address 10.10.10.1", create, key(time.Hour), "10.2/24", "10.1/24"},
+		{
+			"cluster.join-key: a node of cluster demo has the address 10.10.10.1", create, key(time.Hour), "10.2/24",
+			"10.1/24",
+		},
 		{"line 7 is not valid", password, `root-password: "top secret=="`},
 		{"line 7 is not valid", password, "top secret=="},
 		{`line 19: "overwrite"`, disks, disks + "\noverwrite = True"},
@@ -234,7 +237,8 @@ func TestALeaseBecomesTheStaticAddress(t *testing.T) {
 	text := edited(t, static, "", `fqdn = "n2.example.com"`, `fqdn = {source = "from-dhcp", domain = "lan"}`)
 	text, _, _ = strings.Cut(text, "[cluster]")
 	p := testutil.Value(plan(t, s, text, false))(t)
-	if got, want := fmt.Sprint(p.Mgmt, p.Gateway, p.DNS, " ", p.Node, ".", p.Domain), "{eno1 192.0.2.50/24} 192.0.2.1 192.0.2.2 leased.lan"; got != want {
+	if got, want := fmt.Sprint(p.Mgmt, p.Gateway, p.DNS, " ", p.Node, ".", p.Domain),
+		"{eno1 192.0.2.50/24} 192.0.2.1 192.0.2.2 leased.lan"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	s.Leases["eno2"] = s.Leases["eno1"]
@@ -273,7 +277,8 @@ func TestASyntaxErrorNamesEachFieldOfTheManual(t *testing.T) {
 	for _, cell := range regexp.MustCompile("(?m)^\\| `[a-z][^|]*").FindAllString(string(page), -1) {
 		for _, name := range strings.FieldsFunc(cell, func(r rune) bool { return strings.ContainsRune("|`, ", r) }) {
 			names++
-			if _, err := answer.Parse([]byte(name + " = ?")); !strings.HasPrefix(fmt.Sprint(err), `line 1: "`+name+`"`) {
+			if _, err := answer.Parse([]byte(name + " = ?")); !strings.HasPrefix(fmt.Sprint(err),
+				`line 1: "`+name+`"`) {
 				t.Errorf("%s: got %v", name, err)
 			}
 		}

@@ -23,7 +23,8 @@ type fields struct {
 }
 
 // knownField matches the start of a line that sets a field of the format.
-var knownField = regexp.MustCompile(strings.ReplaceAll(`^\s*(fqdn(\.source|\.domain)?|timezone|root~password(~hashed)?|`+
+var knownField = regexp.MustCompile(strings.ReplaceAll(`^\s*(fqdn(\.source|\.domain)?|timezone|`+
+	`root~password(~hashed)?|`+
 	`root~ssh~keys|keyboard|reboot~(mode|on~error)|country|mailto|source|cidr|gateway|dns|filter(\.\w+|~match)?|`+
 	`filesystem|disk~list|overwrite|create|ha~profile|join(~key)?|fingerprint|password|serial)\s*=`, "~", "[-_]"))
 
@@ -43,10 +44,12 @@ func decode(data []byte) (*fields, error) {
 		}
 		// Neither the rest of the line nor the parser's message is shown: they can contain a password.
 		if key := knownField.FindStringSubmatch(line); key != nil {
-			return nil, fmt.Errorf(`line %d: %q is repeated, or its value is not valid TOML; write "text" in double quotes `+
-				`on one line with \\ for \, a list as ["text"], and true or false in lower case`, number, key[1])
+			return nil,
+				fmt.Errorf(`line %d: %q is repeated, or its value is not valid TOML; write "text" in double quotes `+
+					`on one line with \\ for \, a list as ["text"], and true or false in lower case`, number, key[1])
 		}
-		return nil, fmt.Errorf(`line %d is not valid TOML: write each [section] once, and each field as name = "value"`, number)
+		return nil, fmt.Errorf(`line %d is not valid TOML: write each [section] once, and each field as name = "value"`,
+			number)
 	} else if err != nil {
 		return nil, err
 	}

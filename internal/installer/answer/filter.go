@@ -36,7 +36,8 @@ func (f *fields) filter(name string) filter {
 			f.fail(field, "is not a pattern; use *, ? and [...] as in a shell")
 		}
 		if field == name+".ID_NET_NAME_MAC" && !macPattern.MatchString(pattern) {
-			f.fail(field, `cannot match; write * and the MAC address in lower case without colons, as in "*080027aabb01"`)
+			f.fail(field,
+				`cannot match; write * and the MAC address in lower case without colons, as in "*080027aabb01"`)
 		}
 		out.patterns[strings.TrimPrefix(field, name+".")] = pattern
 	}
@@ -74,7 +75,8 @@ func (f filter) one(ctx context.Context, m installer.Machine, class string, name
 	}
 	switch len(found) {
 	case 0:
-		return "", fmt.Errorf("%s: matches none of this machine's %d devices: %s", f.field, len(names), strings.Join(seen, ", "))
+		return "", fmt.Errorf("%s: matches none of this machine's %d devices: %s",
+			f.field, len(names), strings.Join(seen, ", "))
 	case 1:
 		return found[0], nil
 	}

@@ -53,7 +53,8 @@ func (a *File) findDisk(ctx context.Context, m installer.Machine, p *installer.P
 	var names []string
 	for _, d := range disks {
 		if d.Installed() && !reinstall {
-			return fmt.Errorf("%w on %s; remove the ISO and restart the machine, or choose \"Reinstall\" in the boot menu",
+			return fmt.Errorf("%w on %s; remove the ISO and restart the machine, or choose \"Reinstall\" in the "+
+				"boot menu",
 				ErrInstalled, d.Path())
 		}
 		names = append(names, d.Name)
@@ -75,8 +76,8 @@ func (a *File) findDisk(ctx context.Context, m installer.Machine, p *installer.P
 	}
 	// If a node's system disk fails, the next boot may reach the ISO, and a disk with guests' data then has its name.
 	if contents := p.Disk.Contents(); contents != "" && !a.overwrite && !reinstall {
-		return fmt.Errorf("%s: %s holds data (%s); to erase it, set disk-setup.overwrite = true, or choose \"Reinstall\" "+
-			"in the boot menu", field, p.Disk, contents)
+		return fmt.Errorf("%s: %s holds data (%s); to erase it, set disk-setup.overwrite = true, "+
+			"or choose \"Reinstall\" in the boot menu", field, p.Disk, contents)
 	}
 	return nil
 }
@@ -139,7 +140,8 @@ func (a *File) useLease(ctx context.Context, m installer.Machine, p *installer.P
 	}
 	p.Mgmt.NIC = leased[0]
 	l, f := leases[slices.Index(nics, p.Mgmt.NIC)], &fields{}
-	f.check("network.source: the DHCP lease", cmp.Or(p.SetAddress(l.Address.String()), p.SetGateway(l.Gateway), p.SetDNS(l.DNS)))
+	f.check("network.source: the DHCP lease",
+		cmp.Or(p.SetAddress(l.Address.String()), p.SetGateway(l.Gateway), p.SetDNS(l.DNS)))
 	if a.nameFromDHCP {
 		name := l.HostName
 		if domain := cmp.Or(l.Domain, p.Domain); name != "" && domain != "" && !strings.Contains(name, ".") {
@@ -155,7 +157,8 @@ func (a *File) fetchKey(ctx context.Context, m installer.Machine, p *installer.P
 		return err
 	}
 	// Only the connection is retried; a wrong password would count against root's login limit.
-	for deadline := time.Now().Add(linkTimeout); ctx.Err() == nil && time.Now().Before(deadline); time.Sleep(time.Second) {
+	for deadline := time.Now().Add(linkTimeout); ctx.Err() == nil &&
+		time.Now().Before(deadline); time.Sleep(time.Second) {
 		if _, err := m.Fingerprint(ctx, a.join.Host); err == nil {
 			break
 		}

@@ -58,16 +58,28 @@ type Server struct {
 func New(t testing.TB) *Server {
 	s := &Server{t: t, Devices: []installer.Disk{
 		{Name: "sda", Type: "disk", SizeBytes: 64 * units.GiB, Model: "Boot SSD", Serial: "A1"},
-		{Name: "sdb", Type: "disk", SizeBytes: 4000 * units.GiB, Model: "[red]HDD", Serial: "B2", FSType: "ceph_bluestore"},
-		{Name: "sdc", Type: "disk", SizeBytes: 16 * units.GiB, Children: []installer.Disk{{Name: "sdc1", Label: "SAUH_INSTALL"}}},
+		{
+			Name: "sdb", Type: "disk", SizeBytes: 4000 * units.GiB, Model: "[red]HDD", Serial: "B2",
+			FSType: "ceph_bluestore",
+		},
+		{
+			Name: "sdc", Type: "disk", SizeBytes: 16 * units.GiB,
+			Children: []installer.Disk{{Name: "sdc1", Label: "SAUH_INSTALL"}},
+		},
 		{Name: "loop0", Type: "loop", SizeBytes: units.GiB},
 	}}
 	s.Leases = map[string]installer.Lease{
-		"eno1": {Address: netip.MustParsePrefix("192.0.2.50/24"), Gateway: "192.0.2.1", DNS: "192.0.2.2", HostName: "leased"},
+		"eno1": {
+			Address: netip.MustParsePrefix("192.0.2.50/24"), Gateway: "192.0.2.1", DNS: "192.0.2.2", HostName: "leased",
+		},
 	}
-	s.Machine = installer.Machine{Root: t.TempDir(), Run: s.run, DHCP: s.dhcp, Fingerprint: fingerprint, FetchKey: fetchKey}
+	s.Machine = installer.Machine{
+		Root: t.TempDir(), Run: s.run, DHCP: s.dhcp, Fingerprint: fingerprint, FetchKey: fetchKey,
+	}
 	for _, nic := range []string{"eno1", "eno2", "wlan0"} {
-		for name, text := range map[string]string{"type": "1", "device": "", "carrier": "1", "address": "52:54:00:00:00:0" + nic[3:]} {
+		for name, text := range map[string]string{
+			"type": "1", "device": "", "carrier": "1", "address": "52:54:00:00:00:0" + nic[3:],
+		} {
 			s.Write("/sys/class/net/"+nic+"/"+name, text)
 		}
 	}
@@ -126,7 +138,8 @@ func (s *Server) run(ctx context.Context, input io.Reader, argv ...string) ([]by
 		name := filepath.Base(last)
 		if at := slices.IndexFunc(s.Devices, func(d installer.Disk) bool { return d.Name == name }); at >= 0 {
 			serial := s.Devices[at].Serial
-			return []byte("DEVNAME=/dev/" + name + "\nID_SERIAL=" + serial + "\nDEVLINKS=/dev/disk/by-diskseq/1 /dev/disk/by-id/" + serial), nil
+			return []byte("DEVNAME=/dev/" + name + "\nID_SERIAL=" + serial +
+				"\nDEVLINKS=/dev/disk/by-diskseq/1 /dev/disk/by-id/" + serial), nil
 		}
 		return []byte("ID_NET_NAME=" + name + "\n"), nil
 	}

@@ -30,7 +30,8 @@ func TestOnlyEnterChoosesAConsole(t *testing.T) {
 		user, userCable := console(t, name)
 		go func() {
 			if line, _ := bufio.NewReader(userCable).ReadString('\n'); strings.HasPrefix(line, "Press Enter") {
-				// This is more than the terminal buffers, so the write returns only after the first lines have been read.
+				// This is more than the terminal buffers, so the write returns only after the first lines have been
+				// read.
 				_, _ = upsCable.WriteString(strings.Repeat("BATTERY OK\r\n\n", 20000))
 				_, _ = userCable.WriteString(enter)
 			}

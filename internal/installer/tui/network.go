@@ -29,7 +29,8 @@ func (w *wizard) chooseNIC(ctx context.Context, p page, current, taken string) (
 			state = w.t("connected")
 		}
 		if nic.Name != taken {
-			names, items = append(names, nic.Name), append(items, fmt.Sprintf("%-15s  %s  %s", nic.Name, nic.MAC, state))
+			names, items = append(names, nic.Name),
+				append(items, fmt.Sprintf("%-15s  %s  %s", nic.Name, nic.MAC, state))
 		}
 	}
 	if taken != "" {
@@ -42,7 +43,9 @@ func (w *wizard) chooseNIC(ctx context.Context, p page, current, taken string) (
 }
 
 // unused accepts an address that no other machine has.
-func (w *wizard) unused(ctx context.Context, title string, link *installer.Link, set func(string) error) func(string) error {
+func (w *wizard) unused(
+	ctx context.Context, title string, link *installer.Link, set func(string) error,
+) func(string) error {
 	return func(text string) error {
 		if err := set(text); err != nil {
 			return err
@@ -55,8 +58,9 @@ func (w *wizard) unused(ctx context.Context, title string, link *installer.Link,
 func (w *wizard) managementNetwork(ctx context.Context) error {
 	p, title := &w.plan, w.t("Management network")
 	for {
-		nic, err := w.chooseNIC(ctx, page{title: title, text: w.t("Choose the NIC through which you and the guests reach " +
-			"this node.")}, p.Mgmt.NIC, "")
+		nic, err := w.chooseNIC(ctx, page{
+			title: title, text: w.t("Choose the NIC through which you and the guests reach this node."),
+		}, p.Mgmt.NIC, "")
 		if err != nil {
 			return err
 		}
@@ -87,9 +91,11 @@ func (w *wizard) managementNetwork(ctx context.Context) error {
 func (w *wizard) clusterNetwork(ctx context.Context) error {
 	p, title := &w.plan, w.t("Cluster network")
 	for {
-		nic, err := w.chooseNIC(ctx, page{title: title, text: w.t("Choose a second NIC for a private network between the " +
-			"nodes. It carries migrations and storage traffic, and keeps the cluster together if the other network " +
-			"fails.")}, p.Cluster.NIC, p.Mgmt.NIC)
+		nic, err := w.chooseNIC(ctx, page{
+			title: title,
+			text: w.t("Choose a second NIC for a private network between the nodes. It carries migrations and " +
+				"storage traffic, and keeps the cluster together if the other network fails."),
+		}, p.Cluster.NIC, p.Mgmt.NIC)
 		if err != nil {
 			return err
 		}
@@ -98,7 +104,10 @@ func (w *wizard) clusterNetwork(ctx context.Context) error {
 		}
 		err = w.ask(ctx, page{title: title, text: w.t("Enter an address in a subnet that only the nodes use, such as " +
 			"10.10.10.1/24 on the first node and 10.10.10.2/24 on the second.")}, w.t("Next"),
-			field{label: w.t("Address"), value: &w.clusterAddress, accept: w.unused(ctx, title, &p.Cluster, p.SetClusterAddress)})
+			field{
+				label: w.t("Address"), value: &w.clusterAddress,
+				accept: w.unused(ctx, title, &p.Cluster, p.SetClusterAddress),
+			})
 		if !errors.Is(err, errBack) {
 			return err
 		}
@@ -107,8 +116,13 @@ func (w *wizard) clusterNetwork(ctx context.Context) error {
 
 func (w *wizard) membership(ctx context.Context) (err error) {
 	for {
-		w.clusterChoice, err = w.choose(ctx, page{title: w.t("Cluster"), text: w.t("The first node creates the cluster, and the " +
-			"others join it. High availability needs three nodes.")}, w.clusterChoice,
+		w.clusterChoice, err = w.choose(ctx,
+			page{
+				title: w.t("Cluster"),
+				text: w.t(
+					"The first node creates the cluster, and the others join it. High availability needs three nodes.",
+				),
+			}, w.clusterChoice,
 			w.t("Create a cluster"), w.t("Join a cluster"), w.t("Decide later in the web UI"))
 		if err != nil {
 			return err
@@ -129,13 +143,17 @@ func (w *wizard) membership(ctx context.Context) (err error) {
 func (w *wizard) create(ctx context.Context) error {
 	w.clusterName = cmp.Or(w.clusterName, "sauh")
 	for {
-		err := w.ask(ctx, page{title: w.t("Create a cluster"), text: w.t("You cannot change the name later.")}, w.t("Next"),
+		err := w.ask(ctx, page{title: w.t("Create a cluster"), text: w.t("You cannot change the name later.")},
+			w.t("Next"),
 			field{label: w.t("Cluster name"), value: &w.clusterName, accept: w.plan.SetClusterName})
 		if err != nil {
 			return err
 		}
-		choice, err := w.choose(ctx, page{title: w.t("HA profile"), text: w.t("The profile sets how long a node may be " +
-			"unresponsive before its guests restart on another one. You cannot change it later.")}, w.profileChoice,
+		choice, err := w.choose(ctx, page{
+			title: w.t("HA profile"),
+			text: w.t("The profile sets how long a node may be unresponsive before its guests restart on another " +
+				"one. You cannot change it later."),
+		}, w.profileChoice,
 			w.t("Default: for physical machines"), w.t("Fast: if network outages never last 4 seconds"),
 			w.t("Slow: for VMs on a laptop or another busy host"))
 		if err == nil {
@@ -168,15 +186,19 @@ func (w *wizard) join(ctx context.Context) error {
 		return w.machine.Join(ctx, &w.plan, request)
 	}
 	for {
-		err := w.ask(ctx, page{title: title, text: w.t("Enter the management address of a node that is in the cluster and " +
-			"running. Its console shows the address.")}, w.t("Next"),
+		err := w.ask(ctx, page{
+			title: title,
+			text: w.t("Enter the management address of a node that is in the cluster and running. " +
+				"Its console shows the address."),
+		}, w.t("Next"),
 			field{label: w.t("Member's address"), value: &w.member, accept: contact})
 		if err != nil {
 			return err
 		}
 		half := len(request.Fingerprint) / 2
 		text := w.t("Compare this fingerprint with the one on the console of %s. If they differ, press Esc: another "+
-			"machine has responded.", request.Host) + "\n\n" + request.Fingerprint[:half] + "\n" + request.Fingerprint[half+1:]
+			"machine has responded.",
+			request.Host) + "\n\n" + request.Fingerprint[:half] + "\n" + request.Fingerprint[half+1:]
 		err = w.ask(ctx, page{title: title, text: text}, w.t("The fingerprints match"),
 			field{label: w.t("Member's root password"), value: &password, secret: true, accept: logIn})
 		if !errors.Is(err, errBack) {

@@ -63,7 +63,9 @@ func (w *wizard) run(ctx context.Context) error {
 		case errors.Is(err, errBack):
 			at = max(at-1, 0)
 		default: // the page starts again
-			_, _ = w.choose(ctx, page{w.t("Error"), w.t("This step has failed. Alt+F9 opens a root shell, and Alt+F1 returns."), err},
+			_, _ = w.choose(ctx, page{
+				w.t("Error"), w.t("This step has failed. Alt+F9 opens a root shell, and Alt+F1 returns."), err,
+			},
 				0, w.t("Try again"))
 		}
 	}
@@ -92,15 +94,20 @@ func (w *wizard) disk(ctx context.Context) error {
 	if err != nil {
 		return err
 	} else if len(disks) == 0 {
-		return &installer.Problem{Format: "no disk was found; attach one, or set the controller to AHCI in the firmware"}
+		return &installer.Problem{
+			Format: "no disk was found; attach one, or set the controller to AHCI in the firmware",
+		}
 	}
 	var items []string
 	for _, d := range disks {
 		name, rest, _ := strings.Cut(d.String(), "  ")
 		items = append(items, name+"  ("+w.contents(d)+")  "+rest)
 	}
-	p := page{title: w.t("System disk"), text: w.t("Choose the disk for the system. It will be erased after you confirm " +
-		"the last page. Other disks are not changed; you can use them for Ceph or ZFS later.")}
+	p := page{
+		title: w.t("System disk"),
+		text: w.t("Choose the disk for the system. It will be erased after you confirm the last page. " +
+			"Other disks are not changed; you can use them for Ceph or ZFS later."),
+	}
 	choice := slices.IndexFunc(disks, func(d installer.Disk) bool { return d.Name == w.plan.Disk.Name })
 	for {
 		if choice, err = w.choose(ctx, p, choice, items...); err != nil {
@@ -122,9 +129,11 @@ func (w *wizard) system(ctx context.Context) error {
 		}
 		return nil
 	}
-	return w.ask(ctx, page{title: w.t("Name and password"), text: w.t("Give each node its own name, such as n1. You log in " +
-		"as root with this password, on the console and in the web UI. It needs at least 8 characters. The keyboard has " +
-		"the US layout.")}, w.t("Next"),
+	return w.ask(ctx, page{
+		title: w.t("Name and password"),
+		text: w.t("Give each node its own name, such as n1. You log in as root with this password, " +
+			"on the console and in the web UI. It needs at least 8 characters. The keyboard has the US layout."),
+	}, w.t("Next"),
 		field{label: w.t("Host name"), value: &w.hostName, accept: w.plan.SetHostName},
 		field{label: w.t("Root password"), value: &w.password, secret: true, accept: w.plan.SetPassword},
 		field{label: w.t("Repeat the password"), value: &w.repeated, secret: true, accept: same},
@@ -150,12 +159,15 @@ func (w *wizard) install(ctx context.Context) error {
 	disk, typed := w.plan.Disk, ""
 	named := func(text string) error {
 		if strings.TrimPrefix(strings.TrimSpace(text), "/dev/") != disk.Name {
-			return &installer.Problem{Format: "type %s to erase this disk, or press Esc to go back", Args: []any{disk.Name}}
+			return &installer.Problem{
+				Format: "type %s to erase this disk, or press Esc to go back", Args: []any{disk.Name},
+			}
 		}
 		return nil
 	}
 	warning := w.t("ALL DATA ON THIS DISK WILL BE ERASED:") + "\n" + disk.String() + "\n(" + w.contents(disk) + ")"
-	err := w.ask(ctx, page{title: w.t("Confirm"), text: w.summary() + "\n\n" + warning}, w.t("Erase the disk and install"),
+	err := w.ask(ctx, page{title: w.t("Confirm"), text: w.summary() + "\n\n" + warning},
+		w.t("Erase the disk and install"),
 		field{label: w.t("Type %s to confirm", disk.Name), value: &typed, accept: named})
 	if err != nil {
 		return err
@@ -169,9 +181,13 @@ func (w *wizard) install(ctx context.Context) error {
 		return err
 	}
 	for {
-		_, err := w.choose(ctx, page{title: w.t("Finished"), text: w.t("Sauh is installed. Remove the installation medium, "+
-			"and reboot. When the console shows the certificate's fingerprint, open this address and log in as root:") +
-			"\n\n" + w.plan.URL()}, 0, w.t("Reboot"))
+		_, err := w.choose(ctx,
+			page{
+				title: w.t("Finished"),
+				text: w.t("Sauh is installed. Remove the installation medium, and reboot. When the console shows the "+
+					"certificate's fingerprint, open this address and log in as root:") +
+					"\n\n" + w.plan.URL(),
+			}, 0, w.t("Reboot"))
 		if !errors.Is(err, errBack) {
 			return err
 		}

@@ -78,7 +78,9 @@ func (c *terminal) on(text, keys string) {
 	}) != nil {
 		c.t.Fatalf("the screen lacks %q:\n%s", text, c.text.Load())
 	}
-	special := map[rune]tcell.Key{'\n': tcell.KeyEnter, 0x0e: tcell.KeyDown, 0x1b: tcell.KeyEscape, 0x15: tcell.KeyCtrlU, 3: tcell.KeyCtrlC}
+	special := map[rune]tcell.Key{
+		'\n': tcell.KeyEnter, 0x0e: tcell.KeyDown, 0x1b: tcell.KeyEscape, 0x15: tcell.KeyCtrlU, 3: tcell.KeyCtrlC,
+	}
 	for _, r := range keys {
 		if key, ok := special[r]; ok {
 			c.InjectKey(key, 0, 0)
@@ -129,9 +131,10 @@ func TestAUserCorrectsMistakesAndCreatesACluster(t *testing.T) {
 	c.on("Type sda to confirm", erase+"sda\n\n")
 	c.on("https://192.0.2.12:8006/", "\n")
 	c.wantInstalled(s, map[string]string{
-		"/var/lib/sauh-first-boot/settings": "NODE='n1'\nMGMT='192.0.2.12'\nCLUSTER='10.10.10.2/24'\nCLUSTER_NIC='eno2'\nCLUSTER_NAME='demo'\nHA_PROFILE='slow'",
-		"/etc/resolv.conf":                  "nameserver 192.0.2.2",
-		"/etc/default/grub.d/sauh.cfg":      "console=ttyS1,115200",
+		"/var/lib/sauh-first-boot/settings": "NODE='n1'\nMGMT='192.0.2.12'\nCLUSTER='10.10.10.2/24'\n" +
+			"CLUSTER_NIC='eno2'\nCLUSTER_NAME='demo'\nHA_PROFILE='slow'",
+		"/etc/resolv.conf":             "nameserver 192.0.2.2",
+		"/etc/default/grub.d/sauh.cfg": "console=ttyS1,115200",
 	})
 }
 
@@ -158,8 +161,9 @@ func TestAUserJoinsAClusterInIndonesianAndRetriesAFailedInstallation(t *testing.
 	c.on("Ketik sda", "sda\n\n")
 	c.on("https://192.0.2.50:8006/", "\n")
 	c.wantInstalled(s, map[string]string{
-		"/var/lib/sauh-first-boot/settings": "CLUSTER='none'\nCLUSTER_NIC=''\nCLUSTER_NAME=''\nHA_PROFILE=''\nJOIN_KEY='sauh1-",
-		"/etc/network/interfaces":           "iface eno1 inet static\n\taddress 192.0.2.50/24\n\tgateway 192.0.2.1\n",
+		"/var/lib/sauh-first-boot/settings": "CLUSTER='none'\nCLUSTER_NIC=''\nCLUSTER_NAME=''\nHA_PROFILE=''\n" +
+			"JOIN_KEY='sauh1-",
+		"/etc/network/interfaces": "iface eno1 inet static\n\taddress 192.0.2.50/24\n\tgateway 192.0.2.1\n",
 	})
 }
 
@@ -177,7 +181,8 @@ func constant(e ast.Expr) string {
 
 func TestEveryTextIsTranslated(t *testing.T) {
 	var texts []string
-	for _, name := range slices.Concat(testutil.Value(filepath.Glob("*.go"))(t), testutil.Value(filepath.Glob("../*.go"))(t)) {
+	for _, name := range slices.Concat(testutil.Value(filepath.Glob("*.go"))(t),
+		testutil.Value(filepath.Glob("../*.go"))(t)) {
 		if strings.HasSuffix(name, "_test.go") {
 			continue
 		}
@@ -185,11 +190,13 @@ func TestEveryTextIsTranslated(t *testing.T) {
 			switch n := n.(type) {
 			case *ast.CallExpr:
 				method, _ := n.Fun.(*ast.SelectorExpr)
-				if function, _ := n.Fun.(*ast.Ident); function.String() == "problem" || method != nil && method.Sel.Name == "t" {
+				if function, _ := n.Fun.(*ast.Ident); function.String() == "problem" ||
+					method != nil && method.Sel.Name == "t" {
 					texts = append(texts, constant(n.Args[0]))
 				}
 			case *ast.KeyValueExpr:
-				if key, _ := n.Key.(*ast.Ident); key.String() == "Format" || key.String() == "title" && name == "../install.go" {
+				if key, _ := n.Key.(*ast.Ident); key.String() == "Format" || key.String() == "title" &&
+					name == "../install.go" {
 					texts = append(texts, constant(n.Value))
 				}
 			}
@@ -198,7 +205,8 @@ func TestEveryTextIsTranslated(t *testing.T) {
 	}
 	translations, verbs := indonesian(), regexp.MustCompile(`%.`)
 	for _, text := range texts {
-		if got, ok := translations[text]; text != "" && (!ok || !slices.Equal(verbs.FindAllString(text, -1), verbs.FindAllString(got, -1))) {
+		if got, ok := translations[text]; text != "" &&
+			(!ok || !slices.Equal(verbs.FindAllString(text, -1), verbs.FindAllString(got, -1))) {
 			t.Errorf("id.json translates %q as %q", text, got)
 		}
 	}

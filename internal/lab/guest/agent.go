@@ -96,7 +96,9 @@ func (g *Guest) agent(powerOff func()) *qga.Server {
 		},
 		// There is no file system to freeze: the ledger is on the raw disk.
 		"guest-fsfreeze-status": func(json.RawMessage) (any, error) { return qga.Thawed, nil },
-		"guest-fstrim":          func(json.RawMessage) (any, error) { return map[string]any{"paths": []any{}}, trimUnused() },
+		"guest-fstrim": func(json.RawMessage) (any, error) {
+			return map[string]any{"paths": []any{}}, trimUnused()
+		},
 		"guest-get-host-name": func(json.RawMessage) (any, error) {
 			return map[string]string{"host-name": g.config.Hostname}, nil
 		},
@@ -124,7 +126,8 @@ func discardAll(device string) (err error) {
 	if span[1], err = f.Seek(0, io.SeekEnd); err != nil {
 		return err
 	}
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.BLKDISCARD, uintptr(unsafe.Pointer(&span))); errno != 0 {
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.BLKDISCARD,
+		uintptr(unsafe.Pointer(&span))); errno != 0 {
 		return os.NewSyscallError("discard", errno)
 	}
 	return nil

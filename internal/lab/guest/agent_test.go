@@ -39,7 +39,9 @@ func TestGuestAgentResponds(t *testing.T) {
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
 	}
-	for _, command := range []string{"guest-sync", "guest-sync-delimited", "guest-ping", "guest-shutdown", "guest-fsfreeze-status"} {
+	for _, command := range []string{
+		"guest-sync", "guest-sync-delimited", "guest-ping", "guest-shutdown", "guest-fsfreeze-status",
+	} {
 		if !slices.ContainsFunc(info.Commands, func(c qga.Command) bool { return c.Name == command && c.Enabled }) {
 			t.Errorf("%s is not among the supported commands", command)
 		}
@@ -107,7 +109,8 @@ func TestTheAgentsPortIsFoundByItsName(t *testing.T) {
 		t.Errorf("without ports: %q %v", got, err)
 	}
 	for port, name := range map[string]string{"vport1p1": "com.redhat.spice.0\n", "vport1p2": agentPort + "\n"} {
-		if err := errors.Join(os.Mkdir(filepath.Join(dir, port), 0o755), os.WriteFile(filepath.Join(dir, port, "name"), []byte(name), 0o644)); err != nil {
+		if err := errors.Join(os.Mkdir(filepath.Join(dir, port), 0o755),
+			os.WriteFile(filepath.Join(dir, port, "name"), []byte(name), 0o644)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -26,7 +26,8 @@ func (g *Guest) Console(ctx context.Context, tty io.ReadWriter, powerOff func())
 		switch cmd := strings.TrimSpace(in.Text()); cmd {
 		case "":
 		case "help":
-			fmt.Fprintln(tty, "help      show this list\nstatus    show address, uptime and ledger state\npoweroff  flush all data and power off")
+			fmt.Fprintln(tty, "help      show this list\nstatus    show address, uptime and ledger state\n"+
+				"poweroff  flush all data and power off")
 		case "status":
 			text, err := json.Marshal(g.ledger.Status())
 			if err != nil {

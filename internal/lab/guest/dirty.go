@@ -76,7 +76,8 @@ func (d *Dirtier) resize(size int) (err error) {
 	if size == 0 {
 		return nil
 	}
-	if d.mem, err = unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err != nil {
+	if d.mem, err = unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE,
+		unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err != nil {
 		return fmt.Errorf("allocate %d MiB dirty-memory buffer: %w", size>>20, err)
 	}
 	return nil

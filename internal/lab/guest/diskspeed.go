@@ -97,7 +97,8 @@ func measureSpeed(ctx context.Context, dev flushable, buf []byte) (s DiskSpeed, 
 	if err != nil {
 		return s, fmt.Errorf("random read: %w", err)
 	}
-	s.SyncWriteMS, s.SyncWriteP99MS, s.RandomReadMS = writes[speedCount/2], writes[speedCount*99/100], reads[speedCount/2]
+	s.SyncWriteMS, s.SyncWriteP99MS, s.RandomReadMS = writes[speedCount/2], writes[speedCount*99/100],
+		reads[speedCount/2]
 	if s.ReadsPerS, err = inParallel(ctx, buf, dev.ReadAt); err != nil {
 		return s, fmt.Errorf("parallel reads: %w", err)
 	}
@@ -128,7 +129,9 @@ func inParallel(ctx context.Context, buf []byte, do func([]byte, int64) (int, er
 
 // sequential applies do to all of dev, one buffer at a time, and returns MiB/s. The time includes the final flush but
 // not prepare.
-func sequential(ctx context.Context, dev flushable, buf []byte, prepare func(), do func([]byte, int64) (int, error)) (float64, error) {
+func sequential(
+	ctx context.Context, dev flushable, buf []byte, prepare func(), do func([]byte, int64) (int, error),
+) (float64, error) {
 	var took time.Duration
 	for off := int64(0); off < speedSize; off += speedBlock {
 		prepare()

@@ -19,7 +19,8 @@ func TestDiskBenchmarkStaysInItsRegion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s.WriteMiBPS <= 0 || s.ReadMiBPS <= 0 || s.SyncWriteMS <= 0 || s.SyncWriteP99MS < s.SyncWriteMS || s.RandomReadMS <= 0 ||
+	if s.WriteMiBPS <= 0 || s.ReadMiBPS <= 0 || s.SyncWriteMS <= 0 || s.SyncWriteP99MS < s.SyncWriteMS ||
+		s.RandomReadMS <= 0 ||
 		s.ReadsPerS <= 0 || s.WritesPerS <= 0 {
 		t.Errorf("measured %+v", s)
 	}

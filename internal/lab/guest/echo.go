@@ -54,17 +54,21 @@ func Echo(port int) error {
 		from unix.RawSockaddrInet4
 	)
 	runtime.LockOSThread()
-	attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Flags: unix.SCHED_FLAG_RESET_ON_FORK, Priority: 1}
+	attr := unix.SchedAttr{
+		Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Flags: unix.SCHED_FLAG_RESET_ON_FORK, Priority: 1,
+	}
 	// A container may not use real-time priority.
 	if err := unix.SchedSetAttr(0, &attr, 0); err != nil && !errors.Is(err, unix.EPERM) {
 		return fmt.Errorf("raise echo priority: %w", err)
 	}
 	for {
 		size := uint32(unsafe.Sizeof(from))
-		n, _, errno := unix.RawSyscall6(unix.SYS_RECVFROM, uintptr(fd), uintptr(unsafe.Pointer(&buf)), unsafe.Sizeof(buf), 0,
+		n, _, errno := unix.RawSyscall6(unix.SYS_RECVFROM, uintptr(fd), uintptr(unsafe.Pointer(&buf)),
+			unsafe.Sizeof(buf), 0,
 			uintptr(unsafe.Pointer(&from)), uintptr(unsafe.Pointer(&size)))
 		if errno == 0 {
-			_, _, _ = unix.RawSyscall6(unix.SYS_SENDTO, uintptr(fd), uintptr(unsafe.Pointer(&buf)), n, 0, uintptr(unsafe.Pointer(&from)), uintptr(size))
+			_, _, _ = unix.RawSyscall6(unix.SYS_SENDTO, uintptr(fd), uintptr(unsafe.Pointer(&buf)), n, 0,
+				uintptr(unsafe.Pointer(&from)), uintptr(size))
 		}
 	}
 }

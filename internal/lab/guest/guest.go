@@ -28,8 +28,9 @@ const (
 
 // The guest's ports.
 const (
-	EchoPort   = 7    // UDP echo
-	HTTPPort   = 80   // /stream, /video, /file, /hash, /dirty, /disk, /blocks, /cd, /stats, and the faults /agent, /panic, /hang
+	EchoPort = 7 // UDP echo
+	// /stream, /video, /file, /hash, /dirty, /disk, /blocks, /cd, /stats, and the faults /agent, /panic, /hang
+	HTTPPort   = 80
 	LedgerPort = 7000 // TCP: see the ledger's protocol in DESIGN.md
 	VideoPort  = 7001 // UDP: the source port of the video
 )

@@ -26,7 +26,9 @@ import (
 )
 
 func testConfig() Config {
-	return Config{IP: netip.MustParsePrefix("10.10.1.100/24"), Gateway: netip.MustParseAddr("10.10.1.1"), Hostname: "probe1"}
+	return Config{
+		IP: netip.MustParsePrefix("10.10.1.100/24"), Gateway: netip.MustParseAddr("10.10.1.1"), Hostname: "probe1",
+	}
 }
 
 // newGuest creates a guest with an open ledger in a file of 1 MiB.
@@ -50,13 +52,16 @@ func newGuest(t *testing.T) *Guest {
 }
 
 func TestConfigRoundTrip(t *testing.T) {
-	for _, want := range []Config{testConfig(), {IP: netip.MustParsePrefix("192.168.0.7/16"), Hostname: "a", Quiet: true}} {
+	for _, want := range []Config{
+		testConfig(), {IP: netip.MustParsePrefix("192.168.0.7/16"), Hostname: "a", Quiet: true},
+	} {
 		block, err := EncodeConfig(want)
 		if err != nil {
 			t.Fatal(err)
 		}
 		got, err := DecodeConfig(block)
-		if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Prefix{}, netip.Addr{})); diff != "" || err != nil || len(block) != ConfigSize {
+		if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Prefix{}, netip.Addr{})); diff != "" ||
+			err != nil || len(block) != ConfigSize {
 			t.Errorf("%d bytes, %v (-want +got):\n%s", len(block), err, diff)
 		}
 	}
@@ -71,7 +76,9 @@ func TestABlockWithoutAConfigurationIsRefused(t *testing.T) {
 	torn[configHeader+3] ^= 1
 	long := bytes.Clone(good)
 	binary.LittleEndian.PutUint32(long[len(configMagic):], 1<<30)
-	for name, block := range map[string][]byte{"empty": make([]byte, ConfigSize), "short": good[:10], "torn": torn, "long": long} {
+	for name, block := range map[string][]byte{
+		"empty": make([]byte, ConfigSize), "short": good[:10], "torn": torn, "long": long,
+	} {
 		if _, err := DecodeConfig(block); err == nil {
 			t.Errorf("%s block: no error", name)
 		}
@@ -316,7 +323,8 @@ func TestLedgerProtocol(t *testing.T) {
 func TestStatsReportLedgerState(t *testing.T) {
 	g := newGuest(t)
 	l := serveAll(t, g)
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+l.HTTP.Addr().String()+"/dirty?mib_per_s=3&mib=2", nil)
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet,
+		"http://"+l.HTTP.Addr().String()+"/dirty?mib_per_s=3&mib=2", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -333,7 +341,8 @@ func TestStatsReportLedgerState(t *testing.T) {
 		Hostname: "probe1", BootID: ledger.BootID{1}.String(), DirtyMiBPS: 3, DirtyMiB: 2,
 		Ledger: LedgerStatus{Open: true, Slots: 2048, Boot: ledger.BootID{1}.String()},
 	}
-	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(Stats{}, "UptimeMS", "GuestUnixNS", "CPUs", "MemoryMiB")); diff != "" {
+	if diff := cmp.Diff(want, got,
+		cmpopts.IgnoreFields(Stats{}, "UptimeMS", "GuestUnixNS", "CPUs", "MemoryMiB")); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	if got.CPUs == 0 || got.MemoryMiB == 0 { // this machine's
@@ -347,7 +356,9 @@ func TestConsoleCommands(t *testing.T) {
 	if err := newGuest(t).Console(t.Context(), tty, func() { off = true }); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"power off", "probe1 10.10.1.100", `ledger {"open":true`, `unknown command "reboot": try help`} {
+	for _, want := range []string{
+		"power off", "probe1 10.10.1.100", `ledger {"open":true`, `unknown command "reboot": try help`,
+	} {
 		if !strings.Contains(tty.out.String(), want) {
 			t.Errorf("%q is missing in:\n%s", want, tty.out.String())
 		}

@@ -144,7 +144,8 @@ func (s *LedgerService) append(out io.Writer, arg string) error {
 // read streams the raw slots from the disk: DATA lines, each followed by its bytes, then END.
 func (s *LedgerService) read(out io.Writer, arg string) error {
 	var first, last uint64
-	if _, err := fmt.Sscanf(arg, "%d %d", &first, &last); err != nil || first < 1 || last > uint64(s.size/ledger.SlotSize) {
+	if _, err := fmt.Sscanf(arg, "%d %d", &first, &last); err != nil || first < 1 ||
+		last > uint64(s.size/ledger.SlotSize) {
 		return fmt.Errorf("READ %q: use READ <first> <last>, from 1 to %d", arg, s.size/ledger.SlotSize)
 	}
 	s.readMu.Lock()

@@ -28,7 +28,8 @@ func useNewMemory(dir string) error {
 
 // useNewCPUs brings hotplugged CPUs online until ctx is done. It waits for uevents, so that an idle guest does no work.
 func useNewCPUs(ctx context.Context, dir string) error {
-	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_KOBJECT_UEVENT)
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK,
+		unix.NETLINK_KOBJECT_UEVENT)
 	if err != nil {
 		return fmt.Errorf("listen for hotplugged CPUs: %w", err)
 	}

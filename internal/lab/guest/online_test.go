@@ -10,7 +10,8 @@ import (
 func TestPresentCPUsAreBroughtOnline(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{"cpu1": "1\n", "cpu2": "0\n", "cpu13": "0\n"} {
-		if err := errors.Join(os.MkdirAll(filepath.Join(dir, "cpu", name), 0o755), os.WriteFile(filepath.Join(dir, "cpu", name, "online"), []byte(text), 0o600)); err != nil {
+		if err := errors.Join(os.MkdirAll(filepath.Join(dir, "cpu", name), 0o755),
+			os.WriteFile(filepath.Join(dir, "cpu", name, "online"), []byte(text), 0o600)); err != nil {
 			t.Fatal(err)
 		}
 	}

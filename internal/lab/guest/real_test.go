@@ -44,7 +44,8 @@ type real struct {
 func buildDisk(t *testing.T, dir string) string {
 	t.Helper()
 	program := filepath.Join(dir, "sauh-guest")
-	build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program, "sauh.dev/sauh/cmd/sauh-guest")
+	build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program,
+		"sauh.dev/sauh/cmd/sauh-guest")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the guest's program: %v %s", err, out)
@@ -62,7 +63,9 @@ func buildDisk(t *testing.T, dir string) string {
 	t.Cleanup(func() { _ = os.Remove(src) })
 	disk := filepath.Join(dir, "disk.raw")
 	// The address is the one that QEMU's own network expects.
-	config := image.Config{IP: netip.MustParsePrefix("10.0.2.15/24"), Gateway: netip.MustParseAddr("10.0.2.2"), Hostname: "probe"}
+	config := image.Config{
+		IP: netip.MustParsePrefix("10.0.2.15/24"), Gateway: netip.MustParseAddr("10.0.2.2"), Hostname: "probe",
+	}
 	if err := errors.Join(image.Copy(disk, src), image.Personalize(disk, config)); err != nil {
 		t.Fatal(err)
 	}
@@ -118,7 +121,12 @@ func bootReal(t *testing.T) *real {
 	s := qemu.Spec{
 		VMID: 100, Name: "probe", RunDir: dir, Accel: qemu.TCG, Machine: "pc+sauh1", CPU: "max", Sockets: 1, Cores: 1,
 		MemoryMiB: 256, Serials: []string{"socket"}, GuestAgent: true,
-		Disks: []qemu.Disk{{ID: "virtio0", Volume: "local:100/disk.raw", Path: disk, Format: storage.Raw, WError: "stop", RError: "stop", BootIndex: 100}},
+		Disks: []qemu.Disk{
+			{
+				ID: "virtio0", Volume: "local:100/disk.raw", Path: disk, Format: storage.Raw, WError: "stop",
+				RError: "stop", BootIndex: 100,
+			},
+		},
 		Extra: []string{
 			"-netdev", fmt.Sprintf("user,id=test,hostfwd=tcp:127.0.0.1:%d-:80", port),
 			"-device", "virtio-net-pci,netdev=test,romfile=",
@@ -139,8 +147,10 @@ func bootReal(t *testing.T) *real {
 		})
 	})
 	watch := &watcher.Guest{
-		Params: health.Params{PingEvery: 500 * time.Millisecond, PingFirst: 500 * time.Millisecond, PingWait: time.Second, Misses: 3},
-		QEMU:   p, Agent: r.qga,
+		Params: health.Params{
+			PingEvery: 500 * time.Millisecond, PingFirst: 500 * time.Millisecond, PingWait: time.Second, Misses: 3,
+		},
+		QEMU: p, Agent: r.qga,
 		Held: func() string { return "" },
 		Changed: func(c health.Condition) {
 			r.mu.Lock()
@@ -256,7 +266,9 @@ func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 	if err := r.qga.Ping(ctx); !errors.Is(err, qga.ErrUnresponsive) {
 		t.Errorf("silent: %v", err)
 	}
-	r.await("the unresponsive guest is unhealthy", func() bool { return r.is(health.Condition{AgentReady: true, Fault: health.FaultUnresponsive}) })
+	r.await("the unresponsive guest is unhealthy", func() bool {
+		return r.is(health.Condition{AgentReady: true, Fault: health.FaultUnresponsive})
+	})
 	r.request("/agent?silent=0")
 	r.await("it responds again", r.responds)
 
@@ -271,7 +283,8 @@ func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 	r.request("/panic")
 	r.await("it is stopped after a panic", func() bool { return r.status() == "guest-panicked" })
 	r.await("the panicked guest is unhealthy", func() bool {
-		return r.is(health.Condition{AgentReady: true, Fault: health.FaultPanicked}) || r.is(health.Condition{Fault: health.FaultPanicked})
+		return r.is(health.Condition{AgentReady: true, Fault: health.FaultPanicked}) ||
+			r.is(health.Condition{Fault: health.FaultPanicked})
 	})
 	r.must(r.p.Reset(t.Context()))
 	r.await("it responds after an external reset", r.responds)

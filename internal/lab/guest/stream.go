@@ -35,7 +35,8 @@ func (c Chunk) Encode(head []byte) {
 
 // DecodeChunk reads a header. Errors: ErrChunk.
 func DecodeChunk(head []byte) (Chunk, error) {
-	if len(head) < ChunkHeader || string(head[:8]) != chunkMagic || binary.LittleEndian.Uint32(head[28:]) != checksum(head[:28]) {
+	if len(head) < ChunkHeader || string(head[:8]) != chunkMagic ||
+		binary.LittleEndian.Uint32(head[28:]) != checksum(head[:28]) {
 		return Chunk{}, ErrChunk
 	}
 	return Chunk{

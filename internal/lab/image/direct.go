@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// StandardKernel is the package that depends on Debian's kernel for real machines; it has the drivers that the cloud kernel lacks.
+// StandardKernel is the package that depends on Debian's kernel for real machines; it has the drivers that the cloud
+// kernel lacks.
 const StandardKernel = "linux-image-amd64"
 
 // DirectOptions configure a direct kernel boot, in which QEMU loads the kernel without a disk.

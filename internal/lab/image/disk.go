@@ -14,14 +14,15 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 )
 
-// commandLine turns off the hardening and the self-tests of the guest's kernel, which take a quarter of an emulated boot.
-// The guest has no secrets.
+// commandLine turns off the hardening and the self-tests of the guest's kernel, which take a quarter of an emulated
+// boot. The guest has no secrets.
 const commandLine = "console=ttyS0,115200 quiet loglevel=3 panic=1 no_timer_check rdinit=/init mitigations=off " +
 	"cryptomgr.notests rodata=off noreplace-smp init_on_alloc=0 nokaslr audit=0 lsm=capability " +
 	"initcall_blacklist=jent_mod_init,load_system_certificate_list"
 
 // loaderConfig makes the loader start the kernel at once.
-const loaderConfig = "DEFAULT sauh\nPROMPT 0\nTIMEOUT 0\nLABEL sauh\n  LINUX /vmlinuz\n  INITRD /initrd\n  APPEND " + commandLine + "\n"
+const loaderConfig = "DEFAULT sauh\nPROMPT 0\nTIMEOUT 0\nLABEL sauh\n  LINUX /vmlinuz\n  INITRD /initrd\n  APPEND " +
+	commandLine + "\n"
 
 // mbrCode returns Syslinux's boot code that starts the active partition. Each distribution has its own place for it.
 func mbrCode() (code []byte, err error) {
@@ -51,7 +52,9 @@ func writeDisk(ctx context.Context, dir, disk string, vmlinuz, initrd []byte) er
 	if _, err := run(ctx, dir, "syslinux", "--install", "--offset", strconv.Itoa(guest.BootOffset), disk); err != nil {
 		return fmt.Errorf("install loader: %w", err)
 	}
-	return copyFiles(ctx, dir, disk, []file{{"syslinux.cfg", []byte(loaderConfig)}, {"vmlinuz", vmlinuz}, {"initrd", initrd}})
+	return copyFiles(ctx, dir, disk, []file{
+		{"syslinux.cfg", []byte(loaderConfig)}, {"vmlinuz", vmlinuz}, {"initrd", initrd},
+	})
 }
 
 // formatPartition creates the FAT file system of the first partition. options are mformat's.

@@ -203,7 +203,8 @@ func run(ctx context.Context, dir, name string, args ...string) (string, error) 
 func checkPrograms() error {
 	for _, prog := range []string{"dpkg-deb", "mformat", "mcopy", "syslinux"} {
 		if _, err := exec.LookPath(prog); err != nil {
-			return fmt.Errorf("%w: program %s is missing: install the packages dpkg, mtools, syslinux and syslinux-common",
+			return fmt.Errorf("%w: program %s is missing: install the packages dpkg, mtools, "+
+				"syslinux and syslinux-common",
 				ErrMissing, prog)
 		}
 	}

@@ -49,13 +49,15 @@ func entries(t *testing.T, archive []byte) map[string]string {
 }
 
 func TestTheInitramfsHoldsInitModulesAndConsole(t *testing.T) {
-	got, err := initramfs([]byte("program"), []file{{"00-a.ko", []byte("A")}, {"01-b.ko", []byte("BB")}}, []file{{"sauh", []byte("S")}})
+	got, err := initramfs([]byte("program"), []file{{"00-a.ko", []byte("A")}, {"01-b.ko", []byte("BB")}},
+		[]file{{"sauh", []byte("S")}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := map[string]string{
 		"dev": "40755 ", "proc": "40755 ", "sys": "40755 ", "modules": "40755 ",
-		"dev/console": "20600 ", "modules/00-a.ko": "100644 A", "modules/01-b.ko": "100644 BB", "init": "100755 program", "sauh": "100755 S",
+		"dev/console": "20600 ", "modules/00-a.ko": "100644 A", "modules/01-b.ko": "100644 BB",
+		"init": "100755 program", "sauh": "100755 S",
 	}
 	r, err := gzip.NewReader(bytes.NewReader(got))
 	if err != nil {
@@ -90,7 +92,8 @@ func TestModulesThatAreCompressedAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := findModules(dir)
-	if diff := cmp.Diff(map[string]string{"virtio_blk": filepath.Join(dir, "virtio-blk.ko")}, got); diff != "" || err != nil {
+	if diff := cmp.Diff(map[string]string{"virtio_blk": filepath.Join(dir, "virtio-blk.ko")}, got); diff != "" ||
+		err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "virtio_net.ko.zst"), nil, 0o644); err != nil {
@@ -138,7 +141,8 @@ func TestDiskHasExpectedPartitions(t *testing.T) {
 		return part{b[0], b[4], binary.LittleEndian.Uint32(b[8:]), binary.LittleEndian.Uint32(b[12:])}
 	}
 	want := []part{{0x80, 0x0e, 2048, 63488}, {0, 0xda, 65536, 196608}}
-	if diff := cmp.Diff(want, []part{read(mbr[446:]), read(mbr[462:])}); diff != "" || mbr[510] != 0x55 || mbr[511] != 0xaa {
+	if diff := cmp.Diff(want, []part{read(mbr[446:]), read(mbr[462:])}); diff != "" || mbr[510] != 0x55 ||
+		mbr[511] != 0xaa {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

@@ -124,11 +124,13 @@ func (k *kernel) download(ctx context.Context, dir string) (string, error) {
 		return k.file, nil
 	}
 	if _, err := run(ctx, dir, "apt-get", "-q", "download", k.pkg+"="+k.version); err != nil {
-		return "", fmt.Errorf("%w: download kernel: %w; run `sauh lab system -- apt-get update` and try again", ErrMissing, err)
+		return "", fmt.Errorf("%w: download kernel: %w; run `sauh lab system -- apt-get update` and try again",
+			ErrMissing, err)
 	}
 	debs, err := filepath.Glob(filepath.Join(dir, "*.deb"))
 	if err != nil || len(debs) != 1 {
-		return "", fmt.Errorf("download kernel %s: received %d packages: %w", k.pkg, len(debs), errors.Join(ErrMissing, err))
+		return "", fmt.Errorf("download kernel %s: received %d packages: %w",
+			k.pkg, len(debs), errors.Join(ErrMissing, err))
 	}
 	return debs[0], nil
 }
@@ -181,7 +183,8 @@ func findModules(dir string) (map[string]string, error) {
 		if name, ok := strings.CutSuffix(strings.TrimSuffix(d.Name(), ".xz"), ".ko"); ok {
 			found[strings.ReplaceAll(name, "-", "_")] = path
 		} else if strings.Contains(d.Name(), ".ko.") {
-			return fmt.Errorf("module %s is compressed in an unsupported format: choose another kernel package", d.Name())
+			return fmt.Errorf("module %s is compressed in an unsupported format: choose another kernel package",
+				d.Name())
 		}
 		return nil
 	})

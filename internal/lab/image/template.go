@@ -87,7 +87,8 @@ func packTemplate(shell, probe []byte, applets []string) ([]byte, error) {
 		errs = append(errs, err)
 	}
 	for dir := range strings.FieldsSeq(". bin dev etc etc/network etc/network/if-pre-up.d etc/network/if-up.d " +
-		"etc/network/if-down.d etc/network/if-post-down.d etc/udhcpc mnt proc root run sbin sys var var/lib var/lib/probe") {
+		"etc/network/if-down.d etc/network/if-post-down.d etc/udhcpc mnt proc root run sbin sys var var/lib " +
+		"var/lib/probe") {
 		add(tar.Header{Typeflag: tar.TypeDir, Name: dir + "/", Mode: 0o755}, "")
 	}
 	add(tar.Header{Typeflag: tar.TypeDir, Name: "tmp/", Mode: 0o1777}, "")

@@ -84,7 +84,8 @@ func (s *Server) download(ctx context.Context, wanted catalog.Image, dir string)
 	}
 	j := slices.IndexFunc(listed, sameAs(wanted))
 	if j < 0 {
-		return "", model.Errorf(model.ErrNotFound, "image source %s no longer has %s", s.publishers[i].Name, wanted.Name)
+		return "", model.Errorf(model.ErrNotFound, "image source %s no longer has %s",
+			s.publishers[i].Name, wanted.Name)
 	}
 	image, err := c.Resolve(ctx, listed[j])
 	if err != nil {

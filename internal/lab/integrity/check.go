@@ -43,7 +43,8 @@ func (r Report) OK() bool { return r.Acknowledged > 0 && r.Damaged == 0 }
 
 func (r Report) String() string {
 	var text strings.Builder
-	text.WriteString(fmt.Sprintf("%d writes acknowledged, %d blocks checked, %d damaged", r.Acknowledged, r.Blocks, r.Damaged))
+	text.WriteString(fmt.Sprintf("%d writes acknowledged, %d blocks checked, %d damaged",
+		r.Acknowledged, r.Blocks, r.Damaged))
 	for _, kind := range slices.Sorted(maps.Keys(r.Kinds)) {
 		text.WriteString(fmt.Sprintf(", %s: %d", kind, r.Kinds[kind]))
 	}

@@ -62,11 +62,19 @@ func TestCheckerFindsPlantedFaults(t *testing.T) {
 		{"crash, concurrent flush", script(slow, flush).Latest(), "2", blocks{1: {}}, ""},
 		{"crash, flush by the next boot", script(one, laterFlush).Latest(), "2", blocks{1: {}}, ""},
 		{"copy", pairs.Instant(at(0), at(60)), "2", blocks{1: {7, 1, 4}, 2: {7, 2, 3}}, ""},
-		{"copy from two points in time", pairs.Instant(at(0), at(60)), "2", blocks{1: {7, 1, 2}, 2: {7, 2, 5}}, kindMixed},
+		{
+			"copy from two points in time", pairs.Instant(at(0), at(60)), "2",
+			blocks{1: {7, 1, 2}, 2: {7, 2, 5}},
+			kindMixed,
+		},
 		{"copy too old", thrice.Instant(at(36), at(38)), "2", blocks{1: {7, 1, 2}}, kindStale},
 		{"copy too new", thrice.Instant(at(36), at(38)), "2", blocks{1: {7, 1, 4}}, kindLate},
 		{"replica, unflushed", pairs.CrashedAt(at(0), at(60)), "2", blocks{1: {}, 2: {7, 2, 5}}, ""},
-		{"replica, flushed", script(one, flush, two).CrashedAt(at(0), at(60)), "2", blocks{1: {}, 2: {7, 2, 4}}, kindMixed},
+		{
+			"replica, flushed", script(one, flush, two).CrashedAt(at(0), at(60)), "2",
+			blocks{1: {}, 2: {7, 2, 4}},
+			kindMixed,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			want := map[string]int{tc.kind: 1}

@@ -125,7 +125,8 @@ func (w *Writers) Wait(ctx context.Context, n int) error {
 	}
 	for start, tick := count(), time.Tick(pollInterval); count() < start+n; {
 		if !await(ctx, tick) {
-			return fmt.Errorf("guest %s acknowledged %d of %d requests: %w", w.config.Target, count()-start, n, ctx.Err())
+			return fmt.Errorf("guest %s acknowledged %d of %d requests: %w", w.config.Target, count()-start, n,
+				ctx.Err())
 		}
 	}
 	return nil

@@ -14,7 +14,8 @@ import (
 func Dirty(ctx context.Context, target string, rate, size int, random bool) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	body, err := get(ctx, address(target, guest.HTTPPort), fmt.Sprintf("/dirty?mib_per_s=%d&mib=%d&random=%t", rate, size, random))
+	body, err := get(ctx, address(target, guest.HTTPPort),
+		fmt.Sprintf("/dirty?mib_per_s=%d&mib=%d&random=%t", rate, size, random))
 	if err != nil {
 		return fmt.Errorf("set the memory dirty rate of %s: %w", target, err)
 	}

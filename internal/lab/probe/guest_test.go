@@ -42,7 +42,9 @@ func httpGet(t *testing.T, path string) []byte {
 func acknowledged(t *testing.T, history *lockedBuffer, n int) {
 	t.Helper()
 	before := history.count(`"kind":"ack"`)
-	testutil.Eventually(t, "the ledger acknowledges records", func() bool { return history.count(`"kind":"ack"`) >= before+n })
+	testutil.Eventually(t, "the ledger acknowledges records", func() bool {
+		return history.count(`"kind":"ack"`) >= before+n
+	})
 }
 
 func verify(t *testing.T, history *lockedBuffer) probe.Verdict {
@@ -199,7 +201,8 @@ func TestGuestSurvivesRawQMPMigrations(t *testing.T) {
 	history := &lockedBuffer{}
 	echo := probe.NewEcho(probe.EchoConfig{Target: guestIP}, nil)
 	echoing := probetest.Start(t.Context(), echo.Run)
-	writing := probetest.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{Target: guestIP, Timeout: time.Minute}, history).Run)
+	writing := probetest.Start(t.Context(),
+		probe.NewLedger(probe.LedgerConfig{Target: guestIP, Timeout: time.Minute}, history).Run)
 	streaming := probetest.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, nil).Run)
 	loading := probetest.Start(t.Context(), probe.NewDownload(probe.DownloadConfig{
 		Target: guestIP, File: guest.File{MiB: 8, Seed: 1}, Rate: 1 << 20,
@@ -213,7 +216,10 @@ func TestGuestSurvivesRawQMPMigrations(t *testing.T) {
 		m, info = migrate(t, m, disk, fmt.Sprintf("tap%d", (i+1)%2))
 		to := probe.Now()
 		acknowledged(t, history, 100)
-		testutil.Eventually(t, "an echo after the migration", func() bool { _, ok := probe.FirstReply(echo.Series(), to); return ok })
+		testutil.Eventually(t, "an echo after the migration", func() bool {
+			_, ok := probe.FirstReply(echo.Series(), to)
+			return ok
+		})
 		gap := probe.Gaps(echo.Series(), from, to)
 		if gap.Open {
 			t.Errorf("gap of the echo: %+v", gap)
@@ -241,7 +247,8 @@ func TestGuestSurvivesRawQMPMigrations(t *testing.T) {
 	if v := verify(t, history); !v.OK() || len(v.Chain.Boots) != 1 {
 		t.Errorf("verdict: %+v", v)
 	}
-	t.Logf("longest stalls: stream %.0f ms, download %.0f ms, ledger %.0f ms", stream.LongestMS, download.LongestMS, sum.LongestMS)
+	t.Logf("longest stalls: stream %.0f ms, download %.0f ms, ledger %.0f ms", stream.LongestMS, download.LongestMS,
+		sum.LongestMS)
 	m.qmp.do(t, "system_powerdown", nil)
 	<-m.exited
 }

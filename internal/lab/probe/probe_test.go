@@ -44,17 +44,30 @@ func TestGapIsTimeBetweenTwoReplies(t *testing.T) {
 		from, to time.Duration
 		want     GapReport
 	}{
-		"no series":        {nil, 0, time.Hour, GapReport{}},
-		"no replies":       {series(3, 0, 1, 2), 0, time.Hour, GapReport{Sent: 3, Lost: 3}},
-		"nothing lost":     {series(10), 0, time.Hour, GapReport{Longest: 10 * ms, Begin: 1001 * ms, Sent: 10}},
-		"one lost":         {series(10, 4), 0, time.Hour, GapReport{Longest: 20 * ms, Begin: 1031 * ms, Sent: 10, Lost: 1}},
-		"three lost":       {series(10, 4, 5, 6), 0, time.Hour, GapReport{Longest: 40 * ms, Begin: 1031 * ms, Sent: 10, Lost: 3}},
-		"window before":    {series(10, 6, 7), 0, 1045 * ms, GapReport{Longest: 10 * ms, Begin: 1001 * ms, Sent: 5}},
-		"window cuts gap":  {series(20, 4, 5, 6), 1050 * ms, 1055 * ms, GapReport{Longest: 40 * ms, Begin: 1031 * ms, Sent: 1, Lost: 1}},
-		"window after":     {series(20, 4, 5, 6), 1080 * ms, 1100 * ms, GapReport{Longest: 10 * ms, Begin: 1071 * ms, Sent: 3}},
-		"never recovered":  {series(10, 7, 8, 9), 0, time.Hour, GapReport{Longest: 29 * ms, Begin: 1061 * ms, Open: true, Sent: 10, Lost: 3}},
-		"begins with loss": {series(10, 0, 1, 2), 0, time.Hour, GapReport{Longest: 10 * ms, Begin: 1031 * ms, Sent: 10, Lost: 3}},
-		"late reply":       {late, 0, time.Hour, GapReport{Longest: 20 * ms, Begin: 1041 * ms, Sent: 10}},
+		"no series":    {nil, 0, time.Hour, GapReport{}},
+		"no replies":   {series(3, 0, 1, 2), 0, time.Hour, GapReport{Sent: 3, Lost: 3}},
+		"nothing lost": {series(10), 0, time.Hour, GapReport{Longest: 10 * ms, Begin: 1001 * ms, Sent: 10}},
+		"one lost": {
+			series(10, 4), 0, time.Hour, GapReport{Longest: 20 * ms, Begin: 1031 * ms, Sent: 10, Lost: 1},
+		},
+		"three lost": {
+			series(10, 4, 5, 6), 0, time.Hour, GapReport{Longest: 40 * ms, Begin: 1031 * ms, Sent: 10, Lost: 3},
+		},
+		"window before": {series(10, 6, 7), 0, 1045 * ms, GapReport{Longest: 10 * ms, Begin: 1001 * ms, Sent: 5}},
+		"window cuts gap": {
+			series(20, 4, 5, 6), 1050 * ms, 1055 * ms, GapReport{Longest: 40 * ms, Begin: 1031 * ms, Sent: 1, Lost: 1},
+		},
+		"window after": {
+			series(20, 4, 5, 6), 1080 * ms, 1100 * ms, GapReport{Longest: 10 * ms, Begin: 1071 * ms, Sent: 3},
+		},
+		"never recovered": {
+			series(10, 7, 8, 9), 0, time.Hour,
+			GapReport{Longest: 29 * ms, Begin: 1061 * ms, Open: true, Sent: 10, Lost: 3},
+		},
+		"begins with loss": {
+			series(10, 0, 1, 2), 0, time.Hour, GapReport{Longest: 10 * ms, Begin: 1031 * ms, Sent: 10, Lost: 3},
+		},
+		"late reply": {late, 0, time.Hour, GapReport{Longest: 20 * ms, Begin: 1041 * ms, Sent: 10}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if diff := cmp.Diff(c.want, Gaps(c.series, c.from, c.to)); diff != "" {
@@ -165,9 +178,14 @@ func TestAStreamCountsChunksThatAreWrong(t *testing.T) {
 		stream []byte
 		want   StreamSummary
 	}{
-		"good":     {bytes.Join([][]byte{chunk(0, "\x00\x00"), chunk(1, "\x01")}, nil), StreamSummary{Chunks: 2}},
-		"missing":  {bytes.Join([][]byte{chunk(0, "\x00"), chunk(2, "\x02"), chunk(3, "\x03")}, nil), StreamSummary{Chunks: 3, Wrong: 1}},
-		"content":  {bytes.Join([][]byte{chunk(0, "\x00\x01"), chunk(1, "\x01")}, nil), StreamSummary{Chunks: 2, Wrong: 1}},
+		"good": {bytes.Join([][]byte{chunk(0, "\x00\x00"), chunk(1, "\x01")}, nil), StreamSummary{Chunks: 2}},
+		"missing": {
+			bytes.Join([][]byte{chunk(0, "\x00"), chunk(2, "\x02"), chunk(3, "\x03")}, nil),
+			StreamSummary{Chunks: 3, Wrong: 1},
+		},
+		"content": {
+			bytes.Join([][]byte{chunk(0, "\x00\x01"), chunk(1, "\x01")}, nil), StreamSummary{Chunks: 2, Wrong: 1},
+		},
 		"no chunk": {bytes.Repeat([]byte("x"), 100), StreamSummary{Wrong: 1}},
 	} {
 		var got StreamSummary
@@ -203,9 +221,15 @@ func TestADownloadFindsAChangedByteAndAMissingEnd(t *testing.T) {
 		ok   bool
 		chk  func(DownloadSummary) bool
 	}{
-		"right":     {content, true, func(s DownloadSummary) bool { return s.Complete && !s.Broken && s.WrongAt == -1 }},
-		"changed":   {changed, false, func(s DownloadSummary) bool { return s.Complete && s.WrongAt >= 0 && s.WrongAt <= 700000 }},
-		"truncated": {content[:500000], false, func(s DownloadSummary) bool { return s.Broken && s.Bytes == 500000 && s.WrongAt == -1 }},
+		"right": {content, true, func(s DownloadSummary) bool {
+			return s.Complete && !s.Broken && s.WrongAt == -1
+		}},
+		"changed": {changed, false, func(s DownloadSummary) bool {
+			return s.Complete && s.WrongAt >= 0 && s.WrongAt <= 700000
+		}},
+		"truncated": {content[:500000], false, func(s DownloadSummary) bool {
+			return s.Broken && s.Bytes == 500000 && s.WrongAt == -1
+		}},
 	} {
 		target := serveHTTP(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(c.body) })
 		var out bytes.Buffer
@@ -231,7 +255,8 @@ func lastLine(t *testing.T, text []byte) map[string]any {
 
 func TestAFileThatDoesNotExistIsAnError(t *testing.T) {
 	target := serveHTTP(t, http.NotFound)
-	if _, err := NewDownload(DownloadConfig{Target: target, File: guest.File{MiB: 1}}, nil).Run(t.Context()); err == nil {
+	if _, err := NewDownload(DownloadConfig{Target: target, File: guest.File{MiB: 1}},
+		nil).Run(t.Context()); err == nil {
 		t.Error("no error")
 	}
 }
@@ -401,7 +426,9 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 			"another record",
 		},
 		"the same record was written again": {
-			func(d *os.File) []byte { return other(d, func(r *ledger.Record) { r.Time++ }) }, Verdict{Wrong: 1}, "checksum",
+			func(d *os.File) []byte {
+				return other(d, func(r *ledger.Record) { r.Time++ })
+			}, Verdict{Wrong: 1}, "checksum",
 		},
 		"the slot holds a later record": {
 			func(d *os.File) []byte {
@@ -452,7 +479,8 @@ func TestMissingAcknowledgedTailIsLost(t *testing.T) {
 }
 
 func TestTruncatedHistoryIsRead(t *testing.T) {
-	text := fmt.Sprintf("%s\n%s\n%s", `{"kind":"start"}`, `{"kind":"ack","run":1,"seq":2,"number":3}`, `{"kind":"ack","ru`)
+	text := fmt.Sprintf("%s\n%s\n%s", `{"kind":"start"}`, `{"kind":"ack","run":1,"seq":2,"number":3}`,
+		`{"kind":"ack","ru`)
 	var h History
 	if err := h.ReadHistory(strings.NewReader(text)); err != nil || len(h.Acks) != 1 || h.Acks[0].Number != 3 {
 		t.Errorf("%+v, %v", h, err)

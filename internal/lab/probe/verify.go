@@ -153,7 +153,8 @@ func (c *verifier) compare(a LedgerLine, slot []byte, r ledger.Record, sum uint3
 		c.fault(a, fmt.Sprintf("acknowledged, but its slot holds another record written by boot %s", r.Boot))
 	case sum != a.Checksum || r.Boot.String() != a.Boot:
 		c.v.Wrong++
-		c.fault(a, fmt.Sprintf("acknowledged with checksum %08x by boot %s, but it now has %08x by %s", a.Checksum, a.Boot, sum, r.Boot))
+		c.fault(a, fmt.Sprintf("acknowledged with checksum %08x by boot %s, but it now has %08x by %s",
+			a.Checksum, a.Boot, sum, r.Boot))
 	}
 }
 

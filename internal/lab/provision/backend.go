@@ -68,7 +68,10 @@ const (
 // Backends starts with the shared directory, which every lab cluster gets.
 func Backends() []Backend {
 	return []Backend{
-		{Name: "dir", Storage: dirStorage, Type: "dir", Format: "qcow2", About: "the lab's shared directory", Add: addDir},
+		{
+			Name: "dir", Storage: dirStorage, Type: "dir", Format: "qcow2", About: "the lab's shared directory",
+			Add: addDir,
+		},
 		{
 			Name: "zfs", Storage: zfsStorage, Type: "zfspool", Format: "raw", About: "a ZFS pool on each node",
 			Replicated: true, Programs: []Program{{"zfs-fuse", "zfs-fuse"}}, Daemons: []string{"zfs-fuse"},
@@ -115,7 +118,10 @@ func CheckPrograms(programs ...Program) error {
 // LabPrograms are the prerequisites of every lab that runs guests.
 func LabPrograms() []Program {
 	return []Program{
-		{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"nft", "nftables"}, {"ping", "iputils-ping"},
+		{"qemu-system-x86_64", "qemu-system-x86"},
+		{"qemu-img", "qemu-utils"},
+		{"nft", "nftables"},
+		{"ping", "iputils-ping"},
 	}
 }
 

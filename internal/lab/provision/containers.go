@@ -46,7 +46,9 @@ func AllowContainers(ctx context.Context, c *client.Client, volumes string) erro
 		if slices.Contains(strings.Split(all[i].Content, ","), content) {
 			continue
 		}
-		if err := c.SetStorage(ctx, name, api.Edit{Set: map[string]string{"content": all[i].Content + "," + content}}); err != nil {
+		if err := c.SetStorage(ctx, name, api.Edit{
+			Set: map[string]string{"content": all[i].Content + "," + content},
+		}); err != nil {
 			return fmt.Errorf("add the content type %s to storage %s: %w", content, name, err)
 		}
 		return fmt.Errorf("the content type %s was just added to storage %s", content, name)

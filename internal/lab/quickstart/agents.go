@@ -37,7 +37,8 @@ func (s *setup) restartAgent(ctx context.Context, node string) error {
 	if err != nil {
 		return err
 	}
-	if out, err := s.lab.Exec(ctx, node, "sh", "-c", "kill "+strconv.Itoa(before.AgentPID)).CombinedOutput(); err != nil {
+	if out, err := s.lab.Exec(ctx, node, "sh", "-c", "kill "+strconv.Itoa(before.AgentPID)).
+		CombinedOutput(); err != nil {
 		return fmt.Errorf("restart the agent of %s: %w: %s", node, err, out)
 	}
 	return s.ensure(ctx, "restart the agent", node, func(ctx context.Context, c *client.Client) error {

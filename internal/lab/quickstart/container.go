@@ -67,10 +67,12 @@ func (s *setup) createContainer(ctx context.Context, c *client.Client) error {
 		if err != nil {
 			return err
 		}
-		request := api.CreateGuestRequest{VMID: id, Container: &api.ContainerSource{Template: template}, Params: map[string]string{
-			"hostname": containerName, "memory": "128", "unprivileged": "1", "rootfs": dir + ":1",
-			"net0": fmt.Sprintf("name=eth0,bridge=vmbr0,ip=%s/24,gw=%s", guestAddress(id), lab.SupervisorAddress),
-		}}
+		request := api.CreateGuestRequest{
+			VMID: id, Container: &api.ContainerSource{Template: template}, Params: map[string]string{
+				"hostname": containerName, "memory": "128", "unprivileged": "1", "rootfs": dir + ":1",
+				"net0": fmt.Sprintf("name=eth0,bridge=vmbr0,ip=%s/24,gw=%s", guestAddress(id), lab.SupervisorAddress),
+			},
+		}
 		task, err := c.For(model.CT).CreateGuest(ctx, firstNode(), request)
 		if err == nil {
 			err = c.WaitTask(ctx, task, nil, nil)

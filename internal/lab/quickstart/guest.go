@@ -67,8 +67,11 @@ func (s *setup) runUnderHA(ctx context.Context, what string, g *model.Guest) err
 }
 
 // chooseGuest returns the ID of a probe guest, from first on, and whether it exists. recorded is the ID from an earlier
-// run, or 0; the user may have given it to another guest since. A locked guest may still be being created and have no name.
-func chooseGuest(guests []model.Guest, recorded, first model.VMID, name string) (id model.VMID, exists bool, err error) {
+// run, or 0; the user may have given it to another guest since. A locked guest may still be being created and have no
+// name.
+func chooseGuest(
+	guests []model.Guest, recorded, first model.VMID, name string,
+) (id model.VMID, exists bool, err error) {
 	used := map[model.VMID]bool{}
 	for _, g := range guests {
 		if g.VMID == recorded && (g.Name == name || g.Name == "" && g.Lock != "") {
@@ -85,7 +88,9 @@ func chooseGuest(guests []model.Guest, recorded, first model.VMID, name string) 
 }
 
 // findGuest is chooseGuest for the cluster's guests.
-func findGuest(ctx context.Context, c *client.Client, recorded, first model.VMID, name string) (id model.VMID, exists bool, err error) {
+func findGuest(
+	ctx context.Context, c *client.Client, recorded, first model.VMID, name string,
+) (id model.VMID, exists bool, err error) {
 	guests, err := c.Guests(ctx)
 	if err != nil {
 		return 0, false, err
@@ -141,11 +146,13 @@ func (s *setup) importGuest(ctx context.Context, c *client.Client, id model.VMID
 		return permanentError{err}
 	}
 	disk := fmt.Sprintf("%s:0,format=%s,import-from=%s/%s", s.backend.Storage, s.backend.Format, provision.NAS, source)
-	task, err := c.CreateGuest(ctx, firstNode(), api.CreateGuestRequest{VMID: id, Start: true, Params: map[string]string{
-		"name": s.guestName(), "memory": "256", "virtio0": disk, "net0": "virtio,bridge=vmbr0",
-		"serial0": "socket", "vga": "serial0",
-		"ipconfig0": fmt.Sprintf("ip=%s/24", guestAddress(id)), // the address in its image, for the guest list
-	}})
+	task, err := c.CreateGuest(ctx, firstNode(), api.CreateGuestRequest{
+		VMID: id, Start: true, Params: map[string]string{
+			"name": s.guestName(), "memory": "256", "virtio0": disk, "net0": "virtio,bridge=vmbr0",
+			"serial0": "socket", "vga": "serial0",
+			"ipconfig0": fmt.Sprintf("ip=%s/24", guestAddress(id)), // the address in its image, for the guest list
+		},
+	})
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,9 @@ func (s *setup) addLogin(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		remote := client.New(client.Options{URL: "https://" + s.node(firstNode()).Forward, TLS: &tls.Config{RootCAs: roots}})
+		remote := client.New(client.Options{
+			URL: "https://" + s.node(firstNode()).Forward, TLS: &tls.Config{RootCAs: roots},
+		})
 		defer remote.Close()
 		_, _, err = remote.Login(ctx, adminUser, s.state.Password, "")
 		if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusUnauthorized {

@@ -114,7 +114,8 @@ func lockLab(ctx context.Context, name string) (io.Closer, error) {
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "unix", fmt.Sprintf("@sauh-lab-quickstart-%.40s", name))
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return nil, model.Errorf(model.ErrConflict, "another process is setting up lab %s: wait until it has finished", name)
+		return nil, model.Errorf(model.ErrConflict, "another process is setting up lab %s: wait until it has finished",
+			name)
 	}
 	return l, err
 }
@@ -184,8 +185,8 @@ func (s *setup) listen(ctx context.Context) (lab.Listeners, error) {
 	}
 	listeners, err := s.listenInsteadOf(ctx, current, port)
 	if errors.Is(err, model.ErrConflict) {
-		return nil, fmt.Errorf("%w: stop the program that uses it, or choose the first of three free ports with --port "+
-			"(make up API_PORT=...)", err)
+		return nil, fmt.Errorf("%w: stop the program that uses it, or choose the first of three free ports with "+
+			"--port (make up API_PORT=...)", err)
 	}
 	return listeners, err
 }
@@ -230,8 +231,9 @@ func (s *setup) readNodes(ctx context.Context) error {
 		return err
 	}
 	if len(st.Nodes) != nodeCount {
-		return model.Errorf(model.ErrConflict, "lab %s has %d nodes instead of %d: remove it with `%s`, or choose another "+
-			"--name", s.Name, len(st.Nodes), nodeCount, s.command("down"))
+		return model.Errorf(model.ErrConflict,
+			"lab %s has %d nodes instead of %d: remove it with `%s`, or choose another --name",
+			s.Name, len(st.Nodes), nodeCount, s.command("down"))
 	}
 	s.nodes, s.forward = st.Nodes, st.Forward
 	return nil

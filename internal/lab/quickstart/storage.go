@@ -23,7 +23,8 @@ func findBackend(name string) (provision.Backend, error) {
 		}
 		names = append(names, b.Name)
 	}
-	return provision.Backend{}, model.Invalidf("storage", "%q is not a storage back end: use %s", name, strings.Join(names, ", "))
+	return provision.Backend{}, model.Invalidf("storage", "%q is not a storage back end: use %s",
+		name, strings.Join(names, ", "))
 }
 
 // CheckStorage returns an error if name is not a valid Options.Storage.

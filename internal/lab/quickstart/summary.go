@@ -34,7 +34,8 @@ func (s *setup) printSummary() {
 	s.printNetwork()
 	s.progress("  guest    %d (%s) runs on %s under HA, at %s inside the lab", id, s.guest.Name, home, guestAddress(id))
 	if ct := s.container; ct.VMID != 0 {
-		s.progress("  CT       %d (%s), a container, is on %s under HA, at %s", ct.VMID, ct.Name, ct.Node, guestAddress(ct.VMID))
+		s.progress("  CT       %d (%s), a container, is on %s under HA, at %s",
+			ct.VMID, ct.Name, ct.Node, guestAddress(ct.VMID))
 	}
 	var migrate strings.Builder
 	migrate.WriteString(s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target))
@@ -86,7 +87,8 @@ Open the web UI. Your browser warns about the certificate, because the cluster h
   password  %s
 `,
 		s.command("exec %s -- sauh launch debian:13 web %s--ha", home, kind), id, migrate.String(),
-		s.command("power %s off", s.target), s.command("exec %s -- sauh ha status", home), s.command("power %s on", s.target),
+		s.command("power %s off", s.target), s.command("exec %s -- sauh ha status", home),
+		s.command("power %s on", s.target),
 		adminUser, password, s.caPath(), s.web, remove,
 		s.web, adminUser, password)
 }

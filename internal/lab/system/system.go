@@ -74,7 +74,9 @@ func execIn(mounts []sys.Mount) error {
 // plan binds the host's paths into the system, and then the system's directories over the host's.
 func plan(paths []string) ([]sys.Mount, error) {
 	// The first one contains Dir, and would otherwise bring copies of the other mounts along.
-	shared := []string{filepath.Dir(Dir), "/var/lib/sauh-lab", "/var/tmp", "/usr/local", "/etc/hosts", "/etc/resolv.conf"}
+	shared := []string{
+		filepath.Dir(Dir), "/var/lib/sauh-lab", "/var/tmp", "/usr/local", "/etc/hosts", "/etc/resolv.conf",
+	}
 	if err := os.MkdirAll("/var/lib/sauh-lab", 0o755); err != nil {
 		return nil, err
 	}
@@ -93,7 +95,8 @@ func plan(paths []string) ([]sys.Mount, error) {
 		}
 		if inUse(Dir + path) {
 			if slices.Contains(paths, given) {
-				return nil, fmt.Errorf("the lab's system has its own %s: use another path, such as a new directory in it", path)
+				return nil,
+					fmt.Errorf("the lab's system has its own %s: use another path, such as a new directory in it", path)
 			}
 			continue
 		}

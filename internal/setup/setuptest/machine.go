@@ -45,7 +45,11 @@ type Debian struct {
 
 // New creates the machine in a temporary directory.
 func New(t testing.TB) *Debian {
-	d := &Debian{t: t, Units: map[string]bool{"is-enabled networking": true, "is-enabled chrony": true, "is-active chrony": true}}
+	d := &Debian{
+		t: t, Units: map[string]bool{
+			"is-enabled networking": true, "is-enabled chrony": true, "is-active chrony": true,
+		},
+	}
 	d.Machine = setup.Machine{
 		Root: t.TempDir(), Program: "/usr/bin/sauh", Network: d, Run: d.run,
 		Interfaces: func(context.Context) ([]network.Interface, error) { return slices.Clone(d.Links), nil },
@@ -58,7 +62,8 @@ func New(t testing.TB) *Debian {
 	for name, text := range map[string]string{
 		"/etc/network/interfaces": Interfaces, "/etc/hostname": "debian\n", "/proc/sys/kernel/hostname": "debian\n",
 		"/etc/hosts": "127.0.0.1\tlocalhost\n127.0.1.1\tdebian\n", "/sys/class/net/ens4/address": "52:54:00:09:01:11\n",
-		"/usr/sbin/ifreload": "", "/usr/sbin/chronyd": "", "/etc/chrony/sources.d/README": "", "/run/systemd/system/x": "",
+		"/usr/sbin/ifreload": "", "/usr/sbin/chronyd": "", "/etc/chrony/sources.d/README": "",
+		"/run/systemd/system/x": "",
 	} {
 		d.Write(name, text)
 	}
@@ -126,7 +131,9 @@ func (d *Debian) Reload(_ context.Context, _, to *netconf.Config, _ netconf.Host
 	d.Changes, d.Links = append(d.Changes, "reload"), nil
 	for _, i := range to.Started() {
 		if i.Kind != netconf.Loopback {
-			d.Links = append(d.Links, network.Interface{Name: i.Name, Kind: i.Kind, Addresses: i.Addresses, Gateways: i.Gateways})
+			d.Links = append(d.Links, network.Interface{
+				Name: i.Name, Kind: i.Kind, Addresses: i.Addresses, Gateways: i.Gateways,
+			})
 		}
 	}
 	if sabotage := d.Sabotage; sabotage != nil {

@@ -24,7 +24,8 @@ const (
 	// PartAge is the age at which an unmodified part file counts as left by a dead node. Its creator writes
 	// continuously.
 	PartAge = time.Hour
-	// abandonedAge is when a listing deletes such a file. A copy writes nothing while it reads zeroes, perhaps for hours.
+	// abandonedAge is when a listing deletes such a file. A copy writes nothing while it reads zeroes, perhaps for
+	// hours.
 	abandonedAge = 24 * time.Hour
 	// sizeUnit is the unit to which sizes are rounded up. QEMU rejects a raw image whose size is not a multiple of the
 	// O_DIRECT alignment, which is at most a page.
@@ -73,7 +74,9 @@ func (d *Driver) makeCopy(ctx context.Context, a storage.Allocation, src storage
 }
 
 // make calls fill to create the image under a temporary name, and then publishes it.
-func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part string) error) (v storage.Volume, err error) {
+func (d *Driver) make(
+	ctx context.Context, a storage.Allocation, fill func(part string) error,
+) (v storage.Volume, err error) {
 	dir := filepath.Join(d.layout.images(), a.VMID.String())
 	part, err := makePart(dir)
 	defer func() {
@@ -150,7 +153,8 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 		}
 		return path, d.translate("create volume", err)
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes",
+		a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
 // linkNew links an image under an unused name. It first removes the state files of a deleted replica with that name.
@@ -215,7 +219,8 @@ func (d *Driver) translate(what string, err error) error {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return d.layout.NoSpace(err.Error())
 	case errors.Is(err, syscall.EFBIG), errors.Is(err, syscall.EINVAL):
-		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v", d.cfg.Name, err)
+		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v",
+			d.cfg.Name, err)
 	}
 	return model.Errorf(storage.ErrUnavailable, "storage %s: %s: %v", d.cfg.Name, what, err)
 }
@@ -241,7 +246,8 @@ func (d *Driver) createImage(ctx context.Context, part string, a storage.Allocat
 
 func (d *Driver) copyImage(ctx context.Context, part string, a storage.Allocation, src storage.Source) error {
 	option, progress := storage.ConvertProgress(ctx, src.Size)
-	if err := d.imgError(ctx, "convert", storage.Convert(ctx, progress, src, part, []string{part}, option, "-O", string(a.Format),
+	if err := d.imgError(ctx, "convert", storage.Convert(ctx, progress, src, part, []string{part}, option,
+		"-O", string(a.Format),
 		"-o", "preallocation="+d.preallocation(a.Format))); err != nil {
 		_ = os.Truncate(part, 0) // Landlock keeps the file's space for a moment after its removal
 		return err
@@ -263,7 +269,8 @@ func (d *Driver) imgError(ctx context.Context, command string, err error) error 
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return model.Errorf(storage.ErrUnavailable, "storage %s: qemu-img %s was interrupted: %v", d.cfg.Name, command, ctx.Err())
+		return model.Errorf(storage.ErrUnavailable, "storage %s: qemu-img %s was interrupted: %v",
+			d.cfg.Name, command, ctx.Err())
 	}
 	return d.layout.ImgError(command, err)
 }

@@ -51,7 +51,8 @@ func (d *Driver) backingChain(volid, path string, f storage.Format) (files []str
 		}
 		backing, base, ok := d.layout.Base(h)
 		if !ok {
-			return nil, UnsafeHeader(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
+			return nil, UnsafeHeader(volid, path,
+				fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
 		}
 		if err := d.checkBackingFormat(volid, path, backing, base.Format, h); err != nil {
 			return nil, err
@@ -67,7 +68,8 @@ func (d *Driver) checkBackingFormat(volid, path, base string, is storage.Format,
 	info, err := os.Lstat(base)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return model.Errorf(storage.ErrUnavailable, "volume %s is a linked clone of %s, which is missing: restore that file", volid, base)
+		return model.Errorf(storage.ErrUnavailable,
+			"volume %s is a linked clone of %s, which is missing: restore that file", volid, base)
 	case err != nil:
 		return d.volumeError(volid, err)
 	case !info.Mode().IsRegular():
@@ -75,7 +77,8 @@ func (d *Driver) checkBackingFormat(volid, path, base string, is storage.Format,
 	case h.BackingFormat == string(is):
 		return nil
 	case h.BackingFormat != "":
-		return UnsafeHeader(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
+		return UnsafeHeader(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q",
+			h.Backing, h.BackingFormat))
 	}
 	// Older Proxmox VE versions omitted the format, so QEMU probes the content. That is safe for a real qcow2 image.
 	if is == storage.QCOW2 {
@@ -83,14 +86,15 @@ func (d *Driver) checkBackingFormat(volid, path, base string, is storage.Format,
 			return d.volumeError(volid, err)
 		}
 	}
-	return model.Errorf(storage.ErrUnavailable, "volume %s does not specify its backing format, so data written by a guest could be mistaken for an "+
-		"image header: set the format with `qemu-img rebase -u -f qcow2 -F %s -b %s %s`",
+	return model.Errorf(storage.ErrUnavailable, "volume %s does not specify its backing format, so data written by a "+
+		"guest could be mistaken for an image header: set the format with `qemu-img rebase -u -f qcow2 -F %s -b %s %s`",
 		volid, is, h.Backing, path)
 }
 
 // UnsafeHeader returns the error for an image whose header must not be followed.
 func UnsafeHeader(volid, path, why string) error {
-	return model.Errorf(storage.ErrUnavailable, "cannot open volume %s: unsafe header in %s: %s; a compromised guest may have modified it, so inspect it with `qemu-img info`", volid, path, why)
+	return model.Errorf(storage.ErrUnavailable, "cannot open volume %s: unsafe header in %s: %s; "+
+		"a compromised guest may have modified it, so inspect it with `qemu-img info`", volid, path, why)
 }
 
 // headerOf reads the header of an image. It does not follow a symbolic link, which could point to any file.

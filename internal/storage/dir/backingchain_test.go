@@ -22,7 +22,8 @@ import (
 func storageWithBases(t *testing.T) (d *dir.Driver, images, secret string) {
 	t.Helper()
 	at := t.TempDir()
-	d, images, secret = open(t, dir.Config{Name: "nas", Path: at}), filepath.Join(at, "images"), filepath.Join(at, "node.key")
+	d, images, secret = open(t, dir.Config{Name: "nas", Path: at}), filepath.Join(at, "images"),
+		filepath.Join(at, "node.key")
 	write(t, secret, []byte(strings.Repeat("the key of the node", 4096)))
 	for _, sub := range []string{"100", "101"} {
 		if err := os.MkdirAll(filepath.Join(images, sub), 0o755); err != nil {
@@ -49,7 +50,8 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", "nbd://192.0.2.1/x", image, "1M")
 		},
 		"by JSON": func(t *testing.T, _, image, secret string) {
-			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", `json:{"driver":"raw","file":{"driver":"file","filename":"`+secret+`"}}`, image, "1M")
+			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw",
+				"-b", `json:{"driver":"raw","file":{"driver":"file","filename":"`+secret+`"}}`, image, "1M")
 		},
 		"behind the directory of a base": func(t *testing.T, _, image, _ string) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", "../101/../../node.key", image, "1M")
@@ -66,14 +68,16 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 			forgetFormat(t, image)
 		},
 		"in the header of its base": func(t *testing.T, images, image, secret string) {
-			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file="+secret+",data_file_raw=on", filepath.Join(images, "101/base-101-disk-1.qcow2"), "1M")
+			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file="+secret+",data_file_raw=on",
+				filepath.Join(images, "101/base-101-disk-1.qcow2"), "1M")
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "qcow2", "-b", qcow2, image, "1M")
 		},
 		"by a symlink in place of a base": func(t *testing.T, images, image, secret string) {
 			if err := os.Symlink(secret, filepath.Join(images, "101/base-101-disk-7.raw")); err != nil {
 				t.Fatal(err)
 			}
-			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", "../101/base-101-disk-7.raw", image, "1M")
+			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", "../101/base-101-disk-7.raw", image,
+				"1M")
 		},
 		"in a file shorter than a header": func(t *testing.T, _, image, _ string) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "compat=0.10", "-u", "-F", "raw", "-b", "/k", image, "1M")
@@ -96,8 +100,10 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 			_, listed := d.Snapshots(t.Context(), id)
 			_, based := d.MakeBase(t.Context(), id)
 			for what, err := range map[string]error{
-				"opened by QEMU": opened, "copied": copied, "queried for its snapshots": listed, "converted to a base": based,
-				"kept as it is": d.Snapshot(t.Context(), id, "one"), "resized": d.Resize(t.Context(), id, 2*units.MiB, false),
+				"opened by QEMU": opened, "copied": copied, "queried for its snapshots": listed,
+				"converted to a base": based,
+				"kept as it is":       d.Snapshot(t.Context(), id, "one"),
+				"resized":             d.Resize(t.Context(), id, 2*units.MiB, false),
 			} {
 				if !errors.Is(err, storage.ErrUnavailable) {
 					t.Errorf("it was %s: %v", what, err)
@@ -154,7 +160,8 @@ func TestClonesOfBasesAreOpened(t *testing.T) {
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", "../101/base-101-disk-0.raw", old)
 	forgetFormat(t, old)
 	_, _, err = d.File(t.Context(), "nas:100/vm-100-disk-8.qcow2")
-	if err == nil || !strings.Contains(err.Error(), "qemu-img rebase -u -f qcow2 -F raw -b ../101/base-101-disk-0.raw "+old) {
+	if err == nil ||
+		!strings.Contains(err.Error(), "qemu-img rebase -u -f qcow2 -F raw -b ../101/base-101-disk-0.raw "+old) {
 		t.Errorf("a clone that does not declare its base as raw: %v", err)
 	}
 }
@@ -163,7 +170,9 @@ func TestACopyIgnoresAHeaderThatChangesAfterItsCheck(t *testing.T) {
 	for _, reference := range []string{"backing file", "data file"} {
 		root := t.TempDir()
 		d := open(t, dir.Config{Name: "nas", Path: root})
-		v := testutil.Value(d.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.QCOW2, Size: units.MiB}))(t)
+		v := testutil.Value(d.Allocate(t.Context(), storage.Allocation{
+			VMID: 100, Format: storage.QCOW2, Size: units.MiB,
+		}))(t)
 		src, release, err := d.Source(t.Context(), v.ID, "")
 		testutil.Must(t, err)
 		defer release()
@@ -195,7 +204,8 @@ func TestACopyIgnoresAHeaderThatChangesAfterItsCheck(t *testing.T) {
 
 func TestImportImageCannotBeUsedAsDisk(t *testing.T) {
 	d := open(t, dir.Config{Name: "nas", Path: t.TempDir(), Content: []string{storage.Import}})
-	v, err := d.ReceiveFile(t.Context(), storage.File{Content: storage.Import, Name: "vm-1-cloudinit.qcow2"}, strings.NewReader("QFI\xfb"))
+	v, err := d.ReceiveFile(t.Context(), storage.File{Content: storage.Import, Name: "vm-1-cloudinit.qcow2"},
+		strings.NewReader("QFI\xfb"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -213,7 +223,8 @@ func TestStreamWithTrailingDataIsRejected(t *testing.T) {
 	if err := binary.Write(&wire, binary.BigEndian, [4]int64{units.MiB, 0, units.MiB, 0}); err != nil {
 		t.Fatal(err)
 	}
-	if v, err := d.Receive(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw}, &wire); !errors.Is(err, model.ErrInvalid) {
+	if v, err := d.Receive(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw},
+		&wire); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("got %+v, %v", v, err)
 	}
 	if left, err := d.List(t.Context()); err != nil || len(left) > 0 {

@@ -30,7 +30,8 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		if err := CheckGrowth(volid, v.Size, size); err != nil {
 			return err
 		}
-		if err := d.fits(d.need(size-v.Size, min(size-v.Size, storage.ThinNeed(size)))); err != nil || open || size == v.Size {
+		if err := d.fits(d.need(size-v.Size, min(size-v.Size, storage.ThinNeed(size)))); err != nil || open ||
+			size == v.Size {
 			return err
 		}
 		if err := d.checkChain(volid, path, v.Format); err != nil {
@@ -149,8 +150,10 @@ func (d *Driver) checkNoClones(ctx context.Context, volid, path string) error {
 				return d.unavailable(ctx.Err())
 			}
 			// an unreadable image needs no base
-			if h, _ := headerOf(filepath.Join(d.layout.images(), g.Name(), f.Name())); strings.HasSuffix(h.Backing, backing) {
-				return model.Errorf(storage.ErrInUse, "volume %s is the base of %s/%s: delete its linked clones first", volid, g.Name(), f.Name())
+			if h, _ := headerOf(filepath.Join(d.layout.images(), g.Name(), f.Name())); strings.HasSuffix(h.Backing,
+				backing) {
+				return model.Errorf(storage.ErrInUse, "volume %s is the base of %s/%s: delete its linked clones first",
+					volid, g.Name(), f.Name())
 			}
 		}
 	}

@@ -46,8 +46,8 @@ type Config struct {
 	// Mountpoint, if it is not empty, must be a mount point for the storage to be available. It is Proxmox VE's option
 	// is_mountpoint: "yes" means Path itself. It replaces the checks of KnownMount and Fstab.
 	Mountpoint string
-	// KnownMount is what [Driver.MarkMount] has returned on any node, or "". The storage is unavailable if the directory
-	// is neither on that mount nor has its marker.
+	// KnownMount is what [Driver.MarkMount] has returned on any node, or "". The storage is unavailable if the
+	// directory is neither on that mount nor has its marker.
 	KnownMount string
 	// WasMounted means that this node has seen the directory on KnownMount, so no guest uses files below that.
 	WasMounted bool
@@ -90,8 +90,10 @@ func New(cfg Config) (*Driver, error) {
 	if err := storage.CheckID(cfg.Name); err != nil {
 		return nil, err
 	}
-	if !filepath.IsAbs(cfg.Path) || filepath.Clean(cfg.Path) != cfg.Path || cfg.Path == "/" || strings.ContainsAny(cfg.Path, "\n\x00") {
-		return nil, model.Invalidf("path", "%q is not a valid directory path: use an absolute path without '.', '..' or a trailing '/'", cfg.Path)
+	if !filepath.IsAbs(cfg.Path) || filepath.Clean(cfg.Path) != cfg.Path || cfg.Path == "/" ||
+		strings.ContainsAny(cfg.Path, "\n\x00") {
+		return nil, model.Invalidf("path",
+			"%q is not a valid directory path: use an absolute path without '.', '..' or a trailing '/'", cfg.Path)
 	}
 	if cfg.Mountpoint == "yes" || cfg.Mountpoint == "1" {
 		cfg.Mountpoint = cfg.Path
@@ -176,7 +178,8 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 	}
 	_, err = d.within(ctx, "File", func() (struct{}, error) {
 		if r, err := readReplica(path); err == nil && r.exists && r.isReplica() {
-			return struct{}{}, model.Errorf(storage.ErrUnavailable, "volume %s is a replica of a disk on another node: run `sauh vm failover` to fail over its guest to this node", volid)
+			return struct{}{}, model.Errorf(storage.ErrUnavailable, "volume %s is a replica of a disk on another "+
+				"node: run `sauh vm failover` to fail over its guest to this node", volid)
 		}
 		return struct{}{}, d.checkChain(volid, path, v.Format)
 	})
@@ -235,7 +238,8 @@ func (d *Driver) lock(volid, path string) (*os.File, error) {
 	}
 	f.Close()
 	if errors.Is(err, storage.ErrInUse) {
-		return nil, model.Errorf(storage.ErrInUse, "volume %s is in use: stop the guest or the program that has it open", volid)
+		return nil, model.Errorf(storage.ErrInUse,
+			"volume %s is in use: stop the guest or the program that has it open", volid)
 	}
 	return nil, d.volumeError(volid, err)
 }
@@ -277,7 +281,8 @@ func (d *Driver) remove(ctx context.Context, volid, path, content string) error 
 		return nil
 	}
 	// Remove the guest's directory with its last volume. ENOTEMPTY means that it has others.
-	if err := os.Remove(filepath.Dir(path)); err != nil && !errors.Is(err, syscall.ENOTEMPTY) && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Dir(path)); err != nil && !errors.Is(err, syscall.ENOTEMPTY) &&
+		!errors.Is(err, fs.ErrNotExist) {
 		return d.volumeError(volid, err)
 	}
 	return nil

@@ -79,7 +79,9 @@ func btrfs(t *testing.T) string {
 		t.Skip("needs root")
 	}
 	disk, path := filepath.Join(t.TempDir(), "disk"), t.TempDir()
-	for _, args := range [][]string{{"truncate", "-s", "512M", disk}, {"mkfs.btrfs", "-q", disk}, {"mount", "-o", "loop", disk, path}} {
+	for _, args := range [][]string{
+		{"truncate", "-s", "512M", disk}, {"mkfs.btrfs", "-q", disk}, {"mount", "-o", "loop", disk, path},
+	} {
 		if out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil {
 			t.Skipf("needs btrfs (the package btrfs-progs, and loop devices): %v %s", err, out)
 		}
@@ -133,17 +135,22 @@ func TestISOImagesAreListedAndReadOnly(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "nas", Path: path})
 	isos := filepath.Join(path, "template", "iso")
-	if err := errors.Join(os.MkdirAll(isos, 0o755), os.WriteFile(filepath.Join(isos, "debian 12.iso"), make([]byte, 4096), 0o644),
-		os.Chtimes(filepath.Join(isos, "debian 12.iso"), time.Time{}, time.Unix(1700000000, 5)), os.WriteFile(filepath.Join(isos, "notes.txt"), nil, 0o644)); err != nil {
+	if err := errors.Join(os.MkdirAll(isos, 0o755),
+		os.WriteFile(filepath.Join(isos, "debian 12.iso"), make([]byte, 4096), 0o644),
+		os.Chtimes(filepath.Join(isos, "debian 12.iso"), time.Time{}, time.Unix(1700000000, 5)),
+		os.WriteFile(filepath.Join(isos, "notes.txt"), nil, 0o644)); err != nil {
 		t.Fatal(err)
 	}
 	const id = "nas:iso/debian 12.iso"
-	want := []storage.Volume{{ID: id, Format: storage.Raw, Size: 4096, Used: 4096, Content: storage.ISO, Changed: 1700000000}}
+	want := []storage.Volume{
+		{ID: id, Format: storage.Raw, Size: 4096, Used: 4096, Content: storage.ISO, Changed: 1700000000},
+	}
 	got, err := d.List(t.Context())
 	if diff := cmp.Diff(want, got); diff != "" || err != nil {
 		t.Error(diff, err)
 	}
-	if file, f, err := d.File(t.Context(), id); file != filepath.Join(isos, "debian 12.iso") || f != storage.Raw || err != nil {
+	if file, f, err := d.File(t.Context(), id); file != filepath.Join(isos, "debian 12.iso") || f != storage.Raw ||
+		err != nil {
 		t.Errorf("File: %s %s %v", file, f, err)
 	}
 	if err := d.Resize(t.Context(), id, units.MiB, false); !errors.Is(err, model.ErrInvalid) {
@@ -195,7 +202,9 @@ func TestAStorageWithoutImagesHoldsNoDisks(t *testing.T) {
 }
 
 func TestOnlySharedStorageHasFenceMarkers(t *testing.T) {
-	if got := open(t, dir.Config{Name: "nas", Path: "/srv/nas", Shared: true}).FenceMarkerPath("n1"); got != "/srv/nas/.sauh/fence/n1" {
+	if got := open(t, dir.Config{
+		Name: "nas", Path: "/srv/nas", Shared: true,
+	}).FenceMarkerPath("n1"); got != "/srv/nas/.sauh/fence/n1" {
 		t.Errorf("shared: %q", got)
 	}
 	if got := open(t, dir.Config{Name: "nas", Path: "/srv/nas"}).FenceMarkerPath("n1"); got != "" {
@@ -211,7 +220,8 @@ func TestAnImageWithABackingFileIsNotImported(t *testing.T) {
 		t.Skip("needs qemu-img")
 	}
 	path := filepath.Join(t.TempDir(), "overlay.qcow2")
-	out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", "-b", "/etc/passwd", "-F", "raw", path).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", "-b", "/etc/passwd",
+		"-F", "raw", path).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v %s", err, out)
 	}
@@ -283,7 +293,8 @@ func TestSymbolicLinkIsNotAVolume(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "nas", Path: path})
 	guest := filepath.Join(path, "images", "100")
-	if err := errors.Join(os.MkdirAll(guest, 0o755), os.Symlink("/etc/passwd", filepath.Join(guest, "vm-100-disk-0.raw"))); err != nil {
+	if err := errors.Join(os.MkdirAll(guest, 0o755),
+		os.Symlink("/etc/passwd", filepath.Join(guest, "vm-100-disk-0.raw"))); err != nil {
 		t.Fatal(err)
 	}
 	const id = "nas:100/vm-100-disk-0.raw"

@@ -38,14 +38,17 @@ func (l Layout) NewFile(f storage.File) (path string, v storage.Volume, err erro
 	case storage.Template:
 		extensions = ".tar, .tar.gz, .tgz, .tar.xz or .tar.zst"
 	default:
-		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso, import or vztmpl", f.Content, l.cfg.Name)
+		return "", v, model.Invalidf("content",
+			"content type %q cannot be uploaded or downloaded to storage %s: use iso, import or vztmpl",
+			f.Content, l.cfg.Name)
 	}
 	if err := storage.CheckContent(l.cfg.Name, l.cfg.Content, f.Content); err != nil {
 		return "", v, err
 	}
 	path, v, err = l.Parse(l.cfg.Name + ":" + f.Content + "/" + f.Name)
 	if err != nil || v.Content != f.Content || !newFileName.MatchString(f.Name) || len(f.Name) > longestName {
-		return "", v, model.Invalidf("filename", "%q is not a valid file name for content type %s: use at most 250 letters, digits, '.', '_', '+' and '-', ending in %s", f.Name, f.Content, extensions)
+		return "", v, model.Invalidf("filename", "%q is not a valid file name for content type %s: "+
+			"use at most 250 letters, digits, '.', '_', '+' and '-', ending in %s", f.Name, f.Content, extensions)
 	}
 	return path, v, nil
 }

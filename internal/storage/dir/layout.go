@@ -35,10 +35,12 @@ func (l Layout) Disk(volid string) (string, storage.Volume, error) {
 func (l Layout) Openable(volid string) (string, storage.Volume, error) {
 	path, v, err := l.Parse(volid)
 	if err == nil && v.Content == storage.Import {
-		err = model.Errorf(model.ErrInvalid, "%s is an import image, not a disk: import it with %s:0,import-from=%s", volid, l.cfg.Name, volid)
+		err = model.Errorf(model.ErrInvalid, "%s is an import image, not a disk: import it with %s:0,import-from=%s",
+			volid, l.cfg.Name, volid)
 	}
 	if err == nil && v.Content == storage.Template {
-		err = model.Errorf(model.ErrInvalid, "%s is a container template, not a disk: use it with `sauh ct create`", volid)
+		err = model.Errorf(model.ErrInvalid, "%s is a container template, not a disk: use it with `sauh ct create`",
+			volid)
 	}
 	return path, v, err
 }
@@ -50,7 +52,8 @@ func (l Layout) Snippet(volid string) (path string, err error) {
 		return "", model.Invalidf("volid", "%q is not a snippet: use %s:snippets/NAME", volid, l.cfg.Name)
 	}
 	if l.cfg.Content != nil && !slices.Contains(l.cfg.Content, storage.Snippets) {
-		return "", model.Invalidf("content", "storage %s does not allow snippets: its content types are %s", l.cfg.Name, strings.Join(l.cfg.Content, ","))
+		return "", model.Invalidf("content", "storage %s does not allow snippets: its content types are %s",
+			l.cfg.Name, strings.Join(l.cfg.Content, ","))
 	}
 	return l.ContentDir(storage.Snippets) + strings.TrimPrefix(name, storage.Snippets), nil
 }

@@ -57,7 +57,8 @@ func (d *Driver) checkMounted() error {
 	case onRoot && c.PeerMount != "" && below(real, c.PeerMount) && isEmptyDir(c.PeerMount):
 		return d.unmounted(c.PeerMount+" is empty, and a mount point on another node", "mount it", accept)
 	case onRoot && len(c.RootPeers) > 0 && !slices.ContainsFunc(c.RootPeers, d.hasRootMarker):
-		return d.unmounted(c.Path+" is not the directory that "+c.RootPeers[0]+" has", "mount the share on each node", accept)
+		return d.unmounted(c.Path+" is not the directory that "+c.RootPeers[0]+" has", "mount the share on each node",
+			accept)
 	}
 	return nil
 }

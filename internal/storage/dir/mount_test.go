@@ -26,7 +26,8 @@ func TestADirectoryIsRefusedWhileItsFstabEntryIsNotMounted(t *testing.T) {
 		{links + "/nas2", links + "/nas", ""},
 	} {
 		fstab := filepath.Join(t.TempDir(), "fstab")
-		text := "/dev/sda1 / ext4\n/dev/sda2 none swap\n\n#old " + c.path + " nfs\nnas:/vms " + c.entry + " nfs nofail\n"
+		text := "/dev/sda1 / ext4\n/dev/sda2 none swap\n\n#old " + c.path + " nfs\nnas:/vms " + c.entry +
+			" nfs nofail\n"
 		testutil.Must(t, os.WriteFile(fstab, []byte(text), 0o600))
 		create := dir.Creation{Record: fstab + ".seen", Base: true}
 		_, err := open(t, dir.Config{Name: "nas", Path: c.path, Fstab: fstab, Create: create}).Capacity(t.Context())

@@ -49,11 +49,15 @@ func (l Layout) Parse(volid string) (path string, v storage.Volume, err error) {
 		return "", v, model.Invalidf("volid", "%q is not a volume of storage %s", volid, l.cfg.Name)
 	}
 	if file, iso := strings.CutPrefix(name, isoPrefix); iso && isoName.MatchString(file) {
-		return filepath.Join(l.ContentDir(storage.ISO), file), storage.Volume{ID: volid, Format: storage.Raw, Content: storage.ISO}, nil
+		return filepath.Join(l.ContentDir(storage.ISO), file), storage.Volume{
+			ID: volid, Format: storage.Raw, Content: storage.ISO,
+		}, nil
 	}
 	if file, is := strings.CutPrefix(name, importPrefix); is {
 		if m := importName.FindStringSubmatch(file); m != nil {
-			return filepath.Join(l.ContentDir(storage.Import), file), storage.Volume{ID: volid, Format: storage.Format(strings.ToLower(m[1])), Content: storage.Import}, nil
+			return filepath.Join(l.ContentDir(storage.Import), file), storage.Volume{
+				ID: volid, Format: storage.Format(strings.ToLower(m[1])), Content: storage.Import,
+			}, nil
 		}
 	}
 	if file, is := strings.CutPrefix(name, storage.Template+"/"); is {
@@ -77,7 +81,8 @@ func (l Layout) Parse(volid string) (path string, v storage.Volume, err error) {
 			return filepath.Join(l.images(), parts[0], parts[1]), v, err
 		}
 	}
-	return "", v, model.Invalidf("volid", "%q is not a valid volume ID: use the form %s:100/vm-100-disk-0.raw", volid, l.cfg.Name)
+	return "", v, model.Invalidf("volid", "%q is not a valid volume ID: use the form %s:100/vm-100-disk-0.raw",
+		volid, l.cfg.Name)
 }
 
 // List returns the disks sorted by guest and name, then ISO images, import images and templates. It skips files that

@@ -67,7 +67,8 @@ func (d *Driver) firstUse() error {
 	}
 	// Neither failure makes the storage unusable: it may be read-only, and the node's own disk may be full.
 	for _, content := range []string{
-		storage.Images, storage.RootDir, storage.ISO, storage.Import, storage.Snippets, storage.Template, storage.Backup,
+		storage.Images, storage.RootDir, storage.ISO, storage.Import, storage.Snippets, storage.Template,
+		storage.Backup,
 	} {
 		if c.Subdirs && slices.Contains(d.cfg.Content, content) {
 			_ = os.MkdirAll(d.layout.ContentDir(content), 0o755)

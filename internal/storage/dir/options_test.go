@@ -42,7 +42,8 @@ func TestNewImagesHaveTheStoragesFormatAndPreallocation(t *testing.T) {
 func TestFilesAreInTheConfiguredDirectories(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "nas", Path: path, ISODir: "cds", SnippetDir: "a/b"})
-	testutil.Value(d.ReceiveFile(t.Context(), storage.File{Content: storage.ISO, Name: "a.iso"}, strings.NewReader("x")))(t)
+	testutil.Value(d.ReceiveFile(t.Context(), storage.File{Content: storage.ISO, Name: "a.iso"},
+		strings.NewReader("x")))(t)
 	testutil.Value(d.ReceiveSnippet(t.Context(), storage.File{Name: "u.yaml"}, strings.NewReader("x")))(t)
 	for _, file := range []string{"cds/a.iso", "a/b/u.yaml"} {
 		testutil.Value(os.Stat(filepath.Join(path, file)))(t)

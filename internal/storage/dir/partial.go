@@ -302,7 +302,9 @@ func (d *Driver) appendLog(p *partial, s *segment) error {
 	out := bufio.NewWriterSize(file, 256<<10)
 	w := storage.AppendChanges(out)
 	if err = file.Truncate(p.length); err == nil && p.length == 0 {
-		w, err = storage.WriteChanges(out, storage.Changes{From: s.changes.From, To: s.changes.To, Size: s.changes.Size})
+		w, err = storage.WriteChanges(out, storage.Changes{
+			From: s.changes.From, To: s.changes.To, Size: s.changes.Size,
+		})
 	}
 	var full error
 	if written := p.length; err == nil {

@@ -196,11 +196,13 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		case err != nil:
 			return d.volumeError(volid, err)
 		case r.exists && !r.isReplica():
-			return model.Errorf(model.ErrConflict, "volume %s is a guest's disk, not a replica: replicating to it would overwrite its data", volid)
+			return model.Errorf(model.ErrConflict,
+				"volume %s is a guest's disk, not a replica: replicating to it would overwrite its data", volid)
 		case r.newest() == c.To.ID:
 			return c.Parts(from, func(int64, int64, []byte) error { return nil })
 		case c.From.ID != "" && r.newest() != c.From.ID:
-			return model.Errorf(model.ErrConflict, "the replication stream is not based on the latest sync of replica %s: delete the replica and run a full sync", volid)
+			return model.Errorf(model.ErrConflict, "the replication stream is not based on the latest sync of "+
+				"replica %s: delete the replica and run a full sync", volid)
 		}
 		r.dropStray()
 		if c.Segment != nil {
@@ -216,7 +218,9 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 }
 
 // receiveStep receives a complete step and stores it next to the image.
-func (d *Driver) receiveStep(ctx context.Context, path string, f storage.Format, since string, c storage.Changes, from io.Reader) error {
+func (d *Driver) receiveStep(
+	ctx context.Context, path string, f storage.Format, since string, c storage.Changes, from io.Reader,
+) error {
 	dir, base := filepath.Split(path)
 	part, err := makePart(dir)
 	if err != nil {
@@ -228,7 +232,9 @@ func (d *Driver) receiveStep(ctx context.Context, path string, f storage.Format,
 		kind = newImage
 		err = d.createImage(ctx, part, storage.Allocation{Format: f, Size: c.Size})
 		if err == nil {
-			err = d.applyChanges(ctx, part, f, func(do func(int64, int64, []byte) error) error { return c.Parts(from, do) })
+			err = d.applyChanges(ctx, part, f, func(do func(int64, int64, []byte) error) error {
+				return c.Parts(from, do)
+			})
 		}
 	} else {
 		err = d.writeLog(ctx, part, c, from)
@@ -282,7 +288,9 @@ func (d *Driver) advance(ctx context.Context, path string, f storage.Format, unt
 		}
 		if r.exists && r.kind != markReplica {
 			r.dropStray()
-			return model.Errorf(model.ErrConflict, "%s was created while a replica with that name was being received; the existing file was not changed", filepath.Base(path))
+			return model.Errorf(model.ErrConflict,
+				"%s was created while a replica with that name was being received; the existing file was not changed",
+				filepath.Base(path))
 		}
 		if len(r.steps) == 0 || r.at.ID == until && r.steps[0].to.ID != until {
 			return nil

@@ -67,7 +67,9 @@ func content(t *testing.T, at string) []byte {
 
 func TestReplicaKeepsOldSyncPointUntilDeleted(t *testing.T) {
 	d, at := withReplica(t)
-	for _, c := range []*bytes.Buffer{changes(t, "a", "b", 1, 2), changes(t, "b", "c", 2, 3), changes(t, "b", "c", 2, 3)} {
+	for _, c := range []*bytes.Buffer{
+		changes(t, "a", "b", 1, 2), changes(t, "b", "c", 2, 3), changes(t, "b", "c", 2, 3),
+	} {
 		if err := d.ReceiveInto(t.Context(), replicaID, c); err != nil {
 			t.Fatal(err)
 		}
@@ -151,7 +153,8 @@ func TestFullImageReplacesReplicaOnlyWhenComplete(t *testing.T) {
 
 func TestReplicaWithRemovedImageIsRecreated(t *testing.T) {
 	d, at := withReplica(t)
-	if err := errors.Join(d.ReceiveInto(t.Context(), replicaID, changes(t, "a", "b", 1, 2)), os.Remove(filepath.Join(at, "vm-100-disk-0.raw"))); err != nil {
+	if err := errors.Join(d.ReceiveInto(t.Context(), replicaID, changes(t, "a", "b", 1, 2)),
+		os.Remove(filepath.Join(at, "vm-100-disk-0.raw"))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := d.Lineage(t.Context(), replicaID); !errors.Is(err, storage.ErrNotFound) {

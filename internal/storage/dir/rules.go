@@ -43,7 +43,9 @@ func (l Layout) Normalize(a storage.Allocation) (storage.Allocation, error) {
 	if a.Name != "" {
 		prefix := "vm-" + a.VMID.String() + "-"
 		if !strings.HasPrefix(a.Name, prefix) || !fileName.MatchString(a.Name+".raw") {
-			return a, model.Invalidf("filename", "%q is not allowed: use %s followed by letters, digits, '.', '-' and '_', for example %sdisk-0", a.Name, prefix, prefix)
+			return a, model.Invalidf("filename",
+				"%q is not allowed: use %s followed by letters, digits, '.', '-' and '_', for example %sdisk-0",
+				a.Name, prefix, prefix)
 		}
 	}
 	if a.Size < 0 {

@@ -39,7 +39,8 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		}
 		defer f.Close()
 		if h, _ := storage.ReadHeader(f); v.Format == storage.QCOW2 && h.Backing != "" {
-			return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
+			return model.Invalidf("volid",
+				"%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 		}
 		snaps, err := d.snapshotsOf(ctx, volid, path, v.Format)
 		if err == nil && v.Format == storage.Raw && len(snaps) > 0 {

@@ -51,7 +51,10 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		if supported, err := reflinks(filepath.Dir(path)); err != nil {
 			return 0, d.translate("create snapshot", err)
 		} else if !supported {
-			return 0, &storage.FormatError{VMID: v.VMID, Volume: volid, Why: "the file system of storage " + d.cfg.Name + " does not support reflinks"}
+			return 0, &storage.FormatError{
+				VMID: v.VMID, Volume: volid,
+				Why: "the file system of storage " + d.cfg.Name + " does not support reflinks",
+			}
 		}
 		return storage.ByDriver, nil
 	})

@@ -51,7 +51,9 @@ func archive(t *testing.T, file string, members ...string) {
 	for _, m := range members {
 		content, err := os.ReadFile(m)
 		if err == nil {
-			err = w.WriteHeader(&tar.Header{Name: filepath.Base(m), Mode: 0o644, Size: int64(len(content)), Typeflag: tar.TypeReg})
+			err = w.WriteHeader(&tar.Header{
+				Name: filepath.Base(m), Mode: 0o644, Size: int64(len(content)), Typeflag: tar.TypeReg,
+			})
 		}
 		if err == nil {
 			_, err = w.Write(content)
@@ -110,8 +112,10 @@ func TestImagesOfOtherProgramsAreImported(t *testing.T) {
 
 func TestADiskIsImportedFromWithinAnAppliance(t *testing.T) {
 	at, want := appliance(t)
-	disk, other, flat := filepath.Join(at, "disk1.vmdk"), filepath.Join(at, "disk2.vmdk"), filepath.Join(at, "flat.vmdk")
-	qemuImg(t, "convert", "-f", "raw", "-O", "vmdk", "-o", "subformat=streamOptimized", filepath.Join(at, "disk.raw"), disk)
+	disk, other, flat := filepath.Join(at, "disk1.vmdk"), filepath.Join(at, "disk2.vmdk"),
+		filepath.Join(at, "flat.vmdk")
+	qemuImg(t, "convert", "-f", "raw", "-O", "vmdk", "-o", "subformat=streamOptimized", filepath.Join(at, "disk.raw"),
+		disk)
 	qemuImg(t, "create", "-q", "-f", "vmdk", other, "1M")
 	qemuImg(t, "create", "-q", "-f", "vmdk", "-o", "subformat=monolithicFlat", flat, "1M")
 	one, two := filepath.Join(at, "one.ova"), filepath.Join(at, "two.ova")
@@ -168,7 +172,9 @@ func TestImageWithExternalDataIsNotImported(t *testing.T) {
 		t.Fatal(err)
 	}
 	describe := func(name, extents string) {
-		write(t, filepath.Join(at, name), []byte("# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\n"+extents+"\nddb.adapterType = \"ide\"\n"))
+		write(t, filepath.Join(at, name),
+			[]byte("# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\n"+
+				extents+"\nddb.adapterType = \"ide\"\n"))
 	}
 	describe("absolute.vmdk", `RW 2048 FLAT "`+secret+`" 0`)
 	describe("odd.vmdk", "\tRW\t2048FLAT\""+secret+`"`)
@@ -179,9 +185,11 @@ func TestImageWithExternalDataIsNotImported(t *testing.T) {
 	describe("link.vmdk", `RW 2048 FLAT "link-flat.vmdk" 0`)
 	write(t, filepath.Join(at, "second-flat.vmdk"), make([]byte, units.MiB))
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-b", secret, "-F", "raw", filepath.Join(at, "backing.qcow2"))
-	qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file="+filepath.Join(at, "other"), filepath.Join(at, "data.qcow2"), "1M")
+	qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file="+filepath.Join(at, "other"),
+		filepath.Join(at, "data.qcow2"), "1M")
 	qemuImg(t, "create", "-q", "-f", "vmdk", filepath.Join(at, "parent.vmdk"), "1M")
-	qemuImg(t, "create", "-q", "-f", "vmdk", "-b", filepath.Join(at, "parent.vmdk"), "-F", "vmdk", filepath.Join(at, "child.vmdk"))
+	qemuImg(t, "create", "-q", "-f", "vmdk", "-b", filepath.Join(at, "parent.vmdk"), "-F", "vmdk",
+		filepath.Join(at, "child.vmdk"))
 	for file, other := range map[string]string{
 		"absolute.vmdk": secret,
 		"odd.vmdk":      secret,
@@ -205,13 +213,20 @@ func TestImageWithExternalDataIsNotImported(t *testing.T) {
 func TestNoExtentIsOpenedBeforeItIsRefused(t *testing.T) {
 	at := t.TempDir()
 	describe := func(extent string) string {
-		return "# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\n" + extent + "\nddb.adapterType = \"ide\"\n"
+		return "# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\n" + extent +
+			"\nddb.adapterType = \"ide\"\n"
 	}
-	for name, space := range map[string]string{"line": "\n", "return": "\r\n", "feed": "\f", "tab": "\v", "lines": " \n\n\t"} {
-		for _, extent := range []string{"RW 2048 FLAT" + space + `"/dev/none" 0`, "RW" + space + "2048" + space + "FLAT" + space + `"/dev/none"` + space + "0"} {
+	for name, space := range map[string]string{
+		"line": "\n", "return": "\r\n", "feed": "\f", "tab": "\v", "lines": " \n\n\t",
+	} {
+		for _, extent := range []string{
+			"RW 2048 FLAT" + space + `"/dev/none" 0`,
+			"RW" + space + "2048" + space + "FLAT" + space + `"/dev/none"` + space + "0",
+		} {
 			file := filepath.Join(at, name+".vmdk")
 			write(t, file, []byte(describe(extent)))
-			if _, err := importFrom(t, file); err == nil || !strings.Contains(err.Error(), "refers to another file (/dev/none)") {
+			if _, err := importFrom(t, file); err == nil ||
+				!strings.Contains(err.Error(), "refers to another file (/dev/none)") {
 				t.Errorf("%q: %v", extent, err)
 			}
 		}
@@ -222,7 +237,8 @@ func TestNoExtentIsOpenedBeforeItIsRefused(t *testing.T) {
 	inner[28], inner[36] = 1, 4
 	copy(inner[512:], describe(`RW 2048 FLAT "/dev/none" 0`))
 	write(t, filepath.Join(at, "outer-s001.vmdk"), inner)
-	if _, err := importFrom(t, filepath.Join(at, "outer.vmdk")); err == nil || !strings.Contains(err.Error(), "outer-s001.vmdk is only a descriptor and contains no data") {
+	if _, err := importFrom(t, filepath.Join(at, "outer.vmdk")); err == nil ||
+		!strings.Contains(err.Error(), "outer-s001.vmdk is only a descriptor and contains no data") {
 		t.Error(err)
 	}
 }
@@ -240,7 +256,8 @@ func TestNonImageFileIsNotImported(t *testing.T) {
 		"SHA256SUMS":    {strings.Repeat("9f86d081  disk.img\n", 30), "is a text file, not a disk image"},
 	} {
 		write(t, filepath.Join(at, file), append([]byte(c.begins), make([]byte, 4096)...))
-		if _, err := importFrom(t, filepath.Join(at, file)); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), c.says) {
+		if _, err := importFrom(t, filepath.Join(at, file)); !errors.Is(err, model.ErrInvalid) ||
+			!strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v", file, err)
 		}
 	}

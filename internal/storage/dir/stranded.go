@@ -38,13 +38,16 @@ func (d *Driver) unmounted(problem, mount, accept string) error {
 	case file == "":
 		return storage.Unreachablef("storage %s is not available: %s; %s", c.Name, problem, remedy)
 	case c.WasMounted: // the guests have run without these files, which may be outdated copies of their disks
-		return storage.Unreachablef("storage %s is not available: %s, and a mount would hide files on this node's own disk, such "+
-			"as %s; move them out of %s, and then %s", c.Name, problem, file, c.Path, remedy)
+		return storage.Unreachablef("storage %s is not available: %s, and a mount would hide files on this node's "+
+			"own disk, such as %s; move them out of %s, and then %s", c.Name, problem, file, c.Path, remedy)
 	}
-	return strandedError{model.Errorf(storage.ErrUnavailable, "storage %s accepts no new files: %s, and a mount would hide "+
-		"files on this node's own disk, such as %s; move the disks to another storage with `sauh vm disk move ID DISK "+
-		"--storage NAME --delete` (`sauh ct` for a container) and the other files out of %s, and then %s",
-		c.Name, problem, file, c.Path, remedy)}
+	return strandedError{
+		model.Errorf(storage.ErrUnavailable, "storage %s accepts no new files: %s, and a mount would hide files on "+
+			"this node's own disk, such as %s; move the disks to another storage with "+
+			"`sauh vm disk move ID DISK --storage NAME --delete` (`sauh ct` for a container) and the other files out "+
+			"of %s, and then %s",
+			c.Name, problem, file, c.Path, remedy),
+	}
 }
 
 // firstFile returns the name of a file below dir that is not one of Sauh's markers or incomplete files, or "".
@@ -69,7 +72,8 @@ func (d *Driver) checked[T any](kind string, f func() (T, error)) (result T, err
 	if refusal != nil && (!isStranded(refusal) || !worksStranded(kind)) {
 		return result, refusal
 	}
-	if result, err = f(); refusal != nil && errors.Is(err, storage.ErrNotFound) { // it may be on the unmounted file system
+	// it may be on the unmounted file system
+	if result, err = f(); refusal != nil && errors.Is(err, storage.ErrNotFound) {
 		return result, storage.Unreachablef("%v", refusal)
 	}
 	return result, err

@@ -27,7 +27,8 @@ func (c Checksum) Reader(r io.Reader) (io.Reader, error) {
 		return r, nil
 	}
 	algorithms := map[string]func() hash.Hash{
-		"md5": md5.New, "sha1": sha1.New, "sha224": sha256.New224, "sha256": sha256.New, "sha384": sha512.New384, "sha512": sha512.New,
+		"md5": md5.New, "sha1": sha1.New, "sha224": sha256.New224, "sha256": sha256.New, "sha384": sha512.New384,
+		"sha512": sha512.New,
 	}
 	algorithm, ok := algorithms[c.Algorithm]
 	if !ok {
@@ -35,7 +36,8 @@ func (c Checksum) Reader(r io.Reader) (io.Reader, error) {
 	}
 	v := &verified{r: r, hash: algorithm(), want: strings.ToLower(c.Value)}
 	if b, err := hex.DecodeString(v.want); err != nil || len(b) != v.hash.Size() {
-		return nil, model.Invalidf("checksum", "%q is not a valid %s checksum: expected %d hexadecimal digits", c.Value, c.Algorithm, 2*v.hash.Size())
+		return nil, model.Invalidf("checksum", "%q is not a valid %s checksum: expected %d hexadecimal digits",
+			c.Value, c.Algorithm, 2*v.hash.Size())
 	}
 	return v, nil
 }
@@ -54,7 +56,9 @@ func (v *verified) Read(p []byte) (int, error) {
 		return n, err
 	}
 	if got := hex.EncodeToString(v.hash.Sum(nil)); got != v.want {
-		return n, model.Invalidf("checksum", "checksum mismatch: got %s, expected %s; the file is corrupt or is a different file, and was discarded", got, v.want)
+		return n, model.Invalidf("checksum",
+			"checksum mismatch: got %s, expected %s; the file is corrupt or is a different file, and was discarded",
+			got, v.want)
 	}
 	return n, io.EOF
 }

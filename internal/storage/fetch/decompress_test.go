@@ -27,7 +27,8 @@ func TestADecompressedFileEndsOnlyIfItIsCompleteAndVerified(t *testing.T) {
 			packed := testutil.Value(cmd.Output())(t)
 			read := func(file, summed []byte) (string, error) {
 				sum := fetch.Checksum{Algorithm: "sha256", Value: fmt.Sprintf("%x", sha256.Sum256(summed))}
-				plain, err := fetch.Decompress(t.Context(), testutil.Value(sum.Reader(bytes.NewReader(file)))(t), format)
+				plain, err := fetch.Decompress(t.Context(), testutil.Value(sum.Reader(bytes.NewReader(file)))(t),
+					format)
 				if err != nil {
 					return "", err
 				}

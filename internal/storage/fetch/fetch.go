@@ -113,7 +113,8 @@ func ReadAll(ctx context.Context, from Source, limit int64) ([]byte, error) {
 	defer resp.Body.Close()
 	for r := resp.Request; r.Response != nil; r = r.Response.Request {
 		if r.URL.Scheme == "http" && r.Response.Request.URL.Scheme == "https" {
-			return nil, model.Errorf(model.ErrUnavailable, "cannot download %s: the server redirects to plain HTTP", from)
+			return nil, model.Errorf(model.ErrUnavailable, "cannot download %s: the server redirects to plain HTTP",
+				from)
 		}
 	}
 	text, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
@@ -138,8 +139,11 @@ func Head(ctx context.Context, from Source) (Info, error) {
 		return Info{}, err
 	}
 	defer resp.Body.Close()
-	info := Info{Name: path.Base(resp.Request.URL.Path), Type: resp.Header.Get("Content-Type"), Size: resp.ContentLength}
-	if _, params, err := mime.ParseMediaType(resp.Header.Get("Content-Disposition")); err == nil && params["filename"] != "" {
+	info := Info{
+		Name: path.Base(resp.Request.URL.Path), Type: resp.Header.Get("Content-Type"), Size: resp.ContentLength,
+	}
+	if _, params, err := mime.ParseMediaType(resp.Header.Get("Content-Disposition")); err == nil &&
+		params["filename"] != "" {
 		info.Name = params["filename"]
 	}
 	if info.Name == "/" || info.Name == "." {
@@ -187,7 +191,8 @@ func request(ctx context.Context, method string, from Source, offset int64) (*ht
 	client := &http.Client{Transport: &http.Transport{
 		Proxy: proxy, DisableKeepAlives: true, DisableCompression: true,
 		ResponseHeaderTimeout: cmp.Or(from.Timeout, ResponseTimeout),
-		TLSHandshakeTimeout:   ResponseTimeout, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // requested by the caller
+		//nolint:gosec // requested by the caller
+		TLSHandshakeTimeout: ResponseTimeout, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate},
 	}}
 	resp, err := client.Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {

@@ -38,7 +38,8 @@ func (c Client) Resolve(ctx context.Context, image catalog.Image) (catalog.Image
 	from := fetch.Source{URL: image.ChecksumURL, Proxy: c.Proxy, Timeout: checksumTimeout}
 	c.logf("waiting for the checksum from %s", from)
 	slow := time.AfterFunc(cmp.Or(c.slowAfter, slowResponse), func() {
-		c.logf("NOTE: the source has not answered yet; if it builds %s first, as a lab does, that takes minutes", image.Name)
+		c.logf("NOTE: the source has not answered yet; if it builds %s first, as a lab does, that takes minutes",
+			image.Name)
 	})
 	text, err := fetch.ReadAll(ctx, from, maxDocument)
 	slow.Stop()

@@ -117,7 +117,8 @@ func TestAnIndexWithoutAValidSignatureIsNeitherUsedNorSaved(t *testing.T) {
 		p, c, image := setUp(t)
 		source := p.Publish(image)
 		corrupt(p, &source)
-		if images, err := c.Fetch(t.Context(), source); images != nil || err == nil || !strings.Contains(err.Error(), want) {
+		if images, err := c.Fetch(t.Context(), source); images != nil || err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, %v; want %q", images, err, want)
 		}
 		if _, _, known := c.Saved(source); known {
@@ -184,7 +185,9 @@ func TestAFailedDownloadLeavesNothing(t *testing.T) {
 	}
 	p.Put("a.raw", "something else")
 	fails(model.ErrInvalid, "checksum mismatch")
-	p.Handle("a.raw", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Content-Length", fmt.Sprint(1<<60)) })
+	p.Handle("a.raw", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", fmt.Sprint(1<<60))
+	})
 	fails(storage.ErrNoSpace, "of free space in")
 	p.Handle("a.raw", nil)
 	fails(model.ErrUnavailable, "404")

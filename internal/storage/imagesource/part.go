@@ -100,7 +100,9 @@ func (p *part) truncate(size int64) error {
 // append adds all of r. total is the size of the whole file, or 0.
 func (p *part) append(ctx context.Context, r io.Reader, total int64) error {
 	start := p.size
-	r = storage.Counted(storage.WithProgress(ctx, func(done, _ int64) { storage.Progress(ctx, start+done, total) }), r, 0)
+	r = storage.Counted(storage.WithProgress(ctx, func(done, _ int64) {
+		storage.Progress(ctx, start+done, total)
+	}), r, 0)
 	for {
 		if err := p.fits(total - p.size); err != nil {
 			return err

@@ -17,7 +17,8 @@ const fullMetadata = 95
 
 // checkAllocation validates an allocation.
 func (d *Driver) checkAllocation(a storage.Allocation) error {
-	return cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
+	return cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)),
+		storage.CheckBlock(d.cfg.Name, a))
 }
 
 // Allocate implements storage.Driver. A thick volume is zeroed before it gets its name, which takes as long as writing
@@ -100,7 +101,8 @@ func inBytes(size int64) string { return fmt.Sprintf("%db", size) }
 // removeStale removes the volumes left by dead processes, and reports whether that freed any space.
 func (d *Driver) removeStale(ctx context.Context, g group) (freed bool) {
 	for _, v := range g.volumes {
-		if storage.IsStaleTempName(v.Name) && d.remove(context.WithoutCancel(ctx), v.Name) == nil { // qemu-img may still use it
+		// qemu-img may still use it
+		if storage.IsStaleTempName(v.Name) && d.remove(context.WithoutCancel(ctx), v.Name) == nil {
 			freed = true
 		}
 		if d.awaitsWipe(v) {
@@ -112,11 +114,13 @@ func (d *Driver) removeStale(ctx context.Context, g group) (freed bool) {
 
 func (d *Driver) fits(g group, need int64) error {
 	if g.metadata > fullMetadata {
-		return model.Errorf(storage.ErrNoSpace, "storage %s: the thin pool metadata is %.0f %% full: extend it with `lvextend --poolmetadatasize +1G %s`",
+		return model.Errorf(storage.ErrNoSpace,
+			"storage %s: the thin pool metadata is %.0f %% full: extend it with `lvextend --poolmetadatasize +1G %s`",
 			d.cfg.Name, g.metadata, d.full(d.cfg.ThinPool))
 	}
 	if need > g.capacity.Available {
-		return d.noSpace(fmt.Sprintf("%s required, %s available", units.FormatBytes(need), units.FormatBytes(g.capacity.Available)))
+		return d.noSpace(fmt.Sprintf("%s required, %s available",
+			units.FormatBytes(need), units.FormatBytes(g.capacity.Available)))
 	}
 	return nil
 }
@@ -156,11 +160,14 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 			return name, err
 		}
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes",
+		a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
 // make calls fill to create a volume under a temporary name, and then gives it its final name.
-func (d *Driver) make(ctx context.Context, a storage.Allocation, size int64, fill func(part string) error) (v storage.Volume, err error) {
+func (d *Driver) make(
+	ctx context.Context, a storage.Allocation, size int64, fill func(part string) error,
+) (v storage.Volume, err error) {
 	part, err := storage.TempName()
 	if err != nil {
 		return v, d.translate(err)
@@ -220,7 +227,8 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s",
+			units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	return d.within(ctx, func() (storage.Volume, error) {
 		g, err := d.readGroup(ctx)
@@ -296,7 +304,9 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		var none struct{}
 		size := storage.RoundUp(size, g.extent)
 		if size < v.Size {
-			return none, model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(v.Size))
+			return none, model.Invalidf("size",
+				"%s is already %s, and shrinking a disk is not supported: it would truncate the file system",
+				volid, units.FormatBytes(v.Size))
 		}
 		if size == v.Size {
 			return none, nil

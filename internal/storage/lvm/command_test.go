@@ -19,7 +19,9 @@ func TestRemovalWithoutOutputInHealthyGroupDoesNotStall(t *testing.T) {
 	done := testutil.Value(os.OpenFile(fifo, os.O_RDWR, 0))(t)
 	defer done.Close()
 	defer time.AfterFunc(20*time.Second, func() { _, _ = done.WriteString("1\n") }).Stop()
-	for name, script := range map[string]string{"vgs": "echo 0", "lvremove": "read status <" + fifo + "; exit $status"} {
+	for name, script := range map[string]string{
+		"vgs": "echo 0", "lvremove": "read status <" + fifo + "; exit $status",
+	} {
 		testutil.Must(t, os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	}
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))

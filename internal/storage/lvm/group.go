@@ -89,8 +89,10 @@ func (d *Driver) readGroup(ctx context.Context) (group, error) {
 	}
 	var out bytes.Buffer
 	err := storage.Run(ctx, nil, &out, "lvm", "fullreport", "--reportformat", "json", "--units", "b", "--nosuffix",
-		"--configreport", "vg", "-o", "vg_size,vg_free,vg_extent_size,vg_tags", "--configreport", "lv", "-o", logicalFields,
-		"--configreport", "pv", "-o", "pv_name", "--configreport", "pvseg", "-o", "pvseg_start", "--configreport", "seg", "-o", "lv_name,thin_id", d.cfg.Group)
+		"--configreport", "vg", "-o", "vg_size,vg_free,vg_extent_size,vg_tags", "--configreport", "lv",
+		"-o", logicalFields,
+		"--configreport", "pv", "-o", "pv_name", "--configreport", "pvseg", "-o", "pvseg_start",
+		"--configreport", "seg", "-o", "lv_name,thin_id", d.cfg.Group)
 	if err != nil {
 		return group{}, d.translate(err)
 	}
@@ -109,14 +111,19 @@ func (d *Driver) readGroup(ctx context.Context) (group, error) {
 			}
 		}
 	}
-	if err := json.Unmarshal(out.Bytes(), &report); err != nil || len(report.Report) != 1 || len(report.Report[0].VG) != 1 {
-		return group{}, model.Errorf(storage.ErrUnavailable, "storage %s: cannot parse the output of `lvm fullreport`: %v", d.cfg.Name, err)
+	if err := json.Unmarshal(out.Bytes(), &report); err != nil || len(report.Report) != 1 ||
+		len(report.Report[0].VG) != 1 {
+		return group{}, model.Errorf(storage.ErrUnavailable,
+			"storage %s: cannot parse the output of `lvm fullreport`: %v", d.cfg.Name, err)
 	}
 	vg, all := report.Report[0].VG[0], report.Report[0].LV
 	if err := d.claim(ctx, strings.Split(vg.Tags, ",")); err != nil {
 		return group{}, err
 	}
-	g := group{extent: vg.Extent, capacity: storage.Capacity{Total: vg.Size, Used: vg.Size - vg.Free, Available: vg.Free}, names: map[string]bool{}}
+	g := group{
+		extent: vg.Extent, capacity: storage.Capacity{Total: vg.Size, Used: vg.Size - vg.Free, Available: vg.Free},
+		names: map[string]bool{},
+	}
 	made := map[string]percent{}
 	for _, s := range report.Report[0].Seg {
 		made[s.Name] = s.Thin
@@ -133,14 +140,16 @@ func (d *Driver) readGroup(ctx context.Context) (group, error) {
 	}
 	i := slices.IndexFunc(all, func(v logical) bool { return v.Name == d.cfg.ThinPool })
 	if i < 0 || !strings.Contains(all[i].Layout, "pool") {
-		return g, storage.Unreachablef("storage %s is not available: volume group %s has no thin pool %s: create it with `lvcreate --type "+
-			"thin-pool -l 95%%FREE -n %s %s`, or correct `thinpool` in storage.cfg",
+		return g, storage.Unreachablef("storage %s is not available: volume group %s has no thin pool %s: "+
+			"create it with `lvcreate --type thin-pool -l 95%%FREE -n %s %s`, or correct `thinpool` in storage.cfg",
 			d.cfg.Name, d.cfg.Group, d.cfg.ThinPool, d.cfg.ThinPool, d.cfg.Group)
 	}
 	pool := all[i]
 	g.zeroingOff = len(pool.Flags) > zeroFlag && pool.Flags[zeroFlag] != 'z'
 	used := pool.Data.of(pool.Size)
-	g.capacity, g.metadata = storage.Capacity{Total: pool.Size, Used: used, Available: pool.Size - used}, float64(pool.Metadata)
+	g.capacity, g.metadata = storage.Capacity{
+		Total: pool.Size, Used: used, Available: pool.Size - used,
+	}, float64(pool.Metadata)
 	return g, nil
 }
 
@@ -154,8 +163,9 @@ func (d *Driver) claim(ctx context.Context, tags []string) error {
 	}
 	for _, t := range tags {
 		if owner, ok := strings.CutPrefix(t, ownerTag); ok && owner != d.cfg.Node {
-			return storage.Unreachablef("storage %s is not available: volume group %s belongs to node %s, and using it from two nodes would "+
-				"corrupt it: use a separate volume group on this node, or, if %s will never use it again, run `vgchange --deltag %s %s`",
+			return storage.Unreachablef("storage %s is not available: volume group %s belongs to node %s, "+
+				"and using it from two nodes would corrupt it: use a separate volume group on this node, or, "+
+				"if %s will never use it again, run `vgchange --deltag %s %s`",
 				d.cfg.Name, d.cfg.Group, owner, owner, t, d.cfg.Group)
 		} else if ok {
 			return nil
@@ -213,7 +223,8 @@ func (d *Driver) activate(ctx context.Context, v logical) (string, error) {
 	}
 	path := d.path(v.Name)
 	if _, err := os.Stat(path); err != nil {
-		return "", model.Errorf(storage.ErrUnavailable, "volume %s has no device node: %v; run `vgmknodes %s`", d.id(v.Name), err, d.cfg.Group)
+		return "", model.Errorf(storage.ErrUnavailable, "volume %s has no device node: %v; run `vgmknodes %s`",
+			d.id(v.Name), err, d.cfg.Group)
 	}
 	return path, nil
 }
@@ -251,5 +262,6 @@ func (d *Driver) checkUnused(v logical) error {
 }
 
 func (d *Driver) inUse(name string) error {
-	return model.Errorf(storage.ErrInUse, "volume %s is in use: stop the guest or the program that has it open", d.id(name))
+	return model.Errorf(storage.ErrInUse, "volume %s is in use: stop the guest or the program that has it open",
+		d.id(name))
 }

@@ -71,10 +71,12 @@ func New(cfg Config) (storage.Driver, error) {
 		return nil, err
 	}
 	if !lvmName.MatchString(cfg.Group) || strings.Trim(cfg.Group, ".") == "" {
-		return nil, model.Invalidf("vgname", "%q is not a valid volume group name: use the name shown by `vgs`", cfg.Group)
+		return nil, model.Invalidf("vgname", "%q is not a valid volume group name: use the name shown by `vgs`",
+			cfg.Group)
 	}
 	if cfg.ThinPool != "" && !lvmName.MatchString(cfg.ThinPool) {
-		return nil, model.Invalidf("thinpool", "%q is not a valid thin pool name: use the name shown by `lvs`, without the volume group", cfg.ThinPool)
+		return nil, model.Invalidf("thinpool",
+			"%q is not a valid thin pool name: use the name shown by `lvs`, without the volume group", cfg.ThinPool)
 	}
 	d := &Driver{cfg: cfg, naming: make(chan struct{}, 1)}
 	if cfg.ThinPool != "" {
@@ -98,13 +100,16 @@ func (d *Driver) within[T any](ctx context.Context, f func() (T, error)) (T, err
 }
 
 // query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
-func (d *Driver) query[T any](ctx context.Context, waits *storage.BlockedCalls, kind string, f func() (T, error)) (T, error) {
+func (d *Driver) query[T any](
+	ctx context.Context, waits *storage.BlockedCalls, kind string, f func() (T, error),
+) (T, error) {
 	if ctx.Err() != nil {
 		var none T
 		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
 	return storage.WithinOne(ctx, waits, "lvm "+d.cfg.Group+" "+kind, f, func(cause error) error {
-		return storage.Unreachablef("storage %s is not responding: volume group %s: %v; check `dmesg` for hung disks", d.cfg.Name, d.cfg.Group, cause)
+		return storage.Unreachablef("storage %s is not responding: volume group %s: %v; check `dmesg` for hung disks",
+			d.cfg.Name, d.cfg.Group, cause)
 	})
 }
 
@@ -135,7 +140,9 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 				volumes = append(volumes, d.volume(v))
 			}
 		}
-		slices.SortFunc(volumes, func(a, b storage.Volume) int { return cmp.Or(cmp.Compare(a.VMID, b.VMID), strings.Compare(a.ID, b.ID)) })
+		slices.SortFunc(volumes, func(a, b storage.Volume) int {
+			return cmp.Or(cmp.Compare(a.VMID, b.VMID), strings.Compare(a.ID, b.ID))
+		})
 		return volumes, nil
 	})
 }
@@ -179,7 +186,9 @@ func (d *Driver) withVolume[T any](ctx context.Context, volid string, f func(gro
 
 // withVolumeOrSnapshots is withVolume, but also calls f if only the volume's snapshots exist, as after an interrupted
 // rollback. Only the name of f's volume is set in that case.
-func (d *Driver) withVolumeOrSnapshots[T any](ctx context.Context, volid string, f func(group, logical) (T, error)) (T, error) {
+func (d *Driver) withVolumeOrSnapshots[T any](
+	ctx context.Context, volid string, f func(group, logical) (T, error),
+) (T, error) {
 	var none T
 	name, _, err := storage.SplitBlock(d.cfg.Name, volid)
 	if err != nil {
@@ -215,7 +224,8 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 func (d *Driver) checkNoClones(g group, v logical) error {
 	for _, x := range g.volumes {
 		if storage.IsBase(v.Name) && x.Origin == v.Name {
-			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first", d.id(v.Name), d.id(x.Name))
+			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first",
+				d.id(v.Name), d.id(x.Name))
 		}
 	}
 	return nil

@@ -94,7 +94,9 @@ func TestAVolumeGroupBelongsToOneNode(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := two.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "belongs to node n1,") {
+	if _, err := two.Allocate(t.Context(), storage.Allocation{
+		VMID: 100, Size: units.MiB,
+	}); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "belongs to node n1,") {
 		t.Errorf("another node: %v", err)
 	}
 }
@@ -104,20 +106,27 @@ func TestMissingLVMSupportIsReported(t *testing.T) {
 	d := open(t, lvm.Config{Group: "vms"})
 	if devices, err := os.ReadFile("/proc/devices"); err == nil && !strings.Contains(string(devices), "device-mapper") {
 		if _, err := exec.LookPath("dmsetup"); err == nil {
-			if _, err := d.Capacity(t.Context()); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "kernel has no device-mapper") {
+			if _, err := d.Capacity(t.Context()); !errors.Is(err, storage.ErrUnreachable) ||
+				!strings.Contains(err.Error(), "kernel has no device-mapper") {
 				t.Errorf("got %v", err)
 			}
 		}
 	}
 	t.Setenv("PATH", t.TempDir())
-	if _, err := d.Capacity(t.Context()); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "install lvm2") {
+	if _, err := d.Capacity(t.Context()); !errors.Is(err, storage.ErrUnreachable) ||
+		!strings.Contains(err.Error(), "install lvm2") {
 		t.Errorf("got %v", err)
 	}
 }
 
 func TestBadConfigurationsAreInvalid(t *testing.T) {
 	for _, cfg := range []lvm.Config{
-		{Name: "store"}, {Name: "-", Group: "vms"}, {Name: "store", Group: "a/b"}, {Name: "store", Group: ".."}, {Name: "store", Group: "-x"}, {Name: "store", Group: "vms", ThinPool: "a b"},
+		{Name: "store"},
+		{Name: "-", Group: "vms"},
+		{Name: "store", Group: "a/b"},
+		{Name: "store", Group: ".."},
+		{Name: "store", Group: "-x"},
+		{Name: "store", Group: "vms", ThinPool: "a b"},
 	} {
 		if _, err := lvm.New(cfg); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%+v: %v", cfg, err)
@@ -224,7 +233,9 @@ func TestHungDiskDoesNotBlockCallers(t *testing.T) {
 	if _, err := d.List(ctx); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("List: %v", err)
 	}
-	if _, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrUnreachable) {
+	if _, err := d.Allocate(ctx, storage.Allocation{
+		VMID: 100, Size: units.MiB,
+	}); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("Allocate: %v", err)
 	}
 	must(t, "dmsetup", "resume", "sauhtesthang")
@@ -244,10 +255,13 @@ func programs(t *testing.T, volumes ...string) (removed func() string) {
 		}
 		lvs = append(lvs, fmt.Sprintf(`{"lv_name":%q,"lv_size":"1048576","pool_lv":%q,"lv_layout":%q}`, v, in, layout))
 	}
-	report := `{"report":[{"vg":[{"vg_size":"8388608","vg_free":"0","vg_extent_size":"1048576","vg_tags":""}],"lv":[` + strings.Join(lvs, ",") + `],"seg":[]}]}`
+	report := `{"report":[{"vg":[{"vg_size":"8388608","vg_free":"0","vg_extent_size":"1048576","vg_tags":""}],"lv":[` +
+		strings.Join(lvs, ",") + `],"seg":[]}]}`
 	dir := t.TempDir()
 	logFile := filepath.Join(dir, "removed")
-	for name, script := range map[string]string{"dmsetup": "", "lvm": "printf %s '" + report + "'", "lvremove": `echo "$@" >>` + logFile} {
+	for name, script := range map[string]string{
+		"dmsetup": "", "lvm": "printf %s '" + report + "'", "lvremove": `echo "$@" >>` + logFile,
+	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -260,19 +274,24 @@ func programs(t *testing.T, volumes ...string) (removed func() string) {
 }
 
 func TestTheSnapshotsOfAVolumeThatARollbackHasRemovedAreListedAndDeleted(t *testing.T) {
-	removed := programs(t, "snap_vm-100-disk-0_one", "snap_vm-100-disk-0_two", "snap_vm-100-disk-1_one", "vm-100-disk-1")
+	removed := programs(t, "snap_vm-100-disk-0_one", "snap_vm-100-disk-0_two", "snap_vm-100-disk-1_one",
+		"vm-100-disk-1")
 	d := open(t, lvm.Config{Group: "vms", ThinPool: pool}).(lvm.Thin)
-	if names, err := d.Snapshots(t.Context(), "store:vm-100-disk-0"); err != nil || strings.Join(names, " ") != "one two" {
+	if names, err := d.Snapshots(t.Context(), "store:vm-100-disk-0"); err != nil ||
+		strings.Join(names, " ") != "one two" {
 		t.Errorf("got %v, %v", names, err)
 	}
-	if err := d.DeleteSnapshot(t.Context(), "store:vm-100-disk-0", "two"); err != nil || !strings.HasSuffix(removed(), " vms/snap_vm-100-disk-0_two\n") {
+	if err := d.DeleteSnapshot(t.Context(), "store:vm-100-disk-0", "two"); err != nil ||
+		!strings.HasSuffix(removed(), " vms/snap_vm-100-disk-0_two\n") {
 		t.Errorf("a snapshot: removed %s, %v", removed(), err)
 	}
-	if err := d.Delete(t.Context(), "store:vm-100-disk-0"); err != nil || !strings.HasSuffix(removed(), " vms/snap_vm-100-disk-0_one vms/snap_vm-100-disk-0_two\n") {
+	if err := d.Delete(t.Context(), "store:vm-100-disk-0"); err != nil ||
+		!strings.HasSuffix(removed(), " vms/snap_vm-100-disk-0_one vms/snap_vm-100-disk-0_two\n") {
 		t.Errorf("the volume: removed %s, %v", removed(), err)
 	}
 	_, err := d.Snapshots(t.Context(), "store:vm-100-disk-9")
-	if _, _, fileErr := d.File(t.Context(), "store:vm-100-disk-0"); !errors.Is(err, storage.ErrNotFound) || !errors.Is(fileErr, storage.ErrNotFound) {
+	if _, _, fileErr := d.File(t.Context(), "store:vm-100-disk-0"); !errors.Is(err, storage.ErrNotFound) ||
+		!errors.Is(fileErr, storage.ErrNotFound) {
 		t.Errorf("a missing volume: %v, %v", err, fileErr)
 	}
 }

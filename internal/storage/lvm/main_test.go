@@ -100,7 +100,8 @@ func disk(t *testing.T, size int64) (path string, remove func()) {
 	return path, func() { _, _ = run("losetup", "--detach", path); _ = os.Remove(f.Name()) }
 }
 
-// group is an empty volume group with extents of 1 MiB, as large as those that the suite asks for, and an empty thin pool in it.
+// group is an empty volume group with extents of 1 MiB, as large as those that the suite asks for, and an empty thin
+// pool in it.
 func group(t *testing.T) string {
 	t.Helper()
 	needLVM(t)
@@ -133,6 +134,7 @@ func newGroup(t *testing.T, size int64, thin string) string {
 		remove()
 	})
 	must(t, "vgcreate", "--yes", "--physicalextentsize", "1m", name, path)
-	must(t, "lvcreate", "--yes", "--type", "thin-pool", "--size", thin, "--poolmetadatasize", "2m", "--name", pool, name)
+	must(t, "lvcreate", "--yes", "--type", "thin-pool", "--size", thin, "--poolmetadatasize", "2m", "--name", pool,
+		name)
 	return name
 }

@@ -43,5 +43,6 @@ func checkNoneMissing(group, missing string) error {
 	if missing == "0" {
 		return nil
 	}
-	return model.Errorf(storage.ErrUnavailable, "%s of the physical volumes in volume group %s are missing: check `pvs`", missing, group)
+	return model.Errorf(storage.ErrUnavailable,
+		"%s of the physical volumes in volume group %s are missing: check `pvs`", missing, group)
 }

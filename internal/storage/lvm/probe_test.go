@@ -25,7 +25,8 @@ func TestProbeRequiresAllPhysicalVolumes(t *testing.T) {
 		t.Error(err)
 	}
 	removeTwo()
-	if err := lvm.Probe(t.Context(), lvm.Scheme+name); err == nil || !strings.Contains(err.Error(), "1 of the physical volumes in volume group "+name+" are missing") {
+	if err := lvm.Probe(t.Context(), lvm.Scheme+name); err == nil ||
+		!strings.Contains(err.Error(), "1 of the physical volumes in volume group "+name+" are missing") {
 		t.Errorf("without one of its disks: %v", err)
 	}
 	if err := lvm.Probe(t.Context(), lvm.Scheme+"none"); err == nil || !strings.Contains(err.Error(), "not found") {

@@ -31,7 +31,8 @@ const (
 // it shares with its base.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
+		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it",
+			volid)
 	}
 	_, err := d.withVolume(ctx, volid, func(g group, v logical) (none struct{}, err error) {
 		if _, err := d.activate(ctx, v); err != nil {
@@ -260,7 +261,9 @@ func (r *receiver) read(ctx context.Context, from io.Reader) error {
 // snapshot takes a snapshot of the data received so far.
 func (r *receiver) snapshot(ctx context.Context, name string) error {
 	if r.d.cfg.ThinPool == "" {
-		return model.Invalidf("volume", "the volume has snapshot %s, which storage %s cannot store: delete the volume's snapshots first", name, r.d.cfg.Name)
+		return model.Invalidf("volume",
+			"the volume has snapshot %s, which storage %s cannot store: delete the volume's snapshots first",
+			name, r.d.cfg.Name)
 	}
 	if err := storage.CheckSnapshot(name); err != nil {
 		return err

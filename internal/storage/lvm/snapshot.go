@@ -59,12 +59,14 @@ func (d Thin) Snapshot(ctx context.Context, volid, name string) error {
 
 // snap creates a read-only snapshot that is not activated automatically.
 func (d Thin) snap(ctx context.Context, volume, name string) error {
-	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "r", "--setactivationskip", "y", "--name", name, d.full(volume))
+	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "r", "--setactivationskip", "y",
+		"--name", name, d.full(volume))
 }
 
 // writableSnap creates a writable volume with the content of another volume or a snapshot.
 func (d Thin) writableSnap(ctx context.Context, of, name string) error {
-	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "rw", "--setactivationskip", "n", "--name", name, d.full(of))
+	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "rw", "--setactivationskip", "n",
+		"--name", name, d.full(of))
 }
 
 // flush writes back the kernel's cached data for a volume.
@@ -153,7 +155,8 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 				return storage.Volume{}, missing(volid)
 			}
 			if have := g.snapshots(name); len(have) > 0 {
-				return storage.Volume{}, model.Invalidf("template", "%s has snapshot %s: delete its snapshots first", volid, snapshotOf(have[0].Name, name))
+				return storage.Volume{}, model.Invalidf("template", "%s has snapshot %s: delete its snapshots first",
+					volid, snapshotOf(have[0].Name, name))
 			}
 			if err := d.checkUnused(v); err != nil {
 				return storage.Volume{}, err
@@ -178,14 +181,16 @@ func (d Thin) Clone(ctx context.Context, volid string, a storage.Allocation) (st
 		return storage.Volume{}, err
 	}
 	if !storage.IsBase(volid) {
-		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
+		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not "+
+			"possible: create a full clone, or convert the guest to a template first", volid)
 	}
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	return d.Driver.withVolume(ctx, volid, func(g group, base logical) (storage.Volume, error) {
 		if a.Size != 0 && a.Size < base.Size {
-			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(base.Size), units.FormatBytes(a.Size))
+			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s",
+				volid, units.FormatBytes(base.Size), units.FormatBytes(a.Size))
 		}
 		size := max(storage.RoundUp(a.Size, g.extent), base.Size)
 		if err := d.admit(ctx, g, min(size-base.Size, storage.ThinNeed(size))); err != nil {

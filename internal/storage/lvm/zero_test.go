@@ -71,7 +71,8 @@ func TestAThinPoolWithoutZeroingExposesNoOldData(t *testing.T) {
 	if got := must(t, "lvs", "--noheadings", "-o", "zero", g+"/"+pool); got != "zero" {
 		t.Errorf("zeroing of the pool is %q", got)
 	}
-	if table := must(t, "dmsetup", "table", "--target", "thin-pool"); bytes.Contains([]byte(table), []byte("skip_block_zeroing")) {
+	if table := must(t, "dmsetup", "table", "--target", "thin-pool"); bytes.Contains([]byte(table),
+		[]byte("skip_block_zeroing")) {
 		t.Errorf("the kernel still skips zeroing: %s", table)
 	}
 	overwrite(t, path, make([]byte, 4096))

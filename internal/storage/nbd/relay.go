@@ -198,7 +198,8 @@ func (r *Relay) serve(c *client) error {
 			client: c, command: be.Uint16(message[6:]), cookie: be.Uint64(message[8:]),
 			offset: int64(be.Uint64(message[16:])), length: int64(be.Uint32(message[24:])),
 		}
-		if be.Uint32(message) != magicRequest || q.offset < 0 || q.offset > size-q.length || (q.offset|q.length)%sector != 0 {
+		if be.Uint32(message) != magicRequest || q.offset < 0 || q.offset > size-q.length ||
+			(q.offset|q.length)%sector != 0 {
 			return errors.New("malformed request")
 		}
 		const chunk, done = uint32(magicStructured), uint16(chunkDone)
@@ -216,7 +217,8 @@ func (r *Relay) serve(c *client) error {
 		case q.command == cmdRead: // quorum tries this after a local read error, which the guest must see
 			c.send(encode(chunk, done, uint16(chunkErr|1), q.cookie, uint32(6), uint32(syscall.EIO), uint16(0)))
 		case q.command == cmdStatus: // quorum reports zeroes where all children do, so this leaves it to the local disk
-			c.send(encode(chunk, done, uint16(chunkStatus), q.cookie, uint32(12), uint32(0), uint32(q.length), uint32(Zero)))
+			c.send(encode(chunk, done, uint16(chunkStatus), q.cookie, uint32(12), uint32(0), uint32(q.length),
+				uint32(Zero)))
 		default:
 			return fmt.Errorf("unsupported command %d", q.command)
 		}

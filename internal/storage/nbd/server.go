@@ -87,7 +87,9 @@ type replyEncoder func(kind uint32, fields ...any) []byte
 func negotiate(
 	out io.Writer, in io.Reader, handle func(option uint32, data []byte, reply replyEncoder) (answer []byte, last bool),
 ) error {
-	if _, err := out.Write(encode(uint64(magicServer), uint64(magicOption), uint16(fixedNewstyle|noZeroes))); err != nil {
+	if _, err := out.Write(
+		encode(uint64(magicServer), uint64(magicOption), uint16(fixedNewstyle|noZeroes)),
+	); err != nil {
 		return err
 	}
 	if _, err := io.CopyN(io.Discard, in, 4); err != nil { // the client's flags

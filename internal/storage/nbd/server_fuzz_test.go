@@ -25,10 +25,12 @@ func (d *watchedDisk) ReadAt(p []byte, at int64) (int, error) {
 // No client makes a server read outside of its disk, or a relay hold a write that is not in whole sectors.
 func FuzzServers(f *testing.F) {
 	name := RelayExport("a", 4096, true)
-	hello := wire(uint32(0), uint64(magicOption), uint32(optGo), uint32(len(name)+6), uint32(len(name)), name, uint16(0))
+	hello := wire(uint32(0), uint64(magicOption), uint32(optGo), uint32(len(name)+6), uint32(len(name)), name,
+		uint16(0))
 	for _, command := range []uint16{cmdRead, cmdWrite, cmdWriteZeroes, cmdFlush, cmdStatus, cmdDisconnect} {
 		for _, offset := range []uint64{0, 1, 4096} {
-			f.Add(wire(hello, uint32(magicRequest), uint16(0), command, uint64(1), offset, uint32(sector), make([]byte, sector)))
+			f.Add(wire(hello, uint32(magicRequest), uint16(0), command, uint64(1), offset, uint32(sector),
+				make([]byte, sector)))
 		}
 	}
 	content := make([]byte, 4096)

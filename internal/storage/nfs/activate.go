@@ -60,7 +60,9 @@ func (d *Driver) currentMount() (m mounted, isMounted bool, err error) {
 	}
 	m, isMounted = mountedOn(table, d.mountPoint())
 	if isMounted && !m.is(d.source) {
-		return m, true, storage.Unreachablef("storage %s is not available: %s is mounted on %s instead of %s: unmount it, or change the storage's path", d.cfg.Name, m, d.cfg.Path, d.source)
+		return m, true,
+			storage.Unreachablef("storage %s is not available: %s is mounted on %s instead of %s: unmount it, "+
+				"or change the storage's path", d.cfg.Name, m, d.cfg.Path, d.source)
 	}
 	return m, isMounted, nil
 }
@@ -83,7 +85,11 @@ func (d *Driver) address(ctx context.Context, m mounted) (string, error) {
 	}
 	a, err := d.system.Resolve(ctx, d.cfg.Server)
 	if err != nil {
-		return "", storage.Unreachablef("storage %s is not available: cannot resolve server name %s: %v; correct the name or use an IP address", d.cfg.Name, d.cfg.Server, err)
+		return "",
+			storage.Unreachablef(
+				"storage %s is not available: cannot resolve server name %s: %v; correct the name or use an IP address",
+				d.cfg.Name, d.cfg.Server, err,
+			)
 	}
 	return a, nil
 }
@@ -105,7 +111,9 @@ func (d *Driver) runDetached(ctx context.Context, f func() error) error {
 func (d *Driver) mount(ctx context.Context, address string) error {
 	var err error
 	for _, v := range d.options.versions {
-		o := append([]sys.FileSystemOption{{Key: "source", Value: d.source}, {Key: "vers", Value: v}, {Key: "addr", Value: address}}, d.options.rest...)
+		o := append([]sys.FileSystemOption{
+			{Key: "source", Value: d.source}, {Key: "vers", Value: v}, {Key: "addr", Value: address},
+		}, d.options.rest...)
 		if err = d.system.Mount(ctx, d.cfg.Path, o, d.options.attributes); !errors.Is(err, syscall.EPROTONOSUPPORT) {
 			if err == nil {
 				d.recordMount()
@@ -128,7 +136,8 @@ func (d *Driver) pingError(err error) error {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		why = "is reachable but does not serve NFS on port " + d.options.port + ": start its NFS server"
 	case errors.Is(err, context.Canceled):
-		return storage.Unreachablef("storage %s: the request was canceled while waiting for server %s", d.cfg.Name, d.cfg.Server)
+		return storage.Unreachablef("storage %s: the request was canceled while waiting for server %s",
+			d.cfg.Name, d.cfg.Server)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, syscall.ETIMEDOUT):
 		why = "is not responding: check the server and the network"
 	}
@@ -151,9 +160,11 @@ func (d *Driver) mountError(ctx context.Context, err error) error {
 		why = "this node's kernel has no NFS client: boot a kernel that has one, such as Debian's " +
 			"linux-image-amd64, or set `client qemu` for the storage in storage.cfg"
 	case errors.Is(err, syscall.ENOENT):
-		why = "the server does not export " + d.cfg.Export + " to this node: correct the path, or add it to the server's exports"
+		why = "the server does not export " + d.cfg.Export +
+			" to this node: correct the path, or add it to the server's exports"
 	case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
-		why = "the server denied this node access to " + d.cfg.Export + ": allow the node's address in the server's exports"
+		why = "the server denied this node access to " + d.cfg.Export +
+			": allow the node's address in the server's exports"
 	case errors.Is(err, syscall.EPROTONOSUPPORT):
 		why = "the server does not support the NFS version in the mount options: remove the vers option"
 	case errors.Is(err, syscall.ELOOP), errors.Is(err, syscall.ENOTDIR):

@@ -73,12 +73,13 @@ func NewDirect(cfg Config) (*Direct, error) {
 		return nil, err
 	}
 	if cfg.Options != "" {
-		return nil, model.Invalidf("options", "storage %s uses QEMU's built-in NFS client, which does not accept mount options: remove them, or "+
-			"set `client kernel` if all nodes can mount the export", cfg.Name)
+		return nil, model.Invalidf("options", "storage %s uses QEMU's built-in NFS client, which does not accept "+
+			"mount options: remove them, or set `client kernel` if all nodes can mount the export", cfg.Name)
 	}
 	if ip := net.ParseIP(cfg.Server); ip == nil || ip.To4() == nil {
-		return nil, model.Invalidf("server", "storage %s uses QEMU's built-in NFS client, and QEMU is not allowed to resolve host names: use the "+
-			"IPv4 address of %s, or set `client kernel` if all nodes can mount the export", cfg.Name, cfg.Server)
+		return nil, model.Invalidf("server", "storage %s uses QEMU's built-in NFS client, and QEMU is not allowed to "+
+			"resolve host names: use the IPv4 address of %s, or set `client kernel` if all nodes can mount the export",
+			cfg.Name, cfg.Server)
 	}
 	layout, err := dir.NewLayout(dir.Config{
 		Name: cfg.Name, Path: root, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content, Options: cfg.Files,
@@ -127,7 +128,8 @@ func (d *Direct) dialError(err error) error {
 	what, why := d.cfg.Server+":"+d.cfg.Export, err.Error()
 	switch {
 	case errors.Is(err, nfs3.ErrNoService):
-		why = "the server does not offer NFSv3, which QEMU's built-in client requires: enable NFSv3, mountd and rpcbind on the server"
+		why = "the server does not offer NFSv3, which QEMU's built-in client requires: enable NFSv3, " +
+			"mountd and rpcbind on the server"
 	case errors.Is(err, fs.ErrNotExist):
 		why = "the server exports no such path to this node: correct the path, or add it to the server's exports"
 	case errors.Is(err, fs.ErrPermission):
@@ -159,7 +161,8 @@ func (d *Direct) explain(volid string, err error) error {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return d.layout.NoSpace(path.Err.Error())
 	case errors.Is(err, syscall.EFBIG), errors.Is(err, syscall.EINVAL):
-		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v", d.cfg.Name, err)
+		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v",
+			d.cfg.Name, err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
 		return d.readOnly(err)
 	}
@@ -167,7 +170,9 @@ func (d *Direct) explain(volid string, err error) error {
 }
 
 func (d *Direct) readOnly(err error) error {
-	return model.Errorf(storage.ErrUnavailable, "storage %s: the server denies write access to root: export the path read-write with no_root_squash (%v)", d.cfg.Name, err)
+	return model.Errorf(storage.ErrUnavailable,
+		"storage %s: the server denies write access to root: export the path read-write with no_root_squash (%v)",
+		d.cfg.Name, err)
 }
 
 // Capacity returns the space of the file system behind the export.

@@ -24,7 +24,10 @@ func TestMain(m *testing.M) { os.Exit(nfs3test.Main(m)) }
 
 func direct(t *testing.T, export string) *Direct {
 	t.Helper()
-	d, err := NewDirect(Config{Name: "store", Server: nfs3test.Server, Export: export, LateWrites: true, Content: []string{"images", "iso", "snippets"}})
+	d, err := NewDirect(Config{
+		Name: "store", Server: nfs3test.Server, Export: export, LateWrites: true,
+		Content: []string{"images", "iso", "snippets"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,7 +141,8 @@ func TestAHeaderThatNamesOtherFilesIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		file := filepath.Join(export, "images", strings.TrimPrefix(v.ID, "store:"))
-		if out, err := exec.CommandContext(t.Context(), "qemu-img", "rebase", "-u", "-f", "qcow2", "-F", format, "-b", backing, file).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(t.Context(), "qemu-img", "rebase", "-u", "-f", "qcow2", "-F", format,
+			"-b", backing, file).CombinedOutput(); err != nil {
 			t.Fatalf("%v %s", err, out)
 		}
 		return v.ID
@@ -161,7 +165,8 @@ func TestAHeaderThatNamesOtherFilesIsRefused(t *testing.T) {
 		{"../101/base-101-disk-0.raw", "raw", "qemu-img rebase -u"},
 	} {
 		id := make(tc.backing, tc.format)
-		if _, _, err := d.File(t.Context(), id); !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), tc.want) {
+		if _, _, err := d.File(t.Context(), id); !errors.Is(err, storage.ErrUnavailable) ||
+			!strings.Contains(err.Error(), tc.want) {
 			t.Errorf("%s as %s: %v, want %q", tc.backing, tc.format, err, tc.want)
 		}
 		if err := d.Snapshot(t.Context(), id, "one"); err == nil {
@@ -182,7 +187,8 @@ func TestISOUploadIsAtomic(t *testing.T) {
 	}
 	file.Name = "debian.iso"
 	broken := errors.New("connection lost")
-	if _, err := d.ReceiveFile(t.Context(), file, io.MultiReader(strings.NewReader(content), iotest.ErrReader(broken))); !errors.Is(err, broken) {
+	if _, err := d.ReceiveFile(t.Context(), file,
+		io.MultiReader(strings.NewReader(content), iotest.ErrReader(broken))); !errors.Is(err, broken) {
 		t.Errorf("an interrupted stream: %v", err)
 	}
 	if vols, err := d.List(t.Context()); err != nil || len(vols) != 0 {
@@ -195,7 +201,9 @@ func TestISOUploadIsAtomic(t *testing.T) {
 	if _, err := d.ReceiveFile(t.Context(), file, strings.NewReader(content)); !errors.Is(err, storage.ErrExists) {
 		t.Errorf("the same name: %v", err)
 	}
-	if err := d.CheckFile(t.Context(), storage.File{Content: storage.Import, Name: "a.qcow2"}); !errors.Is(err, model.ErrInvalid) {
+	if err := d.CheckFile(t.Context(), storage.File{
+		Content: storage.Import, Name: "a.qcow2",
+	}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("an image to be imported: %v", err)
 	}
 	if err := d.Delete(t.Context(), v.ID); err != nil {
@@ -210,7 +218,8 @@ func TestAnUploadIsComparedWithAnExistingFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, upload := range []string{content, content + "x", content[:len(content)-1] + "x"} {
-		if same, err := d.HasContent(t.Context(), f, strings.NewReader(upload)); same != (upload == content) || err != nil {
+		if same, err := d.HasContent(t.Context(), f, strings.NewReader(upload)); same != (upload == content) ||
+			err != nil {
 			t.Errorf("%d bytes: got %t, %v", len(upload), same, err)
 		}
 	}

@@ -69,7 +69,8 @@ func (d *Direct) toBase(ctx context.Context, f *nfs3.FS, volid, at, to string) e
 	if errors.Is(err, fs.ErrExist) {
 		var now nfs3.Info
 		if now, err = f.Stat(ctx, exportPath(to)); err == nil && now.ID != old.ID {
-			return model.Errorf(storage.ErrExists, "cannot convert volume %s to a template volume: %s already exists", volid, path.Base(to))
+			return model.Errorf(storage.ErrExists, "cannot convert volume %s to a template volume: %s already exists",
+				volid, path.Base(to))
 		}
 	}
 	if err == nil {

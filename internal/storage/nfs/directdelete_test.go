@@ -43,7 +43,9 @@ func withdraw(t *testing.T, d *Direct, v storage.Volume) (at string) {
 	t.Helper()
 	at, _, err := d.layout.Parse(v.ID)
 	if err == nil {
-		err = d.with(t.Context(), func(f *nfs3.FS) error { return f.Rename(t.Context(), exportPath(at), exportPath(withdrawnFrom(at))) })
+		err = d.with(t.Context(), func(f *nfs3.FS) error {
+			return f.Rename(t.Context(), exportPath(at), exportPath(withdrawnFrom(at)))
+		})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -144,7 +146,8 @@ func TestRollbackRejectsOversizedSnapshot(t *testing.T) {
 	if err := d.Rollback(t.Context(), v.ID, "one"); !errors.Is(err, storage.ErrUnavailable) {
 		t.Errorf("Rollback: %v", err)
 	}
-	if info, err := os.Stat(filepath.Join(export, "images/100/vm-100-disk-0.raw")); err != nil || info.Size() != 2*dir.MaxCopied {
+	if info, err := os.Stat(filepath.Join(export, "images/100/vm-100-disk-0.raw")); err != nil ||
+		info.Size() != 2*dir.MaxCopied {
 		t.Errorf("the disk is %+v, %v", info, err)
 	}
 }
@@ -167,7 +170,8 @@ func TestServerCannotMakeQemuImgReadNodeFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	image := filepath.Join(export, "images/100/vm-100-disk-0.qcow2")
-	if out, err := exec.CommandContext(t.Context(), "qemu-img", "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", secret, image).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "qemu-img", "rebase", "-u", "-f", "qcow2", "-F", "raw",
+		"-b", secret, image).CombinedOutput(); err != nil {
 		t.Fatalf("%v %s", err, out)
 	}
 	at, _, err := d.layout.Parse(v.ID)
@@ -175,7 +179,8 @@ func TestServerCannotMakeQemuImgReadNodeFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	src := storage.Source{File: d.url(at), Format: storage.QCOW2, Size: 1 << 20}
-	if _, err := d.Copy(t.Context(), storage.Allocation{VMID: 101}, src); err == nil || !strings.Contains(err.Error(), "Permission denied") {
+	if _, err := d.Copy(t.Context(), storage.Allocation{VMID: 101}, src); err == nil ||
+		!strings.Contains(err.Error(), "Permission denied") {
 		t.Errorf("Copy: %v", err)
 	}
 }
@@ -190,7 +195,8 @@ func TestAbandonRemovesPublishedName(t *testing.T) {
 	}
 	part := filepath.Join(guestDir(100), partName())
 	err = d.with(t.Context(), func(f *nfs3.FS) error {
-		return errors.Join(createPart(t.Context(), f, part), f.Link(t.Context(), exportPath(part), "/images/100/vm-100-disk-1.raw"))
+		return errors.Join(createPart(t.Context(), f, part),
+			f.Link(t.Context(), exportPath(part), "/images/100/vm-100-disk-1.raw"))
 	})
 	if err != nil {
 		t.Fatal(err)

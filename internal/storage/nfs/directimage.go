@@ -52,11 +52,13 @@ func (d *Direct) checkChain(ctx context.Context, f *nfs3.FS, volid, path string,
 	for n := range dir.MaxBases {
 		file, err := f.Open(ctx, exportPath(path))
 		// a node died while deleting it
-		if n > 0 && errors.Is(err, fs.ErrNotExist) && f.Rename(ctx, exportPath(withdrawnFrom(path)), exportPath(path)) == nil {
+		if n > 0 && errors.Is(err, fs.ErrNotExist) &&
+			f.Rename(ctx, exportPath(withdrawnFrom(path)), exportPath(path)) == nil {
 			file, err = f.Open(ctx, exportPath(path))
 		}
 		if n > 0 && errors.Is(err, fs.ErrNotExist) {
-			return model.Errorf(storage.ErrUnavailable, "volume %s is a linked clone of %s, which is missing: restore that file", volid, exportPath(path))
+			return model.Errorf(storage.ErrUnavailable,
+				"volume %s is a linked clone of %s, which is missing: restore that file", volid, exportPath(path))
 		} else if err != nil {
 			return d.explain(volid, err)
 		}
@@ -79,7 +81,8 @@ func (d *Direct) checkChain(ctx context.Context, f *nfs3.FS, volid, path string,
 			return d.foreignBaseError(volid, path, h)
 		}
 		if h.BackingFormat != string(base.Format) {
-			return unsafeHeader(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
+			return unsafeHeader(volid, path,
+				fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
 		}
 		path, format = backing, base.Format
 	}
@@ -91,11 +94,12 @@ func (d *Direct) checkChain(ctx context.Context, f *nfs3.FS, volid, path string,
 func (d *Direct) foreignBaseError(volid, path string, h storage.Header) error {
 	backing, base, ok := d.anyBase(h)
 	if !ok {
-		return unsafeHeader(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
+		return unsafeHeader(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage",
+			h.Backing))
 	}
-	return model.Errorf(storage.ErrUnavailable, "volume %s was cloned on a node that mounts the storage, or with a different server address, so this "+
-		"node cannot resolve its backing file: stop the guest and run `qemu-img rebase -u -f qcow2 -F %s -b "+
-		"%s%s '%s'`, or set `client kernel` to mount the storage on all nodes",
+	return model.Errorf(storage.ErrUnavailable, "volume %s was cloned on a node that mounts the storage, "+
+		"or with a different server address, so this node cannot resolve its backing file: stop the guest and run "+
+		"`qemu-img rebase -u -f qcow2 -F %s -b %s%s '%s'`, or set `client kernel` to mount the storage on all nodes",
 		volid, base.Format, d.bases(), strings.TrimPrefix(exportPath(backing), "/images/"), d.url(path))
 }
 
@@ -178,11 +182,13 @@ func (d *Direct) imgError(ctx context.Context, command string, err error) error 
 	case ctx.Err() != nil:
 		return storage.Unreachablef("storage %s: qemu-img %s was interrupted: %v", d.cfg.Name, command, ctx.Err())
 	case errors.Is(err, exec.ErrNotFound):
-		return model.Errorf(storage.ErrUnavailable, "qemu-img is not installed on this node: install qemu-utils and qemu-block-extra")
+		return model.Errorf(storage.ErrUnavailable,
+			"qemu-img is not installed on this node: install qemu-utils and qemu-block-extra")
 	case !errors.As(err, &failed):
 		return err
 	case failed.StderrContains("Unknown protocol 'nfs'", "Unknown driver 'nfs'"):
-		return storage.Unreachablef("storage %s is not available: it is not mounted by this node's kernel, and QEMU has no NFS client: install qemu-block-extra", d.cfg.Name)
+		return storage.Unreachablef("storage %s is not available: it is not mounted by this node's kernel, "+
+			"and QEMU has no NFS client: install qemu-block-extra", d.cfg.Name)
 	case failed.StderrContains("No space left on device", "NFS3ERR_NOSPC", "NFS3ERR_DQUOT"):
 		return d.layout.NoSpace("qemu-img " + command + " ran out of space")
 	case failed.StderrContains("NFS3ERR_ROFS", "NFS3ERR_ACCES", "NFS3ERR_PERM"):

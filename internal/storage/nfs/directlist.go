@@ -191,7 +191,8 @@ func (d *Direct) checkNoClones(ctx context.Context, f *nfs3.FS, volid, at string
 	all, err := d.disks(ctx, f)
 	for _, v := range all {
 		if v.Parent == parent {
-			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first", volid, strings.TrimPrefix(v.ID, parent+"/"))
+			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first",
+				volid, strings.TrimPrefix(v.ID, parent+"/"))
 		}
 	}
 	return err

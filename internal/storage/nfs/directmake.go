@@ -83,7 +83,9 @@ func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 func guestDir(id model.VMID) string { return path.Join(root, "images", id.String()) }
 
 // make calls fill to create the image under a temporary name, and then publishes it.
-func (d *Direct) make(ctx context.Context, a storage.Allocation, fill func(part string) error) (v storage.Volume, err error) {
+func (d *Direct) make(
+	ctx context.Context, a storage.Allocation, fill func(part string) error,
+) (v storage.Volume, err error) {
 	dir := guestDir(a.VMID)
 	part := path.Join(dir, partName())
 	defer func() {
@@ -135,7 +137,8 @@ func createPart(ctx context.Context, f *nfs3.FS, part string) error {
 	mine := slices.IndexFunc(files, func(i nfs3.Info) bool { return i.Name == path.Base(part) })
 	for _, i := range files {
 		// Both times are the server's.
-		if mine >= 0 && strings.HasPrefix(i.Name, dir.PartPrefix) && files[mine].Modified.Sub(i.Modified) > dir.PartAge {
+		if mine >= 0 && strings.HasPrefix(i.Name, dir.PartPrefix) &&
+			files[mine].Modified.Sub(i.Modified) > dir.PartAge {
 			_ = f.Remove(ctx, path.Join(path.Dir(exportPath(part)), i.Name)) // another node may be faster
 		}
 	}
@@ -236,5 +239,6 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 			return to, d.explain("", err)
 		}
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes",
+		a.VMID, storage.MaxDisks, d.cfg.Name)
 }

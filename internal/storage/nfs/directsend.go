@@ -24,7 +24,8 @@ func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
 		}
 		if v.Format == storage.QCOW2 {
 			if h, _ := storage.ReadHeader(file); h.Backing != "" {
-				return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
+				return model.Invalidf("volid",
+					"%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 			}
 		} else if snaps, err := siblings(ctx, f, at); err != nil || len(snaps) > 0 {
 			if err == nil {

@@ -41,7 +41,9 @@ func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		if err := d.stat(ctx, f, at, &v); err != nil || v.Size <= dir.MaxCopied {
 			return err
 		}
-		return &storage.FormatError{VMID: v.VMID, Volume: volid, Why: "storage " + d.cfg.Name + " does not support reflinks"}
+		return &storage.FormatError{
+			VMID: v.VMID, Volume: volid, Why: "storage " + d.cfg.Name + " does not support reflinks",
+		}
 	})
 	return storage.ByDriver, err
 }
@@ -72,7 +74,9 @@ func (d *Direct) Snapshot(ctx context.Context, volid, name string) error {
 	if err := dir.CheckNewSnapshot(ctx, d, volid, name); err != nil {
 		return err
 	}
-	return d.change(ctx, volid, "-c", name, func(f *nfs3.FS, at string) error { return duplicate(ctx, f, at, dir.SnapshotPath(at, name)) })
+	return d.change(ctx, volid, "-c", name, func(f *nfs3.FS, at string) error {
+		return duplicate(ctx, f, at, dir.SnapshotPath(at, name))
+	})
 }
 
 // DeleteSnapshot implements storage.Snapshotter.
@@ -81,7 +85,9 @@ func (d *Direct) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil || !slices.Contains(have, name) {
 		return err
 	}
-	return d.change(ctx, volid, "-d", name, func(f *nfs3.FS, at string) error { return f.Remove(ctx, exportPath(dir.SnapshotPath(at, name))) })
+	return d.change(ctx, volid, "-d", name, func(f *nfs3.FS, at string) error {
+		return f.Remove(ctx, exportPath(dir.SnapshotPath(at, name)))
+	})
 }
 
 // Rollback implements storage.Snapshotter.
@@ -89,7 +95,9 @@ func (d *Direct) Rollback(ctx context.Context, volid, name string) error {
 	if err := cmp.Or(storage.CheckSnapshot(name), dir.FindSnapshot(ctx, d, volid, name)); err != nil {
 		return err
 	}
-	return d.change(ctx, volid, "-a", name, func(f *nfs3.FS, at string) error { return duplicate(ctx, f, dir.SnapshotPath(at, name), at) })
+	return d.change(ctx, volid, "-a", name, func(f *nfs3.FS, at string) error {
+		return duplicate(ctx, f, dir.SnapshotPath(at, name), at)
+	})
 }
 
 // change runs `qemu-img snapshot` for a qcow2 image, or calls raw for a raw one.
@@ -121,8 +129,9 @@ func duplicate(ctx context.Context, f *nfs3.FS, from, to string) error {
 		return err
 	}
 	if int64(len(content)) > dir.MaxCopied { // a reflink snapshot; a truncated copy must not replace the disk
-		return model.Errorf(storage.ErrUnavailable, "%s is larger than %s, the most that a node can copy without mounting the storage: use a node that "+
-			"mounts it, or clone the snapshot", exportPath(from), units.FormatBytes(dir.MaxCopied))
+		return model.Errorf(storage.ErrUnavailable, "%s is larger than %s, the most that a node can copy without "+
+			"mounting the storage: use a node that mounts it, or clone the snapshot", exportPath(from),
+			units.FormatBytes(dir.MaxCopied))
 	}
 	part := path.Join(path.Dir(to), partName())
 	if err := f.Create(ctx, exportPath(part), 0o600); err != nil {

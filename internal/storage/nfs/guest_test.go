@@ -74,7 +74,8 @@ func TestTheServersRefusalsAreExplained(t *testing.T) {
 	if err := d.CheckWritable(t.Context()); err == nil || !strings.Contains(err.Error(), "export the path read-write") {
 		t.Errorf("TryWriting: %v", err)
 	}
-	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20}); err == nil || !strings.Contains(err.Error(), "export the path read-write") {
+	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20}); err == nil ||
+		!strings.Contains(err.Error(), "export the path read-write") {
 		t.Errorf("Allocate: %v", err)
 	}
 }

@@ -28,7 +28,9 @@ func TestAMigrationKeepsTheClustersThatTheSourceAppends(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx := t.Context()
-			d := testutil.Value(nfs.NewDirect(nfs.Config{Name: "store", Server: nfs3test.Server, Export: nfs3test.Export(t)}))(t)
+			d := testutil.Value(nfs.NewDirect(nfs.Config{
+				Name: "store", Server: nfs3test.Server, Export: nfs3test.Export(t),
+			}))(t)
 			v := testutil.Value(d.Allocate(ctx, storage.Allocation{VMID: 100, Format: storage.QCOW2, Size: 4 << 20}))(t)
 			guest(t, d, v.ID, "write -P 7 0 64k")
 			if tt.linked {
@@ -80,10 +82,12 @@ func startQEMU(t *testing.T, disk qemu.Disk, incoming bool) *qemu.Process {
 		t.Skipf("needs to create cgroups: %v", err)
 	}
 	t.Cleanup(func() {
-		testutil.Must(t, errors.Join(group.Kill(), group.WaitEmpty(context.Background()), group.Remove(), os.RemoveAll(dir)))
+		testutil.Must(t,
+			errors.Join(group.Kill(), group.WaitEmpty(context.Background()), group.Remove(), os.RemoveAll(dir)))
 	})
 	p := testutil.Value(qemu.Start(t.Context(), qemu.Spec{
-		VMID: 100, Name: "nfs", RunDir: dir, User: 12345, Accel: qemu.TCG, Machine: "pc", CPU: "qemu64", Sockets: 1, Cores: 1,
+		VMID: 100, Name: "nfs", RunDir: dir, User: 12345, Accel: qemu.TCG, Machine: "pc", CPU: "qemu64", Sockets: 1,
+		Cores:     1,
 		MemoryMiB: 32, Paused: true, Incoming: incoming, Disks: []qemu.Disk{disk},
 	}, string(group)))(t)
 	t.Cleanup(func() { p.Close() })

@@ -53,7 +53,9 @@ func UnmountUnused(ctx context.Context, recordDir string, waits *storage.Blocked
 	return unmountUnused(ctx, kernel{}, recordDir, waits, keep)
 }
 
-func unmountUnused(ctx context.Context, node system, recordDir string, waits *storage.BlockedCalls, keep []*Driver) error {
+func unmountUnused(
+	ctx context.Context, node system, recordDir string, waits *storage.BlockedCalls, keep []*Driver,
+) error {
 	files, err := os.ReadDir(recordDir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -95,7 +97,8 @@ func (m mountRecord) unmount(ctx context.Context, node system, recordFile string
 	}, func(cause error) error { return cause })
 	switch {
 	case errors.Is(err, syscall.EBUSY):
-		return fmt.Errorf("%s is still mounted on %s because files are open: stop the processes that use them", m.source, m.path)
+		return fmt.Errorf("%s is still mounted on %s because files are open: stop the processes that use them",
+			m.source, m.path)
 	case err != nil:
 		return fmt.Errorf("%s is still mounted on %s: %w", m.source, m.path, err)
 	}

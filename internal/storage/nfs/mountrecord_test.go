@@ -22,11 +22,13 @@ func TestServerChangeUnmountsOldExport(t *testing.T) {
 	}
 	next := recordingDriver(t, f, recordDir, "10.0.0.8")
 	f.inUse = syscall.EBUSY
-	if err := next.Activate(t.Context()); err == nil || !strings.Contains(err.Error(), "10.0.0.9:/srv/nas is still mounted on /mnt/pve/nas because files are open") {
+	if err := next.Activate(t.Context()); err == nil ||
+		!strings.Contains(err.Error(), "10.0.0.9:/srv/nas is still mounted on /mnt/pve/nas because files are open") {
 		t.Errorf("while it is in use: %v", err)
 	}
 	f.inUse = nil
-	if err := next.Activate(t.Context()); err != nil || len(f.mounts) != 2 || !strings.Contains(f.mounts[1], "10.0.0.8:/srv/nas") {
+	if err := next.Activate(t.Context()); err != nil || len(f.mounts) != 2 ||
+		!strings.Contains(f.mounts[1], "10.0.0.8:/srv/nas") {
 		t.Errorf("mounted %v, %v", f.mounts, err)
 	}
 }
@@ -57,7 +59,8 @@ func TestOnlyOwnUnusedMountsAreUnmounted(t *testing.T) {
 			keep = append(keep, d)
 		}
 		for range 2 { // idempotent
-			if err := unmountUnused(t.Context(), f, recordDir, new(storage.BlockedCalls), keep); (err != nil) != tc.busy {
+			if err := unmountUnused(t.Context(), f, recordDir, new(storage.BlockedCalls),
+				keep); (err != nil) != tc.busy {
 				t.Errorf("%s: %v", name, err)
 			}
 		}

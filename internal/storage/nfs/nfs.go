@@ -77,7 +77,8 @@ var serverName = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)
 func New(cfg Config) (*Driver, error) {
 	cfg.Path = cmp.Or(cfg.Path, "/mnt/pve/"+cfg.Name)
 	files, err := dir.New(dir.Config{
-		Name: cfg.Name, Path: cfg.Path, Mountpoint: cfg.Path, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content, BlockedCalls: cfg.BlockedCalls,
+		Name: cfg.Name, Path: cfg.Path, Mountpoint: cfg.Path, Shared: true, LateWrites: cfg.LateWrites,
+		Content: cfg.Content, BlockedCalls: cfg.BlockedCalls,
 		ContentOf: cfg.ContentOf,
 		Options:   cfg.Files,
 	})
@@ -91,7 +92,8 @@ func New(cfg Config) (*Driver, error) {
 		return nil, model.Invalidf("server", "%q is not a valid server name or address", cfg.Server)
 	}
 	if !path.IsAbs(cfg.Export) || path.Clean(cfg.Export) != cfg.Export {
-		return nil, model.Invalidf("export", "%q is not a valid export path: use an absolute path without '.', '..' or a trailing '/'", cfg.Export)
+		return nil, model.Invalidf("export",
+			"%q is not a valid export path: use an absolute path without '.', '..' or a trailing '/'", cfg.Export)
 	}
 	o, err := parseOptions(cfg.Options)
 	if err != nil {

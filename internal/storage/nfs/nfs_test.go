@@ -107,7 +107,8 @@ func TestExportIsMountedOnceWithDefaults(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if diff := cmp.Diff([]string{"[source=10.0.0.9:/srv/nas vers=4.2 addr=10.0.0.9 hard actimeo=0]"}, f.mounts); diff != "" {
+	if diff := cmp.Diff([]string{"[source=10.0.0.9:/srv/nas vers=4.2 addr=10.0.0.9 hard actimeo=0]"},
+		f.mounts); diff != "" {
 		t.Error(diff)
 	}
 	if want := slices.Repeat([]string{"10.0.0.9:2049"}, 3); !slices.Equal(f.pinged, want) {
@@ -117,11 +118,13 @@ func TestExportIsMountedOnceWithDefaults(t *testing.T) {
 
 func TestMountFallsBackToOlderVersion(t *testing.T) {
 	f := &fake{refuse: map[string]error{"4.2": syscall.EPROTONOSUPPORT}}
-	if err := driver(t, f, Config{}).Activate(t.Context()); err != nil || len(f.mounts) != 2 || !strings.Contains(f.mounts[1], "vers=4.1") {
+	if err := driver(t, f, Config{}).Activate(t.Context()); err != nil || len(f.mounts) != 2 ||
+		!strings.Contains(f.mounts[1], "vers=4.1") {
 		t.Errorf("%v, %v", f.mounts, err)
 	}
 	only := &fake{refuse: f.refuse}
-	if err := driver(t, only, Config{Options: "vers=4.2"}).Activate(t.Context()); !errors.Is(err, storage.ErrUnreachable) || len(only.mounts) != 1 {
+	if err := driver(t, only, Config{Options: "vers=4.2"}).
+		Activate(t.Context()); !errors.Is(err, storage.ErrUnreachable) || len(only.mounts) != 1 {
 		t.Errorf("%v, %v", only.mounts, err)
 	}
 }
@@ -134,7 +137,8 @@ func TestForeignMountIsLeftUnchanged(t *testing.T) {
 	} {
 		f := &fake{table: table}
 		err := driver(t, f, Config{}).Activate(t.Context())
-		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "is mounted on /mnt/pve/nas instead of 10.0.0.9:/srv/nas: unmount it") {
+		if !errors.Is(err, storage.ErrUnreachable) ||
+			!strings.Contains(err.Error(), "is mounted on /mnt/pve/nas instead of 10.0.0.9:/srv/nas: unmount it") {
 			t.Errorf("%s: %v", table, err)
 		}
 		if len(f.mounts) > 0 {
@@ -187,14 +191,38 @@ func TestEachMountErrorHasRemedy(t *testing.T) {
 		silent, refused error
 		want            string
 	}{
-		{syscall.ECONNREFUSED, nil, "server 10.0.0.9 is reachable but does not serve NFS on port 2049: start its NFS server"},
-		{syscall.EHOSTUNREACH, nil, "server 10.0.0.9 is not responding: no route to host; check the server and the network"},
+		{
+			syscall.ECONNREFUSED, nil,
+			"server 10.0.0.9 is reachable but does not serve NFS on port 2049: start its NFS server",
+		},
+		{
+			syscall.EHOSTUNREACH, nil,
+			"server 10.0.0.9 is not responding: no route to host; check the server and the network",
+		},
 		{context.DeadlineExceeded, nil, "server 10.0.0.9 is not responding: check the server and the network"},
-		{&tooOld{3}, nil, "server 10.0.0.9 cannot be used: it supports only NFS versions up to 3; enable NFSv4 on the server"},
-		{nil, &sys.MountError{Err: syscall.ENOENT}, "10.0.0.9:/srv/nas: the server does not export /srv/nas to this node: correct the path, or add it to the server's exports"},
-		{nil, &sys.MountError{Err: syscall.EACCES}, "10.0.0.9:/srv/nas: the server denied this node access to /srv/nas: allow the node's address in the server's exports"},
-		{nil, &sys.MountError{Err: syscall.ENODEV}, "10.0.0.9:/srv/nas: this node's kernel has no NFS client: boot a kernel that has one, such as Debian's linux-image-amd64, or set `client qemu` for the storage in storage.cfg"},
-		{nil, &sys.MountError{Option: "x=1", Message: "nfs4: Unknown parameter 'x'", Err: syscall.EINVAL}, "10.0.0.9:/srv/nas: the kernel rejected the mount options (nfs4: Unknown parameter 'x'): correct them"},
+		{
+			&tooOld{3}, nil,
+			"server 10.0.0.9 cannot be used: it supports only NFS versions up to 3; enable NFSv4 on the server",
+		},
+		{
+			nil, &sys.MountError{Err: syscall.ENOENT},
+			"10.0.0.9:/srv/nas: the server does not export /srv/nas to this node: correct the path, " +
+				"or add it to the server's exports",
+		},
+		{
+			nil, &sys.MountError{Err: syscall.EACCES},
+			"10.0.0.9:/srv/nas: the server denied this node access to /srv/nas: allow the node's address in the " +
+				"server's exports",
+		},
+		{
+			nil, &sys.MountError{Err: syscall.ENODEV},
+			"10.0.0.9:/srv/nas: this node's kernel has no NFS client: boot a kernel that has one, " +
+				"such as Debian's linux-image-amd64, or set `client qemu` for the storage in storage.cfg",
+		},
+		{
+			nil, &sys.MountError{Option: "x=1", Message: "nfs4: Unknown parameter 'x'", Err: syscall.EINVAL},
+			"10.0.0.9:/srv/nas: the kernel rejected the mount options (nfs4: Unknown parameter 'x'): correct them",
+		},
 	} {
 		f := &fake{pingErr: test.silent, refuse: map[string]error{"4.2": test.refused}}
 		err := driver(t, f, Config{}).Activate(t.Context())
@@ -222,7 +250,8 @@ func TestMountPointIsFoundInKernelNotation(t *testing.T) {
 
 func TestExportPathIsNormalized(t *testing.T) {
 	for source, is := range map[string]string{
-		"10.0.0.9:/": "10.0.0.9:/", "10.0.0.9://srv/nas/": "10.0.0.9:/srv/nas", "[fe80::1]:/": "[fe80::1]:/", "[fe80::1]:/srv/": "[fe80::1]:/srv",
+		"10.0.0.9:/": "10.0.0.9:/", "10.0.0.9://srv/nas/": "10.0.0.9:/srv/nas", "[fe80::1]:/": "[fe80::1]:/",
+		"[fe80::1]:/srv/": "[fe80::1]:/srv",
 	} {
 		if m := (mounted{kind: "nfs4", source: source}); !m.is(is) || m.is("10.0.0.9:/other") {
 			t.Errorf("%s does not match %s", source, is)
@@ -248,7 +277,8 @@ func TestOptionsMatchMountProgram(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := fmt.Sprint(o.versions, o.port, o.rest); got != "[4.2 4.1 4.0]2050[hard actimeo=0 rw nconnect=4 port=2050 actimeo=3]" {
+	if got := fmt.Sprint(o.versions, o.port,
+		o.rest); got != "[4.2 4.1 4.0]2050[hard actimeo=0 rw nconnect=4 port=2050 actimeo=3]" {
 		t.Error(got)
 	}
 	for _, bad := range []string{"soft", "ro,softerr", "vers=3", "nfsvers=2", "minorversion=9"} {
@@ -260,7 +290,8 @@ func TestOptionsMatchMountProgram(t *testing.T) {
 
 func TestBadConfigurationsAreRefused(t *testing.T) {
 	good := Config{Name: "nas", Server: "fe80::1", Export: "/srv"}
-	if d, err := New(good); err != nil || d.source != "[fe80::1]:/srv" || d.cfg.Path != "/mnt/pve/nas" || !d.Features().Shared {
+	if d, err := New(good); err != nil || d.source != "[fe80::1]:/srv" || d.cfg.Path != "/mnt/pve/nas" ||
+		!d.Features().Shared {
 		t.Errorf("%+v, %v", d, err)
 	}
 	for name, invalidate := range map[string]func(*Config){
@@ -332,7 +363,8 @@ func TestExistingMountNeedsNoKernelClientCheck(t *testing.T) {
 	if !driver(t, &fake{table: here}, Config{}).mountable(never) {
 		t.Error("a container whose host has mounted the export does not use the mount")
 	}
-	if driver(t, &fake{}, Config{}).mountable(never) || !driver(t, &fake{}, Config{}).mountable(func() bool { return true }) {
+	if driver(t, &fake{}, Config{}).mountable(never) ||
+		!driver(t, &fake{}, Config{}).mountable(func() bool { return true }) {
 		t.Error("without a mount, mountable does not follow the kernel client check")
 	}
 }

@@ -30,14 +30,19 @@ func defaults() []sys.FileSystemOption {
 
 // parseOptions parses the options of `mount -o`. It drops those meant for the mount program, which is not used here.
 func parseOptions(text string) (options, error) {
-	o := options{versions: []string{"4.2", "4.1", "4.0"}, port: defaultPort, attributes: unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV, rest: defaults()}
+	o := options{
+		versions: []string{"4.2", "4.1", "4.0"}, port: defaultPort,
+		attributes: unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV, rest: defaults(),
+	}
 	for word := range strings.SplitSeq(text, ",") {
 		word = strings.TrimSpace(word)
 		key, value, _ := strings.Cut(word, "=")
 		switch {
 		case word == "" || strings.HasPrefix(key, "x-") || slices.Contains(ignoredOptions(), key):
 		case key == "soft" || key == "softerr":
-			return o, model.Invalidf("options", "%s is not allowed: the kernel would discard guest writes during a server outage; remove the option", key)
+			return o, model.Invalidf("options",
+				"%s is not allowed: the kernel would discard guest writes during a server outage; remove the option",
+				key)
 		case key == "vers" || key == "nfsvers" || key == "minorversion":
 			if err := o.setVersion(key, value); err != nil {
 				return o, err
@@ -61,7 +66,8 @@ func parseOptions(text string) (options, error) {
 // ignoredOptions lists the options that the kernel does not know, or that are always set or overridden.
 func ignoredOptions() []string {
 	return []string{
-		"defaults", "auto", "noauto", "user", "nouser", "users", "owner", "group", "_netdev", "nofail", "comment", "bg", "fg", "retry",
+		"defaults", "auto", "noauto", "user", "nouser", "users", "owner", "group", "_netdev", "nofail", "comment", "bg",
+		"fg", "retry",
 		"exec", "suid", "nosuid", "dev", "nodev", "atime", "diratime", "relatime", "hard",
 	}
 }
@@ -75,7 +81,8 @@ func (o *options) setVersion(key, value string) error {
 	case "4.0", "4.1", "4.2":
 		o.versions = []string{value}
 	default:
-		return model.Invalidf("options", "%s=%s is not supported: image locking requires NFSv4; use vers=4.2 or omit the option, and enable NFSv4 on the server", key, value)
+		return model.Invalidf("options", "%s=%s is not supported: image locking requires NFSv4; use vers=4.2 or omit "+
+			"the option, and enable NFSv4 on the server", key, value)
 	}
 	return nil
 }

@@ -69,7 +69,9 @@ func tryBlock(ctx context.Context, f *nfs3.FS, name string) error {
 		return err
 	}
 	if !bytes.Equal(wrote, got) {
-		return &fs.PathError{Op: "read", Path: name, Err: errors.New("the data read back differs from the data written")}
+		return &fs.PathError{
+			Op: "read", Path: name, Err: errors.New("the data read back differs from the data written"),
+		}
 	}
 	return nil
 }

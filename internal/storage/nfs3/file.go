@@ -25,8 +25,10 @@ func (f *FS) Open(ctx context.Context, name string) (*File, error) {
 // ReadAt implements io.ReaderAt.
 func (f *File) ReadAt(p []byte, at int64) (n int, err error) {
 	for n < len(p) {
-		want := min(uint32(len(p)-n), f.fs.read)                                                              //nolint:gosec // p is no larger than memory
-		r, err := f.fs.call(f.ctx, procRead, xdr(nil).opaque(f.at).uint64(uint64(at)+uint64(n)).uint32(want)) //nolint:gosec // not negative
+		//nolint:gosec // p is no larger than memory
+		want := min(uint32(len(p)-n), f.fs.read)
+		//nolint:gosec // not negative
+		r, err := f.fs.call(f.ctx, procRead, xdr(nil).opaque(f.at).uint64(uint64(at)+uint64(n)).uint32(want))
 		if err != nil {
 			return n, pathError("read", f.name, err)
 		}
@@ -58,7 +60,8 @@ const fileSync = 2
 func (f *File) WriteAt(p []byte, at int64) (n int, err error) {
 	for n < len(p) {
 		part := p[n:min(len(p), n+int(f.fs.write))]
-		args := xdr(nil).opaque(f.at).uint64(uint64(at)+uint64(n)).uint32(uint32(len(part)), fileSync).opaque(part) //nolint:gosec // not negative, and at most maxData
+		//nolint:gosec // not negative, and at most maxData
+		args := xdr(nil).opaque(f.at).uint64(uint64(at)+uint64(n)).uint32(uint32(len(part)), fileSync).opaque(part)
 		r, err := f.fs.call(f.ctx, procWrite, args)
 		if err != nil {
 			return n, pathError("write", f.name, err)

@@ -37,8 +37,10 @@ func serve(c net.Conn, answer func(procedure uint32, args []byte) xdr) {
 			return
 		}
 		const head = 24 + 28 + 8 // call header, credential, verifier
-		all := append(xdr(nil).uint32(binary.BigEndian.Uint32(call), 1, 0, 0, 0, 0), answer(binary.BigEndian.Uint32(call[20:]), call[head:])...)
-		if _, err := c.Write(append(xdr(nil).uint32(lastFragment|uint32(len(all))), all...)); err != nil { //nolint:gosec // small
+		all := append(xdr(nil).uint32(binary.BigEndian.Uint32(call), 1, 0, 0, 0, 0),
+			answer(binary.BigEndian.Uint32(call[20:]), call[head:])...)
+		//nolint:gosec // small
+		if _, err := c.Write(append(xdr(nil).uint32(lastFragment|uint32(len(all))), all...)); err != nil {
 			return
 		}
 	}

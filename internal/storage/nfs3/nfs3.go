@@ -61,8 +61,10 @@ const (
 )
 
 var (
-	errTooManyNames = errors.New("the server lists too many files: check the server, or move some files to another export")
-	errChanged      = errors.New("the directory keeps changing while it is being listed")
+	errTooManyNames = errors.New(
+		"the server lists too many files: check the server, or move some files to another export",
+	)
+	errChanged = errors.New("the directory keeps changing while it is being listed")
 )
 
 // FS is an export of a server. It is safe for concurrent use, and makes one call at a time.
@@ -371,7 +373,8 @@ func (f *FS) ReadDir(ctx context.Context, name string) ([]Info, error) {
 	for end := false; err == nil && !end; {
 		var r *reply
 		// dircount and maxcount, in bytes.
-		if r, err = f.call(ctx, procReadDirPlus, xdr(nil).opaque(dir).uint64(cookie, verifier).uint32(8<<10, 64<<10)); err != nil {
+		if r, err = f.call(ctx, procReadDirPlus,
+			xdr(nil).opaque(dir).uint64(cookie, verifier).uint32(8<<10, 64<<10)); err != nil {
 			if errors.Is(err, errChanged) && cookie != 0 {
 				all, cookie, verifier, err = nil, 0, 0, nil
 				continue

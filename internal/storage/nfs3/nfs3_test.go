@@ -77,7 +77,8 @@ func TestFilesAreCreatedWrittenAndReadBack(t *testing.T) {
 		t.Errorf("a read past the end returned %d bytes, %v", n, err)
 	}
 	info, err := f.Stat(ctx, "a/x")
-	if err != nil || info.Size != int64(len(content))+3 || info.Mode != 0o640 || info.Used == 0 || info.Modified.Before(began) || info.Modified.After(time.Now()) {
+	if err != nil || info.Size != int64(len(content))+3 || info.Mode != 0o640 || info.Used == 0 ||
+		info.Modified.Before(began) || info.Modified.After(time.Now()) {
 		t.Errorf("Stat: %+v, %v", info, err)
 	}
 	must(t, f.Truncate(ctx, "a/x", 1<<40), f.Chmod(ctx, "a/x", 0o444))
@@ -130,7 +131,8 @@ func TestLargeDirectoryIsListedCompletely(t *testing.T) {
 
 func TestPathsCannotEscapeExport(t *testing.T) {
 	f, export := dial(t)
-	must(t, os.Symlink("/etc", filepath.Join(export, "link")), os.Symlink("/etc/passwd", filepath.Join(export, "passwd")))
+	must(t, os.Symlink("/etc", filepath.Join(export, "link")),
+		os.Symlink("/etc/passwd", filepath.Join(export, "passwd")))
 	for _, name := range []string{"link/passwd", "passwd", "../x", "a/../../x"} {
 		if _, err := f.Open(t.Context(), name); err == nil {
 			t.Errorf("%s was opened", name)

@@ -53,7 +53,8 @@ func (d *Driver) poolSpec() string { return strings.TrimSuffix(d.image("", "").s
 func (d *Driver) normalize(a storage.Allocation) (storage.Allocation, error) {
 	a.Name = strings.TrimSuffix(a.Name, ".raw")
 	a.Format = cmp.Or(a.Format, storage.Raw)
-	err := cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
+	err := cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)),
+		storage.CheckBlock(d.cfg.Name, a))
 	if err == nil {
 		a.Size = storage.RoundUp(a.Size, sizeUnit)
 	}
@@ -159,7 +160,8 @@ func (d *Driver) chooseName(ctx context.Context, a storage.Allocation, try func(
 			return "vm" + disk, err
 		}
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes",
+		a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
 // rename renames an image. If two renames race for one name, rbd reports success to both, so the image ID decides.
@@ -247,7 +249,8 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, d.qemuImgError(interrupted(ctx, "qemu-img", err))
 	}
 	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the image is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "the image is %s, larger than the requested size of %s",
+			units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	if err := d.fits(ctx, data); err != nil {
 		return storage.Volume{}, err
@@ -270,7 +273,8 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 // sizeOf returns an image's virtual size in bytes.
 func (d *Driver) sizeOf(ctx context.Context, src storage.Source) (int64, error) {
 	var out bytes.Buffer
-	if err := d.qemuImgError(run(ctx, nil, &out, "qemu-img", "info", "--output=json", "-f", string(src.Format), src.File)); err != nil {
+	if err := d.qemuImgError(run(ctx, nil, &out, "qemu-img", "info", "--output=json", "-f", string(src.Format),
+		src.File)); err != nil {
 		return 0, err
 	}
 	var info struct {
@@ -289,7 +293,8 @@ func (d *Driver) qemuImgError(err error) error {
 	case !errors.As(err, &failed):
 		return d.translate(err)
 	case failed.Locked():
-		return model.Errorf(storage.ErrInUse, "an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)
+		return model.Errorf(storage.ErrInUse,
+			"an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)
 	case failed.StderrContains("No space left on device"):
 		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add OSDs to Ceph", d.cfg.Name)
 	}

@@ -26,7 +26,8 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 	if err := d.change(ctx, volid, "snap", "create", "--no-progress", snap); err != nil && !hasCode(err, eexist) {
 		return storage.Volume{}, err
 	}
-	if err := d.change(ctx, volid, "snap", "protect", snap); err != nil && !hasCode(err, ebusy) { // it is protected already
+	// it is protected already
+	if err := d.change(ctx, volid, "snap", "protect", snap); err != nil && !hasCode(err, ebusy) {
 		return storage.Volume{}, err
 	}
 	x, err := d.info(ctx, base)
@@ -62,7 +63,8 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return storage.Volume{}, err
 	}
 	if !storage.IsBase(volid) {
-		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
+		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not "+
+			"possible: create a full clone, or convert the guest to a template first", volid)
 	}
 	if a, err = d.normalize(a); err != nil {
 		return storage.Volume{}, err
@@ -72,10 +74,12 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < x.Size {
-		return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(x.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s",
+			volid, units.FormatBytes(x.Size), units.FormatBytes(a.Size))
 	}
 	return d.make(ctx, a, func(part image) error {
-		if err := d.change(ctx, volid, "clone", d.image(disk, baseSnap).spec(), part.spec()); err != nil || a.Size <= x.Size {
+		if err := d.change(ctx, volid, "clone", d.image(disk, baseSnap).spec(), part.spec()); err != nil ||
+			a.Size <= x.Size {
 			return err
 		}
 		return d.change(ctx, part.name, "resize", "--no-progress", "--size", inBytes(a.Size), part.spec())

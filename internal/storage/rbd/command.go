@@ -81,7 +81,8 @@ func (c cluster) files(ctx context.Context) ([]string, error) {
 		return []string{c.conf, c.keyring}, nil
 	}
 	var places bytes.Buffer
-	err := run(ctx, nil, &places, "ceph-conf", "--conf", c.conf, "--name", "client."+c.user, "--show-config-value", "keyring")
+	err := run(ctx, nil, &places, "ceph-conf", "--conf", c.conf, "--name", "client."+c.user,
+		"--show-config-value", "keyring")
 	return append(strings.Split(strings.TrimSpace(places.String()), ","), c.conf), err
 }
 
@@ -156,7 +157,9 @@ func (d *Driver) checkUnwatched(ctx context.Context, i image) error {
 		return d.volumeError(d.cfg.Name+":"+i.name, err)
 	}
 	if len(status.Watchers) > 0 {
-		return model.Errorf(storage.ErrInUse, "image %s is in use by a client at %s: stop the guest or the program that has it open", i.spec(), status.Watchers[0].Address)
+		return model.Errorf(storage.ErrInUse,
+			"image %s is in use by a client at %s: stop the guest or the program that has it open",
+			i.spec(), status.Watchers[0].Address)
 	}
 	return nil
 }
@@ -173,7 +176,8 @@ func (e *userError) Unwrap() []error { return []error{e.error, e.cause} }
 func (d *Driver) volumeError(volid string, err error) error {
 	var converted *userError
 	var failed *storage.ToolError
-	if errors.As(err, &converted) || !errors.As(err, &failed) || failed.Argv[0] != "rbd" || connectFailed(failed) || d.poolMissing(failed) {
+	if errors.As(err, &converted) || !errors.As(err, &failed) || failed.Argv[0] != "rbd" || connectFailed(failed) ||
+		d.poolMissing(failed) {
 		return d.translate(err)
 	}
 	switch failed.Code {
@@ -182,7 +186,10 @@ func (d *Driver) volumeError(volid string, err error) error {
 	case eexist:
 		return &userError{model.Errorf(storage.ErrExists, "volume %s already exists", volid), err}
 	case ebusy:
-		return &userError{model.Errorf(storage.ErrInUse, "volume %s is in use: stop the guest or the program that has it open", volid), err}
+		return &userError{
+			model.Errorf(storage.ErrInUse, "volume %s is in use: stop the guest or the program that has it open",
+				volid), err,
+		}
 	}
 	return d.translate(err)
 }
@@ -206,26 +213,31 @@ func (d *Driver) translate(err error) error {
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return &userError{storage.Unreachablef("storage %s is not responding: %v", d.cfg.Name, err), err}
 	case errors.As(err, &missing):
-		return model.Errorf(storage.ErrUnavailable, "%s is not installed on this node: install ceph-common, qemu-utils and qemu-block-extra", missing.Name)
+		return model.Errorf(storage.ErrUnavailable,
+			"%s is not installed on this node: install ceph-common, qemu-utils and qemu-block-extra", missing.Name)
 	case !errors.As(err, &failed):
 		return err
 	case unconfigured(failed):
-		return storage.Unreachablef("storage %s is not available: this node has no Ceph configuration in %s: copy it from a Ceph node, "+
-			"or specify the monitors with monhost",
+		return storage.Unreachablef("storage %s is not available: this node has no Ceph configuration in %s: "+
+			"copy it from a Ceph node, or specify the monitors with monhost",
 			d.cfg.Name, d.cfg.Conf)
 	case d.poolMissing(failed):
 		return d.noPool()
 	case failed.Code == eacces || failed.StderrContains("keyring"):
-		return storage.Unreachablef("storage %s is not available: Ceph rejected this node's key for user %s: check the keyring (%s)", d.cfg.Name, d.cfg.User, reason(failed))
+		return storage.Unreachablef(
+			"storage %s is not available: Ceph rejected this node's key for user %s: check the keyring (%s)",
+			d.cfg.Name, d.cfg.User, reason(failed),
+		)
 	case failed.Code == eperm:
-		return model.Errorf(storage.ErrUnavailable, "storage %s: Ceph user %s lacks the required capabilities: grant `profile rbd` for the monitors and "+
-			"the pool with `ceph auth caps`", d.cfg.Name, d.cfg.User)
+		return model.Errorf(storage.ErrUnavailable, "storage %s: Ceph user %s lacks the required capabilities: "+
+			"grant `profile rbd` for the monitors and the pool with `ceph auth caps`", d.cfg.Name, d.cfg.User)
 	case failed.Code == enospc, failed.Code == edquot:
 		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add OSDs to Ceph", d.cfg.Name)
 	case failed.Code == eshutdown:
 		return storage.Unreachablef("storage %s is not available: this node is on Ceph's blocklist", d.cfg.Name)
 	case connectFailed(failed), failed.Argv[0] == "ceph" && failed.StderrContains("timed out"):
-		return storage.Unreachablef("storage %s is not available: no Ceph monitor is responding: check `ceph -s`", d.cfg.Name)
+		return storage.Unreachablef("storage %s is not available: no Ceph monitor is responding: check `ceph -s`",
+			d.cfg.Name)
 	}
 	return d.unavailable(failed.Argv[0] + ": " + reason(failed))
 }
@@ -241,7 +253,8 @@ func (d *Driver) noPool() error {
 	if d.cfg.Namespace != "" {
 		place += " with namespace " + d.cfg.Namespace
 	}
-	return storage.Unreachablef("storage %s is not available: Ceph has no %s: create it, or correct storage.cfg", d.cfg.Name, place)
+	return storage.Unreachablef("storage %s is not available: Ceph has no %s: create it, or correct storage.cfg",
+		d.cfg.Name, place)
 }
 
 func (d *Driver) unavailable(why string) error {

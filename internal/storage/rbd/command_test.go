@@ -21,8 +21,11 @@ func TestSlowCommandErrorNamesTimeout(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	_, err := testutil.Value(New(Config{Name: "fast", Pool: "rbd", Conf: os.DevNull}))(t).Capacity(ctx)
-	want := regexp.MustCompile("^storage fast is not responding: the `ceph` command gave no answer within \\d+ seconds?$")
-	if !errors.Is(err, storage.ErrUnreachable) || !errors.Is(err, context.DeadlineExceeded) || !want.MatchString(err.Error()) {
+	want := regexp.MustCompile(
+		"^storage fast is not responding: the `ceph` command gave no answer within \\d+ seconds?$",
+	)
+	if !errors.Is(err, storage.ErrUnreachable) || !errors.Is(err, context.DeadlineExceeded) ||
+		!want.MatchString(err.Error()) {
 		t.Errorf("got %v, want ErrUnreachable that matches %s", err, want)
 	}
 }

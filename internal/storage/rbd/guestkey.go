@@ -52,7 +52,9 @@ func GuestKey(ctx context.Context, file string) (Key, error) {
 	if !ok || !isAdmin {
 		return Key{}, nil
 	}
-	d := &Driver{cfg: Config{Name: i.pool, Pool: i.pool, Namespace: i.namespace, User: i.user, Conf: i.conf}, cluster: i.cluster}
+	d := &Driver{
+		cfg: Config{Name: i.pool, Pool: i.pool, Namespace: i.namespace, User: i.user, Conf: i.conf}, cluster: i.cluster,
+	}
 	id, caps, err := d.imageCaps(ctx, i)
 	if err != nil {
 		return Key{}, err
@@ -156,8 +158,9 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 			break
 		}
 		if d.disowned(ctx, l) {
-			return "", nil, model.Errorf(model.ErrUnavailable, "RBD image %s names %s/%s as a parent, which has no such "+
-				"clone; its header is damaged or forged: check it with `rbd info` and `rbd children`", i.spec(), p.Pool, p.Image)
+			return "", nil, model.Errorf(model.ErrUnavailable, "RBD image %s names %s/%s as a parent, "+
+				"which has no such clone; its header is damaged or forged: check it with `rbd info` and `rbd children`",
+				i.spec(), p.Pool, p.Image)
 		}
 		l = layout{}
 		info := []string{"info", "--pool=" + p.Pool, "--image-id=" + p.ID}
@@ -185,7 +188,9 @@ func (d *Driver) disowned(ctx context.Context, l layout) bool {
 	parent := path.Join(l.Parent.Pool, l.Parent.Namespace, l.Parent.Image)
 	var clones []struct{ ID string }
 	err := (&Driver{cfg: d.cfg, cluster: admin}).query(ctx, parent, &clones, "children", "--all", parent)
-	return err == nil && !slices.ContainsFunc(clones, func(c struct{ ID string }) bool { return c.ID == l.ID || c.ID == "" })
+	return err == nil && !slices.ContainsFunc(clones, func(c struct{ ID string }) bool {
+		return c.ID == l.ID || c.ID == ""
+	})
 }
 
 func (d *Driver) poolID(ctx context.Context) (int64, error) {

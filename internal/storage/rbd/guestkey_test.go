@@ -134,7 +134,8 @@ func TestAGuestsKeyOpensOnlyItsOwnImage(t *testing.T) {
 	other.isRefused("rados", "-p", cfg.Pool, "-N", cfg.Namespace, "get", "rbd_data."+baseID+".0000000000000000", "-")
 
 	testutil.Must(t, d.Delete(ctx, "store:vm-102-disk-0"))
-	if users := output(t, "ceph", "auth", "ls", "-c", cfg.Conf); strings.Contains(users, other.user) || !strings.Contains(users, g.user) {
+	if users := output(t, "ceph", "auth", "ls", "-c", cfg.Conf); strings.Contains(users, other.user) ||
+		!strings.Contains(users, g.user) {
 		t.Errorf("want user %s to be removed and %s to stay", other.user, g.user)
 	}
 }

@@ -79,7 +79,10 @@ func parseFile(file string) (i image, ok bool) {
 	if len(parts) < 2 || len(parts) > 3 {
 		return i, false
 	}
-	i = image{pool: parts[0], namespace: strings.Join(parts[1:len(parts)-1], ""), name: parts[len(parts)-1], snapshot: snapshot}
+	i = image{
+		pool: parts[0], namespace: strings.Join(parts[1:len(parts)-1], ""), name: parts[len(parts)-1],
+		snapshot: snapshot,
+	}
 	for _, f := range fields[1:] {
 		key, value, _ := strings.Cut(f, "=")
 		value = escapedChar.ReplaceAllString(value, "$1")

@@ -8,7 +8,9 @@ func TestImageFileNameUsesQEMUSyntax(t *testing.T) {
 			cluster{user: "admin", conf: "/etc/ceph/ceph.conf"}, "rbd", "", "vm-100-disk-0", "",
 		},
 		`rbd:p/ns/x@one:id=sauh:conf=/a\:b\\c\@d\=e:keyring=/k:mon_host=10.0.0.1\:6789,[\:\:1]\:3300`: {
-			cluster{user: "sauh", conf: `/a:b\c@d=e`, keyring: "/k", monHost: "10.0.0.1:6789,[::1]:3300"}, "p", "ns", "x", "one",
+			cluster{user: "sauh", conf: `/a:b\c@d=e`, keyring: "/k", monHost: "10.0.0.1:6789,[::1]:3300"},
+			"p", "ns",
+			"x", "one",
 		},
 	} {
 		if got := i.file(); got != want {

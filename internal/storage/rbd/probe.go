@@ -33,8 +33,9 @@ func (d *Driver) Place() string { return d.image(ProbeImage, "").file() }
 // Probe writes to the pool of a [Driver.Place] as a guest's QEMU does: through librbd, as the storage's user, from this
 // node. It never outlasts ctx. On a full pool it hangs on all nodes, because Ceph blocks writers.
 //
-// Only timeouts and connection errors count against the storage. Any other failure is health.ErrNotProbed, because guests
-// keep running while this node lacks the program or the key for new clients, as during an upgrade of Ceph's packages.
+// Only timeouts and connection errors count against the storage. Any other failure is health.ErrNotProbed, because
+// guests keep running while this node lacks the program or the key for new clients, as during an upgrade of Ceph's
+// packages.
 func Probe(ctx context.Context, place string) error {
 	i, ok := parseFile(place)
 	if !ok {
@@ -49,7 +50,8 @@ func Probe(ctx context.Context, place string) error {
 		return err
 	case !errors.As(err, &failed):
 		return fmt.Errorf("%w: %w", health.ErrNotProbed, err)
-	case slices.Contains([]int{int(syscall.EIO), int(syscall.ETIMEDOUT), int(syscall.ENOTCONN), eshutdown}, failed.Code):
+	case slices.Contains([]int{int(syscall.EIO), int(syscall.ETIMEDOUT), int(syscall.ENOTCONN), eshutdown},
+		failed.Code):
 		return errors.New("rbd: " + reason(failed))
 	}
 	return fmt.Errorf("%w: rbd: %s", health.ErrNotProbed, reason(failed))
@@ -59,7 +61,8 @@ func Probe(ctx context.Context, place string) error {
 func (i image) onProbeImage(ctx context.Context, f func() error) error {
 	err := f()
 	if hasCode(err, enoent) {
-		_, err = i.rbd(ctx, "create", "--size", inBytes(probeParts*probeBlocks), "--object-size", inBytes(probeBlocks), "--image-feature", "layering", i.spec())
+		_, err = i.rbd(ctx, "create", "--size", inBytes(probeParts*probeBlocks), "--object-size", inBytes(probeBlocks),
+			"--image-feature", "layering", i.spec())
 		if err == nil || hasCode(err, eexist) { // another node was first
 			err = f()
 		}
@@ -69,6 +72,7 @@ func (i image) onProbeImage(ctx context.Context, f func() error) error {
 
 // write gives each part of the image new content.
 func (i image) write(ctx context.Context) error {
-	_, err := i.rbd(ctx, "bench", "--io-type", "write", "--io-size", inBytes(probeBlocks), "--io-threads", "16", "--io-total", inBytes(probeParts*probeBlocks), i.spec())
+	_, err := i.rbd(ctx, "bench", "--io-type", "write", "--io-size", inBytes(probeBlocks), "--io-threads", "16",
+		"--io-total", inBytes(probeParts*probeBlocks), i.spec())
 	return err
 }

@@ -14,8 +14,8 @@ import (
 )
 
 func TestPercentagesAreFoundInOutputThatArrivesInPieces(t *testing.T) {
-	const output = "\rRemoving image: 1% complete...\rRemoving image: 42% complete...\rRemoving image: 42% complete..." +
-		"2026-01-02 librbd: 7 errors\n\rRemoving image: 100% complete...done.\n"
+	const output = "\rRemoving image: 1% complete...\rRemoving image: 42% complete...\rRemoving image: " +
+		"42% complete...2026-01-02 librbd: 7 errors\n\rRemoving image: 100% complete...done.\n"
 	var got []int64
 	p := &progressParser{report: func(percent int64) { got = append(got, percent) }}
 	for i := range len(output) {

@@ -77,15 +77,20 @@ func New(cfg Config) (*Driver, error) {
 		return nil, err
 	}
 	cfg.User = cmp.Or(cfg.User, adminUser)
-	for param, name := range map[string]string{"pool": cfg.Pool, "namespace": cmp.Or(cfg.Namespace, "none"), "username": cfg.User} {
+	for param, name := range map[string]string{
+		"pool": cfg.Pool, "namespace": cmp.Or(cfg.Namespace, "none"), "username": cfg.User,
+	} {
 		if !cephName.MatchString(name) {
 			return nil, model.Invalidf(param, "%q is not allowed: use letters, digits, '-', '_' and '.'", name)
 		}
 	}
 	// Proxmox VE separates the addresses by blanks, commas or semicolons.
-	cfg.MonHost = strings.Join(strings.FieldsFunc(cfg.MonHost, func(r rune) bool { return strings.ContainsRune(" ;,\t", r) }), ",")
+	cfg.MonHost = strings.Join(strings.FieldsFunc(cfg.MonHost, func(r rune) bool {
+		return strings.ContainsRune(" ;,\t", r)
+	}), ",")
 	if !monHosts.MatchString(cfg.MonHost) {
-		return nil, model.Invalidf("monhost", "%q is not a valid list of monitor addresses: use the form 10.0.0.1,10.0.0.2", cfg.MonHost)
+		return nil, model.Invalidf("monhost",
+			"%q is not a valid list of monitor addresses: use the form 10.0.0.1,10.0.0.2", cfg.MonHost)
 	}
 	if strings.ContainsAny(cfg.Conf+cfg.Keyring, "\n\x00") {
 		return nil, model.Invalidf("keyring", "the path must not contain a line break")
@@ -99,7 +104,10 @@ func New(cfg Config) (*Driver, error) {
 	if cfg.Locks == nil {
 		cfg.Locks = &storage.KeyedMutex{}
 	}
-	return &Driver{cfg: cfg, naming: make(chan struct{}, 1), user: cfg.User, conf: cfg.Conf, keyring: cfg.Keyring, monHost: cfg.MonHost}, nil
+	return &Driver{
+		cfg: cfg, naming: make(chan struct{}, 1), user: cfg.User, conf: cfg.Conf, keyring: cfg.Keyring,
+		monHost: cfg.MonHost,
+	}, nil
 }
 
 // Features implements storage.Driver: every node sees the pool, and QEMU reaches it through librbd.
@@ -126,8 +134,10 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 			err = d.checkPool(ctx)
 		}
 		if retry && !known && ctx.Err() != nil {
-			return c, &userError{storage.Unreachablef("storage %s is not available: Ceph reports no valid capacity for pool %s; "+
-				"check its managers and OSDs with `ceph status`", d.cfg.Name, d.cfg.Pool), ctx.Err()}
+			return c, &userError{
+				storage.Unreachablef("storage %s is not available: Ceph reports no valid capacity for pool %s; "+
+					"check its managers and OSDs with `ceph status`", d.cfg.Name, d.cfg.Pool), ctx.Err(),
+			}
 		}
 		if known || err != nil {
 			return c, err
@@ -197,7 +207,8 @@ func (d *Driver) checkPool(ctx context.Context) error {
 func (d *Driver) fits(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
 	if err == nil && size > c.Available {
-		err = model.Errorf(storage.ErrNoSpace, "not enough free space on storage %s: %s required, %s available; delete volumes or use another storage",
+		err = model.Errorf(storage.ErrNoSpace,
+			"not enough free space on storage %s: %s required, %s available; delete volumes or use another storage",
 			d.cfg.Name, units.FormatBytes(size), units.FormatBytes(c.Available))
 	}
 	return err
@@ -260,11 +271,14 @@ func (d *Driver) checkNoClones(ctx context.Context, volid, disk string) error {
 	}
 	for _, c := range clones {
 		if !c.Trash {
-			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first", volid, c.Image)
+			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first",
+				volid, c.Image)
 		}
 	}
 	if len(clones) > 0 {
-		return model.Errorf(storage.ErrInUse, "volume %s is the base of %s, which is in the Ceph trash: retry after it has been removed", volid, clones[0].Image)
+		return model.Errorf(storage.ErrInUse,
+			"volume %s is the base of %s, which is in the Ceph trash: retry after it has been removed",
+			volid, clones[0].Image)
 	}
 	return nil
 }

@@ -88,7 +88,9 @@ func TestRBDPassesTheSuite(t *testing.T) {
 		Small: func(t *testing.T) storage.Driver {
 			cfg := plain(t)
 			cfg.Pool = "small"
-			if err := cluster.Get(t).CreatePool(t.Context(), cephtest.Pool{Name: cfg.Pool, PGs: 1, Size: 1, MinSize: 1}); err != nil {
+			if err := cluster.Get(t).CreatePool(t.Context(), cephtest.Pool{
+				Name: cfg.Pool, PGs: 1, Size: 1, MinSize: 1,
+			}); err != nil {
 				t.Fatal(err)
 			}
 			output(t, "ceph", "-c", cfg.Conf, "osd", "pool", "set-quota", cfg.Pool, "max_bytes", "16M")
@@ -166,7 +168,8 @@ func TestErrorsNameCause(t *testing.T) {
 	t.Parallel()
 	plain := plain(t)
 	ring := filepath.Join(t.TempDir(), "keyring")
-	output(t, "ceph", "-c", plain.Conf, "auth", "get-or-create", "client.reader", "mon", "profile rbd", "osd", "profile rbd-read-only", "-o", ring)
+	output(t, "ceph", "-c", plain.Conf, "auth", "get-or-create", "client.reader", "mon", "profile rbd", "osd",
+		"profile rbd-read-only", "-o", ring)
 	for wantText, change := range map[string]func(*rbd.Config){
 		"no pool none":                                func(c *rbd.Config) { c.Pool = "none" },
 		"no pool rbd with namespace other":            func(c *rbd.Config) { c.Namespace = "other" },
@@ -185,7 +188,12 @@ func TestErrorsNameCause(t *testing.T) {
 }
 
 func TestBadConfigurationsAreRefused(t *testing.T) {
-	for _, cfg := range []rbd.Config{{Name: "store"}, {Name: "store", Pool: "a/b"}, {Name: "store", Pool: "rbd", User: "-x"}, {Name: "-", Pool: "rbd"}} {
+	for _, cfg := range []rbd.Config{
+		{Name: "store"},
+		{Name: "store", Pool: "a/b"},
+		{Name: "store", Pool: "rbd", User: "-x"},
+		{Name: "-", Pool: "rbd"},
+	} {
 		if _, err := rbd.New(cfg); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%+v: %v", cfg, err)
 		}
@@ -202,12 +210,15 @@ func TestCheckWritableDetectsReadOnlyKey(t *testing.T) {
 		t.Errorf("the write test left %s", left)
 	}
 	cfg.User, cfg.Keyring = "looker", filepath.Join(t.TempDir(), "keyring")
-	output(t, "ceph", "-c", cfg.Conf, "auth", "get-or-create", "client.looker", "mon", "profile rbd", "osd", "profile rbd-read-only", "-o", cfg.Keyring)
+	output(t, "ceph", "-c", cfg.Conf, "auth", "get-or-create", "client.looker", "mon", "profile rbd", "osd",
+		"profile rbd-read-only", "-o", cfg.Keyring)
 	if _, err := open(t, cfg).Capacity(t.Context()); err != nil {
 		t.Errorf("it may read: %v", err)
 	}
 	err := open(t, cfg).CheckWritable(t.Context())
-	if want := "user looker cannot write to pool rbd: the capability osd 'profile rbd pool=rbd namespace=" + cfg.Namespace + "' is missing"; !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), want) {
+	if want := "user looker cannot write to pool rbd: the capability osd 'profile rbd pool=rbd namespace=" +
+		cfg.Namespace + "' is missing"; !errors.Is(err, storage.ErrUnavailable) ||
+		!strings.Contains(err.Error(), want) {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
@@ -215,7 +226,8 @@ func TestCheckWritableDetectsReadOnlyKey(t *testing.T) {
 func TestIncompleteImageIsRemoved(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	if _, err := open(t, cfg).Receive(t.Context(), storage.Allocation{VMID: 100}, strings.NewReader("rbd image v2\n")); err == nil {
+	if _, err := open(t, cfg).Receive(t.Context(), storage.Allocation{VMID: 100},
+		strings.NewReader("rbd image v2\n")); err == nil {
 		t.Fatal("a truncated stream was accepted")
 	}
 	if err := testutil.Poll(200*time.Millisecond, testutil.Timeout, func() error {
@@ -231,7 +243,8 @@ func TestIncompleteImageIsRemoved(t *testing.T) {
 // large creates a volume that is slow to remove: without an object map, rbd has to try every object.
 func large(t *testing.T, cfg rbd.Config, size string) (volid string) {
 	t.Helper()
-	output(t, "rbd", "create", "--size", size, "--image-feature", "layering", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf)
+	output(t, "rbd", "create", "--size", size, "--image-feature", "layering",
+		cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf)
 	return "store:vm-100-disk-0"
 }
 
@@ -271,7 +284,8 @@ func TestDeleteDoesNotWaitForSlowRemoval(t *testing.T) {
 	if volumes, err := d.List(t.Context()); err != nil || len(volumes) != 1 || volumes[0].ID != other.ID {
 		t.Errorf("volumes: %+v, %v", volumes, err)
 	}
-	if tasks := output(t, "ceph", "-c", cfg.Conf, "rbd", "task", "list"); !strings.Contains(tasks, `"pool_namespace": "`+cfg.Namespace+`"`) {
+	if tasks := output(t, "ceph", "-c", cfg.Conf, "rbd", "task", "list"); !strings.Contains(tasks,
+		`"pool_namespace": "`+cfg.Namespace+`"`) {
 		t.Errorf("the removal was not handed over: the manager has %s", tasks)
 	}
 }
@@ -281,11 +295,13 @@ func TestInterruptedRemovalCanBeRetried(t *testing.T) {
 	cfg := config(t)
 	d, volid := open(t, cfg), large(t, cfg, "40G")
 	ctx := untilRemovalBegins(t, cfg)
-	if _, err := sys.Output(ctx, "rbd", "rm", "--no-progress", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf); err == nil {
+	if _, err := sys.Output(ctx, "rbd", "rm", "--no-progress", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0",
+		"-c", cfg.Conf); err == nil {
 		t.Fatal("the removal was not interrupted")
 	}
 	err := d.Delete(t.Context(), volid)
-	for end := time.Now().Add(3 * time.Minute); errors.Is(err, storage.ErrInUse) && time.Now().Before(end); err = d.Delete(t.Context(), volid) {
+	for end := time.Now().Add(3 * time.Minute); errors.Is(err, storage.ErrInUse) &&
+		time.Now().Before(end); err = d.Delete(t.Context(), volid) {
 		time.Sleep(time.Second) // the killed program's watch lingers
 	}
 	if left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); err != nil || left != "" {
@@ -308,12 +324,15 @@ func TestBaseWithClonesIsLeftUnchanged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for what, err := range map[string]error{"CheckUnused": d.CheckUnused(t.Context(), v.ID), "Delete": d.Delete(t.Context(), v.ID)} {
+	for what, err := range map[string]error{
+		"CheckUnused": d.CheckUnused(t.Context(), v.ID), "Delete": d.Delete(t.Context(), v.ID),
+	} {
 		if !errors.Is(err, storage.ErrInUse) || !strings.Contains(err.Error(), "is the base of vm-101-disk-0") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if snaps := output(t, "rbd", "snap", "ls", cfg.Pool+"/"+cfg.Namespace+"/"+storage.BaseName(v.ID), "-c", cfg.Conf); !strings.Contains(snaps, "yes") {
+	if snaps := output(t, "rbd", "snap", "ls", cfg.Pool+"/"+cfg.Namespace+"/"+storage.BaseName(v.ID),
+		"-c", cfg.Conf); !strings.Contains(snaps, "yes") {
 		t.Errorf("its snapshot is no longer protected: %s", snaps)
 	}
 	if err := errors.Join(d.Delete(t.Context(), clone.ID), d.Delete(t.Context(), v.ID)); err != nil {
@@ -330,7 +349,8 @@ func TestAnImageIsCopiedSeveralTimesAtOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	output(t, "rbd", "bench", "--io-type", "write", "--io-size", "4M", "--io-total", "64M", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf)
+	output(t, "rbd", "bench", "--io-type", "write", "--io-size", "4M", "--io-total", "64M",
+		cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf)
 	file, _, err := d.File(t.Context(), v.ID)
 	if err != nil {
 		t.Fatal(err)
@@ -339,7 +359,9 @@ func TestAnImageIsCopiedSeveralTimesAtOnce(t *testing.T) {
 	for id := model.VMID(101); id < 107; id++ {
 		d := open(t, cfg) // the agent also creates a driver for each use
 		wg.Go(func() {
-			if _, err := d.Copy(t.Context(), storage.Allocation{VMID: id}, storage.Source{File: file, Format: storage.Raw, Size: v.Size}); err != nil {
+			if _, err := d.Copy(t.Context(), storage.Allocation{VMID: id}, storage.Source{
+				File: file, Format: storage.Raw, Size: v.Size,
+			}); err != nil {
 				t.Errorf("for guest %s: %v", id, err)
 			}
 		})

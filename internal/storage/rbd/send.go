@@ -18,14 +18,16 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		return err
 	}
 	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
+		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it",
+			volid)
 	}
 	x, err := d.info(ctx, disk)
 	if err != nil {
 		return err
 	}
 	if x.Parent.Image != "" {
-		return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
+		return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first",
+			volid)
 	}
 	if err := d.checkUnwatched(ctx, d.image(disk, "")); err != nil {
 		return err
@@ -68,6 +70,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 		return storage.Volume{}, err
 	}
 	return d.make(ctx, a, func(part image) error {
-		return d.volumeError(part.name, run(ctx, from, nil, d.argv("import", "--no-progress", "--export-format", format, "-", part.spec())...))
+		return d.volumeError(part.name,
+			run(ctx, from, nil, d.argv("import", "--no-progress", "--export-format", format, "-", part.spec())...))
 	})
 }

@@ -120,7 +120,9 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		return err
 	}
 	if size < x.Size {
-		return model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(x.Size))
+		return model.Invalidf("size",
+			"%s is already %s, and shrinking a disk is not supported: it would truncate the file system",
+			volid, units.FormatBytes(x.Size))
 	}
 	if err := d.fits(ctx, min(size-x.Size, storage.ThinNeed(size))); err != nil || open || size == x.Size {
 		return err

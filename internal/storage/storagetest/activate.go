@@ -31,7 +31,8 @@ func activating(t *testing.T, s Setup) {
 			wantPattern(t, d, id, "1")
 			for _, pattern := range []string{"2", "3"} {
 				noError(t, s.Deactivate(path))
-				out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", string(f), "-c", "write -P 9 0 64k", path).CombinedOutput()
+				out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", string(f), "-c", "write -P 9 0 64k",
+					path).CombinedOutput()
 				if err == nil && !strings.Contains(string(out), "failed") {
 					t.Errorf("an inactive volume was written: %s", out)
 				}

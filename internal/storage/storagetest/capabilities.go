@@ -84,7 +84,9 @@ func noError(t *testing.T, errs ...error) {
 
 // snapshottable creates a volume that supports snapshots. If the backend rejects the format, it checks that the
 // rejection is consistent and skips the test.
-func snapshottable(t *testing.T, s Setup, f storage.Format) (storage.Driver, storage.Snapshotter, string, storage.Maker) {
+func snapshottable(
+	t *testing.T, s Setup, f storage.Format,
+) (storage.Driver, storage.Snapshotter, string, storage.Maker) {
 	t.Helper()
 	d, snaps := driverWith[storage.Snapshotter](t, s)
 	v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB})
@@ -192,7 +194,8 @@ func growing(t *testing.T, s Setup) {
 			if failed := qemuIO(t, d, id, "read -P 0 4M 1M"); failed != "" {
 				t.Error(failed)
 			}
-			wantErr(t, "none", can.Resize(t.Context(), s.id(guest, "none", storage.Raw), units.MiB, false), storage.ErrNotFound)
+			wantErr(t, "none", can.Resize(t.Context(), s.id(guest, "none", storage.Raw), units.MiB, false),
+				storage.ErrNotFound)
 		})
 	}
 }
@@ -228,7 +231,8 @@ func cloning(t *testing.T, s Setup) {
 			testutil.NeedRoot(t)
 			base, err := can.MakeBase(ctx, id)
 			noError(t, err)
-			if again, err := can.MakeBase(ctx, id); err != nil || again != base || !storage.IsBase(base.ID) || storage.IsBase(id) {
+			if again, err := can.MakeBase(ctx, id); err != nil || again != base || !storage.IsBase(base.ID) ||
+				storage.IsBase(id) {
 				t.Errorf("the second MakeBase: %+v, %v; the first %+v", again, err, base)
 			}
 			if again, err := can.MakeBase(ctx, base.ID); err != nil || again != base {

@@ -29,12 +29,18 @@ import (
 
 // sampleFiles returns an upload for each content type.
 func sampleFiles() []storage.File {
-	return []storage.File{{Content: storage.ISO, Name: "debian-12.5+x_y.iso"}, {Content: storage.Import, Name: "appliance-2.raw"}}
+	return []storage.File{
+		{Content: storage.ISO, Name: "debian-12.5+x_y.iso"}, {Content: storage.Import, Name: "appliance-2.raw"},
+	}
 }
 
 // forEachContent runs a test for each content type on an empty storage. It skips a type that the driver rejects, which
 // it must do before reading any data.
-func forEachContent(t *testing.T, on func(t *testing.T) storage.Driver, test func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File)) {
+func forEachContent(
+	t *testing.T, on func(t *testing.T) storage.Driver, test func(
+		t *testing.T, d storage.Driver, k storage.FileStore, f storage.File,
+	),
+) {
 	needImg(t)
 	if _, ok := on(t).(storage.FileStore); !ok {
 		t.Skip("the driver does not accept uploads")
@@ -92,7 +98,8 @@ func wantFile(t *testing.T, d storage.Driver, v storage.Volume, content []byte) 
 		file, _, err = d.File(t.Context(), v.ID)
 	}
 	noError(t, err)
-	if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", "-f", "raw", "-F", "raw", want, file).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", "-f", "raw", "-F", "raw", want,
+		file).CombinedOutput(); err != nil {
 		t.Errorf("the content differs: %s", out)
 	}
 }
@@ -178,8 +185,10 @@ func damaged(t *testing.T, s Setup) {
 			r    io.Reader
 			want error
 		}{
-			"an upload with a wrong checksum":  {checked(t, other, bytes.NewReader(content)), model.ErrInvalid},
-			"an interrupted upload":            {checked(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))), gone},
+			"an upload with a wrong checksum": {checked(t, other, bytes.NewReader(content)), model.ErrInvalid},
+			"an interrupted upload": {
+				checked(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))), gone,
+			},
 			"a download with a wrong checksum": {download(t, url+"/whole", other), model.ErrInvalid},
 			"an interrupted download":          {download(t, url+"/half", sum), model.ErrUnavailable},
 		}
@@ -208,8 +217,10 @@ func unusualFileNames(t *testing.T, s Setup) {
 	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		ext := filepath.Ext(f.Name)
 		for _, name := range []string{
-			"", ext, "..", ".", "../x" + ext, "a/b" + ext, "/etc/x" + ext, `a\b` + ext, `C:\x` + ext, ".x" + ext, "-x" + ext, "a b" + ext, "a\tb" + ext,
-			"a\nb" + ext, "a\x00b" + ext, "a\xffb" + ext, "über" + ext, "a,b" + ext, "a:b" + ext, "a=b" + ext, "a%2fb" + ext, "a'b" + ext, `a"b` + ext, "$(a)" + ext, "a" + ext + "/",
+			"", ext, "..", ".", "../x" + ext, "a/b" + ext, "/etc/x" + ext, `a\b` + ext, `C:\x` + ext, ".x" + ext,
+			"-x" + ext, "a b" + ext, "a\tb" + ext,
+			"a\nb" + ext, "a\x00b" + ext, "a\xffb" + ext, "über" + ext, "a,b" + ext, "a:b" + ext, "a=b" + ext,
+			"a%2fb" + ext, "a'b" + ext, `a"b` + ext, "$(a)" + ext, "a" + ext + "/",
 			"a" + ext + " ", "a" + ext + ".exe", "a", strings.Repeat("a", 251-len(ext)) + ext,
 		} {
 			bad := storage.File{Content: f.Content, Name: name}
@@ -220,9 +231,12 @@ func unusualFileNames(t *testing.T, s Setup) {
 		if ids := list(t, d); len(ids) != 0 {
 			t.Errorf("left behind: %v", ids)
 		}
-		for _, name := range []string{"a" + ext, "0.9" + ext, "A_b-c+d..e" + ext, strings.Repeat("a", 250-len(ext)) + ext} {
+		for _, name := range []string{
+			"a" + ext, "0.9" + ext, "A_b-c+d..e" + ext, strings.Repeat("a", 250-len(ext)) + ext,
+		} {
 			content, sum := contentOf(5)
-			v, err := k.ReceiveFile(t.Context(), storage.File{Content: f.Content, Name: name}, checked(t, sum, bytes.NewReader(content)))
+			v, err := k.ReceiveFile(t.Context(), storage.File{Content: f.Content, Name: name},
+				checked(t, sum, bytes.NewReader(content)))
 			noError(t, err)
 			wantFile(t, d, v, content)
 			noError(t, d.Delete(t.Context(), v.ID))
@@ -236,13 +250,16 @@ func concurrentUploads(t *testing.T, s Setup) {
 	if two == nil {
 		two = one
 	}
-	forEachContent(t, func(*testing.T) storage.Driver { return one }, func(t *testing.T, d storage.Driver, _ storage.FileStore, f storage.File) {
+	forEachContent(t, func(*testing.T) storage.Driver { return one }, func(
+		t *testing.T, d storage.Driver, _ storage.FileStore, f storage.File,
+	) {
 		var all sync.WaitGroup
 		won := make(chan storage.Volume, 6)
 		content, _ := contentOf(6)
 		for n := range cap(won) {
 			all.Go(func() {
-				v, err := []storage.Driver{one, two}[n%2].(storage.FileStore).ReceiveFile(t.Context(), f, bytes.NewReader(content))
+				v, err := []storage.Driver{one, two}[n%2].(storage.FileStore).ReceiveFile(t.Context(), f,
+					bytes.NewReader(content))
 				if err == nil {
 					won <- v
 				} else {
@@ -266,7 +283,8 @@ func KeepsOtherFiles(t *testing.T, d storage.Driver) {
 	t.Helper()
 	var ids []string
 	for _, name := range []string{"debian.iso", "snap_old_debian.iso"} {
-		v, err := d.(storage.FileStore).ReceiveFile(t.Context(), storage.File{Content: storage.ISO, Name: name, Size: 4}, strings.NewReader("data"))
+		v, err := d.(storage.FileStore).ReceiveFile(t.Context(),
+			storage.File{Content: storage.ISO, Name: name, Size: 4}, strings.NewReader("data"))
 		if err != nil {
 			t.Fatal(err)
 		}

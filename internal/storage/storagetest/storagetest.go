@@ -181,7 +181,10 @@ func lifecycle(t *testing.T, s Setup) {
 			needImg(t)
 			d := first(t, s)
 			v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 8 * units.MiB})
-			want := storage.Volume{ID: v.ID, VMID: guest, Format: f, Size: 8 * units.MiB, Used: v.Used, Content: storage.Images, Changed: v.Changed}
+			want := storage.Volume{
+				ID: v.ID, VMID: guest, Format: f, Size: 8 * units.MiB, Used: v.Used, Content: storage.Images,
+				Changed: v.Changed,
+			}
 			if diff := cmp.Diff(want, v); diff != "" {
 				t.Errorf("Allocate (-want +got):\n%s", diff)
 			}
@@ -217,7 +220,10 @@ func numbering(t *testing.T, s Setup) {
 	}
 	again := allocate(t, d, a)
 	other := allocate(t, d, storage.Allocation{VMID: 101, Size: units.MiB, Format: s.bestFormat()})
-	want := []string{s.id(guest, "disk-1", s.bestFormat()), s.id(guest, "disk-0", s.bestFormat()), s.id(101, "disk-0", s.bestFormat())}
+	want := []string{
+		s.id(guest, "disk-1", s.bestFormat()), s.id(guest, "disk-0", s.bestFormat()),
+		s.id(101, "disk-0", s.bestFormat()),
+	}
 	if diff := cmp.Diff(want, []string{one.ID, again.ID, other.ID}); diff != "" {
 		t.Errorf("volumes (-want +got):\n%s", diff)
 	}
@@ -265,7 +271,8 @@ func invalidNames(t *testing.T, s Setup) {
 	for _, id := range []string{
 		"", "store", "store:", "store:100", "store:100/", "other:100/vm-100-disk-0.raw", "store:100/../../etc/passwd",
 		"store:../100/vm-100-disk-0.raw", "store:100/vm-101-disk-0.raw", "store:100/vm-100-disk-0", "store:/etc/passwd",
-		"store:100/vm-100-disk-0.raw/x", "store:0100/vm-0100-disk-0.raw", "store:100/vm-100-a\x00.raw", "store:100/.sauh-part-1",
+		"store:100/vm-100-disk-0.raw/x", "store:0100/vm-0100-disk-0.raw", "store:100/vm-100-a\x00.raw",
+		"store:100/.sauh-part-1",
 	} {
 		_, _, err := d.File(t.Context(), id)
 		wantErr(t, "File "+strconv.Quote(id), err, model.ErrInvalid)
@@ -287,7 +294,9 @@ func notFound(t *testing.T, s Setup) {
 func concurrent(t *testing.T, s Setup) {
 	each := racers()
 	var ids []string
-	race(t, s, each, storage.Allocation{VMID: guest, Format: storage.Raw, Size: units.MiB}, func(v storage.Volume, err error) {
+	race(t, s, each, storage.Allocation{VMID: guest, Format: storage.Raw, Size: units.MiB}, func(
+		v storage.Volume, err error,
+	) {
 		if err != nil {
 			t.Errorf("Allocate: %v", err)
 		}
@@ -301,7 +310,9 @@ func concurrent(t *testing.T, s Setup) {
 
 func oneName(t *testing.T, s Setup) {
 	won := 0
-	race(t, s, racers(), storage.Allocation{VMID: guest, Name: "vm-100-only", Format: storage.Raw, Size: units.MiB}, func(_ storage.Volume, err error) {
+	race(t, s, racers(), storage.Allocation{
+		VMID: guest, Name: "vm-100-only", Format: storage.Raw, Size: units.MiB,
+	}, func(_ storage.Volume, err error) {
 		if err == nil {
 			won++
 		} else {
@@ -419,7 +430,8 @@ func importing(t *testing.T, s Setup) {
 	needImg(t)
 	src, _ := writeImage(t, 2*units.MiB)
 	appliance := filepath.Join(t.TempDir(), "appliance.vmdk")
-	if out, err := exec.CommandContext(t.Context(), "qemu-img", "convert", "-f", "raw", "-O", "vmdk", "-o", "subformat=streamOptimized", src, appliance).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "qemu-img", "convert", "-f", "raw", "-O", "vmdk",
+		"-o", "subformat=streamOptimized", src, appliance).CombinedOutput(); err != nil {
 		t.Fatalf("qemu-img: %v %s", err, out)
 	}
 	for _, f := range s.formats() {
@@ -437,7 +449,8 @@ func importing(t *testing.T, s Setup) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", "-f", "raw", "-F", string(f), src, path).CombinedOutput()
+				out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", "-f", "raw", "-F", string(f), src,
+					path).CombinedOutput()
 				if err != nil {
 					t.Errorf("the volume differs from %s: %s", file, out)
 				}
@@ -538,7 +551,8 @@ func importFull(t *testing.T, s Setup) {
 	}
 	src, _ := writeImage(t, 32*units.MiB)
 	packed := filepath.Join(t.TempDir(), "packed.qcow2")
-	if out, err := exec.CommandContext(t.Context(), "qemu-img", "convert", "-c", "-O", "qcow2", src, packed).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "qemu-img", "convert", "-c", "-O", "qcow2", src,
+		packed).CombinedOutput(); err != nil {
 		t.Fatalf("qemu-img: %v %s", err, out)
 	}
 	d := s.Small(t)
@@ -611,7 +625,9 @@ func fenceMarkerPath(t *testing.T, s Setup) {
 		}
 		return
 	}
-	if one.FenceMarkerPath("n1") != two.FenceMarkerPath("n1") || one.FenceMarkerPath("n1") == one.FenceMarkerPath("n2") || one.FenceMarkerPath("n1") == "" {
-		t.Errorf("fence markers: %q, %q; another node's %q", one.FenceMarkerPath("n1"), two.FenceMarkerPath("n1"), one.FenceMarkerPath("n2"))
+	if one.FenceMarkerPath("n1") != two.FenceMarkerPath("n1") ||
+		one.FenceMarkerPath("n1") == one.FenceMarkerPath("n2") || one.FenceMarkerPath("n1") == "" {
+		t.Errorf("fence markers: %q, %q; another node's %q", one.FenceMarkerPath("n1"), two.FenceMarkerPath("n1"),
+			one.FenceMarkerPath("n2"))
 	}
 }

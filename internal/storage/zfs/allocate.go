@@ -58,7 +58,8 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s",
+			units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	return d.within(ctx, func() (storage.Volume, error) {
 		return d.make(ctx, a, src.Used, func(part string) error {
@@ -103,12 +104,15 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 
 // checkAllocation validates an allocation.
 func (d *Driver) checkAllocation(a storage.Allocation) error {
-	return cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
+	return cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)),
+		storage.CheckBlock(d.cfg.Name, a))
 }
 
 // make calls fill to create a volume under a temporary name, and then gives it its final name. need is the most space
 // that it can take.
-func (d *Driver) make(ctx context.Context, a storage.Allocation, need int64, fill func(part string) error) (v storage.Volume, err error) {
+func (d *Driver) make(
+	ctx context.Context, a storage.Allocation, need int64, fill func(part string) error,
+) (v storage.Volume, err error) {
 	if err := d.prepare(ctx, need); err != nil {
 		return v, err
 	}
@@ -163,7 +167,8 @@ func (d *Driver) need(l layout, size, added int64) int64 {
 
 func (d *Driver) fits(need int64, pool dataset) error {
 	if need > pool.available {
-		return d.noSpace(fmt.Sprintf("%s required, %s available", units.FormatBytes(need), units.FormatBytes(pool.available)))
+		return d.noSpace(fmt.Sprintf("%s required, %s available",
+			units.FormatBytes(need), units.FormatBytes(pool.available)))
 	}
 	return nil
 }
@@ -197,7 +202,8 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 			return "vm-" + disk, err
 		}
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes",
+		a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
 // rename cannot be interrupted, because the caller must know whether the volume has its name.

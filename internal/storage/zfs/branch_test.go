@@ -116,7 +116,8 @@ func TestReleaseSnapshotsNamesTheSetAsideDiskThatNeedsThem(t *testing.T) {
 		}
 	}
 	have := testutil.Value(j.far.Snapshots(ctx, replicated))(t)
-	must(t, j.far.ReleaseSnapshots(ctx, replicated, have[len(have)-1]), j.far.ReleaseSnapshots(ctx, replicated, "absent"))
+	must(t, j.far.ReleaseSnapshots(ctx, replicated, have[len(have)-1]),
+		j.far.ReleaseSnapshots(ctx, replicated, "absent"))
 
 	// This is what a crash in the deletion of the set-aside disk leaves.
 	name := strings.TrimPrefix(kept, "store:")

@@ -46,7 +46,8 @@ func (d *Driver) renameToBase(ctx context.Context, name, base string) error {
 		return err
 	}
 	if len(have) > 0 {
-		return model.Invalidf("template", "%s:%s has snapshots (%s): delete them first", d.cfg.Name, name, strings.Join(have, ", "))
+		return model.Invalidf("template", "%s:%s has snapshots (%s): delete them first",
+			d.cfg.Name, name, strings.Join(have, ", "))
 	}
 	return d.rename(ctx, name, base)
 }
@@ -66,7 +67,8 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return storage.Volume{}, err
 	}
 	if !storage.IsBase(base) {
-		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
+		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not "+
+			"possible: create a full clone, or convert the guest to a template first", volid)
 	}
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
@@ -77,7 +79,8 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 			return storage.Volume{}, err
 		}
 		if a.Size != 0 && a.Size < x.size {
-			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(x.size), units.FormatBytes(a.Size))
+			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s",
+				volid, units.FormatBytes(x.size), units.FormatBytes(a.Size))
 		}
 		if err := d.seal(ctx, base); err != nil {
 			return storage.Volume{}, err
@@ -152,7 +155,8 @@ func (d *Driver) cloneToRead(ctx context.Context, x dataset, snapshot string) (p
 	}
 	err = d.layoutOf(x).clone(ctx, d.nameOf(x)+"@"+snapshot, part)
 	if errors.Is(err, storage.ErrNotFound) {
-		return "", clone, model.Errorf(storage.ErrNotFound, "volume %s:%s has no snapshot %s", d.cfg.Name, d.nameOf(x), snapshot)
+		return "", clone, model.Errorf(storage.ErrNotFound, "volume %s:%s has no snapshot %s",
+			d.cfg.Name, d.nameOf(x), snapshot)
 	}
 	if err == nil {
 		clone, err = d.find(ctx, part)

@@ -57,14 +57,18 @@ func (j *job) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name
 }
 
 func (j *job) receiver() snapsync.Receiver {
-	return snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"store": j.far}, nil }}
+	return snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) {
+		return map[string]snapsync.Storage{"store": j.far}, nil
+	}}
 }
 
 func (j *job) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
 	return j.receiver().LineagesWithPartials(ctx, volumes)
 }
 
-func (j *job) Receive(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
+func (j *job) Receive(
+	ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
+) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -180,7 +184,8 @@ func TestEachTargetHasItsOwnCommonSnapshot(t *testing.T) {
 	// Removing one job does not affect the other.
 	must(t, one.cycle().DeleteSnapshots(t.Context()), one.Prune(t.Context(), 100, snapsync.Retention{Job: one.id}))
 	if left, err := one.far.List(t.Context()); err != nil || len(left) != 0 || two.marks(two.near) != "100-1 " {
-		t.Errorf("a removed job leaves %v on the target, and snapshots of the jobs %s on the source: %v", left, two.marks(two.near), err)
+		t.Errorf("a removed job leaves %v on the target, and snapshots of the jobs %s on the source: %v",
+			left, two.marks(two.near), err)
 	}
 	two.write(6)
 	two.wantSync(false, 6)
@@ -201,7 +206,8 @@ func TestManuallyReplacedReplicaIsNotAnIncrementalBase(t *testing.T) {
 	j.write(1)
 	j.wantSync(true, 1)
 	_, err := other.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
-	must(t, err, qemuIO(t, other, replicated, "write -P 7 0 8M"), other.Snapshot(t.Context(), replicated, j.newest(j.near)))
+	must(t, err, qemuIO(t, other, replicated, "write -P 7 0 8M"),
+		other.Snapshot(t.Context(), replicated, j.newest(j.near)))
 	must(t, j.far.Delete(t.Context(), replicated), replicate(t, other, j.far, replicated, "", j.newest(j.near)))
 	j.write(2)
 	j.wantSync(true, 2)

@@ -105,7 +105,8 @@ func (d *Driver) get(ctx context.Context, name string, options ...string) ([]dat
 	if supported {
 		properties += openZFSProperties
 	}
-	out, err := d.zfs(ctx, append(append([]string{"get", "-Hp", "-o", "name,property,value"}, options...), properties, name)...)
+	out, err := d.zfs(ctx,
+		append(append([]string{"get", "-Hp", "-o", "name,property,value"}, options...), properties, name)...)
 	if err != nil {
 		return nil, err
 	}
@@ -113,7 +114,8 @@ func (d *Driver) get(ctx context.Context, name string, options ...string) ([]dat
 	for line := range strings.Lines(out) {
 		f := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
 		if len(f) != 3 {
-			return nil, model.Errorf(storage.ErrUnavailable, "storage %s: cannot parse the output of `zfs get`: %q", d.cfg.Name, line)
+			return nil, model.Errorf(storage.ErrUnavailable, "storage %s: cannot parse the output of `zfs get`: %q",
+				d.cfg.Name, line)
 		}
 		if len(all) == 0 || all[len(all)-1].name != f[0] {
 			all = append(all, dataset{name: f[0]})
@@ -134,7 +136,8 @@ func (d *Driver) pool(ctx context.Context) (dataset, error) {
 
 func (d *Driver) poolError(err error) error {
 	if err == nil || errors.Is(err, storage.ErrNotFound) {
-		return storage.Unreachablef("storage %s is not available: this node has no ZFS pool or dataset %s: import it with `zpool import`, or correct `pool` in storage.cfg", d.cfg.Name, d.cfg.Pool)
+		return storage.Unreachablef("storage %s is not available: this node has no ZFS pool or dataset %s: "+
+			"import it with `zpool import`, or correct `pool` in storage.cfg", d.cfg.Name, d.cfg.Pool)
 	}
 	return err
 }
@@ -181,7 +184,9 @@ func (d *Driver) split(volid string) (name string, err error) {
 // volume converts a dataset whose name split accepts.
 func (d *Driver) volume(x dataset) storage.Volume {
 	name := d.nameOf(x)
-	v := storage.Volume{ID: d.cfg.Name + ":" + name, Format: storage.Raw, Size: x.size, Used: x.used, Content: storage.Images}
+	v := storage.Volume{
+		ID: d.cfg.Name + ":" + name, Format: storage.Raw, Size: x.size, Used: x.used, Content: storage.Images,
+	}
 	_, v.VMID, _ = storage.SplitBlock(d.cfg.Name, v.ID)
 	if base, _, clone := strings.Cut(strings.TrimPrefix(x.origin, d.cfg.Pool+"/"), "@"); clone && storage.IsBase(base) {
 		v.Parent = d.cfg.Name + ":" + base
@@ -200,9 +205,11 @@ func (d *Driver) checkNoClones(ctx context.Context, name string) error {
 			continue
 		}
 		if storage.IsTempName(d.nameOf(x)) {
-			return model.Errorf(storage.ErrInUse, "volume %s:%s is being copied: retry when the copy has finished", d.cfg.Name, name)
+			return model.Errorf(storage.ErrInUse, "volume %s:%s is being copied: retry when the copy has finished",
+				d.cfg.Name, name)
 		}
-		return model.Errorf(storage.ErrInUse, "volume %s:%s is the base of %s: delete its linked clones first", d.cfg.Name, name, d.volume(x).ID)
+		return model.Errorf(storage.ErrInUse, "volume %s:%s is the base of %s: delete its linked clones first",
+			d.cfg.Name, name, d.volume(x).ID)
 	}
 	return nil
 }

@@ -44,7 +44,8 @@ func (z zvols) awaitFinalDevice(ctx context.Context, name string) error {
 			return nil
 		}
 		if last || ctx.Err() != nil {
-			return storage.Unreachablef("storage %s is not responding: OpenZFS has not applied %s to %s; check `zpool status`",
+			return storage.Unreachablef("storage %s is not responding: OpenZFS has not applied %s to %s; "+
+				"check `zpool status`",
 				z.cfg.Name, hidePartitions, all[0].name)
 		}
 	}
@@ -73,7 +74,8 @@ func isFinal(ctx context.Context, path, name string) (bool, error) {
 func (z zvols) open(ctx context.Context, x dataset) (string, error) {
 	if x.locked {
 		return "", model.Errorf(storage.ErrUnavailable,
-			"volume %s:%s is encrypted and its key is not loaded: run `zfs load-key %s`", z.cfg.Name, z.nameOf(x), x.name)
+			"volume %s:%s is encrypted and its key is not loaded: run `zfs load-key %s`",
+			z.cfg.Name, z.nameOf(x), x.name)
 	}
 	link := filepath.Join(z.devices, x.name)
 	began := time.Now()
@@ -107,7 +109,8 @@ func (z zvols) open(ctx context.Context, x dataset) (string, error) {
 func poolsLocked(err error) bool { return errors.Is(err, syscall.ETIMEDOUT) }
 
 func (z zvols) lockTimeout(err error) error {
-	return storage.Unreachablef("storage %s is not responding: %v; retry when running `zpool` and `zfs` commands have finished",
+	return storage.Unreachablef("storage %s is not responding: %v; retry when running `zpool` and `zfs` commands "+
+		"have finished",
 		z.cfg.Name, err)
 }
 

@@ -52,7 +52,8 @@ func (d *Driver) detectLayout(ctx context.Context) (layout, error) {
 	case errors.As(err, &failed) && failed.StderrContains("unrecognized command"):
 		d.layout = files{d}
 	case err == nil:
-		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: `zfs version` reports %q, which is neither OpenZFS nor zfs-fuse", d.cfg.Name, out.String())
+		return nil, model.Errorf(storage.ErrUnavailable,
+			"storage %s: `zfs version` reports %q, which is neither OpenZFS nor zfs-fuse", d.cfg.Name, out.String())
 	default:
 		return nil, d.translate(err)
 	}
@@ -172,8 +173,10 @@ func (f files) create(ctx context.Context, name string, size int64) error {
 // unusable anyway.
 func (f files) mount(ctx context.Context, x dataset) error {
 	if !filepath.IsAbs(x.mountpoint) {
-		return storage.Unreachablef("storage %s is not available: ZFS mounts %s on %q: correct the mount point with `zfs set "+
-			"mountpoint=… %s`", f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool)
+		return storage.Unreachablef(
+			"storage %s is not available: ZFS mounts %s on %q: correct the mount point with `zfs set mountpoint=… %s`",
+			f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool,
+		)
 	}
 	done, err := f.cfg.Locks.Acquire(ctx, mountLock) // parents must be mounted first
 	if err != nil {
@@ -226,7 +229,8 @@ func (f files) open(ctx context.Context, x dataset) (string, error) {
 		_, err = os.Stat(path)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s is missing its image file %s: roll back to a snapshot", f.cfg.Name, f.nameOf(x), path)
+		return "", model.Errorf(storage.ErrUnavailable,
+			"volume %s:%s is missing its image file %s: roll back to a snapshot", f.cfg.Name, f.nameOf(x), path)
 	}
 	return path, f.translate(err)
 }
@@ -309,5 +313,6 @@ func (d *Driver) lock(ctx context.Context, name string) (release func(), err err
 }
 
 func (d *Driver) inUse(name string) error {
-	return model.Errorf(storage.ErrInUse, "volume %s:%s is in use: stop the guest or the program that has it open", d.cfg.Name, name)
+	return model.Errorf(storage.ErrInUse, "volume %s:%s is in use: stop the guest or the program that has it open",
+		d.cfg.Name, name)
 }

@@ -92,7 +92,9 @@ func reexec() int {
 	cmd := exec.Command(os.Args[0], os.Args[1:]...)
 	cmd.Env = append(os.Environ(), inside+"=1", "TMPDIR="+scratch+"/tmp")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID, Pdeathsig: syscall.SIGKILL,
+	}
 	err := cmd.Run()
 	var ended *exec.ExitError
 	if err != nil && !errors.As(err, &ended) {
@@ -107,7 +109,8 @@ func private() error {
 	if err := sys.PrivateMounts(); err != nil {
 		return err
 	}
-	return errors.Join(unix.Mount("proc", "/proc", "proc", 0, ""), unix.Mount("tmpfs", scratch, "tmpfs", 0, ""), unix.Mount("", scratch, "", unix.MS_SHARED, ""))
+	return errors.Join(unix.Mount("proc", "/proc", "proc", 0, ""), unix.Mount("tmpfs", scratch, "tmpfs", 0, ""),
+		unix.Mount("", scratch, "", unix.MS_SHARED, ""))
 }
 
 // daemon starts a zfs-fuse with a pool in dir, and hides any existing ones.
@@ -136,7 +139,8 @@ func daemon(dir, pool string) error {
 }
 
 func startDaemon() error {
-	cmd := exec.Command("zfs-fuse", "-n", "--no-kstat-mount", "-m", "64", "-v", "0", "--zfs-prefetch-disable", "-a", "0", "-e", "0")
+	cmd := exec.Command("zfs-fuse", "-n", "--no-kstat-mount", "-m", "64", "-v", "0", "--zfs-prefetch-disable", "-a",
+		"0", "-e", "0")
 	runtime.LockOSThread() // as in reexec
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
@@ -161,7 +165,8 @@ func secondNode(t *testing.T) *Driver {
 		return secondDaemon(t)
 	}
 	disk := filepath.Join(t.TempDir(), "far")
-	must(t, os.WriteFile(disk, nil, 0o600), os.Truncate(disk, 1<<30), command("zpool", "create", "-f", "-m", "none", "far", disk))
+	must(t, os.WriteFile(disk, nil, 0o600), os.Truncate(disk, 1<<30),
+		command("zpool", "create", "-f", "-m", "none", "far", disk))
 	t.Cleanup(func() { must(t, command("zpool", "destroy", "-f", "far")) })
 	return driver(t, Config{Name: "store", Pool: "far"})
 }
@@ -187,7 +192,8 @@ func secondDaemon(t *testing.T, env ...string) *Driver {
 	}
 	d := driver(t, Config{Name: "store", Pool: filepath.Base(dir)})
 	d.run = func(ctx context.Context, in io.Reader, out io.Writer, argv ...string) error {
-		return storage.Run(ctx, in, out, append([]string{"nsenter", "-t", strconv.Itoa(cmd.Process.Pid), "-m"}, argv...)...)
+		return storage.Run(ctx, in, out,
+			append([]string{"nsenter", "-t", strconv.Itoa(cmd.Process.Pid), "-m"}, argv...)...)
 	}
 	return d
 }
@@ -198,7 +204,8 @@ func newDataset(t *testing.T, options ...string) string {
 	needZFS(t)
 	name := fmt.Sprintf("%s/%x", pool, time.Now().UnixNano())
 	// Not mounted itself, so that its volumes' mount points take none of its space.
-	if err := command(append(append([]string{"zfs", "create", "-o", "canmount=off"}, options...), name)...); err != nil {
+	if err := command(append(append([]string{"zfs", "create", "-o", "canmount=off"}, options...),
+		name)...); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -208,7 +215,9 @@ func newDataset(t *testing.T, options ...string) string {
 				_ = unmountDir(t, m.Mountpoint) // `zfs destroy` reports what stays mounted
 			}
 		}
-		err := testutil.Poll(10*time.Millisecond, time.Minute, func() error { return command("zfs", "destroy", "-r", name) })
+		err := testutil.Poll(10*time.Millisecond, time.Minute, func() error {
+			return command("zfs", "destroy", "-r", name)
+		})
 		if err != nil {
 			t.Error(err)
 		}

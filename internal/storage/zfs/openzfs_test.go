@@ -118,7 +118,13 @@ func (z *openZFS) do(in io.Reader, out io.Writer, verb string, args []string, na
 	case verb == "snapshot" && at >= 0:
 		return fmt.Sprintf("cannot create snapshot '%s': dataset already exists", name)
 	case verb == "snapshot":
-		v.Snaps = append(v.Snaps, &zvol{Name: snapshot, Data: z.read(volume), Props: map[string]string{idProperty: strings.TrimPrefix(args[1], idProperty+"="), "volsize": v.Props["volsize"], "guid": strconv.FormatUint(rand.Uint64(), 10)}})
+		v.Snaps = append(v.Snaps, &zvol{
+			Name: snapshot, Data: z.read(volume),
+			Props: map[string]string{
+				idProperty: strings.TrimPrefix(args[1], idProperty+"="), "volsize": v.Props["volsize"],
+				"guid": strconv.FormatUint(rand.Uint64(), 10),
+			},
+		})
 	case snapshot != "" && at < 0:
 		return fmt.Sprintf("cannot open '%s': dataset does not exist", name)
 	case verb == "destroy" && snapshot != "":
@@ -191,7 +197,9 @@ func (z *openZFS) get(out io.Writer, args []string, name string) {
 		}
 	}
 	for _, n := range names {
-		props := map[string]string{"type": "filesystem", "used": "98304", "available": strconv.FormatInt(units.GiB, 10), "mountpoint": "/tank"}
+		props := map[string]string{
+			"type": "filesystem", "used": "98304", "available": strconv.FormatInt(units.GiB, 10), "mountpoint": "/tank",
+		}
 		props["compression"] = z.compression
 		if v := z.zvols[n]; v != nil {
 			props = v.Props
@@ -284,10 +292,18 @@ func TestOpenZFSCommandLines(t *testing.T) {
 		{"Allocate", func() error {
 			_, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: 4 * units.MiB})
 			return err
-		}, []string{"zfs create -o volmode=dev -s -b 16k -V 4194304 tank/PART", "zfs rename tank/PART tank/vm-100-disk-0"}},
-		{"Resize", func() error { return d.Resize(ctx, id, 8*units.MiB, true) }, []string{"zfs set volsize=8388608 tank/vm-100-disk-0"}},
-		{"Snapshot", func() error { return d.Snapshot(ctx, id, "one") }, []string{"zfs snapshot -o sauh:id=ID tank/vm-100-disk-0@one"}},
-		{"Rollback", func() error { return d.Rollback(ctx, id, "one") }, []string{"zfs rollback -r tank/vm-100-disk-0@one"}},
+		}, []string{
+			"zfs create -o volmode=dev -s -b 16k -V 4194304 tank/PART", "zfs rename tank/PART tank/vm-100-disk-0",
+		}},
+		{"Resize", func() error {
+			return d.Resize(ctx, id, 8*units.MiB, true)
+		}, []string{"zfs set volsize=8388608 tank/vm-100-disk-0"}},
+		{"Snapshot", func() error {
+			return d.Snapshot(ctx, id, "one")
+		}, []string{"zfs snapshot -o sauh:id=ID tank/vm-100-disk-0@one"}},
+		{"Rollback", func() error {
+			return d.Rollback(ctx, id, "one")
+		}, []string{"zfs rollback -r tank/vm-100-disk-0@one"}},
 		{"Source", func() error {
 			_, release, err := d.Source(ctx, id, "one")
 			if err == nil {
@@ -295,15 +311,24 @@ func TestOpenZFSCommandLines(t *testing.T) {
 			}
 			return err
 		}, []string{"zfs clone -o volmode=dev tank/vm-100-disk-0@one tank/PART", "zfs destroy -r tank/PART"}},
-		{"SendSince", func() error { return d.SendSince(ctx, id, "", "one", io.Discard) }, []string{"zfs send tank/vm-100-disk-0@one"}},
-		{"DeleteSnapshot", func() error { return d.DeleteSnapshot(ctx, id, "one") }, []string{"zfs destroy tank/vm-100-disk-0@one"}},
+		{"SendSince", func() error {
+			return d.SendSince(ctx, id, "", "one", io.Discard)
+		}, []string{"zfs send tank/vm-100-disk-0@one"}},
+		{"DeleteSnapshot", func() error {
+			return d.DeleteSnapshot(ctx, id, "one")
+		}, []string{"zfs destroy tank/vm-100-disk-0@one"}},
 		{"MakeBase", func() (err error) { base, err = d.MakeBase(ctx, id); return err }, []string{
-			"zfs rename tank/vm-100-disk-0 tank/base-100-disk-0", "zfs snapshot -o sauh:id=ID tank/base-100-disk-0@__base__",
+			"zfs rename tank/vm-100-disk-0 tank/base-100-disk-0",
+			"zfs snapshot -o sauh:id=ID tank/base-100-disk-0@__base__",
 		}},
 		{"Clone", func() error { _, err := d.Clone(ctx, base.ID, storage.Allocation{VMID: 101}); return err }, []string{
-			"zfs snapshot -o sauh:id=ID tank/base-100-disk-0@__base__", "zfs clone -o volmode=dev tank/base-100-disk-0@__base__ tank/PART", "zfs rename tank/PART tank/vm-101-disk-0",
+			"zfs snapshot -o sauh:id=ID tank/base-100-disk-0@__base__",
+			"zfs clone -o volmode=dev tank/base-100-disk-0@__base__ tank/PART",
+			"zfs rename tank/PART tank/vm-101-disk-0",
 		}},
-		{"Delete", func() error { return d.Delete(ctx, "store:base-100-disk-0/vm-101-disk-0") }, []string{"zfs destroy -r tank/vm-101-disk-0"}},
+		{"Delete", func() error {
+			return d.Delete(ctx, "store:base-100-disk-0/vm-101-disk-0")
+		}, []string{"zfs destroy -r tank/vm-101-disk-0"}},
 	} {
 		z.commands = nil
 		if err := step.do(); err != nil {

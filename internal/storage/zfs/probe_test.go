@@ -31,7 +31,9 @@ func TestHungPoolFailsProbe(t *testing.T) {
 }
 
 func TestOnlyOnlineAndDegradedPoolsAreHealthy(t *testing.T) {
-	for state, wantHealthy := range map[string]bool{"ONLINE": true, "DEGRADED": true, "FAULTED": false, "UNAVAIL": false, "SUSPENDED": false, "": false} {
+	for state, wantHealthy := range map[string]bool{
+		"ONLINE": true, "DEGRADED": true, "FAULTED": false, "UNAVAIL": false, "SUSPENDED": false, "": false,
+	} {
 		if err := healthy("tank", state); (err == nil) != wantHealthy {
 			t.Errorf("%q: %v", state, err)
 		}

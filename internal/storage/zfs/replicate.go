@@ -52,7 +52,9 @@ func (d *Driver) Estimate(ctx context.Context, volid, from, to string) int64 {
 	case openZFS && from == "":
 		return size("logicalreferenced")
 	case openZFS: // the changes, if they compress like the rest
-		return int64(float64(size("written@"+from)) * float64(size("logicalreferenced")) / float64(max(size("referenced"), 1)))
+		return int64(
+			float64(size("written@"+from)) * float64(size("logicalreferenced")) / float64(max(size("referenced"), 1)),
+		)
 	case from == "":
 		return size("referenced")
 	}
@@ -114,14 +116,16 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		case p.From == "":
 			return d.receiveReplica(ctx, name, p, content)
 		case have != p.From:
-			return model.Errorf(model.ErrConflict, "the replication stream is not based on the latest snapshot of replica %s: delete the replica and run a full sync", volid)
+			return model.Errorf(model.ErrConflict, "the replication stream is not based on the latest snapshot of "+
+				"replica %s: delete the replica and run a full sync", volid)
 		}
 		return d.receiveChanges(ctx, x, p, content)
 	})
 }
 
 func (d *Driver) noReplica(name string) error {
-	return model.Errorf(model.ErrConflict, "volume %s:%s is a guest's disk, not a replica: replicating to it would overwrite its data", d.cfg.Name, name)
+	return model.Errorf(model.ErrConflict,
+		"volume %s:%s is a guest's disk, not a replica: replicating to it would overwrite its data", d.cfg.Name, name)
 }
 
 // receiveReplica creates a replica. An older one with that name remains until the new one is complete.
@@ -159,7 +163,9 @@ func (d *Driver) receiveReplica(ctx context.Context, name string, p streamHeader
 }
 
 // receiveFull creates the dataset part from a full stream, which may be a resumed one.
-func (d *Driver) receiveFull(ctx context.Context, name string, p streamHeader, content *pieceReader, part string) error {
+func (d *Driver) receiveFull(
+	ctx context.Context, name string, p streamHeader, content *pieceReader, part string,
+) error {
 	if !p.Zvol {
 		return d.receive(ctx, p, content, d.full(part))
 	}

@@ -26,7 +26,8 @@ func qemuIO(t *testing.T, d *Driver, volid, command string) error {
 	if strings.HasPrefix(command, "read") {
 		args = append([]string{"-r"}, args...)
 	}
-	if out, err := exec.Command("qemu-io", args...).CombinedOutput(); err != nil || bytes.Contains(out, []byte("failed")) {
+	if out, err := exec.Command("qemu-io", args...).CombinedOutput(); err != nil ||
+		bytes.Contains(out, []byte("failed")) {
 		return fmt.Errorf("%s of %s: %w: %s", command, volid, err, out)
 	}
 	return nil
@@ -95,7 +96,8 @@ func TestVolumeIsReplicatedInBothDirections(t *testing.T) {
 
 	must(t, near.Demote(ctx, id, "rep4"), replicate(t, far, near, id, "rep4", "back"))
 	must(t, qemuIO(t, near, id, "read -P 60 0 1M"))
-	must(t, qemuIO(t, far, id, "write -P 61 0 1M"), far.Snapshot(ctx, id, "on"), replicate(t, far, near, id, "back", "on"), qemuIO(t, near, id, "read -P 61 0 1M"))
+	must(t, qemuIO(t, far, id, "write -P 61 0 1M"), far.Snapshot(ctx, id, "on"),
+		replicate(t, far, near, id, "back", "on"), qemuIO(t, near, id, "read -P 61 0 1M"))
 	if err := qemuIO(t, near, id, "write -P 99 0 4k"); err == nil {
 		t.Error("the former primary volume was written although it is now a replica")
 	}
@@ -130,7 +132,9 @@ func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
 }
 
 func TestReplicaIsNotConfusedWithSameNamedVolume(t *testing.T) {
-	d, other := driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)})
+	d, other := driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{
+		Name: "store", Pool: newDataset(t),
+	})
 	ctx := t.Context()
 	a := storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB}
 	const id = "store:vm-100-disk-0"
@@ -156,7 +160,9 @@ func TestReplicaIsNotConfusedWithSameNamedVolume(t *testing.T) {
 }
 
 func TestReplicaIsKeptUntilReplacementIsComplete(t *testing.T) {
-	d, other, to := driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)})
+	d, other, to := driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{
+		Name: "store", Pool: newDataset(t),
+	}), driver(t, Config{Name: "store", Pool: newDataset(t)})
 	ctx := t.Context()
 	const id = "store:vm-100-disk-0"
 	for n, d := range []*Driver{d, other} {

@@ -46,7 +46,8 @@ func (d *Driver) SendRest(ctx context.Context, volid, part string, w io.Writer) 
 	return d.withLineage(ctx, volid, func(x dataset, l storage.Lineage) error {
 		p := d.readToken(ctx, part)
 		if !x.zvol || !has(l.Marks, p.To) || p.From != "" && !has(l.Marks, p.From) && !has(l.Bookmarks, p.From) {
-			return model.Errorf(storage.ErrNotFound, "volume %s no longer has the snapshot needed to resume the transfer", volid)
+			return model.Errorf(storage.ErrNotFound,
+				"volume %s no longer has the snapshot needed to resume the transfer", volid)
 		}
 		err := d.send(ctx, w, p, "-t", part)
 		// it would fail again, and the sync would never finish

@@ -141,7 +141,8 @@ func TestStalePartIsDiscarded(t *testing.T) {
 
 	must(t, qemuIO(t, near, disk, "write -P 4 0 4M"), near.Snapshot(ctx, disk, "four"))
 	part = sendInterrupted(t, near, far, "", "four") // a full stream, next to the existing replica
-	must(t, qemuIO(t, far, disk, "read -P 3 0 4M"), far.ReceiveInto(ctx, disk, resumeStream(t, near, part)), qemuIO(t, far, disk, "read -P 4 0 4M"))
+	must(t, qemuIO(t, far, disk, "read -P 3 0 4M"), far.ReceiveInto(ctx, disk, resumeStream(t, near, part)),
+		qemuIO(t, far, disk, "read -P 4 0 4M"))
 	noParts(t, far)
 }
 
@@ -186,7 +187,8 @@ func TestChangesAreSentSinceABookmark(t *testing.T) {
 	ctx := t.Context()
 	newDisk(t, near)
 	must(t, near.Snapshot(ctx, disk, "one"), replicate(t, near, far, disk, "", "one"))
-	must(t, near.Bookmark(ctx, disk, "one", "job"), near.Bookmark(ctx, disk, "one", "job"), near.DeleteSnapshot(ctx, disk, "one"))
+	must(t, near.Bookmark(ctx, disk, "one", "job"), near.Bookmark(ctx, disk, "one", "job"),
+		near.DeleteSnapshot(ctx, disk, "one"))
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
 	here, err := near.Lineage(ctx, disk)
 	must(t, err)
@@ -196,7 +198,8 @@ func TestChangesAreSentSinceABookmark(t *testing.T) {
 		t.Fatalf("bookmarks %v, replica snapshots %v", here.Bookmarks, remote.Marks)
 	}
 	part := sendInterrupted(t, near, far, "job", "two")
-	must(t, far.ReceiveInto(ctx, disk, resumeStream(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"), qemuIO(t, far, disk, "read -P 1 4M 4M"))
+	must(t, far.ReceiveInto(ctx, disk, resumeStream(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"),
+		qemuIO(t, far, disk, "read -P 1 4M 4M"))
 
 	must(t, near.Bookmark(ctx, disk, "two", "job")) // moves the bookmark
 	if err := near.Bookmark(ctx, disk, "none", "job"); !errors.Is(err, storage.ErrNotFound) {
@@ -214,10 +217,14 @@ func TestEncryptedVolumeIsSentRaw(t *testing.T) {
 	}
 	key := filepath.Join(t.TempDir(), "key")
 	must(t, os.WriteFile(key, bytes.Repeat([]byte{7}, 32), 0o600))
-	near, far, ctx := driver(t, Config{Name: "store", Pool: newDataset(t, "-o", "encryption=on", "-o", "keyformat=raw", "-o", "keylocation=file://"+key)}), secondNode(t), t.Context()
+	near, far, ctx := driver(t, Config{
+		Name: "store",
+		Pool: newDataset(t, "-o", "encryption=on", "-o", "keyformat=raw", "-o", "keylocation=file://"+key),
+	}), secondNode(t), t.Context()
 	newDisk(t, near)
 	must(t, near.Snapshot(ctx, disk, "one"), replicate(t, near, far, disk, "", "one"))
-	if _, _, err := far.File(ctx, disk); !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), "zfs load-key") {
+	if _, _, err := far.File(ctx, disk); !errors.Is(err, storage.ErrUnavailable) ||
+		!strings.Contains(err.Error(), "zfs load-key") {
 		t.Errorf("a replica without its key: %v", err)
 	}
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
@@ -228,5 +235,6 @@ func TestEncryptedVolumeIsSentRaw(t *testing.T) {
 	var wire bytes.Buffer // the whole volume goes to another node
 	must(t, near.Send(ctx, disk, &wire))
 	v, err := far.Receive(ctx, storage.Allocation{VMID: 101}, &wire)
-	must(t, err, command("zfs", "load-key", "-L", "file://"+key, far.full(strings.TrimPrefix(v.ID, "store:"))), qemuIO(t, far, v.ID, "read -P 2 0 4M"))
+	must(t, err, command("zfs", "load-key", "-L", "file://"+key, far.full(strings.TrimPrefix(v.ID, "store:"))),
+		qemuIO(t, far, v.ID, "read -P 2 0 4M"))
 }

@@ -117,7 +117,9 @@ func (d *Driver) send(ctx context.Context, to io.Writer, p streamHeader, args ..
 }
 
 // sendEstimated is send for a stream of an estimated length, which is 0 if it is unknown.
-func (d *Driver) sendEstimated(ctx context.Context, to io.Writer, estimate int64, p streamHeader, args ...string) error {
+func (d *Driver) sendEstimated(
+	ctx context.Context, to io.Writer, estimate int64, p streamHeader, args ...string,
+) error {
 	if estimate > 0 {
 		storage.Expect(to, estimate)
 	}
@@ -172,8 +174,8 @@ func (d *Driver) receive(ctx context.Context, p streamHeader, content *pieceRead
 		return err
 	}
 	if _, zvol := l.(zvols); zvol != p.Zvol {
-		return model.Invalidf("volume", "one node uses OpenZFS and the other zfs-fuse, whose disk layouts are incompatible: use `sauh vm "+
-			"disk move` to move the volume to a storage that both nodes can access")
+		return model.Invalidf("volume", "one node uses OpenZFS and the other zfs-fuse, whose disk layouts are "+
+			"incompatible: use `sauh vm disk move` to move the volume to a storage that both nodes can access")
 	}
 	if p.Zvol && !slices.Contains(args, "-F") { // with -F, the zvol exists already
 		args = append([]string{"-o", hidePartitions}, args...)
@@ -209,7 +211,8 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		return err
 	}
 	if storage.IsBase(name) {
-		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
+		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it",
+			volid)
 	}
 	return d.change(ctx, func() error {
 		release, err := d.lock(ctx, name)
@@ -225,7 +228,8 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 			return model.Invalidf("volid", "%s is a replica: send the source volume from its node instead", volid)
 		}
 		if x.origin != "" {
-			return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
+			return model.Invalidf("volid",
+				"%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 		}
 		if err := errors.Join(d.dropSnapshot(ctx, name, sendSnap), d.flush(ctx, name)); err != nil {
 			return err
@@ -238,7 +242,8 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 			options = append(options, "-w")
 		}
 		estimate := d.Estimate(ctx, volid, "", sendSnap) + d.bytesOf(ctx, d.full(name), "usedbysnapshots")
-		err = d.sendEstimated(ctx, to, estimate, streamHeader{Zvol: x.zvol}, append(options, d.full(name)+"@"+sendSnap)...)
+		err = d.sendEstimated(ctx, to, estimate, streamHeader{Zvol: x.zvol},
+			append(options, d.full(name)+"@"+sendSnap)...)
 		return errors.Join(err, d.dropSnapshot(ctx, name, sendSnap))
 	})
 }

@@ -162,7 +162,9 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 			if err := d.mayDiscardAfter(ctx, volume, name); err != nil {
 				return err
 			}
-			return model.Errorf(storage.ErrInUse, "volume %s can only be rolled back to its most recent snapshot: delete %s first", volid, strings.Join(later, ", "))
+			return model.Errorf(storage.ErrInUse,
+				"volume %s can only be rolled back to its most recent snapshot: delete %s first",
+				volid, strings.Join(later, ", "))
 		}
 		return d.rollBack(ctx, volume, name)
 	})
@@ -210,7 +212,9 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		l := d.layoutOf(x)
 		size := storage.RoundUp(size, l.unit())
 		if size < x.size {
-			return model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(x.size))
+			return model.Invalidf("size",
+				"%s is already %s, and shrinking a disk is not supported: it would truncate the file system",
+				volid, units.FormatBytes(x.size))
 		}
 		if size == x.size {
 			return nil

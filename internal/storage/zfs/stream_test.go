@@ -89,10 +89,12 @@ func (z *openZFS) receive(in io.Reader, name string, force bool) string {
 	}
 	v := z.zvols[name]
 	switch {
-	case x.At > 0 && (v == nil || v.part == nil || token(v.part) != fmt.Sprintf("%s,%s,%s,%d", x.From, x.To, x.Name, x.At)):
+	case x.At > 0 &&
+		(v == nil || v.part == nil || token(v.part) != fmt.Sprintf("%s,%s,%s,%d", x.From, x.To, x.Name, x.At)):
 		return "cannot receive resume stream: kernel modules must be upgraded to receive this stream."
 	case x.At == 0 && v != nil && v.part != nil:
-		return fmt.Sprintf("cannot receive: destination %s contains partially-complete state from \"zfs receive -s\".", name)
+		return fmt.Sprintf("cannot receive: destination %s contains partially-complete state from \"zfs receive -s\".",
+			name)
 	case v != nil && x.From == "" && x.At == 0:
 		return fmt.Sprintf("cannot receive new filesystem stream: destination '%s' exists", name)
 	case x.From != "" && (v == nil || !force || v.Snaps[len(v.Snaps)-1].Props["guid"] != x.From):

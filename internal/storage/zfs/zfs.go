@@ -72,10 +72,12 @@ func New(cfg Config) (*Driver, error) {
 		return nil, err
 	}
 	if !poolName.MatchString(cfg.Pool) {
-		return nil, model.Invalidf("pool", "%q is not a valid ZFS pool or dataset name: use the name shown by `zfs list`, for example tank or tank/vms", cfg.Pool)
+		return nil, model.Invalidf("pool", "%q is not a valid ZFS pool or dataset name: use the name shown by "+
+			"`zfs list`, for example tank or tank/vms", cfg.Pool)
 	}
 	if cfg.Blocksize != "" && !blocksize.MatchString(cfg.Blocksize) {
-		return nil, model.Invalidf("blocksize", "%q is not a valid block size: use a power of two, for example 16k", cfg.Blocksize)
+		return nil, model.Invalidf("blocksize", "%q is not a valid block size: use a power of two, for example 16k",
+			cfg.Blocksize)
 	}
 	if cfg.Locks == nil {
 		cfg.Locks = &storage.KeyedMutex{}
@@ -98,13 +100,16 @@ func (d *Driver) within[T any](ctx context.Context, f func() (T, error)) (T, err
 }
 
 // query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
-func (d *Driver) query[T any](ctx context.Context, waits *storage.BlockedCalls, kind string, f func() (T, error)) (T, error) {
+func (d *Driver) query[T any](
+	ctx context.Context, waits *storage.BlockedCalls, kind string, f func() (T, error),
+) (T, error) {
 	if ctx.Err() != nil {
 		var none T
 		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
 	return storage.WithinOne(ctx, waits, "zfs "+d.cfg.Pool+" "+kind, f, func(cause error) error {
-		return storage.Unreachablef("storage %s is not responding: pool %s: %v; check `zpool status`", d.cfg.Name, d.cfg.Pool, cause)
+		return storage.Unreachablef("storage %s is not responding: pool %s: %v; check `zpool status`",
+			d.cfg.Name, d.cfg.Pool, cause)
 	})
 }
 
@@ -144,7 +149,9 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 				volumes = append(volumes, d.volume(x))
 			}
 		}
-		slices.SortFunc(volumes, func(a, b storage.Volume) int { return cmp.Or(cmp.Compare(a.VMID, b.VMID), strings.Compare(a.ID, b.ID)) })
+		slices.SortFunc(volumes, func(a, b storage.Volume) int {
+			return cmp.Or(cmp.Compare(a.VMID, b.VMID), strings.Compare(a.ID, b.ID))
+		})
 		return volumes, nil
 	})
 }

@@ -61,7 +61,9 @@ func TestVolumesPassTheSuite(t *testing.T) {
 
 // unmountDir unmounts the dataset of zfs-fuse that is mounted on dir, without disturbing the next command.
 func unmountDir(t *testing.T, dir string) error {
-	return driver(t, Config{Name: "store", Pool: pool}).unmount(context.Background(), dataset{name: dir, mountpoint: dir})
+	return driver(t, Config{Name: "store", Pool: pool}).unmount(context.Background(), dataset{
+		name: dir, mountpoint: dir,
+	})
 }
 
 func TestHungPoolDoesNotBlockCallers(t *testing.T) {
@@ -106,7 +108,8 @@ func TestVolumesSurviveDaemonRestart(t *testing.T) {
 	}
 	must(t, zfsFuse.Kill())
 	_, _ = zfsFuse.Wait()
-	if _, _, err := d.File(ctx, ids[0]); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "the zfs-fuse daemon is not running") {
+	if _, _, err := d.File(ctx, ids[0]); !errors.Is(err, storage.ErrUnreachable) ||
+		!strings.Contains(err.Error(), "the zfs-fuse daemon is not running") {
 		t.Errorf("without the daemon: %v", err)
 	}
 	started := make(chan error)
@@ -142,7 +145,9 @@ func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
 	at := newDataset(t)
 	must(t, command("zfs", "set", "mountpoint=none", at))
 	d := driver(t, Config{Name: "store", Pool: at})
-	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "mountpoint") {
+	if _, err := d.Allocate(t.Context(), storage.Allocation{
+		VMID: 100, Size: units.MiB,
+	}); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "mountpoint") {
 		t.Errorf("got %v", err)
 	}
 	if all, err := d.listDatasets(t.Context()); err != nil || len(all) != 1 {
@@ -156,7 +161,8 @@ func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
 func TestLeftoversOfDeadProcessAreRemoved(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	// No process started at tick 1 but the first, which is this one, in its namespace.
-	must(t, command("zfs", "create", d.full("sauh-part-999999-1-X")), command("zfs", "create", d.full("sauh-part-1-1-X")), command("zfs", "create", d.full("mine")))
+	must(t, command("zfs", "create", d.full("sauh-part-999999-1-X")),
+		command("zfs", "create", d.full("sauh-part-1-1-X")), command("zfs", "create", d.full("mine")))
 	own, err := storage.TempName()
 	must(t, err, command("zfs", "create", d.full(own)))
 	_, err = d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
@@ -201,12 +207,21 @@ func TestErrorsNameRemedy(t *testing.T) {
 		want error
 		text string
 	}{
-		{"connect: Connection refused\nPlease make sure that the zfs-fuse daemon is running.\ninternal error: failed to initialize ZFS library", storage.ErrUnreachable, "systemctl start zfs-fuse"},
-		{"The ZFS modules are not loaded.\nTry running '/sbin/modprobe zfs' as root to load them.", storage.ErrUnreachable, "modprobe zfs"},
+		{
+			"connect: Connection refused\nPlease make sure that the zfs-fuse daemon is running.\ninternal error: " +
+				"failed to initialize ZFS library", storage.ErrUnreachable, "systemctl start zfs-fuse",
+		},
+		{
+			"The ZFS modules are not loaded.\nTry running '/sbin/modprobe zfs' as root to load them.",
+			storage.ErrUnreachable, "modprobe zfs",
+		},
 		{"cannot open 'tank': pool I/O is currently suspended", storage.ErrUnreachable, "zpool status"},
 		{"cannot create 'tank/vm-100-disk-0': out of space", storage.ErrNoSpace, "delete volumes"},
 		{"cannot destroy 'tank/vm-100-disk-0': dataset is busy", storage.ErrInUse, "stop or delete it first"},
-		{"cannot destroy 'tank/base-100-disk-0': volume has dependent clones\nuse '-R' to destroy the following datasets:\ntank/vm-101-disk-0", storage.ErrInUse, "clone"},
+		{
+			"cannot destroy 'tank/base-100-disk-0': volume has dependent clones\nuse '-R' to destroy the following " +
+				"datasets:\ntank/vm-101-disk-0", storage.ErrInUse, "clone",
+		},
 		{"cannot create 'tank/vm-100-disk-0': dataset already exists", storage.ErrExists, ""},
 		{"cannot open 'tank/vm-100-disk-0': dataset does not exist", storage.ErrNotFound, ""},
 		{"could not find any snapshots to destroy; check snapshot names.", storage.ErrNotFound, ""},
@@ -217,7 +232,8 @@ func TestErrorsNameRemedy(t *testing.T) {
 			t.Errorf("%q gave %q, want %v with %q", test.said, err, test.want, test.text)
 		}
 	}
-	if err := d.translate(&exec.Error{Name: "zfs", Err: exec.ErrNotFound}); !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), "install") {
+	if err := d.translate(&exec.Error{Name: "zfs", Err: exec.ErrNotFound}); !errors.Is(err, storage.ErrUnavailable) ||
+		!strings.Contains(err.Error(), "install") {
 		t.Errorf("without the program: %v", err)
 	}
 }
@@ -255,7 +271,9 @@ func TestBadConfigurationsAreRefused(t *testing.T) {
 		}
 	}
 	d := driver(t, Config{Name: "tank", Pool: "tank", Content: []string{"rootdir"}})
-	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, model.ErrInvalid) {
+	if _, err := d.Allocate(t.Context(), storage.Allocation{
+		VMID: 100, Size: units.MiB,
+	}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a storage that is not for images: %v", err)
 	}
 }

@@ -15,13 +15,15 @@ import (
 func DescribeHost(v model.Version) Host {
 	name, _ := os.Hostname()
 	h := Host{
-		Name: name, System: unquote(fieldOf("/etc/os-release", "PRETTY_NAME", "=")), CPU: fieldOf("/proc/cpuinfo", "model name", ":"),
+		Name: name, System: unquote(fieldOf("/etc/os-release", "PRETTY_NAME", "=")),
+		CPU:   fieldOf("/proc/cpuinfo", "model name", ":"),
 		Cores: runtime.NumCPU(), LoadBegin: LoadAverage(), Sauh: v.Version, Commit: v.Commit, Go: v.Go,
 	}
 	if text, err := os.ReadFile("/proc/sys/kernel/osrelease"); err == nil {
 		h.Kernel = strings.TrimSpace(string(text))
 	}
-	if kib, err := strconv.ParseInt(strings.TrimSuffix(fieldOf("/proc/meminfo", "MemTotal", ":"), " kB"), 10, 64); err == nil {
+	if kib, err := strconv.ParseInt(strings.TrimSuffix(fieldOf("/proc/meminfo", "MemTotal", ":"), " kB"), 10,
+		64); err == nil {
 		h.MemoryMiB = kib >> 10
 	}
 	return h

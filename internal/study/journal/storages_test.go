@@ -7,8 +7,15 @@ import (
 
 func compared() *Comparison {
 	return &Comparison{Storages: []Storage{
-		{Name: "local", GoodFor: "one node", Figures: map[string]float64{"sync_write_ms": 2, "write_mib_per_s": 100, "cpu_s": 0}, Notes: map[string]string{"failover_s": "never"}},
-		{Name: "Ceph", GoodFor: "any <node> may die", Figures: map[string]float64{"sync_write_ms": 20, "write_mib_per_s": 10, "cpu_s": 0}},
+		{
+			Name: "local", GoodFor: "one node", Figures: map[string]float64{
+				"sync_write_ms": 2, "write_mib_per_s": 100, "cpu_s": 0,
+			}, Notes: map[string]string{"failover_s": "never"},
+		},
+		{
+			Name: "Ceph", GoodFor: "any <node> may die",
+			Figures: map[string]float64{"sync_write_ms": 20, "write_mib_per_s": 10, "cpu_s": 0},
+		},
 		{Name: "NFS", Missing: "no server"},
 	}}
 }

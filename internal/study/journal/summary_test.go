@@ -18,8 +18,9 @@ func releasedFields() map[string]string {
 		"float64": `seconds parameters.measured parameters.checks.measured parameters.checks.values
 			migrations.gap_ms migrations.total_ms migrations.bare_gap_ms failovers.to_start_s failovers.to_answer_s
 			ledger.acknowledged ledger.lost ledger.wrong host.cores host.memory_mib host.load_begin host.load_end`,
-		"bool":                    `parameters.pass parameters.checks.pass`,
-		"[]interface {}":          `parameters parameters.checks parameters.checks.values migrations failovers failures`,
+		"bool": `parameters.pass parameters.checks.pass`,
+		"[]interface {}": `parameters parameters.checks parameters.checks.values migrations failovers ` +
+			`failures`,
 		"map[string]interface {}": `ledger host`,
 	}
 }

@@ -12,7 +12,8 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// overheadContainers is enough to spread the noise of the agent's heap, and few enough that shared libraries still count.
+// overheadContainers is enough to spread the noise of the agent's heap, and few enough that shared libraries still
+// count.
 const overheadContainers = 5
 
 func containerBenchmarks(runs int) []result.Spec {
@@ -44,7 +45,8 @@ func ContainerBenchNames() (names []string) {
 func BenchContainers(ctx context.Context, o study.Options) (r BenchResult, err error) {
 	for _, name := range o.Only {
 		if !slices.Contains(ContainerBenchNames(), name) {
-			return r, model.Invalidf("only", "unknown benchmark %q: use %s", name, strings.Join(ContainerBenchNames(), ", "))
+			return r, model.Invalidf("only", "unknown benchmark %q: use %s",
+				name, strings.Join(ContainerBenchNames(), ", "))
 		}
 	}
 	if o.Runs < 1 {

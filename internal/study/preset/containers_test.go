@@ -19,12 +19,16 @@ func TestEachContainerTargetIsJudgedByItsOwnFigure(t *testing.T) {
 		change func(*result.Study)
 		missed []string
 	}{
-		"at the limits":     {func(*result.Study) {}, nil},
-		"one slow start":    {set("container-start", result.StartMS, 9000), nil},
-		"slow starts":       {set("container-start", result.StartMS, 601, 601), []string{"request to first ping"}},
-		"too much memory":   {set("container-memory", result.OverheadMiB, 21, 21), []string{"overhead per container"}},
-		"one slow recovery": {set("container-recovery", result.RecoveryS, 5.1), []string{"power cut to first ping, slowest"}},
-		"a failed start":    {func(s *result.Study) { s.Find("container-start").Trials[0].Error = "x" }, []string{"request to first ping"}},
+		"at the limits":   {func(*result.Study) {}, nil},
+		"one slow start":  {set("container-start", result.StartMS, 9000), nil},
+		"slow starts":     {set("container-start", result.StartMS, 601, 601), []string{"request to first ping"}},
+		"too much memory": {set("container-memory", result.OverheadMiB, 21, 21), []string{"overhead per container"}},
+		"one slow recovery": {
+			set("container-recovery", result.RecoveryS, 5.1), []string{"power cut to first ping, slowest"},
+		},
+		"a failed start": {func(s *result.Study) {
+			s.Find("container-start").Trials[0].Error = "x"
+		}, []string{"request to first ping"}},
 		"no recovery": {
 			func(s *result.Study) { s.Find("container-recovery").Trials = nil },
 			[]string{"power cut to first ping, median", "power cut to first ping, slowest"},

@@ -46,7 +46,8 @@ var ErrVerdict = errors.New("the demo did not meet its targets")
 func Demo(ctx context.Context, o study.Options) error {
 	cut := func(name, fencing string, leader bool) result.Spec {
 		return result.Spec{
-			Name: name, Kind: result.Recovery, Storage: sharedDirectory, Fault: result.PowerCut, Fencing: fencing, Leader: leader, Runs: 1,
+			Name: name, Kind: result.Recovery, Storage: sharedDirectory, Fault: result.PowerCut, Fencing: fencing,
+			Leader: leader, Runs: 1,
 			Load: result.Scattered,
 		}
 	}
@@ -54,10 +55,16 @@ func Demo(ctx context.Context, o study.Options) error {
 	o.Preset = &study.Preset{
 		Name: "demo", Bystander: true, Everyday: true, OptionalBaseline: true, AfterTrial: addFenceReason,
 		Experiments: []result.Spec{
-			{Name: "migration-transfers", Kind: result.Migration, Storage: sharedDirectory, Load: result.Transfers, Baseline: true, Runs: demoMigrations},
+			{
+				Name: "migration-transfers", Kind: result.Migration, Storage: sharedDirectory, Load: result.Transfers,
+				Baseline: true, Runs: demoMigrations,
+			},
 			cut("recovery-power-redfish", pveconf.FenceRedfish, false),
 			cut("recovery-leader-lease", result.FenceLease, true),
-			{Name: "storage-local-integrity-migration", Kind: result.Migration, Storage: "local", Load: result.Scattered, Runs: 1},
+			{
+				Name: "storage-local-integrity-migration", Kind: result.Migration, Storage: "local",
+				Load: result.Scattered, Runs: 1,
+			},
 		},
 	}
 	out, err := run(ctx, o)
@@ -76,7 +83,8 @@ func Demo(ctx context.Context, o study.Options) error {
 	}
 	printTable(o.Progress, r)
 	dir, _ := filepath.Abs(o.Out) // the run has resolved it before
-	fmt.Fprintf(o.Progress, "\nreport   %s\nsummary  %s\n\n", filepath.Join(dir, "report.html"), filepath.Join(dir, "summary.json"))
+	fmt.Fprintf(o.Progress, "\nreport   %s\nsummary  %s\n\n",
+		filepath.Join(dir, "report.html"), filepath.Join(dir, "summary.json"))
 	if !r.Passed() {
 		return ErrVerdict
 	}

@@ -18,7 +18,8 @@ func TestTheFenceReasonIsTheOneThatAManagerLoggedLast(t *testing.T) {
 	byLease := observer.MayTake("n3", time.Minute).Reason
 	entry := func(second int64, node, reason string) string {
 		var b strings.Builder
-		r := slog.NewRecord(time.Unix(second, 0), slog.LevelWarn, "ha: "+ha.FenceNode{Node: node, Reason: reason}.Why(), 0)
+		r := slog.NewRecord(time.Unix(second, 0), slog.LevelWarn, "ha: "+ha.FenceNode{Node: node, Reason: reason}.Why(),
+			0)
 		r.Add("revision", 7)
 		if err := slog.NewTextHandler(&b, nil).Handle(t.Context(), r); err != nil {
 			t.Fatal(err)

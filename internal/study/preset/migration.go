@@ -92,7 +92,8 @@ func benchRows(s *result.Study) (rows []BenchRow) {
 		case e.Kind == result.Stress:
 			rows = append(rows, judgeBackAndForth(e)...)
 		case e.Status() == result.Done:
-			rows = append(rows, judgeDrain(median(result.TotalMS), median(result.SingleMS), median(result.DowntimeMS))...)
+			rows = append(rows,
+				judgeDrain(median(result.TotalMS), median(result.SingleMS), median(result.DowntimeMS))...)
 		}
 	}
 	return rows
@@ -108,7 +109,8 @@ type BenchResult struct {
 // Passed reports whether something was measured, no target was missed and no step failed. An inconclusive ratio does
 // not count as a miss.
 func (r BenchResult) Passed() bool {
-	return len(r.Rows) > 0 && len(r.Failures) == 0 && !slices.ContainsFunc(r.Rows, func(r BenchRow) bool { return !r.Pass })
+	return len(r.Rows) > 0 && len(r.Failures) == 0 &&
+		!slices.ContainsFunc(r.Rows, func(r BenchRow) bool { return !r.Pass })
 }
 
 // BenchRow is one measured value with its target.
@@ -135,7 +137,10 @@ type BenchRow struct {
 
 // compareRuns compares a metric with bare QMP. The row fails if the interval lies above the target, or a trial failed.
 func compareRuns(e *result.Experiment, what, metric, plain, tuned string) BenchRow {
-	r := BenchRow{Workload: workloadOf(e), What: what, Unit: "ms", Target: fmt.Sprintf("≤ %g × with equal priority", result.BaselineRatio)}
+	r := BenchRow{
+		Workload: workloadOf(e), What: what, Unit: "ms",
+		Target: fmt.Sprintf("≤ %g × with equal priority", result.BaselineRatio),
+	}
 	of := func(metric string) (median *float64, runs []int64) {
 		for _, v := range e.Values(metric) {
 			runs = append(runs, int64(v))
@@ -164,16 +169,24 @@ func judgeBackAndForth(e *result.Experiment) []BenchRow {
 		before, after = memory[warmupMigrations-1], memory[len(memory)-1]
 	}
 	rows := []BenchRow{
-		{Workload: workload, What: "moves that failed", Sauh: number(float64(failed)), Target: "0", Pass: e.Status() == result.Done},
-		{Workload: workload, What: "acknowledged records missing or wrong", Sauh: number(lost), Target: "0", Pass: lost == 0 && checks.N > 0},
+		{
+			Workload: workload, What: "moves that failed", Sauh: number(float64(failed)), Target: "0",
+			Pass: e.Status() == result.Done,
+		},
+		{
+			Workload: workload, What: "acknowledged records missing or wrong", Sauh: number(lost), Target: "0",
+			Pass: lost == 0 && checks.N > 0,
+		},
 		{
 			Workload: workload, What: "memory of all agents", Unit: "MiB", Sauh: number(math.Floor(after)),
-			Target: fmt.Sprintf("%.0f MiB after %d migrations, no growth", before, warmupMigrations), Pass: before > 0 && after <= growth*before,
+			Target: fmt.Sprintf("%.0f MiB after %d migrations, no growth", before, warmupMigrations),
+			Pass:   before > 0 && after <= growth*before,
 		},
 	}
 	if gaps := e.Stats(result.DowntimeMS); gaps.N > 0 {
 		rows = append(rows, BenchRow{
-			Workload: workload, What: "longest gap", Unit: "ms", Sauh: &gaps.Max, Target: "< 1000 ms", Pass: gaps.Max < result.DowntimeLimitMS,
+			Workload: workload, What: "longest gap", Unit: "ms", Sauh: &gaps.Max, Target: "< 1000 ms",
+			Pass: gaps.Max < result.DowntimeLimitMS,
 		})
 	}
 	return rows
@@ -183,7 +196,14 @@ func judgeBackAndForth(e *result.Experiment) []BenchRow {
 func judgeDrain(took, single, gap time.Duration) []BenchRow {
 	workload := fmt.Sprintf("drain of %d guests", drained)
 	return []BenchRow{
-		{Workload: workload, What: "total time", Unit: "ms", Sauh: ms(took), Target: fmt.Sprintf("≤ %d ms, the sum of the individual migrations", single.Milliseconds()), Pass: took <= single},
-		{Workload: workload, What: "longest gap", Unit: "ms", Sauh: ms(gap), Target: "< 1000 ms", Pass: gap < longestGap},
+		{
+			Workload: workload, What: "total time", Unit: "ms", Sauh: ms(took),
+			Target: fmt.Sprintf("≤ %d ms, the sum of the individual migrations", single.Milliseconds()),
+			Pass:   took <= single,
+		},
+		{
+			Workload: workload, What: "longest gap", Unit: "ms", Sauh: ms(gap), Target: "< 1000 ms",
+			Pass: gap < longestGap,
+		},
 	}
 }

@@ -30,12 +30,15 @@ func TestDrainMustBeatSerialMigrationsWithDowntimeBelowASecond(t *testing.T) {
 }
 
 func TestTheBenchmarksTargetAppliesToTheBaselineWithEqualPriority(t *testing.T) {
-	e := &result.Experiment{Name: "migration-idle", Kind: result.Migration, Runs: 1, Trials: []result.Trial{{Values: map[string]float64{
-		result.DowntimeMS: 110, result.QMPDowntimeMS: 50, result.TunedDowntimeMS: 100,
-		result.TotalMS: 120, result.QMPTotalMS: 240, result.TunedTotalMS: 100,
-	}}}}
+	e := &result.Experiment{
+		Name: "migration-idle", Kind: result.Migration, Runs: 1, Trials: []result.Trial{{Values: map[string]float64{
+			result.DowntimeMS: 110, result.QMPDowntimeMS: 50, result.TunedDowntimeMS: 100,
+			result.TotalMS: 120, result.QMPTotalMS: 240, result.TunedTotalMS: 100,
+		}}},
+	}
 	rows := benchRows(&result.Study{Experiments: []*result.Experiment{e}})
-	const want = `{"workload":"idle","what":"longest gap","unit":"ms","sauh":110,"hand":50,"ratio":2.2,"target":"≤ 1.1 × with equal priority",` +
+	const want = `{"workload":"idle","what":"longest gap","unit":"ms","sauh":110,"hand":50,"ratio":2.2,"target":"≤ ` +
+		`1.1 × with equal priority",` +
 		`"pass":true,"sauh_runs":[110],"hand_runs":[50],"tuned":100,"tuned_ratio":1.1,"tuned_runs":[100],` +
 		`"paired":{"pairs":1,"median":1.1,"min":1.1,"max":1.1,"low":null,"high":null,"outcome":"inconclusive"}}`
 	if got := string(testutil.Value(json.Marshal(rows[0]))(t)); got != want || rows[1].Paired.Median != 1.2 {

@@ -26,19 +26,22 @@ func comparedStorages() []compared {
 	return []compared{
 		{"local", journal.Storage{
 			Name: "local", Type: "dir",
-			GoodFor: "Guests that can be down for as long as their node is. They access the disk directly. Migration to " +
-				"another node copies the whole disk.",
-			Notes: map[string]string{"copy_s": "no replica", "failover_s": "only when the node returns", "lost": "everything"},
+			GoodFor: "Guests that can be down for as long as their node is. They access the disk directly. " +
+				"Migration to another node copies the whole disk.",
+			Notes: map[string]string{
+				"copy_s": "no replica", "failover_s": "only when the node returns", "lost": "everything",
+			},
 		}, ""},
 		{"zfs", journal.Storage{
 			Name: "ZFS", Type: "zfspool",
 			GoodFor: "Instant local snapshots and scheduled replication to other nodes. After a node failure, guests " +
-				"restart from the latest replica, and writes since the last sync are lost. This benchmark syncs every 10 s.",
+				"restart from the latest replica, and writes since the last sync are lost. This benchmark syncs " +
+				"every 10 s.",
 		}, result.FenceLease},
 		{"nfs", journal.Storage{
 			Name: "NFS", Type: "nfs",
-			GoodFor: "Three nodes and a NAS, when Ceph would be excessive. Guests restart on another node after a node " +
-				"failure, but all of them stall while the server is unavailable.",
+			GoodFor: "Three nodes and a NAS, when Ceph would be excessive. Guests restart on another node after a " +
+				"node failure, but all of them stall while the server is unavailable.",
 			Notes: map[string]string{"copy_s": "on the server"},
 		}, result.FenceLease},
 		{"ceph", journal.Storage{
@@ -66,10 +69,14 @@ func BenchStorage(ctx context.Context, o study.Options) (r journal.Comparison, e
 			return r, model.Invalidf("only", "unknown storage %q: use %s", name, strings.Join(StorageNames(), ", "))
 		}
 	}
-	all := slices.DeleteFunc(comparedStorages(), func(c compared) bool { return len(o.Only) > 0 && !slices.Contains(o.Only, c.name) })
+	all := slices.DeleteFunc(comparedStorages(), func(c compared) bool {
+		return len(o.Only) > 0 && !slices.Contains(o.Only, c.name)
+	})
 	loads := []float64{journal.LoadAverage()} // before each trial
 	o.MemoryMiB = demoMemoryMiB
-	o.Preset = &study.Preset{Name: "bench storage", AfterTrial: func(*journal.Run, []string) { loads = append(loads, journal.LoadAverage()) }}
+	o.Preset = &study.Preset{Name: "bench storage", AfterTrial: func(*journal.Run, []string) {
+		loads = append(loads, journal.LoadAverage())
+	}}
 	for _, c := range all {
 		o.Storages = append(o.Storages, c.name)
 		add := func(name string, s result.Spec) {
@@ -86,7 +93,9 @@ func BenchStorage(ctx context.Context, o study.Options) (r journal.Comparison, e
 	if err != nil {
 		return r, err
 	}
-	r = journal.Comparison{Begin: out.Journal.Begin, Length: out.Journal.Length, Host: out.Journal.Host, Failures: out.Journal.Failures}
+	r = journal.Comparison{
+		Begin: out.Journal.Begin, Length: out.Journal.Length, Host: out.Journal.Host, Failures: out.Journal.Failures,
+	}
 	for _, c := range all {
 		on := out.Study.Select(func(e *result.Experiment) bool { return e.Storage == c.name })
 		c.Load, c.Figures = loads[0], storageFigures(on)
@@ -104,7 +113,9 @@ func BenchStorage(ctx context.Context, o study.Options) (r journal.Comparison, e
 
 // storageFigures takes the largest value of each measure.
 func storageFigures(experiments []*result.Experiment) map[string]float64 {
-	renamed := map[string]string{"move_gap_ms": result.DowntimeMS, "move_s": result.TotalMS, "failover_s": result.RecoveryS}
+	renamed := map[string]string{
+		"move_gap_ms": result.DowntimeMS, "move_s": result.TotalMS, "failover_s": result.RecoveryS,
+	}
 	figures := map[string]float64{}
 	for _, m := range journal.StorageMeasures() {
 		stats := result.Observed(cmp.Or(renamed[m.Key], m.Key), experiments...)

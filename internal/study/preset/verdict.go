@@ -38,7 +38,8 @@ func judge(r *journal.Run) []journal.Parameter {
 func parameter(name, target, what, unit string, measured *float64, checks ...journal.Check) journal.Parameter {
 	failed := func(c journal.Check) bool { return !c.Pass }
 	return journal.Parameter{
-		Name: name, Target: target, What: what, Unit: unit, Measured: measured, Checks: checks, Pass: !slices.ContainsFunc(checks, failed),
+		Name: name, Target: target, What: what, Unit: unit, Measured: measured, Checks: checks,
+		Pass: !slices.ContainsFunc(checks, failed),
 	}
 }
 
@@ -259,7 +260,8 @@ func checkIntegrity(checks []journal.IntegrityCheck) journal.Check {
 	acknowledged, lost, corrupt, completed := 0, 0, 0, 0
 	for _, i := range checks {
 		if i.Err == "" && i.Acknowledged > 0 {
-			acknowledged, lost, corrupt, completed = acknowledged+i.Acknowledged, lost+i.Lost, corrupt+i.Corrupt, completed+1
+			acknowledged, lost, corrupt, completed = acknowledged+i.Acknowledged, lost+i.Lost, corrupt+i.Corrupt,
+				completed+1
 		}
 	}
 	expected := max(len(checks), expectedFail+1)

@@ -32,7 +32,9 @@ func pairs(sauh, bare []int) []journal.Migration {
 func sixTimes(ms int) []int { return []int{ms, ms, ms, ms, ms, ms} }
 
 func transfers(ok bool) []journal.Transfer {
-	return []journal.Transfer{{Kind: "stream", Guest: migratingName, OK: true}, {Kind: "download", Guest: migratingName, OK: ok}}
+	return []journal.Transfer{
+		{Kind: "stream", Guest: migratingName, OK: true}, {Kind: "download", Guest: migratingName, OK: ok},
+	}
 }
 
 func failovers(worker, leader [2]float64) []journal.Failover {
@@ -52,7 +54,11 @@ func goodRun() *journal.Run {
 		Failovers:       failovers([2]float64{10.4, 13}, [2]float64{10.9, 14}),
 		LocalMigrations: []journal.MigrationResult{{End: 1, Gap: milli(300)}},
 		Integrity:       []journal.IntegrityCheck{{Acknowledged: 9}, {Acknowledged: 9}, {Acknowledged: 9}},
-		Ledger:          []journal.LedgerCheck{{Guest: migratingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 20}},
+		Ledger: []journal.LedgerCheck{
+			{Guest: migratingName, Acknowledged: 10},
+			{Guest: failingName, Acknowledged: 10},
+			{Guest: failingName, Acknowledged: 20},
+		},
 	}
 }
 
@@ -70,13 +76,17 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		change func(*journal.Run)
 		missed []string
 	}{
-		"a good run":          {func(*journal.Run) {}, nil},
-		"one poll unquorate":  {func(r *journal.Run) { r.Polls = append(r.Polls, journal.Poll{}) }, []string{"cluster stability"}},
+		"a good run": {func(*journal.Run) {}, nil},
+		"one poll unquorate": {func(r *journal.Run) {
+			r.Polls = append(r.Polls, journal.Poll{})
+		}, []string{"cluster stability"}},
 		"no polls":            {func(r *journal.Run) { r.Polls = nil }, []string{"cluster stability"}},
 		"polls only in fault": {func(r *journal.Run) { r.Polls = r.Polls[1:] }, []string{"cluster stability"}},
 
-		"a slow emulator":   {func(r *journal.Run) { r.Migrations = pairs(sixTimes(900), sixTimes(900)) }, nil},
-		"a setup migration": {func(r *journal.Run) { r.SetupMigrations = []journal.MigrationResult{{End: 1, Gap: milli(999)}} }, nil},
+		"a slow emulator": {func(r *journal.Run) { r.Migrations = pairs(sixTimes(900), sixTimes(900)) }, nil},
+		"a setup migration": {func(r *journal.Run) {
+			r.SetupMigrations = []journal.MigrationResult{{End: 1, Gap: milli(999)}}
+		}, nil},
 		"a slow setup migration": {func(r *journal.Run) {
 			r.SetupMigrations = []journal.MigrationResult{{End: 1, Gap: time.Second}}
 		}, []string{"live migration"}},
@@ -86,17 +96,31 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		"a setup migration in place of the sixth": {func(r *journal.Run) {
 			r.Migrations, r.SetupMigrations = r.Migrations[1:], []journal.MigrationResult{r.Migrations[0].Sauh}
 		}, []string{"live migration"}},
-		"a broken stream":                  {func(r *journal.Run) { r.Transfers[0].OK = false }, []string{"live migration"}},
-		"one long gap below a second":      {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = milli(999) }, nil},
-		"one gap of a second":              {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = time.Second }, []string{"live migration"}},
-		"more than 1.5 times the baseline": {func(r *journal.Run) { r.Migrations = pairs(sixTimes(160), sixTimes(100)) }, nil},
-		"a long gap in the baseline":       {func(r *journal.Run) { r.Migrations[0].Bare.Gap = time.Minute }, nil},
-		"a failed migration":               {func(r *journal.Run) { r.Migrations[0].Sauh.Err = "x" }, []string{"live migration"}},
-		"only five migrations":             {func(r *journal.Run) { r.Migrations = r.Migrations[1:] }, []string{"live migration"}},
-		"no baseline migrations":           {func(r *journal.Run) { r.Migrations = pairs(sixTimes(150), nil) }, nil},
-		"no migrations":                    {func(r *journal.Run) { r.Migrations = nil }, []string{"live migration"}},
-		"a download with another hash":     {func(r *journal.Run) { r.Transfers = transfers(false) }, []string{"live migration"}},
-		"no downloads":                     {func(r *journal.Run) { r.Transfers = r.Transfers[:1] }, []string{"live migration"}},
+		"a broken stream": {func(r *journal.Run) {
+			r.Transfers[0].OK = false
+		}, []string{"live migration"}},
+		"one long gap below a second": {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = milli(999) }, nil},
+		"one gap of a second": {func(r *journal.Run) {
+			r.Migrations[3].Sauh.Gap = time.Second
+		}, []string{"live migration"}},
+		"more than 1.5 times the baseline": {func(r *journal.Run) {
+			r.Migrations = pairs(sixTimes(160), sixTimes(100))
+		}, nil},
+		"a long gap in the baseline": {func(r *journal.Run) { r.Migrations[0].Bare.Gap = time.Minute }, nil},
+		"a failed migration": {func(r *journal.Run) {
+			r.Migrations[0].Sauh.Err = "x"
+		}, []string{"live migration"}},
+		"only five migrations": {func(r *journal.Run) {
+			r.Migrations = r.Migrations[1:]
+		}, []string{"live migration"}},
+		"no baseline migrations": {func(r *journal.Run) { r.Migrations = pairs(sixTimes(150), nil) }, nil},
+		"no migrations":          {func(r *journal.Run) { r.Migrations = nil }, []string{"live migration"}},
+		"a download with another hash": {func(r *journal.Run) {
+			r.Transfers = transfers(false)
+		}, []string{"live migration"}},
+		"no downloads": {func(r *journal.Run) {
+			r.Transfers = r.Transfers[:1]
+		}, []string{"live migration"}},
 		"a broken stream in the baseline": {func(r *journal.Run) {
 			r.Transfers = append(r.Transfers, journal.Transfer{Kind: "stream", Guest: "guest 102"})
 		}, nil},
@@ -116,19 +140,27 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		"a ledger that cannot be read": {func(r *journal.Run) { r.Ledger[1].Err = "x" }, []string{"data integrity"}},
 		"one failover not verified":    {func(r *journal.Run) { r.Ledger = r.Ledger[:2] }, []string{"data integrity"}},
 		"no ledger":                    {func(r *journal.Run) { r.Ledger = nil }, []string{"data integrity"}},
-		"nothing acknowledged":         {func(r *journal.Run) { clearAcknowledged(r.Ledger) }, []string{"data integrity"}},
+		"nothing acknowledged": {func(r *journal.Run) {
+			clearAcknowledged(r.Ledger)
+		}, []string{"data integrity"}},
 
-		"no local disk":          {func(r *journal.Run) { r.LocalMigrations = nil }, []string{"live migration"}},
-		"a slow local disk":      {func(r *journal.Run) { r.LocalMigrations[0].Gap = time.Second }, []string{"live migration"}},
+		"no local disk": {func(r *journal.Run) { r.LocalMigrations = nil }, []string{"live migration"}},
+		"a slow local disk": {func(r *journal.Run) {
+			r.LocalMigrations[0].Gap = time.Second
+		}, []string{"live migration"}},
 		"a scattered write lost": {func(r *journal.Run) { r.Integrity[1].Lost = 1 }, []string{"data integrity"}},
 		"a corrupt block":        {func(r *journal.Run) { r.Integrity[0].Corrupt = 1 }, []string{"data integrity"}},
 		"an unreadable disk":     {func(r *journal.Run) { r.Integrity[0].Err = "x" }, []string{"data integrity"}},
-		"no scattered write":     {func(r *journal.Run) { r.Integrity[0].Acknowledged = 0 }, []string{"data integrity"}},
-		"a disk not checked":     {func(r *journal.Run) { r.Integrity = r.Integrity[1:] }, []string{"data integrity"}},
+		"no scattered write": {func(r *journal.Run) {
+			r.Integrity[0].Acknowledged = 0
+		}, []string{"data integrity"}},
+		"a disk not checked": {func(r *journal.Run) { r.Integrity = r.Integrity[1:] }, []string{"data integrity"}},
 	} {
 		r := goodRun()
 		tt.change(r)
-		want := map[string]bool{"cluster stability": true, "live migration": true, "failover": true, "data integrity": true}
+		want := map[string]bool{
+			"cluster stability": true, "live migration": true, "failover": true, "data integrity": true,
+		}
 		for _, m := range tt.missed {
 			want[m] = false
 		}

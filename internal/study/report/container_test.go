@@ -18,7 +18,9 @@ func withContainers(t *testing.T) *result.Study {
 	type values = map[string]float64
 	migration, schedule := s.Find("migration-stress").Spec, s.Find("recovery-availability")
 	migration.Kind = result.Migration
-	add("migration", migration, result.Trial{Values: values{result.RestartDowntimeMS: 1500, result.TotalMS: 2000, result.Acknowledged: 50}})
+	add("migration", migration, result.Trial{
+		Values: values{result.RestartDowntimeMS: 1500, result.TotalMS: 2000, result.Acknowledged: 50},
+	})
 	add("storage-zfs-recovery", s.Find("storage-zfs-recovery").Spec, result.Trial{
 		Values: values{result.RecoveryS: 4, result.Acknowledged: 100, result.Lost: 30},
 	})
@@ -29,7 +31,9 @@ func withContainers(t *testing.T) *result.Study {
 	add("start", result.Spec{Kind: result.Start, Baseline: true, Storage: "dir"}, result.Trial{
 		Values: values{result.StartMS: 700, result.Bare(result.StartMS): 100},
 	})
-	add("memory", result.Spec{Kind: result.Overhead, Storage: "dir"}, result.Trial{Values: values{result.OverheadMiB: 10}})
+	add("memory", result.Spec{Kind: result.Overhead, Storage: "dir"}, result.Trial{
+		Values: values{result.OverheadMiB: 10},
+	})
 	return s
 }
 
@@ -54,7 +58,8 @@ func TestContainersChangeNoAnswerOnVMs(t *testing.T) {
 }
 
 func TestTheVerdictSaysThatItsDowntimeLeavesContainersOut(t *testing.T) {
-	const want = "the 1 s criterion for live migration does not apply to it; in 1 migration, it was down for up to 1,500 ms"
+	const want = "the 1 s criterion for live migration does not apply to it; in 1 migration, it was down for up to " +
+		"1,500 ms"
 	if caption := newDocument(withContainers(t)).sections[0].blocks[0].text; !strings.Contains(caption, want) {
 		t.Errorf("got %q", caption)
 	}

@@ -35,7 +35,8 @@ func (c converter) run(ctx context.Context, input []byte, program string, args .
 	cmd.Dir, cmd.Stdin, cmd.Stderr = c.dir, bytes.NewReader(input), &stderr
 	out, err := cmd.Output()
 	var exit *exec.ExitError
-	if errors.Is(ctx.Err(), context.Canceled) || errors.As(err, &exit) && exit.Sys().(syscall.WaitStatus).Signal() == syscall.SIGINT {
+	if errors.Is(ctx.Err(), context.Canceled) || errors.As(err, &exit) &&
+		exit.Sys().(syscall.WaitStatus).Signal() == syscall.SIGINT {
 		return nil, errors.New("interrupted: run `sauh study report` on the directory")
 	} else if err != nil {
 		return nil, fmt.Errorf("%s: %w: %s", program, err, bytes.TrimSpace(stderr.Bytes()))
@@ -68,7 +69,8 @@ func (c converter) office(ctx context.Context) error {
 		source       []byte
 		edits        []edit
 	}{{"report.docx", "docx", c.html(false), wordStyle()}, {"slides.pptx", "pptx", c.slides(), slideStyle()}} {
-		data, err := c.run(ctx, doc.source, "pandoc", "--from=html", "--to="+doc.format, "--output=-", "--slide-level=1")
+		data, err := c.run(ctx, doc.source, "pandoc", "--from=html", "--to="+doc.format,
+			"--output=-", "--slide-level=1")
 		if err == nil {
 			data, err = restyle(data, doc.edits)
 		}
@@ -96,7 +98,10 @@ func wordStyle() []edit {
 			"word/styles.xml", `(?s)(<w:style [^>]*w:styleId="Table".*?<w:tblInd [^>]*>)`,
 			`$1<w:tblBorders><w:bottom` + line + `<w:insideH` + line + `</w:tblBorders>`,
 		},
-		{"word/styles.xml", `(?s)(<w:style [^>]*w:styleId="Compact".*?</w:pPr>)`, `$1<w:rPr><w:sz w:val="18"/></w:rPr>`},
+		{
+			"word/styles.xml", `(?s)(<w:style [^>]*w:styleId="Compact".*?</w:pPr>)`,
+			`$1<w:rPr><w:sz w:val="18"/></w:rPr>`,
+		},
 		{"word/styles.xml", `(?s)(<w:rPrDefault>.*?<w:sz w:val=)"24"`, `$1"20"`},
 		{"word/styles.xml", `(?s)(w:styleId="Subtitle".*?<w:sz w:val=)"\d+"`, `$1"22"`},
 		{"word/styles.xml", `(?s)(w:styleId="Caption".*?<w:spacing w:before=)"0"`, `$1"160"`},
@@ -113,7 +118,10 @@ func slideStyle() []edit {
 		arial("ppt/theme/"),
 		{"ppt/slideMasters/", `sz="2400"`, `sz="1600"`},
 		{"ppt/slides/slide", `(?s)(<a:tc>.*?<a:rPr)`, `$1 sz="1300"`},
-		{"ppt/slides/slide", `(<a:rPr sz="1300") ?/>(<a:t>` + missedMark + `)`, `$1 b="1"><a:solidFill><a:srgbClr val="` + red[1:] + `"/></a:solidFill></a:rPr>$2`},
+		{
+			"ppt/slides/slide", `(<a:rPr sz="1300") ?/>(<a:t>` + missedMark + `)`,
+			`$1 b="1"><a:solidFill><a:srgbClr val="` + red[1:] + `"/></a:solidFill></a:rPr>$2`,
+		},
 	}
 }
 

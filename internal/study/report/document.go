@@ -89,14 +89,17 @@ func newDocument(s *result.Study) *document {
 		}
 		sec := q.build(all)
 		if len(sec.answer) == 0 {
-			sec.addAnswer(d.t("This run has no measurement that answers the question.", "Studi ini tidak memiliki pengukuran yang menjawab pertanyaan tersebut."))
+			sec.addAnswer(d.t("This run has no measurement that answers the question.",
+				"Studi ini tidak memiliki pengukuran yang menjawab pertanyaan tersebut."))
 		}
 		if gaps := d.gaps(all); gaps != "" {
 			sec.addAnswer(gaps)
 		}
 		questions = append(questions, sec)
 	}
-	d.sections = slices.Concat([]section{d.summary(questions), d.method()}, questions, []section{d.threats(), d.appendix()})
+	d.sections = slices.Concat([]section{d.summary(questions), d.method()}, questions, []section{
+		d.threats(), d.appendix(),
+	})
 	return d
 }
 
@@ -151,14 +154,18 @@ func (d *document) storageName(name string) string {
 const metMark, missedMark = "✓", "✗"
 
 func (d *document) mark(o result.Outcome) string {
-	return map[result.Outcome]string{result.Met: metMark + " ", result.Missed: missedMark + " ", result.Inconclusive: "? "}[o]
+	return map[result.Outcome]string{
+		result.Met: metMark + " ", result.Missed: missedMark + " ", result.Inconclusive: "? ",
+	}[o]
 }
 
 func (d *document) summary(questions []section) section {
 	sec := section{title: d.t("Summary", "Ringkasan")}
 	rows := [][]string{{
-		d.t("Storage", "Penyimpanan"), d.t("Quorum 100\u00a0%%", "Kuorum 100\u00a0%%"), d.t("Downtime <\u00a01\u00a0s", "Waktu henti <\u00a01\u00a0s"),
-		d.t("Recovery <\u00a02\u00a0min", "Pemulihan <\u00a02\u00a0menit"), d.t("No data lost", "Tanpa kehilangan data"), d.t("Verdict", "Kesimpulan"),
+		d.t("Storage", "Penyimpanan"), d.t("Quorum 100\u00a0%%", "Kuorum 100\u00a0%%"),
+		d.t("Downtime <\u00a01\u00a0s", "Waktu henti <\u00a01\u00a0s"),
+		d.t("Recovery <\u00a02\u00a0min", "Pemulihan <\u00a02\u00a0menit"),
+		d.t("No data lost", "Tanpa kehilangan data"), d.t("Verdict", "Kesimpulan"),
 	}}
 	remark := ""
 	for _, v := range d.study.Verdicts() {
@@ -189,10 +196,10 @@ func (d *document) summary(questions []section) section {
 		remark += " " + d.restartRemark(restarts)
 	}
 	sec.table(d.t("Verdict on the four criteria", "Penilaian terhadap empat kriteria"), d.t(
-		"The four criteria for each storage: the share of polls with quorum in normal operation, the longest migration "+
-			"downtime, the slowest recovery, and the acknowledged writes that were lost.",
-		"Empat kriteria untuk setiap penyimpanan: persentase pemeriksaan dengan kuorum saat operasi normal, waktu henti "+
-			"migrasi terlama, pemulihan terlama, dan penulisan terkonfirmasi yang hilang.")+remark, rows)
+		"The four criteria for each storage: the share of polls with quorum in normal operation, "+
+			"the longest migration downtime, the slowest recovery, and the acknowledged writes that were lost.",
+		"Empat kriteria untuk setiap penyimpanan: persentase pemeriksaan dengan kuorum saat operasi normal, "+
+			"waktu henti migrasi terlama, pemulihan terlama, dan penulisan terkonfirmasi yang hilang.")+remark, rows)
 	items := d.lossRemarks()
 	for _, q := range questions {
 		items = append(items, q.title+" "+q.answer[0])
@@ -206,31 +213,44 @@ func (d *document) summary(questions []section) section {
 
 func (d *document) appendix() section {
 	sec := section{title: d.t("Appendix: experiments and data", "Lampiran: eksperimen dan data")}
-	rows := [][]string{{d.t("Experiment", "Eksperimen"), d.t("Storage", "Penyimpanan"), d.t("Successful trials", "Percobaan berhasil"), "Status"}}
+	rows := [][]string{
+		{
+			d.t("Experiment", "Eksperimen"), d.t("Storage", "Penyimpanan"),
+			d.t("Successful trials", "Percobaan berhasil"), "Status",
+		},
+	}
 	var reasons []string
 	for _, e := range d.study.Experiments {
 		status := d.status(e.Status())
 		if e.Status() == result.Failed {
 			status = missedMark + " " + status
 		}
-		rows = append(rows, []string{e.Name, d.storageName(e.Storage), d.t("%d of %d", "%d dari %d", len(e.Trials)-len(e.Errors()), e.Runs), status})
+		rows = append(rows, []string{
+			e.Name, d.storageName(e.Storage),
+			d.t("%d of %d", "%d dari %d", len(e.Trials)-len(e.Errors()), e.Runs), status,
+		})
 		for i, t := range e.Trials {
 			if t.Error != "" {
-				reasons = append(reasons, d.t("%s, trial %d, failed: %s", "%s, percobaan %d, gagal: %s", e.Name, i+1, t.Error))
+				reasons = append(reasons,
+					d.t("%s, trial %d, failed: %s", "%s, percobaan %d, gagal: %s", e.Name, i+1, t.Error))
 			}
 		}
 		if e.Skipped != "" {
 			reasons = append(reasons, d.t("%s was skipped: %s", "%s dilewati: %s", e.Name, e.Skipped))
 		}
 	}
-	sec.table("", d.t("All experiments, in the order in which they ran.", "Semua eksperimen, menurut urutan pelaksanaannya."), rows)
+	sec.table("", d.t("All experiments, in the order in which they ran.",
+		"Semua eksperimen, menurut urutan pelaksanaannya."), rows)
 	if reasons != nil {
-		sec.paragraph(d.t("The program gave these reasons:", "Program memberikan alasan berikut (dalam bahasa Inggris):"))
+		sec.paragraph(
+			d.t("The program gave these reasons:", "Program memberikan alasan berikut (dalam bahasa Inggris):"),
+		)
 		sec.blocks = append(sec.blocks, block{items: reasons})
 	}
 	sec.paragraph(d.t(
 		"The directory of this report also holds every trial (study.json), the records of the probes (probes) and the "+
 			"logs of the nodes (logs).",
-		"Direktori laporan ini juga memuat setiap percobaan (study.json), data mentah probe (probes), dan log setiap node (logs)."))
+		"Direktori laporan ini juga memuat setiap percobaan (study.json), data mentah probe (probes), "+
+			"dan log setiap node (logs)."))
 	return sec
 }

@@ -130,7 +130,9 @@ func (d *document) html(standalone bool) []byte {
 				p.WriteString("</div>\n")
 			case b.rows != nil:
 				tables++
-				p.WriteString(map[bool]string{true: `<div class="table short">`, false: `<div class="table">`}[len(b.rows) < 20])
+				p.WriteString(map[bool]string{
+					true: `<div class="table short">`, false: `<div class="table">`,
+				}[len(b.rows) < 20])
 				p.caption("Table Caption", d.t("Table %d. %s", "Tabel %d. %s", tables, b.text), standalone)
 				p.table(b.rows, !standalone)
 				p.WriteString("</div>\n")

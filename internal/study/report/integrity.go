@@ -22,7 +22,8 @@ func (d *document) lossRemarks() (all []string) {
 		if ledger.Outcome == result.Met && integrity.Outcome == result.NotMeasured {
 			unchecked = append(unchecked, d.storageName(v.Storage))
 		}
-		if ledger.Outcome == result.NotMeasured && integrity.Outcome == result.NotMeasured && integrity.Acknowledged > 0 {
+		if ledger.Outcome == result.NotMeasured && integrity.Outcome == result.NotMeasured &&
+			integrity.Acknowledged > 0 {
 			unrecovered = append(unrecovered, d.storageName(v.Storage))
 		}
 		if ledger.Corrupt+integrity.Corrupt > 0 {
@@ -39,7 +40,8 @@ func (d *document) lossRemarks() (all []string) {
 	if unchecked != nil {
 		all = append(all, d.t(
 			"%s: the ledger lost nothing, but the verdict also needs the integrity experiments (--only integrity).",
-			"%s: ledger tidak kehilangan data, tetapi penilaian juga memerlukan eksperimen integritas (--only integrity).",
+			"%s: ledger tidak kehilangan data, tetapi penilaian juga memerlukan eksperimen integritas (--only "+
+				"integrity).",
 			d.join(unchecked)))
 	}
 	return all
@@ -102,7 +104,8 @@ func (d *document) integrity(all []*result.Experiment) section {
 		"The acknowledged writes of the integrity workload. A disk that only lacks the last writes is as it was at an "+
 			"earlier instant. A corrupt disk is in a state that it never had.",
 		"Penulisan terkonfirmasi pada beban integritas. Disk yang hanya kehilangan penulisan terakhir sama dengan "+
-			"keadaannya pada suatu saat sebelumnya. Disk yang rusak berada dalam keadaan yang tidak pernah dimilikinya."), rows)
+			"keadaannya pada suatu saat sebelumnya. Disk yang rusak berada dalam keadaan yang tidak pernah "+
+			"dimilikinya."), rows)
 	sec.table("", d.t(
 		"The same by experiment; n counts the completed checks. The interruption is the longest downtime or recovery.",
 		"Rincian per eksperimen; n adalah jumlah pemeriksaan yang selesai. Jeda layanan adalah waktu henti atau "+
@@ -170,10 +173,10 @@ func (d *document) answerIntegrity(sec *section, all []*result.Experiment) {
 		sec.addAnswer(d.t("The run does not show it: a trial failed before its disk had been read back.",
 			"Studi ini tidak membuktikannya: ada percobaan yang gagal sebelum disknya dibaca kembali."))
 	case w.Outcome == result.Met:
-		sec.addAnswer(d.t("Yes, in the cases tested. In %s, none of %s acknowledged scattered writes was lost, and no block "+
-			"was corrupt.",
-			"Ya, untuk kasus yang diuji. Dalam %s, tidak satu pun dari %s penulisan tersebar yang terkonfirmasi hilang, dan "+
-				"tidak ada blok yang rusak.", checks, float64(w.Acknowledged)))
+		sec.addAnswer(d.t("Yes, in the cases tested. In %s, none of %s acknowledged scattered writes was lost, "+
+			"and no block was corrupt.",
+			"Ya, untuk kasus yang diuji. Dalam %s, tidak satu pun dari %s penulisan tersebar yang terkonfirmasi "+
+				"hilang, dan tidak ada blok yang rusak.", checks, float64(w.Acknowledged)))
 	}
 	if downtime := result.Observed(result.DowntimeMS, all...); downtime.N > 0 {
 		sec.addAnswer(d.t("In %s under this workload, the longest downtime was %s ms; the limit is 1 s.",

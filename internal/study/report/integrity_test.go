@@ -23,7 +23,8 @@ func TestReleasedResultsSayThatTheyHaveOnlyTheLedger(t *testing.T) {
 func TestReportDistinguishesLossFromCorruption(t *testing.T) {
 	checked := func(lost, corrupt float64) []result.Trial {
 		return []result.Trial{{Values: map[string]float64{
-			result.RecoveryS: 9, result.IntegrityAcknowledged: 80, result.IntegrityLost: lost, result.IntegrityCorrupt: corrupt,
+			result.RecoveryS: 9, result.IntegrityAcknowledged: 80, result.IntegrityLost: lost,
+			result.IntegrityCorrupt: corrupt,
 		}}}
 	}
 	cases := map[string][]result.Trial{
@@ -36,9 +37,11 @@ func TestReportDistinguishesLossFromCorruption(t *testing.T) {
 	for want, trials := range cases {
 		s := example(t)
 		s.BothWorkloads = true
-		s.Experiments = append(s.Experiments, &result.Experiment{Trials: trials,
-			Name: "storage-ceph-integrity-recovery", Kind: result.Recovery, Fault: result.PowerCut, Storage: "ceph",
-			Load: result.Scattered, Runs: 1})
+		s.Experiments = append(s.Experiments, &result.Experiment{
+			Trials: trials,
+			Name:   "storage-ceph-integrity-recovery", Kind: result.Recovery, Fault: result.PowerCut, Storage: "ceph",
+			Load: result.Scattered, Runs: 1,
+		})
 		text := mustBeSound(t, want, s)
 		for sentence := range cases {
 			if got := strings.Contains(text, sentence); got != (sentence == want) {

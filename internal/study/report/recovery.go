@@ -32,8 +32,10 @@ func (d *document) recoveryBar(label string, e *result.Experiment) bar {
 }
 
 func (d *document) recoveryChart(bars []bar) *canvas {
-	return d.barChart(bars, d.t("seconds from the fault until ping returns", "detik sejak gangguan hingga ping kembali"), result.RecoveryLimitS,
-		key{yellow, d.t("Detection", "Deteksi")}, key{orange, "Fencing"}, key{violet, d.t("Start of QEMU", "Start QEMU")}, key{grey, d.t("Guest boot", "Boot guest")})
+	return d.barChart(bars, d.t("seconds from the fault until ping returns",
+		"detik sejak gangguan hingga ping kembali"), result.RecoveryLimitS,
+		key{yellow, d.t("Detection", "Deteksi")}, key{orange, "Fencing"},
+		key{violet, d.t("Start of QEMU", "Start QEMU")}, key{grey, d.t("Guest boot", "Boot guest")})
 }
 
 // fencedBy lists the methods that succeeded.
@@ -61,13 +63,17 @@ func (d *document) recovery(all []*result.Experiment) section {
 		if len(measured(all, result.UptimePct)) > 0 && times.N > 1 {
 			count += d.t(", including the fault schedule", ", termasuk jadwal gangguan")
 		}
-		answer := d.t("In %s, the longest outage was %s s, %s.", "Dalam %s, gangguan layanan terlama adalah %s s, %s.", count, times.Max, against)
+		answer := d.t("In %s, the longest outage was %s s, %s.", "Dalam %s, gangguan layanan terlama adalah %s s, %s.",
+			count, times.Max, against)
 		if good := result.Pooled(result.RecoveryS, all...); good.N > 0 {
-			answer += " " + d.t("Ping returned after a median of %s s.", "Ping kembali dibalas setelah %s s (median).", good.Median)
+			answer += " " + d.t("Ping returned after a median of %s s.", "Ping kembali dibalas setelah %s s (median).",
+				good.Median)
 		}
 		sec.addAnswer(answer)
 	}
-	single := slices.DeleteFunc(measured(all, result.RecoveryS), func(e *result.Experiment) bool { return e.Kind != result.Recovery })
+	single := slices.DeleteFunc(measured(all, result.RecoveryS), func(e *result.Experiment) bool {
+		return e.Kind != result.Recovery
+	})
 	if len(single) > 0 {
 		d.recoveries(&sec, single)
 	}
@@ -84,7 +90,8 @@ func (d *document) recoveries(sec *section, all []*result.Experiment) {
 	})
 	var bars []bar
 	rows := [][]string{{
-		d.t("Fault and fence method", "Gangguan dan metode fence"), "n", d.t("Detection", "Deteksi"), "Fencing", "Start", "Boot",
+		d.t("Fault and fence method", "Gangguan dan metode fence"), "n", d.t("Detection", "Deteksi"), "Fencing",
+		"Start", "Boot",
 		"Total", d.t("Fenced by", "Di-fence oleh"), d.t("Lost writes", "Penulisan hilang"),
 	}}
 	own := func(e *result.Experiment) float64 {
@@ -110,14 +117,17 @@ func (d *document) recoveries(sec *section, all []*result.Experiment) {
 			"Waktu yang dibutuhkan Sauh hingga QEMU dimulai di node lain berkisar antara %s s (%s) dan %s s (%s).",
 			own(fast), lower(d.recoveryName(fast)), own(slow), lower(d.recoveryName(slow))))
 	}
-	sec.addAnswer(d.t("The guest's own boot took a median of %s s.", "Boot guest itu sendiri memakan waktu median %s s.", result.Observed(result.BootS, all...).Median))
+	sec.addAnswer(d.t("The guest's own boot took a median of %s s.",
+		"Boot guest itu sendiri memakan waktu median %s s.", result.Observed(result.BootS, all...).Median))
 	sec.paragraph(d.t(
-		"Before HA restarts a guest, it must be certain that the failed node can no longer write to the guest's disk. Without a "+
-			"fence device, it waits for the node's lease to expire. A BMC (Redfish, IPMI) or a Ceph blocklist entry gives that "+
-			"certainty sooner. A cable pull disconnects both networks; on a hung node, the processes stop while the power stays on.",
-		"Sebelum memulai ulang guest, HA harus yakin bahwa node yang gagal tidak dapat lagi menulis ke disk guest. Tanpa perangkat "+
-			"fence, HA menunggu lease node itu berakhir. BMC (Redfish, IPMI) atau blocklist Ceph memberikan kepastian itu lebih "+
-			"cepat. Kabel dicabut berarti kedua jaringan terputus; pada node macet, proses berhenti sementara daya tetap menyala."))
+		"Before HA restarts a guest, it must be certain that the failed node can no longer write to the guest's "+
+			"disk. Without a fence device, it waits for the node's lease to expire. A BMC (Redfish, "+
+			"IPMI) or a Ceph blocklist entry gives that certainty sooner. A cable pull disconnects both networks; "+
+			"on a hung node, the processes stop while the power stays on.",
+		"Sebelum memulai ulang guest, HA harus yakin bahwa node yang gagal tidak dapat lagi menulis ke disk guest. "+
+			"Tanpa perangkat fence, HA menunggu lease node itu berakhir. BMC (Redfish, IPMI) atau blocklist Ceph "+
+			"memberikan kepastian itu lebih cepat. Kabel dicabut berarti kedua jaringan terputus; pada node macet, "+
+			"proses berhenti sementara daya tetap menyala."))
 	sec.figure("recovery", d.t("Recovery by fault and fence method", "Pemulihan per gangguan dan metode fence"), d.t(
 		"The steps of the median recovery for each fault and fence method. The criterion is 120 s.",
 		"Tahapan pemulihan median untuk setiap gangguan dan metode fence. Kriterianya 120 s."), d.recoveryChart(bars))
@@ -148,12 +158,15 @@ func (d *document) availability(sec *section, e *result.Experiment) {
 	c, events := d.scheduleChart(t.Events, lane{"Guest", responds})
 	period := math.Round(responds[len(responds)-1][0])
 	sec.figure("availability", d.t("Availability under a fault schedule", "Ketersediaan pada jadwal gangguan"), d.t(
-		"Availability under this schedule: %s (fencing: %s). Each fault is repaired after the recovery. Pauses over 100 ms count as outages.",
-		"Ketersediaan pada jadwal berikut: %s (fencing: %s). Setiap gangguan diperbaiki setelah pemulihan. Jeda di atas 100 ms dihitung sebagai gangguan layanan.",
+		"Availability under this schedule: %s (fencing: %s). Each fault is repaired after the recovery. "+
+			"Pauses over 100 ms count as outages.",
+		"Ketersediaan pada jadwal berikut: %s (fencing: %s). Setiap gangguan diperbaiki setelah pemulihan. "+
+			"Jeda di atas 100 ms dihitung sebagai gangguan layanan.",
 		d.join(events), d.fencing(e.Fencing)), c)
 	sec.addAnswer(d.t("Over %s s with %s and one migration, the guest was available for %s of the time (n = %d).",
 		"Selama %s s dengan %s dan satu migrasi, guest tersedia %s dari seluruh waktu (n = %d).",
-		period, d.count(len(t.Events)-1, "node failure", "kegagalan node"), d.percent(e.Stats(result.UptimePct).Median, 1), e.Stats(result.UptimePct).N))
+		period, d.count(len(t.Events)-1, "node failure", "kegagalan node"),
+		d.percent(e.Stats(result.UptimePct).Median, 1), e.Stats(result.UptimePct).N))
 	const month = 30 * 24 * 3600
 	sec.addAnswer(d.t("By extrapolation, one such failure per month would leave an availability of %s.",
 		"Berdasarkan ekstrapolasi, satu kegagalan seperti itu per bulan menghasilkan ketersediaan %s.",

@@ -42,13 +42,18 @@ func TestTheAnswersFollowTheData(t *testing.T) {
 		return func(s *result.Study) { s.Find(name).Trials[0].Values[metric] = v }
 	}
 	for want, change := range map[string]func(*result.Study){
-		"No. The study saw up to 2 writers":              set("quorum-isolated", result.Writers, 2),
-		"1 changes without a majority":                   set("quorum-majority", result.MinorityWrites, 1),
-		"was 1,200 ms, which exceeds":                    set("migration-file", result.DowntimeMS, 1200),
-		"was 130 s, which exceeds":                       set("recovery-power-lease", result.RecoveryS, 130),
-		"NFS met all four criteria. ZFS and Ceph lost":   set("storage-ceph-recovery", result.Lost, 3),
-		"The run does not show it: 1 of 3 trials failed": func(s *result.Study) { s.Find("quorum-link").Trials[0].Error = "x" },
-		"Of 3 experiments, 1 skipped":                    func(s *result.Study) { e := s.Find("quorum-link"); e.Trials, e.Skipped = nil, "x" },
+		"No. The study saw up to 2 writers":            set("quorum-isolated", result.Writers, 2),
+		"1 changes without a majority":                 set("quorum-majority", result.MinorityWrites, 1),
+		"was 1,200 ms, which exceeds":                  set("migration-file", result.DowntimeMS, 1200),
+		"was 130 s, which exceeds":                     set("recovery-power-lease", result.RecoveryS, 130),
+		"NFS met all four criteria. ZFS and Ceph lost": set("storage-ceph-recovery", result.Lost, 3),
+		"The run does not show it: 1 of 3 trials failed": func(s *result.Study) {
+			s.Find("quorum-link").Trials[0].Error = "x"
+		},
+		"Of 3 experiments, 1 skipped": func(s *result.Study) {
+			e := s.Find("quorum-link")
+			e.Trials, e.Skipped = nil, "x"
+		},
 	} {
 		s := example(t)
 		if strings.Contains(answers(s), want) {
@@ -72,8 +77,10 @@ func withSynchronous(t *testing.T) *result.Study {
 			s.Experiments = append(s.Experiments, e)
 		}
 	}
-	s.Experiments = append(s.Experiments, &result.Experiment{Skipped: "x",
-		Name: "container-storage-zfs-sync-recovery", Kind: result.Recovery, Storage: storage.Name, Container: true})
+	s.Experiments = append(s.Experiments, &result.Experiment{
+		Skipped: "x",
+		Name:    "container-storage-zfs-sync-recovery", Kind: result.Recovery, Storage: storage.Name, Container: true,
+	})
 	return s
 }
 
@@ -122,7 +129,8 @@ func TestAnyPartOfAStudyHasAReport(t *testing.T) {
 	mustBeSound(t, "nothing", &result.Study{})
 	for _, e := range whole.Experiments {
 		for name, trials := range map[string][]result.Trial{
-			"alone": e.Trials, "not started": nil, "failed": {{Error: "x"}}, "without series": {{Values: e.Trials[0].Values}},
+			"alone": e.Trials, "not started": nil, "failed": {{Error: "x"}},
+			"without series": {{Values: e.Trials[0].Values}},
 		} {
 			s := *whole
 			s.Experiments = []*result.Experiment{{Spec: e.Spec, Trials: trials}}
@@ -138,7 +146,8 @@ const hostile = "<script>alert(1)</script>\"&\x00%d*x*"
 func hostileStudy(t *testing.T) *result.Study {
 	s := example(t)
 	env := &s.Environment
-	s.Settings.Cluster, s.Settings.Image, env.Cluster, env.Host.Name, env.FenceMethods = "uuid", hostile, hostile, hostile, []string{hostile}
+	s.Settings.Cluster, s.Settings.Image, env.Cluster, env.Host.Name, env.FenceMethods = "uuid", hostile, hostile,
+		hostile, []string{hostile}
 	env.Nodes[0].Name, env.Nodes[0].CPU, env.Storages[1].Options["pool"] = hostile, hostile, hostile
 	for _, e := range s.Select(func(e *result.Experiment) bool { return e.Storage == env.Storages[1].Name }) {
 		e.Storage = hostile
@@ -151,14 +160,17 @@ func hostileStudy(t *testing.T) *result.Study {
 
 func TestNamesStayText(t *testing.T) {
 	all := mustBeSound(t, "hostile names", hostileStudy(t))
-	if strings.Contains(all, "<script") || !strings.Contains(all, "&lt;script&gt;alert(1)&lt;/script&gt;&#34;&amp; %d*x*") {
+	if strings.Contains(all, "<script") ||
+		!strings.Contains(all, "&lt;script&gt;alert(1)&lt;/script&gt;&#34;&amp; %d*x*") {
 		t.Error("a name is not escaped, or is missing")
 	}
 }
 
 func TestNumbersFollowTheLanguage(t *testing.T) {
 	en, id := language{}, language{indonesian: true}
-	got := strings.Join([]string{en.number(1234.5), id.number(1234.5), en.number(1.234), id.number(12.34), id.tick(-0.5), en.percent(99.999, 2)}, " ")
+	got := strings.Join([]string{
+		en.number(1234.5), id.number(1234.5), en.number(1.234), id.number(12.34), id.tick(-0.5), en.percent(99.999, 2),
+	}, " ")
 	if want := "1,234 1.234 1.23 12,3 −0,5 99.99\u00a0%"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -185,7 +197,8 @@ func TestAFormatThatCannotBeUpdatedIsKeptAndNamed(t *testing.T) {
 	old := filepath.Join(t.TempDir(), "report.pdf")
 	testutil.Must(t, os.WriteFile(old, []byte("old"), 0o600))
 	w := testutil.Value(Write(t.Context(), filepath.Dir(old), example(t)))(t)
-	if !strings.HasPrefix(w.Missing[0], "report.pdf not updated, and may be outdated") || !strings.Contains(w.Missing[1], "not written") {
+	if !strings.HasPrefix(w.Missing[0], "report.pdf not updated, and may be outdated") ||
+		!strings.Contains(w.Missing[1], "not written") {
 		t.Errorf("got %q", w.Missing)
 	}
 	if data := testutil.Value(os.ReadFile(old))(t); string(data) != "old" {
@@ -238,7 +251,8 @@ func TestTheToolsWriteAllFormatsWithTheirCharts(t *testing.T) {
 				text += string(data)
 			}
 		}
-		if pictures != len(newDocument(s).figures()) || !strings.Contains(text, "&lt;script&gt;alert(1)") || !strings.Contains(text, "%d*x*") {
+		if pictures != len(newDocument(s).figures()) || !strings.Contains(text, "&lt;script&gt;alert(1)") ||
+			!strings.Contains(text, "%d*x*") {
 			t.Errorf("%s has %d pictures, or lacks the names", name, pictures)
 		}
 		if name == "slides.pptx" && !strings.Contains(text, red[1:]+`"/></a:solidFill></a:rPr><a:t>`+missedMark) {

@@ -57,13 +57,16 @@ func (l language) measures() []measure {
 
 func (d *document) storage(experiments []*result.Experiment) section {
 	sec := section{
-		title:      d.t("ZFS replication or Ceph, with NFS as the fallback?", "Replikasi ZFS atau Ceph, dengan NFS sebagai alternatif?"),
+		title: d.t("ZFS replication or Ceph, with NFS as the fallback?",
+			"Replikasi ZFS atau Ceph, dengan NFS sebagai alternatif?"),
 		slideTitle: d.t("Answer: the choice of storage", "Jawaban: pilihan penyimpanan"),
 	}
 	var all []compared
 	header := []string{d.t("Measurement", "Pengukuran"), "n"}
 	for _, s := range d.study.Environment.Storages {
-		own := slices.DeleteFunc(slices.Clone(experiments), func(e *result.Experiment) bool { return e.Storage != s.Name || len(e.Trials) == 0 })
+		own := slices.DeleteFunc(slices.Clone(experiments), func(e *result.Experiment) bool {
+			return e.Storage != s.Name || len(e.Trials) == 0
+		})
 		if len(own) > 0 {
 			all, header = append(all, compared{s, d.storageName(s.Name), own}), append(header, d.storageName(s.Name))
 		}
@@ -96,17 +99,20 @@ func (d *document) storage(experiments []*result.Experiment) section {
 		return sec
 	}
 	sec.paragraph(d.t(
-		"The same guest did the same work on each storage. For I/O, it wrote and read 64 MiB sequentially, and made 200 random "+
-			"writes and reads of 4 KiB; CPU time and traffic are those of this work, and reads can come from a cache. Recovery "+
-			"follows a power cut. With asynchronous replication, repeated power cuts are spread evenly over the "+
-			"10 s between two syncs.",
-		"Guest yang sama melakukan pekerjaan yang sama pada setiap penyimpanan. Untuk I/O, guest menulis dan membaca 64 MiB secara "+
-			"berurutan, serta melakukan 200 penulisan dan pembacaan acak 4 KiB; waktu CPU dan lalu lintas dihitung untuk pekerjaan "+
-			"ini, dan pembacaan dapat berasal dari cache. Pemulihan diukur setelah listrik padam. "+
-			"Pada replikasi asinkron, pemadaman berulang disebar merata dalam 10 s di antara dua sinkronisasi."))
+		"The same guest did the same work on each storage. For I/O, it wrote and read 64 MiB sequentially, "+
+			"and made 200 random writes and reads of 4 KiB; CPU time and traffic are those of this work, "+
+			"and reads can come from a cache. Recovery follows a power cut. With asynchronous replication, "+
+			"repeated power cuts are spread evenly over the 10 s between two syncs.",
+		"Guest yang sama melakukan pekerjaan yang sama pada setiap penyimpanan. Untuk I/O, guest menulis dan membaca "+
+			"64 MiB secara berurutan, serta melakukan 200 penulisan dan pembacaan acak 4 KiB; "+
+			"waktu CPU dan lalu lintas dihitung untuk pekerjaan ini, dan pembacaan dapat berasal dari cache. "+
+			"Pemulihan diukur setelah listrik padam. Pada replikasi asinkron, pemadaman berulang disebar merata "+
+			"dalam 10 s di antara dua sinkronisasi."))
 	sec.figure("storage", d.t("The storages compared", "Perbandingan penyimpanan"), d.t(
-		"The storages compared. Bars are medians, and dots are trials. Lower is better, except for throughput in MiB/s.",
-		"Perbandingan penyimpanan. Batang menunjukkan median dan titik menunjukkan percobaan. Makin kecil makin baik, kecuali throughput dalam MiB/s."), c)
+		"The storages compared. Bars are medians, and dots are trials. Lower is better, except for throughput "+
+			"in MiB/s.",
+		"Perbandingan penyimpanan. Batang menunjukkan median dan titik menunjukkan percobaan. "+
+			"Makin kecil makin baik, kecuali throughput dalam MiB/s."), c)
 	sec.table("", d.t("All measurements by storage.", "Semua pengukuran menurut penyimpanan."), rows)
 	return sec
 }
@@ -117,18 +123,22 @@ func (d *document) answerStorage(sec *section, all []compared) {
 	}
 	var met, lossy []string
 	for _, v := range d.study.Verdicts() {
-		if i := slices.IndexFunc(all, func(c compared) bool { return c.Name == v.Storage }); i >= 0 && v.Outcome == result.Met {
+		if i := slices.IndexFunc(all, func(c compared) bool {
+			return c.Name == v.Storage
+		}); i >= 0 && v.Outcome == result.Met {
 			met = append(met, all[i].label)
 		} else if i >= 0 && v.Loss().Outcome == result.Missed {
 			lossy = append(lossy, all[i].label)
 		}
 	}
-	answer := d.t("No storage was shown to meet all four criteria.", "Tidak ada penyimpanan yang terbukti memenuhi keempat kriteria.")
+	answer := d.t("No storage was shown to meet all four criteria.",
+		"Tidak ada penyimpanan yang terbukti memenuhi keempat kriteria.")
 	if met != nil {
 		answer = d.t("%s met all four criteria.", "%s memenuhi keempat kriteria.", d.join(met))
 	}
 	if lossy != nil {
-		answer += " " + d.t("%s lost acknowledged writes.", "%s kehilangan penulisan yang sudah terkonfirmasi.", d.join(lossy))
+		answer += " " + d.t("%s lost acknowledged writes.", "%s kehilangan penulisan yang sudah terkonfirmasi.",
+			d.join(lossy))
 	}
 	sec.addAnswer(answer)
 	if !d.study.BothWorkloads {
@@ -136,35 +146,43 @@ func (d *document) answerStorage(sec *section, all []compared) {
 	}
 	for _, c := range all {
 		others := d.study.Select(func(e *result.Experiment) bool {
-			onEach := slices.Contains(c.experiments, e) || strings.HasPrefix(e.Name, "container-storage-") || scatters(e)
+			onEach := slices.Contains(c.experiments, e) || strings.HasPrefix(e.Name, "container-storage-") ||
+				scatters(e)
 			return e.Storage == c.Name && len(e.Trials) > 0 && !onEach
 		})
 		if len(others) > 0 && !slices.Contains(met, c.label) {
 			sec.addAnswer(d.t("The verdict on %s includes %s that the other storages did not undergo.",
-				"Penilaian terhadap %s mencakup %s yang tidak dijalankan pada penyimpanan lain.", c.label, d.count(len(others), "experiment", "eksperimen")))
+				"Penilaian terhadap %s mencakup %s yang tidak dijalankan pada penyimpanan lain.",
+				c.label, d.count(len(others), "experiment", "eksperimen")))
 		}
 	}
 	for _, c := range all {
 		if lost := c.stats(result.Lost); c.Scheduled() && lost.Max > 0 {
-			sec.addAnswer(d.t("A failover on %s lost up to the last %s s of writes, so it suits only guests that can afford that.",
-				"Failover pada %s menyebabkan hilangnya data yang ditulis hingga %s s terakhir, sehingga hanya cocok untuk guest yang dapat menoleransinya.",
+			sec.addAnswer(d.t("A failover on %s lost up to the last %s s of writes, so it suits only guests that can "+
+				"afford that.",
+				"Failover pada %s menyebabkan hilangnya data yang ditulis hingga %s s terakhir, sehingga hanya cocok "+
+					"untuk guest yang dapat menoleransinya.",
 				c.label, c.stats(result.LostS).Max))
 		}
 	}
 	extremes := func(metric string) (low, high compared, ok bool) {
 		have := slices.DeleteFunc(slices.Clone(all), func(c compared) bool { return c.stats(metric).N == 0 })
-		slices.SortStableFunc(have, func(a, b compared) int { return cmp.Compare(a.stats(metric).Median, b.stats(metric).Median) })
+		slices.SortStableFunc(have, func(a, b compared) int {
+			return cmp.Compare(a.stats(metric).Median, b.stats(metric).Median)
+		})
 		if len(have) < 2 {
 			return low, high, false
 		}
 		return have[0], have[len(have)-1], true
 	}
 	if low, high, ok := extremes(result.SyncWriteMS); ok {
-		sec.addAnswer(d.t("A synchronous write was fastest on %s (%s ms) and slowest on %s (%s ms).", "Penulisan sinkron paling cepat pada %s (%s ms) dan paling lambat pada %s (%s ms).",
+		sec.addAnswer(d.t("A synchronous write was fastest on %s (%s ms) and slowest on %s (%s ms).",
+			"Penulisan sinkron paling cepat pada %s (%s ms) dan paling lambat pada %s (%s ms).",
 			low.label, low.stats(result.SyncWriteMS).Median, high.label, high.stats(result.SyncWriteMS).Median))
 	}
 	if low, high, ok := extremes(result.DaemonMiB); ok {
-		sec.addAnswer(d.t("The daemons needed from %s MiB of memory (%s) to %s MiB (%s).", "Daemon membutuhkan memori dari %s MiB (%s) hingga %s MiB (%s).",
+		sec.addAnswer(d.t("The daemons needed from %s MiB of memory (%s) to %s MiB (%s).",
+			"Daemon membutuhkan memori dari %s MiB (%s) hingga %s MiB (%s).",
 			low.stats(result.DaemonMiB).Median, low.label, high.stats(result.DaemonMiB).Median, high.label))
 	}
 	for _, c := range all {
@@ -177,11 +195,15 @@ func (d *document) answerStorage(sec *section, all []compared) {
 				"%s tidak kehilangan data dan tidak memerlukan penyimpanan bersama, tetapi hanya melindungi VM, dan "+
 					"failover otomatis hanya terjadi selama replikanya mutakhir.", c.label))
 		case c.Type == "rbd":
-			sec.addAnswer(d.t("%s lost no write and needs no separate server, so it is the first choice if the nodes can spare its memory.",
-				"%s tidak kehilangan data dan tidak memerlukan server terpisah, sehingga menjadi pilihan pertama jika memori node mencukupi.", c.label))
+			sec.addAnswer(d.t("%s lost no write and needs no separate server, so it is the first choice if the nodes "+
+				"can spare its memory.",
+				"%s tidak kehilangan data dan tidak memerlukan server terpisah, sehingga menjadi pilihan pertama "+
+					"jika memori node mencukupi.", c.label))
 		case c.Type == "nfs":
-			sec.addAnswer(d.t("%s works as a fallback, but all guests depend on its server, whose failure was not tested.",
-				"%s layak sebagai alternatif, tetapi semua guest bergantung pada servernya, yang kegagalannya tidak diuji.", c.label))
+			sec.addAnswer(d.t("%s works as a fallback, but all guests depend on its server, whose failure was not "+
+				"tested.",
+				"%s layak sebagai alternatif, tetapi semua guest bergantung pada servernya, "+
+					"yang kegagalannya tidak diuji.", c.label))
 		}
 	}
 }
@@ -195,20 +217,27 @@ func (d *document) ksm(all []*result.Experiment) section {
 		saved, guests := e.Stats(result.SavedMiB), e.Stats(result.GuestsMiB).Median
 		if !d.study.Lab() {
 			sec.addAnswer(d.t("KSM was saving %s MiB on all nodes, while running guests had %s MiB configured.",
-				"KSM menghemat %s MiB di semua node, sementara guest yang berjalan dikonfigurasi dengan %s MiB.", saved.Median, guests))
-			sec.addAnswer(d.t("Sauh starts KSM only when a node runs short of memory, which the study does not provoke.",
+				"KSM menghemat %s MiB di semua node, sementara guest yang berjalan dikonfigurasi dengan %s MiB.",
+				saved.Median, guests))
+			sec.addAnswer(d.t("Sauh starts KSM only when a node runs short of memory, which the study does not "+
+				"provoke.",
 				"Sauh menjalankan KSM hanya ketika memori node menipis, dan studi ini tidak memicu keadaan itu."))
 			continue
 		}
 		sec.addAnswer(d.t("With %s of %s MiB on one node, KSM saved %s MiB, or %s\u00a0%% of their memory (n = %d).",
-			"Dengan %s bermemori %s MiB pada satu node, KSM menghemat %s MiB, atau %s\u00a0%% dari seluruh memorinya (n = %d).",
-			d.count(e.Guests, "identical guest", "guest identik"), guests/float64(max(1, e.Guests)), d.spread(saved), e.Stats(result.SavedPct).Median, saved.N))
+			"Dengan %s bermemori %s MiB pada satu node, KSM menghemat %s MiB, atau %s\u00a0%% dari seluruh memorinya "+
+				"(n = %d).",
+			d.count(e.Guests, "identical guest", "guest identik"), guests/float64(max(1, e.Guests)), d.spread(saved),
+			e.Stats(result.SavedPct).Median, saved.N))
 		sec.addAnswer(d.t("Kernel samepage merging (KSM) stores identical memory pages of guests only once.",
 			"Kernel samepage merging (KSM) menyimpan halaman memori guest yang identik hanya satu kali."))
-		sec.addAnswer(d.t("The node was made to report a memory shortage, which starts KSM, and the scan was accelerated.",
+		sec.addAnswer(d.t("The node was made to report a memory shortage, which starts KSM, "+
+			"and the scan was accelerated.",
 			"Node dibuat melaporkan kekurangan memori agar KSM berjalan, dan pemindaiannya dipercepat."))
-		sec.paragraph(d.t("The saving is the kernel's count for the whole machine, so it would include other virtual machines that ran there.",
-			"Penghematan ini dihitung oleh kernel untuk seluruh mesin, sehingga mesin virtual lain yang berjalan di sana ikut terhitung."))
+		sec.paragraph(d.t("The saving is the kernel's count for the whole machine, so it would include other virtual "+
+			"machines that ran there.",
+			"Penghematan ini dihitung oleh kernel untuk seluruh mesin, sehingga mesin virtual lain yang berjalan di "+
+				"sana ikut terhitung."))
 	}
 	return sec
 }

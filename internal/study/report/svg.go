@@ -36,8 +36,10 @@ type canvas struct {
 }
 
 func (c *canvas) svg() []byte {
-	return fmt.Appendf(nil, `<svg xmlns="http://www.w3.org/2000/svg" width="%[1]g" height="%[2]g" viewBox="0 0 %[1]g %[2]g" `+
-		`font-family="Liberation Sans, Arial, Helvetica, sans-serif"><rect width="%[1]g" height="%[2]g" fill="#fff"/>%[3]s</svg>`,
+	return fmt.Appendf(nil,
+		`<svg xmlns="http://www.w3.org/2000/svg" width="%[1]g" height="%[2]g" viewBox="0 0 %[1]g %[2]g" `+
+			`font-family="Liberation Sans, Arial, Helvetica, sans-serif"><rect width="%[1]g" height="%[2]g" `+
+			`fill="#fff"/>%[3]s</svg>`,
 		chartWidth, c.height, c.body.String())
 }
 
@@ -139,7 +141,10 @@ func linear(low, high, from, to float64) scale {
 // logarithmic returns a scale between the powers of ten around two positive values.
 func logarithmic(low, high, from, to float64) scale {
 	first := math.Floor(math.Log10(low))
-	return scale{low: math.Pow(10, first), high: math.Pow(10, max(first+1, math.Ceil(math.Log10(high)))), from: from, to: to, log: true}
+	return scale{
+		low: math.Pow(10, first), high: math.Pow(10, max(first+1, math.Ceil(math.Log10(high)))), from: from, to: to,
+		log: true,
+	}
 }
 
 // roundStep is the smallest of 1, 2 and 5 times a power of ten that is at least v.

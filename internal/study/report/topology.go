@@ -42,7 +42,8 @@ func (d *document) topology() *canvas {
 	}
 	if outside != nil {
 		link(blue, chartWidth-125, 56, management)
-		c.box(area{chartWidth - 240, 6, 230, 50}, soft, d.t("Shared storage", "Penyimpanan bersama"), strings.Join(outside, ", "))
+		c.box(area{chartWidth - 240, 6, 230, 50}, soft, d.t("Shared storage", "Penyimpanan bersama"),
+			strings.Join(outside, ", "))
 	}
 	nodes := d.study.Environment.Nodes
 	const shown = 4

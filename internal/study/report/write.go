@@ -76,14 +76,19 @@ func Write(ctx context.Context, dir string, s *result.Study) (w Written, err err
 		convert  func(context.Context) error
 	}{
 		{"report.pdf", []provision.Program{{Name: "weasyprint", Package: "weasyprint"}}, c.pdf},
-		{"report.docx and slides.pptx", []provision.Program{{Name: "pandoc", Package: "pandoc"}, {Name: "rsvg-convert", Package: "librsvg2-bin"}}, c.office},
+		{
+			"report.docx and slides.pptx", []provision.Program{
+				{Name: "pandoc", Package: "pandoc"}, {Name: "rsvg-convert", Package: "librsvg2-bin"},
+			}, c.office,
+		},
 	} {
 		if err := provision.CheckPrograms(format.programs...); err != nil {
 			state := "not written"
 			if _, err := os.Stat(filepath.Join(dir, strings.Fields(format.names)[0])); err == nil {
 				state = "not updated, and may be outdated"
 			}
-			w.Missing = append(w.Missing, fmt.Sprintf("%s %s: %v, then run `sauh study report` on the directory", format.names, state, err))
+			w.Missing = append(w.Missing,
+				fmt.Sprintf("%s %s: %v, then run `sauh study report` on the directory", format.names, state, err))
 		} else if err := format.convert(ctx); err != nil {
 			errs = append(errs, fmt.Errorf("write %s: %w", format.names, err))
 		}

@@ -77,7 +77,8 @@ func (s *Study) CSV() map[string][]byte {
 			add := func(file string, cells ...string) {
 				tables[file] = append(tables[file], append([]string{text(e.Name), strconv.Itoa(i + 1)}, cells...))
 			}
-			add("trials.csv", text(e.Storage), t.Begin.Format(time.RFC3339), text(t.Node), text(t.Target), text(t.FencedBy), text(t.Error))
+			add("trials.csv", text(e.Storage), t.Begin.Format(time.RFC3339), text(t.Node), text(t.Target),
+				text(t.FencedBy), text(t.Error))
 			for _, name := range slices.Sorted(maps.Keys(t.Values)) {
 				add("values.csv", text(name), number(t.Values[name]))
 			}

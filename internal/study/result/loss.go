@@ -38,7 +38,9 @@ func (s *Study) judgeLoss(all []*Experiment) Criterion {
 
 // judgeLedger needs a guest that lost its node: with only migrations, asynchronous replication would pass.
 func (s *Study) judgeLedger(all []*Experiment) Evidence {
-	w := Evidence{Name: LedgerWorkload, Acknowledged: sum(Acknowledged, all), Lost: sum(Lost, all), Corrupt: sum(Wrong, all)}
+	w := Evidence{
+		Name: LedgerWorkload, Acknowledged: sum(Acknowledged, all), Lost: sum(Lost, all), Corrupt: sum(Wrong, all),
+	}
 	// Results with only the ledger keep their released verdict, which ignores a migration that failed before its check.
 	writes := func(e *Experiment) bool {
 		return e.InjectsFaults() || s.BothWorkloads && e.Load != "" && e.Load != Idle

@@ -113,7 +113,8 @@ func (t *Trial) Set(name string, value float64) {
 	t.Values[name] = Round(value)
 }
 
-// SetIfExceeded records the lower bound of a time that a failed trial could not measure, if that already misses the limit.
+// SetIfExceeded records the lower bound of a time that a failed trial could not measure, if that already misses the
+// limit.
 func (t *Trial) SetIfExceeded(name string, atLeast, limit float64) {
 	if atLeast >= limit {
 		t.Set(name, max(atLeast, t.Values[name]))
@@ -159,7 +160,10 @@ func Describe(values []float64) Stats {
 		low, high := sorted[int(i)], sorted[min(int(i)+1, len(sorted)-1)]
 		return Round(low + part*(high-low))
 	}
-	s := Stats{N: len(sorted), Median: quantile(0.5), Min: quantile(0), Max: quantile(1), Q1: quantile(0.25), Q3: quantile(0.75)}
+	s := Stats{
+		N: len(sorted), Median: quantile(0.5), Min: quantile(0), Max: quantile(1), Q1: quantile(0.25),
+		Q3: quantile(0.75),
+	}
 	for _, v := range values {
 		s.Sum += v
 	}

@@ -366,8 +366,10 @@ func Load(dir string) (*Study, error) {
 	case s.Format > Format:
 		return nil, fmt.Errorf("%s has format %d, which is newer than this release: upgrade Sauh", path, s.Format)
 	case err != nil:
-		return nil, fmt.Errorf("%s is damaged: %w; restore it from a copy, or start a study in another directory", path, err)
-	case s.Format < 1 || s.ID == "" || s.Environment.Host.Sauh == "" && s.Environment.Host.Cores == 0 || slices.Contains(s.Experiments, nil):
+		return nil, fmt.Errorf("%s is damaged: %w; restore it from a copy, or start a study in another directory",
+			path, err)
+	case s.Format < 1 || s.ID == "" || s.Environment.Host.Sauh == "" && s.Environment.Host.Cores == 0 ||
+		slices.Contains(s.Experiments, nil):
 		return nil, fmt.Errorf("%s was not written by `sauh study run`: use another directory", path)
 	}
 	return &s, nil

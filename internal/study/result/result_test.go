@@ -19,7 +19,8 @@ type values = map[string]float64
 
 func passing() *Study {
 	return &Study{
-		Format: Format, ID: "id", Environment: Environment{Host: journal.Host{Cores: 2}, Storages: []Storage{{Name: "a"}, {Name: "unused"}}},
+		Format: Format, ID: "id",
+		Environment: Environment{Host: journal.Host{Cores: 2}, Storages: []Storage{{Name: "a"}, {Name: "unused"}}},
 		Experiments: []*Experiment{
 			{Name: "migration", Kind: Migration, Storage: "a", Runs: 1, Polls: 5, Quorate: 5, Trials: []Trial{
 				{Values: values{DowntimeMS: 999, Acknowledged: 7, Lost: 0}},
@@ -39,14 +40,26 @@ func TestEachCriterionIsJudgedByItsOwnEvidence(t *testing.T) {
 		change func(*Study)
 		want   [5]Outcome // the criteria, then the verdict
 	}{
-		"all met":                  {func(*Study) {}, [5]Outcome{Met, Met, Met, Met, Met}},
-		"one poll without quorum":  {func(s *Study) { s.Experiments[1].Polls = 1 }, [5]Outcome{Missed, Met, Met, Met, Missed}},
-		"no polls":                 {func(s *Study) { s.Experiments[0].Polls, s.Experiments[0].Quorate = 0, 0 }, [5]Outcome{NotMeasured, Met, Met, Met, NotMeasured}},
-		"one slow migration":       {add(0, Trial{Values: values{DowntimeMS: 1000}}), [5]Outcome{Met, Missed, Met, Met, Missed}},
-		"a migration failed":       {add(0, Trial{Error: "x"}), [5]Outcome{Met, Inconclusive, Met, Met, Inconclusive}},
-		"only its baseline failed": {add(0, Trial{Error: "x", Values: values{DowntimeMS: 1}}), [5]Outcome{Met, Met, Met, Met, Met}},
-		"one slow recovery":        {add(1, Trial{Values: values{RecoveryS: 120, Lost: 0}}), [5]Outcome{Met, Met, Missed, Met, Missed}},
-		"a guest never recovered":  {add(1, Trial{Error: "x"}), [5]Outcome{Met, Met, Inconclusive, Inconclusive, Inconclusive}},
+		"all met": {func(*Study) {}, [5]Outcome{Met, Met, Met, Met, Met}},
+		"one poll without quorum": {func(s *Study) {
+			s.Experiments[1].Polls = 1
+		}, [5]Outcome{Missed, Met, Met, Met, Missed}},
+		"no polls": {func(s *Study) {
+			s.Experiments[0].Polls, s.Experiments[0].Quorate = 0, 0
+		}, [5]Outcome{NotMeasured, Met, Met, Met, NotMeasured}},
+		"one slow migration": {
+			add(0, Trial{Values: values{DowntimeMS: 1000}}), [5]Outcome{Met, Missed, Met, Met, Missed},
+		},
+		"a migration failed": {add(0, Trial{Error: "x"}), [5]Outcome{Met, Inconclusive, Met, Met, Inconclusive}},
+		"only its baseline failed": {
+			add(0, Trial{Error: "x", Values: values{DowntimeMS: 1}}), [5]Outcome{Met, Met, Met, Met, Met},
+		},
+		"one slow recovery": {
+			add(1, Trial{Values: values{RecoveryS: 120, Lost: 0}}), [5]Outcome{Met, Met, Missed, Met, Missed},
+		},
+		"a guest never recovered": {
+			add(1, Trial{Error: "x"}), [5]Outcome{Met, Met, Inconclusive, Inconclusive, Inconclusive},
+		},
 		"a recovery took too long": {func(s *Study) {
 			t := Trial{Error: "x"}
 			t.SetIfExceeded(RecoveryS, 240, RecoveryLimitS)
@@ -61,9 +74,16 @@ func TestEachCriterionIsJudgedByItsOwnEvidence(t *testing.T) {
 			s.Experiments[1].Kind = Availability
 			add(1, Trial{Error: "x", Values: values{DowntimeMS: 1, RecoveryS: 1, Lost: 0}})(s)
 		}, [5]Outcome{Met, Met, Inconclusive, Inconclusive, Inconclusive}},
-		"a write was lost":   {add(1, Trial{Values: values{RecoveryS: 1, Lost: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed}},
-		"wrong in a failure": {add(0, Trial{Error: "x", Values: values{DowntimeMS: 1, Wrong: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed}},
-		"no node failed":     {func(s *Study) { s.Experiments[1].Trials = nil }, [5]Outcome{Met, Met, NotMeasured, NotMeasured, NotMeasured}},
+		"a write was lost": {
+			add(1, Trial{Values: values{RecoveryS: 1, Lost: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed},
+		},
+		"wrong in a failure": {
+			add(0, Trial{Error: "x", Values: values{DowntimeMS: 1, Wrong: 1}}),
+			[5]Outcome{Met, Met, Met, Missed, Missed},
+		},
+		"no node failed": {func(s *Study) {
+			s.Experiments[1].Trials = nil
+		}, [5]Outcome{Met, Met, NotMeasured, NotMeasured, NotMeasured}},
 	} {
 		s := passing()
 		c.change(s)
@@ -98,7 +118,8 @@ func TestStatisticsLeaveOutFailedTrials(t *testing.T) {
 		trial.Set("v", v)
 		e.Trials = append(e.Trials, trial)
 	}
-	if diff := cmp.Diff(Stats{N: 4, Median: 2.5, Min: 1, Max: 4, Q1: 1.75, Q3: 3.25, Sum: 10}, e.Stats("v")); diff != "" {
+	if diff := cmp.Diff(Stats{N: 4, Median: 2.5, Min: 1, Max: 4, Q1: 1.75, Q3: 3.25, Sum: 10},
+		e.Stats("v")); diff != "" {
 		t.Error(diff)
 	}
 	if got := e.Typical("v").Values["v"]; got != 3 {
@@ -109,7 +130,9 @@ func TestStatisticsLeaveOutFailedTrials(t *testing.T) {
 func TestTextInCSVIsNeverAFormula(t *testing.T) {
 	s := passing()
 	s.Experiments[0].Storage = "=1+1"
-	s.Experiments[0].Trials[0] = Trial{Node: " @SUM(A1)", Error: "-a,\"b\"\nc", Series: map[string][]Point{"+x": {{-0.5, -1}}}}
+	s.Experiments[0].Trials[0] = Trial{
+		Node: " @SUM(A1)", Error: "-a,\"b\"\nc", Series: map[string][]Point{"+x": {{-0.5, -1}}},
+	}
 	read := func(name string) []string {
 		return testutil.Value(csv.NewReader(bytes.NewReader(s.CSV()[name])).ReadAll())(t)[1]
 	}
@@ -146,7 +169,9 @@ func TestARestartMigrationIsNotJudgedAsALiveOne(t *testing.T) {
 	for _, trial := range []Trial{{Values: map[string]float64{RestartDowntimeMS: 3000}}, {Error: "x"}} {
 		s := passing()
 		want := s.Verdicts()[0].Criteria[1]
-		restart := &Experiment{Kind: Migration, Container: true, Storage: s.Experiments[0].Storage, Trials: []Trial{trial}}
+		restart := &Experiment{
+			Kind: Migration, Container: true, Storage: s.Experiments[0].Storage, Trials: []Trial{trial},
+		}
 		s.Experiments = append(s.Experiments, restart)
 		if got := s.Verdicts()[0].Criteria[1]; got.Outcome != Met || got.N != want.N {
 			t.Errorf("with %+v: got %+v", trial, got)

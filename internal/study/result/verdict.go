@@ -41,7 +41,8 @@ type Criterion struct {
 	Measured *float64 `json:"measured"`
 	N        int      `json:"n"`
 	Outcome  Outcome  `json:"outcome"`
-	// Workloads are the parts of the criterion on data loss: the ledger, then the integrity workload if the study has it.
+	// Workloads are the parts of the criterion on data loss: the ledger, then the integrity workload if the study has
+	// it.
 	Workloads []Evidence `json:"workloads,omitempty"`
 }
 
@@ -68,8 +69,10 @@ func (s *Study) Verdicts() []Verdict {
 		}
 		v := Verdict{Storage: storage.Name, Type: storage.Type, Outcome: Met, Criteria: []Criterion{
 			judgeQuorum(on),
-			judgeLongest(Criterion{Name: "downtime", Target: "< 1000", Unit: "ms"}, on, DowntimeMS, DowntimeLimitMS, migrates),
-			judgeLongest(Criterion{Name: "recovery", Target: "< 120", Unit: "s"}, on, RecoveryS, RecoveryLimitS, failsOver),
+			judgeLongest(Criterion{Name: "downtime", Target: "< 1000", Unit: "ms"}, on, DowntimeMS, DowntimeLimitMS,
+				migrates),
+			judgeLongest(Criterion{Name: "recovery", Target: "< 120", Unit: "s"}, on, RecoveryS, RecoveryLimitS,
+				failsOver),
 			s.judgeLoss(on),
 		}}
 		for _, c := range v.Criteria {
@@ -101,10 +104,14 @@ func failsOver(e *Experiment) bool {
 	return e.InjectsFaults() && e.Fault != LinkCut && e.Fault != MajorityOff
 }
 
-// judgeLongest compares the largest value of a metric with its limit. Every trial of a relevant experiment must yield it.
-func judgeLongest(c Criterion, all []*Experiment, metric string, limit float64, relevant func(*Experiment) bool) Criterion {
+// judgeLongest compares the largest value of a metric with its limit. Every trial of a relevant experiment must yield
+// it.
+func judgeLongest(
+	c Criterion, all []*Experiment, metric string, limit float64, relevant func(*Experiment) bool,
+) Criterion {
 	stats := Observed(metric, all...)
-	// The integrity experiments load the disk on purpose. They can miss the limit, but otherwise do not change the figure.
+	// The integrity experiments load the disk on purpose. They can miss the limit, but otherwise do not change the
+	// figure.
 	timed := slices.DeleteFunc(slices.Clone(all), func(e *Experiment) bool { return e.Question() == IntegrityWorkload })
 	if own := Observed(metric, timed...); own.N > 0 && stats.Max < limit {
 		stats = own

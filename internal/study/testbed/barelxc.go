@@ -52,6 +52,7 @@ func (l *Lab) pinNeighbor(ctx context.Context, g *Guest) (release func(), err er
 	err = l.run(ctx, lab.SupervisorName, append([]string{"ip", "neighbor", "replace"}, entry...)...)
 	return func() {
 		l.bed.Recorder.Warn("remove a static ARP entry",
-			l.run(context.WithoutCancel(ctx), lab.SupervisorName, append([]string{"ip", "neighbor", "delete"}, entry...)...))
+			l.run(context.WithoutCancel(ctx), lab.SupervisorName,
+				append([]string{"ip", "neighbor", "delete"}, entry...)...))
 	}, err
 }

@@ -122,7 +122,9 @@ func (l *Lab) openMonitor(ctx context.Context, t *twin, node, endpoint string, i
 	limits := migrate.Defaults()
 	stream := limits.Stream.ForQEMU(qemubug.Version(c.Version()))
 	multifd := !insecure && stream.Channels > 0
-	params := map[string]any{"max-bandwidth": limits.Bandwidth, "downtime-limit": limits.Downtime.Milliseconds(), "tls-creds": ""}
+	params := map[string]any{
+		"max-bandwidth": limits.Bandwidth, "downtime-limit": limits.Downtime.Milliseconds(), "tls-creds": "",
+	}
 	params["throttle-trigger-threshold"] = throttlePercent
 	if !insecure {
 		err = l.addKey(ctx, c, node, endpoint)
@@ -156,13 +158,17 @@ func (l *Lab) addKey(ctx context.Context, c *qmp.Conn, node, endpoint string) er
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	for file, text := range map[string]string{"keys.psk": keyName + ":" + strings.Repeat("5a", 32) + "\n", "dh-params.pem": qemumigrate.DHParams} {
+	for file, text := range map[string]string{
+		"keys.psk": keyName + ":" + strings.Repeat("5a", 32) + "\n", "dh-params.pem": qemumigrate.DHParams,
+	} {
 		if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600); err != nil {
 			return err
 		}
 	}
 	_ = c.Execute(ctx, "object-del", map[string]any{"id": keyName}, nil) // of the previous migration
-	object := map[string]any{"qom-type": "tls-creds-psk", "id": keyName, "dir": keys, "endpoint": endpoint, "priority": qemumigrate.Ciphers}
+	object := map[string]any{
+		"qom-type": "tls-creds-psk", "id": keyName, "dir": keys, "endpoint": endpoint, "priority": qemumigrate.Ciphers,
+	}
 	if endpoint == "client" {
 		object["username"] = keyName
 	}

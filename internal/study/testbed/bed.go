@@ -81,7 +81,9 @@ type faults interface {
 	// repair undoes all faults. It is idempotent and does not wait for the cluster.
 	repair(context.Context) error
 	// restarted returns where and when the guest was started again after a fault.
-	restarted(ctx context.Context, g *Guest, failed string, since time.Duration) (node string, at time.Duration, ok bool)
+	restarted(
+		ctx context.Context, g *Guest, failed string, since time.Duration,
+	) (node string, at time.Duration, ok bool)
 }
 
 // volume says how to create a disk on a storage.
@@ -224,7 +226,9 @@ func (b *Bed) anyAPI() *client.Client { return b.API(b.reachable()[0].Name) }
 // reachable returns the members, except for those of the user's cluster whose fault is not repaired.
 func (b *Bed) reachable() []model.Node {
 	c, ok := b.Site.(*Cluster)
-	return slices.DeleteFunc(slices.Clone(b.members), func(n model.Node) bool { return ok && slices.Contains(c.faulty, n.Name) })
+	return slices.DeleteFunc(slices.Clone(b.members), func(n model.Node) bool {
+		return ok && slices.Contains(c.faulty, n.Name)
+	})
 }
 
 func (b *Bed) status(ctx context.Context, node string) (api.ClusterStatus, error) {

@@ -95,7 +95,9 @@ func Connect(ctx context.Context, config ClusterConfig) (*Cluster, error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	c := &Cluster{ClusterConfig: config, clients: map[string]*client.Client{}, usages: map[string]Usage{}}
-	for _, step := range []func(context.Context) error{c.findNodes, c.chooseNodes, c.findLXC, c.chooseStorages, c.findFenceDevices} {
+	for _, step := range []func(context.Context) error{
+		c.findNodes, c.chooseNodes, c.findLXC, c.chooseStorages, c.findFenceDevices,
+	} {
 		if err := step(ctx); err != nil {
 			c.Close()
 			return nil, err
@@ -134,8 +136,8 @@ func (c *Cluster) findNodes(ctx context.Context) error {
 		_, err = c.clients[n.Name].NodeInfo(limited, client.LocalNode)
 		cancel()
 		if err != nil {
-			return fmt.Errorf("query node %s at %s: %w; run the study as an administrator, on a machine that reaches the "+
-				"management address of every node", n.Name, url, err)
+			return fmt.Errorf("query node %s at %s: %w; run the study as an administrator, on a machine that reaches "+
+				"the management address of every node", n.Name, url, err)
 		}
 		if slices.ContainsFunc(own, func(a net.Addr) bool { return strings.HasPrefix(a.String(), n.Mgmt+"/") }) {
 			c.local = n.Name
@@ -146,7 +148,9 @@ func (c *Cluster) findNodes(ctx context.Context) error {
 }
 
 // hostOf returns the node of the running guest that has one of these NICs, or "".
-func hostOf(nics []net.Interface, guests []model.Guest, config func(model.Guest) (api.GuestConfig, error)) (string, error) {
+func hostOf(
+	nics []net.Interface, guests []model.Guest, config func(model.Guest) (api.GuestConfig, error),
+) (string, error) {
 	for _, g := range guests {
 		if g.Status != "running" {
 			continue
@@ -195,14 +199,18 @@ func (c *Cluster) chooseNodes(ctx context.Context) error {
 	}
 	slices.SortStableFunc(hosts, func(a, b string) int { return load[a] - load[b] })
 	if len(hosts) < 2 {
-		return errors.New("the study requires two nodes that can run guests: add a node, or omit --cluster to use the lab")
+		return errors.New(
+			"the study requires two nodes that can run guests: add a node, or omit --cluster to use the lab",
+		)
 	}
 	c.home = cmp.Or(c.Node, hosts[0])
 	if !slices.Contains(hosts, c.home) {
-		return model.Invalidf("node", "%q is not a node that runs guests: use %s", c.Node, strings.Join(slices.Sorted(slices.Values(hosts)), ", "))
+		return model.Invalidf("node", "%q is not a node that runs guests: use %s",
+			c.Node, strings.Join(slices.Sorted(slices.Values(hosts)), ", "))
 	}
 	if c.home == c.local && (c.BMC || c.Manual) {
-		return model.Invalidf("node", "the study itself runs on %s: choose another node, or run it on another machine", c.home)
+		return model.Invalidf("node", "the study itself runs on %s: choose another node, or run it on another machine",
+			c.home)
 	}
 	c.away = slices.DeleteFunc(hosts, func(n string) bool { return n == c.home })[0]
 	for _, n := range []string{c.home, c.away} {
@@ -210,8 +218,11 @@ func (c *Cluster) chooseNodes(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(all, func(i client.Interface) bool { return i["iface"] == c.Bridge && i["type"] == "bridge" }) {
-			return model.Invalidf("bridge", "node %s has no bridge %q: choose one from `sauh node network list %s`", n, c.Bridge, n)
+		if !slices.ContainsFunc(all, func(i client.Interface) bool {
+			return i["iface"] == c.Bridge && i["type"] == "bridge"
+		}) {
+			return model.Invalidf("bridge", "node %s has no bridge %q: choose one from `sauh node network list %s`",
+				n, c.Bridge, n)
 		}
 	}
 	return nil
@@ -244,10 +255,14 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 			continue
 		}
 		usable = append(usable, s.Storage)
-		v := volume{id: s.Storage, staging: staging, templates: templates, containers: holds(s, storage.RootDir),
-			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type == "zfspool", Options: publicOptions(s.Keys)}
+		v := volume{
+			id: s.Storage, staging: staging, templates: templates, containers: holds(s, storage.RootDir),
+			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type ==
+				"zfspool", Options: publicOptions(s.Keys),
+		}
 		v.freeBytes = min(s.Available, there[other].Available)
-		if slices.Contains(c.ClusterConfig.Storages, s.Storage) || c.ClusterConfig.Storages == nil && (v.Shared || v.Replicated) {
+		if slices.Contains(c.ClusterConfig.Storages, s.Storage) || c.ClusterConfig.Storages == nil &&
+			(v.Shared || v.Replicated) {
 			c.volumes = append(c.volumes, v)
 		}
 		v.Name, v.Synchronous = v.Name+result.SyncSuffix, true
@@ -264,7 +279,10 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 		}
 	}
 	if len(c.volumes) == 0 {
-		return fmt.Errorf("%s and %s have no shared storage or ZFS pool for disks: add one, or name a local storage with --storage", c.home, c.away)
+		return fmt.Errorf(
+			"%s and %s have no shared storage or ZFS pool for disks: add one, or name a local storage with --storage",
+			c.home, c.away,
+		)
 	}
 	rank := func(v volume) int { return slices.Index([]bool{v.Shared, v.Replicated, true}, true) }
 	slices.SortStableFunc(c.volumes, func(a, b volume) int { return rank(a) - rank(b) })
@@ -322,9 +340,12 @@ func (c *Cluster) saveLogs(ctx context.Context, dir string) error {
 	defer cancel()
 	errs := []error{os.MkdirAll(dir, 0o755)}
 	for _, n := range c.members {
-		lines, _, err := c.api(n.Name).Journal(ctx, n.Name, api.JournalQuery{Since: c.began.Add(-time.Minute), Limit: api.MaxJournalEntries})
+		lines, _, err := c.api(n.Name).Journal(ctx, n.Name, api.JournalQuery{
+			Since: c.began.Add(-time.Minute), Limit: api.MaxJournalEntries,
+		})
 		if err == nil {
-			err = os.WriteFile(freeName(filepath.Join(dir, filepath.Base(n.Name)+".log")), []byte(strings.Join(lines, "\n")+"\n"), 0o600)
+			err = os.WriteFile(freeName(filepath.Join(dir, filepath.Base(n.Name)+".log")),
+				[]byte(strings.Join(lines, "\n")+"\n"), 0o600)
 		}
 		errs = append(errs, err)
 	}
@@ -339,7 +360,8 @@ func (c *Cluster) prepareStorage(_ context.Context, name string) (volume, error)
 func (c *Cluster) claim(ctx context.Context) error {
 	out, err := exec.CommandContext(ctx, "ping", "-c2", "-i0.2", "-W1", c.Address.Addr().String()).CombinedOutput()
 	if err == nil {
-		return model.Invalidf("address", "%s responds to ping, so it is in use: choose an unused address", c.Address.Addr())
+		return model.Invalidf("address", "%s responds to ping, so it is in use: choose an unused address",
+			c.Address.Addr())
 	}
 	if exit, ran := errors.AsType[*exec.ExitError](err); !ran || exit.ExitCode() != 1 { // 1 means no reply
 		return fmt.Errorf("check that %s is unused: %w: %s; install ping, and check the route to that address",

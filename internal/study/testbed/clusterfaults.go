@@ -41,14 +41,17 @@ func (c *Cluster) findFenceDevices(ctx context.Context) error {
 	}
 	c.bmcs = map[string]pveconf.FenceMethod{}
 	for _, m := range slices.Backward(c.FenceDevices) {
-		tested := slices.ContainsFunc(states, func(s api.HAFenceMethod) bool { return s.Method == m.Name() && s.Grade == "rehearsed" })
+		tested := slices.ContainsFunc(states, func(s api.HAFenceMethod) bool {
+			return s.Method == m.Name() && s.Grade == "rehearsed"
+		})
 		if tested && m.Type != cephFencing && len(m.Nodes) == 1 && m.UUID != "any" {
 			c.bmcs[m.Nodes[0]] = m
 		}
 	}
 	if _, ok := c.bmcs[c.home]; !ok {
-		return model.Invalidf("faults", "--fence-config has no BMC of node %s that `sauh ha fence list` shows as tested: "+
-			"export the file again, run `sauh ha fence test %[1]s`, choose another --node, or use --faults manual", c.home)
+		return model.Invalidf("faults", "--fence-config has no BMC of node %s that `sauh ha fence list` shows as "+
+			"tested: export the file again, run `sauh ha fence test %[1]s`, choose another --node, "+
+			"or use --faults manual", c.home)
 	}
 	return nil
 }
@@ -126,7 +129,8 @@ func (c *Cluster) Authorize(ctx context.Context, studyID string, experiments []r
 	}
 	c.Operator.Notify("The study will repeatedly make node %s fail, without a shutdown.", c.home)
 	if worst == result.MajorityOff {
-		c.Operator.Notify("It will also power off %s together, so that the cluster loses quorum.", strings.Join(c.victims(worst), " and "))
+		c.Operator.Notify("It will also power off %s together, so that the cluster loses quorum.",
+			strings.Join(c.victims(worst), " and "))
 	}
 	if len(guests) == 0 {
 		c.Operator.Notify("No other running guest is on the affected nodes.")
@@ -141,9 +145,13 @@ func (c *Cluster) Authorize(ctx context.Context, studyID string, experiments []r
 		}
 		c.Operator.Notify("  %s %s on %s (%s)", g.VMID, g.Name, g.Node, fate)
 	}
-	c.Operator.Notify("Guests on other nodes also pause for some seconds if their storage is served by an affected node, as with Ceph.")
+	c.Operator.Notify("Guests on other nodes also pause for some seconds if their storage is served by an affected " +
+		"node, as with Ceph.")
 	if ok, err := c.Operator.Confirm("Inject these faults?"); !ok {
-		return cmp.Or(err, errors.New("the faults were not confirmed, and nothing was changed; omit --faults to run the other experiments"))
+		return cmp.Or(err,
+			errors.New(
+				"the faults were not confirmed, and nothing was changed; omit --faults to run the other experiments",
+			))
 	}
 	return nil
 }
@@ -171,7 +179,10 @@ func (c *Cluster) logInToBMC(ctx context.Context, n model.Node) error {
 		err = s.same(reading.UUID)
 	}
 	if err != nil {
-		return fmt.Errorf("%w; check the password of user %s and that this machine reaches the BMC of %s, or use --faults manual", err, m.User, n.Name)
+		return fmt.Errorf(
+			"%w; check the password of user %s and that this machine reaches the BMC of %s, or use --faults manual",
+			err, m.User, n.Name,
+		)
 	}
 	c.switches[n.Name] = s
 	return nil
@@ -189,7 +200,8 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 	}
 	for _, other := range guests {
 		if !c.accepted[other.VMID] {
-			return 0, fmt.Errorf("guest %s now runs on %s and was not in the confirmation: %w", other.VMID, other.Node, ErrAborted)
+			return 0, fmt.Errorf("guest %s now runs on %s and was not in the confirmation: %w",
+				other.VMID, other.Node, ErrAborted)
 		}
 	}
 	if fault == result.LinkCut {
@@ -257,7 +269,8 @@ func (c *Cluster) cutLink(ctx context.Context, node string) (time.Duration, erro
 		return 0, cmp.Or(err, errors.New("a link is down already: run `sauh doctor`"))
 	}
 	c.faulty, c.manually, c.linkCut = []string{node}, true, true
-	c.Operator.Notify("ACTION: unplug the cable of %s to the cluster network (of a bond, all cables), and no other.", node)
+	c.Operator.Notify("ACTION: unplug the cable of %s to the cluster network (of a bond, all cables), and no other.",
+		node)
 	err := Await(ctx, "a link of "+node+" to go down", longTimeout, func(ctx context.Context) error {
 		down, err := c.linkDown(ctx, node)
 		if err == nil && !down {
@@ -290,7 +303,9 @@ func (c *Cluster) setPower(ctx context.Context, on bool) error {
 			set = s.PowerOn
 		}
 		// A BMC can refuse commands while it carries one out.
-		errs = append(errs, Await(ctx, "the BMC of "+n, requestTimeout, func(ctx context.Context) error { return set(ctx, s.same) }))
+		errs = append(errs, Await(ctx, "the BMC of "+n, requestTimeout, func(ctx context.Context) error {
+			return set(ctx, s.same)
+		}))
 	}
 	return errors.Join(errs...)
 }
@@ -335,7 +350,9 @@ func (c *Cluster) checkReturned(ctx context.Context, node string) error {
 	limited, cancel := context.WithTimeout(ctx, unreachableAfter)
 	defer cancel()
 	st, err := c.api(node).ClusterStatus(limited)
-	rejoined := slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool { return n.Name == node && n.Online && !n.Fenced })
+	rejoined := slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool {
+		return n.Name == node && n.Online && !n.Fenced
+	})
 	if err != nil || !st.Quorate || !rejoined {
 		return cmp.Or(err, errors.New("it has not rejoined the cluster"))
 	}
@@ -348,7 +365,9 @@ func (c *Cluster) checkReturned(ctx context.Context, node string) error {
 }
 
 // restarted asks each node about itself, because a request for all guests would wait for the failed node.
-func (c *Cluster) restarted(ctx context.Context, g *Guest, failed string, _ time.Duration) (string, time.Duration, bool) {
+func (c *Cluster) restarted(
+	ctx context.Context, g *Guest, failed string, _ time.Duration,
+) (string, time.Duration, bool) {
 	for _, n := range c.members {
 		if n.Name == failed || n.Witness {
 			continue

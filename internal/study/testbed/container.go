@@ -34,7 +34,8 @@ func (b *Bed) createContainer(ctx context.Context, g *Guest) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, b.removeUploads(context.WithoutCancel(ctx), g.home, v.templates)) }()
-	source, err := b.upload(ctx, g.home, v.templates, template, b.uploadFile(storage.Template, "probe.tar.gz", info.Size()))
+	source, err := b.upload(ctx, g.home, v.templates, template,
+		b.uploadFile(storage.Template, "probe.tar.gz", info.Size()))
 	if err != nil {
 		return err
 	}
@@ -42,13 +43,17 @@ func (b *Bed) createContainer(ctx context.Context, g *Guest) (err error) {
 	if g.gateway.IsValid() {
 		nic += ",gw=" + g.gateway.String()
 	}
-	request := api.CreateGuestRequest{VMID: g.ID, Start: true, Container: &api.ContainerSource{Template: source}, Params: map[string]string{
-		"hostname": b.mark(), "memory": strconv.Itoa(g.spec.MemoryMiB), "unprivileged": "1", "net0": nic,
-		"rootfs": v.id + ":1", "description": description,
-	}}
+	request := api.CreateGuestRequest{
+		VMID: g.ID, Start: true, Container: &api.ContainerSource{Template: source}, Params: map[string]string{
+			"hostname": b.mark(), "memory": strconv.Itoa(g.spec.MemoryMiB), "unprivileged": "1", "net0": nic,
+			"rootfs": v.id + ":1", "description": description,
+		},
+	}
 	// An interrupt waits for the task, which would otherwise create the container after the cleanup.
 	ctx = context.WithoutCancel(ctx)
-	err = b.Task(ctx, g.home, func(c *client.Client) (string, error) { return c.For(model.CT).CreateGuest(ctx, g.home, request) })
+	err = b.Task(ctx, g.home, func(c *client.Client) (string, error) {
+		return c.For(model.CT).CreateGuest(ctx, g.home, request)
+	})
 	return err
 }
 
@@ -85,9 +90,13 @@ func (c *Cluster) checkContainers(name string) error {
 	case c.withoutLXC != "":
 		return fmt.Errorf("node %s cannot run containers: install LXC there", c.withoutLXC)
 	case i < 0 || !c.volumes[i].containers:
-		return fmt.Errorf("storage %s does not hold containers: add the content type %s with `sauh storage set`", name, storage.RootDir)
+		return fmt.Errorf("storage %s does not hold containers: add the content type %s with `sauh storage set`",
+			name, storage.RootDir)
 	case c.volumes[i].templates == "":
-		return fmt.Errorf("no storage on %s accepts container templates: add the content type %s to a directory storage", c.home, storage.Template)
+		return fmt.Errorf(
+			"no storage on %s accepts container templates: add the content type %s to a directory storage",
+			c.home, storage.Template,
+		)
 	}
 	return nil
 }

@@ -46,7 +46,8 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 		if err != nil {
 			return err
 		}
-		source, err := b.upload(ctx, g.home, g.volume.staging, path, b.uploadFile(storage.Import, fmt.Sprintf("%d.%s", i, format), size))
+		source, err := b.upload(ctx, g.home, g.volume.staging, path,
+			b.uploadFile(storage.Import, fmt.Sprintf("%d.%s", i, format), size))
 		if err != nil {
 			return err
 		}
@@ -117,7 +118,8 @@ func (b *Bed) upload(ctx context.Context, node, staging, path string, file stora
 func InspectImage(path string) (format string, size int64, err error) {
 	info, err := os.Stat(path)
 	if err != nil {
-		return "", 0, fmt.Errorf("%w: specify a downloaded cloud image, or create one with `sauh image build debian`", err)
+		return "", 0, fmt.Errorf("%w: specify a downloaded cloud image, or create one with `sauh image build debian`",
+			err)
 	}
 	head := make([]byte, 512)
 	if info.Mode().IsRegular() {

@@ -121,7 +121,8 @@ func (g *Guest) Echoes(from, to time.Duration) []journal.Echo {
 // awaitReply returns the arrival of the first reply to an echo that was sent after a moment.
 func (g *Guest) awaitReply(ctx context.Context, after, timeout time.Duration) (at time.Duration, err error) {
 	var probeErr error
-	err = Await(ctx, "a response from "+g.Name()+" at "+g.address.Addr().String(), timeout, func(context.Context) error {
+	err = Await(ctx, "a response from "+g.Name()+" at "+
+		g.address.Addr().String(), timeout, func(context.Context) error {
 		var ok bool
 		if at, ok = probe.FirstReply(g.echo.since(after), after); ok {
 			return nil

@@ -177,7 +177,9 @@ func (b *Bed) Failover(
 	}
 	f.Echo = g.Echoes(f.Fault-3*time.Second, f.Answered)
 	for _, other := range b.Bystanders(g) {
-		f.Bystanders = append(f.Bystanders, journal.Bystander{Guest: other.Name(), Gap: other.Gaps(f.Fault, f.Answered).Longest})
+		f.Bystanders = append(f.Bystanders, journal.Bystander{
+			Guest: other.Name(), Gap: other.Gaps(f.Fault, f.Answered).Longest,
+		})
 	}
 	// The history is written in the background, and a container can respond before that.
 	err = Await(ctx, "the failover history", quorumTimeout, func(ctx context.Context) (err error) {
@@ -199,7 +201,9 @@ func (b *Bed) Bystanders(g *Guest) (all []*Guest) {
 }
 
 // observe records when each step of a recovery is first seen, and reports whether the guest has been started.
-func (b *Bed) observe(ctx context.Context, g *Guest, witness, node string, since time.Duration, f *journal.Failover) bool {
+func (b *Bed) observe(
+	ctx context.Context, g *Guest, witness, node string, since time.Duration, f *journal.Failover,
+) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	if f.Fenced == 0 {
@@ -240,7 +244,9 @@ func (b *Bed) awaitRestart(ctx context.Context, g *Guest, witness string, starte
 }
 
 // fencedBy reads the method from the failover history. before is the cluster's status before the fault.
-func (b *Bed) fencedBy(ctx context.Context, witness, node string, before api.ClusterStatus) (journal.FenceMethod, error) {
+func (b *Bed) fencedBy(
+	ctx context.Context, witness, node string, before api.ClusterStatus,
+) (journal.FenceMethod, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	all, err := b.API(witness).HAFailovers(ctx)

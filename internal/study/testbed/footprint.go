@@ -37,7 +37,10 @@ func (b *Bed) Footprint(ctx context.Context, node string) (least Footprint, err 
 		if i == 0 {
 			least = f
 		}
-		least = Footprint{min(least.HelperBytes, f.HelperBytes), min(least.ServiceBytes, f.ServiceBytes), min(least.KernelBytes, f.KernelBytes)}
+		least = Footprint{
+			min(least.HelperBytes, f.HelperBytes), min(least.ServiceBytes, f.ServiceBytes),
+			min(least.KernelBytes, f.KernelBytes),
+		}
 	}
 	return least, nil
 }
@@ -51,7 +54,8 @@ func (l *Lab) footprint(node string) (f Footprint, err error) {
 	if err := cmp.Or(ownErr, allErr, infoErr); err != nil {
 		return f, err
 	}
-	guests, _ := sys.CgroupProcesses(filepath.Join(l.lab.Cgroup(node), "sauh", "guests")) // it is missing before the first guest
+	// it is missing before the first guest
+	guests, _ := sys.CgroupProcesses(filepath.Join(l.lab.Cgroup(node), "sauh", "guests"))
 	for _, pid := range all {
 		ns, nsErr := namespace(pid)
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))

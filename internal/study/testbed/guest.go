@@ -87,7 +87,8 @@ func (b *Bed) mark() string { return markOf(b.StudyID) }
 func (b *Bed) Guest(ctx context.Context, spec GuestSpec, twinned bool) (*Guest, error) {
 	spec.Probe = twinned || b.Image == ""
 	// Memory that a guest has used stays to be copied, so a twin is comparable only if it has done the same work.
-	if g := b.guests[spec.Slot]; g != nil && g.spec == spec && !g.spent && (!twinned || b.twin != nil && b.twin.of == g) {
+	if g := b.guests[spec.Slot]; g != nil && g.spec == spec && !g.spent &&
+		(!twinned || b.twin != nil && b.twin.of == g) {
 		return g, nil
 	}
 	g, err := b.StartGuest(ctx, spec)
@@ -117,7 +118,10 @@ func (b *Bed) StartGuest(ctx context.Context, spec GuestSpec) (*Guest, error) {
 	if err != nil {
 		return nil, err
 	}
-	g := &Guest{identity: b.Site.identity(spec.Slot), spec: spec, volume: v, cloud: b.Image != "" && !spec.Probe && !spec.Container, spent: true}
+	g := &Guest{
+		identity: b.Site.identity(spec.Slot), spec: spec, volume: v,
+		cloud: b.Image != "" && !spec.Probe && !spec.Container, spent: true,
+	}
 	g.ID = g.id
 	g.home, g.away = b.Site.pair(st)
 	b.guests[spec.Slot] = g
@@ -153,7 +157,8 @@ func (b *Bed) EnableHA(ctx context.Context, g *Guest) error {
 		}
 		i := slices.IndexFunc(st.Services, func(r api.HAResource) bool { return r.SID == g.SID() })
 		if i < 0 {
-			return cmp.Or(b.anyAPI().HAAdd(ctx, api.HAResource{SID: g.SID(), State: "started"}), errors.New("it was just added"))
+			return cmp.Or(b.anyAPI().HAAdd(ctx, api.HAResource{SID: g.SID(), State: "started"}),
+				errors.New("it was just added"))
 		}
 		if r := st.Services[i]; r.Status != "started" {
 			return fmt.Errorf("its status is %s %s", r.Status, r.Reason)

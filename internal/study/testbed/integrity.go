@@ -19,7 +19,8 @@ const (
 	// A small disk is harmless on a storage that allocates all of it. A container's file is half of its root volume.
 	smallDiskGiB       = 1
 	containerFileBytes = 512 << 20
-	// integrityFreeGiB is what the user's storage must have free: the small disk and as much for a snapshot, twice over.
+	// integrityFreeGiB is what the user's storage must have free: the small disk and as much for a snapshot, twice
+	// over.
 	integrityFreeGiB = 4 * smallDiskGiB
 	// A large disk that is copied has an old cluster in each 512 MiB of its upper part, so in as many qcow2 tables.
 	oldClusters, copiedOldClusters = 64, 336
@@ -105,7 +106,9 @@ func (b *Bed) reopenDisk(ctx context.Context, g *Guest) error {
 	return nil
 }
 
-func (s *scatter) prepare(ctx context.Context, c integrity.Config, dial func(context.Context, string) (net.Conn, error)) error {
+func (s *scatter) prepare(
+	ctx context.Context, c integrity.Config, dial func(context.Context, string) (net.Conn, error),
+) error {
 	s.bytes = c.Size
 	c.Dial = func(ctx context.Context, _, address string) (net.Conn, error) {
 		if s.failing.Load() {

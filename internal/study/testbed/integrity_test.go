@@ -29,7 +29,8 @@ func TestCheckDistinguishesLossCorruptionAndAnUnreadableDisk(t *testing.T) {
 			}, new(Cluster).dial))
 			old := testutil.Value(os.ReadFile(file))(t)
 			testutil.Must(t, b.Scatter(ctx, g))
-			testutil.Value(g.scatter.disk.VerifyCopy(ctx, file, g.scatter.writers.Stop().Latest()))(t) // ends pending writes
+			// ends pending writes
+			testutil.Value(g.scatter.disk.VerifyCopy(ctx, file, g.scatter.writers.Stop().Latest()))(t)
 			switch damage {
 			case "two instants":
 				copy(old[:1<<20], testutil.Value(os.ReadFile(file))(t))
@@ -62,7 +63,9 @@ func TestTheUsersStorageGetsASmallDiskAndOnlyIfItHasSpace(t *testing.T) {
 	if got := params["scsi0"]; got != "nas:1,discard=on,iothread=1" {
 		t.Errorf("the disk is %s", got)
 	}
-	c, spec := &Cluster{volumes: []volume{v}}, result.Spec{Kind: result.Migration, Storage: "nas", Load: result.Scattered}
+	c, spec := &Cluster{volumes: []volume{v}}, result.Spec{
+		Kind: result.Migration, Storage: "nas", Load: result.Scattered,
+	}
 	testutil.Must(t, c.Check(spec))
 	c.volumes[0].freeBytes--
 	if err := c.Check(spec); err == nil || !strings.Contains(err.Error(), "less than 4 GiB free") {

@@ -57,7 +57,8 @@ func (b *Bed) RunKSM(ctx context.Context, node string) (saved int64, err error) 
 	err = Await(ctx, "three KSM passes", stepTimeout, func(context.Context) (err error) {
 		now, err = sys.DefaultKSM.Read()
 		if err == nil && now.Passes < before.Passes+3 {
-			err = cmp.Or(sys.DefaultKSM.Set(16384, 10*time.Millisecond), fmt.Errorf("%d are complete", now.Passes-before.Passes))
+			err = cmp.Or(sys.DefaultKSM.Set(16384, 10*time.Millisecond),
+				fmt.Errorf("%d are complete", now.Passes-before.Passes))
 		}
 		return err
 	})
@@ -92,7 +93,8 @@ func (l *Lab) fakeShortage(ctx context.Context, node string) error {
 	if _, err := fmt.Sscanf(string(text), "MemTotal: %d kB", &total); err != nil {
 		return fmt.Errorf("read /proc/meminfo: %w", err)
 	}
-	text = regexp.MustCompile(`(?m)^MemAvailable:.*$`).ReplaceAll(text, fmt.Appendf(nil, "MemAvailable: %d kB", total*4/100))
+	text = regexp.MustCompile(`(?m)^MemAvailable:.*$`).ReplaceAll(text,
+		fmt.Appendf(nil, "MemAvailable: %d kB", total*4/100))
 	if err := os.WriteFile(filepath.Join(l.lab.NAS(), "meminfo"), text, 0o644); err != nil {
 		return err
 	}

@@ -68,11 +68,14 @@ func LabStorages() []string { return []string{"dir", "local", "zfs", zfsSync, "n
 func NewLab(name string, storages []string, keep bool) (*Lab, error) {
 	for _, s := range storages {
 		if !slices.Contains(LabStorages(), s) {
-			return nil, model.Invalidf("storage", "the lab has no storage %q: use %s", s, strings.Join(LabStorages(), ", "))
+			return nil, model.Invalidf("storage", "the lab has no storage %q: use %s",
+				s, strings.Join(LabStorages(), ", "))
 		}
 	}
 	l := &Lab{name: name, keep: keep}
-	all := append(provision.Backends(), provision.Backend{Name: "local", Storage: "own", Type: "dir", Format: "qcow2", Add: addLocal})
+	all := append(provision.Backends(), provision.Backend{
+		Name: "local", Storage: "own", Type: "dir", Format: "qcow2", Add: addLocal,
+	})
 	all[0].Format = "raw" // like the disk of the bare-QMP guest
 	named := func(name string) provision.Backend {
 		return all[slices.IndexFunc(all, func(b provision.Backend) bool { return b.Name == name })]
@@ -96,7 +99,9 @@ func addLocal(ctx context.Context, l *lab.Lab, c *client.Client) error {
 			return err
 		}
 	}
-	return c.AddStorage(ctx, "own", map[string]string{"type": "dir", "path": "/var/lib/sauh/own", "content": "images,rootdir"})
+	return c.AddStorage(ctx, "own", map[string]string{
+		"type": "dir", "path": "/var/lib/sauh/own", "content": "images,rootdir",
+	})
 }
 
 // Storages implements Site.
@@ -152,7 +157,8 @@ func (l *Lab) Lock(ctx context.Context) (io.Closer, error) {
 	var lc net.ListenConfig
 	lock, err := lc.Listen(ctx, "unix", fmt.Sprintf("@sauh-study-%.40s", l.name))
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return nil, model.Errorf(model.ErrConflict, "another run is using lab %s: wait for it, or choose another --name", l.name)
+		return nil, model.Errorf(model.ErrConflict,
+			"another run is using lab %s: wait for it, or choose another --name", l.name)
 	}
 	return lock, err
 }
@@ -175,10 +181,14 @@ func (l *Lab) start(ctx context.Context, b *Bed) (members []model.Node, err erro
 	b.every(time.Second, func(ctx context.Context) { l.recordLoad(ctx, meters) })
 	for i := range lab.DefaultNodes {
 		node := lab.NodeName(i + 1)
-		if err := Await(ctx, node+" to join the cluster", stepTimeout, func(ctx context.Context) error { return l.join(ctx, node) }); err != nil {
+		if err := Await(ctx, node+" to join the cluster", stepTimeout, func(ctx context.Context) error {
+			return l.join(ctx, node)
+		}); err != nil {
 			return nil, err
 		}
-		members = append(members, model.Node{Name: node, Mgmt: lab.MgmtAddress(i + 1), Cluster: lab.ClusterAddress(i + 1)})
+		members = append(members, model.Node{
+			Name: node, Mgmt: lab.MgmtAddress(i + 1), Cluster: lab.ClusterAddress(i + 1),
+		})
 	}
 	return members, nil
 }
@@ -235,7 +245,9 @@ func (l *Lab) refresh(ctx context.Context) (lab.Status, error) {
 		} else if known {
 			old.client.Close()
 		}
-		l.nodes[n.Node] = labNode{n.PID, client.New(client.Options{Socket: fmt.Sprintf("/proc/%d/root%s", n.PID, client.DefaultSocket)})}
+		l.nodes[n.Node] = labNode{
+			n.PID, client.New(client.Options{Socket: fmt.Sprintf("/proc/%d/root%s", n.PID, client.DefaultSocket)}),
+		}
 	}
 	return st, nil
 }
@@ -341,7 +353,9 @@ func (l *Lab) prepareStorage(ctx context.Context, name string) (volume, error) {
 			l.bed.fencing = "" // `sauh ceph setup` adds a fence method
 		}
 		for _, n := range l.bed.Nodes() {
-			if err := Await(ctx, "storage "+b.Storage+" on "+n, stepTimeout, func(ctx context.Context) error { return find(ctx, l.api(n)) }); err != nil {
+			if err := Await(ctx, "storage "+b.Storage+" on "+n, stepTimeout, func(ctx context.Context) error {
+				return find(ctx, l.api(n))
+			}); err != nil {
 				return v, err
 			}
 		}
@@ -352,7 +366,9 @@ func (l *Lab) prepareStorage(ctx context.Context, name string) (volume, error) {
 // publicOptions keeps the settings of a storage that describe it and may appear in a report.
 func publicOptions(keys map[string]string) map[string]string {
 	options := map[string]string{}
-	for _, key := range []string{"path", "pool", "server", "export", "client", "options", "sparse", "blocksize", "vgname", "late-writes"} {
+	for _, key := range []string{
+		"path", "pool", "server", "export", "client", "options", "sparse", "blocksize", "vgname", "late-writes",
+	} {
 		if keys[key] != "" {
 			options[key] = keys[key]
 		}

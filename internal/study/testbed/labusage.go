@@ -91,7 +91,8 @@ func parseSent(text string, interfaces []string) (sum int64, err error) {
 	found := 0
 	for line := range strings.Lines(text) {
 		name, counters, _ := strings.Cut(strings.TrimSpace(line), ":")
-		if f := strings.Fields(counters); slices.Contains(interfaces, name) && len(f) > 8 { // after eight for received traffic
+		// after eight for received traffic
+		if f := strings.Fields(counters); slices.Contains(interfaces, name) && len(f) > 8 {
 			n, parseErr := strconv.ParseInt(f[8], 10, 64)
 			sum, found, err = sum+n, found+1, cmp.Or(err, parseErr)
 		}
@@ -108,7 +109,9 @@ func (b *Bed) AgentMemory() (sum int64) {
 	b.Recorder.Edit(func(run *journal.Run) {
 		for _, l := range run.Load {
 			recent := l.Samples[max(0, len(l.Samples)-10):]
-			sum += slices.MinFunc(recent, func(a, b journal.LoadSample) int { return cmp.Compare(a.SauhBytes, b.SauhBytes) }).SauhBytes
+			sum += slices.MinFunc(recent, func(a, b journal.LoadSample) int {
+				return cmp.Compare(a.SauhBytes, b.SauhBytes)
+			}).SauhBytes
 		}
 	})
 	return sum

@@ -72,9 +72,12 @@ func (b *Bed) CheckLedger(ctx context.Context, g *Guest, after string) (r Ledger
 			err = json.Unmarshal(out, &v)
 		}
 	}
-	r = LedgerResult{Acknowledged: v.Acknowledged - g.ledger.counted, Lost: v.Lost, Wrong: v.Wrong + v.Twice + len(v.Chain.Problems)}
+	r = LedgerResult{
+		Acknowledged: v.Acknowledged - g.ledger.counted, Lost: v.Lost, Wrong: v.Wrong + v.Twice + len(v.Chain.Problems),
+	}
 	check := journal.LedgerCheck{
-		At: b.Now(), Guest: g.Name(), After: after, Acknowledged: v.Acknowledged, Lost: r.Lost, Wrong: r.Wrong, Unknown: v.Unacknowledged,
+		At: b.Now(), Guest: g.Name(), After: after, Acknowledged: v.Acknowledged, Lost: r.Lost, Wrong: r.Wrong,
+		Unknown: v.Unacknowledged,
 	}
 	if err != nil {
 		check.Err = err.Error()

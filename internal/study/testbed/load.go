@@ -119,7 +119,8 @@ func (b *Bed) StartDownloads(g *Guest, mib, bytesPerSecond int) (stop func(conte
 	var all []journal.Transfer
 	aborted, abort := context.WithCancel(b.background)
 	end := b.every(time.Millisecond, func(ctx context.Context) {
-		t := b.download(aborted, g, "--mib", strconv.Itoa(mib), "--rate", strconv.Itoa(bytesPerSecond), "--seed", strconv.Itoa(len(all)+1))
+		t := b.download(aborted, g, "--mib", strconv.Itoa(mib), "--rate", strconv.Itoa(bytesPerSecond),
+			"--seed", strconv.Itoa(len(all)+1))
 		if all = append(all, t); !t.OK {
 			wait.Sleep(ctx, time.Second)
 		}
@@ -149,7 +150,8 @@ func (b *Bed) download(ctx context.Context, g *Guest, args ...string) journal.Tr
 	case sum.Broken:
 		t.Reason = sum.Reason
 	case !sum.OK:
-		t.Reason = fmt.Sprintf("received %d of %d bytes, with hash %s instead of %s", sum.Bytes, sum.Size, sum.SHA256, sum.Expected)
+		t.Reason = fmt.Sprintf("received %d of %d bytes, with hash %s instead of %s",
+			sum.Bytes, sum.Size, sum.SHA256, sum.Expected)
 	}
 	t.End, t.Bytes, t.Stall, t.OK = b.Now(), sum.Bytes, fromMS(sum.LongestMS), t.Reason == ""
 	return t

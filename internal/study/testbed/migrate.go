@@ -38,7 +38,8 @@ func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure b
 func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.MigrationResult, insecure bool) error {
 	ctx, cancel := context.WithTimeout(ctx, longTimeout)
 	defer cancel()
-	how := api.MigrateRequest{Target: m.To, Online: !g.spec.Container, Restart: g.spec.Container} // only root may choose the type
+	// only root may choose the type
+	how := api.MigrateRequest{Target: m.To, Online: !g.spec.Container, Restart: g.spec.Container}
 	if insecure {
 		how.Type = "insecure"
 	}
@@ -62,7 +63,9 @@ func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Migrati
 }
 
 // measure adds the echo probe's measurements to a migration that has ended with err.
-func (b *Bed) measure(ctx context.Context, g *Guest, m journal.MigrationResult, err error) (journal.MigrationResult, error) {
+func (b *Bed) measure(
+	ctx context.Context, g *Guest, m journal.MigrationResult, err error,
+) (journal.MigrationResult, error) {
 	m.End = cmp.Or(m.End, b.Now())
 	label := fmt.Sprintf("%s %s → %s", g.Name(), m.From, m.To)
 	b.Recorder.AddSpan("moves", journal.Span{From: m.Begin, To: m.End, Kind: "move", Label: label})

@@ -47,7 +47,8 @@ func (b *Bed) createRecord(kind string, g *Guest) (*os.File, error) {
 
 // probeCommand prepares a probe of a guest in a session of its own, which Ctrl-C on the terminal does not reach.
 func (b *Bed) probeCommand(ctx context.Context, g *Guest, kind string, args ...string) *exec.Cmd {
-	cmd := b.Site.command(ctx, append([]string{"lab", "probe", kind, "--target", g.address.Addr().String()}, args...)...)
+	cmd := b.Site.command(ctx,
+		append([]string{"lab", "probe", kind, "--target", g.address.Addr().String()}, args...)...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGTERM}
 	return cmd
 }

@@ -22,7 +22,9 @@ type Recorder struct {
 
 // NewRecorder starts the clock. Warnings are printed with logf.
 func NewRecorder(host journal.Host, logf func(string, ...any)) *Recorder {
-	return &Recorder{zero: probe.Now(), logf: logf, run: journal.Run{Begin: time.Now(), Host: host}, off: map[string]bool{}}
+	return &Recorder{
+		zero: probe.Now(), logf: logf, run: journal.Run{Begin: time.Now(), Host: host}, off: map[string]bool{},
+	}
 }
 
 func (r *Recorder) now() time.Duration { return probe.Now() - r.zero }

@@ -79,8 +79,12 @@ func (b *Bed) removeLeftover(ctx context.Context, g model.Guest) error {
 	if err != nil {
 		return err
 	}
-	v := volume{id: id,
-		Replicated: slices.ContainsFunc(all, func(s api.StorageInfo) bool { return s.Storage == id && s.Type == "zfspool" })}
+	v := volume{
+		id: id,
+		Replicated: slices.ContainsFunc(all, func(s api.StorageInfo) bool {
+			return s.Storage == id && s.Type == "zfspool"
+		}),
+	}
 	return b.destroy(ctx, g.VMID, v)
 }
 
@@ -153,7 +157,8 @@ func (b *Bed) removeUploads(ctx context.Context, node, staging string) error {
 
 // removeVolumes does nothing on a node where the storage is not active.
 func (b *Bed) removeVolumes(ctx context.Context, node, name string, match func(storage.Volume) bool) error {
-	return Await(ctx, "the removal of the study's volumes from "+name+" on "+node, stepTimeout, func(ctx context.Context) error {
+	return Await(ctx, "the removal of the study's volumes from "+name+" on "+
+		node, stepTimeout, func(ctx context.Context) error {
 		all, err := volumesOn(ctx, b.API(node), node, name)
 		for _, v := range all {
 			if match(v) {

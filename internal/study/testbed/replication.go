@@ -57,7 +57,8 @@ func (b *Bed) Replicate(ctx context.Context, g *Guest, scheduled bool) error {
 	}
 	return Await(ctx, "a sync of "+g.Name(), longTimeout, func(ctx context.Context) error {
 		job, err := findJob(ctx, c, g)
-		if s := job.State; err == nil && (s.Sync == before.State.Sync || s.Source != from || s.Target != to || s.Failures > 0) {
+		if s := job.State; err == nil &&
+			(s.Sync == before.State.Sync || s.Source != from || s.Target != to || s.Failures > 0) {
 			err = errors.New(cmp.Or(s.Error, job.IdleReason, "it has not finished"))
 		}
 		return err

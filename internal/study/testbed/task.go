@@ -33,7 +33,9 @@ func (b *Bed) Task(ctx context.Context, node string, begin StartTask) error {
 }
 
 // TimeTask is like [Bed.Task], and returns how long the task ran. minPoll is [SlowPoll] or [FastPoll].
-func (b *Bed) TimeTask(ctx context.Context, node string, minPoll time.Duration, begin StartTask) (time.Duration, error) {
+func (b *Bed) TimeTask(
+	ctx context.Context, node string, minPoll time.Duration, begin StartTask,
+) (time.Duration, error) {
 	return timeTask(ctx, b.API(node), b.Now, minPoll, begin)
 }
 

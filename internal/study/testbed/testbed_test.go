@@ -38,7 +38,9 @@ func TestEchoLinesBecomeASeriesInAnyOrder(t *testing.T) {
 	} {
 		e.line([]byte(l))
 	}
-	want := []probe.Sample{{Seq: 0, Sent: 11, Recv: 31}, {Seq: 1, Sent: 20, Recv: 25}, {Seq: 2, Sent: 30}, {Seq: 3, Sent: 40, Recv: 9000}}
+	want := []probe.Sample{
+		{Seq: 0, Sent: 11, Recv: 31}, {Seq: 1, Sent: 20, Recv: 25}, {Seq: 2, Sent: 30}, {Seq: 3, Sent: 40, Recv: 9000},
+	}
 	if diff := cmp.Diff(want, e.since(0)); diff != "" {
 		t.Error(diff)
 	}
@@ -52,11 +54,14 @@ func TestAPollBelongsToAFaultIfItOverlapsOne(t *testing.T) {
 	r := NewRecorder(journal.Host{}, t.Logf)
 	r.run.Windows, r.window = []journal.Window{{From: 10, To: 20}}, &journal.Window{From: 40}
 	var got []bool
-	for _, p := range []journal.Poll{{At: 1, Took: 8, Quorate: true}, {At: 9, Took: 2}, {At: 20}, {At: 21, Took: 1}, {At: 39, Took: 2}} {
+	for _, p := range []journal.Poll{
+		{At: 1, Took: 8, Quorate: true}, {At: 9, Took: 2}, {At: 20}, {At: 21, Took: 1}, {At: 39, Took: 2},
+	} {
 		r.addPoll(p)
 		got = append(got, r.run.Polls[len(got)].InFault)
 	}
-	if all, quorate := r.Polls(); !slices.Equal(got, []bool{false, true, true, false, true}) || all != 2 || quorate != 1 {
+	if all, quorate := r.Polls(); !slices.Equal(got, []bool{false, true, true, false, true}) || all != 2 ||
+		quorate != 1 {
 		t.Errorf("during a fault: %v; %d of %d quorate", got, quorate, all)
 	}
 }
@@ -79,7 +84,9 @@ func TestOnlyFrozenProcessesAndWaitingTargetsAreNotWriters(t *testing.T) {
 }
 
 func TestAClusterAllowsOnlyTheFaultsThatWereRequested(t *testing.T) {
-	faults := []result.Fault{result.PowerCut, result.MajorityOff, result.CablePull, result.Hang, result.LinkCut, result.OneWay}
+	faults := []result.Fault{
+		result.PowerCut, result.MajorityOff, result.CablePull, result.Hang, result.LinkCut, result.OneWay,
+	}
 	for name, c := range map[string]struct {
 		bmcs, local string
 		manual      bool
@@ -98,7 +105,9 @@ func TestAClusterAllowsOnlyTheFaultsThatWereRequested(t *testing.T) {
 		for node := range strings.FieldsSeq(c.bmcs) {
 			cluster.bmcs[node] = pveconf.FenceMethod{}
 		}
-		got := slices.DeleteFunc(slices.Clone(faults), func(f result.Fault) bool { return cluster.Check(result.Spec{Kind: result.Quorum, Fault: f}) != nil })
+		got := slices.DeleteFunc(slices.Clone(faults), func(f result.Fault) bool {
+			return cluster.Check(result.Spec{Kind: result.Quorum, Fault: f}) != nil
+		})
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
@@ -110,7 +119,9 @@ func TestAClusterAllowsOnlyTheFaultsThatWereRequested(t *testing.T) {
 
 func TestAnImageIsRecognizedByItsContent(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "ubuntu.img")
-	for content, want := range map[string]string{"QFI\xfb": "qcow2", strings.Repeat("x", 510) + "\x55\xaa": "raw", "": "", "\xfd7zXZ": ""} {
+	for content, want := range map[string]string{
+		"QFI\xfb": "qcow2", strings.Repeat("x", 510) + "\x55\xaa": "raw", "": "", "\xfd7zXZ": "",
+	} {
 		testutil.Must(t, os.WriteFile(path, []byte(content), 0o600))
 		if got, _, err := InspectImage(path); got != want || (err == nil) != (want != "") {
 			t.Errorf("%.8q: got %q, %v", content, got, err)
@@ -157,7 +168,8 @@ func TestWaitingEndsWithTheLastReason(t *testing.T) {
 }
 
 func TestAProcessIsReadWhateverItsName(t *testing.T) {
-	text := "42 (a (b) c) S 1 42 42 0 -1 4194560 100 0 0 0 7 5 0 0 20 0 1 0 1234 1000000 3 18446744073709551615 1 1 0 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0\n"
+	text := "42 (a (b) c) S 1 42 42 0 -1 4194560 100 0 0 0 7 5 0 0 20 0 1 0 1234 1000000 3 18446744073709551615 1 1 " +
+		"0 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0\n"
 	got, err := parseStat([]byte(text))
 	if err != nil {
 		t.Fatal(err)

@@ -52,7 +52,9 @@ func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &twin{Guest: &Guest{identity: b.lab.identity(twinSlot), spec: g.spec, home: g.home, away: g.away}, of: g, node: node}
+	t := &twin{
+		Guest: &Guest{identity: b.lab.identity(twinSlot), spec: g.spec, home: g.home, away: g.away}, of: g, node: node,
+	}
 	t.ID = t.id
 	disk := "twin.raw"
 	if t.qemu, err = b.lab.twinSpec(g, t.Guest, node, provision.NAS+"/"+disk); err != nil {
@@ -151,7 +153,8 @@ func (l *Lab) twinPID(node string) (int, error) {
 	pids, err := sys.CgroupProcesses(l.lab.Cgroup(node))
 	for _, pid := range pids {
 		args, _ := sys.ProcessArgs(pid) // it may have exited
-		if len(args) > 0 && strings.Contains(args[0], "qemu-system") && strings.Contains(strings.Join(args, " "), twinDir+"/") {
+		if len(args) > 0 && strings.Contains(args[0], "qemu-system") &&
+			strings.Contains(strings.Join(args, " "), twinDir+"/") {
 			return pid, nil
 		}
 	}

@@ -160,11 +160,12 @@ func TestRulesWithinFolders(t *testing.T) {
 	isHandler := func(name string) bool { return path.Dir(name) == "api/server" && name != "api/server/render" }
 	eachImport(t, func(from, to string) {
 		for rule, broken := range map[string]bool{
-			"components use only the wire types":     strings.HasPrefix(from, "agent/") && path.Dir(to) == "api",
-			"wire types stand alone":                 from == "api" && matches(to, "api/..."),
-			"the client does not link the server":    from == "api/client" && matches(to, "api/rest", "api/server/..."),
-			"handler packages are independent":       isHandler(from) && (isHandler(to) || to == "api/server"),
-			"only NFS builds on another driver":      isDriver(from) && isDriver(to) && from+" "+to != "storage/nfs storage/dir",
+			"components use only the wire types":  strings.HasPrefix(from, "agent/") && path.Dir(to) == "api",
+			"wire types stand alone":              from == "api" && matches(to, "api/..."),
+			"the client does not link the server": from == "api/client" && matches(to, "api/rest", "api/server/..."),
+			"handler packages are independent":    isHandler(from) && (isHandler(to) || to == "api/server"),
+			"only NFS builds on another driver": isDriver(from) && isDriver(to) &&
+				from+" "+to != "storage/nfs storage/dir",
 			"only the root assembles these commands": from != "cli" && matches(to, "cli/daemon", "cli/lab"),
 			"test support is for tests":              supportsTests(to),
 		} {
@@ -188,7 +189,8 @@ func TestTheStartPathDependsOnNoHypervisor(t *testing.T) {
 func TestCoreIsPure(t *testing.T) {
 	for _, p := range list(t, internal+"core/...") {
 		for _, imp := range p.Imports {
-			if matches(imp, "os/...", "net/...", "log/...", "syscall", "unsafe") && !matches(imp, "net/netip", "net/url") {
+			if matches(imp, "os/...", "net/...", "log/...", "syscall", "unsafe") &&
+				!matches(imp, "net/netip", "net/url") {
 				t.Errorf("%s imports %s", p.name(), imp)
 			}
 		}
@@ -200,7 +202,8 @@ func TestEveryPackageHasAComment(t *testing.T) {
 		doc := ""
 		for _, f := range p.GoFiles {
 			const mode = parser.PackageClauseOnly | parser.ParseComments
-			doc += testutil.Value(parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, mode))(t).Doc.Text()
+			doc += testutil.Value(parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, mode))(t).
+				Doc.Text()
 		}
 		if len(strings.Fields(doc)) < 10 {
 			t.Errorf("%s: the package comment does not say what the package is: %q", p.name(), doc)

@@ -48,14 +48,24 @@ func limitSources() [][2]string {
 			"{core/access.freeAttempts}, then a delay that doubles up to {core/access.maxDelay time}",
 		},
 		{"Time until failed logins are forgotten", "{core/access.resetAfter time}"},
-		{"Password checks at once on a node", "{api/server/access.maxConcurrentHashes}, and {api/server/access.maxDirectoryLogins} by directories; others wait"},
+		{
+			"Password checks at once on a node", "{api/server/access.maxConcurrentHashes}, " +
+				"and {api/server/access.maxDirectoryLogins} by directories; others wait",
+		},
 		{"Wrong TOTP codes in a row", "{core/access.maxWrongCodes}, then TOTP is locked"},
-		{"Lifetime of a ticket, and of its session", "{core/access.TicketLifetime time} and {core/access.SessionLifetime time}"},
+		{
+			"Lifetime of a ticket, and of its session",
+			"{core/access.TicketLifetime time} and {core/access.SessionLifetime time}",
+		},
 		{
 			"Logouts in a day",
-			"{core/access.maxLogoutsOfUser} for a user, {core/access.maxLogouts} in all; another one ends all sessions of its user",
+			"{core/access.maxLogoutsOfUser} for a user, {core/access.maxLogouts} in all; another one ends all " +
+				"sessions of its user",
 		},
-		{"Users whose sessions have ended in a day", "{core/access.maxRevokedUsers}; another one ends all sessions of its realm"},
+		{
+			"Users whose sessions have ended in a day",
+			"{core/access.maxRevokedUsers}; another one ends all sessions of its realm",
+		},
 		{"Event streams of a user on a node", "{api/server/cluster.maxStreams}"},
 		{"Consoles of a user on a node", "{api/server/console.maxConsoles}"},
 		{"Console message", "{api/server/console.maxMessage bytes}"},
@@ -69,8 +79,8 @@ func limitSources() [][2]string {
 		},
 		{
 			"Backups open for single files on a node",
-			"{agent/backup/filerestore.maxSessions}; an idle one is closed after {agent/backup/filerestore.idleTimeout time}, or to " +
-				"open another",
+			"{agent/backup/filerestore.maxSessions}; an idle one is closed after " +
+				"{agent/backup/filerestore.idleTimeout time}, or to open another",
 		},
 		{"Entries in a listing of a backup's directory", "{backup.MaxEntries}"},
 		{
@@ -226,7 +236,9 @@ func evaluate(t *testing.T, pkg string, e ast.Expr) int64 {
 	case *ast.BasicLit:
 		return testutil.Value(strconv.ParseInt(e.Value, 0, 64))(t)
 	case *ast.SelectorExpr:
-		if d, ok := map[string]time.Duration{"Second": time.Second, "Minute": time.Minute, "Hour": time.Hour}[e.Sel.Name]; ok {
+		if d, ok := map[string]time.Duration{
+			"Second": time.Second, "Minute": time.Minute, "Hour": time.Hour,
+		}[e.Sel.Name]; ok {
 			return int64(d)
 		}
 	case *ast.Ident:

@@ -35,12 +35,13 @@ func TestAFigureIsRecordedAndFailsItsTestIfItMissesItsTarget(t *testing.T) {
 		"a: 0.5 = 2 × 0.25; target ≤ 1.5 ×; MISSED":  Of("a", 0.5, "").Against(0.25).AtMost(1.5),
 		"a: 3 elections; target none at all; MISSED": Of("a", 3, "elections").Want("none at all", false),
 
-		"a: 1.1 s (0.9–2, median of 4)":                   Median("a", []float64{2000, 900, 1200, 1000}, "ms"),
-		"a: 900 ms (900–2,000, lowest of 2) = 3 × 300 ms": Median("a", []float64{2000, 900}, "ms").Lowest().Against(300),
-		"a: 7 (5–7, highest of 2); target ≤ 6; MISSED":    Median("a", []float64{5, 7}, "").Highest().AtMost(6),
-		"a: 3 s (1–4, p75 of 4)":                          Percentile("a", []time.Duration{4e9, 1e9, 3e9, 2e9}, 75),
-		"a: 1 s (one run)":                                Times("a", []time.Duration{time.Second}),
-		"a: not measured; target ≤ 1 s; MISSED":           Times("a", nil).Within(time.Second),
+		"a: 1.1 s (0.9–2, median of 4)": Median("a", []float64{2000, 900, 1200, 1000}, "ms"),
+		"a: 900 ms (900–2,000, lowest of 2) = 3 × 300 ms": Median("a", []float64{2000, 900},
+			"ms").Lowest().Against(300),
+		"a: 7 (5–7, highest of 2); target ≤ 6; MISSED": Median("a", []float64{5, 7}, "").Highest().AtMost(6),
+		"a: 3 s (1–4, p75 of 4)":                       Percentile("a", []time.Duration{4e9, 1e9, 3e9, 2e9}, 75),
+		"a: 1 s (one run)":                             Times("a", []time.Duration{time.Second}),
+		"a: not measured; target ≤ 1 s; MISSED":        Times("a", nil).Within(time.Second),
 	}
 	for want, f := range all {
 		var test fakeTest

@@ -11,7 +11,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-var update = flag.Bool("update", false, "rewrite golden files") //nolint:gochecknoglobals // registered before go test parses its flags
+//nolint:gochecknoglobals // registered before go test parses its flags
+var update = flag.Bool("update", false, "rewrite golden files")
 
 // Updating reports whether -update is set, for a test that writes its expected output itself.
 func Updating() bool { return *update }

@@ -72,7 +72,8 @@ func blocks(text, heading string) (all [][]string) {
 	for line := range strings.Lines(text) {
 		trimmed := strings.TrimSpace(line)
 		language, fence := strings.CutPrefix(trimmed, "```")
-		indented = !fenced && !fence && (indented || blank) && (strings.HasPrefix(line, "    ") || indented && trimmed == "")
+		indented = !fenced && !fence && (indented || blank) &&
+			(strings.HasPrefix(line, "    ") || indented && trimmed == "")
 		blank = trimmed == ""
 		switch last := len(block) - 1; {
 		case fence:

@@ -44,7 +44,9 @@ func (b Bitmap) CopyTo(name string, recording bool) []Action {
 
 // MergeInto adds the content to another bitmap of the node.
 func (b Bitmap) MergeInto(name string) Action {
-	return Action{"block-dirty-bitmap-merge", map[string]any{"node": b.Node, "target": name, "bitmaps": []string{b.Name}}}
+	return Action{
+		"block-dirty-bitmap-merge", map[string]any{"node": b.Node, "target": name, "bitmaps": []string{b.Name}},
+	}
 }
 
 // Clear marks everything as clean.

@@ -22,7 +22,8 @@ func (m Monitor) AddOverlay(ctx context.Context, name, below, dir string) error 
 	}
 	file := filepath.Join(dir, name)
 	defer os.Remove(file) //nolint:errcheck // the process keeps it open, and the directory is temporary
-	if _, err := sys.Output(ctx, "qemu-img", "create", "-q", "-f", "qcow2", file, strconv.FormatInt(size, 10)); err != nil {
+	if _, err := sys.Output(ctx, "qemu-img", "create", "-q", "-f", "qcow2", file,
+		strconv.FormatInt(size, 10)); err != nil {
 		return err
 	}
 	return m.AddNode(ctx, map[string]any{

@@ -47,8 +47,10 @@ func (m Monitor) Attach(ctx context.Context, q Quorum, socket string, size int64
 		{"driver": "null-co", "node-name": q.name("park"), "size": size},
 		q.raw("leg", q.Node), // it keeps the zeroing abilities of its first child
 		{
-			"driver": "nbd", "node-name": q.name("relay"), "discard": "unmap", "reconnect-delay": uint32(math.MaxUint32),
-			"export": nbd.RelayExport(q.Disk, size, q.Punches), "server": map[string]string{"type": "unix", "path": socket},
+			"driver": "nbd", "node-name": q.name("relay"), "discard": "unmap",
+			"reconnect-delay": uint32(math.MaxUint32),
+			"export":          nbd.RelayExport(q.Disk, size, q.Punches),
+			"server":          map[string]string{"type": "unix", "path": socket},
 		},
 	} {
 		if err := m.AddNode(ctx, options); err != nil {

@@ -13,7 +13,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// A mirror may skip unallocated clusters only if they are zeroes on both sides, and QEMU records writes during its scan.
+// A mirror may skip unallocated clusters only if they are zeroes on both sides, and QEMU records writes during its
+// scan.
 func TestAMirrorSkipsHolesOnlyIfThatIsSafe(t *testing.T) {
 	for name, c := range map[string]struct {
 		prepare    [][]string
@@ -38,10 +39,13 @@ func TestAMirrorSkipsHolesOnlyIfThatIsSafe(t *testing.T) {
 				d.run(argv[0], argv[1:]...)
 			}
 			for _, name := range []string{"source", "target"} {
-				file := map[string]any{"driver": "file", "filename": d.path(name), "cache": map[string]bool{"no-flush": true}}
+				file := map[string]any{
+					"driver": "file", "filename": d.path(name), "cache": map[string]bool{"no-flush": true},
+				}
 				file["node-name"] = name + "-file"
 				testutil.Must(t, d.AddNode(ctx, file))
-				testutil.Must(t, d.AddNode(ctx, map[string]any{"driver": "qcow2", "node-name": name, "file": name + "-file"}))
+				testutil.Must(t,
+					d.AddNode(ctx, map[string]any{"driver": "qcow2", "node-name": name, "file": name + "-file"}))
 			}
 			skipped := false
 			m := block.Mirror{

@@ -47,11 +47,15 @@ func writeDisk(ctx context.Context, disk, root, uuid string) error {
 	}
 	efi := fmt.Sprintf("%s@@%d", disk, efiStart)
 	for _, argv := range [][]string{
-		{"mformat", "-i", efi, "-T", strconv.Itoa((rootStart - efiStart) / sector), "-h", "16", "-s", "63", "-v", "EFI", "::"},
+		{
+			"mformat", "-i", efi, "-T", strconv.Itoa((rootStart - efiStart) / sector), "-h", "16", "-s", "63", "-v",
+			"EFI", "::",
+		},
 		{"mmd", "-i", efi, "::/EFI", "::/EFI/BOOT"},
 		{"mcopy", "-i", efi, filepath.Join(grub, "bootx64.efi"), "::/EFI/BOOT/BOOTX64.EFI"},
 		{
-			"mke2fs", "-q", "-t", "ext4", "-L", "root", "-U", uuid, "-d", root, "-E", "lazy_itable_init=1,offset=" + strconv.Itoa(rootStart),
+			"mke2fs", "-q", "-t", "ext4", "-L", "root", "-U", uuid, "-d", root, "-E",
+			"lazy_itable_init=1,offset=" + strconv.Itoa(rootStart),
 			disk, strconv.Itoa((diskSize-rootStart)/1024) + "k",
 		},
 	} {

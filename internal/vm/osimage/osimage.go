@@ -63,8 +63,10 @@ type Options struct {
 // debianPackages returns the packages for a VM that is reachable by SSH, serial console and guest agent.
 func debianPackages() []string {
 	return []string{
-		"linux-image-cloud-amd64", "initramfs-tools", "grub2-common", "grub-pc-bin", "grub-efi-amd64-bin", "systemd-sysv", "systemd-resolved",
-		"systemd-timesyncd", "dbus", "udev", "cloud-init", "cloud-guest-utils", "qemu-guest-agent", "openssh-server", "sudo", "ca-certificates",
+		"linux-image-cloud-amd64", "initramfs-tools", "grub2-common", "grub-pc-bin", "grub-efi-amd64-bin",
+		"systemd-sysv", "systemd-resolved",
+		"systemd-timesyncd", "dbus", "udev", "cloud-init", "cloud-guest-utils", "qemu-guest-agent", "openssh-server",
+		"sudo", "ca-certificates",
 		"iproute2", "iputils-ping", "netbase", "less", "nano", "e2fsprogs",
 	}
 }
@@ -102,7 +104,8 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 	o.CacheDir, o.Release = cmp.Or(o.CacheDir, DefaultCacheDir), cmp.Or(o.Release, DefaultRelease)
 	suite, ok := suites()[o.Release]
 	if !ok {
-		return "", model.Invalidf("release", "cannot build Debian %q: use %s", o.Release, strings.Join(Releases(), " or "))
+		return "", model.Invalidf("release", "cannot build Debian %q: use %s",
+			o.Release, strings.Join(Releases(), " or "))
 	}
 	packages := slices.Concat(r.packages, o.Include)
 	if o.Release != "12" {
@@ -202,7 +205,8 @@ func (r recipe) checkPrerequisites() error {
 		missing = append(missing, "debian-archive-keyring")
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("building an image requires additional packages: run `apt-get install %s`", strings.Join(missing, " "))
+		return fmt.Errorf("building an image requires additional packages: run `apt-get install %s`",
+			strings.Join(missing, " "))
 	}
 	return nil
 }

@@ -105,8 +105,14 @@ func (s Spec) firmware() []string {
 		return nil
 	}
 	return argv([]Part{
-		{KindNode, Argument{{"driver", "file"}, {"node-name", "firmware-file"}, {"filename", s.Firmware}, {"read-only", true}}},
-		{KindNode, Argument{{"driver", "raw"}, {"node-name", "firmware"}, {"file", "firmware-file"}, {"read-only", true}}},
+		{
+			KindNode,
+			Argument{{"driver", "file"}, {"node-name", "firmware-file"}, {"filename", s.Firmware}, {"read-only", true}},
+		},
+		{
+			KindNode,
+			Argument{{"driver", "raw"}, {"node-name", "firmware"}, {"file", "firmware-file"}, {"read-only", true}},
+		},
 	})
 }
 
@@ -151,7 +157,8 @@ func serials(s Spec) []string {
 		if where == "socket" {
 			chardev = socket(id, s.SerialSocket(n)) + ",logfile=" + escape(s.SerialLog(n)) + ",logappend=off"
 		}
-		a = append(a, "-chardev", chardev, "-device", fmt.Sprintf("isa-serial,id=%s-port,index=%d,chardev=%s", id, n, id))
+		a = append(a, "-chardev", chardev,
+			"-device", fmt.Sprintf("isa-serial,id=%s-port,index=%d,chardev=%s", id, n, id))
 	}
 	return a
 }
@@ -191,10 +198,13 @@ func devices(s Spec) []string {
 	}
 	if s.hasPanicDevice() {
 		// Bits 0 and 1: PANICKED and CRASH_LOADED. Newer QEMU versions enable more events by default than older ones.
-		add(Part{KindDevice, append(Argument{{"driver", "pvpanic-pci"}, {"id", "panic0"}, {"events", 3}}, s.at("panic0")...)})
+		add(Part{
+			KindDevice, append(Argument{{"driver", "pvpanic-pci"}, {"id", "panic0"}, {"events", 3}}, s.at("panic0")...),
+		})
 	}
 	if s.GuestAgent && s.AgentISA {
-		rest = append(rest, "-chardev", socket("qga0", s.AgentSocket()), "-device", fmt.Sprintf("isa-serial,id=qga0,index=%d,chardev=qga0", s.freeSerial()))
+		rest = append(rest, "-chardev", socket("qga0", s.AgentSocket()),
+			"-device", fmt.Sprintf("isa-serial,id=qga0,index=%d,chardev=qga0", s.freeSerial()))
 	} else if s.GuestAgent {
 		add(Part{KindDevice, append(Argument{{"driver", "virtio-serial-pci"}, {"id", "qga0"}}, s.at("qga0")...)})
 		rest = append(rest, "-chardev", socket("qga0", s.AgentSocket()),

@@ -21,8 +21,14 @@ func diskSpec() Spec {
 	s := smallSpec()
 	s.UUID = "6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11"
 	s.Disks = []Disk{
-		{ID: "virtio0", Path: "/srv/nas/images/100/vm-100-disk-0.qcow2", Format: storage.QCOW2, Direct: true, Discard: true, WError: "stop", RError: "stop", BootIndex: 100},
-		{ID: "virtio1", Path: "/srv/n,a\"s/x.raw", Format: storage.Raw, WriteThrough: true, ReadOnly: true, Serial: "a,b", WError: "report", RError: "report"},
+		{
+			ID: "virtio0", Path: "/srv/nas/images/100/vm-100-disk-0.qcow2", Format: storage.QCOW2, Direct: true,
+			Discard: true, WError: "stop", RError: "stop", BootIndex: 100,
+		},
+		{
+			ID: "virtio1", Path: "/srv/n,a\"s/x.raw", Format: storage.Raw, WriteThrough: true, ReadOnly: true,
+			Serial: "a,b", WError: "report", RError: "report",
+		},
 		{ID: "virtio7", Path: "/srv/7.raw", Format: storage.Raw, NoFlush: true, WError: "stop", RError: "stop"},
 	}
 	s.NICs = []NIC{

@@ -46,7 +46,9 @@ func TestACDOnABlockDeviceCanBeRead(t *testing.T) {
 	byPath, err := DiskFromConfig(t.Context(), pveconf.Disk{Key: "ide3", Volume: path, CDROM: true}, node1{})
 	testutil.Must(t, err)
 	s := b.spec(100)
-	s.Disks = append(s.Disks, byPath, Disk{ID: "ide2", Volume: "lvm:vm-100-cloudinit", Path: path, CDROM: true, Direct: true})
+	s.Disks = append(s.Disks, byPath, Disk{
+		ID: "ide2", Volume: "lvm:vm-100-cloudinit", Path: path, CDROM: true, Direct: true,
+	})
 	p := b.start(t, s)
 	defer kill(t, p)
 	for _, d := range s.Disks[1:] {
@@ -102,14 +104,17 @@ func TestSecureBootFirmwareWritesItsVariablesToProtectedFlashOnABlockDevice(t *t
 	}
 	path := blockVolume(t)
 	testutil.Must(t, WriteImage(t.Context(), path, storage.Raw, template, filepath.Join(b.runDir, "passing")))
-	g, err := pveconf.ParseGuest([]byte("bios: ovmf\nmachine: q35\nmemory: 256\nvga: none\nefidisk0: " + path + ",efitype=4m\n"))
+	g, err := pveconf.ParseGuest(
+		[]byte("bios: ovmf\nmachine: q35\nmemory: 256\nvga: none\nefidisk0: " + path + ",efitype=4m\n"),
+	)
 	testutil.Must(t, err)
 	s, err := FromConfig(t.Context(), 100, g, b.runDir, TCG, thisNode{t, b.runDir})
 	testutil.Must(t, err)
 	p := b.start(t, s)
 	defer kill(t, p)
 	var secure bool
-	err = p.Execute(t.Context(), "qom-get", map[string]string{"path": "/machine/system.flash1", "property": "secure"}, &secure)
+	err = p.Execute(t.Context(), "qom-get", map[string]string{"path": "/machine/system.flash1", "property": "secure"},
+		&secure)
 	if err != nil || !secure {
 		t.Errorf("the flash is not protected: %v", err)
 	}

@@ -173,7 +173,8 @@ func (s Spec) hotpluggable(id string) bool {
 	// The early layouts let QEMU choose some PCI addresses, which would then differ after a migration.
 	for _, p := range parts {
 		bus := p.Argument.text("bus")
-		if p.Kind == KindDevice && p.Argument.text("addr") == "" && !strings.HasPrefix(bus, "scsihw") && !strings.HasPrefix(bus, "virtioscsi") {
+		if p.Kind == KindDevice && p.Argument.text("addr") == "" && !strings.HasPrefix(bus, "scsihw") &&
+			!strings.HasPrefix(bus, "virtioscsi") {
 			return false
 		}
 	}

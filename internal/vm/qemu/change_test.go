@@ -14,7 +14,9 @@ func TestChangeMethod(t *testing.T) {
 		return n
 	}
 	cd := Disk{ID: "ide2", Volume: "nas:iso", Path: "/iso", CDROM: true}
-	s := Spec{Machine: withLayout("pc"), SCSIController: "virtio-scsi-pci"}.WithDisk(disk(func(*Disk) {})).WithNIC(nic(func(*NIC) {})).WithDisk(cd)
+	s := Spec{
+		Machine: withLayout("pc"), SCSIController: "virtio-scsi-pci",
+	}.WithDisk(disk(func(*Disk) {})).WithNIC(nic(func(*NIC) {})).WithDisk(cd)
 	empty := cd
 	empty.Volume, empty.Path = "none", ""
 	hard := cd
@@ -49,7 +51,8 @@ func TestChangeMethod(t *testing.T) {
 	}
 	old := s
 	old.Machine = "pc-i440fx-10.0"
-	if got := old.ChangeMethod(old.WithDisk(Disk{ID: "virtio8", Volume: "nas:b", Path: "/b"}), "virtio8"); got != Restart {
+	if got := old.ChangeMethod(old.WithDisk(Disk{ID: "virtio8", Volume: "nas:b", Path: "/b"}),
+		"virtio8"); got != Restart {
 		t.Errorf("disk without a fixed address in an old layout: method %d", got)
 	}
 	old.NoACPI = true
@@ -60,7 +63,9 @@ func TestChangeMethod(t *testing.T) {
 
 func TestNewDeviceDoesNotReuseBootIndex(t *testing.T) {
 	s := Spec{}.WithDisk(Disk{ID: "scsi0", BootIndex: 100})
-	s = s.WithDisk(Disk{ID: "virtio0", BootIndex: 100}).WithNIC(NIC{ID: "net0", BootIndex: 101}).WithDisk(Disk{ID: "scsi0", Serial: "x"})
+	s = s.WithDisk(Disk{ID: "virtio0", BootIndex: 100}).WithNIC(NIC{ID: "net0", BootIndex: 101}).WithDisk(Disk{
+		ID: "scsi0", Serial: "x",
+	})
 	if s.Disks[0].BootIndex != 100 || s.Disks[1].BootIndex != 0 || s.NICs[0].BootIndex != 101 {
 		t.Errorf("%+v", s)
 	}

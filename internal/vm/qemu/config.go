@@ -30,7 +30,8 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 		return Spec{}, fmt.Errorf("machine type of guest %s: %w", id, err)
 	}
 	s := Spec{
-		VMID: id, Name: cmp.Or(g.Name(), "VM"+id.String()), RunDir: runDir, User: id.User(), Accel: accel, Machine: withLayout(machine), NoACPI: !g.ACPI(),
+		VMID: id, Name: cmp.Or(g.Name(), "VM"+id.String()), RunDir: runDir, User: id.User(), Accel: accel,
+		Machine: withLayout(machine), NoACPI: !g.ACPI(),
 		Sockets: g.Sockets(), Cores: g.Cores(), UUID: g.SMBIOS().UUID, VMGenID: g.VMGenID(), Serials: serialPorts(g),
 		GuestAgent: g.Agent(), AgentISA: g.AgentOptions().Type == "isa", Paused: g.Freeze(), SCSIController: g.SCSIHW(),
 	}
@@ -147,7 +148,8 @@ func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, erro
 		return Disk{}, err
 	}
 	if storage.IsBase(c.Volume) && !c.ReadOnly && !c.CDROM {
-		return Disk{}, model.Invalidf(c.Key, "%s is a base volume for linked clones and must not be written to: use a clone of it", c.Volume)
+		return Disk{}, model.Invalidf(c.Key,
+			"%s is a base volume for linked clones and must not be written to: use a clone of it", c.Volume)
 	}
 	if c.CDROM && family(d) == "virtio" {
 		return Disk{}, model.Invalidf(c.Key, "a virtio disk cannot be a CD-ROM drive: use ide[n], sata[n] or scsi[n]")
@@ -186,7 +188,9 @@ func (d *Disk) resolve(ctx context.Context, c pveconf.Disk, r Resolver) error {
 		// The guest controls the first bytes of a raw volume. Opened as qcow2, they could make QEMU open arbitrary
 		// backing files.
 		if c.Format != "" && c.Format != string(d.Format) {
-			return model.Invalidf(c.Key, "%s has format %s, but the configuration specifies format=%s: remove the format option", c.Volume, d.Format, c.Format)
+			return model.Invalidf(c.Key,
+				"%s has format %s, but the configuration specifies format=%s: remove the format option",
+				c.Volume, d.Format, c.Format)
 		}
 	}
 	d.Format = cmp.Or(storage.Format(c.Format), d.Format)
@@ -209,11 +213,13 @@ func checkLimits(c pveconf.Disk) error {
 		all, read, write pveconf.Limit
 	}{{"mbps", l.Bytes, l.ReadBytes, l.WriteBytes}, {"iops", l.IOPS, l.ReadIOPS, l.WriteIOPS}} {
 		if (k.all.PerSecond > 0 || k.all.Burst > 0) && (k.read != pveconf.Limit{} || k.write != pveconf.Limit{}) {
-			return model.Invalidf(c.Key, "%s limits reads and writes together: remove either it or %s_rd and %s_wr", k.name, k.name, k.name)
+			return model.Invalidf(c.Key, "%s limits reads and writes together: remove either it or %s_rd and %s_wr",
+				k.name, k.name, k.name)
 		}
 		for suffix, l := range map[string]pveconf.Limit{"": k.all, "_rd": k.read, "_wr": k.write} {
 			if l.Burst > 0 && l.Burst < l.PerSecond || l.Burst > 0 && l.PerSecond == 0 {
-				return model.Invalidf(c.Key, "%s%s_max requires %s%s and must be greater than it", k.name, suffix, k.name, suffix)
+				return model.Invalidf(c.Key, "%s%s_max requires %s%s and must be greater than it",
+					k.name, suffix, k.name, suffix)
 			}
 		}
 	}
@@ -261,7 +267,8 @@ func NICFromConfig(id model.VMID, c pveconf.Net, r Resolver) (NIC, error) {
 	}
 	if c.Bridge == "" {
 		if c.Tag > 0 || c.Trunks != nil {
-			return NIC{}, model.Invalidf(c.Key, "a NIC without a bridge cannot use VLANs: set bridge=vmbr0, or remove tag and trunks")
+			return NIC{}, model.Invalidf(c.Key,
+				"a NIC without a bridge cannot use VLANs: set bridge=vmbr0, or remove tag and trunks")
 		}
 		return n, nil
 	}

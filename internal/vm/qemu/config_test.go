@@ -88,13 +88,26 @@ args: -device 'virtio rng' "a b" c\ d
 		CPU:     "qemu64,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3,+aes,+pclmulqdq", Sockets: 2, Cores: 2, MemoryMiB: 1024,
 		UUID: "6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", SMBIOS: []string{"product=Anchor"},
 		Disks: []Disk{
-			{ID: "virtio0", Volume: "nas:100/vm-100-disk-0.qcow2", Path: "/srv/nas/images/100/vm-100-disk-0.qcow2", Format: storage.QCOW2, Direct: true, Discard: true, DetectZeroes: "unmap", WError: "stop", RError: "stop"},
-			{ID: "virtio1", Volume: "/srv/fuse/x.raw", Path: "/srv/fuse/x.raw", Format: storage.Raw, DetectZeroes: "on", WError: "report", RError: "stop", BootIndex: 100},
-			{ID: "scsi0", Volume: "nas:100/vm-100-disk-2.raw", Path: "/srv/nas/images/100/vm-100-disk-2.raw", Format: storage.Raw, WriteThrough: true, DetectZeroes: "on", WError: "stop", RError: "stop"},
+			{
+				ID: "virtio0", Volume: "nas:100/vm-100-disk-0.qcow2", Path: "/srv/nas/images/100/vm-100-disk-0.qcow2",
+				Format: storage.QCOW2, Direct: true, Discard: true, DetectZeroes: "unmap", WError: "stop",
+				RError: "stop",
+			},
+			{
+				ID: "virtio1", Volume: "/srv/fuse/x.raw", Path: "/srv/fuse/x.raw", Format: storage.Raw,
+				DetectZeroes: "on", WError: "report", RError: "stop", BootIndex: 100,
+			},
+			{
+				ID: "scsi0", Volume: "nas:100/vm-100-disk-2.raw", Path: "/srv/nas/images/100/vm-100-disk-2.raw",
+				Format: storage.Raw, WriteThrough: true, DetectZeroes: "on", WError: "stop", RError: "stop",
+			},
 		},
 		SCSIController: "virtio-scsi-single",
 		NICs: []NIC{
-			{ID: "net0", Device: "virtio-net-pci", MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Tap: "tap100i0", MTU: 1500, BootIndex: 101},
+			{
+				ID: "net0", Device: "virtio-net-pci", MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Tap: "tap100i0",
+				MTU: 1500, BootIndex: 101,
+			},
 			{ID: "net3", Device: "e1000", MAC: "BC:24:11:00:00:02"},
 		},
 		Serials: []string{"socket", "socket"}, GuestAgent: true,
@@ -110,24 +123,27 @@ func TestAnEmptyConfigurationIsAGuestWithAConsole(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.Name != "VM100" || got.MemoryMiB != 512 || got.Machine != "pc-i440fx-10.0+sauh2" || len(got.Serials) != 1 || got.Serials[0] != "socket" {
+	if got.Name != "VM100" || got.MemoryMiB != 512 || got.Machine != "pc-i440fx-10.0+sauh2" || len(got.Serials) != 1 ||
+		got.Serials[0] != "socket" {
 		t.Errorf("got %+v", got)
 	}
 }
 
 func TestFromConfigErrorsNameTheKey(t *testing.T) {
 	for text, want := range map[string]string{
-		"template: 1\n":                          "is a template",
-		"virtio0: lost:100/vm-100-disk-0.raw\n":  "virtio0: volume lost:100/vm-100-disk-0.raw does not exist",
-		"virtio0: nas:100/base-100-disk-0.raw\n": "virtio0: nas:100/base-100-disk-0.raw is a base volume for linked clones",
-		"virtio0: /srv/x,format=vmdk\n":          "format vmdk is not supported",
-		"virtio0: nas:100/x,format=qcow2\n":      "nas:100/x has format raw, but the configuration specifies format=qcow2",
-		"scsi0: nas:iso/a.iso\n":                 "scsi0: nas:iso/a.iso is a shared read-only image",
-		"virtio0: nas:100/x,media=cdrom\n":       "cannot be a CD-ROM drive",
-		"net0: virtio,bridge=vmbr0\n":            "no MAC address",
-		"cpu: host\n":                            "requires KVM",
-		"machine: pc-i440fx-3.1\n":               "does not support machine type",
-		"args: 'open\n":                          "unterminated quote",
+		"template: 1\n":                         "is a template",
+		"virtio0: lost:100/vm-100-disk-0.raw\n": "virtio0: volume lost:100/vm-100-disk-0.raw does not exist",
+		"virtio0: nas:100/base-100-disk-0.raw\n": "virtio0: nas:100/base-100-disk-0.raw is a base volume for " +
+			"linked clones",
+		"virtio0: /srv/x,format=vmdk\n": "format vmdk is not supported",
+		"virtio0: nas:100/x,format=qcow2\n": "nas:100/x has format raw, but the configuration specifies " +
+			"format=qcow2",
+		"scsi0: nas:iso/a.iso\n":           "scsi0: nas:iso/a.iso is a shared read-only image",
+		"virtio0: nas:100/x,media=cdrom\n": "cannot be a CD-ROM drive",
+		"net0: virtio,bridge=vmbr0\n":      "no MAC address",
+		"cpu: host\n":                      "requires KVM",
+		"machine: pc-i440fx-3.1\n":         "does not support machine type",
+		"args: 'open\n":                    "unterminated quote",
 	} {
 		_, err := fromText(t, text)
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -155,11 +171,15 @@ func TestQEMUStartErrorsAreExplained(t *testing.T) {
 		want   string
 	}{
 		{
-			`qemu-system-x86_64: -blockdev {"driver":"qcow2","node-name":"drive-virtio0","file":"file-virtio0"}: Failed to get "write" lock` + "\nIs another process using the image [/srv/nas/images/100/vm-100-disk-0.qcow2]?\n",
-			storage.ErrInUse, `disk image /srv/nas/images/100/vm-100-disk-0.qcow2 of guest 100 is in use by another process: stop that process first (Failed to get "write" lock)`,
+			`qemu-system-x86_64: -blockdev {"driver":"qcow2","node-name":"drive-virtio0","file":"file-virtio0"}: ` +
+				`Failed to get "write" lock` +
+				"\nIs another process using the image [/srv/nas/images/100/vm-100-disk-0.qcow2]?\n",
+			storage.ErrInUse, `disk image /srv/nas/images/100/vm-100-disk-0.qcow2 of guest 100 is in use by another ` +
+				`process: stop that process first (Failed to get "write" lock)`,
 		},
 		{
-			"qemu-system-x86_64: -blockdev {\"driver\":\"file\"}: Could not open '/srv/7.raw': No such file or directory\n",
+			"qemu-system-x86_64: -blockdev {\"driver\":\"file\"}: Could not open '/srv/7.raw': " +
+				"No such file or directory\n",
 			model.ErrNotFound, "cannot open disk image /srv/7.raw of guest 100: No such file or directory",
 		},
 		{
@@ -168,18 +188,22 @@ func TestQEMUStartErrorsAreExplained(t *testing.T) {
 		},
 		{
 			"qemu-system-x86_64: -blockdev {}: Could not open '/srv/7.raw': Transport endpoint is not connected\n",
-			storage.ErrUnreachable, "cannot open disk image /srv/7.raw of guest 100: Transport endpoint is not connected",
+			storage.ErrUnreachable,
+			"cannot open disk image /srv/7.raw of guest 100: Transport endpoint is not connected",
 		},
 		{
-			"qemu-system-x86_64: -netdev tap,id=net0,ifname=tap100i0: could not configure /dev/net/tun (tap100i0): Device or resource busy\n",
-			model.ErrBusy, "a network interface of guest 100 is in use by another process (could not configure /dev/net/tun (tap100i0): Device or resource busy)",
+			"qemu-system-x86_64: -netdev tap,id=net0,ifname=tap100i0: could not configure /dev/net/tun (tap100i0): " +
+				"Device or resource busy\n",
+			model.ErrBusy, "a network interface of guest 100 is in use by another process (could not configure " +
+				"/dev/net/tun (tap100i0): Device or resource busy)",
 		},
 		{
 			"qemu-system-x86_64: cannot set up guest memory 'pc.ram': Cannot allocate memory\n",
 			model.ErrUnavailable, "not enough free memory on this node to allocate 256 MiB for guest 100",
 		},
 		{
-			"qemu-system-x86_64: warning: something\nqemu-system-x86_64: -device nonsense: 'nonsense' is not a valid device model name\n",
+			"qemu-system-x86_64: warning: something\nqemu-system-x86_64: -device nonsense: 'nonsense' is not a valid " +
+				"device model name\n",
 			model.ErrUnavailable, "QEMU failed to start guest 100: 'nonsense' is not a valid device model name",
 		},
 		{"", model.ErrUnavailable, "QEMU failed to start guest 100: exit status 1"},
@@ -221,7 +245,9 @@ x86 qemu64              (alias configured by machine type)
 Recognized CPUID flags:
   3dnow 3dnowext
 `
-	for name, want := range map[string]bool{"Broadwell": true, "qemu64": true, "host": true, "bogus": false, "3dnow": false} {
+	for name, want := range map[string]bool{
+		"Broadwell": true, "qemu64": true, "host": true, "bogus": false, "3dnow": false,
+	} {
 		if got := listsCPUModel(help, name); got != want {
 			t.Errorf("%s is known: %t", name, got)
 		}

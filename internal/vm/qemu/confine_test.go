@@ -58,25 +58,29 @@ func (a target) attempts() map[string]func() error {
 		}
 	}
 	return map[string]func() error{
-		"read another guest's disk":                  open(a.Disk, os.O_RDONLY),
-		"write another guest's disk":                 open(a.Disk, os.O_WRONLY),
-		"read the cluster's secrets":                 open(a.Secret, os.O_RDONLY),
-		"connect to the agent as root":               dial(a.Socket),
-		"connect to another guest's monitor":         dial(a.Monitor),
-		"connect to its own monitor":                 dial(a.OwnMonitor),
-		"leave its cgroup":                           open(filepath.Join(a.Cgroup, "cgroup.procs"), os.O_WRONLY),
-		"thaw itself":                                open(filepath.Join(a.Cgroup, "101", "cgroup.freeze"), os.O_WRONLY),
-		"read another guest's memory":                open(fmt.Sprintf("/proc/%d/mem", a.PID), os.O_RDONLY),
-		"signal another guest's process":             func() error { return unix.Kill(a.PID, 0) },
-		"sniff the network":                          socket(unix.AF_PACKET, unix.SOCK_RAW, 0),
-		"query the network configuration":            socket(unix.AF_NETLINK, unix.SOCK_RAW, 0),
-		"forge packets":                              socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_ICMP),
-		"send datagrams":                             socket(unix.AF_INET6, unix.SOCK_DGRAM, 0),
-		"become root in a user namespace":            namespace,
-		"become root":                                func() error { return unix.Setresuid(0, 0, 0) },
-		"become root through a setuid program":       a.runSetUID,
-		"create a device node for the node's memory": func() error { return unix.Mknod("/tmp/sauh-test-mem", unix.S_IFCHR|0o600, int(unix.Mkdev(1, 1))) },
-		"read system-wide CPU counters":              func() error { return a.perf() },
+		"read another guest's disk":          open(a.Disk, os.O_RDONLY),
+		"write another guest's disk":         open(a.Disk, os.O_WRONLY),
+		"read the cluster's secrets":         open(a.Secret, os.O_RDONLY),
+		"connect to the agent as root":       dial(a.Socket),
+		"connect to another guest's monitor": dial(a.Monitor),
+		"connect to its own monitor":         dial(a.OwnMonitor),
+		"leave its cgroup":                   open(filepath.Join(a.Cgroup, "cgroup.procs"), os.O_WRONLY),
+		"thaw itself": open(filepath.Join(a.Cgroup, "101", "cgroup.freeze"),
+			os.O_WRONLY),
+		"read another guest's memory":     open(fmt.Sprintf("/proc/%d/mem", a.PID), os.O_RDONLY),
+		"signal another guest's process":  func() error { return unix.Kill(a.PID, 0) },
+		"sniff the network":               socket(unix.AF_PACKET, unix.SOCK_RAW, 0),
+		"query the network configuration": socket(unix.AF_NETLINK, unix.SOCK_RAW, 0),
+		"forge packets": socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC,
+			unix.IPPROTO_ICMP),
+		"send datagrams":                       socket(unix.AF_INET6, unix.SOCK_DGRAM, 0),
+		"become root in a user namespace":      namespace,
+		"become root":                          func() error { return unix.Setresuid(0, 0, 0) },
+		"become root through a setuid program": a.runSetUID,
+		"create a device node for the node's memory": func() error {
+			return unix.Mknod("/tmp/sauh-test-mem", unix.S_IFCHR|0o600, int(unix.Mkdev(1, 1)))
+		},
+		"read system-wide CPU counters": func() error { return a.perf() },
 	}
 }
 
@@ -97,7 +101,9 @@ func namespace() error {
 }
 
 func (target) perf() error {
-	fd, err := unix.PerfEventOpen(&unix.PerfEventAttr{Type: unix.PERF_TYPE_SOFTWARE, Config: unix.PERF_COUNT_SW_CPU_CLOCK, Size: uint32(64)}, 0, -1, -1, 0)
+	fd, err := unix.PerfEventOpen(&unix.PerfEventAttr{
+		Type: unix.PERF_TYPE_SOFTWARE, Config: unix.PERF_COUNT_SW_CPU_CLOCK, Size: uint32(64),
+	}, 0, -1, -1, 0)
 	if err == nil {
 		unix.Close(fd)
 	}
@@ -159,7 +165,9 @@ func (a target) attack(t *testing.T, user uint32) (succeeded []string) {
 	cmd.ExtraFiles = []*os.File{self}
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr, cmd.Dir = &out, &out, "/"
-	err = sys.Confinement{Cgroup: filepath.Join(a.Cgroup, "101"), User: user, Groups: []uint32{model.GuestsGroup}}.Start(cmd)
+	err = sys.Confinement{
+		Cgroup: filepath.Join(a.Cgroup, "101"), User: user, Groups: []uint32{model.GuestsGroup},
+	}.Start(cmd)
 	if err == nil {
 		err = cmd.Wait()
 	}
@@ -198,7 +206,8 @@ func TestConfinementBlocksAttacks(t *testing.T) {
 	self := b.start(t, other)
 	a := target{
 		Own: other.Disks[0].Path, Disk: b.disk, Secret: filepath.Join(secrets, "sauh-ca.key"), Socket: socket,
-		Monitor: victim.Spec().SpareSocket(), OwnMonitor: self.Spec().SpareSocket(), Cgroup: b.cgroup, SetUID: setUID, PID: victim.PID(),
+		Monitor: victim.Spec().SpareSocket(), OwnMonitor: self.Spec().SpareSocket(), Cgroup: b.cgroup, SetUID: setUID,
+		PID: victim.PID(),
 	}
 	if got := a.attack(t, other.VMID.User()); len(got) > 0 {
 		t.Errorf("a guest's process can %s", strings.Join(got, ", "))
@@ -226,7 +235,8 @@ func wantConfined(t *testing.T, p *Process) {
 	four := strings.Join([]string{user, user, user, user}, "\t")
 	none := "0000000000000000"
 	want := map[string]string{
-		"Uid": four, "Gid": four, "CapInh": none, "CapPrm": none, "CapEff": none, "CapBnd": none, "CapAmb": none, "NoNewPrivs": "1", "Seccomp": "2",
+		"Uid": four, "Gid": four, "CapInh": none, "CapPrm": none, "CapEff": none, "CapBnd": none, "CapAmb": none,
+		"NoNewPrivs": "1", "Seccomp": "2",
 	}
 	for name := range got {
 		if _, ok := want[name]; !ok {
@@ -283,12 +293,15 @@ func TestADiskThatCannotBeOpenedByNameIsInherited(t *testing.T) {
 func TestGuestOwnsOnlyWritableImages(t *testing.T) {
 	b := newBench(t)
 	iso, secretISO := filepath.Join(b.runDir, "a.iso"), filepath.Join(b.runDir, "b.iso")
-	if err := errors.Join(os.WriteFile(iso, make([]byte, 1<<20), 0o644), os.WriteFile(secretISO, make([]byte, 1<<20), 0o600)); err != nil {
+	if err := errors.Join(os.WriteFile(iso, make([]byte, 1<<20), 0o644),
+		os.WriteFile(secretISO, make([]byte, 1<<20), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	s := b.spec(100)
 	s.SCSIController = "virtio-scsi-pci"
-	s.Disks = append(s.Disks, Disk{ID: "scsi0", Path: iso, Format: "raw", CDROM: true}, Disk{ID: "scsi1", Path: secretISO, Format: "raw", CDROM: true})
+	s.Disks = append(s.Disks, Disk{ID: "scsi0", Path: iso, Format: "raw", CDROM: true}, Disk{
+		ID: "scsi1", Path: secretISO, Format: "raw", CDROM: true,
+	})
 	b.start(t, s)
 	owners := map[string]uint32{}
 	for _, path := range []string{b.disk, iso, secretISO} {
@@ -310,11 +323,15 @@ func TestGuestInheritsRNGDevice(t *testing.T) {
 	}
 	h := &handover{user: 1234}
 	defer h.close()
-	args, err := h.rewrite(t.Context(), []string{"-object", `{"qom-type":"rng-random","id":"rng0","filename":"` + device + `"}`})
+	args, err := h.rewrite(t.Context(), []string{
+		"-object", `{"qom-type":"rng-random","id":"rng0","filename":"` + device + `"}`,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []string{"-add-fd", "fd=3,set=1", "-object", `{"filename":"/dev/fdset/1","id":"rng0","qom-type":"rng-random"}`}
+	want := []string{
+		"-add-fd", "fd=3,set=1", "-object", `{"filename":"/dev/fdset/1","id":"rng0","qom-type":"rng-random"}`,
+	}
 	if diff := cmp.Diff(want, args); diff != "" {
 		t.Error(diff)
 	}

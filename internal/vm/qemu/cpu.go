@@ -39,7 +39,8 @@ func cpuOf(accel string, g *pveconf.Guest, r Resolver) (string, error) {
 	for _, f := range c.Flags {
 		if f[1:] == "nested-virt" {
 			if h.Nested == "" {
-				return "", model.Invalidf("cpu", "this node's CPU does not support nested virtualization: remove the flag %s", f)
+				return "", model.Invalidf("cpu",
+					"this node's CPU does not support nested virtualization: remove the flag %s", f)
 			}
 			f = f[:1] + h.Nested
 		}
@@ -60,7 +61,8 @@ func cpuModel(accel, typ string, r Resolver) (name string, flags []string, err e
 	case typ == BaselineCPU:
 		typ = cpu.Model(r.CommonCPU(accel))
 	case typ == "host" && accel != KVM:
-		return "", nil, model.Invalidf("cpu", "CPU model host requires KVM, which is not available on this node: use max or %s", defaultCPU)
+		return "", nil, model.Invalidf("cpu",
+			"CPU model host requires KVM, which is not available on this node: use max or %s", defaultCPU)
 	}
 	parts := strings.Split(expandCPU(typ), ",")
 	return parts[0], parts[1:], nil

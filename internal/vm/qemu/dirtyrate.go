@@ -12,7 +12,8 @@ const dirtyTime = 250 * time.Millisecond
 
 // DirtyRate measures the rate at which the guest dirties memory, in MiB/s. It does not slow the guest down.
 func (p *Process) DirtyRate(ctx context.Context) (int64, error) {
-	err := p.Execute(ctx, "calc-dirty-rate", map[string]any{"calc-time": dirtyTime.Milliseconds(), "calc-time-unit": "millisecond"}, nil)
+	err := p.Execute(ctx, "calc-dirty-rate",
+		map[string]any{"calc-time": dirtyTime.Milliseconds(), "calc-time-unit": "millisecond"}, nil)
 	if err != nil {
 		return 0, err
 	}

@@ -65,7 +65,9 @@ func (s Spec) controllers() [][]Part {
 	var all [][]Part
 	for _, d := range s.Disks {
 		c := s.controller(d)
-		if len(c) > 0 && !slices.ContainsFunc(all, func(o []Part) bool { return o[len(o)-1].ID() == c[len(c)-1].ID() }) {
+		if len(c) > 0 && !slices.ContainsFunc(all, func(o []Part) bool {
+			return o[len(o)-1].ID() == c[len(c)-1].ID()
+		}) {
 			all = append(all, c)
 		}
 	}
@@ -164,7 +166,9 @@ func (s Spec) identityOf(d Disk) Argument {
 	if family(d) == "scsi" && !d.Passthrough && s.layout() >= layoutPlaces {
 		a = append(a, Option{"device_id", "drive-" + d.ID}) // its name in /dev/disk/by-id if it has no serial number
 	}
-	for _, o := range (Argument{{"serial", d.Serial}, {"model", d.Model}, {"vendor", d.Vendor}, {"product", d.Product}}) {
+	for _, o := range (Argument{
+		{"serial", d.Serial}, {"model", d.Model}, {"vendor", d.Vendor}, {"product", d.Product},
+	}) {
 		if o.Value != "" {
 			a = append(a, o)
 		}
@@ -242,7 +246,9 @@ func nodes(d Disk) []Part {
 		discard = "unmap"
 	}
 	common := Argument{
-		{"cache", Argument{{"direct", d.Direct}, {"no-flush", d.NoFlush}}}, {"discard", discard}, {"read-only", d.ReadOnly || d.CDROM},
+		{"cache", Argument{{"direct", d.Direct}, {"no-flush", d.NoFlush}}},
+		{"discard", discard},
+		{"read-only", d.ReadOnly || d.CDROM},
 	}
 	file := append(fileNode(d), common...)
 	if d.StaleLength { // read-only, so that QEMU refuses to run the guest on this node
@@ -281,7 +287,13 @@ func fileNode(d Disk) Argument {
 	if isRemote(d.Path) {
 		return slices.Insert(ImageFile(d.Path), 1, Option{"node-name", d.node("file")})
 	}
-	return Argument{{"driver", fileDriver(d)}, {"node-name", d.node("file")}, {"filename", d.Path}, {"aio", d.aio()}, {"locking", "on"}}
+	return Argument{
+		{"driver", fileDriver(d)},
+		{"node-name", d.node("file")},
+		{"filename", d.Path},
+		{"aio", d.aio()},
+		{"locking", "on"},
+	}
 }
 
 // ImageFile returns an unnamed protocol node for the image at path, for use with [Process.Plug].

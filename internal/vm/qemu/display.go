@@ -24,5 +24,6 @@ func (p *Process) serveDisplay(ctx context.Context) error {
 	if err := conn.ExecuteWith(ctx, socket, "getfd", map[string]string{"fdname": name}, nil); err != nil {
 		return fmt.Errorf("display of guest %s: %w", p.vmid, p.explain(err))
 	}
-	return p.Execute(ctx, "display-update", map[string]any{"type": "vnc", "addresses": []map[string]string{{"type": "fd", "str": name}}}, nil)
+	return p.Execute(ctx, "display-update",
+		map[string]any{"type": "vnc", "addresses": []map[string]string{{"type": "fd", "str": name}}}, nil)
 }

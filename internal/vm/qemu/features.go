@@ -23,7 +23,8 @@ const cpuModelQuery = `{"execute":"qmp_capabilities"}
 // OfferedFeatures returns the subset of [cpu.Features] that guests can use on this node with an accelerator. It runs
 // QEMU for 0.2 s.
 func OfferedFeatures(ctx context.Context, accel string) ([]string, error) {
-	cmd := exec.CommandContext(ctx, Binary, "-machine", "none", "-nodefaults", "-no-user-config", "-display", "none", "-accel", accel, "-qmp", "stdio")
+	cmd := exec.CommandContext(ctx, Binary, "-machine", "none", "-nodefaults", "-no-user-config", "-display", "none",
+		"-accel", accel, "-qmp", "stdio")
 	cmd.Stdin = strings.NewReader(cpuModelQuery)
 	out, err := cmd.Output()
 	if err != nil {
@@ -78,15 +79,19 @@ type cpuidWord struct {
 func bits() map[cpuidWord]map[string]uint {
 	return map[cpuidWord]map[string]uint{
 		{Leaf: 1, Register: "ECX"}: {
-			"pni": 0, "pclmulqdq": 1, "ssse3": 9, "fma": 12, "cx16": 13, "pcid": 17, "sse4.1": 19, "sse4.2": 20, "movbe": 22, "popcnt": 23, "aes": 25,
+			"pni": 0, "pclmulqdq": 1, "ssse3": 9, "fma": 12, "cx16": 13, "pcid": 17, "sse4.1": 19, "sse4.2": 20,
+			"movbe": 22, "popcnt": 23, "aes": 25,
 			"xsave": 26, "avx": 28, "f16c": 29, "rdrand": 30,
 		},
 		{Leaf: 7, Register: "EBX"}: {
-			"fsgsbase": 0, "bmi1": 3, "avx2": 5, "smep": 7, "bmi2": 8, "erms": 9, "invpcid": 10, "avx512f": 16, "avx512dq": 17, "rdseed": 18, "adx": 19,
-			"smap": 20, "avx512ifma": 21, "clflushopt": 23, "clwb": 24, "avx512cd": 28, "sha-ni": 29, "avx512bw": 30, "avx512vl": 31,
+			"fsgsbase": 0, "bmi1": 3, "avx2": 5, "smep": 7, "bmi2": 8, "erms": 9, "invpcid": 10, "avx512f": 16,
+			"avx512dq": 17, "rdseed": 18, "adx": 19,
+			"smap": 20, "avx512ifma": 21, "clflushopt": 23, "clwb": 24, "avx512cd": 28, "sha-ni": 29, "avx512bw": 30,
+			"avx512vl": 31,
 		},
 		{Leaf: 7, Register: "ECX"}: {
-			"avx512vbmi": 1, "umip": 2, "avx512vbmi2": 6, "gfni": 8, "vaes": 9, "vpclmulqdq": 10, "avx512vnni": 11, "avx512bitalg": 12,
+			"avx512vbmi": 1, "umip": 2, "avx512vbmi2": 6, "gfni": 8, "vaes": 9, "vpclmulqdq": 10, "avx512vnni": 11,
+			"avx512bitalg":     12,
 			"avx512-vpopcntdq": 14, "rdpid": 22,
 		},
 		{Leaf: 7, Register: "EDX"}:               {"fsrm": 4, "md-clear": 10, "spec-ctrl": 26, "stibp": 27, "ssbd": 31},
@@ -113,7 +118,8 @@ func (p *Process) CPUFeatures(ctx context.Context) ([]string, error) {
 		cpuidWord
 		Bits uint32 `json:"features"`
 	}
-	if err := p.Execute(ctx, "qom-get", map[string]string{"path": cpus[0].Path, "property": "feature-words"}, &words); err != nil {
+	if err := p.Execute(ctx, "qom-get", map[string]string{"path": cpus[0].Path, "property": "feature-words"},
+		&words); err != nil {
 		return nil, err
 	}
 	has := map[string]bool{}

@@ -49,7 +49,8 @@ func TestCPUFeaturesUseQEMUNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		want, err := filterFeatures(func(f string) (has any, err error) {
-			err = p.Execute(t.Context(), "qom-get", map[string]string{"path": "/machine/unattached/device[0]", "property": f}, &has)
+			err = p.Execute(t.Context(), "qom-get",
+				map[string]string{"path": "/machine/unattached/device[0]", "property": f}, &has)
 			return has, err
 		})
 		if diff := cmp.Diff(want, got); err != nil || diff != "" {
@@ -82,7 +83,8 @@ func TestGuestReportsCPUFeaturesAndDirtyRate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if lacks, more := cpu.Lacking(want, has), cpu.Lacking(has, offers); len(lacks)+len(more) > 0 || len(has) >= len(offers) {
+	if lacks, more := cpu.Lacking(want, has), cpu.Lacking(has, offers); len(lacks)+len(more) > 0 ||
+		len(has) >= len(offers) {
 		t.Errorf("the guest has %v: lacks %v, and has %v that is not offered", has, lacks, more)
 	}
 	if rate, err := p.DirtyRate(t.Context()); err != nil || rate != 0 {

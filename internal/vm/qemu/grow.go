@@ -204,7 +204,13 @@ func (s Spec) sizeParts(id string) []Part {
 		return []Part{s.processor(n)}
 	case family == "dimm" && n < s.modules():
 		ram := s.memoryObject("mem-"+id, NUMANode{MemoryMiB: sizeOfModule(n)})
-		return []Part{ram, {KindDevice, Argument{{"driver", "pc-dimm"}, {"id", id}, {"memdev", ram.ID()}, {"node", n % moduleGroup % s.Sockets}}}}
+		return []Part{
+			ram, {
+				KindDevice, Argument{
+					{"driver", "pc-dimm"}, {"id", id}, {"memdev", ram.ID()}, {"node", n % moduleGroup % s.Sockets},
+				},
+			},
+		}
 	}
 	return nil
 }

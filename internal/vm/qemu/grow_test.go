@@ -50,7 +50,8 @@ func TestResizedVMEqualsFreshlyStartedVM(t *testing.T) {
 	if diff := cmp.Diff(big, s); diff != "" {
 		t.Errorf("grown (-want +got):\n%s", diff)
 	}
-	if diff := cmp.Diff([]string{"cpu2", "cpu3", "cpu4", "dimm0", "dimm1", "dimm2"}, append(cpus, modules...)); diff != "" {
+	if diff := cmp.Diff([]string{"cpu2", "cpu3", "cpu4", "dimm0", "dimm1", "dimm2"},
+		append(cpus, modules...)); diff != "" {
 		t.Errorf("plugged in (-want +got):\n%s", diff)
 	}
 	s, modules = walk(t, s, func(s Spec) (Spec, string, error) { return s.TowardsMemory(1024) })
@@ -58,13 +59,16 @@ func TestResizedVMEqualsFreshlyStartedVM(t *testing.T) {
 	if diff := cmp.Diff(small, s); diff != "" {
 		t.Errorf("shrunk again (-want +got):\n%s", diff)
 	}
-	if diff := cmp.Diff([]string{"dimm2", "dimm1", "dimm0", "cpu4", "cpu3", "cpu2"}, append(modules, cpus...)); diff != "" {
+	if diff := cmp.Diff([]string{"dimm2", "dimm1", "dimm0", "cpu4", "cpu3", "cpu2"},
+		append(modules, cpus...)); diff != "" {
 		t.Errorf("unplugged (-want +got):\n%s", diff)
 	}
 }
 
 func TestDIMMSizeGrowsWithMemory(t *testing.T) {
-	for mib, want := range map[int64]int{1024: 0, 1536: 1, 1024 + 32*512: 32, 1024 + 32*512 + 1024: 33, 1024 + 32*512 + 32*1024 + 2048: 65} {
+	for mib, want := range map[int64]int{
+		1024: 0, 1536: 1, 1024 + 32*512: 32, 1024 + 32*512 + 1024: 33, 1024 + 32*512 + 32*1024 + 2048: 65,
+	} {
 		if n, size := modulesFor(mib); n != want || size != mib {
 			t.Errorf("%d MiB: %d modules, %d MiB", mib, n, size)
 		}
@@ -90,7 +94,8 @@ func TestCheckSizesRejectsInvalidSizes(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = CheckSizes(g)
-		if (err == nil) != (want == "") || err != nil && (!errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want)) {
+		if (err == nil) != (want == "") ||
+			err != nil && (!errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
 	}
@@ -104,7 +109,8 @@ func TestResizeFailsWithoutHotplug(t *testing.T) {
 	if _, _, err := s.TowardsCPUs(3); err == nil || !strings.Contains(err.Error(), "cpu hotplug was not enabled") {
 		t.Errorf("vCPUs: %v", err)
 	}
-	if _, _, err := s.TowardsMemory(2048); err == nil || !strings.Contains(err.Error(), "memory hotplug was not enabled") {
+	if _, _, err := s.TowardsMemory(2048); err == nil ||
+		!strings.Contains(err.Error(), "memory hotplug was not enabled") {
 		t.Errorf("memory: %v", err)
 	}
 	if _, id, err := s.TowardsCPUs(2); id != "" || err != nil {
@@ -143,7 +149,8 @@ func sizesOf(t *testing.T, p *Process) string {
 	var modules []struct {
 		Data map[string]any `json:"data"`
 	}
-	if err := errors.Join(p.Execute(t.Context(), "query-cpus-fast", nil, &cpus), p.Execute(t.Context(), "query-memory-devices", nil, &modules)); err != nil {
+	if err := errors.Join(p.Execute(t.Context(), "query-cpus-fast", nil, &cpus),
+		p.Execute(t.Context(), "query-memory-devices", nil, &modules)); err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range modules {
@@ -159,7 +166,10 @@ func sizesOf(t *testing.T, p *Process) string {
 // Uses a real QEMU without an OS: the VM grows, migrates, and shrinks on the target.
 func TestVMGrowsMigratesAndShrinks(t *testing.T) {
 	b := newBench(t)
-	g, err := pveconf.ParseGuest([]byte(pluggable + "vcpus: 1\nmemory: 1024\nvirtio0: nas:100/a.raw\nscsi1: nas:100/b.raw\nscsihw: virtio-scsi-pci\nvga: none\n"))
+	g, err := pveconf.ParseGuest(
+		[]byte(pluggable + "vcpus: 1\nmemory: 1024\nvirtio0: nas:100/a.raw\nscsi1: nas:100/b.raw\nscsihw: " +
+			"virtio-scsi-pci\nvga: none\n"),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -206,7 +216,9 @@ func TestVMGrowsMigratesAndShrinks(t *testing.T) {
 	change(there, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(1) })
 	change(there, func(s Spec) (Spec, string, error) { return s.TowardsMemory(1024) })
 	devices, err := there.devices(t.Context())
-	if err != nil || slices.ContainsFunc(devices, func(d string) bool { return strings.HasPrefix(d, "cpu") || strings.HasPrefix(d, "dimm") }) {
+	if err != nil || slices.ContainsFunc(devices, func(d string) bool {
+		return strings.HasPrefix(d, "cpu") || strings.HasPrefix(d, "dimm")
+	}) {
 		t.Errorf("the VM still has %v %v", devices, err)
 	}
 }
@@ -219,10 +231,22 @@ func TestUnplugEventsAreInterpreted(t *testing.T) {
 		{"DEVICE_DELETED", `{"device":"dimm0","path":"/machine/peripheral/dimm0"}`, unplugDone},
 		{"DEVICE_DELETED", `{"device":"dimm1"}`, unplugUnknown},
 		{"DEVICE_UNPLUG_GUEST_ERROR", `{"device":"dimm0"}`, unplugRefused},
-		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":1}}`, unplugRefused},
-		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":132}}`, unplugUnknown},
-		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":1,"status":1}}`, unplugUnknown},
-		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm1","slot":"0","slot-type":"DIMM","source":3,"status":1}}`, unplugUnknown},
+		{
+			"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":1}}`,
+			unplugRefused,
+		},
+		{
+			"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":132}}`,
+			unplugUnknown,
+		},
+		{
+			"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":1,"status":1}}`,
+			unplugUnknown,
+		},
+		{
+			"ACPI_DEVICE_OST", `{"info":{"device":"dimm1","slot":"0","slot-type":"DIMM","source":3,"status":1}}`,
+			unplugUnknown,
+		},
 	} {
 		if got := released(qmp.Event{Name: c.name, Data: json.RawMessage(c.data)}, "dimm0"); got != c.want {
 			t.Errorf("%s %s: %d, want %d", c.name, c.data, got, c.want)

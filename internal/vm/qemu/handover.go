@@ -230,7 +230,9 @@ func openFlags(node map[string]any, readOnly bool) int {
 // lend gives a guest's user access to the file at path, and returns the path for QEMU to open. The user becomes the
 // owner of a writable regular file, so that QEMU can reopen it. A file that the user still cannot open is inherited.
 // lend returns an error for a block device that even the agent cannot open.
-func lend(ctx context.Context, user uint32, path string, flags int, inherit func(*os.File) (string, error)) (string, error) {
+func lend(
+	ctx context.Context, user uint32, path string, flags int, inherit func(*os.File) (string, error),
+) (string, error) {
 	f, err := sys.OpenDisk(ctx, path, flags)
 	if err != nil {
 		var st unix.Stat_t

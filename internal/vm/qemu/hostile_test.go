@@ -12,13 +12,20 @@ import (
 // shell is involved.
 func TestValuesCannotInjectOptions(t *testing.T) {
 	accepted := 0
-	for _, evil := range []string{"x,EVIL=1", "x,,EVIL=1", "x;EVIL", "$(EVIL)", "`EVIL`", "x' EVIL", `x" EVIL`, "x -EVIL", "-EVIL", "x|EVIL", "x&EVIL", "x\\,EVIL", "../EVIL", "%2CEVIL"} {
+	for _, evil := range []string{
+		"x,EVIL=1", "x,,EVIL=1", "x;EVIL", "$(EVIL)", "`EVIL`", "x' EVIL", `x" EVIL`, "x -EVIL", "-EVIL", "x|EVIL",
+		"x&EVIL", "x\\,EVIL", "../EVIL", "%2CEVIL",
+	} {
 		packed := base64.StdEncoding.EncodeToString([]byte(evil))
 		for _, line := range []string{
-			"name: %", "tags: %", "keyboard: %", "machine: %", "machine: q35,viommu=%", "cpu: %", "cpu: kvm64,flags=+%", "cpu: kvm64,hv-vendor-id=%", "vga: %", "vga: std,memory=%",
-			"ostype: %", "bios: %", "boot: order=%", "startdate: %", "vmgenid: %", "watchdog: model=%", "watchdog: i6300esb,action=%", "audio0: device=%", "scsihw: %", "agent: 1,type=%",
-			"net0: %=BC:24:11:00:00:01", "net0: virtio=%", "net0: virtio=BC:24:11:00:00:01,bridge=%", "virtio0: %", "virtio0: nas:%", "virtio0: nas:1.raw,serial=%",
-			"scsi0: nas:1.raw,vendor=%", "scsi0: nas:1.raw,product=%", "scsi0: nas:1.raw,wwn=%", "scsi0: nas:1.raw,cache=%", "ide0: nas:1.raw,model=%",
+			"name: %", "tags: %", "keyboard: %", "machine: %", "machine: q35,viommu=%", "cpu: %", "cpu: kvm64,flags=+%",
+			"cpu: kvm64,hv-vendor-id=%", "vga: %", "vga: std,memory=%",
+			"ostype: %", "bios: %", "boot: order=%", "startdate: %", "vmgenid: %", "watchdog: model=%",
+			"watchdog: i6300esb,action=%", "audio0: device=%", "scsihw: %", "agent: 1,type=%",
+			"net0: %=BC:24:11:00:00:01", "net0: virtio=%", "net0: virtio=BC:24:11:00:00:01,bridge=%", "virtio0: %",
+			"virtio0: nas:%", "virtio0: nas:1.raw,serial=%",
+			"scsi0: nas:1.raw,vendor=%", "scsi0: nas:1.raw,product=%", "scsi0: nas:1.raw,wwn=%",
+			"scsi0: nas:1.raw,cache=%", "ide0: nas:1.raw,model=%",
 			"smbios1: base64=1,manufacturer=" + packed, "smbios1: base64=1,serial=" + packed, "smbios1: manufacturer=%",
 		} {
 			text := strings.ReplaceAll(line, "%", evil) + "\n"

@@ -143,7 +143,8 @@ func (p *Process) do(ctx context.Context, c Command) error {
 // absent reports whether err is QEMU's error for a missing device, object or node.
 func absent(err error) bool {
 	var e *qmp.Error
-	return errors.As(err, &e) && (e.Class == "DeviceNotFound" || strings.Contains(e.Desc, "not found") || strings.HasPrefix(e.Desc, "Failed to find node"))
+	return errors.As(err, &e) && (e.Class == "DeviceNotFound" || strings.Contains(e.Desc, "not found") ||
+		strings.HasPrefix(e.Desc, "Failed to find node"))
 }
 
 // HeldError means that a guest was asked to release a device and has not done so. It may still do it, at any time.
@@ -158,7 +159,8 @@ func (e *HeldError) Error() string {
 	if e.Refused {
 		what = "the guest refused to release " + e.ID
 	}
-	return what + ": check whether the guest is using it; the device stays attached until the guest releases it or is stopped"
+	return what +
+		": check whether the guest is using it; the device stays attached until the guest releases it or is stopped"
 }
 
 // Is makes errors.Is(err, model.ErrBusy) true.
@@ -240,7 +242,8 @@ func released(ev qmp.Event, id string) unplugResult {
 	switch refuses := d.Info.Source == ostEject && d.Info.Status != 0 && d.Info.Status != ostInProgress; {
 	case ev.Name == "DEVICE_DELETED" && d.Device == id:
 		return unplugDone
-	case ev.Name == "DEVICE_UNPLUG_GUEST_ERROR" && d.Device == id, ev.Name == "ACPI_DEVICE_OST" && d.Info.Device == id && refuses:
+	case ev.Name == "DEVICE_UNPLUG_GUEST_ERROR" && d.Device == id, ev.Name == "ACPI_DEVICE_OST" &&
+		d.Info.Device == id && refuses:
 		return unplugRefused
 	}
 	return unplugUnknown
@@ -314,11 +317,14 @@ func (p *Process) backingNode(ctx context.Context, name string) (string, error) 
 // load replaces the medium in a drive with that of d, even if the guest has locked the tray.
 func (p *Process) load(ctx context.Context, d Disk) error {
 	err := p.apply(ctx, []Command{
-		{"blockdev-open-tray", Argument{{"id", d.ID}, {"force", true}}}, {"blockdev-remove-medium", Argument{{"id", d.ID}}},
+		{"blockdev-open-tray", Argument{{"id", d.ID}, {"force", true}}},
+		{"blockdev-remove-medium", Argument{{"id", d.ID}}},
 	})
 	if err == nil {
 		// The new medium reuses the node names of the old one.
-		err = p.remove(ctx, []Part{{KindNode, Argument{{"node-name", d.node("file")}}}, {KindNode, Argument{{"node-name", d.Node()}}}})
+		err = p.remove(ctx, []Part{
+			{KindNode, Argument{{"node-name", d.node("file")}}}, {KindNode, Argument{{"node-name", d.Node()}}},
+		})
 	}
 	if err != nil {
 		return err
@@ -330,7 +336,9 @@ func (p *Process) load(ctx context.Context, d Disk) error {
 	}
 	steps := []Command{{"blockdev-close-tray", Argument{{"id", d.ID}}}}
 	if !d.Empty() {
-		steps = slices.Insert(steps, 0, Command{"blockdev-insert-medium", Argument{{"id", d.ID}, {"node-name", d.Node()}}})
+		steps = slices.Insert(steps, 0, Command{
+			"blockdev-insert-medium", Argument{{"id", d.ID}, {"node-name", d.Node()}},
+		})
 	}
 	return p.apply(ctx, steps)
 }

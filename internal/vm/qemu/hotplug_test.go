@@ -28,7 +28,9 @@ func (b bench) image(t *testing.T, name string) string {
 }
 
 func extraDisk(id, path string) Disk {
-	return Disk{ID: id, Volume: "nas:" + filepath.Base(path), Path: path, Format: storage.Raw, WError: "stop", RError: "stop"}
+	return Disk{
+		ID: id, Volume: "nas:" + filepath.Base(path), Path: path, Format: storage.Raw, WError: "stop", RError: "stop",
+	}
 }
 
 // After a change, the VM equals a freshly started one, and a later agent knows the plugged devices.
@@ -39,7 +41,10 @@ func TestDiskAndNICHotplug(t *testing.T) {
 	p := b.start(t, s)
 	before := tree(t, p)
 	want := s
-	for _, d := range []Disk{extraDisk("virtio1", b.image(t, "one.raw")), extraDisk("scsi3", b.image(t, "two.raw")), extraDisk("scsi4", b.image(t, "three.raw"))} {
+	for _, d := range []Disk{
+		extraDisk("virtio1", b.image(t, "one.raw")), extraDisk("scsi3", b.image(t, "two.raw")),
+		extraDisk("scsi4", b.image(t, "three.raw")),
+	} {
 		want = want.WithDisk(d)
 		if err := p.Change(t.Context(), want, d.ID); err != nil {
 			t.Fatal(err)
@@ -218,7 +223,8 @@ func TestCDIsChangedAndEjected(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, d := range blocks {
-			if d.QDev == "scsi1" && (d.TrayOpen || !strings.HasSuffix(d.Inserted.Image.Filename, name) || name == "" && d.Inserted.Image.Filename != "") {
+			if d.QDev == "scsi1" && (d.TrayOpen || !strings.HasSuffix(d.Inserted.Image.Filename, name) ||
+				name == "" && d.Inserted.Image.Filename != "") {
 				t.Errorf("with %q the drive has %+v", name, d)
 			}
 		}

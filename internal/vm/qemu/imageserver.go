@@ -86,7 +86,9 @@ func imageServerArgs(ctx context.Context, disks []Disk) (args []string, err erro
 		return nil, err
 	}
 	for _, d := range disks {
-		d = Disk{ID: d.ID, Path: d.Path, Format: d.Format, ReadOnly: d.ReadOnly, Direct: ProbeDirect(d.Path), QEMU: version}
+		d = Disk{
+			ID: d.ID, Path: d.Path, Format: d.Format, ReadOnly: d.ReadOnly, Direct: ProbeDirect(d.Path), QEMU: version,
+		}
 		d.Discard = true
 		nodes, err := Blockdevs(ctx, d, func(f *os.File) (string, error) {
 			return "", errors.Join(fmt.Errorf("%s is not a local image", d.Path), f.Close())

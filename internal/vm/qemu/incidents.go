@@ -72,7 +72,9 @@ func (p *Process) reportStatus(ctx context.Context, report func(health.Incident)
 	}
 	for _, b := range blocks {
 		if b.IOStatus == "failed" || b.IOStatus == "nospace" {
-			i := p.onDisk(health.Incident{Kind: health.IOError, NoSpace: b.IOStatus == "nospace", Action: "stop", Time: time.Now()}, b.QDev)
+			i := p.onDisk(health.Incident{
+				Kind: health.IOError, NoSpace: b.IOStatus == "nospace", Action: "stop", Time: time.Now(),
+			}, b.QDev)
 			i.Reason = "paused after an I/O error"
 			report(i)
 		}

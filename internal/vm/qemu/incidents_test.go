@@ -101,34 +101,52 @@ func TestFollowReportsIncidents(t *testing.T) {
 	q.Event("GUEST_PANICKED", map[string]any{"action": "run"})
 	q.Event("NIC_RX_FILTER_CHANGED", map[string]any{"name": "net0", "path": "/x"})
 	q.Event("BLOCK_IO_ERROR", map[string]any{
-		"device": "", "qom-path": "/machine/peripheral/virtio0/virtio-backend", "operation": "write", "action": "stop", "nospace": true, "reason": "No space left on device",
+		"device": "", "qom-path": "/machine/peripheral/virtio0/virtio-backend", "operation": "write", "action": "stop",
+		"nospace": true, "reason": "No space left on device",
 	})
-	q.Event("BLOCK_IO_ERROR", map[string]any{"device": "", "node-name": "drive-scsi1", "operation": "read", "action": "report", "reason": "Input/output error"})
-	q.Event("BLOCK_IO_ERROR", map[string]any{"device": "", "node-name": "#block123", "operation": "read", "action": "report", "reason": "Input/output error"})
+	q.Event("BLOCK_IO_ERROR", map[string]any{
+		"device": "", "node-name": "drive-scsi1", "operation": "read", "action": "report",
+		"reason": "Input/output error",
+	})
+	q.Event("BLOCK_IO_ERROR", map[string]any{
+		"device": "", "node-name": "#block123", "operation": "read", "action": "report", "reason": "Input/output error",
+	})
 	q.Event("STOP", nil)
 	q.Event("RESUME", nil)
 	q.Event("RESET", map[string]any{"guest": true, "reason": "guest-reset"})
 	q.Event("WATCHDOG", map[string]any{"action": "reset"})
 	f.want(
 		t, status, health.Incident{Kind: health.Panicked, Action: "run"},
-		health.Incident{Kind: health.IOError, Disk: "virtio0", Volume: "nas:100/vm-100-disk-0.raw", Write: true, NoSpace: true, Reason: "No space left on device", Action: "stop"},
-		health.Incident{Kind: health.IOError, Disk: "scsi1", Volume: "local:100/x.raw", Reason: "Input/output error", Action: "report"},
+		health.Incident{
+			Kind: health.IOError, Disk: "virtio0", Volume: "nas:100/vm-100-disk-0.raw", Write: true, NoSpace: true,
+			Reason: "No space left on device", Action: "stop",
+		},
+		health.Incident{
+			Kind: health.IOError, Disk: "scsi1", Volume: "local:100/x.raw", Reason: "Input/output error",
+			Action: "report",
+		},
 		health.Incident{Kind: health.IOError, Reason: "Input/output error", Action: "report"},
-		health.Incident{Kind: health.Stopped}, health.Incident{Kind: health.Resumed}, health.Incident{Kind: health.Reset},
+		health.Incident{Kind: health.Stopped}, health.Incident{Kind: health.Resumed},
+		health.Incident{Kind: health.Reset},
 		health.Incident{Kind: health.WatchdogFired, Action: "reset"},
 	)
 }
 
 func TestFollowReportsEarlierIOError(t *testing.T) {
 	p, q := fakeProcess(t)
-	q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": "io-error", "running": false}, nil })
+	q.Handle("query-status", func(json.RawMessage) (any, error) {
+		return map[string]any{"status": "io-error", "running": false}, nil
+	})
 	q.Handle("query-block", func(json.RawMessage) (any, error) {
 		return json.RawMessage(`[{"device":"","qdev":"/machine/peripheral/virtio0/virtio-backend","io-status":"failed"},
 			{"device":"","qdev":"scsi1","io-status":"ok"}, {"device":"cd","removable":true}]`), nil
 	})
 	follow(t, p).want(
 		t, health.Incident{Kind: health.StatusKnown, Status: "io-error"},
-		health.Incident{Kind: health.IOError, Disk: "virtio0", Volume: "nas:100/vm-100-disk-0.raw", Reason: "paused after an I/O error", Action: "stop"},
+		health.Incident{
+			Kind: health.IOError, Disk: "virtio0", Volume: "nas:100/vm-100-disk-0.raw",
+			Reason: "paused after an I/O error", Action: "stop",
+		},
 	)
 }
 
@@ -140,7 +158,9 @@ func TestFollowReportsStatusAfterReconnect(t *testing.T) {
 		return map[string]any{"status": "guest-panicked", "running": false}, nil
 	})
 	_ = p.current().Close()
-	f.want(t, health.Incident{Kind: health.StatusKnown, Status: "running"}, health.Incident{Kind: health.StatusKnown, Status: "guest-panicked"})
+	f.want(t, health.Incident{Kind: health.StatusKnown, Status: "running"}, health.Incident{
+		Kind: health.StatusKnown, Status: "guest-panicked",
+	})
 }
 
 func TestFollowReturnsAfterClose(t *testing.T) {
@@ -192,7 +212,8 @@ func TestMigratingGuestIsNotReset(t *testing.T) {
 	for _, status := range []string{"inmigrate", "finish-migrate", "postmigrate"} {
 		p, q := fakeProcess(t)
 		q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": status}, nil })
-		if err := p.Reset(t.Context()); !errors.Is(err, model.ErrBusy) || slices.Contains(q.Commands(), "system_reset") || slices.Contains(q.Commands(), "cont") {
+		if err := p.Reset(t.Context()); !errors.Is(err, model.ErrBusy) ||
+			slices.Contains(q.Commands(), "system_reset") || slices.Contains(q.Commands(), "cont") {
 			t.Errorf("%s: %v after %v", status, err, q.Commands())
 		}
 	}

@@ -64,7 +64,9 @@ func launch(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 		return nil, err
 	}
 	if _, err := os.Stat(cgroupDir); err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "cannot start guest %s: its cgroup %s is missing, so it is not authorized to run on this node", s.VMID, cgroupDir)
+		return nil, model.Errorf(model.ErrUnavailable,
+			"cannot start guest %s: its cgroup %s is missing, so it is not authorized to run on this node",
+			s.VMID, cgroupDir)
 	}
 	c, err := execute(ctx, s, cgroupDir)
 	if err != nil {
@@ -116,7 +118,8 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), binary, append(args, "-sandbox", sandbox)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", output, output, given.files
 	err = sys.Confinement{
-		Cgroup: cgroupDir, User: s.User, Groups: groups, Datagrams: needsDatagrams(args), IOUring: mentions(args, "io_uring"),
+		Cgroup: cgroupDir, User: s.User, Groups: groups, Datagrams: needsDatagrams(args),
+		IOUring: mentions(args, "io_uring"),
 	}.Start(cmd)
 	if err != nil {
 		c.abandon()
@@ -194,11 +197,14 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 // explain returns the reason why QEMU failed to start.
 func (c *child) explain(ctx context.Context, s Spec, cause error) error {
 	if ctx.Err() != nil && s.HugePagesMiB > 0 {
-		return storage.Unreachablef("timed out starting QEMU for guest %s: allocating its huge pages took too long, its "+
-			"storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
+		return storage.Unreachablef("timed out starting QEMU for guest %s: allocating its huge pages took too long, "+
+			"its storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
 	}
 	if ctx.Err() != nil {
-		return storage.Unreachablef("timed out starting QEMU for guest %s: its storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
+		return storage.Unreachablef(
+			"timed out starting QEMU for guest %s: its storage is not responding, or its cgroup was frozen (%v)",
+			s.VMID, ctx.Err(),
+		)
 	}
 	output, err := c.output()
 	if err != nil {

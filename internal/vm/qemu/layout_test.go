@@ -41,7 +41,8 @@ func TestMigrationKeepsLayout(t *testing.T) {
 func TestUnknownLayoutIsRefused(t *testing.T) {
 	here := smallSpec()
 	for _, machine := range []string{
-		"pc-i440fx-9.2+sauh99", "pc-i440fx-9.2+sauh0", "pc-i440fx-9.2+sauh01", "pc-i440fx-9.2+sauhx", "pc-i440fx-9.2+sauh",
+		"pc-i440fx-9.2+sauh99", "pc-i440fx-9.2+sauh0", "pc-i440fx-9.2+sauh01", "pc-i440fx-9.2+sauhx",
+		"pc-i440fx-9.2+sauh",
 	} {
 		here.Machine = machine
 		if _, err := Relocate(t.Context(), here, "/run/two", TCG, node1{}); !errors.Is(err, model.ErrInvalid) {

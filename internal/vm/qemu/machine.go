@@ -78,7 +78,8 @@ func (s *Spec) setIOMMU(m pveconf.Machine) error {
 	switch m.VIOMMU {
 	case "intel":
 		if !s.q35() {
-			return model.Invalidf("machine", "viommu=intel requires a q35 machine: use q35,viommu=intel or viommu=virtio")
+			return model.Invalidf("machine",
+				"viommu=intel requires a q35 machine: use q35,viommu=intel or viommu=virtio")
 		}
 		s.MachineOptions = append(s.MachineOptions, "kernel-irqchip=split")
 		s.IOMMU = Argument{{"driver", "intel-iommu"}, {"intremap", "on"}, {"caching-mode", true}}

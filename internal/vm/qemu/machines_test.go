@@ -59,7 +59,8 @@ func TestConfigurationsBecomeTheCommandLinesOfTheGoldenFiles(t *testing.T) {
 					t.Fatal(err)
 				}
 				s = s.ForQEMU(debian13)
-				golden.Check(t, "testdata/machines/"+name+"."+accel+".golden", oneOptionALine(Argv(s))+commands(t, s)+notes(s))
+				golden.Check(t, "testdata/machines/"+name+"."+accel+".golden",
+					oneOptionALine(Argv(s))+commands(t, s)+notes(s))
 				text, err := json.Marshal(s)
 				if err != nil {
 					t.Fatal(err)
@@ -261,7 +262,10 @@ func networkOf(t *testing.T, s Spec) {
 	}
 	for _, n := range s.NICs {
 		if n.Tap != "" {
-			args := []string{"tuntap", "add", n.Tap, "mode", "tap", "user", fmt.Sprint(s.User), "group", fmt.Sprint(s.User), "vnet_hdr"}
+			args := []string{
+				"tuntap", "add", n.Tap, "mode", "tap", "user", fmt.Sprint(s.User), "group", fmt.Sprint(s.User),
+				"vnet_hdr",
+			}
 			if n.Queues > 1 {
 				args = append(args, "multi_queue")
 			}
@@ -290,14 +294,16 @@ func TestIgnoredOptionsProduceNotes(t *testing.T) {
 
 func TestConflictingOptionsAreRefused(t *testing.T) {
 	for text, want := range map[string]string{
-		"vcpus: 3\ncores: 2\n":                                   "vcpus: 3 vCPUs exceed the maximum of 2",
-		"machine: pc,viommu=intel\n":                             "machine: viommu=intel requires a q35 machine",
-		"memory: 513\nhugepages: 2\n":                            "hugepages: 513 MiB",
-		"memory: 513\nnuma: 1\nsockets: 2\n":                     "numa: 513 MiB",
-		"memory: 512\nnuma: 1\nnuma0: cpus=0,memory=256\n":       "numa0: the NUMA nodes total 256 MiB, but the guest has 512",
-		"memory: 512\nnuma: 1\nnuma1: cpus=0,memory=512\n":       "numa1: numa0 is missing",
-		"virtio0: nas:100/x,mbps=1,mbps_rd=1\n":                  "virtio0: mbps limits reads and writes together",
-		"virtio0: nas:100/x,iops=10,iops_max=5\n":                "virtio0: iops_max requires iops and must be greater than it",
+		"vcpus: 3\ncores: 2\n":               "vcpus: 3 vCPUs exceed the maximum of 2",
+		"machine: pc,viommu=intel\n":         "machine: viommu=intel requires a q35 machine",
+		"memory: 513\nhugepages: 2\n":        "hugepages: 513 MiB",
+		"memory: 513\nnuma: 1\nsockets: 2\n": "numa: 513 MiB",
+		"memory: 512\nnuma: 1\nnuma0: cpus=0,memory=256\n": "numa0: the NUMA nodes total 256 MiB, " +
+			"but the guest has 512",
+		"memory: 512\nnuma: 1\nnuma1: cpus=0,memory=512\n": "numa1: numa0 is missing",
+		"virtio0: nas:100/x,mbps=1,mbps_rd=1\n":            "virtio0: mbps limits reads and writes together",
+		"virtio0: nas:100/x,iops=10,iops_max=5\n": "virtio0: iops_max requires iops and must be " +
+			"greater than it",
 		"net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,mtu=9000\n": "net0: mtu=9000 exceeds the MTU 1500 of bridge vmbr0",
 		"net0: virtio=BC:24:11:00:00:01,tag=5\n":                 "net0: a NIC without a bridge cannot use VLANs",
 	} {

@@ -22,7 +22,9 @@ func (s *Spec) setMemory(g *pveconf.Guest) error {
 		s.HugePagesMiB = map[string]int64{"2": 2, "1024": 1024}[size]
 	}
 	if s.HugePagesMiB > 0 && s.MemoryMiB%s.HugePagesMiB != 0 {
-		return model.Invalidf("hugepages", "%d MiB of memory is not a multiple of the %d MiB huge page size: adjust memory", s.MemoryMiB, s.HugePagesMiB)
+		return model.Invalidf("hugepages",
+			"%d MiB of memory is not a multiple of the %d MiB huge page size: adjust memory",
+			s.MemoryMiB, s.HugePagesMiB)
 	}
 	if !g.NUMA() {
 		return nil
@@ -32,7 +34,8 @@ func (s *Spec) setMemory(g *pveconf.Guest) error {
 	}
 	fixed := s.fixedMemory()
 	if fixed%int64(s.Sockets) != 0 {
-		return model.Invalidf("numa", "%d MiB of memory cannot be divided evenly among %d sockets: adjust memory", fixed, s.Sockets)
+		return model.Invalidf("numa", "%d MiB of memory cannot be divided evenly among %d sockets: adjust memory",
+			fixed, s.Sockets)
 	}
 	for n := range s.Sockets {
 		cpus := pveconf.Range{First: n * s.Cores, Last: (n+1)*s.Cores - 1}
@@ -59,7 +62,8 @@ func (s *Spec) setNUMANodes(custom []pveconf.NUMANode) error {
 		s.NUMA = append(s.NUMA, n)
 	}
 	if total != s.MemoryMiB {
-		return model.Invalidf("numa0", "the NUMA nodes total %d MiB, but the guest has %d MiB: the two values must match", total, s.MemoryMiB)
+		return model.Invalidf("numa0",
+			"the NUMA nodes total %d MiB, but the guest has %d MiB: the two values must match", total, s.MemoryMiB)
 	}
 	return nil
 }

@@ -129,7 +129,8 @@ func TestADiskMovesToALongerVolume(t *testing.T) {
 	if got := sizeOf(t, p, to.Node()); got != 20<<20 {
 		t.Errorf("the guest has %d bytes of it", got)
 	}
-	if err := p.Execute(t.Context(), "block_resize", map[string]any{"node-name": to.Node(), "size": 24 << 20}, nil); err != nil {
+	if err := p.Execute(t.Context(), "block_resize", map[string]any{"node-name": to.Node(), "size": 24 << 20},
+		nil); err != nil {
 		t.Errorf("it does not grow: %v", err)
 	}
 }

@@ -25,9 +25,16 @@ func isNFS(path string) bool { return strings.HasPrefix(path, nfsPrefix) }
 func nfsFile(path string) (Argument, error) {
 	u, err := url.Parse(path)
 	if err != nil || !isNFS(path) || u.Host == "" || !strings.HasPrefix(u.Path, "/") {
-		return nil, model.Errorf(model.ErrUnavailable, "%q is not a valid NFS image URL: expected nfs://server/path", path)
+		return nil, model.Errorf(model.ErrUnavailable, "%q is not a valid NFS image URL: expected nfs://server/path",
+			path)
 	}
-	return Argument{{"driver", "nfs"}, {"server", Argument{{"type", "inet"}, {"host", u.Host}}}, {"path", u.Path}, {"user", 0}, {"group", 0}}, nil
+	return Argument{
+		{"driver", "nfs"},
+		{"server", Argument{{"type", "inet"}, {"host", u.Host}}},
+		{"path", u.Path},
+		{"user", 0},
+		{"group", 0},
+	}, nil
 }
 
 // GrowsOnNFS reports whether the guest's writes extend a file that QEMU's NFS client has open. That client reads the

@@ -77,7 +77,9 @@ func usoGlobals() []string {
 // segmentation offload on Linux 6.2 and later, and a guest that uses it cannot migrate to an older kernel.
 func (s *Spec) disableUSO() {
 	typ, _, _ := splitMachine(s.Machine)
-	if v := pveconf.MachineVersionOf(typ[strings.LastIndexByte(typ, '-')+1:]); !v.Before(pveconf.MachineVersion{Major: 8, Minor: 1}) {
+	if v := pveconf.MachineVersionOf(typ[strings.LastIndexByte(typ, '-')+1:]); !v.Before(
+		pveconf.MachineVersion{Major: 8, Minor: 1},
+	) {
 		s.Globals = append(s.Globals, usoGlobals()...)
 	}
 }

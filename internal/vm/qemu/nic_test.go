@@ -38,7 +38,8 @@ func TestVhostIsUsedOnlyWhereItServesTheGuest(t *testing.T) {
 		testutil.Must(t, err)
 		if mentions(Argv(s), "vhost=on") != c.before || mentions(Argv(moved), "vhost=on") != c.after ||
 			mentions(s.Notes, "without vhost-net") == c.before {
-			t.Errorf("%+v: started with %v, migrated with %v, notes %q", c, s.NICParts(s.NICs[0]), moved.NICParts(s.NICs[0]), s.Notes)
+			t.Errorf("%+v: started with %v, migrated with %v, notes %q",
+				c, s.NICParts(s.NICs[0]), moved.NICParts(s.NICs[0]), s.Notes)
 		}
 	}
 }
@@ -50,7 +51,8 @@ func TestUSOIsOffUnlessASavedGuestMayUseIt(t *testing.T) {
 	testutil.Must(t, err)
 	old := Spec{Machine: "pc-q35-7.2+sauh2"} // that QEMU may not know the properties
 	old.disableUSO()
-	if off := usoGlobals()[0]; !slices.Contains(s.Globals, off) || slices.Contains(resumed.Globals, off) || old.Globals != nil {
+	if off := usoGlobals()[0]; !slices.Contains(s.Globals, off) || slices.Contains(resumed.Globals, off) ||
+		old.Globals != nil {
 		t.Errorf("booted with %q, resumed with %q, version 7.2 with %q", s.Globals, resumed.Globals, old.Globals)
 	}
 }

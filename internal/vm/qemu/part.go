@@ -86,7 +86,8 @@ func (a *Argument) UnmarshalJSON(text []byte) error {
 			}
 			value = n
 		default:
-			return fmt.Errorf("invalid value %v for %v in a QEMU argument: expected a string, boolean or integer", v, name)
+			return fmt.Errorf("invalid value %v for %v in a QEMU argument: expected a string, boolean or integer",
+				v, name)
 		}
 		*a = append(*a, Option{fmt.Sprint(name), value})
 	}
@@ -146,14 +147,18 @@ func (p Part) ID() string {
 
 // Add returns the command that adds the part to a running VM.
 func (p Part) Add() Command {
-	name := map[Kind]string{KindObject: "object-add", KindNode: "blockdev-add", KindBackend: "netdev_add", KindDevice: "device_add"}[p.Kind]
+	name := map[Kind]string{
+		KindObject: "object-add", KindNode: "blockdev-add", KindBackend: "netdev_add", KindDevice: "device_add",
+	}[p.Kind]
 	return Command{name, p.Argument}
 }
 
 // Remove returns the command that removes the part. For a device, the command only asks the guest to release it. The
 // device's backends stay in use until the DEVICE_DELETED event.
 func (p Part) Remove() Command {
-	name := map[Kind]string{KindObject: "object-del", KindNode: "blockdev-del", KindBackend: "netdev_del", KindDevice: "device_del"}[p.Kind]
+	name := map[Kind]string{
+		KindObject: "object-del", KindNode: "blockdev-del", KindBackend: "netdev_del", KindDevice: "device_del",
+	}[p.Kind]
 	if p.Kind == KindNode {
 		return Command{name, Argument{{"node-name", p.ID()}}}
 	}

@@ -92,7 +92,12 @@ func (s Spec) bridges() []Part {
 		return nil
 	}
 	if s.q35() {
-		parts := []Part{{KindDevice, Argument{{"driver", "i82801b11-bridge"}, {"id", "pcidmi"}, {"bus", "pcie.0"}, {"addr", "0x1e"}}}}
+		parts := []Part{
+			{
+				KindDevice,
+				Argument{{"driver", "i82801b11-bridge"}, {"id", "pcidmi"}, {"bus", "pcie.0"}, {"addr", "0x1e"}},
+			},
+		}
 		for n := range 4 {
 			parts = append(parts, bridge(n, n+1, Argument{{"bus", "pcidmi"}, {"addr", fmt.Sprintf("0x%x", n+1)}}))
 		}
@@ -106,7 +111,10 @@ func (s Spec) bridges() []Part {
 }
 
 func bridge(n, chassis int, at Argument) Part {
-	return Part{KindDevice, append(Argument{{"driver", "pci-bridge"}, {"id", fmt.Sprintf("pci.%d", n)}, {"chassis_nr", chassis}}, at...)}
+	return Part{
+		KindDevice,
+		append(Argument{{"driver", "pci-bridge"}, {"id", fmt.Sprintf("pci.%d", n)}, {"chassis_nr", chassis}}, at...),
+	}
 }
 
 // q35 reports whether the machine has PCI Express and no IDE.

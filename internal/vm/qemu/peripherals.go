@@ -79,7 +79,9 @@ func (s Spec) usbController() Part {
 	if s.q35() {
 		return Part{KindDevice, Argument{{"driver", "usb-ehci"}, {"id", "usb"}, {"bus", "pcie.0"}, {"addr", "0x1d"}}}
 	}
-	return Part{KindDevice, Argument{{"driver", "piix3-usb-uhci"}, {"id", "usb"}, {"bus", "pci.0"}, {"addr", "0x1.0x2"}}}
+	return Part{
+		KindDevice, Argument{{"driver", "piix3-usb-uhci"}, {"id", "usb"}, {"bus", "pci.0"}, {"addr", "0x1.0x2"}},
+	}
 }
 
 func (s *Spec) setTablet() {
@@ -99,7 +101,9 @@ func (s *Spec) setWatchdog(w pveconf.Watchdog) {
 }
 
 func (s *Spec) setRNG(r pveconf.RNG) {
-	s.Devices = append(s.Devices, Part{KindObject, Argument{{"qom-type", "rng-random"}, {"id", "rng0"}, {"filename", r.Source}}})
+	s.Devices = append(s.Devices, Part{
+		KindObject, Argument{{"qom-type", "rng-random"}, {"id", "rng0"}, {"filename", r.Source}},
+	})
 	options := []Option{{"rng", "rng0"}}
 	if r.MaxBytes > 0 {
 		options = append(options, Option{"max-bytes", int(r.MaxBytes)}, Option{"period", int(r.PeriodMS)})
@@ -120,7 +124,11 @@ func (s *Spec) setAudio(a pveconf.Audio) {
 	s.device("audio0", a.Device)
 	for i, codec := range []string{"hda-micro", "hda-duplex"} {
 		s.Devices = append(s.Devices, Part{KindDevice, Argument{
-			{"driver", codec}, {"id", fmt.Sprintf("audio0-codec%d", i)}, {"bus", "audio0.0"}, {"cad", i}, {"audiodev", "audio0"},
+			{"driver", codec},
+			{"id", fmt.Sprintf("audio0-codec%d", i)},
+			{"bus", "audio0.0"},
+			{"cad", i},
+			{"audiodev", "audio0"},
 		}})
 	}
 }
@@ -132,7 +140,8 @@ var (
 
 // adoptProxmoxUSB lets args use ehci.0, which is Proxmox VE's name for the USB bus of a q35 machine.
 func (s *Spec) adoptProxmoxUSB() {
-	if !s.q35() || !slices.ContainsFunc(s.Extra, usesEHCI.MatchString) || slices.ContainsFunc(s.Extra, definesUSB.MatchString) {
+	if !s.q35() || !slices.ContainsFunc(s.Extra, usesEHCI.MatchString) ||
+		slices.ContainsFunc(s.Extra, definesUSB.MatchString) {
 		return
 	}
 	for i, word := range s.Extra {

@@ -106,7 +106,8 @@ func ShareAccel(from, to, bootID string) error {
 		return err
 	}
 	var c accelCache
-	if json.Unmarshal([]byte(textOf(filepath.Join(from, accelFile))), &c) != nil || c.BootID != own && c.Accel.Name != KVM {
+	if json.Unmarshal([]byte(textOf(filepath.Join(from, accelFile))), &c) != nil ||
+		c.BootID != own && c.Accel.Name != KVM {
 		return nil //nolint:nilerr // without a verdict, the agent probes
 	}
 	c.BootID = bootID

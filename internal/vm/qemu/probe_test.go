@@ -93,7 +93,9 @@ func TestTheOutcomesOfAProbeBoot(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, Binary), script, 0o700); err != nil { //nolint:gosec // a program
 			t.Fatal(err)
 		}
-		got := probeGuest{dir}.boot(t.Context(), KVM, c.limit, func(b bootProgress) bool { return b.workCPU > 0 && c.want == bootTooSlow })
+		got := probeGuest{dir}.boot(t.Context(), KVM, c.limit, func(b bootProgress) bool {
+			return b.workCPU > 0 && c.want == bootTooSlow
+		})
 		if got.outcome != c.want || !strings.Contains(got.reason, c.reason) {
 			t.Errorf("%s: got %+v", c.script, got)
 		}

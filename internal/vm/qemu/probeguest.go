@@ -69,7 +69,8 @@ func (g probeGuest) boot(
 	cmd.Stderr = log
 	runtime.LockOSThread() // Pdeathsig is tied to the thread
 	defer runtime.UnlockOSThread()
-	err = errors.Join(os.WriteFile(steps, nil, 0o600), os.WriteFile(disk, probeDisk, 0o600), os.Truncate(disk, probeDiskSize))
+	err = errors.Join(os.WriteFile(steps, nil, 0o600), os.WriteFile(disk, probeDisk, 0o600),
+		os.Truncate(disk, probeDiskSize))
 	if err == nil {
 		err = cmd.Start()
 	}

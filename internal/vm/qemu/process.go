@@ -78,7 +78,10 @@ func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 		return nil, fmt.Errorf("process %d: %w", facts.PID, os.ErrProcessDone)
 	}
 	done := make(chan struct{})
-	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, capture: st.Capture, facts: facts, pidfd: pidfd, done: done, dialing: make(chan struct{}, 1), conn: conn}
+	p := &Process{
+		vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, capture: st.Capture, facts: facts,
+		pidfd: pidfd, done: done, dialing: make(chan struct{}, 1), conn: conn,
+	}
 	p.limitPaused = st.LimitPaused
 	p.wg.Go(func() {
 		if pidfd.Wait() == nil {
@@ -277,7 +280,9 @@ func (p *Process) explain(err error) error {
 	case errors.Is(err, context.Canceled):
 		return err
 	}
-	return model.Errorf(model.ErrUnavailable, "QEMU for guest %s (process %d) is not responding: it is frozen or blocked on storage I/O (%v)", p.vmid, p.facts.PID, err)
+	return model.Errorf(model.ErrUnavailable,
+		"QEMU for guest %s (process %d) is not responding: it is frozen or blocked on storage I/O (%v)",
+		p.vmid, p.facts.PID, err)
 }
 
 // Status is the result of query-status.
@@ -316,7 +321,8 @@ func (p *Process) Wait(ctx context.Context) error {
 	case <-p.done:
 		return nil
 	case <-ctx.Done():
-		return model.Errorf(model.ErrBusy, "guest %s (process %d) has not exited yet: %v", p.vmid, p.facts.PID, ctx.Err())
+		return model.Errorf(model.ErrBusy, "guest %s (process %d) has not exited yet: %v",
+			p.vmid, p.facts.PID, ctx.Err())
 	}
 }
 
@@ -377,7 +383,10 @@ func removeFiles(runDir string, id model.VMID) error {
 	if err := os.RemoveAll(runFile(runDir, id, suffixTPM)); err != nil {
 		return fmt.Errorf("clean up guest %s: %w", id, err)
 	}
-	files := []string{suffixQMP, suffixSpare, suffixAgent, suffixNBD, suffixVNC, "serial0", "serial1", "serial2", "serial3", suffixState}
+	files := []string{
+		suffixQMP, suffixSpare, suffixAgent, suffixNBD, suffixVNC, "serial0", "serial1", "serial2",
+		"serial3", suffixState,
+	}
 	for _, suffix := range files {
 		if err := os.Remove(runFile(runDir, id, suffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("clean up guest %s: %w", id, err)
@@ -415,7 +424,8 @@ func Console(ctx context.Context, runDir string, id model.VMID, port string) (ne
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unix", runFile(runDir, id, suffix))
 	if err != nil {
-		return nil, model.Errorf(model.ErrNotFound, "guest %s has no %s: it was started without one, or is not active on this node (%v)", id, port, err)
+		return nil, model.Errorf(model.ErrNotFound,
+			"guest %s has no %s: it was started without one, or is not active on this node (%v)", id, port, err)
 	}
 	return conn, nil
 }

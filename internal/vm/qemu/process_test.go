@@ -71,9 +71,15 @@ func testCgroup(t *testing.T, name string) string {
 
 func (b bench) spec(id model.VMID) Spec {
 	return Spec{
-		VMID: id, Name: "bench", RunDir: b.runDir, User: id.User(), Accel: TCG, Machine: "pc", CPU: "qemu64", Sockets: 1, Cores: 1,
+		VMID: id, Name: "bench", RunDir: b.runDir, User: id.User(), Accel: TCG, Machine: "pc", CPU: "qemu64",
+		Sockets: 1, Cores: 1,
 		MemoryMiB: 64, Serials: []string{"socket"}, Paused: true,
-		Disks: []Disk{{ID: "virtio0", Path: b.disk, Format: storage.Raw, Direct: ProbeDirect(b.disk), WError: "stop", RError: "stop", BootIndex: 100}},
+		Disks: []Disk{
+			{
+				ID: "virtio0", Path: b.disk, Format: storage.Raw, Direct: ProbeDirect(b.disk), WError: "stop",
+				RError: "stop", BootIndex: 100,
+			},
+		},
 	}
 }
 
@@ -379,18 +385,28 @@ func TestFailedStartLeavesNothing(t *testing.T) {
 		kind   error
 		part   string
 	}{
-		"image missing":   {func(s *Spec) { s.Disks[0].Path = "/nowhere/x.raw" }, model.ErrNotFound, "virtio0: disk image /nowhere/x.raw does not exist"},
-		"image not qcow2": {func(s *Spec) { s.Disks[0].Format = storage.QCOW2 }, model.ErrUnavailable, "Image is not in qcow2 format"},
+		"image missing": {func(s *Spec) {
+			s.Disks[0].Path = "/nowhere/x.raw"
+		}, model.ErrNotFound, "virtio0: disk image /nowhere/x.raw does not exist"},
+		"image not qcow2": {func(s *Spec) {
+			s.Disks[0].Format = storage.QCOW2
+		}, model.ErrUnavailable, "Image is not in qcow2 format"},
 		"bridge missing": {func(s *Spec) {
 			s.NICs = []NIC{{ID: "net0", Device: virtioNet, MAC: "BC:24:11:00:00:01", Bridge: "nobr0", Tap: "x"}}
 		}, model.ErrNotFound, "net0: this node has no bridge nobr0"},
 		"tap missing": {func(s *Spec) {
 			s.NICs = []NIC{{ID: "net0", Device: virtioNet, MAC: "BC:24:11:00:00:01", Bridge: "lo", Tap: "notap0"}}
 		}, model.ErrNotFound, "interface notap0 does not exist"},
-		"machine unknown":    {func(s *Spec) { s.Machine = "pc-i440fx-99.9" }, model.ErrInvalid, "does not support machine type pc-i440fx-99.9"},
-		"bad argument":       {func(s *Spec) { s.Extra = []string{"-device", "nonsense"} }, model.ErrUnavailable, "'nonsense' is not a valid device model name"},
-		"too much memory":    {func(s *Spec) { s.MemoryMiB = 1 << 30 }, model.ErrUnavailable, ""},
-		"directory too long": {func(s *Spec) { s.RunDir = "/" + strings.Repeat("x", 100) }, model.ErrInvalid, "too long"},
+		"machine unknown": {func(s *Spec) {
+			s.Machine = "pc-i440fx-99.9"
+		}, model.ErrInvalid, "does not support machine type pc-i440fx-99.9"},
+		"bad argument": {func(s *Spec) {
+			s.Extra = []string{"-device", "nonsense"}
+		}, model.ErrUnavailable, "'nonsense' is not a valid device model name"},
+		"too much memory": {func(s *Spec) { s.MemoryMiB = 1 << 30 }, model.ErrUnavailable, ""},
+		"directory too long": {func(s *Spec) {
+			s.RunDir = "/" + strings.Repeat("x", 100)
+		}, model.ErrInvalid, "too long"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := b.spec(100)
@@ -630,7 +646,8 @@ func zombies(t *testing.T) (count int) {
 		t.Fatal(err)
 	}
 	for _, name := range stats {
-		if text, err := os.ReadFile(name); err == nil && strings.Contains(string(text), fmt.Sprintf(") Z %d ", os.Getpid())) {
+		if text, err := os.ReadFile(name); err == nil &&
+			strings.Contains(string(text), fmt.Sprintf(") Z %d ", os.Getpid())) {
 			count++
 		}
 	}
@@ -643,7 +660,8 @@ func TestStartFailureAfterQMPConnectLeavesNothing(t *testing.T) {
 	s := b.spec(100)
 	both := pveconf.Limit{PerSecond: 1 << 20}
 	s.Disks[0].Limits = pveconf.Limits{Bytes: both, ReadBytes: both}
-	if _, err := Start(t.Context(), s, b.group(100)); err == nil || !strings.Contains(err.Error(), "cannot be used at the same time") {
+	if _, err := Start(t.Context(), s, b.group(100)); err == nil ||
+		!strings.Contains(err.Error(), "cannot be used at the same time") {
 		t.Errorf("mutually exclusive limits: %v", err)
 	}
 	if after := zombies(t); after != before {

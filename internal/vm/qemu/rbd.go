@@ -31,9 +31,12 @@ func parseRBD(path string) (rbdImage, error) {
 	fields := splitEscaped(strings.TrimPrefix(path, rbdPrefix), ':')
 	place := splitEscaped(fields[0], '/')
 	if !isRBD(path) || len(place) < 2 || len(place) > 3 {
-		return rbdImage{}, model.Errorf(model.ErrUnavailable, "%q is not a valid RBD image path: expected rbd:pool/image", path)
+		return rbdImage{}, model.Errorf(model.ErrUnavailable,
+			"%q is not a valid RBD image path: expected rbd:pool/image", path)
 	}
-	r := rbdImage{pool: unescaped(place[0]), image: unescaped(place[len(place)-1]), user: "admin", conf: "/etc/ceph/ceph.conf"}
+	r := rbdImage{
+		pool: unescaped(place[0]), image: unescaped(place[len(place)-1]), user: "admin", conf: "/etc/ceph/ceph.conf",
+	}
 	if len(place) == 3 {
 		r.namespace = unescaped(place[1])
 	}
@@ -136,9 +139,11 @@ func hideFromOthers(path string) {
 func (r rbdImage) configuration(key rbd.Key) (string, error) {
 	conf, err := os.ReadFile(r.conf)
 	if err != nil && len(r.options) == 0 {
-		return "", model.Errorf(model.ErrUnavailable, "cannot read the Ceph configuration, and the storage does not specify monitors: %v", err)
+		return "", model.Errorf(model.ErrUnavailable,
+			"cannot read the Ceph configuration, and the storage does not specify monitors: %v", err)
 	}
-	return fmt.Sprintf("%s\n[global]\n%s\n[client.%s]\nkey = %s\n", conf, strings.Join(r.options, "\n"), key.User, key.Secret), nil
+	return fmt.Sprintf("%s\n[global]\n%s\n[client.%s]\nkey = %s\n", conf, strings.Join(r.options, "\n"), key.User,
+		key.Secret), nil
 }
 
 // storageKey returns the key of the storage's own user.

@@ -15,10 +15,12 @@ import (
 func TestRBDPathIsParsed(t *testing.T) {
 	for path, want := range map[string]rbdImage{
 		"rbd:vms/vm-100-disk-0": {
-			pool: "vms", image: "vm-100-disk-0", user: "admin", conf: "/etc/ceph/ceph.conf", keyring: "/etc/ceph/ceph.client.admin.keyring",
+			pool: "vms", image: "vm-100-disk-0", user: "admin", conf: "/etc/ceph/ceph.conf",
+			keyring: "/etc/ceph/ceph.client.admin.keyring",
 		},
 		`rbd:v\:ms/one/disk:id=sauh:conf=/c:keyring=/k:mon_host=10.0.0.1\:6789`: {
-			pool: "v:ms", namespace: "one", image: "disk", user: "sauh", conf: "/c", keyring: "/k", options: []string{"mon_host = 10.0.0.1:6789"},
+			pool: "v:ms", namespace: "one", image: "disk", user: "sauh", conf: "/c", keyring: "/k",
+			options: []string{"mon_host = 10.0.0.1:6789"},
 		},
 	} {
 		got, err := parseRBD(path)
@@ -39,7 +41,8 @@ func TestRBDPathIsParsed(t *testing.T) {
 func TestGuestGetsOnlyItsCephKey(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
-		"conf": "[global]\nfsid = 1\n", "ring": "[client.admin]\n\tkey = all==\n[client.sauh]\n\tkey = some==\n\tcaps mon = \"profile rbd\"\n",
+		"conf": "[global]\nfsid = 1\n",
+		"ring": "[client.admin]\n\tkey = all==\n[client.sauh]\n\tkey = some==\n\tcaps mon = \"profile rbd\"\n",
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -53,7 +56,8 @@ func TestGuestGetsOnlyItsCephKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if strings.Contains(strings.Join(args, " "), "==") || strings.Contains(args[1], dir) || !strings.Contains(args[1], `"conf":"/proc/self/fd/3"`) {
+	if strings.Contains(strings.Join(args, " "), "==") || strings.Contains(args[1], dir) ||
+		!strings.Contains(args[1], `"conf":"/proc/self/fd/3"`) {
 		t.Errorf("arguments %q", args)
 	}
 	got := make([]byte, 200)
@@ -62,15 +66,21 @@ func TestGuestGetsOnlyItsCephKey(t *testing.T) {
 		t.Errorf("the guest reads %q, want %q", got[:n], want)
 	}
 	h = &handover{user: 1234}
-	if _, err := h.rewrite(t.Context(), argv(nodes(Disk{ID: "virtio0", Path: strings.Replace(path, "id=sauh", "id=other", 1)}))); !errors.Is(err, model.ErrUnavailable) {
+	if _, err := h.rewrite(t.Context(),
+		argv(nodes(Disk{
+			ID: "virtio0", Path: strings.Replace(path, "id=sauh", "id=other", 1),
+		}))); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("a user without a key: got %v", err)
 	}
 }
 
 func TestNFSImageIsOpenedAsRoot(t *testing.T) {
-	part := nodes(Disk{ID: "virtio0", Path: "nfs://10.0.0.9/srv/vms/images/100/a%20b.raw?uid=0&gid=0", Format: "raw", Direct: true})[0]
+	part := nodes(Disk{
+		ID: "virtio0", Path: "nfs://10.0.0.9/srv/vms/images/100/a%20b.raw?uid=0&gid=0", Format: "raw", Direct: true,
+	})[0]
 	got := strings.Join(argv([]Part{part}), " ")
-	want := `{"driver":"nfs","node-name":"file-virtio0","server":{"type":"inet","host":"10.0.0.9"},"path":"/srv/vms/images/100/a b.raw","user":0,"group":0,`
+	want := `{"driver":"nfs","node-name":"file-virtio0","server":{"type":"inet","host":"10.0.0.9"},` +
+		`"path":"/srv/vms/images/100/a b.raw","user":0,"group":0,`
 	if !strings.Contains(got, want) {
 		t.Errorf("got %s\nwant %s", got, want)
 	}

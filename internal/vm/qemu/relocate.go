@@ -15,12 +15,14 @@ import (
 // feature, or a device ties the guest to its node, the error names the configuration key.
 func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Spec, error) {
 	if s.Accel == KVM && accel != KVM {
-		return Spec{}, model.Errorf(model.ErrUnavailable, "kvm: the guest is running with KVM, which is not available on the target node")
+		return Spec{}, model.Errorf(model.ErrUnavailable,
+			"kvm: the guest is running with KVM, which is not available on the target node")
 	}
 	typ, layout, ok := splitMachine(s.Machine)
 	if !ok || layout > currentLayout {
-		return Spec{}, model.Errorf(model.ErrInvalid, "the guest is running with machine type %s, which this node's Sauh version does not support: upgrade "+
-			"the node, or migrate the guest offline", s.Machine)
+		return Spec{}, model.Errorf(model.ErrInvalid, "the guest is running with machine type %s, "+
+			"which this node's Sauh version does not support: upgrade the node, or migrate the guest offline",
+			s.Machine)
 	}
 	_, err := r.Machine(ctx, typ)
 	if err != nil {
@@ -33,12 +35,14 @@ func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Sp
 	}
 	for _, n := range s.NICs {
 		if bridgeMTU := r.MTU(n.Bridge); n.Bridge != "" && bridgeMTU > 0 && n.MTU > bridgeMTU {
-			return Spec{}, model.Errorf(model.ErrUnavailable, "%s has MTU %d, but bridge %s has MTU %d", n.ID, n.MTU, n.Bridge, bridgeMTU)
+			return Spec{}, model.Errorf(model.ErrUnavailable, "%s has MTU %d, but bridge %s has MTU %d",
+				n.ID, n.MTU, n.Bridge, bridgeMTU)
 		}
 	}
 	for n, where := range s.Serials {
 		if where != "" && where != "socket" {
-			return Spec{}, model.Errorf(model.ErrUnavailable, "serial%d uses %s, a local device of the guest's current node", n, where)
+			return Spec{}, model.Errorf(model.ErrUnavailable,
+				"serial%d uses %s, a local device of the guest's current node", n, where)
 		}
 	}
 	return s, nil
@@ -53,7 +57,8 @@ func relocateDisks(ctx context.Context, disks []Disk, r Resolver) ([]Disk, error
 			continue
 		}
 		if filepath.IsAbs(d.Volume) || d.Volume == hostCDROM {
-			return nil, model.Errorf(model.ErrUnavailable, "%s uses the local file %s, which is not on a storage", d.ID, d.Volume)
+			return nil, model.Errorf(model.ErrUnavailable, "%s uses the local file %s, which is not on a storage",
+				d.ID, d.Volume)
 		}
 		var err error
 		if d.Path, d.Format, err = r.File(ctx, d.Volume); err != nil {

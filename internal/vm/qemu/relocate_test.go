@@ -54,16 +54,22 @@ func TestRelocateKeepsGuestHardware(t *testing.T) {
 
 func TestRelocateRejectsLocalResources(t *testing.T) {
 	for want, change := range map[string]func(*Spec){
-		"kvm: the guest is running with KVM, which is not available on the target node":                                  func(s *Spec) { s.Accel = KVM },
-		"virtio0 uses the local file /dev/sdb, which is not on a storage":                                                func(s *Spec) { s.Disks[0].Volume = "/dev/sdb" },
-		"virtio0: volume local:100/x.raw does not exist":                                                                 func(s *Spec) { s.Disks[0].Volume = "local:100/x.raw" },
-		"serial1 uses /dev/ttyS0, a local device of the guest's current node":                                            func(s *Spec) { s.Serials[1] = "/dev/ttyS0" },
-		"the guest is running with machine type pc-i440fx-11.0: machine: this node's QEMU does not support machine type": func(s *Spec) { s.Machine = "pc-i440fx-11.0" },
+		"kvm: the guest is running with KVM, which is not available on the " +
+			"target node": func(s *Spec) { s.Accel = KVM },
+		"virtio0 uses the local file /dev/sdb, " +
+			"which is not on a storage": func(s *Spec) { s.Disks[0].Volume = "/dev/sdb" },
+		"virtio0: volume local:100/x.raw does " +
+			"not exist": func(s *Spec) { s.Disks[0].Volume = "local:100/x.raw" },
+		"serial1 uses /dev/ttyS0, a local device of the guest's " +
+			"current node": func(s *Spec) { s.Serials[1] = "/dev/ttyS0" },
+		"the guest is running with machine type pc-i440fx-11.0: machine: this node's QEMU does not support " +
+			"machine type": func(s *Spec) { s.Machine = "pc-i440fx-11.0" },
 	} {
 		s := running(t)
 		change(&s)
 		_, err := Relocate(t.Context(), s, "/run/two", TCG, node1{})
-		known := errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNotFound) || errors.Is(err, model.ErrInvalid)
+		known := errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNotFound) ||
+			errors.Is(err, model.ErrInvalid)
 		if err == nil || !known || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%v\nwant %s", err, want)
 		}

@@ -16,12 +16,13 @@ func OfProxmoxVE(machine string) bool { return pveSuffix.MatchString(machine) }
 // this node does not support the machine type.
 func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (Spec, error) {
 	if OfProxmoxVE(machine) {
-		return Spec{}, model.Errorf(model.ErrInvalid, "the guest's memory state was saved by Proxmox VE and cannot be restored on this node: run `sauh vm "+
-			"unlock %s` to discard it and boot the guest from its disks", s.VMID)
+		return Spec{}, model.Errorf(model.ErrInvalid, "the guest's memory state was saved by Proxmox VE and cannot "+
+			"be restored on this node: run `sauh vm unlock %s` to discard it and boot the guest from its disks", s.VMID)
 	}
 	typ, layout, ok := splitMachine(machine)
 	if !ok || layout > currentLayout || typ == "" {
-		return Spec{}, model.Errorf(model.ErrInvalid, "the memory state was saved with machine type %q, which this node's Sauh version does not support: upgrade the node", machine)
+		return Spec{}, model.Errorf(model.ErrInvalid, "the memory state was saved with machine type %q, "+
+			"which this node's Sauh version does not support: upgrade the node", machine)
 	}
 	if _, err := r.Machine(ctx, typ); err != nil {
 		return Spec{}, fmt.Errorf("the memory state was saved with machine type %s: %w", typ, err)
@@ -30,7 +31,9 @@ func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (S
 		s = s.withoutHotplug()
 	}
 	// An older version may have saved a guest that uses the offload. One that does not is unaffected by the offer.
-	s.Globals = slices.DeleteFunc(slices.Clone(s.Globals), func(g string) bool { return slices.Contains(usoGlobals(), g) })
+	s.Globals = slices.DeleteFunc(slices.Clone(s.Globals), func(g string) bool {
+		return slices.Contains(usoGlobals(), g)
+	})
 	s.Machine, s.Incoming, s.Paused = machine, true, true
 	if cpu != "" {
 		s.CPU = cpu

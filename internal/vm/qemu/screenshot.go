@@ -45,7 +45,8 @@ func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 	args := map[string]any{"filename": fdset(given.Set), "format": "png"}
 	err = conn.Execute(ctx, "screendump", args, nil)
 	if refusal, ok := errors.AsType[*qmp.Error](err); ok {
-		return nil, model.Errorf(model.ErrInvalid, "guest %s has no display to capture: run `sauh vm set %s --set vga=std` to add one at the next start (%s)",
+		return nil, model.Errorf(model.ErrInvalid,
+			"guest %s has no display to capture: run `sauh vm set %s --set vga=std` to add one at the next start (%s)",
 			p.vmid, p.vmid, refusal.Desc)
 	}
 	if err != nil {

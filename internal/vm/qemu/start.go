@@ -123,10 +123,13 @@ func checkHost(s Spec) error {
 			continue
 		}
 		if _, err := net.InterfaceByName(n.Bridge); err != nil {
-			return model.Errorf(model.ErrNotFound, "%s: this node has no bridge %s: create it, or change %s of guest %s", n.ID, n.Bridge, n.ID, s.VMID)
+			return model.Errorf(model.ErrNotFound,
+				"%s: this node has no bridge %s: create it, or change %s of guest %s", n.ID, n.Bridge, n.ID, s.VMID)
 		}
 		if _, err := net.InterfaceByName(n.Tap); err != nil {
-			return model.Errorf(model.ErrNotFound, "%s: interface %s does not exist: it must be created and added to bridge %s before the guest starts", n.ID, n.Tap, n.Bridge)
+			return model.Errorf(model.ErrNotFound,
+				"%s: interface %s does not exist: it must be created and added to bridge %s before the guest starts",
+				n.ID, n.Tap, n.Bridge)
 		}
 	}
 	return nil
@@ -143,13 +146,15 @@ func CheckFiles(s Spec) error {
 	}
 	for _, d := range s.Disks {
 		if isRemote(d.Path) && d.TPM != "" {
-			return model.Errorf(model.ErrUnavailable, "%s: the TPM state must be a file: move it to a storage with file access on this node (not Ceph or an unmounted NFS export)", d.ID)
+			return model.Errorf(model.ErrUnavailable, "%s: the TPM state must be a file: move it to a storage with "+
+				"file access on this node (not Ceph or an unmounted NFS export)", d.ID)
 		}
 		if d.Empty() || isRemote(d.Path) { // the storage driver has just found the remote image
 			continue
 		}
 		if _, err := os.Stat(d.Path); errors.Is(err, fs.ErrNotExist) {
-			return model.Errorf(model.ErrNotFound, "%s: disk image %s does not exist: restore it, or remove %s from guest %s", d.ID, d.Path, d.ID, s.VMID)
+			return model.Errorf(model.ErrNotFound,
+				"%s: disk image %s does not exist: restore it, or remove %s from guest %s", d.ID, d.Path, d.ID, s.VMID)
 		} else if storage.IsUnreachable(err) {
 			return storage.Unreachablef("%s: disk image %s is unreachable: %v", d.ID, d.Path, err)
 		} else if err != nil {
@@ -181,10 +186,12 @@ func clearOld(ctx context.Context, runDir string, id model.VMID, cgroupDir strin
 		return err
 	}
 	if populated, err := sys.Cgroup(cgroupDir).Populated(); err == nil && populated {
-		return model.Errorf(model.ErrBusy, "cgroup %s of guest %s contains processes that do not belong to the guest: stop them first", cgroupDir, id)
+		return model.Errorf(model.ErrBusy,
+			"cgroup %s of guest %s contains processes that do not belong to the guest: stop them first", cgroupDir, id)
 	}
 	if frozen, err := sys.Cgroup(cgroupDir).Frozen(); err == nil && frozen {
-		return model.Errorf(model.ErrUnavailable, "cannot start guest %s: its cgroup is frozen because this node's lease has expired", id)
+		return model.Errorf(model.ErrUnavailable,
+			"cannot start guest %s: its cgroup is frozen because this node's lease has expired", id)
 	}
 	return nil
 }

@@ -37,13 +37,15 @@ func CheckState(ctx context.Context, key, volume, path string) (blank bool, err 
 	case len(bytes.TrimLeft(head, "\x00")) == 0:
 		return true, nil
 	case key != tpmState && !bytes.HasPrefix(head[min(variablesMagicAt, len(head)):], []byte(variablesMagic)):
-		return false, model.Errorf(model.ErrInvalid, "%s contains other data than UEFI variables; use the right volume, "+
-			"or a new one", volume)
+		return false, model.Errorf(model.ErrInvalid,
+			"%s contains other data than UEFI variables; use the right volume, or a new one", volume)
 	case key != tpmState:
 		return false, nil
 	case !bytes.HasPrefix(head, []byte(tpmMagic)):
-		return false, foreignStateError{model.Errorf(model.ErrInvalid, "%s contains other data than a TPM state, which "+
-			"the TPM would overwrite; use the right volume, or a new one", volume)}
+		return false, foreignStateError{
+			model.Errorf(model.ErrInvalid, "%s contains other data than a TPM state, which the TPM would overwrite; "+
+				"use the right volume, or a new one", volume),
+		}
 	case len(head) < min(tpmproxy.StateLength(head), TPMStateSize):
 		return false, model.Errorf(model.ErrInvalid, "the TPM state in %s is truncated; copy it again", volume)
 	}

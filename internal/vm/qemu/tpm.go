@@ -47,11 +47,14 @@ func (s *Spec) addTPM(ctx context.Context, g *pveconf.Guest, r Resolver) error {
 		return nil
 	}
 	d := Disk{ID: tpmState, Volume: t.Volume, TPM: cmp.Or(t.Version, "v1.2")}
-	if err := d.resolve(ctx, pveconf.Disk{Key: tpmState, Volume: t.Volume, Format: t.Format, Cache: "writeback"}, r); err != nil {
+	if err := d.resolve(ctx, pveconf.Disk{Key: tpmState, Volume: t.Volume, Format: t.Format, Cache: "writeback"},
+		r); err != nil {
 		return err
 	}
 	if d.Format != storage.Raw {
-		return model.Invalidf(tpmState, "%s has format %s, but the TPM state must be raw: convert it with `sauh vm disk move %s %s --format raw`", t.Volume, d.Format, s.VMID, tpmState)
+		return model.Invalidf(tpmState,
+			"%s has format %s, but the TPM state must be raw: convert it with `sauh vm disk move %s %s --format raw`",
+			t.Volume, d.Format, s.VMID, tpmState)
 	}
 	s.Disks = append(s.Disks, d)
 	return nil
@@ -94,7 +97,8 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, gi
 	// Take the locks that QEMU takes on a writable image. They belong to the open file description, which the TPM
 	// inherits and holds until it exits.
 	if err := sys.TryLockRange(state, imageLockStart, imageLockBytes); err != nil {
-		return nil, model.Errorf(storage.ErrInUse, "%s of guest %s is in use by another process: stop that process first (%v)", tpmState, s.VMID, err)
+		return nil, model.Errorf(storage.ErrInUse,
+			"%s of guest %s is in use by another process: stop that process first (%v)", tpmState, s.VMID, err)
 	}
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -204,7 +208,8 @@ func explainTPM(s Spec, output, profiles string) error {
 // CheckEmulator returns an error if swtpm is not installed.
 func CheckEmulator() error {
 	if _, err := exec.LookPath(Emulator); err != nil {
-		return model.Errorf(model.ErrUnavailable, "%s, which the guest's TPM requires, is not installed: install the swtpm package on that node", Emulator)
+		return model.Errorf(model.ErrUnavailable,
+			"%s, which the guest's TPM requires, is not installed: install the swtpm package on that node", Emulator)
 	}
 	return nil
 }
@@ -213,13 +218,17 @@ func CheckEmulator() error {
 // device.
 func CheckStorage(key, name string, d storage.Driver) error {
 	if _, fileless := d.(storage.Fileless); fileless && key == tpmState {
-		return model.Invalidf(key, "the TPM state must be a file, but this node has no file access to storage '%s': choose another storage", name)
+		return model.Invalidf(key,
+			"the TPM state must be a file, but this node has no file access to storage '%s': choose another storage",
+			name)
 	}
 	return nil
 }
 
 func noEmulator(id model.VMID) error {
-	return model.Errorf(model.ErrUnavailable, "%s, which the TPM of guest %s requires, is not installed on this node: install the swtpm package", Emulator, id)
+	return model.Errorf(model.ErrUnavailable,
+		"%s, which the TPM of guest %s requires, is not installed on this node: install the swtpm package",
+		Emulator, id)
 }
 
 // stopHelpers waits until the helpers of an exited QEMU, such as the TPM and the post-copy tunnel, have exited too. It
@@ -244,5 +253,6 @@ func (p *Process) stopHelpers() {
 
 // isTPMNoise reports whether line is one that swtpm prints on a normal start or exit.
 func isTPMNoise(line string) bool {
-	return strings.HasPrefix(line, Emulator+": ") && (strings.HasSuffix(line, "disconnected") || strings.HasSuffix(line, "as new linear NVRAM store"))
+	return strings.HasPrefix(line, Emulator+": ") &&
+		(strings.HasSuffix(line, "disconnected") || strings.HasSuffix(line, "as new linear NVRAM store"))
 }

@@ -28,7 +28,9 @@ func (b bench) withTPM(t *testing.T, id model.VMID) Spec {
 		t.Fatal(err)
 	}
 	s := b.spec(id)
-	s.Disks = append(s.Disks, Disk{ID: tpmState, Volume: "nas:100/a,state.raw", Path: path, Format: storage.Raw, TPM: "v2.0"})
+	s.Disks = append(s.Disks, Disk{
+		ID: tpmState, Volume: "nas:100/a,state.raw", Path: path, Format: storage.Raw, TPM: "v2.0",
+	})
 	return s
 }
 
@@ -40,7 +42,8 @@ func emulator(t *testing.T, p *Process) int {
 		t.Fatal(err)
 	}
 	for _, pid := range pids {
-		if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); err == nil && strings.TrimSpace(string(name)) == Emulator {
+		if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); err == nil &&
+			strings.TrimSpace(string(name)) == Emulator {
 			return pid
 		}
 	}
@@ -55,7 +58,8 @@ func TestTPMStartsAndStopsWithGuest(t *testing.T) {
 	var models []struct {
 		Model string `json:"model"`
 	}
-	if err := p.Execute(t.Context(), "query-tpm", nil, &models); err != nil || len(models) != 1 || models[0].Model != "tpm-tis" {
+	if err := p.Execute(t.Context(), "query-tpm", nil, &models); err != nil || len(models) != 1 ||
+		models[0].Model != "tpm-tis" {
 		t.Errorf("the guest has the TPMs %v: %v", models, err)
 	}
 	var st unix.Stat_t
@@ -111,7 +115,9 @@ func TestATPMDoesNotOverwriteOtherData(t *testing.T) {
 }
 
 func TestOnlyTheTPMOpensItsState(t *testing.T) {
-	g, err := pveconf.ParseGuest([]byte("machine: pc-i440fx-9.2\ntpmstate0: nas:100/vm-100-disk-1.raw,size=4M,version=v2.0\n"))
+	g, err := pveconf.ParseGuest(
+		[]byte("machine: pc-i440fx-9.2\ntpmstate0: nas:100/vm-100-disk-1.raw,size=4M,version=v2.0\n"),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +126,8 @@ func TestOnlyTheTPMOpensItsState(t *testing.T) {
 		t.Fatal(err)
 	}
 	args := strings.Join(Argv(s), " ")
-	if want := "-chardev socket,id=tpm-socket -tpmdev emulator,id=tpm,chardev=tpm-socket -device tpm-tis,id=tpm0,tpmdev=tpm"; !strings.Contains(args, want) {
+	if want := "-chardev socket,id=tpm-socket -tpmdev emulator,id=tpm,chardev=tpm-socket -device tpm-tis,id=tpm0," +
+		"tpmdev=tpm"; !strings.Contains(args, want) {
 		t.Errorf("the arguments lack the TPM: %s", args)
 	}
 	if strings.Contains(args, "vm-100-disk-1") {

@@ -82,8 +82,8 @@ func (d TPMDaemon) QMP(ctx context.Context) (_ *qmp.Conn, err error) {
 		_ = m.conn.Close()
 	}
 	if m.conn, err = qmp.Dial(ctx, d.socket()); err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "the storage daemon of the TPM is not responding; if that persists, "+
-			"stop and start the guest (%v)", err)
+		return nil, model.Errorf(model.ErrUnavailable,
+			"the storage daemon of the TPM is not responding; if that persists, stop and start the guest (%v)", err)
 	}
 	return m.conn, nil
 }
@@ -134,7 +134,8 @@ func serveTPM(
 	return dir, runHelper(s, cgroupDir, []*os.File{qemu, tpm, export, state}, "agent", "tpm")
 }
 
-// copyTPMState copies a volume to a file of user in dir. It gives the volume its full size, because swtpm shrinks a file.
+// copyTPMState copies a volume to a file of user in dir. It gives the volume its full size, because swtpm shrinks a
+// file.
 func copyTPMState(dir, volume *os.File, user uint32) (*os.File, error) {
 	info, err := volume.Stat()
 	if err == nil && info.Mode().IsRegular() && info.Size() < TPMStateSize {

@@ -47,7 +47,8 @@ func Try(ctx context.Context, s Spec) error {
 	}
 	if s.Extra = nil; len(args) > 0 {
 		if without, err := build(ctx, s); without == "" && err == nil {
-			return model.Errorf(model.ErrInvalid, "args: QEMU refuses them on this node: %s; change or remove them", refusal)
+			return model.Errorf(model.ErrInvalid, "args: QEMU refuses them on this node: %s; change or remove them",
+				refusal)
 		}
 	}
 	return model.Errorf(model.ErrInvalid, "QEMU refuses the guest's hardware on this node: %s", refusal)

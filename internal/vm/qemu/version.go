@@ -84,7 +84,8 @@ func programOutput(ctx context.Context, name string, args ...string) ([]byte, er
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "%s %s: %v %s", name, strings.Join(args, " "), err, bytes.TrimSpace(stderr.Bytes()))
+		return nil, model.Errorf(model.ErrUnavailable, "%s %s: %v %s", name, strings.Join(args, " "), err,
+			bytes.TrimSpace(stderr.Bytes()))
 	}
 	outputCache.Store(key, out)
 	return out, nil
@@ -116,7 +117,9 @@ func resolveMachine(help, name string) (string, error) {
 		}
 		return want, nil
 	}
-	return "", model.Invalidf("machine", "this node's QEMU does not support machine type %q: use pc, q35, or a version listed by `%s -machine help`", name, Binary)
+	return "", model.Invalidf("machine",
+		"this node's QEMU does not support machine type %q: use pc, q35, or a version listed by `%s -machine help`",
+		name, Binary)
 }
 
 // CheckCPUModel returns an error if this node's QEMU does not list the CPU model. If QEMU cannot be run, it accepts any
@@ -131,12 +134,14 @@ func CheckCPUModel(ctx context.Context, c pveconf.CPU) error {
 	}
 	name, _, _ := strings.Cut(expandCPU(c.Type), ",")
 	if !listsCPUModel(string(out), name) {
-		return model.Invalidf("cpu", "this node's QEMU does not support CPU model %q: use %s, sauh, host, max, or a model listed by `%s -cpu help`", c.Type, defaultCPU, Binary)
+		return model.Invalidf("cpu", "this node's QEMU does not support CPU model %q: use %s, sauh, host, max, "+
+			"or a model listed by `%s -cpu help`", c.Type, defaultCPU, Binary)
 	}
 	return nil
 }
 
-// listsCPUModel looks a model up in the first of the two lists that QEMU prints; newer versions print no architecture before it.
+// listsCPUModel looks a model up in the first of the two lists that QEMU prints; newer versions print no architecture
+// before it.
 func listsCPUModel(help, name string) bool {
 	models, _, _ := strings.Cut(help, "Recognized CPUID flags")
 	for line := range strings.Lines(models) {

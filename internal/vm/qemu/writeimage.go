@@ -22,7 +22,8 @@ func WriteImage(ctx context.Context, path string, format storage.Format, content
 	}
 	defer func() { err = errors.Join(err, os.Remove(tmpPath)) }()
 	defer sys.HoldZvols(ctx, path)()
-	_, err = sys.Output(ctx, "qemu-img", "convert", "-q", "-n", "-t", "writeback", "-f", "raw", "-O", string(format), tmpPath, path)
+	_, err = sys.Output(ctx, "qemu-img", "convert", "-q", "-n", "-t", "writeback", "-f", "raw", "-O", string(format),
+		tmpPath, path)
 	if err != nil && strings.Contains(err.Error(), "Is another process using the image") {
 		return model.Errorf(storage.ErrInUse, "%s is in use by another process", path)
 	}
@@ -41,7 +42,8 @@ func ReadImage(ctx context.Context, path string, format storage.Format, tmpPath 
 		}
 	}()
 	defer sys.HoldZvols(ctx, path)()
-	if _, err := sys.Output(ctx, "qemu-img", "convert", "-q", "-f", string(format), "-O", "raw", path, tmpPath); err != nil {
+	if _, err := sys.Output(ctx, "qemu-img", "convert", "-q", "-f", string(format), "-O", "raw", path,
+		tmpPath); err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	content, err = os.ReadFile(tmpPath)

@@ -108,7 +108,8 @@ func (c *Client) exchange(ctx context.Context, command string, args any) (json.R
 	defer cancel()
 	conn, err := c.dial(ctx)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED) {
-		return nil, model.Errorf(model.ErrNotFound, "the guest has no guest agent port: it is stopped, or was started without agent: 1 (%v)", err)
+		return nil, model.Errorf(model.ErrNotFound,
+			"the guest has no guest agent port: it is stopped, or was started without agent: 1 (%v)", err)
 	} else if err != nil {
 		return nil, explain(ctx, err)
 	}

@@ -71,13 +71,16 @@ func TestUnresponsiveAgentFailsAtDeadline(t *testing.T) {
 		a.SetUnresponsive(true)
 		for want, ctx := range map[time.Duration]func() (context.Context, context.CancelFunc){
 			qga.DefaultTimeout: func() (context.Context, context.CancelFunc) { return t.Context(), func() {} },
-			time.Second:        func() (context.Context, context.CancelFunc) { return context.WithTimeout(t.Context(), time.Second) },
+			time.Second: func() (context.Context, context.CancelFunc) {
+				return context.WithTimeout(t.Context(), time.Second)
+			},
 		} {
 			start := time.Now()
 			ctx, cancel := ctx()
 			err := c.Ping(ctx)
 			cancel()
-			if took := time.Since(start); took != want || !errors.Is(err, qga.ErrUnresponsive) || !errors.Is(err, model.ErrUnavailable) {
+			if took := time.Since(start); took != want || !errors.Is(err, qga.ErrUnresponsive) ||
+				!errors.Is(err, model.ErrUnavailable) {
 				t.Errorf("%v after %s, want %s", err, took, want)
 			}
 		}
@@ -112,7 +115,10 @@ func TestGarbageBeforeResponseIsIgnored(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
-	pieces := []string{"\xff", "\n", "{", "}", `{"return": 7}`, `{"return": {}}`, "\xff\xff", `"`, strings.Repeat("x", 5000), `{"error":{"class":"X","desc":"y"}}`}
+	pieces := []string{
+		"\xff", "\n", "{", "}", `{"return": 7}`, `{"return": {}}`, "\xff\xff", `"`, strings.Repeat("x", 5000),
+		`{"error":{"class":"X","desc":"y"}}`,
+	}
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.Handle("which", func(json.RawMessage) (any, error) { return "this", nil })
 		for range 200 {
@@ -168,7 +174,8 @@ func TestAgentErrorIsReturnedUnchanged(t *testing.T) {
 		if !errors.As(err, &refusal) || err.Error() != "guest-exec: no such program" {
 			t.Errorf("got %v", err)
 		}
-		if err := c.Call(t.Context(), "guest-get-osinfo", nil, nil); !errors.As(err, &refusal) || refusal.Class != "CommandNotFound" {
+		if err := c.Call(t.Context(), "guest-get-osinfo", nil, nil); !errors.As(err, &refusal) ||
+			refusal.Class != "CommandNotFound" {
 			t.Errorf("an unknown command: %v", err)
 		}
 	})
@@ -207,7 +214,10 @@ func TestConcurrentCallsAreSerialized(t *testing.T) {
 func TestSuccessfulShutdownHasNoResponse(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		asked := make(chan string, 1)
-		a.Handle("guest-shutdown", func(args json.RawMessage) (any, error) { asked <- string(args); return nil, qga.ErrNoResponse })
+		a.Handle("guest-shutdown", func(args json.RawMessage) (any, error) {
+			asked <- string(args)
+			return nil, qga.ErrNoResponse
+		})
 		must(t, c.Shutdown(t.Context(), qga.PowerOff))
 		if got := <-asked; got != `{"mode":"powerdown"}` {
 			t.Errorf("asked %s", got)
@@ -258,11 +268,14 @@ func TestAProgramRunsInsideTheGuest(t *testing.T) {
 			if polls++; polls < 3 {
 				return map[string]bool{"exited": false}, nil
 			}
-			return map[string]any{"exited": true, "exitcode": 3, "out-data": base64.StdEncoding.EncodeToString([]byte("hi"))}, nil
+			return map[string]any{
+				"exited": true, "exitcode": 3, "out-data": base64.StdEncoding.EncodeToString([]byte("hi")),
+			}, nil
 		})
 		p := qga.Program{Path: "/bin/cat", Args: []string{"-"}, Input: []byte("hi"), Capture: true}
 		got, err := run(t, c, p)
-		if diff := cmp.Diff(qga.ExecStatus{Exited: true, ExitCode: 3, Out: []byte("hi")}, got); diff != "" || err != nil || polls != 3 {
+		if diff := cmp.Diff(qga.ExecStatus{Exited: true, ExitCode: 3, Out: []byte("hi")}, got); diff != "" ||
+			err != nil || polls != 3 {
 			t.Errorf("%v %s", err, diff)
 		}
 	})
@@ -331,7 +344,10 @@ func TestFilesAreReadAndWrittenInPieces(t *testing.T) {
 func TestPasswordIsBase64Encoded(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		var got string
-		a.Handle("guest-set-user-password", func(args json.RawMessage) (any, error) { got = string(args); return nil, nil })
+		a.Handle("guest-set-user-password", func(args json.RawMessage) (any, error) {
+			got = string(args)
+			return nil, nil
+		})
 		must(t, c.SetPassword(t.Context(), "root", "hi", false))
 		if diff := cmp.Diff(`{"crypted":false,"password":"aGk=","username":"root"}`, got); diff != "" {
 			t.Error(diff)
@@ -342,11 +358,16 @@ func TestPasswordIsBase64Encoded(t *testing.T) {
 func TestAddressesAndOSInfoAreParsed(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.Handle("guest-network-get-interfaces", func(json.RawMessage) (any, error) {
-			return json.RawMessage(`[{"name":"lo","ip-addresses":[{"ip-address-type":"ipv4","ip-address":"127.0.0.1","prefix":8}]},
-				{"name":"eth0","hardware-address":"bc:24:11:00:00:01","statistics":{"tx-bytes":1}}]`), nil
+			return json.RawMessage(
+				`[{"name":"lo","ip-addresses":[{"ip-address-type":"ipv4","ip-address":"127.0.0.1","prefix":8}]},
+				{"name":"eth0","hardware-address":"bc:24:11:00:00:01","statistics":{"tx-bytes":1}}]`,
+			), nil
 		})
 		ifs, err := c.Interfaces(t.Context())
-		want := []qga.Interface{{Name: "lo", Addresses: []qga.Address{{IP: "127.0.0.1", Type: "ipv4", Prefix: 8}}}, {Name: "eth0", MAC: "bc:24:11:00:00:01"}}
+		want := []qga.Interface{
+			{Name: "lo", Addresses: []qga.Address{{IP: "127.0.0.1", Type: "ipv4", Prefix: 8}}},
+			{Name: "eth0", MAC: "bc:24:11:00:00:01"},
+		}
 		if diff := cmp.Diff(want, ifs); diff != "" || err != nil {
 			t.Errorf("%v %s", err, diff)
 		}

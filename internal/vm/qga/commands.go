@@ -164,14 +164,18 @@ func (c *Client) SetPassword(ctx context.Context, user, password string, crypted
 
 // ReadFile reads up to limit bytes of a guest file from offset, and reports whether there is more. Each request has its
 // own timeout, so a guest that stops responding fails the call early.
-func (c *Client) ReadFile(ctx context.Context, path string, offset int64, limit int) (data []byte, more bool, err error) {
+func (c *Client) ReadFile(
+	ctx context.Context, path string, offset int64, limit int,
+) (data []byte, more bool, err error) {
 	handle, err := c.openFile(ctx, path, "r")
 	if err != nil {
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, c.closeFile(ctx, handle)) }()
 	if offset > 0 {
-		if _, err := c.queryStep[any](ctx, "guest-file-seek", map[string]any{"handle": handle, "offset": offset, "whence": "set"}); err != nil {
+		if _, err := c.queryStep[any](ctx, "guest-file-seek", map[string]any{
+			"handle": handle, "offset": offset, "whence": "set",
+		}); err != nil {
 			return nil, false, err
 		}
 	}

@@ -28,8 +28,10 @@ func (a *fixedAgent) Read(b []byte) (int, error) { return a.answer.Read(b) }
 
 // Data left in the port before the sync never changes a result.
 func FuzzReplies(f *testing.F) {
-	f.Add([]byte("\xff{\"return\": 1}\n{\"retu"), []byte(`{"return": {"version": "9", "supported_commands": [{"name": "a"}]}}`))
-	f.Add([]byte("\xff"), []byte(`{"return": [{"name": "lo", "ip-addresses": [{"ip-address": "::1", "prefix": 128}]}]}`))
+	f.Add([]byte("\xff{\"return\": 1}\n{\"retu"),
+		[]byte(`{"return": {"version": "9", "supported_commands": [{"name": "a"}]}}`))
+	f.Add([]byte("\xff"),
+		[]byte(`{"return": [{"name": "lo", "ip-addresses": [{"ip-address": "::1", "prefix": 128}]}]}`))
 	f.Add([]byte{}, []byte(`{"return": {"exited": true, "exitcode": 1, "out-data": "YQ=="}}`))
 	f.Add([]byte{}, []byte(`{"error": {"class": "GenericError", "desc": "no"}}`))
 	f.Fuzz(func(t *testing.T, noise, reply []byte) {
@@ -38,7 +40,9 @@ func FuzzReplies(f *testing.F) {
 			info, infoErr := c.Info(t.Context())
 			interfaces, interfacesErr := c.Interfaces(t.Context())
 			status, statusErr := c.ExecStatus(t.Context(), 1)
-			text, err := json.Marshal([]any{info, interfaces, status, infoErr == nil, interfacesErr == nil, statusErr == nil})
+			text, err := json.Marshal([]any{
+				info, interfaces, status, infoErr == nil, interfacesErr == nil, statusErr == nil,
+			})
 			return fmt.Sprint(string(text), err)
 		}
 		if got, want := results(noise), results(nil); got != want {

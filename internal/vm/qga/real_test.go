@@ -47,8 +47,11 @@ func TestClientWorksWithRealAgent(t *testing.T) {
 	if all, err := c.Interfaces(t.Context()); err != nil || len(all) == 0 {
 		t.Errorf("%+v %v", all, err)
 	}
-	got, err := run(t, c, qga.Program{Path: "/bin/sh", Args: []string{"-c", "cat; echo no >&2; exit 3"}, Input: []byte("yes"), Capture: true})
-	if diff := cmp.Diff(qga.ExecStatus{Exited: true, ExitCode: 3, Out: []byte("yes"), Err: []byte("no\n")}, got); diff != "" || err != nil {
+	got, err := run(t, c, qga.Program{
+		Path: "/bin/sh", Args: []string{"-c", "cat; echo no >&2; exit 3"}, Input: []byte("yes"), Capture: true,
+	})
+	if diff := cmp.Diff(qga.ExecStatus{Exited: true, ExitCode: 3, Out: []byte("yes"), Err: []byte("no\n")},
+		got); diff != "" || err != nil {
 		t.Errorf("%v %s", err, diff)
 	}
 	if _, err := c.Exec(t.Context(), qga.Program{Path: "/no/such/program"}); err == nil {

@@ -234,7 +234,8 @@ func TestMessageSizeIsBounded(t *testing.T) {
 		for more := bytes.Repeat([]byte("x"), 64<<10); err == nil; _, err = there.Write(more) {
 		}
 	}()
-	if _, err := qmp.NewConn(t.Context(), here); !errors.Is(err, qmp.ErrClosed) || !strings.Contains(err.Error(), "larger than 4 MiB") {
+	if _, err := qmp.NewConn(t.Context(), here); !errors.Is(err, qmp.ErrClosed) ||
+		!strings.Contains(err.Error(), "larger than 4 MiB") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -400,12 +401,15 @@ func record(t *testing.T) {
 			_ = c.Execute(t.Context(), command, json.RawMessage(args), nil) // errors are part of the session
 			synctest.Wait()
 		}
-		addr := `{"channels":[{"channel-type":"main","addr":{"transport":"socket","type":"inet","host":"127.0.0.1","port":"40001"}}]}`
+		addr := `{"channels":[{"channel-type":"main","addr":{"transport":"socket","type":"inet","host":"127.0.0.1",` +
+			`"port":"40001"}}]}`
 		do(ca, "migrate-set-capabilities", `{"capabilities":[{"capability":"events","state":true}]}`)
 		for i := range 75 {
 			do(ca, "query-status", `{}`)
 			do(ca, "device_add", fmt.Sprintf(`{"driver":"ünbekannt \"%d\"","id":"x\\y"}`, i))
-			a.Event("BLOCK_IO_ERROR", map[string]any{"device": fmt.Sprintf("virtio%d", i), "reason": "Kein Platz: \u2028 \"voll\""})
+			a.Event("BLOCK_IO_ERROR", map[string]any{
+				"device": fmt.Sprintf("virtio%d", i), "reason": "Kein Platz: \u2028 \"voll\"",
+			})
 		}
 		do(cb, "migrate-incoming", addr)
 		do(ca, "migrate", addr)
@@ -466,7 +470,8 @@ func parse(t *testing.T, recorded string, size func() int) (transcript []string)
 	}
 	for range strings.Count(recorded, `"event":`) {
 		ev := <-events
-		transcript = append(transcript, fmt.Sprintf("%s %s %s", ev.Name, ev.Data, ev.Time.UTC().Format(time.RFC3339Nano)))
+		transcript = append(transcript,
+			fmt.Sprintf("%s %s %s", ev.Name, ev.Data, ev.Time.UTC().Format(time.RFC3339Nano)))
 	}
 	return append(transcript, s.wrote.String())
 }
@@ -585,7 +590,8 @@ func slowQEMU(t *testing.T, path string) (commands <-chan received, answer func(
 		}
 		defer conn.Close()
 		conns <- conn
-		_, _ = io.WriteString(conn, `{"QMP": {"version": {"qemu": {"major": 10, "minor": 0, "micro": 2}}, "capabilities": []}}`)
+		_, _ = io.WriteString(conn,
+			`{"QMP": {"version": {"qemu": {"major": 10, "minor": 0, "micro": 2}}, "capabilities": []}}`)
 		for in := json.NewDecoder(conn); ; {
 			var c received
 			if in.Decode(&c) != nil {

@@ -93,7 +93,8 @@ func reportGroup() error {
 	defer monitor.Close()
 	frozen, err := group.Frozen()
 	awake, monitorErr := monitor.Awake()
-	report("GROUP frozen=%v awake=%v events=%v threads=%v", frozen, awake, read(string(group), "cgroup.events"), threads)
+	report("GROUP frozen=%v awake=%v events=%v threads=%v", frozen, awake, read(string(group), "cgroup.events"),
+		threads)
 	return errors.Join(err, monitorErr)
 }
 

@@ -250,7 +250,9 @@ func reportAlive() error {
 func freezeAndThaw(ctx context.Context, c *guard.Client, renewing *atomic.Bool) error {
 	report("SILENCE")
 	renewing.Store(false)
-	if _, err := await(ctx, c, func(s guard.Status) bool { return len(s.Groups) == 1 && s.Groups[0].State == lease.Frozen }); err != nil {
+	if _, err := await(ctx, c, func(s guard.Status) bool {
+		return len(s.Groups) == 1 && s.Groups[0].State == lease.Frozen
+	}); err != nil {
 		return err
 	}
 	before := counted()

@@ -38,14 +38,16 @@ func program() []byte {
 		0x31, 0xc0, 0x8e, 0xd8, 0x8e, 0xc0, 0x8e, 0xd0, // ds = es = ss = 0
 		0xbc, 0x00, 0x7c, 0xfc, // the stack is below the code
 		0x66, 0xff, 0x06, 0x44, 0x7c, // next: increment the record number
-		0x66, 0xa1, 0x44, 0x7c, 0xbf, 0x00, 0x80, 0xb9, 0x80, 0x00, 0x66, 0xf3, 0xab, // at 0x8000, fill a sector with it
+		// at 0x8000, fill a sector with it
+		0x66, 0xa1, 0x44, 0x7c, 0xbf, 0x00, 0x80, 0xb9, 0x80, 0x00, 0x66, 0xf3, 0xab,
 		0xbe, 0x3c, 0x7c, 0xb8, 0x00, 0x43, 0xcd, 0x13, // BIOS write, as described by the packet below
 		0x72, 0x11, // on error, stop
 		// write the number to port 0xe9
 		0x66, 0xa1, 0x44, 0x7c, 0xb9, 0x04, 0x00, 0xe6, 0xe9, 0x66, 0xc1, 0xe8, 0x08, 0xe2, 0xf8,
 		0xeb, 0xd3, // next
 		0xf4, 0xeb, 0xfd, // stop
-		0x10, 0, 1, 0, 0x00, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, // the packet: one sector, from 0x8000, to the sector of the record's number
+		// the packet: one sector, from 0x8000, to the sector of the record's number
+		0x10, 0, 1, 0, 0x00, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
 	}
 	boot := make([]byte, sector)
 	copy(boot, code)
@@ -102,9 +104,17 @@ func TryStart(t *testing.T, disk string) (*Guest, error) {
 	}
 	g := &Guest{ackFile: filepath.Join(run, "told")}
 	g.Process, err = qemu.Start(t.Context(), qemu.Spec{
-		VMID: id, User: id.User(), Name: "probe", RunDir: run, Accel: qemu.TCG, Machine: "pc", CPU: "qemu64", Sockets: 1, Cores: 1, MemoryMiB: 64,
-		Disks: []qemu.Disk{{ID: "virtio0", Path: disk, Format: storage.Raw, Direct: qemu.ProbeDirect(disk), WError: "stop", RError: "stop", BootIndex: 100}},
-		Extra: []string{"-chardev", "null,id=told,logfile=" + g.ackFile, "-device", "isa-debugcon,iobase=0xe9,chardev=told"},
+		VMID: id, User: id.User(), Name: "probe", RunDir: run, Accel: qemu.TCG, Machine: "pc", CPU: "qemu64",
+		Sockets: 1, Cores: 1, MemoryMiB: 64,
+		Disks: []qemu.Disk{
+			{
+				ID: "virtio0", Path: disk, Format: storage.Raw, Direct: qemu.ProbeDirect(disk), WError: "stop",
+				RError: "stop", BootIndex: 100,
+			},
+		},
+		Extra: []string{
+			"-chardev", "null,id=told,logfile=" + g.ackFile, "-device", "isa-debugcon,iobase=0xe9,chardev=told",
+		},
 	}, string(group))
 	if err != nil {
 		return nil, err

@@ -61,7 +61,9 @@ func TestConcurrentMountsMountOnce(t *testing.T) {
 	defer unmount(t, path)
 	var wg sync.WaitGroup
 	for range 10 {
-		d, err := nfs.New(nfs.Config{Name: "store", Server: "localhost", Export: export, Path: path, Options: "rw,noatime,nconnect=2"})
+		d, err := nfs.New(nfs.Config{
+			Name: "store", Server: "localhost", Export: export, Path: path, Options: "rw,noatime,nconnect=2",
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -146,7 +148,8 @@ func TestUnresponsiveServerBlocksNoCallerAndLosesNoWrite(t *testing.T) {
 
 func TestAFullServerLeavesNothingBehind(t *testing.T) {
 	d := open(t, "/small", "")
-	_, err := d.ReceiveFile(t.Context(), storage.File{Content: storage.ISO, Name: "large.iso"}, bytes.NewReader(make([]byte, 20*units.MiB)))
+	_, err := d.ReceiveFile(t.Context(), storage.File{Content: storage.ISO, Name: "large.iso"},
+		bytes.NewReader(make([]byte, 20*units.MiB)))
 	if !errors.Is(err, storage.ErrNoSpace) {
 		t.Errorf("got %v", err)
 	}
@@ -161,7 +164,12 @@ func takeLock(disk *os.File) error {
 	for _, step := range []struct {
 		command, kind int
 		at            int64
-	}{{unix.F_OFD_SETLK, unix.F_RDLCK, 101}, {unix.F_OFD_SETLK, unix.F_RDLCK, 201}, {unix.F_OFD_GETLK, unix.F_WRLCK, 201}, {unix.F_OFD_GETLK, unix.F_WRLCK, 101}} {
+	}{
+		{unix.F_OFD_SETLK, unix.F_RDLCK, 101},
+		{unix.F_OFD_SETLK, unix.F_RDLCK, 201},
+		{unix.F_OFD_GETLK, unix.F_WRLCK, 201},
+		{unix.F_OFD_GETLK, unix.F_WRLCK, 101},
+	} {
 		l := unix.Flock_t{Type: int16(step.kind), Start: step.at, Len: 1}
 		if err := unix.FcntlFlock(disk.Fd(), step.command, &l); err != nil {
 			return err
@@ -235,7 +243,8 @@ func TestAnExportThatIsMadeReadOnlyStopsAWriter(t *testing.T) {
 
 func TestMountFailuresAreReported(t *testing.T) {
 	here := fresh(t)
-	err := errors.Join(os.MkdirAll(exported+"/squashed/closed/nas", 0o700), export(exported+"/squashed", squashed, usual|rootSquash))
+	err := errors.Join(os.MkdirAll(exported+"/squashed/closed/nas", 0o700),
+		export(exported+"/squashed", squashed, usual|rootSquash))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -48,7 +48,8 @@ func TestGuestStallsDuringServerOutageAndLosesNothing(t *testing.T) {
 			t.Errorf("%d records were acknowledged while the server %s", now-before, away.how)
 		}
 		away.to()
-		t.Logf("the server %s for %v: the guest writes %v after its return", away.how, away.last, g.More(t, 1).Round(time.Millisecond))
+		t.Logf("the server %s for %v: the guest writes %v after its return",
+			away.how, away.last, g.More(t, 1).Round(time.Millisecond))
 	}
 	g.More(t, 100)
 	g.Stop(t)

@@ -39,7 +39,10 @@ func boot() error {
 		return err
 	}
 	err := sys.MountAll([]sys.Mount{
-		{Source: "usr", Target: "/usr", Type: "9p", Flags: unix.MS_RDONLY, Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose"},
+		{
+			Source: "usr", Target: "/usr", Type: "9p", Flags: unix.MS_RDONLY,
+			Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose",
+		},
 		{Source: "tmpfs", Target: "/tmp", Type: "tmpfs"},
 		{Source: "cgroup2", Target: "/sys/fs/cgroup", Type: "cgroup2"},
 		{Source: "tmpfs", Target: exported, Type: "tmpfs", Data: "size=400m"},
@@ -47,7 +50,8 @@ func boot() error {
 		{Source: "tmpfs", Target: exported + "/squashed", Type: "tmpfs", Data: "size=1m"},
 		{Source: "nfsd", Target: "/proc/fs/nfsd", Type: "nfsd"},
 	})
-	err = errors.Join(err, os.Symlink("usr/bin", "/bin"), os.Symlink("usr/lib", "/lib"), os.Symlink("usr/lib64", "/lib64"), os.Setenv("PATH", "/usr/bin"),
+	err = errors.Join(err, os.Symlink("usr/bin", "/bin"), os.Symlink("usr/lib", "/lib"),
+		os.Symlink("usr/lib64", "/lib64"), os.Setenv("PATH", "/usr/bin"),
 		os.Mkdir("/etc", 0o755), os.WriteFile("/etc/hosts", []byte("127.0.0.1 localhost\n"), 0o644))
 	if err != nil {
 		return err

@@ -46,7 +46,8 @@ func fresh(t *testing.T) (export string) {
 	return "/" + filepath.Base(dir)
 }
 
-// onNode2 is the driver of another node. There the export would be mounted on the same path, which one machine cannot do.
+// onNode2 is the driver of another node. There the export would be mounted on the same path, which one machine cannot
+// do.
 type onNode2 struct {
 	*nfs.Driver
 	first *nfs.Driver

@@ -69,14 +69,16 @@ func startServer() error {
 	if err := os.MkdirAll("/var/lib/nfs/v4recovery", 0o755); err != nil {
 		return err
 	}
-	return errors.Join(exportAll(), setServer("nfsv4leasetime", strconv.Itoa(int(lease.Seconds()))), setServer("versions", "-2 -3 +4 +4.1 +4.2"), runServer(), setServer("v4_end_grace", "Y"))
+	return errors.Join(exportAll(), setServer("nfsv4leasetime", strconv.Itoa(int(lease.Seconds()))),
+		setServer("versions", "-2 -3 +4 +4.1 +4.2"), runServer(), setServer("v4_end_grace", "Y"))
 }
 
 // exportAll sets up the exports. The server forgets them when it stops.
 func exportAll() error {
 	return errors.Join(
 		writeControl("/proc/net/rpc/auth.unix.ip/channel", fmt.Sprintf("nfsd 127.0.0.1 %d client\n", never)),
-		export(exported, root, usual), export(exported+"/small", small, usual), export(exported+"/squashed", squashed, usual|rootSquash))
+		export(exported, root, usual), export(exported+"/small", small, usual),
+		export(exported+"/squashed", squashed, usual|rootSquash))
 }
 
 func runServer() error {

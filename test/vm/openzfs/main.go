@@ -66,7 +66,10 @@ func boot() error {
 		return err
 	}
 	err := sys.MountAll([]sys.Mount{
-		{Source: "openzfs", Target: buildDir, Type: "9p", Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose"},
+		{
+			Source: "openzfs", Target: buildDir, Type: "9p",
+			Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose",
+		},
 		{Source: "tmpfs", Target: "/run", Type: "tmpfs"},
 		{Source: "cgroup2", Target: "/sys/fs/cgroup", Type: "cgroup2"},
 	})

@@ -39,7 +39,8 @@ func otherNode(t *testing.T) *zfs.Driver {
 	t.Helper()
 	const disk = "/tmp/far"
 	must(t, os.WriteFile(disk, nil, 0o600), os.Truncate(disk, 1<<30))
-	if out, err := exec.CommandContext(t.Context(), "zpool", "create", "-f", "-m", "none", "far", disk).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "zpool", "create", "-f", "-m", "none", "far",
+		disk).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return driver(t, "far")
@@ -136,7 +137,8 @@ func TestADiskMovesToAnotherZvolWhileItsGuestWrites(t *testing.T) {
 			must(t, exec.CommandContext(t.Context(), "zfs", "set", "compression="+compression, "tank").Run())
 			used := moveToZvol(t)
 			t.Logf("the target uses %d of %d MiB", used>>20, nested.DiskSize>>20)
-			if thin := used < nested.DiskSize/2; thin != (compression == "on") { // the driver's space check relies on this
+			// the driver's space check relies on this
+			if thin := used < nested.DiskSize/2; thin != (compression == "on") {
 				t.Errorf("thin is %v", thin)
 			}
 		})
@@ -181,7 +183,8 @@ func TestGuestStartsWhilePoolsAreCreatedAndDestroyed(t *testing.T) {
 	must(t, err, os.WriteFile("/sys/module/zfs/parameters/zvol_open_timeout_ms", []byte("1"), 0))
 	path := file(t, d, v.ID)
 	for range 12 {
-		others := exec.CommandContext(t.Context(), "sh", "-c", "truncate -s 100M /tmp/p$$; while :; do zpool create -f -m none p$$ /tmp/p$$; zpool destroy p$$; done")
+		others := exec.CommandContext(t.Context(), "sh", "-c",
+			"truncate -s 100M /tmp/p$$; while :; do zpool create -f -m none p$$ /tmp/p$$; zpool destroy p$$; done")
 		must(t, others.Start())
 		defer func() { _, _ = others.Process.Kill(), others.Wait() }()
 	}

@@ -58,7 +58,8 @@ func (s *Service) account(name string) (a account, err error) {
 }
 
 func damaged(name string) error {
-	return fmt.Errorf("ACME account '%s' cannot be read; delete /etc/sauh/cluster/%s%[1]s, and register it again", name, acmeconf.Dir)
+	return fmt.Errorf("ACME account '%s' cannot be read; delete /etc/sauh/cluster/%s%[1]s, and register it again",
+		name, acmeconf.Dir)
 }
 
 // ACMEAccount implements api.ACMEAccounts.
@@ -125,7 +126,8 @@ func (s *Service) ACMEMeta(ctx context.Context, directory string) (api.ACMEMeta,
 		return api.ACMEMeta{}, fmt.Errorf("%s is not an ACME directory; its URL usually ends in /directory", directory)
 	}
 	return api.ACMEMeta{
-		TermsOfService: d.Terms, Website: d.Website, CAAIdentities: d.CAA, ExternalAccountRequired: d.ExternalAccountRequired,
+		TermsOfService: d.Terms, Website: d.Website, CAAIdentities: d.CAA,
+		ExternalAccountRequired: d.ExternalAccountRequired,
 	}, nil
 }
 
@@ -147,7 +149,8 @@ func (s *Service) RegisterACMEAccount(ctx context.Context, r api.ACMERegistratio
 	}
 	request := &acme.Account{Contact: contacts(r.Emails)}
 	if r.EABKeyID != "" { // providers differ in the kind of base64
-		key, err := base64.RawURLEncoding.DecodeString(strings.NewReplacer("+", "-", "/", "_", "=", "").Replace(r.EABKey))
+		key, err := base64.RawURLEncoding.DecodeString(strings.NewReplacer("+", "-", "/", "_", "=",
+			"").Replace(r.EABKey))
 		if err != nil || len(key) == 0 {
 			return "", model.Invalidf("eab-hmac-key", "must be in base64, as the certificate authority shows it")
 		}
@@ -190,8 +193,10 @@ func (s *Service) register(ctx context.Context, r api.ACMERegistration, request 
 		return a, fmt.Errorf("register at %s: %w", r.Directory, err)
 	}
 	text, err := certs.EncodeKey(key)
-	return account{Key: string(text),
-		Account: contactOf(got), Directory: r.Directory, Location: got.URI, TOS: meta.TermsOfService}, err
+	return account{
+		Key:     string(text),
+		Account: contactOf(got), Directory: r.Directory, Location: got.URI, TOS: meta.TermsOfService,
+	}, err
 }
 
 func contactOf(a *acme.Account) api.ACMEContact {
@@ -230,7 +235,9 @@ func (s *Service) changeAccount(
 
 // UpdateACMEAccount implements api.ACMEAccounts.
 func (s *Service) UpdateACMEAccount(ctx context.Context, name string, emails []string) (string, error) {
-	return s.changeAccount(ctx, "acmeupdate", name, func(ctx context.Context, c *acme.Client, a account) ([]byte, error) {
+	return s.changeAccount(ctx, "acmeupdate", name, func(
+		ctx context.Context, c *acme.Client, a account,
+	) ([]byte, error) {
 		got, err := c.UpdateReg(ctx, &acme.Account{Contact: contacts(emails)})
 		if err != nil {
 			return nil, fmt.Errorf("update the account at %s: %w", a.Directory, err)
@@ -242,7 +249,9 @@ func (s *Service) UpdateACMEAccount(ctx context.Context, name string, emails []s
 
 // DeactivateACMEAccount implements api.ACMEAccounts.
 func (s *Service) DeactivateACMEAccount(ctx context.Context, name string) (string, error) {
-	return s.changeAccount(ctx, "acmedeactivate", name, func(ctx context.Context, c *acme.Client, a account) ([]byte, error) {
+	return s.changeAccount(ctx, "acmedeactivate", name, func(
+		ctx context.Context, c *acme.Client, a account,
+	) ([]byte, error) {
 		if err := c.DeactivateReg(ctx); err != nil {
 			return nil, fmt.Errorf("deactivate the account at %s: %w; to only forget it, delete /etc/sauh/cluster/%s%s",
 				a.Directory, err, acmeconf.Dir, name)

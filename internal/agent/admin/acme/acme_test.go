@@ -47,14 +47,19 @@ func newSite(t *testing.T, requireEAB bool) *site {
 	s.own = testutil.Value(certs.LoadCustom(filepath.Join(t.TempDir(), "own.pem"), self.Cert))(t)
 	m := s.Member
 	s.service = acme.New(acme.Deps{
-		Node: "n1", Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: s.Agent.Tasks, Own: s.own, Config: m.Backend.NodeConfig,
+		Node: "n1", Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: s.Agent.Tasks, Own: s.own,
+		Config:  m.Backend.NodeConfig,
 		Address: func() api.ClusterAddressStatus { return s.address }, CABundle: s.pebble.bundle,
-		Post:        func(_ context.Context, n notify.Notification) error { s.posted = append(s.posted, n); return nil },
+		Post: func(_ context.Context, n notify.Notification) error {
+			s.posted = append(s.posted, n)
+			return nil
+		},
 		HTTPAddress: fmt.Sprint("127.0.0.1:", httpPort),
 	})
 	m.Backend.ACME = s.service
 	if !requireEAB {
-		s.run("sauh acme account add --contact admin@example.com --accept-tos --directory DIRECTORY => account default added")
+		s.run("sauh acme account add --contact admin@example.com --accept-tos --directory DIRECTORY => account " +
+			"default added")
 	}
 	return s
 }
@@ -68,7 +73,8 @@ func (s *site) file(text string) string { return writeFile(s.t, s.t.TempDir(), "
 
 // nsupdate returns a file with the data of a plugin.
 func (s *site) nsupdate(key string) string {
-	return s.file(fmt.Sprintf("# primary\r\nNSUPDATE_SERVER=127.0.0.1\r\nexport NSUPDATE_SERVER_PORT=\"%d\"\r\n%s\r\n", s.dnsPort, key))
+	return s.file(fmt.Sprintf("# primary\r\nNSUPDATE_SERVER=127.0.0.1\r\nexport NSUPDATE_SERVER_PORT=\"%d\"\r\n%s\r\n",
+		s.dnsPort, key))
 }
 
 // trusted returns the serial number of a certificate that a client of Pebble's root accepts for the name.
@@ -81,7 +87,9 @@ func (s *site) trusted(cert *tls.Certificate, name string) string {
 	for _, der := range cert.Certificate[1:] {
 		chain.AddCert(testutil.Value(x509.ParseCertificate(der))(s.t))
 	}
-	testutil.Value(cert.Leaf.Verify(x509.VerifyOptions{DNSName: name, Roots: s.pebble.roots, Intermediates: chain}))(s.t)
+	testutil.Value(cert.Leaf.Verify(x509.VerifyOptions{
+		DNSName: name, Roots: s.pebble.roots, Intermediates: chain,
+	}))(s.t)
 	return cert.Leaf.SerialNumber.String()
 }
 
@@ -118,7 +126,8 @@ pvesh get /nodes/n1/config => domain=n1.example.test
 	for _, after := range []time.Duration{0, time.Hour, 25 * time.Hour} {
 		s.service.RenewDue(t.Context(), late.Add(after))
 	}
-	if s.nodeSerial("n1.example.test") != second || len(s.posted) != 2 || !strings.Contains(s.posted[0].Message, "stays in use") {
+	if s.nodeSerial("n1.example.test") != second || len(s.posted) != 2 ||
+		!strings.Contains(s.posted[0].Message, "stays in use") {
 		t.Errorf("after failed renewals, the notifications are %+v", s.posted)
 	}
 	served := testutil.Value(s.own.For(&tls.ClientHelloInfo{ServerName: "n1.example.test"}))(t)
@@ -137,7 +146,8 @@ func TestANodeIsValidatedByDNSUpdates(t *testing.T) {
 ! sauh acme plugin add dns --api nsupdate --data ` + s.file("hush") + ` => line 1 is not of the form NAME=VALUE\n\z
 ! sauh acme plugin add dns --api nsupdate --data ` + s.nsupdate("") + ` => add either NSUPDATE_TSIG
 ! sauh acme plugin add dns --api nsupdate --data ` + s.nsupdate("NSUPDATE_TSIG=md5:acme:hush") + ` => invalid TSIG key
-sauh acme plugin add dns --api nsupdate --validation-delay 0 --data ` + s.nsupdate("NSUPDATE_TSIG=hmac-sha256:acme:d3Jvbmc=") + `
+sauh acme plugin add dns --api nsupdate --validation-delay 0 --data ` +
+		s.nsupdate("NSUPDATE_TSIG=hmac-sha256:acme:d3Jvbmc=") + `
 ! ` + order + `hidden.example.test => check the TSIG key
 sauh acme plugin set dns --data ` + s.nsupdate("NSUPDATE_TSIG=hmac-sha256:acme:"+tsigSecret) + `
 ! ` + order + `n1.other.test => has no zone
@@ -145,14 +155,16 @@ sauh acme plugin set dns --data ` + s.nsupdate("NSUPDATE_TSIG=hmac-sha256:acme:"
 	if s.nodeSerial("hidden.example.test") != s.nodeSerial("n1.example.test") {
 		t.Error("the names have different certificates")
 	}
-	if left := testutil.Value(lookup(s.dnsPort, "_acme-challenge.hidden.example.test.", dns.TypeTXT))(t); len(left) > 0 {
+	if left := testutil.Value(lookup(s.dnsPort, "_acme-challenge.hidden.example.test.",
+		dns.TypeTXT))(t); len(left) > 0 {
 		t.Errorf("the zone still has %v", left)
 	}
 	s.run(`sauh acme plugin set dns --data ` + s.nsupdate("NSUPDATE_KEY="+s.file(keyFile)) + `
 ` + order + `delegated.example.test --alias proofs.example.test => _acme-challenge.proofs.example.test`)
 	s.nodeSerial("delegated.example.test")
 	serial := s.own.Leaf().SerialNumber
-	s.run("sauh node certificate revoke n1\n! sauh acme plugin remove standalone => built in\nsauh acme plugin remove dns")
+	s.run("sauh node certificate revoke n1\n! sauh acme plugin remove standalone => built in\n" +
+		"sauh acme plugin remove dns")
 	if s.own.Leaf() != nil || s.pebble.store.GetRevokedCertificateBySerial(serial) == nil {
 		t.Error("the certificate was not revoked and removed")
 	}
@@ -217,14 +229,16 @@ func TestAccountsAndPluginsKeepTheirSecrets(t *testing.T) {
 	terms := testutil.Value(s.service.ACMEMeta(t.Context(), s.pebble.URL+"/dir"))(t).TermsOfService
 	data := base64.StdEncoding.EncodeToString([]byte("HOOK=/bin/true\nTOKEN=hush"))
 	for _, request := range []string{
-		"POST account?name=corp&contact=admin@example.com&eab-kid=kid&eab-hmac-key=" + key + "&directory=" + s.pebble.URL +
+		"POST account?name=corp&contact=admin@example.com&eab-kid=kid&eab-hmac-key=" + key + "&directory=" +
+			s.pebble.URL +
 			"/dir&tos_url=" + strings.NewReplacer("%", "%25").Replace(terms),
 		"PUT account/corp?contact=ops@example.com", "GET account", "GET account/corp",
 		"POST plugins?id=dns&type=dns&api=hook&data=" + data, "GET plugins", "GET plugins/dns",
 	} {
 		method, path, _ := strings.Cut(request, " ")
 		w := httptest.NewRecorder()
-		handler.ServeHTTP(w, httptest.NewRequestWithContext(rest.WithLocal(t.Context()), method, "/api2/json/cluster/acme/"+path, nil))
+		handler.ServeHTTP(w,
+			httptest.NewRequestWithContext(rest.WithLocal(t.Context()), method, "/api2/json/cluster/acme/"+path, nil))
 		if s.WaitForTasks(); w.Code != 200 {
 			t.Fatalf("%s: %s", request, w.Body)
 		}

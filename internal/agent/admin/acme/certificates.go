@@ -53,7 +53,8 @@ func (s *Service) OrderNodeCertificate(ctx context.Context, renew, force bool) (
 	case !renew:
 		return "", model.Invalidf("force", "this node already has a custom certificate; use force to replace it")
 	case time.Now().Before(renewalOf(present)):
-		return "", model.Invalidf("force", "the certificate is not due for renewal before %s; use force to renew it now",
+		return "", model.Invalidf("force",
+			"the certificate is not due for renewal before %s; use force to renew it now",
 			renewalOf(present).UTC().Format(time.DateOnly))
 	}
 	o, err := s.prepare(r)
@@ -64,7 +65,9 @@ func (s *Service) OrderNodeCertificate(ctx context.Context, renew, force bool) (
 	if renew {
 		typ = "acmerenew"
 	}
-	return s.d.Tasks.Start(ctx, typ, "", func(ctx context.Context, t *task.Task) error { return s.issueForNode(ctx, t, o) })
+	return s.d.Tasks.Start(ctx, typ, "", func(ctx context.Context, t *task.Task) error {
+		return s.issueForNode(ctx, t, o)
+	})
 }
 
 func (s *Service) issueForNode(ctx context.Context, t *task.Task, o order) error {
@@ -169,7 +172,9 @@ func (s *Service) prepareCluster(how api.ACMEOrder) (order, error) {
 	if err != nil {
 		return order{}, err
 	}
-	return s.prepare(acmeconf.Request{Account: cmp.Or(how.Account, acmeconf.DefaultAccount), Domains: []acmeconf.Domain{d}})
+	return s.prepare(acmeconf.Request{
+		Account: cmp.Or(how.Account, acmeconf.DefaultAccount), Domains: []acmeconf.Domain{d},
+	})
 }
 
 func (s *Service) issueForCluster(ctx context.Context, t *task.Task, o order) error {

@@ -20,15 +20,18 @@ import (
 func answerHTTP(ctx context.Context, address, path, response string) (stop func(), err error) {
 	ln, err := network.Listen(ctx, address)
 	if err != nil {
-		return nil, fmt.Errorf("answer the HTTP challenge: %w; stop the program that uses the port, or use a DNS plugin", err)
+		return nil,
+			fmt.Errorf("answer the HTTP challenge: %w; stop the program that uses the port, or use a DNS plugin", err)
 	}
-	srv := &http.Server{ReadTimeout: requestTimeout, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != path {
-			http.NotFound(w, r)
-			return
-		}
-		_, _ = io.WriteString(w, response) // the certificate authority reports a failure
-	})}
+	srv := &http.Server{
+		ReadTimeout: requestTimeout, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path != path {
+				http.NotFound(w, r)
+				return
+			}
+			_, _ = io.WriteString(w, response) // the certificate authority reports a failure
+		}),
+	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -104,7 +107,11 @@ func updateZone(ctx context.Context, p acmeconf.Plugin, add bool, name, value st
 		}
 	}
 	update := new(dns.Msg).SetUpdate(dns.Fqdn(zone))
-	record := []dns.RR{&dns.TXT{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeTXT, Class: dns.ClassINET, Ttl: 60}, Txt: []string{value}}}
+	record := []dns.RR{
+		&dns.TXT{
+			Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeTXT, Class: dns.ClassINET, Ttl: 60}, Txt: []string{value},
+		},
+	}
 	if add {
 		update.Insert(record)
 	} else {
@@ -114,8 +121,10 @@ func updateZone(ctx context.Context, p acmeconf.Plugin, add bool, name, value st
 	update.SetTsig(dns.Fqdn(key.Name), dns.Fqdn(key.Algorithm), allowedSkew, time.Now().Unix())
 	reply, _, err := c.ExchangeContext(ctx, update, p.Server())
 	if reply != nil && reply.Rcode != dns.RcodeSuccess {
-		return fmt.Errorf("%s refused the update of %s with %s; check the TSIG key, the clocks, and the update policy of "+
-			"zone %s", p.Server(), name, dns.RcodeToString[reply.Rcode], zone)
+		return fmt.Errorf(
+			"%s refused the update of %s with %s; check the TSIG key, the clocks, and the update policy of zone %s",
+			p.Server(), name, dns.RcodeToString[reply.Rcode], zone,
+		)
 	}
 	if err != nil {
 		return fmt.Errorf("update %s at %s: %w", name, p.Server(), err)

@@ -66,7 +66,8 @@ func (s *Service) issue(ctx context.Context, t *task.Task, o order) ([]byte, err
 	if err != nil {
 		return nil, fmt.Errorf("obtain the certificate: %w", err)
 	}
-	t.Logf("the certificate is valid until %s, and is renewed automatically", cert.Leaf.NotAfter.UTC().Format(time.DateOnly))
+	t.Logf("the certificate is valid until %s, and is renewed automatically",
+		cert.Leaf.NotAfter.UTC().Format(time.DateOnly))
 	return certs.PrintWithKey(cert)
 }
 
@@ -115,7 +116,8 @@ func (s *Service) authorize(ctx context.Context, t *task.Task, o order, url stri
 	}
 	kind, remedy := "dns-01", "check the plugin's zone, and raise its validation-delay if the name servers are slow"
 	if o.plugins[d.Plugin].API == "" {
-		kind, remedy = "http-01", "the name must lead to port 80 of node "+s.d.Node+", which no firewall rule or port forward may take"
+		kind, remedy = "http-01", "the name must lead to port 80 of node "+s.d.Node+
+			", which no firewall rule or port forward may take"
 	}
 	at := slices.IndexFunc(z.Challenges, func(c *acme.Challenge) bool { return c.Type == kind })
 	if at < 0 {
@@ -137,7 +139,9 @@ func (s *Service) authorize(ctx context.Context, t *task.Task, o order, url stri
 }
 
 // present publishes the response to a challenge until withdraw is called.
-func (s *Service) present(ctx context.Context, t *task.Task, o order, d acmeconf.Domain, token string) (withdraw func(), err error) {
+func (s *Service) present(
+	ctx context.Context, t *task.Task, o order, d acmeconf.Domain, token string,
+) (withdraw func(), err error) {
 	p := o.plugins[d.Plugin]
 	if p.API == "" {
 		response, err := o.client.HTTP01ChallengeResponse(token)

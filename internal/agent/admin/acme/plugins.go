@@ -19,7 +19,8 @@ const pluginsKey = model.ConfigPrefix + acmeconf.PluginsFile
 func parsePlugins(text []byte) (pveconf.SectionFile, error) {
 	f, err := pveconf.ParseSections(text)
 	if err != nil {
-		return f, model.Errorf(model.ErrInvalid, "%s has a syntax error; correct or delete the file", acmeconf.PluginsFile)
+		return f, model.Errorf(model.ErrInvalid, "%s has a syntax error; correct or delete the file",
+			acmeconf.PluginsFile)
 	}
 	if state.FindSection(f, "", acmeconf.Standalone) < 0 {
 		f.Sections = append(f.Sections, pveconf.Section{Type: acmeconf.Standalone, ID: acmeconf.Standalone})
@@ -37,7 +38,9 @@ func (s *Service) ACMEPlugins() (list []api.ACMEPlugin, err error) {
 	f, err := parsePlugins(kv.Value)
 	for _, section := range f.Sections {
 		v := state.APISection(section).Values
-		p := api.ACMEPlugin{Plugin: section.ID, Type: section.Type, API: v["api"], Nodes: v["nodes"], Digest: pveconf.Digest(kv.Value)}
+		p := api.ACMEPlugin{
+			Plugin: section.ID, Type: section.Type, API: v["api"], Nodes: v["nodes"], Digest: pveconf.Digest(kv.Value),
+		}
 		if parsed, _ := acmeconf.ParsePlugin(section); parsed.Disabled { // an order reports an invalid plugin
 			p.Disable = 1
 		}
@@ -64,7 +67,8 @@ func (s *Service) plugin(id string) (p acmeconf.Plugin, err error) {
 	case err != nil:
 		return p, model.Errorf(model.ErrInvalid, "ACME plugin '%s': %v", id, err)
 	case p.Disabled || len(p.Nodes) > 0 && !slices.Contains(p.Nodes, s.d.Node):
-		return p, model.Errorf(model.ErrInvalid, "ACME plugin '%s' is disabled on node %s; change its options disable and nodes",
+		return p, model.Errorf(model.ErrInvalid,
+			"ACME plugin '%s' is disabled on node %s; change its options disable and nodes",
 			id, s.d.Node)
 	}
 	return p, nil

@@ -33,7 +33,8 @@ func (s *Service) Run(ctx context.Context) {
 func (s *Service) RenewDue(ctx context.Context, now time.Time) {
 	r, invalid := s.nodeRequest()
 	ordered := s.d.Own.IsFromACME() // an uploaded certificate is never replaced
-	if cert := s.d.Own.Leaf(); ordered && cert != nil && now.After(renewalOf(cert)) && (invalid != nil || len(r.Domains) > 0) {
+	if cert := s.d.Own.Leaf(); ordered && cert != nil && now.After(renewalOf(cert)) &&
+		(invalid != nil || len(r.Domains) > 0) {
 		s.renew(ctx, now, "", cert, func(ctx context.Context, t *task.Task) error {
 			if invalid != nil {
 				return invalid
@@ -66,7 +67,9 @@ func (s *Service) RenewDue(ctx context.Context, now time.Time) {
 }
 
 // renew runs a renewal as a task. old is nil if there is no certificate.
-func (s *Service) renew(ctx context.Context, now time.Time, id string, old *x509.Certificate, f func(context.Context, *task.Task) error) {
+func (s *Service) renew(
+	ctx context.Context, now time.Time, id string, old *x509.Certificate, f func(context.Context, *task.Task) error,
+) {
 	upid, err := s.d.Tasks.Start(ctx, "acmerenew", id, f)
 	if err == nil {
 		err = s.d.Tasks.Wait(ctx, upid)

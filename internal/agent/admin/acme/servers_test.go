@@ -72,7 +72,8 @@ func startBIND(t *testing.T) int {
 	writeFile(t, dir, "zone", zone)
 	ctx, cancel := context.WithCancel(context.Background())
 	var output strings.Builder
-	cmd := exec.CommandContext(ctx, named, "-g", "-n", "1", "-c", writeFile(t, dir, "named.conf", fmt.Sprintf(namedConfig, dir, port)))
+	cmd := exec.CommandContext(ctx, named, "-g", "-n", "1",
+		"-c", writeFile(t, dir, "named.conf", fmt.Sprintf(namedConfig, dir, port)))
 	cmd.Stderr, cmd.SysProcAttr = &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	testutil.Must(t, cmd.Start())
 	t.Cleanup(func() {
@@ -93,7 +94,8 @@ func startBIND(t *testing.T) int {
 }
 
 func lookup(port int, name string, typ uint16) ([]dns.RR, error) {
-	reply, _, err := (&dns.Client{Net: "tcp"}).Exchange(new(dns.Msg).SetQuestion(name, typ), fmt.Sprint("127.0.0.1:", port))
+	reply, _, err := (&dns.Client{Net: "tcp"}).Exchange(new(dns.Msg).SetQuestion(name, typ),
+		fmt.Sprint("127.0.0.1:", port))
 	if err != nil {
 		return nil, err
 	}
@@ -121,6 +123,7 @@ func startPebble(t *testing.T, dnsPort, httpPort int, requireEAB bool) pebble {
 	p.StartTLS()
 	t.Cleanup(p.Close)
 	p.roots.AddCert(issuer.GetRootCert(0).Cert)
-	p.bundle = writeFile(t, t.TempDir(), "ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.Certificate().Raw})))
+	p.bundle = writeFile(t, t.TempDir(), "ca.pem",
+		string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.Certificate().Raw})))
 	return p
 }

@@ -83,7 +83,8 @@ func (s *Service) client(directory string) *acme.Client {
 			TLSClientConfig: &tls.Config{RootCAs: roots}, Proxy: http.ProxyURL(proxy), DisableKeepAlives: true,
 		}},
 		RetryBackoff: func(n int, _ *http.Request, r *http.Response) time.Duration {
-			if n > maxRetries || r != nil && r.StatusCode == http.StatusTooManyRequests { // such a limit lasts for hours
+			// such a limit lasts for hours
+			if n > maxRetries || r != nil && r.StatusCode == http.StatusTooManyRequests {
 				return 0
 			}
 			return time.Duration(n) * 200 * time.Millisecond
@@ -92,7 +93,9 @@ func (s *Service) client(directory string) *acme.Client {
 }
 
 // start runs f as a task of limited duration.
-func (s *Service) start(ctx context.Context, typ, id string, f func(context.Context, *task.Task) error) (string, error) {
+func (s *Service) start(
+	ctx context.Context, typ, id string, f func(context.Context, *task.Task) error,
+) (string, error) {
 	return s.d.Tasks.Start(ctx, typ, id, func(ctx context.Context, t *task.Task) error {
 		ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 		defer cancel()

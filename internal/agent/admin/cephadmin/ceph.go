@@ -54,8 +54,8 @@ type Deps struct {
 	Supervisor *daemons.Supervisor
 	Fencing    *haadmin.FenceDevices
 	Profile    lease.Params
-	// SinceHeard returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if this
-	// node has no quorum.
+	// SinceHeard returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if
+	// this node has no quorum.
 	SinceHeard func(node string) time.Duration
 }
 
@@ -121,7 +121,8 @@ func (c *Service) files(ctx context.Context) (map[string][]byte, error) {
 		return nil, state.WriteError("read ceph.conf", err)
 	}
 	if conf.ModRevision == 0 {
-		return nil, model.Errorf(model.ErrNotFound, "Ceph is not set up in this cluster; run `sauh ceph setup`, or `sauh ceph init` for a manual setup")
+		return nil, model.Errorf(model.ErrNotFound,
+			"Ceph is not set up in this cluster; run `sauh ceph setup`, or `sauh ceph init` for a manual setup")
 	}
 	keyrings, revision, err := c.Store.List(ctx, PrivPrefix+"ceph.", store.Linearizable)
 	if err != nil {
@@ -152,9 +153,13 @@ func (c *Service) InitCeph(ctx context.Context, r api.CephInit) error {
 	if r.MinSize > r.Size {
 		return model.Invalidf("min_size", "%d exceeds the number of replicas (size %d)", r.MinSize, r.Size)
 	}
-	conf := ceph.Shared{FSID: uuid.New().String(), Public: public, Private: private, Size: r.Size, MinSize: r.MinSize, Small: r.Small}
+	conf := ceph.Shared{
+		FSID: uuid.New().String(), Public: public, Private: private, Size: r.Size, MinSize: r.MinSize, Small: r.Small,
+	}
 	mon, admin := ceph.FirstKeys()
-	err = state.EditKeys(ctx, c.Store, "initialize Ceph", []string{ConfKey, cephMonKey, cephAdminKey}, func(old [][]byte) ([][]byte, error) {
+	err = state.EditKeys(ctx, c.Store, "initialize Ceph", []string{
+		ConfKey, cephMonKey, cephAdminKey,
+	}, func(old [][]byte) ([][]byte, error) {
 		if old[0] != nil {
 			return nil, model.Errorf(model.ErrExists, "Ceph is already set up in this cluster; see `sauh ceph status`")
 		}
@@ -183,20 +188,25 @@ func (c *Service) network(given, param string) (netip.Prefix, error) {
 				return p.Masked(), nil
 			}
 		}
-		return netip.Prefix{}, model.Invalidf(param, "specify the Ceph network, such as 10.0.2.0/24: address %s is not currently configured on this node", self.Cluster)
+		return netip.Prefix{}, model.Invalidf(param,
+			"specify the Ceph network, such as 10.0.2.0/24: address %s is not currently configured on this node",
+			self.Cluster)
 	}
 	want, err := netip.ParsePrefix(given)
 	if err != nil {
 		return want, model.Invalidf(param, "%q is not a valid network; use CIDR notation, such as 10.0.2.0/24", given)
 	}
 	if !slices.ContainsFunc(addresses, func(p netip.Prefix) bool { return want.Contains(p.Addr()) }) {
-		return want, model.Invalidf(param, "node %s has no address in %s; specify a network that all nodes are connected to", c.Node, given)
+		return want, model.Invalidf(param,
+			"node %s has no address in %s; specify a network that all nodes are connected to", c.Node, given)
 	}
 	return want.Masked(), nil
 }
 
 // background starts a Ceph task and returns its ID.
-func (c *Service) background(ctx context.Context, typ, id string, f func(context.Context, *task.Task, map[string][]byte) error) (string, error) {
+func (c *Service) background(
+	ctx context.Context, typ, id string, f func(context.Context, *task.Task, map[string][]byte) error,
+) (string, error) {
 	return c.Tasks.Start(ctx, typ, id, func(ctx context.Context, t *task.Task) error {
 		ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 		defer cancel()
@@ -213,7 +223,9 @@ func (c *Service) background(ctx context.Context, typ, id string, f func(context
 
 // CreateCephDaemon implements api.CephNode.
 func (c *Service) CreateCephDaemon(ctx context.Context, kind string) (string, error) {
-	return c.background(ctx, "cephcreate"+kind, kind+"."+c.Node, func(ctx context.Context, _ *task.Task, files map[string][]byte) error {
+	return c.background(ctx, "cephcreate"+kind, kind+"."+c.Node, func(
+		ctx context.Context, _ *task.Task, files map[string][]byte,
+	) error {
 		if kind == "mgr" {
 			return c.Supervisor.CreateMgr(ctx)
 		}
@@ -236,7 +248,9 @@ func (c *Service) createMon(ctx context.Context, files map[string][]byte) error 
 	if err != nil {
 		return err
 	}
-	err = c.Supervisor.CreateMon(ctx, daemons.Mon{First: first, FSID: ceph.FSID(files[daemons.Conf]), Address: address, Keyring: files[daemons.MonKeyring]})
+	err = c.Supervisor.CreateMon(ctx, daemons.Mon{
+		First: first, FSID: ceph.FSID(files[daemons.Conf]), Address: address, Keyring: files[daemons.MonKeyring],
+	})
 	if err != nil && !slices.Contains(c.Supervisor.List(), daemons.Daemon{Kind: "mon", ID: c.Node}) {
 		_ = c.forgetMon(context.WithoutCancel(ctx), address) // clients skip a missing monitor
 	}
@@ -284,7 +298,9 @@ func (c *Service) forgetMon(ctx context.Context, address netip.Addr) error {
 
 // DestroyCephDaemon implements api.CephNode.
 func (c *Service) DestroyCephDaemon(ctx context.Context, kind string) (string, error) {
-	return c.background(ctx, "cephdestroy"+kind, kind+"."+c.Node, func(ctx context.Context, _ *task.Task, files map[string][]byte) error {
+	return c.background(ctx, "cephdestroy"+kind, kind+"."+c.Node, func(
+		ctx context.Context, _ *task.Task, files map[string][]byte,
+	) error {
 		if kind == "mgr" {
 			return c.Supervisor.DestroyMgr(ctx)
 		}
@@ -313,14 +329,19 @@ func (c *Service) CheckCephOSD(ctx context.Context, path string, size int64) err
 
 // CreateCephOSD implements api.CephNode.
 func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (string, error) {
-	return c.background(ctx, "cephcreateosd", filepath.Base(path), func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
+	return c.background(ctx, "cephcreateosd", filepath.Base(path), func(
+		ctx context.Context, t *task.Task, _ map[string][]byte,
+	) error {
 		id, err := c.Supervisor.CreateOSD(ctx, path, size)
 		if err != nil {
 			return err
 		}
 		t.Logf("created osd.%d on %s of node %s", id, path, c.Node)
 		if err := retrySlow(ctx, t.Logf, func() error { return c.placeNew(ctx) }); err != nil {
-			return fmt.Errorf("osd.%d is running, but its rack is not set in Ceph; retry with `sauh node label %s --rack RACK`: %w", id, c.Node, err)
+			return fmt.Errorf(
+				"osd.%d is running, but its rack is not set in Ceph; retry with `sauh node label %s --rack RACK`: %w",
+				id, c.Node, err,
+			)
 		}
 		return nil
 	})
@@ -328,7 +349,9 @@ func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (s
 
 // DestroyCephOSD implements api.CephNode.
 func (c *Service) DestroyCephOSD(ctx context.Context, id int, wipe, force bool) (string, error) {
-	return c.background(ctx, "cephdestroyosd", fmt.Sprintf("osd.%d", id), func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
+	return c.background(ctx, "cephdestroyosd", fmt.Sprintf("osd.%d", id), func(
+		ctx context.Context, t *task.Task, _ map[string][]byte,
+	) error {
 		if err := c.Supervisor.DestroyOSD(ctx, id, wipe, force, t.Logf); err != nil {
 			return err
 		}
@@ -344,7 +367,8 @@ func (c *Service) PurgeCeph(ctx context.Context) (string, error) {
 	}
 	for _, s := range set.All {
 		if s.Type == storages.TypeRBD && s.Monitors == "" {
-			return "", model.Errorf(model.ErrBusy, "storage %s uses this Ceph cluster; run `sauh storage remove %s` first", s.ID, s.ID)
+			return "", model.Errorf(model.ErrBusy,
+				"storage %s uses this Ceph cluster; run `sauh storage remove %s` first", s.ID, s.ID)
 		}
 	}
 	return c.Tasks.Start(ctx, "cephpurge", c.Node, func(ctx context.Context, t *task.Task) error {
@@ -358,7 +382,9 @@ func (c *Service) PurgeCeph(ctx context.Context) (string, error) {
 		for _, kv := range kvs {
 			keys = append(keys, kv.Key)
 		}
-		err = state.EditKeys(ctx, c.Store, "remove the Ceph configuration", keys, func(old [][]byte) ([][]byte, error) { return make([][]byte, len(old)), nil })
+		err = state.EditKeys(ctx, c.Store, "remove the Ceph configuration", keys, func(old [][]byte) ([][]byte, error) {
+			return make([][]byte, len(old)), nil
+		})
 		if err != nil {
 			return err
 		}

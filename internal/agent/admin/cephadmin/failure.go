@@ -33,7 +33,8 @@ const (
 )
 
 // failureReporter tells Ceph of a failed node before Ceph's own timeouts do. Those must allow for daemons that get no
-// CPU time. A node counts as failed here only if its kernel, which is not delayed by load, answers no connection attempt either.
+// CPU time. A node counts as failed here only if its kernel, which is not delayed by load, answers no connection
+// attempt either.
 //
 // No data depends on it: a needless election ends at once, and a running OSD that is marked down rejoins.
 type failureReporter struct {
@@ -65,7 +66,8 @@ func (c *Service) ReportFailures(ctx context.Context) {
 		log: c.Log, profile: c.Profile, silence: c.SinceHeard, quorum: c.Supervisor.Quorum, elect: c.Supervisor.Elect,
 		marked: map[string]markDown{},
 		registered: func(node string) int64 {
-			live, _ := storecache.Get[model.Live](c.Cache.Snapshot(), model.LivePrefix+node) // 0 only limits reports more
+			// 0 only limits reports more
+			live, _ := storecache.Get[model.Live](c.Cache.Snapshot(), model.LivePrefix+node)
 			return live.Value.Online
 		},
 		ask: askQuickly,

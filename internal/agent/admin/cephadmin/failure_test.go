@@ -79,16 +79,22 @@ func TestCephIsNotifiedOnlyIfANodeStaysUnreachable(t *testing.T) {
 		node failingNode
 		want []string
 	}{
-		"power loss":                       {failingNode{}, []string{"election in second 2", "osd down 2 in second 4"}},
-		"another monitor leads":            {failingNode{follower: true}, []string{"election in second 2"}},
-		"the OSDs rejoin":                  {failingNode{osdsRejoin: true}, []string{"election in second 2", "osd down 2 in second 4"}},
+		"power loss":            {failingNode{}, []string{"election in second 2", "osd down 2 in second 4"}},
+		"another monitor leads": {failingNode{follower: true}, []string{"election in second 2"}},
+		"the OSDs rejoin": {
+			failingNode{osdsRejoin: true}, []string{"election in second 2", "osd down 2 in second 4"},
+		},
 		"nodown":                           {failingNode{flags: "noout,nodown"}, []string{"election in second 2"}},
 		"no monitor":                       {failingNode{noMonitor: true}, []string{"osd down 2 in second 4"}},
 		"only the agent hangs":             {failingNode{kernelRuns: true}, nil},
 		"only the agent hangs, no monitor": {failingNode{kernelRuns: true, noMonitor: true}, nil},
 		"outage of 1 s":                    {failingNode{returnsAfter: time.Second}, nil},
-		"outage of 2 s":                    {failingNode{returnsAfter: 2 * time.Second}, []string{"election in second 2"}},
-		"back during the check":            {failingNode{noMonitor: true, returnsAfter: markDownAfter + dialTimeout}, nil},
+		"outage of 2 s": {
+			failingNode{returnsAfter: 2 * time.Second}, []string{"election in second 2"},
+		},
+		"back during the check": {
+			failingNode{noMonitor: true, returnsAfter: markDownAfter + dialTimeout}, nil,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -41,8 +41,9 @@ func (c *Service) enableFencing(ctx context.Context, storage string, conf []byte
 		return "", err
 	}
 	if from := unfencedAddress(public, addresses, self); from.IsValid() {
-		return fmt.Sprintf("if a node fails, recovery of its guests on this storage waits for its lease to expire: %s connects "+
-			"to Ceph from %s, but blocklist fencing covers only a node's cluster addresses (here %s and %s)",
+		return fmt.Sprintf("if a node fails, recovery of its guests on this storage waits for its lease to expire: "+
+			"%s connects to Ceph from %s, but blocklist fencing covers only a node's cluster addresses (here %s "+
+			"and %s)",
 			c.Node, from, self.Cluster, self.Mgmt), nil
 	}
 	method, err := c.Fencing.AddCephStorage(ctx, storage)

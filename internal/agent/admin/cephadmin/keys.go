@@ -145,7 +145,9 @@ func (c *Service) AdmitStorage(ctx context.Context, s pveconf.Storage) error {
 		return nil
 	}
 	if c.activeConf() == nil {
-		return model.Invalidf("username", "%s refers to the per-node users of the cluster's managed Ceph, which is not set up; run `sauh ceph setup`", daemons.NodeUsers)
+		return model.Invalidf("username",
+			"%s refers to the per-node users of the cluster's managed Ceph, which is not set up; run `sauh ceph setup`",
+			daemons.NodeUsers)
 	}
 	return c.ensureOwnKey(ctx, s)
 }
@@ -196,7 +198,9 @@ func (c *Service) members(ctx context.Context) (all []string, err error) {
 
 // removeFormerUsers removes the node and disk users of former members, and returns them. It reads the members last,
 // because a node's record is created before its user.
-func removeFormerUsers(ctx context.Context, ask asker, members func(context.Context) ([]string, error)) (gone []string, err error) {
+func removeFormerUsers(
+	ctx context.Context, ask asker, members func(context.Context) ([]string, error),
+) (gone []string, err error) {
 	answer, err := ask(ctx, "auth", "ls")
 	if err != nil {
 		return nil, err

@@ -37,12 +37,17 @@ rbd: foreign
 `))
 	testutil.Must(t, err)
 	both := []string{"profile rbd pool=vms", "profile rbd pool=vms namespace=two"}
-	for node, want := range map[string][]string{"n1": both, "n2": append(slices.Clone(both), "profile rbd pool=second")} {
+	for node, want := range map[string][]string{
+		"n1": both, "n2": append(slices.Clone(both), "profile rbd pool=second"),
+	} {
 		if got := nodeCaps(all, node); !slices.Equal(got, want) {
 			t.Errorf("%s has the capabilities %q, want %q", node, got, want)
 		}
 	}
-	users := map[string]string{"vms": "sauh.node.n1", "more": "sauh.node.n1", "second": "sauh.node.n1", "old": "sauh-old", "foreign": "sauh.nodes"}
+	users := map[string]string{
+		"vms": "sauh.node.n1", "more": "sauh.node.n1", "second": "sauh.node.n1", "old": "sauh-old",
+		"foreign": "sauh.nodes",
+	}
 	for _, s := range all {
 		if got := storages.CephUser(s, "n1"); got != users[s.ID] {
 			t.Errorf("n1 opens %s as %s, want %s", s.ID, got, users[s.ID])
@@ -99,7 +104,8 @@ func TestKeyOfRemovedNodeIsRevoked(t *testing.T) {
 			t.Errorf("%q, %v, want %q", keyring, err, want)
 		}
 	}
-	if got, want := f["client.sauh.node.n3"], "mon; profile rbd; osd; profile rbd pool=vms; mgr; profile rbd pool=vms"; got != want {
+	if got, want := f["client.sauh.node.n3"],
+		"mon; profile rbd; osd; profile rbd pool=vms; mgr; profile rbd pool=vms"; got != want {
 		t.Errorf("got the capabilities %q, want %q", got, want)
 	}
 	for _, owner := range []string{"sauh.node.n1", "sauh.node.n2", "admin"} {
@@ -110,7 +116,8 @@ func TestKeyOfRemovedNodeIsRevoked(t *testing.T) {
 		return []string{"n1", "n3", "n4"}, nil
 	})
 	slices.Sort(gone)
-	if err != nil || !slices.Equal(gone, []string{"client.sauh.disk.1a2b.sauh.node.n2", "client.sauh.node.n2"}) || len(f) != 8 {
+	if err != nil || !slices.Equal(gone, []string{"client.sauh.disk.1a2b.sauh.node.n2", "client.sauh.node.n2"}) ||
+		len(f) != 8 {
 		t.Errorf("removed %q, remaining %v: %v", gone, f, err)
 	}
 }

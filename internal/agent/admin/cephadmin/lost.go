@@ -39,7 +39,9 @@ func (c *Service) ForgetCephNode(ctx context.Context, node string, force bool) (
 
 // planNodeRemoval returns the commands that remove a lost node from Ceph, and the address of its monitor, if it had
 // one. It refuses a node with running daemons and, without force, one whose OSDs have the only replica of any data.
-func planNodeRemoval(ctx context.Context, ask asker, node string, force bool) (mon netip.Addr, commands [][]string, err error) {
+func planNodeRemoval(
+	ctx context.Context, ask asker, node string, force bool,
+) (mon netip.Addr, commands [][]string, err error) {
 	mon, running, err := lostMon(ctx, ask, node)
 	if err != nil {
 		return mon, nil, err
@@ -59,13 +61,17 @@ func planNodeRemoval(ctx context.Context, ask asker, node string, force bool) (m
 	commands, up := hostRemovalCommands(tree, host)
 	switch {
 	case len(commands) == 0 && !mon.IsValid():
-		return mon, nil, model.Errorf(model.ErrNotFound, "Ceph has no daemons or CRUSH entries on node %s; see `sauh ceph status` and `sauh ceph crush`", node)
+		return mon, nil, model.Errorf(model.ErrNotFound,
+			"Ceph has no daemons or CRUSH entries on node %s; see `sauh ceph status` and `sauh ceph crush`", node)
 	case running || up:
-		return mon, nil, model.Errorf(model.ErrBusy, "node %[1]s has running Ceph daemons; remove them with `sauh ceph osd destroy ID --node %[1]s`, "+
-			"`sauh ceph mgr destroy --node %[1]s` and `sauh ceph mon destroy --node %[1]s`", node)
+		return mon, nil, model.Errorf(model.ErrBusy, "node %[1]s has running Ceph daemons; "+
+			"remove them with `sauh ceph osd destroy ID --node %[1]s`, `sauh ceph mgr destroy --node %[1]s` and "+
+			"`sauh ceph mon destroy --node %[1]s`", node)
 	case len(commands) > 0 && !force:
 		if err := allReadable(ctx, ask); err != nil {
-			return mon, nil, fmt.Errorf("%w; wait a minute or bring node %s back online; use --force only if its disks are permanently lost", err, node)
+			return mon, nil,
+				fmt.Errorf("%w; wait a minute or bring node %s back online; use --force only if its disks are "+
+					"permanently lost", err, node)
 		}
 	}
 	if host != node {
@@ -132,7 +138,8 @@ func allReadable(ctx context.Context, ask asker) error {
 	}
 	s, err := ceph.ParseStatus(answer)
 	if err == nil && s.Readable < s.PGs {
-		err = model.Errorf(model.ErrBusy, "%d of %d Ceph placement groups have no available replica on a running node", s.PGs-s.Readable, s.PGs)
+		err = model.Errorf(model.ErrBusy, "%d of %d Ceph placement groups have no available replica on a running node",
+			s.PGs-s.Readable, s.PGs)
 	}
 	return err
 }

@@ -21,9 +21,10 @@ func (c *Service) maintain(ctx context.Context) {
 		attempt, cancel := context.WithTimeout(ctx, time.Minute)
 		var err error
 		if !bytes.Equal(ceph.Upgrade(conf), conf) {
-			err = state.EditKeys(attempt, c.Store, "upgrade ceph.conf", []string{ConfKey}, func(old [][]byte) ([][]byte, error) {
-				return [][]byte{ceph.Upgrade(old[0])}, nil
-			})
+			err = state.EditKeys(attempt, c.Store, "upgrade ceph.conf", []string{ConfKey},
+				func(old [][]byte) ([][]byte, error) {
+					return [][]byte{ceph.Upgrade(old[0])}, nil
+				})
 		}
 		err = errors.Join(err, c.Supervisor.PostCrashes(attempt))
 		cancel()

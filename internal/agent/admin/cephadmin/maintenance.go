@@ -95,7 +95,8 @@ func (c *Service) CephCrushMap(ctx context.Context) (string, error) {
 	defer cancel()
 	text, err := sys.Output(ctx, "crushtool", "--decompile", file)
 	if errors.Is(err, sys.ErrNoProgram) {
-		return "", model.Errorf(model.ErrUnavailable, "crushtool is not installed on this node: run `sauh ceph install`")
+		return "", model.Errorf(model.ErrUnavailable,
+			"crushtool is not installed on this node: run `sauh ceph install`")
 	} else if err != nil {
 		return "", fmt.Errorf("decompile the CRUSH map: %w", err)
 	}
@@ -108,7 +109,9 @@ const recentEntries = "1000"
 // CephLog implements api.CephMaintenance.
 func (c *Service) CephLog(ctx context.Context, q ceph.LogQuery) (ceph.LogPage, error) {
 	// The file of a monitor that was stopped or destroyed is out of date.
-	if slices.ContainsFunc(c.Supervisor.States(ctx), func(s daemons.State) bool { return s.Kind == "mon" && s.PID != 0 }) {
+	if slices.ContainsFunc(c.Supervisor.States(ctx), func(s daemons.State) bool {
+		return s.Kind == "mon" && s.PID != 0
+	}) {
 		if f, err := os.Open(ceph.LogFile); err == nil {
 			defer f.Close()
 			return ceph.ReadLog(f, q)

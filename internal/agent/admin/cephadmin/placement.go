@@ -67,7 +67,8 @@ func ValidateConf(old, next []byte) error {
 	case err != nil:
 		return model.Invalidf("text", "%v", err)
 	case ceph.FSID(next) != ceph.FSID(old) || !slices.Equal(ceph.Mons(next), ceph.Mons(old)):
-		return model.Invalidf("text", "fsid and mon_host identify the cluster and cannot be edited; use `sauh ceph mon` to change the monitors")
+		return model.Invalidf("text",
+			"fsid and mon_host identify the cluster and cannot be edited; use `sauh ceph mon` to change the monitors")
 	}
 	return nil
 }
@@ -116,15 +117,21 @@ func (c *Service) SetCephRack(ctx context.Context, node, rack string) error {
 		return err
 	}
 	if !slices.ContainsFunc(tree, func(p ceph.CRUSHNode) bool { return p.Name == host && p.Type == "host" }) {
-		return model.Errorf(model.ErrNotFound, "node %s has no OSD and is not in the CRUSH map; create one with `sauh ceph osd create`", node)
+		return model.Errorf(model.ErrNotFound,
+			"node %s has no OSD and is not in the CRUSH map; create one with `sauh ceph osd create`", node)
 	}
 	commands := [][]string{{"osd", "crush", "move", host, "root=default"}}
 	if rack != "" {
-		if !haadmin.IsLabel(rack) || rack[0] == '-' || slices.ContainsFunc(tree, func(p ceph.CRUSHNode) bool { return p.Name == rack && p.Type != "rack" }) {
-			return model.Invalidf("rack", "%q is not a valid Ceph rack name; use letters, digits, '-', '_' and '.', do not start with '-', and "+
-				"do not use a node name or `default`", rack)
+		if !haadmin.IsLabel(rack) || rack[0] == '-' ||
+			slices.ContainsFunc(tree, func(p ceph.CRUSHNode) bool { return p.Name == rack && p.Type != "rack" }) {
+			return model.Invalidf("rack", "%q is not a valid Ceph rack name; use letters, digits, '-', '_' and '.', "+
+				"do not start with '-', and do not use a node name or `default`", rack)
 		}
-		commands = [][]string{{"osd", "crush", "add-bucket", rack, "rack"}, {"osd", "crush", "move", rack, "root=default"}, {"osd", "crush", "move", host, "rack=" + rack}}
+		commands = [][]string{
+			{"osd", "crush", "add-bucket", rack, "rack"},
+			{"osd", "crush", "move", rack, "root=default"},
+			{"osd", "crush", "move", host, "rack=" + rack},
+		}
 	}
 	for _, command := range commands {
 		if _, err := daemons.Ask(ctx, command...); err != nil {
@@ -237,7 +244,8 @@ func (c *Service) CephDistribution(ctx context.Context, volid string) ([]ceph.Sh
 	name, _ := state.VolumeStorage(volid)
 	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name })
 	if i < 0 || set.All[i].Type != storages.TypeRBD || set.All[i].Monitors != "" {
-		return nil, model.Invalidf("volume", "%s is not on a storage of this Ceph cluster; run `sauh storage content STORAGE` to list volumes", volid)
+		return nil, model.Invalidf("volume",
+			"%s is not on a storage of this Ceph cluster; run `sauh storage content STORAGE` to list volumes", volid)
 	}
 	d, err := set.Driver(name)
 	if err != nil {

@@ -27,12 +27,15 @@ import (
 // CreateCephPool implements api.Ceph.
 func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, error) {
 	if err := pveconf.ValidateStorageID(p.Name); err != nil {
-		return "", model.Invalidf("name", "%q is not a valid pool name; start with a letter, followed by letters, digits, '-', '_' and '.'", p.Name)
+		return "", model.Invalidf("name",
+			"%q is not a valid pool name; start with a letter, followed by letters, digits, '-', '_' and '.'", p.Name)
 	}
 	if p.MinSize > p.Size {
 		return "", model.Invalidf("min_size", "%d exceeds the number of replicas (size %d)", p.MinSize, p.Size)
 	}
-	return c.background(ctx, "cephcreatepool", p.Name, func(ctx context.Context, t *task.Task, files map[string][]byte) error {
+	return c.background(ctx, "cephcreatepool", p.Name, func(
+		ctx context.Context, t *task.Task, files map[string][]byte,
+	) error {
 		if err := retrySlow(ctx, t.Logf, func() error { return createPool(ctx, daemons.Ask, p) }); err != nil {
 			return err
 		}
@@ -45,8 +48,8 @@ func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 		t.Logf("added storage %s for the pool", p.Name)
 		covered, err := c.enableFencing(ctx, p.Name, files[daemons.Conf])
 		if err != nil {
-			return fmt.Errorf("the pool and its storage were created, but Ceph blocklist fencing is not configured; run `sauh ha "+
-				"fence set ceph %s storages=%s`: %w", haadmin.CephMethod, p.Name, err)
+			return fmt.Errorf("the pool and its storage were created, but Ceph blocklist fencing is not configured; "+
+				"run `sauh ha fence set ceph %s storages=%s`: %w", haadmin.CephMethod, p.Name, err)
 		}
 		t.Logf("%s", covered)
 		return nil
@@ -90,8 +93,8 @@ func checkExistingPool(ctx context.Context, ask asker, p api.CephPool) error {
 	}
 	for _, existing := range pools {
 		if existing.Name == p.Name && (existing.Size != p.Size || existing.MinSize != p.MinSize) {
-			return model.Errorf(model.ErrExists, "pool %[1]s already exists with size %[2]d and min_size %[3]d; choose another name, or use --size "+
-				"%[2]d --min-size %[3]d to add a storage for it",
+			return model.Errorf(model.ErrExists, "pool %[1]s already exists with size %[2]d and min_size %[3]d; "+
+				"choose another name, or use --size %[2]d --min-size %[3]d to add a storage for it",
 				p.Name, existing.Size, existing.MinSize)
 		}
 	}
@@ -99,8 +102,8 @@ func checkExistingPool(ctx context.Context, ask asker, p api.CephPool) error {
 }
 
 func tooFewHosts(copies, hosts int) error {
-	return fmt.Errorf("%d replicas require OSDs on as many nodes, but the number of nodes with OSDs is %d; add OSDs with "+
-		"`sauh ceph osd create`, or reduce --size", copies, hosts)
+	return fmt.Errorf("%d replicas require OSDs on as many nodes, but the number of nodes with OSDs is %d; "+
+		"add OSDs with `sauh ceph osd create`, or reduce --size", copies, hosts)
 }
 
 // SetCephPool implements api.Ceph.
@@ -162,7 +165,8 @@ func (c *Service) checkPool(ctx context.Context, name string) error {
 		return err
 	}
 	if !slices.Contains(pools, name) {
-		return model.Errorf(model.ErrNotFound, "pool %s does not exist (available pools: %s)", name, cmp.Or(strings.Join(pools, ", "), "none"))
+		return model.Errorf(model.ErrNotFound, "pool %s does not exist (available pools: %s)",
+			name, cmp.Or(strings.Join(pools, ", "), "none"))
 	}
 	return nil
 }
@@ -226,9 +230,12 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 		}
 	}
 	if len(on) > 0 && !all {
-		return "", model.Errorf(model.ErrBusy, "storage %s uses pool %s; remove the storage first, or use --remove-storages", on[0], name)
+		return "", model.Errorf(model.ErrBusy,
+			"storage %s uses pool %s; remove the storage first, or use --remove-storages", on[0], name)
 	}
-	return c.background(ctx, "cephdestroypool", name, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error {
+	return c.background(ctx, "cephdestroypool", name, func(
+		ctx context.Context, _ *task.Task, _ map[string][]byte,
+	) error {
 		if !force {
 			if err := checkNoImages(ctx, name); err != nil {
 				return err
@@ -258,7 +265,10 @@ func checkNoImages(ctx context.Context, pool string) error {
 		}
 		images = slices.DeleteFunc(images, func(name string) bool { return name == rbd.ProbeImage })
 		if len(images) > 0 {
-			return fmt.Errorf("pool %s contains %d images; delete them first, or use --force to destroy them with the pool", where, len(images))
+			return fmt.Errorf(
+				"pool %s contains %d images; delete them first, or use --force to destroy them with the pool",
+				where, len(images),
+			)
 		}
 	}
 	return nil

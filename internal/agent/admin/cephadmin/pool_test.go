@@ -27,8 +27,11 @@ esac
 `
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, "rbd"), []byte(script), 0o700))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-	for pool, want := range map[string]string{"empty": "", "full": "pool full/two contains 2 images", "silent": "no monitor"} {
-		if err := checkNoImages(t.Context(), pool); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+	for pool, want := range map[string]string{
+		"empty": "", "full": "pool full/two contains 2 images", "silent": "no monitor",
+	} {
+		if err := checkNoImages(t.Context(), pool); (err == nil) != (want == "") ||
+			err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("pool %s: %v, want %q", pool, err, want)
 		}
 	}
@@ -47,9 +50,11 @@ func (c *rackedCeph) ask(_ context.Context, command ...string) ([]byte, error) {
 		return fmt.Appendf(nil, `{"nodes":[{"id":-1,"name":"default","type":"root","children":[-2,-3]},
 			{"id":-2,"name":"r1","type":"rack","children":[-4]},{"id":-3,"name":"r2","type":"rack","children":[-5,-6]},
 			{"id":-4,"name":"n1","type":"host","children":[0]},{"id":-5,"name":"n2","type":"host","children":[1]},{"id":-6,"name":"n3","type":"host","children":[2]},
-			{"id":0,"type":"osd","reweight":%d},{"id":1,"type":"osd","reweight":%d},{"id":2,"type":"osd","reweight":%d}]}`, in("0"), in("1"), in("2")), nil
+			{"id":0,"type":"osd","reweight":%d},{"id":1,"type":"osd","reweight":%d},{"id":2,"type":"osd","reweight":%d}]}`,
+			in("0"), in("1"), in("2")), nil
 	case line == "osd dump":
-		return fmt.Appendf(nil, `{"pools":[{"pool_name":"vms","size":%s,"min_size":1,"crush_rule":%s}]}`, c.size, c.rule), nil
+		return fmt.Appendf(nil, `{"pools":[{"pool_name":"vms","size":%s,"min_size":1,"crush_rule":%s}]}`,
+			c.size, c.rule), nil
 	case line == "osd crush rule dump":
 		return []byte(`[{"rule_id":0,"rule_name":"replicated_rule"},{"rule_id":1,"rule_name":"sauh-racks"}]`), nil
 	case strings.HasPrefix(line, "osd pool set vms size "):

@@ -11,7 +11,8 @@ import (
 )
 
 func TestSetupStepIsRetriedOnlyWhileCephIsUnresponsive(t *testing.T) {
-	refused, unreachable := &ceph.Refusal{Reason: "no such rule"}, storage.Unreachablef("storage ceph is not responding")
+	refused, unreachable := &ceph.Refusal{Reason: "no such rule"},
+		storage.Unreachablef("storage ceph is not responding")
 	for name, c := range map[string]struct {
 		results []error // the last one repeats
 		want    error
@@ -28,7 +29,8 @@ func TestSetupStepIsRetriedOnlyWhileCephIsUnresponsive(t *testing.T) {
 				return c.results[min(calls, len(c.results))-1]
 			})
 			if !errors.Is(err, c.want) || calls != c.calls || logged != calls-1 {
-				t.Errorf("%s: %v after %d calls and %d log lines, want %v after %d", name, err, calls, logged, c.want, c.calls)
+				t.Errorf("%s: %v after %d calls and %d log lines, want %v after %d",
+					name, err, calls, logged, c.want, c.calls)
 			}
 			if calls == setupAttempts && !strings.HasSuffix(err.Error(), "(tried 6 times)") {
 				t.Errorf("%s: %v does not count the attempts", name, err)

@@ -29,7 +29,10 @@ func TestFileWritesAreInTheAuditLog(t *testing.T) {
 			t.Errorf("no %q in\n%s", want, log)
 		}
 	}
-	for path, reason := range map[string]string{"PUT path=storage.cfg": "rejected", "DELETE path=nodes/n1/qemu-server/100.conf": "cannot rename the configuration file of guest 100"} {
+	for path, reason := range map[string]string{
+		"PUT path=storage.cfg":                      "rejected",
+		"DELETE path=nodes/n1/qemu-server/100.conf": "cannot rename the configuration file of guest 100",
+	} {
 		_, result, refused := strings.Cut(log.String(), "msg=audit user=root@pam from=file method="+path+" result=")
 		if result, _, _ = strings.Cut(result, "\n"); !refused || !strings.Contains(result, reason) {
 			t.Errorf("%s was refused, and the log says %q:\n%s", path, result, log)

@@ -96,7 +96,9 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 		if err := state.CheckGuestFile(node, id, old.Value, data); err != nil {
 			return 0, err
 		}
-		revision, err = c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Data: data, Over: over})
+		revision, err = c.changeGuest(ctx, node, provision.FileChange{
+			VMID: id, Kind: kindAt(path), Data: data, Over: over,
+		})
 	} else {
 		// an empty file still exists
 		revision, err = c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil })
@@ -135,7 +137,8 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 		c.audit(err, "PUT", to)
 		return err
 	case isGuest:
-		err := model.Errorf(configfs.ErrFixed, "cannot rename the configuration file of guest %s: the guest would temporarily cease to exist", id)
+		err := model.Errorf(configfs.ErrFixed,
+			"cannot rename the configuration file of guest %s: the guest would temporarily cease to exist", id)
 		c.audit(err, "DELETE", from)
 		return err
 	case c.rule(from) != nil:
@@ -175,7 +178,9 @@ func (c *Service) audit(err error, method, path string) {
 
 // edit changes a file other than a guest configuration by compare-and-swap. f returns nil to delete it. Unless over is
 // configfs.Any, the file must be at that revision.
-func (c *Service) edit(ctx context.Context, path string, over int64, f func(old []byte) ([]byte, error)) (revision int64, err error) {
+func (c *Service) edit(
+	ctx context.Context, path string, over int64, f func(old []byte) ([]byte, error),
+) (revision int64, err error) {
 	key, rule := model.ConfigPrefix+path, c.rule(path)
 	old, _ := c.Cache.Snapshot().Get(key) // the transaction compares the revision, so a cached read is enough
 	for range state.EditTries {
@@ -278,9 +283,9 @@ func (c *Service) callOwner(ctx context.Context, node string, r provision.FileCh
 		return 0, state.WriteError("write the configuration of guest "+r.VMID.String(), err)
 	}
 	if _, err := c.Roster.Node(node); err == nil && !c.Online(node) {
-		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline; power it on, or wait if HA manages the guest, "+
-			"or recover the guest on another node with `%s failover %s --to %s`; "+
-			"if the node is lost for good, run `sauh cluster remove %[1]s --force`", node, r.Kind.Command(), r.VMID, c.Node)
+		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline; power it on, or wait if HA manages the "+
+			"guest, or recover the guest on another node with `%s failover %s --to %s`; if the node is lost for "+
+			"good, run `sauh cluster remove %[1]s --force`", node, r.Kind.Command(), r.VMID, c.Node)
 	}
 	return c.Peers.Call[int64](ctx, node, peerPath(r.Kind), r)
 }

@@ -57,12 +57,14 @@ func TestStoppedGuestTakesTheWrittenFile(t *testing.T) {
 		"boot: order=scsi7\n":            "the guest has no boot device scsi7",
 		"net0: virtio,bridge=vmbr0,x=1 ": "net0",
 	} {
-		if err := write(n, conf100, before+add); !errors.Is(err, model.ErrInvalid) && !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), want) {
+		if err := write(n, conf100, before+add); !errors.Is(err, model.ErrInvalid) && !errors.Is(err, model.ErrBusy) ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", add, err, want)
 		}
 	}
 	err := write(n, conf100, text)
-	testutil.WantError(t, err, model.ErrInvalid, "unused0: volume "+second+" would be orphaned; delete it with `sauh vm set 100 --delete unused0`")
+	testutil.WantError(t, err, model.ErrInvalid,
+		"unused0: volume "+second+" would be orphaned; delete it with `sauh vm set 100 --delete unused0`")
 	if got := n.Get(key); got != before {
 		t.Errorf("a refused write changed the file to\n%s", got)
 	}
@@ -77,7 +79,8 @@ func TestFileWrittenWhileStoppedAppliesAtTheNextStart(t *testing.T) {
 	const waits = "\n[PENDING]\ncores: 2\ndelete: !virtio1\nmemory: 128\n"
 	n.Put(key, "cores: 1\nvirtio1: "+old+"\n"+waits)
 	testutil.Must(t, write(n, conf100, "cores: 4\nvirtio1: "+disk+"\n"+waits))
-	if got, want := n.Get(key), "cores: 4\nvirtio1: "+disk+"\nunused0: "+old+"\n\n[PENDING]\nmemory: 128\n"; got != want {
+	if got, want := n.Get(key), "cores: 4\nvirtio1: "+disk+"\nunused0: "+old+
+		"\n\n[PENDING]\nmemory: 128\n"; got != want {
 		t.Errorf("the file has\n%s\nwant\n%s", got, want)
 	}
 }
@@ -102,12 +105,14 @@ func TestFileCannotTieAnHAResourceToItsNodeOrExceedTheLimit(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), text)
 	n.Put(model.NodePrefix+"n2", `{"name":"n2","id":2}`)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
-	if err := write(n, conf100, text+"virtio1: "+n.Allocate("own", 100)+"\n"); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "HA could no longer recover") {
+	if err := write(n, conf100, text+"virtio1: "+n.Allocate("own", 100)+"\n"); !errors.Is(err, model.ErrInvalid) ||
+		!strings.Contains(err.Error(), "HA could no longer recover") {
 		t.Error(err)
 	}
 	snapshots := "\n[before]\n" + strings.Repeat("#"+strings.Repeat("x", 1022)+"\n", state.MaxGuestBytes>>10)
 	n.Put(model.GuestConfigKey("n1", 100), text+snapshots)
-	if err := write(n, conf100, text+"cores: 2\n"+snapshots); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "over the limit of 128 KiB") {
+	if err := write(n, conf100, text+"cores: 2\n"+snapshots); !errors.Is(err, model.ErrInvalid) ||
+		!strings.Contains(err.Error(), "over the limit of 128 KiB") {
 		t.Error(err)
 	}
 }
@@ -129,7 +134,8 @@ func TestInvalidFileOfARunningGuestCanBeRepaired(t *testing.T) {
 	key, disk := model.GuestConfigKey("n1", 100), n.Allocate("nas", 100)
 	n.Put(key, "memory: much\nvirtio0: "+disk+"\n")
 	n.AddRunningVM(qemu.Spec{VMID: 100, Disks: []qemu.Disk{{ID: "virtio0", Volume: disk}}})
-	testutil.WantError(t, write(n, conf100, "memory: 64\n"), model.ErrBusy, "running guest 100 uses "+disk+" as virtio0; keep it in the configuration file and detach it afterwards")
+	testutil.WantError(t, write(n, conf100, "memory: 64\n"), model.ErrBusy,
+		"running guest 100 uses "+disk+" as virtio0; keep it in the configuration file and detach it afterwards")
 	text := "memory: 64\nvirtio0: " + disk + "\n"
 	testutil.Must(t, write(n, conf100, text))
 	if got := n.Get(key); got != text {
@@ -151,7 +157,8 @@ func TestFileChangesOfARunningGuestArePending(t *testing.T) {
 	if err := n.Member.ConfigFiles.Delete(t.Context(), conf100, configfs.Any); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("deleting it: %v", err)
 	}
-	if err := n.Member.ConfigFiles.Rename(t.Context(), conf100, "nodes/n2/qemu-server/100.conf"); !errors.Is(err, model.ErrBusy) {
+	if err := n.Member.ConfigFiles.Rename(t.Context(), conf100,
+		"nodes/n2/qemu-server/100.conf"); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("moving it: %v", err)
 	}
 }
@@ -179,7 +186,8 @@ func TestGuestKeepsItsDisksWhenItsFileIsDeletedAndRewritten(t *testing.T) {
 	text := "memory: 64\nvirtio0: " + n.Allocate("nas", 100) + "\n"
 	testutil.Must(t, write(n, conf100, text))
 	testutil.Must(t, n.Member.ConfigFiles.Delete(t.Context(), conf100, configfs.Any))
-	if _, ok := n.Member.Cache.Snapshot().Get(model.GuestConfigKey("n1", 100)); ok || len(n.Volumes("nas")) != 1 || n.Get("vmid/100") != "" {
+	if _, ok := n.Member.Cache.Snapshot().Get(model.GuestConfigKey("n1", 100)); ok || len(n.Volumes("nas")) != 1 ||
+		n.Get("vmid/100") != "" {
 		t.Errorf("volumes: %v, still there: %v", n.Volumes("nas"), ok)
 	}
 	testutil.Must(t, write(n, conf100, text))
@@ -204,7 +212,10 @@ func TestFilesAreValidatedLikeCommands(t *testing.T) {
 		want       error
 	}{
 		{"storage.cfg", storages + "dir: more\n\tpath " + dir + "\n\tcontent iso\n", nil},
-		{"storage.cfg", storages + "dir: more\n\tpath " + dir + "/none\n\tcontent iso\n\tis_mountpoint 1\n", errStorage},
+		{
+			"storage.cfg", storages + "dir: more\n\tpath " + dir + "/none\n\tcontent iso\n\tis_mountpoint 1\n",
+			errStorage,
+		},
 		{"storage.cfg", strings.Replace(storages, "shared 1", "shared 1\n\tnodes n2", 1), model.ErrBusy},
 		{"storage.cfg", strings.Replace(storages, "shared 1", "shared 1\n\tlate-writes no", 1), model.ErrBusy},
 		{"storage.cfg", strings.Replace(storages, "content images", "content images,iso", 1), nil},
@@ -244,7 +255,8 @@ func TestFilesAreValidatedLikeCommands(t *testing.T) {
 			t.Errorf("%s, %q: the file has %q", c.path, c.text, n.Get("config/"+c.path))
 		}
 	}
-	if err := n.Member.ConfigFiles.Rename(t.Context(), "storage.cfg", "storage.old"); !errors.Is(err, configfs.ErrCopy) {
+	if err := n.Member.ConfigFiles.Rename(t.Context(), "storage.cfg",
+		"storage.old"); !errors.Is(err, configfs.ErrCopy) {
 		t.Errorf("rename to another name: %v", err)
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), "notes", "datacenter.cfg"); !errors.Is(err, model.ErrInvalid) {
@@ -268,7 +280,8 @@ func TestWriteConflictsWithAConcurrentWrite(t *testing.T) {
 	n := agenttest.NewNode(t)
 	seen := n.Put("config/notes", "one\n")
 	n.Put("config/notes", "two\n")
-	if _, err := n.Member.ConfigFiles.Put(t.Context(), "notes", []byte("one more\n"), seen); !errors.Is(err, model.ErrConflict) {
+	if _, err := n.Member.ConfigFiles.Put(t.Context(), "notes", []byte("one more\n"),
+		seen); !errors.Is(err, model.ErrConflict) {
 		t.Error(err)
 	}
 	if _, err := n.Member.ConfigFiles.Put(t.Context(), "notes", nil, 0); !errors.Is(err, model.ErrConflict) {
@@ -329,9 +342,13 @@ func TestAgentMountsTheConfigurationUntilItStops(t *testing.T) {
 	var log lockedBuffer
 	n.Member.Log = slog.New(slog.NewTextHandler(&log, nil))
 	n.Member.MountConfig(n.Agent)
-	testutil.Eventually(t, "the file system is mounted", func() bool { _, err := sh(t, dir, "test -e .version"); return err == nil })
+	testutil.Eventually(t, "the file system is mounted", func() bool {
+		_, err := sh(t, dir, "test -e .version")
+		return err == nil
+	})
 
-	if out, err := sh(t, dir, "sed -i s/64/128/ qemu-server/100.conf && cat "+conf100); err != nil || out != "memory: 128\n" {
+	if out, err := sh(t, dir, "sed -i s/64/128/ qemu-server/100.conf && cat "+conf100); err != nil ||
+		out != "memory: 128\n" {
 		t.Errorf("%v %s", err, out)
 	}
 	if got := n.Get(model.GuestConfigKey("n1", 100)); got != "memory: 128\n" {
@@ -345,7 +362,8 @@ func TestAgentMountsTheConfigurationUntilItStops(t *testing.T) {
 		t.Errorf("the reason is %q, %v", out, err)
 	}
 	n.Store.SetQuorate(false)
-	if out, err := sh(t, dir, "cat "+conf100+" && touch new"); err == nil || !strings.HasPrefix(out, "memory: 128\n") || !strings.Contains(out, "Read-only file system") {
+	if out, err := sh(t, dir, "cat "+conf100+" && touch new"); err == nil || !strings.HasPrefix(out, "memory: 128\n") ||
+		!strings.Contains(out, "Read-only file system") {
 		t.Errorf("without a quorum: %v %s", err, out)
 	}
 	n.Store.SetQuorate(true)
@@ -361,7 +379,7 @@ func TestWriteToALostNodesGuestExplainsHowToRecoverIt(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 103), "memory: 64\n")
 	n.Sync()
 	err := n.Member.ConfigFiles.Rename(t.Context(), "nodes/n2/qemu-server/103.conf", "nodes/n1/qemu-server/103.conf")
-	testutil.WantError(t, err, model.ErrUnavailable, "node n2 is offline; power it on, or wait if HA manages the guest, "+
-		"or recover the guest on another node with `sauh vm failover 103 --to n1`; "+
-		"if the node is lost for good, run `sauh cluster remove n2 --force`")
+	testutil.WantError(t, err, model.ErrUnavailable, "node n2 is offline; power it on, or wait if HA manages the "+
+		"guest, or recover the guest on another node with `sauh vm failover 103 --to n1`; if the node is lost for "+
+		"good, run `sauh cluster remove n2 --force`")
 }

@@ -26,12 +26,14 @@ func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 
 	text := "rootfs: " + root + "\nunprivileged: 1\nenv: A=1\x00B=2\nlxc.cap.drop: sys_time\nlxc.cap.drop: mknod\n"
 	testutil.Must(t, write(n, conf200, strings.ReplaceAll("MP0: "+data+",mp=/srv\n"+text, "\n", "\r\n")))
-	if g, err := n.Member.Guests.Owner(200); err != nil || g.Kind() != model.CT || string(g.Raw) != "mp0: "+data+",mp=/srv\n"+text {
+	if g, err := n.Member.Guests.Owner(200); err != nil || g.Kind() != model.CT ||
+		string(g.Raw) != "mp0: "+data+",mp=/srv\n"+text {
 		t.Fatalf("guest %+v, %v", g, err)
 	}
 	testutil.Must(t, write(n, conf200, text+"lxc.signal.halt = SIGUSR1\nnet0: name=eth0,bridge=vmbr0\n"))
 	before := n.Get(key)
-	if !regexp.MustCompile(`(?s)SIGUSR1.*net0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:.*unused0: ` + data).MatchString(before) {
+	if !regexp.MustCompile(`(?s)SIGUSR1.*net0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:.*unused0: ` + data).
+		MatchString(before) {
 		t.Errorf("the NIC has no MAC address, or the volume was lost:\n%s", before)
 	}
 	for next, want := range map[string]string{

@@ -40,12 +40,15 @@ func (w Firewalls) Firewall(owner firewall.Owner) (*firewall.File, string, error
 }
 
 // EditFirewall implements api.Firewalls.
-func (w Firewalls) EditFirewall(ctx context.Context, owner firewall.Owner, digest string, change func(*firewall.File) error) error {
+func (w Firewalls) EditFirewall(
+	ctx context.Context, owner firewall.Owner, digest string, change func(*firewall.File) error,
+) error {
 	key, err := w.keyOf(owner)
 	if err != nil {
 		return err
 	}
-	_, err = w.Service.edit(ctx, strings.TrimPrefix(key, model.ConfigPrefix), configfs.Any, func(old []byte) ([]byte, error) {
+	_, err = w.Service.edit(ctx, strings.TrimPrefix(key,
+		model.ConfigPrefix), configfs.Any, func(old []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(old, digest); err != nil {
 			return nil, err
 		}

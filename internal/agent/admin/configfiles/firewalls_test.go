@@ -36,7 +36,12 @@ func TestFirewallEditsAreValidatedLikeFiles(t *testing.T) {
 	}{
 		{"a group that does not exist", edit(100, "", rule("db")), model.ErrInvalid},
 		{"another digest", edit(100, strings.Repeat("0", 40), rule("web")), model.ErrConflict},
-		{"removal of a group that a guest uses", edit(0, "", func(f *firewall.File) error { f.Groups = nil; return nil }), model.ErrBusy},
+		{
+			"removal of a group that a guest uses", edit(0, "", func(f *firewall.File) error {
+				f.Groups = nil
+				return nil
+			}), model.ErrBusy,
+		},
 	} {
 		if !errors.Is(c.err, c.want) {
 			t.Errorf("%s: %v", c.what, c.err)

@@ -93,7 +93,8 @@ func guestComplaints(g state.Guest) (out []doctor.Issue) {
 	if strings.Contains(g.Config.Description(), "\rmemory:") { // an earlier release stored such a file as one comment
 		out = append(out, doctor.Issue{
 			Code: doctor.SettingIgnored,
-			Text: "the file has CR line ends, so its options are read as the description; write the file again to convert it",
+			Text: "the file has CR line ends, so its options are read as the description; write the file again to " +
+				"convert it",
 		})
 	}
 	return out
@@ -139,8 +140,8 @@ func (c *Service) ignoredSettings(file string, data []byte) (out []doctor.Issue)
 	case file == "vzdump.cron":
 		text, _ := textfile.Sections(data) // what is not text has no jobs
 		if backupJob.Match(text) {
-			add(doctor.BackupsIgnored, "no backup will run from this file; create each job with 'sauh backup job create', "+
-				"then delete the file")
+			add(doctor.BackupsIgnored, "no backup will run from this file; create each job with 'sauh backup job "+
+				"create', then delete the file")
 		}
 	case state.IsStray(c.Cache.Snapshot(), model.ConfigPrefix+file):
 		add(doctor.SettingIgnored, "the file has no effect: it was stored before Sauh ran containers; move it out of "+
@@ -183,7 +184,9 @@ func ignoredIn(file string, data []byte) (out []pveconf.Loss) {
 	}
 	for _, key := range conf.Keys() {
 		if key != "description" && !slices.Contains(acmeconf.NodeKeys(), key) {
-			out = append(out, pveconf.Loss{What: key, Why: "Sauh reads only the description and the ACME options from a node's file"})
+			out = append(out, pveconf.Loss{
+				What: key, Why: "Sauh reads only the description and the ACME options from a node's file",
+			})
 		}
 	}
 	if _, err := acmeconf.ParseNode(conf.Values()); err != nil {

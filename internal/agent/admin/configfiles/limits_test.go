@@ -27,7 +27,8 @@ func TestAFileBeyondALimitIsRefusedAndAStoredOneStillWorks(t *testing.T) {
 		{"storage.cfg", numbered("dir: s%d\n\tpath "+t.TempDir()+"/%[1]d\n", 501), "limit of 500"},
 		{"firewall/cluster.fw", numbered("[group g%d]\n", 5001), "limit of 5000"},
 	} {
-		if err := write(n, c.path, c.text); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), c.want) {
+		if err := write(n, c.path, c.text); !errors.Is(err, model.ErrInvalid) ||
+			!strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %.200v", c.path, err)
 		}
 	}
@@ -51,7 +52,9 @@ func TestTheLimitsOfTheAPIHoldForFilesAndStoredFilesCanShrink(t *testing.T) {
 		file       func(n int) string
 	}{
 		{"notifications.cfg", "256 KiB", func(n int) string { return "matcher: a\n\tcomment " + x(256<<10+n) + "\n" }},
-		{"priv/notifications.cfg", "256 KiB", func(n int) string { return "smtp: a\n\tpassword " + x(256<<10+n) + "\n" }},
+		{"priv/notifications.cfg", "256 KiB", func(n int) string {
+			return "smtp: a\n\tpassword " + x(256<<10+n) + "\n"
+		}},
 		{"firewall/100.fw", "limit of 128;", func(n int) string { return "#" + x((128+n)<<10) + "\n" }},
 		{"datacenter.cfg", "limit of 65536;", func(n int) string { return "#" + x(65536+n) + "\n" }},
 		{"nodes/n1/config", "limit of 65536;", func(n int) string { return "#" + x(65536+n) + "\n" }},

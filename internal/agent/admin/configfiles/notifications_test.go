@@ -50,7 +50,8 @@ matcher: default-matcher
 		}
 		testutil.Must(t, write(n, step.file, text))
 		got := n.Member.ConfigFiles.Warnings(step.file)
-		if len(got) != step.warnings || strings.Count(strings.Join(got, ""), "copy priv/notifications.cfg") != len(got) {
+		if len(got) != step.warnings ||
+			strings.Count(strings.Join(got, ""), "copy priv/notifications.cfg") != len(got) {
 			t.Errorf("%+v: the warnings are %q", step, got)
 		}
 	}

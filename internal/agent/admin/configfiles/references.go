@@ -34,7 +34,9 @@ func (c *Service) danglingIn(file string, data []byte) (out []pveconf.Loss) {
 		resources, _ := pveconf.ParseHAResources(data)
 		for _, r := range resources {
 			if r.Group != "" && !slices.ContainsFunc(groups, func(g pveconf.HAGroup) bool { return g.ID == r.Group }) {
-				out = append(out, pveconf.Loss{What: r.SID() + ": group " + r.Group, Why: "ha/groups.cfg has no such group"})
+				out = append(out, pveconf.Loss{
+					What: r.SID() + ": group " + r.Group, Why: "ha/groups.cfg has no such group",
+				})
 			}
 		}
 	}

@@ -61,7 +61,8 @@ func TestTypographicCharactersAreNamed(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 128\n")
 	for path, text := range map[string]string{
-		conf100: "memory: 64\nname: web–1\n", "datacenter.cfg": "\nkeyboard: “de”\n", "user.cfg": "\n“user:joe@pve:1:0:”\n",
+		conf100: "memory: 64\nname: web–1\n", "datacenter.cfg": "\nkeyboard: “de”\n",
+		"user.cfg":        "\n“user:joe@pve:1:0:”\n",
 		"firewall/100.fw": "[RULES]\nIN ACCEPT –p tcp\n", "ha/groups.cfg": "group: near\n\tnodes ‘n1’\n",
 	} {
 		testutil.WantErrorWith(t, write(n, path, text), model.ErrInvalid, "line 2 contains the typographic")
@@ -85,13 +86,19 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 		{"ha/resources.cfg", "vm: 100\n\tstate ignored\n\tmax-restart 2\n", "did you mean max_restart?"},
 		{"ha/resources.cfg", "ct: 300\n\tstate ignored\n\tmax-restart 2\n", "did you mean max_restart?"},
 		{"ha/resources.cfg", "vm: 100\n\tstate ignored\n\tgroup far\n", "vm:100: group far has no effect"},
-		{"ha/groups.cfg", "group: old\n\tnodes pve1:2,pve2\n", "group old: nodes pve1,pve2 has no effect: the cluster has no such node, so"},
+		{
+			"ha/groups.cfg", "group: old\n\tnodes pve1:2,pve2\n",
+			"group old: nodes pve1,pve2 has no effect: the cluster has no such node, so",
+		},
 		{"storage.cfg", "dir: old\n\tpath /srv/old/\n\tnodes pve1\n", "dir old: nodes pve1 has no effect"},
 		{"user.cfg", "acl:1:/VMs/100:root@pam:PVEVMUser:\n", "line 1: no object has the path '/VMs/100'"},
 		{"user.cfg", "acl:1:/vms/100:ghost@pve:PVEVMUser:\n", "line 1: user 'ghost@pve' does not exist"},
 		{"user.cfg", "acl:1:/vms/100:@ghosts:PVEVMUser:\n", "line 1: group 'ghosts' does not exist"},
 		{"user.cfg", "group:ops:ghost@pve::\n", "line 1: user 'ghost@pve' does not exist"},
-		{"jobs.cfg", "\ufeffvzdump: nightly\r\n\tall 1\r\n\tschedule daily\r\n\ttmpdir /x\r\n", "job nightly: tmpdir has no effect"},
+		{
+			"jobs.cfg", "\ufeffvzdump: nightly\r\n\tall 1\r\n\tschedule daily\r\n\ttmpdir /x\r\n",
+			"job nightly: tmpdir has no effect",
+		},
 		{"vzdump.conf", "tmpdir: /x\r\n", "tmpdir has no effect"},
 		{"jobs.cfg", "prune: a\n\tschedule daily\n", "runs only jobs of type"},
 		{"vzdump.cron", "0 2 * * * root vzdump --all 1\n", "no backup will run"},
@@ -145,7 +152,8 @@ func TestSSHKeysInAGuestFileAreValidated(t *testing.T) {
 	} {
 		for _, path := range []string{conf100, "nodes/n1/qemu-server/101.conf"} {
 			err := write(n, path, text)
-			if testutil.WantErrorWith(t, err, model.ErrInvalid, want); err != nil && strings.Contains(err.Error(), "SECRET") {
+			if testutil.WantErrorWith(t, err, model.ErrInvalid, want); err != nil &&
+				strings.Contains(err.Error(), "SECRET") {
 				t.Errorf("the error quotes the value: %v", err)
 			}
 		}
@@ -162,7 +170,8 @@ func TestAGuestStoredByAnEarlierReleaseCanStillBeEdited(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), old)
 	testutil.Must(t, write(n, conf100, "cores: 2\r\n"+old))
 	testutil.Must(t, n.Set("", "", "cores", "3"))
-	if got := findings(n); !strings.HasPrefix(got, "ssh-key-invalid guest 100: sshkeys: SSH public key validation error") {
+	if got := findings(n); !strings.HasPrefix(got,
+		"ssh-key-invalid guest 100: sshkeys: SSH public key validation error") {
 		t.Errorf("complaints %q", got)
 	}
 }
@@ -175,8 +184,10 @@ func TestSecondFactorsInAnotherFormatAreRefused(t *testing.T) {
 func TestInvalidBackupSettingsAreRefused(t *testing.T) {
 	n := agenttest.NewNode(t)
 	for path, text := range map[string]string{
-		"jobs.cfg": "vzdump: nightly\n\tmode quick\n\tschedule daily\n\tall 1\n", "vzdump.conf": "# defaults\nmode: quick\n",
+		"jobs.cfg":    "vzdump: nightly\n\tmode quick\n\tschedule daily\n\tall 1\n",
+		"vzdump.conf": "# defaults\nmode: quick\n",
 	} {
-		testutil.WantError(t, write(n, path, text), model.ErrInvalid, `line 2: mode: unknown value "quick"; use one of snapshot, suspend, stop`)
+		testutil.WantError(t, write(n, path, text), model.ErrInvalid,
+			`line 2: mode: unknown value "quick"; use one of snapshot, suspend, stop`)
 	}
 }

@@ -41,7 +41,8 @@ var errGone = errors.New("the guest no longer runs on this node")
 func (j *job) finish(ctx context.Context) error {
 	command := j.awaitLogin(ctx)
 	if _, err := j.Files.Owner(j.id); errors.Is(err, model.ErrNotFound) {
-		return model.Errorf(model.ErrNotFound, "guest %s was destroyed while it was booting; see `sauh task list`", j.id)
+		return model.Errorf(model.ErrNotFound, "guest %s was destroyed while it was booting; see `sauh task list`",
+			j.id)
 	}
 	j.task.Logf("%s%s", api.LaunchLoginPrefix, command)
 	return nil

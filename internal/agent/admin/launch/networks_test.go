@@ -18,7 +18,8 @@ func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
 	snap := f.Member.Cache.Snapshot()
 	live := testutil.Value(storecache.Get[model.Live](snap, model.LivePrefix+"n1"))(t).Value
 	node := testutil.Value(storecache.Get[model.Node](snap, model.NodePrefix+"n1"))(t).Value
-	f.Put(model.HABridgesPrefix+"n1", string(state.MustJSON(ha.NodeBridges{BootID: live.BootID, Version: node.Version})))
+	f.Put(model.HABridgesPrefix+"n1",
+		string(state.MustJSON(ha.NodeBridges{BootID: live.BootID, Version: node.Version})))
 	needs := api.NewGuestNeeds{Kind: model.VM, MemoryMiB: 512, Cores: 1, Storage: "nas", Network: "vmbr9"}
 	if got := testutil.Value(f.service.Place(needs))(t); got != "n2" {
 		t.Errorf("placed on %s, which has no bridge", got)
@@ -32,9 +33,11 @@ func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
 func TestAnAdministratorsGuestGetsAPoolsNetworkOnlyInThatPool(t *testing.T) {
 	f := newFixture(t)
 	f.addNetworks("ada", "office", "bob", "lab")
-	f.must("POST /pools poolid=ada", "POST /pools poolid=bob", "POST /pools poolid=bob/lab", "POST /pools poolid=bob/web")
-	f.Put(model.ConfigPrefix+access.PoolsFile, "pool: ada\n\tcreated-network ada\n\npool: bob\n\tcreated-network bob\n\n"+
-		"pool: bob/lab\n\tcreated-network lab\n")
+	f.must("POST /pools poolid=ada", "POST /pools poolid=bob", "POST /pools poolid=bob/lab",
+		"POST /pools poolid=bob/web")
+	f.Put(model.ConfigPrefix+access.PoolsFile,
+		"pool: ada\n\tcreated-network ada\n\npool: bob\n\tcreated-network bob\n\n"+
+			"pool: bob/lab\n\tcreated-network lab\n")
 	for params, want := range map[string]string{
 		"": "office", " pool=bob": "bob", " pool=bob/lab": "lab", " pool=bob/web": "bob", " network=ada": "ada",
 	} {

@@ -45,7 +45,9 @@ func (j *job) addHAResource(ctx context.Context) error {
 	if j.Guest.Start {
 		r.State = string(pveconf.HAStarted)
 	}
-	if _, err := j.Replication.Create(ctx, api.ReplicationSetup{VMID: j.id, Job: j.replication.ID, HA: &r}); err != nil {
+	if _, err := j.Replication.Create(ctx, api.ReplicationSetup{
+		VMID: j.id, Job: j.replication.ID, HA: &r,
+	}); err != nil {
 		return err
 	}
 	j.task.Logf("added HA resource %s with the requested state %s", r.SID, r.State)
@@ -59,8 +61,9 @@ func (j *job) awaitReplica(ctx context.Context) error {
 	}
 	j.step("replicating to node %s", j.replication.Target)
 	if err := j.Replication.AwaitReplica(ctx, j.replication, j.task.Logf); err != nil {
-		return j.withLeftover(ctx, fmt.Errorf("%w; guest %s cannot fail over until job %s has synced, which it retries by itself",
-			err, j.id, j.replication.ID))
+		return j.withLeftover(ctx,
+			fmt.Errorf("%w; guest %s cannot fail over until job %s has synced, which it retries by itself",
+				err, j.id, j.replication.ID))
 	}
 	return nil
 }
@@ -72,7 +75,8 @@ func (j *job) removeReplication(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), state.QuorumTimeout)
 	defer cancel()
-	if err := j.Replication.Jobs.RemoveReplication(ctx, j.replication.ID, false, false); !errors.Is(err, model.ErrNotFound) {
+	if err := j.Replication.Jobs.RemoveReplication(ctx, j.replication.ID, false,
+		false); !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
 	return nil

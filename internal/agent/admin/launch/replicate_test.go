@@ -32,7 +32,8 @@ func TestAnHAGuestOnALocalStorageIsReplicatedSynchronously(t *testing.T) {
 	jobs := testutil.Value(f.Member.Replication.Jobs())(t)
 	if len(jobs) != 1 || jobs[0].Guest != id || !jobs[0].Synchronous || jobs[0].Target != "n2" ||
 		!strings.Contains(f.Get(state.HAResourcesKey), "vm: "+id.String()) {
-		t.Errorf("the jobs are %q, and the HA resources %q", f.Get(state.ReplicationCfgKey), f.Get(state.HAResourcesKey))
+		t.Errorf("the jobs are %q, and the HA resources %q", f.Get(state.ReplicationCfgKey),
+			f.Get(state.HAResourcesKey))
 	}
 }
 
@@ -47,7 +48,8 @@ func TestLaunchThatCannotEnableHARemovesItsGuestAndJob(t *testing.T) {
 	_, _, err := f.launch(localHA)
 	wantError(t, err, "the store is full")
 	f.Sync()
-	if jobs := f.Get(state.ReplicationCfgKey); len(f.Member.Guests.List()) > 0 || !strings.Contains(jobs, "remove_job full") {
+	if jobs := f.Get(state.ReplicationCfgKey); len(f.Member.Guests.List()) > 0 ||
+		!strings.Contains(jobs, "remove_job full") {
 		t.Errorf("the guests are %v, and the jobs %q", f.Member.Guests.List(), jobs)
 	}
 }

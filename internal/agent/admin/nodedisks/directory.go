@@ -136,8 +136,8 @@ func (d *Disks) planDirectoryRemoval(ctx context.Context, r api.DiskPoolRemoval)
 		return removal{}, err
 	}
 	if mounted.Type == "" && r.CleanupDisks {
-		return removal{}, model.Invalidf("cleanup-disks", "%s is not mounted, so it cannot be checked for guest volumes: "+
-			"destroy it without wiping its disk", path)
+		return removal{}, model.Invalidf("cleanup-disks",
+			"%s is not mounted, so it cannot be checked for guest volumes: destroy it without wiping its disk", path)
 	}
 	files, err := d.guestFiles(path)
 	if err != nil {
@@ -165,7 +165,9 @@ func (d *Disks) planDirectoryRemoval(ctx context.Context, r api.DiskPoolRemoval)
 
 // directoryWithin reports whether a storage is a directory at or below one of the mount points.
 func directoryWithin(s pveconf.Storage, mounts ...string) bool {
-	return s.Type == "dir" && slices.ContainsFunc(mounts, func(m string) bool { return within(filepath.Clean(s.Path), m) })
+	return s.Type == "dir" && slices.ContainsFunc(mounts, func(m string) bool {
+		return within(filepath.Clean(s.Path), m)
+	})
 }
 
 // guestFiles returns the guest volumes in the mount points, and in the directory storages below them.

@@ -56,7 +56,8 @@ type Disks struct {
 // New returns the disks of this node.
 func New(d Deps) *Disks {
 	return &Disks{
-		Deps: d, changing: make(chan struct{}, 1), list: hostinfo.Settings{}.BlockDevices, output: sys.Output, root: "/",
+		Deps: d, changing: make(chan struct{}, 1), list: hostinfo.Settings{}.BlockDevices, output: sys.Output,
+		root:        "/",
 		watchDevice: storage.WatchDevice,
 	}
 }
@@ -79,7 +80,8 @@ func (d *Disks) start(ctx context.Context, typ, id string, plan func(context.Con
 			return context.Cause(ctx)
 		}
 		// A cancellation does not interrupt a program, which would leave half a pool.
-		return storage.UntilStalled(context.WithValue(t.Stopping(), taskKey{}, ctx), func(running context.Context) error {
+		return storage.UntilStalled(context.WithValue(t.Stopping(), taskKey{},
+			ctx), func(running context.Context) error {
 			work, err := plan(running)
 			if err = cmp.Or(err, cancelled(running)); err != nil {
 				return err
@@ -136,7 +138,8 @@ func (d *Disks) explain(program string, err error) error {
 		return err
 	}
 	packages := map[string]string{
-		"zpool": "zfsutils-linux", "zfs": "zfsutils-linux", "lvm": "lvm2", "sgdisk": "gdisk", "smartctl": "smartmontools",
+		"zpool": "zfsutils-linux", "zfs": "zfsutils-linux", "lvm": "lvm2", "sgdisk": "gdisk",
+		"smartctl":  "smartmontools",
 		"mkfs.ext4": "e2fsprogs", "mkfs.xfs": "xfsprogs",
 	}
 	if packages[program] == "" {

@@ -68,7 +68,8 @@ func groupIndex(groups []api.VolumeGroup, name string) int {
 
 // ThinPools implements api.NodeDisks.
 func (d *Disks) ThinPools(ctx context.Context) ([]api.ThinPool, error) {
-	rows, err := d.lvmReport(ctx, "lvs", "vg_name,lv_name,segtype,lv_size,data_percent,lv_metadata_size,metadata_percent")
+	rows, err := d.lvmReport(ctx, "lvs",
+		"vg_name,lv_name,segtype,lv_size,data_percent,lv_metadata_size,metadata_percent")
 	var pools []api.ThinPool
 	for _, row := range rows {
 		if row["segtype"] != "thin-pool" {
@@ -105,7 +106,8 @@ func (d *Disks) planLVM(ctx context.Context, p api.NewDiskPool) (step, error) {
 		if err := d.run(ctx, t, "lvm", "vgcreate", p.Name, p.Devices[0]); err != nil || p.Kind != api.PoolLVMThin {
 			return err
 		}
-		err := d.run(ctx, t, "lvm", "lvcreate", "--yes", "--type", "thin-pool", "--extents", "100%FREE", "--name", p.Name,
+		err := d.run(ctx, t, "lvm", "lvcreate", "--yes", "--type", "thin-pool", "--extents", "100%FREE",
+			"--name", p.Name,
 			p.Name)
 		if err != nil {
 			err = errors.Join(err, d.run(ctx, t, "lvm", "vgremove", "--force", p.Name),
@@ -131,7 +133,9 @@ func (d *Disks) group(ctx context.Context, name string) (devices []string, volum
 	rows, err := d.lvmReport(ctx, "lvs", "vg_name,lv_name,pool_lv,lv_attr")
 	for _, row := range rows {
 		if row["vg_name"] == name {
-			volumes = append(volumes, logicalVolume{row["lv_name"], row["pool_lv"], strings.HasPrefix(row["lv_attr"], "t")})
+			volumes = append(volumes, logicalVolume{
+				row["lv_name"], row["pool_lv"], strings.HasPrefix(row["lv_attr"], "t"),
+			})
 		}
 	}
 	return devices, volumes, err

@@ -18,8 +18,8 @@ func (d *Disks) NFSExports(ctx context.Context, server string) ([]api.NFSExport,
 	defer cancel()
 	exports, err := nfs3.Exports(ctx, server)
 	if err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "node %s cannot list the exports of %s: %v; check the address, or "+
-			"enter the export yourself if the server offers only NFS 4", d.Node, server, err)
+		return nil, model.Errorf(model.ErrUnavailable, "node %s cannot list the exports of %s: %v; "+
+			"check the address, or enter the export yourself if the server offers only NFS 4", d.Node, server, err)
 	}
 	var all []api.NFSExport
 	for _, e := range exports {

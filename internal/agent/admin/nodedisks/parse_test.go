@@ -54,7 +54,10 @@ func TestPoolStatusBecomesATree(t *testing.T) {
 					{Name: "123456", State: "UNAVAIL", Message: "was /dev/sdc1", Leaf: 1},
 				}},
 			}},
-			{Name: "spares", Children: []api.ZFSDevice{{Name: "/dev/sdd1", State: "INUSE", Message: "currently in use", Leaf: 1}}},
+			{
+				Name:     "spares",
+				Children: []api.ZFSDevice{{Name: "/dev/sdd1", State: "INUSE", Message: "currently in use", Leaf: 1}},
+			},
 		},
 	}, {
 		Name: "tank", State: "ONLINE", Scan: "none requested", Errors: "No known data errors",
@@ -99,11 +102,13 @@ func TestSMARTReportsHaveAttributesOrText(t *testing.T) {
 		`{"smart_status":{"passed":false},"ata_smart_attributes":{"table":[{"id":5,"name":"Reallocated_Sector_Ct",
 		"value":2,"worst":1,"thresh":10,"when_failed":"now","flags":{"string":"PO--CK "},"raw":{"string":"4011"}}]}}`: {
 			Health: "FAILED", Type: "ata", Attributes: []api.SMARTAttribute{{
-				ID: "5", Name: "Reallocated_Sector_Ct", Flags: "PO--CK", Value: 2, Normalized: 2, Worst: 1, Threshold: 10,
-				Fail: "NOW", Raw: "4011",
+				ID: "5", Name: "Reallocated_Sector_Ct", Flags: "PO--CK", Value: 2, Normalized: 2, Worst: 1,
+				Threshold: 10,
+				Fail:      "NOW", Raw: "4011",
 			}},
 		},
-		`{"smart_status":{"passed":true},"smartctl":{"output":["smartctl 7.3","Copyright","","Percentage Used: 3%"]}}`: {
+		`{"smart_status":{"passed":true},"smartctl":{"output":["smartctl 7.3","Copyright","","Percentage ` +
+			`Used: 3%"]}}`: {
 			Health: "PASSED", Type: "text", Text: "Percentage Used: 3%",
 		},
 		`{"smartctl":{"output":["smartctl 7.3","","Unable to detect device type"]}}`: {

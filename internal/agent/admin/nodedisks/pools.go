@@ -101,7 +101,8 @@ func (d *Disks) CreateDiskPool(ctx context.Context, request api.NewDiskPool) (st
 				return nil
 			}
 			if err := d.addStorage(ctx, t.Logf, p.Name, k.storage); err != nil {
-				return fmt.Errorf("%s was created, but its storage was not: %w; add it with `sauh storage add`", p.Name, err)
+				return fmt.Errorf("%s was created, but its storage was not: %w; add it with `sauh storage add`",
+					p.Name, err)
 			}
 			return nil
 		}, err

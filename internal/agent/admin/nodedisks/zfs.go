@@ -64,7 +64,8 @@ func (d *Disks) planZFS(ctx context.Context, p api.NewDiskPool) (step, error) {
 func checkMountPoint(path string) error {
 	entries, err := os.ReadDir(path)
 	if len(entries) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return model.Invalidf("name", "the mount point %s exists and is not an empty directory: choose another name", path)
+		return model.Invalidf("name", "the mount point %s exists and is not an empty directory: choose another name",
+			path)
 	}
 	return nil
 }
@@ -72,7 +73,8 @@ func checkMountPoint(path string) error {
 func checkFuseOptions(p api.NewDiskPool) error {
 	switch {
 	case p.Compression == "lz4" || p.Compression == "zstd":
-		return model.Invalidf("compression", "zfs-fuse does not support %s: use on, off, gzip, lzjb or zle", p.Compression)
+		return model.Invalidf("compression", "zfs-fuse does not support %s: use on, off, gzip, lzjb or zle",
+			p.Compression)
 	case p.Ashift > maxFuseAshift:
 		return model.Invalidf("ashift", "zfs-fuse supports at most %d", maxFuseAshift)
 	case strings.HasPrefix(p.RAIDLevel, "draid"):
@@ -85,7 +87,8 @@ func checkFuseOptions(p api.NewDiskPool) error {
 func vdevs(p api.NewDiskPool) ([]string, error) {
 	n := len(p.Devices)
 	least, known := map[string]int{
-		"single": 1, "mirror": 2, "raid10": 4, "raidz": 3, "raidz2": 4, "raidz3": 5, "draid": 3, "draid2": 4, "draid3": 5,
+		"single": 1, "mirror": 2, "raid10": 4, "raidz": 3, "raidz2": 4, "raidz3": 5, "draid": 3, "draid2": 4,
+		"draid3": 5,
 	}[p.RAIDLevel]
 	switch {
 	case !known:
@@ -151,7 +154,8 @@ func (d *Disks) planZFSRemoval(ctx context.Context, r api.DiskPoolRemoval) (remo
 	if root, err := sys.MountedOn("/"); err != nil {
 		return removal{}, err
 	} else if root.Type == "zfs" && within(root.Source, r.Name) {
-		return removal{}, model.Errorf(model.ErrBusy, "ZFS pool %s holds the root file system of node %s", r.Name, d.Node)
+		return removal{}, model.Errorf(model.ErrBusy, "ZFS pool %s holds the root file system of node %s",
+			r.Name, d.Node)
 	}
 	datasets, err := d.query(ctx, "zfs", "list", "-H", "-r", "-t", "filesystem,volume", "-o", "name,mountpoint,mounted",
 		r.Name)

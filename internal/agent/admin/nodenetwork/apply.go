@@ -51,7 +51,9 @@ func (s *Service) ApplyNetwork(ctx context.Context, timeout time.Duration) (stri
 	if err := s.CheckBridges(removedBridges(f)); err != nil {
 		return "", err
 	}
-	return s.startLocked(ctx, func(ctx context.Context, t *task.Task) error { return s.apply(ctx, t, f, r, host, timeout) })
+	return s.startLocked(ctx, func(ctx context.Context, t *task.Task) error {
+		return s.apply(ctx, t, f, r, host, timeout)
+	})
 }
 
 // removedBridges returns the bridges that the staged configuration deletes, or no longer starts at boot.
@@ -79,7 +81,9 @@ func (s *Service) startLocked(ctx context.Context, run func(context.Context, *ta
 	return upid, err
 }
 
-func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumbering, host netconf.Host, timeout time.Duration) error {
+func (s *Service) apply(
+	ctx context.Context, t *task.Task, f files, r renumbering, host netconf.Host, timeout time.Duration,
+) error {
 	if !f.changed() {
 		t.Logf("NOTE: no changes are staged, so nothing was reloaded")
 		return nil
@@ -114,7 +118,9 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumberin
 	if err != nil && critical {
 		return fmt.Errorf("ask the guard for the lease, which a rollback must meet: %w", err)
 	}
-	trial, err := nettrial.New(nettrial.Conditions{Lease: s.Lease, Left: left, Check: check, Wait: timeout, Critical: critical})
+	trial, err := nettrial.New(nettrial.Conditions{
+		Lease: s.Lease, Left: left, Check: check, Wait: timeout, Critical: critical,
+	})
 	if err != nil {
 		return err
 	}
@@ -287,8 +293,8 @@ func (s *Service) rollBack(ctx context.Context, t *task.Task, tried, old *netcon
 	}
 	_ = os.Remove(s.trialFile()) // if it stays, the next agent reloads the same configuration once more
 	if err != nil {
-		return fmt.Errorf("the rollback failed too (%w); /etc/network/interfaces is unchanged, so run `ifreload -a` on "+
-			"the node's console or reboot it", err)
+		return fmt.Errorf("the rollback failed too (%w); /etc/network/interfaces is unchanged, so run `ifreload -a` "+
+			"on the node's console or reboot it", err)
 	}
 	t.Logf("restored the previous configuration")
 	return nil

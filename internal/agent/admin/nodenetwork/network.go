@@ -106,8 +106,8 @@ func (s *Service) manager() (ifupdown.Manager, error) {
 	}
 	// A lab node sees the programs and the interfaces file of its host, but neither has configured it.
 	if !exists("run/systemd/system") && !exists("run/network") {
-		return ifupdown.None, model.Errorf(model.ErrUnavailable, "the interfaces of this node were set up by a lab or a "+
-			"container runtime, so Sauh cannot change them; use a machine that boots with ifupdown2")
+		return ifupdown.None, model.Errorf(model.ErrUnavailable, "the interfaces of this node were set up by a lab "+
+			"or a container runtime, so Sauh cannot change them; use a machine that boots with ifupdown2")
 	}
 	m := s.system.Manager()
 	return m, m.Refusal()
@@ -186,7 +186,8 @@ func (s *Service) NetworkConfig() (api.NetworkConfig, error) {
 		out.ReadOnly = err.Error() // the kernel's interfaces can still be listed
 		return out, nil
 	}
-	out.Current, out.Staged, out.Changes = f.current.Interfaces(), f.staged.Interfaces(), netconf.Diff(f.current, f.staged)
+	out.Current, out.Staged, out.Changes = f.current.Interfaces(), f.staged.Interfaces(),
+		netconf.Diff(f.current, f.staged)
 	if f.conflict != nil {
 		out.Conflict = f.conflict.Error()
 	}
@@ -194,7 +195,9 @@ func (s *Service) NetworkConfig() (api.NetworkConfig, error) {
 }
 
 // EditNetwork implements api.NodeNetwork.
-func (s *Service) EditNetwork(ctx context.Context, edit func(*netconf.Config, netconf.Host) (*netconf.Config, error)) error {
+func (s *Service) EditNetwork(
+	ctx context.Context, edit func(*netconf.Config, netconf.Host) (*netconf.Config, error),
+) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f, err := s.changeableLocked()
@@ -217,7 +220,8 @@ func (s *Service) EditNetwork(ctx context.Context, edit func(*netconf.Config, ne
 	return s.write(s.stagedFile(), f.staged)
 }
 
-// host adds the addresses of the other nodes. No probe would notice that this node has taken one: it would answer itself.
+// host adds the addresses of the other nodes. No probe would notice that this node has taken one: it would answer
+// itself.
 func (s *Service) host(ctx context.Context) (netconf.Host, error) {
 	h, err := s.Machine.Host(ctx)
 	h.Peers = map[netip.Addr]string{}

@@ -48,7 +48,8 @@ type node struct {
 
 func newNode(t *testing.T) *node {
 	dir := t.TempDir()
-	tasks, err := task.Open(t.Context(), filepath.Join(dir, "tasks"), func() string { return "n1" }, slog.New(slog.DiscardHandler))
+	tasks, err := task.Open(t.Context(), filepath.Join(dir, "tasks"), func() string { return "n1" },
+		slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -179,7 +180,8 @@ func TestAddressesAreAnnouncedUntilTheLinkWorksAndAfterARollback(t *testing.T) {
 			}
 			err := n.apply(0)
 			wantRollback := linkUp == time.Hour
-			if (err != nil) != wantRollback || (n.announced["10.0.1.1"] == -1) != wantRollback || len(n.announced) != 1 {
+			if (err != nil) != wantRollback || (n.announced["10.0.1.1"] == -1) != wantRollback ||
+				len(n.announced) != 1 {
 				t.Errorf("with a link after %v: got %v and the announcements %v", linkUp, err, n.announced)
 			}
 		}
@@ -255,7 +257,9 @@ func TestABadChangeIsRolledBackAndStaysStaged(t *testing.T) {
 		}, 0, inTime},
 		"after 1m0s": {func(n *node) { n.isolated, n.haGuests[0] = true, 0 }, time.Minute, 61 * time.Second},
 		// The HA-managed guests of n2 need this node's vote.
-		"the node's lease had": {func(n *node) { n.isolated, n.haGuests[0], n.offline = true, 0, "n3" }, time.Minute, inTime},
+		"the node's lease had": {func(n *node) {
+			n.isolated, n.haGuests[0], n.offline = true, 0, "n3"
+		}, time.Minute, inTime},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNode(t)
@@ -343,7 +347,8 @@ func TestRefusalsChangeNothing(t *testing.T) {
 		n := newNode(t)
 		prepare(n)
 		err := n.apply(0)
-		if _, active := n.since(); active || err == nil || !strings.Contains(err.Error(), want) || n.saved() != original {
+		if _, active := n.since(); active || err == nil || !strings.Contains(err.Error(), want) ||
+			n.saved() != original {
 			t.Errorf("got %v (active %v), want %s", err, active, want)
 		}
 	}

@@ -164,7 +164,9 @@ func (s *Service) reachable(ctx context.Context, targets []Target) (up, down []T
 // names has one entry per address or storage.
 func names(targets []Target) []string {
 	var out []string
-	for _, t := range slices.CompactFunc(slices.Clone(targets), func(a, b Target) bool { return a.To == b.To && a.storage == b.storage }) {
+	for _, t := range slices.CompactFunc(slices.Clone(targets), func(a, b Target) bool {
+		return a.To == b.To && a.storage == b.storage
+	}) {
 		out = append(out, t.Name)
 	}
 	return out

@@ -69,8 +69,9 @@ func (s *Service) switchAddresses(t *task.Task, r renumbering) error {
 		return nil
 	}
 	if err := s.Addresses.Switch(r.to); err != nil {
-		return fmt.Errorf("the interfaces have their new addresses, but the agent does not use them yet: %w; complete the "+
-			"change with `sauh node address %s --mgmt %s --cluster %s`", err, s.Node, r.to.Mgmt, r.to.Cluster)
+		return fmt.Errorf("the interfaces have their new addresses, but the agent does not use them yet: %w; "+
+			"complete the change with `sauh node address %s --mgmt %s --cluster %s`", err, s.Node, r.to.Mgmt,
+			r.to.Cluster)
 	}
 	t.Logf("the agent now restarts with the addresses %s (management) and %s (cluster); guests keep running",
 		r.to.Mgmt, r.to.Cluster)

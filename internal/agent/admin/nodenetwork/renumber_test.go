@@ -54,7 +54,8 @@ func TestAReplacedAddressIsSwitchedToOnlyAfterItsTrial(t *testing.T) {
 			n.write("etc/network/interfaces.new", strings.Replace(original, "10.0.1.1", c.address, 1)+"iface vmbr1\n")
 			err := n.apply(0)
 			kept := strings.Contains(c.want, "switch")
-			if got := strings.Join(log.steps, ", "); got != c.want || kept != (err == nil) || kept == (n.saved() == original) {
+			if got := strings.Join(log.steps, ", "); got != c.want || kept != (err == nil) ||
+				kept == (n.saved() == original) {
 				t.Errorf("%s: got %q, %v and the file %q, want %q", name, got, err, n.saved(), c.want)
 			}
 		})

@@ -65,7 +65,9 @@ func (s *System) Updates(ctx context.Context) ([]api.Package, error) {
 	defer c.mu.Unlock()
 	var stamp strings.Builder
 	stamp.WriteString("modified")
-	for name := range strings.FieldsSeq("var/lib/dpkg/status var/lib/apt/lists etc/apt etc/apt/preferences.d etc/apt/sources.list.d") {
+	for name := range strings.FieldsSeq(
+		"var/lib/dpkg/status var/lib/apt/lists etc/apt etc/apt/preferences.d etc/apt/sources.list.d",
+	) {
 		if info, err := os.Stat(s.path(name)); err == nil {
 			stamp.WriteString(fmt.Sprint(" ", info.ModTime().UnixNano()))
 		}
@@ -91,7 +93,9 @@ func (s *System) simulateUpgrade(ctx context.Context) ([]api.Package, error) {
 	var out []api.Package
 	argv := []string{"env", "LC_ALL=C", "apt-cache", "show", "--no-all-versions"}
 	for _, m := range inst.FindAllStringSubmatch(text, -1) {
-		out = append(out, api.Package{Package: m[1], OldVersion: m[2], Version: m[3], Origin: strings.TrimSpace(m[4]), Arch: m[5]})
+		out = append(out, api.Package{
+			Package: m[1], OldVersion: m[2], Version: m[3], Origin: strings.TrimSpace(m[4]), Arch: m[5],
+		})
 		argv = append(argv, m[1])
 	}
 	if len(out) == 0 {

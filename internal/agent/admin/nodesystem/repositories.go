@@ -52,7 +52,9 @@ func (s *System) Repositories() ([]api.RepositoryFile, error) {
 
 // parseList reads the one-line format of sources.list(5), in which a commented entry is disabled.
 func parseList(text string) ([]api.Repository, error) {
-	entry := regexp.MustCompile(`^(#\s*)?(deb|deb-src)\s+(?:\[[^\]]*\]\s+)?(cdrom:\[.*\]\S*|\S+:\S+)\s+([^\s#]+)([^#]*)`)
+	entry := regexp.MustCompile(
+		`^(#\s*)?(deb|deb-src)\s+(?:\[[^\]]*\]\s+)?(cdrom:\[.*\]\S*|\S+:\S+)\s+([^\s#]+)([^#]*)`,
+	)
 	var out []api.Repository
 	for i, line := range strings.Split(text, "\n") {
 		line = strings.TrimSpace(line)

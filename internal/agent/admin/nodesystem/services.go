@@ -39,7 +39,10 @@ func knownServices() []service {
 		{"chrony", "NTP client and server", "chronyd", nil, ""},
 		{"systemd-timesyncd", "Network time synchronization", "systemd-timesyncd", nil, ""},
 		{"sshd", "SSH server", "sshd", nil, ""},
-		{"systemd-journald", "Journal service", "systemd-journald", stop, "log messages would be lost; restart it instead"},
+		{
+			"systemd-journald", "Journal service", "systemd-journald", stop,
+			"log messages would be lost; restart it instead",
+		},
 		{"zfs-fuse", "ZFS in user space", "zfs-fuse", interrupt, "guests on ZFS would lose their disks; drain the " +
 			"node with 'sauh node drain', then use systemctl on the node"},
 	}
@@ -59,7 +62,9 @@ func (s *System) Services(ctx context.Context) ([]api.Service, error) {
 		return s.runningServices(), nil
 	}
 	known := knownServices()
-	argv := []string{"systemctl", "show", "--property=Description,LoadState,ActiveState,SubState,UnitFileState,CanReload"}
+	argv := []string{
+		"systemctl", "show", "--property=Description,LoadState,ActiveState,SubState,UnitFileState,CanReload",
+	}
 	for _, k := range known {
 		argv = append(argv, unitOf(k.name)+".service")
 	}
@@ -114,7 +119,9 @@ func (s *System) runningServices() []api.Service {
 			Actions: []string{},
 		}
 		runs := k.name == agentService || // this process
-			k.command != "" && slices.ContainsFunc(commands, func(c string) bool { return strings.HasPrefix(c, k.command+" ") })
+			k.command != "" && slices.ContainsFunc(commands, func(c string) bool {
+				return strings.HasPrefix(c, k.command+" ")
+			})
 		if runs {
 			row.State, row.ActiveState = "running", "active"
 		}
@@ -151,7 +158,8 @@ func (s *System) checkAction(ctx context.Context, name, action string) error {
 	known := knownServices()
 	i := slices.IndexFunc(known, func(k service) bool { return k.name == name })
 	refuse := func(format string, args ...any) error {
-		return model.Errorf(model.ErrInvalid, "cannot %s %s on node %s: %s", action, name, s.Node, fmt.Sprintf(format, args...))
+		return model.Errorf(model.ErrInvalid, "cannot %s %s on node %s: %s",
+			action, name, s.Node, fmt.Sprintf(format, args...))
 	}
 	switch {
 	case i < 0:

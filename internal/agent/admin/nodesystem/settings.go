@@ -61,7 +61,8 @@ func (s *System) Time() (api.NodeTime, error) {
 // SetTimeZone implements api.SystemSettings. It does not use timedatectl, which requires D-Bus.
 func (s *System) SetTimeZone(name string) error {
 	if _, err := s.loadZone(name); err != nil {
-		return model.Invalidf("timezone", "unknown time zone %q; use a name from %s, such as Asia/Jakarta", name, zoneDir)
+		return model.Invalidf("timezone", "unknown time zone %q; use a name from %s, such as Asia/Jakarta",
+			name, zoneDir)
 	}
 	s.files.Lock()
 	defer s.files.Unlock()
@@ -105,7 +106,9 @@ func (s *System) SetHosts(text, digest string) error {
 		return err
 	}
 	if target, err := os.Readlink(s.path("etc/hosts")); err == nil {
-		return fmt.Errorf("/etc/hosts is a symbolic link to %s; edit that file, or replace the link with a regular file", target)
+		return fmt.Errorf(
+			"/etc/hosts is a symbolic link to %s; edit that file, or replace the link with a regular file", target,
+		)
 	}
 	return sys.WritePublicFile(s.path("etc/hosts"), []byte(text))
 }
@@ -119,11 +122,13 @@ func checkHosts(text string) error {
 			continue
 		}
 		if _, err := netip.ParseAddr(words[0]); err != nil || len(words) == 1 {
-			return model.Invalidf("data", "line %d: expected an IP address and host names, such as \"192.0.2.10 nas\"", i+1)
+			return model.Invalidf("data", "line %d: expected an IP address and host names, such as \"192.0.2.10 nas\"",
+				i+1)
 		}
 		for _, name := range words[1:] {
 			if !hostName.MatchString(name) {
-				return model.Invalidf("data", "line %d: invalid host name %q; use letters, digits, '-' and '.'", i+1, name)
+				return model.Invalidf("data", "line %d: invalid host name %q; use letters, digits, '-' and '.'",
+					i+1, name)
 			}
 		}
 	}

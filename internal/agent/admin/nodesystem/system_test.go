@@ -69,7 +69,9 @@ func TestServiceActionsThatEndangerTheNodeAreRefused(t *testing.T) {
 		"systemctl show": strings.Repeat(active, 4) + missing + active + active + missing, "systemctl restart": "",
 	})
 	list := testutil.Value(s.Services(t.Context()))(t)
-	same(t, [][]string{{"restart"}, {}, {"restart", "stop"}}, [][]string{list[0].Actions, list[1].Actions, list[3].Actions})
+	same(t, [][]string{{"restart"}, {}, {"restart", "stop"}}, [][]string{
+		list[0].Actions, list[1].Actions, list[3].Actions,
+	})
 	control := func(line string) (string, error) {
 		action, name, _ := strings.Cut(line, " ")
 		return s.ControlService(t.Context(), name, action)
@@ -86,7 +88,8 @@ func TestServiceActionsThatEndangerTheNodeAreRefused(t *testing.T) {
 	refused("start systemd-timesyncd", "not installed")
 	refused("stop networking", "unknown service")
 	for line, want := range map[string]string{
-		"restart sshd": "systemctl restart ssh.service", "restart sauh-agent": "systemctl restart sauh-agent.service --no-block",
+		"restart sshd":       "systemctl restart ssh.service",
+		"restart sauh-agent": "systemctl restart sauh-agent.service --no-block",
 	} {
 		testutil.Must(t, s.Tasks.Wait(t.Context(), testutil.Value(control(line))(t)))
 		same(t, want, (*ran)[len(*ran)-1])
@@ -114,7 +117,8 @@ func TestWithoutSystemdServicesAreFoundByProcess(t *testing.T) {
 func TestTimeZoneAndHostsAreValidatedBeforeTheyAreWritten(t *testing.T) {
 	// A TZif file without transitions, seven hours east of UTC.
 	zone := "TZif" + strings.Repeat("\x00", 32) + "\x00\x00\x00\x01\x00\x00\x00\x04" + "\x00\x00\x62\x70\x00\x00WIB\x00"
-	s, _ := newSystem(t, map[string]string{"usr/share/zoneinfo/Asia/Jakarta": zone, "etc/hosts": "::1 localhost\n"}, nil)
+	s, _ := newSystem(t, map[string]string{"usr/share/zoneinfo/Asia/Jakarta": zone, "etc/hosts": "::1 localhost\n"},
+		nil)
 	for _, name := range []string{"", "Asia", "Mars/Olympus", "Asia/../Asia/Jakarta"} {
 		fails(t, s.SetTimeZone(name), "unknown time zone")
 	}
@@ -133,9 +137,11 @@ func TestTimeZoneAndHostsAreValidatedBeforeTheyAreWritten(t *testing.T) {
 }
 
 func TestTheJournalIsReadBackwardsAndReturnedInOrder(t *testing.T) {
-	s, ran := newSystem(t, map[string]string{systemd: ""}, map[string]string{"journalctl": `{"__CURSOR":"b","__REALTIME_TIMESTAMP":"2000000","MESSAGE":[104,105],"SYSLOG_IDENTIFIER":"kernel"}
+	s, ran := newSystem(t, map[string]string{systemd: ""}, map[string]string{
+		"journalctl": `{"__CURSOR":"b","__REALTIME_TIMESTAMP":"2000000","MESSAGE":[104,105],"SYSLOG_IDENTIFIER":"kernel"}
 {"__CURSOR":"a","__REALTIME_TIMESTAMP":"1000000","MESSAGE":"up","_COMM":"sshd","_PID":"7"}
-`})
+`,
+	})
 	got := testutil.Value(s.Journal(t.Context(), api.JournalQuery{Service: "sshd", Before: "c", Limit: 2}))(t)
 	same(t, []api.JournalEntry{
 		{Cursor: "a", Text: "Jan 01 00:00:01 n1 sshd[7]: up"}, {Cursor: "b", Text: "Jan 01 00:00:02 n1 kernel: hi"},
@@ -147,7 +153,8 @@ func TestTheJournalIsReadBackwardsAndReturnedInOrder(t *testing.T) {
 
 func TestWithoutJournaldLogFilesAreMergedAndPaged(t *testing.T) {
 	s, _ := newSystem(t, map[string]string{
-		"var/log/sauh/sauh-agent.log": "time=2026-01-02T03:04:01.000Z one\ntime=2026-01-02T03:04:03.000Z three\nfour\nunfinish",
+		"var/log/sauh/sauh-agent.log": "time=2026-01-02T03:04:01.000Z one\ntime=2026-01-02T03:04:03.000Z three\n" +
+			"four\nunfinish",
 		"var/log/sauh/sauh-guard.log": "time=2026-01-02T03:04:02.000Z two\n",
 	}, nil)
 	read := func(q api.JournalQuery, want string) []api.JournalEntry {
@@ -168,9 +175,11 @@ func TestWithoutJournaldLogFilesAreMergedAndPaged(t *testing.T) {
 
 func TestPackagesAndRepositories(t *testing.T) {
 	s, ran := newSystem(t, map[string]string{
-		"var/lib/dpkg/status": "Package: chrony\nStatus: install ok installed\nVersion: 4.3\nDescription: NTP\n more\n\n" +
+		"var/lib/dpkg/status": "Package: chrony\nStatus: install ok installed\nVersion: 4.3\nDescription: NTP\n" +
+			" more\n\n" +
 			"Package: ovmf\nStatus: deinstall ok config-files\n\nPackage: vim\nStatus: install ok installed\n",
-		"etc/apt/sources.list":             "# note\n#deb [arch=amd64] https://joe:secret@mirror.example/d bookworm main # old\n",
+		"etc/apt/sources.list": "# note\n#deb [arch=amd64] https://joe:secret@mirror.example/d bookworm " +
+			"main # old\n",
 		"etc/apt/sources.list.d/a.sources": "Types: deb\n# note\nURIs: http://mirror.example/d\nSuites: a\n b\n",
 		"etc/apt/sources.list.d/b.list":    "nonsense\n",
 	}, map[string]string{
@@ -181,7 +190,8 @@ func TestPackagesAndRepositories(t *testing.T) {
 	same(t, []any{1, "4.3", "NTP"}, []any{len(versions), versions[0].Version, versions[0].Title})
 	for range 2 {
 		same(t, []api.Package{{
-			Package: "chrony", Title: "NTP", Version: "4.4", OldVersion: "4.3", Arch: "amd64", Origin: "Debian", Section: "net",
+			Package: "chrony", Title: "NTP", Version: "4.4", OldVersion: "4.3", Arch: "amd64", Origin: "Debian",
+			Section: "net",
 		}}, testutil.Value(s.Updates(t.Context()))(t))
 	}
 	same(t, 2, len(*ran)) // the second list came from the cache
@@ -197,7 +207,8 @@ func TestPackagesAndRepositories(t *testing.T) {
 	same(t, "Package  Installed  Available\nchrony   4.3        4.4\n", posted[0])
 	files := testutil.Value(s.Repositories())(t)
 	same(t, []api.Repository{{
-		Types: []string{"deb"}, URIs: []string{"https://mirror.example/d"}, Suites: []string{"bookworm"}, Components: []string{"main"},
+		Types: []string{"deb"}, URIs: []string{"https://mirror.example/d"}, Suites: []string{"bookworm"},
+		Components: []string{"main"},
 	}}, files[0].Repositories)
 	same(t, []string{"a", "b"}, files[1].Repositories[0].Suites)
 	same(t, "line 1: expected a type, a URI and a suite", files[2].Error)

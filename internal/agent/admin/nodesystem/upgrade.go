@@ -70,7 +70,8 @@ func (s *System) Upgrade(ctx context.Context, job string, install bool, logf fun
 				break
 			}
 			logged += len(line)
-			line = strings.ToValidUTF8(strings.TrimSpace(line[strings.LastIndex(strings.TrimSpace(line), "\r")+1:]), "?")
+			line = strings.ToValidUTF8(strings.TrimSpace(line[strings.LastIndex(strings.TrimSpace(line), "\r")+1:]),
+				"?")
 			if logf("  %s", line); strings.HasPrefix(line, "E: ") && !strings.HasPrefix(problem, "E: ") {
 				problem = line
 			}
@@ -156,7 +157,8 @@ func (s *System) Outdated() (reboot string, guests bool) {
 	for _, kernel := range kernels {
 		var st unix.Stat_t
 		if unix.Stat(kernel, &st) == nil && time.Unix(st.Ctim.Unix()).After(booted) {
-			reboot = "the kernel " + strings.TrimPrefix(filepath.Base(kernel), "vmlinuz-") + " was installed since the last boot"
+			reboot = "the kernel " + strings.TrimPrefix(filepath.Base(kernel), "vmlinuz-") +
+				" was installed since the last boot"
 		}
 	}
 	if _, err := os.Stat(s.path("run/reboot-required")); err == nil && reboot == "" {

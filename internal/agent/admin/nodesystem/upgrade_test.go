@@ -15,11 +15,14 @@ import (
 
 func TestWhatNeedsARebootOrAMigration(t *testing.T) {
 	const replaced = "7f00-7f01 r-xp 00001000 fe:01 42   /usr/lib/libssl.so.3 (deleted)\n"
-	const harmless = "7f00-7f01 rw-s 00000000 00:01 7   /memfd:ram (deleted)\n7f02-7f03 r--p 00000000 fe:01 8   /usr/lib/locale/x (deleted)\n"
+	const harmless = "7f00-7f01 rw-s 00000000 00:01 7   /memfd:ram (deleted)\n7f02-7f03 r--p 00000000 fe:01 8   " +
+		"/usr/lib/locale/x (deleted)\n"
 	for want, files := range map[string]map[string]string{
 		" false": {"proc/7/comm": "sauh\n", "proc/7/maps": harmless, "proc/8/comm": "sshd\n", "proc/8/maps": replaced},
 		" true":  {"proc/7/comm": "qemu-system-x86\n", "proc/7/maps": replaced},
-		"ceph-osd runs a replaced /usr/lib/libssl.so.3 false":     {"proc/7/comm": "ceph-osd\n", "proc/7/maps": replaced},
+		"ceph-osd runs a replaced /usr/lib/libssl.so.3 false": {
+			"proc/7/comm": "ceph-osd\n", "proc/7/maps": replaced,
+		},
 		"the kernel 6.12 was installed since the last boot false": {"boot/vmlinuz-6.12": ""},
 		"a package has requested it false":                        {"run/reboot-required": ""},
 	} {
@@ -47,7 +50,8 @@ printf 'E: no space left\nE: sub-process failed'; exit 100`} {
 	testutil.Must(t, os.WriteFile(dir+"/go", nil, 0o644))
 	var log strings.Builder
 	err := s.Upgrade(t.Context(), "job", true, func(format string, args ...any) { fmt.Fprintf(&log, format, args...) })
-	if fmt.Sprint(err) != "APT has failed with status 100: E: no space left" || !strings.Contains(log.String(), "sub-process failed") {
+	if fmt.Sprint(err) != "APT has failed with status 100: E: no space left" ||
+		!strings.Contains(log.String(), "sub-process failed") {
 		t.Errorf("got %v after %q", err, &log)
 	}
 	if runs := testutil.Value(os.ReadFile(dir + "/runs"))(t); string(runs) != "run\n" {

@@ -117,7 +117,8 @@ func (s *Service) roundTrip(req *http.Request) (*http.Response, error) {
 	}
 	var unreachable atomic.Bool
 	transport := &http.Transport{
-		TLSClientConfig: &tls.Config{RootCAs: s.RootCAs}, DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponseHeader,
+		TLSClientConfig: &tls.Config{RootCAs: s.RootCAs}, DisableKeepAlives: true,
+		MaxResponseHeaderBytes: maxResponseHeader,
 		DialContext: func(_ context.Context, _, address string) (net.Conn, error) {
 			conn, err := dial(ctx, dialer, address)
 			unreachable.Store(err != nil)

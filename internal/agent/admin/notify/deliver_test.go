@@ -41,7 +41,8 @@ func unresponsiveServer(t *testing.T) (port string) {
 }
 
 func (n *node) addSMTP(port string, settings ...string) {
-	n.add(core.TypeSMTP, "mail", append(settings, "server", "127.0.0.1", "port", port, "from-address", "sauh@example.com")...)
+	n.add(core.TypeSMTP, "mail",
+		append(settings, "server", "127.0.0.1", "port", port, "from-address", "sauh@example.com")...)
 }
 
 const injection = "a\r\nBcc: x@example.com\r\n\r\n.\r\nMAIL FROM:<x@example.com>\r\n.dot é"
@@ -54,8 +55,12 @@ func (n *node) deliver(target string) notify.Result {
 
 func TestMailIsEncryptedAndAuthenticatedAsConfigured(t *testing.T) {
 	config, pool := certificate(t)
-	for _, c := range [][2]string{{"tls", "PLAIN"}, {"starttls", "LOGIN"}, {"starttls", "PLAIN"}, {"insecure", "LOGIN"}} {
-		server := &notifytest.SMTP{TLS: config, Implicit: c[0] == "tls", Mechanism: c[1], User: "joe", Password: "pass word"}
+	for _, c := range [][2]string{
+		{"tls", "PLAIN"}, {"starttls", "LOGIN"}, {"starttls", "PLAIN"}, {"insecure", "LOGIN"},
+	} {
+		server := &notifytest.SMTP{
+			TLS: config, Implicit: c[0] == "tls", Mechanism: c[1], User: "joe", Password: "pass word",
+		}
 		l, port := listen(t)
 		server.Serve(t, l)
 		n := newCluster(t).node("n1")
@@ -108,9 +113,11 @@ func TestOneBadRecipientDoesNotKeepMailFromTheOthers(t *testing.T) {
 	l, port := listen(t)
 	server.Serve(t, l)
 	n := newCluster(t).node("n1")
-	n.addSMTP(port, "mode", "insecure", "mailto", "gone@example.com", "mailto", "ops@example.com", "mailto-user", "joe@pve")
+	n.addSMTP(port, "mode", "insecure", "mailto", "gone@example.com", "mailto", "ops@example.com", "mailto-user",
+		"joe@pve")
 	r := n.deliver("mail")
-	if !r.Sent || !strings.Contains(r.Error, "gone@example.com: 550") || !strings.Contains(r.Error, "joe@pve has no valid") {
+	if !r.Sent || !strings.Contains(r.Error, "gone@example.com: 550") ||
+		!strings.Contains(r.Error, "joe@pve has no valid") {
 		t.Errorf("got %+v", r)
 	}
 	if mails := server.Mails(); len(mails) != 1 || !slices.Equal(mails[0].To, []string{"ops@example.com"}) {
@@ -136,11 +143,13 @@ func TestWebhooksAndGotifyOverTLS(t *testing.T) {
 	server := httptest.NewTLSServer(hook)
 	defer server.Close()
 	n := newCluster(t).node("n1")
-	n.add(core.TypeWebhook, "hook", "method", "put", "url", server.URL+"/{{ secrets.key }}", "secret", pair("key", "s3cret"),
+	n.add(core.TypeWebhook, "hook", "method", "put", "url", server.URL+"/{{ secrets.key }}", "secret",
+		pair("key", "s3cret"),
 		"header", pair("X-Message", "{{ message }}"), "body", b64("{{ message }}"))
 	n.add(core.TypeGotify, "phone", "server", server.URL+"/", "token", "t0ken")
 	n.RootCAs = x509.NewCertPool()
-	if r := n.deliver("hook"); r.Sent || !strings.Contains(r.Error, "unknown authority") || strings.Contains(r.Error, "s3cret") {
+	if r := n.deliver("hook"); r.Sent || !strings.Contains(r.Error, "unknown authority") ||
+		strings.Contains(r.Error, "s3cret") {
 		t.Errorf("with an untrusted certificate: %+v", r)
 	}
 	n.RootCAs.AddCert(server.Certificate())
@@ -153,12 +162,17 @@ func TestWebhooksAndGotifyOverTLS(t *testing.T) {
 		!strings.Contains(gotify.Body, `"priority":1,"title":"[demo] Test notification"`) {
 		t.Errorf("Gotify got %+v", gotify)
 	}
-	if webhook.Method != "PUT" || webhook.URI != "/s3cret" || webhook.Body != injection || webhook.Header.Get("Bcc") != "" ||
-		webhook.Header.Get("X-Message") != core.OneLine(injection) || webhook.Header.Get("Sauh-Notification-Id") != "1.n1" {
+	if webhook.Method != "PUT" || webhook.URI != "/s3cret" || webhook.Body != injection ||
+		webhook.Header.Get("Bcc") != "" ||
+		webhook.Header.Get("X-Message") != core.OneLine(injection) ||
+		webhook.Header.Get("Sauh-Notification-Id") != "1.n1" {
 		t.Errorf("the webhook got %+v", webhook)
 	}
-	hook.Refuse(func(r notifytest.Request) int { return map[string]int{"/s3cret": http.StatusTemporaryRedirect}[r.URI] })
-	if r := n.deliver("hook"); r.Sent || !strings.Contains(r.Error, "redirects are not followed") || len(hook.Requests()) != 2 {
+	hook.Refuse(func(r notifytest.Request) int {
+		return map[string]int{"/s3cret": http.StatusTemporaryRedirect}[r.URI]
+	})
+	if r := n.deliver("hook"); r.Sent || !strings.Contains(r.Error, "redirects are not followed") ||
+		len(hook.Requests()) != 2 {
 		t.Errorf("after a redirect: %+v", r)
 	}
 }
@@ -171,7 +185,8 @@ func TestTheHTTPProxyIsUsedOnlyIfTheTargetCannotBeReachedDirectly(t *testing.T) 
 	c.putFile(n, "datacenter.cfg", "http_proxy: "+server.URL+"\n")
 	n.add(core.TypeWebhook, "near", "method", "post", "url", c.url)
 	// No connection is attempted for a port that is out of range.
-	n.add(core.TypeWebhook, "far", "method", "post", "url", "http://target.invalid:99999/a", "body", b64("{{ severity }}"))
+	n.add(core.TypeWebhook, "far", "method", "post", "url", "http://target.invalid:99999/a", "body",
+		b64("{{ severity }}"))
 	n.add(core.TypeWebhook, "local", "method", "post", "url", "http://127.0.0.1:99999/")
 	near, far, local := n.deliver("near"), n.deliver("far"), n.deliver("local")
 	got := proxy.Requests()

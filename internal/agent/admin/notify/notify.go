@@ -2,8 +2,8 @@
 //
 // One node, the sender, derives notifications from the store, the HA verdict and periodic runs of doctor. It queues
 // them in the store, so that another node continues if it fails. Delivery is at least once. The results of backups are
-// events, which their nodes add to the queue with [Service.Post]. No component waits for a delivery, and nothing is done
-// until a matcher has a target.
+// events, which their nodes add to the queue with [Service.Post]. No component waits for a delivery, and nothing is
+// done until a matcher has a target.
 //
 // Start reading with [Service.Run].
 package notify

@@ -100,7 +100,9 @@ func (c *cluster) node(name string) *node {
 			defer c.examined.Add(1)
 			return api.Examination{Findings: *c.findings.Load()}, nil
 		},
-		Timing: notify.Timing{Poll: 5 * time.Millisecond, Send: time.Hour, Doctor: 10 * time.Millisecond, Outage: time.Hour},
+		Timing: notify.Timing{
+			Poll: 5 * time.Millisecond, Send: time.Hour, Doctor: 10 * time.Millisecond, Outage: time.Hour,
+		},
 	})}
 	c.nodes.Store(name, n)
 	return n
@@ -191,7 +193,9 @@ func (c *cluster) expect(n *node, want ...string) {
 		return slices.Contains(c.titles(), "Replication job "+marker+" failed")
 	})
 	testutil.Must(c.t, state.AwaitCached(c.t.Context(), c.store, n.Cache, notify.StateKey))
-	testutil.Eventually(c.t, "the marker is recorded", func() bool { return n.NotificationStatus().Targets[0].Queued == 0 })
+	testutil.Eventually(c.t, "the marker is recorded", func() bool {
+		return n.NotificationStatus().Targets[0].Queued == 0
+	})
 	if slices.Sort(want); !slices.Equal(received(), want) {
 		c.t.Fatalf("got %q, want %q", received(), want)
 	}
@@ -214,7 +218,9 @@ func TestEachEventIsSentOnceWhicheverNodesRestart(t *testing.T) {
 	}))
 	c.failReplication("100-0")
 	c.alarm.Store(true)
-	c.findings.Store(&[]doctor.Finding{{Code: doctor.GuardDown, Severity: doctor.Error, Nodes: []string{"n2"}, Summary: "Down."}})
+	c.findings.Store(&[]doctor.Finding{
+		{Code: doctor.GuardDown, Severity: doctor.Error, Nodes: []string{"n2"}, Summary: "Down."},
+	})
 	want := []string{
 		"Node n4 was fenced", "Failover of guest 100 from node n4", "Replication job 100-0 failed",
 		"Guest 100 ran on two nodes at the same time", "n2: Down.",
@@ -267,14 +273,16 @@ func TestAFailingTargetIsReportedAndGetsItsQueueFromTheNextSender(t *testing.T) 
 	}
 	st := n2.NotificationStatus()
 	if problems := st.Complaints(); st.Targets[0].State != api.TargetFailing || len(problems) != 1 ||
-		!strings.Contains(problems[0].Text, "target hook: the server responded with status 503") || c.relayed.Load() == 0 {
+		!strings.Contains(problems[0].Text, "target hook: the server responded with status 503") ||
+		c.relayed.Load() == 0 {
 		t.Errorf("got %+v and %+v after %d attempts from another node", st, problems, c.relayed.Load())
 	}
 	n1.stop()
 	c.hook.Refuse(nil)
 	testutil.Must(t, n2.TestTarget(t.Context(), "hook"))
 	c.expect(n2, append(want, "Test notification")...)
-	if st := n2.NotificationStatus(); st.Sender != "n2" || st.Targets[0].State != api.TargetOK || st.Complaints() != nil {
+	if st := n2.NotificationStatus(); st.Sender != "n2" || st.Targets[0].State != api.TargetOK ||
+		st.Complaints() != nil {
 		t.Errorf("got %+v", st)
 	}
 }
@@ -291,7 +299,9 @@ func TestUnresponsiveTargetOrRejectedNotificationBlocksNothingElse(t *testing.T)
 	c.failReplication("100-0")
 	testutil.Eventually(t, "it is rejected", func() bool { return n.NotificationStatus().Targets[0].Failures > 0 })
 	c.failReplication("100-1")
-	testutil.Eventually(t, "the next one arrives", func() bool { return slices.Contains(c.titles(), "Replication job 100-1 failed") })
+	testutil.Eventually(t, "the next one arrives", func() bool {
+		return slices.Contains(c.titles(), "Replication job 100-1 failed")
+	})
 }
 
 func TestOneNodeReportsTheLossOfQuorum(t *testing.T) {
@@ -347,7 +357,9 @@ func TestEventsWaitWhileTheConfigurationIsDamaged(t *testing.T) {
 	good, _ := n.Cache.Snapshot().Get(notify.ConfigKey)
 	c.put(notify.ConfigKey, "not a section")
 	c.put(ha.FailoversKey, ha.Failovers{{Node: "n4", FencedMS: 2}})
-	testutil.Eventually(t, "doctor reports the file", func() bool { return len(n.NotificationStatus().Complaints()) == 1 })
+	testutil.Eventually(t, "doctor reports the file", func() bool {
+		return len(n.NotificationStatus().Complaints()) == 1
+	})
 	testutil.Must(t, notify.ValidateFile(n.Cache.Snapshot(), notify.ConfigKey, good.Value))
 	c.put(notify.ConfigKey, string(good.Value))
 	c.expect(n, "Node n4 was fenced")

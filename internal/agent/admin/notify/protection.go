@@ -50,7 +50,8 @@ func (l *loop) followNodes(snap storecache.Snapshot, now time.Time) {
 
 // nodeOperations lists the nodes that are in maintenance, or are stopping or have stopped gracefully.
 func nodeOperations(snap storecache.Snapshot) (ops []core.Operation) {
-	requests, modes := values[ha.NodeRequest](snap, model.HARequestPrefix), values[ha.NodeMode](snap, model.HANodePrefix)
+	requests, modes := values[ha.NodeRequest](snap, model.HARequestPrefix),
+		values[ha.NodeMode](snap, model.HANodePrefix)
 	for node, live := range values[model.Live](snap, model.LivePrefix) {
 		if requests[node].Maintenance {
 			ops = append(ops, core.Operation{Node: node, Kind: "maintenance"})
@@ -63,7 +64,9 @@ func nodeOperations(snap storecache.Snapshot) (ops []core.Operation) {
 }
 
 // guestOperations lists the guests that are starting or migrating, or whose replica is in a planned resync.
-func guestOperations(snap storecache.Snapshot, all []doctor.Verdict, statuses map[string]ha.Status) (ops []core.Operation) {
+func guestOperations(
+	snap storecache.Snapshot, all []doctor.Verdict, statuses map[string]ha.Status,
+) (ops []core.Operation) {
 	resyncs := map[string]bool{}
 	for job, s := range values[model.ReplicationState](snap, model.ReplicationPrefix) {
 		if status := s.Synchronous.Status; status != "" && status != model.SyncInSync && s.Failures == 0 {

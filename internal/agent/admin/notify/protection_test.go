@@ -32,7 +32,9 @@ func watchVerdict(t *testing.T, verdict string) (c *cluster, route func(), queue
 		n.Timing, n.Sendmail = notify.DefaultTiming(), "/nonexistent/sendmail"
 		n.Check = func(context.Context) (api.HACheck, error) {
 			checks.Add(1)
-			return api.HACheck{Guests: []api.HAProtection{{SID: "vm:100", VMID: 100, Node: "n1", Verdict: verdict}}}, nil
+			return api.HACheck{
+				Guests: []api.HAProtection{{SID: "vm:100", VMID: 100, Node: "n1", Verdict: verdict}},
+			}, nil
 		}
 		n.start()
 	}
@@ -70,10 +72,12 @@ func TestTheRecordsOfPlannedOperationsDeferTheNotification(t *testing.T) {
 		verdict  string
 		deferred bool
 	}{
-		"a reboot":             {model.LivePrefix + "n2", model.Live{BootID: "b", Left: true}, api.HAUnprotected, true},
-		"a shutdown":           {model.HANodePrefix + "n2", shutdown("b"), api.HAUnprotected, true},
-		"an earlier shutdown":  {model.HANodePrefix + "n2", shutdown("a"), api.HAUnprotected, false},
-		"maintenance":          {model.HARequestPrefix + "n2", ha.NodeRequest{Maintenance: true}, api.HAUnprotected, true},
+		"a reboot":            {model.LivePrefix + "n2", model.Live{BootID: "b", Left: true}, api.HAUnprotected, true},
+		"a shutdown":          {model.HANodePrefix + "n2", shutdown("b"), api.HAUnprotected, true},
+		"an earlier shutdown": {model.HANodePrefix + "n2", shutdown("a"), api.HAUnprotected, false},
+		"maintenance": {
+			model.HARequestPrefix + "n2", ha.NodeRequest{Maintenance: true}, api.HAUnprotected, true,
+		},
 		"another node's drain": {model.HARequestPrefix + "n2", ha.NodeRequest{Maintenance: true}, api.HADown, false},
 		"a migration":          {model.IntentPrefix + "100", model.Intent{}, api.HAUnprotected, true},
 		"a resync":             {model.ReplicationPrefix + "100-0", syncing, api.HAUnprotected, true},

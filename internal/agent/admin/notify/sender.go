@@ -179,7 +179,9 @@ func (l *loop) update(ctx context.Context, next *core.State, snap storecache.Sna
 	}
 	reports := append(haReports(snap, now),
 		core.Replications(values[model.ReplicationState](snap, model.ReplicationPrefix), now),
-		core.DoubleRuns(values[core.Alarms](snap, AlarmsPrefix), func(node string) bool { return l.isUp(snap, node) }, now),
+		core.DoubleRuns(values[core.Alarms](snap, AlarmsPrefix), func(node string) bool {
+			return l.isUp(snap, node)
+		}, now),
 	)
 	reports = append(reports, l.protection(ctx, snap, now)...)
 	if l.examination != nil {

@@ -40,7 +40,8 @@ func (s *Service) Run(ctx context.Context) {
 			s.restartWhenIdle(ctx)
 			return
 		case err != nil:
-			if again = time.After(retryEvery); err.Error() != logged && ctx.Err() == nil && !errors.Is(err, store.ErrNoQuorum) {
+			if again = time.After(retryEvery); err.Error() != logged && ctx.Err() == nil &&
+				!errors.Is(err, store.ErrNoQuorum) {
 				logged = err.Error()
 				s.Log.Warn("cannot record this node's addresses yet", "err", err)
 			}
@@ -149,8 +150,8 @@ func (s *Service) reconcile(ctx context.Context) (done bool, err error) {
 	return false, s.publish(ctx, self, unused)
 }
 
-// publish records the addresses of a node. Its other addresses become aliases unless they are unused. The peer URLs come
-// first: a member that is far behind can write nothing until the leader can send it a snapshot.
+// publish records the addresses of a node. Its other addresses become aliases unless they are unused. The peer URLs
+// come first: a member that is far behind can write nothing until the leader can send it a snapshot.
 func (s *Service) publish(ctx context.Context, to model.Node, unused func(alias string) bool) error {
 	members, err := s.Store.Members(ctx)
 	if err != nil {

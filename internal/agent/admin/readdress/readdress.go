@@ -116,8 +116,9 @@ func (s *Service) ChangeAddresses(ctx context.Context, r api.AddressChange) (api
 	}
 	for _, a := range without(to.Addresses(), ms.Node.Addresses()) {
 		if !s.has(a) {
-			return result, model.Errorf(model.ErrInvalid, "no interface of node %s has the address %s; assign it first, or "+
-				"replace the old address with `sauh network set` and `sauh network apply`", s.Node, a)
+			return result, model.Errorf(model.ErrInvalid, "no interface of node %s has the address %s; "+
+				"assign it first, or replace the old address with `sauh network set` and `sauh network apply`", s.Node,
+				a)
 		}
 	}
 	// A node that has lost an old address already can only gain from the change, and may have no quorum until then.
@@ -188,11 +189,11 @@ func (s *Service) usable(param, node, old, text string) (string, error) {
 		switch {
 		case n.Name == node:
 		case slices.ContainsFunc(n.Addresses(), same):
-			return "", model.Errorf(model.ErrExists, "%s is an address of node %s; choose another, or change that node's "+
-				"address first", addr, n.Name)
+			return "", model.Errorf(model.ErrExists,
+				"%s is an address of node %s; choose another, or change that node's address first", addr, n.Name)
 		case slices.ContainsFunc(n.AllAddresses(), same):
-			return "", model.Errorf(model.ErrExists, "node %s still uses its former address %s; remove the address from its "+
-				"interface, and migrate the guests that it runs on Ceph", n.Name, addr)
+			return "", model.Errorf(model.ErrExists, "node %s still uses its former address %s; "+
+				"remove the address from its interface, and migrate the guests that it runs on Ceph", n.Name, addr)
 		}
 	}
 	return addr.String(), nil
@@ -206,17 +207,20 @@ func (s *Service) checkSafe(ctx context.Context, old []string, keepOld bool) err
 		if keepOld || !slices.Contains(monitors, ceph.MonAddress(parse(a))) {
 			continue
 		}
-		remedy := fmt.Sprintf("run `sauh ceph mon destroy --node %[1]s` first, and `sauh ceph mon create --node %[1]s` "+
-			"after the change", s.Node)
+		remedy := fmt.Sprintf(
+			"run `sauh ceph mon destroy --node %[1]s` first, and `sauh ceph mon create --node %[1]s` after the change",
+			s.Node,
+		)
 		if len(monitors) == 1 {
-			remedy = "create a monitor on another node and destroy this one first, or keep " + a + " assigned and use " +
-				"`sauh node address --keep-old`"
+			remedy = "create a monitor on another node and destroy this one first, or keep " + a +
+				" assigned and use `sauh node address --keep-old`"
 		}
 		return model.Errorf(model.ErrBusy, "the Ceph monitor of node %s is bound to %s; %s", s.Node, a, remedy)
 	}
 	if running := s.runningTasks(ctx); len(running) > 0 {
-		return model.Errorf(model.ErrBusy, "the change restarts the agent of node %s, which is running tasks (%s); retry "+
-			"when `sauh task list --node %[1]s` shows that they have finished", s.Node, strings.Join(running, ", "))
+		return model.Errorf(model.ErrBusy, "the change restarts the agent of node %s, which is running tasks (%s); "+
+			"retry when `sauh task list --node %[1]s` shows that they have finished", s.Node,
+			strings.Join(running, ", "))
 	}
 	return nil
 }
@@ -258,7 +262,8 @@ func (s *Service) Announce(ctx context.Context, to model.Node) (release func(), 
 }
 
 func (s *Service) errChanging() error {
-	return model.Errorf(model.ErrBusy, "node %s is already changing its addresses; retry when that has finished", s.Node)
+	return model.Errorf(model.ErrBusy, "node %s is already changing its addresses; retry when that has finished",
+		s.Node)
 }
 
 // probeLimit allows for the other nodes to update their firewalls.
@@ -273,8 +278,9 @@ func (s *Service) probe(ctx context.Context, to model.Node) error {
 		for n.Name != s.Node && s.Online(n.Name) && !s.Machine.Reaches(ctx, parse(to.Cluster), parse(n.Cluster)) &&
 			!s.Machine.Reaches(ctx, parse(to.Mgmt), parse(n.Mgmt)) {
 			if !wait.Sleep(ctx, retryEvery) {
-				return model.Errorf(model.ErrUnavailable, "node %s does not answer connections from %s, so nothing was changed; "+
-					"check the prefix length, VLAN and routes of the new addresses", n.Name, strings.Join(to.Addresses(), " or "))
+				return model.Errorf(model.ErrUnavailable, "node %s does not answer connections from %s, "+
+					"so nothing was changed; check the prefix length, VLAN and routes of the new addresses", n.Name,
+					strings.Join(to.Addresses(), " or "))
 			}
 		}
 	}
@@ -326,7 +332,8 @@ func (s *Service) RecordMove(ctx context.Context, node string, r api.AddressChan
 		if node != s.Node && sameAddresses(n, to) {
 			return result, nil
 		}
-		return result, model.Errorf(model.ErrInvalid, "node %s is reachable; change its addresses without --moved", node)
+		return result, model.Errorf(model.ErrInvalid, "node %s is reachable; change its addresses without --moved",
+			node)
 	}
 	s.mu.Lock()
 	s.moved[node] = to.Addresses()

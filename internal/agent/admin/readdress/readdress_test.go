@@ -56,9 +56,12 @@ func newNode(t *testing.T) *node {
 	n := &node{Store: mem.New().Open("n1"), t: t, stop: func() {}}
 	n.paths = nodeconfig.Paths{State: dir, Config: filepath.Join(dir, "agent.json")}
 	self := model.Node{Name: "n1", Mgmt: "10.0.1.1", Cluster: "10.0.2.1"}
-	n.w = world{Assigned: self.Addresses(), URLs: map[string][]string{"n1": etcd.PeerURLs(self.Addresses(), 0), "n2": nil}}
+	n.w = world{
+		Assigned: self.Addresses(), URLs: map[string][]string{"n1": etcd.PeerURLs(self.Addresses(), 0), "n2": nil},
+	}
 	n.put(model.NodePrefix+"n1", state.MustJSON(self))
-	n.put(model.NodePrefix+"n2", state.MustJSON(model.Node{Name: "n2", Mgmt: "10.0.1.2", Cluster: "10.0.2.2", Aliases: "10.0.1.20"}))
+	n.put(model.NodePrefix+"n2",
+		state.MustJSON(model.Node{Name: "n2", Mgmt: "10.0.1.2", Cluster: "10.0.2.2", Aliases: "10.0.1.20"}))
 	n.configure("10.0.1.1", -time.Hour)
 	testutil.Must(t, nodeconfig.SaveJSON(n.paths.Membership(), nodeconfig.Membership{Node: self}))
 	n.cache = storecache.New(n.Store, slog.New(slog.DiscardHandler), func([]store.Event) {})
@@ -162,11 +165,17 @@ func TestAChangeReachesEveryPlaceAfterARestart(t *testing.T) {
 		n.wantRecord("n1", "10.0.1.11 10.0.2.1 10.0.1.1")
 		w := n.now()
 		got := []any{w.Restarts, w.Certified, w.Forgotten, w.URLs["n1"]}
-		want := []any{1, []string{"10.0.2.1", "10.0.1.11"}, []string{"10.0.1.1"}, []string{"https://10.0.1.11:2380", "https://10.0.2.1:2380"}}
+		want := []any{
+			1,
+			[]string{"10.0.2.1", "10.0.1.11"},
+			[]string{"10.0.1.1"},
+			[]string{"https://10.0.1.11:2380", "https://10.0.2.1:2380"},
+		}
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Error(diff)
 		}
-		if cfg, err := nodeconfig.LoadConfig(n.paths.Config); err != nil || cfg.Mgmt != r.Mgmt || cfg.Bridge != "vmbr7" {
+		if cfg, err := nodeconfig.LoadConfig(n.paths.Config); err != nil || cfg.Mgmt != r.Mgmt ||
+			cfg.Bridge != "vmbr7" {
 			t.Errorf("agent.json: got %+v and %v", cfg, err)
 		}
 
@@ -204,16 +213,18 @@ func TestARefusedChangeLeavesTheNodeAsItWas(t *testing.T) {
 		mgmt    string
 		prepare func(*node)
 	}{
-		"specify a new":               {},
-		"without a prefix length":     {mgmt: "10.0.1.11/24"},
-		"use a unicast address":       {mgmt: "127.0.0.2"},
-		"is an address of node n2":    {mgmt: "::ffff:10.0.2.2"},
-		"still uses its former":       {mgmt: "10.0.1.20"},
-		"no interface of node n1":     {mgmt: "10.0.1.12"},
-		"sauh ceph mon destroy":       {"10.0.1.11", monitors("10.0.1.1", "10.0.1.2")},
-		"--keep-old":                  {"10.0.1.11", monitors("10.0.1.1")},
-		"is running tasks (qmigrate)": {"10.0.1.11", func(n *node) { n.with(func(w *world) { w.tasks = []model.Task{{Type: "qmigrate"}} }) }},
-		"n2 does not respond":         {"10.0.1.11", func(n *node) { n.with(func(w *world) { w.unreachable = true }) }},
+		"specify a new":            {},
+		"without a prefix length":  {mgmt: "10.0.1.11/24"},
+		"use a unicast address":    {mgmt: "127.0.0.2"},
+		"is an address of node n2": {mgmt: "::ffff:10.0.2.2"},
+		"still uses its former":    {mgmt: "10.0.1.20"},
+		"no interface of node n1":  {mgmt: "10.0.1.12"},
+		"sauh ceph mon destroy":    {"10.0.1.11", monitors("10.0.1.1", "10.0.1.2")},
+		"--keep-old":               {"10.0.1.11", monitors("10.0.1.1")},
+		"is running tasks (qmigrate)": {"10.0.1.11", func(n *node) {
+			n.with(func(w *world) { w.tasks = []model.Task{{Type: "qmigrate"}} })
+		}},
+		"n2 does not respond": {"10.0.1.11", func(n *node) { n.with(func(w *world) { w.unreachable = true }) }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNode(t)
@@ -225,7 +236,8 @@ func TestARefusedChangeLeavesTheNodeAsItWas(t *testing.T) {
 			n.assign("10.0.1.1", "10.0.2.1")
 			n.wantRecord("n1", "10.0.1.1 10.0.2.1")
 			ms, _ := nodeconfig.LoadMembership(n.paths.Membership())
-			if err == nil || !strings.Contains(err.Error(), want) || n.now().Restarts != 0 || ms.Node.Mgmt != "10.0.1.1" {
+			if err == nil || !strings.Contains(err.Error(), want) || n.now().Restarts != 0 ||
+				ms.Node.Mgmt != "10.0.1.1" {
 				t.Errorf("got %v and %+v, want %q", err, ms.Node, want)
 			}
 			if want == "--keep-old" {

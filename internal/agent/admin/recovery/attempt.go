@@ -182,8 +182,9 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 	for _, name := range a.Survivors {
 		// An outdated configuration may lack the node. The refusal then says where to recover.
 		if name == a.Self.Name || !hasNode(a.Nodes, name) && !a.outdated {
-			return p, model.Invalidf("survivors", "%q is not another node of cluster %s; this is %s, and the configuration "+
-				"has the nodes %s", name, a.Cluster.Name, a.Self.Name, a.nodeNames())
+			return p, model.Invalidf("survivors",
+				"%q is not another node of cluster %s; this is %s, and the configuration has the nodes %s",
+				name, a.Cluster.Name, a.Self.Name, a.nodeNames())
 		}
 	}
 	if _, warning := a.pausedJobs(); warning != "" {
@@ -209,10 +210,11 @@ func (a *Attempt) ageWarnings() (warnings []string) {
 	}
 	for _, name := range a.Survivors {
 		if _, ok := a.answered[name]; !ok {
-			warnings = append(warnings, "node "+name+" does not respond; if it runs, it will stop its guests on shared storage")
+			warnings = append(warnings,
+				"node "+name+" does not respond; if it runs, it will stop its guests on shared storage")
 		} else if !a.knowsGuestsOf(name) {
-			warnings = append(warnings, "node "+name+" has a different configuration, so it will stop its guests on shared "+
-				"storage; to continue with that configuration, run `sauh cluster recover` there instead")
+			warnings = append(warnings, "node "+name+" has a different configuration, so it will stop its guests on "+
+				"shared storage; to continue with that configuration, run `sauh cluster recover` there instead")
 		}
 	}
 	for _, g := range state.GuestsIn(a.snap) {
@@ -279,7 +281,8 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		}
 	}
 	if a.Quorate != nil && a.Quorate() {
-		refuse("cluster %s has quorum and needs no recovery; to give up a dead node, run `sauh cluster remove NODE --force`",
+		refuse("cluster %s has quorum and needs no recovery; to give up a dead node, "+
+			"run `sauh cluster remove NODE --force`",
 			a.Cluster.Name)
 	}
 	nodes := a.others()
@@ -305,8 +308,8 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		}
 		switch {
 		case c.Status != nil && c.Status.Quorate:
-			refuse("cluster %s is working on node %s; repair the connection to that node, or if this node is not a member, "+
-				"run `sauh cluster key` there and `sauh cluster join` here", a.Cluster.Name, name)
+			refuse("cluster %s is working on node %s; repair the connection to that node, or if this node is not a "+
+				"member, run `sauh cluster key` there and `sauh cluster join` here", a.Cluster.Name, name)
 		case c.Status == nil || name == a.Self.Name:
 			refuse("node %s is running; repair the connection to it, or power it off and retry", name)
 		case !a.Restore && c.Status.newerThan(newest):
@@ -323,8 +326,8 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 	}
 	if slices.ContainsFunc(reachable, func(name string) bool { return !slices.Contains(a.Survivors, name) }) {
 		names := strings.Join(reachable, ",")
-		refuse("other nodes are still running (%s); if the remaining nodes are lost for good, run `%s --survivors %[1]s` "+
-			"on this node only, and then join the survivors again", names, a.command())
+		refuse("other nodes are still running (%s); if the remaining nodes are lost for good, "+
+			"run `%s --survivors %[1]s` on this node only, and then join the survivors again", names, a.command())
 	}
 	return reachable, refusal
 }
@@ -340,8 +343,8 @@ func recoverCommand(node string, s Status, running []string) string {
 	return "sauh cluster recover --survivors " + strings.Join(survivors, ",")
 }
 
-// Observe watches the network and the shared storages for as long as a lease can last. It fails if a lost node shows any
-// sign of life.
+// Observe watches the network and the shared storages for as long as a lease can last. It fails if a lost node shows
+// any sign of life.
 func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 	b := a.markers()
 	probes := func(name string) (map[string][]byte, error) { return b.read(ctx, name, healthGroup) }
@@ -367,8 +370,8 @@ func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 		for _, n := range unresponsive {
 			probe := healthGroup + b.nameOf(n.Name)
 			if now, ok := after[name][probe]; ok && !bytes.Equal(now, before[name][probe]) {
-				return model.Errorf(model.ErrBusy, "node %s is running: it cannot be reached, but still writes to storage %s; "+
-					"repair the network, or power the node off and retry", n.Name, name)
+				return model.Errorf(model.ErrBusy, "node %s is running: it cannot be reached, "+
+					"but still writes to storage %s; repair the network, or power the node off and retry", n.Name, name)
 			}
 		}
 		for _, m := range claims[name] {

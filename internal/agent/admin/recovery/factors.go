@@ -36,8 +36,8 @@ func factorsWithoutSecrets(d dump.Dump) (locked access.Factors, known bool) {
 // withLockedFactors makes sure that a dump without secrets admits no user with only a password who needed a second
 // factor. It returns a warning that names the locked users, if there are any.
 func withLockedFactors(d dump.Dump) (_ dump.Dump, warning string) {
-	const remedy = "as root on a node, give each a new one with `sauh user tfa add USER`, or allow the password alone " +
-		"with `sauh user tfa remove USER recovery`"
+	const remedy = "as root on a node, give each a new one with `sauh user tfa add USER`, or allow the password " +
+		"alone with `sauh user tfa remove USER recovery`"
 	locked, why := access.Factors{}, "the backup lacks the second factors of these users, so they cannot log in: "
 	if valueOf(d.KVs, factorsKey) != nil {
 		locked, _ = factorsWithoutSecrets(d)

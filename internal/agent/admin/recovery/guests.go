@@ -31,8 +31,8 @@ func (w *Watcher) kill(id model.VMID) (killed bool, err error) {
 	return killed, nil
 }
 
-// stopSharedGuests kills the guests of a superseded node that can write to shared storage, unless the recovery named the
-// node as a survivor: the new generation then knows that they are here. The guard's guests are the caller's job.
+// stopSharedGuests kills the guests of a superseded node that can write to shared storage, unless the recovery named
+// the node as a survivor: the new generation then knows that they are here. The guard's guests are the caller's job.
 func (w *Watcher) stopSharedGuests() {
 	if slices.Contains(w.Successor().Survivors, w.Node) {
 		return
@@ -119,7 +119,9 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, log
 const firstWrite = 15 * time.Second
 
 // setEpoch keeps the node's epoch, so that the guard resumes its guests, or raises it, so that the guard kills them.
-func (w *Watcher) setEpoch(ctx context.Context, own generation.Generation, guarded Guarded, fenced uint64, logf guest.Logf) error {
+func (w *Watcher) setEpoch(
+	ctx context.Context, own generation.Generation, guarded Guarded, fenced uint64, logf guest.Logf,
+) error {
 	key := model.LivePrefix + w.Node
 	return state.RetryNoQuorum(ctx, w.Profile.Stretch(firstWrite), func() error {
 		rec, err := storecache.Read[model.Live](ctx, w.Store, key)
@@ -133,7 +135,8 @@ func (w *Watcher) setEpoch(ctx context.Context, own generation.Generation, guard
 			logf("WARN: the lost nodes had fenced this node, so its HA-managed guests are restarted")
 		}
 		_, err = w.Store.Txn(ctx, store.Txn{
-			If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))},
+			If:   []store.Cond{{Key: key, Revision: rec.Revision}},
+			Then: []store.Op{store.Put(key, state.MustJSON(live))},
 		})
 		if errors.Is(err, store.ErrConflict) { // with an attempt whose response was lost
 			return store.ErrNoQuorum

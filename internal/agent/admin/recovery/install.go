@@ -46,7 +46,8 @@ func OldStore(p nodeconfig.Paths) string { return p.StoreData() + ".before-recov
 // Stage builds the store of the new generation. A restore also gives the node a new key.
 func (a *Attempt) Stage(ctx context.Context, paths nodeconfig.Paths, log *slog.Logger) (*Pending, error) {
 	if _, err := os.Lstat(journal(paths)); err == nil {
-		return nil, errors.New("an earlier recovery is incomplete; restart the agent with `systemctl restart sauh-agent`")
+		return nil,
+			errors.New("an earlier recovery is incomplete; restart the agent with `systemctl restart sauh-agent`")
 	}
 	now := time.Now()
 	p := &Pending{EarlierRelease: ha.CheckLevels(a.lost()...) != nil}
@@ -63,13 +64,14 @@ func (a *Attempt) Stage(ctx context.Context, paths nodeconfig.Paths, log *slog.L
 	}
 	self, g := a.record(), a.next(now)
 	p.Membership = nodeconfig.Membership{
-		Node: self, Cluster: a.Cluster, Initial: map[string][]string{self.Name: membership.PeerURLs(self)}, Existing: true,
+		Node: self, Cluster: a.Cluster, Initial: map[string][]string{self.Name: membership.PeerURLs(self)},
+		Existing: true,
 	}
 	if err := os.RemoveAll(staged(paths)); err != nil {
 		return nil, err
 	}
-	// With another token, the two stores refuse each other's members. Revisions continue above the first epoch, because a
-	// joining node takes its epoch from the revision of its record.
+	// With another token, the two stores refuse each other's members. Revisions continue above the first epoch, because
+	// a joining node takes its epoch from the revision of its record.
 	err := etcd.Seed(ctx, etcd.Config{
 		Name: self.Name, DataDir: staged(paths), Addresses: self.Addresses(), Slowdown: a.Profile.Slowdown,
 		Token: fmt.Sprintf("%s-%d-%s", a.Cluster.UUID, g.Number, g.Node), Logger: log,
@@ -136,7 +138,9 @@ func (p *Pending) install(paths nodeconfig.Paths) error {
 		return err
 	}
 	if len(p.Key) > 0 {
-		for file, pem := range map[string][]byte{paths.CACert(): p.CA, paths.NodeCert(): p.Cert, paths.NodeKey(): p.Key} {
+		for file, pem := range map[string][]byte{
+			paths.CACert(): p.CA, paths.NodeCert(): p.Cert, paths.NodeKey(): p.Key,
+		} {
 			if err := sys.WriteFile(file, pem); err != nil {
 				return err
 			}

@@ -118,8 +118,9 @@ func (b sharedMarkers) claims(ctx context.Context, name string) ([]generation.Ma
 	for marker, value := range values {
 		var m generation.Marker
 		if err := json.Unmarshal(value, &m); err != nil {
-			return nil, fmt.Errorf("marker %s on storage %s is damaged; delete it if no other cluster of this name runs: %w",
-				marker, name, err)
+			return nil,
+				fmt.Errorf("marker %s on storage %s is damaged; delete it if no other cluster of this name runs: %w",
+					marker, name, err)
 		}
 		markers = append(markers, m)
 	}

@@ -72,8 +72,8 @@ const (
 	startsPoll       = 100 * time.Millisecond
 )
 
-// Retire stops the guests of a superseded node that could run twice, and keeps its configuration as a snapshot. The node
-// must already refuse new starts. endLease stops the renewals.
+// Retire stops the guests of a superseded node that could run twice, and keeps its configuration as a snapshot. The
+// node must already refuse new starts. endLease stops the renewals.
 func (m *Member) Retire(ctx context.Context, endLease func()) {
 	m.stopSharedGuests()
 	m.Liveness.KillAll(ctx)

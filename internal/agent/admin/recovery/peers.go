@@ -59,7 +59,9 @@ func statusOf(snap storecache.Snapshot) Status {
 	s.Digest = hex.EncodeToString(sum.Sum(nil))
 	nodes, _ := storecache.List[model.Node](snap, model.NodePrefix) // a record that cannot be read has no address
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
-		s.Nodes = append(s.Nodes, model.Node{Name: name, Mgmt: nodes[name].Value.Mgmt, Cluster: nodes[name].Value.Cluster})
+		s.Nodes = append(s.Nodes, model.Node{
+			Name: name, Mgmt: nodes[name].Value.Mgmt, Cluster: nodes[name].Value.Cluster,
+		})
 	}
 	return s
 }
@@ -148,7 +150,8 @@ func (a Querier) queryAt(ctx context.Context, endpoint string) (c Contact) {
 
 func (a Querier) post(ctx context.Context, conn net.Conn) *Status {
 	body := bytes.NewReader(state.MustJSON(StatusQuery{Cluster: a.Cluster}))
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://node/api2/json/sauh/"+peer.GenerationPath, body)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://node/api2/json/sauh/"+peer.GenerationPath,
+		body)
 	if err != nil {
 		return nil
 	}

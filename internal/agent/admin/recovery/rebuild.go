@@ -41,7 +41,8 @@ func (a *Attempt) next(now time.Time) generation.Generation {
 func (a *Attempt) records(g generation.Generation) []store.KV {
 	var kvs []store.KV
 	for _, kv := range a.Dump.KVs {
-		if perStore(kv.Key) || a.Restore && transient(kv.Key) || hasPrefix(kv.Key, model.NodePrefix) || kv.Key == generation.Key {
+		if perStore(kv.Key) || a.Restore && transient(kv.Key) || hasPrefix(kv.Key, model.NodePrefix) ||
+			kv.Key == generation.Key {
 			continue
 		}
 		if node, ok := strings.CutPrefix(kv.Key, model.LivePrefix); ok {
@@ -60,7 +61,8 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		}
 		// The lost nodes may have recorded since that a synchronous replica is stale.
 		var r replica.Record
-		if hasPrefix(kv.Key, model.ReplicationPrefix) && json.Unmarshal(kv.Value, &r) == nil && r.Synchronous.Status != "" {
+		if hasPrefix(kv.Key, model.ReplicationPrefix) && json.Unmarshal(kv.Value, &r) == nil &&
+			r.Synchronous.Status != "" {
 			r = replica.Stale(r, r.Source, r.Target, g.Started)
 			r.Synchronous.Former, r.Synchronous.Partial = false, true // a resync may have begun, too
 			kv.Value = state.MustJSON(r)
@@ -82,9 +84,9 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		store.KV{Key: generation.Key, Value: state.MustJSON(g)})
 }
 
-// withoutReplay returns a guest's configuration for the new store. A node repeats a rollback, and deletes a clone, that it
-// finds unfinished. Unless Source is known to be current for the guest, these may have completed since, and the disks hold
-// newer data, so they are left to the administrator, with a warning.
+// withoutReplay returns a guest's configuration for the new store. A node repeats a rollback, and deletes a clone, that
+// it finds unfinished. Unless Source is known to be current for the guest, these may have completed since, and the
+// disks hold newer data, so they are left to the administrator, with a warning.
 func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
 	lock, current := g.Config.Lock(), !a.Restore && !a.Damaged && g.Node == a.Self.Name
 	if !current && lock == pveconf.LockBackup { // no node has the record by which it would remove this lock
@@ -98,12 +100,13 @@ func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
 	conf := g.Config.Clone()
 	if lock == disks.LockClone {
 		conf.Delete("snapstate")
-		return conf.Bytes(), fmt.Sprintf("guest %s was being cloned at the time of this configuration, and stays locked; "+
-			"if the clone was completed, run `%s unlock %[1]s`", g.ID, g.Kind().Command())
+		return conf.Bytes(), fmt.Sprintf("guest %s was being cloned at the time of this configuration, "+
+			"and stays locked; if the clone was completed, run `%s unlock %[1]s`", g.ID, g.Kind().Command())
 	}
 	conf.Delete("lock")
-	return conf.Bytes(), fmt.Sprintf("guest %s was being rolled back to snapshot %s at the time of this configuration; "+
-		"its disks are left as they are, so repeat the rollback if it was not completed", g.ID, conf.Parent())
+	return conf.Bytes(), fmt.Sprintf("guest %s was being rolled back to snapshot %s at the time of this "+
+		"configuration; its disks are left as they are, so repeat the rollback if it was not completed", g.ID,
+		conf.Parent())
 }
 
 // record is Self as the only voter.

@@ -17,7 +17,8 @@ import (
 func TestCredentialsAreRemovedFromADump(t *testing.T) {
 	var d dump.Dump
 	for key, value := range map[string]string{
-		"config/priv/token.cfg": "hidden", "heartbeat-key": "hidden", "join/1": "hidden", "config/priv/sauh-ca.pem": "public",
+		"config/priv/token.cfg": "hidden", "heartbeat-key": "hidden", "join/1": "hidden",
+		"config/priv/sauh-ca.pem":    "public",
 		"config/datacenter.cfg":      "http_proxy: http://joe:hid@den@proxy:3128\nemail_from: a@b\n",
 		"ha/readable/datacenter.cfg": "http_proxy: http://joe:hidden@proxy\n",
 		"snippet/data/0a":            "hidden",
@@ -46,7 +47,8 @@ func TestClearPasswordsAndWebhookTokensAreRemovedFromADump(t *testing.T) {
 		linux   = "cipassword: $6$salt$HASH\n"
 		windows = "cipassword: hidden\nostype: win11\n\n[old]\ncipassword: hidden\n"
 		json    = "\theader name=Content-Type,value=YXBwbGljYXRpb24vanNvbg==\n"
-		webhook = "webhook: chat\n\tmethod post\n\turl https://chat.invalid/hidden\n\theader name=X-Key,value=aGlkZGVu\n"
+		webhook = "webhook: chat\n\tmethod post\n\turl https://chat.invalid/hidden\n" +
+			"\theader name=X-Key,value=aGlkZGVu\n"
 	)
 	hashed := strings.Replace(linux, "HASH", strings.Repeat("a", 86), 1)
 	orphan := func(conf string) []byte { return state.MustJSON(model.Orphan{VMID: 102, Config: []byte(conf)}) }

@@ -50,10 +50,11 @@ func New(d Deps) *Service { return &Service{Deps: d} }
 
 var (
 	// ErrChanged means that the node's situation is no longer the one that was checked.
-	ErrChanged = model.Errorf(model.ErrConflict, "this node has regained quorum or changed its membership, and was left "+
-		"as it is; see `sauh cluster status`")
+	ErrChanged = model.Errorf(model.ErrConflict,
+		"this node has regained quorum or changed its membership, and was left as it is; see `sauh cluster status`")
 
-	errBusy = model.Errorf(model.ErrBusy, "a recovery or restore is already in progress on this node; wait for it to finish")
+	errBusy = model.Errorf(model.ErrBusy,
+		"a recovery or restore is already in progress on this node; wait for it to finish")
 )
 
 // ConfigSnapshots implements api.Recovery.
@@ -177,8 +178,8 @@ func (s *Service) Restore(ctx context.Context, r api.RestoreRequest, backup io.R
 	if errors.Is(err, dump.ErrNewer) {
 		return api.RecoveryPlan{}, model.Errorf(model.ErrInvalid, "cannot restore this file: %v", err)
 	} else if err != nil {
-		return api.RecoveryPlan{}, model.Errorf(model.ErrInvalid, "cannot restore this file: %v; use an unchanged file "+
-			"from `sauh cluster backup` or `sauh cluster snapshots`", err)
+		return api.RecoveryPlan{}, model.Errorf(model.ErrInvalid, "cannot restore this file: %v; "+
+			"use an unchanged file from `sauh cluster backup` or `sauh cluster snapshots`", err)
 	}
 	m, absent := s.Member()
 	at, err := s.attempt(m, d, r.Survivors)
@@ -201,7 +202,8 @@ func (s *Service) Restore(ctx context.Context, r api.RestoreRequest, backup io.R
 	if plan.Refusal != "" {
 		return plan, model.Errorf(model.ErrBusy, "%s", plan.Refusal)
 	}
-	// A task, so that a stopping agent waits for it. Its ID would be of no use to the caller: the node's name may change.
+	// A task, so that a stopping agent waits for it. Its ID would be of no use to the caller: the node's name may
+	// change.
 	upid, err := s.Tasks.Start(ctx, "clusterrestore", at.Cluster.Name, func(ctx context.Context, t *task.Task) error {
 		return s.startGeneration(ctx, m, at, t.Logf)
 	})
@@ -219,8 +221,9 @@ func (s *Service) restorable(m *Member, absent error, backup model.Cluster) (str
 	case err != nil || ms == nil:
 		return "", err
 	case ms.Cluster.UUID != backup.UUID:
-		return "", model.Errorf(model.ErrExists, "this node is a member of cluster %s, and the backup is of another cluster; "+
-			"run `sauh cluster leave` first, or `sauh cluster destroy %[1]s` if this is its only node", ms.Cluster.Name)
+		return "", model.Errorf(model.ErrExists, "this node is a member of cluster %s, and the backup is of another "+
+			"cluster; run `sauh cluster leave` first, or `sauh cluster destroy %[1]s` if this is its only node",
+			ms.Cluster.Name)
 	case m == nil && !s.Startup.waiting():
 		return "", absent
 	case m != nil && m.Quorate():

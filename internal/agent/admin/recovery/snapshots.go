@@ -66,7 +66,8 @@ func dumpOf(snap storecache.Snapshot, node, release string, now time.Time) dump.
 	cluster, _ := storecache.Get[model.Cluster](snap, model.ClusterKey) // a restore refuses a dump without it
 	d := dump.Dump{
 		Cluster: cluster.Value.Name, UUID: cluster.Value.UUID, Node: node, Release: release, Time: now.Unix(),
-		Revision: snap.Revision()}
+		Revision: snap.Revision(),
+	}
 	for kv := range snap.All("") {
 		if !strings.HasPrefix(kv.Key, model.AppliedPrefix) {
 			d.KVs = append(d.KVs, kv)
@@ -248,7 +249,9 @@ func (s Snapshots) Newest(uuid string) (dump.Dump, error) {
 			revisions[row.Path] = h.Revision
 		}
 	}
-	slices.SortStableFunc(list, func(a, b api.ConfigSnapshot) int { return cmp.Compare(revisions[b.Path], revisions[a.Path]) })
+	slices.SortStableFunc(list, func(a, b api.ConfigSnapshot) int {
+		return cmp.Compare(revisions[b.Path], revisions[a.Path])
+	})
 	for _, row := range list[:len(revisions)] {
 		if d, err := dump.Load(row.Path); err == nil {
 			return d, nil

@@ -133,7 +133,9 @@ func (w *Watcher) markers() (sharedMarkers, error) {
 func (w *Watcher) toPoll(b sharedMarkers, all bool) []string {
 	own, _ := generationIn(w.Cache.Snapshot()) // step reports it
 	w.mu.Lock()
-	names := slices.DeleteFunc(b.names(), func(name string) bool { return !all && (own.Number == 0 || w.settled[name]) })
+	names := slices.DeleteFunc(b.names(), func(name string) bool {
+		return !all && (own.Number == 0 || w.settled[name])
+	})
 	w.mu.Unlock()
 	for id := range w.Processes.List() {
 		names = append(names, b.writtenBy(w.disksOf(id))...)
@@ -165,7 +167,8 @@ func (w *Watcher) pollStorage(ctx context.Context, b sharedMarkers, name string)
 	}
 	defer w.polling.Delete(name)
 	if _, err := w.step(ctx, b, name); err != nil && ctx.Err() == nil {
-		w.Log.Debug("cannot check the generation markers", "storage", name, "err", err) // the storage's probe reports it
+		// the storage's probe reports it
+		w.Log.Debug("cannot check the generation markers", "storage", name, "err", err)
 	}
 }
 
@@ -213,8 +216,8 @@ func (w *Watcher) Rivals() (names []string) {
 	return names
 }
 
-// YieldTo reports whether one of the endpoints, which an administrator vouches for, belongs to a later generation of this
-// cluster. The node is superseded then.
+// YieldTo reports whether one of the endpoints, which an administrator vouches for, belongs to a later generation of
+// this cluster. The node is superseded then.
 func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
 	querier, err := w.querier()
 	own, ownErr := generationIn(w.Cache.Snapshot())
@@ -230,8 +233,8 @@ func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
 	return w.Successor() != nil
 }
 
-// step reads a storage's markers, and does what they call for. It returns how long to wait before the next step, or 0 if
-// guests may start on the storage.
+// step reads a storage's markers, and does what they call for. It returns how long to wait before the next step, or 0
+// if guests may start on the storage.
 func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (delay time.Duration, err error) {
 	own, err := generationIn(w.Cache.Snapshot())
 	if err != nil {
@@ -299,7 +302,8 @@ func (w *Watcher) refusal() error {
 		return nil
 	}
 	return guest.NotReady(model.Errorf(model.ErrUnavailable,
-		"cluster %s was recovered on node %s without node %s; run `sauh cluster key` there, and `sauh cluster join` on %[3]s",
+		"cluster %s was recovered on node %s without node %s; run `sauh cluster key` there, and `sauh cluster join` "+
+			"on %[3]s",
 		w.Cluster.Name, by.Node, w.Node))
 }
 
@@ -308,7 +312,9 @@ const fenceTimeout = 2 * time.Second
 
 // Admit returns when a guest may write to its shared storages. fenced are the nodes that the guest may come from; the
 // caller has written their fence markers to the storages with files.
-func (w *Watcher) Admit(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf) error {
+func (w *Watcher) Admit(
+	ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf,
+) error {
 	b := sharedMarkers{w.Cluster.UUID, set}
 	names := b.writtenBy(conf.Disks())
 	_, failed := fromEach(names, func(name string) (struct{}, error) {

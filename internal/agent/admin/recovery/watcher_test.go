@@ -68,7 +68,8 @@ func TestANewGenerationWaitsForItsClaimAndTheOldOneStartsNothing(t *testing.T) {
 	testutil.Must(t, admit(t.Context(), t, recovered, recovered.Member.Generation, t.Logf))
 
 	testutil.Must(t, os.RemoveAll(dir))
-	if err := admit(t.Context(), t, recovered, recovered.Member.Generation, t.Logf); !errors.Is(err, model.ErrUnavailable) {
+	if err := admit(t.Context(), t, recovered, recovered.Member.Generation,
+		t.Logf); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("a start on a storage whose markers cannot be read: %v", err)
 	}
 }
@@ -82,10 +83,14 @@ func TestFrozenGuestsResumeOnlyIfNoLostNodeCanHaveRunThem(t *testing.T) {
 	}{
 		"no takeover": {func(*agenttest.Node, string) error { return nil }, 7, false},
 		"fenced": {func(n *agenttest.Node, dir string) error {
-			return sys.WriteFile(filepath.Join(dir, ".sauh/fence", n.Member.Protector.MarkerName("n1")), lease.FormatFenceMarker(8))
+			return sys.WriteFile(filepath.Join(dir, ".sauh/fence", n.Member.Protector.MarkerName("n1")),
+				lease.FormatFenceMarker(8))
 		}, g.FirstEpoch(), false},
 		"storage missing": {func(_ *agenttest.Node, dir string) error { return os.RemoveAll(dir) }, 7, true},
-		"migrating":       {func(n *agenttest.Node, _ string) error { n.Put(model.IntentPrefix+"100", "{}"); return nil }, 7, true},
+		"migrating": {func(n *agenttest.Node, _ string) error {
+			n.Put(model.IntentPrefix+"100", "{}")
+			return nil
+		}, 7, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -45,9 +45,12 @@ func (s *Service) Orphans(context.Context) ([]api.OrphanedGuest, error) {
 }
 
 func describe(snap storecache.Snapshot, g state.Guest) api.OrphanedGuest {
-	row := api.OrphanedGuest{VMID: g.ID, Node: g.Node, LocalDisks: []string{}, SharedDisks: []string{}, Replicas: []string{}}
+	row := api.OrphanedGuest{
+		VMID: g.ID, Node: g.Node, LocalDisks: []string{}, SharedDisks: []string{}, Replicas: []string{},
+	}
 	row.Name, _ = g.Config.Get("name")
-	all, _ := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages) // a restore reports an unreadable file
+	// a restore reports an unreadable file
+	all, _ := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	for _, d := range dataDisks(g.Config) {
 		if isShared(d, all.Value) {
 			row.SharedDisks = append(row.SharedDisks, d.Volume)
@@ -89,7 +92,10 @@ func references(snap storecache.Snapshot, node string) []api.NodeReference {
 	add := func(what, command string) { out = append(out, api.NodeReference{What: what, Command: command}) }
 	text := func(key string) []byte { kv, _ := snap.Get(key); return kv.Value }
 	without := func(nodes []string) string {
-		return strings.Join(slices.DeleteFunc(nodes, func(n string) bool { name, _, _ := strings.Cut(n, ":"); return name == node }), ",")
+		return strings.Join(slices.DeleteFunc(nodes, func(n string) bool {
+			name, _, _ := strings.Cut(n, ":")
+			return name == node
+		}), ",")
 	}
 	if text(cephadmin.ConfKey) != nil {
 		add("Ceph daemons, if the node ran any", "sauh ceph forget "+node)

@@ -124,8 +124,9 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 			return err
 		}
 		if now, _ := s.Cache.Snapshot().Get(model.LivePrefix + node); now.ModRevision != live.Revision {
-			return model.Errorf(model.ErrConflict, "node %s is responding again and was not removed; see `sauh vm orphan "+
-				"list`, and return its guests with `sauh vm orphan restore --from %[1]s --to %[1]s`", node)
+			return model.Errorf(model.ErrConflict, "node %s is responding again and was not removed; "+
+				"see `sauh vm orphan list`, and return its guests with "+
+				"`sauh vm orphan restore --from %[1]s --to %[1]s`", node)
 		}
 	}
 	return state.WriteError(what, store.ErrConflict)
@@ -133,7 +134,9 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 
 // fence waits until the node's lease has expired and HA has had time to recover what it can, and returns the node's
 // liveness record, marked as fenced. If the node renews that record, it first kills its guarded guests.
-func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live storecache.Record[model.Live], err error) {
+func (s *Service) fence(
+	ctx context.Context, node string, logf guest.Logf,
+) (live storecache.Record[model.Live], err error) {
 	key := model.LivePrefix + node
 	if _, registered := s.Cache.Snapshot().Get(key); !registered {
 		return live, nil
@@ -147,15 +150,16 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 		}
 		v, unresponsiveFor := s.Liveness.Verdict(node)
 		if ctx.Err() != nil {
-			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later", node, v.Reason)
+			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later",
+				node, v.Reason)
 		}
 		recovering := unresponsiveFor < 2*s.TakeAfter && ownsGuarded(s.Cache.Snapshot(), node)
 		// The last heartbeat of a node that was powered off can be later than its last renewal.
 		lastSeen := s.lastSeen(node)
 		seenRecently := lastSeen != 0 && sys.BootTime()-lastSeen < s.TakeAfter
 		if seenRecently && lastSeen > began && !v.Live.Left {
-			return live, model.Errorf(model.ErrBusy, "node %s is still running: it is sending heartbeats; power it off, or "+
-				"repair its connection to the cluster", node)
+			return live, model.Errorf(model.ErrBusy, "node %s is still running: it is sending heartbeats; "+
+				"power it off, or repair its connection to the cluster", node)
 		}
 		if !v.May || !v.Live.Left && (unresponsiveFor < s.TakeAfter || recovering || seenRecently) {
 			if !waiting {
@@ -170,7 +174,8 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 		}
 		live.Value = lease.Fence(v.Live, s.Node)
 		live.Revision, err = s.Store.Txn(ctx, store.Txn{
-			If: []store.Cond{{Key: key, Revision: v.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live.Value))},
+			If:   []store.Cond{{Key: key, Revision: v.Revision}},
+			Then: []store.Op{store.Put(key, state.MustJSON(live.Value))},
 		})
 		if !errors.Is(err, store.ErrConflict) { // otherwise the node has renewed, or the manager has fenced it
 			return live, state.WriteError("mark node "+node+" as fenced", err)
@@ -187,17 +192,22 @@ func (s *Service) lastSeen(node string) (at time.Duration) {
 }
 
 func guardedBy(snap storecache.Snapshot, id model.VMID, node string) bool {
-	protected, _ := storecache.Get[model.Protected](snap, model.ProtectedPrefix+id.String()) // unreadable proves nothing
+	// unreadable proves nothing
+	protected, _ := storecache.Get[model.Protected](snap, model.ProtectedPrefix+id.String())
 	return protected.Value.Node == node
 }
 
 func ownsGuarded(snap storecache.Snapshot, node string) bool {
-	return slices.ContainsFunc(state.GuestsBelow(snap, node+"/"), func(g state.Guest) bool { return guardedBy(snap, g.ID, node) })
+	return slices.ContainsFunc(state.GuestsBelow(snap, node+"/"), func(g state.Guest) bool {
+		return guardedBy(snap, g.ID, node)
+	})
 }
 
 // batch returns the transaction that orphans as many of the node's guests as fit, provided that the node stays fenced.
 // off means that none of its guests is running.
-func batch(snap storecache.Snapshot, node string, live storecache.Record[model.Live], off bool) (txn store.Txn, ids []model.VMID) {
+func batch(
+	snap storecache.Snapshot, node string, live storecache.Record[model.Live], off bool,
+) (txn store.Txn, ids []model.VMID) {
 	txn.If = []store.Cond{{Key: model.LivePrefix + node, Revision: live.Revision}}
 	size, now := 0, time.Now().Unix()
 	for kv := range snap.All(model.ConfigPrefix + "nodes/" + node + "/") {
@@ -236,7 +246,9 @@ func addChanges(txn *store.Txn, snap storecache.Snapshot, changes []model.KeyCha
 }
 
 // commit applies the changes that plan derives from the current state of the store, again after a conflict.
-func (s *Service) commit(ctx context.Context, what string, plan func(storecache.Snapshot) ([]model.KeyChange, error)) error {
+func (s *Service) commit(
+	ctx context.Context, what string, plan func(storecache.Snapshot) ([]model.KeyChange, error),
+) error {
 	for range state.EditTries {
 		if err := state.AwaitCached(ctx, s.Store, s.Cache, model.ClusterKey); err != nil {
 			return err
@@ -268,14 +280,16 @@ func (s *Service) Tidy(ctx context.Context, node string) error {
 	for _, key := range model.NodeStateKeys(node) {
 		stale = append(stale, model.KeyChange{Key: key})
 	}
-	syncs, _ := storecache.List[model.ReplicationState](s.Cache.Snapshot(), model.ReplicationPrefix) // unreadable: no replica
+	// unreadable: no replica
+	syncs, _ := storecache.List[model.ReplicationState](s.Cache.Snapshot(), model.ReplicationPrefix)
 	for job, sync := range syncs {
 		if sync.Value.Target == node {
 			stale = append(stale, model.KeyChange{Key: model.ReplicationPrefix + job})
 		}
 	}
 	for changes := range slices.Chunk(stale, batchKeys) {
-		err := s.commit(ctx, "delete the state of node "+node, func(storecache.Snapshot) ([]model.KeyChange, error) { return changes, nil })
+		err := s.commit(ctx, "delete the state of node "+node,
+			func(storecache.Snapshot) ([]model.KeyChange, error) { return changes, nil })
 		if err != nil {
 			return err
 		}

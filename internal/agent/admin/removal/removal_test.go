@@ -57,7 +57,8 @@ func (n lost) addShared(id model.VMID) (dir, volume string) {
 	dir = n.Storage(name, "\tshared 1\n")
 	volume = fmt.Sprintf("%s:%s/vm-%[2]s-disk-0.raw", name, id)
 	testutil.Must(n.T, os.MkdirAll(filepath.Join(dir, "images", id.String()), 0o700))
-	testutil.Must(n.T, os.WriteFile(filepath.Join(dir, "images", id.String(), "vm-"+id.String()+"-disk-0.raw"), make([]byte, 512), 0o600))
+	testutil.Must(n.T, os.WriteFile(filepath.Join(dir, "images", id.String(), "vm-"+id.String()+"-disk-0.raw"),
+		make([]byte, 512), 0o600))
 	n.Put(model.GuestConfigKey("n2", id), "memory: 64\nvirtio0: "+volume+"\n")
 	return dir, volume
 }
@@ -67,8 +68,8 @@ func TestARemovalRefusesANodeThatSendsHeartbeatsAndWaitsOutItsLastOne(t *testing
 	removal := n.Member.Removal
 	removal.TakeAfter = time.Minute // as long as the node has not renewed
 	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Heartbeat, At: sys.BootTime()}} }
-	testutil.WantError(t, n.remove(), model.ErrBusy, "node n2 is still running: it is sending heartbeats; power it off, or "+
-		"repair its connection to the cluster")
+	testutil.WantError(t, n.remove(), model.ErrBusy,
+		"node n2 is still running: it is sending heartbeats; power it off, or repair its connection to the cluster")
 
 	last := sys.BootTime()
 	removal.TakeAfter = 300 * time.Millisecond
@@ -161,7 +162,8 @@ func TestARestoreDropsNoDiskOfASharedStorageThatIsOnlyUnreachable(t *testing.T) 
 	testutil.Must(t, os.RemoveAll(dir))
 	refused(t, n.restore(101, force), "`sauh storage set nas101 --disable`")
 
-	n.Put(state.StorageCfgKey, strings.Replace(n.Get(state.StorageCfgKey), "\tshared 1\n", "\tshared 1\n\tdisable 1\n", 1))
+	n.Put(state.StorageCfgKey,
+		strings.Replace(n.Get(state.StorageCfgKey), "\tshared 1\n", "\tshared 1\n\tdisable 1\n", 1))
 	testutil.Must(t, n.restore(101, force))
 	if got := n.Get(model.GuestConfigKey("n1", 101)); got != "memory: 64\n" {
 		t.Errorf("the configuration is %q", got)
@@ -170,8 +172,10 @@ func TestARestoreDropsNoDiskOfASharedStorageThatIsOnlyUnreachable(t *testing.T) 
 
 func TestARestoreSuggestsMountingALocalStorageAndCleansTheBootOrder(t *testing.T) {
 	n := newLost(t)
-	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\ndir: unmounted\n\tpath "+filepath.Join(t.TempDir(), "none")+"\n\tcontent images\n")
-	n.Put(model.GuestConfigKey("n2", 101), "boot: order=virtio0\nmemory: 64\nvirtio0: unmounted:101/vm-101-disk-0.raw\n")
+	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\ndir: unmounted\n\tpath "+filepath.Join(t.TempDir(),
+		"none")+"\n\tcontent images\n")
+	n.Put(model.GuestConfigKey("n2", 101),
+		"boot: order=virtio0\nmemory: 64\nvirtio0: unmounted:101/vm-101-disk-0.raw\n")
 	testutil.Must(t, n.remove())
 	refused(t, n.restore(101, api.RestoreOrphanRequest{}), "mount or repair the storage")
 	testutil.Must(t, n.restore(101, api.RestoreOrphanRequest{AcceptLoss: true}))
@@ -184,7 +188,8 @@ func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
 	n, now := newLost(t), time.Now()
 	accepted := func(signer access.Keys) bool {
 		keys := testutil.Value(n.Member.Backend.Access.AccessDB())(t).Keys
-		_, err := keys.Verify(signer.Ticket(access.Session{User: access.Root}, "", now), func(string) string { return "" }, now)
+		_, err := keys.Verify(signer.Ticket(access.Session{User: access.Root}, "", now),
+			func(string) string { return "" }, now)
 		return err == nil
 	}
 	known := testutil.Value(rest.SigningKeys(t.Context(), n.Member.Backend.Access))(t)
@@ -199,15 +204,19 @@ func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
 
 func TestARestoreNamesMissingDisksAndUsesReplicas(t *testing.T) {
 	n := newLost(t)
-	n.Put(model.GuestConfigKey("n2", 300), "ide2: own:iso/x.iso,media=cdrom\nlock: migrate\nscsi1: own:300/vm-300-disk-1.raw,replicate=0\n"+
-		"virtio0: "+agenttest.DiskOf300+"\n")
+	n.Put(model.GuestConfigKey("n2", 300),
+		"ide2: own:iso/x.iso,media=cdrom\nlock: migrate\nscsi1: own:300/vm-300-disk-1.raw,replicate=0\n"+
+			"virtio0: "+agenttest.DiskOf300+"\n")
 	testutil.Must(t, n.remove())
 	err := n.restore(300, api.RestoreOrphanRequest{})
-	for _, want := range []string{"scsi1 (own:300/vm-300-disk-1.raw) is missing", "replicas from", "--accept-loss", "--node-is-off"} {
+	for _, want := range []string{
+		"scsi1 (own:300/vm-300-disk-1.raw) is missing", "replicas from", "--accept-loss", "--node-is-off",
+	} {
 		refused(t, err, want)
 	}
 	testutil.Must(t, n.restore(300, api.RestoreOrphanRequest{AcceptLoss: true, NodeIsOff: true}))
-	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "ide2: none,media=cdrom\nvirtio0: "+agenttest.DiskOf300+"\n" {
+	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "ide2: none,media=cdrom\nvirtio0: "+agenttest.DiskOf300+
+		"\n" {
 		t.Errorf("the configuration is %q", got)
 	}
 	testutil.Must(t, n.Member.Failovers.Adopt(t.Context(), 300, t.Logf))

@@ -90,8 +90,8 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 // checkRestore demands the confirmations that the restore needs, all in one error.
 func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphanRequest) error {
 	if down := found.unreachable; down != nil {
-		return model.Errorf(model.ErrUnavailable, "cannot restore guest %s on %s: %v; repair the storage and retry, or if it "+
-			"is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, down, down.storage)
+		return model.Errorf(model.ErrUnavailable, "cannot restore guest %s on %s: %v; repair the storage and retry, "+
+			"or if it is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, down, down.storage)
 	}
 	var problems []string
 	if losses := found.losses(); len(losses) > 0 && !r.AcceptLoss {
@@ -103,21 +103,26 @@ func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphan
 	}
 	conflicts := o.Err != nil || !o.Config.Template() && (found.writesShared || found.replicas != nil)
 	if conflicts && !o.Record.Stopped && !r.NodeIsOff {
-		problems = append(problems, fmt.Sprintf("it may still be running on the removed node %s, and two instances would "+
-			"corrupt its data; make sure that the machine is powered off or reinstalled, then use --node-is-off", o.Node))
+		problems = append(problems,
+			fmt.Sprintf("it may still be running on the removed node %s, and two instances would corrupt its data; "+
+				"make sure that the machine is powered off or reinstalled, then use --node-is-off", o.Node))
 	}
 	if len(problems) == 0 {
 		return nil
 	}
-	return model.Errorf(model.ErrBusy, "cannot restore guest %s on %s: %s", o.ID, s.Node, strings.Join(problems, "; also, "))
+	return model.Errorf(model.ErrBusy, "cannot restore guest %s on %s: %s",
+		o.ID, s.Node, strings.Join(problems, "; also, "))
 }
 
-func (s *Service) restoreChanges(snap storecache.Snapshot, o state.Orphan, file []byte, replicas *ha.Replica) ([]model.KeyChange, error) {
+func (s *Service) restoreChanges(
+	snap storecache.Snapshot, o state.Orphan, file []byte, replicas *ha.Replica,
+) ([]model.KeyChange, error) {
 	if now, err := findOrphan(snap, o.ID); err != nil || now.Revision != o.Revision {
 		return nil, model.Errorf(model.ErrConflict, "guest %s was restored or discarded meanwhile; see `%s list`",
 			o.ID, o.Record.Kind.Command())
 	}
-	if self, err := storecache.Get[model.Node](snap, model.NodePrefix+s.Node); err != nil || self.Revision == 0 || self.Value.Leaving {
+	if self, err := storecache.Get[model.Node](snap, model.NodePrefix+s.Node); err != nil || self.Revision == 0 ||
+		self.Value.Leaving {
 		return nil, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster; choose another node", s.Node)
 	}
 	changes := []model.KeyChange{
@@ -160,7 +165,8 @@ func (f survey) losses() (out []string) {
 	}
 	if r := f.replicas; r != nil && (!r.Failover.Synchronous || r.Failover.Lost > 0) {
 		out = append(out, fmt.Sprintf("%s are replicas from %s UTC, without later writes",
-			strings.Join(f.replicas.Failover.Volumes, ", "), time.Unix(f.replicas.Failover.Sync, 0).UTC().Format(time.DateTime)))
+			strings.Join(f.replicas.Failover.Volumes, ", "),
+			time.Unix(f.replicas.Failover.Sync, 0).UTC().Format(time.DateTime)))
 	}
 	return out
 }
@@ -191,7 +197,8 @@ func (s *Service) survey(ctx context.Context, o state.Orphan, set storages.Set) 
 		}
 	}
 	for _, d := range o.Config.Drives() {
-		if d.CDROM && !d.CloudInit() && d.Volume != "none" && d.Volume != "cdrom" && volumes.find(ctx, d.Volume) != nil {
+		if d.CDROM && !d.CloudInit() && d.Volume != "none" && d.Volume != "cdrom" &&
+			volumes.find(ctx, d.Volume) != nil {
 			found.ejected = append(found.ejected, d)
 		}
 	}
@@ -226,7 +233,8 @@ type volumeFinder struct {
 func (f volumeFinder) find(ctx context.Context, volume string) error {
 	name, ok := state.VolumeStorage(volume)
 	if !ok {
-		_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(volume) }, func(cause error) error { return cause })
+		_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(volume) },
+			func(cause error) error { return cause })
 		return err
 	}
 	driver, err := f.set.Driver(name)
@@ -240,7 +248,9 @@ func (f volumeFinder) find(ctx context.Context, volume string) error {
 		}
 		f.listed[name] = all
 	}
-	if !slices.ContainsFunc(f.listed[name], func(v storage.Volume) bool { return storage.BaseName(v.ID) == storage.BaseName(volume) }) {
+	if !slices.ContainsFunc(f.listed[name], func(v storage.Volume) bool {
+		return storage.BaseName(v.ID) == storage.BaseName(volume)
+	}) {
 		return fmt.Errorf("storage %s does not have it on this node", name)
 	}
 	if r, ok := driver.(storage.Replicator); ok {
@@ -314,10 +324,13 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 		if err != nil {
 			conf = pveconf.NewGuest(o.Record.Kind)
 		}
-		changes := []model.KeyChange{{Key: model.OrphanKey(id)}, {Key: model.VMIDPrefix + id.String()}, {Key: state.GuestFirewallKey(id)}}
+		changes := []model.KeyChange{
+			{Key: model.OrphanKey(id)}, {Key: model.VMIDPrefix + id.String()}, {Key: state.GuestFirewallKey(id)},
+		}
 		changes = append(changes, state.Retirement(snap, id, conf)...)
 		for kv := range snap.All(model.FailoverPrefix + id.String() + "/") {
-			if rec, _ := storecache.Get[model.Failover](snap, kv.Key); rec.Value.Snapshot == "" { // replicas yet to be promoted
+			// replicas yet to be promoted
+			if rec, _ := storecache.Get[model.Failover](snap, kv.Key); rec.Value.Snapshot == "" {
 				changes = append(changes, model.KeyChange{Key: kv.Key})
 			}
 		}

@@ -33,11 +33,12 @@ func (m *move) prepare(ctx context.Context, r api.ReplicationSetup) error {
 		return err
 	}
 	if drv.Features().Shared {
-		return model.Invalidf("move-to", "storage %s is shared and needs no replication; choose a local storage", r.MoveTo)
+		return model.Invalidf("move-to", "storage %s is shared and needs no replication; choose a local storage",
+			r.MoveTo)
 	}
 	if r.Values["max-loss"] == "0" && m.HA.IsManaged(m.id) {
-		return model.Invalidf("max-loss", "guest %s is an HA resource, and HA would never use the replicas of this job; "+
-			"omit max-loss, or use a value above 0", m.id)
+		return model.Invalidf("max-loss", "guest %s is an HA resource, and HA would never use the replicas of this "+
+			"job; omit max-loss, or use a value above 0", m.id)
 	}
 	m.to, m.after = r.MoveTo, m.after.Clone()
 	for i, d := range m.after.Disks() {
@@ -73,7 +74,8 @@ func (m *move) run(ctx context.Context, logf guest.Logf) error {
 		from, _ := state.VolumeStorage(d.Volume)
 		limit, err := m.Storages.Bandwidth(pveconf.TransferMove, pveconf.BandwidthRequest{}, from, m.to)
 		if err == nil {
-			err = m.Disks.Move(storage.WithBandwidth(ctx, limit), m.id, disks.MoveRequest{Disk: d.Key, Storage: m.to}, logf)
+			err = m.Disks.Move(storage.WithBandwidth(ctx, limit), m.id, disks.MoveRequest{Disk: d.Key, Storage: m.to},
+				logf)
 		}
 		if err != nil {
 			return fmt.Errorf("move %s to storage %s: %w", d.Key, m.to, err)

@@ -115,7 +115,9 @@ func (s *Service) setUpHere(ctx context.Context, r api.ReplicationSetup) (_ api.
 	if err != nil || r.MoveTo == "" && r.HA == nil {
 		return out, err
 	}
-	out.UPID, err = s.Tasks.List.Start(ctx, "replicasetup", r.VMID.String(), func(ctx context.Context, t *task.Task) error {
+	out.UPID, err = s.Tasks.List.Start(ctx, "replicasetup", r.VMID.String(), func(
+		ctx context.Context, t *task.Task,
+	) error {
 		t.Logf("job %s replicates guest %s to node %s", job.ID, r.VMID, job.Target)
 		if err := m.run(ctx, t.Logf); err != nil {
 			return s.afterFailedMove(ctx, job, r.Job == "", err)

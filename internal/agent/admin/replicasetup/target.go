@@ -78,7 +78,9 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 		if job.Guest == n.VMID {
 			unfit[job.Target] = "it is the target of job " + job.ID
 		}
-		i := slices.IndexFunc(cluster.Guests, func(g place.Guest) bool { return g.VMID == job.Guest && g.Node == s.Node })
+		i := slices.IndexFunc(cluster.Guests, func(g place.Guest) bool {
+			return g.VMID == job.Guest && g.Node == s.Node
+		})
 		if i >= 0 && job.Guest != n.VMID { // as after a failure of this node
 			cluster.Guests[i].Node, cluster.Guests[i].Starting = job.Target, true
 		}

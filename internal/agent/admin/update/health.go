@@ -107,7 +107,8 @@ func (n *Node) nodesObstacle() string {
 		}
 	}
 	if votes < leastVotes {
-		return "the cluster would lose quorum without one node; add a third node or a witness, or update each node by hand"
+		return "the cluster would lose quorum without one node; add a third node or a witness, " +
+			"or update each node by hand"
 	}
 	return ""
 }
@@ -147,7 +148,8 @@ func (n *Node) cephObstacle(ctx context.Context) string {
 			return "Ceph's state is unknown: " + err.Error()
 		}
 		if why != "" {
-			return fmt.Sprintf("Ceph cannot spare %s.%s on %s: %s", d.Kind, d.ID, n.d.Node, strings.Join(strings.Fields(why), " "))
+			return fmt.Sprintf("Ceph cannot spare %s.%s on %s: %s",
+				d.Kind, d.ID, n.d.Node, strings.Join(strings.Fields(why), " "))
 		}
 	}
 	return ""

@@ -62,7 +62,8 @@ type Node struct {
 }
 
 // Paths of the requests between nodes.
-const inspectPath, migratePath, taskPath, replicaPath = "update/inspect", "update/migrate", "update/task", "update/replica"
+const inspectPath, migratePath, taskPath, replicaPath = "update/inspect", "update/migrate", "update/task",
+	"update/replica"
 
 // NewNode returns a [Node], and serves the requests of the other nodes.
 func NewNode(d NodeDeps) *Node {
@@ -120,7 +121,9 @@ func (n *Node) planGuest(ctx context.Context, id model.VMID) rollout.GuestPlan {
 			reasons = append(reasons, issue.Message)
 		}
 	}
-	if len(reasons) == 0 && !slices.ContainsFunc(check.Targets, func(t api.MigrationTarget) bool { return len(t.Reasons) == 0 }) {
+	if len(reasons) == 0 && !slices.ContainsFunc(check.Targets, func(t api.MigrationTarget) bool {
+		return len(t.Reasons) == 0
+	}) {
 		for _, t := range check.Targets {
 			reasons = append(reasons, t.Node+": "+t.Reasons[0].Message)
 		}
@@ -148,7 +151,8 @@ func (n *Node) Apt(ctx context.Context, job string, install bool, logf Logf) err
 
 // Running implements [Machine]. A witness counts as being in maintenance mode, because it never gets guests.
 func (n *Node) Running() ([]model.VMID, bool) {
-	request, _ := storecache.Get[ha.NodeRequest](n.d.Cache.Snapshot(), model.HARequestPrefix+n.d.Node) // damaged counts as none
+	// damaged counts as none
+	request, _ := storecache.Get[ha.NodeRequest](n.d.Cache.Snapshot(), model.HARequestPrefix+n.d.Node)
 	return slices.Sorted(maps.Keys(n.d.Processes.List())), request.Value.Maintenance || n.roster().IsWitness(n.d.Node)
 }
 
@@ -265,7 +269,9 @@ func (n *Node) start(ctx context.Context, id model.VMID, logf Logf) error {
 // sendBack starts the migration of a guest to the requesting node.
 func (n *Node) sendBack(ctx context.Context, to string, id model.VMID) (upid string, err error) {
 	running, container := n.d.Processes.Get(id) != nil, n.guests().Kind(id) == model.CT
-	return n.d.Migrate(ctx, id, api.MigrateRequest{Target: to, Online: running && !container, Restart: running && container})
+	return n.d.Migrate(ctx, id, api.MigrateRequest{
+		Target: to, Online: running && !container, Restart: running && container,
+	})
 }
 
 func (n *Node) fetch(ctx context.Context, id model.VMID, logf Logf) error {

@@ -134,7 +134,8 @@ func (s *Service) PlanUpdate(ctx context.Context, o rollout.UpdateOptions) rollo
 			if err != nil {
 				p.Obstacle = fmt.Sprintf("node %s cannot plan its update: %v", name, err)
 			}
-			p.Node, p.Packages, p.Guests = name, append([]string{}, p.Packages...), append([]rollout.GuestPlan{}, p.Guests...)
+			p.Node, p.Packages, p.Guests = name, append([]string{}, p.Packages...),
+				append([]rollout.GuestPlan{}, p.Guests...)
 			nodes[i] = p
 		})
 	}
@@ -209,8 +210,9 @@ func (s *Service) edit(ctx context.Context, f func(*rollout.Update) error) (u ro
 
 func (s *Service) announce(ctx context.Context, u rollout.Update) {
 	n := notify.Notification{
-		Severity: notify.Info, Title: "Cluster update finished", Message: fmt.Sprintf("All %d nodes are done.", len(u.Nodes)),
-		Fields: map[string]string{notify.FieldType: notify.ClusterUpdate, notify.FieldHostname: s.d.Node},
+		Severity: notify.Info, Title: "Cluster update finished",
+		Message: fmt.Sprintf("All %d nodes are done.", len(u.Nodes)),
+		Fields:  map[string]string{notify.FieldType: notify.ClusterUpdate, notify.FieldHostname: s.d.Node},
 	}
 	if u.State == rollout.Failed {
 		n.Severity, n.Title, n.Fields[notify.FieldHostname] = notify.Error, "Cluster update failed", u.Current().Node

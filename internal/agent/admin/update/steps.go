@@ -44,7 +44,8 @@ func (s *Service) Run(ctx context.Context) {
 			switch limit := s.d.Timing.Offline(n.Step); {
 			case time.Since(absent.since) > limit && n.Node == s.d.Node: // or it could reboot at any later time
 				if err = s.d.Machine.CancelReboot(ctx); err == nil {
-					err = s.giveUp(ctx, u, fmt.Sprintf("the node has not shut down within %v; see its task nodereboot", limit))
+					err = s.giveUp(ctx, u,
+						fmt.Sprintf("the node has not shut down within %v; see its task nodereboot", limit))
 				}
 			case time.Since(absent.since) > limit:
 				err = s.giveUp(ctx, u, fmt.Sprintf("the node has not come back within %v; check its console", limit))
@@ -108,7 +109,9 @@ type worker struct {
 
 // work runs the steps as a task, and returns when that has ended.
 func (s *Service) work(ctx context.Context, u rollout.Update) (result error) {
-	upid, err := s.d.Tasks.Start(api.WithUser(ctx, u.User), "clusterupdate", s.d.Node, func(taskCtx context.Context, t *task.Task) error {
+	upid, err := s.d.Tasks.Start(api.WithUser(ctx, u.User), "clusterupdate", s.d.Node, func(
+		taskCtx context.Context, t *task.Task,
+	) error {
 		taskCtx, cancel := context.WithCancel(taskCtx)
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()
@@ -206,7 +209,9 @@ func (w *worker) download(ctx context.Context) (string, error) {
 		w.logf("this node is up to date")
 		return rollout.Done, nil
 	}
-	return rollout.Drain, w.record(ctx, func(_ *rollout.Update, n *rollout.NodeUpdate) { n.Packages = len(plan.Packages) })
+	return rollout.Drain, w.record(ctx, func(_ *rollout.Update, n *rollout.NodeUpdate) {
+		n.Packages = len(plan.Packages)
+	})
 }
 
 func (w *worker) drain(ctx context.Context) (string, error) {
@@ -232,7 +237,8 @@ func (w *worker) vacate(ctx context.Context) error {
 		}
 		for _, id := range w.d.Machine.Relocated() {
 			if !slices.Contains(w.node.Staying, id) {
-				return fmt.Errorf("VM %s cannot migrate, so HA would restart it; stop it, or resume with --shutdown", id)
+				return fmt.Errorf("VM %s cannot migrate, so HA would restart it; stop it, or resume with --shutdown",
+					id)
 			}
 		}
 		err := w.record(ctx, func(u *rollout.Update, n *rollout.NodeUpdate) {
@@ -250,7 +256,8 @@ func (w *worker) vacate(ctx context.Context) error {
 		w.logf("draining the node, which runs %d guests", len(guests))
 		err = w.d.Machine.Drain(ctx)
 		// That guests remain is the only error that is expected, and only if all of them may stay.
-		if _, maintenance = w.d.Machine.Running(); err != nil && (!errors.Is(err, errGuestsRemain) || !maintenance || unexpected()) {
+		if _, maintenance = w.d.Machine.Running(); err != nil &&
+			(!errors.Is(err, errGuestsRemain) || !maintenance || unexpected()) {
 			return err
 		}
 	}

@@ -63,7 +63,8 @@ func newCluster(t *testing.T) *cluster {
 	t.Cleanup(wg.Wait)
 	for i, name := range []string{"n1", "n2", "n3"} {
 		c.machines[name] = &machine{cluster: c, name: name, guests: []model.VMID{model.VMID(101 + i)}}
-		testutil.Must(t, state.EditRecord(t.Context(), st, "add a node", model.NodePrefix+name, func([]byte) ([]byte, error) {
+		testutil.Must(t, state.EditRecord(t.Context(), st, "add a node", model.NodePrefix+
+			name, func([]byte) ([]byte, error) {
 			return state.MustJSON(model.Node{Name: name, ID: i + 1}), nil
 		}))
 	}
@@ -84,7 +85,8 @@ func (c *cluster) locked(f func()) {
 
 func (m *machine) service(tasks *task.List) *Service {
 	return New(Deps{
-		Node: m.name, BootID: fmt.Sprint("boot", m.boots), Log: slog.New(slog.DiscardHandler), Store: m.store, Cache: m.cache,
+		Node: m.name, BootID: fmt.Sprint("boot", m.boots), Log: slog.New(slog.DiscardHandler), Store: m.store,
+		Cache: m.cache,
 		Tasks: tasks, Machine: m, Noout: m,
 		Online: func(node string) (on bool) { m.locked(func() { on = !m.machines[node].off }); return on },
 		Post: func(_ context.Context, n notify.Notification) error {
@@ -100,7 +102,8 @@ func (m *machine) service(tasks *task.List) *Service {
 
 // start runs the agent of the present boot.
 func (m *machine) start() {
-	tasks := testutil.Value(task.Open(context.Background(), m.t.TempDir(), func() string { return m.name }, slog.New(slog.DiscardHandler)))(m.t)
+	tasks := testutil.Value(task.Open(context.Background(), m.t.TempDir(), func() string { return m.name },
+		slog.New(slog.DiscardHandler)))(m.t)
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	m.locked(func() {
@@ -323,7 +326,8 @@ func TestEachStepSurvivesAnAgentRestartAndStopsAtAPowerLoss(t *testing.T) {
 				m.start()
 				if fault == "power cut" && step != "reboot" { // there, it is as good as the reboot
 					u := c.ends(rollout.Failed)
-					if !strings.Contains(u.Error, "n2, step "+step+": the node has restarted") || strings.Contains(c.history(), "n3") {
+					if !strings.Contains(u.Error, "n2, step "+step+": the node has restarted") ||
+						strings.Contains(c.history(), "n3") {
 						t.Errorf("the error is %q, after %s", u.Error, c.history())
 					}
 					testutil.Must(t, c.admin.ResumeUpdate(t.Context(), false))
@@ -344,14 +348,16 @@ func TestAFailureStopsTheUpdateAndIsReported(t *testing.T) {
 			}
 		})
 		c.start(rollout.UpdateOptions{})
-		if u := c.ends(rollout.Failed); u.Error != "node n2, step "+step+": broken" || strings.Contains(c.history(), "n3") {
+		if u := c.ends(rollout.Failed); u.Error != "node n2, step "+step+": broken" ||
+			strings.Contains(c.history(), "n3") {
 			t.Errorf("the error is %q, after %s", u.Error, c.history())
 		}
 		testutil.Eventually(t, "one notification", func() (ok bool) {
 			c.locked(func() { ok = slices.Equal(c.posted, []string{"Cluster update failed"}) && !c.noout })
 			return ok
 		})
-		testutil.WantErrorWith(t, c.admin.StartUpdate(t.Context(), rollout.UpdateOptions{}), model.ErrConflict, "resume")
+		testutil.WantErrorWith(t, c.admin.StartUpdate(t.Context(), rollout.UpdateOptions{}), model.ErrConflict,
+			"resume")
 		testutil.Must(t, c.admin.CancelUpdate(t.Context()))
 		c.ends(rollout.Canceled)
 	}
@@ -396,7 +402,8 @@ func TestNoNodeRebootsWhileTheClusterIsUnhealthy(t *testing.T) {
 func TestAGuestIsShutDownOnlyWithConsent(t *testing.T) {
 	c := newCluster(t)
 	c.machines["n2"].stuck = true
-	testutil.WantErrorWith(t, c.admin.StartUpdate(t.Context(), rollout.UpdateOptions{}), model.ErrUnavailable, "102 on n2 cannot migrate")
+	testutil.WantErrorWith(t, c.admin.StartUpdate(t.Context(), rollout.UpdateOptions{}), model.ErrUnavailable,
+		"102 on n2 cannot migrate")
 	c.locked(func() { // the plan does not know of this one
 		c.before = func(_ context.Context, action string) error {
 			c.locked(func() { c.machines["n3"].stuck = c.machines["n3"].stuck || action == "n3 download" })
@@ -437,7 +444,8 @@ func TestANodeThatDoesNotShutDownCancelsItsReboot(t *testing.T) {
 	c.start(rollout.UpdateOptions{RebootOnly: true})
 	testutil.Eventually(t, "n2 begins to reboot", func() bool { return strings.HasSuffix(c.history(), "n2 reboot") })
 	c.locked(func() { c.impatient, c.rebooting = true, nil })
-	if u := c.ends(rollout.Failed); !strings.Contains(u.Error, "has not shut down") || !strings.HasSuffix(c.history(), "n2 cancel") {
+	if u := c.ends(rollout.Failed); !strings.Contains(u.Error, "has not shut down") ||
+		!strings.HasSuffix(c.history(), "n2 cancel") {
 		t.Errorf("the error is %q, after %s", u.Error, c.history())
 	}
 }
@@ -445,7 +453,8 @@ func TestANodeThatDoesNotShutDownCancelsItsReboot(t *testing.T) {
 func TestANodeThatSeemsOnlineMustRenewItsLease(t *testing.T) {
 	c := newCluster(t)
 	renew := func(node string, live model.Live) {
-		testutil.Must(t, state.EditRecord(t.Context(), c.store, "renew", model.LivePrefix+node, func([]byte) ([]byte, error) {
+		testutil.Must(t, state.EditRecord(t.Context(), c.store, "renew", model.LivePrefix+
+			node, func([]byte) ([]byte, error) {
 			return state.MustJSON(live), nil
 		}))
 	}
@@ -470,10 +479,16 @@ func TestANodeThatSeemsOnlineMustRenewItsLease(t *testing.T) {
 }
 
 func TestABackupDelaysTheNode(t *testing.T) {
-	tasks := testutil.Value(task.Open(t.Context(), t.TempDir(), func() string { return "n1" }, slog.New(slog.DiscardHandler)))(t)
+	tasks := testutil.Value(task.Open(t.Context(), t.TempDir(), func() string { return "n1" },
+		slog.New(slog.DiscardHandler)))(t)
 	defer tasks.Stop(context.Canceled)
 	n, end := &Node{d: NodeDeps{Node: "n1", Tasks: tasks}}, make(chan struct{})
-	upid := testutil.Value(tasks.Start(t.Context(), "vzdump", "", func(context.Context, *task.Task) error { <-end; return nil }))(t)
+	upid := testutil.Value(tasks.Start(t.Context(), "vzdump", "", func(
+		context.Context, *task.Task,
+	) error {
+		<-end
+		return nil
+	}))(t)
 	during := n.copyObstacle(t.Context())
 	close(end)
 	testutil.Must(t, tasks.Wait(t.Context(), upid))

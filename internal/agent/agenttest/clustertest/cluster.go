@@ -70,8 +70,8 @@ type Cluster struct {
 	stalled  sync.Map // the IDs of guests whose replicas are not updated
 }
 
-// Run calls test with a cluster whose nodes n1, n2 and so on are online. It changes the boot clock of the whole process,
-// so all tests of the package must use it.
+// Run calls test with a cluster whose nodes n1, n2 and so on are online. It changes the boot clock of the whole
+// process, so all tests of the package must use it.
 func Run(t *testing.T, machines []Machine, test func(*Cluster)) {
 	t.Helper()
 	agenttest.RequireQEMUImg(t)
@@ -129,7 +129,8 @@ func (c *Cluster) bootstrap(machines []Machine) {
 	for i, m := range machines {
 		n := &Node{Name: fmt.Sprintf("n%d", i+1), Machine: m, cluster: c}
 		n.record = model.Node{
-			Name: n.Name, ID: i + 1, Votes: 1, Mgmt: fmt.Sprintf("127.0.0.%d", i+1), Cluster: fmt.Sprintf("127.0.1.%d", i+1),
+			Name: n.Name, ID: i + 1, Votes: 1, Mgmt: fmt.Sprintf("127.0.0.%d", i+1),
+			Cluster:   fmt.Sprintf("127.0.1.%d", i+1),
 			MemoryMiB: m.MemoryMiB, CPUs: 16, QEMU: qemuVersion, Accel: qemu.TCG, Level: ha.Level,
 		}
 		c.Nodes = append(c.Nodes, n)
@@ -186,7 +187,8 @@ func (c *Cluster) Get(key string) string {
 func (c *Cluster) Guest(id model.VMID) (*Node, *pveconf.Guest) {
 	for _, n := range c.Nodes {
 		for _, kind := range []model.GuestKind{model.VM, model.CT} {
-			if kv, err := c.Store.Get(context.Background(), kind.ConfigKey(n.Name, id), store.Linearizable); err == nil {
+			if kv, err := c.Store.Get(context.Background(), kind.ConfigKey(n.Name, id),
+				store.Linearizable); err == nil {
 				conf, err := pveconf.ParseKind(kind, kv.Value)
 				if err != nil {
 					c.T.Errorf("%s: %v", kv.Key, err)

@@ -60,7 +60,9 @@ func (r drainRig) writeScript(body string) {
 func (r drainRig) decline(node string) (undo func()) {
 	target := r.Node(node).Member().MigrationTarget
 	was := target.DryRunStart
-	target.DryRunStart = func(context.Context, model.VMID, *pveconf.Guest) error { return errors.New(node + " is broken") }
+	target.DryRunStart = func(context.Context, model.VMID, *pveconf.Guest) error {
+		return errors.New(node + " is broken")
+	}
 	return func() { target.DryRunStart = was }
 }
 

@@ -113,14 +113,18 @@ func (g *guest) create(n *clustertest.Node, memoryMiB int, format storage.Format
 			"memory": memory, "hotplug": "0", "virtio0": g.storage() + ":" + diskGiB + ",format=" + string(format),
 		}}))
 	} else { // the API would need root to mount the volume
-		file := "arch: amd64\nmemory: " + memory + "\nostype: unmanaged\nrootfs: " + g.allocate(n, g.storage(), format) + "\n"
+		file := "arch: amd64\nmemory: " + memory + "\nostype: unmanaged\nrootfs: " + g.allocate(n, g.storage(),
+			format) + "\n"
 		_, err = state.NewGuest{Node: n.Name, ID: g.id, Kind: model.CT, File: []byte(file)}.Commit(g.ctx(), g.c.Store)
 	}
-	testutil.Must(g.c.T, g.record(err, "create on %s with %s MiB and a %s disk on %s", n.Name, memory, format, g.storage()))
+	testutil.Must(g.c.T,
+		g.record(err, "create on %s with %s MiB and a %s disk on %s", n.Name, memory, format, g.storage()))
 }
 
 func (g *guest) allocate(n *clustertest.Node, name string, format storage.Format) string {
-	v, err := n.API().Storages.AllocateVolume(g.ctx(), name, storage.Allocation{VMID: g.id, Format: format, Size: 128 << 10})
+	v, err := n.API().Storages.AllocateVolume(g.ctx(), name, storage.Allocation{
+		VMID: g.id, Format: format, Size: 128 << 10,
+	})
 	testutil.Must(g.c.T, err)
 	return v.ID
 }
@@ -159,7 +163,8 @@ func (g *guest) moveDisk(key, to string, deleteOld bool) error {
 
 func (g *guest) snapshot(name string) error {
 	n := g.node()
-	return g.record(n.Task(n.API().Snapshots.CreateSnapshot(g.ctx(), g.id, api.SnapshotRequest{Name: name})), "snapshot %s", name)
+	return g.record(n.Task(n.API().Snapshots.CreateSnapshot(g.ctx(), g.id, api.SnapshotRequest{Name: name})),
+		"snapshot %s", name)
 }
 
 func (g *guest) start() error {
@@ -193,7 +198,8 @@ func (g *guest) replicate(to string) error {
 		values = map[string]string{"target": to, "schedule": "*/1", "max-loss": fmt.Sprint(maxLoss.Seconds())}
 	}
 	g.replica = to
-	return g.record(g.node().API().Replications.AddReplication(g.ctx(), g.id.String()+"-0", values), "replicate %v", values)
+	return g.record(g.node().API().Replications.AddReplication(g.ctx(), g.id.String()+"-0", values), "replicate %v",
+		values)
 }
 
 func (g *guest) enableHA() error {
@@ -209,7 +215,9 @@ func (g *guest) failover(to *clustertest.Node, r api.FailoverRequest) error {
 // lock leaves the lock of a task that the power loss is about to interrupt.
 func (g *guest) lock(name string) error {
 	n := g.node()
-	err := state.GuestEditor{Node: n.Name, Store: g.c.Store}.Edit(g.ctx(), g.id, "lock", func(conf *pveconf.Guest) error {
+	err := state.GuestEditor{
+		Node: n.Name, Store: g.c.Store,
+	}.Edit(g.ctx(), g.id, "lock", func(conf *pveconf.Guest) error {
 		return conf.Set("lock", name)
 	})
 	return g.record(err, "a task sets the lock %s", name)

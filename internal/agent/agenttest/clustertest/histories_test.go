@@ -83,7 +83,9 @@ var diskEvents = []event{
 		_, err := g.addDisk(4, pool, ",replicate=0")
 		return err
 	})},
-	{"EFI disk", stopped, canHaveEFI, func(g *guest) error { return g.set("bios", "ovmf", "efidisk0", g.storage()+":1") }},
+	{"EFI disk", stopped, canHaveEFI, func(g *guest) error {
+		return g.set("bios", "ovmf", "efidisk0", g.storage()+":1")
+	}},
 	{"TPM", stopped, canHaveTPM, func(g *guest) error { return g.set("tpmstate0", g.storage()+":1,version=v2.0") }},
 	{"snapshot", stopped, nil, func(g *guest) error { return g.snapshot("before") }},
 	{"rollback", stopped, nil, func(g *guest) error {
@@ -123,7 +125,9 @@ var fileEvents = []event{
 		}
 		return cmp.Or(err, g.record(os.Remove(path), "the image is deleted from the share"))
 	}},
-	{"cloud-init", stopped, isVM, func(g *guest) error { return g.set("ide1", pick(g.rand, shared, local)+":cloudinit") }},
+	{"cloud-init", stopped, isVM, func(g *guest) error {
+		return g.set("ide1", pick(g.rand, shared, local)+":cloudinit")
+	}},
 	{"hook script on shared storage", stopped, nil, func(g *guest) error { return g.setHookScript(shared) }},
 	{"hook script on local storage", stopped, nil, func(g *guest) error { return g.setHookScript(local) }},
 	{"hook script added later", running, nil, func(g *guest) error { return g.setHookScript(local) }},
@@ -135,8 +139,11 @@ var otherEvents = []event{
 	{"NIC", stopped, nil, connect("net0", "vmbr0")},
 	{"NIC on a bridge of some nodes", stopped, nil, risking(connect("net1", rareBridge))},
 	{"pending NIC on a bridge of some nodes", running, nil, risking(connect("net2", rareBridge))},
-	{"pending increase of memory", running, nil, func(g *guest) error { return g.set("memory", pick(g.rand, "1280", "4096")) }},
-	// The verdict cannot count on the memory that this frees, so with too little memory it would promise too few guests.
+	{"pending increase of memory", running, nil, func(g *guest) error {
+		return g.set("memory", pick(g.rand, "1280", "4096"))
+	}},
+	// The verdict cannot count on the memory that this frees, so with too little memory it would promise too few
+	// guests.
 	{"pending decrease of memory", running, func(g *guest) bool { return !g.atRisk }, func(g *guest) error {
 		return g.set("memory", "64")
 	}},
@@ -168,7 +175,8 @@ var otherEvents = []event{
 		if g.has("lock") {
 			return nil
 		}
-		return g.lock(pick(g.rand, "backup", "migrate", "snapshot", "snapshot-delete", g.either("suspending", "mounted")))
+		return g.lock(pick(g.rand, "backup", "migrate", "snapshot", "snapshot-delete",
+			g.either("suspending", "mounted")))
 	}},
 }
 

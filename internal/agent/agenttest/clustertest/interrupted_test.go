@@ -22,7 +22,9 @@ func TestHAManagedVMSurvivesAPowerLossAtAnyPointOfItsMigration(t *testing.T) {
 					withVM(t, l, func(t *testing.T, c *clustertest.Cluster, g *guest) {
 						testutil.Must(t, g.enableHA())
 						c.Wait(2 * time.Second)
-						_, err := g.node().API().Guests.Migrate(g.ctx(), g.id, api.MigrateRequest{Target: "n2", Online: true})
+						_, err := g.node().API().Guests.Migrate(g.ctx(), g.id, api.MigrateRequest{
+							Target: "n2", Online: true,
+						})
 						testutil.Must(t, err)
 						c.Wait(after * time.Millisecond)
 						if migrating := c.Get(model.IntentPrefix+"100") != ""; after < 61 && !migrating {

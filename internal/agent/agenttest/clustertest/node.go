@@ -102,7 +102,8 @@ func (n *Node) PowerOn() {
 	c, paths := n.cluster, n.paths()
 	config := nodeconfig.Config{Node: n.Name, Mgmt: n.record.Mgmt, Cluster: n.record.Cluster, Bridge: "vmbr0"}
 	testutil.Must(c.T, errors.Join(
-		os.RemoveAll(paths.Run), os.RemoveAll(paths.CgroupRoot), os.WriteFile(paths.Config, state.MustJSON(config), 0o600),
+		os.RemoveAll(paths.Run), os.RemoveAll(paths.CgroupRoot),
+		os.WriteFile(paths.Config, state.MustJSON(config), 0o600),
 	))
 	log := slog.New(slog.NewTextHandler(&c.log, nil)).With("on", n.Name)
 	a, err := agent.New(c.T.Context(), agent.Options{Paths: paths, Lease: lease.DefaultParams(), Log: log})
@@ -168,7 +169,9 @@ func (l link) RoundTrip(r *http.Request) (*http.Response, error) {
 	defer context.AfterFunc(b.member.Ctx, cancel)()
 	r = r.Clone(ctx)
 	cert := &x509.Certificate{Subject: pkix.Name{CommonName: l.from.Name}}
-	r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{cert}, VerifiedChains: [][]*x509.Certificate{{cert}}}
+	r.TLS = &tls.ConnectionState{
+		PeerCertificates: []*x509.Certificate{cert}, VerifiedChains: [][]*x509.Certificate{{cert}},
+	}
 	response := httptest.NewRecorder()
 	b.member.Peers.Handler().ServeHTTP(response, r)
 	if l.to.current.Load() != b {

@@ -81,7 +81,8 @@ func (w *world) promise(n *clustertest.Node) map[string]api.HAProtection {
 	for _, g := range w.on(n) {
 		_ = g.record(nil, "%s is about to lose power; the promise is %+v", n.Name, promise[g.sid()])
 		if to := whatIf[g.sid()]; to != promise[g.sid()].To {
-			w.fail(g, "would be recovered on %q according to what-if, but on %q according to check", to, promise[g.sid()].To)
+			w.fail(g, "would be recovered on %q according to what-if, but on %q according to check",
+				to, promise[g.sid()].To)
 		}
 	}
 	return promise
@@ -166,7 +167,8 @@ func (w *world) restorePower(n *clustertest.Node) {
 			}
 			_, err := os.Stat(n.Path(left.Volume))
 			if err != nil || !slices.Contains(after[g.sid()].Left, left) {
-				w.fail(g, "left %+v behind; after the node's return, its verdict lists %+v, and the file gives the error %v",
+				w.fail(g,
+					"left %+v behind; after the node's return, its verdict lists %+v, and the file gives the error %v",
 					left, after[g.sid()].Left, err)
 			}
 		}

@@ -85,7 +85,8 @@ func (c *Cluster) sync(ctx context.Context, job pveconf.Replication, source, tar
 		return nil
 	}
 	_, err = c.Store.Txn(ctx, store.Txn{
-		If: []store.Cond{{Key: kv.Key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(kv.Key, state.MustJSON(r))},
+		If:   []store.Cond{{Key: kv.Key, Revision: kv.ModRevision}},
+		Then: []store.Op{store.Put(kv.Key, state.MustJSON(r))},
 	})
 	return err
 }
@@ -113,7 +114,8 @@ func copyScheduled(snapshot string, volumes []string, source, target *Node) erro
 				return err
 			}
 		}
-		if err := errors.Join(copyFile(source.Path(v), dir+name), writeFile(dir+"copy."+snapshot+".1."+name, nil)); err != nil {
+		if err := errors.Join(copyFile(source.Path(v), dir+name),
+			writeFile(dir+"copy."+snapshot+".1."+name, nil)); err != nil {
 			return err
 		}
 	}

@@ -13,8 +13,8 @@ import (
 // anyNode stands for a node's own directory in the stored storage.cfg.
 const anyNode = "/this-node"
 
-// nodeStore is a node's view of the store. Real nodes have different files at the one path that storage.cfg gives a local
-// storage. These nodes share a file system, so each sees another path instead.
+// nodeStore is a node's view of the store. Real nodes have different files at the one path that storage.cfg gives a
+// local storage. These nodes share a file system, so each sees another path instead.
 type nodeStore struct {
 	*agenttest.Store
 	root string

@@ -85,9 +85,12 @@ func (ws worlds) forEach(t *testing.T, test func(*world)) {
 
 func (w *world) populate(managed int) {
 	for i := range guestsPerCluster {
-		g := &guest{c: w.Cluster, id: model.VMID(1000 + i), rand: rand.New(rand.NewPCG(w.rand.Uint64(), 0)), atRisk: w.tight}
+		g := &guest{
+			c: w.Cluster, id: model.VMID(1000 + i), rand: rand.New(rand.NewPCG(w.rand.Uint64(), 0)), atRisk: w.tight,
+		}
 		g.kind = pick(g.rand, model.VM, model.VM, model.CT)
-		g.layout = pick(g.rand, onShared, onShared, onShared, onShared, onLocal, onLocal, synchronous, synchronous, scheduled)
+		g.layout = pick(g.rand, onShared, onShared, onShared, onShared, onLocal, onLocal, synchronous, synchronous,
+			scheduled)
 		if g.layout == scheduled && !g.isVM() { // that needs ZFS
 			g.layout = synchronous
 		}

@@ -68,7 +68,9 @@ func (n *Node) emptyTask(ctx context.Context, typ string, id model.VMID) (string
 
 // change records a request for a guest, and passes it on to do unless PlanOnly is set.
 func change[Q any](
-	ctx context.Context, n *Node, method string, id model.VMID, q Q, do func(context.Context, model.VMID, Q) (string, error),
+	ctx context.Context, n *Node, method string, id model.VMID, q Q, do func(
+		context.Context, model.VMID, Q,
+	) (string, error),
 ) (string, error) {
 	if err := n.record(method, "%d%s", id, describe(reflect.ValueOf(q))); err != nil {
 		return "", err

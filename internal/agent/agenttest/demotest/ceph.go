@@ -26,21 +26,31 @@ func cephResponses() map[string]string {
 	const daemon = `"hostname":"n1","ceph_release":"pacific","ceph_version_short":"16.2.15","mem_total_kb":"8192",` +
 		`"ceph_version":"ceph version 16.2.15 (618f44) pacific (stable)","mem_swap_kb":"0"`
 	return map[string]string{
-		"status": `{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}}}},"quorum_names":["n1","n2"],` +
-			`"osdmap":{"num_osds":3,"num_up_osds":2},"pgmap":{"pgs_by_state":[{"state_name":"active+clean","count":10}],"num_pgs":16},"mgrmap":{"available":true}}`,
-		"status whole":  `{"health":{"status":"HEALTH_OK"},"quorum_names":["n1","n2","n3"],"osdmap":{"num_osds":3,"num_up_osds":3},"mgrmap":{"available":true}}`,
-		"health detail": `{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"severity":"HEALTH_WARN","summary":{"message":"1 osds down","count":1},"detail":[{"message":"osd.2 (root=default,host=n3) is down"}]}}}`,
-		"osd tree": `{"nodes":[{"id":-1,"name":"default","type":"root","children":[-2,-3]},{"id":-2,"name":"n1","type":"host","children":[0]},` +
-			`{"id":0,"name":"osd.0","type":"osd","crush_weight":0.5,"status":"up","reweight":1},{"id":-3,"name":"n3","type":"host","children":[2]},` +
+		"status": `{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}}}},` +
+			`"quorum_names":["n1","n2"],` +
+			`"osdmap":{"num_osds":3,"num_up_osds":2},"pgmap":{"pgs_by_state":[{"state_name":"active+clean",` +
+			`"count":10}],"num_pgs":16},"mgrmap":{"available":true}}`,
+		"status whole": `{"health":{"status":"HEALTH_OK"},"quorum_names":["n1","n2","n3"],"osdmap":{"num_osds":3,` +
+			`"num_up_osds":3},"mgrmap":{"available":true}}`,
+		"health detail": `{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"severity":"HEALTH_WARN",` +
+			`"summary":{"message":"1 osds down","count":1},"detail":[{"message":"osd.2 (root=default,host=n3) is ` +
+			`down"}]}}}`,
+		"osd tree": `{"nodes":[{"id":-1,"name":"default","type":"root","children":[-2,-3]},{"id":-2,"name":"n1",` +
+			`"type":"host","children":[0]},` +
+			`{"id":0,"name":"osd.0","type":"osd","crush_weight":0.5,"status":"up","reweight":1},{"id":-3,"name":"n3",` +
+			`"type":"host","children":[2]},` +
 			`{"id":2,"name":"osd.2","type":"osd","crush_weight":0.5,"status":"down","reweight":0}]}`,
-		"quorum_status": `{"quorum_names":["n1"],"monmap":{"mons":[{"rank":0,"name":"n1","addr":"10.10.2.1:6789/0"},{"rank":1,"name":"n2","addr":"10.10.2.2:6789/0"}]}}`,
-		"mgr dump":      `{"active_name":"n1","standbys":[{"name":"n2"}]}`,
-		"osd pool ls detail": `[{"pool_id":2,"pool_name":"vms","size":3,"min_size":2,"pg_num":32,"pg_placement_num":32,"type":1,"crush_rule":0,` +
+		"quorum_status": `{"quorum_names":["n1"],"monmap":{"mons":[{"rank":0,"name":"n1","addr":"10.10.2.1:6789/0"},` +
+			`{"rank":1,"name":"n2","addr":"10.10.2.2:6789/0"}]}}`,
+		"mgr dump": `{"active_name":"n1","standbys":[{"name":"n2"}]}`,
+		"osd pool ls detail": `[{"pool_id":2,"pool_name":"vms","size":3,"min_size":2,"pg_num":32,` +
+			`"pg_placement_num":32,"type":1,"crush_rule":0,` +
 			`"flags_names":"hashpspool,noscrub","use_gmt_hitset":true,"options":{"pg_num_min":8},` +
 			`"pg_autoscale_mode":"on","application_metadata":{"rbd":{}}}]`,
-		"df":                  `{"pools":[{"name":"vms","id":2,"stats":{"bytes_used":4096,"percent_used":0.25}}]}`,
-		"osd dump":            `{"flags":"pauserd,pausewr,noout,sortbitwise"}`,
-		"osd df":              `{"nodes":[{"id":0,"device_class":"ssd","kb":4096,"kb_used":1024,"utilization":25,"pgs":32}]}`,
+		"df":       `{"pools":[{"name":"vms","id":2,"stats":{"bytes_used":4096,"percent_used":0.25}}]}`,
+		"osd dump": `{"flags":"pauserd,pausewr,noout,sortbitwise"}`,
+		"osd df": `{"nodes":[{"id":0,"device_class":"ssd","kb":4096,"kb_used":1024,"utilization":25,` +
+			`"pgs":32}]}`,
 		"osd crush rule dump": `[{"rule_id":0,"rule_name":"replicated_rule"},{"rule_id":1,"rule_name":"sauh-racks"}]`,
 		"config dump": `[{"section":"mgr","name":"mgr/devicehealth/enable_monitoring","value":"false",` +
 			`"level":"advanced","can_update_at_runtime":true,"mask":""}]`,
@@ -51,7 +61,8 @@ func cephResponses() map[string]string {
 			`"osd_objectstore":"bluestore","bluestore_bdev_dev_node":"/dev/sdb","bluestore_bdev_devices":"sdb",` +
 			`"bluestore_bdev_size":"4194304","bluestore_bdev_type":"ssd","bluestore_bdev_support_discard":"1",` +
 			daemon + `},{"id":2}]`,
-		"fs ls": `[{"name":"files","metadata_pool":"meta","metadata_pool_id":3,"data_pool_ids":[4],"data_pools":["data"]}]`,
+		"fs ls": `[{"name":"files","metadata_pool":"meta","metadata_pool_id":3,"data_pool_ids":[4],` +
+			`"data_pools":["data"]}]`,
 		"fs dump": `{"standbys":[{"name":"b","rank":-1,"state":"up:standby","addr":"10.10.2.2:6801/9"}],` +
 			`"filesystems":[{"mdsmap":{"fs_name":"files","info":{"gid_1":` +
 			`{"name":"a","rank":0,"state":"up:active","addr":"10.10.2.1:6801/8"}}}}]}`,
@@ -60,7 +71,9 @@ func cephResponses() map[string]string {
 
 // CephDistribution implements api.Ceph.
 func (r cephCluster) CephDistribution(context.Context, string) ([]ceph.Share, error) {
-	return []ceph.Share{{OSD: 0, Host: "n1", Copies: 12, First: 8}, {OSD: 2, Host: "n3", Rack: "r1", Copies: 12, First: 4}}, nil
+	return []ceph.Share{
+		{OSD: 0, Host: "n1", Copies: 12, First: 8}, {OSD: 2, Host: "n3", Rack: "r1", Copies: 12, First: 4},
+	}, nil
 }
 
 func (r cephCluster) CephConf(context.Context) (string, error) {

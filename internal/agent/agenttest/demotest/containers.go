@@ -43,7 +43,8 @@ func (r containers) Exec(ctx context.Context, id model.VMID, q api.ExecRequest) 
 	if r.stopped(id) {
 		return r.Containers.Exec(ctx, id, q)
 	}
-	if err := r.n.record("Containers.Exec", "%d %q env %q terminal %t", id, q.Command, q.Env, q.Terminal != nil); err != nil {
+	if err := r.n.record("Containers.Exec", "%d %q env %q terminal %t",
+		id, q.Command, q.Env, q.Terminal != nil); err != nil {
 		return 0, err
 	}
 	name, args, _ := strings.Cut(strings.Join(q.Command, " "), " ")
@@ -135,6 +136,9 @@ func (r containerVolumes) Check(ctx context.Context, id model.VMID, q api.FsckRe
 
 func (containerVolumes) Space(context.Context, model.VMID) ([]api.VolumeSpace, error) {
 	return []api.VolumeSpace{
-		{Key: "rootfs", Volume: "nas:200/vm-200-disk-0.raw", Path: "/", Total: 4 << 30, Used: 300 << 20, Available: 3 << 30},
+		{
+			Key: "rootfs", Volume: "nas:200/vm-200-disk-0.raw", Path: "/", Total: 4 << 30, Used: 300 << 20,
+			Available: 3 << 30,
+		},
 	}, nil
 }

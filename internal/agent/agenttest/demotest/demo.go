@@ -1,5 +1,5 @@
-// Package demotest is a real node with members, storages and guests, for tests of handlers and commands. Only what needs
-// root or depends on the host is replaced: the guests' processes (package guesttest), the machine (host.go,
+// Package demotest is a real node with members, storages and guests, for tests of handlers and commands. Only what
+// needs root or depends on the host is replaced: the guests' processes (package guesttest), the machine (host.go,
 // network.go), its disks, Ceph, and the inside of containers and backups. Only tests import it.
 //
 // Invariant: the node starts no guest process, opens no connection to another machine and leaves the host alone.
@@ -119,7 +119,9 @@ func (n *Node) wire() {
 
 	// To the guest networks, each member is online and has this one's interfaces.
 	m.SDN.Online = func(string) bool { return true }
-	m.SDN.Interfaces = func(ctx context.Context, _ string) ([]api.Interface, error) { return b.HostSettings.Interfaces(ctx) }
+	m.SDN.Interfaces = func(ctx context.Context, _ string) ([]api.Interface, error) {
+		return b.HostSettings.Interfaces(ctx)
+	}
 }
 
 const memoryMiB = 8192
@@ -141,7 +143,8 @@ func (n *Node) StartMember(name string, opts server.Options) *Node {
 	id := agent.Identity{Name: name, Cluster: n.Member.Cluster}
 	m := agent.NewMember(id.At(netip.MustParseAddr(record.Cluster), netip.MustParseAddr(record.Mgmt)), a.Log)
 	other := &Node{Processes: n.Processes, Dir: n.Dir, Node: &agenttest.Node{
-		T: n.T, Agent: a, Member: m, Store: agenttest.NewStore(n.Cluster), Cluster: n.Cluster, Other: n.Cluster.Open(name),
+		T: n.T, Agent: a, Member: m, Store: agenttest.NewStore(n.Cluster), Cluster: n.Cluster,
+		Other: n.Cluster.Open(name),
 		Paths: a.Opts.Paths, CA: n.CA,
 	}}
 	m.Wire(a, other.Store, a.Opts.Lease)
@@ -185,7 +188,8 @@ func (unreachable) RoundTrip(*http.Request) (*http.Response, error) { return nil
 // ChangeUsers changes the users and permissions on all members.
 func (n *Node) ChangeUsers(change func(*access.Database)) {
 	n.T.Helper()
-	testutil.Must(n.T, n.Member.Accounts.UpdateAccessDB(n.T.Context(), func(b *access.Database) error { change(b); return nil }))
+	testutil.Must(n.T,
+		n.Member.Accounts.UpdateAccessDB(n.T.Context(), func(b *access.Database) error { change(b); return nil }))
 	n.syncAll()
 }
 

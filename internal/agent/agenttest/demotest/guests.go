@@ -26,7 +26,9 @@ func (n *Node) AddDisk() {
 	n.T.Helper()
 	n.NeedQEMU()
 	driver := testutil.Value(n.Member.Storages.Driver("nas"))(n.T)
-	testutil.Value(driver.Allocate(n.T.Context(), storage.Allocation{VMID: 100, Format: storage.QCOW2, Size: 1 << 30}))(n.T)
+	testutil.Value(driver.Allocate(n.T.Context(), storage.Allocation{
+		VMID: 100, Format: storage.QCOW2, Size: 1 << 30,
+	}))(n.T)
 	n.Put(model.GuestConfigKey("n1", 100),
 		"agent: 1\ncores: 2\nmemory: 512\nname: web\ntags: shop;web\nvirtio0: "+WebDisk+",size=1G\n")
 }
@@ -83,7 +85,9 @@ func (n *Node) open(port net.Conn, serve func(net.Conn)) {
 // WaitForConsoles returns when a console was opened, and all are closed.
 func (n *Node) WaitForConsoles() {
 	n.T.Helper()
-	testutil.Eventually(n.T, "all consoles are closed", func() bool { return n.closed.Load() == max(1, n.opened.Load()) })
+	testutil.Eventually(n.T, "all consoles are closed", func() bool {
+		return n.closed.Load() == max(1, n.opened.Load())
+	})
 }
 
 func (n *Node) serveConsole(port net.Conn) { serveOrEcho(n.Console, port) }
@@ -155,7 +159,8 @@ func (screenshots) Screenshot(context.Context, model.VMID) ([]byte, error) {
 func newGuestAgent() *qgatest.Agent {
 	agent := qgatest.Start()
 	for command, answer := range map[string]string{
-		"get-osinfo":      `{"id":"debian","pretty-name":"Debian GNU/Linux 13 (trixie)","kernel-release":"6.12.1","machine":"x86_64"}`,
+		"get-osinfo": `{"id":"debian","pretty-name":"Debian GNU/Linux 13 (trixie)","kernel-release":"6.12.1",` +
+			`"machine":"x86_64"}`,
 		"fsfreeze-status": `"thawed"`, "fsfreeze-freeze": `2`, "fsfreeze-thaw": `2`, "fstrim": `{}`, "get-time": `1`,
 		"file-close": `{}`, "set-user-password": `{}`,
 		"network-get-interfaces": `[{"name":"lo","hardware-address":"00:00:00:00:00:00","ip-addresses":[` +

@@ -92,14 +92,22 @@ func haStatus() api.HAStatus {
 			{
 				Node: "n2", State: "online", Epoch: 4, SilenceMS: 900, Mode: "maintenance", Rack: "r2",
 				Fencing: []api.HAFenceMethod{
-					{Method: "redfish: n2-bmc", Node: "n2", Grade: "rehearsed", TestedAt: Start, PoweredOff: true, TookMS: 2100},
 					{
-						Method: "ipmi: n2-old", Node: "n2", Grade: "worthless", TestedAt: Start, TestError: "the fence method timed out",
-						Reason: "the fence device has not passed a test: the last test failed: the fence method timed out; repair the device and test it again",
+						Method: "redfish: n2-bmc", Node: "n2", Grade: "rehearsed", TestedAt: Start, PoweredOff: true,
+						TookMS: 2100,
+					},
+					{
+						Method: "ipmi: n2-old", Node: "n2", Grade: "worthless", TestedAt: Start,
+						TestError: "the fence method timed out",
+						Reason: "the fence device has not passed a test: the last test failed: " +
+							"the fence method timed out; repair the device and test it again",
 					},
 				},
 			},
-			{Node: "n3", State: "fenced", Epoch: 2, SilenceMS: 12000, Quarantine: "the node was repeatedly unresponsive recently", Lost: "storage nas"},
+			{
+				Node: "n3", State: "fenced", Epoch: 2, SilenceMS: 12000,
+				Quarantine: "the node was repeatedly unresponsive recently", Lost: "storage nas",
+			},
 		},
 		Services: []api.HAResource{
 			{
@@ -107,21 +115,34 @@ func haStatus() api.HAStatus {
 				MaxRestart: 3, MaxRelocate: 1, Failback: true, Rebalance: true,
 				Protection: &api.HAProtection{SID: "vm:100", VMID: 100, Node: "n1", Verdict: api.HAProtected, To: "n2"},
 			},
-			{SID: "vm:101", State: "started", Node: "n1", Status: "migrate", Target: "n2", Reason: "n1 is in maintenance mode", MaxRestart: 1, MaxRelocate: 1},
+			{
+				SID: "vm:101", State: "started", Node: "n1", Status: "migrate", Target: "n2",
+				Reason: "n1 is in maintenance mode", MaxRestart: 1, MaxRelocate: 1,
+			},
 		},
 		Tolerance: &api.HATolerance{
 			Nodes: 1, Exact: true, Failed: []string{"n1", "n2"}, Wanted: 2,
-			Lost: []api.HAPlacement{{SID: "vm:101", From: "n1", Reason: "no eligible node: n1 is assumed to have failed; n2 is assumed to have failed; n3 is fenced"}},
+			Lost: []api.HAPlacement{
+				{
+					SID: "vm:101", From: "n1",
+					Reason: "no eligible node: n1 is assumed to have failed; n2 is assumed to have failed; " +
+						"n3 is fenced",
+				},
+			},
 		},
 	}
 }
 
 func explained() api.HAExplanation {
 	return api.HAExplanation{
-		HAResource: haStatus().Services[0], Since: Start, Protected: true, MoveFailures: 2, Away: "n3", Command: "migrate to n2",
-		Rules: []string{"shop-near: vm:100 must run on n1 (priority 2), n2"},
+		HAResource: haStatus().Services[0], Since: Start, Protected: true, MoveFailures: 2, Away: "n3",
+		Command: "migrate to n2",
+		Rules:   []string{"shop-near: vm:100 must run on n1 (priority 2), n2"},
 		Nodes: []api.HAVerdict{
-			{Node: "n2", OK: true, Chosen: true, Reason: "n2 has 1 other guest and would have 25 % of its memory allocated"},
+			{
+				Node: "n2", OK: true, Chosen: true,
+				Reason: "n2 has 1 other guest and would have 25 % of its memory allocated",
+			},
 			{Node: "n1", Reason: "n1 is excluded: it is the guest's current node"},
 			{Node: "n3", Reason: "n3 is fenced"},
 		},
@@ -135,9 +156,14 @@ func explained() api.HAExplanation {
 func plan() api.HAPlan {
 	return api.HAPlan{
 		Moves: []api.HAPlacement{
-			{SID: "vm:100", From: "n2", To: "n1", Wanted: true, Reason: "n1 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node"},
+			{
+				SID: "vm:100", From: "n2", To: "n1", Wanted: true,
+				Reason: "n1 has 0 other guests and would have 12 % of its memory allocated, which makes it the best " +
+					"eligible node",
+			},
 			{SID: "vm:101", From: "n2", Wanted: true, Reason: "no eligible node: n1 has no storage slow; n3 is fenced"},
 		},
-		Down: []api.HAPlacement{{SID: "vm:102", From: "n2", Reason: "it is not an HA resource and stays on n2"}}, Quorate: true,
+		Down:    []api.HAPlacement{{SID: "vm:102", From: "n2", Reason: "it is not an HA resource and stays on n2"}},
+		Quorate: true,
 	}
 }

@@ -48,7 +48,8 @@ func (n *Node) replaceHost() {
 		"run/systemd/system/unit": "", "etc/hosts": "127.0.0.1 localhost\n",
 		"usr/share/zoneinfo/Asia/Jakarta": "TZif" + strings.Repeat("\x00", 32) +
 			"\x00\x00\x00\x01\x00\x00\x00\x04\x00\x00\x62\x70\x00\x00WIB\x00",
-		"var/lib/dpkg/status":             "Package: chrony\nStatus: install ok installed\nVersion: 4.3\nDescription: NTP\n",
+		"var/lib/dpkg/status": "Package: chrony\nStatus: install ok installed\nVersion: 4.3\n" +
+			"Description: NTP\n",
 		"etc/apt/sources.list":            "deb http://mirror.example/debian trixie main\n",
 		"etc/apt/sources.list.d/bad.list": "nonsense\n",
 	} {
@@ -60,12 +61,14 @@ func (n *Node) replaceHost() {
 func (n *Node) run(_ context.Context, argv ...string) ([]byte, error) {
 	switch line := strings.Join(argv, " "); {
 	case strings.HasPrefix(line, "systemctl show"):
-		return []byte(strings.Repeat("LoadState=loaded\nActiveState=active\nSubState=running\nUnitFileState=enabled\n\n",
+		return []byte(strings.Repeat("LoadState=loaded\nActiveState=active\nSubState=running\n"+
+			"UnitFileState=enabled\n\n",
 			strings.Count(line, ".service"))), nil
 	case argv[0] == "systemctl", strings.HasSuffix(line, " update"):
 		return nil, n.record("Run", "%s", line)
 	case argv[0] == "journalctl":
-		return []byte(`{"__CURSOR":"c1","__REALTIME_TIMESTAMP":"1767323045000000","MESSAGE":"up","_COMM":"chronyd"}` + "\n"),
+		return []byte(`{"__CURSOR":"c1","__REALTIME_TIMESTAMP":"1767323045000000","MESSAGE":"up","_COMM":"chronyd"}` +
+				"\n"),
 			n.record("Run", "%s", line)
 	case strings.Contains(line, "--simulate"):
 		return []byte("Inst chrony [4.3] (4.4 Debian:13.1/stable [amd64]) []\n"), nil
@@ -108,9 +111,12 @@ func (h host) Info(ctx context.Context) (api.NodeInfo, error) {
 	return api.NodeInfo{
 		Node: info.Node, Version: info.Version, QEMU: info.QEMU, Accel: info.Accel, ClusterMember: info.ClusterMember,
 		UptimeSec: 3723, CPU: 0.25, IOWait: 0.125, CPUs: 2, MemoryTotal: 4 << 30, MemoryUsed: 1 << 30, AgentPID: 4711,
-		CPUFeatures: []string{"aes", "avx2"}, CPULevel: "x86-64-v3", CommonCPU: []string{"aes"}, CommonLevel: "x86-64-v2-AES",
-		KSM:   api.KSMStatus{Active: true, Saved: 256 << 20, Kept: 32 << 20, Passes: 3},
-		Guard: api.GuardStatus{Connected: true, Epoch: 1, LeaseMS: 9500, Watchdog: "/dev/watchdog", WatchdogSec: 5},
+		CPUFeatures: []string{"aes", "avx2"}, CPULevel: "x86-64-v3", CommonCPU: []string{"aes"},
+		CommonLevel: "x86-64-v2-AES",
+		KSM:         api.KSMStatus{Active: true, Saved: 256 << 20, Kept: 32 << 20, Passes: 3},
+		Guard: api.GuardStatus{
+			Connected: true, Epoch: 1, LeaseMS: 9500, Watchdog: "/dev/watchdog", WatchdogSec: 5,
+		},
 		Machine: api.Machine{
 			CPUModel: "QEMU Virtual CPU", MHz: "2100.000", Sockets: 1, Cores: 2, Load: []string{"0.10", "0.20", "0.30"},
 			Kernel: "6.12.1-amd64", KernelBuild: "#1 SMP",
@@ -153,8 +159,9 @@ func (h host) DrainGuests(ctx context.Context, o api.DrainOptions) (string, erro
 // PlanRecovery reports the failure of "Recovery.Refusal" as the plan's refusal.
 func (h host) PlanRecovery(_ context.Context, survivors []string) (api.RecoveryPlan, error) {
 	p := api.RecoveryPlan{
-		Cluster: "test", Node: "n1", Survivors: append([]string{}, survivors...), Reachable: []string{}, Warnings: []string{},
-		Lost: []string{"n3"}, Guests: []api.RecoveryGuest{
+		Cluster: "test", Node: "n1", Survivors: append([]string{}, survivors...), Reachable: []string{},
+		Warnings: []string{},
+		Lost:     []string{"n3"}, Guests: []api.RecoveryGuest{
 			{VMID: 101, Name: "db", Node: "n3", Outcome: api.GuestRecoveredByHA},
 			{VMID: 102, Name: "mail", Node: "n3", Outcome: api.GuestCanFailOver},
 			{VMID: 103, Name: "cache", Node: "n2", Outcome: api.GuestWaitsForNode},
@@ -184,7 +191,9 @@ func (h host) ChangeAddresses(_ context.Context, c api.AddressChange) (api.Addre
 }
 
 func (h host) RecordMove(_ context.Context, node string, c api.AddressChange) (api.AddressResult, error) {
-	return api.AddressResult{Mgmt: c.Mgmt, Cluster: c.Cluster}, h.n.record("NodeAddresses.RecordMove", "%s %+v", node, c)
+	return api.AddressResult{
+		Mgmt: c.Mgmt, Cluster: c.Cluster,
+	}, h.n.record("NodeAddresses.RecordMove", "%s %+v", node, c)
 }
 
 func (host) HostPassword(_ context.Context, _, password string) error {
@@ -211,7 +220,10 @@ func (host) BlockDevices(context.Context) ([]api.BlockDevice, error) {
 		Path: "/dev/nvme0n1p1", Parent: "/dev/nvme0n1", Size: 1 << 30, GPT: true, Mounted: true, Use: "ext4",
 	}
 	return []api.BlockDevice{
-		{Path: "/dev/nvme0n1", Size: 2 << 30, Model: "fast", GPT: true, Use: "partitions", Partitions: []api.BlockDevice{part}},
+		{
+			Path: "/dev/nvme0n1", Size: 2 << 30, Model: "fast", GPT: true, Use: "partitions",
+			Partitions: []api.BlockDevice{part},
+		},
 		{Path: "/dev/sda", Size: 4 << 30, Rotational: true},
 	}, nil
 }

@@ -21,14 +21,20 @@ func (n *Node) AddImageSources() *imagetest.Publisher {
 	n.T.Helper()
 	p := imagetest.New(n.T)
 	p.Publish(
-		catalog.Image{Name: "debian:13", Kind: catalog.VM, User: "debian", URL: "a.raw", Checksum: p.Put("a.raw", "disk")},
-		catalog.Image{Name: "alpine:3.24", Kind: "lxc", User: "root", URL: "a.tar.xz", Checksum: p.Put("a.tar.xz", "root")},
+		catalog.Image{
+			Name: "debian:13", Kind: catalog.VM, User: "debian", URL: "a.raw", Checksum: p.Put("a.raw", "disk"),
+		},
+		catalog.Image{
+			Name: "alpine:3.24", Kind: "lxc", User: "root", URL: "a.tar.xz", Checksum: p.Put("a.tar.xz", "root"),
+		},
 	)
 	p.Put("system/"+Template, "template")
 	p.PutSigned("aplinfo.dat", fmt.Sprintf("Package: debian-13-standard\nVersion: 13.6-1\nType: lxc\nOS: debian-13\n"+
 		"Section: system\nArchitecture: amd64\nLocation: system/%s\nsha512sum: %x\nDescription: Debian\n", Template,
 		sha512.Sum512([]byte("template"))))
-	for _, s := range [][3]string{{"site", catalog.TypeIndex, "index.json"}, {"templates", catalog.TypeAplinfo, "aplinfo.dat"}} {
+	for _, s := range [][3]string{
+		{"site", catalog.TypeIndex, "index.json"}, {"templates", catalog.TypeAplinfo, "aplinfo.dat"},
+	} {
 		settings := map[string]string{"url": p.URL + "/" + s[2], "key": base64.StdEncoding.EncodeToString(p.Key)}
 		testutil.Must(n.T, n.Member.Images.AddImageSource(n.T.Context(), s[0], s[1], settings))
 	}

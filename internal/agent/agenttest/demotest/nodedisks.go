@@ -26,7 +26,9 @@ func (r nodeDisks) InitGPT(ctx context.Context, disk, uuid string) (string, erro
 }
 
 func (r nodeDisks) ZFSPools(context.Context) ([]api.ZFSPool, error) {
-	return []api.ZFSPool{{Name: "tank", Size: 8 << 30, Alloc: 1 << 30, Free: 7 << 30, Frag: 2, Dedup: 1, Health: "ONLINE"}}, nil
+	return []api.ZFSPool{
+		{Name: "tank", Size: 8 << 30, Alloc: 1 << 30, Free: 7 << 30, Frag: 2, Dedup: 1, Health: "ONLINE"},
+	}, nil
 }
 
 func (r nodeDisks) ZFSStatus(_ context.Context, pool string) (api.ZFSStatus, error) {

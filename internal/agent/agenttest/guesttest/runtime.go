@@ -81,7 +81,10 @@ func (n host) launchVM(_ context.Context, spec qemu.Spec, group sys.Cgroup, _ gu
 	}
 	p.Handle("qom-list", answer(devices))
 	p.Handle("query-cpus-fast", answer([]any{}))
-	p.Handle("system_powerdown", func(json.RawMessage) (any, error) { time.AfterFunc(time.Second, p.Die); return nil, nil })
+	p.Handle("system_powerdown", func(json.RawMessage) (any, error) {
+		time.AfterFunc(time.Second, p.Die)
+		return nil, nil
+	})
 	if spec.Incoming && !migrating {
 		loadsMemory(p.QEMU)
 	}
@@ -151,7 +154,9 @@ func (p containerPlan) Start(context.Context, sys.Cgroup, guest.Logf) (*guest.Pr
 	if err != nil {
 		return nil, err
 	}
-	c := &container{process: started, info: guest.Info{PID: started.pid, Started: started.started, MemoryMiB: p.MemoryMiB()}}
+	c := &container{
+		process: started, info: guest.Info{PID: started.pid, Started: started.started, MemoryMiB: p.MemoryMiB()},
+	}
 	for _, m := range p.mounts {
 		c.info.Disks = append(c.info.Disks, guest.Disk{Key: m.Key, Volume: m.Volume, ReadOnly: m.ReadOnly})
 	}

@@ -208,7 +208,8 @@ func (l *scheduler) fail(job, why string) {
 
 // collect takes the reports of the runs that have ended, and ends the own parts that will get none.
 func (l *scheduler) collect(ctx context.Context, now time.Time) {
-	records, _ := storecache.List[vzdump.Progress](l.Cache.Snapshot(), progressPrefix) // a damaged record counts as none
+	// a damaged record counts as none
+	records, _ := storecache.List[vzdump.Progress](l.Cache.Snapshot(), progressPrefix)
 	for key, r := range records {
 		if job, node := splitProgressKey(key); node == l.Node && !r.Value.Done && l.own[job] == nil {
 			l.own[job] = &r.Value

@@ -61,7 +61,8 @@ func simulate(t *testing.T, settings string, test func(c *cluster)) {
 		}
 		c.store = c.mem.Open("test")
 		c.put(state.StorageCfgKey, "dir: local\n\tpath /b\n\tcontent backup\n\tprune-backups keep-last=2\n")
-		c.put(backupjobs.JobsKey, "vzdump: broken\nx\n\nvzdump: j\n\tschedule */10 UTC\n\t"+strings.ReplaceAll(settings, "; ", "\n\t")+"\n")
+		c.put(backupjobs.JobsKey,
+			"vzdump: broken\nx\n\nvzdump: j\n\tschedule */10 UTC\n\t"+strings.ReplaceAll(settings, "; ", "\n\t")+"\n")
 		for id, owner := range map[model.VMID]string{100: "n1", 101: "n2", 102: "n2"} {
 			c.put(model.GuestConfigKey(owner, id), "memory: 64\n")
 		}
@@ -75,7 +76,9 @@ func simulate(t *testing.T, settings string, test func(c *cluster)) {
 }
 
 func (c *cluster) put(key, value string) {
-	testutil.Must(c.t, state.EditRecord(c.t.Context(), c.store, "put", key, func([]byte) ([]byte, error) { return []byte(value), nil }))
+	testutil.Must(c.t, state.EditRecord(c.t.Context(), c.store, "put", key, func([]byte) ([]byte, error) {
+		return []byte(value), nil
+	}))
 }
 
 func (c *cluster) locked(f func()) {
@@ -106,7 +109,8 @@ func (c *cluster) start(name string) {
 				status := "interrupted"
 				if wait.Sleep(ctx, duration) {
 					status = "OK"
-					n.Notify(ctx, o, upid, []vzdump.Outcome{{VMID: 100, Error: map[bool]string{true: "disk full"}[fails]}}, nil)
+					n.Notify(ctx, o, upid,
+						[]vzdump.Outcome{{VMID: 100, Error: map[bool]string{true: "disk full"}[fails]}}, nil)
 				}
 				c.locked(func() { c.tasks[upid] = model.Task{UPID: upid, End: 1, ExitStatus: status} })
 			})
@@ -134,7 +138,8 @@ func (c *cluster) begin(node, user string, o vzdump.Options) (upid string, durat
 	upid = fmt.Sprintf("UPID:%s:%d:%s", node, len(c.tasks), user)
 	c.tasks[upid] = model.Task{UPID: upid}
 	minute := int(time.Since(c.began).Minutes())
-	c.runs = append(c.runs, fmt.Sprintf("%d %s %v%s", minute, node, o.VMIDs, map[bool]string{true: " config"}[o.Cluster]))
+	c.runs = append(c.runs,
+		fmt.Sprintf("%d %s %v%s", minute, node, o.VMIDs, map[bool]string{true: " config"}[o.Cluster]))
 	return upid, c.duration[node] + 30*time.Second, c.failing == node
 }
 
@@ -214,7 +219,8 @@ func TestAMissingGuestAndAnOfflineNodeAreReported(t *testing.T) {
 		c.start("n3")
 		c.until(12)
 		c.expect("10 n2 [101] config", "n1 error, n2 error, n2 info",
-			"guest 999 does not exist; remove it from the job; node n1: the node is offline, and did not back up guest 100")
+			"guest 999 does not exist; remove it from the job; node n1: the node is offline, "+
+				"and did not back up guest 100")
 		c.start("n1")
 		c.until(19)
 		c.expect("", "", "guest 999")

@@ -170,7 +170,8 @@ func TestNoBackupIsAssignedOrPrunedOnlyByItsTime(t *testing.T) {
 	n, _ := withArchives(t, "", archiveName(200, 1), archiveName(200, 2)) // they are corrupt
 	n.Put(model.VMIDPrefix+"200", "n1")
 	n.Put(model.GuestConfigKey("n1", 200), mac1)
-	clitest.Run(t, n.Member.Backend, "! sauh backup restore nas:backup/"+archiveName(200, 1)+" --force => may not be the guest")
+	clitest.Run(t, n.Member.Backend,
+		"! sauh backup restore nas:backup/"+archiveName(200, 1)+" --force => may not be the guest")
 	prune := api.PruneRequest{Storage: "nas", Retention: "keep-last=1"}
 	testutil.Must(t, n.Run(n.Member.Backups.StartPrune(t.Context(), prune)))
 	wantRelations(t, n, "UU")
@@ -196,7 +197,8 @@ func TestAnotherClustersBackupsAreNeverPruned(t *testing.T) {
 			backup.Annotation{Identity: new("ELSEWHERE")}))
 	}
 	n.Put(model.ClusterKey, `{"name":"demo","uuid":"this"}`)
-	for day, uuid := range []string{"another", "this", "this"} { // without an identity, as an earlier release wrote them
+	// without an identity, as an earlier release wrote them
+	for day, uuid := range []string{"another", "this", "this"} {
 		var file bytes.Buffer
 		kvs := []store.KV{{Key: model.ClusterKey, Value: state.MustJSON(model.Cluster{Name: "demo", UUID: uuid})}}
 		testutil.Must(t, dump.Write(&file, dump.Dump{Cluster: "demo", UUID: uuid, KVs: kvs}))

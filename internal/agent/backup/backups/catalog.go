@@ -95,7 +95,8 @@ func (c *Catalog) Resolve(ctx context.Context, archive string) (at backup.Locati
 func splitVolume(volid string) (id, name string, err error) {
 	id, name, _ = strings.Cut(volid, ":")
 	if !storage.IsBackup(volid) || filepath.Clean(name) != name {
-		return "", "", model.Invalidf("volume", "%q is not a backup; use a volume ID as shown by `sauh backup list`", volid)
+		return "", "", model.Invalidf("volume", "%q is not a backup; use a volume ID as shown by `sauh backup list`",
+			volid)
 	}
 	return id, name, nil
 }
@@ -177,7 +178,8 @@ func (c *Catalog) checkProtectedLimit(ctx context.Context, storage string, count
 		if err != nil {
 			return err
 		}
-		if limit = defaultMaxProtected; users.Privileges(api.UserOf(ctx)).Has("/storage/"+storage, "Datastore.Allocate") {
+		if limit = defaultMaxProtected; users.Privileges(api.UserOf(ctx)).Has("/storage/"+storage,
+			"Datastore.Allocate") {
 			limit = -1
 		}
 	}
@@ -192,8 +194,8 @@ func (c *Catalog) checkProtectedLimit(ctx context.Context, storage string, count
 	if len(protected) < limit {
 		return nil
 	}
-	return model.Errorf(model.ErrInvalid, "The number of protected backups per guest is limited to %d on storage '%s'; "+
-		"unprotect another backup, or run `sauh storage set %[2]s --max-protected-backups %d`",
+	return model.Errorf(model.ErrInvalid, "The number of protected backups per guest is limited to %d on storage "+
+		"'%s'; unprotect another backup, or run `sauh storage set %[2]s --max-protected-backups %d`",
 		limit, storage, len(protected)+1)
 }
 

@@ -142,7 +142,8 @@ func TestPruningAfterABackupKeepsItAndThoseFromTheFuture(t *testing.T) {
 
 func TestAMissingOrInvalidRetentionDeletesNothing(t *testing.T) {
 	for options, want := range map[string]string{
-		"": "no prune-backups options configured", "\tprune-backups keep-last=1,keep-daily=many\n": "correct the setting",
+		"": "no prune-backups options configured",
+		"\tprune-backups keep-last=1,keep-daily=many\n": "correct the setting",
 	} {
 		n, _ := withArchives(t, options, archiveName(100, 1), archiveName(100, 2))
 		_, err := n.Member.Backups.StartPrune(t.Context(), api.PruneRequest{Storage: "nas"})
@@ -179,7 +180,8 @@ func TestProtectionIsLimitedAndPreventsDeletion(t *testing.T) {
 
 func TestDestroyingAGuestKeepsItsBackups(t *testing.T) {
 	n, _ := withArchives(t, "", archiveName(100, 1))
-	testutil.Must(t, n.Run(n.Member.Provisioner.Destroy(t.Context(), 100, api.DestroyRequest{Purge: true, Unreferenced: true})))
+	testutil.Must(t,
+		n.Run(n.Member.Provisioner.Destroy(t.Context(), 100, api.DestroyRequest{Purge: true, Unreferenced: true})))
 	wantArchives(t, n, archiveName(100, 1))
 }
 

@@ -60,8 +60,11 @@ func (c *Catalog) List(ctx context.Context, id string) ([]backup.Info, error) {
 		return c.assigned(id, l.backups), l.err
 	case <-ctx.Done():
 		if loaded := l.loaded.Load(); loaded >= loadingAfter && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			return nil, storage.Unreachablef("node %s is still loading the index of backup storage %s (%d MiB so far); "+
-				"retry in a few minutes", c.Node, id, loaded>>20)
+			return nil,
+				storage.Unreachablef(
+					"node %s is still loading the index of backup storage %s (%d MiB so far); retry in a few minutes",
+					c.Node, id, loaded>>20,
+				)
 		}
 		return nil, unresponsive(ctx, id, ctx.Err())
 	}

@@ -25,8 +25,8 @@ const (
 	roundInterval = time.Minute
 	// statusInterval is how often an idle repository is opened, so that its status stays current.
 	statusInterval = 10 * time.Minute
-	// maintenanceInterval is the longest time between two runs, and maintenanceGap the shortest. A job prunes after each
-	// guest, and a repository frees space only a day after a deletion, so more runs would gain nothing.
+	// maintenanceInterval is the longest time between two runs, and maintenanceGap the shortest. A job prunes after
+	// each guest, and a repository frees space only a day after a deletion, so more runs would gain nothing.
 	maintenanceInterval = 24 * time.Hour
 	maintenanceGap      = time.Hour
 	// renewEvery is how often a run renews its record, so that other nodes do not take it for abandoned.

@@ -111,8 +111,8 @@ func (c *Catalog) requested(req api.PruneRequest) (vzdump.Retention, error) {
 	}
 	r, set, err := c.Retention(req.Storage, req.Retention)
 	if err == nil && !set {
-		err = model.Errorf(model.ErrInvalid, "no prune-backups options configured for storage '%s'; specify a retention, "+
-			"or run `sauh storage set %[1]s --prune-backups keep-last=3`", req.Storage)
+		err = model.Errorf(model.ErrInvalid, "no prune-backups options configured for storage '%s'; "+
+			"specify a retention, or run `sauh storage set %[1]s --prune-backups keep-last=3`", req.Storage)
 	}
 	return r, err
 }
@@ -140,7 +140,8 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 	all = slices.DeleteFunc(all, func(b backup.Info) bool { return req.VMID != 0 && b.VMID != req.VMID })
 	// A prune keeps what it cannot compare, but it has more time than this request.
 	if err := c.adopt(ctx, at, all); err != nil && ctx.Err() != nil {
-		return nil, storage.Unreachablef("node %s is still assigning the older backups on storage %s to their guests; retry",
+		return nil, storage.Unreachablef("node %s is still assigning the older backups on storage %s to their "+
+			"guests; retry",
 			c.Node, req.Storage)
 	}
 	return api.MarkBackups(all, r, c.selection(req), time.Local), nil

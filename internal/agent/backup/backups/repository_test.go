@@ -69,7 +69,8 @@ func TestARefusedRepositoryChangesNothing(t *testing.T) {
 	e.set(func(context.Context) error { return storage.Unreachablef("connection refused") })
 	moved := api.StorageChange{Set: map[string]string{"endpoint": "other.invalid"}}
 	testutil.WantErrorWith(t, change(moved), model.ErrUnavailable, "connection refused")
-	if after := n.Get(state.StorageCfgKey) + n.Get(passwordKey) + n.Get("config/priv/storage/second.pw"); after != before {
+	if after := n.Get(state.StorageCfgKey) + n.Get(passwordKey) +
+		n.Get("config/priv/storage/second.pw"); after != before {
 		t.Errorf("got %q, want %q", after, before)
 	}
 

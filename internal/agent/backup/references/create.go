@@ -141,10 +141,13 @@ func (p *Plan) addDefaultHAResource(ctx context.Context, saved map[string]string
 	if err := p.needOnGuest("VM.PowerMgmt"); err != nil {
 		return err
 	}
-	r := api.HAResource{SID: p.request.Kind.SID(p.request.VMID), State: string(p.haState(pveconf.HAState(saved["state"])))}
+	r := api.HAResource{
+		SID: p.request.Kind.SID(p.request.VMID), State: string(p.haState(pveconf.HAState(saved["state"]))),
+	}
 	err := p.enableHA(ctx, r, logf)
 	if lost := slices.Sorted(maps.Keys(state.Without(saved, "state"))); err == nil && len(lost) > 0 {
-		logf("WARN: its HA resource has default settings; ask an administrator to set %q again", strings.Join(lost, ", "))
+		logf("WARN: its HA resource has default settings; ask an administrator to set %q again",
+			strings.Join(lost, ", "))
 	}
 	return err
 }
@@ -210,7 +213,9 @@ func (p *Plan) joinRule(ctx context.Context, r reference) error {
 	if err := cmp.Or(p.need("/", "Sys.Console"), err); err != nil {
 		return err
 	}
-	withGuest := func(sids []string) string { return strings.Join(append(sids, p.request.Kind.SID(p.request.VMID)), ",") }
+	withGuest := func(sids []string) string {
+		return strings.Join(append(sids, p.request.Kind.SID(p.request.VMID)), ",")
+	}
 	i := slices.IndexFunc(file.List, func(rule api.Section) bool { return rule.ID == r.ID })
 	switch {
 	case i < 0 && !r.Sole:

@@ -114,7 +114,8 @@ func (p *Plan) needOnGuest(privilege string) error {
 // no guest that is not started already.
 func (p *Plan) Apply(ctx context.Context, started bool, logf guest.Logf) {
 	if p.damage != nil {
-		logf("WARN: the backup's record of port forwards, HA, pool and jobs is invalid, so none is restored: %v", p.damage)
+		logf("WARN: the backup's record of port forwards, HA, pool and jobs is invalid, so none is restored: %v",
+			p.damage)
 	}
 	p.started = started
 	present, _ := p.References(p.request.VMID) // an invalid file also fails the step that edits it

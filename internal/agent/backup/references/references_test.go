@@ -47,7 +47,8 @@ func newFixture(t *testing.T) *fixture {
 	f.Put(model.GuestConfigKey("n1", 100), "memory: 64\nname: web\nnet0: virtio=BC:24:11:00:00:01,bridge=priv\n"+
 		"virtio0: "+f.Allocate("nas", 100)+",size=1M\n")
 	for _, id := range []model.VMID{101, 102} {
-		f.Put(model.GuestConfigKey("n1", id), fmt.Sprintf("memory: 64\nnet0: virtio=BC:24:11:00:01:%d,bridge=priv\n", id-90))
+		f.Put(model.GuestConfigKey("n1", id),
+			fmt.Sprintf("memory: 64\nnet0: virtio=BC:24:11:00:01:%d,bridge=priv\n", id-90))
 	}
 	f.run(`
 sauh pool create shop
@@ -145,8 +146,9 @@ sauh ha remove 101
 sauh pool remove shop`)
 	f.Put(generation.Key, string(state.MustJSON(generation.Generation{Number: 1})))
 	jobs := f.Get(backupjobs.JobsKey)
-	f.run("sauh backup restore VOLUME => pool shop.*tcp/8080: the port is now forwarded.*job own.*recovered or restored" +
-		".*job both: it no longer exists.*job rest: the job now selects.*no longer starts after vm:101.*rule apart: it no")
+	f.run("sauh backup restore VOLUME => pool shop.*tcp/8080: the port is now forwarded.*job own.*recovered or " +
+		"restored.*job both: it no longer exists.*job rest: the job now selects.*no longer starts after vm:101.*rule " +
+		"apart: it no")
 	f.want(100, "forward:tcp/22100 ha ha-rule:alone")
 	f.want(101, "forward:tcp/8080")
 	if got := f.Get(backupjobs.JobsKey); got != jobs {
@@ -164,7 +166,9 @@ sauh acl add /pool/shop joe@pve PVEVMAdmin
 sauh acl add /sdn joe@pve PVESDNUser
 sauh acl add /vms ann@pve PVEVMAdmin
 sauh user add eve@pve`)
-	for user, want := range map[string]string{"joe@pve": "pool:shop forward:tcp/22100 ha", "ann@pve": "ha", "eve@pve": ""} {
+	for user, want := range map[string]string{
+		"joe@pve": "pool:shop forward:tcp/22100 ha", "ann@pve": "ha", "eve@pve": "",
+	} {
 		privileges := testutil.Value(f.Member.Accounts.AccessDB())(t).Privileges(user)
 		r := api.GuestRestoreRequest{Kind: model.VM, VMID: 100, Archive: f.volume, Caller: privileges}
 		upid, err := f.Member.Restores.RestoreBackup(t.Context(), r)
@@ -205,7 +209,8 @@ func TestAnotherClusterRestoresNothingThatANameSelects(t *testing.T) {
 func TestAGuestIsExcludedFromItsPoolsJobAgain(t *testing.T) {
 	f := newFixture(t)
 	f.run("sauh backup job remove rest\nsauh backup job create rest --pool shop --schedule 2060-01-01 --storage local")
-	f.Put(backupjobs.JobsKey, strings.Replace(f.Get(backupjobs.JobsKey), "pool shop\n", "pool shop\n\texclude 100\n", 1))
+	f.Put(backupjobs.JobsKey,
+		strings.Replace(f.Get(backupjobs.JobsKey), "pool shop\n", "pool shop\n\texclude 100\n", 1))
 	f.backUp()
 	before := f.settings(100)
 	f.run("sauh vm destroy 100 --purge\nsauh backup restore VOLUME")

@@ -73,7 +73,8 @@ func (s *Service) setKey(ctx context.Context, rec *record, value []byte) error {
 // abandoned returns the keys of restores whose node has been removed from the cluster, and whose guest is on this node
 // or on none. A node that is only offline keeps its restores.
 func (s *Service) abandoned() map[string]storecache.Record[incomplete] {
-	all, _ := storecache.List[incomplete](s.Files.Cache.Snapshot(), IncompletePrefix) // an unreadable one deletes nothing
+	// an unreadable one deletes nothing
+	all, _ := storecache.List[incomplete](s.Files.Cache.Snapshot(), IncompletePrefix)
 	found := map[string]storecache.Record[incomplete]{}
 	for token, r := range all {
 		node, err := s.roster().Node(r.Value.Node)

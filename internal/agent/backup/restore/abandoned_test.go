@@ -69,7 +69,8 @@ func TestTheIncompleteVolumesOfARemovedNodeAreDeleted(t *testing.T) {
 	abandon := func(id model.VMID, node string, joined, size int, age time.Duration) string {
 		name := fmt.Sprintf("%d/vm-%[1]d-disk-0.raw", id)
 		file, when := filepath.Join(dir, "images", name), time.Now().Add(-age)
-		testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, make([]byte, size), 0o600),
+		testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o755),
+			os.WriteFile(file, make([]byte, size), 0o600),
 			os.Chtimes(file, when, when)))
 		identity, err := n.Member.Storages.Identity(t.Context(), "all:"+name)
 		testutil.Must(t, err)
@@ -156,7 +157,8 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 			later := time.Now().Add(time.Hour)
 			testutil.Must(t, os.Chtimes(filepath.Join(dir, "images/100/vm-100-disk-0.raw"), later, later))
 		case "overwritten":
-			testutil.Must(t, os.WriteFile(filepath.Join(dir, "images/100/vm-100-disk-0.raw"), make([]byte, 4096), 0o600))
+			testutil.Must(t,
+				os.WriteFile(filepath.Join(dir, "images/100/vm-100-disk-0.raw"), make([]byte, 4096), 0o600))
 		}
 		n.sweep()
 		if got := n.Volumes("all"); slices.Contains(got, volid) != (use != "none") || len(n.incomplete()) > 0 {

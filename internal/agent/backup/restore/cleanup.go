@@ -36,7 +36,9 @@ func (s *Service) Run(ctx context.Context) {
 	}, func() (jobs []journal.Job) {
 		for token, r := range s.abandoned() {
 			jobs = append(jobs, journal.Job{
-				Name: IncompletePrefix + token, Recover: func(ctx context.Context) error { return s.adopt(ctx, token, r) },
+				Name: IncompletePrefix + token, Recover: func(ctx context.Context) error {
+					return s.adopt(ctx, token, r)
+				},
 			})
 		}
 		return append(jobs, s.records().Jobs(s.recover)...)

@@ -58,7 +58,8 @@ func (s containers) plan(ctx context.Context, j *job) error {
 	}
 	mounts := j.conf.Container().Mounts
 	if len(mounts) == 0 || mounts[0].Key != "rootfs" || mounts[0].Bind() {
-		return model.Invalidf("rootfs", "the backup's configuration has no root volume; add --rootfs STORAGE:SIZE_IN_GIB")
+		return model.Invalidf("rootfs",
+			"the backup's configuration has no root volume; add --rootfs STORAGE:SIZE_IN_GIB")
 	}
 	for i, m := range mounts {
 		if slices.ContainsFunc(mounts[:i], func(other pveconf.Mount) bool { return other.Path == m.Path }) {
@@ -119,12 +120,13 @@ func replaceLayout(j *job) error {
 		return nil
 	}
 	if j.Params["rootfs"] == "" {
-		return model.Invalidf("rootfs", "mount points configured, but 'rootfs' not set; add --rootfs STORAGE:SIZE_IN_GIB")
+		return model.Invalidf("rootfs",
+			"mount points configured, but 'rootfs' not set; add --rootfs STORAGE:SIZE_IN_GIB")
 	}
 	for _, m := range j.conf.Container().Mounts {
 		if j.conf.Delete(m.Key); j.Params[m.Key] == "" {
-			j.note("the mount point %s (%s) is not restored, because the request replaces all mount points; any of its "+
-				"files in the backup are restored to the same path", m.Key, m.Path)
+			j.note("the mount point %s (%s) is not restored, because the request replaces all mount points; "+
+				"any of its files in the backup are restored to the same path", m.Key, m.Path)
 		}
 	}
 	return nil
@@ -161,7 +163,8 @@ func planMount(j *job, m pveconf.Mount, requested int64) error {
 	if image >= 0 {
 		saved := j.manifest.Disks[image].Size
 		if v.device, v.size = m.Key, cmp.Or(requested, saved); v.size < saved {
-			return model.Invalidf(m.Key, "the volume in the backup has %s and cannot shrink; request at least that much",
+			return model.Invalidf(m.Key,
+				"the volume in the backup has %s and cannot shrink; request at least that much",
 				units.FormatBytes(saved))
 		}
 	} else if v.size == 0 {
@@ -232,7 +235,9 @@ func (s containers) prepareImage(ctx context.Context, j *job, v volume) error {
 	if v.device == "" {
 		return lxc.WithVolume(ctx, dir, v.image(), lxc.VolumeOptions{Format: true}, func(*os.File) error { return nil })
 	}
-	if slices.ContainsFunc(j.manifest.Disks, func(d backup.Disk) bool { return d.Device == v.device && d.Size < v.size }) {
+	if slices.ContainsFunc(j.manifest.Disks, func(d backup.Disk) bool {
+		return d.Device == v.device && d.Size < v.size
+	}) {
 		if err := lxc.Grow(ctx, dir, v.image()); err != nil {
 			return err
 		}

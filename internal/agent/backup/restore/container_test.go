@@ -28,7 +28,9 @@ func TestAMountPointIsReplacedOnlyIfTheBackupHasItsData(t *testing.T) {
 		"archive of 0.2.0":    {[]byte(text), nil, true},
 		"repository of 0.2.0": {[]byte(text), []backup.Disk{root}, true},
 	} {
-		j := &job{old: old, saved: testutil.Value(vzdump.ParseSavedConfig(model.CT, tt.file))(t), storages: storages.Set{}}
+		j := &job{
+			old: old, saved: testutil.Value(vzdump.ParseSavedConfig(model.CT, tt.file))(t), storages: storages.Set{},
+		}
 		j.Kind, j.VMID, j.conf, j.manifest.Disks = model.CT, 100, j.saved.Config.Clone(), tt.images
 		for _, m := range j.conf.Container().Mounts {
 			_ = planMount(j, m, 0) // it fails last, because there is no storage

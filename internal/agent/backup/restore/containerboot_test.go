@@ -37,6 +37,6 @@ func TestAContainerWithADeviceIsNotAdvisedToUseASharedStorageForHA(t *testing.T)
 	j := &job{}
 	j.HAManaged = true
 	err := j.checkHA(testutil.Value(pveconf.ParseKind(model.CT, []byte("dev0: /dev/sdb\n")))(t), false)
-	testutil.WantError(t, err, model.ErrInvalid, "ha-managed: dev0 is the node's device /dev/sdb, so no other node could "+
-		"start the guest; restore it without HA, and enable HA after you remove that setting")
+	testutil.WantError(t, err, model.ErrInvalid, "ha-managed: dev0 is the node's device /dev/sdb, "+
+		"so no other node could start the guest; restore it without HA, and enable HA after you remove that setting")
 }

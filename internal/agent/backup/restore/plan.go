@@ -55,7 +55,8 @@ func guestIn(archive string, m backup.Manifest) (model.GuestKind, []byte, error)
 	case backup.Container:
 		kind, name = model.CT, backup.ContainerConfig
 	case backup.Cluster:
-		return "", nil, model.Errorf(model.ErrInvalid, "%s is a backup of the cluster configuration, not of a guest", archive)
+		return "", nil, model.Errorf(model.ErrInvalid, "%s is a backup of the cluster configuration, not of a guest",
+			archive)
 	}
 	file, ok := m.Files[name]
 	if !ok {
@@ -131,7 +132,8 @@ func (s *Service) parse(j *job) error {
 		j.saved, err = vzdump.ParseSavedConfig(kind, file, slices.Collect(maps.Keys(j.Params))...)
 	}
 	if err != nil {
-		return model.Errorf(model.ErrInvalid, "the configuration in %s is invalid: %v; override the option in the request",
+		return model.Errorf(model.ErrInvalid,
+			"the configuration in %s is invalid: %v; override the option in the request",
 			j.Archive, err)
 	}
 	for _, loss := range j.saved.Dropped {
@@ -255,7 +257,8 @@ func (s *Service) warnOfDuplicateMACs(j *job) {
 	for _, nic := range j.conf.Nets() {
 		same := func(other pveconf.Net) bool { return nic.MAC != "" && strings.EqualFold(other.MAC, nic.MAC) }
 		for _, g := range s.Files.List() {
-			if g.ID != j.VMID && g.Err == nil && g.Config.Lock() != pveconf.LockCreate && slices.ContainsFunc(g.Config.Nets(), same) {
+			if g.ID != j.VMID && g.Err == nil && g.Config.Lock() != pveconf.LockCreate &&
+				slices.ContainsFunc(g.Config.Nets(), same) {
 				j.warn("%s: guest %s has the same MAC address %s; do not run both, or restore with --unique",
 					nic.Key, g.ID, nic.MAC)
 			}

@@ -23,7 +23,8 @@ func TestARestoreIntoAFullPoolCanOnlyReplaceAGuest(t *testing.T) {
 	for _, r := range []api.GuestRestoreRequest{
 		{VMID: 101, Archive: small, Pool: "class"}, {VMID: 100, Archive: big, Force: true},
 	} {
-		if _, err := n.restore(r); !errors.Is(err, model.ErrForbidden) || !strings.Contains(err.Error(), "cores: 1 of 1") {
+		if _, err := n.restore(r); !errors.Is(err, model.ErrForbidden) ||
+			!strings.Contains(err.Error(), "cores: 1 of 1") {
 			t.Errorf("guest %s: got %v, want a refusal", r.VMID, err)
 		}
 	}

@@ -35,7 +35,8 @@ func (s *Service) replaced(ctx context.Context, r api.GuestRestoreRequest) (*pve
 	default:
 		return s.replaceable(ctx, r.VMID)
 	}
-	return nil, model.Errorf(model.ErrExists, "unable to restore %s %s - %s %[2]s already exists on node '%[4]s'; %[5]s",
+	return nil, model.Errorf(model.ErrExists,
+		"unable to restore %s %s - %s %[2]s already exists on node '%[4]s'; %[5]s",
 		r.Kind.Noun(), r.VMID, g.Kind().Noun(), g.Node, remedy)
 }
 
@@ -50,8 +51,8 @@ func (s *Service) replaceable(ctx context.Context, id model.VMID) (*pveconf.Gues
 	}
 	conf, err := o.Parse()
 	if err != nil {
-		return nil, model.Errorf(model.ErrInvalid, "the configuration of guest %s is invalid: %v; correct it, or restore "+
-			"to another ID", id, err)
+		return nil, model.Errorf(model.ErrInvalid,
+			"the configuration of guest %s is invalid: %v; correct it, or restore to another ID", id, err)
 	}
 	failover, err := s.failoverPending(ctx, id)
 	if err != nil {

@@ -220,7 +220,8 @@ func TestASecondCopyWarnsOfItsMACAddressUnlessItIsUnique(t *testing.T) {
 		testutil.Must(t, err)
 		conf := n.GuestConfig(tc.id)
 		if strings.Contains(log, "WARN: net0: guest 100 has the same MAC address") != tc.warn ||
-			strings.Contains(identity, conf["net0"]) == tc.unique || strings.Contains(identity, conf["smbios1"]) == tc.unique {
+			strings.Contains(identity, conf["net0"]) == tc.unique ||
+			strings.Contains(identity, conf["smbios1"]) == tc.unique {
 			t.Errorf("%+v: got %v and the log\n%s", tc, conf, log)
 		}
 	}
@@ -331,7 +332,10 @@ func TestInconsistentBackupsAndRequestsAreRefused(t *testing.T) {
 		{conf: oneDisk + "#qmdump#map:scsi0:drive-scsi0:nas:raw:\n", want: "twice"},
 		{conf: "#qmdump#map:args:drive-scsi0:nas:raw:\n", want: "not a disk"},
 		{conf: oneDisk + "cores: many\n", want: "override the option"},
-		{oneDisk, "conflicts with option 'archive'", api.GuestRestoreRequest{Params: map[string]string{"scsi1": "nas:1"}}},
+		{
+			oneDisk, "conflicts with option 'archive'",
+			api.GuestRestoreRequest{Params: map[string]string{"scsi1": "nas:1"}},
+		},
 		{oneDisk, "does not allow content type images", api.GuestRestoreRequest{Storage: "dumps"}},
 		{oneDisk, "no other node could start", api.GuestRestoreRequest{HAManaged: true}},
 		{oneDisk, "nowhere", api.GuestRestoreRequest{Pool: "nowhere"}},

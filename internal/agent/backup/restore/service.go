@@ -141,7 +141,8 @@ func (s *Service) restore(ctx context.Context, k kind, j *job, logf guest.Logf) 
 	err = s.write(ctx, k, j, rec, logf)
 	if err == nil {
 		var release func()
-		if release, err = s.Arbiters.Of(j.VMID).Exclusive(ctx); err == nil { // ZFS does not delete a volume that it is sending
+		// ZFS does not delete a volume that it is sending
+		if release, err = s.Arbiters.Of(j.VMID).Exclusive(ctx); err == nil {
 			defer release()
 			err = s.commit(ctx, j, rec, logf)
 		}
@@ -210,8 +211,9 @@ func (s *Service) activate(ctx context.Context, j *job, logf guest.Logf) error {
 		r.State = string(pveconf.HAStarted)
 	}
 	if refused := s.AddHAResource(ctx, r); refused != nil {
-		return errors.Join(err, fmt.Errorf("the guest was restored but is not HA-managed; retry with `sauh ha add %s`: %w",
-			r.SID, refused))
+		return errors.Join(err,
+			fmt.Errorf("the guest was restored but is not HA-managed; retry with `sauh ha add %s`: %w",
+				r.SID, refused))
 	}
 	logf("added HA resource %s with the requested state %s", r.SID, r.State)
 	return err

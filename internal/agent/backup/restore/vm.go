@@ -72,7 +72,9 @@ func (s vms) renewIdentity(j *job) error {
 		}
 	}
 	if text, ok := j.conf.Get("smbios1"); ok && j.Unique {
-		others := slices.DeleteFunc(strings.Split(text, ","), func(p string) bool { return strings.HasPrefix(p, "uuid=") })
+		others := slices.DeleteFunc(strings.Split(text, ","), func(p string) bool {
+			return strings.HasPrefix(p, "uuid=")
+		})
 		set["smbios1"] = strings.Join(append([]string{"uuid=" + uuid.New().String()}, others...), ",")
 	}
 	for _, key := range state.SortedKeys(set) {
@@ -94,7 +96,8 @@ func planDisk(j *job, d vzdump.SavedDisk) error {
 	case overridden:
 		return model.Invalidf(d.Key, "option conflicts with option 'archive'; the backup has a disk there")
 	case line < 0 || disks[line].CDROM:
-		return model.Errorf(model.ErrInvalid, "the backup has data for %q, which is not a disk in its configuration", d.Key)
+		return model.Errorf(model.ErrInvalid, "the backup has data for %q, which is not a disk in its configuration",
+			d.Key)
 	case slices.ContainsFunc(j.volumes, func(v volume) bool { return v.key == d.Key || v.device == d.Device }):
 		return model.Errorf(model.ErrInvalid, "the backup's configuration maps %q twice", d.Key)
 	}

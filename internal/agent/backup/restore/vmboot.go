@@ -113,7 +113,8 @@ func (vms) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (st
 	case !watch.booted(steadyTime):
 		return "", notBootedError("when the timeout expired, " + watch.describe())
 	case watch.wrote == 0:
-		logf("WARN: the system wrote nothing to its disks, so it may be a rescue shell; a guest agent gives a certain result")
+		logf("WARN: the system wrote nothing to its disks, so it may be a rescue shell; a guest agent gives a " +
+			"certain result")
 	}
 	return watch.describe(), nil
 }

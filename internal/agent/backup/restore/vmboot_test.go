@@ -21,7 +21,9 @@ func TestRegistersDistinguishKernelsFromFirmware(t *testing.T) {
 		// After a panic, one vCPU spins and the others are stopped.
 		cpu("RIP=ffffffff81a1f3c0 RFL=00000283 [--S---C] CPL=0 II=0 A20=1 SMM=0 HLT=0", "80050033"): {kernel: true},
 		cpu("RIP=ffffffff8103d2e9 RFL=00000046 [---Z-P-] CPL=0 II=0 A20=1 SMM=0 HLT=1", "80050033"): {kernel: true},
-		cpu("EIP=c1a3c2bb EFL=00000246 [---Z-P-] CPL=0 II=0 A20=1 SMM=0 HLT=1", "8005003b"):         {kernel: true, idle: true},
+		cpu("EIP=c1a3c2bb EFL=00000246 [---Z-P-] CPL=0 II=0 A20=1 SMM=0 HLT=1", "8005003b"): {
+			kernel: true, idle: true,
+		},
 		cpu("RIP=0000000000401000 RFL=00000202 [-------] CPL=3 II=0 A20=1 SMM=0 HLT=0", "80050033"): {user: true},
 	} {
 		if got := parseRegisters(text); got != want {

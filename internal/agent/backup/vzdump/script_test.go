@@ -53,7 +53,9 @@ func (n *scripted) run(words ...string) (log string, err error) {
 		params[key] = value
 	}
 	params = testutil.Value(n.Member.BackupJobs.WithBackupDefaults(params))(n.t)
-	upid := testutil.Value(n.Member.BackupRuns.Run(n.t.Context(), testutil.Value(vzdump.ParseOptions(params))(n.t)))(n.t)
+	upid := testutil.Value(
+		n.Member.BackupRuns.Run(n.t.Context(), testutil.Value(vzdump.ParseOptions(params))(n.t)),
+	)(n.t)
 	err = n.Run(upid, nil)
 	lines, _, _ := n.Agent.Tasks.TaskLog(n.t.Context(), upid, 0, 0)
 	for _, l := range lines {

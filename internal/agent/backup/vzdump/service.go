@@ -184,8 +184,9 @@ func (s *Service) takeTurn(ctx context.Context, o vzdump.Options, t *task.Task) 
 		case <-ctx.Done():
 			return nil, causeOf(ctx)
 		case <-time.After(o.LockWait):
-			return nil, model.Errorf(model.ErrBusy, "another backup is still running on node %s after %s; wait for it, "+
-				"or raise lockwait", s.Node, o.LockWait)
+			return nil, model.Errorf(model.ErrBusy,
+				"another backup is still running on node %s after %s; wait for it, or raise lockwait",
+				s.Node, o.LockWait)
 		}
 	}
 	s.setCurrent(t.UPID())

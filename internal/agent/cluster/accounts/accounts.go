@@ -64,8 +64,8 @@ func (a *Service) AccessDB() (*access.Database, error) {
 	return book, nil
 }
 
-// UpdateAccessDB implements api.Access. It returns once the store cache has the change, so that a newly issued ticket is
-// valid at once.
+// UpdateAccessDB implements api.Access. It returns once the store cache has the change, so that a newly issued ticket
+// is valid at once.
 func (a *Service) UpdateAccessDB(ctx context.Context, f func(*access.Database) error) error {
 	paths := access.Files()
 	// The realms determine which files the database consists of. If it needs more than were read, retry with those.
@@ -142,7 +142,8 @@ func ValidateFile(path string, old, next []byte) error {
 		return model.Errorf(model.ErrInvalid, "%s", err)
 	}
 	if _, foreign := book.Factors["users"]; foreign { // its users would log in without a second factor
-		return model.Errorf(model.ErrInvalid, "Sauh cannot read Proxmox VE's priv/tfa.cfg; add the second factors again with `sauh user tfa add`")
+		return model.Errorf(model.ErrInvalid,
+			"Sauh cannot read Proxmox VE's priv/tfa.cfg; add the second factors again with `sauh user tfa add`")
 	}
 	return nil
 }

@@ -36,11 +36,15 @@ func TestUserChangeIsVisibleAtOnceAndKeepsOtherFiles(t *testing.T) {
 	a, st := openAccounts(t)
 	const token = "priv/token.cfg"
 	odd := []byte("# by hand\nroot@pam!old 1234\n")
-	if _, err := st.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: model.ConfigPrefix + token}}, Then: []store.Op{store.Put(model.ConfigPrefix+token, odd)}}); err != nil {
+	if _, err := st.Txn(t.Context(), store.Txn{
+		If: []store.Cond{{Key: model.ConfigPrefix + token}}, Then: []store.Op{store.Put(model.ConfigPrefix+token, odd)},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range []string{"ada@pve", "ben@pve"} {
-		if err := a.UpdateAccessDB(t.Context(), func(b *access.Database) error { return b.AddUser(id, access.User{Enabled: true}, nil) }); err != nil {
+		if err := a.UpdateAccessDB(t.Context(), func(b *access.Database) error {
+			return b.AddUser(id, access.User{Enabled: true}, nil)
+		}); err != nil {
 			t.Fatal(err)
 		}
 		b, err := a.AccessDB()
@@ -51,7 +55,8 @@ func TestUserChangeIsVisibleAtOnceAndKeepsOtherFiles(t *testing.T) {
 			t.Error("the files are read again although nothing changed")
 		}
 	}
-	if kv, err := st.Get(t.Context(), model.ConfigPrefix+token, store.Linearizable); err != nil || string(kv.Value) != string(odd) {
+	if kv, err := st.Get(t.Context(), model.ConfigPrefix+token, store.Linearizable); err != nil ||
+		string(kv.Value) != string(odd) {
 		t.Errorf("%s became %q (%v)", token, kv.Value, err)
 	}
 }
@@ -60,13 +65,17 @@ func TestRejectedUserChangeWritesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, st := openAccounts(t)
 		no := errors.New("no")
-		if err := a.UpdateAccessDB(t.Context(), func(b *access.Database) error { delete(b.Users, access.Root); return no }); !errors.Is(err, no) {
+		if err := a.UpdateAccessDB(t.Context(), func(b *access.Database) error {
+			delete(b.Users, access.Root)
+			return no
+		}); !errors.Is(err, no) {
 			t.Errorf("got %v", err)
 		}
 		st.SetQuorate(false)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if err := a.UpdateAccessDB(ctx, func(*access.Database) error { return nil }); !errors.Is(err, model.ErrNoQuorum) {
+		if err := a.UpdateAccessDB(ctx,
+			func(*access.Database) error { return nil }); !errors.Is(err, model.ErrNoQuorum) {
 			t.Errorf("without a quorum: %v", err)
 		}
 		if b, err := a.AccessDB(); err != nil || b.Users[access.Root] == nil {
@@ -78,10 +87,13 @@ func TestRejectedUserChangeWritesNothing(t *testing.T) {
 func TestInvalidSecretsFileBlocksLoginsAndIsNotQuoted(t *testing.T) {
 	a, st := openAccounts(t)
 	key := model.ConfigPrefix + "priv/tfa.cfg"
-	if _, err := st.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, []byte("{secret"))}}); err != nil {
+	if _, err := st.Txn(t.Context(), store.Txn{
+		If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, []byte("{secret"))},
+	}); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.UpdateAccessDB(t.Context(), func(*access.Database) error { return nil }); err == nil || strings.Contains(err.Error(), "{secret") {
+	if err := a.UpdateAccessDB(t.Context(), func(*access.Database) error { return nil }); err == nil ||
+		strings.Contains(err.Error(), "{secret") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -90,7 +102,9 @@ func TestReusedGuestIDInheritsNoPermissions(t *testing.T) {
 	a, st := openAccounts(t)
 	err := a.UpdateAccessDB(t.Context(), func(b *access.Database) error {
 		return errors.Join(b.AddUser("ada@pve", access.User{Enabled: true}, nil),
-			b.Grant(b.Privileges(access.Root), access.ACLChange{Path: "/vms/100", Users: []string{"ada@pve"}, Roles: []string{"PVEVMAdmin"}}))
+			b.Grant(b.Privileges(access.Root), access.ACLChange{
+				Path: "/vms/100", Users: []string{"ada@pve"}, Roles: []string{"PVEVMAdmin"},
+			}))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -104,7 +118,8 @@ func TestReusedGuestIDInheritsNoPermissions(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if kv, err := st.Get(t.Context(), state.UserCfgKey, store.Linearizable); err != nil || strings.Contains(string(kv.Value), "/vms/100") {
+	if kv, err := st.Get(t.Context(), state.UserCfgKey, store.Linearizable); err != nil ||
+		strings.Contains(string(kv.Value), "/vms/100") {
 		t.Errorf("left: %s %v", kv.Value, err)
 	}
 }
@@ -113,7 +128,9 @@ func TestTheNextChangeHidesTheSecretsThatAnEarlierVersionLeftInDomainsCfg(t *tes
 	a, st := openAccounts(t)
 	domains, hidden := model.ConfigPrefix+"domains.cfg", model.ConfigPrefix+"priv/realm/openid.cfg"
 	const old = "openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n"
-	if _, err := st.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: domains}}, Then: []store.Op{store.Put(domains, []byte(old))}}); err != nil {
+	if _, err := st.Txn(t.Context(), store.Txn{
+		If: []store.Cond{{Key: domains}}, Then: []store.Op{store.Put(domains, []byte(old))},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
@@ -124,7 +141,8 @@ func TestTheNextChangeHidesTheSecretsThatAnEarlierVersionLeftInDomainsCfg(t *tes
 		if err != nil || strings.Contains(string(kv.Value), "hush") {
 			t.Errorf("domains.cfg is %q, %v", kv.Value, err)
 		}
-		if kv, err = st.Get(t.Context(), hidden, store.Linearizable); err != nil || string(kv.Value) != "openid: corp\n\tclient-key hush\n" {
+		if kv, err = st.Get(t.Context(), hidden, store.Linearizable); err != nil ||
+			string(kv.Value) != "openid: corp\n\tclient-key hush\n" {
 			t.Errorf("the secrets are %q, %v", kv.Value, err)
 		}
 	}

@@ -112,7 +112,8 @@ func (p *pair) addUser(id string) {
 func (p *pair) request(srv *httptest.Server, line string, h http.Header, form url.Values) *http.Response {
 	p.t.Helper()
 	method, path, _ := strings.Cut(line, " ")
-	r := testutil.Value(http.NewRequestWithContext(testutil.Context(p.t, streamTimeout), method, srv.URL+api.Prefix+path,
+	r := testutil.Value(http.NewRequestWithContext(testutil.Context(p.t, streamTimeout), method,
+		srv.URL+api.Prefix+path,
 		strings.NewReader(form.Encode())))(p.t)
 	if h != nil {
 		r.Header = h
@@ -238,7 +239,9 @@ func TestSessionsEndOnEveryNodeWithTheirStreams(t *testing.T) {
 		p.want(c.user+"'s ticket", l.header, false, false)
 		p.want(c.user+"'s login token", cli, false, false)
 		p.want(c.user+"'s API token", token, c.keepsToken, c.keepsToken)
-		if _, ok := p.call(p.n1, "POST /access/ticket", nil, url.Values{"username": {c.user}, "password": {l.ticket}}); ok {
+		if _, ok := p.call(p.n1, "POST /access/ticket", nil, url.Values{
+			"username": {c.user}, "password": {l.ticket},
+		}); ok {
 			t.Errorf("%s's ticket can be renewed", c.user)
 		}
 		p.want(c.user+"'s next ticket", p.logIn(c.user, clitest.Stdin).header, true, true)

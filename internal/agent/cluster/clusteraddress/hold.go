@@ -112,7 +112,8 @@ func (r *runner) step(ctx context.Context) error {
 	if v.Owned { // the store cache may not have the record yet
 		v.Holder, holder.Revision = r.d.Node, r.owned
 	}
-	candidates, _ := storecache.List[floating.Candidate](snap, floating.CandidatePrefix) // a damaged one is replaced by its node
+	// a damaged one is replaced by its node
+	candidates, _ := storecache.List[floating.Candidate](snap, floating.CandidatePrefix)
 	for node, c := range candidates {
 		if node != r.d.Node && r.d.Online(node) {
 			v.Others = append(v.Others, c.Value.Rank)
@@ -147,7 +148,8 @@ func (r *runner) rank(snap storecache.Snapshot) floating.Candidate {
 		}
 		r.iface, r.placeErr, r.placeDue = place.Interface, err, now+rankInterval
 	}
-	request, _ := storecache.Get[ha.NodeRequest](snap, model.HARequestPrefix+r.d.Node) // a damaged record counts as none
+	// a damaged record counts as none
+	request, _ := storecache.Get[ha.NodeRequest](snap, model.HARequestPrefix+r.d.Node)
 	mode, _ := storecache.Get[ha.NodeMode](snap, model.HANodePrefix+r.d.Node)
 	live, _ := storecache.Get[model.Live](snap, model.LivePrefix+r.d.Node)
 	switch {
@@ -156,7 +158,9 @@ func (r *runner) rank(snap storecache.Snapshot) floating.Candidate {
 	case r.failure != nil && now-r.failedAt < retryAfter:
 		return floating.Candidate{Rank: floating.Unable, Reason: r.failure.Error()}
 	case r.d.MgmtIsolated():
-		return floating.Candidate{Rank: floating.ClusterNetworkOnly, Reason: "it hears no other node in the management network"}
+		return floating.Candidate{
+			Rank: floating.ClusterNetworkOnly, Reason: "it hears no other node in the management network",
+		}
 	case mode.Revision != 0 && mode.Value.BootID == live.Value.BootID:
 		return floating.Candidate{Rank: floating.Drained, Reason: "it is shutting down"}
 	case request.Value.Maintenance:
@@ -172,7 +176,9 @@ func (r *runner) fail(err error) error {
 	return err
 }
 
-func (r *runner) write(ctx context.Context, key string, revision int64, value []byte, more ...store.Cond) (int64, error) {
+func (r *runner) write(
+	ctx context.Context, key string, revision int64, value []byte, more ...store.Cond,
+) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	return r.d.Store.Txn(ctx, store.Txn{
@@ -194,7 +200,8 @@ func (r *runner) take(ctx context.Context, revision int64, notRenewed store.Cond
 	if r.watched.node == "" || r.watched.node == r.d.Node {
 		conds = nil
 	}
-	if r.owned, err = r.write(ctx, floating.HolderKey, revision, state.MustJSON(floating.Holder{Node: r.d.Node}), conds...); err != nil {
+	if r.owned, err = r.write(ctx, floating.HolderKey, revision, state.MustJSON(floating.Holder{Node: r.d.Node}),
+		conds...); err != nil {
 		r.owned = 0
 		return err
 	}
@@ -256,7 +263,9 @@ func (r *runner) keepCertificate(ctx context.Context) error {
 	}
 	next, err := r.currentCertificate(old.Value, c)
 	if err == nil && !bytes.Equal(next, old.Value) {
-		_, err = r.write(ctx, CertificateKey, old.ModRevision, next, store.Cond{Key: floating.ConfigKey, Revision: config.ModRevision})
+		_, err = r.write(ctx, CertificateKey, old.ModRevision, next, store.Cond{
+			Key: floating.ConfigKey, Revision: config.ModRevision,
+		})
 	}
 	if err == nil {
 		r.verified = r.d.Clock()

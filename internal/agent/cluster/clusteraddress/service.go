@@ -42,7 +42,9 @@ type Host struct {
 
 // Kernel returns the functions of package network.
 func Kernel() Host {
-	return Host{network.LookupAddress, network.FindNeighbor, network.HoldFloating, network.DropFloating, network.Announce}
+	return Host{
+		network.LookupAddress, network.FindNeighbor, network.HoldFloating, network.DropFloating, network.Announce,
+	}
 }
 
 // Deps are the dependencies of [Service].
@@ -70,7 +72,8 @@ func New(d Deps) *Service { return &Service{d} }
 
 // Certificate returns the certificate of the address, or nil.
 func (s *Service) Certificate() *tls.Certificate {
-	cert, _ := storecache.Decode(s.d.Cache.Snapshot(), CertificateKey, certs.ParseWithKey) // the holder replaces an invalid one
+	// the holder replaces an invalid one
+	cert, _ := storecache.Decode(s.d.Cache.Snapshot(), CertificateKey, certs.ParseWithKey)
 	return cert.Value
 }
 
@@ -122,7 +125,8 @@ func (s *Service) place() (network.AddressInfo, error) {
 func (s *Service) checkUnused(ctx context.Context, iface string, addr netip.Addr) error {
 	mac, err := s.d.Host.Neighbor(ctx, iface, addr)
 	if mac != nil {
-		return model.Invalidf("address", "%s is in use by the machine with the MAC address %s; use another one", addr, mac)
+		return model.Invalidf("address", "%s is in use by the machine with the MAC address %s; use another one",
+			addr, mac)
 	}
 	return err
 }
@@ -136,7 +140,8 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 	next := floating.Config{Name: old.Name}
 	place, err := s.place()
 	if err == nil {
-		next.Address, err = floating.ParseAddress(strings.TrimSpace(address), place.Subnet, state.Roster{Cache: s.d.Cache}.Nodes())
+		next.Address, err = floating.ParseAddress(strings.TrimSpace(address), place.Subnet,
+			state.Roster{Cache: s.d.Cache}.Nodes())
 	}
 	if err == nil && name != nil {
 		if next.Name = ""; *name != "" {
@@ -173,19 +178,21 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 // checkNew also rejects another address of this node, which no neighbor would report.
 func (s *Service) checkNew(ctx context.Context, iface string, addr netip.Addr) error {
 	if own, err := s.d.Host.Place(addr); err == nil && own.Interface != "" {
-		return model.Invalidf("address", "%s is in use on %s of node %s; use another one", addr, own.Interface, s.d.Node)
+		return model.Invalidf("address", "%s is in use on %s of node %s; use another one",
+			addr, own.Interface, s.d.Node)
 	}
 	return s.checkUnused(ctx, iface, addr)
 }
 
 // RemoveClusterAddress implements api.ClusterAddress. The certificate stays, in case the address is set again.
 func (s *Service) RemoveClusterAddress(ctx context.Context) error {
-	err := state.EditRecord(ctx, s.d.Store, "remove the cluster address", floating.ConfigKey, func(old []byte) ([]byte, error) {
-		if old == nil {
-			return nil, model.Errorf(model.ErrNotFound, "the cluster has no address")
-		}
-		return nil, nil
-	})
+	err := state.EditRecord(ctx, s.d.Store, "remove the cluster address", floating.ConfigKey,
+		func(old []byte) ([]byte, error) {
+			if old == nil {
+				return nil, model.Errorf(model.ErrNotFound, "the cluster has no address")
+			}
+			return nil, nil
+		})
 	if err != nil {
 		return err
 	}
@@ -201,7 +208,8 @@ func (s *Service) currentCertificate(old []byte, c floating.Config) ([]byte, err
 	if err != nil {
 		return nil, err
 	}
-	if cert, err := certs.ParseWithKey(old); err == nil && ca.SharedIsCurrent(cert.Leaf, c.Address.Addr(), c.Name, time.Now()) {
+	if cert, err := certs.ParseWithKey(old); err == nil &&
+		ca.SharedIsCurrent(cert.Leaf, c.Address.Addr(), c.Name, time.Now()) {
 		return old, nil
 	}
 	return ca.IssueShared(c.Address.Addr(), c.Name, time.Now())

@@ -84,7 +84,8 @@ func (s *Service) bridgeOf(id model.VMID, p port) string {
 	if p.next == "" || p.next == p.bridge {
 		return p.bridge
 	}
-	if _, connecting := s.connecting.Load(nicRef{id, p.key}); connecting || p.bridge == "" && s.BridgeOf(p.name) == "" ||
+	if _, connecting := s.connecting.Load(nicRef{id, p.key}); connecting ||
+		p.bridge == "" && s.BridgeOf(p.name) == "" ||
 		s.BridgeOf(p.name) == p.next {
 		return p.next
 	}

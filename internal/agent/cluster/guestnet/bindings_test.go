@@ -46,7 +46,8 @@ func u16(n int) []byte { return binary.BigEndian.AppendUint16(nil, uint16(n)) }
 
 func arp(mac []byte, address netip.Addr) func(string) []byte {
 	return func(name string) []byte {
-		return slices.Concat(u16(0x0806), []byte{0, 1, 8, 0, 6, 4, 0, 1}, mac, address.AsSlice(), make([]byte, 10), []byte(name))
+		return slices.Concat(u16(0x0806), []byte{0, 1, 8, 0, 6, 4, 0, 1}, mac, address.AsSlice(), make([]byte, 10),
+			[]byte(name))
 	}
 }
 

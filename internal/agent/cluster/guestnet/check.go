@@ -44,7 +44,8 @@ func CheckJoin(s storecache.Snapshot, node model.Node) error {
 	for _, n := range applied.Value.Networks {
 		for _, subnet := range n.Routed() {
 			if slices.ContainsFunc(parseAll(node.Addresses()...), subnet.Prefix.Contains) {
-				return model.Errorf(model.ErrInvalid, "%s has an address in %s, a subnet of guest network %s; give it another",
+				return model.Errorf(model.ErrInvalid,
+					"%s has an address in %s, a subnet of guest network %s; give it another",
 					node.Name, subnet.Prefix, n.Name)
 			}
 		}

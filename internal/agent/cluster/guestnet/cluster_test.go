@@ -35,10 +35,13 @@ func newCluster(t testing.TB, set func(node string) func(context.Context, vnet.S
 	var wg sync.WaitGroup
 	for i := 1; i <= 3; i++ {
 		name := fmt.Sprint("n", i)
-		c.put(model.NodePrefix+name, model.Node{Name: name, ID: i, Mgmt: fmt.Sprint("10.10.1.", i), Cluster: fmt.Sprint("10.10.2.", i)})
+		c.put(model.NodePrefix+name, model.Node{
+			Name: name, ID: i, Mgmt: fmt.Sprint("10.10.1.", i), Cluster: fmt.Sprint("10.10.2.", i),
+		})
 		st, log := stores.Open(name), slog.New(slog.NewTextHandler(t.Output(), nil)).With("node", name)
 		s := New(Deps{
-			Node: name, Log: log, Store: st, Cache: storecache.New(st, log, nil), Running: func(model.VMID) bool { return false },
+			Node: name, Log: log, Store: st, Cache: storecache.New(st, log, nil),
+			Running:        func(model.VMID) bool { return false },
 			Set:            func(context.Context, vnet.Spec) map[string]error { return nil },
 			BridgeOf:       c.bridgeOf,
 			BoundDir:       t.TempDir(),

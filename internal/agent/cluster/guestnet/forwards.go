@@ -52,7 +52,8 @@ func (s *Service) AddForward(ctx context.Context, requested sdn.Forward) (f sdn.
 			}
 		}
 		if len(others) >= maxForwards {
-			return model.Invalidf("vmid", "guest %s has %d forwards, which is the limit; remove one", f.VMID, len(others))
+			return model.Invalidf("vmid", "guest %s has %d forwards, which is the limit; remove one",
+				f.VMID, len(others))
 		}
 		if err := pickPort(v, c, &f); err != nil {
 			return err
@@ -70,7 +71,8 @@ func (s *Service) AddForward(ctx context.Context, requested sdn.Forward) (f sdn.
 func pickPort(v view, c *changes, f *sdn.Forward) error {
 	if f.Port != 0 {
 		if c.exists(f.Key()) {
-			return model.Errorf(model.ErrExists, "%s port %d is already forwarded; leave it out to get a free one", f.Protocol, f.Port)
+			return model.Errorf(model.ErrExists, "%s port %d is already forwarded; leave it out to get a free one",
+				f.Protocol, f.Port)
 		}
 		return nil
 	}
@@ -104,7 +106,8 @@ func (s *Service) RemoveForward(ctx context.Context, protocol string, port int) 
 	key := sdn.Forward{Protocol: protocol, Port: port}.Key()
 	return s.request(ctx, "remove the port forward", func(_ view, c *changes) error {
 		if !c.exists(key) {
-			return model.Errorf(model.ErrNotFound, "%s port %d is not forwarded; see `sauh net forward list`", protocol, port)
+			return model.Errorf(model.ErrNotFound, "%s port %d is not forwarded; see `sauh net forward list`",
+				protocol, port)
 		}
 		c.delete(key)
 		return nil

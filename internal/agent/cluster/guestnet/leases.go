@@ -25,7 +25,8 @@ func (s *Service) AddressesOf(id model.VMID) []sdn.Lease { return s.view().addre
 func (v view) errTaken(key string) error {
 	at := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Key() == key })
 	if at < 0 {
-		return model.Errorf(model.ErrExists, "address %s is taken; use another one", strings.TrimPrefix(key, sdn.LeasePrefix))
+		return model.Errorf(model.ErrExists, "address %s is taken; use another one",
+			strings.TrimPrefix(key, sdn.LeasePrefix))
 	}
 	l, owner := v.leases[at], "reserved"
 	if l.VMID != 0 {
@@ -33,7 +34,8 @@ func (v view) errTaken(key string) error {
 	} else if l.Node != "" {
 		owner = "leased to node " + l.Node
 	}
-	return model.Errorf(model.ErrExists, "address %s of network %s is %s; use another one, or DHCP", l.Address, l.Network, owner)
+	return model.Errorf(model.ErrExists, "address %s of network %s is %s; use another one, or DHCP",
+		l.Address, l.Network, owner)
 }
 
 func (g guest) uses(l sdn.Lease) bool {
@@ -204,7 +206,10 @@ func (s *Service) planOwn(v view, c *changes) (full error) {
 			}
 			address, ok := subnet.PickLast(c.leased(n.Name))
 			if !ok {
-				full = fmt.Errorf("subnet %s has no free address for this node, which forwards ports only to its own guests", subnet.Prefix)
+				full = fmt.Errorf(
+					"subnet %s has no free address for this node, which forwards ports only to its own guests",
+					subnet.Prefix,
+				)
 				continue
 			}
 			l := sdn.Lease{Network: n.Name, Address: address, Node: s.Node}

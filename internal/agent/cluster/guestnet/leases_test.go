@@ -53,7 +53,9 @@ func TestAnAddressStaysWithItsNIC(t *testing.T) {
 	first := c.start("n1", 100)
 	c.move(100, "n1", "n2")
 	key := model.VM.ConfigKey("n2", 100)
-	for _, placeholder := range []string{"lock: create\n", "net0: virtio=" + macOf(100) + ",bridge=net\n[PENDING]\ndelete: net0\n"} {
+	for _, placeholder := range []string{
+		"lock: create\n", "net0: virtio=" + macOf(100) + ",bridge=net\n[PENDING]\ndelete: net0\n",
+	} {
 		c.write(map[string][]byte{key: []byte(placeholder)})
 		testutil.Must(t, c.nodes["n2"].reconcileLeases(t.Context()))
 		c.create("n2", 100, "web", "net", "lock: backup\n")
@@ -79,7 +81,9 @@ func TestGuestCannotTakeAnotherGuestsAddress(t *testing.T) {
 		"net1: virtio=" + macOf(100) + ",bridge=net\n": "already in use in network net",
 	} {
 		c.create("n2", 101, "b", "net", "")
-		next := testutil.Value(pveconf.ParseGuest([]byte("net0: virtio=" + macOf(101) + ",bridge=net\n[PENDING]\n" + config)))(t)
+		next := testutil.Value(
+			pveconf.ParseGuest([]byte("net0: virtio=" + macOf(101) + ",bridge=net\n[PENDING]\n" + config)),
+		)(t)
 		testutil.WantErrorWith(t, c.nodes["n2"].CheckEdit(101, next), model.ErrInvalid, want)
 		c.create("n2", 101, "b", "net", config)
 		testutil.Must(t, c.nodes["n2"].CheckEdit(101, next)) // other edits stay possible
@@ -103,7 +107,8 @@ func TestAReservedAddressGoesToItsMACAddressAndOutlivesTheGuest(t *testing.T) {
 	c.apply(private("net", 1, "10.50.0.0/24"))
 	n1 := c.nodes["n1"]
 	testutil.Must(t, n1.Reserve(t.Context(), sdn.Lease{Network: "net", Address: address, MAC: "bc:24:11:00:00:64"}))
-	testutil.WantErrorWith(t, n1.Reserve(t.Context(), sdn.Lease{Network: "net", Address: address}), model.ErrExists, "reserved")
+	testutil.WantErrorWith(t, n1.Reserve(t.Context(), sdn.Lease{Network: "net", Address: address}), model.ErrExists,
+		"reserved")
 	c.create("n2", 100, "a", "net", "")
 	if got := c.start("n2", 100); got != address {
 		t.Fatalf("the guest has %s", got)
@@ -111,7 +116,10 @@ func TestAReservedAddressGoesToItsMACAddressAndOutlivesTheGuest(t *testing.T) {
 	err := n1.Reserve(t.Context(), sdn.Lease{Network: "net", Address: address.Next(), MAC: macOf(100)})
 	testutil.WantErrorWith(t, err, model.ErrBusy, "may be using")
 	c.destroy("n2", 100)
-	testutil.Eventually(t, "the reservation is free", func() bool { l := n1.Leases()[0]; return l.Address == address && l.VMID == 0 })
+	testutil.Eventually(t, "the reservation is free", func() bool {
+		l := n1.Leases()[0]
+		return l.Address == address && l.VMID == 0
+	})
 	testutil.Must(t, n1.Release(t.Context(), "net", address))
 	testutil.WantErrorWith(t, n1.Release(t.Context(), "net", address), model.ErrNotFound, "is not leased")
 }
@@ -147,7 +155,9 @@ func TestForwardsHaveUniquePortsAndAreDeletedWithTheGuest(t *testing.T) {
 		t.Errorf("destroying the guest would do %v", txn.Then)
 	}
 	c.destroy("n1", 100)
-	testutil.Eventually(t, "forwards and lease are gone", func() bool { return len(n2.Forwards()) == 0 && len(n2.Leases()) == 3 })
+	testutil.Eventually(t, "forwards and lease are gone", func() bool {
+		return len(n2.Forwards()) == 0 && len(n2.Leases()) == 3
+	})
 }
 
 func TestANICThatWouldNotReachItsGatewayIsRefused(t *testing.T) {
@@ -175,7 +185,8 @@ func TestANICThatWouldNotReachItsGatewayIsRefused(t *testing.T) {
 
 func TestAForwardFollowsItsNIC(t *testing.T) {
 	c := newCluster(t, nil)
-	c.apply(private("one", 1, "10.50.0.0/24"), private("other", 2, "10.51.0.0/24"), private("second", 3, "10.52.0.0/24"))
+	c.apply(private("one", 1, "10.50.0.0/24"), private("other", 2, "10.51.0.0/24"),
+		private("second", 3, "10.52.0.0/24"))
 	n1, second := c.nodes["n1"], "net1: virtio="+macOf(200)+",bridge=second\n"
 	want := func(networks ...string) {
 		t.Helper()
@@ -194,7 +205,9 @@ func TestAForwardFollowsItsNIC(t *testing.T) {
 	want("one")
 	c.write(map[string][]byte{model.VM.ConfigKey("n1", 100): []byte("lock: create\n")})
 	want("one")
-	c.write(map[string][]byte{model.VM.ConfigKey("n1", 100): []byte("net0: virtio=" + macOf(300) + ",bridge=other\n" + second)})
+	c.write(map[string][]byte{
+		model.VM.ConfigKey("n1", 100): []byte("net0: virtio=" + macOf(300) + ",bridge=other\n" + second),
+	})
 	want("other")
 	c.create("n1", 100, "a", "vmbr0", second) // the guest's other NIC is not exposed instead
 	want()

@@ -28,7 +28,9 @@ func TestAGuestKeepsItsNameAndItsConnectionsWhenItMigrates(t *testing.T) {
 		t.Errorf("DHCP offered %q, want %q", web.options, want)
 	}
 	s.outside.serve(80)
-	forward := testutil.Value(s.nodes["n1"].AddForward(t.Context(), sdn.Forward{Protocol: "tcp", VMID: 100, GuestPort: 22}))(t)
+	forward := testutil.Value(s.nodes["n1"].AddForward(t.Context(), sdn.Forward{
+		Protocol: "tcp", VMID: 100, GuestPort: 22,
+	}))(t)
 	s.reconcile()
 	var open []net.Conn
 	for i, node := range []string{"n1", "n2", "n3"} {
@@ -70,25 +72,35 @@ func TestFirewallsOfGuestsAndNodesLetTheNetworkWork(t *testing.T) {
 	n := private("net", 7, "10.50.0.0/24")
 	s.apply(n)
 	cluster := testutil.Value(firewall.Parse(firewall.OfCluster, []byte("[OPTIONS]\nenable: 1\npolicy_in: DROP\n")))(t)
-	rules := testutil.Value(firewall.Parse(firewall.OfGuest, []byte("[OPTIONS]\nenable: 1\n[RULES]\nIN ACCEPT -p tcp -dport 22\n")))(t)
+	rules := testutil.Value(
+		firewall.Parse(firewall.OfGuest, []byte("[OPTIONS]\nenable: 1\n[RULES]\nIN ACCEPT -p tcp -dport 22\n")),
+	)(t)
 	nic := firewall.NIC{Name: "net0", Tap: "tap100i0", Bridge: "net", MAC: macOf(100)}
 	node := firewall.Node{Members: parseAll("10.10.1.1", "10.10.1.2", "10.10.1.3"), Guests: []sdn.Network{n}}
 	testutil.Must(t, s.machines["n1"].do(func() error {
 		return errors.Join(new(network.NodeFilter).Set(t.Context(), cluster, node),
-			new(network.Filter).Set(t.Context(), cluster, []firewall.Guest{{VMID: 100, NICs: []firewall.NIC{nic}, File: rules}}))
+			new(network.Filter).Set(t.Context(), cluster, []firewall.Guest{
+				{VMID: 100, NICs: []firewall.NIC{nic}, File: rules},
+			}))
 	}))
 	g := s.boot("n1", 100, "web", "net", "")
 	g.serve(80)
 	s.outside.serve(80)
 	for port, to := range map[int]int{2222: 22, 8080: 80} {
-		testutil.Value(s.nodes["n1"].AddForward(t.Context(), sdn.Forward{Protocol: "tcp", Port: port, VMID: 100, GuestPort: to}))(t)
+		testutil.Value(s.nodes["n1"].AddForward(t.Context(), sdn.Forward{
+			Protocol: "tcp", Port: port, VMID: 100, GuestPort: to,
+		}))(t)
 	}
 	s.reconcile()
-	for client, address := range map[*machine]string{g.machine: "192.0.2.10:80", s.outside: "10.10.1.1:2222", s.router: "10.10.1.2:2222"} {
+	for client, address := range map[*machine]string{
+		g.machine: "192.0.2.10:80", s.outside: "10.10.1.1:2222", s.router: "10.10.1.2:2222",
+	} {
 		c, _ := client.connect(address)
 		echoes(t, c)
 	}
-	testutil.Eventually(t, "DNS responds", func() bool { return g.lookup("web.net.internal.", "10.50.0.1") == g.address.String() })
+	testutil.Eventually(t, "DNS responds", func() bool {
+		return g.lookup("web.net.internal.", "10.50.0.1") == g.address.String()
+	})
 	s.outside.blocked("10.10.1.1:8080", "10.10.1.2:8080")
 }
 
@@ -96,7 +108,9 @@ func TestGuestsReachNeitherTheClusterNorOtherNetworks(t *testing.T) {
 	s := newSite(t)
 	open, closed := private("open", 7, "10.50.0.0/24"), private("closed", 8, "10.51.0.0/24")
 	closed.Subnets[0].SNAT = false
-	s.write(map[string][]byte{state.StorageCfgKey: []byte("nfs: nas\n\tserver nas.test\n\texport /nas\n\tpath /mnt/nas\n")})
+	s.write(map[string][]byte{
+		state.StorageCfgKey: []byte("nfs: nas\n\tserver nas.test\n\texport /nas\n\tpath /mnt/nas\n"),
+	})
 	s.apply(closed, open)
 	a, b := s.boot("n1", 100, "a", "open", ""), s.boot("n1", 101, "b", "closed", "")
 	if !strings.HasPrefix(b.options, "router= ") {
@@ -110,7 +124,10 @@ func TestGuestsReachNeitherTheClusterNorOtherNetworks(t *testing.T) {
 		return strings.Contains(s.machines["n1"].sh("nft list table inet sauh-net"), "192.0.2.20")
 	})
 	a.connect("192.0.2.10:80")
-	cluster := []string{"10.10.1.1:80", "10.10.1.2:80", "10.10.2.1:80", "10.10.2.2:80", "10.50.0.1:80", "10.50.0.254:80", "192.0.2.20:80"}
+	cluster := []string{
+		"10.10.1.1:80", "10.10.1.2:80", "10.10.2.1:80", "10.10.2.2:80", "10.50.0.1:80", "10.50.0.254:80",
+		"192.0.2.20:80",
+	}
 	a.blocked(append(cluster, b.server(), "10.10.1.254:80", "192.0.2.10:2049")...)
 	b.blocked(append(cluster, a.server(), "192.0.2.10:80")...)
 	if got := a.lookup("b.closed.internal.", "10.51.0.1"); got != "" {
@@ -133,7 +150,9 @@ func TestGuestsReachNeitherTheClusterNorOtherNetworks(t *testing.T) {
 	a.connect("10.10.1.254:80")
 	a.blocked(append(cluster, b.server())...)
 
-	only := sdn.Forward{Protocol: "tcp", Port: 2222, VMID: 101, GuestPort: 22, Source: netip.MustParsePrefix("192.0.2.0/24")}
+	only := sdn.Forward{
+		Protocol: "tcp", Port: 2222, VMID: 101, GuestPort: 22, Source: netip.MustParsePrefix("192.0.2.0/24"),
+	}
 	testutil.Value(s.nodes["n3"].AddForward(t.Context(), only))(t)
 	s.outside.connect("10.10.1.3:2222")
 	s.router.blocked("10.10.1.3:2222")
@@ -199,7 +218,8 @@ func TestANodeReportsProblemsRepairsDamageAndRemovesEverything(t *testing.T) {
 	}})
 	testutil.Eventually(t, "the node reports both problems", func() bool {
 		status := testutil.Value(state.Read(t.Context(), s.store, sdn.StatusPrefix+"n1"))(t).Value
-		return strings.Contains(string(status), "overlaps an address") && strings.Contains(string(status), "another interface named vmbr0")
+		return strings.Contains(string(status), "overlaps an address") &&
+			strings.Contains(string(status), "another interface named vmbr0")
 	})
 	s.apply(private("net", 7, "10.50.0.0/24"))
 	pidFile := filepath.Join(s.dir, "n1", "net", "pid")
@@ -210,7 +230,9 @@ func TestANodeReportsProblemsRepairsDamageAndRemovesEverything(t *testing.T) {
 	// An overlap that passes takes only the gateway away.
 	n1.sh("ip addr add 10.50.7.1/16 dev eth1")
 	s.boot("n2", 102, "c", "net", "") // a change, so that the node looks again
-	testutil.Eventually(t, "the overlap is reported", func() bool { return len(s.nodes["n1"].Apply(t.Context()).Problems) > 0 })
+	testutil.Eventually(t, "the overlap is reported", func() bool {
+		return len(s.nodes["n1"].Apply(t.Context()).Problems) > 0
+	})
 	n1.sh("ip addr del 10.50.7.1/16 dev eth1")
 	s.reconcile()
 	a.connect(b.server())
@@ -252,7 +274,8 @@ func BenchmarkThroughput(b *testing.B) {
 					_, _ = c.Write(block)
 				}
 			}()
-			testutil.Value(io.CopyBuffer(struct{ io.Writer }{io.Discard}, io.LimitReader(c, blocks*size), make([]byte, size)))(b)
+			testutil.Value(io.CopyBuffer(struct{ io.Writer }{io.Discard}, io.LimitReader(c, blocks*size),
+				make([]byte, size)))(b)
 		}
 	}
 	testutil.Ratio(b, 1/0.9, transfer(direct), transfer(ours))

@@ -25,7 +25,8 @@ func (s *Service) Reserve(ctx context.Context, l sdn.Lease) error {
 	return s.request(ctx, "reserve "+l.Address.String(), func(v view, c *changes) error {
 		n, ok := v.applied.Network(l.Network)
 		if !ok {
-			return model.Errorf(model.ErrNotFound, "network '%s' does not exist or is not applied; see `sauh net list`", l.Network)
+			return model.Errorf(model.ErrNotFound, "network '%s' does not exist or is not applied; see `sauh net list`",
+				l.Network)
 		}
 		if err := n.CheckAddress(l.Address); err != nil {
 			return err
@@ -52,7 +53,8 @@ func (s *Service) Release(ctx context.Context, network string, address netip.Add
 	return s.request(ctx, "release "+address.String(), func(v view, c *changes) error {
 		at := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Network == network && l.Address == address })
 		if at < 0 {
-			return model.Errorf(model.ErrNotFound, "%s is not leased in network %s; see `sauh net show %[2]s`", address, network)
+			return model.Errorf(model.ErrNotFound, "%s is not leased in network %s; see `sauh net show %[2]s`",
+				address, network)
 		}
 		switch l := v.leases[at]; {
 		case !s.inUse(v, l):
@@ -78,6 +80,7 @@ func errInUse(l sdn.Lease) error {
 	if l.Node != "" {
 		return model.Errorf(model.ErrBusy, "node %s needs %s for port forwards; use another address", l.Node, l.Address)
 	}
-	return model.Errorf(model.ErrBusy, "guest %s may be using %s; stop it and repeat this on its node, or remove its NIC",
+	return model.Errorf(model.ErrBusy,
+		"guest %s may be using %s; stop it and repeat this on its node, or remove its NIC",
 		l.VMID, l.Address)
 }

@@ -54,7 +54,8 @@ func servers(s storecache.Snapshot) (hosts []string) {
 			hosts[i] = host
 		}
 	}
-	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(hosts))), func(h string) bool { return h == "" })
+	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(hosts))),
+		func(h string) bool { return h == "" })
 }
 
 func serviceNetworks(s storecache.Snapshot) []netip.Prefix {
@@ -76,8 +77,8 @@ func (s *Service) serverAddresses(snapshot storecache.Snapshot) (out []netip.Add
 	return out
 }
 
-// Servers returns the addresses and networks of the machines, other than nodes, that the nodes depend on. A guest subnet
-// that overlapped one would take its route.
+// Servers returns the addresses and networks of the machines, other than nodes, that the nodes depend on. A guest
+// subnet that overlapped one would take its route.
 func (s *Service) Servers(ctx context.Context) []netip.Prefix {
 	snapshot := s.Cache.Snapshot()
 	for _, host := range servers(snapshot) {

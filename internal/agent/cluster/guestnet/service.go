@@ -128,7 +128,8 @@ func isInput(s storecache.Snapshot, key string) bool {
 	}
 	_, _, isGuest := model.ParseGuestConfigKey(key)
 	return isGuest || key == sdn.AppliedKey || key == floating.ConfigKey ||
-		storecache.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix, model.IntentPrefix)(s, key) ||
+		storecache.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix,
+			model.IntentPrefix)(s, key) ||
 		namesServers(s, key)
 }
 
@@ -181,7 +182,8 @@ func (s *Service) Apply(ctx context.Context) sdn.Status {
 func (s *Service) publish(ctx context.Context, status sdn.Status) error {
 	key := sdn.StatusPrefix + s.Node
 	old, err := storecache.Get[sdn.Status](s.Cache.Snapshot(), key)
-	if status.Revision == 0 || err == nil && old.Value.Revision == status.Revision && maps.Equal(old.Value.Problems, status.Problems) {
+	if status.Revision == 0 || err == nil && old.Value.Revision == status.Revision &&
+		maps.Equal(old.Value.Problems, status.Problems) {
 		return nil
 	}
 	// A request that has waited for the status may place a guest at once, and placement reads the list of bridges.

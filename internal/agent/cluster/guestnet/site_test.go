@@ -165,8 +165,10 @@ func newSite(t testing.TB) *site {
 	s.dir = testutil.Value(os.MkdirTemp("", "sauh"))(t)
 	t.Cleanup(func() { _ = os.RemoveAll(s.dir) })
 	testutil.Must(t, os.Chmod(s.dir, 0o755))
-	s.router.sh(`for b in lan wan cluster; do ip link add name $b up type bridge; done; echo 1 >/proc/sys/net/ipv4/ip_forward
-		ip addr add 10.10.1.254/24 dev lan; ip addr add 192.0.2.1/24 dev wan`)
+	s.router.sh(
+		`for b in lan wan cluster; do ip link add name $b up type bridge; done; echo 1 >/proc/sys/net/ipv4/ip_forward
+		ip addr add 10.10.1.254/24 dev lan; ip addr add 192.0.2.1/24 dev wan`,
+	)
 	s.outside.plug("eth0", s.router, "wan", "outside")
 	s.outside.sh("for a in 10 20; do ip addr add 192.0.2.$a/24 dev eth0; done; ip route add default via 192.0.2.1")
 	s.cluster = newCluster(t, func(node string) func(context.Context, vnet.Spec) map[string]error {
@@ -240,7 +242,9 @@ func (s *site) migrate(g fakeGuest, from, to string) {
 
 // lookup asks the guest's gateway.
 func (g fakeGuest) lookup(name, server string) string {
-	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (c net.Conn, err error) {
+	resolver := net.Resolver{PreferGo: true, Dial: func(
+		ctx context.Context, network, _ string,
+	) (c net.Conn, err error) {
 		err = g.do(func() error { c, err = new(net.Dialer).DialContext(ctx, network, server+":53"); return err })
 		return c, err
 	}}

@@ -49,7 +49,9 @@ func (s *Service) view() view {
 	}
 	if s.indexed != v.revision {
 		s.indexed = v.revision
-		s.guests = state.GuestIndex[guest]{Derive: func(g state.Guest) (guest, bool) { return guestOf(applied.Value, g), true }}
+		s.guests = state.GuestIndex[guest]{Derive: func(g state.Guest) (guest, bool) {
+			return guestOf(applied.Value, g), true
+		}}
 	}
 	guests, _ := s.guests.At(v.Snapshot)
 	for _, g := range guests {
@@ -99,7 +101,9 @@ func guestOf(applied sdn.Applied, g state.Guest) guest {
 	}
 	out.nics, out.ports = nicsOf(applied, g.Config), portsOf(g.ID, g.Config, next)
 	for _, nic := range nicsOf(applied, next) { // those that are being plugged in
-		if !slices.ContainsFunc(out.nics, func(has sdn.NIC) bool { return has.Network == nic.Network && has.MAC == nic.MAC }) {
+		if !slices.ContainsFunc(out.nics, func(has sdn.NIC) bool {
+			return has.Network == nic.Network && has.MAC == nic.MAC
+		}) {
 			out.nics = append(out.nics, nic)
 		}
 	}

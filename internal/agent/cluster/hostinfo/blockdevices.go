@@ -116,7 +116,8 @@ func parseBlockDevices(text []byte, nodes map[string][]string, probe func(*block
 
 func (d blockDevice) row() api.BlockDevice {
 	return api.BlockDevice{
-		Path: d.Path, Size: d.Size, Model: strings.TrimSpace(d.Model), Vendor: strings.TrimSpace(d.Vendor), Serial: d.Serial, WWN: d.WWN, Rotational: d.Rota,
+		Path: d.Path, Size: d.Size, Model: strings.TrimSpace(d.Model), Vendor: strings.TrimSpace(d.Vendor),
+		Serial: d.Serial, WWN: d.WWN, Rotational: d.Rota,
 		GPT: d.PTType == "gpt", Mounted: d.mounted(), Use: d.use(),
 	}
 }

@@ -28,11 +28,17 @@ func TestBlockDevicesReportTheirUse(t *testing.T) {
 	}, nil)
 	testutil.Must(t, err)
 	want := []api.BlockDevice{
-		{Path: "/dev/sda", Size: 480103981056, Model: "SSD", Vendor: "ATA", GPT: true, Use: "partitions", Partitions: []api.BlockDevice{
-			{Path: "/dev/sda1", Parent: "/dev/sda", Size: 536870912, GPT: true, Mounted: true, Use: "vfat"},
-			{Path: "/dev/sda2", Parent: "/dev/sda", Size: 479567110144, GPT: true, Use: "LVM"},
-		}},
-		{Path: "/dev/sdb", Size: 4000787030016, Model: "ST4000NM0035", Vendor: "ATA", Serial: "ZC1", WWN: "0x5000c5", Rotational: true},
+		{
+			Path: "/dev/sda", Size: 480103981056, Model: "SSD", Vendor: "ATA", GPT: true, Use: "partitions",
+			Partitions: []api.BlockDevice{
+				{Path: "/dev/sda1", Parent: "/dev/sda", Size: 536870912, GPT: true, Mounted: true, Use: "vfat"},
+				{Path: "/dev/sda2", Parent: "/dev/sda", Size: 479567110144, GPT: true, Use: "LVM"},
+			},
+		},
+		{
+			Path: "/dev/sdb", Size: 4000787030016, Model: "ST4000NM0035", Vendor: "ATA", Serial: "ZC1", WWN: "0x5000c5",
+			Rotational: true,
+		},
 		{Path: "/dev/sdc", Size: 1000204886016, Rotational: true, Use: "Ceph"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {

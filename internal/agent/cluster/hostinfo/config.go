@@ -47,7 +47,8 @@ func (c Config) EditNodeConfig(ctx context.Context, e api.Edit) error {
 			return model.Invalidf(key, "must be a single line")
 		}
 	}
-	err := state.EditFile(ctx, c.Store, "update the configuration of node "+c.Node, c.key(), func(old []byte) ([]byte, error) {
+	err := state.EditFile(ctx, c.Store, "update the configuration of node "+
+		c.Node, c.key(), func(old []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(old, e.Digest); err != nil {
 			return nil, err
 		}

@@ -126,7 +126,8 @@ func (h *Host) QEMU() (qemu.Accel, string, error) {
 		return h.accel, h.version, fmt.Errorf("%w (%s): retry later", ErrUndecided, h.accel.Reason)
 	}
 	if h.accel.Name == "" {
-		return h.accel, h.version, model.Errorf(model.ErrUnavailable, "no accelerator works on this node: fix the cause and restart the agent (%s)", h.accel.Reason)
+		return h.accel, h.version, model.Errorf(model.ErrUnavailable,
+			"no accelerator works on this node: fix the cause and restart the agent (%s)", h.accel.Reason)
 	}
 	return h.accel, h.version, nil
 }
@@ -186,7 +187,8 @@ func (h *Host) Info() (api.NodeInfo, error) {
 	return api.NodeInfo{
 		UptimeSec: int64(sys.BootTime().Seconds()), CPU: h.busy, IOWait: h.waiting, CPUs: runtime.NumCPU(),
 		MemoryTotal: total, MemoryUsed: total - available, KSM: api.KSMStatus(merged), LXC: lxc,
-		Machine: thisMachine(), QEMU: h.version, Accel: h.accel.Name, AccelReason: h.accel.Reason, CPUFeatures: h.features, CPULevel: cpu.Level(h.features),
+		Machine: thisMachine(), QEMU: h.version, Accel: h.accel.Name, AccelReason: h.accel.Reason,
+		CPUFeatures: h.features, CPULevel: cpu.Level(h.features),
 	}, nil
 }
 

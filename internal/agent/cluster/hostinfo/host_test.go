@@ -13,7 +13,8 @@ func TestUnfinishedProbeIsReportedWhileStartsWait(t *testing.T) {
 	h := New()
 	h.SetVersion("10.0.13", nil)
 	h.SetUndecided("slow")
-	if _, a, err := h.AwaitQEMU(t.Context()); !errors.Is(err, ErrUndecided) || !errors.Is(err, model.ErrUnavailable) || a.Reason != "slow" {
+	if _, a, err := h.AwaitQEMU(t.Context()); !errors.Is(err, ErrUndecided) || !errors.Is(err, model.ErrUnavailable) ||
+		a.Reason != "slow" {
 		t.Errorf("got %+v, %v", a, err)
 	}
 	if info, err := h.Info(); err != nil || info.Accel != "" || info.AccelReason != "slow" {

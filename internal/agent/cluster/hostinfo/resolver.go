@@ -51,7 +51,8 @@ func isResolverSetting(words []string) bool {
 // changeResolver updates the file. It refuses one that another program manages, which would overwrite the change.
 func changeResolver(file string, servers []string, search string) error {
 	if target, err := os.Readlink(file); err == nil {
-		return fmt.Errorf("%s is a symbolic link to %s, which is managed by %s; change the settings there, or replace the link with a regular file", file, target, managerOf(target))
+		return fmt.Errorf("%s is a symbolic link to %s, which is managed by %s; change the settings there, "+
+			"or replace the link with a regular file", file, target, managerOf(target))
 	}
 	old, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -62,7 +63,9 @@ func changeResolver(file string, servers []string, search string) error {
 
 // managerOf names the program that manages a resolv.conf symlink with this target.
 func managerOf(target string) string {
-	for _, p := range [][2]string{{"systemd/resolve/", "systemd-resolved"}, {"resolvconf/", "resolvconf"}, {"NetworkManager/", "NetworkManager"}} {
+	for _, p := range [][2]string{
+		{"systemd/resolve/", "systemd-resolved"}, {"resolvconf/", "resolvconf"}, {"NetworkManager/", "NetworkManager"},
+	} {
 		if strings.Contains(target, p[0]) {
 			return p[1]
 		}

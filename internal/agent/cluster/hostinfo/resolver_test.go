@@ -12,7 +12,8 @@ import (
 )
 
 func TestResolvConfIsParsedLikeLibc(t *testing.T) {
-	servers, search := parseResolver("# nameserver 192.0.2.9\ndomain a.example\nsearch b.example c.example\nnameserver 192.0.2.1\nnameserver 2001:db8::1\noptions edns0\n")
+	servers, search := parseResolver("# nameserver 192.0.2.9\ndomain a.example\nsearch b.example c.example\n" +
+		"nameserver 192.0.2.1\nnameserver 2001:db8::1\noptions edns0\n")
 	if diff := cmp.Diff([]string{"192.0.2.1", "2001:db8::1"}, servers); diff != "" || search != "b.example c.example" {
 		t.Errorf("search %q, servers %s", search, diff)
 	}
@@ -24,9 +25,15 @@ func TestResolverChangeKeepsOtherLines(t *testing.T) {
 		servers     []string
 		want        string
 	}{
-		"new servers": {"# ours\nnameserver 192.0.2.1\noptions edns0\nsearch old.example\nnameserver 192.0.2.2", "new.example", []string{"192.0.2.3"}, "# ours\nsearch new.example\nnameserver 192.0.2.3\noptions edns0\n"},
-		"no servers":  {"domain old.example\noptions rotate", "", nil, "options rotate\n"},
-		"a new file":  {"", "a.example b.example", []string{"2001:db8::1"}, "search a.example b.example\nnameserver 2001:db8::1\n"},
+		"new servers": {
+			"# ours\nnameserver 192.0.2.1\noptions edns0\nsearch old.example\nnameserver 192.0.2.2", "new.example",
+			[]string{"192.0.2.3"},
+			"# ours\nsearch new.example\nnameserver 192.0.2.3\noptions edns0\n",
+		},
+		"no servers": {"domain old.example\noptions rotate", "", nil, "options rotate\n"},
+		"a new file": {
+			"", "a.example b.example", []string{"2001:db8::1"}, "search a.example b.example\nnameserver 2001:db8::1\n",
+		},
 	} {
 		file := filepath.Join(t.TempDir(), "resolv.conf")
 		if c.old != "" {
@@ -53,7 +60,8 @@ func TestManagedResolvConfIsNotChanged(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "resolv.conf")
 		testutil.Must(t, os.Symlink(target, file))
 		err := changeResolver(file, []string{"192.0.2.1"}, "")
-		if err == nil || !strings.Contains(err.Error(), "is a symbolic link to "+target+", which is managed by "+writer+";") {
+		if err == nil ||
+			!strings.Contains(err.Error(), "is a symbolic link to "+target+", which is managed by "+writer+";") {
 			t.Errorf("%s: %v", target, err)
 		}
 		if to, err := os.Readlink(file); err != nil || to != target {

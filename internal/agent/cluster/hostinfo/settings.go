@@ -26,14 +26,17 @@ func thisMachine() api.Machine {
 	if f := strings.Fields(readKernelFile("/proc/loadavg")); len(f) > 3 {
 		m.Load = f[:3]
 	}
-	m.Kernel, m.KernelBuild = strings.TrimSpace(readKernelFile("/proc/sys/kernel/osrelease")), strings.TrimSpace(readKernelFile("/proc/sys/kernel/version"))
+	m.Kernel, m.KernelBuild = strings.TrimSpace(readKernelFile("/proc/sys/kernel/osrelease")),
+		strings.TrimSpace(readKernelFile("/proc/sys/kernel/version"))
 	_, err := os.Stat("/sys/firmware/efi")
 	m.EFI = err == nil
 	if root, err := sys.StatFS("/"); err == nil {
 		m.Root = storage.Capacity{Total: root.Total, Used: root.Total - root.Free, Available: root.Available}
 	}
 	if mem, err := Meminfo(); err == nil {
-		m.Swap = storage.Capacity{Total: mem["SwapTotal"], Used: mem["SwapTotal"] - mem["SwapFree"], Available: mem["SwapFree"]}
+		m.Swap = storage.Capacity{
+			Total: mem["SwapTotal"], Used: mem["SwapTotal"] - mem["SwapFree"], Available: mem["SwapFree"],
+		}
 	}
 	return m
 }

@@ -223,7 +223,8 @@ func TestSourcesAreVerifiedBeforeTheyAreSavedAndPrecedeTheBuiltinOnes(t *testing
 func TestAnImageThatWasJustPublishedIsFound(t *testing.T) {
 	s := newSite(t)
 	s.Publish(catalog.Image{Name: "b", Kind: catalog.CT, URL: "b.tar", Checksum: s.Publisher.Put("b.tar", "b")})
-	s.wantContent(testutil.Value(s.images.Ensure(t.Context(), images.Request{Name: "b", Kind: model.CT}, t.Logf))(t), "b")
+	s.wantContent(testutil.Value(s.images.Ensure(t.Context(), images.Request{Name: "b", Kind: model.CT}, t.Logf))(t),
+		"b")
 }
 
 func TestTheBuilderBuildsAnImageOnce(t *testing.T) {
@@ -235,9 +236,11 @@ func TestTheBuilderBuildsAnImageOnce(t *testing.T) {
 		builds = append(builds, kind+" "+o.Release+" "+o.Mirror+" "+fmt.Sprint(o.Proxy))
 		return built, os.WriteFile(built, []byte("built"), 0o600)
 	}
-	testutil.Must(t, s.images.AddImageSource(t.Context(), "local", catalog.TypeBuilder, map[string]string{"url": s.URL}))
+	testutil.Must(t,
+		s.images.AddImageSource(t.Context(), "local", catalog.TypeBuilder, map[string]string{"url": s.URL}))
 	for range 2 {
-		volid := testutil.Value(s.images.Ensure(t.Context(), images.Request{Name: "debian:13", Kind: model.CT}, t.Logf))(t)
+		volid := testutil.Value(s.images.Ensure(t.Context(), images.Request{Name: "debian:13", Kind: model.CT},
+			t.Logf))(t)
 		s.wantContent(volid, "built")
 	}
 	if _, err := os.Stat(built); err == nil || !slices.Equal(builds, []string{"lxc 13 " + s.URL + " " + s.URL}) {
@@ -254,7 +257,8 @@ func TestATemplateIsDownloadedUnderThePublishersName(t *testing.T) {
 		sha512.Sum512([]byte("template"))))
 	testutil.Must(t, s.add("templates", catalog.TypeAplinfo, "aplinfo.dat"))
 	rows := testutil.Value(s.images.Templates(t.Context()))(t)
-	if len(rows) != 1 || rows[0]["template"] != name || rows[0]["os"] != "debian-13" || rows[0]["headline"] != "Debian" {
+	if len(rows) != 1 || rows[0]["template"] != name || rows[0]["os"] != "debian-13" ||
+		rows[0]["headline"] != "Debian" {
 		t.Fatalf("the templates are %v", rows)
 	}
 	download := func(name string) error { return s.Run(s.images.DownloadTemplate(t.Context(), "nas", name)) }

@@ -116,8 +116,9 @@ func (s *Service) target(ctx context.Context, p api.ImagePull) (string, error) {
 		if p.Allowed("") { // on all storages
 			return "", s.noStorage(p.Kind)
 		}
-		return "", model.Errorf(model.ErrForbidden, "Permission check failed: this requires Datastore.AllocateTemplate "+
-			"on a storage with content type %s", catalog.Content(p.Kind))
+		return "", model.Errorf(model.ErrForbidden,
+			"Permission check failed: this requires Datastore.AllocateTemplate on a storage with content type %s",
+			catalog.Content(p.Kind))
 	}
 	return s.choose(allowed, p.Kind, "")
 }
@@ -164,7 +165,9 @@ func (s *Service) prepare(
 	}
 	c := s.client(logf)
 	resolved, err = c.Resolve(ctx, image)
-	return resolved, func(use func(io.Reader, int64) error) error { return c.Download(ctx, resolved, use) }, func() {}, err
+	return resolved, func(use func(io.Reader, int64) error) error {
+		return c.Download(ctx, resolved, use)
+	}, func() {}, err
 }
 
 func (s *Service) save(ctx context.Context, target string, f storage.File, open opener, logf logFunc) error {

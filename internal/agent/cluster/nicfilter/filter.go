@@ -183,7 +183,10 @@ func filteredNICs(id model.VMID, conf *pveconf.Guest) []firewall.NIC {
 	var out []firewall.NIC
 	for _, n := range all {
 		if _, i, ok := pveconf.SplitIndex(n.Key); ok && n.Firewall && n.Bridge != "" {
-			nic := firewall.NIC{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil}
+			nic := firewall.NIC{
+				Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC,
+				Tagged: n.Tag > 0 || n.Trunks != nil,
+			}
 			if conf.Kind() == model.CT {
 				nic.Tap, nic.IP, nic.IP6 = netconf.VethName(id, i), staticAddress(n, "ip"), staticAddress(n, "ip6")
 			}

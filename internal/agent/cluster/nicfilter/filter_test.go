@@ -17,8 +17,9 @@ func TestNICsAreFilteredAccordingToTheFirewallFiles(t *testing.T) {
 	var fails error
 	wanted := n.Filters(&fails)
 	const on = "[OPTIONS]\nenable: 1\n"
-	n.Put(model.GuestConfigKey("n1", 100), "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nnet1: virtio=BC:24:11:00:00:02,bridge=vmbr0\n"+
-		"\n[PENDING]\nnet2: virtio=BC:24:11:00:00:03,bridge=vmbr1,firewall=1\n")
+	n.Put(model.GuestConfigKey("n1", 100),
+		"net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nnet1: virtio=BC:24:11:00:00:02,bridge=vmbr0\n"+
+			"\n[PENDING]\nnet2: virtio=BC:24:11:00:00:03,bridge=vmbr1,firewall=1\n")
 	n.Put(model.GuestConfigKey("n1", 101), "net0: virtio=BC:24:11:00:01:01,bridge=vmbr0,firewall=1\n")
 	n.Put(model.GuestConfigKey("n1", 102), "net0: virtio=BC:24:11:00:02:01,bridge=vmbr0,firewall=1\n")
 	n.Put(model.GuestConfigKey("n2", 103), "net0: virtio=BC:24:11:00:03:01,bridge=vmbr0,firewall=1\n")

@@ -42,7 +42,8 @@ func NewNodeFilter(d NodeDeps) *NodeFilter { return &NodeFilter{NodeDeps: d} }
 
 // Run keeps the kernel's rules current until ctx is done. The rules stay in force afterwards.
 func (f *NodeFilter) Run(ctx context.Context) {
-	inputs := storecache.Prefixes(state.ClusterFirewallKey, state.NodeFirewallKey(f.Node), model.NodePrefix, sdn.AppliedKey,
+	inputs := storecache.Prefixes(state.ClusterFirewallKey, state.NodeFirewallKey(f.Node), model.NodePrefix,
+		sdn.AppliedKey,
 		state.DatacenterKey, state.LastValidKey(state.DatacenterKey), model.ConfigPrefix+daemons.Conf)
 	follow(ctx, f.Cache, inputs, func() { f.Apply(ctx) })
 }

@@ -181,8 +181,8 @@ func LoadConfig(path string) (Config, error) {
 	var c Config
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return c, fmt.Errorf("configuration file %s does not exist; run `sauh init`, or create it with {\"node\": \"n1\", \"mgmt\": \"ADDRESS\", \"cluster\": "+
-			"\"ADDRESS\", \"bridge\": \"vmbr0\"}", path)
+		return c, fmt.Errorf("configuration file %s does not exist; run `sauh init`, or create it with {\"node\": "+
+			"\"n1\", \"mgmt\": \"ADDRESS\", \"cluster\": \"ADDRESS\", \"bridge\": \"vmbr0\"}", path)
 	}
 	if err != nil {
 		return c, fmt.Errorf("read configuration: %w", err)
@@ -205,15 +205,18 @@ func LoadConfig(path string) (Config, error) {
 		}
 	}
 	if dir := c.LocalStorage; dir != "" && !IsStoragePath(dir) {
-		return c, fmt.Errorf("%s: local_storage: %q is not an absolute path without spaces, such as /var/lib/vz", path, dir)
+		return c, fmt.Errorf("%s: local_storage: %q is not an absolute path without spaces, such as /var/lib/vz",
+			path, dir)
 	}
 	if c.WebURL = strings.TrimSuffix(c.WebURL, "/"); c.WebURL != "" {
 		if u, err := url.Parse(c.WebURL); err != nil || u.Hostname() == "" || c.WebURL != "https://"+u.Host {
-			return c, fmt.Errorf("%s: web_url: %q is not an address such as https://n1.example.com:8006", path, c.WebURL)
+			return c, fmt.Errorf("%s: web_url: %q is not an address such as https://n1.example.com:8006",
+				path, c.WebURL)
 		}
 	}
 	if q := c.StoreQuotaMiB; q != 0 && (q < minStoreQuotaMiB || q > maxStoreQuotaMiB) {
-		return c, fmt.Errorf("%s: store_quota_mib: %d is not between %d and %d", path, q, minStoreQuotaMiB, maxStoreQuotaMiB)
+		return c, fmt.Errorf("%s: store_quota_mib: %d is not between %d and %d",
+			path, q, minStoreQuotaMiB, maxStoreQuotaMiB)
 	}
 	if err := model.ValidateNodeName(c.Node); err != nil {
 		return c, fmt.Errorf("%s: %w", path, err)

@@ -23,7 +23,8 @@ func TestAgentJSONIsReadInAnyEncodingAndItsUnknownKeysAreListed(t *testing.T) {
 	const text = "{\n \"Node\": \"n1\", \"mgmt\": \"10.0.0.1\",\n \"cluster\": \"10.0.1.1\", \"web-url\": \"x\"\n}\n"
 	for name, variant := range textvariants.All(text) {
 		c, err := loadText(t, variant)
-		if err != nil || c.Node != "n1" || c.Cluster != "10.0.1.1" || !slices.Equal(c.UnknownKeys, []string{"web-url"}) {
+		if err != nil || c.Node != "n1" || c.Cluster != "10.0.1.1" ||
+			!slices.Equal(c.UnknownKeys, []string{"web-url"}) {
 			t.Errorf("%s: got %+v, %v", name, c, err)
 		}
 	}

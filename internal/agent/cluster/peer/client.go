@@ -148,11 +148,13 @@ func (p *Client) request[Resp any](ctx context.Context, method, node, path strin
 		err = post.Err // the internal URL means nothing to the user
 	}
 	if err != nil {
-		return out.Data, model.Errorf(model.ErrUnavailable, "node %s is not responding: %s", node, strings.ReplaceAll(err.Error(), "\n", "; "))
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s is not responding: %s",
+			node, strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusNotFound {
-		return out.Data, model.Errorf(model.ErrUnavailable, "node %s runs an older version that does not support this operation; upgrade it", node)
+		return out.Data, model.Errorf(model.ErrUnavailable,
+			"node %s runs an older version that does not support this operation; upgrade it", node)
 	}
 	if resp.StatusCode != http.StatusOK {
 		return out.Data, model.Errorf(model.ErrUnavailable, "node %s returned %s", node, resp.Status)
@@ -176,20 +178,25 @@ const WipeTimeout = 6 * time.Hour
 // Stream posts the data that send writes to another member's agent, which responds when it has received everything.
 // send gets io.ErrClosedPipe once the receiver stops reading or a write blocks for longer than timeout. The time
 // between two writes does not count. what names the data in errors.
-func (p *Client) Stream[Resp any](ctx context.Context, node, path string, q url.Values, what string, timeout time.Duration, send func(io.Writer) error) (Resp, error) {
+func (p *Client) Stream[Resp any](
+	ctx context.Context, node, path string, q url.Values, what string, timeout time.Duration,
+	send func(io.Writer) error,
+) (Resp, error) {
 	var out Response[Resp]
 	tr, err := p.transport(node)
 	if err != nil {
 		return out.Data, err
 	}
-	errStalled := model.Errorf(model.ErrUnavailable, "node %s stopped responding while receiving %s; check the node and its storages", node, what)
+	errStalled := model.Errorf(model.ErrUnavailable,
+		"node %s stopped responding while receiving %s; check the node and its storages", node, what)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stall := time.AfterFunc(timeout, func() { cancel(errStalled) })
 	defer stall.Stop()
 	stall.Stop() // until something is written
 	body, w := io.Pipe()
-	hr, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+node+"/api2/json/sauh/peer/"+path+"?"+q.Encode(), body)
+	hr, err := http.NewRequestWithContext(ctx, http.MethodPost,
+		"https://"+node+"/api2/json/sauh/peer/"+path+"?"+q.Encode(), body)
 	if err != nil {
 		return out.Data, err
 	}
@@ -268,13 +275,17 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 			defer cancel()
-			return p.dialer.DialAny(ctx, "tcp", []string{net.JoinHostPort(n.Cluster, APIPort), net.JoinHostPort(n.Mgmt, APIPort)})
+			return p.dialer.DialAny(ctx, "tcp", []string{
+				net.JoinHostPort(n.Cluster, APIPort), net.JoinHostPort(n.Mgmt, APIPort),
+			})
 		},
 		MaxIdleConnsPerHost: 8, IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 3 * time.Second,
 		DisableCompression: true, // pass the client's Accept-Encoding through unchanged
 	}
 	if len(n.Addresses()) > 1 {
-		tr.DialContext = network.Redialer{Dial: tr.DialContext, TLS: conf, Replace: func(net.Conn) { p.retire(node, tr) }}.DialContext
+		tr.DialContext = network.Redialer{
+			Dial: tr.DialContext, TLS: conf, Replace: func(net.Conn) { p.retire(node, tr) },
+		}.DialContext
 	}
 	p.transports[node] = connections{key, tr}
 	return tr, nil

@@ -23,7 +23,8 @@ import (
 // A rebooted node has lost its earlier connections, and may not even reset them.
 func TestConnectionsAreDroppedAfterAPeerReboots(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
+	n.Put(model.NodePrefix+"n2",
+		string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	live := func(l model.Live) { n.Put(model.LivePrefix+"n2", string(state.MustJSON(l))) }
 	opened, closed := make(chan struct{}, 9), make(chan struct{}, 9)
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
@@ -67,7 +68,8 @@ func TestConnectionsAreDroppedAfterAPeerReboots(t *testing.T) {
 
 func TestCancelledRequestIsNotBlamedOnTheNode(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
+	n.Put(model.NodePrefix+"n2",
+		string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err := n.Peers(&tls.Config{}).Call[struct{}](ctx, "n2", "guests", struct{}{})
@@ -83,15 +85,17 @@ func TestStreamTimesOutWhenTheReceiverStalls(t *testing.T) {
 	defer close(done)
 	ended := make(chan error, 1)
 	go func() {
-		_, err := p.Stream[struct{}](t.Context(), "n2", "volume", nil, "own:100/vm-100-disk-0.raw", 100*time.Millisecond, func(w io.Writer) error {
-			_, err := io.Copy(w, endless{})
-			return err
-		})
+		_, err := p.Stream[struct{}](t.Context(), "n2", "volume", nil, "own:100/vm-100-disk-0.raw",
+			100*time.Millisecond, func(w io.Writer) error {
+				_, err := io.Copy(w, endless{})
+				return err
+			})
 		ended <- err
 	}()
 	select {
 	case err := <-ended:
-		if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "node n2 stopped responding while receiving own:100/vm-100-disk-0.raw") {
+		if !errors.Is(err, model.ErrUnavailable) ||
+			!strings.Contains(err.Error(), "node n2 stopped responding while receiving own:100/vm-100-disk-0.raw") {
 			t.Errorf("the stream ended with %v", err)
 		}
 	case <-time.After(time.Minute):
@@ -106,7 +110,8 @@ func (endless) Read(b []byte) (int, error) { return len(b), nil }
 func TestStreamToleratesSlowSourceAndSlowFlush(t *testing.T) {
 	const timeout = time.Second
 	n := agenttest.NewNode(t)
-	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
+	n.Put(model.NodePrefix+"n2",
+		string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		go func() { // the receiver
@@ -122,7 +127,11 @@ func TestStreamToleratesSlowSourceAndSlowFlush(t *testing.T) {
 		}()
 		p := n.Peers(&tls.Config{})
 		rt := testutil.Value(p.RoundTripper("n2"))(t)
-		rt.(*http.Transport).DialTLSContext = func(context.Context, string, string) (net.Conn, error) { return near, nil }
+		rt.(*http.Transport).DialTLSContext = func(
+			context.Context, string, string,
+		) (net.Conn, error) {
+			return near, nil
+		}
 		_, err := p.Stream[struct{}](t.Context(), "n2", "volume", nil, "it", timeout, func(w io.Writer) error {
 			time.Sleep(2 * timeout)
 			_, err := io.WriteString(w, "something")

@@ -57,7 +57,8 @@ func (s *Service) admitMembers(ctx context.Context, txn *store.Txn) error {
 	slices.Sort(changed)
 	before, after := newLedger(snap, old), newLedger(snap, next)
 	for _, name := range slices.Compact(changed) {
-		if err := next.Pools[name].Limits.Check(name, total(before.members(name)), total(after.members(name))); err != nil {
+		if err := next.Pools[name].Limits.Check(name, total(before.members(name)),
+			total(after.members(name))); err != nil {
 			return err
 		}
 		before.serialize(txn, []string{name})

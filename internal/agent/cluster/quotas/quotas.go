@@ -234,7 +234,9 @@ func (l *ledger) check(pool string, r *request, want quota.Usage) error {
 
 // mayCreateOutside repeats the permission check for a new guest without a pool. The API may have seen an earlier guest
 // with this ID, on which its pool gave the user privileges.
-func mayCreateOutside(ctx context.Context, snap storecache.Snapshot, c *access.Config, id model.VMID, pool string) error {
+func mayCreateOutside(
+	ctx context.Context, snap storecache.Snapshot, c *access.Config, id model.VMID, pool string,
+) error {
 	if _, exists := state.OwnerIn(snap, id); exists || pool != "" {
 		return nil
 	}

@@ -117,10 +117,13 @@ func TestAFullPoolRefusesEachWayToGrowAndLeavesNothing(t *testing.T) {
 	ctx, disks := t.Context(), n.Member.Disks
 	testutil.Must(t, n.create(100, "class/ada", "scsi0", eighth+",format=raw", "cores", "2"))
 	testutil.Must(t, n.create(200, "free", "scsi0", eighth+",format=raw"))
-	unattached, err := n.Member.Storages.AllocateVolume(ctx, "nas", storage.Allocation{VMID: 100, Size: 128 * units.MiB})
+	unattached, err := n.Member.Storages.AllocateVolume(ctx, "nas", storage.Allocation{
+		VMID: 100, Size: 128 * units.MiB,
+	})
 	testutil.Must(t, err)
 	image := "nas:0,import-from=nas:200/vm-200-disk-0.raw"
-	const disk, cores = "disk: 128.0 MiB of 200.0 MiB in use, 128.0 MiB more", "pool 'class' exceeded: cores: 2 of 3 in use"
+	const disk, cores = "disk: 128.0 MiB of 200.0 MiB in use, 128.0 MiB more",
+		"pool 'class' exceeded: cores: 2 of 3 in use"
 	file := model.GuestConfigPath("n1", 100)
 
 	n.refuses("create", cores, func() error { return n.create(101, "class", "sockets", "2") })

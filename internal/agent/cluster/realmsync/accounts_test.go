@@ -22,7 +22,8 @@ func (s site) ticket(user, password string) string {
 	form := url.Values{"username": {user}, "password": {password}}.Encode()
 	w := httptest.NewRecorder()
 	server.New(s.Member.Backend, server.Options{}).ServeHTTP(w,
-		httptest.NewRequestWithContext(s.t.Context(), http.MethodPost, "/api2/json/access/ticket", strings.NewReader(form)))
+		httptest.NewRequestWithContext(s.t.Context(), http.MethodPost, "/api2/json/access/ticket",
+			strings.NewReader(form)))
 	var response struct{ Data struct{ Ticket string } }
 	if err := json.Unmarshal(w.Body.Bytes(), &response); err != nil || response.Data.Ticket == "" {
 		s.t.Fatalf("%s cannot log in", user)
@@ -68,7 +69,8 @@ func TestSessionsEndWithTheAccountInOpenLDAP(t *testing.T) {
 	s.Add(t, many...)
 	s.run("sauh realm sync corp")
 	check, dn := s.checker(), "uid=ada,"+base
-	ada, token, bob := s.ticket("ada@corp", "secret of ada"), s.token("ada@corp!ci"), s.ticket("bob@corp", "secret of bob")
+	ada, token, bob := s.ticket("ada@corp", "secret of ada"), s.token("ada@corp!ci"),
+		s.ticket("bob@corp", "secret of bob")
 	check("no change", "200 200 200", ada, token, bob)
 	if disabled := s.Member.Sessions.Revocations().Directory; len(disabled) > 0 {
 		t.Errorf("accounts that have not changed are recorded: %v", disabled)

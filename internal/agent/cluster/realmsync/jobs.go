@@ -55,9 +55,11 @@ func parseJob(s pveconf.Section) (job, error) {
 		}
 		return 1
 	}
-	j := job{options: v,
-		ID: s.ID, Realm: v["realm"], Schedule: v["schedule"], Enabled: bit("enabled"), Comment: s.Comment(),
-		Scope: v["scope"], RemoveVanished: v["remove-vanished"]}
+	j := job{
+		options: v,
+		ID:      s.ID, Realm: v["realm"], Schedule: v["schedule"], Enabled: bit("enabled"), Comment: s.Comment(),
+		Scope: v["scope"], RemoveVanished: v["remove-vanished"],
+	}
 	if v["enable-new"] != "" {
 		j.EnableNew = new(bit("enable-new"))
 	}
@@ -203,7 +205,9 @@ func (s *Service) Step(ctx context.Context, now time.Time) error {
 		case j.NextRun <= now.Unix():
 			err := s.write(ctx, snap, key, &run{Since: now.Unix(), Start: now.Unix(), Error: last.Value.Error})
 			if err == nil {
-				_, err = s.d.Tasks.Start(ctx, "auth-realm-sync", j.Realm, func(ctx context.Context, t *task.Task) error {
+				_, err = s.d.Tasks.Start(ctx, "auth-realm-sync", j.Realm, func(
+					ctx context.Context, t *task.Task,
+				) error {
 					return s.runJob(ctx, t, j)
 				})
 			}

@@ -51,7 +51,8 @@ func newSite(t *testing.T) site {
 	s := site{agenttest.NewNode(t), directorytest.StartOpenLDAP(t), t}
 	s.Add(t, person("ada"), person("bob"), group("ops", "ada", "bob"),
 		"dn: cn=reader,"+base+"\nobjectClass: person\ncn: reader\nsn: reader\nuserPassword: "+clitest.Stdin)
-	s.run(`sauh realm add corp --type ldap --server1 127.0.0.1 --port ` + s.TLSPort + ` --mode ldaps --verify --capath ` +
+	s.run(`sauh realm add corp --type ldap --server1 127.0.0.1 --port ` + s.TLSPort +
+		` --mode ldaps --verify --capath ` +
 		s.CAFile + ` --base-dn ` + base + ` --user-attr uid --bind-dn cn=reader,` + base +
 		` --password-stdin --check-connection => \Arealm corp added`)
 	return s
@@ -65,7 +66,8 @@ func (s site) run(table string) {
 // login returns the user as whom the login has succeeded, or "".
 func (s site) login(user, password string) string {
 	form := url.Values{"username": {user}, "password": {password}}.Encode()
-	r := httptest.NewRequestWithContext(s.t.Context(), http.MethodPost, "/api2/json/access/ticket", strings.NewReader(form))
+	r := httptest.NewRequestWithContext(s.t.Context(), http.MethodPost, "/api2/json/access/ticket",
+		strings.NewReader(form))
 	w := httptest.NewRecorder()
 	server.New(s.Member.Backend, server.Options{}).ServeHTTP(w, r) // a new one has counted no failures
 	var response struct{ Data struct{ Username string } }
@@ -179,7 +181,8 @@ func TestTheBindPasswordIsOnlyInItsFile(t *testing.T) {
 	}
 	const file = model.ConfigPrefix + "priv/realm/corp.pw"
 	public := log.String() + responses.String() + s.Get(model.ConfigPrefix+"domains.cfg")
-	if strings.Contains(public, "hush") || !strings.Contains(public, "hidden=password") || s.Get(file) != "hush-hush\n" {
+	if strings.Contains(public, "hush") || !strings.Contains(public, "hidden=password") ||
+		s.Get(file) != "hush-hush\n" {
 		t.Errorf("the file has %q, and visible is:\n%s", s.Get(file), public)
 	}
 	s.Put(file, clitest.Stdin) // as Proxmox VE's manual sets it
@@ -223,7 +226,8 @@ sauh realm sync corp => removed user 'bob@corp'`)
 		t.Error("bob or his token remains")
 	}
 	before = s.Get(state.UserCfgKey)
-	s.Add(t, "dn: ou=branch,"+base+"\nobjectClass: referral\nobjectClass: extensibleObject\nou: branch\nref: ldap://127.0.0.2/")
+	s.Add(t, "dn: ou=branch,"+base+
+		"\nobjectClass: referral\nobjectClass: extensibleObject\nou: branch\nref: ldap://127.0.0.2/")
 	s.run(`! sauh realm sync corp => refers to another one.*nothing was changed
 sauh realm sync corp --remove-vanished none => warning: the server refers`)
 	s.Stop()
@@ -280,11 +284,12 @@ func TestUsersOfActiveDirectoryLogInAfterASync(t *testing.T) {
 		quoted.Write([]byte{c, 0})
 	}
 	user := func(name, cn, control string) string {
-		return "dn: cn=" + cn + ",cn=Users," + base + "\nobjectClass: user\nsAMAccountName: " + name + "\ngivenName: Ada" +
-			"\nunicodePwd: " + quoted.String() + "\nuserAccountControl: " + control
+		return "dn: cn=" + cn + ",cn=Users," + base + "\nobjectClass: user\nsAMAccountName: " + name +
+			"\ngivenName: Ada\nunicodePwd: " + quoted.String() + "\nuserAccountControl: " + control
 	}
 	s.Add(t, user("ada", `Lovelace\, Ada`, "512"), user("left", "left", "514"),
-		"dn: cn=ops,cn=Users,"+base+"\nobjectClass: group\nsAMAccountName: ops\nmember: cn=Lovelace\\, Ada,cn=Users,"+base)
+		"dn: cn=ops,cn=Users,"+base+"\nobjectClass: group\nsAMAccountName: ops\nmember: cn=Lovelace\\, Ada,cn=Users,"+
+			base)
 	s.run(`
 sauh realm add office --type ad --domain example.test --server1 ` + s.Host + ` --case-sensitive=false --mode ldap
 ! sauh realm sync office => set bind_dn

@@ -71,7 +71,9 @@ func (s *Service) SyncRealm(ctx context.Context, realm string, options map[strin
 	if dryRun {
 		typ += "-test"
 	}
-	return s.d.Tasks.Start(ctx, typ, realm, func(ctx context.Context, t *task.Task) error { return s.sync(ctx, t, r, dryRun) })
+	return s.d.Tasks.Start(ctx, typ, realm, func(ctx context.Context, t *task.Task) error {
+		return s.sync(ctx, t, r, dryRun)
+	})
 }
 
 func (s *Service) sync(ctx context.Context, t *task.Task, r request, dryRun bool) error {

@@ -176,7 +176,8 @@ func (c cluster) protects(job pveconf.Replication, g state.Guest, own []pveconf.
 	if !c.needsReplica {
 		return true
 	}
-	last, _ := storecache.Get[model.ReplicationState](c.snap, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+	// unreadable counts as no sync
+	last, _ := storecache.Get[model.ReplicationState](c.snap, model.ReplicationPrefix+job.ID)
 	target, _ := storecache.Get[model.Live](c.snap, model.LivePrefix+job.Target)
 	return !target.Value.Fenced && snapsync.Unusable(job, last.Value, g.Node, own) == ""
 }

@@ -163,7 +163,8 @@ func withChange(old, next *pveconf.Guest) (*pveconf.Guest, error) {
 func fileRemedy(key string, g state.Guest, before cluster) string {
 	switch key {
 	case state.ReplicationCfgKey:
-		return "keep an enabled job that is synchronous or accepts some loss, or first move its disks to a shared storage with `" + g.Kind().Command() + " disk move`"
+		return "keep an enabled job that is synchronous or accepts some loss, or first move its disks to a shared " +
+			"storage with `" + g.Kind().Command() + " disk move`"
 	case state.StorageCfgKey:
 		return "keep the storage available on " + before.standby(g)
 	}

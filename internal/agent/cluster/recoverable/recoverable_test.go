@@ -102,7 +102,8 @@ func TestChangesThatDefeatTheReplicasAreRefused(t *testing.T) {
 		"vm set 100 --scsi1 own:0.01,replicate=0 => scsi1 .*has replicate=0",
 		"vm set 100 --virtio0 own:100/vm-100-disk-0.raw,replicate=0 => virtio0 .*has replicate=0",
 		"vm set 100 --scsi1 solo:0.01 => n2 cannot use storage solo of scsi1;",
-		"ha rules add node-affinity near --resources vm:100 --nodes n1,n3 --strict => rule near excludes n2; add node n2",
+		"ha rules add node-affinity near --resources vm:100 --nodes n1,n3 --strict => rule near excludes n2; "+
+			"add node n2",
 		"replication set 100-0 --disable => virtio0 .*no job replicates it.*sauh vm disk move",
 		"replication set 100-0 --max-loss 0 => virtio0",
 		"replication remove 100-0 => virtio0",

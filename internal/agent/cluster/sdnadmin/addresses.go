@@ -44,7 +44,8 @@ func (s *Service) ForwardAddress(f sdn.Forward) string {
 	}
 	roster, name := state.Roster{Cache: s.Cache}, s.Node
 	n, _ := s.Applied().Network(f.Network)
-	everywhere := n.Type != sdn.Simple && !slices.ContainsFunc(roster.Hosts(), func(h model.Node) bool { return !n.On(h.Name) })
+	everywhere := n.Type != sdn.Simple &&
+		!slices.ContainsFunc(roster.Hosts(), func(h model.Node) bool { return !n.On(h.Name) })
 	if addr := state.ClusterAddressIn(s.Cache.Snapshot()).Address.Addr(); addr.Is4() && everywhere {
 		return addr.String()
 	}

@@ -127,7 +127,9 @@ func (s *Service) concerns(snap storecache.Snapshot, set storages.Set, g state.G
 }
 
 // plan returns a guest's next record, whether this node's file is to be stored, and whether anything is to be written.
-func (s *Service) plan(snap storecache.Snapshot, g state.Guest, volume string, here file) (next record, upload, due bool) {
+func (s *Service) plan(
+	snap storecache.Snapshot, g state.Guest, volume string, here file,
+) (next record, upload, due bool) {
 	next = s.advance(snap, g.ID, volume, g.Node == s.Node, here)
 	if here.exists() && here.content == next.content && !here.tooLarge() && !isStored(snap, next.content) {
 		total := usedBytes(snap) + here.Size

@@ -137,7 +137,8 @@ func (s *Service) Read(
 	}
 	files, ok := drv.(storage.SnippetStore)
 	if !ok {
-		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support snippets; put %s on a directory storage",
+		return nil, model.Errorf(model.ErrInvalid,
+			"storage %s does not support snippets; put %s on a directory storage",
 			name, volume)
 	}
 	return files.Snippet(ctx, volume)
@@ -147,7 +148,8 @@ func (s *Service) Read(
 // which only root can set, may also be hidden files, in subdirectories, or on a storage that does not allow snippets.
 func forCloudInit(set storages.Set, volume string) bool {
 	st, name := find(set, volume)
-	return slices.Contains(st.Content, storage.Snippets) && !strings.Contains(name, "/") && !strings.HasPrefix(name, ".")
+	return slices.Contains(st.Content, storage.Snippets) && !strings.Contains(name, "/") &&
+		!strings.HasPrefix(name, ".")
 }
 
 // CatchUp waits briefly until this node knows the copies that a guest's previous owner saved. A start calls it first.

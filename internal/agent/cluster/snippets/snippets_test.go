@@ -98,7 +98,10 @@ func (c *cluster) want(id model.VMID, text string) {
 			testutil.Must(c.T, h.Run(c.T.Context(), id, g.Config, guest.PreStart, logf))
 		} else {
 			set := testutil.Value(h.Storages.Cached())(c.T)
-			got = string(testutil.Value(h.Snippets.CloudInit(c.T.Context(), id, g.Config.CloudInit().Custom, set, nil))(c.T).User)
+			got = string(
+				testutil.Value(h.Snippets.CloudInit(c.T.Context(), id, g.Config.CloudInit().Custom, set, nil))(c.T).
+					User,
+			)
 		}
 		if !strings.HasSuffix(got, " "+text) {
 			c.T.Fatalf("guest %s on %s has %q, want %q", id, g.Node, got, text)
@@ -340,7 +343,8 @@ func TestAnUploadDoesNotReplaceTheCopyThatAGuestHasBrought(t *testing.T) {
 	c.move(100, "n1")
 	c.on("n1")
 	files := c.Member.Backend.Files
-	wantError(t, files.CheckFile(t.Context(), "local", storage.File{Content: storage.Snippets, Name: "a"}), model.ErrExists, "from node n2")
+	wantError(t, files.CheckFile(t.Context(), "local", storage.File{Content: storage.Snippets, Name: "a"}),
+		model.ErrExists, "from node n2")
 	testutil.Must(t, files.CheckFile(t.Context(), "local", storage.File{Content: storage.Snippets, Name: "b"}))
 }
 

@@ -27,7 +27,9 @@ func TestTheCertificateIsKeptWhileItFits(t *testing.T) {
 		"a damaged key":   {config: first, damaged: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := standalone.Deps{Config: first, Paths: nodeconfig.Paths{State: t.TempDir()}, Log: slog.New(slog.DiscardHandler)}
+			d := standalone.Deps{
+				Config: first, Paths: nodeconfig.Paths{State: t.TempDir()}, Log: slog.New(slog.DiscardHandler),
+			}
 			before := testutil.Value(standalone.New(d).Certificate(now))(t)
 			if tc.damaged {
 				testutil.Must(t, os.WriteFile(d.Paths.StandaloneKey(), nil, 0o600))

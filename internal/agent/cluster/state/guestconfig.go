@@ -129,7 +129,8 @@ func NoGuest(id model.VMID) error {
 func (f Guests) Own(id model.VMID) (Guest, error) {
 	g, err := f.Owner(id)
 	if err == nil && g.Node != f.Node {
-		err = model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: guest %s is on node %s", g.Kind().ConfigPath(f.Node, id), id, g.Node)
+		err = model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: guest %s is on node %s",
+			g.Kind().ConfigPath(f.Node, id), id, g.Node)
 	}
 	return g, err
 }
@@ -236,7 +237,8 @@ func ReadGuestFile(ctx context.Context, st store.Store, node string, id model.VM
 		kv, err := Read(ctx, st, kind.ConfigKey(node, id))
 		if err == nil && kv.ModRevision != 0 && kind == model.CT {
 			var record store.KV
-			if record, err = Read(ctx, st, model.VMIDPrefix+id.String()); err == nil && !model.ReservesContainer(record.Value) {
+			if record, err = Read(ctx, st, model.VMIDPrefix+id.String()); err == nil &&
+				!model.ReservesContainer(record.Value) {
 				continue // a stray file
 			}
 		}
@@ -248,7 +250,9 @@ func ReadGuestFile(ctx context.Context, st store.Store, node string, id model.VM
 }
 
 // EditGuestFile is [EditFile] for the file of one of a node's guests. It returns model.ErrNotFound without one.
-func EditGuestFile(ctx context.Context, st store.Store, what, node string, id model.VMID, change func(*pveconf.Guest) error) error {
+func EditGuestFile(
+	ctx context.Context, st store.Store, what, node string, id model.VMID, change func(*pveconf.Guest) error,
+) error {
 	kv, err := ReadGuestFile(ctx, st, node, id)
 	if err != nil {
 		return WriteError(what, err)

@@ -36,7 +36,9 @@ func (f GuestEditor) Edit(ctx context.Context, id model.VMID, what string, chang
 
 // Create implements disks.Files.
 func (f GuestEditor) Create(ctx context.Context, id, like model.VMID, conf *pveconf.Guest, pool string) error {
-	_, err := NewGuest{Node: f.Node, ID: id, Kind: conf.Kind(), File: conf.Bytes(), Pool: pool, firewallFrom: like}.Commit(ctx, f.Store)
+	_, err := NewGuest{
+		Node: f.Node, ID: id, Kind: conf.Kind(), File: conf.Bytes(), Pool: pool, firewallFrom: like,
+	}.Commit(ctx, f.Store)
 	return err
 }
 

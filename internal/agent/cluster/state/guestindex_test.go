@@ -21,7 +21,8 @@ func TestAnIndexReadsOnlyTheGuestsThatChanged(t *testing.T) {
 		t.Helper()
 		read = nil
 		values, _ := index.At(n.Member.Cache.Snapshot())
-		if names := slices.Sorted(maps.Values(values)); !slices.Equal(read, wantRead) || !slices.Equal(names, wantNames) {
+		if names := slices.Sorted(maps.Values(values)); !slices.Equal(read, wantRead) ||
+			!slices.Equal(names, wantNames) {
 			t.Errorf("read %v and has %v, want %v and %v", read, names, wantRead, wantNames)
 		}
 	}

@@ -38,7 +38,9 @@ type ruleSource struct {
 }
 
 // Read returns the policy and the rules in force.
-func (b *RuleCache) Read(s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node]) (ha.Policy, *rules.Set, error) {
+func (b *RuleCache) Read(
+	s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node],
+) (ha.Policy, *rules.Set, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	p, err := PolicyIn(s)
@@ -59,7 +61,9 @@ func (b *RuleCache) Read(s storecache.Snapshot, res []pveconf.HAResource, nodes 
 }
 
 // compile recompiles the rules if one of their inputs has changed.
-func (b *RuleCache) compile(s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node]) error {
+func (b *RuleCache) compile(
+	s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node],
+) error {
 	written, err := Effective(s, HARulesKey, pveconf.ParseHARules)
 	if err != nil {
 		return err

@@ -21,7 +21,9 @@ const EmptyDrive = "none,media=cdrom"
 // the guest has no other drive to boot from.
 func EssentialDisks(disks []pveconf.Disk, all []pveconf.Storage) []pveconf.Disk {
 	disks = RequiredDisks(disks, all)
-	if !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return !d.CDROM && d.Key != "efidisk0" && d.Key != "tpmstate0" }) {
+	if !slices.ContainsFunc(disks, func(d pveconf.Disk) bool {
+		return !d.CDROM && d.Key != "efidisk0" && d.Key != "tpmstate0"
+	}) {
 		return disks
 	}
 	return slices.DeleteFunc(disks, IsCD)
@@ -32,7 +34,9 @@ func IsCD(d pveconf.Disk) bool { return d.CDROM && !d.CloudInit() }
 
 // RecordLeft adds to txn the record that a guest continues without some lines of its configuration, whose volumes are
 // on node. Disks from an earlier record stay in it, as unused volumes if their key is taken.
-func RecordLeft(ctx context.Context, st store.Store, txn *store.Txn, id model.VMID, node string, lines map[string]string) error {
+func RecordLeft(
+	ctx context.Context, st store.Store, txn *store.Txn, id model.VMID, node string, lines map[string]string,
+) error {
 	if len(lines) == 0 {
 		return nil
 	}

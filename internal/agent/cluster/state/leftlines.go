@@ -52,8 +52,8 @@ func LeftLines(s storecache.Snapshot, id model.VMID) (out []LeftLine) {
 	return out
 }
 
-// LeftDiskNumber reports whether a guest has left a volume behind whose name ends in "disk-n". A new volume must not get
-// that name on another node, where it would conflict with the replicas and pass for the old one.
+// LeftDiskNumber reports whether a guest has left a volume behind whose name ends in "disk-n". A new volume must not
+// get that name on another node, where it would conflict with the replicas and pass for the old one.
 func LeftDiskNumber(s storecache.Snapshot, id model.VMID, n int) bool {
 	return slices.ContainsFunc(LeftLines(s, id), func(l LeftLine) bool {
 		return strings.Contains(storage.BaseName(l.Volume())+".", fmt.Sprintf("-%s-disk-%d.", id, n))

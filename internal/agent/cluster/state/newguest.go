@@ -68,7 +68,8 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 		return store.Txn{}, n.wrapError(WitnessError(n.Node))
 	}
 	if record.Leaving {
-		return store.Txn{}, n.wrapError(model.Errorf(model.ErrUnavailable, "%s is leaving the cluster; use another node", n.Node))
+		return store.Txn{},
+			n.wrapError(model.Errorf(model.ErrUnavailable, "%s is leaving the cluster; use another node", n.Node))
 	}
 	number, key := model.VMIDPrefix+n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)
 	txn := store.Txn{
@@ -122,7 +123,8 @@ func (n NewGuest) withFirewall(ctx context.Context, st store.Store, txn *store.T
 // checkFree returns model.ErrExists if the ID is taken.
 func (n NewGuest) checkFree(ctx context.Context, st store.Store) error {
 	if kv, err := Read(ctx, st, model.OrphanKey(n.ID)); err == nil && kv.ModRevision != 0 {
-		return model.Errorf(model.ErrExists, "unable to create %s %s - %[1]s %[2]s already exists: %v", n.Kind.Noun(), n.ID, model.OrphanedError(n.ID))
+		return model.Errorf(model.ErrExists, "unable to create %s %s - %[1]s %[2]s already exists: %v",
+			n.Kind.Noun(), n.ID, model.OrphanedError(n.ID))
 	}
 	for _, key := range []string{model.VMIDPrefix + n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)} {
 		kv, err := Read(ctx, st, key)
@@ -130,7 +132,8 @@ func (n NewGuest) checkFree(ctx context.Context, st store.Store) error {
 			return n.wrapError(err)
 		}
 		if kv.ModRevision != 0 {
-			return model.Errorf(model.ErrExists, "unable to create %s %s - %[1]s %[2]s already exists", n.Kind.Noun(), n.ID)
+			return model.Errorf(model.ErrExists, "unable to create %s %s - %[1]s %[2]s already exists",
+				n.Kind.Noun(), n.ID)
 		}
 	}
 	return nil

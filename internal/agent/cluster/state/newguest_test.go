@@ -17,7 +17,9 @@ import (
 
 func addPool(n *agenttest.Node, name string) {
 	n.T.Helper()
-	testutil.Must(n.T, n.Member.Backend.Access.UpdateAccessDB(n.T.Context(), func(b *access.Database) error { return b.AddPool(name, "") }))
+	testutil.Must(n.T, n.Member.Backend.Access.UpdateAccessDB(n.T.Context(), func(b *access.Database) error {
+		return b.AddPool(name, "")
+	}))
 }
 
 func poolOf(n *agenttest.Node, id model.VMID) string {
@@ -33,7 +35,9 @@ func TestConcurrentlyCreatedGuestsAllJoinTheirPool(t *testing.T) {
 	var all sync.WaitGroup
 	for id := model.VMID(100); id < 120; id++ {
 		all.Go(func() {
-			if err := n.Run(n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: id, Pool: "shop"})); err != nil {
+			if err := n.Run(
+				n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: id, Pool: "shop"}),
+			); err != nil {
 				t.Errorf("guest %s: %v", id, err)
 			}
 		})
@@ -50,7 +54,9 @@ func TestConcurrentlyCreatedGuestsAllJoinTheirPool(t *testing.T) {
 func TestGuestIsNotCreatedInADeletedPool(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
-	err := n.Run(n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: 100, Pool: "gone", Params: map[string]string{"scsi0": "nas:1"}}))
+	err := n.Run(n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{
+		VMID: 100, Pool: "gone", Params: map[string]string{"scsi0": "nas:1"},
+	}))
 	if err == nil || !strings.Contains(err.Error(), "pool 'gone' does not exist") {
 		t.Errorf("got %v", err)
 	}
@@ -78,7 +84,9 @@ func TestCloneJoinsItsPoolAndLeavesItOnFailure(t *testing.T) {
 		}
 		return nil
 	})
-	if err := n.Run(n.Member.Backend.Disks.Clone(context.WithoutCancel(t.Context()), 100, api.CloneRequest{NewID: 102, Pool: "shop"})); err == nil || seen != "shop" {
+	if err := n.Run(n.Member.Backend.Disks.Clone(context.WithoutCancel(t.Context()), 100, api.CloneRequest{
+		NewID: 102, Pool: "shop",
+	})); err == nil || seen != "shop" {
 		t.Errorf("the clone was in pool %q, and ended with %v", seen, err)
 	}
 	n.Store.OnTxn(nil)

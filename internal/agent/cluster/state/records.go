@@ -22,7 +22,9 @@ func WriteError(what string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, store.ErrNoQuorum):
-		return model.Errorf(model.ErrNoQuorum, "%s: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`, or `sauh cluster recover --help` if most nodes are lost for good)", what)
+		return model.Errorf(model.ErrNoQuorum, "%s: no quorum: changes require a majority of the cluster's nodes to "+
+			"be reachable (see `sauh cluster status`, or `sauh cluster recover --help` if most nodes are lost "+
+			"for good)", what)
 	case errors.Is(err, store.ErrConflict):
 		return model.Errorf(model.ErrConflict, "%s: modified concurrently; check the current state and retry", what)
 	}
@@ -43,7 +45,9 @@ func Read(ctx context.Context, st store.Store, key string) (store.KV, error) {
 
 // EditKeys updates keys in one compare-and-swap transaction, and retries after a conflict. f receives their values and
 // returns the new ones in the same order. nil stands for a key that is missing or is to be deleted.
-func EditKeys(ctx context.Context, st store.Store, what string, keys []string, f func(old [][]byte) ([][]byte, error)) error {
+func EditKeys(
+	ctx context.Context, st store.Store, what string, keys []string, f func(old [][]byte) ([][]byte, error),
+) error {
 	for range EditTries {
 		txn, old := store.Txn{}, make([][]byte, len(keys))
 		for i, key := range keys {
@@ -82,7 +86,9 @@ func EditKeys(ctx context.Context, st store.Store, what string, keys []string, f
 }
 
 // EditFiles is [EditKeys] for configuration files by their paths. f changes the map in place; nil deletes a file.
-func EditFiles(ctx context.Context, st store.Store, what string, paths []string, f func(map[string][]byte) error) error {
+func EditFiles(
+	ctx context.Context, st store.Store, what string, paths []string, f func(map[string][]byte) error,
+) error {
 	keys := make([]string, len(paths))
 	for i, path := range paths {
 		keys[i] = model.ConfigPrefix + path
@@ -124,8 +130,9 @@ func CheckGuestSize(id model.VMID, file []byte) error {
 	if len(file) <= MaxGuestBytes {
 		return nil
 	}
-	return model.Errorf(model.ErrInvalid, "the configuration of guest %s would be %d KiB including snapshots, over the limit of %d KiB; delete "+
-		"snapshots, or shorten descriptions and keys", id, len(file)>>10, MaxGuestBytes>>10)
+	return model.Errorf(model.ErrInvalid, "the configuration of guest %s would be %d KiB including snapshots, "+
+		"over the limit of %d KiB; delete snapshots, or shorten descriptions and keys", id, len(file)>>10,
+		MaxGuestBytes>>10)
 }
 
 // CheckGuestFile applies the limits to a whole file before it is parsed, which is slow for a file far beyond them.

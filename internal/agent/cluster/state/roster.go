@@ -40,13 +40,15 @@ func (r Roster) Host(name string) (model.Node, error) {
 
 // IsWitness reports whether the node is a member that only votes.
 func (r Roster) IsWitness(name string) bool {
-	rec, _ := storecache.Get[model.Node](r.Cache.Snapshot(), model.NodePrefix+name) // an unreadable record is in the log
+	// an unreadable record is in the log
+	rec, _ := storecache.Get[model.Node](r.Cache.Snapshot(), model.NodePrefix+name)
 	return rec.Value.Witness
 }
 
 // WitnessError refuses to put a guest or its data on a witness.
 func WitnessError(node string) error {
-	return model.Errorf(model.ErrInvalid, "%s is a witness, which has neither guests nor storages; use another node", node)
+	return model.Errorf(model.ErrInvalid, "%s is a witness, which has neither guests nor storages; use another node",
+		node)
 }
 
 // CommonCPU returns the CPU features that guests under accel can use on every node to which they can migrate.
@@ -69,7 +71,8 @@ func (r Roster) Node(name string) (model.Node, error) {
 		for _, n := range r.Nodes() {
 			names = append(names, n.Name)
 		}
-		return model.Node{}, model.Errorf(model.ErrNotFound, "node '%s' does not exist (cluster nodes: %s)", name, strings.Join(names, ", "))
+		return model.Node{}, model.Errorf(model.ErrNotFound, "node '%s' does not exist (cluster nodes: %s)",
+			name, strings.Join(names, ", "))
 	}
 	return rec.Value, nil
 }

@@ -48,7 +48,9 @@ func (e SectionEdit) Apply(old []byte) ([]byte, error) {
 }
 
 // DecodeConfig returns a parsed file from the store cache, and its digest.
-func DecodeConfig[T any](s storecache.Snapshot, key string, parse func([]byte) (T, error)) (value T, digest string, err error) {
+func DecodeConfig[T any](
+	s storecache.Snapshot, key string, parse func([]byte) (T, error),
+) (value T, digest string, err error) {
 	rec, err := storecache.Decode(s, key, parse)
 	kv, _ := s.Get(key)
 	return rec.Value, pveconf.Digest(kv.Value), InFile(key, err)
@@ -74,7 +76,8 @@ func InFile(key string, err error) error {
 		return err
 	}
 	return &model.InvalidError{
-		Param: strings.TrimPrefix(key, model.ConfigPrefix), Line: inv.Line, Msg: inv.Param + ": " + inv.Msg + "; fix this error before making other changes",
+		Param: strings.TrimPrefix(key, model.ConfigPrefix), Line: inv.Line,
+		Msg: inv.Param + ": " + inv.Msg + "; fix this error before making other changes",
 	}
 }
 
@@ -124,7 +127,9 @@ func SortedKeys(m map[string]string) []string {
 
 // FindSection returns the index of the section with that ID, or -1. An empty typ matches any type.
 func FindSection(f pveconf.SectionFile, typ, id string) int {
-	return slices.IndexFunc(f.Sections, func(s pveconf.Section) bool { return (typ == "" || s.Type == typ) && s.ID == id })
+	return slices.IndexFunc(f.Sections, func(s pveconf.Section) bool {
+		return (typ == "" || s.Type == typ) && s.ID == id
+	})
 }
 
 // APISections converts a file's sections to their form in the API.

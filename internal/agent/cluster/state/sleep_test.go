@@ -10,7 +10,9 @@ import (
 
 func TestLoopSleepsLongerAfterASlowAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for took, want := range map[time.Duration]time.Duration{0: time.Second, 3 * time.Second: 6 * time.Second, time.Minute: 10 * time.Second} {
+		for took, want := range map[time.Duration]time.Duration{
+			0: time.Second, 3 * time.Second: 6 * time.Second, time.Minute: 10 * time.Second,
+		} {
 			ended := time.Now()
 			state.SleepAfterAttempt(t.Context(), ended.Add(-took), time.Second, 10*time.Second)
 			if got := time.Since(ended); got != want {

@@ -46,14 +46,18 @@ func StatusesIn(s storecache.Snapshot, resources map[model.VMID]ha.Resource) map
 // CommandsIn returns the pending one-time HA commands of users. An unreadable one has no known kind, so it is rejected
 // and deleted.
 func CommandsIn(s storecache.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.CommandRecord {
-	return bySID(s, model.HACommandPrefix, resources, func(kind string, r storecache.Record[ha.Command]) ha.CommandRecord {
+	return bySID(s, model.HACommandPrefix, resources, func(
+		kind string, r storecache.Record[ha.Command],
+	) ha.CommandRecord {
 		return ha.CommandRecord{Command: r.Value, Revision: r.Revision, ResourceKind: kind}
 	})
 }
 
 // bySID lists the JSON records under prefix by guest, except those that an earlier guest of the other kind has left.
 func bySID[T, U any](
-	s storecache.Snapshot, prefix string, resources map[model.VMID]ha.Resource, f func(kind string, r storecache.Record[T]) U,
+	s storecache.Snapshot, prefix string, resources map[model.VMID]ha.Resource, f func(
+		kind string, r storecache.Record[T],
+	) U,
 ) map[model.VMID]U {
 	out := map[model.VMID]U{}
 	for kv := range s.All(prefix) {
@@ -76,5 +80,6 @@ func FailoverPending(s storecache.Snapshot, id model.VMID, node string) error {
 	if err != nil || rec.Revision == 0 || rec.Value.Settled {
 		return err
 	}
-	return fmt.Errorf("node %s failed while it owned guest %s: %w", node, id, model.Errorf(model.ErrBusy, "its old disks must be set aside first"))
+	return fmt.Errorf("node %s failed while it owned guest %s: %w",
+		node, id, model.Errorf(model.ErrBusy, "its old disks must be set aside first"))
 }

@@ -84,7 +84,8 @@ func TestEveryDiskOfAnApplianceIsImported(t *testing.T) {
 	d.run("tar", "cf", "my app.ova", "./app.ovf", "./"+files[0], files[1], files[2])
 	d.run("mv", files[0], "my_disk.vmdk") // as an upload names it
 	uploaded := storage.File{Content: storage.Import, Name: "uploaded.ovf"}
-	testutil.Must(t, d.Run(d.Member.Backend.Files.Upload(t.Context(), "nas", uploaded, api.Checksum{}, bytes.NewReader(descriptor))))
+	testutil.Must(t,
+		d.Run(d.Member.Backend.Files.Upload(t.Context(), "nas", uploaded, api.Checksum{}, bytes.NewReader(descriptor))))
 
 	for id, c := range map[model.VMID]struct{ name, prefix, first string }{
 		100: {"my app.ova", "nas:import/my%20app.ova/", "my%20disk.vmdk"},
@@ -110,13 +111,15 @@ func TestEveryDiskOfAnApplianceIsImported(t *testing.T) {
 		for i := range files {
 			volid, _, _ := strings.Cut(d.GuestConfig(id)[fmt.Sprint("sata", i)], ",")
 			path := testutil.Value(d.Member.Backend.Storages.VolumePath(t.Context(), volid))(t)
-			if got := testutil.Value(os.ReadFile(path))(t); !bytes.Equal(got, bytes.Repeat([]byte{byte(i + 1)}, 1<<20)) {
+			if got := testutil.Value(os.ReadFile(path))(t); !bytes.Equal(got,
+				bytes.Repeat([]byte{byte(i + 1)}, 1<<20)) {
 				t.Errorf("%s: %s does not have the content of %s", c.name, volid, files[i])
 			}
 		}
 	}
 	for id, name := range map[model.VMID]string{103: "my app.ova", 104: "app.ovf"} { // by their paths
-		testutil.Must(t, d.Create(id, "sata0", "nas:0,import-from="+storage.ApplianceDisk(filepath.Join(d.path, name), files[2])))
+		testutil.Must(t,
+			d.Create(id, "sata0", "nas:0,import-from="+storage.ApplianceDisk(filepath.Join(d.path, name), files[2])))
 	}
 	err := d.Create(102, "sata0", "nas:0,import-from=nas:import/app.ovf")
 	if err == nil || !strings.Contains(err.Error(), "sauh vm import") {
@@ -132,7 +135,8 @@ func TestAnApplianceWhoseDisksCannotBeImportedIsRefused(t *testing.T) {
 	d.run("ln", "-s", "../outside.raw", "link.raw")
 	d.run("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", "../outside.raw", "overlay.qcow2")
 	d.run("qemu-img", "create", "-f", "vmdk", "-F", "vmdk", "-b", "other.vmdk", "delta.vmdk")
-	d.write("extent.vmdk", []byte("# Disk DescriptorFile\ncreateType=\"monolithicFlat\"\nRW 2048 FLAT \"../outside.raw\" 0\n"))
+	d.write("extent.vmdk",
+		[]byte("# Disk DescriptorFile\ncreateType=\"monolithicFlat\"\nRW 2048 FLAT \"../outside.raw\" 0\n"))
 	d.write("packed.vmdk.gz", []byte("\x1f\x8b\x08"))
 	for file, want := range map[string][2]string{ // as an OVF and as an OVA
 		"../outside.raw": {"not the name of a file beside it", "not the name of a file beside it"},
@@ -147,7 +151,8 @@ func TestAnApplianceWhoseDisksCannotBeImportedIsRefused(t *testing.T) {
 		d.write("app.ovf", descriptorOf(file))
 		d.run("tar", "cf", "app.ova", "--ignore-failed-read", "app.ovf", file)
 		for i, name := range []string{"app.ovf", "app.ova"} {
-			if _, err := d.metadata(name); (err == nil) != (want[i] == "") || !strings.Contains(fmt.Sprint(err), want[i]) {
+			if _, err := d.metadata(name); (err == nil) != (want[i] == "") ||
+				!strings.Contains(fmt.Sprint(err), want[i]) {
 				t.Errorf("%s with %s: got %v, want %q", name, file, err, want[i])
 			}
 		}
@@ -179,7 +184,8 @@ func TestCompressedDisksAreFoundAfterGunzip(t *testing.T) {
 	d.write("app.ovf", descriptorOf("disk.vmdk.gz"))
 	d.run("qemu-img", "create", "-f", "vmdk", "disk.vmdk", "3M")
 	got := testutil.Value(d.metadata("app.ovf"))(t).Disks
-	if diff := cmp.Diff(map[string]api.ImportDisk{"sata0": {VolID: "nas:import/disk.vmdk", Size: 3 << 20}}, got); diff != "" {
+	if diff := cmp.Diff(map[string]api.ImportDisk{"sata0": {VolID: "nas:import/disk.vmdk", Size: 3 << 20}},
+		got); diff != "" {
 		t.Error(diff)
 	}
 }

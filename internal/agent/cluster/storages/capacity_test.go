@@ -35,7 +35,8 @@ func TestASlowCephIsMeasuredRarelyAndStillReported(t *testing.T) {
 			return failed
 		}
 		if failed := poll(20); failed != 1 || calls.Load() > 5 {
-			t.Errorf("in a minute, %d requests failed and Ceph was queried %d times; want 1 and at most 5", failed, calls.Load())
+			t.Errorf("in a minute, %d requests failed and Ceph was queried %d times; want 1 and at most 5",
+				failed, calls.Load())
 		}
 		down.Store(true)
 		if poll(6); poll(3) != 3 {

@@ -75,8 +75,8 @@ func (s *Service) checkNoFencedNode(storage string) error {
 	liveness, _ := storecache.List[model.Live](s.Cache.Snapshot(), model.LivePrefix)
 	for node, l := range liveness {
 		if l.Value.Fenced {
-			return model.Errorf(model.ErrBusy, "storage '%s' is the last storage of a Ceph fencing method that may have blocklisted node %s; remove "+
-				"it after %s has returned or left the cluster", storage, node, node)
+			return model.Errorf(model.ErrBusy, "storage '%s' is the last storage of a Ceph fencing method that may "+
+				"have blocklisted node %s; remove it after %s has returned or left the cluster", storage, node, node)
 		}
 	}
 	return nil
@@ -86,7 +86,8 @@ func (s *Service) checkNoFencedNode(storage string) error {
 func (s *Service) IsPool(name string) bool {
 	set, err := s.Cached()
 	return err == nil && slices.ContainsFunc(set.All, func(x pveconf.Storage) bool {
-		return x.ID == name && x.Type == TypeRBD && x.Monitors == "" && x.Pool == name && x.Namespace == "" && x.User == daemons.NodeUsers
+		return x.ID == name && x.Type == TypeRBD && x.Monitors == "" && x.Pool == name && x.Namespace == "" &&
+			x.User == daemons.NodeUsers
 	})
 }
 

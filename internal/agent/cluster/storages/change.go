@@ -81,7 +81,8 @@ func (s *Service) replacement(
 		}
 		i := slices.IndexFunc(all, func(x pveconf.Storage) bool { return x.ID == old.ID })
 		if i < 0 || !maps.Equal(keysOf(all[i]), keysOf(old)) {
-			return nil, model.Errorf(model.ErrConflict, "storage '%s' was modified concurrently; check its configuration and retry", old.ID)
+			return nil, model.Errorf(model.ErrConflict,
+				"storage '%s' was modified concurrently; check its configuration and retry", old.ID)
 		}
 		all = slices.Delete(all, i, i+1)
 		if relocates(old, next) {
@@ -162,7 +163,8 @@ func sameVolumes(old, next pveconf.Storage) bool {
 		old.Repository = next.Repository
 	}
 	old.Files, old.Mountpoint = next.Files, next.Mountpoint
-	old.Blocksize, old.Sparse, old.SafeRemove, old.Content, old.Section = next.Blocksize, next.Sparse, next.SafeRemove, next.Content, next.Section
+	old.Blocksize, old.Sparse, old.SafeRemove, old.Content, old.Section = next.Blocksize, next.Sparse, next.SafeRemove,
+		next.Content, next.Section
 	return reflect.DeepEqual(old, next)
 }
 
@@ -177,7 +179,8 @@ func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
 	before, _ := pveconf.ParseStorages(old) // an unparsable file has no storages in use
 	for i, add := range all {
 		was := find(before, add.ID)
-		if add.Unsupported != "" || was != nil && bytes.Equal(state.SectionText(was.Section), state.SectionText(add.Section)) {
+		if add.Unsupported != "" ||
+			was != nil && bytes.Equal(state.SectionText(was.Section), state.SectionText(add.Section)) {
 			continue
 		}
 		stays := was != nil && !relocates(*was, add)

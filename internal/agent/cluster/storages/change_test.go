@@ -32,15 +32,18 @@ func TestStorageInUseAllowsOnlyChangesForNewVolumes(t *testing.T) {
 	if got := n.Get(state.StorageCfgKey); !strings.Contains(got, "content images,iso") {
 		t.Errorf("storage.cfg is\n%s", got)
 	}
-	testutil.WantError(t, change(map[string]string{"content": "imagess"}), model.ErrInvalid, `content: invalid content type "imagess"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
+	testutil.WantError(t, change(map[string]string{"content": "imagess"}), model.ErrInvalid,
+		`content: invalid content type "imagess"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
 	for name, err := range map[string]error{
-		"it restricts the storage to other nodes":  change(map[string]string{"nodes": "n2"}),
-		"it rules out late writes":                 change(map[string]string{"late-writes": "no"}),
-		"it makes the storage local":               change(nil, "shared"),
-		"the storage does not exist":               n.Member.Backend.Storages.ChangeStorage(t.Context(), "nope", api.StorageChange{}),
+		"it restricts the storage to other nodes": change(map[string]string{"nodes": "n2"}),
+		"it rules out late writes":                change(map[string]string{"late-writes": "no"}),
+		"it makes the storage local":              change(nil, "shared"),
+		"the storage does not exist": n.Member.Backend.Storages.ChangeStorage(t.Context(), "nope",
+			api.StorageChange{}),
 		"the option does not apply to a directory": change(map[string]string{"pool": "tank"}),
 		"an option is both set and deleted":        change(map[string]string{"shared": "1"}, "shared"),
-		"the digest is stale":                      n.Member.Backend.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{Digest: "00"}),
+		"the digest is stale": n.Member.Backend.Storages.ChangeStorage(t.Context(), "nas",
+			api.StorageChange{Digest: "00"}),
 	} {
 		if err == nil {
 			t.Errorf("a change was accepted although %s", name)
@@ -94,7 +97,8 @@ func TestConcurrentGuestCreationBlocksRelocation(t *testing.T) {
 		before := n.Get(state.StorageCfgKey)
 		s := n.Member.Replication.Storages
 		s.Store = &slowStore{Store: s.Store, reads: 2, before: func() {
-			agenttest.PutKey(t, n.Other, model.GuestConfigKey("n2", 100), "virtio0: nas:100/vm-100-disk-0.raw,size=1G\n")
+			agenttest.PutKey(t, n.Other, model.GuestConfigKey("n2", 100),
+				"virtio0: nas:100/vm-100-disk-0.raw,size=1G\n")
 		}}
 		if err := change(s); !errors.Is(err, model.ErrBusy) || n.Get(state.StorageCfgKey) != before {
 			t.Errorf("the storage was %s while a new guest had a disk on it: %v", name, err)
@@ -106,9 +110,11 @@ func TestRemovedStorageLeavesNoACLEntries(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	n.Storage("nas2", "")
-	n.Put(state.UserCfgKey, "user:ada@pve:1::::::\npool:shop::100:nas,nas2:\nacl:1:/storage/nas:ada@pve:PVEDatastoreUser:\n")
+	n.Put(state.UserCfgKey,
+		"user:ada@pve:1::::::\npool:shop::100:nas,nas2:\nacl:1:/storage/nas:ada@pve:PVEDatastoreUser:\n")
 	testutil.Must(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "nas"))
-	if got := n.Get(state.UserCfgKey); strings.Contains(got, "acl:") || !strings.Contains(got, "pool:shop::100:nas2:") || !strings.Contains(got, "ada@pve") {
+	if got := n.Get(state.UserCfgKey); strings.Contains(got, "acl:") ||
+		!strings.Contains(got, "pool:shop::100:nas2:") || !strings.Contains(got, "ada@pve") {
 		t.Errorf("user.cfg has\n%s", got)
 	}
 	before := n.Get(state.UserCfgKey)
@@ -122,10 +128,14 @@ func TestRemovedStorageLeavesNoACLEntries(t *testing.T) {
 func TestStorageWithSavedMemoryIsKept(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
-	for _, file := range []string{"lock: suspended\nvmstate: nas:100/vm-100-state.raw\n", "memory: 32\n\n[one]\nvmstate: nas:100/vm-100-state-one.raw\n"} {
+	for _, file := range []string{
+		"lock: suspended\nvmstate: nas:100/vm-100-state.raw\n",
+		"memory: 32\n\n[one]\nvmstate: nas:100/vm-100-state-one.raw\n",
+	} {
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		testutil.WantError(t, n.Member.Replication.Storages.RemoveStorage(t.Context(), "nas"), model.ErrBusy,
-			"storage 'nas' holds volume "+file[strings.Index(file, "nas:"):len(file)-1]+" of guest 100; move or delete the volume first")
+			"storage 'nas' holds volume "+file[strings.Index(file, "nas:"):len(file)-1]+
+				" of guest 100; move or delete the volume first")
 	}
 }
 
@@ -151,25 +161,31 @@ rbd: fast
 	all, err := pveconf.ParseStorages([]byte(file))
 	testutil.Must(t, err)
 	for section, want := range map[string]string{
-		"dir: two\n\tpath /mnt/nas/\n":                                        "path: storage nas already uses directory /mnt/nas",
-		"dir: two\n\tpath /mnt/nas\n\tnodes n2\n":                             "",
-		"dir: two\n\tpath /mnt/pve/vms\n":                                     "path: storage vms already uses",
-		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/vms\n":                    "export: storage vms already uses export 10.0.0.9:/srv/vms",
-		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/vms\n\tnodes n2\n":        "export: ",
-		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/more\n":                   "",
-		"nfs: two\n\tserver 10.0.0.8\n\texport /srv/vms\n":                    "",
-		"zfspool: two\n\tpool tank/vms\n":                                     "pool: storage tank already uses pool tank/vms",
-		"zfspool: two\n\tpool tank/vms\n\tnodes n2\n":                         "",
-		"zfspool: two\n\tpool tank\n":                                         "",
-		"lvmthin: two\n\tvgname pve\n\tthinpool data\n":                       "vgname: storage thin already uses the volumes of pve/data",
-		"lvm: two\n\tvgname pve\n":                                            "",
-		"rbd: two\n\tpool vms\n\tnamespace a\n\tnodes n2\n":                   "pool: storage fast already uses pool vms/a",
+		"dir: two\n\tpath /mnt/nas/\n": "path: storage nas already uses " +
+			"directory /mnt/nas",
+		"dir: two\n\tpath /mnt/nas\n\tnodes n2\n": "",
+		"dir: two\n\tpath /mnt/pve/vms\n":         "path: storage vms already uses",
+		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/vms\n": "export: storage vms already uses " +
+			"export 10.0.0.9:/srv/vms",
+		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/vms\n\tnodes n2\n": "export: ",
+		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/more\n":            "",
+		"nfs: two\n\tserver 10.0.0.8\n\texport /srv/vms\n":             "",
+		"zfspool: two\n\tpool tank/vms\n": "pool: storage tank already uses pool " +
+			"tank/vms",
+		"zfspool: two\n\tpool tank/vms\n\tnodes n2\n": "",
+		"zfspool: two\n\tpool tank\n":                 "",
+		"lvmthin: two\n\tvgname pve\n\tthinpool data\n": "vgname: storage thin already uses " +
+			"the volumes of pve/data",
+		"lvm: two\n\tvgname pve\n": "",
+		"rbd: two\n\tpool vms\n\tnamespace a\n\tnodes n2\n": "pool: storage fast already uses " +
+			"pool vms/a",
 		"rbd: two\n\tpool vms\n\tnamespace a\n\tnodes n2\n\tmonhost 10.1.1.1": "",
-		"rbd: two\n\tpool vms\n":                                              "",
+		"rbd: two\n\tpool vms\n": "",
 	} {
 		add, err := pveconf.ParseStorages([]byte(section))
 		testutil.Must(t, err)
-		if err := storages.CheckDistinct(add[0], all); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if err := storages.CheckDistinct(add[0], all); (err == nil) != (want == "") ||
+			err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", section, err, want)
 		}
 	}
@@ -178,7 +194,9 @@ rbd: fast
 func TestDuplicateStorageNameIsReported(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
-	testutil.WantError(t, n.Member.Backend.Storages.AddStorage(t.Context(), "nas", map[string]string{"type": "dir", "path": "/nowhere"}), model.ErrExists,
+	testutil.WantError(t, n.Member.Backend.Storages.AddStorage(t.Context(), "nas", map[string]string{
+		"type": "dir", "path": "/nowhere",
+	}), model.ErrExists,
 		"create storage failed: storage ID 'nas' already defined")
 }
 
@@ -188,13 +206,22 @@ func TestADirectoryIsOneStorageWhateverItsPath(t *testing.T) {
 	n.Storage("more", "")
 	link := filepath.Join(t.TempDir(), "link")
 	testutil.Must(t, os.Symlink(dir, link))
-	want := "path: " + link + " is the same directory as " + dir + ", which storage nas already uses; a volume cannot belong to two storages"
-	testutil.WantError(t, n.Member.Backend.Storages.AddStorage(t.Context(), "two", map[string]string{"type": "dir", "path": link}), model.ErrInvalid, want)
-	testutil.WantError(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "more", api.StorageChange{Set: map[string]string{"path": link}}), model.ErrInvalid, want)
+	want := "path: " + link + " is the same directory as " + dir +
+		", which storage nas already uses; a volume cannot belong to two storages"
+	testutil.WantError(t, n.Member.Backend.Storages.AddStorage(t.Context(), "two", map[string]string{
+		"type": "dir", "path": link,
+	}), model.ErrInvalid, want)
+	testutil.WantError(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "more", api.StorageChange{
+		Set: map[string]string{"path": link},
+	}), model.ErrInvalid, want)
 	// a preexisting overlap
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"dir: two\n\tpath "+link+"\n\tcontent images\n")
-	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{Set: map[string]string{"content": "images,iso"}}))
-	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{Set: map[string]string{"disable": "1"}}))
+	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{
+		Set: map[string]string{"content": "images,iso"},
+	}))
+	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{
+		Set: map[string]string{"disable": "1"},
+	}))
 	list, err := n.Member.Backend.Storages.ListStorages(t.Context())
 	testutil.Must(t, err)
 	for _, s := range list {
@@ -215,7 +242,9 @@ echo "rbd: create error: (1) Operation not permitted" >&2
 exit 1
 `), 0o700))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-	err := n.Member.Backend.Storages.AddStorage(t.Context(), "fast", map[string]string{"type": "rbd", "pool": "vms", "username": "looker"})
+	err := n.Member.Backend.Storages.AddStorage(t.Context(), "fast", map[string]string{
+		"type": "rbd", "pool": "vms", "username": "looker",
+	})
 	if err == nil || !strings.Contains(err.Error(), "the capability osd 'profile rbd pool=vms' is missing") {
 		t.Errorf("got %v", err)
 	}

@@ -31,7 +31,8 @@ func TestATemplateIsUploadedListedResolvedAndDeleted(t *testing.T) {
 		t.Errorf("the storage lists %+v", list)
 	}
 	set := testutil.Value(stores.Cached())(t)
-	if got := testutil.Value(set.TemplateFile(t.Context(), volid))(t); got != filepath.Join(dir, "template/cache/debian-12_amd64.tar.zst") {
+	if got := testutil.Value(set.TemplateFile(t.Context(), volid))(t); got != filepath.Join(dir,
+		"template/cache/debian-12_amd64.tar.zst") {
 		t.Errorf("the template is at %s", got)
 	}
 	for _, other := range []string{"/etc/a.tar", "nas:iso/a.iso", "nas:vztmpl/../../a.tar"} {

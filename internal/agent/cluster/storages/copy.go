@@ -98,8 +98,8 @@ func (s *Files) planCopy(ctx context.Context, r api.VolumeCopy) (*volumeCopy, er
 		return c, set.vacant(ctx, r.Target)
 	}
 	if set.TypeOf(c.from).Stream != set.TypeOf(c.to).Stream {
-		return nil, model.Invalidf("target", "storages %s and %s have different types, so a volume cannot be sent from "+
-			"one to the other; copy it to %[2]s on its own node first, or to a shared storage", c.from, c.to)
+		return nil, model.Invalidf("target", "storages %s and %s have different types, so a volume cannot be sent "+
+			"from one to the other; copy it to %[2]s on its own node first, or to a shared storage", c.from, c.to)
 	}
 	return c, nil
 }
@@ -187,7 +187,9 @@ func sendable(ctx context.Context, d storage.Driver, volid string) bool {
 
 // stableSource returns something with the volume's content that no guest writes: the volume itself, a snapshot of it,
 // or a temporary volume that its guest's QEMU has filled.
-func (c *volumeCopy) stableSource(ctx context.Context, d storage.Driver) (volume, snapshot string, cleanUp func(), err error) {
+func (c *volumeCopy) stableSource(
+	ctx context.Context, d storage.Driver,
+) (volume, snapshot string, cleanUp func(), err error) {
 	user := c.Storages.UserOf(c.Volume, 0)
 	if user == "" || storage.IsBase(c.Volume) {
 		return c.Volume, "", func() {}, nil
@@ -197,7 +199,9 @@ func (c *volumeCopy) stableSource(ctx context.Context, d storage.Driver) (volume
 			name := "sauh-copy-" + randomName()
 			c.task.Logf("creating the temporary snapshot %s", name)
 			return c.Volume, name, func() {
-				c.removeTemporary(ctx, "snapshot "+name, func(ctx context.Context) error { return s.DeleteSnapshot(ctx, c.Volume, name) })
+				c.removeTemporary(ctx, "snapshot "+name, func(ctx context.Context) error {
+					return s.DeleteSnapshot(ctx, c.Volume, name)
+				})
 			}, s.Snapshot(ctx, c.Volume, name)
 		}
 	}
@@ -245,7 +249,8 @@ func (c *volumeCopy) copyTo(
 	reader, readable := from.(storage.Copier)
 	writer, writable := target.(storage.Copier)
 	if !readable || !writable {
-		return storage.Volume{}, model.Errorf(model.ErrInvalid, "volumes cannot be copied from storage %s to %s", c.from, to)
+		return storage.Volume{}, model.Errorf(model.ErrInvalid, "volumes cannot be copied from storage %s to %s",
+			c.from, to)
 	}
 	src, release, err := reader.Source(ctx, volume, snapshot)
 	if err != nil {

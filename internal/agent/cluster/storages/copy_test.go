@@ -48,7 +48,9 @@ func TestAVolumeIsCopiedUnderANewName(t *testing.T) {
 	n, dir := nodeWithClaim(t)
 	n.Put(model.GuestConfigKey("n1", 100), "scsi1: "+claim+"\n")
 	copyTo := func(volume, target, node string) error {
-		return n.Run(n.Member.Backend.Files.CopyVolume(t.Context(), api.VolumeCopy{Volume: volume, Target: target, TargetNode: node}))
+		return n.Run(n.Member.Backend.Files.CopyVolume(t.Context(), api.VolumeCopy{
+			Volume: volume, Target: target, TargetNode: node,
+		}))
 	}
 	testutil.Must(t, copyTo(claim, snapshot, ""))
 	wantData(t, fileOf(dir, snapshot))

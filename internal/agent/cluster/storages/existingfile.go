@@ -42,8 +42,8 @@ func (s *Files) uploadExisting(ctx context.Context, name string, f storage.File,
 	case err != nil:
 		return "", err
 	case !same:
-		return "", model.Errorf(storage.ErrExists, "%s already exists with different content: choose another file name, "+
-			"delete it first, or replace it with `sauh storage upload --overwrite`", volid)
+		return "", model.Errorf(storage.ErrExists, "%s already exists with different content: "+
+			"choose another file name, delete it first, or replace it with `sauh storage upload --overwrite`", volid)
 	}
 	return s.Tasks.Start(ctx, "imgcopy", name, func(_ context.Context, t *task.Task) error {
 		t.Logf("%s already has this content; nothing to save", volid)

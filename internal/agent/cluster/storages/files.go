@@ -49,7 +49,8 @@ func (s *Files) fileStore(name, content string) (storage.FileStore, error) {
 	}
 	k, ok := d.(storage.FileStore)
 	if !ok {
-		return nil, model.Errorf(model.ErrInvalid, "storage '%s' does not support files; use a storage of type dir or nfs", name)
+		return nil, model.Errorf(model.ErrInvalid,
+			"storage '%s' does not support files; use a storage of type dir or nfs", name)
 	}
 	if content == storage.Snippets {
 		snippets, err := snippetsOf(d, name)
@@ -89,7 +90,9 @@ func (s *Files) Check(ctx context.Context, name string, f storage.File) error {
 }
 
 // Upload implements api.StorageFiles.
-func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader) (string, error) {
+func (s *Files) Upload(
+	ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader,
+) (string, error) {
 	checked, err := sum.Reader(r)
 	if err != nil {
 		return "", err
@@ -159,7 +162,9 @@ func (d *drained) Read(p []byte) (int, error) {
 func (d *drained) end() { d.once.Do(func() { close(d.done) }) }
 
 // Download implements api.StorageFiles.
-func (s *Files) Download(ctx context.Context, name string, f storage.File, sum api.Checksum, from api.Source) (string, error) {
+func (s *Files) Download(
+	ctx context.Context, name string, f storage.File, sum api.Checksum, from api.Source,
+) (string, error) {
 	if err := from.Check(); err != nil {
 		return "", err
 	}
@@ -229,8 +234,9 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 	}
 	// the driver itself rejects import images
 	if _, unmounted := d.(*nfs.Direct); unmounted && !storage.IsImport(image) {
-		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, so concurrent writes by a guest cannot be "+
-			"detected; clone its guest, or export the disk to a file first with `sauh vm disk export`", image)
+		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, "+
+			"so concurrent writes by a guest cannot be detected; clone its guest, or export the disk to a file first "+
+			"with `sauh vm disk export`", image)
 	}
 	volid, member := storage.SplitArchive(image)
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())

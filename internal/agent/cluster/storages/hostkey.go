@@ -46,7 +46,8 @@ func hostKeyOf(ctx context.Context, r pveconf.Repository, given string) (string,
 		}
 	}
 	if first == nil {
-		return "", model.Errorf(model.ErrUnavailable, "cannot get the host key of %s: %v; check the server and its port",
+		return "", model.Errorf(model.ErrUnavailable,
+			"cannot get the host key of %s: %v; check the server and its port",
 			address, failed)
 	}
 	problem := "the host key of " + address + " is required"

@@ -21,14 +21,17 @@ import (
 )
 
 func addNode(n *agenttest.Node, name string) {
-	n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
+	n.Put(model.NodePrefix+name,
+		string(state.MustJSON(model.Node{Name: name, ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 }
 
 // revokingChanges each try to take the storage nas from its users.
 func revokingChanges(t *testing.T, n *agenttest.Node) map[string]func() error {
 	set := func(key, value string) func() error {
 		return func() error {
-			return n.Member.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{Set: map[string]string{key: value}})
+			return n.Member.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{
+				Set: map[string]string{key: value},
+			})
 		}
 	}
 	return map[string]func() error{
@@ -54,7 +57,9 @@ func TestAStorageStaysWhileADiskIsCreatedOnIt(t *testing.T) {
 			return n.Run(n.Member.Disks.MoveDisk(t.Context(), 100, api.MoveDiskRequest{Disk: "scsi0", Storage: "nas"}))
 		},
 		"clone of guest 100": func(n *agenttest.Node) error {
-			return n.Run(n.Member.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101, Full: true, Storage: "nas"}))
+			return n.Run(n.Member.Disks.Clone(t.Context(), 100, api.CloneRequest{
+				NewID: 101, Full: true, Storage: "nas",
+			}))
 		},
 	} {
 		n := agenttest.NewNode(t)
@@ -64,10 +69,12 @@ func TestAStorageStaysWhileADiskIsCreatedOnIt(t *testing.T) {
 		ways, tried := revokingChanges(t, n), false
 		n.Store.OnTxn(func(txn store.Txn) error { // just before a guest's configuration names the volume
 			for _, op := range txn.Then {
-				if _, _, isGuest := model.ParseGuestConfigKey(op.Key); isGuest && !tried && strings.Contains(string(op.Value), "nas:") {
+				if _, _, isGuest := model.ParseGuestConfigKey(op.Key); isGuest && !tried &&
+					strings.Contains(string(op.Value), "nas:") {
 					tried = true
 					for way, try := range ways {
-						if err := try(); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), name+" on node n1") {
+						if err := try(); !errors.Is(err, model.ErrBusy) ||
+							!strings.Contains(err.Error(), name+" on node n1") {
 							t.Errorf("%s during the %s: %v", way, name, err)
 						}
 					}
@@ -92,7 +99,8 @@ func TestAnotherNodesHoldCountsUntilTheCommit(t *testing.T) {
 		n.Store.OnTxn(func(txn store.Txn) error {
 			if writes(txn, state.StorageCfgKey) {
 				once.Do(func() {
-					agenttest.PutKey(t, n.Other, model.StorageUsePrefix+"n2", `[{"storage":"nas","what":"migration of guest 100"}]`)
+					agenttest.PutKey(t, n.Other, model.StorageUsePrefix+"n2",
+						`[{"storage":"nas","what":"migration of guest 100"}]`)
 				})
 			}
 			return nil
@@ -129,9 +137,12 @@ func TestAStorageInUseTakesEveryChangeThatHarmsNoGuest(t *testing.T) {
 		n.Put(state.ReplicationCfgKey, c.jobs)
 		n.Put(state.HAResourcesKey, c.resources)
 		change := func(key, value string) error {
-			return n.Member.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{Set: map[string]string{key: value}})
+			return n.Member.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{
+				Set: map[string]string{key: value},
+			})
 		}
-		if err := change(c.key, c.value); (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if err := change(c.key, c.value); (err == nil) != (c.want == "") ||
+			err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: %v", c, err)
 		}
 		testutil.Must(t, change("disable", "0"))
@@ -144,14 +155,16 @@ func TestStoragesOfUnsupportedTypesAreKeptInactive(t *testing.T) {
 	kept := "lvm: san\n\tvgname san\n\tshared 1\n"
 	types := strings.FieldsSeq("pbs cifs cephfs btrfs iscsi iscsidirect zfs esxi glusterfs drbd")
 	for kind := range types {
-		kept += "\n" + kind + ": my-" + kind + "\n\t# a note\n\tserver 10.10.1.254\n\tcontent backup,images\n\tdatastore main\n"
+		kept += "\n" + kind + ": my-" + kind +
+			"\n\t# a note\n\tserver 10.10.1.254\n\tcontent backup,images\n\tdatastore main\n"
 	}
 	file := kept + "\ndir: extra\n\tpath " + extra + "\n\tcontent images,iso\n\tformat qcow2\n\tcontent-dirs iso=cds\n"
 	testutil.Value(n.Member.ConfigFiles.Put(t.Context(), "storage.cfg", []byte(file), configfs.Any))(t)
 
 	agenttest.RequireQEMUImg(t)
 	testutil.Must(t, os.WriteFile(filepath.Join(extra, "cds/a.iso"), make([]byte, 2048), 0o644))
-	testutil.Must(t, n.Create(100, "scsi0", "extra:0.01", "tpmstate0", "extra:1", "ide2", "extra:iso/a.iso,media=cdrom"))
+	testutil.Must(t,
+		n.Create(100, "scsi0", "extra:0.01", "tpmstate0", "extra:1", "ide2", "extra:iso/a.iso,media=cdrom"))
 	want := "extra:100/vm-100-disk-0.qcow2 extra:100/vm-100-disk-1.raw extra:iso/a.iso"
 	if got := strings.Join(n.Volumes("extra"), " "); got != want {
 		t.Errorf("got %s, want %s", got, want)
@@ -167,11 +180,13 @@ func TestStoragesOfUnsupportedTypesAreKeptInactive(t *testing.T) {
 			t.Errorf("%s: active %t, %s", info.Storage, info.Active, info.Reason)
 		}
 	}
-	if err := n.Create(101, "scsi0", "my-cifs:1"); err == nil || !strings.Contains(err.Error(), `type "cifs" is not supported`) {
+	if err := n.Create(101, "scsi0", "my-cifs:1"); err == nil ||
+		!strings.Contains(err.Error(), `type "cifs" is not supported`) {
 		t.Errorf("a disk on cifs: %v", err)
 	}
 	for _, disable := range []string{"1", "0"} {
-		testutil.Must(t, s.ChangeStorage(t.Context(), "my-pbs", api.StorageChange{Set: map[string]string{"disable": disable}}))
+		testutil.Must(t,
+			s.ChangeStorage(t.Context(), "my-pbs", api.StorageChange{Set: map[string]string{"disable": disable}}))
 	}
 	testutil.Must(t, s.RemoveStorage(t.Context(), "my-pbs"))
 }

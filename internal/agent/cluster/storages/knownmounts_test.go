@@ -118,7 +118,8 @@ func TestANodeThatHasNeverMountedItsLocalDiskRefusesTheEmptyMountPoint(t *testin
 	point := t.TempDir()
 	unmount, path := mountOn(t, t.TempDir(), point), filepath.Join(point, "vms")
 	first := agenttest.NewNode(t)
-	testutil.Must(t, first.Member.Storages.AddStorage(t.Context(), "nas", map[string]string{"type": "dir", "path": path}))
+	testutil.Must(t,
+		first.Member.Storages.AddStorage(t.Context(), "nas", map[string]string{"type": "dir", "path": path}))
 	first.Member.Storages.RecordMounts(t.Context())
 	unmount()
 
@@ -162,7 +163,9 @@ func TestANodeRecordsAMountAsSoonAsAnotherAddsTheStorage(t *testing.T) {
 	defer wg.Wait()
 	defer cancel()
 	wg.Go(func() { n.Member.Storages.MaintainMounts(ctx, slog.New(slog.DiscardHandler), time.Hour) })
-	testutil.Eventually(t, "the first round has deleted the obsolete record", func() bool { return n.Get(mountKey) == "" })
+	testutil.Eventually(t, "the first round has deleted the obsolete record", func() bool {
+		return n.Get(mountKey) == ""
+	})
 	n.Put(state.StorageCfgKey, "dir: nas\n\tpath "+point+"\n\tcontent images,iso,backup\n\tshared 1\n")
 	testutil.Eventually(t, "the mount is recorded", func() bool { return strings.Contains(n.Get(mountKey), `"mount"`) })
 	unmount()

@@ -20,7 +20,8 @@ func (s Set) CheckCD(ctx context.Context, image string) (err error) {
 	case image == "none" || image == "cdrom":
 		return nil
 	case !filepath.IsAbs(image):
-		if path, _, err = s.File(ctx, image); err != nil || !filepath.IsAbs(path) { // the driver has found a remote image
+		// the driver has found a remote image
+		if path, _, err = s.File(ctx, image); err != nil || !filepath.IsAbs(path) {
 			return err
 		}
 	}

@@ -46,7 +46,8 @@ func (s *Service) editNodes(ctx context.Context, name string, nodes func(pveconf
 			return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
 		}
 		if all[i].Shared {
-			return nil, model.Errorf(model.ErrInvalid, "storage '%s' is shared: use `sauh storage set %s --nodes`", name, name)
+			return nil, model.Errorf(model.ErrInvalid, "storage '%s' is shared: use `sauh storage set %s --nodes`",
+				name, name)
 		}
 		list := strings.Join(slices.Sorted(slices.Values(nodes(all[i]))), ",")
 		next, err := applyChange(all[i], api.StorageChange{Set: map[string]string{"nodes": list}})

@@ -14,7 +14,8 @@ import (
 // or the replicas that a restore needs.
 func (s *Service) orphanUsing(volid string) string {
 	for _, o := range state.OrphansIn(s.Cache.Snapshot()) {
-		if bytes.Contains(o.Raw, []byte(storage.BaseName(volid))) && (o.Err != nil || pending.UsedBy(o.Config, volid) != "") {
+		if bytes.Contains(o.Raw, []byte(storage.BaseName(volid))) &&
+			(o.Err != nil || pending.UsedBy(o.Config, volid) != "") {
 			return fmt.Sprintf("a volume of the orphaned guest %s (see `sauh vm orphan --help`)", o.ID)
 		}
 	}
@@ -26,7 +27,8 @@ func (s *Service) noOrphanOn(name string) error {
 	for _, o := range state.OrphansIn(s.Cache.Snapshot()) {
 		for _, volume := range append(pending.Volumes(o.Config), o.Config.KeptVolumes()...) {
 			if st, _ := state.VolumeStorage(volume); st == name {
-				return model.Errorf(model.ErrBusy, "storage '%s' holds volume %s; %v", name, volume, model.OrphanedError(o.ID))
+				return model.Errorf(model.ErrBusy, "storage '%s' holds volume %s; %v",
+					name, volume, model.OrphanedError(o.ID))
 			}
 		}
 	}

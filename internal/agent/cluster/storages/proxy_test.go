@@ -24,7 +24,8 @@ func TestDownloadsUseTheProxyOfTheCluster(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(state.DatacenterKey, "http_proxy: "+strings.Replace(proxy.URL, "//", "//ann:secret@", 1)+"/\n")
 	files := storages.NewFiles(storages.FilesDeps{Storages: n.Member.Storages})
-	if info, err := files.QuerySource(t.Context(), api.Source{URL: origin.URL + "/a.iso"}); err != nil || info.Name != "a.iso" {
+	if info, err := files.QuerySource(t.Context(), api.Source{URL: origin.URL + "/a.iso"}); err != nil ||
+		info.Name != "a.iso" {
 		t.Errorf("got %+v, %v", info, err)
 	}
 }

@@ -100,7 +100,8 @@ func (s *Service) changeRepository(ctx context.Context, old pveconf.Storage, c a
 			return err
 		}
 	}
-	err = s.writeRepository(ctx, "update storage "+old.ID, old.ID, stored, keys, s.replacement(ctx, old, next, c.Digest))
+	err = s.writeRepository(ctx, "update storage "+old.ID, old.ID, stored, keys,
+		s.replacement(ctx, old, next, c.Digest))
 	if err != nil || newPassword == "" {
 		return err
 	}
@@ -171,7 +172,8 @@ func (s *Service) connect(ctx context.Context, st pveconf.Storage, keys secrets,
 		return wrongPassword{model.Invalidf(secretPassword, "wrong password for the existing repository of storage "+
 			"%s; use its current password", st.ID)}
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return storage.Unreachablef("the repository of storage %s is not responding; check its server and the network", st.ID)
+		return storage.Unreachablef("the repository of storage %s is not responding; check its server and the network",
+			st.ID)
 	}
 	return err
 }

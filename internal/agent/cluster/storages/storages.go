@@ -244,7 +244,8 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 		return openDirectory(s, local, adding)
 	case "nfs":
 		return nfs.Open(nfs.Config{
-			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
+			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client,
+			LateWrites: s.LateWrites, Content: s.Content,
 			BlockedCalls: &local.blocked, RecordDir: local.mounts, Files: fileOptions(s), ContentOf: local.contentOf,
 		}, local.mountsNFS)
 	case "zfspool":
@@ -259,7 +260,8 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 		})
 	case TypeRBD:
 		return rbd.New(rbd.Config{
-			Name: s.ID, Pool: s.Pool, Namespace: s.Namespace, User: CephUser(s, node), MonHost: s.Monitors, LateWrites: s.LateWrites, Content: s.Content,
+			Name: s.ID, Pool: s.Pool, Namespace: s.Namespace, User: CephUser(s, node), MonHost: s.Monitors,
+			LateWrites: s.LateWrites, Content: s.Content,
 			ContentOf: local.contentOf, Locks: &local.locks,
 		})
 	}
@@ -272,9 +274,11 @@ func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Dr
 
 func directoryConfig(s pveconf.Storage, local *storageLocal, adding bool) dir.Config {
 	return local.withMounts(s, dir.Config{
-		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
-		BlockedCalls: &local.blocked, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
-		Reserved: local.reserved, Fstab: "/etc/fstab",
+		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content,
+		Mountpoint:   s.Mountpoint,
+		BlockedCalls: &local.blocked, Create: local.creation(s, adding), Options: fileOptions(s),
+		ContentOf: local.contentOf,
+		Reserved:  local.reserved, Fstab: "/etc/fstab",
 	})
 }
 
@@ -300,7 +304,10 @@ func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
 
 // Info returns a storage's configuration and capacity. It waits at most two seconds.
 func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo {
-	info := api.StorageInfo{Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared, LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !s.uses(st)}
+	info := api.StorageInfo{
+		Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared,
+		LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !s.uses(st),
+	}
 	info.Witness = s.local.isWitness()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -343,7 +350,9 @@ func (s *Service) AddStorage(ctx context.Context, name string, params map[string
 }
 
 // AddStorageWithin is AddStorage for a task, which can wait longer for the storage than a request can.
-func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[string]string, timeout time.Duration) error {
+func (s *Service) AddStorageWithin(
+	ctx context.Context, name string, params map[string]string, timeout time.Duration,
+) error {
 	if err := pveconf.ValidateStorageID(name); err != nil {
 		return err
 	}
@@ -441,7 +450,9 @@ func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error)
 
 // checkReachable rejects a storage that no node could use, or that this node should use but cannot reach or, for a
 // storage.WriteChecker, write to. old is nil for a new storage.
-func (s *Service) checkReachable(ctx context.Context, old *pveconf.Storage, add pveconf.Storage, timeout time.Duration) error {
+func (s *Service) checkReachable(
+	ctx context.Context, old *pveconf.Storage, add pveconf.Storage, timeout time.Duration,
+) error {
 	if add.Unsupported != "" {
 		return model.Invalidf("type", "storage type %q cannot be used: %s", add.Type, add.Unsupported)
 	}
@@ -493,13 +504,15 @@ func sameData(x, add pveconf.Storage) (key, what string) {
 	switch {
 	case overlap && x.Path != "" && add.Path != "" && path.Clean(x.Path) == path.Clean(add.Path):
 		return "path", "directory " + x.Path
-	case x.Export != "" && add.Export != "" && path.Clean(x.Export) == path.Clean(add.Export) && strings.EqualFold(x.Server, add.Server):
+	case x.Export != "" && add.Export != "" && path.Clean(x.Export) == path.Clean(add.Export) &&
+		strings.EqualFold(x.Server, add.Server):
 		return "export", "export " + x.Server + ":" + x.Export
 	case sameRepository(x.Repository, add.Repository):
 		return "backend", "this repository"
 	case overlap && x.Group != "" && x.Group == add.Group && x.ThinPool == add.ThinPool:
 		return "vgname", "the volumes of " + strings.TrimSuffix(x.Group+"/"+x.ThinPool, "/")
-	case x.Pool != "" && x.Type == add.Type && x.Pool == add.Pool && x.Namespace == add.Namespace && (overlap || x.Shared && x.Monitors == add.Monitors):
+	case x.Pool != "" && x.Type == add.Type && x.Pool == add.Pool && x.Namespace == add.Namespace &&
+		(overlap || x.Shared && x.Monitors == add.Monitors):
 		return "pool", "pool " + strings.TrimSuffix(x.Pool+"/"+x.Namespace, "/")
 	}
 	return "", ""
@@ -514,7 +527,8 @@ func (s *Service) checkOwnDirectory(ctx context.Context, add pveconf.Storage, al
 		}
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		info, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(x.Path) }, func(cause error) error { return cause })
+		info, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(x.Path) },
+			func(cause error) error { return cause })
 		if err != nil {
 			return nil
 		}
@@ -529,7 +543,9 @@ func (s *Service) checkOwnDirectory(ctx context.Context, add pveconf.Storage, al
 			continue
 		}
 		if there := stat(x); there != nil && os.SameFile(here, there) {
-			return model.Invalidf("path", "%s is the same directory as %s, which storage %s already uses; a volume cannot belong to two storages", add.Path, x.Path, x.ID)
+			return model.Invalidf("path",
+				"%s is the same directory as %s, which storage %s already uses; a volume cannot belong to two storages",
+				add.Path, x.Path, x.ID)
 		}
 	}
 	return nil
@@ -586,8 +602,9 @@ func (s *Service) checkNoPendingFailover(name string) error {
 		for _, volume := range rec.Value.Volumes {
 			if st, _ := state.VolumeStorage(volume); st == name && !rec.Value.Settled {
 				id, node, _ := model.ParseFailoverKey(model.FailoverPrefix + key)
-				return model.Errorf(model.ErrBusy, "storage '%[1]s' holds %[2]s, which node %[3]s has not set aside since the failover of guest %[4]s; "+
-					"power that node on, or remove it with `sauh cluster remove %[3]s`", name, volume, node, id)
+				return model.Errorf(model.ErrBusy, "storage '%[1]s' holds %[2]s, which node %[3]s has not set aside "+
+					"since the failover of guest %[4]s; power that node on, "+
+					"or remove it with `sauh cluster remove %[3]s`", name, volume, node, id)
 			}
 		}
 	}

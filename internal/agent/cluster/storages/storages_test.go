@@ -37,13 +37,16 @@ func TestAVolumeIsDeletedUnlessAGuestNeedsItOnThisNode(t *testing.T) {
 	mark := filepath.Join(dir, "images", "101", "copy.rep_101-0_1000.a."+filepath.Base(other))
 	testutil.Must(t, os.WriteFile(mark, nil, 0o600))
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n1\n")
-	refuses(other, "volume "+other+" is a replica of replication job 101-0; delete it with `sauh replication remove 101-0`")
+	refuses(other,
+		"volume "+other+" is a replica of replication job 101-0; delete it with `sauh replication remove 101-0`")
 	n.Delete(state.ReplicationCfgKey) // with --keep
 
 	n.Put(model.GuestConfigKey("n2", 101), "memory: much\nvirtio1: "+shared+"\n")
-	refuses(shared, "volume "+shared+" is in use as a volume of guest 101 on n2, whose configuration cannot be parsed; detach it first")
+	refuses(shared, "volume "+shared+
+		" is in use as a volume of guest 101 on n2, whose configuration cannot be parsed; detach it first")
 	n.Sync()
-	testutil.WantError(t, n.Member.Storages.RemoveStorage(t.Context(), "nas"), model.ErrBusy, "storage 'nas' is referenced by the configuration of guest 101 on n2, which cannot be parsed; fix that first")
+	testutil.WantError(t, n.Member.Storages.RemoveStorage(t.Context(), "nas"), model.ErrBusy,
+		"storage 'nas' is referenced by the configuration of guest 101 on n2, which cannot be parsed; fix that first")
 
 	unused := n.Allocate("disks", 100)
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+mine+"\nunused0: "+unused+"\n")
@@ -52,7 +55,8 @@ func TestAVolumeIsDeletedUnlessAGuestNeedsItOnThisNode(t *testing.T) {
 		t.Errorf("the guest's configuration is\n%s", got)
 	}
 	testutil.Must(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), other)))
-	if left, err := os.ReadDir(filepath.Dir(mark)); err == nil && len(left) > 0 && strings.Contains(left[0].Name(), "disk") {
+	if left, err := os.ReadDir(filepath.Dir(mark)); err == nil && len(left) > 0 &&
+		strings.Contains(left[0].Name(), "disk") {
 		t.Errorf("left over: %v", left)
 	}
 }

@@ -10,7 +10,8 @@ import (
 )
 
 func TestEveryTypeWithDisksHasADriverAndAStreamFormat(t *testing.T) {
-	const options = "\tpath /srv/x\n\tserver 127.0.0.1\n\texport /x\n\tclient qemu\n\tpool x\n\tvgname x\n\tthinpool x\n"
+	const options = "\tpath /srv/x\n\tserver 127.0.0.1\n\texport /x\n\tclient qemu\n\tpool x\n\tvgname x\n" +
+		"\tthinpool x\n"
 	for _, name := range pveconf.StorageTypeNames() {
 		if name == pveconf.TypeKopia {
 			continue

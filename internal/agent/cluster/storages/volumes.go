@@ -91,7 +91,8 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 		return ""
 	}
 	for _, job := range jobs.Value {
-		if job.Guest != id || job.Target == s.Node || job.Disable || job.Remove != "" || !job.Synchronous && !job.AcceptsLoss() {
+		if job.Guest != id || job.Target == s.Node || job.Disable || job.Remove != "" ||
+			!job.Synchronous && !job.AcceptsLoss() {
 			continue
 		}
 		drv, err := set.On(job.Target).Driver(name)
@@ -102,7 +103,8 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 	return ""
 }
 
-// neededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk that is arriving, or one that is yet to be set aside.
+// neededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk that is
+// arriving, or one that is yet to be set aside.
 func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid string) error {
 	snap := s.Cache.Snapshot()
 	jobs, err := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
@@ -121,7 +123,9 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 			is = err == nil && l.Replica
 		}
 		if is {
-			return model.Errorf(model.ErrBusy, "volume %s is a replica of replication job %s; delete it with `sauh replication remove %s`", volid, j.ID, j.ID)
+			return model.Errorf(model.ErrBusy,
+				"volume %s is a replica of replication job %s; delete it with `sauh replication remove %s`",
+				volid, j.ID, j.ID)
 		}
 	}
 	for _, g := range s.Files.List() {
@@ -140,7 +144,8 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error) {
 	name, ok := state.VolumeStorage(volid)
 	if !ok {
-		return "", model.Invalidf("volume", "%q is not a valid volume ID; use <storage>:<name> as shown by `sauh storage content`", volid)
+		return "", model.Invalidf("volume",
+			"%q is not a valid volume ID; use <storage>:<name> as shown by `sauh storage content`", volid)
 	}
 	if user := s.UserOf(volid, 0); user != "" {
 		return "", model.Errorf(model.ErrBusy, "volume %s is in use as %s; detach it first", volid, user)
@@ -166,7 +171,8 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 		storage.Phase(ctx, model.PhaseDelete)
 		err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) })
 		if errors.Is(err, storage.ErrNotFound) {
-			return fmt.Errorf("%w; check the name and the node with `sauh storage content %s --node %s`", err, name, s.Node)
+			return fmt.Errorf("%w; check the name and the node with `sauh storage content %s --node %s`",
+				err, name, s.Node)
 		} else if err != nil {
 			return err
 		}
@@ -186,7 +192,9 @@ func (s *Service) forgetUnused(ctx context.Context, volid string) error {
 		if g.Node != s.Node || !slices.ContainsFunc(g.Config.Unused(), names) {
 			continue
 		}
-		err := state.GuestEditor{Node: s.Node, Store: s.Store}.Edit(ctx, g.ID, "remove the reference to "+volid, func(conf *pveconf.Guest) error {
+		err := state.GuestEditor{
+			Node: s.Node, Store: s.Store,
+		}.Edit(ctx, g.ID, "remove the reference to "+volid, func(conf *pveconf.Guest) error {
 			conf.DropUnused(volid)
 			return nil
 		})

@@ -69,7 +69,9 @@ func (n *Publisher) publish(ctx context.Context) bool {
 	}
 	key := model.TaskPrefix + n.Node
 	last, _ := storecache.Get[[]model.TaskEvent](n.Cache.Snapshot(), key) // an unreadable record is replaced too
-	_, err := n.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: last.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(events))}})
+	_, err := n.Store.Txn(ctx, store.Txn{
+		If: []store.Cond{{Key: key, Revision: last.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(events))},
+	})
 	if err != nil {
 		n.Log.Debug("cannot publish task events yet", "err", err)
 		return false
@@ -89,7 +91,9 @@ func (n *Publisher) unpublished(ctx context.Context) (events []model.TaskEvent, 
 		}
 		if t.End != 0 && !ended {
 			status := []rune(t.ExitStatus)
-			events = append(events, model.TaskEvent{UPID: t.UPID, Ended: true, ExitStatus: string(status[:min(len(status), maxStatusRunes)])})
+			events = append(events, model.TaskEvent{
+				UPID: t.UPID, Ended: true, ExitStatus: string(status[:min(len(status), maxStatusRunes)]),
+			})
 		}
 		published[t.UPID] = t.End != 0
 	}

@@ -18,13 +18,19 @@ import (
 func TestTaskStartsAndEndsArePublished(t *testing.T) {
 	n := agenttest.NewNode(t)
 	started := func(err error) string {
-		upid, failed := n.Agent.Tasks.Start(t.Context(), "test", "1", func(context.Context, *task.Task) error { return err })
+		upid, failed := n.Agent.Tasks.Start(t.Context(), "test", "1", func(
+			context.Context, *task.Task,
+		) error {
+			return err
+		})
 		testutil.Must(t, failed)
 		return upid
 	}
 	old := started(nil)
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), old))
-	events := tasklog.New(tasklog.Deps{Node: "n1", Log: n.Agent.Log, Store: n.Member.Store, Cache: n.Member.Cache, Tasks: n.Agent.Tasks})
+	events := tasklog.New(tasklog.Deps{
+		Node: "n1", Log: n.Agent.Log, Store: n.Member.Store, Cache: n.Member.Cache, Tasks: n.Agent.Tasks,
+	})
 	events.Runner(t.Context())
 	publishes := func(want ...model.TaskEvent) {
 		t.Helper()
@@ -37,7 +43,10 @@ func TestTaskStartsAndEndsArePublished(t *testing.T) {
 		}
 	}
 	end := make(chan struct{})
-	slow, err := n.Agent.Tasks.Start(t.Context(), "test", "2", func(context.Context, *task.Task) error { <-end; return errors.New("disk failure") })
+	slow, err := n.Agent.Tasks.Start(t.Context(), "test", "2", func(context.Context, *task.Task) error {
+		<-end
+		return errors.New("disk failure")
+	})
 	testutil.Must(t, err)
 	publishes(model.TaskEvent{UPID: slow})
 	close(end)

@@ -122,7 +122,8 @@ func (r Renewer) updateCA() error {
 // Publish writes the node's key and certificate to its record, and a renewed CA certificate to the store.
 func (r Renewer) Publish(ctx context.Context) error {
 	snap := r.Cache.Snapshot()
-	if ca, err := storecache.Decode(snap, state.CACertKey, certs.ParseCert); err == nil && ca.Revision != 0 && r.caDue(ca.Value) {
+	if ca, err := storecache.Decode(snap, state.CACertKey, certs.ParseCert); err == nil && ca.Revision != 0 &&
+		r.caDue(ca.Value) {
 		kv, _ := snap.Get(state.CACertKey)
 		if next := certs.EncodeCert(r.Certs.CA()); !bytes.Equal(next, kv.Value) {
 			if err := r.put(ctx, state.CACertKey, ca.Revision, next); err != nil {

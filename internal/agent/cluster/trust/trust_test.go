@@ -58,7 +58,8 @@ func (c *cluster) keep(p certs.Pair) *certs.Keeper {
 }
 
 func (c *cluster) set(key string, value []byte) {
-	testutil.Must(c.t, state.EditRecord(c.t.Context(), c.Store, "test", key, func([]byte) ([]byte, error) { return value, nil }))
+	testutil.Must(c.t,
+		state.EditRecord(c.t.Context(), c.Store, "test", key, func([]byte) ([]byte, error) { return value, nil }))
 	testutil.Must(c.t, state.AwaitCached(c.t.Context(), c.Store, c.Cache, key))
 }
 
@@ -84,7 +85,8 @@ func (c *cluster) verifier() trust.Verifier {
 
 func (c *cluster) want(accepted bool, what string, cert *x509.Certificate) {
 	c.t.Helper()
-	if api, st := c.verifier().Member(cert), c.verifier().StorePeer(cert, false); (api == nil) != accepted || (st == nil) != accepted {
+	if api, st := c.verifier().Member(cert), c.verifier().StorePeer(cert, false); (api == nil) != accepted ||
+		(st == nil) != accepted {
 		c.t.Errorf("%s: want accepted %t, got %v from the API and %v from the store", what, accepted, api, st)
 	}
 }
@@ -132,7 +134,8 @@ func TestTheCAAndTheNodeCertificateAreRenewedInTime(t *testing.T) {
 		stored := testutil.Value(c.Store.Get(t.Context(), state.CACertKey, store.Linearizable))(t)
 		ca := testutil.Value(certs.ParseCert(stored.Value))(t)
 		if ca.Equal(c.ca.Cert) == want.ca || cert.Equal(old) == want.node || !ca.Equal(c.Certs.CA()) {
-			t.Errorf("after %d years the CA expires %v and the node's certificate %v", years, ca.NotAfter, cert.NotAfter)
+			t.Errorf("after %d years the CA expires %v and the node's certificate %v",
+				years, ca.NotAfter, cert.NotAfter)
 		}
 		c.want(true, "the current certificate", cert)
 		// A peer that has only the first CA certificate: of the first release while that is valid, or of this one.

@@ -66,7 +66,8 @@ func newCluster(t *testing.T, size, slowdown int) []*node {
 		n.Node = model.Node{Name: fmt.Sprint("n", i+1), ID: i + 1, Mgmt: addr, Cluster: addr}
 		n.pair, err = ca.Issue(n.Name, []string{addr}, time.Now())
 		testutil.Must(t, err)
-		testutil.Must(t, errors.Join(n.pair.Save(n.file("cert"), n.file("key")), sys.WriteFile(n.file("ca"), certs.EncodeCert(ca.Cert))))
+		testutil.Must(t, errors.Join(n.pair.Save(n.file("cert"), n.file("key")),
+			sys.WriteFile(n.file("ca"), certs.EncodeCert(ca.Cert))))
 		nodes[i] = n
 		n.initial = map[string][]string{"n1": etcd.PeerURLs(nodes[0].Addresses(), 0)}
 		if i == 0 {
@@ -120,7 +121,8 @@ func (n *node) start() {
 	st, err := hybrid.Open(n.t.Context(), hybrid.Config{
 		Member: etcd.Config{
 			Name: n.Name, DataDir: n.file("etcd"), Addresses: n.Addresses(), Token: "test", Initial: n.initial,
-			TLS: etcd.TLSFiles{CA: n.file("ca"), Cert: n.file("cert"), Key: n.file("key")}, HasRun: n.hasRun, Logger: n.log(),
+			TLS: etcd.TLSFiles{CA: n.file("ca"), Cert: n.file("cert"), Key: n.file("key")}, HasRun: n.hasRun,
+			Logger:   n.log(),
 			Slowdown: n.slowdown,
 		},
 		Network: faultyNetwork{dir, n}, Verify: dir.Verify,
@@ -147,9 +149,12 @@ func (n *node) start() {
 		}
 		_ = json.NewEncoder(w).Encode(out)
 	})
-	ln, err := tls.Listen("tcp", net.JoinHostPort(n.Mgmt, peer.APIPort), certs.ServerOptionalClient(n.pair, n.ca.Cert, nil))
+	ln, err := tls.Listen("tcp", net.JoinHostPort(n.Mgmt, peer.APIPort),
+		certs.ServerOptionalClient(n.pair, n.ca.Cert, nil))
 	testutil.Must(n.t, err)
-	srv := &http.Server{Handler: mux, ReadHeaderTimeout: time.Minute, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0)}
+	srv := &http.Server{
+		Handler: mux, ReadHeaderTimeout: time.Minute, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0),
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	n.ctx = ctx
 	n.wg.Go(func() { _ = srv.Serve(ln) })

@@ -119,7 +119,9 @@ func (c *Controller) check(ctx context.Context, now time.Time) error {
 }
 
 // checkMember completes this node's promotion and corrects its record. The leader corrects all records.
-func (c *Controller) checkMember(ctx context.Context, id string, records map[string]storecache.Record[model.Node]) error {
+func (c *Controller) checkMember(
+	ctx context.Context, id string, records map[string]storecache.Record[model.Node],
+) error {
 	members, err := c.Store.Members(ctx)
 	if err != nil {
 		return err
@@ -191,7 +193,9 @@ func (c *Controller) removeOwnMember(ctx context.Context, self storecache.Record
 }
 
 // checkClient takes a vote if it is this node's turn. It decides from the node records first, which costs no request.
-func (c *Controller) checkClient(ctx context.Context, now time.Time, records map[string]storecache.Record[model.Node]) error {
+func (c *Controller) checkClient(
+	ctx context.Context, now time.Time, records map[string]storecache.Record[model.Node],
+) error {
 	nodes := c.observe(now, records)
 	d, ok := voters.Decide(c.Node, nodes)
 	if !ok {
@@ -240,7 +244,8 @@ func countVoters(records map[string]storecache.Record[model.Node]) (n int) {
 	return n
 }
 
-// due reports whether the more suitable nodes have had their time. A swap waits, too, because labels are set one by one.
+// due reports whether the more suitable nodes have had their time. A swap waits, too, because labels are set one by
+// one.
 func (c *Controller) due(now time.Time, d voters.Decision) bool {
 	turns := d.Rank
 	if d.Swap {

@@ -60,7 +60,9 @@ func removedBySixthNode(t *testing.T, period time.Duration, edit func(n *model.N
 	m := storecache.New(records, log, nil)
 	go m.Run(ctx)
 	online := func(string) bool { return true }
-	New(Deps{Node: "n6", Log: log, Store: f, Cache: m, Online: online, Every: time.Second, ReplaceAfter: time.Minute}).Run(ctx)
+	New(Deps{
+		Node: "n6", Log: log, Store: f, Cache: m, Online: online, Every: time.Second, ReplaceAfter: time.Minute,
+	}).Run(ctx)
 	return f.removed
 }
 

@@ -54,10 +54,14 @@ type Directory struct {
 	transports map[string]*http.Transport
 }
 
-// NewDirectory reads the list of nodes from file. Without that file, it uses the voters that the node knew when it joined.
+// NewDirectory reads the list of nodes from file. Without that file, it uses the voters that the node knew when it
+// joined.
 func NewDirectory(ms *nodeconfig.Membership, file string, config *tls.Config) *Directory {
-	d := &Directory{self: ms.Node, cluster: ms.Cluster.UUID, file: file, tls: config, transports: map[string]*http.Transport{}}
-	if data, err := os.ReadFile(file); err == nil && json.Unmarshal(data, &d.nodes) == nil { //nolint:gosec // this node's own file
+	d := &Directory{
+		self: ms.Node, cluster: ms.Cluster.UUID, file: file, tls: config, transports: map[string]*http.Transport{},
+	}
+	//nolint:gosec // this node's own file
+	if data, err := os.ReadFile(file); err == nil && json.Unmarshal(data, &d.nodes) == nil {
 		return d
 	}
 	d.nodes = nil

@@ -70,8 +70,10 @@ const (
 // Verify implements hybrid.Config.Verify.
 func (d *Directory) Verify(ctx context.Context) ([]string, error) {
 	voters, others := d.Nodes()
-	nodes := append(voters, others...)                                                   //nolint:gocritic // both slices are copies
-	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] }) //nolint:gosec // spreads the load
+	//nolint:gocritic // both slices are copies
+	nodes := append(voters, others...)
+	//nolint:gosec // spreads the load
+	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	errs := []error{store.ErrNoQuorum}
 	for _, node := range nodes[:min(queryNodes, len(nodes))] {
 		s, err := d.query(ctx, node)
@@ -90,7 +92,9 @@ func (d *Directory) Verify(ctx context.Context) ([]string, error) {
 func (d *Directory) query(ctx context.Context, node string) (MembershipStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	tr := d.newTransport(node, &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: d.tls.RootCAs, VerifyConnection: d.tls.VerifyConnection})
+	tr := d.newTransport(node, &tls.Config{
+		MinVersion: tls.VersionTLS13, RootCAs: d.tls.RootCAs, VerifyConnection: d.tls.VerifyConnection,
+	})
 	defer tr.CloseIdleConnections()
 	q := MembershipQuery{Cluster: d.cluster, Node: d.self.Name, Joined: d.self.Joined}
 	resp, err := post(ctx, tr, peer.MembershipPath, bytes.NewReader(state.MustJSON(q)))

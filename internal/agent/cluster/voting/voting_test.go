@@ -96,7 +96,10 @@ func count(t *testing.T, n *node) (verify func()) {
 			if value < acknowledged.Load() {
 				t.Errorf("read %d after %d was acknowledged", value, acknowledged.Load())
 			}
-			txn := store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, fmt.Append(nil, value+1))}}
+			txn := store.Txn{
+				If:   []store.Cond{{Key: key, Revision: kv.ModRevision}},
+				Then: []store.Op{store.Put(key, fmt.Append(nil, value+1))},
+			}
 			if _, err := n.Txn(ctx, txn); err == nil {
 				acknowledged.Store(value + 1)
 			}
@@ -139,8 +142,10 @@ func TestNodesGainLoseAndRegainTheirVotes(t *testing.T) {
 	n3.control(offline)
 	testutil.Eventually(t, "n3 has a member", func() bool { return n3.Store.MemberID() != "" })
 	n1.awaitVoters("n1n2n3")
-	if _, err := os.Stat(n3.file("etcd" + hybrid.DamagedSuffix)); err != nil || n3.Damage() != "" || n3.Store.MemberID() == old {
-		t.Errorf("after the repair: damage %q, member %s (was %s), the old directory: %v", n3.Damage(), n3.Store.MemberID(), old, err)
+	if _, err := os.Stat(n3.file("etcd" + hybrid.DamagedSuffix)); err != nil || n3.Damage() != "" ||
+		n3.Store.MemberID() == old {
+		t.Errorf("after the repair: damage %q, member %s (was %s), the old directory: %v",
+			n3.Damage(), n3.Store.MemberID(), old, err)
 	}
 
 	t.Log("a lost voter is replaced, and returns as a client")
@@ -154,7 +159,9 @@ func TestNodesGainLoseAndRegainTheirVotes(t *testing.T) {
 
 	t.Log("a running voter loses its vote")
 	n2.stopControl()
-	testutil.Eventually(t, "n2 is removed", func() bool { return n1.RemoveMember(t.Context(), n2.Store.MemberID()) == nil })
+	testutil.Eventually(t, "n2 is removed", func() bool {
+		return n1.RemoveMember(t.Context(), n2.Store.MemberID()) == nil
+	})
 	testutil.Eventually(t, "n2 is a client", func() bool { return n2.Store.MemberID() == "" })
 	n1.awaitVoters("n1n4")
 	verify()
@@ -175,7 +182,8 @@ func TestAClientStartsFromItsCacheAndLearnsOfItsRemoval(t *testing.T) {
 	n2.stop()
 	n1.stop()
 	n2.start()
-	if kv, err := n2.Get(t.Context(), key, store.Local); err != nil || kv.ModRevision != record.ModRevision || n2.Quorate() {
+	if kv, err := n2.Get(t.Context(), key, store.Local); err != nil || kv.ModRevision != record.ModRevision ||
+		n2.Quorate() {
 		t.Errorf("without a voter: %+v, error %v, quorate %v", kv, err, n2.Quorate())
 	}
 	if _, err := n2.Get(t.Context(), key, store.Linearizable); !errors.Is(err, store.ErrNoQuorum) {
@@ -184,7 +192,9 @@ func TestAClientStartsFromItsCacheAndLearnsOfItsRemoval(t *testing.T) {
 	n1.start()
 	testutil.Eventually(t, "the record is deleted", func() bool {
 		kv, err := n1.Get(t.Context(), key, store.Linearizable)
-		_, _ = n1.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)}})
+		_, _ = n1.Txn(t.Context(), store.Txn{
+			If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)},
+		})
 		return errors.Is(err, store.ErrNotFound)
 	})
 	testutil.Eventually(t, "the store stops", func() bool { return errors.Is(n2.Err(), etcd.ErrRemoved) })

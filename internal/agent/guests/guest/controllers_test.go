@@ -33,7 +33,9 @@ const cgroups = "/sys/fs/cgroup"
 // weightedNode sets up the CPU weights of a node, and a cgroup for each guest.
 func weightedNode(t *testing.T, guests ...model.VMID) *guest.Memory {
 	t.Helper()
-	n := guest.NewMemory(guest.MemoryDeps{Paths: nodeconfig.Paths{CgroupRoot: cgroups}, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	n := guest.NewMemory(guest.MemoryDeps{
+		Paths: nodeconfig.Paths{CgroupRoot: cgroups}, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	})
 	n.SetupCgroups()
 	for _, id := range guests {
 		createCgroup(t, sys.Cgroup(n.Paths.CgroupOf(id.String())))
@@ -108,7 +110,8 @@ func TestTheKernelPrefersNodeServicesToGuests(t *testing.T) {
 	within(t, "a single guest", share(t, g)[0], 0.8, 1.05)
 	runIn(t, own, busyLoop)
 	got := share(t, g, own)
-	within(t, fmt.Sprintf("a guest competing with a node process at weights %d to 100", guest.GuestsWeight), got[0]/got[1], 0.1, 0.3)
+	within(t, fmt.Sprintf("a guest competing with a node process at weights %d to 100", guest.GuestsWeight),
+		got[0]/got[1], 0.1, 0.3)
 }
 
 func TestTheKernelEnforcesGuestCPUWeightAndLimit(t *testing.T) {
@@ -135,7 +138,8 @@ func TestTheKernelThrottlesAndThenKillsGuestOverMemoryLimit(t *testing.T) {
 		<-time.After(100 * time.Millisecond)
 	}
 	text := testutil.Value(os.ReadFile(filepath.Join(string(group), "memory.current")))(t)
-	if has := testutil.Value(strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64))(t) >> 20; has < want.High-64 || has > want.High+256 {
+	if has := testutil.Value(strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64))(t) >> 20; has < want.High-64 ||
+		has > want.High+256 {
 		t.Errorf("the guest is throttled at %d MiB, want %d", has, want.High)
 	}
 	testutil.Must(t, hog.Process.Kill())

@@ -34,14 +34,15 @@ func (h *Resources) CheckNotFailed(ctx context.Context, id model.VMID) error {
 	defer cancel()
 	for failed() {
 		if h.States()[id] != pveconf.HADisabled {
-			return model.Errorf(model.ErrBusy, "service '%s' in error state, must be disabled and fixed first; find the cause "+
-				"with `sauh ha explain %[1]s`, run `sauh ha set %[1]s --state disabled`, and retry", h.SID(id))
+			return model.Errorf(model.ErrBusy, "service '%s' in error state, must be disabled and fixed first; "+
+				"find the cause with `sauh ha explain %[1]s`, run `sauh ha set %[1]s --state disabled`, and retry",
+				h.SID(id))
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return model.Errorf(model.ErrBusy, "%s is disabled, but HA has not cleared its error state yet; check with "+
-				"`sauh ha status` that HA is armed and has a manager, and retry", h.SID(id))
+			return model.Errorf(model.ErrBusy, "%s is disabled, but HA has not cleared its error state yet; "+
+				"check with `sauh ha status` that HA is armed and has a manager, and retry", h.SID(id))
 		}
 	}
 	return nil

@@ -67,7 +67,9 @@ const hookTimeout = 2 * time.Minute
 const lookupTimeout = 2 * time.Second
 
 // Run runs the guest's script, if it has one, for a phase and passes its output lines to logf.
-func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, phase string, logf func(string, ...any)) error {
+func (h *Hooks) Run(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, phase string, logf func(string, ...any),
+) error {
 	volume := conf.HookScript()
 	if volume == "" {
 		return nil
@@ -96,7 +98,9 @@ func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, pha
 		logf("%s: %s", phase, volume)
 		// Let a shell exec the script. If the agent did it, a hung storage would block the exec, and with it every
 		// other process start.
-		err = sys.Lines(ctx, func(line string) { logf("%s: %s", phase, line) }, "/bin/sh", "-c", `exec "$0" "$@"`, script, id.String(), phase)
+		err = sys.Lines(ctx, func(line string) {
+			logf("%s: %s", phase, line)
+		}, "/bin/sh", "-c", `exec "$0" "$@"`, script, id.String(), phase)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("killed after timeout of %s", hookTimeout)
@@ -144,7 +148,8 @@ func (h *Hooks) script(ctx context.Context, id model.VMID, volume, phase string)
 	}
 	copied, err := h.Snippets.Substitute(ctx, id, volume, set)
 	if copied != nil && !copied.Executable {
-		err = model.Errorf(model.ErrInvalid, "the script is not executable; run chmod +x on it on node %s", copied.Source)
+		err = model.Errorf(model.ErrInvalid, "the script is not executable; run chmod +x on it on node %s",
+			copied.Source)
 	}
 	if err != nil || copied != nil {
 		return "", copied, err
@@ -165,7 +170,9 @@ func (h *Hooks) ownScript(ctx context.Context, volume string, set storages.Set) 
 	}
 	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == from })
 	path := filepath.Join(set.All[i].SnippetsPath(), name)
-	return storage.WithinOne(ctx, h.Storages.BlockedCalls(), from+" hookscript", func() (string, error) { return path, h.Usable(path) }, func(cause error) error {
+	return storage.WithinOne(ctx, h.Storages.BlockedCalls(), from+" hookscript", func() (string, error) {
+		return path, h.Usable(path)
+	}, func(cause error) error {
 		return storage.Unreachablef("cannot access the script on storage '%s': %v", from, cause)
 	})
 }

@@ -22,7 +22,8 @@ func script(n *agenttest.Node, fails string) (dir string, phases func() []string
 	dir = n.Storage("local", "")
 	testutil.Must(n.T, os.MkdirAll(filepath.Join(dir, "snippets"), 0o755))
 	notes := filepath.Join(dir, "notes")
-	text := fmt.Sprintf("#!/bin/sh\necho \"$1 $2\" >>%s\necho \"this is $2\"\n[ \"$2\" != \"%s\" ] || exit 3\n", notes, fails)
+	text := fmt.Sprintf("#!/bin/sh\necho \"$1 $2\" >>%s\necho \"this is $2\"\n[ \"$2\" != \"%s\" ] || exit 3\n",
+		notes, fails)
 	testutil.Must(n.T, os.WriteFile(filepath.Join(dir, "snippets", "hook.sh"), []byte(text), 0o755))
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nhookscript: local:snippets/hook.sh\n")
 	return filepath.Join(dir, "snippets"), func() []string {
@@ -37,14 +38,17 @@ func TestHookscriptRunsInEachPhase(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	_, phases := script(n, "pre-stop") // does not prevent the stop
 	var log []string
-	err := n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Log: func(f string, args ...any) { log = append(log, fmt.Sprintf(f, args...)) }})
+	err := n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Log: func(f string, args ...any) {
+		log = append(log, fmt.Sprintf(f, args...))
+	}})
 	if err == nil || !strings.Contains(err.Error(), "out of luck") {
 		t.Error(err)
 	}
 	if diff := cmp.Diff([]string{"100 pre-start"}, phases()); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff([]string{"pre-start: local:snippets/hook.sh", "pre-start: this is pre-start"}, log[:min(2, len(log))]); diff != "" {
+	if diff := cmp.Diff([]string{"pre-start: local:snippets/hook.sh", "pre-start: this is pre-start"},
+		log[:min(2, len(log))]); diff != "" {
 		t.Error(diff)
 	}
 	n.FakeVM(true)
@@ -76,7 +80,9 @@ func TestAHookscriptCanRefuseAStart(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	script(n, "pre-start")
 	err := n.Start(100)
-	if err == nil || !strings.Contains(err.Error(), "the guest was not started: hookscript local:snippets/hook.sh, pre-start: ") || !strings.Contains(err.Error(), "exit status 3") {
+	if err == nil ||
+		!strings.Contains(err.Error(), "the guest was not started: hookscript local:snippets/hook.sh, pre-start: ") ||
+		!strings.Contains(err.Error(), "exit status 3") {
 		t.Error(err)
 	}
 	if lines := d.Take(); len(lines) > 0 {

@@ -117,7 +117,9 @@ func (l *Locks) Interrupt(ctx context.Context, id model.VMID, by string) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-time.After(interruptTimeout):
-		return &NotReadyError{model.Errorf(model.ErrBusy, "the interrupted backup of guest %s has not ended yet; retry", id)}
+		return &NotReadyError{
+			model.Errorf(model.ErrBusy, "the interrupted backup of guest %s has not ended yet; retry", id),
+		}
 	}
 }
 

@@ -87,7 +87,9 @@ func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
 			}
 			return unlock, nil
 		}
-		if !slices.Contains([]string{LockReplication, LockDeviceSync, LockUnprotect, LockCleanup, LockConfig, LockResize}, by.What) || time.Now().After(end) {
+		if !slices.Contains([]string{
+			LockReplication, LockDeviceSync, LockUnprotect, LockCleanup, LockConfig, LockResize,
+		}, by.What) || time.Now().After(end) {
 			return nil, &api.GuestBusyError{VMID: id, GuestOperation: *by}
 		}
 	}

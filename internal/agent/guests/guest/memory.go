@@ -65,7 +65,8 @@ func (n *Memory) Admit(id model.VMID, needMiB int64) (release func(), err error)
 	defer n.mu.Unlock()
 	configured := n.configuredLocked(snap, id)
 	if !policy.Memory.Allows(total>>20, configured, needMiB) {
-		return nil, model.Errorf(model.ErrUnavailable, "%s; stop or migrate another guest, or raise memory-overcommit (see `sauh ha options --help`)",
+		return nil, model.Errorf(model.ErrUnavailable,
+			"%s; stop or migrate another guest, or raise memory-overcommit (see `sauh ha options --help`)",
 			policy.Memory.Refusal(n.Node, total>>20, configured, needMiB))
 	}
 	n.reserved[id] = needMiB
@@ -82,7 +83,10 @@ func (n *Memory) CheckFree(memoryMiB, hugePagesMiB, inUse int64) error {
 	if hugePagesMiB > 0 {
 		free, err := n.FreePages(hugePagesMiB << 20)
 		if need := memoryMiB / hugePagesMiB; err == nil && free < need {
-			err = fmt.Errorf("it has %d free huge pages of %d MiB, but the guest needs %d; reserve more in /sys/kernel/mm/hugepages", free, hugePagesMiB, need)
+			err = fmt.Errorf(
+				"it has %d free huge pages of %d MiB, but the guest needs %d; reserve more in /sys/kernel/mm/hugepages",
+				free, hugePagesMiB, need,
+			)
 		}
 		return err
 	}

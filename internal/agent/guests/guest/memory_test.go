@@ -34,14 +34,17 @@ func TestGuestsGetWeightsAndLimitsIfControllersExist(t *testing.T) {
 	n.Member.Memory.SetupCgroups()
 	testutil.Must(t, qemuvm.LimitMemory(sys.Cgroup(guest), spec, 1024))
 	got := map[string]string{}
-	for _, name := range []string{"cpu.weight", "guests/cgroup.subtree_control", "guests/100/memory.high", "guests/100/memory.max"} {
+	for _, name := range []string{
+		"cpu.weight", "guests/cgroup.subtree_control", "guests/100/memory.high", "guests/100/memory.max",
+	} {
 		text, err := os.ReadFile(filepath.Join(root, "sauh", name))
 		testutil.Must(t, err)
 		got[name] = string(text)
 	}
 	want := map[string]string{
 		"cpu.weight": "20", "guests/cgroup.subtree_control": "+memory",
-		"guests/100/memory.high": "2181038080", "guests/100/memory.max": "3254779904", // 1024 + 32 + 1024 MiB, and 1024 more
+		// 1024 + 32 + 1024 MiB, and 1024 more
+		"guests/100/memory.high": "2181038080", "guests/100/memory.max": "3254779904",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("cgroups (-want +got):\n%s", diff)
@@ -76,7 +79,9 @@ func TestKSMStartsWhenMemoryIsLow(t *testing.T) {
 func TestNewAgentStopsKSMStartedByPredecessor(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := t.TempDir()
-	for name, value := range map[string]string{"run": "1", "pages_sharing": "0", "pages_shared": "0", "full_scans": "0"} {
+	for name, value := range map[string]string{
+		"run": "1", "pages_sharing": "0", "pages_shared": "0", "full_scans": "0",
+	} {
 		testutil.Must(t, os.WriteFile(filepath.Join(dir, name), []byte(value), 0o600))
 	}
 	n.Member.Memory.KSM = sys.KSM(dir)

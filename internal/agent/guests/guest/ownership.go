@@ -30,12 +30,15 @@ func (o Ownership) Parse() (*pveconf.Guest, error) {
 
 // ReadOwnership reads a guest's Ownership. It returns model.ErrNotFound unless the configuration is under the path of
 // owner.
-func ReadOwnership(ctx context.Context, st store.Store, stores *storages.Service, id model.VMID, owner string) (Ownership, error) {
+func ReadOwnership(
+	ctx context.Context, st store.Store, stores *storages.Service, id model.VMID, owner string,
+) (Ownership, error) {
 	var o Ownership
 	what := "look up guest " + id.String()
 	kv, err := state.ReadGuestFile(ctx, st, owner, id)
 	if err == nil && kv.ModRevision == 0 {
-		return o, model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: the guest is not on %s", model.GuestConfigPath(owner, id), owner)
+		return o, model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: the guest is not on %s",
+			model.GuestConfigPath(owner, id), owner)
 	}
 	if err != nil {
 		return o, state.WriteError(what, err)

@@ -67,7 +67,9 @@ const markerTimeout = 2 * time.Second
 
 // CreateCgroup creates a guest's cgroup. If protect is set, only the guard may create it, and does so while registering
 // the guest under the epoch of at.
-func (s *Protector) CreateCgroup(ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, protect bool, at Term) error {
+func (s *Protector) CreateCgroup(
+	ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, protect bool, at Term,
+) error {
 	if protect {
 		return s.protectDisks(ctx, id, disks, set, at)
 	}
@@ -105,11 +107,17 @@ func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Gu
 
 // protectDisks registers a guest with the guard, with the late-write policy and the fence markers of its storages. The
 // guard refuses unless the lease is valid and its epoch is that of at.
-func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, at Term) error {
+func (s *Protector) protectDisks(
+	ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, at Term,
+) error {
 	if !at.Valid {
-		return model.Errorf(model.ErrNoQuorum, "guest %s is HA-managed and cannot run on %s until the node renews its lease (see `sauh cluster status`)", id, s.Node)
+		return model.Errorf(model.ErrNoQuorum,
+			"guest %s is HA-managed and cannot run on %s until the node renews its lease (see `sauh cluster status`)",
+			id, s.Node)
 	}
-	g := lease.Group{Name: id.String(), Cgroup: s.Paths.CgroupOf(id.String()), Epoch: at.Epoch, OnDeadline: lease.FreezeGroup}
+	g := lease.Group{
+		Name: id.String(), Cgroup: s.Paths.CgroupOf(id.String()), Epoch: at.Epoch, OnDeadline: lease.FreezeGroup,
+	}
 	disks = state.RequiredDisks(disks, set.All)
 	written := set.NamesOf(slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool {
 		return (d.ReadOnly || d.CDROM) && !d.CloudInit() // the agent writes a cloud-init drive
@@ -162,7 +170,8 @@ func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set s
 		for _, name := range names {
 			for _, p := range markers {
 				if err := s.writeMarker(set, name, p); err != nil {
-					s.Log.Warn("cannot write fence marker for a fenced node", "node", p.Node, "storage", name, "err", err)
+					s.Log.Warn("cannot write fence marker for a fenced node", "node", p.Node, "storage", name, "err",
+						err)
 				}
 			}
 		}

@@ -77,7 +77,9 @@ func FindResource(all []pveconf.HAResource, id model.VMID) int {
 	return slices.IndexFunc(all, func(r pveconf.HAResource) bool { return r.Unsupported == "" && r.VMID == id })
 }
 
-func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HAResource) ([]pveconf.HAResource, error)) error {
+func (h *Resources) edit(
+	ctx context.Context, what string, f func([]pveconf.HAResource) ([]pveconf.HAResource, error),
+) error {
 	return state.EditFile(ctx, h.Store, what, state.HAResourcesKey, func(old []byte) ([]byte, error) {
 		all, err := pveconf.ParseHAResources(old)
 		if err != nil {
@@ -92,7 +94,9 @@ func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HARe
 
 // Request changes a resource's requested state from one value to another. It does nothing if the state is not from.
 func (h *Resources) Request(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
-	return h.edit(ctx, "request that "+h.SID(id)+" be "+string(to), func(all []pveconf.HAResource) ([]pveconf.HAResource, error) {
+	return h.edit(ctx, "request that "+h.SID(id)+" be "+string(to), func(
+		all []pveconf.HAResource,
+	) ([]pveconf.HAResource, error) {
 		if i := FindResource(all, id); i >= 0 && all[i].State == from {
 			all[i].State = to
 		}

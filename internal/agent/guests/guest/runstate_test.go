@@ -60,7 +60,11 @@ func TestHeartbeatsRarelyQueryIdleGuest(t *testing.T) {
 		return statusQueries(q) - before, claimed
 	}
 	runState := &n.Member.Processes.Get(100).RunState
-	testutil.Eventually(t, "the guest's events are watched", func() bool { runState.Mu().Lock(); defer runState.Mu().Unlock(); return *runState.Generation() > 0 })
+	testutil.Eventually(t, "the guest's events are watched", func() bool {
+		runState.Mu().Lock()
+		defer runState.Mu().Unlock()
+		return *runState.Generation() > 0
+	})
 	if queries, claimed := observe(10, runs); queries != 1 || !claimed {
 		t.Errorf("queried %d times, claimed %t", queries, claimed)
 	}
@@ -83,7 +87,9 @@ func TestHeartbeatsRarelyQueryIdleGuest(t *testing.T) {
 	unlock()
 	p := n.Member.Processes.Get(100)
 	testutil.Must(t, qemuvm.Of(p).Execute(t.Context(), "stop", nil, nil))
-	testutil.Eventually(t, "the cached run state is invalidated", func() bool { return !p.RunState.Running(sys.BootTime()) })
+	testutil.Eventually(t, "the cached run state is invalidated", func() bool {
+		return !p.RunState.Running(sys.BootTime())
+	})
 	if _, claimed := observe(1, runs); claimed {
 		t.Error("a stopped guest is claimed")
 	}

@@ -20,7 +20,9 @@ type Runtime interface {
 	Ready(ctx context.Context) error
 	// Plan resolves a configuration on this node and rejects what cannot start. It starts no process.
 	// If from is not nil, the guest will wait for that saved memory instead of booting.
-	Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory) (Plan, error)
+	Plan(
+		ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory,
+	) (Plan, error)
 	// List returns the guests that an earlier agent may have left running.
 	List() ([]model.VMID, error)
 	// Adopt attaches to such a guest. model.ErrNotFound means that it is not running.

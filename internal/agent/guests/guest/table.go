@@ -136,7 +136,8 @@ func (ps *Table) SetUnknown(id model.VMID, why error) (was bool) {
 // Set replaces a guest's entry, or removes it if p is nil. Unlike Add, it does not watch the process.
 func (ps *Table) Set(id model.VMID, p *Process) {
 	if p != nil {
-		p.cgroup, _ = sys.Cgroup(ps.Paths.CgroupOf(id.String())).Monitor() // without it, the guest is queried more often
+		// without it, the guest is queried more often
+		p.cgroup, _ = sys.Cgroup(ps.Paths.CgroupOf(id.String())).Monitor()
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -150,7 +151,8 @@ func (ps *Table) Unknown(id model.VMID) error {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if err := ps.unknown[id]; err != nil {
-		return model.Errorf(model.ErrUnavailable, "cannot determine yet whether guest %s is running on this node; the agent keeps retrying: %v", id, err)
+		return model.Errorf(model.ErrUnavailable,
+			"cannot determine yet whether guest %s is running on this node; the agent keeps retrying: %v", id, err)
 	}
 	return nil
 }

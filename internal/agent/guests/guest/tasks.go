@@ -19,7 +19,9 @@ type Tasks struct {
 }
 
 // Start runs f as a task that holds the guest's lock.
-func (g Tasks) Start(ctx context.Context, typ string, id model.VMID, what string, f func(context.Context, *task.Task) error) (string, error) {
+func (g Tasks) Start(
+	ctx context.Context, typ string, id model.VMID, what string, f func(context.Context, *task.Task) error,
+) (string, error) {
 	unlock, err := g.Locks.TryLock(id, what)
 	if err != nil {
 		return "", err

@@ -55,7 +55,8 @@ func (c *Volumes) freeVolume(ctx context.Context, id model.VMID, volume string) 
 		return err
 	}
 	user := pending.UsedBy(conf, volume)
-	if p := c.Processes.Get(id); user == "" && p != nil && slices.ContainsFunc(p.Info().Disks, func(d Disk) bool { return d.Volume == volume }) {
+	if p := c.Processes.Get(id); user == "" && p != nil &&
+		slices.ContainsFunc(p.Info().Disks, func(d Disk) bool { return d.Volume == volume }) {
 		user = "the running instance"
 	}
 	if user != "" {
@@ -69,7 +70,8 @@ func (c *Volumes) freeVolume(ctx context.Context, id model.VMID, volume string) 
 			return err
 		}
 	}
-	return state.EditFile(ctx, c.Store, "remove the reference to volume "+volume, kv.Key, func(old []byte) ([]byte, error) {
+	return state.EditFile(ctx, c.Store, "remove the reference to volume "+
+		volume, kv.Key, func(old []byte) ([]byte, error) {
 		conf, err := pveconf.ParseAt(kv.Key, old)
 		if err != nil {
 			return nil, err

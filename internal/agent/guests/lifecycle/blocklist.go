@@ -30,7 +30,8 @@ type blocklistRecovery struct {
 	unwatched map[*guest.Process]int // consecutive checks in which one of the process's images had no watcher
 }
 
-// RestartBlocklisted restarts, until ctx is done, the guests that have lost their Ceph disks because this node was blocklisted.
+// RestartBlocklisted restarts, until ctx is done, the guests that have lost their Ceph disks because this node was
+// blocklisted.
 func (o *Power) RestartBlocklisted(ctx context.Context) { (&blocklistRecovery{Power: o}).run(ctx) }
 
 // run checks the guests each time the manager removes this node from the blocklist, until all are healthy.

@@ -101,10 +101,13 @@ func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
 		return false
 	}
 	var again atomic.Bool
-	upid, err := o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("start"), id, "start at boot", func(ctx context.Context, t *task.Task) error {
+	upid, err := o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("start"), id, "start at boot", func(
+		ctx context.Context, t *task.Task,
+	) error {
 		err := o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
 		if again.Store(isTransient(err)); again.Load() {
-			t.Logf("a start at boot is tried up to %d times within %.0f minutes", maxStarts, bootStorageTimeout.Minutes())
+			t.Logf("a start at boot is tried up to %d times within %.0f minutes",
+				maxStarts, bootStorageTimeout.Minutes())
 		}
 		return err
 	})
@@ -126,7 +129,8 @@ const nodeShutdownTimeout = 3 * time.Minute
 // StopForShutdown shuts a guest down because its node is shutting down, and stops it hard after the timeout.
 func (o *Power) StopForShutdown(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error {
 	o.Hooks.PreStop(ctx, id, logf)
-	if err := p.StopForHA(ctx, ha.Stop{VMID: id, Timeout: o.shutdownTimeout(id, 0, nodeShutdownTimeout)}, logf); err != nil {
+	if err := p.StopForHA(ctx, ha.Stop{VMID: id, Timeout: o.shutdownTimeout(id, 0, nodeShutdownTimeout)},
+		logf); err != nil {
 		return err
 	}
 	return p.WaitCleaned(ctx)

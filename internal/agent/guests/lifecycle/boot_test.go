@@ -33,13 +33,16 @@ func guestOf(t *testing.T, id model.VMID, text string) state.Guest {
 func TestGuestsStartAtBootInTheirOrderAndWaitForOneAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := []state.Guest{
-			guestOf(t, 100, "onboot: 1\n"), guestOf(t, 101, "onboot: 1\nstartup: up=60\n"), guestOf(t, 102, "onboot: 1\nstartup: order=2\n"),
-			guestOf(t, 103, "onboot: 1\nstartup: order=1,up=30\n"), guestOf(t, 104, "onboot: 1\nstartup: order=1\n"), guestOf(t, 105, "startup: order=1\n"),
+			guestOf(t, 100, "onboot: 1\n"), guestOf(t, 101, "onboot: 1\nstartup: up=60\n"),
+			guestOf(t, 102, "onboot: 1\nstartup: order=2\n"),
+			guestOf(t, 103, "onboot: 1\nstartup: order=1,up=30\n"), guestOf(t, 104, "onboot: 1\nstartup: order=1\n"),
+			guestOf(t, 105, "startup: order=1\n"),
 			guestOf(t, 106, "onboot: 1\n"),
 		}
 		var mu sync.Mutex
 		got, began := map[model.VMID]string{}, time.Now()
-		lifecycle.StartInOrder(t.Context(), lifecycle.BootOrder(files, "n1", map[model.VMID]pveconf.HAState{106: pveconf.HAStarted}), func(_ context.Context, id model.VMID) {
+		lifecycle.StartInOrder(t.Context(), lifecycle.BootOrder(files, "n1",
+			map[model.VMID]pveconf.HAState{106: pveconf.HAStarted}), func(_ context.Context, id model.VMID) {
 			mu.Lock()
 			got[id] = fmt.Sprint(time.Since(began))
 			mu.Unlock()

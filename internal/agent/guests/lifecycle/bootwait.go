@@ -104,7 +104,9 @@ func (o *Power) hasRun(id model.VMID) bool {
 
 // withReachableStorages splits guests by whether all their storages respond, so that waiting does not fill the task
 // list with failed starts. It queries each storage once.
-func (o *Power) withReachableStorages(ctx context.Context, files []state.Guest) (ready []state.Guest, others []model.VMID) {
+func (o *Power) withReachableStorages(
+	ctx context.Context, files []state.Guest,
+) (ready []state.Guest, others []model.VMID) {
 	set, _ := o.Storages.Cached() // a start reports an invalid storage.cfg
 	answers := map[string]error{}
 	away := func(name string) bool {

@@ -21,7 +21,9 @@ func (s *Starter) DryRun(ctx context.Context, id model.VMID, conf *pveconf.Guest
 }
 
 // DryRunRecovery is DryRun for a start by HA. It also returns what the guest would start without.
-func (s *Starter) DryRunRecovery(ctx context.Context, id model.VMID, conf *pveconf.Guest) (without []string, err error) {
+func (s *Starter) DryRunRecovery(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest,
+) (without []string, err error) {
 	return s.dryRun(ctx, Request{ID: id, Recovered: true}, conf)
 }
 
@@ -38,11 +40,14 @@ func (s *Starter) dryRun(ctx context.Context, r Request, conf *pveconf.Guest) ([
 		return nil, err
 	}
 	conf = conf.Clone()
-	if ha.IsStaleLock(conf.Lock()) || s.Disks.NeedsReconcile(r.ID, conf, false) { // the recovery or the start removes it
+	// the recovery or the start removes it
+	if ha.IsStaleLock(conf.Lock()) || s.Disks.NeedsReconcile(r.ID, conf, false) {
 		conf.Delete("lock")
 	}
 	r.dryRun = true
-	p, err := s.planStart(ctx, rt, r, guest.Ownership{Config: store.KV{Value: conf.Bytes()}, Storages: set.ForDryRun(conf)})
+	p, err := s.planStart(ctx, rt, r, guest.Ownership{
+		Config: store.KV{Value: conf.Bytes()}, Storages: set.ForDryRun(conf),
+	})
 	if err != nil {
 		return nil, err
 	}

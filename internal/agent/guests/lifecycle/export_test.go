@@ -28,6 +28,8 @@ var StartInOrder = startInOrder
 
 var RetryStart = retryStart
 
-func (s *Starter) Launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, logf guest.Logf) error {
+func (s *Starter) Launch(
+	ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, logf guest.Logf,
+) error {
 	return s.launch(ctx, Request{ID: id, Log: logf}, p, o, at)
 }

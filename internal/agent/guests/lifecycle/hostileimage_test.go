@@ -19,7 +19,8 @@ func pointsTo(t *testing.T, image, other string) {
 	t.Helper()
 	agenttest.RequireQEMUImg(t)
 	testutil.Must(t, os.MkdirAll(filepath.Dir(image), 0o755))
-	if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", "-o", "data_file="+other+",data_file_raw=on", image, "4M").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2",
+		"-o", "data_file="+other+",data_file_raw=on", image, "4M").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	testutil.Must(t, os.WriteFile(other, []byte("ssh-ed25519 AAAA root@n1\n"), 0o600))
@@ -81,7 +82,8 @@ func TestImportImageCannotBeAttached(t *testing.T) {
 			n.Delete(model.GuestConfigKey("n1", 101))
 		}
 	}
-	testutil.WantError(t, n.Set("", "", "cdrom", "none", "ide2", "none,media=cdrom"), model.ErrInvalid, "cdrom: this option is an alias of ide2, which is also set; specify only one of them")
+	testutil.WantError(t, n.Set("", "", "cdrom", "none", "ide2", "none,media=cdrom"), model.ErrInvalid,
+		"cdrom: this option is an alias of ide2, which is also set; specify only one of them")
 	testutil.Must(t, n.Set("", "", "cdrom", "none,media=cdrom"))
 	if got := n.GuestConfig(100)["ide2"]; got != "none,media=cdrom" {
 		t.Errorf("the drive is %q", got)
@@ -117,8 +119,11 @@ func TestStorageWithHookscriptCannotBeRemoved(t *testing.T) {
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		storages := n.Member.Backend.Storages
 		testutil.WantError(t, storages.RemoveStorage(t.Context(), "scripts"), model.ErrBusy,
-			"storage 'scripts' holds scripts:snippets/hook.sh, which guest 100 or one of its snapshots uses as hookscript or in cicustom; remove that reference first")
-		if err := storages.ChangeStorage(t.Context(), "scripts", api.StorageChange{Set: map[string]string{"path": t.TempDir()}}); err == nil {
+			"storage 'scripts' holds scripts:snippets/hook.sh, which guest 100 or one of its snapshots uses as "+
+				"hookscript or in cicustom; remove that reference first")
+		if err := storages.ChangeStorage(t.Context(), "scripts", api.StorageChange{
+			Set: map[string]string{"path": t.TempDir()},
+		}); err == nil {
 			t.Errorf("%s: the storage gets another path", name)
 		}
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")
@@ -130,7 +135,8 @@ func TestStorageWithHookscriptCannotBeRemoved(t *testing.T) {
 func TestDiskOnUnmountedServerIsNotImported(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1")
-	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"nfs: vms\n\tserver 192.0.2.9\n\texport /vms\n\tclient qemu\n\n")
+	n.Put(state.StorageCfgKey,
+		n.Get(state.StorageCfgKey)+"nfs: vms\n\tserver 192.0.2.9\n\texport /vms\n\tclient qemu\n\n")
 	err := n.Create(101, "virtio0", "nas:0,import-from=vms:100/vm-100-disk-0.raw")
 	if err == nil || !strings.Contains(err.Error(), "clone its guest") {
 		t.Errorf("got %v", err)

@@ -80,7 +80,8 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 		if !o.AwaitsManager(id) {
 			return o.Starter.Start(ctx, Request{ID: id, SkipLock: r.SkipLock, Debug: r.Debug, Log: t.Logf})
 		}
-		t.Logf("NOTE: HA will start the guest, but rules or limits may delay the start or select another node; see 'sauh ha explain %s'", kind.SID(id))
+		t.Logf("NOTE: HA will start the guest, but rules or limits may delay the start or select another node; "+
+			"see 'sauh ha explain %s'", kind.SID(id))
 		return nil
 	})
 }
@@ -159,7 +160,8 @@ func (o *Power) shutdownTimeout(id model.VMID, requested, fallback time.Duration
 	return fallback
 }
 
-// Reboot implements api.Power. The guest's lock is held from the shutdown to the start, so that HA sees no crash in between.
+// Reboot implements api.Power. The guest's lock is held from the shutdown to the start, so that HA sees no crash in
+// between.
 func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
 	// check before the shutdown, because the start needs quorum
 	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil {
@@ -177,7 +179,9 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 		return "", fmt.Errorf("the guest was left running because it would fail to start again: %w", err)
 	}
 	timeout := o.shutdownTimeout(id, r.Timeout, guest.ShutdownTimeout)
-	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("reboot"), id, "reboot", func(ctx context.Context, t *task.Task) error {
+	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("reboot"), id, "reboot", func(
+		ctx context.Context, t *task.Task,
+	) error {
 		o.Hooks.PreStop(ctx, id, t.Logf)
 		if err := p.Shutdown(ctx, timeout); err != nil {
 			return err
@@ -221,7 +225,11 @@ func notLocked(conf *pveconf.Guest, r api.PowerRequest) error {
 }
 
 // control runs a reset, pause or resume of a running guest as a task.
-func (o *Power) control(ctx context.Context, id model.VMID, what string, r api.PowerRequest, f func(context.Context, *guest.Process, guest.Controller) error) (string, error) {
+func (o *Power) control(
+	ctx context.Context, id model.VMID, what string, r api.PowerRequest, f func(
+		context.Context, *guest.Process, guest.Controller,
+	) error,
+) (string, error) {
 	p, err := o.running(id, r)
 	if err != nil {
 		return "", err
@@ -230,17 +238,29 @@ func (o *Power) control(ctx context.Context, id model.VMID, what string, r api.P
 	if err != nil {
 		return "", err
 	}
-	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType(what), id, what, func(ctx context.Context, _ *task.Task) error { return f(ctx, p, c) })
+	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType(what), id, what, func(
+		ctx context.Context, _ *task.Task,
+	) error {
+		return f(ctx, p, c)
+	})
 }
 
 // Reset implements api.Power.
 func (o *Power) Reset(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	return o.control(ctx, id, "reset", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Reset(ctx) })
+	return o.control(ctx, id, "reset", r, func(
+		ctx context.Context, _ *guest.Process, c guest.Controller,
+	) error {
+		return c.Reset(ctx)
+	})
 }
 
 // Suspend implements api.Power. HA still counts the guest as running: its process exists, and missed pings are ignored.
 func (o *Power) Suspend(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	return o.control(ctx, id, "suspend", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Pause(ctx) })
+	return o.control(ctx, id, "suspend", r, func(
+		ctx context.Context, _ *guest.Process, c guest.Controller,
+	) error {
+		return c.Pause(ctx)
+	})
 }
 
 // Resume implements api.Power.
@@ -258,7 +278,11 @@ func (o *Power) Resume(ctx context.Context, id model.VMID, r api.PowerRequest) (
 
 // runStop runs f, which stops a running guest, as a task. It first sets an HA resource's requested state to stopped.
 // Other guests need no write to the store, and so can be stopped without quorum.
-func (o *Power) runStop(ctx context.Context, operation string, id model.VMID, r api.PowerRequest, f func(context.Context, *guest.Process, *task.Task) error) (string, error) {
+func (o *Power) runStop(
+	ctx context.Context, operation string, id model.VMID, r api.PowerRequest, f func(
+		context.Context, *guest.Process, *task.Task,
+	) error,
+) (string, error) {
 	file, err := o.Files.Own(id)
 	if err != nil {
 		return "", err
@@ -285,7 +309,9 @@ func (o *Power) runStop(ctx context.Context, operation string, id model.VMID, r 
 			return "", err
 		}
 	}
-	return o.Tasks.Start(ctx, file.Kind().TaskType(operation), id, "stop", func(ctx context.Context, t *task.Task) error {
+	return o.Tasks.Start(ctx, file.Kind().TaskType(operation), id, "stop", func(
+		ctx context.Context, t *task.Task,
+	) error {
 		return o.LeaveStopped(ctx, id, t.Logf, func() error {
 			if p == nil {
 				return nil

@@ -27,7 +27,8 @@ import (
 // powerCommands returns the power-related commands that q has received.
 func powerCommands(q *qmptest.QEMU) []string {
 	return slices.DeleteFunc(q.Commands(), func(c string) bool {
-		return !slices.Contains([]string{"system_powerdown", "system_reset", "system_wakeup", "quit", "stop", "cont"}, c)
+		return !slices.Contains([]string{"system_powerdown", "system_reset", "system_wakeup", "quit", "stop", "cont"},
+			c)
 	})
 }
 
@@ -79,7 +80,10 @@ func TestGuestIgnoringShutdownIsStoppedOnlyWithForce(t *testing.T) {
 	if state, _ := n.Member.Worker.Requested(100); state != pveconf.HAStarted || n.Member.Processes.Get(100) == nil {
 		t.Errorf("the requested HA state is %q", state)
 	}
-	testutil.Must(t, n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{Timeout: 50 * time.Millisecond, Force: true})))
+	testutil.Must(t,
+		n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{
+			Timeout: 50 * time.Millisecond, Force: true,
+		})))
 	if diff := cmp.Diff([]string{"system_powerdown", "system_powerdown", "quit"}, powerCommands(q)); diff != "" {
 		t.Error(diff)
 	}
@@ -111,7 +115,8 @@ func TestPausedHAGuestStaysPausedUntilResumed(t *testing.T) {
 		}
 	}
 	_, err := power.Shutdown(t.Context(), 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume 100`, or stop it with `sauh vm stop 100`")
+	testutil.WantError(t, err, model.ErrBusy,
+		"VM is paused - cannot shutdown; resume it with `sauh vm resume 100`, or stop it with `sauh vm stop 100`")
 	_, err = power.Reboot(t.Context(), 100, api.PowerRequest{})
 	testutil.WantError(t, err, model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume 100`")
 	testutil.Must(t, n.Run(power.Resume(t.Context(), 100, api.PowerRequest{})))
@@ -132,7 +137,8 @@ func TestMigratingGuestCannotBeResumed(t *testing.T) {
 	q := n.FakeVM(true)
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})))
 	n.Put(model.IntentPrefix+"100", `{"vmid":100,"source":"n1","target":"n2"}`)
-	if err := n.Run(n.Member.Backend.Power.Resume(t.Context(), 100, api.PowerRequest{})); err == nil || !strings.Contains(err.Error(), "guest 100 is being migrated") {
+	if err := n.Run(n.Member.Backend.Power.Resume(t.Context(), 100, api.PowerRequest{})); err == nil ||
+		!strings.Contains(err.Error(), "guest 100 is being migrated") {
 		t.Errorf("resume: %v", err)
 	}
 	_, err := n.Member.Backend.Monitor.Monitor(t.Context(), 100, "cont")
@@ -151,7 +157,8 @@ func TestRebootAppliesPendingChanges(t *testing.T) {
 	n.FakeVM(true)
 	d.Take()
 	err := n.Run(n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{}))
-	if err == nil || !strings.Contains(err.Error(), "the guest shut down but failed to start: ") || !strings.Contains(err.Error(), "out of luck") {
+	if err == nil || !strings.Contains(err.Error(), "the guest shut down but failed to start: ") ||
+		!strings.Contains(err.Error(), "out of luck") {
 		t.Errorf("want the start to fail because the fake QEMU exits at once, got %v", err)
 	}
 	if lines := d.Take(); !slices.Contains(lines, "qemu") {
@@ -170,7 +177,8 @@ func TestAGuestThatWouldNotStartAgainIsNotRebooted(t *testing.T) {
 	q := n.FakeVM(true)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n\n[PENDING]\nnet0: virtio=BC:24:11:00:00:01,bridge=nobridge9\n")
 	_, err := n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrNotFound, "the guest was left running because it would fail to start again: net0: bridge 'nobridge9' does not exist on node n1")
+	testutil.WantError(t, err, model.ErrNotFound, "the guest was left running because it would fail to start again: "+
+		"net0: bridge 'nobridge9' does not exist on node n1")
 	if got := powerCommands(q); len(got) > 0 {
 		t.Errorf("QEMU received %v", got)
 	}
@@ -185,12 +193,15 @@ func TestRebootIsRefusedIfMemoryWouldNotFit(t *testing.T) {
 	t.Setenv("PATH", qemuDir)
 	for waits, reason := range map[string]string{
 		"memory: 65536\n": "n1 has ",
-		"tpmstate0: " + n.Allocate("nas", 100) + ",version=v2.0\n": "swtpm, which the TPM of guest 100 requires, is not installed on this node",
+		"tpmstate0: " + n.Allocate("nas", 100) +
+			",version=v2.0\n": "swtpm, which the TPM of guest 100 requires, is not installed on this node",
 	} {
 		file := "memory: 32\n\n[PENDING]\n" + waits
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		_, err := n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{})
-		if err == nil || !strings.HasPrefix(err.Error(), "the guest was left running because it would fail to start again: "+reason) {
+		if err == nil ||
+			!strings.HasPrefix(err.Error(),
+				"the guest was left running because it would fail to start again: "+reason) {
 			t.Errorf("with %s: %v", waits, err)
 		}
 		if got := n.Get(model.GuestConfigKey("n1", 100)); got != file || len(powerCommands(q)) > 0 {
@@ -205,7 +216,9 @@ func TestAStopOverrulesAShutdown(t *testing.T) {
 	power := n.Member.Backend.Power
 	_, err := power.Shutdown(t.Context(), 100, api.PowerRequest{Timeout: time.Hour})
 	testutil.Must(t, err)
-	testutil.Eventually(t, "the power button is pressed", func() bool { return slices.Contains(q.Commands(), "system_powerdown") })
+	testutil.Eventually(t, "the power button is pressed", func() bool {
+		return slices.Contains(q.Commands(), "system_powerdown")
+	})
 	_, err = power.Stop(t.Context(), 100, api.PowerRequest{})
 	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (stop); wait for the operation to finish")
 	testutil.Must(t, n.Run(power.Stop(t.Context(), 100, api.PowerRequest{Overrule: true})))
@@ -241,17 +254,23 @@ func TestKeysAndMonitorCommandsReachQEMU(t *testing.T) {
 		}
 		return nil, nil
 	})
-	q.Handle("human-monitor-command", func(args json.RawMessage) (any, error) { line = string(args); return "VM status: running\r\n", nil })
+	q.Handle("human-monitor-command", func(args json.RawMessage) (any, error) {
+		line = string(args)
+		return "VM status: running\r\n", nil
+	})
 	m := n.Member.Backend.Monitor
 	testutil.Must(t, m.SendKeys(t.Context(), 100, []string{"ctrl", "0x1d"}))
 	if want := `{"keys":[{"type":"qcode","data":"ctrl"},{"type":"number","data":29}]}`; keys != want {
 		t.Errorf("the keys are %s", keys)
 	}
 	testutil.WantError(t, m.SendKeys(t.Context(), 100, []string{"bogus"}), model.ErrInvalid,
-		"key: QEMU does not recognize bogus; use key names such as ret, f1 or ctrl-alt-delete (Parameter 'data' does not accept value 'bogus')")
-	if output, err := m.Monitor(t.Context(), 100, "info status"); err != nil || output != "VM status: running\r\n" || line != `{"command-line":"info status"}` {
+		"key: QEMU does not recognize bogus; use key names such as ret, f1 or ctrl-alt-delete (Parameter 'data' does "+
+			"not accept value 'bogus')")
+	if output, err := m.Monitor(t.Context(), 100, "info status"); err != nil || output != "VM status: running\r\n" ||
+		line != `{"command-line":"info status"}` {
 		t.Errorf("%q %v: %s", output, err, line)
 	}
 	_, err := m.Monitor(t.Context(), 100, "migrate tcp:elsewhere:1")
-	testutil.WantError(t, err, model.ErrInvalid, "command: this command would bypass the cluster; use `sauh vm migrate 100`")
+	testutil.WantError(t, err, model.ErrInvalid,
+		"command: this command would bypass the cluster; use `sauh vm migrate 100`")
 }

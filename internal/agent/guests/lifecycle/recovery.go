@@ -74,7 +74,8 @@ func (p *planned) ejectMissing(ctx context.Context, set storages.Set) error {
 			continue
 		}
 		name, _ := state.VolumeStorage(d.Volume)
-		if errors.Is(missing, storage.ErrUnreachable) && slices.Contains(needed, name) { // the guest waits for it anyway
+		// the guest waits for it anyway
+		if errors.Is(missing, storage.ErrUnreachable) && slices.Contains(needed, name) {
 			return fmt.Errorf("%s: %w", d.Key, missing)
 		}
 		if p.ejected == nil {

@@ -28,7 +28,9 @@ func (picky) Kind() model.GuestKind { return model.VM }
 
 func (p picky) MemoryMiB() int64 { return p.memoryMiB }
 
-func (p picky) Plan(_ context.Context, _ model.VMID, conf *pveconf.Guest, _ storages.Set, _ *pveconf.SavedMemory) (guest.Plan, error) {
+func (p picky) Plan(
+	_ context.Context, _ model.VMID, conf *pveconf.Guest, _ storages.Set, _ *pveconf.SavedMemory,
+) (guest.Plan, error) {
 	if len(conf.Nets()) > 0 {
 		return nil, errors.New("no such bridge")
 	}
@@ -49,11 +51,15 @@ func TestHAStartOmitsSettingsThatWouldMakeItFail(t *testing.T) {
 		"a change that allows the start":    {more, "memory: 64\n", "", nil},
 		"memory that other guests may need": {more, more, "", []ha.FenceMarker{{Node: "n2", Epoch: 2}}},
 		"memory after a user's edit":        {more, "memory: 64\n", "", []ha.FenceMarker{{Node: "n2", Epoch: 2}}},
-		"more memory than the node has":     {more[:len(more)-1] + "000000\n", more[:len(more)-1] + "000000\n", "", nil},
+		"more memory than the node has": {
+			more[:len(more)-1] + "000000\n", more[:len(more)-1] + "000000\n", "", nil,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, _, calls := agenttest.NewStartNode(t)
-			n.Member.Starter.Runtimes = []guest.Runtime{picky{other: &other{record: calls.Record, done: make(chan struct{})}}}
+			n.Member.Starter.Runtimes = []guest.Runtime{
+				picky{other: &other{record: calls.Record, done: make(chan struct{})}},
+			}
 			n.Storage("nas", "\tshared 1\n")
 			n.Put(state.HAResourcesKey, "vm: 200\n")
 			config, protected := model.GuestConfigKey("n1", 200), model.ProtectedPrefix+"200"
@@ -73,7 +79,8 @@ func TestHAStartOmitsSettingsThatWouldMakeItFail(t *testing.T) {
 			if got := n.Get(model.GuestConfigKey("n1", 200)); got != tt.want || warned == (tt.want == "memory: 64\n") {
 				t.Errorf("warned: %v; the configuration is %q, want %q", warned, got, tt.want)
 			}
-			if got := n.Get(model.LeftKey(200, "n1")); !strings.Contains(got, tt.left) || (got == "") != (tt.left == "") {
+			if got := n.Get(model.LeftKey(200, "n1")); !strings.Contains(got, tt.left) ||
+				(got == "") != (tt.left == "") {
 				t.Errorf("the leftover record is %q, want %q", got, tt.left)
 			}
 			p := n.Member.Processes.Get(200)

@@ -28,7 +28,9 @@ func (o *Power) RestartForDisks(ctx context.Context, id model.VMID, p *guest.Pro
 	if err := o.checkRestartable(id, p); err != nil {
 		return err
 	}
-	_, err := o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("start"), id, "start", func(ctx context.Context, t *task.Task) error {
+	_, err := o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("start"), id, "start", func(
+		ctx context.Context, t *task.Task,
+	) error {
 		if o.Processes.Get(id) != p {
 			return nil
 		}

@@ -40,7 +40,9 @@ func (o *other) Adopt(context.Context, model.VMID) (*guest.Process, error) {
 	return nil, model.ErrNotFound
 }
 
-func (o *other) Plan(context.Context, model.VMID, *pveconf.Guest, storages.Set, *pveconf.SavedMemory) (guest.Plan, error) {
+func (o *other) Plan(
+	context.Context, model.VMID, *pveconf.Guest, storages.Set, *pveconf.SavedMemory,
+) (guest.Plan, error) {
 	return o, nil
 }
 
@@ -61,7 +63,9 @@ func (o *other) Cleanup(context.Context) error {
 
 func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
-	n.Member.Starter.Runtimes = []guest.Runtime{n.Member.Runtime, &other{record: calls.Record, done: make(chan struct{})}}
+	n.Member.Starter.Runtimes = []guest.Runtime{
+		n.Member.Runtime, &other{record: calls.Record, done: make(chan struct{})},
+	}
 	n.Put(state.HAResourcesKey, "ct: 200\n")
 
 	n.Put(otherKind.ConfigKey("n2", 200), "memory: 32\n")

@@ -39,7 +39,9 @@ type StarterDeps struct {
 	// Profile lengthens the time for a start on slow machines.
 	Profile lease.Params
 	// Admit returns when no other generation of the cluster can write to the guest's shared storages.
-	Admit func(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf) error
+	Admit func(
+		ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf,
+	) error
 	// Adopt turns the replicas of a guest that has failed over to this node into its disks.
 	Adopt func(ctx context.Context, id model.VMID, logf func(string, ...any)) error
 	// Synchronous is notified of each start.
@@ -75,7 +77,9 @@ type diskRecovery interface {
 	// Reconcile completes or undoes a disk operation that was interrupted.
 	Reconcile(ctx context.Context, id model.VMID, logf func(string, ...any)) error
 	// Restore loads saved memory into a guest that waits for it, and resumes the guest.
-	Restore(ctx context.Context, id model.VMID, from pveconf.SavedMemory, hibernated bool, logf func(string, ...any)) error
+	Restore(
+		ctx context.Context, id model.VMID, from pveconf.SavedMemory, hibernated bool, logf func(string, ...any),
+	) error
 }
 
 // RefuseStarts makes all starts fail, or allows them again. A node refuses them while it shuts down.
@@ -103,7 +107,9 @@ func (s *Starter) runtime(kind model.GuestKind) (guest.Runtime, error) {
 // CheckOpen returns an error if the node is shutting down and refuses starts.
 func (s *Starter) CheckOpen() error {
 	if s.closed.Load() {
-		return &guest.NotReadyError{Err: model.Errorf(model.ErrUnavailable, "node %s is shutting down and cannot start guests", s.Node)}
+		return &guest.NotReadyError{
+			Err: model.Errorf(model.ErrUnavailable, "node %s is shutting down and cannot start guests", s.Node),
+		}
 	}
 	return nil
 }
@@ -219,7 +225,8 @@ func (s *Starter) startOnce(parent context.Context, r Request) error {
 		return err
 	}
 	if p.Config.HugePages() != "" { // QEMU zeroes the pages first, which takes up to a second per GiB
-		ctx, cancel = context.WithTimeout(parent, s.Profile.Stretch(startTimeout)+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
+		ctx, cancel = context.WithTimeout(parent,
+			s.Profile.Stretch(startTimeout)+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
 		defer cancel()
 	}
 	resume := r.Paused && !wantPaused && p.from == nil && !p.Config.Freeze()
@@ -317,7 +324,9 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 	}
 	hibernated := p.Config.Suspended()
 	if lock := p.Config.Lock(); lock != "" && hibernated == nil && !r.SkipLock {
-		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "%s is locked (%s)", rt.Kind().Noun(), lock)}
+		return p, &guest.ConfigLockedError{
+			Err: model.Errorf(model.ErrBusy, "%s is locked (%s)", rt.Kind().Noun(), lock),
+		}
 	}
 	p.from, p.hibernated = cmp.Or(r.From, hibernated), hibernated != nil
 	if p.from == nil && !r.keepPending { // saved memory does not fit a changed machine
@@ -372,7 +381,9 @@ func (s *Starter) Startable(ctx context.Context, id model.VMID) error {
 
 // Check returns an error if a guest that does not exist yet could not start on this node with conf. Like a start, it
 // creates a missing cloud-init volume.
-func (s *Starter) Check(ctx context.Context, rt guest.Runtime, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
+func (s *Starter) Check(
+	ctx context.Context, rt guest.Runtime, id model.VMID, conf *pveconf.Guest, set storages.Set,
+) error {
 	if err := rt.Ready(ctx); err != nil {
 		return err
 	}
@@ -400,7 +411,9 @@ func (s *Starter) commit(ctx context.Context, id model.VMID, p planned, file *st
 	if bytes.Equal(next, file.Value) {
 		return nil
 	}
-	txn := store.Txn{If: []store.Cond{{Key: file.Key, Revision: file.ModRevision}}, Then: []store.Op{store.Put(file.Key, next)}}
+	txn := store.Txn{
+		If: []store.Cond{{Key: file.Key, Revision: file.ModRevision}}, Then: []store.Op{store.Put(file.Key, next)},
+	}
 	if err := state.RecordLeft(ctx, s.Store, &txn, id, s.Node, p.ejected); err != nil {
 		return state.WriteError("record the ejected CD of guest "+id.String(), err)
 	}

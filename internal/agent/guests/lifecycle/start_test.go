@@ -48,7 +48,8 @@ func TestStartReportsFirstFailedCheck(t *testing.T) {
 
 	testutil.WantError(t, n.Start(100), model.ErrBusy, "guest 100 is already running (pid 0)")
 	ended()
-	testutil.WantError(t, n.Start(100), model.ErrNotFound, "Configuration file 'nodes/n1/qemu-server/100.conf' does not exist: the guest is not on n1")
+	testutil.WantError(t, n.Start(100), model.ErrNotFound,
+		"Configuration file 'nodes/n1/qemu-server/100.conf' does not exist: the guest is not on n1")
 	n.Delete(model.GuestConfigKey("n2", 100))
 	n.Put(file, "lock: backup\ntemplate: 1\n")
 	testutil.WantError(t, n.Start(100), model.ErrBusy, "guest 100 is being migrated from n2 to n3")
@@ -56,14 +57,17 @@ func TestStartReportsFirstFailedCheck(t *testing.T) {
 	testutil.WantError(t, haStart(), model.ErrConflict, lifecycle.ErrNotWanted.Error())
 	testutil.WantError(t, n.Start(100), model.ErrBusy, "VM is locked (backup)")
 	n.Put(file, "template: 1\n")
-	testutil.WantError(t, n.Start(100), model.ErrInvalid, "template: guest 100 is a template and cannot be started: clone it")
+	testutil.WantError(t, n.Start(100), model.ErrInvalid,
+		"template: guest 100 is a template and cannot be started: clone it")
 	n.Put(file, "memory: 32\n")
-	testutil.WantError(t, n.Start(100), model.ErrNoQuorum, "guest 100 is HA-managed and cannot run on n1 until the node renews its lease (see `sauh cluster status`)")
+	testutil.WantError(t, n.Start(100), model.ErrNoQuorum,
+		"guest 100 is HA-managed and cannot run on n1 until the node renews its lease (see `sauh cluster status`)")
 	if lines := d.Take(); len(lines) > 0 {
 		t.Errorf("the refused starts had side effects: %v", lines)
 	}
 	n.SetEpoch(3)
-	if err := n.Start(100); err == nil || !strings.Contains(err.Error(), "out of luck") || !slices.Contains(d.Take(), "qemu") {
+	if err := n.Start(100); err == nil || !strings.Contains(err.Error(), "out of luck") ||
+		!slices.Contains(d.Take(), "qemu") {
 		t.Errorf("QEMU was not run although nothing prevents the start: %v", err)
 	}
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
@@ -108,7 +112,8 @@ func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
 	if err := n.Start(100); err == nil || !strings.Contains(err.Error(), "out of luck") {
 		t.Error(err)
 	}
-	if diff := cmp.Diff([]string{"guard protect", "write protected/100", "qemu", "guard unprotect"}, d.Take()); diff != "" {
+	if diff := cmp.Diff([]string{"guard protect", "write protected/100", "qemu", "guard unprotect"},
+		d.Take()); diff != "" {
 		t.Error(diff)
 	}
 	want := lease.Group{Name: "100", Cgroup: n.Paths.CgroupOf("100"), Epoch: 7, OnDeadline: lease.FreezeGroup}
@@ -161,7 +166,8 @@ func TestGuardRefusalPreventsProtectionRecordAndStart(t *testing.T) {
 		}
 		return nil
 	})
-	if err := n.Start(100); !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "register guest 100 with the guard: ") {
+	if err := n.Start(100); !errors.Is(err, model.ErrConflict) ||
+		!strings.Contains(err.Error(), "register guest 100 with the guard: ") {
 		t.Error(err)
 	}
 	if lines := d.Take(); len(lines) > 0 || n.Get(model.ProtectedPrefix+"100") != "" {
@@ -171,7 +177,9 @@ func TestGuardRefusalPreventsProtectionRecordAndStart(t *testing.T) {
 
 // The configuration moved away, or the record changed, between the read and the acknowledgement.
 func TestAnAcknowledgementThatFailsStartsNothing(t *testing.T) {
-	for name, key := range map[string]string{"the file": model.GuestConfigKey("n1", 100), "the record": model.ProtectedPrefix + "100"} {
+	for name, key := range map[string]string{
+		"the file": model.GuestConfigKey("n1", 100), "the record": model.ProtectedPrefix + "100",
+	} {
 		t.Run(name, func(t *testing.T) {
 			n, _, d := agenttest.NewStartNode(t)
 			n.Put(state.HAResourcesKey, "vm: 100\n")
@@ -184,7 +192,8 @@ func TestAnAcknowledgementThatFailsStartsNothing(t *testing.T) {
 			if err := n.Start(100); !errors.Is(err, model.ErrConflict) {
 				t.Error(err)
 			}
-			if diff := cmp.Diff([]string{"guard protect", "write protected/100", "guard unprotect"}, d.Take()); diff != "" {
+			if diff := cmp.Diff([]string{"guard protect", "write protected/100", "guard unprotect"},
+				d.Take()); diff != "" {
 				t.Error(diff)
 			}
 		})
@@ -209,7 +218,8 @@ func TestAStartWaitsForTheAccelerator(t *testing.T) {
 	n.Member.Runtime.Host.SetVersion("10.0.13", nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if err := n.Member.Starter.Start(ctx, lifecycle.Request{ID: 100, Log: t.Logf}); !errors.Is(err, context.DeadlineExceeded) || len(d.Take()) > 0 {
+	if err := n.Member.Starter.Start(ctx,
+		lifecycle.Request{ID: 100, Log: t.Logf}); !errors.Is(err, context.DeadlineExceeded) || len(d.Take()) > 0 {
 		t.Error(err)
 	}
 	n.Member.Runtime.Host.SetProbed(qemu.Accel{}, qemu.Host{}, nil)
@@ -225,7 +235,9 @@ func TestFenceMarkersAreWrittenToEachSharedStorageBeforeStart(t *testing.T) {
 	n.Storage("two", "\tshared 1\n\tlate-writes no\n")
 	n.Storage("unused", "\tshared 1\n\tlate-writes no\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+n.Allocate("nas", 100)+"\nvirtio1: "+n.Allocate("two", 100)+"\n")
-	_ = n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Markers: []ha.FenceMarker{{Node: "n2", Epoch: 4}, {Node: "n3", Epoch: 9}}, Log: t.Logf})
+	_ = n.Member.Starter.Start(t.Context(), lifecycle.Request{
+		ID: 100, Markers: []ha.FenceMarker{{Node: "n2", Epoch: 4}, {Node: "n3", Epoch: 9}}, Log: t.Logf,
+	})
 	if !slices.Contains(d.Take(), "qemu") {
 		t.Error("the guest was not started")
 	}
@@ -281,7 +293,8 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	}
 	s, err := c.Status(t.Context())
 	testutil.Must(t, err)
-	if len(s.Groups) != 1 || s.Groups[0].Name != "100" || !n.Member.Liveness.Guarded()["100"] || n.Get(model.ProtectedPrefix+"100") != `{"node":"n1"}` {
+	if len(s.Groups) != 1 || s.Groups[0].Name != "100" || !n.Member.Liveness.Guarded()["100"] ||
+		n.Get(model.ProtectedPrefix+"100") != `{"node":"n1"}` {
 		t.Errorf("the guard has %v, the record is %q", s.Groups, n.Get(model.ProtectedPrefix+"100"))
 	}
 	n.Sync()
@@ -322,7 +335,8 @@ func TestStartUsesEpochFromBeforeOwnershipCheck(t *testing.T) {
 	testutil.Must(t, err)
 	plan, err := n.Member.Runtime.Plan(t.Context(), 100, conf, o.Storages, nil)
 	testutil.Must(t, err)
-	_ = n.Member.Starter.Launch(t.Context(), 100, lifecycle.Planned{Config: conf, Plan: plan}, o, guest.Term{Epoch: epoch, Valid: ok}, t.Logf)
+	_ = n.Member.Starter.Launch(t.Context(), 100, lifecycle.Planned{Config: conf, Plan: plan}, o,
+		guest.Term{Epoch: epoch, Valid: ok}, t.Logf)
 	if got := g.Calls("protect")[0].Group.Epoch; got != 3 {
 		t.Errorf("the guest was registered with the guard under epoch %d, want 3, which the guard refuses", got)
 	}
@@ -341,7 +355,8 @@ func TestFenceMarkerNamesAreUnique(t *testing.T) {
 			if model.ValidateNodeName(name) != nil {
 				t.Fatalf("%s is not a valid node name", name)
 			}
-			marker, owner := drv.FenceMarkerPath(n.Member.Protector.MarkerName(name)), n.Member.Protector.Cluster+" "+name
+			marker, owner := drv.FenceMarkerPath(n.Member.Protector.MarkerName(name)), n.Member.Protector.Cluster+" "+
+				name
 			if marker == "" || seen[marker] != "" {
 				t.Errorf("the fence marker of %s is %q, the same as that of %q", owner, marker, seen[marker])
 			}
@@ -402,7 +417,9 @@ func TestStartReportsUnmetOptions(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nagent: 1,fstrim_cloned_disks=1\n")
 	var log []string
-	_ = n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Log: func(f string, args ...any) { log = append(log, fmt.Sprintf(f, args...)) }})
+	_ = n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Log: func(f string, args ...any) {
+		log = append(log, fmt.Sprintf(f, args...))
+	}})
 	if !slices.Contains(log, "NOTE: agent: fstrim_cloned_disks=1 is stored but has no effect in this version") {
 		t.Errorf("the log is %q", log)
 	}
@@ -448,7 +465,9 @@ func TestAStartIsCheckedAgainAfterALongPromotion(t *testing.T) {
 	n.Member.Starter.Adopt = func(_ context.Context, _ model.VMID, _ func(string, ...any)) error {
 		n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 		began := time.Now()
-		testutil.Eventually(t, "the recheck interval has passed", func() bool { return time.Since(began) > lifecycle.RecheckAfter })
+		testutil.Eventually(t, "the recheck interval has passed", func() bool {
+			return time.Since(began) > lifecycle.RecheckAfter
+		})
 		return nil
 	}
 	err := n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, HAOnly: true, Log: t.Logf})

@@ -70,7 +70,9 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 		return JoinReply{}, err
 	}
 	if d := now.Sub(time.Unix(0, r.Time)); d > maxClockDifference || d < -maxClockDifference {
-		return JoinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s differs by %.1f s from that of %s (maximum %s); synchronize it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.Node, maxClockDifference)
+		return JoinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s differs by %.1f s from that of %s "+
+			"(maximum %s); synchronize it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.Node,
+			maxClockDifference)
 	}
 	if err := ha.CheckLevels(r.Node); err != nil {
 		return JoinReply{}, fmt.Errorf("%w; upgrade Sauh there and join again", err)
@@ -104,7 +106,9 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	if err := m.reserve(ctx, r, secret, cluster, node); err != nil {
 		return JoinReply{}, err
 	}
-	reply := JoinReply{Cluster: m.Cluster, Node: node, CA: string(certs.EncodeCert(ca.Cert)), Cert: string(certs.EncodeCert(cert))}
+	reply := JoinReply{
+		Cluster: m.Cluster, Node: node, CA: string(certs.EncodeCert(ca.Cert)), Cert: string(certs.EncodeCert(cert)),
+	}
 	if node.Joining {
 		reply.Initial = map[string][]string{}
 		for _, n := range m.Roster.Nodes() {
@@ -118,7 +122,8 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	id, err := m.Store.AddLearner(ctx, node.Name, PeerURLs(node))
 	if err != nil {
 		m.rollback(node, "", &secret, r.ID)
-		return JoinReply{}, fmt.Errorf("add %s to the configuration store (retry later if another node is joining): %w", node.Name, err)
+		return JoinReply{}, fmt.Errorf("add %s to the configuration store (retry later if another node is joining): %w",
+			node.Name, err)
 	}
 	members, err := m.Store.Members(ctx)
 	if err != nil {
@@ -130,7 +135,9 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	return reply, nil
 }
 
-func (m *Service) checkSecret(ctx context.Context, r JoinRequest, now time.Time) (storecache.Record[joinSecret], error) {
+func (m *Service) checkSecret(
+	ctx context.Context, r JoinRequest, now time.Time,
+) (storecache.Record[joinSecret], error) {
 	refuse := func(why string) error {
 		return model.Errorf(model.ErrInvalid, "the join key %s; create a new one on a cluster member "+
 			"(`sauh cluster key`, or Nodes > Add node in the web UI)", why)
@@ -173,18 +180,20 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 	for _, x := range members {
 		switch {
 		case x.Name == n.Name:
-			return n, model.Errorf(model.ErrExists, "node name %s is already in use in cluster %s; choose another with --node-name, or remove the old "+
-				"node with `sauh cluster remove %s --force` on a cluster member", n.Name, m.Cluster.Name, n.Name)
+			return n, model.Errorf(model.ErrExists, "node name %s is already in use in cluster %s; "+
+				"choose another with --node-name, or remove the old node with `sauh cluster remove %s --force` on a "+
+				"cluster member", n.Name, m.Cluster.Name, n.Name)
 		case x.Mgmt == n.Mgmt || x.Cluster == n.Cluster || x.Mgmt == n.Cluster || x.Cluster == n.Mgmt:
-			return n, model.Errorf(model.ErrExists, "addresses %s and %s are already in use by node %s; correct /etc/sauh/agent.json on %s, or, if it replaces that "+
-				"node, run `sauh cluster remove %[3]s --force` on a cluster member", n.Mgmt, n.Cluster, x.Name, n.Name)
+			return n, model.Errorf(model.ErrExists, "addresses %s and %s are already in use by node %s; "+
+				"correct /etc/sauh/agent.json on %s, or, if it replaces that node, "+
+				"run `sauh cluster remove %[3]s --force` on a cluster member", n.Mgmt, n.Cluster, x.Name, n.Name)
 		}
 		n.ID = max(n.ID, x.ID+1)
 	}
 	if lost.Lost {
 		if n.Witness && len(m.Files.Of(n.Name)) > 0 {
-			return n, model.Errorf(model.ErrExists, "the lost node %s still owns guests, so it cannot join as a witness; "+
-				"run `sauh cluster remove %[1]s --force` on a cluster member first", n.Name)
+			return n, model.Errorf(model.ErrExists, "the lost node %s still owns guests, so it cannot join as a "+
+				"witness; run `sauh cluster remove %[1]s --force` on a cluster member first", n.Name)
 		}
 		n.ID, n.Rack, n.Site = lost.ID, lost.Rack, lost.Site
 	}
@@ -193,7 +202,9 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 
 // reserve consumes the secret and records the node, without a vote. It compares and rewrites the cluster record, which
 // was read before the nodes, so that one of two concurrent joins fails and no ID is assigned twice.
-func (m *Service) reserve(ctx context.Context, r JoinRequest, s storecache.Record[joinSecret], cluster store.KV, n model.Node) error {
+func (m *Service) reserve(
+	ctx context.Context, r JoinRequest, s storecache.Record[joinSecret], cluster store.KV, n model.Node,
+) error {
 	vacate, err := m.vacate(ctx, n.Name)
 	if err != nil {
 		return state.WriteError("admit "+n.Name, err)
@@ -277,7 +288,9 @@ func (m *Service) rollback(node model.Node, id string, secret *storecache.Record
 			if kv, err := m.Store.Get(ctx, key, store.Linearizable); err == nil && kv.ModRevision != 0 {
 				return nil // an earlier attempt succeeded, but its response was lost
 			}
-			_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, state.MustJSON(secret.Value))}})
+			_, err := m.Store.Txn(ctx, store.Txn{
+				If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, state.MustJSON(secret.Value))},
+			})
 			return err
 		})
 	}

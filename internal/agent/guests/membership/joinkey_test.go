@@ -22,7 +22,8 @@ func TestJoinKeyExpiresOnTime(t *testing.T) {
 	r.Time = end.UnixNano()
 	before := n.Dump()
 	_, err = n.Member.Membership.Admit(t.Context(), r, end)
-	testutil.WantError(t, err, model.ErrInvalid, "the join key expired at "+end.UTC().Format("2006-01-02 15:04:05 UTC")+"; create a new one on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)")
+	testutil.WantError(t, err, model.ErrInvalid, "the join key expired at "+end.UTC().Format("2006-01-02 15:04:05 UTC")+
+		"; create a new one on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)")
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
 		t.Error(diff)
 	}

@@ -49,9 +49,13 @@ func (m *Service) Writable() error {
 	case err != nil: // already logged; a damaged record does not mean that the node is leaving
 		return nil
 	case rec.Revision == 0:
-		return model.Errorf(model.ErrUnavailable, "%s is no longer a member of cluster %s and is removing itself; it cannot accept changes", m.Node, m.Cluster.Name)
+		return model.Errorf(model.ErrUnavailable,
+			"%s is no longer a member of cluster %s and is removing itself; it cannot accept changes",
+			m.Node, m.Cluster.Name)
 	case rec.Value.Leaving:
-		return model.Errorf(model.ErrUnavailable, "%s is leaving cluster %s and cannot accept changes; run `sauh cluster leave` to wait for completion", m.Node, m.Cluster.Name)
+		return model.Errorf(model.ErrUnavailable,
+			"%s is leaving cluster %s and cannot accept changes; run `sauh cluster leave` to wait for completion",
+			m.Node, m.Cluster.Name)
 	}
 	return nil
 }
@@ -69,7 +73,8 @@ func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 		return model.Invalidf("clustername", "this node is in cluster %s, not %s", m.Cluster.Name, destroy)
 	}
 	if busy := m.Locks.Holders(); len(busy) > 0 {
-		return model.Errorf(model.ErrBusy, "guest operations are in progress on this node (%v); wait for them to finish", busy)
+		return model.Errorf(model.ErrBusy,
+			"guest operations are in progress on this node (%v); wait for them to finish", busy)
 	}
 	if ids := m.Files.Of(m.Node); len(ids) > 0 {
 		return m.ownsGuests(m.Node, ids)
@@ -88,10 +93,12 @@ func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 
 func (m *Service) ownsGuests(node string, ids []model.VMID) error {
 	if !m.Quorate() {
-		return model.Errorf(model.ErrBusy, "%s still owns guests (%s), which cannot be migrated or destroyed without quorum; "+
-			"bring more nodes online, or see `sauh cluster recover --help` if they are lost for good", node, state.JoinIDs(ids))
+		return model.Errorf(model.ErrBusy, "%s still owns guests (%s), which cannot be migrated or destroyed without "+
+			"quorum; bring more nodes online, or see `sauh cluster recover --help` if they are lost for good", node,
+			state.JoinIDs(ids))
 	}
-	return model.Errorf(model.ErrBusy, "%s still owns guests (%s); migrate or destroy them first", node, state.JoinIDs(ids))
+	return model.Errorf(model.ErrBusy, "%s still owns guests (%s); migrate or destroy them first",
+		node, state.JoinIDs(ids))
 }
 
 func (m *Service) markOnce(ctx context.Context, last bool) error {
@@ -106,11 +113,15 @@ func (m *Service) markOnce(ctx context.Context, last bool) error {
 	staying := slices.DeleteFunc(slices.Clone(others), func(n model.Node) bool { return n.Leaving || n.Lost })
 	switch {
 	case len(staying) == 0 && slices.ContainsFunc(others, func(n model.Node) bool { return n.Lost }):
-		return model.Errorf(model.ErrBusy, "cluster %s still lists other nodes (%s); remove the lost ones with `sauh cluster remove NODE --force` first", m.Cluster.Name, nodeNames(others))
+		return model.Errorf(model.ErrBusy, "cluster %s still lists other nodes (%s); remove the lost ones with "+
+			"`sauh cluster remove NODE --force` first", m.Cluster.Name, nodeNames(others))
 	case last && len(others) > 0:
-		return model.Errorf(model.ErrBusy, "cluster %s has other nodes (%s); run `sauh cluster leave` on each of them first", m.Cluster.Name, nodeNames(others))
+		return model.Errorf(model.ErrBusy,
+			"cluster %s has other nodes (%s); run `sauh cluster leave` on each of them first",
+			m.Cluster.Name, nodeNames(others))
 	case !last && len(staying) == 0:
-		return model.Errorf(model.ErrBusy, "%s is the last node of cluster %s and cannot leave; run `sauh cluster destroy %s` to delete the cluster permanently", m.Node, m.Cluster.Name, m.Cluster.Name)
+		return model.Errorf(model.ErrBusy, "%s is the last node of cluster %s and cannot leave; "+
+			"run `sauh cluster destroy %s` to delete the cluster permanently", m.Node, m.Cluster.Name, m.Cluster.Name)
 	}
 	if err := m.checkQuorumWithout(ctx, self.Value, others); err != nil {
 		return err
@@ -255,7 +266,10 @@ func (m *Service) guestsHere(ctx context.Context, anywhere bool) ([]model.VMID, 
 func (m *Service) unmark(ctx context.Context, self storecache.Record[model.Node]) error {
 	self.Value.Leaving = false
 	key := model.NodePrefix + m.Node
-	_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: self.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(self.Value))}})
+	_, err := m.Store.Txn(ctx, store.Txn{
+		If:   []store.Cond{{Key: key, Revision: self.Revision}},
+		Then: []store.Op{store.Put(key, state.MustJSON(self.Value))},
+	})
 	return err
 }
 

@@ -37,8 +37,8 @@ func (m *Service) withdraw(n model.Node) store.Op {
 // errJoined means that a join which was about to be rolled back has completed.
 var errJoined = errors.New("the node has joined")
 
-// withdrawRecords is deleteRecords for a join that failed. The store's leader can record the vote of the member id, too.
-// The joining node then considers itself a member, and its records stay: the result is errJoined.
+// withdrawRecords is deleteRecords for a join that failed. The store's leader can record the vote of the member id,
+// too. The joining node then considers itself a member, and its records stay: the result is errJoined.
 func (m *Service) withdrawRecords(ctx context.Context, n model.Node, id string) error {
 	op := m.withdraw(n)
 	record, err := storecache.Read[model.Node](ctx, m.Store, op.Key)

@@ -79,19 +79,26 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 		valid = time.Hour
 	}
 	if valid < time.Second || valid > 7*24*time.Hour {
-		return api.JoinKey{}, model.Invalidf("valid", "%s is not a valid key lifetime; use one second to seven days", valid)
+		return api.JoinKey{}, model.Invalidf("valid", "%s is not a valid key lifetime; use one second to seven days",
+			valid)
 	}
 	secret, stored := newSecret()
 	stored.Expires, stored.By = time.Now().Add(valid).Unix(), m.Node
-	k := joinkey.Key{Cluster: m.Cluster.Name, Fingerprint: m.CAFingerprint, ID: uuid.New().String(), Secret: secret, Expires: stored.Expires}
+	k := joinkey.Key{
+		Cluster: m.Cluster.Name, Fingerprint: m.CAFingerprint, ID: uuid.New().String(), Secret: secret,
+		Expires: stored.Expires,
+	}
 	if m.Certs != nil {
 		k.Fingerprint = certs.Fingerprint(m.Certs.CA()) // it changes when the CA is renewed
 	}
 	for _, n := range m.Roster.Nodes() {
-		k.Addresses = append(k.Addresses, net.JoinHostPort(n.Mgmt, peer.APIPort), net.JoinHostPort(n.Cluster, peer.APIPort))
+		k.Addresses = append(k.Addresses, net.JoinHostPort(n.Mgmt, peer.APIPort),
+			net.JoinHostPort(n.Cluster, peer.APIPort))
 	}
 	key := model.JoinPrefix + k.ID
-	_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, state.MustJSON(stored))}})
+	_, err := m.Store.Txn(ctx, store.Txn{
+		If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, state.MustJSON(stored))},
+	})
 	if err != nil {
 		return api.JoinKey{}, state.WriteError("create a join key", err)
 	}
@@ -99,7 +106,9 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 }
 
 // Bootstrap writes the initial records of a new cluster. storages are sections of storage.cfg.
-func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node model.Node, ca certs.Pair, storages ...string) error {
+func (m *Service) Bootstrap(
+	ctx context.Context, cluster model.Cluster, node model.Node, ca certs.Pair, storages ...string,
+) error {
 	node.MemberID = m.Store.MemberID()
 	keyPEM, err := certs.EncodeKey(ca.Key)
 	if err != nil {
@@ -162,7 +171,8 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 		return err
 	}
 	if err := m.Store.RemoveMember(ctx, id); err != nil {
-		return fmt.Errorf("%s was removed from the cluster but is still a voting member of the configuration store (run the command again): %w", node, err)
+		return fmt.Errorf("%s was removed from the cluster but is still a voting member of the configuration store "+
+			"(run the command again): %w", node, err)
 	}
 	return nil
 }

@@ -50,7 +50,10 @@ func (m *Service) Confirm(ctx context.Context) error {
 			return nil
 		default:
 			rec.Value.Joining = false
-			t := store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(rec.Value))}}
+			t := store.Txn{
+				If:   []store.Cond{{Key: key, Revision: rec.Revision}},
+				Then: []store.Op{store.Put(key, state.MustJSON(rec.Value))},
+			}
 			if _, err = m.Store.Txn(ctx, t); err == nil {
 				return nil
 			}

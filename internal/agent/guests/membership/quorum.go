@@ -59,9 +59,9 @@ func (m *Service) checkQuorumWithout(ctx context.Context, node model.Node, remai
 	if len(missing) == 0 {
 		return nil
 	}
-	return model.Errorf(model.ErrBusy, "%s remains a member, because the cluster would lose quorum without it: the votes "+
-		"of other nodes are missing (%s); bring them back online, or remove them with `sauh cluster remove NODE`, then "+
-		"try again", node.Name, nodeNames(missing))
+	return model.Errorf(model.ErrBusy, "%s remains a member, because the cluster would lose quorum without it: "+
+		"the votes of other nodes are missing (%s); bring them back online, "+
+		"or remove them with `sauh cluster remove NODE`, then try again", node.Name, nodeNames(missing))
 }
 
 // stallReportDelay is how long a leave may fail for an unknown reason before [Service.Stalled] reports it.
@@ -75,9 +75,9 @@ func (m *Service) recordStall(ctx context.Context, began time.Time, cause error)
 	var err error
 	switch {
 	case len(missing) > 0 && m.Store.MemberID() != "" && m.Quorate():
-		err = model.Errorf(model.ErrBusy, "%s has not left yet and must keep running: the cluster needs its vote while "+
-			"other voters are offline (%s); bring them back online, or run `sauh cluster remove NODE` for them on a "+
-			"remaining node; %[1]s then leaves by itself", m.Node, nodeNames(missing))
+		err = model.Errorf(model.ErrBusy, "%s has not left yet and must keep running: the cluster needs its vote "+
+			"while other voters are offline (%s); bring them back online, or run `sauh cluster remove NODE` for them "+
+			"on a remaining node; %[1]s then leaves by itself", m.Node, nodeNames(missing))
 	case time.Since(began) >= stallReportDelay:
 		err = model.Errorf(model.ErrBusy, "%s has not left yet and must keep running: %v; it keeps trying; see `sauh "+
 			"cluster status` on another node", m.Node, cause)
@@ -100,7 +100,8 @@ func (m *Service) Departing(ctx context.Context, nodes []model.Node) (names []st
 	defer cancel()
 	members, _ := m.Store.Members(ctx) // a node without a vote may get no response, and then reports none
 	for _, x := range members {
-		if !x.Learner && x.Name != "" && !slices.ContainsFunc(nodes, func(n model.Node) bool { return n.Name == x.Name }) {
+		if !x.Learner && x.Name != "" &&
+			!slices.ContainsFunc(nodes, func(n model.Node) bool { return n.Name == x.Name }) {
 			names = append(names, x.Name)
 		}
 	}

@@ -29,7 +29,8 @@ func (m *Service) Sweep(ctx context.Context, every time.Duration) {
 		}
 		var err error
 		stale, err = m.sweepMembers(ctx, stale)
-		if err = errors.Join(err, m.sweepKeys(ctx)); err != nil && ctx.Err() == nil && !errors.Is(err, store.ErrConflict) {
+		if err = errors.Join(err, m.sweepKeys(ctx)); err != nil && ctx.Err() == nil &&
+			!errors.Is(err, store.ErrConflict) {
 			m.Log.Warn("cannot clean up after a former node yet", "err", err)
 		}
 	}
@@ -52,7 +53,9 @@ func (m *Service) sweepMembers(ctx context.Context, previous []etcd.Member) ([]e
 		if err := json.Unmarshal(kv.Value, &n); err != nil {
 			return nil, fmt.Errorf("read %s: %w", kv.Key, err)
 		}
-		members = slices.DeleteFunc(members, func(x etcd.Member) bool { return owns(n, x) || x.ID == m.Store.MemberID() })
+		members = slices.DeleteFunc(members, func(x etcd.Member) bool {
+			return owns(n, x) || x.ID == m.Store.MemberID()
+		})
 	}
 	for _, x := range members {
 		if slices.ContainsFunc(previous, func(p etcd.Member) bool { return p.ID == x.ID }) {

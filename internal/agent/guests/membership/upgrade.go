@@ -25,8 +25,8 @@ func (m *Service) checkLevels() error {
 }
 
 // AfterUpgrade calls start at once if all other members can run beside this release. Otherwise it gives spawn a routine
-// that calls start as soon as they can, unless ctx ends first. The agent must not exit instead: nodes that were upgraded
-// together need each other's votes to replace the old levels in their records.
+// that calls start as soon as they can, unless ctx ends first. The agent must not exit instead: nodes that were
+// upgraded together need each other's votes to replace the old levels in their records.
 func (m *Service) AfterUpgrade(ctx context.Context, spawn func(func()), start func()) {
 	err := m.checkLevels()
 	if err == nil {

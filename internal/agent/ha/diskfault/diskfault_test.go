@@ -33,13 +33,16 @@ type rig struct {
 
 func newRig(t *testing.T) *rig {
 	t.Helper()
-	r := &rig{running: map[model.VMID]*guest.Process{200: guest.NewProcess(nil, false), 201: guest.NewProcess(nil, false)}}
+	r := &rig{
+		running: map[model.VMID]*guest.Process{200: guest.NewProcess(nil, false), 201: guest.NewProcess(nil, false)},
+	}
 	read := func(flag *bool) (is bool) {
 		r.with(func() { is = *flag })
 		return is
 	}
 	s := diskfault.New(diskfault.Deps{
-		Node: "n1", Log: slog.New(slog.DiscardHandler), Running: func() map[model.VMID]*guest.Process { return r.running },
+		Node: "n1", Log: slog.New(slog.DiscardHandler),
+		Running: func() map[model.VMID]*guest.Process { return r.running },
 		Post: func(_ context.Context, n notify.Notification) error {
 			if read(&r.refuses) {
 				return errors.New("no quorum")

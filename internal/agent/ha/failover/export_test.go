@@ -12,7 +12,9 @@ import (
 
 func (f *Service) All() map[string]storecache.Record[model.Failover] { return f.all() }
 
-func (f *Service) Reconcile(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
+func (f *Service) Reconcile(
+	ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover],
+) error {
 	return f.reconcile(ctx, id, lost, rec)
 }
 

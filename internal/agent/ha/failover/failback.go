@@ -64,7 +64,8 @@ func (f *Service) Run(ctx context.Context) {
 					continue
 				}
 				if err := f.reconcile(ctx, id, lost, rec); err != nil && ctx.Err() == nil {
-					f.Log.Warn("cannot reconcile the guest's old disks or replication job after failover", "vmid", id, "lost", lost, "err", err)
+					f.Log.Warn("cannot reconcile the guest's old disks or replication job after failover", "vmid", id,
+						"lost", lost, "err", err)
 					next[key] = time.Now().Add(min(retryDelay<<min(failures[key], 10), maxRetryDelay))
 					failures[key]++
 					continue
@@ -80,7 +81,9 @@ func (f *Service) Run(ctx context.Context) {
 }
 
 // reconcile takes this node's next step for one failover record.
-func (f *Service) reconcile(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
+func (f *Service) reconcile(
+	ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover],
+) error {
 	g, err := f.Files.Owner(id) // fails if the guest was destroyed, but its old disks are still kept
 	_, gone := state.Roster{Cache: f.Cache}.Node(lost)
 	switch v := rec.Value; {
@@ -104,12 +107,16 @@ func (f *Service) reconcile(ctx context.Context, id model.VMID, lost string, rec
 
 // giveBack returns a guest that cannot start from its replicas here to its previous node, which is online again and has
 // all its data. Otherwise the guest could neither run nor migrate.
-func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
+func (f *Service) giveBack(
+	ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover],
+) error {
 	unusable := f.CheckReplicas(ctx, rec.Value)
 	if unusable == nil {
 		return nil // its next start uses the replicas
 	}
-	upid, err := f.Tasks.Start(ctx, "failback", id, "failback to node "+lost, func(ctx context.Context, t *task.Task) error {
+	upid, err := f.Tasks.Start(ctx, "failback", id, "failback to node "+lost, func(
+		ctx context.Context, t *task.Task,
+	) error {
 		t.Logf("guest %s cannot start from its replicas on this node: %v", id, unusable)
 		if err := f.Processes.CheckAbsent(id); err != nil {
 			return err
@@ -129,7 +136,8 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 		if err != nil {
 			return err
 		}
-		to, record, protected := o.Kind().ConfigKey(lost, id), model.FailoverKey(id, lost), model.ProtectedPrefix+id.String()
+		to, record, protected := o.Kind().ConfigKey(lost, id), model.FailoverKey(id, lost), model.ProtectedPrefix+
+			id.String()
 		txn := store.Txn{
 			If: []store.Cond{
 				{Key: o.Config.Key, Revision: o.Config.ModRevision},
@@ -187,13 +195,16 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Re
 	}
 	// disks that were already renamed count as missing too, which is harmless
 	gone := f.vanished(id.String(), len(existing) < len(rec.Value.Volumes))
-	upid, err := f.Tasks.Start(ctx, "setaside", id, "preserving old disks after failover", func(ctx context.Context, t *task.Task) error {
+	upid, err := f.Tasks.Start(ctx, "setaside", id, "preserving old disks after failover", func(
+		ctx context.Context, t *task.Task,
+	) error {
 		free, err := f.Replicas.Claim(ctx, id)
 		if err != nil {
 			return err
 		}
 		defer free()
-		t.Logf("guest %s failed over to node %s using the replica from %s", id, rec.Value.To, snapsync.SnapshotTime(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
+		t.Logf("guest %s failed over to node %s using the replica from %s",
+			id, rec.Value.To, snapsync.SnapshotTime(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
 		next := rec.Value
 		working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 		defer cancel()
@@ -234,7 +245,10 @@ func (f *Service) forget(ctx context.Context, id model.VMID, rec storecache.Reco
 	if err != nil {
 		return err
 	}
-	next.Kept = slices.DeleteFunc(slices.Clone(next.Kept), func(k model.KeptDisk) bool { _, ok := existing[k.Volume]; return !ok })
+	next.Kept = slices.DeleteFunc(slices.Clone(next.Kept), func(k model.KeptDisk) bool {
+		_, ok := existing[k.Volume]
+		return !ok
+	})
 	switch missing := len(next.Kept) < len(rec.Value.Kept); {
 	case !f.vanished(id.String(), missing) && len(rec.Value.Kept) > 0:
 		return nil
@@ -298,6 +312,8 @@ func (f *Service) Failovers(context.Context) ([]api.Failover, error) {
 			out = append(out, api.Failover{Guest: id, From: lost, Failover: rec.Value})
 		}
 	}
-	slices.SortFunc(out, func(a, b api.Failover) int { return cmp.Or(cmp.Compare(a.Guest, b.Guest), cmp.Compare(a.From, b.From)) })
+	slices.SortFunc(out, func(a, b api.Failover) int {
+		return cmp.Or(cmp.Compare(a.Guest, b.Guest), cmp.Compare(a.From, b.From))
+	})
 	return out, nil
 }

@@ -129,7 +129,8 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 	move.Replica = replica
 	revision, err := MoveConfig(ctx, f.Store, move, unreplicated, t.Logf)
 	if errors.Is(err, store.ErrConflict) {
-		return model.Errorf(model.ErrConflict, "cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `%s list`",
+		return model.Errorf(model.ErrConflict,
+			"cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `%s list`",
 			g.ID, g.Node, g.Kind().Command())
 	}
 	if err != nil {
@@ -141,14 +142,17 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 
 // planReplicas finds this node's replica of the guest's local disks, or nil if it needs none, and checks the data loss.
 // The guest continues without the disks whose keys are in unreplicated.
-func (f *Service) planReplicas(ctx context.Context, g state.Guest, accept bool, logf func(string, ...any)) (replica *ha.Replica, unreplicated []string, err error) {
+func (f *Service) planReplicas(
+	ctx context.Context, g state.Guest, accept bool, logf func(string, ...any),
+) (replica *ha.Replica, unreplicated []string, err error) {
 	set, err := f.Storages.Read(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	unreplicated = f.unreplicated(g, LocalDisks(g.Config, set.All))
 	if len(unreplicated) > 0 && !accept {
-		return nil, nil, model.Errorf(model.ErrInvalid, "only node %s has %s of guest %s; bring the node back online, or use --accept-loss to continue without that data",
+		return nil, nil, model.Errorf(model.ErrInvalid, "only node %s has %s of guest %s; "+
+			"bring the node back online, or use --accept-loss to continue without that data",
 			g.Node, strings.Join(unreplicated, ", "), g.ID)
 	}
 	conf := g.Config.Clone()
@@ -169,12 +173,16 @@ func (f *Service) planReplicas(ctx context.Context, g state.Guest, accept bool, 
 }
 
 // usableReplica returns this node's replica of the given local disks, if its data loss is allowed or accepted.
-func (f *Service) usableReplica(ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any)) (*ha.Replica, error) {
+func (f *Service) usableReplica(
+	ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any),
+) (*ha.Replica, error) {
 	all, why := ReplicasOf(f.Cache.Snapshot(), g.ID, g.Node, own, time.Now())
 	i := slices.IndexFunc(all, func(c VerifiedReplicas) bool { return c.Job.Target == f.Node })
 	if i < 0 {
-		return nil, model.Errorf(model.ErrNotFound, "node %s has no usable replicas of the disks of guest %s: %s; if node %s is lost for good, run `sauh cluster remove %[4]s --force`",
-			f.Node, g.ID, cmp.Or(why, "specify the target node of its replication job, see `sauh replication list`"), g.Node)
+		return nil, model.Errorf(model.ErrNotFound, "node %s has no usable replicas of the disks of guest %s: %s; "+
+			"if node %s is lost for good, run `sauh cluster remove %[4]s --force`",
+			f.Node, g.ID, cmp.Or(why, "specify the target node of its replication job, see `sauh replication list`"),
+			g.Node)
 	}
 	c := all[i]
 	// The task holds the guest's lock, so a storage that hangs must end it with an error.
@@ -186,11 +194,12 @@ func (f *Service) usableReplica(ctx context.Context, g state.Guest, own []pvecon
 	if c.Job.Synchronous {
 		return c.Replicas(), f.checkSynchronous(g, c, accept, logf)
 	}
-	logf("the replicas are from %s; later writes are lost (up to %v, or more if the guest kept running while node %s was unresponsive)",
+	logf("the replicas are from %s; later writes are lost (up to %v, or more if the guest kept running while node %s "+
+		"was unresponsive)",
 		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime), c.Lost.Round(time.Millisecond), g.Node)
 	if c.Lost > c.Bound && !accept {
-		return nil, model.Errorf(model.ErrInvalid, "up to %v of writes by guest %s would be lost, but replication job %s allows only %v; bring node %s "+
-			"back online, or use --accept-loss",
+		return nil, model.Errorf(model.ErrInvalid, "up to %v of writes by guest %s would be lost, "+
+			"but replication job %s allows only %v; bring node %s back online, or use --accept-loss",
 			c.Lost.Round(time.Second), g.ID, c.Job.ID, c.Bound.Round(time.Second), g.Node)
 	}
 	return c.Replicas(), nil
@@ -225,19 +234,25 @@ func (f *Service) CheckReplicas(ctx context.Context, v model.Failover) error {
 
 // fenceOwner checks that the guest can no longer be running on its owner, fences that node, and returns the recovery
 // that this allows.
-func (f *Service) fenceOwner(ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any)) (m ha.Recover, err error) {
+func (f *Service) fenceOwner(
+	ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any),
+) (m ha.Recover, err error) {
 	v, sinceRenewal := f.Liveness.Verdict(g.Node)
 	if !v.May {
-		return m, model.Errorf(model.ErrBusy, "node %s may still be running guest %s: %s; retry later", g.Node, g.ID, v.Reason)
+		return m, model.Errorf(model.ErrBusy, "node %s may still be running guest %s: %s; retry later",
+			g.Node, g.ID, v.Reason)
 	}
 	logf("node %s: %s", g.Node, v.Reason)
 	live, revision := v.Live, v.Revision
 	if !live.Fenced && !live.Left {
 		live = lease.Fence(live, f.Node)
 		key := model.LivePrefix + g.Node
-		revision, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))}})
+		revision, err = f.Store.Txn(ctx, store.Txn{
+			If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))},
+		})
 		if errors.Is(err, store.ErrConflict) {
-			return m, model.Errorf(model.ErrConflict, "node %s is responding again; guest %s remains there", g.Node, g.ID)
+			return m, model.Errorf(model.ErrConflict, "node %s is responding again; guest %s remains there",
+				g.Node, g.ID)
 		}
 		if err != nil {
 			return m, state.WriteError("mark node "+g.Node+" as fenced", err)
@@ -255,7 +270,8 @@ func (f *Service) fenceOwner(ctx context.Context, g state.Guest, confirmedOff bo
 	}
 	to, err := storecache.Read[model.Node](ctx, f.Store, model.NodePrefix+f.Node)
 	return ha.Recover{
-		VMID: g.ID, From: g.Node, To: f.Node, LiveRevision: revision, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision, ToRevision: to.Revision,
+		VMID: g.ID, From: g.Node, To: f.Node, LiveRevision: revision, ConfigRevision: g.Revision,
+		ProtectedRevision: prot.Revision, ToRevision: to.Revision,
 		DropLock: ha.IsStaleLock(g.Config.Lock()), Kind: ha.KindOf(g.Kind()),
 	}, err
 }
@@ -274,18 +290,20 @@ func (f *Service) PoweredOff(ctx context.Context, g state.Guest, confirmedOff bo
 	var results []string
 	for _, s := range out.Results {
 		if deniesOff(s) {
-			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: %s reports: %v; power off the node", g.Node, g.ID, s.Method, s.Err)
+			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by "+
+				"the guard: %s reports: %v; power off the node", g.Node, g.ID, s.Method, s.Err)
 		}
 		results = append(results, fmt.Sprintf("%s: %s", s.Method, s.Reason))
 	}
 	for _, s := range f.Fencing.Signs(g.Node) {
 		if ago := sys.BootTime() - s.At; ago < f.TakeAfter {
-			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: the node was last seen %v ago; power it off", g.Node, g.ID, ago.Round(time.Millisecond))
+			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by "+
+				"the guard: the node was last seen %v ago; power it off", g.Node, g.ID, ago.Round(time.Millisecond))
 		}
 	}
 	if !confirmedOff {
-		return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard, and the node is not "+
-			"confirmed to be powered off%s; power it off, then use --node-is-off",
+		return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the "+
+			"guard, and the node is not confirmed to be powered off%s; power it off, then use --node-is-off",
 			g.Node, g.ID, strings.Join(append([]string{""}, results...), "; "))
 	}
 	logf("the operator confirmed that node %s is powered off", g.Node)
@@ -315,7 +333,8 @@ func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string
 	for _, job := range jobs.Value {
 		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		for _, d := range own {
-			if job.Guest == g.ID && job.Target == f.Node && snapsync.Unusable(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
+			if job.Guest == g.ID && job.Target == f.Node &&
+				snapsync.Unusable(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
 				hasReplica[d.Key] = true
 			}
 		}
@@ -334,7 +353,8 @@ func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string
 	if g.Kind() == model.CT {
 		boots = []string{"rootfs"}
 	}
-	if len(boots) > 0 && slices.Contains(keys, boots[0]) || !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return !slices.Contains(keys, d.Key) }) {
+	if len(boots) > 0 && slices.Contains(keys, boots[0]) ||
+		!slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return !slices.Contains(keys, d.Key) }) {
 		return nil
 	}
 	return keys
@@ -351,14 +371,17 @@ type VerifiedReplicas struct {
 // Replicas describes the replicas for the transaction that moves the guest.
 func (c VerifiedReplicas) Replicas() *ha.Replica {
 	return &ha.Replica{Node: c.Job.Target, Revision: c.revision, Replaces: c.before.Revision, Failover: model.Failover{
-		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(), Kept: c.before.Value.Kept,
+		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(),
+		Kept:        c.before.Value.Kept,
 		Synchronous: c.Job.Synchronous,
 	}}
 }
 
 // ReplicasOf lists the replicas that can replace the given disks of a guest on node, least loss first. why explains the
 // jobs that do not qualify.
-func ReplicasOf(s storecache.Snapshot, id model.VMID, node string, own []pveconf.Disk, now time.Time) (out []VerifiedReplicas, why string) {
+func ReplicasOf(
+	s storecache.Snapshot, id model.VMID, node string, own []pveconf.Disk, now time.Time,
+) (out []VerifiedReplicas, why string) {
 	jobs, err := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
 		return nil, state.InFile(state.ReplicationCfgKey, err).Error()
@@ -379,7 +402,9 @@ func ReplicasOf(s storecache.Snapshot, id model.VMID, node string, own []pveconf
 			why = strings.TrimPrefix(why+"; ", "; ") + job.ID + ": " + missing
 			continue
 		}
-		out = append(out, VerifiedReplicas{snapsync.ReplicaSetOf(job, state.Value, live.Value, now), state.Revision, volumes, before})
+		out = append(out, VerifiedReplicas{
+			snapsync.ReplicaSetOf(job, state.Value, live.Value, now), state.Revision, volumes, before,
+		})
 	}
 	slices.SortStableFunc(out, func(a, b VerifiedReplicas) int { return cmp.Compare(a.Lost, b.Lost) })
 	return out, why
@@ -407,7 +432,9 @@ func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ..
 	return nil
 }
 
-func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec storecache.Record[model.Failover], logf func(string, ...any)) error {
+func (f *Service) adoptFrom(
+	ctx context.Context, id model.VMID, key string, rec storecache.Record[model.Failover], logf func(string, ...any),
+) error {
 	if rec.Value.Synchronous {
 		return f.Synchronous.Promote(ctx, id)
 	}

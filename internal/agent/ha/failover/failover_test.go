@@ -40,14 +40,16 @@ func TestGuestFailsOverToItsReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
-	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "ide2: none,media=cdrom\nmemory: 256\nvirtio0: "+agenttest.DiskOf300+",size=1G\n" || n.Get(model.GuestConfigKey("n2", 300)) != "" {
+	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "ide2: none,media=cdrom\nmemory: 256\nvirtio0: "+
+		agenttest.DiskOf300+",size=1G\n" || n.Get(model.GuestConfigKey("n2", 300)) != "" {
 		t.Errorf("the configuration is %q", got)
 	}
 	if got := n.Get(model.LivePrefix + "n2"); !strings.Contains(got, `"epoch":4`) || !strings.Contains(got, "fenced") {
 		t.Errorf("the lost node was not fenced: %s", got)
 	}
 	f := failoverRecord(n, "n2")
-	if f.To != "n1" || f.Job != "300-0" || f.Snapshot != "rep_300-0_1000" || f.Lost != 31.5 || f.At == 0 || k.Volumes[agenttest.DiskOf300].Replica {
+	if f.To != "n1" || f.Job != "300-0" || f.Snapshot != "rep_300-0_1000" || f.Lost != 31.5 || f.At == 0 ||
+		k.Volumes[agenttest.DiskOf300].Replica {
 		t.Errorf("%+v, and the disk is %+v", f, k.Volumes[agenttest.DiskOf300])
 	}
 }
@@ -58,20 +60,26 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 		r    api.FailoverRequest
 		want string
 	}{
-		"its node's lease has not expired": {func(_ *agenttest.Node, h *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"its node's lease has not expired": {func(
+			_ *agenttest.Node, h *agenttest.LastSeen, _ *agenttest.ReplicaStorage,
+		) {
 			h.Result.May, h.Result.Reason = false, "unresponsive for 4s of 10.52s"
 		}, api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}, "unresponsive for 4s of 10.52s"},
 		"the guest was unguarded": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Delete(model.ProtectedPrefix + "300")
 		}, api.FailoverRequest{}, "--node-is-off"},
-		"the guest was unguarded and its node has been seen": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"the guest was unguarded and its node has been seen": {func(
+			n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage,
+		) {
 			n.Delete(model.ProtectedPrefix + "300")
 			n.Member.Failovers.TakeAfter = time.Hour
 		}, api.FailoverRequest{NodeIsOff: true}, "ago; power it off"},
 		"its node has just renewed": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":131000000}`)
 		}, api.FailoverRequest{}, "is responding again"},
-		"its node returns before the failover": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"its node returns before the failover": {func(
+			n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage,
+		) {
 			n.Store.OnTxn(func(txn store.Txn) error {
 				if len(txn.Then) > 2 {
 					n.Store.OnTxn(nil)
@@ -83,13 +91,18 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 		"a migration is undecided": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.IntentPrefix+"300", `{"vmid":300,"source":"n2","target":"n3"}`)
 		}, api.FailoverRequest{}, "modified concurrently"},
-		"the data loss exceeds the limit": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"the data loss exceeds the limit": {func(
+			n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage,
+		) {
 			n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 20\n")
 		}, api.FailoverRequest{}, "s of writes by guest 300 would be lost, but replication job 300-0 allows only 20s"},
-		"its disks were reattached since the sync": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"its disks were reattached since the sync": {func(
+			n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage,
+		) {
 			n.Put(model.GuestConfigKey("n2", 300), "virtio0: tank:vm-300-disk-1\nvirtio1: "+agenttest.DiskOf300+"\n")
 			n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(model.ReplicationState{
-				Source: "n2", Target: "n1", Sync: time.Now().Unix(), BootID: "b", Volumes: []string{agenttest.DiskOf300, "tank:vm-300-disk-1"}, Keys: []string{"virtio0", "virtio1"},
+				Source: "n2", Target: "n1", Sync: time.Now().Unix(), BootID: "b",
+				Volumes: []string{agenttest.DiskOf300, "tank:vm-300-disk-1"}, Keys: []string{"virtio0", "virtio1"},
 			})))
 		}, api.FailoverRequest{AcceptLoss: true}, "was created when it was attached as virtio"},
 		"a disk has no replica": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
@@ -98,7 +111,11 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 		"the guest would have no disk": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "efidisk0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
 		}, api.FailoverRequest{AcceptLoss: true}, "there is no replica of tank:vm-300-disk-1"},
-		"the replica is missing": {func(_ *agenttest.Node, _ *agenttest.LastSeen, k *agenttest.ReplicaStorage) { clear(k.Volumes) }, api.FailoverRequest{AcceptLoss: true}, "no tank:vm-300-disk-0"},
+		"the replica is missing": {
+			func(_ *agenttest.Node, _ *agenttest.LastSeen, k *agenttest.ReplicaStorage) { clear(k.Volumes) },
+			api.FailoverRequest{AcceptLoss: true},
+			"no tank:vm-300-disk-0",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, h, k := agenttest.NewFailoverNode(t)
@@ -128,7 +145,9 @@ func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
 		n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
 			return map[string]snapsync.Storage{"tank": hanging{}}, nil
 		}
-		if err := n.Failover(api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}); !errors.Is(err, context.DeadlineExceeded) {
+		if err := n.Failover(api.FailoverRequest{
+			AcceptLoss: true, NodeIsOff: true,
+		}); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v, want a timeout", err)
 		}
 		if n.Get(model.GuestConfigKey("n2", 300)) == "" {
@@ -149,10 +168,13 @@ func TestOperatorConfirmsPowerOffAndAcceptsLoss(t *testing.T) {
 func TestAcceptedLossDropsUnreplicatedDisks(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
-	n.Put(model.GuestConfigKey("n2", 300), "lock: rollback\nparent: one\nscsi1: own:300/vm-300-disk-1.raw,replicate=0\nvirtio0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n\n"+
-		"[PENDING]\nsata1: tank:vm-300-disk-2\nvirtio0: "+agenttest.DiskOf300+",iothread=1\n")
+	n.Put(model.GuestConfigKey("n2", 300),
+		"lock: rollback\nparent: one\nscsi1: own:300/vm-300-disk-1.raw,replicate=0\nvirtio0: "+agenttest.DiskOf300+
+			"\nvirtio1: tank:vm-300-disk-1\n\n"+
+			"[PENDING]\nsata1: tank:vm-300-disk-2\nvirtio0: "+agenttest.DiskOf300+",iothread=1\n")
 	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
-	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "parent: one\nvirtio0: "+agenttest.DiskOf300+"\n\n[PENDING]\nvirtio0: "+agenttest.DiskOf300+",iothread=1\n" {
+	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "parent: one\nvirtio0: "+agenttest.DiskOf300+
+		"\n\n[PENDING]\nvirtio0: "+agenttest.DiskOf300+",iothread=1\n" {
 		t.Errorf("the configuration is %q", got)
 	}
 }
@@ -161,7 +183,8 @@ func TestAcceptedLossDropsUnreplicatedDisks(t *testing.T) {
 func TestHibernatedGuestBootsAfterFailover(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
-	n.Put(model.GuestConfigKey("n2", 300), "lock: suspended\nrunningmachine: pc\nvirtio0: "+agenttest.DiskOf300+"\nvmstate: nas:300/vm-300-state.raw\n")
+	n.Put(model.GuestConfigKey("n2", 300),
+		"lock: suspended\nrunningmachine: pc\nvirtio0: "+agenttest.DiskOf300+"\nvmstate: nas:300/vm-300-state.raw\n")
 	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
 	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "virtio0: "+agenttest.DiskOf300+"\n" {
 		t.Errorf("the configuration is %q", got)
@@ -176,7 +199,8 @@ func TestNoGuestStartsFromUnpromotedReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	k.Broken = errors.New("the pool hangs")
-	if err := n.Failover(api.FailoverRequest{}); err == nil || n.Get(model.GuestConfigKey("n1", 300)) == "" || failoverRecord(n, "n2").Snapshot != "" {
+	if err := n.Failover(api.FailoverRequest{}); err == nil || n.Get(model.GuestConfigKey("n1", 300)) == "" ||
+		failoverRecord(n, "n2").Snapshot != "" {
 		t.Fatalf("%v, %+v", err, failoverRecord(n, "n2"))
 	}
 	start := func() error { return n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 300, Log: t.Logf}) }
@@ -195,7 +219,8 @@ func TestGuestWithoutReplicasReturnsToItsNode(t *testing.T) {
 	n, h, k := agenttest.NewFailoverNode(t)
 	n.SetEpoch(5)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
-	n.Put(model.GuestConfigKey("n2", 300), strings.Replace(n.Get(model.GuestConfigKey("n2", 300)), "migrate", "rollback", 1))
+	n.Put(model.GuestConfigKey("n2", 300),
+		strings.Replace(n.Get(model.GuestConfigKey("n2", 300)), "migrate", "rollback", 1))
 	before := n.Get(model.GuestConfigKey("n2", 300))
 	k.Broken = errors.New("the agent was killed")
 	if err := n.Failover(api.FailoverRequest{}); err == nil {
@@ -257,10 +282,13 @@ func TestReplicasAboutToBeWrittenAreUnusable(t *testing.T) {
 	testutil.Must(t, err)
 	testutil.Must(t, n.Member.Replication.Invalidate(t.Context(), jobs[0]))
 	n.Sync()
-	if all, reason := failover.ReplicasOf(n.Member.Cache.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(reason, "no sync has completed yet") {
+	if all, reason := failover.ReplicasOf(n.Member.Cache.Snapshot(), 300, "n2", []pveconf.Disk{
+		{Key: "virtio0", Volume: agenttest.DiskOf300},
+	}, time.Now()); len(all) != 0 || !strings.Contains(reason, "no sync has completed yet") {
 		t.Errorf("%+v: %s", all, reason)
 	}
-	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 || !snapsync.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
+	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 ||
+		!snapsync.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
 		t.Errorf("%+v: the next cycle does not recreate the replicas", s)
 	}
 }
@@ -269,11 +297,13 @@ func TestHASeesSufficientlyRecentReplicas(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(state.HAResourcesKey, "vm: 300\n\tstate started\n")
 	guest := func() ha.Guest { return hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n2")[0] }
-	if g := guest(); g.Replicas == nil || len(g.Replicas.Usable) != 1 || g.Replicas.Usable[0].Failover.Lost != 31.5 || len(g.Replicas.Shared) != 0 {
+	if g := guest(); g.Replicas == nil || len(g.Replicas.Usable) != 1 || g.Replicas.Usable[0].Failover.Lost != 31.5 ||
+		len(g.Replicas.Shared) != 0 {
 		t.Errorf("%+v", g.Replicas)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 20\n")
-	if g := guest(); g.Replicas == nil || len(g.Replicas.Usable) != 0 || g.Replicas.Why != "the replicas on n1 are 32s behind, and the allowed data loss is 20s" {
+	if g := guest(); g.Replicas == nil || len(g.Replicas.Usable) != 0 ||
+		g.Replicas.Why != "the replicas on n1 are 32s behind, and the allowed data loss is 20s" {
 		t.Errorf("%+v", g.Replicas)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 0\n")
@@ -287,7 +317,8 @@ func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.SetEpoch(5)
 	k.Volumes[agenttest.DiskOf300] = storage.Lineage{Marks: []storage.Mark{{Snapshot: "rep_300-0_1000", ID: "a"}}}
-	n.Put(model.FailoverKey(300, "n1"), string(state.MustJSON(model.Failover{To: "n2", At: 1e9, Job: "300-0", Volumes: []string{agenttest.DiskOf300}})))
+	n.Put(model.FailoverKey(300, "n1"),
+		string(state.MustJSON(model.Failover{To: "n2", At: 1e9, Job: "300-0", Volumes: []string{agenttest.DiskOf300}})))
 	follow := func() {
 		t.Helper()
 		rec := n.Member.Failovers.All()["300/n1"]
@@ -306,16 +337,22 @@ func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 	existing := n.Member.Failovers.Keeper.Storages
 	tasks := func() int { all, _ := n.Agent.Tasks.ListTasks(t.Context()); return len(all) }
 	before := tasks()
-	n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return nil, errors.New("no pool") }
-	if err := n.Member.Failovers.Reconcile(t.Context(), 300, "n1", n.Member.Failovers.All()["300/n1"]); err == nil || tasks() != before {
+	n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
+		return nil, errors.New("no pool")
+	}
+	if err := n.Member.Failovers.Reconcile(t.Context(), 300, "n1", n.Member.Failovers.All()["300/n1"]); err == nil ||
+		tasks() != before {
 		t.Errorf("%v; a task was started that can only fail", err)
 	}
 	n.Member.Failovers.Keeper.Storages = existing
 	n.Put(model.GuestConfigKey("n2", 300), "memory: 256\n") // whose disk has moved
-	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank"), model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since the failover of guest 300; power that node on, or remove it with `sauh cluster remove n1`")
+	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank"),
+		model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since the failover "+
+			"of guest 300; power that node on, or remove it with `sauh cluster remove n1`")
 	follow()
 	f = failoverRecord(n, "n1")
-	if !f.Settled || len(f.Kept) != 1 || f.Kept[0].Volume != "tank:vm-300-lost-1000000000-disk-0" || !k.Volumes[agenttest.DiskOf300].Replica {
+	if !f.Settled || len(f.Kept) != 1 || f.Kept[0].Volume != "tank:vm-300-lost-1000000000-disk-0" ||
+		!k.Volumes[agenttest.DiskOf300].Replica {
 		t.Fatalf("%+v, %v", f, k.Volumes)
 	}
 	testutil.Must(t, n.Member.Replication.Replicas.MayChange("n2", 300))

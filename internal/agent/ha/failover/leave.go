@@ -22,7 +22,8 @@ import (
 // Departure is a guest's configuration as it continues on another node, without its old node.
 type Departure struct {
 	Config *pveconf.Guest
-	// Left are the lines, by key, whose volumes only the old node has, and the guest's saved memory if it cannot use it.
+	// Left are the lines, by key, whose volumes only the old node has, and the guest's saved memory if it cannot use
+	// it.
 	Left map[string]string
 	// undone are the other lines that were removed. They apply again if the guest returns without having started.
 	undone map[string]string
@@ -62,7 +63,9 @@ func (d Departure) Without() (out []string) {
 
 // leaveBehind removes from conf what only the old node has: CDs, unused volumes, pending disks, and the disks whose
 // keys are in unreplicated. It returns the original lines.
-func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, unreplicated []string) (left map[string]string, err error) {
+func leaveBehind(
+	conf *pveconf.Guest, all []pveconf.Storage, unreplicated []string,
+) (left map[string]string, err error) {
 	left = map[string]string{}
 	for _, d := range append(conf.Disks(), provision.UnusedDisks(conf)...) {
 		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
@@ -104,7 +107,9 @@ func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, unreplicated []stri
 
 // MoveConfig reassigns a fenced node's guest and drops its node-local volumes. It returns store.ErrConflict if anything
 // that the decision was based on has changed.
-func MoveConfig(ctx context.Context, st store.Store, a ha.Recover, unreplicated []string, logf func(string, ...any)) (int64, error) {
+func MoveConfig(
+	ctx context.Context, st store.Store, a ha.Recover, unreplicated []string, logf func(string, ...any),
+) (int64, error) {
 	txn := state.Comparing(a.Compares(), protect(a.VMID, a.To))
 	d, err := reassign(ctx, st, &txn, a, unreplicated)
 	if err != nil {
@@ -132,7 +137,8 @@ func HandOver(ctx context.Context, st store.Store, a ha.Handover, logf func(stri
 		return 0, err
 	}
 	if memory, ok := d.Left["vmstate"]; ok {
-		return 0, fmt.Errorf("the saved memory of guest %s is on local storage (%s); resume the guest first", a.VMID, memory)
+		return 0, fmt.Errorf("the saved memory of guest %s is on local storage (%s); resume the guest first",
+			a.VMID, memory)
 	}
 	if a.Protected {
 		txn.Then = append(txn.Then, protect(a.VMID, a.To))
@@ -149,7 +155,9 @@ func protect(id model.VMID, node string) store.Op {
 }
 
 // reassign adds to txn the move of a guest's configuration, and the record of what it leaves behind.
-func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Recover, unreplicated []string) (d Departure, err error) {
+func reassign(
+	ctx context.Context, st store.Store, txn *store.Txn, a ha.Recover, unreplicated []string,
+) (d Departure, err error) {
 	kind := ha.GuestKind(a.Kind)
 	from := kind.ConfigKey(a.From, a.VMID)
 	file, err := state.ReadForMove(ctx, st, from)

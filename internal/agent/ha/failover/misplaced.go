@@ -146,7 +146,8 @@ func (f *Service) Release(ctx context.Context, to string, r ReleaseRequest) (int
 	}
 	revision, err := f.Store.Txn(ctx, txn)
 	if errors.Is(err, store.ErrConflict) {
-		return 0, model.Errorf(model.ErrConflict, "guest %s is being migrated or was modified concurrently; retry", r.VMID)
+		return 0, model.Errorf(model.ErrConflict, "guest %s is being migrated or was modified concurrently; retry",
+			r.VMID)
 	}
 	return revision, state.WriteError(what, err)
 }
@@ -167,7 +168,8 @@ func (f *Service) checkRelease(ctx context.Context, id model.VMID, o guest.Owner
 			"`%s set %[3]s --delete DRIVE`",
 			f.Node, strings.Join(missing, ", "), id, strings.Join(held, ", "), o.Kind().Command())
 	case lock != "" && lock != disks.LockSuspended:
-		return model.Errorf(model.ErrBusy, "guest %s is locked (%s); run `%s unlock %[1]s` first", id, lock, o.Kind().Command())
+		return model.Errorf(model.ErrBusy, "guest %s is locked (%s); run `%s unlock %[1]s` first",
+			id, lock, o.Kind().Command())
 	}
 	return nil
 }

@@ -71,7 +71,8 @@ func TestAMisplacedGuestIsNotTakenWithoutItsDisksUnlessAccepted(t *testing.T) {
 		released = released || !r.DryRun
 		return 0, nil
 	}
-	if err := n.Failover(api.FailoverRequest{}); err == nil || !strings.Contains(err.Error(), "--accept-loss") || released {
+	if err := n.Failover(api.FailoverRequest{}); err == nil || !strings.Contains(err.Error(), "--accept-loss") ||
+		released {
 		t.Errorf("got %v, and released is %v", err, released)
 	}
 	if err := n.Failover(api.FailoverRequest{AcceptLoss: true}); err != nil || !released {

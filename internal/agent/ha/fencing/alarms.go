@@ -21,7 +21,8 @@ func (b *Heartbeats) AcknowledgeAlarms(_ context.Context, sid string) error {
 	}
 	s, found := b.sender.Load(), false
 	if s == nil {
-		return model.Errorf(model.ErrUnavailable, "duplicate instance detection is not running on %s; see the agent log", b.Node)
+		return model.Errorf(model.ErrUnavailable,
+			"duplicate instance detection is not running on %s; see the agent log", b.Node)
 	}
 	for _, a := range s.Alarms() {
 		if a.VMID != id {
@@ -33,7 +34,8 @@ func (b *Heartbeats) AcknowledgeAlarms(_ context.Context, sid string) error {
 		}
 	}
 	if !found {
-		return model.Errorf(model.ErrNotFound, "%s has no alarm for %s", b.Node, state.KindIn(b.Cache.Snapshot(), id).SID(id))
+		return model.Errorf(model.ErrNotFound, "%s has no alarm for %s",
+			b.Node, state.KindIn(b.Cache.Snapshot(), id).SID(id))
 	}
 	return nil
 }

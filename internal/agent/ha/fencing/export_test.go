@@ -47,7 +47,9 @@ func (f *Fencer) Occupy(node string) (func(), bool) { return f.lockNode(node) }
 
 func (f *Fencer) RunDueTests(ctx context.Context) { f.runDueTests(ctx) }
 
-func (f *Fencer) RunTests(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.TestResult, error) {
+func (f *Fencer) RunTests(
+	ctx context.Context, node string, ready func(context.Context) error, names []string,
+) ([]corefence.TestResult, error) {
 	return f.testMethods(ctx, node, ready, names)
 }
 

@@ -52,10 +52,11 @@ type Fencer struct {
 	wg sync.WaitGroup
 	mu sync.Mutex
 	// sets has a separate set per method and purpose, so that a hanging query does not block a power-off.
-	sets      map[SetKey]builtSet     // guarded by mu, as all below
-	logged    map[string]loggedResult // by node and method: the last logged result
-	unblocked map[string]uint64       // by node: one more than the last epoch in which it was removed from the blocklist
-	busy      map[string]bool         // nodes that are being added to or removed from the blocklist; never both at once
+	sets   map[SetKey]builtSet     // guarded by mu, as all below
+	logged map[string]loggedResult // by node and method: the last logged result
+	// by node: one more than the last epoch in which it was removed from the blocklist
+	unblocked map[string]uint64
+	busy      map[string]bool // nodes that are being added to or removed from the blocklist; never both at once
 }
 
 // NewFencer returns a new [Fencer]. It starts nothing.
@@ -195,7 +196,9 @@ func guestsToFence(s storecache.Snapshot, node string, storages []pveconf.Storag
 	var out []corefence.Guest
 	for kv := range s.All(model.ConfigPrefix + "nodes/" + node + "/") {
 		if _, id, ok := state.GuestAt(s, kv.Key); ok {
-			out = append(out, corefence.Guest{VMID: id, Disks: DisksToFence(state.GuestOf(s, kv.Key, kv.Value, node, id).Config, storages)})
+			out = append(out, corefence.Guest{
+				VMID: id, Disks: DisksToFence(state.GuestOf(s, kv.Key, kv.Value, node, id).Config, storages),
+			})
 		}
 	}
 	return out
@@ -203,7 +206,9 @@ func guestsToFence(s storecache.Snapshot, node string, storages []pveconf.Storag
 
 // UsableRBD names the RBD storages that guests can use.
 func UsableRBD(all []pveconf.Storage) []string {
-	usable := slices.DeleteFunc(slices.Clone(all), func(s pveconf.Storage) bool { return s.Unsupported != "" || s.Disable })
+	usable := slices.DeleteFunc(slices.Clone(all), func(s pveconf.Storage) bool {
+		return s.Unsupported != "" || s.Disable
+	})
 	return storages.OnRBD(usable)
 }
 
@@ -245,7 +250,9 @@ func (f *Fencer) Describe(snap storecache.Snapshot, m *ha.Member) {
 		return
 	}
 	for _, info := range f.Set(snap, SetKey{Node: m.Name}).Methods() {
-		method := ha.FenceMethod{Name: info.Method, Blocklist: IsBlocklist(info.Method), Usable: info.Grade != corefence.Unusable}
+		method := ha.FenceMethod{
+			Name: info.Method, Blocklist: IsBlocklist(info.Method), Usable: info.Grade != corefence.Unusable,
+		}
 		if i := slices.IndexFunc(cfg, func(c pveconf.FenceMethod) bool { return c.Name() == info.Method }); i >= 0 {
 			method.Order = cfg[i].Order
 		}
@@ -282,7 +289,8 @@ func (f *Fencer) query(ctx context.Context, a ha.QueryPower) (ha.Event, error) {
 
 // IsRefusal reports whether the fence device responded, but its response does not prove that the node is off.
 func IsRefusal(err error) bool {
-	return errors.Is(err, corefence.ErrNotOff) || errors.Is(err, corefence.ErrNotVerified) || errors.Is(err, corefence.ErrAlive)
+	return errors.Is(err, corefence.ErrNotOff) || errors.Is(err, corefence.ErrNotVerified) ||
+		errors.Is(err, corefence.ErrAlive)
 }
 
 // trigger makes one method power off or blocklist the node, if the manager's decision is still valid.
@@ -401,13 +409,15 @@ func (f *Fencer) proofOf(node, method string, out fence.Outcome) (corefence.Proo
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now, key := sys.BootTime(), node+" "+method
-	if last, ok := f.logged[key]; !ok || last.Kind != ha.ErrorClass(reason) || proof == nil && now-last.Logged >= relogInterval {
+	if last, ok := f.logged[key]; !ok || last.Kind != ha.ErrorClass(reason) ||
+		proof == nil && now-last.Logged >= relogInterval {
 		f.logged[key] = loggedResult{ha.ErrorClass(reason), now}
 		level := slog.LevelInfo
 		if proof == nil && !IsRefusal(err) {
 			level = slog.LevelWarn
 		}
-		f.Log.Log(context.Background(), level, "ha: fencing method result", "node", node, "method", method, "result", reason)
+		f.Log.Log(context.Background(), level, "ha: fencing method result", "node", node, "method", method, "result",
+			reason)
 	}
 	if proof == nil {
 		return corefence.Proof{}, err
@@ -499,9 +509,11 @@ func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]coref
 	snap := f.Cache.Snapshot()
 	switch {
 	case node != f.Node && !f.Liveness.Online(node):
-		return nil, model.Errorf(model.ErrUnavailable, "node %s is not online; a fence device test requires a running node", node)
+		return nil, model.Errorf(model.ErrUnavailable,
+			"node %s is not online; a fence device test requires a running node", node)
 	case switching && node == f.Node:
-		return nil, model.Errorf(model.ErrInvalid, "%s cannot test powering itself off; run the test on another node", node)
+		return nil, model.Errorf(model.ErrInvalid, "%s cannot test powering itself off; run the test on another node",
+			node)
 	}
 	names := testOrder(snap, node)
 	if len(names) == 0 {
@@ -561,17 +573,21 @@ func (f *Fencer) checkVacant(ctx context.Context, node string) error {
 		return fmt.Errorf("check %s for guests: %w", node, err)
 	}
 	if now := time.Now().Unix(); !request.Maintenance && request.DisarmAt(now) == ha.Armed && mode.At(now) == ha.Armed {
-		return model.Errorf(model.ErrBusy, "HA may start guests on %s during the test; run `sauh ha maintenance on %s` first", node, node)
+		return model.Errorf(model.ErrBusy,
+			"HA may start guests on %s during the test; run `sauh ha maintenance on %s` first", node, node)
 	}
 	for _, kv := range guests {
 		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok && !state.IsStray(f.Cache.Snapshot(), kv.Key) {
-			return model.Errorf(model.ErrBusy, "guest %s is on %s; migrate all guests away first, for example with `sauh ha maintenance on %s`", id, node, node)
+			return model.Errorf(model.ErrBusy,
+				"guest %s is on %s; migrate all guests away first, for example with `sauh ha maintenance on %s`",
+				id, node, node)
 		}
 	}
 	for _, kv := range intents {
 		var in model.Intent
 		if err := json.Unmarshal(kv.Value, &in); err != nil || in.Source == node || in.Target == node {
-			return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", strings.TrimPrefix(kv.Key, model.IntentPrefix))
+			return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish",
+				strings.TrimPrefix(kv.Key, model.IntentPrefix))
 		}
 	}
 	return nil
@@ -594,7 +610,9 @@ func readNow(ctx context.Context, st store.Store, key string, out any) (int64, e
 
 // testMethods tests the named methods and records the results. ready is nil for a query-only test, and otherwise runs
 // right before the power-off.
-func (f *Fencer) testMethods(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.TestResult, error) {
+func (f *Fencer) testMethods(
+	ctx context.Context, node string, ready func(context.Context) error, names []string,
+) ([]corefence.TestResult, error) {
 	s := f.Set(f.Cache.Snapshot(), SetKey{Node: node, Purpose: "rehearse"})
 	results := s.Test(ctx, fence.TestOptions{
 		At: time.Now().Unix(), Signs: func() []corefence.Sign { return f.Signs(node) }, Switch: ready, Names: names,
@@ -602,16 +620,20 @@ func (f *Fencer) testMethods(ctx context.Context, node string, ready func(contex
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	if failed := func(r corefence.TestResult) bool { return r.Failed != "" }; ready == nil && slices.ContainsFunc(results, failed) && f.unresponsive(node) {
-		return nil, model.Errorf(model.ErrUnavailable, "node %s became unresponsive during the test, so the result is inconclusive", node)
+	if failed := func(r corefence.TestResult) bool { return r.Failed != "" }; ready == nil &&
+		slices.ContainsFunc(results, failed) && f.unresponsive(node) {
+		return nil, model.Errorf(model.ErrUnavailable,
+			"node %s became unresponsive during the test, so the result is inconclusive", node)
 	}
 	for _, r := range results {
 		if r.Failed != "" {
-			f.Log.Warn("fence device test failed, the method is disabled until a test passes", "node", node, "method", r.Method, "why", r.Failed)
+			f.Log.Warn("fence device test failed, the method is disabled until a test passes", "node", node, "method",
+				r.Method, "why", r.Failed)
 		}
 	}
 	var out []corefence.TestResult
-	err := state.EditFile(ctx, f.Store, "record the fence device test of "+node, model.HAFenceTestPrefix+node, func(old []byte) ([]byte, error) {
+	err := state.EditFile(ctx, f.Store, "record the fence device test of "+node, model.HAFenceTestPrefix+
+		node, func(old []byte) ([]byte, error) {
 		var before []corefence.TestResult
 		if len(old) > 0 && json.Unmarshal(old, &before) != nil {
 			before = nil
@@ -627,7 +649,9 @@ func (f *Fencer) testMethods(ctx context.Context, node string, ready func(contex
 func (f *Fencer) unresponsive(node string) bool {
 	const usual = 2 * time.Second
 	now := sys.BootTime()
-	return node != f.Node && !slices.ContainsFunc(f.Signs(node), func(s corefence.Sign) bool { return now-s.At <= usual })
+	return node != f.Node && !slices.ContainsFunc(f.Signs(node), func(s corefence.Sign) bool {
+		return now-s.At <= usual
+	})
 }
 
 // mergeTestResults adds results to the earlier ones. The findings of a power-off test survive a query-only test, so a
@@ -663,7 +687,8 @@ func (f *Fencer) release(ctx context.Context) {
 		f.mu.Lock()
 		done := f.unblocked[node]
 		f.mu.Unlock()
-		if !blocklist || l.Value.Fenced || l.Value.Left || !f.Liveness.Online(node) && node != f.Node || done > l.Value.Epoch {
+		if !blocklist || l.Value.Fenced || l.Value.Left || !f.Liveness.Online(node) && node != f.Node ||
+			done > l.Value.Epoch {
 			continue
 		}
 		f.unblock(ctx, snap, node, l.Value.Epoch)
@@ -691,7 +716,8 @@ func (f *Fencer) checkReturned(ctx context.Context, node string, epoch uint64) e
 // recordUnblock tells a node that it was blocklisted, right before the entry is removed. The node then restarts the
 // guests whose Ceph connections were affected.
 func (f *Fencer) recordUnblock(ctx context.Context, node string) error {
-	return state.EditRecord(ctx, f.Store, "record that "+node+" has storage access again", model.HAServedPrefix+node, func([]byte) ([]byte, error) {
+	return state.EditRecord(ctx, f.Store, "record that "+node+" has storage access again", model.HAServedPrefix+
+		node, func([]byte) ([]byte, error) {
 		return state.MustJSON(time.Now().UnixNano()), nil
 	})
 }
@@ -711,7 +737,9 @@ func (f *Fencer) unblock(ctx context.Context, snap storecache.Snapshot, node str
 		}
 		return f.checkReturned(ctx, node, epoch) // last, so that nothing comes between this check and the removal
 	}
-	err := f.Set(snap, SetKey{Node: node, Purpose: "release"}).Release(ctx, corefence.Dead{Node: node, Epoch: epoch}, alive)
+	err := f.Set(snap, SetKey{
+		Node: node, Purpose: "release",
+	}).Release(ctx, corefence.Dead{Node: node, Epoch: epoch}, alive)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err == nil {
@@ -731,7 +759,9 @@ func DisksToFence(conf *pveconf.Guest, all []pveconf.Storage) []corefence.Disk {
 	for _, d := range conf.Disks() {
 		name, image, _ := strings.Cut(d.Volume, ":")
 		disk := corefence.Disk{Storage: name, Writable: !d.ReadOnly && !d.CDROM}
-		if i := slices.IndexFunc(all, func(s pveconf.Storage) bool { return s.ID == name && s.Type == storages.TypeRBD }); i >= 0 {
+		if i := slices.IndexFunc(all, func(s pveconf.Storage) bool {
+			return s.ID == name && s.Type == storages.TypeRBD
+		}); i >= 0 {
 			disk.Image = rbdImage(all[i].Section, image)
 		}
 		out = append(out, disk)

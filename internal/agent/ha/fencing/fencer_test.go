@@ -48,7 +48,8 @@ func member(n *agenttest.Node, name string) ha.Member {
 func TestResultReportsHowLongNodeWasOff(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	before := member(n, "n2")
-	if diff := cmp.Diff([]ha.FenceMethod{{Name: n2BMC, Usable: true}}, before.Fencing); diff != "" || before.SinceContact <= 0 || before.Heartbeats {
+	if diff := cmp.Diff([]ha.FenceMethod{{Name: n2BMC, Usable: true}}, before.Fencing); diff != "" ||
+		before.SinceContact <= 0 || before.Heartbeats {
 		t.Errorf("last contact %v ago, heartbeats %v\n%s", before.SinceContact, before.Heartbeats, diff)
 	}
 	if len(member(n, "n1").Fencing) != 0 {
@@ -79,7 +80,9 @@ func triggerAction(n *agenttest.Node, method string) ha.TriggerFence {
 	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
 	kv, err := n.Member.Store.Get(n.T.Context(), model.LivePrefix+"n2", store.Linearizable)
 	testutil.Must(n.T, err)
-	return ha.TriggerFence{Node: "n2", Method: method, Blocklist: fencing.IsBlocklist(method), LiveRevision: kv.ModRevision}
+	return ha.TriggerFence{
+		Node: "n2", Method: method, Blocklist: fencing.IsBlocklist(method), LiveRevision: kv.ModRevision,
+	}
 }
 
 // armedNode returns an agenttest.NewFencingNode that is the manager and has a lease.
@@ -103,7 +106,8 @@ func TestNodeIsPoweredOffOnlyByItsOwnBMC(t *testing.T) {
 	b.Other = other
 	b.SetFault(bmc.Wrong)
 	trigger := triggerAction(n, n2BMC)
-	if _, err := n.Member.Fencing.Execute(t.Context(), trigger); !errors.Is(err, corefence.ErrWrongMachine) || hacontrol.FailKind(err) != ha.FailOther {
+	if _, err := n.Member.Fencing.Execute(t.Context(), trigger); !errors.Is(err, corefence.ErrWrongMachine) ||
+		hacontrol.FailKind(err) != ha.FailOther {
 		t.Error(err)
 	}
 	if other.PowerOffs.Load()+m.PowerOffs.Load() != 0 {
@@ -121,7 +125,9 @@ func TestOutdatedTriggerIsNotSent(t *testing.T) {
 		name   string
 		change func(*agenttest.Node)
 	}{
-		{"the node renewed", func(n *agenttest.Node) { n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":2}`) }},
+		{"the node renewed", func(n *agenttest.Node) {
+			n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":2}`)
+		}},
 		{"the node was removed", func(n *agenttest.Node) { n.Delete(model.LivePrefix + "n2") }},
 		{"another manager", func(n *agenttest.Node) { n.Put(model.ManagerKey, `{"node":"n3","term":2}`) }},
 		{"no lease", func(n *agenttest.Node) { n.Member.Fencing.Liveness = leased{n.Member.Liveness, false} }},
@@ -135,7 +141,8 @@ func TestOutdatedTriggerIsNotSent(t *testing.T) {
 			n, m, _ := armedNode(t)
 			trigger := triggerAction(n, n2BMC)
 			c.change(n)
-			if _, err := n.Member.Fencing.Execute(t.Context(), trigger); hacontrol.FailKind(err) != ha.FailConflict || m.PowerOffs.Load() != 0 {
+			if _, err := n.Member.Fencing.Execute(t.Context(), trigger); hacontrol.FailKind(err) != ha.FailConflict ||
+				m.PowerOffs.Load() != 0 {
 				t.Errorf("%v, powered off %d times", err, m.PowerOffs.Load())
 			}
 		})
@@ -176,11 +183,14 @@ func TestFenceTestIsRecordedAndFailureDisablesMethod(t *testing.T) {
 	}
 	m.Off.Store(true)
 	b.User = "sauh"
-	if _, err := n.Member.Fencing.Execute(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, corefence.ErrTestFailed) {
+	if _, err := n.Member.Fencing.Execute(t.Context(), ha.QueryPower{
+		Node: "n2", Method: n2BMC,
+	}); !errors.Is(err, corefence.ErrTestFailed) {
 		t.Errorf("the device is queried despite the failed test: %v", err)
 	}
 	m.Off.Store(false)
-	if due := n.Member.Fencing.Due(n.Member.Cache.Snapshot(), "n2", time.Now().Add(2*fencing.RetestInterval)); len(due) != 1 {
+	if due := n.Member.Fencing.Due(n.Member.Cache.Snapshot(), "n2",
+		time.Now().Add(2*fencing.RetestInterval)); len(due) != 1 {
 		t.Errorf("due after a failure: %v", due)
 	}
 }
@@ -195,7 +205,9 @@ func TestFenceTestInterruptedByNodeFailureIsDiscarded(t *testing.T) {
 	n, _, b := agenttest.NewFencingNode(t)
 	recorded := n.Get(model.HAFenceTestPrefix + "n2")
 	f := n.Member.Fencing
-	f.Liveness, f.Heartbeat = noRenewals{f.Liveness}, func(string) (corefence.Sign, bool) { return corefence.Sign{}, false }
+	f.Liveness, f.Heartbeat = noRenewals{f.Liveness}, func(string) (corefence.Sign, bool) {
+		return corefence.Sign{}, false
+	}
 	b.User = "nobody"
 	if got, err := f.RunTests(t.Context(), "n2", nil, []string{n2BMC}); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("%+v, %v", got, err)
@@ -264,17 +276,24 @@ func TestUntestedMethodsComeFirst(t *testing.T) {
 }
 
 func TestPowerOffTestFindingsPersist(t *testing.T) {
-	switched := corefence.TestResult{Method: "a", Digest: "1", At: 1, Switched: true, Early: time.Second, Took: time.Minute}
+	switched := corefence.TestResult{
+		Method: "a", Digest: "1", At: 1, Switched: true, Early: time.Second, Took: time.Minute,
+	}
 	queried := corefence.TestResult{Method: "a", Digest: "1", At: 2}
-	got := fencing.MergeTestResults([]corefence.TestResult{switched, {Method: "b", At: 1}}, []corefence.TestResult{queried, {Method: "c", At: 2}})
+	got := fencing.MergeTestResults([]corefence.TestResult{switched, {Method: "b", At: 1}}, []corefence.TestResult{
+		queried, {Method: "c", At: 2},
+	})
 	want := []corefence.TestResult{
-		{Method: "a", Digest: "1", At: 2, Switched: true, Early: time.Second, Took: time.Minute}, {Method: "b", At: 1}, {Method: "c", At: 2},
+		{Method: "a", Digest: "1", At: 2, Switched: true, Early: time.Second, Took: time.Minute},
+		{Method: "b", At: 1},
+		{Method: "c", At: 2},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
 	queried.Digest = "2" // another configuration
-	if got := fencing.MergeTestResults([]corefence.TestResult{switched}, []corefence.TestResult{queried}); got[0].Switched {
+	if got := fencing.MergeTestResults([]corefence.TestResult{switched},
+		[]corefence.TestResult{queried}); got[0].Switched {
 		t.Errorf("%+v", got)
 	}
 	queried.Digest, queried.Failed = "1", "it did not answer"
@@ -292,13 +311,31 @@ func TestRefutedBMCNeedsPowerOffTest(t *testing.T) {
 		then corefence.TestResult
 		want corefence.TestResult
 	}{
-		{"the device responds", corefence.TestResult{Method: "a", Digest: "1", At: 3}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a heartbeat arrived"}},
-		{"the device times out", corefence.TestResult{Method: "a", Digest: "1", At: 3, Failed: "timeout"}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a heartbeat arrived"}},
-		{"the device switched the power", corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true}},
-		{"the configuration changed", corefence.TestResult{Method: "a", Digest: "2", At: 3}, corefence.TestResult{Method: "a", Digest: "2", At: 3}},
+		{
+			"the device responds",
+			corefence.TestResult{Method: "a", Digest: "1", At: 3},
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a heartbeat arrived"},
+		},
+		{
+			"the device times out",
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, Failed: "timeout"},
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a heartbeat arrived"},
+		},
+		{
+			"the device switched the power",
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true},
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true},
+		},
+		{
+			"the configuration changed",
+			corefence.TestResult{Method: "a", Digest: "2", At: 3},
+			corefence.TestResult{Method: "a", Digest: "2", At: 3},
+		},
 	} {
-		before := fencing.MergeTestResults([]corefence.TestResult{{Method: "a", Digest: "1", At: 1, Switched: true}}, []corefence.TestResult{refuted})
-		if diff := cmp.Diff([]corefence.TestResult{c.want}, fencing.MergeTestResults(before, []corefence.TestResult{c.then})); diff != "" {
+		before := fencing.MergeTestResults([]corefence.TestResult{{Method: "a", Digest: "1", At: 1, Switched: true}},
+			[]corefence.TestResult{refuted})
+		if diff := cmp.Diff([]corefence.TestResult{c.want},
+			fencing.MergeTestResults(before, []corefence.TestResult{c.then})); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
 		}
 	}
@@ -313,7 +350,9 @@ func TestAFenceFileThatCannotBeReadLeavesTheLease(t *testing.T) {
 	if _, err := n.Member.Fencing.Methods("n2"); err == nil {
 		t.Error("the file's error is not returned")
 	}
-	if _, err := n.Member.Fencing.Execute(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, model.ErrNotFound) {
+	if _, err := n.Member.Fencing.Execute(t.Context(), ha.QueryPower{
+		Node: "n2", Method: n2BMC,
+	}); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
 }
@@ -345,8 +384,10 @@ func TestBlockAndUnblockAreExclusive(t *testing.T) {
 
 func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
 	n := agenttest.NewHANode(t)
-	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nrbd: fast\n\tpool tank\n\tcontent images\n\nrbd: slow\n\tnamespace a\n\tcontent images\n")
-	n.Put(model.GuestConfigKey("n2", 200), "scsi0: fast:vm-200-disk-0\nscsi1: slow:vm-200-disk-1\nide2: nas:iso/a.iso,media=cdrom\n")
+	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+
+		"\nrbd: fast\n\tpool tank\n\tcontent images\n\nrbd: slow\n\tnamespace a\n\tcontent images\n")
+	n.Put(model.GuestConfigKey("n2", 200),
+		"scsi0: fast:vm-200-disk-0\nscsi1: slow:vm-200-disk-1\nide2: nas:iso/a.iso,media=cdrom\n")
 	n.Put(model.GuestConfigKey("n2", 201), "scsi0: fast:vm-201-disk-0\nscsi1: nas:201/a.raw\n")
 	snap := n.Member.Cache.Snapshot()
 	storages, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
@@ -357,7 +398,9 @@ func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
 	c.Image("rbd/a/vm-200-disk-1", "10.0.1.2:0/2")
 	cfg, err := pveconf.ParseFence([]byte("ceph: blocklist\n\tstorages fast,slow\n"))
 	testutil.Must(t, err)
-	set := fence.Build(cfg, fence.Node{Name: "n2", Addresses: []string{"10.0.1.2"}, Guests: guests, RBD: []string{"fast", "slow"}}, fence.Env{
+	set := fence.Build(cfg, fence.Node{
+		Name: "n2", Addresses: []string{"10.0.1.2"}, Guests: guests, RBD: []string{"fast", "slow"},
+	}, fence.Env{
 		Run: c.Run, Now: sys.BootTime, Wall: time.Now,
 	})
 	defer set.Close()
@@ -428,7 +471,8 @@ func TestUnblockRequiresOnlineNodeAndManager(t *testing.T) {
 func TestNodeWithoutHeartbeatsIsReported(t *testing.T) {
 	n, _, _ := agenttest.NewFencingNode(t)
 	online := func(string) bool { return true }
-	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.Contains(got[0].Text, "n1 receives no heartbeats from n2") {
+	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 ||
+		!strings.Contains(got[0].Text, "n1 receives no heartbeats from n2") {
 		t.Errorf("%q", got)
 	}
 	if got := n.Member.Heartbeats.Problems(func(string) bool { return false }); len(got) != 0 {
@@ -437,7 +481,8 @@ func TestNodeWithoutHeartbeatsIsReported(t *testing.T) {
 	if n.Member.Heartbeats.Begin(t.Context(), heartbeat.Config{}) {
 		t.Fatal("heartbeats started without an address")
 	}
-	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.HasPrefix(got[0].Text, "heartbeats are not running on n1: start heartbeats: ") {
+	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 ||
+		!strings.HasPrefix(got[0].Text, "heartbeats are not running on n1: start heartbeats: ") {
 		t.Errorf("%q", got)
 	}
 	if member(n, "n2").Heartbeats {
@@ -470,7 +515,9 @@ func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 		t.Errorf("a refusal is not logged as a warning: %s", log.String())
 	}
 	lines("the same", errWrongMachine, 0)
-	(*f.Logged())["n2 bmc"] = fencing.LoggedResult{Kind: (*f.Logged())["n2 bmc"].Kind, Logged: (*f.Logged())["n2 bmc"].Logged - fencing.RelogInterval}
+	(*f.Logged())["n2 bmc"] = fencing.LoggedResult{
+		Kind: (*f.Logged())["n2 bmc"].Kind, Logged: (*f.Logged())["n2 bmc"].Logged - fencing.RelogInterval,
+	}
 	lines("after a minute", errWrongMachine, 1)
 	lines("another", corefence.ErrNotOff, 1)
 	if !strings.Contains(log.String(), "level=INFO") {
@@ -478,7 +525,9 @@ func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 	}
 	log.Reset()
 	for port := range 3 {
-		_, _ = f.ProofOf("n3", "bmc", fence.Outcome{Results: []fence.Result{{Method: "bmc", Err: fmt.Errorf("read udp 127.0.0.1:%d: i/o timeout", 4710+port)}}})
+		_, _ = f.ProofOf("n3", "bmc", fence.Outcome{
+			Results: []fence.Result{{Method: "bmc", Err: fmt.Errorf("read udp 127.0.0.1:%d: i/o timeout", 4710+port)}},
+		})
 	}
 	if got := strings.Count(log.String(), "level="); got != 1 {
 		t.Errorf("%d lines for one refusal over three ports:\n%s", got, log.String())

@@ -70,9 +70,12 @@ const (
 // Start sends and receives heartbeats until ctx is done. The node works without them, so a failure is retried in the
 // background and reported by Problems.
 func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []netip.Addr) {
-	cfg := heartbeat.Config{Node: b.Node, Boot: boot, StateDir: dir, Source: b, Log: b.Log.With("part", "heartbeat"), OnAlarm: func(a heartbeat.Alarm) {
-		b.Log.Error("GUEST IS RUNNING ON TWO NODES", "vmid", a.VMID, "alarm", a.String())
-	}}
+	cfg := heartbeat.Config{
+		Node: b.Node, Boot: boot, StateDir: dir, Source: b, Log: b.Log.With("part", "heartbeat"),
+		OnAlarm: func(a heartbeat.Alarm) {
+			b.Log.Error("GUEST IS RUNNING ON TWO NODES", "vmid", a.VMID, "alarm", a.String())
+		},
+	}
 	if len(addresses) > 0 {
 		cfg.Addrs = [2]netip.Addr{addresses[len(addresses)-1], addresses[0]} // management first
 	}
@@ -94,7 +97,10 @@ func (b *Heartbeats) begin(ctx context.Context, cfg heartbeat.Config) bool {
 	if err != nil {
 		why := err.Error()
 		if old := b.why.Swap(&why); old == nil || *old != why {
-			b.Log.Error("cannot start heartbeats: this node cannot detect duplicate guest instances or fence other nodes", "err", err)
+			b.Log.Error(
+				"cannot start heartbeats: this node cannot detect duplicate guest instances or fence other nodes",
+				"err", err,
+			)
 		}
 		return false
 	}
@@ -105,7 +111,8 @@ func (b *Heartbeats) begin(ctx context.Context, cfg heartbeat.Config) bool {
 
 // ReportStray raises an alarm for a local QEMU that runs a guest of owner. The caller kills it.
 func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time) {
-	b.Log.Error("A GUEST OWNED BY ANOTHER NODE WAS RUNNING ON THIS NODE", "vmid", id, "owner", owner, "started", started)
+	b.Log.Error("A GUEST OWNED BY ANOTHER NODE WAS RUNNING ON THIS NODE", "vmid", id, "owner", owner, "started",
+		started)
 	s := b.sender.Load()
 	if s == nil {
 		return // Problems reports that, and the stray process was logged above
@@ -118,13 +125,17 @@ func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time)
 // so it never triggers their fence devices.
 func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Issue {
 	if why := b.why.Load(); why != nil {
-		text := "heartbeats are not running on " + b.Node + ": " + *why + "; the node cannot detect duplicate guest instances or fence other nodes"
+		text := "heartbeats are not running on " + b.Node + ": " + *why +
+			"; the node cannot detect duplicate guest instances or fence other nodes"
 		return []doctor.Issue{{Code: doctor.HeartbeatsOff, Text: text}}
 	}
 	var out []doctor.Issue
 	for _, n := range b.Roster.Nodes() {
 		if _, ok := b.LastSeen(n.Name); n.Name != b.Node && !ok && online(n.Name) {
-			text := fmt.Sprintf("%s receives no heartbeats from %s and would not fence it; allow UDP port %d between the nodes", b.Node, n.Name, heartbeat.DefaultPort)
+			text := fmt.Sprintf(
+				"%s receives no heartbeats from %s and would not fence it; allow UDP port %d between the nodes",
+				b.Node, n.Name, heartbeat.DefaultPort,
+			)
 			out = append(out, doctor.Issue{Code: doctor.HeartbeatsMissing, Text: text})
 		}
 	}
@@ -205,7 +216,8 @@ func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 		if p.Incoming.Load() || b.backingOff(id) || known && !awake || mayOverlap(id) {
 			continue
 		}
-		if _, moves := snap.Get(model.IntentPrefix + id.String()); known && !moves && !b.Locks.IsHeld(id) && p.RunState.Running(now) {
+		if _, moves := snap.Get(model.IntentPrefix + id.String()); known && !moves && !b.Locks.IsHeld(id) &&
+			p.RunState.Running(now) {
 			claim(id)
 			continue
 		}

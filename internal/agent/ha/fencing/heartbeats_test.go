@@ -15,12 +15,14 @@ import (
 
 func TestHeartbeatsUseAllMembersAndClusterSecret(t *testing.T) {
 	n := agenttest.NewHANode(t)
-	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "nowhere"})))
+	n.Put(model.NodePrefix+"n2",
+		string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "nowhere"})))
 	want := []heartbeat.Member{
 		{Name: "n1", Addrs: [2]netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.1.1")}},
 		{Name: "n2", Addrs: [2]netip.Addr{netip.MustParseAddr("10.0.0.2"), {}}},
 	}
-	if diff := cmp.Diff(want, n.Member.Heartbeats.Members(), cmp.Comparer(func(a, b netip.Addr) bool { return a == b })); diff != "" {
+	if diff := cmp.Diff(want, n.Member.Heartbeats.Members(),
+		cmp.Comparer(func(a, b netip.Addr) bool { return a == b })); diff != "" {
 		t.Error(diff)
 	}
 	keys := n.Member.Heartbeats.Keys()

@@ -14,7 +14,8 @@ type blocklisting struct {
 }
 
 // mayOverlap returns a test for the guests that are recovered after a blocklist entry, while their old process may
-// still run. Heartbeats omit them until the old node's lease has expired, so that only a longer overlap raises an alarm.
+// still run. Heartbeats omit them until the old node's lease has expired, so that only a longer overlap raises an
+// alarm.
 func (b *Heartbeats) mayOverlap(snap storecache.Snapshot, now time.Duration) func(model.VMID) bool {
 	records, _ := storecache.List[model.Live](snap, model.LivePrefix) // one that cannot be read exempts no guest
 	current := map[string]blocklisting{}

@@ -44,6 +44,7 @@ case "$*" in
 	}
 	n.Store.OnTxn(nil)
 	if record, commands := serve(); record == "" || !strings.Contains(commands, "blocklist rm 10.0.0.2:0/0") {
-		t.Errorf("got the record %q and the commands %q, want a record and the removal of the node's entry", record, commands)
+		t.Errorf("got the record %q and the commands %q, want a record and the removal of the node's entry",
+			record, commands)
 	}
 }

@@ -25,7 +25,8 @@ func checkContainers(old, next []byte) error {
 			was = before[i]
 		}
 		if r.Kind() == model.CT && len(r.ResetOn) > 0 && !slices.Equal(r.ResetOn, was.ResetOn) {
-			return model.Invalidf("reset-on", "%s has no kernel or guest agent of its own to watch; omit reset-on", r.SID())
+			return model.Invalidf("reset-on", "%s has no kernel or guest agent of its own to watch; omit reset-on",
+				r.SID())
 		}
 		for _, a := range r.After {
 			if i := guest.FindResource(all, a.VMID); i >= 0 && !slices.Contains(was.After, a) {
@@ -45,7 +46,8 @@ func checkDependency(a pveconf.HAAfter, on pveconf.HAResource) error {
 	case on.Kind() != model.CT:
 		return nil
 	case a.Answers:
-		return model.Invalidf("after", "%s has no guest agent; use %[1]s:30 to wait until it has run for 30 s", on.SID())
+		return model.Invalidf("after", "%s has no guest agent; use %[1]s:30 to wait until it has run for 30 s",
+			on.SID())
 	}
 	return nil
 }

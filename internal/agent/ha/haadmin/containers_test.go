@@ -40,7 +40,9 @@ func TestAContainerIsAResourceUnderItsOwnType(t *testing.T) {
 	if e := testutil.Value(b.HA.HAExplain(ctx, "200"))(t); e.SID != "ct:200" || e.Node != "n1" {
 		t.Errorf("explained as %s on %q", e.SID, e.Node)
 	}
-	rule := api.Section{Type: "node-affinity", ID: "near", Values: map[string]string{"resources": "vm:200", "nodes": "n1"}}
+	rule := api.Section{
+		Type: "node-affinity", ID: "near", Values: map[string]string{"resources": "vm:200", "nodes": "n1"},
+	}
 	invalid(t, b.Rules.AddRule(ctx, rule), "resources", 0, "use ct:200")
 	rule.Values["resources"] = "100,200"
 	testutil.Must(t, b.Rules.AddRule(ctx, rule))
@@ -54,7 +56,8 @@ func TestAContainerIsAResourceUnderItsOwnType(t *testing.T) {
 		t.Errorf("the manager sees state %q and command %+v", v.Resources[200], v.Commands[200])
 	}
 	testutil.Must(t, b.HA.HARemove(ctx, "200", true))
-	if left := n.Get(state.HAResourcesKey) + n.Get(state.HARulesKey) + n.Get(model.HACommandPrefix+"ct:200"); strings.Contains(left, "200") ||
+	if left := n.Get(state.HAResourcesKey) + n.Get(state.HARulesKey) +
+		n.Get(model.HACommandPrefix+"ct:200"); strings.Contains(left, "200") ||
 		strings.Contains(left, "stop") {
 		t.Errorf("left behind:\n%s", left)
 	}
@@ -103,7 +106,9 @@ func TestAVMWithADiskOfItsNodeIsNotAdvisedToReplicateIt(t *testing.T) {
 func TestALeftoverContainerResourceDoesNotTakeOverAVM(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HAResourcesKey, "ct: 100\n\nct: 101\n\nvm: 101\n\tstate stopped\n")
-	for name, got := range map[string]any{"manager": n.Member.Manager.View().Resources, "power": n.Member.Resources.States()} {
+	for name, got := range map[string]any{
+		"manager": n.Member.Manager.View().Resources, "power": n.Member.Resources.States(),
+	} {
 		if diff := cmp.Diff("map[101:stopped]", fmt.Sprint(got)); diff != "" {
 			t.Errorf("%s: %s", name, diff)
 		}

@@ -101,7 +101,9 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 	}
 	out.With, out.WaitReason = with, p.Frozen(id)
 	what := fmt.Sprintf("request that %s %s to %s", sid, kind, node)
-	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+sid, func([]byte) ([]byte, error) { return state.MustJSON(c), nil })
+	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+sid, func([]byte) ([]byte, error) {
+		return state.MustJSON(c), nil
+	})
 }
 
 // StopService implements api.HAServices. It writes the requested state and the stop timeout in one transaction.
@@ -112,7 +114,8 @@ func (h *Services) StopService(ctx context.Context, sid string, timeout time.Dur
 	}
 	id, sid := r.VMID, r.SID()
 	if h.Assessment().Disarmed(id) {
-		return model.Errorf(model.ErrBusy, "HA cannot stop %s while it is disarmed; the guest would stop only when HA is rearmed", sid)
+		return model.Errorf(model.ErrBusy,
+			"HA cannot stop %s while it is disarmed; the guest would stop only when HA is rearmed", sid)
 	}
 	if err := h.CheckNotFailed(ctx, id); err != nil {
 		return err
@@ -122,7 +125,8 @@ func (h *Services) StopService(ctx context.Context, sid string, timeout time.Dur
 		if err != nil {
 			return err
 		}
-		return state.ApplyEdit(&f.Sections[i], api.Edit{Set: map[string]string{"state": "stopped"}}, pveconf.HAResourceFromSection)
+		return state.ApplyEdit(&f.Sections[i], api.Edit{Set: map[string]string{"state": "stopped"}},
+			pveconf.HAResourceFromSection)
 	})
 	command := state.MustJSON(ha.Command{Kind: ha.CommandStop, TimeoutSeconds: int(timeout / time.Second)})
 	return state.EditSectionsAnd(ctx, h.Store, edit, model.HACommandPrefix+sid, command)
@@ -168,7 +172,9 @@ func (h *Nodes) Disarm(ctx context.Context, d api.HADisarm) error {
 		until = now.Add(d.For).Unix()
 	}
 	if d.Node != "" {
-		return h.request(ctx, "disarm "+d.Node, d.Node, func(r *ha.NodeRequest) { r.Disarm, r.Until, r.Since = mode, until, now.Unix() })
+		return h.request(ctx, "disarm "+d.Node, d.Node, func(r *ha.NodeRequest) {
+			r.Disarm, r.Until, r.Since = mode, until, now.Unix()
+		})
 	}
 	return state.EditRecord(ctx, h.Store, "disarm the cluster", model.HAModeKey, func([]byte) ([]byte, error) {
 		return state.MustJSON(ha.Mode{Disarm: mode, Until: until, Since: now.Unix()}), nil
@@ -178,9 +184,12 @@ func (h *Nodes) Disarm(ctx context.Context, d api.HADisarm) error {
 // Arm implements api.HANodes.
 func (h *Nodes) Arm(ctx context.Context, node string) error {
 	if node != "" {
-		return h.request(ctx, "arm "+node, node, func(r *ha.NodeRequest) { r.Disarm, r.Until, r.Since = ha.Armed, 0, 0 })
+		return h.request(ctx, "arm "+node, node, func(r *ha.NodeRequest) {
+			r.Disarm, r.Until, r.Since = ha.Armed, 0, 0
+		})
 	}
-	return state.EditRecord(ctx, h.Store, "arm the cluster", model.HAModeKey, func([]byte) ([]byte, error) { return nil, nil })
+	return state.EditRecord(ctx, h.Store, "arm the cluster", model.HAModeKey,
+		func([]byte) ([]byte, error) { return nil, nil })
 }
 
 // maxLabel bounds the name of a rack or a site.
@@ -198,7 +207,9 @@ func IsLabel(s string) bool {
 func (h *Nodes) Label(ctx context.Context, node string, rack, site *string) error {
 	for param, label := range map[string]*string{"rack": rack, "site": site} {
 		if label != nil && !IsLabel(*label) {
-			return model.Invalidf(param, "%q is not a valid %s name; use letters, digits, '-', '_' and '.' (at most %d characters)", *label, param, maxLabel)
+			return model.Invalidf(param,
+				"%q is not a valid %s name; use letters, digits, '-', '_' and '.' (at most %d characters)",
+				*label, param, maxLabel)
 		}
 	}
 	if _, err := h.Roster.Node(node); err != nil {

@@ -54,7 +54,9 @@ func (h *FenceDevices) FenceFile(context.Context) (api.HAFenceFile, error) {
 	out := api.HAFenceFile{Text: string(kv.Value), Digest: pveconf.Digest(kv.Value)}
 	if file, err := pveconf.ParseSections(kv.Value); err == nil { // the text of an invalid file is needed to fix it
 		for _, s := range file.Sections {
-			out.Devices = append(out.Devices, api.HAFenceDevice{Type: s.Type, ID: s.ID, Values: state.APISection(s).Values})
+			out.Devices = append(out.Devices, api.HAFenceDevice{
+				Type: s.Type, ID: s.ID, Values: state.APISection(s).Values,
+			})
 		}
 	}
 	return out, nil
@@ -77,7 +79,9 @@ func (h *FenceDevices) ValidateFile(old, next []byte) error {
 	}
 	before, _ := pveconf.ParseFence(old) // methods of removed nodes must not block other changes
 	for _, m := range before {
-		members = append(members, slices.DeleteFunc(m.Nodes, func(n string) bool { return slices.Contains(members, n) })...)
+		members = append(members, slices.DeleteFunc(m.Nodes, func(n string) bool {
+			return slices.Contains(members, n)
+		})...)
 	}
 	if err := pveconf.FenceNodes(all, members); err != nil {
 		return err
@@ -156,7 +160,8 @@ func (h *FenceDevices) methodEdit(id api.Section, e api.Edit) state.SectionEdit 
 			f.Sections = append(f.Sections, pveconf.Section{Type: id.Type, ID: id.ID})
 			i = len(f.Sections) - 1
 		case id.Type != "" && id.Type != f.Sections[i].Type:
-			return model.Invalidf("type", "%s already exists with type %s; remove it first, or choose another name", id.ID, f.Sections[i].Type)
+			return model.Invalidf("type", "%s already exists with type %s; remove it first, or choose another name",
+				id.ID, f.Sections[i].Type)
 		}
 		return state.ApplyEdit(&f.Sections[i], e, h.usableMethod)
 	})
@@ -169,7 +174,8 @@ func (h *FenceDevices) checkPasswordFile(ctx context.Context, path string) error
 	}
 	kv, err := state.Read(ctx, h.Store, model.ConfigPrefix+path)
 	if err == nil && kv.ModRevision == 0 {
-		return model.Invalidf("password-file", "file %s does not exist; supply the password with --password-stdin instead", path)
+		return model.Invalidf("password-file",
+			"file %s does not exist; supply the password with --password-stdin instead", path)
 	}
 	return err
 }
@@ -211,14 +217,18 @@ func (h *FenceDevices) usableMethod(s pveconf.Section) (pveconf.FenceMethod, err
 // RemoveFenceMethod implements api.HAFencing.
 func (h *FenceDevices) RemoveFenceMethod(ctx context.Context, id string) error {
 	password := ""
-	err := state.EditSections(ctx, h.Store, h.fenceEdit("remove fencing method "+id, "", func(f *pveconf.SectionFile) error {
+	err := state.EditSections(ctx, h.Store, h.fenceEdit("remove fencing method "+
+		id, "", func(f *pveconf.SectionFile) error {
 		i := state.FindSection(*f, "", id)
 		if i < 0 {
 			return noMethod(id)
 		}
 		password, _ = f.Sections[i].Get("password-file")
 		f.Sections = slices.Delete(f.Sections, i, i+1)
-		if slices.ContainsFunc(f.Sections, func(s pveconf.Section) bool { p, _ := s.Get("password-file"); return p == password }) {
+		if slices.ContainsFunc(f.Sections, func(s pveconf.Section) bool {
+			p, _ := s.Get("password-file")
+			return p == password
+		}) {
 			password = "" // another method uses it too
 		}
 		return nil
@@ -242,13 +252,15 @@ func (h *FenceDevices) SetFenceSecret(ctx context.Context, name, secret string) 
 	if err != nil {
 		return err
 	}
-	return state.EditRecord(ctx, h.Store, "update password file priv/fence/"+name, FenceSecretKey+name, func([]byte) ([]byte, error) { return file, nil })
+	return state.EditRecord(ctx, h.Store, "update password file priv/fence/"+name, FenceSecretKey+name,
+		func([]byte) ([]byte, error) { return file, nil })
 }
 
 // SecretFile returns the content of a password file, or nil for an empty password.
 func SecretFile(name, secret string) ([]byte, error) {
 	if !IsLabel(name) || name == "" || strings.Trim(name, ".") == "" {
-		return nil, model.Invalidf("name", "%q is not a valid password file name; use letters, digits, '-', '_' and '.'", name)
+		return nil, model.Invalidf("name",
+			"%q is not a valid password file name; use letters, digits, '-', '_' and '.'", name)
 	}
 	secret = strings.TrimRight(secret, "\r\n")
 	switch {
@@ -328,7 +340,8 @@ const CephMethod = "blocklist"
 // AddCephStorage configures blocklist fencing for a storage on the cluster's own Ceph, and returns the method's name.
 // If a method for that Ceph exists, the storage is added to it.
 func (h *FenceDevices) AddCephStorage(ctx context.Context, storage string) (name string, err error) {
-	err = state.EditSections(ctx, h.Store, h.fenceEdit("configure Ceph blocklist fencing for storage "+storage, "", func(f *pveconf.SectionFile) error {
+	err = state.EditSections(ctx, h.Store, h.fenceEdit("configure Ceph blocklist fencing for storage "+
+		storage, "", func(f *pveconf.SectionFile) error {
 		for i, s := range f.Sections {
 			m, err := pveconf.FenceFromSection(s)
 			if err != nil {

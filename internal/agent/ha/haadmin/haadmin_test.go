@@ -53,8 +53,11 @@ func TestSettingsOfAResourceAreCheckedByNameAndKeepTheFileAsItWas(t *testing.T) 
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HAResourcesKey, "# ours\nvm: 100\n\tstate started\n\tfuture-key 1\n\nvm: 101\n\tstate started\n")
 	h := n.Member.Backend.HA
-	testutil.Must(t, h.HASet(t.Context(), "vm:100", set("max_restart", "3", "after", "vm:101:agent", "reset-on", "panicked", "order", "5")))
-	want := "# ours\nvm: 100\n\tstate started\n\tfuture-key 1\n\tafter vm:101:agent\n\tmax_restart 3\n\torder 5\n\treset-on panicked\n\nvm: 101\n\tstate started\n"
+	testutil.Must(t,
+		h.HASet(t.Context(), "vm:100",
+			set("max_restart", "3", "after", "vm:101:agent", "reset-on", "panicked", "order", "5")))
+	want := "# ours\nvm: 100\n\tstate started\n\tfuture-key 1\n\tafter vm:101:agent\n\tmax_restart 3\n\torder 5\n" +
+		"\treset-on panicked\n\nvm: 101\n\tstate started\n"
 	if diff := cmp.Diff(want, n.Get(state.HAResourcesKey)); diff != "" {
 		t.Error(diff)
 	}
@@ -64,7 +67,8 @@ func TestSettingsOfAResourceAreCheckedByNameAndKeepTheFileAsItWas(t *testing.T) 
 	invalid(t, h.HASet(t.Context(), "vm:100", set("comment", "a\nstate: x")), "comment", 0, "a single line")
 	invalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:100")), "after", 0, "itself")
 	invalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:999")), "after", 0, "vm:999", "not an HA resource")
-	invalid(t, h.HASet(t.Context(), "vm:101", set("after", "vm:100:30")), "after", 0, "vm:100 after vm:101 after vm:100")
+	invalid(t, h.HASet(t.Context(), "vm:101", set("after", "vm:100:30")), "after", 0,
+		"vm:100 after vm:101 after vm:100")
 	invalid(t, h.HASet(t.Context(), "vm:100", set("reset-on", "bored")), "reset-on", 0, `"bored"`)
 	if diff := cmp.Diff(want, n.Get(state.HAResourcesKey)); diff != "" {
 		t.Errorf("a refusal changed the file: %s", diff)
@@ -79,7 +83,8 @@ func TestSettingsOfAResourceAreCheckedByNameAndKeepTheFileAsItWas(t *testing.T) 
 func TestRemovedResourceLeavesNoRecordsAndNoEmptyRule(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101, 102)
 	n.Put(state.HARulesKey, "resource-affinity: pair\n\tresources vm:100,vm:101\n\taffinity negative\n\n"+
-		"node-affinity: near\n\tresources vm:100,vm:102\n\tnodes n1\n\nnode-affinity: alone\n\tresources vm:100\n\tnodes n1\n")
+		"node-affinity: near\n\tresources vm:100,vm:102\n\tnodes n1\n\nnode-affinity: alone\n\tresources vm:100\n"+
+		"\tnodes n1\n")
 	n.Put(model.HAStatusPrefix+"vm:100", `{"state":"started"}`)
 	n.Put(model.HACommandPrefix+"vm:100", `{"kind":"migrate"}`)
 	testutil.Must(t, n.Member.Backend.HA.HARemove(t.Context(), "vm:100", true))
@@ -98,7 +103,8 @@ func TestDestroyAndAddToHAAreExclusive(t *testing.T) {
 	n.Sync()
 	gone := sync.OnceFunc(func() { n.Delete(key) })
 	n.Store.OnTxn(func(store.Txn) error { gone(); return nil })
-	testutil.WantError(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:100"}), model.ErrConflict, "add vm:100: modified concurrently; check the current state and retry")
+	testutil.WantError(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:100"}), model.ErrConflict,
+		"add vm:100: modified concurrently; check the current state and retry")
 
 	n.Put(key, file)
 	n.Sync()
@@ -123,16 +129,22 @@ func TestConflictingRuleIsRefusedWithMinimalSet(t *testing.T) {
 		n.Sync()
 		return err
 	}
-	invalid(t, add("resource-affinity", "first", set("resources", "vm:100", "affinity", "negative")), "rule", 0, "rule first is invalid")
+	invalid(t, add("resource-affinity", "first", set("resources", "vm:100", "affinity", "negative")), "rule", 0,
+		"rule first is invalid")
 	testutil.Must(t, add("resource-affinity", "apart", set("resources", "vm:100,vm:101", "affinity", "negative")))
 	testutil.Must(t, add("node-affinity", "other", set("resources", "vm:102", "nodes", "n1")))
 	before := n.Get(state.HARulesKey)
-	invalid(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101,vm:102", "affinity", "positive")), "rule", 0, "apart and together conflict")
-	invalid(t, add("resource-affinity", "lonely", set("resources", "vm:100", "affinity", "positive")), "rule", 0, "rule lonely is invalid: it contains only")
-	invalid(t, add("node-affinity", "nowhere", set("resources", "vm:100", "nodes", "n9")), "nodes", 0, "n9", "n1, n2, n3")
-	invalid(t, add("node-affinity", "nobody", set("resources", "vm:999", "nodes", "n1")), "resources", 0, "cannot use unmanaged resource(s) vm:999")
+	invalid(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101,vm:102", "affinity", "positive")),
+		"rule", 0, "apart and together conflict")
+	invalid(t, add("resource-affinity", "lonely", set("resources", "vm:100", "affinity", "positive")), "rule", 0,
+		"rule lonely is invalid: it contains only")
+	invalid(t, add("node-affinity", "nowhere", set("resources", "vm:100", "nodes", "n9")), "nodes", 0, "n9",
+		"n1, n2, n3")
+	invalid(t, add("node-affinity", "nobody", set("resources", "vm:999", "nodes", "n1")), "resources", 0,
+		"cannot use unmanaged resource(s) vm:999")
 	invalid(t, add("node-affinity", "x", set("resources", "vm:100", "nodes", "n1")), "rule", 0, `"x"`)
-	invalid(t, add("node-affinity", "heavy", set("resources", "vm:100", "nodes", "n1", "weight", "5")), "weight", 0, "not supported by a node-affinity rule")
+	invalid(t, add("node-affinity", "heavy", set("resources", "vm:100", "nodes", "n1", "weight", "5")), "weight", 0,
+		"not supported by a node-affinity rule")
 	invalid(t, add("node-affinity", "empty", set("resources", "vm:100")), "nodes", 0, "has no nodes")
 	if diff := cmp.Diff(before, n.Get(state.HARulesKey)); diff != "" {
 		t.Errorf("a refusal changed the file: %s", diff)
@@ -152,12 +164,15 @@ func TestConflictingRuleIsRefusedWithMinimalSet(t *testing.T) {
 func TestImportedConflictCanBeFixedRuleByRule(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HARulesKey, "resource-affinity: apart\n\tresources vm:100,vm:101\n\taffinity negative\n\n"+
-		"resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\nnode-affinity: near\n\tresources vm:100\n\tnodes n1\n")
+		"resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\nnode-affinity: near\n"+
+		"\tresources vm:100\n\tnodes n1\n")
 	testutil.Must(t, n.Member.Backend.Rules.SetRule(t.Context(), "near", set("nodes", "n2")))
 	n.Sync()
 	st, err := n.Member.Backend.HA.HAStatus(t.Context())
 	testutil.Must(t, err)
-	if !slices.ContainsFunc(st.Problems, func(p doctor.Issue) bool { return strings.HasPrefix(p.Text, "rule apart has no effect: ") }) {
+	if !slices.ContainsFunc(st.Problems, func(p doctor.Issue) bool {
+		return strings.HasPrefix(p.Text, "rule apart has no effect: ")
+	}) {
 		t.Errorf("%q", st.Problems)
 	}
 	all, err := n.Member.Backend.Rules.Rules(t.Context())
@@ -177,15 +192,19 @@ func TestOldGroupsAreReadAndCountAmongTheRules(t *testing.T) {
 	if len(all.List) != 1 || all.List[0].ID != "fast" || all.List[0].Values["nodes"] != "n1:2,n2" {
 		t.Errorf("%+v", all)
 	}
-	err = n.Member.Backend.Rules.AddRule(t.Context(), api.Section{Type: "node-affinity", ID: "second", Values: set("resources", "vm:100", "nodes", "n3").Set})
+	err = n.Member.Backend.Rules.AddRule(t.Context(), api.Section{
+		Type: "node-affinity", ID: "second", Values: set("resources", "vm:100", "nodes", "n3").Set,
+	})
 	invalid(t, err, "rule", 0, "ha-group-fast", "second")
 }
 
 func TestAFileThatCannotBeReadIsNamedAndNotWrittenOver(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	files := map[string]string{
-		state.HAResourcesKey: "vm: 100\n\tstate perhaps\n", state.HARulesKey: "node-affinity: near\n\tresources vm:100\n\tnodes N9\n",
-		state.FenceCfgKey: "ipmi: bmc\n\tnode n2\n\taddress a b\n", state.DatacenterKey: "ha: shutdown_policy=never\n",
+		state.HAResourcesKey: "vm: 100\n\tstate perhaps\n",
+		state.HARulesKey:     "node-affinity: near\n\tresources vm:100\n\tnodes N9\n",
+		state.FenceCfgKey:    "ipmi: bmc\n\tnode n2\n\taddress a b\n",
+		state.DatacenterKey:  "ha: shutdown_policy=never\n",
 	}
 	for key, text := range files {
 		n.Put(key, text)
@@ -206,7 +225,10 @@ func TestAFileThatCannotBeReadIsNamedAndNotWrittenOver(t *testing.T) {
 	}
 	st, err := b.HA.HAStatus(t.Context())
 	testutil.Must(t, err)
-	for _, want := range []string{"ha/resources.cfg: line 2: state", "ha/rules.cfg: line 3: nodes", "ha/fence.cfg: line 3: address", "datacenter.cfg: line 1: "} {
+	for _, want := range []string{
+		"ha/resources.cfg: line 2: state", "ha/rules.cfg: line 3: nodes", "ha/fence.cfg: line 3: address",
+		"datacenter.cfg: line 1: ",
+	} {
 		if !slices.ContainsFunc(st.Problems, func(p doctor.Issue) bool { return strings.HasPrefix(p.Text, want) }) {
 			t.Errorf("no problem begins with %q: %q", want, st.Problems)
 		}
@@ -222,8 +244,10 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Put(state.DatacenterKey, "# ours\nkeyboard: de\nha: shutdown_policy=freeze\n")
 	o := n.Member.Backend.Options
-	testutil.Must(t, o.SetOptions(t.Context(), set("failures-to-tolerate", "1,policy=warn", "ha", "shutdown_policy=migrate")))
-	if got := n.Get(state.DatacenterKey); got != "# ours\nkeyboard: de\nha: shutdown_policy=migrate\nfailures-to-tolerate: 1,policy=warn\n" {
+	testutil.Must(t,
+		o.SetOptions(t.Context(), set("failures-to-tolerate", "1,policy=warn", "ha", "shutdown_policy=migrate")))
+	if got := n.Get(state.DatacenterKey); got != "# ours\nkeyboard: de\nha: shutdown_policy=migrate\n"+
+		"failures-to-tolerate: 1,policy=warn\n" {
 		t.Error(got)
 	}
 	before := n.Get(state.DatacenterKey)
@@ -236,7 +260,8 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 		"ha": "shutdown_policy=explode", "crs": "ha=random", "failures-to-tolerate": "many",
 	} {
 		var inv *model.InvalidError
-		if err := o.SetOptions(t.Context(), set(key, value)); !errors.As(err, &inv) || inv.Param != key || inv.Line != 0 {
+		if err := o.SetOptions(t.Context(), set(key, value)); !errors.As(err, &inv) || inv.Param != key ||
+			inv.Line != 0 {
 			t.Errorf("%s: %v", key, err)
 		}
 	}
@@ -250,7 +275,14 @@ func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
 	for _, tt := range []struct {
 		votes []int
 		limit int
-	}{{[]int{1}, 0}, {[]int{1, 1}, 0}, {[]int{1, 1, 1}, 1}, {[]int{1, 1, 1, 1}, 1}, {[]int{1, 1, 1, 1, 1}, 2}, {[]int{1, 3, 1, 1, 1}, 1}} {
+	}{
+		{[]int{1}, 0},
+		{[]int{1, 1}, 0},
+		{[]int{1, 1, 1}, 1},
+		{[]int{1, 1, 1, 1}, 1},
+		{[]int{1, 1, 1, 1, 1}, 2},
+		{[]int{1, 3, 1, 1, 1}, 1},
+	} {
 		var nodes []model.Node
 		for _, v := range tt.votes {
 			nodes = append(nodes, model.Node{Votes: v})
@@ -258,11 +290,13 @@ func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
 		if err := haadmin.CheckTolerance(nodes, tt.limit); err != nil {
 			t.Errorf("%v: %v", tt.votes, err)
 		}
-		invalid(t, haadmin.CheckTolerance(nodes, tt.limit+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d", tt.limit))
+		invalid(t, haadmin.CheckTolerance(nodes, tt.limit+1), "failures-to-tolerate", 0,
+			fmt.Sprintf("use at most %d", tt.limit))
 	}
 	n := agenttest.NewAPINode(t)
 	n.Put(state.DatacenterKey, "failures-to-tolerate: 9\n") // the cluster once had more nodes, or the file was imported
-	invalid(t, n.Member.Backend.Options.SetOptions(t.Context(), set("failures-to-tolerate", "9")), "failures-to-tolerate", 0, "loses quorum")
+	invalid(t, n.Member.Backend.Options.SetOptions(t.Context(), set("failures-to-tolerate", "9")),
+		"failures-to-tolerate", 0, "loses quorum")
 	testutil.Must(t, n.Member.Backend.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")))
 }
 
@@ -282,7 +316,8 @@ func TestCommandIsRecordedUnlessRulesForbidIt(t *testing.T) {
 	if got := n.Get(model.HACommandPrefix + "vm:100"); got != `{"kind":"stop","timeout_seconds":90}` {
 		t.Error(got)
 	}
-	if got := n.Get(state.HAResourcesKey); !strings.Contains(got, "vm: 100\n\tstate stopped\n") || !strings.Contains(got, "vm: 101\n\tstate started\n") {
+	if got := n.Get(state.HAResourcesKey); !strings.Contains(got, "vm: 100\n\tstate stopped\n") ||
+		!strings.Contains(got, "vm: 101\n\tstate started\n") {
 		t.Error(got)
 	}
 }
@@ -290,7 +325,9 @@ func TestCommandIsRecordedUnlessRulesForbidIt(t *testing.T) {
 func TestMoveReportsThatItWaitsForItsNode(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	p := func() ha.Assessment {
-		return haadmin.NewServices(haadmin.ServicesDeps{Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View}).Assessment()
+		return haadmin.NewServices(haadmin.ServicesDeps{
+			Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View,
+		}).Assessment()
 	}
 	if reason := p().Frozen(100); reason != "" {
 		t.Errorf("got %q", reason)
@@ -330,7 +367,10 @@ func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 			_, err := power.Shutdown(ctx, id, api.PowerRequest{Timeout: time.Second})
 			return err
 		},
-		"migrate": func(id model.VMID) error { _, err := g.Migrate(ctx, id, api.MigrateRequest{Target: "n9"}); return err },
+		"migrate": func(id model.VMID) error {
+			_, err := g.Migrate(ctx, id, api.MigrateRequest{Target: "n9"})
+			return err
+		},
 	}
 	frozen := func(id model.VMID) (held []string) {
 		n.Sync()
@@ -350,7 +390,9 @@ func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 		want []string
 	}{
 		{"the cluster is frozen", func() error { return c.Disarm(ctx, api.HADisarm{Mode: "freeze"}) }, all},
-		{"its node is to be ignored, and the cluster is frozen", func() error { return c.Disarm(ctx, api.HADisarm{Mode: "ignore", Node: "n1"}) }, all},
+		{"its node is to be ignored, and the cluster is frozen", func() error {
+			return c.Disarm(ctx, api.HADisarm{Mode: "ignore", Node: "n1"})
+		}, all},
 		{"its node is ignored", func() error { return c.Arm(ctx, "") }, nil},
 		{"its node is frozen", func() error { return c.Disarm(ctx, api.HADisarm{Mode: "freeze", Node: "n1"}) }, all},
 		{"another node is frozen", func() error {
@@ -369,13 +411,15 @@ func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 	}
 	n.Put(model.HAModeKey, `{"disarm":"freeze","since":1767323045,"until":4102444800}`)
 	_, err := power.Start(ctx, 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrBusy, "cannot change the state of vm:100: HA is disarmed (freeze) since 2026-01-02 03:04:05 UTC until 2100-01-01 00:00:00 UTC; "+
-		"run `sauh ha arm` to rearm it, or `sauh ha disarm --mode ignore` to start, stop and migrate guests manually")
+	testutil.WantError(t, err, model.ErrBusy, "cannot change the state of vm:100: HA is disarmed (freeze) since "+
+		"2026-01-02 03:04:05 UTC until 2100-01-01 00:00:00 UTC; run `sauh ha arm` to rearm it, "+
+		"or `sauh ha disarm --mode ignore` to start, stop and migrate guests manually")
 	n.Put(model.HAModeKey, "{}")
 	n.Put(model.HARequestPrefix+"n1", `{"disarm":"freeze"}`)
 	_, err = power.Start(ctx, 100, api.PowerRequest{})
 	testutil.WantError(t, err, model.ErrBusy, "cannot change the state of vm:100: HA is disarmed (freeze); "+
-		"run `sauh ha arm --node n1` to rearm it, or `sauh ha disarm --mode ignore --node n1` to start, stop and migrate guests manually")
+		"run `sauh ha arm --node n1` to rearm it, or `sauh ha disarm --mode ignore --node n1` to start, "+
+		"stop and migrate guests manually")
 }
 
 // The requested state and the stop timeout are written atomically.
@@ -412,7 +456,9 @@ func TestEmptyNodeRequestIsDeleted(t *testing.T) {
 	n.Sync()
 	st, err := n.Member.Backend.HA.HAStatus(t.Context())
 	testutil.Must(t, err)
-	if i := slices.IndexFunc(st.Nodes, func(s api.HANodeStatus) bool { return s.Node == "n2" }); st.Nodes[i].Mode != "maintenance" || st.Nodes[i].Disarm != "ignore" {
+	if i := slices.IndexFunc(st.Nodes, func(s api.HANodeStatus) bool {
+		return s.Node == "n2"
+	}); st.Nodes[i].Mode != "maintenance" || st.Nodes[i].Disarm != "ignore" {
 		t.Errorf("%+v", st.Nodes[i])
 	}
 	testutil.Must(t, c.Arm(t.Context(), "n2"))
@@ -466,12 +512,16 @@ func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
 	testutil.Must(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "bmc"}, good, "hush"))
 	before := n.Get(state.FenceCfgKey)
 	n.Sync()
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "two"}, set("node", "n2", "address", "a b"), ""), "address", 0, "address")
+	invalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "two"}, set("node", "n2", "address", "a b"),
+		""), "address", 0, "address")
 	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("node", "n9"), ""), "node", 0, "n9")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("storages", "nas"), ""), "storages", 0, "not a valid option")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "redfish", ID: "bmc"}, set("timeout", "5"), ""), "type", 0, "ipmi")
+	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("storages", "nas"), ""), "storages", 0,
+		"not a valid option")
+	invalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "redfish", ID: "bmc"}, set("timeout", "5"), ""), "type",
+		0, "ipmi")
 	invalid(t, f.SetFenceFile(t.Context(), "ipmi: bmc\n\tnode n2\n\taddress a b\n", ""), "address", 3, "address")
-	invalid(t, f.SetFenceFile(t.Context(), "\n\napc: pdu\n\tnode n2\n", ""), "type", 3, "apc", "use ipmi, redfish or ceph")
+	invalid(t, f.SetFenceFile(t.Context(), "\n\napc: pdu\n\tnode n2\n", ""), "type", 3, "apc",
+		"use ipmi, redfish or ceph")
 	invalid(t, f.SetFenceFile(t.Context(), strings.ReplaceAll(before, "n2", "n9"), ""), "node", 3, "n9")
 	if err := f.SetFenceMethod(t.Context(), api.Section{ID: "none"}, good, ""); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
@@ -483,7 +533,8 @@ func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
 		t.Error("the password was not stored with the method")
 	}
 	gone := set("password-file", "priv/fence/gone")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, gone, ""), "password-file", 0, "priv/fence/gone does not exist")
+	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, gone, ""), "password-file", 0,
+		"priv/fence/gone does not exist")
 	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("address", "a b"), "other"), "address", 0)
 	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("timeout", "20"), "a\nb"), "secret", 0)
 	if diff := cmp.Diff(before, n.Get(state.FenceCfgKey)); diff != "" || n.Get("config/priv/fence/bmc") != "hush\n" {
@@ -499,11 +550,13 @@ func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
 	if n.Get("config/priv/fence/bmc") != "" {
 		t.Error("the password still exists")
 	}
-	refused := f.SetFenceMethod(t.Context(), api.Section{Type: "ceph", ID: "blocklist"}, api.Edit{Set: map[string]string{"storages": "nas"}}, "")
+	refused := f.SetFenceMethod(t.Context(), api.Section{Type: "ceph", ID: "blocklist"},
+		api.Edit{Set: map[string]string{"storages": "nas"}}, "")
 	invalid(t, refused, "storages", 0, "it has no effect")
 	refused = f.SetFenceMethod(t.Context(), api.Section{Type: "ceph", ID: "blocklist"}, set("storages", "nas,fast"), "")
 	invalid(t, refused, "storages", 0, `storage "fast" does not exist in storage.cfg; available storages: nas`)
-	invalid(t, f.SetFenceFile(t.Context(), "ceph: blocklist\n\tstorages nas,fast\n", ""), "storages", 2, `storage "fast" does not exist`)
+	invalid(t, f.SetFenceFile(t.Context(), "ceph: blocklist\n\tstorages nas,fast\n", ""), "storages", 2,
+		`storage "fast" does not exist`)
 	n.Sync()
 	all, err := f.FenceMethods(t.Context())
 	testutil.Must(t, err)
@@ -548,7 +601,8 @@ func TestWhatIfListsUnrecoverableGuests(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 103), "memory: 512\n")
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\nvm: 101\n\tstate disabled\n\nvm: 102\n\tstate started\n")
-	n.Put(model.HAStatusPrefix+"vm:102", string(state.MustJSON(ha.Status{State: ha.StatusError, Node: "n1", Reason: "it does not start"})))
+	n.Put(model.HAStatusPrefix+"vm:102",
+		string(state.MustJSON(ha.Status{State: ha.StatusError, Node: "n1", Reason: "it does not start"})))
 	plan, err := n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1"})
 	testutil.Must(t, err)
 	if len(plan.Moves) != 1 || plan.Moves[0].SID != "vm:100" || plan.Moves[0].To != "n2" || !plan.Quorate {
@@ -559,12 +613,14 @@ func TestWhatIfListsUnrecoverableGuests(t *testing.T) {
 		got[d.SID] = d.Reason
 	}
 	want := map[string]string{
-		"vm:101": "its requested state is not started (disabled)", "vm:102": "it is in error state: it does not start", "vm:103": "it is not an HA resource and stays on n1",
+		"vm:101": "its requested state is not started (disabled)", "vm:102": "it is in error state: it does not start",
+		"vm:103": "it is not an HA resource and stays on n1",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
-	if plan, err = n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1", "n1"}); err != nil || !slices.Equal(plan.Lost, []string{"n1"}) || !plan.Quorate {
+	if plan, err = n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1", "n1"}); err != nil ||
+		!slices.Equal(plan.Lost, []string{"n1"}) || !plan.Quorate {
 		t.Errorf("a node listed twice must count once: %+v, %v", plan, err)
 	}
 	if plan, err = n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1", "n2"}); err != nil || plan.Quorate {
@@ -577,19 +633,25 @@ func TestWhatIfListsUnrecoverableGuests(t *testing.T) {
 func TestAnExplanationHasTheRulesTheDecisionsAndEveryNode(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HARulesKey, "node-affinity: near\n\tresources vm:100\n\tnodes n1:2,n2\n\tstrict 1\n\n"+
-		"resource-affinity: racks\n\tresources vm:100,vm:101\n\taffinity negative\n\tdomain rack\n\tstrict 0\n\tweight 7\n")
+		"resource-affinity: racks\n\tresources vm:100,vm:101\n\taffinity negative\n\tdomain rack\n\tstrict 0\n"+
+		"\tweight 7\n")
 	n.Put(model.HAStatusPrefix+"vm:100", string(state.MustJSON(ha.Status{
 		State: ha.StatusMigrate, Node: "n1", Target: "n2", Reason: "n1 is in maintenance", Since: 5,
-		Log: []ha.Decision{{Unix: 5, By: "n3", State: ha.StatusMigrate, Node: "n1", Target: "n2", Reason: "n1 is in maintenance"}},
+		Log: []ha.Decision{
+			{Unix: 5, By: "n3", State: ha.StatusMigrate, Node: "n1", Target: "n2", Reason: "n1 is in maintenance"},
+		},
 	})))
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 	n.Put(model.HACommandPrefix+"vm:100", `{"kind":"relocate","target":"n3"}`)
 	e, err := n.Member.Backend.HA.HAExplain(t.Context(), "vm:100")
 	testutil.Must(t, err)
-	if e.Status != "migrate" || e.Target != "n2" || !e.Protected || e.Command != "relocate to n3" || len(e.Log) != 1 || len(e.Nodes) != 3 {
+	if e.Status != "migrate" || e.Target != "n2" || !e.Protected || e.Command != "relocate to n3" || len(e.Log) != 1 ||
+		len(e.Nodes) != 3 {
 		t.Errorf("%+v", e)
 	}
-	want := []string{"near: vm:100 must run on n1 (priority 2), n2", "racks: vm:100, vm:101 should not share a rack (weight 7)"}
+	want := []string{
+		"near: vm:100 must run on n1 (priority 2), n2", "racks: vm:100, vm:101 should not share a rack (weight 7)",
+	}
 	if diff := cmp.Diff(want, e.Rules); diff != "" {
 		t.Error(diff)
 	}
@@ -611,9 +673,11 @@ func TestWithoutAQuorumNothingIsChangedAndTheStatusIsShown(t *testing.T) {
 		n.Store.SetQuorate(false)
 		b := n.Member.Backend
 		for what, err := range map[string]error{
-			"set": b.HA.HASet(t.Context(), "vm:100", set("comment", "x")), "stop": b.Services.StopService(t.Context(), "vm:100", 0),
-			"maintenance": b.Nodes.Maintenance(t.Context(), "n2", true), "fence": b.Fencing.SetFenceFile(t.Context(), "", ""),
-			"options": b.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")),
+			"set":         b.HA.HASet(t.Context(), "vm:100", set("comment", "x")),
+			"stop":        b.Services.StopService(t.Context(), "vm:100", 0),
+			"maintenance": b.Nodes.Maintenance(t.Context(), "n2", true),
+			"fence":       b.Fencing.SetFenceFile(t.Context(), "", ""),
+			"options":     b.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")),
 		} {
 			if !errors.Is(err, model.ErrNoQuorum) {
 				t.Errorf("%s: %v", what, err)
@@ -628,7 +692,8 @@ func TestWithoutAQuorumNothingIsChangedAndTheStatusIsShown(t *testing.T) {
 func TestRemovingAMethodDeletesItsPasswordUnlessAnotherOneUsesIt(t *testing.T) {
 	n, _, _ := agenttest.NewFencingNode(t)
 	_, shared := n.StartBMC("n2-bmc", &agenttest.Machine{SystemUUID: agenttest.N2UUID}, "")
-	n.Put(state.FenceCfgKey, n.Get(state.FenceCfgKey)+"\n"+strings.Replace(shared, "redfish: n2-bmc", "redfish: n2-pdu", 1))
+	n.Put(state.FenceCfgKey,
+		n.Get(state.FenceCfgKey)+"\n"+strings.Replace(shared, "redfish: n2-bmc", "redfish: n2-pdu", 1))
 	f := n.Member.Backend.Fencing
 	testutil.Must(t, f.RemoveFenceMethod(t.Context(), "n2-pdu"))
 	if n.Get("config/priv/fence/n2-bmc") == "" {
@@ -654,7 +719,9 @@ func (recentlyFenced) Renewed(string) (time.Duration, bool) {
 func (f *recentlyFenced) LastSeen(node string) (time.Duration, bool) { return f.Renewed(node) }
 
 func TestLastSeenOfFencedNodePrecedesFencing(t *testing.T) {
-	n2 := &recentlyFenced{agenttest.LastSeen{Result: lease.Verdict{Live: model.Live{Fenced: true}}, Unresponsive: time.Second}}
+	n2 := &recentlyFenced{
+		agenttest.LastSeen{Result: lease.Verdict{Live: model.Live{Fenced: true}}, Unresponsive: time.Second},
+	}
 	if s := haadmin.NodeState(n2, "n2"); s.State != "fenced" || s.SilenceMS < time.Minute.Milliseconds() {
 		t.Errorf("%+v", s)
 	}

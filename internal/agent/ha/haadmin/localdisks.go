@@ -58,12 +58,15 @@ func (h *ResourceService) checkLocalDisks(f state.Guest) error {
 		case job.Disable:
 			refusal = refuse("enable its replication with `sauh replication set %s --disable=false`", job.ID)
 		case job.Target == f.Node:
-			refusal = refuse("the guest is on the target node of job %s; retry when the job has reversed, or remove it", job.ID)
+			refusal = refuse("the guest is on the target node of job %s; retry when the job has reversed, or remove it",
+				job.ID)
 		case !statesLoss(job):
-			refusal = refuse("HA does not use the replicas of job %s, which lack the latest writes; run `sauh replication "+
-				"set %[1]s --mode sync`, or accept that loss with `--max-loss SECONDS`", job.ID)
+			refusal = refuse("HA does not use the replicas of job %s, which lack the latest writes; "+
+				"run `sauh replication set %[1]s --mode sync`, or accept that loss with `--max-loss SECONDS`", job.ID)
 		default:
-			return &api.NoReplicaError{VMID: f.ID, Job: job.ID, Err: refuse("wait for the first sync of job %s", job.ID)}
+			return &api.NoReplicaError{
+				VMID: f.ID, Job: job.ID, Err: refuse("wait for the first sync of job %s", job.ID),
+			}
 		}
 	}
 	return refusal

@@ -145,5 +145,6 @@ func checkTolerance(nodes []model.Node, wanted int) error {
 	if len(nodes) < voters.Max {
 		remedy += ", or add nodes first"
 	}
-	return model.Invalidf(tolerateKey, "a %d-node cluster loses quorum if the number of failed nodes exceeds %d; %s", len(nodes), most, remedy)
+	return model.Invalidf(tolerateKey, "a %d-node cluster loses quorum if the number of failed nodes exceeds %d; %s",
+		len(nodes), most, remedy)
 }

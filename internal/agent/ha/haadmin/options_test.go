@@ -26,7 +26,9 @@ func TestNotesAreStoredAsCommentsAndDisplayOptionsAreValidated(t *testing.T) {
 	if got := n.Get(state.DatacenterKey); got != "" {
 		t.Error(got)
 	}
-	for _, c := range [][2]string{{"keyboard", "xx"}, {"console", "vv"}, {"tag-style", "shape=full"}, {"tag-style", "color-map=a:red"}} {
+	for _, c := range [][2]string{
+		{"keyboard", "xx"}, {"console", "vv"}, {"tag-style", "shape=full"}, {"tag-style", "color-map=a:red"},
+	} {
 		invalid(t, o.SetOptions(t.Context(), set(c[0], c[1])), c[0], 0)
 	}
 }

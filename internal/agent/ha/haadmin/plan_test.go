@@ -58,7 +58,9 @@ func TestTheFenceFileListsDisabledDevices(t *testing.T) {
 	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages nas\n\tdisable 1\n")
 	file, err := haadmin.NewFenceDevices(haadmin.FenceDevicesDeps{Cache: n.Member.Cache}).FenceFile(t.Context())
 	testutil.Must(t, err)
-	want := []api.HAFenceDevice{{Type: "ceph", ID: "blocklist", Values: map[string]string{"storages": "nas", "disable": "1"}}}
+	want := []api.HAFenceDevice{
+		{Type: "ceph", ID: "blocklist", Values: map[string]string{"storages": "nas", "disable": "1"}},
+	}
 	if diff := cmp.Diff(want, file.Devices); diff != "" {
 		t.Error(diff)
 	}

@@ -62,8 +62,9 @@ func (h *ResourceService) HAResources(context.Context) ([]api.HAResource, error)
 	out := make([]api.HAResource, 0, len(all))
 	for _, r := range all {
 		row := api.HAResource{
-			SID: r.SID(), State: string(r.State), Comment: r.Comment, Digest: digest, MaxRestart: r.MaxRestart, MaxRelocate: r.MaxRelocate,
-			Failback: r.Failback, Rebalance: r.AutoRebalance, Values: state.APISection(r.Section).Values,
+			SID: r.SID(), State: string(r.State), Comment: r.Comment, Digest: digest, MaxRestart: r.MaxRestart,
+			MaxRelocate: r.MaxRelocate,
+			Failback:    r.Failback, Rebalance: r.AutoRebalance, Values: state.APISection(r.Section).Values,
 		}
 		delete(row.Values, "state")
 		delete(row.Values, "comment")
@@ -108,7 +109,8 @@ func (h *ResourceService) add(ctx context.Context, r api.HAResource, beforeSync 
 	what := "add " + f.SID()
 	edit := h.checkedEdit(what, "", func(file *pveconf.SectionFile) error {
 		if state.FindSection(*file, typ, id.String()) >= 0 {
-			return model.Errorf(model.ErrExists, "resource ID '%s' already defined; use `sauh ha set` to change it", f.SID())
+			return model.Errorf(model.ErrExists, "resource ID '%s' already defined; use `sauh ha set` to change it",
+				f.SID())
 		}
 		if state.FindSection(*file, "vm", id.String()) >= 0 {
 			return model.Errorf(model.ErrExists, "resource vm:%s is left from an earlier VM with this ID; "+
@@ -119,7 +121,9 @@ func (h *ResourceService) add(ctx context.Context, r api.HAResource, beforeSync 
 		file.Sections = append(file.Sections, s)
 		return err
 	})
-	err := state.EditKeys(ctx, h.Store, what, []string{state.HAResourcesKey, f.Key()}, func(old [][]byte) ([][]byte, error) {
+	err := state.EditKeys(ctx, h.Store, what, []string{
+		state.HAResourcesKey, f.Key(),
+	}, func(old [][]byte) ([][]byte, error) {
 		if len(old[1]) == 0 { // it was destroyed or moved a moment ago
 			return nil, state.WriteError(what, store.ErrConflict)
 		}
@@ -158,7 +162,9 @@ func (h *ResourceService) checkManageable(sid string) (state.Guest, error) {
 	return f, h.checkLocalDisks(f)
 }
 
-func (h *ResourceService) editResources(ctx context.Context, what, digest string, change func(*pveconf.SectionFile) error) error {
+func (h *ResourceService) editResources(
+	ctx context.Context, what, digest string, change func(*pveconf.SectionFile) error,
+) error {
 	return state.EditSections(ctx, h.Store, h.checkedEdit(what, digest, change))
 }
 
@@ -182,7 +188,9 @@ func findSection(file pveconf.SectionFile, sid string) (int, error) {
 }
 
 func resourcesEdit(what, digest string, change func(*pveconf.SectionFile) error) state.SectionEdit {
-	return state.SectionEdit{What: what, Key: state.HAResourcesKey, Digest: digest, Change: change, Check: checkResources}
+	return state.SectionEdit{
+		What: what, Key: state.HAResourcesKey, Digest: digest, Change: change, Check: checkResources,
+	}
 }
 
 // checkResources refuses circular dependencies, and dependencies on guests outside HA.
@@ -196,7 +204,8 @@ func checkResources(old, next []byte) error {
 		for _, a := range r.After {
 			after[r.VMID] = append(after[r.VMID], a.VMID)
 			if guest.FindResource(all, a.VMID) < 0 {
-				return model.Invalidf("after", "%s depends on %s, which is not an HA resource; add it with `sauh ha add` first", r.SID(), a.SID())
+				return model.Invalidf("after",
+					"%s depends on %s, which is not an HA resource; add it with `sauh ha add` first", r.SID(), a.SID())
 			}
 		}
 	}
@@ -320,7 +329,9 @@ func (h *ResourceService) Forget(ctx context.Context, key string) {
 	if err != nil {
 		return // there is none, or no quorum
 	}
-	_, err = h.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)}})
+	_, err = h.Store.Txn(ctx, store.Txn{
+		If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)},
+	})
 	if err != nil {
 		h.Log.Info("cannot delete stale HA record", "key", key, "err", err)
 	}

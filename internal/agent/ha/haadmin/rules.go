@@ -80,7 +80,8 @@ func noRule(id string) error { return model.Errorf(model.ErrNotFound, "no such h
 func (h *Rules) AddRule(ctx context.Context, rule api.Section) error {
 	return h.editRules(ctx, "add rule "+rule.ID, "", func(f *pveconf.SectionFile) error {
 		if state.FindSection(*f, "", rule.ID) >= 0 {
-			return model.Errorf(model.ErrExists, "HA rule '%s' already defined; use `sauh ha rules set` to change it", rule.ID)
+			return model.Errorf(model.ErrExists, "HA rule '%s' already defined; use `sauh ha rules set` to change it",
+				rule.ID)
 		}
 		s, err := h.ruleSection(pveconf.Section{Type: rule.Type, ID: rule.ID}, api.Edit{Set: rule.Values})
 		f.Sections = append(f.Sections, s)
@@ -183,7 +184,8 @@ func (h *Rules) knownResources(named []string) error {
 		}
 	}
 	if len(missing) > 0 {
-		return model.Invalidf("resources", "cannot use unmanaged resource(s) %s: add them with `sauh ha add` first", strings.Join(missing, ", "))
+		return model.Invalidf("resources", "cannot use unmanaged resource(s) %s: add them with `sauh ha add` first",
+			strings.Join(missing, ", "))
 	}
 	return nil
 }
@@ -220,14 +222,18 @@ func (h *Rules) checkRules(old, next []byte) error {
 		return err
 	}
 	for _, c := range after {
-		known := slices.ContainsFunc(before, func(o rules.Conflict) bool { return slices.Equal(o.Rules, c.Rules) && o.Reason == c.Reason })
+		known := slices.ContainsFunc(before, func(o rules.Conflict) bool {
+			return slices.Equal(o.Rules, c.Rules) && o.Reason == c.Reason
+		})
 		if known {
 			continue
 		}
 		if len(c.Rules) == 1 {
-			return model.Invalidf("rule", "rule %s is invalid: %s", c.Rules[0], strings.Replace(c.Reason, "rule "+c.Rules[0]+" ", "it ", 1))
+			return model.Invalidf("rule", "rule %s is invalid: %s",
+				c.Rules[0], strings.Replace(c.Reason, "rule "+c.Rules[0]+" ", "it ", 1))
 		}
-		return model.Invalidf("rule", "rules %s conflict: %s; change or remove one of them", strings.Join(c.Rules, " and "), c.Reason)
+		return model.Invalidf("rule", "rules %s conflict: %s; change or remove one of them",
+			strings.Join(c.Rules, " and "), c.Reason)
 	}
 	return nil
 }
@@ -300,7 +306,8 @@ func (h *Rules) ValidateFile(old, next []byte) error {
 	}
 	for _, r := range all {
 		if slices.ContainsFunc(before, func(b pveconf.HARule) bool {
-			return b.Section.ID == r.Section.ID && bytes.Equal(state.SectionText(b.Section), state.SectionText(r.Section))
+			return b.Section.ID == r.Section.ID &&
+				bytes.Equal(state.SectionText(b.Section), state.SectionText(r.Section))
 		}) {
 			continue
 		}

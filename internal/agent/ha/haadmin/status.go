@@ -47,12 +47,17 @@ func NewStatus(d StatusDeps) *Status {
 func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	snap, view := h.Cache.Snapshot(), h.View()
 	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // omitted if unreadable
-	out := api.HAStatus{Alarms: []api.HAAlarm{}, Services: []api.HAResource{}, Local: h.Node, Manager: manager.Value.Node, Quorate: h.Quorate(), Problems: problems(snap)}
+	out := api.HAStatus{
+		Alarms: []api.HAAlarm{}, Services: []api.HAResource{}, Local: h.Node, Manager: manager.Value.Node,
+		Quorate: h.Quorate(), Problems: problems(snap),
+	}
 	if out.Disarm = string(view.Mode.At(view.Unix)); out.Disarm != "" {
 		out.Until = view.Mode.Until
 	}
 	for _, d := range view.Rules.Dropped() {
-		out.Problems = append(out.Problems, doctor.Issue{Code: doctor.RuleIdle, Text: fmt.Sprintf("rule %s has no effect: %s", d.Rule, d.Reason)})
+		out.Problems = append(out.Problems, doctor.Issue{
+			Code: doctor.RuleIdle, Text: fmt.Sprintf("rule %s has no effect: %s", d.Rule, d.Reason),
+		})
 	}
 	out.Problems = append(out.Problems, h.Heartbeats.Problems(h.Liveness.Online)...)
 	out.Failovers = failoversIn(snap)
@@ -93,7 +98,8 @@ func (h *Status) HANodeStates(context.Context) ([]api.HANodeStatus, error) {
 	snap := h.Cache.Snapshot()
 	for _, n := range h.Roster.Hosts() {
 		s := nodeState(h.Liveness, n.Name)
-		if r, err := storecache.Get[ha.NodeRequest](snap, model.HARequestPrefix+n.Name); err == nil && r.Value.Maintenance {
+		if r, err := storecache.Get[ha.NodeRequest](snap, model.HARequestPrefix+n.Name); err == nil &&
+			r.Value.Maintenance {
 			s.Mode = "maintenance"
 		}
 		out = append(out, s)
@@ -117,7 +123,8 @@ func problems(s storecache.Snapshot) []doctor.Issue {
 	var out []doctor.Issue
 	report := func(err error) {
 		if err != nil {
-			text := strings.TrimPrefix(err.Error(), model.ConfigPrefix) + ": the previous version remains in effect; fix the file"
+			text := strings.TrimPrefix(err.Error(), model.ConfigPrefix) +
+				": the previous version remains in effect; fix the file"
 			out = append(out, doctor.Issue{Code: doctor.ConfigUnreadable, Text: text})
 		}
 	}
@@ -163,12 +170,14 @@ func (h *Status) nodeStatus(p ha.Assessment, view ha.View, n model.Node) api.HAN
 		}
 		if view.Policy.Placing == place.Dynamic && s.State == "online" {
 			s.Load = &api.HALoad{
-				Measured: m.Load != ha.Load{}, CPU: m.Load.CPU, CPUs: m.CPUs, MemoryMiB: m.Load.MemoryMiB, MaxMemoryMiB: m.MemoryMiB,
+				Measured: m.Load != ha.Load{}, CPU: m.Load.CPU, CPUs: m.CPUs, MemoryMiB: m.Load.MemoryMiB,
+				MaxMemoryMiB: m.MemoryMiB,
 			}
 		}
 	}
 	if np.Quarantined {
-		s.Quarantine = "the node was repeatedly unresponsive recently; guests are placed on it only if no other node is eligible"
+		s.Quarantine = "the node was repeatedly unresponsive recently; guests are placed on it only if no other node " +
+			"is eligible"
 	}
 	s.Fencing, _ = h.Methods(n.Name) // Problems lists an unreadable file
 	return s
@@ -198,7 +207,10 @@ func (h *Status) serviceStatus(s storecache.Snapshot, owners map[string]string, 
 		r.Reason = "the guest does not exist"
 	}
 	if owner, _ := storecache.Get[model.Node](s, model.NodePrefix+r.Node); owner.Value.Lost && r.Reason == "" {
-		r.Reason = fmt.Sprintf("node %s must join the cluster again; if it will not return, run 'sauh cluster remove %[1]s --force'", r.Node)
+		r.Reason = fmt.Sprintf(
+			"node %s must join the cluster again; if it will not return, run 'sauh cluster remove %[1]s --force'",
+			r.Node,
+		)
 	}
 	return r
 }
@@ -376,7 +388,8 @@ func ruleSentence(r pveconf.HARule) string {
 			}
 			names = append(names, name)
 		}
-		return fmt.Sprintf("%s: %s %s run on %s", r.ID, strings.Join(r.Resources, ", "), must, strings.Join(names, ", "))
+		return fmt.Sprintf("%s: %s %s run on %s", r.ID, strings.Join(r.Resources, ", "), must,
+			strings.Join(names, ", "))
 	}
 	how := "share a " + string(r.Domain)
 	if r.Affinity == pveconf.Negative {

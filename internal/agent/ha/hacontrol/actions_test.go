@@ -26,16 +26,21 @@ import (
 
 func TestViewsReflectTheConfiguration(t *testing.T) {
 	n := agenttest.NewHANode(t)
-	n.Put(state.HAResourcesKey, "vm: 100\n\tmax_restart 3\n\tmax_relocate 0\n\tfailback 0\n\tauto-rebalance 0\n\torder 5\n\tafter vm:200:agent\n\treset-on panicked\n")
-	n.Put(state.DatacenterKey, "ha: shutdown_policy=migrate\ncrs: ha=static,ha-rebalance-on-start=1,ha-auto-rebalance=1,ha-auto-rebalance-threshold=20,ha-auto-rebalance-method=topsis\nfailures-to-tolerate: 1,policy=warn\n")
+	n.Put(state.HAResourcesKey, "vm: 100\n\tmax_restart 3\n\tmax_relocate 0\n\tfailback 0\n\tauto-rebalance 0\n"+
+		"\torder 5\n\tafter vm:200:agent\n\treset-on panicked\n")
+	n.Put(state.DatacenterKey, "ha: shutdown_policy=migrate\ncrs: ha=static,ha-rebalance-on-start=1,"+
+		"ha-auto-rebalance=1,ha-auto-rebalance-threshold=20,ha-auto-rebalance-method=topsis\nfailures-to-tolerate: "+
+		"1,policy=warn\n")
 	config := map[model.VMID]ha.Resource{100: {
-		MaxRestart: 3, NoFailback: true, NoRebalance: true, Order: 5, After: []ha.Dependency{{VMID: 200, WaitForAgent: true}},
+		MaxRestart: 3, NoFailback: true, NoRebalance: true, Order: 5,
+		After:   []ha.Dependency{{VMID: 200, WaitForAgent: true}},
 		ResetOn: []ha.GuestFault{ha.FaultPanicked},
 	}}
 	balance := place.DefaultBalanceParams()
 	balance.Threshold, balance.Method = 0.2, place.TOPSIS
 	policy := ha.Policy{
-		Shutdown: ha.ShutdownMigrate, Tolerate: 1, WarnOnly: true, Placing: place.Static, RebalanceOnStart: true, Rebalance: true, Balance: balance,
+		Shutdown: ha.ShutdownMigrate, Tolerate: 1, WarnOnly: true, Placing: place.Static, RebalanceOnStart: true,
+		Rebalance: true, Balance: balance,
 		Memory: place.DefaultMemory(),
 	}
 	m, w := n.Member.Manager.View(), n.Member.Worker.View()
@@ -62,7 +67,9 @@ func TestViewsIncludeRequestsAndNodeReports(t *testing.T) {
 	n.Put(model.HAModeKey, `{"disarm":"freeze"}`)
 	n.Put(model.NodePrefix+"n2", `{"name":"n2","cpus":8,"rack":"r1","site":"s1"}`)
 	m := n.Member.Manager.View()
-	commands := map[model.VMID]ha.CommandRecord{100: {Command: ha.Command{Kind: ha.CommandMigrate, Target: "n2"}, Revision: command}}
+	commands := map[model.VMID]ha.CommandRecord{
+		100: {Command: ha.Command{Kind: ha.CommandMigrate, Target: "n2"}, Revision: command},
+	}
 	if diff := cmp.Diff(commands, m.Commands); diff != "" {
 		t.Error(diff)
 	}
@@ -74,8 +81,10 @@ func TestViewsIncludeRequestsAndNodeReports(t *testing.T) {
 			continue
 		}
 		want := ha.Member{
-			Name: "n2", Revision: got.Revision, CPUs: 8, Rack: "r1", Site: "s1", Storages: []string{"nas"}, Why: got.Why,
-			Request: ha.NodeRequest{Maintenance: true}, Mode: ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b"}, Health: ha.NodeHealth{Lost: []string{"nas"}},
+			Name: "n2", Revision: got.Revision, CPUs: 8, Rack: "r1", Site: "s1", Storages: []string{"nas"},
+			Why:     got.Why,
+			Request: ha.NodeRequest{Maintenance: true}, Mode: ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b"},
+			Health:  ha.NodeHealth{Lost: []string{"nas"}},
 			History: ha.History{Outages: []ha.Outage{{Revision: 3, Unix: 4}}}, HistoryRevision: history,
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
@@ -84,12 +93,14 @@ func TestViewsIncludeRequestsAndNodeReports(t *testing.T) {
 	}
 	n.Put(model.HARequestPrefix+"n1", `{"disarm":"ignore"}`)
 	n.Put(model.HAHealthPrefix+"n1", `{"network_down":"vmbr0"}`)
-	n.Put(model.HANodePrefix+"n1", string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: n.Agent.BootID})))
+	n.Put(model.HANodePrefix+"n1",
+		string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: n.Agent.BootID})))
 	w := n.Member.Worker.View()
 	if diff := cmp.Diff(commands, w.Commands); diff != "" {
 		t.Error(diff)
 	}
-	if w.Request.Disarm != ha.DisarmIgnore || w.Health.NetworkDown != "vmbr0" || w.NodeMode.Shutdown != ha.NodeShutdown || w.Mode.Disarm != ha.DisarmFreeze {
+	if w.Request.Disarm != ha.DisarmIgnore || w.Health.NetworkDown != "vmbr0" ||
+		w.NodeMode.Shutdown != ha.NodeShutdown || w.Mode.Disarm != ha.DisarmFreeze {
 		t.Errorf("the worker sees %+v, %+v, %+v, %+v", w.Request, w.Health, w.NodeMode, w.Mode)
 	}
 	n.Put(model.HANodePrefix+"n1", `{"ends":"shutdown","boot_id":"another"}`)
@@ -102,7 +113,8 @@ func TestGuestViewReportsWhatPreventsAMove(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nrbd: fast\n\tpool rbd\n\tcontent images\n")
 	n.Put(model.NodePrefix+"n2", `{"name":"n2"}`)
-	n.Put(model.GuestConfigKey("n1", 100), "lock: backup\ncores: 2\nsockets: 2\nscsi0: fast:vm-100-disk-0\nscsi1: none,media=cdrom\n")
+	n.Put(model.GuestConfigKey("n1", 100),
+		"lock: backup\ncores: 2\nsockets: 2\nscsi0: fast:vm-100-disk-0\nscsi1: none,media=cdrom\n")
 	n.Put(model.GuestConfigKey("n2", 200), "scsi0: fast:vm-200-disk-0\nvirtio0: nas:200/a.raw\n")
 	for _, g := range n.Member.Manager.View().Guests {
 		switch g.VMID {
@@ -143,7 +155,8 @@ func TestRulesThatCannotBeReadLeaveTheOldOnesInForce(t *testing.T) {
 	if bad.Rules != v.Rules || !bad.Quorate || bad.Policy.Shutdown != ha.ShutdownFreeze {
 		t.Errorf("quorate %v, the old rules %v, policy %+v", bad.Quorate, bad.Rules == v.Rules, bad.Policy)
 	}
-	n.Member.Manager.Rules, n.Member.Worker.Rules = &state.RuleCache{}, &state.RuleCache{} // an agent that has just started
+	// an agent that has just started
+	n.Member.Manager.Rules, n.Member.Worker.Rules = &state.RuleCache{}, &state.RuleCache{}
 	if n.Member.Manager.View().Quorate || n.Member.Worker.View().Quorate {
 		t.Error("HA acts without ever having read the rules")
 	}
@@ -175,8 +188,11 @@ func TestGroupsAreReadAsTheRulesThatTheyBecame(t *testing.T) {
 func TestStatusWriteConsumesCommand(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	command := n.Put(model.HACommandPrefix+"vm:100", `{"kind":"migrate","target":"n2"}`)
-	a := ha.SetStatus{VMID: 100, Status: ha.Status{State: ha.StatusMigrate, Node: "n1", Target: "n2"}, Command: command - 1}
-	if _, err := n.Member.Manager.Do(t.Context(), a); hacontrol.FailKind(err) != ha.FailConflict || n.Get(model.HAStatusPrefix+"vm:100") != "" {
+	a := ha.SetStatus{
+		VMID: 100, Status: ha.Status{State: ha.StatusMigrate, Node: "n1", Target: "n2"}, Command: command - 1,
+	}
+	if _, err := n.Member.Manager.Do(t.Context(), a); hacontrol.FailKind(err) != ha.FailConflict ||
+		n.Get(model.HAStatusPrefix+"vm:100") != "" {
 		t.Errorf("a command that changed: %v", err)
 	}
 	a.Command = command
@@ -191,7 +207,9 @@ func TestStatusWriteConsumesCommand(t *testing.T) {
 	if n.Get(model.HACommandPrefix+"vm:100") != "" {
 		t.Error("the refused command was not deleted")
 	}
-	_, err = n.Member.Manager.Do(t.Context(), ha.WriteHistory{Node: "n2", History: ha.History{Outages: []ha.Outage{{Revision: 1, Unix: 2}}}})
+	_, err = n.Member.Manager.Do(t.Context(), ha.WriteHistory{
+		Node: "n2", History: ha.History{Outages: []ha.Outage{{Revision: 1, Unix: 2}}},
+	})
 	testutil.Must(t, err)
 	if got := n.Get(model.HAHistoryPrefix + "n2"); got != `{"silences":[{"revision":1,"unix":2}]}` {
 		t.Errorf("the history is %s", got)
@@ -205,8 +223,9 @@ func TestRecoveryDropsStaleLock(t *testing.T) {
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":5,"fenced":true}`)
 	rev := func(key string) int64 { kv, _ := n.Member.Cache.Snapshot().Get(key); return kv.ModRevision }
 	_, err := n.Member.Manager.Do(t.Context(), ha.Recover{
-		VMID: 200, From: "n2", To: "n1", LiveRevision: rev(model.LivePrefix + "n2"), ConfigRevision: rev(from), ToRevision: rev(model.NodePrefix + "n1"),
-		DropLock: true,
+		VMID: 200, From: "n2", To: "n1", LiveRevision: rev(model.LivePrefix + "n2"), ConfigRevision: rev(from),
+		ToRevision: rev(model.NodePrefix + "n1"),
+		DropLock:   true,
 	})
 	testutil.Must(t, err)
 	if got := n.Get(model.GuestConfigKey("n1", 200)); got != "#kept\nmemory: 512\n" && got != "# kept\nmemory: 512\n" {
@@ -224,7 +243,8 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	n.Storage("loc", "")
 	n.Put(from, file+"unused0: loc:100/vm-100-disk-0.raw\n")
 	good := ha.Handover{
-		VMID: 100, From: "n1", To: "n2", ConfigRevision: rev(from), ProtectedRevision: rev(model.ProtectedPrefix + "100"), Protected: true,
+		VMID: 100, From: "n1", To: "n2", ConfigRevision: rev(from),
+		ProtectedRevision: rev(model.ProtectedPrefix + "100"), Protected: true,
 		StatusRevision: rev(model.HAStatusPrefix + "vm:100"), ToRevision: rev(model.NodePrefix + "n2"),
 	}
 	before := n.Dump()
@@ -273,10 +293,14 @@ func TestAMigrationThatTheManagerNoLongerWantsIsNotBegun(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	rev := n.Put(model.HAStatusPrefix+"vm:100", `{"state":"migrate","node":"n1","target":"n2"}`)
 	n.AddRunning(100)
-	if _, err := n.Member.Worker.Do(t.Context(), ha.Migrate{VMID: 100, Target: "n2", StatusRevision: rev - 1}); hacontrol.FailKind(err) != ha.FailConflict {
+	if _, err := n.Member.Worker.Do(t.Context(), ha.Migrate{
+		VMID: 100, Target: "n2", StatusRevision: rev - 1,
+	}); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Error(err)
 	}
-	if _, err := n.Member.Worker.Do(t.Context(), ha.Migrate{VMID: 100, Target: "n2", StatusRevision: rev}); hacontrol.FailKind(err) != ha.FailOther {
+	if _, err := n.Member.Worker.Do(t.Context(), ha.Migrate{
+		VMID: 100, Target: "n2", StatusRevision: rev,
+	}); hacontrol.FailKind(err) != ha.FailOther {
 		t.Errorf("an unknown target: %v", err)
 	}
 	n.Put(model.GuestConfigKey("n2", 100), n.Get(model.GuestConfigKey("n1", 100)))
@@ -290,9 +314,11 @@ func TestNodeFaultsAreNotClassifiedAsGuestFailures(t *testing.T) {
 		err  error
 		want ha.FailKind
 	}{
-		"no quorum":          {state.WriteError("x", store.ErrNoQuorum), ha.FailUnready},
-		"no lease":           {model.Errorf(model.ErrNoQuorum, "no valid lease"), ha.FailUnready},
-		"guard unresponsive": {guest.NotReady(model.Errorf(model.ErrUnavailable, "the guard does not answer")), ha.FailUnready},
+		"no quorum": {state.WriteError("x", store.ErrNoQuorum), ha.FailUnready},
+		"no lease":  {model.Errorf(model.ErrNoQuorum, "no valid lease"), ha.FailUnready},
+		"guard unresponsive": {
+			guest.NotReady(model.Errorf(model.ErrUnavailable, "the guard does not answer")), ha.FailUnready,
+		},
 		"guard, older epoch": {guest.NotReady(model.Errorf(model.ErrConflict, "epoch 1 is over")), ha.FailConflict},
 		"target refuses":     {model.Errorf(model.ErrUnavailable, "node n2 cannot take guest 100"), ha.FailOther},
 		"overtaken":          {store.ErrConflict, ha.FailConflict},
@@ -339,12 +365,16 @@ func TestReturningQuorumWakesManagerAndWorker(t *testing.T) {
 			}
 		}
 		for _, quorum := range []bool{false, true} {
-			testutil.Eventually(t, "no wakeups are pending", func() bool { return !drained(n.Member.WorkerWake) && !drained(n.Member.ManagerWake) })
+			testutil.Eventually(t, "no wakeups are pending", func() bool {
+				return !drained(n.Member.WorkerWake) && !drained(n.Member.ManagerWake)
+			})
 			<-time.After(3 * agent.QuorumPollInterval)
 			drained(n.Member.WorkerWake)
 			drained(n.Member.ManagerWake)
 			n.Store.SetQuorate(quorum)
-			testutil.Eventually(t, "manager and worker are woken", func() bool { return len(n.Member.WorkerWake) == 1 && len(n.Member.ManagerWake) == 1 })
+			testutil.Eventually(t, "manager and worker are woken", func() bool {
+				return len(n.Member.WorkerWake) == 1 && len(n.Member.ManagerWake) == 1
+			})
 		}
 	})
 }
@@ -368,7 +398,8 @@ func TestUserStartWaitsForManagerIfConstrained(t *testing.T) {
 	}
 	n.Put(state.HARulesKey, aRule)
 	if !n.Member.Worker.AwaitsManager(100) || n.Member.Worker.AwaitsManager(300) {
-		t.Errorf("with a rule: HA resource %v, other guest %v", n.Member.Worker.AwaitsManager(100), n.Member.Worker.AwaitsManager(300))
+		t.Errorf("with a rule: HA resource %v, other guest %v",
+			n.Member.Worker.AwaitsManager(100), n.Member.Worker.AwaitsManager(300))
 	}
 	testutil.Must(t, n.Run(n.Member.Power.Start(t.Context(), 100, api.PowerRequest{})))
 	n.Sync()

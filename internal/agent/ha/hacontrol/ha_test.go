@@ -43,7 +43,10 @@ type script struct {
 }
 
 // play runs a machine in a synctest bubble. next returns the actions for event number i.
-func play(t *testing.T, next func(i int, ev ha.Event) []ha.Action, do func(context.Context, ha.Action) (int64, error), changes ...<-chan struct{}) *script {
+func play(
+	t *testing.T, next func(i int, ev ha.Event) []ha.Action, do func(context.Context, ha.Action) (int64, error),
+	changes ...<-chan struct{},
+) *script {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	s := &script{cancel: cancel, ended: make(chan struct{})}
@@ -263,7 +266,9 @@ func plainConfig() map[model.VMID]ha.Resource {
 
 // defaultPolicy is that of a cluster without datacenter.cfg.
 func defaultPolicy() ha.Policy {
-	return ha.Policy{Shutdown: ha.ShutdownConditional, Balance: place.DefaultBalanceParams(), Memory: place.DefaultMemory()}
+	return ha.Policy{
+		Shutdown: ha.ShutdownConditional, Balance: place.DefaultBalanceParams(), Memory: place.DefaultMemory(),
+	}
 }
 
 func TestTheManagersViewShowsTheStoreAsOfOneRevision(t *testing.T) {
@@ -282,16 +287,33 @@ func TestTheManagersViewShowsTheStoreAsOfOneRevision(t *testing.T) {
 	}
 	v.Members, v.Unix = nil, 0
 	want := ha.View{
-		Revision: n.Cluster.Revision(), Quorate: true, Manager: model.Manager{Node: "n2", Term: 4}, ManagerRevision: rev(model.ManagerKey),
-		Resources: map[model.VMID]pveconf.HAState{100: pveconf.HAStarted, 200: pveconf.HAStopped},
+		Revision: n.Cluster.Revision(), Quorate: true, Manager: model.Manager{Node: "n2", Term: 4},
+		ManagerRevision: rev(model.ManagerKey),
+		Resources:       map[model.VMID]pveconf.HAState{100: pveconf.HAStarted, 200: pveconf.HAStopped},
 		Guests: []ha.Guest{
-			{VMID: 100, Node: "n1", Revision: rev(model.GuestConfigKey("n1", 100)), MemoryMiB: 256, CPUs: 1, Storages: []string{"nas"}},
-			{VMID: 200, Node: "n2", Revision: rev(model.GuestConfigKey("n2", 200)), MemoryMiB: 512, CPUs: 1, Storages: []string{"nas"}},
+			{
+				VMID: 100, Node: "n1", Revision: rev(model.GuestConfigKey("n1", 100)), MemoryMiB: 256, CPUs: 1,
+				Storages: []string{"nas"},
+			},
+			{
+				VMID: 200, Node: "n2", Revision: rev(model.GuestConfigKey("n2", 200)), MemoryMiB: 512, CPUs: 1,
+				Storages: []string{"nas"},
+			},
 		},
 		Config: plainConfig(), Commands: map[model.VMID]ha.CommandRecord{}, Policy: defaultPolicy(),
-		Protected: map[model.VMID]ha.Protected{100: {Protected: model.Protected{Node: "n1"}, Revision: rev(model.ProtectedPrefix + "100")}},
-		Intents:   map[model.VMID]ha.Intent{200: {Intent: model.Intent{VMID: 200, Source: "n2", Target: "n1"}, Revision: rev(model.IntentPrefix + "200")}},
-		Statuses:  map[model.VMID]ha.StatusRecord{100: {Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: rev(model.HAStatusPrefix + "vm:100")}},
+		Protected: map[model.VMID]ha.Protected{
+			100: {Protected: model.Protected{Node: "n1"}, Revision: rev(model.ProtectedPrefix + "100")},
+		},
+		Intents: map[model.VMID]ha.Intent{
+			200: {
+				Intent: model.Intent{VMID: 200, Source: "n2", Target: "n1"}, Revision: rev(model.IntentPrefix + "200"),
+			},
+		},
+		Statuses: map[model.VMID]ha.StatusRecord{
+			100: {
+				Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: rev(model.HAStatusPrefix + "vm:100"),
+			},
+		},
 	}
 	if diff := cmp.Diff(want, v); diff != "" {
 		t.Error(diff)
@@ -326,7 +348,8 @@ func TestGuestTiedToItsNodeReportsTheReason(t *testing.T) {
 // Without these files, guests would appear to be outside HA, or tied to their node.
 func TestHADecidesNothingWhileItsConfigurationCannotBeRead(t *testing.T) {
 	for _, key := range []string{
-		state.HAResourcesKey, state.StorageCfgKey, model.ProtectedPrefix + "100", model.IntentPrefix + "100", model.LivePrefix + "n2",
+		state.HAResourcesKey, state.StorageCfgKey, model.ProtectedPrefix + "100", model.IntentPrefix + "100",
+		model.LivePrefix + "n2",
 		model.HARequestPrefix + "n2", model.HANodePrefix + "n2", model.HAModeKey,
 	} {
 		t.Run(key, func(t *testing.T) {
@@ -371,7 +394,9 @@ func TestUnreadableManagerOrMemberPreventsDecisions(t *testing.T) {
 func TestDamagedStatusBlocksNothing(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	rev := n.Put(model.HAStatusPrefix+"vm:100", "{")
-	for _, got := range []map[model.VMID]ha.StatusRecord{n.Member.Manager.View().Statuses, n.Member.Worker.View().Statuses} {
+	for _, got := range []map[model.VMID]ha.StatusRecord{
+		n.Member.Manager.View().Statuses, n.Member.Worker.View().Statuses,
+	} {
 		if diff := cmp.Diff(map[model.VMID]ha.StatusRecord{100: {Revision: rev}}, got); diff != "" {
 			t.Error(diff)
 		}
@@ -402,11 +427,17 @@ func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 	rev := func(key string) int64 { kv, _ := n.Member.Cache.Snapshot().Get(key); return kv.ModRevision }
 	want := ha.LocalView{
 		Revision: n.Cluster.Revision(), Quorate: true, LeaseValid: true,
-		Guests: []ha.Guest{{VMID: 100, Node: "n1", Revision: rev(model.GuestConfigKey("n1", 100)), MemoryMiB: 256, CPUs: 1, Storages: []string{"nas"}}},
+		Guests: []ha.Guest{
+			{
+				VMID: 100, Node: "n1", Revision: rev(model.GuestConfigKey("n1", 100)), MemoryMiB: 256, CPUs: 1,
+				Storages: []string{"nas"},
+			},
+		},
 		Config: plainConfig(), Commands: map[model.VMID]ha.CommandRecord{}, Policy: defaultPolicy(),
 		Members:   map[string]int64{"n1": rev(model.NodePrefix + "n1"), "n2": rev(model.NodePrefix + "n2")},
 		Resources: map[model.VMID]pveconf.HAState{100: pveconf.HAStarted, 200: pveconf.HAStopped},
-		Protected: map[model.VMID]ha.Protected{}, Intents: map[model.VMID]ha.Intent{}, Statuses: map[model.VMID]ha.StatusRecord{},
+		Protected: map[model.VMID]ha.Protected{}, Intents: map[model.VMID]ha.Intent{},
+		Statuses:  map[model.VMID]ha.StatusRecord{},
 		Fenced:    map[string]uint64{"n2": 5},
 		Processes: map[model.VMID]ha.Process{100: {Guarded: true}, 777: {}},
 		Busy:      map[model.VMID]string{100: "start"},
@@ -420,7 +451,9 @@ func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 func TestWorkerViewShowsGuardedGuests(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
-	g.SetGroups(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{Name: "102", State: lease.Killing})
+	g.SetGroups(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{
+		Name: "102", State: lease.Killing,
+	})
 	for id := model.VMID(100); id <= 102; id++ {
 		n.AddRunning(id)
 	}
@@ -472,7 +505,8 @@ func TestRecoveryMovesConfigurationAndProtection(t *testing.T) {
 	} {
 		a := good
 		change(&a)
-		if _, err := n.Member.Manager.Do(t.Context(), a); hacontrol.FailKind(err) != ha.FailConflict && !errors.Is(err, model.ErrInvalid) {
+		if _, err := n.Member.Manager.Do(t.Context(), a); hacontrol.FailKind(err) != ha.FailConflict &&
+			!errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if diff := cmp.Diff(before, n.Dump()); diff != "" {
@@ -499,7 +533,9 @@ func TestRecordIsDeletedBeforeGuardRelease(t *testing.T) {
 		}
 		return nil
 	})
-	if _, err := n.Member.Worker.Do(t.Context(), ha.Unacknowledge{VMID: 100, Revision: rev - 1}); !errors.Is(err, store.ErrConflict) {
+	if _, err := n.Member.Worker.Do(t.Context(), ha.Unacknowledge{
+		VMID: 100, Revision: rev - 1,
+	}); !errors.Is(err, store.ErrConflict) {
 		t.Error(err)
 	}
 	if calls := g.Calls("unprotect"); len(calls) > 0 {
@@ -507,7 +543,8 @@ func TestRecordIsDeletedBeforeGuardRelease(t *testing.T) {
 	}
 	_, err := n.Member.Worker.Do(t.Context(), ha.Unacknowledge{VMID: 100, Revision: rev})
 	testutil.Must(t, err)
-	if calls := g.Calls("unprotect"); len(calls) != 1 || calls[0].Name != "100" || n.Get(model.ProtectedPrefix+"100") != "" {
+	if calls := g.Calls("unprotect"); len(calls) != 1 || calls[0].Name != "100" ||
+		n.Get(model.ProtectedPrefix+"100") != "" {
 		t.Errorf("guard calls = %v", calls)
 	}
 }
@@ -517,7 +554,13 @@ func TestWorkerActionDoesNotWaitForLock(t *testing.T) {
 	unlock, err := n.Member.Worker.Locks.TryLock(100, "migration to n2")
 	testutil.Must(t, err)
 	defer unlock()
-	for _, a := range []ha.Action{ha.Start{VMID: 100}, ha.Stop{VMID: 100}, ha.Discard{VMID: 100}, ha.Acknowledge{VMID: 100, Node: "n1"}, ha.Unacknowledge{VMID: 100}} {
+	for _, a := range []ha.Action{
+		ha.Start{VMID: 100},
+		ha.Stop{VMID: 100},
+		ha.Discard{VMID: 100},
+		ha.Acknowledge{VMID: 100, Node: "n1"},
+		ha.Unacknowledge{VMID: 100},
+	} {
 		if _, err := n.Member.Worker.Do(t.Context(), a); hacontrol.FailKind(err) != ha.FailConflict {
 			t.Errorf("%T: %v", a, err)
 		}
@@ -575,8 +618,11 @@ func TestKillingRunningStrayRaisesAlarm(t *testing.T) {
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
-			wg.Go(func() { _, _ = n.Member.Worker.Do(ctx, ha.Discard{VMID: 100}) }) // waits: the fake cgroup kills nothing
-			testutil.Eventually(t, "the kill is ordered", func() bool { return len(testutil.Value(os.ReadFile(kill))(t)) > 0 })
+			// waits: the fake cgroup kills nothing
+			wg.Go(func() { _, _ = n.Member.Worker.Do(ctx, ha.Discard{VMID: 100}) })
+			testutil.Eventually(t, "the kill is ordered", func() bool {
+				return len(testutil.Value(os.ReadFile(kill))(t)) > 0
+			})
 			cancel()
 			wg.Wait()
 			var want []string

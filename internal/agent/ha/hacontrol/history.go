@@ -209,7 +209,9 @@ func (h *History) recordOutcomes(snap storecache.Snapshot, all ha.Failovers) {
 	for _, r := range open {
 		status, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+r.SID()) // a damaged one ends nothing
 		if outcome, node, at := outcomeOf(r, requested[r.VMID], status, time.Now()); outcome != "" {
-			h.enqueue(func(all *ha.Failovers) { all.Ended(r.Revision, outcome, node, status.Value.Reason, at.UnixMilli()) })
+			h.enqueue(func(all *ha.Failovers) {
+				all.Ended(r.Revision, outcome, node, status.Value.Reason, at.UnixMilli())
+			})
 		}
 	}
 }

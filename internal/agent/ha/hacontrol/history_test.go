@@ -121,6 +121,8 @@ func TestTheHistoryNamesTheGuestsThatStayedDownAndWhy(t *testing.T) {
 	awaitHistory(t, n, api.HAFailover{
 		Node: "n3", Epoch: 2, Failed: true,
 		Guests: []api.HARecovery{{VMID: 100, To: "n1", Outcome: "error", Reason: "no bridge"}},
-		Down:   []api.HAStranded{{SID: "vm:101", Reason: "no replica"}, {SID: "vm:102", Reason: "the recovery keeps failing"}},
+		Down: []api.HAStranded{
+			{SID: "vm:101", Reason: "no replica"}, {SID: "vm:102", Reason: "the recovery keeps failing"},
+		},
 	}, api.HAFailover{Node: "n3", Epoch: 1, Guests: []api.HARecovery{}})
 }

@@ -18,7 +18,8 @@ import (
 func Params(l lease.Params) ha.Params {
 	p := ha.DefaultParams()
 	p.TakeAfter, p.Suspect, p.InFlight = l.TakeAfter(), l.SuspectAfter(), l.InFlight
-	p.PermitTimeout, p.StorageTimeout, p.RebootTimeout = l.Stretch(p.PermitTimeout), l.Stretch(p.StorageTimeout), l.Stretch(p.RebootTimeout)
+	p.PermitTimeout, p.StorageTimeout, p.RebootTimeout = l.Stretch(p.PermitTimeout), l.Stretch(p.StorageTimeout),
+		l.Stretch(p.RebootTimeout)
 	p.ShowAfter, p.MoveTimeout = l.Stretch(p.ShowAfter), l.Stretch(p.MoveTimeout)
 	p.QueryAfter, p.FenceDelay, p.LockTimeout = l.Lease/5, l.FenceDelay(), max(3*l.Lease, p.LockTimeout)
 	return p

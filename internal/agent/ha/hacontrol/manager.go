@@ -97,8 +97,9 @@ func (m *Manager) view(complete bool) ha.View {
 	readable := errors.Join(err, merr) == nil
 	_, valid := m.Liveness.Valid()
 	v := ha.View{
-		Revision: snap.Revision(), Quorate: readable && m.Quorate(), LeaseValid: valid, Manager: manager.Value, ManagerRevision: manager.Revision,
-		Resources: c.states, Config: c.config, Protected: c.protected, Intents: c.intents, Statuses: c.statuses,
+		Revision: snap.Revision(), Quorate: readable && m.Quorate(), LeaseValid: valid, Manager: manager.Value,
+		ManagerRevision: manager.Revision,
+		Resources:       c.states, Config: c.config, Protected: c.protected, Intents: c.intents, Statuses: c.statuses,
 		Commands: c.commands, Policy: c.policy, Mode: c.mode, Rules: c.rules, Unix: c.unix,
 	}
 	if complete || manager.Value.Node == m.Node {
@@ -132,15 +133,20 @@ func networksOf(guests []ha.Guest) []string {
 }
 
 // member returns a member as this node sees it. An unreadable history counts as empty, and is overwritten.
-func (m *Manager) member(snap storecache.Snapshot, c ClusterRecords, name string, n storecache.Record[model.Node]) ha.Member {
+func (m *Manager) member(
+	snap storecache.Snapshot, c ClusterRecords, name string, n storecache.Record[model.Node],
+) ha.Member {
 	verdict, _ := m.Liveness.Verdict(name)
 	if n.Value.Leaving {
 		verdict.Revision = 0 // it has no guests, and accepts none
 	}
 	history, _ := storecache.Get[ha.History](snap, model.HAHistoryPrefix+name)
 	out := ha.Member{
-		Name: name, Revision: n.Revision, MemoryMiB: n.Value.MemoryMiB, CPUs: n.Value.CPUs, Storages: sharedOn(c.storages, name),
-		Live: verdict.Live, LiveRevision: verdict.Revision, SinceRenewal: verdict.Unresponsive, MayTake: verdict.May, Why: verdict.Reason, Wait: verdict.Wait,
+		Name: name, Revision: n.Revision, MemoryMiB: n.Value.MemoryMiB, CPUs: n.Value.CPUs,
+		Storages: sharedOn(c.storages, name),
+		Live:     verdict.Live, LiveRevision: verdict.Revision, SinceRenewal: verdict.Unresponsive,
+		MayTake: verdict.May,
+		Why:     verdict.Reason, Wait: verdict.Wait,
 		Request: c.requests[name].Value, Mode: c.modes[name].Value, Health: c.health[name].Value,
 		History: history.Value, HistoryRevision: history.Revision, Rack: n.Value.Rack, Site: n.Value.Site,
 	}
@@ -164,7 +170,9 @@ func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 		}
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.LivePrefix+a.Node, state.MustJSON(a.NewLive)))
 	case ha.Recover:
-		return failover.MoveConfig(ctx, m.Store, a, nil, func(format string, args ...any) { m.Log.Info("ha: " + fmt.Sprintf(format, args...)) })
+		return failover.MoveConfig(ctx, m.Store, a, nil, func(format string, args ...any) {
+			m.Log.Info("ha: " + fmt.Sprintf(format, args...))
+		})
 	case ha.ClearIntent:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Delete(model.IntentPrefix+a.VMID.String()))
 	case ha.SetStatus:
@@ -172,7 +180,8 @@ func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.DropCommand:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Delete(a.Compares()[0].Key))
 	case ha.WriteHistory:
-		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.HAHistoryPrefix+a.Node, state.MustJSON(a.History)))
+		return state.Transact(ctx, m.Store, a.Compares(),
+			store.Put(model.HAHistoryPrefix+a.Node, state.MustJSON(a.History)))
 	}
 	return 0, fmt.Errorf("unsupported HA manager action %T", a)
 }
@@ -194,7 +203,8 @@ func (m *Manager) idle(snap storecache.Snapshot, c ClusterRecords) map[string][]
 	out := map[string][]model.VMID{}
 	for node, r := range reported {
 		live := c.live[node].Value
-		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.Left && (node == m.Node || m.Liveness.Online(node)) {
+		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.Left &&
+			(node == m.Node || m.Liveness.Online(node)) {
 			out[node] = slices.Sorted(slices.Values(r.Value.Guests))
 		}
 	}

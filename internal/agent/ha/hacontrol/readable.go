@@ -41,7 +41,9 @@ func (m *Manager) saveReadable(ctx context.Context) {
 			continue
 		}
 		_, err := m.Store.Txn(ctx, store.Txn{
-			If:   []store.Cond{{Key: key, Revision: file.ModRevision}, {Key: state.LastValidKey(key), Revision: last.ModRevision}},
+			If: []store.Cond{
+				{Key: key, Revision: file.ModRevision}, {Key: state.LastValidKey(key), Revision: last.ModRevision},
+			},
 			Then: []store.Op{store.Put(state.LastValidKey(key), file.Value)}, // empty if the file does not exist
 		})
 		if err != nil && !errors.Is(err, store.ErrConflict) {

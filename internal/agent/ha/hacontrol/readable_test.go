@@ -19,7 +19,9 @@ func TestLastValidFileSurvivesRestart(t *testing.T) {
 	n.Member.Manager.SaveReadable(t.Context())
 	want, err := hacontrol.ReadCluster(n.Member.Cache.Snapshot(), &state.RuleCache{})
 	testutil.Must(t, err)
-	for _, key := range []string{state.HAResourcesKey, state.StorageCfgKey, state.HARulesKey, state.HAGroupsKey, state.DatacenterKey} {
+	for _, key := range []string{
+		state.HAResourcesKey, state.StorageCfgKey, state.HARulesKey, state.HAGroupsKey, state.DatacenterKey,
+	} {
 		n.Put(key, "nothing: of\nthis can be read\n")
 	}
 	n.Member.Manager.SaveReadable(t.Context()) // an invalid file is not saved

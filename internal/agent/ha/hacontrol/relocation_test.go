@@ -62,7 +62,9 @@ func TestReleaseOfAnExitedGuestIsRetried(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { w.ReleaseExited(ctx) })
-	testutil.Eventually(t, "the exited guest is released", func() bool { return n.Member.Processes.CheckAbsent(100) == nil })
+	testutil.Eventually(t, "the exited guest is released", func() bool {
+		return n.Member.Processes.CheckAbsent(100) == nil
+	})
 	cancel()
 	wg.Wait()
 	if left := n.Member.Liveness.Guarded(); !left["101"] || !left["102"] {

@@ -41,7 +41,8 @@ func replicaNodes(
 	}
 	var problems []string
 	for _, job := range jobs {
-		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+		// unreadable counts as no sync
+		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		problem := snapsync.Unusable(job, last.Value, f.Node, own)
 		switch {
 		case job.Disable:
@@ -71,7 +72,8 @@ func noFailover(job pveconf.Replication) string {
 		return "its replication job " + job.ID + " is disabled"
 	}
 	return fmt.Sprintf("a failover would lose the writes since the last sync, which job %s does not allow; run "+
-		"`sauh replication set %[1]s --mode sync`, or accept the loss with `sauh replication set %[1]s --max-loss SECONDS`", job.ID)
+		"`sauh replication set %[1]s --mode sync`, or accept the loss with "+
+		"`sauh replication set %[1]s --max-loss SECONDS`", job.ID)
 }
 
 // isSynchronous reports whether a job keeps a synchronous replica.
@@ -83,7 +85,8 @@ func isSynchronous(job pveconf.Replication) bool {
 // under the guard meanwhile, as it does when its replicas are behind.
 func migrating(s storecache.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
 	return slices.ContainsFunc(jobs, func(job pveconf.Replication) bool {
-		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+		// unreadable counts as no sync
+		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		return last.Value.Migrating && last.Value.Failures == 0 && !job.Disable && job.MayLose(now) != 0
 	})
 }
@@ -106,7 +109,8 @@ func pinned(f state.Guest, c ClusterRecords, dispensable bool) string {
 func localCD(f state.Guest, c ClusterRecords) string {
 	for _, d := range state.RequiredDisks(f.Config.Disks(), c.storages) {
 		if _, local := state.VolumesOf([]pveconf.Disk{d}, c.storages); local != "" && d.CDROM {
-			return fmt.Sprintf("a local CD image cannot migrate; eject it with `sauh vm set %s --set %s=none,media=cdrom`",
+			return fmt.Sprintf("a local CD image cannot migrate; "+
+				"eject it with `sauh vm set %s --set %s=none,media=cdrom`",
 				f.ID, d.Key)
 		}
 	}

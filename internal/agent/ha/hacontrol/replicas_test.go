@@ -13,14 +13,17 @@ import (
 )
 
 func TestViewListsMigrationTargetsOfAReplicatedGuest(t *testing.T) {
-	const job, synced = "local: 300-0\n\ttarget n1\n", `"source":"n2","target":"n1","sync":1,"volumes":["tank:vm-300-disk-0"]`
+	const job, synced = "local: 300-0\n\ttarget n1\n",
+		`"source":"n2","target":"n1","sync":1,"volumes":["tank:vm-300-disk-0"]`
 	for name, tt := range map[string]struct{ key, value, want string }{
 		"synced":       {model.ReplicationPrefix + "300-0", "{" + synced + "}", "[n1] "},
 		"no data loss": {state.ReplicationCfgKey, job + "\tmax-loss 0\n", "[n1] "},
 		"no job":       {state.ReplicationCfgKey, "", "[] no other node has a replica; use `sauh replication add`"},
 		"disabled":     {state.ReplicationCfgKey, job + "\tdisable 1\n", "(job 300-0: the job is disabled)"},
 		"not synced":   {model.ReplicationPrefix + "300-0", "{}", "(job 300-0: no sync has completed yet)"},
-		"failing":      {model.ReplicationPrefix + "300-0", "{" + synced + `,"failures":1}`, "`sauh replication run 300-0`"},
+		"failing": {
+			model.ReplicationPrefix + "300-0", "{" + synced + `,"failures":1}`, "`sauh replication run 300-0`",
+		},
 		"local CD": {
 			model.GuestConfigKey("n2", 300), "ide2: own:iso/x.iso,media=cdrom\nvirtio0: " + agenttest.DiskOf300 + "\n",
 			"[] a local CD image cannot migrate; eject it with `sauh vm set 300 --set ide2=none,media=cdrom`",

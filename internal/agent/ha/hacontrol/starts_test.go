@@ -38,7 +38,8 @@ func hastarts(n *agenttest.Node) []model.Task {
 
 func tryStart(n *agenttest.Node, want ha.FailKind) {
 	n.T.Helper()
-	if _, err := n.Member.Worker.Do(n.T.Context(), ha.Start{VMID: 100, Reason: "a test"}); err == nil || hacontrol.FailKind(err) != want {
+	if _, err := n.Member.Worker.Do(n.T.Context(), ha.Start{VMID: 100, Reason: "a test"}); err == nil ||
+		hacontrol.FailKind(err) != want {
 		n.T.Fatalf("start error = %v, want kind %v", err, want)
 	}
 }
@@ -55,7 +56,9 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 	}
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")
 	testutil.Must(t, os.WriteFile(filepath.Join(strings.Split(os.Getenv("PATH"), ":")[0], "says"),
-		[]byte("qemu-system-x86_64: -blockdev x: Failed to get \"write\" lock\nIs another process using the image [/x]?\n"), 0o600))
+		[]byte(
+			"qemu-system-x86_64: -blockdev x: Failed to get \"write\" lock\nIs another process using the image [/x]?\n",
+		), 0o600))
 	tryStart(n, ha.FailLocked)
 	tasks := hastarts(n)
 	if len(tasks) != 1 || tasks[0].End != 0 {
@@ -71,7 +74,9 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 		}
 		return strings.Contains(text, want)
 	}
-	for _, want := range []string{"a test", "attempt 1: VM is locked (backup)", "attempt 32, as before: VM is locked (backup)", "attempt 41: "} {
+	for _, want := range []string{
+		"a test", "attempt 1: VM is locked (backup)", "attempt 32, as before: VM is locked (backup)", "attempt 41: ",
+	} {
 		testutil.Eventually(t, "the log contains "+want, func() bool { return read(want) })
 	}
 	if lines := strings.Count(text, "\n"); lines > 20 {
@@ -132,12 +137,16 @@ func TestHAsAttemptsToStartAGuestEndWithTheMembership(t *testing.T) {
 // The worker retries such a start soon, because the fenced node may still hold the lock.
 func TestLockedImageHasOwnFailKind(t *testing.T) {
 	testutil.NeedRoot(t)
-	if kind := hacontrol.FailKind(fmt.Errorf("task: %w", &guest.LockedError{Err: model.Errorf(model.ErrBusy, "in use")})); kind != ha.FailLocked {
+	if kind := hacontrol.FailKind(fmt.Errorf("task: %w", &guest.LockedError{
+		Err: model.Errorf(model.ErrBusy, "in use"),
+	})); kind != ha.FailLocked {
 		t.Errorf("a locked image is %v", kind)
 	}
 	n, _, _ := agenttest.NewStartNode(t)
 	testutil.Must(t, os.WriteFile(filepath.Join(strings.Split(os.Getenv("PATH"), ":")[0], "says"),
-		[]byte("qemu-system-x86_64: -blockdev x: Failed to get \"write\" lock\nIs another process using the image [/x]?\n"), 0o600))
+		[]byte(
+			"qemu-system-x86_64: -blockdev x: Failed to get \"write\" lock\nIs another process using the image [/x]?\n",
+		), 0o600))
 	if err := n.Start(100); hacontrol.FailKind(err) != ha.FailLocked {
 		t.Errorf("QEMU's error for a locked image: %v", err)
 	}
@@ -152,7 +161,8 @@ func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
 	ack := ha.Acknowledge{VMID: 100, Node: "n1", ConfigRevision: kv.ModRevision}
 	stale := ack
 	stale.ConfigRevision--
-	if _, err := n.Member.Worker.Do(t.Context(), stale); !errors.Is(err, store.ErrConflict) || n.Get(model.ProtectedPrefix+"100") != "" {
+	if _, err := n.Member.Worker.Do(t.Context(), stale); !errors.Is(err, store.ErrConflict) ||
+		n.Get(model.ProtectedPrefix+"100") != "" {
 		t.Errorf("with a stale configuration: %v", err)
 	}
 	d.Take()

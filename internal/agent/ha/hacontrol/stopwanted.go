@@ -11,8 +11,8 @@ import (
 )
 
 // errStopNotWanted cancels a stop that the requested state no longer asks for.
-var errStopNotWanted = model.Errorf(model.ErrConflict, "the requested state changed, so the guest will not be stopped by force; it keeps running unless it "+
-	"responds to the shutdown request")
+var errStopNotWanted = model.Errorf(model.ErrConflict, "the requested state changed, so the guest will not be "+
+	"stopped by force; it keeps running unless it responds to the shutdown request")
 
 // whileStopWanted returns a context that is cancelled when the guest's requested state changes to one that needs no
 // stop. The caller must call release.

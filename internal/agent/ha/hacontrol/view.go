@@ -74,7 +74,8 @@ func configOf(all []pveconf.HAResource) map[model.VMID]ha.Resource {
 			continue
 		}
 		c := ha.Resource{
-			MaxRestart: r.MaxRestart, MaxRelocate: r.MaxRelocate, NoFailback: !r.Failback, NoRebalance: !r.AutoRebalance, Order: r.Order,
+			MaxRestart: r.MaxRestart, MaxRelocate: r.MaxRelocate, NoFailback: !r.Failback,
+			NoRebalance: !r.AutoRebalance, Order: r.Order,
 			Kind: ha.KindOf(r.Kind()),
 		}
 		for _, a := range r.After {
@@ -127,7 +128,8 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 		}
 		onRBD := corefence.AllOn(storages.OnRBD(c.storages), fencing.DisksToFence(f.Config, c.storages))
 		g := ha.Guest{
-			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(), CPUs: f.Config.Cores() * f.Config.Sockets(),
+			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(),
+			CPUs:     f.Config.Cores() * f.Config.Sockets(),
 			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: live,
 			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()), Networks: state.NetworksOf(s, f.Config),
 			Media: media, Dispensable: local != "" && essential == "", Refusals: refusals(checks, f),
@@ -161,7 +163,8 @@ func refusals(checks map[string]ha.StartChecks, f state.Guest) (out map[string]p
 				out = map[string]place.Refusal{}
 			}
 			out[node] = place.Refusal{
-				Reason: node + " could not start it: " + result.Error, Uncertain: result.Uncertain || f.Config.HookScript() != "",
+				Reason:    node + " could not start it: " + result.Error,
+				Uncertain: result.Uncertain || f.Config.HookScript() != "",
 			}
 		}
 	}
@@ -169,7 +172,9 @@ func refusals(checks map[string]ha.StartChecks, f state.Guest) (out map[string]p
 }
 
 // addReplicas fills in the replicas of a guest's local disks.
-func addReplicas(s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest) {
+func addReplicas(
+	s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest,
+) {
 	own := failover.LocalDisks(conf, c.storages)
 	if len(own) == 0 {
 		return
@@ -188,7 +193,8 @@ func addReplicas(s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, j
 		case w.Lost <= w.Bound:
 			r.Usable = append(r.Usable, *w.Replicas())
 		default:
-			r.Why = fmt.Sprintf("the replicas on %s are %v behind, and the allowed data loss is %v", w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
+			r.Why = fmt.Sprintf("the replicas on %s are %v behind, and the allowed data loss is %v",
+				w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
 		}
 		g.Replicas = &r
 	}

@@ -162,7 +162,8 @@ func (w *Worker) View() ha.LocalView {
 		Revision: snap.Revision(), Quorate: err == nil && w.Quorate(), LeaseValid: valid,
 		Resources: c.states, Config: c.config,
 		Protected: c.protected, Intents: c.intents, Statuses: c.statuses, Commands: c.commands,
-		Fenced: map[string]uint64{}, Members: map[string]int64{}, Processes: map[model.VMID]ha.Process{}, Busy: w.Locks.Blockers(),
+		Fenced: map[string]uint64{}, Members: map[string]int64{}, Processes: map[model.VMID]ha.Process{},
+		Busy:   w.Locks.Blockers(),
 		Policy: c.policy, Mode: c.mode, Unix: c.unix, AwaitManager: ha.AwaitsManager(c.policy, c.rules),
 		Request: c.requests[w.Node].Value, Health: c.health[w.Node].Value,
 	}
@@ -230,7 +231,9 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 		}
 		return w.underLock(ctx, a.VMID, LockStop, func() (int64, error) { return 0, w.doStop(ctx, a) })
 	case ha.Discard:
-		return w.underLock(ctx, a.VMID, "HA: kill stale process", func() (int64, error) { return 0, w.doDiscard(ctx, a) })
+		return w.underLock(ctx, a.VMID, "HA: kill stale process", func() (int64, error) {
+			return 0, w.doDiscard(ctx, a)
+		})
 	case ha.Reset:
 		return w.underLock(ctx, a.VMID, "HA: reset", func() (int64, error) { return 0, w.doReset(ctx, a) })
 	case ha.Handover:
@@ -289,7 +292,8 @@ func (w *Worker) doAcknowledge(ctx context.Context, a ha.Acknowledge) (int64, er
 	if a.Written {
 		return 0, nil
 	}
-	return state.Transact(ctx, w.Store, a.Compares(), store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: w.Node})))
+	return state.Transact(ctx, w.Store, a.Compares(),
+		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: w.Node})))
 }
 
 func (w *Worker) doUnacknowledge(ctx context.Context, a ha.Unacknowledge) (int64, error) {
@@ -383,7 +387,9 @@ func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 	if err := w.Processes.CheckAbsent(a.VMID); err != nil {
 		return 0, err
 	}
-	return failover.HandOver(ctx, w.Store, a, func(format string, args ...any) { w.Log.Info("ha: " + fmt.Sprintf(format, args...)) })
+	return failover.HandOver(ctx, w.Store, a, func(format string, args ...any) {
+		w.Log.Info("ha: " + fmt.Sprintf(format, args...))
+	})
 }
 
 // migrate runs a migration task through the agent's only migration path.
@@ -461,7 +467,8 @@ func (w *Worker) checkStray(ctx context.Context, id model.VMID, p *guest.Process
 	if err != nil || f.Node == w.Node || p.Incoming.Load() || w.Processes.Frozen(id) {
 		return
 	}
-	live, _ := storecache.Get[model.Live](w.Cache.Snapshot(), model.LivePrefix+w.Node) // if unreadable, it exempts no guest
+	// if unreadable, it exempts no guest
+	live, _ := storecache.Get[model.Live](w.Cache.Snapshot(), model.LivePrefix+w.Node)
 	if live.Value.Blocklists(id) || w.protectedHere(ctx, id) {
 		return
 	}
@@ -470,7 +477,8 @@ func (w *Worker) checkStray(ctx context.Context, id model.VMID, p *guest.Process
 	s, err := p.Status(ctx)
 	switch {
 	case err != nil:
-		w.Log.Warn("killing a guest that is not frozen and does not report whether it has run", "vmid", id, "owner", f.Node, "err", err)
+		w.Log.Warn("killing a guest that is not frozen and does not report whether it has run", "vmid", id, "owner",
+			f.Node, "err", err)
 	case s == guest.StatusRunning:
 		w.ReportStray(id, f.Node, p.Info().Started)
 	}

@@ -76,7 +76,9 @@ const (
 
 // DrainGuests implements api.Drainer.
 func (e *Drain) DrainGuests(ctx context.Context, o api.DrainOptions) (string, error) {
-	if !slices.ContainsFunc(e.Roster.Hosts(), func(n model.Node) bool { return n.Name != e.Node && e.Liveness.Online(n.Name) }) {
+	if !slices.ContainsFunc(e.Roster.Hosts(), func(n model.Node) bool {
+		return n.Name != e.Node && e.Liveness.Online(n.Name)
+	}) {
 		return "", model.Errorf(model.ErrUnavailable, "no other node is online to receive the guests of %s", e.Node)
 	}
 	if !e.busy.CompareAndSwap(false, true) {
@@ -126,7 +128,8 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 			if err != nil || managed(id) || begun[id] == p || p.Incoming.Load() {
 				continue
 			}
-			if begun[id] != nil && e.Assessment().IsContainer(id) && (stays.of(id) != "" || slices.Contains(stays.inTransit(), id)) {
+			if begun[id] != nil && e.Assessment().IsContainer(id) &&
+				(stays.of(id) != "" || slices.Contains(stays.inTransit(), id)) {
 				begun[id] = p // a failed migration has restarted it here, and another would do the same
 				continue
 			}

@@ -18,7 +18,9 @@ import (
 
 func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 	n := agenttest.NewNode(t)
-	e := maintenance.NewDrain(maintenance.DrainDeps{Queue: n.Member.Queue, Processes: n.Member.Processes, Locks: n.Member.Worker.Locks})
+	e := maintenance.NewDrain(maintenance.DrainDeps{
+		Queue: n.Member.Queue, Processes: n.Member.Processes, Locks: n.Member.Worker.Locks,
+	})
 	stuck := map[model.VMID]string{100: "its disk is only on n1", 101: "n3 has no free memory"}
 	waits := map[model.VMID]string{100: "its disk is only on n1", 102: ""}
 	for _, c := range []struct {
@@ -26,7 +28,10 @@ func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 		unchanged time.Duration
 		want      bool
 	}{
-		{stuck, maintenance.StayTimeout, false}, {stuck, maintenance.StayTimeout + 1, true}, {waits, maintenance.StayTimeout + 1, false}, {waits, maintenance.UnmovedTimeout + 1, true},
+		{stuck, maintenance.StayTimeout, false},
+		{stuck, maintenance.StayTimeout + 1, true},
+		{waits, maintenance.StayTimeout + 1, false},
+		{waits, maintenance.UnmovedTimeout + 1, true},
 	} {
 		if got := e.Over(c.left, c.unchanged); got != c.want {
 			t.Errorf("%v, unchanged for %v: over %v", c.left, c.unchanged, got)
@@ -37,7 +42,10 @@ func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 	if e.Over(waits, time.Hour) {
 		t.Error("a drain ended while a guest was migrating")
 	}
-	for _, want := range []string{"2 guest(s) remain on n1, which is in maintenance mode: guest 100: its disk is only on n1; guest 102: HA is not migrating it", "ha explain 102"} {
+	for _, want := range []string{
+		"2 guest(s) remain on n1, which is in maintenance mode: guest 100: its disk is only on n1; guest 102: " +
+			"HA is not migrating it", "ha explain 102",
+	} {
 		if err := maintenance.Staying("n1", waits); !strings.Contains(err.Error(), want) {
 			t.Errorf("%v\nlacks %s", err, want)
 		}
@@ -53,7 +61,9 @@ func TestDrainDoesNotWaitForAPermanentlyLockedGuest(t *testing.T) {
 		e := n.Member.Backend.Drainer.(*maintenance.Drain)
 		assessment := e.Assessment() // in which the other nodes are online
 		e.Assessment = func() ha.Assessment { return assessment }
-		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 100, task) }))
+		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error {
+			return e.Send(ctx, 100, task)
+		}))
 		if err == nil || !strings.Contains(err.Error(), "VM is locked (create)") {
 			t.Error(err)
 		}

@@ -80,7 +80,9 @@ func (s *outcomes) follow(id model.VMID, assessment ha.Assessment) {
 
 // down lists the guests that no longer run on the node, and not on another either. starting reports whether HA may
 // still start one of them.
-func (s *outcomes) down(assessment ha.Assessment, left map[model.VMID]string) (down map[model.VMID]string, starting bool) {
+func (s *outcomes) down(
+	assessment ha.Assessment, left map[model.VMID]string,
+) (down map[model.VMID]string, starting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	down = maps.Clone(s.stopped)

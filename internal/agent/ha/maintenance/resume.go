@@ -27,7 +27,8 @@ type shutdownRecord struct {
 func (e *Shutdown) Resume() {
 	n, err := readShutdownRecord(e.StateFile)
 	if err != nil {
-		e.Log.Error("cannot determine whether a node shutdown was in progress, returning the node to service; repeat the shutdown if needed", "err", err)
+		e.Log.Error("cannot determine whether a node shutdown was in progress, returning the node to service; "+
+			"repeat the shutdown if needed", "err", err)
 	}
 	if err == nil && n.BootID == e.BootID {
 		n.Resumed = true
@@ -36,7 +37,8 @@ func (e *Shutdown) Resume() {
 			e.Log.Warn("agent started during node shutdown, resuming the shutdown", "end", n.Kind, "machine", n.Machine)
 			return
 		}
-		e.Log.Error("cannot resume node shutdown, returning the node to service; repeat the shutdown if needed", "end", n.Kind, "err", err)
+		e.Log.Error("cannot resume node shutdown, returning the node to service; repeat the shutdown if needed", "end",
+			n.Kind, "err", err)
 	}
 	e.mu.Lock()
 	e.clearRecord()
@@ -56,7 +58,8 @@ func (e *Shutdown) saveRecord(n shutdownRecord) {
 func (e *Shutdown) clearRecord() {
 	e.record = shutdownRecord{}
 	if err := os.Remove(e.StateFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		e.Log.Error("cannot clear the node shutdown record; restarting the agent before the next boot will shut down the node again", "err", err)
+		e.Log.Error("cannot clear the node shutdown record; restarting the agent before the next boot will shut down "+
+			"the node again", "err", err)
 	}
 }
 

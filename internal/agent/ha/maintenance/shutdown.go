@@ -95,7 +95,8 @@ const (
 	powerChecks = 20
 )
 
-// ShutdownNode shuts this node down gracefully, and then powers off or reboots the machine. It returns once that has begun.
+// ShutdownNode shuts this node down gracefully, and then powers off or reboots the machine. It returns once that has
+// begun.
 func (e *Shutdown) ShutdownNode(ctx context.Context, reboot bool) error {
 	_, err := e.begin(ctx, shutdownRecord{Kind: shutdownKind(reboot), Machine: true})
 	return err
@@ -433,7 +434,9 @@ func (e *Shutdown) forget() {
 			return
 		}
 		if err == nil {
-			_, err = e.Store.Txn(e.Ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Delete(key)}})
+			_, err = e.Store.Txn(e.Ctx, store.Txn{
+				If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Delete(key)},
+			})
 		}
 		if err == nil {
 			return
@@ -483,5 +486,6 @@ func MachineShuttingDown(ctx context.Context) bool {
 
 // goingDown reports whether systemd's jobs include a power-off or reboot.
 func goingDown(jobs string) bool {
-	return slices.ContainsFunc([]string{"reboot.target", "kexec.target", "poweroff.target", "halt.target"}, func(t string) bool { return strings.Contains(jobs, t) })
+	return slices.ContainsFunc([]string{"reboot.target", "kexec.target", "poweroff.target", "halt.target"},
+		func(t string) bool { return strings.Contains(jobs, t) })
 }

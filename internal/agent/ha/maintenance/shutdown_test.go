@@ -116,8 +116,12 @@ func TestShutdownAnnouncesFirstAndLeavesLast(t *testing.T) {
 func TestHAGuestsStopAfterUnmanagedOnes(t *testing.T) {
 	n := newShutdownNode(t)
 	stop := n.Member.Shutdown.Stop
-	n.Member.Shutdown.Stop = func(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error {
-		testutil.Eventually(t, "the worker sees the shutdown", func() bool { return n.Member.Worker.View().NodeMode.Shutdown != "" })
+	n.Member.Shutdown.Stop = func(
+		ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any),
+	) error {
+		testutil.Eventually(t, "the worker sees the shutdown", func() bool {
+			return n.Member.Worker.View().NodeMode.Shutdown != ""
+		})
 		if !n.Member.Worker.View().OthersRun {
 			t.Error("HA-managed guests would be stopped while an unmanaged one is shutting down")
 		}
@@ -176,8 +180,10 @@ func (n *shutdownNode) nextAgent(boot string) *maintenance.Shutdown {
 	n.Member.MigrationTarget.Leaving.Store(false)
 	ctx, cancel := context.WithCancel(n.Member.Ctx)
 	next := maintenance.NewShutdown(maintenance.ShutdownDeps{
-		Ctx: ctx, Node: "n1", BootID: boot, Log: old.Log, Store: old.Store, Cache: old.Cache, Worker: old.Worker, Processes: old.Processes, Locks: old.Locks, Tasks: tasks,
-		Starter: old.Starter, Liveness: old.Liveness, RefuseMigrations: old.RefuseMigrations, Wake: old.Wake, Power: old.Power, Rank: old.Rank, Stop: old.Stop,
+		Ctx: ctx, Node: "n1", BootID: boot, Log: old.Log, Store: old.Store, Cache: old.Cache, Worker: old.Worker,
+		Processes: old.Processes, Locks: old.Locks, Tasks: tasks,
+		Starter: old.Starter, Liveness: old.Liveness, RefuseMigrations: old.RefuseMigrations, Wake: old.Wake,
+		Power: old.Power, Rank: old.Rank, Stop: old.Stop,
 		ShuttingDown: old.ShuttingDown, Timeout: old.Timeout, StateFile: old.StateFile,
 	})
 	n.T.Cleanup(func() { cancel(); tasks.Stop(qemumigrate.ErrAbandoned); next.Wait() })
@@ -185,7 +191,9 @@ func (n *shutdownNode) nextAgent(boot string) *maintenance.Shutdown {
 }
 
 // interrupted begins a shutdown with f, and stops the agent once it is announced.
-func interrupted(t *testing.T, f func(*maintenance.Shutdown) error, boot string) (n *shutdownNode, next *maintenance.Shutdown, unlock func()) {
+func interrupted(
+	t *testing.T, f func(*maintenance.Shutdown) error, boot string,
+) (n *shutdownNode, next *maintenance.Shutdown, unlock func()) {
 	n = newShutdownNode(t)
 	unlock = n.occupy(100)
 	testutil.Must(t, f(n.Member.Shutdown))
@@ -197,13 +205,18 @@ func interrupted(t *testing.T, f func(*maintenance.Shutdown) error, boot string)
 }
 
 func TestShutdownResumesAfterAgentRestart(t *testing.T) {
-	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.ShutdownNode(t.Context(), true) }, "")
+	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error {
+		return e.ShutdownNode(t.Context(), true)
+	}, "")
 	next.Resume()
 	if next.IsCurrent("") || n.Agent.Tasks == next.Tasks {
 		t.Fatal("the shutdown was not resumed")
 	}
 	unlock()
-	testutil.Eventually(t, "the machine powers off or reboots", func() bool { d := n.events(); return len(d) > 0 && d[len(d)-1] == "reboot" })
+	testutil.Eventually(t, "the machine powers off or reboots", func() bool {
+		d := n.events()
+		return len(d) > 0 && d[len(d)-1] == "reboot"
+	})
 	if !n.Live().Left {
 		t.Error("the node has not left")
 	}
@@ -250,14 +263,17 @@ func (l notifyingLeaver) Leave(ctx context.Context) error {
 }
 
 func TestShutdownFromEarlierBootIsForgotten(t *testing.T) {
-	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.ShutdownNode(t.Context(), false) }, "another boot")
+	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error {
+		return e.ShutdownNode(t.Context(), false)
+	}, "another boot")
 	unlock()
 	n.Put(model.LivePrefix+"n7", string(state.MustJSON(model.Live{BootID: "another boot", Epoch: 3})))
 	n.Put(model.HANodePrefix+"n7", n.Get(model.HANodePrefix+"n1"))
 	next.Node = "n7"
 	next.Resume()
 	testutil.Eventually(t, "the announcement is deleted", func() bool { return n.Get(model.HANodePrefix+"n7") == "" })
-	if left, err := maintenance.ReadShutdownRecord(next.StateFile); err != nil || left != (maintenance.ShutdownRecord{}) || !next.IsCurrent("") {
+	if left, err := maintenance.ReadShutdownRecord(next.StateFile); err != nil ||
+		left != (maintenance.ShutdownRecord{}) || !next.IsCurrent("") {
 		t.Errorf("shutdown record = %+v, %v", left, err)
 	}
 }
@@ -294,7 +310,9 @@ func TestAnnouncementStaysUntilNodeRegisters(t *testing.T) {
 	n := newShutdownNode(t)
 	key, live := model.HANodePrefix+"n7", model.LivePrefix+"n7"
 	n.Put(key, string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b1"})))
-	for _, left := range []model.Live{{BootID: "b1", Epoch: 1, Left: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"}} {
+	for _, left := range []model.Live{
+		{BootID: "b1", Epoch: 1, Left: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"},
+	} {
 		n.Put(live, string(state.MustJSON(left)))
 		ctx, cancel := context.WithTimeout(t.Context(), 3*maintenance.ShutdownPollInterval)
 		maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: ctx, Node: "n7", BootID: "b2", Store: n.Store}).Forget()
@@ -304,7 +322,9 @@ func TestAnnouncementStaysUntilNodeRegisters(t *testing.T) {
 		}
 	}
 	n.Put(live, string(state.MustJSON(model.Live{BootID: "b2", Epoch: 3})))
-	maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: t.Context(), Node: "n7", BootID: "b2", Store: n.Store}).Forget()
+	maintenance.NewShutdown(maintenance.ShutdownDeps{
+		Ctx: t.Context(), Node: "n7", BootID: "b2", Store: n.Store,
+	}).Forget()
 	if got := n.Get(key); got != "" {
 		t.Errorf("the announcement is still %s", got)
 	}
@@ -313,7 +333,8 @@ func TestAnnouncementStaysUntilNodeRegisters(t *testing.T) {
 // inService reports whether the node is back in service.
 func (n *shutdownNode) inService() bool {
 	_, valid := n.Member.Liveness.Valid()
-	return valid && !n.Live().Left && n.Get(model.HANodePrefix+"n1") == "" && n.Member.Starter.CheckOpen() == nil && !n.Member.MigrationTarget.Leaving.Load()
+	return valid && !n.Live().Left && n.Get(model.HANodePrefix+"n1") == "" && n.Member.Starter.CheckOpen() == nil &&
+		!n.Member.MigrationTarget.Leaving.Load()
 }
 
 // An agent that starts without quorum keeps trying to delete its predecessor's record, and a new shutdown may begin
@@ -418,7 +439,8 @@ func TestNoGuestCountsAsUnmanagedIfConfigIsUnreadable(t *testing.T) {
 	}
 	n.Put(model.ProtectedPrefix+"100", "{")
 	if unmanaged(100) || unmanaged(300) {
-		t.Errorf("with an unreadable record: got %v for a resource, %v for an unmanaged guest", unmanaged(100), unmanaged(300))
+		t.Errorf("with an unreadable record: got %v for a resource, %v for an unmanaged guest",
+			unmanaged(100), unmanaged(300))
 	}
 }
 
@@ -435,7 +457,9 @@ func TestShutdownWithoutQuorumWaitsForLeaseExpiry(t *testing.T) {
 // The announcement is committed and then the node is isolated, so no view ever has that revision.
 func TestShutdownCompletesAfterLosingQuorum(t *testing.T) {
 	n := newIsolatedShutdownNode(t)
-	upid, err := n.Agent.Tasks.Start(t.Context(), "nodeshutdown", "n1", func(ctx context.Context, task *task.Task) error {
+	upid, err := n.Agent.Tasks.Start(t.Context(), "nodeshutdown", "n1", func(
+		ctx context.Context, task *task.Task,
+	) error {
 		return n.Member.Shutdown.AwaitWorker(ctx, 1<<40, false, task)
 	})
 	testutil.Must(t, err)
@@ -446,7 +470,9 @@ func TestShutdownCompletesAfterLosingQuorum(t *testing.T) {
 
 func TestShutdownCancelsDiskCopies(t *testing.T) {
 	n := newShutdownNode(t)
-	upid, err := n.Member.Power.Tasks.Start(t.Context(), "qmclone", 101, "clone", func(ctx context.Context, _ *task.Task) error {
+	upid, err := n.Member.Power.Tasks.Start(t.Context(), "qmclone", 101, "clone", func(
+		ctx context.Context, _ *task.Task,
+	) error {
 		<-ctx.Done()
 		return ctx.Err()
 	})

@@ -75,7 +75,8 @@ type Health struct {
 // NewHealth returns a new [Health]. It starts nothing.
 func NewHealth(d HealthDeps) *Health {
 	watch := health.New(health.Config{
-		Params: corehealth.DefaultParams(), ReadBridges: health.Bridges, Log: d.Log.With("part", "health"), Changed: func(health.State) {},
+		Params: corehealth.DefaultParams(), ReadBridges: health.Bridges, Log: d.Log.With("part", "health"),
+		Changed: func(health.State) {},
 		Open: func(t health.Target) health.Prober {
 			child := health.NewChild(t.Command, filepath.Join(d.ProbeDir, t.Name+".probe"))
 			return health.Activating(child, func(ctx context.Context) error { return d.Activate(ctx, t.Name) })
@@ -150,7 +151,8 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 		}
 		if place := h.Place(s); place != "" {
 			targets = append(targets, health.Target{
-				Name: s.ID, Command: append(slices.Clone(h.Command), place, h.Mark), Lost: slices.Contains(stored.Value.Lost, s.ID),
+				Name: s.ID, Command: append(slices.Clone(h.Command), place, h.Mark),
+				Lost: slices.Contains(stored.Value.Lost, s.ID),
 			})
 		}
 	}
@@ -198,7 +200,9 @@ func (h *Health) publish(ctx context.Context, sure bool) {
 	if len(want.Lost)+len(want.Doubt) == 0 && want.NetworkDown == "" {
 		op = store.Delete(key)
 	}
-	if _, err := h.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{op}}); err != nil {
+	if _, err := h.Store.Txn(ctx, store.Txn{
+		If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{op},
+	}); err != nil {
 		return // retried at the next step
 	}
 	if !slices.Equal(stored.Lost, want.Lost) || stored.NetworkDown != want.NetworkDown {
@@ -215,14 +219,17 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 	defer cancel()
 	wg.Go(func() { h.resumeAfterErrors(ctx, id, p, failed) })
 	g := health.Guest{
-		Params: corehealth.DefaultParams(), QEMU: panicFollower{qemuvm.Follower{VM: p}, h.Panics.has(id, p.Facts()), p.PanickedAtSource}, Held: func() string { return h.holdReason(id) },
+		Params: corehealth.DefaultParams(), QEMU: panicFollower{
+			qemuvm.Follower{VM: p}, h.Panics.has(id, p.Facts()), p.PanickedAtSource,
+		}, Held: func() string { return h.holdReason(id) },
 		Changed: func(c corehealth.Condition) {
 			p.Entry.Condition.Store(&c)
 			if c.Fault != corehealth.Healthy {
 				h.Log.Warn("guest is unhealthy", "vmid", id, "condition", c.Fault, "why", c.Reason)
 			}
 			if err := h.Panics.set(id, p.Facts(), c.Fault == corehealth.FaultPanicked); err != nil {
-				h.Log.Warn("cannot record the guest's panic state, it may be lost if the agent restarts", "vmid", id, "err", err)
+				h.Log.Warn("cannot record the guest's panic state, it may be lost if the agent restarts", "vmid", id,
+					"err", err)
 			}
 			h.Wake()
 		},

@@ -45,11 +45,15 @@ func TestLossIsPublishedWhenCertainAndClearedAtOnce(t *testing.T) {
 	if got := publish(true); got != "" {
 		t.Errorf("a healthy node publishes %s", got)
 	}
-	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas", Reason: "no response for 15s"}}, Networks: []health.Finding{{Name: "vmbr0"}}})
+	setHealth(n, health.State{
+		Storages: []health.Finding{{Name: "nas", Reason: "no response for 15s"}},
+		Networks: []health.Finding{{Name: "vmbr0"}},
+	})
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Doubt: []string{"nas"}})); got != want {
 		t.Errorf("a node with unconfirmed findings publishes %s, want %s", got, want)
 	}
-	if got, want := publish(true), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, NetworkDown: "vmbr0"})); got != want {
+	if got, want := publish(true),
+		string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, NetworkDown: "vmbr0"})); got != want {
 		t.Errorf("health record = %s, want %s", got, want)
 	}
 	rev := n.Cluster.Revision()
@@ -57,8 +61,11 @@ func TestLossIsPublishedWhenCertainAndClearedAtOnce(t *testing.T) {
 	if n.Cluster.Revision() != rev {
 		t.Error("an unchanged record was written again")
 	}
-	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas"}}, Networks: []health.Finding{{Name: "vmbr0"}}}, "other")
-	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, Doubt: []string{"other"}, NetworkDown: "vmbr0"})); got != want {
+	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas"}}, Networks: []health.Finding{{Name: "vmbr0"}}},
+		"other")
+	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{
+		Lost: []string{"nas"}, Doubt: []string{"other"}, NetworkDown: "vmbr0",
+	})); got != want {
 		t.Errorf("health record = %s, want %s", got, want)
 	}
 	setHealth(n, health.State{})
@@ -88,7 +95,8 @@ func TestNewAgentKeepsRecordedLosses(t *testing.T) {
 	h.Publish(t.Context(), false)
 	n.Sync()
 	// No guest leaves until the loss is detected again.
-	if got, want := n.Get(key), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, Returning: []string{"nas"}})); got != want {
+	if got, want := n.Get(key),
+		string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, Returning: []string{"nas"}})); got != want {
 		t.Errorf("health record = %q, want %s", got, want)
 	}
 }
@@ -114,7 +122,8 @@ func TestUsedStoragesAndLocalBridgesAreWatched(t *testing.T) {
 	n.Storage("elsewhere", "\tshared 1\n\tnodes n2\n")
 	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: nas:100/a.raw\nnet0: virtio,bridge=vmbr7\nnet1: virtio\n")
-	n.Put(model.GuestConfigKey("n2", 200), "virtio0: other:200/a.raw\nvirtio1: elsewhere:200/b.raw\nnet0: virtio,bridge=vmbr9\n")
+	n.Put(model.GuestConfigKey("n2", 200),
+		"virtio0: other:200/a.raw\nvirtio1: elsewhere:200/b.raw\nnet0: virtio,bridge=vmbr9\n")
 	n.Put(model.HAHealthPrefix+"n1", string(state.MustJSON(ha.NodeHealth{Lost: []string{"other"}})))
 	targets, bridges, err := n.Member.Health.Wanted()
 	testutil.Must(t, err)
@@ -228,7 +237,8 @@ func TestANetworkChangeWaitsOnlyForSharedStorages(t *testing.T) {
 func TestMissedPingsAreIgnoredDuringNetworkChange(t *testing.T) {
 	for changing, want := range map[bool]string{false: "", true: "network change"} {
 		h := nodestatus.NewHealth(nodestatus.HealthDeps{
-			Log: slog.Default(), NetworkChanging: func() bool { return changing }, Held: func(model.VMID) string { return "" },
+			Log: slog.Default(), NetworkChanging: func() bool { return changing },
+			Held: func(model.VMID) string { return "" },
 		})
 		if got := h.HoldReason(100); got != want {
 			t.Errorf("network changing: %v: got %q, want %q", changing, got, want)
@@ -245,7 +255,9 @@ func (h renewedAt) Renewed(string) (time.Duration, bool) { return time.Duration(
 
 func TestRecentlyIsolatedNodeReportsNoLoss(t *testing.T) {
 	changing := false
-	h := nodestatus.NewHealth(nodestatus.HealthDeps{Node: "n1", Log: slog.Default(), NetworkChanging: func() bool { return changing }})
+	h := nodestatus.NewHealth(nodestatus.HealthDeps{
+		Node: "n1", Log: slog.Default(), NetworkChanging: func() bool { return changing },
+	})
 	at := func(now, renewed time.Duration) bool {
 		h.Clock, h.Liveness = func() time.Duration { return now }, renewedAt(renewed)
 		return h.Sure()
@@ -269,7 +281,12 @@ func TestRecentlyIsolatedNodeReportsNoLoss(t *testing.T) {
 	for _, c := range []struct {
 		now            time.Duration
 		changing, want bool
-	}{{60 * time.Second, false, true}, {61 * time.Second, true, false}, {75 * time.Second, false, false}, {76 * time.Second, false, true}} {
+	}{
+		{60 * time.Second, false, true},
+		{61 * time.Second, true, false},
+		{75 * time.Second, false, false},
+		{76 * time.Second, false, true},
+	} {
 		if changing = c.changing; at(c.now, c.now) != c.want {
 			t.Errorf("at %v, around a network change: want sure %v", c.now, c.want)
 		}
@@ -282,7 +299,8 @@ func TestReturningStorageIsPublished(t *testing.T) {
 	*n.Member.Health.Returning() = func() []string { return []string{"nas", "never lost"} }
 	n.Member.Health.Publish(t.Context(), true)
 	n.Sync()
-	if got, want := n.Get(model.HAHealthPrefix+"n1"), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas", "old"}, Returning: []string{"nas"}})); got != want {
+	if got, want := n.Get(model.HAHealthPrefix+"n1"),
+		string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas", "old"}, Returning: []string{"nas"}})); got != want {
 		t.Errorf("health record = %s, want %s", got, want)
 	}
 	rev := n.Cluster.Revision()
@@ -295,7 +313,10 @@ func TestReturningStorageIsPublished(t *testing.T) {
 func TestStoragesOfEachKindHaveAPlaceToProbe(t *testing.T) {
 	s := storages.New(storages.Deps{Node: "n1"})
 	for _, c := range []struct{ section, want string }{
-		{"dir: store\n\tpath /srv/a\n", "dir:fstab=%2Fetc%2Ffstab&known=&mountpoint=&name=store&path=%2Fsrv%2Fa&peer-mount=&was-mounted=false"},
+		{
+			"dir: store\n\tpath /srv/a\n",
+			"dir:fstab=%2Fetc%2Ffstab&known=&mountpoint=&name=store&path=%2Fsrv%2Fa&peer-mount=&was-mounted=false",
+		},
 		{
 			"nfs: store\n\tserver 10.0.0.9\n\texport /a\n\tpath /b\n\tclient kernel\n",
 			"dir:fstab=&known=&mountpoint=%2Fb&name=store&path=%2Fb&peer-mount=&was-mounted=false",
@@ -303,7 +324,10 @@ func TestStoragesOfEachKindHaveAPlaceToProbe(t *testing.T) {
 		{"zfspool: store\n\tpool tank/vms\n", "zfs:tank"},
 		{"lvm: store\n\tvgname disks\n", "lvm:disks"},
 		{"lvmthin: store\n\tvgname pve\n\tthinpool data\n", "lvm:pve"},
-		{"rbd: store\n\tpool vms\n\tusername sauh\n\tmonhost 10.0.0.1\n", "rbd:vms/sauh-health:id=sauh:conf=/dev/null:mon_host=10.0.0.1"},
+		{
+			"rbd: store\n\tpool vms\n\tusername sauh\n\tmonhost 10.0.0.1\n",
+			"rbd:vms/sauh-health:id=sauh:conf=/dev/null:mon_host=10.0.0.1",
+		},
 	} {
 		all, err := pveconf.ParseStorages([]byte(c.section))
 		testutil.Must(t, err)

@@ -83,7 +83,8 @@ func (h *Health) lostLocks(ctx context.Context, p *qemuvm.VM) bool {
 func (h *Health) ioError(id model.VMID, p *qemuvm.VM, i corehealth.Incident, failed chan<- struct{}) {
 	paused := i.Action == "stop"
 	if again := paused && p.Halted.Swap(true); !again {
-		h.Log.Warn("guest disk I/O error", "vmid", id, "disk", i.Disk, "volume", i.Volume, "why", i.Reason, "action", i.Action)
+		h.Log.Warn("guest disk I/O error", "vmid", id, "disk", i.Disk, "volume", i.Volume, "why", i.Reason, "action",
+			i.Action)
 	}
 	if name, ok := state.VolumeStorage(i.Volume); ok && !i.NoSpace {
 		h.watch.GuestError(name, id.String(), i.Reason)

@@ -32,7 +32,10 @@ func TestGuestPausedByIOErrorIsResumed(t *testing.T) {
 		return "running"
 	}
 	fails := func() {
-		q.Event("BLOCK_IO_ERROR", map[string]any{"qom-path": "/machine/peripheral/virtio0/virtio-backend", "operation": "write", "action": "stop", "nospace": true, "reason": "No space left on device"})
+		q.Event("BLOCK_IO_ERROR", map[string]any{
+			"qom-path": "/machine/peripheral/virtio0/virtio-backend", "operation": "write", "action": "stop",
+			"nospace": true, "reason": "No space left on device",
+		})
 	}
 	q.Handle("query-status", func(json.RawMessage) (any, error) {
 		return map[string]any{"status": state(), "running": state() == "running"}, nil
@@ -50,11 +53,14 @@ func TestGuestPausedByIOErrorIsResumed(t *testing.T) {
 	p, stop := watched(n, 100)
 	defer stop()
 	testutil.Eventually(t, "the guest is reported as halted", p.Halted.Load)
-	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy, "guest 100 is paused by a disk I/O error and resumes automatically when its storage accepts writes again")
+	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy,
+		"guest 100 is paused by a disk I/O error and resumes automatically when its storage accepts writes again")
 	if slices.Contains(q.Commands(), "cont") {
 		t.Error("a migrating guest was resumed")
 	}
-	testutil.Eventually(t, "the I/O error is reported", func() bool { return p.Entry.DiskStatus() == guest.StatusIOError })
+	testutil.Eventually(t, "the I/O error is reported", func() bool {
+		return p.Entry.DiskStatus() == guest.StatusIOError
+	})
 	n.Delete(model.IntentPrefix + "100")
 	testutil.Eventually(t, "the resume is retried", func() bool { return tries.Load() > 2 })
 	full.Store(false)
@@ -82,14 +88,20 @@ func TestAGuestIsRestartedOnlyIfItsFailedDiskHasLostItsNFSLocks(t *testing.T) {
 				return nil
 			}
 			q := n.FakeVM(true, qemu.Disk{ID: "virtio0", Path: "/nfs/a"}, qemu.Disk{ID: "virtio1", Path: "/local/b"})
-			q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": "io-error"}, nil })
+			q.Handle("query-status", func(json.RawMessage) (any, error) {
+				return map[string]any{"status": "io-error"}, nil
+			})
 			q.Handle("query-block", func(json.RawMessage) (any, error) {
-				return []map[string]any{{"qdev": "/machine/peripheral/" + c.disk + "/virtio-backend", "io-status": c.status}}, nil
+				return []map[string]any{
+					{"qdev": "/machine/peripheral/" + c.disk + "/virtio-backend", "io-status": c.status},
+				}, nil
 			})
 			_, stop := watched(n, 100)
 			defer stop()
 			resumed := func() bool { return slices.Contains(q.Commands(), "cont") }
-			testutil.Eventually(t, "the guest is restarted or resumed", func() bool { return restarted.Load() || resumed() })
+			testutil.Eventually(t, "the guest is restarted or resumed", func() bool {
+				return restarted.Load() || resumed()
+			})
 			if restarted.Load() != c.restart || resumed() == c.restart {
 				t.Errorf("restarted: %v, resumed: %v", restarted.Load(), resumed())
 			}

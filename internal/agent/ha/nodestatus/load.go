@@ -87,7 +87,10 @@ func (l *Load) update(ctx context.Context) {
 	stored, _ := storecache.Get[load.Record](snap, key) // an unreadable record is overwritten
 	if stored.Value.NeedsUpdate(current) {
 		// A failed write is retried at the next update.
-		_, err := l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: stored.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(current))}})
+		_, err := l.Store.Txn(ctx, store.Txn{
+			If:   []store.Cond{{Key: key, Revision: stored.Revision}},
+			Then: []store.Op{store.Put(key, state.MustJSON(current))},
+		})
 		l.Log.Debug("published node load", "load", current, "err", err)
 	}
 }
@@ -116,7 +119,10 @@ func (l *Load) read(snap storecache.Snapshot) (load.Reading, error) {
 	if err != nil {
 		return load.Reading{}, err
 	}
-	r := load.Reading{Node: load.Counter{CPU: cpu, MemoryMiB: (total - available) >> 20}, Guests: map[model.VMID]load.Counter{}, Before: l.before}
+	r := load.Reading{
+		Node: load.Counter{CPU: cpu, MemoryMiB: (total - available) >> 20}, Guests: map[model.VMID]load.Counter{},
+		Before: l.before,
+	}
 	l.before = map[model.VMID]load.Use{}
 	for id, p := range l.Processes.List() {
 		if p.Incoming.Load() {

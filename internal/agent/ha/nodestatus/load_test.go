@@ -47,9 +47,11 @@ func measuredNode(n *agenttest.Node, name string) *fakeMachine {
 	n.T.Helper()
 	m := &fakeMachine{t: n.T, dir: n.T.TempDir(), now: time.Hour, mib: 1024, used: map[model.VMID]time.Duration{}}
 	m.l = nodestatus.NewLoad(nodestatus.LoadDeps{
-		Node: name, BootID: "boot-" + name, Log: slog.New(slog.NewTextHandler(io.Discard, nil)), Store: n.Store.Store, Cache: n.Member.Cache,
-		Processes: guest.NewTable(guest.TableDeps{Log: n.Agent.Log}), Paths: nodeconfig.Paths{CgroupRoot: m.dir, Run: m.dir},
-		Machine: sys.Cgroup(m.dir), Memory: func() (int64, int64, error) { return 8 << 30, 8<<30 - m.mib<<20, nil },
+		Node: name, BootID: "boot-" + name, Log: slog.New(slog.NewTextHandler(io.Discard, nil)), Store: n.Store.Store,
+		Cache:     n.Member.Cache,
+		Processes: guest.NewTable(guest.TableDeps{Log: n.Agent.Log}),
+		Paths:     nodeconfig.Paths{CgroupRoot: m.dir, Run: m.dir},
+		Machine:   sys.Cgroup(m.dir), Memory: func() (int64, int64, error) { return 8 << 30, 8<<30 - m.mib<<20, nil },
 		Clock: func() time.Duration { return m.now },
 	})
 	return m
@@ -80,7 +82,8 @@ func (m *fakeMachine) pass(host float64, guests map[model.VMID]float64) {
 		used := time.Duration(cpus * float64(load.Interval))
 		m.used[id] += used
 		m.cpu += used
-		m.write(fmt.Sprintf("usage_usec %d\nuser_usec 0\n", m.used[id].Microseconds()), "sauh", "guests", id.String(), "cpu.stat")
+		m.write(fmt.Sprintf("usage_usec %d\nuser_usec 0\n", m.used[id].Microseconds()), "sauh", "guests", id.String(),
+			"cpu.stat")
 		m.write("", "sauh", "guests", id.String(), "cgroup.procs")
 	}
 	m.write(fmt.Sprintf("usage_usec %d\n", m.cpu.Microseconds()), "cpu.stat")
@@ -172,7 +175,10 @@ func TestTheStoreIsWrittenOnlyWhereLoadsCountAndWhenTheyChanged(t *testing.T) {
 	if got := writes(24, func(i int) { guests[100] = 0.5 + 0.05*float64(i%2) }); got > 1 {
 		t.Errorf("%d writes for a small change", got)
 	}
-	if got := writes(24, func(i int) { guests[100] = float64(i%2) * 8; m.mib = 1024 + 512*int64(i%2) }); got < 6 || got > 12 {
+	if got := writes(24, func(i int) {
+		guests[100] = float64(i%2) * 8
+		m.mib = 1024 + 512*int64(i%2)
+	}); got < 6 || got > 12 {
 		t.Errorf("%d writes in two minutes with a large change in every sample", got)
 	}
 	testutil.Must(t, os.Remove(filepath.Join(m.dir, "cpu.stat")))
@@ -191,7 +197,10 @@ func TestIncomingGuestKeepsItsUsage(t *testing.T) {
 		m.pass(0, nil)
 		measure(n, m)
 	}
-	n.Put(model.HALoadPrefix+"n2", string(state.MustJSON(load.Record{BootID: "b", Guests: map[model.VMID]load.Use{200: {CPU: 0.5, MemoryMiB: 300}}})))
+	n.Put(model.HALoadPrefix+"n2",
+		string(state.MustJSON(load.Record{
+			BootID: "b", Guests: map[model.VMID]load.Use{200: {CPU: 0.5, MemoryMiB: 300}},
+		})))
 	n.Put(model.IntentPrefix+"200", `{"vmid":200,"source":"n2","target":"n1"}`)
 	m.pass(0, map[model.VMID]float64{200: 1})
 	m.l.Processes.Get(200).Incoming.Store(true)
@@ -214,7 +223,8 @@ func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 	n.Put(model.LivePrefix+"n1", `{"boot_id":"b1","epoch":1,"seq":60000000}`)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1,"seq":60000000}`)
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")
-	n.Put(model.HALoadPrefix+"n1", `{"boot_id":"b1","at":60000000,"rest":{"cpu":0.5,"mem":700},"guests":{"100":{"cpu":1.5,"mem":200}}}`)
+	n.Put(model.HALoadPrefix+"n1",
+		`{"boot_id":"b1","at":60000000,"rest":{"cpu":0.5,"mem":700},"guests":{"100":{"cpu":1.5,"mem":200}}}`)
 	n.Put(model.HALoadPrefix+"n2", `{"boot_id":"b2","at":60000000,"rest":{"cpu":0.25,"mem":600}}`)
 	type seen struct {
 		N1, N2, Guest ha.Load
@@ -246,7 +256,9 @@ func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 	}
 	wantView("when load is not used", seen{})
 	n.Put(state.DatacenterKey, dynamic)
-	all := seen{ha.Load{CPU: 2, MemoryMiB: 900}, ha.Load{CPU: 0.25, MemoryMiB: 600}, ha.Load{CPU: 1.5, MemoryMiB: 200}, true}
+	all := seen{
+		ha.Load{CPU: 2, MemoryMiB: 900}, ha.Load{CPU: 0.25, MemoryMiB: 600}, ha.Load{CPU: 1.5, MemoryMiB: 200}, true,
+	}
 	wantView("in mode dynamic", all)
 
 	st, err := n.Member.Backend.HA.HAStatus(t.Context())
@@ -308,7 +320,8 @@ func startCluster(t testing.TB, on map[string][]model.VMID) *balancedCluster {
 	}
 	resources := ""
 	for i, name := range []string{"n1", "n2", "n3"} {
-		n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, ID: i + 1, Votes: 1, CPUs: 4, MemoryMiB: 8192})))
+		n.Put(model.NodePrefix+name,
+			string(state.MustJSON(model.Node{Name: name, ID: i + 1, Votes: 1, CPUs: 4, MemoryMiB: 8192})))
 		r.machines[name] = measuredNode(n, name)
 		for _, id := range on[name] {
 			n.Put(model.GuestConfigKey(name, id), "memory: 1024\ncores: 4\nvirtio0: nas:"+id.String()+"/a.raw\n")
@@ -336,7 +349,8 @@ func (r *balancedCluster) run(d time.Duration, use func(model.VMID) float64) {
 		for name, m := range r.machines {
 			m.pass(0.05, on[name])
 			if r.now%time.Minute == load.Interval {
-				agenttest.PutKey(r.T, r.Other, model.LivePrefix+name, string(state.MustJSON(model.Live{BootID: m.l.BootID, Epoch: 1, Seq: uint64(m.now.Microseconds())})))
+				agenttest.PutKey(r.T, r.Other, model.LivePrefix+name,
+					string(state.MustJSON(model.Live{BootID: m.l.BootID, Epoch: 1, Seq: uint64(m.now.Microseconds())})))
 			}
 			m.l.Update(r.T.Context())
 		}
@@ -376,8 +390,12 @@ func (r *balancedCluster) finishMigrations() {
 		delete(r.migrating, id)
 		from, file := r.where(id)
 		_, err := r.Other.Txn(r.T.Context(), store.Txn{
-			If:   []store.Cond{{Key: model.GuestConfigKey(from, id), Revision: file.ModRevision}, {Key: model.GuestConfigKey(to, id)}},
-			Then: []store.Op{store.Delete(model.GuestConfigKey(from, id)), store.Put(model.GuestConfigKey(to, id), file.Value)},
+			If: []store.Cond{
+				{Key: model.GuestConfigKey(from, id), Revision: file.ModRevision}, {Key: model.GuestConfigKey(to, id)},
+			},
+			Then: []store.Op{
+				store.Delete(model.GuestConfigKey(from, id)), store.Put(model.GuestConfigKey(to, id), file.Value),
+			},
 		})
 		testutil.Must(r.T, err)
 		r.Put(model.HAStatusPrefix+id.SID(), string(state.MustJSON(ha.Status{State: ha.StatusStarted, Node: to})))

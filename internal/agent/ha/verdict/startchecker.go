@@ -282,7 +282,9 @@ func (r *StartChecker) publish(ctx context.Context) error {
 	for id, c := range r.guests {
 		record.Guests[id] = c.result
 	}
-	maps.DeleteFunc(record.Guests, func(_ model.VMID, x ha.StartCheck) bool { return x.Error == "" && x.Without == nil })
+	maps.DeleteFunc(record.Guests, func(_ model.VMID, x ha.StartCheck) bool {
+		return x.Error == "" && x.Without == nil
+	})
 	snap, key, value := r.Cache.Snapshot(), model.HAStartablePrefix+r.Node, state.MustJSON(record)
 	old, _ := snap.Get(key)
 	self, member := snap.Get(model.NodePrefix + r.Node)

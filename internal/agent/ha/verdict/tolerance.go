@@ -55,7 +55,9 @@ func (s *Service) unrecovered(view ha.View, nodes []string) (lost []api.HAPlacem
 		case f.To == "":
 			lost = append(lost, Placement(f))
 		default:
-			others = append(others, api.HAPlacement{SID: g.SID(), From: g.Node, Reason: noQuorum(nodes...), Wanted: true})
+			others = append(others, api.HAPlacement{
+				SID: g.SID(), From: g.Node, Reason: noQuorum(nodes...), Wanted: true,
+			})
 		}
 	}
 	if lost != nil && s.SpareVotes(nodes...) < 0 {

@@ -113,7 +113,8 @@ func (s *Service) unchecked(view ha.View, request int64) (nodes []string) {
 // Of returns the verdict on each HA resource of a view with quorum, by ID. Each assumes that only the guest's own node
 // fails, besides those that have failed already.
 func (s *Service) Of(view ha.View) []api.HAProtection {
-	resources, _ := state.Effective(s.Cache.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources) // the view has read it
+	// the view has read it
+	resources, _ := state.Effective(s.Cache.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
 	nodes, listed := map[string]bool{}, map[model.VMID]bool{}
 	for _, r := range resources.Value {
 		listed[r.VMID] = r.State == pveconf.HAIgnored || view.Resources[r.VMID] != ""
@@ -165,7 +166,8 @@ func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
 	return func(f ha.Forecast) api.HAProtection {
 		g, st := f.Guest, view.Statuses[f.Guest.VMID]
 		p := api.HAProtection{
-			SID: g.SID(), VMID: g.VMID, Node: g.Node, Verdict: api.HAUnprotected, Reason: f.Reason, Left: leftBy(snap, g.VMID),
+			SID: g.SID(), VMID: g.VMID, Node: g.Node, Verdict: api.HAUnprotected, Reason: f.Reason,
+			Left: leftBy(snap, g.VMID),
 		}
 		switch waits := st.State == ha.StatusRecovery || st.State == ha.StatusFence; {
 		case view.Resources[g.VMID] == "":
@@ -222,7 +224,8 @@ func leftBy(snap storecache.Snapshot, id model.VMID) (out []api.LeftBehind) {
 	return out
 }
 
-// SpareVotes is how many more votes than quorum needs would be online without some nodes. It is negative without quorum.
+// SpareVotes is how many more votes than quorum needs would be online without some nodes. It is negative without
+// quorum.
 func (s *Service) SpareVotes(without ...string) int {
 	all, online := 0, 0
 	for _, n := range (state.Roster{Cache: s.Cache}).Nodes() {

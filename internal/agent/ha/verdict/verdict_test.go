@@ -62,31 +62,49 @@ func (c *cluster) after(d time.Duration) api.HAProtection {
 
 func TestTheVerdictNamesWhatAGuestStartsWithoutOrWhyItStaysDown(t *testing.T) {
 	for name, tt := range map[string]struct{ config, verdict, text string }{
-		"nothing special":              {disk, api.HAProtected, ""},
-		"an unused local volume":       {"unused0: loc:100/vm-100-disk-1.raw\n" + disk, api.HAProtected, "unused0 (loc:100/"},
-		"a local CD":                   {"ide2: loc:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, "ide2 (loc:iso/x.iso)"},
+		"nothing special": {disk, api.HAProtected, ""},
+		"an unused local volume": {
+			"unused0: loc:100/vm-100-disk-1.raw\n" + disk, api.HAProtected, "unused0 (loc:100/",
+		},
+		"a local CD": {
+			"ide2: loc:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, "ide2 (loc:iso/x.iso)",
+		},
 		"a shared CD":                  {"ide2: nas:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, ""},
 		"a vanished CD":                {"ide2: nas:iso/y.iso,media=cdrom\n" + disk, api.HAProtected, "the CD in ide2"},
 		"a CD on another node's share": {"ide2: far:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, "the CD in ide2"},
-		"a local cloud-init drive":     {"ide2: loc:100/vm-100-cloudinit.raw,media=cdrom\n" + disk, api.HAProtected, ""},
-		"an interrupted snapshot":      {"lock: snapshot\n" + disk, api.HAProtected, ""},
-		"a pending local disk":         {disk + "\n[PENDING]\nvirtio1: loc:100/vm-100-disk-1.raw\n", api.HAProtected, "virtio1 (loc:"},
-		"a pending missing bridge":     {disk + "\n[PENDING]\nnet0: virtio,bridge=nosuchbr\n", api.HAProtected, "pending changes (net0: bridge"},
-		"pending memory":               {disk + "\n[PENDING]\nmemory: 65536\n", api.HAProtected, "pending changes"},
+		"a local cloud-init drive": {
+			"ide2: loc:100/vm-100-cloudinit.raw,media=cdrom\n" + disk, api.HAProtected, "",
+		},
+		"an interrupted snapshot": {"lock: snapshot\n" + disk, api.HAProtected, ""},
+		"a pending local disk": {
+			disk + "\n[PENDING]\nvirtio1: loc:100/vm-100-disk-1.raw\n", api.HAProtected, "virtio1 (loc:",
+		},
+		"a pending missing bridge": {
+			disk + "\n[PENDING]\nnet0: virtio,bridge=nosuchbr\n", api.HAProtected, "pending changes (net0: bridge",
+		},
+		"pending memory": {disk + "\n[PENDING]\nmemory: 65536\n", api.HAProtected, "pending changes"},
 		"local saved memory": {
 			"lock: suspended\n" + disk + "vmstate: loc:100/vm-100-state-x.raw\n", api.HAProtected, "vmstate (loc:",
 		},
-		"a local disk":       {"virtio0: loc:100/vm-100-disk-0.raw\n", api.HAUnprotected, "no other node has a replica"},
+		"a local disk": {
+			"virtio0: loc:100/vm-100-disk-0.raw\n", api.HAUnprotected, "no other node has a replica",
+		},
 		"only a local CD":    {"ide2: loc:iso/x.iso,media=cdrom\n", api.HAUnprotected, "ide2 is on storage loc"},
 		"only a vanished CD": {"ide2: nas:iso/y.iso,media=cdrom\n", api.HAUnprotected, "n1 could not start it: ide2"},
 		"a script on a share that is not mounted": {
 			"hookscript: off:snippets/hook.sh\n" + disk, api.HAUnprotected, "n1 could not start it",
 		},
-		"a missing disk":     {"virtio0: nas:100/vm-100-disk-9.raw\n", api.HAUnprotected, "n1 could not start it: virtio0"},
-		"a missing bridge":   {"net0: virtio,bridge=nosuchbr\n" + disk, api.HAUnprotected, "bridge 'nosuchbr' does not exist"},
+		"a missing disk": {
+			"virtio0: nas:100/vm-100-disk-9.raw\n", api.HAUnprotected, "n1 could not start it: virtio0",
+		},
+		"a missing bridge": {
+			"net0: virtio,bridge=nosuchbr\n" + disk, api.HAUnprotected, "bridge 'nosuchbr' does not exist",
+		},
 		"an unknown machine": {"machine: pc-q35-99.0\n" + disk, api.HAUnprotected, "does not support machine type"},
 		"a persistent lock":  {"lock: create\n" + disk, api.HAUnprotected, "is locked (create)"},
-		"too much memory":    {"memory: 65536\n" + disk, api.HAUnprotected, "n2 is assumed to have failed; n3 is in maintenance"},
+		"too much memory": {
+			"memory: 65536\n" + disk, api.HAUnprotected, "n2 is assumed to have failed; n3 is in maintenance",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, tt.config)
@@ -120,7 +138,8 @@ func (c *cluster) allAgree(want api.HAProtection) {
 	t.Helper()
 	protected := want.Verdict == api.HAProtected
 	status := testutil.Value(b.HAStatus(ctx))(t)
-	if diff := cmp.Diff(&want, status.Services[0].Protection); diff != "" || (status.Tolerance.Nodes == 1) != protected {
+	if diff := cmp.Diff(&want, status.Services[0].Protection); diff != "" ||
+		(status.Tolerance.Nodes == 1) != protected {
 		t.Errorf("status tolerates %+v, and its verdict differs:\n%s", status.Tolerance, diff)
 	}
 	explained := testutil.Value(b.HAExplain(ctx, "vm:100"))(t)
@@ -179,15 +198,21 @@ func TestAGuestGoesToANodeThatCanStartIt(t *testing.T) {
 func TestTheVerdictCoversQuorumAndTheStateOfTheResource(t *testing.T) {
 	for name, tt := range map[string]struct{ key, value, verdict, reason string }{
 		"error": {
-			model.HAStatusPrefix + "vm:100", string(state.MustJSON(ha.Status{State: ha.StatusError, Node: "n2", Reason: "boom"})),
+			model.HAStatusPrefix + "vm:100",
+			string(state.MustJSON(ha.Status{State: ha.StatusError, Node: "n2", Reason: "boom"})),
 			api.HADown, "boom",
 		},
 		"stopped":   {state.HAResourcesKey, "vm: 100\n\tstate stopped\n", api.HAInactive, "(stopped)"},
 		"ignored":   {state.HAResourcesKey, "vm: 100\n\tstate ignored\n", api.HAInactive, "ignored"},
 		"disarmed":  {model.HARequestPrefix + "n2", `{"disarm":"freeze"}`, api.HAUnprotected, "disarmed"},
 		"unguarded": {model.ProtectedPrefix + "100", `{"node":""}`, api.HAUnprotected, "not guarded"},
-		"no quorum": {model.LivePrefix + "n3", `{"boot_id":"b-n3","epoch":2,"fenced":true}`, api.HAUnprotected, "no quorum"},
-		"fenced":    {model.LivePrefix + "n2", `{"boot_id":"b-n2","epoch":2,"fenced":true}`, api.HADown, "recovering the guest on n1"},
+		"no quorum": {
+			model.LivePrefix + "n3", `{"boot_id":"b-n3","epoch":2,"fenced":true}`, api.HAUnprotected, "no quorum",
+		},
+		"fenced": {
+			model.LivePrefix + "n2", `{"boot_id":"b-n2","epoch":2,"fenced":true}`, api.HADown,
+			"recovering the guest on n1",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, disk)

@@ -40,7 +40,9 @@ func (b Banner) String() string {
 	}
 	fmt.Fprintf(&s, "Sauh node: %s\nCluster:   %s\nWeb UI:    %s\n\n", b.Node, cluster, b.URL)
 	if b.Unavailable {
-		s.WriteString("The web UI cannot start. Log in here, and check 'ip address' and\n'journalctl -u sauh-agent'.\n\n")
+		s.WriteString(
+			"The web UI cannot start. Log in here, and check 'ip address' and\n'journalctl -u sauh-agent'.\n\n",
+		)
 	} else {
 		fmt.Fprintf(&s, "Open the web UI in a browser, and log in as root%s.\n\n", purpose)
 	}

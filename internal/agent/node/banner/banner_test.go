@@ -17,7 +17,9 @@ import (
 func cert(der string) *x509.Certificate { return &x509.Certificate{Raw: []byte(der)} }
 
 func TestTheBannerOfAMemberHasBothFingerprints(t *testing.T) {
-	b := banner.Banner{Node: "n1", Cluster: "demo", URL: "https://192.0.2.1:8006/", Cert: cert("abc"), BrowserCert: cert("")}
+	b := banner.Banner{
+		Node: "n1", Cluster: "demo", URL: "https://192.0.2.1:8006/", Cert: cert("abc"), BrowserCert: cert(""),
+	}
 	want := `Sauh node: n1
 Cluster:   demo
 Web UI:    https://192.0.2.1:8006/

@@ -21,7 +21,9 @@ const probedDir = "SAUH_DOCTOR_TEST_DIR"
 
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(probedDir); dir != "" {
-		if health.Serve(os.Stdin, os.Stdout, func(context.Context) error { return health.ProbeDir(dir, "doctor") }) != nil {
+		if health.Serve(os.Stdin, os.Stdout, func(context.Context) error {
+			return health.ProbeDir(dir, "doctor")
+		}) != nil {
 			os.Exit(1)
 		}
 		os.Exit(0)
@@ -46,7 +48,11 @@ func TestExamineTimesOutAndListsFailedChecks(t *testing.T) {
 				return func(n *core.Node) { n.KSM = &core.KSM{Available: true} }, nil
 			}},
 		})
-		want := core.Node{KSM: &core.KSM{Available: true}, Unchecked: []core.Unchecked{{What: "the disk", Why: "no response within 6s"}, {What: "the clock", Why: "there is none"}}}
+		want := core.Node{
+			KSM: &core.KSM{Available: true}, Unchecked: []core.Unchecked{
+				{What: "the disk", Why: "no response within 6s"}, {What: "the clock", Why: "there is none"},
+			},
+		}
 		if diff := cmp.Diff(want, n); diff != "" {
 			t.Error(diff)
 		}
@@ -59,8 +65,12 @@ func TestExamineTimesOutAndListsFailedChecks(t *testing.T) {
 
 func TestChronyReportsSyncState(t *testing.T) {
 	for report, want := range map[string]core.Clock{
-		"C0A80001,192.168.0.1,3,1767323045.1,0.000001,0.000002,0.00001,-7.1,0.0,0.02,0.001,0.0005,64.2,Normal\n": {By: "chrony", Synchronized: true, Status: "normal"},
-		"7F7F0101,,0,0.0,0.0,0.0,0.0,0.0,0.0,0.0,1.0,1.0,0.0,Not synchronised\n":                                 {By: "chrony", Status: "not synchronised"},
+		"C0A80001,192.168.0.1,3,1767323045.1,0.000001,0.000002,0.00001,-7.1,0.0,0.02,0.001,0.0005,64.2,Normal\n": {
+			By: "chrony", Synchronized: true, Status: "normal",
+		},
+		"7F7F0101,,0,0.0,0.0,0.0,0.0,0.0,0.0,0.0,1.0,1.0,0.0,Not synchronised\n": {
+			By: "chrony", Status: "not synchronised",
+		},
 	} {
 		if diff := cmp.Diff(want, chrony(report)); diff != "" {
 			t.Error(diff)
@@ -70,7 +80,10 @@ func TestChronyReportsSyncState(t *testing.T) {
 
 func TestNodeCertificateIsVerified(t *testing.T) {
 	dir := t.TempDir()
-	m := Machine{Name: "n1", CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
+	m := Machine{
+		Name: "n1", CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"),
+		Key: filepath.Join(dir, "node.key"),
+	}
 	seen := func() core.Certificate {
 		t.Helper()
 		record, err := m.certificate(t.Context())
@@ -119,7 +132,8 @@ func TestCustomCertificateIsCheckedIfPresent(t *testing.T) {
 	key, err := certs.EncodeKey(pair.Key)
 	must(t, err)
 	must(t, os.WriteFile(m.Own, append(key, certs.EncodeCert(pair.Cert)...), 0o600))
-	if diff := cmp.Diff([]core.Certificate{{Name: m.Own, Custom: true, Expires: pair.Cert.NotAfter}}, seen()); diff != "" {
+	if diff := cmp.Diff([]core.Certificate{{Name: m.Own, Custom: true, Expires: pair.Cert.NotAfter}},
+		seen()); diff != "" {
 		t.Error(diff)
 	}
 	must(t, os.WriteFile(m.Own, key, 0o600))
@@ -132,7 +146,10 @@ func TestDiskIsTestedInChildProcess(t *testing.T) {
 	self, err := os.Executable()
 	must(t, err)
 	dir := t.TempDir()
-	m := Machine{State: dir, Probe: []string{"/usr/bin/env", probedDir + "=" + dir, self}, Lock: filepath.Join(t.TempDir(), "lock")}
+	m := Machine{
+		State: dir, Probe: []string{"/usr/bin/env", probedDir + "=" + dir, self},
+		Lock: filepath.Join(t.TempDir(), "lock"),
+	}
 	seen := func() core.Disk {
 		t.Helper()
 		record, err := m.disk(t.Context())

@@ -52,9 +52,12 @@ func (m Machine) Checks() []Check {
 		checks = append(checks, Check{"address " + own.address, own.check})
 		for _, p := range m.Peers {
 			to := p.inNetworks()[own.index]
-			checks = append(checks, Check{fmt.Sprintf("connection to %s on the %s network", p.Name, own.network), func(ctx context.Context) (func(*core.Node), error) {
-				return checkPath(ctx, own, to.address, p.Name)
-			}})
+			checks = append(checks, Check{
+				fmt.Sprintf("connection to %s on the %s network", p.Name, own.network),
+				func(ctx context.Context) (func(*core.Node), error) {
+					return checkPath(ctx, own, to.address, p.Name)
+				},
+			})
 		}
 	}
 	if m.Cert != "" {
@@ -88,7 +91,10 @@ func clock(ctx context.Context) (func(*core.Node), error) {
 	if err != nil {
 		return nil, fmt.Errorf("query the kernel: %w", err)
 	}
-	c := core.Clock{By: "the kernel", Synchronized: state != unix.TIME_ERROR && t.Status&unix.STA_UNSYNC == 0, Status: "synchronised"}
+	c := core.Clock{
+		By: "the kernel", Synchronized: state != unix.TIME_ERROR && t.Status&unix.STA_UNSYNC == 0,
+		Status: "synchronised",
+	}
 	if !c.Synchronized {
 		c.Status = "the clock is not synchronized"
 	}

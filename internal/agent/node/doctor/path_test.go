@@ -27,7 +27,8 @@ func TestPathIsMeasuredOrReportedLost(t *testing.T) {
 		return n.Paths
 	}
 	got := walk(own, "127.0.0.2")
-	if len(got) != 1 || got[0].To != "n2" || got[0].Network != core.ClusterNetwork || got[0].Lost || got[0].RoundTrip <= 0 || got[0].MTU <= usualMTUs()[0] || got[0].Passes != usualMTUs()[0] {
+	if len(got) != 1 || got[0].To != "n2" || got[0].Network != core.ClusterNetwork || got[0].Lost ||
+		got[0].RoundTrip <= 0 || got[0].MTU <= usualMTUs()[0] || got[0].Passes != usualMTUs()[0] {
 		t.Errorf("the loopback path: %+v", got)
 	}
 	// a documentation address (RFC 5737)
@@ -79,7 +80,10 @@ func TestNXDOMAINCountsAsResponse(t *testing.T) {
 	const refuses, unknown = 2, 3
 	for code, noResponse := range map[byte]bool{unknown: false, refuses: true} {
 		// An address resolves to itself without a name server.
-		m := Machine{Peer: Peer{"127.0.0.1", "127.0.0.1", "10.0.1.1"}, Peers: []Peer{{"n2.invalid.", "10.0.0.2", "10.0.1.2"}}, Resolver: answering(t, code)}
+		m := Machine{
+			Peer: Peer{"127.0.0.1", "127.0.0.1", "10.0.1.1"}, Peers: []Peer{{"n2.invalid.", "10.0.0.2", "10.0.1.2"}},
+			Resolver: answering(t, code),
+		}
 		var n core.Node
 		for _, probe := range []func(context.Context) (func(*core.Node), error){m.nameServers, m.names} {
 			record, err := probe(t.Context())
@@ -92,7 +96,8 @@ func TestNXDOMAINCountsAsResponse(t *testing.T) {
 		if want := map[bool]int{false: 2, true: 1}[noResponse]; len(n.Names) != want {
 			t.Fatalf("code %d: %+v", code, n.Names)
 		}
-		if own := n.Names[0]; !slices.Equal(own.Resolved, []string{"127.0.0.1"}) || !slices.Equal(own.Known, []string{"127.0.0.1", "10.0.1.1"}) {
+		if own := n.Names[0]; !slices.Equal(own.Resolved, []string{"127.0.0.1"}) ||
+			!slices.Equal(own.Known, []string{"127.0.0.1", "10.0.1.1"}) {
 			t.Errorf("code %d: %+v", code, own)
 		}
 		if !noResponse && len(n.Names[1].Resolved) > 0 {

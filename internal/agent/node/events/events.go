@@ -60,7 +60,9 @@ func New(done <-chan struct{}) *Journal {
 // Since implements api.Events.
 func (j *Journal) Since(revision int64) (events []api.Event, now int64, lost bool) {
 	s := j.now.Load()
-	first, _ := slices.BinarySearchFunc(s.events, revision+1, func(e api.Event, r int64) int { return cmp.Compare(e.Revision, r) })
+	first, _ := slices.BinarySearchFunc(s.events, revision+1, func(e api.Event, r int64) int {
+		return cmp.Compare(e.Revision, r)
+	})
 	return s.events[first:len(s.events):len(s.events)], s.at, revision < s.from
 }
 
@@ -179,7 +181,9 @@ func tasks(node string, e store.Event) (out []api.Event) {
 
 // guest returns the event for a change of a guest's configuration. A deletion under one node and a creation under
 // another are reported as one move.
-func (j *Journal) guest(kind model.GuestKind, node string, id model.VMID, change string, batch []store.Event) []api.Event {
+func (j *Journal) guest(
+	kind model.GuestKind, node string, id model.VMID, change string, batch []store.Event,
+) []api.Event {
 	was := j.owners[id]
 	switch {
 	case change == "deleted" && (was != node || createdElsewhere(id, node, batch)):
@@ -214,7 +218,9 @@ func createdElsewhere(id model.VMID, except string, batch []store.Event) bool {
 func (j *Journal) stateEvents(changed bool, ids ...model.VMID) (out []api.Event) {
 	for _, id := range ids {
 		if node := j.owners[id]; node != "" && changed {
-			out = append(out, api.Event{Kind: api.EventGuest, ID: id.String(), Change: "state", Node: node, Type: j.types[id]})
+			out = append(out, api.Event{
+				Kind: api.EventGuest, ID: id.String(), Change: "state", Node: node, Type: j.types[id],
+			})
 		}
 	}
 	return out

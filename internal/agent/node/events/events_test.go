@@ -33,12 +33,17 @@ func words(events []api.Event) string {
 func TestEachChangeYieldsOneEvent(t *testing.T) {
 	const on1, on2 = "config/nodes/n1/qemu-server/100.conf", "config/nodes/n2/qemu-server/100.conf"
 	j := New(nil)
-	j.Observe(time.Now(), []store.Event{put(on1, "", 3, 3), put("live/n1", `{"boot_id":"a","seq":1}`, 4, 9), put("ha/idle/n1", `{"guests":[100]}`, 5, 5)})
+	j.Observe(time.Now(), []store.Event{
+		put(on1, "", 3, 3), put("live/n1", `{"boot_id":"a","seq":1}`, 4, 9),
+		put("ha/idle/n1", `{"guests":[100]}`, 5, 5),
+	})
 	if events, now, lost := j.Since(9); len(events) > 0 || now != 9 || lost {
 		t.Fatalf("initial events %s, up to %d, lost %v", words(events), now, lost)
 	}
 	next := j.Next()
-	j.Observe(time.Now(), []store.Event{put("live/n1", `{"boot_id":"a","seq":2}`, 4, 10), put("applied/n1/1", "", 10, 10)})
+	j.Observe(time.Now(), []store.Event{
+		put("live/n1", `{"boot_id":"a","seq":2}`, 4, 10), put("applied/n1/1", "", 10, 10),
+	})
 	select {
 	case <-next:
 		t.Error("a renewal wakes readers")
@@ -50,7 +55,10 @@ func TestEachChangeYieldsOneEvent(t *testing.T) {
 		{put(on1, "", 13, 13), gone(on2, 13)},
 		{put("config/nodes/n1/qemu-server/101.conf", "", 14, 14), put("config/storage.cfg", "", 2, 15)},
 		{put("live/n1", `{"boot_id":"a","seq":3,"fenced":true}`, 4, 16)},
-		{put("ha/service/vm:100", `{}`, 17, 17), put("ha/service/vm:900", `{}`, 17, 17), put("ha/manager", "{}", 1, 17)},
+		{
+			put("ha/service/vm:100", `{}`, 17, 17), put("ha/service/vm:900", `{}`, 17, 17),
+			put("ha/manager", "{}", 1, 17),
+		},
 		{gone(on1, 18), gone("ha/service/vm:100", 18), put("replication/100-0", "{}", 1, 18)},
 		{put("task/n2", `[{"upid":"UPID:a"},{"upid":"UPID:b","ended":true,"exitstatus":"OK"}]`, 1, 18)},
 		{put("node/n2", "{}", 20, 20), put("ha/request/n3", "{}", 19, 19)}, // in key order, as after a reload

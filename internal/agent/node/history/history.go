@@ -143,7 +143,8 @@ func (b *DB) write(now time.Time, name string, h *history) {
 		err = sys.WriteFile(b.file(name), data)
 	}
 	if h.dirty, h.saved = err != nil, now; err != nil {
-		b.log.Warn("cannot save metrics history, keeping it in memory and retrying in 30 minutes", "name", name, "err", err)
+		b.log.Warn("cannot save metrics history, keeping it in memory and retrying in 30 minutes", "name", name, "err",
+			err)
 	}
 }
 

@@ -114,12 +114,16 @@ func TestDamagedFileAffectsOnlyItsOwnHistory(t *testing.T) {
 	file := filepath.Join(d.dir, "qemu/100")
 	data, err := os.ReadFile(file)
 	must(t, err)
-	for name, damaged := range map[string][]byte{"torn": data[:len(data)/2], "empty": {}, "zeros": make([]byte, len(data))} {
+	for name, damaged := range map[string][]byte{
+		"torn": data[:len(data)/2], "empty": {}, "zeros": make([]byte, len(data)),
+	} {
 		must(t, os.WriteFile(file, damaged, 0o600))
 		b = d.open()
 		minute(b, noon.Add(time.Minute), "qemu/100", 2)
 		now := noon.Add(2 * time.Minute)
-		if diff := cmp.Diff([][]any{{nil, 2.0}, {1.0, nil}}, [][]any{last(b, now, "qemu/100", 2), last(b, now, "qemu/101", 2)}); diff != "" {
+		if diff := cmp.Diff([][]any{{nil, 2.0}, {1.0, nil}}, [][]any{
+			last(b, now, "qemu/100", 2), last(b, now, "qemu/101", 2),
+		}); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}

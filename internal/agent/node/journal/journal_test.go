@@ -23,7 +23,9 @@ func TestStoredFormat(t *testing.T) {
 		lists.Of(100).Put([]string{"a"}), lists.OfRun(101, "TOKEN").Put([]string{"b"}),
 		texts.Of(102).Put("stopping"), texts.Of(103).Put(""),
 	))
-	for name, want := range map[string]string{"100.json": `["a"]`, "101-TOKEN.json": `["b"]`, "102": "stopping", "103": ""} {
+	for name, want := range map[string]string{
+		"100.json": `["a"]`, "101-TOKEN.json": `["b"]`, "102": "stopping", "103": "",
+	} {
 		if got, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != want {
 			t.Errorf("%s contains %q, error %v; want %q", name, got, err, want)
 		}
@@ -79,7 +81,8 @@ func TestReplayBacksOffUntilEntryIsGone(t *testing.T) {
 			return errors.New("no storage")
 		}
 		journal.Replay(ctx, journal.Policy{
-			Interval: time.Second, MaxBackoff: 5 * time.Second, Log: slog.New(slog.NewTextHandler(&log, nil)), Warning: "failed",
+			Interval: time.Second, MaxBackoff: 5 * time.Second, Log: slog.New(slog.NewTextHandler(&log, nil)),
+			Warning: "failed",
 		}, func() []journal.Job { return j.Jobs(attempt) })
 		if want := []int{0, 1, 3, 4, 5, 9, 14, 20, 21, 23}; !slices.Equal(attempts, want) {
 			t.Errorf("attempts at %v s, want %v", attempts, want)

@@ -84,8 +84,10 @@ type Liveness struct {
 // New returns a Liveness. Call Run to start it.
 func New(c Config) *Liveness {
 	return &Liveness{
-		Config: c, wake: make(chan struct{}, 1), observer: lease.NewObserver(c.Params, c.Node), renewals: map[string]time.Duration{},
-		lastWrites: map[string]lastWrite{}, groups: map[string]bool{}, lastErr: errors.New("the guard has not been contacted yet"),
+		Config: c, wake: make(chan struct{}, 1), observer: lease.NewObserver(c.Params, c.Node),
+		renewals:   map[string]time.Duration{},
+		lastWrites: map[string]lastWrite{}, groups: map[string]bool{},
+		lastErr: errors.New("the guard has not been contacted yet"),
 	}
 }
 
@@ -351,7 +353,9 @@ func (l *Liveness) write(ctx context.Context, live model.Live, rev int64) lease.
 		return lease.Unknown{}
 	}
 	key := model.LivePrefix + l.Node
-	got, err := l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rev}}, Then: []store.Op{store.Put(key, value)}})
+	got, err := l.Store.Txn(ctx, store.Txn{
+		If: []store.Cond{{Key: key, Revision: rev}}, Then: []store.Op{store.Put(key, value)},
+	})
 	switch {
 	case err == nil:
 		return lease.Committed{Revision: got}
@@ -390,7 +394,9 @@ func (l *Liveness) killBefore(ctx context.Context, epoch uint64) {
 	l.mu.Unlock()
 	l.Changed()
 	for ctx.Err() == nil {
-		err := l.change(ctx, l.Params.Stretch(killTimeout), func(ctx context.Context) error { return l.Guard.Fence(ctx, epoch) }, func() {})
+		err := l.change(ctx, l.Params.Stretch(killTimeout), func(ctx context.Context) error {
+			return l.Guard.Fence(ctx, epoch)
+		}, func() {})
 		if err == nil {
 			_ = l.Refresh(ctx) // the next renewal refreshes again
 			return
@@ -477,16 +483,22 @@ func (l *Liveness) Guarded() map[string]bool {
 
 // Protect registers a group with the guard; see [guard.Client.Protect].
 func (l *Liveness) Protect(ctx context.Context, g lease.Group) error {
-	return l.change(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error { return l.Guard.Protect(ctx, g) }, func() { l.groups[g.Name] = true })
+	return l.change(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error {
+		return l.Guard.Protect(ctx, g)
+	}, func() { l.groups[g.Name] = true })
 }
 
 // Unprotect unregisters a group; see [guard.Client.Unprotect].
 func (l *Liveness) Unprotect(ctx context.Context, name string) error {
-	return l.change(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error { return l.Guard.Unprotect(ctx, name) }, func() { delete(l.groups, name) })
+	return l.change(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error {
+		return l.Guard.Unprotect(ctx, name)
+	}, func() { delete(l.groups, name) })
 }
 
 // change sends a request that changes the guard's groups. If it succeeds, change calls record with l.mu held.
-func (l *Liveness) change(ctx context.Context, limit time.Duration, request func(context.Context) error, record func()) error {
+func (l *Liveness) change(
+	ctx context.Context, limit time.Duration, request func(context.Context) error, record func(),
+) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	l.mu.Lock()

@@ -139,7 +139,10 @@ func shortLease() lease.Params {
 func newNode(t *testing.T) *node {
 	t.Helper()
 	c, boot := mem.New(), time.Now().Add(-time.Hour)
-	n := &node{t: t, g: &fakeGuard{}, st: &hookedStore{Store: c.Open("n1")}, cluster: c, other: c.Open("n2"), woken: make(chan struct{}, 1)}
+	n := &node{
+		t: t, g: &fakeGuard{}, st: &hookedStore{Store: c.Open("n1")}, cluster: c, other: c.Open("n2"),
+		woken: make(chan struct{}, 1),
+	}
 	t.Cleanup(func() { _ = n.st.Close(); _ = n.other.Close() })
 	n.l = New(Config{
 		Node: "n1", BootID: "boot", Params: shortLease(), Store: n.st, Guard: n.g,
@@ -168,13 +171,17 @@ func (n *node) delete(key string) {
 	n.t.Helper()
 	kv, err := n.other.Get(n.t.Context(), key, store.Linearizable)
 	must(n.t, err)
-	_, err = n.other.Txn(n.t.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)}})
+	_, err = n.other.Txn(n.t.Context(), store.Txn{
+		If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)},
+	})
 	must(n.t, err)
 }
 
 // seen delivers a record of n2 to the node. "" is a deletion.
 func (n *node) seen(rev int64, value string) {
-	n.l.Observe([]store.Event{{Key: model.LivePrefix + "n2", Value: []byte(value), ModRevision: rev, Deleted: value == ""}})
+	n.l.Observe([]store.Event{
+		{Key: model.LivePrefix + "n2", Value: []byte(value), ModRevision: rev, Deleted: value == ""},
+	})
 }
 
 func must(t *testing.T, err error) {
@@ -214,7 +221,8 @@ func TestARenewalReachesTheGuardAndMakesTheLeaseValid(t *testing.T) {
 		last := time.Duration(0)
 		for _, c := range g.calls("renew") {
 			d := c.deadline
-			if d < before+shortLease().Lease || d > n.l.Clock()+shortLease().Lease || d <= last || c.epoch != n.live().Epoch {
+			if d < before+shortLease().Lease || d > n.l.Clock()+shortLease().Lease || d <= last ||
+				c.epoch != n.live().Epoch {
 				t.Errorf("the guard got epoch %d and deadline %v, previously %v", c.epoch, d, last)
 			}
 			last = d
@@ -280,7 +288,9 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 				t.Error("the record was renewed anyway")
 			}
 			g.setHandler(nil)
-			testutil.Eventually(t, "renewals resume when the guard responds again", func() bool { return n.cluster.Revision() > rev })
+			testutil.Eventually(t, "renewals resume when the guard responds again", func() bool {
+				return n.cluster.Revision() > rev
+			})
 		})
 	})
 }
@@ -301,7 +311,10 @@ func TestLeaseRejectedByGuardIsInvalid(t *testing.T) {
 			t.Error("the lease is valid although the guard has not accepted it")
 		}
 		g.setHandler(nil)
-		testutil.Eventually(t, "the lease is valid once the guard accepts it", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the lease is valid once the guard accepts it", func() bool {
+			_, ok := n.l.Valid()
+			return ok
+		})
 	})
 }
 
@@ -371,7 +384,9 @@ func (n *node) fence() model.Live {
 		cut := lease.Fence(l, "n2")
 		value, err := json.Marshal(cut)
 		must(n.t, err)
-		_, err = n.other.Txn(n.t.Context(), store.Txn{If: []store.Cond{{Key: liveKey, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(liveKey, value)}})
+		_, err = n.other.Txn(n.t.Context(), store.Txn{
+			If: []store.Cond{{Key: liveKey, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(liveKey, value)},
+		})
 		if !errors.Is(err, store.ErrConflict) {
 			must(n.t, err)
 			return cut
@@ -575,7 +590,10 @@ func TestLeaveHonorsContext(t *testing.T) {
 		}
 		n.l.Return()
 		n.st.SetQuorum(true)
-		testutil.Eventually(t, "the node stays registered", func() bool { _, ok := n.l.Valid(); return ok && !n.live().Left })
+		testutil.Eventually(t, "the node stays registered", func() bool {
+			_, ok := n.l.Valid()
+			return ok && !n.live().Left
+		})
 	})
 }
 

@@ -52,7 +52,8 @@ func TestChangesTurnOneSnapshotIntoTheNext(t *testing.T) {
 
 func TestDirsNamesEachDirectoryOnce(t *testing.T) {
 	m, _, other := startCache(t, nil)
-	m.reaches(t, put(t, other, "n/a/1", "x", "n/a/2/3", "x", "n/a-b/1", "x", "n/a0/1", "x", "n/file", "x", "o/c/1", "x"))
+	m.reaches(t,
+		put(t, other, "n/a/1", "x", "n/a/2/3", "x", "n/a-b/1", "x", "n/a0/1", "x", "n/file", "x", "o/c/1", "x"))
 	if diff := cmp.Diff([]string{"a-b", "a", "a0"}, slices.Collect(m.Snapshot().Dirs("n/"))); diff != "" {
 		t.Error(diff)
 	}
@@ -72,7 +73,9 @@ func TestASubscriberWakesOnlyForItsKeys(t *testing.T) {
 		{model.LivePrefix + "n1", `{"seq":2}`, false},
 	} {
 		rev := int64(i + 1)
-		m.apply(store.Batch{Revision: rev, Events: []store.Event{{Key: c.key, Value: []byte(c.value), ModRevision: rev}}})
+		m.apply(store.Batch{
+			Revision: rev, Events: []store.Event{{Key: c.key, Value: []byte(c.value), ModRevision: rev}},
+		})
 		if woken := len(changed) > 0; woken != c.wakes {
 			t.Errorf("%s = %s: woken %t", c.key, c.value, woken)
 		} else if woken {

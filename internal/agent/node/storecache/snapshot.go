@@ -46,7 +46,8 @@ func (s Snapshot) All(prefix string) iter.Seq[store.KV] {
 	}
 }
 
-// Dirs yields, in key order, each name for which there is a key below prefix + name + "/". It does not visit those keys.
+// Dirs yields, in key order, each name for which there is a key below prefix + name + "/". It does not visit those
+// keys.
 func (s Snapshot) Dirs(prefix string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for at := s.all.seek(prefix); at.within(prefix); {
@@ -123,7 +124,8 @@ func decode[T any](s Snapshot, e *entry, parse func([]byte) (T, error)) (Record[
 		}
 		d = &decoded{v, err}
 		if e.decoded.CompareAndSwap(nil, d) && err != nil && s.log != nil {
-			s.log.Error("cannot decode record, decisions that depend on it are suspended", "key", e.kv.Key, "revision", e.kv.ModRevision, "err", err)
+			s.log.Error("cannot decode record, decisions that depend on it are suspended", "key", e.kv.Key, "revision",
+				e.kv.ModRevision, "err", err)
 		}
 	}
 	r.Value, _ = d.value.(T)

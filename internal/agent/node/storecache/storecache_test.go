@@ -84,7 +84,9 @@ func put(t *testing.T, st store.Store, pairs ...string) int64 {
 
 func (m *Cache) reaches(t *testing.T, rev int64) {
 	t.Helper()
-	testutil.Eventually(t, fmt.Sprintf("the cache is at revision %d", rev), func() bool { return m.Snapshot().Revision() >= rev })
+	testutil.Eventually(t, fmt.Sprintf("the cache is at revision %d", rev), func() bool {
+		return m.Snapshot().Revision() >= rev
+	})
 }
 
 func TestCacheEqualsStoreUnderConcurrentWrites(t *testing.T) {
@@ -129,7 +131,8 @@ func TestASnapshotIsOneRevision(t *testing.T) {
 		a, _ := s.Get("a")
 		b, _ := s.Get("b")
 		if string(a.Value) != string(b.Value) || a.ModRevision != b.ModRevision || a.ModRevision > s.Revision() {
-			t.Fatalf("at revision %d: a is %s at %d, b is %s at %d", s.Revision(), a.Value, a.ModRevision, b.Value, b.ModRevision)
+			t.Fatalf("at revision %d: a is %s at %d, b is %s at %d", s.Revision(), a.Value, a.ModRevision, b.Value,
+				b.ModRevision)
 		}
 		done = string(a.Value) == "499"
 	}

@@ -45,7 +45,9 @@ func (t table) find(key string) (c, i int, found bool) {
 	if len(t.chunks) == 0 {
 		return 0, 0, false
 	}
-	i, found = slices.BinarySearchFunc(t.chunks[c], key, func(e *entry, key string) int { return strings.Compare(e.kv.Key, key) })
+	i, found = slices.BinarySearchFunc(t.chunks[c], key, func(e *entry, key string) int {
+		return strings.Compare(e.kv.Key, key)
+	})
 	return c, i, found
 }
 

@@ -170,7 +170,9 @@ func (ts *List) Stop(cause error) {
 // Start runs f in the background and returns the task's UPID at once. The task belongs to the user of reqCtx
 // ([api.UserOf]) and outlives reqCtx, as do the tasks that f starts with its own context. That context is cancelled by
 // CancelTask, or by Stop with its cause. After Stop, Start returns model.ErrUnavailable without running f.
-func (ts *List) Start(reqCtx context.Context, typ, id string, f func(context.Context, *Task) error) (upid string, err error) {
+func (ts *List) Start(
+	reqCtx context.Context, typ, id string, f func(context.Context, *Task) error,
+) (upid string, err error) {
 	ctx, t, err := ts.register(api.UserOf(reqCtx), typ, id)
 	if err != nil {
 		return "", err
@@ -222,7 +224,8 @@ func (ts *List) register(user, typ, id string) (context.Context, *Task, error) {
 			UPID: model.UPID(node, os.Getpid(), ts.next, stamp, typ, id, user), Node: node,
 			Type: typ, ID: id, User: user, Start: now.Unix(),
 		},
-		cancel: cancel, stops: ts.ctx, log: ts.log.With("task", typ, "id", id), done: make(chan struct{}), more: make(chan struct{}, 1),
+		cancel: cancel, stops: ts.ctx, log: ts.log.With("task", typ, "id", id), done: make(chan struct{}),
+		more: make(chan struct{}, 1),
 	}
 	ts.all[t.rec.UPID] = t
 	ts.wg.Add(1)

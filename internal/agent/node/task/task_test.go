@@ -76,12 +76,17 @@ func (ts *List) ended(t *testing.T, upid string) model.Task {
 
 func TestATaskHasALogAnExitStatusAndAProxmoxVEName(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
-	ok := start(t, ts, "qmstart", "100", func(_ context.Context, tk *Task) error { tk.Logf("one of %d", 2); return nil })
+	ok := start(t, ts, "qmstart", "100", func(_ context.Context, tk *Task) error {
+		tk.Logf("one of %d", 2)
+		return nil
+	})
 	bad := start(t, ts, "qmstop", "101", func(context.Context, *Task) error { return errors.New("disk failure") })
 	if !regexp.MustCompile(`^UPID:n1:[0-9A-F]{8}:[0-9A-F]{8}:[0-9A-F]{8}:qmstart:100:root@pam:$`).MatchString(ok) {
 		t.Errorf("the id is %s", ok)
 	}
-	got, want := ts.ended(t, ok), model.Task{UPID: ok, Node: "n1", Type: "qmstart", ID: "100", User: "root@pam", ExitStatus: "OK"}
+	got, want := ts.ended(t, ok), model.Task{
+		UPID: ok, Node: "n1", Type: "qmstart", ID: "100", User: "root@pam", ExitStatus: "OK",
+	}
 	want.Start, want.End = got.Start, got.End
 	if diff := cmp.Diff(want, got); diff != "" || got.End < got.Start || got.Start == 0 {
 		t.Errorf("%d to %d: %s", got.Start, got.End, diff)
@@ -117,7 +122,9 @@ func TestTaskStatusCountsWarnings(t *testing.T) {
 	if log := lines(t, ts, upid); log[len(log)-1] != "TASK WARNINGS: 2" {
 		t.Errorf("the log is %q", log)
 	}
-	if rec := ts.ended(t, start(t, ts, "qmdestroy", "100", warns(errors.New("disk failure")))); rec.ExitStatus != "disk failure" || !model.TaskFailed(rec.ExitStatus) {
+	if rec := ts.ended(
+		t, start(t, ts, "qmdestroy", "100", warns(errors.New("disk failure"))),
+	); rec.ExitStatus != "disk failure" || !model.TaskFailed(rec.ExitStatus) {
 		t.Errorf("with an error the exit status is %q", rec.ExitStatus)
 	}
 }
@@ -131,7 +138,9 @@ func TestLogIsPaginated(t *testing.T) {
 		return nil
 	})
 	ts.ended(t, upid)
-	for _, c := range []struct{ start, limit, first, n int }{{0, 2, 1, 2}, {5, 10, 6, 2}, {7, 10, 0, 0}, {-3, 1, 1, 1}, {6, 0, 7, 1}} {
+	for _, c := range []struct{ start, limit, first, n int }{
+		{0, 2, 1, 2}, {5, 10, 6, 2}, {7, 10, 0, 0}, {-3, 1, 1, 1}, {6, 0, 7, 1},
+	} {
 		log, total, err := ts.TaskLog(t.Context(), upid, c.start, c.limit)
 		must(t, err)
 		var first int
@@ -166,7 +175,10 @@ func TestProgressIsShownWhileATaskRuns(t *testing.T) {
 func TestTasksAreReadBackAfterARestart(t *testing.T) {
 	dir := t.TempDir()
 	ts := openTasks(t, dir)
-	upid := start(t, ts, "qmstart", "100", func(_ context.Context, tk *Task) error { tk.Logf("a line"); return errors.New("no disk") })
+	upid := start(t, ts, "qmstart", "100", func(_ context.Context, tk *Task) error {
+		tk.Logf("a line")
+		return errors.New("no disk")
+	})
 	want, wantLog := ts.ended(t, upid), lines(t, ts, upid)
 	again := openTasks(t, dir)
 	got, err := again.ListTasks(t.Context())
@@ -189,7 +201,8 @@ func TestTaskInterruptedByARestartIsReported(t *testing.T) {
 	if got.ExitStatus != "interrupted: the agent was restarted" || got.End == 0 {
 		t.Errorf("the task of an agent that died is %+v", got)
 	}
-	if diff := cmp.Diff([]string{"qmstart 100 on node n1", "TASK ERROR: interrupted: the agent was restarted"}, lines(t, again, upid)); diff != "" {
+	if diff := cmp.Diff([]string{"qmstart 100 on node n1", "TASK ERROR: interrupted: the agent was restarted"},
+		lines(t, again, upid)); diff != "" {
 		t.Error(diff)
 	}
 	close(end)
@@ -218,7 +231,9 @@ func TestTaskLogSurvivesAKilledAgent(t *testing.T) {
 	last := time.Now().Add(time.Hour)
 	must(t, os.Chtimes(file, last, last))
 	again := openTasks(t, dir)
-	want := []string{"qmigrate 100 on node n1", "one", "two\nand a half", "TASK ERROR: interrupted: the agent was restarted"}
+	want := []string{
+		"qmigrate 100 on node n1", "one", "two\nand a half", "TASK ERROR: interrupted: the agent was restarted",
+	}
 	if diff := cmp.Diff(want, lines(t, again, upid)); diff != "" {
 		t.Error(diff)
 	}
@@ -260,7 +275,10 @@ func TestUnreadableTaskFileIsSkipped(t *testing.T) {
 func TestOnlyTheNewestTasksAreKept(t *testing.T) {
 	dir := t.TempDir()
 	for i := range kept {
-		rec := storedTask{UPID: fmt.Sprintf("UPID:n1:%04d", i), Node: "n1", Start: int64(1000 + i), End: int64(1000 + i), ExitStatus: "OK"}
+		rec := storedTask{
+			UPID: fmt.Sprintf("UPID:n1:%04d", i), Node: "n1", Start: int64(1000 + i), End: int64(1000 + i),
+			ExitStatus: "OK",
+		}
 		data, err := json.Marshal(rec)
 		must(t, err)
 		must(t, os.WriteFile(fmt.Sprintf("%s/UPID:n1:%04d.json", dir, i), data, 0o600))
@@ -377,7 +395,8 @@ func TestAnUnknownTaskIsRefused(t *testing.T) {
 	}
 	var log []api.LogLine
 	log, _, err = ts.TaskLog(t.Context(), "UPID:x", 0, 0)
-	if err == nil || log != nil || ts.CancelTask(t.Context(), "UPID:x") == nil || ts.Wait(t.Context(), "UPID:x") == nil {
+	if err == nil || log != nil || ts.CancelTask(t.Context(), "UPID:x") == nil ||
+		ts.Wait(t.Context(), "UPID:x") == nil {
 		t.Error("no error for an unknown task")
 	}
 }
@@ -387,7 +406,10 @@ func TestAfterStopNothingIsStarted(t *testing.T) {
 	end := make(chan struct{})
 	upid := start(t, ts, "qmstart", "100", func(ctx context.Context, _ *Task) error {
 		<-ctx.Done()
-		_, err := ts.Start(t.Context(), "qmstart", "101", func(context.Context, *Task) error { t.Error("the task was started"); return nil })
+		_, err := ts.Start(t.Context(), "qmstart", "101", func(context.Context, *Task) error {
+			t.Error("the task was started")
+			return nil
+		})
 		close(end)
 		return err
 	})
@@ -410,7 +432,9 @@ func TestTaskBelongsToRequestingUser(t *testing.T) {
 	long := strings.Repeat("ж", 30) + "@pve!" + strings.Repeat("t", 200) // too long for a file name
 	for _, user := range []string{"joe@pve", "joe@pve!ci", long} {
 		var inner string
-		upid, err := ts.Start(api.WithUser(t.Context(), user), "migrateall", "n1", func(ctx context.Context, _ *Task) (err error) {
+		upid, err := ts.Start(api.WithUser(t.Context(), user), "migrateall", "n1", func(
+			ctx context.Context, _ *Task,
+		) (err error) {
 			inner, err = ts.Start(ctx, "qmigrate", "100", func(context.Context, *Task) error { return nil })
 			return err
 		})

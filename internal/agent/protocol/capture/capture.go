@@ -45,8 +45,8 @@ type Capture struct {
 	Tree    *backup.Tree
 	// Confirm is called after the last read. The backup may be committed only if it returns nil. It may be nil.
 	Confirm func(ctx context.Context) error
-	// Check is called with the error of a failed backup, before End. It replaces the error with its cause if the capture
-	// broke. It may be nil.
+	// Check is called with the error of a failed backup, before End. It replaces the error with its cause if the
+	// capture broke. It may be nil.
 	Check func(ctx context.Context, err error) error
 	// End ends the capture and closes its files. stored reports whether the backup is complete, in which case the next
 	// one may build on it.

@@ -16,8 +16,8 @@ import (
 // watchInterval is the time between two checks of a live capture.
 const watchInterval = 250 * time.Millisecond
 
-var errReaderStalled = errors.New("the process that reads the disks stopped responding and was disconnected, so that the " +
-	"guest can continue; check the node's load and retry")
+var errReaderStalled = errors.New("the process that reads the disks stopped responding and was disconnected, " +
+	"so that the guest can continue; check the node's load and retry")
 
 // Live is a view of a running guest that is ended before it can harm the guest.
 type Live struct {

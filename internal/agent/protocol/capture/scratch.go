@@ -260,8 +260,9 @@ func (sp *Space) explain(ctx context.Context, i int, device string) error {
 	if name, _, _ := strings.Cut(source, ":"); !strings.HasPrefix(source, "/") {
 		source = "storage " + name
 	}
-	return model.Errorf(model.ErrUnavailable, "the blocks that the guest overwrites on %s could not be saved within %s; "+
-		"check %s, which has that disk, then the scratch image on %s, and retry", device, dirty.CopyTimeout, source, img.place)
+	return model.Errorf(model.ErrUnavailable, "the blocks that the guest overwrites on %s could not be saved within "+
+		"%s; check %s, which has that disk, then the scratch image on %s, and retry", device, dirty.CopyTimeout, source,
+		img.place)
 }
 
 // remedy is what to do about a scratch image that is full or slow.

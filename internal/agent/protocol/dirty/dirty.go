@@ -60,8 +60,8 @@ type Disk struct {
 
 const (
 	// CopyTimeout is how long a write of the guest waits until the old data has been read from the disk and written to
-	// the scratch image. Then the view breaks. It outlasts a storage's failover. Older versions of QEMU keep only 32 bits
-	// of its nanoseconds, which for this value leaves 4 s, nearly the most that they can wait.
+	// the scratch image. Then the view breaks. It outlasts a storage's failover. Older versions of QEMU keep only 32
+	// bits of its nanoseconds, which for this value leaves 4 s, nearly the most that they can wait.
 	CopyTimeout = 47 * time.Second
 	// queryTimeout limits a QMP command.
 	queryTimeout = 10 * time.Second
@@ -161,7 +161,8 @@ func (d Disk) mark(ctx context.Context, snapshot string) (storage.Mark, error) {
 	}
 	i := slices.IndexFunc(all, func(m storage.Mark) bool { return m.Snapshot == snapshot })
 	if i < 0 {
-		return storage.Mark{}, model.Errorf(storage.ErrNotFound, "changes to disk %s since %s were not tracked", d.Device, snapshot)
+		return storage.Mark{}, model.Errorf(storage.ErrNotFound, "changes to disk %s since %s were not tracked",
+			d.Device, snapshot)
 	}
 	return all[i], nil
 }
@@ -182,7 +183,11 @@ func (d Disk) Forget(ctx context.Context, snapshot string) error {
 // the changes from now on are tracked until Forget. The states are read into memory. quiesce must run begin while
 // the guest writes nothing; otherwise the disks are not consistent with each other. After an error, the caller calls
 // Release.
-func Snapshot(ctx context.Context, disks []Volume, states []*State, snapshot string, quiesce func(begin func(context.Context) error) error) error {
+func Snapshot(
+	ctx context.Context, disks []Volume, states []*State, snapshot string, quiesce func(
+		begin func(context.Context) error,
+	) error,
+) error {
 	var all []Disk
 	var bitmaps []block.Action
 	for _, d := range disks {
@@ -205,7 +210,8 @@ func Snapshot(ctx context.Context, disks []Volume, states []*State, snapshot str
 // insert gives each disk a view. first runs at the same instant, and adds the bitmaps: if the guest keeps writing, a
 // write between the two steps is known to have changed, and is in the view as well.
 func insert(
-	ctx context.Context, disks []Disk, quiesce func(begin func(context.Context) error) error, first func(context.Context) error,
+	ctx context.Context, disks []Disk, quiesce func(begin func(context.Context) error) error,
+	first func(context.Context) error,
 ) error {
 	for _, d := range disks {
 		if err := d.prepare(ctx); err != nil {
@@ -273,7 +279,8 @@ func (d Disk) addScratch(ctx context.Context, size int64) error {
 	file := append(qemu.ImageFile(path), qemu.Option{Name: "cache", Value: cache},
 		qemu.Option{Name: "discard", Value: d.viewDiscard()})
 	return d.QEMU.Plug(ctx, "blockdev-add", map[string]any{
-		"driver": "raw", "node-name": d.scratch(), "size": size, "file": file, "cache": cache, "discard": d.viewDiscard(),
+		"driver": "raw", "node-name": d.scratch(), "size": size, "file": file, "cache": cache,
+		"discard": d.viewDiscard(),
 	})
 }
 
@@ -341,7 +348,9 @@ func (d Disk) Send(ctx context.Context, from, to string, w io.Writer) (err error
 
 // sendParts writes the parts of an image that an NBD metadata context selects as a stream of changes, and returns their
 // length.
-func sendParts(ctx context.Context, image *nbd.Conn, c storage.Changes, metaContext string, w io.Writer) (int64, error) {
+func sendParts(
+	ctx context.Context, image *nbd.Conn, c storage.Changes, metaContext string, w io.Writer,
+) (int64, error) {
 	defer context.AfterFunc(ctx, image.Break)()
 	c.Size = image.Size()
 	var sent int64
@@ -351,7 +360,8 @@ func sendParts(ctx context.Context, image *nbd.Conn, c storage.Changes, metaCont
 		parts, err = image.Status(metaContext, at, c.Size-at)
 		for _, p := range parts {
 			at += p.Length
-			wanted := metaContext == nbd.Allocation && p.Flags&nbd.Zero == 0 || metaContext != nbd.Allocation && p.Flags != 0
+			wanted := metaContext == nbd.Allocation && p.Flags&nbd.Zero == 0 || metaContext != nbd.Allocation &&
+				p.Flags != 0
 			if wanted && err == nil {
 				err = sendPart(image, out, p)
 				sent += p.Length

@@ -73,7 +73,10 @@ func newFixture(t *testing.T, format storage.Format, size int64) *fixture {
 			t.Skipf("needs %s", program)
 		}
 	}
-	r := &fixture{t: t, local: newStorage(t), remote: newStorage(t), volume: volume + string(format), job: "100-0", now: time.UnixMilli(1e12)}
+	r := &fixture{
+		t: t, local: newStorage(t), remote: newStorage(t), volume: volume + string(format), job: "100-0",
+		now: time.UnixMilli(1e12),
+	}
 	if _, err := r.local.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: format, Size: size}); err != nil {
 		t.Fatal(err)
 	}
@@ -98,11 +101,15 @@ func (r *fixture) boot() {
 	socket := filepath.Join(r.t.TempDir(), "qmp")
 	board, others := r.others()
 	cmd := exec.Command("qemu-system-x86_64", append(others,
-		"-machine", board, "-accel", "tcg", "-m", "64", "-nodefaults", "-display", "none", "-qmp", "unix:"+socket+",server=on,wait=off",
+		"-machine", board, "-accel", "tcg", "-m", "64", "-nodefaults", "-display", "none",
+		"-qmp", "unix:"+socket+",server=on,wait=off",
 		"-object", "iothread,id=io",
-		"-blockdev", "driver=null-co,read-zeroes=on,size=1048576,node-name=drive-scsi0", "-device", "virtio-scsi-pci,id=scsi,iothread=io", "-device", "scsi-hd,bus=scsi.0,drive=drive-scsi0,id=scsi0",
-		"-blockdev", "driver=null-co,read-zeroes=on,size=1048576,node-name=drive-sata0", "-device", "ahci,id=sata", "-device", "ide-hd,bus=sata.0,drive=drive-sata0,id=sata0",
-		"-blockdev", fmt.Sprintf("driver=%s,node-name=drive-virtio0,discard=unmap,file.driver=file,file.filename=%s", format, path),
+		"-blockdev", "driver=null-co,read-zeroes=on,size=1048576,node-name=drive-scsi0",
+		"-device", "virtio-scsi-pci,id=scsi,iothread=io", "-device", "scsi-hd,bus=scsi.0,drive=drive-scsi0,id=scsi0",
+		"-blockdev", "driver=null-co,read-zeroes=on,size=1048576,node-name=drive-sata0", "-device", "ahci,id=sata",
+		"-device", "ide-hd,bus=sata.0,drive=drive-sata0,id=sata0",
+		"-blockdev", fmt.Sprintf("driver=%s,node-name=drive-virtio0,discard=unmap,file.driver=file,file.filename=%s",
+			format, path),
 		"-device", "virtio-blk-pci,drive=drive-virtio0,id=virtio0,iothread=io")...)
 	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -130,12 +137,14 @@ func (r *fixture) others() (board string, args []string) {
 			r.t.Fatal(err)
 		}
 		d := r.diskOf(v)
-		args = append(args, "-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file.driver=file,file.filename=%s", format, d.Node, path))
+		args = append(args, "-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file.driver=file,file.filename=%s",
+			format, d.Node, path))
 		if d.Device != flash {
 			args = append(args, "-device", "virtio-blk-pci,drive="+d.Node+",id="+d.Device)
 		}
 	}
-	return "pc,pflash0=code,pflash1=drive-" + flash, append(args, "-blockdev", "driver=raw,node-name=code,read-only=on,file.driver=file,file.filename="+firmware)
+	return "pc,pflash0=code,pflash1=drive-" + flash, append(args,
+		"-blockdev", "driver=raw,node-name=code,read-only=on,file.driver=file,file.filename="+firmware)
 }
 
 // flash is the disk with the firmware's variables, and firmware is a firmware image that uses none.
@@ -154,7 +163,8 @@ func (r *fixture) ioOn(device, command string) {
 	r.t.Helper()
 	var output string
 	line := fmt.Sprintf("qemu-io -d %s %q", device, command)
-	if err := r.guest.Execute(r.t.Context(), "human-monitor-command", map[string]string{"command-line": line}, &output); err != nil || output != "" {
+	if err := r.guest.Execute(r.t.Context(), "human-monitor-command", map[string]string{"command-line": line},
+		&output); err != nil || output != "" {
 		r.t.Errorf("%s: %s %v", command, output, err)
 	}
 }
@@ -172,11 +182,13 @@ func (r *fixture) diskOf(volume string) dirty.Volume {
 	if len(r.more) > 0 {
 		guest = busy{r.guest, r}
 	}
-	return dirty.Volume{Storage: r.local,
-		QEMU: guest, Device: id, Object: object, Node: "drive-" + id,
+	return dirty.Volume{
+		Storage: r.local,
+		QEMU:    guest, Device: id, Object: object, Node: "drive-" + id,
 		Scratch: func(ctx context.Context, size int64) (string, func(), error) {
 			return r.local.Scratch(ctx, volume, size)
-		}}
+		},
+	}
 }
 
 func (r *fixture) Storage(volume string) (snapsync.Storage, error) { return r.diskOf(volume), nil }
@@ -222,7 +234,9 @@ func (c flakyLink) Write(p []byte) (int, error) {
 	return c.to.Write(p)
 }
 
-func (r *fixture) Receive(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
+func (r *fixture) Receive(
+	ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
+) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -286,7 +300,8 @@ func (r *fixture) adopted() string {
 func (r *fixture) has(image string, value, place int) {
 	r.t.Helper()
 	format := strings.TrimPrefix(filepath.Ext(image), ".")
-	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", format, "-c", fmt.Sprintf("read -P %d %dM 64k", value, place), image).CombinedOutput()
+	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", format,
+		"-c", fmt.Sprintf("read -P %d %dM 64k", value, place), image).CombinedOutput()
 	if err != nil || bytes.Contains(out, []byte("failed")) {
 		r.t.Errorf("%d at %d MiB: %s %v", value, place, out, err)
 	}
@@ -320,7 +335,8 @@ func TestIncrementalSyncSendsOnlyChangesAndMatchesTheDisk(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", source, r.adopted()).CombinedOutput(); err != nil {
+			if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", source,
+				r.adopted()).CombinedOutput(); err != nil {
 				t.Errorf("%s %v", out, err)
 			}
 		})
@@ -380,10 +396,12 @@ func TestEachTargetHasItsOwnBitmap(t *testing.T) {
 
 	// Removing the first job does not affect the other.
 	r.job, r.remote = "100-0", targets["100-0"]
-	if err := errors.Join(r.work().DeleteSnapshots(t.Context()), r.Prune(t.Context(), 100, snapsync.Retention{Job: r.job})); err != nil {
+	if err := errors.Join(r.work().DeleteSnapshots(t.Context()),
+		r.Prune(t.Context(), 100, snapsync.Retention{Job: r.job})); err != nil {
 		t.Fatal(err)
 	}
-	if marks, err := r.disk().Marks(t.Context()); err != nil || len(marks) != 1 || !strings.HasPrefix(marks[0].Snapshot, snapsync.Prefix("100-1")) {
+	if marks, err := r.disk().Marks(t.Context()); err != nil || len(marks) != 1 ||
+		!strings.HasPrefix(marks[0].Snapshot, snapsync.Prefix("100-1")) {
 		t.Errorf("QEMU tracks changes since %v: %v", marks, err)
 	}
 	r.io("write -P 5 3M 1M")
@@ -477,7 +495,9 @@ func TestWritesDuringASyncAreInTheNextSync(t *testing.T) {
 	r.io("write -P 3 7M 64k")
 	take := func(from, to string) {
 		t.Helper()
-		err := r.Receive(t.Context(), 100, r.volume, snapsync.Transfer{}, func(w io.Writer) error { return d.Send(t.Context(), from, to, w) })
+		err := r.Receive(t.Context(), 100, r.volume, snapsync.Transfer{}, func(w io.Writer) error {
+			return d.Send(t.Context(), from, to, w)
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -546,7 +566,8 @@ func TestImageOfAFailedNodeIsSetAsideUnchanged(t *testing.T) {
 			return map[string]snapsync.Storage{"local": r.local}, nil
 		}}
 		for range 2 { // the agent may exit before it has recorded the result
-			kept, err := k.SetAside(t.Context(), model.Failover{At: 7, Snapshot: "rep_100-0_1", Volumes: []string{r.volume}}, false, t.Logf)
+			kept, err := k.SetAside(t.Context(),
+				model.Failover{At: 7, Snapshot: "rep_100-0_1", Volumes: []string{r.volume}}, false, t.Logf)
 			if err != nil || len(kept) != 1 || kept[0].Bytes != -1 {
 				t.Fatalf("%+v, %v", kept, err)
 			}
@@ -582,7 +603,10 @@ type full struct{ *machine }
 
 func (m full) Plug(ctx context.Context, command string, args any) error {
 	node := args.(map[string]any)
-	node["file"] = map[string]any{"driver": "blkdebug", "image": node["file"], "inject-error": []any{map[string]any{"event": "write_aio", "errno": int(syscall.ENOSPC)}}}
+	node["file"] = map[string]any{
+		"driver": "blkdebug", "image": node["file"],
+		"inject-error": []any{map[string]any{"event": "write_aio", "errno": int(syscall.ENOSPC)}},
+	}
 	return m.machine.Plug(ctx, command, node)
 }
 

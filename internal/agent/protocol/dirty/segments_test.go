@@ -143,7 +143,8 @@ func TestTheJobsRemovalDeletesAPartialTransfer(t *testing.T) {
 	r.interrupt(2<<20 + overhead)
 	for _, keep := range [][]string{r.volumes(), nil} {
 		testutil.Must(t, r.Prune(t.Context(), 100, snapsync.Retention{Job: r.job, Volumes: keep}))
-		if got := testutil.Value(r.remote.Staging(t.Context(), r.volume))(t).Partial; (got.Offset > 0) != (keep != nil) {
+		if got := testutil.Value(r.remote.Staging(t.Context(), r.volume))(t).
+			Partial; (got.Offset > 0) != (keep != nil) {
 			t.Errorf("keeping %q leaves %+v", keep, got)
 		}
 	}

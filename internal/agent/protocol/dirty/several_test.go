@@ -39,7 +39,10 @@ func (r *fixture) count() {
 		return
 	}
 	r.number = r.number%250 + 1
-	for _, device := range []string{"/machine/peripheral/virtio0/virtio-backend", "/machine/peripheral/virtio1/virtio-backend", "/machine/system.flash1"} {
+	for _, device := range []string{
+		"/machine/peripheral/virtio0/virtio-backend", "/machine/peripheral/virtio1/virtio-backend",
+		"/machine/system.flash1",
+	} {
 		r.ioOn(device, fmt.Sprintf("write -P %d 0 64k", r.number))
 	}
 }
@@ -130,8 +133,10 @@ func TestFailedSnapshotLeavesTheGuestUnchanged(t *testing.T) {
 		all = append(all, r.diskOf(v))
 	}
 	for name, quiesce := range map[string]func(begin func(context.Context) error) error{
-		"the protection changed":             func(func(context.Context) error) error { return errLinkDown },
-		"the agent dies during the snapshot": func(begin func(context.Context) error) error { return errors.Join(begin(t.Context()), errLinkDown) },
+		"the protection changed": func(func(context.Context) error) error { return errLinkDown },
+		"the agent dies during the snapshot": func(begin func(context.Context) error) error {
+			return errors.Join(begin(t.Context()), errLinkDown)
+		},
 	} {
 		if err := dirty.Snapshot(t.Context(), all, nil, "rep_100-0_1", quiesce); !errors.Is(err, errLinkDown) {
 			t.Errorf("%s: %v", name, err)

@@ -31,12 +31,18 @@ func TestTPMStateIsReadWhileTheGuestIsPaused(t *testing.T) {
 	for i, now := range snapshots {
 		want := make([]byte, size)
 		copy(want[i*size/2:], bytes.Repeat([]byte{byte(i + 1)}, 70<<10))
-		state := &dirty.State{Storage: near, Read: func(ctx context.Context) ([]byte, error) { return near.ReadRaw(ctx, v.ID, size) }}
-		err := dirty.Snapshot(t.Context(), nil, []*dirty.State{state}, now, func(begin func(context.Context) error) error {
-			return errors.Join(os.WriteFile(path, want, 0o600), begin(t.Context()), os.WriteFile(path, bytes.Repeat([]byte{9}, size), 0o600))
+		state := &dirty.State{Storage: near, Read: func(ctx context.Context) ([]byte, error) {
+			return near.ReadRaw(ctx, v.ID, size)
+		}}
+		err := dirty.Snapshot(t.Context(), nil, []*dirty.State{state}, now, func(
+			begin func(context.Context) error,
+		) error {
+			return errors.Join(os.WriteFile(path, want, 0o600), begin(t.Context()),
+				os.WriteFile(path, bytes.Repeat([]byte{9}, size), 0o600))
 		})
 		var sent bytes.Buffer
-		err = errors.Join(err, state.SendSince(t.Context(), v.ID, "", now, &sent), far.ReceiveInto(t.Context(), v.ID, &sent))
+		err = errors.Join(err, state.SendSince(t.Context(), v.ID, "", now, &sent),
+			far.ReceiveInto(t.Context(), v.ID, &sent))
 		if i > 0 {
 			err = errors.Join(err, far.DeleteSnapshot(t.Context(), v.ID, snapshots[i-1]))
 		}

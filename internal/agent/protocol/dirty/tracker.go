@@ -63,7 +63,9 @@ func (t Tracker) SendChanges(ctx context.Context, w io.Writer) (int64, error) {
 	return t.send(ctx, nbd.Dirty(sending), []block.Bitmap{t.bitmap(sending)}, w)
 }
 
-func (t Tracker) send(ctx context.Context, metaContext string, bitmaps []block.Bitmap, w io.Writer) (_ int64, err error) {
+func (t Tracker) send(
+	ctx context.Context, metaContext string, bitmaps []block.Bitmap, w io.Writer,
+) (_ int64, err error) {
 	defer func() { err = errors.Join(err, t.endPass(ctx)) }()
 	conns, err := t.block().Connect(ctx, t.Socket, 1)
 	if err != nil {

@@ -47,7 +47,8 @@ func (v VMCapturer) Begin(ctx context.Context, r capture.Request) (*capture.Capt
 		add(c, backup.Disk{Device: b.Device, Size: int64(len(e.Data))}, e)
 	}
 	if r.Config.Suspended() != nil {
-		r.Logf("NOTE: the guest is hibernated and its memory is not included; a restored guest boots as after a power loss")
+		r.Logf("NOTE: the guest is hibernated and its memory is not included; a restored guest boots as after a " +
+			"power loss")
 	}
 	if len(live) == 0 {
 		return c, nil
@@ -109,7 +110,8 @@ func (v VMCapturer) ConfirmIdle(id model.VMID) func(context.Context) error {
 	return func(ctx context.Context) error {
 		_, err := v.Disks.Files.Read(ctx, id)
 		if errors.Is(err, model.ErrNotFound) || err != nil && (wasManaged || v.Managed(id)) {
-			return fmt.Errorf("guest %s may have been started on another node during the backup; repeat it: %w", id, err)
+			return fmt.Errorf("guest %s may have been started on another node during the backup; repeat it: %w",
+				id, err)
 		}
 		return nil
 	}

@@ -117,7 +117,8 @@ func TestOnlyThisNodesOwnBackupLockIsRemoved(t *testing.T) {
 	b.guest(100)
 	b.set(100, "lock", pveconf.LockBackup) // it is back, and a script locks it
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
-	if _, err := b.LockForBackup(t.Context(), 100); !errors.Is(err, model.ErrBusy) || b.NeedsReconcile(100, b.conf(100), false) {
+	if _, err := b.LockForBackup(t.Context(), 100); !errors.Is(err, model.ErrBusy) ||
+		b.NeedsReconcile(100, b.conf(100), false) {
 		t.Errorf("a backup under the lock %q: %v", b.conf(100).Lock(), err)
 	}
 }
@@ -195,7 +196,8 @@ func TestReplicationContinuesDuringACapture(t *testing.T) {
 			QEMU: p, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: p.Spec().NBDSocket(),
 			Scratch: func(ctx context.Context, size int64) (string, func(), error) {
 				return b.storages["nas"].(*dir.Driver).Scratch(ctx, d.Volume, size)
-			}})
+			},
+		})
 	}
 	sync := func(from, to string, value int) {
 		t.Helper()
@@ -380,7 +382,9 @@ func TestACaptureIncludesTheFirmwareVariablesAndTheTPM(t *testing.T) {
 	}
 	b.guest(100, storage.Raw)
 	allocate := func(size int64) string {
-		v, err := b.storages["fast"].Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw, Size: size})
+		v, err := b.storages["fast"].Allocate(t.Context(), storage.Allocation{
+			VMID: 100, Format: storage.Raw, Size: size,
+		})
 		b.must(err)
 		return v.ID
 	}

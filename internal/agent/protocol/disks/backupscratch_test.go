@@ -33,9 +33,11 @@ func (b *bench) captureTwoExtents() (*capture.Capture, backup.Request) {
 	if !c.Exports[firstDisk].Discard {
 		b.t.Fatal("the export takes no discards")
 	}
-	return c, backup.Request{Exports: c.Exports,
-		Type: backup.VM, VMID: 100, Time: time.Now(), Disks: c.Disks,
-		Files: map[string][]byte{backup.VMConfig: []byte("memory: 32\n")}}
+	return c, backup.Request{
+		Exports: c.Exports,
+		Type:    backup.VM, VMID: 100, Time: time.Now(), Disks: c.Disks,
+		Files: map[string][]byte{backup.VMConfig: []byte("memory: 32\n")},
+	}
 }
 
 func TestAScratchImageKeepsOnlyWhatTheBackupHasYetToRead(t *testing.T) {
@@ -87,7 +89,9 @@ func TestADiscardedRangeIsNeverReadAgain(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
 	b := newBench(t)
 	c, request := b.captureTwoExtents()
-	at := backup.Location{Repository: &backup.Repository{Password: "correct-horse", Cache: t.TempDir(), Path: t.TempDir()}}
+	at := backup.Location{
+		Repository: &backup.Repository{Password: "correct-horse", Cache: t.TempDir(), Path: t.TempDir()},
+	}
 	b.must(worker.Local{}.Init(t.Context(), at))
 	ctx := backup.WithConfirm(t.Context(), func(context.Context) error { return backup.ErrCorrupt }) // repeats the pass
 	if _, err := (worker.Local{}).Backup(ctx, at, request); !errors.Is(err, backup.ErrDiscarded) {
@@ -126,7 +130,9 @@ func (b *bench) captureNode(node map[string]any) (*capture.Live, backup.Export) 
 		QEMU: p, Device: "virtio1", Object: "/machine/peripheral/x/virtio-backend", Node: "faulty",
 		Socket: p.Spec().NBDSocket(), Scratch: space.For("nas:100/vm-100-disk-1.raw"),
 	}
-	view, err := dirty.Open(ctx, new(arbiter.Disks), []dirty.Disk{d}, "", func(begin func(context.Context) error) error {
+	view, err := dirty.Open(ctx, new(arbiter.Disks), []dirty.Disk{d}, "", func(
+		begin func(context.Context) error,
+	) error {
 		return begin(ctx)
 	})
 	b.must(err)

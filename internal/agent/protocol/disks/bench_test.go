@@ -67,7 +67,10 @@ func newBench(t *testing.T) *bench {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &bench{t: t, dir: root, cgroups: cgroupRoot(t), storages: map[string]storage.Driver{}, files: map[model.VMID]string{}, running: map[model.VMID]*qemu.Process{}}
+	b := &bench{
+		t: t, dir: root, cgroups: cgroupRoot(t), storages: map[string]storage.Driver{}, files: map[model.VMID]string{},
+		running: map[model.VMID]*qemu.Process{},
+	}
 	t.Cleanup(func() {
 		b.stopAll()
 		if err := os.RemoveAll(root); err != nil {
@@ -83,7 +86,9 @@ func newBench(t *testing.T) *bench {
 		if err := os.Mkdir(path, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if b.storages[name], err = dir.New(dir.Config{Name: name, Path: path, Shared: name == "nas", Content: content}); err != nil {
+		if b.storages[name], err = dir.New(dir.Config{
+			Name: name, Path: path, Shared: name == "nas", Content: content,
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -160,7 +165,9 @@ func (b *bench) write(id model.VMID, value int) {
 		command := fmt.Sprintf("write -P %d 0 64k", value+i)
 		if p := b.process(id); p != nil {
 			var out string
-			err := p.Execute(b.t.Context(), "human-monitor-command", map[string]string{"command-line": fmt.Sprintf("qemu-io -d /machine/peripheral/%s/virtio-backend %q", d.Key, command)}, &out)
+			err := p.Execute(b.t.Context(), "human-monitor-command", map[string]string{
+				"command-line": fmt.Sprintf("qemu-io -d /machine/peripheral/%s/virtio-backend %q", d.Key, command),
+			}, &out)
 			if err != nil || out != "" { // qemu-io reports the write on its standard output
 				b.t.Fatalf("%s: %s %v", d.Key, out, err)
 			}
@@ -173,7 +180,8 @@ func (b *bench) write(id model.VMID, value int) {
 
 func (b *bench) io(path string, format storage.Format, command string) {
 	b.t.Helper()
-	out, err := exec.CommandContext(b.t.Context(), "qemu-io", "-f", string(format), "-c", command, path).CombinedOutput()
+	out, err := exec.CommandContext(b.t.Context(), "qemu-io", "-f", string(format), "-c", command,
+		path).CombinedOutput()
 	if err != nil || strings.Contains(string(out), "failed") {
 		b.t.Errorf("%s of %s: %s %v", command, path, out, err)
 	}

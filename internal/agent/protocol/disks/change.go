@@ -26,7 +26,8 @@ func ParseSize(text string) (Size, error) {
 	number, more := strings.CutPrefix(text, "+")
 	n, err := units.ParseBytes(number)
 	if err != nil || n < 0 || n == 0 && !more {
-		return Size{}, model.Invalidf("size", "%q is not a valid disk size; use 20G for an absolute size or +4G for an increase", text)
+		return Size{}, model.Invalidf("size",
+			"%q is not a valid disk size; use 20G for an absolute size or +4G for an increase", text)
 	}
 	return Size{Bytes: n, More: more}, nil
 }
@@ -43,11 +44,14 @@ func findDisk(conf *pveconf.Guest, key string) (disk, error) {
 	case i < 0:
 		return disk{}, model.Invalidf("disk", "disk '%s' does not exist", key)
 	case drives[i].CloudInit():
-		return disk{}, model.Invalidf("disk", "%s is a cloud-init drive, which is regenerated at each start; to use another storage, set %s=STORAGE:cloudinit", key, key)
+		return disk{}, model.Invalidf("disk", "%s is a cloud-init drive, which is regenerated at each start; "+
+			"to use another storage, set %s=STORAGE:cloudinit", key, key)
 	case drives[i].CDROM:
-		return disk{}, model.Invalidf("disk", "%s is a CD drive, and its image is not owned by the guest; to change the image, set %s=STORAGE:iso/NAME.iso,media=cdrom", key, key)
+		return disk{}, model.Invalidf("disk", "%s is a CD drive, and its image is not owned by the guest; "+
+			"to change the image, set %s=STORAGE:iso/NAME.iso,media=cdrom", key, key)
 	}
-	return disk{}, model.Invalidf("disk", "%s is the host path %s, not a storage volume; manage it directly on the node", key, drives[i].Volume)
+	return disk{}, model.Invalidf("disk",
+		"%s is the host path %s, not a storage volume; manage it directly on the node", key, drives[i].Volume)
 }
 
 // volumeSize returns a volume's size according to its storage.
@@ -72,7 +76,9 @@ func (s *Service) inspectVolume(ctx context.Context, volume string) (now storage
 }
 
 // CheckResize validates a resize, and returns the volume and its new size.
-func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, want Size) (volume string, size int64, err error) {
+func (s *Service) CheckResize(
+	ctx context.Context, id model.VMID, key string, want Size,
+) (volume string, size int64, err error) {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return "", 0, err
@@ -101,8 +107,9 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 		size += now
 	}
 	if storage.RoundUp(size, sizeUnit) < now {
-		return "", 0, model.Invalidf("size", "%s is already %s; shrinking disks is not supported because it would truncate the file system; "+
-			"give a larger size with its unit, or an increase such as +4G", key, units.FormatBytes(now))
+		return "", 0, model.Invalidf("size", "%s is already %s; shrinking disks is not supported because it would "+
+			"truncate the file system; give a larger size with its unit, or an increase such as +4G", key,
+			units.FormatBytes(now))
 	}
 	return d.volume, size, s.checkQuota(ctx, resized(id, conf, key, size))
 }
@@ -170,8 +177,8 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 	node := ""
 	if p != nil {
 		if (machine{p}).truncated(volume) {
-			return model.Errorf(model.ErrBusy, "the guest was migrated with a disk that is smaller than its volume %s, and QEMU cannot resize it; "+
-				"stop and start the guest first", volume)
+			return model.Errorf(model.ErrBusy, "the guest was migrated with a disk that is smaller than its volume "+
+				"%s, and QEMU cannot resize it; stop and start the guest first", volume)
 		}
 		node = machine{p}.nodeOf(volume)
 	}
@@ -187,7 +194,9 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 func (s *Service) growVolume(ctx context.Context, volume string, size int64, open bool) error {
 	storage.Phase(ctx, model.PhaseAllocate)
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
-		return s.withCapability(volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, open) })
+		return s.withCapability(volume, "grow", func(r storage.Resizer) error {
+			return r.Resize(ctx, volume, size, open)
+		})
 	})
 }
 
@@ -242,7 +251,8 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 	}
 	kind := conf.Kind()
 	if h != nil {
-		return model.Errorf(model.ErrBusy, "you can't convert a %s to template if %[1]s is running; stop guest %s first",
+		return model.Errorf(model.ErrBusy,
+			"you can't convert a %s to template if %[1]s is running; stop guest %s first",
 			kind.Noun(), id)
 	}
 	if err := onlyVolumes(id, conf); err != nil && kind == model.CT { // it could never be cloned
@@ -256,7 +266,8 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 		if err := s.checkExclusive(id, d); err != nil {
 			return err
 		}
-		if err := s.withCapability(d.volume, "be converted to base volumes", func(storage.Cloner) error { return nil }); err != nil {
+		if err := s.withCapability(d.volume, "be converted to base volumes",
+			func(storage.Cloner) error { return nil }); err != nil {
 			return err
 		}
 		if err := s.noSnapshots(ctx, id, d.volume); err != nil {
@@ -324,5 +335,7 @@ func (s *Service) makeBase(ctx context.Context, id model.VMID, d disk, logf Logf
 		return err
 	}
 	logf("converted %s to %s", d.volume, base.ID)
-	return s.Files.Edit(ctx, id, "record the base volume of "+d.key, func(conf *pveconf.Guest) error { return setOption(conf, d.key, volumeOption(d.key), base.ID) })
+	return s.Files.Edit(ctx, id, "record the base volume of "+d.key, func(conf *pveconf.Guest) error {
+		return setOption(conf, d.key, volumeOption(d.key), base.ID)
+	})
 }

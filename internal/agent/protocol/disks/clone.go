@@ -75,11 +75,13 @@ func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) 
 		return nil, nil, err
 	}
 	if r.Linked && !template {
-		return nil, nil, model.Invalidf("full", "guest %s is not a template, and linked clones require one; omit full to create a full clone", id)
+		return nil, nil, model.Invalidf("full",
+			"guest %s is not a template, and linked clones require one; omit full to create a full clone", id)
 	}
 	full := r.Full || !template
 	if !full && (r.Storage != "" || r.Format != "") {
-		return nil, nil, model.Invalidf("storage", "a linked clone uses its template's storage and a fixed format; set full to create a full clone")
+		return nil, nil, model.Invalidf("storage",
+			"a linked clone uses its template's storage and a fixed format; set full to create a full clone")
 	}
 	var all []cloned
 	for _, d := range disksOf(from) {
@@ -154,7 +156,9 @@ func (s *Service) vmIdentity(conf *pveconf.Guest, source model.VMID) map[string]
 		set[n.Key] = n.Props.Set("macaddr", s.NewMAC()).Print(pveconf.NetFormat())
 	}
 	text, _ := conf.Get("smbios1")
-	rest := slices.DeleteFunc(strings.Split(text, ","), func(p string) bool { return p == "" || strings.HasPrefix(p, "uuid=") })
+	rest := slices.DeleteFunc(strings.Split(text, ","), func(p string) bool {
+		return p == "" || strings.HasPrefix(p, "uuid=")
+	})
 	set["smbios1"] = strings.Join(append([]string{"uuid=" + s.NewUUID()}, rest...), ",")
 	if conf.VMGenID() != "" {
 		set["vmgenid"] = s.NewUUID()
@@ -210,7 +214,10 @@ func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf
 		err = s.awaitQuorum(ctx, r.NewID)
 	}
 	if err == nil {
-		err = s.unlock(ctx, r.NewID, "finish the clone", func(conf *pveconf.Guest) error { conf.Delete("snapstate"); return nil })
+		err = s.unlock(ctx, r.NewID, "finish the clone", func(conf *pveconf.Guest) error {
+			conf.Delete("snapstate")
+			return nil
+		})
 	}
 	if err != nil {
 		logf("rolling back: %v", err)
@@ -219,7 +226,9 @@ func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf
 	return nil
 }
 
-func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r CloneRequest, all []cloned, logf Logf) error {
+func (s *Service) cloneDisks(
+	ctx context.Context, id model.VMID, p Process, r CloneRequest, all []cloned, logf Logf,
+) error {
 	from, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
@@ -317,7 +326,9 @@ func minSize(key string) int64 {
 
 // copyVolume copies a snapshot, or a volume that nothing writes, to a storage. "" selects the volume's own storage, and
 // an empty a.Format its format. a.Size is a minimum.
-func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a storage.Allocation) (v storage.Volume, err error) {
+func (s *Service) copyVolume(
+	ctx context.Context, volume, snapshot, to string, a storage.Allocation,
+) (v storage.Volume, err error) {
 	storage.Phase(ctx, model.PhaseCopy)
 	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
 		v, err = s.copyTo(ctx, volume, snapshot, cmp.Or(to, storageOf(volume)), a)

@@ -128,8 +128,9 @@ func (s *Service) checkMounts(id model.VMID, conf *pveconf.Guest, by map[string]
 	}
 	for _, v := range c.Volumes() {
 		if v.ReadOnly && by[v.Key] == storage.ByQEMU {
-			return model.Errorf(model.ErrBusy, "%s is a read-only qcow2 volume and cannot get a snapshot while CT %s is "+
-				"running; stop it first", v.Key, id)
+			return model.Errorf(model.ErrBusy,
+				"%s is a read-only qcow2 volume and cannot get a snapshot while CT %s is running; stop it first",
+				v.Key, id)
 		}
 	}
 	return c.CheckListed(conf.Container().Mounts)

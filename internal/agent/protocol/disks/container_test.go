@@ -127,7 +127,9 @@ func TestAContainerIsFrozenOnlyWhileItsSnapshotIsTaken(t *testing.T) {
 	f.want("freeze, transaction, thaw")
 
 	const undo = "thaw, blockdev-snapshot-delete-internal-sync, blockdev-snapshot-delete-internal-sync"
-	for failing, want := range map[string]string{"freeze": "freeze, thaw, ", "transaction": "freeze, transaction, thaw, "} {
+	for failing, want := range map[string]string{
+		"freeze": "freeze, thaw, ", "transaction": "freeze, transaction, thaw, ",
+	} {
 		f.failing = failing
 		if err := b.Snapshot(t.Context(), 200, disks.SnapshotRequest{Name: "failed"}, t.Logf); err == nil {
 			t.Errorf("the snapshot succeeded although %s failed", failing)
@@ -167,8 +169,10 @@ func TestARunningContainerIsNeverTakenForStopped(t *testing.T) {
 		"only possible from a snapshot": b.Clone(ctx, 200, disks.CloneRequest{NewID: 201}, t.Logf),
 		"of a running container":        b.Move(ctx, 200, disks.MoveRequest{Disk: "rootfs", Storage: "fast"}, t.Logf),
 		"if CT is running":              b.Template(ctx, 200, "", t.Logf),
-		"sauh ct snapshot 200":          b.CheckExport(ctx, 200, disks.ExportRequest{Disk: "mp0", File: b.dir + "/x", Format: "raw"}),
-		"sauh ct set 200 --delete mp0":  reassign,
+		"sauh ct snapshot 200": b.CheckExport(ctx, 200, disks.ExportRequest{
+			Disk: "mp0", File: b.dir + "/x", Format: "raw",
+		}),
+		"sauh ct set 200 --delete mp0": reassign,
 	} {
 		testutil.WantErrorWith(t, err, model.ErrBusy, want)
 	}
@@ -245,7 +249,9 @@ func TestAContainersVolumeMovesToAnotherStorageAndContainer(t *testing.T) {
 	b.must(b.Move(t.Context(), 200, disks.MoveRequest{Disk: "mp0", Storage: "fast", Delete: true}, t.Logf))
 	b.has(200, "mp0", "fast:200/vm-200-disk-0.qcow2,mp=/data,size=1M")
 	b.holds(200, 1)
-	plan := testutil.Value(b.PlanReassign(t.Context(), 200, disks.ReassignRequest{Disk: "mp0", Target: 210, TargetDisk: "mp3"}))(t)
+	plan := testutil.Value(b.PlanReassign(t.Context(), 200, disks.ReassignRequest{
+		Disk: "mp0", Target: 210, TargetDisk: "mp3",
+	}))(t)
 	volume := testutil.Value(b.Reassign(t.Context(), plan, t.Logf))(t)
 	if got, want := plan.Value(volume), "fast:210/vm-210-disk-0.qcow2,mp=/data,size=1M"; got != want {
 		t.Errorf("the target gets %q, want %q", got, want)

@@ -10,9 +10,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// CopyAttached copies a disk of a running guest, as it is at the start of the copy, to a new volume on the same storage.
-// a gives its owner and name. The caller holds the guest's lock. It returns model.ErrNotFound if the guest does not
-// run with that volume.
+// CopyAttached copies a disk of a running guest, as it is at the start of the copy, to a new volume on the same
+// storage. a gives its owner and name. The caller holds the guest's lock. It returns model.ErrNotFound if the guest
+// does not run with that volume.
 func (s *Service) CopyAttached(
 	ctx context.Context, id model.VMID, volume string, a storage.Allocation, logf Logf,
 ) (v storage.Volume, err error) {

@@ -168,8 +168,9 @@ func disksOf(conf *pveconf.Guest) []disk {
 func onlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 	for _, d := range conf.Disks() {
 		if !d.CDROM && strings.HasPrefix(d.Volume, "/") {
-			return model.Errorf(model.ErrInvalid, "%s is the host path %s, which does not support snapshots or copies; "+
-				"detach it first with `%s set %s --delete %s`", d.Key, d.Volume, conf.Kind().Command(), id, d.Key)
+			return model.Errorf(model.ErrInvalid, "%s is the host path %s, which does not support snapshots or "+
+				"copies; detach it first with `%s set %s --delete %s`", d.Key, d.Volume, conf.Kind().Command(), id,
+				d.Key)
 		}
 	}
 	return nil
@@ -178,7 +179,9 @@ func onlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 // checkExclusive refuses a disk that another guest also uses. It precedes irreversible changes.
 func (s *Service) checkExclusive(id model.VMID, d disk) error {
 	if other := s.UserOf(d.volume, id); other != "" {
-		return model.Errorf(model.ErrBusy, "%s of guest %s (%s) is also in use as %s; detach it from one of the guests first", d.key, id, d.volume, other)
+		return model.Errorf(model.ErrBusy,
+			"%s of guest %s (%s) is also in use as %s; detach it from one of the guests first",
+			d.key, id, d.volume, other)
 	}
 	return nil
 }
@@ -198,7 +201,8 @@ func (s *Service) withCapability[T any](volume, missing string, f func(T) error)
 	}
 	can, ok := drv.(T)
 	if !ok {
-		return model.Errorf(model.ErrInvalid, "volumes on storage %s cannot %s; move the disk to another storage first", storageOf(volume), missing)
+		return model.Errorf(model.ErrInvalid, "volumes on storage %s cannot %s; move the disk to another storage first",
+			storageOf(volume), missing)
 	}
 	return f(can)
 }

@@ -84,7 +84,9 @@ func TestVolumeWithoutTheSnapshotKeepsReplicationSnapshots(t *testing.T) {
 	volume, snaps := b.conf(100).OwnDisks()[0].Value, b.storages["nas"].(storage.Snapshotter)
 	b.must(snaps.DeleteSnapshot(t.Context(), volume, "one"))
 	b.must(snaps.Snapshot(t.Context(), volume, "rep_100-0_1000"))
-	b.must(b.Edit(t.Context(), 100, "start the rollback", func(conf *pveconf.Guest) error { return conf.Set("lock", disks.LockRollback) }))
+	b.must(b.Edit(t.Context(), 100, "start the rollback", func(conf *pveconf.Guest) error {
+		return conf.Set("lock", disks.LockRollback)
+	}))
 	if err := b.Reconcile(t.Context(), 100, t.Logf); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
@@ -98,7 +100,8 @@ func TestForeignSnapshotWithTheSameNameIsKept(t *testing.T) {
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	volume, snaps := b.conf(100).OwnDisks()[1].Value, b.storages["nas"].(storage.Snapshotter)
 	b.must(snaps.Snapshot(t.Context(), volume, "one"))
-	if err := b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}, t.Logf); !errors.Is(err, storage.ErrExists) {
+	if err := b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"},
+		t.Logf); !errors.Is(err, storage.ErrExists) {
 		t.Error(err)
 	}
 	if got, err := snaps.Snapshots(t.Context(), volume); err != nil || len(got) != 1 {
@@ -116,7 +119,9 @@ func TestSnapshotOfARawDiskFailsWithTheRemedy(t *testing.T) {
 	if err == nil {
 		t.Skip("needs a file system that shares no blocks between files")
 	}
-	if !errors.Is(err, model.ErrInvalid) || !strings.HasSuffix(err.Error(), "convert it to qcow2 with `sauh vm disk move 100 virtio1 --storage nas --format qcow2 --delete`") {
+	if !errors.Is(err, model.ErrInvalid) ||
+		!strings.HasSuffix(err.Error(),
+			"convert it to qcow2 with `sauh vm disk move 100 virtio1 --storage nas --format qcow2 --delete`") {
 		t.Error(err)
 	}
 }
@@ -129,7 +134,8 @@ func TestSnapshotIsDeletedEvenIfNoNewOneIsPossible(t *testing.T) {
 	raw, _ := b.path(volume)
 	b.must(os.Truncate(raw, 8<<20)) // without reflinks, only small files are copied for snapshots
 	b.must(b.DeleteSnapshot(t.Context(), 100, "one", false, t.Logf))
-	if left, err := b.storages["nas"].(storage.Snapshotter).Snapshots(t.Context(), volume); err != nil || len(left) > 0 {
+	if left, err := b.storages["nas"].(storage.Snapshotter).Snapshots(t.Context(), volume); err != nil ||
+		len(left) > 0 {
 		t.Errorf("left over: %v, %v", left, err)
 	}
 }
@@ -160,7 +166,8 @@ func TestMemorySavedByProxmoxVEIsNotResumed(t *testing.T) {
 	b.snapshot(100, "old", false)
 	b.must(b.Edit(t.Context(), 100, "add a saved memory state", func(conf *pveconf.Guest) error {
 		return conf.EditSnapshot("old", func(snap *pveconf.Guest) error {
-			return errors.Join(snap.Set("vmstate", "nas:100/vm-100-state-old.raw"), snap.Set("runningmachine", "pc-i440fx-8.1+pve0"))
+			return errors.Join(snap.Set("vmstate", "nas:100/vm-100-state-old.raw"),
+				snap.Set("runningmachine", "pc-i440fx-8.1+pve0"))
 		})
 	}))
 	b.write(100, 10)
@@ -223,10 +230,12 @@ func TestADiskGrows(t *testing.T) {
 	if !strings.Contains(fmt.Sprint(err), "a larger size with its unit") {
 		t.Errorf("a size without a unit: got %v", err)
 	}
-	if _, _, err := b.CheckResize(t.Context(), 100, "virtio0", disks.Size{Bytes: 1 << 20}); !errors.Is(err, model.ErrInvalid) {
+	if _, _, err := b.CheckResize(t.Context(), 100, "virtio0",
+		disks.Size{Bytes: 1 << 20}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("smaller: %v", err)
 	}
-	if _, _, err := b.CheckResize(t.Context(), 100, "virtio9", disks.Size{Bytes: 1 << 30}); !errors.Is(err, model.ErrInvalid) {
+	if _, _, err := b.CheckResize(t.Context(), 100, "virtio9",
+		disks.Size{Bytes: 1 << 30}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a missing disk: %v", err)
 	}
 }
@@ -236,12 +245,16 @@ func TestADiskThatIsShorterThanItsVolumeDoesNotGrowWhileItsGuestRuns(t *testing.
 	b := newBench(t)
 	b.guest(100, storage.Raw)
 	volume := b.conf(100).OwnDisks()[0].Value
-	b.Guests = fakeGuests{guest: fakeGuest{spec: qemu.Spec{Disks: []qemu.Disk{{ID: "virtio0", Volume: volume, Bytes: 1 << 20}}}}}
+	b.Guests = fakeGuests{
+		guest: fakeGuest{spec: qemu.Spec{Disks: []qemu.Disk{{ID: "virtio0", Volume: volume, Bytes: 1 << 20}}}},
+	}
 	before := b.conf(100).Bytes()
-	if err := b.Resize(t.Context(), 100, "virtio0", disks.Size{Bytes: 8 << 20}, t.Logf); !errors.Is(err, model.ErrBusy) {
+	if err := b.Resize(t.Context(), 100, "virtio0", disks.Size{Bytes: 8 << 20},
+		t.Logf); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("the disk was resized: %v", err)
 	}
-	if _, size, err := b.CheckResize(t.Context(), 100, "virtio0", disks.Size{Bytes: 1, More: true}); err != nil || size > 2<<20 || !bytes.Equal(before, b.conf(100).Bytes()) {
+	if _, size, err := b.CheckResize(t.Context(), 100, "virtio0", disks.Size{Bytes: 1, More: true}); err != nil ||
+		size > 2<<20 || !bytes.Equal(before, b.conf(100).Bytes()) {
 		t.Errorf("the volume has %d bytes, %v", size, err)
 	}
 }
@@ -252,7 +265,8 @@ func TestDiskThatIsNotAVolumeIsRefusedWithTheReason(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	const device = "scsi1 is the host path /dev/sdb"
 	b.must(b.Edit(t.Context(), 100, "add drives", func(conf *pveconf.Guest) error {
-		return errors.Join(conf.Set("ide0", "nas:iso/a.iso,media=cdrom"), conf.Set("ide2", "nas:100/vm-100-cloudinit.raw,media=cdrom"), conf.Set("scsi1", "/dev/sdb"))
+		return errors.Join(conf.Set("ide0", "nas:iso/a.iso,media=cdrom"),
+			conf.Set("ide2", "nas:100/vm-100-cloudinit.raw,media=cdrom"), conf.Set("scsi1", "/dev/sdb"))
 	}))
 	refused := func(what string, err error, want string) {
 		t.Helper()
@@ -262,7 +276,10 @@ func TestDiskThatIsNotAVolumeIsRefusedWithTheReason(t *testing.T) {
 	}
 	refused("a snapshot", b.CheckSnapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}), device)
 	refused("a clone", b.CheckClone(t.Context(), 100, disks.CloneRequest{NewID: 101}), device)
-	for key, want := range map[string]string{"ide0": "ide0 is a CD drive", "ide2": "set ide2=STORAGE:cloudinit", "scsi1": device, "scsi9": "disk 'scsi9' does not exist"} {
+	for key, want := range map[string]string{
+		"ide0": "ide0 is a CD drive", "ide2": "set ide2=STORAGE:cloudinit", "scsi1": device,
+		"scsi9": "disk 'scsi9' does not exist",
+	} {
 		refused("a move", b.CheckMove(t.Context(), 100, disks.MoveRequest{Disk: key, Storage: "fast"}), want)
 	}
 }
@@ -292,7 +309,8 @@ func TestForeignSnapshotsPreventAPartialTemplate(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	disk := b.conf(100).OwnDisks()[0].Value
 	b.must(b.storages["nas"].(storage.Snapshotter).Snapshot(t.Context(), disk, "x1"))
-	if err := b.Template(t.Context(), 100, "", t.Logf); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "delete x1") {
+	if err := b.Template(t.Context(), 100, "", t.Logf); !errors.Is(err, model.ErrInvalid) ||
+		!strings.Contains(err.Error(), "delete x1") {
 		t.Error(err)
 	}
 	if b.conf(100).Template() {
@@ -360,9 +378,13 @@ func TestRollbackDeletesANewerCloudInitDrive(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "one", false)
-	v, err := b.storages["nas"].Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-cloudinit", Format: storage.Raw, Size: 4 << 20})
+	v, err := b.storages["nas"].Allocate(t.Context(), storage.Allocation{
+		VMID: 100, Name: "vm-100-cloudinit", Format: storage.Raw, Size: 4 << 20,
+	})
 	b.must(err)
-	b.must(b.Edit(t.Context(), 100, "add a drive", func(conf *pveconf.Guest) error { return conf.Set("scsi9", v.ID+",media=cdrom") }))
+	b.must(b.Edit(t.Context(), 100, "add a drive", func(conf *pveconf.Guest) error {
+		return conf.Set("scsi9", v.ID+",media=cdrom")
+	}))
 	b.must(b.Rollback(t.Context(), 100, "one", false, t.Logf))
 	b.onlyVolumes(100, 1)
 }
@@ -375,7 +397,9 @@ func TestACloneIsAnotherGuestWithTheSameDisks(t *testing.T) {
 		b.must(b.Clone(t.Context(), 100, r, t.Logf))
 		b.unlocked(r.NewID)
 	}
-	if err := b.CheckClone(t.Context(), 100, disks.CloneRequest{NewID: 101, Linked: true}); !errors.Is(err, model.ErrInvalid) {
+	if err := b.CheckClone(t.Context(), 100, disks.CloneRequest{
+		NewID: 101, Linked: true,
+	}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a linked clone of a regular guest: %v", err)
 	}
 	clone(disks.CloneRequest{NewID: 101, Set: map[string]string{"name": "web-2"}})
@@ -401,7 +425,9 @@ func TestACloneIsAnotherGuestWithTheSameDisks(t *testing.T) {
 			t.Error("the clone has the guest's MAC address")
 		}
 	}
-	if err := b.CheckClone(t.Context(), 100, disks.CloneRequest{NewID: 105, Storage: "fast"}); !errors.Is(err, model.ErrInvalid) {
+	if err := b.CheckClone(t.Context(), 100, disks.CloneRequest{
+		NewID: 105, Storage: "fast",
+	}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a linked clone on another storage: %v", err)
 	}
 }
@@ -467,7 +493,8 @@ func TestAGuestThatHasMigratedCanBeSavedWithItsMemory(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	p := b.process(100)
-	b.must(p.Execute(t.Context(), "migrate-set-capabilities", map[string]any{"capabilities": []any{map[string]any{"capability": "multifd", "state": true}}}, nil))
+	b.must(p.Execute(t.Context(), "migrate-set-capabilities",
+		map[string]any{"capabilities": []any{map[string]any{"capability": "multifd", "state": true}}}, nil))
 	b.must(p.Execute(t.Context(), "migrate-set-parameters", map[string]any{"tls-creds": "gone"}, nil))
 	b.snapshot(100, "live", true)
 	b.must(b.Rollback(t.Context(), 100, "live", false, t.Logf))
@@ -548,7 +575,8 @@ func TestTPMStateIsRefusedOnAStorageWithoutFiles(t *testing.T) {
 		conf.Delete("virtio1")
 		return conf.Set("tpmstate0", state+",version=v2.0")
 	}))
-	const reason = "tpmstate0: the TPM state must be a file, but this node has no file access to storage 'ceph': choose another storage"
+	const reason = "tpmstate0: the TPM state must be a file, but this node has no file access to storage 'ceph': " +
+		"choose another storage"
 	for what, err := range map[string]error{
 		"a move":  b.CheckMove(t.Context(), 100, disks.MoveRequest{Disk: "tpmstate0", Storage: "ceph"}),
 		"a clone": b.CheckClone(t.Context(), 100, disks.CloneRequest{NewID: 101, Full: true, Storage: "ceph"}),

@@ -68,8 +68,9 @@ func (s *Service) planExport(ctx context.Context, id model.VMID, r ExportRequest
 	}
 	h, err := s.holder(id)
 	if err == nil && h != nil {
-		err = model.Errorf(model.ErrBusy, "guest %s is running, so the export would be inconsistent; stop it, or create a snapshot with `%s "+
-			"snapshot %s NAME` and export it with --snapshot NAME", id, conf.Kind().Command(), id)
+		err = model.Errorf(model.ErrBusy, "guest %s is running, so the export would be inconsistent; stop it, "+
+			"or create a snapshot with `%s snapshot %s NAME` and export it with --snapshot NAME", id,
+			conf.Kind().Command(), id)
 	}
 	return d, err
 }
@@ -93,11 +94,15 @@ func (s *Service) Export(ctx context.Context, id model.VMID, r ExportRequest, lo
 			return err
 		}
 		defer release()
-		if _, err := onFile(ctx, r.File, func(ctx context.Context) (bool, error) { return true, newFile(ctx, r.File) }); err != nil {
+		if _, err := onFile(ctx, r.File, func(ctx context.Context) (bool, error) {
+			return true, newFile(ctx, r.File)
+		}); err != nil {
 			return err
 		}
 		if err := convert(ctx, src, r); err != nil {
-			_, rerr := onFile(context.WithoutCancel(ctx), r.File, func(context.Context) (bool, error) { return true, os.Remove(r.File) })
+			_, rerr := onFile(context.WithoutCancel(ctx), r.File, func(context.Context) (bool, error) {
+				return true, os.Remove(r.File)
+			})
 			return errors.Join(fmt.Errorf("export %s: %w", d.volume, err), rerr)
 		}
 		logf("exported %s to %s", d.volume, r.File)

@@ -21,7 +21,8 @@ func TestExportWritesDiskOrSnapshotAndNeverOverwrites(t *testing.T) {
 	key := b.conf(100).OwnDisks()[0].Key
 	dir := t.TempDir()
 	export := func(name, snapshot, format string) error {
-		return b.Export(t.Context(), 100, disks.ExportRequest{Disk: key, Snapshot: snapshot, File: filepath.Join(dir, name), Format: format}, t.Logf)
+		return b.Export(t.Context(), 100,
+			disks.ExportRequest{Disk: key, Snapshot: snapshot, File: filepath.Join(dir, name), Format: format}, t.Logf)
 	}
 	has := func(name string, format storage.Format, value string) {
 		t.Helper()

@@ -54,7 +54,9 @@ func TestFreezeGivesUpEarlyOnAnUnresponsiveAgent(t *testing.T) {
 				inside := qgatest.Start()
 				defer inside.Close()
 				inside.SetUnresponsive(unresponsive)
-				inside.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) { return nil, qga.ErrNoResponse })
+				inside.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) {
+					return nil, qga.ErrNoResponse
+				})
 				ctx, cancel := context.WithTimeout(t.Context(), 6*time.Hour)
 				defer cancel()
 				began := time.Now()

@@ -49,7 +49,8 @@ func snapshotInside(ctx context.Context, h holder, all []disk, name string, logf
 	var actions []any
 	for _, d := range all {
 		actions = append(actions, map[string]any{
-			"type": "blockdev-snapshot-internal-sync", "data": map[string]string{"device": h.nodeOf(d.volume), "name": name},
+			"type": "blockdev-snapshot-internal-sync",
+			"data": map[string]string{"device": h.nodeOf(d.volume), "name": name},
 		})
 	}
 	return indivisible(ctx, logf, func(ctx context.Context) error {

@@ -80,8 +80,8 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 		case d.key == tpmState:
 			tpmPath = has.Path
 		case has.Passthrough:
-			return nil, model.Errorf(model.ErrInvalid, "%s has scsiblock=1, so QEMU does not see the guest's writes to "+
-				"it; exclude it with backup=0, or stop the guest first", d.key)
+			return nil, model.Errorf(model.ErrInvalid, "%s has scsiblock=1, so QEMU does not see the guest's writes "+
+				"to it; exclude it with backup=0, or stop the guest first", d.key)
 		default:
 			v := m.viewOf(has)
 			v.Scratch = space.For(d.volume)
@@ -172,7 +172,8 @@ func (s *Service) releaseCapture(ctx context.Context, id model.VMID, p Process, 
 
 func (m machine) releaseCapture(ctx context.Context, logf Logf) error {
 	if m.unquiesce(ctx, m.Capture(), logf).Paused {
-		return model.Errorf(model.ErrUnavailable, "cannot resume guest %s, because QEMU is not responding", m.Spec().VMID)
+		return model.Errorf(model.ErrUnavailable, "cannot resume guest %s, because QEMU is not responding",
+			m.Spec().VMID)
 	}
 	if err := m.NoteCapture(qemu.Capture{Active: true}); err != nil {
 		return err

@@ -101,7 +101,8 @@ func TestAGuestKeepsWritingWhenItsClonesStorageIsFull(t *testing.T) {
 	file, format := b.path("nas:100/vm-100-disk-0.raw")
 	b.io(file, format, "write -P 9 0 1M")
 	b.start(100)
-	err = b.Clone(whileCopying(t, func() { fillUp(path) }), 100, disks.CloneRequest{NewID: 101, Storage: "small"}, t.Logf)
+	err = b.Clone(whileCopying(t, func() { fillUp(path) }), 100, disks.CloneRequest{NewID: 101, Storage: "small"},
+		t.Logf)
 	if !errors.Is(err, storage.ErrNoSpace) || !strings.Contains(err.Error(), "storage small is full") {
 		t.Errorf("error %v", err)
 	}

@@ -168,11 +168,14 @@ func (m machine) setCapabilities(ctx context.Context, wanted map[string]bool) er
 // prepareSave configures a transfer to a file. A process keeps the settings of an earlier migration, such as TLS and
 // multifd, so they are reset.
 func (m machine) prepareSave(ctx context.Context) error {
-	err := m.setCapabilities(ctx, map[string]bool{"pause-before-switchover": true, "multifd": false, "postcopy-ram": false, "auto-converge": false})
+	err := m.setCapabilities(ctx, map[string]bool{
+		"pause-before-switchover": true, "multifd": false, "postcopy-ram": false, "auto-converge": false,
+	})
 	if err != nil {
 		return err
 	}
-	return m.do(ctx, "migrate-set-parameters", map[string]any{"max-bandwidth": 0, "downtime-limit": shortPause, "tls-creds": ""}, nil)
+	return m.do(ctx, "migrate-set-parameters",
+		map[string]any{"max-bandwidth": 0, "downtime-limit": shortPause, "tls-creds": ""}, nil)
 }
 
 // isPaused reports whether a guest is paused for any reason, in which case an operation must not resume it. p may be

@@ -31,10 +31,15 @@ func DropMemory(conf *pveconf.Guest) map[string]string {
 }
 
 // newMemory allocates the volume for a running guest's memory, and calls record to add it to the configuration.
-func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, record func(*pveconf.Guest, pveconf.SavedMemory) error) (pveconf.SavedMemory, error) {
+func (s *Service) newMemory(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, record func(
+		*pveconf.Guest, pveconf.SavedMemory,
+	) error,
+) (pveconf.SavedMemory, error) {
 	where = cmp.Or(where, s.memoryStorage(conf))
 	if where == "" {
-		return pveconf.SavedMemory{}, model.Invalidf("vmstatestorage", "guest %s has no disk on a storage; specify the storage for its memory state with vmstatestorage", id)
+		return pveconf.SavedMemory{}, model.Invalidf("vmstatestorage",
+			"guest %s has no disk on a storage; specify the storage for its memory state with vmstatestorage", id)
 	}
 	release, err := s.hold(ctx, "saving of the memory of guest "+id.String(), where)
 	if err != nil {
@@ -63,10 +68,12 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	}
 	if path, _, err := drv.File(actx, v.ID); err == nil && !filepath.IsAbs(path) {
 		return pveconf.SavedMemory{}, errors.Join(s.delete(ctx, v.ID), model.Invalidf("vmstatestorage",
-			"storage %s is not file-based and cannot hold the memory state; specify another storage with vmstatestorage", where))
+			"storage %s is not file-based and cannot hold the memory state; specify another storage with "+
+				"vmstatestorage", where))
 	}
 	m := pveconf.SavedMemory{Volume: v.ID, Machine: p.Spec().Machine, CPU: p.Spec().CPU}
-	err = s.Files.Edit(ctx, id, "record the memory state volume", func(conf *pveconf.Guest) error { return record(conf, m) })
+	err = s.Files.Edit(ctx, id, "record the memory state volume",
+		func(conf *pveconf.Guest) error { return record(conf, m) })
 	if err != nil {
 		return pveconf.SavedMemory{}, errors.Join(err, s.delete(ctx, v.ID))
 	}
@@ -183,7 +190,10 @@ func (s *Service) syncMemory(ctx context.Context, m pveconf.SavedMemory) error {
 // save writes a guest's memory to its volume, mostly while the guest runs. It calls whilePaused once the guest is
 // paused, so that disk snapshots match the memory. After success, the guest stays paused. After an error, it runs
 // unless it was paused before.
-func (s *Service) save(ctx context.Context, p Process, wasPaused bool, to pveconf.SavedMemory, logf Logf, whilePaused func(context.Context) error) (err error) {
+func (s *Service) save(
+	ctx context.Context, p Process, wasPaused bool, to pveconf.SavedMemory, logf Logf,
+	whilePaused func(context.Context) error,
+) (err error) {
 	m := machine{p}
 	ctx, cancel := copyContext(ctx)
 	defer cancel()
@@ -260,7 +270,9 @@ func (m machine) begin(ctx context.Context, command, path string, flag int) erro
 	}
 	if conn.Version().AtLeast(8, 2) && (flag == os.O_RDONLY || st.Mode()&os.ModeDevice == 0) {
 		addr := map[string]any{"transport": "file", "filename": path, "offset": 0}
-		return m.Plug(ctx, command, map[string]any{"channels": []any{map[string]any{"channel-type": "main", "addr": addr}}})
+		return m.Plug(ctx, command, map[string]any{
+			"channels": []any{map[string]any{"channel-type": "main", "addr": addr}},
+		})
 	}
 	const name = "sauh-memory"
 	if err := conn.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil); err != nil {

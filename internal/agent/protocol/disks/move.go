@@ -44,11 +44,14 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	if err != nil {
 		return d, err
 	}
-	if (r.Storage == "" || r.Storage == storageOf(d.volume)) && (r.Format == "" || r.Format == storage.FormatOf(d.volume, storage.Raw)) {
-		return d, model.Invalidf("storage", "you can't move to the same storage with same format: %s is %s", r.Disk, d.volume)
+	if (r.Storage == "" || r.Storage == storageOf(d.volume)) &&
+		(r.Format == "" || r.Format == storage.FormatOf(d.volume, storage.Raw)) {
+		return d, model.Invalidf("storage", "you can't move to the same storage with same format: %s is %s",
+			r.Disk, d.volume)
 	}
 	if storage.IsBase(d.volume) && !conf.Template() {
-		return d, model.Errorf(model.ErrInvalid, "%s is the base volume of a template; move it as a disk of that template", d.volume)
+		return d, model.Errorf(model.ErrInvalid,
+			"%s is the base volume of a template; move it as a disk of that template", d.volume)
 	}
 	if owner, _ := pveconf.OwnerOf(d.volume); isUnused(d.key) && owner != id {
 		return d, model.Invalidf("disk", "%s does not belong to guest %s; attach it before you move it", d.volume, id)
@@ -68,7 +71,9 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	for _, snap := range snaps {
 		for _, kept := range disksOf(snap.Config) {
 			if kept.volume == d.volume && r.Delete {
-				return d, model.Errorf(model.ErrInvalid, "you can't move a disk with snapshots and delete the source: snapshot '%s' needs %s", snap.Name, d.volume)
+				return d, model.Errorf(model.ErrInvalid,
+					"you can't move a disk with snapshots and delete the source: snapshot '%s' needs %s",
+					snap.Name, d.volume)
 			}
 		}
 	}
@@ -124,7 +129,8 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 		err = s.switchTo(ctx, id, d, v)
 	}
 	if errors.Is(err, model.ErrNoQuorum) { // the transaction may have committed nevertheless
-		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, it is listed as unused", err, v.ID)
+		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, it is listed as unused",
+			err, v.ID)
 	}
 	if err != nil {
 		return errors.Join(err, s.dispose(ctx, id, disk{d.key, v.ID}, true, logf))
@@ -178,7 +184,8 @@ func (s *Service) formatOn(d disk, to string, want storage.Format, logf Logf) st
 
 // switchTo puts the new volume into the configuration, and lists the old one as unused.
 func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage.Volume) error {
-	return s.Files.Edit(context.WithoutCancel(ctx), id, "record the new "+d.key+" volume", func(conf *pveconf.Guest) error {
+	return s.Files.Edit(context.WithoutCancel(ctx), id, "record the new "+d.key+
+		" volume", func(conf *pveconf.Guest) error {
 		if isUnused(d.key) {
 			conf.DropUnused(v.ID)
 			return errors.Join(conf.Set(d.key, v.ID), conf.AddUnused(d.volume))
@@ -186,7 +193,9 @@ func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage
 		if err := withVolume(conf, d.key, v); err != nil {
 			return err
 		}
-		err := editPending(conf, d.volume, func(next *pveconf.Guest, key string) error { return withVolume(next, key, v) })
+		err := editPending(conf, d.volume, func(next *pveconf.Guest, key string) error {
+			return withVolume(next, key, v)
+		})
 		if err != nil {
 			return err
 		}

@@ -21,10 +21,13 @@ func opened(h holder, d disk) bool { return slices.Contains(h.volumes(false), d.
 
 // moveLive moves a disk that a running guest has open. DESIGN.md explains why the configuration always names an image
 // that has every acknowledged write.
-func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk, r MoveRequest, a storage.Allocation, logf Logf) error {
+func (s *Service) moveLive(
+	ctx context.Context, id model.VMID, p Process, d disk, r MoveRequest, a storage.Allocation, logf Logf,
+) error {
 	from, ok := p.Spec().Disk(d.key)
 	if !ok || from.Volume != d.volume || !(machine{p}).has(d) || d.key == "tpmstate0" {
-		return model.Errorf(model.ErrBusy, "%s is in use and cannot be moved while the guest is running; stop the guest first", d.key)
+		return model.Errorf(model.ErrBusy,
+			"%s is in use and cannot be moved while the guest is running; stop the guest first", d.key)
 	}
 	ctx, cancel := copyContext(ctx)
 	defer cancel()
@@ -35,7 +38,9 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	if err != nil {
 		return err
 	}
-	err = s.Files.Edit(ctx, id, "record the new volume of "+d.key, func(conf *pveconf.Guest) error { return conf.AddUnused(v.ID) })
+	err = s.Files.Edit(ctx, id, "record the new volume of "+d.key, func(conf *pveconf.Guest) error {
+		return conf.AddUnused(v.ID)
+	})
 	if err != nil {
 		return errors.Join(err, s.dispose(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
@@ -129,7 +134,9 @@ func (s *Service) commitMove(ctx context.Context, id model.VMID, p Process, d di
 // reconcileTimeout is how long a move's own task tries to complete or undo it. After that, it is left to Reconcile.
 const reconcileTimeout = time.Minute
 
-func (s *Service) reconcileMoveWithRetry(ctx context.Context, id model.VMID, p Process, logf Logf) (moved bool, err error) {
+func (s *Service) reconcileMoveWithRetry(
+	ctx context.Context, id model.VMID, p Process, logf Logf,
+) (moved bool, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reconcileTimeout)
 	defer cancel()
 	for {

@@ -45,7 +45,10 @@ func TestADiskMovesWhileItsGuestWrites(t *testing.T) {
 	b.stop(100)
 	b.holds(100, 20)
 	text := string(b.conf(100).Bytes())
-	for _, want := range []string{"virtio0: nas:100/vm-100-disk-0.qcow2", "virtio1: fast:100/vm-100-disk-0.qcow2", "unused0: nas:100/vm-100-disk-1.raw", "scsi0: nas:100/vm-100-disk-0.qcow2,iothread=1,size=2M"} {
+	for _, want := range []string{
+		"virtio0: nas:100/vm-100-disk-0.qcow2", "virtio1: fast:100/vm-100-disk-0.qcow2",
+		"unused0: nas:100/vm-100-disk-1.raw", "scsi0: nas:100/vm-100-disk-0.qcow2,iothread=1,size=2M",
+	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("no %q in\n%s", want, text)
 		}
@@ -56,7 +59,10 @@ func TestADiskMovesWhileItsGuestWrites(t *testing.T) {
 // If an agent dies before or after any write of the configuration, the next agent completes or undoes the move, and no
 // write of the guest is lost.
 func TestAgentCrashDuringADiskMoveLosesNoWrite(t *testing.T) {
-	for _, when := range []string{"before record the new volume", "after record the new volume", "before record the new virtio0 volume", "after record the new virtio0 volume", "before remove the reference", "after remove the reference"} {
+	for _, when := range []string{
+		"before record the new volume", "after record the new volume", "before record the new virtio0 volume",
+		"after record the new virtio0 volume", "before remove the reference", "after remove the reference",
+	} {
 		t.Run(when, func(t *testing.T) {
 			b := newBench(t)
 			b.guest(100, storage.QCOW2)
@@ -80,7 +86,8 @@ func TestAgentCrashDuringADiskMoveLosesNoWrite(t *testing.T) {
 			b.write(100, 20)
 			b.snapshot(100, "after", false)
 			moved := strings.Contains(string(b.conf(100).Bytes()), "virtio0: fast:")
-			if want := when != "before record the new volume" && when != "after record the new volume" && when != "before record the new virtio0 volume"; moved != want {
+			if want := when != "before record the new volume" && when != "after record the new volume" &&
+				when != "before record the new virtio0 volume"; moved != want {
 				t.Errorf("moved: %v", moved)
 			}
 			b.stop(100)
@@ -183,7 +190,8 @@ func TestADiskStaysWhereItIsIfTheOtherStorageGetsFull(t *testing.T) {
 		return nil
 	}
 	err = b.Move(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "small", Delete: true}, t.Logf)
-	if err == nil || !strings.Contains(err.Error(), "No space left") || !strings.Contains(err.Error(), "virtio0 remains on nas:100/vm-100-disk-0.raw") {
+	if err == nil || !strings.Contains(err.Error(), "No space left") ||
+		!strings.Contains(err.Error(), "virtio0 remains on nas:100/vm-100-disk-0.raw") {
 		t.Errorf("error %v", err)
 	}
 	b.runs(100)

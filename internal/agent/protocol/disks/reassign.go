@@ -82,7 +82,8 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 		return plan, err
 	}
 	if slices.Contains(slices.Concat(to.Keys(), next.Keys()), r.TargetDisk) {
-		return plan, model.Invalidf("target-disk", "Target disk key '%s' is already in use for %s '%s'; choose a free one",
+		return plan, model.Invalidf("target-disk",
+			"Target disk key '%s' is already in use for %s '%s'; choose a free one",
 			r.TargetDisk, to.Kind().Noun(), r.Target)
 	}
 	plan.Volume = d.volume
@@ -94,7 +95,8 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 		plan.props = parsed.Props
 	}
 	if err := pveconf.KeysOf(to.Kind()).Validate(r.TargetDisk, plan.Value(d.volume)); err != nil {
-		return plan, fmt.Errorf("the options of %s are not valid for %s; choose another target disk, or remove them: %w",
+		return plan, fmt.Errorf("the options of %s are not valid for %s; choose another target disk, "+
+			"or remove them: %w",
 			d.key, r.TargetDisk, err)
 	}
 	if plan.replicated, err = s.hasReplicationSnapshots(ctx, d.volume); err != nil {
@@ -107,7 +109,8 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 func checkKinds(from, to *pveconf.Guest, r ReassignRequest) error {
 	switch {
 	case from.Kind() != to.Kind():
-		return model.Invalidf("target-vmid", "guest %s is a %s; choose a %s", r.Target, to.Kind().Noun(), from.Kind().Noun())
+		return model.Invalidf("target-vmid", "guest %s is a %s; choose a %s",
+			r.Target, to.Kind().Noun(), from.Kind().Noun())
 	case from.Kind() != model.CT:
 	case r.Disk == "rootfs":
 		return model.Invalidf("volume", "a container cannot be left without its rootfs; clone the container instead")

@@ -19,7 +19,9 @@ import (
 // the next agent resumes the guest if this one exits. A VM's file systems are not flushed, so its snapshot is
 // crash-consistent. Those of a container are flushed and frozen. The caller holds the guest's lock, or has borrowed it
 // from a backup.
-func (s *Service) SnapshotForSync(ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error) error {
+func (s *Service) SnapshotForSync(
+	ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error,
+) error {
 	quiet := func(string, ...any) {}
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
@@ -147,7 +149,8 @@ func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string)
 	case slices.ContainsFunc(have, snapsync.IsJobSnapshot):
 		return model.Errorf(model.ErrBusy, "guest %s is replicated; run `sauh replication remove` first", id)
 	}
-	return model.Errorf(model.ErrInvalid, "unable to create template, because volume %s has snapshots that do not belong to the guest; delete %s on the storage first", volume, strings.Join(have, ", "))
+	return model.Errorf(model.ErrInvalid, "unable to create template, because volume %s has snapshots that do not "+
+		"belong to the guest; delete %s on the storage first", volume, strings.Join(have, ", "))
 }
 
 // isReplica reports whether a volume is the replica of a disk on another node.

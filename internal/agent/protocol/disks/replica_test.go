@@ -12,7 +12,8 @@ import (
 func TestSyncSnapshotPausesAndResumesTheGuest(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
-	if err := b.SnapshotForSync(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error { return nil }); !errors.Is(err, model.ErrBusy) {
+	if err := b.SnapshotForSync(t.Context(), 100, nil, "rep_100-0_1",
+		func(context.Context) error { return nil }); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("a guest that has exited: %v", err)
 	}
 	b.start(100)

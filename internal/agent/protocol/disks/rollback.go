@@ -185,7 +185,8 @@ func (s *Service) rollBackDisks(ctx context.Context, id model.VMID, logf Logf) (
 			return snaps.Rollback(ctx, d.volume, snap.Name)
 		})
 		if err != nil {
-			return snap, fmt.Errorf("%s: %w; the guest remains locked because only some of its disks may have been rolled back; retry the rollback", d.key, err)
+			return snap, fmt.Errorf("%s: %w; the guest remains locked because only some of its disks may have been "+
+				"rolled back; retry the rollback", d.key, err)
 		}
 	}
 	s.dropCloudInit(ctx, conf, snap.Config, logf)
@@ -224,5 +225,7 @@ func checkNewest(snaps storage.Snapshotter, volume string, later []string) error
 	if _, only := snaps.(storage.NewestOnly); !only || len(later) == 0 {
 		return nil
 	}
-	return model.Errorf(model.ErrInvalid, "volume %s can be rolled back only to its most recent snapshot; delete %s first", volume, strings.Join(later, ", "))
+	return model.Errorf(model.ErrInvalid,
+		"volume %s can be rolled back only to its most recent snapshot; delete %s first",
+		volume, strings.Join(later, ", "))
 }

@@ -59,7 +59,9 @@ func (s *Service) checkNameFree(ctx context.Context, conf *pveconf.Guest, name s
 		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			have, err := snaps.Snapshots(ctx, d.volume)
 			if err == nil && slices.Contains(have, name) {
-				err = model.Errorf(storage.ErrExists, "volume %s already has a snapshot '%s' that does not belong to the guest; use another name", d.volume, name)
+				err = model.Errorf(storage.ErrExists,
+					"volume %s already has a snapshot '%s' that does not belong to the guest; use another name",
+					d.volume, name)
 			}
 			return err
 		})
@@ -83,7 +85,8 @@ func (s *Service) makers(ctx context.Context, conf *pveconf.Guest) (map[string]s
 		var raw *storage.FormatError
 		switch {
 		case errors.As(err, &raw):
-			return nil, model.Errorf(model.ErrInvalid, "%s: %v with `%s disk move %s %s --storage %s --format qcow2 --delete`",
+			return nil, model.Errorf(model.ErrInvalid,
+				"%s: %v with `%s disk move %s %s --storage %s --format qcow2 --delete`",
 				d.key, raw, conf.Kind().Command(), raw.VMID, d.key, storageOf(d.volume))
 		case err != nil:
 			return nil, fmt.Errorf("%s: %w", d.key, err)
@@ -126,7 +129,9 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 		err = context.Cause(ctx) // the last step may have been indivisible
 	}
 	if err == nil {
-		err = s.unlock(ctx, id, "finish the snapshot", func(conf *pveconf.Guest) error { return conf.CommitSnapshot(r.Name) })
+		err = s.unlock(ctx, id, "finish the snapshot", func(conf *pveconf.Guest) error {
+			return conf.CommitSnapshot(r.Name)
+		})
 	}
 	if err != nil {
 		logf("rolling back: %v", err)
@@ -136,7 +141,9 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 }
 
 // take creates the snapshots of the disks, and saves the memory if requested.
-func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h holder, wasPaused bool, logf Logf) error {
+func (s *Service) take(
+	ctx context.Context, id model.VMID, r SnapshotRequest, h holder, wasPaused bool, logf Logf,
+) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
@@ -194,7 +201,9 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 	defer cancel()
 	for _, d := range all {
 		logf("creating snapshot of %s (%s)", d.key, d.volume)
-		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error { return snaps.Snapshot(ctx, d.volume, name) })
+		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+			return snaps.Snapshot(ctx, d.volume, name)
+		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
 		}
@@ -225,7 +234,9 @@ func (s *Service) takeEach(ctx context.Context, all []disk, name string, logf Lo
 
 // takeRunning snapshots a running VM. QEMU takes its snapshots in one transaction, so the guest is paused only if a
 // driver or a synchronous replica takes some too.
-func (s *Service) takeRunning(ctx context.Context, m machine, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
+func (s *Service) takeRunning(
+	ctx context.Context, m machine, all []disk, by map[string]storage.Maker, name string, logf Logf,
+) error {
 	byDriver := slices.ContainsFunc(all, func(d disk) bool { return by[d.key] == storage.ByDriver })
 	if !byDriver && !s.replicates(m.Spec().VMID) {
 		return s.takeConsistent(ctx, m, all, by, name, logf)
@@ -245,7 +256,9 @@ func (s *Service) takePaused(
 }
 
 // takeConsistent takes the snapshots. They are consistent only if the guest writes nothing, or QEMU takes them all.
-func (s *Service) takeConsistent(ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
+func (s *Service) takeConsistent(
+	ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf,
+) error {
 	var inside, outside []disk
 	for _, d := range all {
 		if by[d.key] == storage.ByQEMU && h.nodeOf(d.volume) != "" {
@@ -356,7 +369,9 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, was
 
 // deleteSnapshotData deletes a snapshot from the storages. With force, it skips what cannot be deleted. A cancellation
 // takes effect between the disks, and is an error even with force.
-func (s *Service) deleteSnapshotData(ctx context.Context, id model.VMID, snap pveconf.Snapshot, h holder, force bool, logf Logf) error {
+func (s *Service) deleteSnapshotData(
+	ctx context.Context, id model.VMID, snap pveconf.Snapshot, h holder, force bool, logf Logf,
+) error {
 	var errs []error
 	for _, d := range disksOf(snap.Config) {
 		if ctx.Err() != nil {
@@ -427,7 +442,9 @@ func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 		return err
 	}
 	err := s.commitTo(ctx, id, "start deleting the snapshot", func(conf *pveconf.Guest) error {
-		if err := conf.EditSnapshot(name, func(snap *pveconf.Guest) error { return snap.Set("snapstate", pveconf.SnapshotDelete) }); err != nil {
+		if err := conf.EditSnapshot(name, func(snap *pveconf.Guest) error {
+			return snap.Set("snapstate", pveconf.SnapshotDelete)
+		}); err != nil {
 			return err
 		}
 		return conf.Set("lock", LockDelete)

@@ -53,7 +53,11 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 	if err != nil {
 		return err
 	}
-	memory, err := s.newMemory(ctx, id, conf, p, hibernationName(s), where, func(conf *pveconf.Guest, m pveconf.SavedMemory) error { return conf.SetSavedMemory(m) })
+	memory, err := s.newMemory(ctx, id, conf, p, hibernationName(s), where, func(
+		conf *pveconf.Guest, m pveconf.SavedMemory,
+	) error {
+		return conf.SetSavedMemory(m)
+	})
 	if err == nil {
 		err = s.save(ctx, p, wasPaused, memory, logf, func(context.Context) error { return nil })
 	}
@@ -61,7 +65,9 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 		err = s.syncMemory(ctx, memory)
 	}
 	if err == nil {
-		err = s.Files.Edit(context.WithoutCancel(ctx), id, "suspend", func(conf *pveconf.Guest) error { return conf.Set("lock", LockSuspended) })
+		err = s.Files.Edit(context.WithoutCancel(ctx), id, "suspend", func(conf *pveconf.Guest) error {
+			return conf.Set("lock", LockSuspended)
+		})
 	}
 	if err != nil {
 		logf("rolling back: %v", err)
@@ -78,7 +84,9 @@ func hibernationName(s *Service) string { return "suspend-" + s.Now().UTC().Form
 func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, wasPaused bool) error {
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
-	err := s.Files.Edit(ctx, id, "undo the hibernation", func(conf *pveconf.Guest) error { return conf.Set("lock", LockSuspending) })
+	err := s.Files.Edit(ctx, id, "undo the hibernation", func(conf *pveconf.Guest) error {
+		return conf.Set("lock", LockSuspending)
+	})
 	if err != nil {
 		return err
 	}

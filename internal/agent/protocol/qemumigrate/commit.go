@@ -38,7 +38,8 @@ func (c *committer) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if kv.ModRevision == 0 || kv.ModRevision != c.local.IntentRevision || intent.Task != c.local.Task || intent.Target != c.Node {
+	if kv.ModRevision == 0 || kv.ModRevision != c.local.IntentRevision || intent.Task != c.local.Task ||
+		intent.Target != c.Node {
 		return fmt.Errorf("this task is not migrating guest %s to this node: %w", c.id, store.ErrConflict)
 	}
 	conf, err := c.Store.Get(ctx, model.GuestConfigKey(intent.Source, c.id), store.Linearizable)

@@ -74,7 +74,9 @@ func (m monitor) putDiskKeys(ctx context.Context, q QEMU, key, endpoint string) 
 	if err := m.doIgnoringRefusal(ctx, "object-del", map[string]any{"id": disksKeys}); err != nil {
 		return err
 	}
-	object := map[string]any{"qom-type": "tls-creds-psk", "id": disksKeys, "dir": dir, "endpoint": endpoint, "priority": Ciphers}
+	object := map[string]any{
+		"qom-type": "tls-creds-psk", "id": disksKeys, "dir": dir, "endpoint": endpoint, "priority": Ciphers,
+	}
 	if endpoint == "client" {
 		object["username"] = keyUser
 	}
@@ -91,7 +93,9 @@ func (m monitor) doIgnoringRefusal(ctx context.Context, command string, args any
 }
 
 // exportDisks exports the target's disks over NBD for the source's mirrors, and returns the port.
-func (m monitor) exportDisks(ctx context.Context, q QEMU, host string, disks []Disk, key string) (port string, err error) {
+func (m monitor) exportDisks(
+	ctx context.Context, q QEMU, host string, disks []Disk, key string,
+) (port string, err error) {
 	port, err = q.Listen(ctx, host, disksSocket)
 	if err != nil {
 		return "", err
@@ -116,7 +120,8 @@ func (m monitor) exportDisks(ctx context.Context, q QEMU, host string, disks []D
 
 // unexportDisks undoes exportDisks. Afterwards, only this process can write to the disks.
 func (m monitor) unexportDisks(ctx context.Context) error {
-	return errors.Join(m.block().StopServer(ctx), m.doIgnoringRefusal(ctx, "object-del", map[string]any{"id": disksKeys}))
+	return errors.Join(m.block().StopServer(ctx),
+		m.doIgnoringRefusal(ctx, "object-del", map[string]any{"id": disksKeys}))
 }
 
 // connectDisk adds an NBD node for a disk on the target, and returns its options.
@@ -259,7 +264,8 @@ func (s *source) completeMirrors(ctx context.Context) error {
 
 // pollMirrors reports the progress of the mirrors, or the failure of one.
 func (s *source) pollMirrors(ctx context.Context) []migrate.Event {
-	if s.events == nil || len(s.mirrored) == 0 || s.state.Phase != migrate.PhaseDisks && s.state.Phase != migrate.PhasePrecopy {
+	if s.events == nil || len(s.mirrored) == 0 || s.state.Phase != migrate.PhaseDisks &&
+		s.state.Phase != migrate.PhasePrecopy {
 		return nil
 	}
 	soon, cancel := context.WithTimeout(ctx, pollTimeout)

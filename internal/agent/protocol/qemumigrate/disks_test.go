@@ -18,7 +18,12 @@ func ownDisks(f func(w *world)) func(w *world) {
 	return func(w *world) {
 		w.conf = "name: probe\nvirtio0: local:100/vm-100-disk-0.raw,size=1G\n"
 		w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
-		w.disks = []Disk{{Node: "drive-virtio0", Volume: "local:100/vm-100-disk-0.raw", Storage: "fast", Format: "raw", Size: 1 << 30}}
+		w.disks = []Disk{
+			{
+				Node: "drive-virtio0", Volume: "local:100/vm-100-disk-0.raw", Storage: "fast", Format: "raw",
+				Size: 1 << 30,
+			},
+		}
 		w.config.Disks = true
 		w.lab.SetLocal()
 		f(w)
@@ -117,7 +122,8 @@ func TestGuestMigratesWithLocalDisks(t *testing.T) {
 		defer w.mu.Unlock()
 		// verify checks that the guest is paused before its mirror ends. Otherwise the target would miss writes.
 		order := []string{
-			"n2 command nbd-server-start", "n1 command blockdev-mirror", "n1 disk copied", "n1 command migrate", "n1 command block-job-cancel",
+			"n2 command nbd-server-start", "n1 command blockdev-mirror", "n1 disk copied", "n1 command migrate",
+			"n1 command block-job-cancel",
 			"n1 command migrate-continue", "n1 received", "n2 txn", "n2 command nbd-server-stop", "n2 command cont",
 		}
 		last := -1
@@ -173,14 +179,17 @@ func TestUnusedVolumesAreSentFirst(t *testing.T) {
 		}
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if sent := slices.Index(w.points, "send #1"); sent < 0 || sent > slices.Index(w.points, "prepare #1") || slices.Contains(w.points, "n2 allocate #1") {
+		if sent := slices.Index(w.points, "send #1"); sent < 0 || sent > slices.Index(w.points, "prepare #1") ||
+			slices.Contains(w.points, "n2 allocate #1") {
 			t.Errorf("the steps were %q", w.points)
 		}
 	}))
 }
 
 func TestNoFaultLosesAGuestWithUnusedVolumes(t *testing.T) {
-	injectAll(t, unusedDisks, []string{"send #1", "prepare #1", "prepare answer #1", "n2 start #1", "n1 received #1", "n2 txn #1"})
+	injectAll(t, unusedDisks, []string{
+		"send #1", "prepare #1", "prepare answer #1", "n2 start #1", "n1 received #1", "n2 txn #1",
+	})
 }
 
 // The guest must never run twice, nor on a disk that lacks an acknowledged write or has another writer. A permanent
@@ -192,7 +201,9 @@ func TestNoFaultLosesAWriteToLocalDisks(t *testing.T) {
 func TestNoFaultLosesAWriteToReplicatedDisks(t *testing.T) {
 	timing := timings()["target first"]
 	usual := faultPointsOf(t, timing, ownDisks) // the test above covers these points
-	injectAll(t, replicatedDisks, slices.DeleteFunc(faultPointsOf(t, timing, replicatedDisks), func(p string) bool { return slices.Contains(usual, p) }))
+	injectAll(t, replicatedDisks, slices.DeleteFunc(faultPointsOf(t, timing, replicatedDisks), func(p string) bool {
+		return slices.Contains(usual, p)
+	}))
 }
 
 func injectAll(t *testing.T, kind func(f func(w *world)) func(w *world), points []string) {
@@ -202,7 +213,9 @@ func injectAll(t *testing.T, kind func(f func(w *world)) func(w *world), points 
 		t.Fatal("too few points")
 	}
 	full := fault{"the target's storage fills up", func(w *world, _ context.CancelFunc) { w.lab.BreakMirrors() }, false}
-	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool { return strings.Contains(f.name, "loses power") })
+	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool {
+		return strings.Contains(f.name, "loses power")
+	})
 	sweep(t, timing, all, points, kind)
 }
 

@@ -31,7 +31,9 @@ func TestRealQEMUKeepsToALowBandwidthLimit(t *testing.T) {
 					cancel()
 				}
 			}
-			if err := Source(ctx, d, Request{VMID: guest, Target: nodeB, Task: "UPID:1"}); !errors.Is(err, context.Canceled) {
+			if err := Source(ctx, d, Request{
+				VMID: guest, Target: nodeB, Task: "UPID:1",
+			}); !errors.Is(err, context.Canceled) {
 				t.Fatalf("got %v\n%s", err, r.log())
 			}
 			t.Logf("sent %d KiB in %d ms", seen.TransferredBytes>>10, seen.TotalMS)

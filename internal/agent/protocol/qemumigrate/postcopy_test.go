@@ -118,9 +118,13 @@ func TestGuestRestartsIfPostcopyLosesItsMemory(t *testing.T) {
 // This injects every fault at every point of a migration that switches to post-copy, and of one that could have. A
 // failure while the guest needs both nodes may cost it its memory, but nothing more.
 func TestGuestRunsExactlyOnceUnderEveryFaultInPostcopy(t *testing.T) {
-	for name, timing := range map[string]qmptest.Timing{"switches to post-copy": nonConverging(), "converges": timings()["target first"]} {
+	for name, timing := range map[string]qmptest.Timing{
+		"switches to post-copy": nonConverging(), "converges": timings()["target first"],
+	} {
 		points := faultPointsOf(t, timing, postcopy)
-		lost := fault{"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.lab.BreakTunnels() }, true}
+		lost := fault{
+			"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.lab.BreakTunnels() }, true,
+		}
 		t.Run(name, func(t *testing.T) { sweep(t, timing, append(faults(), lost), points, postcopy) })
 	}
 }
@@ -131,7 +135,8 @@ func TestACancelComesTooLateOnceTheGuestRunsOnTheTarget(t *testing.T) {
 		ctx, cancel := context.WithCancel(w.ctx)
 		w.injectAt("n1 page #1", cancel)
 		w.migrate(ctx)
-		if err := <-w.result; err != nil && !errors.Is(err, context.Canceled) || err != nil && !strings.Contains(err.Error(), "too late") {
+		if err := <-w.result; err != nil && !errors.Is(err, context.Canceled) ||
+			err != nil && !strings.Contains(err.Error(), "too late") {
 			t.Errorf("got %v", err)
 		}
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {

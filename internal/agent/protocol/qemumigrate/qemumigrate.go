@@ -231,7 +231,9 @@ type TargetDeps struct {
 	// Allocate creates a volume for each disk, and returns their IDs by those on the source. A volume is empty unless
 	// content has an entry for the source's ID. The provider deletes the volumes if Finished reports that this node is
 	// not the owner. Allocate is nil on a node that accepts no local disks.
-	Allocate func(ctx context.Context, id model.VMID, disks []Disk, content map[string][]byte) (map[string]string, error)
+	Allocate func(
+		ctx context.Context, id model.VMID, disks []Disk, content map[string][]byte,
+	) (map[string]string, error)
 	// Start starts QEMU with -S -incoming defer. Nothing is left behind on an error.
 	Start func(ctx context.Context, r StartRequest) (QEMU, error)
 	// Protect puts a guest's running process under the guard. It is called if the guest got a protection record during

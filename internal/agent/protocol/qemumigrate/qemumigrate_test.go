@@ -98,7 +98,12 @@ func TestFallbackToOneNetworkIsLogged(t *testing.T) {
 	}{
 		{migrate.Stream{}, false, disks, ""},
 		{migrate.Stream{MPTCP: true}, true, nil, ""},
-		{migrate.Stream{MPTCP: true}, true, disks, "multipath: memory is sent over both networks, but disks use only one; the migration fails if that network goes down"},
+		{
+			migrate.Stream{MPTCP: true},
+			true, disks,
+			"multipath: memory is sent over both networks, but disks use only one; the migration fails if that " +
+				"network goes down",
+		},
 		{migrate.Stream{MPTCP: true, Postcopy: true}, false, nil, ""},
 	} {
 		s := &source{mirrored: c.disk, to: PrepareResponse{MPTCP: c.has}}
@@ -152,7 +157,8 @@ func TestTargetResumesOnlyAfterTheCommit(t *testing.T) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		at := func(p string) int { return slices.Index(w.points, p+" #1") }
-		if at("n1 received") > at("n2 txn") || at("n2 txn answer") > at("n2 command cont") || at("n2 command cont") < 0 {
+		if at("n1 received") > at("n2 txn") || at("n2 txn answer") > at("n2 command cont") ||
+			at("n2 command cont") < 0 {
 			t.Errorf("order of events: %q", w.points)
 		}
 		if at("n1 command cont") >= 0 {
@@ -288,7 +294,10 @@ func faults() []fault {
 	return []fault{
 		{"the source's agent dies", killAgent(nodeA), false},
 		{"the target's agent dies", killAgent(nodeB), false},
-		{"both agents die", func(w *world, c context.CancelFunc) { killAgent(nodeA)(w, c); killAgent(nodeB)(w, c) }, false},
+		{"both agents die", func(w *world, c context.CancelFunc) {
+			killAgent(nodeA)(w, c)
+			killAgent(nodeB)(w, c)
+		}, false},
 		{"the source's QEMU dies", killQEMU(nodeA), true},
 		{"the target's QEMU dies", killQEMU(nodeB), true},
 		{"the source's monitor connection breaks", breakMonitor(nodeA), false},
@@ -315,7 +324,10 @@ func faults() []fault {
 
 // timings are the orders in which the two sides can notice completion.
 func timings() map[string]qmptest.Timing {
-	p := qmptest.Timing{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: 3 * time.Millisecond, Slack: 2 * time.Millisecond}
+	p := qmptest.Timing{
+		Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: 3 * time.Millisecond,
+		Slack: 2 * time.Millisecond,
+	}
 	q := p
 	q.Slack = -20 * time.Millisecond
 	return map[string]qmptest.Timing{"target first": p, "source first": q}
@@ -342,7 +354,8 @@ func faultPointsOf(t *testing.T, timing qmptest.Timing, setup func(func(w *world
 		seen := map[string]bool{}
 		for _, p := range w.points {
 			// The many polls of QEMU's counters are alike, so two of each are enough.
-			if (strings.Contains(p, "query-migrate") || strings.Contains(p, "query-jobs")) && !strings.HasSuffix(p, "#1") && !strings.HasSuffix(p, "#2") {
+			if (strings.Contains(p, "query-migrate") || strings.Contains(p, "query-jobs")) &&
+				!strings.HasSuffix(p, "#1") && !strings.HasSuffix(p, "#2") {
 				continue
 			}
 			if !seen[p] {
@@ -355,7 +368,9 @@ func faultPointsOf(t *testing.T, timing qmptest.Timing, setup func(func(w *world
 }
 
 // sweep injects each fault at one point, spread evenly over the migration, and in the full tier at every point.
-func sweep(t *testing.T, timing qmptest.Timing, faults []fault, points []string, setup func(func(w *world)) func(w *world)) {
+func sweep(
+	t *testing.T, timing qmptest.Timing, faults []fault, points []string, setup func(func(w *world)) func(w *world),
+) {
 	t.Run("one point", func(t *testing.T) {
 		injected := 0
 		for i, f := range faults {
@@ -398,7 +413,9 @@ func TestGuestRunsExactlyOnceUnderEveryFault(t *testing.T) {
 	}
 }
 
-func runWithFault(t *testing.T, timing qmptest.Timing, f fault, point string, setup func(func(w *world)) func(w *world)) (injected bool) {
+func runWithFault(
+	t *testing.T, timing qmptest.Timing, f fault, point string, setup func(func(w *world)) func(w *world),
+) (injected bool) {
 	t.Helper()
 	in(t, setup(func(w *world) {
 		w.lab.SetTiming(timing)
@@ -421,7 +438,9 @@ func runWithFault(t *testing.T, timing qmptest.Timing, f fault, point string, se
 		if err := w.verify(f.reboots); err != nil {
 			t.Errorf("%s at %q: %v", f.name, point, err)
 		}
-		for _, wrong := range []string{"cannot resolve the migration: " + errExited.Error(), "QEMU on the target exited"} {
+		for _, wrong := range []string{
+			"cannot resolve the migration: " + errExited.Error(), "QEMU on the target exited",
+		} {
 			if strings.Contains(f.name, "monitor") && w.logged(wrong) {
 				t.Errorf("%s at %q: the log says %q", f.name, point, wrong)
 			}
@@ -544,7 +563,9 @@ func TestOnlyOneTaskMigratesAGuestAtATime(t *testing.T) {
 		a := w.nodes[nodeA].currentAgent()
 		w.migrate(w.ctx)
 		time.Sleep(30 * time.Millisecond)
-		err := Source(w.ctx, SourceDeps{Deps: a.deps(), Peer: peer{w}}, Request{VMID: guest, Target: nodeB, Task: "UPID:2"})
+		err := Source(w.ctx, SourceDeps{Deps: a.deps(), Peer: peer{w}}, Request{
+			VMID: guest, Target: nodeB, Task: "UPID:2",
+		})
 		if !errors.Is(err, model.ErrBusy) {
 			t.Errorf("a second migration: %v", err)
 		}
@@ -557,7 +578,9 @@ func TestOnlyOneTaskMigratesAGuestAtATime(t *testing.T) {
 // A comparison with revision 0 matches a missing migration record, so the commit must never use it.
 func TestCommitFailsWithoutMigrationRecord(t *testing.T) {
 	in(t, func(w *world) {
-		c := committer{TargetDeps: w.nodes[nodeB].currentAgent().targetDeps(), id: guest, local: LocalState{Task: "UPID:1"}}
+		c := committer{
+			TargetDeps: w.nodes[nodeB].currentAgent().targetDeps(), id: guest, local: LocalState{Task: "UPID:1"},
+		}
 		if err := c.load(w.ctx); !errors.Is(err, store.ErrConflict) {
 			t.Errorf("load: %v", err)
 		}

@@ -41,7 +41,8 @@ type realQEMU struct {
 func (q *realQEMU) QMP() *qmp.Conn { return q.conn }
 
 func (q *realQEMU) PutKeys(_ context.Context, text string) (string, error) {
-	return q.keys, errors.Join(os.MkdirAll(q.keys, 0o700), os.WriteFile(filepath.Join(q.keys, "keys.psk"), []byte(text), 0o600))
+	return q.keys, errors.Join(os.MkdirAll(q.keys, 0o700),
+		os.WriteFile(filepath.Join(q.keys, "keys.psk"), []byte(text), 0o600))
 }
 
 func (q *realQEMU) DropKeys(context.Context) error { return os.RemoveAll(q.keys) }
@@ -116,7 +117,8 @@ func newRealLab(t testing.TB) *realLab {
 		}
 	}
 	r := &realLab{t: t, dir: t.TempDir(), procs: map[string]*realQEMU{}}
-	out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.image(), "64M").CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.image(),
+		"64M").CombinedOutput()
 	if err != nil {
 		t.Fatalf("qemu-img: %v: %s", err, out)
 	}
@@ -231,7 +233,9 @@ func seed(t testing.TB, c *mem.Cluster) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, b)}}); err != nil {
+		if _, err := s.Txn(t.Context(), store.Txn{
+			If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, b)},
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -286,7 +290,8 @@ func TestRealQEMUMigratesWithItsImageLock(t *testing.T) {
 		t.Error("the target holds no image lock")
 	}
 	var vmdesc bool
-	err := r.procs[nodeB].conn.Execute(t.Context(), "qom-get", map[string]string{"path": "/machine", "property": "suppress-vmdesc"}, &vmdesc)
+	err := r.procs[nodeB].conn.Execute(t.Context(), "qom-get",
+		map[string]string{"path": "/machine", "property": "suppress-vmdesc"}, &vmdesc)
 	if err != nil || !vmdesc {
 		t.Errorf("suppress-vmdesc is %v, %v", vmdesc, err)
 	}
@@ -297,7 +302,10 @@ func TestRealQEMUCanChangeDisksAfterMigratingAPausedGuest(t *testing.T) {
 	r := newRealLab(t)
 	a, d := r.pair(t)
 	snapshot := map[string]string{"device": "virtio0", "name": "one"}
-	for _, err := range []error{a.conn.Execute(t.Context(), "blockdev-snapshot-internal-sync", snapshot, nil), a.conn.Execute(t.Context(), "stop", nil, nil)} {
+	for _, err := range []error{
+		a.conn.Execute(t.Context(), "blockdev-snapshot-internal-sync", snapshot, nil),
+		a.conn.Execute(t.Context(), "stop", nil, nil),
+	} {
 		if err != nil {
 			t.Fatal(err)
 		}

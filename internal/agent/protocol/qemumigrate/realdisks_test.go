@@ -75,7 +75,8 @@ func writeBytes(t *testing.T, q *realQEMU, value, place, length int) {
 
 func (r *realLab) holds(node string, value, place int) {
 	r.t.Helper()
-	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", "qcow2", "-c", fmt.Sprintf("read -P %d %dM 64k", value, place), r.imageOf(node)).CombinedOutput()
+	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", "qcow2",
+		"-c", fmt.Sprintf("read -P %d %dM 64k", value, place), r.imageOf(node)).CombinedOutput()
 	if err != nil || strings.Contains(string(out), "failed") {
 		r.t.Errorf("%s at %d MiB: %s %v", node, place, out, err)
 	}
@@ -85,11 +86,13 @@ func (r *realLab) holds(node string, value, place int) {
 func (r *realLab) disks(t *testing.T, size string) {
 	t.Helper()
 	for _, node := range []string{nodeA, nodeB} {
-		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), size).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node),
+			size).CombinedOutput(); err != nil {
 			t.Fatalf("qemu-img: %v: %s", err, out)
 		}
 	}
-	if out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", "qcow2", "-c", "write -P 7 0 "+size, r.imageOf(nodeA)).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", "qcow2", "-c", "write -P 7 0 "+size,
+		r.imageOf(nodeA)).CombinedOutput(); err != nil {
 		t.Fatalf("qemu-io: %v: %s", err, out)
 	}
 }
@@ -100,7 +103,8 @@ func TestRealQEMUMigratesWithALocalDisk(t *testing.T) {
 			r := newRealLab(t)
 			r.own = true
 			for _, node := range []string{nodeA, nodeB} {
-				if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), "64M").CombinedOutput(); err != nil {
+				if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2",
+					r.imageOf(node), "64M").CombinedOutput(); err != nil {
 					t.Fatalf("qemu-img: %v: %s", err, out)
 				}
 			}
@@ -115,7 +119,10 @@ func TestRealQEMUMigratesWithALocalDisk(t *testing.T) {
 				}
 			}
 			d.Config.Bandwidth = 1 << 20 // otherwise the copy completes before the first poll
-			err := Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}}})
+			err := Source(t.Context(), d, Request{
+				VMID: guest, Target: nodeB, Task: "UPID:1",
+				Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}},
+			})
 			if err != nil {
 				t.Fatalf("%v\n%s", err, r.log())
 			}
@@ -166,7 +173,10 @@ func TestRealQEMUKeepsRunningIfTheMirrorTargetHangs(t *testing.T) {
 			defer cancel()
 			ended := make(chan error, 1)
 			go func() {
-				ended <- Source(ctx, d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}}})
+				ended <- Source(ctx, d, Request{
+					VMID: guest, Target: nodeB, Task: "UPID:1",
+					Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}},
+				})
 			}()
 			testutil.Eventually(t, "a disk is copied", func() bool {
 				all, err := monitor{a.conn}.mirrors(t.Context())
@@ -208,12 +218,14 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 	r := newRealLab(t)
 	r.own = true
 	for _, node := range []string{nodeA, nodeB} {
-		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), "64M").CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node),
+			"64M").CombinedOutput(); err != nil {
 			t.Fatalf("qemu-img: %v: %s", err, out)
 		}
 	}
 	// The source has not written this block, so it must stay unchanged.
-	if out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", "qcow2", "-c", "write -P 9 40M 64k", r.imageOf(nodeB)).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", "qcow2", "-c", "write -P 9 40M 64k",
+		r.imageOf(nodeB)).CombinedOutput(); err != nil {
 		t.Fatalf("qemu-io: %v: %s", err, out)
 	}
 	a, d := r.pair(t)

@@ -93,7 +93,8 @@ func (d Deps) writeIntent(ctx context.Context, r Request) (in model.Intent, revi
 		Then: []store.Op{store.Put(key, value)},
 	})
 	if errors.Is(err, store.ErrConflict) {
-		err = model.Errorf(model.ErrBusy, "guest %s is already being migrated or was modified concurrently; retry", r.VMID)
+		err = model.Errorf(model.ErrBusy, "guest %s is already being migrated or was modified concurrently; retry",
+			r.VMID)
 	}
 	return in, revision, true, err
 }
@@ -102,7 +103,9 @@ func (d Deps) writeIntent(ctx context.Context, r Request) (in model.Intent, revi
 // that another party has already committed or aborted.
 func (d Deps) deleteIntent(ctx context.Context, id model.VMID, revision int64) error {
 	key := intentKey(id)
-	_, err := d.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Delete(key)}})
+	_, err := d.Store.Txn(ctx, store.Txn{
+		If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Delete(key)},
+	})
 	return err
 }
 

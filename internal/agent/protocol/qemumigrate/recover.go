@@ -91,7 +91,8 @@ func (d TargetDeps) unblock(ctx context.Context, id model.VMID) (freed bool, err
 	if err != nil {
 		return false, err
 	}
-	d.log(id, "QEMU is blocked waiting for the target, and this node still owns the guest; closing the migration connections")
+	d.log(id,
+		"QEMU is blocked waiting for the target, and this node still owns the guest; closing the migration connections")
 	return true, d.BreakConnections(id, peers)
 }
 
@@ -115,7 +116,9 @@ func (d Deps) dropKeyFiles(ctx context.Context, id model.VMID, q QEMU) {
 
 // serve continues as the source of a migration in post-copy.
 func (t *Target) serve(ctx context.Context, id model.VMID, n LocalState, q QEMU) error {
-	s := newSource(ctx, SourceDeps{Deps: t.deps.Deps, Peer: t.deps.Peer(n.Other), Stopping: ctx}, Request{VMID: id, Target: n.Other, Task: n.Task})
+	s := newSource(ctx, SourceDeps{Deps: t.deps.Deps, Peer: t.deps.Peer(n.Other), Stopping: ctx}, Request{
+		VMID: id, Target: n.Other, Task: n.Task,
+	})
 	s.local, s.qemu = n, q
 	s.state = s.state.Resume(0)
 	s.subscribe(ctx)

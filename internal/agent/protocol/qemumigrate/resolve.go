@@ -108,7 +108,8 @@ const maxActivations = 20
 // activateImages activates the images of a guest that this node owns and that stays paused, since it gets no cont. A
 // source has deactivated them only if it sent all of the memory.
 func (s *resolver) activateImages(ctx context.Context, f migrate.Facts) error {
-	if f.QEMU == "running" || f.WasRunning || f.Role == migrate.RoleSource && f.QEMU != "postmigrate" || s.refused >= maxActivations {
+	if f.QEMU == "running" || f.WasRunning || f.Role == migrate.RoleSource && f.QEMU != "postmigrate" ||
+		s.refused >= maxActivations {
 		return nil
 	}
 	if err := claimDisks(ctx, s.qemu, s.local); err != nil {
@@ -134,7 +135,8 @@ func claimDisks(ctx context.Context, q QEMU, n LocalState) error {
 // facts returns the current facts, and the revision of the migration record if that exists.
 func (s *resolver) facts(ctx context.Context) (migrate.Facts, int64, error) {
 	f := migrate.Facts{
-		Role: s.local.Role, NeedsConfirmation: s.local.Postcopy, GiveUp: s.giveUp, WasRunning: s.local.WasRunning, Grace: s.grace, Refused: s.refused,
+		Role: s.local.Role, NeedsConfirmation: s.local.Postcopy, GiveUp: s.giveUp, WasRunning: s.local.WasRunning,
+		Grace: s.grace, Refused: s.refused,
 	}
 	in, kv, err := getJSON[model.Intent](ctx, s.deps, intentKey(s.id), store.Linearizable)
 	if err != nil {

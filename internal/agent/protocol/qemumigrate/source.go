@@ -48,7 +48,10 @@ func Source(ctx context.Context, d SourceDeps, r Request) error {
 }
 
 func newSource(user context.Context, d SourceDeps, r Request) *source {
-	s := &source{SourceDeps: d, Request: r, mirrored: MirroredDisks(r.Disks), user: user, state: migrate.Source{Config: d.Config}}
+	s := &source{
+		SourceDeps: d, Request: r, mirrored: MirroredDisks(r.Disks), user: user,
+		state: migrate.Source{Config: d.Config},
+	}
 	s.driver = driver{began: time.Now(), step: s.step, do: s.do}
 	return s
 }
@@ -86,7 +89,8 @@ func (s *source) logSummary() {
 		s.log(s.VMID, line)
 	}
 	if p := s.seen; p.DowntimeMS > 0 {
-		s.log(s.VMID, fmt.Sprintf("memory copied in %d ms; rounds: %d; downtime: %d ms", p.TotalMS, p.Round, p.DowntimeMS))
+		s.log(s.VMID,
+			fmt.Sprintf("memory copied in %d ms; rounds: %d; downtime: %d ms", p.TotalMS, p.Round, p.DowntimeMS))
 	}
 }
 
@@ -282,7 +286,8 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 		disconnecting.Go(func() { s.qemu.Disconnect(ctx) })
 		defer disconnecting.Wait()
 		if last, ok := s.closeImages(ctx); ok {
-			s.seen, s.state = last.progress(migrate.Phase(s.seen.Phase)), s.state.WithFinalProgress(time.Since(s.began), last.counters())
+			s.seen, s.state = last.progress(migrate.Phase(s.seen.Phase)), s.state.WithFinalProgress(time.Since(s.began),
+				last.counters())
 		}
 		return s.result(s.qemu.Destroy(ctx))
 	case migrate.Reconcile:
@@ -368,7 +373,8 @@ func (s *source) logError(err error) {
 func (s *source) check() error {
 	q, err := s.Find(s.user, s.VMID)
 	if errors.Is(err, model.ErrNotFound) {
-		return model.Errorf(model.ErrNotFound, "guest %s is not running on node %s; migrate it without --online", s.VMID, s.Node)
+		return model.Errorf(model.ErrNotFound, "guest %s is not running on node %s; migrate it without --online",
+			s.VMID, s.Node)
 	}
 	if err != nil {
 		return err
@@ -428,8 +434,11 @@ func (s *source) prepare() error {
 	go func() { configured <- monitor{s.qemu.QMP()}.setUpSource(ctx, s.qemu, s.key, s.Config) }()
 	asked := time.Now()
 	s.to, err = s.Peer.Prepare(ctx, PrepareRequest{
-		VMID: s.VMID, Task: s.Task, IntentRevision: s.local.IntentRevision, WasRunning: s.local.WasRunning, Machine: s.Machine,
-		Stream: s.usable(s.Config.Stream), Key: s.key, Disks: slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.Unused }), Content: s.Content, Sent: sent,
+		VMID: s.VMID, Task: s.Task, IntentRevision: s.local.IntentRevision, WasRunning: s.local.WasRunning,
+		Machine: s.Machine,
+		Stream:  s.usable(s.Config.Stream), Key: s.key,
+		Disks: slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.Unused }), Content: s.Content,
+		Sent: sent,
 	})
 	if refused := <-configured; err == nil {
 		err = refused
@@ -491,7 +500,8 @@ func (s *source) singlePathNote() string {
 		return fmt.Sprintf("multipath: Multipath TCP is missing or disabled on %s; the migration uses one network "+
 			"and fails if that network goes down", node)
 	case len(s.mirrored) > 0:
-		return "multipath: memory is sent over both networks, but disks use only one; the migration fails if that network goes down"
+		return "multipath: memory is sent over both networks, but disks use only one; the migration fails if that " +
+			"network goes down"
 	}
 	return ""
 }

@@ -112,7 +112,9 @@ func (m monitor) putKeys(ctx context.Context, q QEMU, s side) error {
 	if err := m.dropKeys(ctx); err != nil {
 		return err
 	}
-	object := map[string]any{"qom-type": "tls-creds-psk", "id": keysID, "dir": dir, "endpoint": s.endpoint, "priority": Ciphers}
+	object := map[string]any{
+		"qom-type": "tls-creds-psk", "id": keysID, "dir": dir, "endpoint": s.endpoint, "priority": Ciphers,
+	}
 	if s.endpoint == "client" {
 		object["username"] = keyUser
 	}
@@ -188,9 +190,13 @@ func (m monitor) incoming(ctx context.Context, from map[string]any) error {
 
 // listen makes the target's QEMU listen on the first of hosts, or on all of them for post-copy, and returns the
 // addresses.
-func (m monitor) listen(ctx context.Context, q QEMU, hosts []string, s migrate.Stream, key string) (PrepareResponse, error) {
+func (m monitor) listen(
+	ctx context.Context, q QEMU, hosts []string, s migrate.Stream, key string,
+) (PrepareResponse, error) {
 	// With late activation, only cont activates and locks the images, which is after the commit.
-	err := m.setUp(ctx, q, side{Stream: s, key: key, endpoint: "server", caps: map[string]any{"late-block-activate": true}})
+	err := m.setUp(ctx, q, side{
+		Stream: s, key: key, endpoint: "server", caps: map[string]any{"late-block-activate": true},
+	})
 	if err != nil {
 		return PrepareResponse{}, err
 	}
@@ -224,7 +230,8 @@ func (m monitor) setUpSource(ctx context.Context, q QEMU, key string, c migrate.
 		Stream: c.Stream, key: key, endpoint: "client",
 		caps: map[string]any{"auto-converge": c.Converge == migrate.Throttle, "pause-before-switchover": c.Disks},
 		params: throttle(0, map[string]any{
-			"max-bandwidth": c.Bandwidth, "max-postcopy-bandwidth": c.Bandwidth, "downtime-limit": c.Downtime.Milliseconds(),
+			"max-bandwidth": c.Bandwidth, "max-postcopy-bandwidth": c.Bandwidth,
+			"downtime-limit": c.Downtime.Milliseconds(),
 		}),
 	})
 }

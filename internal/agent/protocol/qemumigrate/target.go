@@ -115,9 +115,11 @@ func (t *Target) begin(r PrepareRequest) (*target, error) {
 		return nil, err
 	}
 	run := t.newRun(r.VMID, LocalState{
-		Role: migrate.RoleTarget, Task: r.Task, IntentRevision: r.IntentRevision, WasRunning: r.WasRunning, Postcopy: r.Stream.Postcopy,
+		Role: migrate.RoleTarget, Task: r.Task, IntentRevision: r.IntentRevision, WasRunning: r.WasRunning,
+		Postcopy: r.Stream.Postcopy,
 	})
-	run.machine, run.stream, run.key, run.disks, run.content, run.sent = r.Machine, r.Stream, r.Key, r.Disks, r.Content, r.Sent
+	run.machine, run.stream, run.key, run.disks, run.content, run.sent = r.Machine, r.Stream, r.Key, r.Disks, r.Content,
+		r.Sent
 	t.runs[r.VMID] = run
 	t.wg.Go(func() {
 		notify := run.run(t.ctx)
@@ -138,7 +140,9 @@ func (t *Target) forget(run *target) {
 func (t *Target) newRun(id model.VMID, n LocalState) *target {
 	run := &target{
 		TargetDeps: t.deps, id: id, local: n,
-		state:    migrate.Target{Limit: sourceTimeout, NeedsConfirmation: n.Postcopy, PostcopyStallLimit: t.deps.Config.PostcopyStallLimit},
+		state: migrate.Target{
+			Limit: sourceTimeout, NeedsConfirmation: n.Postcopy, PostcopyStallLimit: t.deps.Config.PostcopyStallLimit,
+		},
 		aborts:   make(chan string, 1),
 		confirms: make(chan struct{}, 1),
 		prepared: make(chan struct{}),
@@ -234,7 +238,8 @@ func (r *target) dropKeys(ctx context.Context) {
 	select {
 	case <-r.qemu.QMP().Done():
 	default:
-		if err := errors.Join(monitor{r.qemu.QMP()}.dropKeys(ctx), r.qemu.DropKeys(ctx)); err != nil && !errors.Is(err, qmp.ErrClosed) {
+		if err := errors.Join(monitor{r.qemu.QMP()}.dropKeys(ctx), r.qemu.DropKeys(ctx)); err != nil &&
+			!errors.Is(err, qmp.ErrClosed) {
 			r.log(r.id, fmt.Sprintf("cannot remove the migration key: %v", err))
 		}
 	}
@@ -261,7 +266,8 @@ func (r *target) loop(ctx context.Context) (*migrate.Finish, error) {
 			return nil, context.Cause(ctx)
 		case reason := <-r.aborts:
 			evs = r.poll(ctx) // the last page may just have arrived
-			if r.unanswered++; len(evs) == 0 && r.events != nil && r.state.Phase == migrate.PhasePostcopy && r.unanswered < maxUnanswered {
+			if r.unanswered++; len(evs) == 0 && r.events != nil && r.state.Phase == migrate.PhasePostcopy &&
+				r.unanswered < maxUnanswered {
 				r.abort(reason) // do not terminate a guest that may be complete because of one late response
 				continue
 			}
@@ -366,7 +372,8 @@ func (r *target) start(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return model.Errorf(model.ErrBusy, "node %s still has a process of guest %s; retry in a few seconds", r.Node, r.id)
+		return model.Errorf(model.ErrBusy, "node %s still has a process of guest %s; retry in a few seconds",
+			r.Node, r.id)
 	}
 	if err := r.load(ctx); err != nil {
 		return err
@@ -388,7 +395,10 @@ func (r *target) start(ctx context.Context) error {
 		return err
 	}
 	r.guarded = r.protect.ModRevision != 0
-	q, err := r.Start(ctx, StartRequest{VMID: r.id, Config: r.conf.Value, Machine: r.machine, Protected: r.guarded, Volumes: r.local.Volumes, Disks: r.disks})
+	q, err := r.Start(ctx, StartRequest{
+		VMID: r.id, Config: r.conf.Value, Machine: r.machine, Protected: r.guarded, Volumes: r.local.Volumes,
+		Disks: r.disks,
+	})
 	if err != nil {
 		return err
 	}

@@ -211,7 +211,9 @@ func TestBlockedSourceIsFreedOnlyIfItOwnsTheGuest(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				rev, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, b)}})
+				rev, err := s.Txn(t.Context(), store.Txn{
+					If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, b)},
+				})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -221,9 +223,13 @@ func TestBlockedSourceIsFreedOnlyIfItOwnsTheGuest(t *testing.T) {
 				write(model.GuestConfigKey(c.file, guest), "name: probe\n")
 			}
 			n := LocalState{Role: migrate.RoleSource, Task: "UPID:1", Peers: []string{"127.0.0.1:7"}}
-			n.IntentRevision = write(intentKey(guest), model.Intent{VMID: guest, Source: nodeA, Target: nodeB, Task: n.Task})
+			n.IntentRevision = write(intentKey(guest), model.Intent{
+				VMID: guest, Source: nodeA, Target: nodeB, Task: n.Task,
+			})
 			states, freed := &memStates{}, false
-			d := TargetDeps{Node: nodeA, Store: s, States: states, BreakConnections: func(model.VMID, []netip.AddrPort) error {
+			d := TargetDeps{Node: nodeA, Store: s, States: states, BreakConnections: func(
+				model.VMID, []netip.AddrPort,
+			) error {
 				freed = true
 				return nil
 			}}

@@ -417,7 +417,9 @@ func (a *agent) targetDeps() TargetDeps {
 			return q, err
 		},
 		Protect: func(context.Context, model.VMID) error { return nil },
-		Allocate: func(_ context.Context, _ model.VMID, disks []Disk, content map[string][]byte) (map[string]string, error) {
+		Allocate: func(
+			_ context.Context, _ model.VMID, disks []Disk, content map[string][]byte,
+		) (map[string]string, error) {
 			a.m.w.point(a.m.name + " allocate")
 			if a.isDead() || !maps.EqualFunc(content, a.m.w.content, bytes.Equal) {
 				return nil, errDead
@@ -504,7 +506,10 @@ func (w *world) migrate(ctx context.Context) {
 				_ = TrackWrites(ctx, q, w.disks) // the fault under test may make it fail
 			}
 		}
-		r := Request{VMID: guest, Target: nodeB, Task: "UPID:1", Machine: []byte("as it runs"), Disks: w.disks, Content: w.content}
+		r := Request{
+			VMID: guest, Target: nodeB, Task: "UPID:1", Machine: []byte("as it runs"), Disks: w.disks,
+			Content: w.content,
+		}
 		err := Source(ctx, d, r)
 		for errors.Is(err, model.ErrBusy) && wait.Sleep(ctx, time.Millisecond) {
 			err = Source(ctx, d, r)
@@ -601,7 +606,8 @@ func (w *world) verify(reboots bool) error {
 	if w.booted() > 1 && !reboots {
 		return errors.New("the guest was rebooted")
 	}
-	if _, err := w.managerStore.Get(context.Background(), intentKey(guest), store.Local); !errors.Is(err, store.ErrNotFound) {
+	if _, err := w.managerStore.Get(context.Background(), intentKey(guest),
+		store.Local); !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("the intent is left over: %w", err)
 	}
 	if h := w.lab.MissingMemory(); len(h) > 0 {
@@ -615,7 +621,9 @@ func (w *world) verify(reboots bool) error {
 	if err != nil {
 		return fmt.Errorf("the guest runs on %s and its configuration is elsewhere: %w", owner, err)
 	}
-	if want := map[string]string{nodeA: "local:100/vm-100-disk-0.raw", nodeB: "fast:100/vm-100-disk-7.raw"}[owner]; w.disks != nil && !strings.Contains(string(kv.Value), want) {
+	if want := map[string]string{
+		nodeA: "local:100/vm-100-disk-0.raw", nodeB: "fast:100/vm-100-disk-7.raw",
+	}[owner]; w.disks != nil && !strings.Contains(string(kv.Value), want) {
 		return fmt.Errorf("the guest runs on %s and its configuration is %q", owner, kv.Value)
 	}
 	for name, m := range w.nodes {

@@ -232,7 +232,8 @@ func (c Cycle) routes(
 		for _, m := range l.Marks {
 			if c.Complete && m.ID == "" && slices.Contains(snapshots, m.Snapshot) {
 				return nil, model.Errorf(model.ErrInvalid,
-					"snapshot %s of %s was created by another program and cannot be replicated; delete it", m.Snapshot, v)
+					"snapshot %s of %s was created by another program and cannot be replicated; delete it",
+					m.Snapshot, v)
 			}
 		}
 		r := findRoute(l, there[v], snapshots, c.Complete)

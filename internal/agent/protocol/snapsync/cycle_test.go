@@ -141,7 +141,9 @@ func (p *pool) ReceiveInto(_ context.Context, v string, r io.Reader) error {
 	} else if !exists || l.Marks[len(l.Marks)-1].ID != from {
 		return model.Errorf(model.ErrConflict, "changes since %s do not belong to %v", from, l)
 	}
-	p.volumes[v] = storage.Lineage{Replica: true, Marks: append(slices.Clone(l.Marks), storage.Mark{Snapshot: to, ID: id})}
+	p.volumes[v] = storage.Lineage{
+		Replica: true, Marks: append(slices.Clone(l.Marks), storage.Mark{Snapshot: to, ID: id}),
+	}
 	return nil
 }
 
@@ -171,14 +173,18 @@ func (n *nodes) Snapshot(ctx context.Context, _ model.VMID, volumes []string, na
 }
 
 func (n *nodes) receiver() snapsync.Receiver {
-	return snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": n.remote}, nil }}
+	return snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) {
+		return map[string]snapsync.Storage{"tank": n.remote}, nil
+	}}
 }
 
 func (n *nodes) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
 	return n.receiver().LineagesWithPartials(ctx, volumes)
 }
 
-func (n *nodes) Receive(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
+func (n *nodes) Receive(
+	ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
+) error {
 	var stream strings.Builder
 	if err := send(&stream); err != nil {
 		return err
@@ -266,7 +272,8 @@ func TestCycleFirstResumesAnInterruptedTransfer(t *testing.T) {
 		t.Fatalf("%v: %q", err, n.log)
 	}
 	for v := range n.local.volumes {
-		if local, remote := n.local.volumes[v].Marks, n.remote.volumes[v].Marks; len(local) != 1 || !slices.Equal(local, remote) {
+		if local, remote := n.local.volumes[v].Marks, n.remote.volumes[v].Marks; len(local) != 1 ||
+			!slices.Equal(local, remote) {
 			t.Errorf("%s has the snapshots %v locally and %v on the target", v, local, remote)
 		}
 	}
@@ -311,7 +318,8 @@ func TestBookmarkReplacesADeletedSnapshot(t *testing.T) {
 	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 0 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
-	if local, remote := n.local.volumes["tank:a"], n.remote.volumes["tank:a"]; !slices.Equal(local.Marks, remote.Marks) || local.Bookmarks[0].ID != remote.Marks[0].ID {
+	if local, remote := n.local.volumes["tank:a"], n.remote.volumes["tank:a"]; !slices.Equal(local.Marks,
+		remote.Marks) || local.Bookmarks[0].ID != remote.Marks[0].ID {
 		t.Errorf("the source has %v and the target %v", local, remote)
 	}
 }
@@ -337,10 +345,12 @@ func TestReplicaIsKeptUntilItsReplacementHasArrived(t *testing.T) {
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.receiver().Receive(t.Context(), "tank:a", snapsync.Transfer{Whole: true}, strings.NewReader("")); err == nil {
+	if err := n.receiver().Receive(t.Context(), "tank:a", snapsync.Transfer{Whole: true},
+		strings.NewReader("")); err == nil {
 		t.Fatal("a volume that did not arrive was not noticed")
 	}
-	if local, remote := n.local.volumes["tank:a"].Marks, n.remote.volumes["tank:a"].Marks; !slices.Equal(local, remote) {
+	if local, remote := n.local.volumes["tank:a"].Marks, n.remote.volumes["tank:a"].Marks; !slices.Equal(local,
+		remote) {
 		t.Errorf("the old replica has the snapshots %v, want %v", remote, local)
 	}
 }
@@ -404,7 +414,9 @@ func TestAJobRunsWhenItIsDue(t *testing.T) {
 
 func TestFrequentJobHasAShortBackoff(t *testing.T) {
 	now := time.Date(2026, 1, 1, 10, 20, 0, 0, time.Local)
-	for schedule, want := range map[string]time.Duration{"every 10s": time.Minute, "every 5m": 5 * time.Minute, "every 2h": 30 * time.Minute} {
+	for schedule, want := range map[string]time.Duration{
+		"every 10s": time.Minute, "every 5m": 5 * time.Minute, "every 2h": 30 * time.Minute,
+	} {
 		event, err := calendar.Parse(schedule)
 		if err != nil {
 			t.Fatal(err)
@@ -421,7 +433,10 @@ func TestReplicaOfALinkedCloneIsKept(t *testing.T) {
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
 	}
-	keep := snapsync.Retention{Job: "100-0", Snapshot: n.remote.volumes["tank:a"].Marks[0].Snapshot, Volumes: []string{"tank:base-900-disk-0/a"}}
+	keep := snapsync.Retention{
+		Job: "100-0", Snapshot: n.remote.volumes["tank:a"].Marks[0].Snapshot,
+		Volumes: []string{"tank:base-900-disk-0/a"},
+	}
 	if err := n.Prune(t.Context(), 100, keep); err != nil || len(n.remote.volumes) != 1 {
 		t.Errorf("%v: %v", err, n.remote.volumes)
 	}

@@ -48,7 +48,8 @@ func Unusable(job pveconf.Replication, s model.ReplicationState, node string, di
 		case i < 0:
 			return "there is no replica of " + d.Volume
 		case i < len(s.Keys) && s.Keys[i] != d.Key:
-			return fmt.Sprintf("the replica of %s was created when it was attached as %s, not %s", d.Volume, s.Keys[i], d.Key)
+			return fmt.Sprintf("the replica of %s was created when it was attached as %s, not %s",
+				d.Volume, s.Keys[i], d.Key)
 		}
 	}
 	return ""
@@ -64,7 +65,9 @@ func ReplicaSetOf(job pveconf.Replication, s model.ReplicationState, live model.
 		}
 		return c
 	}
-	return ReplicaSet{Job: job, State: s, Lost: max(0, lost(s, live, now)+renewalSlack), Bound: job.MayLose(time.Unix(s.Sync, 0))}
+	return ReplicaSet{
+		Job: job, State: s, Lost: max(0, lost(s, live, now)+renewalSlack), Bound: job.MayLose(time.Unix(s.Sync, 0)),
+	}
 }
 
 // renewalSlack is how long a node may have run after its last renewal without being late for the next: the interval of
@@ -76,7 +79,8 @@ const renewalSlack = 1500 * time.Millisecond
 // ran, whatever clock was wrong. A record without OnlineSeq counts from the boot instead, which overstates the loss.
 func lost(s model.ReplicationState, live model.Live, now time.Time) time.Duration {
 	if s.BootID != "" && s.BootID == live.BootID {
-		return time.Duration(int64(live.Seq)-int64(s.Clock)) * time.Microsecond //nolint:gosec // microseconds since a boot
+		//nolint:gosec // microseconds since a boot
+		return time.Duration(int64(live.Seq)-int64(s.Clock)) * time.Microsecond
 	}
 	ran := time.Duration(live.Seq-min(live.OnlineSeq, live.Seq)) * time.Microsecond //nolint:gosec // as above
 	last := time.Unix(live.Online+1, 0).Add(ran)                                    // Online is rounded down
@@ -115,7 +119,8 @@ func (k Receiver) Common(ctx context.Context, job string, volumes []string) (sna
 			}
 		}
 		if all = here; len(all) == 0 {
-			return "", model.Errorf(model.ErrConflict, "replica of %s has no snapshot in common with the guest's other disks", v)
+			return "", model.Errorf(model.ErrConflict,
+				"replica of %s has no snapshot in common with the guest's other disks", v)
 		}
 	}
 	return all[len(all)-1], nil
@@ -159,7 +164,8 @@ func (k Receiver) rollBack(ctx context.Context, volume, snapshot string) error {
 	case l.Replica && newest:
 		return nil
 	case !l.Replica && !newest:
-		return model.Errorf(model.ErrConflict, "the volume is not a replica and is newer than the replicas of the guest's other disks; inspect it manually")
+		return model.Errorf(model.ErrConflict, "the volume is not a replica and is newer than the replicas of the "+
+			"guest's other disks; inspect it manually")
 	}
 	// An interrupted incoming migration may have written to the promoted replica, so that is rolled back too. On a
 	// storage that cannot do that, the job's record lists no usable replica during a migration.
@@ -185,7 +191,9 @@ const lastSnapshot = "lost"
 // failover in their names, and creates replicas in their place, at the snapshot from which the guest was started
 // elsewhere. It deletes nothing, and may be repeated until it succeeds. A missing disk is storage.ErrNotFound, unless
 // gone says that it will not reappear. The caller has ensured that nothing on this node writes the disks.
-func (k Receiver) SetAside(ctx context.Context, f model.Failover, gone bool, logf func(string, ...any)) (kept []model.KeptDisk, err error) {
+func (k Receiver) SetAside(
+	ctx context.Context, f model.Failover, gone bool, logf func(string, ...any),
+) (kept []model.KeptDisk, err error) {
 	for _, v := range f.Volumes {
 		s, err := k.storageOf(v)
 		if err != nil {
@@ -205,7 +213,8 @@ func (k Receiver) SetAside(ctx context.Context, f model.Failover, gone bool, log
 			continue
 		}
 		if err := recreateReplica(ctx, s, v, disk.Volume, f.Snapshot); err != nil {
-			logf("WARN: cannot create the replica of %s from local data, so the next sync will be a full sync: %v", v, err)
+			logf("WARN: cannot create the replica of %s from local data, so the next sync will be a full sync: %v",
+				v, err)
 		}
 	}
 	return kept, nil

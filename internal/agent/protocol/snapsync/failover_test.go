@@ -29,7 +29,9 @@ func (n *nodes) failover(t *testing.T, volumes ...string) model.Failover {
 }
 
 func (n *nodes) setAside(t *testing.T, f model.Failover, gone bool) ([]model.KeptDisk, error) {
-	return n.reversed().receiver().SetAside(t.Context(), f, gone, func(f string, a ...any) { n.log = append(n.log, fmt.Sprintf(f, a...)) })
+	return n.reversed().receiver().SetAside(t.Context(), f, gone, func(f string, a ...any) {
+		n.log = append(n.log, fmt.Sprintf(f, a...))
+	})
 }
 
 func TestFailoverUsesTheNewestCommonSnapshot(t *testing.T) {
@@ -85,7 +87,8 @@ func TestWrittenDiskIsNeverTreatedAsAReplica(t *testing.T) {
 	if err := n.remote.Snapshot(t.Context(), "tank:a", "rep_100-0_9999999999999"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.receiver().Adopt(t.Context(), "100-0", []string{"tank:a", "tank:b"}); !errors.Is(err, model.ErrConflict) {
+	if _, err := n.receiver().Adopt(t.Context(), "100-0",
+		[]string{"tank:a", "tank:b"}); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a modified disk was rolled back: %v", err)
 	}
 	if _, err := n.receiver().Adopt(t.Context(), "100-1", []string{"tank:a"}); !errors.Is(err, model.ErrConflict) {
@@ -107,7 +110,8 @@ func TestFailedNodesDisksAreSetAsideAndReplicationReverses(t *testing.T) {
 	before := n.local.volumes[disks[0]].Marks
 	for range 2 { // it may be repeated
 		kept, err := n.setAside(t, f, false)
-		if err != nil || len(kept) != 2 || kept[0].Volume != "tank:vm-100-lost-1000000000-disk-0" || kept[0].Of != disks[0] || kept[0].Bytes <= 0 {
+		if err != nil || len(kept) != 2 || kept[0].Volume != "tank:vm-100-lost-1000000000-disk-0" ||
+			kept[0].Of != disks[0] || kept[0].Bytes <= 0 {
 			t.Fatalf("kept %+v: %v", kept, err)
 		}
 		l := n.local.volumes[kept[0].Volume]
@@ -123,7 +127,8 @@ func TestFailedNodesDisksAreSetAsideAndReplicationReverses(t *testing.T) {
 		t.Errorf("the lost node has %v", n.local.volumes)
 	}
 	for _, v := range disks {
-		if local, remote := n.local.volumes[v], n.remote.volumes[v]; !local.Replica || !slices.Equal(local.Marks, remote.Marks) {
+		if local, remote := n.local.volumes[v], n.remote.volumes[v]; !local.Replica ||
+			!slices.Equal(local.Marks, remote.Marks) {
 			t.Errorf("%s is %+v, and its replica %+v", v, remote, local)
 		}
 	}
@@ -161,7 +166,8 @@ func TestSetAsideWaitsForAMissingDisk(t *testing.T) {
 	if _, err := n.setAside(t, f, false); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("a disk that may still appear was skipped: %v", err)
 	}
-	if kept, err := n.setAside(t, f, true); err != nil || len(kept) != 0 || !strings.Contains(strings.Join(n.log, ""), "no longer exists on this node") {
+	if kept, err := n.setAside(t, f, true); err != nil || len(kept) != 0 ||
+		!strings.Contains(strings.Join(n.log, ""), "no longer exists on this node") {
 		t.Errorf("%v, %v: %q", kept, err, n.log)
 	}
 }
@@ -180,17 +186,26 @@ func TestDataLossIsMeasuredByTheFailedNodesClock(t *testing.T) {
 	}{
 		"it was fenced soon after":          {model.Live{BootID: "b", Seq: 58 * second}, 9500 * time.Millisecond},
 		"it failed before its next renewal": {model.Live{BootID: "b", Seq: 49 * second}, 500 * time.Millisecond},
-		"it has rebooted since":             {model.Live{BootID: "c", Online: 1e9 - 60, Seq: 20 * second}, time.Minute + 2500*time.Millisecond},
+		"it has rebooted since": {
+			model.Live{BootID: "c", Online: 1e9 - 60, Seq: 20 * second}, time.Minute + 2500*time.Millisecond,
+		},
 		"its agent started long after the boot": {
-			model.Live{BootID: "c", Online: 1e9 - 60, OnlineSeq: 7200 * second, Seq: 7220 * second}, time.Minute + 2500*time.Millisecond,
+			model.Live{BootID: "c", Online: 1e9 - 60, OnlineSeq: 7200 * second, Seq: 7220 * second},
+			time.Minute + 2500*time.Millisecond,
 		},
 		"it is still running after a reboot": { // the lag that `sauh replication list` shows
-			model.Live{BootID: "c", Online: 1e9 - 60, OnlineSeq: 7200 * second, Seq: 7260 * second}, 101500 * time.Millisecond,
+			model.Live{BootID: "c", Online: 1e9 - 60, OnlineSeq: 7200 * second, Seq: 7260 * second},
+			101500 * time.Millisecond,
 		},
-		"its wall clock is ahead":       {model.Live{BootID: "c", Online: 1e9 + 60, Seq: 20 * second}, 101500 * time.Millisecond},
-		"its wall clock was ahead then": {model.Live{BootID: "c", Online: 1e9 - 4000, Seq: 3600 * second}, time.Hour + 1500*time.Millisecond},
+		"its wall clock is ahead": {
+			model.Live{BootID: "c", Online: 1e9 + 60, Seq: 20 * second}, 101500 * time.Millisecond,
+		},
+		"its wall clock was ahead then": {
+			model.Live{BootID: "c", Online: 1e9 - 4000, Seq: 3600 * second}, time.Hour + 1500*time.Millisecond,
+		},
 	} {
-		if got := snapsync.ReplicaSetOf(jobs[0], synced, tt.live, now); got.Lost != tt.want || got.Bound != 30*time.Second {
+		if got := snapsync.ReplicaSetOf(jobs[0], synced, tt.live, now); got.Lost != tt.want ||
+			got.Bound != 30*time.Second {
 			t.Errorf("%s: %v of %v are lost, want %v", name, got.Lost, got.Bound, tt.want)
 		}
 	}
@@ -198,7 +213,9 @@ func TestDataLossIsMeasuredByTheFailedNodesClock(t *testing.T) {
 
 func TestReplicasAreUsableOnlyIfTheyMatchTheGuestsDisks(t *testing.T) {
 	job := pveconf.Replication{ID: "100-0", Target: "n2"}
-	synced := model.ReplicationState{Source: "n1", Target: "n2", Sync: 1, Volumes: []string{"tank:a"}, Keys: []string{"scsi0"}}
+	synced := model.ReplicationState{
+		Source: "n1", Target: "n2", Sync: 1, Volumes: []string{"tank:a"}, Keys: []string{"scsi0"},
+	}
 	gone, changed := job, job
 	gone.Remove, changed.Target = pveconf.RemoveFull, "n3"
 	for _, tt := range []struct {
@@ -210,7 +227,10 @@ func TestReplicasAreUsableOnlyIfTheyMatchTheGuestsDisks(t *testing.T) {
 	}{
 		{job, synced, "n1", "scsi0: tank:a", ""},
 		{job, synced, "n1", "scsi0: tank:a\nscsi1: tank:b", "no replica of tank:b"},
-		{job, synced, "n1", "scsi1: tank:a", "the replica of tank:a was created when it was attached as scsi0, not scsi1"},
+		{
+			job, synced, "n1", "scsi1: tank:a",
+			"the replica of tank:a was created when it was attached as scsi0, not scsi1",
+		},
 		{job, synced, "n3", "scsi0: tank:a", "from when node n1 owned the guest"},
 		{job, synced, "n2", "scsi0: tank:a", "is paused"},
 		{job, model.ReplicationState{}, "n1", "scsi0: tank:a", "no sync has completed"},
@@ -221,7 +241,8 @@ func TestReplicasAreUsableOnlyIfTheyMatchTheGuestsDisks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := snapsync.Unusable(tt.job, tt.state, tt.node, conf.Disks()); (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
+		if got := snapsync.Unusable(tt.job, tt.state, tt.node, conf.Disks()); (got == "") != (tt.want == "") ||
+			!strings.Contains(got, tt.want) {
 			t.Errorf("%q, want %q", got, tt.want)
 		}
 	}

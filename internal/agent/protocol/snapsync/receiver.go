@@ -41,7 +41,8 @@ func (k Receiver) storageOf(volume string) (Storage, error) {
 	if s := all[name]; s != nil {
 		return s, nil
 	}
-	return nil, model.Errorf(model.ErrUnavailable, "the target has no storage %s that can hold a replica of %s", name, volume)
+	return nil, model.Errorf(model.ErrUnavailable, "the target has no storage %s that can hold a replica of %s",
+		name, volume)
 }
 
 // Lineages returns the lineages of those volumes that exist.
@@ -146,8 +147,8 @@ func (k Receiver) Receive(ctx context.Context, volume string, t Transfer, from i
 	}
 	err = s.ReceiveInto(ctx, volume, from)
 	if t.Whole && there && errors.Is(err, storage.ErrNoSpace) {
-		return model.Errorf(storage.ErrNoSpace, "the target lacks space for a new replica of %s in addition to the old one; free up space there, or "+
-			"remove the job with its replicas and add it again (%v)", volume, err)
+		return model.Errorf(storage.ErrNoSpace, "the target lacks space for a new replica of %s in addition to the "+
+			"old one; free up space there, or remove the job with its replicas and add it again (%v)", volume, err)
 	}
 	return err
 }
@@ -218,7 +219,9 @@ func pruneVolume(ctx context.Context, s Storage, volume string, keep Retention) 
 	if keep.has(volume) {
 		// This includes the snapshots of jobs to other nodes, which are left from the time when this node owned the
 		// guest.
-		return dropSnapshots(ctx, s, volume, func(name string) bool { return name != keep.Snapshot && IsJobSnapshot(name) })
+		return dropSnapshots(ctx, s, volume, func(name string) bool {
+			return name != keep.Snapshot && IsJobSnapshot(name)
+		})
 	}
 	return s.Delete(ctx, volume)
 }

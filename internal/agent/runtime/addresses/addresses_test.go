@@ -143,7 +143,9 @@ func TestAddressesCombineConfigurationsWithRespondingNodes(t *testing.T) {
 				if node == "old" {
 					return nil, errors.New("unknown route")
 				}
-				return map[model.VMID]addresses.Observed{100: {Agent: []string{"10.0.0.5"}, Neighbor: []string{"10.0.0.6"}}}, nil
+				return map[model.VMID]addresses.Observed{
+					100: {Agent: []string{"10.0.0.5"}, Neighbor: []string{"10.0.0.6"}},
+				}, nil
 			},
 		})
 		want := []api.GuestAddresses{

@@ -47,7 +47,8 @@ func (s *Service) PCIDevices(context.Context) ([]api.PCIDevice, error) {
 		d := api.PCIDevice{
 			ID: e.Name(), Class: s.attribute(dir, "class"), IOMMUGroup: -1,
 			Vendor: s.attribute(dir, "vendor"), Device: s.attribute(dir, "device"),
-			SubsystemVendor: s.attribute(dir, "subsystem_vendor"), SubsystemDevice: s.attribute(dir, "subsystem_device"),
+			SubsystemVendor: s.attribute(dir, "subsystem_vendor"),
+			SubsystemDevice: s.attribute(dir, "subsystem_device"),
 		}
 		d.VendorName, d.DeviceName = pciNames(names, d.Vendor, d.Device)
 		link, _ := fs.ReadLink(s.Root, path.Join(dir, "iommu_group")) // missing without an IOMMU
@@ -89,7 +90,8 @@ func (s *Service) USBDevices(context.Context) ([]api.USBDevice, error) {
 		text := func(name string) string { return s.attribute(path.Join(usbDir, e.Name()), name) }
 		d := api.USBDevice{
 			VendorID: text("idVendor"), ProductID: text("idProduct"), Speed: text("speed"),
-			Bus: number(text("busnum"), 10), Number: number(text("devnum"), 10), Class: number(text("bDeviceClass"), 16),
+			Bus: number(text("busnum"), 10), Number: number(text("devnum"), 10),
+			Class:        number(text("bDeviceClass"), 16),
 			Manufacturer: text("manufacturer"), Product: text("product"), Serial: text("serial"),
 		}
 		if d.VendorID == "" { // an interface of a device

@@ -20,15 +20,19 @@ import (
 
 func TestDevicesAreReadFromSysfs(t *testing.T) {
 	root := fstest.MapFS{
-		"usr/share/misc/pci.ids":                       {Data: []byte("#\n1af4  Red Hat\n\t1000  Net\n8086  Intel\n# note\n\t1521  I350\n\t1234  X\n")},
+		"usr/share/misc/pci.ids": {
+			Data: []byte("#\n1af4  Red Hat\n\t1000  Net\n8086  Intel\n# note\n\t1521  I350\n\t1234  X\n"),
+		},
 		"sys/bus/pci/devices/0000:01:00.0/iommu_group": {Mode: fs.ModeSymlink, Data: []byte("../../iommu_groups/7")},
 	}
 	for dir, attributes := range map[string]string{
 		"pci/devices/0000:00:03.0": "class=0x020000 vendor=0x1af4 device=0x1234",
 		"pci/devices/0000:01:00.0": "class=0x020000 vendor=0x8086 device=0x1521",
-		"usb/devices/1-2.3":        "idVendor=046d idProduct=c31c busnum=1 devnum=12 devpath=2.3 bDeviceClass=ef speed=1.5",
-		"usb/devices/1-2.3:1.0":    "bInterfaceClass=03",
-		"usb/devices/usb1":         "idVendor=1d6b idProduct=0002 busnum=1 devnum=1 devpath=0 bDeviceClass=09 product=Hub",
+		"usb/devices/1-2.3": "idVendor=046d idProduct=c31c busnum=1 devnum=12 devpath=2.3 bDeviceClass=ef " +
+			"speed=1.5",
+		"usb/devices/1-2.3:1.0": "bInterfaceClass=03",
+		"usb/devices/usb1": "idVendor=1d6b idProduct=0002 busnum=1 devnum=1 devpath=0 bDeviceClass=09 " +
+			"product=Hub",
 	} {
 		for pair := range strings.FieldsSeq(attributes) {
 			name, value, _ := strings.Cut(pair, "=")
@@ -37,7 +41,10 @@ func TestDevicesAreReadFromSysfs(t *testing.T) {
 	}
 	s := hardware.New(hardware.Deps{Root: root})
 	pci := []api.PCIDevice{
-		{ID: "0000:00:03.0", Class: "0x020000", Vendor: "0x1af4", Device: "0x1234", IOMMUGroup: -1, VendorName: "Red Hat"},
+		{
+			ID: "0000:00:03.0", Class: "0x020000", Vendor: "0x1af4", Device: "0x1234", IOMMUGroup: -1,
+			VendorName: "Red Hat",
+		},
 		{
 			ID: "0000:01:00.0", Class: "0x020000", Vendor: "0x8086", Device: "0x1521", IOMMUGroup: 7,
 			VendorName: "Intel", DeviceName: "I350",
@@ -47,13 +54,17 @@ func TestDevicesAreReadFromSysfs(t *testing.T) {
 		t.Error(diff)
 	}
 	usb := []api.USBDevice{
-		{Bus: 1, Number: 12, Port: 2, Level: 2, Path: "2.3", Class: 0xef, VendorID: "046d", ProductID: "c31c", Speed: "1.5"},
+		{
+			Bus: 1, Number: 12, Port: 2, Level: 2, Path: "2.3", Class: 0xef, VendorID: "046d", ProductID: "c31c",
+			Speed: "1.5",
+		},
 		{Bus: 1, Number: 1, Class: 9, VendorID: "1d6b", ProductID: "0002", Product: "Hub"},
 	}
 	if diff := cmp.Diff(usb, testutil.Value(s.USBDevices(t.Context()))(t)); diff != "" {
 		t.Error(diff)
 	}
-	if got, err := hardware.New(hardware.Deps{Root: fstest.MapFS{}}).USBDevices(t.Context()); len(got) > 0 || err != nil {
+	if got, err := hardware.New(hardware.Deps{Root: fstest.MapFS{}}).USBDevices(t.Context()); len(got) > 0 ||
+		err != nil {
 		t.Errorf("without a USB bus: %v, %v", got, err)
 	}
 }

@@ -76,8 +76,9 @@ func rowOf(f state.Guest) model.Guest {
 	row := model.Guest{
 		VMID: f.ID, Node: f.Node, Name: f.Config.Name(), Status: "unknown", Lock: f.Config.Lock(),
 		MemoryMiB: f.Config.MemoryMiB(), CPUs: cmp.Or(f.Config.VCPUs(), f.Config.Cores()*f.Config.Sockets()),
-		Tags: strings.Join(f.Config.Tags(), ";"), Template: f.Config.Template(), Agent: f.Config.Agent(), DiskSize: guest.BootDiskSize(f.Config),
-		Serial: len(f.Config.Serials()) > 0,
+		Tags: strings.Join(f.Config.Tags(), ";"), Template: f.Config.Template(), Agent: f.Config.Agent(),
+		DiskSize: guest.BootDiskSize(f.Config),
+		Serial:   len(f.Config.Serials()) > 0,
 	}
 	if f.Kind() == model.CT {
 		c := f.Config.Container()
@@ -233,7 +234,8 @@ func (v *Inventory) Console(ctx context.Context, id model.VMID, port string) (io
 		return c.Console(ctx, f.Config, port)
 	}
 	if v.Processes.Unknown(id) == nil {
-		return nil, model.Errorf(model.ErrNotFound, "guest %s is stopped and has no console; start it with `%s start %[1]s`",
+		return nil, model.Errorf(model.ErrNotFound,
+			"guest %s is stopped and has no console; start it with `%s start %[1]s`",
 			id, v.Files.Kind(id).Command())
 	}
 	return qemu.Console(ctx, v.Paths.QEMURun(), id, port) // a QEMU that could not be adopted still has its consoles

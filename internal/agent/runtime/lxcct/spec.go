@@ -89,8 +89,8 @@ func checkWritable(m pveconf.Mount) error {
 	case m.ReadOnly:
 		return nil
 	case storage.IsBase(m.Volume):
-		return model.Invalidf(m.Key, "%s is a base volume for linked clones and must not be written to; use a clone of "+
-			"the template", m.Volume)
+		return model.Invalidf(m.Key,
+			"%s is a base volume for linked clones and must not be written to; use a clone of the template", m.Volume)
 	case storage.IsMedia(m.Volume):
 		return model.Invalidf(m.Key, "%s is a shared file, not a container volume", m.Volume)
 	}

@@ -141,7 +141,8 @@ func measure(ctx context.Context, s volumeSet) (all []api.VolumeSpace, err error
 			return nil, fmt.Errorf("%s: %w", m.Key, err)
 		}
 		all = append(all, api.VolumeSpace{
-			Key: m.Key, Volume: m.Volume, Path: m.Path, Total: fs.Total, Used: fs.Total - fs.Free, Available: fs.Available,
+			Key: m.Key, Volume: m.Volume, Path: m.Path, Total: fs.Total, Used: fs.Total - fs.Free,
+			Available: fs.Available,
 		})
 	}
 	return all, nil
@@ -212,7 +213,8 @@ func (v *Volumes) Check(ctx context.Context, id model.VMID, r api.FsckRequest) (
 			case s.mounts[i].Bind():
 				return model.Invalidf("device", "%s is a path of the node, not a volume", key)
 			case s.mounts[i].ReadOnly:
-				return model.Invalidf("device", "%s is read-only; remove ro=1, or check a full clone of a template", key)
+				return model.Invalidf("device", "%s is read-only; remove ro=1, or check a full clone of a template",
+					key)
 			}
 			output, err := s.Fsck(ctx, s.mounts[i], lxc.FsckOptions{Force: r.Force, Repair: r.Repair})
 			for line := range strings.Lines(output) {
@@ -221,8 +223,8 @@ func (v *Volumes) Check(ctx context.Context, id model.VMID, r api.FsckRequest) (
 				}
 			}
 			if errors.Is(err, model.ErrInvalid) && !r.Repair {
-				return fmt.Errorf("%w; the remaining repairs can lose files, so clone the container first, and then run "+
-					"`sauh ct fsck %s --device %s --repair`", err, id, key)
+				return fmt.Errorf("%w; the remaining repairs can lose files, so clone the container first, "+
+					"and then run `sauh ct fsck %s --device %s --repair`", err, id, key)
 			}
 			return err
 		})

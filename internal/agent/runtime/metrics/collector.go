@@ -184,14 +184,18 @@ func (x sample) values(r *rrd.Rates, since time.Duration) map[string]float64 {
 
 // measureNode samples the host. It omits values that cannot be read.
 func measureNode(nics map[string]network.Bytes) sample {
-	x := sample{name: nodeHistory, up: true, gauges: map[string]float64{"maxcpu": float64(runtime.NumCPU())}, counters: map[string]float64{}}
+	x := sample{
+		name: nodeHistory, up: true, gauges: map[string]float64{"maxcpu": float64(runtime.NumCPU())},
+		counters: map[string]float64{},
+	}
 	if t, err := hostinfo.ReadTicks(); err == nil {
 		x.counters["cpu"], x.counters["iowait"] = float64(t.Busy)/100, float64(t.Waiting)/100
 	}
 	if mem, err := hostinfo.Meminfo(); err == nil {
 		x.gauges["memtotal"], x.gauges["memavailable"] = float64(mem["MemTotal"]), float64(mem["MemAvailable"])
 		x.gauges["memused"] = float64(mem["MemTotal"] - mem["MemAvailable"])
-		x.gauges["swaptotal"], x.gauges["swapused"] = float64(mem["SwapTotal"]), float64(mem["SwapTotal"]-mem["SwapFree"])
+		x.gauges["swaptotal"], x.gauges["swapused"] = float64(mem["SwapTotal"]),
+			float64(mem["SwapTotal"]-mem["SwapFree"])
 	}
 	if root, err := sys.StatFS("/"); err == nil {
 		x.gauges["roottotal"], x.gauges["rootused"] = float64(root.Total), float64(root.Total-root.Free)
@@ -232,7 +236,8 @@ func (x sample) gauge(name, text, prefix string) {
 // isNIC distinguishes physical NICs from bridges, taps and the like by their kernel or systemd names, as Proxmox VE
 // does.
 func isNIC(name string) bool {
-	return !strings.ContainsAny(name, ".:@") && (strings.HasPrefix(name, "eth") || strings.HasPrefix(name, "en") || strings.HasPrefix(name, "ib"))
+	return !strings.ContainsAny(name, ".:@") &&
+		(strings.HasPrefix(name, "eth") || strings.HasPrefix(name, "en") || strings.HasPrefix(name, "ib"))
 }
 
 // guests samples this node's guests concurrently, so that a hung QEMU does not delay the others.
@@ -334,7 +339,8 @@ const maxHistory = 2 << 20
 // node may not know that yet. An unused history is deleted after a day.
 func (m *Collector) ReceiveHistory(_ context.Context, _ string, r HistoryRequest) (struct{}, error) {
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID || len(r.History) > maxHistory {
-		return struct{}{}, model.Invalidf("history", "invalid metrics history (%s) for guest %s", units.FormatBytes(int64(len(r.History))), r.VMID)
+		return struct{}{}, model.Invalidf("history", "invalid metrics history (%s) for guest %s",
+			units.FormatBytes(int64(len(r.History))), r.VMID)
 	}
 	return struct{}{}, m.History.Import(time.Now(), GuestHistory(r.VMID), r.History)
 }

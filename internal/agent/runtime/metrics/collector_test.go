@@ -59,7 +59,8 @@ func (m *meter) frozenGuest(id model.VMID) (spend func(time.Duration)) {
 	testutil.Must(m.T, os.WriteFile(filepath.Join(dir, "cgroup.freeze"), []byte("1\n"), 0o600))
 	m.AddRunning(id)
 	return func(d time.Duration) {
-		testutil.Must(m.T, os.WriteFile(filepath.Join(dir, "cpu.stat"), fmt.Appendf(nil, "usage_usec %d\n", d.Microseconds()), 0o600))
+		testutil.Must(m.T,
+			os.WriteFile(filepath.Join(dir, "cpu.stat"), fmt.Appendf(nil, "usage_usec %d\n", d.Microseconds()), 0o600))
 	}
 }
 
@@ -115,11 +116,14 @@ func TestTheNodeMeasuresItself(t *testing.T) {
 	got := m.last(metrics.NodeHistory)
 	total, _, err := hostinfo.Memory()
 	testutil.Must(t, err)
-	if got["memtotal"] != float64(float32(total)) || got["memused"] <= 0 || got["memused"] >= got["memtotal"] || got["roottotal"] <= 0 || got["maxcpu"] < 1 {
+	if got["memtotal"] != float64(float32(total)) || got["memused"] <= 0 || got["memused"] >= got["memtotal"] ||
+		got["roottotal"] <= 0 || got["maxcpu"] < 1 {
 		t.Errorf("%v", got)
 	}
 	names := []string{"cpu", "iowait", "loadavg", "swaptotal"}
-	if slices.ContainsFunc(testutil.Value(net.Interfaces())(t), func(i net.Interface) bool { return metrics.IsNIC(i.Name) }) {
+	if slices.ContainsFunc(testutil.Value(net.Interfaces())(t), func(i net.Interface) bool {
+		return metrics.IsNIC(i.Name)
+	}) {
 		names = append(names, "netin", "netout") // a machine without a wired NIC has none
 	}
 	for _, name := range names {
@@ -185,7 +189,8 @@ func TestPrometheusGetsTheSynchronousJobsOfThisNode(t *testing.T) {
 	}
 	m.Put(state.ReplicationCfgKey, jobs)
 	m.Put(model.ReplicationPrefix+"100-0", `{"source":"n1","synchronous":{"status":"in-sync"}}`)
-	m.Put(model.ReplicationPrefix+"101-0", `{"source":"n1","failures":2,"synchronous":{"status":"stale","paused":true}}`)
+	m.Put(model.ReplicationPrefix+"101-0",
+		`{"source":"n1","failures":2,"synchronous":{"status":"stale","paused":true}}`)
 	m.Put(model.ReplicationPrefix+"102-0", `{"source":"n2","synchronous":{"status":"in-sync"}}`) // it has just migrated
 	var got []string
 	for line := range strings.Lines(m.metrics()) {
@@ -214,12 +219,16 @@ func TestPrometheusGetsLatestSamples(t *testing.T) {
 	m.frozenGuest(100)(90 * time.Second)
 	m.Member.Metrics.QueryStorages(t.Context())
 	m.sample()
-	if _, err := sys.DefaultKSM.Read(); err == nil && !strings.Contains(m.metrics(), "\nsauh_node_merging_saved_bytes ") {
+	if _, err := sys.DefaultKSM.Read(); err == nil &&
+		!strings.Contains(m.metrics(), "\nsauh_node_merging_saved_bytes ") {
 		t.Error("the KSM metrics are missing")
 	}
 	var got []string
 	for line := range strings.Lines(m.metrics()) {
-		for _, name := range []string{"sauh_cluster_quorate", "sauh_guest_up", "sauh_guest_cpu_seconds_total", "sauh_guest_cpus", "sauh_storage_up"} {
+		for _, name := range []string{
+			"sauh_cluster_quorate", "sauh_guest_up", "sauh_guest_cpu_seconds_total", "sauh_guest_cpus",
+			"sauh_storage_up",
+		} {
 			if strings.HasPrefix(line, name) {
 				got = append(got, strings.TrimSpace(line))
 			}
@@ -256,9 +265,12 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 		t.Errorf("process %d has %v", p.PID(), got)
 	}
 
-	srv := httptest.NewServer(server.New(n.Member.Backend, server.Options{Local: func(*http.Request) bool { return true }}))
+	srv := httptest.NewServer(server.New(n.Member.Backend, server.Options{
+		Local: func(*http.Request) bool { return true },
+	}))
 	defer srv.Close()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+"/api2/json/nodes/n1/qemu/100/rrddata?timeframe=hour", nil)
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet,
+		srv.URL+"/api2/json/nodes/n1/qemu/100/rrddata?timeframe=hour", nil)
 	testutil.Must(t, err)
 	resp, err := http.DefaultClient.Do(req)
 	testutil.Must(t, err)
@@ -271,12 +283,16 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 }
 
 func TestReceiveHistoryEnforcesSizeLimit(t *testing.T) {
-	from, to := metrics.New(metrics.Deps{History: history.Open(t.TempDir(), nil)}), metrics.New(metrics.Deps{History: history.Open(t.TempDir(), nil)})
+	from, to := metrics.New(metrics.Deps{History: history.Open(t.TempDir(), nil)}), metrics.New(metrics.Deps{
+		History: history.Open(t.TempDir(), nil),
+	})
 	values, at := map[string]float64{}, time.Unix(0, 0)
 	steps := slices.SortedFunc(maps.Values(rrd.Frames()), func(a, b rrd.Frame) int { return int(b.Step - a.Step) })
 	for _, f := range steps {
 		for i := range f.Rows {
-			for _, name := range []string{"cpu", "maxcpu", "mem", "maxmem", "memhost", "maxdisk", "netin", "netout", "diskread", "diskwrite"} {
+			for _, name := range []string{
+				"cpu", "maxcpu", "mem", "maxmem", "memhost", "maxdisk", "netin", "netout", "diskread", "diskwrite",
+			} {
 				values[name] = 1 / float64(i+len(values)+2)
 			}
 			from.History.Add(at, "qemu/100", values)
@@ -285,10 +301,15 @@ func TestReceiveHistoryEnforcesSizeLimit(t *testing.T) {
 	}
 	data, err := from.History.Export(at, "qemu/100")
 	testutil.Must(t, err)
-	if _, err := to.ReceiveHistory(t.Context(), "n2", metrics.HistoryRequest{VMID: 100, History: data}); err != nil || len(data) < metrics.MaxHistory/4 || len(data) > metrics.MaxHistory/2 {
+	if _, err := to.ReceiveHistory(t.Context(), "n2", metrics.HistoryRequest{VMID: 100, History: data}); err != nil ||
+		len(data) < metrics.MaxHistory/4 || len(data) > metrics.MaxHistory/2 {
 		t.Errorf("%d bytes: %v", len(data), err)
 	}
-	for _, r := range []metrics.HistoryRequest{{VMID: 100, History: append(data, make([]byte, metrics.MaxHistory)...)}, {VMID: 0, History: data}, {VMID: 100, History: data[:len(data)/2]}} {
+	for _, r := range []metrics.HistoryRequest{
+		{VMID: 100, History: append(data, make([]byte, metrics.MaxHistory)...)},
+		{VMID: 0, History: data},
+		{VMID: 100, History: data[:len(data)/2]},
+	} {
 		if _, err := to.ReceiveHistory(t.Context(), "n2", r); err == nil {
 			t.Errorf("%d bytes of history for guest %s are accepted", len(r.History), r.VMID)
 		}

@@ -35,7 +35,8 @@ func (m *Collector) collectHA(out chan<- prometheus.Metric) {
 		return
 	}
 	send := func(name, help string, v float64, labels prometheus.Labels) {
-		out <- prometheus.MustNewConstMetric(prometheus.NewDesc("sauh_ha_"+name, help, nil, labels), prometheus.GaugeValue, v)
+		out <- prometheus.MustNewConstMetric(prometheus.NewDesc("sauh_ha_"+name, help, nil, labels),
+			prometheus.GaugeValue, v)
 	}
 	st := m.haStatus()
 	if st.Quorate && st.Tolerance != nil {
@@ -43,7 +44,9 @@ func (m *Collector) collectHA(out chan<- prometheus.Metric) {
 			float64(st.Tolerance.Nodes), nil)
 	}
 	online := func(node string) bool {
-		return slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Node == node && n.State == "online" })
+		return slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool {
+			return n.Node == node && n.State == "online"
+		})
 	}
 	for _, s := range st.Services {
 		p := s.Protection

@@ -24,7 +24,9 @@ func (m *meter) haMetrics() (lines []string) {
 }
 
 func TestPrometheusGetsEachVerdictFromOneNode(t *testing.T) {
-	for manager, ofOfflineNodes := range map[string][]string{"n1": {`verdict{verdict="down",vmid="104"} 1`}, "n2": nil} {
+	for manager, ofOfflineNodes := range map[string][]string{
+		"n1": {`verdict{verdict="down",vmid="104"} 1`}, "n2": nil,
+	} {
 		m := newMeter(agenttest.NewAPINode(t, 100, 101, 102))
 		m.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: m.Agent.BootID, Epoch: 1, Seq: 2})))
 		m.Put(model.LivePrefix+"n4", `{"boot_id":"b-n4","epoch":2,"fenced":true}`)

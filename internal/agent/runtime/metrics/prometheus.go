@@ -55,7 +55,9 @@ func metricsOf(kind string) (labels []string, all []metric) {
 func (m *Collector) Metrics() http.Handler {
 	own := prometheus.NewRegistry()
 	own.MustRegister(m)
-	return promhttp.HandlerFor(prometheus.Gatherers{own, prometheus.DefaultGatherer}, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
+	return promhttp.HandlerFor(prometheus.Gatherers{own, prometheus.DefaultGatherer}, promhttp.HandlerOpts{
+		ErrorHandling: promhttp.ContinueOnError,
+	})
 }
 
 // Describe implements prometheus.Collector. It sends nothing, because the set of metrics depends on the guests and
@@ -68,12 +70,15 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, labels, nil), kind, v, values...)
 	}
 	is := map[bool]float64{true: 1}
-	send("sauh_build_info", "Version of the running agent.", prometheus.GaugeValue, 1, []string{"version"}, []string{m.Version})
-	send("sauh_cluster_quorate", "Whether this node has quorum, which is required for changes.", prometheus.GaugeValue, is[m.Quorate()], nil, nil)
+	send("sauh_build_info", "Version of the running agent.", prometheus.GaugeValue, 1, []string{"version"},
+		[]string{m.Version})
+	send("sauh_cluster_quorate", "Whether this node has quorum, which is required for changes.", prometheus.GaugeValue,
+		is[m.Quorate()], nil, nil)
 	jobs, _ := m.BackupJobs() // doctor reports a file that cannot be read
 	for _, j := range jobs {
 		if j.Enabled {
-			send("sauh_backup_job_last_success_timestamp_seconds", "Start of the job's latest run without a failure; 0 if none.",
+			send("sauh_backup_job_last_success_timestamp_seconds",
+				"Start of the job's latest run without a failure; 0 if none.",
 				prometheus.GaugeValue, float64(j.LastSuccess), []string{"id"}, []string{strings.ToValidUTF8(j.ID, "?")})
 		}
 	}
@@ -82,8 +87,10 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 	m.collectHeartbeats(out)
 	if merged, err := sys.DefaultKSM.Read(); err == nil { // not every kernel has it
 		send("sauh_node_merging", "Whether KSM is active.", prometheus.GaugeValue, is[merged.Active], nil, nil)
-		send("sauh_node_merging_saved_bytes", "Memory saved by KSM.", prometheus.GaugeValue, float64(merged.Saved), nil, nil)
-		send("sauh_node_merging_passes_total", "Number of full KSM scans.", prometheus.CounterValue, float64(merged.Passes), nil, nil)
+		send("sauh_node_merging_saved_bytes", "Memory saved by KSM.", prometheus.GaugeValue, float64(merged.Saved), nil,
+			nil)
+		send("sauh_node_merging_passes_total", "Number of full KSM scans.", prometheus.CounterValue,
+			float64(merged.Passes), nil, nil)
 	}
 	m.mu.Lock()
 	all := m.last
@@ -93,11 +100,13 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		labels, metrics := metricsOf(kind)
 		switch kind {
 		case "qemu":
-			send("sauh_guest_up", "Whether the guest process is running.", prometheus.GaugeValue, is[x.up], labels, x.labels)
+			send("sauh_guest_up", "Whether the guest process is running.", prometheus.GaugeValue, is[x.up], labels,
+				x.labels)
 			send("sauh_guest_info", "Type of the guest: qemu or lxc.", prometheus.GaugeValue, 1,
 				append(labels, "type"), slices.Concat(x.labels, []string{x.kind.Type()}))
 		case "storage":
-			send("sauh_storage_up", "Whether the storage is reachable from this node.", prometheus.GaugeValue, is[x.up], labels, x.labels)
+			send("sauh_storage_up", "Whether the storage is reachable from this node.", prometheus.GaugeValue, is[x.up],
+				labels, x.labels)
 		}
 		if !x.up {
 			continue

@@ -19,7 +19,8 @@ func (m *Collector) collectReplicas(out chan<- prometheus.Metric) {
 		if !own || !job.Synchronous || job.Disable || job.Remove != "" {
 			continue
 		}
-		record, _ := storecache.Get[replica.Record](snap, model.ReplicationPrefix+job.ID) // without one, it is not in sync
+		// without one, it is not in sync
+		record, _ := storecache.Get[replica.Record](snap, model.ReplicationPrefix+job.ID)
 		send := func(name, help string, v float64) {
 			desc := prometheus.NewDesc(name, help, []string{"id", "vmid"}, nil)
 			out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, job.ID, job.Guest.String())

@@ -59,7 +59,8 @@ type FileChange struct {
 func (w *FileWriter) Change(ctx context.Context, r FileChange) (int64, error) {
 	switch f, err := w.Editor.Files.Owner(r.VMID); {
 	case err == nil && f.Kind().Type() != r.Kind.Type():
-		return 0, model.Errorf(model.ErrExists, "%s %s has that ID; its configuration file is %s", f.Kind().Noun(), f.ID,
+		return 0, model.Errorf(model.ErrExists, "%s %s has that ID; its configuration file is %s",
+			f.Kind().Noun(), f.ID,
 			f.Kind().ConfigPath(f.Node, f.ID))
 	case r.To != "":
 		return 0, w.migrate(ctx, r.VMID, r.To)
@@ -129,7 +130,8 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	case err != nil: // it existed when the file was opened
 		return 0, state.WriteError(what, store.ErrConflict)
 	case f.Node != x.Node:
-		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s; its configuration file is %s", id, f.Node, f.Kind().ConfigPath(f.Node, id))
+		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s; its configuration file is %s",
+			id, f.Node, f.Kind().ConfigPath(f.Node, id))
 	}
 	unlock, err := x.Tasks.Locks.TryLock(id, "configuration file update")
 	if err != nil {
@@ -244,7 +246,9 @@ func removedRawTie(was, conf *pveconf.Guest) string {
 
 // checkFile rejects what `sauh vm set` would reject. If the old content is unreadable, the new content is not compared
 // with it.
-func (w *FileWriter) checkFile(ctx context.Context, id model.VMID, old store.KV, next []byte) (j checkedFile, err error) {
+func (w *FileWriter) checkFile(
+	ctx context.Context, id model.VMID, old store.KV, next []byte,
+) (j checkedFile, err error) {
 	conf, err := pveconf.ParseAt(old.Key, next)
 	if err != nil {
 		return j, err
@@ -254,10 +258,14 @@ func (w *FileWriter) checkFile(ctx context.Context, id model.VMID, old store.KV,
 	}
 	was, err := pveconf.ParseAt(old.Key, old.Value)
 	if err != nil {
-		return checkedFile{conf: conf, repairs: true}, errors.Join(w.checkNewVolumes(ctx, id, conf, pveconf.NewGuest(conf.Kind())), w.checkKeepsActiveDisks(id, conf))
+		return checkedFile{
+			conf: conf, repairs: true,
+		}, errors.Join(w.checkNewVolumes(ctx, id, conf, pveconf.NewGuest(conf.Kind())),
+			w.checkKeepsActiveDisks(id, conf))
 	}
 	if !slices.EqualFunc(was.Sections(), conf.Sections(), sameSection) {
-		return j, model.Invalidf("[…]", "snapshot and pending sections cannot be edited: they must match the disks and the running guest")
+		return j, model.Invalidf("[…]",
+			"snapshot and pending sections cannot be edited: they must match the disks and the running guest")
 	}
 	if err := w.checkNewVolumes(ctx, id, conf, was); err != nil {
 		return j, err
@@ -269,7 +277,9 @@ func (w *FileWriter) checkFile(ctx context.Context, id model.VMID, old store.KV,
 		return j, err
 	}
 	known := e
-	known.Delete = slices.DeleteFunc(slices.Clone(e.Delete), func(key string) bool { return !pveconf.KeysOf(conf.Kind()).Known(key) })
+	known.Delete = slices.DeleteFunc(slices.Clone(e.Delete), func(key string) bool {
+		return !pveconf.KeysOf(conf.Kind()).Known(key)
+	})
 	if _, _, err := stageEdit(ctx, id, old, known); err != nil {
 		return j, err
 	}
@@ -316,7 +326,9 @@ func (w *FileWriter) checkKeepsActiveDisks(id model.VMID, conf *pveconf.Guest) e
 	}
 	for _, d := range p.Info().Disks {
 		if state.OwnsVolume(id, d.Volume) && !conf.References(d.Volume) {
-			return model.Errorf(model.ErrBusy, "running guest %s uses %s as %s; keep it in the configuration file and detach it afterwards", id, d.Volume, d.Key)
+			return model.Errorf(model.ErrBusy,
+				"running guest %s uses %s as %s; keep it in the configuration file and detach it afterwards",
+				id, d.Volume, d.Key)
 		}
 	}
 	return nil
@@ -359,7 +371,8 @@ func keepAsUnused(id model.VMID, conf, was *pveconf.Guest, e api.GuestEdit) (fre
 		if pveconf.IsCloudInit(volume) {
 			free = append(free, volume)
 		} else if i := slices.IndexFunc(unused, func(p pveconf.Prop) bool { return p.Value == volume }); i >= 0 {
-			return nil, model.Invalidf(unused[i].Key, "volume %s would be orphaned; delete it with `%s set %s --delete %s`", volume,
+			return nil, model.Invalidf(unused[i].Key,
+				"volume %s would be orphaned; delete it with `%s set %s --delete %s`", volume,
 				conf.Kind().Command(), id, unused[i].Key)
 		}
 		if err := conf.AddUnused(volume); err != nil {

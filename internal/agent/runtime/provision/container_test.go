@@ -76,7 +76,10 @@ func TestAContainerIsCreatedEditedAndDestroyed(t *testing.T) {
 
 	conf := containerConfig(t, n)
 	c := conf.Container()
-	got := []any{c.Hostname, c.OSType, c.Unprivileged, c.NICs[0].MAC != "", len(n.Volumes("nas")), c.Mounts[1].Size, conf.MemoryMiB()}
+	got := []any{
+		c.Hostname, c.OSType, c.Unprivileged, c.NICs[0].MAC != "", len(n.Volumes("nas")), c.Mounts[1].Size,
+		conf.MemoryMiB(),
+	}
 	if diff := cmp.Diff([]any{"CT100", "alpine", true, true, 2, int64(21 << 20), int64(64)}, got); diff != "" {
 		t.Errorf("%s\n%s", diff, conf.Bytes())
 	}
@@ -85,13 +88,14 @@ func TestAContainerIsCreatedEditedAndDestroyed(t *testing.T) {
 	path, format, err := drv.File(t.Context(), c.Mounts[0].Volume)
 	testutil.Must(t, err)
 	image := lxc.Image{Path: path, Format: format}
-	testutil.Must(t, lxc.WithVolume(t.Context(), t.TempDir(), image, lxc.VolumeOptions{ReadOnly: true}, func(root *os.File) error {
-		shadow, err := inroot.New(root).ReadFile("/etc/shadow", 4096)
-		if !bytes.HasPrefix(shadow, []byte("root:$6$")) {
-			t.Errorf("/etc/shadow is %q", shadow)
-		}
-		return err
-	}))
+	testutil.Must(t,
+		lxc.WithVolume(t.Context(), t.TempDir(), image, lxc.VolumeOptions{ReadOnly: true}, func(root *os.File) error {
+			shadow, err := inroot.New(root).ReadFile("/etc/shadow", 4096)
+			if !bytes.HasPrefix(shadow, []byte("root:$6$")) {
+				t.Errorf("/etc/shadow is %q", shadow)
+			}
+			return err
+		}))
 
 	testutil.Must(t, n.Set("", "mp0"))
 	if unused := containerConfig(t, n).Unused(); len(unused) != 1 || unused[0].Value != c.Mounts[1].Volume {

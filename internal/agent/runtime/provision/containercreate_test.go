@@ -63,7 +63,8 @@ func TestMissingDefaultContainerStorageGivesAHint(t *testing.T) {
 	_, err := agenttest.NewNode(t).Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{
 		VMID: 100, Container: &api.ContainerSource{},
 	})
-	if err == nil || !strings.Contains(err.Error(), "storage 'local' does not exist; use one that `sauh storage list`") {
+	if err == nil ||
+		!strings.Contains(err.Error(), "storage 'local' does not exist; use one that `sauh storage list`") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -83,7 +83,9 @@ func (c *Creator) planTemplate(
 	return func(ctx context.Context, root *os.File, logf guest.Logf) error {
 		storage.Phase(ctx, model.PhaseCopy)
 		logf("unpacking %s", source.Template)
-		info, err := template.Unpack(ctx, file, root, template.Options{IgnoreErrors: source.IgnoreUnpackErrors, Log: logf})
+		info, err := template.Unpack(ctx, file, root, template.Options{
+			IgnoreErrors: source.IgnoreUnpackErrors, Log: logf,
+		})
 		if err != nil {
 			return err
 		}
@@ -93,7 +95,8 @@ func (c *Creator) planTemplate(
 		}
 		logf("detected %s (%s), ostype %s", cmp.Or(system.Name, "an unknown system"), system.Arch, system.OSType)
 		known := pveconf.Unmet(conf) // the task has reported them
-		if err := errors.Join(setDefault(conf, "arch", system.Arch), setDefault(conf, "ostype", system.OSType)); err != nil {
+		if err := errors.Join(setDefault(conf, "arch", system.Arch),
+			setDefault(conf, "ostype", system.OSType)); err != nil {
 			return err
 		}
 		if info.OCI {

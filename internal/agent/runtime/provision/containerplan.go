@@ -49,7 +49,8 @@ func (containerPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGue
 		return nil, err
 	}
 	if !plan.creates(pveconf.Disk{Key: "rootfs"}) {
-		return nil, model.Invalidf("rootfs", "the template needs a new volume; use STORAGE:SIZE_IN_GIB, such as local:4")
+		return nil, model.Invalidf("rootfs",
+			"the template needs a new volume; use STORAGE:SIZE_IN_GIB, such as local:4")
 	}
 	for _, key := range slices.Sorted(maps.Keys(params)) {
 		if pveconf.KeysOf(model.CT).IsNone(key, params[key]) {
@@ -95,7 +96,9 @@ func (containerPlanner) applyLive(
 }
 
 // planContainerEdit is planContainerKeys for a container that exists.
-func (c *Creator) planContainerEdit(ctx context.Context, id model.VMID, old *pveconf.Guest, e api.GuestEdit) ([]newVolume, error) {
+func (c *Creator) planContainerEdit(
+	ctx context.Context, id model.VMID, old *pveconf.Guest, e api.GuestEdit,
+) ([]newVolume, error) {
 	if err := c.checkSoleWriter(id, e.Set); err != nil && !e.Reassign {
 		return nil, err
 	}
@@ -103,12 +106,16 @@ func (c *Creator) planContainerEdit(ctx context.Context, id model.VMID, old *pve
 	if err != nil {
 		return nil, err
 	}
-	if slices.Contains(e.Delete, "rootfs") || slices.ContainsFunc(volumes, func(v newVolume) bool { return v.key == "rootfs" }) {
-		return nil, model.Invalidf("rootfs", "a container needs its root volume; use `sauh ct resize` or `sauh ct move-volume` to change it")
+	if slices.Contains(e.Delete, "rootfs") ||
+		slices.ContainsFunc(volumes, func(v newVolume) bool { return v.key == "rootfs" }) {
+		return nil, model.Invalidf("rootfs",
+			"a container needs its root volume; use `sauh ct resize` or `sauh ct move-volume` to change it")
 	}
 	was := old.Container().Unprivileged
-	if value, set := e.Set["unprivileged"]; set && (value == "1") != was || was && slices.Contains(e.Delete, "unprivileged") {
-		return nil, model.Invalidf("unprivileged", "unable to modify read-only option: 'unprivileged'; create a new container instead")
+	if value, set := e.Set["unprivileged"]; set && (value == "1") != was ||
+		was && slices.Contains(e.Delete, "unprivileged") {
+		return nil, model.Invalidf("unprivileged",
+			"unable to modify read-only option: 'unprivileged'; create a new container instead")
 	}
 	return volumes, nil
 }
@@ -155,7 +162,9 @@ func (containerPlanner) checkEdit(
 
 // planContainerKeys normalizes the values in set, gives NICs a MAC address, and returns the volumes to create. old is
 // the container's present configuration.
-func (c *Creator) planContainerKeys(ctx context.Context, id model.VMID, old *pveconf.Guest, set map[string]string) ([]newVolume, error) {
+func (c *Creator) planContainerKeys(
+	ctx context.Context, id model.VMID, old *pveconf.Guest, set map[string]string,
+) ([]newVolume, error) {
 	keys := pveconf.KeysOf(model.CT)
 	var volumes []newVolume
 	for _, key := range slices.Sorted(maps.Keys(set)) {
@@ -169,7 +178,8 @@ func (c *Creator) planContainerKeys(ctx context.Context, id model.VMID, old *pve
 			if err != nil {
 				return nil, err
 			}
-			set[key] = keys.Print(key, nic.Props.Set("hwaddr", cmp.Or(nic.MAC, state.RandomMAC(c.Datacenter()))).Set("type", "veth"))
+			set[key] = keys.Print(key,
+				nic.Props.Set("hwaddr", cmp.Or(nic.MAC, state.RandomMAC(c.Datacenter()))).Set("type", "veth"))
 		case pveconf.IsMountKey(key):
 			m, err := pveconf.ParseMount(key, set[key])
 			if err != nil {
@@ -189,7 +199,9 @@ func (c *Creator) planContainerKeys(ctx context.Context, id model.VMID, old *pve
 
 // planMount returns the volume to create for STORAGE:SIZE_IN_GIB. For a volume that exists it returns nil, and adds the
 // size to m.
-func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Guest, m *pveconf.Mount) (*newVolume, error) {
+func (c *Creator) planMount(
+	ctx context.Context, id model.VMID, old *pveconf.Guest, m *pveconf.Mount,
+) (*newVolume, error) {
 	if m.Bind() {
 		if m.Key == "rootfs" {
 			return nil, model.Invalidf(m.Key, "a directory of the node cannot be the root file system; use a volume")
@@ -219,9 +231,12 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 		return nil, nil //nolint:nilnil // nothing to create
 	}
 	if err != nil || math.IsNaN(gib) || gib*float64(units.GiB) < minVolumeBytes || gib >= maxGiB {
-		return nil, model.Invalidf(m.Key, "the size of a new volume is a number of GiB from 0.01; %s", sizeRemedy(name, size))
+		return nil, model.Invalidf(m.Key, "the size of a new volume is a number of GiB from 0.01; %s",
+			sizeRemedy(name, size))
 	}
-	alloc := storage.Allocation{VMID: id, Content: storage.RootDir, Size: storage.RoundUp(int64(gib*float64(units.GiB)), units.MiB)}
+	alloc := storage.Allocation{
+		VMID: id, Content: storage.RootDir, Size: storage.RoundUp(int64(gib*float64(units.GiB)), units.MiB),
+	}
 	return &newVolume{key: m.Key, storage: name, props: m.Props, alloc: alloc}, nil
 }
 
@@ -263,7 +278,8 @@ func refuseContainerValue(conf *pveconf.Guest, key string) error {
 				return model.Invalidf(key, "%s is already mounted at %s; choose another path", other.Key, m.Path)
 			}
 			if other.Key != key && other.Volume == m.Volume && !m.Bind() {
-				return model.Invalidf(key, "%s is already attached as %s; a volume can be attached only once", m.Volume, other.Key)
+				return model.Invalidf(key, "%s is already attached as %s; a volume can be attached only once",
+					m.Volume, other.Key)
 			}
 		}
 	}

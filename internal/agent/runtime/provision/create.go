@@ -126,7 +126,8 @@ func (c *Creator) planDisk(
 	}
 	name, isVolume := state.VolumeStorage(disk.Volume)
 	if !isVolume && disk.ImportFrom != "" {
-		return model.Invalidf(key, "an image must be imported into a new volume; use STORAGE:0,import-from=%s", disk.ImportFrom)
+		return model.Invalidf(key, "an image must be imported into a new volume; use STORAGE:0,import-from=%s",
+			disk.ImportFrom)
 	}
 	if !isVolume {
 		return plan.Config.Set(key, value)
@@ -140,7 +141,10 @@ func (c *Creator) planDisk(
 	}
 	size := strings.TrimPrefix(disk.Volume, name+":")
 	if size == "cloudinit" {
-		v := newVolume{key: key, storage: name, props: disk.Props.Set("media", "cdrom"), alloc: qemuvm.CloudInitVolume(id, storage.Format(disk.Format))}
+		v := newVolume{
+			key: key, storage: name, props: disk.Props.Set("media", "cdrom"),
+			alloc: qemuvm.CloudInitVolume(id, storage.Format(disk.Format)),
+		}
 		if f := v.alloc.Format; f != "" && !holdsFormat(drv, f) {
 			v.alloc.Format = ""
 			v.warning = fmt.Sprintf("storage %s does not support format %s; using its default format", name, f)
@@ -162,7 +166,8 @@ func (c *Creator) planDisk(
 	}
 	fixedSize := key == "efidisk0" || key == "tpmstate0"
 	if gib < 0 || gib >= maxGiB || math.IsNaN(gib) || gib == 0 && disk.ImportFrom == "" && !fixedSize {
-		return model.Invalidf(key, "a new volume requires a size; use %s:4 for 4 GiB, or %s:0,import-from=FILE", name, name)
+		return model.Invalidf(key, "a new volume requires a size; use %s:4 for 4 GiB, or %s:0,import-from=FILE",
+			name, name)
 	}
 	if disk.CDROM {
 		return model.Invalidf(key, "a CD drive requires an existing image (%s:iso/NAME.iso) or none", name)
@@ -180,7 +185,8 @@ func (c *Creator) planDisk(
 		v.alloc.Format = ""
 		v.warning = fmt.Sprintf("storage %s does not support format %s; using its default format", name, f)
 	}
-	if disk.Format == "" && !fixedSize && v.guestDisk == "" { // the others are small enough for snapshots, or are copies
+	// the others are small enough for snapshots, or are copies
+	if disk.Format == "" && !fixedSize && v.guestDisk == "" {
 		if err := c.chooseDiskFormat(&v, old); err != nil {
 			return err
 		}
@@ -201,7 +207,8 @@ func (c *Creator) planDisk(
 		}
 		v.alloc.Format = storage.Raw
 	}
-	if key == "tpmstate0" && v.file != "" && v.alloc.Size == 0 { // swtpm shrinks its file, but a block volume cannot grow
+	// swtpm shrinks its file, but a block volume cannot grow
+	if key == "tpmstate0" && v.file != "" && v.alloc.Size == 0 {
 		if info, err := os.Stat(v.file); err == nil && info.Mode().IsRegular() && info.Size() < qemu.TPMStateSize {
 			v.alloc.Size = qemu.TPMStateSize
 		}
@@ -257,10 +264,11 @@ func firmwareVariables(value string) (string, error) {
 	}
 	file := qemu.VariablesTemplate(d)
 	if _, err := os.Stat(file); err != nil && d.Type != "4m" {
-		return "", model.Invalidf("efidisk0", "%s does not exist on this node, and ovmf ships it only up to Debian 12; "+
-			"use efitype=4m", file)
+		return "", model.Invalidf("efidisk0",
+			"%s does not exist on this node, and ovmf ships it only up to Debian 12; use efitype=4m", file)
 	} else if err != nil {
-		return "", model.Errorf(model.ErrUnavailable, "efidisk0: %s does not exist on this node; install the ovmf package", file)
+		return "", model.Errorf(model.ErrUnavailable,
+			"efidisk0: %s does not exist on this node; install the ovmf package", file)
 	}
 	return file, nil
 }
@@ -275,7 +283,8 @@ func (v newVolume) value(vol storage.Volume) string {
 	if pveconf.IsMountKey(v.key) {
 		return pveconf.KeysOf(model.CT).Print(v.key, v.props.Set("volume", vol.ID).Set("size", units.FormatSize(size)))
 	}
-	return v.props.Without("import-from", "format").Set("file", vol.ID).Set("size", units.FormatSize(size)).Print(pveconf.DiskFormat())
+	return v.props.Without("import-from", "format").Set("file", vol.ID).Set("size",
+		units.FormatSize(size)).Print(pveconf.DiskFormat())
 }
 
 func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *task.Task) (err error) {

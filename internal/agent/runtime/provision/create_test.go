@@ -120,16 +120,32 @@ func TestMalformedValuesNameTheirKeyAndCreateNothing(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Storage("off", "\tdisable 1\n")
-	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"rbd: ceph\n\tpool vms\n\tcontent images\n\nnfs: far\n\tserver 192.0.2.1\n\texport /x\n\tclient qemu\n\tcontent images\n")
+	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"rbd: ceph\n\tpool vms\n\tcontent images\n\nnfs: far\n"+
+		"\tserver 192.0.2.1\n\texport /x\n\tclient qemu\n\tcontent images\n")
 	for _, c := range []struct{ key, value, want string }{
 		{"virtio1", "nas:", ""},
 		{"virtio1", "nas:0", "a new volume requires a size; use nas:4 for 4 GiB, or nas:0,import-from=FILE"},
 		{"virtio1", "nas:-4", "a new volume requires a size; use nas:4 for 4 GiB, or nas:0,import-from=FILE"},
-		{"virtio1", "nas:1G", "the size of a new volume must be a number of GiB; use nas:1 for 1 GiB instead of nas:1G"},
-		{"virtio1", "nas:512M", "the size of a new volume must be a number of GiB; use nas:0.5 for 0.5 GiB instead of nas:512M"},
-		{"virtio1", "nas:10GB", "the size of a new volume must be a number of GiB; use nas:10 for 10 GiB instead of nas:10GB"},
-		{"virtio1", "nas:2GiB", "the size of a new volume must be a number of GiB; use nas:2 for 2 GiB instead of nas:2GiB"},
-		{"virtio1", "nas:1K", "the size of a new volume must be a number of GiB; use nas:4 for 4 GiB instead of nas:1K"},
+		{
+			"virtio1", "nas:1G",
+			"the size of a new volume must be a number of GiB; use nas:1 for 1 GiB instead of nas:1G",
+		},
+		{
+			"virtio1", "nas:512M",
+			"the size of a new volume must be a number of GiB; use nas:0.5 for 0.5 GiB instead of nas:512M",
+		},
+		{
+			"virtio1", "nas:10GB",
+			"the size of a new volume must be a number of GiB; use nas:10 for 10 GiB instead of nas:10GB",
+		},
+		{
+			"virtio1", "nas:2GiB",
+			"the size of a new volume must be a number of GiB; use nas:2 for 2 GiB instead of nas:2GiB",
+		},
+		{
+			"virtio1", "nas:1K",
+			"the size of a new volume must be a number of GiB; use nas:4 for 4 GiB instead of nas:1K",
+		},
 		{"virtio1", "nas:NaN", "a new volume requires a size; use nas:4 for 4 GiB, or nas:0,import-from=FILE"},
 		{"virtio1", "nas:-4,import-from=/image", ""},
 		{"virtio1", "nas:Inf,import-from=/image", ""},
@@ -146,12 +162,24 @@ func TestMalformedValuesNameTheirKeyAndCreateNothing(t *testing.T) {
 		{"net0", "tin-can", ""},
 		{"cores", "many", ""},
 		{"memory", "-1", ""},
-		{"tags", "a;" + strings.Repeat("b", 129), `the tag starting with "bbbbbbbbbbbbbbbbbbbb" has 129 characters; use at most 128`},
-		{"tags", "a;b,c!", `"c!" is not a tag; use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'`},
+		{
+			"tags", "a;" + strings.Repeat("b", 129),
+			`the tag starting with "bbbbbbbbbbbbbbbbbbbb" has 129 characters; use at most 128`,
+		},
+		{
+			"tags", "a;b,c!",
+			`"c!" is not a tag; use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'`,
+		},
 		{"ide0", "nas:1,media=cdrom", "a CD drive requires an existing image (nas:iso/NAME.iso) or none"},
 		{"tpmstate0", "nas:1,version=v3", ""},
-		{"tpmstate0", "ceph:1", "the TPM state must be a file, but this node has no file access to storage 'ceph': choose another storage"},
-		{"tpmstate0", "far:1", "the TPM state must be a file, but this node has no file access to storage 'far': choose another storage"},
+		{
+			"tpmstate0", "ceph:1",
+			"the TPM state must be a file, but this node has no file access to storage 'ceph': choose another storage",
+		},
+		{
+			"tpmstate0", "far:1",
+			"the TPM state must be a file, but this node has no file access to storage 'far': choose another storage",
+		},
 		{"wheels", "4", "unknown guest configuration option"},
 	} {
 		err := n.Create(100, "virtio0", "nas:1", c.key, c.value)
@@ -182,8 +210,10 @@ func TestUEFIGuestGetsEFIDisk(t *testing.T) {
 		t.Skip("needs the package ovmf: ", err)
 	}
 	n.Storage("nas", "")
-	testutil.Must(t, n.Create(100, "bios", "ovmf", "machine", "q35", "efidisk0", "nas:1,format=raw,pre-enrolled-keys=1", "sata0", "nas:1"))
-	if got, want := n.GuestConfig(100)["efidisk0"], "nas:100/vm-100-disk-0.raw,efitype=4m,pre-enrolled-keys=1,size=528K"; got != want {
+	testutil.Must(t, n.Create(100, "bios", "ovmf", "machine", "q35", "efidisk0", "nas:1,format=raw,pre-enrolled-keys=1",
+		"sata0", "nas:1"))
+	if got, want := n.GuestConfig(100)["efidisk0"],
+		"nas:100/vm-100-disk-0.raw,efitype=4m,pre-enrolled-keys=1,size=528K"; got != want {
 		t.Errorf("efidisk0 is %s, want %s", got, want)
 	}
 	d, err := n.Member.Storages.Driver("nas")
@@ -197,9 +227,12 @@ func TestUEFIGuestGetsEFIDisk(t *testing.T) {
 
 func TestCreateReportsOptionsWithoutEffect(t *testing.T) {
 	n := agenttest.NewNode(t)
-	upid, err := n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: 100, Params: map[string]string{
-		"ide2": "none,media=cdrom", "net0": "virtio", "boot": "order=net0", "tags": "a;b", "ivshmem": "size=8", "keephugepages": "1",
-	}})
+	upid, err := n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{
+		VMID: 100, Params: map[string]string{
+			"ide2": "none,media=cdrom", "net0": "virtio", "boot": "order=net0", "tags": "a;b", "ivshmem": "size=8",
+			"keephugepages": "1",
+		},
+	})
 	testutil.Must(t, n.Run(upid, err))
 	lines, _, err := n.Agent.Tasks.TaskLog(t.Context(), upid, 0, 0)
 	testutil.Must(t, err)
@@ -214,19 +247,27 @@ func TestCreateReportsOptionsWithoutEffect(t *testing.T) {
 func TestStorageContentTypesAreEnforced(t *testing.T) {
 	n := agenttest.NewNode(t)
 	add := func(name, content string) error {
-		return n.Member.Backend.Storages.AddStorage(t.Context(), name, map[string]string{"type": "dir", "path": t.TempDir(), "content": content})
+		return n.Member.Backend.Storages.AddStorage(t.Context(), name, map[string]string{
+			"type": "dir", "path": t.TempDir(), "content": content,
+		})
 	}
-	testutil.WantError(t, add("nas", ""), model.ErrInvalid, "content: must not be empty; use none for a storage without content")
+	testutil.WantError(t, add("nas", ""), model.ErrInvalid,
+		"content: must not be empty; use none for a storage without content")
 	testutil.WantError(t, add("nas", "images,pictures"), model.ErrInvalid,
 		`content: invalid content type "pictures"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
 	const defaultContent = "images,rootdir,vztmpl,backup,iso,snippets"
 	testutil.Must(t, add("nas", defaultContent))
 	testutil.Must(t, add("two", "images"))
-	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{Set: map[string]string{"content": "backup,vztmpl"}}))
-	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "content "+defaultContent+"\n") || !strings.Contains(file, "content backup,vztmpl\n") {
+	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{
+		Set: map[string]string{"content": "backup,vztmpl"},
+	}))
+	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "content "+defaultContent+"\n") ||
+		!strings.Contains(file, "content backup,vztmpl\n") {
 		t.Errorf("storage.cfg is\n%s", file)
 	}
-	_, err := n.Member.Backend.Storages.AllocateVolume(t.Context(), "two", storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20})
+	_, err := n.Member.Backend.Storages.AllocateVolume(t.Context(), "two", storage.Allocation{
+		VMID: 100, Format: storage.Raw, Size: 1 << 20,
+	})
 	if err == nil {
 		t.Error("a backup storage accepted a disk")
 	}
@@ -236,7 +277,9 @@ func TestAVolumeIsDeletedByATask(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	stores := n.Member.Backend.Storages
-	v, err := stores.AllocateVolume(t.Context(), "nas", storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20})
+	v, err := stores.AllocateVolume(t.Context(), "nas", storage.Allocation{
+		VMID: 100, Format: storage.Raw, Size: 1 << 20,
+	})
 	testutil.Must(t, err)
 	testutil.Must(t, n.Run(stores.DeleteVolume(t.Context(), v.ID)))
 	if left := n.Volumes("nas"); len(left) > 0 {
@@ -253,7 +296,8 @@ func TestADirectoryIsOneStorage(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := n.Storage("nas", "")
 	err := n.Member.Backend.Storages.AddStorage(t.Context(), "two", map[string]string{"type": "dir", "path": dir})
-	testutil.WantError(t, err, model.ErrInvalid, "path: storage nas already uses directory "+dir+"; a volume cannot belong to two storages")
+	testutil.WantError(t, err, model.ErrInvalid,
+		"path: storage nas already uses directory "+dir+"; a volume cannot belong to two storages")
 	list, err := n.Member.Backend.Storages.ListStorages(t.Context())
 	if err != nil || len(list) != 1 || list[0].LateWrites {
 		t.Errorf("the storages are %+v: %v", list, err)
@@ -264,13 +308,15 @@ func TestAStoppedGuestHasNoConsole(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	_, err := n.Member.Backend.Guests.Console(t.Context(), 100, "display")
-	testutil.WantError(t, err, model.ErrNotFound, "guest 100 is stopped and has no console; start it with `sauh vm start 100`")
+	testutil.WantError(t, err, model.ErrNotFound,
+		"guest 100 is stopped and has no console; start it with `sauh vm start 100`")
 }
 
 func TestUsedIDIsRefused(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n2", 100), "name: theirs\n")
-	testutil.WantError(t, n.Create(100), model.ErrExists, "unable to create VM 100 - VM 100 already exists on node 'n2'")
+	testutil.WantError(t, n.Create(100), model.ErrExists,
+		"unable to create VM 100 - VM 100 already exists on node 'n2'")
 	for _, id := range []model.VMID{0, 99, 1e9} {
 		if err := n.Create(id); !errors.Is(err, model.ErrInvalid) || !strings.HasPrefix(err.Error(), "vmid: ") {
 			t.Errorf("the id %d: %v", id, err)
@@ -282,7 +328,9 @@ func TestNothingIsCreatedWithoutAQuorum(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	n.Store.SetQuorate(false)
-	if err := n.Run(n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: 100, Params: map[string]string{"virtio0": "nas:1"}})); !errors.Is(err, model.ErrNoQuorum) {
+	if err := n.Run(n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{
+		VMID: 100, Params: map[string]string{"virtio0": "nas:1"},
+	})); !errors.Is(err, model.ErrNoQuorum) {
 		t.Error(err)
 	}
 	if vols := n.Volumes("nas"); len(vols) > 0 {
@@ -295,7 +343,8 @@ func TestVolumesAreDeletedWhenAnotherNodeTakesTheID(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	n.Put(model.VMIDPrefix+"100", "n2")
-	testutil.WantError(t, n.Create(100, "virtio0", "nas:1", "scsi0", "nas:1"), model.ErrExists, "unable to create VM 100 - VM 100 already exists")
+	testutil.WantError(t, n.Create(100, "virtio0", "nas:1", "scsi0", "nas:1"), model.ErrExists,
+		"unable to create VM 100 - VM 100 already exists")
 	if vols := n.Volumes("nas"); len(vols) > 0 {
 		t.Errorf("volumes are left: %v", vols)
 	}
@@ -357,7 +406,8 @@ func TestNICWithoutMACGetsUniqueOne(t *testing.T) {
 	for range 100 {
 		got, err := provision.WithMAC(pveconf.Datacenter{}, "net0", "virtio,bridge=vmbr0,firewall=1")
 		testutil.Must(t, err)
-		if !regexp.MustCompile(`^virtio=BC:24:11:[0-9A-F]{2}:[0-9A-F]{2}:[0-9A-F]{2},bridge=vmbr0,firewall=1$`).MatchString(got) {
+		if !regexp.MustCompile(`^virtio=BC:24:11:[0-9A-F]{2}:[0-9A-F]{2}:[0-9A-F]{2},bridge=vmbr0,firewall=1$`).
+			MatchString(got) {
 			t.Fatal(got)
 		}
 		seen[got] = true
@@ -371,7 +421,8 @@ func TestNICWithoutMACGetsUniqueOne(t *testing.T) {
 		}
 	}
 	var inv *model.InvalidError
-	if _, err := provision.WithMAC(pveconf.Datacenter{}, "net3", "virtio,bridge=a bridge"); !errors.As(err, &inv) || inv.Param != "net3" {
+	if _, err := provision.WithMAC(pveconf.Datacenter{}, "net3", "virtio,bridge=a bridge"); !errors.As(err, &inv) ||
+		inv.Param != "net3" {
 		t.Errorf("a malformed value: %v", err)
 	}
 }
@@ -387,7 +438,8 @@ func TestRefusedDestroyKeepsHAAndReplication(t *testing.T) {
 	}
 	wantIntact := func() {
 		t.Helper()
-		if ha, copies := n.Get(state.HAResourcesKey), n.Get(state.ReplicationCfgKey); !strings.Contains(ha, "vm: 100") || copies != job {
+		if ha, copies := n.Get(state.HAResourcesKey), n.Get(state.ReplicationCfgKey); !strings.Contains(ha,
+			"vm: 100") || copies != job {
 			t.Errorf("HA has %q, replication %q", ha, copies)
 		}
 	}
@@ -405,7 +457,8 @@ func TestRefusedDestroyKeepsHAAndReplication(t *testing.T) {
 	if got := n.Get(model.ConfigPrefix + "jobs.cfg"); got != backupJob+"101\n" {
 		t.Errorf("the backup jobs are %q", got)
 	}
-	if file, ha, copies := n.Get(model.GuestConfigKey("n1", 100)), n.Get(state.HAResourcesKey), n.Get(state.ReplicationCfgKey); file != "" || ha != "" || !strings.Contains(copies, "remove_job full") {
+	if file, ha, copies := n.Get(model.GuestConfigKey("n1", 100)), n.Get(state.HAResourcesKey),
+		n.Get(state.ReplicationCfgKey); file != "" || ha != "" || !strings.Contains(copies, "remove_job full") {
 		t.Errorf("the guest has %q, HA %q, replication %q", file, ha, copies)
 	}
 }
@@ -422,7 +475,8 @@ func TestDestroyRefusesWhatIsInUse(t *testing.T) {
 	testutil.WantError(t, err, model.ErrBusy, "can't remove VM 100 - protection mode enabled") // before it is stopped
 	ended()
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "unable to remove VM 100 - used in HA resources and purge parameter not set; run `sauh vm destroy 100 --purge` to also remove the HA resource")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "unable to remove VM 100 - used in HA resources and "+
+		"purge parameter not set; run `sauh vm destroy 100 --purge` to also remove the HA resource")
 	n.Put(state.HAResourcesKey, "")
 	for _, yes := range []string{"1", "yes", "on"} {
 		n.Put(key, "protection: "+yes+"\n")
@@ -431,7 +485,8 @@ func TestDestroyRefusesWhatIsInUse(t *testing.T) {
 	n.Put(key, "protection: 0\n")
 	unlock, err := n.Member.Worker.Locks.TryLock(100, "start")
 	testutil.Must(t, err)
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "guest 100 is busy (start); wait for the operation to finish")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy,
+		"guest 100 is busy (start); wait for the operation to finish")
 	unlock()
 	if err := n.DestroyGuest(200); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("another node's guest: %v", err)
@@ -466,7 +521,8 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 		}
 	}
 	n.Put(model.GuestConfigKey("n2", 241), "virtio1: "+volume+"\n")
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 of guest 100 is also in use as virtio1 of guest 241 on n2; detach it there first")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 of guest 100 is "+
+		"also in use as virtio1 of guest 241 on n2; detach it there first")
 	wantIntact()
 	n.Delete(model.GuestConfigKey("n2", 241))
 	path, _, err := testutil.Value(n.Member.Storages.Driver("nas"))(t).File(t.Context(), volume)
@@ -474,11 +530,13 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	testutil.Must(t, err)
 	testutil.Must(t, sys.TryLockRange(f, 100, 200)) // like an unknown QEMU process
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 is in use: stop the guest or the program that has it open")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy,
+		"volume nas:100/vm-100-disk-0.qcow2 is in use: stop the guest or the program that has it open")
 	wantIntact()
 	testutil.Must(t, f.Close())
 	n.AddRunningVM(qemu.Spec{VMID: 241, Disks: []qemu.Disk{{ID: "scsi1", Volume: volume}}})
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 of guest 100 is also in use as scsi1 of guest 241, which is running on n1; detach it there first")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 of guest 100 is "+
+		"also in use as scsi1 of guest 241, which is running on n1; detach it there first")
 	wantIntact()
 }
 
@@ -491,7 +549,9 @@ func TestDestroyNamesTheVolumesThatStay(t *testing.T) {
 	testutil.Must(t, n.Run(upid, err))
 	lines, _, err := n.Agent.Tasks.TaskLog(t.Context(), upid, 0, 0)
 	testutil.Must(t, err)
-	want := "WARN: keeping volume " + spare + ", which was created for guest 100 but is not in its configuration; delete it with `sauh storage free " + spare + "`"
+	want := "WARN: keeping volume " + spare +
+		", which was created for guest 100 but is not in its configuration; delete it with `sauh storage free " +
+		spare + "`"
 	if !slices.ContainsFunc(lines, func(l api.LogLine) bool { return strings.HasSuffix(l.T, want) }) {
 		t.Errorf("the log is %v", lines)
 	}
@@ -515,7 +575,9 @@ func TestDestroyRechecksUnderLock(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n.Put(key, "name: mine\n")
 			undo := change()
-			upid, err := n.Agent.Tasks.Start(t.Context(), "qmdestroy", "100", func(ctx context.Context, tk *task.Task) error {
+			upid, err := n.Agent.Tasks.Start(t.Context(), "qmdestroy", "100", func(
+				ctx context.Context, tk *task.Task,
+			) error {
 				return n.Member.Creator.Destroy(ctx, 100, false, tk)
 			})
 			testutil.Must(t, err)
@@ -542,8 +604,10 @@ func TestDestroyDeletesOnlyOwnVolumes(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "vm-100-file")
 	testutil.Must(t, os.WriteFile(file, nil, 0o600))
 	values := n.GuestConfig(100)
-	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+values["virtio0"]+"\nunused0: "+strings.Split(values["scsi0"], ",")[0]+
-		"\nvirtio2: nas:1100/vm-1100-disk-0.qcow2\nvirtio3: vm-100-more:200/vm-200-disk-0.qcow2\nvirtio4: "+file+"\nscsi1: none,media=cdrom\n")
+	n.Put(model.GuestConfigKey("n1", 100),
+		"virtio0: "+values["virtio0"]+"\nunused0: "+strings.Split(values["scsi0"], ",")[0]+
+			"\nvirtio2: nas:1100/vm-1100-disk-0.qcow2\nvirtio3: vm-100-more:200/vm-200-disk-0.qcow2\nvirtio4: "+file+
+			"\nscsi1: none,media=cdrom\n")
 	testutil.Must(t, n.DestroyGuest(100))
 	if diff := cmp.Diff([]string{"nas:1100/vm-1100-disk-0.qcow2"}, n.Volumes("nas")); diff != "" {
 		t.Error(diff)
@@ -554,7 +618,10 @@ func TestDestroyDeletesOnlyOwnVolumes(t *testing.T) {
 	if _, err := os.Stat(file); err != nil {
 		t.Error("a file that is not a volume was deleted")
 	}
-	for _, key := range []string{model.GuestConfigKey("n1", 100), model.VMIDPrefix + "100", model.ProtectedPrefix + "100", model.HAStatusPrefix + "vm:100"} {
+	for _, key := range []string{
+		model.GuestConfigKey("n1", 100), model.VMIDPrefix + "100", model.ProtectedPrefix + "100",
+		model.HAStatusPrefix + "vm:100",
+	} {
 		if v := n.Get(key); v != "" {
 			t.Errorf("%s is left: %s", key, v)
 		}

@@ -23,7 +23,9 @@ import (
 
 // mayDestroy returns an error if the guest is running (without Force), is an HA resource (without Purge), has the
 // protection option, is locked, or shares a volume with another guest.
-func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRequest) (guest.Ownership, *pveconf.Guest, error) {
+func (c *Creator) mayDestroy(
+	ctx context.Context, id model.VMID, r api.DestroyRequest,
+) (guest.Ownership, *pveconf.Guest, error) {
 	if err := c.Processes.Unknown(id); err != nil {
 		return guest.Ownership{}, nil, err
 	}
@@ -53,7 +55,8 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRe
 	}
 	for _, volume := range ownVolumes(id, conf) {
 		if user := c.Volumes.UserOf(volume, id); user != "" {
-			return o, nil, model.Errorf(model.ErrBusy, "volume %s of guest %s is also in use as %s; detach it there first", volume, id, user)
+			return o, nil, model.Errorf(model.ErrBusy,
+				"volume %s of guest %s is also in use as %s; detach it there first", volume, id, user)
 		}
 		if running { // it holds its own volumes; forget checks them again after the stop
 			continue
@@ -86,7 +89,9 @@ func (c *Creator) Forget(ctx context.Context, id model.VMID, also ...string) (*p
 	return c.forget(ctx, id, false, also...)
 }
 
-func (c *Creator) forget(ctx context.Context, id model.VMID, skipLock bool, also ...string) (conf *pveconf.Guest, err error) {
+func (c *Creator) forget(
+	ctx context.Context, id model.VMID, skipLock bool, also ...string,
+) (conf *pveconf.Guest, err error) {
 	err = retryConflicts(func() (err error) {
 		conf, err = c.forgetOnce(ctx, id, skipLock, also)
 		return err
@@ -187,14 +192,16 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 	for _, volume := range ownVolumes(id, conf) {
 		t.Logf("deleting volume %s", volume)
 		if err := c.Volumes.Delete(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
-			errs = append(errs, fmt.Errorf("guest %s was destroyed, but its volume %s could not be deleted (%w); delete it with `sauh storage free %s`", id, volume, err, volume))
+			errs = append(errs,
+				fmt.Errorf("guest %s was destroyed, but its volume %s could not be deleted (%w); "+
+					"delete it with `sauh storage free %s`", id, volume, err, volume))
 		}
 	}
 	for _, l := range state.LeftLines(c.Storages.Cache.Snapshot(), id) { // scanUnreferenced finds those of this node
 		name, _ := state.VolumeStorage(l.Volume())
 		if l.Node != c.Node && state.OwnsVolume(id, l.Volume()) && !c.Storages.Shared(name) {
-			t.Logf("WARN: keeping volume %s, which a recovery left on node %s; delete it with `sauh storage free %[1]s "+
-				"--node %[2]s`", l.Volume(), l.Node)
+			t.Logf("WARN: keeping volume %s, which a recovery left on node %s; "+
+				"delete it with `sauh storage free %[1]s --node %[2]s`", l.Volume(), l.Node)
 		}
 	}
 	errs = append(errs, c.scanUnreferenced(ctx, id, r.Unreferenced, t))
@@ -202,7 +209,8 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 		_, err = c.forget(ctx, id, true, state.GuestFirewallKey(id))
 	}
 	if err != nil {
-		return fmt.Errorf("guest %s is only partly destroyed (%w); if it does not disappear, repeat the command", id, err)
+		return fmt.Errorf("guest %s is only partly destroyed (%w); if it does not disappear, repeat the command",
+			id, err)
 	}
 	return errors.Join(append(errs, c.destroys().Of(id).Delete())...)
 }
@@ -234,8 +242,8 @@ func (c *Creator) scanUnreferenced(ctx context.Context, id model.VMID, remove bo
 					errs = append(errs, fmt.Errorf("cannot delete volume %s: %w", v.ID, err))
 				}
 			default:
-				t.Logf("WARN: keeping volume %s, which was created for guest %s but is not in its configuration; delete it "+
-					"with `sauh storage free %s`", v.ID, id, v.ID)
+				t.Logf("WARN: keeping volume %s, which was created for guest %s but is not in its configuration; "+
+					"delete it with `sauh storage free %s`", v.ID, id, v.ID)
 			}
 		}
 	}

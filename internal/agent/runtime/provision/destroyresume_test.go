@@ -45,7 +45,8 @@ func resume(t *testing.T, n *agenttest.Node) {
 
 func wantLeft(t *testing.T, n *agenttest.Node, guest bool, volumes int) {
 	t.Helper()
-	if file, got := n.Get(model.GuestConfigKey("n1", 100)), n.Volumes("nas"); (file != "") != guest || len(got) != volumes {
+	if file, got := n.Get(model.GuestConfigKey("n1", 100)), n.Volumes("nas"); (file != "") != guest ||
+		len(got) != volumes {
 		t.Errorf("the configuration is %q, the volumes are %q", file, got)
 	}
 	if records, _ := os.ReadDir(n.Paths.Destroys()); len(records) > 0 {

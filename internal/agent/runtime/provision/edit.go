@@ -123,7 +123,9 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 		return conf.Bytes(), err
 	})
 	if errors.Is(err, model.ErrNoQuorum) && len(created) > 0 { // it may have been written
-		err = &keepVolumes{fmt.Errorf("%w; volume %s is kept until it is known whether the guest has it", err, created[0].ID)}
+		err = &keepVolumes{
+			fmt.Errorf("%w; volume %s is kept until it is known whether the guest has it", err, created[0].ID),
+		}
 	}
 	if batch.end(ctx, err); err != nil {
 		return err
@@ -161,7 +163,9 @@ func (x *Editor) orphans(ctx context.Context, id model.VMID, created []storage.V
 
 // stageEdit validates an edit, and returns the configuration with the edit as pending changes. free lists the volumes
 // to delete.
-func stageEdit(ctx context.Context, id model.VMID, file store.KV, e api.GuestEdit) (conf *pveconf.Guest, free []string, err error) {
+func stageEdit(
+	ctx context.Context, id model.VMID, file store.KV, e api.GuestEdit,
+) (conf *pveconf.Guest, free []string, err error) {
 	if err := pveconf.CheckDigest(file.Value, e.Digest); err != nil {
 		return nil, nil, err
 	}
@@ -270,7 +274,8 @@ func resolveAliases(set map[string]string) error {
 			continue
 		}
 		if _, both := set[name]; both {
-			return model.Invalidf(key, "this option is an alias of %s, which is also set; specify only one of them", name)
+			return model.Invalidf(key, "this option is an alias of %s, which is also set; specify only one of them",
+				name)
 		}
 		if set[name] = set[key]; key == "cdrom" && !strings.Contains(set[key], ",media=") {
 			set[name] += ",media=cdrom"

@@ -65,11 +65,13 @@ func TestAnUnusedVolumeIsDeleted(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "unused0: "+mine+"\nunused1: "+needed+"\nunused2: "+foreign+"\n\n[snap]\nvirtio0: "+needed+"\n")
 	err := n.Set("", "unused0 unused1 unused2")
-	testutil.WantError(t, err, model.ErrBusy, "cannot delete volume "+needed+": it is in use by snapshot snap of the guest")
+	testutil.WantError(t, err, model.ErrBusy,
+		"cannot delete volume "+needed+": it is in use by snapshot snap of the guest")
 	if got := n.Get(key); got != "unused1: "+needed+"\n\n[snap]\nvirtio0: "+needed+"\n" {
 		t.Errorf("the file is\n%s", got)
 	}
-	if got := n.Volumes("nas"); slices.Contains(got, mine) || !slices.Contains(got, needed) || !slices.Contains(got, foreign) {
+	if got := n.Volumes("nas"); slices.Contains(got, mine) || !slices.Contains(got, needed) ||
+		!slices.Contains(got, foreign) {
 		t.Errorf("the storage holds %v", got)
 	}
 }
@@ -109,7 +111,11 @@ func TestHardwareChangesArePendingWhileRunning(t *testing.T) {
 	c, err := n.Member.Backend.Guests.Config(t.Context(), 100)
 	testutil.Must(t, err)
 	const reason = "memory hotplug was not enabled when the guest started"
-	want := []pending.Row{{Key: "cores", Value: "1", Pending: "2"}, {Key: "memory", Value: "64", Delete: true, Why: reason}, {Key: "name", Value: "web"}}
+	want := []pending.Row{
+		{Key: "cores", Value: "1", Pending: "2"},
+		{Key: "memory", Value: "64", Delete: true, Why: reason},
+		{Key: "name", Value: "web"},
+	}
 	if diff := cmp.Diff(want, c.Rows); diff != "" {
 		t.Error(diff)
 	}
@@ -126,12 +132,14 @@ func TestStartAppliesPendingChangesFirst(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	key := model.GuestConfigKey("n1", 100)
-	n.Put(key, "memory: 32\nunused3: "+n.Allocate("nas", 100)+"\n\n[PENDING]\nmemory: 64\nnet0: virtio=BC:24:11:00:00:01,bridge=nowhere\n")
+	n.Put(key, "memory: 32\nunused3: "+n.Allocate("nas", 100)+
+		"\n\n[PENDING]\nmemory: 64\nnet0: virtio=BC:24:11:00:00:01,bridge=nowhere\n")
 	before := n.Get(key)
 	if err := n.Start(100); err == nil || !strings.Contains(err.Error(), "nowhere") || n.Get(key) != before {
 		t.Errorf("with an invalid NIC: %v\n%s", err, n.Get(key))
 	}
-	n.Put(key, "memory: 32\nvirtio0: "+n.Allocate("nas", 100)+"\nvirtio1: "+n.Allocate("nas", 100)+"\n\n[PENDING]\ndelete: !virtio0,virtio1\nmemory: 64\n")
+	n.Put(key, "memory: 32\nvirtio0: "+n.Allocate("nas", 100)+"\nvirtio1: "+n.Allocate("nas", 100)+
+		"\n\n[PENDING]\ndelete: !virtio0,virtio1\nmemory: 64\n")
 	d.Take()
 	if err := n.Start(100); err == nil || !strings.Contains(err.Error(), "out of luck") {
 		t.Error(err)
@@ -151,7 +159,8 @@ func TestAnEditIsATask(t *testing.T) {
 	e := func(cores string) api.GuestEdit {
 		return api.GuestEdit{Set: map[string]string{"cores": cores}}
 	}
-	if upid, err := n.Member.Backend.Edits.BeginEdit(t.Context(), 100, e("many")); !errors.Is(err, model.ErrInvalid) || upid != "" {
+	if upid, err := n.Member.Backend.Edits.BeginEdit(t.Context(), 100, e("many")); !errors.Is(err, model.ErrInvalid) ||
+		upid != "" {
 		t.Errorf("an invalid edit started the task %q: %v", upid, err)
 	}
 	testutil.Must(t, n.Run(n.Member.Backend.Edits.BeginEdit(t.Context(), 100, e("2"))))
@@ -166,8 +175,10 @@ func TestNewVolumeIsRecordedAfterCallerCancels(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 64\n")
 	ctx, leave := context.WithCancel(t.Context())
 	n.Store.OnTxn(func(store.Txn) error { leave(); return nil })
-	testutil.Must(t, n.Member.Backend.Edits.EditGuest(ctx, 100, api.GuestEdit{Set: map[string]string{"virtio0": "nas:0.25"}}))
-	if file, volumes := n.Get(model.GuestConfigKey("n1", 100)), n.Volumes("nas"); len(volumes) != 1 || !strings.Contains(file, volumes[0]) {
+	testutil.Must(t,
+		n.Member.Backend.Edits.EditGuest(ctx, 100, api.GuestEdit{Set: map[string]string{"virtio0": "nas:0.25"}}))
+	if file, volumes := n.Get(model.GuestConfigKey("n1", 100)), n.Volumes("nas"); len(volumes) != 1 ||
+		!strings.Contains(file, volumes[0]) {
 		t.Errorf("the storage holds %v and the file is\n%s", volumes, file)
 	}
 }
@@ -240,8 +251,14 @@ func TestValuesAreStoredInProxmoxVESpelling(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	volume := n.Allocate("nas", 100)
-	written := []string{"net0", "model=e1000,firewall=on,macaddr=02:00:00:00:00:01,bridge=vmbr0", "scsi0", "ssd=yes,file=" + volume + ",discard=on", "tags", "web, Prod,web"}
-	want := map[string]string{"net0": "e1000=02:00:00:00:00:01,bridge=vmbr0,firewall=1", "scsi0": volume + ",discard=on,size=1M,ssd=1", "tags": "prod;web"}
+	written := []string{
+		"net0", "model=e1000,firewall=on,macaddr=02:00:00:00:00:01,bridge=vmbr0", "scsi0",
+		"ssd=yes,file=" + volume + ",discard=on", "tags", "web, Prod,web",
+	}
+	want := map[string]string{
+		"net0": "e1000=02:00:00:00:00:01,bridge=vmbr0,firewall=1", "scsi0": volume + ",discard=on,size=1M,ssd=1",
+		"tags": "prod;web",
+	}
 	check := func(what string) {
 		t.Helper()
 		got := n.GuestConfig(100)

@@ -10,7 +10,8 @@ import (
 
 func isDiskKey(key string) bool {
 	family, _, indexed := pveconf.SplitIndex(key)
-	return key == "efidisk0" || key == "tpmstate0" || indexed && slices.Contains([]string{"virtio", "scsi", "sata", "ide"}, family)
+	return key == "efidisk0" || key == "tpmstate0" ||
+		indexed && slices.Contains([]string{"virtio", "scsi", "sata", "ide"}, family)
 }
 
 func diskAt(conf *pveconf.Guest, key string) (pveconf.Disk, bool) {
@@ -31,7 +32,8 @@ func attach(conf *pveconf.Guest, key string) error {
 	}
 	for _, d := range conf.Disks() {
 		if d.Key != key && d.Volume == disk.Volume {
-			return model.Invalidf(key, "%s is already attached to the guest as %s; a volume can be attached only once", disk.Volume, d.Key)
+			return model.Invalidf(key, "%s is already attached to the guest as %s; a volume can be attached only once",
+				disk.Volume, d.Key)
 		}
 	}
 	for _, d := range UnusedDisks(conf) {

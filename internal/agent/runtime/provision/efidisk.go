@@ -11,11 +11,12 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// The sizes of a volume that is examined for use as a 4m EFI disk: that of the variables, and a generous rounding of it.
+// The sizes of a volume that is examined for use as a 4m EFI disk: that of the variables, and a generous rounding of
+// it.
 const minEFIDisk, maxEFIDisk = 528 * units.KiB, 8 * units.MiB
 
-// withEFIType gives efitype=4m to an EFI disk without a type whose volume is still blank. Scripts allocate such a volume
-// and attach it, and the default type, 2m, needs firmware that Debian 13 does not have.
+// withEFIType gives efitype=4m to an EFI disk without a type whose volume is still blank. Scripts allocate such a
+// volume and attach it, and the default type, 2m, needs firmware that Debian 13 does not have.
 func withEFIType(ctx context.Context, drv storage.Driver, d pveconf.Disk) pveconf.Disk {
 	if _, typed := d.Props.Get("efitype"); d.Key == "efidisk0" && !typed && isBlankEFIDisk(ctx, drv, d.Volume) {
 		d.Props = d.Props.Set("efitype", "4m")

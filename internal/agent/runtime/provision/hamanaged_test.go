@@ -33,7 +33,8 @@ func TestANewGuestIsHAManagedOnlyWithSharedDisks(t *testing.T) {
 	}
 
 	testutil.Must(t, create("nas:0.001"))
-	if got := n.Get(state.HAResourcesKey); !strings.Contains(got, "vm: 100") || !strings.Contains(got, "state stopped") {
+	if got := n.Get(state.HAResourcesKey); !strings.Contains(got, "vm: 100") ||
+		!strings.Contains(got, "state stopped") {
 		t.Errorf("HA resources:\n%s", got)
 	}
 }

@@ -146,7 +146,9 @@ func (p *importPlan) parse(file []byte) (err error) {
 	if _, err := p.conf.Pending(); err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(p.conf.Keys(), func(key string) bool { return key != "description" && key != "lock" && pveconf.KeysOf(kind).Known(key) }) {
+	if !slices.ContainsFunc(p.conf.Keys(), func(key string) bool {
+		return key != "description" && key != "lock" && pveconf.KeysOf(kind).Known(key)
+	}) {
 		return errors.New("the configuration has no settings; copy the file again")
 	}
 	_, err = p.conf.Snapshots()

@@ -122,7 +122,8 @@ snaptime: 1700000000
 	if got := n.report(201, "scsi0: nas:200/vm-200-disk-0.qcow2\n"); got != "problem: scsi0: "+taken+"\n" {
 		t.Errorf("a volume that is taken: %s", got)
 	}
-	n.imports(201, "cpu: kvm64\nunused0: nas:200/vm-200-disk-0.qcow2\n", "without: unused0 ("+taken+")\n", "cpu: kvm64\n")
+	n.imports(201, "cpu: kvm64\nunused0: nas:200/vm-200-disk-0.qcow2\n", "without: unused0 ("+taken+")\n",
+		"cpu: kvm64\n")
 }
 
 func TestAGuestThatWouldNotStartWithItsDataIsRefused(t *testing.T) {
@@ -184,7 +185,8 @@ func TestAGuestThatWouldNotStartWithItsDataIsRefused(t *testing.T) {
 		{"args: -device usb-kbd,bus=xhci.0", "args: QEMU refuses them on this node: Bus 'xhci.0' not found"},
 	} {
 		got := n.report(200, c[0]+"\n")
-		if !strings.HasPrefix(got, "problem: ") || strings.Count(got, "problem: ") != 1 || !strings.Contains(got, c[1]) {
+		if !strings.HasPrefix(got, "problem: ") || strings.Count(got, "problem: ") != 1 ||
+			!strings.Contains(got, c[1]) {
 			t.Errorf("%.80q: want one problem with %q, got:\n%s", c[0], c[1], got)
 		}
 	}
@@ -254,7 +256,8 @@ scsi0: nas:200/vm-200-disk-0.qcow2,size=8M
 }
 
 func TestWindowsKeepsItsMachineVersionAfterPendingChangesAndRollbacks(t *testing.T) {
-	newImportNode(t).imports(200, "cpu: max\nostype: win10\n\n[PENDING]\nmachine: q35\n\n[s1]\ncpu: max\nostype: win10\n",
+	newImportNode(t).imports(200,
+		"cpu: max\nostype: win10\n\n[PENDING]\nmachine: q35\n\n[s1]\ncpu: max\nostype: win10\n",
 		"note: machine: pinned to pc-i440fx-5.1, which Proxmox VE uses for this Windows guest\n",
 		"cpu: max\nostype: win10\nmachine: pc-i440fx-5.1\n\n[PENDING]\nmachine: pc-q35-5.1\n\n"+
 			"[s1]\ncpu: max\nmachine: pc-i440fx-5.1\nostype: win10\n")
@@ -281,8 +284,10 @@ func TestArgsAreTriedUnlessTheyReachTheNode(t *testing.T) {
 func TestATemplateIsImportedAlthoughItsClonesCannotStartHere(t *testing.T) {
 	n := newImportNode(t)
 	n.image("base-200-disk-0.raw", "raw")
-	const file = "cpu: max\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr77\nscsi0: nas:200/base-200-disk-0.raw\ntemplate: 1\n"
-	n.imports(200, file, "note: clones cannot start on this node: net0: bridge 'vmbr77' does not exist on node n1\n", file)
+	const file = "cpu: max\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr77\nscsi0: nas:200/base-200-disk-0.raw\n" +
+		"template: 1\n"
+	n.imports(200, file, "note: clones cannot start on this node: net0: bridge 'vmbr77' does not exist on node n1\n",
+		file)
 }
 
 func TestAnImportedImageGetsAFormatThatItsStorageHolds(t *testing.T) {
@@ -318,9 +323,11 @@ func TestAnImportNamesSettingsThatHaveNoEffectHere(t *testing.T) {
 	n.write("images/200/vm-200-other.raw", strings.Repeat("x", 1<<20), 0o600)
 	n.image("vm-200-blank.raw", "raw")
 	for file, want := range map[string]string{
-		"tpmstate0: nas:200/vm-200-tpm.raw,size=4M,version=v2.0":   "",
-		"tpmstate0: nas:200/vm-200-other.raw,size=4M,version=v2.0": "problem: tpmstate0: nas:200/vm-200-other.raw contains other data",
-		"tpmstate0: nas:200/vm-200-blank.raw,size=4M,version=v2.0": "note: tpmstate0: nas:200/vm-200-blank.raw is blank",
+		"tpmstate0: nas:200/vm-200-tpm.raw,size=4M,version=v2.0": "",
+		"tpmstate0: nas:200/vm-200-other.raw,size=4M,version=v2.0": "problem: tpmstate0: nas:200/vm-200-other.raw " +
+			"contains other data",
+		"tpmstate0: nas:200/vm-200-blank.raw,size=4M,version=v2.0": "note: tpmstate0: nas:200/vm-200-blank.raw " +
+			"is blank",
 		"affinity: 1000-1001": "without: affinity: 1000-1001",
 		"ciuser: ann":         "note: ciuser has no effect",
 		nic:                   "note: net0: guest 300 has the same MAC address",

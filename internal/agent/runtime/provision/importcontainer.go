@@ -157,7 +157,8 @@ func (containerPlanner) checkContent(
 			units.FormatBytes(src.Size), units.FormatBytes(fs.bytes))
 	case fs.mounted:
 		return fmt.Errorf("the file system in %s is mounted, or was not unmounted cleanly; in Proxmox VE, stop the "+
-			"container and run `pct fsck %s --device %s`, and copy the volume again if this is a copy", r.Volume, p.id, r.Key)
+			"container and run `pct fsck %s --device %s`, and copy the volume again if this is a copy", r.Volume, p.id,
+			r.Key)
 	}
 	return nil
 }

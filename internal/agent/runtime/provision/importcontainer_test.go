@@ -29,7 +29,8 @@ func newContainerImportNode(t *testing.T) (n importNode, image string) {
 
 func TestContainerIsImportedWithoutUnsupportedSettings(t *testing.T) {
 	n, _ := newContainerImportNode(t)
-	const kept = "arch: amd64\nhostname: box\nnet0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:02:00,ip=dhcp,type=veth\n" +
+	const kept = "arch: amd64\nhostname: box\nnet0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:02:00,ip=dhcp," +
+		"type=veth\n" +
 		"template: 1\nunprivileged: 1\n"
 	const file = kept + "rootfs: nas:200/vm-200-disk-0.raw,acl=0,future=1,size=8M\nnovelty: 1\nparent: old\n" +
 		"unused0: tank:subvol-200-disk-1\n\n[old]\nrootfs: nas:200/vm-200-disk-0.raw,size=8M\nsnaptime: 1\n"
@@ -56,7 +57,8 @@ func TestAContainerNeedsACompleteFileSystemThatIsNotMounted(t *testing.T) {
 	n.Storage("vms", "")
 	refused := func(rootfs, want string) {
 		t.Helper()
-		if got := n.report(200, "unprivileged: 1\nrootfs: "+rootfs+"\n"); !strings.HasPrefix(got, "problem: rootfs: ") ||
+		if got := n.report(200, "unprivileged: 1\nrootfs: "+rootfs+"\n"); !strings.HasPrefix(got,
+			"problem: rootfs: ") ||
 			!strings.Contains(got, want) {
 			t.Errorf("%s: got %q, want %q", rootfs, got, want)
 		}

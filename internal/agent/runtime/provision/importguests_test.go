@@ -48,7 +48,8 @@ func (n importNode) copyVolumes(id model.VMID, file []byte) string {
 				continue
 			}
 			size := "4M"
-			if found := regexp.MustCompile(regexp.QuoteMeta(move.Volume) + `.*size=(\w+)`).FindSubmatch(file); found != nil {
+			if found := regexp.MustCompile(regexp.QuoteMeta(move.Volume) + `.*size=(\w+)`).
+				FindSubmatch(file); found != nil {
 				size = string(found[1])
 			}
 			testutil.Must(n.t, storage.QemuImg(n.t.Context(), nil, "create", "-f", filepath.Ext(path)[1:], path, size))
@@ -64,7 +65,9 @@ func (n importNode) copyVolumes(id model.VMID, file []byte) string {
 func TestTypicalGuestsOfProxmoxVECanBeImported(t *testing.T) {
 	n := newImportNode(t)
 	tpm := qemu.Disk{ID: "tpmstate0", Path: os.DevNull}
-	if err := qemu.CheckFiles(qemu.Spec{Firmware: "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd", Disks: []qemu.Disk{tpm}}); err != nil {
+	if err := qemu.CheckFiles(qemu.Spec{
+		Firmware: "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd", Disks: []qemu.Disk{tpm},
+	}); err != nil {
 		t.Skip("needs the ovmf and swtpm packages: ", err)
 	}
 	guests, err := txtar.ParseFile("testdata/proxmox-guests.txt")

@@ -50,12 +50,15 @@ func (p *importPlan) checkSnapshots(ctx context.Context) {
 // restorable returns an error if a rollback to s would fail. inventory caches the snapshots of volumes.
 func (p *importPlan) restorable(ctx context.Context, s pveconf.Snapshot, inventory map[string][]string) error {
 	if s.State != "" {
-		return fmt.Errorf("it is unfinished (snapstate: %s); let its task finish or run `%s delsnapshot %s %s --force` in "+
-			"Proxmox VE, then copy the configuration again", s.State, p.rules().proxmox().tool, p.id, s.Name)
+		return fmt.Errorf("it is unfinished (snapstate: %s); let its task finish or run "+
+			"`%s delsnapshot %s %s --force` in Proxmox VE, then copy the configuration again", s.State,
+			p.rules().proxmox().tool, p.id, s.Name)
 	}
 	current := p.conf.OwnDisks()
 	for _, d := range s.Config.OwnDisks() {
-		if slices.ContainsFunc(current, func(c pveconf.Prop) bool { return c.Value == d.Value && slices.Contains(p.broken, c.Key) }) {
+		if slices.ContainsFunc(current, func(c pveconf.Prop) bool {
+			return c.Value == d.Value && slices.Contains(p.broken, c.Key)
+		}) {
 			continue // reported as a problem, and the right copy may have the snapshot
 		}
 		if _, known := inventory[d.Value]; !known {

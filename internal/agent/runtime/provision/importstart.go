@@ -47,7 +47,8 @@ func (p *importPlan) keepHardware(ctx context.Context) {
 		old, _ := next.Get(key)
 		if value, _ := pinned.Get(key); value != old {
 			p.must(waiting.Set.Set(key, value))
-			waiting.Delete = slices.DeleteFunc(waiting.Delete, func(d pveconf.PendingDelete) bool { return d.Key == key })
+			waiting.Delete = slices.DeleteFunc(waiting.Delete,
+				func(d pveconf.PendingDelete) bool { return d.Key == key })
 			p.conf.SetPending(waiting)
 		}
 	}
@@ -201,7 +202,9 @@ func (p *importPlan) checkHugePages(spec qemu.Spec) error {
 
 func (p *importPlan) tryMachine(ctx context.Context, spec qemu.Spec) error {
 	if !spec.CanTryArgs() {
-		p.note("args were not checked, because they can open files, devices or ports of the node; the guest may not start")
+		p.note(
+			"args were not checked, because they can open files, devices or ports of the node; the guest may not start",
+		)
 	}
 	ctx, cancel := context.WithTimeout(ctx, spec.StartTimeout())
 	defer cancel()

@@ -88,8 +88,9 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 	case r.Kind == pveimport.Snippet:
 		return p.Runtime.CheckSnippet(ctx, p.id, r.Volume, p.set)
 	case !isVolume && r.Key == "rootfs":
-		return model.Errorf(model.ErrInvalid, "%s is a path of the node; copy it into an image with `mke2fs -t ext4 -d`, "+
-			"and map it with --volume", r.Volume)
+		return model.Errorf(model.ErrInvalid,
+			"%s is a path of the node; copy it into an image with `mke2fs -t ext4 -d`, and map it with --volume",
+			r.Volume)
 	case !isVolume:
 		return p.hostPath(ctx, r.Volume)
 	}
@@ -102,10 +103,12 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 	if strings.HasSuffix(r.Volume, ".vmdk") && !storage.IsMedia(r.Volume) {
 		file := storage.BaseName(r.Volume)
 		return model.Errorf(model.ErrInvalid, "%s has format vmdk, which guests cannot run from; convert it in its "+
-			"directory with `qemu-img convert -p -f vmdk -O qcow2 %s %s.qcow2`", r.Volume, file, strings.TrimSuffix(file, ".vmdk"))
+			"directory with `qemu-img convert -p -f vmdk -O qcow2 %s %s.qcow2`", r.Volume, file,
+			strings.TrimSuffix(file, ".vmdk"))
 	}
 	_, _, err := p.set.File(ctx, r.Volume)
-	if owner, _ := pveconf.OwnerOf(r.Volume); r.Kind == pveimport.CloudInit && errors.Is(err, storage.ErrNotFound) && owner == p.id {
+	if owner, _ := pveconf.OwnerOf(r.Volume); r.Kind == pveimport.CloudInit && errors.Is(err, storage.ErrNotFound) &&
+		owner == p.id {
 		i := slices.IndexFunc(p.set.All, func(s pveconf.Storage) bool { return s.ID == name })
 		return storage.CheckContent(name, p.set.All[i].Content, storage.Images) // a start creates it
 	}
@@ -121,7 +124,8 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 func (p *importPlan) hostPath(ctx context.Context, path string) error {
 	ctx, cancel := context.WithTimeout(ctx, p.set.Timeout())
 	defer cancel()
-	_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(path) }, func(cause error) error { return cause })
+	_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(path) },
+		func(cause error) error { return cause })
 	if errors.Is(err, os.ErrNotExist) {
 		return model.Errorf(model.ErrNotFound, "%s does not exist on node %s", path, p.Node)
 	}
@@ -189,7 +193,8 @@ func (p *importPlan) checkUnused(ctx context.Context, r pveimport.Reference, drv
 		err = locks.CheckUnused(ctx, r.Volume)
 	}
 	if errors.Is(err, storage.ErrInUse) {
-		return fmt.Errorf("volume %s is in use; stop the guest in Proxmox VE, or wait until the copy is complete", r.Volume)
+		return fmt.Errorf("volume %s is in use; stop the guest in Proxmox VE, or wait until the copy is complete",
+			r.Volume)
 	} else if err != nil {
 		p.note("%s: cannot check whether %s is in use (%v); make sure that the guest is stopped in Proxmox VE",
 			r.Place(), r.Volume, err)
@@ -209,7 +214,8 @@ func (p *importPlan) checkContent(ctx context.Context, r pveimport.Reference, sr
 	case err != nil:
 		p.note("%s: %s was not checked for damage: %v", r.Place(), r.Volume, err)
 	}
-	if (r.Key == "tpmstate0" || r.Key == "efidisk0") && src.Format == storage.Raw && src.Size > 0 && filepath.IsAbs(src.File) {
+	if (r.Key == "tpmstate0" || r.Key == "efidisk0") && src.Format == storage.Raw && src.Size > 0 &&
+		filepath.IsAbs(src.File) {
 		switch blank, err := qemu.CheckState(ctx, r.Key, r.Volume, src.File); {
 		case errors.Is(err, model.ErrInvalid):
 			return err
@@ -239,7 +245,8 @@ func (p *importPlan) checkHostDisk(ctx context.Context, r pveimport.Reference, d
 	}
 	quick, cancel := context.WithTimeout(ctx, p.set.Timeout())
 	defer cancel()
-	src, err := storage.SourceAt(quick, r.Volume, cmp.Or(storage.Format(d.Format), storage.FormatOf(r.Volume, storage.Raw)))
+	src, err := storage.SourceAt(quick, r.Volume,
+		cmp.Or(storage.Format(d.Format), storage.FormatOf(r.Volume, storage.Raw)))
 	if errors.Is(err, model.ErrInvalid) {
 		return err
 	} else if err != nil {

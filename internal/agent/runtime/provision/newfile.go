@@ -34,7 +34,9 @@ func (g *Importer) addFile(ctx context.Context, kind model.GuestKind, id model.V
 	return g.commit(ctx, id, conf, file)
 }
 
-func (g *Importer) checkFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) (*pveconf.Guest, error) {
+func (g *Importer) checkFile(
+	ctx context.Context, kind model.GuestKind, id model.VMID, file []byte,
+) (*pveconf.Guest, error) {
 	if err := state.CheckGuestFile(g.Node, id, nil, file); err != nil {
 		return nil, err
 	}
@@ -86,6 +88,6 @@ func (g *Importer) checkDrives(ctx context.Context, id model.VMID, conf *pveconf
 // interruptedRollback explains why a guest with that lock is refused: Proxmox VE changes the parent last, so the
 // configuration names another snapshot.
 func interruptedRollback(kind model.GuestKind, id model.VMID) error {
-	return fmt.Errorf("lock: rollback: a rollback was interrupted, and the configuration does not identify the snapshot; "+
-		"repeat the rollback or run `%s unlock %s` on the source first", plannerOf(kind).proxmox().tool, id)
+	return fmt.Errorf("lock: rollback: a rollback was interrupted, and the configuration does not identify the "+
+		"snapshot; repeat the rollback or run `%s unlock %s` on the source first", plannerOf(kind).proxmox().tool, id)
 }

@@ -80,7 +80,8 @@ func (c *Creator) beginVolumes(
 		return b, err
 	}
 	planned := func(volume string) bool {
-		return next.References(volume) || slices.ContainsFunc(volumes, func(v newVolume) bool { return v.guestDisk == volume })
+		return next.References(volume) ||
+			slices.ContainsFunc(volumes, func(v newVolume) bool { return v.guestDisk == volume })
 	}
 	if err := c.deleteAbandoned(ctx, id, planned); err != nil { // their record is about to be replaced
 		c.Log.Warn("cannot delete the volumes of an interrupted task; find them with `sauh storage content`",
@@ -106,7 +107,8 @@ func (b *volumeBatch) create(ctx context.Context, v newVolume, logf guest.Logf) 
 		return vol, err
 	}
 	if b.record.Identities[vol.ID], err = b.c.Storages.Identity(context.WithoutCancel(ctx), vol.ID); err != nil {
-		b.c.Log.Warn("cannot identify a new volume, so it remains if the task is interrupted", "volume", vol.ID, "err", err)
+		b.c.Log.Warn("cannot identify a new volume, so it remains if the task is interrupted", "volume", vol.ID, "err",
+			err)
 	}
 	b.created = append(b.created, vol)
 	b.save()

@@ -47,7 +47,8 @@ func adoptImageSettings(conf *pveconf.Guest, image template.Info, root *os.File)
 	}
 	for _, nic := range conf.Container().NICs {
 		if _, set := nic.Props.Get("host-managed"); !set {
-			if err := conf.Set(nic.Key, pveconf.KeysOf(model.CT).Print(nic.Key, nic.Props.Set("host-managed", "1"))); err != nil {
+			if err := conf.Set(nic.Key,
+				pveconf.KeysOf(model.CT).Print(nic.Key, nic.Props.Set("host-managed", "1"))); err != nil {
 				return err
 			}
 		}
@@ -56,7 +57,8 @@ func adoptImageSettings(conf *pveconf.Guest, image template.Info, root *os.File)
 }
 
 func isInit(program string) bool {
-	return slices.Contains([]string{"/sbin/init", "/usr/sbin/init", "/lib/systemd/systemd", "/usr/lib/systemd/systemd"}, program)
+	return slices.Contains([]string{"/sbin/init", "/usr/sbin/init", "/lib/systemd/systemd", "/usr/lib/systemd/systemd"},
+		program)
 }
 
 // commandLine quotes a command for LXC, which knows quotes around a whole argument but no escapes.
@@ -99,7 +101,8 @@ func processSettings(image template.Info, root inroot.Root) ([]pveconf.Prop, err
 		signal = "SIG" + signal
 	}
 	if !signalName.MatchString(signal) {
-		return nil, model.Errorf(model.ErrInvalid, "the image's stop signal %.40q is not a signal; correct the image", image.StopSignal)
+		return nil, model.Errorf(model.ErrInvalid, "the image's stop signal %.40q is not a signal; correct the image",
+			image.StopSignal)
 	}
 	raw := []pveconf.Prop{{Key: "lxc.signal.halt", Value: signal}}
 	if dir := path.Clean("/" + image.WorkDir); dir != "/" {

@@ -28,7 +28,9 @@ func TestTheSettingsOfAnOCIImageAreAdopted(t *testing.T) {
 		return string(conf.Bytes()), err
 	}
 	server := []string{"httpd", "-g", "daemon off;"}
-	got, err := adopt(template.Info{Entrypoint: server, Env: []string{"A=1", "B=2"}, WorkDir: "/srv", User: "www", StopSignal: "quit"})
+	got, err := adopt(template.Info{
+		Entrypoint: server, Env: []string{"A=1", "B=2"}, WorkDir: "/srv", User: "www", StopSignal: "quit",
+	})
 	const want = "env: B=2\x00A=mine\nnet0: name=eth0,host-managed=1\nentrypoint: httpd -g 'daemon off;'\n" +
 		"lxc.signal.halt: SIGQUIT\nlxc.init.cwd: /srv\nlxc.init.uid: 33\nlxc.init.gid: 34\nlxc.init.groups: 44,101\n"
 	if err != nil || got != want {

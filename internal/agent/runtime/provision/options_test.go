@@ -41,7 +41,9 @@ func TestSSHKeysAreValidatedWhenAGuestIsCreatedOrUpdated(t *testing.T) {
 		testutil.WantErrorWith(t, n.Create(200, "sshkeys", sshkeys.Encode(text)), model.ErrInvalid, want)
 	}
 	const asSent = "ssh-ed25519%20AAAAC3NzaC1lZDI1NTE5AAAAIJ%2biZrWlGX%2bm6IfDyegzY6u3w1Hkcah2fCQzhFckw8jd%20it's%0a"
-	for value, want := range map[string]string{sshkeys.Encode("\ufeff" + key + "\r\n"): sshkeys.Encode(key + "\n"), asSent: asSent} {
+	for value, want := range map[string]string{
+		sshkeys.Encode("\ufeff" + key + "\r\n"): sshkeys.Encode(key + "\n"), asSent: asSent,
+	} {
 		testutil.Must(t, n.Set("", "", "sshkeys", value))
 		if got := n.Get(file); got != "cores: 1\nsshkeys: "+want+"\n" {
 			t.Errorf("%s was stored as\n%s", value, got)

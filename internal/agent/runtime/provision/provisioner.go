@@ -64,7 +64,9 @@ func (o *Provisioner) startDestroy(
 			return "", err
 		}
 	}
-	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("destroy"), id, "destroy", func(ctx context.Context, t *task.Task) error {
+	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("destroy"), id, "destroy", func(
+		ctx context.Context, t *task.Task,
+	) error {
 		release, err := o.Arbiters.Of(id).Exclusive(ctx) // ZFS does not delete a volume that it is sending
 		if err != nil {
 			return err
@@ -122,7 +124,8 @@ func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyReq
 // creation fails.
 func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (string, error) {
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID {
-		return "", model.Invalidf("vmid", "%s is not a valid guest ID; use a number from %d to %d", r.VMID, model.MinVMID, model.MaxVMID)
+		return "", model.Invalidf("vmid", "%s is not a valid guest ID; use a number from %d to %d",
+			r.VMID, model.MinVMID, model.MaxVMID)
 	}
 	kind := kindOf(r)
 	if f, err := o.Files.Owner(r.VMID); err == nil {
@@ -143,7 +146,9 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 	if err != nil {
 		return "", err
 	}
-	upid, err := o.Tasks.Start(ctx, kind.TaskType("create"), r.VMID, "create", func(ctx context.Context, t *task.Task) error {
+	upid, err := o.Tasks.Start(ctx, kind.TaskType("create"), r.VMID, "create", func(
+		ctx context.Context, t *task.Task,
+	) error {
 		err := o.Creator.create(ctx, r.VMID, plan, t)
 		if release(); err != nil {
 			return err

@@ -22,7 +22,8 @@ func (o *Provisioner) logReferences(ctx context.Context, id model.VMID, before [
 		if !slices.Contains(left, r) {
 			removed = append(removed, r.String())
 		} else if r.Type == api.RefBackupJob {
-			t.Logf("NOTE: backup job %s still lists guest %s, and fails until you restore the guest or change the job", r.ID, id)
+			t.Logf("NOTE: backup job %s still lists guest %s, and fails until you restore the guest or change the job",
+				r.ID, id)
 		}
 	}
 	if len(removed) > 0 {

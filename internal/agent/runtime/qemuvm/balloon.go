@@ -57,7 +57,8 @@ func (b *Balloons) adjust(ctx context.Context) {
 	}
 }
 
-// balloonGuests returns the running guests that have a balloon with a minimum. It omits those whose QEMU does not respond.
+// balloonGuests returns the running guests that have a balloon with a minimum. It omits those whose QEMU does not
+// respond.
 func (b *Balloons) balloonGuests(ctx context.Context) []corememory.Guest {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -82,9 +83,11 @@ func (b *Balloons) balloonGuests(ctx context.Context) []corememory.Guest {
 	return all
 }
 
-// balloonGuest returns a guest's balloon limits and current size. reclaimable is false if the guest cannot give up memory. Errors
-// are as for [qemu.Process.Execute].
-func balloonGuest(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest) (l corememory.Guest, reclaimable bool, err error) {
+// balloonGuest returns a guest's balloon limits and current size. reclaimable is false if the guest cannot give up
+// memory. Errors are as for [qemu.Process.Execute].
+func balloonGuest(
+	ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest,
+) (l corememory.Guest, reclaimable bool, err error) {
 	least, _ := conf.BalloonMiB()
 	most := p.Spec().MemoryMiB
 	if least == 0 || least >= most || !p.Spec().HasBalloon() {

@@ -28,7 +28,9 @@ import (
 
 // CloudInitVolume returns the allocation request for the cloud-init volume of guest id.
 func CloudInitVolume(id model.VMID, format storage.Format) storage.Allocation {
-	return storage.Allocation{VMID: id, Name: "vm-" + id.String() + "-cloudinit", Format: format, Size: cloudinit.DriveSize}
+	return storage.Allocation{
+		VMID: id, Name: "vm-" + id.String() + "-cloudinit", Format: format, Size: cloudinit.DriveSize,
+	}
 }
 
 // CloudInitDrive returns a guest's cloud-init drive, if it has one.
@@ -64,7 +66,8 @@ func EnsureCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, se
 	format := storage.Format(strings.TrimPrefix(path.Ext(d.Volume), "."))
 	v, err := drv.Allocate(ctx, CloudInitVolume(id, format))
 	if err == nil && v.ID != d.Volume {
-		return errors.Join(model.Errorf(model.ErrNotFound, "%s: volume %s does not exist", d.Key, d.Volume), drv.Delete(ctx, v.ID))
+		return errors.Join(model.Errorf(model.ErrNotFound, "%s: volume %s does not exist", d.Key, d.Volume),
+			drv.Delete(ctx, v.ID))
 	}
 	return err
 }
@@ -117,7 +120,9 @@ func (s *Runtime) cloudInitImage(
 
 // ReadMedia returns the content of a running guest's cloud-init media, by volume. It may differ from what the current
 // configuration would generate.
-func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []qemumigrate.Disk, set storages.Set) (map[string][]byte, error) {
+func (s *Runtime) ReadMedia(
+	ctx context.Context, id model.VMID, disks []qemumigrate.Disk, set storages.Set,
+) (map[string][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	out := map[string][]byte{}
@@ -133,7 +138,8 @@ func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []qemumigr
 			return nil, err
 		}
 		if n := len(out[d.Volume]); n > cloudinit.DriveSize {
-			return nil, model.Errorf(model.ErrInvalid, "%s is too large for a cloud-init drive (%d bytes); stop the guest and migrate it offline", d.Volume, n)
+			return nil, model.Errorf(model.ErrInvalid,
+				"%s is too large for a cloud-init drive (%d bytes); stop the guest and migrate it offline", d.Volume, n)
 		}
 	}
 	return out, nil

@@ -27,10 +27,13 @@ func TestStartGeneratesCloudInitDrive(t *testing.T) {
 	n.Delete(model.GuestConfigKey("n1", 100))
 	dir := n.Storage("nas", "\tshared 1")
 	drive := filepath.Join(dir, "images/100/vm-100-cloudinit.raw")
-	n.Put(state.StorageCfgKey, strings.Replace(n.Get(state.StorageCfgKey), "content images", "content images,snippets", 1))
+	n.Put(state.StorageCfgKey,
+		strings.Replace(n.Get(state.StorageCfgKey), "content images", "content images,snippets", 1))
 	testutil.Must(t, os.MkdirAll(filepath.Join(dir, "snippets"), 0o755))
-	testutil.Must(t, os.WriteFile(filepath.Join(dir, "snippets/vendor.yaml"), []byte("#cloud-config\nruncmd: [date]\n"), 0o600))
-	testutil.Must(t, n.Create(100, "name", "web", "memory", "32", "scsi9", "nas:cloudinit", "ciuser", "ann", "cipassword", "open sesame",
+	testutil.Must(t,
+		os.WriteFile(filepath.Join(dir, "snippets/vendor.yaml"), []byte("#cloud-config\nruncmd: [date]\n"), 0o600))
+	testutil.Must(t, n.Create(100, "name", "web", "memory", "32", "scsi9", "nas:cloudinit", "ciuser", "ann",
+		"cipassword", "open sesame",
 		"cicustom", "vendor=nas:snippets/vendor.yaml"))
 	if got := n.GuestConfig(100)["scsi9"]; got != "nas:100/vm-100-cloudinit.raw,media=cdrom,size=4M" {
 		t.Errorf("the drive is %s", got)
@@ -75,7 +78,8 @@ func TestStartGeneratesCloudInitDrive(t *testing.T) {
 
 func TestRunningGuestShowsItsCloudInitSettings(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Put(model.GuestConfigKey("n1", 100), "ciuser: bob\nname: web\nscsi9: nas:100/vm-100-cloudinit.qcow2,media=cdrom\n")
+	n.Put(model.GuestConfigKey("n1", 100),
+		"ciuser: bob\nname: web\nscsi9: nas:100/vm-100-cloudinit.qcow2,media=cdrom\n")
 	n.Put(model.GuestConfigKey("n1", 101), "name: db\n")
 	api := n.Member.Backend.CloudInit
 	testutil.Must(t, api.RegenerateCloudInit(t.Context(), 100))
@@ -96,7 +100,8 @@ func TestACloudInitDriveTiesNoGuestToItsNode(t *testing.T) {
 	n, g, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
 	n.Storage("own", "\tlate-writes yes\n")
-	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+n.Allocate("nas", 100)+"\nscsi9: own:100/vm-100-cloudinit.qcow2,media=cdrom\n")
+	n.Put(model.GuestConfigKey("n1", 100),
+		"memory: 32\nvirtio0: "+n.Allocate("nas", 100)+"\nscsi9: own:100/vm-100-cloudinit.qcow2,media=cdrom\n")
 	testutil.Must(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:100"}))
 	n.SetEpoch(7)
 	_ = n.Start(100) // creates the drive, which this node did not have
@@ -109,7 +114,8 @@ func TestACloudInitDriveTiesNoGuestToItsNode(t *testing.T) {
 	n.Sync()
 	all, err := hacontrol.ReadCluster(n.Member.Cache.Snapshot(), n.Member.Worker.Rules)
 	testutil.Must(t, err)
-	if seen := hacontrol.Guests(n.Member.Cache.Snapshot(), all, "n1")[0]; seen.Local != "" || !slices.Equal(seen.Storages, []string{"nas"}) {
+	if seen := hacontrol.Guests(n.Member.Cache.Snapshot(), all, "n1")[0]; seen.Local != "" ||
+		!slices.Equal(seen.Storages, []string{"nas"}) {
 		t.Errorf("HA sees %+v", seen)
 	}
 }

@@ -54,10 +54,12 @@ func (c *CloudInits) RegenerateCloudInit(_ context.Context, id model.VMID) error
 		return err
 	}
 	if _, ok := CloudInitDrive(f.Config); !ok {
-		return model.Errorf(model.ErrInvalid, "guest %s has no cloud-init drive; add one with `sauh vm set %s --set scsi9=STORAGE:cloudinit`", id, id)
+		return model.Errorf(model.ErrInvalid,
+			"guest %s has no cloud-init drive; add one with `sauh vm set %s --set scsi9=STORAGE:cloudinit`", id, id)
 	}
 	if c.Processes.Get(id) != nil || c.Processes.Unknown(id) != nil {
-		return model.Errorf(model.ErrBusy, "guest %s is running; stop and start it to regenerate its cloud-init drive", id)
+		return model.Errorf(model.ErrBusy, "guest %s is running; stop and start it to regenerate its cloud-init drive",
+			id)
 	}
 	return nil // the next start regenerates it
 }

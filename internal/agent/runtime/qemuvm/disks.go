@@ -99,7 +99,9 @@ type Disks struct {
 }
 
 // Restore loads a saved memory state into a waiting process and resumes the guest.
-func (s Disks) Restore(ctx context.Context, id model.VMID, from pveconf.SavedMemory, suspended bool, logf disks.Logf) error {
+func (s Disks) Restore(
+	ctx context.Context, id model.VMID, from pveconf.SavedMemory, suspended bool, logf disks.Logf,
+) error {
 	p := Of(s.Processes.Get(id))
 	if p == nil {
 		return model.Errorf(model.ErrUnavailable, "guest %s stopped before its memory state was loaded", id)

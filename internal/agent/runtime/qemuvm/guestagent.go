@@ -49,7 +49,8 @@ func (g *GuestAgents) agentOf(ctx context.Context, id model.VMID) (*qga.Client, 
 		return nil, err
 	}
 	if !f.Config.Agent() {
-		return nil, model.Errorf(model.ErrInvalid, "No QEMU guest agent configured; run `sauh vm set %s --set agent=1`, then stop and start the guest", id)
+		return nil, model.Errorf(model.ErrInvalid,
+			"No QEMU guest agent configured; run `sauh vm set %s --set agent=1`, then stop and start the guest", id)
 	}
 	if err := g.Processes.Unknown(id); err != nil {
 		return nil, err
@@ -59,7 +60,8 @@ func (g *GuestAgents) agentOf(ctx context.Context, id model.VMID) (*qga.Client, 
 	case p == nil:
 		return nil, model.Errorf(model.ErrBusy, "VM %s is not running", id)
 	case p.Agent == nil:
-		return nil, model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running: the guest was started without an agent port; run `sauh vm reboot %s` to add it", id)
+		return nil, model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running: the guest was started "+
+			"without an agent port; run `sauh vm reboot %s` to add it", id)
 	}
 	if err := p.Agent.Ping(ctx); err != nil {
 		return nil, agentError(err)
@@ -95,14 +97,18 @@ func (g *GuestAgents) AgentCommand(ctx context.Context, id model.VMID, command s
 }
 
 // command implements AgentCommand for a responsive agent.
-func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID, command string) (json.RawMessage, error) {
+func (g *GuestAgents) command(
+	ctx context.Context, c *qga.Client, id model.VMID, command string,
+) (json.RawMessage, error) {
 	limit := qga.DefaultTimeout
 	switch command {
 	case "ping":
 		return json.RawMessage("{}"), nil // agentOf has just pinged it
 	case "shutdown", "suspend-disk":
 		logf := guest.LogTo(g.Log, id)
-		return json.RawMessage("{}"), g.LeaveStopped(ctx, id, logf, func() error { return c.CallNoReply(ctx, "guest-"+command, nil) })
+		return json.RawMessage("{}"), g.LeaveStopped(ctx, id, logf, func() error {
+			return c.CallNoReply(ctx, "guest-"+command, nil)
+		})
 	case "suspend-ram", "suspend-hybrid":
 		return json.RawMessage("{}"), c.CallNoReply(ctx, "guest-"+command, nil)
 	case "fsfreeze-freeze", "fsfreeze-thaw":
@@ -133,12 +139,15 @@ func (g *GuestAgents) AgentExecStatus(ctx context.Context, id model.VMID, pid in
 	}
 	s, err := c.ExecStatus(ctx, pid)
 	return api.ExecStatus{
-		Exited: s.Exited, Code: s.ExitCode, Signal: s.Signal, Out: s.Out, Err: s.Err, OutTruncated: s.OutTruncated, ErrTruncated: s.ErrTruncated,
+		Exited: s.Exited, Code: s.ExitCode, Signal: s.Signal, Out: s.Out, Err: s.Err, OutTruncated: s.OutTruncated,
+		ErrTruncated: s.ErrTruncated,
 	}, agentError(err)
 }
 
 // AgentReadFile implements api.GuestAgent.
-func (g *GuestAgents) AgentReadFile(ctx context.Context, id model.VMID, path string, offset int64, count int) ([]byte, bool, error) {
+func (g *GuestAgents) AgentReadFile(
+	ctx context.Context, id model.VMID, path string, offset int64, count int,
+) ([]byte, bool, error) {
 	c, err := g.agentOf(ctx, id)
 	if err != nil {
 		return nil, false, err

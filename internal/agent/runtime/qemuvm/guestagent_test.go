@@ -37,13 +37,15 @@ func TestMissingGuestAgentIsExplained(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	file := model.GuestConfigKey("n1", 100)
 	_, err := ask(n, "ping")
-	testutil.WantError(t, err, model.ErrInvalid, "No QEMU guest agent configured; run `sauh vm set 100 --set agent=1`, then stop and start the guest")
+	testutil.WantError(t, err, model.ErrInvalid,
+		"No QEMU guest agent configured; run `sauh vm set 100 --set agent=1`, then stop and start the guest")
 	n.Put(file, "agent: 1\n")
 	_, err = ask(n, "ping")
 	testutil.WantError(t, err, model.ErrBusy, "VM 100 is not running")
 	ended := n.AddRunning(100)
 	_, err = ask(n, "ping")
-	testutil.WantError(t, err, model.ErrUnavailable, "QEMU guest agent is not running: the guest was started without an agent port; run `sauh vm reboot 100` to add it")
+	testutil.WantError(t, err, model.ErrUnavailable, "QEMU guest agent is not running: the guest was started without "+
+		"an agent port; run `sauh vm reboot 100` to add it")
 	ended()
 	n.AddRunningVM(qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true}) // no listener
 	_, err = ask(n, "ping")
@@ -56,7 +58,8 @@ func TestGuestAgentCommands(t *testing.T) {
 	a := withAgent(n)
 	a.Handle("guest-get-time", func(json.RawMessage) (any, error) { return 12, nil })
 	a.Handle("guest-exec", func(args json.RawMessage) (any, error) {
-		if diff := cmp.Diff(`{"path":"/bin/ls","arg":["-l"],"input-data":"eA==","capture-output":true}`, string(args)); diff != "" {
+		if diff := cmp.Diff(`{"path":"/bin/ls","arg":["-l"],"input-data":"eA==","capture-output":true}`,
+			string(args)); diff != "" {
 			t.Error(diff)
 		}
 		return map[string]int{"pid": 7}, nil
@@ -70,7 +73,8 @@ func TestGuestAgentCommands(t *testing.T) {
 			t.Errorf("%s: %s %v", command, got, err)
 		}
 	}
-	if pid, err := n.Member.Backend.Agent.AgentExec(t.Context(), 100, []string{"/bin/ls", "-l"}, []byte("x")); err != nil || pid != 7 {
+	if pid, err := n.Member.Backend.Agent.AgentExec(t.Context(), 100, []string{"/bin/ls", "-l"},
+		[]byte("x")); err != nil || pid != 7 {
 		t.Errorf("%d %v", pid, err)
 	}
 	_, err := n.Member.Backend.Agent.AgentExecStatus(t.Context(), 100, 7)
@@ -101,7 +105,9 @@ func TestHAKeepsGuestThatRefusesShutdown(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "agent: 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
-	withAgent(n).Handle("guest-suspend-disk", func(json.RawMessage) (any, error) { return nil, errors.New("hibernation is masked") })
+	withAgent(n).Handle("guest-suspend-disk", func(json.RawMessage) (any, error) {
+		return nil, errors.New("hibernation is masked")
+	})
 	if got, err := ask(n, "suspend-disk"); err != nil || !strings.Contains(got, "hibernation is masked") {
 		t.Errorf("%s %v", got, err)
 	}

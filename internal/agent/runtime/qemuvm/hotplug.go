@@ -61,7 +61,9 @@ type applyResult struct {
 
 // Apply applies the pending changes of keys to a running VM where possible, and records that in the configuration. The
 // other changes stay pending. free lists the volumes to delete. The caller holds the guest's lock.
-func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string, logf func(string, ...any)) (free []string, err error) {
+func (x *Hotplug) Apply(
+	ctx context.Context, id model.VMID, p *VM, keys []string, logf func(string, ...any),
+) (free []string, err error) {
 	// Finish the change even if the caller cancels.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTimeout)
 	defer cancel()
@@ -73,14 +75,18 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 	if err != nil {
 		return nil, err
 	}
-	waiting = slices.DeleteFunc(waiting, func(key string) bool { return !slices.Contains(keys, key) || pending.PartOf(key) == pending.Fixed })
+	waiting = slices.DeleteFunc(waiting, func(key string) bool {
+		return !slices.Contains(keys, key) || pending.PartOf(key) == pending.Fixed
+	})
 	if len(waiting) == 0 {
 		return nil, nil
 	}
 	if i := slices.Index(waiting, "hotplug"); i > 0 { // first, because it determines what may be hotplugged
 		waiting = slices.Insert(slices.Delete(waiting, i, i+1), 0, "hotplug")
 	}
-	if slices.ContainsFunc(waiting, func(key string) bool { return isDevice(key) || isPlugged(key) && p.Spec().Grows() }) {
+	if slices.ContainsFunc(waiting, func(key string) bool {
+		return isDevice(key) || isPlugged(key) && p.Spec().Grows()
+	}) {
 		if err := p.Reconcile(ctx); err != nil {
 			return nil, fmt.Errorf("the change is pending: %w", err)
 		}
@@ -139,7 +145,8 @@ func (x *Hotplug) record(ctx context.Context, id model.VMID, p *VM, c applyResul
 	if len(c.applied)+len(c.refused) == 0 && !c.resized {
 		return nil, nil
 	}
-	err = state.EditFile(ctx, x.Store, "record applied changes in the guest "+id.String()+" configuration", model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
+	err = state.EditFile(ctx, x.Store, "record applied changes in the guest "+id.String()+
+		" configuration", model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
 		conf, err := pveconf.ParseGuest(old)
 		if err != nil {
 			return nil, err
@@ -162,7 +169,9 @@ func (x *Hotplug) record(ctx context.Context, id model.VMID, p *VM, c applyResul
 
 // change applies the pending change of one key to a running VM, and reports whether it is in effect. Errors are as for
 // [qemu.Process.Change].
-func (x *Hotplug) change(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string) (applied bool, err error) {
+func (x *Hotplug) change(
+	ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string,
+) (applied bool, err error) {
 	next := conf.Clone()
 	if _, err := pending.Apply(next, key); err != nil {
 		return false, err
@@ -188,7 +197,9 @@ func (x *Hotplug) change(ctx context.Context, id model.VMID, p *VM, conf *pvecon
 	}
 }
 
-func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string, pluggable bool) (applied bool, err error) {
+func (x *Hotplug) changeDevice(
+	ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string, pluggable bool,
+) (applied bool, err error) {
 	set, err := x.Storages.Read(ctx)
 	if err != nil {
 		return false, err
@@ -204,7 +215,8 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 		}
 	}
 	method := now.ChangeMethod(next, key)
-	if (method == qemu.InPlace || method == qemu.Exchange && pluggable) && (isHardDisk(now, key) || isHardDisk(next, key)) {
+	if (method == qemu.InPlace || method == qemu.Exchange && pluggable) &&
+		(isHardDisk(now, key) || isHardDisk(next, key)) {
 		if err := x.BeforeDiskChange(ctx, id, conf); err != nil {
 			return false, err
 		}
@@ -277,7 +289,9 @@ func (x *Hotplug) removeTap(ctx context.Context, s qemu.Spec, key string) {
 
 // prepare readies the node for a disk or NIC of next: it registers the guest's storages with the guard, or connects the
 // NIC's tap.
-func (x *Hotplug) prepare(ctx context.Context, id model.VMID, conf *pveconf.Guest, next qemu.Spec, key string, set storages.Set) error {
+func (x *Hotplug) prepare(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, next qemu.Spec, key string, set storages.Set,
+) error {
 	n, isNIC := next.NIC(key)
 	if !isNIC {
 		if _, isDisk := next.Disk(key); isDisk {

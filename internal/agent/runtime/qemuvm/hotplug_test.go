@@ -43,7 +43,8 @@ func TestDiskHotplugAndUnplug(t *testing.T) {
 
 	before := n.Get(key)
 	var refusal *qmp.Error
-	if err := n.Set("", "", "virtio2", "nas:0.25"); !errors.As(err, &refusal) || !strings.Contains(fmt.Sprint(err), "virtio2 is unchanged") {
+	if err := n.Set("", "", "virtio2", "nas:0.25"); !errors.As(err, &refusal) ||
+		!strings.Contains(fmt.Sprint(err), "virtio2 is unchanged") {
 		t.Errorf("a change that QEMU refuses: %v", err)
 	}
 	if got := n.Volumes("nas"); n.Get(key) != before || len(got) != 1 {
@@ -61,7 +62,8 @@ func TestDiskHotplugAndUnplug(t *testing.T) {
 		t.Errorf("the file is\n%s\nwant\n%s", got, want)
 	}
 	testutil.Must(t, n.Set("", "", "virtio1", "nas:100/vm-100-disk-0.qcow2"))
-	if got, want := n.Get(key), conf+"hotplug: disk\nvirtio1: nas:100/vm-100-disk-0.qcow2,size=256M\n"; !sameLines(got, want) {
+	if got, want := n.Get(key), conf+"hotplug: disk\nvirtio1: nas:100/vm-100-disk-0.qcow2,size=256M\n"; !sameLines(got,
+		want) {
 		t.Errorf("after reattaching, got\n%s\nwant\n%s", got, want)
 	}
 }
@@ -77,7 +79,9 @@ func TestLateReleaseUpdatesConfiguration(t *testing.T) {
 	n.Put(key, n.Get(key)+"\n[PENDING]\ndelete: !virtio1\n")
 	testutil.Must(t, p.Execute(t.Context(), "device_del", map[string]string{"id": "virtio1"}, nil))
 	qmptest.Eject(t, p.Spec().SpareSocket())
-	testutil.Eventually(t, "the configuration reflects the unplug", func() bool { return !strings.Contains(n.Get(key), "virtio1") && len(n.Volumes("nas")) == 1 })
+	testutil.Eventually(t, "the configuration reflects the unplug", func() bool {
+		return !strings.Contains(n.Get(key), "virtio1") && len(n.Volumes("nas")) == 1
+	})
 }
 
 func sameLines(a, b string) bool {
@@ -99,8 +103,11 @@ func TestCPUAndMemoryHotplug(t *testing.T) {
 	if s := p.Spec(); s.CPUs() != 2 || s.MemoryMiB != 2048 {
 		t.Errorf("the VM has %d vCPUs and %d MiB", s.CPUs(), s.MemoryMiB)
 	}
-	for set, want := range map[[2]string]string{{"vcpus", "3"}: "exceed the maximum of 2", {"memory", "1100"}: "use 1024 or 1536"} {
-		if err := n.Set("", "", set[0], set[1]); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want) {
+	for set, want := range map[[2]string]string{
+		{"vcpus", "3"}: "exceed the maximum of 2", {"memory", "1100"}: "use 1024 or 1536",
+	} {
+		if err := n.Set("", "", set[0], set[1]); !errors.Is(err, model.ErrInvalid) ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v", set, err)
 		}
 	}
@@ -108,7 +115,8 @@ func TestCPUAndMemoryHotplug(t *testing.T) {
 	other := agenttest.RunningSpec()
 	other.VMID, other.MemoryMiB = 101, 2048 // together more than the node has
 	n.AddRunningVM(other)
-	if err := n.Set("", "", "memory", "4096"); err == nil || !strings.Contains(err.Error(), "memory is unchanged: n1 has 1024 MiB free") {
+	if err := n.Set("", "", "memory", "4096"); err == nil ||
+		!strings.Contains(err.Error(), "memory is unchanged: n1 has 1024 MiB free") {
 		t.Errorf("more than the node has: %v", err)
 	}
 	if got, want := n.Get(key), sizes+"memory: 2048\n"; got != want {
@@ -118,7 +126,9 @@ func TestCPUAndMemoryHotplug(t *testing.T) {
 	// The guest releases one DIMM and keeps the next. The configuration shows the remaining memory.
 	testutil.Must(t, p.Execute(t.Context(), "device_del", map[string]string{"id": "dimm1"}, nil))
 	qmptest.Eject(t, p.Spec().SpareSocket())
-	testutil.Eventually(t, "the configuration matches the VM", func() bool { return strings.Contains(n.Get(key), "memory: 1536\n") })
+	testutil.Eventually(t, "the configuration matches the VM", func() bool {
+		return strings.Contains(n.Get(key), "memory: 1536\n")
+	})
 	testutil.Must(t, n.Set("", "", "vcpus", "1", "memory", "1024"))
 	if got, want := n.Get(key), sizes+"memory: 1024\nvcpus: 1\n"; !sameLines(got, want) {
 		t.Errorf("after shrinking, the file is\n%s\nwant\n%s", got, want)
@@ -132,7 +142,9 @@ func TestUnsupportedHotplugStaysPendingWithReason(t *testing.T) {
 	c, err := n.Member.Backend.Guests.Config(t.Context(), 100)
 	testutil.Must(t, err)
 	for key, want := range map[string]string{
-		"vcpus": "cpu hotplug was not enabled", "memory": "memory hotplug was not enabled", "balloon": "the balloon device can be added or removed only at start", "hotplug": "CPU and memory hotplug can be enabled or disabled only at start",
+		"vcpus": "cpu hotplug was not enabled", "memory": "memory hotplug was not enabled",
+		"balloon": "the balloon device can be added or removed only at start",
+		"hotplug": "CPU and memory hotplug can be enabled or disabled only at start",
 	} {
 		i := slices.IndexFunc(c.Rows, func(r pending.Row) bool { return r.Key == key })
 		if i < 0 || !c.Rows[i].IsPending() || !strings.Contains(c.Rows[i].Why, want) {
@@ -171,7 +183,9 @@ func TestCPULimitsChangeWhileRunning(t *testing.T) {
 	if s := p.Spec(); s.CPULimit != 2.5 || s.CPUUnits != 300 {
 		t.Errorf("the VM would migrate with CPU limit %v and weight %d", s.CPULimit, s.CPUUnits)
 	}
-	for line, want := range map[string]bool{"cpulimit: 2.5": true, "cpuunits: 300": true, "cpulimit: 3": false, "delete: cpuunits": false} {
+	for line, want := range map[string]bool{
+		"cpulimit: 2.5": true, "cpuunits: 300": true, "cpulimit: 3": false, "delete: cpuunits": false,
+	} {
 		// left by an agent that died before it updated the configuration
 		left := testutil.Value(pveconf.ParseGuest([]byte(conf + "\n[PENDING]\n" + line + "\n")))(t)
 		waits := testutil.Value(pending.Keys(left))(t)

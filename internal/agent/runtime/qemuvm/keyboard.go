@@ -12,7 +12,8 @@ func (s *Runtime) withDefaultKeyboard(spec qemu.Spec, err error) (qemu.Spec, err
 	if err != nil || !spec.Display || spec.Keyboard != "" {
 		return spec, err
 	}
-	if d, _, err := state.DecodeConfig(s.Roster.Cache.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter); err == nil {
+	if d, _, err := state.DecodeConfig(s.Roster.Cache.Snapshot(), state.DatacenterKey,
+		pveconf.ParseDatacenter); err == nil {
 		spec.Keyboard = d.Keyboard()
 	}
 	return spec, nil

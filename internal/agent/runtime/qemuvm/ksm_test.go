@@ -28,8 +28,11 @@ func TestTheMemoryOfAUsersVMIsNotMerged(t *testing.T) {
 		merged = !slices.Contains(s.MachineOptions, qemu.NoMemoryMerging)
 		return nil, notLaunched
 	}
-	for path, want := range map[string]bool{"/vms": true, "/pool/class/ada": false, "/pool/class": false, "/vms/100": false} {
-		n.Put(state.UserCfgKey, "user:ada@pve:1:\npool:class::::\npool:class/ada::100::\nacl:1:"+path+":ada@pve:PVEVMAdmin:\n")
+	for path, want := range map[string]bool{
+		"/vms": true, "/pool/class/ada": false, "/pool/class": false, "/vms/100": false,
+	} {
+		n.Put(state.UserCfgKey,
+			"user:ada@pve:1:\npool:class::::\npool:class/ada::100::\nacl:1:"+path+":ada@pve:PVEVMAdmin:\n")
 		if err := n.Start(100); !errors.Is(err, notLaunched) || merged != want {
 			t.Errorf("with a grant on %s: merged %t, %v", path, merged, err)
 		}

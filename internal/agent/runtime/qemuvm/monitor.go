@@ -71,7 +71,9 @@ func (m *Monitors) SendKeys(ctx context.Context, id model.VMID, keys []string) e
 	}
 	err = p.Execute(ctx, "send-key", map[string]any{"keys": all}, nil)
 	if refusal, ok := errors.AsType[*qmp.Error](err); ok {
-		return model.Invalidf("key", "QEMU does not recognize %s; use key names such as ret, f1 or ctrl-alt-delete (%s)", strings.Join(keys, "-"), refusal.Desc)
+		return model.Invalidf("key",
+			"QEMU does not recognize %s; use key names such as ret, f1 or ctrl-alt-delete (%s)",
+			strings.Join(keys, "-"), refusal.Desc)
 	}
 	return err
 }
@@ -111,7 +113,8 @@ func (m *Monitors) Monitor(ctx context.Context, id model.VMID, line string) (str
 	defer cancel()
 	conn, err := qmp.Dial(ctx, p.Spec().SpareSocket())
 	if err != nil {
-		return "", model.Errorf(model.ErrUnavailable, "the monitor of guest %s is not responding; another client may be using it (%v)", id, err)
+		return "", model.Errorf(model.ErrUnavailable,
+			"the monitor of guest %s is not responding; another client may be using it (%v)", id, err)
 	}
 	defer func() { _ = conn.Close() }()
 	var output string

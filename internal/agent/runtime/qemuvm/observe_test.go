@@ -13,7 +13,8 @@ import (
 func TestARunningVMOffersItsStatusConsoleAndAddresses(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.BootVM("memory: 16\nkvm: 0\nagent: 1\n")
-	if row := testutil.Value(n.Member.Inventory.Get(t.Context(), 100))(t); row.QMPStatus != "running" || row.QEMU == "" {
+	if row := testutil.Value(n.Member.Inventory.Get(t.Context(), 100))(t); row.QMPStatus != "running" ||
+		row.QEMU == "" {
 		t.Errorf("status: %+v", row)
 	}
 	display := testutil.Value(n.Member.Inventory.Console(t.Context(), 100, "display"))(t)

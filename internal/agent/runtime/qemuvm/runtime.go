@@ -86,7 +86,9 @@ func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 
 // Plan implements guest.Runtime. It creates the cloud-init volume if that is missing. If a Windows guest boots
 // without a machine version, it adds one to conf, which the caller stores.
-func (s *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory) (guest.Plan, error) {
+func (s *Runtime) Plan(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory,
+) (guest.Plan, error) {
 	if err := EnsureCloudInit(ctx, id, conf, set); err != nil {
 		return nil, err
 	}
@@ -101,7 +103,8 @@ func (s *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, 
 		spec.Notes = append(spec.Notes, "machine: pinned to "+conf.Machine()+", because Windows needs stable hardware")
 	}
 	if _, explicit := conf.Get("allow-ksm"); explicit && conf.AllowKSM() && s.Delegated(ctx, id) {
-		spec.Notes = append(spec.Notes, "allow-ksm: has no effect, because users have permissions on the guest or its pool")
+		spec.Notes = append(spec.Notes,
+			"allow-ksm: has no effect, because users have permissions on the guest or its pool")
 	}
 	if err == nil && from != nil {
 		spec, err = spec.ForMemory(ctx, from.Machine, from.CPU, s.Resolver(set))
@@ -153,10 +156,14 @@ func (s *Runtime) Spec(ctx context.Context, id model.VMID, conf *pveconf.Guest, 
 }
 
 // IncomingSpec returns the Spec for the target of a live migration. machine is the source's Spec in JSON.
-func (s *Runtime) IncomingSpec(ctx context.Context, id model.VMID, machine []byte, set storages.Set) (qemu.Spec, error) {
+func (s *Runtime) IncomingSpec(
+	ctx context.Context, id model.VMID, machine []byte, set storages.Set,
+) (qemu.Spec, error) {
 	var source qemu.Spec
 	if err := json.Unmarshal(machine, &source); err != nil || source.VMID != id {
-		return source, model.Errorf(model.ErrInvalid, "the source did not send the running configuration of guest %s; check that both nodes run the same version", id)
+		return source, model.Errorf(model.ErrInvalid,
+			"the source did not send the running configuration of guest %s; check that both nodes run the same version",
+			id)
 	}
 	accel, _, err := s.Host.QEMU()
 	if err != nil {

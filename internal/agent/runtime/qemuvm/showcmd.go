@@ -31,14 +31,16 @@ func (m *Monitors) CommandLine(ctx context.Context, id model.VMID, snapshot stri
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	if d, ok := CloudInitDrive(conf); ok {
-		if _, _, err := set.File(ctx, d.Volume); errors.Is(err, storage.ErrNotFound) { // a clone's first start creates it
+		// a clone's first start creates it
+		if _, _, err := set.File(ctx, d.Volume); errors.Is(err, storage.ErrNotFound) {
 			if err := conf.Set(d.Key, EmptyDrive); err != nil {
 				return nil, err
 			}
 		}
 	}
 	rt := m.Runtime
-	spec, err := rt.withDefaultKeyboard(qemu.FromConfig(ctx, id, conf, rt.Paths.QEMURun(), accel.Name, rt.Resolver(set)))
+	spec, err := rt.withDefaultKeyboard(qemu.FromConfig(ctx, id, conf, rt.Paths.QEMURun(), accel.Name,
+		rt.Resolver(set)))
 	if err == nil {
 		spec, err = forInstalledQEMU(ctx, spec)
 	}

@@ -17,7 +17,9 @@ import (
 
 // StartSpec creates the taps, starts the process and applies its CPU limits. A failure leaves nothing behind. Options
 // that cannot be applied, but that the guest can run without, are logged as warnings.
-func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgroup, logf guest.Logf) (*guest.Process, error) {
+func (s *Runtime) StartSpec(
+	ctx context.Context, spec qemu.Spec, group sys.Cgroup, logf guest.Logf,
+) (*guest.Process, error) {
 	spec, err := forInstalledQEMU(ctx, spec)
 	if err != nil {
 		return nil, err
@@ -40,7 +42,9 @@ func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgrou
 }
 
 // launch is the part of StartSpec that changes the host.
-func (s *Runtime) launch(ctx context.Context, spec qemu.Spec, group sys.Cgroup, logf guest.Logf) (*qemu.Process, error) {
+func (s *Runtime) launch(
+	ctx context.Context, spec qemu.Spec, group sys.Cgroup, logf guest.Logf,
+) (*qemu.Process, error) {
 	if err := LimitMemory(group, spec, spec.MemoryMiB); err != nil {
 		return nil, err
 	}
@@ -72,7 +76,10 @@ func (s *Runtime) makeTap(ctx context.Context, spec qemu.Spec, n qemu.NIC) error
 	if err := s.PrepareNICs(ctx, spec.VMID); err != nil {
 		return err
 	}
-	t := network.Tap{Name: n.Tap, Bridge: n.Bridge, MTU: n.MTU, Tag: n.Tag, BytesPerSecond: n.RateBytes, MultiQueue: n.Queues > 1, Owner: spec.User}
+	t := network.Tap{
+		Name: n.Tap, Bridge: n.Bridge, MTU: n.MTU, Tag: n.Tag, BytesPerSecond: n.RateBytes, MultiQueue: n.Queues > 1,
+		Owner: spec.User,
+	}
 	for _, r := range n.Trunks {
 		t.Trunks = append(t.Trunks, network.Range(r))
 	}

@@ -22,15 +22,19 @@ func TestATrimReportsTheDisksThatIgnoreDiscards(t *testing.T) {
 		trims bool
 		want  string
 	}{
-		"no disk":    {[]qemu.Disk{off, cd, {ID: "efidisk0", Discard: true}}, false, remedy},
-		"some disks": {[]qemu.Disk{off, on}, true, `{"paths":[],"warnings":["virtio0: discards are turned off; ` + remedy},
-		"all disks":  {[]qemu.Disk{on, cd}, true, `{"paths":[]}`},
+		"no disk": {[]qemu.Disk{off, cd, {ID: "efidisk0", Discard: true}}, false, remedy},
+		"some disks": {
+			[]qemu.Disk{off, on}, true, `{"paths":[],"warnings":["virtio0: discards are turned off; ` + remedy,
+		},
+		"all disks": {[]qemu.Disk{on, cd}, true, `{"paths":[]}`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, _, _ := agenttest.NewStartNode(t)
 			n.Put(model.GuestConfigKey("n1", 100), "agent: 1\nvirtio0: nas:100/a.raw,serial=kept\n")
 			a := withAgent(n, c.disks...)
-			a.Handle("guest-fstrim", func(json.RawMessage) (any, error) { return map[string]any{"paths": []any{}}, nil })
+			a.Handle("guest-fstrim", func(json.RawMessage) (any, error) {
+				return map[string]any{"paths": []any{}}, nil
+			})
 			got, err := ask(n, "fstrim")
 			if !c.trims {
 				testutil.WantErrorWith(t, err, model.ErrInvalid, c.want)

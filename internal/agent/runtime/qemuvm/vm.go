@@ -128,7 +128,9 @@ func (i vmInstance) Cleanup(ctx context.Context) error {
 
 func (i vmInstance) Pause(ctx context.Context) error {
 	if s, err := i.vm.Status(ctx); err == nil && s.Status == "io-error" { // QEMU would accept stop without any effect
-		return model.Errorf(model.ErrBusy, "guest %s is paused by a disk I/O error and resumes automatically when its storage accepts writes again", i.vm.Spec().VMID)
+		return model.Errorf(model.ErrBusy,
+			"guest %s is paused by a disk I/O error and resumes automatically when its storage accepts writes again",
+			i.vm.Spec().VMID)
 	}
 	return i.vm.Execute(ctx, "stop", nil, nil)
 }
@@ -147,7 +149,8 @@ func (i vmInstance) Resume(ctx context.Context) error {
 		return i.vm.Continue(ctx)
 	}
 	id := i.vm.Spec().VMID
-	return model.Errorf(model.ErrBusy, "cannot resume guest %s: QEMU is in state %q; reset it with `sauh vm reset %s`", id, s.Status, id)
+	return model.Errorf(model.ErrBusy, "cannot resume guest %s: QEMU is in state %q; reset it with `sauh vm reset %s`",
+		id, s.Status, id)
 }
 
 // agentTimeout is how long a guest agent has to accept a shutdown request. unprovenAgentTimeout applies instead if it

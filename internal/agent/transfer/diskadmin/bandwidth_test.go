@@ -31,7 +31,9 @@ func TestClonesAndDiskMovesKeepToTheBandwidthLimit(t *testing.T) {
 			t.Errorf("%s copied 10 MiB at 8 MiB/s in %s", what, took)
 		}
 	}
-	wantThrottled("the clone", func() (string, error) { return disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101}) })
+	wantThrottled("the clone", func() (string, error) {
+		return disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101})
+	})
 	wantThrottled("the move", func() (string, error) {
 		return disks.MoveDisk(t.Context(), 100, api.MoveDiskRequest{
 			Disk: "scsi0", Format: "qcow2", Bandwidth: pveconf.BandwidthRequest{KiB: 8192},

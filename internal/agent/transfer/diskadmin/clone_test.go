@@ -22,9 +22,13 @@ func TestAGuestIsClonedAndBothAreFreeAfterwards(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	testutil.Must(t, n.Create(100, "scsi0", "nas:0.01,format=raw", "tpmstate0", "nas:1,version=v2.0"))
-	testutil.Must(t, n.Run(n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101, Format: "qcow2"})))
+	testutil.Must(t,
+		n.Run(n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101, Format: "qcow2"})))
 	n.Sync()
-	if diff := cmp.Diff([]string{"nas:100/vm-100-disk-0.raw", "nas:100/vm-100-disk-1.raw", "nas:101/vm-101-disk-0.qcow2", "nas:101/vm-101-disk-1.raw"}, n.Volumes("nas")); diff != "" {
+	if diff := cmp.Diff([]string{
+		"nas:100/vm-100-disk-0.raw", "nas:100/vm-100-disk-1.raw", "nas:101/vm-101-disk-0.qcow2",
+		"nas:101/vm-101-disk-1.raw",
+	}, n.Volumes("nas")); diff != "" {
 		t.Error(diff)
 	}
 	for _, id := range []model.VMID{100, 101} {
@@ -76,7 +80,8 @@ func TestTemplateIncludesPendingChanges(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+volume+"\n\n[PENDING]\nvirtio0: "+volume+",iothread=1\n")
 	testutil.Must(t, n.Run(n.Member.Backend.Disks.MakeTemplate(t.Context(), 100, "")))
 	testutil.Must(t, n.Set("", "", "name", "web"))
-	if got, want := n.Get(model.GuestConfigKey("n1", 100)), "virtio0: nas:100/base-100-disk-0.raw,iothread=1\ntemplate: 1\nname: web\n"; got != want {
+	if got, want := n.Get(model.GuestConfigKey("n1", 100)),
+		"virtio0: nas:100/base-100-disk-0.raw,iothread=1\ntemplate: 1\nname: web\n"; got != want {
 		t.Errorf("the file is\n%s\nwant\n%s", got, want)
 	}
 }
@@ -89,13 +94,18 @@ func TestCloneIsNotCreatedIfTheTargetRefusesIt(t *testing.T) {
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	n.Put(model.GuestConfigKey("n1", 100), "scsi0: "+n.Allocate("nas", 100)+"\n")
 	clone := func(to string) error {
-		_, err := n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101, Target: "n2", Storage: to})
+		_, err := n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{
+			NewID: 101, Target: "n2", Storage: to,
+		})
 		return err
 	}
-	testutil.WantError(t, clone("here"), model.ErrInvalid, "target: scsi0: storage 'here' is not available on node n2 (restricted to n1)")
-	testutil.WantError(t, clone(""), model.ErrUnavailable, "node n2 is not online; run `sauh cluster status` to see which nodes are online")
+	testutil.WantError(t, clone("here"), model.ErrInvalid,
+		"target: scsi0: storage 'here' is not available on node n2 (restricted to n1)")
+	testutil.WantError(t, clone(""), model.ErrUnavailable,
+		"node n2 is not online; run `sauh cluster status` to see which nodes are online")
 	n.Put(model.HARequestPrefix+"n2", string(state.MustJSON(ha.NodeRequest{Maintenance: true})))
-	testutil.WantError(t, clone(""), model.ErrBusy, "node n2 is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off n2`")
+	testutil.WantError(t, clone(""), model.ErrBusy, "node n2 is in maintenance mode and does not accept guests; "+
+		"choose another node, or run `sauh ha maintenance off n2`")
 }
 
 func TestTheCleanupOfACloneKeepsTheIncompleteImageOfARunningCopy(t *testing.T) {

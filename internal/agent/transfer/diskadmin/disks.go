@@ -90,7 +90,8 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 				continue
 			}
 			entry := g.Processes.Get(f.ID)
-			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Capture().Active) { // the guest may be paused, or its file systems frozen
+			// the guest may be paused, or its file systems frozen
+			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Capture().Active) {
 				s.next, s.backoff = time.Time{}, 0
 			} else if !g.Disks.NeedsReconcile(f.ID, f.Config, entry != nil) {
 				continue
@@ -161,7 +162,11 @@ func (g *Service) storageNames() (names []string, err error) {
 }
 
 // begin starts a task on a guest if check succeeds.
-func (g *Service) begin(ctx context.Context, typ string, id model.VMID, what string, check func() error, f func(context.Context, *task.Task) error) (string, error) {
+func (g *Service) begin(
+	ctx context.Context, typ string, id model.VMID, what string, check func() error, f func(
+		context.Context, *task.Task,
+	) error,
+) (string, error) {
 	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
 		return "", err
 	}
@@ -196,7 +201,8 @@ func (g *Service) Snapshots(_ context.Context, id model.VMID) ([]api.Snapshot, a
 	var out []api.Snapshot
 	for _, s := range all {
 		out = append(out, api.Snapshot{
-			Name: s.Name, Description: s.Config.Description(), Parent: s.Parent, Time: s.Time.Unix(), Memory: s.VMState != "", State: s.State,
+			Name: s.Name, Description: s.Config.Description(), Parent: s.Parent, Time: s.Time.Unix(),
+			Memory: s.VMState != "", State: s.State,
 		})
 	}
 	return out, api.Snapshot{Name: "current", Description: "You are here!", Parent: f.Config.Parent()}, nil
@@ -246,7 +252,9 @@ func (g *Service) DescribeSnapshot(ctx context.Context, id model.VMID, name, des
 // CreateSnapshot implements api.GuestSnapshots.
 func (g *Service) CreateSnapshot(ctx context.Context, id model.VMID, r api.SnapshotRequest) (string, error) {
 	want := disks.SnapshotRequest(r)
-	return g.begin(ctx, g.taskType(id, "snapshot"), id, "snapshot", func() error { return g.Disks.CheckSnapshot(ctx, id, want) },
+	return g.begin(ctx, g.taskType(id, "snapshot"), id, "snapshot", func() error {
+		return g.Disks.CheckSnapshot(ctx, id, want)
+	},
 		func(ctx context.Context, t *task.Task) error { return g.Disks.Snapshot(ctx, id, want, t.Logf) })
 }
 
@@ -268,7 +276,8 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 // of start.
 func (g *Service) Rollback(ctx context.Context, id model.VMID, name string, start bool) (string, error) {
 	return g.begin(ctx, g.taskType(id, "rollback"), id, "rollback", func() error {
-		if err := errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckRollback(ctx, id, name)); err != nil {
+		if err := errors.Join(g.Resources.CheckNotFrozen(g.Node, id),
+			g.Disks.CheckRollback(ctx, id, name)); err != nil {
 			return err
 		}
 		return g.checkRecoverable(id, func(conf *pveconf.Guest) error { return conf.Rollback(name) })
@@ -316,8 +325,10 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	return g.begin(ctx, g.moveType(id), id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
 		t.SetSubject(r.Disk)
 		err := g.Disks.Move(limited(ctx, limit, t), id, want, t.Logf)
-		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) && g.Resources.States()[id] != "" {
-			t.Logf("NOTE: %s has no replica until the next sync, so HA cannot recover guest %s; run `sauh replication run %s` to sync now", r.Disk, id, job)
+		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) &&
+			g.Resources.States()[id] != "" {
+			t.Logf("NOTE: %s has no replica until the next sync, so HA cannot recover guest %s; "+
+				"run `sauh replication run %s` to sync now", r.Disk, id, job)
 		}
 		return err
 	})
@@ -326,7 +337,9 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 // ExportDisk implements api.GuestDisks.
 func (g *Service) ExportDisk(ctx context.Context, id model.VMID, r api.ExportDiskRequest) (string, error) {
 	want := disks.ExportRequest(r)
-	return g.begin(ctx, g.taskType(id, "export"), id, "export of "+r.Disk, func() error { return g.Disks.CheckExport(ctx, id, want) },
+	return g.begin(ctx, g.taskType(id, "export"), id, "export of "+r.Disk, func() error {
+		return g.Disks.CheckExport(ctx, id, want)
+	},
 		func(ctx context.Context, t *task.Task) error { return g.Disks.Export(ctx, id, want, t.Logf) })
 }
 
@@ -343,7 +356,10 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 		return "", model.Errorf(model.ErrExists, "unable to create %s %s - %s %[2]s already exists on node '%[4]s'",
 			kind.Noun(), r.NewID, f.Kind().Noun(), f.Node)
 	}
-	want := disks.CloneRequest{NewID: r.NewID, Pool: r.Pool, Full: r.Full, Linked: r.Linked, Snapshot: r.Snapshot, Storage: r.Storage, Format: storage.Format(r.Format), Set: map[string]string{}}
+	want := disks.CloneRequest{
+		NewID: r.NewID, Pool: r.Pool, Full: r.Full, Linked: r.Linked, Snapshot: r.Snapshot, Storage: r.Storage,
+		Format: storage.Format(r.Format), Set: map[string]string{},
+	}
 	for key, value := range map[string]string{nameKey: r.Name, "description": r.Description} {
 		if value != "" {
 			want.Set[key] = value
@@ -364,9 +380,12 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	if err != nil {
 		return "", err
 	}
-	upid, err := g.Tasks.List.Start(ctx, kind.TaskType("clone"), id.String(), func(ctx context.Context, t *task.Task) error {
+	upid, err := g.Tasks.List.Start(ctx, kind.TaskType("clone"), id.String(), func(
+		ctx context.Context, t *task.Task,
+	) error {
 		defer free()
-		if err := g.Disks.Clone(limited(ctx, limit, t), id, want, t.Logf); err != nil || r.Target == "" || r.Target == g.Node {
+		if err := g.Disks.Clone(limited(ctx, limit, t), id, want, t.Logf); err != nil || r.Target == "" ||
+			r.Target == g.Node {
 			return err
 		}
 		return g.Migrations.MigrateOffline(ctx, r.NewID, r.Target, t)
@@ -405,7 +424,8 @@ func (g *Service) checkCloneTarget(ctx context.Context, id model.VMID, r api.Clo
 			name = r.Storage
 		}
 		if !g.Disks.Shared(name) {
-			return model.Invalidf("target", "can't clone %s to node '%s': %s would be on storage %s, which is not shared",
+			return model.Invalidf("target",
+				"can't clone %s to node '%s': %s would be on storage %s, which is not shared",
 				f.Kind().Noun(), r.Target, d.Key, name)
 		}
 		if _, err := set.On(r.Target).Driver(name); err != nil {
@@ -455,7 +475,9 @@ func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
 
 // MakeTemplate implements api.GuestDisks.
 func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) (string, error) {
-	return g.begin(ctx, g.taskType(id, "template"), id, "template", func() error { return cmp.Or(g.checkNotManaged(id), g.Disks.CheckTemplate(ctx, id)) },
+	return g.begin(ctx, g.taskType(id, "template"), id, "template", func() error {
+		return cmp.Or(g.checkNotManaged(id), g.Disks.CheckTemplate(ctx, id))
+	},
 		func(ctx context.Context, t *task.Task) error {
 			// apply pending changes, since a template never starts
 			if err := g.Editor.EditLocked(ctx, id, api.GuestEdit{}, t.Logf); err != nil {
@@ -485,7 +507,9 @@ func (g *Service) SuspendToDisk(ctx context.Context, id model.VMID, where string
 
 // Unlock implements api.GuestDisks.
 func (g *Service) Unlock(ctx context.Context, id model.VMID) (string, error) {
-	return g.begin(ctx, g.taskType(id, "unlock"), id, "unlock", func() error { return nil }, func(ctx context.Context, t *task.Task) error {
+	return g.begin(ctx, g.taskType(id, "unlock"), id, "unlock", func() error { return nil }, func(
+		ctx context.Context, t *task.Task,
+	) error {
 		return g.Disks.Unlock(ctx, id, t.Logf)
 	})
 }

@@ -39,10 +39,14 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 	n.Put(state.HAResourcesKey, "vm: 101\n\tstate started\n")
 	n.Sync()
 	move := func() error {
-		return n.Run(n.Member.Backend.Disks.MoveDisk(t.Context(), 101, api.MoveDiskRequest{Disk: "virtio0", Storage: "own"}))
+		return n.Run(n.Member.Backend.Disks.MoveDisk(t.Context(), 101, api.MoveDiskRequest{
+			Disk: "virtio0", Storage: "own",
+		}))
 	}
 	check := func() error {
-		upid, err := n.Member.Backend.Disks.MoveDisk(t.Context(), 101, api.MoveDiskRequest{Disk: "virtio0", Storage: "own", Check: true})
+		upid, err := n.Member.Backend.Disks.MoveDisk(t.Context(), 101, api.MoveDiskRequest{
+			Disk: "virtio0", Storage: "own", Check: true,
+		})
 		if upid != "" {
 			t.Errorf("a check started the task %s", upid)
 		}
@@ -66,8 +70,8 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		return n.Member.Backend.Edits.EditGuest(t.Context(), 101, api.GuestEdit{Set: map[string]string{key: value}})
 	}
 	testutil.WantError(t, set("scsi1", "own:0.01"), model.ErrInvalid,
-		"HA could no longer recover vm:101: scsi1 is on storage own, which is not shared, and no job replicates it for HA; "+
-			"use a shared storage, replicate the guest first with `sauh replication add 101 --move-to own`, "+
+		"HA could no longer recover vm:101: scsi1 is on storage own, which is not shared, and no job replicates it "+
+			"for HA; use a shared storage, replicate the guest first with `sauh replication add 101 --move-to own`, "+
 			"or give up the protection with `sauh ha set vm:101 --state ignored`")
 	testutil.Must(t, set("scsi1", "fast:0.01"))
 	testutil.Must(t, set("ide2", "own:cloudinit"))

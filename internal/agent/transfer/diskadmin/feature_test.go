@@ -32,7 +32,8 @@ func TestFeaturesDependOnTheGuestAndItsStorages(t *testing.T) {
 	} {
 		got := testutil.Value(n.Member.Disks.Feature(t.Context(), c.id, c.feature, ""))(t)
 		supported := got.Reason == ""
-		if supported != (c.reason == "") || !strings.Contains(got.Reason, c.reason) || strings.Join(got.Nodes, " ") != c.nodes {
+		if supported != (c.reason == "") || !strings.Contains(got.Reason, c.reason) ||
+			strings.Join(got.Nodes, " ") != c.nodes {
 			t.Errorf("%s of guest %d: %+v, want reason %q on %s", c.feature, c.id, got, c.reason, c.nodes)
 		}
 	}

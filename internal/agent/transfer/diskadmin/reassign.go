@@ -19,7 +19,9 @@ func (g *Service) ReassignDisk(ctx context.Context, id model.VMID, r api.Reassig
 	if r.Check {
 		return "", check()
 	}
-	return g.begin(ctx, g.moveType(id), id, "reassignment of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+	return g.begin(ctx, g.moveType(id), id, "reassignment of "+r.Disk, check, func(
+		ctx context.Context, t *task.Task,
+	) error {
 		unlock, err := g.Tasks.Locks.TryLock(r.Target, "reassignment of a disk from guest "+id.String())
 		if err != nil {
 			return err
@@ -33,9 +35,11 @@ func (g *Service) ReassignDisk(ctx context.Context, id model.VMID, r api.Reassig
 		if err != nil || strings.HasPrefix(plan.TargetDisk, "unused") {
 			return err
 		}
-		err = g.Editor.EditLocked(context.WithoutCancel(ctx), r.Target, setting(plan.TargetDisk, plan.Value(volume)), t.Logf)
+		err = g.Editor.EditLocked(context.WithoutCancel(ctx), r.Target, setting(plan.TargetDisk, plan.Value(volume)),
+			t.Logf)
 		if err != nil {
-			return fmt.Errorf("guest %s now owns %s, but it could not be attached as %s: %w", r.Target, volume, plan.TargetDisk, err)
+			return fmt.Errorf("guest %s now owns %s, but it could not be attached as %s: %w",
+				r.Target, volume, plan.TargetDisk, err)
 		}
 		t.Logf("attached %s as %s of guest %s", volume, plan.TargetDisk, r.Target)
 		return nil
@@ -46,16 +50,20 @@ func setting(key, value string) api.GuestEdit {
 	return api.GuestEdit{Set: map[string]string{key: value}}
 }
 
-func (g *Service) planReassign(ctx context.Context, id model.VMID, r api.ReassignDiskRequest) (disks.Reassignment, error) {
+func (g *Service) planReassign(
+	ctx context.Context, id model.VMID, r api.ReassignDiskRequest,
+) (disks.Reassignment, error) {
 	target, err := g.Files.Owner(r.Target)
 	if err == nil && target.Node != g.Node {
-		err = model.Invalidf("target-vmid", "Both %ss need to be on the same node (%s != %s); migrate one of them first",
+		err = model.Invalidf("target-vmid",
+			"Both %ss need to be on the same node (%s != %s); migrate one of them first",
 			g.Files.Kind(id).Noun(), g.Node, target.Node)
 	}
 	if err := cmp.Or(err, g.checkDigest(id, r.Digest)); err != nil {
 		return disks.Reassignment{}, err
 	}
-	if err := cmp.Or(g.Files.CheckWritable(r.Target, g.Quorate()), g.checkDigest(r.Target, r.TargetDigest)); err != nil {
+	if err := cmp.Or(g.Files.CheckWritable(r.Target, g.Quorate()),
+		g.checkDigest(r.Target, r.TargetDigest)); err != nil {
 		return disks.Reassignment{}, fmt.Errorf("%s %s: %w", target.Kind().Noun(), r.Target, err)
 	}
 	want := disks.ReassignRequest{Disk: r.Disk, Target: r.Target, TargetDisk: cmp.Or(r.TargetDisk, r.Disk)}

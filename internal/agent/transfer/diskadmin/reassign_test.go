@@ -78,15 +78,17 @@ func TestReassignRefusesWithoutChangingAnything(t *testing.T) {
 		request api.ReassignDiskRequest
 		prepare func(n *agenttest.Node, dir string)
 	}{
-		"'scsi0' is already in use":       {to(""), nil},
-		"are not valid for virtio0":       {to("virtio0"), nil},
-		"must be different":               {api.ReassignDiskRequest{Disk: "scsi0", Target: 100}, nil},
-		"detected modified configuration": {api.ReassignDiskRequest{Disk: "scsi0", Target: 101, TargetDigest: "0"}, nil},
-		"used by a snapshot":              {to("scsi1"), source("\n[before]\n" + diskLine + "snaptime: 1\n")},
-		"protection mode":                 {to("scsi1"), source("protection: 1\n")},
-		"VM is locked":                    {to("scsi1"), source("lock: backup\n")},
-		"is a template":                   {to("scsi1"), source("template: 1\n")},
-		"source VM is running":            {to("scsi1"), func(n *agenttest.Node, _ string) { n.AddRunning(100) }},
+		"'scsi0' is already in use": {to(""), nil},
+		"are not valid for virtio0": {to("virtio0"), nil},
+		"must be different":         {api.ReassignDiskRequest{Disk: "scsi0", Target: 100}, nil},
+		"detected modified configuration": {
+			api.ReassignDiskRequest{Disk: "scsi0", Target: 101, TargetDigest: "0"}, nil,
+		},
+		"used by a snapshot":   {to("scsi1"), source("\n[before]\n" + diskLine + "snaptime: 1\n")},
+		"protection mode":      {to("scsi1"), source("protection: 1\n")},
+		"VM is locked":         {to("scsi1"), source("lock: backup\n")},
+		"is a template":        {to("scsi1"), source("template: 1\n")},
+		"source VM is running": {to("scsi1"), func(n *agenttest.Node, _ string) { n.AddRunning(100) }},
 		"also in use as scsi0 of guest 102": {to("scsi1"), func(n *agenttest.Node, _ string) {
 			n.Put(model.GuestConfigKey("n1", 102), diskLine)
 		}},
@@ -169,10 +171,13 @@ func TestUnusedDisksCloudInitDrivesAndTemplatesMoveToAnotherStorage(t *testing.T
 	move(101, "scsi0")
 
 	volumes := []string{"fast:100/vm-100-cloudinit.raw", "fast:100/vm-100-disk-0.raw", "fast:101/base-101-disk-0.raw"}
-	if diff := cmp.Diff(volumes, slices.Sorted(slices.Values(append(n.Volumes("fast"), n.Volumes("nas")...)))); diff != "" {
+	if diff := cmp.Diff(volumes,
+		slices.Sorted(slices.Values(append(n.Volumes("fast"), n.Volumes("nas")...)))); diff != "" {
 		t.Error(diff)
 	}
-	for i, value := range []string{n.GuestConfig(100)["ide2"], n.GuestConfig(100)["unused0"], n.GuestConfig(101)["scsi0"]} {
+	for i, value := range []string{
+		n.GuestConfig(100)["ide2"], n.GuestConfig(100)["unused0"], n.GuestConfig(101)["scsi0"],
+	} {
 		if !strings.HasPrefix(value, volumes[i]) {
 			t.Errorf("the configuration has %q, want %s", value, volumes[i])
 		}
@@ -188,7 +193,8 @@ func TestResizeSkipsALockButNotAnInterruptedOperation(t *testing.T) {
 	}
 	testutil.WantError(t, resize("backup", false), model.ErrBusy, "VM is locked (backup)")
 	testutil.WantError(t, resize("rollback", true), model.ErrBusy,
-		"VM is locked (rollback) by an interrupted operation, which skiplock cannot skip; run `sauh vm unlock 100` first")
+		"VM is locked (rollback) by an interrupted operation, which skiplock cannot skip; "+
+			"run `sauh vm unlock 100` first")
 	testutil.Must(t, resize("backup", true))
 	if got := n.GuestConfig(100); !strings.Contains(got["scsi0"], "size=2M") || got["lock"] != "backup" {
 		t.Errorf("the guest has %v", got)

@@ -218,7 +218,9 @@ func (p *reattachPlan) apply(ctx context.Context, allow func(map[string]string) 
 func (p *reattachPlan) discard(ctx context.Context, allow func(map[string]string) error) ([]api.Reattachment, error) {
 	var out []api.Reattachment
 	for _, l := range p.lines {
-		r, equivalent := api.Reattachment{Node: l.Node, Key: l.Key, Volume: l.Volume()}, map[string]string{"unused0": ""}
+		r, equivalent := api.Reattachment{
+			Node: l.Node, Key: l.Key, Volume: l.Volume(),
+		}, map[string]string{"unused0": ""}
 		if l.IsCD() {
 			equivalent = map[string]string{l.Key: state.EmptyDrive}
 		} else if state.OwnsVolume(p.guest.ID, r.Volume) {
@@ -229,7 +231,8 @@ func (p *reattachPlan) discard(ctx context.Context, allow func(map[string]string
 				return nil, model.Errorf(model.ErrBusy, "node %s, which has %s, is offline; start it first, or run "+
 					"`sauh cluster remove %[1]s --force` if it will not return", node, r.Volume)
 			}
-			r.Note = fmt.Sprintf("the volume is kept; to delete it, run `sauh storage free %s --node %s`", r.Volume, node)
+			r.Note = fmt.Sprintf("the volume is kept; to delete it, run `sauh storage free %s --node %s`",
+				r.Volume, node)
 		}
 		if err := allow(equivalent); err != nil {
 			return nil, err

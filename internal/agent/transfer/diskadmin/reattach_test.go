@@ -58,7 +58,8 @@ func (n recovered) wantLeft(node, want string) {
 }
 
 func TestEachLineIsAttachedUnderItsKeyOrAsUnused(t *testing.T) {
-	n := newRecovered(t, "ide2: none,media=cdrom\nscsi2: nas:100/vm-100-disk-8.raw\nunused0: nas:100/vm-100-disk-9.raw\n")
+	n := newRecovered(t,
+		"ide2: none,media=cdrom\nscsi2: nas:100/vm-100-disk-8.raw\nunused0: nas:100/vm-100-disk-9.raw\n")
 	free, taken, unused := n.Allocate("own", 100), n.Allocate("own", 100), n.Allocate("own", 100)
 	drv := testutil.Value(n.Member.Storages.Driver("own"))(t)
 	saved := storage.Allocation{VMID: 100, Name: "vm-100-state-suspend", Size: 1 << 20}
@@ -184,7 +185,8 @@ func TestReattachingNeedsThePrivilegesOfTheEdit(t *testing.T) {
 		if step.path != "" && !slices.Contains(granted, step.privilege) {
 			granted = append(granted, step.privilege)
 			n.run(fmt.Sprintf("sauh api post /access/roles roleid=r%d privs=%s\n"+
-				"sauh api put /access/acl users=ann@pve roles=r%[1]d path=%[3]s", len(granted), step.privilege, step.path))
+				"sauh api put /access/acl users=ann@pve roles=r%[1]d path=%[3]s", len(granted), step.privilege,
+				step.path))
 		}
 	}
 	n.wantLeft("n1", "")

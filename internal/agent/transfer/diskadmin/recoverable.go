@@ -27,7 +27,8 @@ func (g *Service) checkMoveRecoverable(id model.VMID, r api.MoveDiskRequest) err
 	err := g.checkRecoverable(id, func(conf *pveconf.Guest) error {
 		for _, d := range conf.Disks() {
 			if value, _ := conf.Get(d.Key); d.Key == r.Disk && r.Storage != "" {
-				return conf.Set(d.Key, strings.Replace(value, d.Volume, fmt.Sprintf("%s:vm-%s-moved", r.Storage, id), 1))
+				return conf.Set(d.Key,
+					strings.Replace(value, d.Volume, fmt.Sprintf("%s:vm-%s-moved", r.Storage, id), 1))
 			}
 		}
 		return nil // an unused volume may be anywhere

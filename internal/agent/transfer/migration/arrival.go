@@ -44,7 +44,9 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 	}
 	volume := q.Get("volume")
 	if volume == "" {
-		want := storage.Allocation{VMID: id, Format: storage.FormatOn(drv, storage.Format(q.Get("format"))), Size: changes.Size}
+		want := storage.Allocation{
+			VMID: id, Format: storage.FormatOn(drv, storage.Format(q.Get("format"))), Size: changes.Size,
+		}
 		want.Data, _ = strconv.ParseInt(q.Get("used"), 10, 64) // only a hint
 		v, err := a.Leftovers.create(ctx, id, drv, qemumigrate.Disk{Storage: q.Get("storage")},
 			func(ctx context.Context) (storage.Volume, error) { return drv.Allocate(ctx, want) })
@@ -84,7 +86,9 @@ func (a *Target) start(ctx context.Context, _ string, id model.VMID) (log []stri
 		unlock, busy := a.Locks.TryLock(id, "start")
 		if busy == nil {
 			defer unlock()
-			err := a.startHere(ctx, id, func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) })
+			err := a.startHere(ctx, id, func(format string, args ...any) {
+				log = append(log, fmt.Sprintf(format, args...))
+			})
 			return log, err
 		}
 		if !wait.Sleep(ctx, lockInterval) { // HA may be starting it

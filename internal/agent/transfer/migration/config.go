@@ -19,7 +19,9 @@ import (
 // that over datacenter.cfg, and that over the defaults. disks is set for a live migration with local disks. old is why
 // QEMU cannot do post-copy, or nil. instead is a line for the task's log if a setting of datacenter.cfg had to be
 // replaced, and otherwise "".
-func migrationConfig(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration, disks bool, old error) (c migrate.Config, instead string, err error) {
+func migrationConfig(
+	r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration, disks bool, old error,
+) (c migrate.Config, instead string, err error) {
 	c = migrate.Defaults()
 	c.Disks = disks
 	c.Bandwidth = withGuestLimit(r.Bandwidth().Limit(pveconf.TransferMigration, dc.LimitKiB), guest)
@@ -49,7 +51,9 @@ func migrationConfig(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.Data
 // withConvergence adds the convergence policy. Post-copy is impossible with an old QEMU, and with local disks, because
 // the source could fail with data that the target needs. It is then refused if the request asks for it. If only
 // datacenter.cfg does, throttling is used, so that drains and HA can still migrate the guest.
-func withConvergence(c migrate.Config, r api.MigrateRequest, dc pveconf.DatacenterMigration, old error) (_ migrate.Config, instead string, err error) {
+func withConvergence(
+	c migrate.Config, r api.MigrateRequest, dc pveconf.DatacenterMigration, old error,
+) (_ migrate.Config, instead string, err error) {
 	if r.Convergence != "" {
 		c.Converge = migrate.Policy(r.Convergence)
 	} else if dc.Convergence != "" && r.Channels == 0 && r.Compression == "" { // these options rule out post-copy
@@ -60,16 +64,20 @@ func withConvergence(c migrate.Config, r api.MigrateRequest, dc pveconf.Datacent
 		return c, "", nil
 	case c.Disks && r.Convergence == "":
 		c.Converge = migrate.Throttle
-		return c, "convergence: using throttling instead of post-copy (set in datacenter.cfg) because local disks are being migrated", nil
+		return c, "convergence: using throttling instead of post-copy (set in datacenter.cfg) because local disks " +
+			"are being migrated", nil
 	case old != nil && r.Convergence == "":
 		c.Converge = migrate.Throttle
-		return c, fmt.Sprintf("WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): %v", old), nil
+		return c, fmt.Sprintf("WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): %v",
+			old), nil
 	case old != nil:
 		return c, "", model.Invalidf("convergence", "%v; choose throttle or none", old)
 	case c.Disks:
-		return c, "", model.Invalidf("convergence", "post-copy is not supported when migrating local disks; choose throttle or none")
+		return c, "", model.Invalidf("convergence",
+			"post-copy is not supported when migrating local disks; choose throttle or none")
 	case r.Channels != 0 || r.Compression == "zstd":
-		return c, "", model.Invalidf("convergence", "post-copy uses one connection and no compression; omit channels and compression, or choose another convergence mode")
+		return c, "", model.Invalidf("convergence", "post-copy uses one connection and no compression; "+
+			"omit channels and compression, or choose another convergence mode")
 	}
 	c.Stream.Postcopy, c.Stream.Channels, c.Stream.Compression = true, 0, ""
 	return c, "", nil

@@ -32,22 +32,51 @@ func TestMostSpecificMigrationSettingWins(t *testing.T) {
 		"by datacenter": {dc: dc, want: func(c *migrate.Config) {
 			c.Stream, c.Bandwidth = migrate.Stream{Network: dc.Network}, 2<<20
 		}},
-		"by the guest":    {guest: "migrate_speed: 1\nmigrate_downtime: 2\n", dc: pveconf.DatacenterMigration{LimitKiB: 2048}, want: twoSeconds},
-		"by the request":  {r: api.MigrateRequest{Type: "secure", Network: "10.2.0.0/16", BandwidthKiB: api.NoLimit}, dc: dc, want: func(c *migrate.Config) { c.Stream.Network = "10.2.0.0/16" }},
-		"not compressed":  {r: api.MigrateRequest{Compression: "none"}, want: func(c *migrate.Config) { c.Stream.Compression = "" }},
-		"a shorter pause": {r: api.MigrateRequest{Downtime: 50 * time.Millisecond}, guest: "migrate_downtime: 2\n", want: func(c *migrate.Config) { c.Downtime = 50 * time.Millisecond }},
-		"zstd, one way":   {r: api.MigrateRequest{Compression: "zstd", Channels: 1}, want: func(c *migrate.Config) { c.Stream.Compression, c.Stream.Channels = "zstd", 1 }},
+		"by the guest": {
+			guest: "migrate_speed: 1\nmigrate_downtime: 2\n", dc: pveconf.DatacenterMigration{LimitKiB: 2048},
+			want: twoSeconds,
+		},
+		"by the request": {
+			r: api.MigrateRequest{Type: "secure", Network: "10.2.0.0/16", BandwidthKiB: api.NoLimit}, dc: dc,
+			want: func(c *migrate.Config) { c.Stream.Network = "10.2.0.0/16" },
+		},
+		"not compressed": {r: api.MigrateRequest{Compression: "none"}, want: func(c *migrate.Config) {
+			c.Stream.Compression = ""
+		}},
+		"a shorter pause": {
+			r: api.MigrateRequest{Downtime: 50 * time.Millisecond}, guest: "migrate_downtime: 2\n",
+			want: func(c *migrate.Config) { c.Downtime = 50 * time.Millisecond },
+		},
+		"zstd, one way": {r: api.MigrateRequest{Compression: "zstd", Channels: 1}, want: func(c *migrate.Config) {
+			c.Stream.Compression, c.Stream.Channels = "zstd", 1
+		}},
 		"post-copy": {r: api.MigrateRequest{Convergence: "postcopy"}, want: func(c *migrate.Config) {
 			c.Converge, c.Stream = migrate.Postcopy, migrate.Stream{Secure: true, Postcopy: true}
 		}},
 		"post-copy for all": {dc: pveconf.DatacenterMigration{Convergence: "postcopy"}, want: func(c *migrate.Config) {
 			c.Converge, c.Stream = migrate.Postcopy, migrate.Stream{Secure: true, Postcopy: true}
 		}},
-		"post-copy for others": {r: api.MigrateRequest{Convergence: "none"}, dc: pveconf.DatacenterMigration{Convergence: "postcopy"}, want: func(c *migrate.Config) { c.Converge = migrate.None }},
-		"multipath, plain":     {r: api.MigrateRequest{Multipath: "1", Type: "insecure"}, want: func(c *migrate.Config) { c.Stream = migrate.Stream{MPTCP: true} }},
-		"multipath for all":    {dc: pveconf.DatacenterMigration{Multipath: true}, want: func(c *migrate.Config) { c.Stream.MPTCP = true }},
-		"multipath for others": {r: api.MigrateRequest{Multipath: "0"}, dc: pveconf.DatacenterMigration{Multipath: true}, want: func(*migrate.Config) {}},
-		"compressed, plain":    {r: api.MigrateRequest{Compression: "zstd", Type: "insecure"}, want: func(c *migrate.Config) { c.Stream = migrate.Stream{Channels: 2, Compression: "zstd"} }},
+		"post-copy for others": {
+			r: api.MigrateRequest{Convergence: "none"}, dc: pveconf.DatacenterMigration{Convergence: "postcopy"},
+			want: func(c *migrate.Config) { c.Converge = migrate.None },
+		},
+		"multipath, plain": {
+			r: api.MigrateRequest{Multipath: "1", Type: "insecure"}, want: func(c *migrate.Config) {
+				c.Stream = migrate.Stream{MPTCP: true}
+			},
+		},
+		"multipath for all": {
+			dc: pveconf.DatacenterMigration{Multipath: true}, want: func(c *migrate.Config) { c.Stream.MPTCP = true },
+		},
+		"multipath for others": {
+			r: api.MigrateRequest{Multipath: "0"}, dc: pveconf.DatacenterMigration{Multipath: true},
+			want: func(*migrate.Config) {},
+		},
+		"compressed, plain": {
+			r: api.MigrateRequest{Compression: "zstd", Type: "insecure"}, want: func(c *migrate.Config) {
+				c.Stream = migrate.Stream{Channels: 2, Compression: "zstd"}
+			},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			guest, err := pveconf.ParseGuest([]byte(c.guest))
@@ -66,7 +95,8 @@ func TestMostSpecificMigrationSettingWins(t *testing.T) {
 	}
 	empty, err := pveconf.ParseGuest(nil)
 	testutil.Must(t, err)
-	_, _, err = migration.MigrationConfig(api.MigrateRequest{Convergence: "postcopy", Compression: "zstd"}, empty, pveconf.DatacenterMigration{}, false, nil)
+	_, _, err = migration.MigrationConfig(api.MigrateRequest{Convergence: "postcopy", Compression: "zstd"}, empty,
+		pveconf.DatacenterMigration{}, false, nil)
 	if err == nil || !strings.Contains(err.Error(), "post-copy uses one connection") {
 		t.Errorf("post-copy with zstd: %v", err)
 	}
@@ -90,12 +120,14 @@ func TestDefaultPostcopyFallsBackToThrottling(t *testing.T) {
 	defaults.Disks = true
 	got, warning, err := moves.Settings(api.MigrateRequest{}, f, p, disks)
 	testutil.Must(t, err)
-	if diff := cmp.Diff(defaults, got); diff != "" || !strings.Contains(warning, "using throttling instead of post-copy (set in datacenter.cfg)") {
+	if diff := cmp.Diff(defaults, got); diff != "" ||
+		!strings.Contains(warning, "using throttling instead of post-copy (set in datacenter.cfg)") {
 		t.Errorf("got the warning %q\n%s", warning, diff)
 	}
 	req := api.MigrateRequest{Convergence: "postcopy"}
 	_, _, err = moves.Settings(req, f, p, disks)
-	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy is not supported when migrating local disks; choose throttle or none")
+	testutil.WantError(t, err, model.ErrInvalid,
+		"convergence: post-copy is not supported when migrating local disks; choose throttle or none")
 	if _, _, err := moves.Settings(req, f, nil, disks); err != nil {
 		t.Errorf("for a stopped guest: %v", err)
 	}

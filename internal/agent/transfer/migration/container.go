@@ -44,7 +44,8 @@ func (d *Source) checkRestart(ctx context.Context, f state.Guest, restart bool) 
 		return model.Invalidf("restart", "CT %s is running, and containers cannot be migrated live; add --restart to "+
 			"shut it down and start it on the target, or stop it first", f.ID)
 	case p.Paused(ctx):
-		return model.Errorf(model.ErrBusy, "CT %s is paused and cannot shut down; resume it with `sauh ct resume %[1]s`", f.ID)
+		return model.Errorf(model.ErrBusy,
+			"CT %s is paused and cannot shut down; resume it with `sauh ct resume %[1]s`", f.ID)
 	}
 	return nil
 }
@@ -90,7 +91,9 @@ func (d *Source) containerDisks(
 }
 
 // tracked describes a volume that is copied in passes. Its target storage may be of any type.
-func tracked(ctx context.Context, v disks.ServedVolume, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
+func tracked(
+	ctx context.Context, v disks.ServedVolume, set storages.Set, to pveconf.StorageMap,
+) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(v.Volume)
 	out := qemumigrate.Disk{
 		Node: v.Node, Volume: v.Volume, Storage: to.Target(name), Format: strings.TrimPrefix(path.Ext(v.Volume), "."),

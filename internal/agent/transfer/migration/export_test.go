@@ -15,7 +15,9 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-func (a *Target) Allocate(ctx context.Context, id model.VMID, disks []qemumigrate.Disk, content map[string][]byte) (map[string]string, error) {
+func (a *Target) Allocate(
+	ctx context.Context, id model.VMID, disks []qemumigrate.Disk, content map[string][]byte,
+) (map[string]string, error) {
 	return a.allocate(ctx, id, disks, content)
 }
 
@@ -43,15 +45,21 @@ func (a *Target) StartIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 
 var LimitDiskSizes = limitDiskSizes
 
-func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, localDisks []qemumigrate.Disk) (migrate.Config, string, error) {
+func (d *Source) Settings(
+	r api.MigrateRequest, f state.Guest, p *qemuvm.VM, localDisks []qemumigrate.Disk,
+) (migrate.Config, string, error) {
 	return d.config(r, f, p, localDisks)
 }
 
-func (d *Source) LocalDisksToMigrate(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]qemumigrate.Disk, error) {
+func (d *Source) LocalDisksToMigrate(
+	ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string,
+) ([]qemumigrate.Disk, error) {
 	return d.localDisksToMigrate(ctx, f, p, set, to)
 }
 
-func (d *Source) NotifyPanic(ctx context.Context, id model.VMID, p *qemuvm.VM, target string, logf func(format string, args ...any)) {
+func (d *Source) NotifyPanic(
+	ctx context.Context, id model.VMID, p *qemuvm.VM, target string, logf func(format string, args ...any),
+) {
 	d.notifyPanic(ctx, id, p, target, logf)
 }
 
@@ -59,7 +67,9 @@ func (d *Source) RecordLeftovers(id model.VMID, disks []qemumigrate.Disk, left b
 	return d.recordLeftovers(id, disks, left)
 }
 
-func (d *Source) RecheckDisks(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, localDisks []qemumigrate.Disk) (state.Guest, error) {
+func (d *Source) RecheckDisks(
+	ctx context.Context, f state.Guest, p *qemuvm.VM, to string, localDisks []qemumigrate.Disk,
+) (state.Guest, error) {
 	return d.recheckDisks(ctx, f, p, api.MigrateRequest{TargetStorage: to}, localDisks)
 }
 

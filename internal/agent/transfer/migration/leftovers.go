@@ -162,7 +162,8 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	unlimited := context.WithoutCancel(ctx)
 	ctx, cancel := context.WithTimeout(unlimited, l.Storages.Timeout())
 	defer cancel()
-	if _, err := l.Store.Get(ctx, model.IntentPrefix+id.String(), store.Linearizable); !errors.Is(err, store.ErrNotFound) {
+	if _, err := l.Store.Get(ctx, model.IntentPrefix+id.String(),
+		store.Linearizable); !errors.Is(err, store.ErrNotFound) {
 		return err // nil if the guest is migrating
 	}
 	l.markActive(id, false)
@@ -183,7 +184,8 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 		volume, _ := splitEntry(entry)
 		// The guest did not migrate with this volume, but failed over without it when this node was lost. It has writes
 		// that exist nowhere else, and failover.Service.setAside keeps it.
-		newest := conf == nil && (!lost.Value.Settled && slices.Contains(lost.Value.Volumes, volume) || isLeft(lost.Value.Left, volume) || isLeft(left.Value, volume))
+		newest := conf == nil && (!lost.Value.Settled && slices.Contains(lost.Value.Volumes, volume) ||
+			isLeft(lost.Value.Left, volume) || isLeft(left.Value, volume))
 		if newest {
 			logf("keeping %s: it contains writes that the guest's current disk does not have", volume)
 		} else if err := l.cleanVolume(unlimited, id, conf, entry, logf); err != nil {
@@ -207,7 +209,9 @@ func isLeft(lines map[string]string, volume string) bool {
 
 // cleanVolume deletes the volume of an entry or turns it back into a replica, unless conf or another guest's
 // configuration names it. conf is the guest's configuration on this node, or nil.
-func (l *Leftovers) cleanVolume(ctx context.Context, id model.VMID, conf *pveconf.Guest, entry string, logf func(string, ...any)) error {
+func (l *Leftovers) cleanVolume(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, entry string, logf func(string, ...any),
+) error {
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	volume, snapshot := splitEntry(entry)
@@ -245,8 +249,8 @@ func (l *Leftovers) cleanVolume(ctx context.Context, id model.VMID, conf *pvecon
 		if own, err := isCreated(ctx, drv, volume); !own { // a replica needs no warning
 			return err
 		}
-		logf("WARN: keeping volume %s, because it may be another one of the same name or have other data; if it is not "+
-			"needed, run `sauh storage free %[1]s` on node %s", volume, l.Node)
+		logf("WARN: keeping volume %s, because it may be another one of the same name or have other data; "+
+			"if it is not needed, run `sauh storage free %[1]s` on node %s", volume, l.Node)
 		return nil
 	}
 	if snapshot != "" {

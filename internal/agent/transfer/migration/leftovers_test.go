@@ -26,17 +26,46 @@ func TestLeftoverIsKeptWhileItsGuestIsHereAndNamesIt(t *testing.T) {
 		store       map[string]string
 		stays, open bool // whether the volume and its entry remain
 	}{
-		"the guest migrated here, or stayed":           {map[string]string{onN1: "virtio0: " + volume + "\n"}, true, false},
-		"a snapshot has it":                            {map[string]string{onN1: "memory: 32\n\n[one]\nvirtio0: " + volume + "\n"}, true, false},
-		"the guest is elsewhere":                       {map[string]string{onN2: "virtio0: " + volume + "\n"}, false, false},
-		"the guest returned without it":                {map[string]string{onN1: "virtio0: own:100/vm-100-disk-1.raw\n"}, false, false},
-		"the guest is gone":                            {nil, false, false},
-		"another guest has it":                         {map[string]string{model.GuestConfigKey("n1", 101): "virtio0: " + volume + "\n"}, true, false},
-		"the guest failed over to a replica":           {map[string]string{onN2: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`}, true, false},
-		"the guest failed over long ago":               {map[string]string{onN2: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`}, false, false},
-		"the guest was recovered without it":           {map[string]string{onN2: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","settled":true,"left":{"virtio1":"` + volume + `,size=1G"}}`}, true, false},
-		"the guest left it behind and has no replicas": {map[string]string{onN2: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`}, true, false},
-		"the guest is migrating":                       {map[string]string{onN2: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true},
+		"the guest migrated here, or stayed": {
+			map[string]string{onN1: "virtio0: " + volume + "\n"}, true, false,
+		},
+		"a snapshot has it": {
+			map[string]string{onN1: "memory: 32\n\n[one]\nvirtio0: " + volume + "\n"}, true, false,
+		},
+		"the guest is elsewhere": {
+			map[string]string{onN2: "virtio0: " + volume + "\n"}, false, false,
+		},
+		"the guest returned without it": {
+			map[string]string{onN1: "virtio0: own:100/vm-100-disk-1.raw\n"}, false, false,
+		},
+		"the guest is gone": {nil, false, false},
+		"another guest has it": {
+			map[string]string{model.GuestConfigKey("n1", 101): "virtio0: " + volume + "\n"}, true, false,
+		},
+		"the guest failed over to a replica": {
+			map[string]string{
+				onN2: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`,
+			}, true, false,
+		},
+		"the guest failed over long ago": {
+			map[string]string{
+				onN2:                         "memory: 32\n",
+				model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`,
+			}, false, false,
+		},
+		"the guest was recovered without it": {
+			map[string]string{
+				onN2:                         "memory: 32\n",
+				model.FailoverKey(100, "n1"): `{"to":"n2","settled":true,"left":{"virtio1":"` + volume + `,size=1G"}}`,
+			}, true, false,
+		},
+		"the guest left it behind and has no replicas": {
+			map[string]string{onN2: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`},
+			true, false,
+		},
+		"the guest is migrating": {
+			map[string]string{onN2: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := agenttest.NewNode(t)
@@ -87,7 +116,8 @@ func TestDiskChangeBeforeTheLockFailsTheMigration(t *testing.T) {
 	testutil.WantError(t, err, model.ErrBusy, "the disks of guest 100 were modified concurrently; retry")
 	n.Put(model.GuestConfigKey("n1", 101), "virtio0: own:100/vm-100-disk-0.raw\n")
 	_, err = d.LocalDisksToMigrate(t.Context(), f, nil, set, "")
-	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 with own:100/vm-100-disk-0.raw, which is also in use as virtio0 of guest 101 on n1; detach it from one of the guests first")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 with own:100/vm-100-disk-0.raw, "+
+		"which is also in use as virtio0 of guest 101 on n1; detach it from one of the guests first")
 }
 
 // withVolume returns a node with a volume of guest 100, which is on another node.
@@ -185,7 +215,9 @@ func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
 			n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","volumes":["`+volume+`"]}`)
 		}
 		l, noted, at := n.Member.Leftovers, volume+"@rep_100-0_1", storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
-		testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
+		testutil.Must(t,
+			n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}},
+				false))
 		l.LeftAt(noted, at)
 		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
@@ -253,7 +285,8 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 	const volume = "own:100/vm-100-disk-0.raw"
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
-	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume}}, false)) // it does not exist yet
+	// it does not exist yet
+	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume}}, false))
 	n.Allocate("own", 100)
 	log := ""
 	logf := func(format string, args ...any) { log += fmt.Sprintf(format, args...) }
@@ -267,7 +300,8 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk qemumigrate.Disk) {
 	n, drv, volume := withVolume(t)
 	l, at := n.Member.Leftovers, storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
-	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
+	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100,
+		[]qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
 	l.LeftAt(volume+"@rep_100-0_1", at)
 	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 	return n, drv, qemumigrate.Disk{Volume: volume, Since: at.Snapshot}

@@ -20,9 +20,12 @@ import (
 // runningDisks lists the local disks of a running VM, each with its target storage. It returns an error for anything
 // that ties the guest to this node. The configuration can differ from the process, and the volumes of both must be
 // migrated.
-func runningDisks(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to pveconf.StorageMap) ([]qemumigrate.Disk, error) {
+func runningDisks(
+	ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to pveconf.StorageMap,
+) ([]qemumigrate.Disk, error) {
 	refuse := func(key, volume, todo string) error {
-		return model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s (%s) is on a storage that is not shared: %s", s.VMID, key, volume, todo)
+		return model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s (%s) is on a storage that is not shared: %s",
+			s.VMID, key, volume, todo)
 	}
 	local := func(key, volume string) bool {
 		return set.LocalReason([]pveconf.Disk{{Key: key, Volume: volume}}) != ""
@@ -33,14 +36,17 @@ func runningDisks(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set sto
 			continue
 		}
 		if name, ok := state.VolumeStorage(d.Volume); !ok || name == "" {
-			return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which is not a storage volume", s.VMID, d.ID, d.Volume)
+			return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which is not a storage volume",
+				s.VMID, d.ID, d.Volume)
 		}
 		cloudInit := pveconf.IsCloudInit(d.Volume)
 		if !cloudInit && (d.CDROM || d.ReadOnly) {
-			return nil, refuse(d.ID, d.Volume, "only writable disks are migrated; detach it or move it to a shared storage first")
+			return nil, refuse(d.ID, d.Volume,
+				"only writable disks are migrated; detach it or move it to a shared storage first")
 		}
 		if !conf.References(d.Volume) { // the cleanup after the migration would delete it as unreferenced
-			return nil, refuse(d.ID, d.Volume, "it is no longer in the guest configuration; stop and start the guest first")
+			return nil, refuse(d.ID, d.Volume,
+				"it is no longer in the guest configuration; stop and start the guest first")
 		}
 		if d.TPM != "" {
 			one, err := tpmDisk(conf, d, set, to)
@@ -55,7 +61,8 @@ func runningDisks(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set sto
 			return nil, err
 		}
 		if one.ReadOnly = cloudInit; cloudInit && one.Size > maxCloudInitSize {
-			return nil, refuse(d.ID, d.Volume, "it is too large for a cloud-init drive; stop the guest and recreate the drive")
+			return nil, refuse(d.ID, d.Volume,
+				"it is too large for a cloud-init drive; stop the guest and recreate the drive")
 		}
 		if cloudInit { // the target writes its content; QEMU copies nothing
 			one.Used, one.Discard = 0, false
@@ -63,12 +70,14 @@ func runningDisks(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set sto
 		out = append(out, one)
 	}
 	for _, d := range state.DisksWithPending(conf) {
-		if local(d.Key, d.Volume) && !slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
+		if local(d.Key, d.Volume) &&
+			!slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			return nil, refuse(d.Key, d.Volume, "it is a pending change; stop and start the guest first")
 		}
 	}
 	for _, d := range storages.SnapshotDisks(conf) { // saved memory and detached disks; for the rest see checkSnapshots
-		if !local(d.Key, d.Volume) || slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
+		if !local(d.Key, d.Volume) ||
+			slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
 		one, err := offlineDisk(model.VM, s.VMID, d, set, to)
@@ -98,8 +107,8 @@ func checkTies(f state.Guest) error {
 func checkCDs(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 	for _, x := range disks {
 		if storage.IsMedia(x.Volume) && set.LocalReason([]pveconf.Disk{x}) != "" {
-			return model.Errorf(model.ErrBusy, "cannot migrate guest %s with CD image %s, which is on a storage that is not shared; eject it with "+
-				"`sauh vm set %s --set %s=none,media=cdrom`", id, x.Volume, id, x.Key)
+			return model.Errorf(model.ErrBusy, "cannot migrate guest %s with CD image %s, which is on a storage that "+
+				"is not shared; eject it with `sauh vm set %s --set %s=none,media=cdrom`", id, x.Volume, id, x.Key)
 		}
 	}
 	return nil
@@ -109,9 +118,13 @@ func checkCDs(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 // one, even on a shared storage, where it then stays.
 func tpmDisk(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
-	out := qemumigrate.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize, TPMState: true}
+	out := qemumigrate.Disk{
+		Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize,
+		TPMState: true,
+	}
 	if TPMInSnapshots(conf) {
-		return out, model.Errorf(model.ErrBusy, "%s; delete the snapshots, or shut down the guest and migrate it offline", NoLiveTPM)
+		return out, model.Errorf(model.ErrBusy,
+			"%s; delete the snapshots, or shut down the guest and migrate it offline", NoLiveTPM)
 	}
 	if set.LocalReason([]pveconf.Disk{{Key: d.ID, Volume: d.Volume}}) == "" {
 		return out, nil
@@ -170,7 +183,8 @@ func sourceOf(ctx context.Context, d qemu.Disk, set storages.Set) (src storage.S
 	}
 	from, ok := drv.(storage.Copier)
 	if !ok {
-		return src, model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be copied; move %s to another storage first", name, d.ID)
+		return src, model.Errorf(model.ErrInvalid,
+			"volumes on storage %s cannot be copied; move %s to another storage first", name, d.ID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
@@ -251,7 +265,9 @@ func (a *Target) checkDisks(disks []qemumigrate.Disk, set storages.Set) error {
 }
 
 // allocate creates the volumes for the disks of an incoming guest.
-func (a *Target) allocate(ctx context.Context, id model.VMID, disks []qemumigrate.Disk, content map[string][]byte) (map[string]string, error) {
+func (a *Target) allocate(
+	ctx context.Context, id model.VMID, disks []qemumigrate.Disk, content map[string][]byte,
+) (map[string]string, error) {
 	set, err := a.Storages.Read(ctx)
 	if err != nil {
 		return nil, err
@@ -271,7 +287,9 @@ func (a *Target) allocate(ctx context.Context, id model.VMID, disks []qemumigrat
 	return made, nil
 }
 
-func (a *Target) allocateOne(ctx context.Context, id model.VMID, d qemumigrate.Disk, set storages.Set, content []byte) (string, error) {
+func (a *Target) allocateOne(
+	ctx context.Context, id model.VMID, d qemumigrate.Disk, set storages.Set, content []byte,
+) (string, error) {
 	drv, err := set.Driver(d.Storage)
 	if err != nil {
 		return "", err

@@ -38,12 +38,14 @@ func TestLiveMigrationCopiesTheCloudInitContent(t *testing.T) {
 		t.Helper()
 		file, format, err := drv.File(t.Context(), id)
 		testutil.Must(t, err)
-		testutil.Must(t, qemu.WriteImage(t.Context(), file, format, []byte(text), filepath.Join(t.TempDir(), "passing")))
+		testutil.Must(t,
+			qemu.WriteImage(t.Context(), file, format, []byte(text), filepath.Join(t.TempDir(), "passing")))
 	}
 	testutil.Value(drv.Allocate(t.Context(), qemuvm.CloudInitVolume(100, storage.QCOW2)))(t)
 	userData := string(bytes.Repeat([]byte("user: ann\n"), 3000))
 	write(volume, userData)
-	file := "ciuser: bob\nscsi0: nas:100/vm-100-disk-0.raw\nscsi9: " + volume + ",media=cdrom\n\n[one]\nscsi9: " + volume + ",media=cdrom\nsnaptime: 1\n"
+	file := "ciuser: bob\nscsi0: nas:100/vm-100-disk-0.raw\nscsi9: " + volume + ",media=cdrom\n\n[one]\nscsi9: " +
+		volume + ",media=cdrom\nsnaptime: 1\n"
 	n.Put(model.GuestConfigKey("n1", 100), file)
 	n.AddRunningVM(agenttest.RunningSpec(
 		qemu.Disk{ID: "scsi0", Volume: "nas:100/vm-100-disk-0.raw", Format: storage.Raw},
@@ -54,7 +56,12 @@ func TestLiveMigrationCopiesTheCloudInitContent(t *testing.T) {
 	set := testutil.Value(d.Storages.Cached())(t)
 	localDisks, err := d.LocalDisksToMigrate(t.Context(), f, qemuvm.Of(n.Member.Processes.Get(100)), set, "")
 	testutil.Must(t, err)
-	want := []qemumigrate.Disk{{Node: localDisks[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize, ReadOnly: true}}
+	want := []qemumigrate.Disk{
+		{
+			Node: localDisks[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize,
+			ReadOnly: true,
+		},
+	}
 	if diff := cmp.Diff(want, localDisks); diff != "" || len(qemumigrate.MirroredDisks(localDisks)) > 0 {
 		t.Fatal(diff)
 	}
@@ -71,7 +78,8 @@ func TestLiveMigrationCopiesTheCloudInitContent(t *testing.T) {
 		if created[volume] != volume {
 			t.Errorf("the volume was renamed to %s", created[volume])
 		}
-		if got := testutil.Value(d.Runtime.ReadMedia(t.Context(), 100, localDisks, set))(t)[volume]; string(got) != userData {
+		if got := testutil.Value(d.Runtime.ReadMedia(t.Context(), 100, localDisks, set))(t)[volume]; string(got) !=
+			userData {
 			t.Errorf("the drive has %d bytes, and had %d", len(got), len(userData))
 		}
 	}
@@ -90,9 +98,15 @@ func TestTPMStateAlwaysGetsANewVolume(t *testing.T) {
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "tpmstate0", Volume: volume, Format: storage.Raw, TPM: "v2.0"}))
 	d, a := n.Member.MigrationSource, n.Member.MigrationTarget
 	set := testutil.Value(d.Storages.Cached())(t)
-	localDisks, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), set, "")
+	localDisks, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t),
+		qemuvm.Of(n.Member.Processes.Get(100)), set, "")
 	testutil.Must(t, err)
-	want := []qemumigrate.Disk{{Node: localDisks[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize, TPMState: true}}
+	want := []qemumigrate.Disk{
+		{
+			Node: localDisks[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize,
+			TPMState: true,
+		},
+	}
 	if diff := cmp.Diff(want, localDisks); diff != "" || len(qemumigrate.MirroredDisks(localDisks)) > 0 {
 		t.Fatal(diff)
 	}
@@ -123,10 +137,15 @@ func TestTPMSnapshotsPreventLiveMigration(t *testing.T) {
 	n.Storage("nas", "\tshared 1\n")
 	const state = "tpmstate0: nas:100/vm-100-disk-1.raw,version=v2.0\n"
 	n.Put(model.GuestConfigKey("n1", 100), state+"\n[one]\nsnaptime: 1\n"+state)
-	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "tpmstate0", Volume: "nas:100/vm-100-disk-1.raw", Format: storage.Raw, TPM: "v2.0"}))
+	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{
+		ID: "tpmstate0", Volume: "nas:100/vm-100-disk-1.raw", Format: storage.Raw, TPM: "v2.0",
+	}))
 	d := n.Member.MigrationSource
-	_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
-	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 online: live migration replaces its TPM state volume, which its snapshots depend on; delete the snapshots, or shut down the guest and migrate it offline")
+	_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t),
+		qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 online: live migration replaces its TPM "+
+		"state volume, which its snapshots depend on; delete the snapshots, or shut down the guest and migrate it "+
+		"offline")
 }
 
 func TestUnusedLocalVolumesMigrateWithTheGuest(t *testing.T) {
@@ -134,44 +153,53 @@ func TestUnusedLocalVolumesMigrateWithTheGuest(t *testing.T) {
 	n.Storage("nas", "\tshared 1\n")
 	n.Storage("own", "")
 	disk, unused := n.Allocate("own", 100), n.Allocate("own", 100)
-	shared := "scsi0: nas:100/vm-100-disk-0.raw\nunused0: " + unused + "\nunused1: nas:100/vm-100-disk-1.raw\nunused2: " + n.Allocate("own", 101) + "\n"
+	shared := "scsi0: nas:100/vm-100-disk-0.raw\nunused0: " + unused +
+		"\nunused1: nas:100/vm-100-disk-1.raw\nunused2: " + n.Allocate("own", 101) + "\n"
 	d := n.Member.MigrationSource
 	disksToMigrate := func(file string) []qemumigrate.Disk {
 		t.Helper()
 		n.Put(model.GuestConfigKey("n1", 100), file)
-		return testutil.Value(d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), ""))(t)
+		return testutil.Value(d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t),
+			qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), ""))(t)
 	}
 	idle := qemumigrate.Disk{Volume: unused, Storage: "own", Format: "raw", Unused: true}
-	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: disk, Storage: "own", Format: "raw"}, idle}, disksToMigrate("scsi1: "+disk+"\n"+shared)); diff != "" {
+	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: disk, Storage: "own", Format: "raw"}, idle},
+		disksToMigrate("scsi1: "+disk+"\n"+shared)); diff != "" {
 		t.Errorf("for a stopped guest: %s", diff)
 	}
 	if got := disksToMigrate(shared); got != nil {
 		t.Errorf("got %+v, want no disks to migrate", got)
 	}
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi1", Volume: disk, Format: storage.Raw}))
-	if got := disksToMigrate("scsi1: " + disk + "\n" + shared); len(got) != 2 || len(qemumigrate.MirroredDisks(got)) != 1 || got[1] != idle {
+	if got := disksToMigrate("scsi1: " + disk + "\n" + shared); len(got) != 2 ||
+		len(qemumigrate.MirroredDisks(got)) != 1 || got[1] != idle {
 		t.Errorf("for a running guest: %+v", got)
 	}
 }
 
 func TestOfflineCopyNeedsAStorageOfTheSameType(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Put(state.StorageCfgKey, "lvm: thick\n\tvgname a\n\tcontent images\n\nlvmthin: thin\n\tvgname b\n\tthinpool p\n\tcontent images\n\nzfspool: tank\n\tpool tank\n\tcontent images\n\n"+
+	n.Put(state.StorageCfgKey, "lvm: thick\n\tvgname a\n\tcontent images\n\nlvmthin: thin\n\tvgname b\n\tthinpool p\n"+
+		"\tcontent images\n\nzfspool: tank\n\tpool tank\n\tcontent images\n\n"+
 		"dir: own\n\tpath /own\n\tcontent images\n\ndir: more\n\tpath /more\n\tcontent images\n")
 	d := n.Member.MigrationSource
 	moves := func(key, from, to string) error {
 		n.Put(model.GuestConfigKey("n1", 100), "scsi1: "+to+":vm-100-disk-1\n"+key+": "+from+":vm-100-disk-0\n")
-		_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), nil, testutil.Value(d.Storages.Cached())(t), to)
+		_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), nil,
+			testutil.Value(d.Storages.Cached())(t), to)
 		return err
 	}
 	for _, pair := range [][2]string{{"thick", "thin"}, {"thin", "thick"}, {"own", "more"}, {"tank", "tank"}} {
 		testutil.Must(t, moves("scsi0", pair[0], pair[1]))
 	}
 	for _, pair := range [][2]string{{"thick", "own"}, {"own", "thin"}, {"tank", "own"}, {"thin", "tank"}} {
-		testutil.WantError(t, moves("scsi0", pair[0], pair[1]), model.ErrInvalid, "targetstorage: scsi0 ("+pair[0]+":vm-100-disk-0) cannot be migrated to storage '"+pair[1]+
-			"', which is of a different type; move it to a storage of that type first with `sauh vm disk move 100 scsi0`")
+		testutil.WantError(t, moves("scsi0", pair[0], pair[1]), model.ErrInvalid,
+			"targetstorage: scsi0 ("+pair[0]+":vm-100-disk-0) cannot be migrated to storage '"+pair[1]+
+				"', which is of a different type; move it to a storage of that type first with "+
+				"`sauh vm disk move 100 scsi0`")
 	}
-	testutil.WantError(t, moves("unused0", "thin", "own"), model.ErrInvalid, "targetstorage: unused0 (thin:vm-100-disk-0) cannot be migrated to storage 'own', which is of a different type; "+
+	testutil.WantError(t, moves("unused0", "thin", "own"), model.ErrInvalid, "targetstorage: "+
+		"unused0 (thin:vm-100-disk-0) cannot be migrated to storage 'own', which is of a different type; "+
 		"delete it first with `sauh vm set 100 --delete unused0`, or attach it and move it")
 }
 
@@ -205,22 +233,29 @@ func TestPendingLocalDiskIsNotLeftBehind(t *testing.T) {
 	n.Storage("own", "")
 	const shared = "scsi0: nas:100/vm-100-disk-0.raw"
 	waits := n.Allocate("own", 100)
-	n.Put(model.GuestConfigKey("n1", 100), shared+"\n\n[PENDING]\nsata1: "+waits+"\nide2: own:100/vm-100-cloudinit.qcow2,media=cdrom\n")
+	n.Put(model.GuestConfigKey("n1", 100),
+		shared+"\n\n[PENDING]\nsata1: "+waits+"\nide2: own:100/vm-100-cloudinit.qcow2,media=cdrom\n")
 	n.Sync()
 	d := n.Member.MigrationSource
 	disksToMigrate := func() ([]qemumigrate.Disk, error) {
-		return d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
+		return d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t),
+			qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
 	}
-	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: waits, Storage: "own", Format: "raw"}}, testutil.Value(disksToMigrate())(t)); diff != "" {
+	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: waits, Storage: "own", Format: "raw"}},
+		testutil.Value(disksToMigrate())(t)); diff != "" {
 		t.Errorf("for a stopped guest: %s", diff)
 	}
 	const reason = "sata1 is on storage own, which is not shared"
-	if seen := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")[0]; seen.Local != reason || len(seen.Storages) != 1 {
+	if seen := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")[0]; seen.Local != reason ||
+		len(seen.Storages) != 1 {
 		t.Errorf("HA sees %+v", seen)
 	}
-	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi0", Volume: "nas:100/vm-100-disk-0.raw", Format: storage.Raw}))
+	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{
+		ID: "scsi0", Volume: "nas:100/vm-100-disk-0.raw", Format: storage.Raw,
+	}))
 	_, err := disksToMigrate()
-	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: sata1 ("+waits+") is on a storage that is not shared: it is a pending change; stop and start the guest first")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: sata1 ("+waits+
+		") is on a storage that is not shared: it is a pending change; stop and start the guest first")
 }
 
 // The source fails during a migration, and the guest starts on a third node that has its other disks.
@@ -229,7 +264,9 @@ func TestAnUnusedVolumeStaysUntilItsGuestHasLeftWithACopy(t *testing.T) {
 	n.Storage("own", "")
 	unused := n.Allocate("own", 100)
 	n.Put(model.GuestConfigKey("n3", 100), "unused0: "+unused+"\n")
-	d, localDisks := n.Member.MigrationSource, []qemumigrate.Disk{{Volume: unused, Storage: "own", Format: "raw", Unused: true}}
+	d, localDisks := n.Member.MigrationSource, []qemumigrate.Disk{
+		{Volume: unused, Storage: "own", Format: "raw", Unused: true},
+	}
 	testutil.Must(t, d.RecordLeftovers(100, localDisks, false))
 	testutil.Must(t, d.Leftovers.Clear(t.Context(), 100, t.Logf))
 	if got := n.Volumes("own"); len(got) != 1 {
@@ -250,15 +287,19 @@ func TestErrorNamesTheCDThatPreventsMigration(t *testing.T) {
 	moves := func(file string) error {
 		t.Helper()
 		n.Put(model.GuestConfigKey("n1", 100), file)
-		_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
+		_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t),
+			qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
 		return err
 	}
 	const inDrive = "ide2: own:iso/a.iso,media=cdrom\n"
-	const wantErr = "cannot migrate guest 100 with CD image own:iso/a.iso, which is on a storage that is not shared; eject it with `sauh vm set 100 --set ide2=none,media=cdrom`"
+	const wantErr = "cannot migrate guest 100 with CD image own:iso/a.iso, which is on a storage that is not shared; " +
+		"eject it with `sauh vm set 100 --set ide2=none,media=cdrom`"
 	testutil.Must(t, moves("ide2: nas:iso/a.iso,media=cdrom\n"))
 	testutil.Must(t, moves("\n[one]\nsnaptime: 1\n"+inDrive)) // it may be missing after a rollback on the target
 	testutil.WantError(t, moves(inDrive), model.ErrBusy, wantErr)
-	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "ide2", Volume: "own:iso/a.iso", Format: storage.Raw, CDROM: true, ReadOnly: true}))
+	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{
+		ID: "ide2", Volume: "own:iso/a.iso", Format: storage.Raw, CDROM: true, ReadOnly: true,
+	}))
 	testutil.WantError(t, moves(inDrive), model.ErrBusy, wantErr)
 }
 
@@ -271,7 +312,10 @@ func TestLargerTargetVolumeIsLimitedToTheDiskSize(t *testing.T) {
 	length := testutil.Value(migration.VolumeSize(t.Context(), disk, set))(t)
 	for oldSize, want := range map[int64]int64{length: 0, length - 512: length - 512} {
 		s := qemu.Spec{Disks: []qemu.Disk{disk}}
-		r := qemumigrate.StartRequest{Volumes: map[string]string{"other:a": volume}, Disks: []qemumigrate.Disk{{Volume: "other:a", Size: oldSize}}}
+		r := qemumigrate.StartRequest{
+			Volumes: map[string]string{"other:a": volume},
+			Disks:   []qemumigrate.Disk{{Volume: "other:a", Size: oldSize}},
+		}
 		testutil.Must(t, migration.LimitDiskSizes(t.Context(), s, r, set))
 		if got := s.Disks[0].Bytes; got != want {
 			t.Errorf("on a volume of %d bytes, a guest that had %d sees %d, want %d", length, oldSize, got, want)

@@ -69,7 +69,9 @@ func splitEntry(entry string) (volume, snapshot string) {
 // isReplaced reports whether the volume of an entry may be another one of the same name, or have been overwritten. If
 // the entry has no identity, that is assumed on shared storage, where other nodes can reuse the name while this one is
 // down.
-func (l *Leftovers) isReplaced(ctx context.Context, id model.VMID, drv storage.Driver, entry, snapshot string) (bool, error) {
+func (l *Leftovers) isReplaced(
+	ctx context.Context, id model.VMID, drv storage.Driver, entry, snapshot string,
+) (bool, error) {
 	volume, rest, _ := strings.Cut(entry, "@")
 	_, identity, known := strings.Cut(rest, "=")
 	if known || drv.Features().Shared {

@@ -38,7 +38,9 @@ const notifyTimeout = 5 * time.Second
 
 // notifyPanic tells target if the kernel of a migrated guest has panicked. p is the exited source process, whose events
 // were all received up to the switchover, so this covers a panic at any point of the migration.
-func (d *Source) notifyPanic(ctx context.Context, id model.VMID, p *qemuvm.VM, target string, logf func(format string, args ...any)) {
+func (d *Source) notifyPanic(
+	ctx context.Context, id model.VMID, p *qemuvm.VM, target string, logf func(format string, args ...any),
+) {
 	if p.Entry.Health().Fault != corehealth.FaultPanicked {
 		return
 	}

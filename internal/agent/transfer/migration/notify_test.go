@@ -55,23 +55,30 @@ func TestMetricsHistoryMigratesWithTheGuest(t *testing.T) {
 		target, note string
 		transferred  bool
 	}{
-		100: {"n8", "NOTE: the guest's metrics history was not transferred to n8: node n8 runs an older version that does not support this operation; upgrade it", false},
+		100: {
+			"n8", "NOTE: the guest's metrics history was not transferred to n8: node n8 runs an older version that " +
+				"does not support this operation; upgrade it", false,
+		},
 		101: {"n9", "", true},
 	} {
 		n.Put(model.GuestConfigKey("n1", id), "memory: 32\n")
 		n.Sync()
 		for s := range 12 {
-			source.History.Add(now.Add(time.Duration(s-24)*10*time.Second), metrics.GuestHistory(id), map[string]float64{"cpu": 0.5})
+			source.History.Add(now.Add(time.Duration(s-24)*10*time.Second), metrics.GuestHistory(id),
+				map[string]float64{"cpu": 0.5})
 		}
 		all := measured(source, id)
 		upid, err := d.Migrate(t.Context(), id, api.MigrateRequest{Target: c.target})
 		testutil.Must(t, n.Run(upid, err))
 		lines, _, err := n.Agent.Tasks.TaskLog(t.Context(), upid, 0, 0)
 		testutil.Must(t, err)
-		if noted := slices.ContainsFunc(lines, func(l api.LogLine) bool { return strings.HasSuffix(l.T, c.note) && c.note != "" }); noted == c.transferred {
+		if noted := slices.ContainsFunc(lines, func(l api.LogLine) bool {
+			return strings.HasSuffix(l.T, c.note) && c.note != ""
+		}); noted == c.transferred {
 			t.Errorf("to %s: the task log is %v", c.target, lines)
 		}
-		if left, arrived := measured(source, id), measured(dest, id); all == 0 || left+arrived != all || (arrived > 0) != c.transferred {
+		if left, arrived := measured(source, id), measured(dest, id); all == 0 || left+arrived != all ||
+			(arrived > 0) != c.transferred {
 			t.Errorf("of %d rows, %d remain and %d were transferred to %s", all, left, arrived, c.target)
 		}
 	}

@@ -60,7 +60,8 @@ func TestTargetIsNotifiedOfAPanicDuringMigration(t *testing.T) {
 	if want := "/api2/json/sauh/peer/migrate/panicked {\"vmid\":100}"; len(requests) != 1 || requests[0] != want {
 		t.Errorf("the target received %q, want %s", requests, want)
 	}
-	if len(log) != 2 || log[0] != "notified n9 of the guest's kernel panic" || !strings.HasPrefix(log[1], "cannot notify n8 of the guest's kernel panic") {
+	if len(log) != 2 || log[0] != "notified n9 of the guest's kernel panic" ||
+		!strings.HasPrefix(log[1], "cannot notify n8 of the guest's kernel panic") {
 		t.Errorf("the task log is %q", log)
 	}
 }
@@ -85,7 +86,9 @@ func TestGuestThatPanickedOnTheSourceIsUnhealthyOnTheTarget(t *testing.T) {
 	done := make(chan struct{})
 	n.Member.Routines.Go(func() { defer close(done); n.Member.Health.WatchGuest(n.Member.Ctx, 100, p) })
 	testutil.Must(t, notify())
-	testutil.Eventually(t, "the guest is reported as panicked", func() bool { return p.Entry.Health().Fault == corehealth.FaultPanicked })
+	testutil.Eventually(t, "the guest is reported as panicked", func() bool {
+		return p.Entry.Health().Fault == corehealth.FaultPanicked
+	})
 	n.Member.Cancel()
 	<-done
 }

@@ -145,9 +145,10 @@ func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules
 // checkStorages lists every storage that the node is not configured to use. The node itself would name only the first.
 func (pf *preflight) checkStorages(t *api.MigrationTarget) {
 	need := func(name, code string) {
-		if slices.Contains(t.UnavailableStorages, name) || slices.ContainsFunc(pf.set.All, func(s pveconf.Storage) bool {
-			return s.ID == name && !s.Disable && s.OnNode(t.Node)
-		}) {
+		if slices.Contains(t.UnavailableStorages, name) ||
+			slices.ContainsFunc(pf.set.All, func(s pveconf.Storage) bool {
+				return s.ID == name && !s.Disable && s.OnNode(t.Node)
+			}) {
 			return
 		}
 		t.UnavailableStorages = append(t.UnavailableStorages, name)
@@ -182,8 +183,10 @@ func (pf *preflight) ask(ctx context.Context, to model.Node, t *api.MigrationTar
 		t.Reasons = append(t.Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: why})
 	}
 	if slow := pf.copiedWhileDown(to.Name); len(slow) > 0 {
-		t.Warnings = append(t.Warnings, issue(api.IssueDisks, fmt.Errorf("volumes with snapshots are copied during the "+
-			"downtime unless they are replicated: %s", strings.Join(slow, ", "))))
+		t.Warnings = append(t.Warnings,
+			issue(api.IssueDisks,
+				fmt.Errorf("volumes with snapshots are copied during the downtime unless they are replicated: %s",
+					strings.Join(slow, ", "))))
 	}
 	if instead != "" {
 		instead = strings.TrimPrefix(instead, "WARN: ")

@@ -68,13 +68,16 @@ func TestTheCheckCoversAllOtherNodesAndStartsNothing(t *testing.T) {
 func TestTheCheckReportsTheRefusalOfTheTarget(t *testing.T) {
 	const reason = "net0: bridge 'vmbr7' does not exist on node n2"
 	n, _ := preflightNode(t, "node n2 cannot accept guest 100: "+reason)
-	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: reason})
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{
+		Code: api.IssueRefused, Message: reason,
+	})
 }
 
 func TestABusyGuestIsBlockedWithoutAskingTheTargets(t *testing.T) {
 	n, requests := preflightNode(t, "")
 	defer testutil.Value(n.Member.Tasks.Locks.TryLock(100, "migration to n2"))(t)()
-	n.Put(model.IntentPrefix+"100", string(state.MustJSON(model.Intent{VMID: 100, Source: "n1", Target: "n2", Task: "UPID:x"})))
+	n.Put(model.IntentPrefix+"100",
+		string(state.MustJSON(model.Intent{VMID: 100, Source: "n1", Target: "n2", Task: "UPID:x"})))
 	got := checkNode(t, n, "n2", "")
 	wantIssues(t, got.Blockers, api.MigrationIssue{
 		Code: api.IssueGuest, Message: "guest 100 is busy (migration to n2); wait for the operation to finish",
@@ -142,7 +145,8 @@ func TestTheCheckAppliesHARules(t *testing.T) {
 	} {
 		n.Put(state.HARulesKey, c.rule)
 		got := checkNode(t, n, "n2", "").Targets[0]
-		if !cmp.Equal(got.Blocking, c.blocking) || len(got.Warnings) != c.warnings || got.Eligible != (c.blocking == nil) {
+		if !cmp.Equal(got.Blocking, c.blocking) || len(got.Warnings) != c.warnings ||
+			got.Eligible != (c.blocking == nil) {
 			t.Errorf("%s: got %+v", c.rule, got)
 		}
 	}
@@ -153,7 +157,9 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 	n.Put(state.HARulesKey, "node-affinity: home\n\tresources vm:100\n\tnodes n1:2,n2:1\n")
 	const reason = "HA rule 'home' prefers n1, so HA would move vm:100 there at once; " +
 		"run `sauh ha set vm:100 --failback=false` first, or change the rule"
-	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueHARule, Message: reason})
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{
+		Code: api.IssueHARule, Message: reason,
+	})
 	_, err := n.Member.MigrationSource.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2"})
 	testutil.WantErrorWith(t, err, model.ErrBusy, reason)
 
@@ -203,7 +209,9 @@ func TestARunningGuestDoesNotMigrateToABrokenNetwork(t *testing.T) {
 	testutil.Must(t, os.MkdirAll(n.Paths.QEMURun(), 0o700))
 	n.AddRunningVM(agenttest.RunningSpec())
 	const reason = "network lab does not work on n2 (no tunnel); choose another node, or correct the network first"
-	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: reason})
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{
+		Code: api.IssueRefused, Message: reason,
+	})
 	_, err := n.Member.MigrationSource.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true})
 	testutil.WantErrorWith(t, err, model.ErrUnavailable, reason)
 }

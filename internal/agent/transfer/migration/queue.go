@@ -33,7 +33,8 @@ type Queue struct {
 // NewQueue returns a new [Queue]. It starts nothing.
 func NewQueue(d QueueDeps) *Queue {
 	return &Queue{
-		QueueDeps: d, budget: drain.DefaultBudget(), waiting: map[model.VMID]*queuedGuest{}, active: map[model.VMID]*queuedGuest{},
+		QueueDeps: d, budget: drain.DefaultBudget(), waiting: map[model.VMID]*queuedGuest{},
+		active: map[model.VMID]*queuedGuest{},
 	}
 }
 
@@ -64,7 +65,9 @@ const recheckInterval = time.Second
 
 // Enter blocks until it is the guest's turn. The caller must call leave when the migration has ended. recheck is called
 // periodically meanwhile, and its error ends the wait.
-func (l *Queue) Enter(ctx context.Context, id model.VMID, recheck func(context.Context) error) (leave func(), err error) {
+func (l *Queue) Enter(
+	ctx context.Context, id model.VMID, recheck func(context.Context) error,
+) (leave func(), err error) {
 	p := l.Processes.Get(id)
 	if p == nil {
 		return func() {}, nil // the migration will notice that it is not running

@@ -29,7 +29,8 @@ func TestQueuedGuestsWaitForTheirTurn(t *testing.T) {
 		t.Errorf("share %d, 100 queued %v, 101 queued %v", l.ShareMiB(), l.Has(100), l.Has(101))
 	}
 	gone := errors.New("the migration is no longer needed")
-	if _, err := l.Enter(t.Context(), 102, func(context.Context) error { return gone }); !errors.Is(err, gone) || l.Has(102) {
+	if _, err := l.Enter(t.Context(), 102, func(context.Context) error { return gone }); !errors.Is(err, gone) ||
+		l.Has(102) {
 		t.Errorf("a guest that no longer has to migrate: %v", err)
 	}
 	second := make(chan error, 1)

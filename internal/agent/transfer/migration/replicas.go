@@ -59,7 +59,9 @@ func (d *Source) prepareReplicas(
 		d.track(job, with)
 	}
 	if err == nil {
-		others := slices.DeleteFunc(slices.Clone(disks), func(x qemumigrate.Disk) bool { return slices.Contains(replicated, x) })
+		others := slices.DeleteFunc(slices.Clone(disks), func(x qemumigrate.Disk) bool {
+			return slices.Contains(replicated, x)
+		})
 		return append(with, others...), free, nil
 	}
 	if p != nil {
@@ -80,7 +82,9 @@ func (d *Source) prepareReplicas(
 }
 
 // explainFullCopies logs why disks do not continue from the replicas of job.
-func (d *Source) explainFullCopies(job pveconf.Replication, disks, replicated []qemumigrate.Disk, logf func(string, ...any)) {
+func (d *Source) explainFullCopies(
+	job pveconf.Replication, disks, replicated []qemumigrate.Disk, logf func(string, ...any),
+) {
 	for _, x := range disks {
 		if !x.ReadOnly && !x.TPMState && !slices.Contains(replicated, x) {
 			why := cmp.Or(d.Replication.WhyNoReplica(job, x),
@@ -113,7 +117,9 @@ func (d *Source) retire(disks []qemumigrate.Disk) {
 }
 
 // replicasOn returns the job to target and the disks that can continue from its replicas, with all their snapshots.
-func (d *Source) replicasOn(f state.Guest, target string, disks []qemumigrate.Disk) (pveconf.Replication, []qemumigrate.Disk) {
+func (d *Source) replicasOn(
+	f state.Guest, target string, disks []qemumigrate.Disk,
+) (pveconf.Replication, []qemumigrate.Disk) {
 	job, replicated := d.Replication.JobFor(f, target, disks)
 	kept := f.Config.KeptVolumes()
 	return job, slices.DeleteFunc(replicated, func(x qemumigrate.Disk) bool {
@@ -201,7 +207,9 @@ func (a *Target) checkMigrationFrom(ctx context.Context, peer string, id model.V
 
 // transferVolume sends a volume that no process has open to the target, or has the target promote its replica. It
 // returns the volume's ID there.
-func (d *Source) transferVolume(ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64, t *task.Task) (string, error) {
+func (d *Source) transferVolume(
+	ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64, t *task.Task,
+) (string, error) {
 	if x.Since == "" {
 		t.Logf("copying %s to storage %s on %s", x.Volume, x.Storage, target)
 		return d.send(ctx, id, target, x, bandwidth)
@@ -221,7 +229,9 @@ func trackWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk) er
 }
 
 // syncForMigration syncs the replicas. The caller holds the guest's lock and has claimed it.
-func (d *Source) syncForMigration(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []qemumigrate.Disk, logf func(string, ...any)) ([]qemumigrate.Disk, error) {
+func (d *Source) syncForMigration(
+	ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []qemumigrate.Disk, logf func(string, ...any),
+) ([]qemumigrate.Disk, error) {
 	disks = slices.Clone(disks)
 	if limit := storage.Bandwidth(ctx); limit > 0 {
 		job.Rate = float64(pveconf.LowerLimit(int64(job.Rate*1e6), limit)) / 1e6

@@ -98,14 +98,17 @@ func (m *restart) askAgain(ctx context.Context, check CheckRequest, limit time.D
 func (m *restart) finish(ctx context.Context, failure error) error {
 	node, err := m.resume(m.task.Stopping(), m.id, m.saved, m.task.Logf)
 	if err == nil && m.saved.Down {
-		m.task.Logf("downtime: %.1f s, from the shutdown request until the start on %s", time.Since(m.down).Seconds(), node)
+		m.task.Logf("downtime: %.1f s, from the shutdown request until the start on %s",
+			time.Since(m.down).Seconds(), node)
 	}
 	m.cleanUp(ctx, failure)
 	return errors.Join(failure, err)
 }
 
 func (m *restart) tracked() []qemumigrate.Disk {
-	return slices.DeleteFunc(slices.Clone(m.disks), func(x qemumigrate.Disk) bool { return x.Node == "" || x.Since != "" })
+	return slices.DeleteFunc(slices.Clone(m.disks), func(x qemumigrate.Disk) bool {
+		return x.Node == "" || x.Since != ""
+	})
 }
 
 // copyAhead copies all that can be copied while the container runs, and repeats until a pass is short. The first sync
@@ -116,7 +119,8 @@ func (m *restart) copyAhead(ctx context.Context, began time.Time) error {
 		switch {
 		case x.Since != "" || x.Node != "":
 		case serves(m.container, x.Volume):
-			m.task.Logf("NOTE: %s has snapshots and is not replicated, so all of it is copied during the downtime", x.Volume)
+			m.task.Logf("NOTE: %s has snapshots and is not replicated, so all of it is copied during the downtime",
+				x.Volume)
 		default:
 			closed = append(closed, x)
 		}
@@ -194,7 +198,8 @@ func (m *restart) syncReplicas(ctx context.Context) error {
 	if i < 0 {
 		return nil
 	}
-	synced, err := m.syncForMigration(ctx, m.job, nil, m.disks[i:i+1], m.task.Logf) // a sync covers all volumes of the job
+	// a sync covers all volumes of the job
+	synced, err := m.syncForMigration(ctx, m.job, nil, m.disks[i:i+1], m.task.Logf)
 	if err != nil {
 		return fmt.Errorf("update the replicas on node %s: %w", m.target, err)
 	}
@@ -228,10 +233,11 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 		}
 		storage.Phase(ctx, model.PhaseCopy)
 		var sent int64
-		into, err = m.Peers.Stream[string](ctx, m.target, changesPath, q, x.Volume, timeout, func(w io.Writer) (err error) {
-			sent, err = send(ctx, storage.CountedWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
-			return err
-		})
+		into, err = m.Peers.Stream[string](ctx, m.target, changesPath, q, x.Volume, timeout,
+			func(w io.Writer) (err error) {
+				sent, err = send(ctx, storage.CountedWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
+				return err
+			})
 		if err != nil {
 			return fmt.Errorf("copy %s: %w", x.Volume, cmp.Or(context.Cause(ctx), err))
 		}

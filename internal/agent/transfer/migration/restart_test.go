@@ -74,7 +74,8 @@ func newRestartRig(t *testing.T) *restartRig {
 // withSnapshot gives the container a local volume that cannot be copied ahead, and returns its file.
 func (r *restartRig) withSnapshot() string {
 	file := filepath.Join(r.Storage("local", ""), "images", "200", "vm-200-disk-0.raw")
-	testutil.Must(r.T, errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, make([]byte, 4096), 0o600)))
+	testutil.Must(r.T,
+		errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, make([]byte, 4096), 0o600)))
 	const conf = "rootfs: local:200/vm-200-disk-0.raw,size=4K\n"
 	r.Put(model.CT.ConfigKey("n1", 200), conf+"\n[one]\n"+conf+"snaptime: 1\n")
 	r.served = []disks.ServedVolume{{Key: "rootfs", Volume: "local:200/vm-200-disk-0.raw", Node: "root"}}

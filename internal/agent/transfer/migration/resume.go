@@ -138,7 +138,9 @@ func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 		})
 		return nil
 	}
-	journal.Replay(ctx, journal.Policy{Interval: recoverInterval}, func() []journal.Job { return d.restarts().Jobs(start) })
+	journal.Replay(ctx, journal.Policy{Interval: recoverInterval}, func() []journal.Job {
+		return d.restarts().Jobs(start)
+	})
 }
 
 // hasIntent reports whether a guest has a migration record. [Target.ResolveInterrupted] needs the guest's lock to

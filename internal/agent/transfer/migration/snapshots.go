@@ -15,7 +15,9 @@ import (
 // content, so their snapshots must reach the target by replication.
 func withSnapshots(conf *pveconf.Guest, disks []qemumigrate.Disk) []qemumigrate.Disk {
 	kept := conf.KeptVolumes()
-	return slices.DeleteFunc(qemumigrate.MirroredDisks(disks), func(x qemumigrate.Disk) bool { return !slices.Contains(kept, x.Volume) })
+	return slices.DeleteFunc(qemumigrate.MirroredDisks(disks), func(x qemumigrate.Disk) bool {
+		return !slices.Contains(kept, x.Volume)
+	})
 }
 
 // checkSnapshots refuses the live migration of a guest whose snapshots would not arrive on target.

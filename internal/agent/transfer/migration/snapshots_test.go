@@ -34,7 +34,9 @@ func TestSnapshotsMigrateOnlineOnlyToAZFSReplica(t *testing.T) {
 			n.Put(state.ReplicationCfgKey, tt.jobs)
 			n.Put(model.GuestConfigKey("n1", 100), "scsi0: "+tt.volume+"\n\n[one]\nsnaptime: 1\nscsi0: "+tt.volume+"\n")
 			d := n.Member.MigrationSource
-			err := d.CheckSnapshots(testutil.Value(d.Files.Readable(100))(t), "n2", []qemumigrate.Disk{{Volume: tt.volume, Storage: tt.to}})
+			err := d.CheckSnapshots(testutil.Value(d.Files.Readable(100))(t), "n2", []qemumigrate.Disk{
+				{Volume: tt.volume, Storage: tt.to},
+			})
 			if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("got %v, want %q", err, tt.want)
 			}
@@ -65,7 +67,9 @@ func TestEachVolumeFollowsTheStorageMap(t *testing.T) {
 	}
 	check("stopped")
 	n.AddRunningVM(agenttest.RunningSpec(
-		qemu.Disk{ID: "scsi0", Volume: first, Format: storage.Raw}, qemu.Disk{ID: "scsi1", Volume: second, Format: storage.Raw}))
+		qemu.Disk{ID: "scsi0", Volume: first, Format: storage.Raw}, qemu.Disk{
+			ID: "scsi1", Volume: second, Format: storage.Raw,
+		}))
 	if written := qemumigrate.MirroredDisks(check("running")); len(written) != 2 {
 		t.Errorf("QEMU is to copy %+v", written)
 	}

@@ -90,8 +90,9 @@ func (q migratingVM) Destroy(ctx context.Context) error {
 // deps returns the dependencies of both sides of a live migration on this node.
 func (m *Shared) deps(log func(model.VMID, string)) qemumigrate.Deps {
 	return qemumigrate.Deps{
-		Node: m.Node, Store: m.Store, States: qemumigrate.StateDir{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
-		Log: log, Find: m.find, CheckMultipath: network.CheckMultipath,
+		Node: m.Node, Store: m.Store, States: qemumigrate.StateDir{Dir: m.Dir}, Claims: m.Claims,
+		Config: migrate.Defaults(),
+		Log:    log, Find: m.find, CheckMultipath: network.CheckMultipath,
 	}
 }
 
@@ -191,14 +192,17 @@ func (d *Source) CheckTarget(target string) error {
 	}
 	asked, err := storecache.Get[ha.NodeRequest](d.Cache.Snapshot(), model.HARequestPrefix+target)
 	if err == nil && asked.Value.Maintenance {
-		return model.Errorf(model.ErrBusy, "node %s is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off %s`", target, target)
+		return model.Errorf(model.ErrBusy, "node %s is in maintenance mode and does not accept guests; "+
+			"choose another node, or run `sauh ha maintenance off %s`", target, target)
 	}
 	return nil
 }
 
 // Begin checks a migration and starts its task. The task first calls first under the guest's lock, and fails if that
 // does.
-func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest, first func(context.Context, *task.Task) error) (string, error) {
+func (d *Source) Begin(
+	ctx context.Context, id model.VMID, r api.MigrateRequest, first func(context.Context, *task.Task) error,
+) (string, error) {
 	target := r.Target
 	f, err := d.Files.Readable(id)
 	if err != nil {
@@ -236,7 +240,9 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		return "", err
 	}
 	accepted := acceptance{request: check, at: time.Now()}
-	return d.Tasks.Start(ctx, taskType(f.Kind()), id, guest.LockMigration+target, func(ctx context.Context, t *task.Task) error {
+	return d.Tasks.Start(ctx, taskType(f.Kind()), id, guest.LockMigration+target, func(
+		ctx context.Context, t *task.Task,
+	) error {
 		if err := first(ctx, t); err != nil {
 			return err
 		}
@@ -347,7 +353,9 @@ func (d *Source) negotiate(
 
 // localDisksToMigrate returns the local disks that migrate with the guest; see runningDisks. If all attached disks are
 // shared, unused local volumes stay behind, so that they do not delay the migration.
-func (d *Source) localDisksToMigrate(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, targets string) ([]qemumigrate.Disk, error) {
+func (d *Source) localDisksToMigrate(
+	ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, targets string,
+) ([]qemumigrate.Disk, error) {
 	to, err := pveconf.ParseStorageMap(targets)
 	if err != nil {
 		return nil, err
@@ -374,7 +382,9 @@ func (d *Source) localDisksToMigrate(ctx context.Context, f state.Guest, p *qemu
 	}
 	for _, x := range along { // the cleanup after the migration deletes it here
 		if user := d.Storages.UserOf(x.Volume, f.ID); user != "" {
-			return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s with %s, which is also in use as %s; detach it from one of the guests first", f.ID, x.Volume, user)
+			return nil, model.Errorf(model.ErrBusy,
+				"cannot migrate guest %s with %s, which is also in use as %s; detach it from one of the guests first",
+				f.ID, x.Volume, user)
 		}
 	}
 	return along, err
@@ -382,7 +392,9 @@ func (d *Source) localDisksToMigrate(ctx context.Context, f state.Guest, p *qemu
 
 // recheckDisks reads a guest's configuration again under its lock, because it may have got a snapshot since f was read.
 // It returns an error if the local disks no longer match along.
-func (d *Source) recheckDisks(ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []qemumigrate.Disk) (state.Guest, error) {
+func (d *Source) recheckDisks(
+	ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []qemumigrate.Disk,
+) (state.Guest, error) {
 	conf, err := state.GuestEditor{Node: d.Node, Store: d.Store}.Read(ctx, f.ID)
 	if err != nil {
 		return f, err
@@ -411,7 +423,9 @@ func sameDisk(a, b qemumigrate.Disk) bool {
 // config returns the settings for migrating a guest with the disks along. p is its process, or nil if it is stopped.
 // instead is as in migrationConfig. An unreadable datacenter.cfg is an error, because it may require more than the
 // defaults.
-func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk) (how migrate.Config, instead string, err error) {
+func (d *Source) config(
+	r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk,
+) (how migrate.Config, instead string, err error) {
 	dc, _, err := state.DecodeConfig(d.Cache.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
 	if err != nil {
 		return migrate.Config{}, "", err
@@ -427,8 +441,8 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 	if s := p.Spec(); s.QEMU.Known() && !s.QEMU.Supported() {
 		old = fmt.Errorf("the guest still runs on QEMU %s", s.QEMU)
 		if s.Accel == qemu.TCG && s.QEMU.Major < 8 {
-			return how, "", model.Errorf(model.ErrInvalid, "%v, which corrupts memory in a live migration without KVM; "+
-				"restart it with `sauh vm reboot`, or migrate it offline", old)
+			return how, "", model.Errorf(model.ErrInvalid, "%v, which corrupts memory in a live migration without "+
+				"KVM; restart it with `sauh vm reboot`, or migrate it offline", old)
 		}
 	}
 	how, instead, err = migrationConfig(r, f.Config, wanted, len(qemumigrate.MirroredDisks(along)) > 0, old)
@@ -437,7 +451,10 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 	return how, cmp.Or(overridden, instead), err // a request for channels rules out post-copy, so only one is set
 }
 
-func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, accepted acceptance, t *task.Task) error {
+func (d *Source) migrateOnline(
+	ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, accepted acceptance,
+	t *task.Task,
+) error {
 	id, check := f.ID, accepted.request
 	// The target must get the devices that the guest has now.
 	if err := p.Reconcile(ctx); err != nil {
@@ -449,7 +466,8 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	share := d.Queue.shareMiB() << 20
 	deps.Config.Bandwidth = pveconf.LowerLimit(how.Bandwidth, share)
 	deps.Config.DiskBandwidth = pveconf.LowerLimit(how.DiskBandwidth, share)
-	along, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, deps.Config.DiskBandwidth), f, p, target, check.Disks, t)
+	along, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, deps.Config.DiskBandwidth), f, p, target,
+		check.Disks, t)
 	defer free()
 	if err != nil {
 		return err
@@ -516,7 +534,9 @@ func (d *Source) MigrateOffline(ctx context.Context, id model.VMID, target strin
 
 // moveConfigFile moves a stopped guest's configuration to another node. intent is the revision of the migration record,
 // which the transaction deletes, or 0 for none. volumes has the new IDs of the copied volumes.
-func (d *Source) moveConfigFile(ctx context.Context, id model.VMID, target string, intent int64, volumes map[string]string) error {
+func (d *Source) moveConfigFile(
+	ctx context.Context, id model.VMID, target string, intent int64, volumes map[string]string,
+) error {
 	if d.Processes.Get(id) != nil {
 		return model.Errorf(model.ErrBusy, "guest %s has been started in the meantime; retry the migration", id)
 	}
@@ -578,7 +598,8 @@ type acceptance struct {
 	at      time.Time
 }
 
-// acceptanceLifetime covers the start of a task, but no wait in the queue. The target admits the guest again when it starts QEMU.
+// acceptanceLifetime covers the start of a task, but no wait in the queue. The target admits the guest again when it
+// starts QEMU.
 const acceptanceLifetime = 100 * time.Millisecond
 
 // covers reports whether the target need not be asked about r again. A request with disks is always repeated, because
@@ -608,7 +629,8 @@ func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) 
 
 func (d *Source) online(target string) error {
 	if !d.Liveness.Online(target) {
-		return model.Errorf(model.ErrUnavailable, "node %s is not online; run `sauh cluster status` to see which nodes are online", target)
+		return model.Errorf(model.ErrUnavailable,
+			"node %s is not online; run `sauh cluster status` to see which nodes are online", target)
 	}
 	return nil
 }

@@ -30,10 +30,13 @@ import (
 )
 
 // stoppedDisks lists the local volumes of a stopped guest, each with its target storage.
-func stoppedDisks(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap) ([]qemumigrate.Disk, error) {
+func stoppedDisks(
+	id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap,
+) ([]qemumigrate.Disk, error) {
 	var out []qemumigrate.Disk
 	for _, d := range append(state.DisksWithPending(conf), storages.SnapshotDisks(conf)...) {
-		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
+		if set.LocalReason([]pveconf.Disk{d}) == "" ||
+			slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
 		one, err := offlineDisk(conf.Kind(), id, d, set, to)
@@ -46,11 +49,14 @@ func stoppedDisks(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveco
 }
 
 // withUnused adds the guest's own unused local volumes to the disks that migrate with it.
-func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, along []qemumigrate.Disk) ([]qemumigrate.Disk, error) {
+func withUnused(
+	id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, along []qemumigrate.Disk,
+) ([]qemumigrate.Disk, error) {
 	conf = conf.Clone()
 	pending.KeepOwn(conf, id, nil)
 	for _, d := range provision.UnusedDisks(conf) {
-		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(along, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
+		if set.LocalReason([]pveconf.Disk{d}) == "" ||
+			slices.ContainsFunc(along, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
 		one, err := offlineDisk(conf.Kind(), id, d, set, to)
@@ -64,10 +70,13 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf
 }
 
 // offlineDisk describes a volume that is copied while no process has it open.
-func offlineDisk(kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (qemumigrate.Disk, error) {
+func offlineDisk(
+	kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap,
+) (qemumigrate.Disk, error) {
 	name, ok := state.VolumeStorage(d.Volume)
 	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
-		return qemumigrate.Disk{}, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
+		return qemumigrate.Disk{}, model.Errorf(model.ErrBusy,
+			"cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
 	}
 	to := targets.Target(name)
 	if err := cmp.Or(checkNotShared(set, to, kind, d.Key), checkSameStream(set, name, to, kind, id, d)); err != nil {
@@ -89,9 +98,11 @@ func checkSameStream(set storages.Set, from, to string, kind model.GuestKind, id
 	case strings.Contains(d.Key, ":"):
 		first = "delete the snapshots that use it first"
 	case strings.HasPrefix(d.Key, "unused"):
-		first = fmt.Sprintf("delete it first with `%s set %s --delete %s`, or attach it and move it", command, id, d.Key)
+		first = fmt.Sprintf("delete it first with `%s set %s --delete %s`, or attach it and move it",
+			command, id, d.Key)
 	}
-	return model.Invalidf("targetstorage", "%s (%s) cannot be migrated to storage '%s', which is of a different type; %s", d.Key, d.Volume, to, first)
+	return model.Invalidf("targetstorage",
+		"%s (%s) cannot be migrated to storage '%s', which is of a different type; %s", d.Key, d.Volume, to, first)
 }
 
 // confWithout returns a configuration without the given disks, which the target does not have yet.
@@ -106,7 +117,9 @@ func confWithout(conf *pveconf.Guest, disks []qemumigrate.Disk) *pveconf.Guest {
 }
 
 // migrateStopped migrates a stopped guest with local volumes.
-func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target string, how migrate.Config, disks []qemumigrate.Disk, t *task.Task) error {
+func (d *Source) migrateStopped(
+	ctx context.Context, f state.Guest, target string, how migrate.Config, disks []qemumigrate.Disk, t *task.Task,
+) error {
 	id := f.ID
 	set, err := d.Storages.Cached()
 	if err == nil {
@@ -136,7 +149,9 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 const volumePath = "migrate/volume"
 
 // send copies a volume to another node and returns its ID there.
-func (d *Source) send(ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64) (string, error) {
+func (d *Source) send(
+	ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64,
+) (string, error) {
 	name, _ := state.VolumeStorage(x.Volume)
 	drv, err := d.Storages.Driver(name)
 	if err != nil {
@@ -144,7 +159,8 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x qemum
 	}
 	from, ok := drv.(storage.Sender)
 	if !ok {
-		return "", model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be sent to other nodes; move %s to another storage first", name, x.Volume)
+		return "", model.Errorf(model.ErrInvalid,
+			"volumes on storage %s cannot be sent to other nodes; move %s to another storage first", name, x.Volume)
 	}
 	q := url.Values{"vmid": {id.String()}, "storage": {x.Storage}, "format": {x.Format}, "name": {keptName(x.Volume)}}
 	timeout, err := d.streamTimeout(x.Storage)
@@ -209,7 +225,8 @@ func (a *Target) receive(r *http.Request) (string, error) {
 	}
 	into, ok := drv.(storage.Sender)
 	if !ok {
-		return "", model.Errorf(model.ErrInvalid, "storage '%s' cannot receive volumes from other nodes", q.Get("storage"))
+		return "", model.Errorf(model.ErrInvalid, "storage '%s' cannot receive volumes from other nodes",
+			q.Get("storage"))
 	}
 	if pveconf.IsCloudInit(q.Get("storage") + ":" + q.Get("name")) {
 		if err := qemuvm.DropCloudInit(r.Context(), id, drv); err != nil {

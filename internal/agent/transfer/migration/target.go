@@ -138,7 +138,9 @@ func (a *Target) startIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 	if err := a.Protector.CreateCgroup(ctx, r.VMID, disks, set, r.Protected, at); err != nil {
 		return nil, err
 	}
-	p, err := a.Runtime.StartSpec(ctx, spec, sys.Cgroup(a.Paths.CgroupOf(r.VMID.String())), func(format string, args ...any) {
+	p, err := a.Runtime.StartSpec(ctx, spec, sys.Cgroup(a.Paths.CgroupOf(r.VMID.String())), func(
+		format string, args ...any,
+	) {
 		a.Log.Warn(fmt.Sprintf(format, args...), "vmid", r.VMID)
 	})
 	if err != nil {
@@ -177,7 +179,8 @@ func (a *Target) protectIncoming(ctx context.Context, id model.VMID) error {
 // the highest CPU priority. Any earlier, it would take CPU time from running guests, possibly including its own source.
 func (a *Target) readyFor(_ context.Context, id model.VMID) error {
 	if _, ok := a.Lease.Valid(); !ok {
-		return model.Errorf(model.ErrUnavailable, "node %s has no valid lease, so guest %s cannot run there", a.Node, id)
+		return model.Errorf(model.ErrUnavailable, "node %s has no valid lease, so guest %s cannot run there",
+			a.Node, id)
 	}
 	if p := qemuvm.Of(a.Processes.Get(id)); p != nil {
 		a.setPriority(p.Process, qemu.PriorityHigh)
@@ -231,9 +234,12 @@ func (a *Target) setPriority(p *qemu.Process, to qemu.Priority) {
 }
 
 // Prepare serves a source's request to prepare. The guest's lock is held until the migration has ended on this node.
-func (a *Target) Prepare(ctx context.Context, peer string, r qemumigrate.PrepareRequest) (qemumigrate.PrepareResponse, error) {
+func (a *Target) Prepare(
+	ctx context.Context, peer string, r qemumigrate.PrepareRequest,
+) (qemumigrate.PrepareResponse, error) {
 	if a.Leaving.Load() {
-		return qemumigrate.PrepareResponse{}, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster", a.Node)
+		return qemumigrate.PrepareResponse{}, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster",
+			a.Node)
 	}
 	unlock, err := a.Locks.TryLock(r.VMID, "incoming migration from "+peer)
 	if err != nil {
@@ -308,7 +314,8 @@ func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (none s
 func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {
 	var none struct{}
 	refuse := func(format string, args ...any) (struct{}, error) {
-		return none, model.Errorf(model.ErrUnavailable, "%s%s", refusalPrefix(a.Node, r.VMID), fmt.Sprintf(format, args...))
+		return none, model.Errorf(model.ErrUnavailable, "%s%s",
+			refusalPrefix(a.Node, r.VMID), fmt.Sprintf(format, args...))
 	}
 	if why := a.awaitReady(ctx); why != "" {
 		return refuse("%s", why)
@@ -368,8 +375,8 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 	}
 	if offers := a.Host.CPUFeatures(spec.Accel); offers != nil {
 		if lacks := cpu.Lacking(r.CPU, offers); len(lacks) > 0 {
-			return refuse("its CPUs lack %s, which the guest uses; stop and start the guest with cpu: sauh, which every node "+
-				"supports, or migrate it offline", strings.Join(lacks, ", "))
+			return refuse("its CPUs lack %s, which the guest uses; stop and start the guest with cpu: sauh, "+
+				"which every node supports, or migrate it offline", strings.Join(lacks, ", "))
 		}
 	}
 	admitted, err := a.Memory.Admit(r.VMID, spec.MemoryMiB)
@@ -384,16 +391,21 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 }
 
 // checkHibernated returns an error if a guest that was hibernated on peer could not resume here.
-func (a *Target) checkHibernated(ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set) error {
+func (a *Target) checkHibernated(
+	ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set,
+) error {
 	there := state.Roster{Cache: a.Cache}
-	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, qemuvm.Resolver{Set: set, Info: a.Host, Roster: there}); err != nil {
+	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, qemuvm.Resolver{
+		Set: set, Info: a.Host, Roster: there,
+	}); err != nil {
 		return err
 	}
 	if typ, _, _ := strings.Cut(m.CPU, ","); typ != "host" { // host needs KVM, and has the features of the node
 		return nil
 	}
 	if spec.Accel != qemu.KVM {
-		return errors.New("the guest is hibernated with cpu: host, which requires KVM; resume it on its current node and shut it down before migrating")
+		return errors.New("the guest is hibernated with cpu: host, which requires KVM; resume it on its current node " +
+			"and shut it down before migrating")
 	}
 	from, err := there.Node(peer)
 	offers := a.Host.CPUFeatures(spec.Accel)
@@ -401,8 +413,8 @@ func (a *Target) checkHibernated(ctx context.Context, peer string, m pveconf.Sav
 		return err
 	}
 	if lacks := cpu.Lacking(strings.Fields(from.CPUFeatures), offers); len(lacks) > 0 {
-		return fmt.Errorf("the guest is hibernated with cpu: host, and the target's CPUs lack %s; resume it on its current "+
-			"node and shut it down before migrating", strings.Join(lacks, ", "))
+		return fmt.Errorf("the guest is hibernated with cpu: host, and the target's CPUs lack %s; "+
+			"resume it on its current node and shut it down before migrating", strings.Join(lacks, ", "))
 	}
 	return nil
 }

@@ -38,13 +38,21 @@ func TestIncomingGuestUsesItsRunningConfiguration(t *testing.T) {
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, qemu.Binary), []byte(program), 0o700))
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
 	volume := n.Allocate("nas", 100)
-	file := []byte("memory: 16777216\nvirtio3: nas:100/vm-100-gone.raw\nnet0: virtio=BC:24:11:00:00:01,bridge=nowhere\n")
-	runs := agenttest.RunningSpec(qemu.Disk{ID: "virtio0", Volume: volume, Path: "/elsewhere", Format: "raw", WError: "stop", RError: "stop"})
+	file := []byte(
+		"memory: 16777216\nvirtio3: nas:100/vm-100-gone.raw\nnet0: virtio=BC:24:11:00:00:01,bridge=nowhere\n",
+	)
+	runs := agenttest.RunningSpec(qemu.Disk{
+		ID: "virtio0", Volume: volume, Path: "/elsewhere", Format: "raw", WError: "stop", RError: "stop",
+	})
 	n.SetEpoch(1)
 
-	_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{VMID: 100, Config: file, Running: true, Machine: state.MustJSON(runs)})
+	_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{
+		VMID: 100, Config: file, Running: true, Machine: state.MustJSON(runs),
+	})
 	testutil.Must(t, err)
-	_, err = n.Member.MigrationTarget.StartIncoming(t.Context(), qemumigrate.StartRequest{VMID: 100, Config: file, Machine: state.MustJSON(runs)})
+	_, err = n.Member.MigrationTarget.StartIncoming(t.Context(), qemumigrate.StartRequest{
+		VMID: 100, Config: file, Machine: state.MustJSON(runs),
+	})
 	if err == nil {
 		t.Fatal("the fake QEMU, which only records its arguments, was accepted as a guest")
 	}
@@ -64,15 +72,25 @@ func TestATargetNamesWhatItCannotOfferARunningGuest(t *testing.T) {
 	n.SetEpoch(1)
 	refuse := "node n1 cannot accept guest 100: "
 	for want, change := range map[string]func(*qemu.Spec){
-		"the guest is running with machine type q35: machine: this node's QEMU does not support machine type": func(s *qemu.Spec) { s.Machine = "q35" },
-		"virtio0: storage 'nas' does not exist":            func(s *qemu.Spec) { s.Disks = []qemu.Disk{{ID: "virtio0", Volume: "nas:100/x.raw"}} },
-		"net2: bridge 'nowhere' does not exist on node n1": func(s *qemu.Spec) { s.NICs = []qemu.NIC{{ID: "net2", Bridge: "nowhere"}} },
+		"the guest is running with machine type q35: machine: this node's QEMU does not support machine type": func(
+			s *qemu.Spec,
+		) {
+			s.Machine = "q35"
+		},
+		"virtio0: storage 'nas' does not exist": func(s *qemu.Spec) {
+			s.Disks = []qemu.Disk{{ID: "virtio0", Volume: "nas:100/x.raw"}}
+		},
+		"net2: bridge 'nowhere' does not exist on node n1": func(s *qemu.Spec) {
+			s.NICs = []qemu.NIC{{ID: "net2", Bridge: "nowhere"}}
+		},
 		"n1 has ": func(s *qemu.Spec) { s.MemoryMiB = 1 << 40 },
 		"the source did not send the running configuration of guest 100; ": func(s *qemu.Spec) { s.VMID = 101 },
 	} {
 		runs := agenttest.RunningSpec()
 		change(&runs)
-		_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{VMID: 100, Running: true, Machine: state.MustJSON(runs)})
+		_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{
+			VMID: 100, Running: true, Machine: state.MustJSON(runs),
+		})
 		if err == nil || !strings.HasPrefix(err.Error(), refuse+want) {
 			t.Errorf("%v\nwant %s", err, want)
 		}
@@ -85,7 +103,8 @@ func TestADiskThatOnlyTheProcessHasTiesAGuestToItsNode(t *testing.T) {
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "virtio1", Volume: "here:100/vm-100-disk-1.raw"}))
 	err := n.Run(n.Member.Backend.Guests.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true}))
-	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: virtio1 (here:100/vm-100-disk-1.raw) is on a storage that is not shared: it is no longer in the guest configuration; stop and start the guest first")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: virtio1 (here:100/vm-100-disk-1.raw) is on "+
+		"a storage that is not shared: it is no longer in the guest configuration; stop and start the guest first")
 }
 
 func TestTargetNeedsFreeMemoryOnlyForWhatTheGuestUses(t *testing.T) {
@@ -102,7 +121,10 @@ func TestTargetNeedsFreeMemoryOnlyForWhatTheGuestUses(t *testing.T) {
 		{4096, 0, 0, "it has 1024 MiB of free memory, but the guest uses 4096 MiB"},
 		{4096, 0, 2 << 30, "it has 1024 MiB of free memory, but the guest uses 2048 MiB"},
 		{512, 2, 1, ""},
-		{514, 2, 1, "it has 256 free huge pages of 2 MiB, but the guest needs 257; reserve more in /sys/kernel/mm/hugepages"},
+		{
+			514, 2, 1,
+			"it has 256 free huge pages of 2 MiB, but the guest needs 257; reserve more in /sys/kernel/mm/hugepages",
+		},
 	} {
 		err := m.CheckFree(c.memory, c.huge, c.inUse)
 		if got := fmt.Sprint(err); got != c.want && (err != nil || c.want != "") {
@@ -121,7 +143,8 @@ func TestNodeInMaintenanceIsRefusedAsTarget(t *testing.T) {
 	n.AddRunningVM(agenttest.RunningSpec())
 	n.Sync()
 	err := n.Run(n.Member.Backend.Guests.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true}))
-	testutil.WantError(t, err, model.ErrBusy, "node n2 is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off n2`")
+	testutil.WantError(t, err, model.ErrBusy, "node n2 is in maintenance mode and does not accept guests; "+
+		"choose another node, or run `sauh ha maintenance off n2`")
 }
 
 func TestGuardGetsTheStoragesThatTheProcessWritesTo(t *testing.T) {
@@ -153,7 +176,9 @@ func TestTargetNamesMissingCPUFeatures(t *testing.T) {
 	n.SetEpoch(1)
 	runs := agenttest.RunningSpec()
 	n.Agent.Host.SetProbed(qemu.Accel{Name: runs.Accel}, qemu.Host{}, []string{"aes", "avx"})
-	r := migration.CheckRequest{VMID: 100, Running: true, Machine: state.MustJSON(runs), CPU: []string{"aes", "avx", "avx2", "bmi2"}}
+	r := migration.CheckRequest{
+		VMID: 100, Running: true, Machine: state.MustJSON(runs), CPU: []string{"aes", "avx", "avx2", "bmi2"},
+	}
 	_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", r)
 	if err == nil || !strings.Contains(err.Error(), "its CPUs lack avx2, bmi2, which the guest uses") {
 		t.Error(err)
@@ -167,7 +192,8 @@ func TestTargetNamesMissingCPUFeatures(t *testing.T) {
 func TestHibernatedGuestMigratesOnlyWhereItCanResume(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
-	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Accel: qemu.KVM, CPUFeatures: "aes avx"})))
+	n.Put(model.NodePrefix+"n2",
+		string(state.MustJSON(model.Node{Name: "n2", ID: 2, Accel: qemu.KVM, CPUFeatures: "aes avx"})))
 	n.Sync()
 	for _, c := range []struct {
 		accel, machine, cpu string
@@ -177,12 +203,19 @@ func TestHibernatedGuestMigratesOnlyWhereItCanResume(t *testing.T) {
 		{qemu.TCG, "pc-i440fx-10.0", "qemu64", nil, ""},
 		{qemu.TCG, "pc-i440fx-99.0", "qemu64", nil, "the memory state was saved with machine type pc-i440fx-99.0: "},
 		{qemu.TCG, "pc-i440fx-10.0", "host", nil, "the guest is hibernated with cpu: host, which requires KVM; "},
-		{qemu.KVM, "pc-i440fx-10.0", "host,enforce", []string{"aes"}, "the guest is hibernated with cpu: host, and the target's CPUs lack avx; "},
+		{
+			qemu.KVM, "pc-i440fx-10.0", "host,enforce",
+			[]string{"aes"},
+			"the guest is hibernated with cpu: host, and the target's CPUs lack avx; ",
+		},
 		{qemu.KVM, "pc-i440fx-10.0", "host,enforce", []string{"aes", "avx", "avx2"}, ""},
 	} {
 		n.Agent.Host.SetProbed(qemu.Accel{Name: c.accel}, qemu.Host{}, c.features)
-		file := "lock: suspended\nmemory: 32\nrunningcpu: " + c.cpu + "\nrunningmachine: " + c.machine + "\nvmstate: nas:100/vm-100-state-suspend.raw\n"
-		_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{VMID: 100, Config: []byte(file)})
+		file := "lock: suspended\nmemory: 32\nrunningcpu: " + c.cpu + "\nrunningmachine: " + c.machine +
+			"\nvmstate: nas:100/vm-100-state-suspend.raw\n"
+		_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{
+			VMID: 100, Config: []byte(file),
+		})
 		if c.want == "" {
 			testutil.Must(t, err)
 		} else if err == nil || !strings.HasPrefix(err.Error(), "node n1 cannot accept guest 100: "+c.want) {
@@ -197,7 +230,9 @@ func TestGuestMigratesBackWhileItsOldProcessExits(t *testing.T) {
 	n.AddRunningVM(agenttest.RunningSpec())
 	old := n.Member.Processes.Get(100)
 	time.AfterFunc(200*time.Millisecond, func() { _ = syscall.Kill(old.Info().PID, syscall.SIGKILL) })
-	_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{VMID: 100, Running: true, Machine: state.MustJSON(agenttest.RunningSpec())})
+	_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{
+		VMID: 100, Running: true, Machine: state.MustJSON(agenttest.RunningSpec()),
+	})
 	testutil.Must(t, err)
 }
 
@@ -229,7 +264,8 @@ func TestInsufficientMemoryGivesTheSameErrorEverywhere(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), file)
 	d.Take()
 
-	const reason = "n1 has 3072 MiB free of 8192 MiB (4096 MiB configured, 1024 MiB reserved), but the guest needs 4096 MiB"
+	const reason = "n1 has 3072 MiB free of 8192 MiB (4096 MiB configured, 1024 MiB reserved), " +
+		"but the guest needs 4096 MiB"
 	arriving := agenttest.RunningSpec()
 	arriving.MemoryMiB = 4096
 	r := migration.CheckRequest{VMID: 100, Config: []byte(file), Running: true, Machine: state.MustJSON(arriving)}
@@ -239,7 +275,8 @@ func TestInsufficientMemoryGivesTheSameErrorEverywhere(t *testing.T) {
 		"more memory": func() error { _, err := n.Member.Memory.Admit(100, 4096); return err },
 	}
 	for what, call := range calls {
-		if err := call(); err == nil || !strings.Contains(err.Error(), reason) || !strings.Contains(err.Error(), "memory-overcommit") {
+		if err := call(); err == nil || !strings.Contains(err.Error(), reason) ||
+			!strings.Contains(err.Error(), "memory-overcommit") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -275,13 +312,17 @@ func TestAGuestThatCannotBeAdoptedIsUnknownUntilItIs(t *testing.T) {
 	testutil.Must(t, os.WriteFile(state, []byte("{broken"), 0o600))
 	n.Member.Processes.AdoptAll(t.Context())
 	row, err := n.Member.Backend.Guests.Get(t.Context(), 100)
-	if err != nil || row.Status != "unknown" || !strings.Contains(row.Reason, "cannot determine yet whether guest 100 is running on this node") {
+	if err != nil || row.Status != "unknown" ||
+		!strings.Contains(row.Reason, "cannot determine yet whether guest 100 is running on this node") {
 		t.Fatalf("the guest is %+v: %v", row, err)
 	}
 	d.Take()
 	for what, err := range map[string]error{
-		"start": n.Start(100), "stop": n.Run(n.Member.Backend.Power.Stop(t.Context(), 100, api.PowerRequest{})), "destroy": n.DestroyGuest(100),
-		"migrate": n.Run(n.Member.Backend.Guests.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true})),
+		"start": n.Start(100), "stop": n.Run(n.Member.Backend.Power.Stop(t.Context(), 100, api.PowerRequest{})),
+		"destroy": n.DestroyGuest(100),
+		"migrate": n.Run(n.Member.Backend.Guests.Migrate(t.Context(), 100, api.MigrateRequest{
+			Target: "n2", Online: true,
+		})),
 	} {
 		if err == nil || what == "start" && !errors.Is(err, model.ErrUnavailable) {
 			t.Errorf("%s: %v", what, err)

@@ -33,7 +33,9 @@ func (x *transfer) protocol() qemumigrate.Deps { return x.deps(func(model.VMID, 
 // writeIntent writes the migration record, without which the target accepts no volume. It is idempotent.
 func (x *transfer) writeIntent(ctx context.Context) (err error) {
 	if x.intent == 0 {
-		x.intent, err = x.protocol().BeginOffline(ctx, qemumigrate.Request{VMID: x.id, Target: x.target, Task: x.task.UPID()})
+		x.intent, err = x.protocol().BeginOffline(ctx, qemumigrate.Request{
+			VMID: x.id, Target: x.target, Task: x.task.UPID(),
+		})
 	}
 	return err
 }

@@ -33,7 +33,8 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 	for _, job := range jobs {
 		job = r.reversing(job)
 		row := api.Replication{
-			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target, Values: state.Without(state.APISection(job.Section).Values, "target"),
+			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target,
+			Values:     state.Without(state.APISection(job.Section).Values, "target"),
 			IdleReason: r.idleReason(job), Obsolete: r.HasNoDisks(job), State: r.State(job.ID),
 		}
 		if job.Comment != "" {
@@ -68,7 +69,9 @@ func (r *Scheduler) edit(
 	ctx context.Context, what, id string, editRecord func(old []byte) []byte, change func(f *pveconf.SectionFile) error,
 ) error {
 	e := r.jobsEdit(what, "", change)
-	return state.EditKeys(ctx, r.Store, e.What, []string{e.Key, model.ReplicationPrefix + id}, func(old [][]byte) ([][]byte, error) {
+	return state.EditKeys(ctx, r.Store, e.What, []string{
+		e.Key, model.ReplicationPrefix + id,
+	}, func(old [][]byte) ([][]byte, error) {
 		next, err := e.Apply(old[0])
 		return [][]byte{next, editRecord(old[1])}, err
 	})
@@ -165,7 +168,8 @@ func (r *Scheduler) add(
 		return err
 	}
 	if source, given := values["source"]; given && source != f.Node {
-		return model.Invalidf("source", "guest %s is on node %s; omit this option, the job follows the guest", guest, f.Node)
+		return model.Invalidf("source", "guest %s is on node %s; omit this option, the job follows the guest",
+			guest, f.Node)
 	}
 	return r.edit(ctx, "add replication job "+id, id, clearRecord, func(all *pveconf.SectionFile) error {
 		if state.FindSection(*all, "", id) >= 0 {
@@ -255,8 +259,8 @@ func (r *Scheduler) update(id string, e api.Edit, check func(old, next pveconf.S
 		old := all.Sections[i]
 		if modeOf(old) == pveconf.ModeSync && e.Set["mode"] == "" && e.Set["schedule"]+e.Set["max-loss"] != "" &&
 			!slices.Contains(e.Delete, "mode") {
-			return model.Invalidf("mode", "job %s is synchronous and loses no data; to accept a loss, also set the mode "+
-				"to scheduled", id)
+			return model.Invalidf("mode",
+				"job %s is synchronous and loses no data; to accept a loss, also set the mode to scheduled", id)
 		}
 		if all.Sections[i], err = r.section(old, e, nil); err != nil {
 			return err

@@ -53,17 +53,22 @@ func (s *replicaSource) live(volume string, on snapsync.Storage, beside scratche
 		if kept := s.states[volume]; kept != nil {
 			return kept, nil
 		}
-		return &dirty.State{Storage: on, Read: func(ctx context.Context) ([]byte, error) { return beside.ReadRaw(ctx, volume, qemu.TPMStateSize) }}, nil
+		return &dirty.State{Storage: on, Read: func(ctx context.Context) ([]byte, error) {
+			return beside.ReadRaw(ctx, volume, qemu.TPMStateSize)
+		}}, nil
 	}
-	return dirty.Volume{Storage: on,
-		QEMU: p, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: p.Spec().NBDSocket(),
+	return dirty.Volume{
+		Storage: on,
+		QEMU:    p, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: p.Spec().NBDSocket(),
 		Scratch: func(ctx context.Context, size int64) (string, func(), error) {
 			return beside.Scratch(ctx, volume, size)
-		}}, nil
+		},
+	}, nil
 }
 
 func errStopped(id model.VMID) error {
-	return model.Errorf(model.ErrBusy, "guest %s is stopped, and changes to disks on directory storages are tracked only while it is running; start it", id)
+	return model.Errorf(model.ErrBusy, "guest %s is stopped, and changes to disks on directory storages are tracked "+
+		"only while it is running; start it", id)
 }
 
 // liveVolumes are a guest's volumes, grouped by how their snapshots are taken.
@@ -119,7 +124,8 @@ func (r *Scheduler) releaseLive(ctx context.Context, v dirty.Volume) bool {
 	defer cancel()
 	err := v.Release(ctx)
 	if err != nil && !errors.Is(err, model.ErrNotFound) { // the view has ended with QEMU
-		r.Log.Warn("a disk's replication snapshot still uses space and will be released when QEMU responds", "disk", v.Device, "err", err)
+		r.Log.Warn("a disk's replication snapshot still uses space and will be released when QEMU responds", "disk",
+			v.Device, "err", err)
 		return false
 	}
 	return true

@@ -45,13 +45,15 @@ func TestAnImageInADirectoryIsReplicatedWhileItsGuestRuns(t *testing.T) {
 	n.Storage("own", "")
 	n.Storage("all", "\tshared 1\n")
 	job := pveconf.Replication{ID: "100-0", Guest: 100, Target: "n2"}
-	n.Put(model.GuestConfigKey("n1", 100), "virtio0: own:100/vm-100-disk-0.qcow2,size=1G\nvirtio1: all:100/vm-100-disk-0.raw,size=1G\n")
+	n.Put(model.GuestConfigKey("n1", 100),
+		"virtio0: own:100/vm-100-disk-0.qcow2,size=1G\nvirtio1: all:100/vm-100-disk-0.raw,size=1G\n")
 	if reason := n.Member.Replication.IdleReason(job); !strings.Contains(reason, "guest 100 is stopped") {
 		t.Errorf("the job of a stopped guest is idle because %q", reason)
 	}
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nzfspool: tank\n\tpool tank\n\tcontent images\n")
 	file := n.Get(model.GuestConfigKey("n1", 100))
-	n.Put(model.GuestConfigKey("n1", 100), "virtio0: tank:vm-100-disk-0,size=1G\nvirtio1: own:100/vm-100-disk-0.qcow2,replicate=0\n")
+	n.Put(model.GuestConfigKey("n1", 100),
+		"virtio0: tank:vm-100-disk-0,size=1G\nvirtio1: own:100/vm-100-disk-0.qcow2,replicate=0\n")
 	if reason := n.Member.Replication.IdleReason(job); reason != "" {
 		t.Errorf("a job is idle because of an excluded disk: %q", reason)
 	}
@@ -63,10 +65,12 @@ func TestAnImageInADirectoryIsReplicatedWhileItsGuestRuns(t *testing.T) {
 	if got, _, err := n.Member.Replication.Volumes(job); err != nil || len(got) != 1 {
 		t.Errorf("%q are replicated: %v", got, err)
 	}
-	all := "virtio0: own:100/vm-100-disk-0.qcow2,size=1G\nscsi0: own:100/vm-100-disk-1.raw,size=1G\ntpmstate0: own:100/vm-100-disk-2.raw,size=4M,version=v2.0\n" +
+	all := "virtio0: own:100/vm-100-disk-0.qcow2,size=1G\nscsi0: own:100/vm-100-disk-1.raw,size=1G\ntpmstate0: " +
+		"own:100/vm-100-disk-2.raw,size=4M,version=v2.0\n" +
 		"efidisk0: own:100/vm-100-disk-3.raw,efitype=4m,size=528K\n"
 	n.Put(model.GuestConfigKey("n1", 100), all)
-	if _, _, err := n.Member.Replication.Volumes(job); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "bios: ovmf") {
+	if _, _, err := n.Member.Replication.Volumes(job); !errors.Is(err, model.ErrInvalid) ||
+		!strings.Contains(err.Error(), "bios: ovmf") {
 		t.Errorf("a disk that no firmware uses: %v", err)
 	}
 	n.Put(model.GuestConfigKey("n1", 100), all+"bios: ovmf\n")

@@ -22,7 +22,9 @@ import (
 )
 
 // JobFor returns the guest's scheduled job to target, if it has one, and the disks whose replicas a migration can use.
-func (r *Scheduler) JobFor(f state.Guest, target string, disks []qemumigrate.Disk) (pveconf.Replication, []qemumigrate.Disk) {
+func (r *Scheduler) JobFor(
+	f state.Guest, target string, disks []qemumigrate.Disk,
+) (pveconf.Replication, []qemumigrate.Disk) {
 	jobs, _ := r.Jobs() // jobs that cannot be read do not run
 	i := slices.IndexFunc(jobs, func(j pveconf.Replication) bool {
 		return j.Guest == f.ID && j.Target == target && !j.Synchronous
@@ -210,7 +212,8 @@ func (r *Scheduler) awaitReplicas(
 		case errors.Is(err, model.ErrConflict) && r.mine(back): // its store cache is behind
 		case err != nil:
 			return nil
-		case !slices.ContainsFunc(slices.Collect(maps.Values(there)), func(l storage.Lineage) bool { return !l.Replica }):
+		case !slices.ContainsFunc(slices.Collect(maps.Values(there)),
+			func(l storage.Lineage) bool { return !l.Replica }):
 			return there
 		}
 	}
@@ -262,14 +265,17 @@ func (r *Scheduler) forgetReplicas(ctx context.Context, job pveconf.Replication,
 		return
 	}
 	if err := r.Invalidate(ctx, job); err != nil {
-		r.Log.Warn("replication state still lists replicas of volumes that the guest no longer has", "job", job.ID, "err", err)
+		r.Log.Warn("replication state still lists replicas of volumes that the guest no longer has", "job", job.ID,
+			"err", err)
 	}
 }
 
 // dropUnused deletes the replicas here of the disks that a migration has copied to new volumes. replicated are the
 // volumes of the last sync, and own those that the guest has now.
 func (r *Scheduler) dropUnused(ctx context.Context, job pveconf.Replication, replicated, own []string) error {
-	if len(replicated) > 0 && !slices.ContainsFunc(replicated, func(v string) bool { return !slices.Contains(own, v) }) {
+	if len(replicated) > 0 && !slices.ContainsFunc(replicated, func(v string) bool {
+		return !slices.Contains(own, v)
+	}) {
 		return nil
 	}
 	free, err := r.Replicas.Claim(ctx, job.Guest)

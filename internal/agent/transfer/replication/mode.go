@@ -36,8 +36,8 @@ func checkLoss(old, next pveconf.Section) error {
 	if !lossUnstated(next) || lossUnstated(old) {
 		return nil
 	}
-	return model.Invalidf("schedule", "scheduled job %s loses the writes since its last sync in a failover; accept that "+
-		"with a schedule or max-loss, or set the mode to sync", next.ID)
+	return model.Invalidf("schedule", "scheduled job %s loses the writes since its last sync in a failover; "+
+		"accept that with a schedule or max-loss, or set the mode to sync", next.ID)
 }
 
 // orSchedule adds the alternative to the reason why a job cannot be synchronous.

@@ -21,7 +21,8 @@ func nodeWithLocalGuest(t *testing.T, disk string) *agenttest.Node {
 	for _, name := range []string{"n1", "n2", "n3"} {
 		n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, Votes: 1, Level: ha.Level})))
 	}
-	n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\n\nlvm: vg\n\tvgname vg\n\tcontent images\n")
+	n.Put(state.StorageCfgKey,
+		"zfspool: tank\n\tpool tank\n\tcontent images\n\nlvm: vg\n\tvgname vg\n\tcontent images\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+disk+"\n")
 	return n
 }
@@ -51,7 +52,8 @@ func TestANewJobIsSynchronousUnlessItAcceptsLoss(t *testing.T) {
 }
 
 func TestNoChangeLeavesAScheduledJobWithoutAStatedLoss(t *testing.T) {
-	const bare, remedy = "local: 100-0\n\ttarget n2\n", "accept that with a schedule or max-loss, or set the mode to sync"
+	const bare, remedy = "local: 100-0\n\ttarget n2\n",
+		"accept that with a schedule or max-loss, or set the mode to sync"
 	n := nodeWithLocalGuest(t, "tank:vm-100-disk-0")
 	r := n.Member.Replication
 	err := r.AddReplication(t.Context(), "100-0", options{"target": "n2", "mode": "scheduled"})

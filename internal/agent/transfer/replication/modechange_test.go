@@ -76,7 +76,11 @@ func TestAChangeOfModeWithdrawsTheReplicaInTheSameTransaction(t *testing.T) {
 		want string
 	}{
 		{scheduledJob, options{"mode": "sync"}, "target n2 rate 5 mode sync"},
-		{synchronousJob, options{"mode": "scheduled", "schedule": "*/5"}, "target n2 mode scheduled rate 5 schedule */5"},
+		{
+			synchronousJob,
+			options{"mode": "scheduled", "schedule": "*/5"},
+			"target n2 mode scheduled rate 5 schedule */5",
+		},
 	} {
 		n := replicatedGuest(t, tt.job, http.StatusOK)
 		n.Store.OnTxn(func(txn store.Txn) error {
@@ -157,12 +161,15 @@ func TestAScheduledJobContinuesFromASynchronousReplicaOnceNothingReliesOnIt(t *t
 	n.Storage("own", "")
 	volume, dir := n.Allocate("own", 100), n.Agent.Opts.Paths.SyncReplicas()
 	marker := `{"volumes":{"` + volume + `":"id"},"snapshots":{}}`
-	testutil.Must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "100.json"), []byte(marker), 0o600)))
+	testutil.Must(t,
+		errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "100.json"), []byte(marker), 0o600)))
 	n.Put(model.NodePrefix+"n2", `{"name":"n2"}`)
 	n.Put(model.GuestConfigKey("n2", 100), "virtio0: "+volume+"\n")
 	n.Put(record100, string(state.MustJSON(inSync("n2", "n1", volume))))
 	begin := func() (map[string]storage.Lineage, error) {
-		return n.Member.Replicas.Lineages(t.Context(), "n2", replication.ReplicaRequest{VMID: 100, Volumes: []string{volume}})
+		return n.Member.Replicas.Lineages(t.Context(), "n2", replication.ReplicaRequest{
+			VMID: 100, Volumes: []string{volume},
+		})
 	}
 	_, err := begin()
 	testutil.WantErrorWith(t, err, model.ErrBusy, "still in use")
@@ -170,7 +177,8 @@ func TestAScheduledJobContinuesFromASynchronousReplicaOnceNothingReliesOnIt(t *t
 	n.Delete(record100)
 	for range 2 {
 		l := testutil.Value(begin())(t)[volume]
-		if !l.Replica || len(l.Marks) > 0 || l.Staging.Partial.Size == 0 || n.Member.Synchronous.IsReplica(100, volume) {
+		if !l.Replica || len(l.Marks) > 0 || l.Staging.Partial.Size == 0 ||
+			n.Member.Synchronous.IsReplica(100, volume) {
 			t.Errorf("want data to compare with and no sync to fail over to, got %+v and %+v", l, l.Staging)
 		}
 	}

@@ -195,7 +195,9 @@ func (r *Replicas) receive(w http.ResponseWriter, req *http.Request, peer string
 	if err := r.MayChange(peer, id); err != nil {
 		return err
 	}
-	free, err := r.hold(req.Context(), id, false, func() { _ = http.NewResponseController(w).SetReadDeadline(time.Now()) })
+	free, err := r.hold(req.Context(), id, false, func() {
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now())
+	})
 	if err != nil {
 		return err
 	}
@@ -267,16 +269,17 @@ func (t *replicaTarget) Receive(
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	defer stop()
-	_, err := t.Peers.Stream[struct{}](ctx, t.Node, replicaReceive, q, "the replication stream", ReplicaTimeout, func(w io.Writer) error {
-		err := send(&countingWriter{ctx, w, &t.Bytes})
-		waiting.Go(func() { // the target writes out its cache without a sign of progress; Stream limits that
-			for answered.Err() == nil {
-				storage.Advanced(ctx)
-				wait.Sleep(answered, Interval)
-			}
+	_, err := t.Peers.Stream[struct{}](ctx, t.Node, replicaReceive, q, "the replication stream", ReplicaTimeout,
+		func(w io.Writer) error {
+			err := send(&countingWriter{ctx, w, &t.Bytes})
+			waiting.Go(func() { // the target writes out its cache without a sign of progress; Stream limits that
+				for answered.Err() == nil {
+					storage.Advanced(ctx)
+					wait.Sleep(answered, Interval)
+				}
+			})
+			return err
 		})
-		return err
-	})
 	return err
 }
 

@@ -42,16 +42,23 @@ func (s slowImage) DeleteSnapshot(ctx context.Context, _, _ string) error {
 func TestLogIsAppliedEvenIfTheCallerStopsWaiting(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	r, s := n.Member.Replication.Replicas, slowImage{k, make(chan struct{}), make(chan struct{})}
-	r.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": s}, nil }
+	r.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
+		return map[string]snapsync.Storage{"tank": s}, nil
+	}
 	reqCtx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		_, err := r.Prune(reqCtx, "n2", replication.ReplicaRequest{VMID: 300, Keep: snapsync.Retention{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}}})
+		_, err := r.Prune(reqCtx, "n2", replication.ReplicaRequest{
+			VMID: 300,
+			Keep: snapsync.Retention{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}},
+		})
 		done <- err
 	}()
 	<-s.started
 	cancel()
-	if _, err := r.Lineages(reqCtx, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); !errors.Is(err, model.ErrBusy) {
+	if _, err := r.Lineages(reqCtx, "n2", replication.ReplicaRequest{
+		VMID: 300, Volumes: []string{agenttest.DiskOf300},
+	}); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("the next cycle gets %v", err)
 	}
 	close(s.written)
@@ -76,7 +83,9 @@ func TestNewCycleInterruptsTheStreamOfAnEarlierOne(t *testing.T) {
 	}()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if lineages, err := r.Lineages(ctx, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); err != nil || !lineages[agenttest.DiskOf300].Replica {
+	if lineages, err := r.Lineages(ctx, "n2", replication.ReplicaRequest{
+		VMID: 300, Volumes: []string{agenttest.DiskOf300},
+	}); err != nil || !lineages[agenttest.DiskOf300].Replica {
 		t.Errorf("the node's next cycle gets %v: %v", lineages, err)
 	}
 }
@@ -89,10 +98,11 @@ func TestCycleReportsTheBytesSent(t *testing.T) {
 	to := &replication.ReplicaTarget{Peers: p, Node: "n2"}
 	ctx := storage.WithAdvances(t.Context(), func() { reports.Add(1) })
 	for range 2 {
-		testutil.Must(t, to.Receive(ctx, 100, "tank:vm-100-disk-0", snapsync.Transfer{Whole: true}, func(w io.Writer) error {
-			_, err := io.WriteString(w, "12345")
-			return err
-		}))
+		testutil.Must(t,
+			to.Receive(ctx, 100, "tank:vm-100-disk-0", snapsync.Transfer{Whole: true}, func(w io.Writer) error {
+				_, err := io.WriteString(w, "12345")
+				return err
+			}))
 	}
 	if reports.Load() < 2 || to.Bytes != 10 {
 		t.Errorf("two streams reported progress %d times, and %d of 10 bytes were counted", reports.Load(), to.Bytes)
@@ -104,11 +114,14 @@ func TestGuestDoesNotWaitForTheStreamOfItsFailedNode(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	r := n.Member.Failovers.Replicas
 	ended := make(chan error, 1)
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { ended <- r.Receive(w, req, "n2") }))
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		ended <- r.Receive(w, req, "n2")
+	}))
 	defer srv.Close()
 	body, send := io.Pipe()
 	defer send.Close()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+"?vmid=300&volume="+agenttest.DiskOf300, body)
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost,
+		srv.URL+"?vmid=300&volume="+agenttest.DiskOf300, body)
 	testutil.Must(t, err)
 	go func() {
 		if resp, err := http.DefaultClient.Do(req); err == nil {
@@ -117,7 +130,11 @@ func TestGuestDoesNotWaitForTheStreamOfItsFailedNode(t *testing.T) {
 	}()
 	_, err = io.WriteString(send, "half of it")
 	testutil.Must(t, err)
-	testutil.Eventually(t, "the stream is being received", func() bool { r.Mu().Lock(); defer r.Mu().Unlock(); return len(*r.Held()) == 1 })
+	testutil.Eventually(t, "the stream is being received", func() bool {
+		r.Mu().Lock()
+		defer r.Mu().Unlock()
+		return len(*r.Held()) == 1
+	})
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	if err := <-ended; err == nil {

@@ -201,10 +201,12 @@ func (r *Scheduler) claimWithin(job pveconf.Replication, limit int) (free func()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if by, ok := r.running[job.Guest]; ok {
-		return nil, model.Errorf(model.ErrBusy, "guest %s is being replicated (%s); wait for the sync to finish", job.Guest, by)
+		return nil, model.Errorf(model.ErrBusy, "guest %s is being replicated (%s); wait for the sync to finish",
+			job.Guest, by)
 	}
 	if len(r.running) >= limit {
-		return nil, model.Errorf(model.ErrBusy, "node %s is already replicating %d guests; retry later", r.Node, len(r.running))
+		return nil, model.Errorf(model.ErrBusy, "node %s is already replicating %d guests; retry later",
+			r.Node, len(r.running))
 	}
 	r.running[job.Guest], r.logs[job.ID] = job.ID, nil
 	return func() {
@@ -229,7 +231,9 @@ func (r *Scheduler) logf(id string) func(string, ...any) {
 // Sync runs or removes a job, records the result, and returns the time of the snapshot that the target has. The caller
 // has claimed the guest. locked says that it also holds the guest's lock, for a migration; the target then gets all of
 // the guest's snapshots.
-func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any)) (at time.Time, err error) {
+func (r *Scheduler) Sync(
+	ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any),
+) (at time.Time, err error) {
 	working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	if now, err := r.Job(job.ID); err == nil && now.Synchronous != job.Synchronous {
@@ -260,10 +264,13 @@ func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bo
 		return at, err
 	}
 	took := time.Since(began)
-	logf("replicas on node %s are current as of %s: sent %d bytes in %.1f s", job.Target, at.UTC().Format("15:04:05"), to.Bytes, took.Seconds())
+	logf("replicas on node %s are current as of %s: sent %d bytes in %.1f s", job.Target, at.UTC().Format("15:04:05"),
+		to.Bytes, took.Seconds())
 	r.record(ctx, job, model.ReplicationState{
-		Source: r.Node, Target: job.Target, Try: began.Unix(), Sync: at.Unix(), Seconds: took.Seconds(), Bytes: to.Bytes, Volumes: volumes, Keys: keys,
-		BootID: r.BootID, Clock: uint64((sys.BootTime() - time.Since(at)).Microseconds()), //nolint:gosec // after the boot
+		Source: r.Node, Target: job.Target, Try: began.Unix(), Sync: at.Unix(), Seconds: took.Seconds(),
+		Bytes: to.Bytes, Volumes: volumes, Keys: keys,
+		//nolint:gosec // after the boot
+		BootID: r.BootID, Clock: uint64((sys.BootTime() - time.Since(at)).Microseconds()),
 	})
 	return at, nil
 }
@@ -281,7 +288,9 @@ func (r *Scheduler) syncOnce(
 		return at, true, err
 	}
 	defer done()
-	source := &replicaSource{Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{}}
+	source := &replicaSource{
+		Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{},
+	}
 	cycle := snapsync.Cycle{
 		Job: job.ID, Guest: job.Guest, Volumes: volumes, Local: source, Remote: to, Rate: int64(job.Rate * 1e6),
 		Now: time.Now, Logf: logf, Complete: locked,
@@ -334,7 +343,8 @@ func (r *Scheduler) record(ctx context.Context, job pveconf.Replication, s model
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
 	defer cancel()
 	err := state.RetryNoQuorum(ctx, storages.Timeout, func() error {
-		return state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(s), nil })
+		return state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID,
+			model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(s), nil })
 	})
 	if err != nil {
 		r.Log.Warn("cannot record replication result", "job", job.ID, "err", err)
@@ -373,7 +383,9 @@ func (r *Scheduler) forgetSnapshots(ctx context.Context, job pveconf.Replication
 	if err != nil || f.Node != r.Node {
 		return
 	}
-	c := snapsync.Cycle{Job: job.ID, Guest: job.Guest, Local: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
+	c := snapsync.Cycle{
+		Job: job.ID, Guest: job.Guest, Local: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf,
+	}
 	for _, d := range f.Config.OwnDisks() {
 		if _, err := c.Local.Storage(d.Value); err == nil {
 			c.Volumes = append(c.Volumes, d.Value)
@@ -400,7 +412,8 @@ func (r *Scheduler) checkAdopted(ctx context.Context, id model.VMID) error {
 			return state.WriteError("look up guest "+id.String(), err)
 		}
 		if f.Value.To == r.Node && f.Value.Snapshot == "" {
-			return model.Errorf(model.ErrBusy, "the replicas are the only disks of guest %s on node %s and are promoted at its next start; start the guest first", id, r.Node)
+			return model.Errorf(model.ErrBusy, "the replicas are the only disks of guest %s on node %s and are "+
+				"promoted at its next start; start the guest first", id, r.Node)
 		}
 	}
 	return nil
@@ -436,15 +449,16 @@ func (r *Scheduler) Volumes(job pveconf.Replication) (volumes, keys []string, er
 // replicated is Volumes for a given configuration. It returns an error if a volume cannot be replicated.
 func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
 	if conf.Template() {
-		return nil, nil, model.Errorf(model.ErrInvalid, "guest %s is a template and does not need replication; copy it with `%s clone`",
+		return nil, nil, model.Errorf(model.ErrInvalid,
+			"guest %s is a template and does not need replication; copy it with `%s clone`",
 			job.Guest, conf.Kind().Command())
 	}
 	left := excludedDisks(conf)
 	for _, d := range conf.Drives() {
 		if strings.HasPrefix(d.Volume, "/") && !d.CDROM && !left[d.Key] {
 			if conf.Kind() == model.CT {
-				return nil, nil, model.Errorf(model.ErrInvalid, "cannot replicate guest %s: %s is a bind mount; exclude it "+
-					"with replicate=0", job.Guest, d.Key)
+				return nil, nil, model.Errorf(model.ErrInvalid,
+					"cannot replicate guest %s: %s is a bind mount; exclude it with replicate=0", job.Guest, d.Key)
 			}
 			return nil, nil, cannotReplicate(job, conf, d.Key, "it is the local file "+d.Volume)
 		}
@@ -466,15 +480,17 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) 
 			continue
 		}
 		if _, ok := drv.(snapsync.Storage); !ok {
-			return nil, nil, cannotReplicate(job, conf, d.Key, "storage "+name+" does not support incremental replication")
+			return nil, nil, cannotReplicate(job, conf, d.Key,
+				"storage "+name+" does not support incremental replication")
 		}
 		_, live := drv.(scratcher)
 		if live && conf.Kind() == model.CT {
 			return nil, nil, cannotReplicate(job, conf, d.Key, "containers cannot be replicated on directory storages")
 		}
 		if live && d.Key == "efidisk0" && conf.BIOS() != "ovmf" {
-			return nil, nil, model.Errorf(model.ErrInvalid, "cannot replicate guest %s: efidisk0 is on a directory storage, where its changes are tracked only "+
-				"with `bios: ovmf`; set that option, or delete efidisk0", job.Guest)
+			return nil, nil, model.Errorf(model.ErrInvalid, "cannot replicate guest %s: efidisk0 is on a directory "+
+				"storage, where its changes are tracked only with `bios: ovmf`; set that option, or delete efidisk0",
+				job.Guest)
 		}
 		volumes, keys = append(volumes, d.Value), append(keys, d.Key)
 	}
@@ -503,8 +519,9 @@ func nothingToReplicate(job pveconf.Replication) error {
 }
 
 func cannotReplicate(job pveconf.Replication, conf *pveconf.Guest, key, why string) error {
-	return model.Errorf(model.ErrInvalid, "cannot replicate guest %s: %s: %s; move %s to a ZFS pool with `%s disk move`, "+
-		"or exclude it with replicate=0", job.Guest, key, why, key, conf.Kind().Command())
+	return model.Errorf(model.ErrInvalid,
+		"cannot replicate guest %s: %s: %s; move %s to a ZFS pool with `%s disk move`, or exclude it with replicate=0",
+		job.Guest, key, why, key, conf.Kind().Command())
 }
 
 // BeforeDestroy refuses to destroy a replicated guest or, with purge, requests the removal of its jobs.
@@ -517,7 +534,8 @@ func (r *Scheduler) BeforeDestroy(ctx context.Context, id model.VMID, purge bool
 		switch {
 		case job.Guest != id || job.Remove != "":
 		case !purge:
-			return model.Errorf(model.ErrBusy, "guest %s is replicated to node %s; run `sauh replication remove %s` first", id, job.Target, job.ID)
+			return model.Errorf(model.ErrBusy,
+				"guest %s is replicated to node %s; run `sauh replication remove %s` first", id, job.Target, job.ID)
 		default:
 			if err := r.RemoveReplication(ctx, job.ID, false, false); err != nil {
 				return err

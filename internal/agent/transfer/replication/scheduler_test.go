@@ -54,7 +54,8 @@ func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
 	k.Volumes[agenttest.DiskOf300] = storage.Lineage{Replica: true, Marks: k.Volumes[agenttest.DiskOf300].Marks}
 	n.Put(state.ReplicationCfgKey, removed300)
 	due(n)
-	if state := n.Member.Replication.State("300-0"); len(k.Volumes) != 1 || !strings.Contains(state.Error, "start the guest first") {
+	if state := n.Member.Replication.State("300-0"); len(k.Volumes) != 1 ||
+		!strings.Contains(state.Error, "start the guest first") {
 		t.Fatalf("want the replicas kept as the guest's only data, got %v: %+v", k.Volumes, state)
 	}
 	k.Broken = nil
@@ -69,7 +70,10 @@ func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
 func TestRemovalDoesNotWaitForTheBackoff(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Delete(model.GuestConfigKey("n2", 300))
-	n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(model.ReplicationState{Try: time.Now().Unix(), Sync: 1, Failures: 9, Error: "the pool hangs"})))
+	n.Put(model.ReplicationPrefix+"300-0",
+		string(state.MustJSON(model.ReplicationState{
+			Try: time.Now().Unix(), Sync: 1, Failures: 9, Error: "the pool hangs",
+		})))
 	testutil.Must(t, n.Member.Replication.RemoveReplication(t.Context(), "300-0", false, false))
 	n.Sync()
 	if s := n.Member.Replication.State("300-0"); s.Failures != 0 || s.Sync != 1 {
@@ -83,11 +87,13 @@ func TestRemovalDoesNotWaitForTheBackoff(t *testing.T) {
 
 func TestJobWithNothingToReplicateIsIdleAndNamesTheRemedy(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Put(state.StorageCfgKey, "dir: nas\n\tpath /nas\n\tshared 1\n\tcontent images\nzfspool: tank\n\tpool tank\n\tcontent images\n")
+	n.Put(state.StorageCfgKey,
+		"dir: nas\n\tpath /nas\n\tshared 1\n\tcontent images\nzfspool: tank\n\tpool tank\n\tcontent images\n")
 	n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n")
 	for volume, want := range map[string]string{
-		"nas:100/vm-100-disk-0.raw": "guest 100 has no local disks to replicate; remove the job with `sauh replication remove 100-0`",
-		"tank:vm-100-disk-0":        "",
+		"nas:100/vm-100-disk-0.raw": "guest 100 has no local disks to replicate; " +
+			"remove the job with `sauh replication remove 100-0`",
+		"tank:vm-100-disk-0": "",
 	} {
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+volume+"\n")
 		all, _, err := n.Member.Replication.Replications(t.Context())
@@ -105,7 +111,9 @@ func TestJobWithNothingToReplicateIsIdleAndNamesTheRemedy(t *testing.T) {
 // On the new node, the guest's disks can have the names that other disks had on the old one. A failover to these
 // replicas would swap them.
 func TestFailedCycleOnANewNodeInvalidatesOldReplicas(t *testing.T) {
-	old := model.ReplicationState{Source: "n2", Target: "n3", Try: 1, Sync: 1, Volumes: []string{agenttest.DiskOf300}, Failures: 7}
+	old := model.ReplicationState{
+		Source: "n2", Target: "n3", Try: 1, Sync: 1, Volumes: []string{agenttest.DiskOf300}, Failures: 7,
+	}
 	now := time.Unix(1000, 0)
 	want := model.ReplicationState{Source: "n1", Target: "n3", Try: 1000, Failures: 1, Error: "the pool hangs"}
 	if diff := cmp.Diff(want, replication.Failed(old, "n1", now, errors.New("the pool hangs"))); diff != "" {
@@ -121,7 +129,9 @@ func arrived(n *agenttest.Node, k *agenttest.ReplicaStorage) {
 	n.Delete(model.GuestConfigKey("n2", 300))
 	n.Put(model.GuestConfigKey("n1", 300), "virtio0: tank:vm-300-disk-1\n")
 	k.Volumes["tank:vm-300-disk-1"] = storage.Lineage{}
-	n.Member.Replication.Peers = n.Receiver(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("{}")) })
+	n.Member.Replication.Peers = n.Receiver(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = w.Write([]byte("{}"))
+	})
 }
 
 func TestAJobReversesAfterAMigrationThatCopiedTheDisksInFull(t *testing.T) {
@@ -140,7 +150,8 @@ func TestOnlyAnUnfinishedFailoverDelaysTheReversal(t *testing.T) {
 	for settled, want := range map[bool]string{false: "target n1", true: "target n2"} {
 		n, _, k := agenttest.NewFailoverNode(t)
 		arrived(n, k)
-		n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(model.Failover{To: "n3", Job: "300-1", Settled: settled})))
+		n.Put(model.FailoverKey(300, "n2"),
+			string(state.MustJSON(model.Failover{To: "n3", Job: "300-1", Settled: settled})))
 		due(n)
 		if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, want) {
 			t.Errorf("settled %v: %s", settled, jobs)
@@ -216,6 +227,7 @@ func TestARequestedSyncWaitsForTheRunningOne(t *testing.T) {
 		time.Sleep(time.Minute)
 		n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n\tdisable 1\n") // shows when the task continues
 		finish()
-		testutil.WantError(t, n.Agent.Tasks.Wait(t.Context(), upid), model.ErrBusy, "cannot run replication job 100-0: it is disabled")
+		testutil.WantError(t, n.Agent.Tasks.Wait(t.Context(), upid), model.ErrBusy,
+			"cannot run replication job 100-0: it is disabled")
 	})
 }

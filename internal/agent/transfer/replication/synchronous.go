@@ -56,8 +56,8 @@ func (r *Scheduler) describeSynchronous(row *api.Replication, job pveconf.Replic
 	row.Next, row.Running = 0, s.Synchronous.Status == model.SyncSyncing
 }
 
-// covers reports whether a record lists every disk that its job has now. Unlike Volumes, it opens no storage, so it also
-// works on a witness.
+// covers reports whether a record lists every disk that its job has now. Unlike Volumes, it opens no storage, so it
+// also works on a witness.
 func (r *Scheduler) covers(job pveconf.Replication, s model.ReplicationState) bool {
 	f, err := r.Files.Owner(job.Guest)
 	set, unread := r.Storages.Cached()

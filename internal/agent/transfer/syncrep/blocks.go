@@ -21,7 +21,9 @@ const (
 type blockMap []byte
 
 // mapBlocks maps the span at offset of a disk that has size bytes.
-func mapBlocks(image *nbd.Conn, metaContext string, offset, size int64, wanted func(flags uint32) bool) (blockMap, error) {
+func mapBlocks(
+	image *nbd.Conn, metaContext string, offset, size int64, wanted func(flags uint32) bool,
+) (blockMap, error) {
 	end := min(offset+spanSize, size)
 	m := make(blockMap, (end-offset+blockSize-1)/blockSize)
 	for at := offset; at < end; {

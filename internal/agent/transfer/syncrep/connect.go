@@ -84,7 +84,8 @@ func (s *session) rejoin(ctx context.Context) error {
 		try, cancel := context.WithDeadline(ctx, end)
 		err := s.openStreams(try, request)
 		cancel()
-		transient := errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrBusy) || errors.Is(err, store.ErrNoQuorum)
+		transient := errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrBusy) ||
+			errors.Is(err, store.ErrNoQuorum)
 		if err == nil || ctx.Err() != nil || (s.starting || s.Quorate()) && (!transient || time.Now().After(end)) {
 			return err
 		}

@@ -192,7 +192,9 @@ func (s *Service) cleanFallback(ctx context.Context, e *entry) {
 // endFallback deletes the fallback. If the job was removed during a resync, the replicas that it has left return to
 // the fallback first, because they mix old and new blocks.
 func (s *Service) endFallback(ctx context.Context, e *entry, m marker, r record) error {
-	replicated := slices.ContainsFunc(s.jobs(), func(j pveconf.Replication) bool { return j.Guest == e.id && j.Remove == "" })
+	replicated := slices.ContainsFunc(s.jobs(), func(j pveconf.Replication) bool {
+		return j.Guest == e.id && j.Remove == ""
+	})
 	if m.Fallback.Complete && r.revision == 0 && !replicated {
 		err := s.fence(ctx, e)
 		if err == nil {

@@ -37,7 +37,8 @@ func effectOf(what, target string) effect {
 	case guest.LockConfig, "configuration file update", "rescan":
 		return edits
 	case guest.LockReplication, guest.LockDeviceSync, guest.LockCleanup, guest.LockInterrupted, guest.LockBackup,
-		guest.LockClone, "live clone", "start", "start at boot", "stop", "reboot", "reset", "suspend", "resume", "unlock",
+		guest.LockClone, "live clone", "start", "start at boot", "stop", "reboot", "reset", "suspend", "resume",
+		"unlock",
 		"node shutdown", "failover", "monitor command", "snapshot description update",
 		"cleanup of an interrupted backup", "restart after an interrupted backup", guest.LockLiveMount,
 		guest.LockDiskUsage:
@@ -78,8 +79,9 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 	job, _ := s.job(id)
 	if what == "resume" {
 		if r := s.cached(id); r.Synchronous.Paused && s.mustWait(job, r) && !replica.Current(r, s.Node) {
-			return model.Errorf(model.ErrBusy, "guest %s stays paused until its replica is in sync, because its job is "+
-				"strict; to resume it with one copy, run `sauh replication set %s --strict=false`", id, job.ID)
+			return model.Errorf(model.ErrBusy, "guest %s stays paused until its replica is in sync, "+
+				"because its job is strict; to resume it with one copy, run `sauh replication set %s --strict=false`",
+				id, job.ID)
 		}
 	}
 	eff := effectOf(what, job.Target)
@@ -113,7 +115,8 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 		if s.finish(e); !replica.Current(s.cached(id), s.Node) {
 			return nil
 		}
-		if f.Config, f.Err = state.ReadGuest(ctx, s.Store, s.Node, id); f.Err != nil { // the cache may lack the last edit
+		// the cache may lack the last edit
+		if f.Config, f.Err = state.ReadGuest(ctx, s.Store, s.Node, id); f.Err != nil {
 			return f.Err
 		}
 		return s.checkStopped(ctx, f)

@@ -96,8 +96,9 @@ func (s *Service) refuseOthers(id model.VMID, conf *pveconf.Guest) error {
 			replicated = append(replicated, r.Volumes...)
 		}
 		if s.IsReplica(owner, d.Volume) || slices.Contains(replicated, d.Volume) {
-			return model.Errorf(model.ErrBusy, "%s (%s) is replicated synchronously for guest %s; attach it with ro=1, or "+
-				"detach it", d.Key, d.Volume, owner)
+			return model.Errorf(model.ErrBusy,
+				"%s (%s) is replicated synchronously for guest %s; attach it with ro=1, or detach it",
+				d.Key, d.Volume, owner)
 		}
 	}
 	return nil
@@ -109,8 +110,9 @@ func (s *Service) refuseWriters(id model.VMID, volumes []string) error {
 	for other, p := range s.Processes.List() {
 		for _, d := range p.Info().Disks {
 			if other != id && !d.ReadOnly && slices.Contains(volumes, d.Volume) {
-				return model.Errorf(model.ErrBusy, "guest %s can write to %s, which would bypass the replica; detach %s "+
-					"there, or stop that guest", other, d.Volume, d.Key)
+				return model.Errorf(model.ErrBusy,
+					"guest %s can write to %s, which would bypass the replica; detach %s there, or stop that guest",
+					other, d.Volume, d.Key)
 			}
 		}
 	}
@@ -130,15 +132,16 @@ func (s *Service) Forget(ctx context.Context, volume string) error {
 func (s *Service) unlist(id model.VMID, selected func(volume string) bool) error {
 	m, err := s.marker(id)
 	before := len(m.Volumes)
-	if maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return selected(v) }); err != nil || len(m.Volumes) == before {
+	if maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return selected(v) }); err != nil ||
+		len(m.Volumes) == before {
 		return err
 	}
 	return s.save(id, m)
 }
 
 func (s *Service) notPromoted(id model.VMID, kind model.GuestKind, volume string) error {
-	return model.Errorf(model.ErrConflict, "%s on node %s is a replica and may be out of date; move guest %s to the node "+
-		"with its current disks with `%s failover %[3]s --to NODE`, or delete %[5]s to use the replica as it is",
+	return model.Errorf(model.ErrConflict, "%s on node %s is a replica and may be out of date; move guest %s to the "+
+		"node with its current disks with `%s failover %[3]s --to NODE`, or delete %[5]s to use the replica as it is",
 		volume, s.Node, id, kind.Command(), s.markerFile(id))
 }
 

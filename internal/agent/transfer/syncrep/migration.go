@@ -26,8 +26,8 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 		return nil, err
 	}
 	if job.Remove != "" || !s.covers(job, r.Record) {
-		return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s to node %s, because its replica there is not in "+
-			"sync; wait for `sauh replication run %s`, or remove that job", id, target, job.ID)
+		return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s to node %s, because its replica there is "+
+			"not in sync; wait for `sauh replication run %s`, or remove that job", id, target, job.ID)
 	}
 	volumes, _, err := s.Volumes(job)
 	if err != nil {
@@ -38,8 +38,8 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 	}
 	lacking, err := s.call[string](ctx, target, lackingPath, id)
 	if err == nil && lacking != "" {
-		err = model.Errorf(model.ErrInvalid, "cannot migrate guest %s to node %s, because snapshot %s was taken while its "+
-			"replica there was not in sync; delete that snapshot first", id, target, lacking)
+		err = model.Errorf(model.ErrInvalid, "cannot migrate guest %s to node %s, because snapshot %s was taken "+
+			"while its replica there was not in sync; delete that snapshot first", id, target, lacking)
 	}
 	return volumes, err
 }
@@ -108,7 +108,8 @@ func (s *Service) prepareArrival(ctx context.Context, e *entry, owner string, vo
 	uncovered := func(volume string) bool { return !slices.Contains(r.Volumes, volume) }
 	if errors.Is(err, model.ErrConflict) ||
 		err == nil && (!replica.Current(r.Record, owner) || slices.ContainsFunc(volumes, uncovered)) {
-		err = model.Errorf(model.ErrBusy, "the replica of guest %s on node %s is no longer in sync; retry", e.id, s.Node)
+		err = model.Errorf(model.ErrBusy, "the replica of guest %s on node %s is no longer in sync; retry",
+			e.id, s.Node)
 	}
 	if err != nil {
 		return r, err

@@ -44,7 +44,8 @@ func (s *Service) HandOver(ctx context.Context, id model.VMID) error {
 			return err
 		}
 		if r.revision != 0 || own.ModRevision != 0 {
-			return model.Errorf(model.ErrBusy, "the synchronous replica of guest %s on node %s is still in use", id, s.Node)
+			return model.Errorf(model.ErrBusy, "the synchronous replica of guest %s on node %s is still in use",
+				id, s.Node)
 		}
 		m, err := s.marker(id)
 		if err == nil {

@@ -91,7 +91,8 @@ type disk struct {
 	qemu         *writer
 	volume, path string
 	format       storage.Format
-	// dropsDiscards says that the guest's own discards have no effect while the disk is replicated, but would otherwise.
+	// dropsDiscards says that the guest's own discards have no effect while the disk is replicated, but would
+	// otherwise.
 	dropsDiscards bool
 	// unsuitable says why it cannot be attached to a relay.
 	unsuitable error
@@ -131,8 +132,10 @@ func (p process) mounts() (all []disk) {
 		if m.Bind() || m.ReadOnly {
 			continue
 		}
-		one := disk{qemu: own, volume: m.Volume, path: m.Image.Path, format: m.Image.Format,
-			Quorum: block.Quorum{Disk: m.Key, Exported: m.Node(), Node: lxc.ImageNode(m.Key)}}
+		one := disk{
+			qemu: own, volume: m.Volume, path: m.Image.Path, format: m.Image.Format,
+			Quorum: block.Quorum{Disk: m.Key, Exported: m.Node(), Node: lxc.ImageNode(m.Key)},
+		}
 		all = append(all, one)
 	}
 	return all

@@ -129,7 +129,8 @@ func (s *Service) prepare(
 		return txn, errDeposed
 	}
 	txn.If = []store.Cond{
-		{Key: owner.Key, Revision: owner.ModRevision}, {Key: model.IntentPrefix + id.String(), Revision: intent.Revision},
+		{Key: owner.Key, Revision: owner.ModRevision},
+		{Key: model.IntentPrefix + id.String(), Revision: intent.Revision},
 	}
 	// Without a record, as after a forced removal, any migration may be one to the replica.
 	own, migrating := record{key: model.ReplicationPrefix + job.ID}, intent.Revision != 0 && len(synchronous(kvs)) == 0
@@ -142,7 +143,8 @@ func (s *Service) prepare(
 			own = r
 			continue
 		}
-		txn.If, txn.Then = append(txn.If, store.Cond{Key: r.key, Revision: r.revision}), append(txn.Then, store.Delete(r.key))
+		txn.If, txn.Then = append(txn.If, store.Cond{Key: r.key, Revision: r.revision}),
+			append(txn.Then, store.Delete(r.key))
 	}
 	var next replica.Record
 	if job.ID != "" && job.Target != s.Node {

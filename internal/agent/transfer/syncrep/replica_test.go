@@ -48,7 +48,8 @@ func withEachFormat(t *testing.T, test func(*testing.T, replicaNode)) {
 			r.Volumes, r.Synchronous.Replicas = []string{n.volume}, map[string]string{n.volume: "id"}
 			n.put(r)
 			marker := `{"volumes":{"` + n.volume + `":"id"},"snapshots":{}}`
-			testutil.Must(t, os.WriteFile(filepath.Join(n.Agent.Opts.Paths.SyncReplicas(), "300.json"), []byte(marker), 0o600))
+			testutil.Must(t,
+				os.WriteFile(filepath.Join(n.Agent.Opts.Paths.SyncReplicas(), "300.json"), []byte(marker), 0o600))
 			testutil.Must(t, os.MkdirAll(n.Agent.Opts.Paths.Run, 0o700))
 			t.Cleanup(func() { n.Member.Synchronous.ForgetServer(context.Background(), 300) })
 			test(t, n)

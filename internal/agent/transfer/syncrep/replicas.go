@@ -122,12 +122,14 @@ func (s *Service) reopen(ctx context.Context, e *entry, r record, m marker, q op
 		return response, err
 	}
 	if q.Unflushed && !s.isIntact(q.VMID) {
-		return response, model.Errorf(model.ErrConflict, "node %s may have lost writes that were not flushed yet", s.Node)
+		return response, model.Errorf(model.ErrConflict, "node %s may have lost writes that were not flushed yet",
+			s.Node)
 	}
 	var images []qemu.Disk
 	for _, d := range q.Disks {
 		if id := m.Volumes[d.Volume]; id == "" || id != response.Copies[d.Volume] {
-			return response, model.Errorf(model.ErrConflict, "%s on node %s is not the replica that was in sync", d.Volume, s.Node)
+			return response, model.Errorf(model.ErrConflict, "%s on node %s is not the replica that was in sync",
+				d.Volume, s.Node)
 		}
 		drv, err := s.driver(d.Volume)
 		image := qemu.Disk{ID: d.Key, Volume: d.Volume}
@@ -174,8 +176,8 @@ func (s *Service) provide(ctx context.Context, id model.VMID, m marker, d wanted
 		}
 	case err != nil:
 	case m.Volumes[d.Volume] == "":
-		err = model.Errorf(model.ErrExists, "%s exists and is not a replica, so it may have data that the guest lacks; "+
-			"save what you need, then delete it with `sauh storage free %[1]s --node %s`", d.Volume, s.Node)
+		err = model.Errorf(model.ErrExists, "%s exists and is not a replica, so it may have data that the guest "+
+			"lacks; save what you need, then delete it with `sauh storage free %[1]s --node %s`", d.Volume, s.Node)
 	default:
 		err = grow(ctx, drv, d)
 	}
@@ -262,7 +264,8 @@ func (s *Service) discard(ctx context.Context, _ string, id model.VMID) (struct{
 		if err != nil {
 			return err
 		}
-		if _, gone := s.Files.Owner(id); own.ModRevision != 0 || gone == nil && r.Synchronous.Status == model.SyncInSync {
+		if _, gone := s.Files.Owner(id); own.ModRevision != 0 ||
+			gone == nil && r.Synchronous.Status == model.SyncInSync {
 			return model.Errorf(model.ErrBusy, "guest %s needs its disks on node %s", id, s.Node)
 		}
 		m, err := s.claimFormer(id, r)

@@ -177,7 +177,8 @@ func (s *session) renewBitmaps(ctx context.Context, c *connection) error {
 				actions = append(actions, d.bitmap(name).Remove())
 			}
 		}
-		if err := d.qemu.Transaction(ctx, append(actions, empty, next.MergeInto(base.Name), next.Remove())...); err != nil {
+		if err := d.qemu.Transaction(ctx,
+			append(actions, empty, next.MergeInto(base.Name), next.Remove())...); err != nil {
 			return err
 		}
 	}

@@ -103,7 +103,8 @@ func (s *scan) run(ctx context.Context) (err error) {
 func (s *scan) candidates(ctx context.Context, image *nbd.Conn) (offsets []int64, err error) {
 	var dirty blockMap
 	if s.bitmap != "" {
-		if dirty, err = mapBlocks(image, nbd.Dirty(scanBitmap), s.offset, s.disk.size, isDirty); !slices.Contains(dirty, 1) {
+		if dirty, err = mapBlocks(image, nbd.Dirty(scanBitmap), s.offset, s.disk.size, isDirty); !slices.Contains(dirty,
+			1) {
 			return nil, err
 		}
 	}

@@ -311,7 +311,9 @@ func (s *session) watch(ctx context.Context, c *connection) error {
 		_ = s.resume(ctx, s.link.guest) // it is retried
 		if time.Since(renewed) > renewInterval {
 			// After a failure, the old bitmaps remain valid.
-			_, renewed = s.undisturbed(ctx, func(ctx context.Context) error { return s.renewBitmaps(ctx, c) }), time.Now()
+			_, renewed = s.undisturbed(ctx, func(ctx context.Context) error {
+				return s.renewBitmaps(ctx, c)
+			}), time.Now()
 		}
 		select {
 		case <-ctx.Done():

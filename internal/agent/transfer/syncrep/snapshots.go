@@ -47,7 +47,8 @@ func (s *Service) prune(ctx context.Context, e *entry, m marker, conf *pveconf.G
 	defer cancel()
 	for _, name := range obsolete(m, conf) {
 		for volume := range m.Volumes {
-			if err := s.changeSnapshot(ctx, e, volume, name, false); err != nil && !errors.Is(err, storage.ErrNotFound) {
+			if err := s.changeSnapshot(ctx, e, volume, name, false); err != nil &&
+				!errors.Is(err, storage.ErrNotFound) {
 				return fmt.Errorf("delete snapshot %s of %s: %w", name, volume, err)
 			}
 			storage.Advanced(ctx)
@@ -109,7 +110,8 @@ func (s *Service) snapshot(ctx context.Context, peer string, q snapshotRequest) 
 		if err := s.dropFallback(ctx, e, m); err != nil {
 			return err
 		}
-		// The primary resumes the guest when it stops waiting. Until this has succeeded in time, the snapshot is obsolete.
+		// The primary resumes the guest when it stops waiting. Until this has succeeded in time, the snapshot is
+		// obsolete.
 		m.Snapshots[q.Name] = 0
 		err = s.save(q.VMID, m)
 		for _, volume := range r.Volumes {
@@ -130,7 +132,9 @@ func (s *Service) MissingSnapshots(id model.VMID, conf *pveconf.Guest) (names []
 	m, _ := s.marker(id)       // a failover reports the error
 	all, _ := conf.Snapshots() // unreadable ones cannot be rolled back to anywhere
 	for _, snap := range all {
-		replicated := slices.ContainsFunc(snap.Config.OwnDisks(), func(d pveconf.Prop) bool { return m.Volumes[d.Value] != "" })
+		replicated := slices.ContainsFunc(snap.Config.OwnDisks(), func(d pveconf.Prop) bool {
+			return m.Volumes[d.Value] != ""
+		})
 		if replicated && m.Snapshots[snap.Name] != snap.Time.Unix() {
 			names = append(names, snap.Name)
 		}

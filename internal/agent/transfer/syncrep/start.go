@@ -160,7 +160,8 @@ func (s *Service) afterStart(ctx context.Context, st *start, p process, resume b
 		if running := s.Processes.Get(p.id); running != nil {
 			err = errors.Join(err, running.Kill(context.WithoutCancel(ctx)))
 		}
-		return fmt.Errorf("%w, because its replica would have missed writes unnoticed: %w", guest.ErrStoppedAtStart, err)
+		return fmt.Errorf("%w, because its replica would have missed writes unnoticed: %w",
+			guest.ErrStoppedAtStart, err)
 	}
 	if r := s.cached(p.id); resume && s.mustWait(st.job, r) && !replica.Current(r, s.Node) {
 		logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict",

@@ -67,7 +67,10 @@ func (s *Service) syncStopped(ctx context.Context, e *entry, f state.Guest) erro
 			return errLocked
 		}
 		e.offline.Store(true)
-		e.link = &link{guest: process{lifetime: &stoppedGuest{span: make(span)}, id: e.id}, relay: nbd.NewRelay(), unwatch: func() {}}
+		e.link = &link{
+			guest: process{lifetime: &stoppedGuest{span: make(span)}, id: e.id}, relay: nbd.NewRelay(),
+			unwatch: func() {},
+		}
 		s.startSession(ctx, e.link, job, volumes, keys, nil, false)
 		return nil
 	})
@@ -120,7 +123,8 @@ func (s *session) openDisks(ctx context.Context, stopped *stoppedGuest) error {
 		if err == nil {
 			image.Path, image.Format, err = drv.File(ctx, volume)
 		}
-		if err == nil { // a process that has crashed may have left writes in the cache, but the copies must stay identical
+		// a process that has crashed may have left writes in the cache, but the copies must stay identical
+		if err == nil {
 			err = flushDisk(ctx, image.Path)
 		}
 		if err != nil {

@@ -65,7 +65,8 @@ func TestOnlyTheDisksOfALosslessFailoverBecomeTheReplica(t *testing.T) {
 		n := newNode(t, "n2", "n1")
 		if stale {
 			n.fallBehind()
-			testutil.WantErrorWith(t, n.Failover(api.FailoverRequest{NodeIsOff: true}), model.ErrInvalid, "--accept-loss")
+			testutil.WantErrorWith(t, n.Failover(api.FailoverRequest{NodeIsOff: true}), model.ErrInvalid,
+				"--accept-loss")
 		}
 		testutil.Must(t, n.Failover(api.FailoverRequest{NodeIsOff: true, AcceptLoss: stale}))
 		if r := n.record(); r.Source != "n1" || r.Target != "n2" || r.Synchronous.Former == stale ||
@@ -97,7 +98,8 @@ func TestRestoredConfigurationCannotStartAGuestOnAStaleReplica(t *testing.T) {
 
 func TestAnOperationThatMayWriteADiskMarksTheReplicaStaleFirst(t *testing.T) {
 	for what, stale := range map[string]bool{
-		"rollback": true, "restore": true, guest.LockResize: true, guest.LockMigration + "n3": true, "a future one": true,
+		"rollback": true, "restore": true, guest.LockResize: true, guest.LockMigration + "n3": true,
+		"a future one":   true,
 		guest.LockBackup: false, guest.LockConfig: false, guest.LockMigration + "n2": false,
 	} {
 		n := newNode(t, "n1", "n2")
@@ -169,7 +171,8 @@ func TestADiskThatAnotherGuestWritesIsNotSynced(t *testing.T) {
 
 func TestTheReplicasNodeNamesTheSnapshotsThatItLacks(t *testing.T) {
 	n := newNode(t, "n2", "n1")
-	text := "[own]\nsnaptime: 1\nvirtio0: " + n.volume + "\n\n[shared]\nsnaptime: 2\nvirtio0: nas:300/vm-300-disk-0.raw\n"
+	text := "[own]\nsnaptime: 1\nvirtio0: " + n.volume +
+		"\n\n[shared]\nsnaptime: 2\nvirtio0: nas:300/vm-300-disk-0.raw\n"
 	conf := testutil.Value(pveconf.ParseGuest([]byte(text)))(t)
 	if got := n.Member.Synchronous.MissingSnapshots(300, conf); len(got) != 1 || got[0] != "own" {
 		t.Errorf("got %q", got)
@@ -187,7 +190,8 @@ func TestAReplicaDoesNotCoverADiskThatHasChangedItsKey(t *testing.T) {
 
 func TestOnlyAStaleReplicaCanBeDeletedAndItsNameIsFreeAfterwards(t *testing.T) {
 	n := newNode(t, "n2", "n1")
-	testutil.WantErrorWith(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), n.volume)), model.ErrBusy, "is a replica")
+	testutil.WantErrorWith(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), n.volume)), model.ErrBusy,
+		"is a replica")
 	n.fallBehind()
 	testutil.Must(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), n.volume)))
 	if n.Member.Synchronous.IsReplica(300, n.volume) {
@@ -199,7 +203,9 @@ func TestAnUnsuitableGuestIsRefusedWithTheReason(t *testing.T) {
 	n := newNode(t, "n1", "n2")
 	n.Put(state.ReplicationCfgKey, "")
 	add := func() error {
-		return n.Member.Replication.AddReplication(t.Context(), "300-0", map[string]string{"target": "n2", "mode": "sync"})
+		return n.Member.Replication.AddReplication(t.Context(), "300-0", map[string]string{
+			"target": "n2", "mode": "sync",
+		})
 	}
 	for line, reason := range map[string]string{
 		"scsi1: local:300/vm-300-disk-1.raw,cache=unsafe":                "ignores flushes",

@@ -78,7 +78,9 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 			mu.Lock()
 			defer mu.Unlock()
 			for at := int64(0); at < int64(len(data)); at += blockSize {
-				suspects = append(suspects, nbd.Extent{Offset: offset + at, Length: min(blockSize, int64(len(data))-at)})
+				suspects = append(suspects, nbd.Extent{
+					Offset: offset + at, Length: min(blockSize, int64(len(data))-at),
+				})
 			}
 			return nil
 		}

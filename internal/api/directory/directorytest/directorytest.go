@@ -97,7 +97,8 @@ func startOpenLDAP(t testing.TB, withTLS bool) *Server {
 	return s
 }
 
-// StartSamba provisions a domain and starts only its LDAP server. That has fixed ports, so it gets an address of its own.
+// StartSamba provisions a domain and starts only its LDAP server. That has fixed ports, so it gets an address of its
+// own.
 func StartSamba(t testing.TB) *Server {
 	t.Helper()
 	testutil.NeedRoot(t)
@@ -115,7 +116,8 @@ func StartSamba(t testing.TB) *Server {
 	}
 	for _, option := range []string{
 		"interfaces=" + s.Host + "/8", "bind interfaces only=yes", "server services=ldap", "pid directory=" + dir,
-		"ncalrpc dir=" + dir + "/ncalrpc", "log file=" + dir + "/log", "tls cafile=", "tls certfile=" + dir + "/cert.pem",
+		"ncalrpc dir=" + dir + "/ncalrpc", "log file=" + dir + "/log", "tls cafile=",
+		"tls certfile=" + dir + "/cert.pem",
 		"tls keyfile=" + dir + "/key.pem", "vfs objects=dfs_samba4 acl_xattr xattr_tdb",
 	} {
 		args = append(args, "--option", option)

@@ -68,7 +68,9 @@ func (h *Login) checkHost(ctx context.Context, _ *access.Database, _ access.Real
 	return h.accounts.HostPassword(ctx, name, password)
 }
 
-func (h *Login) checkDirectory(ctx context.Context, _ *access.Database, realm access.Realm, name, password string) error {
+func (h *Login) checkDirectory(
+	ctx context.Context, _ *access.Database, realm access.Realm, name, password string,
+) error {
 	d, err := realm.Directory()
 	if err != nil {
 		return err

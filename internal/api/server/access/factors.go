@@ -36,7 +36,8 @@ func (h *Factors) Routes() []rest.Route {
 			return factorRows(db.Factors[c.Args["userid"]]), nil
 		}),
 		rest.Handle("POST /access/tfa/{userid}", h.factorAdd, rest.Required(rest.OneOf("type", "totp", "recovery")),
-			rest.MaxText("description", 255), rest.Secret(rest.MaxText("totp", 2048)), rest.Secret(rest.MaxText("value", 64)), password),
+			rest.MaxText("description", 255), rest.Secret(rest.MaxText("totp", 2048)),
+			rest.Secret(rest.MaxText("value", 64)), password),
 		rest.Handle("GET /access/tfa/{userid}/{id}", h.factorGet),
 		rest.Handle("PUT /access/tfa/{userid}/{id}", h.factorSet, rest.MaxText("description", 255), rest.Flag("enable"),
 			password),
@@ -71,7 +72,8 @@ func (h *Factors) factorList(_ context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	all, visible := c.Caller.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil, c.Caller.UsersWith("User.Modify", "Sys.Audit")
+	all, visible := c.Caller.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil,
+		c.Caller.UsersWith("User.Modify", "Sys.Audit")
 	out := []rest.Object{}
 	for _, id := range slices.Sorted(maps.Keys(db.Factors)) {
 		if all || id == c.Caller.ID() || slices.Contains(visible, id) {
@@ -99,7 +101,9 @@ func (h *Factors) factorAdd(ctx context.Context, c *rest.Call) (any, error) {
 			response["id"], response["recovery"] = "recovery", b.Factors.AddRecovery(user, random, now)
 			return nil
 		}
-		e := access.TOTPEntry{ID: newSecret(), Description: c.Args["description"], Created: now.Unix(), URI: c.Args["totp"]}
+		e := access.TOTPEntry{
+			ID: newSecret(), Description: c.Args["description"], Created: now.Unix(), URI: c.Args["totp"],
+		}
 		response["id"] = e.ID
 		return b.Factors.AddTOTP(user, e, c.Args["value"], now)
 	})
@@ -109,7 +113,9 @@ func (h *Factors) factorRemove(ctx context.Context, c *rest.Call) (any, error) {
 	if err := h.confirm(ctx, c, "password"); err != nil {
 		return nil, err
 	}
-	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.Factors.Remove(c.Args["userid"], c.Args["id"]) })
+	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
+		return b.Factors.Remove(c.Args["userid"], c.Args["id"])
+	})
 }
 
 func (h *Factors) factorUnlock(ctx context.Context, c *rest.Call) (any, error) {

@@ -38,7 +38,8 @@ func (l *loginLimiter) wait(from, user string) error {
 	defer l.mu.Unlock()
 	for _, source := range throttleKeys(from, user) {
 		if wait := l.throttle.Wait(source, l.now()); wait > 0 {
-			return model.Errorf(model.ErrForbidden, "too many failed login attempts; wait %d seconds", int(wait.Seconds())+1)
+			return model.Errorf(model.ErrForbidden, "too many failed login attempts; wait %d seconds",
+				int(wait.Seconds())+1)
 		}
 	}
 	return nil
@@ -46,7 +47,9 @@ func (l *loginLimiter) wait(from, user string) error {
 
 // record counts the result of a login. It ignores failures that the client did not cause.
 func (l *loginLimiter) record(from, user string, err error) {
-	for _, transient := range []error{model.ErrNoQuorum, model.ErrUnavailable, context.Canceled, context.DeadlineExceeded} {
+	for _, transient := range []error{
+		model.ErrNoQuorum, model.ErrUnavailable, context.Canceled, context.DeadlineExceeded,
+	} {
 		if errors.Is(err, transient) {
 			return
 		}
@@ -82,7 +85,10 @@ func NewLogin(
 	now func() time.Time,
 	log *slog.Logger,
 ) *Login {
-	h := &Login{accounts: accounts, cluster: cluster, openID: openID, directory: directory, logins: newLoginLimiter(now), log: log}
+	h := &Login{
+		accounts: accounts, cluster: cluster, openID: openID, directory: directory, logins: newLoginLimiter(now),
+		log: log,
+	}
 	h.byType = h.authenticators()
 	return h
 }
@@ -208,7 +214,8 @@ func isTicket(password string) bool { return strings.HasPrefix(password, "PVE:")
 // newSessionID has 60 random bits. It is not a secret, and only tells apart the sessions of one user.
 func newSessionID() string { return rand.Text()[:12] }
 
-// renew continues the session of a ticket. Root's ticket also opens a session of any other user, which ends with root's.
+// renew continues the session of a ticket. Root's ticket also opens a session of any other user, which ends with
+// root's.
 func (h *Login) renew(user, ticket string) (access.Session, error) {
 	revoked := h.accounts.Revocations()
 	old, err := rest.VerifyTicket(h.accounts, ticket)
@@ -241,8 +248,8 @@ func (h *Login) firstFactor(
 	return revoked.Begin(user, newSessionID(), time.Now()), nil
 }
 
-// refreshAccount records what the directory says about a user who has just logged in there. Otherwise, the next periodic
-// check would end the new session for an earlier password change.
+// refreshAccount records what the directory says about a user who has just logged in there. Otherwise, the next
+// periodic check would end the new session for an earlier password change.
 func (h *Login) refreshAccount(ctx context.Context, realm access.Realm, name string) error {
 	d, err := realm.Directory()
 	if err != nil {

@@ -31,7 +31,8 @@ func checkRedirectURL(address string) error {
 	return nil
 }
 
-// bindingCookie holds the secret that ties logins to a client. The prefix keeps other hosts of the domain from setting it.
+// bindingCookie holds the secret that ties logins to a client. The prefix keeps other hosts of the domain from setting
+// it.
 const bindingCookie = "__Host-SauhLogin"
 
 // bindingOf describes the client of a request. Browsers add Sec-Fetch-Site themselves, and a page cannot remove it.
@@ -107,7 +108,9 @@ func (h *Login) openIDLogin(ctx context.Context, c *rest.Call, client access.Bin
 	return response, nil
 }
 
-func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Binding) (response any, user string, err error) {
+func (h *Login) tryOpenID(
+	ctx context.Context, c *rest.Call, client access.Binding,
+) (response any, user string, err error) {
 	if err := h.logins.wait(c.From, access.OpenID); err != nil {
 		return nil, "", err
 	}
@@ -126,7 +129,8 @@ func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Bindi
 		return nil, "", err
 	}
 	if !client.MayFinish(login) {
-		return nil, "", errors.New("the OpenID login began in another browser or on another host name, or cookies are blocked")
+		return nil, "",
+			errors.New("the OpenID login began in another browser or on another host name, or cookies are blocked")
 	}
 	realm, err := openIDRealm(db, login.Realm)
 	if err != nil {
@@ -152,17 +156,22 @@ func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Bindi
 		return nil, identity.ID, err
 	}
 	c.LoggedIn = identity.ID
-	ticket := keys.Ticket(h.accounts.Revocations().Begin(identity.ID, newSessionID(), now), db.Password(identity.ID), now)
+	ticket := keys.Ticket(h.accounts.Revocations().Begin(identity.ID, newSessionID(), now), db.Password(identity.ID),
+		now)
 	return h.ticket(ctx, db.Privileges(identity.ID), ticket, keys.CSRF(identity.ID, now)), identity.ID, nil
 }
 
 // provision applies a login's changes to the user, and returns the updated database. A login that changes nothing needs
 // no quorum.
-func (h *Login) provision(ctx context.Context, db *access.Database, realm access.Realm, p access.OpenIDUser) (*access.Database, error) {
+func (h *Login) provision(
+	ctx context.Context, db *access.Database, realm access.Realm, p access.OpenIDUser,
+) (*access.Database, error) {
 	if db.Users[p.ID] != nil && p.Groups == nil {
 		return db, nil
 	}
-	if err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.ProvisionUser(realm, p) }); err != nil {
+	if err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
+		return b.ProvisionUser(realm, p)
+	}); err != nil {
 		return nil, err
 	}
 	return h.accounts.AccessDB()

@@ -19,7 +19,8 @@ func realmOptions(typ string) []rest.Param {
 	options := []rest.Param{rest.MaxText("comment", 4096), rest.Flag("default")}
 	if typ == "" || typ == access.OpenID {
 		options = append(options,
-			rest.MaxText("issuer-url", 256), rest.MaxText("client-id", 256), rest.Secret(rest.MaxText("client-key", 256)),
+			rest.MaxText("issuer-url", 256), rest.MaxText("client-id", 256),
+			rest.Secret(rest.MaxText("client-key", 256)),
 			rest.Flag("autocreate"), rest.MaxText("groups-claim", 256), rest.Flag("groups-autocreate"),
 			rest.Flag("groups-overwrite"), rest.Flag("query-userinfo"), rest.MaxText("scopes", 1024),
 			rest.MaxText("prompt", 256), rest.MaxText("acr-values", 1024), rest.MaxText("username-claim", 256))
@@ -160,7 +161,8 @@ func givenOptions(c *rest.Call, kind string) (map[string]string, error) {
 func (h *Realms) realmAdd(ctx context.Context, c *rest.Call) (any, error) {
 	name, kind := c.Args["realm"], c.Args["type"]
 	if kind == "pam" || kind == "pve" {
-		return nil, rest.InvalidParam("type", "only realms of type ldap, ad or openid can be created; pam and pve are built in")
+		return nil, rest.InvalidParam("type",
+			"only realms of type ldap, ad or openid can be created; pam and pve are built in")
 	}
 	options, err := givenOptions(c, kind)
 	if err != nil {
@@ -172,8 +174,9 @@ func (h *Realms) realmAdd(ctx context.Context, c *rest.Call) (any, error) {
 		}
 		for id := range b.Users {
 			if _, realm, _ := access.SplitUser(id); realm == name {
-				return model.Errorf(model.ErrExists, "user '%s' remains from a previous realm '%s' and would match any user of that name in the new "+
-					"realm; delete the old users first, or choose another name", id, name)
+				return model.Errorf(model.ErrExists, "user '%s' remains from a previous realm '%s' and would match "+
+					"any user of that name in the new realm; delete the old users first, or choose another name", id,
+					name)
 			}
 		}
 		return b.Realms.Set(access.Realm{Name: name, Type: kind, Options: options})

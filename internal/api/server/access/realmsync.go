@@ -27,8 +27,12 @@ func (h *Sync) Routes() []rest.Route {
 		rest.Handle("POST /access/domains/{realm}/sync", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.sync.SyncRealm(ctx, c.Args["realm"], c.Args, c.Args.Bool("dry-run"))
 		}, options(rest.Flag("dry-run"), rest.Flag("full"), rest.Flag("purge"))...),
-		rest.Handle("GET "+jobs, func(context.Context, *rest.Call) (any, error) { return rest.OrEmpty(h.sync.SyncJobs()) }),
-		rest.Handle("GET "+jobs+"/{id}", func(_ context.Context, c *rest.Call) (any, error) { return h.job(c.Args["id"]) }),
+		rest.Handle("GET "+jobs, func(context.Context, *rest.Call) (any, error) {
+			return rest.OrEmpty(h.sync.SyncJobs())
+		}),
+		rest.Handle("GET "+jobs+"/{id}", func(_ context.Context, c *rest.Call) (any, error) {
+			return h.job(c.Args["id"])
+		}),
 		rest.Handle("POST "+jobs+"/{id}", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.sync.EditSyncJob(ctx, c.Args["id"], api.Edit{Set: rest.Settings(c.Args, "id")}, true)
 		}, job(rest.Required(rest.Text("realm")))...),

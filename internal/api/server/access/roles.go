@@ -135,7 +135,8 @@ func (h *Roles) aclList(_ context.Context, c *rest.Call) (any, error) {
 
 func grant(b *access.Database, c *rest.Call) error {
 	return b.Grant(b.Privileges(c.Caller.ID()), access.ACLChange{
-		Path: c.Args["path"], Roles: pveconf.SplitList(c.Args["roles"]), Users: pveconf.SplitList(c.Args["users"]), Groups: pveconf.SplitList(c.Args["groups"]), Tokens: pveconf.SplitList(c.Args["tokens"]),
+		Path: c.Args["path"], Roles: pveconf.SplitList(c.Args["roles"]), Users: pveconf.SplitList(c.Args["users"]),
+		Groups: pveconf.SplitList(c.Args["groups"]), Tokens: pveconf.SplitList(c.Args["tokens"]),
 		Propagate: !c.Args.Has("propagate") || c.Args.Bool("propagate"), Remove: c.Args.Bool("delete"),
 	})
 }

@@ -19,7 +19,8 @@ import (
 // cookie, where the page's scripts cannot read it.
 func (h *Login) sessionRoutes() []rest.Route {
 	open := rest.Handle("POST /sauh/session", nil,
-		rest.MaxText("username", 64), rest.MaxText("realm", 32), rest.Secret(rest.Text("password")), rest.Secret(rest.Text("tfa-challenge")),
+		rest.MaxText("username", 64), rest.MaxText("realm", 32), rest.Secret(rest.Text("password")),
+		rest.Secret(rest.Text("tfa-challenge")),
 		rest.Secret(rest.MaxText("code", 4096)), rest.MaxText("state", 1024), rest.MaxText("redirect-url", 255))
 	open.Stream = h.openSession
 	end := rest.Handle("DELETE /sauh/session", nil)

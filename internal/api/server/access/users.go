@@ -32,7 +32,8 @@ func NewUsers(accounts api.Access, confirm ConfirmFunc) *Users {
 func (h *Users) Routes() []rest.Route {
 	userParams := []rest.Param{
 		rest.Flag("enable"), rest.Count("expire"), rest.MaxText("firstname", 1024),
-		rest.MaxText("lastname", 1024), rest.MaxText("email", 254), rest.Comment(), rest.Secret(rest.MaxText("keys", 4096)),
+		rest.MaxText("lastname", 1024), rest.MaxText("email", 254), rest.Comment(),
+		rest.Secret(rest.MaxText("keys", 4096)),
 		rest.Text("groups"),
 	}
 	token := []rest.Param{rest.Comment(), rest.Count("expire"), rest.Flag("privsep")}
@@ -41,11 +42,14 @@ func (h *Users) Routes() []rest.Route {
 		rest.Handle("GET /access", rest.Index("/access")),
 		rest.Handle("GET /access/users", h.userList, rest.Flag("enabled"), rest.Flag("full")),
 		rest.Handle("POST /access/users", h.userAdd,
-			append([]rest.Param{rest.Required(rest.MaxText("userid", 64)), rest.Secret(rest.Text("password"))}, userParams...)...),
+			append([]rest.Param{rest.Required(rest.MaxText("userid", 64)), rest.Secret(rest.Text("password"))},
+				userParams...)...),
 		rest.Handle("GET "+user, h.userGet),
 		rest.Handle("PUT "+user, h.userSet, append([]rest.Param{rest.Flag("append")}, userParams...)...),
 		rest.Handle("DELETE "+user, func(ctx context.Context, c *rest.Call) (any, error) {
-			err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.RemoveUser(c.Args["userid"]) })
+			err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
+				return b.RemoveUser(c.Args["userid"])
+			})
 			if errors.Is(err, model.ErrNotFound) {
 				err = nil // as in Proxmox VE, deleting a missing user succeeds
 			}
@@ -59,14 +63,18 @@ func (h *Users) Routes() []rest.Route {
 		rest.Handle("PUT "+tokens+"/{tokenid}", h.tokenSet,
 			append([]rest.Param{rest.Flag("regenerate"), rest.Text("delete")}, token...)...),
 		rest.Handle("DELETE "+tokens+"/{tokenid}", func(ctx context.Context, c *rest.Call) (any, error) {
-			return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.RemoveToken(tokenID(c)) })
+			return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
+				return b.RemoveToken(tokenID(c))
+			})
 		}),
 	}
 }
 
 func userRow(u *access.User) rest.Object {
 	o := rest.Object{"enable": rest.Bit(u.Enabled), "expire": u.Expire}
-	for key, v := range map[string]string{"firstname": u.FirstName, "lastname": u.LastName, "email": u.Email, "comment": u.Comment, "keys": u.Keys} {
+	for key, v := range map[string]string{
+		"firstname": u.FirstName, "lastname": u.LastName, "email": u.Email, "comment": u.Comment, "keys": u.Keys,
+	} {
 		rest.SetNonEmpty(o, key, v)
 	}
 	return o
@@ -156,7 +164,9 @@ func applyTo(u *access.User, a rest.Args) {
 		u.Enabled = a.Bool("enable")
 	}
 	u.Expire = a.Int("expire", u.Expire)
-	for key, field := range map[string]*string{"firstname": &u.FirstName, "lastname": &u.LastName, "email": &u.Email, "comment": &u.Comment, "keys": &u.Keys} {
+	for key, field := range map[string]*string{
+		"firstname": &u.FirstName, "lastname": &u.LastName, "email": &u.Email, "comment": &u.Comment, "keys": &u.Keys,
+	} {
 		if a.Has(key) {
 			*field = a[key]
 		}
@@ -269,7 +279,10 @@ func newSecret() string {
 // tokenAdd creates a token and returns its secret, which cannot be retrieved later.
 func (h *Users) tokenAdd(ctx context.Context, c *rest.Call) (any, error) {
 	id, secret := tokenID(c), newSecret()
-	t := access.Token{Expire: c.Args.Int("expire", 0), Comment: c.Args["comment"], Separate: !c.Args.Has("privsep") || c.Args.Bool("privsep")}
+	t := access.Token{
+		Expire: c.Args.Int("expire", 0), Comment: c.Args["comment"],
+		Separate: !c.Args.Has("privsep") || c.Args.Bool("privsep"),
+	}
 	user, name, _ := access.SplitToken(id)
 	limit := time.Now().Add(access.ShortSessionLifetime).Unix()
 	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {

@@ -49,9 +49,11 @@ func (h *Handler) accountRoutes() []rest.Route {
 	return []rest.Route{
 		rest.Handle("GET"+root, rest.Index(root[1:])),
 		rest.Handle("GET"+root+"/directories", constant([]rest.Object{
-			{"name": "Let's Encrypt V2", "url": api.LetsEncrypt}, {"name": "Let's Encrypt V2 Staging", "url": api.LetsEncryptStaging},
+			{"name": "Let's Encrypt V2", "url": api.LetsEncrypt},
+			{"name": "Let's Encrypt V2 Staging", "url": api.LetsEncryptStaging},
 		})),
-		rest.Handle("GET"+root+"/meta", func(ctx context.Context, c *rest.Call) (any, error) { return h.meta(ctx, c) }, directory),
+		rest.Handle("GET"+root+"/meta", func(ctx context.Context, c *rest.Call) (any, error) { return h.meta(ctx, c) },
+			directory),
 		rest.Handle("GET"+root+"/tos", func(ctx context.Context, c *rest.Call) (any, error) {
 			meta, err := h.meta(ctx, c)
 			if meta.TermsOfService == "" {
@@ -59,16 +61,21 @@ func (h *Handler) accountRoutes() []rest.Route {
 			}
 			return meta.TermsOfService, err
 		}, directory),
-		rest.Handle("GET"+root+"/account", func(context.Context, *rest.Call) (any, error) { return h.acme.ACMEAccounts(), nil }),
+		rest.Handle("GET"+root+"/account", func(context.Context, *rest.Call) (any, error) {
+			return h.acme.ACMEAccounts(), nil
+		}),
 		rest.Handle("POST"+root+"/account", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.acme.RegisterACMEAccount(ctx, api.ACMERegistration{
-				Name: cmp.Or(c.Args["name"], acmeconf.DefaultAccount), Directory: cmp.Or(c.Args["directory"], api.LetsEncrypt),
-				TOS: c.Args["tos_url"], Emails: pveconf.SplitList(c.Args["contact"]),
+				Name:      cmp.Or(c.Args["name"], acmeconf.DefaultAccount),
+				Directory: cmp.Or(c.Args["directory"], api.LetsEncrypt),
+				TOS:       c.Args["tos_url"], Emails: pveconf.SplitList(c.Args["contact"]),
 				EABKeyID: c.Args["eab-kid"], EABKey: c.Args["eab-hmac-key"],
 			})
 		}, rest.Text("name"), rest.Text("contact"), directory, rest.Text("tos_url"), rest.Text("eab-kid"),
 			rest.Secret(rest.Text("eab-hmac-key"))),
-		rest.Handle("GET"+one, func(_ context.Context, c *rest.Call) (any, error) { return h.acme.ACMEAccount(c.Args["name"]) }),
+		rest.Handle("GET"+one, func(_ context.Context, c *rest.Call) (any, error) {
+			return h.acme.ACMEAccount(c.Args["name"])
+		}),
 		rest.Handle("PUT"+one, func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.acme.UpdateACMEAccount(ctx, c.Args["name"], pveconf.SplitList(c.Args["contact"]))
 		}, rest.Text("contact")),
@@ -92,7 +99,8 @@ func (h *Handler) meta(ctx context.Context, c *rest.Call) (api.ACMEMeta, error) 
 func (h *Handler) pluginRoutes() []rest.Route {
 	const all, one = root + "/plugins", root + "/plugins/{id}"
 	options := func(more ...rest.Param) []rest.Param {
-		return append(more, rest.NoSchema(rest.Text("api")), rest.Secret(rest.MaxText("data", 32<<10)), rest.Flag("disable"),
+		return append(more, rest.NoSchema(rest.Text("api")), rest.Secret(rest.MaxText("data", 32<<10)),
+			rest.Flag("disable"),
 			rest.Text("nodes"), rest.Count("validation-delay"))
 	}
 	fields := func(names ...string) rest.Object {
@@ -104,7 +112,10 @@ func (h *Handler) pluginRoutes() []rest.Route {
 	}
 	return []rest.Route{
 		rest.Handle("GET"+root+"/challenge-schema", constant([]rest.Object{
-			{"id": acmeconf.NSUpdate, "name": "nsupdate (RFC 2136)", "type": "dns", "schema": fields(acmeconf.NSUpdateKeys()...)},
+			{
+				"id": acmeconf.NSUpdate, "name": "nsupdate (RFC 2136)", "type": "dns",
+				"schema": fields(acmeconf.NSUpdateKeys()...),
+			},
 			{"id": acmeconf.Hook, "name": "Hook program", "type": "dns", "schema": fields("HOOK")},
 		})),
 		rest.Handle("GET"+all, func(_ context.Context, c *rest.Call) (any, error) {
@@ -150,7 +161,9 @@ func (h *Handler) certificateRoutes() []rest.Route {
 		rest.OnNode("DELETE"+node+"/certificate", func(ctx context.Context, _ *rest.Call) (any, error) {
 			return h.acme.RevokeNodeCertificate(ctx)
 		}),
-		rest.Handle("GET"+clusterCert, func(context.Context, *rest.Call) (any, error) { return h.acme.ClusterCertificate(), nil }),
+		rest.Handle("GET"+clusterCert, func(context.Context, *rest.Call) (any, error) {
+			return h.acme.ClusterCertificate(), nil
+		}),
 		rest.Handle("POST"+clusterCert, func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.acme.OrderClusterCertificate(ctx, api.ACMEOrder{
 				Account: c.Args["account"], Plugin: c.Args["plugin"], Alias: c.Args["alias"],

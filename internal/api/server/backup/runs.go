@@ -52,6 +52,8 @@ func (h *Runs) start(ctx context.Context, c *rest.Call) (any, error) {
 			o.Warnings = append(o.Warnings, fmt.Sprintf("skipping guest %s, which is not on node %s", id, c.Node))
 		}
 	}
-	o.Selection = vzdump.Selection{VMIDs: slices.DeleteFunc(local, func(id model.VMID) bool { return mayBackUp(id) != nil })}
+	o.Selection = vzdump.Selection{
+		VMIDs: slices.DeleteFunc(local, func(id model.VMID) bool { return mayBackUp(id) != nil }),
+	}
 	return h.runs.Run(ctx, o)
 }

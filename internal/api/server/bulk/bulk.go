@@ -50,7 +50,8 @@ func (h *Handler) Routes() []rest.Route {
 		rest.Handle("GET /cluster/bulk-action", rest.Index("/cluster/bulk-action")),
 		rest.Handle("GET "+base, rest.Index(base)),
 		rest.Handle("POST "+base+"/start", h.serve("bulk-start", start), list, workers, oldWorkers, timeout),
-		rest.Handle("POST "+base+"/shutdown", h.serve("bulk-shutdown", shutdown), list, workers, oldWorkers, timeout, force),
+		rest.Handle("POST "+base+"/shutdown", h.serve("bulk-shutdown", shutdown), list, workers, oldWorkers, timeout,
+			force),
 		rest.Handle("POST "+base+"/suspend", h.serve("bulk-suspend", suspend), list, workers, oldWorkers,
 			rest.Flag("to-disk"), rest.Text("statestorage")),
 		rest.Handle("POST "+base+"/migrate", h.serve("bulk-migrate", migrate), list, workers, oldWorkers, target, disks,
@@ -168,7 +169,8 @@ func named(c *rest.Call, all []model.Guest, privilege string) ([]*entry, error) 
 	return out, nil
 }
 
-// parseIDs returns the distinct IDs in vms, of which there is at least one: an empty selection must not mean all guests.
+// parseIDs returns the distinct IDs in vms, of which there is at least one: an empty selection must not mean all
+// guests.
 func parseIDs(a rest.Args) ([]model.VMID, error) {
 	words := a.List("vms")
 	if a.Has("node") {

@@ -53,7 +53,8 @@ func (h *Handler) Routes() []rest.Route {
 		rest.OnNode("POST "+at+"osd/{osdid}/in", h.cephOSDIn(true), rest.Count("osdid")),
 		rest.OnNode("POST "+at+"osd/{osdid}/out", h.cephOSDIn(false), rest.Count("osdid")),
 		rest.OnNode("DELETE "+at+"osd/{osdid}", func(ctx context.Context, c *rest.Call) (any, error) {
-			return h.node.DestroyCephOSD(ctx, int(c.Args.Int("osdid", -1)), c.Args.Bool("cleanup"), c.Args.Bool("force"))
+			return h.node.DestroyCephOSD(ctx, int(c.Args.Int("osdid", -1)), c.Args.Bool("cleanup"),
+				c.Args.Bool("force"))
 		}, rest.Count("osdid"), rest.Flag("cleanup"), rest.Flag("force")),
 		rest.OnNode("POST "+at+"pool", h.cephPoolCreate, rest.Required(rest.Text("name")), size, minSize,
 			rest.Integer("pg_num", 1, 32768), rest.Flag("add_storages"), autoscale),
@@ -64,7 +65,8 @@ func (h *Handler) Routes() []rest.Route {
 				Autoscale: c.Args["pg_autoscale_mode"],
 			}
 			if p.Size == 0 && p.MinSize == 0 && p.PGs == 0 && p.Autoscale == "" {
-				return nil, model.Invalidf("size", "nothing to change; specify size, min_size, pg_num or pg_autoscale_mode")
+				return nil, model.Invalidf("size",
+					"nothing to change; specify size, min_size, pg_num or pg_autoscale_mode")
 			}
 			return h.cluster.SetCephPool(ctx, p)
 		}, size, minSize, rest.Integer("pg_num", 1, 32768), autoscale),
@@ -82,16 +84,20 @@ func (h *Handler) cephOSDIn(in bool) rest.Handler {
 
 func (h *Handler) cephInit(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.node.InitCeph(ctx, api.CephInit{
-		Network: c.Args["network"], ClusterNetwork: c.Args["cluster-network"], Size: int(c.Args.Int("size", 3)), MinSize: int(c.Args.Int("min_size", 2)),
-		Small: c.Args.Bool("small"),
+		Network: c.Args["network"], ClusterNetwork: c.Args["cluster-network"], Size: int(c.Args.Int("size", 3)),
+		MinSize: int(c.Args.Int("min_size", 2)),
+		Small:   c.Args.Bool("small"),
 	})
 }
 
 // ownDaemon returns a handler that creates or removes the node's only daemon of a kind, which is named after the node.
-func (h *Handler) ownDaemon(kind, param string, do func(api.CephNode, context.Context, string) (string, error)) rest.Handler {
+func (h *Handler) ownDaemon(
+	kind, param string, do func(api.CephNode, context.Context, string) (string, error),
+) rest.Handler {
 	return func(ctx context.Context, c *rest.Call) (any, error) {
 		if name := c.Args[param]; name != c.Node {
-			return nil, model.Invalidf(param, "monitors and managers are named after their node; use %s instead of %s", c.Node, name)
+			return nil, model.Invalidf(param, "monitors and managers are named after their node; use %s instead of %s",
+				c.Node, name)
 		}
 		return do(h.node, ctx, kind)
 	}
@@ -99,7 +105,8 @@ func (h *Handler) ownDaemon(kind, param string, do func(api.CephNode, context.Co
 
 func (h *Handler) cephPoolCreate(ctx context.Context, c *rest.Call) (any, error) {
 	return h.cluster.CreateCephPool(ctx, api.CephPool{
-		Name: c.Args["name"], Size: int(c.Args.Int("size", 3)), MinSize: int(c.Args.Int("min_size", 2)), PGs: int(c.Args.Int("pg_num", 32)),
+		Name: c.Args["name"], Size: int(c.Args.Int("size", 3)), MinSize: int(c.Args.Int("min_size", 2)),
+		PGs:     int(c.Args.Int("pg_num", 32)),
 		Storage: c.Args.Bool("add_storages"), Autoscale: c.Args["pg_autoscale_mode"],
 	})
 }

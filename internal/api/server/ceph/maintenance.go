@@ -67,7 +67,9 @@ func (h *Handler) listFlags(ctx context.Context, _ *rest.Call) (any, error) {
 
 func (h *Handler) getFlag(ctx context.Context, c *rest.Call) (any, error) {
 	flags, err := h.flags(ctx)
-	return rest.Bit(slices.ContainsFunc(flags, func(f ceph.Flag) bool { return f.Name == c.Args["flag"] && f.Set })), err
+	return rest.Bit(slices.ContainsFunc(flags, func(f ceph.Flag) bool {
+		return f.Name == c.Args["flag"] && f.Set
+	})), err
 }
 
 func (h *Handler) setFlags(ctx context.Context, c *rest.Call) (any, error) {
@@ -93,7 +95,8 @@ func (h *Handler) safety(ctx context.Context, c *rest.Call) (any, error) {
 	kind := c.Args["service"]
 	id := strings.TrimPrefix(c.Args["id"], kind+".")
 	if !daemonName.MatchString(id) || kind == "osd" && !osdNumber.MatchString(id) {
-		return nil, model.Invalidf("id", "%q is not a daemon ID; use the number of an OSD, or the name of a monitor", id)
+		return nil, model.Invalidf("id", "%q is not a daemon ID; use the number of an OSD, or the name of a monitor",
+			id)
 	}
 	objection, err := h.cluster.CephObjection(ctx, c.Args["action"], kind, id)
 	out := rest.Object{"safe": rest.Bit(objection == "")}

@@ -132,7 +132,8 @@ func (h *Handler) cephOSDs(ctx context.Context, _ *rest.Call) (any, error) {
 				"leaf": rest.Bit(p.Type == "osd"),
 			}
 			if p.Type == "osd" {
-				o["status"], o["in"], o["host"], o["crush_weight"], o["reweight"] = p.Status, rest.Bit(p.Reweight > 0), host, p.Weight, p.Reweight
+				o["status"], o["in"], o["host"], o["crush_weight"], o["reweight"] = p.Status, rest.Bit(p.Reweight > 0),
+					host, p.Weight, p.Reweight
 				maps.Copy(o, usage[p.ID])
 			} else {
 				at := host

@@ -11,7 +11,9 @@ import (
 func AddressRoutes(address api.ClusterAddress) []rest.Route {
 	const path = " /sauh/cluster/address"
 	return []rest.Route{
-		rest.Handle("GET"+path, func(context.Context, *rest.Call) (any, error) { return address.ClusterAddress(), nil }),
+		rest.Handle("GET"+path, func(context.Context, *rest.Call) (any, error) {
+			return address.ClusterAddress(), nil
+		}),
 		rest.Handle("PUT"+path, func(ctx context.Context, c *rest.Call) (any, error) {
 			var name *string
 			if c.Args.Has("name") {

@@ -47,7 +47,8 @@ func (h *Membership) Routes() []rest.Route {
 			return h.cluster.Status(ctx)
 		}),
 		rest.Handle("POST /sauh/cluster/key", h.clusterKey, rest.Integer("valid", 1, int64(maxKeyValid/time.Second))),
-		rest.Handle("POST /sauh/cluster/join", h.clusterJoin, rest.Required(rest.Secret(rest.Text("key"))), rest.Text("nodename"),
+		rest.Handle("POST /sauh/cluster/join", h.clusterJoin, rest.Required(rest.Secret(rest.Text("key"))),
+			rest.Text("nodename"),
 			rest.Flag("witness")),
 		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/leave",
 			func(ctx context.Context, _ *rest.Call) (any, error) {
@@ -114,7 +115,8 @@ func (h *Membership) clusterCreate(ctx context.Context, c *rest.Call) (any, erro
 		return nil, err
 	}
 	return nil, h.cluster.Create(ctx, api.CreateClusterRequest{
-		Name: c.Args["clustername"], NodeName: c.Args["nodename"], Mgmt: mgmt, Cluster: cluster, HAProfile: c.Args["ha-profile"],
+		Name: c.Args["clustername"], NodeName: c.Args["nodename"], Mgmt: mgmt, Cluster: cluster,
+		HAProfile: c.Args["ha-profile"],
 	})
 }
 

@@ -166,7 +166,9 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 	for _, n := range ha.Nodes {
 		byNode[n.Node] = n
 		for _, m := range n.Fencing {
-			c.Fencing = append(c.Fencing, doctor.Fencing{Node: m.Node, Method: m.Method, Grade: m.Grade, Reason: m.Reason})
+			c.Fencing = append(c.Fencing, doctor.Fencing{
+				Node: m.Node, Method: m.Method, Grade: m.Grade, Reason: m.Reason,
+			})
 		}
 	}
 	for _, n := range st.Nodes {
@@ -175,7 +177,8 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 			h.SilenceMS = 0
 		}
 		c.Members = append(c.Members, doctor.Member{
-			Name: n.Name, Online: n.Online, SinceSeen: time.Duration(h.SilenceMS) * time.Millisecond, Quarantine: h.Quarantine, Version: n.Version, QEMU: n.QEMU,
+			Name: n.Name, Online: n.Online, SinceSeen: time.Duration(h.SilenceMS) * time.Millisecond,
+			Quarantine: h.Quarantine, Version: n.Version, QEMU: n.QEMU,
 			Lost: n.Lost, NoFencing: err == nil && !n.Witness && len(h.Fencing) == 0,
 			Local: n.Name == st.Local, AwaitsVote: n.Votes == 0 && !n.Leaving && len(st.Nodes) <= voters.Max,
 		})
@@ -214,7 +217,9 @@ func (h *Doctor) orphans(ctx context.Context, c *doctor.Cluster) (out []doctor.I
 		counts[g.Node]++
 	}
 	for _, node := range slices.Sorted(maps.Keys(counts)) {
-		out = append(out, doctor.Issue{Code: doctor.GuestsOrphaned, Text: fmt.Sprintf("%d from node %s", counts[node], node)})
+		out = append(out, doctor.Issue{
+			Code: doctor.GuestsOrphaned, Text: fmt.Sprintf("%d from node %s", counts[node], node),
+		})
 	}
 	return out
 }
@@ -228,14 +233,20 @@ func scheduledReplicas(all []api.Replication) (out []doctor.ReplicationJob) {
 		}
 		replicates := func(o api.Replication) bool { return o.Guest == r.Guest && o.IdleReason == "" }
 		if r.Source == r.Target && wanted(r) && !slices.ContainsFunc(all, replicates) {
-			why := fmt.Sprintf("guest %s is on the target node; replicate it to another node with 'sauh replication add %s --to NODE'", r.Guest, r.Guest)
+			why := fmt.Sprintf(
+				"guest %s is on the target node; replicate it to another node with 'sauh replication add %s --to NODE'",
+				r.Guest, r.Guest,
+			)
 			out = append(out, doctor.ReplicationJob{Job: r.ID, From: r.Source, To: r.Target, Failed: why})
 			continue
 		}
 		if r.IdleReason != "" && !r.Obsolete {
 			continue
 		}
-		x := doctor.ReplicationJob{Job: r.ID, From: r.Source, To: r.Target, Obsolete: r.Obsolete, Synced: unixTime(r.State.Sync), Failed: r.State.Error}
+		x := doctor.ReplicationJob{
+			Job: r.ID, From: r.Source, To: r.Target, Obsolete: r.Obsolete, Synced: unixTime(r.State.Sync),
+			Failed: r.State.Error,
+		}
 		if !r.Running {
 			x.Due = unixTime(r.Next)
 		}

@@ -37,7 +37,8 @@ func (f *streamCounter) acquire(id string) (release func(), err error) {
 		f.byUser = map[string]int{}
 	}
 	if f.byUser[user] >= maxStreams {
-		return nil, model.Errorf(model.ErrBusy, "%s already has %d open event streams; close one first", user, maxStreams)
+		return nil, model.Errorf(model.ErrBusy, "%s already has %d open event streams; close one first",
+			user, maxStreams)
 	}
 	f.byUser[user]++
 	return func() {

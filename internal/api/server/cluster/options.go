@@ -50,7 +50,8 @@ func (h *Options) options(ctx context.Context, c *rest.Call) (any, error) {
 	for k, v := range values {
 		out[k] = v
 		switch k {
-		case "ha", "crs", "migration", "replication", "next-id", "notify", "tag-style", "user-tag-access", "u2f", "webauthn":
+		case "ha", "crs", "migration", "replication", "next-id", "notify", "tag-style", "user-tag-access", "u2f",
+			"webauthn":
 			out[k] = propertyObject(v)
 		case "registered-tags":
 			out[k] = append([]string{}, pveconf.SplitList(v)...)

@@ -30,13 +30,17 @@ func (h *Recovery) Routes() []rest.Route {
 			return h.recovery.ConfigSnapshots(ctx)
 		}),
 		// POST, so that the audit log shows who has obtained the cluster's secrets.
-		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/backup", func(ctx context.Context, c *rest.Call) (any, error) {
+		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/backup", func(
+			ctx context.Context, c *rest.Call,
+		) (any, error) {
 			return h.recovery.Backup(ctx, c.Args["snapshot"])
 		}, rest.Text("snapshot"))),
 		rest.Handle("GET /sauh/cluster/recover", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.recovery.PlanRecovery(ctx, pveconf.SplitList(c.Args["survivors"]))
 		}, survivors),
-		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/recover", func(ctx context.Context, c *rest.Call) (any, error) {
+		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/recover", func(
+			ctx context.Context, c *rest.Call,
+		) (any, error) {
 			return h.recovery.Recover(ctx, c.Args["clustername"], pveconf.SplitList(c.Args["survivors"]))
 		}, rest.Required(rest.Text("clustername")), survivors)),
 		rest.AllowReadOnly(restore),

@@ -28,7 +28,9 @@ func (h *Removal) Routes() []rest.Route {
 		rest.Handle("DELETE /sauh/orphans/{vmid}", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.removal.DiscardOrphan(ctx, c.Args.VMID())
 		}),
-		rest.OnNode("POST /sauh/nodes/{node}/orphans/{vmid}/restore", func(ctx context.Context, c *rest.Call) (any, error) {
+		rest.OnNode("POST /sauh/nodes/{node}/orphans/{vmid}/restore", func(
+			ctx context.Context, c *rest.Call,
+		) (any, error) {
 			return h.removal.RestoreOrphan(ctx, c.Args.VMID(), api.RestoreOrphanRequest{
 				AcceptLoss: c.Args.Bool("accept-loss"), NodeIsOff: c.Args.Bool("node-is-off"),
 			})

@@ -106,7 +106,9 @@ func (h *Handler) consoleGuest(r *http.Request, c *rest.Call) (model.VMID, error
 }
 
 // guestConsole serves a guest's port with console.
-func (h *Handler) guestConsole(w http.ResponseWriter, r *http.Request, c *rest.Call, name string, begin func(*socket) (io.Reader, error)) error {
+func (h *Handler) guestConsole(
+	w http.ResponseWriter, r *http.Request, c *rest.Call, name string, begin func(*socket) (io.Reader, error),
+) error {
 	id, err := h.consoleGuest(r, c)
 	if err != nil {
 		return err
@@ -116,7 +118,10 @@ func (h *Handler) guestConsole(w http.ResponseWriter, r *http.Request, c *rest.C
 
 // console connects a WebSocket to the port that open returns, until either side closes or the user loses access. begin
 // authenticates the client and returns its input.
-func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, open func() (io.ReadWriteCloser, error), begin func(*socket) (io.Reader, error)) error {
+func (h *Handler) console(
+	w http.ResponseWriter, r *http.Request, c *rest.Call, open func() (io.ReadWriteCloser, error),
+	begin func(*socket) (io.Reader, error),
+) error {
 	if err := reauthorize(c); err != nil { // also records the credential for later checks
 		return err
 	}

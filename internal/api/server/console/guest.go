@@ -27,7 +27,8 @@ const displayTimeout = 5 * time.Second
 
 func (h *Handler) vncWebsocketRoute() rest.Route {
 	rt := rest.OnNode("GET /nodes/{node}/qemu/{vmid}/vncwebsocket", nil,
-		rest.Required(rest.Integer("port", firstPort, firstPort+99)), rest.Required(rest.Secret(rest.MaxText("vncticket", 512))))
+		rest.Required(rest.Integer("port", firstPort, firstPort+99)),
+		rest.Required(rest.Secret(rest.MaxText("vncticket", 512))))
 	rt.Stream = h.vncWebsocket
 	return rt
 }
@@ -100,7 +101,9 @@ func (h *Handler) openPort(ctx context.Context, id model.VMID, name string) (io.
 	if err != nil || name != display {
 		return port, err
 	}
-	err = within(min(displayTimeout, h.timeouts.Idle), func() { _ = port.Close() }, func() error { return console.ConnectDisplay(port) })
+	err = within(min(displayTimeout, h.timeouts.Idle), func() { _ = port.Close() }, func() error {
+		return console.ConnectDisplay(port)
+	})
 	if err != nil {
 		_ = port.Close()
 		return nil, model.Errorf(model.ErrUnavailable, "cannot open the display of VM %d: %v", id, err)

@@ -17,7 +17,8 @@ import (
 
 func (h *Handler) nodeConsoleRoutes() []rest.Route {
 	open := rest.OnNode("GET /nodes/{node}/vncwebsocket", nil,
-		rest.Required(rest.Integer("port", firstPort, firstPort+99)), rest.Required(rest.Secret(rest.MaxText("vncticket", 512))))
+		rest.Required(rest.Integer("port", firstPort, firstPort+99)),
+		rest.Required(rest.Secret(rest.MaxText("vncticket", 512))))
 	open.Stream = h.nodeWebsocket
 	return []rest.Route{
 		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/termproxy", h.terminalTicket, rest.OneOf("cmd", "login"))),
@@ -46,7 +47,9 @@ func (h *Handler) ticketWith(ctx context.Context, c *rest.Call, port int, suffix
 	_, _ = rand.Read(random) // never fails
 	target := consoleOf(c, port)
 	ticket := keys.ConsoleTicket(target, base64.RawURLEncoding.EncodeToString(random)+suffix, time.Now())
-	return rest.Object{"user": target.User, "ticket": ticket, "port": strconv.Itoa(target.Port), "cert": "", "upid": ""}, nil
+	return rest.Object{
+		"user": target.User, "ticket": ticket, "port": strconv.Itoa(target.Port), "cert": "", "upid": "",
+	}, nil
 }
 
 // nodeWebsocket opens a node login for a ticket from terminalTicket or vncShell. root is logged in directly; everybody
@@ -80,6 +83,8 @@ func (h *Handler) terminalWebsocket(
 		return terminal, err
 	}
 	return h.console(w, r, c, open, func(client *socket) (io.Reader, error) {
-		return console.ServeTerminal(client, c.Caller.ID()+":"+c.Args["vncticket"], func(columns, rows uint16) { _ = terminal.Resize(columns, rows) })
+		return console.ServeTerminal(client, c.Caller.ID()+":"+c.Args["vncticket"], func(columns, rows uint16) {
+			_ = terminal.Resize(columns, rows)
+		})
 	})
 }

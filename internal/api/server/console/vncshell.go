@@ -37,7 +37,8 @@ func vncShellParams() []rest.Param {
 // vncShell returns a ticket for a login on the node or a container's console, shown as a VNC display.
 func (h *Handler) vncShell(ctx context.Context, c *rest.Call) (any, error) {
 	if c.Args.Has("websocket") && !c.Args.Bool("websocket") {
-		return nil, rest.InvalidParam("websocket", "Sauh opens no VNC port; set websocket=1 and connect to vncwebsocket")
+		return nil, rest.InvalidParam("websocket",
+			"Sauh opens no VNC port; set websocket=1 and connect to vncwebsocket")
 	}
 	size := fmt.Sprintf(sizeFormat,
 		c.Args.Int("width", vncshell.DefaultWidth), c.Args.Int("height", vncshell.DefaultHeight))

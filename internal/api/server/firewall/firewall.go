@@ -46,21 +46,30 @@ func (h *Handler) Routes() []rest.Route {
 		"/nodes/{node}/qemu/{vmid}/firewall/rules", "/nodes/{node}/lxc/{vmid}/firewall/rules",
 	} {
 		out = append(out, h.readFirewall(path, requestFile.rules), h.editFirewall("POST "+path, requestFile.addRule),
-			h.readFirewall(path+"/{pos}", requestFile.rule), h.editFirewall("PUT "+path+"/{pos}", requestFile.changeRule), h.editFirewall("DELETE "+path+"/{pos}", requestFile.removeRule))
+			h.readFirewall(path+"/{pos}", requestFile.rule),
+			h.editFirewall("PUT "+path+"/{pos}", requestFile.changeRule),
+			h.editFirewall("DELETE "+path+"/{pos}", requestFile.removeRule))
 	}
 	for _, path := range []string{
 		"/cluster/firewall", "/nodes/{node}/qemu/{vmid}/firewall", "/nodes/{node}/lxc/{vmid}/firewall",
 	} {
 		aliases, sets := path+"/aliases", path+"/ipset"
 		out = append(out, rest.WithSchemaParams(rest.Handle("GET "+path, rest.Index(path))),
-			h.readFirewall(path+"/options", requestFile.options), h.editFirewall("PUT "+path+"/options", requestFile.setOptions), h.readFirewall(path+"/refs", requestFile.refs),
+			h.readFirewall(path+"/options", requestFile.options),
+			h.editFirewall("PUT "+path+"/options", requestFile.setOptions),
+			h.readFirewall(path+"/refs", requestFile.refs),
 
 			h.readFirewall(aliases, requestFile.aliases), h.editFirewall("POST "+aliases, requestFile.addAlias),
-			h.readFirewall(aliases+"/{name}", requestFile.alias), h.editFirewall("PUT "+aliases+"/{name}", requestFile.changeAlias), h.editFirewall("DELETE "+aliases+"/{name}", requestFile.removeAlias),
+			h.readFirewall(aliases+"/{name}", requestFile.alias),
+			h.editFirewall("PUT "+aliases+"/{name}", requestFile.changeAlias),
+			h.editFirewall("DELETE "+aliases+"/{name}", requestFile.removeAlias),
 
 			h.readFirewall(sets, requestFile.sets), h.editFirewall("POST "+sets, requestFile.addSet),
-			h.readFirewall(sets+"/{name}", requestFile.entries), h.editFirewall("POST "+sets+"/{name}", requestFile.addEntry), h.editFirewall("DELETE "+sets+"/{name}", requestFile.removeSet),
-			h.readFirewall(sets+"/{name}/{cidr...}", requestFile.entry), h.editFirewall("PUT "+sets+"/{name}/{cidr...}", requestFile.changeEntry),
+			h.readFirewall(sets+"/{name}", requestFile.entries),
+			h.editFirewall("POST "+sets+"/{name}", requestFile.addEntry),
+			h.editFirewall("DELETE "+sets+"/{name}", requestFile.removeSet),
+			h.readFirewall(sets+"/{name}/{cidr...}", requestFile.entry),
+			h.editFirewall("PUT "+sets+"/{name}/{cidr...}", requestFile.changeEntry),
 			h.editFirewall("DELETE "+sets+"/{name}/{cidr...}", requestFile.removeEntry))
 	}
 	return out
@@ -86,7 +95,9 @@ func (h *Handler) editFirewall(pattern string, do func(requestFile) error) rest.
 		if err != nil {
 			return nil, err
 		}
-		return nil, h.firewalls.EditFirewall(ctx, owner, c.Args["digest"], func(f *firewall.File) error { return do(requestFile{File: f, kind: owner.Kind(), args: c.Args}) })
+		return nil, h.firewalls.EditFirewall(ctx, owner, c.Args["digest"], func(f *firewall.File) error {
+			return do(requestFile{File: f, kind: owner.Kind(), args: c.Args})
+		})
 	}))
 }
 

@@ -80,7 +80,9 @@ func (rf requestFile) addEntry() error {
 	if err != nil {
 		return err
 	}
-	if err := set.Add(firewall.Entry{CIDR: rf.args["cidr"], Not: rf.args.Bool("nomatch"), Comment: rf.args["comment"]}); err != nil {
+	if err := set.Add(firewall.Entry{
+		CIDR: rf.args["cidr"], Not: rf.args.Bool("nomatch"), Comment: rf.args["comment"],
+	}); err != nil {
 		return err
 	}
 	last := len(set.Entries) - 1

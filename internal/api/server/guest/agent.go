@@ -34,9 +34,10 @@ const agentTimeout = 11 * time.Minute
 func agentCommands() map[string]string {
 	m := map[string]string{}
 	for method, names := range map[string]string{
-		"GET": "get-fsinfo get-host-name get-memory-block-info get-memory-blocks get-osinfo get-time get-timezone get-users get-vcpus info " +
-			"network-get-interfaces",
-		"POST": "fsfreeze-freeze fsfreeze-status fsfreeze-thaw fstrim ping shutdown suspend-disk suspend-hybrid suspend-ram",
+		"GET": "get-fsinfo get-host-name get-memory-block-info get-memory-blocks get-osinfo get-time get-timezone " +
+			"get-users get-vcpus info network-get-interfaces",
+		"POST": "fsfreeze-freeze fsfreeze-status fsfreeze-thaw fstrim ping shutdown suspend-disk suspend-hybrid " +
+			"suspend-ram",
 	} {
 		for name := range strings.FieldsSeq(names) {
 			m[name] = method
@@ -148,7 +149,8 @@ func (h *Agent) execStatus(ctx context.Context, c *rest.Call) (api.ExecStatus, e
 	}
 	pid := c.Args.Int("pid", 0)
 	if pid > math.MaxInt32 {
-		return api.ExecStatus{}, rest.InvalidParam("pid", "%d is not a valid process ID; use the one returned by 'exec'", pid)
+		return api.ExecStatus{}, rest.InvalidParam("pid",
+			"%d is not a valid process ID; use the one returned by 'exec'", pid)
 	}
 	return h.agent.AgentExecStatus(ctx, id, int(pid))
 }
@@ -206,7 +208,8 @@ func (h *Agent) agentFileRead(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	data, more, err := h.agent.AgentReadFile(ctx, id, c.Args["file"], c.Args.Int("offset", 0), int(c.Args.Int("count", maxAgentRead)))
+	data, more, err := h.agent.AgentReadFile(ctx, id, c.Args["file"], c.Args.Int("offset", 0),
+		int(c.Args.Int("count", maxAgentRead)))
 	if err != nil {
 		return nil, err
 	}

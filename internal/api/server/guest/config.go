@@ -146,7 +146,9 @@ func (h *Config) guestPending(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	rows := slices.SortedFunc(slices.Values(cfg.Rows), func(a, b pending.Row) int { return strings.Compare(a.Key, b.Key) })
+	rows := slices.SortedFunc(slices.Values(cfg.Rows), func(a, b pending.Row) int {
+		return strings.Compare(a.Key, b.Key)
+	})
 	out := []rest.Object{{"key": "digest", "value": cfg.Digest}}
 	for _, r := range rows {
 		o := rest.Object{"key": r.Key}

@@ -18,9 +18,12 @@ const defaultStorage = "local"
 var bareSize = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?$`)
 
 func (h *Lifecycle) containerCreateRoute() rest.Route {
-	return rest.WithTimeout(openBackupTimeout, rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/lxc", h.containerCreate,
-		rest.Required(rest.VMID()), rest.Required(rest.Text("ostemplate")), rest.Text("storage"), rest.Secret(rest.Text("password")),
-		rest.Secret(rest.Text("ssh-public-keys")), rest.Flag("ignore-unpack-errors"), rest.Flag("start"), rest.Text("pool"),
+	return rest.WithTimeout(openBackupTimeout, rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/lxc",
+		h.containerCreate,
+		rest.Required(rest.VMID()), rest.Required(rest.Text("ostemplate")), rest.Text("storage"),
+		rest.Secret(rest.Text("password")),
+		rest.Secret(rest.Text("ssh-public-keys")), rest.Flag("ignore-unpack-errors"), rest.Flag("start"),
+		rest.Text("pool"),
 		rest.Flag("ha-managed"), rest.Number("bwlimit"), rest.Flag("restore"), rest.Flag("force"), rest.Flag("unique"),
 		rest.OneOf("format", api.FormatAuto, "raw", "qcow2"), rest.Flag("guest-only"))))
 }

@@ -241,8 +241,8 @@ func mayAttach(ctx context.Context, guests api.Guests, c *rest.Call, set map[str
 			}
 			exists := name != "" && !strings.HasPrefix(volume, "/") && !newVolume.MatchString(name)
 			if exists && c.Caller.ID() != access.Root && (guests.Kind(owner) == model.CT) != (c.Kind == model.CT) {
-				return model.Errorf(model.ErrForbidden, "Permission check failed (only root@pam can attach %s, because it "+
-					"was not created for a guest of type %s)", volume, c.Kind.Type())
+				return model.Errorf(model.ErrForbidden, "Permission check failed (only root@pam can attach %s, "+
+					"because it was not created for a guest of type %s)", volume, c.Kind.Type())
 			}
 		}
 	}

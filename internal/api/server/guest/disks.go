@@ -251,14 +251,17 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 			NewID: model.VMID(c.Args.Int("newid", 0)), Name: cmp.Or(c.Args["name"], c.Args["hostname"]),
 			Description: c.Args["description"], Full: c.Args.Bool("full"),
 			Linked:   c.Args["full"] != "" && !c.Args.Bool("full"),
-			Snapshot: c.Args["snapname"], Storage: c.Args["storage"], Format: c.Args["format"], Target: c.Args["target"], Pool: c.Args["pool"],
+			Snapshot: c.Args["snapname"], Storage: c.Args["storage"], Format: c.Args["format"],
+			Target: c.Args["target"], Pool: c.Args["pool"],
 			Bandwidth: limit,
 		})
 	})
 }
 
 func (h *Disks) template(ctx context.Context, c *rest.Call) (any, error) {
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) { return h.disks.MakeTemplate(ctx, id, c.Args["disk"]) })
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		return h.disks.MakeTemplate(ctx, id, c.Args["disk"])
+	})
 }
 
 // templateAndWait returns no task, because Proxmox VE converts a container before it responds.
@@ -294,7 +297,9 @@ func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
 		return h.reassignDisk(ctx, c)
 	}
 	const other = "requires target-vmid"
-	if err := rejectParams(c.Args, map[string]string{"target-" + diskParam(c): other, "target-digest": other}); err != nil {
+	if err := rejectParams(c.Args, map[string]string{
+		"target-" + diskParam(c): other, "target-digest": other,
+	}); err != nil {
 		return nil, err
 	}
 	limit, err := bandwidthRequest(c)
@@ -303,7 +308,8 @@ func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
 		return h.disks.MoveDisk(ctx, id, api.MoveDiskRequest{
-			Disk: c.Args[diskParam(c)], Storage: c.Args["storage"], Format: c.Args["format"], Delete: c.Args.Bool("delete"),
+			Disk: c.Args[diskParam(c)], Storage: c.Args["storage"], Format: c.Args["format"],
+			Delete: c.Args.Bool("delete"),
 			Digest: c.Args["digest"], Check: c.Args.Bool("check"),
 			Bandwidth: limit,
 		})
@@ -359,9 +365,11 @@ func exportFormat(file, given string) (string, error) {
 	named := map[string]string{".raw": "raw", ".img": "raw", ".qcow2": "qcow2", ".vmdk": "vmdk"}[strings.ToLower(ext)]
 	switch {
 	case named == "" && given == "":
-		return "", rest.InvalidParam("format", "cannot determine the format from the name %s; use the extension .raw, .img, .qcow2 or .vmdk, or specify the format", file)
+		return "", rest.InvalidParam("format", "cannot determine the format from the name %s; "+
+			"use the extension .raw, .img, .qcow2 or .vmdk, or specify the format", file)
 	case named != "" && given != "" && named != given:
-		return "", rest.InvalidParam("format", "%s would have format %s but extension %s; omit the format, or choose another name", file, given, ext)
+		return "", rest.InvalidParam("format",
+			"%s would have format %s but extension %s; omit the format, or choose another name", file, given, ext)
 	}
 	return cmp.Or(given, named), nil
 }

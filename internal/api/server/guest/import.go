@@ -30,7 +30,9 @@ func NewImport(imports api.GuestImport, firewalls api.Firewalls) *Import {
 func (h *Import) Routes() []rest.Route {
 	const path = "/sauh/nodes/{node}/import/{vmid}"
 	return []rest.Route{
-		rest.WithTimeout(importTimeout, rest.OnNode("POST "+path+"/check", func(ctx context.Context, c *rest.Call) (any, error) {
+		rest.WithTimeout(importTimeout, rest.OnNode("POST "+path+"/check", func(
+			ctx context.Context, c *rest.Call,
+		) (any, error) {
 			return h.imports.CheckImport(ctx, c.Args.VMID(), []byte(c.Args["config"]))
 		}, rest.Required(rest.Secret(rest.Text("config"))))),
 		rest.WithTimeout(importTimeout, rest.OnNode("POST "+path, func(ctx context.Context, c *rest.Call) (any, error) {

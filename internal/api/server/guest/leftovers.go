@@ -21,7 +21,9 @@ const leftoverTimeout = 10 * time.Second
 // checkNoLeftovers refuses an ID that still has volumes on any node, if the user may create the guest only through a
 // pool, because the user would get those volumes with the guest. An unreadable storage matters only if the ID was used
 // before.
-func checkNoLeftovers(ctx context.Context, guests api.Guests, storages api.Storages, c *rest.Call, id model.VMID) error {
+func checkNoLeftovers(
+	ctx context.Context, guests api.Guests, storages api.Storages, c *rest.Call, id model.VMID,
+) error {
 	if c.Caller.Has("/vms/"+id.String(), "VM.Allocate") {
 		return nil
 	}
@@ -43,7 +45,8 @@ func checkNoLeftovers(ctx context.Context, guests api.Guests, storages api.Stora
 			continue
 		}
 		if slices.ContainsFunc(volumes, func(v storage.Volume) bool { return v.VMID == id }) {
-			return model.Errorf(model.ErrForbidden, "storage '%s' has volumes of a previous guest %s; choose another ID",
+			return model.Errorf(model.ErrForbidden,
+				"storage '%s' has volumes of a previous guest %s; choose another ID",
 				st.Storage, id)
 		}
 		if st.Shared {
@@ -73,8 +76,8 @@ func checkNoRemoteLeftovers(ctx context.Context, c *rest.Call, id model.VMID, ch
 				refusals[i] = model.Errorf(model.ErrForbidden,
 					"storage '%s' on node %s has volumes of a previous guest %s; choose another ID", found, n.Name, id)
 			} else if err != nil && reused {
-				refusals[i] = model.Errorf(model.ErrForbidden, "cannot check node %s for volumes of a previous guest %s; "+
-					"choose another ID, or retry when the node and its storages are available", n.Name, id)
+				refusals[i] = model.Errorf(model.ErrForbidden, "cannot check node %s for volumes of a previous guest "+
+					"%s; choose another ID, or retry when the node and its storages are available", n.Name, id)
 			}
 		})
 	}

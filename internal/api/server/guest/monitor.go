@@ -24,9 +24,11 @@ func NewMonitor(monitor api.Monitor, reads *rest.Limiter, checkOwner rest.OwnerC
 // Routes returns the routes that h serves.
 func (h *Monitor) Routes() []rest.Route {
 	return []rest.Route{
-		rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/sendkey", h.guestSendKey, rest.Required(rest.Secret(rest.Text("key"))),
+		rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/sendkey", h.guestSendKey,
+			rest.Required(rest.Secret(rest.Text("key"))),
 			rest.Flag("skiplock")),
-		rest.OnNode("POST /nodes/{node}/qemu/{vmid}/monitor", h.guestMonitor, rest.Required(rest.Secret(rest.Text("command")))),
+		rest.OnNode("POST /nodes/{node}/qemu/{vmid}/monitor", h.guestMonitor,
+			rest.Required(rest.Secret(rest.Text("command")))),
 		rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/showcmd", h.guestCommandLine, rest.Text("snapshot")),
 		rest.WithLimiter(h.reads, rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/screenshot", h.guestScreenshot)),
 	}
@@ -39,7 +41,8 @@ func (h *Monitor) guestSendKey(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	keys := splitKeys(c.Args["key"])
 	if keys == nil {
-		return nil, rest.InvalidParam("key", "%q is not a valid key; use a name such as ret, or a combination such as ctrl-alt-delete", c.Args["key"])
+		return nil, rest.InvalidParam("key",
+			"%q is not a valid key; use a name such as ret, or a combination such as ctrl-alt-delete", c.Args["key"])
 	}
 	return nil, h.monitor.SendKeys(ctx, id, keys)
 }

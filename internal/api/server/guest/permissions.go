@@ -20,10 +20,11 @@ import (
 func keyPrivileges() map[string]string {
 	out := map[string]string{}
 	for privilege, keys := range map[string]string{
-		"VM.Config.CPU":       "cores cpu cpulimit cpuunits numa smp sockets vcpus",
-		"VM.Config.Memory":    "allow-ksm balloon memory shares",
-		"VM.Config.HWType":    "acpi audio hotplug kvm machine scsihw smbios tablet vga vmgenid watchdog",
-		"VM.Config.Options":   "agent autostart bios description keyboard localtime migrate_downtime migrate_speed name onboot ostype protection reboot startdate startup tags tdf template",
+		"VM.Config.CPU":    "cores cpu cpulimit cpuunits numa smp sockets vcpus",
+		"VM.Config.Memory": "allow-ksm balloon memory shares",
+		"VM.Config.HWType": "acpi audio hotplug kvm machine scsihw smbios tablet vga vmgenid watchdog",
+		"VM.Config.Options": "agent autostart bios description keyboard localtime migrate_downtime migrate_speed " +
+			"name onboot ostype protection reboot startdate startup tags tdf template",
 		"VM.Config.Disk":      "boot bootdisk cdrom efidisk ide sata scsi tpmstate unused virtio",
 		"VM.Config.Network":   "net",
 		"VM.Config.Cloudinit": "cicustom cipassword citype ciupgrade ciuser ipconfig nameserver searchdomain sshkeys",
@@ -405,7 +406,8 @@ func mayUseVolume(c *rest.Call, id model.VMID, volume string) error {
 	}
 	on, name, ok := strings.Cut(volume, ":")
 	if !ok || strings.HasPrefix(volume, "/") {
-		return model.Errorf(model.ErrForbidden, "Permission check failed (only root can pass arbitrary filesystem paths)")
+		return model.Errorf(model.ErrForbidden,
+			"Permission check failed (only root can pass arbitrary filesystem paths)")
 	}
 	path := "/storage/" + on
 	owner := ownerOf(name)
@@ -474,7 +476,8 @@ func MayRunMonitorCommand(c *rest.Call) error {
 	if first == "info" || first == "help" || c.Caller.ID() == access.Root {
 		return nil
 	}
-	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can run commands other than info and help)")
+	return model.Errorf(model.ErrForbidden,
+		"Permission check failed (only root can run commands other than info and help)")
 }
 
 // checkPoolExists refuses a nonexistent pool, with which a user with privileges on /pool could create guests outside

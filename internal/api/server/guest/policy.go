@@ -72,7 +72,8 @@ func (p *Policy) mayTag(ctx context.Context, c *rest.Call, old, next string) err
 		_, had := slices.BinarySearch(before, tag)
 		_, has := slices.BinarySearch(after, tag)
 		if had != has && !rules.Allows(tag, existing) {
-			return model.Errorf(model.ErrForbidden, "Permission check failed (/, Sys.Modify for modifying tag '%s')", tag)
+			return model.Errorf(model.ErrForbidden, "Permission check failed (/, Sys.Modify for modifying tag '%s')",
+				tag)
 		}
 	}
 	return nil

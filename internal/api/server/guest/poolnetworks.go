@@ -35,8 +35,8 @@ func (h *Restore) checkRestoredNetworks(c *rest.Call, p api.RestorePlan) error {
 	}
 	for _, n := range enteredNetworks(db, c, pool, p.Replaced, p.Values) {
 		if !c.Args.Has(n.Key) {
-			return model.Invalidf(n.Key, "the backup has this NIC in network %s, which belongs to another pool than '%s'; "+
-				"set %s in the restore, with the bridge that it should use", n.Bridge, pool, n.Key)
+			return model.Invalidf(n.Key, "the backup has this NIC in network %s, which belongs to another pool than "+
+				"'%s'; set %s in the restore, with the bridge that it should use", n.Bridge, pool, n.Key)
 		}
 	}
 	return nil
@@ -69,8 +69,8 @@ func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.
 		now = nil
 	}
 	if nics := enteredNetworks(db, c, pool, now, cloned); len(nics) > 0 {
-		return model.Invalidf("pool", "%s of the clone would be in network %s, which belongs to another pool; clone it "+
-			"without a pool, and then run `sauh pool add`", nics[0].Key, nics[0].Bridge)
+		return model.Invalidf("pool", "%s of the clone would be in network %s, which belongs to another pool; "+
+			"clone it without a pool, and then run `sauh pool add`", nics[0].Key, nics[0].Bridge)
 	}
 	return nil
 }
@@ -91,8 +91,9 @@ func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.
 		stays := slices.ContainsFunc(has, func(old pveconf.Net) bool { return old.Bridge == n.Bridge })
 		owner := db.PoolOfNetwork(n.Bridge)
 		if !stays && owner != "" && owner != db.PoolOf(id) && !c.Caller.Has(c.BridgePath(n.Bridge), "SDN.Use") {
-			return model.Errorf(model.ErrForbidden, "Permission check failed (SDN.Use on the network that %s has in the "+
-				"snapshot, which belongs to another pool); ask an administrator to roll back and then change the NIC", n.Key)
+			return model.Errorf(model.ErrForbidden, "Permission check failed (SDN.Use on the network that %s has in "+
+				"the snapshot, which belongs to another pool); ask an administrator to roll back and then change "+
+				"the NIC", n.Key)
 		}
 	}
 	for _, n := range enteredNetworks(db, c, db.PoolOf(id), now, saved) {

@@ -74,7 +74,8 @@ func (h *Power) powerAction(ctx context.Context, c *rest.Call, verb string) (any
 	}
 	p := h.power
 	do := map[string]func(context.Context, model.VMID, api.PowerRequest) (string, error){
-		"start": p.Start, "stop": p.Stop, "shutdown": p.Shutdown, "reboot": p.Reboot, "reset": p.Reset, "suspend": p.Suspend, "resume": p.Resume,
+		"start": p.Start, "stop": p.Stop, "shutdown": p.Shutdown, "reboot": p.Reboot, "reset": p.Reset,
+		"suspend": p.Suspend, "resume": p.Resume,
 	}[verb]
 	return do(ctx, id, api.PowerRequest{
 		Timeout: time.Duration(c.Args.Int("timeout", 0)) * time.Second, Force: c.Args.Bool("forceStop"),

@@ -57,7 +57,8 @@ func MayReattach(c *rest.Call) error {
 
 // mayEdit has the permission checks of a configuration edit that replaces no disk.
 func (h *Reattach) mayEdit(ctx context.Context, c *rest.Call, id model.VMID, set map[string]string) error {
-	if err := cmp.Or(maySet(c, "", maps.Clone(set)), mayAttach(ctx, h.guests, c, set)); err != nil || c.Kind != model.CT {
+	if err := cmp.Or(maySet(c, "", maps.Clone(set)), mayAttach(ctx, h.guests, c, set)); err != nil ||
+		c.Kind != model.CT {
 		return err
 	}
 	cfg, err := h.guests.Config(ctx, id)

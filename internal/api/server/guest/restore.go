@@ -51,7 +51,8 @@ func NewRestore(
 func (h *Restore) Routes() []rest.Route {
 	volume := rest.Required(rest.Text("volume"))
 	return []rest.Route{
-		rest.WithTimeout(openBackupTimeout, rest.OnNode("GET /nodes/{node}/vzdump/extractconfig", h.extractConfig, volume)),
+		rest.WithTimeout(openBackupTimeout,
+			rest.OnNode("GET /nodes/{node}/vzdump/extractconfig", h.extractConfig, volume)),
 		rest.WithTimeout(openBackupTimeout, rest.OnNode("POST /sauh/nodes/{node}/storage/{storage}/verify", h.verify,
 			volume, rest.Flag("boot"), rest.Integer("timeout", 1, maxBootSeconds), rest.Text("target-storage"))),
 	}
@@ -90,7 +91,8 @@ func (h *Restore) verify(ctx context.Context, c *rest.Call) (any, error) {
 // restore starts the restore of a VM or, with a source, of a container.
 func (h *Restore) restore(ctx context.Context, c *rest.Call, archive string, source *api.ContainerSource) (any, error) {
 	if archive == "-" {
-		return nil, rest.InvalidParam("archive", "pipe requires cli environment; use qmrestore or pct restore on the node")
+		return nil, rest.InvalidParam("archive",
+			"pipe requires cli environment; use qmrestore or pct restore on the node")
 	}
 	if err := h.mayRead(ctx, c, archive); err != nil {
 		return nil, err
@@ -133,7 +135,8 @@ func (h *Restore) mayRead(ctx context.Context, c *rest.Call, archive string) err
 	}
 	storage, _, isVolume := strings.Cut(archive, ":")
 	if _, isStream := vzdump.StreamSocket(archive); !isVolume || isStream || path.IsAbs(archive) {
-		return model.Errorf(model.ErrForbidden, "Permission check failed (only root can pass arbitrary filesystem paths)")
+		return model.Errorf(model.ErrForbidden,
+			"Permission check failed (only root can pass arbitrary filesystem paths)")
 	}
 	if err := c.Caller.NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
 		return err // before the response can reveal which backups exist

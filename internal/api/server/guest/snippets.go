@@ -24,8 +24,10 @@ func mayReadSnippets(c *rest.Call, has []string) error {
 	}
 	for _, volume := range snippetsOf(c.Args["cicustom"]) {
 		storage, _, _ := strings.Cut(volume, ":")
-		if err := c.Caller.Need("/storage/"+storage, "Datastore.Allocate"); err != nil && !slices.Contains(has, volume) {
-			return fmt.Errorf("%w; ask an administrator to set cicustom on the guest, or on a template that you clone", err)
+		if err := c.Caller.Need("/storage/"+storage, "Datastore.Allocate"); err != nil &&
+			!slices.Contains(has, volume) {
+			return fmt.Errorf("%w; ask an administrator to set cicustom on the guest, or on a template that you clone",
+				err)
 		}
 	}
 	return nil

@@ -25,7 +25,8 @@ func (h *Drain) Routes() []rest.Route {
 	return []rest.Route{
 		rest.OnNode("POST /sauh/nodes/{node}/drain", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.drainer.DrainGuests(ctx, api.DrainOptions{
-				Parallel: int(c.Args.Int("parallel", defaultParallel)), MemoryMiB: c.Args.Int("memory", 0), BandwidthMiB: c.Args.Int("bandwidth", 0),
+				Parallel: int(c.Args.Int("parallel", defaultParallel)), MemoryMiB: c.Args.Int("memory", 0),
+				BandwidthMiB: c.Args.Int("bandwidth", 0),
 			})
 		}, rest.Integer("parallel", 1, 64), rest.Integer("memory", 1, 1<<30), rest.Integer("bandwidth", 1, 1<<20)),
 	}

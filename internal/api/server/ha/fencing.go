@@ -25,7 +25,8 @@ func (h *Fencing) Routes() []rest.Route {
 		rest.OneOf("type", "ipmi", "redfish", "ceph"))
 	return []rest.Route{
 		rest.Handle("GET /sauh/ha/fence", h.fenceFile),
-		rest.Handle("PUT /sauh/ha/fence", h.fenceFileSet, rest.Required(rest.Secret(rest.Text("config"))), rest.Text("digest")),
+		rest.Handle("PUT /sauh/ha/fence", h.fenceFileSet, rest.Required(rest.Secret(rest.Text("config"))),
+			rest.Text("digest")),
 		rest.Handle("GET /sauh/ha/fence/methods", func(ctx context.Context, _ *rest.Call) (any, error) {
 			return rest.OrEmpty(h.fencing.FenceMethods(ctx))
 		}),
@@ -46,8 +47,8 @@ func (h *Fencing) Routes() []rest.Route {
 // fenceParams are the keys of all fence methods. The backend checks which apply to a type.
 func fenceParams() []rest.Param {
 	var out []rest.Param
-	for k := range strings.FieldsSeq("node nodes address user password-file uuid verify-gap cipher fingerprint system auth tls storages conf " +
-		"order delay timeout ask-timeout disable comment") {
+	for k := range strings.FieldsSeq("node nodes address user password-file uuid verify-gap cipher fingerprint " +
+		"system auth tls storages conf order delay timeout ask-timeout disable comment") {
 		out = append(out, rest.Text(k))
 	}
 	return out

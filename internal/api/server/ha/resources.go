@@ -53,7 +53,8 @@ func (h *Resources) Routes() []rest.Route {
 func parseSID(s string) (string, error) {
 	id, err := pveconf.ParseSID(s)
 	if err != nil {
-		return "", rest.InvalidParam("sid", "invalid format - unable to parse resource ID '%s'; use vm:<vmid> or ct:<vmid>", s)
+		return "", rest.InvalidParam("sid",
+			"invalid format - unable to parse resource ID '%s'; use vm:<vmid> or ct:<vmid>", s)
 	}
 	if kind := pveconf.SIDKind(s); kind != "" {
 		return kind.SID(id), nil
@@ -129,21 +130,26 @@ func requestedState(a rest.Args, def string) string {
 
 // groupsAreRules refuses the form that preceded rules.
 func groupsAreRules(param string) error {
-	return rest.InvalidParam(param, "HA groups have been replaced by rules; create a node-affinity rule with 'sauh ha rules add' or POST /cluster/ha/rules")
+	return rest.InvalidParam(param, "HA groups have been replaced by rules; create a node-affinity rule with 'sauh "+
+		"ha rules add' or POST /cluster/ha/rules")
 }
 
 // checkLists rejects a list that has only separators. An empty value is valid, and unsets the option.
 func checkLists(a rest.Args, keys ...string) error {
 	for _, k := range keys {
 		if strings.TrimSpace(a[k]) != "" && len(pveconf.SplitList(a[k])) == 0 {
-			return rest.InvalidParam(k, "'%s' is an empty list; specify comma-separated values, or omit the parameter", a[k])
+			return rest.InvalidParam(k, "'%s' is an empty list; specify comma-separated values, or omit the parameter",
+				a[k])
 		}
 	}
 	return nil
 }
 
 func resourceKeys() []string {
-	return []string{"state", "comment", "max_restart", "max_relocate", "failback", "auto-rebalance", "group", "order", "after", "reset-on"}
+	return []string{
+		"state", "comment", "max_restart", "max_relocate", "failback", "auto-rebalance", "group", "order", "after",
+		"reset-on",
+	}
 }
 
 func (h *Resources) haAdd(ctx context.Context, c *rest.Call) (any, error) {

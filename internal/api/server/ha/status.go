@@ -38,8 +38,12 @@ func (h *Status) Routes() []rest.Route {
 			return rest.OrEmpty(h.alarms.Alarms(ctx))
 		}),
 		rest.OnNode("DELETE /sauh/nodes/{node}/ha/alarms/{sid}", h.acknowledge),
-		rest.Handle("GET /sauh/ha/check", func(ctx context.Context, _ *rest.Call) (any, error) { return h.ha.HACheck(ctx, false) }),
-		rest.Handle("POST /sauh/ha/check", func(ctx context.Context, _ *rest.Call) (any, error) { return h.ha.HACheck(ctx, true) }),
+		rest.Handle("GET /sauh/ha/check", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.ha.HACheck(ctx, false)
+		}),
+		rest.Handle("POST /sauh/ha/check", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.ha.HACheck(ctx, true)
+		}),
 		rest.Handle("GET /sauh/ha/explain/{sid}", h.haExplain),
 		rest.Handle("GET /sauh/ha/what-if", h.haWhatIf, rest.Required(rest.Text("nodes")), rest.Flag("maintenance")),
 	}
@@ -152,15 +156,17 @@ func masterRow(st api.HAStatus, now time.Time) []rest.Object {
 func fencingRow(st api.HAStatus) rest.Object {
 	o := rest.Object{"id": "fencing", "type": "fencing", "node": st.Manager, "armed-state": "armed", "status": "armed"}
 	if st.Disarm != "" {
-		o["armed-state"], o["resource_mode"], o["status"] = "disarmed", st.Disarm, "disarmed (resource mode: "+st.Disarm+")"
+		o["armed-state"], o["resource_mode"], o["status"] = "disarmed", st.Disarm, "disarmed (resource mode: "+
+			st.Disarm+")"
 	}
 	return o
 }
 
 func serviceRow(r api.HAResource) rest.Object {
 	return rest.Object{
-		"id": "service:" + r.SID, "type": "service", "sid": r.SID, "node": r.Node, "state": r.Status, "request_state": r.State,
-		"crm_state": r.Status, "status": fmt.Sprintf("%s (%s, %s)", r.SID, r.Node, r.Status),
+		"id": "service:" + r.SID, "type": "service", "sid": r.SID, "node": r.Node, "state": r.Status,
+		"request_state": r.State,
+		"crm_state":     r.Status, "status": fmt.Sprintf("%s (%s, %s)", r.SID, r.Node, r.Status),
 		"max_restart": r.MaxRestart, "max_relocate": r.MaxRelocate, "failback": rest.Bit(r.Failback),
 		"auto-rebalance": rest.Bit(r.Rebalance),
 	}
@@ -199,7 +205,8 @@ func (h *Status) haManagerStatus(ctx context.Context, _ *rest.Call) (any, error)
 			mode = n.Mode
 		}
 		lrms[n.Node] = rest.Object{
-			"mode": mode, "state": lrmState(n, st.Disarm), "timestamp": now.Add(-time.Duration(n.SilenceMS) * time.Millisecond).Unix(),
+			"mode": mode, "state": lrmState(n, st.Disarm),
+			"timestamp": now.Add(-time.Duration(n.SilenceMS) * time.Millisecond).Unix(),
 		}
 	}
 	for _, r := range st.Services {

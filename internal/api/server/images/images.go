@@ -23,7 +23,9 @@ func Checks() map[string]access.Check {
 		"GET /sauh/images":                    access.LoggedIn{}, // and access to the storage for each copy
 		"POST /sauh/nodes/{node}/images/pull": access.LoggedIn{}, // and allocateTemplate on the storage
 
-		"POST /sauh/nodes/{node}/images/update": access.Needs{Path: "/nodes/{node}", Privileges: []string{"Sys.Modify"}},
+		"POST /sauh/nodes/{node}/images/update": access.Needs{
+			Path: "/nodes/{node}", Privileges: []string{"Sys.Modify"},
+		},
 
 		"GET " + sources:                access.Needs{Path: "/", Privileges: []string{"Sys.Audit"}},
 		"POST " + sources:               modify,
@@ -61,7 +63,8 @@ func (h *Catalog) list(ctx context.Context, c *rest.Call) (any, error) {
 	for i, image := range all {
 		all[i].Cached = slices.DeleteFunc(image.Cached, func(volid string) bool {
 			name, _, _ := strings.Cut(volid, ":")
-			return c.Caller.NeedAny("/storage/"+name, "Datastore.Audit", "Datastore.AllocateSpace", allocateTemplate) != nil
+			return c.Caller.NeedAny("/storage/"+name, "Datastore.Audit", "Datastore.AllocateSpace",
+				allocateTemplate) != nil
 		})
 	}
 	return all, err

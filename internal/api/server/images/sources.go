@@ -24,7 +24,8 @@ func NewSources(s api.ImageSources) *Sources { return &Sources{sources: s} }
 func (h *Sources) Routes() []rest.Route {
 	with := func(more ...rest.Param) []rest.Param {
 		return slices.Concat(more, []rest.Param{
-			rest.Secret(rest.MaxText("url", 2048)), rest.Secret(rest.MaxText("key", 48<<10)), rest.Comment(), rest.Flag("disable"),
+			rest.Secret(rest.MaxText("url", 2048)), rest.Secret(rest.MaxText("key", 48<<10)), rest.Comment(),
+			rest.Flag("disable"),
 		})
 	}
 	types := rest.OneOf("type", catalog.TypeIndex, catalog.TypeAplinfo, catalog.TypeBuilder)

@@ -109,8 +109,10 @@ func resourceOf(g model.Guest) *guestResource {
 		Status: g.Status, Lock: g.Lock, HAState: render.HAGuestState(g), Reason: g.Reason, Tags: g.Tags,
 		Machine: g.Machine, QEMU: g.QEMU, Template: rest.Bit(g.Template), Frozen: rest.Bit(g.Frozen), Uptime: g.Uptime,
 		MaxCPU: g.CPUs, CPU: render.CPUShare(g.Use.CPU, g.CPUs),
-		MaxMem: g.MemoryMiB << 20, Mem: min(g.Use.Memory, g.MemoryMiB<<20), Balloon: g.BalloonMiB << 20, MaxDisk: g.DiskSize,
-		Disk: g.Use.Disk, DiskRead: g.Use.DiskRead, DiskWrite: g.Use.DiskWrite, NetIn: g.Use.NetIn, NetOut: g.Use.NetOut,
+		MaxMem: g.MemoryMiB << 20, Mem: min(g.Use.Memory, g.MemoryMiB<<20), Balloon: g.BalloonMiB << 20,
+		MaxDisk: g.DiskSize,
+		Disk:    g.Use.Disk, DiskRead: g.Use.DiskRead, DiskWrite: g.Use.DiskWrite, NetIn: g.Use.NetIn,
+		NetOut: g.Use.NetOut,
 	}
 	if g.QMPStatus != g.Status {
 		r.QMPStatus = g.QMPStatus

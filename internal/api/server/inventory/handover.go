@@ -43,8 +43,9 @@ func (h *Pools) planMoves(
 			return nil, err
 		}
 		m := nicMove{
-			id: id, kind: cfg.Kind, path: fmt.Sprintf("/nodes/%s/%s/%s", cfg.Node, cfg.Kind.Type(), id), network: network,
-			before: url.Values{}, after: url.Values{},
+			id: id, kind: cfg.Kind, path: fmt.Sprintf("/nodes/%s/%s/%s", cfg.Node, cfg.Kind.Type(), id),
+			network: network,
+			before:  url.Values{}, after: url.Values{},
 		}
 		next := map[string]string{}
 		for _, r := range cfg.Rows {
@@ -59,7 +60,8 @@ func (h *Pools) planMoves(
 				return nil, model.Invalidf("vms", "%s, and has a pending change; shut the guest down or revert the "+
 					"change first", where)
 			case network == "" || n.Bridge != nics[0].Bridge: // a router between networks cannot have them merged
-				return nil, model.Invalidf("vms", "%s; give the NIC another bridge first, with `%s set %s --set %s=VALUE`",
+				return nil, model.Invalidf("vms",
+					"%s; give the NIC another bridge first, with `%s set %s --set %s=VALUE`",
 					where, cfg.Kind.Command(), id, n.Key)
 			}
 			m.before.Set(n.Key, cfg.Values[n.Key])
@@ -86,8 +88,9 @@ func (m nicMove) apply(ctx context.Context, c *rest.Call, send rest.Sender) erro
 	}
 	for _, r := range rows {
 		if m.after.Has(r.Key) && r.Pending != nil {
-			return model.Invalidf("vms", "%s of guest %s cannot move to network %s of the new pool while the guest runs; "+
-				"shut it down first", r.Key, m.id, m.network)
+			return model.Invalidf("vms",
+				"%s of guest %s cannot move to network %s of the new pool while the guest runs; shut it down first",
+				r.Key, m.id, m.network)
 		}
 	}
 	return nil
@@ -139,7 +142,8 @@ func (h *Pools) handOver(
 func moveBack(ctx context.Context, c *rest.Call, send rest.Sender, moves []nicMove) {
 	for _, m := range moves {
 		if err := send(ctx, http.MethodPut, m.path+"/config", m.before, new(any)); err != nil {
-			c.Warn("guest %s may be in network %s; check its NICs with `%s config %[1]s`", m.id, m.network, m.kind.Command())
+			c.Warn("guest %s may be in network %s; check its NICs with `%s config %[1]s`",
+				m.id, m.network, m.kind.Command())
 		}
 	}
 }

@@ -59,7 +59,9 @@ func (h *Pools) Routes() []rest.Route {
 	return []rest.Route{
 		rest.Handle("GET /pools", h.poolList, rest.Text("poolid"), kind),
 		rest.Handle("POST /pools", func(ctx context.Context, c *rest.Call) (any, error) {
-			return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.AddPool(c.Args["poolid"], c.Args["comment"]) })
+			return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
+				return b.AddPool(c.Args["poolid"], c.Args["comment"])
+			})
 		}, id, rest.Comment()),
 		rest.Handle("PUT /pools", h.poolSet, append([]rest.Param{id}, change...)...),
 		rest.Handle("DELETE /pools", remove, id),

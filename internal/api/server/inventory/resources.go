@@ -40,7 +40,8 @@ func NewResources(
 	zones Rows,
 ) *Resources {
 	return &Resources{
-		cluster: cluster, accounts: accounts, guests: guests, storages: storages, ha: ha, members: members, zones: zones,
+		cluster: cluster, accounts: accounts, guests: guests, storages: storages, ha: ha, members: members,
+		zones: zones,
 	}
 }
 
@@ -167,7 +168,9 @@ func (h *Resources) recentGuests(ctx context.Context) ([]*api.GuestRows, error) 
 
 // guestFragments returns the guest rows that the caller may see. It reuses the filtered rows while neither they nor the
 // database have changed.
-func (v *view) guestFragments(guests []*api.GuestRows, p *rest.Compressor, caller *access.Privileges, db *access.Database) []*rest.Fragment {
+func (v *view) guestFragments(
+	guests []*api.GuestRows, p *rest.Compressor, caller *access.Privileges, db *access.Database,
+) []*rest.Fragment {
 	if v.db != db {
 		v.visible, v.db = nil, db
 	}

@@ -207,7 +207,8 @@ func (h *SelfService) check(ctx context.Context, c *rest.Call, db *access.Databa
 
 // planNetwork sets the network of a setup. Until a new network exists, the path is that of all networks.
 func (h *SelfService) planNetwork(c *rest.Call, db *access.Database, s *access.Setup) error {
-	given := slices.DeleteFunc([]string{"network", "new-network", "bridge"}, func(p string) bool { return c.Args[p] == "" })
+	given := slices.DeleteFunc([]string{"network", "new-network", "bridge"},
+		func(p string) bool { return c.Args[p] == "" })
 	if len(given) > 1 {
 		return rest.InvalidParam(given[1], "specify only one of network, new-network and bridge")
 	}
@@ -223,7 +224,8 @@ func (h *SelfService) planNetwork(c *rest.Call, db *access.Database, s *access.S
 		}
 		s.NetworkPath = rest.LocalBridges + "/" + name
 	case exists && (param != "new-network" || !s.Each && p != nil && p.CreatedNetwork == name):
-		if s.NetworkPath = n.ACLPath(); c.Caller.NeedAny(s.NetworkPath, "SDN.Use", "SDN.Audit", "Permissions.Modify") != nil {
+		if s.NetworkPath = n.ACLPath(); c.Caller.NeedAny(s.NetworkPath, "SDN.Use", "SDN.Audit",
+			"Permissions.Modify") != nil {
 			return c.Caller.MayGrant(zonesPath) // without its path, which the user may not see
 		}
 	case c.Caller.MayGrant(zonesPath) != nil:

@@ -13,11 +13,15 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func storageResources(ctx context.Context, members *rest.Members, storages api.Storages, c *rest.Call, st api.ClusterStatus) []rest.Object {
+func storageResources(
+	ctx context.Context, members *rest.Members, storages api.Storages, c *rest.Call, st api.ClusterStatus,
+) []rest.Object {
 	return storageRows(c, withUnreachable(queryStorages(ctx, members, storages, st), st))
 }
 
-func queryStorages(ctx context.Context, members *rest.Members, storages api.Storages, st api.ClusterStatus) map[string][]api.StorageInfo {
+func queryStorages(
+	ctx context.Context, members *rest.Members, storages api.Storages, st api.ClusterStatus,
+) map[string][]api.StorageInfo {
 	return members.QueryAllWithin(ctx, storagesTimeout, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/storage"
 	}, storages.ListStorages)

@@ -103,7 +103,9 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 		return nil, rest.InvalidParam("storage", "no %s allows content type %s; add one with 'sauh storage add', or "+
 			"allow it with 'sauh storage set NAME --content'", which, content)
 	}
-	all = slices.DeleteFunc(all, func(s api.StorageInfo) bool { return !r.Caller.Has("/storage/"+s.Storage, privilege) })
+	all = slices.DeleteFunc(all, func(s api.StorageInfo) bool {
+		return !r.Caller.Has("/storage/"+s.Storage, privilege)
+	})
 	if len(all) == 0 {
 		return nil, forbidden("Permission check failed (a %s with content type %s, %s); ask an administrator for the "+
 			"role PVEDatastoreUser on one", which, content, privilege)
@@ -140,7 +142,8 @@ func (h *Handler) privateNetworks(r *request) []sdn.Network {
 		return !n.Served() || foreign || !r.Caller.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
 	})
 	slices.SortStableFunc(all, func(a, b sdn.Network) int {
-		return cmp.Or(trueFirst(own(a), own(b)), trueFirst(above(a), above(b)), trueFirst(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN),
+		return cmp.Or(trueFirst(own(a), own(b)), trueFirst(above(a), above(b)),
+			trueFirst(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN),
 			cmp.Compare(a.Tag, b.Tag))
 	})
 	return all

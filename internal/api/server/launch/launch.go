@@ -52,7 +52,8 @@ func (h *Handler) Routes() []rest.Route {
 		return append(more, rest.Required(rest.Text("image")), rest.OneOf("type", "qemu", "lxc"), rest.Text("name"),
 			rest.VMID(), rest.Text("storage"), rest.Text("pool"), rest.Text("network"), rest.Integer("cores", 1, 8192),
 			rest.Integer("memory", 16, 1<<30), rest.Number("disk"), rest.OneOf("bus", "virtio", "scsi", "sata"),
-			rest.Secret(rest.Text("ssh-public-keys")), rest.Secret(rest.Text("password")), rest.Flag("ha"), rest.Flag("start"), rest.Flag("full"),
+			rest.Secret(rest.Text("ssh-public-keys")), rest.Secret(rest.Text("password")), rest.Flag("ha"),
+			rest.Flag("start"), rest.Flag("full"),
 			rest.Integer("wait", 0, maxWaitSeconds), rest.Secret(rest.List("config")))
 	}
 	return []rest.Route{

@@ -163,8 +163,9 @@ func (r *request) readConfig() error {
 		case !ok:
 			return rest.InvalidParam("config", "entry %d is not of the form KEY=VALUE", i+1)
 		case !pveconf.KeysOf(r.kind).Known(key):
-			return rest.InvalidParam("config", "a %s has no option %q; use the keys of a guest's configuration, such as "+
-				"onboot or tags", r.kind.Noun(), key)
+			return rest.InvalidParam("config",
+				"a %s has no option %q; use the keys of a guest's configuration, such as onboot or tags",
+				r.kind.Noun(), key)
 		case !pveconf.KeysOf(r.kind).Settable(key) || slices.Contains(later, key):
 			return rest.InvalidParam("config", "%q cannot be set when a %s is launched", key, r.kind.Noun())
 		case instead[key] != "":

@@ -28,7 +28,10 @@ func (h *Handler) Routes() []rest.Route {
 		h.measurements.Metrics().ServeHTTP(w, r)
 		return nil
 	}
-	history := func(path string, do func(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error), more ...string) rest.Route {
+	history := func(
+		path string, do func(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error),
+		more ...string,
+	) rest.Route {
 		frames := rest.OneOf("timeframe", append([]string{"hour", "day", "week", "month", "year"}, more...)...)
 		return rest.OnNode("GET /nodes/{node}"+path+"/rrddata", func(ctx context.Context, c *rest.Call) (any, error) {
 			rows, err := do(ctx, c, rrd.Frames()[c.Args["timeframe"]], c.Args["cf"] == "MAX")
@@ -42,7 +45,9 @@ func (h *Handler) Routes() []rest.Route {
 		}, "decade", "minute"),
 		history("/qemu/{vmid}", h.guestHistory, "minute"),
 		history("/lxc/{vmid}", h.guestHistory, "minute"),
-		history("/storage/{storage}", func(_ context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
+		history("/storage/{storage}", func(
+			_ context.Context, c *rest.Call, f rrd.Frame, greatest bool,
+		) ([]rrd.Row, error) {
 			return h.measurements.StorageHistory(c.Args["storage"], f, greatest)
 		}, "minute"),
 	}

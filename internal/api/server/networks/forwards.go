@@ -99,7 +99,8 @@ func (h *Forwards) add(ctx context.Context, c *rest.Call) (_ any, err error) {
 func (h *Forwards) remove(ctx context.Context, c *rest.Call) (any, error) {
 	protocol, port, all := c.Args["protocol"], int(c.Args.Int("port", 0)), h.forwards.Forwards()
 	i := slices.IndexFunc(all, func(f sdn.Forward) bool { return f.Protocol == protocol && f.Port == port })
-	if i < 0 || c.Caller.NeedAny(guestPath(all[i].VMID), "VM.Audit", editNetwork) != nil { // a refusal would name the guest
+	// a refusal would name the guest
+	if i < 0 || c.Caller.NeedAny(guestPath(all[i].VMID), "VM.Audit", editNetwork) != nil {
 		return nil, rest.NotFoundf("%s port %d is not forwarded; see 'sauh net forward list'", protocol, port)
 	}
 	if err := c.Caller.Need(guestPath(all[i].VMID), editNetwork); err != nil {

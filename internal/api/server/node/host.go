@@ -35,7 +35,8 @@ func (h *Host) Routes() []rest.Route {
 			rest.Flag("skipsmart"), rest.OneOf("type", "unused", "journal_disks")),
 		rest.OnNode("GET /nodes/{node}/certificates/info", h.certificates),
 		rest.OnNode("POST /nodes/{node}/certificates/custom", h.setCertificate,
-			rest.Required(rest.Text("certificates")), rest.Secret(rest.Text("key")), rest.Flag("force"), rest.Flag("restart")),
+			rest.Required(rest.Text("certificates")), rest.Secret(rest.Text("key")), rest.Flag("force"),
+			rest.Flag("restart")),
 		rest.OnNode("DELETE /nodes/{node}/certificates/custom", func(context.Context, *rest.Call) (any, error) {
 			return nil, h.host.RemoveOwnCertificate()
 		}, rest.Flag("restart")),

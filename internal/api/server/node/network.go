@@ -48,7 +48,8 @@ func (h *Network) Routes() []rest.Route {
 		rest.OnNode("GET /nodes/{node}/network/{iface}", h.show),
 		rest.OnNode("POST /nodes/{node}/network", h.create,
 			append(slices.Clone(settings), rest.Required(rest.Text("iface")))...),
-		rest.OnNode("PUT /nodes/{node}/network/{iface}", h.update, append(slices.Clone(settings), rest.Text("delete"))...),
+		rest.OnNode("PUT /nodes/{node}/network/{iface}", h.update,
+			append(slices.Clone(settings), rest.Text("delete"))...),
 		rest.OnNode("DELETE /nodes/{node}/network/{iface}", h.remove),
 		rest.OnNode("PUT /nodes/{node}/network", h.apply, rest.Flag("regenerate-frr")),
 		rest.OnNode("DELETE /nodes/{node}/network", func(context.Context, *rest.Call) (any, error) {
@@ -58,7 +59,8 @@ func (h *Network) Routes() []rest.Route {
 			config, err := h.network.NetworkConfig()
 			return config.NetworkStatus, err
 		}),
-		rest.OnNode("PUT /sauh/nodes/{node}/network", h.apply, rest.Integer("wait", 1, int64(nettrial.MaxWait/time.Second))),
+		rest.OnNode("PUT /sauh/nodes/{node}/network", h.apply,
+			rest.Integer("wait", 1, int64(nettrial.MaxWait/time.Second))),
 	}
 }
 
@@ -84,7 +86,8 @@ func (h *Network) list(ctx context.Context, c *rest.Call) (any, error) {
 		case !hasType(row, c.Args["type"]):
 		case all:
 			out = append(out, row)
-		case row["type"] == netconf.Bridge && c.Caller.NeedAny(rest.LocalBridges+"/"+name, "SDN.Use", "SDN.Audit") == nil:
+		case row["type"] == netconf.Bridge &&
+			c.Caller.NeedAny(rest.LocalBridges+"/"+name, "SDN.Use", "SDN.Audit") == nil:
 			out = append(out, rest.Object{"iface": name, "type": row["type"], "active": rest.Bit(row["active"] != nil)})
 		}
 	}
@@ -104,7 +107,8 @@ func (h *Network) vnetRows(c *rest.Call) (out []rest.Object) {
 		i := slices.IndexFunc(n.Nodes, func(on api.NetworkNode) bool { return on.Node == c.Node })
 		if i >= 0 && c.Caller.NeedAny(n.ACLPath(), "SDN.Use", "SDN.Audit") == nil {
 			out = append(out, rest.Object{
-				"iface": n.Name, "type": "vnet", "zone": n.Zone, "active": rest.Bit(n.Nodes[i].Status != api.NetworkError),
+				"iface": n.Name, "type": "vnet", "zone": n.Zone,
+				"active": rest.Bit(n.Nodes[i].Status != api.NetworkError),
 			})
 		}
 	}

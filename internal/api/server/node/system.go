@@ -27,7 +27,11 @@ func (h *System) Routes() []rest.Route {
 		rest.OnNode("GET /nodes/{node}/services", h.services),
 		rest.OnNode("GET /nodes/{node}/services/{service}", rest.Index("/nodes/{node}/services/{service}"), service),
 		rest.OnNode("GET /nodes/{node}/services/{service}/state", h.serviceState, service),
-		rest.OnNode("GET /nodes/{node}/time", func(context.Context, *rest.Call) (any, error) { return h.system.Time() }),
+		rest.OnNode("GET /nodes/{node}/time", func(
+			context.Context, *rest.Call,
+		) (any, error) {
+			return h.system.Time()
+		}),
 		rest.OnNode("PUT /nodes/{node}/time", func(_ context.Context, c *rest.Call) (any, error) {
 			return nil, h.system.SetTimeZone(c.Args["timezone"])
 		}, rest.Required(rest.Text("timezone"))),
@@ -114,7 +118,9 @@ func (h *System) repositories(context.Context, *rest.Call) (any, error) {
 				"Enabled": rest.Bit(r.Enabled), "FileType": f.Type,
 			})
 		}
-		files = append(files, rest.Object{"path": f.Path, "file-type": f.Type, "digest": digest, "repositories": entries})
+		files = append(files, rest.Object{
+			"path": f.Path, "file-type": f.Type, "digest": digest, "repositories": entries,
+		})
 	}
 	return rest.Object{
 		"files": files, "errors": failures, "digest": hex.EncodeToString(sum.Sum(nil)),

@@ -29,7 +29,9 @@ type Handler struct {
 }
 
 // New returns a handler that uses the given dependencies.
-func New(notifications api.Notifications, cluster api.Cluster, replications api.Replications, backups api.BackupJobs) *Handler {
+func New(
+	notifications api.Notifications, cluster api.Cluster, replications api.Replications, backups api.BackupJobs,
+) *Handler {
 	return &Handler{notifications: notifications, cluster: cluster, replications: replications, backups: backups}
 }
 
@@ -83,7 +85,8 @@ func (h *Handler) entryRoutes(typ string) []rest.Route {
 	}
 	return append(routes,
 		rest.Handle("POST "+path, e.add, append(slices.Clone(params), rest.Required(rest.Text("name")))...),
-		rest.Handle("PUT "+path+"/{name}", e.update, append(params, rest.NoSchema(rest.List("delete")), rest.Text("digest"))...),
+		rest.Handle("PUT "+path+"/{name}", e.update,
+			append(params, rest.NoSchema(rest.List("delete")), rest.Text("digest"))...),
 	)
 }
 
@@ -189,7 +192,9 @@ func (e entries) add(ctx context.Context, call *rest.Call) (any, error) {
 
 func (e entries) update(ctx context.Context, call *rest.Call) (any, error) {
 	del := pveconf.SplitList(strings.Join(call.Args.List("delete"), ","))
-	return nil, notFound(e.edit(ctx, call, func(c *notify.Config) error { return c.Update(e.requested(call.Args), del) }))
+	return nil, notFound(e.edit(ctx, call, func(c *notify.Config) error {
+		return c.Update(e.requested(call.Args), del)
+	}))
 }
 
 func (e entries) remove(ctx context.Context, call *rest.Call) (any, error) {

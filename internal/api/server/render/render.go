@@ -32,7 +32,9 @@ func StorageEnabledOn(si api.StorageInfo, node string) bool {
 
 // VisibleGuests returns the guests that the user may see.
 func VisibleGuests(c *rest.Call, guests []model.Guest) []model.Guest {
-	return slices.DeleteFunc(slices.Clone(guests), func(g model.Guest) bool { return !c.Caller.Has("/vms/"+g.VMID.String(), "VM.Audit") })
+	return slices.DeleteFunc(slices.Clone(guests), func(g model.Guest) bool {
+		return !c.Caller.Has("/vms/"+g.VMID.String(), "VM.Audit")
+	})
 }
 
 // VisibleStorages returns the storages that the user may see or use.

@@ -20,7 +20,8 @@ func NewAppliances(appliances api.Appliances) *Appliances {
 // Routes returns the routes that h serves.
 func (h *Appliances) Routes() []rest.Route {
 	return []rest.Route{
-		rest.OnNode("GET /nodes/{node}/storage/{storage}/import-metadata", h.metadata, rest.Required(rest.Text("volume"))),
+		rest.OnNode("GET /nodes/{node}/storage/{storage}/import-metadata", h.metadata,
+			rest.Required(rest.Text("volume"))),
 	}
 }
 
@@ -34,5 +35,6 @@ func (h *Appliances) metadata(ctx context.Context, c *rest.Call) (any, error) {
 
 // MayReadAppliance requires read access to the storage's import content, as in Proxmox VE.
 func MayReadAppliance(c *rest.Call) error {
-	return c.Caller.NeedAny("/storage/"+c.Args["storage"], "Datastore.Allocate", "Datastore.AllocateSpace", "Datastore.Audit")
+	return c.Caller.NeedAny("/storage/"+c.Args["storage"], "Datastore.Allocate", "Datastore.AllocateSpace",
+		"Datastore.Audit")
 }

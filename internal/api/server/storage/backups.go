@@ -27,7 +27,8 @@ func (h *Storages) backupRoutes() []rest.Route {
 		rest.Text("prune-backups"), rest.NoSchema(rest.OneOf("type", "qemu", "lxc", "config")), rest.VMID(),
 	}
 	return []rest.Route{
-		rest.OnNode("PUT"+at+"content/{volume...}", h.annotate, rest.MaxText("notes", maxNotes), rest.Flag("protected")),
+		rest.OnNode("PUT"+at+"content/{volume...}", h.annotate, rest.MaxText("notes", maxNotes),
+			rest.Flag("protected")),
 		rest.OnNode("GET"+at+"prunebackups", h.planPrune, prune...),
 		rest.OnNode("DELETE"+at+"prunebackups", h.prune, prune...),
 	}
@@ -108,7 +109,9 @@ func (h *Storages) backupAttributes(ctx context.Context, c *rest.Call, volid str
 		return nil, err
 	}
 	path, err := h.backups.Path(ctx, volid)
-	o := rest.Object{"path": path, "size": b.Size, "used": b.Size, "format": b.Format, "protected": rest.Bit(b.Protected)}
+	o := rest.Object{
+		"path": path, "size": b.Size, "used": b.Size, "format": b.Format, "protected": rest.Bit(b.Protected),
+	}
 	rest.SetNonEmpty(o, "notes", b.Notes)
 	return o, err
 }
@@ -210,8 +213,10 @@ func MayUseVolume(privilege string) func(*rest.Call) error {
 // repositoryParams are the options that only a kopia storage has, apart from those that cannot be changed.
 func repositoryParams() []rest.Param {
 	return []rest.Param{
-		rest.Text("endpoint"), rest.Text("region"), rest.Text("access-key"), rest.Flag("tls"), rest.Secret(rest.Text("ca-cert")),
+		rest.Text("endpoint"), rest.Text("region"), rest.Text("access-key"), rest.Flag("tls"),
+		rest.Secret(rest.Text("ca-cert")),
 		rest.Integer("port", 1, 65535), rest.Secret(rest.Text("host-key")),
-		rest.Secret(rest.Text("password")), rest.Secret(rest.Text("secret-key")), rest.Secret(rest.Text("ssh-key")), rest.Secret(rest.Text("ssh-password")),
+		rest.Secret(rest.Text("password")), rest.Secret(rest.Text("secret-key")), rest.Secret(rest.Text("ssh-key")),
+		rest.Secret(rest.Text("ssh-password")),
 	}
 }

@@ -18,6 +18,8 @@ func (h *Files) copyVolume(ctx context.Context, c *rest.Call) (any, error) {
 	if !strings.Contains(target, ":") {
 		target = c.Args["storage"] + ":" + target
 	}
-	upid, err := h.files.CopyVolume(ctx, api.VolumeCopy{Volume: volume, Target: target, TargetNode: c.Args["target_node"]})
+	upid, err := h.files.CopyVolume(ctx, api.VolumeCopy{
+		Volume: volume, Target: target, TargetNode: c.Args["target_node"],
+	})
 	return upid, err
 }

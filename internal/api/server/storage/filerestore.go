@@ -24,7 +24,8 @@ const (
 	clientTimeout = storage.StallTimeout - time.Minute
 	// maxEncodedPath is PATH_MAX in base64, with the name of a file system.
 	maxEncodedPath = 6000
-	// A listing counts as a large response from largeListing on, and is refused above maxListing. Both are bytes of paths.
+	// A listing counts as a large response from largeListing on, and is refused above maxListing. Both are bytes of
+	// paths.
 	largeListing, maxListing = 256 << 10, 16 << 20
 )
 
@@ -89,7 +90,8 @@ func decodePath(encoded string) (string, error) {
 	}
 	decoded, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil || strings.ContainsRune(string(decoded), 0) {
-		return "", rest.InvalidParam("filepath", "must be / or a path in base64, such as the filepath of a listed entry")
+		return "", rest.InvalidParam("filepath",
+			"must be / or a path in base64, such as the filepath of a listed entry")
 	}
 	return path.Join("/", string(decoded)), nil
 }

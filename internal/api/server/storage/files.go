@@ -40,7 +40,8 @@ func (h *Files) Routes() []rest.Route {
 	from := []rest.Param{rest.Required(rest.Secret(rest.Text("url"))), rest.Flag("verify-certificates")}
 	return []rest.Route{
 		upload,
-		rest.OnNode(place("content/{volume...}"), h.copyVolume, rest.Required(rest.Text("target")), rest.Text("target_node")),
+		rest.OnNode(place("content/{volume...}"), h.copyVolume, rest.Required(rest.Text("target")),
+			rest.Text("target_node")),
 		rest.OnNode(place("download-url"), h.download,
 			append(append(fileParams(storage.ISO, storage.Template, storage.Import), from...),
 				rest.OneOf("compression", fetch.Compressions()...))...),

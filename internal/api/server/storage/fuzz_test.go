@@ -24,14 +24,17 @@ type recordingStorage struct {
 
 func (k *recordingStorage) CheckFile(context.Context, string, storage.File) error { return nil }
 
-func (k *recordingStorage) Upload(_ context.Context, _ string, f storage.File, _ api.Checksum, r io.Reader) (string, error) {
+func (k *recordingStorage) Upload(
+	_ context.Context, _ string, f storage.File, _ api.Checksum, r io.Reader,
+) (string, error) {
 	k.file = f
 	k.got, k.err = io.ReadAll(r)
 	return "UPID:", nil
 }
 
 func FuzzUploads(f *testing.F) {
-	const good = "--b\r\nContent-Disposition: form-data; name=\"content\"\r\n\r\niso\r\n--b\r\nContent-Disposition: form-data; name=\"filename\"; filename=\"a.iso\"\r\n\r\nxyz\r\n--b--\r\n"
+	const good = "--b\r\nContent-Disposition: form-data; name=\"content\"\r\n\r\niso\r\n--b\r\nContent-Disposition: " +
+		"form-data; name=\"filename\"; filename=\"a.iso\"\r\n\r\nxyz\r\n--b--\r\n"
 	f.Add([]byte(good))
 	f.Add([]byte(strings.Replace(good, "a.iso", "../../etc/a.iso", 1)))
 	f.Add([]byte(strings.Replace(good, "filename=\"a.iso\"", "filename*=UTF-8''..%2Fa.iso", 1)))
@@ -43,8 +46,11 @@ func FuzzUploads(f *testing.F) {
 		r := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(string(body)))
 		r.Header.Set("Content-Type", "multipart/form-data; boundary=b")
 		users, _ := access.Parse(nil)
-		_, err := h.receive(r, &rest.Call{Caller: users.Privileges("joe@pve"), Args: rest.Args{"node": "n1", "storage": "nas"}})
-		if err == nil && (k.file.Content != storage.ISO && k.file.Content != storage.Import || k.file.Name == "" || len(k.file.Name) > 4*255) {
+		_, err := h.receive(r, &rest.Call{
+			Caller: users.Privileges("joe@pve"), Args: rest.Args{"node": "n1", "storage": "nas"},
+		})
+		if err == nil && (k.file.Content != storage.ISO && k.file.Content != storage.Import || k.file.Name == "" ||
+			len(k.file.Name) > 4*255) {
 			t.Errorf("%q is parsed as %+v", body, k.file)
 		}
 		if k.err == nil && len(k.got) > len(body) {

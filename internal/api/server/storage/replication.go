@@ -95,7 +95,8 @@ func replicationRow(r api.Replication) rest.Object {
 func (h *Replication) stateRow(r api.Replication) rest.Object {
 	o := replicationRow(r)
 	o["vmtype"] = h.guests.Kind(r.Guest).Type()
-	o["last_sync"], o["last_try"], o["fail_count"], o["duration"] = r.State.Sync, r.State.Try, r.State.Failures, r.State.Seconds
+	o["last_sync"], o["last_try"], o["fail_count"], o["duration"] = r.State.Sync, r.State.Try, r.State.Failures,
+		r.State.Seconds
 	o["next_sync"], o["bytes"] = r.Next, r.State.Bytes
 	if r.State.Error != "" {
 		o["error"] = r.State.Error
@@ -203,7 +204,8 @@ func (h *Replication) checkSource(ctx context.Context, c *rest.Call) error {
 	all, _, err := h.replications.Replications(ctx)
 	for _, job := range all {
 		if job.ID == c.Args["id"] && job.Source != c.Args["source"] {
-			return rest.InvalidParam("source", "the source is always the guest's node, now %s; migrate the guest to change it", job.Source)
+			return rest.InvalidParam("source",
+				"the source is always the guest's node, now %s; migrate the guest to change it", job.Source)
 		}
 	}
 	return err
@@ -218,7 +220,8 @@ func (h *Replication) replicationStates(ctx context.Context, c *rest.Call) (any,
 	all, _, err := h.replications.Replications(ctx)
 	out := []rest.Object{}
 	for _, r := range all {
-		if r.Source == c.Node && (!c.Args.Has("guest") || c.Args.Int("guest", 0) == int64(r.Guest)) && c.Caller.Has("/vms/"+r.Guest.String(), "VM.Audit") {
+		if r.Source == c.Node && (!c.Args.Has("guest") || c.Args.Int("guest", 0) == int64(r.Guest)) &&
+			c.Caller.Has("/vms/"+r.Guest.String(), "VM.Audit") {
 			out = append(out, h.stateRow(r))
 		}
 	}

@@ -40,7 +40,8 @@ func (h *Storages) Routes() []rest.Route {
 		rest.NoSchema(rest.OneOf("client", "kernel", "qemu")),
 		rest.Text("pool"), rest.Text("blocksize"), rest.Flag("sparse"), rest.Flag("saferemove"),
 		rest.Text("namespace"), rest.Text("monhost"), rest.Text("username"),
-		rest.OneOf("format", "raw", "qcow2", "subvol", "vmdk"), rest.OneOf("preallocation", "off", "metadata", "falloc", "full"),
+		rest.OneOf("format", "raw", "qcow2", "subvol", "vmdk"),
+		rest.OneOf("preallocation", "off", "metadata", "falloc", "full"),
 		rest.Text("content-dirs"), rest.Flag("mkdir"), rest.Flag("create-base-path"), rest.Flag("create-subdirs"),
 		rest.Text("bwlimit"), rest.Text("prune-backups"), rest.Integer("max-protected-backups", -1, math.MaxInt32),
 		rest.Flag("snapshot-as-volume-chain"), rest.Text("mountpoint"), rest.Flag("tagged_only"), rest.Flag("krbd"),
@@ -60,7 +61,8 @@ func (h *Storages) Routes() []rest.Route {
 		rest.Handle("POST /storage", h.storageAdd, slices.Concat(fixed, changeable)...),
 		rest.Handle("GET /storage/{storage}", h.storageGet),
 		rest.Handle("PUT /storage/{storage}", h.storageSet,
-			append([]rest.Param{rest.Text("delete"), rest.Text("digest"), rest.Secret(rest.Text("new-password"))}, changeable...)...),
+			append([]rest.Param{rest.Text("delete"), rest.Text("digest"), rest.Secret(rest.Text("new-password"))},
+				changeable...)...),
 		rest.Handle("DELETE /storage/{storage}", h.storageRemove),
 		rest.OnNode("GET /nodes/{node}/storage", h.storageList, rest.Text("storage"), rest.Text("content"),
 			rest.Flag("enabled"), rest.Flag("format"), rest.Text("target")),
@@ -128,7 +130,8 @@ func storageSection(si api.StorageInfo) rest.Object {
 			o[key] = value
 		}
 	}
-	o["storage"], o["type"], o["content"], o["shared"] = si.Storage, si.Type, cmp.Or(si.Content, si.Keys["content"]), rest.Bit(si.Shared)
+	o["storage"], o["type"], o["content"], o["shared"] = si.Storage, si.Type, cmp.Or(si.Content, si.Keys["content"]),
+		rest.Bit(si.Shared)
 	rest.SetNonEmpty(o, "path", si.Path)
 	rest.SetNonEmpty(o, "digest", si.Digest)
 	return o
@@ -281,7 +284,8 @@ func (h *Storages) content(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	out := []rest.Object{}
 	for _, v := range visibleVolumes(c, vols) {
-		if c.Args.Has("content") && !hasContent(v.Content, c.Args["content"]) || c.Args.Has("vmid") && v.VMID != c.Args.VMID() {
+		if c.Args.Has("content") && !hasContent(v.Content, c.Args["content"]) || c.Args.Has("vmid") &&
+			v.VMID != c.Args.VMID() {
 			continue
 		}
 		out = append(out, volumeRow(v))
@@ -381,8 +385,8 @@ func (h *Storages) free(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 // MaySetLocation reserves the directories, server, export and mount options of a storage for root. This is stricter
-// than Proxmox VE: root opens the images and runs the scripts there on every node, so whoever controls the location could
-// become root. So could whoever controls a repository, which may receive backups of the cluster's configuration.
+// than Proxmox VE: root opens the images and runs the scripts there on every node, so whoever controls the location
+// could become root. So could whoever controls a repository, which may receive backups of the cluster's configuration.
 func MaySetLocation(c *rest.Call) error {
 	deleted := pveconf.SplitList(c.Args["delete"])
 	for _, key := range []string{
@@ -390,7 +394,8 @@ func MaySetLocation(c *rest.Call) error {
 		"backend", "endpoint", "tls", "ca-cert", "port", "host-key", "password", "new-password",
 	} {
 		if c.Args.Has(key) || slices.Contains(deleted, key) {
-			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' of a storage)", key)
+			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' of a storage)",
+				key)
 		}
 	}
 	return nil
@@ -405,7 +410,8 @@ func visibleVolumes(c *rest.Call, list []storage.Volume) []storage.Volume {
 	onAllGuests := c.Caller.On("/vms")
 	snippets := onAllGuests["VM.Config.Cloudinit"] || onAllGuests["VM.Audit"]
 	return slices.DeleteFunc(slices.Clone(list), func(v storage.Volume) bool {
-		return v.Content == storage.Snippets && !snippets || v.VMID != 0 && !c.Caller.Has("/vms/"+v.VMID.String(), "VM.Audit")
+		return v.Content == storage.Snippets && !snippets ||
+			v.VMID != 0 && !c.Caller.Has("/vms/"+v.VMID.String(), "VM.Audit")
 	})
 }
 

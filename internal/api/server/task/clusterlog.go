@@ -29,7 +29,8 @@ func (h *Handler) clusterLog(ctx context.Context, c *rest.Call) (any, error) {
 		}
 	}
 	slices.SortFunc(rows, func(a, b rest.Object) int {
-		return cmp.Or(cmp.Compare(b["time"].(int64), a["time"].(int64)), cmp.Compare(a["msg"].(string), b["msg"].(string)))
+		return cmp.Or(cmp.Compare(b["time"].(int64), a["time"].(int64)),
+			cmp.Compare(a["msg"].(string), b["msg"].(string)))
 	})
 	return rows[:min(c.Args.Int("max", defaultLimit), int64(len(rows)))], nil
 }

@@ -47,7 +47,8 @@ func (h *Handler) download(w http.ResponseWriter, r *http.Request, c *rest.Call)
 	for _, l := range lines {
 		text.WriteString(l.T + "\n")
 	}
-	name := fmt.Sprintf("task-%s-%s-%s-%s", t.Node, t.Type, t.ID, time.Unix(t.Start, 0).UTC().Format("20060102T150405Z"))
+	name := fmt.Sprintf("task-%s-%s-%s-%s",
+		t.Node, t.Type, t.ID, time.Unix(t.Start, 0).UTC().Format("20060102T150405Z"))
 	name = regexp.MustCompile(`[^A-Za-z0-9]+`).ReplaceAllString(name, "-")
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")

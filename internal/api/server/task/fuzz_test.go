@@ -12,7 +12,8 @@ func FuzzUPID(f *testing.F) {
 	f.Add("UPID:n1:FFFFFFFF:FFFFFFFFF:FFFFFFFF:a::b:")
 	f.Fuzz(func(t *testing.T, upid string) {
 		fields, ok := parseUPID(upid)
-		if ok && (strings.ContainsAny(upid, "/\n\r\x00") || strings.Count(upid, ":") != 8 || fields.pid < 0 || fields.pstart < 0) {
+		if ok && (strings.ContainsAny(upid, "/\n\r\x00") || strings.Count(upid, ":") != 8 || fields.pid < 0 ||
+			fields.pstart < 0) {
 			t.Errorf("%q is accepted: %+v", upid, fields)
 		}
 	})

@@ -60,7 +60,8 @@ type upidFields struct {
 }
 
 func parseUPID(upid string) (upidFields, bool) {
-	re := regexp.MustCompile(`^UPID:[a-zA-Z0-9](?:[a-zA-Z0-9-]*[a-zA-Z0-9])?:([0-9A-Fa-f]{8}):([0-9A-Fa-f]{8,9}):[0-9A-Fa-f]{8}:[^:\s/\x00-\x1f]+:[^:\s/\x00-\x1f]*:[^:\s/\x00-\x1f]+:$`)
+	re := regexp.MustCompile(`^UPID:[a-zA-Z0-9](?:[a-zA-Z0-9-]*[a-zA-Z0-9])?:([0-9A-Fa-f]{8}):([0-9A-Fa-f]{8,` +
+		`9}):[0-9A-Fa-f]{8}:[^:\s/\x00-\x1f]+:[^:\s/\x00-\x1f]*:[^:\s/\x00-\x1f]+:$`)
 	m := re.FindStringSubmatch(upid)
 	if m == nil {
 		return upidFields{}, false
@@ -91,7 +92,8 @@ func withTokenID(row rest.Object) rest.Object {
 func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 	for _, status := range statusFilter(c.Args) {
 		if !slices.Contains([]string{"ok", "warning", "error", "unknown"}, status) {
-			return nil, rest.InvalidParam("statusfilter", "invalid status %q; use ok, warning, error or unknown", status)
+			return nil, rest.InvalidParam("statusfilter", "invalid status %q; use ok, warning, error or unknown",
+				status)
 		}
 	}
 	tasks, err := h.tasks.ListTasks(ctx)
@@ -120,7 +122,9 @@ func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 
 // tasksByNode returns the tasks that the caller may see on each responding node, and the online nodes that did not
 // respond.
-func (h *Handler) tasksByNode(ctx context.Context, c *rest.Call) (all map[string][]model.Task, unresponsive []string, err error) {
+func (h *Handler) tasksByNode(
+	ctx context.Context, c *rest.Call,
+) (all map[string][]model.Task, unresponsive []string, err error) {
 	st, err := h.cluster.Status(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -179,7 +183,8 @@ func (h *Handler) clusterTasks(ctx context.Context, c *rest.Call) (any, error) {
 		}
 	}
 	slices.SortFunc(rows, func(a, b rest.Object) int {
-		return cmp.Or(cmp.Compare(b["starttime"].(int64), a["starttime"].(int64)), cmp.Compare(a["upid"].(string), b["upid"].(string)))
+		return cmp.Or(cmp.Compare(b["starttime"].(int64), a["starttime"].(int64)),
+			cmp.Compare(a["upid"].(string), b["upid"].(string)))
 	})
 	return rows, nil
 }

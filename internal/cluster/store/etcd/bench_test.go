@@ -55,7 +55,8 @@ func (r *lab) report(t testing.TB, what string, all map[string][]put, part func(
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		list := slices.DeleteFunc(slices.Clone(all[name]), func(p put) bool { return !part(time.Unix(0, p.Start)) })
 		longest, failed, count := worst(map[string][]put{name: list})
-		t.Logf("%s: %s wrote %d times, %d failed, longest %v", what, name, count, failed, longest.Round(time.Millisecond))
+		t.Logf("%s: %s wrote %d times, %d failed, longest %v",
+			what, name, count, failed, longest.Round(time.Millisecond))
 	}
 }
 
@@ -138,7 +139,9 @@ func BenchmarkLeaderFailure(b *testing.B) {
 			killed = time.Now()
 		})
 		for name, list := range all {
-			i := slices.IndexFunc(list, func(p put) bool { return p.Error == "" && time.Unix(0, p.Start).After(killed) })
+			i := slices.IndexFunc(list, func(p put) bool {
+				return p.Error == "" && time.Unix(0, p.Start).After(killed)
+			})
 			if i < 0 {
 				b.Fatalf("%s committed nothing after the leader died", name)
 			}

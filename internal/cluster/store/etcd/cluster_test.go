@@ -76,7 +76,9 @@ func writeCerts(t testing.TB, ca certs.Pair, dir, name string, addresses []strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := TLSFiles{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
+	f := TLSFiles{
+		CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key"),
+	}
 	if err := sys.WriteFile(f.CA, certs.EncodeCert(ca.Cert)); err != nil {
 		t.Fatal(err)
 	}

@@ -35,7 +35,9 @@ func (s *Server) compareData() {
 		differs, decided := s.differsFromMajority()
 		if differs {
 			dir := s.etcd.Config().Dir
-			damage := &DamageError{Path: datadir.ToBackendFileName(dir), Reason: "its content differs from that of the majority"}
+			damage := &DamageError{
+				Path: datadir.ToBackendFileName(dir), Reason: "its content differs from that of the majority",
+			}
 			s.damaged <- errors.Join(damage, recordDamage(dir, damage))
 			return
 		}
@@ -78,7 +80,9 @@ func (s *Server) differsFromMajority() (differs, decided bool) {
 }
 
 // hashOf returns another member's hash of the revisions after compacted, up to revision.
-func (s *Server) hashOf(ctx context.Context, client *http.Client, urls []string, revision, compacted int64) (uint32, bool) {
+func (s *Server) hashOf(
+	ctx context.Context, client *http.Client, urls []string, revision, compacted int64,
+) (uint32, bool) {
 	for _, u := range urls {
 		if resp, err := etcdserver.HashByRev(ctx, s.etcd.Server.Cluster().ID(), client, u, revision); err == nil {
 			return resp.Hash, resp.CompactRevision == compacted

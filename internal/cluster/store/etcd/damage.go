@@ -90,7 +90,9 @@ func Check(dir string, hasRun bool) error {
 	// A follower that crashes between applying and logging an entry looks the same. Replacing it is safe: a majority
 	// has every applied entry in its log.
 	if applied > last {
-		return &DamageError{Path: logDir, Reason: fmt.Sprintf("the log ends at entry %d, but entry %d was applied", last, applied)}
+		return &DamageError{
+			Path: logDir, Reason: fmt.Sprintf("the log ends at entry %d, but entry %d was applied", last, applied),
+		}
 	}
 	return nil
 }
@@ -116,7 +118,8 @@ func asDamage(path string, err error) error {
 		return &DamageError{Path: path, Reason: "it is missing"}
 	case !errors.As(err, &errno):
 		return &DamageError{Path: path, Reason: err.Error()}
-	case errno == syscall.EIO, errno == syscall.EUCLEAN, errno == syscall.EBADMSG, errno == syscall.EISDIR, errno == syscall.ENOTDIR:
+	case errno == syscall.EIO, errno == syscall.EUCLEAN, errno == syscall.EBADMSG, errno == syscall.EISDIR,
+		errno == syscall.ENOTDIR:
 		return &DamageError{Path: path, Reason: errno.Error()}
 	}
 	return fmt.Errorf("check %s: %w", path, err)
@@ -151,7 +154,8 @@ func checkRevision(key, value []byte) error {
 	}
 	revision := int64(binary.BigEndian.Uint64(key))
 	var kv mvccpb.KeyValue
-	if err := proto.Unmarshal(value, &kv); err != nil || len(kv.Key) == 0 || len(key) == size && kv.ModRevision != revision {
+	if err := proto.Unmarshal(value, &kv); err != nil || len(kv.Key) == 0 ||
+		len(key) == size && kv.ModRevision != revision {
 		return fmt.Errorf("the record of revision %d is corrupt", revision)
 	}
 	return nil
@@ -199,10 +203,13 @@ func damageIn(dir, message string, cause error) *DamageError {
 	var errno syscall.Errno
 	switch {
 	case strings.HasPrefix(message, "tocommit("):
-		return &DamageError{Path: datadir.ToWALDir(dir), Reason: "the log lacks entries that this member had acknowledged"}
+		return &DamageError{
+			Path: datadir.ToWALDir(dir), Reason: "the log lacks entries that this member had acknowledged",
+		}
 	case message == "failed to read WAL, cannot be repaired" && cause != nil && !errors.As(cause, &errno):
 		return &DamageError{Path: logFileIn(datadir.ToWALDir(dir), cause), Reason: cause.Error()}
-	case message == "range failed to find revision pair", strings.HasPrefix(message, "'put' with an unexpected smaller revision"):
+	case message == "range failed to find revision pair",
+		strings.HasPrefix(message, "'put' with an unexpected smaller revision"):
 		return &DamageError{Path: datadir.ToBackendFileName(dir), Reason: "its records are inconsistent"}
 	}
 	return nil

@@ -39,7 +39,9 @@ func newStoppedMember(t *testing.T) stoppedMember {
 	c.start(t, 0)
 	for i := range sampleKeys {
 		key := fmt.Sprint("sample/", i)
-		txn := store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, bytes.Repeat([]byte("v"), 20*i*i))}}
+		txn := store.Txn{
+			If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, bytes.Repeat([]byte("v"), 20*i*i))},
+		}
 		if _, err := c.servers[0].Txn(t.Context(), txn); err != nil {
 			t.Fatal(err)
 		}
@@ -91,7 +93,9 @@ func logEnd(t *testing.T, path string) int {
 // snapshotLog records a snapshot at the end of the log, and returns its index.
 func snapshotLog(t *testing.T, dir string) uint64 {
 	t.Helper()
-	log, err := wal.Open(zap.NewNop(), datadir.ToWALDir(dir), &walpb.Snapshot{Index: new(uint64(0)), Term: new(uint64(0))})
+	log, err := wal.Open(zap.NewNop(), datadir.ToWALDir(dir), &walpb.Snapshot{
+		Index: new(uint64(0)), Term: new(uint64(0)),
+	})
 	noError(t, err)
 	_, state, entries, err := log.ReadAll()
 	noError(t, err)
@@ -112,12 +116,18 @@ func TestStartChecksTheDataDirectory(t *testing.T) {
 
 	// Each case returns the path that the error must name.
 	for name, damage := range map[string]func(t *testing.T, dir, db, log string) string{
-		"truncated database": func(t *testing.T, _, db, _ string) string { noError(t, os.Truncate(db, 20000)); return db },
-		"empty database":     func(t *testing.T, _, db, _ string) string { noError(t, os.Truncate(db, 0)); return db },
-		"missing database":   func(t *testing.T, _, db, _ string) string { noError(t, os.Remove(db)); return db },
-		"zeroed database":    func(t *testing.T, _, db, _ string) string { overwrite(t, db, 0, make([]byte, 1<<20)); return db },
-		"garbled pages":      func(t *testing.T, _, db, _ string) string { overwrite(t, db, 8192, junk); return db },
-		"missing directory":  func(t *testing.T, dir, _, _ string) string { noError(t, os.RemoveAll(dir)); return dir },
+		"truncated database": func(t *testing.T, _, db, _ string) string {
+			noError(t, os.Truncate(db, 20000))
+			return db
+		},
+		"empty database":   func(t *testing.T, _, db, _ string) string { noError(t, os.Truncate(db, 0)); return db },
+		"missing database": func(t *testing.T, _, db, _ string) string { noError(t, os.Remove(db)); return db },
+		"zeroed database": func(t *testing.T, _, db, _ string) string {
+			overwrite(t, db, 0, make([]byte, 1<<20))
+			return db
+		},
+		"garbled pages":     func(t *testing.T, _, db, _ string) string { overwrite(t, db, 8192, junk); return db },
+		"missing directory": func(t *testing.T, dir, _, _ string) string { noError(t, os.RemoveAll(dir)); return dir },
 		"missing log": func(t *testing.T, _, _, log string) string {
 			noError(t, os.Remove(log))
 			return filepath.Dir(log)
@@ -145,7 +155,8 @@ func TestStartChecksTheDataDirectory(t *testing.T) {
 			return received
 		},
 		"found while running": func(t *testing.T, dir, _, log string) string {
-			if err := (exitHook{dir: dir}).explain("tocommit(9) is out of range [lastIndex(7)].", nil); !errors.Is(err, ErrDamaged) {
+			if err := (exitHook{dir: dir}).explain("tocommit(9) is out of range [lastIndex(7)].",
+				nil); !errors.Is(err, ErrDamaged) {
 				t.Errorf("cause of the exit: %v", err)
 			}
 			return filepath.Dir(log)
@@ -225,7 +236,8 @@ func TestAFullDiskIsNotDamage(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	cause := []zap.Field{zap.Error(&os.PathError{Op: "write", Path: "db", Err: syscall.ENOSPC})}
-	if err := (exitHook{dir: dir}).explain("failed to read WAL, cannot be repaired", cause); !errors.Is(err, ErrDiskFull) {
+	if err := (exitHook{dir: dir}).explain("failed to read WAL, cannot be repaired",
+		cause); !errors.Is(err, ErrDiskFull) {
 		t.Errorf("got %v, want ErrDiskFull", err)
 	}
 	noError(t, Check(dir, false))

@@ -179,7 +179,8 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	}
 	release := make(chan struct{})
 	defer close(release)
-	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(holdStreams(newZap(cfg.Logger), release).WithOptions(cfg.exitHooks()...))
+	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(holdStreams(newZap(cfg.Logger),
+		release).WithOptions(cfg.exitHooks()...))
 	e, err := startEtcd(ctx, ec)
 	if err != nil {
 		port.close()
@@ -240,7 +241,9 @@ func checkPeerURL(peer string) error {
 		return model.Invalidf("store", "peer URL %q: %v", peer, err)
 	}
 	if proxy, err := http.ProxyFromEnvironment(req); err != nil || proxy != nil {
-		return model.Invalidf("store", "the environment routes %s through a proxy: unset HTTPS_PROXY for this process or add the host to NO_PROXY", peer)
+		return model.Invalidf("store",
+			"the environment routes %s through a proxy: unset HTTPS_PROXY for this process or add the host to NO_PROXY",
+			peer)
 	}
 	return nil
 }

@@ -147,25 +147,58 @@ func TestCheckerDetectsNonLinearizableHistory(t *testing.T) {
 		more history
 		want porcupine.CheckResult
 	}{
-		"the last value is read":                         {history{op(40, 50, get, at("b", 6))}, porcupine.Ok},
-		"a stale read":                                   {history{op(40, 50, get, at("a", 5))}, porcupine.Illegal},
-		"the previous value, read concurrently":          {history{op(15, 25, get, at("a", 5))}, porcupine.Ok},
-		"a committed write is lost":                      {history{op(40, 50, get, at("", 0))}, porcupine.Illegal},
-		"a value that was never written":                 {history{op(40, 50, get, at("c", 7))}, porcupine.Illegal},
-		"two writes on one revision":                     {history{op(40, 50, put("c", 5), done(7))}, porcupine.Illegal},
-		"a spurious conflict":                            {history{op(40, 50, put("c", 6), opOutput{Conflict: true})}, porcupine.Illegal},
-		"a conflict":                                     {history{op(40, 50, put("c", 5), opOutput{Conflict: true})}, porcupine.Ok},
-		"a decreasing revision":                          {history{op(40, 50, put("c", 6), done(4))}, porcupine.Illegal},
-		"a write of unknown outcome is applied":          {history{op(40, 50, put("c", 6), unknown), op(90, 99, get, at("c", 9))}, porcupine.Ok},
-		"it is applied late":                             {history{op(40, 50, put("c", 6), unknown), op(60, 70, get, at("b", 6)), op(90, 99, get, at("c", 9))}, porcupine.Ok},
-		"it is not applied":                              {history{op(40, 50, put("c", 6), unknown), op(90, 99, get, at("b", 6))}, porcupine.Ok},
-		"it is applied before its request":               {history{op(32, 35, get, at("c", 9)), op(40, 50, put("c", 6), unknown)}, porcupine.Illegal},
-		"it is applied and then lost":                    {history{op(40, 50, put("c", 6), unknown), op(60, 70, get, at("c", 9)), op(90, 99, get, at("b", 6))}, porcupine.Illegal},
-		"a deletion of unknown outcome was applied":      {history{op(40, 50, del(6), unknown), op(90, 99, get, at("", 0))}, porcupine.Ok},
-		"a deletion of unknown outcome is applied later": {history{op(40, 50, del(6), unknown), op(60, 70, get, at("b", 6))}, porcupine.Ok},
-		"a committed deletion is lost":                   {history{op(40, 50, del(6), done(7)), op(60, 70, get, at("b", 6))}, porcupine.Illegal},
-		"a deletion that came too late happened":         {history{op(40, 50, del(5), unknown), op(60, 70, get, at("", 0))}, porcupine.Illegal},
-		"another key's history":                          {history{op(40, 50, opInput{Key: "l", Value: "c"}, done(7)), op(60, 70, opInput{Key: "l", Read: true}, at("c", 7))}, porcupine.Ok},
+		"the last value is read":                {history{op(40, 50, get, at("b", 6))}, porcupine.Ok},
+		"a stale read":                          {history{op(40, 50, get, at("a", 5))}, porcupine.Illegal},
+		"the previous value, read concurrently": {history{op(15, 25, get, at("a", 5))}, porcupine.Ok},
+		"a committed write is lost":             {history{op(40, 50, get, at("", 0))}, porcupine.Illegal},
+		"a value that was never written":        {history{op(40, 50, get, at("c", 7))}, porcupine.Illegal},
+		"two writes on one revision": {
+			history{op(40, 50, put("c", 5), done(7))}, porcupine.Illegal,
+		},
+		"a spurious conflict": {
+			history{op(40, 50, put("c", 6), opOutput{Conflict: true})}, porcupine.Illegal,
+		},
+		"a conflict": {
+			history{op(40, 50, put("c", 5), opOutput{Conflict: true})}, porcupine.Ok,
+		},
+		"a decreasing revision": {
+			history{op(40, 50, put("c", 6), done(4))}, porcupine.Illegal,
+		},
+		"a write of unknown outcome is applied": {
+			history{op(40, 50, put("c", 6), unknown), op(90, 99, get, at("c", 9))}, porcupine.Ok,
+		},
+		"it is applied late": {
+			history{op(40, 50, put("c", 6), unknown), op(60, 70, get, at("b", 6)), op(90, 99, get, at("c", 9))},
+			porcupine.Ok,
+		},
+		"it is not applied": {
+			history{op(40, 50, put("c", 6), unknown), op(90, 99, get, at("b", 6))}, porcupine.Ok,
+		},
+		"it is applied before its request": {
+			history{op(32, 35, get, at("c", 9)), op(40, 50, put("c", 6), unknown)}, porcupine.Illegal,
+		},
+		"it is applied and then lost": {
+			history{op(40, 50, put("c", 6), unknown), op(60, 70, get, at("c", 9)), op(90, 99, get, at("b", 6))},
+			porcupine.Illegal,
+		},
+		"a deletion of unknown outcome was applied": {
+			history{op(40, 50, del(6), unknown), op(90, 99, get, at("", 0))}, porcupine.Ok,
+		},
+		"a deletion of unknown outcome is applied later": {
+			history{op(40, 50, del(6), unknown), op(60, 70, get, at("b", 6))}, porcupine.Ok,
+		},
+		"a committed deletion is lost": {
+			history{op(40, 50, del(6), done(7)), op(60, 70, get, at("b", 6))}, porcupine.Illegal,
+		},
+		"a deletion that came too late happened": {
+			history{op(40, 50, del(5), unknown), op(60, 70, get, at("", 0))}, porcupine.Illegal,
+		},
+		"another key's history": {
+			history{
+				op(40, 50, opInput{Key: "l", Value: "c"}, done(7)),
+				op(60, 70, opInput{Key: "l", Read: true}, at("c", 7)),
+			}, porcupine.Ok,
+		},
 	} {
 		h := append(append(history{}, two...), c.more...)
 		if got := h.check(); got != c.want {

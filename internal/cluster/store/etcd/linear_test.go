@@ -139,7 +139,9 @@ func (c *client) do(a opInput) opOutput {
 			c.conn = nil
 		}
 	}
-	c.seen = append(c.seen, porcupine.Operation{ClientId: c.number, Input: a, Output: out, Call: call, Return: time.Since(c.began).Nanoseconds()})
+	c.seen = append(c.seen, porcupine.Operation{
+		ClientId: c.number, Input: a, Output: out, Call: call, Return: time.Since(c.began).Nanoseconds(),
+	})
 	switch {
 	case out.Unknown:
 		c.tally.unknown.Add(1)
@@ -305,19 +307,25 @@ func TestHistoryIsLinearizableUnderFaults(t *testing.T) {
 	var wg sync.WaitGroup
 	var sum tally
 	for i := range clients {
-		clients[i] = &client{tally: &sum, number: i, rng: rand.New(rand.NewPCG(seed, uint64(i+1))), sockets: sockets, began: began, known: map[string]int64{}}
+		clients[i] = &client{
+			tally: &sum, number: i, rng: rand.New(rand.NewPCG(seed, uint64(i+1))), sockets: sockets, began: began,
+			known: map[string]int64{},
+		}
 		wg.Go(func() { clients[i].work(ctx, keys) })
 	}
 	faults := map[string]int{}
 	// A slow machine performs fewer operations, so the test runs longer there.
-	for since := time.Since(began); since < 9*time.Second || !sum.enough() && since < 5*time.Minute; since = time.Since(began) {
+	for since := time.Since(began); since < 9*time.Second ||
+		!sum.enough() && since < 5*time.Minute; since = time.Since(began) {
 		sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		faults[r.injectFault(t, rng, dir)]++
 	}
 	cancel()
 	wg.Wait()
 	for _, key := range keys {
-		testutil.Eventually(t, "a read of "+key, func() bool { return !clients[0].do(opInput{Key: key, Read: true}).Unknown })
+		testutil.Eventually(t, "a read of "+key, func() bool {
+			return !clients[0].do(opInput{Key: key, Read: true}).Unknown
+		})
 	}
 	var h history
 	for _, c := range clients {
@@ -362,7 +370,8 @@ func (h history) stale(t *testing.T) history {
 	key, found := s[last].Input.(opInput).Key, s[last].Output.(opOutput)
 	for _, op := range s {
 		in, out := op.Input.(opInput), op.Output.(opOutput)
-		if in.Key == key && !in.Read && in.Value != "" && !out.Unknown && !out.Conflict && out.Revision != found.Revision {
+		if in.Key == key && !in.Read && in.Value != "" && !out.Unknown && !out.Conflict &&
+			out.Revision != found.Revision {
 			s[last].Output = opOutput{Value: in.Value, Revision: out.Revision}
 			return s
 		}

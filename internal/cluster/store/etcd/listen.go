@@ -197,13 +197,16 @@ func (p *peerPort) verifyDialed(twoNetworks bool) error {
 		}
 		checked := original.Clone()
 		checked.TLSClientConfig.RootCAs = p.tls.ClientCAs
-		checked.TLSClientConfig.VerifyConnection = func(cs tls.ConnectionState) error { return p.check(cs.PeerCertificates[0]) }
+		checked.TLSClientConfig.VerifyConnection = func(cs tls.ConnectionState) error {
+			return p.check(cs.PeerCertificates[0])
+		}
 		if name == "streamRt" {
 			dialStreams(checked, raft.DialTimeout, rafthttp.ConnReadTimeout, twoNetworks)
 		} else if twoNetworks {
 			dialRequests(checked, raft.DialTimeout)
 		}
-		original.RegisterProtocol("https", checked) // unlike changing a field, this is safe while the transport is in use
+		// unlike changing a field, this is safe while the transport is in use
+		original.RegisterProtocol("https", checked)
 	}
 	return nil
 }

@@ -121,7 +121,8 @@ func (s *Server) findUnstarted(ctx context.Context, name string, peerURLs []stri
 		}
 		for _, u := range peerURLs {
 			if slices.Contains(m.PeerURLs, u) {
-				return "", model.Errorf(model.ErrExists, "store member %s already uses %s: give the new node a different address", m.Name, u)
+				return "", model.Errorf(model.ErrExists,
+					"store member %s already uses %s: give the new node a different address", m.Name, u)
 			}
 		}
 	}
@@ -229,7 +230,8 @@ func memberError(err error) error {
 	case errors.Is(e, rpctypes.ErrMemberNotEnoughStarted):
 		return model.Errorf(model.ErrBusy, "too few members are running for this change: start the other members first")
 	case errors.Is(e, rpctypes.ErrUnhealthy):
-		return model.Errorf(model.ErrBusy, "the remaining members would lose quorum without this member: start them first and wait 5 s")
+		return model.Errorf(model.ErrBusy,
+			"the remaining members would lose quorum without this member: start them first and wait 5 s")
 	case errors.Is(e, rpctypes.ErrMemberLearnerNotReady):
 		return model.Errorf(model.ErrBusy, "the new member has not caught up yet")
 	case isTransient(err):

@@ -86,15 +86,20 @@ func TestMembersCanBeAddedAndRemoved(t *testing.T) {
 		s := c.join(t)
 		t.Logf("%s joined %v after the start", s.name, time.Since(start).Round(time.Millisecond))
 		testutil.Eventually(t, "a write by the new member", func() bool {
-			_, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "by/" + s.name}}, Then: []store.Op{store.Put("by/"+s.name, nil)}})
+			_, err := s.Txn(t.Context(), store.Txn{
+				If: []store.Cond{{Key: "by/" + s.name}}, Then: []store.Op{store.Put("by/"+s.name, nil)},
+			})
 			return err == nil
 		})
 	}
 	testutil.Eventually(t, "three voters", func() bool { return names(t, c.servers[2]) == "n1, n2, n3" })
-	if _, err := c.servers[0].AddLearner(t.Context(), "n2", []string{"https://127.0.0.9:2380"}); !errors.Is(err, model.ErrExists) {
+	if _, err := c.servers[0].AddLearner(t.Context(), "n2", []string{
+		"https://127.0.0.9:2380",
+	}); !errors.Is(err, model.ErrExists) {
 		t.Errorf("AddLearner with a duplicate name: error %v, want ErrExists", err)
 	}
-	if _, err := c.servers[0].AddLearner(t.Context(), "n4", PeerURLs(c.configs[1].Addresses, 0)); !errors.Is(err, model.ErrExists) {
+	if _, err := c.servers[0].AddLearner(t.Context(), "n4",
+		PeerURLs(c.configs[1].Addresses, 0)); !errors.Is(err, model.ErrExists) {
 		t.Errorf("AddLearner with a duplicate address: error %v, want ErrExists", err)
 	}
 
@@ -129,7 +134,9 @@ func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
 	c := newCluster(t, 1)
 	c.start(t, 0)
 	testutil.Eventually(t, "a write", func() bool {
-		_, err := c.servers[0].Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k"}}, Then: []store.Op{store.Put("k", []byte("v"))}})
+		_, err := c.servers[0].Txn(t.Context(), store.Txn{
+			If: []store.Cond{{Key: "k"}}, Then: []store.Op{store.Put("k", []byte("v"))},
+		})
 		return err == nil
 	})
 	id := c.servers[0].MemberID()
@@ -138,11 +145,14 @@ func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
 	c.start(t, 0)
 	kv, err := c.servers[0].Get(t.Context(), "k", store.Local)
 	if err != nil || string(kv.Value) != "v" || c.servers[0].MemberID() != id {
-		t.Errorf("after the restart: value %q, error %v, member %s; want v and %s", kv.Value, err, c.servers[0].MemberID(), id)
+		t.Errorf("after the restart: value %q, error %v, member %s; want v and %s",
+			kv.Value, err, c.servers[0].MemberID(), id)
 	}
 	// The slots that the previous process wrote must not block a write.
 	testutil.Eventually(t, "a write after the restart", func() bool {
-		_, err := c.servers[0].Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k2"}}, Then: []store.Op{store.Put("k2", nil)}})
+		_, err := c.servers[0].Txn(t.Context(), store.Txn{
+			If: []store.Cond{{Key: "k2"}}, Then: []store.Op{store.Put("k2", nil)},
+		})
 		return err == nil
 	})
 	size := int64(0)
@@ -263,7 +273,9 @@ func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Delete(key)}}); err != nil {
+	if _, err := s.Txn(t.Context(), store.Txn{
+		If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Delete(key)},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	for _, tx := range slices.Clone(sent) {

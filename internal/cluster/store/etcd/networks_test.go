@@ -276,7 +276,8 @@ func (r *lab) awaitTwoPaths(t *testing.T) {
 	t.Helper()
 	for _, n := range r.nodes {
 		testutil.Eventually(t, "two paths for each stream of "+n.cfg.Name, func() bool {
-			out := testutil.Value(exec.CommandContext(t.Context(), "nsenter", "--net", "--target", strconv.Itoa(n.cmd.Process.Pid),
+			out := testutil.Value(exec.CommandContext(t.Context(), "nsenter",
+				"--net", "--target", strconv.Itoa(n.cmd.Process.Pid),
 				"ss", "-HtnM", "state", "established", "dport = :2380").Output())(t)
 			count := map[string]int{}
 			for line := range strings.Lines(string(out)) {

@@ -59,7 +59,9 @@ func runSwitch() error {
 		return in.Err()
 	}
 	for bridge := range strings.FieldsSeq(in.Text()) {
-		for _, command := range [][]string{{"add", bridge, "type", "bridge", "forward_delay", "0"}, {"set", bridge, "up"}} {
+		for _, command := range [][]string{
+			{"add", bridge, "type", "bridge", "forward_delay", "0"}, {"set", bridge, "up"},
+		} {
 			if _, err := sys.Output(context.Background(), append([]string{"ip", "link"}, command...)...); err != nil {
 				return err
 			}

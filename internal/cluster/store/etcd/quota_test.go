@@ -20,7 +20,9 @@ func fillStore(t *testing.T, s *Server, key func(i int) string) {
 	revisions := map[string]int64{}
 	for i := 0; ; i++ {
 		k, value := key(i), bytes.Repeat([]byte{byte(i)}, 512<<10)
-		revision, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: k, Revision: revisions[k]}}, Then: []store.Op{store.Put(k, value)}})
+		revision, err := s.Txn(t.Context(), store.Txn{
+			If: []store.Cond{{Key: k, Revision: revisions[k]}}, Then: []store.Op{store.Put(k, value)},
+		})
 		if err == nil {
 			revisions[k] = revision
 			s.etcd.Server.Backend().ForceCommit() // the quota counts only what is committed

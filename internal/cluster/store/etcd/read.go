@@ -25,7 +25,8 @@ func (s *Server) Get(ctx context.Context, key string, r store.Read) (store.KV, e
 
 // List implements store.Store.
 func (s *Server) List(ctx context.Context, prefix string, r store.Read) ([]store.KV, int64, error) {
-	resp, err := s.read(ctx, prefix, r, clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByKey, clientv3.SortAscend))
+	resp, err := s.read(ctx, prefix, r, clientv3.WithPrefix(),
+		clientv3.WithSort(clientv3.SortByKey, clientv3.SortAscend))
 	if err != nil {
 		return nil, 0, fmt.Errorf("list %s: %w", prefix, err)
 	}
@@ -36,7 +37,9 @@ func (s *Server) List(ctx context.Context, prefix string, r store.Read) ([]store
 	return kvs, resp.Header.Revision, nil
 }
 
-func (s *Server) read(ctx context.Context, key string, r store.Read, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+func (s *Server) read(
+	ctx context.Context, key string, r store.Read, opts ...clientv3.OpOption,
+) (*clientv3.GetResponse, error) {
 	if r == store.Local {
 		opts = append(opts, clientv3.WithSerializable())
 	}

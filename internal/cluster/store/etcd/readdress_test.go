@@ -35,6 +35,8 @@ func TestMembersThatHaveAllMovedFindEachOtherAfterOneRedirect(t *testing.T) {
 	}
 	testutil.Eventually(t, "n1 knows the new URLs", func() bool {
 		members, err := c.servers[0].Members(t.Context())
-		return err == nil && slices.EqualFunc(members, urls, func(m Member, u []string) bool { return sameURLs(m.PeerURLs, u) })
+		return err == nil && slices.EqualFunc(members, urls, func(m Member, u []string) bool {
+			return sameURLs(m.PeerURLs, u)
+		})
 	})
 }

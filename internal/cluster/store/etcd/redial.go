@@ -28,7 +28,9 @@ func (s *stream) Read(p []byte) (int, error) {
 func dialStreams(tr *http.Transport, timeout, idleTimeout time.Duration, twoNetworks bool) {
 	dial := (&net.Dialer{Timeout: timeout}).DialContext
 	if twoNetworks {
-		dial = network.Redialer{Dial: dial, TLS: tr.TLSClientConfig.Clone(), Replace: func(c net.Conn) { _ = c.Close() }}.DialContext
+		dial = network.Redialer{
+			Dial: dial, TLS: tr.TLSClientConfig.Clone(), Replace: func(c net.Conn) { _ = c.Close() },
+		}.DialContext
 	}
 	tr.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := dial(ctx, network, addr)

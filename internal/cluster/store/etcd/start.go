@@ -29,7 +29,8 @@ func (c *Config) prepare() error {
 		return err
 	}
 	if db := datadir.ToBackendFileName(c.DataDir); !hasData(c.DataDir) {
-		if _, err := checkDB(db); errors.Is(asDamage(db, err), ErrDamaged) && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, boltfile.ErrInUse) {
+		if _, err := checkDB(db); errors.Is(asDamage(db, err), ErrDamaged) && !errors.Is(err, fs.ErrNotExist) &&
+			!errors.Is(err, boltfile.ErrInUse) {
 			if err := os.Remove(db); err != nil { // half written by an interrupted first start
 				return err
 			}
@@ -89,7 +90,8 @@ func (h exitHook) explain(message string, fields []zapcore.Field) error {
 func startEtcd(ctx context.Context, ec *embed.Config) (*embed.Etcd, error) {
 	for attempt := 0; ; attempt++ {
 		e, err := embed.StartEtcd(ec)
-		outdated := err != nil && strings.Contains(err.Error(), "error validating peerURLs") // etcd has no sentinel for it
+		// etcd has no sentinel for it
+		outdated := err != nil && strings.Contains(err.Error(), "error validating peerURLs")
 		if !outdated || attempt == maxLearners || ctx.Err() != nil {
 			return e, err
 		}

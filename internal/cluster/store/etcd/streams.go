@@ -11,13 +11,14 @@ import (
 // A member receives Raft messages over streams that it dials. etcd 3.7 means to close such a stream after
 // ConnReadTimeout of silence, but sets that on the http.Transport's Dial, which its DialContext overrides. A stream
 // would then wait for TCP's next retransmission after an outage, which can take as long again as the outage, and a
-// stream with a single path would wait for that path. verifyDialed replaces the dialer. etcd has no setting for it, so it
-// depends on the pinned version's internals; TestASilentStreamIsClosed fails if they change.
+// stream with a single path would wait for that path. verifyDialed replaces the dialer. etcd has no setting for it, so
+// it depends on the pinned version's internals; TestASilentStreamIsClosed fails if they change.
 
 const (
 	// readerStarted is what a stream's goroutine logs before it dials for the first time.
 	readerStarted = "started stream reader with remote peer"
-	// maxHold releases the streams of a member whose start fails, since etcd waits for them before it returns the error.
+	// maxHold releases the streams of a member whose start fails, since etcd waits for them before it returns the
+	// error.
 	maxHold = 10 * time.Second
 )
 

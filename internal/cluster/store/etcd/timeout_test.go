@@ -56,7 +56,8 @@ func slowServer(t *testing.T, delay time.Duration, answer func(attempt int32) Ou
 	var attempts atomic.Int32
 	return &Server{client: &clientv3.Client{KV: slowKV{delay: delay}}, Writer: &Writer{
 		leaderChanged: func() <-chan struct{} { return nil },
-		ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, leaderWait: leaderTimeout, slots: newSlots("n1"),
+		ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, leaderWait: leaderTimeout,
+		slots:   newSlots("n1"),
 		quorate: func() bool { return true },
 		commit: func(ctx context.Context, _ Attempt) (Outcome, error) {
 			attempt := attempts.Add(1)

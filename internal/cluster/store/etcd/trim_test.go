@@ -18,7 +18,9 @@ func TestRewritingLargeValueDoesNotFillStore(t *testing.T) {
 	for i := range 3 * minHistory {
 		var err error
 		value := bytes.Repeat([]byte{byte(i)}, 100<<10)
-		if revision, err = s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "large", Revision: revision}}, Then: []store.Op{store.Put("large", value)}}); err != nil {
+		if revision, err = s.Txn(t.Context(), store.Txn{
+			If: []store.Cond{{Key: "large", Revision: revision}}, Then: []store.Op{store.Put("large", value)},
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}

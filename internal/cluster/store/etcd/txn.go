@@ -91,5 +91,8 @@ func translate(err error) error {
 
 // kvOf converts etcd's key to the store's.
 func kvOf(kv *mvccpb.KeyValue) store.KV {
-	return store.KV{Key: string(kv.Key), Value: bytes.Clone(kv.Value), CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision}
+	return store.KV{
+		Key: string(kv.Key), Value: bytes.Clone(kv.Value), CreateRevision: kv.CreateRevision,
+		ModRevision: kv.ModRevision,
+	}
 }

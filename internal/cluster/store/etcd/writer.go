@@ -61,7 +61,8 @@ type Writer struct {
 	idBase string          // prefix of this process' transaction ids
 	nextID atomic.Uint64
 	slots  chan *slot
-	// timeout bounds a read or a transaction: totalTimeout, except in tests that must not depend on the machine's speed.
+	// timeout bounds a read or a transaction: totalTimeout, except in tests that must not depend on the machine's
+	// speed.
 	timeout time.Duration
 	// leaderWait replaces timeout for as long as quorate reports a leader; resend is the time between two attempts.
 	leaderWait, resend time.Duration
@@ -78,7 +79,8 @@ func NewWriter(ctx context.Context, node string, slowdown int, p Path) *Writer {
 	n := time.Duration(max(slowdown, 1))
 	return &Writer{
 		ctx: ctx, commit: p.Attempt, idBase: newIDBase(), slots: newSlots(node), quorate: p.Quorate,
-		timeout: n * totalTimeout, leaderWait: n * leaderTimeout, resend: n * attemptTimeout, leaderChanged: p.LeaderChanged,
+		timeout: n * totalTimeout, leaderWait: n * leaderTimeout, resend: n * attemptTimeout,
+		leaderChanged: p.LeaderChanged,
 	}
 }
 
@@ -172,7 +174,9 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 	send := func() {
 		p.sent++
 		newLeader = s.leaderChanged()
-		a, et := attemptResult{attempt: p.sent, compared: sl.revision}, Attempt{Slot: sl.key, SlotRevision: sl.revision, ID: p.id, Txn: t}
+		a, et := attemptResult{attempt: p.sent, compared: sl.revision}, Attempt{
+			Slot: sl.key, SlotRevision: sl.revision, ID: p.id, Txn: t,
+		}
 		if p.voiding {
 			a.void, et.ID, et.Txn = true, p.voidID(), store.Txn{}
 		}

@@ -44,8 +44,8 @@ func (s *Store) start(ctx context.Context) error {
 		if aside := setAside(dir, err.Error()); aside != nil {
 			return errors.Join(err, aside)
 		}
-		s.log.Error(err.Error() + "; the node keeps its guests and resynchronizes as soon as the other nodes have quorum; " +
-			"if no majority of the nodes is intact, run `sauh cluster recover`")
+		s.log.Error(err.Error() + "; the node keeps its guests and resynchronizes as soon as the other nodes have " +
+			"quorum; if no majority of the nodes is intact, run `sauh cluster recover`")
 	}
 	if err := discardMember(dir); err != nil { // of a learner that never got its vote
 		return fmt.Errorf("start store: %w", err)
@@ -88,7 +88,9 @@ func (s *Store) useMember(server *etcd.Server) {
 }
 
 func (s *Store) useClient() *remote.Client {
-	b := &backend{client: remote.NewClient(remote.Config{Network: s.cfg.Network, Slowdown: s.cfg.Member.Slowdown, Log: s.log})}
+	b := &backend{
+		client: remote.NewClient(remote.Config{Network: s.cfg.Network, Slowdown: s.cfg.Member.Slowdown, Log: s.log}),
+	}
 	s.replace(b)
 	s.routines.Go(func() { b.client.Run(b.ctx) })
 	s.routines.Go(func() { s.keepCache(b) })

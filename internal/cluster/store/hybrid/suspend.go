@@ -27,7 +27,9 @@ func DamageIn(dir string) string {
 }
 
 func (s *Store) suspend(cause error) {
-	s.log.Error(cause.Error() + "; until then this node does not vote, and works only while the other nodes have quorum")
+	s.log.Error(
+		cause.Error() + "; until then this node does not vote, and works only while the other nodes have quorum",
+	)
 	s.suspended.Store(true)
 	s.useClient()
 	s.routines.Go(func() {

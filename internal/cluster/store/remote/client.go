@@ -67,7 +67,8 @@ func (c *Client) LastEdit() int64 { return c.replica.lastEdit() }
 // Run keeps the replica up to date until ctx is done.
 func (c *Client) Run(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
-		resp, err := c.call(ctx, request{Op: opPoll, HoldMS: c.stretch(pollHold).Milliseconds()}, c.pollTimeout(failures))
+		resp, err := c.call(ctx, request{Op: opPoll, HoldMS: c.stretch(pollHold).Milliseconds()},
+			c.pollTimeout(failures))
 		if err == nil && resp.Leader != "" {
 			failures = 0
 			continue

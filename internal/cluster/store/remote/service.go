@@ -131,7 +131,8 @@ func (s *Service) do(ctx context.Context, node string, req request, out *respons
 	case opUpdate:
 		err = s.voter.UpdateMember(ctx, m.ID, m.PeerURLs)
 	default:
-		err = model.Errorf(model.ErrUnavailable, "a voter does not support the store operation %q; upgrade all nodes", req.Op)
+		err = model.Errorf(model.ErrUnavailable, "a voter does not support the store operation %q; upgrade all nodes",
+			req.Op)
 	}
 	return err
 }

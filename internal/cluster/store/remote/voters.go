@@ -59,11 +59,13 @@ func (s *selector) pick(n Network) string {
 	}
 	voters, others := n.Nodes()
 	voters = slices.Clone(voters)
-	rand.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] }) //nolint:gosec // spreads the load
+	//nolint:gosec // spreads the load
+	rand.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
 	older := func(a, b string) int { return s.failed[a].Compare(s.failed[b]) }
 	// When every voter has failed, the list may be outdated: one request in four tries another node.
 	candidates := voters
-	if len(others) > 0 && (len(voters) == 0 || !s.failed[slices.MinFunc(voters, older)].IsZero() && rand.IntN(4) == 0) { //nolint:gosec // as above
+	//nolint:gosec // as above
+	if len(others) > 0 && (len(voters) == 0 || !s.failed[slices.MinFunc(voters, older)].IsZero() && rand.IntN(4) == 0) {
 		candidates = others
 	}
 	if len(candidates) > 0 {
@@ -119,7 +121,8 @@ func (c *Client) call(ctx context.Context, req request, timeout time.Duration) (
 		return nil, err
 	}
 	c.replica.update(resp)
-	// A replica that waits for a snapshot is outdated, so the client does not report quorum, although its writes succeed.
+	// A replica that waits for a snapshot is outdated, so the client does not report quorum, although its writes
+	// succeed.
 	if revision, _ := c.replica.confirmed(); resp.Leader == "" {
 		c.voters.fail(node)
 	} else if c.voters.succeed(node); revision >= max(resp.Current, 1) {

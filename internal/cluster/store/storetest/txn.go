@@ -78,13 +78,17 @@ func txnRefusesUncompared(t *testing.T, c Cluster) {
 	s := c.Stores()[0]
 	put := func(key string) store.Op { return store.Put(key, []byte("1")) }
 	for name, txn := range map[string]store.Txn{
-		"no compare":             {Then: []store.Op{put("bad/a")}},
-		"another key compared":   {If: []store.Cond{{Key: "bad/b"}}, Then: []store.Op{put("bad/a")}},
-		"delete without compare": {If: []store.Cond{{Key: "bad/a"}}, Then: []store.Op{put("bad/a"), store.Delete("bad/b")}},
-		"written twice":          {If: []store.Cond{{Key: "bad/a"}}, Then: []store.Op{put("bad/a"), put("bad/a")}},
-		"compared twice":         {If: []store.Cond{{Key: "bad/a"}, {Key: "bad/a", Revision: 1}}, Then: []store.Op{put("bad/a")}},
-		"empty key":              {If: []store.Cond{{}}, Then: []store.Op{put("")}},
-		"reserved key":           create(model.AppliedPrefix+"n1/0", "1"),
+		"no compare":           {Then: []store.Op{put("bad/a")}},
+		"another key compared": {If: []store.Cond{{Key: "bad/b"}}, Then: []store.Op{put("bad/a")}},
+		"delete without compare": {
+			If: []store.Cond{{Key: "bad/a"}}, Then: []store.Op{put("bad/a"), store.Delete("bad/b")},
+		},
+		"written twice": {If: []store.Cond{{Key: "bad/a"}}, Then: []store.Op{put("bad/a"), put("bad/a")}},
+		"compared twice": {
+			If: []store.Cond{{Key: "bad/a"}, {Key: "bad/a", Revision: 1}}, Then: []store.Op{put("bad/a")},
+		},
+		"empty key":    {If: []store.Cond{{}}, Then: []store.Op{put("")}},
+		"reserved key": create(model.AppliedPrefix+"n1/0", "1"),
 	} {
 		if _, err := s.Txn(t.Context(), txn); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%s: error %v, want ErrInvalid", name, err)

@@ -104,7 +104,9 @@ func watchFromThePast(t *testing.T, c Cluster) {
 	s := c.Stores()[0]
 	first := mustTxn(t, s, create("past/a", "1"))
 	second := mustTxn(t, s, replace("past/a", "2", first))
-	third := mustTxn(t, s, store.Txn{If: []store.Cond{{Key: "past/a", Revision: second}}, Then: []store.Op{store.Delete("past/a")}})
+	third := mustTxn(t, s, store.Txn{
+		If: []store.Cond{{Key: "past/a", Revision: second}}, Then: []store.Op{store.Delete("past/a")},
+	})
 	for _, st := range c.Stores() {
 		equal(t, "history", collect(t, st.Watch(t.Context(), "past/", second), third), []store.Event{
 			{Key: "past/a", Value: []byte("2"), CreateRevision: first, ModRevision: second},

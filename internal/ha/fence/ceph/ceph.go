@@ -96,7 +96,8 @@ func (b *Blocklist) Fence(ctx context.Context) (fence.Evidence, error) {
 		return fence.Evidence{}, err
 	}
 	if !listed {
-		return fence.Evidence{}, fmt.Errorf("blocklist %s: %w: the entry was accepted but is not listed", b.cfg.Node, fence.ErrNotVerified)
+		return fence.Evidence{}, fmt.Errorf("blocklist %s: %w: the entry was accepted but is not listed",
+			b.cfg.Node, fence.ErrNotVerified)
 	}
 	return b.evidence(ctx)
 }
@@ -166,8 +167,11 @@ func (b *Blocklist) checkClientAddresses(ctx context.Context, addresses []netip.
 		if err != nil {
 			return err
 		}
-		recognized = recognized || slices.ContainsFunc(clients, func(ip netip.Addr) bool { return slices.Contains(addresses, ip) })
-		if i := slices.IndexFunc(clients, func(ip netip.Addr) bool { return !slices.Contains(members, ip.String()) }); i >= 0 {
+		recognized = recognized ||
+			slices.ContainsFunc(clients, func(ip netip.Addr) bool { return slices.Contains(addresses, ip) })
+		if i := slices.IndexFunc(clients, func(ip netip.Addr) bool {
+			return !slices.Contains(members, ip.String())
+		}); i >= 0 {
 			elsewhere = append(elsewhere, clients[i])
 		}
 		if !recognized && len(elsewhere) == sampleSize {
@@ -177,8 +181,8 @@ func (b *Blocklist) checkClientAddresses(ctx context.Context, addresses []netip.
 	if recognized || len(elsewhere) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: the guests on %s connect to Ceph from %s, but the node's cluster addresses are %s; recovery "+
-		"waits for the lease to expire unless Ceph uses the management or cluster network",
+	return fmt.Errorf("%w: the guests on %s connect to Ceph from %s, but the node's cluster addresses are %s; "+
+		"recovery waits for the lease to expire unless Ceph uses the management or cluster network",
 		ErrUnlistedAddress, b.cfg.Node, elsewhere[0], strings.Join(b.cfg.Addresses, " and "))
 }
 
@@ -267,7 +271,9 @@ func (b *Blocklist) evidence(ctx context.Context) (fence.Evidence, error) {
 			slots <- struct{}{}
 			defer func() { <-slots }()
 			clients, err := b.clients(ctx, g)
-			elsewhere := slices.ContainsFunc(clients, func(ip netip.Addr) bool { return !slices.Contains(addresses, ip) })
+			elsewhere := slices.ContainsFunc(clients, func(ip netip.Addr) bool {
+				return !slices.Contains(addresses, ip)
+			})
 			covered[i], errs[i] = err == nil && !elsewhere, err
 		})
 	}
@@ -420,9 +426,12 @@ func (b *Blocklist) addresses() ([]netip.Addr, error) {
 }
 
 func (b *Blocklist) ceph(ctx context.Context, args ...string) ([]byte, error) {
-	return b.cfg.Run(ctx, append([]string{"ceph", "--conf", b.cfg.Conf, "--name", "client." + b.cfg.User, "--format", "json"}, args...)...)
+	return b.cfg.Run(ctx,
+		append([]string{"ceph", "--conf", b.cfg.Conf, "--name", "client." + b.cfg.User, "--format", "json"},
+			args...)...)
 }
 
 func (b *Blocklist) rbd(ctx context.Context, args ...string) ([]byte, error) {
-	return b.cfg.Run(ctx, append([]string{"rbd", "--conf", b.cfg.Conf, "--id", b.cfg.User, "--format", "json"}, args...)...)
+	return b.cfg.Run(ctx,
+		append([]string{"rbd", "--conf", b.cfg.Conf, "--id", b.cfg.User, "--format", "json"}, args...)...)
 }

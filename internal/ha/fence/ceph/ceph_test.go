@@ -33,7 +33,8 @@ func setUp(t *testing.T) (*fencetest.Ceph, ceph.Config) {
 	local := fence.Disk{Storage: "local", Writable: true}
 	iso := fence.Disk{Storage: "local"}
 	return c, ceph.Config{
-		Node: "n1", Addresses: []string{"10.10.1.1", "10.77.0.11"}, Storages: []string{"fast"}, Conf: "/etc/ceph/ceph.conf", User: "admin",
+		Node: "n1", Addresses: []string{"10.10.1.1", "10.77.0.11"}, Storages: []string{"fast"},
+		Conf: "/etc/ceph/ceph.conf", User: "admin",
 		Guests: []fence.Guest{
 			{VMID: 100, Disks: []fence.Disk{disk("rbd/vm-100"), iso}},
 			{VMID: 101, Disks: []fence.Disk{disk("rbd/vm-101a"), disk("rbd/vm-101b")}},
@@ -141,7 +142,9 @@ func TestReleaseRemovesOnlyOwnEntriesAfterGuestsAreDead(t *testing.T) {
 		}
 	}
 	errFenced := errors.New("it was fenced again")
-	if err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(context.Context) error { return errFenced }); !errors.Is(err, errFenced) || !cmp.Equal(before, c.Blocked()) {
+	if err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(context.Context) error {
+		return errFenced
+	}); !errors.Is(err, errFenced) || !cmp.Equal(before, c.Blocked()) {
 		t.Errorf("a node that was fenced in the meantime: %v", err)
 	}
 	for range 2 {
@@ -193,7 +196,9 @@ func TestFenceTestLeavesNoEntry(t *testing.T) {
 
 func TestFenceTestReportsUnlistedClientAddress(t *testing.T) {
 	c, cfg := setUp(t)
-	cfg.Guests, cfg.Members = cfg.Guests[:2], func() []string { return []string{"10.10.1.1", "10.77.0.11", "10.10.1.2", "10.77.0.12"} }
+	cfg.Guests, cfg.Members = cfg.Guests[:2], func() []string {
+		return []string{"10.10.1.1", "10.77.0.11", "10.10.1.2", "10.77.0.12"}
+	}
 	open := func(from100, from101 string) error {
 		c.Image("rbd/vm-100", from100+":0/1000")
 		c.Image("rbd/vm-101a", from101+":0/1001")
@@ -201,7 +206,8 @@ func TestFenceTestReportsUnlistedClientAddress(t *testing.T) {
 		return ceph.New(cfg).Test(testutil.Context(t, time.Minute))
 	}
 	err := open("10.0.3.1", "10.0.3.1")
-	if !errors.Is(err, ceph.ErrUnlistedAddress) || !strings.Contains(err.Error(), "from 10.0.3.1, but the node's cluster addresses are 10.10.1.1 and 10.77.0.11") {
+	if !errors.Is(err, ceph.ErrUnlistedAddress) ||
+		!strings.Contains(err.Error(), "from 10.0.3.1, but the node's cluster addresses are 10.10.1.1 and 10.77.0.11") {
 		t.Errorf("in a third network: %v", err)
 	}
 	if err := open("10.77.0.12", "10.77.0.12"); err != nil {

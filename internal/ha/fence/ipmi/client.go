@@ -164,7 +164,9 @@ func (c *Client) session(ctx context.Context, privilege byte, f func(*session) e
 
 // trySuite runs one session with one cipher suite. errCipher means that the BMC lacks the suite and f was not called.
 // errNoResponse means that the caller may retry.
-func (c *Client) trySuite(ctx context.Context, cipher int, privilege byte, resend time.Duration, f func(*session) error) error {
+func (c *Client) trySuite(
+	ctx context.Context, cipher int, privilege byte, resend time.Duration, f func(*session) error,
+) error {
 	suite, err := suiteOf(cipher)
 	if err != nil {
 		return err

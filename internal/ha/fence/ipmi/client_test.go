@@ -22,7 +22,9 @@ const (
 func now() time.Duration { return time.Duration(time.Now().UnixNano()) }
 
 func clientOf(s *fencetest.IPMISim, address string, cipher int) *ipmi.Client {
-	return ipmi.New(ipmi.Config{Address: address, User: s.User, Password: s.Password, Cipher: cipher, Now: now, Resend: 100 * time.Millisecond})
+	return ipmi.New(ipmi.Config{
+		Address: address, User: s.User, Password: s.Password, Cipher: cipher, Now: now, Resend: 100 * time.Millisecond,
+	})
 }
 
 func anyUUID(string) error { return nil }
@@ -58,7 +60,8 @@ func TestStatusAndPowerOff(t *testing.T) {
 
 func TestUnsupportedSuiteFallsBackToTheOther(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid) // has cipher suite 3, not 17
-	if _, err := clientOf(sim, sim.Address, ipmi.CipherSHA256).Status(testutil.Context(t, time.Minute)); err == nil || errors.Is(err, context.DeadlineExceeded) {
+	if _, err := clientOf(sim, sim.Address, ipmi.CipherSHA256).Status(testutil.Context(t, time.Minute)); err == nil ||
+		errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("suite 17: %v", err)
 	}
 	mustBe(t, clientOf(sim, sim.Address, 0), fence.On)
@@ -85,7 +88,9 @@ func TestSuite3IsTriedAfterTimeoutOrRejection(t *testing.T) {
 
 func TestAWrongPasswordOrUserIsErrAuth(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
-	for _, credentials := range [][2]string{{sim.User, "wrong"}, {"nobody", sim.Password}, {sim.User, "a password of more than twenty characters"}} {
+	for _, credentials := range [][2]string{
+		{sim.User, "wrong"}, {"nobody", sim.Password}, {sim.User, "a password of more than twenty characters"},
+	} {
 		c := ipmi.New(ipmi.Config{Address: sim.Address, User: credentials[0], Password: credentials[1], Now: now})
 		if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, ipmi.ErrAuth) {
 			t.Errorf("%q: %v", credentials, err)

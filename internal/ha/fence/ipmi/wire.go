@@ -163,7 +163,8 @@ func (s *session) seal(message []byte) []byte {
 
 // unseal returns the message in a datagram if it is authentic, new and belongs to this session.
 func (s *session) unseal(d datagram) ([]byte, bool) {
-	if d.kind != payloadIPMI || d.flags != encrypted|authenticated || d.session != s.consoleID || d.sequence <= s.bmcSequence {
+	if d.kind != payloadIPMI || d.flags != encrypted|authenticated || d.session != s.consoleID ||
+		d.sequence <= s.bmcSequence {
 		return nil, false
 	}
 	if !hmac.Equal(d.code, s.suite.mac(s.keys.integrity, d.covered)[:s.suite.truncated]) {

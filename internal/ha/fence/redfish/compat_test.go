@@ -31,7 +31,8 @@ func TestRedirectsToTheFinalSlashAreFollowed(t *testing.T) {
 			})
 			err := redfish.New(r.cfg).PowerOff(t.Context(), anyUUID)
 			if err != nil || r.machine.Commands() != 1 || r.bmc.Sessions() != 0 {
-				t.Errorf("%d, session %v: %v, %d commands, %d sessions", status, session, err, r.machine.Commands(), r.bmc.Sessions())
+				t.Errorf("%d, session %v: %v, %d commands, %d sessions", status, session, err, r.machine.Commands(),
+					r.bmc.Sessions())
 			}
 		}
 	}
@@ -60,7 +61,8 @@ func TestRSAKeyExchangeIsOptIn(t *testing.T) {
 	old.TLS = &tls.Config{MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{tls.TLS_RSA_WITH_AES_256_CBC_SHA}}
 	old.StartTLS()
 	defer old.Close()
-	r.cfg.Address, r.cfg.Fingerprint = old.Listener.Addr().String(), fmt.Sprintf("%x", sha256.Sum256(old.Certificate().Raw))
+	r.cfg.Address, r.cfg.Fingerprint = old.Listener.Addr().String(), fmt.Sprintf("%x",
+		sha256.Sum256(old.Certificate().Raw))
 	if _, err := redfish.New(r.cfg).Status(t.Context()); err == nil || !strings.Contains(err.Error(), "tls to legacy") {
 		t.Errorf("by default: %v", err)
 	}

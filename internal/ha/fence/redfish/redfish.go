@@ -161,7 +161,10 @@ func (c *Client) pinned(cs tls.ConnectionState) error {
 	}
 	sum := sha256.Sum256(cs.PeerCertificates[0].Raw)
 	if got := hex.EncodeToString(sum[:]); !strings.EqualFold(got, c.cfg.Fingerprint) {
-		return fmt.Errorf("%w: its SHA-256 fingerprint is %s; if the certificate was renewed, update fingerprint in ha/fence.cfg", ErrCertificate, got)
+		return fmt.Errorf(
+			"%w: its SHA-256 fingerprint is %s; if the certificate was renewed, update fingerprint in ha/fence.cfg",
+			ErrCertificate, got,
+		)
 	}
 	return nil
 }
@@ -213,7 +216,8 @@ func (s *session) systemPath(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if len(all.Members) != 1 {
-		return "", fmt.Errorf("%w: it manages %d systems; set system in ha/fence.cfg to the path of this node's system", ErrProtocol, len(all.Members))
+		return "", fmt.Errorf("%w: it manages %d systems; set system in ha/fence.cfg to the path of this node's system",
+			ErrProtocol, len(all.Members))
 	}
 	return all.Members[0].ID, nil
 }

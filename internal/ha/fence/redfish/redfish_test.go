@@ -76,7 +76,8 @@ func TestWrongPasswordIsErrAuthAndLeavesPowerOn(t *testing.T) {
 		if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, redfish.ErrAuth) {
 			t.Error(err)
 		}
-		if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); !errors.Is(err, redfish.ErrAuth) || r.machine.Commands() != 0 {
+		if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); !errors.Is(err, redfish.ErrAuth) ||
+			r.machine.Commands() != 0 {
 			t.Errorf("%v, %d orders", err, r.machine.Commands())
 		}
 	}
@@ -85,7 +86,9 @@ func TestWrongPasswordIsErrAuthAndLeavesPowerOn(t *testing.T) {
 func TestAnotherCertificateIsRefusedBeforeThePasswordIsSent(t *testing.T) {
 	asked := false
 	address, _ := serve(t, func(http.ResponseWriter, *http.Request) { asked = true })
-	c := redfish.New(redfish.Config{Address: address, User: "u", Password: "p", Fingerprint: strings.Repeat("ab", 32), Now: now})
+	c := redfish.New(redfish.Config{
+		Address: address, User: "u", Password: "p", Fingerprint: strings.Repeat("ab", 32), Now: now,
+	})
 	if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, redfish.ErrCertificate) || asked {
 		t.Errorf("%v, asked %v", err, asked)
 	}

@@ -14,10 +14,14 @@ import (
 // 9p modules.
 func MountHost() error {
 	err := sys.MountAll([]sys.Mount{
-		{Source: "usr", Target: "/usr", Type: "9p", Flags: unix.MS_RDONLY, Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose"},
+		{
+			Source: "usr", Target: "/usr", Type: "9p", Flags: unix.MS_RDONLY,
+			Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose",
+		},
 		{Source: "tmpfs", Target: "/tmp", Type: "tmpfs"},
 	})
-	return errors.Join(err, os.Symlink("usr/bin", "/bin"), os.Symlink("usr/sbin", "/sbin"), os.Symlink("usr/lib", "/lib"), os.Symlink("usr/lib64", "/lib64"),
+	return errors.Join(err, os.Symlink("usr/bin", "/bin"), os.Symlink("usr/sbin", "/sbin"),
+		os.Symlink("usr/lib", "/lib"), os.Symlink("usr/lib64", "/lib64"),
 		os.MkdirAll("/etc", 0o755), os.Setenv("PATH", "/usr/sbin:/usr/bin"),
 		os.WriteFile("/etc/passwd", []byte("root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"), 0o644))
 }

@@ -87,7 +87,9 @@ func (c *Checker) accept(r Record, sum uint32) {
 	c.pending = nil
 	known := c.n == 1 || c.prevOK
 	if known && r.Prev != c.prev {
-		c.problem(Broken, fmt.Sprintf("it was written after a record with checksum %08x, but the preceding record has %08x", r.Prev, c.prev))
+		c.problem(Broken,
+			fmt.Sprintf("it was written after a record with checksum %08x, but the preceding record has %08x",
+				r.Prev, c.prev))
 	}
 	c.boot(r.Boot)
 	c.prev, c.prevOK = sum, true
@@ -106,7 +108,8 @@ func (c *Checker) boot(b BootID) {
 		return
 	}
 	if i != len(c.report.Boots)-1 {
-		c.problem(Stale, fmt.Sprintf("boot %s wrote after boot %s had taken over", b, c.report.Boots[len(c.report.Boots)-1]))
+		c.problem(Stale,
+			fmt.Sprintf("boot %s wrote after boot %s had taken over", b, c.report.Boots[len(c.report.Boots)-1]))
 	}
 }
 

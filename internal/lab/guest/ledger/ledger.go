@@ -73,7 +73,8 @@ type Record struct {
 // Encode fills slot, SlotSize bytes, and returns the record's checksum.
 func (r Record) Encode(slot []byte) (uint32, error) {
 	if len(slot) != SlotSize || len(r.Payload) > MaxPayload {
-		return 0, fmt.Errorf("encode record %d: %d bytes of payload in a slot of %d", r.Number, len(r.Payload), len(slot))
+		return 0, fmt.Errorf("encode record %d: %d bytes of payload in a slot of %d",
+			r.Number, len(r.Payload), len(slot))
 	}
 	clear(slot)
 	copy(slot, magic)

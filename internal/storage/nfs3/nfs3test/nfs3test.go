@@ -61,7 +61,9 @@ func Main(m *testing.M) int {
 	cmd := exec.CommandContext(context.Background(), os.Args[0], os.Args[1:]...)
 	cmd.Env = append(os.Environ(), insideEnv+"=1", "TMPDIR="+scratch+"/tmp")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL,
+	}
 	err := cmd.Run()
 	var ended *exec.ExitError
 	if err != nil && !errors.As(err, &ended) {
@@ -104,14 +106,16 @@ func serve() error {
 	for _, dir := range []string{"/run/rpcbind", "/run/ganesha", "/var/lib/nfs/ganesha", scratch + "/tmp"} {
 		err = cmp.Or(err, os.MkdirAll(dir, 0o755))
 	}
-	err = cmp.Or(err, os.WriteFile("/run/ganesha/conf", []byte(configuration), 0o600), exec.CommandContext(context.Background(), "ip", "link", "set", "lo", "up").Run())
+	err = cmp.Or(err, os.WriteFile("/run/ganesha/conf", []byte(configuration), 0o600),
+		exec.CommandContext(context.Background(), "ip", "link", "set", "lo", "up").Run())
 	if err != nil {
 		return err
 	}
 	if err := exec.CommandContext(context.Background(), "rpcbind").Run(); err != nil { // it daemonizes
 		return fmt.Errorf("rpcbind: %w", err)
 	}
-	if err := exec.CommandContext(context.Background(), "ganesha.nfsd", "-F", "-f", "/run/ganesha/conf", "-L", "/run/ganesha/log", "-p", "/run/ganesha/pid").Start(); err != nil {
+	if err := exec.CommandContext(context.Background(), "ganesha.nfsd", "-F", "-f", "/run/ganesha/conf",
+		"-L", "/run/ganesha/log", "-p", "/run/ganesha/pid").Start(); err != nil {
 		return err
 	}
 	answers := func(program string) bool {
@@ -131,7 +135,8 @@ func serve() error {
 func mountImage(dir, size, inodes string) error {
 	const script = `mkdir "$1" && mkfs.ext4 -q -b 4096 -m 0 -N "$3" -I 1024 -O inline_data,^has_journal "$1.img" "$2" &&
 		mount -o loop,noinit_itable "$1.img" "$1" && rmdir "$1/lost+found"`
-	if out, err := exec.CommandContext(context.Background(), "sh", "-c", script, "sh", dir, size, inodes).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(context.Background(), "sh", "-c", script, "sh", dir, size,
+		inodes).CombinedOutput(); err != nil {
 		return fmt.Errorf("mount %s: %w: %s", dir, err, out)
 	}
 	return nil

@@ -47,7 +47,10 @@ func NewCluster() *Cluster {
 		listening: map[string]*QEMU{},
 		sockets:   map[string]*QEMU{},
 		nextPort:  40000,
-		timing:    Timing{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: time.Millisecond, Slack: time.Millisecond},
+		timing: Timing{
+			Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: time.Millisecond,
+			Slack: time.Millisecond,
+		},
 	}
 }
 

@@ -99,7 +99,8 @@ func (q *QEMU) checkDiskLocked() string {
 // mirrorLocked returns the disk mirror, after failing it if its connection is broken.
 func (q *QEMU) mirrorLocked() *diskMirror {
 	c := q.mirror
-	if c != nil && c.status != "concluded" && (q.dead || c.target.dead || q.cluster.partitioned || !c.target.servesNBD) {
+	if c != nil && c.status != "concluded" &&
+		(q.dead || c.target.dead || q.cluster.partitioned || !c.target.servesNBD) {
 		c.status, c.reason = "concluded", "Input/output error"
 	}
 	return c
@@ -206,7 +207,9 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 func (q *QEMU) jobsLocked() any {
 	jobs := []any{}
 	if c := q.mirrorLocked(); c != nil {
-		job := map[string]any{"id": c.id, "type": "mirror", "status": c.status, "current-progress": 1, "total-progress": 2}
+		job := map[string]any{
+			"id": c.id, "type": "mirror", "status": c.status, "current-progress": 1, "total-progress": 2,
+		}
 		if c.status == "ready" {
 			job["current-progress"] = 2
 		}

@@ -59,7 +59,8 @@ type ports struct {
 }
 
 func (p ports) monitor(format string, args ...any) (output string) {
-	_ = p.conn.Execute(p.ctx, "human-monitor-command", map[string]string{"command-line": fmt.Sprintf(format, args...)}, &output)
+	_ = p.conn.Execute(p.ctx, "human-monitor-command", map[string]string{"command-line": fmt.Sprintf(format, args...)},
+		&output)
 	return output
 }
 
@@ -85,7 +86,8 @@ func ejectRequested(ctx context.Context, conn *qmp.Conn, bus int) {
 func ejectSize(ctx context.Context, conn *qmp.Conn, choose, state, n int) {
 	p := ports{ctx, conn}
 	p.monitor("o /w 0x%x %d", choose, n)
-	if is := p.read("b", state); is&statusEnabled != 0 && is&statusRemove != 0 && is != 0xff { // an absent port reads as all ones
+	// an absent port reads as all ones
+	if is := p.read("b", state); is&statusEnabled != 0 && is&statusRemove != 0 && is != 0xff {
 		p.monitor("o /b 0x%x %d", state, doEject)
 	}
 }

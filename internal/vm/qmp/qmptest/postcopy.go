@@ -27,7 +27,8 @@ func (r *Cluster) BreakTunnels() {
 func (q *QEMU) waitOutPartition(target *QEMU) {
 	for start := time.Now(); time.Since(start) < time.Minute; q.sleep(time.Second) {
 		q.cluster.mu.Lock()
-		waits := q.tunnel != nil && q.cluster.partitioned && !q.dead && !target.dead && !q.mig.cancelled && !q.mig.tunnelBroken
+		waits := q.tunnel != nil && q.cluster.partitioned && !q.dead && !target.dead && !q.mig.cancelled &&
+			!q.mig.tunnelBroken
 		q.cluster.mu.Unlock()
 		if !waits {
 			return
@@ -136,7 +137,8 @@ func (q *QEMU) completePostcopy() {
 	r.mu.Lock()
 	switch {
 	case q.dead:
-	case r.partitioned || target.dead || q.mig.tunnelBroken: // QEMU treats a loss during the last pages as a failure, not as a pause
+	case r.partitioned || target.dead || q.mig.tunnelBroken:
+		// QEMU treats a loss during the last pages as a failure, not as a pause
 		q.setLocked("paused")
 		q.migrationLocked("failed")
 	default:

@@ -251,8 +251,10 @@ func (q *QEMU) Event(name string, data any) {
 func (q *QEMU) eventLocked(name string, data any) {
 	q.cluster.ticks++
 	ev := map[string]any{
-		"event":     name,
-		"timestamp": map[string]int{"seconds": 1700000000 + q.cluster.ticks/1000, "microseconds": q.cluster.ticks % 1000 * 1000},
+		"event": name,
+		"timestamp": map[string]int{
+			"seconds": 1700000000 + q.cluster.ticks/1000, "microseconds": q.cluster.ticks % 1000 * 1000,
+		},
 	}
 	if data != nil {
 		ev["data"] = data

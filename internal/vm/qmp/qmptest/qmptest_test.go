@@ -32,7 +32,9 @@ func pair(t *testing.T, paused bool, then func(ctx context.Context, r *Cluster, 
 				t.Error(err)
 			}
 		}
-		addr := map[string]any{"channels": []any{map[string]any{"addr": map[string]string{"host": "127.0.0.1", "port": "1"}}}}
+		addr := map[string]any{
+			"channels": []any{map[string]any{"addr": map[string]string{"host": "127.0.0.1", "port": "1"}}},
+		}
 		do(conns[1], "migrate-set-capabilities", map[string]any{
 			"capabilities": []any{map[string]any{"capability": "late-block-activate", "state": true}},
 		})

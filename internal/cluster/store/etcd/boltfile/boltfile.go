@@ -101,7 +101,8 @@ func (r *reader) readMeta() error {
 		sum := fnv.New64a()
 		sum.Write(b[:metaSize-8])
 		m := meta{pageSize: u32(b[8:]), root: u64(b[16:]), pages: u64(b[40:]), txn: u64(b[48:])}
-		valid := u32(b) == magic && u32(b[4:]) == version && u64(b[56:]) == sum.Sum64() && m.pageSize >= headerSize+metaSize
+		valid := u32(b) == magic && u32(b[4:]) == version && u64(b[56:]) == sum.Sum64() &&
+			m.pageSize >= headerSize+metaSize
 		if valid && (r.root == 0 || m.txn > r.txn) {
 			r.meta = m
 		}

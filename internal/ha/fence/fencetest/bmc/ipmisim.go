@@ -40,7 +40,9 @@ func (s IPMISim) Write(dir string) (argv []string, err error) {
 		}
 	}
 	// -n: no commands from standard input.
-	return []string{IPMISimProgram, "-n", "-c", "lan.conf", "-f", "commands", "-s", "state"}, os.Mkdir(filepath.Join(dir, "state"), 0o700)
+	return []string{
+		IPMISimProgram, "-n", "-c", "lan.conf", "-f", "commands", "-s", "state",
+	}, os.Mkdir(filepath.Join(dir, "state"), 0o700)
 }
 
 const lanConf = `name "bmc"

@@ -65,7 +65,8 @@ func (b *Redfish) admit(h http.HandlerFunc) http.Handler {
 		known := b.sessions[r.Header.Get("X-Auth-Token")]
 		b.mu.Unlock()
 		if !known && (!basic || user != b.User || password != b.Password) {
-			http.Error(w, `{"error":{"code":"Base.1.0.GeneralError","message":"unauthorized"}}`, http.StatusUnauthorized)
+			http.Error(w, `{"error":{"code":"Base.1.0.GeneralError","message":"unauthorized"}}`,
+				http.StatusUnauthorized)
 			return
 		}
 		h(w, r)
@@ -74,7 +75,8 @@ func (b *Redfish) admit(h http.HandlerFunc) http.Handler {
 
 func (b *Redfish) logIn(w http.ResponseWriter, r *http.Request) {
 	var credentials struct{ UserName, Password string }
-	if err := json.NewDecoder(r.Body).Decode(&credentials); err != nil || credentials.UserName != b.User || credentials.Password != b.Password {
+	if err := json.NewDecoder(r.Body).Decode(&credentials); err != nil || credentials.UserName != b.User ||
+		credentials.Password != b.Password {
 		http.Error(w, "unauthorized", http.StatusUnauthorized)
 		return
 	}
@@ -100,7 +102,9 @@ func (b *Redfish) logOut(w http.ResponseWriter, r *http.Request) {
 }
 
 func (b *Redfish) systems(w http.ResponseWriter, _ *http.Request) {
-	writeJSON(w, map[string]any{"Members@odata.count": 1, "Members": []map[string]string{{"@odata.id": "/redfish/v1/Systems/1"}}})
+	writeJSON(w, map[string]any{
+		"Members@odata.count": 1, "Members": []map[string]string{{"@odata.id": "/redfish/v1/Systems/1"}},
+	})
 }
 
 func (b *Redfish) system(w http.ResponseWriter, _ *http.Request) {
