@@ -521,20 +521,6 @@ export interface Machine {
   swap: Capacity;
 }
 
-export interface Progress {
-  phase: string;
-  round: number;
-  transferred_bytes: number;
-  remaining_bytes: number;
-  total_bytes: number;
-  dirty_bytes_per_sec: number;
-  bytes_per_sec: number;
-  seconds_left?: number;
-  expected_downtime_ms: number;
-  downtime_ms?: number;
-  total_ms?: number;
-}
-
 export interface MigrationRound {
   round: number;
   phase: string;
@@ -780,6 +766,20 @@ export interface PortForward {
   network: string;
   source?: string;
   address: string;
+}
+
+export interface Progress {
+  phase: string;
+  round: number;
+  transferred_bytes: number;
+  remaining_bytes: number;
+  total_bytes: number;
+  dirty_bytes_per_sec: number;
+  bytes_per_sec: number;
+  seconds_left?: number;
+  expected_downtime_ms: number;
+  downtime_ms?: number;
+  total_ms?: number;
 }
 
 export interface QEMU {
