@@ -36,7 +36,8 @@ func (s *Service) Run(ctx context.Context) {
 	}, func() (jobs []journal.Job) {
 		for token, r := range s.abandoned() {
 			jobs = append(jobs, journal.Job{
-				Name: IncompletePrefix + token, Recover: func(ctx context.Context) error {
+				Name: IncompletePrefix + token, Guest: r.Value.VMID,
+				Recover: func(ctx context.Context) error {
 					return s.adopt(ctx, token, r)
 				},
 			})

@@ -31,9 +31,7 @@ func (s *Service) clearRestart(id model.VMID) {
 
 // ResumeRestarts starts the guests that an earlier agent has shut down for a backup. It returns when they run.
 func (s *Service) ResumeRestarts(ctx context.Context) {
-	s.restarts().ReplayExisting(ctx, journal.Policy{
-		Interval: retryEvery, Log: s.Log, Warning: "cannot restart a guest that an interrupted backup has shut down",
-	}, s.resumeRestart)
+	s.restarts().ReplayExisting(ctx, journal.Policy{Interval: retryEvery}, s.resumeRestart)
 }
 
 // resumeRestart makes one attempt, unless the guest is busy or the node has no quorum.
@@ -50,10 +48,14 @@ func (s *Service) resumeRestart(ctx context.Context, e journal.Entry[string]) er
 	if found {
 		err = s.completeRestart(ctx, e.Guest, phase)
 	}
-	if ctx.Err() == nil {
-		s.clearRestart(e.Guest)
+	if ctx.Err() != nil {
+		return journal.ErrPostponed
 	}
-	return err
+	if err != nil {
+		s.Log.Error("cannot restart a guest that an interrupted backup has shut down", "vmid", e.Guest, "err", err)
+	}
+	s.clearRestart(e.Guest)
+	return nil
 }
 
 func (s *Service) completeRestart(ctx context.Context, id model.VMID, phase string) error {

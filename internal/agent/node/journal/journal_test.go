@@ -87,7 +87,7 @@ func TestReplayBacksOffUntilEntryIsGone(t *testing.T) {
 		if want := []int{0, 1, 3, 4, 5, 9, 14, 20, 21, 23}; !slices.Equal(attempts, want) {
 			t.Errorf("attempts at %v s, want %v", attempts, want)
 		}
-		if n := strings.Count(log.String(), "msg=failed"); n != 6 {
+		if n := strings.Count(log.String(), "msg=failed vmid=100"); n != 6 {
 			t.Errorf("%d warnings, want 6:\n%s", n, &log)
 		}
 	})

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/wait"
 )
 
@@ -21,15 +22,16 @@ type Policy struct {
 	// MaxBackoff limits the pause between attempts at one job, which doubles from Interval. With zero, each round makes
 	// an attempt.
 	MaxBackoff time.Duration
-	// Log gets Warning for each attempt that fails.
+	// Log gets Warning for each attempt that fails. It may be nil if the recovery functions log for themselves, and
+	// return only nil or ErrPostponed.
 	Log     *slog.Logger
 	Warning string
 }
 
 // warn logs a failed attempt, unless it was only interrupted.
-func (p Policy) warn(ctx context.Context, job string, err error) {
+func (p Policy) warn(ctx context.Context, job Job, err error) {
 	if err != nil && ctx.Err() == nil {
-		p.Log.Warn(p.Warning, "record", job, "err", err)
+		p.Log.Warn(p.Warning, "vmid", job.Guest, "record", job.Name, "err", err)
 	}
 }
 
@@ -37,13 +39,14 @@ func (p Policy) warn(ctx context.Context, job string, err error) {
 type Job struct {
 	// Name identifies the job from round to round, and in the log.
 	Name    string
+	Guest   model.VMID
 	Recover func(context.Context) error
 }
 
 // Jobs returns a job for each entry.
 func (j Journal[T]) Jobs(f func(context.Context, Entry[T]) error) (jobs []Job) {
 	for _, e := range j.Entries() {
-		jobs = append(jobs, Job{e.Path, func(ctx context.Context) error { return f(ctx, e) }})
+		jobs = append(jobs, Job{e.Path, e.Guest, func(ctx context.Context) error { return f(ctx, e) }})
 	}
 	return jobs
 }
@@ -62,7 +65,7 @@ func Replay(ctx context.Context, p Policy, pending func() []Job) {
 			b := previous[job.Name]
 			if !time.Now().Before(b.until) {
 				if err := job.Recover(ctx); !errors.Is(err, ErrPostponed) {
-					p.warn(ctx, job.Name, err)
+					p.warn(ctx, job, err)
 					b.pause = min(max(2*b.pause, p.Interval), p.MaxBackoff)
 					b.until = time.Now().Add(b.pause)
 				}
@@ -82,7 +85,7 @@ func (j Journal[T]) ReplayExisting(ctx context.Context, p Policy, f func(context
 		wg.Go(func() {
 			for ; ctx.Err() == nil; wait.Sleep(ctx, p.Interval) {
 				if err := job.Recover(ctx); !errors.Is(err, ErrPostponed) {
-					p.warn(ctx, job.Name, err)
+					p.warn(ctx, job, err)
 					return
 				}
 			}
