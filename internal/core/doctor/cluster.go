@@ -26,9 +26,9 @@ func (f *findings) cluster(c Cluster, checked []Node) {
 		f.member(m, checked)
 	}
 	if !c.Quorate {
-		f.advise(NodeOff, "Power it on, or repair its network. Without quorum, it cannot be removed and its guests "+
+		f.setRemedy(NodeOff, "Power it on, or repair its network. Without quorum, it cannot be removed and its guests "+
 			"cannot be moved; if it will not return, see 'sauh cluster recover --help'.")
-		f.advise(NodeLost,
+		f.setRemedy(NodeLost,
 			"Restore quorum first. Then run 'sauh cluster key' here and 'sauh cluster join KEY' on that node.")
 	}
 	f.fencing(c)
@@ -48,7 +48,7 @@ func (f *findings) votes(c Cluster) {
 	case c.Votes > 1 && c.Online <= c.Quorum:
 		f.add("", VotesTight, "%d of %d votes present, %d required", c.Online, c.Votes, c.Quorum)
 		if len(c.Members) > 2 {
-			f.advise(VotesTight, "Bring offline nodes back online. "+
+			f.setRemedy(VotesTight, "Bring offline nodes back online. "+
 				"A node that is joining or resynchronizing votes as soon as it has copied the configuration store.")
 		}
 	}
@@ -181,22 +181,22 @@ func (f *findings) clocks(nodes []Node) {
 	all := append([]Offset{{Node: observer.Name}}, observer.Offsets...)
 	slices.SortStableFunc(all, func(a, b Offset) int { return cmp.Compare(a.Ahead, b.Ahead) })
 	median := all[(len(all)-1)/2]
-	var right []string
-	off := func(o Offset) bool { return (o.Ahead - median.Ahead).Abs() > maxClockSkew+o.Within+median.Within }
+	var inSync []string
+	skewed := func(o Offset) bool { return (o.Ahead - median.Ahead).Abs() > maxClockSkew+o.Within+median.Within }
 	for _, o := range all {
-		if !off(o) {
-			right = append(right, o.Node)
+		if !skewed(o) {
+			inSync = append(inSync, o.Node)
 		}
 	}
-	slices.Sort(right)
+	slices.Sort(inSync)
 	for _, o := range all {
-		if d := o.Ahead - median.Ahead; off(o) {
+		if d := o.Ahead - median.Ahead; skewed(o) {
 			word := "ahead of"
 			if d < 0 {
 				word = "behind"
 			}
 			f.add(o.Node, ClocksApart, "the clock of %s is %s %s that of %s",
-				o.Node, round(d.Abs()), word, enumerate(right))
+				o.Node, round(d.Abs()), word, enumerate(inSync))
 		}
 	}
 }

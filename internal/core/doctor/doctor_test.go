@@ -61,7 +61,7 @@ func machine(name string) Node {
 		Storages: []Storage{{Name: "nas", Took: time.Millisecond, Total: 100 << 30, Available: 50 << 30}},
 		QEMU:     &QEMU{Version: "10.0.13", Accel: "kvm"}, Guard: &Guard{Responds: true, Grade: "hardware"},
 		KSM:          &KSM{Available: true},
-		Certificates: []Certificate{{Name: "node.pem", Expires: now().Add(agingCertificate)}},
+		Certificates: []Certificate{{Name: "node.pem", Expires: now().Add(certExpiryWarning)}},
 	}
 }
 
@@ -374,7 +374,7 @@ func machineSymptoms() []symptom {
 		{
 			CertificateAging, certificate(func(c *Certificate) { c.Expires = now().Add(24 * time.Hour) }), "n1",
 			"node.pem: expires on 2026-03-02",
-			certificate(func(c *Certificate) { c.Expires = now().Add(agingCertificate) }),
+			certificate(func(c *Certificate) { c.Expires = now().Add(certExpiryWarning) }),
 		},
 		{
 			CustomCertBad, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now() }), "n1",
@@ -384,7 +384,7 @@ func machineSymptoms() []symptom {
 		{
 			CustomCertAging, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(24*time.Hour) }),
 			"n1", "node.pem: expires on 2026-03-02",
-			certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(agingCustom) }),
+			certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(customCertExpiryWarning) }),
 		},
 	}
 }

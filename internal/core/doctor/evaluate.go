@@ -21,15 +21,16 @@ const (
 	slowDisk = 25 * time.Millisecond
 	// maxSyncDelay is how long a replication job may wait for earlier jobs.
 	maxSyncDelay = 10 * time.Minute
-	// agingCertificate leaves enough time for a planned absence of the node.
-	agingCertificate = 60 * 24 * time.Hour
-	// agingCustom is after the day on which ACME clients renew public certificates, when a third of the lifetime is
-	// left.
-	agingCustom = 10 * 24 * time.Hour
+	// certExpiryWarning is how long before its expiry a node certificate is reported. It leaves enough time for a
+	// planned absence of the node.
+	certExpiryWarning = 60 * 24 * time.Hour
+	// customCertExpiryWarning is the same for a custom certificate. It is short, so that an ACME client, which renews
+	// when a third of the lifetime is left, has had its chance.
+	customCertExpiryWarning = 10 * 24 * time.Hour
 )
 
-// The free shares below which a disk counts as filling or full. minStateSpace is the least that the store needs: its
-// log has segments of 64 MiB, and one is preallocated.
+// The fractions of free space below which a disk counts as filling or full. minStateSpace is the least that the store
+// needs: its log has segments of 64 MiB, and one is preallocated.
 const (
 	fillingShare  = 0.10
 	fullShare     = 0.03
@@ -79,7 +80,7 @@ func (f *findings) node(n Node) {
 		f.add(n.Name, AgentStarting, "")
 	case !n.Member && n.Former != "":
 		f.add(n.Name, NoCluster, "it %s", n.Former)
-		f.advise(NoCluster, "Run 'sauh cluster key' on a node of that cluster, and 'sauh cluster join KEY' here.")
+		f.setRemedy(NoCluster, "Run 'sauh cluster key' on a node of that cluster, and 'sauh cluster join KEY' here.")
 	case !n.Member:
 		f.add(n.Name, NoCluster, "")
 	}
@@ -271,16 +272,16 @@ func (f *findings) guard(node string, g Guard) {
 
 func (f *findings) certificates(n Node, now time.Time) {
 	for _, c := range n.Certificates {
-		bad, aging, enough := CertificateBad, CertificateAging, agingCertificate
+		bad, aging, warnWithin := CertificateBad, CertificateAging, certExpiryWarning
 		if c.Custom {
-			bad, aging, enough = CustomCertBad, CustomCertAging, agingCustom
+			bad, aging, warnWithin = CustomCertBad, CustomCertAging, customCertExpiryWarning
 		}
 		switch left, day := c.Expires.Sub(now), c.Expires.UTC().Format("2006-01-02"); {
 		case c.Bad != "":
 			f.add(n.Name, bad, "%s: %s", c.Name, c.Bad)
 		case c.Custom && left <= 0:
 			f.add(n.Name, bad, "%s: expired on %s", c.Name, day)
-		case left < enough:
+		case left < warnWithin:
 			f.add(n.Name, aging, "%s: expires on %s", c.Name, day)
 		}
 	}

@@ -22,14 +22,14 @@ type Cluster struct {
 	OneNode bool
 	// Departing are former members that still have a vote.
 	Departing []string
-	// Alarms are about guests that run twice.
+	// Alarms describe the guests that ran on two nodes at once.
 	Alarms []string
 	// Problems are the problems that HA reports, and Unchecked the checks that could not run.
 	Problems  []Issue
 	Unchecked []Unchecked
 	// Fencing lists the fence methods, which confirm that a node is down before its lease expires.
 	Fencing []Fencing
-	// Verdicts are those on the HA resources that are down or unprotected.
+	// Verdicts are the results of `ha check` for the HA resources that are down or would not be recovered.
 	Verdicts []Verdict
 	// Tolerance is nil if it is not known.
 	Tolerance *Tolerance
@@ -125,7 +125,8 @@ type Node struct {
 	Certificates []Certificate `json:"certificates,omitempty"`
 	// Store is what is wrong with the node's copy of the configuration store, or nil.
 	Store *Issue `json:"store,omitempty"`
-	// Rivals are the nodes that respond as members of another generation of the cluster.
+	// Rivals are the nodes that respond as members of another generation of the cluster, that is, from before or after
+	// a `sauh cluster recover` or `restore`.
 	Rivals []string `json:"rivals,omitempty"`
 	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
@@ -135,7 +136,7 @@ type Node struct {
 	DiskFaults []Defect `json:"disk_faults,omitempty"`
 	// Defects are the QEMU defects that concern its running guests.
 	Defects []Defect `json:"qemu_defects,omitempty"`
-	// SetAside are the disks that the node has kept after failovers.
+	// SetAside are the node's old disks of guests that have failed over to a replica. They hold unreplicated writes.
 	SetAside []Volume `json:"set_aside,omitempty"`
 	// Settings are problems in agent.json, the cluster's files and the configurations of the node's guests.
 	Settings []Issue `json:"settings,omitempty"`
@@ -174,7 +175,7 @@ type Clock struct {
 	Status string `json:"says,omitempty"`
 }
 
-// Offset is how far another node's clock is ahead of this node's, with an error of at most Within.
+// Offset is how far another node's clock is ahead of this node's, with an error of at most Uncertainty.
 type Offset struct {
 	Node   string        `json:"node"`
 	Ahead  time.Duration `json:"ahead_ns"`
@@ -204,7 +205,7 @@ type Address struct {
 	Subnet    string `json:"subnet,omitempty"`
 	MTU       int    `json:"mtu,omitempty"`
 	Up        bool   `json:"up"`
-	// Taken is the MAC address of another machine that also uses the address.
+	// DuplicateMAC is the MAC address of another machine that also uses the address.
 	Taken string `json:"taken,omitempty"`
 }
 
@@ -215,7 +216,7 @@ type Path struct {
 	Lost    bool   `json:"lost,omitempty"` // no reply arrived
 	// RoundTrip is the median.
 	RoundTrip time.Duration `json:"round_trip_ns,omitempty"`
-	// MTU is this node's MTU, and Passes the largest tested packet that got a reply, in bytes.
+	// MTU is this node's MTU, and LargestReply the largest tested packet that got a reply, in bytes.
 	MTU    int `json:"mtu,omitempty"`
 	Passes int `json:"passes,omitempty"`
 }
@@ -239,7 +240,8 @@ type Storage struct {
 	Total  int64  `json:"total,omitempty"`
 	// Available is the free space in bytes.
 	Available int64 `json:"available,omitempty"`
-	// NeedsBlock: the guard must block the connections of guests on it, or else reset the node.
+	// NeedsBlock means that when the lease expires, the guard must block the network connections of guests on this
+	// storage to stop late writes, or else reset the node.
 	NeedsBlock bool `json:"needs_block,omitempty"`
 	// Took is the latency, as in Disk.
 	Took time.Duration `json:"took_ns,omitempty"`
@@ -250,7 +252,7 @@ type Ceph struct {
 	// Health is "HEALTH_OK", "HEALTH_WARN" or "HEALTH_ERR", or "" if Ceph does not respond.
 	Health  string   `json:"health,omitempty"`
 	Reasons []string `json:"reasons,omitempty"`
-	// Filling are the reasons that concern low free space.
+	// SpaceWarnings are those of Reasons that concern low free space.
 	Filling []string `json:"filling,omitempty"`
 }
 
@@ -283,7 +285,7 @@ type KSM struct {
 type Guard struct {
 	Responds bool   `json:"answers"`
 	Grade    string `json:"grade,omitempty"` // of its watchdog: hardware, software or none
-	// Weak lists the protections that it lacks.
+	// Weak lists the ways in which the guard is degraded.
 	Weak []string `json:"weak,omitempty"`
 	// CannotBlock is the reason why it cannot block a guest's connections, or "".
 	CannotBlock string `json:"cannot_block,omitempty"`
@@ -293,7 +295,7 @@ type Guard struct {
 type Certificate struct {
 	Name    string    `json:"name"`
 	Expires time.Time `json:"ends,omitzero"`
-	// Bad is the reason why others reject it, or "".
+	// Invalid is the reason why other nodes reject it, or "".
 	Bad string `json:"bad,omitempty"`
 	// Custom is set for a certificate that was installed for browsers, which request it by its domain name.
 	Custom bool `json:"own,omitempty"`

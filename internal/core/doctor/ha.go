@@ -8,10 +8,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// listedCauses bounds the findings and lines about HA guests, whose reasons may all differ.
+// listedCauses limits how many distinct reasons are listed for HA guests, since each guest may have its own.
 const listedCauses = 10
 
-// Verdict is the verdict of `ha check` on an HA resource that is down, or else unprotected.
+// Verdict is the result of `ha check` for an HA resource that is down or, if Down is false, would not be recovered
+// after a failure of its node.
 type Verdict struct {
 	SID    string
 	VMID   model.VMID

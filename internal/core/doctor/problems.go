@@ -680,11 +680,11 @@ func (f *findings) add(node string, c Code, format string, args ...any) {
 	}
 }
 
-// advise replaces the remedy of a problem's findings, for a state in which the usual one does not apply.
-func (f findings) advise(c Code, do string) {
+// setRemedy replaces the remedy of a problem's findings, for a state in which the usual one does not apply.
+func (f findings) setRemedy(c Code, remedy string) {
 	for i := range f {
 		if f[i].Code == c {
-			f[i].Remedy = do
+			f[i].Remedy = remedy
 		}
 	}
 }

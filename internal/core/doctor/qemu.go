@@ -52,7 +52,7 @@ func (f *findings) defects(nodes []Node) {
 	}
 }
 
-// namedGuests keeps a finding within a few lines.
+// namedGuests is how many guests a finding names, which keeps it within a few lines.
 const namedGuests = 20
 
 func nameGuests(ids []model.VMID) string {

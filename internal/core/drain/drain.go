@@ -62,16 +62,16 @@ func (b Budget) Next(waiting, moving []Guest) (model.VMID, bool) {
 	if len(moving) >= b.Parallel || len(waiting) == 0 {
 		return 0, false
 	}
-	underWay := int64(0)
+	migratingMiB := int64(0)
 	for _, g := range moving {
-		underWay += g.MemoryMiB
+		migratingMiB += g.MemoryMiB
 	}
 	order := slices.SortedFunc(slices.Values(waiting), func(x, y Guest) int {
 		return cmp.Or(cmp.Compare(b.seconds(x), b.seconds(y)), cmp.Compare(x.DirtyMiB, y.DirtyMiB),
 			cmp.Compare(x.VMID, y.VMID))
 	})
 	for _, g := range order {
-		if b.MemoryMiB == 0 || len(moving) == 0 || underWay+g.MemoryMiB <= b.MemoryMiB {
+		if b.MemoryMiB == 0 || len(moving) == 0 || migratingMiB+g.MemoryMiB <= b.MemoryMiB {
 			return g.VMID, true
 		}
 	}

@@ -73,15 +73,16 @@ type Method struct {
 	Kind Kind   `json:"kind"`
 	// UUID is the system UUID that the BMC must report, or "" if unknown.
 	UUID string `json:"uuid,omitempty"`
-	// AnyUUID means that the operator has declared the BMC unidentifiable. It is trusted after a power-off test.
+	// AnyUUID means that the operator has set uuid=any, because the BMC reports no usable UUID. The method is then
+	// trusted only after a test that powers the node off.
 	AnyUUID bool `json:"any_uuid,omitempty"`
-	// Gap is the configured time for which the node must read as off, or 0; see OffFor.
+	// MinOffTime is the configured time for which the node must read as off, or 0 for the default; see RequiredOffTime.
 	Gap time.Duration `json:"gap_ns"`
 	// Digest identifies the configuration, so that a test of a different one does not count.
 	Digest string `json:"digest"`
 	// LastTest is zero if the method was never tested.
 	LastTest TestResult `json:"rehearsal"`
-	// Useless is the reason why the method cannot prove anything in this cluster, or "".
+	// UnusableReason says why the method cannot prove anything in this cluster, or is "".
 	Useless string `json:"useless,omitempty"`
 }
 
@@ -90,15 +91,15 @@ type TestResult struct {
 	Method string `json:"method"`
 	Digest string `json:"digest"`
 	At     int64  `json:"at"` // Unix seconds; 0 if never tested
-	// Switched means that the test powered the node off, rather than only querying it, and that the node stopped
+	// PoweredOff means that the test powered the node off, rather than only querying it, and that the node stopped
 	// responding.
 	Switched bool `json:"switched,omitempty"`
-	// Refuted means that a power-off test failed after the command was sent. A query cannot show that the fault is
-	// repaired, so Refuted and Failed stay set until a power-off test passes.
+	// PowerOffFailed means that a power-off test failed after the command was sent. A query cannot show that the fault
+	// is repaired, so PowerOffFailed and Failed stay set until a power-off test passes.
 	Refuted bool `json:"refuted,omitempty"`
 	// Failed is the reason for the failure, or "".
 	Failed string `json:"failed,omitempty"`
-	// Early is how long signs of life kept arriving after the first "off" reading.
+	// OffEarlyBy is how long signs of life kept arriving after the first "off" reading.
 	Early time.Duration `json:"early_ns,omitempty"`
 	// Took is how long the method needed for its proof or response.
 	Took time.Duration `json:"took_ns,omitempty"`
@@ -120,16 +121,16 @@ func (m Method) testIsCurrent() bool { return m.LastTest.At != 0 && m.LastTest.D
 
 // Grade rates the method by its configuration and last test. For Unusable, the error gives the reason.
 func (m Method) Grade() (Grade, error) {
-	known := m.Kind == Storage || ValidUUID(m.UUID)
+	identified := m.Kind == Storage || ValidUUID(m.UUID)
 	switch {
 	case m.Useless != "":
 		return Unusable, fmt.Errorf("%w: %s", ErrNotCovered, m.Useless)
 	case m.testIsCurrent() && m.LastTest.Failed != "":
 		return Unusable, fmt.Errorf("%w: the last test failed: %s; %s",
 			ErrTestFailed, m.LastTest.Failed, m.remedy())
-	case known && m.testIsCurrent():
+	case identified && m.testIsCurrent():
 		return Tested, nil
-	case known:
+	case identified:
 		return Untested, nil
 	case !m.AnyUUID:
 		return Unusable, fmt.Errorf(
@@ -153,30 +154,30 @@ func (m Method) remedy() string {
 // The default times for which a node must read as off. Power supplies hold up for about 20 ms, but a BMC may report the
 // commanded state instead of the actual one, so the time is long until a power-off test has been run.
 const (
-	TestedGap   = 500 * time.Millisecond // equals core/ha's Params.Confirm, so that one result is enough
+	TestedGap   = 500 * time.Millisecond // equals core/ha's Params.ConfirmOff, so the manager needs no second query
 	UntestedGap = 2 * time.Second
 )
 
-// OffFor returns how long the node must read as off: the configured gap or a default. A gap shorter than UntestedGap
-// applies only after a passed test of either kind. A power-off test shortens the default, and sets a minimum of twice
-// the time by which the BMC reported "off" too early.
+// RequiredOffTime returns how long the node must read as off: MinOffTime, or else a default. A time shorter than
+// UntestedOffTime applies only after a passed test of either kind. A power-off test shortens the default, and sets a
+// minimum of twice the time by which the BMC reported "off" too early.
 func (m Method) OffFor() time.Duration {
 	passed := m.testIsCurrent() && m.LastTest.Failed == ""
-	switched := m.testIsCurrent() && m.LastTest.Switched
-	gap := m.Gap
+	poweredOff := m.testIsCurrent() && m.LastTest.Switched
+	offTime := m.Gap
 	switch {
-	case gap > 0 && !passed:
-		gap = max(gap, UntestedGap)
-	case gap > 0:
-	case switched:
-		gap = TestedGap
+	case offTime > 0 && !passed:
+		offTime = max(offTime, UntestedGap)
+	case offTime > 0:
+	case poweredOff:
+		offTime = TestedGap
 	default:
-		gap = UntestedGap
+		offTime = UntestedGap
 	}
-	if switched {
-		gap = max(gap, 2*m.LastTest.Early)
+	if poweredOff {
+		offTime = max(offTime, 2*m.LastTest.Early)
 	}
-	return gap
+	return offTime
 }
 
 // Digest returns a short hash of a method's configuration.
@@ -264,7 +265,7 @@ func (p *Proof) checkBlocklisting(r *Blocklisting) error {
 }
 
 // checkOff requires that all readings come from the right machine, and that they end with a run of "off" readings that
-// spans m.OffFor.
+// spans m.RequiredOffTime.
 func (p *Proof) checkOff(m Method, readings []Reading) error {
 	if len(readings) == 0 {
 		return fmt.Errorf("%w: the power state was not read", ErrNotOff)
@@ -289,7 +290,7 @@ func (p *Proof) checkOff(m Method, readings []Reading) error {
 	return nil
 }
 
-// Verified reports whether the readings suffice: they end with at least two "off" readings that span m.OffFor.
+// Verified reports whether the readings suffice: they end with at least two "off" readings that span m.RequiredOffTime.
 func Verified(m Method, readings []Reading) bool {
 	p := Proof{}
 	return p.checkOff(m, readings) == nil
@@ -340,8 +341,8 @@ type Dead struct {
 	Epoch uint64
 }
 
-// AllOn reports whether the given storages suffice to stop a guest from writing: it has a writable disk, and all its
-// writable disks are on them. It is the only definition of "all writable disks on RBD".
+// AllOn reports whether blocking access to the given storages stops a guest from writing: it has a writable disk, and
+// all its writable disks are on them. Every check for "all writable disks are on RBD" must use it.
 func AllOn(storages []string, disks []Disk) bool {
 	writable := 0
 	for _, d := range disks {

@@ -1,11 +1,11 @@
-// Package floating decides which node holds the cluster address. It has no I/O; agent/cluster/clusteraddress executes
-// it.
+// Package floating decides which node holds the cluster address, the floating IP address of the web UI and the API. It
+// has no I/O; agent/cluster/clusteraddress executes its decisions.
 //
-// Invariant: two nodes never have the address. The holder gives it a lifetime in the kernel that ends [Timing.Hold]
-// after it sent a lease renewal, and only after a linearizable read, made after that renewal, has shown that it is
-// still the holder. So the address also disappears when the agent hangs. Another node takes it in a transaction that
-// compares the holder's liveness record, after it has seen no renewal for [Timing.TakeAfter]; or at once if the holder
-// has released it, or is proved to be off.
+// Invariant: two nodes never have the address at once. The holder configures the address with a kernel lifetime that
+// ends [Timing.Hold] after it sent a lease renewal. It does so only after a linearizable read, made after that renewal,
+// has shown that it is still the holder. So the address also disappears when the agent hangs. Another node takes the
+// address over in a transaction that compares the holder's liveness record, after it has seen no renewal for
+// [Timing.TakeoverDelay]. It does not wait if the holder has released the address or is proven to be off.
 //
 // Start reading with [Decide].
 package floating
@@ -45,12 +45,12 @@ type Holder struct {
 // Rank says how suitable a node is. The address goes to a node with the lowest one.
 type Rank int
 
-// The ranks.
+// The ranks, best first.
 const (
 	Ready Rank = iota
 	Drained
-	// ClusterNetworkOnly means that the node receives heartbeats only in the cluster network. It is not [Unable],
-	// because the fault may be at the other nodes.
+	// ClusterNetworkOnly means that the node receives heartbeats only in the cluster network. It still ranks above
+	// [Unable], because the management network may have failed at the other nodes instead.
 	ClusterNetworkOnly
 	Unable
 )
@@ -61,7 +61,7 @@ type Candidate struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Timing holds the durations that the invariant refers to.
+// Timing holds the lifetime of the address after a renewal, and how long other nodes wait before they take it over.
 type Timing struct{ Hold, TakeAfter time.Duration }
 
 // expirySlack covers the kernel, which checks the lifetimes of addresses once a second, and the drift of clocks.
@@ -80,7 +80,7 @@ type View struct {
 	// Others are the ranks of the other nodes that are online.
 	Others []Rank
 	Holder string
-	// Owned means that this agent wrote the holder's record, and has not tried to release it.
+	// Owned means that this agent process wrote the holder record, and has not tried to release the address since.
 	Owned bool
 	// HolderLive is the holder's liveness record, and SinceRenewal how long this node has seen no renewal of it.
 	HolderLive   model.Live
@@ -133,7 +133,7 @@ func ParseName(param, text string) (string, error) {
 // the nodes. It cannot tell whether another machine has the address.
 func ParseAddress(text string, subnet netip.Prefix, nodes []model.Node) (netip.Prefix, error) {
 	p, err := netip.ParsePrefix(text)
-	if addr, bare := netip.ParseAddr(text); bare == nil && addr.Zone() == "" {
+	if addr, addrErr := netip.ParseAddr(text); addrErr == nil && addr.Zone() == "" {
 		p, err = netip.PrefixFrom(addr, min(subnet.Bits(), addr.BitLen())), nil
 	}
 	addr := p.Addr()
@@ -164,7 +164,7 @@ func ParseAddress(text string, subnet netip.Prefix, nodes []model.Node) (netip.P
 	return p, nil
 }
 
-// CheckFree refuses the cluster address as the address of a node.
+// CheckFree returns model.ErrExists if one of a node's addresses is the cluster address.
 func (c Config) CheckFree(addresses ...string) error {
 	for _, text := range addresses {
 		if addr, err := netip.ParseAddr(text); err == nil && addr.Unmap() == c.Address.Addr() {

@@ -1,7 +1,8 @@
 // Package generation orders the incarnations of a cluster, and decides when a shared storage may be used.
 //
 // `sauh cluster recover` and `restore` start a new generation with a store of its own. Nodes of an earlier generation
-// can still form a quorum among themselves, so leases do not exclude them. A marker on each shared storage does.
+// can still form a quorum among themselves, so leases do not exclude them. Instead, each generation writes a marker
+// file to each shared storage, and nodes that read a newer generation's marker stop their guests.
 //
 // Invariant: a generation starts a guest on a storage only if its marker is the newest there, and has been there long
 // enough for every earlier generation to have stopped its guests. The argument is in agent/admin/recovery/DESIGN.md.
@@ -20,14 +21,15 @@ const Key = "generation"
 
 // Generation is one incarnation of a cluster. The zero value is the cluster as it was created.
 type Generation struct {
-	// Number is the start in Unix seconds, raised if necessary to exceed what the node knew. With a counter, a restore
-	// of an old backup would rank below a generation that it cannot see yet.
+	// Number is the start time in Unix seconds, raised if necessary above every generation that the node knew. It is
+	// not a counter, because the restore of an old backup would then rank below a generation that it cannot see yet.
 	Number int64 `json:"number"`
 	// Started is the start in Unix seconds by the clock of Node. It is only shown, never compared.
 	Started int64 `json:"started,omitempty"`
 	// Node started the generation.
 	Node string `json:"node"`
-	// Survivors are the other nodes that responded at the start, with no newer configuration. They keep their guests.
+	// Survivors are the other nodes that responded when the generation started, and had no newer configuration. They
+	// keep their guests.
 	Survivors []string `json:"survivors,omitempty"`
 }
 
@@ -36,13 +38,14 @@ func (g Generation) After(other Generation) bool {
 	return cmp.Or(cmp.Compare(g.Number, other.Number), cmp.Compare(g.Node, other.Node)) > 0
 }
 
-// epochsPerSecond is more than the store's revision, from which first epochs derive, grows in a second on average.
+// epochsPerSecond exceeds the average growth per second of the store's revision, from which a node's first epoch is
+// derived.
 const epochsPerSecond = 1000
 
 // FirstEpoch is above every epoch that a node of an earlier generation can have reached.
 func (g Generation) FirstEpoch() uint64 { return uint64(max(g.Number, 0)) * epochsPerSecond }
 
-// Next returns the generation that node starts at the time unix. It comes after newest, and its first epoch is above
+// Next returns the generation that node starts at the time unix. It supersedes newest, and its first epoch is above
 // epoch, however wrong the clock is.
 func Next(node string, unix int64, newest Generation, epoch uint64) Generation {
 	return Generation{Node: node, Number: max(unix, newest.Number+1, int64(epoch/epochsPerSecond)+1)}
@@ -52,7 +55,8 @@ func Next(node string, unix int64, newest Generation, epoch uint64) Generation {
 // overwrite a newer claim.
 type Marker struct {
 	Generation
-	// Settled means that the marker has been on the storage for Timing.Settle.
+	// Settled means that the marker has been on the storage for Timing.Settle, so earlier generations have stopped
+	// their guests.
 	Settled bool `json:"settled,omitempty"`
 }
 
@@ -80,12 +84,14 @@ const (
 	Wait
 	// Settle means to write the marker again with Settled set.
 	Settle
-	// Yield means that a later generation exists: stop the guests on shared storage and end the membership.
+	// Yield means that a later generation exists, so the node must stop its guests on shared storage and leave its
+	// cluster.
 	Yield
 )
 
-// Judge decides from the markers just read. seenFor is how long this node has seen the marker of own in every read.
-// newest is the latest of own and the markers' generations.
+// Judge returns the next step for a storage, given the markers just read from it. own is this node's generation, and
+// seenFor is how long its marker has been present in every read. newest is the latest of own and the markers'
+// generations.
 func (t Timing) Judge(own Generation, markers []Marker, seenFor time.Duration) (step Step, newest Generation) {
 	newest, step = own, Claim
 	if own.Number == 0 {

@@ -35,8 +35,8 @@ type FenceNode struct {
 	LiveRevision int64
 	NewLive      model.Live
 	Reason       string
-	// Method, Unresponsive and Left are only for the failover history: the fence device that gave the proof ("" for the
-	// lease), the time since the node's last sign of life, and whether it had shut down gracefully.
+	// Method, Unresponsive and CleanShutdown are only for the failover history: the fence device that gave the proof
+	// ("" for the lease), the time since the node's last sign of life, and whether it had shut down gracefully.
 	Method       string
 	Unresponsive time.Duration
 	Left         bool
@@ -97,7 +97,7 @@ type Recover struct {
 	Replica *Replica
 }
 
-// ClearIntent deletes intent/<vmid>, which decides the migration in favour of the current owner.
+// ClearIntent aborts a migration by deleting its migration record, intent/<vmid>. The guest stays with its owner.
 type ClearIntent struct {
 	VMID     model.VMID
 	Revision int64
@@ -114,9 +114,9 @@ type SetStatus struct {
 	Command int64
 }
 
-// Acknowledge puts a guest under the guard. The agent registers it with the guard, waits for the confirmation, and then
-// writes protected/<vmid> = {Node}, comparing Revision and the guest's configuration. It must hold the guest's lock
-// throughout, so that the guest cannot start in between.
+// RegisterGuest puts a guest under the guard. The agent registers it with the guard, waits for the confirmation, and
+// then writes the protection record protected/<vmid> = {Node}, comparing Revision and the guest's configuration. It
+// must hold the guest's lock throughout, so that the guest cannot start in between.
 type Acknowledge struct {
 	VMID                     model.VMID
 	Node                     string // this node
@@ -128,7 +128,7 @@ type Acknowledge struct {
 	Kind    string
 }
 
-// Unacknowledge releases a guest from the guard. The agent deletes protected/<vmid>, comparing Revision, and only then
+// ReleaseGuest releases a guest from the guard. The agent deletes protected/<vmid>, comparing Revision, and only then
 // tells the guard.
 type Unacknowledge struct {
 	VMID     model.VMID

@@ -13,7 +13,7 @@ type Assessment struct{ d *decision }
 func Assess(self string, p Params, v View) Assessment {
 	s := New(self, p)
 	s.view, s.ready = v, true
-	d := &decision{State: &s, out: outbox{ledger: s.ledger}}
+	d := &decision{State: &s, out: outbox{actionTracker: s.tracker}}
 	d.assessNodes()
 	return Assessment{d}
 }
@@ -21,8 +21,8 @@ func Assess(self string, p Params, v View) Assessment {
 // NodeAssessment is the manager's conclusions about a member. Each reason is "" if it does not apply.
 type NodeAssessment struct {
 	State place.NodeState
-	// Excluded is why the node accepts no guests even if it is online. Leaving is why its guests must leave, and Frozen
-	// why they wait for it.
+	// Excluded is why the node accepts no guests even if it is online. Leaving is why its guests must move away, and
+	// Frozen why they are not recovered but wait for its return.
 	Excluded, Leaving, Frozen string
 	// Shutdown is the kind of graceful shutdown in progress. Disarm is the current setting for the node or the whole
 	// cluster.
@@ -78,7 +78,7 @@ func (p Assessment) Disarmed(id model.VMID) bool {
 	return n != nil && n.disarm != Armed
 }
 
-// Frozen returns why a guest and its commands wait for its node, or "".
+// Frozen returns why HA leaves a guest and its commands untouched until its node returns, or "".
 func (p Assessment) Frozen(id model.VMID) string { return p.Node(p.guest(id).Node).Frozen }
 
 // Refusal returns why the manager would refuse a command now, or "", and the guests that a rule would move along.
@@ -121,7 +121,7 @@ func (p Assessment) Blocks(id model.VMID, target string) []Block {
 		}
 	}
 	there := make(map[string]bool)
-	for _, o := range p.d.placing().cluster.Guests {
+	for _, o := range p.d.placement().cluster.Guests {
 		there[o.Name()] = !o.Idle && (o.Node == target || o.Target == target)
 	}
 	for _, a := range of.Apart {

@@ -133,7 +133,7 @@ func (h *Failovers) StayedDown(node string, epoch uint64, s Stranded) {
 	case f.size() >= MaxRecoveries:
 		f.Truncated = true
 	default:
-		s.Reason = shortReason(strings.TrimPrefix(s.Reason, cannot(Guest{VMID: s.VMID, Kind: s.Kind}, "")))
+		s.Reason = shortReason(strings.TrimPrefix(s.Reason, cannotRecover(Guest{VMID: s.VMID, Kind: s.Kind}, "")))
 		f.Down = append(f.Down, s)
 		h.trim()
 	}

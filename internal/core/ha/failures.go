@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// streak is a series of failures of one action. The zero value is none.
-type streak struct {
+// failureStreak is a series of consecutive failures of one action. The zero value means no failure.
+type failureStreak struct {
 	action Action
 	// since is the time of the first failure, last that of the latest, and due that of the next attempt.
 	since, last, due time.Duration
@@ -17,34 +17,35 @@ type streak struct {
 	targets Refusals
 }
 
-// after returns the streak with one more failure. The next attempt is due after Retry, or after a quarter of the time
-// for which the action has failed, so that backing off adds little to an outage.
-func (s streak) after(now time.Duration, ev ActionFailed, p Params) streak {
+// withFailure returns the streak with one more failure. The next attempt is due after Retry, or after a quarter of the
+// time for which the action has failed, so that backing off adds little to an outage.
+func (s failureStreak) withFailure(now time.Duration, ev ActionFailed, p Params) failureStreak {
 	if s.action == nil || verb(s.action) != verb(ev.Action) {
-		s = streak{since: now}
+		s = failureStreak{since: now}
 	}
 	s.action, s.last, s.kind, s.reason = ev.Action, now, ev.Kind, ev.Reason
 	s.due = now + max(p.Retry, min(s.lasted()/4, p.RetryMax))
-	if m, ok := ev.Action.(Recover); ok && s.serious(p) {
+	if m, ok := ev.Action.(Recover); ok && s.reportable(p) {
 		s.targets = s.targets.with(m.To, "recovery to "+m.To+" failed: "+ev.Reason)
 	}
 	return s
 }
 
-func (s streak) lasted() time.Duration { return s.last - s.since }
+func (s failureStreak) lasted() time.Duration { return s.last - s.since }
 
-// serious reports whether the failure is worth showing. A conflict or a missing quorum is normal unless it lasts.
-func (s streak) serious(p Params) bool {
+// reportable reports whether the guest's status should show the failure. A conflict or a missing quorum is normal
+// unless it lasts.
+func (s failureStreak) reportable(p Params) bool {
 	return s.action != nil && (s.kind == FailOther || s.lasted() >= p.ShowAfter)
 }
 
-// over reports whether the action was no longer needed, because it was not repeated when it was due.
-func (s streak) over(now time.Duration, p Params) bool { return now > s.due+p.RetryMax }
+// expired reports whether the action was not repeated when it was due, which means that it is no longer needed.
+func (s failureStreak) expired(now time.Duration, p Params) bool { return now > s.due+p.RetryMax }
 
-// failure returns the streak of an action, and whether it is worth showing.
-func (d *decision) failure(a Action) (streak, bool) {
-	s := d.ledger.failing[a.Key()]
-	return s, s.serious(d.p)
+// failure returns the failure streak of an action, and whether the guest's status should show it.
+func (d *decision) failure(a Action) (failureStreak, bool) {
+	s := d.tracker.failing[a.Key()]
+	return s, s.reportable(d.p)
 }
 
 // Refusal is a node that did not accept a guest.

@@ -44,21 +44,21 @@ func (q *probe) of(method string) *methodState {
 	return t
 }
 
-// proven names the method that has given a valid proof. The zero value means no proof.
-type proven struct {
+// fenceProof names the fence method that has proved that a node cannot write. The zero value means no proof.
+type fenceProof struct {
 	method    string
 	blocklist bool
 }
 
-func (p proven) describe(node string) string {
+func (p fenceProof) describe(node string) string {
 	if p.blocklist {
 		return p.method + " has blocked " + node + " from the storage"
 	}
 	return p.method + " reports that " + node + " is powered off"
 }
 
-// examine records the signs of life in the view, and discards the results that they void.
-func (s *State) examine(now time.Duration) {
+// trackLiveness records the signs of life in the view, and discards the fence results that they invalidate.
+func (s *State) trackLiveness(now time.Duration) {
 	s.trackLosses(now)
 	for name := range s.probes {
 		s.probes[name].lastContact = -1
@@ -81,7 +81,7 @@ func (s *State) examine(now time.Duration) {
 		}
 		q.revision = m.LiveRevision
 		for _, t := range q.methods {
-			t.void(q.lastContact)
+			t.invalidate(q.lastContact)
 		}
 	}
 	for name, q := range s.probes {
@@ -91,18 +91,18 @@ func (s *State) examine(now time.Duration) {
 	}
 }
 
-// void discards the results that a sign of life at heard contradicts.
-func (t *methodState) void(heard time.Duration) {
-	if t.off && heard > t.offQueriedAt {
+// invalidate discards the results that a sign of life at the time lastContact contradicts.
+func (t *methodState) invalidate(lastContact time.Duration) {
+	if t.off && lastContact > t.offQueriedAt {
 		t.off = false
 	}
-	if t.proved && heard > t.since {
+	if t.proved && lastContact > t.since {
 		t.proved = false
 	}
-	if heard > t.queriedAt && t.failures > 0 {
+	if lastContact > t.queriedAt && t.failures > 0 {
 		t.failures, t.next = 0, 0 // a new outage
 	}
-	if heard > t.triggeredAt {
+	if lastContact > t.triggeredAt {
 		t.triggered, t.triggerFailed = false, false
 	}
 }
@@ -124,7 +124,7 @@ func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Dura
 	return 0, false
 }
 
-// onPowerState records a power state. Being off for Params.Confirm is a proof.
+// onPowerState records a power state. Being off for Params.ConfirmOff is a proof.
 func (s *State) onPowerState(
 	now time.Duration, q *probe, t *methodState, ev FenceResult,
 ) (next time.Duration, proved bool) {
@@ -203,16 +203,16 @@ func (s *State) onTriggered(a TriggerFence) *methodState {
 	}
 	t.triggered, t.triggerFailed = true, false
 	if t.failures > 0 {
-		t.failures, t.next = 0, 0 // it does answer
+		t.failures, t.next = 0, 0 // the device responds again
 	}
 	return t
 }
 
 // proof returns the best valid proof for n, preferring a power-off, and the guests that blocklist proofs cover.
-func (d *decision) proof(n *node) (best proven, blocklisted []model.VMID) {
+func (d *decision) proof(n *node) (best fenceProof, blocklisted []model.VMID) {
 	q := d.probes[n.Name]
 	if q == nil {
-		return proven{}, nil
+		return fenceProof{}, nil
 	}
 	for _, m := range n.Fencing {
 		t := q.methods[m.Name]
@@ -220,7 +220,7 @@ func (d *decision) proof(n *node) (best proven, blocklisted []model.VMID) {
 			continue
 		}
 		if best.method == "" || best.blocklist && !m.Blocklist {
-			best = proven{m.Name, m.Blocklist}
+			best = fenceProof{m.Name, m.Blocklist}
 		}
 		if m.Blocklist {
 			blocklisted = append(blocklisted, t.guests...)
@@ -234,7 +234,7 @@ func (d *decision) probeNodes(p plan) {
 	for _, name := range d.names {
 		n := d.nodes[name]
 		q := d.probes[name]
-		if q == nil || n.disarm != Armed || n.frozen != "" || n.Live.Left || n.LiveRevision == 0 || p.held[name] == 0 {
+		if q == nil || n.disarm != Armed || n.frozen != "" || n.Live.Left || n.LiveRevision == 0 || p.toRecover[name] == 0 {
 			continue
 		}
 		if n.sinceContact < d.p.QueryAfter {
@@ -250,7 +250,7 @@ func (d *decision) probeNodes(p plan) {
 	}
 }
 
-func (d *decision) probeNode(n *node, q *probe, lost []placed) {
+func (d *decision) probeNode(n *node, q *probe, lost []recoveryChoice) {
 	if n.sinceContact < d.p.FenceDelay {
 		d.wakeIn(d.p.FenceDelay - n.sinceContact) // regardless of the queries' results and backoff
 	}
@@ -260,7 +260,7 @@ func (d *decision) probeNode(n *node, q *probe, lost []placed) {
 			continue
 		}
 		t := q.of(m.Name)
-		if d.mayTrigger(n, m, t, lost) && d.inTurn(n, q, m, lost) {
+		if d.mayTrigger(n, m, t, lost) && d.earlierMethodsExhausted(n, q, m, lost) {
 			if d.issue(TriggerFence{
 				n.Name, m.Name, m.Blocklist, n.LiveRevision, reason + ", and its guests are waiting for recovery",
 			}) {
@@ -290,7 +290,7 @@ func (d *decision) issue(a Action) bool {
 // mayTrigger reports whether a method may fence n now. It must allow the recovery of a guest, and the node must be
 // unresponsive on all paths. These must include heartbeats, because missing renewals could also mean that this agent
 // was paused.
-func (d *decision) mayTrigger(n *node, m FenceMethod, t *methodState, lost []placed) bool {
+func (d *decision) mayTrigger(n *node, m FenceMethod, t *methodState, lost []recoveryChoice) bool {
 	if t.triggered || !n.Heartbeats || n.Live.Fenced && n.Live.Covers == "" || len(lost) == 0 || !m.helps(lost) {
 		return false
 	}
@@ -302,20 +302,20 @@ func (d *decision) mayTrigger(n *node, m FenceMethod, t *methodState, lost []pla
 }
 
 // helps reports whether fencing by the method would allow one of the guests to be recovered.
-func (m FenceMethod) helps(lost []placed) bool {
-	return !m.Blocklist || slices.ContainsFunc(lost, func(g placed) bool { return g.guest.RBD })
+func (m FenceMethod) helps(lost []recoveryChoice) bool {
+	return !m.Blocklist || slices.ContainsFunc(lost, func(g recoveryChoice) bool { return g.guest.RBD })
 }
 
-// inTurn reports whether every method of a lower order has failed or has left guests uncovered. Methods that are
-// unusable, or cannot help these guests, are skipped.
-func (d *decision) inTurn(n *node, q *probe, m FenceMethod, lost []placed) bool {
+// earlierMethodsExhausted reports whether every method of a lower order has failed or has left guests uncovered.
+// Methods that are unusable, or cannot help these guests, are skipped.
+func (d *decision) earlierMethodsExhausted(n *node, q *probe, m FenceMethod, lost []recoveryChoice) bool {
 	for _, first := range n.Fencing {
 		if first.Order >= m.Order || !first.Usable || !first.helps(lost) {
 			continue
 		}
 		t := q.of(first.Name)
 		enough := !first.Blocklist || !t.proved ||
-			!slices.ContainsFunc(lost, func(g placed) bool { return !slices.Contains(t.guests, g.guest.VMID) })
+			!slices.ContainsFunc(lost, func(g recoveryChoice) bool { return !slices.Contains(t.guests, g.guest.VMID) })
 		if !t.triggerFailed && enough {
 			return false
 		}

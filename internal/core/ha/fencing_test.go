@@ -253,7 +253,7 @@ func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
 	d.send(ha.ActionDone{Action: fence, Revision: 1001}, "wake 6.1s")
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Live.Covers, m.SinceRenewal, m.MayTake = "101", 0, true // the observer reports MayTake for every fenced node
+	m.Live.Covers, m.SinceRenewal, m.MayTake = "101", 0, true // the observer reports TakeoverAllowed for every fenced node
 	d.view("recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]", "wake 10.52s")
 	d.done("recover vm:101", 1002, "wake 10.52s")
 	d.moved(101, "n2", 1002)

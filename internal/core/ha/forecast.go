@@ -9,10 +9,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// StartChecks is the record ha/startable/NODE: what that node found when it planned the start of other nodes' HA
-// guests.
+// StartChecks is the record ha/startable/NODE: the results of that node's dry-run starts of other nodes' HA guests.
 type StartChecks struct {
-	// BootID voids the record of an earlier boot.
+	// BootID is the boot that wrote the record. A record from an earlier boot is ignored.
 	BootID string `json:"boot_id"`
 	// Request is the revision of the last ha/check that the node has answered.
 	Request int64 `json:"request,omitempty"`
@@ -26,7 +25,7 @@ type StartCheck struct {
 	Error string `json:"error,omitempty"`
 	// Uncertain means that the cause may be transient.
 	Uncertain bool `json:"uncertain,omitempty"`
-	// Without describes what it would start without.
+	// Omitted describes the devices or settings that the guest would start without.
 	Without []string `json:"without,omitempty"`
 }
 
@@ -39,7 +38,7 @@ type Forecast struct {
 	To, Reason string
 	// Replica is the replica that it would start from, or nil on shared storage.
 	Replica *Replica
-	// Nodes are the placement's findings, if the recovery got that far.
+	// Nodes are the placement's verdicts on each node, or nil if the recovery was ruled out before placement.
 	Nodes []place.Verdict
 }
 
@@ -61,13 +60,13 @@ func ForecastFailure(self string, params Params, v View, nodes []string) []Forec
 	d := Assess("", params, v).d // any of the remaining nodes may be the manager
 	for _, m := range actual {
 		n := d.nodes[m.Name]
-		n.assumed = n.Live.Fenced && !m.Live.Fenced
+		n.assumedFenced = n.Live.Fenced && !m.Live.Fenced
 		if slices.Contains(nodes, m.Name) && n.Live.Left && n.frozen == "" && n.disarm == Armed {
-			n.Live.Fenced, n.take = true, true
+			n.Live.Fenced, n.takeover = true, true
 		}
 	}
 	plan := d.plan()
-	planned := map[model.VMID]placed{}
+	planned := map[model.VMID]recoveryChoice{}
 	for _, pl := range slices.Concat(plan.fenced, plan.stuck) {
 		planned[pl.guest.VMID] = pl
 	}
@@ -80,7 +79,7 @@ func ForecastFailure(self string, params Params, v View, nodes []string) []Forec
 	return out
 }
 
-func (d *decision) forecast(g *Guest, pl placed) Forecast {
+func (d *decision) forecast(g *Guest, pl recoveryChoice) Forecast {
 	n, state, st := d.nodes[g.Node], d.view.Resources[g.VMID], d.view.Statuses[g.VMID]
 	f := Forecast{Guest: g, Wanted: state == pveconf.HAStarted, Nodes: pl.verdicts}
 	switch refusal, refused := g.Refusals[pl.to]; {
@@ -90,10 +89,10 @@ func (d *decision) forecast(g *Guest, pl placed) Forecast {
 		f.Reason = "its requested state is not started (" + string(state) + ")"
 	case st.State == StatusError:
 		f.Reason = "it is in error state: " + st.Reason
-	case refused: // the last resort
+	case refused: // the only target left has found that it could not start the guest
 		f.Reason = refusal.Reason
 	case pl.reason != "":
-		f.To, f.Reason = pl.to, strings.TrimPrefix(pl.reason, cannot(*g, ""))
+		f.To, f.Reason = pl.to, strings.TrimPrefix(pl.reason, cannotRecover(*g, ""))
 	case n.disarm != Armed:
 		f.Reason = "HA is disarmed on " + g.Node
 	case n.frozen != "":

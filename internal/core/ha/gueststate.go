@@ -31,11 +31,11 @@ type guestState struct {
 	unreported      int             // failed starts that are not in the status yet
 	reporting       int             // how many of them the pending status write includes
 	stops           int             // consecutive failed stops
-	streak          streak          // the latest failures of one action
-	postponed       bool            // message describes a failure that does not count
-	// moveFailed is why the move requested by the status of revision moveOf has failed, or "".
-	moveFailed       string
-	moveOf           int64
+	streak          failureStreak   // the latest failures of one action
+	postponed       bool            // message describes a failure that does not count against the guest
+	// moveError is why the move requested by the status of revision moveRevision has failed, or "".
+	moveError        string
+	moveRevision     int64
 	refused          bool          // the target declined it
 	permitWait       bool          // it is waiting for the manager
 	permitWaitAt     time.Duration // start of that wait
@@ -90,17 +90,17 @@ func (t *guestState) postpone(note string, until time.Duration) {
 	t.message, t.err, t.postponed, t.notBefore = note, false, true, until
 }
 
-// givesUp reports whether a failure ends the planned move that the action is a step of, and which status asked for
-// the move. A shutdown that fails is repeated.
-func (t *guestState) givesUp(ev ActionFailed, p Params) (statusRevision int64, ends bool) {
-	ends = ev.Kind == FailRefused || t.streak.lasted() >= p.MoveTimeout
+// abandonsMove reports whether a failure ends the planned move that the action is a step of, and returns the revision
+// of the status that requested the move. A failed guest shutdown does not end it, but is retried.
+func (t *guestState) abandonsMove(ev ActionFailed, p Params) (statusRevision int64, abandon bool) {
+	abandon = ev.Kind == FailRefused || t.streak.lasted() >= p.MoveTimeout
 	switch a := ev.Action.(type) {
 	case Migrate:
-		return a.StatusRevision, ends || ev.Kind == FailOther || ev.Kind == FailStorage
+		return a.StatusRevision, abandon || ev.Kind == FailOther || ev.Kind == FailStorage
 	case Handover:
-		return a.StatusRevision, ends || ev.Kind == FailOther || ev.Kind == FailStorage
+		return a.StatusRevision, abandon || ev.Kind == FailOther || ev.Kind == FailStorage
 	case Stop:
-		return a.StatusRevision, ends && a.Target != "" && ev.Kind != FailOther
+		return a.StatusRevision, abandon && a.Target != "" && ev.Kind != FailOther
 	}
 	return 0, false
 }

@@ -28,7 +28,7 @@ func (p Assessment) DrainTarget(id model.VMID, refused map[string]string) (node,
 
 // chooseTarget chooses among the nodes that have the given storages; nil means the guest's own.
 func (p Assessment) chooseTarget(g Guest, storages []string, refused map[string]string) (node, why string) {
-	pl := p.d.placing()
+	pl := p.d.placement()
 	r := pl.request(g, place.Request{Planned: true})
 	if storages != nil {
 		r.Storages = storages
@@ -52,7 +52,7 @@ func (p Assessment) chooseTarget(g Guest, storages []string, refused map[string]
 	return "", strings.Join(reasons, "; ")
 }
 
-// Stays returns why HA would not move a guest off its running node, or "" if it would.
+// WhyNotMovable returns why HA would not move a guest off its running node, or "" if it would.
 func (p Assessment) Stays(id model.VMID) string {
 	g, st := p.guest(id), p.d.view.Statuses[id]
 	switch {
@@ -64,7 +64,7 @@ func (p Assessment) Stays(id model.VMID) string {
 		return "the HA resource is in the error state: " + st.Reason
 	case !g.movable():
 		return g.Tie()
-	case exhausted(&g, st):
+	case relocationsExhausted(&g, st):
 		return fmt.Sprintf("%d relocations failed; retry with `sauh ha relocate %s --to %s` (%s)",
 			st.MoveFailures, g.SID(), g.ReplicaNodes[0], st.Reason)
 	}

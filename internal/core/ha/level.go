@@ -6,8 +6,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The level is a number that rises with each release. An agent publishes it in its node's record. Sauh 0.1.0a has level
-// 2, and 0.1.0b has level 5.
+// The compatibility level is a number that rises with each release. An agent publishes it in its node's record. Sauh
+// 0.1.0a has level 2, and 0.1.0b has level 5.
 const (
 	// Level is that of this release.
 	Level = 9
@@ -17,8 +17,9 @@ const (
 	MinRelease = "0.2.0"
 )
 
-// CheckLevels returns an error that names the nodes whose last agent cannot run beside this release. An offline node
-// counts, because it can return at any time. A lost node cannot. The caller adds the remedy. Errors: model.ErrConflict.
+// CheckLevels returns an error that names the nodes whose last agent is too old to share a cluster with this release.
+// Offline nodes are checked too, because they can return at any time, but nodes that were declared lost are not. The
+// caller adds the remedy. Errors: model.ErrConflict.
 func CheckLevels(nodes ...model.Node) error {
 	var names []string
 	for _, n := range nodes {

@@ -20,7 +20,7 @@ type Departure struct {
 }
 
 // PlanMaintenance predicts where the running guests of nodes would go if those entered maintenance mode now. HA
-// resources come first, and each placement counts for the next. Like [Assess], it has no effects.
+// resources are placed first, and each placement takes the earlier ones into account. Like [Assess], it has no effects.
 func PlanMaintenance(self string, params Params, v View, nodes []string) []Departure {
 	v.Members = slices.Clone(v.Members)
 	for i := range v.Members {
@@ -29,7 +29,7 @@ func PlanMaintenance(self string, params Params, v View, nodes []string) []Depar
 		}
 	}
 	p := Assess(self, params, v)
-	planner := p.d.placing().planner
+	planner := p.d.placement().planner
 	moves := map[string]place.Move{}
 	for _, m := range planner.Evaluate() {
 		moves[m.SID] = m
@@ -65,7 +65,7 @@ func (p Assessment) departure(g *Guest, m place.Move) Departure {
 		d.To, d.Reason, d.Restart = st.Target, st.Reason, st.State == StatusRelocate
 	case g.locked():
 		d.Reason = "the guest configuration is locked (" + g.Lock + ")"
-	case m.To == "" || !g.movesTo(m.To) || exhausted(g, st):
+	case m.To == "" || !g.movesTo(m.To) || relocationsExhausted(g, st):
 		d.Reason = cmp.Or(p.Stays(g.VMID), g.Node+" is not online")
 	default:
 		d.To, d.Reason, d.Restart = m.To, m.Reason, p.d.moveState(g, st) == StatusRelocate
@@ -73,23 +73,24 @@ func (p Assessment) departure(g *Guest, m place.Move) Departure {
 	return d
 }
 
-// takesBack reports whether a node is only in maintenance mode, so that a guest can still run there.
-func (n *node) takesBack() bool {
+// acceptsFallback reports whether maintenance mode is the only reason why a node accepts no guests, so that sendBack
+// may return a guest to it.
+func (n *node) acceptsFallback() bool {
 	return n != nil && n.Request.Maintenance && n.shutdown == "" && n.disarm == Armed
 }
 
-// sendBack returns a guest to the node that it left for maintenance, if it starts nowhere else. This manager then
-// leaves it there for the rest of that maintenance, because each further attempt would be an outage.
+// sendBack returns a guest to the node that it left for maintenance, if it has failed to start everywhere else. This
+// manager then leaves it there for the rest of that maintenance, because each further attempt would be an outage.
 func (d *decision) sendBack(g *Guest, next Status) bool {
 	home := d.nodes[next.Away]
-	if !home.takesBack() || !home.online(d.p) || len(home.lostOf(g)) > 0 || slices.Contains(next.Tried, home.Name) ||
+	if !home.acceptsFallback() || !home.online(d.p) || len(home.lostStorages(g)) > 0 || slices.Contains(next.Tried, home.Name) ||
 		g.needsLocal() || g.Lock != "" {
 		return false
 	}
 	next.State, next.Target = StatusRelocate, home.Name
 	next.Reason = "returning to " + home.Name + " despite maintenance mode, because it failed to start on " + g.Node +
 		": " + next.Reason
-	d.set(*g, next, 0)
+	d.setStatus(*g, next, 0)
 	d.sentBack[g.VMID] = home.Name
 	return true
 }

@@ -12,21 +12,21 @@ import (
 // Everything important is in the store, so a new manager can decide from its first view. The zero value is not usable;
 // see [New].
 type State struct {
-	self     string
-	p        Params
-	view     View
-	seen     time.Duration // when view arrived
-	ready    bool          // a view has arrived
-	ledger   ledger
-	next     time.Duration // the last wake, 0 for none
-	manages  bool          // this is the active manager
-	since    time.Duration // when it became active
-	probes   map[string]*probe
-	waits    map[model.VMID]wait
-	sent     map[model.VMID]moveAttempts
-	sentBack map[model.VMID]string // see sendBack
-	balancer place.Balancer
-	losses   map[loss]lossState
+	self         string
+	p            Params
+	view         View
+	seen         time.Duration // when view arrived
+	ready        bool          // a view has arrived
+	tracker      actionTracker
+	next         time.Duration // the last wake, 0 for none
+	wasActive    bool          // this is the active manager
+	since        time.Duration // when it became active
+	probes       map[string]*probe
+	waits        map[model.VMID]wait
+	moveAttempts map[model.VMID]moveAttempts
+	sentBack     map[model.VMID]string // see sendBack
+	balancer     place.Balancer
+	losses       map[storageLoss]lossState
 }
 
 // moveAttempts counts this manager's requests to move a guest off node, and has the time of the last one.
@@ -45,8 +45,8 @@ type wait struct {
 // New returns the manager for the node self.
 func New(self string, p Params) State {
 	return State{
-		self: self, p: p, ledger: newLedger(), probes: make(map[string]*probe),
-		waits: make(map[model.VMID]wait), sent: make(map[model.VMID]moveAttempts),
+		self: self, p: p, tracker: newActionTracker(), probes: make(map[string]*probe),
+		waits: make(map[model.VMID]wait), moveAttempts: make(map[model.VMID]moveAttempts),
 		sentBack: make(map[model.VMID]string),
 	}
 }
@@ -62,10 +62,10 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 	switch ev := ev.(type) {
 	case View:
 		s.view, s.seen, s.ready = ev, now, true
-		s.ledger.caughtUp(ev.Revision)
-		s.examine(now)
+		s.tracker.caughtUp(ev.Revision)
+		s.trackLiveness(now)
 	case ActionDone:
-		s.ledger.done(ev)
+		s.tracker.done(ev)
 		switch a := ev.Action.(type) {
 		case TakeManager:
 			if ev.Revision > s.view.Revision {
@@ -77,14 +77,14 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 		}
 		return s, s.wakeAgain(0) // the effect arrives with a view
 	case FenceResult:
-		s.ledger.done(ActionDone{Action: ev.Action})
+		s.tracker.done(ActionDone{Action: ev.Action})
 		next, proved := s.onFenceResult(now, ev)
 		if proved {
 			return s, s.requestView(now)
 		}
 		return s, s.wakeAgain(next)
 	case ActionFailed:
-		retry := s.ledger.failed(now, ev, s.p)
+		retry := s.tracker.failed(now, ev, s.p)
 		s.fenceFailed(now, ev)
 		return s, s.wakeAgain(retry)
 	}
@@ -124,17 +124,17 @@ func (s *State) decide(now time.Duration) []Action {
 	if !s.view.Quorate || !s.view.LeaseValid {
 		return []Action{Wake{now + s.p.NoQuorumPoll}}
 	}
-	s.ledger.expire(now, s.p)
-	d := decision{State: s, now: now, out: outbox{ledger: s.ledger, now: now}}
+	s.tracker.expire(now, s.p)
+	d := decision{State: s, now: now, out: outbox{actionTracker: s.tracker, now: now}}
 	d.assessNodes()
 	if !d.selfUsable() {
 		return []Action{Wake{now + s.p.NoQuorumPoll}}
 	}
 	active := s.Active()
-	if active && !s.manages {
+	if active && !s.wasActive {
 		s.since = now
 	}
-	s.manages = active
+	s.wasActive = active
 	if active {
 		d.manage()
 	} else {
@@ -151,11 +151,11 @@ type decision struct {
 	nodes map[string]*node
 	names []string // of nodes, in the view's order
 	// moves counts the guests that are moving to or from each node. moving has the SIDs of those that were moving when
-	// the evaluation began. shown counts the purely informative statuses written.
+	// the evaluation began. infoWrites counts the purely informative statuses written.
 	moves        map[string]int
 	moving       map[string]bool
-	shown        int
-	place        *placing            // nil until it is needed
+	infoWrites   int
+	place        *placement          // nil until it is needed
 	replicaCache map[string][]string // cache of replicaStorages; nil until it is needed
 }
 
@@ -202,14 +202,14 @@ func (d *decision) managerGone() (why string, at time.Duration) {
 
 // manage makes the active manager's decisions.
 func (d *decision) manage() {
-	d.awaitArming()
+	d.wakeAtRearm()
 	d.clearIntents()
 	d.countMoves()
 	plan := d.plan()
 	d.probeNodes(plan)
 	for _, name := range d.names {
-		if n := d.nodes[name]; n.take && !n.Live.Fenced {
-			d.fenceNode(n, plan.lost[name], plan.holds[name])
+		if n := d.nodes[name]; n.takeover && !n.Live.Fenced {
+			d.fenceNode(n, plan.lost[name], plan.blockedGuest[name])
 		}
 	}
 	for _, g := range plan.fenced {
@@ -225,22 +225,22 @@ func (d *decision) manage() {
 	d.recordOutages()
 }
 
-// awaitArming requests a wake for when a timed disarm ends, because no store event signals that.
-func (d *decision) awaitArming() {
-	d.awaitEnd(d.view.Mode.Disarm, d.view.Mode.Until)
+// wakeAtRearm requests a wake for when a timed disarm ends, because no store event signals that.
+func (d *decision) wakeAtRearm() {
+	d.wakeAtDisarmEnd(d.view.Mode.Disarm, d.view.Mode.Until)
 	for _, n := range d.nodes {
-		d.awaitEnd(n.Request.Disarm, n.Request.Until)
+		d.wakeAtDisarmEnd(n.Request.Disarm, n.Request.Until)
 	}
 }
 
-func (d *decision) awaitEnd(how Disarm, until int64) {
+func (d *decision) wakeAtDisarmEnd(how Disarm, until int64) {
 	if left := endsIn(how, until, d.view.Unix); left > 0 {
 		d.wakeIn(left)
 	}
 }
 
-// set writes a guest's status unless it is unchanged, and consumes the command of the given revision.
-func (d *decision) set(g Guest, st Status, command int64) {
+// setStatus writes a guest's status unless it is unchanged, and consumes the command of the given revision.
+func (d *decision) setStatus(g Guest, st Status, command int64) {
 	old := d.view.Statuses[g.VMID]
 	if old.Equivalent(st) && command == 0 {
 		return
@@ -251,9 +251,9 @@ func (d *decision) set(g Guest, st Status, command int64) {
 	})
 }
 
-// undecided reports whether a write of the guest's status is pending.
-func (d *decision) undecided(g Guest) bool {
-	return d.ledger.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()) != nil
+// statusPending reports whether a write of the guest's status is pending.
+func (d *decision) statusPending(g Guest) bool {
+	return d.tracker.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()) != nil
 }
 
 // wakeIn requests a wake after wait.

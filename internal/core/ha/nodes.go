@@ -16,23 +16,23 @@ type node struct {
 	sinceContact time.Duration // time since the last sign of life on any path, as of now
 	shutdown     ShutdownKind  // the kind of graceful shutdown in progress, or ""
 	disarm       Disarm
-	// take means that its guests may be taken over. covers says which, like model.Live.Covers, and why gives the
+	// takeover means that its guests may be taken over. covers says which, like model.Live.Covers, and why gives the
 	// reason. powerOff means that the node is proven to be off.
-	take     bool
+	takeover bool
 	covers   string
 	why      string
 	powerOff bool
-	method   string // the fence device that justifies take, or "" for the lease
+	method   string // the fence device that justifies the takeover, or "" for the lease
 	// blocklisted are the guests that this manager's blocklist proofs cover.
 	blocklisted []model.VMID
-	// frozen is why its guests are left as they are, or "".
+	// frozen is why its guests are not recovered but wait for its return (the HA state freeze), or "".
 	frozen string
 	// leaving is why its guests must leave, and excluded why it accepts none. Each is "" if it does not apply.
 	leaving, excluded string
 	// quarantined makes it a target only if there is no other.
 	quarantined bool
-	// assumed means that it counts as fenced only for a forecast.
-	assumed bool
+	// assumedFenced means that it counts as fenced only for a forecast.
+	assumedFenced bool
 }
 
 // assessNodes assesses all members.
@@ -59,15 +59,15 @@ func (d *decision) assessNode(m Member) *node {
 	if n.disarm = d.view.Mode.At(d.view.Unix); n.disarm == Armed {
 		n.disarm = m.Request.DisarmAt(d.view.Unix)
 	}
-	d.freeze(n)
-	d.mayTake(n)
+	d.assessFreeze(n)
+	d.assessTakeover(n)
 	d.assessAvailability(n)
 	return n
 }
 
-// freeze decides whether the node's guests wait for it. That requires a graceful shutdown, and a node that has either
-// completed it or still responds.
-func (d *decision) freeze(n *node) {
+// assessFreeze decides whether the node's guests wait for its return instead of being recovered. That requires a
+// graceful shutdown, and a node that has either completed it or still responds.
+func (d *decision) assessFreeze(n *node) {
 	if n.shutdown == "" || n.Live.Fenced {
 		return
 	}
@@ -85,32 +85,32 @@ func (d *decision) freeze(n *node) {
 	}
 }
 
-// mayTake decides whether the node's guests may be taken over, by lease expiry or by a proof.
-func (d *decision) mayTake(n *node) {
+// assessTakeover decides whether the node's guests may be taken over, by lease expiry or by a fence device's proof.
+func (d *decision) assessTakeover(n *node) {
 	if n.Name == d.self || n.LiveRevision == 0 || n.frozen != "" || n.disarm != Armed {
 		return
 	}
-	var pr proven
+	var pr fenceProof
 	pr, n.blocklisted = d.proof(n)
 	n.powerOff = pr.method != "" && !pr.blocklist
 	switch {
 	case n.Live.Fenced:
-		n.take, n.covers = true, n.Live.Covers
-		if n.powerOff || d.leaseOver(n) {
+		n.takeover, n.covers = true, n.Live.Covers
+		if n.powerOff || d.leaseExpired(n) {
 			n.covers = ""
 		}
 	case n.MayTake:
-		n.take, n.why = true, n.Why
+		n.takeover, n.why = true, n.Why
 	case pr.method != "":
-		n.take, n.why, n.method = true, pr.describe(n.Name), pr.method
+		n.takeover, n.why, n.method = true, pr.describe(n.Name), pr.method
 		if pr.blocklist {
 			n.covers = model.CoversGuests(n.blocklisted)
 		}
 	}
 }
 
-// leaseOver reports whether a fenced node's lease has expired. It relies on no renewal being later than the fencing.
-func (d *decision) leaseOver(n *node) bool {
+// leaseExpired reports whether a fenced node's lease has expired. It relies on no renewal being later than the fencing.
+func (d *decision) leaseExpired(n *node) bool {
 	since := n.sinceRenewal // since the fenced record arrived
 	if q := d.probes[n.Name]; q != nil && q.renewed {
 		since = max(since, d.now-q.lastRenewal)
@@ -194,7 +194,7 @@ func (d *decision) recordOutages() {
 
 // online reports whether the node is registered and responsive, and its guests may not be taken over.
 func (n *node) online(p Params) bool {
-	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.Left && !n.take && n.sinceRenewal < p.Suspect
+	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.Left && !n.takeover && n.sinceRenewal < p.Suspect
 }
 
 // state returns the node's state for placement.
@@ -202,11 +202,11 @@ func (d *decision) state(n *node) place.NodeState {
 	switch {
 	case n.LiveRevision == 0 || n.Live.Left:
 		return place.Offline
-	case n.assumed:
+	case n.assumedFenced:
 		return place.Lost
 	case n.Live.Fenced:
 		return place.Fenced
-	case n.take || n.MayTake && n.Name != d.self || n.sinceRenewal >= d.p.Suspect:
+	case n.takeover || n.MayTake && n.Name != d.self || n.sinceRenewal >= d.p.Suspect:
 		return place.Suspect
 	case n.leaving != "":
 		return place.Maintenance

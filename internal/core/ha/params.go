@@ -33,8 +33,8 @@ type Params struct {
 	// Stable is the uptime after which a guest is restarted without delay.
 	Stable time.Duration
 	// QueryAfter is the time without any sign of life after which a node's fence devices are queried, every
-	// QueryInterval. The node is proven off if it reads as off for Confirm, in one result or across two, with no sign
-	// of life in between or afterwards.
+	// QueryInterval. The node is proven off if it reads as off for ConfirmOff, in one result or across two, with no
+	// sign of life in between or afterwards.
 	QueryAfter, QueryInterval, Confirm time.Duration
 	// QueryBackoffFirst and QueryBackoffMax apply to a method whose queries fail repeatedly for the same reason. The
 	// delay is QueryBackoffFirst after the second failure, and doubles up to QueryBackoffMax.
@@ -42,7 +42,8 @@ type Params struct {
 	// FenceDelay is the time without any sign of life after which a device fences a node, if that allows a guest to be
 	// recovered.
 	FenceDelay time.Duration
-	// TakeAfter is lease.Params.TakeAfter.
+	// TakeoverDelay is lease.Params.TakeoverDelay: the time from a node's last renewal until its guests may be taken
+	// over.
 	TakeAfter time.Duration
 	// InFlight is how long writes of an exited QEMU may remain in flight to shared storage (lease.Params.InFlight). A
 	// restart waits that long, so that old writes cannot overtake new ones.
@@ -72,7 +73,8 @@ type Params struct {
 	// last time.
 	FlapCount              int
 	FlapWindow, Quarantine time.Duration
-	// Remeasure is the interval for checking the balance by measured load, because new measurements trigger no view.
+	// RemeasureInterval is the interval for checking the balance by measured load, because new measurements trigger no
+	// view.
 	Remeasure time.Duration
 }
 
@@ -90,7 +92,7 @@ func DefaultParams() Params {
 		Stable:       time.Minute,
 
 		RetryMax:    5 * time.Second,
-		ShowAfter:   2 * time.Second,  // an election
+		ShowAfter:   2 * time.Second,  // long enough for a leader election in the store
 		MoveTimeout: 10 * time.Second, // the guest may be down meanwhile
 
 		QueryAfter:        2 * time.Second, // queries are harmless
@@ -101,9 +103,10 @@ func DefaultParams() Params {
 		FenceDelay:        6 * time.Second,
 		TakeAfter:         lease.DefaultParams().TakeAfter(),
 		InFlight:          lease.DefaultParams().InFlight,
-		RebootTimeout:     time.Minute, // the delay after which Proxmox VE would recover them
+		RebootTimeout:     time.Minute, // the delay after which Proxmox VE would recover the guests
 		EvacuateAfter:     health.DefaultParams().Spread(),
-		// health's LostAfter, a probe, and 30 s for a node that was isolated to be sure
+		// The sum of health.Params.LostAfter, one probe, and 30 s that a previously isolated node needs to confirm a
+		// loss.
 		StorageTimeout: 45 * time.Second,
 		PermitTimeout:  5 * time.Second,
 		StopTries:      3,

@@ -19,9 +19,9 @@ func (w *Worker) decide(now time.Duration) []Action {
 		}
 		return []Action{Wake{at}}
 	}
-	w.ledger.expire(now, w.p)
-	o := outbox{ledger: w.ledger, now: now}
-	w.awaitArming(&o)
+	w.tracker.expire(now, w.p)
+	o := outbox{actionTracker: w.tracker, now: now}
+	w.wakeAtRearm(&o)
 	if w.view.NodeMode.Shutdown != "" && !w.stalled && slices.ContainsFunc(w.view.Guests, func(g Guest) bool {
 		return g.Local != "" && w.mustLeave(g)
 	}) {
@@ -33,7 +33,7 @@ func (w *Worker) decide(now time.Duration) []Action {
 		w.reconcile(&o, g)
 	}
 	for _, id := range slices.Sorted(maps.Keys(w.view.Processes)) {
-		if !mine[id] && !w.leaveAlone(id) {
+		if !mine[id] && !w.busy(id) {
 			w.act(&o, Discard{
 				VMID: id, Reason: "its configuration is not on this node, and there is no incoming migration",
 			})
@@ -43,8 +43,8 @@ func (w *Worker) decide(now time.Duration) []Action {
 	return o.actions()
 }
 
-// awaitArming requests a wake for when a timed disarm ends.
-func (w *Worker) awaitArming(o *outbox) {
+// wakeAtRearm requests a wake for when a timed disarm ends.
+func (w *Worker) wakeAtRearm(o *outbox) {
 	for _, left := range []time.Duration{
 		endsIn(w.view.Mode.Disarm, w.view.Mode.Until, w.view.Unix),
 		endsIn(w.view.Request.Disarm, w.view.Request.Until, w.view.Unix),
@@ -76,7 +76,7 @@ func (w *Worker) release(o *outbox, mine map[model.VMID]bool) {
 	}
 	var left []model.VMID
 	for id, p := range w.view.Protected {
-		if _, runs := w.view.Processes[id]; p.Node == w.self && !mine[id] && !runs && !w.leaveAlone(id) {
+		if _, runs := w.view.Processes[id]; p.Node == w.self && !mine[id] && !runs && !w.busy(id) {
 			left = append(left, id)
 		}
 	}
@@ -105,8 +105,8 @@ func (w *Worker) act(o *outbox, a Action) {
 	if _, start := a.(Start); start {
 		t.attempts++
 	}
-	if t.streak.over(o.now, w.p) {
-		t.streak = streak{}
+	if t.streak.expired(o.now, w.p) {
+		t.streak = failureStreak{}
 	}
 	w.guests[id] = t
 }
@@ -127,7 +127,7 @@ func (w *Worker) reconcile(o *outbox, g Guest) {
 	if in, ok := w.view.Intents[g.VMID]; ok && w.managed(g) {
 		w.reportMigration(o, g, in)
 	}
-	if w.leaveAlone(g.VMID) {
+	if w.busy(g.VMID) {
 		return
 	}
 	if !w.managed(g) {
@@ -137,12 +137,12 @@ func (w *Worker) reconcile(o *outbox, g Guest) {
 		}
 		return
 	}
-	state, ends := w.view.Resources[g.VMID], w.view.NodeMode.Shutdown
+	state, shutdown := w.view.Resources[g.VMID], w.view.NodeMode.Shutdown
 	switch {
-	case ends == AgentRestart:
-		return // the guests keep running, and the next agent adopts them
-	case ends != "" && !w.mustLeave(g) && !w.mustMove(g.VMID):
-		w.stopForShutdown(o, g, string(ends))
+	case shutdown == AgentRestart:
+		return // the guests keep running, and the restarted agent adopts them
+	case shutdown != "" && !w.mustLeave(g) && !w.mustMove(g.VMID):
+		w.stopForShutdown(o, g, string(shutdown))
 		return
 	}
 	w.trackPermitWait(o, g, state)
@@ -164,9 +164,9 @@ func (w *Worker) whyUnmanaged() string {
 
 // stopForShutdown stops a guest of a node that is going down, once the guests outside HA have stopped. The status
 // record is kept, because it determines what happens after the boot or on another node.
-func (w *Worker) stopForShutdown(o *outbox, g Guest, ends string) {
+func (w *Worker) stopForShutdown(o *outbox, g Guest, kind string) {
 	if _, runs := w.view.Processes[g.VMID]; runs && !w.view.OthersRun && w.view.Statuses[g.VMID].State != StatusError {
-		w.act(o, Stop{VMID: g.VMID, Kind: g.Kind, Reason: "the node is going down (" + ends + ")"})
+		w.act(o, Stop{VMID: g.VMID, Kind: g.Kind, Reason: "the node is going down (" + kind + ")"})
 	}
 }
 
@@ -179,14 +179,14 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 		return Discard{g.VMID, true, "the process is waiting for a migration that is no longer in progress"}
 	case g.tied() && (prot.Node == w.self || prot.Revision == 0 && p.Guarded):
 		return Unacknowledge{g.VMID, prot.Revision, "the guest is tied to this node because " + g.Local, g.Kind}
-	case !g.tied() && prot.Node != w.self && w.heldElsewhere(prot):
+	case !g.tied() && prot.Node != w.self && w.protectedElsewhere(prot):
 		return nil // the other node's worker must release it first
 	case !g.tied() && prot.Node != w.self:
 		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, false, "the guest is an HA resource", g.Kind}
 	case !g.tied() && runs && !p.Guarded:
 		why := "the guest is recorded as guarded, but the guard does not have it"
 		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, true, why, g.Kind}
-	case w.stuck(st, state):
+	case w.blockedByError(st, state):
 		return nil // until the user disables it
 	case w.mustMove(g.VMID) && (state == pveconf.HAStarted || !runs):
 		return w.nextMoveStep(o, g, st, prot, runs)
@@ -200,22 +200,22 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 	return nil
 }
 
-// heldElsewhere reports whether another member may still run the guest under its guard, because the configuration was
-// moved manually.
-func (w *Worker) heldElsewhere(prot Protected) bool {
+// protectedElsewhere reports whether another member may still run the guest under its guard, because the configuration
+// was moved manually.
+func (w *Worker) protectedElsewhere(prot Protected) bool {
 	_, member := w.view.Members[prot.Node]
 	_, fenced := w.view.Fenced[prot.Node]
 	return member && !fenced
 }
 
-// stuck reports whether the service is in the error state and not disabled.
-func (w *Worker) stuck(st StatusRecord, state pveconf.HAState) bool {
-	return st.State == StatusError && w.limited() && state != pveconf.HADisabled
+// blockedByError reports whether the resource is in the error state and not disabled.
+func (w *Worker) blockedByError(st StatusRecord, state pveconf.HAState) bool {
+	return st.State == StatusError && w.limitsAttempts() && state != pveconf.HADisabled
 }
 
-// limited reports whether start attempts are limited. Without a Config, the worker retries forever and the error state
-// is only informative.
-func (w *Worker) limited() bool { return w.view.Config != nil }
+// limitsAttempts reports whether start attempts are limited. Without a Config, the worker retries forever and the error
+// state is only informative.
+func (w *Worker) limitsAttempts() bool { return w.view.Config != nil }
 
 // mustMove reports whether the status asks this node to migrate or relocate the guest.
 func (w *Worker) mustMove(id model.VMID) bool {
@@ -228,7 +228,7 @@ func (w *Worker) nextMoveStep(o *outbox, g Guest, st StatusRecord, prot Protecte
 	t := w.guests[g.VMID]
 	to, member := w.view.Members[st.Target]
 	switch {
-	case t.moveFailed != "" && t.moveOf == st.Revision:
+	case t.moveError != "" && t.moveRevision == st.Revision:
 		return nil // report writes the failure to the status
 	case !member, !runs && w.writesInFlight(o, g, t):
 		return nil
@@ -290,7 +290,7 @@ func (w *Worker) mayStart(o *outbox, g Guest, st StatusRecord) bool {
 	case limited && (t.unreported > 0 || w.failuresPending(g, st)):
 		return false // the status does not include the last failure yet
 	case limited && st.Node == w.self && st.State == StatusStarting && st.Failures > conf.MaxRestart:
-		return false // the manager decides next
+		return false // the attempts on this node are used up; the manager relocates the guest or gives up
 	case st.Node == w.self && st.Hold != "":
 		return false
 	case w.awaitsPermit(o, t):
@@ -316,7 +316,7 @@ func (w *Worker) dependencyTimedOut(o *outbox, g Guest) bool {
 
 // failuresPending reports whether a status with more failures is being written.
 func (w *Worker) failuresPending(g Guest, st StatusRecord) bool {
-	a, ok := w.ledger.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus)
+	a, ok := w.tracker.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus)
 	return ok && a.Status.Failures > st.Failures
 }
 

@@ -18,18 +18,19 @@ type Status struct {
 	Reason string      `json:"reason,omitempty"`
 	// Target is the destination in the states migrate and relocate.
 	Target string `json:"target,omitempty"`
-	// IfStopped marks a relocation that only chooses where the guest starts. It is void if the guest is already
+	// IfStopped marks a relocation that only chooses where the guest starts. It is ignored if the guest is already
 	// running, which only its worker knows.
 	IfStopped bool `json:"if_stopped,omitempty"`
 	// Failures counts the failed starts on Node since the guest last ran or its requested state changed.
 	Failures int `json:"failures,omitempty"`
-	// Tried lists the nodes on which starting was given up since then. A node can appear more than once.
+	// Tried lists the nodes on which the guest has used up its start attempts since then. A node can appear more than
+	// once.
 	Tried []string `json:"tried,omitempty"`
 	// MoveFailures counts consecutive failed migrations and relocations.
 	MoveFailures int `json:"move_failures,omitempty"`
 	// Refused are the targets that have declined the guest's planned move, in this round of attempts.
 	Refused Refusals `json:"refused,omitempty"`
-	// Away is the node in maintenance that the guest left, and to which it returns.
+	// Home is the node in maintenance that the guest left, and to which it returns.
 	Away string `json:"away,omitempty"`
 	// Hold is why the manager does not let the guest start, or "".
 	Hold string `json:"hold,omitempty"`
@@ -253,7 +254,7 @@ const (
 type NodeIdle struct {
 	BootID string       `json:"boot_id"`
 	Guests []model.VMID `json:"guests,omitempty"`
-	// Managed are its stopped HA resources. The placement does not use them.
+	// Managed are the node's stopped HA resources. Placement does not use this list.
 	Managed []model.VMID `json:"managed,omitempty"`
 }
 
@@ -267,14 +268,14 @@ type NodeBridges struct {
 
 // NodeHealth is the JSON under ha/health/<node>: the node's own report on its storages and guest network.
 type NodeHealth struct {
-	// Lost are storages that have been failing or unresponsive for long enough to be sure. Guests with volumes there
-	// are relocated.
+	// Lost are storages that have been failing or unresponsive for too long for a transient fault. Guests with volumes
+	// there are relocated.
 	Lost []string `json:"lost,omitempty"`
 	// Returning are the lost storages that show no current fault. Most respond again, and must do so for a while to
 	// count as healthy. No guest leaves because of them.
 	Returning []string `json:"returning,omitempty"`
-	// Doubt are storages of unknown health, which are reported at once. Guests that use them neither move here nor
-	// leave.
+	// Unconfirmed are storages of unknown health, which are reported at once. Guests that use them neither move here
+	// nor leave.
 	Doubt []string `json:"doubt,omitempty"`
 	// NetworkDown names the guest network if its link is down. Guests then migrate away.
 	NetworkDown string `json:"network_down,omitempty"`
@@ -298,8 +299,8 @@ type Policy struct {
 	// violate it is refused, or allowed with a warning if WarnOnly is set. 0 disables the check.
 	Tolerate int
 	WarnOnly bool
-	// Placing is how nodes are ranked. Memory limits the node memory available to guests; its zero value means the
-	// default.
+	// PlacementMode is how nodes are ranked. Memory limits the node memory available to guests; its zero value means
+	// the default.
 	Placing place.Mode
 	Memory  place.Memory
 	// RebalanceOnStart starts a stopped guest on the best node instead of its current one.

@@ -32,36 +32,37 @@ func (d *decision) clearIntents() {
 	}
 }
 
-// placed is a failed node's guest and its recovery target.
-type placed struct {
+// recoveryChoice is a failed node's guest and its recovery target.
+type recoveryChoice struct {
 	guest  Guest
 	to     string // "" if there is none; see reason
 	reason string
-	// verdicts are the placement's findings, if it ran.
+	// verdicts are the placement's verdicts on each node, if it ran.
 	verdicts []place.Verdict
 }
 
 // plan holds the recovery targets for the guests of failed nodes.
 type plan struct {
-	lost   map[string][]placed // by node: guests that have a target, but are not covered by a fencing yet
-	fenced []placed            // guests that can be recovered now
-	stuck  []placed            // guests that cannot be recovered, with the reason
+	lost   map[string][]recoveryChoice // by node: guests that have a target, but must wait for their node to be fenced
+	fenced []recoveryChoice            // guests that can be recovered now
+	stuck  []recoveryChoice            // guests that cannot be recovered, with the reason
 	// disabled are the disabled resources of lost nodes, whose workers cannot report them as stopped.
 	disabled []Guest
-	// held counts each node's guests that need recovery. unguarded marks the nodes with such a guest that was not under
-	// the guard.
-	held      map[string]int
+	// toRecover counts each node's guests that need recovery. unguarded marks the nodes with such a guest that was not
+	// under the guard.
+	toRecover map[string]int
 	unguarded map[string]bool
-	// holds maps a failed node to a guest that another node owns, but cannot start until fencing voids the failed
-	// node's protection record.
-	holds map[string]string
+	// blockedGuest maps a failed node to a guest that another node owns, but cannot start until fencing invalidates the
+	// failed node's protection record.
+	blockedGuest map[string]string
 }
 
-// plan places all guests of fenced or unresponsive nodes in one pass, so that each counts for the next.
+// plan places all guests of fenced or unresponsive nodes in one pass, so that each placement takes the earlier ones
+// into account.
 func (d *decision) plan() plan {
 	p := plan{
-		lost: make(map[string][]placed), held: make(map[string]int), unguarded: make(map[string]bool),
-		holds: make(map[string]string),
+		lost: make(map[string][]recoveryChoice), toRecover: make(map[string]int), unguarded: make(map[string]bool),
+		blockedGuest: make(map[string]string),
 	}
 	guests := d.lostGuests(&p)
 	if len(guests) == 0 {
@@ -69,22 +70,22 @@ func (d *decision) plan() plan {
 	}
 	slices.SortStableFunc(guests, func(a, b Guest) int {
 		started := cmp.Compare(d.view.Resources[a.VMID], d.view.Resources[b.VMID]) // "started" sorts before "stopped"
-		return cmp.Or(started, d.byOrder(a, b), byChoice(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB),
+		return cmp.Or(started, d.byOrder(a, b), replicatedFirst(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB),
 			cmp.Compare(a.VMID, b.VMID))
 	})
 	for i, first := 0, len(guests); i < len(guests); i++ {
 		g := guests[i]
-		if i < first && d.lastResort(g) { // it must not take the place of a guest that would start
+		if i < first && d.onlyRefusingTarget(g) { // place it last, so that it takes no capacity from a guest that would start
 			guests = append(guests, g)
 			continue
 		}
 		to, verdicts := d.recoveryTarget(g)
-		n, pl := d.nodes[g.Node], placed{guest: g, to: to, reason: place.Explain(verdicts), verdicts: verdicts}
+		n, pl := d.nodes[g.Node], recoveryChoice{guest: g, to: to, reason: place.Explain(verdicts), verdicts: verdicts}
 		switch {
-		case to == "" && n.take:
+		case to == "" && n.takeover:
 			p.stuck = append(p.stuck, pl)
 		case to == "":
-		case n.Live.Fenced && n.take && d.covered(n, g):
+		case n.Live.Fenced && n.takeover && d.covered(n, g):
 			p.fenced = append(p.fenced, pl)
 		default:
 			p.lost[n.Name] = append(p.lost[n.Name], pl)
@@ -93,12 +94,13 @@ func (d *decision) plan() plan {
 	return p
 }
 
-// lastResort reports whether a guest would go to a node that has found that it could not start it.
-func (d *decision) lastResort(g Guest) bool {
+// onlyRefusingTarget reports whether the guest's best target is a node that has found that it could not start the
+// guest.
+func (d *decision) onlyRefusingTarget(g Guest) bool {
 	if len(g.Refusals) == 0 {
 		return false
 	}
-	to, _ := d.placing().find(g, place.Request{Prefer: place.Best})
+	to, _ := d.placement().find(g, place.Request{Prefer: place.Best})
 	_, refused := g.Refusals[to]
 	return refused
 }
@@ -108,8 +110,8 @@ func (d *decision) byOrder(a, b Guest) int {
 	return cmp.Compare(startOrder(d.view.Config[a.VMID]), startOrder(d.view.Config[b.VMID]))
 }
 
-// byChoice puts replicated guests first: they have few targets, and the others can make way or follow them.
-func byChoice(a, b Guest) int {
+// replicatedFirst puts replicated guests first: they have few targets, and the others can make way or follow them.
+func replicatedFirst(a, b Guest) int {
 	return cmp.Compare(min(len(b.usableReplicas()), 1), min(len(a.usableReplicas()), 1))
 }
 
@@ -130,11 +132,11 @@ func (d *decision) lostGuests(p *plan) []Guest {
 		n := d.nodes[g.Node]
 		if n != nil && (n.online(d.p) && n.sinceContact < d.p.QueryAfter || g.Node == d.self) {
 			d.watch(n, *g)
-			d.checkHold(p, g)
+			d.checkBlockedStart(p, g)
 			continue
 		}
 		state := d.view.Resources[g.VMID]
-		if state == pveconf.HADisabled && d.abandoned(n, g) {
+		if state == pveconf.HADisabled && d.hasStaleStatus(n, g) {
 			p.disabled = append(p.disabled, *g)
 		}
 		if state != pveconf.HAStarted && state != pveconf.HAStopped || d.view.Statuses[g.VMID].State == StatusError ||
@@ -143,19 +145,19 @@ func (d *decision) lostGuests(p *plan) []Guest {
 		}
 		switch {
 		case n == nil:
-			p.stuck = append(p.stuck, placed{
+			p.stuck = append(p.stuck, recoveryChoice{
 				guest: *g,
-				reason: cannot(*g, "%s is not a cluster member, so the guest configuration must be moved manually",
+				reason: cannotRecover(*g, "%s is not a cluster member, so the guest configuration must be moved manually",
 					g.Node),
 			})
 		case n.LiveRevision == 0 || n.frozen != "" || n.disarm != Armed:
 		case state == pveconf.HAStopped && len(g.usableReplicas()) > 0:
-			// Until it is requested to run, it loses nothing by waiting for its own disks.
+			// Failing over a stopped guest would lose writes for no gain, so it waits until it is requested to run.
 		case state == pveconf.HAStopped && n.shutdown != "" && d.view.Policy.Shutdown == ShutdownMigrate:
 			// The running guests have migrated. A stopped one moves when it is requested to run.
 		default:
-			p.held[n.Name]++
-			if d.recoverable(n, *g, p) && (n.take || d.dueForDevice(n)) {
+			p.toRecover[n.Name]++
+			if d.recoverable(n, *g, p) && (n.takeover || d.fenceDelayElapsed(n)) {
 				out = append(out, *g)
 			}
 		}
@@ -163,8 +165,8 @@ func (d *decision) lostGuests(p *plan) []Guest {
 	return out
 }
 
-// abandoned reports whether the guest's node is lost and its record still says that it runs or waits for recovery.
-func (d *decision) abandoned(n *node, g *Guest) bool {
+// hasStaleStatus reports whether the guest's node is lost and its status still says that it runs or waits for recovery.
+func (d *decision) hasStaleStatus(n *node, g *Guest) bool {
 	st := d.view.Statuses[g.VMID]
 	if st.Revision == 0 || st.State == StatusStopped || st.State == StatusError || d.recovering(*g) {
 		return false
@@ -172,25 +174,25 @@ func (d *decision) abandoned(n *node, g *Guest) bool {
 	if n == nil || n.LiveRevision == 0 {
 		return st.State == StatusRecovery || st.State == StatusFence
 	}
-	return n.take
+	return n.takeover
 }
 
 // disable ends the wait for a recovery. The guest stays on its node, whose worker stops it on its return if necessary.
 func (d *decision) disable(g Guest) {
-	d.set(g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled while " + g.Node + " is unavailable"}, 0)
+	d.setStatus(g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled while " + g.Node + " is unavailable"}, 0)
 }
 
-// checkHold handles a guest whose configuration was moved manually from a failed node. Its new owner waits for that
-// node to be fenced.
-func (d *decision) checkHold(p *plan, g *Guest) {
+// checkBlockedStart handles a guest whose configuration was moved manually from a failed node. Its new owner waits for
+// that node to be fenced.
+func (d *decision) checkBlockedStart(p *plan, g *Guest) {
 	prot := d.view.Protected[g.VMID]
 	if prot.Node == "" || prot.Node == g.Node || !d.isHA(g.VMID) {
 		return
 	}
 	switch n := d.nodes[prot.Node]; {
 	case n == nil || n.Live.Fenced || n.frozen != "" || n.disarm != Armed:
-	case n.take && n.covers == "":
-		p.holds[n.Name] = g.SID()
+	case n.takeover && n.covers == "":
+		p.blockedGuest[n.Name] = g.SID()
 	case n.sinceRenewal >= d.p.Suspect:
 		d.poll(n)
 	}
@@ -222,7 +224,7 @@ func (d *decision) watch(n *node, g Guest) {
 // recoverable reports whether a guest of an unresponsive node should be placed. One that was not under the guard needs
 // proof of a power-off.
 func (d *decision) recoverable(n *node, g Guest, p *plan) bool {
-	if !n.take || n.covers != "" && !n.Live.Fenced {
+	if !n.takeover || n.covers != "" && !n.Live.Fenced {
 		switch {
 		case n.sinceRenewal < d.p.Suspect:
 			d.wakeIn(d.p.Suspect - n.sinceRenewal)
@@ -231,8 +233,8 @@ func (d *decision) recoverable(n *node, g Guest, p *plan) bool {
 		}
 	}
 	if why := n.needsOwnDisks(&g); why != "" {
-		if n.take {
-			p.stuck = append(p.stuck, placed{guest: g, reason: cannot(g, "%s", why)})
+		if n.takeover {
+			p.stuck = append(p.stuck, recoveryChoice{guest: g, reason: cannotRecover(g, "%s", why)})
 		}
 		return false
 	}
@@ -240,14 +242,15 @@ func (d *decision) recoverable(n *node, g Guest, p *plan) bool {
 		return true
 	}
 	p.unguarded[n.Name] = true
-	if n.take {
-		p.stuck = append(p.stuck, placed{guest: g, reason: cannot(g, "it was not guarded on %s", g.Node)})
+	if n.takeover {
+		p.stuck = append(p.stuck, recoveryChoice{guest: g, reason: cannotRecover(g, "it was not guarded on %s", g.Node)})
 	}
 	return false
 }
 
-// dueForDevice reports whether a device may fence n by now. Whether it does depends on its guests having targets.
-func (d *decision) dueForDevice(n *node) bool {
+// fenceDelayElapsed reports whether n has a fence device and has been unresponsive for long enough to use it. The
+// device is triggered only if a guest of n also has a target.
+func (d *decision) fenceDelayElapsed(n *node) bool {
 	return len(n.Fencing) > 0 && n.sinceContact >= d.p.FenceDelay
 }
 
@@ -272,7 +275,7 @@ func (n *node) needsOwnDisks(g *Guest) string {
 	return g.Tie()
 }
 
-func cannot(g Guest, format string, args ...any) string {
+func cannotRecover(g Guest, format string, args ...any) string {
 	return g.SID() + " cannot be recovered: " + fmt.Sprintf(format, args...)
 }
 
@@ -283,19 +286,19 @@ func (d *decision) recovering(g Guest) bool {
 }
 
 func (d *decision) recoveringTo(g Guest) (string, bool) {
-	m, ok := d.ledger.pending(Recover{VMID: g.VMID}.Key()).(Recover)
+	m, ok := d.tracker.pending(Recover{VMID: g.VMID}.Key()).(Recover)
 	return m.To, ok && m.From == g.Node && m.ConfigRevision == g.Revision
 }
 
 // fenceNode fences a node that has an expired lease or a proof against it, if at least one guest can start as a result.
 // Otherwise the node is left alone, so that its guests can resume if it returns.
-func (d *decision) fenceNode(n *node, guests []placed, holds string) {
-	guests = slices.DeleteFunc(slices.Clone(guests), func(g placed) bool { return !d.covered(n, g.guest) })
+func (d *decision) fenceNode(n *node, guests []recoveryChoice, blockedGuest string) {
+	guests = slices.DeleteFunc(slices.Clone(guests), func(g recoveryChoice) bool { return !d.covered(n, g.guest) })
 	why := n.why
 	switch {
 	case len(guests) > 0:
-	case holds != "" && n.covers == "":
-		why += ", and " + holds + " is waiting for it to be fenced"
+	case blockedGuest != "" && n.covers == "":
+		why += ", and " + blockedGuest + " is waiting for it to be fenced"
 	default:
 		return
 	}
@@ -312,15 +315,15 @@ func (d *decision) fenceNode(n *node, guests []placed, holds string) {
 	for _, g := range guests {
 		st := d.view.Statuses[g.guest.VMID].Status
 		st.State, st.Node, st.Target, st.Reason = StatusFence, n.Name, "", reason
-		d.set(g.guest, st, 0)
+		d.setStatus(g.guest, st, 0)
 	}
 }
 
 // reportRecovery writes the status of a failed node's guest that cannot be recovered yet.
-func (d *decision) reportRecovery(g placed) {
+func (d *decision) reportRecovery(g recoveryChoice) {
 	st := d.view.Statuses[g.guest.VMID].Status
 	st.State, st.Node, st.Target, st.Reason = StatusRecovery, g.guest.Node, "", g.reason
-	d.set(g.guest, st, 0)
+	d.setStatus(g.guest, st, 0)
 }
 
 // IsStaleLock reports whether a configuration lock is void once its task's node has failed. A recovery removes such a
@@ -334,22 +337,23 @@ func IsStaleLock(lock string) bool {
 	return false
 }
 
-// locked reports whether a guest's lock prevents even a move that is necessary. The worker interrupts a backup for one.
+// locked reports whether a guest's lock prevents even a move that is necessary. A backup lock does not, because the
+// worker interrupts the backup.
 func (g Guest) locked() bool { return g.Lock != "" && g.Lock != pveconf.LockBackup }
 
 // recoverGuest reassigns a fenced node's guest, unless a migration must be decided first.
-func (d *decision) recoverGuest(g placed) {
+func (d *decision) recoverGuest(g recoveryChoice) {
 	id := g.guest.VMID
 	if _, ok := d.view.Intents[id]; ok {
 		if s, failing := d.failure(ClearIntent{VMID: id}); failing {
-			d.reportRecovery(placed{
+			d.reportRecovery(recoveryChoice{
 				guest: g.guest, reason: "aborting the guest's migration failed: " + s.reason + "; retrying",
 			})
 		}
 		return
 	}
 	if s, _ := d.failure(Recover{VMID: id}); len(s.targets) > 0 {
-		d.reportRecovery(placed{guest: g.guest, reason: s.targets.String() + "; retrying"})
+		d.reportRecovery(recoveryChoice{guest: g.guest, reason: s.targets.String() + "; retrying"})
 	}
 	from, to := d.nodes[g.guest.Node], d.nodes[g.to]
 	a := Recover{

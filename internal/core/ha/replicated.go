@@ -20,7 +20,7 @@ func (g *Guest) movesTo(node string) bool {
 	return g.Local == "" || slices.Contains(g.ReplicaNodes, node)
 }
 
-// Tie is the clause that says why a guest with local disks depends on its node.
+// WhyTied returns a clause that says why a guest with local disks depends on its node.
 func (g *Guest) Tie() string {
 	why := "the guest is tied to " + g.Node + " because " + g.Local
 	switch {
@@ -39,7 +39,8 @@ func (g *Guest) Tie() string {
 // migrationStorage names the pseudo-storage that the targets of a guest's planned moves have, like failoverStorage.
 func migrationStorage(g *Guest) string { return "with a replica of " + g.SID() }
 
-// moveNeeds are the storages that the target of a planned move must have, or nil if they are those of a recovery.
+// moveNeeds returns the storages that the target of a planned move must have, or nil if they are the same as for a
+// recovery.
 func (d *decision) moveNeeds(g *Guest) []string {
 	switch all := slices.Concat(g.Storages, g.Media); {
 	case len(g.ReplicaNodes) > 0:
@@ -50,15 +51,15 @@ func (d *decision) moveNeeds(g *Guest) []string {
 	return nil
 }
 
-// shared leaves out the storages that no member shares with others.
+// shared returns those of storages that are shared storages of some member.
 func (d *decision) shared(storages []string) []string {
 	return slices.DeleteFunc(slices.Clone(storages), func(s string) bool {
 		return !slices.ContainsFunc(d.view.Members, func(m Member) bool { return slices.Contains(m.Storages, s) })
 	})
 }
 
-// exhausted reports whether HA has given up relocating a replicated guest: each attempt is an outage.
-func exhausted(g *Guest, st StatusRecord) bool {
+// relocationsExhausted reports whether HA has given up relocating a replicated guest, since each attempt is an outage.
+func relocationsExhausted(g *Guest, st StatusRecord) bool {
 	return g.Local != "" && !g.live() && st.MoveFailures >= maxReplicaMoveFailures
 }
 

@@ -6,11 +6,11 @@ import "sauh.dev/sauh/internal/core/pveconf"
 // the status until it has completed or failed.
 func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 	t, old := w.guests[g.VMID], w.view.Statuses[g.VMID]
-	if t.stale || w.stuck(old, state) || old.Revision == 0 && w.awaitsPermit(o, t) {
+	if t.stale || w.blockedByError(old, state) || old.Revision == 0 && w.awaitsPermit(o, t) {
 		return // the manager writes the first status
 	}
 	runs := w.runs(g.VMID)
-	if runs && w.acknowledging(g, t) {
+	if runs && w.registering(g, t) {
 		return
 	}
 	if w.mustMove(g.VMID) && (state == pveconf.HAStarted || !runs) {
@@ -23,20 +23,20 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 	w.write(o, g, st)
 }
 
-// acknowledging reports whether the guest's acknowledgement is under way. Until it is committed, no other node may
-// recover the guest on the lease, so the record must not say `started` yet. If it fails or must wait, the record says
-// why.
-func (w *Worker) acknowledging(g Guest, t guestState) bool {
+// registering reports whether the guest's registration with the guard is under way. Until it is committed, no other
+// node may recover the guest after the lease expires, so the status must not say `started` yet. If the registration
+// fails or must wait, the status says why.
+func (w *Worker) registering(g Guest, t guestState) bool {
 	prot := w.view.Protected[g.VMID]
-	return !g.tied() && prot.Node != w.self && !w.heldElsewhere(prot) && t.message == ""
+	return !g.tied() && prot.Node != w.self && !w.protectedElsewhere(prot) && t.message == ""
 }
 
 // moveFailure returns why the move that the status requests has failed, or "".
 func (w *Worker) moveFailure(t guestState, old StatusRecord) string {
 	_, member := w.view.Members[old.Target]
 	switch {
-	case t.moveFailed != "" && t.moveOf == old.Revision:
-		return t.moveFailed
+	case t.moveError != "" && t.moveRevision == old.Revision:
+		return t.moveError
 	case !member && w.view.Members != nil:
 		return old.Target + " is not a cluster member"
 	case t.stops >= w.p.StopTries && old.State == StatusRelocate:
@@ -49,7 +49,7 @@ func (w *Worker) moveFailure(t guestState, old StatusRecord) string {
 func (w *Worker) failedMoveStatus(t guestState, old StatusRecord, why string, runs bool, state pveconf.HAState) Status {
 	st := old.Status
 	st.Target, st.Reason, st.Refused = "", why, nil
-	if t.refused && t.moveOf == old.Revision {
+	if t.refused && t.moveRevision == old.Revision {
 		st.Refused = old.Refused.with(old.Target, why)
 		st.Reason = "the guest stays on " + w.self + ": " + st.Refused.String()
 	}
@@ -67,7 +67,7 @@ func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HASta
 		st.Failures, st.MoveFailures, st.Hold, st.Refused = 0, 0, "", nil // the guest has just arrived
 	}
 	if old.moving() || st.Away == w.self {
-		st.Away = other(st.Away, w.self)
+		st.Away = unlessSelf(st.Away, w.self)
 	}
 	st.Node, st.Target = w.self, ""
 	st.Failures += t.unreported
@@ -80,13 +80,13 @@ func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HASta
 	}
 	st.Ready = runs && (st.Ready || w.view.Processes[g.VMID].AgentReady) && wanted
 	st.Reason = w.reason(o, g, t, st, old)
-	if st.State == StatusStopping && state == pveconf.HAStopped && w.limited() && t.stops >= w.p.StopTries {
+	if st.State == StatusStopping && state == pveconf.HAStopped && w.limitsAttempts() && t.stops >= w.p.StopTries {
 		st.State, st.Reason = StatusError, t.message
 	}
 	return st
 }
 
-func other(node, self string) string {
+func unlessSelf(node, self string) string {
 	if node == self {
 		return ""
 	}
@@ -115,7 +115,7 @@ func (w *Worker) reason(o *outbox, g Guest, t guestState, st Status, old StatusR
 		return st.Hold
 	case g.tied():
 		return "not protected by HA: " + g.Tie()
-	case w.view.Protected[g.VMID].Node != w.self && w.heldElsewhere(w.view.Protected[g.VMID]):
+	case w.view.Protected[g.VMID].Node != w.self && w.protectedElsewhere(w.view.Protected[g.VMID]):
 		return "waiting for " + w.view.Protected[g.VMID].Node + " to release the guest"
 	case st.State == StatusStarting:
 		if why := w.dependencies(o, g); why != "" {
@@ -150,7 +150,7 @@ func (t guestState) status(wanted, runs bool) StatusState {
 // reportMigration shows a migration that the manager did not request.
 func (w *Worker) reportMigration(o *outbox, g Guest, in Intent) {
 	old := w.view.Statuses[g.VMID]
-	if old.moving() || old.State == StatusError && w.limited() {
+	if old.moving() || old.State == StatusError && w.limitsAttempts() {
 		return
 	}
 	st := old.Status

@@ -16,13 +16,13 @@ import (
 // services makes the decisions for HA resources other than recovery: commands, failed starts, rules, admission and
 // balancing.
 func (d *decision) services() {
-	maps.DeleteFunc(d.sentBack, func(_ model.VMID, node string) bool { return !d.nodes[node].takesBack() })
+	maps.DeleteFunc(d.sentBack, func(_ model.VMID, node string) bool { return !d.nodes[node].acceptsFallback() })
 	var starts []*Guest
 	evaluate := d.view.Rules != nil
 	for i := range d.view.Guests {
 		g := &d.view.Guests[i]
 		n := d.nodes[g.Node]
-		if n == nil || !d.isHA(g.VMID) || d.undecided(*g) {
+		if n == nil || !d.isHA(g.VMID) || d.statusPending(*g) {
 			continue
 		}
 		st := d.view.Statuses[g.VMID]
@@ -31,26 +31,26 @@ func (d *decision) services() {
 			starts = append(starts, g)
 		}
 	}
-	d.strayCommands()
-	if len(starts) == 0 && !evaluate && !d.view.Policy.Rebalance || !d.assembled() {
+	d.dropStrayCommands()
+	if len(starts) == 0 && !evaluate && !d.view.Policy.Rebalance || !d.membersReady() {
 		return
 	}
 	moves := make(map[string]place.Move)
 	if evaluate {
-		for _, m := range d.placing().planner.Evaluate() {
+		for _, m := range d.placement().planner.Evaluate() {
 			moves[m.SID] = m
 		}
 	}
-	d.permit(starts, moves)
+	d.permitStarts(starts, moves)
 	for _, sid := range slices.Sorted(maps.Keys(moves)) {
 		d.requestMove(moves[sid])
 	}
 	d.rebalance()
 }
 
-// assembled reports whether all members are online, or the new manager has waited long enough for those that booted
+// membersReady reports whether all members are online, or the new manager has waited long enough for those that booted
 // with it. Guests placed earlier would have to be moved again.
-func (d *decision) assembled() bool {
+func (d *decision) membersReady() bool {
 	if d.now-d.since >= d.p.Suspect {
 		return true
 	}
@@ -79,17 +79,17 @@ func (d *decision) service(n *node, g *Guest, st StatusRecord) (waits bool) {
 		d.checkTarget(g, st)
 	case d.command(g, st):
 	case state != pveconf.HAStarted:
-	case len(n.lostOf(g)) > 0: // checked before failed starts, which the loss may have caused
+	case len(n.lostStorages(g)) > 0: // checked before failed starts, which the loss may have caused
 		d.evacuate(n, g, st)
-	case d.gaveUp(g, st):
+	case d.startsExhausted(g, st):
 		d.relocateFailed(g, st)
 	default:
-		return d.awaits() && needsPermit(st, g.Node)
+		return d.startsNeedPermit() && needsPermit(st, g.Node)
 	}
 	return false
 }
 
-func (d *decision) awaits() bool { return AwaitsManager(d.view.Policy, d.view.Rules) }
+func (d *decision) startsNeedPermit() bool { return AwaitsManager(d.view.Policy, d.view.Rules) }
 
 // needsPermit reports whether, by its status, the guest is not running and has not been permitted to start.
 func needsPermit(st StatusRecord, node string) bool {
@@ -103,53 +103,53 @@ func needsPermit(st StatusRecord, node string) bool {
 
 // markDisarmed refuses the guest's command and marks the guest as disarmed.
 func (d *decision) markDisarmed(g *Guest, st StatusRecord, how Disarm) {
-	d.drop(g, "HA is disarmed")
+	d.rejectCommand(g, "HA is disarmed")
 	switch {
 	case st.State == StatusError:
 	case how == DisarmIgnore:
-		d.rewrite(g, st, StatusIgnored, "HA is disarmed; the guest is treated as not HA-managed")
+		d.setInfoStatus(g, st, StatusIgnored, "HA is disarmed; the guest is treated as not HA-managed")
 	default:
-		d.rewrite(g, st, StatusFreeze, "HA is disarmed; the guest is left in its current state")
+		d.setInfoStatus(g, st, StatusFreeze, "HA is disarmed; the guest is left in its current state")
 	}
 }
 
 func (d *decision) markFrozen(g *Guest, st StatusRecord, why string) {
 	if st.State != StatusError {
-		d.rewrite(g, st, StatusFreeze, why)
+		d.setInfoStatus(g, st, StatusFreeze, why)
 	}
 }
 
-// rewrite writes an informative status, and keeps the counters.
-func (d *decision) rewrite(g *Guest, st StatusRecord, to StatusState, why string) {
+// setInfoStatus writes a status that only informs the user, and keeps the counters.
+func (d *decision) setInfoStatus(g *Guest, st StatusRecord, to StatusState, why string) {
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = to, g.Node, "", why
-	if d.shown < maxShown && !st.Equivalent(next) {
-		d.shown++
-		d.set(*g, next, 0)
+	if d.infoWrites < maxInfoWrites && !st.Equivalent(next) {
+		d.infoWrites++
+		d.setStatus(*g, next, 0)
 	}
 }
 
-// maxShown limits the informative statuses that one evaluation writes. The next one continues.
-const maxShown = 256
+// maxInfoWrites limits the informative statuses that one evaluation writes. The next evaluation writes the rest.
+const maxInfoWrites = 256
 
 // handleError handles a guest in the error state, which only disabling it ends. The owner's worker does that if its
 // node is online, and the manager otherwise.
 func (d *decision) handleError(n *node, g *Guest, st StatusRecord, state pveconf.HAState) {
-	d.drop(g, "the HA resource is in the error state; disable it first")
+	d.rejectCommand(g, "the HA resource is in the error state; disable it first")
 	if state == pveconf.HADisabled && !n.online(d.p) {
-		d.set(*g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled after an error", Log: st.Log}, 0)
+		d.setStatus(*g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled after an error", Log: st.Log}, 0)
 	}
 }
 
-// drop refuses the guest's command, if there is one.
-func (d *decision) drop(g *Guest, why string) {
+// rejectCommand rejects the guest's command, if there is one.
+func (d *decision) rejectCommand(g *Guest, why string) {
 	if c, ok := d.view.Commands[g.VMID]; ok && c.Kind != CommandStop {
 		d.out.add(DropCommand{VMID: g.VMID, Kind: g.Kind, Revision: c.Revision, Reason: why})
 	}
 }
 
-// strayCommands drops the commands for guests that are not HA resources.
-func (d *decision) strayCommands() {
+// dropStrayCommands drops the commands for guests that are not HA resources.
+func (d *decision) dropStrayCommands() {
 	for _, id := range slices.Sorted(maps.Keys(d.view.Commands)) {
 		if !d.isHA(id) {
 			c := d.view.Commands[id]
@@ -171,12 +171,12 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 		why = st.Target + " is no longer a cluster member"
 	case !to.online(d.p):
 		why = st.Target + " is not online"
-	case to.excluded != "" && !(st.Target == st.Away && len(st.Tried) > 0 && to.takesBack()):
+	case to.excluded != "" && !(st.Target == st.Away && len(st.Tried) > 0 && to.acceptsFallback()):
 		why = to.excluded
-	case len(to.lostOf(g)) > 0:
-		why = to.hasLost(g)
+	case len(to.lostStorages(g)) > 0:
+		why = to.describeLoss(g)
 	default:
-		why = to.doubts(g)
+		why = to.whyUnconfirmed(g)
 	}
 	if why == "" {
 		d.wakeIn(d.p.Suspect - to.sinceRenewal)
@@ -192,7 +192,7 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 	if d.view.Resources[g.VMID] != pveconf.HAStarted {
 		next.State = StatusStopped
 	}
-	d.set(*g, next, 0)
+	d.setStatus(*g, next, 0)
 }
 
 // command executes a user's command, and reports whether there was one.
@@ -203,12 +203,13 @@ func (d *decision) command(g *Guest, st StatusRecord) bool {
 	}
 	refusal, with := d.refusal(g, c)
 	if refusal != "" {
-		d.drop(g, refusal)
+		d.rejectCommand(g, refusal)
 		return true
 	}
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = StatusMigrate, g.Node, c.Target, "requested by a user"
-	// migrate also hands over a stopped guest, and the guest may be running whatever its status says
+	// The status may be outdated, so migrate is used even if it says stopped. For a guest that really is stopped, the
+	// worker does a handover.
 	if c.Kind == CommandRelocate || !g.live() {
 		next.State = StatusRelocate
 	}
@@ -216,8 +217,8 @@ func (d *decision) command(g *Guest, st StatusRecord) bool {
 		next.Away = ""
 	}
 	next.MoveFailures, next.Failures, next.Tried, next.Refused, next.IfStopped = 0, 0, nil, nil, false
-	d.set(*g, next, c.Revision)
-	d.placing().planner.Move(g.SID(), c.Target)
+	d.setStatus(*g, next, c.Revision)
+	d.placement().planner.Move(g.SID(), c.Target)
 	d.movePartners(g, with, c.Target)
 	return true
 }
@@ -244,14 +245,14 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	case g.Lock != "":
 		return "the guest configuration is locked (" + g.Lock + ")", nil
 	}
-	refusal, with := d.placing().planner.Check(g.SID(), c.Target)
+	refusal, with := d.placement().planner.Check(g.SID(), c.Target)
 	if refusal != "" {
 		return refusal, with
 	}
-	if why := cmp.Or(to.doubts(g), d.doubtsPartner(to, g)); why != "" {
+	if why := cmp.Or(to.whyUnconfirmed(g), d.whyPartnerUnconfirmed(to, g)); why != "" {
 		return why + "; retry shortly, or check the storage on " + c.Target, nil
 	}
-	if why := d.undone(g, c.Target, with); why != "" {
+	if why := d.whyReverted(g, c.Target, with); why != "" {
 		return why, nil
 	}
 	return "", with
@@ -260,8 +261,8 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 // movePartners moves the guests that a rule keeps together with g.
 func (d *decision) movePartners(g *Guest, with []string, target string) {
 	for _, sid := range with {
-		o := d.placing().guests[sid]
-		if o == nil || o.Node == target || !o.movesTo(target) || !d.isHA(o.VMID) || d.undecided(*o) {
+		o := d.placement().guests[sid]
+		if o == nil || o.Node == target || !o.movesTo(target) || !d.isHA(o.VMID) || d.statusPending(*o) {
 			continue
 		}
 		st := d.view.Statuses[o.VMID]
@@ -269,7 +270,7 @@ func (d *decision) movePartners(g *Guest, with []string, target string) {
 			st.State == StatusError {
 			continue
 		}
-		d.send(o, st, target, "following "+g.SID()+" because of an affinity rule")
+		d.orderMove(o, st, target, "following "+g.SID()+" because of an affinity rule")
 	}
 }
 
@@ -281,8 +282,8 @@ func (d *decision) moveState(g *Guest, st StatusRecord) StatusState {
 	return StatusMigrate
 }
 
-// send asks the owner's worker to move a guest to target.
-func (d *decision) send(g *Guest, st StatusRecord, target, why string) {
+// orderMove asks the owner's worker to move a guest to target.
+func (d *decision) orderMove(g *Guest, st StatusRecord, target, why string) {
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = d.moveState(g, st), g.Node, target, why
 	if n := d.nodes[g.Node]; n != nil && n.leaving != "" && n.Health.NetworkDown == "" && next.Away == "" {
@@ -291,19 +292,19 @@ func (d *decision) send(g *Guest, st StatusRecord, target, why string) {
 	if next.Away == target {
 		next.Away = ""
 	}
-	d.set(*g, next, 0)
+	d.setStatus(*g, next, 0)
 	d.moves[g.Node]++
 	d.moves[target]++
-	sent := d.sent[g.VMID]
+	sent := d.moveAttempts[g.VMID]
 	if sent.node != g.Node || d.now-sent.at > 10*d.p.MoveBackoffMax {
 		sent = moveAttempts{node: g.Node}
 	}
-	d.sent[g.VMID] = moveAttempts{g.Node, sent.times + 1, d.now}
-	d.placing().planner.Move(g.SID(), target)
+	d.moveAttempts[g.VMID] = moveAttempts{g.Node, sent.times + 1, d.now}
+	d.placement().planner.Move(g.SID(), target)
 }
 
-// gaveUp reports whether the worker has used up the guest's start attempts on this node.
-func (d *decision) gaveUp(g *Guest, st StatusRecord) bool {
+// startsExhausted reports whether the worker has used up the guest's start attempts on this node.
+func (d *decision) startsExhausted(g *Guest, st StatusRecord) bool {
 	conf, limited := d.view.Config[g.VMID]
 	return limited && st.Node == g.Node && st.State == StatusStarting && st.Failures > conf.MaxRestart
 }
@@ -321,20 +322,20 @@ func (d *decision) relocateFailed(g *Guest, st StatusRecord) {
 		next.State, next.Target = StatusError, ""
 		next.Reason = "failed to start on " + strings.Join(slices.Compact(slices.Clone(next.Tried)), ", ") +
 			"; last error: " + st.Reason
-		d.set(*g, next, 0)
+		d.setStatus(*g, next, 0)
 		return
 	}
 	to := ""
 	if !g.needsLocal() && g.Lock == "" {
 		skip := slices.Clone(next.Tried)
 		for _, name := range d.names {
-			if d.doubtsPartner(d.nodes[name], g) != "" {
+			if d.whyPartnerUnconfirmed(d.nodes[name], g) != "" {
 				skip = append(skip, name)
 			}
 		}
-		to, _ = d.placing().choose(*g, place.Request{Prefer: place.Next, Tried: skip})
+		to, _ = d.placement().choose(*g, place.Request{Prefer: place.Next, Tried: skip})
 		if to == "" || to == g.Node {
-			later, _ := d.placing().find(*g, place.Request{Prefer: place.Next, Tried: next.Tried})
+			later, _ := d.placement().find(*g, place.Request{Prefer: place.Next, Tried: next.Tried})
 			if later != "" && later != g.Node {
 				next.Tried = st.Tried // no relocation is used up while that node confirms the storage
 			}
@@ -346,19 +347,19 @@ func (d *decision) relocateFailed(g *Guest, st StatusRecord) {
 		}
 		next.State, next.Target, next.Reason = StatusStarting, "",
 			"no other node left to try, retrying on this node; last error: "+st.Reason
-		d.set(*g, next, 0)
+		d.setStatus(*g, next, 0)
 		return
 	}
-	_, with := d.placing().planner.Check(g.SID(), to)
+	_, with := d.placement().planner.Check(g.SID(), to)
 	next.State, next.Target, next.Reason = StatusRelocate, to, "failed to start on "+g.Node+": "+st.Reason
-	d.set(*g, next, 0)
+	d.setStatus(*g, next, 0)
 	d.movePartners(g, with, to)
 }
 
 // backingOff reports whether the guest's next move must wait, because the last one failed or its worker ignored it.
 func (d *decision) backingOff(g *Guest, st StatusRecord) bool {
 	var until time.Duration
-	if sent := d.sent[g.VMID]; sent.node == g.Node {
+	if sent := d.moveAttempts[g.VMID]; sent.node == g.Node {
 		until = sent.at + backoff(d.p.MoveBackoff, d.p.MoveBackoffMax, sent.times)
 	}
 	if n := st.MoveFailures; n > 0 {
@@ -378,7 +379,7 @@ func (d *decision) backingOff(g *Guest, st StatusRecord) bool {
 
 // optional reports whether a move is only an improvement, and no rule forces the guest off its node.
 func (d *decision) optional(m place.Move) bool {
-	refusal, with := d.placing().planner.Check(m.SID, m.From)
+	refusal, with := d.placement().planner.Check(m.SID, m.From)
 	return refusal == "" && len(with) == 0
 }
 
@@ -424,7 +425,7 @@ func (d *decision) countMoves() {
 	}
 }
 
-func (d *decision) full(node string) bool {
+func (d *decision) atMoveLimit(node string) bool {
 	return d.p.MovesPerNode > 0 && d.moves[node] >= d.p.MovesPerNode
 }
 
@@ -432,15 +433,15 @@ func (d *decision) full(node string) bool {
 // 0.2 s in a large cluster, so that a failover is not delayed. The last admission may exceed it.
 const maxAdmissions = place.DefaultBudget / 5
 
-// permit decides whether and where each waiting guest starts. A guest that a rule places elsewhere is relocated first.
-// Previously refused guests are evaluated last, so that they do not hold up the others.
-func (d *decision) permit(starts []*Guest, moves map[string]place.Move) {
+// permitStarts decides whether and where each waiting guest starts. A guest that a rule places elsewhere is relocated
+// first. Previously refused guests are evaluated last, so that they do not hold up the others.
+func (d *decision) permitStarts(starts []*Guest, moves map[string]place.Move) {
 	slices.SortStableFunc(starts, func(a, b *Guest) int {
 		return cmp.Or(cmp.Compare(d.refusedAt(a), d.refusedAt(b)), d.byOrder(*a, *b), cmp.Compare(a.VMID, b.VMID))
 	})
 	for _, g := range starts {
 		st := d.view.Statuses[g.VMID]
-		if st.Hold != "" && d.heldRecently(g) {
+		if st.Hold != "" && d.refusedRecently(g) {
 			continue
 		}
 		if d.place != nil && d.place.planner.Work() >= maxAdmissions {
@@ -449,7 +450,7 @@ func (d *decision) permit(starts []*Guest, moves map[string]place.Move) {
 		}
 		m := moves[g.SID()]
 		delete(moves, g.SID())
-		if d.oneByOne() {
+		if d.admitsSequentially() {
 			m = d.destination(g, st)
 		}
 		if m.To != "" && d.partnerMoving(m.SID) {
@@ -467,8 +468,8 @@ func (d *decision) refusedAt(g *Guest) time.Duration {
 	return d.waits[g.VMID].since
 }
 
-// heldRecently reports whether the guest's start was refused too recently to evaluate it again.
-func (d *decision) heldRecently(g *Guest) bool {
+// refusedRecently reports whether the guest's start was refused too recently to evaluate it again.
+func (d *decision) refusedRecently(g *Guest) bool {
 	w, ok := d.waits[g.VMID]
 	if !ok || d.now-w.since >= d.p.PermitTimeout {
 		return false
@@ -477,8 +478,8 @@ func (d *decision) heldRecently(g *Guest) bool {
 	return true
 }
 
-// queue defers a guest to the next evaluation. It writes a hold, because the worker would otherwise time out and start
-// the guest.
+// queue defers a guest to the next evaluation. It sets Status.Hold, because the worker would otherwise time out and
+// start the guest.
 func (d *decision) queue(g *Guest, st StatusRecord) {
 	d.wakeIn(d.p.Poll)
 	if st.Hold != "" || d.view.Policy.WarnOnly {
@@ -488,7 +489,7 @@ func (d *decision) queue(g *Guest, st StatusRecord) {
 	next.Node, next.Target, next.State, next.Hold = g.Node, "", StatusStopped,
 		"waiting for other guests to be admitted first"
 	next.Reason = next.Hold
-	d.set(*g, next, 0)
+	d.setStatus(*g, next, 0)
 }
 
 // destination returns where a guest that is not admitted yet should start. To is "" for its own node.
@@ -500,7 +501,7 @@ func (d *decision) destination(g *Guest, st StatusRecord) place.Move {
 	if d.view.Policy.RebalanceOnStart {
 		how.Prefer = place.Best
 	}
-	to, verdicts := d.placing().find(*g, how)
+	to, verdicts := d.placement().find(*g, how)
 	if to == "" || to == g.Node {
 		return place.Move{}
 	}
@@ -521,27 +522,27 @@ func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
 		d.waits[g.VMID] = wait{st.Revision, d.now}
 		d.wakeIn(d.p.PermitTimeout)
 	}
-	d.set(*g, next, 0)
+	d.setStatus(*g, next, 0)
 }
 
-// admit holds a start that would violate the failure tolerance. An admitted guest counts for the next.
+// admit sets Status.Hold for a start that would violate the failure tolerance, and reserves capacity for any other.
 func (d *decision) admit(g *Guest, next *Status) {
-	if !d.oneByOne() {
+	if !d.admitsSequentially() {
 		return
 	}
 	on := cmp.Or(next.Target, g.Node)
-	r := d.placing().request(*g, place.Request{})
+	r := d.placement().request(*g, place.Request{})
 	pol := d.view.Policy
 	if pol.Tolerate <= 0 {
-		d.placing().planner.Place(r, on)
+		d.placement().planner.Place(r, on)
 		return
 	}
-	why := d.placing().planner.Admit(r, on, pol.Tolerate)
+	why := d.placement().planner.Admit(r, on, pol.Tolerate)
 	switch {
 	case why == "":
 	case pol.WarnOnly:
 		next.Reason += "; warning: " + why
-		d.placing().planner.Place(r, on)
+		d.placement().planner.Place(r, on)
 	default:
 		next.Hold = why
 	}
@@ -549,9 +550,9 @@ func (d *decision) admit(g *Guest, next *Status) {
 
 // requestMove requests a move that the placement has proposed, unless something prevents it for now.
 func (d *decision) requestMove(m place.Move) {
-	p := d.placing()
+	p := d.placement()
 	g := p.guests[m.SID]
-	if g == nil || d.undecided(*g) || !d.isHA(g.VMID) || !g.movesTo(m.To) || g.locked() {
+	if g == nil || d.statusPending(*g) || !d.isHA(g.VMID) || !g.movesTo(m.To) || g.locked() {
 		return
 	}
 	st, from := d.view.Statuses[g.VMID], d.nodes[g.Node]
@@ -567,14 +568,14 @@ func (d *decision) requestMove(m place.Move) {
 	switch {
 	case busy || from == nil || to == nil || g.Node != m.From || !from.online(d.p) || !to.online(d.p):
 	case st.moving() && st.Node == g.Node || st.State != StatusStarted && st.State != StatusStarting:
-	case len(from.lostOf(g)) > 0 || len(to.lostOf(g)) > 0 || to.doubts(g) != "": // see evacuate
-	case d.doubtsPartner(to, g) != "": // the guest would arrive without its partners
-	case d.sentBack[g.VMID] == g.Node && from.takesBack():
+	case len(from.lostStorages(g)) > 0 || len(to.lostStorages(g)) > 0 || to.whyUnconfirmed(g) != "": // see evacuate
+	case d.whyPartnerUnconfirmed(to, g) != "": // the guest would arrive without its partners
+	case d.sentBack[g.VMID] == g.Node && from.acceptsFallback():
 	case to.excluded != "" || to.quarantined && from.leaving == "" && d.optional(m):
-	case d.gaveUp(g, st) || exhausted(g, st) || len(st.Refused) == 0 && d.backingOff(g, st):
+	case d.startsExhausted(g, st) || relocationsExhausted(g, st) || len(st.Refused) == 0 && d.backingOff(g, st):
 	case from.leaving == "" && (g.Lock != "" || d.partnerMoving(m.SID)):
 	// affinity partners move together, regardless of the limit
-	case len(m.With) == 0 && (d.full(m.From) || d.full(m.To)):
+	case len(m.With) == 0 && (d.atMoveLimit(m.From) || d.atMoveLimit(m.To)):
 	default:
 		why := m.Reason
 		if from.leaving != "" {
@@ -582,7 +583,7 @@ func (d *decision) requestMove(m place.Move) {
 		} else if st.Away == m.To {
 			why = m.To + " is available again"
 		}
-		d.send(g, st, m.To, why)
+		d.orderMove(g, st, m.To, why)
 	}
 }
 
@@ -592,7 +593,7 @@ func (d *decision) rebalance() {
 	if !pol.Rebalance || d.view.Mode.At(d.view.Unix) != Armed {
 		return
 	}
-	next, moves, wake := d.balancer.Step(d.now, d.placing().cluster, pol.Balance)
+	next, moves, wake := d.balancer.Step(d.now, d.placement().cluster, pol.Balance)
 	d.balancer = next
 	if wake > 0 {
 		d.out.wake(max(wake, d.now+time.Millisecond))

@@ -9,11 +9,12 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// loss is a storage that a node reports as lost.
-type loss struct{ node, storage string }
+// storageLoss is a storage that a node reports as lost.
+type storageLoss struct{ node, storage string }
 
-// lossState records when this manager first saw a loss, and when it saw the loss end. A change of the returning flag
-// counts as a new loss, because other nodes that share the fault need time to report it too.
+// lossState records when this manager first saw a loss, and when it saw the loss end. returning means that the storage
+// responds again but does not count as healthy yet (NodeHealth.Returning). A change of that flag counts as a new loss,
+// because other nodes that share the fault need time to report it too.
 type lossState struct {
 	since, ended    time.Duration
 	over, returning bool
@@ -21,7 +22,7 @@ type lossState struct {
 
 // trackLosses updates the state of each reported loss. An ended loss is remembered for EvacuateAfter.
 func (s *State) trackLosses(now time.Duration) {
-	current := make(map[loss]lossState)
+	current := make(map[storageLoss]lossState)
 	for l, was := range s.losses {
 		if !was.over {
 			was.over, was.ended = true, now
@@ -32,7 +33,7 @@ func (s *State) trackLosses(now time.Duration) {
 	}
 	for _, m := range s.view.Members {
 		for _, storage := range m.Health.Lost {
-			l := loss{m.Name, storage}
+			l := storageLoss{m.Name, storage}
 			was, known := s.losses[l]
 			if back := slices.Contains(m.Health.Returning, storage); !known || was.over || was.returning != back {
 				was = lossState{since: now, returning: back}
@@ -46,7 +47,7 @@ func (s *State) trackLosses(now time.Duration) {
 // confirmedAt returns when an unchanged loss is known to be local to the node. By then, all nodes that share the fault
 // have reported its beginning or its end.
 func (d *decision) confirmedAt(n *node, storage string) time.Duration {
-	at := d.losses[loss{n.Name, storage}].since
+	at := d.losses[storageLoss{n.Name, storage}].since
 	for l, was := range d.losses {
 		if l.storage == storage && was.over {
 			at = max(at, was.ended)
@@ -55,8 +56,8 @@ func (d *decision) confirmedAt(n *node, storage string) time.Duration {
 	return at + d.p.EvacuateAfter
 }
 
-// lostOf returns the guest's storages that the node has lost.
-func (n *node) lostOf(g *Guest) []string {
+// lostStorages returns the guest's storages that the node has lost.
+func (n *node) lostStorages(g *Guest) []string {
 	var out []string
 	for _, s := range n.Health.Lost {
 		if slices.Contains(g.Storages, s) {
@@ -66,11 +67,12 @@ func (n *node) lostOf(g *Guest) []string {
 	return out
 }
 
-// gone returns the storages that the node has lost and that are not returning.
-func (n *node) gone() []string { return without(n.Health.Lost, n.Health.Returning) }
+// failingStorages returns the storages that the node has lost and that are not responding again.
+func (n *node) failingStorages() []string { return without(n.Health.Lost, n.Health.Returning) }
 
-// doubts returns why the guest must not move here if the node has not confirmed one of its storages, and otherwise "".
-func (n *node) doubts(g *Guest) string {
+// whyUnconfirmed returns why the guest must not move here if the node has not confirmed access to one of its storages,
+// and otherwise "".
+func (n *node) whyUnconfirmed(g *Guest) string {
 	for _, all := range [][]string{n.Health.Doubt, n.Health.Returning} {
 		for _, s := range all {
 			if slices.Contains(g.Storages, s) {
@@ -81,28 +83,28 @@ func (n *node) doubts(g *Guest) string {
 	return ""
 }
 
-// doubtsPartner returns why g must not be moved to the node yet, if a rule would take along a guest whose storage the
-// node has not confirmed; otherwise "".
-func (d *decision) doubtsPartner(to *node, g *Guest) string {
+// whyPartnerUnconfirmed returns why g must not be moved to the node yet, if an affinity rule would take along a guest
+// whose storage the node has not confirmed; otherwise "".
+func (d *decision) whyPartnerUnconfirmed(to *node, g *Guest) string {
 	rules := d.view.Rules.Of(g.SID())
 	if rules == nil || len(to.Health.Doubt)+len(to.Health.Returning) == 0 {
 		return ""
 	}
 	for _, sid := range rules.Together {
-		o := d.placing().guests[sid]
-		if o == nil || o.Node == to.Name || to.doubts(o) == "" {
+		o := d.placement().guests[sid]
+		if o == nil || o.Node == to.Name || to.whyUnconfirmed(o) == "" {
 			continue
 		}
 		if d.isHA(o.VMID) && o.movesTo(to.Name) && !d.placeGuest(o).Idle {
-			return to.doubts(o)
+			return to.whyUnconfirmed(o)
 		}
 	}
 	return ""
 }
 
-// hasLost describes which of the guest's storages the node has lost.
-func (n *node) hasLost(g *Guest) string {
-	return n.Name + " has lost access to storage " + strings.Join(n.lostOf(g), ", ")
+// describeLoss says which of the guest's storages the node has lost.
+func (n *node) describeLoss(g *Guest) string {
+	return n.Name + " has lost access to storage " + strings.Join(n.lostStorages(g), ", ")
 }
 
 // evacuate relocates a guest whose storage is lost on its node to a node that is known to have it. The target must have
@@ -110,8 +112,8 @@ func (n *node) hasLost(g *Guest) string {
 // here too. Without such a target the guest stays: its open files may still be writable, now or when the storage
 // returns, whereas a stopped guest is certainly down.
 //
-// No guest leaves because of a returning storage. The fault may have hit all nodes, but too briefly for the others to
-// report it.
+// No guest leaves because of a lost storage that is responding again. The fault may have hit all nodes, but too briefly
+// for the others to report it.
 func (d *decision) evacuate(n *node, g *Guest, st StatusRecord) {
 	if g.needsLocal() {
 		d.reportStranded(n, g, st)
@@ -119,36 +121,36 @@ func (d *decision) evacuate(n *node, g *Guest, st StatusRecord) {
 	}
 	how := place.Request{Prefer: place.Best}
 	if len(st.Refused) > 0 { // as in requestMove
-		if next, _ := d.placing().except(st.Refused).find(*g, how); next == "" || next == g.Node {
+		if next, _ := d.placement().except(st.Refused).find(*g, how); next == "" || next == g.Node {
 			st.Refused = nil
 		}
 	}
-	if g.locked() || len(st.Refused) == 0 && d.backingOff(g, st) || d.full(n.Name) {
+	if g.locked() || len(st.Refused) == 0 && d.backingOff(g, st) || d.atMoveLimit(n.Name) {
 		return
 	}
-	var known time.Duration
-	for _, s := range n.lostOf(g) {
+	var confirmedAt time.Duration
+	for _, s := range n.lostStorages(g) {
 		if slices.Contains(n.Health.Returning, s) {
 			return // a new view follows if it is lost again
 		}
-		known = max(known, d.confirmedAt(n, s))
+		confirmedAt = max(confirmedAt, d.confirmedAt(n, s))
 	}
-	if d.now < known {
-		d.out.wake(known)
+	if d.now < confirmedAt {
+		d.out.wake(confirmedAt)
 		return
 	}
-	to, verdicts := d.placing().except(st.Refused).find(*g, how)
+	to, verdicts := d.placement().except(st.Refused).find(*g, how)
 	if to == "" || to == g.Node {
 		d.reportNoTarget(n, g, st, verdicts)
 		return
 	}
-	if d.nodes[to].doubts(g) != "" || d.full(to) {
+	if d.nodes[to].whyUnconfirmed(g) != "" || d.atMoveLimit(to) {
 		return // a new view follows shortly
 	}
-	d.placing().planner.Place(d.placing().request(*g, how), to)
+	d.placement().planner.Place(d.placement().request(*g, how), to)
 	next := st.Status
-	next.State, next.Node, next.Target, next.Reason = StatusRelocate, g.Node, to, n.hasLost(g)
-	d.set(*g, next, 0)
+	next.State, next.Node, next.Target, next.Reason = StatusRelocate, g.Node, to, n.describeLoss(g)
+	d.setStatus(*g, next, 0)
 	d.moves[n.Name]++
 	d.moves[to]++
 }
@@ -159,11 +161,11 @@ func (d *decision) reportNoTarget(n *node, g *Guest, st StatusRecord, verdicts [
 	if st.State != StatusStarted || st.Node != g.Node || st.MoveFailures > 0 {
 		return
 	}
-	why := n.hasLost(g) + ", and " + place.Explain(verdicts)
+	why := n.describeLoss(g) + ", and " + place.Explain(verdicts)
 	if !d.storageAvailable(g) {
-		why = "all eligible nodes have lost access to storage " + strings.Join(n.lostOf(g), ", ")
+		why = "all eligible nodes have lost access to storage " + strings.Join(n.lostStorages(g), ", ")
 	}
-	d.rewrite(g, st, StatusStarted, why)
+	d.setInfoStatus(g, st, StatusStarted, why)
 }
 
 // reportStranded writes that the node of a guest with local disks has lost one of its storages. The guest stays even if
@@ -173,7 +175,7 @@ func (d *decision) reportStranded(n *node, g *Guest, st StatusRecord) {
 	if st.State != StatusStarted || st.Node != g.Node {
 		return
 	}
-	why := n.hasLost(g)
+	why := n.describeLoss(g)
 	switch replicas := g.usableReplicas(); {
 	case len(replicas) > 0:
 		why += fmt.Sprintf(
@@ -184,14 +186,14 @@ func (d *decision) reportStranded(n *node, g *Guest, st StatusRecord) {
 	default:
 		why += ", and " + g.Tie()
 	}
-	d.rewrite(g, st, StatusStarted, why)
+	d.setInfoStatus(g, st, StatusStarted, why)
 }
 
 // storageAvailable reports whether an eligible node has confirmed access to all of the guest's storages.
 func (d *decision) storageAvailable(g *Guest) bool {
 	for _, n := range d.nodes {
 		has := func(s string) bool { return slices.Contains(n.Storages, s) }
-		if n.online(d.p) && n.excluded == "" && len(n.lostOf(g)) == 0 && n.doubts(g) == "" &&
+		if n.online(d.p) && n.excluded == "" && len(n.lostStorages(g)) == 0 && n.whyUnconfirmed(g) == "" &&
 			!slices.ContainsFunc(g.Storages, func(s string) bool { return !has(s) }) {
 			return true
 		}

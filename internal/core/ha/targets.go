@@ -12,7 +12,7 @@ import (
 // This file chooses another target when one has failed, and recognizes a target that a rule would undo.
 
 // except returns the same placement without the nodes that have refused a guest.
-func (p *placing) except(refused Refusals) *placing {
+func (p *placement) except(refused Refusals) *placement {
 	if len(refused) == 0 {
 		return p
 	}
@@ -24,19 +24,21 @@ func (p *placing) except(refused Refusals) *placing {
 	return &q
 }
 
-// recoveryTarget places a lost guest. Once its recovery has failed to every eligible node, they take turns.
+// recoveryTarget places a failed node's guest, avoiding the nodes to which its recovery has failed. Once it has failed
+// on every eligible node, they are retried in rotation.
 func (d *decision) recoveryTarget(g Guest) (string, []place.Verdict) {
-	for failed := d.ledger.failing[Recover{VMID: g.VMID}.Key()].targets; ; failed = failed[1:] {
-		to, verdicts := d.placing().except(failed).choose(g, place.Request{Prefer: place.Best})
+	for failed := d.tracker.failing[Recover{VMID: g.VMID}.Key()].targets; ; failed = failed[1:] {
+		to, verdicts := d.placement().except(failed).choose(g, place.Request{Prefer: place.Best})
 		if to != "" || len(failed) == 0 {
 			return to, verdicts
 		}
 	}
 }
 
-// nextTarget is where placement sends a running guest, leaving out the nodes that have refused it; "" for nowhere.
+// nextTarget returns the node to which placement would move a running guest, leaving out the nodes that have refused
+// it, or "" if the guest would stay.
 func (d *decision) nextTarget(g Guest, refused Refusals) string {
-	p := d.placing().except(refused)
+	p := d.placement().except(refused)
 	r := p.request(g, place.Request{Prefer: place.Stay, Exclude: p.excluded})
 	if needs := d.moveNeeds(&g); needs != nil {
 		r.Storages = needs
@@ -47,10 +49,11 @@ func (d *decision) nextTarget(g Guest, refused Refusals) string {
 	return ""
 }
 
-// undone returns which node affinity rule would at once move a guest or one of its partners away from target, or "".
-func (d *decision) undone(g *Guest, target string, with []string) string {
+// whyReverted returns which node affinity rule would at once move a guest or one of its partners away from target, or
+// "".
+func (d *decision) whyReverted(g *Guest, target string, with []string) string {
 	for _, sid := range append([]string{g.SID()}, with...) {
-		o, of := d.placing().guests[sid], d.view.Rules.Of(sid)
+		o, of := d.placement().guests[sid], d.view.Rules.Of(sid)
 		if o == nil || of == nil || of.Affinity == nil || d.view.Resources[o.VMID] != pveconf.HAStarted {
 			continue
 		}
@@ -77,6 +80,6 @@ func (p Assessment) WhyHAReverts(id model.VMID, target string) string {
 	if g.VMID == 0 || !p.d.isHA(id) || p.Disarmed(id) || p.d.nodes[target] == nil {
 		return ""
 	}
-	_, with := p.d.placing().planner.Check(g.SID(), target)
-	return p.d.undone(&g, target, with)
+	_, with := p.d.placement().planner.Check(g.SID(), target)
+	return p.d.whyReverted(&g, target, with)
 }

@@ -24,11 +24,12 @@ type Member struct {
 	LiveRevision int64
 	// SinceRenewal is the time since the last change of live/<name> arrived here, as of the creation of the view.
 	SinceRenewal time.Duration
-	// MayTake means that, by the lease, the member can no longer be running protected guests, provided that live/<name>
-	// still has LiveRevision. Why gives the reason either way.
+	// TakeoverAllowed means that, by the lease, the member can no longer be running guests under its guard, provided
+	// that live/<name> still has LiveRevision. Why gives the reason either way.
 	MayTake bool
 	Why     string
-	// Wait is the time until MayTake, if only time is missing and the amount is known; otherwise 0. It avoids polling.
+	// Wait is the time until TakeoverAllowed becomes true, if that is only a matter of time and the amount is known;
+	// otherwise 0. It avoids polling.
 	Wait time.Duration
 	// SinceContact is the time since the last sign of life: a renewal, or a heartbeat on either network. It matters
 	// only with Fencing. If the agent leaves it 0, no device is used.
@@ -71,7 +72,8 @@ type Guest struct {
 	// Networks are the bridges that it needs to start.
 	Networks []string
 	// Local names a volume or device that only Node has, or is "". Such a guest is put under the guard only if it has
-	// Replicas, or if all its local resources are Dispensable: a recovery leaves CDs and pending disks behind.
+	// Replicas, or if Dispensable is set. Dispensable means that all its local resources are CDs or pending disks,
+	// which a recovery leaves behind.
 	Local       string
 	Dispensable bool
 	// Replicas describes the replicas of its local volumes. It is nil if the guest may not fail over.

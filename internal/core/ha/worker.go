@@ -17,14 +17,14 @@ type Worker struct {
 	p        Params
 	view     LocalView
 	ready    bool
-	ledger   ledger
+	tracker  actionTracker
 	guests   map[model.VMID]guestState
 	isolated bool          // there is no quorum or no valid lease
 	since    time.Duration // when isolated was set
 	// seen records when each dependency was first seen running.
 	seen map[model.VMID]time.Duration
-	// movedAt is when this node began to go down, or later had a guest to move; 0 while it is not going down. stalled
-	// is set when that is long ago.
+	// movedAt is when this node began to go down, or last had a guest to move; 0 while it is not going down. stalled
+	// means that the manager has requested no move since then for too long; see stallsAt.
 	movedAt time.Duration
 	stalled bool
 }
@@ -32,7 +32,7 @@ type Worker struct {
 // NewWorker returns the worker for the node self.
 func NewWorker(self string, p Params) Worker {
 	return Worker{
-		self: self, p: p, ledger: newLedger(), guests: make(map[model.VMID]guestState),
+		self: self, p: p, tracker: newActionTracker(), guests: make(map[model.VMID]guestState),
 		seen: make(map[model.VMID]time.Duration),
 	}
 }
@@ -44,9 +44,9 @@ func (w Worker) Step(now time.Duration, ev Event) (Worker, []Action) {
 	case LocalView:
 		w.setView(now, ev)
 	case ProcessGone:
-		w.gone(ev)
+		w.onProcessGone(ev)
 	case ActionDone:
-		w.ledger.done(ev)
+		w.tracker.done(ev)
 		w.done(now, ev.Action)
 	case ActionFailed:
 		w.failed(now, ev)
@@ -61,7 +61,7 @@ func (w Worker) Step(now time.Duration, ev Event) (Worker, []Action) {
 
 func (w *Worker) setView(now time.Duration, v LocalView) {
 	w.view, w.ready = v, true
-	w.ledger.caughtUp(v.Revision)
+	w.tracker.caughtUp(v.Revision)
 	for id, t := range w.guests {
 		if t.stale {
 			t.stale = false
@@ -73,8 +73,8 @@ func (w *Worker) setView(now time.Duration, v LocalView) {
 	}
 }
 
-// gone records that a guest process has exited, without modifying the view's maps.
-func (w *Worker) gone(ev ProcessGone) {
+// onProcessGone records that a guest process has exited, without modifying the view's maps.
+func (w *Worker) onProcessGone(ev ProcessGone) {
 	id := ev.VMID
 	left := make(map[model.VMID]Process, len(w.view.Processes))
 	for other, p := range w.view.Processes {
@@ -110,7 +110,7 @@ func (w *Worker) done(now time.Duration, a Action) {
 		return
 	}
 	w.change(id, func(t *guestState) {
-		t.stale, t.message, t.err, t.uncounted, t.postponed, t.streak = true, "", false, false, false, streak{}
+		t.stale, t.message, t.err, t.uncounted, t.postponed, t.streak = true, "", false, false, false, failureStreak{}
 		switch a.(type) {
 		case Start:
 			t.running, t.since, t.locked, t.unreported, t.reporting, t.storageFailures = true, now, false, 0, 0, 0
@@ -125,18 +125,18 @@ func (w *Worker) done(now time.Duration, a Action) {
 func (w *Worker) failed(now time.Duration, ev ActionFailed) {
 	id, ok := subject(ev.Action)
 	if !ok {
-		w.ledger.failed(now, ev, w.p)
+		w.tracker.failed(now, ev, w.p)
 		return
 	}
-	delete(w.ledger.inFlight, ev.Action.Key()) // the guest's own delay applies to its next action of any kind
+	delete(w.tracker.inFlight, ev.Action.Key()) // the guest's own delay applies to its next action of any kind
 	w.change(id, func(t *guestState) {
-		t.streak = t.streak.after(now, ev, w.p)
-		if revision, ends := t.givesUp(ev, w.p); ends {
+		t.streak = t.streak.withFailure(now, ev, w.p)
+		if revision, ends := t.abandonsMove(ev, w.p); ends {
 			// The guest may run here at once. The manager backs off before the next move.
 			t.message, t.err, t.postponed = verb(ev.Action)+" failed: "+ev.Reason, true, false
-			t.moveFailed, t.moveOf, t.notBefore, t.streak = t.message, revision, now, streak{}
+			t.moveError, t.moveRevision, t.notBefore, t.streak = t.message, revision, now, failureStreak{}
 			if t.refused = ev.Kind == FailRefused; t.refused {
-				t.moveFailed, t.message, t.err = ev.Reason, "", false // the record keeps the reasons of all targets
+				t.moveError, t.message, t.err = ev.Reason, "", false // Status.Refused keeps the reasons of all targets
 			}
 			t.uncounted, t.locked, t.storageBackoff, t.storageFailures = false, false, false, 0
 			return
@@ -158,7 +158,7 @@ func (w *Worker) retry(now time.Duration, ev ActionFailed, t *guestState) {
 		if t.notBefore = t.streak.due; start {
 			t.notBefore = now + t.uncountedDelay(now, w.p.Retry)
 		}
-		if t.streak.serious(w.p) {
+		if t.streak.reportable(w.p) {
 			t.postpone(postponed, t.notBefore)
 		}
 	case ev.Kind == FailUnready && !start:
@@ -187,7 +187,7 @@ func (w *Worker) lockWait(now time.Duration, a Action, t *guestState) time.Durat
 	return t.uncountedDelay(now, w.p.LockRetry)
 }
 
-// ToStart reports whether a guest is still waiting to be started on this node, so that another attempt may follow.
+// AwaitsStart reports whether a guest is still waiting to be started on this node, so that another attempt may follow.
 // Without quorum or a valid lease, it returns true.
 func (w Worker) ToStart(id model.VMID) bool {
 	if !w.view.Quorate || !w.view.LeaseValid {
@@ -199,7 +199,7 @@ func (w Worker) ToStart(id model.VMID) bool {
 	}
 	_, runs := w.view.Processes[id]
 	st, state := w.view.Statuses[id], w.view.Resources[id]
-	return !runs && state == pveconf.HAStarted && !w.stuck(st, state) && !w.mustMove(id) &&
+	return !runs && state == pveconf.HAStarted && !w.blockedByError(st, state) && !w.mustMove(id) &&
 		w.view.NodeMode.Shutdown == ""
 }
 
@@ -222,7 +222,7 @@ func (w *Worker) observe(now time.Duration) {
 		t.hasProcess, t.uncounted = runs, t.uncounted && !runs
 		switch {
 		case t.stale:
-		case w.leaveAlone(g.VMID), !runs && w.ending(g.VMID):
+		case w.busy(g.VMID), !runs && w.terminating(g.VMID):
 			t.running = false
 		case runs && !t.running:
 			t.running, t.since, t.locked = true, now, false
@@ -241,17 +241,17 @@ func (w *Worker) observe(now time.Duration) {
 	}
 }
 
-// ending reports whether this worker is currently stopping, migrating or discarding the guest's process.
-func (w *Worker) ending(id model.VMID) bool {
-	switch w.ledger.inFlight[Stop{VMID: id}.Key()].(type) {
+// terminating reports whether this worker is currently stopping, migrating or discarding the guest's process.
+func (w *Worker) terminating(id model.VMID) bool {
+	switch w.tracker.inFlight[Stop{VMID: id}.Key()].(type) {
 	case Stop, Migrate, Discard:
 		return true
 	}
 	return false
 }
 
-// leaveAlone reports whether the guest is migrating or locked by a task.
-func (w *Worker) leaveAlone(id model.VMID) bool {
+// busy reports whether the guest is migrating or locked by a task.
+func (w *Worker) busy(id model.VMID) bool {
 	_, intent := w.view.Intents[id]
 	_, busy := w.view.Busy[id]
 	return intent || busy
@@ -281,7 +281,7 @@ func (w Worker) MayLeave(now time.Duration) (bool, string) {
 		if !ha || !w.managed(g) {
 			continue
 		}
-		if _, acting := w.ledger.inFlight["guest "+g.VMID.SID()]; acting || w.leaveAlone(g.VMID) {
+		if _, acting := w.tracker.inFlight["guest "+g.VMID.SID()]; acting || w.busy(g.VMID) {
 			return false, "an operation is in progress on " + g.SID()
 		}
 		if w.mustLeave(g) {

@@ -21,22 +21,22 @@ type Params struct {
 	// LostAfter is the time without a successful probe after which a storage is lost. Hanging and failing probes share
 	// one rule, so that nodes with the same fault detect it within Spread of each other.
 	LostAfter time.Duration
-	// Errors is the number of failures that make a storage lost even if some probes succeed. It counts consecutive
-	// failed probes plus guests with an I/O error within ErrorWindow. Guests must have been reporting errors for
-	// LostAfter.
+	// ErrorThreshold is the number of failures that make a storage lost even if some probes succeed. It counts
+	// consecutive failed probes plus guests with an I/O error within ErrorWindow. Guests must have been reporting
+	// errors for LostAfter.
 	Errors      int
 	ErrorWindow time.Duration
-	// Good is the number of consecutive successful probes after which a lost storage is available again. There must
-	// also have been no guest error for ErrorWindow.
+	// SuccessThreshold is the number of consecutive successful probes after which a lost storage is available again.
+	// There must also have been no guest error for ErrorWindow.
 	Good int
 
 	// LinkDown and LinkUp are how long a link must be continuously down or up before its state changes.
 	LinkDown, LinkUp time.Duration
 
-	// PingEvery is the delay between pings of a guest agent. PingFirst replaces it until the agent has responded once
-	// since the guest started. PingWait is the timeout of a ping.
+	// PingEvery is the delay between pings of a guest agent. PingFirst replaces it until the guest agent has responded
+	// once since the guest started. PingTimeout is the timeout of a ping.
 	PingEvery, PingFirst, PingWait time.Duration
-	// Misses is the number of consecutive failed pings after which a guest agent is unresponsive.
+	// MaxMissedPings is the number of consecutive failed pings after which a guest agent is unresponsive.
 	Misses int
 }
 
@@ -47,10 +47,10 @@ func DefaultParams() Params {
 		// A storage is lost 12 to 15 s after it begins to hang or fail. Its guests should run elsewhere within 30 s:
 		// the manager waits for Spread, which leaves 9 s for the relocation on a busy machine.
 		ProbeEvery: 3 * time.Second, LostAfter: 12 * time.Second, Errors: 3, ErrorWindow: 15 * time.Second,
-		Good: 10, // 30 s; guests that return too early would move twice
+		Good: 10, // 30 s; guests that moved back too early might have to leave again
 		// A switch reconverges, or a bond fails over, in less than 3 s.
 		LinkDown: 3 * time.Second, LinkUp: 10 * time.Second,
-		// An agent is unresponsive at most 3·(10 + 5) s after its last response, which tolerates a guest that is
+		// A guest agent is unresponsive at most 3·(10 + 5) s after its last response, which tolerates a guest that is
 		// paging. PingFirst is short because other guests may be waiting for the first response.
 		PingEvery: 10 * time.Second, PingFirst: 2 * time.Second, PingWait: 5 * time.Second, Misses: 3,
 	}

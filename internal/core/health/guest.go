@@ -14,7 +14,7 @@ const (
 	StatusKnown IncidentKind = iota
 	// Panicked means that the guest's kernel reported a panic (pvpanic).
 	Panicked
-	// PanickedBefore means that the previous agent saw a kernel panic, and no reset after it.
+	// PanickedBefore means that the Sauh agent saw a kernel panic before it restarted, and no reset after that panic.
 	PanickedBefore
 	// PanickedElsewhere means that the source node of a migration saw a kernel panic, and no reset after it. It arrives
 	// after the guest, so it is ignored if the guest has been reset or has responded here.
@@ -68,14 +68,15 @@ type Condition struct {
 type Guest struct {
 	p          Params
 	running    bool
-	held       string // why failed pings are ignored, or ""
+	holdReason string // why failed pings are ignored, or ""
 	panicked   string // description of the panic, or ""
-	inherited  bool   // the panic was seen by another agent, so the guest may have rebooted since
-	agentReady bool
-	misses     int
-	missed     string
-	run        int // incremented to void the failure of a pending ping
-	boot       int // incremented to void its response, too
+	// the panic was seen before an agent restart or on another node, so the guest may have rebooted since
+	inherited   bool
+	agentReady  bool
+	misses      int
+	lastFailure string
+	run         int // incremented to discard the failure of a pending ping
+	boot        int // incremented to discard its response, too
 }
 
 // Ping identifies a pending ping.
@@ -124,29 +125,29 @@ func (g *Guest) setRunning(running bool) {
 // Hold suspends the counting of failed pings for a reason such as "frozen", "migrating" or "shutting down". "" resumes
 // it.
 func (g *Guest) Hold(why string) {
-	if g.held != why {
-		g.held, g.misses = why, 0
+	if g.holdReason != why {
+		g.holdReason, g.misses = why, 0
 		g.run++
 	}
 }
 
 // BeginPing starts a ping of the guest agent. ok is false if the guest is not running or is on hold.
 func (g *Guest) BeginPing() (q Ping, ok bool) {
-	return Ping{g.run, g.boot}, g.running && g.held == ""
+	return Ping{g.run, g.boot}, g.running && g.holdReason == ""
 }
 
-// EndPing records the result of a ping: miss is "" for a response, or the error. A failure is ignored if the guest was
-// paused or put on hold meanwhile. A response counts unless the guest was reset.
-func (g *Guest) EndPing(q Ping, miss string) {
+// EndPing records the result of a ping: failure is "" for a response, or the error. A failure is ignored if the guest
+// was paused or put on hold meanwhile. A response counts unless the guest was reset.
+func (g *Guest) EndPing(q Ping, failure string) {
 	switch {
 	case q.boot != g.boot:
-	case miss == "":
+	case failure == "":
 		g.agentReady, g.misses = true, 0
 		if g.inherited {
 			g.panicked, g.inherited = "", false // a panicked kernel would not respond
 		}
 	case q.run == g.run:
-		g.misses, g.missed = g.misses+1, miss
+		g.misses, g.lastFailure = g.misses+1, failure
 	}
 }
 
@@ -159,7 +160,7 @@ func (g *Guest) Condition() Condition {
 	case g.agentReady && g.misses >= g.p.Misses:
 		c.Fault, c.Reason = FaultUnresponsive,
 			fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
-				g.misses, g.missed)
+				g.misses, g.lastFailure)
 	}
 	return c
 }

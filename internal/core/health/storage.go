@@ -18,15 +18,15 @@ type Storage struct {
 	p         Params
 	stopwatch stopwatch
 
-	probing  bool          // a probe is in progress
-	waited   time.Duration // time since the start of that probe, or of the first in a series of failed ones
-	failures int           // consecutive failed probes
-	failure  string        // the last error
-	good     int           // consecutive successful probes
-	guests   map[string]ioError
-	errors   time.Duration // for how long guests have been reporting errors
-	verdict  Verdict
-	answered bool // a probe has succeeded
+	probing       bool          // a probe is in progress
+	waited        time.Duration // time since the start of that probe, or of the first in a series of failed ones
+	failures      int           // consecutive failed probes
+	failure       string        // the last error
+	successes     int           // consecutive successful probes
+	guests        map[string]ioError
+	errorsFor     time.Duration // for how long guests have been reporting errors
+	verdict       Verdict
+	everSucceeded bool // a probe has succeeded
 }
 
 type ioError struct {
@@ -44,7 +44,8 @@ type Verdict struct {
 // NewStorage returns a storage that has not been probed and is not lost.
 func NewStorage(p Params) *Storage { return &Storage{p: p, guests: map[string]ioError{}} }
 
-// LostStorage returns a storage that was lost when this or the previous agent last checked it, with no other history.
+// LostStorage returns a storage that was lost at its last check, possibly before an agent restart, with no other
+// history.
 func LostStorage(p Params) *Storage {
 	s := NewStorage(p)
 	s.verdict = Verdict{true, "the storage was unavailable and has not been confirmed as available again"}
@@ -63,17 +64,17 @@ func (s *Storage) BeginProbe() {
 func (s *Storage) EndProbe(failure string) {
 	s.probing = false
 	if failure == "" {
-		s.waited, s.failures, s.failure, s.answered = 0, 0, "", true
-		s.good++
+		s.waited, s.failures, s.failure, s.everSucceeded = 0, 0, "", true
+		s.successes++
 		return
 	}
-	s.failures, s.failure, s.good = s.failures+1, failure, 0
+	s.failures, s.failure, s.successes = s.failures+1, failure, 0
 }
 
-// NotProbed records that a probe could not run. The storage is in doubt until one does, but makes no progress towards
-// being lost.
+// NotProbed records that a probe could not run. The storage is unconfirmed until a probe succeeds, but this time does
+// not count towards LostAfter.
 func (s *Storage) NotProbed() {
-	s.probing, s.waited, s.failures, s.failure, s.good, s.answered = false, 0, 0, "", 0, false
+	s.probing, s.waited, s.failures, s.failure, s.successes, s.everSucceeded = false, 0, 0, "", 0, false
 }
 
 // GuestError records a guest's I/O error on this storage. Each guest counts once, because one broken image is not a
@@ -89,9 +90,9 @@ func (s *Storage) Evaluate(now time.Time) Verdict {
 		s.waited += d
 	}
 	if len(s.guests) > 0 {
-		s.errors += d
+		s.errorsFor += d
 	} else {
-		s.errors = 0
+		s.errorsFor = 0
 	}
 	for guest, e := range s.guests {
 		if e.age += d; e.age > s.p.ErrorWindow {
@@ -104,19 +105,19 @@ func (s *Storage) Evaluate(now time.Time) Verdict {
 	switch {
 	case !s.verdict.Lost && reason != "":
 		s.verdict = Verdict{true, reason}
-	case s.verdict.Lost && reason == "" && s.good >= s.p.Good && len(s.guests) == 0:
+	case s.verdict.Lost && reason == "" && s.successes >= s.p.Good && len(s.guests) == 0:
 		s.verdict = Verdict{}
 	}
 	if reason != "" {
-		s.good = 0 // only probes after the last fault count
+		s.successes = 0 // only probes after the last fault count
 	}
 	return s.verdict
 }
 
-// Doubtful reports whether, as of the last Evaluate, the storage is not known to be healthy: it is lost, failing or
+// Unconfirmed reports whether, as of the last Evaluate, the storage is not known to be healthy: it is lost, failing or
 // slow, or has not responded yet.
 func (s *Storage) Doubtful() bool {
-	return s.verdict.Lost || !s.answered || s.failures > 0 || s.probing && s.waited >= s.p.ProbeEvery
+	return s.verdict.Lost || !s.everSucceeded || s.failures > 0 || s.probing && s.waited >= s.p.ProbeEvery
 }
 
 // Returning reports whether a lost storage shows no current fault: it responds again, or its state is unknown. A new
@@ -126,7 +127,7 @@ func (s *Storage) Returning() bool { return s.verdict.Lost && s.fault() == "" }
 // fault returns why the storage should count as lost, or "".
 func (s *Storage) fault() string {
 	timedOut := s.waited >= s.p.LostAfter
-	if !timedOut && (s.errors < s.p.LostAfter || s.failures+len(s.guests) < s.p.Errors) {
+	if !timedOut && (s.errorsFor < s.p.LostAfter || s.failures+len(s.guests) < s.p.Errors) {
 		return ""
 	}
 	var parts []string

@@ -21,12 +21,12 @@ type Alarm struct {
 	Last   time.Duration `json:"last"`
 	// Evidence describes the runs for the operator, as of Last.
 	Evidence string `json:"evidence"`
-	// Found means that the first of Runs is a stray process that was found and killed. Of the second, only the node is
-	// known, which is the guest's owner. Overlap is 0.
+	// Found means that the first of Runs is a stray process that was found and killed. The second has only Node set, to
+	// the guest's owner. Overlap is 0.
 	Found bool `json:"found,omitempty"`
 }
 
-// Run is one of the two runs of an Alarm.
+// Run is one of the two runs of an Alarm. A run is a period in which a guest ran on one node without interruption.
 type Run struct {
 	Node     string `json:"node"`
 	Boot     string `json:"boot"`

@@ -8,33 +8,34 @@ import (
 
 // The protocol's timings. They must be the same on all nodes.
 const (
-	// Beat is the interval between heartbeats.
+	// Interval is the time between heartbeats.
 	Beat = 500 * time.Millisecond
 	// SampleEvery is how often a node checks which guests are running. It limits the precision of a run's end.
 	SampleEvery = 250 * time.Millisecond
-	// Tolerance is the longest overlap that raises no alarm, because an agent may notice that late that its QEMU has
-	// stopped. It must be below what is provable of a 2 s overlap with 1 s of network delay: 2 s - 1 s - SampleEvery -
-	// slack = 0.63 s.
+	// Tolerance is the longest overlap that raises no alarm, because an agent may need that long to notice that its
+	// QEMU has stopped. A real overlap of 2 s must be detected despite 1 s of network delay, so Tolerance must be below
+	// 2 s - 1 s - SampleEvery - maxDrift = 0.63 s.
 	Tolerance = 500 * time.Millisecond
-	// Confirm is how long an overlap must have been certain before it raises an alarm. A node that resumes after its
-	// clock was stopped reads queued datagrams. The first ones look like a faster network, and only later ones reveal
-	// the clock's jump.
+	// ConfirmDelay is how long an overlap must have been certain before it raises an alarm. A node that resumes after
+	// its clock was stopped reads queued datagrams. The first ones look like a faster network, and only later ones
+	// reveal the clock's jump.
 	Confirm = time.Second
-	// Keep is how long an ended run is still announced: 40 heartbeats, which only a dead network loses entirely.
+	// AnnounceEndedFor is how long an ended run is still announced: 40 heartbeats, which only a dead network loses
+	// entirely.
 	Keep = 20 * time.Second
-	// Gap is the longest interval between samples that is not treated as a pause in which anything may have happened.
-	// It is eight samples long, and far shorter than the fastest recovery.
+	// MaxGap is the longest interval between samples that is not treated as a pause in which anything may have
+	// happened. It is eight samples long, and far shorter than the fastest recovery.
 	Gap = 2 * time.Second
 
-	// remember is how long a receiver keeps an ended run. In that time, a node with 2000 guests announces each of them
+	// retention is how long a receiver keeps an ended run. In that time, a node with 2000 guests announces each of them
 	// twice.
-	remember = 2 * Keep
-	// horizon is how far back runs are compared: remember, plus the maximum age of the clock bounds.
-	horizon = remember + 2*window
+	retention = 2 * Keep
+	// horizon is how far back runs are compared: retention, plus the maximum age of the clock bounds.
+	horizon = retention + 2*window
 	// clockErrorPPM is how much faster or slower than true time a node's clock may run, as for the lease.
 	clockErrorPPM = 1000
-	// slack is the drift within horizon.
-	slack = 2 * clockErrorPPM * (horizon / 1_000_000)
+	// maxDrift is how far two clocks may drift apart within horizon.
+	maxDrift = 2 * clockErrorPPM * (horizon / 1_000_000)
 )
 
 // drift returns how far two clocks may drift apart in the given time.

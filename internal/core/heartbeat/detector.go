@@ -77,7 +77,7 @@ type Detector struct {
 	self, boot string
 	began      time.Duration // earlier activity is not compared
 	sampled    time.Duration // time of the last OwnSample
-	awake      time.Duration // start of the current period without a Gap
+	awakeSince time.Duration // start of the current period without a pause longer than MaxGap
 	pruned     time.Duration
 	peers      map[string]*peer
 	guests     map[model.VMID][]*run
@@ -89,16 +89,16 @@ type Detector struct {
 
 // peer is another member.
 type peer struct {
-	boot    string // "" until one is confirmed
-	seq     [networks]uint64
-	heard   [networks]time.Duration
-	ever    bool
-	claimed uint64        // the last heartbeat whose claims were processed
-	echo    Echo          // the echo to send to it
-	echoed  time.Duration // send time of the newest message of this node that it has echoed
-	sent    time.Duration // send time of its newest message, on its clock
-	floor   time.Duration // local time before which its claims are not compared, because a clock may have stopped
-	offset  offset
+	boot      string // "" until one is confirmed
+	seq       [networks]uint64
+	lastHeard [networks]time.Duration
+	ever      bool
+	claimsSeq uint64        // the last heartbeat whose claims were processed
+	echo      Echo          // the echo to send to it
+	echoed    time.Duration // send time of the newest message of this node that it has echoed
+	sent      time.Duration // send time of its newest message, on its clock
+	floor     time.Duration // local time before which its claims are not compared, because a clock may have stopped
+	offset    offset
 	// resumedAt is the local time at which its messages resumed after a gap. Its clock may have stopped meanwhile, so
 	// synced is false and its claims are not compared until it echoes a message sent since then.
 	resumedAt time.Duration
@@ -106,9 +106,10 @@ type peer struct {
 }
 
 // last returns when its last message arrived on any network.
-func (p *peer) last() time.Duration { return max(p.heard[Management], p.heard[Cluster]) }
+func (p *peer) last() time.Duration { return max(p.lastHeard[Management], p.lastHeard[Cluster]) }
 
-// suspicion is an overlap of two runs, sorted by node name, that became certain at the time at.
+// suspicion is an overlap of two runs, sorted by node name, that has been certain since the time at but has not raised
+// an alarm yet; see ConfirmDelay.
 type suspicion struct {
 	at   time.Duration
 	x, y *run
@@ -120,11 +121,11 @@ type run struct {
 	node string
 }
 
-// NewDetector returns a detector without members. boot is this node's boot ID, and alarms are the unacknowledged ones
-// of an earlier agent.
+// NewDetector returns a detector without members. boot is this node's boot ID, and alarms are those that were
+// unacknowledged when the agent last stopped.
 func NewDetector(now time.Duration, self, boot string, alarms []Alarm) *Detector {
 	d := &Detector{
-		self: self, boot: boot, began: now, sampled: now, awake: now, pruned: now,
+		self: self, boot: boot, began: now, sampled: now, awakeSince: now, pruned: now,
 		peers: map[string]*peer{}, guests: map[model.VMID][]*run{}, alarms: map[pair]*Alarm{},
 		acked:      map[pair]time.Duration{},
 		suspicions: map[pair]suspicion{},
@@ -188,9 +189,9 @@ func (d *Detector) SinceHeard(now time.Duration, node string) (s SinceHeard, ok 
 		return SinceHeard{}, false
 	}
 	now = min(now, d.sampled+Gap)
-	since := func(heard time.Duration) time.Duration { return max(0, now-max(heard, d.awake)) }
-	for n := range p.heard {
-		s.Networks[n] = since(p.heard[n])
+	since := func(heard time.Duration) time.Duration { return max(0, now-max(heard, d.awakeSince)) }
+	for n := range p.lastHeard {
+		s.Networks[n] = since(p.lastHeard[n])
 	}
 	s.Any, s.Ever = min(s.Networks[Management], s.Networks[Cluster]), p.ever
 	return s, true
@@ -204,7 +205,7 @@ func (d *Detector) setMembers(now time.Duration, names []string) {
 		}
 		wanted[name] = true
 		if d.peers[name] == nil {
-			d.peers[name] = &peer{offset: newOffset(now), heard: [networks]time.Duration{now, now}}
+			d.peers[name] = &peer{offset: newOffset(now), lastHeard: [networks]time.Duration{now, now}}
 		}
 	}
 	for name := range d.peers {
@@ -217,7 +218,7 @@ func (d *Detector) setMembers(now time.Duration, names []string) {
 
 func (d *Detector) sample(now time.Duration, own []Claim) []Alarm {
 	if now-d.sampled > Gap {
-		d.awake = now
+		d.awakeSince = now
 	}
 	d.sampled = now
 	if now-d.pruned > window {
@@ -243,7 +244,7 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 		d.counters.Boots++
 		d.forget(m.From)
 		*p = peer{
-			boot: m.Boot, offset: newOffset(now), heard: p.heard,
+			boot: m.Boot, offset: newOffset(now), lastHeard: p.lastHeard,
 			echo: Echo{Boot: m.Boot, Sent: m.Sent, Arrived: now},
 		}
 	case m.Seq <= p.seq[network]:
@@ -254,7 +255,7 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 	if now-p.last() > Gap || !p.ever {
 		p.resumedAt, p.synced = now, false
 	}
-	p.seq[network], p.heard[network], p.ever = m.Seq, now, true
+	p.seq[network], p.lastHeard[network], p.ever = m.Seq, now, true
 	p.sent = max(p.sent, m.Sent)
 	if fresh {
 		p.echoed = max(p.echoed, m.Echo.Sent)
@@ -268,10 +269,10 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 	if p.synced {
 		d.boundOffset(now, p, m, fresh)
 	}
-	if m.Seq == p.claimed {
-		return // the other network was faster
+	if m.Seq == p.claimsSeq {
+		return // the same heartbeat has already arrived over the other network
 	}
-	p.claimed = m.Seq
+	p.claimsSeq = m.Seq
 	d.addClaims(now, m.From, m.Claims)
 }
 
@@ -299,11 +300,11 @@ func (d *Detector) boundOffset(now time.Duration, p *peer, m Message, fresh bool
 // forget drops a node's claims.
 func (d *Detector) forget(node string) {
 	for id, runs := range d.guests {
-		d.keep(id, slices.DeleteFunc(runs, func(r *run) bool { return r.node == node }))
+		d.setRuns(id, slices.DeleteFunc(runs, func(r *run) bool { return r.node == node }))
 	}
 }
 
-func (d *Detector) keep(id model.VMID, runs []*run) {
+func (d *Detector) setRuns(id model.VMID, runs []*run) {
 	if len(runs) == 0 {
 		delete(d.guests, id)
 		return
@@ -315,12 +316,12 @@ func (d *Detector) keep(id model.VMID, runs []*run) {
 func (d *Detector) prune(now time.Duration) {
 	d.pruned = now
 	for id, runs := range d.guests {
-		d.keep(id, slices.DeleteFunc(runs, func(r *run) bool {
+		d.setRuns(id, slices.DeleteFunc(runs, func(r *run) bool {
 			latest := now
 			if p := d.peers[r.node]; p != nil {
 				latest = p.sent
 			}
-			return r.Until < latest-remember
+			return r.Until < latest-retention
 		}))
 	}
 	for p, at := range d.acked {
@@ -360,10 +361,10 @@ func (d *Detector) clock(node string) (b bounds, ok bool) {
 		return bounds{}, false
 	}
 	b = p.offset.get()
-	return bounds{lo: b.lo - slack, hi: b.hi + slack}, true
+	return bounds{lo: b.lo - maxDrift, hi: b.hi + maxDrift}, true
 }
 
-// since returns a run's start on its node's clock, clamped to horizon so that the drift stays within slack.
+// since returns a run's start on its node's clock, clamped to horizon so that the drift stays within maxDrift.
 func (d *Detector) since(r *run) time.Duration {
 	p := d.peers[r.node]
 	if p == nil {
@@ -388,7 +389,7 @@ func (d *Detector) compare(now time.Duration, x, y *run) {
 	if x.node > y.node {
 		x, y = y, x
 	}
-	a, ok := d.judge(x, y)
+	a, ok := d.checkOverlap(x, y)
 	key := pairOf(x.VMID, x.node, y.node)
 	switch old, pending := d.suspicions[key]; {
 	case !ok:
@@ -401,8 +402,8 @@ func (d *Detector) compare(now time.Duration, x, y *run) {
 	}
 }
 
-// judge returns an alarm if two runs of a guest, sorted by node name, certainly overlapped.
-func (d *Detector) judge(x, y *run) (Alarm, bool) {
+// checkOverlap returns an alarm if two runs of a guest, sorted by node name, certainly overlapped.
+func (d *Detector) checkOverlap(x, y *run) (Alarm, bool) {
 	bx, okx := d.clock(x.node)
 	by, oky := d.clock(y.node)
 	if !okx || !oky {
@@ -425,7 +426,7 @@ func (d *Detector) confirm(now time.Duration) []Alarm {
 			continue
 		}
 		delete(d.suspicions, key)
-		a, ok := d.judge(s.x, s.y)
+		a, ok := d.checkOverlap(s.x, s.y)
 		if !ok {
 			continue
 		}

@@ -22,8 +22,8 @@ type Recorder struct {
 
 type ownRun struct {
 	Claim
-	given     time.Duration // Since as the caller gave it
-	announced uint64        // the last heartbeat that included it
+	reportedSince time.Duration // Since as the caller gave it
+	announced     uint64        // the last heartbeat that included it
 }
 
 // Sample records which guests are running. at must be the time of the query on the node's clock, not of its response,
@@ -47,7 +47,7 @@ func (r *Recorder) Sample(at time.Duration, running []Guest) {
 			continue
 		}
 		g, ok := seen[run.VMID]
-		if !ok || g.Epoch != run.Epoch || g.Revision != run.Revision || g.Since != run.given {
+		if !ok || g.Epoch != run.Epoch || g.Revision != run.Revision || g.Since != run.reportedSince {
 			run.Ended = true
 			continue
 		}
@@ -67,7 +67,7 @@ func newRun(g Guest, at, floor time.Duration) *ownRun {
 		since = at
 	}
 	since = (since + time.Millisecond - 1).Truncate(time.Millisecond) // rounded up, to never claim too much
-	return &ownRun{VMID: g.VMID, Epoch: g.Epoch, Revision: g.Revision, Since: since, Until: at, given: g.Since}
+	return &ownRun{VMID: g.VMID, Epoch: g.Epoch, Revision: g.Revision, Since: since, Until: at, reportedSince: g.Since}
 }
 
 func (r *Recorder) endAll() {
@@ -88,8 +88,8 @@ func (r *Recorder) All() []Claim {
 	return claims
 }
 
-// Beat returns the claims for the next heartbeat, as many as fit into a datagram. Runs that began or ended within Keep
-// come first, and within each group those that have waited longest.
+// NextClaims returns the claims for the next heartbeat, as many as fit into a datagram. Runs that began or ended within
+// AnnounceEndedFor come first, and within each group those that have waited longest.
 func (r *Recorder) Beat() []Claim {
 	r.beat++
 	slices.SortFunc(r.runs, func(a, b *ownRun) int {
@@ -97,10 +97,10 @@ func (r *Recorder) Beat() []Claim {
 	})
 	var claims []Claim
 	free := claimBytes
-	add := func(changed bool, leave int) {
+	add := func(changed bool, reserve int) {
 		for _, run := range r.runs {
 			size := claimSize(run.Claim, r.sampled)
-			if run.announced == r.beat || r.changed(run) != changed || free-size < leave {
+			if run.announced == r.beat || r.changed(run) != changed || free-size < reserve {
 				continue
 			}
 			free -= size

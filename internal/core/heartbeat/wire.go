@@ -51,7 +51,7 @@ func Validate(node, boot string) error {
 	return nil
 }
 
-// Seal encodes and signs a message. Its names must be valid, and its claims must come from Recorder.Beat.
+// Seal encodes and signs a message. Its names must be valid, and its claims must come from Recorder.NextClaims.
 func Seal(m Message, k Key) []byte {
 	b := make([]byte, 0, MaxDatagram)
 	b = append(b, magic...)
@@ -164,13 +164,13 @@ func (r *reader) text(most int) string {
 	return string(r.take(n))
 }
 
-// limit is the largest accepted time, a century, so that sums of times cannot overflow.
-const limit = 100 * 365 * 24 * time.Hour
+// maxTime is the largest accepted time, a century, so that sums of times cannot overflow.
+const maxTime = 100 * 365 * 24 * time.Hour
 
 func (r *reader) time() time.Duration { return r.checked(time.Duration(r.word())) }
 
 func (r *reader) checked(d time.Duration) time.Duration {
-	if d < 0 || d > limit {
+	if d < 0 || d > maxTime {
 		r.bad = true
 		return 0
 	}
@@ -188,7 +188,7 @@ func (r *reader) uvarint() uint64 {
 }
 
 func (r *reader) millis(v uint64) time.Duration {
-	if v > uint64(limit.Milliseconds()) {
+	if v > uint64(maxTime.Milliseconds()) {
 		r.bad = true
 		return 0
 	}

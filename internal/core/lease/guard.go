@@ -142,12 +142,12 @@ type Guard struct {
 	resetAt     time.Duration // when Reset was last requested
 }
 
-// NewGuard returns a guard that starts at now. Without a watchdog, a hung guard protects nothing. found are the
-// remaining groups of an earlier guard in this boot. Their deadline is unknown, so they are frozen at once and count as
-// unsafe until the freeze is confirmed.
-func NewGuard(p Params, watchdog bool, now time.Duration, found []Group) Guard {
+// NewGuard returns a guard that starts at now. Without a watchdog, a hung guard protects nothing. inherited are the
+// groups that a previous guard process left in this boot. Their deadline is unknown, so they are frozen at once and
+// count as unsafe until the freeze is confirmed.
+func NewGuard(p Params, watchdog bool, now time.Duration, inherited []Group) Guard {
 	g := Guard{p: p, watchdog: watchdog, fedAt: now}
-	for _, f := range found {
+	for _, f := range inherited {
 		g.put(member{Group: f, state: Freezing, since: now})
 		g.newestEpoch = max(g.newestEpoch, f.Epoch)
 	}

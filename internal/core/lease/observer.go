@@ -14,7 +14,7 @@ type Observer struct {
 	p     Params
 	self  string
 	nodes map[string]observation
-	// resumedAt is when this node's own renewals resumed after a gap of Params.AbsentAfter.
+	// resumedAt is when this node's own renewals resumed after a gap of Params.IsolatedAfter.
 	resumedAt time.Duration
 }
 
@@ -26,17 +26,17 @@ type observation struct {
 
 // Verdict says whether a node's guests may be taken over now.
 type Verdict struct {
-	// May allows the takeover: at once if Live.Fenced is set, and otherwise after the fence transaction, which compares
-	// the record with Revision and writes Fence(Live, …).
+	// TakeoverAllowed means that the guests may be taken over: at once if Live.Fenced is set, and otherwise after the
+	// fence transaction, which compares the record with Revision and writes Fence(Live, …).
 	May bool
-	// Wait is the remaining waiting time, if May is false only because it is too early.
+	// Wait is the remaining waiting time, if TakeoverAllowed is false only because it is too early.
 	Wait time.Duration
 	// Reason is a clause for the operator, such as "unresponsive for 4.2s of the required 10.52s".
 	Reason   string
 	Live     model.Live
 	Revision int64
-	// Present is the result of Observer.Present. Unresponsive is the time since the node's last renewal, capped at
-	// Present.
+	// ConnectedFor is the result of Observer.ConnectedFor. Unresponsive is the time since the node's last renewal,
+	// capped at ConnectedFor.
 	Present, Unresponsive time.Duration
 }
 
@@ -68,7 +68,7 @@ func (o *Observer) Live(node string) (live model.Live, revision int64, ok bool) 
 }
 
 // SinceRenewal returns the time since the node's last renewal arrived here; ok is false for an unknown node.
-func (o *Observer) SinceRenewal(node string, now time.Duration) (silence time.Duration, ok bool) {
+func (o *Observer) SinceRenewal(node string, now time.Duration) (elapsed time.Duration, ok bool) {
 	n, ok := o.nodes[node]
 	if !ok {
 		return 0, false
@@ -78,13 +78,13 @@ func (o *Observer) SinceRenewal(node string, now time.Duration) (silence time.Du
 
 // Suspect reports whether the node is unknown or has not renewed for Params.SuspectAfter.
 func (o *Observer) Suspect(node string, now time.Duration) bool {
-	silence, ok := o.SinceRenewal(node, now)
-	return !ok || silence >= o.p.SuspectAfter()
+	elapsed, ok := o.SinceRenewal(node, now)
+	return !ok || elapsed >= o.p.SuspectAfter()
 }
 
-// Present returns how long this node's own renewals have been arriving without a gap of Params.AbsentAfter: 0 during
-// such a gap, and the maximum duration if there never was one. Another node's missing renewals are meaningful only
-// within this period.
+// ConnectedFor returns how long this node's own renewals have been arriving without a gap of Params.IsolatedAfter: 0
+// during such a gap, and the maximum duration if there never was one. Another node's missing renewals are meaningful
+// only within this period.
 func (o *Observer) Present(now time.Duration) time.Duration {
 	if own, ok := o.nodes[o.self]; ok && now-own.arrived >= o.p.AbsentAfter() {
 		return 0
@@ -101,10 +101,10 @@ func (o *Observer) Online(node string, now time.Duration) bool {
 	return ok && !n.live.Fenced && !n.live.Left && !o.Suspect(node, now)
 }
 
-// absent returns the reason why this node cannot judge other nodes, if any: its own renewals are not arriving, or
-// resumed less than Params.AbsentAfter ago. In the second case, wait is the remaining time. Without this rule, the
+// whyIsolated returns the reason why this node cannot judge other nodes, if any: its own renewals are not arriving, or
+// resumed less than Params.IsolatedAfter ago. In the second case, wait is the remaining time. Without this rule, the
 // first node to return from a cluster-wide network outage would fence the others just before they return.
-func (o *Observer) absent(now time.Duration) (why string, wait time.Duration) {
+func (o *Observer) whyIsolated(now time.Duration) (why string, wait time.Duration) {
 	grace := o.p.AbsentAfter()
 	switch own, ok := o.nodes[o.self]; {
 	case !ok:
@@ -118,8 +118,8 @@ func (o *Observer) absent(now time.Duration) (why string, wait time.Duration) {
 	return "", 0
 }
 
-// MayTake decides, from the lease only, whether the node's guests may be taken over. A positive verdict depends on the
-// fence transaction that follows, which fails if a renewal commits first.
+// CheckTakeover decides, from the lease only, whether the node's guests may be taken over. A positive verdict depends
+// on the fence transaction that follows, which fails if a renewal commits first.
 func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 	n, ok := o.nodes[node]
 	if !ok {
@@ -127,28 +127,28 @@ func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 	}
 	v := Verdict{Live: n.live, Revision: n.revision, Present: o.Present(now)}
 	v.Unresponsive = min(now-n.arrived, v.Present)
-	silence, need := now-n.arrived, o.p.TakeAfter()
+	elapsed, need := now-n.arrived, o.p.TakeAfter()
 	switch {
 	case n.live.Fenced:
 		v.May, v.Reason = true, fmt.Sprintf("fenced by %s in epoch %d", n.live.By, n.live.Epoch)
 	case n.live.Left:
 		v.May, v.Reason = true, "it stopped cleanly with no running guests"
-	case silence < need:
-		v.Wait = need - silence
-		v.Reason = fmt.Sprintf("unresponsive for %v of the required %v", round(silence), round(need))
+	case elapsed < need:
+		v.Wait = need - elapsed
+		v.Reason = fmt.Sprintf("unresponsive for %v of the required %v", round(elapsed), round(need))
 	default:
-		if why, wait := o.absent(now); why != "" {
-			v.Wait, v.Reason = wait, fmt.Sprintf("unresponsive for %v, but %s", round(silence), why)
+		if why, wait := o.whyIsolated(now); why != "" {
+			v.Wait, v.Reason = wait, fmt.Sprintf("unresponsive for %v, but %s", round(elapsed), why)
 			return v
 		}
 		v.May, v.Reason = true, fmt.Sprintf("unresponsive for %v, longer than its lease can last (%v)",
-			round(silence), round(need))
+			round(elapsed), round(need))
 	}
 	return v
 }
 
-// Fence returns the record with which the node by fences the owner of live, raising its epoch. It must be written in a
-// transaction that compares the revision of live.
+// Fence returns the fenced version of the liveness record live, with a raised epoch; by is the fencing node. It must be
+// written in a transaction that compares the revision of live.
 func Fence(live model.Live, by string) model.Live {
 	live.Epoch++
 	live.Fenced, live.By, live.Left = true, by, false

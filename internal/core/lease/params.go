@@ -55,7 +55,7 @@ func Profile(name string) (Params, error) {
 	switch name {
 	case "", ProfileDefault:
 	case ProfileFast:
-		// For networks without outages this long. Takeover starts after 5.51 s.
+		// For networks whose outages are shorter than this lease. Takeover starts after 5.51 s.
 		p.Lease, p.Renew, p.Watchdog = 5*time.Second, 250*time.Millisecond, 3*time.Second
 	case ProfileSlow:
 		// For emulated or overloaded machines. Takeover starts after 42.08 s.
@@ -68,7 +68,7 @@ func Profile(name string) (Params, error) {
 }
 
 // GuardParams are the timings of a guard whose agent has not named a profile: the default lease and the fast profile's
-// watchdog timeout. The guard receives each deadline from the agent, so they serve both profiles.
+// watchdog timeout. The guard receives each deadline from the agent, so these timings work for both profiles.
 func GuardParams() Params {
 	p := DefaultParams()
 	p.Watchdog = 3 * time.Second
@@ -100,8 +100,8 @@ func (p Params) Serves(other Params) bool {
 // Stretch scales a timeout that was chosen for real hardware to the profile.
 func (p Params) Stretch(d time.Duration) time.Duration { return d * time.Duration(max(p.Slowdown, 1)) }
 
-// TakeAfter is how long after the arrival of a node's last renewal its guests
-// may be taken over: L(1+2ε)+F. The factor two is one ε for the holder's slow clock and one for the taker's fast one.
+// TakeoverDelay is how long after the arrival of a node's last renewal its guests may be taken over: L(1+2ε)+F. The
+// factor two is one ε for a slow clock on the lease holder, and one for a fast clock on the node that takes over.
 func (p Params) TakeAfter() time.Duration { return p.Lease + p.drift() + p.InFlight }
 
 // SuspectAfter is the time without a renewal after which a node is shown as suspect: two missed renewals plus half an
@@ -112,8 +112,8 @@ func (p Params) SuspectAfter() time.Duration { return max(5*p.Renew/2, p.Lease/5
 // FenceDelay is how long a node must be unresponsive before a device may fence it.
 func (p Params) FenceDelay() time.Duration { return p.Lease * 3 / 5 }
 
-// AbsentAfter is the gap in a node's own renewals after which it stops judging other nodes, and also how long it waits
-// to do so again once its renewals resume.
+// IsolatedAfter is the gap in a node's own renewals after which it stops judging other nodes, and also how long it
+// waits to do so again once its renewals resume.
 func (p Params) AbsentAfter() time.Duration { return p.Lease / 2 }
 
 // drift is 2εL.

@@ -98,7 +98,7 @@ const (
 	reading phase = iota // the record must be read next
 	renewing
 	fenced // waits for FencedHandled
-	left
+	shutDown
 	removed
 )
 
@@ -148,7 +148,7 @@ func (r Renewer) Step(now time.Duration, ev Event) (Renewer, []Action) {
 	case ReadBack:
 		return r.readBack(now, ev)
 	case ReadMissing:
-		return r.missing(now)
+		return r.readMissing(now)
 	case FencedHandled:
 		r.fencedHandled(now, ev.Epoch)
 	case Leave:
@@ -177,13 +177,13 @@ func (r Renewer) next(now time.Duration) (Renewer, []Action) {
 		return r, []Action{Read{}}
 	case renewing:
 		return r.send(now)
-	case fenced, left, removed:
+	case fenced, shutDown, removed:
 	}
 	return r, nil
 }
 
 // send writes the record. The sequence number never falls behind the boot clock in microseconds, so it is unique among
-// all attempts of this boot, including those of earlier agents. It thus identifies the attempt that wrote a record.
+// all attempts of this boot, even across agent restarts. It thus identifies the attempt that wrote a record.
 func (r Renewer) send(now time.Duration) (Renewer, []Action) {
 	r.lastSeq = max(r.lastSeq+1, uint64(now/time.Microsecond))
 	live := r.live
@@ -192,7 +192,7 @@ func (r Renewer) send(now time.Duration) (Renewer, []Action) {
 		live.Online, live.OnlineSeq = r.id.Online, uint64(r.id.OnlineAt/time.Microsecond)
 	}
 	live.BootID, live.Seq, live.Fenced, live.By, live.Left = r.id.BootID, r.lastSeq, false, "", r.leaving
-	live.Covers = "" // it must not describe a later fencing
+	live.Covers = "" // a value left from an earlier fencing must not apply to a later one
 	r.attempts = append(r.attempts, attempt{live: live, sent: now})
 	r.busy = true
 	if register {
@@ -217,7 +217,7 @@ func (r Renewer) accept(now time.Duration, a attempt, revision int64) (Renewer, 
 	r.known, r.live, r.rev = true, a.live, revision
 	r.attempts = slices.DeleteFunc(r.attempts, func(o attempt) bool { return o.live.Seq <= a.live.Seq })
 	if a.live.Left {
-		r.phase = left
+		r.phase = shutDown
 		return r, nil
 	}
 	r.phase = renewing
@@ -272,7 +272,7 @@ func (r Renewer) readBack(now time.Duration, ev ReadBack) (Renewer, []Action) {
 	return r.next(now)
 }
 
-func (r Renewer) missing(now time.Duration) (Renewer, []Action) {
+func (r Renewer) readMissing(now time.Duration) (Renewer, []Action) {
 	if !r.busy || r.phase != reading {
 		return r, nil
 	}

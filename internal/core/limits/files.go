@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Settings, storages and firewall names are looked up one by one, or compared in pairs. The limits keep that below
+// Settings, storages and firewall names are searched linearly or compared in pairs. These limits keep that work below
 // about a second, and are far above what a cluster needs.
 const (
 	// MaxSettings bounds one section. A guest with every option set has about 550.
@@ -32,8 +32,8 @@ type rule struct {
 	remedy string
 }
 
-// CheckFile refuses a change that takes the file under a store key beyond a limit. A file that is beyond one already
-// can be changed as long as that count does not grow. Errors: model.ErrInvalid.
+// CheckFile refuses a change that makes the file under a store key exceed a limit. A file that already exceeds one can
+// be changed as long as that count does not grow. Errors: model.ErrInvalid.
 func CheckFile(key string, old, next []byte) error {
 	name, isFile := strings.CutPrefix(key, model.ConfigPrefix)
 	if !isFile {

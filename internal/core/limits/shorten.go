@@ -14,7 +14,7 @@ const (
 	shownWordBytes = 100
 )
 
-// Shorten makes an error readable that repeats a huge input. It cuts the middle out of each very long word, and then
+// Shorten truncates an error message that quotes a huge input. It cuts the middle out of each very long word, and then
 // out of the whole text, because the cause is at the start and the remedy at the end.
 func Shorten(text string) string {
 	if len(text) <= maxWordBytes {

@@ -38,13 +38,12 @@ type Size struct {
 	Remedy string
 }
 
-// Length measures a text.
+// Length returns the Size of a text in characters.
 func Length(item, text string, limit int) Size {
 	return Size{item, utf8.RuneCountInString(text), limit, "characters", "shorten it"}
 }
 
-// CheckSizes refuses an item of the next file that is beyond its limit and larger than in the old one. Errors:
-// model.ErrInvalid.
+// CheckSizes refuses a change from old to next if an item exceeds its limit and has grown. Errors: model.ErrInvalid.
 func CheckSizes(old, next []byte, measure func(file []byte) []Size) error {
 	var before map[Size]int
 	for _, s := range measure(next) {

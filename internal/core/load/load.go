@@ -45,7 +45,7 @@ type Record struct {
 	BootID string `json:"boot_id"`
 	// At is the time of the measurement in microseconds of the node's boot clock, like model.Live.Seq.
 	At uint64 `json:"at"`
-	// Rest is the node's usage apart from Guests.
+	// Overhead is the node's usage apart from Guests.
 	Rest   Use                `json:"rest"`
 	Guests map[model.VMID]Use `json:"guests,omitempty"`
 }
@@ -77,14 +77,14 @@ func (stored Record) Valid(l model.Live) bool {
 func micros(n uint64) time.Duration { return time.Duration(n) * time.Microsecond }
 
 func differs(a, b Use) bool {
-	return beyond(a.CPU, b.CPU, thresholdCPU) || beyond(float64(a.MemoryMiB), float64(b.MemoryMiB), thresholdMemoryMiB)
+	return exceedsThreshold(a.CPU, b.CPU, thresholdCPU) || exceedsThreshold(float64(a.MemoryMiB), float64(b.MemoryMiB), thresholdMemoryMiB)
 }
 
-func beyond(was, current, least float64) bool {
+func exceedsThreshold(was, current, least float64) bool {
 	return math.Abs(current-was) > max(least, thresholdFraction*was)
 }
 
-// Known is the usage of the nodes with valid records, and of their guests. A missing entry means not measured.
+// Measured is the usage of the nodes with valid records, and of their guests. A missing entry means not measured.
 type Known struct {
 	Nodes  map[string]Use
 	Guests map[model.VMID]Use

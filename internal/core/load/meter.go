@@ -17,16 +17,16 @@ type Counter struct {
 type Reading struct {
 	Node   Counter // the whole machine, including guests
 	Guests map[model.VMID]Counter
-	// Before is the usage of newly arrived guests on their previous nodes. It seeds their averages.
+	// Previous is the usage of newly arrived guests on their previous nodes. It seeds their averages.
 	Before map[model.VMID]Use
 }
 
 // Meter computes a node's record from its readings. The zero value is ready. It is not safe for concurrent use.
 type Meter struct {
-	last   Reading
-	at     time.Duration // of last, 0 if there is none
-	rest   *float64      // in CPUs; nil until known
-	guests map[model.VMID]float64
+	last     Reading
+	at       time.Duration // of last, 0 if there is none
+	overhead *float64      // in CPUs; nil until known
+	guests   map[model.VMID]float64
 }
 
 // Read adds a reading taken at now on the node's boot clock. A counter that has decreased is treated as restarted. The
@@ -38,7 +38,7 @@ func (m *Meter) Read(now time.Duration, r Reading) {
 		return
 	}
 	guests := make(map[model.VMID]float64, len(r.Guests))
-	rest := r.Node.CPU - m.last.Node.CPU
+	overhead := r.Node.CPU - m.last.Node.CPU
 	for id, c := range r.Guests {
 		was, known := m.guests[id]
 		if u, moved := r.Before[id]; moved && !known {
@@ -47,18 +47,18 @@ func (m *Meter) Read(now time.Duration, r Reading) {
 		before, read := m.last.Guests[id]
 		switch used := c.CPU - before.CPU; {
 		case read && used >= 0:
-			rest -= used
+			overhead -= used
 			guests[id] = smoothed(was, known, used, span)
 		case known:
 			guests[id] = was
 		}
 	}
 	was := 0.0
-	if m.rest != nil {
-		was = *m.rest
+	if m.overhead != nil {
+		was = *m.overhead
 	}
-	current := smoothed(was, m.rest != nil, max(rest, 0), span)
-	m.last, m.at, m.rest, m.guests = r, now, &current, guests
+	current := smoothed(was, m.overhead != nil, max(overhead, 0), span)
+	m.last, m.at, m.overhead, m.guests = r, now, &current, guests
 }
 
 // smoothed updates the moving average was with the CPU time used during span.
@@ -73,11 +73,11 @@ func smoothed(was float64, known bool, used, span time.Duration) float64 {
 // Record returns the node's usage after the last reading; ok is false until it is known. A guest with only one reading
 // is omitted.
 func (m *Meter) Record(bootID string) (r Record, ok bool) {
-	if m.rest == nil {
+	if m.overhead == nil {
 		return Record{}, false
 	}
 	r = Record{BootID: bootID, At: uint64(m.at / time.Microsecond), Guests: make(map[model.VMID]Use, len(m.guests))}
-	r.Rest.CPU = hundredths(*m.rest)
+	r.Rest.CPU = hundredths(*m.overhead)
 	r.Rest.MemoryMiB = m.last.Node.MemoryMiB
 	for id, cpu := range m.guests {
 		c := m.last.Guests[id]

@@ -7,7 +7,7 @@ type Guest struct {
 	VMID model.VMID
 	// Min is the guaranteed minimum, and Max the configured memory.
 	Min, Max int64
-	// Now is the current size.
+	// Current is the current size.
 	Now int64
 	// Shares is the guest's weight for memory above its minimum. With 0, it always gets exactly Min.
 	Shares int64
@@ -18,9 +18,9 @@ const (
 	// returnPercent. The gap between them prevents oscillation.
 	reclaimPercent = 80
 	returnPercent  = 75
-	// giveMiB is the most that a guest gets back per round, because the node's usage rises only when the guest uses the
-	// memory.
-	giveMiB = 256
+	// maxReturnMiB is the most that a guest gets back per round, because the node's usage rises only when the guest
+	// uses the memory.
+	maxReturnMiB = 256
 )
 
 // Balloons returns the new memory sizes of the guests whose size should change. A node that is short of memory reclaims
@@ -40,9 +40,9 @@ func Balloons(r Reading, guests []Guest) map[model.VMID]int64 {
 	used := r.TotalMiB - r.AvailableMiB
 	switch deficit, spare := used-r.TotalMiB*reclaimPercent/100, r.TotalMiB*returnPercent/100-used; {
 	case deficit > 0:
-		share(want, auto, -deficit, func(g Guest) (int64, int64) { return g.Min, g.Now })
+		distribute(want, auto, -deficit, func(g Guest) (int64, int64) { return g.Min, g.Now })
 	case spare > 0:
-		share(want, auto, spare, func(g Guest) (int64, int64) { return g.Now, min(g.Max, g.Now+giveMiB) })
+		distribute(want, auto, spare, func(g Guest) (int64, int64) { return g.Now, min(g.Max, g.Now+maxReturnMiB) })
 	}
 	for _, g := range guests {
 		if want[g.VMID] == g.Now {
@@ -52,28 +52,28 @@ func Balloons(r Reading, guests []Guest) map[model.VMID]int64 {
 	return want
 }
 
-// share changes the guests' total size by change MiB. It finds the amount per share above the minimum that gives this
-// total, with each guest clamped to its bounds.
-func share(want map[model.VMID]int64, guests []Guest, change int64, bounds func(Guest) (low, high int64)) {
+// distribute changes the guests' total size by change MiB. It finds the amount per share above the minimum that gives
+// this total, with each guest clamped to its bounds.
+func distribute(want map[model.VMID]int64, guests []Guest, change int64, bounds func(Guest) (low, high int64)) {
 	total, low, high := change, int64(0), int64(0) // low and high bracket the MiB per share, in fixed point
-	const parts = 20                               // fractional bits
+	const fractionBits = 20                        // fractional bits
 	for _, g := range guests {
 		total += g.Now
-		high = max(high, (g.Max-g.Min)<<parts/g.Shares+1)
+		high = max(high, (g.Max-g.Min)<<fractionBits/g.Shares+1)
 	}
-	at := func(g Guest, worth int64) int64 {
+	at := func(g Guest, perShare int64) int64 {
 		least, most := bounds(g)
-		return max(least, min(most, g.Min+worth*g.Shares>>parts))
+		return max(least, min(most, g.Min+perShare*g.Shares>>fractionBits))
 	}
-	for low < high { // binary search: the sum is monotonic in worth
-		worth, sum := (low+high+1)/2, int64(0)
+	for low < high { // binary search: the sum is monotonic in perShare
+		perShare, sum := (low+high+1)/2, int64(0)
 		for _, g := range guests {
-			sum += at(g, worth)
+			sum += at(g, perShare)
 		}
 		if sum <= total {
-			low = worth
+			low = perShare
 		} else {
-			high = worth - 1
+			high = perShare - 1
 		}
 	}
 	for _, g := range guests {

@@ -4,12 +4,12 @@
 // It is pure. Package place decides which guests may run on a node at all.
 //
 // Invariant: a guest never loses guaranteed memory. A limit leaves headroom for QEMU, and ballooning respects the
-// minimum. Start reading with [BoundOf], [Balloons] and [Merging.Next].
+// minimum. Start reading with [LimitsOf], [Balloons] and [KSM.Next].
 package memory
 
 import "time"
 
-// Bound holds the cgroup memory limits of a guest's process, in MiB.
+// Limits holds the cgroup memory limits of a guest's process, in MiB.
 type Bound struct {
 	// High is the level above which the kernel reclaims memory and throttles the process.
 	High int64
@@ -27,16 +27,16 @@ const (
 	highToMaxMiB    = 1024
 )
 
-// BoundOf returns the limits for a guest with guestMiB of memory. translated means that it runs without KVM.
-func BoundOf(guestMiB int64, translated bool) Bound {
+// LimitsOf returns the limits for a guest with guestMiB of memory. tcg means that it runs without KVM.
+func BoundOf(guestMiB int64, tcg bool) Bound {
 	high := guestMiB + guestMiB/headroomDivisor + headroomMiB
-	if translated {
+	if tcg {
 		high += translatedMiB
 	}
 	return Bound{high, high + highToMaxMiB}
 }
 
-// Merging holds the KSM settings. The zero value turns scanning off; merged pages stay merged.
+// KSM holds the settings of kernel samepage merging. The zero value turns scanning off; merged pages stay merged.
 type Merging struct {
 	// KSM scans Pages pages and then sleeps for Sleep.
 	Pages int
@@ -63,8 +63,8 @@ const (
 	maxPages    = 4096 // 800 MiB/s, about what one CPU can compare
 )
 
-// pass returns the target duration of a full scan, given the percentage of available memory.
-func pass(available int64) time.Duration {
+// scanDuration returns the target duration of a full scan, given the percentage of available memory.
+func scanDuration(available int64) time.Duration {
 	switch {
 	case available < 5:
 		return time.Minute
@@ -86,7 +86,7 @@ func (m Merging) Next(r Reading) Merging {
 	if available >= stopPercent || m.Pages == 0 && available >= startPercent {
 		return Merging{}
 	}
-	want := r.GuestsMiB * pagesPerMiB * int64(scanSleep) / int64(pass(available))
+	want := r.GuestsMiB * pagesPerMiB * int64(scanSleep) / int64(scanDuration(available))
 	next := Merging{Pages: minPages, Sleep: scanSleep}
 	for int64(next.Pages) < want && next.Pages < maxPages {
 		next.Pages *= 2

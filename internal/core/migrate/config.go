@@ -21,7 +21,8 @@ type Config struct {
 	Stream                   Stream
 	// Disks is set if the guest has local disks, which are mirrored before the memory is copied.
 	Disks bool
-	// Limit is how long the memory copy may run without a new minimum of remaining memory. See also slowRounds.
+	// Limit is how long the memory copy may run without reaching a new minimum of remaining memory. See also
+	// slowRounds.
 	Limit time.Duration
 	// StallLimit is how long a copy may make no progress.
 	StallLimit time.Duration

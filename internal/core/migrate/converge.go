@@ -28,8 +28,8 @@ const slowRounds = 5
 
 // converge decides at the end of a period whether the copy converges, and takes the next measure if it does not.
 func (s Source) converge(now time.Duration, p Period) (Source, []Action) {
-	closer := s.minLeft == 0 || p.Left < s.minLeft
-	if closer {
+	newMinimum := s.minLeft == 0 || p.Left < s.minLeft
+	if newMinimum {
 		s.minLeft, s.minLeftAt = p.Left, now
 	}
 	if limit := max(s.Config.Limit, slowRounds*s.firstPass); now-s.minLeftAt >= limit {
@@ -39,14 +39,14 @@ func (s Source) converge(now time.Duration, p Period) (Source, []Action) {
 	}
 	if p.Converges(s.Downtime) {
 		// Remaining memory that alternately shrinks and grows must not hold up the remaining throttling steps.
-		if closer || s.step == 0 || s.step == len(throttles()) {
+		if newMinimum || s.throttleStep == 0 || s.throttleStep == len(throttles()) {
 			s.misses = 0
 		}
 		return s, nil
 	}
 	s.misses++
 	need := time.Duration(float64(p.Pause()) * margin)
-	if s.step == 0 && need <= s.Config.MaxDowntime && s.Downtime < s.Config.MaxDowntime {
+	if s.throttleStep == 0 && need <= s.Config.MaxDowntime && s.Downtime < s.Config.MaxDowntime {
 		steps := (need-s.Downtime)/s.Config.DowntimeStep + 1
 		return s.raiseDowntime(min(s.Downtime+steps*s.Config.DowntimeStep, s.Config.MaxDowntime), p)
 	}
@@ -73,8 +73,8 @@ func (s Source) raiseDowntime(d time.Duration, p Period) (Source, []Action) {
 func throttles() []int { return []int{20, 40, 60, 80, 95} }
 
 const (
-	// throttlePeriods is how many periods must fail to converge before the next step. QEMU takes two to
-	// apply one.
+	// throttlePeriods is how many periods must fail to converge before the next throttling step. QEMU needs two periods
+	// to apply a step.
 	throttlePeriods = 3
 	// lastPeriods is how many periods in a row must fail to converge after the last step before the migration aborts.
 	lastPeriods = 6
@@ -84,15 +84,15 @@ const (
 // limit, so a raised limit would be used in full, and exceeded if the throughput drops.
 func (s Source) throttle(now time.Duration, p Period) (Source, []Action) {
 	switch steps := throttles(); {
-	case s.step > 0 && s.misses < throttlePeriods:
+	case s.throttleStep > 0 && s.misses < throttlePeriods:
 		return s, nil
-	case s.step < len(steps):
-		s.Throttle, s.misses = steps[s.step], 0
-		s.step++
+	case s.throttleStep < len(steps):
+		s.Throttle, s.misses = steps[s.throttleStep], 0
+		s.throttleStep++
 		actions := []Action{
 			report("%s; throttling its vCPUs by %d %%", p, s.Throttle), SetThrottle{Percent: s.Throttle},
 		}
-		if s.step == len(steps) && s.Downtime < s.Config.MaxDowntime {
+		if s.throttleStep == len(steps) && s.Downtime < s.Config.MaxDowntime {
 			s.Downtime = s.Config.MaxDowntime
 			actions = append(actions, SetDowntime{Downtime: s.Downtime})
 		}

@@ -104,7 +104,7 @@ type (
 type (
 	// Check verifies that the guest can migrate. → Done, Failed.
 	Check struct{}
-	// WriteIntent writes the migration record. → Done, Failed (it was not written), Failed with Uncertain.
+	// WriteIntent writes the migration record (the intent). → Done, Failed (it was not written), Failed with Uncertain.
 	WriteIntent struct{}
 	// Prepare makes the target start its QEMU and listen, and configures the source's QEMU. → Done, Failed.
 	Prepare struct{}
@@ -156,7 +156,7 @@ type (
 	}
 )
 
-// Outcome is the store's decision about a migration, from the perspective of one side.
+// Outcome says which side owns the guest according to the store, from the perspective of one side.
 type Outcome string
 
 // The outcomes. Pending means that the migration record still exists.

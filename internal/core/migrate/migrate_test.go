@@ -522,7 +522,7 @@ func TestResolveDecisions(t *testing.T) {
 			}), StepDestroy,
 		},
 		{"source, refused too often", with(src, func(f *Facts) {
-			f.Owner, f.Proven, f.QEMU, f.Migration, f.Refused = true, true, "postmigrate", "completed", maxRefused
+			f.Owner, f.Proven, f.QEMU, f.Migration, f.Refused = true, true, "postmigrate", "completed", maxResumeFailures
 		}), StepDestroy},
 		{"source, moved", with(src, func(f *Facts) { f.QEMU, f.Migration = "postmigrate", "completed" }), StepDestroy},
 		{"source, moved and gone", with(src, func(*Facts) {}), StepNothing},

@@ -47,9 +47,9 @@ const (
 	stallGap = 5 * time.Second
 )
 
-// meter measures each [Period]. QEMU learns what the guest has dirtied only when it synchronizes its bitmap, which it
-// counts in Progress.Round, so a period lies between two such events. They are not rounds: with auto-converge, QEMU 10
-// also synchronizes every five seconds.
+// meter measures each [Period]. QEMU learns what the guest has dirtied only when it synchronizes its dirty bitmap,
+// which it counts in Progress.Round, so a period lies between two synchronizations. These need not be full passes over
+// the memory: with auto-converge, QEMU 10 also synchronizes every five seconds.
 type meter struct {
 	last       Progress
 	advancedAt time.Duration // when last.Copied last grew

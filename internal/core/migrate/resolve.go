@@ -16,16 +16,17 @@ const (
 type Facts struct {
 	// Role is this node's role according to its state file or the migration record.
 	Role Role
-	// Intent is set if the migration record still exists.
+	// Intent is set if the migration record, also called the intent, still exists.
 	Intent bool
 	// Owner is set if the guest's configuration is under this node's path.
 	Owner bool
-	// Proven is set if no other node can have run the guest since this QEMU's memory was current. It matters only if
-	// Owner is set and Intent is not. On the source, the proof is that the configuration was created before the
-	// migration record. On the target, it is that the revision that deleted the record created the configuration.
+	// MemoryCurrent is set if no other node can have run the guest since this QEMU's memory was last up to date. It
+	// matters only if Owner is set and Intent is not. On the source, the proof is that the configuration was created
+	// before the migration record. On the target, it is that the revision that deleted the record created the
+	// configuration.
 	Proven bool
-	// Live is set if the target still has the epoch in the migration record, so that it may become the owner. It
-	// matters only on the target.
+	// EpochCurrent is set if the target still has the epoch in the migration record, so that it may become the owner.
+	// It matters only on the target.
 	Live bool
 	// NeedsConfirmation is Target.NeedsConfirmation. Resolve does not know whether the source has confirmed.
 	NeedsConfirmation bool
@@ -44,7 +45,7 @@ type Facts struct {
 	// Waited is the time since the first call of Resolve. Grace is how long a source lets a complete target try to
 	// commit.
 	Waited, Grace time.Duration
-	// Refused counts how often QEMU has refused to resume the guest.
+	// ResumeFailures counts how often QEMU has refused to resume the guest.
 	Refused int
 }
 
@@ -201,7 +202,7 @@ func resolveOwn(f Facts) Decision {
 		}
 	case !f.WasRunning:
 		return Decision{StepNothing, VerdictHere, "the guest is on this node and remains paused"}
-	case f.Refused >= maxRefused:
+	case f.Refused >= maxResumeFailures:
 		return Decision{Step: StepDestroy, Reason: "QEMU refuses to resume the guest"}
 	case f.QEMU == "paused" || f.QEMU == "postmigrate" || f.QEMU == "finish-migrate":
 		return Decision{Step: StepResume, Reason: "the guest belongs to this node; resuming it"}
@@ -210,9 +211,9 @@ func resolveOwn(f Facts) Decision {
 	}
 }
 
-// maxRefused limits the attempts to resume. With the delay between them, they outlast the 5 s in which an exiting
-// process releases its image locks.
-const maxRefused = 50
+// maxResumeFailures limits the attempts to resume. With the delay between them, they outlast the 5 s in which an
+// exiting process releases its image locks.
+const maxResumeFailures = 50
 
 func copying(status string) bool {
 	return status == "setup" || status == "active" || status == "device" || status == "pre-switchover"

@@ -23,14 +23,14 @@ type Source struct {
 	sentAt      time.Duration
 	nextConfirm time.Duration // the earliest time for the next Confirm
 
-	began     time.Duration // when the preparation began
-	firstPass time.Duration // how long the first pass over the memory took
-	meter     meter
-	minLeft   int64         // the minimum of remaining memory at the end of a period
-	minLeftAt time.Duration // when that minimum was reached
-	step      int           // how many throttling steps were taken
-	misses    int           // periods since the last step that did not converge; see converge
-	logged    int           // the newest round that has a line in the log
+	began        time.Duration // when the preparation began
+	firstPass    time.Duration // how long the first pass over the memory took
+	meter        meter
+	minLeft      int64         // the minimum of remaining memory at the end of a period
+	minLeftAt    time.Duration // when that minimum was reached
+	throttleStep int           // how many throttling steps were taken
+	misses       int           // periods since the last step that did not converge; see converge
+	logged       int           // the newest round that has a line in the log
 
 	diskBytes      int64         // bytes of disk data copied
 	diskProgressAt time.Duration // when the mirrors last made progress or had nothing left to copy
@@ -126,7 +126,8 @@ func (s Source) fail(now time.Duration, reason string) (Source, []Action) {
 	}
 	actions := []Action{report("aborting the migration: %s", reason), Reconcile{}}
 	if s.Phase == PhasePrecopy {
-		// Without quorum the record cannot be deleted yet. Keep the guest running here until it can.
+		// Without quorum the migration record cannot be deleted yet. Slow the copy down, so that the guest keeps
+		// running here until it can be.
 		actions = append([]Action{SlowCopy{}}, actions...)
 	}
 	return s.enter(PhaseSettle, now, actions...)
@@ -253,8 +254,9 @@ func (s Source) migration(now time.Duration, m Migration) (Source, []Action) {
 // confirmInterval is the time between confirmations to a target that has not committed, since one can be lost.
 const confirmInterval = time.Second
 
-// confirm sends the confirmation that the target needs if the stream has a return path. It does so even if the switch
-// to post-copy was requested, because the copy can complete before the switch.
+// confirm tells the target that this QEMU cannot resume by itself. The target needs that if the stream has a return
+// path, as it does with post-copy enabled. confirm does so even if the switch to post-copy was requested, because the
+// copy can complete before the switch.
 func (s Source) confirm(now time.Duration, actions []Action) (Source, []Action) {
 	if !s.Config.Stream.Postcopy || !s.copied || now < s.nextConfirm {
 		return s, actions
@@ -287,8 +289,8 @@ func (s Source) Limits() (switchover, ownership time.Duration) {
 	if s.postcopy {
 		return s.Config.PostcopySwitchLimit, s.Config.PostcopySwitchLimit
 	}
-	earned := min((s.since-s.began)/switchoverShare, s.Config.StallLimit).Truncate(time.Second)
-	return max(s.Config.SwitchoverLimit, earned), s.Config.OwnershipLimit
+	scaled := min((s.since-s.began)/switchoverShare, s.Config.StallLimit).Truncate(time.Second)
+	return max(s.Config.SwitchoverLimit, scaled), s.Config.OwnershipLimit
 }
 
 func (s Source) tick(now time.Duration) (Source, []Action) {
@@ -339,18 +341,18 @@ func (s Source) stepReconcile(now time.Duration, ev Event) (Source, []Action) {
 }
 
 func (s Source) stepCleanup(ev Event) (Source, []Action) {
-	uncleaned := ""
+	cleanupNote := ""
 	switch e := ev.(type) {
 	case Done:
 	case Failed:
-		uncleaned = ", but its old process could not be cleaned up: " + e.Reason
+		cleanupNote = ", but its old process could not be cleaned up: " + e.Reason
 	default:
 		return s, nil
 	}
 	if s.Reason != "" {
-		return s.finish(false, s.Reason+restartSuffix+uncleaned)
+		return s.finish(false, s.Reason+restartSuffix+cleanupNote)
 	}
-	return s.finish(true, "the guest is running on the target"+uncleaned)
+	return s.finish(true, "the guest is running on the target"+cleanupNote)
 }
 
 func (s Source) finish(ok bool, reason string) (Source, []Action) {

@@ -12,7 +12,8 @@ type Target struct {
 	// has disappeared, because any other source reports its abort.
 	Limit time.Duration
 	// NeedsConfirmation is set if the source's QEMU could resume by itself although the target has all of the memory.
-	// The target then commits only after Confirmed. That is the case with a return path; see DESIGN.md.
+	// The target then commits only after Confirmed. That is the case if the stream uses QEMU's return path; see
+	// DESIGN.md.
 	NeedsConfirmation bool
 	// PostcopyStallLimit is Config.PostcopyStallLimit.
 	PostcopyStallLimit time.Duration

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// DeletedKeys is the number of keys that record used IDs.
+// DeletedKeys is the number of store keys that record the IDs of deleted guests.
 const DeletedKeys = 4096
 
 // DeletedKey is the store key that exists once a guest with this ID was deleted. IDs share keys, which bounds their

@@ -19,15 +19,16 @@ type Identity struct {
 	UID string `json:"uid"`
 	// Assigned is when the guest got the identity, in Unix seconds.
 	Assigned int64 `json:"assigned"`
-	// Older means that the guest existed before that.
+	// Older means that the guest already existed before Assigned, because an earlier release created it.
 	Older bool `json:"older,omitempty"`
-	// Since is a time after which no other guest had this older guest's ID, or 0 if unknown.
+	// Since is set only with Older. It is a time after which no other guest had this ID, or 0 if unknown.
 	Since int64 `json:"since,omitempty"`
-	// BackedUp means that backups may have the UID.
+	// BackedUp means that backups with this UID may exist.
 	BackedUp bool `json:"backed_up,omitempty"`
 }
 
-// Covers reports whether no other guest of this cluster had the ID at the time of a backup without a UID.
+// Covers reports whether no other guest of this cluster had the ID at t, so that a backup from then without a UID
+// belongs to this guest.
 func (i Identity) Covers(t time.Time) bool {
 	return i.Since != 0 && i.Since <= t.Unix() && t.Unix() <= i.Assigned
 }

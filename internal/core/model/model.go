@@ -79,7 +79,7 @@ type Node struct {
 	Site string `json:"site,omitempty"`
 	// Leaving means that the node is about to leave the cluster. It accepts no guests and no changes.
 	Leaving bool `json:"leaving,omitempty"`
-	// Joining means that the node was admitted without a vote, and has not confirmed that yet.
+	// Joining means that the node was admitted without a vote, and has not confirmed its join yet.
 	Joining bool `json:"joining,omitempty"`
 	// Lost means that the cluster was recovered or restored without the node. It keeps its name and guests until it
 	// rejoins.
@@ -147,7 +147,7 @@ type Live struct {
 	Online int64 `json:"online"`
 	// OnlineSeq is the same time on the boot clock, in microseconds like Seq. Earlier releases do not write it.
 	OnlineSeq uint64 `json:"online_seq,omitempty"`
-	// Left means that the node shut down gracefully, with no running guests.
+	// CleanShutdown means that the node shut down gracefully, with no running guests.
 	Left bool `json:"left,omitempty"`
 }
 
@@ -165,8 +165,8 @@ func (l Live) CoversGuest(id VMID) bool {
 	return l.Covers == "" || slices.Contains(strings.Split(l.Covers, ","), id.String())
 }
 
-// Blocklists reports whether only its storage has fenced a guest of the node. The guest's process there cannot write,
-// but may run until the node's lease expires.
+// Blocklists reports whether a guest of the node is fenced only by a blocklist entry on its storage. The guest's
+// process on the node cannot write, but may run until the node's lease expires.
 func (l Live) Blocklists(id VMID) bool { return l.Fenced && l.Covers != "" && l.CoversGuest(id) }
 
 // Protected is a guest's protection record. It states that every process of the guest on Node runs under the guard, so
@@ -176,8 +176,8 @@ type Protected struct {
 	Node string `json:"node"`
 }
 
-// Intent is written before a live migration begins, and deleted by the transaction that ends it. While it exists,
-// nothing else starts, stops or reassigns the guest.
+// Intent is the migration record. It is written before a live migration begins, and deleted by the transaction that
+// ends it. While it exists, nothing else starts, stops or reassigns the guest.
 type Intent struct {
 	VMID   VMID   `json:"vmid"`
 	Source string `json:"source"`

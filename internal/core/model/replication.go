@@ -44,14 +44,14 @@ type SyncState struct {
 	Since int64 `json:"since,omitempty"`
 	// Clean says that the guest is stopped and both copies are identical.
 	Clean bool `json:"clean,omitempty"`
-	// Partial says that a resync has begun since then, so the replica mixes old and new blocks.
+	// Partial says that a resync has begun after Since, so the replica mixes old and new blocks.
 	Partial bool `json:"partial,omitempty"`
 	// Paused says that replication has paused the guest, and will resume it.
 	Paused bool `json:"paused,omitempty"`
 	// Replicas holds the ID of each volume's replica. A recreated replica gets a new ID.
 	Replicas map[string]string `json:"copies,omitempty"`
-	// Former allows the target to turn these volumes, which were the guest's own there, into replicas. Snapshots are
-	// the times of the guest's snapshots when it left, by name.
+	// Former means that the target was the primary before, and may reuse the guest's old volumes there as replicas.
+	// Snapshots maps the names of the guest's snapshots to their times, as of when it left that node.
 	Former    bool             `json:"former,omitempty"`
 	Snapshots map[string]int64 `json:"snapshots,omitempty"`
 }
@@ -69,12 +69,13 @@ type Failover struct {
 	Lost float64 `json:"lost"`
 	// Synchronous marks a synchronous job. No writes are lost unless Lost says so, and no disks are set aside.
 	Synchronous bool `json:"synchronous,omitempty"`
-	// Left holds the configuration lines, by key, that were dropped because they apply only on the failed node.
+	// Left holds the configuration lines, by key, that were left out because they apply only on the failed node.
 	Left map[string]string `json:"left,omitempty"`
 	// Snapshot is the snapshot that the guest started from. It is written before the first start from the replicas;
 	// until then, the failed node's disks are the newest.
 	Snapshot string `json:"snapshot,omitempty"`
-	// Settled means that the failed node has returned and set its disks aside. Kept lists them.
+	// Settled means that the failed node has returned and set its outdated disks aside under new names. Kept lists
+	// them.
 	Settled bool       `json:"settled,omitempty"`
 	Kept    []KeptDisk `json:"kept,omitempty"`
 }

@@ -1,8 +1,9 @@
 // Package nettrial decides whether a node keeps a new network configuration or rolls it back. It has no clock and does
 // no I/O: the caller reloads, probes, and reports what it sees to [Trial.Step].
 //
-// Invariant: while the lease matters, the rollback begins early enough to restore the old configuration and to renew
-// the lease before the guard freezes guests. A node that keeps renewing over its other network can wait longer.
+// Invariant: if HA-managed guests depend on the node, the rollback begins early enough to restore the old configuration
+// and to renew the lease before the guard freezes guests. A node that keeps renewing over its other network can wait
+// longer.
 package nettrial
 
 import (
@@ -18,18 +19,20 @@ import (
 const (
 	// MaxWait covers the spanning tree's 50 s of convergence, twice.
 	MaxWait = 2 * time.Minute
-	// minReload allows for the work in the kernel, which a syntax check does not do.
+	// minReload is the lowest estimate for a reload. It allows for the work in the kernel, which a syntax check does
+	// not do.
 	minReload = time.Second
-	// minHang is how long a reload may take in any case, unless the lease runs out. A DHCP client needs seconds.
-	minHang = 20 * time.Second
+	// minReloadTimeout is how long a reload may take in any case, unless the lease runs out. A DHCP client needs
+	// seconds.
+	minReloadTimeout = 20 * time.Second
 )
 
 // Conditions describe the node before the change.
 type Conditions struct {
 	Lease lease.Params
-	// Left is the rest of the node's lease, less the spread of its watchdog; 0 or less if it has none.
+	// LeaseLeft is the remaining time of the node's lease, less lease.Params.WatchdogSpread; 0 or less if it has none.
 	Left time.Duration
-	// Check is how long ifupdown2's syntax check took, which predicts the duration of a reload.
+	// CheckTook is how long ifupdown2's syntax check took, which predicts the duration of a reload.
 	Check time.Duration
 	// Wait is how long the user wants to wait for the network after the reload; 0 is one lease.
 	Wait time.Duration
@@ -43,7 +46,7 @@ type Observation struct {
 	Elapsed  time.Duration
 	Left     time.Duration
 	Critical bool
-	// Reloaded is set from the end of the reload on, and Err if it failed.
+	// Reloaded is set once the reload has ended, and Err if it failed.
 	Reloaded bool
 	Err      error
 	// Probed is set if a round of probes has just ended. Lost names the targets that responded before the change, but
@@ -68,11 +71,11 @@ type Trial struct {
 	// Bounded means that the lease limits the trial even if no HA-managed guest depends on it.
 	Bounded bool
 
-	params     lease.Params
-	leased     bool
-	hang       time.Duration
-	reloaded   bool
-	reloadedAt time.Duration
+	params        lease.Params
+	leased        bool
+	reloadTimeout time.Duration
+	reloaded      bool
+	reloadedAt    time.Duration
 	// goodRounds counts the latest rounds in a row without a loss; the first of them ended at goodSince.
 	goodRounds int
 	goodSince  time.Duration
@@ -88,7 +91,7 @@ func New(c Conditions) (*Trial, error) {
 		// After the rollback's reload, links and the store's connections must recover, and a renewal must succeed.
 		Reserve: c.Lease.FreezeMargin + reload + max(2*c.Lease.Renew, c.Lease.Lease/4),
 	}
-	t.hang = max(t.Wait, 5*reload, minHang)
+	t.reloadTimeout = max(t.Wait, 5*reload, minReloadTimeout)
 	fits := c.Left > t.Reserve+reload
 	if t.leased && c.Critical && !fits {
 		return nil, model.Errorf(model.ErrUnavailable, "a reload and a rollback would need %v, but the node's lease "+
@@ -113,15 +116,16 @@ func (t *Trial) Step(o Observation) Verdict {
 	case t.stable && renewed:
 		return Verdict{Keep: true}
 	case t.leased && (t.Bounded || o.Critical) && o.Left <= t.Reserve:
-		return Verdict{Rollback: fmt.Sprintf("%s, and the node's lease had only %v left", t.obstacle(), round(o.Left))}
-	case !t.reloaded && o.Elapsed >= t.hang,
+		return Verdict{Rollback: fmt.Sprintf("%s, and the node's lease had only %v left", t.failureReason(), round(o.Left))}
+	case !t.reloaded && o.Elapsed >= t.reloadTimeout,
 		t.reloaded && t.overdue(o.Elapsed-t.reloadedAt):
-		return Verdict{Rollback: fmt.Sprintf("%s after %v", t.obstacle(), round(o.Elapsed))}
+		return Verdict{Rollback: fmt.Sprintf("%s after %v", t.failureReason(), round(o.Elapsed))}
 	}
 	return Verdict{}
 }
 
-// overdue gives a network that works at the end of the wait the time to confirm it.
+// overdue reports whether the wait for the network is over. If the last probes succeeded, it allows another half lease
+// to confirm that the network is stable.
 func (t *Trial) overdue(waited time.Duration) bool {
 	return waited >= t.Wait && len(t.lost) > 0 || waited >= t.Wait+t.params.Lease/2
 }
@@ -144,7 +148,7 @@ func (t *Trial) record(o Observation) {
 	t.stable = o.Elapsed-t.goodSince >= t.params.Lease/10
 }
 
-func (t *Trial) obstacle() string {
+func (t *Trial) failureReason() string {
 	switch {
 	case !t.reloaded:
 		return "the reload had not finished"

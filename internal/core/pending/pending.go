@@ -39,7 +39,7 @@ func Stage(g *pveconf.Guest, e Edit) (free []string, err error) {
 		return nil, err
 	}
 	for _, key := range e.Revert {
-		forget(&p, pveconf.Canonical(key))
+		dropPending(&p, pveconf.Canonical(key))
 	}
 	for _, key := range e.Delete {
 		volume, err := stageDelete(g, &p, pveconf.Canonical(key), e.Force)
@@ -53,7 +53,7 @@ func Stage(g *pveconf.Guest, e Edit) (free []string, err error) {
 			return nil, err
 		}
 	}
-	if err := joinBootOrder(g, &p, e.Set); err != nil {
+	if err := addToBootOrder(g, &p, e.Set); err != nil {
 		return nil, err
 	}
 	g.SetPending(p)
@@ -72,8 +72,8 @@ func immediate(g *pveconf.Guest, key string) bool {
 		[]string{"description", "hookscript", "lock", "onboot", "protection", "startup", "tags"}, key)
 }
 
-// forget drops the pending change of a key.
-func forget(p *pveconf.Pending, key string) {
+// dropPending drops the pending change of a key.
+func dropPending(p *pveconf.Pending, key string) {
 	p.Set.Delete(key)
 	p.Delete = slices.DeleteFunc(p.Delete, func(d pveconf.PendingDelete) bool { return d.Key == key })
 }
@@ -92,10 +92,10 @@ func stageDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (
 	if v, ok := volumeAt(p.Set, key); ok && force {
 		free = append(free, v.id)
 	}
-	forget(p, key)
-	_, there := g.Get(key)
+	dropPending(p, key)
+	_, exists := g.Get(key)
 	switch {
-	case !there:
+	case !exists:
 	case immediate(g, key):
 		g.Delete(key)
 	default:
@@ -106,10 +106,10 @@ func stageDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (
 
 func stageSet(g *pveconf.Guest, p *pveconf.Pending, key, value string) error {
 	if pveconf.KeysOf(g.Kind()).IsNone(key, value) {
-		_, err := stageDelete(g, p, key, false) // no volume has such a value
+		_, err := stageDelete(g, p, key, false) // a value that means "no device" references no volume
 		return err
 	}
-	forget(p, key)
+	dropPending(p, key)
 	if immediate(g, key) {
 		return g.Set(key, value)
 	}
@@ -137,7 +137,7 @@ func Apply(g *pveconf.Guest, keys ...string) (free []string, err error) {
 		}
 		g.Delete(d.Key)
 		LeaveBootOrder(g, d.Key)
-		forget(&p, d.Key)
+		dropPending(&p, d.Key)
 	}
 	for _, key := range p.Set.Keys() {
 		if !slices.Contains(keys, key) {
@@ -147,7 +147,7 @@ func Apply(g *pveconf.Guest, keys ...string) (free []string, err error) {
 		if err := g.Set(key, value); err != nil {
 			return nil, err
 		}
-		forget(&p, key)
+		dropPending(&p, key)
 	}
 	g.SetPending(p)
 	return keepVolumes(g, before, free)

@@ -124,11 +124,11 @@ func keepVolumes(g *pveconf.Guest, before []volume, free []string) ([]string, er
 	return free, nil
 }
 
-// KeepOwn removes the unused[n] entries of guest id whose volumes belong to other guests, except those in had. The
-// guest must neither keep nor migrate such a volume.
-func KeepOwn(g *pveconf.Guest, id model.VMID, had []pveconf.Prop) {
+// DropForeignUnused removes the unused[n] entries of guest id whose volumes belong to other guests, except the entries
+// in existing. The guest must neither keep nor migrate such a volume.
+func KeepOwn(g *pveconf.Guest, id model.VMID, existing []pveconf.Prop) {
 	for _, p := range g.Unused() {
-		if owner, ok := pveconf.OwnerOf(p.Value); ok && owner != id && !slices.Contains(had, p) {
+		if owner, ok := pveconf.OwnerOf(p.Value); ok && owner != id && !slices.Contains(existing, p) {
 			g.Delete(p.Key)
 		}
 	}
@@ -152,7 +152,7 @@ func checkAttachedOnce(g *pveconf.Guest, set map[string]string) error {
 	return nil
 }
 
-// LeaveBootOrder removes a deleted device from the boot order.
+// RemoveFromBootOrder removes a deleted device from the boot order.
 func LeaveBootOrder(g *pveconf.Guest, key string) {
 	order := g.BootOrder()
 	if !slices.Contains(order, key) {
@@ -164,9 +164,9 @@ func LeaveBootOrder(g *pveconf.Guest, key string) {
 	}
 }
 
-// joinBootOrder appends the new CD drives in set to the boot order, if there is one and the edit does not change it. As
-// in Proxmox VE, disks must be added explicitly.
-func joinBootOrder(g *pveconf.Guest, p *pveconf.Pending, set map[string]string) error {
+// addToBootOrder appends the new CD drives in set to the boot order, if there is one and the edit does not change it.
+// As in Proxmox VE, disks must be added explicitly.
+func addToBootOrder(g *pveconf.Guest, p *pveconf.Pending, set map[string]string) error {
 	order := p.Set.BootOrder()
 	if order == nil {
 		order = g.BootOrder()
@@ -189,8 +189,8 @@ func joinBootOrder(g *pveconf.Guest, p *pveconf.Pending, set map[string]string) 
 	return stageSet(g, p, "boot", "order="+strings.Join(joined, ";"))
 }
 
-// needed lists the volumes that g requires: its disks and its saved memory state.
-func needed(g *pveconf.Guest) []volume {
+// requiredVolumes lists the volumes that g requires: its disks and its saved memory state.
+func requiredVolumes(g *pveconf.Guest) []volume {
 	all := slices.DeleteFunc(volumesOf(g), func(v volume) bool { return isUnused(v.key) })
 	if memory, ok := g.Get("vmstate"); ok {
 		all = append(all, volume{key: "vmstate", id: memory})
@@ -200,7 +200,7 @@ func needed(g *pveconf.Guest) []volume {
 
 // UsedBy returns the key or snapshot of g that needs a volume, or "" if there is none. unused[n] does not count.
 func UsedBy(g *pveconf.Guest, id string) string {
-	for _, v := range needed(g) {
+	for _, v := range requiredVolumes(g) {
 		if pveconf.SameVolume(v.id, id) {
 			return v.key
 		}
@@ -213,7 +213,7 @@ func UsedBy(g *pveconf.Guest, id string) string {
 			}
 			continue
 		}
-		for _, v := range needed(conf) {
+		for _, v := range requiredVolumes(conf) {
 			if pveconf.SameVolume(v.id, id) && !v.regenerated {
 				return "snapshot " + s.Name
 			}

@@ -37,7 +37,8 @@ type BalanceParams struct {
 	// CostPerGiB is the reduction of the imbalance required per GiB of moved memory, in addition to Margin.
 	CostPerGiB float64
 	Method     Method
-	// Moves is how many bundles may move at once, including those already moving.
+	// Moves is how many bundles may move at once, including those already moving. A bundle is a set of guests that a
+	// positive affinity rule keeps together, or a single guest.
 	Moves int
 	// Hold is how long the imbalance must have been above Threshold.
 	Hold time.Duration
@@ -91,7 +92,7 @@ func (b Balancer) Step(
 	}
 	b.since = now
 	moved := b.recent(now, p.Cooldown)
-	moves = pl.rebalance(p, free, func(sid, from, to string) bool { return back(moved, pl.guests[pl.bySID[sid]], to) })
+	moves = pl.rebalance(p, free, func(sid, from, to string) bool { return wouldMoveBack(moved, pl.guests[pl.bySID[sid]], to) })
 	for _, m := range moves {
 		g := pl.guests[pl.bySID[m.SID]]
 		moved[m.SID] = departure{now, m.From, g.UsedCPUs, float64(g.UsedMiB)}
@@ -111,8 +112,8 @@ func (b Balancer) recent(now, cooldown time.Duration) map[string]departure {
 	return out
 }
 
-// back reports whether the guest recently left the node to, and its own load has not changed since.
-func back(moved map[string]departure, g guest, to string) bool {
+// wouldMoveBack reports whether the guest recently left the node to, and its own load has not changed since.
+func wouldMoveBack(moved map[string]departure, g guest, to string) bool {
 	d, ok := moved[g.sid]
 	const cpus, mib = 0.1, 64
 	return ok && d.from == to && !changed(d.cpu, g.UsedCPUs, cpus) && !changed(d.mem, float64(g.UsedMiB), mib)

@@ -50,7 +50,7 @@ type Node struct {
 	CPUs int
 	// Storages are those on which this node can access the volumes of other nodes' guests.
 	Storages []string
-	// NetworkFaults are by bridge. The node counts as having every other bridge.
+	// NetworkFaults maps a bridge to its fault on this node. Every other bridge is assumed to work.
 	NetworkFaults map[string]NetworkFault
 	// Rack and Site are the node's failure domains, or "".
 	Rack, Site string
@@ -81,7 +81,7 @@ type Guest struct {
 	Starting bool
 	// HA marks an HA resource that is requested to run. Only such guests are evaluated, rebalanced and recovered.
 	HA bool
-	// NoFailback keeps it on an allowed node even if a higher class of nodes is available.
+	// NoFailback keeps it on an allowed node even if a node of higher priority is available.
 	NoFailback bool
 	// NoRebalance exempts it from the balancer.
 	NoRebalance bool
@@ -93,7 +93,7 @@ type Guest struct {
 	MoveStorages []string
 	// Networks are the bridges of its NICs.
 	Networks []string
-	// Refusals are by node.
+	// Refusals maps a node to its finding that it could not start the guest.
 	Refusals map[string]Refusal
 }
 
@@ -144,7 +144,8 @@ type Request struct {
 	Storages  []string // that the node must have
 	Networks  []string // bridges that the node must have
 	Refusals  map[string]Refusal
-	// Planned means that the guest runs and may stay, so it has no last resort; see [NetworkFault]. Stay implies it.
+	// Planned means that the guest is running and may stay where it is, so nodes on which it might not work are never
+	// chosen, not even as a last resort; see [NetworkFault]. Stay implies it.
 	Planned bool
 	// Exclude maps a node to the reason why it must not be chosen.
 	Exclude map[string]string

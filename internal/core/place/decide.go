@@ -14,15 +14,17 @@ type query struct {
 	self     int // -1 if the cluster does not list it
 	rules    *rules.Resource
 	partners partners
-	// memMiB is its own memory, or that of a whole bundle. alongMiB is that of the partners that would move along.
+	// memMiB is the guest's own memory, or that of a whole bundle. partnersMiB is that of its partners, the guests that
+	// a positive affinity rule would move along.
 	memMiB      int64
 	cpus        float64
-	alongMiB    int64
+	partnersMiB int64
 	storages    []string // including those of the partners
 	ownStorages []string // without those of the partners
 	// networks and ownNetworks are like storages and ownStorages.
 	networks, ownNetworks []string
-	// planned is [Request.Planned]. lastResort accepts the faults and refusals with which the guest may start.
+	// planned is [Request.Planned]. lastResort also accepts nodes with a network fault or a refusal that might not
+	// prevent the start.
 	planned, lastResort bool
 
 	refusals map[string]Refusal
@@ -31,15 +33,15 @@ type query struct {
 	prefer   Preference
 	node     int
 	home     int
-	// keep makes it stay on an allowed node even if a higher class is available.
-	keep bool
+	// noFailback makes it stay on an allowed node even if a node of higher priority is available.
+	noFailback bool
 }
 
 func (p *Planner) query(r Request) query {
 	q := query{
 		sid: r.Name(), self: -1, memMiB: r.MemoryMiB, cpus: r.CPUs, storages: r.Storages, exclude: r.Exclude,
 		tried:  r.Tried,
-		prefer: r.Prefer, node: p.index(r.Node), home: p.index(r.Home), keep: r.NoFailback,
+		prefer: r.Prefer, node: p.index(r.Node), home: p.index(r.Home), noFailback: r.NoFailback,
 		networks: r.Networks, ownNetworks: r.Networks, planned: r.Planned || r.Prefer == Stay, refusals: r.Refusals,
 	}
 	if i, ok := p.bySID[q.sid]; ok {
@@ -47,30 +49,30 @@ func (p *Planner) query(r Request) query {
 	}
 	q.rules = p.c.Rules.Of(q.sid)
 	q.partners = p.partnersOf(q.rules)
-	p.bringAlong(&q)
+	p.addPartnerNeeds(&q)
 	return q
 }
 
-// bringAlong adds the needs of the partners that would follow the guest. With Best, those are only the HA partners
+// addPartnerNeeds adds the needs of the partners that would follow the guest. With Best, those are only the HA partners
 // whose node has failed.
-func (p *Planner) bringAlong(q *query) {
+func (p *Planner) addPartnerNeeds(q *query) {
 	own := q.storages
 	for _, i := range q.partners.together {
 		g := &p.guests[i]
 		if g.Idle || q.prefer == Best && (!g.HA || p.destination(g) >= 0) {
 			continue
 		}
-		q.alongMiB += g.MemoryMiB
+		q.partnersMiB += g.MemoryMiB
 		q.storages, q.networks = union(q.storages, g.needs(q.prefer)), union(q.networks, g.Networks)
 	}
 	q.ownStorages = own
 }
 
-// decision is the result of a query. good holds the eligible nodes, best first.
+// decision is the result of a query. eligible holds the eligible nodes, best first.
 type decision struct {
-	node int // -1 for none
-	stay bool
-	good []int
+	node     int // -1 for none
+	stay     bool
+	eligible []int
 }
 
 // decide finds a node for q, and leaves the reasons for refused nodes in p.s.why.
@@ -81,9 +83,9 @@ func (p *Planner) decide(q *query) decision {
 		return decision{node: q.node, stay: true}
 	}
 	d := p.search(q)
-	if d.node < 0 && q.prefer == Best && q.alongMiB > 0 {
+	if d.node < 0 && q.prefer == Best && q.partnersMiB > 0 {
 		// No node fits all partners, so place at least this guest.
-		q.alongMiB, q.storages, q.networks = 0, q.ownStorages, q.ownNetworks
+		q.partnersMiB, q.storages, q.networks = 0, q.ownStorages, q.ownNetworks
 		d = p.search(q)
 	}
 	if d.node < 0 && !q.planned && (len(q.refusals) > 0 || p.anyNetworkFault(q.networks)) {
@@ -93,23 +95,23 @@ func (p *Planner) decide(q *query) decision {
 	return d
 }
 
-// search tries the classes of nodes, highest first.
+// search tries the priority classes of the guest's node affinity, highest first.
 func (p *Planner) search(q *query) decision {
-	p.rulesOut(q)
+	p.applyRules(q)
 	ok := p.acceptable(q)
-	if q.prefer == Stay && q.keep && ok {
+	if q.prefer == Stay && q.noFailback && ok {
 		return decision{node: q.node, stay: true}
 	}
 	classes := p.classesOf(q.rules)
 	for _, c := range classes {
-		if d, done := p.inClass(q, c); done {
+		if d, done := p.bestInClass(q, c); done {
 			return d
 		}
 		if q.prefer == Next || q.prefer == Stay && ok {
 			break
 		}
 	}
-	if q.prefer == Stay && p.present(q.node) {
+	if q.prefer == Stay && p.presumedUp(q.node) {
 		return decision{node: q.node, stay: true}
 	}
 	return decision{node: -1}
@@ -117,11 +119,11 @@ func (p *Planner) search(q *query) decision {
 
 // acceptable reports whether the guest violates no strict rule on its current node.
 func (p *Planner) acceptable(q *query) bool {
-	return p.isOnline(q.node) && p.s.allowed[q.node] && (p.s.why[q.node].kind == fine || p.s.together[q.node] > 0)
+	return p.isOnline(q.node) && p.s.allowed[q.node] && (p.s.why[q.node].kind == notRefused || p.s.together[q.node] > 0)
 }
 
-// rulesOut records the effect of the rules on each node. Priorities and positive affinity are applied later.
-func (p *Planner) rulesOut(q *query) {
+// applyRules records the effect of the rules on each node. Priorities and positive affinity are applied later.
+func (p *Planner) applyRules(q *query) {
 	clear(p.s.why)
 	clear(p.s.allowed)
 	clear(p.s.together)
@@ -145,20 +147,20 @@ func (p *Planner) rulesOut(q *query) {
 			continue
 		}
 		for _, n := range [2]int{g.node, g.target} {
-			if p.isOnline(n) && p.s.why[n].kind == fine {
+			if p.isOnline(n) && p.s.why[n].kind == notRefused {
 				p.s.why[n] = refusal{kind: keptApart, guest: a.guest, rule: a.rule}
 			}
 		}
 	}
 	if q.rules != nil {
 		for _, g := range q.rules.Others {
-			p.group(q, g)
+			p.applyGroupRule(q, g)
 		}
 	}
 }
 
-// group records the effect of a rack, site or soft rule on each node.
-func (p *Planner) group(q *query, g *rules.Group) {
+// applyGroupRule records the effect of a rack, site or soft (non-strict) rule on each node.
+func (p *Planner) applyGroupRule(q *query, g *rules.Group) {
 	level := slices.Index([]pveconf.Domain{pveconf.DomainNode, pveconf.DomainRack, pveconf.DomainSite}, g.Domain)
 	taken := map[string]int{}
 	for _, sid := range g.Resources {
@@ -166,7 +168,7 @@ func (p *Planner) group(q *query, g *rules.Group) {
 		if !ok || i == q.self || p.guests[i].Idle || slices.Contains(q.partners.together, i) {
 			continue
 		}
-		for _, n := range p.whereabouts(&p.guests[i], g.Negative) {
+		for _, n := range p.occupiedNodes(&p.guests[i], g.Negative) {
 			taken[p.nodes[n].domains[level]]++
 		}
 	}
@@ -183,19 +185,19 @@ func (p *Planner) group(q *query, g *rules.Group) {
 		case !bad:
 		case !g.Strict:
 			p.s.penalty[n] += g.Weight
-		case p.s.why[n].kind == fine && d == "":
+		case p.s.why[n].kind == notRefused && d == "":
 			p.s.why[n] = refusal{kind: noLabel, rule: g.Rule, text: string(g.Domain)}
-		case p.s.why[n].kind == fine && g.Negative:
+		case p.s.why[n].kind == notRefused && g.Negative:
 			p.s.why[n] = refusal{kind: domainTaken, rule: g.Rule, text: string(g.Domain)}
-		case p.s.why[n].kind == fine:
+		case p.s.why[n].kind == notRefused:
 			p.s.why[n] = refusal{kind: otherDomain, rule: g.Rule, text: string(g.Domain)}
 		}
 	}
 }
 
-// whereabouts returns the nodes that a guest blocks for a negative rule, or the one to which it draws others for a
+// occupiedNodes returns the nodes that a guest blocks for a negative rule, or the one to which it draws others for a
 // positive rule. A guest on a suspect node or one in maintenance still blocks, but draws no others.
-func (p *Planner) whereabouts(g *guest, negative bool) []int {
+func (p *Planner) occupiedNodes(g *guest, negative bool) []int {
 	if !negative {
 		if n := p.destination(g); n >= 0 {
 			return []int{n}
@@ -204,42 +206,42 @@ func (p *Planner) whereabouts(g *guest, negative bool) []int {
 	}
 	var out []int
 	for _, n := range [2]int{g.node, g.target} {
-		if p.present(n) {
+		if p.presumedUp(n) {
 			out = append(out, n)
 		}
 	}
 	return out
 }
 
-// inClass finds the best node of a class; done is false if there is none.
-func (p *Planner) inClass(q *query, c class) (d decision, done bool) {
-	left := p.s.good[:0]
+// bestInClass finds the best node of a priority class; done is false if there is none.
+func (p *Planner) bestInClass(q *query, c class) (d decision, done bool) {
+	left := p.s.eligible[:0]
 	for _, n := range c.nodes {
-		if p.s.why[n].kind == fine && q.prefer == Next && slices.Contains(q.tried, p.nodes[n].Name) {
+		if p.s.why[n].kind == notRefused && q.prefer == Next && slices.Contains(q.tried, p.nodes[n].Name) {
 			p.s.why[n] = refusal{kind: triedBefore}
 		}
-		if p.s.why[n].kind == fine {
+		if p.s.why[n].kind == notRefused {
 			left = append(left, n)
 		}
 	}
 	left = p.keepTogether(q, left)
-	if q.home >= 0 && slices.Contains(left, q.home) && (q.home == q.node || p.capacity(q, q.home).kind == fine) {
-		return decision{node: q.home, stay: q.home == q.node, good: []int{q.home}}, true
+	if q.home >= 0 && slices.Contains(left, q.home) && (q.home == q.node || p.checkCapacity(q, q.home).kind == notRefused) {
+		return decision{node: q.home, stay: q.home == q.node, eligible: []int{q.home}}, true
 	}
 	if q.prefer == Stay && q.node >= 0 && slices.Contains(left, q.node) {
 		return decision{node: q.node, stay: true}, true
 	}
-	good := left[:0]
+	eligible := left[:0]
 	for _, n := range left {
-		if p.s.why[n] = p.capacity(q, n); p.s.why[n].kind == fine {
-			good = append(good, n)
+		if p.s.why[n] = p.checkCapacity(q, n); p.s.why[n].kind == notRefused {
+			eligible = append(eligible, n)
 		}
 	}
-	if len(good) == 0 {
+	if len(eligible) == 0 {
 		return decision{}, false
 	}
-	p.order(q, good)
-	return decision{node: p.pick(q, good), good: good}, true
+	p.order(q, eligible)
+	return decision{node: p.pick(q, eligible), eligible: eligible}, true
 }
 
 // keepTogether restricts nodes to the one with most of the guest's partners, if any has one.
@@ -322,8 +324,8 @@ func (p *Planner) scores(q *query) {
 	}
 }
 
-// capacity returns why node n cannot take the guest, apart from rules.
-func (p *Planner) capacity(q *query, n int) refusal {
+// checkCapacity returns why node n cannot take the guest, apart from rules.
+func (p *Planner) checkCapacity(q *query, n int) refusal {
 	nd := &p.nodes[n]
 	if why, ok := q.exclude[nd.Name]; ok {
 		return refusal{kind: excluded, text: why}
@@ -333,19 +335,19 @@ func (p *Planner) capacity(q *query, n int) refusal {
 			return refusal{kind: noStorage, text: s}
 		}
 	}
-	if r := p.networkRefusal(q, n); r.kind != fine {
+	if r := p.networkRefusal(q, n); r.kind != notRefused {
 		return r
 	}
-	if r := p.startRefusal(q, n); r.kind != fine {
+	if r := p.startRefusal(q, n); r.kind != notRefused {
 		return r
 	}
 	if nd.MemoryMiB <= 0 {
-		return refusal{kind: noMemory}
+		return refusal{kind: memoryUnknown}
 	}
 	used := nd.configuredMiB - p.ownMiB(q, n)
-	need := q.memMiB + q.alongMiB - p.already(q, n)
+	need := q.memMiB + q.partnersMiB - p.partnersMiBOn(q, n)
 	if !p.c.Memory.Allows(nd.MemoryMiB, used, need) {
-		return refusal{kind: full, used: used, need: need}
+		return refusal{kind: memoryFull, used: used, need: need}
 	}
 	return refusal{}
 }
@@ -361,9 +363,9 @@ func (p *Planner) ownMiB(q *query, n int) int64 {
 	return 0
 }
 
-// already returns the memory of the partners that are already on n.
-func (p *Planner) already(q *query, n int) int64 {
-	if q.alongMiB == 0 || q.prefer == Best {
+// partnersMiBOn returns the memory of the partners that are already on n.
+func (p *Planner) partnersMiBOn(q *query, n int) int64 {
+	if q.partnersMiB == 0 || q.prefer == Best {
 		return 0
 	}
 	return p.s.alreadyMiB[n]

@@ -6,14 +6,14 @@ import (
 	"slices"
 )
 
-// Evaluate checks for every HA guest that is not moving whether it may stay on its node, and whether a higher class of
-// nodes is available. It returns the resulting moves in SID order, each counting for the next. It moves no guest for
-// balance or for a soft rule. Guests of failed nodes are left to [Planner.Plan].
+// Evaluate checks for every HA guest that is not moving whether it may stay on its node, and whether a node of higher
+// priority is available. It returns the resulting moves in SID order, each taking the earlier ones into account. It
+// moves no guest for balance or for a soft rule. Guests of failed nodes are left to [Planner.Plan].
 func (p *Planner) Evaluate() []Move {
 	var out []Move
 	for _, i := range p.sorted() {
 		g := &p.guests[i]
-		if !g.HA || g.Idle || g.target >= 0 || !p.present(g.node) || p.nodes[g.node].State == Suspect {
+		if !g.HA || g.Idle || g.target >= 0 || !p.presumedUp(g.node) || p.nodes[g.node].State == Suspect {
 			continue
 		}
 		if g.rules == nil && g.Home == "" && p.isOnline(g.node) {
@@ -29,7 +29,7 @@ func (p *Planner) Evaluate() []Move {
 			d = p.preferReady(&q)
 		}
 		m := Move{
-			SID: g.sid, From: g.Node, To: p.nodes[d.node].Name, Reason: p.because(&q, d), With: p.along(&q, d.node),
+			SID: g.sid, From: g.Node, To: p.nodes[d.node].Name, Reason: p.moveReason(&q, d), With: p.partnersToMove(&q, d.node),
 		}
 		p.Move(m.SID, m.To)
 		out = append(out, m)
@@ -62,20 +62,20 @@ func (p *Planner) sorted() []int {
 	return out
 }
 
-// because says why a guest leaves its node.
-func (p *Planner) because(q *query, d decision) string {
+// moveReason says why a guest leaves its node.
+func (p *Planner) moveReason(q *query, d decision) string {
 	from, to := p.nodes[q.node].Name, p.nodes[d.node].Name
 	if d.node == q.home {
 		return fmt.Sprintf("%s is available again, and %s left it for maintenance", to, q.sid)
 	}
-	if p.nodes[q.node].State != Online || p.s.why[q.node].kind != fine || !p.s.allowed[q.node] {
+	if p.nodes[q.node].State != Online || p.s.why[q.node].kind != notRefused || !p.s.allowed[q.node] {
 		return fmt.Sprintf("%s; %s is the best eligible node", p.why(q, q.node, d), to)
 	}
 	return fmt.Sprintf("%s has a higher priority than %s in rule %s", to, from, q.rules.Affinity.Rule)
 }
 
-// along returns the partners of q that are neither on n nor moving there.
-func (p *Planner) along(q *query, n int) []string {
+// partnersToMove returns the guests that must stay with the guest of q, and are neither on n nor moving there.
+func (p *Planner) partnersToMove(q *query, n int) []string {
 	var out []string
 	for _, i := range q.partners.together {
 		if g := &p.guests[i]; !g.Idle && p.destination(g) != n {
@@ -97,12 +97,12 @@ func (p *Planner) Check(sid, target string) (refusal string, with []string) {
 		return target + " is not a node in this cluster", nil
 	}
 	q := p.query(p.guests[i].Request(Stay))
-	p.rulesOut(&q)
-	if p.isOnline(n) && p.s.allowed[n] && p.s.why[n].kind == fine {
-		p.s.why[n] = p.capacity(&q, n)
+	p.applyRules(&q)
+	if p.isOnline(n) && p.s.allowed[n] && p.s.why[n].kind == notRefused {
+		p.s.why[n] = p.checkCapacity(&q, n)
 	}
-	if !p.isOnline(n) || !p.s.allowed[n] || p.s.why[n].kind != fine {
+	if !p.isOnline(n) || !p.s.allowed[n] || p.s.why[n].kind != notRefused {
 		return p.why(&q, n, decision{node: -1}), nil
 	}
-	return "", p.along(&q, n)
+	return "", p.partnersToMove(&q, n)
 }

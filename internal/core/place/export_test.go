@@ -22,5 +22,5 @@ func WhatIf(c Cluster, lost ...string) []Placement {
 			indexes = append(indexes, i)
 		}
 	}
-	return p.without(indexes, p.byNode())
+	return p.planFailure(indexes, p.byNode())
 }

@@ -32,7 +32,7 @@ func (m Memory) Allows(total, configured, need int64) bool {
 	return m.Percent == Unbounded || need <= m.FreeMiB(total, configured)
 }
 
-// Refusal explains why it does not: "n2 has 512 MiB free …".
+// Refusal explains why a guest with need MiB does not fit on the node: "n2 has 512 MiB free …".
 func (m Memory) Refusal(node string, total, configured, need int64) string {
 	over := ""
 	if m.Percent > 100 {

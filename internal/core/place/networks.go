@@ -7,7 +7,7 @@ type NetworkFault struct {
 	// Reason is a clause for the operator: "n2 has no bridge vmbr1".
 	Reason string
 	// Missing means that the bridge is known not to exist, so a start would fail. With any other fault the guest may
-	// start, and the node is the last resort of a guest that is down.
+	// start, so a guest that is down is placed there if no other node is eligible.
 	Missing bool
 }
 

@@ -2,7 +2,8 @@
 // other node why it was refused or how it ranks.
 //
 // It is pure and deterministic, so all nodes get the same result. It knows nothing of leases or migrations, and package
-// rules interprets the rules.
+// rules interprets the rules. A class is the set of nodes with one priority in a guest's node affinity rule. A guest's
+// partners are the guests that a positive affinity rule keeps on its node; together they form a bundle.
 //
 // Invariant: no placement violates a strict rule, and every refused node gets a reason. Start reading with
 // [Planner.Choose]. DESIGN.md describes the semantics of rules and scores.
@@ -54,24 +55,24 @@ func (p *Planner) Choose(r Request) (node string, verdicts []Verdict) {
 func (p *Planner) verdicts(q *query, d decision) []Verdict {
 	out := make([]Verdict, 0, len(p.nodes))
 	if d.node >= 0 {
-		out = append(out, p.verdict(q, d))
+		out = append(out, p.chosenVerdict(q, d))
 	}
-	for _, n := range d.good {
+	for _, n := range d.eligible {
 		if n != d.node {
-			out = append(out, p.compared(q, n))
+			out = append(out, p.eligibleVerdict(q, n))
 		}
 	}
 	for n := range p.nodes {
-		if n != d.node && !slices.Contains(d.good, n) {
+		if n != d.node && !slices.Contains(d.eligible, n) {
 			out = append(out, Verdict{Node: p.nodes[n].Name, Reason: p.why(q, n, d)})
 		}
 	}
 	return out
 }
 
-// verdict returns the verdict of the chosen node.
-func (p *Planner) verdict(q *query, d decision) Verdict {
-	v := p.compared(q, d.node)
+// chosenVerdict returns the verdict of the chosen node.
+func (p *Planner) chosenVerdict(q *query, d decision) Verdict {
+	v := p.eligibleVerdict(q, d.node)
 	v.Chosen = true
 	if d.stay {
 		v.Reason = fmt.Sprintf("%s is on %s already", q.sid, v.Node)
@@ -79,8 +80,8 @@ func (p *Planner) verdict(q *query, d decision) Verdict {
 	return v
 }
 
-// compared returns the verdict of an eligible node.
-func (p *Planner) compared(q *query, n int) Verdict {
+// eligibleVerdict returns the verdict of an eligible node.
+func (p *Planner) eligibleVerdict(q *query, n int) Verdict {
 	nd := &p.nodes[n]
 	v := Verdict{Node: nd.Name, OK: true, Guests: nd.guests, Penalty: p.s.penalty[n]}
 	used := nd.configuredMiB - p.ownMiB(q, n)
@@ -124,11 +125,11 @@ type Placement struct {
 	Verdicts []Verdict
 }
 
-// Plan places several guests in SID order, each counting for the next. If some do not fit, it places the largest first
-// instead, provided that more fit that way. An unplaced guest counts only where the cluster lists it. The placements
-// remain in the planner.
+// Plan places several guests in SID order, each taking the earlier ones into account. If some do not fit, it places the
+// largest first instead, provided that more fit that way. An unplaced guest counts only where the cluster lists it. The
+// placements remain in the planner.
 func (p *Planner) Plan(rs []Request) []Placement {
-	byName := named(rs)
+	byName := sortedBySID(rs)
 	t := p.trial()
 	defer t.end()
 	plan := p.placeAll(byName, false)
@@ -147,8 +148,8 @@ func (p *Planner) Plan(rs []Request) []Placement {
 	return p.placeAll(byName, true)
 }
 
-// named returns a copy of rs with every SID set, sorted by it.
-func named(rs []Request) []Request {
+// sortedBySID returns a copy of rs with every SID set, sorted by it.
+func sortedBySID(rs []Request) []Request {
 	rs = slices.Clone(rs)
 	for i := range rs {
 		rs[i].SID = rs[i].Name()
@@ -176,7 +177,7 @@ func (p *Planner) placeAll(rs []Request, explain bool) []Placement {
 		pl := Placement{Request: r}
 		switch {
 		case d.node >= 0:
-			v := p.verdict(&q, d)
+			v := p.chosenVerdict(&q, d)
 			pl.Node, pl.Verdicts = v.Node, []Verdict{v}
 			p.Place(r, v.Node)
 		case explain:

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// Planner is a cluster indexed for many queries, in which each placement counts for the next. It is not safe for
+// Planner is a cluster indexed for many queries. Each placement takes the earlier ones into account. It is not safe for
 // concurrent use.
 type Planner struct {
 	// Unready, if set, reports that a node cannot accept a guest yet. [Planner.Evaluate] prefers other targets for the
@@ -37,7 +37,7 @@ type Planner struct {
 type node struct {
 	Node
 	storages map[string]bool
-	domains  [3]string // by rank: its name, rack and site; "" without a label
+	domains  [3]string // the node's name, rack and site; "" for a missing label
 	guests   int
 	// configuredMiB and milliCPUs are the guests' configured totals. usedMilli and usedMiB are the measured usage,
 	// adjusted for later placements.
@@ -79,7 +79,7 @@ type scratch struct {
 	alreadyMiB []int64 // their memory
 	penalty    []int
 	score      []float64
-	good       []int
+	eligible   []int
 }
 
 // NewPlanner indexes c, without modifying it.
@@ -104,7 +104,7 @@ func NewPlanner(c Cluster) *Planner {
 	n := len(p.nodes)
 	p.s = scratch{
 		why: make([]refusal, n), allowed: make([]bool, n), together: make([]int, n), alreadyMiB: make([]int64, n),
-		penalty: make([]int, n), score: make([]float64, n), good: make([]int, 0, n),
+		penalty: make([]int, n), score: make([]float64, n), eligible: make([]int, 0, n),
 	}
 	return p
 }
@@ -157,8 +157,8 @@ func (p *Planner) index(name string) int {
 
 func (p *Planner) isOnline(i int) bool { return i >= 0 && p.nodes[i].State == Online }
 
-// present reports whether guests on node i are presumed to be running.
-func (p *Planner) present(i int) bool {
+// presumedUp reports whether guests on node i are presumed to be running.
+func (p *Planner) presumedUp(i int) bool {
 	return i >= 0 && (p.nodes[i].State == Online || p.nodes[i].State == Suspect || p.nodes[i].State == Maintenance)
 }
 
@@ -186,15 +186,15 @@ func (p *Planner) countUnmeasured(g *guest, sign int) {
 		return
 	}
 	if g.node >= 0 {
-		p.config(g.node, g, sign)
+		p.addConfigured(g.node, g, sign)
 		if g.Starting {
-			p.use(g.node, p.milliCPUs(g.CPUs, g.node), g.MemoryMiB, sign)
+			p.addUsage(g.node, p.milliCPUs(g.CPUs, g.node), g.MemoryMiB, sign)
 		}
 	}
 	if g.target >= 0 {
-		p.config(g.target, g, sign)
+		p.addConfigured(g.target, g, sign)
 		cpu, mem := p.usage(g, g.target)
-		p.use(g.target, cpu, mem, sign)
+		p.addUsage(g.target, cpu, mem, sign)
 	}
 }
 
@@ -202,17 +202,17 @@ func (p *Planner) countUnmeasured(g *guest, sign int) {
 func (p *Planner) count(g *guest, sign int) {
 	p.countUnmeasured(g, sign)
 	if !g.Idle && !g.Starting && g.node >= 0 {
-		p.use(g.node, milli(g.UsedCPUs), g.UsedMiB, sign)
+		p.addUsage(g.node, milli(g.UsedCPUs), g.UsedMiB, sign)
 	}
 }
 
-func (p *Planner) config(n int, g *guest, sign int) {
+func (p *Planner) addConfigured(n int, g *guest, sign int) {
 	p.nodes[n].guests += sign
 	p.nodes[n].configuredMiB += int64(sign) * g.MemoryMiB
 	p.nodes[n].milliCPUs += int64(sign) * p.milliCPUs(g.CPUs, n)
 }
 
-func (p *Planner) use(n int, cpu, mem int64, sign int) {
+func (p *Planner) addUsage(n int, cpu, mem int64, sign int) {
 	p.nodes[n].usedMilli += int64(sign) * cpu
 	p.nodes[n].usedMiB += int64(sign) * mem
 }

@@ -74,9 +74,9 @@ func (s *spread) with(a int, loadA float64, b int, loadB float64) float64 {
 	return imbalance(squares-n*shift*shift, s.mean+shift, len(s.load))
 }
 
-// candidate is a bundle that could move.
+// candidate is a bundle that could move: a guest and those that an affinity rule keeps with it.
 type candidate struct {
-	members []int // the first by SID leads
+	members []int // sorted by SID; the first is the bundle's leader
 	from    int   // index into Planner.online
 	memMiB  int64 // configured
 	targets []int // indexes into Planner.online
@@ -91,7 +91,8 @@ type option struct {
 	imbalance float64
 }
 
-// rebalance returns the moves of at most n bundles, each counting for the next. It skips those that veto rejects.
+// rebalance returns the moves of at most n bundles, each taking the earlier ones into account. It skips those that veto
+// rejects.
 func (p *Planner) rebalance(params BalanceParams, n int, veto func(sid, from, to string) bool) []Move {
 	t := p.trial()
 	defer t.end()
@@ -294,15 +295,15 @@ func (p *Planner) targets(c *candidate) []int {
 		q.networks = union(q.networks, p.guests[m].Networks)
 	}
 	if g.rules != nil {
-		p.rulesOut(&q)
+		p.applyRules(&q)
 	} else {
 		clear(p.s.why)
 		clear(p.s.penalty)
 	}
 	var out []int
 	for _, n := range classes[0].nodes {
-		if n != g.node && p.s.why[n].kind == fine && p.s.penalty[n] <= p.s.penalty[g.node] &&
-			p.capacity(&q, n).kind == fine {
+		if n != g.node && p.s.why[n].kind == notRefused && p.s.penalty[n] <= p.s.penalty[g.node] &&
+			p.checkCapacity(&q, n).kind == notRefused {
 			out = append(out, n)
 		}
 	}

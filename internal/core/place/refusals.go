@@ -4,12 +4,13 @@ package place
 type Refusal struct {
 	// Reason is a clause for the operator: "n2 cannot start it: ...".
 	Reason string
-	// Uncertain means that the start may succeed all the same. The node is then the last resort of a guest that is
-	// down.
+	// Uncertain means that the start may succeed all the same. A guest that is down is then placed there if no other
+	// node is eligible.
 	Uncertain bool
 }
 
-// startRefusal returns node n's refusal of the guest of q. A guest whose start has failed tries any node in the end.
+// startRefusal returns node n's refusal of the guest of q. As a last resort, uncertain refusals are ignored, and so are
+// all refusals after a failed start.
 func (p *Planner) startRefusal(q *query, n int) refusal {
 	r, refused := q.refusals[p.nodes[n].Name]
 	if !refused || q.lastResort && (r.Uncertain || q.prefer == Next) {

@@ -59,7 +59,7 @@ func (p *Planner) tolerance(most, budget int) Tolerance {
 			return Tolerance{Nodes: k - 1}
 		}
 		p.work += sets * (1 + k*haGuests/len(online))
-		if failed, missed := p.anyFailure(online, guests, k); failed != nil {
+		if failed, missed := p.firstIntolerableFailure(online, guests, k); failed != nil {
 			return Tolerance{Nodes: k - 1, Exact: true, Failed: failed, Unplaced: missed}
 		}
 	}
@@ -96,8 +96,8 @@ func combinations(n, k, limit int) int {
 	return out
 }
 
-// anyFailure tries all sets of k nodes, and returns the first whose failure leaves guests unplaced.
-func (p *Planner) anyFailure(online []int, guests map[int][]int, k int) (failed []string, missed []Placement) {
+// firstIntolerableFailure tries all sets of k nodes, and returns the first whose failure leaves guests unplaced.
+func (p *Planner) firstIntolerableFailure(online []int, guests map[int][]int, k int) (failed []string, missed []Placement) {
 	at := make([]int, k)
 	for i := range at {
 		at[i] = i
@@ -107,7 +107,7 @@ func (p *Planner) anyFailure(online []int, guests map[int][]int, k int) (failed 
 		for i, a := range at {
 			lost[i] = online[a]
 		}
-		if missed := p.misses(lost, guests); len(missed) > 0 {
+		if missed := p.unrecoverable(lost, guests); len(missed) > 0 {
 			for _, n := range lost {
 				failed = append(failed, p.nodes[n].Name)
 			}
@@ -127,8 +127,9 @@ func (p *Planner) anyFailure(online []int, guests map[int][]int, k int) (failed 
 	}
 }
 
-// misses returns the guests that could not be recovered if the nodes lost failed. It leaves the planner unchanged.
-func (p *Planner) misses(lost []int, guests map[int][]int) []Placement {
+// unrecoverable returns the guests that could not be recovered if the nodes in lost failed. It leaves the planner
+// unchanged.
+func (p *Planner) unrecoverable(lost []int, guests map[int][]int) []Placement {
 	t := p.trial()
 	defer func() {
 		t.undo()
@@ -136,7 +137,7 @@ func (p *Planner) misses(lost []int, guests map[int][]int) []Placement {
 		p.statesChanged()
 	}()
 	var missed []Placement
-	for _, pl := range p.without(lost, guests) {
+	for _, pl := range p.planFailure(lost, guests) {
 		if pl.Node == "" {
 			missed = append(missed, pl)
 		}
@@ -144,8 +145,8 @@ func (p *Planner) misses(lost []int, guests map[int][]int) []Placement {
 	return missed
 }
 
-// without plans the loss of nodes.
-func (p *Planner) without(lost []int, guests map[int][]int) []Placement {
+// planFailure marks the nodes in lost as failed, and places their guests.
+func (p *Planner) planFailure(lost []int, guests map[int][]int) []Placement {
 	var requests []Request
 	for _, n := range lost {
 		p.nodes[n].State = Lost
@@ -184,15 +185,15 @@ func (p *Planner) Admit(r Request, node string, wanted int) (why string) {
 		return ""
 	}
 	t.undo()
-	return tol.refuses(r, node, wanted)
+	return tol.refusalMessage(r, node, wanted)
 }
 
 // Work returns the number of single placements that Admit has tried so far. With 256 nodes, 100,000 take about a
 // second.
 func (p *Planner) Work() int { return p.work }
 
-// refuses explains why r is not admitted on node.
-func (t Tolerance) refuses(r Request, node string, wanted int) string {
+// refusalMessage explains why r is not admitted on node.
+func (t Tolerance) refusalMessage(r Request, node string, wanted int) string {
 	begin := fmt.Sprintf("with %s on %s, the cluster could tolerate %s, but failures-to-tolerate is %d: without %s, ",
 		r.Name(), node, failures(t.Nodes), wanted, strings.Join(t.Failed, " and "))
 	if len(t.Unplaced) == 0 {

@@ -15,7 +15,7 @@ type refusal struct {
 type kind int
 
 const (
-	fine kind = iota
+	notRefused kind = iota
 	keptApart
 	keptTogether
 	noLabel
@@ -26,8 +26,8 @@ const (
 	noStorage
 	noNetwork
 	cannotStart
-	noMemory
-	full
+	memoryUnknown
+	memoryFull
 )
 
 // why explains why a node was not chosen.
@@ -46,13 +46,13 @@ func (p *Planner) why(q *query, n int, d decision) string {
 	default:
 		return nd.Name + " is offline"
 	}
-	if !d.stay && p.s.why[n].kind == fine && !p.s.allowed[n] {
+	if !d.stay && p.s.why[n].kind == notRefused && !p.s.allowed[n] {
 		return fmt.Sprintf("%s is not listed in rule %s", nd.Name, q.rules.Affinity.Rule)
 	}
-	if r := p.s.why[n]; !d.stay && r.kind != fine {
+	if r := p.s.why[n]; !d.stay && r.kind != notRefused {
 		return p.refusal(nd.Name, r)
 	}
-	if r := p.capacity(q, n); r.kind != fine {
+	if r := p.checkCapacity(q, n); r.kind != notRefused {
 		return p.refusal(nd.Name, r)
 	}
 	if d.node >= 0 && q.rules != nil && q.rules.Affinity != nil && !d.stay {
@@ -87,9 +87,9 @@ func (p *Planner) refusal(name string, r refusal) string {
 		return name + " has no storage " + r.text
 	case noNetwork, cannotStart:
 		return r.text
-	case noMemory:
+	case memoryUnknown:
 		return name + " has not reported its memory size"
-	case full:
+	case memoryFull:
 		return p.c.Memory.Refusal(name, p.nodes[p.byName[name]].MemoryMiB, r.used, r.need)
 	default:
 		return name + " is eligible"

@@ -14,7 +14,7 @@ const smallVolume = 4 * units.MiB
 // Sizes are the sizes of volumes in bytes, by volume ID.
 type Sizes map[string]int64
 
-// DiskUsage is what volumes of these sizes count.
+// DiskUsage returns the quota usage of volumes with these sizes.
 func DiskUsage(sizes ...int64) (u Usage) {
 	for _, size := range sizes {
 		if size > smallVolume {
@@ -32,7 +32,7 @@ func Volumes(id model.VMID, conf *pveconf.Guest) Sizes {
 	if p, err := conf.Pending(); err == nil {
 		all = append(all, p.Set)
 	}
-	snapshots, _ := conf.Snapshots() // one that cannot be read names nothing
+	snapshots, _ := conf.Snapshots() // a snapshot that cannot be parsed contributes no volumes
 	for _, s := range snapshots {
 		all = append(all, s.Config)
 	}
@@ -54,16 +54,17 @@ func Volumes(id model.VMID, conf *pveconf.Guest) Sizes {
 	return out
 }
 
-// Of returns what a guest counts. measured are the sizes that its volumes were last known to have: a configuration
+// Of returns the quota usage of a guest. measured has the last known sizes of its volumes, because a configuration
 // lacks some sizes, and users can edit the others.
 func Of(id model.VMID, conf *pveconf.Guest, measured Sizes) Usage {
-	u := machine(conf)
+	u := computeUsage(conf)
 	if next, err := pending.Merged(conf); err == nil {
-		u = u.Max(machine(next))
+		u = u.Max(computeUsage(next))
 	}
-	if conf.Lock() == "rollback" { // an interrupted rollback is finished without a check
+	// an interrupted rollback is completed without a quota check, so count its result now
+	if conf.Lock() == "rollback" {
 		if s, ok, _ := conf.Snapshot(conf.Parent()); ok {
-			u = u.Max(machine(s.Config))
+			u = u.Max(computeUsage(s.Config))
 		}
 	}
 	renamed := false
@@ -82,7 +83,7 @@ func Of(id model.VMID, conf *pveconf.Guest, measured Sizes) Usage {
 	return u
 }
 
-func machine(conf *pveconf.Guest) Usage {
+func computeUsage(conf *pveconf.Guest) Usage {
 	u := Usage{Guests: 1, Memory: min(conf.MemoryMiB(), maxAmount/units.MiB) * units.MiB}
 	const most = 1 << 30 // keeps the product in range
 	u.Cores = int64(min(conf.Cores(), most)) * int64(min(conf.Sockets(), most))

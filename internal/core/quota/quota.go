@@ -1,7 +1,7 @@
-// Package quota defines the limits of a pool and what a guest counts against them. Package agent/cluster/quotas
-// enforces them.
+// Package quota defines the limits of a pool and how much of them a guest uses. Package agent/cluster/quotas enforces
+// them.
 //
-// A guest counts with what it is configured to have, whether it runs or not, so that a start, a migration or an HA
+// A guest's usage is what it is configured to have, whether it runs or not, so that a start, a migration or an HA
 // recovery never changes a pool's usage. Start reading with [Of] and [Limits.Check].
 package quota
 
@@ -37,7 +37,7 @@ const maxAmount = math.MaxInt64 / 2
 // Resources lists all resources.
 func Resources() []Resource { return []Resource{Guests, Cores, Memory, Disk} }
 
-// unit is that of a limit which is written as a plain number, as in a guest's configuration.
+// unit returns the unit of a limit that is written as a plain number, as in a guest's configuration.
 func (r Resource) unit() int64 {
 	return max(1, map[Resource]int64{Memory: units.MiB, Disk: units.GiB}[r])
 }
@@ -89,8 +89,8 @@ func (l Limits) Text(r Resource) string {
 	return units.FormatSize(l[r])
 }
 
-// Check returns model.ErrForbidden if a change of a pool's usage grows a resource beyond its limit. Whatever does not
-// grow is allowed, also above the limit.
+// Check returns model.ErrForbidden if a change of a pool's usage grows a resource beyond its limit. A resource that
+// does not grow is accepted even if it is above the limit.
 func (l Limits) Check(pool string, before, after Usage) error {
 	if l.Has(Cores) && after.Uncapped > before.Uncapped {
 		return model.Errorf(model.ErrForbidden, "pool '%s' is limited to %d cores, and a container without the option "+
@@ -107,7 +107,7 @@ func (l Limits) Check(pool string, before, after Usage) error {
 	return nil
 }
 
-// Usage is what guests count against limits.
+// Usage is the amount of each resource that guests use of a pool's limits.
 type Usage struct {
 	Guests int64 `json:"guests"`
 	Cores  int64 `json:"cores"`
@@ -159,12 +159,12 @@ type Change struct {
 	ID model.VMID
 	// Pool is the pool that the guest joins, or "".
 	Pool string
-	// Config is the guest's configuration afterwards. It is nil if that stays.
+	// Config is the guest's configuration after the change, or nil if it is unchanged.
 	Config *pveconf.Guest
 	// NewVolumes returns the sizes of the volumes that the guest gets besides those in Config. It may be nil, and is
 	// called only under a disk limit.
 	NewVolumes func(context.Context) ([]int64, error)
-	// From is the guest that gives up the new volumes, or 0.
+	// From is the guest from which the new volumes are reassigned, or 0.
 	From model.VMID
 }
 

@@ -8,12 +8,14 @@ package replica
 // Step is what the primary does next. It does one at a time.
 type Step string
 
-// The steps. A primary begins with [First], and holds the guest's writes until a Release, Copy or Recheck.
+// The steps. A primary begins with [First]. Its relay, the NBD proxy that sends each of the guest's writes to the
+// replica, holds the writes (delays their acknowledgement) until a Release, Copy or Recheck.
 const (
 	// Rejoin opens a new connection to a replica that is in sync, while the guest's writes are held. If the relay may
 	// have acknowledged writes that were not flushed, it fails unless the replica still has them.
 	Rejoin Step = "rejoin"
-	// Recheck is Copy after a Rejoin. A guest that is starting does not run before it or a MarkStale is done.
+	// Recheck does the same as Copy, but after a Rejoin. A guest that is starting does not run until a Recheck or a
+	// MarkStale is done.
 	Recheck Step = "recheck"
 	// MarkStale commits [Stale]. The guest's writes are held.
 	MarkStale Step = "mark-stale"
@@ -23,8 +25,8 @@ const (
 	Connect Step = "connect"
 	// MarkSyncing commits [Syncing].
 	MarkSyncing Step = "mark-syncing"
-	// Copy makes each write wait for the replica, sends what the replica has missed, and flushes it. When the
-	// connection fails, the writes are held, and this step or a later one fails.
+	// Copy resyncs the replica: it makes each write wait for the replica, sends what the replica has missed, and
+	// flushes it. When the connection fails, the writes are held, and this step or a later one fails.
 	Copy Step = "copy"
 	// MarkInSync commits [InSync].
 	MarkInSync Step = "mark-in-sync"
@@ -32,7 +34,7 @@ const (
 	Watch Step = "watch"
 	// MarkClean commits [Clean].
 	MarkClean Step = "mark-clean"
-	// End does nothing. Writes that are held are never acknowledged.
+	// End is the final step, and does nothing. Writes that are held are never acknowledged.
 	End Step = "end"
 )
 
@@ -44,7 +46,8 @@ const (
 	Done Result = "done"
 	// Failed includes a commit whose outcome is unknown.
 	Failed Result = "failed"
-	// Disconnected is a failure in which the connection has ended without an error from the replica or a timeout.
+	// Disconnected is a failure in which the connection was closed, with neither a timeout nor an error from the
+	// replica.
 	Disconnected Result = "disconnected"
 	// Deposed means that the guest belongs to another node.
 	Deposed Result = "deposed"
@@ -54,8 +57,8 @@ const (
 	Crashed Result = "crashed"
 )
 
-// First returns the first step of the primary on node. attached says that each write of the guest's process has gone,
-// and will go, to a relay.
+// First returns the first step of the primary on node. attached means that all writes of the guest's process, past and
+// future, pass through a relay.
 func First(r Record, node string, attached bool) Step {
 	if attached && Current(r, node) {
 		return Rejoin
@@ -72,7 +75,7 @@ func Next(s Step, r Result) Step {
 		return End
 	case r == Disconnected && (s == Watch || s == Recheck):
 		return Rejoin
-	case r != Done: // also before in-sync, because that commit may still be in flight
+	case r != Done: // even if the replica is not in sync yet, because a MarkInSync commit may still be in flight
 		return MarkStale
 	}
 	return map[Step]Step{

@@ -25,27 +25,28 @@ func Stale(r Record, source, target string, now int64) Record {
 	return r
 }
 
-// Started is the record of a guest that is about to get a process, which will rejoin its replica.
+// Started returns the record for a guest that is about to start, and will then reconnect to its replica.
 func Started(r Record) Record {
 	r.Synchronous.Clean = false
 	return r
 }
 
-// Syncing is the record of a replica that is about to be updated. replicas has the ID of each volume's replica. The
-// last error no longer applies, but the failures count until the replica is in sync.
+// Syncing returns the record for a replica that is about to be resynced. replicas has the ID of each volume's replica.
+// The last error is cleared, but the failure count stays until the replica is in sync.
 func Syncing(r Record, replicas map[string]string) Record {
 	r.Error = ""
 	s := &r.Synchronous
 	for volume, id := range s.Replicas {
 		if now, kept := replicas[volume]; kept && now != id {
-			s.Since = 0 // it was recreated
+			s.Since = 0 // the replica was recreated, so it has never been in sync
 		}
 	}
 	s.Status, s.Partial, s.Replicas, s.Former, s.Snapshots = model.SyncSyncing, true, maps.Clone(replicas), false, nil
 	return r
 }
 
-// InSync is the record of a replica that has every write to the volumes, which the guest has under keys.
+// InSync returns the record for a replica that has every write to volumes. keys are the volumes' keys in the guest's
+// configuration, such as scsi0.
 func InSync(r Record, volumes, keys []string, now int64) Record {
 	r.Volumes, r.Keys, r.Failures, r.Error = volumes, keys, 0, ""
 	r.Synchronous.Status, r.Synchronous.Partial, r.Synchronous.Since = model.SyncInSync, false, now
@@ -53,8 +54,8 @@ func InSync(r Record, volumes, keys []string, now int64) Record {
 	return r
 }
 
-// Clean is the record of a stopped guest whose disks and replica are identical. After a crash they can differ in writes
-// that were never acknowledged, so the next start must compare them.
+// Clean returns the record for a stopped guest whose disks and replica are identical. After a crash they can differ in
+// writes that were never acknowledged, so the next start must compare them.
 func Clean(r Record) Record {
 	r.Synchronous.Clean = r.Synchronous.Status == model.SyncInSync
 	return r
@@ -66,26 +67,26 @@ func Current(r Record, owner string) bool {
 	return r.Synchronous.Status == model.SyncInSync && r.Source == owner
 }
 
-// Consistent reports whether a replica that is not in sync is unchanged since it last was. Its node takes a snapshot of
-// it, the fallback, before a resync.
+// Consistent reports whether a replica that is not in sync is unchanged since it last was. Before a resync, the
+// replica's node preserves that state in a snapshot, called the fallback.
 func Consistent(r Record) bool { return r.Synchronous.Since != 0 && !r.Synchronous.Partial }
 
-// NeedsFallback reports whether node keeps that snapshot.
+// NeedsFallback reports whether node must keep the fallback snapshot; see [Consistent].
 func NeedsFallback(r Record, node string) bool {
 	return r.Target == node && r.Synchronous.Since != 0 && r.Synchronous.Status != model.SyncInSync
 }
 
-// Migrated is the record that is committed together with the migration of a guest to its [Current] replica. The old
-// primary has every write, and has stopped writing.
+// Migrated returns the record that is committed together with the migration of a guest to its [Current] replica. The
+// old primary has every write and has stopped writing, so its disks are an in-sync replica.
 func Migrated(r Record, now int64) Record {
 	next := Swap(r, now)
 	next.Synchronous.Status = model.SyncInSync
 	return next
 }
 
-// Swap is the record after the guest has moved to its replica without [Migrated], as in a failover. That node ends the
-// old primary's connection, and commits the record before it starts the guest. After a live migration it may commit
-// later, because the record is not [Current] for the new owner.
+// Swap returns the record after the guest has moved to its replica's node without [Migrated], as in a failover. That
+// node closes the old primary's connection, and commits the record before it starts the guest. After a live migration
+// it may commit later, because the record is not [Current] for the new owner.
 //
 // The old primary's disks become the replica only if they have no acknowledged write that the guest now lacks.
 func Swap(r Record, now int64) Record {

@@ -24,10 +24,10 @@ type UpdateOptions struct {
 	Shutdown bool `json:"shutdown,omitempty"`
 }
 
-// What happens to a running guest.
+// The values of GuestPlan.Action: what an update does with a running guest.
 const (
 	Live    = "live"     // it migrates away and back
-	Restart = "restart"  // a container restarts on another node, and again on its own
+	Restart = "restart"  // a container restarts on another node, and later again on its original node
 	Stays   = "shutdown" // it cannot migrate, so a reboot shuts it down
 )
 
@@ -42,11 +42,11 @@ type GuestPlan struct {
 // NodePlan is what an update would do on one node.
 type NodePlan struct {
 	Node string `json:"node"`
-	// Packages can be upgraded, according to the node's package lists.
+	// Packages lists the upgradable packages, according to the node's package lists.
 	Packages []string `json:"packages"`
 	// Reboot says why the node already needs a reboot, or is "".
 	Reboot string `json:"reboot,omitempty"`
-	// StaleGuests means that guests run a QEMU or LXC that has been replaced.
+	// StaleGuests means that running guests still use a QEMU or LXC binary that has since been upgraded.
 	StaleGuests bool        `json:"stale_guests,omitempty"`
 	Guests      []GuestPlan `json:"guests"`
 	// Obstacle says why the node cannot go down now, or is "".
@@ -121,7 +121,7 @@ type NodeUpdate struct {
 	Waiting string `json:"waiting,omitempty"`
 	// UPID is the node's latest task, which has the log.
 	UPID string `json:"upid,omitempty"`
-	// Job names the run of APT that has been started to install the packages.
+	// Job names the APT job that was started to install the packages.
 	Job string `json:"job,omitempty"`
 	// BootID is that of the boot in which the step began.
 	BootID   string `json:"boot_id,omitempty"`
@@ -130,7 +130,8 @@ type NodeUpdate struct {
 	// Drained is set from the first drain on. Maintenance says whether the node was in maintenance mode before it.
 	Drained     bool `json:"drained,omitempty"`
 	Maintenance bool `json:"maintenance,omitempty"`
-	// Guests ran on the node before the drain. Staying are those that the user allows to be shut down.
+	// Guests lists the guests that ran on the node before the drain. Staying lists those that cannot migrate, and that
+	// the user allows to be shut down.
 	Guests  []model.VMID `json:"guests,omitempty"`
 	Staying []model.VMID `json:"staying,omitempty"`
 }
@@ -138,14 +139,15 @@ type NodeUpdate struct {
 // Update is the record of an update. The zero value means that there has been none.
 type Update struct {
 	UpdateOptions
-	// Attempt identifies the start or the latest resumption. Work for another attempt changes nothing.
+	// Attempt is a unique ID of the update's start or latest resumption. A task of another attempt must not change the
+	// record.
 	Attempt string       `json:"attempt,omitempty"`
 	User    string       `json:"user,omitempty"`
 	Started int64        `json:"started,omitempty"` // Unix seconds
 	State   string       `json:"state"`
 	Error   string       `json:"error,omitempty"`
 	Nodes   []NodeUpdate `json:"nodes"`
-	// Canceling ends the update when the current node is done, or has to wait.
+	// Canceling means that the user has canceled the update. It ends when the current node is done, or has to wait.
 	Canceling bool `json:"canceling,omitempty"`
 	// Noout means that the update has set Ceph's flag noout, which is cleared when it is no longer running.
 	Noout bool `json:"noout,omitempty"`
@@ -171,8 +173,8 @@ func (u *Update) CheckStart() error {
 	return nil
 }
 
-// Begin returns a running update for a plan. If u has failed, its nodes keep their progress, and
-// [UpdateOptions.Shutdown] applies only to the node at which it has stopped.
+// Begin returns a running update for a plan. If u has failed, it is resumed: its nodes keep their progress, and
+// [UpdateOptions.Shutdown] applies only to the node at which it stopped.
 func (u *Update) Begin(p UpdatePlan, o UpdateOptions, attempt, user string, now time.Time) Update {
 	next := Update{UpdateOptions: o, Attempt: attempt, User: user, Started: now.Unix(), State: Running, Noout: u.Noout}
 	planned := func(node string) int {
@@ -207,7 +209,7 @@ func (u *Update) Begin(p UpdatePlan, o UpdateOptions, attempt, user string, now 
 	return next
 }
 
-// Union returns the sorted IDs of both lists.
+// Union returns the IDs that are in either list, sorted and without duplicates.
 func Union(a, b []model.VMID) []model.VMID {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
 }

@@ -74,18 +74,18 @@ func (s *ruleset) findings() []finding {
 	var out []finding
 	for i, r := range s.rules {
 		if r.Type == pveconf.ResourceAffinity {
-			out = append(out, s.tooFew(i, r)...)
+			out = append(out, s.checkTooFewResources(i, r)...)
 		}
 		if r.Type == pveconf.ResourceAffinity && r.Strict {
-			out = append(out, s.tooMany(i, r)...)
-			out = append(out, s.priorities(i, r)...)
-			out = append(out, s.togetherAndApart(i, r)...)
-			out = append(out, s.crowded(i, r)...)
-			out = append(out, s.noCommonDomain(i, r)...)
+			out = append(out, s.checkTooManyResources(i, r)...)
+			out = append(out, s.checkPriorities(i, r)...)
+			out = append(out, s.checkTogetherAndApart(i, r)...)
+			out = append(out, s.checkTooFewDomains(i, r)...)
+			out = append(out, s.checkCommonDomain(i, r)...)
 		}
 	}
-	out = append(out, s.twoAffinities()...)
-	return append(out, s.affinitiesOfBundles()...)
+	out = append(out, s.checkDuplicateAffinities()...)
+	return append(out, s.checkBundleAffinities()...)
 }
 
 func (s *ruleset) conflict(f finding) Conflict {
@@ -136,7 +136,7 @@ func (s *ruleset) bundles() []bundle {
 	var out []bundle
 	done := make([]bool, len(s.rules))
 	for i := range s.rules {
-		if done[i] || !s.ties(i, pveconf.DomainNode) {
+		if done[i] || !s.keepsTogether(i, pveconf.DomainNode) {
 			continue
 		}
 		b := bundle{resources: map[string]bool{}}
@@ -149,7 +149,7 @@ func (s *ruleset) bundles() []bundle {
 			for _, sid := range s.rules[r].Resources {
 				b.resources[sid] = true
 				for _, next := range s.positives[sid] {
-					if !done[next] && s.ties(next, pveconf.DomainNode) {
+					if !done[next] && s.keepsTogether(next, pveconf.DomainNode) {
 						done[next] = true
 						queue = append(queue, next)
 					}
@@ -172,8 +172,8 @@ func rank(d pveconf.Domain) int {
 	return slices.Index([]pveconf.Domain{pveconf.DomainNode, pveconf.DomainRack, pveconf.DomainSite}, d)
 }
 
-// ties reports whether rule i keeps its resources within one domain of level d.
-func (s *ruleset) ties(i int, d pveconf.Domain) bool {
+// keepsTogether reports whether rule i keeps its resources within one domain of level d.
+func (s *ruleset) keepsTogether(i int, d pveconf.Domain) bool {
 	r := s.rules[i]
 	return r.Type == pveconf.ResourceAffinity && r.Strict && r.Affinity == pveconf.Positive && rank(r.Domain) <= rank(d)
 }
@@ -197,7 +197,7 @@ func (s *ruleset) path(from string, d pveconf.Domain, goal func(sid string) bool
 			return steps[at].sid, rules, true
 		}
 		for _, r := range s.positives[steps[at].sid] {
-			if used[r] || !s.ties(r, d) {
+			if used[r] || !s.keepsTogether(r, d) {
 				continue
 			}
 			used[r] = true
@@ -212,8 +212,8 @@ func (s *ruleset) path(from string, d pveconf.Domain, goal func(sid string) bool
 	return "", nil, false
 }
 
-// set sorts and removes duplicates.
-func set(rules ...int) []int {
+// sortedSet sorts rule indexes and removes duplicates.
+func sortedSet(rules ...int) []int {
 	slices.Sort(rules)
 	return slices.Compact(rules)
 }

@@ -8,8 +8,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// tooFew checks that a resource affinity rule has at least two resources.
-func (s *ruleset) tooFew(i int, r pveconf.HARule) []finding {
+// checkTooFewResources checks that a resource affinity rule has at least two resources.
+func (s *ruleset) checkTooFewResources(i int, r pveconf.HARule) []finding {
 	if len(r.Resources) >= 2 {
 		return nil
 	}
@@ -20,8 +20,8 @@ func (s *ruleset) tooFew(i int, r pveconf.HARule) []finding {
 	}}
 }
 
-// tooMany checks that there is a domain for each resource of a negative rule.
-func (s *ruleset) tooMany(i int, r pveconf.HARule) []finding {
+// checkTooManyResources checks that there is a domain for each resource of a negative rule.
+func (s *ruleset) checkTooManyResources(i int, r pveconf.HARule) []finding {
 	domains := s.domains(r.Domain, s.nodes)
 	if r.Affinity != pveconf.Negative || len(s.nodes) == 0 || len(r.Resources) <= len(domains) {
 		return nil
@@ -44,8 +44,8 @@ func (s *ruleset) domains(d pveconf.Domain, nodes []Node) map[string]bool {
 	return out
 }
 
-// twoAffinities finds resources that are in two node affinity rules.
-func (s *ruleset) twoAffinities() []finding {
+// checkDuplicateAffinities finds resources that are in two node affinity rules.
+func (s *ruleset) checkDuplicateAffinities() []finding {
 	var out []finding
 	index := map[[2]int]int{}
 	for _, a := range s.rules {
@@ -68,22 +68,22 @@ func (s *ruleset) twoAffinities() []finding {
 				f := &out[at]
 				f.resources = append(f.resources, sid)
 				f.reason = fmt.Sprintf("rules %s and %s both specify on which nodes %s %s",
-					a.ID, s.rules[other].ID, words(f.resources), belongs(f.resources))
+					a.ID, s.rules[other].ID, joinNames(f.resources), belongs(f.resources))
 			}
 		}
 	}
 	return out
 }
 
-// affinitiesOfBundles checks that a bundle has at most one node affinity, which its members share.
-func (s *ruleset) affinitiesOfBundles() []finding {
+// checkBundleAffinities checks that a bundle, a set of resources that must share a node, has at most one node affinity.
+func (s *ruleset) checkBundleAffinities() []finding {
 	var out []finding
 	for _, b := range s.bundles() {
 		var affinities []int
 		for _, sid := range sorted(b.resources) {
 			affinities = append(affinities, s.affinities[sid]...)
 		}
-		affinities = set(affinities...)
+		affinities = sortedSet(affinities...)
 		if len(affinities) < 2 {
 			continue
 		}
@@ -96,18 +96,18 @@ func (s *ruleset) affinitiesOfBundles() []finding {
 				if !ok || best.rules != nil && len(path)+2 >= len(best.rules) {
 					continue
 				}
-				best = s.disagree(from, a, path)
+				best = s.affinityConflict(from, a, path)
 			}
 		}
-		best.drop = set(append(slices.Clone(b.rules), affinities...)...)
+		best.drop = sortedSet(append(slices.Clone(b.rules), affinities...)...)
 		out = append(out, best)
 	}
 	return out
 }
 
-// disagree returns the conflict between from, whose node affinity is a, and the other end of path, which has a
+// affinityConflict returns the conflict between from, whose node affinity is a, and the other end of path, which has a
 // different one.
-func (s *ruleset) disagree(from string, a int, path []int) finding {
+func (s *ruleset) affinityConflict(from string, a int, path []int) finding {
 	to, other := from, a
 	s.path(from, pveconf.DomainNode, func(sid string) bool {
 		at := slices.IndexFunc(s.affinities[sid], func(o int) bool { return o != a })
@@ -117,15 +117,15 @@ func (s *ruleset) disagree(from string, a int, path []int) finding {
 		return at >= 0
 	})
 	return finding{
-		rules: set(append([]int{a, other}, path...)...), resources: pair(from, to),
+		rules: sortedSet(append([]int{a, other}, path...)...), resources: pair(from, to),
 		reason: fmt.Sprintf("%s must share a node (%s), but %s sets the node affinity of %s and %s sets that of %s",
-			words(pair(from, to)), s.named(path), s.named([]int{a}), from, s.named([]int{other}), to),
+			joinNames(pair(from, to)), s.ruleNames(path), s.ruleNames([]int{a}), from, s.ruleNames([]int{other}), to),
 	}
 }
 
-// priorities rejects node priorities for the resources of a resource affinity rule. The highest class changes as nodes
-// come and go, and with it whether the rule can be satisfied.
-func (s *ruleset) priorities(i int, r pveconf.HARule) []finding {
+// checkPriorities rejects node priorities for the resources of a resource affinity rule. The nodes of highest priority
+// change as nodes come and go, and with them whether the rule can be satisfied.
+func (s *ruleset) checkPriorities(i int, r pveconf.HARule) []finding {
 	if r.Domain != pveconf.DomainNode {
 		return nil
 	}
@@ -143,7 +143,7 @@ func (s *ruleset) priorities(i int, r pveconf.HARule) []finding {
 		return nil
 	}
 	return []finding{{
-		rules: set(i, worst), drop: set(paired...), resources: []string{at},
+		rules: sortedSet(i, worst), drop: sortedSet(paired...), resources: []string{at},
 		reason: fmt.Sprintf(
 			"%s is in rule %s and in rule %s, whose nodes have different priorities; "+
 				"resource affinity requires nodes of equal priority",
@@ -159,8 +159,8 @@ func classes(nodes []pveconf.RuleNode) int {
 	return len(seen)
 }
 
-// togetherAndApart finds resources that positive rules tie together and a negative rule separates.
-func (s *ruleset) togetherAndApart(i int, r pveconf.HARule) []finding {
+// checkTogetherAndApart finds resources that positive rules tie together and a negative rule separates.
+func (s *ruleset) checkTogetherAndApart(i int, r pveconf.HARule) []finding {
 	if r.Affinity != pveconf.Negative {
 		return nil
 	}
@@ -176,16 +176,16 @@ func (s *ruleset) togetherAndApart(i int, r pveconf.HARule) []finding {
 		dropped = append(dropped, s.tiedTo(from, r.Domain)...)
 		if best.rules == nil || len(path)+1 < len(best.rules) {
 			best = finding{
-				rules: set(append([]int{i}, path...)...), resources: pair(from, to),
+				rules: sortedSet(append([]int{i}, path...)...), resources: pair(from, to),
 				reason: fmt.Sprintf("%s must be together (%s) but must not share a %s (rule %s)",
-					words(pair(from, to)), s.named(path), r.Domain, r.ID),
+					joinNames(pair(from, to)), s.ruleNames(path), r.Domain, r.ID),
 			}
 		}
 	}
 	if best.rules == nil {
 		return nil
 	}
-	best.drop = set(dropped...)
+	best.drop = sortedSet(dropped...)
 	return []finding{best}
 }
 
@@ -195,7 +195,7 @@ func (s *ruleset) tiedTo(sid string, d pveconf.Domain) []int {
 	seen := map[string]bool{sid: true}
 	for queue := []string{sid}; len(queue) > 0; queue = queue[1:] {
 		for _, r := range s.positives[queue[0]] {
-			if !s.ties(r, d) || slices.Contains(out, r) {
+			if !s.keepsTogether(r, d) || slices.Contains(out, r) {
 				continue
 			}
 			out = append(out, r)
@@ -210,21 +210,21 @@ func (s *ruleset) tiedTo(sid string, d pveconf.Domain) []int {
 	return out
 }
 
-// located is a node-affinity rule, and which resources of a negative rule it confines.
-type located struct {
+// confinement is a node affinity rule, and the resources of a negative rule that it confines to its nodes.
+type confinement struct {
 	rule      int
 	via       []int // positive rules that tie a resource to one of the rule's
 	resources []string
 	domains   []string
 }
 
-// crowded finds resources of a negative rule that are confined to too few domains.
-func (s *ruleset) crowded(i int, r pveconf.HARule) []finding {
+// checkTooFewDomains finds resources of a negative rule that are confined to too few domains.
+func (s *ruleset) checkTooFewDomains(i int, r pveconf.HARule) []finding {
 	if r.Affinity != pveconf.Negative {
 		return nil
 	}
 	confined, drop := s.confined(r)
-	few := smallest(confined)
+	few := smallestOverfull(confined)
 	if few == nil {
 		return nil
 	}
@@ -238,15 +238,15 @@ func (s *ruleset) crowded(i int, r pveconf.HARule) []finding {
 		}
 	}
 	slices.Sort(f.resources)
-	f.rules = set(f.rules...)
-	f.reason = fmt.Sprintf("rule %s keeps %s apart, but %s %s them to %s", r.ID, words(f.resources),
-		s.named(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })), confine(len(f.rules)-1),
+	f.rules = sortedSet(f.rules...)
+	f.reason = fmt.Sprintf("rule %s keeps %s apart, but %s %s them to %s", r.ID, joinNames(f.resources),
+		s.ruleNames(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })), confine(len(f.rules)-1),
 		count(len(domains), r.Domain))
 	return []finding{f}
 }
 
 // confined groups r's resources by the nearest node-affinity rule; direct are those rules that name one of them.
-func (s *ruleset) confined(r pveconf.HARule) (out []located, direct []int) {
+func (s *ruleset) confined(r pveconf.HARule) (out []confinement, direct []int) {
 	for _, sid := range r.Resources {
 		near, path, ok := s.path(sid, pveconf.DomainNode, func(o string) bool { return len(s.affinities[o]) > 0 })
 		if !ok {
@@ -256,15 +256,15 @@ func (s *ruleset) confined(r pveconf.HARule) (out []located, direct []int) {
 		if len(path) == 0 {
 			direct = append(direct, s.affinities[near]...)
 		}
-		at := slices.IndexFunc(out, func(l located) bool { return l.rule == a })
+		at := slices.IndexFunc(out, func(l confinement) bool { return l.rule == a })
 		if at < 0 {
 			at = len(out)
-			out = append(out, located{rule: a, domains: s.domainsOf(s.rules[a].Nodes, r.Domain)})
+			out = append(out, confinement{rule: a, domains: s.domainsOf(s.rules[a].Nodes, r.Domain)})
 		}
 		out[at].via = append(out[at].via, path...)
 		out[at].resources = append(out[at].resources, sid)
 	}
-	return out, set(direct...)
+	return out, sortedSet(direct...)
 }
 
 // domainsOf returns the domains of a rule's nodes. A node that is not in the cluster counts as a domain of its own.
@@ -283,18 +283,18 @@ func (s *ruleset) domainsOf(nodes []pveconf.RuleNode, d pveconf.Domain) []string
 	return slices.Compact(out)
 }
 
-// exhaustive is the largest number of rules for which all subsets (4096) are tried.
-const exhaustive = 12
+// maxExhaustive is the largest number of rules for which all subsets (4096) are tried.
+const maxExhaustive = 12
 
-// smallest returns the smallest subset that has more resources than domains, or nil. For more than exhaustive rules,
-// the result is minimal but not necessarily the smallest.
-func smallest(all []located) []located {
-	if len(all) > exhaustive {
-		return reduced(all)
+// smallestOverfull returns the smallest subset that has more resources than domains, or nil. For more than
+// maxExhaustive rules, the result is minimal but not necessarily the smallest.
+func smallestOverfull(all []confinement) []confinement {
+	if len(all) > maxExhaustive {
+		return minimalOverfull(all)
 	}
-	var best []located
+	var best []confinement
 	for mask := 1; mask < 1<<len(all); mask++ {
-		var some []located
+		var some []confinement
 		for i := range all {
 			if mask&(1<<i) != 0 {
 				some = append(some, all[i])
@@ -308,18 +308,18 @@ func smallest(all []located) []located {
 }
 
 // weight returns the number of rules involved.
-func weight(some []located) int {
+func weight(some []confinement) int {
 	n := len(some)
 	for _, l := range some {
-		n += len(set(slices.Clone(l.via)...))
+		n += len(sortedSet(slices.Clone(l.via)...))
 	}
 	return n
 }
 
-func reduced(all []located) []located {
+func minimalOverfull(all []confinement) []confinement {
 	for _, l := range all {
-		if overfull([]located{l}) {
-			return []located{l}
+		if overfull([]confinement{l}) {
+			return []confinement{l}
 		}
 	}
 	if !overfull(all) {
@@ -335,7 +335,7 @@ func reduced(all []located) []located {
 	return all
 }
 
-func overfull(some []located) bool {
+func overfull(some []confinement) bool {
 	domains := map[string]bool{}
 	n := 0
 	for _, l := range some {
@@ -347,8 +347,8 @@ func overfull(some []located) bool {
 	return n > len(domains)
 }
 
-// noCommonDomain finds resources that must share a rack or site, but whose node affinities have none in common.
-func (s *ruleset) noCommonDomain(i int, r pveconf.HARule) []finding {
+// checkCommonDomain finds resources that must share a rack or site, but whose node affinities have none in common.
+func (s *ruleset) checkCommonDomain(i int, r pveconf.HARule) []finding {
 	if r.Affinity != pveconf.Positive || r.Domain == pveconf.DomainNode {
 		return nil
 	}
@@ -368,30 +368,30 @@ func (s *ruleset) noCommonDomain(i int, r pveconf.HARule) []finding {
 			f.resources = append(f.resources, sid)
 		}
 	}
-	f.rules = set(f.rules...)
+	f.rules = sortedSet(f.rules...)
 	if len(f.rules) < 3 || len(common) > 0 {
 		return nil
 	}
 	f.reason = fmt.Sprintf("rule %s keeps %s in one %s, but %s leave them none in common",
-		r.ID, words(f.resources), r.Domain,
-		s.named(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })))
+		r.ID, joinNames(f.resources), r.Domain,
+		s.ruleNames(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })))
 	return []finding{f}
 }
 
-// named lists rules: "rule a", "rules a, b and c".
-func (s *ruleset) named(rules []int) string {
+// ruleNames lists rules: "rule a", "rules a, b and c".
+func (s *ruleset) ruleNames(rules []int) string {
 	ids := make([]string, len(rules))
-	for i, r := range set(slices.Clone(rules)...) {
+	for i, r := range sortedSet(slices.Clone(rules)...) {
 		ids[i] = s.rules[r].ID
 	}
 	if len(ids) == 1 {
 		return "rule " + ids[0]
 	}
-	return "rules " + words(ids)
+	return "rules " + joinNames(ids)
 }
 
-// words joins names as an English list, and truncates it after eight.
-func words(names []string) string {
+// joinNames joins names as an English list, and truncates it after eight.
+func joinNames(names []string) string {
 	const most = 8
 	switch n := len(names); {
 	case n == 0:

@@ -36,7 +36,7 @@ func Compile(rs []pveconf.HARule, nodes []Node) *Set {
 // drop records which rules are dropped for f, and why.
 func (s *ruleset) drop(f finding, why map[string]string) {
 	reason := s.minimal(f).reason
-	for _, i := range set(append(slices.Clone(f.rules), f.drop...)...) {
+	for _, i := range sortedSet(append(slices.Clone(f.rules), f.drop...)...) {
 		if id := s.rules[i].ID; why[id] == "" {
 			why[id] = reason
 		}
@@ -61,7 +61,7 @@ func (s *Set) index(all *ruleset) {
 		s.together(n+1, sorted(b.resources))
 	}
 	for _, b := range bundles {
-		s.partners(sorted(b.resources))
+		s.separateBundles(sorted(b.resources))
 	}
 	for _, r := range s.resources {
 		slices.SortFunc(r.Apart, func(a, b Apart) int { return strings.Compare(a.SID, b.SID) })
@@ -143,8 +143,8 @@ func (s *Set) together(n int, sids []string) {
 	}
 }
 
-// partners keeps all members of two bundles apart if a rule separates one member of each.
-func (s *Set) partners(sids []string) {
+// separateBundles keeps all members of two bundles apart if a rule separates one member of each.
+func (s *Set) separateBundles(sids []string) {
 	for _, from := range sids {
 		for _, a := range s.of(from).Apart {
 			if a.implied {

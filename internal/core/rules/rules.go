@@ -64,15 +64,16 @@ type Resource struct {
 	Bundle int
 	// Apart lists the resources with which it must not share a node, sorted by SID.
 	Apart []Apart
-	// Others are its rack, site and soft rules, in file order.
+	// Others are its rack, site and soft (non-strict) rules, in file order.
 	Others []*Group
 }
 
 // Apart is a resource from which another must stay away, and the rule that says so.
 type Apart struct {
 	SID, Rule string
-	// Partners means that the rule names neither resource, but a partner of each. The constraint holds by itself once
-	// both are with their partners, so it forces no running guest to move, but a new placement must respect it.
+	// Partners means that the rule names neither resource, but a member of each one's bundle. The constraint holds by
+	// itself once both are with their bundles, so it forces no running guest to move, but a new placement must respect
+	// it.
 	Partners bool
 	// implied means that no rule names both resources, so the constraint is inherited from a partner.
 	implied bool

@@ -35,7 +35,7 @@ func KindOfFile(path string) (Kind, bool) {
 	return Kind(i), i >= 0
 }
 
-// RangeKey is the only option that a section can repeat, and Proxmox VE does not have the other two.
+// Option names. RangeKey is the only option that a section can repeat. AllowKey and BindKey do not exist in Proxmox VE.
 const (
 	RangeKey = "dhcp-range"
 	AllowKey = "nat-allow"

@@ -2,8 +2,8 @@ package sdn
 
 import "strings"
 
-// The interfaces of a network on a node are its bridge, and those named by one of these prefixes and the network's
-// name. A port is the other end of the device before it.
+// A network's interfaces on a node are its bridge, and those named by one of these prefixes plus the network's name.
+// Each Port is the peer of the Device listed before it.
 const (
 	TunnelDevice  = "sauhvx_"
 	GatewayDevice = "sauhgw_"

@@ -14,7 +14,8 @@ const (
 	LastForwardPort  = 29999
 )
 
-// Forward passes connections to a port of every node on to a guest, wherever it runs. It ends with the guest's NIC.
+// Forward is a port forward: it passes connections to a port of any node on to a guest, wherever that runs. It is
+// deleted with the guest's NIC.
 type Forward struct {
 	Protocol  string     `json:"protocol"` // tcp or udp
 	Port      int        `json:"port"`
@@ -31,8 +32,8 @@ type Forward struct {
 // Key is the forward's key in the store.
 func (f Forward) Key() string { return ForwardPrefix + f.Protocol + "/" + strconv.Itoa(f.Port) }
 
-// Follow returns the forward with the present network of its NIC, which is among nics. ok is false if that NIC was
-// removed, or is in no routed network.
+// Follow returns the forward updated with the current network of its NIC, looked up in nics. ok is false if that NIC
+// was removed, or is in no routed network.
 func (f Forward) Follow(nics []NIC) (_ Forward, ok bool) {
 	for _, matches := range []func(NIC) bool{
 		func(nic NIC) bool { return nic.Key == f.NIC && nic.Network == f.Network },

@@ -17,7 +17,7 @@ type Lease struct {
 	VMID    model.VMID `json:"vmid,omitempty"`
 	// Node is set for the address from which that node reaches guests on other nodes.
 	Node string `json:"node,omitempty"`
-	// Manual leases stay until they are deleted. The others end with their NIC or node.
+	// Manual leases stay until they are deleted. The others are deleted with their NIC or node.
 	Manual bool `json:"manual,omitempty"`
 }
 
@@ -31,9 +31,9 @@ type NIC struct {
 	MAC     string // in upper case
 	// Static is the address that the guest's configuration gives the NIC, if any.
 	Static netip.Addr
-	// Down: the NIC is disconnected.
+	// Down means that the NIC is disconnected.
 	Down bool
-	// Tagged: it has a VLAN tag or trunks.
+	// Tagged means that it has a VLAN tag or trunks.
 	Tagged bool
 }
 

@@ -58,13 +58,13 @@ type Network struct {
 	Name string   `json:"name"`
 	Zone string   `json:"zone"`
 	Type ZoneType `json:"type"`
-	// Nodes have the network. Empty means all.
+	// Nodes lists the nodes that have the network. Empty means all.
 	Nodes []string `json:"nodes,omitempty"`
 	// Tag is the VLAN ID or the VXLAN network identifier.
 	Tag int `json:"tag,omitempty"`
 	// MTU is 0 for the largest that the underlying interface allows.
 	MTU int `json:"mtu,omitempty"`
-	// Bridge carries a VLAN zone.
+	// Bridge is the existing bridge that carries the VLANs of a VLAN zone.
 	Bridge string `json:"bridge,omitempty"`
 	// Peers are the tunnel's endpoints. Empty means the management addresses of the network's nodes.
 	Peers []netip.Addr `json:"peers,omitempty"`
@@ -72,9 +72,9 @@ type Network struct {
 	Port int `json:"port,omitempty"`
 	// DHCP makes the nodes serve DHCP and DNS in the subnets that have a gateway.
 	DHCP bool `json:"dhcp,omitempty"`
-	// Unbound lets guests send with any address, although the nodes serve DHCP.
+	// Unbound turns off source address filtering (see BindsNICs), although the nodes serve DHCP.
 	Unbound bool `json:"unbound,omitempty"`
-	// BindAll also binds the NICs that Sauh 0.2.0 has connected. The VNet asks for it by setting [BindKey].
+	// BindAll extends that filtering to NICs that were connected under Sauh 0.2.0. The VNet enables it with [BindKey].
 	BindAll bool `json:"bind_all,omitempty"`
 	// Domain is the DNS domain of the guests' names, or "" for the default.
 	Domain  string   `json:"domain,omitempty"`
@@ -131,7 +131,8 @@ type Subnet struct {
 	Gateway netip.Addr   `json:"gateway,omitzero"`
 	// SNAT lets guests connect to the outside, with the address of their node.
 	SNAT bool `json:"snat,omitempty"`
-	// Allow opens parts of the management network to NAT. Nodes, storage servers and fence devices stay closed.
+	// Allow lists the parts of the management network that guests may reach through NAT. Nodes, storage servers and
+	// fence devices remain unreachable.
 	Allow []netip.Prefix `json:"allow,omitempty"`
 	// Ranges are the addresses that are leased.
 	Ranges []Range `json:"ranges,omitempty"`

@@ -19,7 +19,8 @@ type Problem struct {
 	Key  string
 	Line int
 	Text string
-	// Local problems are visible within their own section. InUse ones are about guests that a change would disconnect.
+	// Local means that the problem can be detected from its own section only. InUse means that the change would
+	// disconnect guests.
 	Local, InUse bool
 }
 
@@ -33,7 +34,7 @@ func (p Problem) String() string {
 	return fmt.Sprintf("%s %s: %s: %s", p.Kind, p.ID, p.Key, p.Text)
 }
 
-// same ignores what changes while a problem remains: its line, and the guests that it names.
+// same reports whether two problems are equal, apart from details that can change: the line, and the guests named.
 func (p Problem) same(q Problem) bool {
 	return p.Kind == q.Kind && p.ID == q.ID && p.Key == q.Key && p.InUse == q.InUse && (p.InUse || p.Text == q.Text)
 }
@@ -133,8 +134,8 @@ func (o object) address4(key string) netip.Addr {
 
 const noIPv6 = "Sauh has no gateway, DHCP or NAT for IPv6; remove this option, and let a router provide them"
 
-// only reports the options that are not among known. A flag that is off asks for nothing, and is accepted.
-func (o object) only(known string) {
+// allowOnly reports the options that are not among known. An unsupported flag that is turned off is accepted.
+func (o object) allowOnly(known string) {
 	for _, opt := range o.Options {
 		if slices.Contains(strings.Fields(known), opt.Key) {
 			continue

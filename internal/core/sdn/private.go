@@ -154,6 +154,7 @@ func (s *State) changeBoth(w World, edit func(*Files) error) error {
 		}
 	}
 	var err error
-	s.Applied, _, err = Resolve(s.Running, s.Applied, w) // its problems are not new, and are the nodes' to report
+	// Any problems existed before this edit, and the nodes report them.
+	s.Applied, _, err = Resolve(s.Running, s.Applied, w)
 	return err
 }

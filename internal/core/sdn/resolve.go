@@ -74,7 +74,7 @@ func CheckFile(k Kind, old, next []byte) error {
 	local := func(text []byte) []Problem {
 		var f Files
 		f[k] = string(text)
-		_, problems, _ := Resolve(f, Applied{}, World{}) // an unreadable old file has no problems to tolerate
+		_, problems, _ := Resolve(f, Applied{}, World{}) // if the old file cannot be parsed, all problems count as new
 		return slices.DeleteFunc(problems, func(p Problem) bool { return !p.Local })
 	}
 	if p, found := firstNew(local(old), local(next)); found {
@@ -91,14 +91,14 @@ func (r *resolver) zone(o object) {
 	}
 	switch z.Type {
 	case Simple:
-		o.only("nodes mtu ipam dhcp dnszone")
+		o.allowOnly("nodes mtu ipam dhcp dnszone")
 	case VLAN:
-		o.only("nodes mtu ipam bridge")
+		o.allowOnly("nodes mtu ipam bridge")
 		if z.Bridge = o.text("bridge"); !interfaceName.MatchString(z.Bridge) {
 			o.invalid("bridge", "a VLAN zone needs the name of the bridge that carries its VLANs, such as vmbr0")
 		}
 	case VXLAN:
-		o.only("nodes mtu ipam dhcp dnszone peers vxlan-port")
+		o.allowOnly("nodes mtu ipam dhcp dnszone peers vxlan-port")
 		z.Port = o.number("vxlan-port", 1, 65535)
 		for _, peer := range pveconf.SplitList(o.text("peers")) {
 			z.Peers = append(z.Peers, o.parseAddress("peers", peer))
@@ -149,7 +149,7 @@ func (r *resolver) vnet(o object) {
 	if o.Type != "vnet" {
 		o.invalid("type", "%q is not a section of this file; use vnet", o.Type)
 	}
-	o.only("zone tag alias " + BindKey)
+	o.allowOnly("zone tag alias " + BindKey)
 	r.checkName(o)
 	tag := o.number("tag", 1, maxVNI)
 	n, known := r.zones[o.text("zone")]
@@ -212,7 +212,7 @@ func (r *resolver) subnet(o object) {
 	if o.Type != "subnet" {
 		o.invalid("type", "%q is not a section of this file; use subnet", o.Type)
 	}
-	o.only("vnet gateway snat " + AllowKey + " " + RangeKey + " dhcp-dns-server")
+	o.allowOnly("vnet gateway snat " + AllowKey + " " + RangeKey + " dhcp-dns-server")
 	zone, prefix := ParseSubnetID(o.ID)
 	if !prefix.IsValid() {
 		o.invalid("subnet", "%q does not name a subnet; for 192.0.2.0/24, use ZONE-192.0.2.0-24", o.ID)

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// World is what a configuration must fit: the cluster's nodes, and what guests use.
+// World is the environment that a configuration is checked against: the cluster's nodes, and what guests use.
 type World struct {
 	// Hosts are the nodes that run guests.
 	Hosts      []string
@@ -20,8 +20,8 @@ type World struct {
 	Forwards   []Forward
 }
 
-// Interface is a network interface of a node. Its name is "" if only its addresses are known. Without a node, it
-// stands for the other machines that the nodes depend on.
+// Interface is a network interface of a node. Name is "" if only its addresses are known. If Node is "", it stands for
+// the other machines that the nodes depend on, such as storage servers.
 type Interface struct {
 	Node, Name string
 	Addresses  []netip.Prefix

@@ -78,7 +78,7 @@ func Settings(data []byte) ([]byte, error) {
 var (
 	leadingKey  = regexp.MustCompile(`^[ \t]*[A-Za-z][\w-]*`)
 	spacedColon = regexp.MustCompile(`^([\w-]+)[ \t]+:`)
-	// freeText matches where the part of a line starts whose characters are the user's to choose.
+	// freeText matches the start of the part of a line that is kept verbatim: a comment, description or secret.
 	freeText = regexp.MustCompile(
 		`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|client-key|env|token|\w*password)[:\s\p{Zs}]+`,
 	)
@@ -102,8 +102,8 @@ func eachLine(data []byte, change func(string) string) ([]byte, error) {
 	return out, nil
 }
 
-// KeepStored returns cleaned, the result of cleaning written, but with the special spaces and invisible characters of
-// lines that stored has too. They may be part of a path or a name that is in use.
+// KeepStored returns cleaned, the result of cleaning written, but restores the special spaces and invisible characters
+// in lines that are unchanged from stored. They may be part of a path or a name that is in use.
 func KeepStored(stored, written, cleaned []byte) []byte {
 	decoded, _ := Decode(written) // it has been cleaned, so it is text
 	old := map[string]bool{}

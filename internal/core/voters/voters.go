@@ -1,8 +1,8 @@
-// Package voters decides which nodes hold the votes of the store.
+// Package voters decides which nodes are the voting members of the store's etcd cluster.
 //
 // Every node without a vote runs [Decide] for itself and acts on the result, so there is no coordinator to elect.
-// Invariant: a decision never removes a voter that is online unless all [Max] voters are, and a sequence of decisions
-// in an unchanging cluster ends.
+// Invariants: a decision removes a voter that is online only if all [Max] voters are online, and in an unchanging
+// cluster the decisions reach a stable state.
 package voters
 
 import (
@@ -36,7 +36,7 @@ type Decision struct {
 	Remove []string
 	// Swap means that Remove includes a working voter, which is less suitable than this node.
 	Swap bool
-	// Rank is the number of nodes that are more suitable. They get their turn first.
+	// Rank is the number of nodes that are more suitable, and that should therefore act before this one.
 	Rank int
 }
 

@@ -17,8 +17,8 @@ func AwaitsManager(p Policy, r *rules.Set) bool {
 	return r != nil || p.Tolerate > 0 || p.RebalanceOnStart
 }
 
-// placing is the placement state of one evaluation.
-type placing struct {
+// placement is the placement state of one evaluation.
+type placement struct {
 	d        *decision
 	cluster  place.Cluster
 	planner  *place.Planner
@@ -27,9 +27,9 @@ type placing struct {
 	avoid    map[string]string // the same, plus the quarantined nodes
 }
 
-func (d *decision) placing() *placing {
+func (d *decision) placement() *placement {
 	if d.place == nil {
-		d.place = &placing{d: d, cluster: d.cluster(), guests: make(map[string]*Guest, len(d.view.Guests))}
+		d.place = &placement{d: d, cluster: d.cluster(), guests: make(map[string]*Guest, len(d.view.Guests))}
 		d.place.planner = place.NewPlanner(d.place.cluster)
 		for i := range d.view.Guests {
 			g := &d.view.Guests[i]
@@ -38,14 +38,14 @@ func (d *decision) placing() *placing {
 		d.place.exclude()
 		d.place.planner.Unready = func(sid, name string) bool {
 			n, g := d.nodes[name], d.place.guests[sid]
-			return n.excluded != "" || n.doubts(g) != "" || d.doubtsPartner(n, g) != ""
+			return n.excluded != "" || n.whyUnconfirmed(g) != "" || d.whyPartnerUnconfirmed(n, g) != ""
 		}
 	}
 	return d.place
 }
 
 // exclude fills excluded and avoid.
-func (p *placing) exclude() {
+func (p *placement) exclude() {
 	p.excluded, p.avoid = make(map[string]string), make(map[string]string)
 	for name, n := range p.d.nodes {
 		switch {
@@ -57,8 +57,8 @@ func (p *placing) exclude() {
 	}
 }
 
-// choose finds a node for g with the preferences in how, and counts g there for later choices.
-func (p *placing) choose(g Guest, how place.Request) (string, []place.Verdict) {
+// choose finds a node for g with the preferences in how, and reserves capacity there so that later choices see it.
+func (p *placement) choose(g Guest, how place.Request) (string, []place.Verdict) {
 	to, verdicts := p.find(g, how)
 	if to != "" {
 		p.planner.Place(p.request(g, how), to)
@@ -66,8 +66,8 @@ func (p *placing) choose(g Guest, how place.Request) (string, []place.Verdict) {
 	return to, verdicts
 }
 
-// find is like choose, but does not count the result.
-func (p *placing) find(g Guest, how place.Request) (string, []place.Verdict) {
+// find is like choose, but reserves nothing.
+func (p *placement) find(g Guest, how place.Request) (string, []place.Verdict) {
 	r := p.request(g, how)
 	r.Exclude = p.avoidFor(g)
 	to, verdicts := p.planner.Choose(r)
@@ -79,10 +79,10 @@ func (p *placing) find(g Guest, how place.Request) (string, []place.Verdict) {
 }
 
 // avoidFor returns avoid, plus the nodes that have not confirmed the guest's storages.
-func (p *placing) avoidFor(g Guest) map[string]string {
+func (p *placement) avoidFor(g Guest) map[string]string {
 	out := p.avoid
 	for name, n := range p.d.nodes {
-		why := n.doubts(&g)
+		why := n.whyUnconfirmed(&g)
 		if _, known := p.avoid[name]; why == "" || known || name == g.Node {
 			continue
 		}
@@ -94,7 +94,7 @@ func (p *placing) avoidFor(g Guest) map[string]string {
 	return out
 }
 
-func (p *placing) request(g Guest, how place.Request) place.Request {
+func (p *placement) request(g Guest, how place.Request) place.Request {
 	how.VMID, how.SID, how.MemoryMiB, how.CPUs, how.Storages = g.VMID, g.SID(), g.MemoryMiB, float64(g.CPUs),
 		p.d.needs(&g)
 	how.Networks, how.Refusals = g.Networks, g.Refusals
@@ -119,10 +119,10 @@ func (d *decision) cluster() place.Cluster {
 
 func (d *decision) placeNode(n *node) place.Node {
 	storages := n.Storages
-	// a returning storage counts as present: Ceph stalls on all nodes when one fails, and that node's guests must be
-	// recovered
+	// A lost storage that is responding again counts as present. Ceph stalls on all nodes when one fails, and the
+	// guests of that node must still be recovered.
 	if len(n.Health.Lost) > 0 {
-		storages = without(storages, n.gone())
+		storages = without(storages, n.failingStorages())
 	}
 	if copied := d.replicaStorages()[n.Name]; copied != nil {
 		storages = slices.Concat(storages, copied)
@@ -141,7 +141,8 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 		VMID: g.VMID, SID: g.SID(), Node: g.Node, MemoryMiB: g.MemoryMiB, CPUs: float64(g.CPUs), Idle: g.Idle,
 		UsedCPUs: g.Load.CPU, UsedMiB: g.Load.MemoryMiB, Storages: d.needs(g), MoveStorages: d.moveNeeds(g),
 		NoFailback: conf.NoFailback, Home: st.Away, Networks: g.Networks, Refusals: g.Refusals,
-		NoRebalance: conf.NoRebalance || g.Lock != "" || g.Local != "" || g.Kind == KindContainer, // it would restart
+		// moving a container would restart it
+		NoRebalance: conf.NoRebalance || g.Lock != "" || g.Local != "" || g.Kind == KindContainer,
 	}
 	if to, ok := d.recoveringTo(*g); ok {
 		pg.Node = to
@@ -151,7 +152,7 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 	}
 	if ha && state != pveconf.HAIgnored {
 		// it reserves no capacity until it is admitted
-		waits := d.oneByOne() && needsPermit(st, g.Node) && st.State != StatusIgnored
+		waits := d.admitsSequentially() && needsPermit(st, g.Node) && st.State != StatusIgnored
 		pg.HA = state == pveconf.HAStarted && st.State != StatusError && !waits
 		pg.Idle = !pg.HA && st.State != StatusStarted && st.Revision != 0 || waits
 		pg.Starting = st.State == StatusStarting || g.Unmeasured && st.State == StatusStarted && st.Node == g.Node
@@ -159,15 +160,15 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 	return pg
 }
 
-// oneByOne reports whether guests that wait to start count as no load, and are placed one by one, each counting for the
-// next.
-func (d *decision) oneByOne() bool {
+// admitsSequentially reports whether guests that wait to start count as no load, and are placed one at a time, each
+// taking the earlier ones into account.
+func (d *decision) admitsSequentially() bool {
 	return d.view.Policy.Tolerate > 0 || d.view.Policy.RebalanceOnStart
 }
 
 // target returns the node to which g is moving according to its intent, status or pending status, or "".
 func (d *decision) target(g Guest, st StatusRecord) string {
-	if a, ok := d.ledger.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus); ok &&
+	if a, ok := d.tracker.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus); ok &&
 		a.IfRevision >= st.Revision {
 		st.Status = a.Status
 	}
@@ -200,13 +201,13 @@ func (d *decision) replicaStorages() map[string][]string {
 			g := &d.view.Guests[i]
 			if len(g.ReplicaNodes) > 0 { // including its own node, so that its affinity partners can be placed there
 				for _, node := range append([]string{g.Node}, g.ReplicaNodes...) {
-					if n := d.nodes[node]; n != nil && len(n.lostOf(g)) == 0 {
+					if n := d.nodes[node]; n != nil && len(n.lostStorages(g)) == 0 {
 						d.replicaCache[node] = append(d.replicaCache[node], migrationStorage(g))
 					}
 				}
 			}
 			for _, c := range g.usableReplicas() {
-				if n := d.nodes[c.Node]; n != nil && len(without(n.lostOf(g), n.Health.Returning)) == 0 {
+				if n := d.nodes[c.Node]; n != nil && len(without(n.lostStorages(g), n.Health.Returning)) == 0 {
 					d.replicaCache[c.Node] = append(d.replicaCache[c.Node], failoverStorage(g))
 				}
 			}

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// ledger tracks pending actions, so that none is issued twice.
-type ledger struct {
+// actionTracker tracks pending and failing actions, so that none is issued twice or retried too early.
+type actionTracker struct {
 	inFlight  map[string]Action          // issued and not answered
 	committed map[string]committedAction // committed, but not in a view yet
-	failing   map[string]streak          // not issued again until due
+	failing   map[string]failureStreak   // not issued again until due
 }
 
 // committedAction is an action and the revision at which its transaction committed.
@@ -18,11 +18,11 @@ type committedAction struct {
 	revision int64
 }
 
-func newLedger() ledger {
-	return ledger{make(map[string]Action), make(map[string]committedAction), make(map[string]streak)}
+func newActionTracker() actionTracker {
+	return actionTracker{make(map[string]Action), make(map[string]committedAction), make(map[string]failureStreak)}
 }
 
-func (l ledger) done(ev ActionDone) {
+func (l actionTracker) done(ev ActionDone) {
 	key := ev.Action.Key()
 	delete(l.inFlight, key)
 	delete(l.failing, key)
@@ -32,10 +32,10 @@ func (l ledger) done(ev ActionDone) {
 }
 
 // failed records a failure, and returns when the action may be retried.
-func (l ledger) failed(now time.Duration, ev ActionFailed, p Params) time.Duration {
+func (l actionTracker) failed(now time.Duration, ev ActionFailed, p Params) time.Duration {
 	key := ev.Action.Key()
 	delete(l.inFlight, key)
-	s := l.failing[key].after(now, ev, p)
+	s := l.failing[key].withFailure(now, ev, p)
 	switch ev.Action.(type) {
 	case TriggerFence:
 		s.due = max(s.due, now+4*p.Retry) // BMCs are slow
@@ -47,26 +47,26 @@ func (l ledger) failed(now time.Duration, ev ActionFailed, p Params) time.Durati
 }
 
 // expire forgets the failures of actions that are no longer needed, so that they delay no later one.
-func (l ledger) expire(now time.Duration, p Params) {
-	maps.DeleteFunc(l.failing, func(key string, s streak) bool { return l.inFlight[key] == nil && s.over(now, p) })
+func (l actionTracker) expire(now time.Duration, p Params) {
+	maps.DeleteFunc(l.failing, func(key string, s failureStreak) bool { return l.inFlight[key] == nil && s.expired(now, p) })
 }
 
 // caughtUp forgets the transactions that a view of this revision includes.
-func (l ledger) caughtUp(revision int64) {
+func (l actionTracker) caughtUp(revision int64) {
 	maps.DeleteFunc(l.committed, func(_ string, s committedAction) bool { return s.revision <= revision })
 }
 
 // pending returns the action with this key whose effect is not in a view yet, or nil.
-func (l ledger) pending(key string) Action {
+func (l actionTracker) pending(key string) Action {
 	if a, ok := l.inFlight[key]; ok {
 		return a
 	}
 	return l.committed[key].action
 }
 
-// outbox collects the actions of one Step and records them in the ledger.
+// outbox collects the actions of one Step and records them as in flight.
 type outbox struct {
-	ledger
+	actionTracker
 	now  time.Duration
 	list []Action
 	next time.Duration // 0: no wake
