@@ -3,9 +3,10 @@ package ceph
 // tuning is a Ceph option that Sauh sets, with the reason. why is "" if the reason is obvious.
 type tuning struct{ name, value, why string }
 
-// beacon shortens an outage in which all OSDs are marked down but keep running. The monitors send new maps only to OSDs
-// that are up, but the leading monitor also replies with one to a beacon that it receives directly.
-func beacon() tuning {
+// beaconInterval is the interval of the OSDs' beacons, which are Ceph's liveness messages to the monitors. It shortens
+// an outage in which all OSDs are marked down but keep running. The monitors send new maps only to OSDs that are up,
+// but the leading monitor also replies with one to a beacon that it receives directly.
+func beaconInterval() tuning {
 	return tuning{
 		"osd_beacon_report_interval", "5", "seconds until a running OSD notices that it is marked down (default: 300)",
 	}
@@ -22,7 +23,7 @@ func timings() []tuning {
 		{"mon_osd_adjust_heartbeat_grace", "false", "do not extend the grace period of OSDs that were slow before"},
 		{"mon_osd_min_down_reporters", "2", "a three-node cluster has only two other nodes that can report a failure"},
 		{"osd_mon_report_interval", "1", "seconds until OSDs report changes to the monitors (default: 5)"},
-		beacon(),
+		beaconInterval(),
 		{"mon_lease", "2", "seconds for which a monitor serves requests without its leader (default: 5)"},
 		{"mon_election_timeout", "2", "seconds for which an election waits for unresponsive monitors (default: 5)"},
 		{"mon_tick_interval", "1", "monitor tick interval in seconds (default: 5)"},
@@ -30,7 +31,7 @@ func timings() []tuning {
 			"paxos_propose_interval", "0.1",
 			"delay in seconds before a snapshot or blocklist entry is committed (default: 1)",
 		},
-		// If it is not below the timeout, every client drops its monitor session at each ping.
+		// If the ping interval is not below the ping timeout, every client drops its monitor session at each ping.
 		{"mon_client_ping_interval", "0.5", "seconds between a client's checks of its monitor (default: 10)"},
 		{"mon_client_ping_timeout", "2", "seconds until clients give up on an unresponsive monitor (default: 30)"},
 		{"mon_client_hunt_interval", "1", "seconds until clients try the next monitor (default: 3)"},

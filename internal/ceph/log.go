@@ -39,13 +39,13 @@ const maxLogLine = 1 << 20
 
 // ReadLog returns the lines of a cluster log that q selects.
 func ReadLog(r io.Reader, q LogQuery) (LogPage, error) {
-	below := []string{"[DBG]", "[INF]", "[WRN]"}[:max(0, slices.Index(LogLevels(), q.Level))]
+	excluded := []string{"[DBG]", "[INF]", "[WRN]"}[:max(0, slices.Index(LogLevels(), q.Level))]
 	page := LogPage{First: q.Start + 1}
 	scanner := bufio.NewScanner(r)
 	scanner.Buffer(nil, maxLogLine)
 	for scanner.Scan() {
 		line := scanner.Text()
-		if len(below) > 0 && slices.Contains(below, severity.FindString(line)) {
+		if len(excluded) > 0 && slices.Contains(excluded, severity.FindString(line)) {
 			continue
 		}
 		page.Total++

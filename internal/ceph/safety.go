@@ -11,9 +11,9 @@ import (
 // safetyTimeout bounds a safety check. The manager answers those for OSDs, and without one Ceph would wait forever.
 const safetyTimeout = 10 * time.Second
 
-// Objection asks Ceph whether daemons of a kind ("osd", "mon" or "mds") can be stopped or destroyed together; action is
-// "stop" or "destroy". It returns Ceph's reason against it, or "" if data stays available and no replica is lost. An
-// error means that Ceph could not be asked, which must not be taken as consent.
+// CheckSafety asks Ceph whether daemons of a kind ("osd", "mon" or "mds") can be stopped or destroyed together; action
+// is "stop" or "destroy". It returns the reason why that is unsafe, or "" if data stays available and no replica is
+// lost. An error means that Ceph could not be queried, and the caller must not proceed.
 func Objection(ctx context.Context, ask func(context.Context, ...string) ([]byte, error), action, kind string,
 	ids ...string,
 ) (string, error) {

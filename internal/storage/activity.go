@@ -18,15 +18,15 @@ import (
 const (
 	// activityInterval is the time between two readings of a counter.
 	activityInterval = time.Second
-	// leastActivity is how many bytes count as progress within one interval. It is more than the keepalives and retries
+	// minActivityBytes is how many bytes count as progress within one interval. It is more than the keepalives and retries
 	// of a client that waits for its server, and a quarter of one qcow2 cluster.
-	leastActivity = 16 << 10
+	minActivityBytes = 16 << 10
 	// syncStep is how much [SyncFile] writes back between two reports.
 	syncStep = 64 << 20
 )
 
-// WatchProcess calls [Advanced] while a process transfers data, until stop is called. One that waits, polls or only
-// computes does not advance.
+// WatchProcess calls [ResetStallTimeout] while a process transfers data, until stop is called. Waiting, polling and
+// computing do not count as progress.
 func WatchProcess(ctx context.Context, pid int) (stop func()) {
 	return watch(ctx, func() (int64, error) { return sys.ProcessIO(pid) })
 }
@@ -34,7 +34,7 @@ func WatchProcess(ctx context.Context, pid int) (stop func()) {
 // WatchDevice is WatchProcess for the writes to path, if that is a block device. It sees what the kernel does for a
 // process: zeroing, discards, and the writeback when the device is closed.
 func WatchDevice(ctx context.Context, path string) (stop func()) {
-	if !strings.HasPrefix(path, "/dev/") { // any other file system may hang
+	if !strings.HasPrefix(path, "/dev/") { // a stat on any other file system may hang
 		return func() {}
 	}
 	return watch(ctx, func() (int64, error) {
@@ -47,7 +47,7 @@ func WatchDevice(ctx context.Context, path string) (stop func()) {
 }
 
 func watch(ctx context.Context, counter func() (int64, error)) (stop func()) {
-	if ctx.Value(advancedKey{}) == nil {
+	if ctx.Value(stallResetKey{}) == nil {
 		return func() {}
 	}
 	stopped, ended := make(chan struct{}), make(chan struct{})
@@ -62,7 +62,7 @@ func watch(ctx context.Context, counter func() (int64, error)) (stop func()) {
 			case <-tick.C:
 			}
 			if now, err := counter(); err == nil {
-				if now-last >= leastActivity {
+				if now-last >= minActivityBytes {
 					Advanced(ctx)
 				}
 				last = now
@@ -72,8 +72,8 @@ func watch(ctx context.Context, counter func() (int64, error)) (stop func()) {
 	return func() { close(stopped); <-ended }
 }
 
-// WatchHealth calls [Advanced] while probe succeeds, until stop is called. It is for a command whose work the kernel
-// completes even if the command is killed, and of which nothing else shows progress.
+// WatchHealth calls [ResetStallTimeout] each time that probe succeeds, until stop is called. Use it for a command that
+// shows no progress, and whose work the kernel completes even if the command is killed.
 func WatchHealth(ctx context.Context, probe func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() { // not waited for, because the probe may hang with the storage
@@ -86,8 +86,8 @@ func WatchHealth(ctx context.Context, probe func(context.Context) error) (stop f
 	return cancel
 }
 
-// SyncFile makes the content of a file or a block device durable, and calls [Advanced] meanwhile: the page cache can
-// hold many minutes of writes. It blocks while the storage hangs; see [Within].
+// SyncFile makes the content of a file or a block device durable, and calls [ResetStallTimeout] meanwhile, because the
+// page cache can hold many minutes of writes. It blocks while the storage hangs; see [CallOrAbandon].
 func SyncFile(ctx context.Context, path string) error {
 	f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)
 	if err != nil {

@@ -27,10 +27,10 @@ func ApplianceDisk(appliance, file string) string {
 	if isArchive(appliance) {
 		return EscapeImport(appliance + "/" + file)
 	}
-	return EscapeImport(beside(appliance, file))
+	return EscapeImport(siblingPath(appliance, file))
 }
 
-func beside(descriptor, file string) string {
+func siblingPath(descriptor, file string) string {
 	return descriptor[:strings.LastIndex(descriptor, "/")+1] + file
 }
 
@@ -50,7 +50,8 @@ func UnescapeImport(name string) string {
 // checked when it is imported. Errors are model.ErrInvalid, ErrNotFound, ErrInUse and ErrUnavailable.
 func ReadAppliance(ctx context.Context, path string) (*ovf.Machine, error) {
 	m, err := readAppliance(ctx, path)
-	if invalid := new(model.InvalidError); errors.As(err, &invalid) { // names import-from, which the caller did not use
+	// the error names the option import-from, which the caller did not use
+	if invalid := new(model.InvalidError); errors.As(err, &invalid) {
 		return nil, model.Errorf(model.ErrInvalid, "%s", invalid.Msg)
 	}
 	return m, err
@@ -98,7 +99,7 @@ func readDescriptor(path string) ([]byte, error) {
 			return nil, err
 		}
 	}
-	text, err := io.ReadAll(io.NewSectionReader(f, descriptor.at, min(descriptor.size, ovf.MaxSize+1)))
+	text, err := io.ReadAll(io.NewSectionReader(f, descriptor.offset, min(descriptor.size, ovf.MaxSize+1)))
 	if err != nil {
 		return nil, model.Errorf(ErrUnavailable, "read %s: %v", path, err)
 	}
@@ -126,10 +127,10 @@ func findDisk(ctx context.Context, appliance string, disk ovf.Disk) (ovf.Disk, e
 	file := appliance + "/" + EscapeImport(disk.File)
 	if !isArchive(appliance) {
 		var err error
-		if disk.File, err = fileBeside(appliance, disk.File); err != nil {
+		if disk.File, err = findSiblingFile(appliance, disk.File); err != nil {
 			return disk, err
 		}
-		file = beside(appliance, disk.File)
+		file = siblingPath(appliance, disk.File)
 	}
 	src, err := inspect(ctx, file, false)
 	disk.Size = src.Size
@@ -139,13 +140,13 @@ func findDisk(ctx context.Context, appliance string, disk ovf.Disk) (ovf.Disk, e
 // specialRuns matches what the web UI replaces in the name of an uploaded file.
 var specialRuns = regexp.MustCompile(`[^a-zA-Z0-9._+-]+`)
 
-// fileBeside finds a disk image in the directory of a descriptor: under its own name, or else under the name that it
+// findSiblingFile finds a disk image in the directory of a descriptor: under its own name, or else under the name that it
 // gets in an upload, with "_" in place of spaces and other characters.
-func fileBeside(descriptor, name string) (string, error) {
+func findSiblingFile(descriptor, name string) (string, error) {
 	replaced := specialRuns.ReplaceAllString(name, "_")
 	uploaded := strings.TrimLeft(strings.ReplaceAll(replaced, "_.", "."), "._+-")
 	for _, candidate := range []string{name, UploadName(name), replaced, uploaded} {
-		info, err := os.Lstat(beside(descriptor, candidate))
+		info, err := os.Lstat(siblingPath(descriptor, candidate))
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			continue

@@ -14,9 +14,9 @@ import (
 
 // member is a regular file in an OVA, which is a tar archive. It is read in place and never extracted.
 type member struct {
-	name     string
-	at, size int64 // bytes
-	sparse   bool  // stored without its holes, so it cannot be read in place
+	name         string
+	offset, size int64 // bytes
+	sparse       bool  // stored without its holes, so it cannot be read in place
 }
 
 // maxMembers bounds the work on an archive. An appliance has a descriptor, a few disks and perhaps translations.
@@ -34,7 +34,7 @@ func listArchive(f *os.File, path string) ([]member, error) {
 			return nil, model.Invalidf("import-from", "%s is not an OVA, which is an uncompressed tar archive; "+
 				"decompress it if `file` reports a compressed file", path)
 		} else if err != nil {
-			return nil, damaged(path, err.Error())
+			return nil, corruptImageError(path, err.Error())
 		}
 		if h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse {
 			continue
@@ -43,7 +43,7 @@ func listArchive(f *os.File, path string) ([]member, error) {
 		for key := range h.PAXRecords {
 			m.sparse = m.sparse || strings.HasPrefix(key, "GNU.sparse.")
 		}
-		if m.at, err = f.Seek(0, io.SeekCurrent); err != nil {
+		if m.offset, err = f.Seek(0, io.SeekCurrent); err != nil {
 			return nil, model.Errorf(ErrUnavailable, "image %s: %v", path, err)
 		}
 		members = append(members, m)
@@ -76,7 +76,7 @@ func diskInArchive(f *os.File, path, name string) (member, error) {
 	case len(members) == 0:
 		return member{}, model.Invalidf("import-from", "%s does not contain a vmdk disk", path)
 	case name != "":
-		return member{}, damaged(path, "it contains several files named "+name)
+		return member{}, corruptImageError(path, "it contains several files named "+name)
 	}
 	var disks []string
 	for _, m := range members {

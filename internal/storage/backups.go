@@ -10,7 +10,7 @@ func IsBackup(volid string) bool { return hasContentType(volid, Backup) }
 
 // BackupHolder is a Driver that has a directory for backup archives.
 type BackupHolder interface {
-	// BackupDir returns the directory after checking that the storage is mounted. It need not exist yet.
+	// BackupDir returns the directory after checking that the storage is mounted. It need not exist yet. Errors:
 	// ErrUnreachable.
 	BackupDir(ctx context.Context) (string, error)
 }

@@ -109,16 +109,16 @@ type Copier interface {
 
 // Sender is a Driver that can transfer volumes to other nodes in their native format, including their snapshots.
 type Sender interface {
-	// Send streams a volume that no process has open. It announces the length of the stream with [Expect], if it can
-	// estimate that. Errors: model.ErrInvalid for a volume that is not self-contained, ErrInUse, ErrNotFound.
+	// Send streams a volume that no process has open. It announces the length of the stream with [ExpectBytes], if it
+	// can estimate that. Errors: model.ErrInvalid for a volume that is not self-contained, ErrInUse, ErrNotFound.
 	Send(ctx context.Context, volid string, to io.Writer) error
 	// Receive creates a volume of the same format from the output of Send. A truncated stream leaves nothing behind.
 	// Errors are those of Allocate.
 	Receive(ctx context.Context, a Allocation, from io.Reader) (Volume, error)
 }
 
-// PartRemover is a Driver that keeps the incomplete images of each guest apart, and would otherwise remove what a crash
-// has left only when that guest gets another volume.
+// PartRemover is a Driver that keeps incomplete images (part files) in a directory per guest. Without RemoveParts,
+// those left by a crash would be removed only when that guest gets another volume.
 type PartRemover interface {
 	// RemoveParts deletes the incomplete images of a guest, so that any copy to them fails. It touches no volume.
 	RemoveParts(ctx context.Context, id model.VMID) error
@@ -134,7 +134,8 @@ type Identifier interface {
 // Probed is a Driver whose storage is checked continuously by a probe process. The node's health monitor runs one per
 // storage.
 type Probed interface {
-	// Place returns the argument for the Probe function of the driver's package, such as "zfs:tank".
+	// Place returns the location of the storage, such as "zfs:tank", in the form that the Probe function of the
+	// driver's package accepts.
 	Place() string
 }
 

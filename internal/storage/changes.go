@@ -45,7 +45,7 @@ func WriteChanges(w io.Writer, c Changes) (ChangesWriter, error) {
 // AppendChanges continues a stream that has not been ended.
 func AppendChanges(w io.Writer) ChangesWriter { return ChangesWriter{w} }
 
-// Add adds a part as [Changes.Parts] has read it.
+// Add adds a part in the form that [Changes.Parts] yields: nil content means zeroes.
 func (w ChangesWriter) Add(offset, length int64, content []byte) error {
 	if content == nil {
 		return w.Zeroes(offset, length)

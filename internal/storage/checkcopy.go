@@ -29,7 +29,7 @@ func CheckCopy(ctx context.Context, volid string, src Source) error {
 	switch {
 	case !errors.As(err, &failed):
 		return err
-	case failed.Code == onlyLeaks:
+	case failed.Code == exitLeakedClusters:
 		return nil
 	}
 	return model.Errorf(model.ErrInvalid, "volume %s is incomplete or corrupt (%s); stop the guest and copy it again",

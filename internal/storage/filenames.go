@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// notInUploads matches what the name of an uploaded file cannot contain. A slash stays, so that a path is refused.
-var notInUploads = regexp.MustCompile(`[^a-zA-Z0-9._+/-]`)
+// invalidUploadChars matches what the name of an uploaded file cannot contain. A slash stays, so that a path is refused.
+var invalidUploadChars = regexp.MustCompile(`[^a-zA-Z0-9._+/-]`)
 
 // UploadName returns the name under which an uploaded or downloaded file is stored. As in Proxmox VE, "_" replaces
 // each special character, and a Windows directory is dropped.
 func UploadName(name string) string {
-	return notInUploads.ReplaceAllString(name[strings.LastIndexByte(name, '\\')+1:], "_")
+	return invalidUploadChars.ReplaceAllString(name[strings.LastIndexByte(name, '\\')+1:], "_")
 }
 
 // inArchive matches the end of an archive's name in the path of a file inside it.

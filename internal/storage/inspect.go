@@ -60,8 +60,8 @@ type image struct {
 // an OVA is "/path/appliance.ova/disk.vmdk"; the archive's own path selects its only disk.
 func Inspect(ctx context.Context, file string) (Source, error) { return inspect(ctx, file, true) }
 
-// inspect is Inspect. Without whole, it skips the check of the image's tables, which takes long for a large one.
-func inspect(ctx context.Context, file string, whole bool) (Source, error) {
+// inspect implements Inspect. Unless checkTables is set, it skips `qemu-img check`, which is slow on a large image.
+func inspect(ctx context.Context, file string, checkTables bool) (Source, error) {
 	if !filepath.IsAbs(file) {
 		return Source{}, model.Invalidf("import-from", "%q is not an absolute path", file)
 	}
@@ -78,7 +78,7 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 		if err != nil {
 			return Source{}, err
 		}
-		data, at, file = io.NewSectionReader(f, disk.at, disk.size), disk.at, path+"/"+disk.name
+		data, at, file = io.NewSectionReader(f, disk.offset, disk.size), disk.offset, path+"/"+disk.name
 	}
 	if img.Format, err = formatOf(file, data); err != nil {
 		return Source{}, err
@@ -110,7 +110,7 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 	if img.Format == formatVMDK { // its extents may be separate files in the same directory
 		src.Files = append(src.Files, filepath.Dir(path))
 	}
-	if !whole {
+	if !checkTables {
 		return src, nil
 	}
 	return src, img.checkComplete(ctx, file, data)
@@ -262,8 +262,8 @@ func formatOf(file string, data *io.SectionReader) (string, error) {
 	if found.format == "" {
 		return "", model.Invalidf("import-from", "%s is %s", file, found.description)
 	}
-	headed := []string{string(QCOW2), formatVMDK, formatVDI, "vhd", "vhdx", "avhd", "avhdx", "ova"}
-	if found.format == string(Raw) && slices.Contains(headed, ext) && !hasExtension(file, "-flat.vmdk") {
+	extsWithHeader := []string{string(QCOW2), formatVMDK, formatVDI, "vhd", "vhdx", "avhd", "avhdx", "ova"}
+	if found.format == string(Raw) && slices.Contains(extsWithHeader, ext) && !hasExtension(file, "-flat.vmdk") {
 		return "", model.Invalidf("import-from", "%s does not have a %s header: the file is truncated or corrupt, "+
 			"or has the wrong extension", file, ext)
 	}
@@ -328,8 +328,8 @@ func checkExtents(file string, data *io.SectionReader, archive bool) error {
 
 // checkExtent checks one extent, which holds the given number of sectors starting at the sector offset.
 func checkExtent(file, name, sectors, kind, offset string) error {
-	if !ownExtent(file, name) {
-		return refersTo(file, name)
+	if !isOwnExtent(file, name) {
+		return externalFileError(file, name)
 	}
 	info, err := os.Lstat(filepath.Join(filepath.Dir(file), name))
 	if err != nil || !info.Mode().IsRegular() {
@@ -337,18 +337,18 @@ func checkExtent(file, name, sectors, kind, offset string) error {
 			"%s stores its data in %s, which is missing: copy that file to the same directory", file, name)
 	}
 	if kind != "FLAT" && kind != "VMFS" { // other kinds record their own length
-		return checkInner(file, name)
+		return checkSparseExtent(file, name)
 	}
 	length, _ := strconv.ParseInt(sectors, 10, 64)
 	from, _ := strconv.ParseInt(offset, 10, 64)
 	if info.Size()/512 < from+length {
-		return damaged(file, fmt.Sprintf("%s has only %d of %d bytes", name, info.Size(), (from+length)*512))
+		return corruptImageError(file, fmt.Sprintf("%s has only %d of %d bytes", name, info.Size(), (from+length)*512))
 	}
 	return nil
 }
 
-// checkInner rejects an extent that is itself only a descriptor of further extents.
-func checkInner(file, name string) error {
+// checkSparseExtent rejects an extent that is itself only a descriptor of further extents.
+func checkSparseExtent(file, name string) error {
 	f, err := os.Open(filepath.Join(filepath.Dir(file), name))
 	if err != nil {
 		return model.Errorf(ErrUnavailable, "image %s: %v", file, err)
@@ -356,7 +356,7 @@ func checkInner(file, name string) error {
 	defer f.Close()
 	head := make([]byte, 20)
 	if _, err := f.ReadAt(head, 0); err != nil || isDescriptorOnly(head) {
-		return damaged(file, name+" is only a descriptor and contains no data")
+		return corruptImageError(file, name+" is only a descriptor and contains no data")
 	}
 	return nil
 }
@@ -366,19 +366,19 @@ func isDescriptorOnly(head []byte) bool {
 	return bytes.HasPrefix(head, []byte("KDMV")) && binary.LittleEndian.Uint64(head[12:]) == 0
 }
 
-// ownExtent reports whether name is in the same directory as a vmdk file and named after it: web-flat.vmdk and
+// isOwnExtent reports whether name is in the same directory as a vmdk file and named after it: web-flat.vmdk and
 // web-s001.vmdk belong to web.vmdk.
-func ownExtent(file, name string) bool {
+func isOwnExtent(file, name string) bool {
 	stem := strings.TrimSuffix(filepath.Base(file), filepath.Ext(file))
 	return !strings.ContainsAny(name, "/:") && strings.HasPrefix(name, stem+"-") && hasExtension(name, ".vmdk")
 }
 
-func refersTo(file, other string) error {
+func externalFileError(file, other string) error {
 	return model.Invalidf("import-from",
 		"image %s refers to another file (%s): flatten it with `qemu-img convert` first", file, other)
 }
 
-func damaged(file, why string) error {
+func corruptImageError(file, why string) error {
 	return model.Invalidf("import-from", "image %s is corrupt or incomplete: %s; copy it again", file, why)
 }
 
@@ -390,9 +390,9 @@ func (i *image) read(ctx context.Context, file string) error {
 	case errors.As(err, &failed) && failed.Locked():
 		return model.Errorf(ErrInUse, "image %s is in use by another process: stop that process first", file)
 	case errors.As(err, &failed) && i.Format == formatVHDX:
-		return cmp.Or(explainVHDX(file, failed), damaged(file, failed.Reason()))
+		return cmp.Or(explainVHDX(file, failed), corruptImageError(file, failed.Reason()))
 	case errors.As(err, &failed):
-		return damaged(file, failed.Reason())
+		return corruptImageError(file, failed.Reason())
 	case err != nil:
 		return err
 	}
@@ -400,12 +400,12 @@ func (i *image) read(ctx context.Context, file string) error {
 		return fmt.Errorf("parse qemu-img output for %s: %w", file, err)
 	}
 	if i.Backing != "" {
-		return refersTo(file, i.Backing)
+		return externalFileError(file, i.Backing)
 	}
 	for _, x := range i.Specific.Data.Extents {
 		if !i.isItself(x.Name) &&
-			(filepath.Dir(x.Name) != filepath.Dir(file) || !ownExtent(file, filepath.Base(x.Name))) {
-			return refersTo(file, x.Name)
+			(filepath.Dir(x.Name) != filepath.Dir(file) || !isOwnExtent(file, filepath.Base(x.Name))) {
+			return externalFileError(file, x.Name)
 		}
 	}
 	return nil
@@ -428,20 +428,20 @@ func (i *image) checkComplete(ctx context.Context, file string, data *io.Section
 	}
 	if i.Format == formatVDI { // qemu-img checks only its block table
 		if want := vdiLength(data); data.Size() < want {
-			return damaged(file, fmt.Sprintf("it has only %d of %d bytes", data.Size(), want))
+			return corruptImageError(file, fmt.Sprintf("it has only %d of %d bytes", data.Size(), want))
 		}
 	}
 	_, err := qemuImgOutput(ctx, "check", "-q", "-f", i.Format, i.file)
-	if failed, ok := errors.AsType[*ToolError](err); ok && failed.Code != onlyLeaks {
-		return damaged(file, failed.Reason())
+	if failed, ok := errors.AsType[*ToolError](err); ok && failed.Code != exitLeakedClusters {
+		return corruptImageError(file, failed.Reason())
 	} else if err != nil && failed == nil {
 		return err
 	}
 	return nil
 }
 
-// onlyLeaks is the exit code of qemu-img check for an intact image with leaked clusters.
-const onlyLeaks = 3
+// exitLeakedClusters is the exit code of qemu-img check for an intact image with leaked clusters.
+const exitLeakedClusters = 3
 
 // vdiLength computes the required length of a vdi file from its data offset (at 0x158), block size (0x178) and block
 // count (0x184).

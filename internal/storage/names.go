@@ -64,7 +64,7 @@ const (
 	MaxDisks = 1000
 )
 
-// BadSize returns the error for an invalid volume size.
+// InvalidSizeError returns the error for an invalid volume size.
 func BadSize(n int64) error {
 	return model.Invalidf("size", "%d bytes is not a valid volume size", n)
 }

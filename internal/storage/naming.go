@@ -6,19 +6,19 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-type namingKey struct{}
+type nameRecorderKey struct{}
 
-// WithNaming makes drivers under ctx call record with the ID chosen for a new volume, before the volume exists under
-// that ID. A caller that stores the ID can thus find the volume after a crash. If another volume takes the name first,
-// record is called again with the next one. The ID of a linked clone lacks the prefix of its base.
+// WithNameRecorder makes drivers under ctx call record with the ID chosen for a new volume, before the volume exists
+// under that ID. A caller that stores the ID can thus find the volume after a crash. If another volume takes the name
+// first, record is called again with the next one. The ID of a linked clone lacks the prefix of its base.
 func WithNaming(ctx context.Context, record func(volid string) error) context.Context {
-	return context.WithValue(ctx, namingKey{}, record)
+	return context.WithValue(ctx, nameRecorderKey{}, record)
 }
 
-// Naming is the driver's side of [WithNaming], for a name that it has just seen to be free. After an error, the driver
-// creates no volume.
+// RecordNewName calls the function set by [WithNameRecorder], if any. A driver calls it with a name that it has just
+// found to be free, and must not create the volume if it fails.
 func Naming(ctx context.Context, volid string) error {
-	if record, ok := ctx.Value(namingKey{}).(func(string) error); ok {
+	if record, ok := ctx.Value(nameRecorderKey{}).(func(string) error); ok {
 		return record(volid)
 	}
 	return nil

@@ -40,8 +40,8 @@ func (e *ToolError) StderrContains(texts ...string) bool {
 	return slices.ContainsFunc(texts, func(t string) bool { return strings.Contains(e.Stderr, t) })
 }
 
-// NotRun reports whether err means that a program could not run at all, because the program or a library is missing, or
-// the node is out of memory.
+// FailedToStart reports whether err means that a program could not run at all, because the program or a library is
+// missing, or the node is out of memory.
 func NotRun(err error) bool {
 	var toolErr *ToolError
 	const noExecution, noProgram = 126, 127

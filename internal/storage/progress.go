@@ -43,32 +43,33 @@ func Phase(ctx context.Context, phase string) {
 	Advanced(ctx)
 }
 
-type advancedKey struct{}
+type stallResetKey struct{}
 
-// Advanced reports progress that has no byte count, such as a deleted snapshot. It restarts the timeout of every
-// [WhileAdvancing] above ctx, and changes nothing that a task shows.
+// ResetStallTimeout reports progress that has no byte count, such as a deleted snapshot. It restarts the timer of every
+// [WithStallTimeout] that ctx derives from. It does not change the progress that a task displays.
 func Advanced(ctx context.Context) {
-	if restart, ok := ctx.Value(advancedKey{}).(func()); ok {
+	if restart, ok := ctx.Value(stallResetKey{}).(func()); ok {
 		restart()
 	}
 }
 
-// WithAdvances calls report for each call of [Advanced] below ctx. report must be quick.
+// WithStallResetHook returns a context under which each call of [ResetStallTimeout] also calls report, which must be
+// quick.
 func WithAdvances(ctx context.Context, report func()) context.Context {
-	return context.WithValue(ctx, advancedKey{}, func() {
+	return context.WithValue(ctx, stallResetKey{}, func() {
 		report()
 		Advanced(ctx)
 	})
 }
 
-// StallTimeout is the usual timeout for [WhileAdvancing]. It outlasts a failed OSD or the failover of an NFS server.
+// StallTimeout is the usual timeout for [WithStallTimeout]. It outlasts a failed OSD or the failover of an NFS server.
 const StallTimeout = 3 * time.Minute
 
-// WhileAdvancing returns a context that ends, with the cause model.ErrUnavailable, when the work below it has reported
-// no progress for the timeout. It is the only time limit for work that grows with the size of the data. cancel must be
-// called.
-func WhileAdvancing(ctx context.Context, timeout time.Duration) (below context.Context, cancel func()) {
-	above := ctx
+// WithStallTimeout returns a context that is cancelled, with the cause model.ErrUnavailable, when timeout passes
+// without a call of [ResetStallTimeout] or a new byte count from [Progress]. It is the only time limit for work that
+// grows with the size of the data. The caller must call cancel.
+func WhileAdvancing(ctx context.Context, timeout time.Duration) (child context.Context, cancel func()) {
+	parent := ctx
 	ctx, end := context.WithCancelCause(ctx)
 	stall := time.AfterFunc(timeout, func() {
 		end(model.Errorf(model.ErrUnavailable, "the operation made no progress for %s: check the storages that it uses",
@@ -76,24 +77,25 @@ func WhileAdvancing(ctx context.Context, timeout time.Duration) (below context.C
 	})
 	ctx = WithAdvances(ctx, func() { stall.Reset(timeout) })
 	var last atomic.Int64
-	below = WithProgress(ctx, func(done, total int64) {
+	child = WithProgress(ctx, func(done, total int64) {
 		if last.Swap(done) != done {
 			Advanced(ctx)
 		}
-		Progress(above, done, total)
+		Progress(parent, done, total)
 	})
-	return below, func() {
+	return child, func() {
 		stall.Stop()
 		end(nil)
 	}
 }
 
-// UntilStalled runs f under [WhileAdvancing] with the usual timeout. If f fails because of a stall, the error says so.
+// RunWithStallTimeout runs f under [WithStallTimeout] with [StallTimeout]. If f fails because of a stall, the error
+// says so.
 func UntilStalled(ctx context.Context, f func(context.Context) error) error {
-	below, cancel := WhileAdvancing(ctx, StallTimeout)
+	stallCtx, cancel := WhileAdvancing(ctx, StallTimeout)
 	defer cancel()
-	err := f(below)
-	if stall := context.Cause(below); err != nil && stall != nil && ctx.Err() == nil && !errors.Is(err, stall) {
+	err := f(stallCtx)
+	if stall := context.Cause(stallCtx); err != nil && stall != nil && ctx.Err() == nil && !errors.Is(err, stall) {
 		return fmt.Errorf("%w (%w)", stall, err)
 	}
 	return err
@@ -122,60 +124,61 @@ func (p percentWriter) Write(output []byte) (int, error) {
 	return len(output), nil
 }
 
-// Counted wraps r and reports the bytes read, out of total, with [Progress].
+// ProgressReader wraps r and reports the bytes read, out of total, with [Progress].
 func Counted(ctx context.Context, r io.Reader, total int64) io.Reader {
-	return &counted{ctx: ctx, r: r, total: total}
+	return &progressReader{ctx: ctx, r: r, total: total}
 }
 
-type counted struct {
+type progressReader struct {
 	ctx         context.Context //nolint:containedctx // belongs to a single copy
 	r           io.Reader
 	read, total int64
 }
 
-func (c *counted) Read(p []byte) (int, error) {
+func (c *progressReader) Read(p []byte) (int, error) {
 	n, err := c.r.Read(p)
 	c.read += int64(n)
 	Progress(c.ctx, c.read, c.total)
 	return n, err
 }
 
-// CountedWriter reports the progress of a stream that is written to w. The total is unknown unless the producer of the
-// stream calls [Expect], for which the producer must get this writer itself, and not a wrapper.
+// ProgressWriter reports the progress of a stream that is written to w. The total is unknown unless the producer of the
+// stream calls [ExpectBytes], for which the producer must get this writer itself, and not a wrapper.
 func CountedWriter(ctx context.Context, w io.Writer) io.Writer {
-	return &countedWriter{to: w, report: func(done, total int64) { Progress(ctx, done, total) }}
+	return &progressWriter{to: w, report: func(done, total int64) { Progress(ctx, done, total) }}
 }
 
-// Expect announces that about n more bytes will be written to w or skipped. If there are more, the total grows with
-// them. A producer that may have overestimated ends with an n of 0. Expect does nothing unless w is a [CountedWriter].
+// ExpectBytes announces that about n more bytes will be written to w or skipped. If there are more, the total grows
+// with them. A producer that may have overestimated ends with an n of 0. ExpectBytes does nothing unless w is a
+// [ProgressWriter].
 func Expect(w io.Writer, n int64) {
-	if c, ok := w.(*countedWriter); ok {
+	if c, ok := w.(*progressWriter); ok {
 		c.total, c.hasTotal = c.done+n, true
 		c.add(0)
 	}
 }
 
-// Skipped counts n bytes that were announced with [Expect] but need not be written, such as zeroes.
+// CountSkippedBytes counts n bytes that were announced with [ExpectBytes] but need not be written, such as zeroes.
 func Skipped(w io.Writer, n int64) {
-	if c, ok := w.(*countedWriter); ok {
+	if c, ok := w.(*progressWriter); ok {
 		c.add(n)
 	}
 }
 
-type countedWriter struct {
+type progressWriter struct {
 	to          io.Writer
 	report      func(done, total int64)
 	done, total int64
 	hasTotal    bool
 }
 
-func (w *countedWriter) Write(p []byte) (int, error) {
+func (w *progressWriter) Write(p []byte) (int, error) {
 	n, err := w.to.Write(p)
 	w.add(int64(n))
 	return n, err
 }
 
-func (w *countedWriter) add(n int64) {
+func (w *progressWriter) add(n int64) {
 	if w.done += n; w.hasTotal {
 		w.total = max(w.total, w.done)
 	}

@@ -24,7 +24,7 @@ type rateLimitedWriter struct {
 	ctx   context.Context //nolint:containedctx // io.Writer takes no context
 	to    io.Writer
 	limit int64
-	due   time.Time // when the bytes written so far are paid for
+	due   time.Time // when the bytes written so far would have been sent at the limit
 }
 
 func (p *rateLimitedWriter) Write(b []byte) (written int, err error) {

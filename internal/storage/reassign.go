@@ -37,5 +37,5 @@ func CheckReassign(volid, to string) error {
 	return nil
 }
 
-// Taken returns the error for a volume name that is in use.
+// VolumeExistsError returns the error for a volume name that is in use.
 func Taken(volid string) error { return model.Errorf(ErrExists, "volume %s already exists", volid) }

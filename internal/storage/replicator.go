@@ -13,14 +13,14 @@ type Lineage struct {
 	Marks   []Mark `json:"marks"` // oldest first
 	// Bookmarks stand for snapshots that may have been deleted. They serve only as the base of an incremental send.
 	Bookmarks []Mark `json:"bookmarks,omitempty"`
-	// Part is the volume's resume token from Resumer.Parts, if that was requested. If Part is set and Marks is empty,
-	// only the partial transfer exists.
+	// ResumeToken is the volume's token from Resumer.ResumeTokens, if that was requested. If it is set and Marks is
+	// empty, only the partial transfer exists.
 	Part string `json:"part,omitempty"`
-	// Staging is reported like Part, by a target that accepts segments.
+	// Staging, too, is set only on request, by a target that accepts segments.
 	Staging *Staging `json:"staging,omitempty"`
 }
 
-// Mark is a snapshot of a Lineage, or a bookmark.
+// Mark identifies a snapshot or a bookmark in a Lineage. Replication calls it a sync point.
 type Mark struct {
 	Snapshot string `json:"snapshot"` // its name
 	ID       string `json:"id"`       // "" if its origin is unknown
@@ -50,10 +50,11 @@ type Replicator interface {
 
 // Resumer is a Replicator that keeps the received part of an interrupted stream, so that only the rest has to be sent.
 type Resumer interface {
-	// Parts maps each partially received volume to its resume token for SendRest.
+	// ResumeTokens maps each partially received volume to its resume token for SendRest.
 	Parts(ctx context.Context) (map[string]string, error)
-	// SendRest writes the rest of an interrupted stream for ReceiveInto. It returns ErrNotFound if volid no longer has
-	// the snapshot; the caller then sends a new one, which replaces the part.
+	// SendRest writes the rest of the interrupted stream whose resume token is part, for ReceiveInto. It returns
+	// ErrNotFound if volid no longer has the snapshot; the caller then sends a new stream, which replaces the partially
+	// received data.
 	SendRest(ctx context.Context, volid, part string, w io.Writer) error
 	// Forget discards the partially received data of a volume. An existing replica is unchanged.
 	Forget(ctx context.Context, volid string) error

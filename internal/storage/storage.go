@@ -95,17 +95,17 @@ type Allocation struct {
 
 	// The other fields are for Allocate, when QEMU is about to copy a running guest's disk into the volume.
 
-	// Data is how many bytes the copy is known to take on a thin storage.
+	// DataSize is how many bytes the copy is known to take on a thin storage.
 	Data int64
-	// Mirrored says that QEMU writes all Size bytes, including the zeroes. A driver that cannot turn those into
-	// holes requires space for all of them, and returns [MirrorDoesNotFit] otherwise.
+	// Mirrored says that a QEMU mirror job writes all Size bytes, including the zeroes. A driver that cannot turn those
+	// into holes requires space for all of them, and otherwise fails with the error of [ExplainMirrorNoSpace].
 	Mirrored bool
-	// Unreadable says that no guest can read the volume before the copy is complete, not even after a crash. A driver
-	// then need not clear the first Size bytes.
+	// SkipZeroing lets the driver leave old data in the first Size bytes. Set it only if no guest can read the volume
+	// before the copy is complete, not even after a crash.
 	Unreadable bool
 }
 
-// MirrorDoesNotFit adds the reason and the remedies to an ErrNoSpace for the whole size of a mirrored volume.
+// ExplainMirrorNoSpace adds the reason and the remedies to an ErrNoSpace for the whole size of a mirrored volume.
 func MirrorDoesNotFit(err error) error {
 	if !errors.Is(err, ErrNoSpace) {
 		return err
@@ -132,7 +132,8 @@ func (f ContentOf) For(a Allocation) string {
 // the volume's own metadata could fill the storage.
 const maxThin = 256 << 40
 
-// ThinNeed is the free space that a storage must have to create a thin volume of size bytes, or to enlarge one to it.
+// MinFreeSpace is the free space that a storage must have to create a thin volume of size bytes, or to enlarge one to
+// it.
 func ThinNeed(size int64) int64 {
 	if size > maxThin {
 		return size
@@ -140,7 +141,7 @@ func ThinNeed(size int64) int64 {
 	return min(size, 1<<20)
 }
 
-// ThinNeed is the free space that a storage must have to allocate a as a thin volume.
+// MinFreeSpace is the free space that a storage must have to allocate a as a thin volume.
 func (a Allocation) ThinNeed() int64 { return max(a.Data, ThinNeed(a.Size)) }
 
 // UseChecker is a Driver that can detect whether a process has an image open.
@@ -152,13 +153,13 @@ type UseChecker interface {
 // Driver is one configured storage. Calls return within their context's deadline.
 type Driver interface {
 	Features() Features
-	// Allocate creates a volume that reads as zeroes. If that takes time, it reports its [Progress].
-	// It returns ErrExists, ErrNoSpace, ErrUnavailable, model.ErrInvalid; nothing is left behind on an error.
+	// Allocate creates a volume that reads as zeroes. If that takes time, it reports its [Progress]. Errors: ErrExists,
+	// ErrNoSpace, ErrUnavailable, model.ErrInvalid; nothing is left behind on an error.
 	Allocate(ctx context.Context, a Allocation) (Volume, error)
 	// Import copies an image file of this node into a new volume. Errors as Allocate.
 	Import(ctx context.Context, a Allocation, file string) (Volume, error)
 	List(ctx context.Context) ([]Volume, error)
-	// Delete returns ErrNotFound, ErrInUse.
+	// Delete removes a volume. Errors: ErrNotFound, ErrInUse.
 	Delete(ctx context.Context, volid string) error
 	Capacity(ctx context.Context) (Capacity, error)
 	// File returns the path that QEMU opens and the image's format. Opening that path opens no other files except the

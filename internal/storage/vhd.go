@@ -40,16 +40,16 @@ func isFixedVHD(data *io.SectionReader) bool {
 func checkVHD(file string, data *io.SectionReader) error {
 	footer := make([]byte, vhdFooterSize)
 	if _, err := data.ReadAt(footer, 0); err != nil {
-		return damaged(file, "it is shorter than its header")
+		return corruptImageError(file, "it is shorter than its header")
 	}
 	if kind := binary.BigEndian.Uint32(footer[vhdTypeAt:]); string(footer[:len(vhdMagic)]) == vhdMagic &&
 		kind > vhdDynamic {
-		return differencing(file)
+		return differencingDiskError(file)
 	}
 	return nil
 }
 
-func differencing(file string) error {
+func differencingDiskError(file string) error {
 	return model.Invalidf("import-from", "%s is a differencing disk, which has only the changes to its parent: "+
 		"delete the checkpoints or merge the disk with Merge-VHD, and import the result", file)
 }
@@ -58,7 +58,7 @@ func differencing(file string) error {
 func explainVHDX(file string, failed *ToolError) error {
 	switch {
 	case strings.EqualFold(filepath.Ext(file), ".avhdx"):
-		return differencing(file)
+		return differencingDiskError(file)
 	case failed.StderrContains("log that needs to be replayed"):
 		return model.Invalidf("import-from", "%s was copied while it was in use: shut down its machine and copy it "+
 			"again, or replay its log with `qemu-img check -f vhdx -r all`", file)

@@ -19,15 +19,15 @@ import (
 
 // stopMarker is the file that keeps a daemon stopped, also across restarts of the agent and the node.
 func (k *Supervisor) stopMarker(d Daemon) string {
-	return filepath.Join(k.records, "stopped-"+d.Name())
+	return filepath.Join(k.recordDir, "stopped-"+d.Name())
 }
 
-func (k *Supervisor) stopped(d Daemon) bool {
+func (k *Supervisor) hasStopMarker(d Daemon) bool {
 	_, err := os.Stat(k.stopMarker(d))
 	return err == nil
 }
 
-func (k *Supervisor) unmark(d Daemon) error {
+func (k *Supervisor) removeStopMarker(d Daemon) error {
 	if err := os.Remove(k.stopMarker(d)); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -59,8 +59,8 @@ func (k *Supervisor) Select(service string) ([]Daemon, error) {
 // Stop stops the daemons that service selects, and keeps them stopped until [Supervisor.Start]. Without force it stops
 // none of them unless Ceph confirms that the monitors keep their quorum and all data stays available.
 func (k *Supervisor) Stop(ctx context.Context, service string, force bool, logf func(string, ...any)) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	selected, err := k.Select(service)
 	if err != nil {
 		return err
@@ -75,7 +75,7 @@ func (k *Supervisor) Stop(ctx context.Context, service string, force bool, logf 
 			return fmt.Errorf("stop %s: %w", d.Name(), err)
 		}
 		logf("stopped %s", d.Name())
-		if !force && !k.awaitAbsence(ctx, d) { // after a forced stop, Ceph may be unable to respond
+		if !force && !k.awaitDown(ctx, d) { // after a forced stop, Ceph may be unable to respond
 			logf("WARN: Ceph has not noticed that %s is stopped; check `sauh ceph status` before you stop more",
 				d.Name())
 		}
@@ -83,13 +83,13 @@ func (k *Supervisor) Stop(ctx context.Context, service string, force bool, logf 
 	return nil
 }
 
-// absenceTimeout is longer than Ceph takes to notice a stopped daemon, even with its default timings.
-const absenceTimeout = 45 * time.Second
+// downTimeout is longer than Ceph takes to notice a stopped daemon, even with its default timings.
+const downTimeout = 45 * time.Second
 
-// awaitAbsence waits until Ceph no longer counts on a stopped daemon, and reports whether that happened in time. Until
+// awaitDown waits until Ceph no longer counts on a stopped daemon, and reports whether that happened in time. Until
 // then, Ceph would confirm that the next daemon is safe to stop.
-func (k *Supervisor) awaitAbsence(ctx context.Context, d Daemon) bool {
-	ctx, cancel := context.WithTimeout(ctx, absenceTimeout)
+func (k *Supervisor) awaitDown(ctx context.Context, d Daemon) bool {
+	ctx, cancel := context.WithTimeout(ctx, downTimeout)
 	defer cancel()
 	switch d.Kind {
 	case "mon":
@@ -142,7 +142,7 @@ func (k *Supervisor) stop(ctx context.Context, d Daemon) error {
 	}
 	err := k.service.stop(ctx, d)
 	if err != nil { // the daemon may still run, and then it must also come back after a crash
-		err = errors.Join(err, k.unmark(d))
+		err = errors.Join(err, k.removeStopMarker(d))
 	}
 	return err
 }
@@ -161,7 +161,7 @@ func (k *Supervisor) Start(ctx context.Context, service string, logf func(string
 		logf("started %s", d.Name())
 	}
 	for _, d := range selected {
-		if err := k.ready(ctx, d); err != nil {
+		if err := k.awaitReady(ctx, d); err != nil {
 			return err
 		}
 	}
@@ -171,10 +171,10 @@ func (k *Supervisor) Start(ctx context.Context, service string, logf func(string
 func (k *Supervisor) start(ctx context.Context, d Daemon) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if err := k.has(d); err != nil { // it may have been destroyed since it was selected
+	if err := k.checkExists(d); err != nil { // it may have been destroyed since it was selected
 		return err
 	}
-	if err := k.unmark(d); err != nil || k.service.running(ctx, d) {
+	if err := k.removeStopMarker(d); err != nil || k.service.running(ctx, d) {
 		return err
 	}
 	return k.launch(ctx, d)
@@ -183,18 +183,18 @@ func (k *Supervisor) start(ctx context.Context, d Daemon) error {
 // Restart restarts the daemons that service selects, each when the previous one is ready. A stopped daemon stays
 // stopped unless service is its own name.
 func (k *Supervisor) Restart(ctx context.Context, service string, logf func(string, ...any)) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	selected, err := k.Select(service)
-	if err != nil && service != "" { // restarting every node in turn passes over those without daemons
+	if err != nil && service != "" { // a rolling restart of all nodes skips those without daemons
 		return err
 	}
 	for _, d := range selected {
-		if service != d.Name() && (k.stopped(d) || k.service.hold(ctx, d) == Stopped) {
+		if service != d.Name() && (k.hasStopMarker(d) || k.service.hold(ctx, d) == Stopped) {
 			logf("%s stays stopped", d.Name())
 			continue
 		}
-		if removed, err := k.removed(ctx, d); err != nil {
+		if removed, err := k.isRemovedOSD(ctx, d); err != nil {
 			return fmt.Errorf("restart %s: %w", d.Name(), err)
 		} else if removed {
 			err := model.Errorf(model.ErrNotFound, "this node's %s was removed from Ceph, and any OSD with that ID is "+
@@ -208,7 +208,7 @@ func (k *Supervisor) Restart(ctx context.Context, service string, logf func(stri
 		if err := k.restart(ctx, d); err != nil {
 			return fmt.Errorf("restart %s: %w", d.Name(), err)
 		}
-		if err := k.ready(ctx, d); err != nil {
+		if err := k.awaitReady(ctx, d); err != nil {
 			return err
 		}
 		logf("restarted %s", d.Name())
@@ -216,19 +216,19 @@ func (k *Supervisor) Restart(ctx context.Context, service string, logf func(stri
 	return nil
 }
 
-// removed reports whether d is an OSD whose ID Ceph has released or given to another one.
-func (k *Supervisor) removed(ctx context.Context, d Daemon) (bool, error) {
+// isRemovedOSD reports whether d is an OSD whose ID Ceph has released or given to another one.
+func (k *Supervisor) isRemovedOSD(ctx context.Context, d Daemon) (bool, error) {
 	if d.Kind != "osd" {
 		return false, nil
 	}
-	known, err := k.known(ctx, d)
+	known, err := k.isRegistered(ctx, d)
 	return !known, err
 }
 
 func (k *Supervisor) restart(ctx context.Context, d Daemon) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if err := errors.Join(k.unmark(d), k.service.stop(ctx, d)); err != nil {
+	if err := errors.Join(k.removeStopMarker(d), k.service.stop(ctx, d)); err != nil {
 		return err
 	}
 	if d.Kind == "osd" { // Ceph may not have noticed, and would report the old process as up
@@ -253,7 +253,7 @@ type State struct {
 func (k *Supervisor) States(ctx context.Context) []State {
 	var states []State
 	for _, d := range k.List() {
-		s := State{Daemon: d, Stopped: k.stopped(d), PID: k.service.pid(ctx, d)}
+		s := State{Daemon: d, Stopped: k.hasStopMarker(d), PID: k.service.pid(ctx, d)}
 		if s.PID != 0 {
 			s.MemoryBytes = residentBytes(s.PID)
 		} else if !s.Stopped {

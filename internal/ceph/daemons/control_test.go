@@ -36,7 +36,7 @@ func TestAStoppedDaemonStaysStoppedUntilItIsStarted(t *testing.T) {
 	testutil.Must(t, k.Stop(t.Context(), "osd.1", false, t.Logf))
 
 	next, _ := newSupervisor(t) // the agent after a restart
-	next.service, next.records, next.ask = f, k.records, k.ask
+	next.service, next.recordDir, next.ask = f, k.recordDir, k.ask
 	next.Ensure(t.Context())
 	testutil.Must(t, next.Restart(t.Context(), "", t.Logf))
 	if diff := cmp.Diff([]string{"mon.n1", "mgr.n1", "osd.0"}, f.started); diff != "" {
@@ -48,7 +48,7 @@ func TestAStoppedDaemonStaysStoppedUntilItIsStarted(t *testing.T) {
 	}
 
 	testutil.Must(t, next.Start(t.Context(), "osd", t.Logf))
-	if !f.running(t.Context(), osd) || next.stopped(osd) || len(f.started) != 4 {
+	if !f.running(t.Context(), osd) || next.hasStopMarker(osd) || len(f.started) != 4 {
 		t.Errorf("after the start: running %v, started %v", f.runs, f.started)
 	}
 }
@@ -97,7 +97,7 @@ func TestAnOSDWithRequiredDataIsDestroyedOnlyByForce(t *testing.T) {
 		t.Errorf("its data: %v", err)
 	}
 	testutil.Must(t, k.DestroyOSD(t.Context(), 2, true, true, t.Logf))
-	if k.stopped(d) {
+	if k.hasStopMarker(d) {
 		t.Error("the next OSD with this ID would be stopped")
 	}
 }
@@ -137,7 +137,7 @@ func TestANewMonitorDoesNotInheritAnOldClusterLog(t *testing.T) {
 func TestADaemonThatCouldNotBeStoppedIsStillSupervised(t *testing.T) {
 	k, f := runningNode(t, "", nil)
 	f.stuck = errors.New("it does not exit")
-	if err := k.Stop(t.Context(), "osd.1", true, t.Logf); !errors.Is(err, f.stuck) || k.stopped(Daemon{"osd", "1"}) {
-		t.Errorf("got %v, marked as stopped: %v", err, k.stopped(Daemon{"osd", "1"}))
+	if err := k.Stop(t.Context(), "osd.1", true, t.Logf); !errors.Is(err, f.stuck) || k.hasStopMarker(Daemon{"osd", "1"}) {
+		t.Errorf("got %v, marked as stopped: %v", err, k.hasStopMarker(Daemon{"osd", "1"}))
 	}
 }

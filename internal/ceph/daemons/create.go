@@ -30,22 +30,22 @@ type Mon struct {
 // CreateMon creates this node's monitor and waits until it has joined the quorum. On a timeout the monitor stays,
 // because the others may already count it, and the next call resumes the wait.
 func (k *Supervisor) CreateMon(ctx context.Context, m Mon) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	d := Daemon{"mon", k.node}
 	if slices.Contains(k.List(), d) {
 		// an error may mean that there is no quorum yet
 		if answer, _ := k.ask(ctx, "quorum_status"); !slices.Contains(quorum(answer), k.node) {
-			return k.ready(ctx, d)
+			return k.awaitReady(ctx, d)
 		}
 	}
-	if err := k.begin(d); err != nil {
+	if err := k.beginCreate(d); err != nil {
 		return err
 	}
 	if err := k.makeMon(ctx, d, m); err != nil {
-		return errors.Join(err, k.drop(context.WithoutCancel(ctx), d))
+		return errors.Join(err, k.remove(context.WithoutCancel(ctx), d))
 	}
-	return k.ready(ctx, d)
+	return k.awaitReady(ctx, d)
 }
 
 func (k *Supervisor) makeMon(ctx context.Context, d Daemon, m Mon) error {
@@ -80,12 +80,12 @@ func (k *Supervisor) makeMon(ctx context.Context, d Daemon, m Mon) error {
 			asCeph()...)...); err != nil {
 		return err
 	}
-	return k.finish(ctx, d)
+	return k.finishCreate(ctx, d)
 }
 
-// ready waits until a monitor is in the quorum, or an OSD is up.
-func (k *Supervisor) ready(ctx context.Context, d Daemon) error {
-	if k.stopped(d) {
+// awaitReady waits until a monitor is in the quorum, or an OSD is up.
+func (k *Supervisor) awaitReady(ctx context.Context, d Daemon) error {
+	if k.hasStopMarker(d) {
 		return fmt.Errorf("%[1]s is stopped: run `sauh ceph start %[1]s --node %[2]s`", d.Name(), k.node)
 	}
 	await := func(what string, ok func([]byte) bool, command ...string) error {
@@ -124,10 +124,10 @@ func quorum(answer []byte) []string {
 
 // DestroyMon removes this node's monitor. It refuses if that is the last one, or if the others would have no majority.
 func (k *Supervisor) DestroyMon(ctx context.Context) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	d := Daemon{"mon", k.node}
-	if err := k.has(d); err != nil {
+	if err := k.checkExists(d); err != nil {
 		return err
 	}
 	answer, err := k.ask(ctx, "quorum_status")
@@ -140,18 +140,18 @@ func (k *Supervisor) DestroyMon(ctx context.Context) error {
 	if err := json.Unmarshal(answer, &q); err != nil {
 		return fmt.Errorf("parse Ceph quorum status: %w", err)
 	}
-	left := slices.DeleteFunc(quorum(answer), func(n string) bool { return n == k.node })
-	if all := len(q.Monmap.Mons) - 1; len(left) <= all/2 {
+	remaining := slices.DeleteFunc(quorum(answer), func(n string) bool { return n == k.node })
+	if all := len(q.Monmap.Mons) - 1; len(remaining) <= all/2 {
 		return fmt.Errorf("removing the monitor on %s would leave Ceph without quorum and block all I/O: "+
-			"only %d of the %d other monitors are running", k.node, len(left), all)
+			"only %d of the %d other monitors are running", k.node, len(remaining), all)
 	}
 	if _, err := k.ask(ctx, "mon", "remove", k.node); err != nil {
 		return err
 	}
-	return k.drop(ctx, d)
+	return k.remove(ctx, d)
 }
 
-func (k *Supervisor) has(d Daemon) error {
+func (k *Supervisor) checkExists(d Daemon) error {
 	if !slices.Contains(k.List(), d) {
 		return fmt.Errorf(
 			"node %s has no %s: run `sauh ceph status` or `sauh ceph crush` to list the daemons of each node",
@@ -163,15 +163,15 @@ func (k *Supervisor) has(d Daemon) error {
 
 // CreateMgr creates this node's manager.
 func (k *Supervisor) CreateMgr(ctx context.Context) (err error) {
-	k.changing.Lock()
-	defer k.changing.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	d := Daemon{"mgr", k.node}
-	if err := k.begin(d); err != nil {
+	if err := k.beginCreate(d); err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, k.drop(context.WithoutCancel(ctx), d))
+			err = errors.Join(err, k.remove(context.WithoutCancel(ctx), d))
 		}
 	}()
 	if err := k.createKey(ctx, d, "mon", "allow profile mgr", "osd", "allow *", "mds", "allow *"); err != nil {
@@ -180,7 +180,7 @@ func (k *Supervisor) CreateMgr(ctx context.Context) (err error) {
 	if err := k.configureManagers(ctx); err != nil {
 		return err
 	}
-	return k.finish(ctx, d)
+	return k.finishCreate(ctx, d)
 }
 
 // configureManagers turns off the monitoring of disks and the deprecated REST module, which Sauh does not use and which
@@ -228,13 +228,13 @@ func ParseKey(name string, answer []byte) ([]byte, error) {
 
 // DestroyMgr removes this node's manager.
 func (k *Supervisor) DestroyMgr(ctx context.Context) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	d := Daemon{"mgr", k.node}
-	if err := k.has(d); err != nil {
+	if err := k.checkExists(d); err != nil {
 		return err
 	}
-	if err := k.drop(ctx, d); err != nil {
+	if err := k.remove(ctx, d); err != nil {
 		return err
 	}
 	_, err := k.ask(ctx, "auth", "rm", d.Name())
@@ -247,19 +247,19 @@ const minOSDSize = 2 * units.GiB
 // CreateOSD creates an OSD on a device, or in a new file of size bytes at path, waits until it is up, and returns its
 // number. On a timeout the OSD stays, and the next call for the same path resumes the wait.
 func (k *Supervisor) CreateOSD(ctx context.Context, path string, size int64) (id int, _ error) {
-	k.changing.Lock()
-	defer k.changing.Unlock()
-	if err := k.undoBegun(ctx); err != nil {
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
+	if err := k.rollBackPartialOSDs(ctx); err != nil {
 		return 0, err
 	}
 	if d, ok := k.osdAt(path); ok {
-		known, err := k.known(ctx, d)
+		known, err := k.isRegistered(ctx, d)
 		if err != nil {
 			return 0, err
 		}
 		if known {
 			id, _ := strconv.Atoi(d.ID) // Ceph assigned it
-			return id, k.ready(ctx, d)
+			return id, k.awaitReady(ctx, d)
 		}
 	}
 	file, err := checkOSDPath(ctx, path, size)
@@ -271,12 +271,12 @@ func (k *Supervisor) CreateOSD(ctx context.Context, path string, size int64) (id
 	if err != nil {
 		return 0, err
 	}
-	var made struct{ OSDID int }
-	if err := json.Unmarshal(answer, &made); err != nil {
+	var created struct{ OSDID int }
+	if err := json.Unmarshal(answer, &created); err != nil {
 		return 0, fmt.Errorf("read the ID of the new OSD: %w", err)
 	}
-	d := Daemon{"osd", strconv.Itoa(made.OSDID)}
-	err = k.begin(d)
+	d := Daemon{"osd", strconv.Itoa(created.OSDID)}
+	err = k.beginCreate(d)
 	if err == nil {
 		err = k.recordIdentity(d, osdUUID, path)
 	}
@@ -287,12 +287,12 @@ func (k *Supervisor) CreateOSD(ctx context.Context, path string, size int64) (id
 		size = 0
 	}
 	if err := k.makeOSD(ctx, d, osdUUID, path, size); err != nil {
-		return 0, errors.Join(err, k.undo(context.WithoutCancel(ctx), d))
+		return 0, errors.Join(err, k.rollBackOSD(context.WithoutCancel(ctx), d))
 	}
-	return made.OSDID, k.ready(ctx, d)
+	return created.OSDID, k.awaitReady(ctx, d)
 }
 
-// recordIdentity writes an OSD's UUID and device link to its directory. Both Ceph and undo need them.
+// recordIdentity writes an OSD's UUID and device link to its directory. Both Ceph and rollBackOSD need them.
 func (k *Supervisor) recordIdentity(d Daemon, uuid, path string) error {
 	fsid := filepath.Join(d.dir(k.lib), "fsid")
 	return errors.Join(sys.WriteFile(fsid, []byte(uuid+"\n")), chownToCeph(fsid),
@@ -317,7 +317,7 @@ func (k *Supervisor) makeOSD(ctx context.Context, d Daemon, uuid, path string, s
 			asCeph()...)...); err != nil {
 		return err
 	}
-	return k.finish(ctx, d)
+	return k.finishCreate(ctx, d)
 }
 
 // osdAt returns this node's OSD whose device or file is at path.
@@ -334,37 +334,37 @@ func (k *Supervisor) osdAt(path string) (d Daemon, ok bool) {
 	return d, false
 }
 
-// undoBegun rolls back the OSDs that a crash left partially created. Otherwise their numbers would count as lost
+// rollBackPartialOSDs rolls back the OSDs that a crash left partially created. Otherwise their numbers would count as lost
 // forever, and their disks as used.
-func (k *Supervisor) undoBegun(ctx context.Context) error {
-	for _, d := range k.partial() {
+func (k *Supervisor) rollBackPartialOSDs(ctx context.Context) error {
+	for _, d := range k.listPartial() {
 		if d.Kind != "osd" {
 			continue // the next attempt has the same name and cleans up
 		}
-		if err := k.undo(ctx, d); err != nil {
+		if err := k.rollBackOSD(ctx, d); err != nil {
 			return fmt.Errorf("clean up partially created %s: %w", d.Name(), err)
 		}
 	}
 	return nil
 }
 
-// undoTimeout bounds how long undo waits for Ceph. The next CreateOSD finishes the rest.
-const undoTimeout = 30 * time.Second
+// rollbackTimeout bounds how long rollBackOSD waits for Ceph. The next CreateOSD finishes the rest.
+const rollbackTimeout = 30 * time.Second
 
-// undo rolls back a partially created OSD. Ceph verifies that it has never run.
-func (k *Supervisor) undo(ctx context.Context, d Daemon) error {
-	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
+// rollBackOSD rolls back a partially created OSD. Ceph verifies that it has never run.
+func (k *Supervisor) rollBackOSD(ctx context.Context, d Daemon) error {
+	ctx, cancel := context.WithTimeout(ctx, rollbackTimeout)
 	defer cancel()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if err := k.retire(ctx, d); err != nil {
+	if err := k.disable(ctx, d); err != nil {
 		return err
 	}
-	known, err := k.known(ctx, d)
+	known, err := k.isRegistered(ctx, d)
 	if err != nil {
 		return err
 	}
-	// tells a retry, for which Ceph no longer knows the OSD, to clear its disk
+	// This file makes a retry erase the disk, although Ceph no longer lists the OSD by then.
 	purged := filepath.Join(d.dir(k.lib), "purged")
 	if known {
 		if err := sys.WriteFile(purged, nil); err != nil {
@@ -376,15 +376,15 @@ func (k *Supervisor) undo(ctx context.Context, d Daemon) error {
 	}
 	if _, err := os.Stat(purged); err == nil {
 		// Remaining data is reported when the disk is next used.
-		if err := k.clear(ctx, d, true, func(string, ...any) {}); err != nil {
+		if err := k.eraseOSD(ctx, d, true, func(string, ...any) {}); err != nil {
 			return err
 		}
 	}
-	return k.remove(ctx, d)
+	return k.removeLocked(ctx, d)
 }
 
 func (k *Supervisor) purgeNew(ctx context.Context, d Daemon) error {
-	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
+	ctx, cancel := context.WithTimeout(ctx, rollbackTimeout)
 	defer cancel()
 	_, err := k.ask(ctx, "osd", "purge-new", d.ID, "--yes-i-really-mean-it")
 	return err
@@ -463,13 +463,13 @@ func stableName(path string) string {
 // data with no other replicas. An interrupted call can be retried. If Ceph no longer knows the OSD, only the local data
 // is removed. logf receives notes about what remains.
 func (k *Supervisor) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf func(string, ...any)) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	d := Daemon{"osd", strconv.Itoa(id)}
-	if err := k.has(d); err != nil {
+	if err := k.checkExists(d); err != nil {
 		return err
 	}
-	known, err := k.known(ctx, d)
+	known, err := k.isRegistered(ctx, d)
 	if err != nil {
 		return err
 	}
@@ -500,15 +500,15 @@ func (k *Supervisor) DestroyOSD(ctx context.Context, id int, wipe, force bool, l
 			}
 		}
 	}
-	if err := k.clear(ctx, d, wipe, logf); err != nil {
+	if err := k.eraseOSD(ctx, d, wipe, logf); err != nil {
 		return err
 	}
-	return k.remove(ctx, d)
+	return k.removeLocked(ctx, d)
 }
 
-// known reports whether Ceph's OSD with d's number is this node's. Ceph reuses the number of a removed OSD, on any
+// isRegistered reports whether Ceph's OSD with d's number is this node's. Ceph reuses the number of a removed OSD, on any
 // node.
-func (k *Supervisor) known(ctx context.Context, d Daemon) (bool, error) {
+func (k *Supervisor) isRegistered(ctx context.Context, d Daemon) (bool, error) {
 	answer, err := k.ask(ctx, "osd", "dump")
 	if err != nil {
 		return false, err
@@ -533,9 +533,9 @@ func (k *Supervisor) known(ctx context.Context, d Daemon) (bool, error) {
 // Purge removes all daemons of this node with their data, and the cluster's files from /etc/ceph. It contacts no
 // monitor. logf receives notes about what remains.
 func (k *Supervisor) Purge(ctx context.Context, logf func(string, ...any)) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
-	for _, d := range append(k.List(), k.partial()...) {
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
+	for _, d := range append(k.List(), k.listPartial()...) {
 		if err := k.purge(ctx, d, logf); err != nil {
 			return err
 		}
@@ -560,9 +560,9 @@ func (k *Supervisor) purge(ctx context.Context, d Daemon, logf func(string, ...a
 		return err
 	}
 	if d.Kind == "osd" {
-		if err := k.clear(ctx, d, true, logf); err != nil {
+		if err := k.eraseOSD(ctx, d, true, logf); err != nil {
 			return err
 		}
 	}
-	return k.remove(ctx, d)
+	return k.removeLocked(ctx, d)
 }

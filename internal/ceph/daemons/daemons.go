@@ -4,8 +4,9 @@
 // It creates, runs and removes the daemons. The administrator decides which node has which. The cluster's configuration
 // and keys are in the store, and the caller passes them in.
 //
-// Invariants: a daemon runs only if its record exists, which is written last and removed first, so a partially created
-// daemon never runs. Directories and devices with foreign data are refused. Start reading with [Supervisor].
+// Invariants: a daemon runs only if its record, an empty file in /var/lib/ceph/sauh, exists. The record is written last
+// and removed first, so a partially created daemon never runs. Directories and devices with foreign data are refused.
+// Start reading with [Supervisor].
 package daemons
 
 import (
@@ -52,31 +53,32 @@ func (d Daemon) dir(lib string) string { return filepath.Join(lib, d.Kind, "ceph
 
 // Supervisor creates, runs and removes this node's daemons. It is safe for concurrent use.
 type Supervisor struct {
-	node    string
-	log     *slog.Logger
-	service service
-	lib     string                                                       // the daemons' data directory
-	records string                                                       // has a file for each daemon that should run
-	dev     string                                                       // /dev, except in tests
-	sockets string                                                       // /run/ceph, except in tests
-	logFile string                                                       // ceph.LogFile, except in tests
-	ask     func(ctx context.Context, command ...string) ([]byte, error) // Ask, except in tests
+	node      string
+	log       *slog.Logger
+	service   service
+	lib       string                                                       // the daemons' data directory
+	recordDir string                                                       // has a file for each daemon that should run
+	dev       string                                                       // /dev, except in tests
+	sockets   string                                                       // /run/ceph, except in tests
+	logFile   string                                                       // ceph.LogFile, except in tests
+	ask       func(ctx context.Context, command ...string) ([]byte, error) // Ask, except in tests
 
-	// held while a daemon is created or removed, so the holder knows that other partial daemons are from a crash
-	changing sync.Mutex
+	// changeMu is held while a daemon is created or removed, so its holder knows that any other partial daemon was left
+	// by a crash.
+	changeMu sync.Mutex
 
 	mu        sync.Mutex
 	lastStart map[Daemon]time.Time // the last start; guarded by mu
-	held      map[Daemon]Hold      // the last reason that was logged; guarded by mu
+	lastHold  map[Daemon]Hold      // the last reason that was logged; guarded by mu
 }
 
 // New returns the supervisor for a node. It uses systemd if that is running, and otherwise child cgroups of cgroup.
 func New(node, cgroup string, log *slog.Logger) *Supervisor {
 	k := &Supervisor{
-		node: node, log: log, service: cgroups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask,
+		node: node, log: log, service: cgroups{cgroup}, lib: lib, recordDir: filepath.Join(lib, "sauh"), ask: Ask,
 		lastStart: map[Daemon]time.Time{},
 	}
-	k.logFile, k.dev, k.sockets, k.held = ceph.LogFile, "/dev", "/run/ceph", map[Daemon]Hold{}
+	k.logFile, k.dev, k.sockets, k.lastHold = ceph.LogFile, "/dev", "/run/ceph", map[Daemon]Hold{}
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		k.service = systemd{"/run/systemd/system"}
 	}
@@ -141,14 +143,14 @@ func WriteKeyring(user string, keyring []byte) error {
 // List returns the daemons that should run on this node, monitors first.
 func (k *Supervisor) List() []Daemon { return k.list("") }
 
-// partial returns the daemons that are partially created or removed.
-func (k *Supervisor) partial() []Daemon {
-	whole := k.List()
-	return slices.DeleteFunc(k.list(begunPrefix), func(d Daemon) bool { return slices.Contains(whole, d) })
+// listPartial returns the daemons that are partially created or removed.
+func (k *Supervisor) listPartial() []Daemon {
+	complete := k.List()
+	return slices.DeleteFunc(k.list(partialPrefix), func(d Daemon) bool { return slices.Contains(complete, d) })
 }
 
 func (k *Supervisor) list(prefix string) []Daemon {
-	entries, _ := os.ReadDir(k.records) // a missing directory means no daemons
+	entries, _ := os.ReadDir(k.recordDir) // a missing directory means no daemons
 	var all []Daemon
 	for _, kind := range []string{"mon", "mgr", "osd"} {
 		for _, e := range entries {
@@ -174,15 +176,15 @@ func (k *Supervisor) ensure(ctx context.Context, d Daemon) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	// it may have been removed since
-	if !slices.Contains(k.List(), d) || k.stopped(d) || k.service.running(ctx, d) ||
+	if !slices.Contains(k.List(), d) || k.hasStopMarker(d) || k.service.running(ctx, d) ||
 		time.Since(k.lastStart[d]) < restartDelay {
 		return
 	}
 	hold := k.service.hold(ctx, d)
-	if hold == Crashed && k.held[d] != Crashed {
+	if hold == Crashed && k.lastHold[d] != Crashed {
 		k.log.Error("Ceph daemon is no longer restarted", "daemon", d.Name(), "err", k.crashError(d))
 	}
-	if k.held[d] = hold; hold != NotHeld {
+	if k.lastHold[d] = hold; hold != NotHeld {
 		return
 	}
 	k.log.Info("starting Ceph daemon", "daemon", d.Name())
@@ -194,7 +196,7 @@ func (k *Supervisor) ensure(ctx context.Context, d Daemon) {
 // launch starts d, which is not running. The caller holds mu.
 func (k *Supervisor) launch(ctx context.Context, d Daemon) error {
 	k.lastStart[d] = time.Now()
-	delete(k.held, d)
+	delete(k.lastHold, d)
 	var err error
 	switch d.Kind {
 	case "osd":
@@ -218,19 +220,20 @@ func (k *Supervisor) crashError(d Daemon) error {
 		"`sauh ceph start %[1]s --node %[3]s`", d.Name(), check, k.node)
 }
 
-// begin claims d's directory. It removes the leftovers of an earlier attempt, which a begun record identifies.
-func (k *Supervisor) begin(d Daemon) error {
+// beginCreate claims d's directory. It removes the leftovers of an earlier attempt, which d's partial record
+// identifies.
+func (k *Supervisor) beginCreate(d Daemon) error {
 	if slices.Contains(k.List(), d) {
 		return fmt.Errorf("node %s already has %s", k.node, d.Name())
 	}
-	if err := makeDirs(k.lib, filepath.Join(k.lib, d.Kind), k.records, "/run/ceph", "/var/log/ceph"); err != nil {
+	if err := makeDirs(k.lib, filepath.Join(k.lib, d.Kind), k.recordDir, "/run/ceph", "/var/log/ceph"); err != nil {
 		return err
 	}
-	if err := k.unmark(d); err != nil { // left by an earlier daemon of this name
+	if err := k.removeStopMarker(d); err != nil { // left by an earlier daemon of this name
 		return err
 	}
-	begun := k.begun(d)
-	if _, err := os.Stat(begun); err == nil {
+	record := k.partialRecord(d)
+	if _, err := os.Stat(record); err == nil {
 		if err := os.RemoveAll(d.dir(k.lib)); err != nil {
 			return err
 		}
@@ -238,26 +241,28 @@ func (k *Supervisor) begin(d Daemon) error {
 	if left, err := os.ReadDir(d.dir(k.lib)); err == nil && len(left) > 0 {
 		return fmt.Errorf("%s contains data of a daemon that Sauh does not manage: move it elsewhere", d.dir(k.lib))
 	}
-	if err := os.WriteFile(begun, nil, 0o600); err != nil {
+	if err := os.WriteFile(record, nil, 0o600); err != nil {
 		return err
 	}
 	if err := makeDirs(d.dir(k.lib)); err != nil {
-		return errors.Join(err, os.Remove(begun)) // otherwise later content would count as a leftover
+		return errors.Join(err, os.Remove(record)) // otherwise later content would count as a leftover
 	}
 	return nil
 }
 
-// begunPrefix starts the record name of a partially created or removed daemon.
-const begunPrefix = "begun-"
+// partialPrefix starts the record name of a partially created or removed daemon.
+const partialPrefix = "begun-"
 
-func (k *Supervisor) begun(d Daemon) string { return filepath.Join(k.records, begunPrefix+d.Name()) }
+func (k *Supervisor) partialRecord(d Daemon) string {
+	return filepath.Join(k.recordDir, partialPrefix+d.Name())
+}
 
-// finish records that d is complete, and starts it.
-func (k *Supervisor) finish(ctx context.Context, d Daemon) error {
-	if err := sys.WriteFile(filepath.Join(k.records, d.Name()), nil); err != nil {
+// finishCreate records that d is complete, and starts it.
+func (k *Supervisor) finishCreate(ctx context.Context, d Daemon) error {
+	if err := sys.WriteFile(filepath.Join(k.recordDir, d.Name()), nil); err != nil {
 		return err
 	}
-	if err := os.Remove(k.begun(d)); err != nil {
+	if err := os.Remove(k.partialRecord(d)); err != nil {
 		return err
 	}
 	k.mu.Lock()
@@ -268,27 +273,27 @@ func (k *Supervisor) finish(ctx context.Context, d Daemon) error {
 	return k.launch(ctx, d)
 }
 
-// drop stops d and removes its data.
-func (k *Supervisor) drop(ctx context.Context, d Daemon) error {
+// remove stops d and removes its data.
+func (k *Supervisor) remove(ctx context.Context, d Daemon) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.remove(ctx, d)
+	return k.removeLocked(ctx, d)
 }
 
-// retire stops d permanently and keeps its data. The caller holds mu.
-func (k *Supervisor) retire(ctx context.Context, d Daemon) error {
-	if err := os.Rename(filepath.Join(k.records, d.Name()), k.begun(d)); err != nil && !errors.Is(err, os.ErrNotExist) {
+// disable stops d permanently and keeps its data. The caller holds mu.
+func (k *Supervisor) disable(ctx context.Context, d Daemon) error {
+	if err := os.Rename(filepath.Join(k.recordDir, d.Name()), k.partialRecord(d)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return k.service.stop(ctx, d)
 }
 
-// remove is drop for a caller that holds mu.
-func (k *Supervisor) remove(ctx context.Context, d Daemon) error {
-	if err := k.retire(ctx, d); err != nil {
+// removeLocked is remove for a caller that holds mu.
+func (k *Supervisor) removeLocked(ctx context.Context, d Daemon) error {
+	if err := k.disable(ctx, d); err != nil {
 		return err
 	}
-	return errors.Join(os.RemoveAll(d.dir(k.lib)), k.unmark(d), os.Remove(k.begun(d)))
+	return errors.Join(os.RemoveAll(d.dir(k.lib)), k.removeStopMarker(d), os.Remove(k.partialRecord(d)))
 }
 
 // makeDirs creates directories that are owned by Ceph's user.

@@ -55,10 +55,10 @@ func newSupervisor(t *testing.T, records ...string) (*Supervisor, *fakeService) 
 	t.Helper()
 	f := &fakeService{}
 	k := New("n1", "/nowhere", slog.New(slog.DiscardHandler))
-	k.service, k.lib, k.records = f, t.TempDir(), t.TempDir()
+	k.service, k.lib, k.recordDir = f, t.TempDir(), t.TempDir()
 	k.logFile = filepath.Join(t.TempDir(), "ceph.log")
 	for _, r := range records {
-		if err := os.WriteFile(filepath.Join(k.records, r), nil, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(k.recordDir, r), nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -140,7 +140,7 @@ func anOSD(t *testing.T, k *Supervisor, id, uuid string) (d Daemon, file string)
 	dir := d.dir(k.lib)
 	err := errors.Join(os.MkdirAll(dir, 0o700), os.Symlink(file, filepath.Join(dir, "block")))
 	for name, text := range map[string]string{
-		file: label + uuid + "\n", filepath.Join(dir, "fsid"): uuid + "\n", filepath.Join(k.records, d.Name()): "",
+		file: label + uuid + "\n", filepath.Join(dir, "fsid"): uuid + "\n", filepath.Join(k.recordDir, d.Name()): "",
 	} {
 		err = errors.Join(err, os.WriteFile(name, []byte(text), 0o600))
 	}
@@ -384,8 +384,8 @@ func TestPartialOSDIsRolledBackByNextCreate(t *testing.T) {
 		}
 		t.Setenv("BROKEN", "")
 		c.fails = nil
-		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(c.osds) != 1 || len(k.partial()) != 0 {
-			t.Errorf("second attempt: %v, Ceph lists %v, and %v remains", err, c.osds, k.partial())
+		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(c.osds) != 1 || len(k.listPartial()) != 0 {
+			t.Errorf("second attempt: %v, Ceph lists %v, and %v remains", err, c.osds, k.listPartial())
 		}
 	}
 }
@@ -407,8 +407,8 @@ func TestDiskIsClearedAfterLostPurgeReply(t *testing.T) {
 		t.Errorf("without a response: %v, and Ceph lists %v", err, c.osds)
 	}
 	t.Setenv("BROKEN", "")
-	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(k.partial()) != 0 {
-		t.Errorf("second attempt: %v, and %v remains", err, k.partial())
+	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(k.listPartial()) != 0 {
+		t.Errorf("second attempt: %v, and %v remains", err, k.listPartial())
 	}
 }
 

@@ -25,7 +25,7 @@ func (k *Supervisor) Rejoin(ctx context.Context, dump []byte) error {
 	own := k.List()
 	for _, o := range osdMap.OSDs {
 		d := Daemon{"osd", strconv.Itoa(o.OSD)}
-		if o.Up == 1 || !slices.Contains(own, d) || !k.active(ctx, d) {
+		if o.Up == 1 || !slices.Contains(own, d) || !k.isActive(ctx, d) {
 			continue
 		}
 		k.log.Warn("telling a running Ceph OSD that it is marked down", "daemon", d.Name())
@@ -36,8 +36,8 @@ func (k *Supervisor) Rejoin(ctx context.Context, dump []byte) error {
 	return errors.Join(errs...)
 }
 
-// active reports whether an OSD says that it is in service. One that is stopped, starting or hung does not.
-func (k *Supervisor) active(ctx context.Context, osd Daemon) bool {
+// isActive reports whether an OSD says that it is in service. One that is stopped, starting or hung does not.
+func (k *Supervisor) isActive(ctx context.Context, osd Daemon) bool {
 	var status struct{ State string }
 	answer, err := k.tell(ctx, osd, "status")
 	return err == nil && json.Unmarshal(answer, &status) == nil && status.State == "active"

@@ -39,15 +39,15 @@ type service interface {
 // cgroups runs daemons without systemd, each in its own cgroup below root.
 type cgroups struct{ root string }
 
-func (g cgroups) of(d Daemon) sys.Cgroup { return sys.Cgroup(filepath.Join(g.root, d.Name())) }
+func (g cgroups) cgroupOf(d Daemon) sys.Cgroup { return sys.Cgroup(filepath.Join(g.root, d.Name())) }
 
 func (g cgroups) running(_ context.Context, d Daemon) bool {
-	ok, err := g.of(d).Populated()
+	ok, err := g.cgroupOf(d).Populated()
 	return ok && err == nil
 }
 
 func (g cgroups) pid(_ context.Context, d Daemon) int {
-	pids, err := g.of(d).Procs()
+	pids, err := g.cgroupOf(d).Procs()
 	if err != nil || len(pids) == 0 {
 		return 0
 	}
@@ -66,10 +66,10 @@ func (g cgroups) start(ctx context.Context, d Daemon) error {
 		return err
 	}
 	// A cgroup that was killed may also kill processes that enter it later.
-	if err := g.of(d).Remove(); err != nil {
+	if err := g.cgroupOf(d).Remove(); err != nil {
 		return err
 	}
-	if err := g.of(d).Create(); err != nil {
+	if err := g.cgroupOf(d).Create(); err != nil {
 		return err
 	}
 	out, err := os.OpenFile(filepath.Join("/var/log/ceph", d.Name()+".out"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
@@ -97,7 +97,7 @@ func (g cgroups) start(ctx context.Context, d Daemon) error {
 		return fmt.Errorf("start %s: %w", d.Name(), err)
 	}
 	go func() { _, _ = p.Wait() }() // reaps it if it exits before this process; not waited for
-	if err := g.of(d).Add(p.Pid); err != nil {
+	if err := g.cgroupOf(d).Add(p.Pid); err != nil {
 		_ = p.Kill() // it must not run outside its cgroup
 		return fmt.Errorf("start %s: %w", d.Name(), err)
 	}
@@ -108,24 +108,24 @@ func (g cgroups) start(ctx context.Context, d Daemon) error {
 const stopTimeout = 10 * time.Second
 
 func (g cgroups) stop(ctx context.Context, d Daemon) error {
-	pids, err := g.of(d).Procs()
+	pids, err := g.cgroupOf(d).Procs()
 	if err != nil {
 		return nil // no cgroup, so it is not running
 	}
 	for _, pid := range pids {
 		_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 	}
-	soon, cancel := context.WithTimeout(ctx, stopTimeout)
+	stopCtx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
-	if g.of(d).WaitEmpty(soon) != nil {
-		if err := g.of(d).Kill(); err != nil {
+	if g.cgroupOf(d).WaitEmpty(stopCtx) != nil {
+		if err := g.cgroupOf(d).Kill(); err != nil {
 			return err
 		}
-		if err := g.of(d).WaitEmpty(ctx); err != nil {
+		if err := g.cgroupOf(d).WaitEmpty(ctx); err != nil {
 			return err
 		}
 	}
-	return g.of(d).Remove()
+	return g.cgroupOf(d).Remove()
 }
 
 // run returns the command that runs the daemon in the foreground, as in Ceph's own units.

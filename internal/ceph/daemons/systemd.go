@@ -30,7 +30,7 @@ func (s systemd) running(ctx context.Context, d Daemon) bool {
 }
 
 func (s systemd) pid(ctx context.Context, d Daemon) int {
-	pid, _ := strconv.Atoi(s.property(ctx, d, "MainPID")) // no output, no process
+	pid, _ := strconv.Atoi(s.property(ctx, d, "MainPID")) // 0 if there is no output
 	return pid
 }
 

@@ -61,7 +61,7 @@ func TestSystemdDecidesWhichDaemonsStayDown(t *testing.T) {
 			k.ask = func(context.Context, ...string) ([]byte, error) {
 				return []byte(`{"osds":[{"osd":0,"up":1}]}`), nil
 			}
-			if err := k.ready(t.Context(), s.Daemon); (err != nil) != c.problem {
+			if err := k.awaitReady(t.Context(), s.Daemon); (err != nil) != c.problem {
 				t.Errorf("waiting for it: %v", err)
 			}
 			err := k.start(t.Context(), s.Daemon)

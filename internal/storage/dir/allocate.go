@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// PartPrefix starts the name of an incomplete image.
+	// PartPrefix starts the name of a part file: the temporary file of an incomplete image.
 	PartPrefix = ".sauh-part-"
 	// PartAge is the age at which an unmodified part file counts as left by a dead node. Its creator writes
 	// continuously.
@@ -39,11 +39,11 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	return d.within(ctx, "Allocate", func() (storage.Volume, error) {
-		if err := d.fits(d.need(a.Size, a.ThinNeed())); err != nil {
+	return d.call(ctx, "Allocate", func() (storage.Volume, error) {
+		if err := d.checkSpace(d.requiredSpace(a.Size, a.ThinNeed())); err != nil {
 			return storage.Volume{}, err
 		}
-		return d.make(ctx, a, func(part string) error { return d.createImage(ctx, part, a) })
+		return d.createVolume(ctx, a, func(part string) error { return d.createImage(ctx, part, a) })
 	})
 }
 
@@ -54,7 +54,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	return d.within(ctx, "Import", func() (storage.Volume, error) {
+	return d.call(ctx, "Import", func() (storage.Volume, error) {
 		src, err := storage.Inspect(ctx, file)
 		if err != nil {
 			return storage.Volume{}, err
@@ -62,51 +62,51 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 		if a.Size, err = CopySize("image "+file, src.Size, a.Size); err != nil {
 			return storage.Volume{}, err
 		}
-		return d.makeCopy(ctx, a, src)
+		return d.createCopy(ctx, a, src)
 	})
 }
 
-func (d *Driver) makeCopy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	if err := d.fits(d.need(a.Size, src.Used)); err != nil {
+func (d *Driver) createCopy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
+	if err := d.checkSpace(d.requiredSpace(a.Size, src.Used)); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.make(ctx, a, func(part string) error { return d.copyImage(ctx, part, a, src) })
+	return d.createVolume(ctx, a, func(part string) error { return d.copyImage(ctx, part, a, src) })
 }
 
-// make calls fill to create the image under a temporary name, and then publishes it.
-func (d *Driver) make(
+// createVolume calls fill to create the image under a temporary name, and then gives it its final name.
+func (d *Driver) createVolume(
 	ctx context.Context, a storage.Allocation, fill func(part string) error,
 ) (v storage.Volume, err error) {
 	dir := filepath.Join(d.layout.images(), a.VMID.String())
-	part, err := makePart(dir)
+	part, err := createPartFile(dir)
 	defer func() {
 		if err != nil {
 			_ = os.Remove(dir) // succeeds if it is empty, as it was before
 		}
 	}()
 	if err != nil {
-		return v, d.translate("create volume", err)
+		return v, d.storageError("create volume", err)
 	}
 	defer func() { _ = os.Remove(part) }()
 	if err := fill(part); err != nil {
 		return v, err
 	}
 	if err := storage.SyncFile(ctx, part); err != nil {
-		return v, d.translate("create volume", err)
+		return v, d.storageError("create volume", err)
 	}
 	path, err := d.publish(ctx, a, dir, part)
 	if err != nil {
 		return v, err
 	}
 	v = d.layout.Volume(a, path)
-	if err := errors.Join(syncFile(dir), d.measure(path, &v)); err != nil {
-		return storage.Volume{}, errors.Join(d.translate("create volume", err), os.Remove(path))
+	if err := errors.Join(syncFile(dir), d.statVolume(path, &v)); err != nil {
+		return storage.Volume{}, errors.Join(d.storageError("create volume", err), os.Remove(path))
 	}
 	return v, nil
 }
 
-// makePart creates the temporary file for a new image.
-func makePart(dir string) (path string, err error) {
+// createPartFile creates the temporary file for a new image.
+func createPartFile(dir string) (path string, err error) {
 	// A concurrent deletion of the guest's last volume can remove the directory.
 	for range 10 {
 		if err = os.MkdirAll(dir, 0o755); err != nil {
@@ -136,7 +136,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 		if errors.Is(err, fs.ErrExist) {
 			return "", storage.Taken(d.layout.Volume(a, path).ID)
 		}
-		return path, d.translate("create volume", err)
+		return path, d.storageError("create volume", err)
 	}
 	for n := range storage.MaxDisks {
 		disk := fmt.Sprintf("disk-%d", n)
@@ -151,7 +151,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 		if errors.Is(err, fs.ErrExist) {
 			continue
 		}
-		return path, d.translate("create volume", err)
+		return path, d.storageError("create volume", err)
 	}
 	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes",
 		a.VMID, storage.MaxDisks, d.cfg.Name)
@@ -160,7 +160,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 // linkNew links an image under an unused name. It first removes the state files of a deleted replica with that name.
 func linkNew(part, path string) error {
 	if !exists(path) {
-		if err := removeMarks(path); err != nil {
+		if err := removeStateFiles(path); err != nil {
 			return err
 		}
 	}
@@ -195,7 +195,7 @@ func removeOldPart(dir string, e fs.DirEntry, age time.Duration) {
 
 // RemoveParts implements storage.PartRemover.
 func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
-	return d.change(ctx, "RemoveParts", func() error {
+	return d.callNoResult(ctx, "RemoveParts", func() error {
 		dir := filepath.Join(d.layout.images(), id.String())
 		entries, err := os.ReadDir(dir)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -207,12 +207,12 @@ func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
 			}
 		}
 		_ = os.Remove(dir) // succeeds if it is empty
-		return d.translate("delete partial copies", err)
+		return d.storageError("delete partial copies", err)
 	})
 }
 
-// translate converts a file system error to a storage error; nil stays nil.
-func (d *Driver) translate(what string, err error) error {
+// storageError converts a file system error to a storage error; nil stays nil.
+func (d *Driver) storageError(what string, err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -227,16 +227,17 @@ func (d *Driver) translate(what string, err error) error {
 
 func (d *Driver) createImage(ctx context.Context, part string, a storage.Allocation) error {
 	mode := d.preallocation(a.Format)
-	if mode == "full" && a.Mirrored { // the copy writes it all, and a migration cannot wait
+	// the mirror job writes every block, and a migration cannot wait for preallocation
+	if mode == "full" && a.Mirrored {
 		mode = "falloc"
 	}
 	if a.Format == storage.Raw && mode == "off" {
 		if a.Mirrored && !punchesHoles(part) {
-			if err := d.fits(a.Size); err != nil {
+			if err := d.checkSpace(a.Size); err != nil {
 				return storage.MirrorDoesNotFit(err)
 			}
 		}
-		return d.translate("create volume", os.Truncate(part, a.Size))
+		return d.storageError("create volume", os.Truncate(part, a.Size))
 	}
 	if mode != "off" {
 		defer reportGrowth(ctx, part, a.Size)()

@@ -16,15 +16,15 @@ import (
 func (d *Driver) applyChanges(ctx context.Context, path string, f storage.Format, all parts) error {
 	image, err := nbd.OpenImage(ctx, path, string(f))
 	if err != nil {
-		return d.translate("open "+filepath.Base(path), err)
+		return d.storageError("open "+filepath.Base(path), err)
 	}
 	var streamErr error // of the stream, not of the image
-	err = apply(image, func(do applier) (own error) {
+	err = apply(image, func(do applier) (imageErr error) {
 		streamErr = all(func(offset, length int64, content []byte) error {
-			own = do(offset, length, content)
-			return own
+			imageErr = do(offset, length, content)
+			return imageErr
 		})
-		return own
+		return imageErr
 	})
 	return cmp.Or(d.writeError(err), streamErr)
 }

@@ -64,7 +64,7 @@ func (d *Driver) backingChain(volid, path string, f storage.Format) (files []str
 
 // checkBackingFormat rejects a base that QEMU would not open in the format that its name implies. A guest may have
 // written every byte of a raw base, including a fake header.
-func (d *Driver) checkBackingFormat(volid, path, base string, is storage.Format, h storage.Header) error {
+func (d *Driver) checkBackingFormat(volid, path, base string, format storage.Format, h storage.Header) error {
 	info, err := os.Lstat(base)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -74,21 +74,21 @@ func (d *Driver) checkBackingFormat(volid, path, base string, is storage.Format,
 		return d.volumeError(volid, err)
 	case !info.Mode().IsRegular():
 		return UnsafeHeader(volid, path, "its backing file "+base+" is not a regular file")
-	case h.BackingFormat == string(is):
+	case h.BackingFormat == string(format):
 		return nil
 	case h.BackingFormat != "":
 		return UnsafeHeader(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q",
 			h.Backing, h.BackingFormat))
 	}
 	// Older Proxmox VE versions omitted the format, so QEMU probes the content. That is safe for a real qcow2 image.
-	if is == storage.QCOW2 {
+	if format == storage.QCOW2 {
 		if b, err := headerOf(base); err != nil || b.IsQCOW2 {
 			return d.volumeError(volid, err)
 		}
 	}
 	return model.Errorf(storage.ErrUnavailable, "volume %s does not specify its backing format, so data written by a "+
 		"guest could be mistaken for an image header: set the format with `qemu-img rebase -u -f qcow2 -F %s -b %s %s`",
-		volid, is, h.Backing, path)
+		volid, format, h.Backing, path)
 }
 
 // UnsafeHeader returns the error for an image whose header must not be followed.

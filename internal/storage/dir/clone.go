@@ -23,14 +23,14 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "Resize", func() error {
-		if err := d.measure(path, &v); err != nil {
+	return d.callNoResult(ctx, "Resize", func() error {
+		if err := d.statVolume(path, &v); err != nil {
 			return d.volumeError(volid, err)
 		}
 		if err := CheckGrowth(volid, v.Size, size); err != nil {
 			return err
 		}
-		if err := d.fits(d.need(size-v.Size, min(size-v.Size, storage.ThinNeed(size)))); err != nil || open ||
+		if err := d.checkSpace(d.requiredSpace(size-v.Size, min(size-v.Size, storage.ThinNeed(size)))); err != nil || open ||
 			size == v.Size {
 			return err
 		}
@@ -47,9 +47,9 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 	if err != nil {
 		return v, err
 	}
-	return d.within(ctx, "MakeBase", func() (storage.Volume, error) {
+	return d.call(ctx, "MakeBase", func() (storage.Volume, error) {
 		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) && exists(to) {
-			return v, d.volumeError(v.ID, d.measure(to, &v)) // already converted
+			return v, d.volumeError(v.ID, d.statVolume(to, &v)) // already converted
 		}
 		snaps, err := d.snapshotsOf(ctx, volid, path, v.Format)
 		if err := cmp.Or(err, CheckNoSnapshots(volid, snaps)); err != nil {
@@ -72,7 +72,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 				return v, d.volumeError(volid, err)
 			}
 		}
-		return v, d.volumeError(v.ID, d.measure(to, &v))
+		return v, d.volumeError(v.ID, d.statVolume(to, &v))
 	})
 }
 
@@ -88,13 +88,13 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	if err != nil {
 		return v, err
 	}
-	return d.within(ctx, "Clone", func() (storage.Volume, error) {
+	return d.call(ctx, "Clone", func() (storage.Volume, error) {
 		release, err := d.holdBase(ctx, volid, base)
 		if err != nil {
 			return v, err
 		}
 		defer release()
-		if err := d.measure(base, &v); err != nil {
+		if err := d.statVolume(base, &v); err != nil {
 			return v, d.volumeError(volid, err)
 		}
 		if err := d.checkChain(volid, base, v.Format); err != nil {
@@ -103,7 +103,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		if err := CheckCopySize(volid, v.Size, a.Size); err != nil {
 			return v, err
 		}
-		return d.make(ctx, a, func(part string) error {
+		return d.createVolume(ctx, a, func(part string) error {
 			backing := filepath.Join("..", filepath.Base(filepath.Dir(base)), filepath.Base(base))
 			size := max(a.Size, v.Size)
 			return d.qemuImg(ctx, ImgArgs("create", a.Format, part, size, "-F", string(v.Format), "-b", backing)...)
@@ -134,14 +134,14 @@ func (d *Driver) checkNoClones(ctx context.Context, volid, path string) error {
 	if !storage.IsBase(volid) {
 		return nil
 	}
-	guests, err := entries(d.layout.images())
+	guests, err := readDirIfExists(d.layout.images())
 	if err != nil {
 		return d.unavailable(err)
 	}
 	// The prefix is "..", or "nfs://server/export/images" in a clone created by a node that does not mount the storage.
 	backing := "/" + filepath.Base(filepath.Dir(path)) + "/" + filepath.Base(path)
 	for _, g := range guests {
-		files, err := entries(filepath.Join(d.layout.images(), g.Name()))
+		files, err := readDirIfExists(filepath.Join(d.layout.images(), g.Name()))
 		if err != nil {
 			return d.unavailable(err)
 		}
@@ -149,7 +149,7 @@ func (d *Driver) checkNoClones(ctx context.Context, volid, path string) error {
 			if ctx.Err() != nil {
 				return d.unavailable(ctx.Err())
 			}
-			// an unreadable image needs no base
+			// an image whose header cannot be read does not count as a clone
 			if h, _ := headerOf(filepath.Join(d.layout.images(), g.Name(), f.Name())); strings.HasSuffix(h.Backing,
 				backing) {
 				return model.Errorf(storage.ErrInUse, "volume %s is the base of %s/%s: delete its linked clones first",
@@ -171,12 +171,12 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 			return src, nil, err
 		}
 	}
-	src, err = d.within(ctx, "Source", func() (storage.Source, error) {
+	src, err = d.call(ctx, "Source", func() (storage.Source, error) {
 		src := storage.Source{File: path, Format: v.Format, Snapshot: snapshot}
 		if snapshot != "" && v.Format == storage.Raw {
 			src.File, src.Snapshot = SnapshotPath(path, snapshot), ""
 		}
-		if err := d.measure(src.File, &v); err != nil {
+		if err := d.statVolume(src.File, &v); err != nil {
 			return src, d.volumeError(volid, err)
 		}
 		src.Size, src.Used = v.Size, v.Used
@@ -197,5 +197,5 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if a.Size, err = CopySize("the source", src.Size, a.Size); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.within(ctx, "Copy", func() (storage.Volume, error) { return d.makeCopy(ctx, a, src) })
+	return d.call(ctx, "Copy", func() (storage.Volume, error) { return d.createCopy(ctx, a, src) })
 }

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// This file provides the data that a full sync compares its disk with.
+// This file provides the digests and the seed images with which a full sync sends only the blocks that differ.
 
 // Digests implements storage.Stager.
 func (d *Driver) Digests(ctx context.Context, volid, base string, ranges []storage.Range) ([]byte, error) {
@@ -29,23 +29,23 @@ func (d *Driver) Digests(ctx context.Context, volid, base string, ranges []stora
 		}
 		left -= r.Length
 	}
-	return d.within(ctx, stream, func() ([]byte, error) {
+	return d.call(ctx, streamOp, func() ([]byte, error) {
 		r, err := readReplica(path)
 		switch {
 		case err != nil:
 			return nil, d.volumeError(volid, err)
 		case base == "" && r.partial.file != "" && !r.partial.isLog():
 			path = r.partial.file
-		case base == "" || !r.isReplica() || r.at.ID != base || len(r.steps) > 0:
+		case base == "" || !r.isReplica() || r.syncPoint.ID != base || len(r.steps) > 0:
 			return nil, model.Errorf(model.ErrConflict, "replica %s changed during the sync; retry the sync", volid)
 		}
 		image, err := nbd.ReadUnlocked(ctx, path, string(v.Format))
 		if err != nil {
-			return nil, d.translate("open "+volid, err)
+			return nil, d.storageError("open "+volid, err)
 		}
 		defer image.Close() //nolint:errcheck // it was only read
 		all, err := digests(image.Conn, ranges)
-		return all, d.translate("read "+volid, err)
+		return all, d.storageError("read "+volid, err)
 	})
 }
 
@@ -82,14 +82,14 @@ func (d *Driver) Seed(ctx context.Context, volid, from string) error {
 		return err
 	}
 	defer release()
-	return d.change(ctx, stream, func() error {
+	return d.callNoResult(ctx, streamOp, func() error {
 		if r, err := readReplica(path); err != nil || r.exists || r.partial.file != "" {
 			return d.volumeError(volid, err)
 		}
 		dir := filepath.Dir(path)
-		part, err := makePart(dir)
+		part, err := createPartFile(dir)
 		if err != nil {
-			return d.translate("create replica", err)
+			return d.storageError("create replica", err)
 		}
 		defer func() { _ = os.Remove(part) }()
 		quiet, progress := storage.ConvertProgress(ctx, src.Size)
@@ -97,7 +97,7 @@ func (d *Driver) Seed(ctx context.Context, volid, from string) error {
 		if hasReflinks(part) {
 			options = append(options, "-C") // copy_file_range(2), which shares the blocks
 		} else {
-			if err := d.fits(d.need(src.Size, src.Used) + reserve); err != nil {
+			if err := d.checkSpace(d.requiredSpace(src.Size, src.Used) + reservedFreeSpace); err != nil {
 				return err
 			}
 			options = append(options, "-o", "preallocation="+d.preallocation(v.Format))
@@ -106,10 +106,10 @@ func (d *Driver) Seed(ctx context.Context, volid, from string) error {
 			return d.imgError(ctx, "convert", err)
 		}
 		if err := syncFile(part); err != nil {
-			return d.translate("create replica", err)
+			return d.storageError("create replica", err)
 		}
-		p := partial{file: part, base: noMark, mark: noMark}
-		return d.translate("create replica", p.save(path))
+		p := partial{file: part, base: noSyncPoint, syncPointID: noSyncPoint}
+		return d.storageError("create replica", p.save(path))
 	})
 }
 

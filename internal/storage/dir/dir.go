@@ -46,13 +46,14 @@ type Config struct {
 	// Mountpoint, if it is not empty, must be a mount point for the storage to be available. It is Proxmox VE's option
 	// is_mountpoint: "yes" means Path itself. It replaces the checks of KnownMount and Fstab.
 	Mountpoint string
-	// KnownMount is what [Driver.MarkMount] has returned on any node, or "". The storage is unavailable if the
-	// directory is neither on that mount nor has its marker.
+	// KnownMount is the mount point that [Driver.MarkMount] has returned on any node, or "". The storage is unavailable
+	// if the directory is neither on that mount nor contains the marker that MarkMount creates.
 	KnownMount string
-	// WasMounted means that this node has seen the directory on KnownMount, so no guest uses files below that.
+	// WasMounted means that this node has seen the directory on KnownMount, so no guest uses the files that the mount
+	// would hide.
 	WasMounted bool
-	// PeerMount is the mount point on which another node has a local storage, or "". This node may use its root file
-	// system instead, but not below that point while it is an empty directory.
+	// PeerMount is the mount point on which another node has this non-shared storage, or "". This node may keep the
+	// storage on its root file system instead, unless the path is below PeerMount and that is an empty directory.
 	PeerMount string
 	// RootPeers are the other nodes for which [Driver.MarkRoot] was true. A directory on the root file system is
 	// unavailable if it has the marker of none of them.
@@ -123,7 +124,7 @@ func (d *Driver) FenceMarkerPath(node string) string {
 
 // Capacity returns the space of the file system that holds the directory.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return d.within(ctx, "Capacity", func() (storage.Capacity, error) {
+	return d.call(ctx, "Capacity", func() (storage.Capacity, error) {
 		s, err := sys.StatFS(d.cfg.Path)
 		if err != nil {
 			return storage.Capacity{}, d.unavailable(err)
@@ -132,17 +133,19 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 	})
 }
 
-// stream is the kind of operation that may block on a stream's peer. Its blocking does not show that the storage hangs.
-const stream = ""
+// streamOp is the kind of an operation that may block on the other end of a stream. Such a call is not tracked in
+// BlockedCalls, because its blocking does not show that the storage hangs.
+const streamOp = ""
 
-// within checks that the storage is available and runs f under storage.WithinOne. kind is the method's name, or stream.
-func (d *Driver) within[T any](ctx context.Context, kind string, f func() (T, error)) (T, error) {
-	waits := d.cfg.BlockedCalls
-	if kind == stream {
-		waits = nil
+// call checks that the storage is available and runs f under storage.CallUnlessHung. kind is the method's name, or
+// streamOp.
+func (d *Driver) call[T any](ctx context.Context, kind string, f func() (T, error)) (T, error) {
+	blocked := d.cfg.BlockedCalls
+	if kind == streamOp {
+		blocked = nil
 	}
-	return storage.WithinOne(ctx, waits, d.cfg.Path+" "+kind, func() (T, error) {
-		return d.checked(kind, f)
+	return storage.WithinOne(ctx, blocked, d.cfg.Path+" "+kind, func() (T, error) {
+		return d.callIfAvailable(kind, f)
 	}, func(cause error) error {
 		return storage.Unreachablef("storage %s is not responding: %s: %v", d.cfg.Name, d.cfg.Path, cause)
 	})
@@ -153,7 +156,7 @@ func (d *Driver) check() error {
 	if err := d.checkMounted(); err != nil {
 		return err
 	}
-	if err := d.firstUse(); err != nil {
+	if err := d.createDirsOnFirstUse(); err != nil {
 		return d.unavailable(err)
 	}
 	info, err := os.Stat(d.cfg.Path)
@@ -176,7 +179,7 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 	if err != nil {
 		return "", "", err
 	}
-	_, err = d.within(ctx, "File", func() (struct{}, error) {
+	_, err = d.call(ctx, "File", func() (struct{}, error) {
 		if r, err := readReplica(path); err == nil && r.exists && r.isReplica() {
 			return struct{}{}, model.Errorf(storage.ErrUnavailable, "volume %s is a replica of a disk on another "+
 				"node: run `sauh vm failover` to fail over its guest to this node", volid)
@@ -208,7 +211,7 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "Delete", func() error { return d.remove(ctx, volid, path, v.Content) })
+	return d.callNoResult(ctx, "Delete", func() error { return d.remove(ctx, volid, path, v.Content) })
 }
 
 // CheckUnused briefly takes the image lock, and looks for clones of a base.
@@ -217,7 +220,7 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "CheckUnused", func() error {
+	return d.callNoResult(ctx, "CheckUnused", func() error {
 		f, err := d.lockUnused(ctx, volid, path)
 		if err != nil {
 			return err
@@ -251,11 +254,11 @@ func (d *Driver) lockUnused(ctx context.Context, volid, path string) (*os.File, 
 	if err != nil && !errors.Is(err, storage.ErrInUse) {
 		return nil, err
 	}
-	if cloned := d.checkNoClones(ctx, volid, path); cloned != nil {
+	if clonesErr := d.checkNoClones(ctx, volid, path); clonesErr != nil {
 		if f != nil {
 			f.Close()
 		}
-		return nil, cloned
+		return nil, clonesErr
 	}
 	return f, err
 }
@@ -274,7 +277,7 @@ func (d *Driver) remove(ctx context.Context, volid, path, content string) error 
 			return d.volumeError(volid, err)
 		}
 	}
-	if err := errors.Join(os.Remove(path), removeMarks(path)); err != nil {
+	if err := errors.Join(os.Remove(path), removeStateFiles(path)); err != nil {
 		return d.volumeError(volid, err)
 	}
 	if content != storage.Images {
@@ -288,8 +291,8 @@ func (d *Driver) remove(ctx context.Context, volid, path, content string) error 
 	return nil
 }
 
-// fits compares what is about to be written with the free space. It reserves nothing.
-func (d *Driver) fits(size int64) error {
+// checkSpace returns ErrNoSpace unless size bytes are free. It reserves nothing.
+func (d *Driver) checkSpace(size int64) error {
 	s, err := sys.StatFS(d.cfg.Path)
 	if err != nil {
 		return d.unavailable(err)

@@ -25,7 +25,7 @@ func (d *Driver) CheckFile(ctx context.Context, f storage.File) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "CheckFile", func() error { return d.checkTarget(f, path, v.ID) })
+	return d.callNoResult(ctx, "CheckFile", func() error { return d.checkTarget(f, path, v.ID) })
 }
 
 // NewFile validates an upload and returns its path and volume.
@@ -58,7 +58,7 @@ func (d *Driver) checkTarget(f storage.File, path, volid string) error {
 	if info, err := os.Lstat(path); err == nil && (!f.Replace || info.IsDir()) {
 		return FileExists(volid)
 	}
-	return d.fits(f.Size)
+	return d.checkSpace(f.Size)
 }
 
 // FileExists is the error for an upload or download whose name is taken.
@@ -75,7 +75,7 @@ func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error)
 	if v.Content != storage.Import && v.Content != storage.Template {
 		return "", model.Invalidf("volid", "%s is not an import image", volid)
 	}
-	return d.within(ctx, "FileToImport", func() (string, error) {
+	return d.call(ctx, "FileToImport", func() (string, error) {
 		info, err := os.Lstat(path)
 		if err == nil && !info.Mode().IsRegular() {
 			return "", model.Errorf(storage.ErrUnavailable, "volume %s is not a regular file", volid)
@@ -90,14 +90,14 @@ func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (
 	if err != nil {
 		return v, err
 	}
-	return d.within(ctx, stream, func() (storage.Volume, error) {
+	return d.call(ctx, streamOp, func() (storage.Volume, error) {
 		if err := d.checkTarget(f, path, v.ID); err != nil {
 			return v, err
 		}
 		dir := filepath.Dir(path)
-		part, err := makePart(dir)
+		part, err := createPartFile(dir)
 		if err != nil {
-			return v, d.translate("create "+v.ID, err)
+			return v, d.storageError("create "+v.ID, err)
 		}
 		defer func() { _ = os.Remove(part) }()
 		if err := d.fill(ctx, part, v.ID, r); err != nil {
@@ -106,7 +106,7 @@ func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (
 		if err := d.nameFile(f, part, path, v.ID); err != nil {
 			return v, err
 		}
-		return v, d.translate("create "+v.ID, errors.Join(syncFile(dir), d.measure(path, &v)))
+		return v, d.storageError("create "+v.ID, errors.Join(syncFile(dir), d.statVolume(path, &v)))
 	})
 }
 
@@ -120,14 +120,14 @@ func (d *Driver) nameFile(f storage.File, part, path, volid string) error {
 	if errors.Is(err, fs.ErrExist) {
 		return FileExists(volid)
 	}
-	return d.translate("create "+volid, err)
+	return d.storageError("create "+volid, err)
 }
 
 // fill copies r to the part file and syncs it.
 func (d *Driver) fill(ctx context.Context, part, volid string, r io.Reader) error {
 	f, err := os.OpenFile(part, os.O_WRONLY, 0)
 	if err != nil {
-		return d.translate("create "+volid, err)
+		return d.storageError("create "+volid, err)
 	}
 	defer f.Close()
 	src := &source{ctx: ctx, r: r}
@@ -136,7 +136,7 @@ func (d *Driver) fill(ctx context.Context, part, volid string, r io.Reader) erro
 		return src.err
 	}
 	// Every guest may read it, whatever user it runs as.
-	return d.translate("create "+volid, errors.Join(err, f.Chmod(0o644), f.Sync()))
+	return d.storageError("create "+volid, errors.Join(err, f.Chmod(0o644), f.Sync()))
 }
 
 // source records a reader's error, to distinguish it from errors of the destination, and fails when ctx ends.

@@ -14,7 +14,7 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return d.within(ctx, "Identity", func() (string, error) {
+	return d.call(ctx, "Identity", func() (string, error) {
 		var st unix.Statx_t
 		const flags = unix.AT_SYMLINK_NOFOLLOW | unix.AT_STATX_FORCE_SYNC
 		if err := unix.Statx(unix.AT_FDCWD, path, flags, unix.STATX_INO|unix.STATX_BTIME, &st); err != nil {

@@ -21,7 +21,7 @@ func NewLayout(cfg Config) (Layout, error) {
 	return d.layout, nil
 }
 
-// Disk is Parse for operations that apply only to guest disks.
+// ParseDisk is Parse for operations that apply only to guest disks.
 func (l Layout) Disk(volid string) (string, storage.Volume, error) {
 	path, v, err := l.Parse(volid)
 	if err == nil && v.Content != storage.Images {
@@ -30,8 +30,8 @@ func (l Layout) Disk(volid string) (string, storage.Volume, error) {
 	return path, v, err
 }
 
-// Openable is Parse for volumes that QEMU or qemu-img may open directly. That excludes import images, whose headers are
-// untrusted.
+// ParseOpenable is Parse for volumes that QEMU or qemu-img may open directly. That excludes import images, whose
+// headers are untrusted.
 func (l Layout) Openable(volid string) (string, storage.Volume, error) {
 	path, v, err := l.Parse(volid)
 	if err == nil && v.Content == storage.Import {

@@ -18,13 +18,13 @@ func (d *Driver) markerPath(name string) string { return filepath.Join(d.cfg.Pat
 
 // Markers implements storage.MarkerStore.
 func (d *Driver) Markers(ctx context.Context, prefix string) (map[string][]byte, error) {
-	return d.within(ctx, "Markers", func() (map[string][]byte, error) {
+	return d.call(ctx, "Markers", func() (map[string][]byte, error) {
 		group, _ := path.Split(prefix)
 		// An NFS client remembers that a directory is missing until it revalidates the parent, which listing does.
 		var files []fs.DirEntry
 		for _, dir := range []string{d.cfg.Path, d.markerPath(""), d.markerPath(group)} {
 			var err error
-			if files, err = entries(dir); err != nil {
+			if files, err = readDirIfExists(dir); err != nil {
 				return nil, d.unavailable(err)
 			}
 		}
@@ -58,7 +58,7 @@ func readMarker(file string) ([]byte, error) {
 
 // SetMarker implements storage.MarkerStore.
 func (d *Driver) SetMarker(ctx context.Context, name string, value []byte) error {
-	_, err := d.within(ctx, "SetMarker", func() (struct{}, error) {
+	_, err := d.call(ctx, "SetMarker", func() (struct{}, error) {
 		if err := sys.WriteFile(d.markerPath(name), value); err != nil {
 			return struct{}{}, d.unavailable(err)
 		}

@@ -42,9 +42,9 @@ func (d *Driver) checkMounted() error {
 		return d.unavailable(err)
 	}
 	for _, point := range fstabMountPoints(c.Fstab) {
-		if (below(c.Path, point) || below(real, point)) && !below(m.Mountpoint, point) {
-			if at := resolve(point); below(real, at) && !below(m.Mountpoint, at) {
-				return d.unmounted(point+" is not mounted", "run `mount "+point+"`", "remove that line from "+c.Fstab)
+		if (isWithin(c.Path, point) || isWithin(real, point)) && !isWithin(m.Mountpoint, point) {
+			if at := resolve(point); isWithin(real, at) && !isWithin(m.Mountpoint, at) {
+				return d.unmountedError(point+" is not mounted", "run `mount "+point+"`", "remove that line from "+c.Fstab)
 			}
 		}
 	}
@@ -52,12 +52,12 @@ func (d *Driver) checkMounted() error {
 	onRoot := m.Mountpoint == "/"
 	switch {
 	case marked:
-	case c.KnownMount != "" && (onRoot || !below(m.Mountpoint, c.KnownMount) && !isRemote(m)):
-		return d.unmounted(c.KnownMount+" is not mounted", "mount it", accept)
-	case onRoot && c.PeerMount != "" && below(real, c.PeerMount) && isEmptyDir(c.PeerMount):
-		return d.unmounted(c.PeerMount+" is empty, and a mount point on another node", "mount it", accept)
+	case c.KnownMount != "" && (onRoot || !isWithin(m.Mountpoint, c.KnownMount) && !isRemote(m)):
+		return d.unmountedError(c.KnownMount+" is not mounted", "mount it", accept)
+	case onRoot && c.PeerMount != "" && isWithin(real, c.PeerMount) && isEmptyDir(c.PeerMount):
+		return d.unmountedError(c.PeerMount+" is empty, and a mount point on another node", "mount it", accept)
 	case onRoot && len(c.RootPeers) > 0 && !slices.ContainsFunc(c.RootPeers, d.hasRootMarker):
-		return d.unmounted(c.Path+" is not the directory that "+c.RootPeers[0]+" has", "mount the share on each node",
+		return d.unmountedError(c.Path+" is not the directory that "+c.RootPeers[0]+" has", "mount the share on each node",
 			accept)
 	}
 	return nil
@@ -72,8 +72,8 @@ func (d *Driver) rootMarker(node string) string { return d.markerPath("root-" + 
 
 func (d *Driver) hasRootMarker(node string) bool { return exists(d.rootMarker(node)) }
 
-// MarkRoot reports whether the directory is on this node's root file system. If so, it leaves the marker that the other
-// nodes look for once they have node in Config.RootPeers. It works on a storage that is refused.
+// MarkRoot reports whether the directory is on this node's root file system. If so, it creates the marker that the
+// other nodes look for once they have node in Config.RootPeers. It also works while checkMounted refuses the storage.
 func (d *Driver) MarkRoot(ctx context.Context, node string) (bool, error) {
 	return storage.WithinOne(ctx, d.cfg.BlockedCalls, d.cfg.Path+" MarkRoot", func() (bool, error) {
 		marked := d.hasRootMarker(node) // first, because it triggers an automount
@@ -91,8 +91,8 @@ func createMarker(marker string) error {
 	return errors.Join(os.Mkdir(marker, 0o755), syncFile(filepath.Dir(marker)))
 }
 
-// mountMarker exists in a directory that a node has found on the file system at a mount point. It is a directory, so
-// that one command creates it.
+// mountMarker returns the path of the marker which records that a node has found the storage on the file system mounted
+// at point. The marker is a directory, so that a single `mkdir -p` creates it.
 func (d *Driver) mountMarker(point string) string {
 	return d.markerPath("mount-" + cmp.Or(strings.ReplaceAll(point[1:], "/", "-"), "root"))
 }
@@ -108,9 +108,9 @@ func (d *Driver) MarkMount(ctx context.Context) (point string, marked bool, err 
 	if d.cfg.Mountpoint != "" {
 		return "", false, nil
 	}
-	r, err := d.within(ctx, "MarkMount", func() (result, error) {
+	r, err := d.call(ctx, "MarkMount", func() (result, error) {
 		m, err := mountOf(resolve(d.cfg.Path))
-		if err != nil || m.Mountpoint == "/" || !below(m.Mountpoint, cmp.Or(d.cfg.KnownMount, "/")) {
+		if err != nil || m.Mountpoint == "/" || !isWithin(m.Mountpoint, cmp.Or(d.cfg.KnownMount, "/")) {
 			return result{}, err
 		}
 		marker := d.mountMarker(m.Mountpoint)
@@ -118,7 +118,8 @@ func (d *Driver) MarkMount(ctx context.Context) (point string, marked bool, err 
 			return result{m.Mountpoint, true}, nil
 		}
 		err = createMarker(marker)
-		if now, _ := mountOf(resolve(d.cfg.Path)); now.ID != m.ID { // the marker may be below the mount point
+		// the mount has changed, so the marker may be on the underlying file system
+		if now, _ := mountOf(resolve(d.cfg.Path)); now.ID != m.ID {
 			return result{}, os.Remove(marker)
 		}
 		return result{m.Mountpoint, err == nil}, nil
@@ -126,8 +127,8 @@ func (d *Driver) MarkMount(ctx context.Context) (point string, marked bool, err 
 	return r.point, r.marked, err
 }
 
-// below reports whether path is dir or is inside it.
-func below(path, dir string) bool {
+// isWithin reports whether path is dir or is inside it.
+func isWithin(path, dir string) bool {
 	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
 
@@ -145,7 +146,7 @@ func mountOf(path string) (mountinfo.Info, error) {
 	found := mountinfo.Info{Mountpoint: "/"}
 	mounts, err := mountinfo.GetMounts(nil)
 	for _, m := range mounts {
-		if below(path, m.Mountpoint) && below(m.Mountpoint, found.Mountpoint) {
+		if isWithin(path, m.Mountpoint) && isWithin(m.Mountpoint, found.Mountpoint) {
 			found = *m
 		}
 	}
@@ -182,7 +183,7 @@ func fstabMountPoints(file string) (points []string) {
 	return points
 }
 
-// Scheme is the prefix of the places that [Probe] accepts.
+// Scheme is the prefix of the storage locations that [Probe] accepts.
 const Scheme = "dir:"
 
 // Place implements storage.Probed.
@@ -194,7 +195,8 @@ func (d *Driver) Place() string {
 	}.Encode()
 }
 
-// Probe calls try with the directory at a place if its storage is available. It may hang with the storage.
+// Probe calls try with the directory of the storage that place, the result of [Driver.Place], describes, if that
+// storage is available. It may hang with the storage.
 func Probe(place string, try func(dir string) error) error {
 	v, err := url.ParseQuery(strings.TrimPrefix(place, Scheme))
 	if err != nil {

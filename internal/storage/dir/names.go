@@ -88,8 +88,8 @@ func (l Layout) Parse(volid string) (path string, v storage.Volume, err error) {
 // List returns the disks sorted by guest and name, then ISO images, import images and templates. It skips files that
 // are not volumes. A qcow2 file with a corrupt header is listed with size 0.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return d.within(ctx, "List", func() ([]storage.Volume, error) {
-		guests, err := entries(d.layout.images())
+	return d.call(ctx, "List", func() ([]storage.Volume, error) {
+		guests, err := readDirIfExists(d.layout.images())
 		if err != nil {
 			return nil, d.unavailable(err)
 		}
@@ -115,8 +115,8 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 	})
 }
 
-// entries is os.ReadDir, but treats a missing directory as empty.
-func entries(dir string) ([]fs.DirEntry, error) {
+// readDirIfExists is os.ReadDir, but treats a missing directory as empty.
+func readDirIfExists(dir string) ([]fs.DirEntry, error) {
 	list, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -126,7 +126,7 @@ func entries(dir string) ([]fs.DirEntry, error) {
 
 // listIn lists the volumes in one directory, whose names start with prefix.
 func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volume, error) {
-	files, err := entries(dir)
+	files, err := readDirIfExists(dir)
 	if err != nil {
 		return nil, d.unavailable(err)
 	}
@@ -140,7 +140,7 @@ func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volu
 		if err != nil || !f.Type().IsRegular() {
 			continue
 		}
-		err = d.measure(path, &v)
+		err = d.statVolume(path, &v)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		} else if err != nil {
@@ -151,9 +151,9 @@ func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volu
 	return volumes, nil
 }
 
-// measure fills in v from the image's file: its sizes, its modification time and, for a clone, its base, which is part
+// statVolume fills in v from the image's file: its sizes, its modification time and, for a clone, its base, which is part
 // of the ID.
-func (d *Driver) measure(path string, v *storage.Volume) error {
+func (d *Driver) statVolume(path string, v *storage.Volume) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err

@@ -24,7 +24,8 @@ type Options struct {
 // Creation says which directories a node creates when it first uses a storage. It never does so again: a directory
 // that is missing later is probably on a disk that is not mounted, and new disks must not land below the mount point.
 type Creation struct {
-	// Record is a file of the node that says that it has seen the directory. Without one, nothing is created.
+	// Record is the path of a node-local file whose existence means that the node has seen the directory. If it is "",
+	// nothing is created.
 	Record string
 	// Base creates the storage's own directory, and Subdirs those of its content types.
 	Base, Subdirs bool
@@ -50,8 +51,8 @@ func (l Layout) ContentDir(content string) string {
 	return filepath.Join(l.cfg.Path, dir)
 }
 
-// firstUse applies Config.Create. It leaves a missing directory for the caller to report.
-func (d *Driver) firstUse() error {
+// createDirsOnFirstUse applies Config.Create. It leaves a missing directory for the caller to report.
+func (d *Driver) createDirsOnFirstUse() error {
 	c := d.cfg.Create
 	if c.Record == "" || exists(c.Record) {
 		return nil

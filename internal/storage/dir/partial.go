@@ -17,25 +17,27 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// Transfers that arrive in segments. The name of the unfinished file is its checkpoint, and is changed only after the
-// content is durable.
+// This file receives replication transfers that arrive in segments. A transfer writes either a new image or a log,
+// which is a saved stream of changes to the replica (see replica.go). The name of the unfinished file is its
+// checkpoint, and is changed only after the content is durable.
 
 var _ storage.Stager = (*Driver)(nil)
 
-// partialName is partial.<base>.<mark>.<offset>.<length>.<image>.
+// partialName matches partial.<base>.<sync point ID>.<offset>.<length>.<image>.
 var partialName = regexp.MustCompile(
 	`^partial\.([A-Za-z0-9]+)\.([A-Za-z0-9]+)\.([0-9]{1,18})\.([0-9]{1,18})\.((?:vm|base)-.+)$`)
 
-// reserve is the free space that a larger log leaves to the guests on the storage, in bytes.
-const reserve = 256 << 20
+// reservedFreeSpace is how many bytes must stay free for the guests on the storage while a log larger than that is
+// written.
+const reservedFreeSpace = 256 << 20
 
-// partial is an unfinished step; see storage.Partial.
+// partial is a step that is still being received; see storage.Partial.
 type partial struct {
-	file   string // "" if there is none
-	base   string // noMark for a new image
-	mark   string
-	offset int64
-	length int64 // how much of a log is valid
+	file        string // "" if there is none
+	base        string // noSyncPoint for a new image
+	syncPointID string
+	offset      int64
+	length      int64 // how much of a log is valid
 }
 
 func parsePartial(dir, name string) (p partial, image string, ok bool) {
@@ -43,18 +45,18 @@ func parsePartial(dir, name string) (p partial, image string, ok bool) {
 	if m == nil {
 		return p, "", false
 	}
-	p = partial{file: filepath.Join(dir, name), base: m[1], mark: m[2]}
+	p = partial{file: filepath.Join(dir, name), base: m[1], syncPointID: m[2]}
 	p.offset, _ = strconv.ParseInt(m[3], 10, 64) // the pattern allows only numbers
 	p.length, _ = strconv.ParseInt(m[4], 10, 64)
 	return p, m[5], true
 }
 
-func (p partial) isLog() bool { return p.base != noMark }
+func (p partial) isLog() bool { return p.base != noSyncPoint }
 
 // save records the checkpoint.
 func (p *partial) save(image string) error {
 	dir, base := filepath.Split(image)
-	name := fmt.Sprintf("%spartial.%s.%s.%d.%d.%s", dir, p.base, p.mark, p.offset, p.length, base)
+	name := fmt.Sprintf("%spartial.%s.%s.%d.%d.%s", dir, p.base, p.syncPointID, p.offset, p.length, base)
 	if err := os.Rename(p.file, name); err != nil {
 		return err
 	}
@@ -69,15 +71,15 @@ func (p partial) remove() error {
 	return nil
 }
 
-// describe returns zero for a transfer that cannot be continued.
-func (d *Driver) describe(p partial, f storage.Format) storage.Partial {
-	out := storage.Partial{Mark: p.mark, Offset: p.offset}
+// describePartial returns zero for a transfer that cannot be continued.
+func (d *Driver) describePartial(p partial, f storage.Format) storage.Partial {
+	out := storage.Partial{Mark: p.syncPointID, Offset: p.offset}
 	if p.file == "" {
 		return storage.Partial{}
 	}
 	if p.isLog() {
 		out.Base, out.Size = p.base, logSize(p)
-	} else if v := (storage.Volume{Format: f, Content: storage.Images}); d.measure(p.file, &v) == nil {
+	} else if v := (storage.Volume{Format: f, Content: storage.Images}); d.statVolume(p.file, &v) == nil {
 		out.Size = v.Size
 	}
 	if out.Size == 0 {
@@ -109,31 +111,31 @@ func (d *Driver) Staging(ctx context.Context, volid string) (storage.Staging, er
 	if err != nil {
 		return storage.Staging{}, err
 	}
-	return d.within(ctx, "Staging", func() (storage.Staging, error) {
+	return d.call(ctx, "Staging", func() (storage.Staging, error) {
 		r, err := readReplica(path)
 		if err == nil && r.exists {
-			err = d.measure(path, &v)
+			err = d.statVolume(path, &v)
 		}
-		return storage.Staging{ReplicaSize: v.Size, Partial: d.describe(r.partial, v.Format)}, d.volumeError(volid, err)
+		return storage.Staging{ReplicaSize: v.Size, Partial: d.describePartial(r.partial, v.Format)}, d.volumeError(volid, err)
 	})
 }
 
 // DropPartials implements storage.Stager.
 func (d *Driver) DropPartials(ctx context.Context, id model.VMID, keep func(volid string) bool) error {
-	return d.change(ctx, "DropPartials", func() error {
+	return d.callNoResult(ctx, "DropPartials", func() error {
 		dir := filepath.Join(d.layout.images(), id.String())
-		files, err := entries(dir)
+		files, err := readDirIfExists(dir)
 		for _, f := range files {
 			if p, image, ok := parsePartial(dir, f.Name()); ok && !keep(d.cfg.Name+":"+id.String()+"/"+image) {
 				err = errors.Join(err, p.remove())
 				_ = os.Remove(dir) // succeeds if it is empty
 			}
 		}
-		return d.translate("delete partial replica", err)
+		return d.storageError("delete partial replica", err)
 	})
 }
 
-// applier receives the parts of a stream, and parts calls one for each.
+// applier receives one part of a stream. parts calls an applier for each part.
 type (
 	applier = func(offset, length int64, content []byte) error
 	parts   = func(applier) error
@@ -149,7 +151,7 @@ func (d *Driver) receiveSegment(
 		kind = logFile
 	}
 	name := stepName(kind, r.newest(), c.To, base)
-	if !nextName.MatchString(name) {
+	if !stepFileName.MatchString(name) {
 		return model.Invalidf("changes", "%q is not a valid snapshot for a replica", c.To)
 	}
 	p, err := d.openPartial(ctx, r, f, c)
@@ -166,32 +168,33 @@ func (d *Driver) receiveSegment(
 		return err
 	}
 	if !s.last() {
-		if p.mark == c.To.ID || s.reached >= p.offset { // otherwise the rest below the offset is from the older mark
-			p.mark, p.offset = c.To.ID, s.reached
+		// otherwise the data between reached and the offset is still from the older sync point
+		if p.syncPointID == c.To.ID || s.reached >= p.offset {
+			p.syncPointID, p.offset = c.To.ID, s.reached
 		}
-		return errors.Join(s.streamErr, d.translate("receive replica", p.save(r.image)))
+		return errors.Join(s.streamErr, d.storageError("receive replica", p.save(r.image)))
 	}
 	if p.isLog() {
-		if err := d.logFits(ctx, p.file, r.image, f); errors.Is(err, storage.ErrNoSpace) {
+		if err := d.checkSpaceForLog(ctx, p.file, r.image, f); errors.Is(err, storage.ErrNoSpace) {
 			return errors.Join(err, p.remove())
 		} else if err != nil {
 			return err
 		}
 	}
-	return d.translate("receive replica", errors.Join(os.Rename(p.file, dir+name), syncFile(dir)))
+	return d.storageError("receive replica", errors.Join(os.Rename(p.file, dir+name), syncFile(dir)))
 }
 
-// segment reads one from a stream.
+// segment reads one storage.Segment from a stream.
 type segment struct {
 	ctx     context.Context //nolint:containedctx // belongs to a single request
 	changes storage.Changes
 	from    io.Reader
 
 	reached   int64 // everything below has been applied
-	streamErr error // of the stream
+	streamErr error // the error from reading the stream
 }
 
-// parts returns only the errors of apply.
+// parts calls apply for each part, and returns only the errors of apply. Errors of the stream go to streamErr.
 func (s *segment) parts(apply applier) (err error) {
 	s.streamErr = s.changes.Parts(s.from, func(offset, length int64, content []byte) error {
 		if offset < s.reached || offset+length > s.changes.Segment.End {
@@ -214,28 +217,28 @@ func (s *segment) last() bool { return s.streamErr == nil && s.reached == s.chan
 // openPartial returns the transfer that a segment continues or starts.
 func (d *Driver) openPartial(ctx context.Context, r replica, f storage.Format, c storage.Changes) (partial, error) {
 	p, s := r.partial, c.Segment
-	have := d.describe(p, f)
-	usable := have.Size > 0 && have.Base == c.From.ID && (have.Size == c.Size || have.Base == "" && have.Size < c.Size)
-	resumed := usable && have.Mark == s.Resumes.Mark && have.Offset == s.Resumes.Offset && s.Begin <= have.Offset
+	have := d.describePartial(p, f)
+	compatible := have.Size > 0 && have.Base == c.From.ID && (have.Size == c.Size || have.Base == "" && have.Size < c.Size)
+	resumed := compatible && have.Mark == s.Resumes.Mark && have.Offset == s.Resumes.Offset && s.Begin <= have.Offset
 	switch {
-	case usable && have.Mark == c.To.ID && have.Offset == s.Begin:
+	case compatible && have.Mark == c.To.ID && have.Offset == s.Begin:
 		return p, nil
 	case resumed && (p.isLog() || s.Begin > 0):
 		return p, nil
 	case resumed:
 		return p, d.reuseImage(ctx, p, f, have.Size, c)
-	case s.Begin > 0 || s.Resumes != storage.Partial{} || s.Compared && c.From.ID == "" && !usable:
+	case s.Begin > 0 || s.Resumes != storage.Partial{} || s.Compared && c.From.ID == "" && !compatible:
 		return p, model.Errorf(model.ErrConflict, "the partial replica of %s changed during the sync; retry the sync",
 			filepath.Base(r.image))
 	case s.Compared && c.From.ID == "":
-		p.mark, p.offset = c.To.ID, 0
+		p.syncPointID, p.offset = c.To.ID, 0
 		if err := p.save(r.image); err != nil {
-			return p, d.translate("receive replica", err)
+			return p, d.storageError("receive replica", err)
 		}
 		return p, d.reuseImage(ctx, p, f, have.Size, c)
 	}
 	if err := p.remove(); err != nil {
-		return p, d.translate("receive replica", err)
+		return p, d.storageError("receive replica", err)
 	}
 	return d.newPartial(ctx, r.image, f, c)
 }
@@ -243,26 +246,26 @@ func (d *Driver) openPartial(ctx context.Context, r replica, f storage.Format, c
 // reuseImage checks the space for the rest of a new image, and grows it with its source.
 func (d *Driver) reuseImage(ctx context.Context, p partial, f storage.Format, size int64, c storage.Changes) error {
 	var v storage.Volume
-	if err := d.measure(p.file, &v); err != nil {
-		return d.translate("receive replica", err)
+	if err := d.statVolume(p.file, &v); err != nil {
+		return d.storageError("receive replica", err)
 	}
-	if err := d.fits(c.Segment.Data - v.Used); err != nil || size == c.Size {
+	if err := d.checkSpace(c.Segment.Data - v.Used); err != nil || size == c.Size {
 		return err
 	}
 	return d.qemuImg(ctx, "resize", "-q", "-f", string(f), p.file, strconv.FormatInt(c.Size, 10))
 }
 
 func (d *Driver) newPartial(ctx context.Context, image string, f storage.Format, c storage.Changes) (partial, error) {
-	p := partial{base: c.From.ID, mark: c.To.ID}
+	p := partial{base: c.From.ID, syncPointID: c.To.ID}
 	if c.From.ID == "" {
-		p.base = noMark
-		if err := d.fits(d.need(c.Size, c.Segment.Data)); err != nil {
+		p.base = noSyncPoint
+		if err := d.checkSpace(d.requiredSpace(c.Size, c.Segment.Data)); err != nil {
 			return p, err
 		}
 	}
-	part, err := makePart(filepath.Dir(image))
+	part, err := createPartFile(filepath.Dir(image))
 	if err != nil {
-		return p, d.translate("receive replica", err)
+		return p, d.storageError("receive replica", err)
 	}
 	defer func() { _ = os.Remove(part) }()
 	if p.file = part; !p.isLog() {
@@ -272,7 +275,7 @@ func (d *Driver) newPartial(ctx context.Context, image string, f storage.Format,
 			return p, err
 		}
 	}
-	return p, d.translate("receive replica", p.save(image))
+	return p, d.storageError("receive replica", p.save(image))
 }
 
 // fillPartial writes a segment into a new image. It deletes an image that cannot be trusted any more.
@@ -280,10 +283,10 @@ func (d *Driver) fillPartial(ctx context.Context, p partial, f storage.Format, s
 	image, err := nbd.OpenImage(ctx, p.file, string(f))
 	if err != nil {
 		// The qemu-nbd of an agent that was killed may still be closing it.
-		if locked, busy := d.lock(filepath.Base(p.file), p.file); busy == nil {
+		if locked, lockErr := d.lock(filepath.Base(p.file), p.file); lockErr == nil {
 			err = errors.Join(err, p.remove(), locked.Close())
 		}
-		return d.translate("open partial replica", err)
+		return d.storageError("open partial replica", err)
 	}
 	err = apply(image, s.parts)
 	if refused := new(nbd.Error); errors.As(err, &refused) { // the page cache may have what the disk has not
@@ -296,7 +299,7 @@ func (d *Driver) fillPartial(ctx context.Context, p partial, f storage.Format, s
 func (d *Driver) appendLog(p *partial, s *segment) error {
 	file, err := os.OpenFile(p.file, os.O_WRONLY|os.O_APPEND, 0)
 	if err != nil {
-		return d.translate("receive replica", err)
+		return d.storageError("receive replica", err)
 	}
 	defer file.Close()
 	out := bufio.NewWriterSize(file, 256<<10)
@@ -306,19 +309,19 @@ func (d *Driver) appendLog(p *partial, s *segment) error {
 			From: s.changes.From, To: s.changes.To, Size: s.changes.Size,
 		})
 	}
-	var full error
+	var spaceErr error
 	if written := p.length; err == nil {
 		err = s.parts(func(offset, length int64, content []byte) error {
-			if written += int64(len(content)); written > reserve {
-				if full = d.fits(reserve); full != nil {
-					return full
+			if written += int64(len(content)); written > reservedFreeSpace {
+				if spaceErr = d.checkSpace(reservedFreeSpace); spaceErr != nil {
+					return spaceErr
 				}
 			}
 			return w.Add(offset, length, content)
 		})
 	}
-	if errors.Is(full, storage.ErrNoSpace) {
-		return errors.Join(full, p.remove())
+	if errors.Is(spaceErr, storage.ErrNoSpace) {
+		return errors.Join(spaceErr, p.remove())
 	}
 	if err == nil && s.last() {
 		err = w.End()
@@ -327,24 +330,25 @@ func (d *Driver) appendLog(p *partial, s *segment) error {
 		p.length, err = file.Seek(0, io.SeekEnd)
 	}
 	if err != nil {
-		return d.translate("receive replica", errors.Join(err, p.remove()))
+		return d.storageError("receive replica", errors.Join(err, p.remove()))
 	}
 	return nil
 }
 
-// logFits checks that the image has the space to grow by a log. A replica is unusable while a log is half applied.
-func (d *Driver) logFits(ctx context.Context, log, image string, f storage.Format) error {
+// checkSpaceForLog checks that the storage has the space by which the image grows when the log is applied. A replica is
+// unusable while a log is half applied.
+func (d *Driver) checkSpaceForLog(ctx context.Context, log, image string, f storage.Format) error {
 	file, err := os.Open(log)
 	if err != nil {
-		return d.translate("receive replica", err)
+		return d.storageError("receive replica", err)
 	}
 	defer file.Close()
-	if info, err := file.Stat(); err == nil && d.fits(info.Size()) == nil {
+	if info, err := file.Stat(); err == nil && d.checkSpace(info.Size()) == nil {
 		return nil
 	}
 	replica, err := nbd.ReadUnlocked(ctx, image, string(f))
 	if err != nil {
-		return d.translate("open "+filepath.Base(image), err)
+		return d.storageError("open "+filepath.Base(image), err)
 	}
 	defer replica.Close() //nolint:errcheck // it was only read
 	in := bufio.NewReaderSize(file, 256<<10)
@@ -364,7 +368,7 @@ func (d *Driver) logFits(ctx context.Context, log, image string, f storage.Forma
 		})
 	})
 	if err != nil {
-		return d.translate("read "+filepath.Base(image), err)
+		return d.storageError("read "+filepath.Base(image), err)
 	}
-	return d.fits(growth)
+	return d.checkSpace(growth)
 }

@@ -19,7 +19,7 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 	if err := cmp.Or(err1, err2, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}
-	return d.change(ctx, "Reassign", func() error {
+	return d.callNoResult(ctx, "Reassign", func() error {
 		f, err := d.lock(volid, path)
 		if err != nil {
 			return err
@@ -28,7 +28,7 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 		if exists(next) {
 			return storage.Taken(to)
 		}
-		if err := errors.Join(os.MkdirAll(filepath.Dir(next), 0o755), removeMarks(next)); err != nil {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(next), 0o755), removeStateFiles(next)); err != nil {
 			return d.volumeError(to, err)
 		}
 		// A link and an unlink would leave two names for one disk after a crash.
@@ -39,7 +39,7 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 		if err != nil {
 			return d.volumeError(to, err)
 		}
-		err = errors.Join(removeMarks(path), syncFile(filepath.Dir(next)), syncFile(filepath.Dir(path)))
+		err = errors.Join(removeStateFiles(path), syncFile(filepath.Dir(next)), syncFile(filepath.Dir(path)))
 		_ = os.Remove(filepath.Dir(path)) // succeeds if the previous owner has no other volume
 		return d.volumeError(to, err)
 	})

@@ -19,16 +19,16 @@ func (d *Driver) Recycle(ctx context.Context, volid string) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "Recycle", func() error {
+	return d.callNoResult(ctx, "Recycle", func() error {
 		f, err := d.lock(volid, path)
 		if err != nil {
 			return err
 		}
 		defer f.Close()
-		if err := removeMarks(path); err != nil {
+		if err := removeStateFiles(path); err != nil {
 			return d.volumeError(volid, err)
 		}
-		p := partial{file: path, base: noMark, mark: noMark}
+		p := partial{file: path, base: noSyncPoint, syncPointID: noSyncPoint}
 		return d.volumeError(volid, p.save(path))
 	})
 }

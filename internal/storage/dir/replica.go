@@ -24,18 +24,18 @@ var _ storage.Replicator = (*Driver)(nil)
 
 // The kinds of state files, whose names end with the image's name. On disk, "copy" means replica.
 const (
-	markReplica  = "copy" // copy.<snapshot>.<id>.<image>: the image is a replica at that sync point
-	markPromoted = "was"  // the same, but the replica was promoted
-	logFile      = "log"  // log.<id>.<snapshot>.<id>.<image>: the changes since the sync point with the first ID
-	newImage     = "new"  // new.<id>.<snapshot>.<id>.<image>: a full image that replaces the replica at that first ID
+	stateReplica  = "copy" // copy.<snapshot>.<id>.<image>: the image is a replica at that sync point
+	statePromoted = "was"  // the same, but the replica was promoted
+	logFile       = "log"  // log.<id>.<snapshot>.<id>.<image>: the changes since the sync point with the first ID
+	newImage      = "new"  // new.<id>.<snapshot>.<id>.<image>: a full image that replaces the replica at that first ID
 )
 
-// noMark is the ID that precedes the first sync point.
-const noMark = "0"
+// noSyncPoint is the ID that precedes the first sync point.
+const noSyncPoint = "0"
 
 var (
-	markName = regexp.MustCompile(`^(copy|was)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`)
-	nextName = regexp.MustCompile(`^(log|new)\.([A-Za-z0-9]+)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`)
+	stateFileName = regexp.MustCompile(`^(copy|was)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`)
+	stepFileName  = regexp.MustCompile(`^(log|new)\.([A-Za-z0-9]+)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`)
 )
 
 // step advances a replica from one sync point to the next.
@@ -48,13 +48,13 @@ type step struct {
 
 // replica is the state recorded in the files next to an image.
 type replica struct {
-	image  string
-	exists bool // whether the image exists
-	mark   string
-	kind   string       // markReplica or markPromoted; "" if there is no mark
-	at     storage.Mark // the image's sync point, once the step that leads to it is complete
-	steps  []step       // in order
-	stray  []string     // files of steps that do not continue the chain
+	image     string
+	exists    bool // whether the image exists
+	stateFile string
+	kind      string       // stateReplica or statePromoted; "" if there is no state file
+	syncPoint storage.Mark // the image's sync point, once the step that leads to it is complete
+	steps     []step       // in order
+	stray     []string     // files of steps that do not continue the chain
 	// partial is the step that is arriving.
 	partial partial
 }
@@ -63,7 +63,7 @@ type replica struct {
 func readReplica(image string) (replica, error) {
 	r := replica{image: image, exists: exists(image)}
 	dir, base := filepath.Split(image)
-	files, err := entries(dir)
+	files, err := readDirIfExists(dir)
 	if err != nil {
 		return r, err
 	}
@@ -73,38 +73,38 @@ func readReplica(image string) (replica, error) {
 		if p, of, ok := parsePartial(dir, f.Name()); ok && of == base {
 			partials = append(partials, p)
 		}
-		if m := markName.FindStringSubmatch(f.Name()); m != nil && m[4] == base {
-			r.mark, r.kind, r.at = dir+f.Name(), m[1], storage.Mark{Snapshot: m[2], ID: m[3]}
+		if m := stateFileName.FindStringSubmatch(f.Name()); m != nil && m[4] == base {
+			r.stateFile, r.kind, r.syncPoint = dir+f.Name(), m[1], storage.Mark{Snapshot: m[2], ID: m[3]}
 		}
-		if m := nextName.FindStringSubmatch(f.Name()); m != nil && m[5] == base {
+		if m := stepFileName.FindStringSubmatch(f.Name()); m != nil && m[5] == base {
 			steps = append(steps, step{dir + f.Name(), m[1], m[2], storage.Mark{Snapshot: m[3], ID: m[4]}})
 		}
 	}
-	take := func(leads func(step) bool) bool {
-		i := slices.IndexFunc(steps, leads)
+	takeStep := func(matches func(step) bool) bool {
+		i := slices.IndexFunc(steps, matches)
 		if i >= 0 {
 			r.steps = append(r.steps, steps[i])
 			steps = slices.Delete(steps, i, i+1)
 		}
 		return i >= 0
 	}
-	at := r.at.ID
+	at := r.syncPoint.ID
 	if at == "" {
-		at = noMark
+		at = noSyncPoint
 	}
-	take(func(s step) bool { return s.to.ID == at }) // an interrupted step
-	for take(func(s step) bool { return s.from == at }) {
+	takeStep(func(s step) bool { return s.to.ID == at }) // an interrupted step
+	for takeStep(func(s step) bool { return s.from == at }) {
 		at = r.steps[len(r.steps)-1].to.ID
 	}
 	lost := !r.exists && len(r.steps) > 0 && r.steps[0].kind == logFile // the image was removed
-	if lost || r.exists && r.kind != markReplica {
+	if lost || r.exists && r.kind != stateReplica {
 		steps, r.steps = append(steps, r.steps...), nil
 	}
 	for _, s := range steps {
 		r.stray = append(r.stray, s.file)
 	}
 	for _, p := range partials {
-		follows := r.exists && r.kind == markReplica && (!p.isLog() || p.base == r.newest()) || !r.exists && !p.isLog()
+		follows := r.exists && r.kind == stateReplica && (!p.isLog() || p.base == r.newest()) || !r.exists && !p.isLog()
 		if follows && r.partial.file == "" {
 			r.partial = p
 		} else {
@@ -122,15 +122,15 @@ func (r replica) dropStray() {
 
 // isReplica reports whether only ReceiveInto may change the image. That includes a first transfer whose image is not
 // yet published.
-func (r replica) isReplica() bool { return r.kind == markReplica || !r.exists && len(r.steps) > 0 }
+func (r replica) isReplica() bool { return r.kind == stateReplica || !r.exists && len(r.steps) > 0 }
 
-// marks returns the available sync points.
-func (r replica) marks() (all []storage.Mark) {
-	if r.mark != "" {
-		all = append(all, r.at)
+// syncPoints returns the available sync points.
+func (r replica) syncPoints() (all []storage.Mark) {
+	if r.stateFile != "" {
+		all = append(all, r.syncPoint)
 	}
 	for _, s := range r.steps {
-		if s.to != r.at {
+		if s.to != r.syncPoint {
 			all = append(all, s.to)
 		}
 	}
@@ -139,10 +139,10 @@ func (r replica) marks() (all []storage.Mark) {
 
 // newest returns the ID of the latest sync point.
 func (r replica) newest() string {
-	if all := r.marks(); len(all) > 0 {
+	if all := r.syncPoints(); len(all) > 0 {
 		return all[len(all)-1].ID
 	}
-	return noMark
+	return noSyncPoint
 }
 
 // Lineage implements storage.Replicator.
@@ -151,12 +151,12 @@ func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, er
 	if err != nil {
 		return storage.Lineage{}, err
 	}
-	return d.within(ctx, "Lineage", func() (storage.Lineage, error) {
+	return d.call(ctx, "Lineage", func() (storage.Lineage, error) {
 		r, err := readReplica(path)
 		if err == nil && !r.exists && len(r.steps) == 0 {
 			err = fs.ErrNotExist
 		}
-		return storage.Lineage{Replica: r.isReplica(), Marks: r.marks()}, d.volumeError(volid, err)
+		return storage.Lineage{Replica: r.isReplica(), Marks: r.syncPoints()}, d.volumeError(volid, err)
 	})
 }
 
@@ -177,17 +177,18 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		return model.Invalidf("volid", "%s is a read-only template volume", volid)
 	}
 	// The caller must not continue while a checkpoint is being written. The stream ends when ctx does.
-	return d.change(context.WithoutCancel(ctx), stream, func() error {
+	return d.callNoResult(context.WithoutCancel(ctx), streamOp, func() error {
 		from = bufio.NewReader(from)
 		c, err := storage.ReadChanges(from)
 		if err != nil {
 			return err
 		}
 		r, err := readReplica(path)
-		// The first transfer may be unpublished, and an image is compared with its logs applied.
+		// Apply the pending steps first if the first full image is not yet installed, or if the source compares digests
+		// with the image.
 		compared := c.Segment != nil && c.Segment.Compared && c.From.ID == r.newest()
 		if err == nil && (!r.exists || compared) && len(r.steps) > 0 {
-			if err := d.advance(ctx, path, v.Format, r.newest()); err != nil {
+			if err := d.applySteps(ctx, path, v.Format, r.newest()); err != nil {
 				return err
 			}
 			r, err = readReplica(path)
@@ -207,13 +208,13 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		r.dropStray()
 		if c.Segment != nil {
 			err = d.receiveSegment(ctx, r, v.Format, c, from)
-		} else if err = d.translate("receive replica", r.partial.remove()); err == nil {
+		} else if err = d.storageError("receive replica", r.partial.remove()); err == nil {
 			err = d.receiveStep(ctx, path, v.Format, r.newest(), c, from)
 		}
 		if err != nil || r.exists {
 			return err
 		}
-		return d.advance(ctx, path, v.Format, c.To.ID)
+		return d.applySteps(ctx, path, v.Format, c.To.ID)
 	})
 }
 
@@ -222,9 +223,9 @@ func (d *Driver) receiveStep(
 	ctx context.Context, path string, f storage.Format, since string, c storage.Changes, from io.Reader,
 ) error {
 	dir, base := filepath.Split(path)
-	part, err := makePart(dir)
+	part, err := createPartFile(dir)
 	if err != nil {
-		return d.translate("receive replica", err)
+		return d.storageError("receive replica", err)
 	}
 	defer func() { _ = os.Remove(part) }()
 	kind := logFile
@@ -243,10 +244,10 @@ func (d *Driver) receiveStep(
 		return err
 	}
 	if err := syncFile(part); err != nil {
-		return d.translate("receive replica", err)
+		return d.storageError("receive replica", err)
 	}
 	name := stepName(kind, since, c.To, base)
-	return d.translate("receive replica", errors.Join(os.Rename(part, dir+name), syncFile(dir)))
+	return d.storageError("receive replica", errors.Join(os.Rename(part, dir+name), syncFile(dir)))
 }
 
 func stepName(kind, since string, to storage.Mark, image string) string {
@@ -257,60 +258,60 @@ func stepName(kind, since string, to storage.Mark, image string) string {
 func (d *Driver) writeLog(ctx context.Context, part string, c storage.Changes, from io.Reader) error {
 	f, err := os.OpenFile(part, os.O_WRONLY, 0)
 	if err != nil {
-		return d.translate("receive replica", err)
+		return d.storageError("receive replica", err)
 	}
 	defer f.Close()
-	var full error // of the file, not of the stream
+	var writeErr error // of the file, not of the stream
 	out := bufio.NewWriterSize(f, 256<<10)
-	w, full := storage.WriteChanges(out, c)
-	if full == nil {
+	w, writeErr := storage.WriteChanges(out, c)
+	if writeErr == nil {
 		err = c.Parts(from, func(offset, length int64, content []byte) error {
-			if full = ctx.Err(); full != nil {
-				return full
+			if writeErr = ctx.Err(); writeErr != nil {
+				return writeErr
 			}
-			full = w.Add(offset, length, content)
-			return full
+			writeErr = w.Add(offset, length, content)
+			return writeErr
 		})
 	}
-	if err != nil && full == nil {
+	if err != nil && writeErr == nil {
 		return err
 	}
-	return d.translate("receive replica", errors.Join(full, w.End(), out.Flush()))
+	return d.storageError("receive replica", errors.Join(writeErr, w.End(), out.Flush()))
 }
 
-// advance applies steps until the image is at the sync point with the ID until. It is idempotent, and completes an
+// applySteps applies steps until the image is at the sync point with the ID until. It is idempotent, and completes an
 // interrupted step.
-func (d *Driver) advance(ctx context.Context, path string, f storage.Format, until string) error {
+func (d *Driver) applySteps(ctx context.Context, path string, f storage.Format, until string) error {
 	for {
 		r, err := readReplica(path)
 		if err != nil {
-			return d.translate("update replica", err)
+			return d.storageError("update replica", err)
 		}
-		if r.exists && r.kind != markReplica {
+		if r.exists && r.kind != stateReplica {
 			r.dropStray()
 			return model.Errorf(model.ErrConflict,
 				"%s was created while a replica with that name was being received; the existing file was not changed",
 				filepath.Base(path))
 		}
-		if len(r.steps) == 0 || r.at.ID == until && r.steps[0].to.ID != until {
+		if len(r.steps) == 0 || r.syncPoint.ID == until && r.steps[0].to.ID != until {
 			return nil
 		}
 		next := r.steps[0]
-		if next.to != r.at {
-			if err := r.setMark(markReplica, next.to); err != nil {
-				return d.translate("update replica", err)
+		if next.to != r.syncPoint {
+			if err := r.setSyncPoint(stateReplica, next.to); err != nil {
+				return d.storageError("update replica", err)
 			}
 		}
 		if next.kind == newImage {
-			err = d.translate("update replica", r.install(next))
+			err = d.storageError("update replica", r.install(next))
 		} else if err = d.applyLog(ctx, next, path, f); err == nil {
-			err = d.translate("update replica", os.Remove(next.file))
+			err = d.storageError("update replica", os.Remove(next.file))
 		}
 		if err != nil {
 			return err
 		}
 		if err := syncFile(filepath.Dir(path)); err != nil {
-			return d.translate("update replica", err)
+			return d.storageError("update replica", err)
 		}
 	}
 }
@@ -324,7 +325,7 @@ func (r replica) install(s step) error {
 	}
 	if err := put(s.file, r.image); err != nil {
 		if !r.exists {
-			_ = os.Remove(r.markOf(markReplica, s.to)) // otherwise that volume would look like a replica
+			_ = os.Remove(r.stateFilePath(stateReplica, s.to)) // otherwise that volume would look like a replica
 		}
 		return err
 	}
@@ -334,17 +335,17 @@ func (r replica) install(s step) error {
 	return nil
 }
 
-func (r replica) markOf(kind string, at storage.Mark) string {
+func (r replica) stateFilePath(kind string, at storage.Mark) string {
 	dir, base := filepath.Split(r.image)
 	return dir + kind + "." + at.Snapshot + "." + at.ID + "." + base
 }
 
-// setMark records the image's sync point.
-func (r replica) setMark(kind string, at storage.Mark) error {
-	dir, name := filepath.Dir(r.image), r.markOf(kind, at)
+// setSyncPoint records the image's sync point.
+func (r replica) setSyncPoint(kind string, at storage.Mark) error {
+	dir, name := filepath.Dir(r.image), r.stateFilePath(kind, at)
 	err := os.ErrNotExist
-	if r.mark != "" {
-		err = os.Rename(r.mark, name)
+	if r.stateFile != "" {
+		err = os.Rename(r.stateFile, name)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		err = os.WriteFile(name, nil, 0o644)
@@ -356,12 +357,12 @@ func (r replica) setMark(kind string, at storage.Mark) error {
 func (d *Driver) applyLog(ctx context.Context, s step, path string, f storage.Format) error {
 	file, err := os.Open(s.file)
 	if err != nil {
-		return d.translate("update replica", err)
+		return d.storageError("update replica", err)
 	}
 	defer file.Close()
 	info, err := file.Stat()
 	if err != nil {
-		return d.translate("update replica", err)
+		return d.storageError("update replica", err)
 	}
 	storage.Phase(ctx, model.PhaseApplyLog)
 	log := bufio.NewReaderSize(storage.Counted(ctx, file, info.Size()), 256<<10)
@@ -370,8 +371,8 @@ func (d *Driver) applyLog(ctx context.Context, s step, path string, f storage.Fo
 		return err
 	}
 	v := storage.Volume{Format: f}
-	if err := d.measure(path, &v); err != nil {
-		return d.translate("update replica", err)
+	if err := d.statVolume(path, &v); err != nil {
+		return d.storageError("update replica", err)
 	}
 	if v.Size < c.Size {
 		if err := d.qemuImg(ctx, "resize", "-q", "-f", string(f), path, strconv.FormatInt(c.Size, 10)); err != nil {
@@ -381,9 +382,9 @@ func (d *Driver) applyLog(ctx context.Context, s step, path string, f storage.Fo
 	return d.applyChanges(ctx, path, f, func(do func(int64, int64, []byte) error) error { return c.Parts(log, do) })
 }
 
-// dropMark is DeleteSnapshot for a replica: the image advances to the next sync point.
-func (d *Driver) dropMark(ctx context.Context, volid string, r replica, f storage.Format, name string) error {
-	all := r.marks()
+// deleteSyncPoint is DeleteSnapshot for a replica: the image advances to the next sync point.
+func (d *Driver) deleteSyncPoint(ctx context.Context, volid string, r replica, f storage.Format, name string) error {
+	all := r.syncPoints()
 	i := slices.IndexFunc(all, func(m storage.Mark) bool { return m.Snapshot == name })
 	switch {
 	case i < 0:
@@ -391,7 +392,7 @@ func (d *Driver) dropMark(ctx context.Context, volid string, r replica, f storag
 	case i > 0 || len(all) == 1:
 		return model.Errorf(storage.ErrInUse, "volume %s is a replica that still needs snapshot %s", volid, name)
 	}
-	return d.advance(ctx, r.image, f, all[1].ID)
+	return d.applySteps(ctx, r.image, f, all[1].ID)
 }
 
 // Promote implements storage.Replicator.
@@ -400,35 +401,35 @@ func (d *Driver) Promote(ctx context.Context, volid string) error {
 		if !r.isReplica() {
 			return nil
 		}
-		if err := d.advance(ctx, r.image, f, r.newest()); err != nil {
+		if err := d.applySteps(ctx, r.image, f, r.newest()); err != nil {
 			return err
 		}
 		now, err := readReplica(r.image)
 		if err == nil {
 			now.dropStray()
-			err = errors.Join(now.partial.remove(), now.setMark(markPromoted, now.at))
+			err = errors.Join(now.partial.remove(), now.setSyncPoint(statePromoted, now.syncPoint))
 		}
-		return d.translate("promote replica", err)
+		return d.storageError("promote replica", err)
 	})
 }
 
 // Demote implements storage.Replicator. It fails for a promoted volume, because the guest's writes cannot be undone.
 func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 	return d.withReplica(ctx, volid, func(r replica, f storage.Format) error {
-		all := r.marks()
+		all := r.syncPoints()
 		i := slices.IndexFunc(all, func(m storage.Mark) bool { return m.Snapshot == snapshot })
 		if i < 0 || !r.isReplica() {
 			return noSnapshot(volid, snapshot)
 		}
 		for _, s := range slices.Backward(r.steps) {
-			if s.to.ID == all[i].ID || s.to == r.at {
+			if s.to.ID == all[i].ID || s.to == r.syncPoint {
 				break
 			}
 			if err := os.Remove(s.file); err != nil {
-				return d.translate("roll back to "+snapshot, err)
+				return d.storageError("roll back to "+snapshot, err)
 			}
 		}
-		return d.advance(ctx, r.image, f, all[i].ID)
+		return d.applySteps(ctx, r.image, f, all[i].ID)
 	})
 }
 
@@ -437,7 +438,7 @@ func (d *Driver) withReplica(ctx context.Context, volid string, do func(replica,
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "withReplica", func() error {
+	return d.callNoResult(ctx, "withReplica", func() error {
 		r, err := readReplica(path)
 		if err == nil && !r.exists && len(r.steps) == 0 {
 			err = fs.ErrNotExist
@@ -462,7 +463,7 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 	if v.VMID != w.VMID || v.Format != w.Format || storage.IsBase(volid) != storage.IsBase(to) {
 		return model.Invalidf("to", "%s is not a valid name for volume %s", to, volid)
 	}
-	return d.change(ctx, "Rename", func() error {
+	return d.callNoResult(ctx, "Rename", func() error {
 		f, err := d.lock(volid, path)
 		if err != nil {
 			return err
@@ -471,19 +472,19 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 		if exists(next) {
 			return model.Errorf(storage.ErrExists, "volume %s already exists", to)
 		}
-		snaps, err := siblings(path)
+		snaps, err := rawSnapshots(path)
 		for _, name := range snaps {
 			err = errors.Join(err, os.Rename(SnapshotPath(path, name), SnapshotPath(next, name)))
 		}
 		if err == nil {
 			err = os.Rename(path, next)
 		}
-		return d.volumeError(volid, errors.Join(err, removeMarks(path), syncFile(filepath.Dir(path))))
+		return d.volumeError(volid, errors.Join(err, removeStateFiles(path), syncFile(filepath.Dir(path))))
 	})
 }
 
-// removeMarks removes all state files of a deleted image.
-func removeMarks(path string) error {
+// removeStateFiles removes all state files of a deleted image.
+func removeStateFiles(path string) error {
 	r, err := readReplica(path)
 	if err != nil {
 		return err
@@ -491,8 +492,8 @@ func removeMarks(path string) error {
 	for _, s := range r.steps {
 		r.stray = append(r.stray, s.file)
 	}
-	if r.mark != "" {
-		r.stray = append(r.stray, r.mark)
+	if r.stateFile != "" {
+		r.stray = append(r.stray, r.stateFile)
 	}
 	for _, f := range r.stray {
 		err = errors.Join(err, os.Remove(f))
@@ -508,9 +509,9 @@ func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path st
 	if err != nil {
 		return "", nil, err
 	}
-	made, err := d.within(ctx, "Scratch", func() (scratch, error) {
+	made, err := d.call(ctx, "Scratch", func() (scratch, error) {
 		s, err := makeScratch(filepath.Dir(image), size)
-		return s, d.translate("create scratch file for "+volid, err)
+		return s, d.storageError("create scratch file for "+volid, err)
 	})
 	return made.path, made.remove, err
 }
@@ -525,7 +526,7 @@ func (d *Driver) ReadRaw(ctx context.Context, volid string, limit int64) ([]byte
 	if v.Format != storage.Raw {
 		return nil, model.Invalidf("volid", "%s is %s, not raw", volid, v.Format)
 	}
-	return d.within(ctx, "ReadRaw", func() ([]byte, error) {
+	return d.call(ctx, "ReadRaw", func() ([]byte, error) {
 		f, err := os.Open(path)
 		if err != nil {
 			return nil, d.volumeError(volid, err)
@@ -546,7 +547,7 @@ type scratch struct {
 }
 
 func makeScratch(dir string, size int64) (s scratch, err error) {
-	if s.path, err = makePart(dir); err != nil {
+	if s.path, err = createPartFile(dir); err != nil {
 		return scratch{}, err
 	}
 	if s.info, err = os.Lstat(s.path); err != nil {

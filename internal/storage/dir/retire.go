@@ -7,8 +7,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Retire turns the disk of a migrated guest into a replica, and labels its current content with a mark. It does nothing
-// to a replica. Errors: storage.ErrInUse, storage.ErrNotFound, and model.ErrInvalid for a linked clone.
+// Retire turns the disk of a guest that has migrated away into a replica, whose current content becomes the sync point
+// at. It does nothing to a replica. Errors: storage.ErrInUse, storage.ErrNotFound, and model.ErrInvalid for a linked
+// clone.
 func (d *Driver) Retire(ctx context.Context, volid string, at storage.Mark) error {
 	path, v, err := d.layout.Disk(volid)
 	if err != nil {
@@ -23,16 +24,16 @@ func (d *Driver) Retire(ctx context.Context, volid string, at storage.Mark) erro
 			return err
 		}
 		defer f.Close()
-		if err := d.measure(path, &v); err != nil {
+		if err := d.statVolume(path, &v); err != nil {
 			return d.volumeError(volid, err)
 		}
 		if v.Parent != "" {
 			return model.Errorf(model.ErrInvalid, "%s is a linked clone", volid)
 		}
-		if err := f.Sync(); err != nil { // QEMU does not with cache=unsafe
+		if err := f.Sync(); err != nil { // QEMU does not flush with cache=unsafe
 			return d.volumeError(volid, err)
 		}
 		r.dropStray()
-		return d.volumeError(volid, r.setMark(markReplica, at))
+		return d.volumeError(volid, r.setSyncPoint(stateReplica, at))
 	})
 }

@@ -54,7 +54,7 @@ func (l Layout) Normalize(a storage.Allocation) (storage.Allocation, error) {
 	return a, nil
 }
 
-// ToAllocate is Normalize for an empty volume, and rounds its size up.
+// PrepareAllocate is Normalize for an empty volume, and rounds its size up.
 func (l Layout) ToAllocate(a storage.Allocation) (storage.Allocation, error) {
 	a, err := l.Normalize(a)
 	if err == nil && (a.Size <= 0 || a.Size > storage.MaxSize) {
@@ -70,7 +70,7 @@ func (l Layout) Volume(a storage.Allocation, path string) storage.Volume {
 	return storage.Volume{ID: id, VMID: a.VMID, Format: a.Format, Content: storage.Images}
 }
 
-// ToResize is Disk for a volume that may be resized, and rounds the size up.
+// PrepareResize is ParseDisk for a volume that may be resized, and rounds the size up.
 func (l Layout) ToResize(volid string, size int64) (path string, v storage.Volume, rounded int64, err error) {
 	switch path, v, err = l.Disk(volid); {
 	case err != nil:
@@ -82,7 +82,7 @@ func (l Layout) ToResize(volid string, size int64) (path string, v storage.Volum
 	return path, v, storage.RoundUp(size, sizeUnit), err
 }
 
-// ToSnapshot is Disk for a volume that may have snapshots.
+// PrepareSnapshot is ParseDisk for a volume that may have snapshots.
 func (l Layout) ToSnapshot(volid string) (path string, v storage.Volume, err error) {
 	if path, v, err = l.Disk(volid); err == nil && storage.IsBase(volid) {
 		err = model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
@@ -90,7 +90,7 @@ func (l Layout) ToSnapshot(volid string) (path string, v storage.Volume, err err
 	return path, v, err
 }
 
-// ToSend is Disk for a volume that may leave the storage.
+// PrepareSend is ParseDisk for a volume that may leave the storage.
 func (l Layout) ToSend(volid string) (path string, v storage.Volume, err error) {
 	if path, v, err = l.Disk(volid); err == nil && storage.IsBase(volid) {
 		err = model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it",
@@ -99,7 +99,7 @@ func (l Layout) ToSend(volid string) (path string, v storage.Volume, err error) 
 	return path, v, err
 }
 
-// ToMakeBase returns the path of a disk, and the path and volume that it has as a base.
+// PrepareMakeBase returns the path of a disk, and the path and volume that it has as a base.
 func (l Layout) ToMakeBase(volid string) (from, to string, v storage.Volume, err error) {
 	if from, v, err = l.Disk(volid); err != nil {
 		return "", "", v, err
@@ -110,7 +110,7 @@ func (l Layout) ToMakeBase(volid string) (from, to string, v storage.Volume, err
 	return from, dir + base, v, nil
 }
 
-// ToClone is Disk for the base of a linked clone, and Normalize for the clone.
+// PrepareClone is ParseDisk for the base of a linked clone, and Normalize for the clone.
 func (l Layout) ToClone(volid string, a storage.Allocation) (string, storage.Volume, storage.Allocation, error) {
 	path, v, err := l.Disk(volid)
 	switch a.Format = cmp.Or(a.Format, storage.QCOW2); {
@@ -153,7 +153,7 @@ func CopySize(source string, size, requested int64) (int64, error) {
 	return storage.RoundUp(cmp.Or(requested, size), sizeUnit), CheckCopySize(source, size, requested)
 }
 
-// Fits refuses a size that exceeds the available space.
+// CheckSpace returns ErrNoSpace if size exceeds the available space.
 func (l Layout) Fits(size, available int64) error {
 	if size > available {
 		return l.NoSpace(units.FormatBytes(size) + " required, " + units.FormatBytes(available) + " available")
@@ -197,8 +197,8 @@ func CheckNewSnapshot(ctx context.Context, d storage.Snapshotter, volid, name st
 	return err
 }
 
-// InnerSnapshots lists the internal snapshots of a qcow2 file; name is used in errors. It also works while QEMU has the
-// file open, because QEMU's snapshot entries on disk are always complete.
+// InternalSnapshots lists the internal snapshots of a qcow2 file; name is used in errors. It also works while QEMU has
+// the file open, because QEMU's snapshot entries on disk are always complete.
 func (l Layout) InnerSnapshots(file, name string, qemuImg func(io.Writer, ...string) error) (all []string, err error) {
 	var out bytes.Buffer
 	if err := qemuImg(&out, "info", "-U", "-f", "qcow2", "--output=json", file); err != nil {

@@ -32,7 +32,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, stream, func() error {
+	return d.callNoResult(ctx, streamOp, func() error {
 		f, err := d.lock(volid, path)
 		if err != nil {
 			return err
@@ -119,11 +119,11 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	return d.within(ctx, stream, func() (storage.Volume, error) {
-		return d.make(ctx, a, func(part string) error {
+	return d.call(ctx, streamOp, func() (storage.Volume, error) {
+		return d.createVolume(ctx, a, func(part string) error {
 			f, err := os.OpenFile(part, os.O_WRONLY, 0)
 			if err != nil {
-				return d.translate("create volume", err)
+				return d.storageError("create volume", err)
 			}
 			return errors.Join(d.receiveFile(ctx, f, from), f.Close())
 		})
@@ -131,7 +131,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 }
 
 func (d *Driver) receiveFile(ctx context.Context, f *os.File, from io.Reader) error {
-	return ReceivePieces(ctx, from, f, func(err error) error { return d.translate("create volume", err) })
+	return ReceivePieces(ctx, from, f, func(err error) error { return d.storageError("create volume", err) })
 }
 
 // PieceWriter is the destination of [ReceivePieces].

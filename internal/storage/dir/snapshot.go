@@ -40,7 +40,7 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 	if v.Format == storage.QCOW2 {
 		return storage.ByQEMU, nil
 	}
-	return d.within(ctx, "SnapshotMaker", func() (storage.Maker, error) {
+	return d.call(ctx, "SnapshotMaker", func() (storage.Maker, error) {
 		info, err := os.Stat(path)
 		if err != nil {
 			return 0, d.volumeError(volid, err)
@@ -48,8 +48,8 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		if info.Size() <= MaxCopied {
 			return storage.ByDriver, nil
 		}
-		if supported, err := reflinks(filepath.Dir(path)); err != nil {
-			return 0, d.translate("create snapshot", err)
+		if supported, err := testReflinks(filepath.Dir(path)); err != nil {
+			return 0, d.storageError("create snapshot", err)
 		} else if !supported {
 			return 0, &storage.FormatError{
 				VMID: v.VMID, Volume: volid,
@@ -60,8 +60,8 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 	})
 }
 
-// reflinks tests whether files in dir can share blocks. An error means that the test itself failed.
-func reflinks(dir string) (bool, error) {
+// testReflinks tests whether files in dir can share blocks. An error means that the test itself failed.
+func testReflinks(dir string) (bool, error) {
 	from, err := os.CreateTemp(dir, PartPrefix)
 	if err != nil {
 		return false, err
@@ -99,7 +99,7 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 	if err != nil {
 		return nil, err
 	}
-	return d.within(ctx, "Snapshots", func() ([]string, error) {
+	return d.call(ctx, "Snapshots", func() ([]string, error) {
 		if _, err := os.Lstat(path); err != nil {
 			return nil, d.volumeError(volid, err)
 		}
@@ -108,7 +108,7 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 			return nil, d.volumeError(volid, err)
 		}
 		if r.isReplica() {
-			return namesOf(r.marks()), nil
+			return namesOf(r.syncPoints()), nil
 		}
 		return d.snapshotsOf(ctx, volid, path, v.Format)
 	})
@@ -116,7 +116,7 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 
 func (d *Driver) snapshotsOf(ctx context.Context, volid, path string, f storage.Format) ([]string, error) {
 	if f != storage.QCOW2 {
-		return siblings(path)
+		return rawSnapshots(path)
 	}
 	if err := d.checkChain(volid, path, f); err != nil {
 		return nil, err
@@ -129,8 +129,8 @@ func (d *Driver) snapshotsOf(ctx context.Context, volid, path string, f storage.
 	})
 }
 
-// siblings lists the snapshots of a raw image, oldest first.
-func siblings(path string) ([]string, error) {
+// rawSnapshots lists the snapshots of a raw image, oldest first.
+func rawSnapshots(path string) ([]string, error) {
 	files, err := os.ReadDir(filepath.Dir(path))
 	if err != nil {
 		return nil, err
@@ -140,14 +140,14 @@ func siblings(path string) ([]string, error) {
 		names = append(names, f.Name())
 	}
 	names = storage.SnapshotsAmong(names, filepath.Base(path))
-	made := func(name string) int64 {
+	modTime := func(name string) int64 {
 		info, err := os.Stat(SnapshotPath(path, name))
 		if err != nil {
 			return 0
 		}
 		return info.ModTime().UnixNano()
 	}
-	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(made(a), made(b)) })
+	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(modTime(a), modTime(b)) })
 	return names, nil
 }
 
@@ -157,11 +157,11 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 		return err
 	}
 	path, v, _ := d.layout.Parse(volid)
-	return d.change(ctx, "Snapshot", func() error {
+	return d.callNoResult(ctx, "Snapshot", func() error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-c", name, path)
 		}
-		return d.translate("create snapshot", cloneFile(path, SnapshotPath(path, name)))
+		return d.storageError("create snapshot", cloneFile(path, SnapshotPath(path, name)))
 	})
 }
 
@@ -172,13 +172,13 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 		return err
 	}
 	path, v, _ := d.layout.Parse(volid)
-	return d.change(ctx, "DeleteSnapshot", func() error {
+	return d.callNoResult(ctx, "DeleteSnapshot", func() error {
 		r, err := readReplica(path)
 		if err != nil {
 			return d.volumeError(volid, err)
 		}
 		if r.isReplica() {
-			return d.dropMark(ctx, volid, r, v.Format, name)
+			return d.deleteSyncPoint(ctx, volid, r, v.Format, name)
 		}
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-d", name, path)
@@ -196,7 +196,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 		return err
 	}
 	path, v, _ := d.layout.Parse(volid)
-	return d.change(ctx, "Rollback", func() error {
+	return d.callNoResult(ctx, "Rollback", func() error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-a", name, path)
 		}
@@ -205,7 +205,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 			return err
 		}
 		defer f.Close()
-		return d.translate("roll back", cloneFile(SnapshotPath(path, name), path))
+		return d.storageError("roll back", cloneFile(SnapshotPath(path, name), path))
 	})
 }
 
@@ -221,9 +221,9 @@ func (d *Driver) changeSnapshot(ctx context.Context, option, name, path string) 
 	return d.qemuImg(ctx, "snapshot", "-q", option, name, "json:"+string(image))
 }
 
-// change is within for an operation without a result.
-func (d *Driver) change(ctx context.Context, kind string, f func() error) error {
-	_, err := d.within(ctx, kind, func() (struct{}, error) { return struct{}{}, f() })
+// callNoResult is [Driver.call] for an operation that returns only an error.
+func (d *Driver) callNoResult(ctx context.Context, kind string, f func() error) error {
+	_, err := d.call(ctx, kind, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
@@ -258,7 +258,7 @@ func cloneFile(from, to string) error {
 
 // removeSnapshots removes the snapshot files of a raw image.
 func removeSnapshots(path string) error {
-	names, err := siblings(path)
+	names, err := rawSnapshots(path)
 	for _, name := range names {
 		err = errors.Join(err, os.Remove(SnapshotPath(path, name)))
 	}

@@ -33,8 +33,8 @@ func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
 	if allowed := storage.CheckContent(d.cfg.Name, d.cfg.Content, storage.Snippets) == nil; !allowed {
 		return nil, nil
 	}
-	return d.within(ctx, "ListSnippets", func() ([]storage.Volume, error) {
-		files, err := entries(d.layout.ContentDir(storage.Snippets))
+	return d.call(ctx, "ListSnippets", func() ([]storage.Volume, error) {
+		files, err := readDirIfExists(d.layout.ContentDir(storage.Snippets))
 		if err != nil {
 			return nil, d.unavailable(err)
 		}
@@ -67,7 +67,7 @@ func (d *Driver) CheckSnippet(ctx context.Context, f storage.File) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "CheckSnippet", func() error { return d.checkSnippetTarget(f, path) })
+	return d.callNoResult(ctx, "CheckSnippet", func() error { return d.checkSnippetTarget(f, path) })
 }
 
 // checkSnippetTarget also refuses to replace an executable file: the guests that use it as their hook script could no
@@ -95,7 +95,7 @@ func (d *Driver) ReceiveSnippet(ctx context.Context, f storage.File, r io.Reader
 	if len(text) > storage.MaxSnippet {
 		return storage.Volume{}, model.Invalidf("filename", "snippet %s is larger than the limit of 1 MiB", f.Name)
 	}
-	return d.within(ctx, stream, func() (storage.Volume, error) { return d.writeSnippet(f, path, text) })
+	return d.call(ctx, streamOp, func() (storage.Volume, error) { return d.writeSnippet(f, path, text) })
 }
 
 func (d *Driver) writeSnippet(f storage.File, path string, text []byte) (v storage.Volume, err error) {
@@ -105,17 +105,17 @@ func (d *Driver) writeSnippet(f storage.File, path string, text []byte) (v stora
 		return v, err
 	}
 	dir := filepath.Dir(path)
-	part, err := makePart(dir)
+	part, err := createPartFile(dir)
 	if err != nil {
-		return v, d.translate("create "+volid, err)
+		return v, d.storageError("create "+volid, err)
 	}
 	defer func() { _ = os.Remove(part) }()
 	if err := errors.Join(os.WriteFile(part, text, 0o600), syncFile(part)); err != nil {
-		return v, d.translate("create "+volid, err)
+		return v, d.storageError("create "+volid, err)
 	}
 	info, err := os.Stat(part)
 	if err != nil {
-		return v, d.translate("create "+volid, err)
+		return v, d.storageError("create "+volid, err)
 	}
 	if info.Mode()&0o111 != 0 { // CIFS and FAT take the mode from their mount options
 		return v, model.Errorf(model.ErrInvalid, "storage %s makes every file executable, so an uploaded snippet "+
@@ -124,14 +124,14 @@ func (d *Driver) writeSnippet(f storage.File, path string, text []byte) (v stora
 	if err := d.nameFile(f, part, path, volid); err != nil {
 		return v, err
 	}
-	return snippetVolume(volid, info), d.translate("create "+volid, syncFile(dir))
+	return snippetVolume(volid, info), d.storageError("create "+volid, syncFile(dir))
 }
 
-// DeleteSnippet removes a snippet. ErrNotFound, model.ErrInvalid.
+// DeleteSnippet removes a snippet. Errors: storage.ErrNotFound, model.ErrInvalid.
 func (d *Driver) DeleteSnippet(ctx context.Context, volid string) error {
 	path, err := d.layout.Snippet(volid)
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "DeleteSnippet", func() error { return d.volumeError(volid, os.Remove(path)) })
+	return d.callNoResult(ctx, "DeleteSnippet", func() error { return d.volumeError(volid, os.Remove(path)) })
 }

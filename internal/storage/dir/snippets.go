@@ -20,7 +20,7 @@ func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return d.within(ctx, "Snippet", func() ([]byte, error) {
+	return d.call(ctx, "Snippet", func() ([]byte, error) {
 		text, err := readSmall(path)
 		if err == nil && len(text) > storage.MaxSnippet {
 			return nil, model.Invalidf("volid", "snippet %s is larger than %d bytes", volid, storage.MaxSnippet)

@@ -11,16 +11,17 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// strandedError refuses a directory below a mount point that holds files, as Sauh 0.2.0 could leave it. Guests may run
-// from them, so the operations that create nothing still work; see worksStranded.
+// strandedError reports a storage with stranded files: its file system is not mounted, and the directory below the
+// mount point holds files, as Sauh 0.2.0 could leave it. Guests may run from those files, so the operations that create
+// nothing still work; see allowedWhenStranded.
 type strandedError struct{ error }
 
 func (e strandedError) Unwrap() error { return e.error }
 
 func isStranded(err error) bool { return errors.As(err, new(strandedError)) }
 
-// worksStranded reports whether a kind of operation is needed to run a guest, back it up or move its disks away.
-func worksStranded(kind string) bool {
+// allowedWhenStranded reports whether a kind of operation is needed to run a guest, back it up or move its disks away.
+func allowedWhenStranded(kind string) bool {
 	switch kind {
 	case "File", "FileToImport", "Source", "List", "Identity", "Lineage", "Scratch", "CheckUnused", "Delete", "Markers",
 		"SnapshotMaker", "Snapshots", "DeleteSnapshot", "Snippet", "ListSnippets", "DeleteSnippet":
@@ -29,9 +30,9 @@ func worksStranded(kind string) bool {
 	return false
 }
 
-// unmounted is the error for a directory whose file system is not mounted. mount is the remedy, and accept the one for
+// unmountedError is the error for a directory whose file system is not mounted. mount is the remedy, and accept the one for
 // a directory that is meant to be where it is.
-func (d *Driver) unmounted(problem, mount, accept string) error {
+func (d *Driver) unmountedError(problem, mount, accept string) error {
 	c, file := d.cfg, firstFile(d.cfg.Path)
 	remedy := fmt.Sprintf("%s, or, only if the storage belongs on this node's own disk, %s", mount, accept)
 	switch {
@@ -66,13 +67,13 @@ func firstFile(dir string) (found string) {
 	return found
 }
 
-// checked runs f if the storage is available for that kind of operation.
-func (d *Driver) checked[T any](kind string, f func() (T, error)) (result T, err error) {
+// callIfAvailable runs f if the storage is available for that kind of operation.
+func (d *Driver) callIfAvailable[T any](kind string, f func() (T, error)) (result T, err error) {
 	refusal := d.check()
-	if refusal != nil && (!isStranded(refusal) || !worksStranded(kind)) {
+	if refusal != nil && (!isStranded(refusal) || !allowedWhenStranded(kind)) {
 		return result, refusal
 	}
-	// it may be on the unmounted file system
+	// a missing volume may be on the unmounted file system
 	if result, err = f(); refusal != nil && errors.Is(err, storage.ErrNotFound) {
 		return result, storage.Unreachablef("%v", refusal)
 	}

@@ -34,7 +34,7 @@ func (c Checksum) Reader(r io.Reader) (io.Reader, error) {
 	if !ok {
 		return nil, model.Invalidf("checksum-algorithm", "unknown algorithm %q: use sha256 or sha512", c.Algorithm)
 	}
-	v := &verified{r: r, hash: algorithm(), want: strings.ToLower(c.Value)}
+	v := &verifyingReader{r: r, hash: algorithm(), want: strings.ToLower(c.Value)}
 	if b, err := hex.DecodeString(v.want); err != nil || len(b) != v.hash.Size() {
 		return nil, model.Invalidf("checksum", "%q is not a valid %s checksum: expected %d hexadecimal digits",
 			c.Value, c.Algorithm, 2*v.hash.Size())
@@ -42,14 +42,14 @@ func (c Checksum) Reader(r io.Reader) (io.Reader, error) {
 	return v, nil
 }
 
-// verified is the reader returned by [Checksum.Reader].
-type verified struct {
+// verifyingReader is the reader returned by [Checksum.Reader].
+type verifyingReader struct {
 	r    io.Reader
 	hash hash.Hash
 	want string
 }
 
-func (v *verified) Read(p []byte) (int, error) {
+func (v *verifyingReader) Read(p []byte) (int, error) {
 	n, err := v.r.Read(p)
 	v.hash.Write(p[:n])
 	if !errors.Is(err, io.EOF) {

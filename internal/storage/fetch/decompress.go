@@ -19,7 +19,7 @@ func Compressions() []string { return []string{"gz", "lzo", "zst", "bz2", "xz"} 
 // Decompress returns the content of a compressed file, or r itself if compression is "". It ends with io.EOF only
 // after r has, so a checksum that r verifies at its end still counts. Close can wait for a Read of r to return.
 func Decompress(ctx context.Context, r io.Reader, compression string) (io.ReadCloser, error) {
-	d := &decompressed{source: &recorded{r: r}, compression: compression}
+	d := &decompressingReader{source: &stickyErrReader{r: r}, compression: compression}
 	var err error
 	switch compression {
 	case "":
@@ -55,13 +55,13 @@ func filter(ctx context.Context, r io.Reader, debianPackage string, argv ...stri
 	return plain, err
 }
 
-type decompressed struct {
+type decompressingReader struct {
 	io.ReadCloser
-	source      *recorded
+	source      *stickyErrReader
 	compression string
 }
 
-func (d *decompressed) Read(p []byte) (int, error) {
+func (d *decompressingReader) Read(p []byte) (int, error) {
 	n, err := d.ReadCloser.Read(p)
 	if errors.Is(err, io.EOF) {
 		if _, err = io.Copy(io.Discard, d.source); err == nil {
@@ -75,20 +75,20 @@ func (d *decompressed) Read(p []byte) (int, error) {
 }
 
 // explain prefers the error of the source, which the decompressor sees only as a truncated file.
-func (d *decompressed) explain(err error) error {
+func (d *decompressingReader) explain(err error) error {
 	if d.source.err != nil && !errors.Is(d.source.err, io.EOF) {
 		return d.source.err
 	}
 	return model.Invalidf("compression", "the file is damaged, or is not compressed with %s: %v", d.compression, err)
 }
 
-// recorded keeps the first error of a reader, and repeats it.
-type recorded struct {
+// stickyErrReader keeps the first error of a reader, and repeats it.
+type stickyErrReader struct {
 	r   io.Reader
 	err error
 }
 
-func (r *recorded) Read(p []byte) (n int, _ error) {
+func (r *stickyErrReader) Read(p []byte) (n int, _ error) {
 	if r.err == nil {
 		n, r.err = r.r.Read(p)
 	}

@@ -31,9 +31,9 @@ const (
 // Source is where a file is fetched from.
 type Source struct {
 	URL string // http or https
-	// AnyCertificate disables the verification of the server's certificate.
+	// InsecureSkipVerify disables the verification of the server's certificate.
 	AnyCertificate bool
-	// Proxy is used for HTTP and HTTPS. If it is nil, the environment decides.
+	// Proxy is used for HTTP and HTTPS. If it is nil, the proxy environment variables apply.
 	Proxy *url.URL
 	// Timeout replaces ResponseTimeout, for a server that creates the file on request.
 	Timeout time.Duration
@@ -98,8 +98,8 @@ func OpenAt(ctx context.Context, from Source, offset int64) (file io.ReadCloser,
 	return OpenAt(ctx, from, 0)
 }
 
-// ReadAll returns a small document, such as an index. Because nothing else may vouch for its content, it refuses a
-// redirection from HTTPS to HTTP. Errors as Open.
+// ReadAll returns a small document, such as an index. It refuses a redirection from HTTPS to HTTP, because TLS may be
+// all that authenticates the content. Errors are those of Open.
 func ReadAll(ctx context.Context, from Source, limit int64) ([]byte, error) {
 	if err := from.Check(); err != nil {
 		return nil, err
@@ -217,6 +217,6 @@ func reason(resp *http.Response, from Source) string {
 		!strings.HasPrefix(resp.Header.Get("Content-Type"), "text/plain") {
 		return ""
 	}
-	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1024)) // the status is enough
+	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1024)) // on an error, the status alone is reported
 	return fmt.Sprintf(" (%q)", strings.Join(strings.Fields(string(text)), " "))
 }

@@ -68,12 +68,12 @@ func (c Client) Download(ctx context.Context, image catalog.Image, use func(r io
 		return model.Invalidf("checksum", "image %s has no checksum", image.Name)
 	}
 	sum := ChecksumOf(image)
-	p, err := openPart(ctx, filepath.Join(c.Dir, "downloads"), sum.Value)
+	p, err := openPartial(ctx, filepath.Join(c.Dir, "downloads"), sum.Value)
 	if err != nil {
 		return fmt.Errorf("image %s: %w", image.Name, err)
 	}
 	defer p.close()
-	if err := c.complete(ctx, p, fetch.Source{URL: image.URL, Proxy: c.Proxy}, sum); err != nil {
+	if err := c.finishDownload(ctx, p, fetch.Source{URL: image.URL, Proxy: c.Proxy}, sum); err != nil {
 		return fmt.Errorf("image %s: %w", image.Name, err)
 	}
 	c.logf("%s checksum verified", sum.Algorithm)
@@ -89,8 +89,8 @@ func (c Client) Download(ctx context.Context, image catalog.Image, use func(r io
 	return use(plain, p.size)
 }
 
-// complete returns nil when p is the whole file.
-func (c Client) complete(ctx context.Context, p *part, from fetch.Source, sum fetch.Checksum) error {
+// finishDownload downloads what p lacks, and verifies the checksum of the whole file.
+func (c Client) finishDownload(ctx context.Context, p *partialDownload, from fetch.Source, sum fetch.Checksum) error {
 	resumed := p.size > 0
 	if resumed && p.verify(ctx, sum) == nil {
 		return nil
@@ -109,13 +109,13 @@ func (c Client) complete(ctx context.Context, p *part, from fetch.Source, sum fe
 		if err := p.truncate(0); err != nil {
 			return err
 		}
-		return c.complete(ctx, p, from, sum)
+		return c.finishDownload(ctx, p, from, sum)
 	}
 	return err
 }
 
 // receive appends the rest of the file to p. It reconnects only to a server that has sent something.
-func (c Client) receive(ctx context.Context, p *part, from fetch.Source) error {
+func (c Client) receive(ctx context.Context, p *partialDownload, from fetch.Source) error {
 	for attempt := 1; ; attempt++ {
 		before := p.size
 		err := c.receiveOnce(ctx, p, from)
@@ -129,7 +129,7 @@ func (c Client) receive(ctx context.Context, p *part, from fetch.Source) error {
 	}
 }
 
-func (c Client) receiveOnce(ctx context.Context, p *part, from fetch.Source) error {
+func (c Client) receiveOnce(ctx context.Context, p *partialDownload, from fetch.Source) error {
 	body, start, size, err := fetch.OpenAt(ctx, from, p.size)
 	if err != nil {
 		return err

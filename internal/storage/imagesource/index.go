@@ -27,7 +27,7 @@ const maxDocument = 4 << 20
 type Client struct {
 	// Dir keeps the indexes that were read last, and unfinished downloads. It is created.
 	Dir string
-	// Proxy is used for HTTP and HTTPS. If it is nil, the environment decides.
+	// Proxy is used for HTTP and HTTPS. If it is nil, the proxy environment variables apply.
 	Proxy *url.URL
 	// Log receives the steps of a download. It may be nil.
 	Log func(format string, args ...any)
@@ -68,7 +68,7 @@ func (c Client) Fetch(ctx context.Context, s catalog.Source) ([]catalog.Image, e
 // Saved returns a source's images without contacting it, and when its index was read here. known is false if the source
 // has an index that no node has read; images are then those that it is expected to list.
 func (c Client) Saved(s catalog.Source) (images []catalog.Image, read time.Time, known bool) {
-	images, read, known = c.savedHere(s)
+	images, read, known = c.savedLocally(s)
 	have := map[[2]string]bool{}
 	for _, i := range images {
 		have[[2]string{i.Name, i.Kind}] = true
@@ -79,7 +79,7 @@ func (c Client) Saved(s catalog.Source) (images []catalog.Image, read time.Time,
 	return slices.Concat(images, more), read, known || s.Listed != nil
 }
 
-func (c Client) savedHere(s catalog.Source) (images []catalog.Image, read time.Time, known bool) {
+func (c Client) savedLocally(s catalog.Source) (images []catalog.Image, read time.Time, known bool) {
 	if !s.HasIndex() {
 		return s.Images, read, true
 	}
@@ -97,7 +97,8 @@ func (c Client) savedHere(s catalog.Source) (images []catalog.Image, read time.T
 	return images, info.ModTime(), true
 }
 
-// indexFile depends on the key, so that an index is not trusted after its key was replaced.
+// indexFile returns the path of a source's saved index. It depends on the signing key, so that an index is not trusted
+// after its key was replaced.
 func (c Client) indexFile(s catalog.Source) string {
 	return filepath.Join(c.Dir, "indexes", fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, s.Type, " ", s.URL, s.Key))))
 }
@@ -151,8 +152,8 @@ func parse(s catalog.Source, text []byte) ([]catalog.Image, error) {
 	return images, err
 }
 
-// Find returns an image as the first enabled source that has it offers it now. It passes over an unreachable source
-// only if that did not have the image when it was last read: another source's image is no substitute.
+// Find returns an image from the current index of the first enabled source that lists it. It skips an unreachable
+// source only if its saved index lacks the image, because another source's image is no substitute. Errors:
 // model.ErrNotFound.
 func (c Client) Find(ctx context.Context, sources []catalog.Source, name, kind string) (catalog.Image, error) {
 	return find(sources, name, kind, func(s catalog.Source) ([]catalog.Image, error) {
@@ -202,7 +203,7 @@ func find(
 	return catalog.Image{}, notFound(seen, name, kind)
 }
 
-// notFound names the other versions of the distribution.
+// notFound returns the error for a missing image, which lists the other versions of the distribution.
 func notFound(all []catalog.Image, name, kind string) error {
 	what, hint := "VM image", ""
 	if kind == catalog.CT {

@@ -21,30 +21,31 @@ import (
 const (
 	// partLifetime is how long an unfinished download is kept.
 	partLifetime = 7 * 24 * time.Hour
-	// reserve stays free on the file system, which may also hold the cluster's store. On a small one, a tenth does.
-	reserve = 1 << 30
-	// step is how much is written between two checks of the free space.
-	step = 16 << 20
+	// reservedFreeSpace is how many bytes stay free on the file system, which may also hold the cluster's store. On a
+	// small file system, a tenth of its size stays free.
+	reservedFreeSpace = 1 << 30
+	// spaceCheckStep is how much is written between two checks of the free space.
+	spaceCheckStep = 16 << 20
 	// lockInterval is short compared with a download.
 	lockInterval = 50 * time.Millisecond
 )
 
-// part is a locked file with the start of a download. It is named after the checksum of the whole, so the parts of
-// two versions are never joined.
-type part struct {
+// partialDownload is a locked file with the start of a download. It is named after the checksum of the complete file,
+// so the parts of two versions are never joined.
+type partialDownload struct {
 	file *os.File
 	size int64
-	keep bool // after close
+	keep bool // close does not remove the file
 }
 
-// openPart waits until no other download uses the file.
-func openPart(ctx context.Context, dir, name string) (*part, error) {
+// openPartial waits until no other download uses the file.
+func openPartial(ctx context.Context, dir, name string) (*partialDownload, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 	removeOldParts(dir)
 	for {
-		p, err := tryPart(filepath.Join(dir, name))
+		p, err := tryOpenPartial(filepath.Join(dir, name))
 		if !errors.Is(err, unix.EWOULDBLOCK) {
 			return p, err
 		}
@@ -54,7 +55,7 @@ func openPart(ctx context.Context, dir, name string) (*part, error) {
 	}
 }
 
-func tryPart(path string) (*part, error) {
+func tryOpenPartial(path string) (*partialDownload, error) {
 	f, err := sys.TryLockFile(path)
 	if err != nil {
 		return nil, err
@@ -68,7 +69,7 @@ func tryPart(path string) (*part, error) {
 		f.Close()
 		return nil, unix.EWOULDBLOCK
 	}
-	return &part{file: f, size: opened.Size()}, nil
+	return &partialDownload{file: f, size: opened.Size()}, nil
 }
 
 func removeOldParts(dir string) {
@@ -77,37 +78,37 @@ func removeOldParts(dir string) {
 		if info, err := e.Info(); err != nil || time.Since(info.ModTime()) < partLifetime {
 			continue
 		}
-		if p, err := tryPart(filepath.Join(dir, e.Name())); err == nil {
+		if p, err := tryOpenPartial(filepath.Join(dir, e.Name())); err == nil {
 			p.close()
 		}
 	}
 }
 
-func (p *part) close() {
+func (p *partialDownload) close() {
 	if !p.keep {
 		_ = os.Remove(p.file.Name()) // or else removeOldParts does
 	}
 	p.file.Close()
 }
 
-func (p *part) reader() io.Reader { return io.NewSectionReader(p.file, 0, p.size) }
+func (p *partialDownload) reader() io.Reader { return io.NewSectionReader(p.file, 0, p.size) }
 
-func (p *part) truncate(size int64) error {
+func (p *partialDownload) truncate(size int64) error {
 	p.size = size
 	return p.file.Truncate(size)
 }
 
 // append adds all of r. total is the size of the whole file, or 0.
-func (p *part) append(ctx context.Context, r io.Reader, total int64) error {
+func (p *partialDownload) append(ctx context.Context, r io.Reader, total int64) error {
 	start := p.size
 	r = storage.Counted(storage.WithProgress(ctx, func(done, _ int64) {
 		storage.Progress(ctx, start+done, total)
 	}), r, 0)
 	for {
-		if err := p.fits(total - p.size); err != nil {
+		if err := p.checkSpace(total - p.size); err != nil {
 			return err
 		}
-		n, err := io.CopyN(io.NewOffsetWriter(p.file, p.size), r, step)
+		n, err := io.CopyN(io.NewOffsetWriter(p.file, p.size), r, spaceCheckStep)
 		if p.size += n; errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
@@ -116,12 +117,12 @@ func (p *part) append(ctx context.Context, r io.Reader, total int64) error {
 	}
 }
 
-func (p *part) fits(more int64) error {
+func (p *partialDownload) checkSpace(more int64) error {
 	var fs unix.Statfs_t
 	if err := unix.Fstatfs(int(p.file.Fd()), &fs); err != nil {
 		return err
 	}
-	free, needed := int64(fs.Bavail)*fs.Bsize, max(more, 0)+min(reserve, int64(fs.Blocks)*fs.Bsize/10)
+	free, needed := int64(fs.Bavail)*fs.Bsize, max(more, 0)+min(reservedFreeSpace, int64(fs.Blocks)*fs.Bsize/10)
 	if free < needed {
 		return model.Errorf(storage.ErrNoSpace, "the download needs %s of free space in %s, which has %s",
 			units.FormatBytes(needed), filepath.Dir(p.file.Name()), units.FormatBytes(free))
@@ -129,7 +130,7 @@ func (p *part) fits(more int64) error {
 	return nil
 }
 
-func (p *part) verify(ctx context.Context, sum fetch.Checksum) error {
+func (p *partialDownload) verify(ctx context.Context, sum fetch.Checksum) error {
 	checked, err := sum.Reader(storage.Counted(ctx, p.reader(), p.size))
 	if err == nil {
 		_, err = io.Copy(io.Discard, checked)

@@ -11,7 +11,7 @@ import (
 
 func isArmored(text []byte) bool { return bytes.Contains(text, []byte("-----BEGIN PGP ")) }
 
-// ParseKey converts armored or binary OpenPGP public keys to the form of catalog.Source.Key. model.ErrInvalid.
+// ParseKey converts armored or binary OpenPGP public keys to the form of catalog.Source.Key. Errors: model.ErrInvalid.
 func ParseKey(text []byte) ([]byte, error) {
 	keys, err := readKeys(text)
 	if err != nil {

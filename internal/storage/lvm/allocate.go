@@ -11,9 +11,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// fullMetadata is the metadata usage, in percent, above which nothing is created in a thin pool. Full metadata stops
+// maxMetadataPercent is the metadata usage, in percent, above which nothing is created in a thin pool. Full metadata stops
 // every volume in the pool.
-const fullMetadata = 95
+const maxMetadataPercent = 95
 
 // checkAllocation validates an allocation.
 func (d *Driver) checkAllocation(a storage.Allocation) error {
@@ -30,17 +30,17 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if a.Size <= 0 {
 		return storage.Volume{}, storage.BadSize(a.Size)
 	}
-	return d.within(ctx, func() (storage.Volume, error) {
+	return d.call(ctx, func() (storage.Volume, error) {
 		if d.cfg.ThinPool == "" {
 			return d.allocateThick(ctx, a)
 		}
 		var size int64
-		name, err := d.name(ctx, a, func(g group, name string) error {
+		name, err := d.chooseName(ctx, a, func(g volumeGroup, name string) error {
 			size = storage.RoundUp(a.Size, g.extent)
-			if err := d.admit(ctx, g, a.ThinNeed()); err != nil {
+			if err := d.checkSpaceAndEnableZeroing(ctx, g, a.ThinNeed()); err != nil {
 				return err
 			}
-			if err := d.fits(g, size); a.Mirrored && err != nil {
+			if err := d.checkSpace(g, size); a.Mirrored && err != nil {
 				return storage.MirrorDoesNotFit(err)
 			}
 			return d.create(ctx, name, size)
@@ -57,20 +57,20 @@ func (d *Driver) allocateThick(ctx context.Context, a storage.Allocation) (stora
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if a.Name != "" && g.taken(a.Name) {
+	if a.Name != "" && g.isTaken(a.Name) {
 		return storage.Volume{}, model.Errorf(storage.ErrExists, "volume %s already exists", d.id(a.Name))
 	}
 	size, written := storage.RoundUp(a.Size, g.extent), int64(0)
 	if a.Mirrored && a.Unreadable {
 		written = a.Size
 	}
-	if err := d.fits(g, size); err != nil {
+	if err := d.checkSpace(g, size); err != nil {
 		if !d.removeStale(ctx, g) {
 			return storage.Volume{}, err
 		}
 		return d.allocateThick(ctx, a)
 	}
-	return d.make(ctx, a, size, func(part string) error {
+	return d.createVolume(ctx, a, size, func(part string) error {
 		if err := d.create(ctx, part, size); err != nil {
 			return err
 		}
@@ -81,9 +81,9 @@ func (d *Driver) allocateThick(ctx context.Context, a storage.Allocation) (stora
 // finish describes a new volume, or removes it if ctx has ended.
 func (d *Driver) finish(ctx context.Context, name string, size int64) (storage.Volume, error) {
 	if ctx.Err() != nil {
-		return storage.Volume{}, errors.Join(d.translate(ctx.Err()), d.clear(ctx, name))
+		return storage.Volume{}, errors.Join(d.storageError(ctx.Err()), d.removeIfExists(ctx, name))
 	}
-	return d.volume(logical{Name: name, Size: size, Pool: d.cfg.ThinPool}), nil
+	return d.volume(logicalVolume{Name: name, Size: size, Pool: d.cfg.ThinPool}), nil
 }
 
 func (d *Driver) create(ctx context.Context, name string, size int64) error {
@@ -99,7 +99,7 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 func inBytes(size int64) string { return fmt.Sprintf("%db", size) }
 
 // removeStale removes the volumes left by dead processes, and reports whether that freed any space.
-func (d *Driver) removeStale(ctx context.Context, g group) (freed bool) {
+func (d *Driver) removeStale(ctx context.Context, g volumeGroup) (freed bool) {
 	for _, v := range g.volumes {
 		// qemu-img may still use it
 		if storage.IsStaleTempName(v.Name) && d.remove(context.WithoutCancel(ctx), v.Name) == nil {
@@ -112,11 +112,11 @@ func (d *Driver) removeStale(ctx context.Context, g group) (freed bool) {
 	return freed
 }
 
-func (d *Driver) fits(g group, need int64) error {
-	if g.metadata > fullMetadata {
+func (d *Driver) checkSpace(g volumeGroup, need int64) error {
+	if g.metadataPercent > maxMetadataPercent {
 		return model.Errorf(storage.ErrNoSpace,
 			"storage %s: the thin pool metadata is %.0f %% full: extend it with `lvextend --poolmetadatasize +1G %s`",
-			d.cfg.Name, g.metadata, d.full(d.cfg.ThinPool))
+			d.cfg.Name, g.metadataPercent, d.fullName(d.cfg.ThinPool))
 	}
 	if need > g.capacity.Available {
 		return d.noSpace(fmt.Sprintf("%s required, %s available",
@@ -125,14 +125,14 @@ func (d *Driver) fits(g group, need int64) error {
 	return nil
 }
 
-// name chooses a name for a new volume by calling try, which returns ErrExists if the name is taken.
-func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g group, name string) error) (string, error) {
+// chooseName chooses a name for a new volume by calling try, which returns ErrExists if the name is taken.
+func (d *Driver) chooseName(ctx context.Context, a storage.Allocation, try func(g volumeGroup, name string) error) (string, error) {
 	// Serialize this driver's allocations, because each lost race for a number costs an LVM command.
 	select {
-	case d.naming <- struct{}{}:
-		defer func() { <-d.naming }()
+	case d.namingSem <- struct{}{}:
+		defer func() { <-d.namingSem }()
 	case <-ctx.Done():
-		return "", d.translate(ctx.Err())
+		return "", d.storageError(ctx.Err())
 	}
 	g, err := d.readGroup(ctx)
 	if err != nil {
@@ -140,17 +140,17 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 	}
 	d.removeStale(ctx, g)
 	if a.Name != "" {
-		if !g.taken(a.Name) {
+		if !g.isTaken(a.Name) {
 			err = try(g, a.Name)
 		}
-		if g.taken(a.Name) || errors.Is(err, storage.ErrExists) {
+		if g.isTaken(a.Name) || errors.Is(err, storage.ErrExists) {
 			err = model.Errorf(storage.ErrExists, "volume %s already exists", d.id(a.Name))
 		}
 		return a.Name, err
 	}
 	for n := range storage.MaxDisks {
 		name := fmt.Sprintf("vm-%s-disk-%d", a.VMID, n)
-		if g.taken(name) || d.cfg.Reserved.Has(a.VMID, n) {
+		if g.isTaken(name) || d.cfg.Reserved.Has(a.VMID, n) {
 			continue
 		}
 		if err := storage.Naming(ctx, d.id(name)); err != nil {
@@ -164,20 +164,20 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 		a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
-// make calls fill to create a volume under a temporary name, and then gives it its final name.
-func (d *Driver) make(
+// createVolume calls fill to create a volume under a temporary name, and then gives it its final name.
+func (d *Driver) createVolume(
 	ctx context.Context, a storage.Allocation, size int64, fill func(part string) error,
 ) (v storage.Volume, err error) {
 	part, err := storage.TempName()
 	if err != nil {
-		return v, d.translate(err)
+		return v, d.storageError(err)
 	}
 	if err := fill(part); err != nil {
-		return v, errors.Join(err, d.clear(ctx, part))
+		return v, errors.Join(err, d.removeIfExists(ctx, part))
 	}
-	name, err := d.name(ctx, a, func(_ group, name string) error { return d.rename(ctx, part, name) })
+	name, err := d.chooseName(ctx, a, func(_ volumeGroup, name string) error { return d.rename(ctx, part, name) })
 	if err != nil {
-		return v, errors.Join(err, d.clear(ctx, part))
+		return v, errors.Join(err, d.removeIfExists(ctx, part))
 	}
 	return d.finish(ctx, name, size)
 }
@@ -189,13 +189,13 @@ func (d *Driver) rename(ctx context.Context, from, to string) error {
 func (d *Driver) remove(ctx context.Context, names ...string) error {
 	args := []string{"lvremove", "--yes"}
 	for _, n := range names {
-		args = append(args, d.full(n))
+		args = append(args, d.fullName(n))
 	}
 	return d.lvm(ctx, args...)
 }
 
-// clear removes a volume if it exists, even after ctx has ended.
-func (d *Driver) clear(ctx context.Context, name string) error {
+// removeIfExists removes a volume if it exists, even after ctx has ended.
+func (d *Driver) removeIfExists(ctx context.Context, name string) error {
 	err := d.remove(context.WithoutCancel(ctx), name)
 	if errors.Is(err, storage.ErrNotFound) {
 		return nil
@@ -208,12 +208,12 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	src, err := d.within(ctx, func() (storage.Source, error) {
+	src, err := d.call(ctx, func() (storage.Source, error) {
 		if _, err := d.readGroup(ctx); err != nil {
 			return storage.Source{}, err
 		}
 		src, err := storage.Inspect(ctx, file)
-		return src, d.translate(err)
+		return src, d.storageError(err)
 	})
 	if err != nil {
 		return storage.Volume{}, err
@@ -230,7 +230,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s",
 			units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
-	return d.within(ctx, func() (storage.Volume, error) {
+	return d.call(ctx, func() (storage.Volume, error) {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return storage.Volume{}, err
@@ -239,13 +239,13 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		need := size
 		if d.cfg.ThinPool != "" {
 			if need, err = storage.DataSize(ctx, src); err != nil {
-				return storage.Volume{}, d.translate(err)
+				return storage.Volume{}, d.storageError(err)
 			}
 		}
-		if err := d.admit(ctx, g, need); err != nil {
+		if err := d.checkSpaceAndEnableZeroing(ctx, g, need); err != nil {
 			return storage.Volume{}, err
 		}
-		return d.make(ctx, a, size, func(part string) error { return d.fill(ctx, part, size, src) })
+		return d.createVolume(ctx, a, size, func(part string) error { return d.fill(ctx, part, size, src) })
 	})
 }
 
@@ -261,12 +261,12 @@ func (d *Driver) fill(ctx context.Context, part string, size int64, src storage.
 	} else if err := d.zeroFrom(ctx, part, src.Size, size); err != nil {
 		return err
 	}
-	return d.translate(storage.Convert(ctx, progress, src, d.path(part), []string{d.path(part)}, options...))
+	return d.storageError(storage.Convert(ctx, progress, src, d.path(part), []string{d.path(part)}, options...))
 }
 
 // Source implements storage.Copier.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.Source, func(), error) {
-	src, err := d.withVolume(ctx, volid, func(g group, v logical) (storage.Source, error) {
+	src, err := d.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (storage.Source, error) {
 		if snapshot != "" {
 			s, ok := g.find(snapName(v.Name, snapshot))
 			if !ok {
@@ -300,7 +300,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 	if size <= 0 || size > storage.MaxSize {
 		return storage.BadSize(size)
 	}
-	_, err := d.withVolume(ctx, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (struct{}, error) {
 		var none struct{}
 		size := storage.RoundUp(size, g.extent)
 		if size < v.Size {
@@ -312,12 +312,12 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 			return none, nil
 		}
 		if d.cfg.ThinPool == "" {
-			if err := d.fits(g, size-v.Size); err != nil {
+			if err := d.checkSpace(g, size-v.Size); err != nil {
 				return none, err
 			}
 			return none, d.growZeroed(ctx, v, size)
 		}
-		if err := d.admit(ctx, g, storage.ThinNeed(size)); err != nil {
+		if err := d.checkSpaceAndEnableZeroing(ctx, g, storage.ThinNeed(size)); err != nil {
 			return none, err
 		}
 		return none, d.grow(ctx, v.Name, size)
@@ -326,5 +326,5 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 }
 
 func (d *Driver) grow(ctx context.Context, name string, size int64) error {
-	return d.lvm(ctx, "lvextend", "--yes", "--size", inBytes(size), d.full(name))
+	return d.lvm(ctx, "lvextend", "--yes", "--size", inBytes(size), d.fullName(name))
 }

@@ -17,25 +17,25 @@ import (
 // lvm runs a command that changes something. It is not killed when ctx ends, which could leave devices suspended.
 func (d *Driver) lvm(ctx context.Context, args ...string) error {
 	if ctx.Err() != nil {
-		return d.translate(ctx.Err())
+		return d.storageError(ctx.Err())
 	}
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	if args[0] == "lvremove" { // its time grows with the volume
 		defer storage.WatchHealth(ctx, func(ctx context.Context) error { return Probe(ctx, d.Place()) })()
 	}
-	return d.translate(storage.Run(ctx, nil, nil, args...))
+	return d.storageError(storage.Run(ctx, nil, nil, args...))
 }
 
-func (d *Driver) full(name string) string { return d.cfg.Group + "/" + name }
+func (d *Driver) fullName(name string) string { return d.cfg.Group + "/" + name }
 
-// deviceMapper returns an error if the kernel lacks device-mapper. Much of LVM works without it, and fails too late.
-func (d *Driver) deviceMapper(ctx context.Context) error {
+// checkDeviceMapper returns an error if the kernel lacks device-mapper. Much of LVM works without it, and fails too late.
+func (d *Driver) checkDeviceMapper(ctx context.Context) error {
 	devices, err := os.ReadFile("/proc/devices")
 	if err == nil && bytes.Contains(devices, []byte(" device-mapper\n")) {
 		return nil
 	}
-	return d.translate(storage.Run(ctx, nil, nil, "dmsetup", "version")) // loads it
+	return d.storageError(storage.Run(ctx, nil, nil, "dmsetup", "version")) // loads it
 }
 
 // reason returns an LVM command's error message without the preceding warnings.
@@ -49,8 +49,8 @@ func reason(e *storage.ToolError) string {
 	return e.Reason()
 }
 
-// translate converts a command or device error to a storage error; nil stays nil.
-func (d *Driver) translate(err error) error {
+// storageError converts a command or device error to a storage error; nil stays nil.
+func (d *Driver) storageError(err error) error {
 	var tool *storage.ToolError
 	switch {
 	case err == nil, errors.Is(err, storage.ErrInUse), errors.Is(err, storage.ErrUnavailable),

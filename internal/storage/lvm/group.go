@@ -31,18 +31,18 @@ const (
 	delPrefix  = "del-"
 )
 
-// group is LVM's report of the volume group.
-type group struct {
-	capacity   storage.Capacity
-	extent     int64           // the unit of sizes, in bytes
-	metadata   float64         // how full the thin pool's metadata is, in percent
-	zeroingOff bool            // the thin pool does not zero newly allocated blocks
-	volumes    []logical       // the storage's volumes, including snapshots and temporary ones, oldest first
-	names      map[string]bool // of all logical volumes in the volume group
+// volumeGroup is LVM's report of the volume group.
+type volumeGroup struct {
+	capacity        storage.Capacity
+	extent          int64           // the unit of sizes, in bytes
+	metadataPercent float64         // how full the thin pool's metadata is, in percent
+	zeroingOff      bool            // the thin pool does not zero newly allocated blocks
+	volumes         []logicalVolume // the storage's volumes, including snapshots and temporary ones, oldest first
+	names           map[string]bool // of all logical volumes in the volume group
 }
 
-// logical is a logical volume, as LVM reports it.
-type logical struct {
+// logicalVolume is a logical volume, as LVM reports it.
+type logicalVolume struct {
 	Name     string  `json:"lv_name"`
 	UUID     string  `json:"lv_uuid"`
 	Size     int64   `json:"lv_size,string"`
@@ -72,10 +72,10 @@ func (p *percent) UnmarshalJSON(text []byte) error {
 
 func (p percent) of(n int64) int64 { return int64(float64(n) * float64(p) / 100) }
 
-func (v logical) active() bool   { return v.Active == "active" }
-func (v logical) readOnly() bool { return strings.HasPrefix(v.Mode, "read-only") }
+func (v logicalVolume) active() bool   { return v.Active == "active" }
+func (v logicalVolume) readOnly() bool { return strings.HasPrefix(v.Mode, "read-only") }
 
-func (v logical) used() int64 {
+func (v logicalVolume) used() int64 {
 	if v.Pool == "" {
 		return v.Size
 	}
@@ -83,9 +83,9 @@ func (v logical) used() int64 {
 }
 
 // readGroup queries LVM for the volume group and its logical volumes.
-func (d *Driver) readGroup(ctx context.Context) (group, error) {
-	if err := d.deviceMapper(ctx); err != nil {
-		return group{}, err
+func (d *Driver) readGroup(ctx context.Context) (volumeGroup, error) {
+	if err := d.checkDeviceMapper(ctx); err != nil {
+		return volumeGroup{}, err
 	}
 	var out bytes.Buffer
 	err := storage.Run(ctx, nil, &out, "lvm", "fullreport", "--reportformat", "json", "--units", "b", "--nosuffix",
@@ -94,7 +94,7 @@ func (d *Driver) readGroup(ctx context.Context) (group, error) {
 		"--configreport", "pv", "-o", "pv_name", "--configreport", "pvseg", "-o", "pvseg_start",
 		"--configreport", "seg", "-o", "lv_name,thin_id", d.cfg.Group)
 	if err != nil {
-		return group{}, d.translate(err)
+		return volumeGroup{}, d.storageError(err)
 	}
 	var report struct {
 		Report []struct {
@@ -104,7 +104,7 @@ func (d *Driver) readGroup(ctx context.Context) (group, error) {
 				Extent int64  `json:"vg_extent_size,string"`
 				Tags   string `json:"vg_tags"`
 			}
-			LV  []logical
+			LV  []logicalVolume
 			Seg []struct {
 				Name string  `json:"lv_name"`
 				Thin percent `json:"thin_id"` // increases with each new volume
@@ -113,20 +113,20 @@ func (d *Driver) readGroup(ctx context.Context) (group, error) {
 	}
 	if err := json.Unmarshal(out.Bytes(), &report); err != nil || len(report.Report) != 1 ||
 		len(report.Report[0].VG) != 1 {
-		return group{}, model.Errorf(storage.ErrUnavailable,
+		return volumeGroup{}, model.Errorf(storage.ErrUnavailable,
 			"storage %s: cannot parse the output of `lvm fullreport`: %v", d.cfg.Name, err)
 	}
 	vg, all := report.Report[0].VG[0], report.Report[0].LV
 	if err := d.claim(ctx, strings.Split(vg.Tags, ",")); err != nil {
-		return group{}, err
+		return volumeGroup{}, err
 	}
-	g := group{
+	g := volumeGroup{
 		extent: vg.Extent, capacity: storage.Capacity{Total: vg.Size, Used: vg.Size - vg.Free, Available: vg.Free},
 		names: map[string]bool{},
 	}
-	made := map[string]percent{}
+	thinIDs := map[string]percent{}
 	for _, s := range report.Report[0].Seg {
-		made[s.Name] = s.Thin
+		thinIDs[s.Name] = s.Thin
 	}
 	for _, v := range all {
 		g.names[v.Name] = true
@@ -134,20 +134,20 @@ func (d *Driver) readGroup(ctx context.Context) (group, error) {
 			g.volumes = append(g.volumes, v)
 		}
 	}
-	slices.SortStableFunc(g.volumes, func(a, b logical) int { return cmp.Compare(made[a.Name], made[b.Name]) })
+	slices.SortStableFunc(g.volumes, func(a, b logicalVolume) int { return cmp.Compare(thinIDs[a.Name], thinIDs[b.Name]) })
 	if d.cfg.ThinPool == "" {
 		return g, nil
 	}
-	i := slices.IndexFunc(all, func(v logical) bool { return v.Name == d.cfg.ThinPool })
+	i := slices.IndexFunc(all, func(v logicalVolume) bool { return v.Name == d.cfg.ThinPool })
 	if i < 0 || !strings.Contains(all[i].Layout, "pool") {
 		return g, storage.Unreachablef("storage %s is not available: volume group %s has no thin pool %s: "+
 			"create it with `lvcreate --type thin-pool -l 95%%FREE -n %s %s`, or correct `thinpool` in storage.cfg",
 			d.cfg.Name, d.cfg.Group, d.cfg.ThinPool, d.cfg.ThinPool, d.cfg.Group)
 	}
 	pool := all[i]
-	g.zeroingOff = len(pool.Flags) > zeroFlag && pool.Flags[zeroFlag] != 'z'
+	g.zeroingOff = len(pool.Flags) > zeroFlagIndex && pool.Flags[zeroFlagIndex] != 'z'
 	used := pool.Data.of(pool.Size)
-	g.capacity, g.metadata = storage.Capacity{
+	g.capacity, g.metadataPercent = storage.Capacity{
 		Total: pool.Size, Used: used, Available: pool.Size - used,
 	}, float64(pool.Metadata)
 	return g, nil
@@ -175,17 +175,17 @@ func (d *Driver) claim(ctx context.Context, tags []string) error {
 }
 
 // find returns a logical volume of the storage by its name.
-func (g group) find(name string) (logical, bool) {
-	i := slices.IndexFunc(g.volumes, func(v logical) bool { return v.Name == name })
+func (g volumeGroup) find(name string) (logicalVolume, bool) {
+	i := slices.IndexFunc(g.volumes, func(v logicalVolume) bool { return v.Name == name })
 	if i < 0 {
-		return logical{}, false
+		return logicalVolume{}, false
 	}
 	return g.volumes[i], true
 }
 
 // snapshots returns a volume's snapshots, oldest first.
-func (g group) snapshots(volume string) []logical {
-	var out []logical
+func (g volumeGroup) snapshots(volume string) []logicalVolume {
+	var out []logicalVolume
 	for _, v := range g.volumes {
 		if snapshotOf(v.Name, volume) != "" {
 			out = append(out, v)
@@ -205,9 +205,9 @@ func snapshotOf(name, volume string) string {
 	return snapshot
 }
 
-// taken reports whether a name is unavailable for a new volume. Bases and leftover snapshots also occupy their disk
+// isTaken reports whether a name is unavailable for a new volume. Bases and leftover snapshots also occupy their disk
 // number.
-func (g group) taken(name string) bool {
+func (g volumeGroup) isTaken(name string) bool {
 	disk := strings.TrimPrefix(name, "vm-")
 	return g.names["vm-"+disk] || g.names["base-"+disk] || len(g.snapshots(name)) > 0
 }
@@ -215,9 +215,9 @@ func (g group) taken(name string) bool {
 func (d *Driver) path(name string) string { return filepath.Join("/dev", d.cfg.Group, name) }
 
 // activate activates a volume and returns its device path.
-func (d *Driver) activate(ctx context.Context, v logical) (string, error) {
+func (d *Driver) activate(ctx context.Context, v logicalVolume) (string, error) {
 	if !v.active() {
-		if err := d.lvm(ctx, "lvchange", "--activate", "y", "--ignoreactivationskip", d.full(v.Name)); err != nil {
+		if err := d.lvm(ctx, "lvchange", "--activate", "y", "--ignoreactivationskip", d.fullName(v.Name)); err != nil {
 			return "", err
 		}
 	}
@@ -231,26 +231,26 @@ func (d *Driver) activate(ctx context.Context, v logical) (string, error) {
 
 // lock locks QEMU out of a volume until f is closed. It returns ErrInUse if a process or the kernel has the volume
 // open.
-func (d *Driver) lock(v logical) (f *os.File, err error) {
+func (d *Driver) lock(v logicalVolume) (f *os.File, err error) {
 	f, err = os.OpenFile(d.path(v.Name), os.O_RDWR|syscall.O_EXCL, 0)
 	if errors.Is(err, syscall.EBUSY) {
 		return nil, d.inUse(v.Name)
 	} else if err != nil {
-		return nil, d.translate(err)
+		return nil, d.storageError(err)
 	}
 	if err := storage.LockImage(f); err != nil {
 		f.Close()
 		if errors.Is(err, storage.ErrInUse) {
 			return nil, d.inUse(v.Name)
 		}
-		return nil, d.translate(err)
+		return nil, d.storageError(err)
 	}
 	return f, nil
 }
 
 // checkUnused returns ErrInUse for a volume that QEMU or the kernel has open. Read-only volumes are not locked, but LVM
 // refuses to remove an open volume.
-func (d *Driver) checkUnused(v logical) error {
+func (d *Driver) checkUnused(v logicalVolume) error {
 	if !v.active() || v.readOnly() {
 		return nil
 	}

@@ -44,8 +44,8 @@ type Config struct {
 // Driver implements storage.Driver for thick volumes, which are zeroed when they are created or enlarged. It is safe
 // for concurrent use, also with other drivers of the same volume group on this node.
 type Driver struct {
-	cfg    Config
-	naming chan struct{} // semaphore, held while a volume gets its number
+	cfg       Config
+	namingSem chan struct{} // semaphore, held while a volume gets its number
 }
 
 // Thin implements storage.Driver for volumes in a thin pool, which take space as they are written and have snapshots.
@@ -78,7 +78,7 @@ func New(cfg Config) (storage.Driver, error) {
 		return nil, model.Invalidf("thinpool",
 			"%q is not a valid thin pool name: use the name shown by `lvs`, without the volume group", cfg.ThinPool)
 	}
-	d := &Driver{cfg: cfg, naming: make(chan struct{}, 1)}
+	d := &Driver{cfg: cfg, namingSem: make(chan struct{}, 1)}
 	if cfg.ThinPool != "" {
 		return Thin{d}, nil
 	}
@@ -94,28 +94,29 @@ func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Ra
 // FenceMarkerPath implements storage.Driver. There is no marker, because no other node could write it.
 func (d *Driver) FenceMarkerPath(string) string { return "" }
 
-// within is storage.Within for a device that may hang.
-func (d *Driver) within[T any](ctx context.Context, f func() (T, error)) (T, error) {
+// call runs f under storage.CallOrAbandon, because a device may hang.
+func (d *Driver) call[T any](ctx context.Context, f func() (T, error)) (T, error) {
 	return d.query(ctx, nil, "", f)
 }
 
-// query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
+// query is like call, but for a frequently repeated query, which is not started while an earlier one of its kind is
+// hung.
 func (d *Driver) query[T any](
-	ctx context.Context, waits *storage.BlockedCalls, kind string, f func() (T, error),
+	ctx context.Context, blocked *storage.BlockedCalls, kind string, f func() (T, error),
 ) (T, error) {
 	if ctx.Err() != nil {
 		var none T
 		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
-	return storage.WithinOne(ctx, waits, "lvm "+d.cfg.Group+" "+kind, f, func(cause error) error {
+	return storage.WithinOne(ctx, blocked, "lvm "+d.cfg.Group+" "+kind, f, func(cause error) error {
 		return storage.Unreachablef("storage %s is not responding: volume group %s: %v; check `dmesg` for hung disks",
 			d.cfg.Name, d.cfg.Group, cause)
 	})
 }
 
-// change is within for an operation without a result.
-func (d *Driver) change(ctx context.Context, f func() error) error {
-	_, err := d.within(ctx, func() (struct{}, error) { return struct{}{}, f() })
+// callNoResult is [Driver.call] for an operation that returns only an error.
+func (d *Driver) callNoResult(ctx context.Context, f func() error) error {
+	_, err := d.call(ctx, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
@@ -150,7 +151,7 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 func (d *Driver) id(name string) string { return d.cfg.Name + ":" + name }
 
 // volume converts a logical volume whose name SplitBlock accepts.
-func (d *Driver) volume(v logical) storage.Volume {
+func (d *Driver) volume(v logicalVolume) storage.Volume {
 	out := storage.Volume{ID: d.id(v.Name), Format: storage.Raw, Size: v.Size, Used: v.used(), Content: storage.Images}
 	_, out.VMID, _ = storage.SplitBlock(d.cfg.Name, out.ID)
 	if storage.IsBase(v.Origin) {
@@ -161,7 +162,7 @@ func (d *Driver) volume(v logical) storage.Volume {
 
 // File implements storage.Driver. It activates the volume if necessary.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, err := d.withVolume(ctx, volid, func(_ group, v logical) (string, error) { return d.activate(ctx, v) })
+	path, err := d.withVolume(ctx, volid, func(_ volumeGroup, v logicalVolume) (string, error) { return d.activate(ctx, v) })
 	if err != nil {
 		return "", "", err
 	}
@@ -170,15 +171,15 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 
 // Identity implements storage.Identifier.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
-	return d.withVolume(ctx, volid, func(_ group, v logical) (string, error) { return v.UUID, nil })
+	return d.withVolume(ctx, volid, func(_ volumeGroup, v logicalVolume) (string, error) { return v.UUID, nil })
 }
 
 // withVolume calls f if the volume exists.
-func (d *Driver) withVolume[T any](ctx context.Context, volid string, f func(group, logical) (T, error)) (T, error) {
-	return d.withVolumeOrSnapshots(ctx, volid, func(g group, v logical) (T, error) {
+func (d *Driver) withVolume[T any](ctx context.Context, volid string, f func(volumeGroup, logicalVolume) (T, error)) (T, error) {
+	return d.withVolumeOrSnapshots(ctx, volid, func(g volumeGroup, v logicalVolume) (T, error) {
 		if _, ok := g.find(v.Name); !ok {
 			var none T
-			return none, missing(volid)
+			return none, noVolume(volid)
 		}
 		return f(g, v)
 	})
@@ -187,41 +188,41 @@ func (d *Driver) withVolume[T any](ctx context.Context, volid string, f func(gro
 // withVolumeOrSnapshots is withVolume, but also calls f if only the volume's snapshots exist, as after an interrupted
 // rollback. Only the name of f's volume is set in that case.
 func (d *Driver) withVolumeOrSnapshots[T any](
-	ctx context.Context, volid string, f func(group, logical) (T, error),
+	ctx context.Context, volid string, f func(volumeGroup, logicalVolume) (T, error),
 ) (T, error) {
 	var none T
 	name, _, err := storage.SplitBlock(d.cfg.Name, volid)
 	if err != nil {
 		return none, err
 	}
-	return d.within(ctx, func() (T, error) {
+	return d.call(ctx, func() (T, error) {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return none, err
 		}
 		v, ok := g.find(name)
 		if !ok && len(g.snapshots(name)) == 0 {
-			return none, missing(volid)
+			return none, noVolume(volid)
 		}
 		v.Name = name
 		return f(g, v)
 	})
 }
 
-func missing(volid string) error {
+func noVolume(volid string) error {
 	return model.Errorf(storage.ErrNotFound, "volume %s does not exist", volid)
 }
 
 // CheckUnused implements storage.UseChecker.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
-	_, err := d.withVolume(ctx, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (struct{}, error) {
 		return struct{}{}, cmp.Or(d.checkNoClones(g, v), d.checkUnused(v))
 	})
 	return err
 }
 
 // checkNoClones rejects a base that has clones. The clones do not need it, but a template would lose a disk.
-func (d *Driver) checkNoClones(g group, v logical) error {
+func (d *Driver) checkNoClones(g volumeGroup, v logicalVolume) error {
 	for _, x := range g.volumes {
 		if storage.IsBase(v.Name) && x.Origin == v.Name {
 			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first",
@@ -234,7 +235,7 @@ func (d *Driver) checkNoClones(g group, v logical) error {
 // Delete implements storage.Driver. With SafeRemove, the volume disappears immediately, and its space is freed once it
 // has been zeroed.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	_, err := d.withVolumeOrSnapshots(ctx, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.withVolumeOrSnapshots(ctx, volid, func(g volumeGroup, v logicalVolume) (struct{}, error) {
 		var none struct{}
 		if err := cmp.Or(d.checkNoClones(g, v), d.checkUnused(v)); err != nil {
 			return none, err

@@ -43,7 +43,7 @@ func suite(thinPool string) storagetest.Setup {
 		Parallel: true,
 		Thick:    thinPool == "",
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
-			cfg := lvm.Config{Group: group(t), ThinPool: thinPool}
+			cfg := lvm.Config{Group: volumeGroup(t), ThinPool: thinPool}
 			return open(t, cfg), open(t, cfg) // like two processes on one node
 		},
 		Small: func(t *testing.T) storage.Driver {
@@ -70,7 +70,7 @@ func TestLVMThinPassesTheSuite(t *testing.T) {
 }
 
 func TestMissingGroupOrPoolIsReported(t *testing.T) {
-	g := group(t)
+	g := volumeGroup(t)
 	must(t, "lvcreate", "--yes", "--size", "1m", "--name", "plain", g)
 	for wantText, cfg := range map[string]lvm.Config{
 		"has no volume group none":                      {Group: "none"},
@@ -86,7 +86,7 @@ func TestMissingGroupOrPoolIsReported(t *testing.T) {
 
 // All nodes that see a shared disk, such as a SAN LUN, see the same volume group.
 func TestAVolumeGroupBelongsToOneNode(t *testing.T) {
-	g := group(t)
+	g := volumeGroup(t)
 	t.Cleanup(func() { _, _ = run("vgchange", "--deltag", "sauh.node=n1", g) })
 	one, two := open(t, lvm.Config{Group: g, Node: "n1"}), open(t, lvm.Config{Group: g, Node: "n2"})
 	for range 2 {
@@ -165,7 +165,7 @@ func awaitFreeSpace(t *testing.T, d storage.Driver, available int64) {
 }
 
 func TestSafeRemoveZeroesData(t *testing.T) {
-	g := group(t)
+	g := volumeGroup(t)
 	d := open(t, lvm.Config{Group: g, SafeRemove: true})
 	before, err := d.Capacity(t.Context())
 	if err != nil {
@@ -198,7 +198,7 @@ func TestSafeRemoveZeroesData(t *testing.T) {
 }
 
 func TestInterruptedRollbackCanBeRetried(t *testing.T) {
-	g := group(t)
+	g := volumeGroup(t)
 	d := open(t, lvm.Config{Group: g, ThinPool: pool}).(lvm.Thin)
 	id, _ := allocate(t, d, 2*units.MiB)
 	if err := d.Snapshot(t.Context(), id, "one"); err != nil {

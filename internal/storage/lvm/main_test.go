@@ -100,9 +100,9 @@ func disk(t *testing.T, size int64) (path string, remove func()) {
 	return path, func() { _, _ = run("losetup", "--detach", path); _ = os.Remove(f.Name()) }
 }
 
-// group is an empty volume group with extents of 1 MiB, as large as those that the suite asks for, and an empty thin
+// volumeGroup is an empty volume group with extents of 1 MiB, as large as those that the suite asks for, and an empty thin
 // pool in it.
-func group(t *testing.T) string {
+func volumeGroup(t *testing.T) string {
 	t.Helper()
 	needLVM(t)
 	groups.Lock()

@@ -12,12 +12,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Scheme is the prefix of the places that [Probe] accepts.
+// Scheme is the prefix of the storage locations that [Probe] accepts.
 const Scheme = "lvm:"
 
-// probeLimit kills a hung LVM query, if the kernel allows that. Package health has its own timeouts for declaring a
+// probeTimeout kills a hung LVM query, if the kernel allows that. Package health has its own timeouts for declaring a
 // storage lost.
-const probeLimit = 20 * time.Second
+const probeTimeout = 20 * time.Second
 
 // Place implements storage.Probed.
 func (d *Driver) Place() string { return Scheme + d.cfg.Group }
@@ -26,7 +26,7 @@ func (d *Driver) Place() string { return Scheme + d.cfg.Group }
 // It may hang on a disk, so call it in a child process.
 func Probe(ctx context.Context, place string) error {
 	group := strings.TrimPrefix(place, Scheme)
-	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var out bytes.Buffer
 	// Take no locks: the probe changes nothing, and must not wait for commands that do.

@@ -13,8 +13,8 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 	if err := cmp.Or(err, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}
-	_, err = d.withVolume(ctx, volid, func(g group, v logical) (none struct{}, err error) {
-		if g.taken(next) {
+	_, err = d.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (none struct{}, err error) {
+		if g.isTaken(next) {
 			return none, storage.Taken(to)
 		}
 		if err := d.checkUnused(v); err != nil {

@@ -34,15 +34,15 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it",
 			volid)
 	}
-	_, err := d.withVolume(ctx, volid, func(g group, v logical) (none struct{}, err error) {
+	_, err := d.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (none struct{}, err error) {
 		if _, err := d.activate(ctx, v); err != nil {
 			return none, err
 		}
-		own, err := d.lock(v)
+		current, err := d.lock(v)
 		if err != nil {
 			return none, err
 		}
-		defer own.Close()
+		defer current.Close()
 		total := v.Size
 		for _, s := range g.snapshots(v.Name) {
 			total += s.Size
@@ -56,15 +56,15 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 			}
 			f, err := os.Open(path)
 			if err != nil {
-				return none, d.translate(err)
+				return none, d.storageError(err)
 			}
 			defer f.Close()
 			if err := sendImage(ctx, to, snapshotOf(s.Name, v.Name), s.Size, f, before); err != nil {
-				return none, d.translate(err)
+				return none, d.storageError(err)
 			}
 			before = f
 		}
-		return none, d.translate(sendImage(ctx, to, "", v.Size, own, before))
+		return none, d.storageError(sendImage(ctx, to, "", v.Size, current, before))
 	})
 	return err
 }
@@ -77,22 +77,22 @@ func sendImage(ctx context.Context, to io.Writer, name string, size int64, f, be
 	if _, err := io.WriteString(to, name); err != nil {
 		return err
 	}
-	now, then := make([]byte, stride), make([]byte, stride)
+	cur, prev := make([]byte, stride), make([]byte, stride)
 	for at := int64(0); at < size; at += stride {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		n := min(stride, size-at)
-		if _, err := f.ReadAt(now[:n], at); err != nil {
+		if _, err := f.ReadAt(cur[:n], at); err != nil {
 			return err
 		}
-		clear(then)
+		clear(prev)
 		if before != nil {
-			if _, err := before.ReadAt(then[:n], at); err != nil && !errors.Is(err, io.EOF) {
+			if _, err := before.ReadAt(prev[:n], at); err != nil && !errors.Is(err, io.EOF) {
 				return err
 			}
 		}
-		if err := sendChanges(to, at, now[:n], then[:n]); err != nil {
+		if err := sendChanges(to, at, cur[:n], prev[:n]); err != nil {
 			return err
 		}
 	}
@@ -100,25 +100,25 @@ func sendImage(ctx context.Context, to io.Writer, name string, size int64, f, be
 }
 
 // sendChanges writes a piece for each run of chunks that differ.
-func sendChanges(to io.Writer, at int64, now, then []byte) error {
+func sendChanges(to io.Writer, at int64, cur, prev []byte) error {
 	same := func(i int) bool {
-		end := min(i+int(chunkSize), len(now))
-		return bytes.Equal(now[i:end], then[i:end])
+		end := min(i+int(chunkSize), len(cur))
+		return bytes.Equal(cur[i:end], prev[i:end])
 	}
-	for i := 0; i < len(now); {
+	for i := 0; i < len(cur); {
 		if same(i) {
-			storage.Skipped(to, min(chunkSize, int64(len(now)-i)))
+			storage.Skipped(to, min(chunkSize, int64(len(cur)-i)))
 			i += int(chunkSize)
 			continue
 		}
 		begin := i
-		for i < len(now) && !same(i) {
-			i = min(i+int(chunkSize), len(now))
+		for i < len(cur) && !same(i) {
+			i = min(i+int(chunkSize), len(cur))
 		}
 		if err := binary.Write(to, binary.BigEndian, [2]int64{at + int64(begin), int64(i - begin)}); err != nil {
 			return err
 		}
-		if _, err := to.Write(now[begin:i]); err != nil {
+		if _, err := to.Write(cur[begin:i]); err != nil {
 			return err
 		}
 	}
@@ -128,7 +128,7 @@ func sendChanges(to io.Writer, at int64, now, then []byte) error {
 // receiver is a volume that is being received under temporary names.
 type receiver struct {
 	d         *Driver
-	part      string
+	tempName  string
 	size      int64    // 0 until the volume is created
 	snapshots []string // current logical volume names
 	names     []string // user-visible snapshot names
@@ -139,26 +139,26 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.within(ctx, func() (storage.Volume, error) {
+	return d.call(ctx, func() (storage.Volume, error) {
 		part, err := storage.TempName()
 		if err != nil {
-			return storage.Volume{}, d.translate(err)
+			return storage.Volume{}, d.storageError(err)
 		}
-		r := &receiver{d: d, part: part}
+		r := &receiver{d: d, tempName: part}
 		name := ""
 		if err = r.receive(ctx, from); err == nil {
-			name, err = d.name(ctx, a, func(_ group, name string) error { return r.publish(ctx, name) })
+			name, err = d.chooseName(ctx, a, func(_ volumeGroup, name string) error { return r.publish(ctx, name) })
 		}
 		if err == nil && ctx.Err() != nil {
-			err, r.part = d.translate(ctx.Err()), name
+			err, r.tempName = d.storageError(ctx.Err()), name
 		}
 		if err != nil {
-			for _, left := range append(r.snapshots, r.part) {
-				err = errors.Join(err, d.clear(ctx, left))
+			for _, left := range append(r.snapshots, r.tempName) {
+				err = errors.Join(err, d.removeIfExists(ctx, left))
 			}
 			return storage.Volume{}, err
 		}
-		return d.volume(logical{Name: name, Size: r.size, Pool: d.cfg.ThinPool}), nil
+		return d.volume(logicalVolume{Name: name, Size: r.size, Pool: d.cfg.ThinPool}), nil
 	})
 }
 
@@ -203,34 +203,34 @@ func (r *receiver) resize(ctx context.Context, size int64) error {
 		return err
 	}
 	size = storage.RoundUp(size, g.extent)
-	made := r.size
+	oldSize := r.size
 	r.size = size
 	switch {
-	case size == made:
+	case size == oldSize:
 		return nil
-	case made > size:
-		return r.d.lvm(ctx, "lvreduce", "--yes", "--force", "--size", inBytes(size), r.d.full(r.part))
-	case made > 0:
-		return r.d.grow(ctx, r.part, size)
+	case oldSize > size:
+		return r.d.lvm(ctx, "lvreduce", "--yes", "--force", "--size", inBytes(size), r.d.fullName(r.tempName))
+	case oldSize > 0:
+		return r.d.grow(ctx, r.tempName, size)
 	}
 	need := size
 	if r.d.cfg.ThinPool != "" {
 		need = storage.ThinNeed(size)
 	}
-	if err := r.d.admit(ctx, g, need); err != nil {
+	if err := r.d.checkSpaceAndEnableZeroing(ctx, g, need); err != nil {
 		return err
 	}
-	if err := r.d.create(ctx, r.part, size); err != nil || r.d.cfg.ThinPool != "" {
+	if err := r.d.create(ctx, r.tempName, size); err != nil || r.d.cfg.ThinPool != "" {
 		return err
 	}
-	return r.d.zeroFrom(ctx, r.part, 0, size)
+	return r.d.zeroFrom(ctx, r.tempName, 0, size)
 }
 
 // read writes the pieces of one image.
 func (r *receiver) read(ctx context.Context, from io.Reader) error {
-	f, err := os.OpenFile(r.d.path(r.part), os.O_WRONLY, 0)
+	f, err := os.OpenFile(r.d.path(r.tempName), os.O_WRONLY, 0)
 	if err != nil {
-		return r.d.translate(err)
+		return r.d.storageError(err)
 	}
 	defer f.Close()
 	buf := make([]byte, stride)
@@ -244,16 +244,16 @@ func (r *receiver) read(ctx context.Context, from io.Reader) error {
 			return errInvalidStream()
 		}
 		if n == 0 {
-			return r.d.translate(f.Sync())
+			return r.d.storageError(f.Sync())
 		}
 		if ctx.Err() != nil {
-			return r.d.translate(ctx.Err())
+			return r.d.storageError(ctx.Err())
 		}
 		if _, err := io.ReadFull(from, buf[:n]); err != nil {
 			return errIncompleteStream(err)
 		}
 		if _, err := f.WriteAt(buf[:n], at); err != nil {
-			return r.d.translate(err)
+			return r.d.storageError(err)
 		}
 	}
 }
@@ -268,25 +268,25 @@ func (r *receiver) snapshot(ctx context.Context, name string) error {
 	if err := storage.CheckSnapshot(name); err != nil {
 		return err
 	}
-	now, err := storage.TempName()
+	tempName, err := storage.TempName()
 	if err != nil {
-		return r.d.translate(err)
+		return r.d.storageError(err)
 	}
-	if err := (Thin{r.d}).snap(ctx, r.part, now); err != nil {
+	if err := (Thin{r.d}).snap(ctx, r.tempName, tempName); err != nil {
 		return err
 	}
-	r.snapshots, r.names = append(r.snapshots, now), append(r.names, name)
+	r.snapshots, r.names = append(r.snapshots, tempName), append(r.names, name)
 	return nil
 }
 
 // publish gives the snapshots and then the volume their final names.
 func (r *receiver) publish(ctx context.Context, volume string) error {
-	for i, now := range r.snapshots {
-		own := snapName(volume, r.names[i])
-		if err := r.d.rename(ctx, now, own); err != nil {
+	for i, tempName := range r.snapshots {
+		finalName := snapName(volume, r.names[i])
+		if err := r.d.rename(ctx, tempName, finalName); err != nil {
 			return err
 		}
-		r.snapshots[i] = own
+		r.snapshots[i] = finalName
 	}
-	return r.d.rename(ctx, r.part, volume)
+	return r.d.rename(ctx, r.tempName, volume)
 }

@@ -29,7 +29,7 @@ func (d Thin) SnapshotMaker(_ context.Context, volid string) (storage.Maker, err
 
 // Snapshots implements storage.Snapshotter.
 func (d Thin) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	return d.Driver.withVolumeOrSnapshots(ctx, volid, func(g group, v logical) ([]string, error) {
+	return d.Driver.withVolumeOrSnapshots(ctx, volid, func(g volumeGroup, v logicalVolume) ([]string, error) {
 		var names []string
 		for _, s := range g.snapshots(v.Name) {
 			names = append(names, snapshotOf(s.Name, v.Name))
@@ -43,9 +43,9 @@ func (d Thin) Snapshot(ctx context.Context, volid, name string) error {
 	if err := checkSnapshotArgs(volid, name); err != nil {
 		return err
 	}
-	_, err := d.Driver.withVolume(ctx, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.Driver.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (struct{}, error) {
 		var none struct{}
-		if err := cmp.Or(d.fits(g, 0), d.flush(v)); err != nil {
+		if err := cmp.Or(d.checkSpace(g, 0), d.flush(v)); err != nil {
 			return none, err
 		}
 		err := d.snap(ctx, v.Name, snapName(v.Name, name))
@@ -60,26 +60,26 @@ func (d Thin) Snapshot(ctx context.Context, volid, name string) error {
 // snap creates a read-only snapshot that is not activated automatically.
 func (d Thin) snap(ctx context.Context, volume, name string) error {
 	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "r", "--setactivationskip", "y",
-		"--name", name, d.full(volume))
+		"--name", name, d.fullName(volume))
 }
 
 // writableSnap creates a writable volume with the content of another volume or a snapshot.
 func (d Thin) writableSnap(ctx context.Context, of, name string) error {
 	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "rw", "--setactivationskip", "n",
-		"--name", name, d.full(of))
+		"--name", name, d.fullName(of))
 }
 
 // flush writes back the kernel's cached data for a volume.
-func (d Thin) flush(v logical) error {
+func (d Thin) flush(v logicalVolume) error {
 	if !v.active() {
 		return nil
 	}
 	f, err := os.Open(d.path(v.Name))
 	if err != nil {
-		return d.translate(err)
+		return d.storageError(err)
 	}
 	defer f.Close()
-	return d.translate(f.Sync())
+	return d.storageError(f.Sync())
 }
 
 // DeleteSnapshot implements storage.Snapshotter.
@@ -87,12 +87,12 @@ func (d Thin) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err := checkSnapshotArgs(volid, name); err != nil {
 		return err
 	}
-	_, err := d.Driver.withVolumeOrSnapshots(ctx, volid, func(g group, v logical) (struct{}, error) {
+	_, err := d.Driver.withVolumeOrSnapshots(ctx, volid, func(g volumeGroup, v logicalVolume) (struct{}, error) {
 		s, ok := g.find(snapName(v.Name, name))
 		if !ok {
 			return struct{}{}, nil
 		}
-		return struct{}{}, d.clear(ctx, s.Name)
+		return struct{}{}, d.removeIfExists(ctx, s.Name)
 	})
 	return err
 }
@@ -107,14 +107,14 @@ func (d Thin) Rollback(ctx context.Context, volid, name string) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return err
 		}
 		v, found := g.find(volume)
 		if _, ok := g.find(snapName(volume, name)); !ok && !found {
-			return missing(volid)
+			return noVolume(volid)
 		} else if !ok {
 			return noSnapshot(volid, name)
 		}
@@ -123,14 +123,14 @@ func (d Thin) Rollback(ctx context.Context, volid, name string) error {
 		}
 		part, err := storage.TempName()
 		if err != nil {
-			return d.translate(err)
+			return d.storageError(err)
 		}
 		if err := d.writableSnap(ctx, snapName(volume, name), part); err != nil {
 			return err
 		}
 		if found {
 			if err := d.remove(ctx, volume); err != nil {
-				return errors.Join(err, d.clear(ctx, part))
+				return errors.Join(err, d.removeIfExists(ctx, part))
 			}
 		}
 		return d.rename(context.WithoutCancel(ctx), part, volume)
@@ -144,7 +144,7 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 		return storage.Volume{}, err
 	}
 	base := "base-" + strings.TrimPrefix(strings.TrimPrefix(name, "base-"), "vm-")
-	return d.Driver.within(ctx, func() (storage.Volume, error) {
+	return d.Driver.call(ctx, func() (storage.Volume, error) {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return storage.Volume{}, err
@@ -152,7 +152,7 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 		v, ok := g.find(base)
 		if !ok {
 			if v, ok = g.find(name); !ok {
-				return storage.Volume{}, missing(volid)
+				return storage.Volume{}, noVolume(volid)
 			}
 			if have := g.snapshots(name); len(have) > 0 {
 				return storage.Volume{}, model.Invalidf("template", "%s has snapshot %s: delete its snapshots first",
@@ -167,7 +167,7 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 			v.Name = base
 		}
 		if !v.readOnly() {
-			if err := d.lvm(ctx, "lvchange", "--permission", "r", d.full(base)); err != nil {
+			if err := d.lvm(ctx, "lvchange", "--permission", "r", d.fullName(base)); err != nil {
 				return storage.Volume{}, err
 			}
 		}
@@ -187,16 +187,16 @@ func (d Thin) Clone(ctx context.Context, volid string, a storage.Allocation) (st
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.Driver.withVolume(ctx, volid, func(g group, base logical) (storage.Volume, error) {
+	return d.Driver.withVolume(ctx, volid, func(g volumeGroup, base logicalVolume) (storage.Volume, error) {
 		if a.Size != 0 && a.Size < base.Size {
 			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s",
 				volid, units.FormatBytes(base.Size), units.FormatBytes(a.Size))
 		}
 		size := max(storage.RoundUp(a.Size, g.extent), base.Size)
-		if err := d.admit(ctx, g, min(size-base.Size, storage.ThinNeed(size))); err != nil {
+		if err := d.checkSpaceAndEnableZeroing(ctx, g, min(size-base.Size, storage.ThinNeed(size))); err != nil {
 			return storage.Volume{}, err
 		}
-		v, err := d.make(ctx, a, size, func(part string) error {
+		v, err := d.createVolume(ctx, a, size, func(part string) error {
 			if err := d.writableSnap(ctx, base.Name, part); err != nil || size == base.Size {
 				return err
 			}

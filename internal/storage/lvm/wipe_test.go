@@ -18,7 +18,7 @@ func TestOnlyOwnDeletedVolumesAreWiped(t *testing.T) {
 		"vm-100-disk-0":                      false,
 		"old-del-vm-100-disk-" + rand.Text(): false,
 	} {
-		if got := (&Driver{cfg: Config{SafeRemove: true}}).awaitsWipe(logical{Name: name}); got != want {
+		if got := (&Driver{cfg: Config{SafeRemove: true}}).awaitsWipe(logicalVolume{Name: name}); got != want {
 			t.Errorf("%s is overwritten: %v, want %v", name, got, want)
 		}
 	}

@@ -14,20 +14,20 @@ import (
 
 // This file keeps the data of deleted volumes out of new ones.
 
-// zeroFlag is the place in lv_attr that is 'z' for a thin pool that zeroes new blocks.
-const zeroFlag = 7
+// zeroFlagIndex is the position in lv_attr that is 'z' for a thin pool that zeroes new blocks.
+const zeroFlagIndex = 7
 
-// admit is fits before a volume is created or enlarged. It also turns on zeroing in a thin pool: without it, a guest
+// checkSpaceAndEnableZeroing is called before a volume is created or enlarged. Without zeroing in a thin pool, a guest
 // that writes a part of a block can read what another volume left in the rest.
-func (d *Driver) admit(ctx context.Context, g group, need int64) error {
-	if err := d.fits(g, need); err != nil || !g.zeroingOff {
+func (d *Driver) checkSpaceAndEnableZeroing(ctx context.Context, g volumeGroup, need int64) error {
+	if err := d.checkSpace(g, need); err != nil || !g.zeroingOff {
 		return err
 	}
-	err := d.lvm(ctx, "lvchange", "--zero", "y", d.full(d.cfg.ThinPool))
+	err := d.lvm(ctx, "lvchange", "--zero", "y", d.fullName(d.cfg.ThinPool))
 	if err == nil {
 		return nil
 	}
-	if now, again := d.readGroup(ctx); again == nil && !now.zeroingOff { // LVM fails if another call was faster
+	if now, readErr := d.readGroup(ctx); readErr == nil && !now.zeroingOff { // LVM fails if another call was faster
 		return nil
 	}
 	return err
@@ -40,11 +40,11 @@ func (d *Driver) zeroFrom(ctx context.Context, name string, from, size int64) er
 	}
 	f, err := os.OpenFile(d.path(name), os.O_WRONLY, 0)
 	if err != nil {
-		return d.translate(err)
+		return d.storageError(err)
 	}
 	defer f.Close()
 	const sector = 4 * units.KiB // the largest in use
-	return d.translate(zero(ctx, f, from/sector*sector, size))
+	return d.storageError(zero(ctx, f, from/sector*sector, size))
 }
 
 // zero overwrites a range of a device with zeroes.
@@ -64,13 +64,13 @@ func zero(ctx context.Context, f *os.File, from, to int64) error {
 
 // growZeroed enlarges a thick volume. The new extents are zeroed as a temporary volume and then handed over, so the
 // volume never contains old data, not even after a crash.
-func (d *Driver) growZeroed(ctx context.Context, v logical, size int64) error {
+func (d *Driver) growZeroed(ctx context.Context, v logicalVolume, size int64) error {
 	for attempt := 1; ; attempt++ {
 		extents, err := d.zeroedExtents(ctx, size-v.Size)
 		if err != nil {
 			return err
 		}
-		err = d.lvm(ctx, append([]string{"lvextend", "--yes", "--size", inBytes(size), d.full(v.Name)}, extents...)...)
+		err = d.lvm(ctx, append([]string{"lvextend", "--yes", "--size", inBytes(size), d.fullName(v.Name)}, extents...)...)
 		if attempt == 3 || !errors.Is(err, storage.ErrNoSpace) { // a new volume may have taken the extents
 			return err
 		}
@@ -81,18 +81,18 @@ func (d *Driver) growZeroed(ctx context.Context, v logical, size int64) error {
 func (d *Driver) zeroedExtents(ctx context.Context, size int64) ([]string, error) {
 	part, err := storage.TempName()
 	if err != nil {
-		return nil, d.translate(err)
+		return nil, d.storageError(err)
 	}
 	if err := d.create(ctx, part, size); err != nil {
 		return nil, err
 	}
 	var out bytes.Buffer
 	if err = d.zeroFrom(ctx, part, 0, size); err == nil {
-		err = d.translate(storage.Run(ctx, nil, &out, "lvs", "--noheadings", "-o", "seg_pe_ranges", d.full(part)))
+		err = d.storageError(storage.Run(ctx, nil, &out, "lvs", "--noheadings", "-o", "seg_pe_ranges", d.fullName(part)))
 	}
 	extents := strings.Fields(out.String())
 	if err == nil && len(extents) == 0 { // lvextend would then choose any
-		err = d.translate(errors.New("`lvs` reports no extents for " + part))
+		err = d.storageError(errors.New("`lvs` reports no extents for " + part))
 	}
-	return extents, errors.Join(err, d.clear(ctx, part))
+	return extents, errors.Join(err, d.removeIfExists(ctx, part))
 }

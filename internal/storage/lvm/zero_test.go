@@ -40,7 +40,7 @@ func wantOnly(t *testing.T, d storage.Driver, volid string, head []byte, size in
 }
 
 func TestAThickVolumeContainsNoOldData(t *testing.T) {
-	d := open(t, lvm.Config{Group: group(t)}).(*lvm.Driver)
+	d := open(t, lvm.Config{Group: volumeGroup(t)}).(*lvm.Driver)
 	fillFreeSpace(t, d)
 	id, path := allocate(t, d, 2*units.MiB)
 	wantOnly(t, d, id, nil, 2*units.MiB)
@@ -63,7 +63,7 @@ func TestAThickVolumeContainsNoOldData(t *testing.T) {
 }
 
 func TestAThinPoolWithoutZeroingExposesNoOldData(t *testing.T) {
-	g := group(t)
+	g := volumeGroup(t)
 	d := open(t, lvm.Config{Group: g, ThinPool: pool})
 	fillFreeSpace(t, d)
 	must(t, "lvchange", "--zero", "n", g+"/"+pool)

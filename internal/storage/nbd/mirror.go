@@ -24,8 +24,9 @@ const (
 // timeout.
 var ErrConnectionLost = errors.New("the connection was lost")
 
-// Mirror is one connection of a [Relay] to the replicas of all its disks. Any error or timeout ends it for all of them,
-// and the relay then holds writes. It does not reconnect, because a replica may have lost unflushed writes meanwhile.
+// Mirror is one connection of a [Relay] to the replicas of all its disks; it is not a QEMU mirror job. Any error or
+// timeout ends it for all disks, and the relay then holds writes. It does not reconnect, because a replica may have
+// lost unflushed writes meanwhile.
 type Mirror struct {
 	relay *Relay
 	links map[string]*link
@@ -42,17 +43,17 @@ type link struct {
 	mirror  *Mirror
 	disk    string
 	conn    io.ReadWriteCloser
-	writing sync.Mutex
+	writeMu sync.Mutex
 
-	pending map[uint64]sent
-	cookie  uint64
-	used    time.Time
-	window  *Window
+	pending  map[uint64]pendingRequest
+	cookie   uint64
+	lastUsed time.Time
+	window   *Window
 	// closed means that QEMU has closed the disk cleanly.
 	closed bool
 }
 
-type sent struct {
+type pendingRequest struct {
 	*request
 	at time.Time
 }
@@ -63,7 +64,7 @@ type sent struct {
 func (r *Relay) Forward(replicas map[string]io.ReadWriteCloser, timeout time.Duration) *Mirror {
 	m := &Mirror{relay: r, links: map[string]*link{}, ended: make(chan struct{})}
 	for disk, conn := range replicas {
-		m.links[disk] = &link{mirror: m, disk: disk, conn: conn, pending: map[uint64]sent{}, used: time.Now()}
+		m.links[disk] = &link{mirror: m, disk: disk, conn: conn, pending: map[uint64]pendingRequest{}, lastUsed: time.Now()}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -133,7 +134,7 @@ func (m *Mirror) Flush() (err error) {
 	for _, l := range m.links {
 		q := &request{command: cmdFlush}
 		m.relay.mu.Lock()
-		send := l.ownLocked(q)
+		send := l.addInternalLocked(q)
 		m.relay.mu.Unlock()
 		send(nil)
 		err = cmp.Or(err, <-q.done)
@@ -151,7 +152,7 @@ func (m *Mirror) Finish() bool {
 	}
 	clean := !m.lostClient
 	for _, l := range m.links {
-		clean = clean && l.closed // it may have been killed before it had reconnected
+		clean = clean && l.closed // QEMU may have been killed before it had reconnected
 	}
 	r.mu.Unlock()
 	return m.Flush() == nil && clean
@@ -178,8 +179,8 @@ func (m *Mirror) watch(timeout time.Duration) {
 					m.failLocked(fmt.Errorf("%s: no response for %v", l.disk, limit))
 				}
 			}
-			if m.err == nil && time.Since(l.used) > probeInterval {
-				probe := l.ownLocked(&request{command: cmdRead, length: sector})
+			if m.err == nil && time.Since(l.lastUsed) > probeInterval {
+				probe := l.addInternalLocked(&request{command: cmdRead, length: sector})
 				m.wg.Go(func() { probe(nil) })
 			}
 			m.relay.mu.Unlock()
@@ -188,13 +189,13 @@ func (m *Mirror) watch(timeout time.Duration) {
 }
 
 func (l *link) addLocked(q *request) (cookie uint64) {
-	l.cookie, l.used = l.cookie+1, time.Now()
-	l.pending[l.cookie] = sent{q, l.used}
+	l.cookie, l.lastUsed = l.cookie+1, time.Now()
+	l.pending[l.cookie] = pendingRequest{q, l.lastUsed}
 	return l.cookie
 }
 
-// ownLocked registers a request of the relay itself. The caller sends it after unlocking, and finds the result in done.
-func (l *link) ownLocked(q *request) (send func(data []byte)) {
+// addInternalLocked registers a request of the relay itself. The caller sends it after unlocking, and finds the result in done.
+func (l *link) addInternalLocked(q *request) (send func(data []byte)) {
 	q.done = make(chan error, 1)
 	if err := l.mirror.err; err != nil {
 		q.done <- err
@@ -209,8 +210,8 @@ func (l *link) ownLocked(q *request) (send func(data []byte)) {
 // send puts the cookie into message, and writes that and data.
 func (l *link) send(cookie uint64, message, data []byte) {
 	binary.BigEndian.PutUint64(message[8:], cookie)
-	l.writing.Lock()
-	defer l.writing.Unlock()
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	_, err := l.conn.Write(message)
 	if err == nil && len(data) > 0 {
 		_, err = l.conn.Write(data)

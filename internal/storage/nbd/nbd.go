@@ -83,7 +83,7 @@ var (
 )
 
 // Conn is a connection to one export. It has one request in flight and is not safe for concurrent use, except for
-// Break. After an error that is not an *Error, every request fails with that error.
+// Abort. After an error that is not an *Error, every request fails with that error.
 type Conn struct {
 	conn     io.ReadWriteCloser
 	simple   bool // it does not ask for structured replies
@@ -106,7 +106,7 @@ func (e *Error) Error() string {
 }
 
 // Open negotiates an export on conn, and takes ownership of conn. contexts are the metadata contexts for Status; it is
-// an error if the server lacks one. ctx applies only to the handshake; [Conn.Break] aborts a later request.
+// an error if the server lacks one. ctx applies only to the handshake; [Conn.Abort] aborts a later request.
 func Open(ctx context.Context, conn net.Conn, export string, contexts ...string) (*Conn, error) {
 	c := &Conn{conn: conn, r: bufio.NewReaderSize(conn, 64<<10), contexts: map[string]uint32{}}
 	if err := c.open(ctx, export, contexts); err != nil {
@@ -151,11 +151,11 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 			return err
 		}
 	}
-	name := text(export)
+	name := encodeString(export)
 	if len(contexts) > 0 {
 		req := binary.BigEndian.AppendUint32(name, uint32(len(contexts))) //nolint:gosec // a handful
 		for _, x := range contexts {
-			req = append(req, text(x)...)
+			req = append(req, encodeString(x)...)
 		}
 		err := c.option(optSetMeta, req, func(kind uint32, data []byte) {
 			if kind == repMeta && len(data) > 4 && slices.Contains(contexts, string(data[4:])) {
@@ -172,7 +172,7 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 		}
 	}
 	c.size = -1
-	err := c.option(optGo, append(text(export), 0, 0), func(kind uint32, data []byte) {
+	err := c.option(optGo, append(encodeString(export), 0, 0), func(kind uint32, data []byte) {
 		if kind == repInfo && len(data) >= 12 && binary.BigEndian.Uint16(data) == 0 {
 			c.size = int64(binary.BigEndian.Uint64(data[2:])) //nolint:gosec // checked below
 		}
@@ -183,8 +183,8 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 	return err
 }
 
-// text encodes a string with its length, as options require.
-func text(s string) []byte {
+// encodeString encodes a string with its length, as options require.
+func encodeString(s string) []byte {
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(s))), s...) //nolint:gosec // a name
 }
 
@@ -353,7 +353,7 @@ func (c *Conn) Close() error {
 	return errors.Join(c.request(cmdDisconnect, 0, 0, nil), c.conn.Close())
 }
 
-// Break aborts the current request, which fails. It may be called from another goroutine.
+// Abort aborts the current request, which fails. It may be called from another goroutine.
 func (c *Conn) Break() { c.conn.Close() }
 
 func (c *Conn) request(command uint16, offset, length int64, data []byte) error {
@@ -366,7 +366,7 @@ func (c *Conn) request(command uint16, offset, length int64, data []byte) error 
 	}{magicRequest, 0, command, c.cookie, offset, uint32(length)}, data) //nolint:gosec // bounded by the callers
 }
 
-// fail closes a connection on which requests and replies may no longer be in step.
+// fail closes a connection on which requests and replies may be out of sync.
 func (c *Conn) fail(err error) error {
 	c.broken = err
 	c.Break()

@@ -25,15 +25,16 @@ const (
 	flagFastZero = 1 << 4
 )
 
-// Relay is the second child of a VM's quorum nodes. It stores nothing, and never fails a write. At any time it either
-// holds writes, acknowledges them at once, or forwards them to a [Mirror]. It begins by holding them.
+// Relay is the NBD server behind the second child of a VM's QEMU quorum block nodes, so it receives every write of the
+// guest. It stores nothing, and never fails a write. At any time it either holds writes without a reply, acknowledges
+// them at once, or forwards them to a [Mirror]. It begins by holding them.
 type Relay struct {
 	mu sync.Mutex
-	// changed is signaled when a copy, a mirror or a client ends, and when writes are no longer held.
+	// changed is signaled when a copy of a [Window], a mirror or a client ends, and when writes are no longer held.
 	changed  sync.Cond
 	released bool
 	mirror   *Mirror
-	// held are the requests that a mirror has left unanswered; their data is gone. Later ones wait in pass.
+	// held are the requests that a mirror has left unanswered; their data is gone. Later requests wait in forwardOrAck.
 	held    []*request
 	clients map[*client]bool
 	closed  bool
@@ -61,10 +62,11 @@ func RelayExport(disk string, size int64, fastZero bool) string {
 type client struct {
 	conn    net.Conn
 	disk    string
-	writing sync.Mutex
-	// written counts the acknowledged writes, and flushed is what the last flush has covered of them.
+	writeMu sync.Mutex
+	// written counts the acknowledged writes, and flushed is how many of them the last flush has covered.
 	written, flushed atomic.Int64
-	// dropped says that QEMU repeats the requests on another connection. The relay's mutex guards it and disk.
+	// dropped says that the relay has closed the connection, so QEMU resends its requests on a new one. The relay's
+	// mutex guards dropped and disk.
 	dropped bool
 }
 
@@ -73,19 +75,20 @@ func (c *client) dropLocked() {
 	c.conn.Close()
 }
 
-// request is one that has not been answered. It is either a client's, or the relay's own and has done.
+// request is an unanswered NBD request. It comes either from a client, or from the relay itself, in which case done
+// receives its result.
 type request struct {
 	command        uint16
 	offset, length int64
 	client         *client
 	cookie         uint64
 	done           chan error
-	covers         int64 // the client's written when a flush arrived
+	writesCovered  int64 // for a flush: client.written when it arrived
 }
 
 func (c *client) send(message []byte) {
-	c.writing.Lock()
-	defer c.writing.Unlock()
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	if _, err := c.conn.Write(message); err != nil {
 		c.conn.Close() // this ends Serve
 	}
@@ -97,7 +100,7 @@ func (q *request) acknowledge() {
 		return
 	}
 	if q.command == cmdFlush {
-		q.client.flushed.Store(q.covers)
+		q.client.flushed.Store(q.writesCovered)
 	} else {
 		q.client.written.Add(1)
 	}
@@ -164,18 +167,18 @@ func (r *Relay) Serve(conn net.Conn) {
 	r.changed.Broadcast()
 }
 
-// admit makes c the only client of a disk.
-func (r *Relay) admit(c *client, disk string) {
+// attachClient makes c the only client of a disk.
+func (r *Relay) attachClient(c *client, disk string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	repeats := r.mirror != nil && r.mirror.lostClient
+	resends := r.mirror != nil && r.mirror.lostClient
 	for other := range r.clients {
 		if other != c && other.disk == disk && !other.dropped {
 			other.dropLocked()
-			repeats = true
+			resends = true
 		}
 	}
-	if c.disk = disk; repeats && r.mirror != nil { // the replica may still be working on those requests
+	if c.disk = disk; resends && r.mirror != nil { // the replica may still be working on those requests
 		r.mirror.failLocked(errors.New("QEMU has reconnected"))
 	}
 	r.changed.Broadcast()
@@ -184,11 +187,11 @@ func (r *Relay) admit(c *client, disk string) {
 // serve returns nil if the client has disconnected cleanly.
 func (r *Relay) serve(c *client) error {
 	in := bufio.NewReaderSize(c.conn, 64<<10)
-	disk, size, err := c.greet(in)
+	disk, size, err := c.handshake(in)
 	if err != nil {
 		return err
 	}
-	r.admit(c, disk)
+	r.attachClient(c, disk)
 	message := make([]byte, requestHeader+MaxRequest)
 	for be := binary.BigEndian; ; {
 		if _, err := io.ReadFull(in, message[:requestHeader]); err != nil {
@@ -208,12 +211,12 @@ func (r *Relay) serve(c *client) error {
 			return nil
 		case q.command == cmdFlush || q.command == cmdWriteZeroes:
 			be.PutUint16(message[4:], be.Uint16(message[4:])&^flagFastZero)
-			r.pass(q, message[:requestHeader])
+			r.forwardOrAck(q, message[:requestHeader])
 		case q.command == cmdWrite && q.length <= MaxRequest:
 			if _, err := io.ReadFull(in, message[requestHeader:][:q.length]); err != nil {
 				return err
 			}
-			r.pass(q, message[:requestHeader+q.length])
+			r.forwardOrAck(q, message[:requestHeader+q.length])
 		case q.command == cmdRead: // quorum tries this after a local read error, which the guest must see
 			c.send(encode(chunk, done, uint16(chunkErr|1), q.cookie, uint32(6), uint32(syscall.EIO), uint16(0)))
 		case q.command == cmdStatus: // quorum reports zeroes where all children do, so this leaves it to the local disk
@@ -225,12 +228,13 @@ func (r *Relay) serve(c *client) error {
 	}
 }
 
-// pass forwards or acknowledges a request, and holds it until it can. message is the request as it arrived.
-func (r *Relay) pass(q *request, message []byte) {
+// forwardOrAck forwards or acknowledges a request, and holds it until it can. message is the request as it arrived.
+func (r *Relay) forwardOrAck(q *request, message []byte) {
 	c := q.client
-	q.covers = c.written.Load()
-	// The source of a migration flushes again when it exits, and no mirror comes for that.
-	redundant := q.command == cmdFlush && q.covers == c.flushed.Load()
+	q.writesCovered = c.written.Load()
+	// A flush with no new writes needs no replica. The source of a migration sends one when it exits, and has no mirror
+	// by then.
+	redundant := q.command == cmdFlush && q.writesCovered == c.flushed.Load()
 	r.mu.Lock()
 	for !c.dropped {
 		switch m := r.mirror; {
@@ -238,13 +242,13 @@ func (r *Relay) pass(q *request, message []byte) {
 			r.mu.Unlock()
 			q.acknowledge()
 			return
-		case m == nil || m.links[c.disk].copying(q):
+		case m == nil || m.links[c.disk].copyInFlight(q):
 			r.changed.Wait()
 		case m.links[c.disk] == nil:
 			m.failLocked(fmt.Errorf("disk %s has no replica", c.disk))
 		default:
 			l := m.links[c.disk]
-			l.window.touch(q)
+			l.window.markWritten(q)
 			cookie := l.addLocked(q)
 			r.mu.Unlock()
 			l.send(cookie, message, nil)
@@ -254,8 +258,8 @@ func (r *Relay) pass(q *request, message []byte) {
 	r.mu.Unlock()
 }
 
-// greet is the relay's side of the handshake. It returns the disk and its size.
-func (c *client) greet(in io.Reader) (disk string, size int64, err error) {
+// handshake is the relay's side of the handshake. It returns the disk and its size.
+func (c *client) handshake(in io.Reader) (disk string, size int64, err error) {
 	const (
 		infoExport, infoBlockSize uint16 = 0, 3
 		flushAndZeroes, fastZero  uint16 = 1<<0 | 1<<2 | 1<<6, 1 << 11

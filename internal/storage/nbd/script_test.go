@@ -51,7 +51,7 @@ func greeting() []byte {
 }
 
 func optionReply(which, kind uint32, data ...any) []byte {
-	return wire(uint64(magicOptReply), which, kind, text(string(wire(data...))))
+	return wire(uint64(magicOptReply), which, kind, encodeString(string(wire(data...))))
 }
 
 const allocationID = uint32(7)
@@ -70,7 +70,7 @@ func handshake() []byte { return slices.Concat(untilGo(), sizeInfo(1<<20)) }
 
 // part is a chunk of the reply to the first request.
 func part(flags, kind uint16, data ...any) []byte {
-	return wire(uint32(magicStructured), flags, kind, uint64(1), text(string(wire(data...))))
+	return wire(uint32(magicStructured), flags, kind, uint64(1), encodeString(string(wire(data...))))
 }
 
 func simple(errno uint32, cookie uint64) []byte { return wire(uint32(magicSimple), errno, cookie) }

@@ -16,7 +16,7 @@ const serverReads = 8
 // It gets EIO for a read that fails. ServeReadOnly closes conn.
 func ServeReadOnly(conn net.Conn, disk io.ReaderAt, size int64) error {
 	defer conn.Close()
-	if err := greet(conn, size); err != nil {
+	if err := serverHandshake(conn, size); err != nil {
 		return err
 	}
 	var (
@@ -65,8 +65,8 @@ func readRange(disk io.ReaderAt, size int64, offset uint64, length uint32) ([]by
 	return data, 0
 }
 
-// greet is the server's side of the handshake. It supports only the option that selects an export.
-func greet(conn net.Conn, size int64) error {
+// serverHandshake is the server's side of the handshake. It supports only the option that selects an export.
+func serverHandshake(conn net.Conn, size int64) error {
 	const (
 		infoExport, infoBlockSize uint16 = 0, 3
 		readOnly                  uint16 = 1<<0 | 1<<1

@@ -28,7 +28,7 @@ func (w *Window) Close() {
 	w.link.window = nil
 }
 
-func (w *Window) touch(q *request) {
+func (w *Window) markWritten(q *request) {
 	if w == nil {
 		return
 	}
@@ -65,21 +65,23 @@ func (w *Window) Written(offset, length int64) bool {
 // to the same sectors wait, so that they reach the replica later.
 func (w *Window) Copy(data []byte, offset int64, zero bool) error {
 	if zero {
-		return w.change(cmdWriteZeroes, nil, offset, int64(len(data)))
+		return w.sendUnwritten(cmdWriteZeroes, nil, offset, int64(len(data)))
 	}
-	return w.change(cmdWrite, data, offset, int64(len(data)))
+	return w.sendUnwritten(cmdWrite, data, offset, int64(len(data)))
 }
 
 // Discard is like Copy, but discards a range of the replica. That need not change its content.
-func (w *Window) Discard(offset, length int64) error { return w.change(cmdTrim, nil, offset, length) }
+func (w *Window) Discard(offset, length int64) error {
+	return w.sendUnwritten(cmdTrim, nil, offset, length)
+}
 
-func (w *Window) change(command uint16, data []byte, offset, length int64) (err error) {
+func (w *Window) sendUnwritten(command uint16, data []byte, offset, length int64) (err error) {
 	var parts []*request
 	var sends []func([]byte)
 	w.link.mirror.relay.mu.Lock()
 	for _, e := range w.unwrittenLocked(offset, length) {
 		q := &request{command: command, offset: e.Offset, length: e.Length}
-		parts, sends = append(parts, q), append(sends, w.link.ownLocked(q))
+		parts, sends = append(parts, q), append(sends, w.link.addInternalLocked(q))
 	}
 	w.link.mirror.relay.mu.Unlock()
 	for i, q := range parts {
@@ -95,8 +97,8 @@ func (w *Window) change(command uint16, data []byte, offset, length int64) (err 
 	return err
 }
 
-// copying reports whether a copy to the sectors of a guest's request is in flight. l may be nil.
-func (l *link) copying(q *request) bool {
+// copyInFlight reports whether a copy to the sectors of a guest's request is in flight. l may be nil.
+func (l *link) copyInFlight(q *request) bool {
 	if l == nil || l.window == nil {
 		return false
 	}

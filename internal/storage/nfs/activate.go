@@ -23,14 +23,14 @@ func (d *Driver) Activate(ctx context.Context) error {
 	for {
 		at, isMounted, err := d.currentMount()
 		if err != nil {
-			gone, busy := false, error(nil)
+			unmounted, unmountErr := false, error(nil)
 			if isMounted {
-				gone, busy = d.unmountStale(ctx, at)
+				unmounted, unmountErr = d.unmountStale(ctx, at)
 			}
-			if gone {
+			if unmounted {
 				continue
 			}
-			return cmp.Or(busy, err)
+			return cmp.Or(unmountErr, err)
 		}
 		address, err := d.address(ctx, at)
 		if err != nil {
@@ -53,7 +53,7 @@ func (d *Driver) Activate(ctx context.Context) error {
 }
 
 // currentMount returns what is mounted on the mount point. Anything but the export is an error.
-func (d *Driver) currentMount() (m mounted, isMounted bool, err error) {
+func (d *Driver) currentMount() (m mountEntry, isMounted bool, err error) {
 	table, err := d.system.Mounts()
 	if err != nil {
 		return m, false, storage.Unreachablef("storage %s: list mounts: %v", d.cfg.Name, err)
@@ -79,7 +79,7 @@ func (d *Driver) mountPoint() string {
 
 // address returns the address that the mount uses, and resolves the server's name only if there is no mount. A mounted
 // storage thus needs no DNS.
-func (d *Driver) address(ctx context.Context, m mounted) (string, error) {
+func (d *Driver) address(ctx context.Context, m mountEntry) (string, error) {
 	if a := m.address(); a != "" {
 		return a, nil
 	}
@@ -126,7 +126,7 @@ func (d *Driver) mount(ctx context.Context, address string) error {
 
 // pingError explains why the server did not respond.
 func (d *Driver) pingError(err error) error {
-	var old *tooOld
+	var old *versionTooOldError
 	why := "is not responding: " + err.Error() + "; check the server and the network"
 	switch {
 	case errors.As(err, &old):

@@ -8,16 +8,16 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// activated calls into package dir once the export is mounted and the server has responded.
-func (d *Driver) activated[T any](ctx context.Context, call func() (T, error)) (none T, err error) {
+// callMounted calls into package dir once the export is mounted and the server has responded.
+func (d *Driver) callMounted[T any](ctx context.Context, call func() (T, error)) (none T, err error) {
 	if err := d.Activate(ctx); err != nil {
 		return none, err
 	}
 	return call()
 }
 
-// change is activated for a call without a result.
-func (d *Driver) change(ctx context.Context, call func() error) error {
+// callMountedNoResult is callMounted for a call that returns only an error.
+func (d *Driver) callMountedNoResult(ctx context.Context, call func() error) error {
 	if err := d.Activate(ctx); err != nil {
 		return err
 	}
@@ -26,37 +26,37 @@ func (d *Driver) change(ctx context.Context, call func() error) error {
 
 // Allocate implements storage.Driver.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Allocate(ctx, a) })
+	return d.callMounted(ctx, func() (storage.Volume, error) { return d.files.Allocate(ctx, a) })
 }
 
 // Import implements storage.Driver.
 func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Import(ctx, a, file) })
+	return d.callMounted(ctx, func() (storage.Volume, error) { return d.files.Import(ctx, a, file) })
 }
 
 // List implements storage.Driver.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return d.activated(ctx, func() ([]storage.Volume, error) { return d.files.List(ctx) })
+	return d.callMounted(ctx, func() ([]storage.Volume, error) { return d.files.List(ctx) })
 }
 
 // Delete implements storage.Driver.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	return d.change(ctx, func() error { return d.files.Delete(ctx, volid) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.Delete(ctx, volid) })
 }
 
 // Identity implements storage.Identifier.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
-	return d.activated(ctx, func() (string, error) { return d.files.Identity(ctx, volid) })
+	return d.callMounted(ctx, func() (string, error) { return d.files.Identity(ctx, volid) })
 }
 
 // RemoveParts implements storage.PartRemover.
 func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
-	return d.change(ctx, func() error { return d.files.RemoveParts(ctx, id) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.RemoveParts(ctx, id) })
 }
 
 // Capacity implements storage.Driver.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return d.activated(ctx, func() (storage.Capacity, error) { return d.files.Capacity(ctx) })
+	return d.callMounted(ctx, func() (storage.Capacity, error) { return d.files.Capacity(ctx) })
 }
 
 // File implements storage.Driver.
@@ -69,47 +69,47 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 
 // CheckUnused implements storage.UseChecker.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
-	return d.change(ctx, func() error { return d.files.CheckUnused(ctx, volid) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.CheckUnused(ctx, volid) })
 }
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker, error) {
-	return d.activated(ctx, func() (storage.Maker, error) { return d.files.SnapshotMaker(ctx, volid) })
+	return d.callMounted(ctx, func() (storage.Maker, error) { return d.files.SnapshotMaker(ctx, volid) })
 }
 
 // Snapshots implements storage.Snapshotter.
 func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	return d.activated(ctx, func() ([]string, error) { return d.files.Snapshots(ctx, volid) })
+	return d.callMounted(ctx, func() ([]string, error) { return d.files.Snapshots(ctx, volid) })
 }
 
 // Snapshot implements storage.Snapshotter.
 func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
-	return d.change(ctx, func() error { return d.files.Snapshot(ctx, volid, name) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.Snapshot(ctx, volid, name) })
 }
 
 // DeleteSnapshot implements storage.Snapshotter.
 func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
-	return d.change(ctx, func() error { return d.files.DeleteSnapshot(ctx, volid, name) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.DeleteSnapshot(ctx, volid, name) })
 }
 
 // Rollback implements storage.Snapshotter.
 func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
-	return d.change(ctx, func() error { return d.files.Rollback(ctx, volid, name) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.Rollback(ctx, volid, name) })
 }
 
 // Resize implements storage.Resizer.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool) error {
-	return d.change(ctx, func() error { return d.files.Resize(ctx, volid, size, open) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.Resize(ctx, volid, size, open) })
 }
 
 // MakeBase implements storage.Cloner.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
-	return d.activated(ctx, func() (storage.Volume, error) { return d.files.MakeBase(ctx, volid) })
+	return d.callMounted(ctx, func() (storage.Volume, error) { return d.files.MakeBase(ctx, volid) })
 }
 
 // Clone implements storage.Cloner.
 func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) (storage.Volume, error) {
-	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Clone(ctx, volid, a) })
+	return d.callMounted(ctx, func() (storage.Volume, error) { return d.files.Clone(ctx, volid, a) })
 }
 
 // Source implements storage.Copier.
@@ -122,40 +122,40 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 
 // Copy implements storage.Copier.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Copy(ctx, a, src) })
+	return d.callMounted(ctx, func() (storage.Volume, error) { return d.files.Copy(ctx, a, src) })
 }
 
 // Send implements storage.Sender.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
-	return d.change(ctx, func() error { return d.files.Send(ctx, volid, to) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.Send(ctx, volid, to) })
 }
 
 // Receive implements storage.Sender.
 func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	return d.activated(ctx, func() (storage.Volume, error) { return d.files.Receive(ctx, a, from) })
+	return d.callMounted(ctx, func() (storage.Volume, error) { return d.files.Receive(ctx, a, from) })
 }
 
 // CheckFile implements storage.FileStore.
 func (d *Driver) CheckFile(ctx context.Context, f storage.File) error {
-	return d.change(ctx, func() error { return d.files.CheckFile(ctx, f) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.CheckFile(ctx, f) })
 }
 
 // FileToImport implements storage.FileStore.
 func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error) {
-	return d.activated(ctx, func() (string, error) { return d.files.FileToImport(ctx, volid) })
+	return d.callMounted(ctx, func() (string, error) { return d.files.FileToImport(ctx, volid) })
 }
 
 // ReceiveFile implements storage.FileStore.
 func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
-	return d.activated(ctx, func() (storage.Volume, error) { return d.files.ReceiveFile(ctx, f, r) })
+	return d.callMounted(ctx, func() (storage.Volume, error) { return d.files.ReceiveFile(ctx, f, r) })
 }
 
 // Snippet implements storage.SnippetStore.
 func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
-	return d.activated(ctx, func() ([]byte, error) { return d.files.Snippet(ctx, volid) })
+	return d.callMounted(ctx, func() ([]byte, error) { return d.files.Snippet(ctx, volid) })
 }
 
 // BackupDir implements storage.BackupHolder.
 func (d *Driver) BackupDir(ctx context.Context) (string, error) {
-	return d.activated(ctx, func() (string, error) { return d.files.BackupDir(ctx) })
+	return d.callMounted(ctx, func() (string, error) { return d.files.BackupDir(ctx) })
 }

@@ -113,8 +113,8 @@ func (d *Direct) open(ctx context.Context) (*nfs3.FS, error) {
 	return f, nil
 }
 
-// with calls f with a new connection to the server.
-func (d *Direct) with(ctx context.Context, f func(*nfs3.FS) error) error {
+// withConn calls f with a new connection to the server.
+func (d *Direct) withConn(ctx context.Context, f func(*nfs3.FS) error) error {
 	server, err := d.open(ctx)
 	if err != nil {
 		return err
@@ -143,9 +143,9 @@ func (d *Direct) dialError(err error) error {
 	return storage.Unreachablef("storage %s is not available: %s: %s", d.cfg.Name, what, why)
 }
 
-// explain converts an error to one about a volume, or about the storage if volid is "". It returns nil and already
+// storageError converts an error to one about a volume, or about the storage if volid is "". It returns nil and already
 // converted errors unchanged.
-func (d *Direct) explain(volid string, err error) error {
+func (d *Direct) storageError(volid string, err error) error {
 	var path *fs.PathError
 	var broken *net.OpError
 	switch {
@@ -164,12 +164,12 @@ func (d *Direct) explain(volid string, err error) error {
 		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v",
 			d.cfg.Name, err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
-		return d.readOnly(err)
+		return d.readOnlyError(err)
 	}
 	return storage.Unreachablef("storage %s: %v", d.cfg.Name, err)
 }
 
-func (d *Direct) readOnly(err error) error {
+func (d *Direct) readOnlyError(err error) error {
 	return model.Errorf(storage.ErrUnavailable,
 		"storage %s: the server denies write access to root: export the path read-write with no_root_squash (%v)",
 		d.cfg.Name, err)
@@ -177,16 +177,16 @@ func (d *Direct) readOnly(err error) error {
 
 // Capacity returns the space of the file system behind the export.
 func (d *Direct) Capacity(ctx context.Context) (c storage.Capacity, err error) {
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		s, err := f.Space(ctx)
 		c = storage.Capacity{Total: s.Total, Used: s.Total - s.Free, Available: s.Available}
-		return d.explain("", err)
+		return d.storageError("", err)
 	})
 	return c, err
 }
 
-// fits rejects a size that exceeds the free space. Images are sparse, so it reserves nothing.
-func (d *Direct) fits(ctx context.Context, size int64) error {
+// checkSpace rejects a size that exceeds the free space. Images are sparse, so it reserves nothing.
+func (d *Direct) checkSpace(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
 	return cmp.Or(err, d.layout.Fits(size, c.Available))
 }
@@ -198,5 +198,5 @@ func (d *Direct) CheckWritable(ctx context.Context) error {
 	if err := d.qemuImg(ctx, nil, "create", "-q", "-f", "raw", d.url(part), "4096"); err != nil {
 		return err
 	}
-	return d.with(ctx, func(f *nfs3.FS) error { return d.explain("", f.Remove(ctx, part)) })
+	return d.withConn(ctx, func(f *nfs3.FS) error { return d.storageError("", f.Remove(ctx, part)) })
 }

@@ -18,13 +18,13 @@ import (
 func (d *Direct) Resize(ctx context.Context, volid string, size int64, open bool) error {
 	at, v, size, err := d.layout.ToResize(volid, size)
 	if err == nil {
-		err = d.examine(ctx, volid, at, &v)
+		err = d.statAndCheckChain(ctx, volid, at, &v)
 	}
 	if err == nil {
 		err = dir.CheckGrowth(volid, v.Size, size)
 	}
 	if err == nil {
-		err = d.fits(ctx, min(size-v.Size, storage.ThinNeed(size)))
+		err = d.checkSpace(ctx, min(size-v.Size, storage.ThinNeed(size)))
 	}
 	if err != nil || open || size == v.Size {
 		return err
@@ -43,25 +43,25 @@ func (d *Direct) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 			return v, err
 		}
 	}
-	return v, d.with(ctx, func(f *nfs3.FS) error {
+	return v, d.withConn(ctx, func(f *nfs3.FS) error {
 		if at != to {
-			if err := d.toBase(ctx, f, volid, at, to); err != nil {
+			if err := d.renameToBase(ctx, f, volid, at, to); err != nil {
 				return err
 			}
 		}
 		if err := f.Chmod(ctx, exportPath(to), 0o444); err != nil {
-			return d.explain(v.ID, err)
+			return d.storageError(v.ID, err)
 		}
 		return d.stat(ctx, f, to, &v)
 	})
 }
 
-// toBase renames an image to its base name. It is idempotent, and completes an interrupted rename.
-func (d *Direct) toBase(ctx context.Context, f *nfs3.FS, volid, at, to string) error {
+// renameToBase renames an image to its base name. It is idempotent, and completes an interrupted rename.
+func (d *Direct) renameToBase(ctx context.Context, f *nfs3.FS, volid, at, to string) error {
 	old, err := f.Stat(ctx, exportPath(at))
 	if errors.Is(err, fs.ErrNotExist) {
 		_, err := f.Stat(ctx, exportPath(to))
-		return d.explain(volid, err)
+		return d.storageError(volid, err)
 	}
 	if err == nil {
 		err = f.Link(ctx, exportPath(at), exportPath(to))
@@ -76,14 +76,14 @@ func (d *Direct) toBase(ctx context.Context, f *nfs3.FS, volid, at, to string) e
 	if err == nil {
 		err = f.Remove(ctx, exportPath(at))
 	}
-	return d.explain(volid, err)
+	return d.storageError(volid, err)
 }
 
 // Clone implements storage.Cloner.
 func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) (v storage.Volume, err error) {
 	base, v, a, err := d.layout.ToClone(volid, a)
 	if err == nil {
-		err = d.examine(ctx, volid, base, &v)
+		err = d.statAndCheckChain(ctx, volid, base, &v)
 	}
 	if err == nil {
 		err = dir.CheckCopySize(volid, v.Size, a.Size)
@@ -91,8 +91,8 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	if err != nil {
 		return v, err
 	}
-	backing := d.bases() + strings.TrimPrefix(exportPath(base), "/images/")
-	clone, err := d.make(ctx, a, func(part string) error {
+	backing := d.backingPrefix() + strings.TrimPrefix(exportPath(base), "/images/")
+	clone, err := d.createVolume(ctx, a, func(part string) error {
 		options := []string{"-u", "-F", string(v.Format), "-b", backing}
 		return d.qemuImg(ctx, nil, dir.ImgArgs("create", a.Format, d.url(part), max(a.Size, v.Size), options...)...)
 	})
@@ -100,9 +100,9 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return clone, err
 	}
 	// Delete renames the base before it looks for clones, so either it sees this clone or this check fails.
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		_, err := f.Stat(ctx, exportPath(base))
-		return d.explain(volid, err)
+		return d.storageError(volid, err)
 	})
 	if err != nil {
 		at, _, _ := d.layout.Parse(clone.ID)
@@ -127,7 +127,7 @@ func (d *Direct) Source(ctx context.Context, volid, snapshot string) (src storag
 	if snapshot != "" && v.Format == storage.Raw {
 		at, src.Snapshot = dir.SnapshotPath(at, snapshot), ""
 	}
-	err = d.examine(ctx, volid, at, &v)
+	err = d.statAndCheckChain(ctx, volid, at, &v)
 	src.File, src.Size, src.Used = d.url(at), v.Size, v.Used
 	return src, func() {}, err
 }

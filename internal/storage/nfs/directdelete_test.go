@@ -43,8 +43,8 @@ func withdraw(t *testing.T, d *Direct, v storage.Volume) (at string) {
 	t.Helper()
 	at, _, err := d.layout.Parse(v.ID)
 	if err == nil {
-		err = d.with(t.Context(), func(f *nfs3.FS) error {
-			return f.Rename(t.Context(), exportPath(at), exportPath(withdrawnFrom(at)))
+		err = d.withConn(t.Context(), func(f *nfs3.FS) error {
+			return f.Rename(t.Context(), exportPath(at), exportPath(hiddenBasePath(at)))
 		})
 	}
 	if err != nil {
@@ -194,14 +194,14 @@ func TestAbandonRemovesPublishedName(t *testing.T) {
 		t.Fatal(err)
 	}
 	part := filepath.Join(guestDir(100), partName())
-	err = d.with(t.Context(), func(f *nfs3.FS) error {
+	err = d.withConn(t.Context(), func(f *nfs3.FS) error {
 		return errors.Join(createPart(t.Context(), f, part),
 			f.Link(t.Context(), exportPath(part), "/images/100/vm-100-disk-1.raw"))
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.abandon(t.Context(), guestDir(100), part)
+	d.discardPublished(t.Context(), guestDir(100), part)
 	left, err := os.ReadDir(filepath.Join(export, "images/100"))
 	if err != nil || len(left) != 1 || !strings.HasSuffix(kept.ID, left[0].Name()) {
 		t.Errorf("left: %v, %v", left, err)

@@ -21,7 +21,7 @@ func (d *Direct) CheckFile(ctx context.Context, file storage.File) error {
 	if err != nil {
 		return err
 	}
-	return d.with(ctx, func(f *nfs3.FS) error { return d.checkTarget(ctx, f, file, at, v.ID) })
+	return d.withConn(ctx, func(f *nfs3.FS) error { return d.checkTarget(ctx, f, file, at, v.ID) })
 }
 
 func (d *Direct) newFile(file storage.File) (string, storage.Volume, error) {
@@ -42,9 +42,9 @@ func (d *Direct) checkTarget(ctx context.Context, f *nfs3.FS, file storage.File,
 	if _, err := f.Stat(ctx, exportPath(at)); err == nil && !file.Replace {
 		return dir.FileExists(volid)
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return d.explain(volid, err)
+		return d.storageError(volid, err)
 	}
-	return d.fits(ctx, file.Size)
+	return d.checkSpace(ctx, file.Size)
 }
 
 // HasContent reports whether an existing file consists of what r returns.
@@ -53,10 +53,10 @@ func (d *Direct) HasContent(ctx context.Context, file storage.File, r io.Reader)
 	if err != nil {
 		return false, err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		existing, err := f.Open(ctx, exportPath(at))
 		if err != nil {
-			return d.explain(v.ID, err)
+			return d.storageError(v.ID, err)
 		}
 		same, err = storage.SameContent(bufio.NewReaderSize(io.NewSectionReader(existing, 0, math.MaxInt64), 1<<20), r)
 		return err
@@ -73,13 +73,13 @@ func (d *Direct) ReceiveFile(ctx context.Context, file storage.File, r io.Reader
 	if err != nil {
 		return v, err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		if err := d.checkTarget(ctx, f, file, at, v.ID); err != nil {
 			return err
 		}
 		part := path.Join(path.Dir(at), partName())
 		if err := createPart(ctx, f, part); err != nil {
-			return d.explain("", err)
+			return d.storageError("", err)
 		}
 		defer d.discard(ctx, path.Dir(part), part)
 		if err := d.fill(ctx, f, part, r); err != nil {
@@ -93,7 +93,7 @@ func (d *Direct) ReceiveFile(ctx context.Context, file storage.File, r io.Reader
 		if errors.Is(err, fs.ErrExist) {
 			return dir.FileExists(v.ID)
 		} else if err != nil {
-			return d.explain("", err)
+			return d.storageError("", err)
 		}
 		return d.stat(ctx, f, at, &v)
 	})
@@ -104,7 +104,7 @@ func (d *Direct) ReceiveFile(ctx context.Context, file storage.File, r io.Reader
 func (d *Direct) fill(ctx context.Context, f *nfs3.FS, part string, r io.Reader) error {
 	to, err := f.Open(ctx, exportPath(part))
 	if err != nil {
-		return d.explain("", err)
+		return d.storageError("", err)
 	}
 	buffer := make([]byte, 1<<20)
 	for at, have := int64(0), 0; ; {
@@ -120,10 +120,10 @@ func (d *Direct) fill(ctx context.Context, f *nfs3.FS, part string, r io.Reader)
 			return readErr
 		}
 		if _, err := to.WriteAt(buffer[:have], at); err != nil {
-			return d.explain("", err)
+			return d.storageError("", err)
 		}
 		if readErr != nil {
-			return d.explain("", f.Chmod(ctx, exportPath(part), 0o644))
+			return d.storageError("", f.Chmod(ctx, exportPath(part), 0o644))
 		}
 		at, have = at+int64(have), 0
 	}
@@ -135,7 +135,7 @@ func (d *Direct) Snippet(ctx context.Context, volid string) (text []byte, err er
 	if err != nil {
 		return nil, err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		file, err := f.Open(ctx, exportPath(at))
 		if err == nil {
 			text, err = io.ReadAll(io.NewSectionReader(file, 0, storage.MaxSnippet+1))
@@ -143,7 +143,7 @@ func (d *Direct) Snippet(ctx context.Context, volid string) (text []byte, err er
 		if err == nil && len(text) > storage.MaxSnippet {
 			return model.Invalidf("volid", "snippet %s is larger than %d bytes", volid, storage.MaxSnippet)
 		}
-		return d.explain(volid, err)
+		return d.storageError(volid, err)
 	})
 	return text, err
 }

@@ -20,26 +20,26 @@ import (
 // exportPath converts a layout path to the path within the export that nfs3 expects.
 func exportPath(path string) string { return strings.TrimPrefix(path, root) }
 
-// full converts a layout path to the absolute path on the server.
-func (d *Direct) full(path string) string {
+// serverPath converts a layout path to the absolute path on the server.
+func (d *Direct) serverPath(path string) string {
 	return strings.TrimSuffix(d.cfg.Export, "/") + exportPath(path)
 }
 
 // url returns QEMU's URL for a file. It specifies root, because QEMU would otherwise send its own user ID, which has no
 // access on the server.
 func (d *Direct) url(path string) string {
-	return (&url.URL{Scheme: "nfs", Host: d.cfg.Server, Path: d.full(path), RawQuery: "uid=0&gid=0"}).String()
+	return (&url.URL{Scheme: "nfs", Host: d.cfg.Server, Path: d.serverPath(path), RawQuery: "uid=0&gid=0"}).String()
 }
 
-// bases returns the prefix of a backing file name in a clone's header. QEMU cannot resolve a relative name from an
+// backingPrefix returns the prefix of a backing file name in a clone's header. QEMU cannot resolve a relative name from an
 // nfs:// image. The URL needs no user, because bases are world-readable.
-func (d *Direct) bases() string {
-	return (&url.URL{Scheme: "nfs", Host: d.cfg.Server, Path: d.full(root + "/images")}).String() + "/"
+func (d *Direct) backingPrefix() string {
+	return (&url.URL{Scheme: "nfs", Host: d.cfg.Server, Path: d.serverPath(root + "/images")}).String() + "/"
 }
 
 // base returns the base that a clone's header names.
 func (d *Direct) base(h storage.Header) (path string, v storage.Volume, ok bool) {
-	name, ok := strings.CutPrefix(h.Backing, d.bases())
+	name, ok := strings.CutPrefix(h.Backing, d.backingPrefix())
 	if !ok {
 		return "", v, false
 	}
@@ -51,16 +51,16 @@ func (d *Direct) base(h storage.Header) (path string, v storage.Volume, ok bool)
 func (d *Direct) checkChain(ctx context.Context, f *nfs3.FS, volid, path string, format storage.Format) error {
 	for n := range dir.MaxBases {
 		file, err := f.Open(ctx, exportPath(path))
-		// a node died while deleting it
+		// A node may have died while deleting the base, which then still has its hidden name; see hideBase.
 		if n > 0 && errors.Is(err, fs.ErrNotExist) &&
-			f.Rename(ctx, exportPath(withdrawnFrom(path)), exportPath(path)) == nil {
+			f.Rename(ctx, exportPath(hiddenBasePath(path)), exportPath(path)) == nil {
 			file, err = f.Open(ctx, exportPath(path))
 		}
 		if n > 0 && errors.Is(err, fs.ErrNotExist) {
 			return model.Errorf(storage.ErrUnavailable,
 				"volume %s is a linked clone of %s, which is missing: restore that file", volid, exportPath(path))
 		} else if err != nil {
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		}
 		if format != storage.QCOW2 {
 			return nil
@@ -70,7 +70,7 @@ func (d *Direct) checkChain(ctx context.Context, f *nfs3.FS, volid, path string,
 		case errors.Is(err, storage.ErrHeader):
 			return unsafeHeader(volid, path, err.Error())
 		case err != nil:
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		case h.ExternalData:
 			return unsafeHeader(volid, path, "it refers to an external data file")
 		case h.Backing == "":
@@ -100,7 +100,7 @@ func (d *Direct) foreignBaseError(volid, path string, h storage.Header) error {
 	return model.Errorf(storage.ErrUnavailable, "volume %s was cloned on a node that mounts the storage, "+
 		"or with a different server address, so this node cannot resolve its backing file: stop the guest and run "+
 		"`qemu-img rebase -u -f qcow2 -F %s -b %s%s '%s'`, or set `client kernel` to mount the storage on all nodes",
-		volid, base.Format, d.bases(), strings.TrimPrefix(exportPath(backing), "/images/"), d.url(path))
+		volid, base.Format, d.backingPrefix(), strings.TrimPrefix(exportPath(backing), "/images/"), d.url(path))
 }
 
 func unsafeHeader(volid, path, why string) error {
@@ -116,8 +116,8 @@ func (d *Direct) anyBase(h storage.Header) (path string, v storage.Volume, ok bo
 	return d.layout.Base(h)
 }
 
-// measure fills in v from the image's file: its sizes and, for a clone, its base, which is part of the ID.
-func (d *Direct) measure(ctx context.Context, f *nfs3.FS, path string, info nfs3.Info, v *storage.Volume) error {
+// fillVolumeInfo fills in v from the image's file: its sizes and, for a clone, its base, which is part of the ID.
+func (d *Direct) fillVolumeInfo(ctx context.Context, f *nfs3.FS, path string, info nfs3.Info, v *storage.Volume) error {
 	v.Size, v.Used = info.Size, info.Used
 	if v.Format != storage.QCOW2 {
 		return nil
@@ -138,18 +138,18 @@ func (d *Direct) measure(ctx context.Context, f *nfs3.FS, path string, info nfs3
 	return nil
 }
 
-// stat is measure for a file given by its path.
+// stat is fillVolumeInfo for a file given by its path.
 func (d *Direct) stat(ctx context.Context, f *nfs3.FS, path string, v *storage.Volume) error {
 	info, err := f.Stat(ctx, exportPath(path))
 	if err == nil {
-		err = d.measure(ctx, f, path, info, v)
+		err = d.fillVolumeInfo(ctx, f, path, info, v)
 	}
-	return d.explain(v.ID, err)
+	return d.storageError(v.ID, err)
 }
 
-// examine runs stat and checkChain on a new connection.
-func (d *Direct) examine(ctx context.Context, volid, path string, v *storage.Volume) error {
-	return d.with(ctx, func(f *nfs3.FS) error {
+// statAndCheckChain runs stat and checkChain on a new connection.
+func (d *Direct) statAndCheckChain(ctx context.Context, volid, path string, v *storage.Volume) error {
+	return d.withConn(ctx, func(f *nfs3.FS) error {
 		return cmp.Or(d.stat(ctx, f, path, v), d.checkChain(ctx, f, volid, path, v.Format))
 	})
 }
@@ -160,7 +160,7 @@ func (d *Direct) File(ctx context.Context, volid string) (file string, format st
 	if err != nil {
 		return "", "", err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error { return d.checkChain(ctx, f, volid, path, v.Format) })
+	err = d.withConn(ctx, func(f *nfs3.FS) error { return d.checkChain(ctx, f, volid, path, v.Format) })
 	if err != nil {
 		return "", "", err
 	}
@@ -192,7 +192,7 @@ func (d *Direct) imgError(ctx context.Context, command string, err error) error 
 	case failed.StderrContains("No space left on device", "NFS3ERR_NOSPC", "NFS3ERR_DQUOT"):
 		return d.layout.NoSpace("qemu-img " + command + " ran out of space")
 	case failed.StderrContains("NFS3ERR_ROFS", "NFS3ERR_ACCES", "NFS3ERR_PERM"):
-		return d.readOnly(err)
+		return d.readOnlyError(err)
 	case failed.StderrContains("Failed to mount nfs share"):
 		return storage.Unreachablef("storage %s: %v", d.cfg.Name, err)
 	}

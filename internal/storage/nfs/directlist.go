@@ -18,7 +18,7 @@ import (
 
 // List returns the disks sorted by guest and name, then the uploaded files.
 func (d *Direct) List(ctx context.Context) (all []storage.Volume, err error) {
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		all, err = d.disks(ctx, f)
 		for _, content := range []string{storage.ISO, storage.Import, storage.Template} {
 			if err != nil {
@@ -35,9 +35,9 @@ func (d *Direct) List(ctx context.Context) (all []storage.Volume, err error) {
 
 // disks lists the volumes of guests.
 func (d *Direct) disks(ctx context.Context, f *nfs3.FS) ([]storage.Volume, error) {
-	guests, err := entries(ctx, f, "/images")
+	guests, err := readDirIfExists(ctx, f, "/images")
 	if err != nil {
-		return nil, d.explain("", err)
+		return nil, d.storageError("", err)
 	}
 	var all []storage.Volume
 	for _, g := range guests {
@@ -53,8 +53,8 @@ func (d *Direct) disks(ctx context.Context, f *nfs3.FS) ([]storage.Volume, error
 	return all, nil
 }
 
-// entries lists a directory, sorted by name. It treats a missing directory as empty.
-func entries(ctx context.Context, f *nfs3.FS, dir string) ([]nfs3.Info, error) {
+// readDirIfExists lists a directory, sorted by name. It treats a missing directory as empty.
+func readDirIfExists(ctx context.Context, f *nfs3.FS, dir string) ([]nfs3.Info, error) {
 	files, err := f.ReadDir(ctx, dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -65,9 +65,9 @@ func entries(ctx context.Context, f *nfs3.FS, dir string) ([]nfs3.Info, error) {
 
 // listIn lists the volumes in one directory, whose names start with prefix.
 func (d *Direct) listIn(ctx context.Context, f *nfs3.FS, dir, prefix string) ([]storage.Volume, error) {
-	files, err := entries(ctx, f, dir)
+	files, err := readDirIfExists(ctx, f, dir)
 	if err != nil {
-		return nil, d.explain("", err)
+		return nil, d.storageError("", err)
 	}
 	var all []storage.Volume
 	for _, i := range files {
@@ -75,11 +75,11 @@ func (d *Direct) listIn(ctx context.Context, f *nfs3.FS, dir, prefix string) ([]
 		if err != nil || !i.Mode.IsRegular() {
 			continue
 		}
-		err = d.measure(ctx, f, at, i, &v)
+		err = d.fillVolumeInfo(ctx, f, at, i, &v)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		} else if err != nil {
-			return nil, d.explain(v.ID, err)
+			return nil, d.storageError(v.ID, err)
 		}
 		all = append(all, v)
 	}
@@ -93,17 +93,17 @@ func (d *Direct) Delete(ctx context.Context, volid string) error {
 	if err != nil {
 		return err
 	}
-	return d.with(ctx, func(f *nfs3.FS) error {
+	return d.withConn(ctx, func(f *nfs3.FS) error {
 		if v.Content == storage.Images && storage.IsBase(volid) {
-			if at, err = d.withdraw(ctx, f, volid, at); err != nil {
+			if at, err = d.hideBase(ctx, f, volid, at); err != nil {
 				return err
 			}
 		} else if _, err := f.Stat(ctx, exportPath(at)); err != nil {
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		}
 		var names []string
 		if v.Content == storage.Images { // an uploaded ISO image may be named like a snapshot
-			names, err = siblings(ctx, f, at)
+			names, err = rawSnapshots(ctx, f, at)
 		}
 		for _, name := range names {
 			err = errors.Join(err, f.Remove(ctx, exportPath(dir.SnapshotPath(at, name))))
@@ -112,7 +112,7 @@ func (d *Direct) Delete(ctx context.Context, volid string) error {
 			err = f.Remove(ctx, exportPath(at))
 		}
 		if err != nil {
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		}
 		if v.Content == storage.Images {
 			_ = f.Rmdir(ctx, path.Dir(exportPath(at))) // fails if the guest has other volumes
@@ -121,25 +121,25 @@ func (d *Direct) Delete(ctx context.Context, volid string) error {
 	})
 }
 
-// withdrawn starts the name of a base that is being deleted. Such a file is neither a volume nor a part file that
-// expires, because it is needed if a clone turns up.
-const withdrawn = ".sauh-withdrawn-"
+// hiddenBasePrefix starts the name of a base that is being deleted. Such a file is not listed as a volume, and unlike a
+// part file it never expires, because it is needed if a clone turns up.
+const hiddenBasePrefix = ".sauh-withdrawn-"
 
-func withdrawnFrom(at string) string { return path.Join(path.Dir(at), withdrawn+path.Base(at)) }
+func hiddenBasePath(at string) string { return path.Join(path.Dir(at), hiddenBasePrefix+path.Base(at)) }
 
-// withdraw renames a base so that it cannot be cloned any more, and returns the new path. It returns ErrInUse and keeps
+// hideBase renames a base so that it cannot be cloned any more, and returns the new path. It returns ErrInUse and keeps
 // the base if that has clones.
-func (d *Direct) withdraw(ctx context.Context, f *nfs3.FS, volid, at string) (string, error) {
+func (d *Direct) hideBase(ctx context.Context, f *nfs3.FS, volid, at string) (string, error) {
 	if err := d.checkNoClones(ctx, f, volid, at); err != nil {
 		return "", err
 	}
-	to := withdrawnFrom(at)
+	to := hiddenBasePath(at)
 	err := f.Rename(ctx, exportPath(at), exportPath(to))
 	if errors.Is(err, fs.ErrNotExist) { // a node may have died after the rename
 		_, err = f.Stat(ctx, exportPath(to))
 	}
 	if err != nil {
-		return "", d.explain(volid, err)
+		return "", d.storageError(volid, err)
 	}
 	if err := d.checkNoClones(ctx, f, volid, at); err != nil { // a clone appeared meanwhile, or the check failed
 		return "", errors.Join(err, d.restoreBase(ctx, volid, at))
@@ -147,12 +147,12 @@ func (d *Direct) withdraw(ctx context.Context, f *nfs3.FS, volid, at string) (st
 	return to, nil
 }
 
-// restoreBase undoes withdraw, even if the caller's context has ended or its connection has failed.
+// restoreBase undoes hideBase, even if the caller's context has ended or its connection has failed.
 func (d *Direct) restoreBase(ctx context.Context, volid, at string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	return d.with(ctx, func(f *nfs3.FS) error {
-		return d.explain(volid, f.Rename(ctx, exportPath(withdrawnFrom(at)), exportPath(at)))
+	return d.withConn(ctx, func(f *nfs3.FS) error {
+		return d.storageError(volid, f.Rename(ctx, exportPath(hiddenBasePath(at)), exportPath(at)))
 	})
 }
 
@@ -162,9 +162,9 @@ func (d *Direct) CheckUnused(ctx context.Context, volid string) error {
 	if err != nil {
 		return err
 	}
-	return d.with(ctx, func(f *nfs3.FS) error {
+	return d.withConn(ctx, func(f *nfs3.FS) error {
 		if _, err := f.Stat(ctx, exportPath(at)); err != nil || !storage.IsBase(volid) {
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		}
 		return d.checkNoClones(ctx, f, volid, at)
 	})
@@ -176,10 +176,10 @@ func (d *Direct) Identity(ctx context.Context, volid string) (identity string, e
 	if err != nil {
 		return "", err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		handle, err := f.Handle(ctx, exportPath(at))
 		identity = hex.EncodeToString(handle)
-		return d.explain(volid, err)
+		return d.storageError(volid, err)
 	})
 	return identity, err
 }

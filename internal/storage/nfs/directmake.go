@@ -28,19 +28,19 @@ func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if err := d.fits(ctx, a.ThinNeed()); err != nil {
+	if err := d.checkSpace(ctx, a.ThinNeed()); err != nil {
 		return storage.Volume{}, err
 	}
 	if a.Mirrored && a.Format == storage.Raw { // NFSv3 cannot punch holes
-		if err := d.fits(ctx, a.Size); err != nil {
+		if err := d.checkSpace(ctx, a.Size); err != nil {
 			return storage.Volume{}, storage.MirrorDoesNotFit(err)
 		}
 	}
-	return d.make(ctx, a, func(part string) error {
+	return d.createVolume(ctx, a, func(part string) error {
 		if a.Format == storage.QCOW2 {
 			return d.qemuImg(ctx, nil, dir.ImgArgs("create", a.Format, d.url(part), a.Size)...)
 		}
-		return d.with(ctx, func(f *nfs3.FS) error { return d.explain("", f.Truncate(ctx, exportPath(part), a.Size)) })
+		return d.withConn(ctx, func(f *nfs3.FS) error { return d.storageError("", f.Truncate(ctx, exportPath(part), a.Size)) })
 	})
 }
 
@@ -66,10 +66,10 @@ func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if a.Size, err = dir.CopySize("the image", src.Size, a.Size); err != nil {
 		return storage.Volume{}, err
 	}
-	if err := d.fits(ctx, src.Used); err != nil {
+	if err := d.checkSpace(ctx, src.Used); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.make(ctx, a, func(part string) error {
+	return d.createVolume(ctx, a, func(part string) error {
 		option, progress := storage.ConvertProgress(ctx, src.Size)
 		err := storage.Convert(ctx, progress, src, d.url(part), nil, option, "-O", string(a.Format))
 		if err := d.imgError(ctx, "convert", err); err != nil || a.Size == src.Size {
@@ -82,30 +82,30 @@ func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 // guestDir is the directory of a guest's volumes.
 func guestDir(id model.VMID) string { return path.Join(root, "images", id.String()) }
 
-// make calls fill to create the image under a temporary name, and then publishes it.
-func (d *Direct) make(
+// createVolume calls fill to create the image under a temporary name, and then publishes it.
+func (d *Direct) createVolume(
 	ctx context.Context, a storage.Allocation, fill func(part string) error,
 ) (v storage.Volume, err error) {
 	dir := guestDir(a.VMID)
 	part := path.Join(dir, partName())
 	defer func() {
 		if err != nil {
-			d.abandon(ctx, dir, part)
+			d.discardPublished(ctx, dir, part)
 		}
 	}()
-	if err := d.with(ctx, func(f *nfs3.FS) error { return d.explain("", createPart(ctx, f, part)) }); err != nil {
+	if err := d.withConn(ctx, func(f *nfs3.FS) error { return d.storageError("", createPart(ctx, f, part)) }); err != nil {
 		return v, err
 	}
 	if err := fill(part); err != nil {
 		return v, err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error { // a new connection: the copy may have taken hours
+	err = d.withConn(ctx, func(f *nfs3.FS) error { // a new connection: the copy may have taken hours
 		name, err := d.publish(ctx, f, a, dir, part)
 		if err != nil {
 			return err
 		}
 		made := d.layout.Volume(a, name)
-		if err := errors.Join(d.explain("", f.Remove(ctx, exportPath(part))), d.stat(ctx, f, name, &made)); err != nil {
+		if err := errors.Join(d.storageError("", f.Remove(ctx, exportPath(part))), d.stat(ctx, f, name, &made)); err != nil {
 			d.discard(ctx, dir, name)
 			return err
 		}
@@ -120,7 +120,7 @@ func createPart(ctx context.Context, f *nfs3.FS, part string) error {
 	var err error
 	// A concurrent deletion of the last file can remove the directory.
 	for range 10 {
-		if err = makeAll(ctx, f, path.Dir(exportPath(part))); err != nil {
+		if err = mkdirAll(ctx, f, path.Dir(exportPath(part))); err != nil {
 			return err
 		}
 		if err = f.Create(ctx, exportPath(part), 0o600); !errors.Is(err, fs.ErrNotExist) {
@@ -148,7 +148,7 @@ func createPart(ctx context.Context, f *nfs3.FS, part string) error {
 // RemoveParts implements storage.PartRemover.
 func (d *Direct) RemoveParts(ctx context.Context, id model.VMID) error {
 	at := exportPath(guestDir(id))
-	return d.with(ctx, func(f *nfs3.FS) error {
+	return d.withConn(ctx, func(f *nfs3.FS) error {
 		files, err := f.ReadDir(ctx, at)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
@@ -159,14 +159,14 @@ func (d *Direct) RemoveParts(ctx context.Context, id model.VMID) error {
 			}
 		}
 		_ = f.Rmdir(ctx, at) // succeeds if it is empty
-		return d.explain("", err)
+		return d.storageError("", err)
 	})
 }
 
-func makeAll(ctx context.Context, f *nfs3.FS, dir string) error {
+func mkdirAll(ctx context.Context, f *nfs3.FS, dir string) error {
 	err := f.Mkdir(ctx, dir, 0o755)
 	if errors.Is(err, fs.ErrNotExist) && dir != "/" {
-		if err = makeAll(ctx, f, path.Dir(dir)); err == nil {
+		if err = mkdirAll(ctx, f, path.Dir(dir)); err == nil {
 			err = f.Mkdir(ctx, dir, 0o755)
 		}
 	}
@@ -180,26 +180,26 @@ func makeAll(ctx context.Context, f *nfs3.FS, dir string) error {
 func (d *Direct) discard(ctx context.Context, dir, file string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	_ = d.with(ctx, func(f *nfs3.FS) error { // a leftover is removed later as an old part
+	_ = d.withConn(ctx, func(f *nfs3.FS) error { // a leftover is removed later as an old part
 		_ = f.Remove(ctx, exportPath(file))
 		return f.Rmdir(ctx, exportPath(dir))
 	})
 }
 
-// abandon is discard for an image that was being published. It also removes the final name, which exists if only the
+// discardPublished is discard for an image that was being published. It also removes the final name, which exists if only the
 // server's reply was lost.
-func (d *Direct) abandon(ctx context.Context, dir, part string) {
-	later, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+func (d *Direct) discardPublished(ctx context.Context, dir, part string) {
+	cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	_ = d.with(later, func(f *nfs3.FS) error {
-		made, err := f.Stat(later, exportPath(part))
+	_ = d.withConn(cleanupCtx, func(f *nfs3.FS) error {
+		made, err := f.Stat(cleanupCtx, exportPath(part))
 		if err != nil {
 			return err
 		}
-		files, err := f.ReadDir(later, exportPath(dir))
+		files, err := f.ReadDir(cleanupCtx, exportPath(dir))
 		for _, i := range files {
 			if i.ID == made.ID && i.Name != path.Base(part) {
-				err = errors.Join(err, f.Remove(later, path.Join(exportPath(dir), i.Name)))
+				err = errors.Join(err, f.Remove(cleanupCtx, path.Join(exportPath(dir), i.Name)))
 			}
 		}
 		return err
@@ -215,11 +215,11 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 		if errors.Is(err, fs.ErrExist) {
 			return "", storage.Taken(d.layout.Volume(a, to).ID)
 		}
-		return to, d.explain("", err)
+		return to, d.storageError("", err)
 	}
 	files, err := f.ReadDir(ctx, exportPath(dir))
 	if err != nil {
-		return "", d.explain("", err)
+		return "", d.storageError("", err)
 	}
 	taken := map[string]bool{} // keys such as "-100-disk-0", for volumes and bases of any format
 	for _, i := range files {
@@ -236,7 +236,7 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 			return "", err
 		}
 		if err := f.Link(ctx, exportPath(part), exportPath(to)); !errors.Is(err, fs.ErrExist) {
-			return to, d.explain("", err)
+			return to, d.storageError("", err)
 		}
 	}
 	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes",

@@ -17,27 +17,27 @@ func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
 	if err != nil {
 		return err
 	}
-	return d.with(ctx, func(f *nfs3.FS) error {
+	return d.withConn(ctx, func(f *nfs3.FS) error {
 		file, err := f.Open(ctx, exportPath(at))
 		if err != nil {
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		}
 		if v.Format == storage.QCOW2 {
 			if h, _ := storage.ReadHeader(file); h.Backing != "" {
 				return model.Invalidf("volid",
 					"%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 			}
-		} else if snaps, err := siblings(ctx, f, at); err != nil || len(snaps) > 0 {
+		} else if snaps, err := rawSnapshots(ctx, f, at); err != nil || len(snaps) > 0 {
 			if err == nil {
 				err = model.Invalidf("volid", "%s has external snapshots: delete them first", volid)
 			}
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		}
 		info, err := f.Stat(ctx, exportPath(at))
 		if err == nil {
 			err = dir.SendPieces(ctx, file, info.Size, to)
 		}
-		return d.explain(volid, err)
+		return d.storageError(volid, err)
 	})
 }
 
@@ -47,13 +47,13 @@ func (d *Direct) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	return d.make(ctx, a, func(part string) error {
-		return d.with(ctx, func(f *nfs3.FS) error {
+	return d.createVolume(ctx, a, func(part string) error {
+		return d.withConn(ctx, func(f *nfs3.FS) error {
 			to, err := f.Open(ctx, exportPath(part))
 			if err != nil {
-				return d.explain("", err)
+				return d.storageError("", err)
 			}
-			return dir.ReceivePieces(ctx, from, to, func(err error) error { return d.explain("", err) })
+			return dir.ReceivePieces(ctx, from, to, func(err error) error { return d.storageError("", err) })
 		})
 	})
 }

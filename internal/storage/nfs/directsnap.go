@@ -17,9 +17,9 @@ import (
 
 // Snapshots work as in package dir: internal for qcow2, and sibling copies for a small raw image such as an EFI disk.
 
-// siblings lists the snapshots of a raw image, oldest first.
-func siblings(ctx context.Context, f *nfs3.FS, at string) ([]string, error) {
-	files, err := entries(ctx, f, path.Dir(exportPath(at)))
+// rawSnapshots lists the snapshots of a raw image, oldest first.
+func rawSnapshots(ctx context.Context, f *nfs3.FS, at string) ([]string, error) {
+	files, err := readDirIfExists(ctx, f, path.Dir(exportPath(at)))
 	slices.SortStableFunc(files, func(a, b nfs3.Info) int { return a.Modified.Compare(b.Modified) })
 	var names []string
 	for _, i := range files {
@@ -37,7 +37,7 @@ func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 	case v.Format == storage.QCOW2:
 		return storage.ByQEMU, nil
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		if err := d.stat(ctx, f, at, &v); err != nil || v.Size <= dir.MaxCopied {
 			return err
 		}
@@ -54,12 +54,12 @@ func (d *Direct) Snapshots(ctx context.Context, volid string) (names []string, e
 	if err != nil {
 		return nil, err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		if err := d.checkChain(ctx, f, volid, at, v.Format); err != nil || v.Format == storage.QCOW2 {
 			return err
 		}
-		names, err = siblings(ctx, f, at)
-		return d.explain(volid, err)
+		names, err = rawSnapshots(ctx, f, at)
+		return d.storageError(volid, err)
 	})
 	if err != nil || v.Format != storage.QCOW2 {
 		return names, err
@@ -74,7 +74,7 @@ func (d *Direct) Snapshot(ctx context.Context, volid, name string) error {
 	if err := dir.CheckNewSnapshot(ctx, d, volid, name); err != nil {
 		return err
 	}
-	return d.change(ctx, volid, "-c", name, func(f *nfs3.FS, at string) error {
+	return d.changeSnapshot(ctx, volid, "-c", name, func(f *nfs3.FS, at string) error {
 		return duplicate(ctx, f, at, dir.SnapshotPath(at, name))
 	})
 }
@@ -85,7 +85,7 @@ func (d *Direct) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil || !slices.Contains(have, name) {
 		return err
 	}
-	return d.change(ctx, volid, "-d", name, func(f *nfs3.FS, at string) error {
+	return d.changeSnapshot(ctx, volid, "-d", name, func(f *nfs3.FS, at string) error {
 		return f.Remove(ctx, exportPath(dir.SnapshotPath(at, name)))
 	})
 }
@@ -95,20 +95,20 @@ func (d *Direct) Rollback(ctx context.Context, volid, name string) error {
 	if err := cmp.Or(storage.CheckSnapshot(name), dir.FindSnapshot(ctx, d, volid, name)); err != nil {
 		return err
 	}
-	return d.change(ctx, volid, "-a", name, func(f *nfs3.FS, at string) error {
+	return d.changeSnapshot(ctx, volid, "-a", name, func(f *nfs3.FS, at string) error {
 		return duplicate(ctx, f, dir.SnapshotPath(at, name), at)
 	})
 }
 
-// change runs `qemu-img snapshot` for a qcow2 image, or calls raw for a raw one.
-func (d *Direct) change(ctx context.Context, volid, option, name string, raw func(f *nfs3.FS, at string) error) error {
+// changeSnapshot runs `qemu-img snapshot` for a qcow2 image, or calls raw for a raw one.
+func (d *Direct) changeSnapshot(ctx context.Context, volid, option, name string, raw func(f *nfs3.FS, at string) error) error {
 	at, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error {
+	err = d.withConn(ctx, func(f *nfs3.FS) error {
 		if v.Format != storage.QCOW2 {
-			return d.explain(volid, raw(f, at))
+			return d.storageError(volid, raw(f, at))
 		}
 		return d.checkChain(ctx, f, volid, at, v.Format)
 	})

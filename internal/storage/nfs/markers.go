@@ -16,22 +16,22 @@ const markerDir = "/.sauh"
 
 // Markers is dir.Driver.Markers on the mounted export.
 func (d *Driver) Markers(ctx context.Context, prefix string) (map[string][]byte, error) {
-	return d.activated(ctx, func() (map[string][]byte, error) { return d.files.Markers(ctx, prefix) })
+	return d.callMounted(ctx, func() (map[string][]byte, error) { return d.files.Markers(ctx, prefix) })
 }
 
 // SetMarker is dir.Driver.SetMarker on the mounted export.
 func (d *Driver) SetMarker(ctx context.Context, name string, value []byte) error {
-	return d.change(ctx, func() error { return d.files.SetMarker(ctx, name, value) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.SetMarker(ctx, name, value) })
 }
 
 // Markers implements storage.MarkerStore, with the same files as a node that mounts the export.
 func (d *Direct) Markers(ctx context.Context, prefix string) (map[string][]byte, error) {
 	group, _ := path.Split(prefix)
 	markers := map[string][]byte{}
-	err := d.with(ctx, func(f *nfs3.FS) error {
+	err := d.withConn(ctx, func(f *nfs3.FS) error {
 		files, err := f.ReadDir(ctx, path.Join(markerDir, group))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return d.explain("", err)
+			return d.storageError("", err)
 		}
 		for _, info := range files {
 			name := group + info.Name
@@ -43,7 +43,7 @@ func (d *Direct) Markers(ctx context.Context, prefix string) (map[string][]byte,
 				markers[name], err = io.ReadAll(io.NewSectionReader(file, 0, storage.MaxMarker))
 			}
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return d.explain("", err)
+				return d.storageError("", err)
 			}
 		}
 		return nil
@@ -53,13 +53,13 @@ func (d *Direct) Markers(ctx context.Context, prefix string) (map[string][]byte,
 
 // SetMarker implements storage.MarkerStore.
 func (d *Direct) SetMarker(ctx context.Context, name string, value []byte) error {
-	return d.with(ctx, func(f *nfs3.FS) error {
-		return d.explain("", replaceFile(ctx, f, path.Join(markerDir, name), value))
+	return d.withConn(ctx, func(f *nfs3.FS) error {
+		return d.storageError("", replaceFile(ctx, f, path.Join(markerDir, name), value))
 	})
 }
 
 func replaceFile(ctx context.Context, f *nfs3.FS, name string, value []byte) error {
-	if err := makeAll(ctx, f, path.Dir(name)); err != nil {
+	if err := mkdirAll(ctx, f, path.Dir(name)); err != nil {
 		return err
 	}
 	part := path.Join(path.Dir(name), "."+partName())

@@ -8,22 +8,22 @@ import (
 	"github.com/moby/sys/mountinfo"
 )
 
-// mounted is a line of /proc/self/mountinfo.
-type mounted struct {
+// mountEntry is a line of /proc/self/mountinfo.
+type mountEntry struct {
 	kind, source string
 	options      []string // of the file system
 }
 
-func (m mounted) String() string { return fmt.Sprintf("%s (%s)", m.source, m.kind) }
+func (m mountEntry) String() string { return fmt.Sprintf("%s (%s)", m.source, m.kind) }
 
 // is reports whether m is the export, however its path was spelled in the mount command.
-func (m mounted) is(source string) bool {
+func (m mountEntry) is(source string) bool {
 	host, export, _ := strings.Cut(m.source, ":/")
 	return (m.kind == "nfs4" || m.kind == "nfs") && host+":"+path.Clean("/"+export) == source
 }
 
 // address returns the server address that the kernel uses.
-func (m mounted) address() string {
+func (m mountEntry) address() string {
 	for _, o := range m.options {
 		if a, ok := strings.CutPrefix(o, "addr="); ok {
 			return a
@@ -33,10 +33,10 @@ func (m mounted) address() string {
 }
 
 // mountedOn returns the topmost mount on a path.
-func mountedOn(table []*mountinfo.Info, where string) (m mounted, found bool) {
+func mountedOn(table []*mountinfo.Info, where string) (m mountEntry, found bool) {
 	for _, entry := range table {
 		if entry.Mountpoint == where {
-			m, found = mounted{entry.FSType, entry.Source, strings.Split(entry.VFSOptions, ",")}, true
+			m, found = mountEntry{entry.FSType, entry.Source, strings.Split(entry.VFSOptions, ",")}, true
 		}
 	}
 	return m, found

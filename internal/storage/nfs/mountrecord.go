@@ -49,12 +49,12 @@ func readRecord(file string) (mountRecord, error) {
 
 // UnmountUnused unmounts the recorded mounts that belong to no driver in keep. A busy mount is named in the error and
 // remains for the next call. recordDir is Config.RecordDir.
-func UnmountUnused(ctx context.Context, recordDir string, waits *storage.BlockedCalls, keep []*Driver) error {
-	return unmountUnused(ctx, kernel{}, recordDir, waits, keep)
+func UnmountUnused(ctx context.Context, recordDir string, blocked *storage.BlockedCalls, keep []*Driver) error {
+	return unmountUnused(ctx, kernel{}, recordDir, blocked, keep)
 }
 
 func unmountUnused(
-	ctx context.Context, node system, recordDir string, waits *storage.BlockedCalls, keep []*Driver,
+	ctx context.Context, node system, recordDir string, blocked *storage.BlockedCalls, keep []*Driver,
 ) error {
 	files, err := os.ReadDir(recordDir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -72,7 +72,7 @@ func unmountUnused(
 		file := filepath.Join(recordDir, f.Name())
 		m, err := readRecord(file)
 		if err == nil && !kept[m] {
-			err = m.unmount(ctx, node, file, waits)
+			err = m.unmount(ctx, node, file, blocked)
 		}
 		errs = append(errs, err)
 	}
@@ -80,7 +80,7 @@ func unmountUnused(
 }
 
 // unmount removes the mount and its record, unless the mount is busy or covered by another one.
-func (m mountRecord) unmount(ctx context.Context, node system, recordFile string, waits *storage.BlockedCalls) error {
+func (m mountRecord) unmount(ctx context.Context, node system, recordFile string, blocked *storage.BlockedCalls) error {
 	table, err := node.Mounts()
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func (m mountRecord) unmount(ctx context.Context, node system, recordFile string
 	if !now.is(m.source) {
 		return nil
 	}
-	_, err = storage.WithinOne(ctx, waits, "unmount "+m.path, func() (struct{}, error) {
+	_, err = storage.WithinOne(ctx, blocked, "unmount "+m.path, func() (struct{}, error) {
 		return struct{}{}, node.Unmount(m.path)
 	}, func(cause error) error { return cause })
 	switch {
@@ -107,7 +107,7 @@ func (m mountRecord) unmount(ctx context.Context, node system, recordFile string
 
 // unmountStale unmounts what occupies the mount point if that is a recorded mount of an earlier configuration, and
 // reports whether it did.
-func (d *Driver) unmountStale(ctx context.Context, now mounted) (bool, error) {
+func (d *Driver) unmountStale(ctx context.Context, now mountEntry) (bool, error) {
 	if d.cfg.RecordDir == "" {
 		return false, nil
 	}

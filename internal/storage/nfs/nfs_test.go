@@ -201,7 +201,7 @@ func TestEachMountErrorHasRemedy(t *testing.T) {
 		},
 		{context.DeadlineExceeded, nil, "server 10.0.0.9 is not responding: check the server and the network"},
 		{
-			&tooOld{3}, nil,
+			&versionTooOldError{3}, nil,
 			"server 10.0.0.9 cannot be used: it supports only NFS versions up to 3; enable NFSv4 on the server",
 		},
 		{
@@ -253,7 +253,7 @@ func TestExportPathIsNormalized(t *testing.T) {
 		"10.0.0.9:/": "10.0.0.9:/", "10.0.0.9://srv/nas/": "10.0.0.9:/srv/nas", "[fe80::1]:/": "[fe80::1]:/",
 		"[fe80::1]:/srv/": "[fe80::1]:/srv",
 	} {
-		if m := (mounted{kind: "nfs4", source: source}); !m.is(is) || m.is("10.0.0.9:/other") {
+		if m := (mountEntry{kind: "nfs4", source: source}); !m.is(is) || m.is("10.0.0.9:/other") {
 			t.Errorf("%s does not match %s", source, is)
 		}
 	}

@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// tooOld means that the server does not support NFSv4.
-type tooOld struct{ highest uint32 }
+// versionTooOldError means that the server does not support NFSv4.
+type versionTooOldError struct{ highest uint32 }
 
-func (e *tooOld) Error() string {
+func (e *versionTooOldError) Error() string {
 	return fmt.Sprintf("it supports only NFS versions up to %d", e.highest)
 }
 
@@ -67,7 +67,7 @@ func ping(ctx context.Context, address string) error {
 		if err := binary.Read(conn, binary.BigEndian, &versions); err != nil {
 			return err
 		}
-		return &tooOld{versions[1]}
+		return &versionTooOldError{versions[1]}
 	}
 	return errNoNFS
 }

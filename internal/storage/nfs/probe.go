@@ -16,11 +16,11 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// probeLimit ends the probe of an unresponsive server, so that the next probe reconnects. Package health has its own
+// probeTimeout ends the probe of an unresponsive server, so that the next probe reconnects. Package health has its own
 // timeouts for declaring a storage lost.
-const probeLimit = 5 * time.Second
+const probeTimeout = 5 * time.Second
 
-// Scheme is the prefix of the places that [Probe] accepts.
+// Scheme is the prefix of the storage locations that [Probe] accepts.
 const Scheme = "nfs:"
 
 // Place implements storage.Probed.
@@ -35,22 +35,22 @@ func Probe(place, name string) error {
 	if err != nil {
 		return model.Invalidf("storage", "%q is not a valid export: %v", place, err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), probeLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
 	f, err := nfs3.Dial(ctx, at.Hostname(), at.Path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	err = tryBlock(ctx, f, path.Join("/.sauh/health", name))
+	err = writeAndReadBlock(ctx, f, path.Join("/.sauh/health", name))
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return nil
 	}
 	return err
 }
 
-func tryBlock(ctx context.Context, f *nfs3.FS, name string) error {
-	if err := makeAll(ctx, f, path.Dir(name)); err != nil {
+func writeAndReadBlock(ctx context.Context, f *nfs3.FS, name string) error {
+	if err := mkdirAll(ctx, f, path.Dir(name)); err != nil {
 		return err
 	}
 	if err := f.Create(ctx, name, 0o600); err != nil && !errors.Is(err, fs.ErrExist) {

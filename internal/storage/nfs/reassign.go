@@ -13,7 +13,7 @@ import (
 
 // Reassign implements storage.Reassigner.
 func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
-	return d.change(ctx, func() error { return d.files.Reassign(ctx, volid, to) })
+	return d.callMountedNoResult(ctx, func() error { return d.files.Reassign(ctx, volid, to) })
 }
 
 // Reassign implements storage.Reassigner.
@@ -23,20 +23,20 @@ func (d *Direct) Reassign(ctx context.Context, volid, to string) error {
 	if err := cmp.Or(err1, err2, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}
-	return d.with(ctx, func(f *nfs3.FS) error {
+	return d.withConn(ctx, func(f *nfs3.FS) error {
 		if _, err := f.Stat(ctx, exportPath(at)); err != nil {
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		}
 		if _, err := f.Stat(ctx, exportPath(next)); err == nil {
 			return storage.Taken(to)
 		} else if !errors.Is(err, fs.ErrNotExist) {
-			return d.explain(to, err)
+			return d.storageError(to, err)
 		}
-		if err := makeAll(ctx, f, path.Dir(exportPath(next))); err != nil {
-			return d.explain(to, err)
+		if err := mkdirAll(ctx, f, path.Dir(exportPath(next))); err != nil {
+			return d.storageError(to, err)
 		}
 		if err := f.Rename(ctx, exportPath(at), exportPath(next)); err != nil {
-			return d.explain(volid, err)
+			return d.storageError(volid, err)
 		}
 		_ = f.Rmdir(ctx, path.Dir(exportPath(at))) // succeeds if the previous owner has no other volume
 		return nil

@@ -31,14 +31,14 @@ func Exports(ctx context.Context, server string) ([]Export, error) {
 
 func (r *reply) exports() ([]Export, error) {
 	var all []Export
-	for r.uint32() != 0 && !r.bad {
+	for r.uint32() != 0 && !r.malformed {
 		e := Export{Path: string(r.opaque())}
-		for r.uint32() != 0 && !r.bad {
+		for r.uint32() != 0 && !r.malformed {
 			e.Clients = append(e.Clients, string(r.opaque()))
 		}
 		all = append(all, e)
 	}
-	if r.bad {
+	if r.malformed {
 		return nil, errReply
 	}
 	return all, nil

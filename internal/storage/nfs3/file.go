@@ -26,7 +26,7 @@ func (f *FS) Open(ctx context.Context, name string) (*File, error) {
 func (f *File) ReadAt(p []byte, at int64) (n int, err error) {
 	for n < len(p) {
 		//nolint:gosec // p is no larger than memory
-		want := min(uint32(len(p)-n), f.fs.read)
+		want := min(uint32(len(p)-n), f.fs.maxRead)
 		//nolint:gosec // not negative
 		r, err := f.fs.call(f.ctx, procRead, xdr(nil).opaque(f.at).uint64(uint64(at)+uint64(n)).uint32(want))
 		if err != nil {
@@ -36,7 +36,7 @@ func (f *File) ReadAt(p []byte, at int64) (n int, err error) {
 		r.uint32() // count; the data has its own length
 		end := r.uint32() != 0
 		data := r.opaque()
-		if r.bad || len(data) > int(want) || len(data) == 0 && !end {
+		if r.malformed || len(data) > int(want) || len(data) == 0 && !end {
 			return n, pathError("read", f.name, errReply)
 		}
 		n += copy(p[n:], data)
@@ -59,7 +59,7 @@ const fileSync = 2
 // WriteAt implements io.WriterAt.
 func (f *File) WriteAt(p []byte, at int64) (n int, err error) {
 	for n < len(p) {
-		part := p[n:min(len(p), n+int(f.fs.write))]
+		part := p[n:min(len(p), n+int(f.fs.maxWrite))]
 		//nolint:gosec // not negative, and at most maxData
 		args := xdr(nil).opaque(f.at).uint64(uint64(at)+uint64(n)).uint32(uint32(len(part)), fileSync).opaque(part)
 		r, err := f.fs.call(f.ctx, procWrite, args)
@@ -68,7 +68,7 @@ func (f *File) WriteAt(p []byte, at int64) (n int, err error) {
 		}
 		r.skipWCC()
 		wrote := int(r.uint32())
-		if r.bad || wrote == 0 || wrote > len(part) {
+		if r.malformed || wrote == 0 || wrote > len(part) {
 			return n, pathError("write", f.name, errReply)
 		}
 		n += wrote

@@ -40,7 +40,7 @@ func accepting(results ...[]byte) (stream xdr) {
 }
 
 func exported(results ...[]byte) *FS {
-	return &FS{conn: script(accepting(results...)), root: handle("root"), read: 1 << 10, write: 1 << 10}
+	return &FS{conn: script(accepting(results...)), root: handle("root"), maxRead: 1 << 10, maxWrite: 1 << 10}
 }
 
 func FuzzRPC(f *testing.F) {
@@ -52,7 +52,7 @@ func FuzzRPC(f *testing.F) {
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		testutil.Bounded(t, len(stream), func() {
 			r, err := script(stream).call(t.Context(), programNFS, 3, 0, nil)
-			if errors.Is(err, io.EOF) || err == nil && (r.bad || len(r.left) > len(stream)) {
+			if errors.Is(err, io.EOF) || err == nil && (r.malformed || len(r.rest) > len(stream)) {
 				t.Errorf("got %+v, %v", r, err)
 			}
 		})
@@ -73,7 +73,7 @@ func FuzzPortmapAndMount(f *testing.F) {
 			if h, err := script(stream).mount(t.Context(), "/a"); err == nil && (len(h) == 0 || len(h) > maxHandle) {
 				t.Errorf("a handle of %d bytes", len(h))
 			}
-			_, _ = (&reply{left: result}).exports()
+			_, _ = (&reply{rest: result}).exports()
 		})
 	})
 }
@@ -86,14 +86,14 @@ func FuzzProcedures(f *testing.F) {
 		{names(0, 1, "../a"), nil},
 		{xdr(nil).uint32(0, 0, 4, 0).opaque([]byte("abcd")), xdr(nil).uint32(0, 0, 4, 1, 1<<30)}, // READ
 		{xdr(nil).uint32(0, 0, 0, 8, fileSync), nil},                                             // WRITE
-		{xdr(nil).uint32(statusLater), xdr(nil).uint32(0, 0).uint64(1<<40, 1<<30, 1<<30)},        // FSSTAT
+		{xdr(nil).uint32(statusJukebox), xdr(nil).uint32(0, 0).uint64(1<<40, 1<<30, 1<<30)},      // FSSTAT
 		{xdr(nil).uint32(0, 0, 1<<31, 0, 0, 1<<31), nil},                                         // FSINFO
 	} {
 		f.Add([]byte(seed[0]), []byte(seed[1]))
 	}
 	f.Fuzz(func(t *testing.T, first, second []byte) {
 		testutil.Bounded(t, 6*(len(first)+len(second)), func() {
-			// Inside the bubble, the wait after statusLater takes no time.
+			// Inside the bubble, the wait after statusJukebox takes no time.
 			synctest.Test(t, func(t *testing.T) { callAll(t.Context(), t, first, second) })
 		})
 	})
@@ -101,8 +101,8 @@ func FuzzProcedures(f *testing.F) {
 
 func callAll(ctx context.Context, t *testing.T, results ...[]byte) {
 	fs, err := script(accepting(results...)).open(ctx, handle("root"), "/")
-	if err == nil && (min(fs.read, fs.write) == 0 || max(fs.read, fs.write) > maxData) {
-		t.Errorf("transfer sizes %d and %d", fs.read, fs.write)
+	if err == nil && (min(fs.maxRead, fs.maxWrite) == 0 || max(fs.maxRead, fs.maxWrite) > maxData) {
+		t.Errorf("transfer sizes %d and %d", fs.maxRead, fs.maxWrite)
 	}
 	if i, err := exported(results...).Stat(ctx, "a/b"); err == nil && min(i.Size, i.Used) < 0 {
 		t.Errorf("Stat: %+v", i)

@@ -23,7 +23,7 @@ func fakeServerClient(t *testing.T, answer func(procedure uint32, args []byte) x
 	client, server := net.Pipe()
 	t.Cleanup(func() { client.Close(); server.Close() })
 	go serve(server, answer)
-	return &FS{conn: &conn{Conn: client}, root: handle("root"), read: 1 << 10, write: 1 << 10}
+	return &FS{conn: &conn{Conn: client}, root: handle("root"), maxRead: 1 << 10, maxWrite: 1 << 10}
 }
 
 func serve(c net.Conn, answer func(procedure uint32, args []byte) xdr) {
@@ -75,7 +75,7 @@ func TestAServerMayCloseAConnectionThatIsIdle(t *testing.T) {
 		t.Fatal(err)
 	}
 	first.Close()
-	f.conn.used = time.Now().Add(-maxIdle)
+	f.conn.lastUsed = time.Now().Add(-maxIdle)
 	go func() { <-accepted }()
 	if _, err := f.Stat(t.Context(), "x"); err != nil {
 		t.Error(err)
@@ -107,7 +107,7 @@ func TestEndlessDirectoryListingFails(t *testing.T) {
 		return names(cookie, 0, all...)
 	})
 	const left = 10_000 // names until the limit, which counts all listings of a connection
-	f.listed.Store(maxNames - left)
+	f.namesListed.Store(maxNames - left)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := f.ReadDir(ctx, "/"); !errors.Is(err, errTooManyNames) {

@@ -69,10 +69,10 @@ var (
 
 // FS is an export of a server. It is safe for concurrent use, and makes one call at a time.
 type FS struct {
-	conn        *conn
-	root        handle
-	read, write uint32 // maximum bytes per call
-	listed      atomic.Int64
+	conn              *conn
+	root              handle
+	maxRead, maxWrite uint32 // maximum bytes per call
+	namesListed       atomic.Int64
 }
 
 // handle is an NFS file handle.
@@ -115,10 +115,10 @@ func (c *conn) open(ctx context.Context, at handle, export string) (*FS, error) 
 		return nil, pathError("stat", export, err)
 	}
 	r.attributes()
-	f.read = min(r.uint32(), maxData)
+	f.maxRead = min(r.uint32(), maxData)
 	r.skip(8) // rtpref, rtmult
-	f.write = min(r.uint32(), maxData)
-	if r.bad || f.read == 0 || f.write == 0 {
+	f.maxWrite = min(r.uint32(), maxData)
+	if r.malformed || f.maxRead == 0 || f.maxWrite == 0 {
 		c.Close()
 		return nil, errReply
 	}
@@ -145,7 +145,7 @@ func (c *conn) mount(ctx context.Context, export string) (handle, error) {
 	if status := r.uint32(); status != 0 {
 		return nil, pathError("mount", export, errorOf(status))
 	}
-	if h := r.handle(); !r.bad {
+	if h := r.handle(); !r.malformed {
 		return h, nil
 	}
 	return nil, errReply
@@ -169,7 +169,7 @@ func (c *conn) ports(ctx context.Context, programs ...uint32) ([]uint32, error) 
 			return nil, err
 		}
 		port := r.uint32()
-		if r.bad || port == 0 || port > 65535 {
+		if r.malformed || port == 0 || port > 65535 {
 			return nil, ErrNoService
 		}
 		ports = append(ports, port)
@@ -200,13 +200,13 @@ func (f *FS) call(ctx context.Context, procedure uint32, args xdr) (*reply, erro
 		}
 		status := r.uint32()
 		switch {
-		case r.bad:
+		case r.malformed:
 			return nil, errReply
 		case status == 0:
 			return r, nil
 		case status == statusStale && !bytes.HasPrefix(args, xdr(nil).opaque(f.root)):
 			return nil, syscall.ENOENT // removed since the lookup
-		case status != statusLater:
+		case status != statusJukebox:
 			return nil, errorOf(status)
 		}
 		if !wait.Sleep(ctx, retryDelay) {
@@ -238,7 +238,7 @@ func (f *FS) find(ctx context.Context, name string) (h handle, info Info, err er
 		}
 		h = r.handle()
 		var known bool
-		if info, known = r.attributes(); r.bad || !known {
+		if info, known = r.attributes(); r.malformed || !known {
 			return nil, info, errReply
 		}
 		info.Name = part
@@ -289,12 +289,12 @@ func (f *FS) Create(ctx context.Context, name string, mode fs.FileMode) error {
 	return f.inParent(ctx, "create", procCreate, name, append([]uint32{guarded}, withMode(mode)...)...)
 }
 
-// Remove removes a file. fs.ErrNotExist.
+// Remove removes a file. Errors: fs.ErrNotExist.
 func (f *FS) Remove(ctx context.Context, name string) error {
 	return f.inParent(ctx, "remove", procRemove, name)
 }
 
-// Rmdir removes an empty directory. syscall.ENOTEMPTY, fs.ErrNotExist.
+// Rmdir removes an empty directory. Errors: syscall.ENOTEMPTY, fs.ErrNotExist.
 func (f *FS) Rmdir(ctx context.Context, name string) error {
 	return f.inParent(ctx, "remove", procRmdir, name)
 }
@@ -359,13 +359,13 @@ func (f *FS) Space(ctx context.Context) (Space, error) {
 	}
 	r.attributes()
 	s := Space{r.int64(), r.int64(), r.int64()}
-	if r.bad {
+	if r.malformed {
 		return Space{}, errReply
 	}
 	return s, nil
 }
 
-// ReadDir lists a directory in the server's order. fs.ErrNotExist.
+// ReadDir lists a directory in the server's order. Errors: fs.ErrNotExist.
 func (f *FS) ReadDir(ctx context.Context, name string) ([]Info, error) {
 	dir, _, err := f.find(ctx, name)
 	var all []Info
@@ -384,9 +384,9 @@ func (f *FS) ReadDir(ctx context.Context, name string) ([]Info, error) {
 		r.attributes()
 		verifier = r.uint64()
 		var part []Info
-		if part, cookie, end = r.entries(cookie); r.bad || len(part) == 0 && !end {
+		if part, cookie, end = r.entries(cookie); r.malformed || len(part) == 0 && !end {
 			err = errReply
-		} else if f.listed.Add(int64(len(part))) > maxNames {
+		} else if f.namesListed.Add(int64(len(part))) > maxNames {
 			err = errTooManyNames
 		}
 		all = append(all, part...)

@@ -32,9 +32,9 @@ var (
 // conn is a connection to one program of a server.
 type conn struct {
 	net.Conn
-	mu   sync.Mutex
-	last uint32    // XID of the last call; guarded by mu
-	used time.Time // time of the last call; guarded by mu
+	mu       sync.Mutex
+	lastXID  uint32    // XID of the last call; guarded by mu
+	lastUsed time.Time // time of the last call; guarded by mu
 }
 
 // maxIdle is the idle time after which a call reconnects first. Servers close idle connections after 5 minutes
@@ -44,14 +44,14 @@ const maxIdle = time.Minute
 // redialIfIdle replaces a connection that has been idle too long. NFS is stateless, so file handles stay valid.
 func (c *conn) redialIfIdle(ctx context.Context) error {
 	now := time.Now()
-	defer func() { c.used = now }()
-	if c.used.IsZero() || now.Sub(c.used) < maxIdle {
+	defer func() { c.lastUsed = now }()
+	if c.lastUsed.IsZero() || now.Sub(c.lastUsed) < maxIdle {
 		return nil
 	}
-	again, err := new(net.Dialer).DialContext(ctx, "tcp", c.RemoteAddr().String())
+	fresh, err := new(net.Dialer).DialContext(ctx, "tcp", c.RemoteAddr().String())
 	if err == nil {
 		c.Close()
-		c.Conn = again
+		c.Conn = fresh
 	}
 	return err
 }
@@ -63,15 +63,15 @@ func (c *conn) call(ctx context.Context, program, version, procedure uint32, arg
 	if err := c.redialIfIdle(ctx); err != nil {
 		return nil, err
 	}
-	now := c.Conn
-	stop := context.AfterFunc(ctx, func() { _ = now.SetDeadline(time.Unix(1, 0)) })
+	current := c.Conn
+	stop := context.AfterFunc(ctx, func() { _ = current.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	c.last++
-	answer, err := c.exchange(xdr(nil).uint32(c.last, 0, rpcVersion, program, version, procedure).
+	c.lastXID++
+	answer, err := c.exchange(xdr(nil).uint32(c.lastXID, 0, rpcVersion, program, version, procedure).
 		// AUTH_UNIX credential: no stamp, no host name, UID 0, GID 0, no other groups; then an empty verifier.
 		uint32(authUnix, 20, 0, 0, 0, 0, 0).uint32(0, 0), args)
 	if err == nil {
-		answer, err = accepted(answer, c.last)
+		answer, err = parseReplyHeader(answer, c.lastXID)
 	}
 	if err != nil {
 		c.Close()
@@ -102,7 +102,7 @@ func (c *conn) exchange(head, args xdr) (*reply, error) {
 			return nil, notEOF(err)
 		}
 		if mark&lastFragment != 0 {
-			return &reply{left: all.Bytes()}, nil
+			return &reply{rest: all.Bytes()}, nil
 		}
 	}
 	return nil, errReply
@@ -116,8 +116,8 @@ func notEOF(err error) error {
 	return err
 }
 
-// accepted parses the RPC header that precedes a procedure's result.
-func accepted(r *reply, id uint32) (*reply, error) {
+// parseReplyHeader parses the RPC header that precedes a procedure's result.
+func parseReplyHeader(r *reply, id uint32) (*reply, error) {
 	if got, kind := r.uint32(), r.uint32(); got != id || kind != 1 {
 		return nil, errReply
 	}
@@ -127,7 +127,7 @@ func accepted(r *reply, id uint32) (*reply, error) {
 	r.uint32() // the verifier, which is empty
 	r.opaque()
 	switch status := r.uint32(); {
-	case r.bad:
+	case r.malformed:
 		return nil, errReply
 	case status == 1 || status == 2: // no such program, or not in that version
 		return nil, ErrNoService
@@ -139,8 +139,8 @@ func accepted(r *reply, id uint32) (*reply, error) {
 
 const (
 	statusStale = 70
-	// statusLater (NFS3ERR_JUKEBOX) means that the server is busy, such as while it starts or loads a tape.
-	statusLater = 10008
+	// statusJukebox (NFS3ERR_JUKEBOX) means that the server is busy, such as while it starts or loads a tape.
+	statusJukebox = 10008
 )
 
 // errorOf converts a status to an error. The low numbers are the same as Linux's.

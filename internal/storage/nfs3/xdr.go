@@ -31,19 +31,19 @@ func (x xdr) opaque(b []byte) xdr {
 
 func padding(n int) int { return (4 - n%4) % 4 }
 
-// reply decodes a server's reply. Reading past its end returns zeroes and sets bad.
+// reply decodes a server's reply. Reading past its end returns zeroes and sets malformed.
 type reply struct {
-	left []byte
-	bad  bool
+	rest      []byte
+	malformed bool
 }
 
 func (r *reply) take(n int) []byte {
-	if n < 0 || n > len(r.left) {
-		r.bad, r.left = true, nil
+	if n < 0 || n > len(r.rest) {
+		r.malformed, r.rest = true, nil
 		return make([]byte, min(max(n, 0), 8))
 	}
-	b := r.left[:n]
-	r.left = r.left[n:]
+	b := r.rest[:n]
+	r.rest = r.rest[n:]
 	return b
 }
 
@@ -51,11 +51,11 @@ func (r *reply) skip(n int)     { r.take(n) }
 func (r *reply) uint32() uint32 { return binary.BigEndian.Uint32(r.take(4)) }
 func (r *reply) uint64() uint64 { return binary.BigEndian.Uint64(r.take(8)) }
 
-// int64 reads a size. One that overflows int64 sets bad.
+// int64 reads a size. One that overflows int64 sets malformed.
 func (r *reply) int64() int64 {
 	n := int64(r.uint64()) //nolint:gosec // checked on the next line
 	if n < 0 {
-		r.bad = true
+		r.malformed = true
 	}
 	return n
 }
@@ -64,7 +64,7 @@ func (r *reply) opaque() []byte {
 	n := int(r.uint32())
 	b := r.take(n)
 	r.skip(padding(n))
-	if r.bad {
+	if r.malformed {
 		return nil
 	}
 	return b
@@ -73,7 +73,7 @@ func (r *reply) opaque() []byte {
 // handle reads a file handle, which the client sends back in later calls.
 func (r *reply) handle() handle {
 	h := r.opaque()
-	r.bad = r.bad || len(h) == 0 || len(h) > maxHandle
+	r.malformed = r.malformed || len(h) == 0 || len(h) > maxHandle
 	return h
 }
 
@@ -103,7 +103,7 @@ func (r *reply) attributes() (i Info, known bool) {
 	r.skip(8) // atime
 	i.Modified = time.Unix(int64(r.uint32()), int64(r.uint32()))
 	r.skip(8) // ctime
-	return i, !r.bad
+	return i, !r.malformed
 }
 
 // skipWCC skips the file attributes from before and after a call (wcc_data).
@@ -116,14 +116,14 @@ func (r *reply) skipWCC() {
 
 // entries reads directory entries. The next call continues at the returned cookie.
 func (r *reply) entries(cookie uint64) (all []Info, next uint64, end bool) {
-	for r.uint32() != 0 && !r.bad {
+	for r.uint32() != 0 && !r.malformed {
 		r.skip(8) // file ID; also in the attributes
 		name := string(r.opaque())
 		cookie = r.uint64()
 		i, _ := r.attributes()
 		i.Name = name
 		// Callers join the name to the directory's path, so it must not lead anywhere else.
-		r.bad = r.bad || name == "" || len(name) > maxName || strings.ContainsAny(name, "/\x00")
+		r.malformed = r.malformed || name == "" || len(name) > maxName || strings.ContainsAny(name, "/\x00")
 		if r.uint32() != 0 {
 			r.opaque()
 		}

@@ -40,7 +40,8 @@ func options(ctx context.Context, proxy *url.URL) []remote.Option {
 	}
 }
 
-// Tags lists the tags of a repository, such as "docker.io/library/alpine". If proxy is nil, the environment decides.
+// Tags lists the tags of a repository, such as "docker.io/library/alpine". If proxy is nil, the proxy environment
+// variables apply.
 func Tags(ctx context.Context, repository string, proxy *url.URL) ([]string, error) {
 	repo, err := name.NewRepository(repository)
 	if err != nil {

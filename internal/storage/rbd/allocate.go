@@ -23,7 +23,7 @@ const (
 	partPrefix = "sauh-part-"
 	// partAge is the age at which such an image, if it has no watchers, counts as left by a dead node.
 	partAge = 24 * time.Hour
-	// cleanupTimeout bounds the request to remove the part of a failed operation.
+	// cleanupTimeout bounds the request to remove the incomplete image of a failed operation.
 	cleanupTimeout = 3 * time.Second
 	// sizeUnit is the unit to which sizes are rounded up: a page, because QEMU rejects an image whose size is not a
 	// multiple of the O_DIRECT alignment.
@@ -68,14 +68,14 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		err = storage.BadSize(a.Size)
 	}
 	if err == nil {
-		err = d.fits(ctx, a.ThinNeed())
+		err = d.checkSpace(ctx, a.ThinNeed())
 	}
 	if err != nil {
 		return storage.Volume{}, err
 	}
 	name, err := d.chooseName(ctx, a, func(name string) error { return d.create(ctx, name, a.Size) })
 	if err != nil {
-		return storage.Volume{}, d.translate(err)
+		return storage.Volume{}, d.storageError(err)
 	}
 	v, _ := d.volume(imageInfo{Image: name, Size: a.Size})
 	return v, nil
@@ -89,8 +89,8 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	own, spec, done := context.WithoutCancel(ctx), d.image(name, "").spec(), make(chan error, 1)
-	go func() { done <- d.change(own, d.cfg.Name+":"+name, "create", "--size", inBytes(size), spec) }()
+	detachedCtx, spec, done := context.WithoutCancel(ctx), d.image(name, "").spec(), make(chan error, 1)
+	go func() { done <- d.runRBD(detachedCtx, d.cfg.Name+":"+name, "create", "--size", inBytes(size), spec) }()
 	select {
 	case err := <-done:
 		return err
@@ -98,20 +98,21 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 	}
 	go func() {
 		if <-done == nil {
-			_, _ = d.rbd(own, "rm", "--no-progress", spec) // the caller is gone; a leftover volume is listed
+			// the caller is gone; if this fails, the volume appears in listings
+			_, _ = d.rbd(detachedCtx, "rm", "--no-progress", spec)
 		}
 	}()
 	return ctx.Err()
 }
 
-// part returns an image with a new temporary name.
-func (d *Driver) part() image {
+// tempImage returns an image with a new temporary name.
+func (d *Driver) tempImage() image {
 	return d.image(fmt.Sprintf("%s%d-%s", partPrefix, time.Now().Unix(), rand.Text()), "")
 }
 
-// make calls fill to create the image under a temporary name, and then gives it its final name.
-func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part image) error) (storage.Volume, error) {
-	part := d.part()
+// createVolume calls fill to create the image under a temporary name, and then gives it its final name.
+func (d *Driver) createVolume(ctx context.Context, a storage.Allocation, fill func(part image) error) (storage.Volume, error) {
+	part := d.tempImage()
 	err := ctx.Err()
 	if err == nil {
 		err = fill(part)
@@ -125,7 +126,7 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part 
 	}
 	if err != nil {
 		d.discard(context.WithoutCancel(ctx), part.name)
-		return storage.Volume{}, d.translate(err)
+		return storage.Volume{}, d.storageError(err)
 	}
 	v, _ := d.volume(made)
 	return v, nil
@@ -138,8 +139,8 @@ func (d *Driver) chooseName(ctx context.Context, a storage.Allocation, try func(
 	}
 	// Serialize this driver's allocations, because each lost race for a number costs an rbd command.
 	select {
-	case d.naming <- struct{}{}:
-		defer func() { <-d.naming }()
+	case d.namingSem <- struct{}{}:
+		defer func() { <-d.namingSem }()
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
@@ -164,12 +165,13 @@ func (d *Driver) chooseName(ctx context.Context, a storage.Allocation, try func(
 		a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
-// rename renames an image. If two renames race for one name, rbd reports success to both, so the image ID decides.
+// rename renames an image. If two renames race for one name, rbd reports success to both, so rename compares image IDs
+// to find out whether it has won.
 func (d *Driver) rename(ctx context.Context, from, to string) (imageInfo, error) {
 	volid := d.cfg.Name + ":" + to
 	old, err := d.info(ctx, from)
 	if err == nil {
-		err = d.change(ctx, volid, "rename", d.image(from, "").spec(), d.image(to, "").spec())
+		err = d.runRBD(ctx, volid, "rename", d.image(from, "").spec(), d.image(to, "").spec())
 	}
 	if err != nil {
 		return imageInfo{}, err
@@ -229,7 +231,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if from, ok := parseFile(src.File); ok && from.snapshot == "" { // qemu-img would not notice
+	if from, ok := parseFile(src.File); ok && from.snapshot == "" { // qemu-img would not notice a writer
 		done, err := d.lockForReading(ctx, from)
 		if err != nil {
 			return storage.Volume{}, err
@@ -252,7 +254,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, model.Invalidf("size", "the image is %s, larger than the requested size of %s",
 			units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
-	if err := d.fits(ctx, data); err != nil {
+	if err := d.checkSpace(ctx, data); err != nil {
 		return storage.Volume{}, err
 	}
 	a.Size = cmp.Or(a.Size, storage.RoundUp(src.Size, sizeUnit))
@@ -260,13 +262,13 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	return d.make(ctx, a, func(part image) error {
+	return d.createVolume(ctx, a, func(part image) error {
 		option, progress := storage.ConvertProgress(ctx, src.Size)
 		err := storage.Convert(ctx, progress, src, part.file(), files, option, "-O", "raw")
 		if err := d.qemuImgError(interrupted(ctx, "qemu-img", err)); err != nil || a.Size == src.Size {
 			return err
 		}
-		return d.change(ctx, part.name, "resize", "--no-progress", "--size", inBytes(a.Size), part.spec())
+		return d.runRBD(ctx, part.name, "resize", "--no-progress", "--size", inBytes(a.Size), part.spec())
 	})
 }
 
@@ -291,7 +293,7 @@ func (d *Driver) qemuImgError(err error) error {
 	var failed *storage.ToolError
 	switch {
 	case !errors.As(err, &failed):
-		return d.translate(err)
+		return d.storageError(err)
 	case failed.Locked():
 		return model.Errorf(storage.ErrInUse,
 			"an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)

@@ -11,7 +11,7 @@ import (
 // addresses that fenced returns. It calls fenced after it has read the lock, so a node that rejoins keeps its new
 // locks. The next writer would break the lock too, but only when the holder's watch has timed out.
 func (d *Driver) BreakLock(ctx context.Context, volid string, fenced func() []string) error {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 
 // MakeBase implements storage.Cloner. Clones share the base's snapshot, which is immutable.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return storage.Volume{}, err
 	}
@@ -23,11 +23,11 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 		}
 	}
 	snap := d.image(base, baseSnap).spec()
-	if err := d.change(ctx, volid, "snap", "create", "--no-progress", snap); err != nil && !hasCode(err, eexist) {
+	if err := d.runRBD(ctx, volid, "snap", "create", "--no-progress", snap); err != nil && !hasCode(err, eexist) {
 		return storage.Volume{}, err
 	}
 	// it is protected already
-	if err := d.change(ctx, volid, "snap", "protect", snap); err != nil && !hasCode(err, ebusy) {
+	if err := d.runRBD(ctx, volid, "snap", "protect", snap); err != nil && !hasCode(err, ebusy) {
 		return storage.Volume{}, err
 	}
 	x, err := d.info(ctx, base)
@@ -58,7 +58,7 @@ func (d *Driver) renameToBase(ctx context.Context, volid, name, base string) err
 
 // Clone implements storage.Cloner.
 func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) (storage.Volume, error) {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return storage.Volume{}, err
 	}
@@ -77,18 +77,18 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s",
 			volid, units.FormatBytes(x.Size), units.FormatBytes(a.Size))
 	}
-	return d.make(ctx, a, func(part image) error {
-		if err := d.change(ctx, volid, "clone", d.image(disk, baseSnap).spec(), part.spec()); err != nil ||
+	return d.createVolume(ctx, a, func(part image) error {
+		if err := d.runRBD(ctx, volid, "clone", d.image(disk, baseSnap).spec(), part.spec()); err != nil ||
 			a.Size <= x.Size {
 			return err
 		}
-		return d.change(ctx, part.name, "resize", "--no-progress", "--size", inBytes(a.Size), part.spec())
+		return d.runRBD(ctx, part.name, "resize", "--no-progress", "--size", inBytes(a.Size), part.spec())
 	})
 }
 
 // Source implements storage.Copier. release does nothing, because a snapshot cannot be deleted while it is read.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.Source, func(), error) {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return storage.Source{}, nil, err
 	}

@@ -127,14 +127,14 @@ func (d *Driver) query(ctx context.Context, volid string, result any, args ...st
 	return nil
 }
 
-// change runs an rbd command and discards its output. The error is converted by volumeError, and still works with
+// runRBD runs an rbd command and discards its output. The error is converted by volumeError, and still works with
 // hasCode.
-func (d *Driver) change(ctx context.Context, volid string, args ...string) error {
+func (d *Driver) runRBD(ctx context.Context, volid string, args ...string) error {
 	_, err := d.rbd(ctx, args...)
 	return d.volumeError(volid, err)
 }
 
-// info describes an image. ErrNotFound.
+// info describes an image. Errors: ErrNotFound.
 func (d *Driver) info(ctx context.Context, name string) (imageInfo, error) {
 	var x struct {
 		Name string
@@ -178,7 +178,7 @@ func (d *Driver) volumeError(volid string, err error) error {
 	var failed *storage.ToolError
 	if errors.As(err, &converted) || !errors.As(err, &failed) || failed.Argv[0] != "rbd" || connectFailed(failed) ||
 		d.poolMissing(failed) {
-		return d.translate(err)
+		return d.storageError(err)
 	}
 	switch failed.Code {
 	case enoent:
@@ -191,7 +191,7 @@ func (d *Driver) volumeError(volid string, err error) error {
 				volid), err,
 		}
 	}
-	return d.translate(err)
+	return d.storageError(err)
 }
 
 // connectFailed reports whether the program could not connect to the cluster.
@@ -202,8 +202,8 @@ func (d *Driver) poolMissing(e *storage.ToolError) bool {
 	return e.Code == enoent && e.StderrContains("error opening pool", "namespace '")
 }
 
-// translate converts an error to a storage error; nil stays nil.
-func (d *Driver) translate(err error) error {
+// storageError converts an error to a storage error; nil stays nil.
+func (d *Driver) storageError(err error) error {
 	var converted *userError
 	var missing *exec.Error
 	var failed *storage.ToolError

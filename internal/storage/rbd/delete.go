@@ -16,17 +16,17 @@ const (
 	handOverTimeout = 20 * time.Second
 )
 
-// Delete removes an image with its snapshots. Ceph's manager takes over the removal of much data, whose space then
-// returns later. If no manager does, Delete waits for as long as the removal advances.
+// Delete removes an image with its snapshots. If removing the data takes longer than handOverAfter, a Ceph manager
+// takes over, and the space is freed later. If no manager does, Delete waits for as long as the removal makes progress.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return err
 	}
 	spec := d.image(disk, "").spec()
 	err = d.CheckUnused(ctx, volid)
 	if errors.Is(err, storage.ErrNotFound) { // an interrupted removal leaves an image that only `rbd rm` finds
-		return d.work(ctx, volid, 0, "rm", spec)
+		return d.runRBDWithProgress(ctx, volid, 0, "rm", spec)
 	} else if err != nil {
 		return err
 	}
@@ -42,12 +42,12 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 		if !s.Protected {
 			continue
 		}
-		if err := d.change(ctx, volid, "snap", "unprotect", d.image(disk, s.Name).spec()); err != nil {
+		if err := d.runRBD(ctx, volid, "snap", "unprotect", d.image(disk, s.Name).spec()); err != nil {
 			return err
 		}
 	}
 	if len(snaps) > 0 {
-		if err := d.work(ctx, volid, 0, "snap", "purge", spec); err != nil {
+		if err := d.runRBDWithProgress(ctx, volid, 0, "snap", "purge", spec); err != nil {
 			return err
 		}
 	}
@@ -64,21 +64,21 @@ func (d *Driver) remove(ctx context.Context, volid string, x imageInfo) error {
 	handOver := func(ctx context.Context) bool {
 		return d.addManagerTask(ctx, handOverTimeout, d.image(x.ID, ""), "trash", "remove") == nil
 	}
-	removing, stop := context.WithCancel(ctx)
+	removeCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	handedOver := make(chan bool, 1)
 	go func() {
 		accepted := false
 		select {
-		case <-removing.Done():
+		case <-removeCtx.Done():
 		case <-time.After(handOverAfter):
-			if accepted = handOver(removing); accepted {
+			if accepted = handOver(removeCtx); accepted {
 				stop()
 			}
 		}
 		handedOver <- accepted
 	}()
-	err := d.work(removing, volid, x.Size, "rm", d.image(x.Image, "").spec())
+	err := d.runRBDWithProgress(removeCtx, volid, x.Size, "rm", d.image(x.Image, "").spec())
 	stop()
 	if <-handedOver {
 		return nil

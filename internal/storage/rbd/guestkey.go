@@ -64,7 +64,7 @@ func GuestKey(ctx context.Context, file string) (Key, error) {
 	if hasCode(err, eacces) { // whatever its name, the storage's key is not an admin key
 		return Key{}, nil
 	} else if err != nil {
-		return Key{}, fmt.Errorf("create a Ceph key for %s: %w", i.spec(), d.translate(err))
+		return Key{}, fmt.Errorf("create a Ceph key for %s: %w", i.spec(), d.storageError(err))
 	}
 	var users []struct{ Key string }
 	if err := json.Unmarshal(out, &users); err != nil || len(users) != 1 || users[0].Key == "" {
@@ -104,8 +104,8 @@ func grant(access, pool, namespace, prefix string) string {
 	return fmt.Sprintf("allow %s pool=%q namespace=%q object_prefix %q", access, pool, namespace, prefix)
 }
 
-// objects returns the capabilities for the header, the object map and the data of an image.
-func (l layout) objects(access, pool, namespace string) ([]string, error) {
+// objectCaps returns the capabilities for the header, the object map and the data of an image.
+func (l layout) objectCaps(access, pool, namespace string) ([]string, error) {
 	dataPool, prefix := pool, "rbd_data."+l.ID
 	if l.DataPool != "" {
 		dataPool, prefix = l.DataPool, l.Prefix
@@ -133,7 +133,7 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 	if id = l.ID; id == "" { // images of format 1 have no ID, and no namespace
 		return "pool-" + i.pool, []string{"profile rbd pool=" + i.pool}, nil
 	}
-	if caps, err = l.objects("rwx", i.pool, i.namespace); err != nil {
+	if caps, err = l.objectCaps("rwx", i.pool, i.namespace); err != nil {
 		return "", nil, err
 	}
 	caps = append(caps, grant("rx", i.pool, i.namespace, "rbd_id."+i.name))
@@ -157,7 +157,7 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 		if p == nil {
 			break
 		}
-		if d.disowned(ctx, l) {
+		if d.missingFromParent(ctx, l) {
 			return "", nil, model.Errorf(model.ErrUnavailable, "RBD image %s names %s/%s as a parent, "+
 				"which has no such clone; its header is damaged or forged: check it with `rbd info` and `rbd children`",
 				i.spec(), p.Pool, p.Image)
@@ -170,7 +170,7 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 		if err := d.query(ctx, i.spec(), &l, info...); err != nil {
 			return "", nil, err
 		}
-		more, err := l.objects("rx", p.Pool, p.Namespace)
+		more, err := l.objectCaps("rx", p.Pool, p.Namespace)
 		if err != nil {
 			return "", nil, err
 		}
@@ -181,9 +181,9 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 	return id, caps, nil
 }
 
-// disowned reports whether an image's parent certainly does not list it as a clone. QEMU can rewrite the image's
+// missingFromParent reports whether an image's parent certainly does not list it as a clone. QEMU can rewrite the image's
 // header, but not that list.
-func (d *Driver) disowned(ctx context.Context, l layout) bool {
+func (d *Driver) missingFromParent(ctx context.Context, l layout) bool {
 	admin, _ := d.admin()
 	parent := path.Join(l.Parent.Pool, l.Parent.Namespace, l.Parent.Image)
 	var clones []struct{ ID string }
@@ -196,7 +196,7 @@ func (d *Driver) disowned(ctx context.Context, l layout) bool {
 func (d *Driver) poolID(ctx context.Context) (int64, error) {
 	out, err := d.ceph(ctx, "osd", "pool", "get", d.cfg.Pool, "size")
 	if err != nil {
-		return 0, d.translate(err)
+		return 0, d.storageError(err)
 	}
 	var pool struct {
 		ID int64 `json:"pool_id"`

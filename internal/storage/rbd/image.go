@@ -109,8 +109,8 @@ func parseFile(file string) (i image, ok bool) {
 // baseSnap is the snapshot of a base that its clones share, as in Proxmox VE.
 const baseSnap = "__base__"
 
-// split returns the image name in a volume ID.
-func (d *Driver) split(volid string) (name string, err error) {
+// imageName returns the image name in a volume ID.
+func (d *Driver) imageName(volid string) (name string, err error) {
 	name, _, err = storage.SplitBlock(d.cfg.Name, volid)
 	return name, err
 }

@@ -22,7 +22,7 @@ func (d *Driver) Markers(ctx context.Context, prefix string) (map[string][]byte,
 		return nil, nil
 	}
 	if err != nil {
-		return nil, d.translate(err)
+		return nil, d.storageError(err)
 	}
 	var metadata map[string]string
 	if len(bytes.TrimSpace(out)) > 0 {
@@ -42,7 +42,7 @@ func (d *Driver) Markers(ctx context.Context, prefix string) (map[string][]byte,
 // SetMarker implements storage.MarkerStore.
 func (d *Driver) SetMarker(ctx context.Context, name string, value []byte) error {
 	i := d.image(ProbeImage, "")
-	return d.translate(i.onProbeImage(ctx, func() error {
+	return d.storageError(i.onProbeImage(ctx, func() error {
 		_, err := i.rbd(ctx, "image-meta", "set", i.spec(), markerKey+name, string(value))
 		return err
 	}))

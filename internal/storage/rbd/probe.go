@@ -13,18 +13,18 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Scheme is the prefix of the places that [Probe] accepts.
+// Scheme is the prefix of the storage locations that [Probe] accepts.
 const Scheme = filePrefix
 
 const (
-	// probeLimit ends an unanswered probe, so that the next one starts with new connections. It is longer than a
+	// probeTimeout ends an unanswered probe, so that the next one starts with new connections. It is longer than a
 	// storage takes to count as lost, so until then a pending probe notices immediately when Ceph recovers.
-	probeLimit = 20 * time.Second
-	// ProbeImage is the image that all nodes write to. Each of its parts is a separate object, so it spans many OSDs,
-	// and the same ones for every node: a failure inside Ceph affects all nodes alike.
-	ProbeImage  = "sauh-health"
-	probeParts  = 16
-	probeBlocks = 4096
+	probeTimeout = 20 * time.Second
+	// ProbeImage is the image that all nodes write to. It consists of probeObjects objects, so it spans many OSDs, and
+	// the same ones for every node: a failure inside Ceph affects all nodes alike.
+	ProbeImage      = "sauh-health"
+	probeObjects    = 16
+	probeObjectSize = 4096
 )
 
 // Place implements storage.Probed.
@@ -41,7 +41,7 @@ func Probe(ctx context.Context, place string) error {
 	if !ok {
 		return model.Invalidf("storage", "%q is not a valid Ceph location", place)
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	err := i.onProbeImage(ctx, func() error { return i.write(ctx) })
 	failed := (*storage.ToolError)(nil)
@@ -61,7 +61,7 @@ func Probe(ctx context.Context, place string) error {
 func (i image) onProbeImage(ctx context.Context, f func() error) error {
 	err := f()
 	if hasCode(err, enoent) {
-		_, err = i.rbd(ctx, "create", "--size", inBytes(probeParts*probeBlocks), "--object-size", inBytes(probeBlocks),
+		_, err = i.rbd(ctx, "create", "--size", inBytes(probeObjects*probeObjectSize), "--object-size", inBytes(probeObjectSize),
 			"--image-feature", "layering", i.spec())
 		if err == nil || hasCode(err, eexist) { // another node was first
 			err = f()
@@ -70,9 +70,9 @@ func (i image) onProbeImage(ctx context.Context, f func() error) error {
 	return err
 }
 
-// write gives each part of the image new content.
+// write gives each object of the image new content.
 func (i image) write(ctx context.Context) error {
-	_, err := i.rbd(ctx, "bench", "--io-type", "write", "--io-size", inBytes(probeBlocks), "--io-threads", "16",
-		"--io-total", inBytes(probeParts*probeBlocks), i.spec())
+	_, err := i.rbd(ctx, "bench", "--io-type", "write", "--io-size", inBytes(probeObjectSize), "--io-threads", "16",
+		"--io-total", inBytes(probeObjects*probeObjectSize), i.spec())
 	return err
 }

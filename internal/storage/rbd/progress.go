@@ -34,9 +34,9 @@ func (p *progressParser) Write(output []byte) (int, error) {
 	return len(output), nil
 }
 
-// work is change for a command whose duration grows with the image, so it times out only if it stalls. It reports
-// progress as a fraction of size bytes, unless size is 0.
-func (d *Driver) work(ctx context.Context, volid string, size int64, args ...string) error {
+// runRBDWithProgress is runRBD for a command whose duration grows with the image, so it times out only if it stalls. It
+// reports progress as a fraction of size bytes, unless size is 0.
+func (d *Driver) runRBDWithProgress(ctx context.Context, volid string, size int64, args ...string) error {
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
 		progress := &progressParser{report: func(percent int64) {
 			if storage.Advanced(ctx); size > 0 {

@@ -48,7 +48,7 @@ type Config struct {
 type Driver struct {
 	cfg Config
 	cluster
-	naming chan struct{} // semaphore, held while a volume gets its number
+	namingSem chan struct{} // semaphore, held while a volume gets its number
 }
 
 var (
@@ -105,7 +105,7 @@ func New(cfg Config) (*Driver, error) {
 		cfg.Locks = &storage.KeyedMutex{}
 	}
 	return &Driver{
-		cfg: cfg, naming: make(chan struct{}, 1), user: cfg.User, conf: cfg.Conf, keyring: cfg.Keyring,
+		cfg: cfg, namingSem: make(chan struct{}, 1), user: cfg.User, conf: cfg.Conf, keyring: cfg.Keyring,
 		monHost: cfg.MonHost,
 	}, nil
 }
@@ -153,7 +153,7 @@ const capacityRetryInterval = 300 * time.Millisecond
 func (d *Driver) queryCapacity(ctx context.Context) (c storage.Capacity, known bool, err error) {
 	out, err := d.ceph(ctx, "df", "detail")
 	if err != nil {
-		return c, false, d.translate(err)
+		return c, false, d.storageError(err)
 	}
 	var df struct {
 		Pools []struct {
@@ -190,7 +190,7 @@ func (d *Driver) queryCapacity(ctx context.Context) (c storage.Capacity, known b
 func (d *Driver) checkPool(ctx context.Context) error {
 	out, err := d.ceph(ctx, "osd", "pool", "ls")
 	if err != nil {
-		return d.translate(err)
+		return d.storageError(err)
 	}
 	var pools []string
 	if err := json.Unmarshal(out, &pools); err != nil {
@@ -202,9 +202,9 @@ func (d *Driver) checkPool(ctx context.Context) error {
 	return nil
 }
 
-// fits rejects a size that exceeds the free space. The check is essential, because a full cluster blocks writes without
+// checkSpace rejects a size that exceeds the free space. The check is essential, because a full cluster blocks writes without
 // an error.
-func (d *Driver) fits(ctx context.Context, size int64) error {
+func (d *Driver) checkSpace(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
 	if err == nil && size > c.Available {
 		err = model.Errorf(storage.ErrNoSpace,
@@ -216,7 +216,7 @@ func (d *Driver) fits(ctx context.Context, size int64) error {
 
 // File returns what QEMU and qemu-img open.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return "", "", err
 	}
@@ -228,7 +228,7 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 
 // Identity implements storage.Identifier.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return "", err
 	}
@@ -238,7 +238,7 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 
 // CheckUnused checks that the image has no watchers, which every potential writer is, and no clones.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return err
 	}
@@ -250,7 +250,7 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 
 // Watched reports whether an image has a watcher, as it does while a healthy client has it open for writing.
 func (d *Driver) Watched(ctx context.Context, volid string) (bool, error) {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err == nil {
 		err = d.checkUnwatched(ctx, d.image(disk, ""))
 	}
@@ -287,5 +287,5 @@ func (d *Driver) checkNoClones(ctx context.Context, volid, disk string) error {
 // like a writer.
 func (d *Driver) lockForReading(ctx context.Context, of image) (done func(), err error) {
 	done, err = d.cfg.Locks.Acquire(ctx, of.file())
-	return done, d.translate(err)
+	return done, d.storageError(err)
 }

@@ -9,8 +9,8 @@ import (
 
 // Reassign implements storage.Reassigner.
 func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
-	name, err1 := d.split(volid)
-	next, err2 := d.split(to)
+	name, err1 := d.imageName(volid)
+	next, err2 := d.imageName(to)
 	if err := cmp.Or(err1, err2, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}

@@ -13,7 +13,7 @@ const format = "2"
 
 // Send implements storage.Sender.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return err
 	}
@@ -32,7 +32,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	if err := d.checkUnwatched(ctx, d.image(disk, "")); err != nil {
 		return err
 	}
-	if used := d.allocated(ctx, disk); used > 0 {
+	if used := d.allocatedBytes(ctx, disk); used > 0 {
 		storage.Expect(to, used)
 	}
 	export := d.argv("export", "--no-progress", "--export-format", format, d.image(disk, "").spec(), "-")
@@ -43,8 +43,8 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	return nil
 }
 
-// allocated returns the size of the objects of an image and its snapshots, or 0 if Ceph does not report it in time.
-func (d *Driver) allocated(ctx context.Context, disk string) int64 {
+// allocatedBytes returns the size of the objects of an image and its snapshots, or 0 if Ceph does not report it in time.
+func (d *Driver) allocatedBytes(ctx context.Context, disk string) int64 {
 	var usage struct {
 		Images []struct {
 			Used int64 `json:"used_size"`
@@ -66,10 +66,10 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if err := d.fits(ctx, a.ThinNeed()); err != nil {
+	if err := d.checkSpace(ctx, a.ThinNeed()); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.make(ctx, a, func(part image) error {
+	return d.createVolume(ctx, a, func(part image) error {
 		return d.volumeError(part.name,
 			run(ctx, from, nil, d.argv("import", "--no-progress", "--export-format", format, "-", part.spec())...))
 	})

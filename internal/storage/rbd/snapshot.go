@@ -25,7 +25,7 @@ func (d *Driver) snapshots(ctx context.Context, name string) ([]snapshot, error)
 
 // SnapshotMaker implements storage.Snapshotter. Ceph notifies a QEMU that has the image open.
 func (d *Driver) SnapshotMaker(_ context.Context, volid string) (storage.Maker, error) {
-	if _, err := d.split(volid); err != nil {
+	if _, err := d.imageName(volid); err != nil {
 		return 0, err
 	}
 	if storage.IsBase(volid) {
@@ -36,7 +36,7 @@ func (d *Driver) SnapshotMaker(_ context.Context, volid string) (storage.Maker, 
 
 // Snapshots implements storage.Snapshotter.
 func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return nil, err
 	}
@@ -56,8 +56,8 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 	if err = cmp.Or(err, storage.CheckSnapshot(name)); err != nil {
 		return err
 	}
-	disk, _ := d.split(volid)
-	err = d.change(ctx, volid, "snap", "create", "--no-progress", d.image(disk, name).spec())
+	disk, _ := d.imageName(volid)
+	err = d.runRBD(ctx, volid, "snap", "create", "--no-progress", d.image(disk, name).spec())
 	if hasCode(err, eexist) {
 		return model.Errorf(storage.ErrExists, "volume %s: snapshot %s already exists", volid, name)
 	}
@@ -70,8 +70,8 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil || !slices.Contains(have, name) {
 		return err
 	}
-	disk, _ := d.split(volid)
-	err = d.work(ctx, volid, 0, "snap", "rm", d.image(disk, name).spec())
+	disk, _ := d.imageName(volid)
+	err = d.runRBDWithProgress(ctx, volid, 0, "snap", "rm", d.image(disk, name).spec())
 	if hasCode(err, enoent) { // deleted concurrently
 		return nil
 	}
@@ -80,7 +80,7 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 
 // Rollback implements storage.Snapshotter. Its duration grows with the number of objects that differ.
 func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 	if err := d.checkUnwatched(ctx, d.image(disk, "")); err != nil { // rbd does not check this
 		return err
 	}
-	return d.work(ctx, volid, have[at].Size, "snap", "rollback", d.image(disk, name).spec())
+	return d.runRBDWithProgress(ctx, volid, have[at].Size, "snap", "rollback", d.image(disk, name).spec())
 }
 
 func noSnapshot(volid, name string) error {
@@ -104,7 +104,7 @@ func noSnapshot(volid, name string) error {
 
 // Resize implements storage.Resizer. QEMU enlarges an image that it has open by itself.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool) error {
-	disk, err := d.split(volid)
+	disk, err := d.imageName(volid)
 	if err != nil {
 		return err
 	}
@@ -124,8 +124,8 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 			"%s is already %s, and shrinking a disk is not supported: it would truncate the file system",
 			volid, units.FormatBytes(x.Size))
 	}
-	if err := d.fits(ctx, min(size-x.Size, storage.ThinNeed(size))); err != nil || open || size == x.Size {
+	if err := d.checkSpace(ctx, min(size-x.Size, storage.ThinNeed(size))); err != nil || open || size == x.Size {
 		return err
 	}
-	return d.work(ctx, volid, 0, "resize", "--size", inBytes(size), d.image(disk, "").spec())
+	return d.runRBDWithProgress(ctx, volid, 0, "resize", "--size", inBytes(size), d.image(disk, "").spec())
 }

@@ -13,7 +13,7 @@ func (d *Driver) CheckWritable(ctx context.Context) error {
 	if c, err := d.Capacity(ctx); err != nil || c.Available < sizeUnit {
 		return err
 	}
-	spec := d.part().spec()
+	spec := d.tempImage().spec()
 	_, err := d.rbd(ctx, "create", "--size", inBytes(sizeUnit), spec)
 	if err == nil {
 		_, err = d.rbd(ctx, "rm", "--no-progress", spec)
@@ -28,5 +28,5 @@ func (d *Driver) CheckWritable(ctx context.Context) error {
 				"`ceph auth caps client.%s mon 'profile rbd' osd '%s' mgr '%s'`",
 			d.cfg.Name, d.cfg.User, d.cfg.Pool, profile, d.cfg.User, profile, profile)
 	}
-	return d.translate(err)
+	return d.storageError(err)
 }

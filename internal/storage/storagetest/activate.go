@@ -18,7 +18,7 @@ func activating(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
 			needImg(t)
-			d := first(t, s)
+			d := newDriver(t, s)
 			id := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB}).ID
 			fill(t, d, id, "1")
 			path, _, err := d.File(t.Context(), id)

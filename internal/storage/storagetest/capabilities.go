@@ -18,15 +18,15 @@ import (
 // driverWith returns a driver on an empty storage, and skips the test if the driver lacks the capability T.
 func driverWith[T any](t *testing.T, s Setup) (storage.Driver, T) {
 	t.Helper()
-	d := first(t, s)
-	can, ok := d.(T)
+	d := newDriver(t, s)
+	capable, ok := d.(T)
 	if !ok {
 		t.Skipf("the driver is not a %T", *new(T))
 	}
 	if _, err := exec.LookPath("qemu-io"); err != nil {
 		t.Skip("needs qemu-io")
 	}
-	return d, can
+	return d, capable
 }
 
 // qemuIO runs a qemu-io command such as "write -P 1 0 64k" on a volume. It returns the output if the command fails, and
@@ -180,13 +180,13 @@ func openSnapshots(t *testing.T, s Setup) {
 func growing(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d, can := driverWith[storage.Resizer](t, s)
+			d, capable := driverWith[storage.Resizer](t, s)
 			id := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB}).ID
 			fill(t, d, id, "1")
-			noError(t, can.Resize(t.Context(), id, 5*units.MiB, false))
-			noError(t, can.Resize(t.Context(), id, 5*units.MiB, false))
-			wantErr(t, "a smaller size", can.Resize(t.Context(), id, 4*units.MiB, false), model.ErrInvalid)
-			wantErr(t, "more than the free space", can.Resize(t.Context(), id, 1<<60, false), storage.ErrNoSpace)
+			noError(t, capable.Resize(t.Context(), id, 5*units.MiB, false))
+			noError(t, capable.Resize(t.Context(), id, 5*units.MiB, false))
+			wantErr(t, "a smaller size", capable.Resize(t.Context(), id, 4*units.MiB, false), model.ErrInvalid)
+			wantErr(t, "more than the free space", capable.Resize(t.Context(), id, 1<<60, false), storage.ErrNoSpace)
 			if got := sizeOf(t, d, id); got != 5*units.MiB {
 				t.Errorf("it has %d bytes", got)
 			}
@@ -194,7 +194,7 @@ func growing(t *testing.T, s Setup) {
 			if failed := qemuIO(t, d, id, "read -P 0 4M 1M"); failed != "" {
 				t.Error(failed)
 			}
-			wantErr(t, "none", can.Resize(t.Context(), s.id(guest, "none", storage.Raw), units.MiB, false),
+			wantErr(t, "none", capable.Resize(t.Context(), s.id(guest, "none", storage.Raw), units.MiB, false),
 				storage.ErrNotFound)
 		})
 	}
@@ -205,12 +205,12 @@ func grownRollback(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
 			d, snaps, id, _ := snapshottable(t, s, f)
-			can, ok := d.(storage.Resizer)
+			capable, ok := d.(storage.Resizer)
 			if !ok {
 				t.Skip("needs a driver whose volumes grow")
 			}
 			noError(t, snaps.Snapshot(t.Context(), id, "small"))
-			noError(t, can.Resize(t.Context(), id, 5*units.MiB, false))
+			noError(t, capable.Resize(t.Context(), id, 5*units.MiB, false))
 			noError(t, snaps.Rollback(t.Context(), id, "small"))
 			if got := sizeOf(t, d, id); got != 2*units.MiB {
 				t.Errorf("after the rollback it has %d bytes", got)
@@ -222,23 +222,23 @@ func grownRollback(t *testing.T, s Setup) {
 func cloning(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d, can := driverWith[storage.Cloner](t, s)
+			d, capable := driverWith[storage.Cloner](t, s)
 			ctx := t.Context()
 			id := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB}).ID
 			fill(t, d, id, "1")
-			_, err := can.Clone(ctx, id, storage.Allocation{VMID: 101})
+			_, err := capable.Clone(ctx, id, storage.Allocation{VMID: 101})
 			wantErr(t, "Clone of a non-base volume", err, model.ErrInvalid)
 			testutil.NeedRoot(t)
-			base, err := can.MakeBase(ctx, id)
+			base, err := capable.MakeBase(ctx, id)
 			noError(t, err)
-			if again, err := can.MakeBase(ctx, id); err != nil || again != base || !storage.IsBase(base.ID) ||
+			if again, err := capable.MakeBase(ctx, id); err != nil || again != base || !storage.IsBase(base.ID) ||
 				storage.IsBase(id) {
 				t.Errorf("the second MakeBase: %+v, %v; the first %+v", again, err, base)
 			}
-			if again, err := can.MakeBase(ctx, base.ID); err != nil || again != base {
+			if again, err := capable.MakeBase(ctx, base.ID); err != nil || again != base {
 				t.Errorf("MakeBase of the base: %+v, %v", again, err)
 			}
-			v, err := can.Clone(ctx, base.ID, storage.Allocation{VMID: 101})
+			v, err := capable.Clone(ctx, base.ID, storage.Allocation{VMID: 101})
 			noError(t, err)
 			if v.Parent != base.ID || v.VMID != 101 || v.Size != 2*units.MiB {
 				t.Errorf("the clone is %+v", v)
@@ -261,9 +261,9 @@ func cloning(t *testing.T, s Setup) {
 
 // baseIsImmutable checks that a base cannot be changed.
 func baseIsImmutable(t *testing.T, s Setup) {
-	d, can := driverWith[storage.Cloner](t, s)
+	d, capable := driverWith[storage.Cloner](t, s)
 	id := allocate(t, d, storage.Allocation{VMID: guest, Format: s.bestFormat(), Size: 2 * units.MiB}).ID
-	base, err := can.MakeBase(t.Context(), id)
+	base, err := capable.MakeBase(t.Context(), id)
 	noError(t, err)
 	if r, ok := d.(storage.Resizer); ok {
 		wantErr(t, "Resize", r.Resize(t.Context(), base.ID, 5*units.MiB, false), model.ErrInvalid)
@@ -272,7 +272,7 @@ func baseIsImmutable(t *testing.T, s Setup) {
 		wantErr(t, "Snapshot", r.Snapshot(t.Context(), base.ID, "one"), model.ErrInvalid)
 		other := allocate(t, d, storage.Allocation{VMID: guest, Format: s.bestFormat(), Size: 2 * units.MiB}).ID
 		noError(t, r.Snapshot(t.Context(), other, "one"))
-		_, err := can.MakeBase(t.Context(), other)
+		_, err := capable.MakeBase(t.Context(), other)
 		wantErr(t, "MakeBase of a volume with a snapshot", err, model.ErrInvalid)
 	}
 }
@@ -281,7 +281,7 @@ func baseIsImmutable(t *testing.T, s Setup) {
 func copying(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d, can := driverWith[storage.Copier](t, s)
+			d, capable := driverWith[storage.Copier](t, s)
 			to, _ := driverWith[storage.Copier](t, s)
 			ctx := t.Context()
 			id := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB}).ID
@@ -294,7 +294,7 @@ func copying(t *testing.T, s Setup) {
 				noError(t, err)
 				id = v.ID
 			}
-			src, release, err := can.Source(ctx, id, "")
+			src, release, err := capable.Source(ctx, id, "")
 			noError(t, err)
 			defer release()
 			for _, into := range s.formats() {
@@ -305,7 +305,7 @@ func copying(t *testing.T, s Setup) {
 				}
 				wantPattern(t, to, v.ID, "1")
 			}
-			_, _, err = can.Source(ctx, s.id(guest, "none", storage.Raw), "")
+			_, _, err = capable.Source(ctx, s.id(guest, "none", storage.Raw), "")
 			wantErr(t, "Source of a missing volume", err, storage.ErrNotFound)
 		})
 	}
@@ -316,7 +316,7 @@ func copyingSnapshots(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
 			d, snaps, id, _ := snapshottable(t, s, f)
-			can, ok := d.(storage.Copier)
+			capable, ok := d.(storage.Copier)
 			if !ok {
 				t.Skip("needs a driver whose volumes can be copied")
 			}
@@ -328,19 +328,19 @@ func copyingSnapshots(t *testing.T, s Setup) {
 			noError(t, err)
 			defer open(t, path, f)()
 			if !s.Unmounted {
-				now, release, err := can.Source(ctx, id, "")
+				now, release, err := capable.Source(ctx, id, "")
 				noError(t, err)
 				defer release()
-				_, err = can.Copy(ctx, storage.Allocation{VMID: 101}, now)
+				_, err = capable.Copy(ctx, storage.Allocation{VMID: 101}, now)
 				wantErr(t, "Copy of an open image", err, storage.ErrInUse)
 			}
-			then, release, err := can.Source(ctx, id, "one")
+			then, release, err := capable.Source(ctx, id, "one")
 			noError(t, err)
 			defer release()
-			v, err := can.Copy(ctx, storage.Allocation{VMID: 101}, then)
+			v, err := capable.Copy(ctx, storage.Allocation{VMID: 101}, then)
 			noError(t, err)
 			wantPattern(t, d, v.ID, "1")
-			_, _, err = can.Source(ctx, id, "two")
+			_, _, err = capable.Source(ctx, id, "two")
 			wantErr(t, "Source of a missing snapshot", err, storage.ErrNotFound)
 		})
 	}

@@ -61,7 +61,7 @@ func forEachContent(
 	}
 }
 
-func (s Setup) first(t *testing.T) storage.Driver { return first(t, s) }
+func (s Setup) newDriver(t *testing.T) storage.Driver { return newDriver(t, s) }
 
 // contentOf returns content that needs more than one write of 1 MiB, and its checksum.
 func contentOf(seed uint64) ([]byte, fetch.Checksum) {
@@ -72,7 +72,7 @@ func contentOf(seed uint64) ([]byte, fetch.Checksum) {
 	return content, fetch.Checksum{Algorithm: "sha256", Value: hex.EncodeToString(sum[:])}
 }
 
-func checked(t *testing.T, sum fetch.Checksum, r io.Reader) io.Reader {
+func withChecksum(t *testing.T, sum fetch.Checksum, r io.Reader) io.Reader {
 	t.Helper()
 	r, err := sum.Reader(r)
 	noError(t, err)
@@ -105,10 +105,10 @@ func wantFile(t *testing.T, d storage.Driver, v storage.Volume, content []byte) 
 }
 
 func uploads(t *testing.T, s Setup) {
-	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
+	forEachContent(t, s.newDriver, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		content, sum := contentOf(1)
 		f.Size = int64(len(content))
-		v, err := k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(content)))
+		v, err := k.ReceiveFile(t.Context(), f, withChecksum(t, sum, bytes.NewReader(content)))
 		noError(t, err)
 		wantFile(t, d, v, content)
 		wantErr(t, "CheckFile of an existing name", k.CheckFile(t.Context(), f), storage.ErrExists)
@@ -119,11 +119,11 @@ func uploads(t *testing.T, s Setup) {
 		f.Replace = true
 		noError(t, k.CheckFile(t.Context(), f))
 		newer, newerSum := contentOf(7)
-		if _, err = k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(newer))); err == nil {
+		if _, err = k.ReceiveFile(t.Context(), f, withChecksum(t, sum, bytes.NewReader(newer))); err == nil {
 			t.Error("a replacement with a wrong checksum was accepted")
 		}
 		wantFile(t, d, v, content)
-		v, err = k.ReceiveFile(t.Context(), f, checked(t, newerSum, bytes.NewReader(newer)))
+		v, err = k.ReceiveFile(t.Context(), f, withChecksum(t, newerSum, bytes.NewReader(newer)))
 		noError(t, err)
 		wantFile(t, d, v, newer)
 
@@ -154,11 +154,11 @@ func download(t *testing.T, url string, sum fetch.Checksum) io.Reader {
 	body, _, err := fetch.Open(t.Context(), fetch.Source{URL: url})
 	noError(t, err)
 	t.Cleanup(func() { body.Close() })
-	return checked(t, sum, body)
+	return withChecksum(t, sum, body)
 }
 
 func downloads(t *testing.T, s Setup) {
-	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
+	forEachContent(t, s.newDriver, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		content, sum := contentOf(2)
 		v, err := k.ReceiveFile(t.Context(), f, download(t, server(t, content)+"/whole", sum))
 		noError(t, err)
@@ -166,11 +166,11 @@ func downloads(t *testing.T, s Setup) {
 	})
 }
 
-// damaged checks that an incomplete or corrupt transfer uses neither a name nor space, and that a retry succeeds.
-func damaged(t *testing.T, s Setup) {
+// damagedTransfers checks that an incomplete or corrupt transfer uses neither a name nor space, and that a retry succeeds.
+func damagedTransfers(t *testing.T, s Setup) {
 	place := s.Small
 	if place == nil {
-		place = s.first
+		place = s.newDriver
 	}
 	forEachContent(t, place, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		content, sum := contentOf(3)
@@ -185,9 +185,9 @@ func damaged(t *testing.T, s Setup) {
 			r    io.Reader
 			want error
 		}{
-			"an upload with a wrong checksum": {checked(t, other, bytes.NewReader(content)), model.ErrInvalid},
+			"an upload with a wrong checksum": {withChecksum(t, other, bytes.NewReader(content)), model.ErrInvalid},
 			"an interrupted upload": {
-				checked(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))), gone,
+				withChecksum(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))), gone,
 			},
 			"a download with a wrong checksum": {download(t, url+"/whole", other), model.ErrInvalid},
 			"an interrupted download":          {download(t, url+"/half", sum), model.ErrUnavailable},
@@ -207,14 +207,14 @@ func damaged(t *testing.T, s Setup) {
 				t.Errorf("%s left %v, and of %+v there is %+v", what, ids, before, after)
 			}
 		}
-		v, err = k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(content)))
+		v, err = k.ReceiveFile(t.Context(), f, withChecksum(t, sum, bytes.NewReader(content)))
 		noError(t, err)
 		wantFile(t, d, v, content)
 	})
 }
 
 func unusualFileNames(t *testing.T, s Setup) {
-	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
+	forEachContent(t, s.newDriver, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		ext := filepath.Ext(f.Name)
 		for _, name := range []string{
 			"", ext, "..", ".", "../x" + ext, "a/b" + ext, "/etc/x" + ext, `a\b` + ext, `C:\x` + ext, ".x" + ext,
@@ -236,7 +236,7 @@ func unusualFileNames(t *testing.T, s Setup) {
 		} {
 			content, sum := contentOf(5)
 			v, err := k.ReceiveFile(t.Context(), storage.File{Content: f.Content, Name: name},
-				checked(t, sum, bytes.NewReader(content)))
+				withChecksum(t, sum, bytes.NewReader(content)))
 			noError(t, err)
 			wantFile(t, d, v, content)
 			noError(t, d.Delete(t.Context(), v.ID))

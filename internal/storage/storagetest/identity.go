@@ -10,13 +10,13 @@ import (
 
 func identity(t *testing.T, s Setup) {
 	d, _ := driverWith[storage.Driver](t, s)
-	can, ok := d.(storage.Identifier)
+	capable, ok := d.(storage.Identifier)
 	if !ok {
 		t.Fatal("the driver is not a storage.Identifier, so interrupted tasks would leave their volumes")
 	}
 	of := func(v storage.Volume) string {
 		t.Helper()
-		identity, err := can.Identity(t.Context(), v.ID)
+		identity, err := capable.Identity(t.Context(), v.ID)
 		noError(t, err)
 		return identity
 	}
@@ -30,7 +30,7 @@ func identity(t *testing.T, s Setup) {
 		t.Errorf("got %q, and %q after a write", before, after)
 	}
 	noError(t, d.Delete(t.Context(), v.ID))
-	if _, err := can.Identity(t.Context(), v.ID); !errors.Is(err, storage.ErrNotFound) {
+	if _, err := capable.Identity(t.Context(), v.ID); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("a deleted volume: got %v, want ErrNotFound", err)
 	}
 	if next := allocate(t, d, a); next.ID != v.ID || of(next) == before {

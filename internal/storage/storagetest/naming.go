@@ -30,12 +30,12 @@ func naming(t *testing.T, s Setup) {
 }
 
 func removingParts(t *testing.T, s Setup) {
-	d, can := driverWith[storage.PartRemover](t, s)
+	d, capable := driverWith[storage.PartRemover](t, s)
 	a := storage.Allocation{VMID: 100, Size: 4 * units.MiB}
-	noError(t, can.RemoveParts(t.Context(), 100))
+	noError(t, capable.RemoveParts(t.Context(), 100))
 	kept, err := d.Allocate(t.Context(), a)
 	noError(t, err)
-	removing := storage.WithNaming(t.Context(), func(string) error { return can.RemoveParts(t.Context(), 100) })
+	removing := storage.WithNaming(t.Context(), func(string) error { return capable.RemoveParts(t.Context(), 100) })
 	if v, err := d.Allocate(removing, a); err == nil {
 		t.Errorf("%s was created although its part was removed", v.ID)
 	}

@@ -7,12 +7,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Reports records the progress of one stream.
+// ProgressRecorder records the progress of one stream.
 type Reports struct{ all []report }
 
 type report struct{ done, total int64 }
 
-// Writer returns a storage.CountedWriter whose progress is recorded.
+// Writer returns a storage.ProgressWriter whose progress is recorded.
 func (r *Reports) Writer(t *testing.T, w io.Writer) io.Writer {
 	return storage.CountedWriter(storage.WithProgress(t.Context(), func(done, total int64) {
 		r.all = append(r.all, report{done, total})

@@ -35,7 +35,7 @@ type Setup struct {
 	// Small returns a driver on an empty storage with less than 20 MiB. If it is nil, the tests that need it are
 	// skipped.
 	Small func(t *testing.T) storage.Driver
-	// Gone returns a driver whose storage is missing. If it is nil, the tests that need it are skipped.
+	// Missing returns a driver whose storage does not exist. If it is nil, the tests that need it are skipped.
 	Gone func(t *testing.T) storage.Driver
 	// Formats lists the supported formats, with the most capable one last. nil means raw and qcow2.
 	Formats []storage.Format
@@ -84,12 +84,12 @@ func Run(t *testing.T, s Setup) {
 		{"AChosenNameIsAnnouncedBeforeItsVolumeExists", naming},
 		{"AReusedNameHasAnotherIdentity", identity},
 		{"RemovingPartsKeepsVolumesAndFailsACopy", removingParts},
-		{"DuplicateNameIsRefused", taken},
+		{"DuplicateNameIsRefused", duplicateName},
 		{"BadAllocationsAreInvalid", badAllocations},
 		{"MalformedVolumeNamesAreInvalid", invalidNames},
 		{"MissingVolumeIsNotFound", notFound},
-		{"ManyConcurrentAllocationsGetDifferentVolumes", concurrent},
-		{"OneNameAllocatedConcurrentlySucceedsOnce", oneName},
+		{"ManyConcurrentAllocationsGetDifferentVolumes", concurrentAllocations},
+		{"OneNameAllocatedConcurrentlySucceedsOnce", concurrentSameName},
 		{"AnImageInUseIsNotDeleted", inUse},
 		{"AnImportHasTheContentOfTheFile", importing},
 		{"AnImportMayGrowAndNotShrink", importSize},
@@ -117,7 +117,7 @@ func Run(t *testing.T, s Setup) {
 		{"FileActivatesInactiveVolume", activating},
 		{"UploadIsVerifiedAndStored", uploads},
 		{"DownloadIsVerifiedAndStored", downloads},
-		{"DamagedTransferLeavesNothing", damaged},
+		{"DamagedTransferLeavesNothing", damagedTransfers},
 		{"MalformedFileNamesAreInvalid", unusualFileNames},
 		{"ConcurrentUploadsOfOneNameSucceedOnce", concurrentUploads},
 	}
@@ -133,7 +133,7 @@ func Run(t *testing.T, s Setup) {
 
 const guest = model.VMID(100)
 
-func first(t *testing.T, s Setup) storage.Driver {
+func newDriver(t *testing.T, s Setup) storage.Driver {
 	t.Helper()
 	d, _ := s.New(t)
 	return d
@@ -179,7 +179,7 @@ func lifecycle(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
 			needImg(t)
-			d := first(t, s)
+			d := newDriver(t, s)
 			v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 8 * units.MiB})
 			want := storage.Volume{
 				ID: v.ID, VMID: guest, Format: f, Size: 8 * units.MiB, Used: v.Used, Content: storage.Images,
@@ -210,7 +210,7 @@ func lifecycle(t *testing.T, s Setup) {
 
 func numbering(t *testing.T, s Setup) {
 	needImg(t)
-	d := first(t, s)
+	d := newDriver(t, s)
 	a := storage.Allocation{VMID: guest, Size: units.MiB}
 	zero := allocate(t, d, a)
 	a.Format = s.bestFormat()
@@ -229,8 +229,8 @@ func numbering(t *testing.T, s Setup) {
 	}
 }
 
-func taken(t *testing.T, s Setup) {
-	d := first(t, s)
+func duplicateName(t *testing.T, s Setup) {
+	d := newDriver(t, s)
 	a := storage.Allocation{VMID: guest, Name: "vm-100-data", Format: storage.Raw, Size: units.MiB}
 	v := allocate(t, d, a)
 	_, err := d.Allocate(t.Context(), a)
@@ -241,7 +241,7 @@ func taken(t *testing.T, s Setup) {
 }
 
 func badAllocations(t *testing.T, s Setup) {
-	d := first(t, s)
+	d := newDriver(t, s)
 	for name, a := range map[string]storage.Allocation{
 		"no guest":                      {Size: units.MiB},
 		"no size":                       {VMID: guest},
@@ -267,7 +267,7 @@ func badAllocations(t *testing.T, s Setup) {
 }
 
 func invalidNames(t *testing.T, s Setup) {
-	d := first(t, s)
+	d := newDriver(t, s)
 	for _, id := range []string{
 		"", "store", "store:", "store:100", "store:100/", "other:100/vm-100-disk-0.raw", "store:100/../../etc/passwd",
 		"store:../100/vm-100-disk-0.raw", "store:100/vm-101-disk-0.raw", "store:100/vm-100-disk-0", "store:/etc/passwd",
@@ -281,7 +281,7 @@ func invalidNames(t *testing.T, s Setup) {
 }
 
 func notFound(t *testing.T, s Setup) {
-	d := first(t, s)
+	d := newDriver(t, s)
 	id := s.id(guest, "disk-7", storage.Raw)
 	_, _, err := d.File(t.Context(), id)
 	wantErr(t, "File", err, storage.ErrNotFound)
@@ -290,11 +290,11 @@ func notFound(t *testing.T, s Setup) {
 	wantErr(t, "Import", err, storage.ErrNotFound)
 }
 
-// concurrent and oneName use both drivers, as two nodes would.
-func concurrent(t *testing.T, s Setup) {
-	each := racers()
+// concurrentAllocations and concurrentSameName use both drivers, as two nodes would.
+func concurrentAllocations(t *testing.T, s Setup) {
+	each := concurrency()
 	var ids []string
-	race(t, s, each, storage.Allocation{VMID: guest, Format: storage.Raw, Size: units.MiB}, func(
+	allocateConcurrently(t, s, each, storage.Allocation{VMID: guest, Format: storage.Raw, Size: units.MiB}, func(
 		v storage.Volume, err error,
 	) {
 		if err != nil {
@@ -308,9 +308,9 @@ func concurrent(t *testing.T, s Setup) {
 	}
 }
 
-func oneName(t *testing.T, s Setup) {
+func concurrentSameName(t *testing.T, s Setup) {
 	won := 0
-	race(t, s, racers(), storage.Allocation{
+	allocateConcurrently(t, s, concurrency(), storage.Allocation{
 		VMID: guest, Name: "vm-100-only", Format: storage.Raw, Size: units.MiB,
 	}, func(_ storage.Volume, err error) {
 		if err == nil {
@@ -324,16 +324,16 @@ func oneName(t *testing.T, s Setup) {
 	}
 }
 
-// racers is how many allocations each of two drivers makes at once.
-func racers() int {
+// concurrency is how many allocations each of two drivers makes at once.
+func concurrency() int {
 	if testing.Short() {
 		return 3
 	}
 	return 10
 }
 
-// race allocates each times on each of two drivers and hands the results to got, one at a time.
-func race(t *testing.T, s Setup, each int, a storage.Allocation, got func(storage.Volume, error)) {
+// allocateConcurrently makes each allocations on both drivers at once, and passes the results to got, one at a time.
+func allocateConcurrently(t *testing.T, s Setup, each int, a storage.Allocation, got func(storage.Volume, error)) {
 	one, two := s.New(t)
 	if two == nil {
 		two = one
@@ -362,7 +362,7 @@ func inUse(t *testing.T, s Setup) {
 	}
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d := first(t, s)
+			d := newDriver(t, s)
 			v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: units.MiB})
 			path, _, err := d.File(t.Context(), v.ID)
 			if err != nil {
@@ -436,7 +436,7 @@ func importing(t *testing.T, s Setup) {
 	}
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d := first(t, s)
+			d := newDriver(t, s)
 			for _, file := range []string{src, appliance} {
 				v, err := d.Import(t.Context(), storage.Allocation{VMID: guest, Format: f}, file)
 				if err != nil {
@@ -464,7 +464,7 @@ func importing(t *testing.T, s Setup) {
 func oddSizes(t *testing.T, s Setup) {
 	needImg(t)
 	const page = 4 * units.KiB
-	d := first(t, s)
+	d := newDriver(t, s)
 	for _, f := range s.formats() {
 		for _, size := range []int64{1, 1025, 5*units.MiB + 7} {
 			v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: size})
@@ -487,7 +487,7 @@ func oddSizes(t *testing.T, s Setup) {
 func importSize(t *testing.T, s Setup) {
 	needImg(t)
 	src, _ := writeImage(t, 2*units.MiB)
-	d := first(t, s)
+	d := newDriver(t, s)
 	v, err := d.Import(t.Context(), storage.Allocation{VMID: guest, Format: s.bestFormat(), Size: 5 * units.MiB}, src)
 	if err != nil || v.Size != 5*units.MiB {
 		t.Errorf("growing: %+v, %v", v, err)
@@ -500,7 +500,7 @@ func importSize(t *testing.T, s Setup) {
 }
 
 func tooLarge(t *testing.T, s Setup) {
-	d := first(t, s)
+	d := newDriver(t, s)
 	for _, f := range s.formats() {
 		_, err := d.Allocate(t.Context(), storage.Allocation{VMID: guest, Format: f, Size: 1 << 60})
 		wantErr(t, string(f), err, storage.ErrNoSpace)
@@ -511,7 +511,7 @@ func tooLarge(t *testing.T, s Setup) {
 }
 
 func overcommit(t *testing.T, s Setup) {
-	d := first(t, s)
+	d := newDriver(t, s)
 	c, err := d.Capacity(t.Context())
 	noError(t, err)
 	size := storage.RoundUp(c.Available, units.GiB) + 4*units.GiB
@@ -574,7 +574,7 @@ func importFull(t *testing.T, s Setup) {
 }
 
 func capacity(t *testing.T, s Setup) {
-	c, err := first(t, s).Capacity(t.Context())
+	c, err := newDriver(t, s).Capacity(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -606,7 +606,7 @@ func missingStorage(t *testing.T, s Setup) {
 }
 
 func canceledContext(t *testing.T, s Setup) {
-	d := first(t, s)
+	d := newDriver(t, s)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := d.Allocate(ctx, storage.Allocation{VMID: guest, Size: units.MiB}); err == nil {

@@ -22,7 +22,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if a.Size <= 0 {
 		return storage.Volume{}, storage.BadSize(a.Size)
 	}
-	return d.within(ctx, func() (storage.Volume, error) {
+	return d.call(ctx, func() (storage.Volume, error) {
 		// Round up in both layouts, so that a guest can use the whole size.
 		a.Size = storage.RoundUp(a.Size, units.MiB)
 		l, err := d.detectLayout(ctx)
@@ -34,11 +34,11 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 			if full, err := d.storesZeroes(ctx, l); err != nil {
 				return storage.Volume{}, err
 			} else if full {
-				v, err := d.make(ctx, a, a.Size, create)
+				v, err := d.createVolume(ctx, a, a.Size, create)
 				return v, storage.MirrorDoesNotFit(err)
 			}
 		}
-		return d.make(ctx, a, max(a.Data, d.need(l, a.Size, a.Size)), create)
+		return d.createVolume(ctx, a, max(a.Data, d.requiredSpace(l, a.Size, a.Size)), create)
 	})
 }
 
@@ -61,8 +61,8 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s",
 			units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
-	return d.within(ctx, func() (storage.Volume, error) {
-		return d.make(ctx, a, src.Used, func(part string) error {
+	return d.call(ctx, func() (storage.Volume, error) {
+		return d.createVolume(ctx, a, src.Used, func(part string) error {
 			l, err := d.detectLayout(ctx)
 			if err != nil {
 				return err
@@ -83,7 +83,7 @@ func (d *Driver) fill(ctx context.Context, name string, src storage.Source) erro
 	}
 	f, err := sys.OpenDisk(ctx, path, os.O_RDONLY) // so that qemu-img can open it, too
 	if err != nil {
-		return d.translate(err)
+		return d.storageError(err)
 	}
 	defer f.Close()
 	option, progress := storage.ConvertProgress(ctx, src.Size)
@@ -91,7 +91,7 @@ func (d *Driver) fill(ctx context.Context, name string, src storage.Source) erro
 	if err == nil {
 		err = storage.SyncFile(ctx, path)
 	}
-	return d.translate(err)
+	return d.storageError(err)
 }
 
 func (d *Driver) create(ctx context.Context, name string, size int64) error {
@@ -108,64 +108,64 @@ func (d *Driver) checkAllocation(a storage.Allocation) error {
 		storage.CheckBlock(d.cfg.Name, a))
 }
 
-// make calls fill to create a volume under a temporary name, and then gives it its final name. need is the most space
+// createVolume calls fill to create a volume under a temporary name, and then gives it its final name. need is the most space
 // that it can take.
-func (d *Driver) make(
+func (d *Driver) createVolume(
 	ctx context.Context, a storage.Allocation, need int64, fill func(part string) error,
 ) (v storage.Volume, err error) {
-	if err := d.prepare(ctx, need); err != nil {
+	if err := d.cleanUpAndCheckSpace(ctx, need); err != nil {
 		return v, err
 	}
 	part, err := storage.TempName()
 	if err != nil {
-		return v, d.translate(err)
+		return v, d.storageError(err)
 	}
 	if err := fill(part); err != nil {
-		return v, errors.Join(err, d.clear(ctx, part))
+		return v, errors.Join(err, d.destroyIfExists(ctx, part))
 	}
 	name, err := d.publish(ctx, a, part)
 	if err != nil {
-		return v, errors.Join(err, d.clear(ctx, part))
+		return v, errors.Join(err, d.destroyIfExists(ctx, part))
 	}
 	x, err := d.find(ctx, name)
 	if err != nil || ctx.Err() != nil {
-		return v, errors.Join(err, d.translate(ctx.Err()), d.clear(ctx, name))
+		return v, errors.Join(err, d.storageError(ctx.Err()), d.destroyIfExists(ctx, name))
 	}
 	return d.volume(x), nil
 }
 
-// prepare removes the leftovers of dead processes, and the partial replicas whose name now belongs to a guest's own
+// cleanUpAndCheckSpace removes the leftovers of dead processes, and the partial replicas whose name now belongs to a guest's own
 // volume. A replica whose replacement was interrupted gets its name back if that is free. It then checks that need
 // bytes fit.
-func (d *Driver) prepare(ctx context.Context, need int64) error {
+func (d *Driver) cleanUpAndCheckSpace(ctx context.Context, need int64) error {
 	all, err := d.listDatasets(ctx)
 	if err != nil {
 		return err
 	}
-	exists, own := map[string]bool{}, map[string]bool{}
+	exists, obsolete := map[string]bool{}, map[string]bool{}
 	for _, x := range all {
-		exists[d.nameOf(x)], own[incomingPrefix+d.nameOf(x)] = true, x.isVolume() && !x.replica
+		exists[d.nameOf(x)], obsolete[incomingPrefix+d.nameOf(x)] = true, x.isVolume() && !x.replica
 	}
 	for _, x := range all { // a failure means that a dead process's child is still working
 		switch name := d.nameOf(x); {
 		case storage.IsStaleTempName(name) && x.replica && x.originalName != "" && !exists[x.originalName]:
 			_ = d.rename(ctx, name, x.originalName)
-		case storage.IsStaleTempName(name) || own[name]:
-			_ = d.clear(ctx, name)
+		case storage.IsStaleTempName(name) || obsolete[name]:
+			_ = d.destroyIfExists(ctx, name)
 		}
 	}
-	return d.fits(need, all[0])
+	return d.checkSpace(need, all[0])
 }
 
-// need is the free space for giving a volume a size, of which added bytes are new. Only a zvol can reserve space.
-func (d *Driver) need(l layout, size, added int64) int64 {
+// requiredSpace is the free space for giving a volume a size, of which added bytes are new. Only a zvol can reserve space.
+func (d *Driver) requiredSpace(l layout, size, added int64) int64 {
 	if _, zvol := l.(zvols); zvol && !d.cfg.Sparse {
 		return added
 	}
 	return min(added, storage.ThinNeed(size))
 }
 
-func (d *Driver) fits(need int64, pool dataset) error {
+func (d *Driver) checkSpace(need int64, pool dataset) error {
 	if need > pool.available {
 		return d.noSpace(fmt.Sprintf("%s required, %s available",
 			units.FormatBytes(need), units.FormatBytes(pool.available)))
@@ -209,7 +209,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 // rename cannot be interrupted, because the caller must know whether the volume has its name.
 func (d *Driver) rename(ctx context.Context, from, to string) error {
 	if ctx.Err() != nil {
-		return d.translate(ctx.Err())
+		return d.storageError(ctx.Err())
 	}
 	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
@@ -217,7 +217,7 @@ func (d *Driver) rename(ctx context.Context, from, to string) error {
 		return err
 	}
 	return d.retryWhileBusy(ctx, func() error {
-		_, err := d.zfs(ctx, "rename", d.full(from), d.full(to))
+		_, err := d.zfs(ctx, "rename", d.fullName(from), d.fullName(to))
 		return err
 	})
 }

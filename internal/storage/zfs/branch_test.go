@@ -122,7 +122,7 @@ func TestReleaseSnapshotsNamesTheSetAsideDiskThatNeedsThem(t *testing.T) {
 	// This is what a crash in the deletion of the set-aside disk leaves.
 	name := strings.TrimPrefix(kept, "store:")
 	must(t, j.far.detach(ctx, name), j.far.retryWhileBusy(ctx, func() error {
-		_, err := j.far.zfs(ctx, "destroy", "-r", j.far.full(name))
+		_, err := j.far.zfs(ctx, "destroy", "-r", j.far.fullName(name))
 		return err
 	}))
 	must(t, j.far.ReleaseSnapshots(ctx, replicated, "old"))

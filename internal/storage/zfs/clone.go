@@ -13,18 +13,18 @@ import (
 
 // MakeBase implements storage.Cloner. Clones share the base's snapshot, which is immutable.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return storage.Volume{}, err
 	}
 	base := "base-" + strings.TrimPrefix(strings.TrimPrefix(name, "base-"), "vm-")
-	return d.within(ctx, func() (storage.Volume, error) {
+	return d.call(ctx, func() (storage.Volume, error) {
 		if base != name {
 			if err := d.renameToBase(ctx, name, base); err != nil {
 				return storage.Volume{}, err
 			}
 		}
-		if err := d.seal(ctx, base); err != nil {
+		if err := d.ensureBaseSnapshot(ctx, base); err != nil {
 			return storage.Volume{}, err
 		}
 		x, err := d.find(ctx, base)
@@ -52,8 +52,8 @@ func (d *Driver) renameToBase(ctx context.Context, name, base string) error {
 	return d.rename(ctx, name, base)
 }
 
-// seal creates the snapshot of a base if it does not exist.
-func (d *Driver) seal(ctx context.Context, base string) error {
+// ensureBaseSnapshot creates the snapshot of a base if it does not exist.
+func (d *Driver) ensureBaseSnapshot(ctx context.Context, base string) error {
 	if err := d.snap(ctx, base, baseSnap); !errors.Is(err, storage.ErrExists) {
 		return err
 	}
@@ -62,7 +62,7 @@ func (d *Driver) seal(ctx context.Context, base string) error {
 
 // Clone implements storage.Cloner.
 func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) (storage.Volume, error) {
-	base, err := d.split(volid)
+	base, err := d.datasetName(volid)
 	if err != nil {
 		return storage.Volume{}, err
 	}
@@ -73,7 +73,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.within(ctx, func() (storage.Volume, error) {
+	return d.call(ctx, func() (storage.Volume, error) {
 		x, err := d.find(ctx, base)
 		if err != nil {
 			return storage.Volume{}, err
@@ -82,10 +82,10 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s",
 				volid, units.FormatBytes(x.size), units.FormatBytes(a.Size))
 		}
-		if err := d.seal(ctx, base); err != nil {
+		if err := d.ensureBaseSnapshot(ctx, base); err != nil {
 			return storage.Volume{}, err
 		}
-		return d.make(ctx, a, d.need(d.layoutOf(x), a.Size, a.Size-x.size), func(part string) error {
+		return d.createVolume(ctx, a, d.requiredSpace(d.layoutOf(x), a.Size, a.Size-x.size), func(part string) error {
 			l := d.layoutOf(x)
 			if err := l.clone(ctx, base+"@"+baseSnap, part); err != nil {
 				return err
@@ -104,7 +104,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 
 // Source implements storage.Copier. A snapshot is read through a clone of it, which release destroys.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.Source, func(), error) {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return storage.Source{}, nil, err
 	}
@@ -112,7 +112,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 		storage.Source
 		part string
 	}
-	r, err := d.within(ctx, func() (r result, err error) {
+	r, err := d.call(ctx, func() (r result, err error) {
 		x, err := d.find(ctx, name)
 		if err != nil {
 			return r, err
@@ -124,14 +124,14 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 		}
 		path, err := d.layoutOf(x).open(ctx, x)
 		if err == nil {
-			err = d.translate(ctx.Err())
+			err = d.storageError(ctx.Err())
 		}
 		if err != nil && r.part != "" {
-			err = errors.Join(err, d.clear(ctx, r.part))
+			err = errors.Join(err, d.destroyIfExists(ctx, r.part))
 		}
 		r.Source = storage.Source{File: path, Format: storage.Raw, Size: x.size}
 		if err == nil && x.zvol {
-			r.Used = d.dataOf(ctx, x)
+			r.Used = d.dataSize(ctx, x)
 		}
 		return r, err
 	})
@@ -140,7 +140,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 	}
 	return r.Source, func() {
 		if r.part != "" {
-			_ = d.clear(ctx, r.part) // a leftover is removed by the first allocation after a restart
+			_ = d.destroyIfExists(ctx, r.part) // a leftover is removed by the first allocation after a restart
 		}
 	}, nil
 }
@@ -151,7 +151,7 @@ func (d *Driver) cloneToRead(ctx context.Context, x dataset, snapshot string) (p
 		return "", clone, err
 	}
 	if part, err = storage.TempName(); err != nil {
-		return "", clone, d.translate(err)
+		return "", clone, d.storageError(err)
 	}
 	err = d.layoutOf(x).clone(ctx, d.nameOf(x)+"@"+snapshot, part)
 	if errors.Is(err, storage.ErrNotFound) {
@@ -162,18 +162,18 @@ func (d *Driver) cloneToRead(ctx context.Context, x dataset, snapshot string) (p
 		clone, err = d.find(ctx, part)
 	}
 	if err != nil {
-		return "", clone, errors.Join(err, d.clear(ctx, part))
+		return "", clone, errors.Join(err, d.destroyIfExists(ctx, part))
 	}
 	return part, clone, nil
 }
 
-// dataOf returns the uncompressed size of a zvol's data, or 0 if ZFS does not report it.
-func (d *Driver) dataOf(ctx context.Context, x dataset) int64 {
-	return min(d.bytesOf(ctx, x.name, "logicalreferenced"), x.size)
+// dataSize returns the uncompressed size of a zvol's data, or 0 if ZFS does not report it.
+func (d *Driver) dataSize(ctx context.Context, x dataset) int64 {
+	return min(d.numericProperty(ctx, x.name, "logicalreferenced"), x.size)
 }
 
-// bytesOf returns a numeric property of a dataset or snapshot, or 0 if ZFS does not report it.
-func (d *Driver) bytesOf(ctx context.Context, dataset, property string) int64 {
+// numericProperty returns a numeric property of a dataset or snapshot, or 0 if ZFS does not report it.
+func (d *Driver) numericProperty(ctx context.Context, dataset, property string) int64 {
 	out, err := d.zfs(ctx, "get", "-Hp", "-o", "value", property, dataset)
 	if err != nil {
 		return 0

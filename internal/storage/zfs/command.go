@@ -25,11 +25,11 @@ func (d *Driver) zfs(ctx context.Context, args ...string) (string, error) {
 	if err == nil && args[0] == "destroy" { // a deletion may consist of many of these
 		storage.Advanced(ctx)
 	}
-	return out.String(), d.translate(err)
+	return out.String(), d.storageError(err)
 }
 
-// translate converts a command or file system error to a storage error; nil stays nil.
-func (d *Driver) translate(err error) error {
+// storageError converts a command or file system error to a storage error; nil stays nil.
+func (d *Driver) storageError(err error) error {
 	var tool *storage.ToolError
 	switch {
 	// already translated

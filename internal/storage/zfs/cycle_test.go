@@ -333,7 +333,7 @@ func TestForeignSnapshotsOfReplicaDoNotBlockSync(t *testing.T) {
 	j.write(1)
 	j.wantSync(true, 1)
 	for _, name := range []string{"hourly-1", "autosnap_2026-12-24_11:00:02_hourly"} {
-		must(t, command("zfs", "snapshot", j.far.full("vm-100-disk-0")+"@"+name))
+		must(t, command("zfs", "snapshot", j.far.fullName("vm-100-disk-0")+"@"+name))
 	}
 	must(t, j.receiver().CheckAt(t.Context(), replicated, j.newest(j.near)))
 	j.write(2)

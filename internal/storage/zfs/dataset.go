@@ -46,7 +46,7 @@ type dataset struct {
 	resumeToken     string // resume token of an interrupted receive
 	encrypted       bool
 	uncompressed    bool
-	locked          bool // its encryption key is not loaded
+	keyUnavailable  bool // its encryption key is not loaded
 }
 
 func (x dataset) isVolume() bool { return x.size > 0 }
@@ -89,7 +89,7 @@ func (x *dataset) set(property, value string) {
 	case "compression":
 		x.uncompressed = value == "off"
 	case "keystatus":
-		x.locked = value == "unavailable"
+		x.keyUnavailable = value == "unavailable"
 	case "receive_resume_token":
 		x.resumeToken = value
 	}
@@ -153,7 +153,7 @@ func (d *Driver) listDatasets(ctx context.Context) ([]dataset, error) {
 
 // find returns the dataset of one volume.
 func (d *Driver) find(ctx context.Context, name string) (dataset, error) {
-	all, err := d.get(ctx, d.full(name))
+	all, err := d.get(ctx, d.fullName(name))
 	if errors.Is(err, storage.ErrNotFound) {
 		if _, err := d.pool(ctx); err != nil {
 			return dataset{}, err
@@ -171,17 +171,17 @@ func (d *Driver) noVolume(name string) error {
 	return model.Errorf(storage.ErrNotFound, "volume %s:%s does not exist", d.cfg.Name, name)
 }
 
-func (d *Driver) full(name string) string { return d.cfg.Pool + "/" + name }
+func (d *Driver) fullName(name string) string { return d.cfg.Pool + "/" + name }
 
 func (d *Driver) nameOf(x dataset) string { return strings.TrimPrefix(x.name, d.cfg.Pool+"/") }
 
-// split returns the dataset name, relative to the pool, in a volume ID.
-func (d *Driver) split(volid string) (name string, err error) {
+// datasetName returns the dataset name, relative to the pool, in a volume ID.
+func (d *Driver) datasetName(volid string) (name string, err error) {
 	name, _, err = storage.SplitBlock(d.cfg.Name, volid)
 	return name, err
 }
 
-// volume converts a dataset whose name split accepts.
+// volume converts a dataset whose name is that of a valid volume.
 func (d *Driver) volume(x dataset) storage.Volume {
 	name := d.nameOf(x)
 	v := storage.Volume{
@@ -201,7 +201,7 @@ func (d *Driver) checkNoClones(ctx context.Context, name string) error {
 		return err
 	}
 	for _, x := range all {
-		if x.branch || !strings.HasPrefix(x.origin, d.full(name)+"@") {
+		if x.branch || !strings.HasPrefix(x.origin, d.fullName(name)+"@") {
 			continue
 		}
 		if storage.IsTempName(d.nameOf(x)) {
@@ -221,21 +221,21 @@ const busyTimeout = 5 * time.Second
 func (d *Driver) destroy(ctx context.Context, name string) error {
 	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
-	all, err := d.get(ctx, d.full(name)) // find would reject an incomplete volume
+	all, err := d.get(ctx, d.fullName(name)) // find would reject an incomplete volume
 	if err != nil {
 		return err
 	}
 	if err := d.layoutOf(all[0]).detach(ctx, all[0]); err != nil {
 		return err
 	}
-	if err := d.abort(ctx, all[0]); err != nil {
+	if err := d.abortReceive(ctx, all[0]); err != nil {
 		return err
 	}
 	if err := d.releaseBranches(ctx, name); err != nil {
 		return err
 	}
 	err = d.retryWhileBusy(ctx, func() error {
-		_, err := d.zfs(ctx, "destroy", "-r", d.full(name))
+		_, err := d.zfs(ctx, "destroy", "-r", d.fullName(name))
 		return err
 	})
 	if err != nil || !all[0].branch || all[0].origin == "" {
@@ -246,15 +246,15 @@ func (d *Driver) destroy(ctx context.Context, name string) error {
 
 // detach ensures that no process has a volume open. Errors: ErrInUse.
 func (d *Driver) detach(ctx context.Context, name string) error {
-	all, err := d.get(ctx, d.full(name)) // find would reject an incomplete volume
+	all, err := d.get(ctx, d.fullName(name)) // find would reject an incomplete volume
 	if err != nil {
 		return err
 	}
 	return d.layoutOf(all[0]).detach(ctx, all[0])
 }
 
-// clear destroys a volume if it exists.
-func (d *Driver) clear(ctx context.Context, name string) error {
+// destroyIfExists destroys a volume if it exists.
+func (d *Driver) destroyIfExists(ctx context.Context, name string) error {
 	return ignoreNotFound(d.destroy(ctx, name))
 }
 

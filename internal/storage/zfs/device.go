@@ -26,10 +26,11 @@ const (
 )
 
 // awaitFinalDevice waits until OpenZFS has applied hidePartitions to a new zvol. It does that in the background, by
-// replacing the device, and a path of the first device may meanwhile lead to another volume that got its number.
+// replacing the device, and the path of the first device may meanwhile lead to another volume that got its minor
+// number.
 func (z zvols) awaitFinalDevice(ctx context.Context, name string) error {
-	all, err := z.get(ctx, z.full(name))
-	if err != nil || len(all) == 0 || all[0].locked {
+	all, err := z.get(ctx, z.fullName(name))
+	if err != nil || len(all) == 0 || all[0].keyUnavailable {
 		return err
 	}
 	for began := time.Now(); ; time.Sleep(busyTimeout / 100) {
@@ -38,7 +39,7 @@ func (z zvols) awaitFinalDevice(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
-		if final, err := isFinal(ctx, path, all[0].name); err != nil {
+		if final, err := isFinalDevice(ctx, path, all[0].name); err != nil {
 			return z.lockTimeout(err)
 		} else if final {
 			return nil
@@ -51,9 +52,9 @@ func (z zvols) awaitFinalDevice(ctx context.Context, name string) error {
 	}
 }
 
-// isFinal reports whether path is the device of a zvol and has no minor numbers for partitions. It fails only if
+// isFinalDevice reports whether path is the device of a zvol and has no minor numbers for partitions. It fails only if
 // the pools stay locked.
-func isFinal(ctx context.Context, path, name string) (bool, error) {
+func isFinalDevice(ctx context.Context, path, name string) (bool, error) {
 	f, err := sys.OpenDisk(ctx, path, os.O_RDONLY) // which keeps the device's number from being reused
 	if poolsLocked(err) {
 		return false, err
@@ -62,7 +63,7 @@ func isFinal(ctx context.Context, path, name string) (bool, error) {
 	}
 	defer f.Close()
 	var st unix.Stat_t
-	if is, err := sys.ZvolName(f); is != name || unix.Fstat(int(f.Fd()), &st) != nil {
+	if found, err := sys.ZvolName(f); found != name || unix.Fstat(int(f.Fd()), &st) != nil {
 		return errors.Is(err, errors.ErrUnsupported), nil
 	}
 	minors, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/range", unix.Major(st.Rdev), unix.Minor(st.Rdev)))
@@ -72,7 +73,7 @@ func isFinal(ctx context.Context, path, name string) (bool, error) {
 // open returns the device of a zvol. udev's link to it may be late, stale or missing (see DESIGN.md), so the devices
 // are also searched directly.
 func (z zvols) open(ctx context.Context, x dataset) (string, error) {
-	if x.locked {
+	if x.keyUnavailable {
 		return "", model.Errorf(storage.ErrUnavailable,
 			"volume %s:%s is encrypted and its key is not loaded: run `zfs load-key %s`",
 			z.cfg.Name, z.nameOf(x), x.name)
@@ -86,7 +87,7 @@ func (z zvols) open(ctx context.Context, x dataset) (string, error) {
 			return link, nil
 		}
 		if !poolsLocked(err) && (last || time.Since(searched) > searchInterval) {
-			device, searchErr := search(ctx, x.name)
+			device, searchErr := searchDevices(ctx, x.name)
 			if device != "" {
 				return device, nil
 			}
@@ -114,17 +115,17 @@ func (z zvols) lockTimeout(err error) error {
 		z.cfg.Name, err)
 }
 
-// search asks every zvol device for its name and returns the matching one, or "". It also has udev process that device
+// searchDevices asks every zvol device for its name and returns the matching one, or "". It also has udev process that device
 // again, so that the next caller finds the link. Devices that refuse to open are retried after the others; the search
 // fails once none of them has opened for deviceTimeout.
-func search(ctx context.Context, name string) (device string, err error) {
-	once, cancel := context.WithCancel(ctx)
+func searchDevices(ctx context.Context, name string) (device string, err error) {
+	noRetryCtx, cancel := context.WithCancel(ctx)
 	cancel()                                      // sys.OpenDisk then does not retry
 	pending, _ := filepath.Glob("/sys/block/zd*") // the pattern is valid
 	for progress, refusals := time.Now(), 0; len(pending) > 0; pending = pending[1:] {
 		entry := pending[0]
 		device := filepath.Join("/dev", filepath.Base(entry))
-		is, err := zvolAt(once, device)
+		found, err := zvolAt(noRetryCtx, device)
 		switch {
 		case poolsLocked(err):
 			refusals++
@@ -133,7 +134,7 @@ func search(ctx context.Context, name string) (device string, err error) {
 			}
 			pending = append(pending, entry)
 			time.Sleep(busyTimeout / 100) // with a short zvol_open_timeout_ms, a refusal is immediate
-		case err == nil && is == name:
+		case err == nil && found == name:
 			_ = os.WriteFile(filepath.Join(entry, "uevent"), []byte("change"), 0) // as `udevadm trigger` does
 			return device, nil
 		default:
@@ -146,9 +147,9 @@ func search(ctx context.Context, name string) (device string, err error) {
 // checkLink returns an error unless path leads to the named zvol. A device's number can be reused before udev has
 // removed the old link.
 func checkLink(ctx context.Context, path, name string) error {
-	is, err := zvolAt(ctx, path)
-	if err == nil && is != name {
-		err = fmt.Errorf("%s still refers to %s", path, is)
+	found, err := zvolAt(ctx, path)
+	if err == nil && found != name {
+		err = fmt.Errorf("%s still refers to %s", path, found)
 	}
 	if errors.Is(err, errors.ErrUnsupported) { // this version of ZFS does not report names
 		return nil

@@ -25,7 +25,7 @@ func TestFindingADeviceWaitsForThePoolLockAndNamesIt(t *testing.T) {
 		must(t, z.create(ctx, name, units.MiB))
 		x, err := z.find(ctx, name)
 		must(t, err)
-		device, err := search(ctx, x.name)
+		device, err := searchDevices(ctx, x.name)
 		if device == "" {
 			t.Fatalf("%s has no device: %v", name, err)
 		}
@@ -43,14 +43,14 @@ func TestFindingADeviceWaitsForThePoolLockAndNamesIt(t *testing.T) {
 	unlinked.devices = t.TempDir()
 
 	unlock := storagetest.LockZFSPools(t, idleDevice)
-	if device, err := search(ctx, used.name); device != usedDevice {
+	if device, err := searchDevices(ctx, used.name); device != usedDevice {
 		t.Errorf("the search for an open zvol gave %q, %v, want %s", device, err, usedDevice)
 	}
 	for name, run := range map[string]func(context.Context) error{
 		"link":   func(ctx context.Context) error { _, err := z.open(ctx, idle); return err },
 		"search": func(ctx context.Context) error { _, err := unlinked.open(ctx, idle); return err },
 		"final": func(ctx context.Context) error {
-			_, err := isFinal(ctx, idleDevice, idle.name)
+			_, err := isFinalDevice(ctx, idleDevice, idle.name)
 			return z.lockTimeout(err)
 		},
 	} {

@@ -11,12 +11,12 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	src, err := d.within(ctx, func() (storage.Source, error) {
+	src, err := d.call(ctx, func() (storage.Source, error) {
 		if _, err := d.pool(ctx); err != nil {
 			return storage.Source{}, err
 		}
 		src, err := storage.Inspect(ctx, file)
-		return src, d.translate(err)
+		return src, d.storageError(err)
 	})
 	if err != nil {
 		return storage.Volume{}, err

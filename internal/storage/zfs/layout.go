@@ -55,7 +55,7 @@ func (d *Driver) detectLayout(ctx context.Context) (layout, error) {
 		return nil, model.Errorf(storage.ErrUnavailable,
 			"storage %s: `zfs version` reports %q, which is neither OpenZFS nor zfs-fuse", d.cfg.Name, out.String())
 	default:
-		return nil, d.translate(err)
+		return nil, d.storageError(err)
 	}
 	return d.layout, nil
 }
@@ -94,14 +94,14 @@ func (z zvols) create(ctx context.Context, name string, size int64) error {
 	if z.cfg.Blocksize != "" {
 		args = append(args, "-b", z.cfg.Blocksize)
 	}
-	if _, err := z.zfs(ctx, append(args, "-V", strconv.FormatInt(size, 10), z.full(name))...); err != nil {
+	if _, err := z.zfs(ctx, append(args, "-V", strconv.FormatInt(size, 10), z.fullName(name))...); err != nil {
 		return err
 	}
 	return z.awaitFinalDevice(ctx, name)
 }
 
 func (z zvols) clone(ctx context.Context, snapshot, name string) error {
-	if _, err := z.zfs(ctx, "clone", "-o", hidePartitions, z.full(snapshot), z.full(name)); err != nil {
+	if _, err := z.zfs(ctx, "clone", "-o", hidePartitions, z.fullName(snapshot), z.fullName(name)); err != nil {
 		return err
 	}
 	return z.awaitFinalDevice(ctx, name)
@@ -115,7 +115,7 @@ func (z zvols) grow(ctx context.Context, x dataset, size int64) error {
 // detach only checks that the zvol is not open, because the kernel drops a device's pages on its last close. A zvol
 // without its key has no device.
 func (z zvols) detach(ctx context.Context, x dataset) error {
-	if x.locked || !x.isVolume() {
+	if x.keyUnavailable || !x.isVolume() {
 		return nil
 	}
 	release, err := z.lock(ctx, z.nameOf(x))
@@ -144,14 +144,14 @@ func (files) options(size int64) []string {
 
 func (f files) clone(ctx context.Context, snapshot, name string) error {
 	args := append([]string{"clone"}, f.options(1)...) // recordSize reads the real size from the file
-	if _, err := f.zfs(ctx, append(args, f.full(snapshot), f.full(name))...); err != nil {
+	if _, err := f.zfs(ctx, append(args, f.fullName(snapshot), f.fullName(name))...); err != nil {
 		return err
 	}
 	return f.recordSize(ctx, name)
 }
 
 func (f files) create(ctx context.Context, name string, size int64) error {
-	_, err := f.zfs(ctx, append(append([]string{"create"}, f.options(size)...), f.full(name))...)
+	_, err := f.zfs(ctx, append(append([]string{"create"}, f.options(size)...), f.fullName(name))...)
 	if err != nil {
 		return err
 	}
@@ -164,9 +164,9 @@ func (f files) create(ctx context.Context, name string, size int64) error {
 	}
 	file, err := os.OpenFile(filepath.Join(x.mountpoint, diskFile), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
-		return f.translate(err)
+		return f.storageError(err)
 	}
-	return f.translate(errors.Join(file.Truncate(size), file.Sync(), file.Close()))
+	return f.storageError(errors.Join(file.Truncate(size), file.Sync(), file.Close()))
 }
 
 // mount mounts a dataset. It first replaces the stale mounts above it that a dead daemon left, whose open files are
@@ -180,12 +180,12 @@ func (f files) mount(ctx context.Context, x dataset) error {
 	}
 	done, err := f.cfg.Locks.Acquire(ctx, mountLock) // parents must be mounted first
 	if err != nil {
-		return f.translate(err)
+		return f.storageError(err)
 	}
 	defer done()
-	gone, err := detachDead(x.mountpoint)
+	gone, err := detachStaleMounts(x.mountpoint)
 	if err != nil {
-		return f.translate(err)
+		return f.storageError(err)
 	}
 	if gone { // remount the parents first
 		if _, err := f.zfs(ctx, "mount", "-a"); err != nil {
@@ -198,8 +198,8 @@ func (f files) mount(ctx context.Context, x dataset) error {
 	return nil
 }
 
-// detachDead lazily unmounts the stale mounts on the way to path, with everything below them.
-func detachDead(path string) (gone bool, err error) {
+// detachStaleMounts lazily unmounts the stale mounts on the way to path, with everything below them.
+func detachStaleMounts(path string) (gone bool, err error) {
 	dir := "/"
 	for part := range strings.SplitSeq(path, "/") {
 		dir = filepath.Join(dir, part)
@@ -232,7 +232,7 @@ func (f files) open(ctx context.Context, x dataset) (string, error) {
 		return "", model.Errorf(storage.ErrUnavailable,
 			"volume %s:%s is missing its image file %s: roll back to a snapshot", f.cfg.Name, f.nameOf(x), path)
 	}
-	return path, f.translate(err)
+	return path, f.storageError(err)
 }
 
 func (f files) grow(ctx context.Context, x dataset, size int64) error {
@@ -241,7 +241,7 @@ func (f files) grow(ctx context.Context, x dataset, size int64) error {
 		return err
 	}
 	if err := os.Truncate(path, size); err != nil {
-		return f.translate(err)
+		return f.storageError(err)
 	}
 	return f.recordSize(ctx, f.nameOf(x))
 }
@@ -267,9 +267,9 @@ func (f files) recordSize(ctx context.Context, name string) error {
 	}
 	info, err := os.Stat(path)
 	if err != nil {
-		return f.translate(err)
+		return f.storageError(err)
 	}
-	_, err = f.zfs(ctx, "set", fmt.Sprintf("%s=%d", sizeProperty, info.Size()), f.full(name))
+	_, err = f.zfs(ctx, "set", fmt.Sprintf("%s=%d", sizeProperty, info.Size()), f.fullName(name))
 	return err
 }
 
@@ -279,7 +279,7 @@ func (d *Driver) lock(ctx context.Context, name string) (release func(), err err
 	if err != nil {
 		return nil, err
 	}
-	if x.locked { // it cannot be open without its key
+	if x.keyUnavailable { // it cannot be open without its key
 		return func() {}, nil
 	}
 	path, err := d.layoutOf(x).open(ctx, x)
@@ -300,14 +300,14 @@ func (d *Driver) lock(ctx context.Context, name string) (release func(), err err
 		return func() {}, nil
 	}
 	if err != nil {
-		return nil, d.translate(err)
+		return nil, d.storageError(err)
 	}
 	if err := storage.LockImage(f); err != nil {
 		f.Close()
 		if errors.Is(err, storage.ErrInUse) {
 			return nil, d.inUse(name)
 		}
-		return nil, d.translate(err)
+		return nil, d.storageError(err)
 	}
 	return func() { f.Close() }, nil
 }

@@ -18,14 +18,14 @@ var (
 
 // Lineage implements storage.Replicator.
 func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, error) {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return storage.Lineage{}, err
 	}
-	return d.within(ctx, func() (l storage.Lineage, err error) {
+	return d.call(ctx, func() (l storage.Lineage, err error) {
 		x, err := d.find(ctx, name)
-		// prepare restores the name of a replica that was being replaced
-		if errors.Is(err, storage.ErrNotFound) && d.prepare(ctx, 0) == nil {
+		// cleanUpAndCheckSpace restores the name of a replica that was being replaced
+		if errors.Is(err, storage.ErrNotFound) && d.cleanUpAndCheckSpace(ctx, 0) == nil {
 			x, err = d.find(ctx, name)
 		}
 		if err != nil {
@@ -37,11 +37,11 @@ func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, er
 
 // withLineage calls f with a volume's dataset and lineage.
 func (d *Driver) withLineage(ctx context.Context, volid string, f func(x dataset, l storage.Lineage) error) error {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		x, err := d.find(ctx, name)
 		if err != nil {
 			return err
@@ -86,17 +86,17 @@ func idOf(marks []storage.Mark, name string) string {
 	return ""
 }
 
-func has(marks []storage.Mark, id string) bool {
+func hasID(marks []storage.Mark, id string) bool {
 	return slices.ContainsFunc(marks, func(m storage.Mark) bool { return m.ID == id })
 }
 
 // Bookmark implements storage.Bookmarker. zfs-fuse has no bookmarks, and there this does nothing.
 func (d *Driver) Bookmark(ctx context.Context, volid, snapshot, bookmark string) error {
-	name, err := d.splitMutable(volid, "volid")
+	name, err := d.mutableDatasetName(volid, "volid")
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		if supported, err := d.isOpenZFS(ctx); !supported {
 			return err
 		}
@@ -108,13 +108,13 @@ func (d *Driver) Bookmark(ctx context.Context, volid, snapshot, bookmark string)
 		if err != nil {
 			return err
 		}
-		is, want := idOf(l.Bookmarks, bookmark), idOf(l.Marks, snapshot)
+		current, want := idOf(l.Bookmarks, bookmark), idOf(l.Marks, snapshot)
 		switch {
 		case want == "":
-			return d.noMark(volid, snapshot)
-		case is == want:
+			return d.noSnapshotError(volid, snapshot)
+		case current == want:
 			return nil
-		case is != "":
+		case current != "":
 			if _, err := d.zfs(ctx, "destroy", x.name+"#"+bookmark); err != nil {
 				return err
 			}
@@ -124,6 +124,6 @@ func (d *Driver) Bookmark(ctx context.Context, volid, snapshot, bookmark string)
 	})
 }
 
-func (d *Driver) noMark(volid, snapshot string) error {
+func (d *Driver) noSnapshotError(volid, snapshot string) error {
 	return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot %s created by this storage", volid, snapshot)
 }

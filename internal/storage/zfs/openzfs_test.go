@@ -369,7 +369,7 @@ func TestTheDeviceOfANewZvolIsNotReplacedLater(t *testing.T) {
 			name := fmt.Sprintf("vm-100-disk-%d", n)
 			if err := d.create(t.Context(), name, units.MiB); err != nil {
 				t.Error(err)
-			} else if err := checkFinalDevice(t.Context(), d.full(name)); err != nil {
+			} else if err := checkFinalDevice(t.Context(), d.fullName(name)); err != nil {
 				t.Error(err)
 			}
 		})
@@ -390,7 +390,7 @@ func checkFinalDevice(ctx context.Context, name string) error {
 		}
 		is, err := sys.ZvolName(f)
 		skipped = errors.Join(skipped, err)
-		final, err := isFinal(ctx, f.Name(), name) // OpenZFS refuses only the first open
+		final, err := isFinalDevice(ctx, f.Name(), name) // OpenZFS refuses only the first open
 		skipped = errors.Join(skipped, err)
 		f.Close()
 		if is == name && final {
@@ -415,7 +415,7 @@ func TestZvolWithoutUdevLinkIsFound(t *testing.T) {
 	if err != nil || device == named {
 		t.Fatalf("got %s, %v", device, err)
 	}
-	if is, err := zvolAt(t.Context(), device); err != nil || is != d.full("vm-100-disk-0") {
+	if is, err := zvolAt(t.Context(), device); err != nil || is != d.fullName("vm-100-disk-0") {
 		t.Errorf("%s is %s, %v", device, is, err)
 	}
 	testutil.Eventually(t, "udev has created "+named, func() bool {

@@ -13,12 +13,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Scheme is the prefix of the places that [Probe] accepts.
+// Scheme is the prefix of the storage locations that [Probe] accepts.
 const Scheme = "zfs:"
 
-// probeLimit kills a hung ZFS query, if the kernel allows that. Package health has its own timeouts for declaring a
+// probeTimeout kills a hung ZFS query, if the kernel allows that. Package health has its own timeouts for declaring a
 // storage lost.
-const probeLimit = 20 * time.Second
+const probeTimeout = 20 * time.Second
 
 // Place implements storage.Probed.
 func (d *Driver) Place() string {
@@ -30,7 +30,7 @@ func (d *Driver) Place() string {
 // reflects the guests' I/O. It may hang with ZFS, so call it in a child process.
 func Probe(ctx context.Context, place string) error {
 	pool := strings.TrimPrefix(place, Scheme)
-	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var out bytes.Buffer
 	err := storage.Run(ctx, nil, &out, "zpool", "list", "-H", "-o", "health", pool)
@@ -39,11 +39,11 @@ func Probe(ctx context.Context, place string) error {
 	} else if err != nil {
 		return err
 	}
-	return healthy(pool, strings.TrimSpace(out.String()))
+	return checkPoolState(pool, strings.TrimSpace(out.String()))
 }
 
-// healthy rejects the pool states in which I/O can fail. A degraded pool is healthy enough.
-func healthy(pool, state string) error {
+// checkPoolState rejects the pool states in which I/O can fail. A degraded pool is healthy enough.
+func checkPoolState(pool, state string) error {
 	if slices.Contains([]string{"ONLINE", "DEGRADED"}, state) {
 		return nil
 	}

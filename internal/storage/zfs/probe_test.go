@@ -34,7 +34,7 @@ func TestOnlyOnlineAndDegradedPoolsAreHealthy(t *testing.T) {
 	for state, wantHealthy := range map[string]bool{
 		"ONLINE": true, "DEGRADED": true, "FAULTED": false, "UNAVAIL": false, "SUSPENDED": false, "": false,
 	} {
-		if err := healthy("tank", state); (err == nil) != wantHealthy {
+		if err := checkPoolState("tank", state); (err == nil) != wantHealthy {
 			t.Errorf("%q: %v", state, err)
 		}
 	}

@@ -25,29 +25,29 @@ func (d *Driver) SendSince(ctx context.Context, volid, from, to string, w io.Wri
 		}
 		switch {
 		case p.To == "":
-			return d.noMark(volid, to)
+			return d.noSnapshotError(volid, to)
 		case from == "":
 			p.Size = x.size
 			if !x.uncompressed { // otherwise the target may need much less
-				p.Stored = d.bytesOf(ctx, x.name+"@"+to, "referenced")
+				p.Stored = d.numericProperty(ctx, x.name+"@"+to, "referenced")
 			}
 			if x.zvol { // RAID-Z padding is not sent
-				p.Stored = min(p.Stored, d.bytesOf(ctx, x.name+"@"+to, "logicalreferenced"))
+				p.Stored = min(p.Stored, d.numericProperty(ctx, x.name+"@"+to, "logicalreferenced"))
 			}
 		case p.From == "":
-			return d.noMark(volid, from)
+			return d.noSnapshotError(volid, from)
 		}
-		return d.send(ctx, w, p, append(x.options(base, from == ""), x.name+"@"+to)...)
+		return d.send(ctx, w, p, append(x.sendOptions(base, from == ""), x.name+"@"+to)...)
 	})
 }
 
 // Estimate implements storage.Estimator.
 func (d *Driver) Estimate(ctx context.Context, volid, from, to string) int64 {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return 0
 	}
-	size := func(property string) int64 { return d.bytesOf(ctx, d.full(name)+"@"+to, property) }
+	size := func(property string) int64 { return d.numericProperty(ctx, d.fullName(name)+"@"+to, property) }
 	switch openZFS, _ := d.isOpenZFS(ctx); { // an error is reported by the transfer
 	case openZFS && from == "":
 		return size("logicalreferenced")
@@ -61,9 +61,9 @@ func (d *Driver) Estimate(ctx context.Context, volid, from, to string) int64 {
 	return 0
 }
 
-// options returns the `zfs send` options for replication. Sending the properties of a zvol or with an incremental
+// sendOptions returns the `zfs send` options for replication. Sending the properties of a zvol or with an incremental
 // stream would turn the replica into a guest's own volume.
-func (x dataset) options(since string, full bool) (options []string) {
+func (x dataset) sendOptions(since string, full bool) (options []string) {
 	if x.encrypted { // it stays encrypted in transit and on the target
 		options = append(options, "-w")
 	}
@@ -80,11 +80,11 @@ func (x dataset) options(since string, full bool) (options []string) {
 // returns model.ErrConflict if the changes are not based on the replica's newest snapshot, or if volid is not a
 // replica.
 func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) error {
-	name, err := d.splitMutable(volid, "volid")
+	name, err := d.mutableDatasetName(volid, "volid")
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		p, content, err := readStreamHeader(from)
 		if err != nil {
 			return err
@@ -106,7 +106,7 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		}
 		switch {
 		case !x.replica:
-			return d.noReplica(name)
+			return d.notReplicaError(name)
 		case have == p.To:
 			_, err := io.Copy(io.Discard, content)
 			if err == nil && p.Rest { // the partial state is no longer needed
@@ -123,7 +123,7 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 	})
 }
 
-func (d *Driver) noReplica(name string) error {
+func (d *Driver) notReplicaError(name string) error {
 	return model.Errorf(model.ErrConflict,
 		"volume %s:%s is a guest's disk, not a replica: replicating to it would overwrite its data", d.cfg.Name, name)
 }
@@ -135,22 +135,22 @@ func (d *Driver) receiveReplica(ctx context.Context, name string, p streamHeader
 		return err
 	}
 	old, need := "", max(units.MiB, p.Stored)
-	if p.Zvol && !p.Rest && !d.cfg.Sparse { // freeze reserves this, and must not fail after the transfer
+	if p.Zvol && !p.Rest && !d.cfg.Sparse { // makeReplica reserves this, and must not fail after the transfer
 		need = p.Size
 	}
 	if p.Zvol && !p.Rest { // an earlier attempt that cannot be resumed must not count against the space
-		if err := d.clear(ctx, incomingPrefix+name); err != nil {
+		if err := d.destroyIfExists(ctx, incomingPrefix+name); err != nil {
 			return err
 		}
 	}
-	_, err = d.make(ctx, storage.Allocation{VMID: vmid, Name: name}, need, func(part string) error {
+	_, err = d.createVolume(ctx, storage.Allocation{VMID: vmid, Name: name}, need, func(part string) error {
 		if err := d.receiveFull(ctx, name, p, content, part); err != nil {
 			return err
 		}
-		if err := d.freeze(ctx, part); err != nil {
+		if err := d.makeReplica(ctx, part); err != nil {
 			return err
 		}
-		old, err = d.setAside(ctx, name)
+		old, err = d.renameOldReplica(ctx, name)
 		return err
 	})
 	switch {
@@ -159,7 +159,7 @@ func (d *Driver) receiveReplica(ctx context.Context, name string, p streamHeader
 	case err != nil:
 		return errors.Join(err, d.rename(context.WithoutCancel(ctx), old, name))
 	}
-	return d.clear(ctx, old)
+	return d.destroyIfExists(ctx, old)
 }
 
 // receiveFull creates the dataset part from a full stream, which may be a resumed one.
@@ -167,17 +167,17 @@ func (d *Driver) receiveFull(
 	ctx context.Context, name string, p streamHeader, content *pieceReader, part string,
 ) error {
 	if !p.Zvol {
-		return d.receive(ctx, p, content, d.full(part))
+		return d.receive(ctx, p, content, d.fullName(part))
 	}
-	if err := d.receiveResumable(ctx, p, content, d.full(incomingPrefix+name)); err != nil {
+	if err := d.receiveResumable(ctx, p, content, d.fullName(incomingPrefix+name)); err != nil {
 		return err
 	}
 	return d.rename(ctx, incomingPrefix+name, part)
 }
 
-// setAside gives a replica a temporary name and returns that, or "" if there is no replica. It rejects a volume that
+// renameOldReplica gives a replica a temporary name and returns that, or "" if there is no replica. It rejects a volume that
 // was promoted meanwhile.
-func (d *Driver) setAside(ctx context.Context, name string) (old string, err error) {
+func (d *Driver) renameOldReplica(ctx context.Context, name string) (old string, err error) {
 	x, err := d.find(ctx, name)
 	switch {
 	case errors.Is(err, storage.ErrNotFound):
@@ -185,11 +185,11 @@ func (d *Driver) setAside(ctx context.Context, name string) (old string, err err
 	case err != nil:
 		return "", err
 	case !x.replica:
-		return "", d.noReplica(name)
+		return "", d.notReplicaError(name)
 	}
 	old, err = storage.TempName()
 	if err != nil {
-		return "", d.translate(err)
+		return "", d.storageError(err)
 	}
 	if _, err := d.zfs(ctx, "set", nameProperty+"="+name, x.name); err != nil {
 		return "", err
@@ -200,8 +200,8 @@ func (d *Driver) setAside(ctx context.Context, name string) (old string, err err
 	return old, nil
 }
 
-// freeze turns a volume into a replica: it records the size, unmounts it and makes it read-only.
-func (d *Driver) freeze(ctx context.Context, name string) error {
+// makeReplica turns a volume into a replica: it records the size, unmounts it and makes it read-only.
+func (d *Driver) makeReplica(ctx context.Context, name string) error {
 	x, err := d.find(ctx, name)
 	if err != nil {
 		return err
@@ -217,13 +217,13 @@ func (d *Driver) freeze(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	return d.mark(ctx, name, "on")
+	return d.setReplicaProperties(ctx, name, "on")
 }
 
-// mark sets whether a volume is a replica.
-func (d *Driver) mark(ctx context.Context, name, replica string) error {
+// setReplicaProperties sets whether a volume is a replica.
+func (d *Driver) setReplicaProperties(ctx context.Context, name, replica string) error {
 	for _, property := range []string{"readonly", replicaProperty} { // zfs-fuse sets only one at a time
-		if _, err := d.zfs(ctx, "set", property+"="+replica, d.full(name)); err != nil {
+		if _, err := d.zfs(ctx, "set", property+"="+replica, d.fullName(name)); err != nil {
 			return err
 		}
 	}
@@ -236,15 +236,15 @@ func (d *Driver) receiveChanges(ctx context.Context, x dataset, p streamHeader, 
 		return err
 	}
 	if !p.Rest {
-		if err := d.abort(ctx, x); err != nil {
+		if err := d.abortReceive(ctx, x); err != nil {
 			return err
 		}
 	}
 	// Without -F, ZFS refuses if even a timestamp has changed since the snapshot.
-	failed := d.receiveResumable(ctx, p, content, "-F", x.name)
+	receiveErr := d.receiveResumable(ctx, p, content, "-F", x.name)
 	// Check the result rather than the exit code, because zfs-fuse may report an error after it has succeeded.
 	if err := d.labelReceived(ctx, x, p); err != nil {
-		return cmp.Or(failed, err)
+		return cmp.Or(receiveErr, err)
 	}
 	if err := l.recordSize(ctx, d.nameOf(x)); err != nil {
 		return err
@@ -289,9 +289,9 @@ func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 			return err
 		}
 		if idOf(l.Marks, snapshot) == "" {
-			return d.noMark(volid, snapshot)
+			return d.noSnapshotError(volid, snapshot)
 		}
-		if err := d.mayDiscardAfter(ctx, name, snapshot); err != nil {
+		if err := d.checkDiscardAfter(ctx, name, snapshot); err != nil {
 			return err
 		}
 		return d.rollBack(ctx, name, snapshot)
@@ -300,19 +300,19 @@ func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 
 // Rename implements storage.Replicator. Once begun, the rename is not interrupted.
 func (d *Driver) Rename(ctx context.Context, volid, to string) error {
-	name, err := d.splitMutable(volid, "volid")
+	name, err := d.mutableDatasetName(volid, "volid")
 	if err != nil {
 		return err
 	}
-	next, err := d.splitMutable(to, "to")
+	next, err := d.mutableDatasetName(to, "to")
 	if err != nil {
 		return err
 	}
-	_, was, _ := storage.SplitBlock(d.cfg.Name, volid)
-	if _, is, _ := storage.SplitBlock(d.cfg.Name, to); was != is {
-		return model.Invalidf("to", "%s is not a valid volume name for guest %s", to, was)
+	_, fromGuest, _ := storage.SplitBlock(d.cfg.Name, volid)
+	if _, toGuest, _ := storage.SplitBlock(d.cfg.Name, to); fromGuest != toGuest {
+		return model.Invalidf("to", "%s is not a valid volume name for guest %s", to, fromGuest)
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		if _, err := d.find(ctx, name); err != nil {
 			return err
 		}
@@ -321,11 +321,11 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 }
 
 func (d *Driver) setReplica(ctx context.Context, volid, replica string, before func(name string) error) error {
-	name, err := d.splitMutable(volid, "volid")
+	name, err := d.mutableDatasetName(volid, "volid")
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		if err := d.discardPart(ctx, name); err != nil {
 			return err
 		}
@@ -338,6 +338,6 @@ func (d *Driver) setReplica(ctx context.Context, volid, replica string, before f
 		if err := d.detach(ctx, name); err != nil { // so that the next mount uses the new mode
 			return err
 		}
-		return d.mark(ctx, name, replica)
+		return d.setReplicaProperties(ctx, name, replica)
 	})
 }

@@ -185,8 +185,8 @@ func TestReplicaIsKeptUntilReplacementIsComplete(t *testing.T) {
 	}
 
 	// An agent died while it was replacing this replica.
-	aside, err := to.setAside(ctx, "vm-100-disk-0")
-	must(t, err, command("zfs", "rename", to.full(aside), to.full("sauh-part-999999-1-X")))
+	aside, err := to.renameOldReplica(ctx, "vm-100-disk-0")
+	must(t, err, command("zfs", "rename", to.fullName(aside), to.fullName("sauh-part-999999-1-X")))
 	if l, err := to.Lineage(ctx, id); err != nil || !l.Replica || len(l.Marks) != 1 {
 		t.Fatalf("the replica that was being replaced is %+v, %v", l, err)
 	}

@@ -22,7 +22,7 @@ const incomingPrefix = "sauh-arriving-"
 
 // Parts implements storage.Resumer.
 func (d *Driver) Parts(ctx context.Context) (map[string]string, error) {
-	return d.within(ctx, func() (map[string]string, error) {
+	return d.call(ctx, func() (map[string]string, error) {
 		if supported, err := d.isOpenZFS(ctx); !supported {
 			return nil, err
 		}
@@ -33,7 +33,7 @@ func (d *Driver) Parts(ctx context.Context) (map[string]string, error) {
 		parts := map[string]string{}
 		for _, x := range all {
 			volid := d.cfg.Name + ":" + strings.TrimPrefix(d.nameOf(x), incomingPrefix)
-			if _, err := d.split(volid); err == nil && x.resumeToken != "" {
+			if _, err := d.datasetName(volid); err == nil && x.resumeToken != "" {
 				parts[volid] = x.resumeToken
 			}
 		}
@@ -45,7 +45,7 @@ func (d *Driver) Parts(ctx context.Context) (map[string]string, error) {
 func (d *Driver) SendRest(ctx context.Context, volid, part string, w io.Writer) error {
 	return d.withLineage(ctx, volid, func(x dataset, l storage.Lineage) error {
 		p := d.readToken(ctx, part)
-		if !x.zvol || !has(l.Marks, p.To) || p.From != "" && !has(l.Marks, p.From) && !has(l.Bookmarks, p.From) {
+		if !x.zvol || !hasID(l.Marks, p.To) || p.From != "" && !hasID(l.Marks, p.From) && !hasID(l.Bookmarks, p.From) {
 			return model.Errorf(storage.ErrNotFound,
 				"volume %s no longer has the snapshot needed to resume the transfer", volid)
 		}
@@ -80,11 +80,11 @@ func (d *Driver) readToken(ctx context.Context, token string) streamHeader {
 
 // Forget implements storage.Resumer.
 func (d *Driver) Forget(ctx context.Context, volid string) error {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error { return d.discardPart(ctx, name) })
+	return d.callNoResult(ctx, func() error { return d.discardPart(ctx, name) })
 }
 
 func (d *Driver) discardPart(ctx context.Context, name string) error {
@@ -99,17 +99,17 @@ func (d *Driver) discardPart(ctx context.Context, name string) error {
 	for _, x := range all {
 		switch d.nameOf(x) {
 		case name:
-			errs = append(errs, d.abort(ctx, x))
+			errs = append(errs, d.abortReceive(ctx, x))
 		case incomingPrefix + name:
-			errs = append(errs, d.clear(ctx, incomingPrefix+name))
+			errs = append(errs, d.destroyIfExists(ctx, incomingPrefix+name))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// abort discards the partial state of an interrupted receive. While that exists, ZFS refuses other streams and the base
+// abortReceive discards the partial state of an interrupted receive. While that exists, ZFS refuses other streams and the base
 // snapshot cannot be deleted. For a full stream, the whole dataset is removed.
-func (d *Driver) abort(ctx context.Context, x dataset) error {
+func (d *Driver) abortReceive(ctx context.Context, x dataset) error {
 	if x.resumeToken == "" {
 		return nil
 	}

@@ -229,12 +229,12 @@ func TestEncryptedVolumeIsSentRaw(t *testing.T) {
 	}
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
 	must(t, far.ReceiveInto(ctx, disk, resumeStream(t, near, sendInterrupted(t, near, far, "one", "two"))))
-	must(t, far.Promote(ctx, disk), command("zfs", "load-key", "-L", "file://"+key, far.full("vm-100-disk-0")))
+	must(t, far.Promote(ctx, disk), command("zfs", "load-key", "-L", "file://"+key, far.fullName("vm-100-disk-0")))
 	must(t, qemuIO(t, far, disk, "read -P 2 0 4M"), qemuIO(t, far, disk, "write -P 3 0 4M"))
 
 	var wire bytes.Buffer // the whole volume goes to another node
 	must(t, near.Send(ctx, disk, &wire))
 	v, err := far.Receive(ctx, storage.Allocation{VMID: 101}, &wire)
-	must(t, err, command("zfs", "load-key", "-L", "file://"+key, far.full(strings.TrimPrefix(v.ID, "store:"))),
+	must(t, err, command("zfs", "load-key", "-L", "file://"+key, far.fullName(strings.TrimPrefix(v.ID, "store:"))),
 		qemuIO(t, far, v.ID, "read -P 2 0 4M"))
 }

@@ -25,9 +25,9 @@ type streamHeader struct {
 	To   string `json:"to,omitempty"`
 	// Size is the volume's size for a full stream, or 0 if it is unknown.
 	Size int64 `json:"size,omitempty"`
-	// Stored is the space that such a volume takes at least, 0 if that is unknown.
+	// MinSpace is the least space that the volume of a full stream takes, or 0 if that is unknown.
 	Stored int64 `json:"stored,omitempty"`
-	// Rest means that the stream resumes an interrupted one.
+	// Resumed means that the stream resumes an interrupted one.
 	Rest bool `json:"rest,omitempty"`
 }
 
@@ -111,7 +111,7 @@ func (d *Driver) send(ctx context.Context, to io.Writer, p streamHeader, args ..
 	case w.err != nil: // the reader's error is more precise than that of ZFS
 		return w.err
 	case err != nil:
-		return d.translate(err)
+		return d.storageError(err)
 	}
 	return w.piece(nil)
 }
@@ -181,10 +181,10 @@ func (d *Driver) receive(ctx context.Context, p streamHeader, content *pieceRead
 		args = append([]string{"-o", hidePartitions}, args...)
 	}
 	err = d.command(ctx, content, nil, append([]string{"receive"}, args...)...)
-	if _, rest := io.Copy(io.Discard, content); rest != nil { // a broken stream is the cause of any other error
+	if _, drainErr := io.Copy(io.Discard, content); drainErr != nil { // a broken stream is the cause of any other error
 		return errIncompleteStream()
 	}
-	return d.translate(err)
+	return d.storageError(err)
 }
 
 // receiveResumable is receive, but keeps the received part if the stream is interrupted. If ZFS rejects a complete
@@ -197,16 +197,16 @@ func (d *Driver) receiveResumable(ctx context.Context, p streamHeader, content *
 	if err == nil || !errors.Is(content.err, io.EOF) || ctx.Err() != nil {
 		return err
 	}
-	all, gone := d.get(ctx, args[len(args)-1])
-	if gone != nil {
-		return errors.Join(err, ignoreNotFound(gone))
+	all, getErr := d.get(ctx, args[len(args)-1])
+	if getErr != nil {
+		return errors.Join(err, ignoreNotFound(getErr))
 	}
-	return errors.Join(err, d.abort(ctx, all[0]))
+	return errors.Join(err, d.abortReceive(ctx, all[0]))
 }
 
 // Send implements storage.Sender.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return err
 	}
@@ -214,7 +214,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it",
 			volid)
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		release, err := d.lock(ctx, name)
 		if err != nil {
 			return err
@@ -241,9 +241,9 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		if x.encrypted { // an encrypted volume can only be sent raw with its properties
 			options = append(options, "-w")
 		}
-		estimate := d.Estimate(ctx, volid, "", sendSnap) + d.bytesOf(ctx, d.full(name), "usedbysnapshots")
+		estimate := d.Estimate(ctx, volid, "", sendSnap) + d.numericProperty(ctx, d.fullName(name), "usedbysnapshots")
 		err = d.sendEstimated(ctx, to, estimate, streamHeader{Zvol: x.zvol},
-			append(options, d.full(name)+"@"+sendSnap)...)
+			append(options, d.fullName(name)+"@"+sendSnap)...)
 		return errors.Join(err, d.dropSnapshot(ctx, name, sendSnap))
 	})
 }
@@ -253,13 +253,13 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.within(ctx, func() (storage.Volume, error) {
-		return d.make(ctx, a, 0, func(part string) error {
+	return d.call(ctx, func() (storage.Volume, error) {
+		return d.createVolume(ctx, a, 0, func(part string) error {
 			p, content, err := readStreamHeader(from)
 			if err != nil {
 				return err
 			}
-			if err := d.receive(ctx, p, content, d.full(part)); err != nil {
+			if err := d.receive(ctx, p, content, d.fullName(part)); err != nil {
 				return err
 			}
 			if err := d.dropSnapshot(ctx, part, sendSnap); err != nil {

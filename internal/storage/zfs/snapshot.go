@@ -22,9 +22,9 @@ const (
 
 func randomID() string { return rand.Text() }
 
-// splitMutable is split for operations that are not allowed on a base.
-func (d *Driver) splitMutable(volid, param string) (string, error) {
-	name, err := d.split(volid)
+// mutableDatasetName is datasetName for operations that are not allowed on a base.
+func (d *Driver) mutableDatasetName(volid, param string) (string, error) {
+	name, err := d.datasetName(volid)
 	if err == nil && storage.IsBase(name) {
 		err = model.Invalidf(param, "%s is a read-only template volume: clone it and change the clone", volid)
 	}
@@ -33,17 +33,17 @@ func (d *Driver) splitMutable(volid, param string) (string, error) {
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Driver) SnapshotMaker(_ context.Context, volid string) (storage.Maker, error) {
-	_, err := d.splitMutable(volid, "snapname")
+	_, err := d.mutableDatasetName(volid, "snapname")
 	return storage.ByDriver, err
 }
 
 // Snapshots implements storage.Snapshotter.
 func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return nil, err
 	}
-	return d.within(ctx, func() ([]string, error) { return d.snapshots(ctx, name) })
+	return d.call(ctx, func() ([]string, error) { return d.snapshots(ctx, name) })
 }
 
 // snapshots lists a volume's snapshots, oldest first, including those of other programs but not Send's temporary one.
@@ -56,7 +56,7 @@ func (d *Driver) snapshots(ctx context.Context, name string) ([]string, error) {
 
 // listSnapshots is like snapshots, but also accepts an unfinished volume.
 func (d *Driver) listSnapshots(ctx context.Context, name string) ([]string, error) {
-	out, err := d.zfs(ctx, "list", "-H", "-r", "-d", "1", "-t", "snapshot", "-o", "name", d.full(name))
+	out, err := d.zfs(ctx, "list", "-H", "-r", "-d", "1", "-t", "snapshot", "-o", "name", d.fullName(name))
 	if err != nil {
 		return nil, err
 	}
@@ -71,14 +71,14 @@ func (d *Driver) listSnapshots(ctx context.Context, name string) ([]string, erro
 
 // Snapshot implements storage.Snapshotter.
 func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
-	volume, err := d.splitMutable(volid, "snapname")
+	volume, err := d.mutableDatasetName(volid, "snapname")
 	if err != nil {
 		return err
 	}
 	if err := storage.CheckSnapshot(name); err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		if err := d.flush(ctx, volume); err != nil {
 			return err
 		}
@@ -91,14 +91,14 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 }
 
 func (d *Driver) snap(ctx context.Context, volume, name string) error {
-	_, err := d.zfs(ctx, "snapshot", "-o", idProperty+"="+randomID(), d.full(volume)+"@"+name)
+	_, err := d.zfs(ctx, "snapshot", "-o", idProperty+"="+randomID(), d.fullName(volume)+"@"+name)
 	return err
 }
 
 // flush writes the kernel's cached data for a volume back to ZFS.
 func (d *Driver) flush(ctx context.Context, name string) error {
 	x, err := d.find(ctx, name)
-	if err != nil || x.locked {
+	if err != nil || x.keyUnavailable {
 		return err
 	}
 	path, err := d.layoutOf(x).open(ctx, x)
@@ -107,19 +107,19 @@ func (d *Driver) flush(ctx context.Context, name string) error {
 	}
 	f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)
 	if err != nil {
-		return d.translate(err)
+		return d.storageError(err)
 	}
 	defer f.Close()
-	return d.translate(f.Sync())
+	return d.storageError(f.Sync())
 }
 
 // DeleteSnapshot implements storage.Snapshotter.
 func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
-	volume, err := d.splitMutable(volid, "snapname")
+	volume, err := d.mutableDatasetName(volid, "snapname")
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		have, err := d.snapshots(ctx, volume)
 		if err != nil {
 			return err
@@ -136,20 +136,20 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 func (d *Driver) dropSnapshot(ctx context.Context, volume, name string) error {
 	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
-	_, err := d.zfs(ctx, "destroy", d.full(volume)+"@"+name)
+	_, err := d.zfs(ctx, "destroy", d.fullName(volume)+"@"+name)
 	return ignoreNotFound(err)
 }
 
 // Rollback implements storage.Snapshotter. ZFS can only roll back to the newest snapshot.
 func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
-	volume, err := d.splitMutable(volid, "snapname")
+	volume, err := d.mutableDatasetName(volid, "snapname")
 	if err != nil {
 		return err
 	}
 	if err := storage.CheckSnapshot(name); err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		have, err := d.snapshots(ctx, volume)
 		if err != nil {
 			return err
@@ -159,7 +159,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 			return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot %s", volid, name)
 		}
 		if later := have[at+1:]; len(later) > 0 {
-			if err := d.mayDiscardAfter(ctx, volume, name); err != nil {
+			if err := d.checkDiscardAfter(ctx, volume, name); err != nil {
 				return err
 			}
 			return model.Errorf(storage.ErrInUse,
@@ -197,14 +197,14 @@ func (d *Driver) rollBack(ctx context.Context, volume, snapshot string) error {
 
 // Resize implements storage.Resizer. It works the same if QEMU has the volume open; QEMU is notified afterwards.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) error {
-	name, err := d.splitMutable(volid, "size")
+	name, err := d.mutableDatasetName(volid, "size")
 	if err != nil {
 		return err
 	}
 	if size <= 0 || size > storage.MaxSize {
 		return storage.BadSize(size)
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		x, err := d.find(ctx, name)
 		if err != nil {
 			return err
@@ -219,7 +219,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		if size == x.size {
 			return nil
 		}
-		if err := d.fits(d.need(l, size, size-x.size), x); err != nil {
+		if err := d.checkSpace(d.requiredSpace(l, size, size-x.size), x); err != nil {
 			return err
 		}
 		return l.grow(ctx, x, size)

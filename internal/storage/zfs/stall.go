@@ -15,8 +15,8 @@ import (
 // meanwhile, the daemon serves no dataset until the next request on that channel. Every QEMU program can cause such an
 // interrupt shortly after its start.
 
-// stallCheck is the interval of the checks, and the time after which an unanswered one counts as a stall.
-const stallCheck = time.Second
+// stallCheckInterval is the interval of the checks, and the time after which an unanswered one counts as a stall.
+const stallCheckInterval = time.Second
 
 // ResolveStalls keeps zfs-fuse responsive until ctx is done. It sends a request to one dataset of each pool, and to
 // all datasets if one of those is not answered.
@@ -25,7 +25,7 @@ func ResolveStalls(ctx context.Context) {
 		return // see requestStatistics
 	}
 	pending, answered := map[uint64]bool{}, make(chan uint64)
-	tick := time.NewTicker(stallCheck)
+	tick := time.NewTicker(stallCheckInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -38,10 +38,10 @@ func ResolveStalls(ctx context.Context) {
 		}
 		devices := fuseDevices(len(pending) > 0)
 		if len(devices) == 0 {
-			tick.Reset(5 * stallCheck) // most nodes have no zfs-fuse
+			tick.Reset(5 * stallCheckInterval) // most nodes have no zfs-fuse
 			continue
 		}
-		tick.Reset(stallCheck)
+		tick.Reset(stallCheckInterval)
 		for _, device := range devices {
 			if pending[device] {
 				continue

@@ -34,15 +34,16 @@ func (d *Driver) command(ctx context.Context, in io.Reader, out io.Writer, args 
 
 // unmount unmounts a dataset of zfs-fuse and waits until the daemon has released it. It is idempotent.
 func (d *Driver) unmount(ctx context.Context, x dataset) error {
-	for _, key := range []string{mountLock, unmountLock} { // a mount opens /dev/fuse, which could get the number too
+	// a mount opens /dev/fuse, which could also get the descriptor's number
+	for _, key := range []string{mountLock, unmountLock} {
 		done, err := d.cfg.Locks.Acquire(ctx, key)
 		if err != nil {
-			return d.translate(err)
+			return d.storageError(err)
 		}
 		defer done()
 	}
 	channels := fuseChannels()
-	err := d.translate(d.run(ctx, nil, io.Discard, "zfs", "unmount", x.name))
+	err := d.storageError(d.run(ctx, nil, io.Discard, "zfs", "unmount", x.name))
 	if err != nil {
 		if strings.Contains(err.Error(), "not currently mounted") {
 			return nil

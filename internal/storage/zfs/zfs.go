@@ -94,28 +94,29 @@ func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Ra
 // FenceMarkerPath implements storage.Driver. There is no marker, because no other node could write it.
 func (d *Driver) FenceMarkerPath(string) string { return "" }
 
-// within is storage.Within for a pool that may hang.
-func (d *Driver) within[T any](ctx context.Context, f func() (T, error)) (T, error) {
+// call runs f under storage.CallOrAbandon, because the pool may hang.
+func (d *Driver) call[T any](ctx context.Context, f func() (T, error)) (T, error) {
 	return d.query(ctx, nil, "", f)
 }
 
-// query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
+// query is like call, but for a frequently repeated query, which is not started while an earlier one of its kind is
+// hung.
 func (d *Driver) query[T any](
-	ctx context.Context, waits *storage.BlockedCalls, kind string, f func() (T, error),
+	ctx context.Context, blocked *storage.BlockedCalls, kind string, f func() (T, error),
 ) (T, error) {
 	if ctx.Err() != nil {
 		var none T
 		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
-	return storage.WithinOne(ctx, waits, "zfs "+d.cfg.Pool+" "+kind, f, func(cause error) error {
+	return storage.WithinOne(ctx, blocked, "zfs "+d.cfg.Pool+" "+kind, f, func(cause error) error {
 		return storage.Unreachablef("storage %s is not responding: pool %s: %v; check `zpool status`",
 			d.cfg.Name, d.cfg.Pool, cause)
 	})
 }
 
-// change is within for an operation without a result.
-func (d *Driver) change(ctx context.Context, f func() error) error {
-	_, err := d.within(ctx, func() (struct{}, error) { return struct{}{}, f() })
+// callNoResult is [Driver.call] for an operation that returns only an error.
+func (d *Driver) callNoResult(ctx context.Context, f func() error) error {
+	_, err := d.call(ctx, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
@@ -145,7 +146,7 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 		}
 		var volumes []storage.Volume
 		for _, x := range all {
-			if _, err := d.split(d.cfg.Name + ":" + d.nameOf(x)); err == nil && x.isVolume() {
+			if _, err := d.datasetName(d.cfg.Name + ":" + d.nameOf(x)); err == nil && x.isVolume() {
 				volumes = append(volumes, d.volume(x))
 			}
 		}
@@ -158,7 +159,7 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 
 // File implements storage.Driver. It mounts the dataset if necessary.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return "", "", err
 	}
@@ -180,7 +181,7 @@ func (d *Driver) open(ctx context.Context, name string) (string, error) {
 
 // Identity implements storage.Identifier.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return "", err
 	}
@@ -197,11 +198,11 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 
 // CheckUnused implements storage.UseChecker.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		if err := d.checkNoClones(ctx, name); err != nil {
 			return err
 		}
@@ -215,11 +216,11 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 
 // Delete implements storage.Driver.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	name, err := d.split(volid)
+	name, err := d.datasetName(volid)
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error {
+	return d.callNoResult(ctx, func() error {
 		if err := d.checkNoClones(ctx, name); err != nil {
 			return err
 		}

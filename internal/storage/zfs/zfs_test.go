@@ -133,7 +133,7 @@ func TestVolumesSurviveDaemonRestart(t *testing.T) {
 func TestForeignSnapshotsAreListed(t *testing.T) {
 	d, ctx := driver(t, Config{Name: "store", Pool: newDataset(t)}), t.Context()
 	v, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB})
-	must(t, err, d.Snapshot(ctx, v.ID, "one"), command("zfs", "snapshot", d.full("vm-100-disk-0")+"@autosnap_11:00:02"))
+	must(t, err, d.Snapshot(ctx, v.ID, "one"), command("zfs", "snapshot", d.fullName("vm-100-disk-0")+"@autosnap_11:00:02"))
 	have, err := d.Snapshots(ctx, v.ID)
 	must(t, err)
 	if diff := cmp.Diff([]string{"one", "autosnap_11:00:02"}, have); diff != "" {
@@ -161,10 +161,10 @@ func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
 func TestLeftoversOfDeadProcessAreRemoved(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	// No process started at tick 1 but the first, which is this one, in its namespace.
-	must(t, command("zfs", "create", d.full("sauh-part-999999-1-X")),
-		command("zfs", "create", d.full("sauh-part-1-1-X")), command("zfs", "create", d.full("mine")))
+	must(t, command("zfs", "create", d.fullName("sauh-part-999999-1-X")),
+		command("zfs", "create", d.fullName("sauh-part-1-1-X")), command("zfs", "create", d.fullName("mine")))
 	own, err := storage.TempName()
-	must(t, err, command("zfs", "create", d.full(own)))
+	must(t, err, command("zfs", "create", d.fullName(own)))
 	_, err = d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err)
 	all, err := d.listDatasets(t.Context())
@@ -227,12 +227,12 @@ func TestErrorsNameRemedy(t *testing.T) {
 		{"could not find any snapshots to destroy; check snapshot names.", storage.ErrNotFound, ""},
 		{"something new", storage.ErrUnavailable, "something new"},
 	} {
-		err := d.translate(&storage.ToolError{Argv: []string{"zfs", "destroy"}, Code: 1, Stderr: test.said})
+		err := d.storageError(&storage.ToolError{Argv: []string{"zfs", "destroy"}, Code: 1, Stderr: test.said})
 		if !errors.Is(err, test.want) || !strings.Contains(err.Error(), test.text) {
 			t.Errorf("%q gave %q, want %v with %q", test.said, err, test.want, test.text)
 		}
 	}
-	if err := d.translate(&exec.Error{Name: "zfs", Err: exec.ErrNotFound}); !errors.Is(err, storage.ErrUnavailable) ||
+	if err := d.storageError(&exec.Error{Name: "zfs", Err: exec.ErrNotFound}); !errors.Is(err, storage.ErrUnavailable) ||
 		!strings.Contains(err.Error(), "install") {
 		t.Errorf("without the program: %v", err)
 	}
@@ -250,7 +250,7 @@ func TestCloneIsFoundWithAndWithoutBasePrefix(t *testing.T) {
 		"tank:vm-99-disk-0":                  "",
 		"tank:sauh-part-1-1-X":               "",
 	} {
-		got, err := d.split(id)
+		got, err := d.datasetName(id)
 		if got != want && want != "" || (want == "") != errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%s: %q, %v", id, got, err)
 		}

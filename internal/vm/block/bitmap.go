@@ -19,7 +19,7 @@ type BitmapInfo struct {
 	Inconsistent bool   `json:"inconsistent"`
 }
 
-// Current reports whether the bitmap has all writes since its creation.
+// UpToDate reports whether the bitmap has recorded all writes since its creation.
 func (b BitmapInfo) Current() bool { return b.Recording && !b.Inconsistent }
 
 // Action is a change of a bitmap, for [Monitor.Transaction].
@@ -65,5 +65,5 @@ func (m Monitor) Apply(ctx context.Context, a Action) error { return m.do(ctx, a
 
 // RemoveBitmap deletes a bitmap if it exists.
 func (m Monitor) RemoveBitmap(ctx context.Context, b Bitmap) error {
-	return m.undo(ctx, "block-dirty-bitmap-remove", b)
+	return m.doIgnoringRefusal(ctx, "block-dirty-bitmap-remove", b)
 }

@@ -42,15 +42,15 @@ func (m Monitor) do(ctx context.Context, command string, args, out any) error {
 	return m.qemu.Execute(ctx, command, args, out)
 }
 
-// undo runs a command that QEMU refuses if there is nothing to undo.
-func (m Monitor) undo(ctx context.Context, command string, args any) error {
-	if err := m.do(ctx, command, args, nil); !refused(err) {
+// doIgnoringRefusal runs a cleanup command, and ignores the error that QEMU returns if there is nothing to clean up.
+func (m Monitor) doIgnoringRefusal(ctx context.Context, command string, args any) error {
+	if err := m.do(ctx, command, args, nil); !isQMPError(err) {
 		return err
 	}
 	return nil
 }
 
-func refused(err error) bool {
+func isQMPError(err error) bool {
 	var refusal *qmp.Error
 	return errors.As(err, &refusal)
 }
@@ -97,7 +97,7 @@ func (m Monitor) Reopen(ctx context.Context, options map[string]any) error {
 
 // RemoveNode removes a node. One that is missing or still in use is not an error.
 func (m Monitor) RemoveNode(ctx context.Context, node string) error {
-	return m.undo(ctx, "blockdev-del", map[string]string{"node-name": node})
+	return m.doIgnoringRefusal(ctx, "blockdev-del", map[string]string{"node-name": node})
 }
 
 // RemoveNodes is RemoveNode for all nodes whose names have a prefix.

@@ -19,15 +19,16 @@ const (
 	changesTarget = "sauh-changes-target"
 	// copiers is the number of parallel requests, which hides the latency of the disks and the network.
 	copiers = 4
-	// batchBytes take 35 ms at 1 Gbit/s.
+	// batchBytes is the size of a batch of requests, which takes 35 ms at 1 Gbit/s.
 	batchBytes = 4 << 20
 )
 
 // Changes describes the writes that a target missed before its mirror started.
 type Changes struct {
-	// Bitmap has recorded them.
+	// Bitmap is the dirty bitmap that has recorded these writes.
 	Bitmap Bitmap
-	// Target is a second node for the mirror's target, since a mirror shares its own with no other writer.
+	// Target is a second node for the mirror's target image, because a mirror job allows no other writer on its own
+	// node.
 	Target string
 	// Socket is the path for [Monitor.Connect].
 	Socket string
@@ -39,7 +40,7 @@ type Changes struct {
 // [Mirror.CatchUp], and it ends the recording of the bitmap. After an error, the caller disconnects the target and
 // calls [Monitor.DropChanges].
 func (m Monitor) CopyChanges(ctx context.Context, c Changes) error {
-	total, err := m.freeze(ctx, c.Bitmap)
+	total, err := m.stopRecording(ctx, c.Bitmap)
 	if err != nil || total == 0 {
 		return err
 	}
@@ -49,7 +50,7 @@ func (m Monitor) CopyChanges(ctx context.Context, c Changes) error {
 	}
 	defer CloseAll(conns)
 	defer context.AfterFunc(ctx, func() { CloseAll(conns) })()
-	r := relay{Changes: c, total: total}
+	r := changeCopier{Changes: c, total: total}
 	err = m.Export(ctx, Export{ID: changesSource, Node: c.Bitmap.Node, Bitmaps: []Bitmap{c.Bitmap}})
 	if err == nil {
 		err = m.Export(ctx, Export{ID: changesTarget, Node: c.Target, Writable: true})
@@ -81,8 +82,8 @@ func (m Monitor) DropChanges(ctx context.Context) error {
 	return err
 }
 
-// freeze ends the recording of a bitmap, and returns about how many bytes it marks: 0 only if it marks none.
-func (m Monitor) freeze(ctx context.Context, b Bitmap) (int64, error) {
+// stopRecording ends the recording of a bitmap, and returns about how many bytes it marks: 0 only if it marks none.
+func (m Monitor) stopRecording(ctx context.Context, b Bitmap) (int64, error) {
 	before, err := m.bitmap(ctx, b)
 	if err != nil {
 		return 0, err
@@ -106,22 +107,22 @@ func (m Monitor) bitmap(ctx context.Context, b Bitmap) (BitmapInfo, error) {
 	return BitmapInfo{}, err
 }
 
-// relay copies extents between two exports in batches.
-type relay struct {
+// changeCopier copies extents between two exports in batches.
+type changeCopier struct {
 	Changes
 	copiers     [copiers]copier
 	done, total int64
 	batch       []nbd.Extent
 	batched     int64 // bytes
-	pace        io.Writer
+	limiter     io.Writer
 }
 
-func (r *relay) run(ctx context.Context) error {
+func (r *changeCopier) run(ctx context.Context) error {
 	limit := int64(batchBytes)
 	if r.Bandwidth > 0 {
 		limit = min(limit, storage.RoundUp(r.Bandwidth/4+1, Granularity))
 	}
-	r.pace = storage.RateLimited(ctx, io.Discard, r.Bandwidth)
+	r.limiter = storage.RateLimited(ctx, io.Discard, r.Bandwidth)
 	first := r.copiers[0]
 	for at, size := int64(0), first.from.Size(); at < size; {
 		extents, err := first.from.Status(nbd.Dirty(r.Bitmap.Name), at, size-at)
@@ -144,7 +145,7 @@ func (r *relay) run(ctx context.Context) error {
 }
 
 // add appends an extent to the batch, and sends each batch that reaches limit bytes.
-func (r *relay) add(ctx context.Context, e nbd.Extent, limit int64) error {
+func (r *changeCopier) add(ctx context.Context, e nbd.Extent, limit int64) error {
 	for end := e.Offset + e.Length; e.Offset < end; e.Offset += e.Length {
 		e.Length = min(end-e.Offset, nbd.MaxRequest, limit-r.batched)
 		r.batch, r.batched = append(r.batch, e), r.batched+e.Length
@@ -157,11 +158,11 @@ func (r *relay) add(ctx context.Context, e nbd.Extent, limit int64) error {
 	return nil
 }
 
-func (r *relay) send(ctx context.Context) error {
+func (r *changeCopier) send(ctx context.Context) error {
 	err := r.copyBatch()
 	for _, e := range r.batch {
 		if err == nil {
-			_, err = r.pace.Write(r.copiers[0].buffer[:e.Length])
+			_, err = r.limiter.Write(r.copiers[0].buffer[:e.Length])
 		}
 	}
 	r.done += r.batched
@@ -170,7 +171,7 @@ func (r *relay) send(ctx context.Context) error {
 	return err
 }
 
-func (r *relay) copyBatch() error {
+func (r *changeCopier) copyBatch() error {
 	var errs [copiers]error
 	var wg sync.WaitGroup
 	for n, w := range r.copiers {

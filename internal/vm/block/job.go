@@ -68,8 +68,8 @@ func inState(states ...string) func(Job) bool {
 	return func(j Job) bool { return slices.Contains(states, j.Status) }
 }
 
-// advance sends a command to a job and waits until it is in one of the states.
-func (m Monitor) advance(ctx context.Context, command, id string, states ...string) (Job, error) {
+// sendAndAwait sends a command to a job and waits until it is in one of the states.
+func (m Monitor) sendAndAwait(ctx context.Context, command, id string, states ...string) (Job, error) {
 	// QEMU refuses the command if the job has just failed, and then the job has the better error.
 	if err := m.do(ctx, command, map[string]string{"id": id}, nil); err != nil {
 		return Job{}, m.explain(ctx, id, err)
@@ -79,7 +79,7 @@ func (m Monitor) advance(ctx context.Context, command, id string, states ...stri
 
 // explain replaces QEMU's refusal of a command with the error of the job, if it has one.
 func (m Monitor) explain(ctx context.Context, id string, err error) error {
-	if refused(err) {
+	if isQMPError(err) {
 		if j, _ := m.Job(ctx, id); j.Error != "" {
 			return fmt.Errorf("%w: %s", ErrAborted, j.Error)
 		}
@@ -104,16 +104,16 @@ func (m Monitor) drop(ctx context.Context, selected func(Job) bool) error {
 			switch {
 			case err != nil || !selected(j):
 			case j.Status == Concluded:
-				err = m.undo(ctx, "job-dismiss", map[string]string{"id": j.ID})
+				err = m.doIgnoringRefusal(ctx, "job-dismiss", map[string]string{"id": j.ID})
 			default:
-				err = m.undo(ctx, "block-job-cancel", map[string]any{"device": j.ID, "force": true})
+				err = m.doIgnoringRefusal(ctx, "block-job-cancel", map[string]any{"device": j.ID, "force": true})
 			}
 		}
 		return !slices.ContainsFunc(all, selected), err
 	})
 }
 
-func (m Monitor) copy(ctx context.Context, id string, args map[string]any) error {
+func (m Monitor) runBackupJob(ctx context.Context, id string, args map[string]any) error {
 	args["job-id"], args["auto-dismiss"] = id, false
 	err := m.do(ctx, "blockdev-backup", args, nil)
 	if err == nil {

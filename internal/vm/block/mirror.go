@@ -50,8 +50,8 @@ func (j Mirror) target(discard, detectZeroes string) map[string]any {
 	return options
 }
 
-// checkVersion refuses a process that an earlier release has started, unless its version always marks the whole disk
-// as dirty in startSlowly. The others can lose writes or crash.
+// checkVersion refuses an unsupported QEMU, as an earlier Sauh release may have started it, because it can lose writes
+// or crash. The exception is 10.0, which always marks the whole disk as dirty in startThrottled.
 func (j Mirror) checkVersion() error {
 	if v := qemubug.Version(j.Version); !v.Supported() && (v.Major != 10 || v.Minor != 0) {
 		return model.Errorf(model.ErrInvalid, "the guest still runs on QEMU %s, which cannot copy a disk safely; "+
@@ -77,18 +77,20 @@ func (j Mirror) pause(ctx context.Context, f func(context.Context, Mirror) error
 // the targets until [Monitor.BlockWrites]. After an error, the caller drops the jobs. DESIGN.md explains
 // the sequence.
 func (m Monitor) StartMirrors(ctx context.Context, all ...Mirror) error {
-	var held []string // until all have started: each graph change blocks QEMU while another job has requests in flight
+	// The jobs stay paused until all have started: each graph change blocks QEMU while another job has requests in
+	// flight.
+	var paused []string
 	for _, j := range all {
 		err := j.checkVersion()
 		switch {
 		case err != nil:
 			return err
 		case j.CatchUp != nil:
-			held, err = append(held, j.ID), m.startRecording(ctx, j)
+			paused, err = append(paused, j.ID), m.startRecording(ctx, j)
 		case j.HidesBase:
 			err = j.pause(ctx, m.copyAndStart)
 		default:
-			held, err = append(held, j.ID), m.startHeld(ctx, j)
+			paused, err = append(paused, j.ID), m.startFullPaused(ctx, j)
 		}
 		if err != nil {
 			return m.explain(ctx, j.ID, err)
@@ -101,8 +103,8 @@ func (m Monitor) StartMirrors(ctx context.Context, all ...Mirror) error {
 			}
 		}
 	}
-	for _, id := range held {
-		if _, err := m.advance(ctx, "job-resume", id, Running, Ready); err != nil {
+	for _, id := range paused {
+		if _, err := m.sendAndAwait(ctx, "job-resume", id, Running, Ready); err != nil {
 			return err
 		}
 	}
@@ -117,44 +119,44 @@ func (m Monitor) startNewWrites(ctx context.Context, j Mirror) error {
 	if err := m.start(ctx, j, "none", j.Bandwidth); err != nil {
 		return err
 	}
-	_, err := m.await(ctx, j.ID, recording)
+	_, err := m.await(ctx, j.ID, isRecording)
 	return err
 }
 
-// recording reports whether a mirror has reached its main loop, from where it misses no write.
-func recording(j Job) bool { return j.Total > 0 || j.Status == Ready }
+// isRecording reports whether a mirror has reached its main loop, from where it misses no write.
+func isRecording(j Job) bool { return j.Total > 0 || j.Status == Ready }
 
 // startRecording starts a mirror of new writes, and leaves the job paused. It then records writes and copies none.
 func (m Monitor) startRecording(ctx context.Context, j Mirror) error {
 	if err := m.startNewWrites(ctx, j); err != nil {
 		return err
 	}
-	_, err := m.advance(ctx, "job-pause", j.ID, "paused", "standby")
+	_, err := m.sendAndAwait(ctx, "job-pause", j.ID, "paused", "standby")
 	return err
 }
 
 // copyAndStart copies the source with a backup job, which also reads what seems unallocated, and mirrors new writes.
 func (m Monitor) copyAndStart(ctx context.Context, j Mirror) error {
 	args := map[string]any{"device": j.Source, "target": j.Target["node-name"], "sync": "full"}
-	if err := m.copy(ctx, j.ID, args); err != nil {
+	if err := m.runBackupJob(ctx, j.ID, args); err != nil {
 		return fmt.Errorf("copy %s: %w", j.Source, err)
 	}
 	return m.startNewWrites(ctx, j)
 }
 
-// startHeld starts a full mirror that records all writes, and leaves the job paused.
-func (m Monitor) startHeld(ctx context.Context, j Mirror) error {
+// startFullPaused starts a full mirror that records all writes, and leaves the job paused.
+func (m Monitor) startFullPaused(ctx context.Context, j Mirror) error {
 	if started, err := m.startSparse(ctx, j); started || err != nil {
 		return err
 	}
 	if err := m.Reopen(ctx, j.target("ignore", "off")); err != nil {
 		return err
 	}
-	if err := m.startSlowly(ctx, j); err != nil {
+	if err := m.startThrottled(ctx, j); err != nil {
 		return err
 	}
 	// A reopen blocks all of QEMU until the target has completed its requests. A paused job has none.
-	if _, err := m.advance(ctx, "job-pause", j.ID, "paused", "standby"); err != nil {
+	if _, err := m.sendAndAwait(ctx, "job-pause", j.ID, "paused", "standby"); err != nil {
 		return err
 	}
 	if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
@@ -163,8 +165,8 @@ func (m Monitor) startHeld(ctx context.Context, j Mirror) error {
 	return m.setSpeed(ctx, j.ID, j.Bandwidth)
 }
 
-// startSlowly starts a mirror that stops after one buffer, and returns when it records all writes.
-func (m Monitor) startSlowly(ctx context.Context, j Mirror) error {
+// startThrottled starts a mirror that stops after one buffer, and returns when it records all writes.
+func (m Monitor) startThrottled(ctx context.Context, j Mirror) error {
 	size, err := m.Size(ctx, j.Source)
 	if err != nil {
 		return err
@@ -173,7 +175,7 @@ func (m Monitor) startSlowly(ctx context.Context, j Mirror) error {
 	if err := m.start(ctx, j, "full", 1); err != nil {
 		return err
 	}
-	first, err := m.await(ctx, j.ID, recording)
+	first, err := m.await(ctx, j.ID, isRecording)
 	if err == nil && first.Total < size && !qemubug.Version(j.Version).Supported() {
 		return fmt.Errorf("QEMU %s did not mark the whole disk for copying and could lose writes; retry while the "+
 			"guest is stopped", j.Version)
@@ -223,13 +225,13 @@ func (m Monitor) Synchronize(ctx context.Context, id string) (identical bool, er
 
 // Complete returns when the target of a ready mirror has everything on stable storage. The guest is paused.
 func (m Monitor) Complete(ctx context.Context, id string) error {
-	_, err := m.advance(ctx, "job-complete", id, Pending)
+	_, err := m.sendAndAwait(ctx, "job-complete", id, Pending)
 	return err
 }
 
 // Finalize switches the guest to the target after Complete. The job has an error if QEMU did not switch.
 func (m Monitor) Finalize(ctx context.Context, id string) (Job, error) {
-	return m.advance(ctx, "job-finalize", id, Concluded)
+	return m.sendAndAwait(ctx, "job-finalize", id, Concluded)
 }
 
 // Detach ends ready mirrors without switching to their targets. The guest is paused. It fails unless each target has

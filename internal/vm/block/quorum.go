@@ -11,18 +11,22 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Quorum describes a disk whose writes also go to an [nbd.Relay]. DESIGN.md shows the graph.
+// Quorum describes a synchronously replicated disk, whose writes QEMU's quorum block driver also sends to an
+// [nbd.Relay]. Its nodes are named by role: "both" is the quorum node, with the children "leg" (which leads to the
+// local image) and "relay"; "top" is above it; and "park" is a null node that is the child of "leg" while the quorum is
+// not in use. DESIGN.md shows the graph.
 type Quorum struct {
-	// Disk is the ID of the device, Object its path, and Node the image that it normally has.
+	// Disk is the ID of the device, Object its QOM path, and Node the block node that it uses without replication.
 	Disk, Object, Node string
 	// Exported replaces Object in a storage daemon. It is the raw node of the export, which passes requests on.
 	Exported string
-	// Punches says that the image can always zero a range without writing it. A FUSE export needs that for discards.
+	// CanPunchHoles says that the image can always zero a range without writing it. A FUSE export needs that for
+	// discards.
 	Punches bool
 }
 
-// Front is the node that a device has instead of its image while the disk is replicated synchronously. Other filters
-// go above it.
+// TopNodeName returns the node that a device uses instead of its image while the disk is replicated synchronously.
+// Other filters go above it.
 func Front(disk string) string { return Quorum{Disk: disk}.name("top") }
 
 func (q Quorum) name(role string) string { return "sync-" + role + "-" + q.Disk }
@@ -45,7 +49,7 @@ func (m Monitor) Attach(ctx context.Context, q Quorum, socket string, size int64
 	for _, options := range []map[string]any{
 		q.raw("top", q.Node),
 		{"driver": "null-co", "node-name": q.name("park"), "size": size},
-		q.raw("leg", q.Node), // it keeps the zeroing abilities of its first child
+		q.raw("leg", q.Node), // a raw node keeps the zero-write flags of its initial child
 		{
 			"driver": "nbd", "node-name": q.name("relay"), "discard": "unmap",
 			"reconnect-delay": uint32(math.MaxUint32),
@@ -82,7 +86,7 @@ func (m Monitor) rewire(ctx context.Context, q Quorum, top, leg string) error {
 	return m.do(ctx, "blockdev-reopen", map[string]any{"options": both}, nil)
 }
 
-// DetachRelay undoes all or a part of Attach. The relay must acknowledge writes. The front node stays if another filter
+// DetachRelay undoes all or a part of Attach. The relay must acknowledge writes. The top node stays if another filter
 // is above it. It is idempotent.
 func (m Monitor) DetachRelay(ctx context.Context, q Quorum) error {
 	all, err := m.Nodes(ctx)

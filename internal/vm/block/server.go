@@ -83,7 +83,7 @@ func address(kind, key, value string) map[string]any {
 func (m Monitor) startLocal(ctx context.Context, addr map[string]any) error {
 	args := map[string]any{"addr": addr, "max-connections": 0, "handshake-max-seconds": 0}
 	err := m.do(ctx, "nbd-server-start", args, nil)
-	if refused(err) { // by a process that still runs on QEMU before 10.0
+	if isQMPError(err) { // by a process that still runs on QEMU before 10.0
 		delete(args, "handshake-max-seconds")
 		err = m.do(ctx, "nbd-server-start", args, nil)
 	}
@@ -101,7 +101,9 @@ func (m Monitor) ServeRemote(ctx context.Context, socket, credentials string) er
 }
 
 // StopServer removes all exports, disconnects their clients and stops the server. It is idempotent.
-func (m Monitor) StopServer(ctx context.Context) error { return m.undo(ctx, "nbd-server-stop", nil) }
+func (m Monitor) StopServer(ctx context.Context) error {
+	return m.doIgnoringRefusal(ctx, "nbd-server-stop", nil)
+}
 
 // typedExport is an export as QMP has it. A storage daemon also has FUSE exports.
 type typedExport struct {
@@ -138,7 +140,7 @@ func (m Monitor) Unexport(ctx context.Context, id string) error {
 		case !slices.Contains(all, id):
 			return true, nil
 		}
-		return false, m.undo(ctx, "block-export-del", map[string]string{"id": id, "mode": "hard"})
+		return false, m.doIgnoringRefusal(ctx, "block-export-del", map[string]string{"id": id, "mode": "hard"})
 	})
 }
 

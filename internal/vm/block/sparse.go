@@ -21,7 +21,7 @@ const (
 // startSparse starts a mirror that skips the unallocated clusters of a large qcow2 image, and leaves the job paused.
 // It reports false, and leaves no job, unless that is safe and the scan is quick.
 func (m Monitor) startSparse(ctx context.Context, j Mirror) (started bool, err error) {
-	if ok, err := m.suitsSparse(ctx, j); !ok || err != nil {
+	if ok, err := m.canMirrorSparsely(ctx, j); !ok || err != nil {
 		return false, err
 	}
 	if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
@@ -33,14 +33,14 @@ func (m Monitor) startSparse(ctx context.Context, j Mirror) (started bool, err e
 	if !started {
 		return false, m.Drop(ctx, j.ID)
 	}
-	if _, err := m.advance(ctx, "job-pause", j.ID, "paused", "standby"); err != nil {
+	if _, err := m.sendAndAwait(ctx, "job-pause", j.ID, "paused", "standby"); err != nil {
 		return false, err
 	}
 	return true, m.setSpeed(ctx, j.ID, j.Bandwidth)
 }
 
-// suitsSparse reports whether the unallocated clusters of the source are zeroes, and the target has no allocated ones.
-func (m Monitor) suitsSparse(ctx context.Context, j Mirror) (bool, error) {
+// canMirrorSparsely reports whether the unallocated clusters of the source are zeroes, and the target has no allocated ones.
+func (m Monitor) canMirrorSparsely(ctx context.Context, j Mirror) (bool, error) {
 	if !qemubug.Version(j.Version).Supported() { // it could miss a write during the scan
 		return false, nil
 	}
@@ -60,7 +60,7 @@ func (m Monitor) suitsSparse(ctx context.Context, j Mirror) (bool, error) {
 		}
 		size = nodes[i].Image.Size
 	}
-	if err := m.RemoveNode(ctx, scanNode); err != nil { // of an agent that exited during a trial
+	if err := m.RemoveNode(ctx, scanNode); err != nil { // left by an agent that exited during a trial scan
 		return false, err
 	}
 	null := map[string]any{"driver": "null-co", "node-name": scanNode, "size": size}
@@ -79,7 +79,7 @@ func (m Monitor) scan(ctx context.Context, j Mirror) (job Job, ended bool, err e
 	}
 	began := time.Now()
 	job, err = m.await(ctx, j.ID, func(job Job) bool {
-		ended = recording(job)
+		ended = isRecording(job)
 		return ended || time.Since(began) > scanLimit
 	})
 	return job, ended && err == nil, err

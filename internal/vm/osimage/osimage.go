@@ -54,7 +54,8 @@ type Options struct {
 	Include []string
 	// Mirror is the package mirror. The default is this machine's Debian mirror, or else Debian's own servers.
 	Mirror string
-	// Proxy is used to reach the mirror, and does not get into the image. If it is nil, the environment decides.
+	// Proxy is used to reach the mirror, and is not stored in the image. If it is nil, the proxy environment variables
+	// apply.
 	Proxy *url.URL
 	// Fresh rebuilds the image even if it is cached.
 	Fresh bool
@@ -128,7 +129,7 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 		return "", err
 	}
 	dir := filepath.Join(o.CacheDir, "build-"+name)
-	unlock, err := claim(ctx, dir)
+	unlock, err := lockBuildDir(ctx, dir)
 	if err != nil {
 		return "", fmt.Errorf("create build directory: %w", err)
 	}
@@ -154,9 +155,9 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 	return path, os.Rename(built, path)
 }
 
-// claim waits until no other build uses dir, and recreates it to drop the leftovers of a killed build. release removes
+// lockBuildDir waits until no other build uses dir, and recreates it to drop the leftovers of a killed build. release removes
 // it.
-func claim(ctx context.Context, dir string) (release func(), err error) {
+func lockBuildDir(ctx context.Context, dir string) (release func(), err error) {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, err
 	}

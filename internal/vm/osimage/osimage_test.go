@@ -55,13 +55,13 @@ func TestAnUnknownReleaseIsRefused(t *testing.T) {
 func TestBuildWaitsForOtherBuildAndRemovesLeftovers(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "build")
 	testutil.Must(t, os.MkdirAll(filepath.Join(dir, "root"), 0o755))
-	release := testutil.Value(claim(t.Context(), dir))(t)
+	release := testutil.Value(lockBuildDir(t.Context(), dir))(t)
 	if left := testutil.Value(os.ReadDir(dir))(t); len(left) > 0 {
 		t.Errorf("the directory still has %v", left)
 	}
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := claim(cancelled, dir); !errors.Is(err, context.Canceled) {
+	if _, err := lockBuildDir(cancelled, dir); !errors.Is(err, context.Canceled) {
 		t.Errorf("second build: got %v, want it to wait", err)
 	}
 	release()

@@ -19,7 +19,7 @@ func Argv(s Spec) []string {
 		"-machine", machine + strings.Join(s.machineOptions(), ""),
 		"-accel", s.Accel,
 		"-cpu", s.CPU,
-		"-smp", s.processors(),
+		"-smp", s.smpOption(),
 		"-m", s.memorySize(),
 		"-rtc", cmp.Or(s.RTC, "base=utc"),
 		"-boot", "menu=off,strict=on,reboot-timeout=1000",
@@ -37,8 +37,8 @@ func Argv(s Spec) []string {
 		a = append(a, "-spice", spiceOptions)
 	}
 	a = append(a, s.memory()...)
-	for _, id := range slices.Backward(s.pluggedSizes()) {
-		a = append(a, argv(s.sizeParts(id))...)
+	for _, id := range slices.Backward(s.pluggedCPUsAndDIMMs()) {
+		a = append(a, argv(s.cpuOrDIMMParts(id))...)
 	}
 	a = append(a, s.firmware()...)
 	a = append(a, identity(s)...)
@@ -87,7 +87,7 @@ func (s Spec) machineOptions() []string {
 	return a
 }
 
-func (s Spec) processors() string {
+func (s Spec) smpOption() string {
 	all, onBoard := s.Sockets*s.Cores, s.CPUs()
 	if s.PluggedCPUs {
 		onBoard = 1
@@ -199,20 +199,20 @@ func devices(s Spec) []string {
 	if s.hasPanicDevice() {
 		// Bits 0 and 1: PANICKED and CRASH_LOADED. Newer QEMU versions enable more events by default than older ones.
 		add(Part{
-			KindDevice, append(Argument{{"driver", "pvpanic-pci"}, {"id", "panic0"}, {"events", 3}}, s.at("panic0")...),
+			KindDevice, append(Argument{{"driver", "pvpanic-pci"}, {"id", "panic0"}, {"events", 3}}, s.pciOptions("panic0")...),
 		})
 	}
 	if s.GuestAgent && s.AgentISA {
 		rest = append(rest, "-chardev", socket("qga0", s.AgentSocket()),
 			"-device", fmt.Sprintf("isa-serial,id=qga0,index=%d,chardev=qga0", s.freeSerial()))
 	} else if s.GuestAgent {
-		add(Part{KindDevice, append(Argument{{"driver", "virtio-serial-pci"}, {"id", "qga0"}}, s.at("qga0")...)})
+		add(Part{KindDevice, append(Argument{{"driver", "virtio-serial-pci"}, {"id", "qga0"}}, s.pciOptions("qga0")...)})
 		rest = append(rest, "-chardev", socket("qga0", s.AgentSocket()),
 			"-device", "virtserialport,chardev=qga0,name=org.qemu.guest_agent.0")
 	}
 	rest = append(rest, argv(s.Devices)...)
 	for _, d := range s.Disks {
-		add(s.onController(d)...)
+		add(s.partsWithoutController(d)...)
 	}
 	for _, n := range s.NICs {
 		add(s.NICParts(n)...)

@@ -21,7 +21,7 @@ func Blockdevs(ctx context.Context, d Disk, inherit func(*os.File) (string, erro
 		})
 	}
 	for _, part := range parts {
-		text, err := lender{0, inherit, inherit}.nodes(ctx, []byte(asJSON(part.Argument)), false)
+		text, err := fileAccess{0, inherit, inherit}.nodes(ctx, []byte(asJSON(part.Argument)), false)
 		if err != nil {
 			return nil, err
 		}

@@ -13,11 +13,11 @@ type ChangeMethod int
 
 // Values of ChangeMethod.
 const (
-	// Same means that there is nothing to do.
+	// NoChange means that there is nothing to do.
 	Same ChangeMethod = iota
 	// InPlace means that the guest keeps the device and only its backend changes.
 	InPlace
-	// Exchange means that the device is unplugged, plugged, or both in that order.
+	// Replug means that the device is unplugged, plugged, or both in that order.
 	Exchange
 	// Restart means that the change cannot be applied to a running VM.
 	Restart
@@ -61,7 +61,7 @@ func (s Spec) freeBootIndex(n int) int {
 
 // Without returns s without the disk, NIC, vCPU or DIMM id.
 func (s Spec) Without(id string) Spec {
-	s = s.withoutSize(id)
+	s = s.withoutCPUOrDIMM(id)
 	s.Disks = slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.ID == id })
 	s.NICs = slices.DeleteFunc(slices.Clone(s.NICs), func(n NIC) bool { return n.ID == id })
 	return s
@@ -93,7 +93,7 @@ func (s Spec) partsOf(id string) []Part {
 	if n, ok := s.NIC(id); ok {
 		return s.NICParts(n)
 	}
-	return s.sizeParts(id)
+	return s.cpuOrDIMMParts(id)
 }
 
 // ChangeMethod returns how device id of a VM running as s is changed to match next. The specs must be equal otherwise.
@@ -164,7 +164,7 @@ func sameJSON(a, b any) bool {
 func (s Spec) hotpluggable(id string) bool {
 	family, _, _ := pveconf.SplitIndex(id)
 	parts := s.partsOf(id)
-	if len(parts) == 0 || s.sizeParts(id) != nil {
+	if len(parts) == 0 || s.cpuOrDIMMParts(id) != nil {
 		return true
 	}
 	if s.NoACPI || !slices.Contains([]string{"virtio", "scsi", "net"}, family) {

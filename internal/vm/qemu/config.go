@@ -47,7 +47,7 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 	s.setPeripherals(g)
 	s.adoptProxmoxUSB()
 	for _, step := range []func() error{
-		func() error { return s.setProcessors(g) },
+		func() error { return s.setVCPUs(g) },
 		func() error { s.setHotplug(g); return s.setMemory(g) },
 		func() error { return s.setMachine(g) },
 		func() error { return s.addDisks(ctx, g, r) },
@@ -58,12 +58,12 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 		}
 	}
 	s.setBootOrder(g.BootDevices())
-	s.fitVhost(r.Host())
+	s.disableVhostIfUnusable(r.Host())
 	s.disableUSO()
 	return s, nil
 }
 
-func (s *Spec) setProcessors(g *pveconf.Guest) error {
+func (s *Spec) setVCPUs(g *pveconf.Guest) error {
 	s.CPULimit, s.CPUUnits, s.Affinity = g.CPULimit(), g.CPUUnits(), numbersOf(g.Affinity())
 	all := s.Sockets * s.Cores
 	if n := g.VCPUs(); n > all {
@@ -97,7 +97,7 @@ func (s *Spec) addDisks(ctx context.Context, g *pveconf.Guest, r Resolver) error
 		if err != nil {
 			return err
 		}
-		s.noteDisk(c, d)
+		s.addDiskNotes(c, d)
 		s.Disks = append(s.Disks, d)
 	}
 	if e, ok := g.EFIDisk(); ok && s.Firmware != "" {
@@ -113,22 +113,22 @@ func (s *Spec) addDisks(ctx context.Context, g *pveconf.Guest, r Resolver) error
 	return s.addTPM(ctx, g, r)
 }
 
-// noteDisk adds a note for each disk option that has no effect.
-func (s *Spec) noteDisk(c pveconf.Disk, d Disk) {
+// addDiskNotes adds a note for each disk option that has no effect.
+func (s *Spec) addDiskNotes(c pveconf.Disk, d Disk) {
 	if c.AIO != "" && c.AIO != d.aio() {
-		s.note("%s: aio=%s is not available for this disk; using aio=threads", d.ID, c.AIO)
+		s.addNote("%s: aio=%s is not available for this disk; using aio=threads", d.ID, c.AIO)
 	}
-	if c.IOThread && !s.threaded(d) {
-		s.note("%s: iothread has no effect on this controller: use virtio[n], or scsihw: %s", d.ID, scsiSingle)
+	if c.IOThread && !s.wantsIOThread(d) {
+		s.addNote("%s: iothread has no effect on this controller: use virtio[n], or scsihw: %s", d.ID, scsiSingle)
 	}
-	if len(c.Serial) > 20 && family(d) != "scsi" {
-		s.note("%s: the guest sees only the first 20 bytes of serial", d.ID)
+	if len(c.Serial) > 20 && busType(d) != "scsi" {
+		s.addNote("%s: the guest sees only the first 20 bytes of serial", d.ID)
 	}
 	if len(c.Model) > 40 {
-		s.note("%s: the guest sees only the first 40 bytes of model", d.ID)
+		s.addNote("%s: the guest sees only the first 40 bytes of model", d.ID)
 	}
 	if c.Queues > 0 && s.SCSIController != scsiSingle {
-		s.note("%s: queues has no effect on this controller: use scsihw: %s", d.ID, scsiSingle)
+		s.addNote("%s: queues has no effect on this controller: use scsihw: %s", d.ID, scsiSingle)
 	}
 }
 
@@ -151,7 +151,7 @@ func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, erro
 		return Disk{}, model.Invalidf(c.Key,
 			"%s is a base volume for linked clones and must not be written to: use a clone of it", c.Volume)
 	}
-	if c.CDROM && family(d) == "virtio" {
+	if c.CDROM && busType(d) == "virtio" {
 		return Disk{}, model.Invalidf(c.Key, "a virtio disk cannot be a CD-ROM drive: use ide[n], sata[n] or scsi[n]")
 	}
 	if d.Empty() {
@@ -248,7 +248,7 @@ func (s *Spec) addNICs(g *pveconf.Guest, r Resolver) error {
 			return err
 		}
 		if c.Queues > 1 && n.Queues == 0 {
-			s.note("%s: queues has no effect on this NIC model: use virtio", n.ID)
+			s.addNote("%s: queues has no effect on this NIC model: use virtio", n.ID)
 		}
 		n.Isolated = n.Bridge == "" && g.Lock() == pveconf.LockCreate // the guest of a boot test
 		s.NICs = append(s.NICs, n)

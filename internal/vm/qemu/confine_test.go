@@ -321,7 +321,7 @@ func TestGuestInheritsRNGDevice(t *testing.T) {
 	if err := os.WriteFile(device, []byte("random"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h := &handover{user: 1234}
+	h := &inheritedFiles{user: 1234}
 	defer h.close()
 	args, err := h.rewrite(t.Context(), []string{
 		"-object", `{"qom-type":"rng-random","id":"rng0","filename":"` + device + `"}`,

@@ -6,16 +6,16 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// ShareCPU changes the CPU limit and weight of a running guest, in the units of [Spec], and records them for later
-// agents and migration targets. On error the guest keeps its previous values. Without the cpu controller it returns
-// fs.ErrNotExist.
+// ShareCPU changes the CPU limit and weight of a running guest, in the units of [Spec], and records them in the state
+// file for a restarted agent and for migration targets. On error the guest keeps its previous values. Without the cpu
+// controller it returns fs.ErrNotExist.
 func (p *Process) ShareCPU(limit float64, units int64) error {
 	now, group := p.Spec(), sys.Cgroup(p.facts.Cgroup)
 	err := shareCPU(group, limit, units)
 	if err == nil {
 		next := p.state()
 		next.Spec.CPULimit, next.Spec.CPUUnits = limit, units
-		err = p.write(next)
+		err = p.saveState(next)
 	}
 	if err != nil {
 		_ = shareCPU(group, now.CPULimit, now.CPUUnits) // one of the two values may have been applied
@@ -29,7 +29,7 @@ func shareCPU(group sys.Cgroup, limit float64, units int64) error {
 	if err != nil {
 		return err
 	}
-	_, changed, err := group.Mark(usualWeight)
+	_, changed, err := group.Mark(savedWeightMark)
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func shareCPU(group sys.Cgroup, limit float64, units int64) error {
 	if err != nil {
 		return err
 	}
-	if err := group.SetMark(usualWeight, []byte(strconv.Itoa(usual))); err != nil {
+	if err := group.SetMark(savedWeightMark, []byte(strconv.Itoa(usual))); err != nil {
 		return err
 	}
 	return group.SetCPUWeight(before)

@@ -19,9 +19,10 @@ func (s Spec) ForQEMU(v qemubug.Version) Spec {
 	return s
 }
 
-// safe returns d as QEMU gets it. No version is safe with an I/O thread: a pause waits only for the requests, and can
-// close the notifier of an interrupt that the thread has deferred to the end of its batch.
-func (d Disk) safe() Disk {
+// withWorkarounds returns d without the options that trigger defects of its QEMU version. No version is safe with an
+// I/O thread: a pause waits only for the requests, and can close the notifier of an interrupt that the thread has
+// deferred to the end of its batch.
+func (d Disk) withWorkarounds() Disk {
 	d.IOThread = d.IOThread && !d.QEMU.Known()
 	if d.QEMU.Supported() {
 		return d
@@ -36,9 +37,9 @@ func (d Disk) safe() Disk {
 	return d
 }
 
-// threaded reports whether d requests an I/O thread on a controller that supports one.
-func (s Spec) threaded(d Disk) bool {
-	return d.IOThread && (family(d) == "virtio" || family(d) == "scsi" && s.SCSIController == scsiSingle)
+// wantsIOThread reports whether d requests an I/O thread on a controller that supports one.
+func (s Spec) wantsIOThread(d Disk) bool {
+	return d.IOThread && (busType(d) == "virtio" || busType(d) == "scsi" && s.SCSIController == scsiSingle)
 }
 
 // IOThreadOverride explains the one setting that Sauh replaces.
@@ -48,20 +49,20 @@ const IOThreadOverride = "Sauh ignores iothread=1, because a defect in QEMU can 
 func (s Spec) Overrides() []string {
 	var lines []string
 	for _, d := range s.Disks {
-		if s.threaded(d) && !d.safe().IOThread {
+		if s.wantsIOThread(d) && !d.withWorkarounds().IOThread {
 			lines = append(lines, d.ID+": "+IOThreadOverride)
 		}
 	}
 	return lines
 }
 
-// guardFirstLimit runs change, which gives device id the settings of next. It pauses the guest meanwhile if a disk with
+// pauseForFirstIOLimit runs change, which gives device id the settings of next. It pauses the guest meanwhile if a disk with
 // an I/O thread gets its first I/O limit, which can crash QEMU before 10.0.15.
-func (p *Process) guardFirstLimit(ctx context.Context, now, next Spec, id string, change func() error) error {
+func (p *Process) pauseForFirstIOLimit(ctx context.Context, now, next Spec, id string, change func() error) error {
 	from, _ := now.Disk(id)
 	to, _ := next.Disk(id)
 	first := from.Limits == pveconf.Limits{} && to.Limits != pveconf.Limits{}
-	if !first || !next.threaded(to.safe()) {
+	if !first || !next.wantsIOThread(to.withWorkarounds()) {
 		return change()
 	}
 	if status, err := p.Status(ctx); err != nil {
@@ -79,7 +80,7 @@ func (p *Process) guardFirstLimit(ctx context.Context, now, next Spec, id string
 	return errors.Join(err, p.endLimitPause(context.WithoutCancel(ctx)))
 }
 
-// endLimitPause resumes a guest that guardFirstLimit has paused, also in an earlier agent.
+// endLimitPause resumes a guest that pauseForFirstIOLimit has paused, even before a restart of the agent.
 func (p *Process) endLimitPause(ctx context.Context) error {
 	if !p.state().LimitPaused {
 		return nil
@@ -90,8 +91,8 @@ func (p *Process) endLimitPause(ctx context.Context) error {
 	return p.recordLimitPaused(false)
 }
 
-func (p *Process) recordLimitPaused(is bool) error {
+func (p *Process) recordLimitPaused(paused bool) error {
 	st := p.state()
-	st.LimitPaused = is
-	return p.write(st)
+	st.LimitPaused = paused
+	return p.saveState(st)
 }

@@ -46,7 +46,7 @@ func lacksHoles(ctx context.Context, dir string) bool {
 	return errors.Is(err, unix.EOPNOTSUPP)
 }
 
-// TakesDiscards reports whether a guest could discard blocks of d, whatever its options.
+// CanDiscard reports whether a guest could discard blocks of d, whatever its options.
 func (d Disk) TakesDiscards() bool {
 	return !d.ReadOnly && !d.CDROM && d.ID != efiDisk && d.ID != tpmState
 }

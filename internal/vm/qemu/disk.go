@@ -26,11 +26,11 @@ func (s Spec) DiskParts(d Disk) []Part {
 	}) {
 		parts = nil
 	}
-	return append(parts, s.onController(d)...)
+	return append(parts, s.partsWithoutController(d)...)
 }
 
-// onController returns the parts of a disk without its controller.
-func (s Spec) onController(d Disk) []Part {
+// partsWithoutController returns the parts of a disk without its controller.
+func (s Spec) partsWithoutController(d Disk) []Part {
 	switch {
 	case d.ID == tpmState: // opened by swtpm, not by QEMU
 		return nil
@@ -38,7 +38,7 @@ func (s Spec) onController(d Disk) []Part {
 		return nodes(d)
 	}
 	var parts []Part
-	if d.safe().IOThread && family(d) == "virtio" {
+	if d.withWorkarounds().IOThread && busType(d) == "virtio" {
 		parts = append(parts, ioThread(d.ID))
 	}
 	return append(append(parts, nodes(d)...), Part{KindDevice, s.diskDevice(d)})
@@ -50,8 +50,8 @@ const (
 	tpmState = "tpmstate0"
 )
 
-// family returns the bus type of a disk, such as "scsi" for "scsi1".
-func family(d Disk) string {
+// busType returns the bus type of a disk, such as "scsi" for "scsi1".
+func busType(d Disk) string {
 	f, _, _ := pveconf.SplitIndex(d.ID)
 	return f
 }
@@ -76,26 +76,26 @@ func (s Spec) controllers() [][]Part {
 
 // controller returns the parts of d's controller, with the device last, or nil if d needs no extra controller.
 func (s Spec) controller(d Disk) []Part {
-	if family(d) == "sata" {
-		return []Part{{KindDevice, append(Argument{{"driver", "ahci"}, {"id", "ahci0"}}, s.at("ahci0")...)}}
+	if busType(d) == "sata" {
+		return []Part{{KindDevice, append(Argument{{"driver", "ahci"}, {"id", "ahci0"}}, s.pciOptions("ahci0")...)}}
 	}
-	if family(d) != "scsi" || s.SCSIController == "" {
+	if busType(d) != "scsi" || s.SCSIController == "" {
 		return nil
 	}
 	id := s.controllerID(d)
 	driver := s.SCSIController
 	if driver != scsiSingle {
-		device := append(Argument{{"driver", driver}, {"id", id}}, s.at(id)...)
+		device := append(Argument{{"driver", driver}, {"id", id}}, s.pciOptions(id)...)
 		if n := s.queues(); n > 0 && driver == "virtio-scsi-pci" {
 			device = append(device, Option{"num_queues", n})
 		}
 		return []Part{{KindDevice, device}}
 	}
-	device := append(Argument{{"driver", "virtio-scsi-pci"}, {"id", id}}, s.at(id)...)
+	device := append(Argument{{"driver", "virtio-scsi-pci"}, {"id", id}}, s.pciOptions(id)...)
 	if n := cmp.Or(d.Queues, s.queues()); n > 0 {
 		device = append(device, Option{"num_queues", n})
 	}
-	if !d.safe().IOThread {
+	if !d.withWorkarounds().IOThread {
 		return []Part{{KindDevice, device}}
 	}
 	return []Part{ioThread(id), {KindDevice, append(device, Option{"iothread", "iothread-" + id})}}
@@ -107,7 +107,7 @@ func (s Spec) controllerID(d Disk) string {
 	switch {
 	case s.SCSIController == scsiSingle:
 		return fmt.Sprintf("virtioscsi%d", n)
-	case strings.HasPrefix(s.SCSIController, "lsi") && s.layout() >= layoutPlaces:
+	case strings.HasPrefix(s.SCSIController, "lsi") && s.layout() >= layoutFixedPCI:
 		return fmt.Sprintf("scsihw%d", n/7)
 	}
 	return "scsihw0"
@@ -131,21 +131,21 @@ func (s Spec) diskDevice(d Disk) Argument {
 	if d.BootIndex != 0 {
 		a = append(a, Option{"bootindex", d.BootIndex})
 	}
-	if family(d) != "virtio" {
+	if busType(d) != "virtio" {
 		return a
 	}
-	if d.safe().IOThread {
+	if d.withWorkarounds().IOThread {
 		a = append(a, Option{"iothread", "iothread-" + d.ID})
 	}
 	if n := s.queues(); n > 0 {
 		a = append(a, Option{"num-queues", n})
 	}
-	return append(a, s.at(d.ID)...)
+	return append(a, s.pciOptions(d.ID)...)
 }
 
 func diskDriver(d Disk) string {
 	bus := "ide"
-	switch family(d) {
+	switch busType(d) {
 	case "virtio":
 		return "virtio-blk-pci"
 	case "scsi":
@@ -163,7 +163,7 @@ func diskDriver(d Disk) string {
 // identityOf returns the options for the identity that a disk reports to the guest.
 func (s Spec) identityOf(d Disk) Argument {
 	var a Argument
-	if family(d) == "scsi" && !d.Passthrough && s.layout() >= layoutPlaces {
+	if busType(d) == "scsi" && !d.Passthrough && s.layout() >= layoutFixedPCI {
 		a = append(a, Option{"device_id", "drive-" + d.ID}) // its name in /dev/disk/by-id if it has no serial number
 	}
 	for _, o := range (Argument{
@@ -185,7 +185,7 @@ func (s Spec) identityOf(d Disk) Argument {
 // busAddress returns a disk's address on its controller, which determines its name in /dev/disk/by-path.
 func (s Spec) busAddress(d Disk) Argument {
 	_, n, _ := pveconf.SplitIndex(d.ID)
-	switch family(d) {
+	switch busType(d) {
 	case "sata":
 		return Argument{{"bus", fmt.Sprintf("ahci0.%d", n)}}
 	case "ide":
@@ -202,7 +202,7 @@ func (s Spec) busAddress(d Disk) Argument {
 func (s Spec) scsiAddress(d Disk, n int) Argument {
 	bus := Option{"bus", s.controllerID(d) + ".0"}
 	switch {
-	case s.layout() < layoutPlaces:
+	case s.layout() < layoutFixedPCI:
 		return Argument{bus, {"scsi-id", n}}
 	case strings.HasPrefix(s.SCSIController, "lsi"):
 		return Argument{bus, {"scsi-id", n % 7}}
@@ -240,7 +240,7 @@ func nodes(d Disk) []Part {
 	if d.Empty() {
 		return nil
 	}
-	d = d.safe()
+	d = d.withWorkarounds()
 	discard := "ignore"
 	if d.Discard {
 		discard = "unmap"
@@ -338,7 +338,7 @@ func (d Disk) aio() string {
 // Backend returns the ID by which QMP block commands address the disk's device. It does not change with the block
 // nodes.
 func (d Disk) Backend() string {
-	if family(d) == "virtio" {
+	if busType(d) == "virtio" {
 		return d.ID + "/virtio-backend"
 	}
 	return d.ID

@@ -51,7 +51,7 @@ func explain(s Spec, stderr string, cause error) error {
 		}
 		return model.Errorf(kind, "cannot open disk image %s of guest %s: %s", m[1], s.VMID, m[2])
 	}
-	if err := explainTPM(s, stderr, textOf(appArmorProfiles)); err != nil {
+	if err := explainTPM(s, stderr, readFileOrEmpty(appArmorProfiles)); err != nil {
 		return err
 	}
 	if text == "" {

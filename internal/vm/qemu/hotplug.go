@@ -23,9 +23,9 @@ const releaseTimeout = 10 * time.Second
 // Change changes the disk, NIC, vCPU or DIMM id to match next, and waits for the result. next must otherwise equal
 // p.Spec, and any image or tap that the device needs must exist. The caller must serialize changes to the VM.
 //
-// It returns *qmp.Error if QEMU refuses, in which case the VM is unchanged; *HeldError if the guest has not yet
-// released the device; and model.ErrUnavailable if QEMU does not respond. After the last two, Reconcile determines the
-// outcome.
+// It returns *qmp.Error if QEMU refuses, in which case the VM is unchanged; *DeviceNotReleasedError if the guest has
+// not yet released the device; and model.ErrUnavailable if QEMU does not respond. After the last two, Reconcile
+// determines the outcome.
 func (p *Process) Change(ctx context.Context, next Spec, id string) error {
 	now := p.Spec()
 	switch now.ChangeMethod(next, id) {
@@ -55,17 +55,17 @@ func (p *Process) changeInPlace(ctx context.Context, now, next Spec, id string) 
 	if err := p.saveSpec(next, id); err != nil {
 		return err
 	}
-	if err := p.guardFirstLimit(ctx, now, next, id, func() error { return p.set(ctx, next, id) }); err != nil {
-		if !refused(err) {
+	if err := p.pauseForFirstIOLimit(ctx, now, next, id, func() error { return p.applySettings(ctx, next, id) }); err != nil {
+		if !isQMPError(err) {
 			return err
 		}
-		return errors.Join(err, p.set(ctx, now, id), p.saveSpec(now, ""))
+		return errors.Join(err, p.applySettings(ctx, now, id), p.saveSpec(now, ""))
 	}
 	return p.saveSpec(next, "")
 }
 
-// refused reports whether QEMU rejected the command, in which case the VM's state is known.
-func refused(err error) bool {
+// isQMPError reports whether QEMU rejected the command, in which case the VM's state is known.
+func isQMPError(err error) bool {
 	var refusal *qmp.Error
 	return errors.As(err, &refusal)
 }
@@ -81,16 +81,16 @@ func (p *Process) plug(ctx context.Context, without, next Spec, id string) error
 		if err == nil {
 			continue
 		}
-		if !refused(err) {
+		if !isQMPError(err) {
 			return err
 		}
-		if undo := p.remove(ctx, parts[:i]); undo != nil {
-			return errors.Join(err, undo)
+		if undoErr := p.remove(ctx, parts[:i]); undoErr != nil {
+			return errors.Join(err, undoErr)
 		}
 		return errors.Join(err, p.saveSpec(without, ""))
 	}
 	configure := func() error { return p.apply(ctx, next.settingsOf(id)) }
-	if err := p.guardFirstLimit(ctx, without, next, id, configure); err != nil {
+	if err := p.pauseForFirstIOLimit(ctx, without, next, id, configure); err != nil {
 		return err
 	}
 	return p.saveSpec(next, "")
@@ -106,23 +106,23 @@ func (p *Process) remove(ctx context.Context, parts []Part) error {
 	for _, part := range slices.Backward(parts) {
 		err := error(nil)
 		if part.Kind == KindDevice {
-			err = p.release(ctx, part)
+			err = p.requestUnplug(ctx, part)
 		} else {
-			err = p.drop(ctx, part)
+			err = p.removeBackend(ctx, part)
 		}
-		if err != nil && !absent(err) {
+		if err != nil && !isNotFound(err) {
 			return err
 		}
 	}
 	return nil
 }
 
-// dropTimeout is how long a deleted device may keep its backends in use. QEMU frees it only after an RCU grace period.
-const dropTimeout = 3 * time.Second
+// removeBackendTimeout is how long a deleted device may keep its backends in use. QEMU frees it only after an RCU grace period.
+const removeBackendTimeout = 3 * time.Second
 
-// drop removes a backend, retrying while it is in use.
-func (p *Process) drop(ctx context.Context, part Part) error {
-	ctx, cancel := context.WithTimeout(ctx, dropTimeout)
+// removeBackend removes a backend, retrying while it is in use.
+func (p *Process) removeBackend(ctx context.Context, part Part) error {
+	ctx, cancel := context.WithTimeout(ctx, removeBackendTimeout)
 	defer cancel()
 	for {
 		err := p.do(ctx, part.Remove())
@@ -140,14 +140,15 @@ func (p *Process) do(ctx context.Context, c Command) error {
 	return p.Execute(ctx, c.Name, c.Args, nil)
 }
 
-// absent reports whether err is QEMU's error for a missing device, object or node.
-func absent(err error) bool {
+// isNotFound reports whether err is QEMU's error for a missing device, object or node.
+func isNotFound(err error) bool {
 	var e *qmp.Error
 	return errors.As(err, &e) && (e.Class == "DeviceNotFound" || strings.Contains(e.Desc, "not found") ||
 		strings.HasPrefix(e.Desc, "Failed to find node"))
 }
 
-// HeldError means that a guest was asked to release a device and has not done so. It may still do it, at any time.
+// DeviceNotReleasedError means that a guest was asked to release a device and has not done so. It may still do it, at
+// any time.
 type HeldError struct {
 	ID string
 	// Refused is set if the guest rejected the request, rather than ignoring it.
@@ -166,8 +167,8 @@ func (e *HeldError) Error() string {
 // Is makes errors.Is(err, model.ErrBusy) true.
 func (e *HeldError) Is(target error) bool { return target == model.ErrBusy }
 
-// release asks the guest to release a device, and waits until it has.
-func (p *Process) release(ctx context.Context, device Part) error {
+// requestUnplug asks the guest to release a device, and waits until it has.
+func (p *Process) requestUnplug(ctx context.Context, device Part) error {
 	conn, err := p.QMP(ctx)
 	if err != nil {
 		return err
@@ -179,11 +180,11 @@ func (p *Process) release(ctx context.Context, device Part) error {
 	if err := p.do(ctx, device.Remove()); err != nil && !strings.Contains(err.Error(), "in the process of unplug") {
 		return err
 	}
-	var again <-chan time.Time // nil for devices whose removal always causes an event
+	var poll <-chan time.Time // nil for devices whose removal always causes an event
 	if family, _, _ := pveconf.SplitIndex(device.ID()); family == "cpu" {
 		tick := time.NewTicker(unplugPollInterval)
 		defer tick.Stop()
-		again = tick.C
+		poll = tick.C
 	}
 	for {
 		select {
@@ -194,14 +195,14 @@ func (p *Process) release(ctx context.Context, device Part) error {
 				}
 				return &HeldError{device.ID(), false}
 			}
-			switch released(ev, device.ID()) {
+			switch unplugResultOf(ev, device.ID()) {
 			case unplugDone:
 				return nil
 			case unplugRefused:
 				return &HeldError{device.ID(), true}
 			case unplugUnknown:
 			}
-		case <-again:
+		case <-poll:
 			if present, err := p.devices(ctx); err == nil && !slices.Contains(present, device.ID()) {
 				return nil
 			}
@@ -227,7 +228,7 @@ const (
 	ostInProgress = 0x84 // status: ejection in progress
 )
 
-func released(ev qmp.Event, id string) unplugResult {
+func unplugResultOf(ev qmp.Event, id string) unplugResult {
 	var d struct {
 		Device string `json:"device"`
 		Info   struct {
@@ -249,12 +250,12 @@ func released(ev qmp.Event, id string) unplugResult {
 	return unplugUnknown
 }
 
-// set applies the settings of a disk or NIC that can change while it is attached. It is idempotent.
-func (p *Process) set(ctx context.Context, s Spec, id string) error {
+// applySettings applies the settings of a disk or NIC that can change while it is attached. It is idempotent.
+func (p *Process) applySettings(ctx context.Context, s Spec, id string) error {
 	if d, ok := s.Disk(id); ok {
 		change := p.reopen
 		if d.CDROM {
-			change = p.load
+			change = p.changeMedium
 		}
 		if err := change(ctx, d); err != nil {
 			return err
@@ -314,8 +315,8 @@ func (p *Process) backingNode(ctx context.Context, name string) (string, error) 
 	return "", model.Errorf(model.ErrNotFound, "QEMU reports no backing image for %s", name)
 }
 
-// load replaces the medium in a drive with that of d, even if the guest has locked the tray.
-func (p *Process) load(ctx context.Context, d Disk) error {
+// changeMedium replaces the medium in a drive with that of d, even if the guest has locked the tray.
+func (p *Process) changeMedium(ctx context.Context, d Disk) error {
 	err := p.apply(ctx, []Command{
 		{"blockdev-open-tray", Argument{{"id", d.ID}, {"force", true}}},
 		{"blockdev-remove-medium", Argument{{"id", d.ID}}},
@@ -344,7 +345,7 @@ func (p *Process) load(ctx context.Context, d Disk) error {
 }
 
 // Reconcile makes the VM and its Spec agree. It finishes or rolls back a change that a killed agent began, and removes
-// the backends of devices that the guest released late. It never plugs a device. It returns *HeldError or the errors of
+// the backends of devices that the guest released late. It never plugs a device. It returns *DeviceNotReleasedError or the errors of
 // Execute.
 func (p *Process) Reconcile(ctx context.Context) error {
 	present, err := p.devices(ctx)
@@ -353,21 +354,21 @@ func (p *Process) Reconcile(ctx context.Context) error {
 	}
 	s, changing := p.Spec(), p.changingDevice()
 	now := s
-	for _, id := range s.plugged() {
+	for _, id := range s.deviceIDs() {
 		if slices.Contains(present, id) {
 			if id == changing {
-				err = errors.Join(err, p.set(ctx, s, id))
+				err = errors.Join(err, p.applySettings(ctx, s, id))
 			}
 			continue
 		}
-		if gone := p.remove(ctx, now.partsOf(id)); gone != nil {
-			err = errors.Join(err, gone)
+		if removeErr := p.remove(ctx, now.partsOf(id)); removeErr != nil {
+			err = errors.Join(err, removeErr)
 			continue
 		}
 		now = now.Without(id)
 	}
 	err = errors.Join(err, p.endLimitPause(ctx))
-	if err != nil || changing == "" && len(now.plugged()) == len(s.plugged()) {
+	if err != nil || changing == "" && len(now.deviceIDs()) == len(s.deviceIDs()) {
 		return err
 	}
 	return p.saveSpec(now, "")
@@ -377,13 +378,13 @@ func (p *Process) Reconcile(ctx context.Context) error {
 // Execute.
 func (p *Process) MatchesSpec(ctx context.Context) (bool, error) {
 	present, err := p.devices(ctx)
-	missing := slices.ContainsFunc(p.Spec().plugged(), func(id string) bool { return !slices.Contains(present, id) })
+	missing := slices.ContainsFunc(p.Spec().deviceIDs(), func(id string) bool { return !slices.Contains(present, id) })
 	return p.changingDevice() == "" && !missing && !p.state().LimitPaused, err
 }
 
-// plugged returns the IDs of the disks, NICs, vCPUs and DIMMs that are QEMU devices.
-func (s Spec) plugged() []string {
-	ids := s.pluggedSizes()
+// deviceIDs returns the IDs of the disks, NICs, vCPUs and DIMMs that are QEMU devices.
+func (s Spec) deviceIDs() []string {
+	ids := s.pluggedCPUsAndDIMMs()
 	for _, d := range s.Disks {
 		ids = append(ids, d.ID)
 	}

@@ -33,7 +33,7 @@ func extraDisk(id, path string) Disk {
 	}
 }
 
-// After a change, the VM equals a freshly started one, and a later agent knows the plugged devices.
+// After a change, the VM equals a freshly started one, and a restarted agent knows the plugged devices.
 func TestDiskAndNICHotplug(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
@@ -81,7 +81,7 @@ func TestRefusedChangeLeavesVMUnchanged(t *testing.T) {
 	p := b.start(t, s)
 	before := tree(t, p)
 	for _, d := range []Disk{extraDisk("virtio1", b.disk), extraDisk("virtio1", filepath.Join(b.runDir, "none.raw"))} {
-		if err := p.Change(t.Context(), s.WithDisk(d), d.ID); err == nil || !refused(err) {
+		if err := p.Change(t.Context(), s.WithDisk(d), d.ID); err == nil || !isQMPError(err) {
 			t.Errorf("%s: %v", d.Path, err)
 		}
 	}
@@ -231,7 +231,7 @@ func TestCDIsChangedAndEjected(t *testing.T) {
 	}
 	missing := disc("a.iso")
 	missing.Path = filepath.Join(b.runDir, "none.iso")
-	if err := p.Change(t.Context(), s.WithDisk(missing), "scsi1"); !refused(err) {
+	if err := p.Change(t.Context(), s.WithDisk(missing), "scsi1"); !isQMPError(err) {
 		t.Errorf("a missing disc: %v", err)
 	}
 	if got := blockNodes(t, p); !slices.Contains(got, "drive-scsi1") {

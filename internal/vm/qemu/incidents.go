@@ -72,7 +72,7 @@ func (p *Process) reportStatus(ctx context.Context, report func(health.Incident)
 	}
 	for _, b := range blocks {
 		if b.IOStatus == "failed" || b.IOStatus == "nospace" {
-			i := p.onDisk(health.Incident{
+			i := p.withDisk(health.Incident{
 				Kind: health.IOError, NoSpace: b.IOStatus == "nospace", Action: "stop", Time: time.Now(),
 			}, b.QDev)
 			i.Reason = "paused after an I/O error"
@@ -101,7 +101,7 @@ func (p *Process) incident(ev qmp.Event) (i health.Incident, ok bool) {
 		i.Kind = health.Panicked
 	case "BLOCK_IO_ERROR":
 		i.Kind, i.Write, i.NoSpace = health.IOError, d.Operation == "write", d.NoSpace
-		i = p.onDisk(i, d.QOMPath, d.Node)
+		i = p.withDisk(i, d.QOMPath, d.Node)
 	case "STOP", "SUSPEND":
 		i.Kind = health.Stopped
 	case "RESUME", "WAKEUP":
@@ -116,9 +116,9 @@ func (p *Process) incident(ev qmp.Event) (i health.Incident, ok bool) {
 	return i, true
 }
 
-// onDisk sets the disk of i from QOM paths or node names, such as "/machine/peripheral/virtio0/virtio-backend" or
+// withDisk sets the disk of i from QOM paths or node names, such as "/machine/peripheral/virtio0/virtio-backend" or
 // "drive-virtio0".
-func (p *Process) onDisk(i health.Incident, places ...string) health.Incident {
+func (p *Process) withDisk(i health.Incident, places ...string) health.Incident {
 	for _, place := range places {
 		for part := range strings.SplitSeq(place, "/") {
 			for _, d := range p.Spec().Disks {

@@ -14,14 +14,14 @@ import (
 // unmergeTimeout allows the kernel to copy every merged page of a large guest.
 const unmergeTimeout = 5 * time.Minute
 
-// MergedBytes returns how much of the process's memory KSM has merged. It is 0 on a kernel without KSM.
+// KSMMergedBytes returns how much of the process's memory KSM has merged. It is 0 on a kernel without KSM.
 func (p *Process) MergedBytes() int64 {
 	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/ksm_merging_pages", p.PID()))
 	pages, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
 	return pages * int64(os.Getpagesize())
 }
 
-// StopMerging has the effect of [NoMemoryMerging] on a running process. The kernel gives the guest its own copy of each
+// DisableKSM has the effect of [NoMemoryMerging] on a running process. The kernel gives the guest its own copy of each
 // merged page, and QEMU serves no device meanwhile. It is idempotent.
 func (p *Process) StopMerging(ctx context.Context) error {
 	ctx = qmp.WithCommandTimeout(ctx, unmergeTimeout)

@@ -22,7 +22,8 @@ import (
 // maxOutput is how many bytes of QEMU's output are kept.
 const maxOutput = 64 << 10
 
-// child is a QEMU process that this agent started. If it outlives the agent, the next agent adopts it.
+// child is a QEMU process that this agent started. If the agent restarts, it adopts the process, but is no longer its
+// parent.
 type child struct {
 	cmd *exec.Cmd
 	tpm *exec.Cmd // nil for a guest without one
@@ -59,7 +60,7 @@ func launch(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
 	st := state{Spec: s, Facts: Facts{BootID: bootID, Cgroup: cgroupDir, Started: time.Now()}}
-	// Write the state first, so that the next agent finds the incomplete start if this one dies now.
+	// Write the state first, so that a restarted agent finds the incomplete start.
 	if err := writeState(st); err != nil {
 		return nil, err
 	}
@@ -93,30 +94,30 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 	if err != nil {
 		return nil, notInstalled()
 	}
-	reclaimDevice(faultDevice)
+	reclaimDevice(userfaultfdDevice)
 	groups, err := deviceGroups()
 	if err != nil {
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
-	output, err := boundedMemory("said", maxOutput)
+	output, err := sealedMemfd("said", maxOutput)
 	if err != nil {
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
-	given := handover{user: s.User}
-	defer given.close()
+	inherited := inheritedFiles{user: s.User}
+	defer inherited.close()
 	c := &child{outputFile: output}
-	if c.tpm, err = startTPM(ctx, s, cgroupDir, output, &given); err != nil {
+	if c.tpm, err = startTPM(ctx, s, cgroupDir, output, &inherited); err != nil {
 		output.Close()
 		return nil, err
 	}
-	args, err := given.rewrite(ctx, Argv(s))
+	args, err := inherited.rewrite(ctx, Argv(s))
 	if err != nil {
 		c.abandon()
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
 	// QEMU must outlive ctx.
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), binary, append(args, "-sandbox", sandbox)...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", output, output, given.files
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", output, output, inherited.files
 	err = sys.Confinement{
 		Cgroup: cgroupDir, User: s.User, Groups: groups, Datagrams: needsDatagrams(args),
 		IOUring: mentions(args, "io_uring"),
@@ -125,7 +126,7 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 		c.abandon()
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
-	c.cmd, c.sets = cmd, len(given.sets)/2
+	c.cmd, c.sets = cmd, len(inherited.sets)/2
 	return c, nil
 }
 
@@ -147,8 +148,8 @@ func mentions(args []string, word string) bool {
 	return strings.Contains(strings.Join(args, " "), word)
 }
 
-// boundedMemory returns an in-memory file that cannot grow beyond size.
-func boundedMemory(name string, size int64) (*os.File, error) {
+// sealedMemfd returns an in-memory file that cannot grow beyond size.
+func sealedMemfd(name string, size int64) (*os.File, error) {
 	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
 		return nil, fmt.Errorf("create in-memory file: %w", err)

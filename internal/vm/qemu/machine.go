@@ -126,7 +126,7 @@ func (s *Spec) setFirmware(g *pveconf.Guest) error {
 	switch {
 	case !has:
 		s.Firmware = firmwareDir + "OVMF_CODE_4M.fd"
-		s.note("no efidisk0 is configured: UEFI settings are lost when the guest stops")
+		s.addNote("no efidisk0 is configured: UEFI settings are lost when the guest stops")
 	case d.Type != "4m":
 		s.Firmware = firmware2M
 	case s.q35(): // Secure Boot needs SMM, which this firmware supports only on q35
@@ -159,7 +159,7 @@ func variablesBytes(d pveconf.EFIDisk) int64 {
 	return 128 << 10
 }
 
-// note adds a line to s.Notes.
-func (s *Spec) note(format string, args ...any) {
+// addNote adds a line to s.Notes.
+func (s *Spec) addNote(format string, args ...any) {
 	s.Notes = append(s.Notes, fmt.Sprintf(format, args...))
 }

@@ -115,7 +115,7 @@ func (s Spec) fixedMemory() int64 {
 func (s Spec) memorySize() string {
 	size := fmt.Sprintf("size=%dM", s.fixedMemory())
 	if s.MaxMemoryMiB > 0 {
-		size += fmt.Sprintf(",slots=%d,maxmem=%dM", moduleSlots, s.MaxMemoryMiB)
+		size += fmt.Sprintf(",slots=%d,maxmem=%dM", dimmSlots, s.MaxMemoryMiB)
 	}
 	return size
 }

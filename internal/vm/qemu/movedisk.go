@@ -11,20 +11,20 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// Move is a live move of a disk to another image. It is stored in the state file, so that a later agent can finish or
-// undo it.
+// Move is a live move of a disk to another image. It is stored in the state file, so that a restarted agent can finish
+// or undo it.
 type Move struct {
 	// To is the disk after the move.
 	To Disk `json:"to"`
-	// Held is set while the guest is paused for the move.
+	// GuestPaused is set while the guest is paused for the move.
 	Held bool `json:"held,omitempty"`
 }
 
-// Following is the status of a move between block.Running and block.Ready: the mirror is write-blocking, but the images
-// are not yet identical.
+// Synchronizing is the status of a move between block.Running and block.Ready: the mirror is write-blocking, but the
+// images are not yet identical.
 const Following = "following"
 
-// At returns d with another image, and with node names that do not collide with d's.
+// WithImage returns d with another image, and with node names that do not collide with d's.
 func (d Disk) At(volume, path string, format storage.Format) Disk {
 	d.Volume, d.Path, d.Format = volume, path, format
 	d.Direct = d.Direct && ProbeDirect(path)
@@ -53,11 +53,12 @@ func (p *Process) Moving() *Move {
 func (p *Process) recordMove(m *Move) error {
 	st := p.state()
 	st.Move = m
-	return p.write(st)
+	return p.saveState(st)
 }
 
-// BeginMove starts mirroring a disk to the image of to, which must come from Disk.At. DropMove undoes it, also after an
-// error. Only one disk can move at a time; otherwise BeginMove returns model.ErrBusy. Other errors are as for Execute.
+// BeginMove starts mirroring a disk to the image of to, which must come from Disk.WithImage. DropMove undoes it, also
+// after an error. Only one disk can move at a time; otherwise BeginMove returns model.ErrBusy. Other errors are as for
+// Execute.
 func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	from, ok := p.Spec().Disk(to.ID)
 	if m := p.Moving(); m != nil || !ok {
@@ -83,10 +84,10 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 		ID: moveJob(to), Source: from.Node(), Target: topNode(target), Version: conn.Version(),
 		Bandwidth: storage.Bandwidth(ctx), Switch: true, HidesBase: from.HidesBase(),
 		Paused: func(f func() error) error {
-			if err := p.hold(ctx, to); err != nil {
+			if err := p.pauseForMove(ctx, to); err != nil {
 				return err
 			}
-			if err := errors.Join(f(), p.unhold(context.WithoutCancel(ctx), *p.Moving())); err != nil {
+			if err := errors.Join(f(), p.resumeAfterMove(context.WithoutCancel(ctx), *p.Moving())); err != nil {
 				return err
 			}
 			return p.recordMove(&Move{To: to})
@@ -142,7 +143,7 @@ func (p *Process) HoldMove(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := p.hold(ctx, m.To); err != nil {
+	if err := p.pauseForMove(ctx, m.To); err != nil {
 		return err
 	}
 	if err := block.Of(p).Complete(ctx, moveJob(m.To)); err != nil {
@@ -151,8 +152,8 @@ func (p *Process) HoldMove(ctx context.Context) error {
 	return block.Of(p).Reopen(ctx, topNode(target))
 }
 
-// hold pauses a running guest for a move. It records that first, so that the next agent resumes the guest.
-func (p *Process) hold(ctx context.Context, to Disk) error {
+// pauseForMove pauses a running guest. It records that first, so that a restarted agent resumes the guest.
+func (p *Process) pauseForMove(ctx context.Context, to Disk) error {
 	status, err := p.Status(ctx)
 	if err != nil || !status.Running {
 		return err
@@ -163,10 +164,10 @@ func (p *Process) hold(ctx context.Context, to Disk) error {
 	return p.Execute(ctx, "stop", nil, nil)
 }
 
-// EndMove switches the device to the new image and resumes the guest. HoldMove must have succeeded, possibly in an
-// earlier agent; steps that are already done are skipped. If exchanged is false, QEMU did not switch, and the guest is
-// still paused with the old image.
-func (p *Process) EndMove(ctx context.Context) (exchanged bool, err error) {
+// EndMove switches the device to the new image and resumes the guest. HoldMove must have succeeded, possibly
+// before a restart of the agent; steps that are already done are skipped. If switched is false, the guest is still
+// paused with the old image.
+func (p *Process) EndMove(ctx context.Context) (switched bool, err error) {
 	m := p.Moving()
 	if m == nil {
 		return true, nil
@@ -181,7 +182,7 @@ func (p *Process) EndMove(ctx context.Context) (exchanged bool, err error) {
 	if err != nil {
 		return true, err
 	}
-	if err := p.unhold(ctx, *m); err != nil {
+	if err := p.resumeAfterMove(ctx, *m); err != nil {
 		return true, err
 	}
 	return true, p.finishMove(ctx, m.To)
@@ -200,10 +201,10 @@ func (p *Process) finishMove(ctx context.Context, to Disk) error {
 		}
 	}
 	err := p.reopen(ctx, to)
-	if refused(err) { // QEMU does not reopen an RBD node, but the size limit is in the top node
+	if isQMPError(err) { // QEMU does not reopen an RBD node, but the size limit is in the top node
 		err = block.Of(p).Reopen(ctx, topNode(to))
 	}
-	if refused(err) {
+	if isQMPError(err) {
 		to, err = p.mirrorTarget(ctx, to, to.Node())
 	}
 	if err != nil {
@@ -216,7 +217,7 @@ func (p *Process) finishMove(ctx context.Context, to Disk) error {
 	s.Disks[i] = to
 	st := p.state()
 	st.Spec, st.Move = s, nil
-	return p.write(st)
+	return p.saveState(st)
 }
 
 // DropMove cancels the mirror, closes the new image and resumes the guest on the old one. It does nothing if no move is
@@ -229,7 +230,7 @@ func (p *Process) DropMove(ctx context.Context) error {
 	if err := block.Of(p).Drop(ctx, moveJob(m.To)); err != nil {
 		return err
 	}
-	if err := p.unhold(ctx, *m); err != nil {
+	if err := p.resumeAfterMove(ctx, *m); err != nil {
 		return err
 	}
 	if err := p.remove(ctx, nodes(m.To)); err != nil {
@@ -238,8 +239,8 @@ func (p *Process) DropMove(ctx context.Context) error {
 	return p.recordMove(nil)
 }
 
-// unhold resumes a guest that hold has paused.
-func (p *Process) unhold(ctx context.Context, m Move) error {
+// resumeAfterMove resumes a guest that pauseForMove has paused.
+func (p *Process) resumeAfterMove(ctx context.Context, m Move) error {
 	if !m.Held {
 		return nil
 	}

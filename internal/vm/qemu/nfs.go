@@ -41,7 +41,7 @@ func nfsFile(path string) (Argument, error) {
 // length only when it opens the file, so another process treats everything beyond it as zeroes.
 func (d Disk) GrowsOnNFS() bool { return d.Grows() && isNFS(d.Path) }
 
-// Grows reports whether the guest's writes can extend the image's file.
+// FileGrows reports whether the guest's writes can extend the image's file.
 func (d Disk) Grows() bool { return d.Format == storage.QCOW2 && !d.ReadOnly && !d.CDROM }
 
 // RefreshImages opens the file of each disk with a stale length again. The target of a migration calls it after the

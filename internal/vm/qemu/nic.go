@@ -35,7 +35,7 @@ func (s Spec) nicBackend(n NIC) Argument {
 }
 
 func (s Spec) usesVhost(n NIC) bool {
-	return s.Accel == KVM && !s.NoVhost && n.Bridge != "" && n.Device == virtioNet && s.layout() >= layoutPlaces
+	return s.Accel == KVM && !s.NoVhost && n.Bridge != "" && n.Device == virtioNet && s.layout() >= layoutFixedPCI
 }
 
 const (
@@ -45,11 +45,11 @@ const (
 	VhostRegionsWanted = 509
 )
 
-// fitVhost turns vhost-net off if the node lacks it, or if it has too few memory regions for the guest's maximum
+// disableVhostIfUnusable turns vhost-net off if the node lacks it, or if it has too few memory regions for the guest's maximum
 // memory. It is never turned on again while the guest runs: without it, a guest can negotiate virtio features that
 // vhost does not have.
-func (s *Spec) fitVhost(h Host) {
-	modules, _ := modulesFor(s.MaxMemoryMiB)
+func (s *Spec) disableVhostIfUnusable(h Host) {
+	modules, _ := dimmsFor(s.MaxMemoryMiB)
 	var why string
 	switch {
 	case s.Accel != KVM || s.NoVhost:
@@ -62,7 +62,7 @@ func (s *Spec) fitVhost(h Host) {
 		return
 	}
 	if slices.ContainsFunc(s.NICs, s.usesVhost) {
-		s.note("virtio NICs run without vhost-net and are slower: %s; see `sauh doctor`", why)
+		s.addNote("virtio NICs run without vhost-net and are slower: %s; see `sauh doctor`", why)
 	}
 	s.NoVhost = true
 }
@@ -94,7 +94,7 @@ func (s Spec) nicDevice(n NIC) Argument {
 		if n.Queues > 1 {
 			a = append(a, Option{"mq", true}, Option{"packed", true}, Option{"vectors", 2*n.Queues + 2})
 		}
-		if s.layout() >= layoutPlaces {
+		if s.layout() >= layoutFixedPCI {
 			a = append(a, Option{"rx_queue_size", 1024})
 		}
 	}
@@ -107,7 +107,7 @@ func (s Spec) nicDevice(n NIC) Argument {
 	if n.Device == isaNIC {
 		return a
 	}
-	return append(a, s.at(n.ID)...)
+	return append(a, s.pciOptions(n.ID)...)
 }
 
 // isaNIC is the only NIC model that is not a PCI device.

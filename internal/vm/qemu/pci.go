@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// pciAddress returns the bus (pci.0 to pci.3) and slot of device id from layoutPlaces on. The addresses are Proxmox
+// pciAddress returns the bus (pci.0 to pci.3) and slot of device id from layoutFixedPCI on. The addresses are Proxmox
 // VE's, so an imported guest finds its disks and NICs under the same names. A hotplugged device gets the same address
 // as at a start, which migration requires. ok is false for a device without a fixed address.
 func pciAddress(id string) (bus, slot int, ok bool) {
@@ -58,9 +58,9 @@ func pciAddress(id string) (bus, slot int, ok bool) {
 	return 0, 0, false
 }
 
-// at returns the PCI address options of device id, or nil if QEMU chooses the address.
-func (s Spec) at(id string) Argument {
-	if s.layout() < layoutPlaces {
+// pciOptions returns the PCI address options of device id, or nil if QEMU chooses the address.
+func (s Spec) pciOptions(id string) Argument {
+	if s.layout() < layoutFixedPCI {
 		if slot := oldSlot(id); slot > 0 {
 			return Argument{{"addr", fmt.Sprintf("0x%x", slot)}}
 		}
@@ -88,7 +88,7 @@ func oldSlot(id string) int {
 // bridges returns the PCI bridges that pciAddress refers to. On q35 they include pci.0, because the root bus does not
 // support hotplug of conventional PCI devices.
 func (s Spec) bridges() []Part {
-	if s.layout() < layoutPlaces {
+	if s.layout() < layoutFixedPCI {
 		return nil
 	}
 	if s.q35() {
@@ -103,9 +103,9 @@ func (s Spec) bridges() []Part {
 		}
 		return parts
 	}
-	parts := []Part{bridge(1, 1, s.at("pci.1")), bridge(2, 2, s.at("pci.2"))}
+	parts := []Part{bridge(1, 1, s.pciOptions("pci.1")), bridge(2, 2, s.pciOptions("pci.2"))}
 	if s.SCSIController == scsiSingle {
-		parts = append(parts, bridge(3, 3, s.at("pci.3")))
+		parts = append(parts, bridge(3, 3, s.pciOptions("pci.3")))
 	}
 	return parts
 }

@@ -30,7 +30,7 @@ func (s *Spec) setPeripherals(g *pveconf.Guest) {
 // device adds a device at its fixed PCI address.
 func (s *Spec) device(id, driver string, options ...Option) {
 	a := append(Argument{{"driver", driver}, {"id", id}}, options...)
-	s.Devices = append(s.Devices, Part{KindDevice, append(a, s.at(id)...)})
+	s.Devices = append(s.Devices, Part{KindDevice, append(a, s.pciOptions(id)...)})
 }
 
 // setDisplay adds the display and a USB tablet. With a relative mouse, the guest's pointer would drift away from the
@@ -51,9 +51,9 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 	a := Argument{{"driver", cmp.Or(driver, "VGA")}, {"id", "vga"}}
 	switch {
 	case v.Type == "virtio-gl":
-		s.note("vga: virtio-gl requires host GPU rendering, which this version does not support; using virtio instead")
+		s.addNote("vga: virtio-gl requires host GPU rendering, which this version does not support; using virtio instead")
 	case strings.HasPrefix(v.Type, "qxl"):
-		s.note("vga: %s: this version has no QXL device; the guest gets one std display, which SPICE shows", v.Type)
+		s.addNote("vga: %s: this version has no QXL device; the guest gets one std display, which SPICE shows", v.Type)
 	}
 	switch {
 	case v.MemoryMiB > 0 && driver == "virtio-vga":
@@ -67,7 +67,7 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 	if s.q35() {
 		a = append(a, Option{"bus", "pcie.0"}, Option{"addr", "0x1"})
 	} else {
-		a = append(a, s.at("vga")...)
+		a = append(a, s.pciOptions("vga")...)
 	}
 	s.Devices = append(s.Devices, Part{KindDevice, a})
 	if on, set := g.Tablet(); on && (set || !strings.HasPrefix(v.Type, "qxl")) {
@@ -114,7 +114,7 @@ func (s *Spec) setRNG(r pveconf.RNG) {
 // setAudio adds a sound card whose output is discarded, for programs that do not start without one.
 func (s *Spec) setAudio(a pveconf.Audio) {
 	if a.Driver != "none" {
-		s.note("audio0: driver=%s is not supported by this version; the guest's audio output is discarded", a.Driver)
+		s.addNote("audio0: driver=%s is not supported by this version; the guest's audio output is discarded", a.Driver)
 	}
 	s.Devices = append(s.Devices, Part{KindAudio, Argument{{"driver", "none"}, {"id", "audio0"}}})
 	if a.Device == "AC97" {

@@ -23,9 +23,9 @@ const (
 // HighPriorityNice is the nice value of PriorityHigh. It ranks below the agent, which renews the lease for all guests.
 const HighPriorityNice = -15
 
-// usualWeight is the cgroup mark that stores the weight from before a priority change, so that the next agent can
-// restore it.
-const usualWeight = "sauh.weight"
+// savedWeightMark is the cgroup mark (an extended attribute) that stores the weight from before a priority change, so
+// that a restarted agent can restore it.
+const savedWeightMark = "sauh.weight"
 
 // SetPriority sets the scheduling priority of the process. It is idempotent and works even if QEMU is unresponsive.
 func (p *Process) SetPriority(to Priority) error {
@@ -53,7 +53,7 @@ func setWeight(group sys.Cgroup, weight int) error {
 	} else if err != nil {
 		return err
 	}
-	before, changed, err := group.Mark(usualWeight)
+	before, changed, err := group.Mark(savedWeightMark)
 	switch {
 	case err != nil || weight == 0 && !changed:
 		return err
@@ -61,9 +61,9 @@ func setWeight(group sys.Cgroup, weight int) error {
 		if weight, err = strconv.Atoi(string(before)); err != nil {
 			return fmt.Errorf("original CPU weight: %w", err)
 		}
-		return errors.Join(group.SetCPUWeight(weight), group.ClearMark(usualWeight))
+		return errors.Join(group.SetCPUWeight(weight), group.ClearMark(savedWeightMark))
 	case !changed:
-		if err := group.SetMark(usualWeight, []byte(strconv.Itoa(now))); err != nil {
+		if err := group.SetMark(savedWeightMark, []byte(strconv.Itoa(now))); err != nil {
 			return err
 		}
 	}

@@ -16,10 +16,12 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Limits of the probe, which takes 0.2 s on an idle machine. DESIGN.md explains the verdicts.
+// Limits of the probe, which boots a tiny guest to choose between KVM and TCG, and takes 0.2 s on an idle machine.
+// DESIGN.md explains the possible results.
 const (
-	// probeNotice is how long KVM may take before the caller learns that the verdict is open.
-	probeNotice = 3 * time.Second
+	// probeNoticeDelay is how long the boot with KVM may take before the caller is told that the probe is still
+	// running.
+	probeNoticeDelay = 3 * time.Second
 	// An attempt is repeated with twice the time limit, from firstProbeLimit up to lastProbeLimit.
 	firstProbeLimit, lastProbeLimit = time.Minute, 8 * time.Minute
 	// KVM is too slow if the guest's work loop, or its whole boot, takes more CPU time than the minimum and also
@@ -57,10 +59,10 @@ func ProbeAccel(ctx context.Context, runDir string) (Accel, error) {
 	return WatchAccel(ctx, runDir, func(string) {})
 }
 
-// WatchAccel finds out which accelerator works by booting a tiny disk with it: /dev/kvm can be opened on machines
-// where no ordinary guest boots. A timeout is not a verdict, so it retries until it has one or ctx ends, and passes
-// the reason for the delay to undecided. A conclusive verdict is cached in runDir until the version of QEMU or the
-// kernel changes, or for TCG until the next boot. If not even TCG works, the error satisfies model.ErrUnavailable.
+// WatchAccel finds out which accelerator works by booting a tiny disk with it: /dev/kvm can be opened on machines where
+// no ordinary guest boots. A timeout is inconclusive, so it retries until it has a result or ctx ends, and passes the
+// reason for the delay to undecided. A conclusive result is cached in runDir until the version of QEMU or the kernel
+// changes, or for TCG until the next boot. If not even TCG works, the error satisfies model.ErrUnavailable.
 func WatchAccel(ctx context.Context, runDir string, undecided func(reason string)) (Accel, error) {
 	version, err := QEMUVersion(ctx)
 	if err != nil {
@@ -98,7 +100,7 @@ func WatchAccel(ctx context.Context, runDir string, undecided func(reason string
 	return want.Accel, nil
 }
 
-// ShareAccel copies the verdict that [ProbeAccel] has cached in from during this boot, if any, to the directory to. It
+// ShareAccel copies the result that [ProbeAccel] has cached in from during this boot, if any, to the directory to. It
 // is for an agent on this kernel that sees another boot ID, as on a lab node, which then need not probe again.
 func ShareAccel(from, to, bootID string) error {
 	own, err := sys.BootID()
@@ -106,9 +108,9 @@ func ShareAccel(from, to, bootID string) error {
 		return err
 	}
 	var c accelCache
-	if json.Unmarshal([]byte(textOf(filepath.Join(from, accelFile))), &c) != nil ||
+	if json.Unmarshal([]byte(readFileOrEmpty(filepath.Join(from, accelFile))), &c) != nil ||
 		c.BootID != own && c.Accel.Name != KVM {
-		return nil //nolint:nilerr // without a verdict, the agent probes
+		return nil //nolint:nilerr // without a cached result, the agent probes
 	}
 	c.BootID = bootID
 	text, err := json.Marshal(c)
@@ -133,21 +135,21 @@ func cachedAccel(path string, want accelCache) (Accel, bool) {
 	return have.Accel, have.Conclusive && have.BootID == want.BootID && sameDevice
 }
 
-// prober turns boots of the probe guest into a verdict.
+// prober chooses the accelerator from boots of the probe guest.
 type prober struct {
 	hasKVM    bool
 	boot      func(ctx context.Context, accel string, limit time.Duration, tooSlow func(bootProgress) bool) bootResult
 	undecided func(reason string)
 }
 
-// run returns the accelerator. conclusive is false if the reason against KVM may not last.
+// run returns the accelerator. conclusive is false if the failure of KVM may be temporary.
 func (p prober) run(ctx context.Context) (_ Accel, conclusive bool, _ error) {
 	stalls := 0
 	for limit := firstProbeLimit; ; limit = min(2*limit, lastProbeLimit) {
 		emulated := sync.OnceValue(func() bootResult { return p.boot(ctx, TCG, limit, nil) })
 		kvm := bootResult{outcome: bootFailed, reason: noKVM}
 		if p.hasKVM {
-			kvm = p.boot(ctx, KVM, limit, p.judge(emulated))
+			kvm = p.boot(ctx, KVM, limit, p.tooSlowCheck(emulated))
 		}
 		if kvm.outcome == bootPassed {
 			return Accel{KVM, "a probe guest booted with KVM"}, true, nil
@@ -173,12 +175,12 @@ func (p prober) run(ctx context.Context) (_ Accel, conclusive bool, _ error) {
 	}
 }
 
-// judge returns the test for a boot under KVM that is slower than emulation. It compares CPU times on the same
+// tooSlowCheck returns the test for a boot under KVM that is slower than emulation. It compares CPU times on the same
 // machine, so neither load nor a slow CPU counts against KVM.
-func (p prober) judge(emulated func() bootResult) func(bootProgress) bool {
+func (p prober) tooSlowCheck(emulated func() bootResult) func(bootProgress) bool {
 	notice := sync.OnceFunc(func() { p.undecided("still checking KVM: the probe guest is slow to boot") })
 	return func(b bootProgress) bool {
-		if b.elapsed >= probeNotice {
+		if b.elapsed >= probeNoticeDelay {
 			notice()
 		}
 		if b.workCPU < minWorkCPU && b.cpu < minBootCPU {

@@ -83,10 +83,10 @@ func (g probeGuest) boot(
 		now := cpuTime(cmd.Process.Pid)
 		used := min(max(now-last, 0), maxCPUSample)
 		last, r.elapsed, r.cpu = now, time.Since(began), r.cpu+used
-		if strings.HasSuffix(textOf(steps), "X") {
+		if strings.HasSuffix(readFileOrEmpty(steps), "X") {
 			r.workCPU += used
 		}
-		if kvmFault(textOf(stderr)) != "" {
+		if kvmFault(readFileOrEmpty(stderr)) != "" {
 			cancel()
 		} else if tooSlow != nil && tooSlow(r.bootProgress) {
 			r.outcome = bootTooSlow
@@ -94,11 +94,11 @@ func (g probeGuest) boot(
 		}
 	})
 	r.elapsed = time.Since(began)
-	state, how := cmd.ProcessState, "a probe guest "+reached(textOf(steps))
-	switch fault := kvmFault(textOf(stderr)); {
+	state, how := cmd.ProcessState, "a probe guest "+describeProgress(readFileOrEmpty(steps))
+	switch fault := kvmFault(readFileOrEmpty(stderr)); {
 	case r.outcome == bootTooSlow:
 		r.reason = fmt.Sprintf("%s in %s of CPU time, which is slower than emulation", how, r.cpu.Round(time.Second))
-	case state != nil && state.ExitCode() == probePassed && textOf(steps) == "SPLXW":
+	case state != nil && state.ExitCode() == probePassed && readFileOrEmpty(steps) == "SPLXW":
 		r.outcome, r.cpu = bootPassed, state.UserTime()+state.SystemTime()
 	case fault != "":
 		r.outcome, r.reason = bootFailed, how+": "+fault
@@ -108,7 +108,7 @@ func (g probeGuest) boot(
 		r.reason = how + " before it was killed"
 		<-ctx.Done() // probably for lack of memory, so do not retry at once
 	default:
-		r.outcome, r.reason = bootFailed, fmt.Sprintf("%s: %v %s", how, err, lastErrorLine(textOf(stderr)))
+		r.outcome, r.reason = bootFailed, fmt.Sprintf("%s: %v %s", how, err, lastErrorLine(readFileOrEmpty(stderr)))
 	}
 	return r
 }
@@ -152,7 +152,7 @@ func cpuTime(pid int) time.Duration {
 	return time.Duration(t.Nano())
 }
 
-func textOf(path string) string {
+func readFileOrEmpty(path string) string {
 	text, _ := os.ReadFile(path) // a missing file is empty
 	return string(text)
 }
@@ -169,8 +169,8 @@ func kvmFault(stderr string) string {
 	return ""
 }
 
-// reached describes how far the probe guest got.
-func reached(steps string) string {
+// describeProgress describes how far the probe guest got.
+func describeProgress(steps string) string {
 	switch {
 	case strings.Contains(steps, "W"):
 		return "passed all checks but did not exit"

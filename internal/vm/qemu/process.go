@@ -50,8 +50,8 @@ type Process struct {
 
 	tpm tpmMonitor
 
-	// standIn replaces pidfd and the monitor's socket in tests; see Simulate.
-	standIn StandIn
+	// fake replaces pidfd and the monitor's socket in tests; see Simulate.
+	fake StandIn
 }
 
 // Facts describes a process. It does not change after the start.
@@ -113,17 +113,17 @@ func (p *Process) changingDevice() string {
 	return p.changing
 }
 
-// saveSpec records s as the VM's current Spec, also for later agents. changing is the device that is still being
-// changed to match it.
+// saveSpec records s as the VM's current Spec, also in the state file for a restarted agent. changing is the device
+// that is still being changed to match it.
 func (p *Process) saveSpec(s Spec, changing string) error {
 	st := p.state()
 	st.Spec, st.Changing = s, changing
-	return p.write(st)
+	return p.saveState(st)
 }
 
 // Capture records what a backup or clone may have done to the guest and must undo.
 type Capture struct {
-	// Active means that QEMU may have views of the disks.
+	// Active means that QEMU may have the block nodes and NBD exports that give a point-in-time view of the disks.
 	Active bool `json:"active,omitempty"`
 	// Frozen means that the guest's file systems may be frozen.
 	Frozen bool `json:"frozen,omitempty"`
@@ -133,11 +133,11 @@ type Capture struct {
 // Capture returns the value last passed to NoteCapture.
 func (p *Process) Capture() Capture { return p.state().Capture }
 
-// NoteCapture records c, also for later agents.
+// NoteCapture records c, also in the state file for a restarted agent.
 func (p *Process) NoteCapture(c Capture) error {
 	st := p.state()
 	st.Capture = c
-	return p.write(st)
+	return p.saveState(st)
 }
 
 func (p *Process) state() state {
@@ -146,7 +146,7 @@ func (p *Process) state() state {
 	return state{p.spec, p.facts, p.changing, p.move, p.capture, p.limitPaused}
 }
 
-func (p *Process) write(st state) error {
+func (p *Process) saveState(st state) error {
 	if err := writeState(st); err != nil {
 		return err
 	}
@@ -177,8 +177,8 @@ func (p *Process) Crash() string {
 
 // Running reports whether the process is still alive.
 func (p *Process) Running() bool {
-	if p.standIn != nil {
-		return p.standIn.Status() != ""
+	if p.fake != nil {
+		return p.fake.Status() != ""
 	}
 	return !p.pidfd.Ended()
 }
@@ -193,7 +193,7 @@ func (p *Process) Close() error {
 	if conn != nil {
 		_ = conn.Close()
 	}
-	if p.standIn != nil {
+	if p.fake != nil {
 		return nil
 	}
 	err := p.pidfd.Close()
@@ -231,8 +231,8 @@ func (p *Process) QMP(ctx context.Context) (*qmp.Conn, error) {
 }
 
 func (p *Process) dial(ctx context.Context) (*qmp.Conn, error) {
-	if p.standIn != nil {
-		return p.standIn.Dial(ctx)
+	if p.fake != nil {
+		return p.fake.Dial(ctx)
 	}
 	return qmp.Dial(ctx, p.Spec().QMPSocket())
 }
@@ -329,7 +329,7 @@ func (p *Process) Wait(ctx context.Context) error {
 // BreakConnections aborts the process's TCP connections to peers. It works even while QEMU is blocked on one of them
 // and ignores its monitor. It is idempotent.
 func (p *Process) BreakConnections(peers []netip.AddrPort) error {
-	if p.standIn != nil {
+	if p.fake != nil {
 		return nil
 	}
 	if _, err := p.pidfd.BreakConnections(p.facts.PID, peers); err != nil && p.Running() {
@@ -343,8 +343,8 @@ func (p *Process) BreakConnections(peers []netip.AddrPort) error {
 // sent, so another node may open the disks. If those writes cannot be discarded, Kill still kills the guest, and only
 // that call returns an error. The guarantee does not cover a process that had begun to exit before the call.
 func (p *Process) Kill(ctx context.Context) error {
-	if p.standIn != nil {
-		p.standIn.Die()
+	if p.fake != nil {
+		p.fake.Die()
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
@@ -395,8 +395,8 @@ func removeFiles(runDir string, id model.VMID) error {
 	return nil
 }
 
-// keptLog is the minimum number of bytes kept of a console log.
-const keptLog = 4 << 20
+// minLogBytes is the minimum number of bytes kept of a console log.
+const minLogBytes = 4 << 20
 
 // TrimLogs frees old console output. A guest can print without limit, and the run directory is in memory.
 func (p *Process) TrimLogs() error {
@@ -406,7 +406,7 @@ func (p *Process) TrimLogs() error {
 		if where != "socket" {
 			continue
 		}
-		if err := sys.KeepTail(s.SerialLog(n), keptLog); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := sys.KeepTail(s.SerialLog(n), minLogBytes); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, err)
 		}
 	}

@@ -84,7 +84,7 @@ func unescaped(text string) string {
 	return b.String()
 }
 
-// file returns the protocol node for the image. Its conf option holds the whole path until [lender.ceph] replaces it
+// file returns the protocol node for the image. Its conf option holds the whole path until [fileAccess.ceph] replaces it
 // with a file name.
 func (r rbdImage) file(path string) Argument {
 	a := Argument{{"driver", "rbd"}, {"pool", r.pool}, {"image", r.image}, {"user", r.user}, {"conf", path}}
@@ -96,7 +96,7 @@ func (r rbdImage) file(path string) Argument {
 
 // ceph passes QEMU a file with the Ceph configuration and the one key that the image needs, because QEMU may not read
 // the node's keyrings. It returns the file's name, and sets the key's user in node.
-func (l lender) ceph(ctx context.Context, node map[string]any, path string) (string, error) {
+func (l fileAccess) ceph(ctx context.Context, node map[string]any, path string) (string, error) {
 	r, err := parseRBD(path)
 	if err != nil {
 		return "", err
@@ -125,7 +125,7 @@ func (l lender) ceph(ctx context.Context, node map[string]any, path string) (str
 		f.Close()
 		return "", fmt.Errorf("write the guest's Ceph configuration: %w", err)
 	}
-	return l.plain(f)
+	return l.inheritPlain(f)
 }
 
 // hideFromOthers keeps guests' users from reading a keyring that was copied to the node with a careless mode.

@@ -50,7 +50,7 @@ func TestGuestGetsOnlyItsCephKey(t *testing.T) {
 	}
 	path := "rbd:vms/disk:id=sauh:conf=" + dir + "/conf:keyring=" + dir + "/ring"
 	parts := nodes(Disk{ID: "virtio0", Path: path, Format: "raw", Direct: true})
-	h := &handover{user: 1234}
+	h := &inheritedFiles{user: 1234}
 	defer h.close()
 	args, err := h.rewrite(t.Context(), argv(parts))
 	if err != nil {
@@ -65,7 +65,7 @@ func TestGuestGetsOnlyItsCephKey(t *testing.T) {
 	if want := "[global]\nfsid = 1\n\n[global]\n\n[client.sauh]\nkey = some==\n"; string(got[:n]) != want {
 		t.Errorf("the guest reads %q, want %q", got[:n], want)
 	}
-	h = &handover{user: 1234}
+	h = &inheritedFiles{user: 1234}
 	if _, err := h.rewrite(t.Context(),
 		argv(nodes(Disk{
 			ID: "virtio0", Path: strings.Replace(path, "id=sauh", "id=other", 1),
@@ -104,7 +104,7 @@ func TestAGuestGetsAKeyForItsImageInsteadOfTheAdminKey(t *testing.T) {
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	for _, user := range []string{"admin", "sauh.node.n1"} {
 		path := "rbd:vms/disk:id=" + user + ":conf=" + dir + "/conf:keyring=" + dir + "/ring"
-		h := &handover{user: 1234}
+		h := &inheritedFiles{user: 1234}
 		t.Cleanup(h.close)
 		args, err := h.rewrite(t.Context(), argv(nodes(Disk{ID: "virtio0", Path: path, Format: "raw"})))
 		if err != nil {

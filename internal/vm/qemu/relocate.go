@@ -29,7 +29,7 @@ func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Sp
 		return Spec{}, fmt.Errorf("the guest is running with machine type %s: %w", typ, err)
 	}
 	s.RunDir, s.Incoming, s.Paused = runDir, true, true
-	s.fitVhost(r.Host())
+	s.disableVhostIfUnusable(r.Host())
 	if s.Disks, err = relocateDisks(ctx, s.Disks, r); err != nil {
 		return Spec{}, err
 	}

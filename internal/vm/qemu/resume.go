@@ -8,12 +8,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// OfProxmoxVE reports whether a machine name, such as "pc-i440fx-9.2+pve1", comes from Proxmox VE's QEMU.
+// IsProxmoxVEMachine reports whether a machine name, such as "pc-i440fx-9.2+pve1", comes from Proxmox VE's QEMU.
 func OfProxmoxVE(machine string) bool { return pveSuffix.MatchString(machine) }
 
-// ForMemory adapts s, which was built from a configuration, to a saved memory state: it uses the machine type, layout
-// and CPU from the time of the save. The process waits for the state as for an incoming migration. ForMemory fails if
-// this node does not support the machine type.
+// ForSavedState adapts s, which was built from a configuration, to a saved memory state: it uses the machine type,
+// layout and CPU from the time of the save. The process waits for the state as for an incoming migration. ForSavedState
+// fails if this node does not support the machine type.
 func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (Spec, error) {
 	if OfProxmoxVE(machine) {
 		return Spec{}, model.Errorf(model.ErrInvalid, "the guest's memory state was saved by Proxmox VE and cannot "+
@@ -27,10 +27,11 @@ func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (S
 	if _, err := r.Machine(ctx, typ); err != nil {
 		return Spec{}, fmt.Errorf("the memory state was saved with machine type %s: %w", typ, err)
 	}
-	if layout < layoutPlugs {
+	if layout < layoutHotplug {
 		s = s.withoutHotplug()
 	}
-	// An older version may have saved a guest that uses the offload. One that does not is unaffected by the offer.
+	// An older version may have saved a guest that uses UDP segmentation offload, so offer it again. Other guests are
+	// unaffected by that.
 	s.Globals = slices.DeleteFunc(slices.Clone(s.Globals), func(g string) bool {
 		return slices.Contains(usoGlobals(), g)
 	})

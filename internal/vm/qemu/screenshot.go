@@ -37,7 +37,7 @@ func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 		return nil, fmt.Errorf("open screenshot file: %w", err)
 	}
 	defer written.Close()
-	given, err := p.send(ctx, written, nil)
+	given, err := p.passFile(ctx, written, nil)
 	if err != nil {
 		return nil, err
 	}

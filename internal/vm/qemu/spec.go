@@ -73,7 +73,7 @@ type Spec struct {
 	// SCSIController is the value of scsihw. It is "" in the early layouts if there is no SCSI disk.
 	SCSIController string `json:"scsi_controller,omitempty"`
 	NICs           []NIC  `json:"nics,omitempty"`
-	// NoVhost has QEMU process the packets of virtio NICs under KVM; see fitVhost.
+	// NoVhost has QEMU process the packets of virtio NICs under KVM; see disableVhostIfUnusable.
 	NoVhost bool `json:"no_vhost,omitempty"`
 	// Serials are the serial ports by number: "socket", or a device of the host.
 	Serials []string `json:"serials"`
@@ -127,7 +127,7 @@ type Disk struct {
 	Volume string         `json:"volume"`
 	Path   string         `json:"path"`
 	Format storage.Format `json:"format"`
-	// Names is a suffix, "" or "b", that distinguishes the disk's node names from those of a second open image. See
+	// NodeSuffix, "" or "b", distinguishes the disk's node names from those of a second open image. See
 	// Process.BeginMove.
 	Names string `json:"names,omitempty"`
 	// StaleLength means that the image was opened while the source of a migration could still extend it. The guest
@@ -135,7 +135,8 @@ type Disk struct {
 	StaleLength bool `json:"stale_length,omitempty"`
 	// TPM is the TPM version, "v1.2" or "v2.0", for tpmstate0, and "" for other disks.
 	TPM string `json:"tpm,omitempty"`
-	// Served means that a storage daemon writes the TPM state, so that it can be replicated; see [TPMDaemon].
+	// ViaStorageDaemon means that qemu-storage-daemon writes the TPM state, so that it can be replicated; see
+	// [TPMDaemon].
 	Served bool `json:"served,omitempty"`
 	// Bytes limits the guest-visible size of a larger image. 0 means no limit.
 	Bytes int64 `json:"bytes,omitempty"`

@@ -18,15 +18,15 @@ import (
 // spiceOptions start a SPICE server that listens nowhere, and admits no client until it has a password.
 const spiceOptions = "port=0"
 
-// ownSPICE reports whether the key args configures SPICE, in which case Sauh does not.
-func (s Spec) ownSPICE() bool {
+// argsConfigureSPICE reports whether the args option configures SPICE, in which case Sauh does not.
+func (s Spec) argsConfigureSPICE() bool {
 	return slices.Contains(s.Extra, "-spice") || slices.Contains(s.Extra, "--spice")
 }
 
 // canServeSPICE reports whether the guest asks for SPICE and this node's QEMU can load its module. The result is not
 // cached: the module is a separate package, and a guest must still start after that was removed.
 func (s Spec) canServeSPICE(ctx context.Context) bool {
-	return s.SPICE && !s.ownSPICE() && exec.CommandContext(ctx, Binary, "-spice", spiceOptions, "-version").Run() == nil
+	return s.SPICE && !s.argsConfigureSPICE() && exec.CommandContext(ctx, Binary, "-spice", spiceOptions, "-version").Run() == nil
 }
 
 // checkSPICE returns why the process serves no SPICE, or nil if it does.
@@ -34,7 +34,7 @@ func (s Spec) checkSPICE() error {
 	switch {
 	case s.ServesSPICE:
 		return nil
-	case s.ownSPICE():
+	case s.argsConfigureSPICE():
 		return model.Errorf(model.ErrInvalid, "guest %s configures SPICE in its args option: connect to that server "+
 			"directly, or remove -spice from args, and then stop and start the guest", s.VMID)
 	case s.SPICE:

@@ -77,16 +77,16 @@ func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 		return nil, err
 	}
 	defer lock.Close()
-	if err := clearOld(ctx, s.RunDir, s.VMID, cgroupDir); err != nil {
+	if err := removeLeftovers(ctx, s.RunDir, s.VMID, cgroupDir); err != nil {
 		return nil, err
 	}
 	s.ServesSPICE = s.canServeSPICE(ctx)
 	p, err := launch(ctx, s, cgroupDir)
 	if err != nil {
-		return nil, undo(ctx, s, cgroupDir, err)
+		return nil, cleanUpFailedStart(ctx, s, cgroupDir, err)
 	}
 	if err := errors.Join(p.serveDisplay(ctx), p.apply(ctx, s.Settings())); err != nil {
-		err = undo(ctx, s, cgroupDir, err)
+		err = cleanUpFailedStart(ctx, s, cgroupDir, err)
 		// Wait before Close, so that the watcher reaps the process.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 		defer cancel()
@@ -97,8 +97,8 @@ func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	return p, nil
 }
 
-// undo cleans up after a failed start. It keeps the cgroup, which may carry the guard's mark.
-func undo(ctx context.Context, s Spec, cgroupDir string, cause error) error {
+// cleanUpFailedStart cleans up after a failed start. It keeps the cgroup, which may carry the guard's mark.
+func cleanUpFailedStart(ctx context.Context, s Spec, cgroupDir string, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
 	if err := killCgroup(ctx, cgroupDir); err != nil {
@@ -175,8 +175,8 @@ func lockGuest(runDir string, id model.VMID) (*os.File, error) {
 	return lock, nil
 }
 
-// clearOld fails if the guest is already running, and removes the leftovers of an exited process.
-func clearOld(ctx context.Context, runDir string, id model.VMID, cgroupDir string) error {
+// removeLeftovers fails if the guest is already running, and removes the leftovers of an exited process.
+func removeLeftovers(ctx context.Context, runDir string, id model.VMID, cgroupDir string) error {
 	p, _, err := adopt(ctx, runDir, id)
 	if err == nil {
 		defer func() { _ = p.Close() }()
@@ -229,7 +229,7 @@ func List(runDir string) ([]model.VMID, error) {
 	return ids, nil
 }
 
-// Adopt finds the QEMU process of a guest that an earlier agent started. It does not use QMP, so it also works on a
+// Adopt finds the QEMU process of a guest after a restart of the agent. It does not use QMP, so it also works on a
 // frozen guest. If the guest is not running, Adopt kills the leftovers of an interrupted start, removes the files and
 // the cgroup, and returns model.ErrNotFound.
 func Adopt(ctx context.Context, runDir string, id model.VMID) (*Process, error) {
@@ -241,7 +241,7 @@ func Adopt(ctx context.Context, runDir string, id model.VMID) (*Process, error) 
 		return nil, err
 	}
 	defer lock.Close()
-	reclaimDevice(faultDevice)
+	reclaimDevice(userfaultfdDevice)
 	p, group, err := adopt(ctx, runDir, id)
 	if errors.Is(err, model.ErrNotFound) && group != "" {
 		if err := sys.Cgroup(group).Remove(); err != nil {
@@ -269,7 +269,7 @@ func adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, group
 		return nil, "", fmt.Errorf("find guest %s: read its state: %w", id, err)
 	}
 	st.Spec.RunDir = runDir
-	if same, err := identify(st); err != nil {
+	if same, err := isStillRunning(st); err != nil {
 		return nil, "", fmt.Errorf("find guest %s: %w", id, err)
 	} else if same {
 		p, err := watch(st, nil, nil)
@@ -288,9 +288,9 @@ func adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, group
 	return nil, st.Facts.Cgroup, notRunning(id)
 }
 
-// identify reports whether the process of st is still running. A state without a PID counts as not running: the agent
+// isStillRunning reports whether the process of st is still running. A state without a PID counts as not running: the agent
 // died while starting QEMU, and never reported success.
-func identify(st state) (bool, error) {
+func isStillRunning(st state) (bool, error) {
 	bootID, err := sys.BootID()
 	if err != nil || bootID != st.Facts.BootID || st.Facts.PID == 0 {
 		return false, err

@@ -72,9 +72,9 @@ func (s Spec) tpm() []string {
 	}
 }
 
-// startTPM starts the TPM of s, if it has one, and stores QEMU's end of the control socket in given. The TPM exits when
-// that end is closed.
-func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, given *handover) (*exec.Cmd, error) {
+// startTPM starts the TPM of s, if it has one, and stores QEMU's end of the control socket in inherited. The TPM exits
+// when that end is closed.
+func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, inherited *inheritedFiles) (*exec.Cmd, error) {
 	d, ok := s.Disk(tpmState)
 	if !ok {
 		return nil, nil
@@ -92,7 +92,7 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, gi
 		return nil, err
 	}
 	if s.User != 0 && !d.Served {
-		own(state, s.User)
+		chownToGuest(state, s.User)
 	}
 	// Take the locks that QEMU takes on a writable image. They belong to the open file description, which the TPM
 	// inherits and holds until it exits.
@@ -104,14 +104,14 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, gi
 	if err != nil {
 		return nil, fmt.Errorf("%s of guest %s: create socket: %w", tpmState, s.VMID, err)
 	}
-	given.tpm = os.NewFile(uintptr(ends[0]), tpmSocket)
+	inherited.tpm = os.NewFile(uintptr(ends[0]), tpmSocket)
 	control := os.NewFile(uintptr(ends[1]), tpmSocket)
 	defer control.Close()
 	files := []*os.File{control, state}
 	path := nameOfState(state, s.User, descriptor(firstInherited+1))
 	var dir *os.File
 	if d.Served {
-		if dir, err = serveTPM(ctx, s, d, state, cgroupDir, output, given); err != nil {
+		if dir, err = serveTPM(ctx, s, d, state, cgroupDir, output, inherited); err != nil {
 			return nil, fmt.Errorf("%s of guest %s: %w", tpmState, s.VMID, err)
 		}
 		files[1] = nil // the storage daemon has the volume

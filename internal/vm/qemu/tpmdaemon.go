@@ -22,7 +22,7 @@ import (
 )
 
 // swtpm writes its state directly, bypassing QEMU's block layer. For synchronous replication, package tpmproxy writes
-// it instead, through a storage daemon in the guest's cgroup.
+// it instead, through a qemu-storage-daemon in the guest's cgroup.
 
 // TPMDaemon is the storage daemon that writes a replicated TPM state.
 type TPMDaemon struct {
@@ -38,7 +38,7 @@ func tpmDaemonOf(s Spec, monitor *tpmMonitor) TPMDaemon {
 	return TPMDaemon{runFile(s.RunDir, s.VMID, suffixTPM), tpmproxy.Export, Disk{ID: tpmState}.Node(), monitor}
 }
 
-// TPMDaemon returns false unless the guest has a TPM whose state is [Disk.Served].
+// TPMDaemon returns false unless the guest has a TPM state with [Disk.ViaStorageDaemon] set.
 func (p *Process) TPMDaemon() (TPMDaemon, bool) {
 	s := p.Spec()
 	d, _ := s.Disk(tpmState)
@@ -98,11 +98,11 @@ func (d TPMDaemon) quit(ctx context.Context, group sys.Cgroup) {
 	}
 }
 
-// serveTPM starts the daemon for the disk d, and a proxy between given's end of the control channel and QEMU. It closes
-// volume, which is d's file, and returns a private directory with a copy for the TPM. After an error, the caller kills
-// the cgroup.
+// serveTPM starts the storage daemon for the disk d, and a proxy between QEMU and the end of the control channel in
+// inherited. It closes volume, which is d's file, and returns a private directory with a copy for the TPM. After an
+// error, the caller kills the cgroup.
 func serveTPM(
-	ctx context.Context, s Spec, d Disk, volume *os.File, cgroupDir string, output *os.File, given *handover,
+	ctx context.Context, s Spec, d Disk, volume *os.File, cgroupDir string, output *os.File, inherited *inheritedFiles,
 ) (_ *os.File, err error) {
 	dir, err := privateDirectory()
 	if err != nil {
@@ -127,8 +127,8 @@ func serveTPM(
 	if err != nil {
 		return nil, err
 	}
-	qemu, tpm := os.NewFile(uintptr(ends[0]), tpmSocket), given.tpm
-	given.tpm = os.NewFile(uintptr(ends[1]), tpmSocket)
+	qemu, tpm := os.NewFile(uintptr(ends[0]), tpmSocket), inherited.tpm
+	inherited.tpm = os.NewFile(uintptr(ends[1]), tpmSocket)
 	defer qemu.Close()
 	defer tpm.Close()
 	return dir, runHelper(s, cgroupDir, []*os.File{qemu, tpm, export, state}, "agent", "tpm")

@@ -11,21 +11,21 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// faultDevice lets a process handle page faults that occur in kernel mode. QEMU needs it for post-copy migration.
-const faultDevice = "/dev/userfaultfd"
+// userfaultfdDevice lets a process handle page faults that occur in kernel mode. QEMU needs it for post-copy migration.
+const userfaultfdDevice = "/dev/userfaultfd"
 
 // WithUserfaultfd lets QEMU open /dev/userfaultfd only while f runs, because the device makes kernel bugs easier to
 // exploit. QEMU keeps its descriptor. If the kernel has no such device, QEMU tries the system call and reports an error
 // if that is denied.
 func (p *Process) WithUserfaultfd(f func() error) error {
 	if user := p.Spec().User; user != 0 {
-		return lendDevice(faultDevice, user, f)
+		return withDeviceOwner(userfaultfdDevice, user, f)
 	}
 	return f()
 }
 
-// lendDevice makes a user the owner of a device while f runs.
-func lendDevice(path string, user uint32, f func() error) error {
+// withDeviceOwner makes a user the owner of a device while f runs.
+func withDeviceOwner(path string, user uint32, f func() error) error {
 	dev, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return f()
@@ -47,7 +47,7 @@ func lendDevice(path string, user uint32, f func() error) error {
 	return errors.Join(f(), dev.Chown(0, -1), dev.Chmod(info.Mode())) // an owner can change the mode
 }
 
-// reclaimDevice takes a device back from a guest's user, who keeps it if the agent is killed during [lendDevice].
+// reclaimDevice takes a device back from a guest's user, who keeps it if the agent is killed during [withDeviceOwner].
 func reclaimDevice(path string) {
 	dev, err := os.Open(path)
 	if err != nil {
@@ -56,7 +56,7 @@ func reclaimDevice(path string) {
 	defer dev.Close()
 	var st unix.Stat_t
 	if unix.Flock(int(dev.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil || unix.Fstat(int(dev.Fd()), &st) != nil {
-		return // lendDevice is running
+		return // withDeviceOwner is running
 	}
 	if st.Uid > model.GuestsGroup {
 		_, _ = dev.Chown(0, -1), dev.Chmod(0o600) // root has just opened it, and the next start tries again

@@ -24,7 +24,7 @@ func TestDeviceOwnershipReturnsToRoot(t *testing.T) {
 			t.Errorf("%s: owner %d, mode %o, %v; want owner %d", when, st.Uid, st.Mode&0o777, err, owner)
 		}
 	}
-	testutil.Must(t, lendDevice(device, guest, func() error {
+	testutil.Must(t, withDeviceOwner(device, guest, func() error {
 		reclaimDevice(device)
 		want("while it is in use and another guest starts", guest)
 		return os.Chmod(device, 0o666)

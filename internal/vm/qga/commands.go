@@ -11,10 +11,10 @@ import (
 const (
 	// freezeTimeout allows the guest to flush its dirty pages.
 	freezeTimeout = 60 * time.Second
-	// refusalTime is how long CallNoReply waits for an error response.
-	refusalTime = time.Second
-	// chunk is the number of bytes of a file that one command transfers.
-	chunk = 1 << 20
+	// errorReplyTimeout is how long CallNoReply waits for an error response.
+	errorReplyTimeout = time.Second
+	// fileChunkBytes is the number of bytes of a file that one command transfers.
+	fileChunkBytes = 1 << 20
 )
 
 // Ping returns nil if the agent responds. Errors are as for Call.
@@ -60,7 +60,7 @@ func (c *Client) CallNoReply(ctx context.Context, command string, args any) erro
 	if err := c.Ping(ctx); err != nil {
 		return fmt.Errorf("%s: %w", command, err)
 	}
-	short, cancel := context.WithTimeout(ctx, refusalTime)
+	short, cancel := context.WithTimeout(ctx, errorReplyTimeout)
 	defer cancel()
 	err := c.Call(short, command, args, nil)
 	if errors.Is(err, ErrUnresponsive) {
@@ -183,7 +183,7 @@ func (c *Client) ReadFile(
 		r, err := c.queryStep[struct {
 			Data []byte `json:"buf-b64"`
 			EOF  bool   `json:"eof"`
-		}](ctx, "guest-file-read", map[string]int{"handle": handle, "count": min(chunk, limit-len(data)+1)})
+		}](ctx, "guest-file-read", map[string]int{"handle": handle, "count": min(fileChunkBytes, limit-len(data)+1)})
 		if err != nil {
 			return nil, false, err
 		}
@@ -211,7 +211,7 @@ func (c *Client) WriteFile(ctx context.Context, path string, data []byte, add bo
 	for len(data) > 0 {
 		r, err := c.queryStep[struct {
 			Count int `json:"count"`
-		}](ctx, "guest-file-write", map[string]any{"handle": handle, "buf-b64": data[:min(chunk, len(data))]})
+		}](ctx, "guest-file-write", map[string]any{"handle": handle, "buf-b64": data[:min(fileChunkBytes, len(data))]})
 		if err != nil {
 			return err
 		}

@@ -34,7 +34,7 @@ type Conn struct {
 	pending  map[uint64]chan reply // commands whose callers await a response
 	queue    []request             // commands not yet written
 	inFlight map[uint64]bool       // unanswered in-band commands; true if sent with a file
-	tail     *node                 // where the next event goes
+	tail     *eventNode            // where the next event goes
 	sent     int64                 // bytes of all events
 	// subscriptions holds each subscriber's position in the event stream, comparable to sent.
 	subscriptions map[*atomic.Int64]struct{}
@@ -298,13 +298,13 @@ func (c *Conn) dequeue() (request, bool) {
 // message.
 const maxMessage = 4 << 20
 
-// bounded is a reader that fails when a message exceeds maxMessage.
-type bounded struct {
+// limitedReader is a reader that fails when a message exceeds maxMessage.
+type limitedReader struct {
 	r    io.Reader
 	left int
 }
 
-func (b *bounded) Read(p []byte) (int, error) {
+func (b *limitedReader) Read(p []byte) (int, error) {
 	if b.left <= 0 {
 		return 0, fmt.Errorf("QEMU sent a message larger than %d MiB", maxMessage>>20)
 	}
@@ -316,7 +316,7 @@ func (b *bounded) Read(p []byte) (int, error) {
 // read dispatches messages until the connection ends. It does not depend on line breaks.
 func (c *Conn) read() {
 	defer c.wg.Done()
-	in := &bounded{r: c.rw}
+	in := &limitedReader{r: c.rw}
 	dec := json.NewDecoder(in)
 	for {
 		in.left = maxMessage

@@ -6,24 +6,24 @@ import (
 	"sync/atomic"
 )
 
-// maxBehind bounds a subscription's backlog in bytes. A compromised QEMU could otherwise fill the node's memory with
+// maxBacklog bounds a subscription's backlog in bytes. A compromised QEMU could otherwise fill the node's memory with
 // events.
-const maxBehind = 4 << 20
+const maxBacklog = 4 << 20
 
-// node is an element of the event list, which grows at its tail. A subscription holds only the node that it delivers
+// eventNode is an element of the event list, which grows at its tail. A subscription holds only the node that it delivers
 // next, so events that all have read are garbage collected, and a slow subscriber costs only memory.
-type node struct {
-	ready chan struct{} // closed when event and next, or over, are set
+type eventNode struct {
+	ready chan struct{} // closed when event and next, or ended, are set
 	event Event
-	next  *node
-	over  bool
+	next  *eventNode
+	ended bool
 	sent  int64 // bytes of all events up to this one
 }
 
-func newNode() *node { return &node{ready: make(chan struct{})} }
+func newNode() *eventNode { return &eventNode{ready: make(chan struct{})} }
 
-func (n *node) end() {
-	n.over = true
+func (n *eventNode) end() {
+	n.ended = true
 	close(n.ready)
 }
 
@@ -34,8 +34,8 @@ func (c *Conn) publish(ev Event) error {
 	}
 	c.sent += int64(len(ev.Name) + len(ev.Data))
 	for got := range c.subscriptions {
-		if c.sent-got.Load() > maxBehind {
-			return fmt.Errorf("the event subscriber is more than %d MiB behind", maxBehind>>20)
+		if c.sent-got.Load() > maxBacklog {
+			return fmt.Errorf("the event subscriber is more than %d MiB behind", maxBacklog>>20)
 		}
 	}
 	n := c.tail
@@ -66,7 +66,7 @@ func (c *Conn) Subscribe(ctx context.Context) <-chan Event {
 	return out
 }
 
-func (c *Conn) deliver(ctx context.Context, n *node, got *atomic.Int64, out chan<- Event) {
+func (c *Conn) deliver(ctx context.Context, n *eventNode, got *atomic.Int64, out chan<- Event) {
 	defer c.wg.Done()
 	defer close(out)
 	defer func() {
@@ -82,7 +82,7 @@ func (c *Conn) deliver(ctx context.Context, n *node, got *atomic.Int64, out chan
 		case <-c.closed:
 			return
 		}
-		if n.over {
+		if n.ended {
 			return
 		}
 		select {

@@ -168,8 +168,8 @@ var (
 	smallUser atomic.Value // the name of the test that holds smallMu
 )
 
-// Small is an export of 16 MiB, emptied. There is only one, so it waits until other tests are done with it. A test
-// shares it with its subtests.
+// SmallExport returns an empty export of 16 MiB. There is only one, so it waits until other tests are done with it. A
+// test shares it with its subtests.
 func Small(t *testing.T) string {
 	t.Helper()
 	Need(t)
@@ -191,7 +191,7 @@ func Small(t *testing.T) string {
 	return small
 }
 
-// Closed returns a read-only export.
+// ReadOnlyExport returns a read-only export.
 func Closed(t *testing.T) string {
 	t.Helper()
 	Need(t)

@@ -20,7 +20,7 @@ type Cluster struct {
 	nextPort    int
 	partitioned bool // the network between the fakes is partitioned
 	ticks       int  // clock for event timestamps
-	head        int  // the guest state that ran last
+	latestState int  // the number of the guest state that ran last; each stop of the guest creates a new state
 	states      int
 	running     int
 	log         []string
@@ -70,7 +70,7 @@ func (r *Cluster) SetHook(f func(q *QEMU, point string)) {
 	r.hook = f
 }
 
-func (r *Cluster) at(q *QEMU, point string) {
+func (r *Cluster) callHook(q *QEMU, point string) {
 	r.mu.Lock()
 	f := r.hook
 	r.mu.Unlock()
@@ -181,7 +181,7 @@ func (q *QEMU) setLocked(status string) {
 	if was == "running" {
 		r.running--
 		r.states++
-		q.memory, r.head = r.states, r.states
+		q.memory, r.latestState = r.states, r.states
 		q.flushLocked()
 	}
 	if status == "running" {
@@ -189,7 +189,7 @@ func (q *QEMU) setLocked(status string) {
 		if r.running > 1 {
 			r.violations = append(r.violations, fmt.Sprintf("%s runs while another one does", q.Name))
 		}
-		if !q.booted && q.memory != r.head {
+		if !q.booted && q.memory != r.latestState {
 			r.violations = append(r.violations, fmt.Sprintf("%s runs with memory older than its disk", q.Name))
 		}
 		if wrong := q.checkDiskLocked(); wrong != "" {

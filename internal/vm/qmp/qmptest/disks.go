@@ -11,12 +11,12 @@ import (
 
 // diskMirror is a blockdev-mirror job.
 type diskMirror struct {
-	id     string
-	target *QEMU
-	status string // as in query-jobs
-	reason string
-	blocks bool // its mode is write-blocking
-	lacks  bool // only new writes are mirrored, and the target lacks older ones
+	id              string
+	target          *QEMU
+	status          string // as in query-jobs
+	reason          string
+	writeBlocking   bool // its mode is write-blocking
+	missesOldWrites bool // only new writes are mirrored, and the target lacks older ones
 }
 
 // mirrorDuration is the duration of a mirror's initial pass.
@@ -28,7 +28,7 @@ func (r *Cluster) SetLocal() {
 	defer r.mu.Unlock()
 	r.disks = map[string]int{}
 	for _, q := range r.qemus {
-		r.disks[q.Name] = r.head
+		r.disks[q.Name] = r.latestState
 	}
 }
 
@@ -45,14 +45,14 @@ func (r *Cluster) BreakMirrors() {
 
 // CatchUp copies the older writes to the target of a sync=none mirror, and reports whether the target was reachable.
 func (q *QEMU) CatchUp() bool {
-	q.cluster.at(q, "changes copied")
+	q.cluster.callHook(q, "changes copied")
 	q.cluster.mu.Lock()
 	defer q.cluster.mu.Unlock()
 	c := q.mirrorLocked()
 	if c == nil || c.status == "concluded" {
 		return false
 	}
-	c.lacks = false
+	c.missesOldWrites = false
 	return true
 }
 
@@ -73,9 +73,9 @@ func (q *QEMU) flushLocked() {
 	if r.disks == nil {
 		return
 	}
-	r.disks[q.Name] = r.head
-	if c := q.mirrorLocked(); c != nil && c.status == "ready" && !c.lacks {
-		r.disks[c.target.Name] = r.head
+	r.disks[q.Name] = r.latestState
+	if c := q.mirrorLocked(); c != nil && c.status == "ready" && !c.missesOldWrites {
+		r.disks[c.target.Name] = r.latestState
 	}
 }
 
@@ -85,7 +85,7 @@ func (q *QEMU) checkDiskLocked() string {
 	if r.disks == nil {
 		return ""
 	}
-	if r.disks[q.Name] != r.head {
+	if r.disks[q.Name] != r.latestState {
 		return q.Name + " runs on a disk that lacks what the guest wrote"
 	}
 	for _, o := range r.qemus {
@@ -106,8 +106,8 @@ func (q *QEMU) mirrorLocked() *diskMirror {
 	return c
 }
 
-// onDisks executes the disk commands. ok is false for other commands.
-func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, err error) {
+// executeDiskCommand executes the disk commands. ok is false for other commands.
+func (q *QEMU) executeDiskCommand(command string, args json.RawMessage) (out any, ok bool, err error) {
 	var a struct {
 		ID     string `json:"id"`
 		JobID  string `json:"job-id"`
@@ -164,12 +164,12 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 	case "blockdev-mirror":
 		q.mirror = &diskMirror{id: a.JobID, target: q.remote, status: "running"}
 		if a.Sync == "none" {
-			q.mirror.status, q.mirror.lacks = "ready", true
+			q.mirror.status, q.mirror.missesOldWrites = "ready", true
 			break
 		}
 		if a.Speed != 1 { // speed 1 blocks the job until it is resumed with another speed
 			r.wg.Add(1)
-			go q.fill(q.mirror)
+			go q.runInitialPass(q.mirror)
 		}
 	case "blockdev-reopen", "block-job-set-speed":
 	case "block-job-change", "query-block-jobs":
@@ -177,8 +177,8 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 		if c == nil {
 			return []any{}, true, nil
 		}
-		c.blocks = c.blocks || command == "block-job-change"
-		return []any{map[string]any{"device": c.id, "actively-synced": c.blocks && c.status == "ready"}}, true, nil
+		c.writeBlocking = c.writeBlocking || command == "block-job-change"
+		return []any{map[string]any{"device": c.id, "actively-synced": c.writeBlocking && c.status == "ready"}}, true, nil
 	case "job-pause", "job-resume":
 		c := q.mirrorLocked()
 		if c == nil || c.status == "concluded" {
@@ -188,7 +188,7 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 		if command == "job-resume" {
 			c.status = "running"
 			r.wg.Add(1)
-			go q.fill(c)
+			go q.runInitialPass(c)
 		}
 	case "query-jobs":
 		return q.jobsLocked(), true, nil
@@ -233,19 +233,19 @@ func (q *QEMU) cancelMirrorLocked(id string, force bool) error {
 	return nil
 }
 
-// fill runs the initial pass of a mirror.
-func (q *QEMU) fill(c *diskMirror) {
+// runInitialPass runs the initial pass of a mirror.
+func (q *QEMU) runInitialPass(c *diskMirror) {
 	defer q.cluster.wg.Done()
 	q.sleep(mirrorDuration)
 	q.cluster.mu.Lock()
 	if q.mirror == c && q.mirrorLocked().status == "running" {
 		c.status = "ready"
-		if !c.lacks {
+		if !c.missesOldWrites {
 			q.cluster.disks[c.target.Name] = q.cluster.disks[q.Name]
 		}
 	}
 	q.cluster.mu.Unlock()
-	q.cluster.at(q, "disk copied")
+	q.cluster.callHook(q, "disk copied")
 }
 
 // awaitContinue blocks a source in pre-switchover until migrate-continue or migrate_cancel.

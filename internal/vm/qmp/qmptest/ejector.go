@@ -17,12 +17,12 @@ const (
 	portEject  = 0xae08
 	portSelect = 0xae10 // selects the bus for the other ports
 	// For vCPUs and DIMMs, the first port selects a device and the second holds its status and control bits.
-	portCPU, portCPUState       = 0xaf00, 0xaf04
-	portModule, portModuleState = 0x0a00, 0x0a14
+	portCPU, portCPUState   = 0xaf00, 0xaf04
+	portDIMM, portDIMMState = 0x0a00, 0x0a14
 	// Status and control bits.
 	statusEnabled, statusRemove, doEject = 1, 4, 8
-	// sizes is the number of vCPUs and DIMMs that are polled.
-	sizes = 8
+	// polledDevices is the number of vCPUs and DIMMs that are polled.
+	polledDevices = 8
 )
 
 // Eject acts as the ACPI driver of a VM without an OS: until the test ends, it releases each PCI device, vCPU and DIMM
@@ -42,9 +42,9 @@ func Eject(t testing.TB, socket string) {
 			for bus := range 4 {
 				ejectRequested(ctx, conn, bus)
 			}
-			for n := range sizes {
-				ejectSize(ctx, conn, portCPU, portCPUState, n)
-				ejectSize(ctx, conn, portModule, portModuleState, n)
+			for n := range polledDevices {
+				ejectCPUOrDIMM(ctx, conn, portCPU, portCPUState, n)
+				ejectCPUOrDIMM(ctx, conn, portDIMM, portDIMMState, n)
 			}
 			wait.Sleep(ctx, 10*time.Millisecond)
 		}
@@ -82,8 +82,8 @@ func ejectRequested(ctx context.Context, conn *qmp.Conn, bus int) {
 	}
 }
 
-// ejectSize releases vCPU or DIMM n if it has an unplug request.
-func ejectSize(ctx context.Context, conn *qmp.Conn, choose, state, n int) {
+// ejectCPUOrDIMM releases vCPU or DIMM n if it has an unplug request.
+func ejectCPUOrDIMM(ctx context.Context, conn *qmp.Conn, choose, state, n int) {
 	p := ports{ctx, conn}
 	p.monitor("o /w 0x%x %d", choose, n)
 	// an absent port reads as all ones

@@ -30,7 +30,7 @@ const totalRAM = 256 << 20
 
 // execute is the built-in behaviour of each command.
 func (q *QEMU) execute(command string, args json.RawMessage) (any, error) {
-	if out, ok, err := q.onDisks(command, args); ok {
+	if out, ok, err := q.executeDiskCommand(command, args); ok {
 		return out, err
 	}
 	switch command {
@@ -278,7 +278,7 @@ func (q *QEMU) transfer(target *QEMU) {
 	if !q.connect(target) {
 		return
 	}
-	r.at(q, "migrating")
+	r.callHook(q, "migrating")
 	for {
 		r.mu.Lock()
 		timing := r.timing
@@ -288,7 +288,7 @@ func (q *QEMU) transfer(target *QEMU) {
 			break
 		}
 	}
-	r.at(q, "stopped")
+	r.callHook(q, "stopped")
 	q.awaitContinue()
 	r.mu.Lock()
 	timing := r.timing
@@ -422,7 +422,7 @@ func (q *QEMU) lastByte(target *QEMU) bool {
 	}
 	target.memory = q.memory
 	r.mu.Unlock()
-	r.at(q, "received")
+	r.callHook(q, "received")
 	return true
 }
 
@@ -459,7 +459,7 @@ func (q *QEMU) completeSource(target *QEMU) {
 		q.migrationLocked("completed")
 	}
 	q.cluster.mu.Unlock()
-	q.cluster.at(q, "source completed")
+	q.cluster.callHook(q, "source completed")
 }
 
 func (q *QEMU) completeTarget(source *QEMU) {
@@ -478,5 +478,5 @@ func (q *QEMU) completeTarget(source *QEMU) {
 	}
 	q.migrationLocked("completed")
 	q.cluster.mu.Unlock()
-	q.cluster.at(q, "target completed")
+	q.cluster.callHook(q, "target completed")
 }

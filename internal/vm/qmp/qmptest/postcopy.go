@@ -75,7 +75,7 @@ func (q *QEMU) runPostcopy(target *QEMU, timing Timing) {
 	target.memory, target.source, q.target = q.memory, q, target
 	q.migrationLocked("postcopy-active")
 	r.mu.Unlock()
-	r.at(q, "received")
+	r.callHook(q, "received")
 	target.sleep(timing.Load)
 	r.mu.Lock()
 	if !target.dead {
@@ -84,7 +84,7 @@ func (q *QEMU) runPostcopy(target *QEMU, timing Timing) {
 		target.incomplete = true
 	}
 	r.mu.Unlock()
-	r.at(target, "target landed")
+	r.callHook(target, "target landed")
 	for sent := 0; sent < postcopySteps; {
 		q.sleep(timing.Round)
 		moved, over := q.sendPages()
@@ -93,14 +93,14 @@ func (q *QEMU) runPostcopy(target *QEMU, timing Timing) {
 		}
 		if moved {
 			sent++
-			r.at(q, "page")
+			r.callHook(q, "page")
 		}
 	}
 	q.completePostcopy()
 }
 
 // sendPages sends part of the remaining memory, if source and target are connected.
-func (q *QEMU) sendPages() (moved, over bool) {
+func (q *QEMU) sendPages() (sent, stopped bool) {
 	q.cluster.mu.Lock()
 	defer q.cluster.mu.Unlock()
 	if q.dead || q.target.dead || q.mig.tunnelBroken {
@@ -132,7 +132,7 @@ func (q *QEMU) completePostcopy() {
 		target.migrationLocked("completed")
 	}
 	r.mu.Unlock()
-	r.at(target, "target whole")
+	r.callHook(target, "target whole")
 	q.waitOutPartition(target)
 	r.mu.Lock()
 	switch {
@@ -146,7 +146,7 @@ func (q *QEMU) completePostcopy() {
 		q.migrationLocked("completed")
 	}
 	r.mu.Unlock()
-	r.at(q, "source whole")
+	r.callHook(q, "source whole")
 }
 
 // MissingMemory returns the names of the live post-copy targets whose source died before sending all memory.

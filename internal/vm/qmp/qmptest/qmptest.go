@@ -274,7 +274,7 @@ func (q *QEMU) receive(c *client, raw json.RawMessage) {
 	}
 	err := json.Unmarshal(raw, &cmd)
 	cmd.Execute += cmd.Now // only one of them is set
-	q.cluster.at(q, "command "+cmd.Execute)
+	q.cluster.callHook(q, "command "+cmd.Execute)
 	q.cluster.mu.Lock()
 	if q.dead {
 		q.cluster.mu.Unlock()
@@ -294,7 +294,7 @@ func (q *QEMU) receive(c *client, raw json.RawMessage) {
 	default:
 		value, err = q.execute(cmd.Execute, cmd.Arguments)
 	}
-	q.cluster.at(q, "answer "+cmd.Execute)
+	q.cluster.callHook(q, "answer "+cmd.Execute)
 	q.reply(c, cmd.ID, value, err)
 	if cmd.Execute == "quit" && err == nil {
 		q.Die()

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// StandIn takes the place of a QEMU process in tests; qmptest.QEMU is one.
+// FakeProcess takes the place of a QEMU process in tests; qmptest.QEMU is one.
 type StandIn interface {
 	// Dial connects to its monitor.
 	Dial(ctx context.Context) (*qmp.Conn, error)
@@ -20,5 +20,5 @@ type StandIn interface {
 
 // Simulate returns a Process that has no process behind it. facts.PID must not be that of an existing process.
 func Simulate(s Spec, facts Facts, q StandIn) *Process {
-	return &Process{vmid: s.VMID, spec: s, facts: facts, done: q.Gone(), dialing: make(chan struct{}, 1), standIn: q}
+	return &Process{vmid: s.VMID, spec: s, facts: facts, done: q.Gone(), dialing: make(chan struct{}, 1), fake: q}
 }

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// grace is how long the caller waits for a timed-out operation to clean up. That takes milliseconds unless the storage
+// cleanupGracePeriod is how long the caller waits for a timed-out operation to clean up. That takes milliseconds unless the storage
 // hangs.
-const grace = 300 * time.Millisecond
+const cleanupGracePeriod = 300 * time.Millisecond
 
-// overdue is how long an abandoned operation may run before its storage counts as hung. It equals the shortest timeout
+// hungAfter is how long an abandoned operation may run before its storage counts as hung. It equals the shortest timeout
 // of any caller.
-const overdue = 2 * time.Second
+const hungAfter = 2 * time.Second
 
 // BlockedCalls tracks abandoned operations that are still blocked in the kernel. Each holds a thread, and Go allows
 // 10,000 threads. All drivers of a storage share one. The zero value is ready to use, and nil tracks nothing.
@@ -21,7 +21,7 @@ type BlockedCalls struct {
 	since map[string]time.Time // start time of the abandoned call, by storage and operation; guarded by mu
 }
 
-// isHung reports whether an operation of that kind is overdue.
+// isHung reports whether an abandoned operation of that kind has been running for hungAfter or longer.
 func (w *BlockedCalls) isHung(kind string) bool {
 	if w == nil {
 		return false
@@ -29,7 +29,7 @@ func (w *BlockedCalls) isHung(kind string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	began, stuck := w.since[kind]
-	return stuck && time.Since(began) >= overdue
+	return stuck && time.Since(began) >= hungAfter
 }
 
 // abandon records an operation until ended is closed.
@@ -56,7 +56,7 @@ func (w *BlockedCalls) abandon(kind string, began time.Time, ended <-chan struct
 	}()
 }
 
-// Within runs f, but returns when ctx is done even if f is blocked on a hung storage. It then returns
+// CallOrAbandon runs f, but returns when ctx is done even if f is blocked on a hung storage. It then returns
 // onTimeout(ctx.Err()) while f keeps running, so f must check ctx before it commits anything.
 func Within[T any](ctx context.Context, f func() (T, error), onTimeout func(cause error) error) (T, error) {
 	return WithinOne(ctx, nil, "", f, onTimeout)
@@ -67,8 +67,8 @@ type errHung struct{}
 
 func (errHung) Error() string { return "an earlier request is still blocked" }
 
-// WithinOne is Within for one storage and kind of operation. While an abandoned call of that kind is hung, further
-// calls fail immediately.
+// CallUnlessHung is [CallOrAbandon], and also records an abandoned call in w under kind, which names the storage and
+// the operation. While that call is hung, further calls of the same kind fail immediately.
 func WithinOne[T any](
 	ctx context.Context, w *BlockedCalls, kind string, f func() (T, error), onTimeout func(cause error) error,
 ) (T, error) {
@@ -91,7 +91,7 @@ func WithinOne[T any](
 		return r.value, r.err
 	case <-ctx.Done():
 	}
-	timer := time.NewTimer(grace)
+	timer := time.NewTimer(cleanupGracePeriod)
 	defer timer.Stop()
 	select {
 	case r := <-results:

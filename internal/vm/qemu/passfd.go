@@ -8,17 +8,17 @@ import (
 )
 
 // GiveDirectory passes QEMU an open directory that its user cannot reach by path, and returns the path under which QEMU
-// can open files in it. The path is valid until TakeDirectory is called with the same label. QEMU may also close the
+// can open files in it. The path is valid until RevokeDirectory is called with the same label. QEMU may also close the
 // directory when no agent is connected.
 func (p *Process) GiveDirectory(ctx context.Context, dir *os.File, label string) (string, error) {
-	given, err := p.send(ctx, dir, map[string]string{"opaque": label})
+	given, err := p.passFile(ctx, dir, map[string]string{"opaque": label})
 	if err != nil {
 		return "", err
 	}
 	return "/proc/self/fd/" + strconv.Itoa(given.FD), nil
 }
 
-// TakeDirectory closes all directories that were passed with label.
+// RevokeDirectory closes all directories that were passed with label.
 func (p *Process) TakeDirectory(ctx context.Context, label string) error {
 	var sets []struct {
 		Set int `json:"fdset-id"`

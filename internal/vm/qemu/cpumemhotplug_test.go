@@ -69,7 +69,7 @@ func TestDIMMSizeGrowsWithMemory(t *testing.T) {
 	for mib, want := range map[int64]int{
 		1024: 0, 1536: 1, 1024 + 32*512: 32, 1024 + 32*512 + 1024: 33, 1024 + 32*512 + 32*1024 + 2048: 65,
 	} {
-		if n, size := modulesFor(mib); n != want || size != mib {
+		if n, size := dimmsFor(mib); n != want || size != mib {
 			t.Errorf("%d MiB: %d modules, %d MiB", mib, n, size)
 		}
 	}
@@ -248,7 +248,7 @@ func TestUnplugEventsAreInterpreted(t *testing.T) {
 			unplugUnknown,
 		},
 	} {
-		if got := released(qmp.Event{Name: c.name, Data: json.RawMessage(c.data)}, "dimm0"); got != c.want {
+		if got := unplugResultOf(qmp.Event{Name: c.name, Data: json.RawMessage(c.data)}, "dimm0"); got != c.want {
 			t.Errorf("%s %s: %d, want %d", c.name, c.data, got, c.want)
 		}
 	}

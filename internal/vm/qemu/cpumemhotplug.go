@@ -19,32 +19,32 @@ import (
 const (
 	// fixedMiB is the base memory, which is not in DIMMs.
 	fixedMiB = 1024
-	// moduleMiB is the size of the first DIMMs. The size doubles after every moduleGroup DIMMs, so that few slots
+	// firstDIMMMiB is the size of the first DIMMs. The size doubles after every dimmsPerSize DIMMs, so that few slots
 	// suffice for a large memory.
-	moduleMiB   = 512
-	moduleGroup = 32
-	moduleSlots = 255
+	firstDIMMMiB = 512
+	dimmsPerSize = 32
+	dimmSlots    = 255
 	// addressBits is the default physical address width, and narrowBits the width that every host CPU supports. DIMMs
 	// must lie within the CPU's address space.
 	addressBits = 40
 	narrowBits  = 38
 )
 
-// setHotplug enables CPU and memory hotplug according to the hotplug option. It must run after setProcessors and before
+// setHotplug enables CPU and memory hotplug according to the hotplug option. It must run after setVCPUs and before
 // setMemory.
 func (s *Spec) setHotplug(g *pveconf.Guest) {
 	features := g.Hotplug()
 	s.PluggedCPUs = slices.Contains(features, "cpu") && s.Sockets*s.Cores > 1 && !s.NoACPI
 	if slices.Contains(features, "memory") {
 		if why := memoryHotplugBlocker(g); why != "" {
-			s.note("hotplug: memory hotplug is disabled for this guest: %s", why)
+			s.addNote("hotplug: memory hotplug is disabled for this guest: %s", why)
 		} else {
 			s.MaxMemoryMiB = maxMemoryMiB(g.CPU())
 		}
 	}
 	if s.Grows() {
 		typ, _, _ := splitMachine(s.Machine)
-		s.Machine = markLayout(typ, layoutPlugs)
+		s.Machine = appendLayout(typ, layoutHotplug)
 	}
 }
 
@@ -77,22 +77,21 @@ func memoryHotplugBlocker(g *pveconf.Guest) string {
 	return invalidDIMMSize(g.MemoryMiB(), maxMemoryMiB(g.CPU()))
 }
 
-// invalidDIMMSize returns why mib is not a valid size for hotpluggable memory with the maximum most, or "" if it is
-// valid.
-func invalidDIMMSize(mib, most int64) string {
-	n, size := modulesFor(mib)
+// invalidDIMMSize returns why mib is not a valid size for hotpluggable memory of at most maxMiB, or "" if it is valid.
+func invalidDIMMSize(mib, maxMiB int64) string {
+	n, size := dimmsFor(mib)
 	switch {
 	case mib < fixedMiB:
 		return fmt.Sprintf("%d MiB is below the minimum: use %d or more", mib, fixedMiB)
-	case mib > most:
-		return fmt.Sprintf("the CPU supports at most %d MiB with memory hotplug", most)
+	case mib > maxMiB:
+		return fmt.Sprintf("the CPU supports at most %d MiB with memory hotplug", maxMiB)
 	case size != mib:
-		return fmt.Sprintf("%d MiB is not a whole number of DIMMs: use %d or %d", mib, size-sizeOfModule(n-1), size)
+		return fmt.Sprintf("%d MiB is not a whole number of DIMMs: use %d or %d", mib, size-dimmSizeMiB(n-1), size)
 	}
 	return ""
 }
 
-// CheckSizes returns an error if the vCPU count or memory size of g is invalid.
+// CheckCPUsAndMemory returns an error if the vCPU count or memory size of g is invalid.
 func CheckSizes(g *pveconf.Guest) error {
 	if n, all := g.VCPUs(), g.Sockets()*g.Cores(); n > all {
 		return tooManyCPUs(n, all)
@@ -109,29 +108,29 @@ func tooManyCPUs(n, all int) error {
 	return model.Invalidf("vcpus", "%d vCPUs exceed the maximum of %d (sockets × cores)", n, all)
 }
 
-// sizeOfModule returns the size in MiB of DIMM n, counting from 0.
-func sizeOfModule(n int) int64 { return moduleMiB << (n / moduleGroup) }
+// dimmSizeMiB returns the size in MiB of DIMM n, counting from 0.
+func dimmSizeMiB(n int) int64 { return firstDIMMMiB << (n / dimmsPerSize) }
 
-// modulesFor returns the number of DIMMs needed for at least mib of memory, and the resulting total size.
-func modulesFor(mib int64) (n int, size int64) {
+// dimmsFor returns the number of DIMMs needed for at least mib of memory, and the resulting total size.
+func dimmsFor(mib int64) (n int, size int64) {
 	for size = fixedMiB; size < mib; n++ {
-		size += sizeOfModule(n)
+		size += dimmSizeMiB(n)
 	}
 	return n, size
 }
 
-// Grows reports whether the VM supports CPU or memory hotplug.
+// HasCPUOrMemoryHotplug reports whether vCPUs or DIMMs can be added to the running VM.
 func (s Spec) Grows() bool { return s.PluggedCPUs || s.MaxMemoryMiB > 0 }
 
 // CPUs returns the current number of vCPUs.
 func (s Spec) CPUs() int { return cmp.Or(s.VCPUs, s.Sockets*s.Cores) }
 
-// modules returns the current number of DIMMs.
-func (s Spec) modules() int {
+// dimmCount returns the current number of DIMMs.
+func (s Spec) dimmCount() int {
 	if s.MaxMemoryMiB == 0 {
 		return 0
 	}
-	n, _ := modulesFor(s.MemoryMiB)
+	n, _ := dimmsFor(s.MemoryMiB)
 	return n
 }
 
@@ -142,7 +141,7 @@ func (s Spec) withCPUs(n int) Spec {
 	return s
 }
 
-// TowardsCPUs takes one step towards n vCPUs. It returns s with one vCPU more or fewer, and the ID of that vCPU, or ""
+// NextCPUStep takes one step towards n vCPUs. It returns s with one vCPU more or fewer, and the ID of that vCPU, or ""
 // if s already has n. It returns an error if a VM running as s cannot reach n.
 func (s Spec) TowardsCPUs(n int) (next Spec, id string, err error) {
 	has, all := s.CPUs(), s.Sockets*s.Cores
@@ -159,9 +158,9 @@ func (s Spec) TowardsCPUs(n int) (next Spec, id string, err error) {
 	return s.withCPUs(has - 1), cpuName(has), nil
 }
 
-// TowardsMemory is like TowardsCPUs for memory, in steps of one DIMM.
+// NextMemoryStep is like NextCPUStep for memory, in steps of one DIMM.
 func (s Spec) TowardsMemory(mib int64) (next Spec, id string, err error) {
-	n := s.modules()
+	n := s.dimmCount()
 	switch {
 	case mib == s.MemoryMiB:
 		return s, "", nil
@@ -170,44 +169,44 @@ func (s Spec) TowardsMemory(mib int64) (next Spec, id string, err error) {
 	case invalidDIMMSize(mib, s.MaxMemoryMiB) != "":
 		return s, "", model.Invalidf("memory", "%s", invalidDIMMSize(mib, s.MaxMemoryMiB))
 	case mib > s.MemoryMiB:
-		s.MemoryMiB += sizeOfModule(n)
-		return s, moduleName(n), nil
+		s.MemoryMiB += dimmSizeMiB(n)
+		return s, dimmName(n), nil
 	}
-	return s.Without(moduleName(n - 1)), moduleName(n - 1), nil
+	return s.Without(dimmName(n - 1)), dimmName(n - 1), nil
 }
 
 func hotplugDisabled(feature string) error {
 	return model.Errorf(model.ErrInvalid, "%s hotplug was not enabled when the guest started", feature)
 }
 
-func cpuName(n int) string    { return "cpu" + strconv.Itoa(n) }
-func moduleName(n int) string { return "dimm" + strconv.Itoa(n) }
+func cpuName(n int) string  { return "cpu" + strconv.Itoa(n) }
+func dimmName(n int) string { return "dimm" + strconv.Itoa(n) }
 
-// pluggedSizes returns the IDs of the removable vCPUs and DIMMs in reverse order. Only the last of each kind can be
+// pluggedCPUsAndDIMMs returns the IDs of the removable vCPUs and DIMMs in reverse order. Only the last of each kind can be
 // unplugged.
-func (s Spec) pluggedSizes() []string {
+func (s Spec) pluggedCPUsAndDIMMs() []string {
 	var ids []string
 	for n := s.CPUs(); s.PluggedCPUs && n > 1; n-- {
 		ids = append(ids, cpuName(n))
 	}
-	for n := s.modules(); n > 0; n-- {
-		ids = append(ids, moduleName(n-1))
+	for n := s.dimmCount(); n > 0; n-- {
+		ids = append(ids, dimmName(n-1))
 	}
 	return ids
 }
 
-// sizeParts returns the parts of a vCPU or DIMM, or nil if s has no such device.
-func (s Spec) sizeParts(id string) []Part {
+// cpuOrDIMMParts returns the parts of a vCPU or DIMM, or nil if s has no such device.
+func (s Spec) cpuOrDIMMParts(id string) []Part {
 	family, n, _ := pveconf.SplitIndex(id)
 	switch {
 	case family == "cpu" && s.PluggedCPUs && n > 1 && n <= s.CPUs():
-		return []Part{s.processor(n)}
-	case family == "dimm" && n < s.modules():
-		ram := s.memoryObject("mem-"+id, NUMANode{MemoryMiB: sizeOfModule(n)})
+		return []Part{s.vcpuPart(n)}
+	case family == "dimm" && n < s.dimmCount():
+		ram := s.memoryObject("mem-"+id, NUMANode{MemoryMiB: dimmSizeMiB(n)})
 		return []Part{
 			ram, {
 				KindDevice, Argument{
-					{"driver", "pc-dimm"}, {"id", id}, {"memdev", ram.ID()}, {"node", n % moduleGroup % s.Sockets},
+					{"driver", "pc-dimm"}, {"id", id}, {"memdev", ram.ID()}, {"node", n % dimmsPerSize % s.Sockets},
 				},
 			},
 		}
@@ -215,8 +214,8 @@ func (s Spec) sizeParts(id string) []Part {
 	return nil
 }
 
-// processor returns vCPU n, counting from 1. The cores of a socket are filled before the next socket.
-func (s Spec) processor(n int) Part {
+// vcpuPart returns vCPU n, counting from 1. The cores of a socket are filled before the next socket.
+func (s Spec) vcpuPart(n int) Part {
 	name, _, _ := strings.Cut(s.CPU, ",") // the -cpu options apply to all vCPUs of that model
 	return Part{KindDevice, Argument{
 		{"driver", name + "-x86_64-cpu"},
@@ -227,13 +226,13 @@ func (s Spec) processor(n int) Part {
 	}}
 }
 
-// withoutSize returns s without vCPU or DIMM id, if that is the last of its kind.
-func (s Spec) withoutSize(id string) Spec {
+// withoutCPUOrDIMM returns s without vCPU or DIMM id, if that is the last of its kind.
+func (s Spec) withoutCPUOrDIMM(id string) Spec {
 	if n := s.CPUs(); s.PluggedCPUs && n > 1 && id == cpuName(n) {
 		return s.withCPUs(n - 1)
 	}
-	if n := s.modules(); n > 0 && id == moduleName(n-1) {
-		s.MemoryMiB -= sizeOfModule(n - 1)
+	if n := s.dimmCount(); n > 0 && id == dimmName(n-1) {
+		s.MemoryMiB -= dimmSizeMiB(n - 1)
 	}
 	return s
 }

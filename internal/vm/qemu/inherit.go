@@ -19,9 +19,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// handover collects the descriptors that QEMU inherits because its user may not open the files. DESIGN.md explains how
+// inheritedFiles collects the descriptors that QEMU inherits because its user may not open the files. DESIGN.md explains how
 // each resource is passed.
-type handover struct {
+type inheritedFiles struct {
 	user  uint32
 	files []*os.File // QEMU inherits them as firstInherited and up
 	sets  []string   // -add-fd arguments for the files that QEMU opens by name
@@ -32,7 +32,7 @@ type handover struct {
 const firstInherited = 3
 
 // close closes the parent's copies of the descriptors.
-func (h *handover) close() {
+func (h *inheritedFiles) close() {
 	sys.CloseAll(h.files)
 	h.files = nil
 	if h.tpm != nil {
@@ -41,7 +41,7 @@ func (h *handover) close() {
 }
 
 // rewrite returns args with the paths that QEMU cannot open replaced by inherited descriptors.
-func (h *handover) rewrite(ctx context.Context, args []string) ([]string, error) {
+func (h *inheritedFiles) rewrite(ctx context.Context, args []string) ([]string, error) {
 	out := slices.Clone(args)
 	for i := 1; i < len(out); i++ {
 		var err error
@@ -49,10 +49,10 @@ func (h *handover) rewrite(ctx context.Context, args []string) ([]string, error)
 		case "-chardev":
 			out[i], err = h.chardev(ctx, out[i])
 		case "-blockdev":
-			out[i], err = lender{h.user, h.inherit, h.plain}.nodes(ctx, []byte(out[i]), false)
+			out[i], err = fileAccess{h.user, h.inherit, h.inheritPlain}.nodes(ctx, []byte(out[i]), false)
 		case "-object":
 			if strings.Contains(out[i], `"rng-random"`) { // only root can open /dev/hwrng
-				out[i], err = lender{h.user, h.inherit, h.plain}.nodes(ctx, []byte(out[i]), true)
+				out[i], err = fileAccess{h.user, h.inherit, h.inheritPlain}.nodes(ctx, []byte(out[i]), true)
 			}
 		}
 		if err != nil {
@@ -63,28 +63,28 @@ func (h *handover) rewrite(ctx context.Context, args []string) ([]string, error)
 }
 
 // inherit passes f to QEMU in a descriptor set, and returns the path by which QEMU opens it.
-func (h *handover) inherit(f *os.File) (string, error) {
+func (h *inheritedFiles) inherit(f *os.File) (string, error) {
 	set := len(h.sets)/2 + 1
 	h.sets = append(h.sets, "-add-fd", fmt.Sprintf("fd=%d,set=%d", h.add(f), set))
 	return fdset(set), nil
 }
 
-// plain is like inherit, for a file opened by one of QEMU's libraries, which do not support descriptor sets.
-func (h *handover) plain(f *os.File) (string, error) { return descriptor(h.add(f)), nil }
+// inheritPlain is like inherit, for a file opened by one of QEMU's libraries, which do not support descriptor sets.
+func (h *inheritedFiles) inheritPlain(f *os.File) (string, error) { return descriptor(h.add(f)), nil }
 
 func descriptor(n int) string { return fmt.Sprintf("/proc/self/fd/%d", n) }
 
 func fdset(n int) string { return fmt.Sprintf("/dev/fdset/%d", n) }
 
 // add passes f to QEMU and returns its descriptor number there.
-func (h *handover) add(f *os.File) int {
+func (h *inheritedFiles) add(f *os.File) int {
 	h.files = append(h.files, f)
 	return firstInherited + len(h.files) - 1
 }
 
 // chardev rewrites a -chardev option so that QEMU inherits its listening socket, log file and device instead of opening
 // them.
-func (h *handover) chardev(ctx context.Context, text string) (string, error) {
+func (h *inheritedFiles) chardev(ctx context.Context, text string) (string, error) {
 	if h.tpm != nil && text == "socket,id="+tpmSocket {
 		f := h.tpm
 		h.tpm = nil
@@ -103,7 +103,7 @@ func (h *handover) chardev(ctx context.Context, text string) (string, error) {
 			}
 			options[i] = fmt.Sprintf("fd=%d", h.add(f))
 		case name == "path" && options[0] == "serial" && h.user != 0:
-			given, err := lend(ctx, h.user, path, os.O_RDWR, h.inherit)
+			given, err := grantAccess(ctx, h.user, path, os.O_RDWR, h.inherit)
 			if err != nil {
 				return "", err
 			}
@@ -154,15 +154,15 @@ func listen(path string) (*os.File, error) {
 	return l.File()
 }
 
-// lender gives a guest's user access to the files of its disks. Files that the user still cannot open are passed as
-// descriptors: inherit returns the path for QEMU itself, and plain the path for its libraries.
-type lender struct {
-	user           uint32
-	inherit, plain func(*os.File) (string, error)
+// fileAccess gives a guest's user access to the files of its disks. Files that the user still cannot open are passed as
+// descriptors: inherit returns the path for QEMU itself, and inheritPlain the path for its libraries.
+type fileAccess struct {
+	user                  uint32
+	inherit, inheritPlain func(*os.File) (string, error)
 }
 
-// nodes lends the files named in a JSON description of block nodes, and returns the rewritten description.
-func (l lender) nodes(ctx context.Context, text []byte, readOnly bool) (string, error) {
+// nodes grants access to the files named in a JSON description of block nodes, and returns the rewritten description.
+func (l fileAccess) nodes(ctx context.Context, text []byte, readOnly bool) (string, error) {
 	var node map[string]any
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.UseNumber()
@@ -176,7 +176,7 @@ func (l lender) nodes(ctx context.Context, text []byte, readOnly bool) (string, 
 	return string(out), err
 }
 
-func (l lender) node(ctx context.Context, node map[string]any, readOnly bool) error {
+func (l fileAccess) node(ctx context.Context, node map[string]any, readOnly bool) error {
 	if ro, ok := node["read-only"].(bool); ok {
 		readOnly = ro
 	}
@@ -202,12 +202,12 @@ func (l lender) node(ctx context.Context, node map[string]any, readOnly bool) er
 }
 
 // file returns the replacement for the string option key of a node.
-func (l lender) file(ctx context.Context, node map[string]any, key, text string, readOnly bool) (string, error) {
+func (l fileAccess) file(ctx context.Context, node map[string]any, key, text string, readOnly bool) (string, error) {
 	switch {
 	case key == "conf" && isRBD(text):
 		return l.ceph(ctx, node, text)
 	case key == "filename" && strings.HasPrefix(text, "/") && l.user != 0:
-		return lend(ctx, l.user, text, openFlags(node, readOnly), l.inherit)
+		return grantAccess(ctx, l.user, text, openFlags(node, readOnly), l.inherit)
 	}
 	return text, nil
 }
@@ -227,10 +227,10 @@ func openFlags(node map[string]any, readOnly bool) int {
 	return flags
 }
 
-// lend gives a guest's user access to the file at path, and returns the path for QEMU to open. The user becomes the
-// owner of a writable regular file, so that QEMU can reopen it. A file that the user still cannot open is inherited.
-// lend returns an error for a block device that even the agent cannot open.
-func lend(
+// grantAccess gives a guest's user access to the file at path, and returns the path for QEMU to open. The user becomes
+// the owner of a writable regular file, so that QEMU can reopen it. A file that the user still cannot open is
+// inherited. grantAccess returns an error for a block device that even the agent cannot open.
+func grantAccess(
 	ctx context.Context, user uint32, path string, flags int, inherit func(*os.File) (string, error),
 ) (string, error) {
 	f, err := sys.OpenDisk(ctx, path, flags)
@@ -242,7 +242,7 @@ func lend(
 		return path, nil //nolint:nilerr // QEMU reports the same error, which explain translates
 	}
 	if flags&(os.O_RDWR|os.O_WRONLY) != 0 {
-		own(f, user)
+		chownToGuest(f, user)
 	}
 	if g, err := sys.OpenAs(user, path, flags); err == nil {
 		f.Close()
@@ -266,8 +266,8 @@ func diskOpenError(path string, err error) error {
 	return model.Errorf(model.ErrUnavailable, "cannot open disk %s: %v", path, err)
 }
 
-// own makes a regular file private to user. If the storage refuses, the caller falls back to an inherited descriptor.
-func own(f *os.File, user uint32) {
+// chownToGuest makes a regular file private to user. If the storage refuses, the caller falls back to an inherited descriptor.
+func chownToGuest(f *os.File, user uint32) {
 	var st unix.Stat_t
 	if unix.Fstat(int(f.Fd()), &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return
@@ -305,8 +305,8 @@ func deviceGroups() ([]uint32, error) {
 	return groups, nil
 }
 
-// Plug executes a QMP command that names files, such as blockdev-add, after giving the guest access to them as Start
-// does. Errors are as for Execute.
+// Plug executes a QMP command that names files, such as blockdev-add, after giving the guest access to them
+// as Start does. Errors are as for Execute.
 func (p *Process) Plug(ctx context.Context, command string, args any) error {
 	text, err := json.Marshal(args)
 	if err != nil {
@@ -321,7 +321,7 @@ func (p *Process) Plug(ctx context.Context, command string, args any) error {
 	give := func(name func(passedFD) string) func(*os.File) (string, error) {
 		return func(f *os.File) (string, error) {
 			defer f.Close()
-			given, err := p.send(ctx, f, nil)
+			given, err := p.passFile(ctx, f, nil)
 			if err != nil {
 				return "", err
 			}
@@ -329,10 +329,10 @@ func (p *Process) Plug(ctx context.Context, command string, args any) error {
 			return name(given), nil
 		}
 	}
-	l := lender{
-		user:    p.Spec().User,
-		inherit: give(func(s passedFD) string { return fdset(s.Set) }),
-		plain:   give(func(s passedFD) string { return descriptor(s.FD) }),
+	l := fileAccess{
+		user:         p.Spec().User,
+		inherit:      give(func(s passedFD) string { return fdset(s.Set) }),
+		inheritPlain: give(func(s passedFD) string { return descriptor(s.FD) }),
 	}
 	given, err := l.nodes(ctx, text, command == "migrate-incoming")
 	if err != nil {
@@ -353,8 +353,8 @@ type passedFD struct {
 	FD  int `json:"fd"`
 }
 
-// send passes a file to a running QEMU. args are the arguments of add-fd.
-func (p *Process) send(ctx context.Context, f *os.File, args any) (passedFD, error) {
+// passFile passes a file to a running QEMU. args are the arguments of add-fd.
+func (p *Process) passFile(ctx context.Context, f *os.File, args any) (passedFD, error) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	conn, err := p.QMP(ctx)

@@ -20,9 +20,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Try has QEMU build the guest's machine without running it, which shows whether QEMU accepts the CPU and the devices
-// on this node. Empty files replace the disks, and nothing is connected to a bridge. A refusal is model.ErrInvalid;
-// any other error leaves the question open. The key args is included only if [Spec.CanTryArgs].
+// DryRun has QEMU build the guest's machine without running it, which shows whether QEMU accepts the CPU and the
+// devices on this node. Empty files replace the disks, and nothing is connected to a bridge. A refusal is
+// model.ErrInvalid; any other error is inconclusive. The args option is included only if [Spec.CanDryRunArgs].
 func Try(ctx context.Context, s Spec) error {
 	for n, where := range s.Serials {
 		if _, err := os.Stat(where); filepath.IsAbs(where) && err != nil {
@@ -34,19 +34,19 @@ func Try(ctx context.Context, s Spec) error {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	if s, err = s.detached(dir); err != nil {
+	if s, err = s.withoutHostResources(dir); err != nil {
 		return err
 	}
 	args := s.Extra
 	if !s.CanTryArgs() {
 		s.Extra = nil
 	}
-	refusal, err := build(ctx, s)
+	refusal, err := buildMachine(ctx, s)
 	if refusal == "" {
 		return err
 	}
 	if s.Extra = nil; len(args) > 0 {
-		if without, err := build(ctx, s); without == "" && err == nil {
+		if without, err := buildMachine(ctx, s); without == "" && err == nil {
 			return model.Errorf(model.ErrInvalid, "args: QEMU refuses them on this node: %s; change or remove them",
 				refusal)
 		}
@@ -57,7 +57,8 @@ func Try(ctx context.Context, s Spec) error {
 // reachesHost matches the values of options that open something on the node.
 var reachesHost = regexp.MustCompile(`/|file|path|vfio|vhost|usb-host|loader|kernel=|initrd|firmware|dtb`)
 
-// CanTryArgs reports whether the key args only describes hardware, so that trying it cannot affect the node.
+// CanDryRunArgs reports whether the args option only describes hardware, so that a dry run with it cannot affect the
+// node.
 func (s Spec) CanTryArgs() bool {
 	harmless := []string{"-device", "-cpu", "-smbios", "-global", "-machine", "-M", "-smp", "-rtc", "-uuid"}
 	for words := s.Extra; len(words) > 0; words = words[1:] {
@@ -72,8 +73,9 @@ func (s Spec) CanTryArgs() bool {
 	return true
 }
 
-// detached returns s without what it would take from the node. Its files are in dir.
-func (s Spec) detached(dir string) (Spec, error) {
+// withoutHostResources returns s with no use of the node's disks, bridges, serial devices and huge pages. Its files are
+// in dir.
+func (s Spec) withoutHostResources(dir string) (Spec, error) {
 	s.RunDir, s.Paused, s.HugePagesMiB, s.ServesSPICE = dir, true, 0, false
 	s.Disks = slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.ID == tpmState })
 	for i, d := range s.Disks {
@@ -95,9 +97,9 @@ func (s Spec) detached(dir string) (Spec, error) {
 	return s, nil
 }
 
-// build runs QEMU until its monitor answers, which it does when the machine is complete. Otherwise it returns QEMU's
+// buildMachine runs QEMU until its monitor answers, which it does when the machine is complete. Otherwise it returns QEMU's
 // reason.
-func build(ctx context.Context, s Spec) (refusal string, err error) {
+func buildMachine(ctx context.Context, s Spec) (refusal string, err error) {
 	runtime.LockOSThread() // the death signal follows the thread
 	defer runtime.UnlockOSThread()
 	cmd := exec.CommandContext(ctx, Binary, append(Argv(s), "-qmp", "stdio", "-sandbox", sandbox)...)
