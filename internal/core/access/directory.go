@@ -40,13 +40,13 @@ const RealmSecretsDir = "priv/realm/"
 // BindPasswordFile returns the path of a realm's bind password, which is that of Proxmox VE.
 func BindPasswordFile(realm string) string { return RealmSecretsDir + realm + ".pw" }
 
-// attributeName cannot change the meaning of a search filter.
+// attributeName matches the attribute names that cannot change the meaning of a search filter.
 var attributeName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9-]*$`)
 
 // Directory has the validated settings of an LDAP or Active Directory realm, with their defaults.
 type Directory struct {
 	Realm string
-	// Domain completes the names with which Active Directory users log in. It is empty for LDAP.
+	// Domain is appended to the names with which Active Directory users log in. It is empty for LDAP.
 	Domain string
 	// Servers are tried in order. Each is host:port.
 	Servers []string
@@ -56,7 +56,7 @@ type Directory struct {
 	CAPath, Cert, CertKey string
 	MinTLS                string // such as tlsv1_2
 
-	// BaseDN is empty if an Active Directory server is to name it.
+	// BaseDN is empty if it is to be queried from the Active Directory server.
 	BaseDN, GroupDN           string
 	BindDN, Password          string
 	UserAttr, GroupAttr       string
@@ -117,7 +117,7 @@ func (d *Directory) readServers(o map[string]string) error {
 	if d.Mode == "" && o["secure"] == "1" { // the option's older form
 		d.Mode = ModeTLS
 	}
-	d.Mode = cmp.Or(d.Mode, ModeStartTLS) // it has the port of Proxmox VE's default, which is not encrypted
+	d.Mode = cmp.Or(d.Mode, ModeStartTLS) // StartTLS uses the same port as Proxmox VE's unencrypted default
 	port := map[string]string{ModePlain: "389", ModeStartTLS: "389", ModeTLS: "636"}[d.Mode]
 	if port == "" {
 		return model.Invalidf("mode", "unknown mode '%s'; use ldaps, ldap+starttls or ldap", d.Mode)
@@ -232,7 +232,7 @@ func (b *Database) LoginName(id string) string {
 	for other := range b.Users {
 		if strings.EqualFold(other, id) && strings.HasSuffix(other, "@"+realm) {
 			if found != "" {
-				return id // it is ambiguous
+				return id // the name is ambiguous
 			}
 			found = other
 		}
@@ -240,8 +240,8 @@ func (b *Database) LoginName(id string) string {
 	return cmp.Or(found, id)
 }
 
-// RequiresFactor reports whether a user's directory realm has Proxmox VE's option tfa. A password alone must not admit
-// those who needed more there.
+// RequiresFactor reports whether a user's directory realm has Proxmox VE's option tfa. Users who needed a second factor
+// in Proxmox VE must not get in with only a password.
 func (b *Database) RequiresFactor(id string) bool {
 	_, realm, _ := SplitUser(id)
 	x, err := b.Realms.Realm(realm)

@@ -29,8 +29,8 @@ func (c *Config) printIdentities() (out []byte) {
 	return out
 }
 
-// Since is the identity of a user, or of a token's user: a time in Unix seconds before which everything that has the
-// name belongs to someone else. It is 0 for a user of an earlier release.
+// Since returns the identity of a user, or of a token's user, as a time in Unix seconds. Anything older that has this
+// user name belongs to a previous user of that name. It is 0 for a user created by an earlier release.
 func (c *Config) Since(id string) int64 { return c.identities[userOf(id)] }
 
 // Since is [Config.Since] for the holder of the privileges.
@@ -43,7 +43,8 @@ func userOf(id string) string {
 	return id
 }
 
-// RenewIdentities gives a new identity to each name that was added or removed since before was [Config.Users].
+// RenewIdentities gives a new identity to each user name that was added or removed. before is the previous value of
+// [Config.Users].
 func (c *Config) RenewIdentities(before map[string]*User, now time.Time) {
 	if c.identities == nil {
 		c.identities = map[string]int64{}

@@ -51,7 +51,8 @@ func (c *Config) memberOf(groups []string) *Privileges {
 	return with.Privileges(nobody)
 }
 
-// covers reports whether r has or may grant each privilege of other. For those of PVEAdmin, delegated counts too.
+// covers reports whether r has or may grant each privilege of other. A privilege of the role PVEAdmin also counts if
+// delegated has it.
 func (r *Privileges) covers(other, delegated *Privileges) bool {
 	if r.On("/")[permissionsModify] { // a narrower role further down does not limit who can grant everything
 		return true

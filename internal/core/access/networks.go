@@ -20,8 +20,8 @@ func (c *Config) NetworkOf(pool string) string {
 	return ""
 }
 
-// isForeignNetwork reports whether a network was created for a pool other than this one and its ancestors, and no setup
-// shares it with this one. To a guest without a pool, no network is foreign.
+// isForeignNetwork reports whether a network was created for a pool other than this one and its ancestors, and
+// [Config.SetUp] has not shared it with this one. For a guest without a pool, no network is foreign.
 func (c *Config) isForeignNetwork(pool, network string) bool {
 	p, owner := c.Pools[pool], c.PoolOfNetwork(network)
 	if p == nil || owner == "" || strings.HasPrefix(pool+"/", owner+"/") {
@@ -32,7 +32,7 @@ func (c *Config) isForeignNetwork(pool, network string) bool {
 	})
 }
 
-// ForeignNICs returns the NICs of a guest's configuration that are in a network that is foreign to a pool.
+// ForeignNICs returns the NICs of a guest's configuration that are in another pool's private network.
 func (c *Config) ForeignNICs(pool string, kind model.GuestKind, values map[string]string) []pveconf.Net {
 	return slices.DeleteFunc(NICsIn(kind, values), func(n pveconf.Net) bool {
 		return !c.isForeignNetwork(pool, n.Bridge)

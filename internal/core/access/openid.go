@@ -54,8 +54,8 @@ func (b Binding) hash(random string) string {
 	return fmt.Sprintf("%.16x", sha256.Sum256([]byte(random+"\x00"+b.Secret)))
 }
 
-// MayFinish reports whether b's client may finish a login. A client without cookies may finish only what such a client
-// could have begun, and has to check the state itself.
+// MayFinish reports whether b's client may finish a login. A client without cookies may finish only a login that such a
+// client could have begun, and must verify the state parameter itself.
 func (b Binding) MayFinish(l OpenIDLogin) bool {
 	_, word, _ := strings.Cut(l.State, ":")
 	word, _, _ = strings.Cut(word, ":")

@@ -16,9 +16,9 @@ const (
 // FormerOwners records who could use a guest's backups when the guest was destroyed.
 type FormerOwners struct {
 	Pool string `json:"pool,omitempty"`
-	// Grants were on the guest's own path.
+	// Grants are the ACL entries that were on the guest's own path.
 	Grants *Entry `json:"grants,omitempty"`
-	// Users had VM.Backup on the guest. The value is [Config.Since].
+	// Users are those who had VM.Backup on the guest, each with its identity; see [Config.Since].
 	Users map[string]int64 `json:"users,omitempty"`
 }
 
@@ -48,8 +48,8 @@ func (c *Config) withGuest(id model.VMID, o FormerOwners) *Config {
 	return with
 }
 
-// MayUseFormerBackups reports whether r covers the backups of a destroyed guest. A former owner must still have the
-// permissions that the guest had. o is nil for an unknown guest, which requires VM.Backup on all guests.
+// MayUseFormerBackups reports whether r allows using the backups of a destroyed guest. A former owner must still have
+// the permissions that applied to the guest. o is nil for an unknown guest, which requires VM.Backup on all guests.
 func (r *Privileges) MayUseFormerBackups(id model.VMID, o *FormerOwners) bool {
 	path, everywhere := "/vms/"+id.String(), r.Has(anyGuest, vmBackup)
 	if o == nil {
@@ -90,7 +90,7 @@ func (c *Config) Disown(id model.VMID) (affected []string) {
 	return affected
 }
 
-// inheritsAll reports whether there are holders, and each has the privileges of a role on all guests.
+// inheritsAll reports whether holders is not empty, and each of them has the privileges of a role on all guests.
 func (c *Config) inheritsAll(holders []string, role string) bool {
 	lacks := func(subject string) bool {
 		r := c.withGuest(0, FormerOwners{}).Privileges(subject)

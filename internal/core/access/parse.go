@@ -18,8 +18,8 @@ func Parse(text []byte) (c *Config, warnings []string) {
 	return p.Config, p.warnings
 }
 
-// CheckEdit refuses a new user.cfg with a line that cannot be read at all, unless old has it too. Leftovers, such as
-// privileges and roles that no longer exist, are only warnings of [Parse].
+// CheckEdit refuses a new user.cfg with a line that cannot be parsed, unless old has it too. References to privileges
+// and roles that no longer exist are only warnings of [Parse].
 func CheckEdit(old, next []byte) error {
 	before := strings.Split(string(old), "\n")
 	for _, bad := range parse(next).unreadable {

@@ -16,7 +16,7 @@ const (
 // Revocations records the sessions that have ended before their expiry. The zero value has none. The methods that
 // change it are idempotent, except for [Revocations.EndUser] and [Revocations.EndChanged].
 type Revocations struct {
-	// Serial orders logins and revocations without comparing the clocks of nodes. It never decreases.
+	// Serial is a counter that orders logins and revocations without comparing the clocks of nodes. It never decreases.
 	Serial int64 `json:"serial,omitzero"`
 	// Users is indexed by user ID. The entry "@REALM" applies to all users of a realm.
 	Users map[string]Revoked `json:"users,omitempty"`
@@ -28,7 +28,7 @@ type Revocations struct {
 
 // Revoked records which sessions of a user have ended.
 type Revoked struct {
-	// Serial ends the sessions with a lower one.
+	// Serial revokes the sessions that have a lower serial.
 	Serial int64 `json:"serial,omitzero"`
 	// Logouts has the start of each session that was logged out, by its ID.
 	Logouts map[string]int64 `json:"logouts,omitempty"`
@@ -104,7 +104,8 @@ func (r *Revocations) EndUser(user string, now time.Time) {
 		user = realmKey(user)
 		maps.DeleteFunc(r.Users, func(other string, _ Revoked) bool { return realmKey(other) == user })
 	}
-	r.Serial = max(r.Serial+1, now.UnixMicro()) // the time keeps it rising if a recovery goes back to an older record
+	// using the time keeps Serial rising even if a cluster recovery restores an older record
+	r.Serial = max(r.Serial+1, now.UnixMicro())
 	put(&r.Users, user, Revoked{Serial: r.Serial, Time: now.Unix()})
 }
 
@@ -153,7 +154,7 @@ func usableIn(b *Database, now time.Time) func(user string) bool {
 	}
 }
 
-// Knows reports whether [Revocations.SetAccount] would change nothing.
+// HasAccount reports whether [Revocations.SetAccount] would change nothing.
 func (r *Revocations) Knows(user string, a DirectoryAccount, now time.Time) bool {
 	old := r.Directory[user]
 	return a.Disabled == old.Disabled && !isNewPassword(old, a, now)
@@ -163,7 +164,7 @@ func isNewPassword(old, a DirectoryAccount, now time.Time) bool {
 	return a.PasswordChanged > old.PasswordChanged && now.Sub(time.Unix(a.PasswordChanged, 0)) < SessionLifetime
 }
 
-// SetAccount records what a directory says about a user, and ends the sessions that it outdates.
+// SetAccount records a user's state in a directory, and ends the sessions that this state invalidates.
 func (r *Revocations) SetAccount(user string, a DirectoryAccount, now time.Time) {
 	if r.Knows(user, a, now) {
 		return

@@ -12,8 +12,8 @@ import (
 // SessionLifetime is how long after a login its tickets can be used and renewed.
 const SessionLifetime = 24 * time.Hour
 
-// ShortSessionLifetime replaces SessionLifetime where only a new login shows that a user is still enabled. Clients rely
-// on a ticket for that long.
+// ShortSessionLifetime replaces SessionLifetime in realms where only a new login can show that a user is still enabled.
+// It cannot be shorter, because clients rely on a ticket for that long.
 const ShortSessionLifetime = TicketLifetime
 
 // HasShortSessions reports whether a user's realm cannot be asked which users it has disabled.
@@ -43,7 +43,7 @@ type Session struct {
 	User  string `json:"u"`
 	ID    string `json:"i"`
 	Start int64  `json:"t"` // Unix seconds
-	// Serial is that of the [Revocations] which were known at the login.
+	// Serial is [Revocations.Serial] at the time of the login.
 	Serial int64 `json:"s,omitzero"`
 	// RootID is the ID of the session with which root has logged in as User. This session ends with that one.
 	RootID string `json:"r,omitzero"`

@@ -39,8 +39,9 @@ type Setup struct {
 // OwnNetwork is the private network of one pool.
 type OwnNetwork struct{ Name, Path string }
 
-// SetUp creates what is missing of s, and returns the pools that the users work in. It can be repeated, and removes
-// only the use of the network that Sauh 0.2.0 created for all pools of a setup. by must be allowed to make each change.
+// SetUp creates the missing parts of s, and returns the pools that the users work in. It can be repeated. The only
+// thing that it removes is access to the network that Sauh 0.2.0 created for all pools of a setup. The caller by must
+// be allowed to make each change.
 func (c *Config) SetUp(by *Privileges, s Setup) (pools []string, err error) {
 	if err := s.allowed(by); err != nil {
 		return nil, err

@@ -141,7 +141,7 @@ func (s *syncRun) logf(format string, args ...any) {
 	s.log = append(s.log, fmt.Sprintf(format, args...))
 }
 
-// key is the same for the names of one user.
+// key normalizes a user name, so that all spellings of one user's name are equal.
 func (s *syncRun) key(name string) string {
 	if s.dir.CaseSensitive {
 		return name

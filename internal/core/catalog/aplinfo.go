@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// ParseAplinfo reads Proxmox VE's appliance index, which was served at base. It leaves out what is not a container
-// template for x86. The newest of several versions of a package comes first. model.ErrInvalid.
+// ParseAplinfo reads Proxmox VE's appliance index, which was served at base. It leaves out entries that are not
+// container templates for x86. The newest of several versions of a package comes first. Errors: model.ErrInvalid.
 func ParseAplinfo(text []byte, base string) ([]Image, error) {
 	stanzas, err := parseStanzas(string(text))
 	if err != nil {
@@ -91,7 +91,7 @@ func appliance(f map[string]string, base string) (Image, error) {
 	image := Image{
 		Name: applianceName(f["package"]), Kind: CT, Title: f["headline"], Fields: f,
 		URL: absolute(base, f["location"]), Checksum: "sha512:" + f["sha512sum"],
-		NoSSH: strings.Contains(f["infopage"], "linuxcontainers.org"), // whose images are entered with lxc-attach
+		NoSSH: strings.Contains(f["infopage"], "linuxcontainers.org"), // these images expect lxc-attach instead of SSH
 	}.withDefaults()
 	return image, image.Validate()
 }

@@ -26,7 +26,7 @@ type Index struct {
 	Images []Image `json:"images"`
 }
 
-// ParseIndex reads an [Index] that was served at base. Unknown fields are ignored. model.ErrInvalid.
+// ParseIndex reads an [Index] that was served at base. Unknown fields are ignored. Errors: model.ErrInvalid.
 func ParseIndex(text []byte, base string) ([]Image, error) {
 	var index Index
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))

@@ -42,8 +42,8 @@ type Source struct {
 	Listed []Image
 }
 
-// Origin is a short hash of the URL and the key, so that nothing is trusted after one of them was replaced. It is ""
-// for a source without a URL.
+// Origin returns a short hash of the URL and the key, so that cached data is not trusted after either has changed. It
+// is "" for a source without a URL.
 func (s Source) Origin() string {
 	if s.URL == "" {
 		return ""
@@ -52,7 +52,7 @@ func (s Source) Origin() string {
 	return fmt.Sprintf("%x", sum[:4])
 }
 
-// UsesHTTPS reports whether the source's URL does.
+// UsesHTTPS reports whether the source's URL uses HTTPS.
 func (s Source) UsesHTTPS() bool { return strings.HasPrefix(strings.ToLower(s.URL), "https:") }
 
 // HasIndex reports whether the source's images are listed at its URL.
@@ -92,7 +92,7 @@ func ParseSources(text []byte, builtin []Source) ([]Source, error) {
 		switch {
 		case s.Type == TypeBuiltin && i >= 0:
 			builtin[i].Disabled = s.Disabled
-		case s.Type == TypeBuiltin: // of another release
+		case s.Type == TypeBuiltin: // a built-in source of another release
 		case i >= 0 || slices.ContainsFunc(own, same):
 			return nil, invalid(section, "name", "a source named %s already exists; choose another name", s.Name)
 		default:

@@ -128,7 +128,7 @@ func (n names) lookUp(param, value string, t target) ([]span, error) {
 	}
 	if f == n.cluster && n.guest != nil {
 		n.guest = nil
-		return n.resolve(param, "+"+t.name) // the same for all guests
+		return n.resolve(param, "+"+t.name) // the cluster's set is resolved once for all guests
 	}
 	return n.entries(f.Sets[i].Entries)
 }

@@ -107,8 +107,8 @@ func NodeRuleset(cluster *File, n Node) string {
 	return b.String()
 }
 
-// service accepts a service of the cluster in its own networks. In a network in which members have their management or
-// cluster addresses, they are accepted already, and other machines need a rule.
+// service accepts a cluster service's ports from that service's networks. It skips a network that contains the members'
+// management or cluster addresses: members are already accepted there, and other machines need an explicit rule.
 func (b *builder) service(peer string, n Node, networks []netip.Prefix, ports string) {
 	var own []span
 	for _, p := range networks {

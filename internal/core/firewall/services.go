@@ -187,7 +187,7 @@ const (
 	protoICMPv6 = 58
 )
 
-// hasPorts: tcp, udp, dccp, sctp and udplite.
+// hasPorts reports whether a protocol is tcp, udp, dccp, sctp or udplite.
 func hasPorts(proto int) bool {
 	return proto == 6 || proto == 17 || proto == 33 || proto == 132 || proto == 136
 }

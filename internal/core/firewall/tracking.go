@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// The kernel tracks a packet once, before the bridge knows its destination, so a connection between two guests has one
-// entry, and anyone on the bridge can create an entry with any addresses. An entry therefore proves nothing to a NIC
-// until that NIC's own rules have accepted the connection. The entry's mark records this: it has one field for the NIC
-// at each end. See DESIGN.md.
+// The kernel tracks a packet once, before the bridge knows its destination. So a connection between two guests has one
+// conntrack entry, and anyone on the bridge can create an entry with any addresses. A NIC therefore trusts an entry
+// only after its own rules have accepted the connection. The NIC then claims the connection by writing its ID into the
+// entry's mark, which has one field for the NIC at each end. See DESIGN.md.
 
 // NICID identifies a filtered NIC in connection marks. It must be unique on the node, and no entry may carry it when a
 // NIC gets it.
@@ -46,7 +46,7 @@ const (
 	guestToNode = reply | invalid
 )
 
-// An end of a connection, as the position of its field in the mark.
+// end is one end of a connection, given as the bit position of its field in the mark.
 type end uint
 
 const (
@@ -65,7 +65,7 @@ func (id NICID) Marks() []Mark {
 	return []Mark{{initiator.value(id), initiator.mask()}, {responder.value(id), responder.mask()}}
 }
 
-// direction is the direction of a packet in its connection, with the end at which that puts the NIC.
+// direction is the direction of a packet in its connection, and the end of the connection at which the NIC then is.
 type direction struct {
 	name string
 	flag uint32

@@ -100,10 +100,10 @@ func line(a ha.Action) string {
 	case ha.SetStatus:
 		return fmt.Sprintf("status %s %s on %s", a.VMID.SID(), a.Status.State, a.Status.Node)
 	case ha.Acknowledge:
-		return fmt.Sprintf("acknowledge %s [prot %d conf %d] written %v", a.VMID.SID(), a.Revision, a.ConfigRevision,
+		return fmt.Sprintf("register %s [prot %d conf %d] written %v", a.VMID.SID(), a.Revision, a.ConfigRevision,
 			a.Written)
 	case ha.Unacknowledge:
-		return fmt.Sprintf("unacknowledge %s [prot %d]", a.VMID.SID(), a.Revision)
+		return fmt.Sprintf("release %s [prot %d]", a.VMID.SID(), a.Revision)
 	case ha.Start:
 		return strings.TrimSpace(fmt.Sprintf("start %s attempt %d %s",
 			a.VMID.SID(), a.Attempt, formatMarkers(a.FenceMarkers)))

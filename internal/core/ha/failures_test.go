@@ -63,7 +63,7 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 		{"status", isA[ha.SetStatus], die, "", "vm:100 n1 started running"},
 		{"history", isA[ha.WriteHistory], func(s *stage) { s.resources[100] = pveconf.HAIgnored; s.die("n3") }, "", ""},
 		{
-			"acknowledge", isA[ha.Acknowledge], func(s *stage) { s.store.set(model.ProtectedPrefix+"100", nil) },
+			"register", isA[ha.Acknowledge], func(s *stage) { s.store.set(model.ProtectedPrefix+"100", nil) },
 			"injected failure", "vm:100 n3 started running",
 		},
 		{"release", isA[ha.Unacknowledge], func(s *stage) { s.resources[100] = pveconf.HAIgnored }, "", ""},

@@ -90,5 +90,5 @@ func TestReplicatedGuestIsGuarded(t *testing.T) {
 	delete(d.v.Protected, 100)
 	d.view()
 	d.v.Guests[0].Replicas = &ha.Replicas{}
-	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
+	d.view("register vm:100 [prot 0 conf 100] written false")
 }

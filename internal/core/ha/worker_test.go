@@ -39,7 +39,7 @@ func newWorkerDialogue(t *testing.T) *workerDialogue {
 	return d
 }
 
-// guest adds a stopped, acknowledged guest on n1.
+// guest adds a stopped guest with a protection record on n1.
 func (d *workerDialogue) guest(id model.VMID, state pveconf.HAState) {
 	d.v.Guests = append(d.v.Guests, ha.Guest{
 		VMID: id, Node: "n1", Revision: int64(id), MemoryMiB: 512, Storages: []string{"nas"},
@@ -73,28 +73,28 @@ func TestWorkerGuardsGuestsAgainWhenTimedDisarmEnds(t *testing.T) {
 	d.guest(100, pveconf.HAStarted)
 	d.setRunning(100)
 	d.v.Unix, d.v.Mode = 1000, ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}
-	d.view("unacknowledge vm:100 [prot 200]", "wake 10s")
-	d.done("unacknowledge vm:100", 1001, "wake 10s")
+	d.view("release vm:100 [prot 200]", "wake 10s")
+	d.done("release vm:100", 1001, "wake 10s")
 	delete(d.v.Protected, 100)
 	d.v.Revision, d.v.Processes[100] = 1001, ha.Process{}
 	d.view("wake 10s")
 	d.now, d.v.Unix = 10*time.Second, 1010
-	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
+	d.view("register vm:100 [prot 0 conf 100] written false")
 }
 
-// A node that failed between the status and the acknowledgement would leave a "started" guest that cannot be recovered.
+// A node that failed between the status and the registration would leave a "started" guest that cannot be recovered.
 func TestWorkerReportsAGuestAsStartedOnlyOnceItCanBeRecovered(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
-	acknowledged := d.v.Protected[100]
+	record := d.v.Protected[100]
 	delete(d.v.Protected, 100)
 	d.v.Processes[100] = ha.Process{}
-	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
+	d.view("register vm:100 [prot 0 conf 100] written false")
 	d.setRunning(100) // the guard has it, and the transaction is pending
 	d.view()
-	d.done("acknowledge vm:100", 1001)
-	d.v.Revision, d.v.Protected[100] = 1001, acknowledged
+	d.done("register vm:100", 1001)
+	d.v.Revision, d.v.Protected[100] = 1001, record
 	d.view("status vm:100 started on n1")
 }
 
@@ -384,8 +384,8 @@ func TestWorkerGuardsGuestBeforeStart(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Protected, 100)
-	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
-	d.done("acknowledge", 1001)
+	d.view("register vm:100 [prot 0 conf 100] written false")
+	d.done("register", 1001)
 	d.view() // does not show the record yet
 	d.v.Revision, d.v.Protected[100] = 1001, ha.Protected{Node: "n1", Revision: 1001}
 	d.view("start vm:100 attempt 1")
@@ -397,16 +397,16 @@ func TestWorkerGuardsRunningGuest(t *testing.T) {
 	// it arrived by an offline migration
 	d.v.Protected[100] = ha.Protected{Node: "n2", Revision: 77}
 	d.v.Processes[100] = ha.Process{}
-	d.view("acknowledge vm:100 [prot 77 conf 100] written false")
+	d.view("register vm:100 [prot 77 conf 100] written false")
 }
 
 func TestWorkerReregistersGuestUnknownToGuard(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Processes[100] = ha.Process{}
-	d.view("acknowledge vm:100 [prot 200 conf 100] written true")
-	d.failed("acknowledge", ha.FailOther, "no guard", "acknowledge vm:100 [prot 200 conf 100] written true")
-	d.failed("acknowledge", ha.FailOther, "no guard", "wake 1s")
+	d.view("register vm:100 [prot 200 conf 100] written true")
+	d.failed("register", ha.FailOther, "no guard", "register vm:100 [prot 200 conf 100] written true")
+	d.failed("register", ha.FailOther, "no guard", "wake 1s")
 }
 
 func TestWorkerReportsGuardFailureUntilItClears(t *testing.T) {
@@ -415,12 +415,12 @@ func TestWorkerReportsGuardFailureUntilItClears(t *testing.T) {
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Protected, 100)
 	d.v.Statuses[100] = ha.StatusRecord{State: ha.StatusStarting, Node: "n1", Revision: 900}
-	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
-	d.failed("acknowledge", ha.FailOther, "no guard", "status vm:100 error on n1",
-		"acknowledge vm:100 [prot 0 conf 100] written false")
+	d.view("register vm:100 [prot 0 conf 100] written false")
+	d.failed("register", ha.FailOther, "no guard", "status vm:100 error on n1",
+		"register vm:100 [prot 0 conf 100] written false")
 	d.reason("status", "vm:100 is error: registration with the guard failed: no guard")
 	d.done("status", 1001)
-	d.done("acknowledge", 1002)
+	d.done("register", 1002)
 	d.v.Revision, d.v.Protected[100] = 1002, ha.Protected{Node: "n1", Revision: 1002}
 	d.v.Statuses[100] = ha.StatusRecord{
 		State: ha.StatusError, Node: "n1", Reason: "registration with the guard failed: no guard", Revision: 1001,
@@ -434,8 +434,8 @@ func TestWorkerReleasesGuestsOutsideHA(t *testing.T) {
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Resources, 100)
 	d.setRunning(100)
-	d.view("unacknowledge vm:100 [prot 200]")
-	d.done("unacknowledge", 1001)
+	d.view("release vm:100 [prot 200]")
+	d.done("release", 1001)
 	d.v.Revision, d.v.Processes[100] = 1001, ha.Process{}
 	delete(d.v.Protected, 100)
 	d.view()
@@ -446,13 +446,13 @@ func TestWorkerRetriesRegistrationWithUnresponsiveGuard(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAIgnored)
 	d.setRunning(100)
-	d.view("unacknowledge vm:100 [prot 200]")
-	d.failed("unacknowledge vm:100", ha.FailOther, "the guard does not respond", "unacknowledge vm:100 [prot 200]")
-	d.failed("unacknowledge vm:100", ha.FailOther, "the guard does not respond", "wake 1s")
+	d.view("release vm:100 [prot 200]")
+	d.failed("release vm:100", ha.FailOther, "the guard does not respond", "release vm:100 [prot 200]")
+	d.failed("release vm:100", ha.FailOther, "the guard does not respond", "wake 1s")
 	delete(d.v.Protected, 100)
 	d.now = second
-	d.view("unacknowledge vm:100 [prot 0]")
-	d.done("unacknowledge vm:100", 1001)
+	d.view("release vm:100 [prot 0]")
+	d.done("release vm:100", 1001)
 	d.v.Revision, d.v.Processes[100] = 1001, ha.Process{}
 	d.view()
 }
@@ -470,7 +470,7 @@ func TestWorkerDoesNotGuardGuestTiedToNode(t *testing.T) {
 	d.v.Protected[100] = ha.Protected{Node: "n1", Revision: 200}
 	d.done("start", 0)
 	d.setRunning(100)
-	d.view("unacknowledge vm:100 [prot 200]")
+	d.view("release vm:100 [prot 200]")
 }
 
 func TestWorkerOnlyPollsWithoutQuorumOrLease(t *testing.T) {
@@ -489,7 +489,7 @@ func TestWorkerOnlyPollsWithoutQuorumOrLease(t *testing.T) {
 			d.now = time.Hour
 			d.send(ha.Tick{}, "wake 1h0m1s")
 			d.v.Quorate, d.v.LeaseValid = true, true
-			d.view("start vm:100 attempt 1", "stop vm:101", "acknowledge vm:102 [prot 0 conf 102] written false")
+			d.view("start vm:100 attempt 1", "stop vm:101", "register vm:102 [prot 0 conf 102] written false")
 		})
 	}
 }

@@ -16,7 +16,8 @@ import (
 // MaxOutput bounds the output of a template, in bytes. The results of helpers count too, and so does each step.
 const MaxOutput = 1 << 20
 
-// stepCost is what a placeholder or a round of a loop counts, so that loops without output end too.
+// stepCost is the amount charged against MaxOutput for each placeholder and loop iteration, so that loops without
+// output end too.
 const stepCost = 16
 
 // Helper computes a value from one argument.

@@ -8,7 +8,7 @@ import (
 	"strconv"
 )
 
-// Literal is text of the template's author. String literals in a template have this type.
+// Literal is text that the template's author wrote. String literals in a template have this type.
 type Literal string
 
 // Safe is text that a helper has encoded.

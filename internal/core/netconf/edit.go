@@ -81,11 +81,12 @@ func (c *Config) Remove(h Host, name string) (*Config, error) {
 	for _, s := range slices.Backward(next.stanzasOf(name)) {
 		next.deleteStanza(s)
 	}
-	return next, cmp.Or(checkGuests(h, c, next), checkStrays(c, next, name))
+	return next, cmp.Or(checkGuests(h, c, next), checkStrayOptions(c, next, name))
 }
 
-// checkStrays refuses to delete an "auto" line that keeps misplaced options out of the stanza before it.
-func checkStrays(before, after *Config, name string) error {
+// checkStrayOptions refuses to delete an "auto" line if the misplaced options after it would then join the stanza
+// before it.
+func checkStrayOptions(before, after *Config, name string) error {
 	all := after.Interfaces()
 	for _, old := range before.Interfaces() {
 		if next, _ := named(all, old.Name); old.Name != name && !reflect.DeepEqual(old.settings(), next.settings()) {
@@ -141,7 +142,7 @@ func (c *Config) edit(h Host, old Interface, p Params) (*Config, error) {
 	}
 	next := c.clone()
 	next.write(old, want)
-	if err := checkStrays(c, next, old.Name); err != nil {
+	if err := checkStrayOptions(c, next, old.Name); err != nil {
 		return nil, err
 	}
 	if err := next.prepareLower(h, old, want); err != nil {
@@ -273,7 +274,7 @@ func (c *Config) setAutostart(name string, on bool) {
 	}
 	for i, l := range slices.Backward(c.lines) {
 
-		if !l.starts() || l.file != "" || !slices.Contains(l.words[1:], name) {
+		if !l.isAutostart() || l.file != "" || !slices.Contains(l.words[1:], name) {
 			continue
 		}
 		if rest := slices.DeleteFunc(slices.Clone(l.words[1:]),

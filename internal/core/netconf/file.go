@@ -63,8 +63,8 @@ func (l line) keyword() bool {
 	return strings.HasPrefix(l.key(), "allow-")
 }
 
-// starts reports whether the line lists interfaces that come up without a command.
-func (l line) starts() bool {
+// isAutostart reports whether the line lists interfaces that come up automatically.
+func (l line) isAutostart() bool {
 	return l.key() == "auto" || l.key() == "allow-auto" || l.key() == "allow-hotplug"
 }
 

@@ -83,7 +83,7 @@ func named(list []Interface, name string) (Interface, bool) {
 // startedBefore ignores an "auto" line after the stanza, as ifupdown2 does.
 func (c *Config) startedBefore(s stanza) bool {
 	return slices.ContainsFunc(c.lines[:s.head], func(l line) bool {
-		return l.starts() && (slices.Contains(l.words[1:], s.name) || slices.Contains(l.words[1:], "all"))
+		return l.isAutostart() && (slices.Contains(l.words[1:], s.name) || slices.Contains(l.words[1:], "all"))
 	})
 }
 

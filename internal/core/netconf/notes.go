@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// Notes describes settings that are valid, but probably not intended.
+// Notes returns warnings about settings that are valid, but probably not intended.
 func (c *Config) Notes(h Host) (notes []string) {
 	k, started := &checker{host: h, all: c.Interfaces()}, c.Started()
 	for n, i := range k.all {
@@ -28,7 +28,8 @@ func (c *Config) Notes(h Host) (notes []string) {
 	return notes
 }
 
-// EditNotes returns the notes that an edit of the named interface has added, and its settings p that have no effect.
+// EditNotes returns the warnings that an edit of the named interface has added, and those about settings in p that have
+// no effect.
 func EditNotes(h Host, before, after *Config, name string, p Params) []string {
 	old := before.Notes(h)
 	notes := slices.DeleteFunc(after.Notes(h), func(note string) bool { return slices.Contains(old, note) })

@@ -97,8 +97,8 @@ func (i *Interface) set(key, value string) (err error) {
 	return err
 }
 
-// setDependents fills in defaults, and drops settings that have no purpose, as Proxmox VE does. [EditNotes]
-// names those that p asks for.
+// setDependents fills in defaults, and drops settings that have no purpose, as Proxmox VE does. [EditNotes] reports the
+// dropped settings that p asked for.
 func (i *Interface) setDependents(p Params) error {
 	_, awareGiven := p["bridge_vlan_aware"]
 	_, modeGiven := p["bond_mode"]

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// problem is a broken rule. blame has, for each interface that is involved, the parameter to correct.
+// problem is a violated validation rule. blame has, for each interface that is involved, the parameter to correct.
 type problem struct {
 	text  string
 	blame map[string]string
@@ -56,7 +56,8 @@ func lowerParam(i Interface) string {
 	return map[string]string{Bridge: "bridge_ports", Bond: "slaves", VLAN: "vlan-raw-device"}[i.Kind]
 }
 
-// resolve also finds what needs no stanza: a NIC, and a VLAN such as bond0.20, which ifupdown2 creates by its name.
+// resolve looks up an interface by name. It also finds those that need no stanza: a NIC, and a VLAN such as bond0.20,
+// which ifupdown2 creates from its name.
 func (k *checker) resolve(name string) (Interface, bool) {
 	if i, ok := named(k.all, name); ok {
 		return i, true
@@ -175,8 +176,8 @@ func checkGuests(h Host, before, after *Config) error {
 	return nil
 }
 
-// CheckApply validates a staged configuration as a whole. keep are the node's management and cluster addresses: single
-// edits may drop them, because moving an address takes two.
+// CheckApply validates a staged configuration as a whole. keep are the node's management and cluster addresses, which
+// must remain configured. Single edits may drop them, because moving an address takes two edits.
 func CheckApply(h Host, current, staged *Config, keep []netip.Addr) error {
 	for _, addr := range keep {
 		if name := current.holder(addr); name != "" && staged.holder(addr) == "" {

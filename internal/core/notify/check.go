@@ -36,8 +36,8 @@ func invalid(key, prefix string, err error) error {
 	return model.Invalidf(key, "%s%v", prefix, err)
 }
 
-// mostSevere returns the first error, but a missing secret only if there is no other: a file may be saved with that
-// one.
+// mostSevere returns the first error, but a missing secret only if there is no other, because that error does not
+// prevent saving a file.
 func mostSevere(errs ...error) (first error) {
 	for _, err := range errs {
 		if err != nil && (first == nil || lacksSecret(first) && !lacksSecret(err)) {
@@ -47,8 +47,8 @@ func mostSevere(errs ...error) (first error) {
 	return first
 }
 
-// samples returns notifications to try templates with, one for each severity that Sauh uses. Every notification has
-// spaces and may have line breaks, which only some helpers make fit for a URL.
+// samples returns notifications to test templates with, one for each severity that Sauh uses. Real notifications
+// contain spaces and may contain line breaks, which only some helpers encode for a URL.
 func samples() (out []Notification) {
 	fields := map[string]string{}
 	for _, name := range Fields() {

@@ -131,11 +131,11 @@ func synchronousFailure(id string, job model.ReplicationState) Condition {
 	return c
 }
 
-// Alarms are the unacknowledged double-run alarms of one node: the text of each, by guest.
+// Alarms maps each guest that ran on two nodes at once (a double run) to the text of one node's unacknowledged alarm.
 type Alarms map[model.VMID]string
 
-// offlineKeep is how long an alarm is remembered while all nodes that raised it are offline, as during a reboot.
-const offlineKeep = 15 * time.Minute
+// offlineRetention is how long an alarm is remembered while all nodes that raised it are offline, as during a reboot.
+const offlineRetention = 15 * time.Minute
 
 // DoubleRuns reports each guest for which an online node has an alarm.
 func DoubleRuns(byNode map[string]Alarms, online func(node string) bool, now time.Time) Report {
@@ -143,7 +143,7 @@ func DoubleRuns(byNode map[string]Alarms, online func(node string) bool, now tim
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
 		for _, id := range slices.Sorted(maps.Keys(byNode[node])) {
 			if !online(node) {
-				keep[id.String()] = offlineKeep
+				keep[id.String()] = offlineRetention
 				continue
 			}
 			r.Conditions = append(r.Conditions, Condition{
@@ -167,12 +167,12 @@ func problem(code doctor.Code) doctor.Problem {
 	return all[slices.IndexFunc(all, func(p doctor.Problem) bool { return p.Code == code })]
 }
 
-// uncheckedKeep is how long an error of a node is remembered while that node cannot be checked completely.
-const uncheckedKeep = 24 * time.Hour
+// uncheckedRetention is how long an error of a node is remembered while that node cannot be checked completely.
+const uncheckedRetention = 24 * time.Hour
 
-// DoctorErrors reports the errors of one run of doctor, which examined nodes. An error is reported when a run at least
-// confirm later still finds it, and forgotten when two such runs do not. Double runs, the loss of quorum, paused
-// guests, disk faults and HA guests that are down have their own reports.
+// DoctorErrors reports the errors of one run of `sauh doctor`, which examined nodes. An error is reported if another
+// run, at least confirm later, still finds it. It is forgotten when two such runs do not. Double runs (a guest on two
+// nodes), the loss of quorum, paused guests, disk faults and HA guests that are down have their own reports.
 func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.Duration, now time.Time) Report {
 	r := Report{Type: Doctor, At: now}
 	for _, f := range findings {
@@ -197,7 +197,7 @@ func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.D
 		node, _, _ := strings.Cut(key, "/")
 		i := slices.IndexFunc(nodes, func(n doctor.Node) bool { return n.Name == node })
 		if node != "" && (i < 0 || nodes[i].Starting || len(nodes[i].Unchecked) > 0 && !aboutAgent(key)) {
-			return uncheckedKeep
+			return uncheckedRetention
 		}
 		return confirm
 	}

@@ -15,7 +15,7 @@ import (
 // invalid matcher matches nothing.
 func (c *Config) Route(n Notification, zone *time.Location) []string {
 	return c.targetsOf(func(m Entry) bool {
-		ok, _ := m.matches(n, time.Unix(n.Time, 0).In(zone)) // Problems has the error
+		ok, _ := m.matches(n, time.Unix(n.Time, 0).In(zone)) // Config.Problems reports the error
 		return ok
 	})
 }
@@ -26,7 +26,7 @@ func (c *Config) InUse() []string { return c.targetsOf(func(Entry) bool { return
 // UsesSendmail reports whether a sendmail target is in use.
 func (c *Config) UsesSendmail() bool {
 	return slices.ContainsFunc(c.InUse(), func(name string) bool {
-		t, _ := c.Target(name) // a target in use exists
+		t, _ := c.Target(name) // cannot fail: InUse lists only existing targets
 		return t.Type == TypeSendmail
 	})
 }

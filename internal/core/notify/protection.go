@@ -12,14 +12,16 @@ import (
 )
 
 const (
-	// protectionHold outlasts a short operation that no record shows, such as a reboot of a guest.
-	protectionHold = 30 * time.Second
-	// protectionKeep turns a verdict that flaps into one notification.
-	protectionKeep = 5 * time.Minute
-	// plannedLimit is how long a planned operation explains a verdict. It outlasts the reboot of a large server.
+	// protectionDelay is how long a guest must be down or unprotected before that is reported. It outlasts a short
+	// operation that no record shows, such as a reboot of the guest.
+	protectionDelay = 30 * time.Second
+	// protectionRetention is how long a reported verdict is remembered after it has ended, so that flapping causes only
+	// one notification.
+	protectionRetention = 5 * time.Minute
+	// plannedLimit is how long a planned operation suppresses notifications. It outlasts the reboot of a large server.
 	plannedLimit = 10 * time.Minute
-	// nodeSettle is the time that a node has after its return to start its guests and update its replicas.
-	nodeSettle = time.Minute
+	// nodeGracePeriod is the time that a node has after its return to start its guests and update its replicas.
+	nodeGracePeriod = time.Minute
 )
 
 // Operation is planned work on a node or on a guest, during which guests may be unprotected.
@@ -44,7 +46,7 @@ func (p Planned) Observe(current []Operation, now time.Time) {
 		p[op] = seen
 	}
 	for op, seen := range p {
-		if since := now.Sub(seen.last); since > nodeSettle || since > 0 && op.Node == "" {
+		if since := now.Sub(seen.last); since > nodeGracePeriod || since > 0 && op.Node == "" {
 			delete(p, op)
 		}
 	}
@@ -63,8 +65,8 @@ func (p Planned) explains(v doctor.Verdict, now time.Time) bool {
 
 func downKey(id model.VMID) string { return "down/" + id.String() }
 
-// Protections reports the HA guests that are down in one notification, and those that are unprotected in another.
-// Planned operations defer that, except for a guest whose start has failed.
+// Protections reports the HA guests that are down in one notification, and those that would not be recovered (are
+// unprotected) in another. Planned operations defer that, except for a guest whose start has failed.
 func Protections(verdicts []doctor.Verdict, planned Planned, startFailed func(sid string) bool, now time.Time) Report {
 	byKey, deferred := map[bool]map[string]doctor.Verdict{true: {}, false: {}}, map[string]bool{}
 	for _, v := range verdicts {
@@ -79,14 +81,14 @@ func Protections(verdicts []doctor.Verdict, planned Planned, startFailed func(si
 		}
 	}
 	r := Report{Type: Protection, At: now, Keep: func(key string) time.Duration {
-		if deferred[key] { // it has not ended
-			return uncheckedKeep
+		if deferred[key] { // the condition is only deferred, and has not ended
+			return uncheckedRetention
 		}
-		return protectionKeep
+		return protectionRetention
 	}}
 	for _, guests := range []map[string]doctor.Verdict{byKey[true], byKey[false]} {
 		r.Conditions = append(r.Conditions, Condition{
-			Keys: slices.Sorted(maps.Keys(guests)), Hold: protectionHold,
+			Keys: slices.Sorted(maps.Keys(guests)), Hold: protectionDelay,
 			Describe: func(keys []string) Notification {
 				var fresh []doctor.Verdict
 				for _, key := range keys {

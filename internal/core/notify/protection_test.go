@@ -58,7 +58,7 @@ func TestALossOfProtectionIsReportedOnceAndGrouped(t *testing.T) {
 	if n := w.step("HA guest 100 is down")[0]; n.Severity != Error || n.Fields[FieldVMID] != "100" {
 		t.Errorf("%+v", n)
 	}
-	w.quiet(protectionKeep)
+	w.quiet(protectionRetention)
 	w.verdicts = both
 	w.quiet(30 * time.Second)
 	w.step("2 HA guests are unprotected")

@@ -11,7 +11,7 @@ import (
 const (
 	// Expiry is how long a notification is retried.
 	Expiry = 24 * time.Hour
-	// The pause after a failed attempt doubles from firstRetry to maxRetry.
+	// The backoff after a failed attempt doubles from firstRetry to maxRetry.
 	firstRetry, maxRetry = 5 * time.Second, 5 * time.Minute
 	// FailingAfter is the number of consecutive failed attempts from which doctor reports a target.
 	FailingAfter = 3
@@ -34,7 +34,7 @@ type State struct {
 	Targets        map[string]TargetStatus `json:"targets,omitempty"`
 }
 
-// Mark is the state of a condition's key. The zero value means that it holds and was reported.
+// Mark is the reporting state of a condition's key. The zero value means that the condition holds and was reported.
 type Mark struct {
 	// Pending is when the key first appeared, until it is reported.
 	Pending int64 `json:"pending,omitempty"`
@@ -102,7 +102,7 @@ func (s *State) Observe(r Report) (out []Notification) {
 		due := false
 		for _, key := range c.Keys {
 			mark, known := s.Seen[prefix+key]
-			if !known || mark.Pending > now { // the latter after the clock was set back
+			if !known || mark.Pending > now { // Pending is in the future if the clock was set back
 				mark.Pending = now
 			}
 			if other := c.Covers[key]; other != "" && !known {
@@ -174,7 +174,7 @@ func (s *State) Enqueue(n Notification, cluster string, targets []string) {
 	}
 }
 
-// RetryNow ends a target's pause.
+// RetryNow ends a target's backoff.
 func (s *State) RetryNow(target string) {
 	if st, ok := s.Targets[target]; ok {
 		st.NextAttempt = 0
@@ -218,10 +218,10 @@ func (s *State) Waiting(target string) (out []Notification) {
 	return out
 }
 
-// Due reports whether a target's pause is over.
+// Due reports whether a target's backoff is over.
 func (s *State) Due(target string, now time.Time) bool {
 	wait := time.Unix(s.Targets[target].NextAttempt, 0).Sub(now)
-	return wait <= 0 || wait > maxRetry // the latter after the clock was set back
+	return wait <= 0 || wait > maxRetry // the wait exceeds maxRetry if the clock was set back
 }
 
 // Attempt is the result of sending some notifications to a target.

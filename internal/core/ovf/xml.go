@@ -101,7 +101,7 @@ func (e *element) attr(name string) string {
 	}
 	for _, a := range e.attrs {
 		if a.Name.Local == name && a.Name.Space != "xmlns" {
-			return tidy(a.Value[:min(len(a.Value), maxText)])
+			return cleanText(a.Value[:min(len(a.Value), maxText)])
 		}
 	}
 	return ""
@@ -136,7 +136,7 @@ func (e *element) child(name string) *element {
 // value returns the text of a child.
 func (e *element) value(name string) string {
 	if c := e.child(name); c != nil {
-		return tidy(string(c.text))
+		return cleanText(string(c.text))
 	}
 	return ""
 }
@@ -160,7 +160,7 @@ func indexBy(elements []*element, attr string) map[string]*element {
 	return index
 }
 
-// tidy removes surrounding space, and the half of a character that maxText may have left.
-func tidy(s string) string { return strings.TrimSpace(strings.ToValidUTF8(s, "")) }
+// cleanText removes surrounding space, and the partial character that truncation at maxText may have left.
+func cleanText(s string) string { return strings.TrimSpace(strings.ToValidUTF8(s, "")) }
 
 func isTrue(s string) bool { return s == "1" || strings.EqualFold(s, "true") }

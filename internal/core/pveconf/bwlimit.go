@@ -27,7 +27,8 @@ type Privileges interface {
 type BandwidthRequest struct {
 	// KiB is the limit per second. It is 0 if the request has none, and negative if it asks for no limit.
 	KiB int64
-	// By may exceed only the configured limits that it may change. Nil may exceed all.
+	// By holds the caller's privileges. The request may exceed only those configured limits that the caller may change.
+	// With nil, it may exceed all.
 	By Privileges
 }
 

@@ -131,7 +131,7 @@ func ParseContainerNIC(key, value string) (ContainerNIC, error) {
 	if err != nil {
 		return ContainerNIC{}, err
 	}
-	gateway := func(name, address string) string { // see Unmet
+	gateway := func(name, address string) string { // a gateway without an address is ignored; see Unmet
 		if os.text(address) == "" {
 			return ""
 		}

@@ -150,62 +150,62 @@ func containerForm(name string) form {
 	switch name {
 	case "ct-volume":
 		return form{
-			what:  "a volume",
-			write: "use STORAGE:SIZE_IN_GIB for a new volume, STORAGE:NAME, or a directory of the node",
-			ok:    func(s string) bool { return volid.MatchString(s) || isCleanPath(s) },
+			what:   "a volume",
+			remedy: "use STORAGE:SIZE_IN_GIB for a new volume, STORAGE:NAME, or a directory of the node",
+			ok:     func(s string) bool { return volid.MatchString(s) || isCleanPath(s) },
 		}
 	case "ct-path":
 		return form{
-			what: "a mount path", write: `use mp=PATH with a path such as /srv/data, without "." and ".."`,
+			what: "a mount path", remedy: `use mp=PATH with a path such as /srv/data, without "." and ".."`,
 			ok: func(s string) bool { return isCleanPath("/" + strings.TrimPrefix(s, "/")) },
 		}
 	case "ct-device":
-		return form{what: "a device", write: "use a path such as /dev/net/tun", ok: func(s string) bool {
+		return form{what: "a device", remedy: "use a path such as /dev/net/tun", ok: func(s string) bool {
 			return isCleanPath(s) && strings.HasPrefix(s, "/dev/")
 		}}
 	case "ct-idmap":
 		return form{
 			what: "an ID map", ok: func(s string) bool { _, ok := parseMountIDs(s); return ok },
-			write: "use passthrough, or ranges TYPE:CONTAINER:DISK:COUNT that do not overlap, " +
+			remedy: "use passthrough, or ranges TYPE:CONTAINER:DISK:COUNT that do not overlap, " +
 				"such as u:1000:1005:1;g:50:100:1",
 		}
 	case "ct-mode":
-		return form{what: "a file mode", write: "use four octal digits, such as 0660", ok: fileMode.MatchString}
+		return form{what: "a file mode", remedy: "use four octal digits, such as 0660", ok: fileMode.MatchString}
 	case "ct-mountoptions":
 		const known = "discard lazytime noatime nodev noexec nosuid"
 		return form{
-			what: "a mount option", write: "separate any of " + strings.ReplaceAll(known, " ", ", ") + " with ';'",
-			ok: func(s string) bool { return inList(known, s) }, split: at(";"),
+			what: "a mount option", remedy: "separate any of " + strings.ReplaceAll(known, " ", ", ") + " with ';'",
+			ok: func(s string) bool { return inList(known, s) }, split: splitAt(";"),
 		}
 	case "ct-filesystems":
 		return form{
-			what: "a file system type", write: "use a list such as nfs;cifs", ok: filesystem.MatchString,
+			what: "a file system type", remedy: "use a list such as nfs;cifs", ok: filesystem.MatchString,
 			split: SplitList,
 		}
 	case "ct-interface":
 		return form{
-			what: "an interface name", write: "use name=eth0, or another name of at most 15 characters",
+			what: "an interface name", remedy: "use name=eth0, or another name of at most 15 characters",
 			ok: func(s string) bool {
 				return interfaceName.MatchString(s) && s != "lo"
 			},
 		}
 	case "ct-trunks":
-		return form{what: "a VLAN ID", write: "use a list such as 10;20", split: at(";"), ok: func(s string) bool {
+		return form{what: "a VLAN ID", remedy: "use a list such as 10;20", split: splitAt(";"), ok: func(s string) bool {
 			r, ok := parseRange(s)
 			return ok && r.First >= 1 && r.Last <= 4094
 		}}
 	case "ct-entrypoint":
 		return form{
-			what: "a command", write: "use a program and its arguments, without control characters", ok: isPrintable,
+			what: "a command", remedy: "use a program and its arguments, without control characters", ok: isPrintable,
 		}
 	case "ct-env":
 		return form{
-			what: "a variable", write: "use NAME=VALUE, and separate several with NUL", ok: envEntry.MatchString,
-			split: at("\x00"),
+			what: "a variable", remedy: "use NAME=VALUE, and separate several with NUL", ok: envEntry.MatchString,
+			split: splitAt("\x00"),
 		}
 	case "ct-nameserver":
 		return form{
-			what: "an IP address", write: "use addresses separated by spaces", split: SplitList,
+			what: "an IP address", remedy: "use addresses separated by spaces", split: SplitList,
 			ok: func(s string) bool {
 				a, err := netip.ParseAddr(s)
 				return err == nil && (a.Zone() == "" || interfaceName.MatchString(a.Zone()))
@@ -213,11 +213,11 @@ func containerForm(name string) form {
 		}
 	case "ct-searchdomain":
 		return form{
-			what: "a domain", write: "use domain names separated by spaces", ok: dnsName.MatchString, split: SplitList,
+			what: "a domain", remedy: "use domain names separated by spaces", ok: dnsName.MatchString, split: SplitList,
 		}
 	case "ct-timezone":
 		return form{
-			what: "a time zone", write: "use host, or a name such as Asia/Jakarta", ok: timezoneName.MatchString,
+			what: "a time zone", remedy: "use host, or a name such as Asia/Jakarta", ok: timezoneName.MatchString,
 		}
 	}
 	return form{}

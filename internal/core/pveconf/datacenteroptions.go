@@ -19,7 +19,8 @@ func DatacenterKeys() []string {
 		"user-tag-access email_from forward-address")
 }
 
-// ForeignDatacenterKeys returns Proxmox VE's other keys. They are accepted only with values that Sauh follows.
+// ForeignDatacenterKeys returns Proxmox VE's other keys. They are accepted only with values that match Sauh's
+// behaviour.
 func ForeignDatacenterKeys() []string {
 	return append(slices.Sorted(maps.Keys(foreignReasons())), "migration_unsecure")
 }
@@ -114,8 +115,8 @@ func WhyIgnored(key, value string) string {
 	return unknownOption(key, append(DatacenterKeys(), ForeignDatacenterKeys()...))
 }
 
-// Check returns the first invalid value as an *model.InvalidError with its line. It skips the values that old has,
-// unless HA or migrations need them.
+// Check returns the first invalid value as an *model.InvalidError with its line. It skips the values that are unchanged
+// from old, unless HA or migrations need them.
 func (d Datacenter) Check(old Datacenter) error {
 	for _, key := range d.Keys() {
 		value, line, _ := d.Get(key)

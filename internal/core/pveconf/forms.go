@@ -10,15 +10,15 @@ import (
 
 // form is the syntax of a string value that is not an enumeration.
 type form struct {
-	what  string // noun for error messages, such as "a host name"
-	write string // remedy for error messages
-	ok    func(string) bool
+	what   string // noun for error messages, such as "a host name"
+	remedy string // remedy for error messages
+	ok     func(string) bool
 	// split splits a list, each element of which must satisfy ok. It is nil for a single value.
 	split func(string) []string
 }
 
-// wrong returns the first part of a value that is not ok.
-func (f form) wrong(value string) (part string, found bool) {
+// firstInvalid returns the first part of a value that does not satisfy f.ok.
+func (f form) firstInvalid(value string) (part string, found bool) {
 	parts := []string{value}
 	if f.split != nil {
 		parts = f.split(value)
@@ -30,8 +30,8 @@ func (f form) wrong(value string) (part string, found bool) {
 	return value, len(parts) == 0
 }
 
-// at returns a function that splits a list at sep.
-func at(sep string) func(string) []string {
+// splitAt returns a function that splits a list at sep.
+func splitAt(sep string) func(string) []string {
 	return func(s string) []string { return strings.Split(s, sep) }
 }
 
@@ -89,62 +89,62 @@ func deviceForm(name string) form {
 	switch name {
 	case "pve-volume-id-or-qm-path":
 		return form{
-			what: "a volume", write: "use storage:name (such as nas:100/vm-100-disk-0.qcow2), an absolute path or none",
+			what: "a volume", remedy: "use storage:name (such as nas:100/vm-100-disk-0.qcow2), an absolute path or none",
 			ok: func(s string) bool {
 				return volid.MatchString(s) || isPath(s) || s == "none" || s == "cdrom"
 			},
 		}
 	case "pve-volume-id-or-absolute-path":
-		return form{what: "a volume or a file", write: "use storage:name or an absolute path", ok: func(s string) bool {
+		return form{what: "a volume or a file", remedy: "use storage:name or an absolute path", ok: func(s string) bool {
 			return volid.MatchString(s) || isPath(s)
 		}}
 	case "pve-volume-id":
-		return form{what: "a volume", write: "use storage:name, such as nas:snippets/guest.yaml", ok: volid.MatchString}
+		return form{what: "a volume", remedy: "use storage:name, such as nas:snippets/guest.yaml", ok: volid.MatchString}
 	case "disk-size":
-		return form{what: "a size", write: "use a number followed by K, M, G or T, such as 4G", ok: isSize}
+		return form{what: "a size", remedy: "use a number followed by K, M, G or T, such as 4G", ok: isSize}
 	case "wwn":
-		return form{what: "a World Wide Name", write: "use 0x followed by 16 hexadecimal digits", ok: wwn.MatchString}
+		return form{what: "a World Wide Name", remedy: "use 0x followed by 16 hexadecimal digits", ok: wwn.MatchString}
 	case "scsi-vendor":
 		return form{
-			what: "a vendor", write: "use at most 8 letters, digits, '-', '_' and spaces", ok: scsiVendor.MatchString,
+			what: "a vendor", remedy: "use at most 8 letters, digits, '-', '_' and spaces", ok: scsiVendor.MatchString,
 		}
 	case "scsi-product":
 		return form{
-			what: "a product", write: "use at most 16 letters, digits, '-', '_' and spaces",
+			what: "a product", remedy: "use at most 16 letters, digits, '-', '_' and spaces",
 			ok: scsiProduct.MatchString,
 		}
 	case "serial-port":
 		return form{
-			what: "a serial port", write: "use socket or a device such as /dev/ttyS0", ok: serialPort.MatchString,
+			what: "a serial port", remedy: "use socket or a device such as /dev/ttyS0", ok: serialPort.MatchString,
 		}
 	case "parallel-port":
 		return form{
-			what: "a parallel port", write: "use a device such as /dev/parport0 or /dev/usb/lp0",
+			what: "a parallel port", remedy: "use a device such as /dev/parport0 or /dev/usb/lp0",
 			ok: parallelPort.MatchString,
 		}
 	case "usb-host":
 		return form{
-			what: "a USB device", write: "use vendor:product (such as 046d:c52b), a port (such as 1-1.4) or spice",
+			what: "a USB device", remedy: "use vendor:product (such as 046d:c52b), a port (such as 1-1.4) or spice",
 			ok: usbHost.MatchString,
 		}
 	case "pci-addresses":
 		return form{
-			what:  "a PCI address",
-			write: "use an address such as 0000:01:00.0, and separate multiple addresses with ';'",
-			ok:    pciAddress.MatchString, split: at(";"),
+			what:   "a PCI address",
+			remedy: "use an address such as 0000:01:00.0, and separate multiple addresses with ';'",
+			ok:     pciAddress.MatchString, split: splitAt(";"),
 		}
 	case "pci-id":
-		return form{what: "a PCI ID", write: "use 0x followed by four hexadecimal digits", ok: pciID.MatchString}
+		return form{what: "a PCI ID", remedy: "use 0x followed by four hexadecimal digits", ok: pciID.MatchString}
 	case "mdev":
 		return form{
-			what: "a mediated device", write: "use a device type such as i915-GVTg_V5_4", ok: mdevType.MatchString,
+			what: "a mediated device", remedy: "use a device type such as i915-GVTg_V5_4", ok: mdevType.MatchString,
 		}
 	case "file-name":
-		return form{what: "a file name", write: "use a name without ',' or ';'", ok: fileName.MatchString}
+		return form{what: "a file name", remedy: "use a name without ',' or ';'", ok: fileName.MatchString}
 	case "boot-legacy":
-		return form{what: "a boot order", write: "use a form such as order=virtio0;net0", ok: bootLegacy.MatchString}
+		return form{what: "a boot order", remedy: "use a form such as order=virtio0;net0", ok: bootLegacy.MatchString}
 	case "pve-qm-bootdisk":
-		return form{what: "a disk", write: "use a device such as virtio0", ok: bootDisk.MatchString}
+		return form{what: "a disk", remedy: "use a device such as virtio0", ok: bootDisk.MatchString}
 	}
 	return form{}
 }
@@ -154,56 +154,56 @@ func systemForm(name string) form {
 	switch name {
 	case "machine-type":
 		return form{
-			what: "a machine type", write: "use pc, q35 or a versioned type such as pc-i440fx-10.0",
+			what: "a machine type", remedy: "use pc, q35 or a versioned type such as pc-i440fx-10.0",
 			ok: machine.MatchString,
 		}
 	case "cpu-model":
 		return form{
-			what: "a CPU model", write: "use letters, digits, '-', '_' and '.', such as x86-64-v2-AES",
+			what: "a CPU model", remedy: "use letters, digits, '-', '_' and '.', such as x86-64-v2-AES",
 			ok: cpuType.MatchString,
 		}
 	case "cpu-flags":
 		return form{
-			what: "a CPU flag", write: "use +flag or -flag, separated by ';'", ok: cpuFlag.MatchString, split: at(";"),
+			what: "a CPU flag", remedy: "use +flag or -flag, separated by ';'", ok: cpuFlag.MatchString, split: splitAt(";"),
 		}
 	case "phys-bits":
-		return form{what: "a number of address bits", write: "use an integer from 8 to 64, or host", ok: isPhysBits}
+		return form{what: "a number of address bits", remedy: "use an integer from 8 to 64, or host", ok: isPhysBits}
 	case "hv-vendor-id":
-		return form{what: "a vendor ID", write: "use at most 12 letters and digits", ok: hvVendor.MatchString}
+		return form{what: "a vendor ID", remedy: "use at most 12 letters and digits", ok: hvVendor.MatchString}
 	case "uuid":
 		return form{
-			what: "a UUID", write: "use a form such as 6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", ok: uuidText.MatchString,
+			what: "a UUID", remedy: "use a form such as 6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", ok: uuidText.MatchString,
 		}
 	case "generation-id":
 		return form{
-			what: "a generation ID", write: "use a UUID, 1 to generate one, or 0 to disable it",
+			what: "a generation ID", remedy: "use a UUID, 1 to generate one, or 0 to disable it",
 			ok: func(s string) bool {
 				return s == "0" || s == "1" || uuidText.MatchString(s)
 			},
 		}
 	case "pve-cpuset":
 		return form{
-			what: "a CPU number or range", write: "use numbers and ranges such as 0,4-7", ok: isRange, split: at(","),
+			what: "a CPU number or range", remedy: "use numbers and ranges such as 0,4-7", ok: isRange, split: splitAt(","),
 		}
 	case "ranges":
 		return form{
-			what: "a number or range", write: "use numbers and ranges such as 0-3;8", ok: isRange, split: at(";"),
+			what: "a number or range", remedy: "use numbers and ranges such as 0-3;8", ok: isRange, split: splitAt(";"),
 		}
 	case "pve-hotplug-features":
 		return form{
-			what:  "a hotplug feature",
-			write: "use a comma-separated list of network, disk, cpu, memory, usb and cloudinit, or just 1 or 0",
+			what:   "a hotplug feature",
+			remedy: "use a comma-separated list of network, disk, cpu, memory, usb and cloudinit, or just 1 or 0",
 			ok: func(s string) bool {
 				return inList("network disk cpu memory usb cloudinit", s)
 			}, split: splitHotplug,
 		}
 	case "start-date":
-		return form{what: "a date", write: "use now, 2006-06-17 or 2006-06-17T16:01:21", ok: startDate.MatchString}
+		return form{what: "a date", remedy: "use now, 2006-06-17 or 2006-06-17T16:01:21", ok: startDate.MatchString}
 	case "qemu-version":
-		return form{what: "a QEMU version", write: "use a version such as 10.0.2", ok: qemuVersion.MatchString}
+		return form{what: "a QEMU version", remedy: "use a version such as 10.0.2", ok: qemuVersion.MatchString}
 	case "running-cpu":
 		return form{
-			what: "a QEMU CPU specification", write: "use letters, digits and '+', '-', '_', '.', '=', ','",
+			what: "a QEMU CPU specification", remedy: "use letters, digits and '+', '-', '_', '.', '=', ','",
 			ok: runningCPU.MatchString,
 		}
 	}
@@ -214,32 +214,32 @@ func systemForm(name string) form {
 func networkForm(name string) form {
 	switch name {
 	case "dns-name":
-		return form{what: "a host name", write: "use letters, digits, '-' and '.'", ok: dnsName.MatchString}
+		return form{what: "a host name", remedy: "use letters, digits, '-' and '.'", ok: dnsName.MatchString}
 	case "mac-addr":
 		return form{
-			what:  "a unicast MAC address",
-			write: "use six hexadecimal bytes with an even first byte, such as BC:24:11:00:00:01",
-			ok:    macAddr.MatchString,
+			what:   "a unicast MAC address",
+			remedy: "use six hexadecimal bytes with an even first byte, such as BC:24:11:00:00:01",
+			ok:     macAddr.MatchString,
 		}
 	case "pve-bridge-id":
 		return form{
-			what: "a bridge name", write: "use at most 15 letters, digits, '-', '_' and '.'", ok: bridge.MatchString,
+			what: "a bridge name", remedy: "use at most 15 letters, digits, '-', '_' and '.'", ok: bridge.MatchString,
 		}
 	case "running-mtu":
-		return form{what: "a list of MTUs", write: "use a form such as net0=1500,net1=9000", ok: runningMTU.MatchString}
+		return form{what: "a list of MTUs", remedy: "use a form such as net0=1500,net1=9000", ok: runningMTU.MatchString}
 	case "ipv4":
-		return form{what: "an IPv4 address", write: "use an address such as 192.0.2.1", ok: func(s string) bool {
+		return form{what: "an IPv4 address", remedy: "use an address such as 192.0.2.1", ok: func(s string) bool {
 			a, ok := ipAddr(s)
 			return ok && a.Is4()
 		}}
 	case "ipv6":
-		return form{what: "an IPv6 address", write: "use an address such as 2001:db8::1", ok: func(s string) bool {
+		return form{what: "an IPv6 address", remedy: "use an address such as 2001:db8::1", ok: func(s string) bool {
 			a, ok := ipAddr(s)
 			return ok && a.Is6()
 		}}
 	case "ipv4-config":
 		return form{
-			what: "an IPv4 address in CIDR notation", write: "use an address such as 192.0.2.10/24, dhcp or manual",
+			what: "an IPv4 address in CIDR notation", remedy: "use an address such as 192.0.2.10/24, dhcp or manual",
 			ok: func(s string) bool {
 				p, ok := ipPrefix(s)
 				return s == "dhcp" || s == "manual" || ok && p.Addr().Is4()
@@ -247,15 +247,15 @@ func networkForm(name string) form {
 		}
 	case "ipv6-config":
 		return form{
-			what:  "an IPv6 address in CIDR notation",
-			write: "use an address such as 2001:db8::10/64, dhcp, auto or manual", ok: func(s string) bool {
+			what:   "an IPv6 address in CIDR notation",
+			remedy: "use an address such as 2001:db8::10/64, dhcp, auto or manual", ok: func(s string) bool {
 				p, ok := ipPrefix(s)
 				return s == "dhcp" || s == "auto" || s == "manual" || ok && p.Addr().Is6()
 			},
 		}
 	case "address-list":
 		return form{
-			what: "an address", write: "use IP addresses or host names, separated by spaces or ','",
+			what: "an address", remedy: "use IP addresses or host names, separated by spaces or ','",
 			ok: func(s string) bool {
 				_, ok := ipAddr(s)
 				return ok || dnsName.MatchString(s)
@@ -270,24 +270,24 @@ func textForm(name string) form {
 	switch name {
 	case "pve-configid":
 		return form{
-			what: "a name", write: "start with a letter, followed by one or more letters, digits, '-' or '_'",
+			what: "a name", remedy: "start with a letter, followed by one or more letters, digits, '-' or '_'",
 			ok: configID.MatchString,
 		}
 	case "pve-storage-id":
 		return form{
-			what: "a storage name", write: "start with a letter, followed by letters, digits, '-', '_' or '.'",
+			what: "a storage name", remedy: "start with a letter, followed by letters, digits, '-', '_' or '.'",
 			ok: storageID.MatchString,
 		}
 	case "word":
-		return form{what: "a word", write: "use letters, digits and '-'", ok: word.MatchString}
+		return form{what: "a word", remedy: "use letters, digits and '-'", ok: word.MatchString}
 	case "urlencoded":
 		return form{
-			what: "URL-encoded", write: "percent-encode all characters except letters, digits and -_.!~*'()",
+			what: "URL-encoded", remedy: "percent-encode all characters except letters, digits and -_.!~*'()",
 			ok: urlEncoded.MatchString,
 		}
 	case "pve-tag-list":
 		return form{
-			what: "a tag", write: "use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'",
+			what: "a tag", remedy: "use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'",
 			ok: guestTag.MatchString, split: SplitList,
 		}
 	}

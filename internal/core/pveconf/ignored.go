@@ -47,7 +47,7 @@ func IgnoredSectionSettings(text []byte) (out []Loss) {
 	return out
 }
 
-// Warning returns the loss as a sentence.
+// Warning returns a sentence that says that the setting has no effect, and why.
 func (l Loss) Warning() string {
 	return strings.TrimSuffix(l.What+" has no effect: "+l.Why, ": kept, but has no effect")
 }

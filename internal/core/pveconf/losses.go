@@ -2,7 +2,7 @@ package pveconf
 
 import "strings"
 
-// Loss is a configured setting that has no effect.
+// Loss is a configured setting that has no effect in Sauh, with the consequence.
 type Loss struct {
 	What string `json:"what"` // "hostpci0", "net0: firewall=1"
 	Why  string `json:"why"`  // the consequence for the guest

@@ -164,7 +164,7 @@ func readOptionsWith(key, value string, all []option, f Format) (options, error)
 		if err := o.check(key, name, v); err != nil {
 			return options{}, err
 		}
-		// as Proxmox VE keeps it
+		// booleans are stored as 0 or 1, as in Proxmox VE
 		if yes, err := parseBool("", v); o.kind == kindBoolean && err == nil && v != "0" && v != "1" {
 			ps = ps.Set(o.name, map[bool]string{false: "0", true: "1"}[yes])
 		}

@@ -27,7 +27,7 @@ type Replication struct {
 	// Rate is the bandwidth limit in MB/s (10^6 bytes), or 0 for none.
 	Rate    float64
 	Disable bool
-	// MaxLoss is the acceptable data loss in a failover to a replica; see [Replication.MayLose]. It is negative if
+	// MaxLoss is the acceptable data loss in a failover to a replica; see [Replication.AllowedLoss]. It is negative if
 	// unset.
 	MaxLoss time.Duration
 	Comment string
@@ -46,11 +46,11 @@ const (
 	RemoveFull  RemoveReplication = "full"  // also the replicas on the target
 )
 
-// longestLoss is the maximum of max-loss.
-const longestLoss = 10 * 24 * time.Hour
+// maxLossLimit is the highest valid value of max-loss.
+const maxLossLimit = 10 * 24 * time.Hour
 
-// leastLoss is the lower bound of the default max-loss, because a sync takes time too.
-const leastLoss = time.Minute
+// minDefaultLoss is the lower bound of the default max-loss, because a sync takes time too.
+const minDefaultLoss = time.Minute
 
 // AcceptsLoss reports whether the user has accepted that HA fails over to a replica that lacks the latest writes: the
 // job is scheduled, and has a max-loss above 0, or an explicit schedule and no max-loss.
@@ -59,9 +59,9 @@ func (r Replication) AcceptsLoss() bool {
 	return !r.Synchronous && (r.MaxLoss > 0 || r.MaxLoss < 0 && explicit)
 }
 
-// MayLose is how much a failover to a replica from the time sync may lose. It is 0 unless the job
-// [Replication.AcceptsLoss]. Without max-loss, it is what the schedule promises with one missed sync: until the job's
-// second run after sync, and at least a minute.
+// AllowedLoss returns how much time's worth of writes a failover may lose, for a replica last synced at sync. It is 0
+// unless [Replication.AcceptsLoss] is true. Without max-loss, it allows for one missed sync: it is the time until the
+// job's second run after sync, and at least a minute.
 func (r Replication) MayLose(sync time.Time) time.Duration {
 	if !r.AcceptsLoss() {
 		return 0
@@ -70,7 +70,7 @@ func (r Replication) MayLose(sync time.Time) time.Duration {
 		return r.MaxLoss
 	}
 	// a schedule without further runs gives a negative duration
-	return max(leastLoss, r.Event.Next(r.Event.Next(sync)).Sub(sync))
+	return max(minDefaultLoss, r.Event.Next(r.Event.Next(sync)).Sub(sync))
 }
 
 // DefaultReplicationSchedule is that of a scheduled job which has none.
@@ -143,7 +143,7 @@ func ReplicationFromSection(s Section) (r Replication, err error) {
 			return r, s.invalid("rate", "invalid rate %q; use a number in MB/s, at least 1", v)
 		}
 	}
-	if r.MaxLoss, err = s.seconds("max-loss", -1, 0, longestLoss); err != nil {
+	if r.MaxLoss, err = s.seconds("max-loss", -1, 0, maxLossLimit); err != nil {
 		return r, err
 	}
 	v, _ := s.Get("remove_job")

@@ -72,7 +72,7 @@ func (g *Guest) Pending() (Pending, error) {
 	parsed := g.parsedPending.get(g.sections[i:i+1], func() sectionConfig {
 		conf, err := g.sections[i].Config()
 		if err == nil {
-			conf.Drives() // its clones inherit them
+			conf.Drives() // fills the cache of parsed drives, which clones inherit
 		}
 		return sectionConfig{conf, err}
 	})

@@ -13,10 +13,12 @@ type StorageType struct {
 	Formats []string
 	// Stream names the format in which volumes are sent to other nodes. Both ends must have the same.
 	Stream string
-	// Files: volumes are files. Backups: the type supports that content type. Shared: it is always shared.
+	// Files means that volumes are files, Backups that the type supports that content type, and Shared that it is
+	// always shared.
 	Files, Backups, Shared bool
-	// Thick: a volume reserves its whole size; see [StorageType.Reserves]. Wipes: it is overwritten before it is used.
-	// StoresZeroes: a thin volume may allocate space for written zeroes, but discarded ranges always read as zeroes.
+	// Thick means that a volume reserves its whole size; see [StorageType.Reserves]. Wipes means that a volume is
+	// overwritten before it is used. StoresZeroes means that a thin volume may allocate space for written zeroes, but
+	// discarded ranges always read as zeroes.
 	Thick, Wipes, StoresZeroes bool
 	Replicates                 ReplicationLevel
 	// Secrets are the parameters that are never written to storage.cfg.

@@ -5,20 +5,20 @@ import (
 	"strings"
 )
 
-// Move is a set of ways in which a guest gets to another node.
+// Move is a bit set of the ways in which a guest can get to another node.
 type Move int
 
 // The moves.
 const (
 	// Recovery is HA's start of a guest whose node has failed. It relies on a frozen guest writing nothing.
 	Recovery Move = 1 << iota
-	// Migration is that of a stopped guest, or one with a restart.
+	// Migration is an offline migration, or one that restarts the guest.
 	Migration
 	LiveMigration
 )
 
-// Tie is a setting through which a guest uses something of its node other than a storage volume. Whether a volume is
-// available elsewhere depends on its storage, not on the guest.
+// Tie is a setting that ties a guest to its node, such as a passed-through device. Storage volumes are not ties:
+// whether a volume is available elsewhere depends on its storage, not on the guest.
 type Tie struct {
 	// Path is the node's file, directory or device, if the setting names one.
 	Key, Path string
@@ -71,7 +71,8 @@ func (g *Guest) ties() (all []Tie) {
 	return all
 }
 
-// ties of a container all prevent its recovery: freezing its storage daemon does not stop writes that bypass it.
+// ties returns the container's ties. All of them prevent its recovery, because freezing its qemu-storage-daemon does
+// not stop writes that bypass that daemon.
 func (c Container) ties() (all []Tie) {
 	for _, m := range c.Mounts {
 		t := Tie{m.Key, m.Volume, m.Key + " mounts the node's path " + m.Volume, Recovery}

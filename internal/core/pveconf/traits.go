@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Traits are the generated values by which a guest is recognized in another copy of its configuration.
+// Traits are the generated values, such as the UUID, by which two configurations are recognized as those of one guest.
 type Traits []string
 
 // Traits returns a VM's UUID with its creation time, or for a guest without a UUID, the MAC addresses.

@@ -123,7 +123,7 @@ func (g *Guest) RemoveSnapshot(name string) error {
 		relink(g, s.Parent)
 	}
 	g.sections = slices.Delete(g.sections, g.section(name), g.section(name)+1)
-	g.space()
+	g.spaceSections()
 	return nil
 }
 
@@ -172,7 +172,7 @@ func (g *Guest) Rollback(name string) error {
 		}
 	}
 	g.sort()
-	g.space()
+	g.spaceSections()
 	return nil
 }
 
@@ -275,7 +275,7 @@ func (g *Guest) putSection(name string, conf *Guest) {
 	slices.SortStableFunc(g.sections, func(a, b GuestSection) int {
 		return cmp.Or(cmp.Compare(rank(a.Name), rank(b.Name)), cmp.Compare(a.Name, b.Name))
 	})
-	g.space()
+	g.spaceSections()
 }
 
 // rank sorts the pending section first, and sections such as [special:cloudinit] before snapshots.
@@ -289,8 +289,8 @@ func rank(section string) int {
 	return 2
 }
 
-// space puts one blank line before each section.
-func (g *Guest) space() {
+// spaceSections puts one blank line before each section.
+func (g *Guest) spaceSections() {
 	g.lines = slices.Clone(g.lines[:g.end()])
 	if len(g.sections) == 0 {
 		return

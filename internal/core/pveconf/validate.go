@@ -143,16 +143,16 @@ func (o *option) checkText(key, name, value string) error {
 	if !ok {
 		return nil
 	}
-	part, wrong := f.wrong(value)
+	part, wrong := f.firstInvalid(value)
 	switch {
 	case !wrong:
 		return nil
 	case name == "":
-		return model.Invalidf(key, "%s is not %s; %s", quote(part), f.what, f.write)
+		return model.Invalidf(key, "%s is not %s; %s", quote(part), f.what, f.remedy)
 	case part != value:
-		return model.Invalidf(key, "%s: %s is not %s; %s", label(name, value), quote(part), f.what, f.write)
+		return model.Invalidf(key, "%s: %s is not %s; %s", label(name, value), quote(part), f.what, f.remedy)
 	}
-	return model.Invalidf(key, "%s is not %s; %s", label(name, value), f.what, f.write)
+	return model.Invalidf(key, "%s is not %s; %s", label(name, value), f.what, f.remedy)
 }
 
 // inList looks a value up in a list that is separated by blanks.
@@ -187,7 +187,7 @@ func (o *option) allowed() string {
 	case o.enum != "":
 		return "use one of " + strings.ReplaceAll(o.enum, " ", ", ")
 	case formed:
-		return f.write
+		return f.remedy
 	}
 	return "use the form " + o.name + "=TEXT"
 }

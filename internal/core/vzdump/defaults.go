@@ -68,7 +68,7 @@ type NodeDefaults struct {
 const applyAll = "apply-all"
 
 // needsOptIn reports whether a setting decides what is backed up or kept and where, what runs, or who is notified.
-// Earlier releases ignored the node's file, and an upgrade alone must change none of that.
+// Earlier releases ignored the node's file, and merely upgrading must change none of that.
 func needsOptIn(key string) bool {
 	return slices.Contains([]string{
 		"prune-backups", "remove", "protected", "storage", "dumpdir", "fleecing", "script", "mode", ExcludePath,
@@ -132,7 +132,7 @@ func ParseNodeDefaults(data []byte) NodeDefaults {
 
 const keepEverything = "keep-all=1"
 
-// UnreadableDefaults stands for a node's file of which nothing is known, not even its retention.
+// UnreadableDefaults returns the defaults for a node whose file cannot be read, so that even its retention is unknown.
 func UnreadableDefaults(cause error) NodeDefaults {
 	return NodeDefaults{
 		Values: map[string]string{"prune-backups": keepEverything},

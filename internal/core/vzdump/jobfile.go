@@ -207,7 +207,7 @@ func (f JobFile) Ignored() (warnings []string) {
 	return warnings
 }
 
-// CheckEdit returns the first error in a section of f that before does not have in the same words.
+// CheckEdit returns the first error in a section of f, unless before has the same error.
 func (f JobFile) CheckEdit(before JobFile) error {
 	known := map[string]bool{}
 	for _, b := range before.blocks {

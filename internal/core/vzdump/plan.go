@@ -14,10 +14,10 @@ const (
 	// StartTimeout is how long a node may take to start its part of a run, or be offline during it, before that is
 	// reported. It covers a restart of the agent.
 	StartTimeout = time.Minute
-	// lateLimit is how late a run still starts without repeat-missed.
+	// lateLimit is how long after its scheduled time a run still starts without repeat-missed.
 	lateLimit = 5 * time.Minute
-	// clockCorrection is the step back from which the earlier time counts as wrong, as in cron. After a smaller step,
-	// nothing runs until the clock has caught up.
+	// clockCorrection is how far the clock must be set back for the previous time to count as wrong, as in cron. After
+	// a smaller step, nothing runs until the clock has caught up.
 	clockCorrection = 3 * time.Hour
 )
 
@@ -75,7 +75,7 @@ func (p Plan) Clone() Plan {
 }
 
 // Tick follows the job's schedule, in the time zone of now. It reports whether a run is due, and whether that run was
-// missed instead. It reports each time of the schedule once, and several that have passed as one.
+// missed instead. Each scheduled time is reported once, and several that have passed count as one.
 func (p *Plan) Tick(j Job, now time.Time) (due, missed bool) {
 	if !j.Enabled || j.Event == nil {
 		p.Schedule, p.Next = "", 0
@@ -134,9 +134,9 @@ func (p Plan) busy(v View) (nodes []string) {
 	return nodes
 }
 
-// Begin starts a run with a unique id. A busy node is not given a new part; it keeps the one that it has,
-// and the run counts as failed. One online
-// node also backs up the cluster's configuration, and self, which is known to run jobs, is preferred for it.
+// Begin starts a run with a unique id. A node that is still busy with the previous run keeps its old part and gets no
+// new one, and the run counts as failed. One online node also backs up the cluster's configuration. The node self is
+// preferred for that, because it is known to run jobs.
 func (p *Plan) Begin(j Job, inv Inventory, v View, self, id string, now time.Time) {
 	busy, before := p.busy(v), p.Parts
 	p.Start, p.User, p.Parts, p.Problems = now.Unix(), "", map[string]Part{}, nil

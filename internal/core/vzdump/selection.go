@@ -110,7 +110,7 @@ func (inv Inventory) Options(j Job) (Options, error) {
 	case o.Storage == "":
 	case !storageExists:
 		err = model.Invalidf("storage", "there is no storage '%s'; see 'sauh storage list'", o.Storage)
-	case storage.Disabled && o.Script != "": // it can enable the storage in the phase job-init
+	case storage.Disabled && o.Script != "": // the hook script can enable the storage in the phase job-init
 	case !storage.Backups:
 		err = model.Invalidf("storage", "storage '%s' is disabled or lacks the content type backup; change it with "+
 			"'sauh storage set', or choose another storage", o.Storage)
