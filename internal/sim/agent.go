@@ -16,28 +16,28 @@ type agent struct {
 	s    *sim
 	node *node
 
-	// liveness
+	// The state of the node's lease.
 	renewer  lease.Renewer
 	observer *lease.Observer
 	epoch    uint64
 	deadline time.Duration // on the local clock; 0 without a lease
 	renewing time.Duration // local send time of the pending renewal
 
-	view  views
-	ha    machines
-	procs []*qemu // known processes, sorted by guest
-	locks map[model.VMID]string
-	moves map[model.VMID]*targetRun
-	moved map[model.VMID]*sourceRun
-	claim map[model.VMID]bool
+	view      views
+	ha        haMachines
+	procs     []*qemu // known processes, sorted by guest
+	locks     map[model.VMID]string
+	incoming  map[model.VMID]*targetRun
+	outgoing  map[model.VMID]*sourceRun
+	migrating map[model.VMID]bool
 	// arriving marks the locks that are held for incoming guests.
-	arriving       map[model.VMID]bool
-	watchers       []*moveWatch
-	publishing     bool      // a health update is in progress
-	shutdown       *shutdown // the graceful shutdown in progress, or nil
-	closed         bool      // starts are refused
-	forgot         bool      // an earlier agent's shutdown record was deleted
-	workerRevision int64     // the revision of the worker's last view
+	arriving              map[model.VMID]bool
+	watchers              []*migrationWatch
+	publishing            bool      // a write of the health record is in progress
+	shutdown              *shutdown // the graceful shutdown in progress, or nil
+	startsRefused         bool      // guest starts are refused, because the node is shutting down
+	shutdownRecordDeleted bool      // the deletion of an earlier agent's shutdown record has begun
+	workerRevision        int64     // the revision of the worker's last view
 }
 
 // startAgent starts a new agent process.
@@ -48,13 +48,13 @@ func (n *node) startAgent() {
 	n.agentProc.begin()
 	a := &agent{
 		s: n.s, node: n, observer: lease.NewObserver(n.s.observerParams(), n.name),
-		locks: map[model.VMID]string{}, moves: map[model.VMID]*targetRun{}, moved: map[model.VMID]*sourceRun{},
-		claim: map[model.VMID]bool{}, arriving: map[model.VMID]bool{},
+		locks: map[model.VMID]string{}, incoming: map[model.VMID]*targetRun{}, outgoing: map[model.VMID]*sourceRun{},
+		migrating: map[model.VMID]bool{}, arriving: map[model.VMID]bool{},
 	}
 	n.agent = a
 	n.s.trace(n, "agent: started")
-	n.s.store.topology()
-	if n.s.store.leader != nil && n.s.store.hears(n.s.store.leader, n) {
+	n.s.store.topologyChanged()
+	if n.s.store.leader != nil && n.s.store.connected(n.s.store.leader, n) {
 		n.s.store.catchUp()
 	}
 	loading := n.s.rng.between(100*time.Millisecond, 400*time.Millisecond)
@@ -73,10 +73,10 @@ func (n *node) killAgent() {
 	n.agentProc.end()
 	n.agent = nil
 	for _, q := range n.qemus {
-		q.listen, q.guarded, q.waits = nil, false, false
+		q.listen, q.guarded, q.awaitsMigration = nil, false, false
 	}
 	n.lagging = true
-	n.s.store.topology()
+	n.s.store.topologyChanged()
 }
 
 // open loads the store cache, adopts the running guests, and starts the lease and HA.
@@ -86,16 +86,16 @@ func (a *agent) open() {
 		a.recordLive(rec)
 	}
 	a.adopt(func() {
-		a.recoverMoves()
+		a.recoverMigrations()
 		a.firstEpoch(func(epoch uint64) {
 			a.renewer = lease.NewRenewer(a.s.params, lease.Identity{
 				BootID: a.bootID(), Online: int64(a.s.now / time.Second), MinEpoch: epoch,
 			})
-			a.live(lease.Tick{})
+			a.stepLease(lease.Tick{})
 		})
 		a.ha.start(a)
 		if a.s.mut == mutForgetsEarly {
-			a.forget()
+			a.deleteShutdownRecord()
 		}
 		a.publishHealth()
 		a.startOnBoot()
@@ -104,11 +104,11 @@ func (a *agent) open() {
 
 func (a *agent) bootID() string { return a.node.name + "." + strconv.Itoa(a.node.boots) }
 
-// adopt takes over an earlier agent's processes, and releases empty groups from the guard.
+// adopt takes over the processes of the previous agent, and releases empty cgroups from the guard.
 func (a *agent) adopt(done func()) {
 	n := a.node
 	var names []string
-	a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+	a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 		for _, m := range g.state.Groups() {
 			if m.State != lease.Killing {
 				names = append(names, m.Name)
@@ -120,14 +120,14 @@ func (a *agent) adopt(done func()) {
 			if a.s.mut == mutThawUnchecked {
 				q.cg.thaw()
 			}
-			_, noted := n.migrations[q.g.id]
+			_, recorded := n.migrations[q.g.id]
 			q.guarded = contains(names, q.g.id.String())
-			q.waits = q.incoming && (noted || q.state == "inmigrate")
+			q.awaitsMigration = q.incoming && (recorded || q.state == "inmigrate")
 			a.addProc(q)
 		}
 		for _, name := range names {
 			if id, err := model.ParseVMID(name); err == nil && a.s.mut == mutUnguardOnStart {
-				a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+				a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 					reply(g.unprotect(name))
 				}, func(error) {})
 			} else if err == nil && a.proc(id) == nil {
@@ -159,7 +159,7 @@ func (a *agent) addProc(q *qemu) {
 	a.procs = append(a.procs, nil)
 	copy(a.procs[i+1:], a.procs[i:])
 	a.procs[i] = q
-	a.kick()
+	a.wakeWorker()
 }
 
 // onExit cleans up after a guest process has exited, and then tells the worker.
@@ -169,7 +169,7 @@ func (a *agent) onExit(q *qemu) {
 			for i, o := range a.procs {
 				if o == q {
 					a.procs = append(a.procs[:i:i], a.procs[i+1:]...)
-					a.ha.gone(a, q)
+					a.ha.processExited(a, q)
 					break
 				}
 			}
@@ -183,7 +183,7 @@ func (a *agent) unguard(id model.VMID, done func()) {
 		done()
 		return
 	}
-	a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+	a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 		reply(g.unprotect(id.String()))
 	}, func(err error) {
 		if cg := a.node.group(id.String()); cg != nil && cg.q == nil && cg.mark == nil {
@@ -201,7 +201,7 @@ func (a *agent) releaseLater(id model.VMID) {
 	a.s.after(a.s.haParams.NoQuorumPoll, &a.node.agentProc, func() {
 		switch cg := a.node.group(id.String()); {
 		case cg == nil || cg.mark == nil || cg.q != nil:
-		case !a.valid() || a.proc(id) != nil || !a.lock(id, "HA: unprotect"):
+		case !a.leaseValid() || a.proc(id) != nil || !a.lock(id, "HA: unprotect"):
 			a.releaseLater(id)
 		default:
 			a.unguard(id, func() { a.unlock(id) })
@@ -209,21 +209,21 @@ func (a *agent) releaseLater(id model.VMID) {
 	})
 }
 
-// live steps the renewer and executes its actions in order.
-func (a *agent) live(ev lease.Event) {
+// stepLease steps the lease renewer and executes its actions in order.
+func (a *agent) stepLease(ev lease.Event) {
 	r, actions := a.renewer.Step(a.node.local(), ev)
 	a.renewer = r
-	a.liveDo(actions, nil)
+	a.runLeaseActions(actions, nil)
 }
 
-func (a *agent) liveDo(actions []lease.Action, answer lease.Event) {
+func (a *agent) runLeaseActions(actions []lease.Action, answer lease.Event) {
 	if len(actions) == 0 {
 		if answer != nil {
-			a.live(answer)
+			a.stepLease(answer)
 			return
 		}
 		if at, ok := a.renewer.Wake(); ok {
-			a.node.onNode(at, &a.node.agentProc, a.liveTick)
+			a.node.atLocal(at, &a.node.agentProc, a.tickLease)
 		}
 		return
 	}
@@ -232,7 +232,7 @@ func (a *agent) liveDo(actions []lease.Action, answer lease.Event) {
 		if ev == nil {
 			ev = answer
 		}
-		a.liveDo(rest, ev)
+		a.runLeaseActions(rest, ev)
 	}
 	switch act := actions[0].(type) {
 	case lease.Read:
@@ -250,13 +250,13 @@ func (a *agent) liveDo(actions []lease.Action, answer lease.Event) {
 			then(lease.FencedHandled(act))
 			return
 		}
-		a.killBefore(act.Epoch, func() { then(lease.FencedHandled(act)) })
+		a.killEarlierEpochs(act.Epoch, func() { then(lease.FencedHandled(act)) })
 	case lease.Removed:
-		a.killBefore(act.Epoch, func() { then(nil) })
+		a.killEarlierEpochs(act.Epoch, func() { then(nil) })
 	}
 }
 
-func (a *agent) liveTick() { a.live(lease.Tick{}) }
+func (a *agent) tickLease() { a.stepLease(lease.Tick{}) }
 
 func readAnswer(rep reply) lease.Event {
 	if rep.err != nil {
@@ -306,7 +306,7 @@ func (a *agent) writeLive(live model.Live, rev int64, done func(lease.Event)) {
 		write(nil)
 		return
 	}
-	a.ask(guardDeadline, replyNil, write)
+	a.callGuard(guardDeadline, replyNil, write)
 }
 
 func replyNil(_ *guardDaemon, reply func(error)) { reply(nil) }
@@ -321,7 +321,7 @@ func (a *agent) extend(act lease.Extend, done func()) {
 		act.Deadline += a.s.params.Lease / 2
 	default:
 	}
-	a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+	a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 		ev := lease.Renewal(act)
 		if a.s.mut == mutDeadlineTwice {
 			ev.Deadline = min(ev.Deadline, n.local()+a.s.params.Lease)
@@ -329,28 +329,28 @@ func (a *agent) extend(act lease.Extend, done func()) {
 		reply(g.step(ev))
 	}, func(err error) {
 		if err == nil {
-			was := a.valid()
+			was := a.leaseValid()
 			a.epoch, a.deadline = act.Epoch, act.Deadline
 			if !was {
 				a.ha.changed(a)
-				a.forget()
+				a.deleteShutdownRecord()
 			}
 		}
 		done()
 	})
 }
 
-// valid reports whether this node's lease is valid.
-func (a *agent) valid() bool {
+// leaseValid reports whether this node's lease is valid.
+func (a *agent) leaseValid() bool {
 	return a.deadline-a.s.params.FreezeMargin > a.node.local()
 }
 
-// killBefore calls done when the guard has confirmed that all protected guests of earlier epochs are dead.
-func (a *agent) killBefore(epoch uint64, done func()) {
+// killEarlierEpochs calls done when the guard has confirmed that all protected guests of earlier epochs are dead.
+func (a *agent) killEarlierEpochs(epoch uint64, done func()) {
 	a.deadline = 0
-	a.kick()
+	a.wakeWorker()
 	deadline := killDeadline
-	a.ask(deadline, func(g *guardDaemon, reply func(error)) {
+	a.callGuard(deadline, func(g *guardDaemon, reply func(error)) {
 		if a.s.mut == mutFenceEpoch {
 			epoch--
 		}
@@ -362,14 +362,14 @@ func (a *agent) killBefore(epoch uint64, done func()) {
 			done()
 			return
 		}
-		a.s.after(200*time.Millisecond, &a.node.agentProc, func() { a.killBefore(epoch, done) })
+		a.s.after(200*time.Millisecond, &a.node.agentProc, func() { a.killEarlierEpochs(epoch, done) })
 	})
 }
 
 // firstEpoch determines the epoch for a new liveness record. It waits for the guard.
 func (a *agent) firstEpoch(done func(uint64)) {
 	var epoch uint64
-	a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+	a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 		epoch = g.state.Epoch()
 		reply(nil)
 	}, func(err error) {
@@ -383,22 +383,22 @@ func (a *agent) firstEpoch(done func(uint64)) {
 
 // observe applies a change that has arrived from the store.
 func (a *agent) observe(ch *change) {
-	if a.view.prot == nil {
-		return // open loads everything at once
+	if a.view.protected == nil {
+		return // not loaded yet; open will load everything at once
 	}
 	quiet := true
 	for _, rec := range ch.recs {
 		if strings.HasPrefix(rec.key, model.LivePrefix) {
 			a.recordLive(rec)
-			if !a.view.live(rec) {
+			if !a.view.applyLive(rec) {
 				continue
 			}
 		} else {
-			a.view.changed(rec)
+			a.view.applyRecord(rec)
 		}
 		quiet = false
 		for _, w := range a.watchers {
-			w.saw(rec)
+			w.onRecord(rec)
 		}
 	}
 	a.view.rev = ch.rev
@@ -434,15 +434,15 @@ func (a *agent) get(key string, done func(reply)) {
 // txn submits a transaction.
 func (a *agent) txn(conds []cond, ops []op, done func(reply)) {
 	if err := validate(conds, ops); err != nil {
-		a.s.check.broken(ruleCompared, "the store refused a transaction of %s: %v", a.node.name, err)
+		a.s.check.violate(ruleCompared, "the store refused a transaction of %s: %v", a.node.name, err)
 		a.s.after(0, &a.node.agentProc, func() { done(reply{err: err}) })
 		return
 	}
 	a.s.store.submit(&request{a: a, conds: conds, ops: ops, done: done})
 }
 
-// kick wakes the worker.
-func (a *agent) kick() { a.ha.kick(a) }
+// wakeWorker wakes the HA worker.
+func (a *agent) wakeWorker() { a.ha.wakeWorker(a) }
 
 // lock takes a guest's lock.
 func (a *agent) lock(id model.VMID, what string) bool {
@@ -450,15 +450,15 @@ func (a *agent) lock(id model.VMID, what string) bool {
 		return false
 	}
 	a.locks[id] = what
-	a.kick()
+	a.wakeWorker()
 	return true
 }
 
 func (a *agent) unlock(id model.VMID) {
 	delete(a.locks, id)
-	a.kick()
+	a.wakeWorker()
 }
 
-// quorate reports whether the agent believes that it has quorum. A scenario can deny it access to the store while its
-// member keeps running.
-func (a *agent) quorate() bool { return a.s.store.quorate(a.node) && !a.node.cfsFails }
+// quorate reports whether the agent believes that it has quorum. A scenario can deny the agent access to the store
+// while its store member keeps running.
+func (a *agent) quorate() bool { return a.s.store.quorate(a.node) && !a.node.storeDenied }

@@ -6,16 +6,17 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// block is the guard's block of a cgroup's connections; see internal/ha/guard/DESIGN.md. It belongs to the sockets, so
-// it stays in force when the cgroup is removed.
-type block struct {
+// networkBlock is the guard's block of a cgroup's network connections; see internal/ha/guard/DESIGN.md. It is attached
+// to the sockets, so it stays in force when the cgroup is removed.
+type networkBlock struct {
 	on    bool
 	since time.Duration
 	held  []func() // writes that the kernel retransmits when the block is lifted
 }
 
-// drawClients decides which storages QEMU reaches by itself, and which guards cannot block because of their release or
-// their kernel. It has its own random numbers, so that it changes nothing else about a seed's cluster.
+// drawClients decides for which storages QEMU itself is the network client, and which guards cannot block connections
+// because of their release or their kernel. It has its own random numbers, so that it changes nothing else about a
+// seed's cluster.
 func (s *sim) drawClients() {
 	r := newRNG(s.seed ^ 0xb10c)
 	for _, st := range s.storages {
@@ -26,9 +27,9 @@ func (s *sim) drawClients() {
 	}
 }
 
-// holds reports whether the block stops a write that would arrive now, and keeps it. A packet that left before the
-// block is in flight for at most InFlight.
-func (g *cgroup) holds(write func()) bool {
+// holdsBack reports whether the block stops a write that would arrive now. If so, it queues the write until the block
+// is lifted. A packet that left before the block is in flight for at most InFlight.
+func (g *cgroup) holdsBack(write func()) bool {
 	s := g.n.s
 	if !g.block.on || s.now <= g.block.since+s.params.InFlight {
 		return false
@@ -44,19 +45,21 @@ func (g *cgroup) lift() {
 	for _, write := range g.block.held {
 		s.after(s.rng.between(0, time.Minute), nil, write)
 	}
-	g.block = block{}
+	g.block = networkBlock{}
 }
 
-// block blocks a group that asks for it, and reports whether that is confirmed.
+// block blocks the connections of a group that has BlockNetwork set. It reports whether the block is in force or not
+// needed.
 func (g *guardDaemon) block(gr lease.Group) bool {
 	cg := g.n.group(gr.Name)
 	if gr.BlockNetwork && cg != nil && !cg.block.on && g.n.s.mut != mutBlockNothing {
-		cg.block = block{on: true, since: g.n.s.now}
+		cg.block = networkBlock{on: true, since: g.n.s.now}
 	}
 	return !gr.BlockNetwork || cg != nil
 }
 
-// unblock precedes a thaw. A group without a process gets a new cgroup, and the old one stays blocked.
+// unblock lifts the block before a thaw. A group without a process gets a new cgroup instead, and the old one stays
+// blocked.
 func (g *guardDaemon) unblock(gr lease.Group) {
 	cg := g.n.group(gr.Name)
 	switch {

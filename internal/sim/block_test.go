@@ -20,7 +20,7 @@ func onCeph(seed uint64, cannotBlock bool, f Fault) *sim {
 }
 
 func TestTwoMinutesWithoutAnyNetworkResetOnlyNodesThatCannotBlock(t *testing.T) {
-	outage := Fault{At: time.Minute, Kind: faultWhole, For: 2 * time.Minute}
+	outage := Fault{At: time.Minute, Kind: faultPartitionAll, For: 2 * time.Minute}
 	for seed := range uint64(20) {
 		if s := onCeph(seed, false, outage); s.violation != nil || s.result.Resets+s.result.Fencings > 0 {
 			t.Errorf("seed %d: %d resets, %d nodes fenced, violation %v", seed, s.result.Resets, s.result.Fencings,

@@ -16,25 +16,25 @@ type Rule string
 
 // The invariants that every run is checked for.
 const (
-	ruleOneWriter Rule = "one-writer"     // at each instant at most one process can write a disk
-	ruleOldMemory Rule = "old-memory"     // no process resumes with memory from before another one wrote
-	ruleLateWrite Rule = "late-write"     // no write arrives after a successor has written
-	ruleLease     Rule = "lease"          // no protected guest runs without a lease of the current epoch
-	ruleFile      Rule = "file"           // a guest starts running only on its owner
-	ruleTwoFiles  Rule = "two-files"      // a guest has exactly one configuration file
-	ruleGuarded   Rule = "guarded"        // an acknowledged guest is under the guard
-	ruleProof     Rule = "proof"          // no node is fenced, and no guest reassigned, while it can still write
-	ruleNeedless  Rule = "needless-fence" // a node that renews its lease is not fenced
-	ruleMove      Rule = "needless-move"  // no guest moves without a reason
-	ruleEpoch     Rule = "epoch"          // a node's epoch never decreases, and fencing raises it
-	ruleConverged Rule = "rest"           // after the faults, every guest that can run does
-	ruleRules     Rule = "rules"          // after the faults, the placement rules hold
-	ruleQuiet     Rule = "quiet"          // after the faults, the state stops changing
-	ruleGuardless Rule = "guardless"      // a node renews only while its guard responds
-	ruleClean     Rule = "clean"          // a fenced node registers only after its old guests are dead
-	ruleCompared  Rule = "compared"       // a transaction compares each key that it writes
-	ruleBackoff   Rule = "backoff"        // an action that keeps failing backs off
-	ruleReset     Rule = "needless-reset" // no machine is reset without a fault
+	ruleOneWriter     Rule = "one-writer"     // at each instant at most one process can write a disk
+	ruleOldMemory     Rule = "old-memory"     // no process resumes with memory from before another one wrote
+	ruleLateWrite     Rule = "late-write"     // no write arrives after a successor has written
+	ruleLease         Rule = "lease"          // no guest under the guard runs without a lease of the current epoch
+	ruleOwnership     Rule = "file"           // a guest starts running only on its owner
+	ruleOneConfig     Rule = "two-files"      // a guest has exactly one configuration file
+	ruleGuarded       Rule = "guarded"        // a guest with a protection record ("acknowledged") is under the guard
+	ruleTakeoverSafe  Rule = "proof"          // no node is fenced, and no guest reassigned, while it can still write
+	ruleNeedlessFence Rule = "needless-fence" // a node that renews its lease is not fenced
+	ruleNeedlessMove  Rule = "needless-move"  // no guest moves without a reason
+	ruleEpoch         Rule = "epoch"          // a node's epoch never decreases, and fencing raises it
+	ruleConverged     Rule = "rest"           // after the faults, every guest that can run does
+	rulePlacement     Rule = "rules"          // after the faults, the placement rules hold
+	ruleQuiet         Rule = "quiet"          // after the faults, the state stops changing
+	ruleGuardResponds Rule = "guardless"      // a node renews only while its guard responds
+	ruleOldGuestsDead Rule = "clean"          // a fenced node registers only after its old guests are dead
+	ruleCompared      Rule = "compared"       // a transaction compares each key that it writes
+	ruleBackoff       Rule = "backoff"        // an action that keeps failing backs off
+	ruleReset         Rule = "needless-reset" // no machine is reset without a fault
 )
 
 // Violation is a violated invariant.
@@ -50,13 +50,13 @@ func (v Violation) String() string {
 
 // checks holds the state that the invariants need.
 type checks struct {
-	s       *sim
-	renewed []time.Duration // by node: true send time of its last committed renewal
-	sentAt  []time.Duration // the same on its own clock
-	boot    []int           // the boot in which it was sent
-	watch   []bool          // a check is scheduled for the end of its lease
-	quietAt time.Duration   // time of the last write other than a renewal
-	quietBy string
+	s            *sim
+	renewed      []time.Duration // by node: the global time at which its last committed renewal was sent
+	sentAt       []time.Duration // the same time by the node's own clock
+	boot         []int           // the node's boot in which that renewal was sent
+	watch        []bool          // a check is scheduled for the end of its lease
+	lastWriteAt  time.Duration   // time and key of the last write other than a renewal
+	lastWriteKey string
 }
 
 func newChecks(s *sim) *checks {
@@ -67,8 +67,8 @@ func newChecks(s *sim) *checks {
 	}
 }
 
-// broken records a violation. The first one ends the run.
-func (c *checks) broken(r Rule, format string, args ...any) {
+// violate records a violation. The first one ends the run.
+func (c *checks) violate(r Rule, format string, args ...any) {
 	if c.s.violation != nil {
 		return
 	}
@@ -76,47 +76,47 @@ func (c *checks) broken(r Rule, format string, args ...any) {
 	c.s.trace(nil, "VIOLATION %s", c.s.violation)
 }
 
-// wrote is called for each committed record.
-func (c *checks) wrote(r *request, old, rec record) {
+// onCommit is called for each committed record.
+func (c *checks) onCommit(r *request, old, rec record) {
 	if strings.HasPrefix(rec.key, model.LivePrefix) {
-		c.liveWritten(r, old, rec)
+		c.onLiveWritten(r, old, rec)
 		return
 	}
-	c.quietAt, c.quietBy = c.s.now, rec.key
+	c.lastWriteAt, c.lastWriteKey = c.s.now, rec.key
 	if strings.HasPrefix(rec.key, model.ConfigPrefix+"nodes/") && rec.val != nil {
-		c.fileWritten(r, rec)
+		c.onConfigWritten(r, rec)
 		return
 	}
 	if strings.HasPrefix(rec.key, model.ProtectedPrefix) && rec.val != nil {
-		c.acknowledged(rec)
+		c.onProtectionRecord(rec)
 	}
 }
 
-func (c *checks) liveWritten(r *request, old, rec record) {
+func (c *checks) onLiveWritten(r *request, old, rec record) {
 	n := c.s.nodeNamed(rec.key[len(model.LivePrefix):])
 	live, _ := rec.val.(model.Live)
 	was, _ := old.val.(model.Live)
 	if live.Epoch < was.Epoch {
-		c.broken(ruleEpoch, "the epoch of %s decreased from %d to %d", n.name, was.Epoch, live.Epoch)
+		c.violate(ruleEpoch, "the epoch of %s decreased from %d to %d", n.name, was.Epoch, live.Epoch)
 	}
 	if live.Fenced {
-		c.quietAt, c.quietBy = c.s.now, rec.key
-		c.fenced(n, was, live)
+		c.lastWriteAt, c.lastWriteKey = c.s.now, rec.key
+		c.onFenced(n, was, live)
 		return
 	}
 	if r.a.node == n && live.BootID == r.a.bootID() {
 		if !n.guardProc.up && r.sent > n.guardDied+time.Millisecond {
-			c.broken(ruleGuardless, "%s renewed its lease although its guard died at %.3fs",
+			c.violate(ruleGuardResponds, "%s renewed its lease although its guard died at %.3fs",
 				n.name, n.guardDied.Seconds())
 		}
 		for _, q := range n.qemus {
 			if was.Fenced && q.protect && q.proc.up && q.cg.mark != nil && q.cg.mark.Epoch < live.Epoch {
-				c.broken(ruleClean, "%s registered with epoch %d while %s from epoch %d is still alive",
+				c.violate(ruleOldGuestsDead, "%s registered with epoch %d while %s from epoch %d is still alive",
 					n.name, live.Epoch, q, q.cg.mark.Epoch)
 			}
 		}
 		if live.Left {
-			n.lastShutdown.left = c.s.now
+			n.lastShutdown.recordedAt = c.s.now
 		}
 		c.renewed[n.i], c.sentAt[n.i], c.boot[n.i] = r.sent, n.clk.read(r.sent), n.boots
 		c.watchLease(n)
@@ -134,10 +134,10 @@ func (c *checks) watchLease(n *node) {
 		if c.boot[n.i] != n.boots || !n.machine.up {
 			return
 		}
-		if !c.leased(n) {
+		if !c.hasLease(n) {
 			for _, q := range n.qemus {
 				if q.protect && q.writes() {
-					c.broken(ruleLease, "%s is running after the lease of %s expired", q, n.name)
+					c.violate(ruleLease, "%s is running after the lease of %s expired", q, n.name)
 				}
 			}
 			return
@@ -146,13 +146,13 @@ func (c *checks) watchLease(n *node) {
 	})
 }
 
-// leased reports whether the node's lease is valid, counted from the send time of its last committed renewal.
-func (c *checks) leased(n *node) bool {
+// hasLease reports whether the node's lease is valid, counted from the send time of its last committed renewal.
+func (c *checks) hasLease(n *node) bool {
 	return c.boot[n.i] == n.boots && n.local() < c.sentAt[n.i]+c.s.params.Lease
 }
 
-// fenced checks that a fenced node can no longer write, and had stopped renewing.
-func (c *checks) fenced(n *node, was, live model.Live) {
+// onFenced checks that a fenced node can no longer write, and had stopped renewing.
+func (c *checks) onFenced(n *node, was, live model.Live) {
 	s := c.s
 	s.result.Fencings++
 	if s.scenario != nil && !was.Left {
@@ -160,23 +160,23 @@ func (c *checks) fenced(n *node, was, live model.Live) {
 	}
 	s.trace(n, "fenced by %s in epoch %d", live.By, live.Epoch)
 	if live.Epoch <= was.Epoch {
-		c.broken(ruleEpoch, "%s was fenced but kept epoch %d", n.name, was.Epoch)
+		c.violate(ruleEpoch, "%s was fenced but kept epoch %d", n.name, was.Epoch)
 	}
 	if !was.Left && n.machine.up && n.agentProc.runs() && s.now-c.renewed[n.i] < 2*s.params.Renew {
-		c.broken(ruleNeedless, "%s was fenced although it renewed its lease %v ago", n.name, s.now-c.renewed[n.i])
+		c.violate(ruleNeedlessFence, "%s was fenced although it renewed its lease %v ago", n.name, s.now-c.renewed[n.i])
 	}
 	if why := s.fenceExemption(n, was); why != "" {
-		c.broken(ruleNeedless, "%s was fenced although it stopped cleanly (%s) and %s", n.name, n.lastShutdown.how, why)
+		c.violate(ruleNeedlessFence, "%s was fenced although it stopped cleanly (%s) and %s", n.name, n.lastShutdown.how, why)
 	}
 	for _, q := range n.qemus {
 		if q.protect && q.writes() && !q.g.storage.refuses(n, q.started) && live.CoversGuest(q.g.id) {
-			c.broken(ruleProof, "%s was fenced while %s is still writing", n.name, q)
+			c.violate(ruleTakeoverSafe, "%s was fenced while %s is still writing", n.name, q)
 		}
 	}
 }
 
-// fileWritten checks a write of a guest's configuration.
-func (c *checks) fileWritten(r *request, rec record) {
+// onConfigWritten checks a write of a guest's configuration.
+func (c *checks) onConfigWritten(r *request, rec record) {
 	s := c.s
 	name, id, ok := model.ParseGuestConfigKey(rec.key)
 	if !ok {
@@ -185,7 +185,7 @@ func (c *checks) fileWritten(r *request, rec record) {
 	g, files := s.guest(id), 0
 	from := ""
 	for _, n := range s.nodes {
-		if _, there := s.store.data[s.fileKey(n.name, id)]; there {
+		if _, exists := s.store.data[s.configKey(n.name, id)]; exists {
 			files++
 		}
 	}
@@ -195,19 +195,19 @@ func (c *checks) fileWritten(r *request, rec record) {
 		}
 	}
 	if from != "" {
-		files -= boolInt(hasKey(s.store.data, s.fileKey(from, id)) && !after(r, from, rec.key))
+		files -= boolInt(hasKey(s.store.data, s.configKey(from, id)) && !deletesBefore(r, from, rec.key))
 	}
 	if files != 1 {
-		c.broken(ruleTwoFiles, "%s has %d configuration files", g.sid, files)
+		c.violate(ruleOneConfig, "%s has %d configuration files", g.sid, files)
 	}
 	if rec.create != rec.mod {
-		return // an edit
+		return // an edit, not a change of owner
 	}
-	c.moved(r, g, from, name)
+	c.onOwnerChanged(r, g, from, name)
 }
 
-// after reports whether r deletes the configuration on from before it writes key.
-func after(r *request, from, key string) bool {
+// deletesBefore reports whether r deletes the configuration on the node from before it writes key.
+func deletesBefore(r *request, from, key string) bool {
 	for _, o := range r.ops {
 		if o.key == key {
 			return false
@@ -228,85 +228,86 @@ func boolInt(b bool) int {
 	return 0
 }
 
-// moved checks that the guest no longer writes on another node, and that the move had a reason.
-func (c *checks) moved(r *request, g *guest, from, to string) {
+// onOwnerChanged checks that the guest no longer writes on another node, and that the change of owner had a reason.
+func (c *checks) onOwnerChanged(r *request, g *guest, from, to string) {
 	s := c.s
 	s.result.Moves++
 	s.trace(s.nodeNamed(to), "took ownership of %s from %s, written by %s", g.sid, from, r.a.node.name)
 	for _, q := range g.qemus {
 		if q.n.name != to && q.writes() && !g.storage.refuses(q.n, q.started) {
-			c.broken(ruleProof, "%s was moved to %s while %s is still writing", g.sid, to, q)
+			c.violate(ruleTakeoverSafe, "%s was moved to %s while %s is still writing", g.sid, to, q)
 		}
 	}
 	live, _ := s.store.data[model.LivePrefix+from].val.(model.Live)
 	recovery := live.Fenced && r.a.node.name != from
-	if from == "" || r.a.leavesAlone(g) {
-		return // a user's own action
+	if from == "" || r.a.outsideHA(g) {
+		return // the guest is new, or a user has moved it outside HA
 	}
 	g.moves = append(g.moves, move{s.now, from, to, recovery})
-	errand, back := s.nodeNamed(from).movesAllowedUntil > s.now, 1<<s.nodeNamed(to).i
-	if errand {
+	userRequested, targetBit := s.nodeNamed(from).movesAllowedUntil > s.now, 1<<s.nodeNamed(to).i
+	if userRequested {
 		g.homes |= 1 << s.nodeNamed(from).i
 	}
 	switch {
 	case recovery || s.scenario != nil || s.hasRule() && g.id <= 101 || s.nodeNamed(from).unhealthy():
-	case errand:
-	case g.homes&back != 0: // it returns to its previous node, however late that is back
-		g.homes &^= back
+	case userRequested:
+	case g.homes&targetBit != 0: // it returns to a node that it left for maintenance or a shutdown, however long ago
+		g.homes &^= targetBit
 	case g.movesAllowed > 0:
 		g.movesAllowed--
 	default:
-		c.broken(ruleMove, "%s was moved from %s to %s without a reason", g.sid, from, to)
+		c.violate(ruleNeedlessMove, "%s was moved from %s to %s without a reason", g.sid, from, to)
 	}
 }
 
-// acknowledged checks that every process of the guest on its node is under the guard.
-func (c *checks) acknowledged(rec record) {
+// onProtectionRecord checks that every process of the guest on the record's node is under the guard.
+func (c *checks) onProtectionRecord(rec record) {
 	id := vmid(rec.key[len(model.ProtectedPrefix):])
 	p, _ := rec.val.(model.Protected)
 	for _, q := range c.s.guest(id).qemus {
 		if q.n.name == p.Node && q.cg.mark == nil && q.proc.up && c.s.mut != mutNoMark {
-			c.broken(ruleGuarded, "%s is acknowledged but not guarded", q)
+			c.violate(ruleGuarded, "%s is acknowledged but not guarded", q)
 		}
 	}
 }
 
-// runs is called when a process becomes able to write.
-func (c *checks) runs(g *guest, q *qemu) {
+// onRunning is called when a process becomes able to write. It checks the guest's ownership, guard protection and
+// lease.
+func (c *checks) onRunning(g *guest, q *qemu) {
 	s, n := c.s, q.n
-	if !hasKey(s.store.data, s.fileKey(n.name, g.id)) {
-		c.broken(ruleFile, "%s is running, but its configuration is not on %s", q, n.name)
+	if !hasKey(s.store.data, s.configKey(n.name, g.id)) {
+		c.violate(ruleOwnership, "%s is running, but its configuration is not on %s", q, n.name)
 	}
 	p, _ := s.store.data[model.ProtectedPrefix+g.id.String()].val.(model.Protected)
 	if p.Node == n.name && !q.protect && q.cg.mark == nil {
-		c.broken(ruleGuarded, "%s is running and acknowledged but not guarded", q)
+		c.violate(ruleGuarded, "%s is running and acknowledged but not guarded", q)
 	}
 	if !q.protect {
 		return
 	}
 	live, _ := s.store.data[model.LivePrefix+n.name].val.(model.Live)
 	switch {
-	case !c.leased(n):
-		c.broken(ruleLease, "%s is running, but %s has no lease", q, n.name)
+	case !c.hasLease(n):
+		c.violate(ruleLease, "%s is running, but %s has no lease", q, n.name)
 	case q.cg.mark != nil && (live.Fenced || live.Epoch != q.cg.mark.Epoch):
-		c.broken(ruleLease, "%s is running with epoch %d, but %s has epoch %d", q, q.cg.mark.Epoch, n.name, live.Epoch)
+		c.violate(ruleLease, "%s is running with epoch %d, but %s has epoch %d", q, q.cg.mark.Epoch, n.name, live.Epoch)
 	}
 }
 
-// reset checks that a machine is only reset for a reason.
-func (c *checks) reset(n *node, why string) {
+// onReset checks that a machine is reset only if a fault justifies it.
+func (c *checks) onReset(n *node, why string) {
 	s := c.s
 	onlySlowDisk := len(s.result.Injected) == 1 && s.result.Injected[faultSlowDisk] == 1
 	if (len(s.plan.Faults) == 0 || onlySlowDisk) && s.scenario == nil {
-		c.broken(ruleReset, "%s was reset: %s", n.name, why)
+		c.violate(ruleReset, "%s was reset: %s", n.name, why)
 	}
 }
 
-// resetOrdered checks that the guard does not reset the node for a group that was frozen at its last check.
-func (c *checks) resetOrdered(n *node, why string) {
+// onResetOrdered checks that the guard does not reset the node for a group that was frozen at its last check.
+func (c *checks) onResetOrdered(n *node, why string) {
 	for _, g := range n.groups {
 		if g.frozen && g.seenFrozen && why == "guest "+g.name+" cannot be frozen" {
-			c.broken(ruleReset, "%s was reset although guest %s is frozen", n.name, g.name)
+			c.violate(ruleReset, "%s was reset although guest %s is frozen", n.name, g.name)
 		}
 	}
 }
@@ -322,19 +323,19 @@ func (c *checks) converged() {
 				running++
 			}
 			if res.states[g.id] == pveconf.HAStarted && slices.Contains(g.resetOn(), q.fault) {
-				c.broken(ruleConverged, "%s is %s and should have been reset", q, q.fault)
+				c.violate(ruleConverged, "%s is %s and should have been reset", q, q.fault)
 			}
 		}
 		state := res.states[g.id]
 		switch {
-		case state == pveconf.HAStarted && running != 1 && !s.gaveUp(g) && !s.lostFor(g):
-			c.broken(ruleConverged, "%s should be running but has %d running processes; %s",
+		case state == pveconf.HAStarted && running != 1 && !s.gaveUp(g) && !s.unrecoverable(g):
+			c.violate(ruleConverged, "%s should be running but has %d running processes; %s",
 				g.sid, running, s.describe(g))
 		case (state == pveconf.HAStopped || state == pveconf.HADisabled) && running != 0:
-			c.broken(ruleConverged, "%s should be stopped but has %d running processes", g.sid, running)
+			c.violate(ruleConverged, "%s should be stopped but has %d running processes", g.sid, running)
 		}
 		if hasKey(s.store.data, model.IntentPrefix+g.id.String()) {
-			c.broken(ruleConverged, "%s: a migration is still unresolved", g.sid)
+			c.violate(ruleConverged, "%s: a migration is still unresolved", g.sid)
 		}
 	}
 }
@@ -345,12 +346,12 @@ func (s *sim) hasRule() bool {
 		slices.ContainsFunc(s.plan.Faults, func(f Fault) bool { return f.Kind == faultUserRules })
 }
 
-// placed checks the cluster's placement rule, if any, at the end of the run.
-func (c *checks) placed() {
+// rulesHold checks the cluster's placement rule, if any, at the end of the run.
+func (c *checks) rulesHold() {
 	s := c.s
 	where := func(g *guest) string {
 		for _, q := range g.qemus {
-			if q.writes() && s.present().states[g.id] == pveconf.HAStarted {
+			if q.writes() && s.currentResources().states[g.id] == pveconf.HAStarted {
 				return q.n.name
 			}
 		}
@@ -363,23 +364,23 @@ func (c *checks) placed() {
 	a, b := where(s.guests[0]), where(s.guests[1])
 	switch {
 	case strings.HasSuffix(set.name, "apart") && a != "" && a == b:
-		c.broken(ruleRules, "guests 100 and 101 must be kept apart but are both running on %s", a)
+		c.violate(rulePlacement, "guests 100 and 101 must be kept apart but are both running on %s", a)
 	case strings.HasSuffix(set.name, "together") && a != "" && b != "" && a != b:
-		c.broken(ruleRules, "guests 100 and 101 must be kept together but are running on %s and %s", a, b)
+		c.violate(rulePlacement, "guests 100 and 101 must be kept together but are running on %s and %s", a, b)
 	case strings.HasSuffix(set.name, "home") && a != "" && a != "n1" && a != "n2":
-		c.broken(ruleRules, "guest 100 must run on n1 or n2 but is running on %s", a)
+		c.violate(rulePlacement, "guest 100 must run on n1 or n2 but is running on %s", a)
 	}
 }
 
 // quiet checks that nothing but renewals was written after since.
 func (c *checks) quiet(since time.Duration) {
-	if c.quietAt > since {
-		c.broken(ruleQuiet, "%s is still being written at %.1fs", c.quietBy, c.quietAt.Seconds())
+	if c.lastWriteAt > since {
+		c.violate(ruleQuiet, "%s is still being written at %.1fs", c.lastWriteKey, c.lastWriteAt.Seconds())
 	}
 }
 
-// leavesAlone reports whether the guest is outside HA, so that only a user can move it.
-func (a *agent) leavesAlone(g *guest) bool {
+// outsideHA reports whether HA does not manage the guest, so that only a user can move it.
+func (a *agent) outsideHA(g *guest) bool {
 	res, _ := a.s.store.data[haResourcesKey].val.(*resources)
 	mode, _ := a.s.store.data[model.HAModeKey].val.(ha.Mode)
 	state := res.states[g.id]

@@ -69,8 +69,8 @@ func compileRules(all []pveconf.HARule, nodes []*node) *ruleSet {
 	return &ruleSet{set: rules.Compile(all, names)}
 }
 
-// loads returns the guests with their current load.
-func (a *agent) loads(guests []ha.Guest) []ha.Guest {
+// withLoads returns the guests with their current load.
+func (a *agent) withLoads(guests []ha.Guest) []ha.Guest {
 	if a.s.scenario == nil {
 		return guests
 	}

@@ -7,8 +7,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// A container is a [qemu] too: the process represents its storage daemon. The node's kernel also has the container's
-// page cache, which no freeze or kill stops. See "Containers" in internal/ha/guard/DESIGN.md.
+// A container is modeled as a [qemu] too, whose process represents the container's qemu-storage-daemon. In addition,
+// the node's kernel holds the container's page cache, whose writeback no freeze or kill stops. See "Containers" in
+// internal/ha/guard/DESIGN.md.
 
 // Linux writes dirty data back between one flusher interval and dirty_expire_centisecs plus two intervals later.
 const (
@@ -35,14 +36,14 @@ func (s *sim) drawContainers() {
 
 func (g *guest) isContainer() bool { return g.kind() == ha.KindContainer }
 
-// fileKey is the store key of a guest's configuration on a node.
-func (s *sim) fileKey(node string, id model.VMID) string {
+// configKey returns the store key of a guest's configuration on a node.
+func (s *sim) configKey(node string, id model.VMID) string {
 	return ha.GuestKind(s.guest(id).kind()).ConfigKey(node, id)
 }
 
-// freezePayload is the part of a freeze that VMs do not have. The container's threads stop, unless they wait in the
-// kernel for the daemon, and the kernel writes their cached data back later.
-func (q *qemu) freezePayload() {
+// freezeContainer is the part of a freeze that VMs do not have. The container's threads stop, unless they are waiting
+// in the kernel for the storage daemon, and the kernel writes their cached data back later.
+func (q *qemu) freezeContainer() {
 	s := q.n.s
 	q.waitsForDaemon = !q.g.storage.reachable(q.n) || s.rng.chance(50)
 	stops := q.stops
@@ -53,8 +54,8 @@ func (q *qemu) freezePayload() {
 	})
 }
 
-// unmount writes back the cache of a container that was killed or has crashed. Its own node waits for that before it
-// starts the container again; a node that has taken a frozen one over does not.
+// unmount writes back the page cache of a container that was killed or has crashed. A restart on the same node waits
+// for that, but another node that has taken over a frozen container does not.
 func (q *qemu) unmount() {
 	if !q.frozen {
 		q.writeBack()
@@ -67,11 +68,11 @@ func (q *qemu) unmount() {
 func (q *qemu) writeBack() {
 	s := q.n.s
 	switch {
-	case s.mut != mutPlainLoop: // the daemon is frozen or dead
+	case s.mut != mutPlainLoop: // the storage daemon is frozen or dead, so the write does not leave the node
 		s.heldWritebacks++
 	case q.g.storage.reachable(q.n):
 		s.trace(q.n, "kernel: writing back the cache of %s", q)
-		q.g.arrives(q)
+		q.g.applyLateWrite(q)
 	}
 }
 

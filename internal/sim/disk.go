@@ -13,7 +13,8 @@ type storage struct {
 	s    *sim
 	name string
 	// lateWrites means that a write can arrive long after its process was frozen or died, as long as the node's kernel
-	// runs. Such a storage is declared that way, so its guests' nodes are reset at the deadline.
+	// runs. The storage's configuration declares that, so the guard resets the node or blocks the guest's connections
+	// when the lease expires.
 	lateWrites bool
 	// userSpace means that QEMU is the client, so the guard can block the guest's connections instead of resetting the
 	// node.
@@ -22,7 +23,7 @@ type storage struct {
 	locks        bool
 	disconnected []int          // by node: the number of faults that disconnect it from the storage
 	markers      map[int]uint64 // by node: the epoch in its fence marker
-	// blocklisted has the true time of each node's blocklist entry. Only an rbd storage has any.
+	// blocklisted has the global time of each node's blocklist entry. Only an rbd storage has any.
 	blocklisted map[int]time.Duration
 	rbd         bool
 }
@@ -50,9 +51,9 @@ type guest struct {
 	storage *storage
 	// qemus are its processes on all nodes, in start order.
 	qemus []*qemu
-	// newest is the process that wrote last. Only its memory matches the disk.
-	newest *qemu
-	locked *qemu // the process that has the image open
+	// lastWriter is the process that wrote last. Only its memory matches the disk.
+	lastWriter *qemu
+	locked     *qemu // the process that has the image open
 	// Injected faults.
 	failStarts     int // the number of starts that will still fail
 	failMoves      int
@@ -60,7 +61,7 @@ type guest struct {
 	wontStop       bool
 	downAt         time.Duration   // when it stopped running; 0 while it runs
 	migrationFault *migrationFault // a fault that waits for a phase of a migration
-	movesAllowed   int             // the number of moves that users or failed starts justify
+	movesAllowed   int             // the number of further changes of owner that users or failed starts justify
 	homes          int             // bitmap of the nodes that it left for maintenance or a shutdown
 	moves          []move
 	load           ha.Load
@@ -75,8 +76,8 @@ type guestConf struct {
 	lock      string
 }
 
-// canWrite is called when q becomes able to write, and checks that no other process can.
-func (g *guest) canWrite(q *qemu) {
+// startsWriting is called when q becomes able to write, and checks that no other process can.
+func (g *guest) startsWriting(q *qemu) {
 	if g.storage.refuses(q.n, q.started) {
 		return
 	}
@@ -87,19 +88,19 @@ func (g *guest) canWrite(q *qemu) {
 	}
 	for _, o := range g.qemus {
 		if o != q && o.writes() && !g.storage.refuses(o.n, o.started) {
-			g.s.check.broken(ruleOneWriter, "%s: both %s and %s are writing to its disk", g.sid, o, q)
+			g.s.check.violate(ruleOneWriter, "%s: both %s and %s are writing to its disk", g.sid, o, q)
 		}
 	}
 	switch {
-	case g.newest == q || g.newest == nil:
-	case q.fresh: // it has read the disk after the last write of any other
-	case q.memoryOf == g.newest:
+	case g.lastWriter == q || g.lastWriter == nil:
+	case q.fresh: // it has just booted, so it has read the disk after any other process's last write
+	case q.memoryOf == g.lastWriter:
 	default:
-		g.s.check.broken(ruleOldMemory, "%s: %s resumed with stale memory after %s wrote to the disk",
-			g.sid, q, g.newest)
+		g.s.check.violate(ruleOldMemory, "%s: %s resumed with stale memory after %s wrote to the disk",
+			g.sid, q, g.lastWriter)
 	}
-	g.newest, q.fresh, q.memoryOf = q, false, nil
-	g.s.check.runs(g, q)
+	g.lastWriter, q.fresh, q.memoryOf = q, false, nil
+	g.s.check.onRunning(g, q)
 }
 
 // stopsWriting is called when q can no longer write. unclean means that writes may be in flight.
@@ -108,16 +109,16 @@ func (g *guest) stopsWriting(q *qemu, unclean bool) {
 		g.downAt = g.s.now // only a guest that should run counts as down
 	}
 	if unclean {
-		g.inFlight(q)
+		g.scheduleLateWrite(q)
 	}
 }
 
 // maxDeadWriteDelay is how long the writes of a dead process or machine stay in flight on a healthy network.
 const maxDeadWriteDelay = 50 * time.Millisecond
 
-// inFlight delivers a write that was in flight when q was frozen or died, with up to the storage's worst delay. A
-// frozen guest's kernel retransmits when the network heals, as long as the kernel runs.
-func (g *guest) inFlight(q *qemu) {
+// scheduleLateWrite delivers a write that was in flight when q was frozen or died, with up to the storage's worst
+// delay. A frozen guest's kernel retransmits when the network heals, as long as the kernel runs.
+func (g *guest) scheduleLateWrite(q *qemu) {
 	s, n := g.s, q.n
 	boots, most := n.boots, maxDeadWriteDelay
 	switch {
@@ -131,21 +132,21 @@ func (g *guest) inFlight(q *qemu) {
 	stops := q.stops
 	var deliver func()
 	deliver = func() {
-		if most == maxDeadWriteDelay || n.machine.up && n.boots == boots && q.stops == stops && !q.cg.holds(deliver) {
-			g.arrives(q)
+		if most == maxDeadWriteDelay || n.machine.up && n.boots == boots && q.stops == stops && !q.cg.holdsBack(deliver) {
+			g.applyLateWrite(q)
 		}
 	}
 	s.after(s.rng.between(0, most), nil, deliver)
 }
 
-// arrives applies a late write to the disk.
-func (g *guest) arrives(q *qemu) {
+// applyLateWrite applies a late write to the disk.
+func (g *guest) applyLateWrite(q *qemu) {
 	if g.storage.refuses(q.n, q.started) {
 		return
 	}
 	g.s.result.LateWrites++
-	if g.newest != q {
-		g.s.check.broken(ruleLateWrite, "%s: a write from %s arrived after %s wrote to the disk", g.sid, q, g.newest)
+	if g.lastWriter != q {
+		g.s.check.violate(ruleLateWrite, "%s: a write from %s arrived after %s wrote to the disk", g.sid, q, g.lastWriter)
 	}
 }
 

@@ -96,7 +96,7 @@ func (q *queue) sink(e event) {
 	h[i] = e
 }
 
-// engine is the world's clock and its queue of events.
+// engine is the simulation's global clock and its queue of events.
 type engine struct {
 	now    time.Duration
 	queue  queue
@@ -185,7 +185,7 @@ func (r *rng) between(lo, hi time.Duration) time.Duration {
 // chance returns true with a probability of percent.
 func (r *rng) chance(percent int) bool { return r.n(100) < percent }
 
-// clock is a node's CLOCK_BOOTTIME: it starts at boot and runs faster than true time by ppm.
+// clock is a node's CLOCK_BOOTTIME: it starts at boot and runs faster than the global time by ppm.
 type clock struct {
 	boot time.Duration
 	ppm  int64
@@ -196,7 +196,7 @@ func (c clock) read(now time.Duration) time.Duration {
 	return d + time.Duration(int64(d)/1000*c.ppm/1000)
 }
 
-// when returns the true time at which the clock reaches local, rounded up.
+// when returns the global time at which the clock reaches local, rounded up.
 func (c clock) when(local time.Duration) time.Duration {
 	d := time.Duration(int64(local) / (1_000_000 + c.ppm) * 1_000_000)
 	d += time.Duration(int64(local) % (1_000_000 + c.ppm) * 1_000_000 / (1_000_000 + c.ppm))

@@ -51,7 +51,7 @@ const (
 	faultMovePhase         Kind = "migration-struck-at-a-phase"
 	faultSlowApply         Kind = "store-member-lags"
 	faultIsolateSlowFreeze Kind = "partition-and-slow-freeze"
-	faultWhole             Kind = "partition-whole"
+	faultPartitionAll      Kind = "partition-whole"
 	faultUserRules         Kind = "person-edits-rules"
 	faultUserCommand       Kind = "person-commands"
 	faultPanic             Kind = "guest-panics"
@@ -90,8 +90,8 @@ type Plan struct {
 	Bound time.Duration `json:"bound_ns"`
 }
 
-// weighted lists the kinds with how often each is drawn.
-func weighted() []struct {
+// faultWeights lists the kinds of faults with their relative frequencies.
+func faultWeights() []struct {
 	kind   Kind
 	weight int
 } {
@@ -137,8 +137,8 @@ func weighted() []struct {
 		{faultMovePhase, 14},
 		{faultSlowApply, 8},
 		{faultIsolateSlowFreeze, 4},
-		{faultWhole, 3},
-		{faultAgentKill, 8}, // a second share, since each upgrade restarts all agents
+		{faultPartitionAll, 3},
+		{faultAgentKill, 8}, // listed twice, because each upgrade restarts all agents
 		{faultUserRules, 5},
 		{faultUserCommand, 8},
 		{faultPanic, 3},
@@ -156,7 +156,7 @@ func makePlan(s *sim, r *rng) Plan {
 	if p.Over < 60*time.Second {
 		return p
 	}
-	kinds, total := weighted(), 0
+	kinds, total := faultWeights(), 0
 	for _, k := range kinds {
 		total += k.weight
 	}
@@ -181,7 +181,7 @@ func makePlan(s *sim, r *rng) Plan {
 			i++
 		}
 		f := Fault{
-			At: r.between(from, to), Kind: kinds[i].kind, For: lengthOf(r), Node: r.n(len(s.nodes)),
+			At: r.between(from, to), Kind: kinds[i].kind, For: drawDuration(r), Node: r.n(len(s.nodes)),
 			Peer:  r.n(len(s.nodes)),
 			Guest: r.n(len(s.guests)), Seed: r.next(),
 		}
@@ -192,8 +192,8 @@ func makePlan(s *sim, r *rng) Plan {
 	return p
 }
 
-// lengthOf draws a fault's duration. It is often close to the lease, where the critical races are.
-func lengthOf(r *rng) time.Duration {
+// drawDuration draws a fault's duration. It is often close to the lease duration, where the critical races are.
+func drawDuration(r *rng) time.Duration {
 	switch x := r.n(100); {
 	case x < 30:
 		return r.between(500*time.Millisecond, 8*time.Second)
@@ -245,13 +245,13 @@ func (s *sim) applyFault(f *Fault, n *node, r *rng) (undo func()) {
 		return s.pause(&n.agentProc, true)
 	case faultGuardKill:
 		if n.watchdog.dead || n.watchdog.late > 0 {
-			return nil // as below
+			return nil // the design does not tolerate a failed guard together with a failed watchdog
 		}
 		n.killGuard()
 		s.after(r.between(200*time.Millisecond, 8*time.Second), &n.machine, n.startGuard)
 	case faultGuardPause:
 		if n.watchdog.dead || n.watchdog.late > 0 {
-			return nil // more than the design promises to survive
+			return nil // the design does not tolerate a failed guard together with a failed watchdog
 		}
 		return s.pause(&n.guardProc, false)
 	case faultWatchdogLate, faultWatchdogDead:
@@ -269,7 +269,7 @@ func (s *sim) applyFault(f *Fault, n *node, r *rng) (undo func()) {
 	case faultShutdown:
 		s.userShutsDown(f, n, r)
 	case faultMaintenance:
-		return s.maintain(f, n)
+		return s.startMaintenance(f, n)
 	case faultActionFails:
 		return s.sabotage(f, r)
 	case faultDisarm:
@@ -292,13 +292,13 @@ func (s *sim) pause(p *process, member bool) func() {
 	incarnation := p.incarnation
 	s.stop(p)
 	if member {
-		s.changed()
+		s.topologyChanged()
 	}
 	return func() {
 		if p.up && p.incarnation == incarnation {
 			s.resume(p)
 			if member {
-				s.changed()
+				s.topologyChanged()
 			}
 		}
 	}
@@ -316,8 +316,8 @@ func (s *sim) pauseAtCommit(n *node) func() {
 	}
 }
 
-// changed must be called when a process or link changes state.
-func (s *sim) changed() { s.store.topology() }
+// topologyChanged must be called when a process or link changes state.
+func (s *sim) topologyChanged() { s.store.topologyChanged() }
 
 func (n *node) killGuard() {
 	if !n.guardProc.up {
@@ -344,7 +344,7 @@ func (s *sim) faultWatchdog(f *Fault, n *node, r *rng) func() {
 	}
 	return func() {
 		n.watchdog.dead = false
-		n.watchDog()
+		n.scheduleWatchdog()
 		heal()
 	}
 }
@@ -411,7 +411,7 @@ func (s *sim) faultStore(f *Fault, n *node, r *rng) func() {
 	case faultLeader:
 		st.leader = nil
 		st.term++
-		s.quorumKick()
+		s.notifyQuorumChanges()
 		st.elect()
 	case faultSlowDisk:
 		slow := r.between(20*time.Millisecond, 1200*time.Millisecond)
@@ -435,7 +435,7 @@ func (s *sim) faultNetwork(f *Fault, n *node, r *rng) func() {
 	switch f.Kind {
 	case faultIsolate:
 		return s.partition(func(a, b *node) bool { return a == n || b == n })
-	case faultWhole:
+	case faultPartitionAll:
 		return s.partition(func(a, b *node) bool { return true })
 	case faultSplit:
 		side := make([]bool, len(s.nodes))
@@ -486,12 +486,12 @@ func (s *sim) partition(which func(from, to *node) bool) func() {
 			}
 		}
 	}
-	s.changed()
+	s.topologyChanged()
 	return func() {
 		for _, l := range cut {
 			l.down--
 		}
-		s.changed()
+		s.topologyChanged()
 	}
 }
 
@@ -530,7 +530,7 @@ func (s *sim) faultGuest(f *Fault, r *rng) func() {
 	case faultUserMigrate:
 		s.userMigrates(g, r)
 	case faultMovePhase:
-		g.migrationFault = &migrationFault{phase: movePhase(r.n(int(phases))), seed: r.next(), length: f.For}
+		g.migrationFault = &migrationFault{phase: migrationPhase(r.n(int(phases))), seed: r.next(), length: f.For}
 		s.userMigrates(g, r)
 	case faultIsolateMove:
 		s.userMigrates(g, r)
@@ -551,7 +551,7 @@ func (s *sim) faultGuest(f *Fault, r *rng) func() {
 // owner returns the node that owns the guest, or nil.
 func (s *sim) owner(g *guest) *node {
 	for _, n := range s.nodes {
-		if hasKey(s.store.data, s.fileKey(n.name, g.id)) {
+		if hasKey(s.store.data, s.configKey(n.name, g.id)) {
 			return n
 		}
 	}
@@ -579,14 +579,14 @@ func (s *sim) heal() {
 		}
 	}
 	s.store.duplicates = 0
-	s.changed()
+	s.topologyChanged()
 }
 
-// movePhase is a phase of a migration.
-type movePhase int
+// migrationPhase is a phase of a migration.
+type migrationPhase int
 
 const (
-	phaseSetup movePhase = iota
+	phaseSetup migrationPhase = iota
 	phaseSwitchover
 	phaseCompleted
 	phaseReceived
@@ -595,13 +595,13 @@ const (
 
 // migrationFault is a fault that is injected when a migration reaches its phase.
 type migrationFault struct {
-	phase  movePhase
+	phase  migrationPhase
 	seed   uint64
 	length time.Duration
 }
 
-// phase is called at each phase of a migration; q is its source.
-func (s *sim) phase(q *qemu, p movePhase) {
+// reachPhase is called at each phase of a migration, and injects the fault that waits for it; q is the source.
+func (s *sim) reachPhase(q *qemu, p migrationPhase) {
 	st := q.g.migrationFault
 	if st == nil || st.phase != p || q.peer == nil && p < phaseReceived {
 		return

@@ -12,7 +12,7 @@ type guardDaemon struct {
 	n              *node
 	state          lease.Guard
 	wake           time.Duration // local time of the next step
-	pending        time.Duration // true time of the scheduled event for it
+	pending        time.Duration // global time of the event that is scheduled for that step
 	fences         []fenceCall
 	thawFailed     []string
 	lastMarkerRead map[string]time.Duration
@@ -31,7 +31,7 @@ const (
 	killDeadline   = 5 * time.Second
 )
 
-// startGuard starts the guard, which adopts the groups that an earlier one has marked.
+// startGuard starts the guard, which adopts the cgroups that an earlier guard has marked as protected.
 func (n *node) startGuard() {
 	if n.guardProc.up {
 		return
@@ -145,7 +145,7 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 			if n.s.mut == mutNoReset {
 				continue
 			}
-			n.s.check.resetOrdered(n, a.Reason)
+			n.s.check.onResetOrdered(n, a.Reason)
 			if n.s.mut == mutResetByReboot {
 				n.reboot(a.Reason)
 			} else {
@@ -253,9 +253,9 @@ func (g *guardDaemon) unprotect(name string) error {
 // errGuard is the error when the guard does not respond.
 func errGuard() error { return model.Errorf(model.ErrUnavailable, "the guard does not respond") }
 
-// ask sends a request to the guard. do must call reply exactly once, now or later. done receives the response, or an
-// error after the deadline.
-func (a *agent) ask(deadline time.Duration, do func(g *guardDaemon, reply func(error)), done func(error)) {
+// callGuard sends a request to the guard. do must call reply exactly once, now or later. done receives the response, or
+// an error after the deadline.
+func (a *agent) callGuard(deadline time.Duration, do func(g *guardDaemon, reply func(error)), done func(error)) {
 	n := a.node
 	s := n.s
 	until := s.now + deadline
@@ -265,7 +265,7 @@ func (a *agent) ask(deadline time.Duration, do func(g *guardDaemon, reply func(e
 			s.after(localDelay, &n.agentProc, func() { done(errGuard()) })
 			return
 		case n.guardProc.stopped == 0:
-			a.serve(until, do, done)
+			a.serveGuardCall(until, do, done)
 			return
 		}
 		n.guardProc.waiting = append(n.guardProc.waiting, func() {
@@ -277,8 +277,8 @@ func (a *agent) ask(deadline time.Duration, do func(g *guardDaemon, reply func(e
 	})
 }
 
-// serve runs the request in the guard now.
-func (a *agent) serve(until time.Duration, do func(g *guardDaemon, reply func(error)), done func(error)) {
+// serveGuardCall runs the request in the guard now.
+func (a *agent) serveGuardCall(until time.Duration, do func(g *guardDaemon, reply func(error)), done func(error)) {
 	n := a.node
 	s := n.s
 	over := false

@@ -13,24 +13,24 @@ import (
 // shutdownTimeout is how long an HA resource may take to shut down; see internal/agent.
 const shutdownTimeout = time.Minute
 
-// machines runs the agent's two state machines of core/ha.
-type machines struct {
+// haMachines runs the agent's two state machines of core/ha, the manager and the worker.
+type haMachines struct {
 	running bool
 
-	manager  ha.State
-	mgrDirty bool
-	mgrWake  int // incremented to cancel the previous wake
+	manager     ha.State
+	managerDue  bool
+	managerWake int // incremented to cancel the previous wake
 
-	worker  ha.Worker
-	wrkBusy bool // the worker is querying the guard
-	wrkDue  bool // a worker step is scheduled
-	wrkAgn  bool // another step must follow
-	wrkWake int
-	results []ha.Event
-	ended   []model.VMID
+	worker      ha.Worker
+	workerBusy  bool // the worker is querying the guard
+	workerDue   bool // a worker step is scheduled
+	workerAgain bool // another step must follow
+	workerWake  int
+	results     []ha.Event
+	exited      []model.VMID
 }
 
-func (m *machines) start(a *agent) {
+func (m *haMachines) start(a *agent) {
 	p := a.s.haParams
 	if a.s.mut == mutNoBackoff {
 		p.RetryMax = p.Retry
@@ -41,38 +41,38 @@ func (m *machines) start(a *agent) {
 }
 
 // changed wakes both state machines.
-func (m *machines) changed(a *agent) {
+func (m *haMachines) changed(a *agent) {
 	if !m.running {
 		return
 	}
-	if !m.mgrDirty {
-		m.mgrDirty = true
+	if !m.managerDue {
+		m.managerDue = true
 		a.s.after(50*time.Microsecond, &a.node.agentProc, a.refreshManager)
 	}
-	m.kick(a)
+	m.wakeWorker(a)
 }
 
-// kick wakes the worker.
-func (m *machines) kick(a *agent) {
-	if !m.running || m.wrkDue {
+// wakeWorker schedules a step of the worker.
+func (m *haMachines) wakeWorker(a *agent) {
+	if !m.running || m.workerDue {
 		return
 	}
-	if m.wrkBusy {
-		m.wrkAgn = true
+	if m.workerBusy {
+		m.workerAgain = true
 		return
 	}
-	m.wrkDue = true
+	m.workerDue = true
 	a.s.after(50*time.Microsecond, &a.node.agentProc, a.refreshWorker)
 }
 
-// gone tells the worker that a process has exited.
-func (m *machines) gone(a *agent, q *qemu) {
-	m.ended = append(m.ended, q.g.id)
-	m.kick(a)
+// processExited tells the worker that a process has exited.
+func (m *haMachines) processExited(a *agent, q *qemu) {
+	m.exited = append(m.exited, q.g.id)
+	m.wakeWorker(a)
 }
 
 func (a *agent) refreshManager() {
-	a.ha.mgrDirty = false
+	a.ha.managerDue = false
 	a.stepManager(a.managerView())
 }
 
@@ -84,21 +84,21 @@ func (a *agent) stepManager(ev ha.Event) {
 	var actions []ha.Action
 	a.s.result.ManagerSteps++
 	m.manager, actions = m.manager.Step(a.node.local(), ev)
-	m.mgrWake++
+	m.managerWake++
 	for _, act := range actions {
 		if w, ok := act.(ha.Wake); ok {
-			if a.s.mut == mutShutdownExcused && a.excusesNow() {
+			if a.s.mut == mutShutdownExcused && a.wronglySkipsWake() {
 				continue
 			}
-			wake := m.mgrWake
-			a.node.onNode(max(w.At, a.node.local()+time.Millisecond), &a.node.agentProc, func() {
-				if m.mgrWake == wake && !m.mgrDirty {
+			wake := m.managerWake
+			a.node.atLocal(max(w.At, a.node.local()+time.Millisecond), &a.node.agentProc, func() {
+				if m.managerWake == wake && !m.managerDue {
 					a.refreshManager()
 				}
 			})
 			continue
 		}
-		a.s.trace(a.node, "manager: %s", why(a, act))
+		a.s.trace(a.node, "manager: %s", traceReason(a, act))
 		a.doManager(act, func(rev int64, err error) {
 			if err != nil && a.s.tracing() {
 				a.s.trace(a.node, "manager: action failed (%v): %s", err, act.Key())
@@ -109,8 +109,8 @@ func (a *agent) stepManager(ev ha.Event) {
 	}
 }
 
-// why returns the action's log message, and skips building it unless tracing is on.
-func why(a *agent, act ha.Action) string {
+// traceReason returns the action's log message, and skips building it unless tracing is on.
+func traceReason(a *agent, act ha.Action) string {
 	if !a.s.tracing() {
 		return ""
 	}
@@ -152,7 +152,7 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 		}
 		a.transact(act.Compares(), done, op{model.LivePrefix + act.Node, act.NewLive})
 	case ha.Recover:
-		a.moveFile(act, done)
+		a.recoverGuest(act, done)
 	case ha.ClearIntent:
 		a.transact(act.Compares(), done, op{model.IntentPrefix + act.VMID.String(), nil})
 	case ha.SetStatus:
@@ -174,7 +174,7 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 func (a *agent) transact(compares []ha.Compare, done func(int64, error), ops ...op) {
 	conds := make([]cond, 0, len(compares))
 	for _, c := range compares {
-		if a.s.leftOut(c.Key) {
+		if a.s.omitsComparison(c.Key) {
 			c.Revision = anyRevision
 		}
 		conds = append(conds, cond{c.Key, c.Revision})
@@ -190,8 +190,8 @@ func (a *agent) setStatus(act ha.SetStatus, done func(int64, error)) {
 	a.transact(act.Compares(), done, ops...)
 }
 
-func (a *agent) moveFile(act ha.Recover, done func(int64, error)) {
-	from := a.s.fileKey(act.From, act.VMID)
+func (a *agent) recoverGuest(act ha.Recover, done func(int64, error)) {
+	from := a.s.configKey(act.From, act.VMID)
 	a.get(from, func(rep reply) {
 		conf, ok := rep.rec.val.(*guestConf)
 		switch {
@@ -207,7 +207,7 @@ func (a *agent) moveFile(act ha.Recover, done func(int64, error)) {
 			c.lock = ""
 			conf = &c
 		}
-		ops := []op{{from, nil}, {a.s.fileKey(act.To, act.VMID), conf}}
+		ops := []op{{from, nil}, {a.s.configKey(act.To, act.VMID), conf}}
 		if a.s.mut == mutMoveKeepsFile {
 			ops = ops[1:]
 		}
@@ -222,14 +222,14 @@ func (a *agent) moveFile(act ha.Recover, done func(int64, error)) {
 // refreshWorker queries the guard's groups, and then sends the worker a view.
 func (a *agent) refreshWorker() {
 	m := &a.ha
-	m.wrkDue = false
-	if m.wrkBusy {
-		m.wrkAgn = true
+	m.workerDue = false
+	if m.workerBusy {
+		m.workerAgain = true
 		return
 	}
-	m.wrkBusy, m.wrkAgn = true, false
+	m.workerBusy, m.workerAgain = true, false
 	var names []string
-	a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+	a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 		for _, gr := range g.state.Groups() {
 			if gr.State != lease.Killing {
 				names = append(names, gr.Name)
@@ -240,15 +240,15 @@ func (a *agent) refreshWorker() {
 		view := a.workerView(names, err == nil)
 		a.workerRevision = view.Revision
 		a.stepWorker(view)
-		m.wrkBusy = false
+		m.workerBusy = false
 		if len(m.results) > 0 {
 			ev := m.results[0]
 			m.results = slices.Delete(m.results, 0, 1)
 			a.stepWorker(ev)
-			m.wrkAgn = true
+			m.workerAgain = true
 		}
-		if m.wrkAgn {
-			m.kick(a)
+		if m.workerAgain {
+			m.wakeWorker(a)
 		}
 	})
 }
@@ -256,31 +256,31 @@ func (a *agent) refreshWorker() {
 func (a *agent) stepWorker(ev ha.Event) {
 	m := &a.ha
 	var actions, more []ha.Action
-	for _, id := range m.ended {
+	for _, id := range m.exited {
 		m.worker, more = m.worker.Step(a.node.local(), ha.ProcessGone{VMID: id})
 		actions = append(actions, withoutWake(more)...)
 	}
-	m.ended = m.ended[:0]
+	m.exited = m.exited[:0]
 	m.worker, more = m.worker.Step(a.node.local(), ev)
 	actions = append(actions, more...)
-	m.wrkWake++
+	m.workerWake++
 	for _, act := range actions {
 		if w, ok := act.(ha.Wake); ok {
-			wake := m.wrkWake
-			a.node.onNode(max(w.At, a.node.local()+time.Millisecond), &a.node.agentProc, func() {
-				if m.wrkWake == wake {
-					m.kick(a)
+			wake := m.workerWake
+			a.node.atLocal(max(w.At, a.node.local()+time.Millisecond), &a.node.agentProc, func() {
+				if m.workerWake == wake {
+					m.wakeWorker(a)
 				}
 			})
 			continue
 		}
-		a.s.trace(a.node, "worker: %s", why(a, act))
+		a.s.trace(a.node, "worker: %s", traceReason(a, act))
 		a.doWorker(act, func(rev int64, err error) {
 			if err != nil && a.s.tracing() {
 				a.s.trace(a.node, "worker: action failed (%v): %s", err, act.Key())
 			}
 			m.results = append(m.results, outcome(act, rev, err))
-			m.kick(a)
+			m.wakeWorker(a)
 		})
 	}
 }
@@ -337,7 +337,7 @@ func (a *agent) underLock(id model.VMID, what string, done func(int64, error), d
 }
 
 func (a *agent) doAcknowledge(act ha.Acknowledge, done func(int64, error)) {
-	at := a.term()
+	at := a.currentLease()
 	g := a.s.guest(act.VMID)
 	write := func(err error) {
 		if err != nil || act.Written {
@@ -348,7 +348,7 @@ func (a *agent) doAcknowledge(act ha.Acknowledge, done func(int64, error)) {
 			model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: a.node.name},
 		})
 	}
-	if _, mine := a.node.cache[a.s.fileKey(a.node.name, act.VMID)]; !mine {
+	if _, mine := a.node.cache[a.s.configKey(a.node.name, act.VMID)]; !mine {
 		done(0, model.ErrNotFound)
 		return
 	}
@@ -365,7 +365,7 @@ func (a *agent) doUnacknowledge(act ha.Unacknowledge, done func(int64, error)) {
 			done(0, err)
 			return
 		}
-		a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+		a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 			reply(g.unprotect(act.VMID.String()))
 		}, func(err error) {
 			if q := a.proc(act.VMID); q != nil && err == nil {
@@ -375,7 +375,7 @@ func (a *agent) doUnacknowledge(act ha.Unacknowledge, done func(int64, error)) {
 		})
 	}
 	if a.s.mut == mutUnackLate {
-		a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
+		a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 			reply(g.unprotect(act.VMID.String()))
 		}, func(error) {
 			a.s.after(5*time.Second, &a.node.agentProc, func() {
@@ -415,7 +415,7 @@ func (a *agent) doStop(act ha.Stop, done func(int64, error)) {
 	a.stopGuest(q, timeout, func(err error) { done(0, err) })
 }
 
-// couldStart is the response of a relocation's target.
+// couldStart simulates asking the target of a relocation whether it could start the guest.
 func (a *agent) couldStart(g *guest, to *node) bool {
 	return to.agentProc.runs() && a.s.linked(a.node, to) && g.storage.reachable(to)
 }
@@ -431,11 +431,11 @@ func (a *agent) doDiscard(act ha.Discard, done func(int64, error)) {
 			done(0, intent.err)
 			return
 		}
-		a.get(a.s.fileKey(a.node.name, act.VMID), func(conf reply) {
+		a.get(a.s.configKey(a.node.name, act.VMID), func(conf reply) {
 			switch {
 			case conf.err != nil:
 				done(0, conf.err)
-			case intent.rec.mod != 0 || conf.rec.mod != 0 && !(act.Incoming && q.waits):
+			case intent.rec.mod != 0 || conf.rec.mod != 0 && !(act.Incoming && q.awaitsMigration):
 				done(0, model.ErrConflict)
 			default:
 				a.destroy(q, func() { done(0, nil) })
@@ -455,7 +455,7 @@ func (a *agent) doHandover(act ha.Handover, done func(int64, error)) {
 		done(0, model.ErrBusy)
 		return
 	}
-	from := a.s.fileKey(act.From, act.VMID)
+	from := a.s.configKey(act.From, act.VMID)
 	a.get(from, func(rep reply) {
 		conf, ok := rep.rec.val.(*guestConf)
 		switch {
@@ -466,7 +466,7 @@ func (a *agent) doHandover(act ha.Handover, done func(int64, error)) {
 			done(0, model.ErrConflict)
 			return
 		}
-		ops := []op{{from, nil}, {a.s.fileKey(act.To, act.VMID), conf}}
+		ops := []op{{from, nil}, {a.s.configKey(act.To, act.VMID), conf}}
 		if act.Protected {
 			ops = append(ops, op{model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: act.To}})
 		}

@@ -12,11 +12,11 @@ import (
 const guestNetwork = "vmbr0"
 
 const (
-	// lossSeen is how long a node needs to be sure of a loss; see internal/agent.
-	lossSeen = 6 * time.Second
-	// lossOver is how long after its end a loss still justifies a move. A decision made before a loss of quorum is
-	// executed afterwards.
-	lossOver = 150 * time.Second
+	// lossDetectionDelay is how long a node needs to confirm the loss of a storage or network; see internal/agent.
+	lossDetectionDelay = 6 * time.Second
+	// moveGracePeriod is how long after its end a loss still justifies moving a guest away, because a decision made
+	// before a loss of quorum is executed once quorum returns.
+	moveGracePeriod = 150 * time.Second
 )
 
 // losses counts a node's storage and network faults.
@@ -26,18 +26,18 @@ type losses struct {
 	until   time.Duration // until then, a past loss justifies moves
 }
 
-// lose records a loss, and returns the function that ends it.
+// lose records the loss of a storage or network in count, and returns the function that ends it.
 func (n *node) lose(count *int) (back func()) {
 	*count++
-	n.scheduleHealthCheck(lossSeen)
+	n.scheduleHealthCheck(lossDetectionDelay)
 	return func() {
 		*count--
-		n.lost.until = n.s.now + lossOver
+		n.lost.until = n.s.now + moveGracePeriod
 		n.scheduleHealthCheck(time.Second)
 	}
 }
 
-// unhealthy reports whether a loss gives guests a reason to leave.
+// unhealthy reports whether a current or recent loss justifies moving guests away from the node.
 func (n *node) unhealthy() bool {
 	return n.lost.network+n.lost.storage > 0 || n.lost.until > n.s.now
 }
@@ -52,7 +52,7 @@ func (n *node) scheduleHealthCheck(in time.Duration) {
 // publishHealth updates the node's health record.
 func (a *agent) publishHealth() {
 	n := a.node
-	if a.publishing || a.view.prot == nil {
+	if a.publishing || a.view.protected == nil {
 		return
 	}
 	var want ha.NodeHealth
@@ -77,7 +77,7 @@ func (a *agent) publishHealth() {
 	a.publishing = true
 	a.s.trace(n, "agent: health is %+v", want)
 	a.txn([]cond{{key, rec.mod}}, []op{{key, val}}, func(reply) {
-		a.s.after(time.Second, &n.agentProc, func() { // repeat until the record is current
+		a.s.after(time.Second, &n.agentProc, func() { // check again, until the record is current
 			a.publishing = false
 			a.publishHealth()
 		})
@@ -103,14 +103,14 @@ func (g *guest) injectFault(with ha.GuestFault, in time.Duration) {
 			q.fault = with
 			s.trace(q.n, "qemu: %s is %s", q, with)
 			if q.n.agent != nil {
-				q.n.agent.kick()
+				q.n.agent.wakeWorker()
 			}
 		})
 		return
 	}
 }
 
-// doReset is system_reset.
+// doReset simulates QMP's system_reset.
 func (a *agent) doReset(act ha.Reset, done func(int64, error)) {
 	q := a.proc(act.VMID)
 	if q == nil {
@@ -135,6 +135,6 @@ func (a *agent) doReset(act ha.Reset, done func(int64, error)) {
 func (c *checks) guestReset(q *qemu) {
 	c.s.trace(q.n, "qemu: %s was reset", q)
 	if q.fault == "" || !slices.Contains(q.g.resetOn(), q.fault) {
-		c.broken(ruleReset, "%s was reset although its health state is %q", q, q.fault)
+		c.violate(ruleReset, "%s was reset although its health state is %q", q, q.fault)
 	}
 }

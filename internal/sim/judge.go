@@ -13,16 +13,16 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// Verdict is the result of a scenario.
+// Verdict is the result of a scenario, compared with the outcome in the reference, Proxmox VE's HA manager.
 type Verdict struct {
 	Name  string `json:"name"`
 	Class string `json:"class"`
 	OK    bool   `json:"ok"`
 	// Differs lists each deviation from the expected outcome.
 	Differs []string `json:"differs,omitempty"`
-	// Accepted is why the deviations are correct. Differs then matches an Exception exactly, and OK is set.
+	// Accepted is the reason why the deviations are correct. Differs then matches an Exception exactly, and OK is set.
 	Accepted string `json:"accepted,omitempty"`
-	// Balance compares a different placement with the reference's, in a scenario about balance.
+	// Balance compares the placement with the reference's if they differ in a scenario about load balancing.
 	Balance string `json:"balance,omitempty"`
 	// Recovery is the longest recovery as a percentage of the reference's; 0 if there was none.
 	Recovery int `json:"recovery_percent,omitempty"`
@@ -77,7 +77,8 @@ func (v *Verdict) differs(format string, args ...any) {
 	v.Differs = append(v.Differs, fmt.Sprintf(format, args...))
 }
 
-// judge compares the six outcomes that count.
+// judge compares the outcome with the reference's: each guest's node, state and running process, its number of moves,
+// its downtime, and the nodes that must not be fenced.
 func (s *sim) judge(v *Verdict) {
 	sc := s.scenario
 	if s.violation != nil {
@@ -139,8 +140,8 @@ func (s *sim) judgeBalance(v *Verdict, elsewhere []string) {
 
 // imbalance returns a placement's imbalance as package place measures it.
 func (s *sim) imbalance(where func(*guest) string) float64 {
-	center, _ := s.store.data[datacenterKey].val.(*datacenter)
-	c := place.Cluster{Mode: center.policy.Placing, Memory: place.Memory{Percent: place.Unbounded}}
+	dc, _ := s.store.data[datacenterKey].val.(*datacenter)
+	c := place.Cluster{Mode: dc.policy.Placing, Memory: place.Memory{Percent: place.Unbounded}}
 	for _, n := range s.nodes {
 		pn := place.Node{
 			Name: n.name, State: place.Online, MemoryMiB: n.spec.memoryMiB, CPUs: n.spec.cpus, Measured: true,
@@ -172,7 +173,7 @@ func (s *sim) final(g *guest) (node, class string, running bool) {
 	for _, q := range g.qemus {
 		running = running || q.writes()
 	}
-	if _, ok := s.present().states[g.id]; !ok {
+	if _, ok := s.currentResources().states[g.id]; !ok {
 		return node, "unmanaged", running
 	}
 	st, _ := s.store.data[model.HAStatusPrefix+g.sid].val.(ha.Status)
@@ -199,7 +200,7 @@ func classOf(state string) string {
 func (s *sim) judgeOutages(v *Verdict, g *guest) {
 	var ours, longest, recovery float64
 	history := s.scenario.Outcome.Services[g.sid]
-	theirs, until := history.down()
+	theirs, until := history.downtime()
 	for _, o := range history.Outages {
 		if strings.HasPrefix(o.Cause, "node-death") {
 			recovery = max(recovery, o.Seconds)
@@ -214,7 +215,7 @@ func (s *sim) judgeOutages(v *Verdict, g *guest) {
 	if ours > theirs+1 && ours > 3 && !back {
 		v.differs("%s was down for %.1f s (reference: %.0f s)", g.sid, ours, theirs)
 	}
-	if recovery > 0 && len(g.outages) > 0 && !s.waits(g) {
+	if recovery > 0 && len(g.outages) > 0 && !s.recoveryWaits(g) {
 		v.Recovery = max(v.Recovery, int(100*longest/recovery))
 		if longest > 0.15*recovery {
 			v.differs("%s recovered after %.1f s, more than 15 %% of the reference's %.0f s", g.sid, longest, recovery)
@@ -222,8 +223,8 @@ func (s *sim) judgeOutages(v *Verdict, g *guest) {
 	}
 }
 
-// waits reports whether the guest's recovery had to wait for a user or a node.
-func (s *sim) waits(g *guest) bool {
+// recoveryWaits reports whether the guest's recovery had to wait for a user or a node.
+func (s *sim) recoveryWaits(g *guest) bool {
 	for _, c := range s.scenario.commands {
 		if c.at > 120*time.Second && (strings.HasPrefix(c.command, "power") || strings.HasPrefix(c.command, "crm") ||
 			strings.Contains(c.command, g.sid)) {
@@ -236,7 +237,7 @@ func (s *sim) waits(g *guest) bool {
 // Exception is a scenario whose outcome rightly differs from the reference's.
 type Exception struct {
 	Name, Reason string
-	// Differs lists all expected deviations as a Verdict words them. Any other deviation, or a missing one, is a
+	// Differs lists all expected deviations, worded as in a Verdict. Any other deviation, or a missing one, is a
 	// failure.
 	Differs []string
 }

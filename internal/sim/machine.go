@@ -21,7 +21,8 @@ type quirks struct {
 // iTCOTimeout is the shortest countdown of an iTCO watchdog.
 const iTCOTimeout = 3 * time.Second
 
-// drawQuirks has its own random numbers, so that the quirks change nothing else about a seed's cluster.
+// drawQuirks gives nodes random quirks. It has its own random numbers, so that it changes nothing else about a seed's
+// cluster.
 func (s *sim) drawQuirks() {
 	r := newRNG(s.seed ^ 0x9a1c)
 	intel := s.seed%2 == 0
@@ -44,8 +45,8 @@ func (n *node) guardParams() lease.Params {
 	return n.s.params.WithWatchdog(iTCOTimeout, 2*iTCOTimeout)
 }
 
-// watchdogFires returns the real time from the last feed until the watchdog resets the machine.
-func (n *node) watchdogFires() time.Duration {
+// watchdogDelay returns the actual time from the last feed until the watchdog resets the machine.
+func (n *node) watchdogDelay() time.Duration {
 	if n.quirks.countdowns == 0 {
 		return n.s.params.Watchdog
 	}
@@ -60,8 +61,8 @@ func (n *node) confirmsFrozen(g *cgroup) bool {
 	return !n.quirks.kernelThreads || g.q == nil || n.s.mut != mutEventsOnly
 }
 
-// reboot is reboot(2): the kernel stops the watchdog and then shuts down each device, which can take long. The calling
-// guard never returns, and the kernel can still send the writes that it has queued.
+// reboot simulates reboot(2): the kernel stops the watchdog and then shuts down each device, which can take long. The
+// calling guard never returns, and the kernel can still send the writes that it has queued.
 func (n *node) reboot(why string) {
 	n.watchdog.armed = false
 	n.s.stop(&n.guardProc)

@@ -23,8 +23,8 @@ func (s *sim) setMode(mode ha.Mode) {
 	s.edit(func() []op { return []op{{model.HAModeKey, s.mode}} })
 }
 
-// maintain puts a node in maintenance.
-func (s *sim) maintain(f *Fault, n *node) func() {
+// startMaintenance puts a node in maintenance, and returns the function that ends it.
+func (s *sim) startMaintenance(f *Fault, n *node) func() {
 	n.allowMoves(min(s.now+f.For, max(s.plan.Over, s.now)))
 	s.request(n, func(q *ha.NodeRequest) { q.Maintenance = true })
 	return func() { s.request(n, func(q *ha.NodeRequest) { q.Maintenance = false }) }
@@ -50,7 +50,8 @@ func (s *sim) disarm(f *Fault, n *node, r *rng) func() {
 	if !timed {
 		return arm
 	}
-	s.at(max(s.plan.Over, s.now), nil, arm) // the wall clocks may have jumped
+	// arm it in any case, because a jump of the wall clocks can postpone the expiry
+	s.at(max(s.plan.Over, s.now), nil, arm)
 	return nil
 }
 
@@ -100,9 +101,9 @@ func (s *sim) userShutsDown(f *Fault, n *node, r *rng) {
 
 // lastShutdown is a node's last graceful shutdown and its boot.
 type lastShutdown struct {
-	how  ha.ShutdownKind
-	boot string
-	left time.Duration // when it set Left
+	how        ha.ShutdownKind
+	boot       string
+	recordedAt time.Duration // when it recorded its clean shutdown in the liveness record
 }
 
 // keepOff leaves at most one node powered off for the rest of the run, so that its guests must be recovered without it.
@@ -116,19 +117,19 @@ func (n *node) keepOff(stayOff bool) {
 
 // allowMoves records that a user's action justifies moves away from the node until the given time, and a while longer.
 func (n *node) allowMoves(until time.Duration) {
-	n.movesAllowedUntil = max(n.movesAllowedUntil, until+lossOver)
+	n.movesAllowedUntil = max(n.movesAllowedUntil, until+moveGracePeriod)
 }
 
-// lostFor reports whether a guest cannot be recovered from the node that stays off: it waits for that node by policy,
-// or it was not acknowledged there.
-func (s *sim) lostFor(g *guest) bool {
+// unrecoverable reports whether a guest cannot be recovered from the node that stays off: either the shutdown policy
+// makes it wait for that node, or it has no protection record for that node.
+func (s *sim) unrecoverable(g *guest) bool {
 	n := s.poweredOff
 	if n == nil || s.owner(g) != n {
 		return false
 	}
 	live, _ := s.store.data[model.LivePrefix+n.name].val.(model.Live)
 	p, _ := s.store.data[model.ProtectedPrefix+g.id.String()].val.(model.Protected)
-	return s.awaited(n, live) || p.Node != n.name
+	return s.guestsAwait(n, live) || p.Node != n.name
 }
 
 // fenceExemption returns why a node that has shut down gracefully must not be fenced yet, or "".
@@ -136,9 +137,9 @@ func (s *sim) fenceExemption(n *node, was model.Live) string {
 	switch {
 	case !was.Left || n.lastShutdown.boot != was.BootID:
 		return ""
-	case s.freezes(n.lastShutdown.how):
+	case s.guestsWaitDuring(n.lastShutdown.how):
 		return "its guests are waiting for it"
-	case n.lastShutdown.how == ha.NodeReboot && s.now-n.lastShutdown.left < s.haParams.RebootTimeout*99/100:
+	case n.lastShutdown.how == ha.NodeReboot && s.now-n.lastShutdown.recordedAt < s.haParams.RebootTimeout*99/100:
 		return "it has only just started rebooting"
 	}
 	return ""

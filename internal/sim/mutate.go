@@ -93,7 +93,8 @@ const (
 	mutLast
 )
 
-// Mutation describes a planted bug, which falsifies an input or output of the core.
+// Mutation describes a deliberately planted bug, which falsifies an input or output of the core. The simulator must
+// detect each one.
 type Mutation struct {
 	Name string `json:"name"`
 	What string `json:"what"`
@@ -135,18 +136,18 @@ func Mutations() []Mutation {
 		{"renew-uncompared", "a renewal is unconditional, so it undoes fencing", 54, ruleEpoch, mutRenewUncompared},
 		{
 			"renew-without-guard", "a node renews its lease although its guard does not respond",
-			80, ruleGuardless, mutRenewWithoutGuard,
+			80, ruleGuardResponds, mutRenewWithoutGuard,
 		},
-		{"fenced-ignored", "a fenced node registers without killing its guests", 149, ruleClean, mutFencedIgnored},
+		{"fenced-ignored", "a fenced node registers without killing its guests", 149, ruleOldGuestsDead, mutFencedIgnored},
 		{
 			"wait-skipped", "the recovering node acts on suspicion without waiting for the lease to expire",
-			4, ruleProof, mutNoWait,
+			4, ruleTakeoverSafe, mutNoWait,
 		},
-		{"wait-short", "the recovering node waits only half the required time", 4, ruleProof, mutShortWait},
+		{"wait-short", "the recovering node waits only half the required time", 4, ruleTakeoverSafe, mutShortWait},
 		{
 			"drift-sign",
 			"the recovering node subtracts the clock error and the in-flight write allowance instead of adding them",
-			4, ruleProof, mutDriftSign,
+			4, ruleTakeoverSafe, mutDriftSign,
 		},
 		{
 			"cut-uncompared", "the fencing transaction does not compare the liveness record",
@@ -195,7 +196,7 @@ func Mutations() []Mutation {
 		{"start-unconfirmed", "a guest starts although the guard rejected it", 958, ruleGuarded, mutStartUnconfirmed},
 		{
 			"fence-epoch-off-by-one", "the epoch below which the guard kills guests is one too low",
-			149, ruleClean, mutFenceEpoch,
+			149, ruleOldGuestsDead, mutFenceEpoch,
 		},
 		{
 			"local-reads", "reads that must be linearizable are served from the node's local copy",
@@ -211,7 +212,7 @@ func Mutations() []Mutation {
 		},
 		{
 			"move-keeps-file", "a recovered guest keeps its configuration file under the old path",
-			0, ruleTwoFiles, mutMoveKeepsFile,
+			0, ruleOneConfig, mutMoveKeepsFile,
 		},
 		{
 			"live-uncompared", "neither fencing nor recovery compares the liveness record",
@@ -221,26 +222,26 @@ func Mutations() []Mutation {
 		{"backoff-none", "an action that keeps failing is repeated four times a second", 13, ruleBackoff, mutNoBackoff},
 		{
 			"cont-before-commit", "the target resumes the guest before the ownership transaction",
-			5, ruleFile, mutContBeforeCommit,
+			5, ruleOwnership, mutContBeforeCommit,
 		},
 		{
 			"commit-without-intent", "the target's transaction does not compare the migration record",
-			7, ruleProof, mutCommitWithoutIntent,
+			7, ruleTakeoverSafe, mutCommitWithoutIntent,
 		},
 		{
 			"commit-unknown-is-mine", "the target treats a lost response as a commit",
-			128, ruleFile, mutCommitUnknownIsMine,
+			128, ruleOwnership, mutCommitUnknownIsMine,
 		},
 		{
 			"bmc-uuid-ignored", "a BMC's response is accepted although the BMC belongs to another node",
-			28, ruleProof, mutBMCUUIDIgnored,
+			28, ruleTakeoverSafe, mutBMCUUIDIgnored,
 		},
-		{"bmc-error-is-off", "an unresponsive BMC counts as reporting power off", 268, ruleProof, mutBMCErrorIsOff},
+		{"bmc-error-is-off", "an unresponsive BMC counts as reporting power off", 268, ruleTakeoverSafe, mutBMCErrorIsOff},
 		{
 			"blocklist-unconfirmed", "a blocklist request is treated as effective without confirmation",
-			69, ruleProof, mutBlocklistEarly,
+			69, ruleTakeoverSafe, mutBlocklistEarly,
 		},
-		{"arrival-backdated", "the observer backdates each renewal by four seconds", 0, ruleProof, mutArrivalBackdated},
+		{"arrival-backdated", "the observer backdates each renewal by four seconds", 0, ruleTakeoverSafe, mutArrivalBackdated},
 		{"watchdog-unarmed", "the watchdog is opened but never armed", 271, ruleLease, mutWatchdogUnarmed},
 		{
 			"watchdog-slow", "the watchdog timeout is three times as long as the guard assumes",
@@ -254,7 +255,7 @@ func Mutations() []Mutation {
 		},
 		{
 			"forgets-early", "a booting node deletes its shutdown record before it has registered",
-			467, ruleNeedless, mutForgetsEarly,
+			467, ruleNeedlessFence, mutForgetsEarly,
 		},
 		{
 			"events-only", "a freeze counts only when the cgroup reports it, which a kernel thread in it prevents",
@@ -390,7 +391,7 @@ func (s *sim) observerParams() lease.Params {
 	return p
 }
 
-// leftOut reports whether a mutation omits the comparison of a key.
-func (s *sim) leftOut(key string) bool {
+// omitsComparison reports whether the mutation omits the comparison of a key.
+func (s *sim) omitsComparison(key string) bool {
 	return s.mut == mutMoveLiveUncompared && strings.HasPrefix(key, model.LivePrefix)
 }

@@ -24,7 +24,7 @@ type node struct {
 	guardProc process
 	guard     *guardDaemon
 
-	// cache is the store member's state up to the log entry applied. It outlives the agent.
+	// cache is the store member's state after the first `applied` log entries. It outlives the agent.
 	cache     map[string]record
 	wall      time.Duration // offset of its wall clock
 	applied   int
@@ -44,13 +44,13 @@ type node struct {
 	spec       nodeSpec
 	quirks     quirks
 
-	booted      int  // the boot whose guests were started
-	cfsFails    bool // a scenario denies its agent access to the store
+	booted      int  // the boot in which the start-at-boot guests were started
+	storeDenied bool // a scenario denies its agent access to the store
 	noManager   bool // a scenario stopped its manager
 	loseAnswers int
-	// added to the time that a killed process needs to exit, as if it waited for a storage
+	// fault: added to the time that a killed process needs to exit, as if it waited for a storage
 	killSlow          time.Duration
-	freezeSlow        time.Duration // added to each freeze
+	freezeSlow        time.Duration // fault: added to each freeze
 	lost              losses
 	wanted            ha.NodeRequest // what users have requested for it
 	lastShutdown      lastShutdown
@@ -65,7 +65,7 @@ type nodeSpec struct {
 	watchdog  bool
 }
 
-// watchdog is the hardware watchdog. It runs on true time.
+// watchdog is the hardware watchdog. It runs on global time.
 type watchdog struct {
 	armed bool
 	fed   time.Duration
@@ -76,23 +76,24 @@ type watchdog struct {
 
 // cgroup holds at most one QEMU.
 type cgroup struct {
-	n          *node
-	name       string
-	mark       *lease.Group // the guard's mark, for a later guard
+	n    *node
+	name string
+	// the guard's record on the cgroup, from which a restarted guard learns that it is protected
+	mark       *lease.Group
 	wantFrozen bool
 	frozen     bool
 	seenFrozen bool // it was frozen at the guard's last check
-	orders     int  // counts changes of wantFrozen, so that a late freeze does not undo a thaw
+	freezeSeq  int  // counts changes of wantFrozen, so that a late freeze does not undo a thaw
 	q          *qemu
-	gone       bool
-	block      block
+	removed    bool
+	block      networkBlock
 }
 
 // local is the node's CLOCK_BOOTTIME.
 func (n *node) local() time.Duration { return n.clk.read(n.s.now) }
 
-// onNode schedules do for a process of n at the local time.
-func (n *node) onNode(local time.Duration, p *process, do func()) { n.s.at(n.clk.when(local), p, do) }
+// atLocal schedules do for a process of n at a time on n's own clock.
+func (n *node) atLocal(local time.Duration, p *process, do func()) { n.s.at(n.clk.when(local), p, do) }
 
 // boot starts the machine, and then its processes.
 func (n *node) boot() {
@@ -114,7 +115,7 @@ func (n *node) boot() {
 		s.after(s.rng.between(300*time.Millisecond, 800*time.Millisecond), &n.machine, n.startGuard)
 		s.after(s.rng.between(time.Second, 2*time.Second), &n.machine, n.startAgent)
 	}
-	s.store.topology()
+	s.store.topologyChanged()
 }
 
 // die ends everything on the machine at once, as in a power loss, reset or kernel crash.
@@ -130,12 +131,12 @@ func (n *node) die(why string) {
 	n.guardDied = s.now
 	n.agent, n.guard = nil, nil
 	for _, q := range n.qemus {
-		q.vanish(true)
+		q.applyExit(true)
 	}
 	n.qemus, n.groups = nil, nil
 	clear(n.migrations)
 	n.lagging = true
-	s.store.topology()
+	s.store.topologyChanged()
 }
 
 // powerOff removes the power.
@@ -152,7 +153,7 @@ func (n *node) reset(why string) {
 		return
 	}
 	n.s.result.Resets++
-	n.s.check.reset(n, why)
+	n.s.check.onReset(n, why)
 	n.die(why)
 	n.crashed = false
 	n.watchdog.armed = false
@@ -167,7 +168,7 @@ func (n *node) bootLater() {
 	boots := n.boots
 	n.bmc.on(n.s.now)
 	least, most := 10*time.Second, 25*time.Second
-	if n.s.scenario != nil { // as in the reference, a reboot takes no time of its own
+	if n.s.scenario != nil { // as in Proxmox VE's HA simulator, a reboot takes almost no time
 		least, most = 2*time.Second, 3*time.Second
 	}
 	n.s.after(n.s.rng.between(least, most), nil, func() {
@@ -186,16 +187,16 @@ func (n *node) crash() {
 // feed feeds the watchdog, which arms it.
 func (n *node) feed() {
 	n.watchdog.armed, n.watchdog.fed = n.s.mut != mutWatchdogUnarmed, n.s.now
-	n.watchDog()
+	n.scheduleWatchdog()
 }
 
-// watchDog keeps one check scheduled for the watchdog's expiry.
-func (n *node) watchDog() {
+// scheduleWatchdog keeps one check scheduled for the watchdog's expiry.
+func (n *node) scheduleWatchdog() {
 	if n.watchdog.watch {
 		return
 	}
 	n.watchdog.watch = true
-	timeout := n.watchdogFires()
+	timeout := n.watchdogDelay()
 	if n.s.mut == mutWatchdogSlow {
 		timeout *= 3
 	}
@@ -206,7 +207,7 @@ func (n *node) watchDog() {
 		case n.s.now >= n.watchdog.fed+timeout+n.watchdog.late:
 			n.reset("watchdog reset")
 		default:
-			n.watchDog()
+			n.scheduleWatchdog()
 		}
 	})
 }
@@ -247,7 +248,7 @@ func (n *node) removeGroup(g *cgroup) bool {
 			break
 		}
 	}
-	g.gone = true
+	g.removed = true
 	return true
 }
 
@@ -257,11 +258,11 @@ func (g *cgroup) freeze() bool {
 		return g.frozen
 	}
 	g.wantFrozen = true
-	g.orders++
-	order := g.orders
+	g.freezeSeq++
+	order := g.freezeSeq
 	s := g.n.s
 	s.after(s.rng.between(100*time.Microsecond, 8*time.Millisecond)+g.n.freezeSlow, &g.n.machine, func() {
-		if g.orders == order && !g.gone {
+		if g.freezeSeq == order && !g.removed {
 			g.frozen = true
 			if g.q != nil {
 				g.q.freeze()
@@ -276,7 +277,7 @@ func (g *cgroup) thaw() {
 		return
 	}
 	g.wantFrozen = false
-	g.orders++
+	g.freezeSeq++
 	if !g.frozen {
 		return
 	}

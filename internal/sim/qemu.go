@@ -8,38 +8,39 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 )
 
-// qemu is one process of a guest.
+// qemu is a guest's process on one node.
 type qemu struct {
-	proc    process
-	n       *node
-	g       *guest
-	number  int
-	started time.Duration
-	state   string // query-status
-	mig     string // query-migrate's status
-	cg      *cgroup
-	dying   bool
-	frozen  bool
-	stops   int // counts freezes and thaws; a write in flight at a freeze is ordered before any write after the thaw
-	images  bool
+	proc            process
+	n               *node
+	g               *guest
+	number          int
+	started         time.Duration
+	state           string // query-status
+	migrationStatus string // query-migrate's status
+	cg              *cgroup
+	dying           bool
+	frozen          bool
+	stops           int // counts freezes and thaws; a write in flight at a freeze is ordered before any write after the thaw
+	imagesOpen      bool
 	// incoming means that it was started to receive a migration.
-	incoming bool
-	peer     *qemu // the other side of a migration
-	copying  int   // counts migrations, so that events of an earlier one are ignored
-	fresh    bool  // it has just booted
-	memoryOf *qemu // the process whose memory it received
-	wasRun   bool  // it was running when the migration began
-	brake    bool
-	sent     int64
-	rounds   int
-	listen   func(migrate.Event) // receives its migration events
-	guarded  bool                // the agent's record that the guard has it
-	waits    bool                // the agent's record that it is waiting for a migration
-	protect  bool                // it was started under the guard
-	fault    ha.GuestFault       // as detected by its node's agent
-	epoch    uint64
+	incoming        bool
+	peer            *qemu // the other side of a migration
+	migrationSeq    int   // counts migrations, so that events of an earlier one are ignored
+	fresh           bool  // it has just booted
+	memoryOf        *qemu // the process whose memory it received
+	wasRunning      bool  // it was running when the migration began
+	slowCopy        bool
+	sent            int64
+	rounds          int
+	listen          func(migrate.Event) // receives its migration events
+	guarded         bool                // the agent believes that the guard protects it
+	awaitsMigration bool                // the agent believes that it is waiting for an incoming migration
+	protect         bool                // it was started under the guard
+	fault           ha.GuestFault       // as detected by its node's agent
+	epoch           uint64
 
-	waitsForDaemon bool // a thread of a frozen container waits in the kernel, so it does not count as frozen
+	// a thread of a frozen container waits in the kernel for the storage daemon, so it does not count as frozen
+	waitsForDaemon bool
 }
 
 func (q *qemu) String() string { return fmt.Sprintf("%s/%s#%d", q.n.name, q.g.sid, q.number) }
@@ -52,8 +53,8 @@ const (
 	qmpDelay     = 300 * time.Microsecond
 	qmpTimeout   = 10 * time.Second
 	queryTimeout = 2 * time.Second
-	startLeast   = 60 * time.Millisecond
-	startMost    = 300 * time.Millisecond
+	minStartTime = 60 * time.Millisecond
+	maxStartTime = 300 * time.Millisecond
 )
 
 // launch creates the process in its cgroup. It fails if the image is locked, the storage is unreachable, or a start
@@ -76,11 +77,11 @@ func (n *node) launch(g *guest, incoming bool) (*qemu, startError) {
 		return nil, startLocked
 	}
 	if g.isContainer() && incoming {
-		s.check.broken(ruleFile, "%s was migrated live to %s", g.sid, n.name)
+		s.check.violate(ruleOwnership, "%s was migrated live to %s", g.sid, n.name)
 	}
 	s.processes++
 	q := &qemu{
-		n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, waits: incoming, fresh: !incoming,
+		n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, awaitsMigration: incoming, fresh: !incoming,
 	}
 	q.proc.begin()
 	q.state = "inmigrate"
@@ -111,7 +112,7 @@ const (
 
 // open opens and locks the images.
 func (q *qemu) open() {
-	q.images = true
+	q.imagesOpen = true
 	q.g.locked = q
 }
 
@@ -123,7 +124,7 @@ func (q *qemu) run() {
 	q.state = "running"
 	q.n.s.trace(q.n, "qemu: %s is running", q)
 	if q.writes() {
-		q.g.canWrite(q)
+		q.g.startsWriting(q)
 	}
 }
 
@@ -148,7 +149,7 @@ func (q *qemu) freeze() {
 		q.g.stopsWriting(q, true)
 	}
 	if q.g.isContainer() {
-		q.freezePayload()
+		q.freezeContainer()
 	}
 }
 
@@ -160,7 +161,7 @@ func (q *qemu) thaw() {
 	q.stops++
 	q.n.s.trace(q.n, "qemu: %s is thawed", q)
 	if q.writes() {
-		q.g.canWrite(q)
+		q.g.startsWriting(q)
 	}
 	q.n.s.resume(&q.proc)
 }
@@ -171,7 +172,7 @@ func (q *qemu) end(why string) {
 		return
 	}
 	n := q.n
-	q.vanish(why != "quit")
+	q.applyExit(why != "quit")
 	n.s.trace(n, "qemu: %s exited: %s", q, why)
 	for i, o := range n.qemus {
 		if o == q {
@@ -187,11 +188,11 @@ func (q *qemu) end(why string) {
 	}
 }
 
-// vanish applies the effects of the process's exit on its disk and its migration peer.
-func (q *qemu) vanish(unclean bool) {
+// applyExit applies the effects of the process's exit on its disk and its migration peer.
+func (q *qemu) applyExit(unclean bool) {
 	wrote := q.writes()
 	q.proc.end()
-	q.images = false
+	q.imagesOpen = false
 	if q.g.locked == q {
 		q.g.locked = nil
 	}
@@ -245,29 +246,29 @@ func (q *qemu) notify(ev migrate.Event) {
 // migrateTo begins to copy the memory to dst.
 func (q *qemu) migrateTo(dst *qemu) {
 	s := q.n.s
-	q.peer, q.mig, q.wasRun = dst, "setup", q.state == "running"
-	q.copying++
-	q.rounds, q.sent, q.brake = 0, 0, false
-	copying := q.copying
+	q.peer, q.migrationStatus, q.wasRunning = dst, "setup", q.state == "running"
+	q.migrationSeq++
+	q.rounds, q.sent, q.slowCopy = 0, 0, false
+	seq := q.migrationSeq
 	if dst == nil || !dst.proc.up || !s.linked(q.n, dst.n) {
-		q.fail(copying)
+		q.fail(seq)
 		return
 	}
-	dst.peer, dst.mig = q, "active"
-	dst.copying++
-	s.after(5*time.Millisecond, &q.proc, func() { q.round(copying) })
+	dst.peer, dst.migrationStatus = q, "active"
+	dst.migrationSeq++
+	s.after(5*time.Millisecond, &q.proc, func() { q.round(seq) })
 }
 
 // round is one round of the copy.
-func (q *qemu) round(copying int) {
-	if q.copying != copying || q.mig != "setup" && q.mig != "active" {
+func (q *qemu) round(seq int) {
+	if q.migrationSeq != seq || q.migrationStatus != "setup" && q.migrationStatus != "active" {
 		return
 	}
 	s, dst := q.n.s, q.peer
-	if q.mig == "setup" {
-		s.phase(q, phaseSetup)
+	if q.migrationStatus == "setup" {
+		s.reachPhase(q, phaseSetup)
 	}
-	q.mig = "active"
+	q.migrationStatus = "active"
 	linked := s.linked(q.n, dst.n) && s.linked(dst.n, q.n) && !dst.frozen
 	if linked {
 		q.rounds++
@@ -276,115 +277,115 @@ func (q *qemu) round(copying int) {
 	if q.g.failMoves > 0 && linked && s.rng.chance(50) {
 		q.g.failMoves--
 		s.count(faultMoveFails)
-		q.fail(copying)
+		q.fail(seq)
 		return
 	}
-	if linked && q.rounds >= 3 && !q.brake {
+	if linked && q.rounds >= 3 && !q.slowCopy {
 		wrote := q.state == "running"
-		s.phase(q, phaseSwitchover)
+		s.reachPhase(q, phaseSwitchover)
 		q.halt("finish-migrate")
 		if wrote {
 			q.notify(migrate.Stopped{})
 		}
-		s.after(s.rng.between(3*time.Millisecond, 25*time.Millisecond), &q.proc, func() { q.finish(copying) })
+		s.after(s.rng.between(3*time.Millisecond, 25*time.Millisecond), &q.proc, func() { q.finish(seq) })
 		return
 	}
-	s.after(s.rng.between(50*time.Millisecond, 400*time.Millisecond), &q.proc, func() { q.round(copying) })
+	s.after(s.rng.between(50*time.Millisecond, 400*time.Millisecond), &q.proc, func() { q.round(seq) })
 }
 
 // finish sends the last byte. After that, the migration cannot fail on the source.
-func (q *qemu) finish(copying int) {
-	if q.copying != copying || q.mig != "active" {
+func (q *qemu) finish(seq int) {
+	if q.migrationSeq != seq || q.migrationStatus != "active" {
 		return
 	}
 	s, dst := q.n.s, q.peer
 	if !s.linked(q.n, dst.n) && s.rng.chance(50) {
 		// The kernel does not accept the last byte, so the stream waits.
-		s.after(100*time.Millisecond, &q.proc, func() { q.finish(copying) })
+		s.after(100*time.Millisecond, &q.proc, func() { q.finish(seq) })
 		return
 	}
-	q.mig, q.state = "completed", "postmigrate"
-	q.images = false
+	q.migrationStatus, q.state = "completed", "postmigrate"
+	q.imagesOpen = false
 	if q.g.locked == q {
 		q.g.locked = nil
 	}
 	q.notify(migrate.Migration{Status: "completed"})
-	s.phase(q, phaseCompleted)
-	dst.receive(q, dst.copying)
+	s.reachPhase(q, phaseCompleted)
+	dst.receive(q, dst.migrationSeq)
 }
 
 // receive delivers the last byte to the target, retrying as TCP would.
-func (q *qemu) receive(src *qemu, copying int) {
+func (q *qemu) receive(src *qemu, seq int) {
 	s := q.n.s
-	if !q.proc.up || q.copying != copying || q.mig != "active" {
+	if !q.proc.up || q.migrationSeq != seq || q.migrationStatus != "active" {
 		return
 	}
 	if !s.linked(src.n, q.n) {
 		if src.proc.up {
-			s.after(200*time.Millisecond, nil, func() { q.receive(src, copying) })
+			s.after(200*time.Millisecond, nil, func() { q.receive(src, seq) })
 		}
 		return
 	}
 	s.after(s.delay(src.n, q.n), &q.proc, func() {
-		if q.copying != copying || q.mig != "active" {
+		if q.migrationSeq != seq || q.migrationStatus != "active" {
 			return
 		}
-		q.mig, q.state, q.memoryOf = "completed", "paused", src
+		q.migrationStatus, q.state, q.memoryOf = "completed", "paused", src
 		q.fault = src.fault
 		q.peer, src.peer = nil, nil
-		s.phase(src, phaseReceived)
+		s.reachPhase(src, phaseReceived)
 		q.notify(migrate.Migration{Status: "completed"})
 	})
 }
 
 // fail ends the migration on the source, where QEMU resumes by itself.
-func (q *qemu) fail(copying int) {
-	if q.copying != copying || q.mig == "completed" {
+func (q *qemu) fail(seq int) {
+	if q.migrationSeq != seq || q.migrationStatus == "completed" {
 		return
 	}
-	q.mig = "failed"
+	q.migrationStatus = "failed"
 	dst := q.peer
 	q.peer = nil
 	if q.state == "finish-migrate" {
-		if q.wasRun {
+		if q.wasRunning {
 			q.run()
 		} else {
 			q.state = "paused"
 		}
 	}
 	q.notify(migrate.Migration{Status: "failed"})
-	if dst != nil && dst.peer == q && dst.mig == "active" {
-		dst.peer, dst.mig = nil, "failed"
+	if dst != nil && dst.peer == q && dst.migrationStatus == "active" {
+		dst.peer, dst.migrationStatus = nil, "failed"
 		dst.notify(migrate.Migration{Status: "failed"})
 	}
 }
 
 // lostPeer handles the exit of the other side's process.
 func (q *qemu) lostPeer() {
-	s, copying := q.n.s, q.copying
+	s, seq := q.n.s, q.migrationSeq
 	s.after(s.rng.between(100*time.Microsecond, 300*time.Microsecond), &q.proc, func() {
-		if q.copying != copying {
+		if q.migrationSeq != seq {
 			return
 		}
 		if q.incoming && q.state == "inmigrate" {
 			q.peer = nil
-			if q.mig == "active" {
-				q.mig = "failed"
+			if q.migrationStatus == "active" {
+				q.migrationStatus = "failed"
 				q.notify(migrate.Migration{Status: "failed"})
 			}
 			return
 		}
-		q.fail(copying)
+		q.fail(seq)
 	})
 }
 
 // cancel is migrate_cancel.
 func (q *qemu) cancel() {
-	switch q.mig {
+	switch q.migrationStatus {
 	case "setup", "active":
-		copying := q.copying
-		q.fail(copying)
-		q.mig = "cancelled"
+		seq := q.migrationSeq
+		q.fail(seq)
+		q.migrationStatus = "cancelled"
 	}
 }
 
@@ -396,7 +397,7 @@ func (q *qemu) cont() bool {
 	if q.state == "inmigrate" {
 		return false
 	}
-	if g := q.g; !q.images && g.storage.locks && g.locked != nil && g.locked != q && g.locked.proc.up {
+	if g := q.g; !q.imagesOpen && g.storage.locks && g.locked != nil && g.locked != q && g.locked.proc.up {
 		return false
 	}
 	q.open()

@@ -16,7 +16,7 @@ type sabotage struct {
 	series map[attempter]*attempts
 }
 
-// attempter is one state machine's work on one subject.
+// attempter identifies one state machine of one agent, and the key of the action that it retries.
 type attempter struct {
 	agent        *agent
 	machine, key string
@@ -94,7 +94,7 @@ func (s *sim) requestMove(n *node, g *guest, c ha.Command) {
 	}
 }
 
-// sabotaged reports whether the action fails by a fault, and then answers it.
+// sabotaged reports whether an injected fault makes the action fail. If so, it also reports the failure to done.
 func (a *agent) sabotaged(machine string, act ha.Action, done func(int64, error)) bool {
 	s, f := a.s, a.s.sabotaged
 	if f == nil || f.action != fmt.Sprintf("%T", act) {
@@ -109,7 +109,7 @@ func (a *agent) sabotaged(machine string, act ha.Action, done func(int64, error)
 	t.count++
 	// This rate allows for a move that is abandoned and requested again, which restarts its backoff.
 	if lasted := s.now - t.first; t.count > 30+int(lasted/time.Second) {
-		s.check.broken(ruleBackoff, "the %s of %s tried %q %d times in %v", machine, a.node.name, act.Key(), t.count,
+		s.check.violate(ruleBackoff, "the %s of %s tried %q %d times in %v", machine, a.node.name, act.Key(), t.count,
 			lasted)
 	}
 	s.after(time.Millisecond, &a.node.agentProc, func() { done(0, f.err) })

@@ -90,8 +90,8 @@ type scenarioHistory struct {
 	Stops   [][]any          `json:"stops"`  // second, node, cause
 }
 
-// down returns the service's total downtime between stops and starts, and the time of its last start, in seconds.
-func (h scenarioHistory) down() (sum, last float64) {
+// downtime returns the service's total downtime between stops and starts, and the time of its last start, in seconds.
+func (h scenarioHistory) downtime() (sum, last float64) {
 	for _, stop := range h.Stops {
 		from, _ := stop[0].(float64)
 		for _, start := range h.Starts {
@@ -216,9 +216,9 @@ func (s *sim) seedScenario(sc *Scenario) error {
 		g := s.addGuest(kind, id, conf)
 		g.load = ha.Load{CPU: sc.Inputs.Dynamic[sid].CPU, MemoryMiB: int64(sc.Inputs.Dynamic[sid].Mem) >> 20}
 		if kind == "fa" {
-			g.encodeFailures(id.String())
+			g.decodeFailures(id.String())
 		}
-		s.store.seed(s.fileKey(svc.Node, id), conf)
+		s.store.seed(s.configKey(svc.Node, id), conf)
 		writeSection(&text, sid, svc)
 	}
 	all, err := pveconf.ParseHAResources([]byte(text.String()))
@@ -236,12 +236,12 @@ func (s *sim) seedScenario(sc *Scenario) error {
 	ruleList, all = pveconf.GroupsToRules(groups, ruleList, all)
 	s.store.seed(haResourcesKey, resourcesOf(all))
 	s.store.seed(haRulesKey, compileRules(ruleList, s.nodes))
-	center, err := readDatacenter(centerText(sc.Inputs.Center))
+	dc, err := readDatacenter(datacenterText(sc.Inputs.Center))
 	if err != nil {
 		return err
 	}
-	center.policy.Memory.Percent = place.Unbounded
-	s.store.seed(datacenterKey, center)
+	dc.policy.Memory.Percent = place.Unbounded
+	s.store.seed(datacenterKey, dc)
 	s.seedStatus(sc)
 	return nil
 }
@@ -324,12 +324,12 @@ func sections(list []map[string]any) string {
 	return b.String()
 }
 
-func centerText(center map[string]map[string]any) string {
+func datacenterText(dc map[string]map[string]any) string {
 	var b strings.Builder
-	for _, name := range slices.Sorted(maps.Keys(center)) {
+	for _, name := range slices.Sorted(maps.Keys(dc)) {
 		var props []string
-		for _, key := range slices.Sorted(maps.Keys(center[name])) {
-			props = append(props, key+"="+configValue(center[name][key]))
+		for _, key := range slices.Sorted(maps.Keys(dc[name])) {
+			props = append(props, key+"="+configValue(dc[name][key]))
 		}
 		fmt.Fprintf(&b, "%s: %s\n", name, strings.Join(props, ","))
 	}
@@ -360,10 +360,10 @@ func (l scenarioLoad) apply(c *guestConf) {
 	}
 }
 
-// encodeFailures reads the injected failures from the digits of a service of type fa: index, failing starts, failing
-// moves, cannot be stopped, exists, and the only node on which starts fail. The format is inferred from the reference's
-// outcomes.
-func (g *guest) encodeFailures(digits string) {
+// decodeFailures reads the injected failures from the digits of a service of type fa, the reference's failing test
+// resource: index, failing starts, failing moves, cannot be stopped, exists, and the only node on which starts fail.
+// The format is inferred from the reference's outcomes.
+func (g *guest) decodeFailures(digits string) {
 	d := make([]int, 6)
 	for i := range min(len(digits), len(d)) {
 		d[i] = int(digits[i] - '0')

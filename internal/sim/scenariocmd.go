@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// command executes one command of a scenario. Commands that only control the reference's harness (skip-round, versions)
-// are ignored.
+// command executes one command of a scenario. Commands that only control Proxmox VE's test harness (skip-round,
+// versions) are ignored.
 func (s *sim) command(text string) error {
 	w := strings.Fields(text)
 	s.trace(nil, "COMMAND %s", text)
@@ -44,8 +44,8 @@ func (s *sim) command(text string) error {
 	case "crm":
 		return s.managerCommand(n, w[2:])
 	case "cfs":
-		n.cfsFails = len(w) > 3 && w[2] == "rw" && w[3] == "fail"
-		if a := n.agent; a != nil && !n.cfsFails {
+		n.storeDenied = len(w) > 3 && w[2] == "rw" && w[3] == "fail"
+		if a := n.agent; a != nil && !n.storeDenied {
 			a.ha.changed(a)
 		}
 	default:
@@ -80,7 +80,7 @@ func (s *sim) network(n *node, on bool) {
 			}
 		}
 	}
-	s.changed()
+	s.topologyChanged()
 }
 
 // managerCommand executes one of the reference's crm commands.
@@ -115,7 +115,7 @@ func (s *sim) write(ops ...op) { s.edit(func() []op { return ops }) }
 // edit commits the writes that mk returns at that time.
 func (s *sim) edit(mk func() []op) {
 	l := s.store.leader
-	if l == nil || l.agent == nil || !s.store.majority(l) {
+	if l == nil || l.agent == nil || !s.store.hasMajority(l) {
 		s.after(200*time.Millisecond, nil, func() { s.edit(mk) })
 		return
 	}
@@ -124,8 +124,8 @@ func (s *sim) edit(mk func() []op) {
 	}
 }
 
-// present returns the store's current ha/resources.cfg.
-func (s *sim) present() *resources {
+// currentResources returns the store's current ha/resources.cfg.
+func (s *sim) currentResources() *resources {
 	res, _ := s.store.data[haResourcesKey].val.(*resources)
 	return res
 }
@@ -133,7 +133,7 @@ func (s *sim) present() *resources {
 // setState writes a requested state, together with further writes.
 func (s *sim) setState(g *guest, state pveconf.HAState, more ...op) {
 	s.edit(func() []op {
-		res := s.present()
+		res := s.currentResources()
 		conf, ok := res.config[g.id]
 		if !ok {
 			conf = ha.Resource{MaxRestart: 1, MaxRelocate: 1, Kind: g.kind()}
@@ -176,7 +176,7 @@ func (s *sim) serviceCommand(w []string) error {
 		sec, _ := strconv.Atoi(arg)
 		s.setState(g, pveconf.HAStopped, op{key, ha.Command{Kind: ha.CommandStop, TimeoutSeconds: sec}})
 	case "delete":
-		s.edit(func() []op { return []op{{haResourcesKey, s.present().with(g.id, "", ha.Resource{})}} })
+		s.edit(func() []op { return []op{{haResourcesKey, s.currentResources().with(g.id, "", ha.Resource{})}} })
 	case "lock", "unlock":
 		s.setLock(g, w[2] == "lock", arg)
 	case "manual-migrate":
@@ -219,18 +219,18 @@ func (s *sim) addService(kind string, id model.VMID, w []string) error {
 		load := s.scenario.Inputs.Dynamic[sid]
 		g.load = ha.Load{CPU: load.CPU, MemoryMiB: int64(load.Mem) >> 20}
 		if kind == "fa" {
-			g.encodeFailures(id.String())
+			g.decodeFailures(id.String())
 		}
 	}
 	file := func() []op {
 		if s.owner(g) != nil {
 			return nil
 		}
-		return []op{{s.fileKey(w[0], id), g.conf}}
+		return []op{{s.configKey(w[0], id), g.conf}}
 	}
 	add := func() {
 		s.edit(func() []op {
-			res := s.present().with(g.id, state, ha.Resource{MaxRestart: 1, MaxRelocate: 1, Kind: g.kind()})
+			res := s.currentResources().with(g.id, state, ha.Resource{MaxRestart: 1, MaxRelocate: 1, Kind: g.kind()})
 			return append(file(), op{haResourcesKey, res})
 		})
 	}
@@ -271,7 +271,7 @@ func (s *sim) setLock(g *guest, lock bool, name string) {
 		if n == nil {
 			return nil
 		}
-		conf := *s.store.data[s.fileKey(n.name, g.id)].val.(*guestConf)
+		conf := *s.store.data[s.configKey(n.name, g.id)].val.(*guestConf)
 		conf.lock = ""
 		if lock {
 			conf.lock = "backup"
@@ -279,13 +279,13 @@ func (s *sim) setLock(g *guest, lock bool, name string) {
 				conf.lock = name
 			}
 		}
-		return []op{{s.fileKey(n.name, g.id), &conf}}
+		return []op{{s.configKey(n.name, g.id), &conf}}
 	})
 }
 
 // manualMove is a user's migration. It bypasses HA if HA does not manage the guest.
 func (s *sim) manualMove(g *guest, target string) {
-	state := s.present().states[g.id]
+	state := s.currentResources().states[g.id]
 	mode, _ := s.store.data[model.HAModeKey].val.(ha.Mode)
 	n := s.owner(g)
 	if state != "" && state != pveconf.HAIgnored && mode.Disarm != ha.DisarmIgnore {
@@ -303,8 +303,8 @@ func (s *sim) manualMove(g *guest, target string) {
 		return
 	}
 	s.edit(func() []op {
-		from := s.fileKey(n.name, g.id)
-		ops := []op{{from, nil}, {s.fileKey(target, g.id), s.store.data[from].val}}
+		from := s.configKey(n.name, g.id)
+		ops := []op{{from, nil}, {s.configKey(target, g.id), s.store.data[from].val}}
 		if key := model.ProtectedPrefix + g.id.String(); hasKey(s.store.data, key) {
 			ops = append(ops, op{key, model.Protected{Node: target}})
 		}
@@ -327,7 +327,7 @@ func (s *sim) setStatic(g *guest, w []string) {
 		if n == nil {
 			return nil
 		}
-		conf := *s.store.data[s.fileKey(n.name, g.id)].val.(*guestConf)
+		conf := *s.store.data[s.configKey(n.name, g.id)].val.(*guestConf)
 		for key, v := range stats(w) {
 			if key == "maxcpu" {
 				conf.cpus = max(1, int(v))
@@ -335,7 +335,7 @@ func (s *sim) setStatic(g *guest, w []string) {
 				conf.memoryMiB = int64(v)
 			}
 		}
-		return []op{{s.fileKey(n.name, g.id), &conf}}
+		return []op{{s.configKey(n.name, g.id), &conf}}
 	})
 }
 

@@ -12,7 +12,7 @@ import (
 const (
 	// shutdownPollInterval is how often a node that is shutting down checks its guests; see internal/agent.
 	shutdownPollInterval = 100 * time.Millisecond
-	// leaveTimeout bounds the write of Left; see internal/agent.
+	// leaveTimeout bounds the write that marks the liveness record as cleanly shut down; see internal/agent.
 	leaveTimeout = 10 * time.Second
 )
 
@@ -26,8 +26,8 @@ type shutdown struct {
 	leftAt   time.Duration
 }
 
-// shutDown shuts down or reboots a node gracefully: it announces that, waits for its guests to move or stop, sets Left
-// and powers off.
+// shutDown shuts down or reboots a node gracefully: it announces that, waits for its guests to move or stop, marks its
+// liveness record as cleanly shut down, and powers off.
 func (n *node) shutDown(how ha.ShutdownKind) {
 	a := n.agent
 	if a == nil || !n.agentProc.runs() {
@@ -43,9 +43,9 @@ func (n *node) shutDown(how ha.ShutdownKind) {
 	a.shutdown.announce()
 }
 
-func (e *shutdown) in(d time.Duration, do func()) { e.a.s.after(d, &e.a.node.agentProc, do) }
+func (e *shutdown) after(d time.Duration, do func()) { e.a.s.after(d, &e.a.node.agentProc, do) }
 
-// announce writes ha/node, unless the lease expires first.
+// announce writes the shutdown record (ha/node), and retries until the node has lacked quorum or a lease for too long.
 func (e *shutdown) announce() {
 	a, n := e.a, e.a.node
 	key := model.HANodePrefix + n.name
@@ -60,7 +60,7 @@ func (e *shutdown) announce() {
 			e.isolated = true
 			e.awaitWorker()
 		default:
-			e.in(time.Second, e.announce)
+			e.after(time.Second, e.announce)
 		}
 	})
 }
@@ -68,18 +68,18 @@ func (e *shutdown) announce() {
 // timedOut reports whether the worker lets the node leave because it has lacked quorum or a lease for long enough.
 func (e *shutdown) timedOut() bool {
 	may, _ := e.a.ha.worker.MayLeave(e.a.node.local())
-	return may && !(e.a.quorate() && e.a.valid())
+	return may && !(e.a.quorate() && e.a.leaseValid())
 }
 
-// awaitWorker waits until the worker lets the node leave, based on a view with the announcement.
+// awaitWorker waits until the HA worker, having seen the announcement, lets the node leave.
 func (e *shutdown) awaitWorker() {
 	a := e.a
 	may, _ := a.ha.worker.MayLeave(a.node.local())
 	if !may || a.workerRevision < e.rev && !e.timedOut() {
-		e.in(shutdownPollInterval, e.awaitWorker)
+		e.after(shutdownPollInterval, e.awaitWorker)
 		return
 	}
-	a.closed = true
+	a.startsRefused = true
 	e.stopAll()
 }
 
@@ -101,33 +101,33 @@ func (e *shutdown) stopAll() {
 		})
 	}
 	if len(a.procs)+len(a.locks) > 0 {
-		e.in(shutdownPollInterval, e.stopAll)
+		e.after(shutdownPollInterval, e.stopAll)
 		return
 	}
 	e.leave()
 }
 
-// leave sets Left in the liveness record, unless there is no quorum.
+// leave marks the liveness record as cleanly shut down, unless there is no quorum.
 func (e *shutdown) leave() {
 	if e.isolated {
-		e.down()
+		e.powerDown()
 		return
 	}
 	e.leftAt = e.a.s.now
-	e.a.live(lease.Leave{})
+	e.a.stepLease(lease.Leave{})
 	e.awaitLeft()
 }
 
 func (e *shutdown) awaitLeft() {
 	if live, ok := e.a.renewer.Live(); (!ok || !live.Left) && e.a.s.now < e.leftAt+leaveTimeout {
-		e.in(shutdownPollInterval, e.awaitLeft)
+		e.after(shutdownPollInterval, e.awaitLeft)
 		return
 	}
-	e.down()
+	e.powerDown()
 }
 
-// down brings the machine down, which takes a while.
-func (e *shutdown) down() {
+// powerDown brings the machine down, which takes a while.
+func (e *shutdown) powerDown() {
 	n := e.a.node
 	wait := time.Duration(0)
 	if n.s.scenario == nil {
@@ -141,18 +141,19 @@ func (e *shutdown) down() {
 	})
 }
 
-// forget deletes an earlier agent's shutdown record. It must be called only after the node has registered, because the
-// guests of a node that has left without that record are recovered at once.
-func (a *agent) forget() {
-	if a.forgot || a.shutdown != nil || a.node.lastShutdown.boot == "" { // it has never shut down gracefully
+// deleteShutdownRecord deletes an earlier agent's shutdown record. It must be called only after the node has
+// registered. Until then the liveness record still says that the node has shut down, and without the shutdown record HA
+// would recover its guests at once.
+func (a *agent) deleteShutdownRecord() {
+	if a.shutdownRecordDeleted || a.shutdown != nil || a.node.lastShutdown.boot == "" { // it has never shut down gracefully
 		return
 	}
-	a.forgot = true
+	a.shutdownRecordDeleted = true
 	key := model.HANodePrefix + a.node.name
 	again := func() {
 		a.s.after(time.Second, &a.node.agentProc, func() {
-			a.forgot = false
-			a.forget()
+			a.shutdownRecordDeleted = false
+			a.deleteShutdownRecord()
 		})
 	}
 	a.get(key, func(rep reply) {
@@ -171,21 +172,22 @@ func (a *agent) forget() {
 
 // shutdownPolicy returns the policy from datacenter.cfg.
 func (s *sim) shutdownPolicy() ha.ShutdownPolicy {
-	center, ok := s.store.data[datacenterKey].val.(*datacenter)
+	dc, ok := s.store.data[datacenterKey].val.(*datacenter)
 	if !ok {
 		return ha.ShutdownConditional
 	}
-	return center.policy.Shutdown
+	return dc.policy.Shutdown
 }
 
-// awaited reports whether, by the records, a node has shut down gracefully and its guests wait for it.
-func (s *sim) awaited(n *node, live model.Live) bool {
+// guestsAwait reports whether, according to the store, a node has shut down gracefully and its guests wait for its
+// return.
+func (s *sim) guestsAwait(n *node, live model.Live) bool {
 	mode, _ := s.store.data[model.HANodePrefix+n.name].val.(ha.NodeMode)
-	return live.Left && mode.BootID == live.BootID && s.freezes(mode.Shutdown)
+	return live.Left && mode.BootID == live.BootID && s.guestsWaitDuring(mode.Shutdown)
 }
 
-// freezes reports whether guests wait for their node during this kind of shutdown.
-func (s *sim) freezes(how ha.ShutdownKind) bool {
+// guestsWaitDuring reports whether the shutdown policy makes guests wait for their node during this kind of shutdown.
+func (s *sim) guestsWaitDuring(how ha.ShutdownKind) bool {
 	switch s.shutdownPolicy() {
 	case ha.ShutdownFreeze:
 		return how != ""
@@ -196,20 +198,21 @@ func (s *sim) freezes(how ha.ShutdownKind) bool {
 	}
 }
 
-// excuses implements a planted bug: a node that stops responding during its shutdown counts as responsive until its
-// lease expires.
-func (a *agent) excuses(r *nodeRecord) bool {
+// wronglyExempts implements mutShutdownExcused: a node that stops responding during its shutdown counts as responsive
+// until its lease expires.
+func (a *agent) wronglyExempts(r *nodeRecord) bool {
 	m := r.mode
-	return m.Shutdown != "" && m.BootID == r.live.BootID && !r.live.Left && !r.live.Fenced && a.s.freezes(m.Shutdown) &&
+	return m.Shutdown != "" && m.BootID == r.live.BootID && !r.live.Left && !r.live.Fenced && a.s.guestsWaitDuring(m.Shutdown) &&
 		!a.observer.MayTake(r.name, a.node.local()).May
 }
 
-// excusesNow is the second half of that bug: the manager gets no wake, unless it watches guests of a third node.
-func (a *agent) excusesNow() bool {
+// wronglySkipsWake is the second half of mutShutdownExcused: the manager's wake-up is dropped, unless it watches guests
+// of a third node.
+func (a *agent) wronglySkipsWake() bool {
 	for i := range a.view.nodes {
 		r := &a.view.nodes[i]
-		silence, known := a.observer.SinceRenewal(r.name, a.node.local())
-		if !known || r.name == a.node.name || silence < a.s.params.SuspectAfter() || !a.excuses(r) {
+		sinceRenewal, known := a.observer.SinceRenewal(r.name, a.node.local())
+		if !known || r.name == a.node.name || sinceRenewal < a.s.params.SuspectAfter() || !a.wronglyExempts(r) {
 			continue
 		}
 		return !slices.ContainsFunc(a.view.guests, func(g ha.Guest) bool {

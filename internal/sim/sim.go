@@ -83,7 +83,7 @@ type sim struct {
 
 	blocklistLate  time.Duration
 	heldWrites     int // late writes that a guard's block stopped
-	heldWritebacks int // writes of a container's cache that its frozen or dead daemon stopped
+	heldWritebacks int // writebacks of a container's page cache that its frozen or dead storage daemon stopped
 	out            io.Writer
 	result         Result
 	violation      *Violation
@@ -91,14 +91,14 @@ type sim struct {
 	scenario       *scenarioRun
 }
 
-// contact is when one node could last receive another's heartbeats.
+// contact records when one node could last receive another's heartbeats.
 type contact struct {
 	up   bool
 	last time.Duration
 }
 
-// Run simulates the cluster, and then synchronous replication with the same seed. Given faults select only the first
-// model, and a mutation selects the model that it belongs to.
+// Run simulates the cluster, and then synchronous replication with the same seed. With Options.Given, it simulates only
+// the cluster. With a mutation, it runs only the model to which the mutation belongs.
 func Run(o Options) Result {
 	s := newSim(o)
 	if strings.HasPrefix(o.Mutation, SyncPrefix) {
@@ -233,12 +233,12 @@ func (s *sim) makeStore() {
 	}
 	res := &resources{states: map[model.VMID]pveconf.HAState{}, config: map[model.VMID]ha.Resource{}}
 	homes := len(s.nodes)
-	if r := newRNG(s.seed ^ 0x40e5); r.chance(25) { // they begin on one node or two
+	if r := newRNG(s.seed ^ 0x40e5); r.chance(25) { // all guests begin on one or two nodes
 		homes = 1 + r.n(2)
 	}
 	for i, g := range s.guests {
 		n := s.nodes[i%homes]
-		s.store.seed(s.fileKey(n.name, g.id), g.conf)
+		s.store.seed(s.configKey(n.name, g.id), g.conf)
 		if i == len(s.guests)-1 && i > 2 {
 			continue // one guest stays outside HA
 		}
@@ -250,7 +250,7 @@ func (s *sim) makeStore() {
 	s.seedPolicy()
 }
 
-// seedRule gives some clusters a rule.
+// seedRule gives some clusters a placement rule.
 func (s *sim) seedRule() {
 	r := newRNG(s.seed ^ 0x401e)
 	if len(s.guests) < 3 || !r.chance(30) {
@@ -269,11 +269,11 @@ func (s *sim) seedRule() {
 func (s *sim) seedPolicy() {
 	r := newRNG(s.seed ^ 0xe4d)
 	policies := []ha.ShutdownPolicy{ha.ShutdownConditional, ha.ShutdownFreeze, ha.ShutdownFailover, ha.ShutdownMigrate}
-	center, err := readDatacenter("ha: shutdown_policy=" + string(policies[r.n(len(policies))]) + "\n")
+	dc, err := readDatacenter("ha: shutdown_policy=" + string(policies[r.n(len(policies))]) + "\n")
 	if err != nil {
 		panic("sim: " + err.Error())
 	}
-	s.store.seed(datacenterKey, center)
+	s.store.seed(datacenterKey, dc)
 }
 
 // run simulates until the end or the first violation.
@@ -289,7 +289,7 @@ func (s *sim) run() {
 	s.at(s.plan.Over+s.plan.Bound, nil, s.check.converged)
 	s.at(s.end-time.Millisecond, nil, func() {
 		s.check.converged()
-		s.check.placed()
+		s.check.rulesHold()
 		s.check.quiet(s.end - 20*time.Second)
 	})
 	for s.violation == nil && s.step(s.end) {
@@ -305,8 +305,8 @@ func (s *sim) sinceHeartbeat(a, n *node) time.Duration {
 	return s.now - c.last
 }
 
-// quorumKick wakes HA on the nodes that have gained or lost quorum.
-func (s *sim) quorumKick() {
+// notifyQuorumChanges wakes HA on the nodes that have gained or lost quorum.
+func (s *sim) notifyQuorumChanges() {
 	for _, n := range s.nodes {
 		q := s.store.quorate(n)
 		if q != n.quorate && n.agent != nil && n.agentProc.up {
@@ -317,8 +317,8 @@ func (s *sim) quorumKick() {
 	}
 }
 
-// topology updates the heartbeat contacts after a process or link has changed state.
-func (s *sim) topology() {
+// updateContacts updates the heartbeat contacts after a process or link has changed state.
+func (s *sim) updateContacts() {
 	for _, a := range s.nodes {
 		for _, n := range s.nodes {
 			c := &s.contacts[a.i*len(s.nodes)+n.i]
@@ -360,7 +360,7 @@ func (s *sim) trace(n *node, format string, args ...any) {
 func (s *sim) describe(g *guest) string {
 	var b strings.Builder
 	for _, n := range s.nodes {
-		if hasKey(s.store.data, s.fileKey(n.name, g.id)) {
+		if hasKey(s.store.data, s.configKey(n.name, g.id)) {
 			fmt.Fprintf(&b, "its configuration is on %s (up: %v)", n.name, n.machine.up)
 		}
 	}

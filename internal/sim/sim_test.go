@@ -73,7 +73,7 @@ func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 	if sum.Injected[faultActionFails] == 0 {
 		t.Errorf("%s was never injected in %d runs", faultActionFails, runCount)
 	}
-	for _, k := range weighted() {
+	for _, k := range faultWeights() {
 		if sum.Injected[k.kind] == 0 {
 			t.Errorf("%s was never injected in %d runs", k.kind, runCount)
 		}
@@ -138,7 +138,7 @@ func TestGracefulShutdownUnderEachPolicy(t *testing.T) {
 		s.run()
 		policy := s.shutdownPolicy()
 		for _, n := range s.nodes {
-			if n.lastShutdown.left > 0 {
+			if n.lastShutdown.recordedAt > 0 {
 				if left[policy] == nil {
 					left[policy] = map[ha.ShutdownKind]bool{}
 				}

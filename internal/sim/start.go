@@ -33,7 +33,7 @@ var (
 // readOwnership reads everything that decides whether this node may start a guest, one key after the other.
 func (a *agent) readOwnership(id model.VMID, done func(ownership, error)) {
 	var o ownership
-	a.get(a.s.fileKey(a.node.name, id), func(rep reply) {
+	a.get(a.s.configKey(a.node.name, id), func(rep reply) {
 		o.conf = rep.rec
 		if rep.err != nil {
 			done(o, rep.err)
@@ -66,13 +66,13 @@ func (a *agent) readOwnership(id model.VMID, done func(ownership, error)) {
 	})
 }
 
-// term is a snapshot of the node's lease.
-type term struct {
+// leaseState is a snapshot of the node's lease.
+type leaseState struct {
 	epoch uint64
 	valid bool
 }
 
-func (a *agent) term() term { return term{a.epoch, a.valid()} }
+func (a *agent) currentLease() leaseState { return leaseState{a.epoch, a.leaseValid()} }
 
 // startGuest is the only start path. The caller holds the guest's lock.
 func (a *agent) startGuest(r startRequest, done func(error)) {
@@ -80,11 +80,11 @@ func (a *agent) startGuest(r startRequest, done func(error)) {
 		done(model.ErrBusy)
 		return
 	}
-	if a.closed {
+	if a.startsRefused {
 		done(model.ErrUnavailable)
 		return
 	}
-	at := a.term()
+	at := a.currentLease()
 	a.readOwnership(r.id, func(o ownership, err error) {
 		conf, ok := o.conf.val.(*guestConf)
 		switch {
@@ -98,7 +98,7 @@ func (a *agent) startGuest(r startRequest, done func(error)) {
 			done(model.ErrConflict)
 			return
 		case !ok:
-			conf = a.s.guest(r.id).conf // a mutation starts without the configuration
+			conf = a.s.guest(r.id).conf // only with mutStartWithoutFile
 		}
 		if conf.lock != "" {
 			done(errFailed)
@@ -132,7 +132,7 @@ func (a *agent) writeMarkers(conf *guestConf, markers []ha.FenceMarker, done fun
 }
 
 // launch registers the guest with the guard if necessary, and starts QEMU.
-func (a *agent) launch(id model.VMID, o ownership, at term, done func(error)) {
+func (a *agent) launch(id model.VMID, o ownership, at leaseState, done func(error)) {
 	p, _ := o.protected.val.(model.Protected)
 	mine := o.protected.mod != 0 && p.Node == a.node.name
 	g := a.s.guest(id)
@@ -143,7 +143,7 @@ func (a *agent) launch(id model.VMID, o ownership, at term, done func(error)) {
 			return
 		}
 		start := func() {
-			a.s.after(a.s.rng.between(startLeast, startMost), &a.node.agentProc, func() {
+			a.s.after(a.s.rng.between(minStartTime, maxStartTime), &a.node.agentProc, func() {
 				a.exec(g, protect, false, done)
 			})
 		}
@@ -151,7 +151,7 @@ func (a *agent) launch(id model.VMID, o ownership, at term, done func(error)) {
 			start()
 			return
 		}
-		a.acknowledge(id, o.protected.mod, o.conf.mod, func(rep reply) {
+		a.writeProtectionRecord(id, o.protected.mod, o.conf.mod, func(rep reply) {
 			if rep.err != nil {
 				a.dropGroup(id, protect, func() { done(rep.err) })
 				return
@@ -180,8 +180,8 @@ func (a *agent) exec(g *guest, protect, incoming bool, done func(error)) {
 	done(nil)
 }
 
-// prepareGroup creates a guest's cgroup, through the guard if the guest is protected.
-func (a *agent) prepareGroup(g *guest, protect bool, at term, done func(error)) {
+// prepareGroup creates a guest's cgroup, through the guard if protect is set.
+func (a *agent) prepareGroup(g *guest, protect bool, at leaseState, done func(error)) {
 	if protect && a.s.mut != mutStartUnguarded {
 		a.guardGuest(g, at, done)
 		return
@@ -203,7 +203,7 @@ func (a *agent) dropGroup(id model.VMID, protect bool, done func()) {
 }
 
 // guardGuest puts a guest's cgroup under the guard, which refuses without a valid lease and for another epoch.
-func (a *agent) guardGuest(g *guest, at term, done func(error)) {
+func (a *agent) guardGuest(g *guest, at leaseState, done func(error)) {
 	if !at.valid {
 		done(model.ErrNoQuorum)
 		return
@@ -213,7 +213,7 @@ func (a *agent) guardGuest(g *guest, at term, done func(error)) {
 		gr.OnDeadline, gr.BlockNetwork = lease.ResetMachine, g.storage.userSpace
 	}
 	gr.FenceMarkers = append(gr.FenceMarkers, g.storage.name)
-	a.ask(guardDeadline, func(d *guardDaemon, reply func(error)) {
+	a.callGuard(guardDeadline, func(d *guardDaemon, reply func(error)) {
 		reply(d.protect(gr))
 	}, func(err error) {
 		if a.s.mut == mutStartUnconfirmed {
@@ -229,10 +229,10 @@ func (a *agent) guardGuest(g *guest, at term, done func(error)) {
 	})
 }
 
-// acknowledge writes the guest's protection record.
-func (a *agent) acknowledge(id model.VMID, protectedRev, confRev int64, done func(reply)) {
+// writeProtectionRecord records in the store that this node's guard protects the guest.
+func (a *agent) writeProtectionRecord(id model.VMID, protectedRev, confRev int64, done func(reply)) {
 	key := model.ProtectedPrefix + id.String()
-	a.txn([]cond{{key, protectedRev}, {a.s.fileKey(a.node.name, id), confRev}},
+	a.txn([]cond{{key, protectedRev}, {a.s.configKey(a.node.name, id), confRev}},
 		[]op{{key, model.Protected{Node: a.node.name}}}, done)
 }
 
@@ -301,7 +301,7 @@ func (a *agent) startOnBoot() {
 	}
 	n.booted = n.boots
 	for _, g := range a.s.guests {
-		if _, mine := n.cache[a.s.fileKey(n.name, g.id)]; !mine || a.view.res.states[g.id] != "" ||
+		if _, mine := n.cache[a.s.configKey(n.name, g.id)]; !mine || a.view.res.states[g.id] != "" ||
 			a.proc(g.id) != nil {
 			continue
 		}

@@ -44,22 +44,23 @@ type store struct {
 	leader     *node // nil while there is none
 	term       int
 	voting     bool       // an election is in progress
-	limbo      []*request // proposals of a leader that lost its majority; each may still be committed
+	undecided  []*request // proposals of a leader that lost its majority; each may still be committed
 	slow       time.Duration
 	duplicates int // the number of proposals that will arrive twice
 }
 
 // The store's timings, from measurements of three embedded members.
 const (
-	commitLeast     = 1500 * time.Microsecond
-	commitMost      = 4 * time.Millisecond
-	readLeast       = 400 * time.Microsecond
-	readMost        = 1200 * time.Microsecond
-	electionLeast   = time.Second
-	electionMost    = 2 * time.Second
-	attemptTime     = 400 * time.Millisecond // until an attempt without a response is repeated
-	requestDeadline = time.Second            // until the client is told that there is no quorum
-	leaderDeadline  = 5 * time.Second        // the same while the disk is slow and the client's member knows a leader
+	minCommitTime   = 1500 * time.Microsecond
+	maxCommitTime   = 4 * time.Millisecond
+	minReadTime     = 400 * time.Microsecond
+	maxReadTime     = 1200 * time.Microsecond
+	minElectionTime = time.Second
+	maxElectionTime = 2 * time.Second
+	attemptTime     = 400 * time.Millisecond // how long a client waits for a response before it retries
+	requestDeadline = time.Second            // how long it retries before it reports that there is no quorum
+	// replaces requestDeadline while the disk is slow and the client's member knows a leader
+	leaderDeadline = 5 * time.Second
 )
 
 // request is a transaction or, with read set, a linearizable read of one key.
@@ -70,7 +71,7 @@ type request struct {
 	ops       []op
 	done      func(reply)
 	deadline  time.Duration
-	sent      time.Duration // true time of the first attempt
+	sent      time.Duration // global time of the first attempt
 	committed int64         // the revision, once committed
 }
 
@@ -82,33 +83,33 @@ type reply struct {
 	err error
 }
 
-// member reports whether n's store member is running.
-func (n *node) member() bool { return n.agentProc.runs() }
+// memberRuns reports whether n's store member is running.
+func (n *node) memberRuns() bool { return n.agentProc.runs() }
 
-// hears reports whether n's member is running and connected to leader in both directions.
-func (st *store) hears(leader, n *node) bool {
-	return n.member() && (leader == n || st.s.linked(leader, n) && st.s.linked(n, leader))
+// connected reports whether n's member is running and connected to leader in both directions.
+func (st *store) connected(leader, n *node) bool {
+	return n.memberRuns() && (leader == n || st.s.linked(leader, n) && st.s.linked(n, leader))
 }
 
-// majority reports whether leader reaches enough members.
-func (st *store) majority(leader *node) bool {
-	if !leader.member() {
+// hasMajority reports whether leader reaches a majority of the members.
+func (st *store) hasMajority(leader *node) bool {
+	if !leader.memberRuns() {
 		return false
 	}
 	count := 0
 	for _, n := range st.s.nodes {
-		if st.hears(leader, n) {
+		if st.connected(leader, n) {
 			count++
 		}
 	}
 	return count > len(st.s.nodes)/2
 }
 
-// topology must be called after a process or link has changed state.
-func (st *store) topology() {
-	st.s.topology()
-	defer st.s.quorumKick()
-	if st.leader != nil && st.majority(st.leader) {
+// topologyChanged must be called after a process or link has changed state.
+func (st *store) topologyChanged() {
+	st.s.updateContacts()
+	defer st.s.notifyQuorumChanges()
+	if st.leader != nil && st.hasMajority(st.leader) {
 		st.catchUp()
 		return
 	}
@@ -126,30 +127,30 @@ func (st *store) elect() {
 		return
 	}
 	st.voting = true
-	st.s.after(st.s.rng.between(electionLeast, electionMost), nil, func() {
+	st.s.after(st.s.rng.between(minElectionTime, maxElectionTime), nil, func() {
 		st.voting = false
 		first := st.s.rng.n(len(st.s.nodes))
 		for i := range st.s.nodes {
 			n := st.s.nodes[(first+i)%len(st.s.nodes)]
-			if !st.majority(n) {
+			if !st.hasMajority(n) {
 				continue
 			}
 			st.leader = n
 			st.term++
 			st.s.trace(n, "store: elected leader for term %d", st.term)
-			st.resolveLimbo()
+			st.resolveUndecided()
 			st.catchUp()
-			st.s.quorumKick()
+			st.s.notifyQuorumChanges()
 			return
 		}
 	})
 }
 
-// resolveLimbo decides the proposals that an earlier leader may have replicated.
-func (st *store) resolveLimbo() {
-	limbo := st.limbo
-	st.limbo = nil
-	for _, r := range limbo {
+// resolveUndecided commits or drops the proposals that an earlier leader may have replicated.
+func (st *store) resolveUndecided() {
+	undecided := st.undecided
+	st.undecided = nil
+	for _, r := range undecided {
 		if r.committed == 0 && st.s.rng.chance(50) {
 			st.s.trace(r.a.node, "store: a delayed proposal was resolved")
 			st.apply(r)
@@ -160,7 +161,7 @@ func (st *store) resolveLimbo() {
 // catchUp delivers the missed entries to members that are reachable again.
 func (st *store) catchUp() {
 	for _, n := range st.s.nodes {
-		if n.lagging && st.leader != nil && st.hears(st.leader, n) {
+		if n.lagging && st.leader != nil && st.connected(st.leader, n) {
 			n.lagging = false
 			at := st.s.now + st.s.rng.between(20*time.Millisecond, 200*time.Millisecond)
 			n.deliverAt = at
@@ -173,7 +174,7 @@ func (st *store) catchUp() {
 
 // quorate reports whether n's member is connected to a leader.
 func (st *store) quorate(n *node) bool {
-	return st.leader != nil && st.hears(st.leader, n)
+	return st.leader != nil && st.connected(st.leader, n)
 }
 
 // validate refuses what the real store refuses: a key that is compared twice, written twice, or written without being
@@ -210,31 +211,31 @@ func (st *store) submit(r *request) {
 	}
 	l := st.leader
 	if l == nil || !s.linked(n, l) || s.lost(n, l) {
-		st.again(r, 200*time.Millisecond)
+		st.retry(r, 200*time.Millisecond)
 		return
 	}
 	term := st.term
 	d := s.delay(n, l)
 	if r.read != "" {
-		d += s.rng.between(readLeast, readMost) + st.slow // the leader responds from the loop that syncs its log
+		d += s.rng.between(minReadTime, maxReadTime) + st.slow // the leader responds from the loop that syncs its log
 	} else {
-		d += s.rng.between(commitLeast, commitMost) + st.slow
+		d += s.rng.between(minCommitTime, maxCommitTime) + st.slow
 	}
 	s.after(d, nil, func() { st.arrive(r, term) })
 }
 
-func (st *store) again(r *request, in time.Duration) {
+func (st *store) retry(r *request, in time.Duration) {
 	st.s.at(max(st.s.now, min(st.s.now+in, r.deadline)), &r.a.node.agentProc, func() { st.submit(r) })
 }
 
 // arrive decides a request at the leader.
 func (st *store) arrive(r *request, term int) {
 	s, n := st.s, r.a.node
-	if st.leader == nil || st.term != term || !st.majority(st.leader) {
+	if st.leader == nil || st.term != term || !st.hasMajority(st.leader) {
 		if r.read == "" && r.committed == 0 {
-			st.limbo = append(st.limbo, r)
+			st.undecided = append(st.undecided, r)
 		}
-		st.again(r, attemptTime)
+		st.retry(r, attemptTime)
 		return
 	}
 	var rep reply
@@ -252,8 +253,8 @@ func (st *store) arrive(r *request, term int) {
 		}
 		if st.duplicates > 0 {
 			st.duplicates--
-			twin := *r
-			s.after(s.rng.between(0, 5*time.Second), nil, func() { st.apply(&twin) })
+			duplicate := *r
+			s.after(s.rng.between(0, 5*time.Second), nil, func() { st.apply(&duplicate) })
 		}
 	default:
 		rep = reply{err: model.ErrConflict}
@@ -267,11 +268,11 @@ func (st *store) arrive(r *request, term int) {
 			s.at(s.now+attemptTime, &n.agentProc, func() { r.done(reply{err: model.ErrNoQuorum}) })
 			return
 		}
-		st.again(r, attemptTime)
+		st.retry(r, attemptTime)
 		return
 	}
 	if s.mut == mutLateAnswerDropped && (s.now > r.deadline || r.read == "" && st.slow > attemptTime) {
-		st.again(r, 0)
+		st.retry(r, 0)
 		return
 	}
 	s.after(s.delay(st.leader, n), &n.agentProc, func() { r.done(rep) })
@@ -299,7 +300,7 @@ func (st *store) apply(r *request) bool {
 		} else {
 			st.data[o.key] = rec
 		}
-		st.s.check.wrote(r, old, rec)
+		st.s.check.onCommit(r, old, rec)
 	}
 	st.log = append(st.log, ch)
 	st.replicate()
@@ -313,7 +314,7 @@ func (st *store) replicate() {
 		if n.lagging {
 			continue
 		}
-		if st.leader == nil || !st.hears(st.leader, n) {
+		if st.leader == nil || !st.connected(st.leader, n) {
 			n.lagging = true
 			continue
 		}

@@ -12,7 +12,7 @@ import (
 
 const (
 	syncVolume = "disk"
-	syncFlush  = -1                   // in place of a block
+	syncFlush  = -1                   // used in place of a block number for a flush
 	allBlocks  = 1<<len(blocks{}) - 1 // as a bitmap
 )
 
@@ -33,52 +33,56 @@ func (d *syncDisk) apply(block, write int) {
 
 type syncNode struct {
 	syncDisk
-	w        *syncWorld
-	name     string
-	peer     *syncNode
-	isolated int
-	marked   bool // the volume is marked as a replica
-	volumeID string
-	vm       *syncVM
+	w         *syncWorld
+	name      string
+	peer      *syncNode
+	isolated  int
+	isReplica bool // the volume is marked as a replica
+	volumeID  string
+	vm        *syncVM
 
 	agent process
-	// the guest's lock: a start, an incoming migration and the acceptance of a connection exclude each other
+	// locked is the guest's lock, which serializes a start, an incoming migration and the acceptance of a connection.
 	locked  bool
-	step    replica.Step // of the primary; "" if there is none
+	step    replica.Step // the primary's current step; "" if this node is not the primary
 	serving *syncConn    // the only connection whose requests reach the disk
 	intact  bool         // the replica has every write that it acknowledged on its last connection
-	// fallback is the snapshot from before a resync, or nil.
+	// fallback is the snapshot from before a resync, to which a failover during the resync returns, or nil.
 	fallback *blocks
 
-	deposed bool // it has lost the guest, and has not yet killed its process; it cannot become the owner
-	lossy   bool // it lost the guest in a failover with accepted loss
-	kept    bool // its disk has flushed writes that the guest lacks
+	deposed           bool // another node owns the guest, but this one has not yet killed its process; it cannot become the owner
+	lossy             bool // it lost the guest in a failover with accepted loss
+	hasOrphanedWrites bool // its disk has flushed writes that the new owner lacks
 }
 
 // syncConn is a connection to the replica. Its requests can overtake each other.
 type syncConn struct{ volumeID string }
 
-// syncVM is a QEMU process with its relay. Unless released, the relay forwards to conn, or holds if that is nil.
+// syncVM is a QEMU process with its NBD relay. If released is set, writes complete without the replica. Otherwise the
+// relay forwards them to conn, or holds them if conn is nil.
 type syncVM struct {
 	process
 	conn     *syncConn
 	released bool
 	requests []*syncRequest
 	acked    blocks
-	basis    blocks // what the guest has found on its disk or flushed, and so relies on
-	// Bitmaps: dirty has the blocks that the replica may lack, renewed will replace it, and the guest must not write
-	// to blocked.
-	dirty, renewed, blocked int
-	full                    bool           // the replica was never complete, so dirty does not apply
-	halt                    func()         // if set, the guest only flushes, and then calls it
-	intent                  time.Duration  // of its migration
-	exit                    replica.Result // "" while it runs
-	// attached tells the next agent that it may rejoin. The guest is paused while starting is set, and the relay has
-	// acknowledged nothing while unwritten is.
+	// the writes that the guest has found on its disk or has flushed, on which its later writes may depend
+	basis blocks
+	// Bitmaps of blocks. dirty has those that the replica may lack, nextDirty replaces dirty when the replica's next
+	// flush succeeds, and blocked has those that the guest must not write to.
+	dirty, nextDirty, blocked int
+	// the replica was never complete, so a resync copies all blocks instead of the dirty ones
+	full   bool
+	halt   func()         // if set, the guest only flushes, and then calls it
+	intent time.Duration  // identifies its migration in progress, or 0
+	exit   replica.Result // "" while it runs
+	// attached tells a restarted agent that it may rejoin the replica without a resync. starting keeps the guest
+	// paused. unwritten means that the relay has not acknowledged any write yet.
 	attached, starting, unwritten bool
 }
 
-// syncRequest is a write or a flush of the guest. It is acknowledged when both halves are complete.
+// syncRequest is a write or a flush of the guest. It is acknowledged when it is complete both locally and on the
+// replica.
 type syncRequest struct {
 	block, write  int
 	local, remote bool
@@ -116,8 +120,8 @@ func (n *syncNode) replaceable() bool {
 }
 
 func (n *syncNode) recreate() {
-	n.syncDisk, n.marked, n.volumeID = syncDisk{}, true, strconv.Itoa(n.w.next())
-	n.serving, n.kept, n.fallback = nil, false, nil
+	n.syncDisk, n.isReplica, n.volumeID = syncDisk{}, true, strconv.Itoa(n.w.next())
+	n.serving, n.hasOrphanedWrites, n.fallback = nil, false, nil
 }
 
 func (n *syncNode) until(done func() bool, then func()) {
@@ -149,13 +153,13 @@ func (n *syncNode) reconcile() {
 			n.deposed = false
 		case s.owner != n:
 			if n.fallback != nil && s.revision == w.revision && !replica.NeedsFallback(s.record, n.name) {
-				n.fallback = nil // the node's lock prevents a new fallback between the read and this
+				n.fallback = nil // the node's lock prevents a new fallback snapshot between the read and this deletion
 			}
-			if n.lossy && !n.marked && n.replaceable() && !w.unlucky(90) {
+			if n.lossy && !n.isReplica && n.replaceable() && !w.unlucky(90) {
 				w.count(n, "disks-freed")
 				n.recreate()
 			}
-		case s.intent != 0 && w.now > s.intent+syncIntentLife:
+		case s.intent != 0 && w.now > s.intent+syncMigrationTimeout:
 			n.request(func() bool {
 				if w.intent == s.intent {
 					w.intent = 0
@@ -207,7 +211,7 @@ func (n *syncNode) start(rollback bool) {
 	case rollback:
 		n.markStale(then)
 	default:
-		n.prepare(func(r replica.Record) replica.Record {
+		n.commitAsPrimary(func(r replica.Record) replica.Record {
 			if replica.Current(r, n.name) {
 				return replica.Started(r)
 			}
@@ -222,11 +226,11 @@ func (n *syncNode) promote(r replica.Record) {
 		n.w.count(n, "fallback")
 		n.cache, n.durable = *f, *f
 	}
-	if r.Target == n.name && r.Synchronous.Since != 0 && n.marked && n.volumeID == r.Synchronous.Replicas[syncVolume] &&
+	if r.Target == n.name && r.Synchronous.Since != 0 && n.isReplica && n.volumeID == r.Synchronous.Replicas[syncVolume] &&
 		!n.w.consistent(n.cache) {
 		n.w.violate(ruleSyncConsistent, "%s promotes %v, which mixes old and new blocks", n.name, n.cache)
 	}
-	n.marked, n.fallback, n.intact = false, nil, false
+	n.isReplica, n.fallback, n.intact = false, nil, false
 	if n.w.mut != mutSyncPromoteConnected {
 		n.serving = nil
 	}
@@ -268,13 +272,14 @@ func resultOf(ok bool) replica.Result {
 	return replica.Failed
 }
 
-// markStale commits Stale, after Swap if the guest has moved to its replica.
+// markStale records the replica as stale.
 func (n *syncNode) markStale(then func(replica.Result, replica.Record)) {
-	n.prepare(func(r replica.Record) replica.Record { return replica.Stale(r, n.name, n.peer.name, n.w.unix()) }, then)
+	n.commitAsPrimary(func(r replica.Record) replica.Record { return replica.Stale(r, n.name, n.peer.name, n.w.unix()) }, then)
 }
 
-// prepare is markStale with another change in place of Stale.
-func (n *syncNode) prepare(change func(replica.Record) replica.Record, then func(replica.Result, replica.Record)) {
+// commitAsPrimary applies change to the record. If the guest has moved to its replica's node, it first commits
+// replica.Swap, which reverses the direction.
+func (n *syncNode) commitAsPrimary(change func(replica.Record) replica.Record, then func(replica.Result, replica.Record)) {
 	w := n.w
 	n.commit(func(r replica.Record) replica.Record {
 		n.promote(r)
@@ -286,7 +291,7 @@ func (n *syncNode) prepare(change func(replica.Record) replica.Record, then func
 		return r
 	}, w.mut != mutSyncMigrationKept, func(r replica.Result, before replica.Record) {
 		if r == replica.Done && before.Target == n.name {
-			n.prepare(change, then)
+			n.commitAsPrimary(change, then)
 			return
 		}
 		then(r, before)
@@ -313,7 +318,7 @@ func (n *syncNode) perform(v *syncVM, s replica.Step) {
 		if w.mut == mutSyncUnconfirmedUnmarked && r == replica.Failed && s == replica.MarkInSync {
 			next = replica.Release
 		}
-		if r == replica.Failed && v.conn == nil && w.rng.chance(70) { // the others were timeouts and errors
+		if r == replica.Failed && v.conn == nil && w.rng.chance(70) { // the other 30 % stand for timeouts and errors
 			if again := replica.Next(s, replica.Disconnected); again == replica.Rejoin {
 				next = again
 			}
@@ -359,8 +364,8 @@ func (n *syncNode) perform(v *syncVM, s replica.Step) {
 	}
 }
 
-// connect asks the replica's node for a connection. Writes stay released until the record says Partial, and held for a
-// rejoin, which also waits for an agent that restarts.
+// connect asks the replica's node for a connection. For a resync, writes continue without the replica until the record
+// says Partial. For a rejoin, writes are held, and the longer deadline allows for a restart of the replica's agent.
 func (n *syncNode) connect(v *syncVM, rejoin bool, done func(replica.Result)) {
 	w, p, c, deadline, asked := n.w, n.peer, &syncConn{}, n.w.now+syncTimeout, false
 	want, unflushed := model.SyncStale, rejoin && !v.starting && !v.unwritten
@@ -371,13 +376,13 @@ func (n *syncNode) connect(v *syncVM, rejoin bool, done func(replica.Result)) {
 		p.locked = false
 		state := s.record.Synchronous
 		runs := p.vm != nil && w.mut != mutSyncAcceptRunning
-		if !ok || s.owner != n || state.Status != want || runs || !p.marked && !state.Former ||
+		if !ok || s.owner != n || state.Status != want || runs || !p.isReplica && !state.Former ||
 			unflushed && !p.intact ||
 			w.now > deadline {
 			return
 		}
-		if !p.marked {
-			p.marked, p.volumeID = true, state.Replicas[syncVolume]
+		if !p.isReplica {
+			p.isReplica, p.volumeID = true, state.Replicas[syncVolume]
 		}
 		if rejoin {
 			w.count(n, "rejoin")
@@ -400,17 +405,19 @@ func (n *syncNode) connect(v *syncVM, rejoin bool, done func(replica.Result)) {
 	})
 }
 
-func (n *syncNode) linked() bool { return n.peer.agent.up && n.w.cuts+n.isolated+n.peer.isolated == 0 }
+func (n *syncNode) linked() bool {
+	return n.peer.agent.up && n.w.linkFaults+n.isolated+n.peer.isolated == 0
+}
 
 // send sends a write or a flush to the replica. A failure closes the relay's connection for good, so writes are held.
 func (n *syncNode) send(v *syncVM, block, write int, then func(ok bool)) {
 	w, p, c, earlier, applied := n.w, n.peer, v.conn, n.w.flushed, false
-	there, back := w.rng.between(0, 20*time.Millisecond), w.rng.between(0, 10*time.Millisecond)
+	requestDelay, responseDelay := w.rng.between(0, 20*time.Millisecond), w.rng.between(0, 10*time.Millisecond)
 	if w.unlucky(1) {
-		there = w.rng.between(0, syncSlowest)
+		requestDelay = w.rng.between(0, syncSlowest)
 	}
-	w.after(there, nil, func() {
-		if w.mut == mutSyncReconnect && v.conn == c && p.serving == nil && p.marked && p.agent.up {
+	w.after(requestDelay, nil, func() {
+		if w.mut == mutSyncReconnect && v.conn == c && p.serving == nil && p.isReplica && p.agent.up {
 			p.serving = c
 		}
 		if applied = c != nil && p.serving == c && n.linked(); !applied {
@@ -420,14 +427,14 @@ func (n *syncNode) send(v *syncVM, block, write int, then func(ok bool)) {
 		case block == syncFlush || p.cache[block] == write:
 		case p.vm != nil:
 			w.violate(ruleSyncDeposed, "%s writes to the disk of the guest that runs on %s", n.name, p.name)
-		case p.kept:
+		case p.hasOrphanedWrites:
 			w.violate(ruleSyncKept, "%s overwrites the writes that only %s has", n.name, p.name)
 		case s.Since != 0 && !s.Partial && !p.cache.has(earlier):
 			w.violate(ruleSyncPartial, "%s gets write %d without %v, but is not partial", p.name, write, earlier)
 		}
 		p.apply(block, write)
 	})
-	w.after(min(there+back, syncTimeout), &n.agent, func() {
+	w.after(min(requestDelay+responseDelay, syncTimeout), &n.agent, func() {
 		switch {
 		case c == nil || v.conn != c:
 			then(false)
@@ -442,7 +449,8 @@ func (n *syncNode) send(v *syncVM, block, write int, then func(ok bool)) {
 	})
 }
 
-// drain blocks new writes to the blocks in mask, and waits for the requests in flight. It also ends with a failure.
+// drain blocks new writes to the blocks in mask, and calls then when their requests in flight are complete, the
+// connection has failed or the guest has exited.
 func (n *syncNode) drain(v *syncVM, mask int, then func()) {
 	v.blocked = mask
 	pending := func(r *syncRequest) bool { return r.block != syncFlush && mask&(1<<r.block) != 0 }
@@ -476,7 +484,8 @@ func (n *syncNode) resync(v *syncVM, done func(replica.Result)) {
 		next(0, v.dirty)
 		return
 	}
-	n.drain(v, allBlocks, func() { next(0, v.dirty) }) // a released write may not have reached the bitmap yet
+	// a write that bypassed the replica may not have reached the bitmap yet
+	n.drain(v, allBlocks, func() { next(0, v.dirty) })
 }
 
 // watch waits for a while, and sometimes renews the bitmap.
@@ -490,13 +499,13 @@ func (n *syncNode) watch(v *syncVM, done func(replica.Result)) {
 		if v.exit == "" && v.conn != nil && n.peer.serving == v.conn && n.cache != n.peer.cache {
 			w.violate(ruleSyncIdentical, "the copies are in sync and idle, but are %v and %v", n.cache, n.peer.cache)
 		}
-		v.blocked, v.renewed = 0, 0
+		v.blocked, v.nextDirty = 0, 0
 		if w.mut == mutSyncRenewUnflushed && v.conn != nil {
 			v.dirty = 0
 		}
 		n.send(v, syncFlush, 0, func(ok bool) {
 			if ok {
-				v.dirty = v.renewed
+				v.dirty = v.nextDirty
 			}
 			done(resultOf(ok))
 		})
@@ -511,7 +520,7 @@ func (v *syncVM) release() {
 	}
 }
 
-func (v *syncVM) build(on blocks) {
+func (v *syncVM) extendBasis(on blocks) {
 	for i, write := range on {
 		v.basis[i] = max(v.basis[i], write)
 	}
@@ -531,7 +540,7 @@ func (n *syncNode) launch(dirty int) {
 		n.vm.basis[i] = min(n.cache[i], n.durable[i])
 	}
 	n.vm.begin()
-	n.w.after(0, &n.vm.process, n.work)
+	n.w.after(0, &n.vm.process, n.guestIO)
 }
 
 func (n *syncNode) exit(r replica.Result) {
@@ -541,10 +550,11 @@ func (n *syncNode) exit(r replica.Result) {
 	}
 }
 
-// work is the guest. Like a file system, it has at most one write in flight for each block.
-func (n *syncNode) work() {
+// guestIO issues the guest's random writes and flushes. Like a file system, it has at most one write in flight for each
+// block.
+func (n *syncNode) guestIO() {
 	w, v := n.w, n.vm
-	w.after(w.rng.between(0, 60*time.Millisecond), &v.process, n.work)
+	w.after(w.rng.between(0, 60*time.Millisecond), &v.process, n.guestIO)
 	block, halt, covered := w.rng.n(len(n.cache)+1)-1, v.halt, v.acked
 	switch {
 	case v.starting:
@@ -556,11 +566,11 @@ func (n *syncNode) work() {
 	case block == syncFlush:
 		n.issue(block, 0, func() {
 			n.confirm(covered)
-			v.build(covered)
+			v.extendBasis(covered)
 		})
 	case v.blocked&(1<<block) == 0:
 		write, superseded := w.next(), n.deposed && !n.lossy && n.peer.vm != nil
-		w.follows[write] = v.basis
+		w.dependsOn[write] = v.basis
 		n.issue(block, write, func() {
 			v.acked[block] = write
 			if superseded {
@@ -570,7 +580,7 @@ func (n *syncNode) work() {
 	}
 }
 
-// issue applies a request to the two copies independently.
+// issue applies a request to the local disk and to the replica independently.
 func (n *syncNode) issue(block, write int, acknowledge func()) {
 	v := n.vm
 	r := &syncRequest{block: block, write: write, remote: v.released, acknowledge: acknowledge}
@@ -578,7 +588,7 @@ func (n *syncNode) issue(block, write int, acknowledge func()) {
 	n.w.after(n.w.latency(3), &v.process, func() {
 		n.apply(block, write)
 		if block != syncFlush {
-			v.dirty, v.renewed = v.dirty|1<<block, v.renewed|1<<block
+			v.dirty, v.nextDirty = v.dirty|1<<block, v.nextDirty|1<<block
 		}
 		r.local = true
 		v.complete(r)
@@ -598,7 +608,7 @@ func (n *syncNode) forward(v *syncVM, r *syncRequest) {
 // confirm records that the guest on n has seen writes flushed.
 func (n *syncNode) confirm(writes blocks) {
 	if n.lossy {
-		n.kept = n.kept || !n.peer.has(writes)
+		n.hasOrphanedWrites = n.hasOrphanedWrites || !n.peer.has(writes)
 		return
 	}
 	for i, write := range writes {

@@ -17,24 +17,27 @@ import (
 const SyncPrefix = "sync-"
 
 const (
-	ruleSyncLost      Rule = "sync-lost"      // the owner's disk has every flushed write, unless loss was accepted
-	ruleSyncCurrent   Rule = "sync-current"   // so has a replica that is current
-	ruleSyncIdentical Rule = "sync-identical" // the copies are identical when clean, or in sync and idle
-	ruleSyncDeposed   Rule = "sync-deposed"   // no old primary is acknowledged, and no running guest overwritten
-	ruleSyncKept      Rule = "sync-kept"      // writes that a failover gave up stay on the old primary
-	ruleSyncPartial   Rule = "sync-partial"   // a replica that mixes old and new blocks is recorded as partial
-	// a replica that is current or promoted has no write without those that the guest relied on for it
+	ruleSyncLost    Rule = "sync-lost"    // the owner's disk has every flushed write, unless loss was accepted
+	ruleSyncCurrent Rule = "sync-current" // a current replica has every flushed write too
+	// disk and replica are identical when the record is clean, or in sync and idle
+	ruleSyncIdentical Rule = "sync-identical"
+	// an old primary acknowledges no write, and never overwrites the disk of a running guest
+	ruleSyncDeposed Rule = "sync-deposed"
+	// writes that a failover with accepted loss left behind stay on the old primary
+	ruleSyncKept    Rule = "sync-kept"
+	ruleSyncPartial Rule = "sync-partial" // a replica that mixes old and new blocks is recorded as partial
+	// a current or promoted replica that has a write also has the writes on which it depends
 	ruleSyncConsistent Rule = "sync-consistent"
 	ruleSyncConverged  Rule = "sync-rest" // the pair returns to in-sync
 )
 
 // The times are compressed, so that faults often overlap with the protocol's steps.
 const (
-	syncTimeout    = 150 * time.Millisecond // of a request to the store or the replica
-	syncSlowest    = 4 * syncTimeout        // a request can take effect long after its timeout
-	syncFaultsEnd  = 15 * time.Second
-	syncRunEnd     = syncFaultsEnd + 4*time.Second
-	syncIntentLife = time.Second // until a migration is given up
+	syncTimeout          = 150 * time.Millisecond // of a request to the store or the replica
+	syncSlowest          = 4 * syncTimeout        // a request can take effect long after its timeout
+	syncFaultsEnd        = 15 * time.Second
+	syncRunEnd           = syncFaultsEnd + 4*time.Second
+	syncMigrationTimeout = time.Second // until a migration is given up
 )
 
 // blocks is a disk's content: for each block, the number of the write that it holds. Later writes have higher numbers.
@@ -65,22 +68,22 @@ type syncWorld struct {
 	injected  map[Kind]int
 	violation *Violation
 
-	nodes   [2]*syncNode
-	cuts    int    // of the link between them
-	serial  int    // numbers writes and volumes
-	flushed blocks // what the guest has seen flushed since loss was last accepted
-	// follows has the basis of the guest when it issued each write.
-	follows map[int]blocks
+	nodes      [2]*syncNode
+	linkFaults int    // of the link between them
+	serial     int    // numbers writes and volumes
+	flushed    blocks // what the guest has seen flushed since loss was last accepted
+	// dependsOn has, for each write, the guest's basis when it issued that write.
+	dependsOn map[int]blocks
 }
 
 // consistent reports whether a power loss could have left a disk with this content.
 func (w *syncWorld) consistent(content blocks) bool {
-	return !slices.ContainsFunc(content[:], func(write int) bool { return !content.has(w.follows[write]) })
+	return !slices.ContainsFunc(content[:], func(write int) bool { return !content.has(w.dependsOn[write]) })
 }
 
 // runSync simulates one replicated guest, and adds the faults and operations that took effect to injected.
 func runSync(seed uint64, mut mutation, trace io.Writer, injected map[Kind]int) *Violation {
-	w := &syncWorld{mut: mut, out: trace, injected: injected, follows: map[int]blocks{}}
+	w := &syncWorld{mut: mut, out: trace, injected: injected, dependsOn: map[int]blocks{}}
 	w.rng = newRNG(seed)
 	a, b := &syncNode{w: w, name: "a"}, &syncNode{w: w, name: "b"}
 	a.peer, b.peer, w.owner, w.nodes = b, a, a, [2]*syncNode{a, b}
@@ -155,16 +158,16 @@ func (w *syncWorld) unix() int64 { return 1 + int64(w.now/time.Second) }
 // then receives true only if the transaction is known to have succeeded.
 func (n *syncNode) request(txn func() bool, then func(ok bool)) {
 	w, ok := n.w, false
-	there, back := w.latency(8), w.latency(4)
+	requestDelay, responseDelay := w.latency(8), w.latency(4)
 	lost := n.isolated > 0 || w.unlucky(3)
 	if !lost {
-		w.after(there, nil, func() { ok = txn() })
+		w.after(requestDelay, nil, func() { ok = txn() })
 	}
-	if lost || there+back > syncTimeout || w.unlucky(3) {
+	if lost || requestDelay+responseDelay > syncTimeout || w.unlucky(3) {
 		w.after(syncTimeout, &n.agent, func() { then(false) })
 		return
 	}
-	w.after(there+back, &n.agent, func() { then(ok) })
+	w.after(requestDelay+responseDelay, &n.agent, func() { then(ok) })
 }
 
 func (n *syncNode) read(then func(s syncStore, ok bool)) {
@@ -196,8 +199,8 @@ func (w *syncWorld) inject() {
 		w.after(lasts, nil, func() { n.isolated-- })
 	case x == 4:
 		w.count(n, "link-cut")
-		w.cuts++
-		w.after(lasts, nil, func() { w.cuts-- })
+		w.linkFaults++
+		w.after(lasts, nil, func() { w.linkFaults-- })
 	case x == 5 && own.peer.serving != nil:
 		w.count(own.peer, "disk-error")
 		own.peer.serving = nil
@@ -208,7 +211,7 @@ func (w *syncWorld) inject() {
 	case x == 7 && own.vm != nil && own.vm.halt == nil && own.vm.intent == 0:
 		w.count(own, "stop")
 		own.vm.halt = func() { own.exit(replica.Stopped) }
-	case x == 8 && own.peer.marked && own.peer.replaceable():
+	case x == 8 && own.peer.isReplica && own.peer.replaceable():
 		w.count(own.peer, "replica-recreated")
 		own.peer.recreate()
 	case x == 9 || x == 10:
@@ -233,19 +236,19 @@ func (n *syncNode) failOver(acceptLoss bool) {
 			}
 			if lossy {
 				w.count(n, "failover-with-loss")
-				n.peer.kept, w.flushed = !n.has(w.flushed), blocks{}
+				n.peer.hasOrphanedWrites, w.flushed = !n.has(w.flushed), blocks{}
 			} else {
 				w.count(n, "failover")
 			}
-			n.become(lossy)
+			n.becomeOwner(lossy)
 			return true
 		}, func(bool) {})
 	})
 }
 
-// become makes n the owner.
-func (n *syncNode) become(lossy bool) {
-	n.w.owner, n.lossy, n.kept = n, false, false
+// becomeOwner makes n the owner.
+func (n *syncNode) becomeOwner(lossy bool) {
+	n.w.owner, n.lossy, n.hasOrphanedWrites = n, false, false
 	n.peer.deposed, n.peer.lossy = true, lossy
 }
 
@@ -269,7 +272,7 @@ func (n *syncNode) migrate() {
 	})
 }
 
-// receive is the target's side of the migration id of the process v.
+// receive is the target's side of the migration with the given id. v is the source's process.
 func (n *syncNode) receive(v *syncVM, id time.Duration) {
 	w, sent := n.w, false
 	n.locked = true
@@ -280,10 +283,10 @@ func (n *syncNode) receive(v *syncVM, id time.Duration) {
 		w.count(n, "migration")
 		w.intent = 0
 		w.record, w.revision = replica.Migrated(w.record, w.unix()), w.revision+1
-		n.become(false)
+		n.becomeOwner(false)
 		return true
 	}
-	arrive := func(ok bool) { // after an unknown outcome, the owner starts the guest again
+	arrive := func(ok bool) { // if the outcome is unknown, the owner's reconcile loop starts the guest again
 		n.locked = false
 		if ok {
 			n.promote(w.record)
@@ -298,11 +301,11 @@ func (n *syncNode) receive(v *syncVM, id time.Duration) {
 			n.locked = false
 			return
 		}
-		w.after(w.rng.between(0, syncIntentLife/2), &v.process, func() { // the memory is copied
+		w.after(w.rng.between(0, syncMigrationTimeout/2), &v.process, func() { // the memory is copied
 			if v.intent == id {
 				v.halt = func() { sent = true }
 			}
 		})
-		n.until(func() bool { return sent || w.now > id+syncIntentLife }, func() { n.request(commit, arrive) })
+		n.until(func() bool { return sent || w.now > id+syncMigrationTimeout }, func() { n.request(commit, arrive) })
 	})
 }

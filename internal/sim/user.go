@@ -28,13 +28,13 @@ func (s *sim) userMigrates(g *guest, r *rng) {
 		s.userRelocates(a, g, target)
 		return
 	}
-	if a.view.prot != nil && s.hasRule() {
+	if a.view.protected != nil && s.hasRule() {
 		if why := ha.Assess(n.name, s.haParams, a.managerView()).WhyHAReverts(g.id, target.name); why != "" {
 			s.trace(n, "a user's migration is refused: %s", why)
 			return
 		}
 	}
-	if a.proc(g.id) == nil || a.view.prot == nil || !a.lock(g.id, "migration") {
+	if a.proc(g.id) == nil || a.view.protected == nil || !a.lock(g.id, "migration") {
 		return
 	}
 	g.movesAllowed++

@@ -50,24 +50,24 @@ type nodeRecord struct {
 // views is an agent's cache of the store in the core's types. Maps and slices that the core has received are never
 // modified. Each change makes a copy, which is cheap because changes other than renewals are rare.
 type views struct {
-	s        *sim
-	rev      int64
-	manager  model.Manager
-	mgrRev   int64
-	mode     ha.Mode
-	policy   *datacenter
-	rules    *ruleSet
-	res      *resources
-	nodes    []nodeRecord // by name
-	guests   []ha.Guest   // by id
-	own      []ha.Guest   // those that this node owns
-	prot     map[model.VMID]ha.Protected
-	intents  map[model.VMID]ha.Intent
-	statuses map[model.VMID]ha.StatusRecord
-	commands map[model.VMID]ha.CommandRecord
-	fenced   map[string]uint64
-	members  map[string]int64
-	self     string
+	s         *sim
+	rev       int64
+	manager   model.Manager
+	mgrRev    int64
+	mode      ha.Mode
+	policy    *datacenter
+	rules     *ruleSet
+	res       *resources
+	nodes     []nodeRecord // by name
+	guests    []ha.Guest   // by id
+	own       []ha.Guest   // those that this node owns
+	protected map[model.VMID]ha.Protected
+	intents   map[model.VMID]ha.Intent
+	statuses  map[model.VMID]ha.StatusRecord
+	commands  map[model.VMID]ha.CommandRecord
+	fenced    map[string]uint64
+	members   map[string]int64
+	self      string
 }
 
 // load rebuilds the views from the node's cache.
@@ -75,15 +75,15 @@ func (v *views) load(a *agent) {
 	*v = views{
 		s: a.s, rev: a.s.store.log[a.node.applied-1].rev, self: a.node.name,
 		res: &resources{}, policy: &datacenter{}, rules: &ruleSet{},
-		prot: map[model.VMID]ha.Protected{}, intents: map[model.VMID]ha.Intent{},
+		protected: map[model.VMID]ha.Protected{}, intents: map[model.VMID]ha.Intent{},
 		statuses: map[model.VMID]ha.StatusRecord{},
 		commands: map[model.VMID]ha.CommandRecord{}, fenced: map[string]uint64{}, members: map[string]int64{},
 	}
 	for _, rec := range sortedPrefix(a.node.cache, "") {
 		if strings.HasPrefix(rec.key, model.LivePrefix) {
-			v.live(rec)
+			v.applyLive(rec)
 		} else {
-			v.changed(rec)
+			v.applyRecord(rec)
 		}
 	}
 }
@@ -109,8 +109,8 @@ func (v *views) node(name string) *nodeRecord {
 	return &v.nodes[i]
 }
 
-// live applies a liveness record, and reports whether more than its Seq has changed.
-func (v *views) live(rec record) (changed bool) {
+// applyLive applies a liveness record, and reports whether more than its Seq has changed.
+func (v *views) applyLive(rec record) (changed bool) {
 	n := v.node(rec.key[len(model.LivePrefix):])
 	old := n.live
 	live, _ := rec.val.(model.Live)
@@ -130,9 +130,9 @@ func (v *views) live(rec record) (changed bool) {
 }
 
 // put returns a copy of m with one entry set or deleted.
-func put[V any](m map[model.VMID]V, id model.VMID, val V, there bool) map[model.VMID]V {
+func put[V any](m map[model.VMID]V, id model.VMID, val V, exists bool) map[model.VMID]V {
 	m = maps.Clone(m)
-	if there {
+	if exists {
 		m[id] = val
 	} else {
 		delete(m, id)
@@ -140,28 +140,28 @@ func put[V any](m map[model.VMID]V, id model.VMID, val V, there bool) map[model.
 	return m
 }
 
-// changed applies any other record.
-func (v *views) changed(rec record) {
-	there := rec.val != nil
+// applyRecord applies any record other than a liveness record.
+func (v *views) applyRecord(rec record) {
+	exists := rec.val != nil
 	if node, id, ok := model.ParseGuestConfigKey(rec.key); ok {
-		v.guest(node, id, rec)
+		v.applyGuestConfig(node, id, rec)
 		return
 	}
 	i := strings.LastIndexByte(rec.key, '/')
 	switch prefix, rest := rec.key[:i+1], rec.key[i+1:]; prefix {
 	case model.ProtectedPrefix:
 		p, _ := rec.val.(model.Protected)
-		v.prot = put(v.prot, vmid(rest), ha.Protected{Protected: p, Revision: rec.mod}, there)
+		v.protected = put(v.protected, vmid(rest), ha.Protected{Protected: p, Revision: rec.mod}, exists)
 	case model.IntentPrefix:
 		in, _ := rec.val.(model.Intent)
-		v.intents = put(v.intents, vmid(rest), ha.Intent{Intent: in, Revision: rec.mod}, there)
+		v.intents = put(v.intents, vmid(rest), ha.Intent{Intent: in, Revision: rec.mod}, exists)
 	case model.HAStatusPrefix:
 		st, _ := rec.val.(ha.Status)
-		v.statuses = put(v.statuses, vmid(rest), ha.StatusRecord{Status: st, Revision: rec.mod}, there)
+		v.statuses = put(v.statuses, vmid(rest), ha.StatusRecord{Status: st, Revision: rec.mod}, exists)
 	case model.HACommandPrefix:
 		c, _ := rec.val.(ha.Command)
 		record := ha.CommandRecord{Command: c, Revision: rec.mod, ResourceKind: v.s.guest(vmid(rest)).kind()}
-		v.commands = put(v.commands, vmid(rest), record, there)
+		v.commands = put(v.commands, vmid(rest), record, exists)
 	case model.NodePrefix:
 		v.node(rest).revision = rec.mod
 		v.members = maps.Clone(v.members)
@@ -177,12 +177,12 @@ func (v *views) changed(rec record) {
 		n.history, _ = rec.val.(ha.History)
 		n.histRev = rec.mod
 	default:
-		v.single(rec)
+		v.applySingleton(rec)
 	}
 }
 
-// single applies a singleton record.
-func (v *views) single(rec record) {
+// applySingleton applies a record of which the cluster has only one.
+func (v *views) applySingleton(rec record) {
 	switch val := rec.val.(type) {
 	case model.Manager:
 		v.manager, v.mgrRev = val, rec.mod
@@ -209,8 +209,8 @@ func vmid(s string) model.VMID {
 	return id
 }
 
-// guest applies a guest's configuration.
-func (v *views) guest(node string, id model.VMID, rec record) {
+// applyGuestConfig applies a guest's configuration.
+func (v *views) applyGuestConfig(node string, id model.VMID, rec record) {
 	if conf, ok := rec.val.(*guestConf); ok {
 		g := v.s.guest(id)
 		hg := ha.Guest{
@@ -255,8 +255,8 @@ func dropGuest(list []ha.Guest, node string, id model.VMID) []ha.Guest {
 func (a *agent) managerView() ha.View {
 	v := &a.view
 	view := ha.View{
-		Revision: v.rev, Quorate: a.quorate(), LeaseValid: a.valid(), Manager: v.manager, ManagerRevision: v.mgrRev,
-		Resources: v.res.states, Config: v.res.config, Guests: a.loads(v.guests), Protected: v.prot, Intents: v.intents,
+		Revision: v.rev, Quorate: a.quorate(), LeaseValid: a.leaseValid(), Manager: v.manager, ManagerRevision: v.mgrRev,
+		Resources: v.res.states, Config: v.res.config, Guests: a.withLoads(v.guests), Protected: v.protected, Intents: v.intents,
 		Statuses: v.statuses,
 		Commands: v.commands, Policy: v.policy.policy, Mode: v.mode, Rules: v.rules.set, Unix: a.unix(),
 		Members: make([]ha.Member, 0, len(v.nodes)),
@@ -292,7 +292,7 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 		}
 		m.LiveRevision = v.Revision
 	}
-	if a.s.mut == mutShutdownExcused && a.excuses(r) {
+	if a.s.mut == mutShutdownExcused && a.wronglyExempts(r) {
 		m.SinceRenewal = 0
 	}
 	if a.s.scenario != nil {
@@ -314,8 +314,8 @@ func (a *agent) workerView(guarded []string, known bool) ha.LocalView {
 	v := &a.view
 	self := v.node(v.self)
 	view := ha.LocalView{
-		Revision: v.rev, Quorate: a.quorate(), LeaseValid: a.valid(), Guests: v.own, Resources: v.res.states,
-		Protected: v.prot, Intents: v.intents, Statuses: v.statuses, Fenced: v.fenced,
+		Revision: v.rev, Quorate: a.quorate(), LeaseValid: a.leaseValid(), Guests: v.own, Resources: v.res.states,
+		Protected: v.protected, Intents: v.intents, Statuses: v.statuses, Fenced: v.fenced,
 		Processes: make(map[model.VMID]ha.Process, len(a.procs)),
 		Busy:      maps.Clone(a.locks), Config: v.res.config, Commands: v.commands, Policy: v.policy.policy,
 		Mode:    v.mode,
@@ -324,14 +324,14 @@ func (a *agent) workerView(guarded []string, known bool) ha.LocalView {
 		AwaitManager: ha.AwaitsManager(v.policy.policy, v.rules.set),
 	}
 	if view.NodeMode.BootID != a.bootID() {
-		view.NodeMode = ha.NodeMode{} // of an earlier boot
+		view.NodeMode = ha.NodeMode{} // the record is from an earlier boot
 	}
 	for _, q := range a.procs {
 		if known {
 			q.guarded = contains(guarded, q.g.id.String())
 		}
 		p := ha.Process{Guarded: q.guarded, AgentReady: true, Fault: q.fault}
-		if q.waits {
+		if q.awaitsMigration {
 			p.State = ha.ProcessIncoming
 		}
 		view.Processes[q.g.id] = p

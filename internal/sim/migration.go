@@ -9,8 +9,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// migrationRecord is what a node remembers of a migration across an agent restart; see
-// internal/agent/protocol/qemumigrate.
+// migrationRecord is a node's local state file of a migration, which survives an agent restart; see
+// internal/agent/protocol/qemumigrate. It is distinct from the migration's record in the store, which this package
+// calls the intent (model.Intent).
 type migrationRecord struct {
 	role    migrate.Role
 	task    string
@@ -20,47 +21,47 @@ type migrationRecord struct {
 
 // The timeouts and intervals of a migration; see internal/agent/protocol/qemumigrate.
 const (
-	pollInterval    = 100 * time.Millisecond
-	prepareTimeout  = 30 * time.Second
-	abortTimeout    = 2 * time.Second
-	storeEvery      = time.Second
-	minResolveDelay = 20 * time.Millisecond
-	maxResolveDelay = 500 * time.Millisecond
-	recoverAgain    = 2 * time.Second
+	pollInterval      = 100 * time.Millisecond
+	prepareTimeout    = 30 * time.Second
+	abortTimeout      = 2 * time.Second
+	storePollInterval = time.Second
+	minResolveDelay   = 20 * time.Millisecond
+	maxResolveDelay   = 500 * time.Millisecond
+	recoverInterval   = 2 * time.Second
 )
 
 var errFenced = errors.New("this node was fenced during the migration")
 
-// driver runs a migration state machine. It executes each event's actions, and sends their results before any external
-// event.
+// driver runs a migration state machine. It executes each event's actions, and feeds their results back before any
+// external event.
 type driver struct {
-	a       *agent
-	began   time.Duration
-	step    func(now time.Duration, ev migrate.Event) []migrate.Action
-	do      func(act migrate.Action, done func(migrate.Event))
-	finish  func(migrate.Finish)
-	results []migrate.Event
-	outside []migrate.Event
-	busy    bool
-	over    bool
+	a        *agent
+	began    time.Duration
+	step     func(now time.Duration, ev migrate.Event) []migrate.Action
+	do       func(act migrate.Action, done func(migrate.Event))
+	finish   func(migrate.Finish)
+	results  []migrate.Event
+	external []migrate.Event
+	busy     bool
+	finished bool
 }
 
 // feed queues an external event.
 func (d *driver) feed(ev migrate.Event) {
-	if !d.over {
-		d.outside = append(d.outside, ev)
+	if !d.finished {
+		d.external = append(d.external, ev)
 		d.pump()
 	}
 }
 
 func (d *driver) pump() {
-	for !d.busy && !d.over {
+	for !d.busy && !d.finished {
 		var ev migrate.Event
 		switch {
 		case len(d.results) > 0:
 			ev, d.results = d.results[0], d.results[1:]
-		case len(d.outside) > 0:
-			ev, d.outside = d.outside[0], d.outside[1:]
+		case len(d.external) > 0:
+			ev, d.external = d.external[0], d.external[1:]
 		default:
 			return
 		}
@@ -76,7 +77,7 @@ func (d *driver) run(actions []migrate.Action) {
 		return
 	}
 	if fin, ok := actions[0].(migrate.Finish); ok {
-		d.over = true
+		d.finished = true
 		d.finish(fin)
 		return
 	}
@@ -88,9 +89,9 @@ func (d *driver) run(actions []migrate.Action) {
 	})
 }
 
-// moveWatch reports store events to one side of a migration: the intent's fate, a fencing of the other node, and a loss
-// of quorum.
-type moveWatch struct {
+// migrationWatch reports store events to one side of a migration: the migration's outcome, a fencing of the other node,
+// and a loss of quorum.
+type migrationWatch struct {
 	a        *agent
 	id       model.VMID
 	record   migrationRecord
@@ -98,24 +99,24 @@ type moveWatch struct {
 	epoch    uint64
 	notify   func(migrate.Event)
 	noQuorum int
-	over     bool
-	asking   bool
+	stopped  bool
+	checking bool
 }
 
-func (a *agent) watchMove(
-	id model.VMID, n migrationRecord, other string, epoch uint64, tell func(migrate.Event),
-) *moveWatch {
-	w := &moveWatch{a: a, id: id, record: n, other: other, epoch: epoch, notify: tell}
+func (a *agent) watchMigration(
+	id model.VMID, n migrationRecord, other string, epoch uint64, notify func(migrate.Event),
+) *migrationWatch {
+	w := &migrationWatch{a: a, id: id, record: n, other: other, epoch: epoch, notify: notify}
 	a.watchers = append(a.watchers, w)
-	a.s.after(storeEvery, &a.node.agentProc, w.tick)
+	a.s.after(storePollInterval, &a.node.agentProc, w.tick)
 	return w
 }
 
-func (w *moveWatch) stop() {
-	if w == nil || w.over {
+func (w *migrationWatch) stop() {
+	if w == nil || w.stopped {
 		return
 	}
-	w.over = true
+	w.stopped = true
 	for i, o := range w.a.watchers {
 		if o == w {
 			w.a.watchers = append(w.a.watchers[:i:i], w.a.watchers[i+1:]...)
@@ -124,17 +125,17 @@ func (w *moveWatch) stop() {
 	}
 }
 
-func (w *moveWatch) saw(rec record) {
+func (w *migrationWatch) onRecord(rec record) {
 	if rec.key == model.IntentPrefix+w.id.String() {
-		w.ask()
+		w.checkOutcome()
 	}
 }
 
-func (w *moveWatch) tick() {
-	if w.over {
+func (w *migrationWatch) tick() {
+	if w.stopped {
 		return
 	}
-	w.a.s.after(storeEvery, &w.a.node.agentProc, w.tick)
+	w.a.s.after(storePollInterval, &w.a.node.agentProc, w.tick)
 	if n := w.a.view.node(w.other); n.liveRev != 0 {
 		switch {
 		case n.live.Fenced:
@@ -143,20 +144,20 @@ func (w *moveWatch) tick() {
 			w.notify(migrate.Failed{Reason: "node " + w.other + " was fenced during the migration"})
 		}
 	}
-	if !w.over {
-		w.ask()
+	if !w.stopped {
+		w.checkOutcome()
 	}
 }
 
-func (w *moveWatch) ask() {
-	if w.asking {
+func (w *migrationWatch) checkOutcome() {
+	if w.checking {
 		return
 	}
-	w.asking = true
-	w.a.fate(w.id, w.record, func(f migrate.Outcome, err error) {
-		w.asking = false
+	w.checking = true
+	w.a.migrationOutcome(w.id, w.record, func(f migrate.Outcome, err error) {
+		w.checking = false
 		switch {
-		case w.over:
+		case w.stopped:
 		case errors.Is(err, model.ErrNoQuorum):
 			if w.noQuorum++; w.noQuorum == 3 {
 				w.notify(migrate.NoQuorum{})
@@ -173,11 +174,12 @@ func (w *moveWatch) ask() {
 // migrationState is what the store says about a migrating guest and this node.
 type migrationState struct {
 	intent, owner, proven bool
-	revision              int64 // of the intent, if there is any
+	revision              int64 // of the intent, if there is one
 	in                    model.Intent
 }
 
-// readMigrationState reads the intent first, because only the ownership counts once that is gone.
+// readMigrationState reads the intent and then the guest's ownership. Once the intent is gone the ownership is final,
+// so this order gives a consistent result.
 func (a *agent) readMigrationState(id model.VMID, n migrationRecord, done func(migrationState, error)) {
 	a.get(model.IntentPrefix+id.String(), func(rep reply) {
 		in, _ := rep.rec.val.(model.Intent)
@@ -186,7 +188,7 @@ func (a *agent) readMigrationState(id model.VMID, n migrationRecord, done func(m
 			done(h, rep.err)
 			return
 		}
-		a.get(a.s.fileKey(a.node.name, id), func(rep reply) {
+		a.get(a.s.configKey(a.node.name, id), func(rep reply) {
 			h.owner = rep.rec.mod != 0
 			if rep.err != nil || h.intent || !h.owner || n.intent == 0 {
 				done(h, rep.err)
@@ -195,15 +197,15 @@ func (a *agent) readMigrationState(id model.VMID, n migrationRecord, done func(m
 			if n.role == migrate.RoleSource {
 				h.proven = rep.rec.create < n.intent
 			} else {
-				h.proven = rep.rec.create == a.s.store.deletion(model.IntentPrefix+id.String(), n.intent)
+				h.proven = rep.rec.create == a.s.store.deletedAt(model.IntentPrefix+id.String(), n.intent)
 			}
 			done(h, nil)
 		})
 	})
 }
 
-// deletion returns the first revision after the given one that deleted a key, or 0.
-func (st *store) deletion(key string, after int64) int64 {
+// deletedAt returns the first revision after the given one that deleted a key, or 0.
+func (st *store) deletedAt(key string, after int64) int64 {
 	for _, ch := range st.log[after:] {
 		for _, rec := range ch.recs {
 			if rec.key == key && rec.val == nil {
@@ -214,8 +216,8 @@ func (st *store) deletion(key string, after int64) int64 {
 	return 0
 }
 
-// fate determines the intent's outcome for the record's side of the migration.
-func (a *agent) fate(id model.VMID, n migrationRecord, done func(migrate.Outcome, error)) {
+// migrationOutcome reports whether the migration is pending, or which side owns the guest after it.
+func (a *agent) migrationOutcome(id model.VMID, n migrationRecord, done func(migrate.Outcome, error)) {
 	a.readMigrationState(id, n, func(h migrationState, err error) {
 		switch {
 		case err != nil:
@@ -252,8 +254,8 @@ func (a *agent) liveEpoch(node string, local bool, done func(epoch uint64, mod i
 	a.get(model.LivePrefix+node, answer)
 }
 
-// release deletes the intent of the revision given.
-func (a *agent) release(id model.VMID, revision int64, done func(error)) {
+// deleteIntent deletes the guest's intent if it still has the given revision.
+func (a *agent) deleteIntent(id model.VMID, revision int64, done func(error)) {
 	key := model.IntentPrefix + id.String()
 	a.txn([]cond{{key, revision}}, []op{{key, nil}}, func(rep reply) { done(rep.err) })
 }
@@ -324,7 +326,7 @@ func (st *resolver) facts(done func(migrate.Facts, int64, error)) {
 			st.record.intent = h.revision
 		}
 		f.Intent, f.Owner, f.Proven = h.intent, h.owner, h.proven
-		ask := func() { st.ask(f, h.revision, done) }
+		ask := func() { st.queryQEMU(f, h.revision, done) }
 		if !f.Intent || f.Role != migrate.RoleTarget {
 			ask()
 			return
@@ -347,15 +349,15 @@ func (st *resolver) facts(done func(migrate.Facts, int64, error)) {
 	})
 }
 
-// ask adds QEMU's state, and cleans up if the process is gone.
-func (st *resolver) ask(f migrate.Facts, rev int64, done func(migrate.Facts, int64, error)) {
+// queryQEMU adds QEMU's state to the facts, and cleans up if the process is gone.
+func (st *resolver) queryQEMU(f migrate.Facts, rev int64, done func(migrate.Facts, int64, error)) {
 	q := st.q
 	if q == nil {
 		done(f, rev, nil)
 		return
 	}
 	var state, mig string
-	st.a.command(q, queryTimeout, func() { state, mig = q.state, q.mig }, func(ok bool) {
+	st.a.command(q, queryTimeout, func() { state, mig = q.state, q.migrationStatus }, func(ok bool) {
 		if !q.proc.up {
 			f.QEMU, f.Migration = "", ""
 			st.a.destroy(q, func() { done(f, rev, nil) })
@@ -370,20 +372,20 @@ func (st *resolver) do(step migrate.Step, rev int64, done func(error)) {
 	a := st.a
 	switch step {
 	case migrate.StepAbort:
-		a.release(st.id, rev, func(err error) {
+		a.deleteIntent(st.id, rev, func(err error) {
 			if errors.Is(err, model.ErrConflict) {
 				err = nil // another party decided first; resolve again
 			}
 			done(err)
 		})
 	case migrate.StepCommit:
-		st.commit.once(done)
+		st.commit.commitOnce(done)
 	case migrate.StepCancel, migrate.StepYank:
 		a.command(st.q, qmpTimeout, st.q.cancel, func(bool) { done(nil) })
 	case migrate.StepResume:
-		q, went := st.q, false
-		a.command(q, qmpTimeout, func() { went = q.cont() }, func(ok bool) {
-			if !ok || !went {
+		q, resumed := st.q, false
+		a.command(q, qmpTimeout, func() { resumed = q.cont() }, func(ok bool) {
+			if !ok || !resumed {
 				st.refused++
 				done(errFailed)
 				return
@@ -400,8 +402,8 @@ func (st *resolver) do(step migrate.Step, rev int64, done func(error)) {
 	}
 }
 
-// recoverMoves reconciles the migrations that an earlier agent of this node left, now and periodically.
-func (a *agent) recoverMoves() {
+// recoverMigrations reconciles the migrations that an earlier agent of this node left, now and periodically.
+func (a *agent) recoverMigrations() {
 	n := a.node
 	for _, q := range a.procs {
 		if _, ok := n.migrations[q.g.id]; ok {
@@ -413,7 +415,7 @@ func (a *agent) recoverMoves() {
 			a.reconcile(g.id)
 		}
 	}
-	a.s.after(recoverAgain, &n.agentProc, a.recoverAgain)
+	a.s.after(recoverInterval, &n.agentProc, a.recoverAgain)
 }
 
 func (a *agent) recoverAgain() {
@@ -422,24 +424,24 @@ func (a *agent) recoverAgain() {
 			a.reconcile(g.id)
 		}
 	}
-	a.s.after(recoverAgain, &a.node.agentProc, a.recoverAgain)
+	a.s.after(recoverInterval, &a.node.agentProc, a.recoverAgain)
 }
 
 // reconcile resolves one guest's interrupted migration, unless the guest is locked.
 func (a *agent) reconcile(id model.VMID) {
-	if a.locks[id] != "" || a.claim[id] {
+	if a.locks[id] != "" || a.migrating[id] {
 		return
 	}
 	a.lock(id, "reconciling an interrupted migration")
-	a.claim[id] = true
+	a.migrating[id] = true
 	q := a.proc(id)
-	a.recall(id, q, func(n migrationRecord, found bool, err error) {
+	a.loadMigrationRecord(id, q, func(n migrationRecord, found bool, err error) {
 		end := func() {
-			a.claim[id] = false
+			a.migrating[id] = false
 			a.unlock(id)
 		}
 		if err != nil {
-			a.s.after(recoverAgain, &a.node.agentProc, func() {
+			a.s.after(recoverInterval, &a.node.agentProc, func() {
 				end()
 				a.reconcile(id)
 			})
@@ -459,7 +461,7 @@ func (a *agent) reconcile(id model.VMID) {
 			}
 			delete(a.node.migrations, id)
 			if p := a.proc(id); p != nil {
-				p.waits = p.incoming && p.state == "inmigrate"
+				p.awaitsMigration = p.incoming && p.state == "inmigrate"
 			}
 			end()
 		}
@@ -467,16 +469,17 @@ func (a *agent) reconcile(id model.VMID) {
 	})
 }
 
-// recall returns the migration record, or reconstructs it if the agent died before writing it.
-func (a *agent) recall(id model.VMID, q *qemu, done func(n migrationRecord, found bool, err error)) {
-	n, noted := a.node.migrations[id]
+// loadMigrationRecord returns the node's local migration record, or reconstructs it from the intent if the agent died
+// before writing it.
+func (a *agent) loadMigrationRecord(id model.VMID, q *qemu, done func(n migrationRecord, found bool, err error)) {
+	n, recorded := a.node.migrations[id]
 	a.get(model.IntentPrefix+id.String(), func(rep reply) {
 		in, _ := rep.rec.val.(model.Intent)
 		concerned := rep.rec.mod != 0 && (in.Source == a.node.name || in.Target == a.node.name)
 		switch {
 		case rep.err != nil:
 			done(n, false, rep.err)
-		case noted && (!concerned || in.Task == n.task):
+		case recorded && (!concerned || in.Task == n.task):
 			done(n, true, nil)
 		case !concerned:
 			done(n, false, nil)

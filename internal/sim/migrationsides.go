@@ -17,18 +17,18 @@ type sourceRun struct {
 	state  migrate.Source
 	record migrationRecord
 	q, dst *qemu
-	watch  *moveWatch
+	watch  *migrationWatch
 	done   func(error)
 }
 
 // migrate migrates a running guest of this node. The caller holds the guest's lock.
 func (a *agent) migrate(id model.VMID, target string, done func(error)) {
 	to := a.s.nodeNamed(target)
-	if a.claim[id] || to == nil {
+	if a.migrating[id] || to == nil {
 		done(model.ErrBusy)
 		return
 	}
-	a.claim[id] = true
+	a.migrating[id] = true
 	r := &sourceRun{id: id, target: to, task: a.s.newTask(a.node), done: done}
 	r.state = migrate.Source{Config: migrate.Defaults()}
 	r.driver = driver{
@@ -38,7 +38,7 @@ func (a *agent) migrate(id model.VMID, target string, done func(error)) {
 			return acts
 		},
 	}
-	a.moved[id] = r
+	a.outgoing[id] = r
 	r.feed(migrate.Begin{})
 	a.s.after(pollInterval, &a.node.agentProc, r.poll)
 }
@@ -49,11 +49,11 @@ func (r *sourceRun) ended(fin migrate.Finish) {
 	if r.q != nil {
 		r.q.listen = nil
 	}
-	delete(a.moved, r.id)
+	delete(a.outgoing, r.id)
 	if r.record.task != "" {
 		delete(a.node.migrations, r.id)
 	}
-	a.claim[r.id] = false
+	a.migrating[r.id] = false
 	a.s.trace(a.node, "migration of vm:%s: %v %s", r.id, fin.OK, fin.Reason)
 	if fin.OK {
 		r.done(nil)
@@ -63,7 +63,7 @@ func (r *sourceRun) ended(fin migrate.Finish) {
 }
 
 func (r *sourceRun) poll() {
-	if r.over {
+	if r.finished {
 		return
 	}
 	r.a.s.after(pollInterval, &r.a.node.agentProc, r.poll)
@@ -76,7 +76,7 @@ func (r *sourceRun) poll() {
 	q := r.q
 	r.a.command(q, queryTimeout, func() {
 		p = migrate.Progress{Round: q.rounds, Sent: q.sent}
-		st.Status = q.mig
+		st.Status = q.migrationStatus
 	}, func(ok bool) {
 		if !ok {
 			if !q.proc.up {
@@ -119,7 +119,7 @@ func (r *sourceRun) execute(act migrate.Action, done func(migrate.Event)) {
 		})
 	case migrate.SlowCopy:
 		q := r.q
-		a.command(q, qmpTimeout, func() { q.brake = true }, func(bool) { done(nil) })
+		a.command(q, qmpTimeout, func() { q.slowCopy = true }, func(bool) { done(nil) })
 	case migrate.Remove:
 		a.destroy(r.q, func() { done(migrate.Done{}) })
 	case migrate.Reconcile:
@@ -150,7 +150,7 @@ func (r *sourceRun) check(result func(error)) {
 		}
 		call(a, r.target, 5*time.Second, func(t *agent, answer func(error)) {
 			switch {
-			case !a.s.store.quorate(t.node) || !t.valid() || t.proc(r.id) != nil || t.shutdown != nil ||
+			case !a.s.store.quorate(t.node) || !t.leaseValid() || t.proc(r.id) != nil || t.shutdown != nil ||
 				!a.s.guest(r.id).storage.reachable(t.node):
 				answer(model.ErrUnavailable)
 			default:
@@ -165,7 +165,7 @@ func (r *sourceRun) check(result func(error)) {
 	})
 }
 
-// writeIntent writes the migration intent.
+// writeIntent writes the intent, the store's record of the migration.
 func (r *sourceRun) writeIntent(done func(migrate.Event)) {
 	a := r.a
 	refuse := func(err error) { done(migrate.Failed{Reason: err.Error()}) }
@@ -182,7 +182,7 @@ func (r *sourceRun) writeIntent(done func(migrate.Event)) {
 				return
 			}
 			in.TargetEpoch = epoch
-			a.get(a.s.fileKey(a.node.name, r.id), func(rep reply) {
+			a.get(a.s.configKey(a.node.name, r.id), func(rep reply) {
 				if rep.err != nil || rep.rec.mod == 0 {
 					refuse(model.ErrNotFound)
 					return
@@ -207,7 +207,7 @@ func (r *sourceRun) putIntent(in model.Intent, conf record, done func(migrate.Ev
 		}
 		r.record.task, r.record.intent = r.task, rep.rev
 		a.node.migrations[r.id] = r.record
-		r.watch = a.watchMove(r.id, r.record, r.target.name, in.TargetEpoch, r.feed)
+		r.watch = a.watchMigration(r.id, r.record, r.target.name, in.TargetEpoch, r.feed)
 		done(migrate.Done{})
 	})
 }
@@ -242,7 +242,7 @@ func (r *sourceRun) resolve(done func(migrate.Event)) {
 			return
 		}
 		call(a, r.target, abortTimeout, func(t *agent, answer func(bool)) {
-			run := t.moves[r.id]
+			run := t.incoming[r.id]
 			if run == nil || run.record.task != r.record.task {
 				answer(true)
 				return
@@ -261,7 +261,7 @@ type targetRun struct {
 	state    migrate.Target
 	q        *qemu
 	prepared func(prepareAnswer) // nil once it was called
-	watch    *moveWatch
+	watch    *migrationWatch
 	waiting  []func()
 }
 
@@ -271,12 +271,12 @@ func (a *agent) servePrepare(id model.VMID, rec migrationRecord, answer func(pre
 		answer(prepareAnswer{err: model.ErrBusy})
 		return
 	}
-	if a.claim[id] {
+	if a.migrating[id] {
 		a.unlock(id)
 		answer(prepareAnswer{err: model.ErrBusy})
 		return
 	}
-	a.claim[id] = true
+	a.migrating[id] = true
 	c := migrate.Defaults()
 	t := &targetRun{committer: committer{a: a, id: id, record: rec}, prepared: answer}
 	t.state = migrate.Target{Limit: c.Limit + c.SwitchoverLimit + c.OwnershipLimit + prepareTimeout}
@@ -287,9 +287,9 @@ func (a *agent) servePrepare(id model.VMID, rec migrationRecord, answer func(pre
 			return acts
 		},
 	}
-	a.moves[id] = t
+	a.incoming[id] = t
 	t.feed(migrate.Begin{})
-	a.s.after(storeEvery, &a.node.agentProc, t.poll)
+	a.s.after(storePollInterval, &a.node.agentProc, t.poll)
 }
 
 func (t *targetRun) ended(fin migrate.Finish) {
@@ -299,11 +299,11 @@ func (t *targetRun) ended(fin migrate.Finish) {
 		t.q.listen = nil
 	}
 	t.ready(errors.New(fin.Reason))
-	delete(a.moves, t.id)
+	delete(a.incoming, t.id)
 	delete(a.node.migrations, t.id)
-	a.claim[t.id] = false
+	a.migrating[t.id] = false
 	if p := a.proc(t.id); fin.OK && p != nil {
-		p.waits = false
+		p.awaitsMigration = false
 	}
 	a.unlock(t.id)
 	for _, f := range t.waiting {
@@ -319,18 +319,18 @@ func (t *targetRun) ready(err error) {
 }
 
 func (t *targetRun) poll() {
-	if t.over {
+	if t.finished {
 		return
 	}
 	a := t.driver.a
-	a.s.after(storeEvery, &a.node.agentProc, t.poll)
+	a.s.after(storePollInterval, &a.node.agentProc, t.poll)
 	if t.busy || t.q == nil || t.q.listen == nil {
 		t.feed(migrate.Tick{})
 		return
 	}
 	q := t.q
 	var st migrate.Migration
-	a.command(q, queryTimeout, func() { st.Status = q.mig }, func(ok bool) {
+	a.command(q, queryTimeout, func() { st.Status = q.migrationStatus }, func(ok bool) {
 		switch {
 		case ok:
 			t.feed(st)
@@ -362,7 +362,7 @@ func (t *targetRun) execute(act migrate.Action, done func(migrate.Event)) {
 			done(migrate.Decided{Outcome: f})
 		})
 	case migrate.Continue:
-		t.proceed(done)
+		t.resumeGuest(done)
 	case migrate.Reconcile:
 		t.watch.stop()
 		t.watch = nil
@@ -394,12 +394,12 @@ func (t *targetRun) start(done func(error)) {
 			a.node.migrations[t.id] = t.record
 			t.guarded = t.protect.mod != 0
 			g := a.s.guest(t.id)
-			a.prepareGroup(g, t.guarded, a.term(), func(err error) {
+			a.prepareGroup(g, t.guarded, a.currentLease(), func(err error) {
 				if err != nil {
 					done(err)
 					return
 				}
-				a.s.after(a.s.rng.between(startLeast, startMost), &a.node.agentProc, func() {
+				a.s.after(a.s.rng.between(minStartTime, maxStartTime), &a.node.agentProc, func() {
 					a.exec(g, t.guarded, true, func(err error) { t.started(err, done) })
 				})
 			})
@@ -412,21 +412,21 @@ func (t *targetRun) started(err error, done func(error)) {
 	if err == nil {
 		t.q = a.proc(t.id)
 		t.q.listen = t.feed
-		t.watch = a.watchMove(t.id, t.record, t.intent.Source, t.intent.SourceEpoch, t.feed)
+		t.watch = a.watchMigration(t.id, t.record, t.intent.Source, t.intent.SourceEpoch, t.feed)
 	}
 	done(err)
 }
 
-// proceed resumes the guest, unless it was paused before the migration.
-func (t *targetRun) proceed(done func(migrate.Event)) {
+// resumeGuest resumes the guest, unless it was paused before the migration.
+func (t *targetRun) resumeGuest(done func(migrate.Event)) {
 	a, q := t.driver.a, t.q
 	if !t.record.running {
 		done(migrate.Done{})
 		return
 	}
-	went := false
-	a.command(q, qmpTimeout, func() { went = q.cont() }, func(ok bool) {
-		if !ok || !went {
+	resumed := false
+	a.command(q, qmpTimeout, func() { resumed = q.cont() }, func(ok bool) {
+		if !ok || !resumed {
 			done(migrate.Failed{Reason: "QEMU rejected the command"})
 			return
 		}
@@ -460,7 +460,7 @@ func (c *committer) load(done func(error)) {
 			return
 		}
 		rev := rep.rec.mod
-		a.get(a.s.fileKey(in.Source, c.id), func(rep reply) {
+		a.get(a.s.configKey(in.Source, c.id), func(rep reply) {
 			if rep.err != nil || rep.rec.mod == 0 {
 				done(orNotFound(rep.err))
 				return
@@ -489,14 +489,15 @@ func (c *committer) guard(done func(error)) {
 		done(nil)
 		return
 	}
-	c.a.guardGuest(c.a.s.guest(c.id), c.a.term(), func(err error) {
+	c.a.guardGuest(c.a.s.guest(c.id), c.a.currentLease(), func(err error) {
 		c.guarded = err == nil
 		done(err)
 	})
 }
 
-// once makes one complete attempt. A conflict is not an error, because the caller checks again anyway.
-func (c *committer) once(done func(error)) {
+// commitOnce makes one complete attempt. A conflict is not an error, because the caller reads the state again
+// afterwards.
+func (c *committer) commitOnce(done func(error)) {
 	end := func(err error) {
 		if errors.Is(err, model.ErrConflict) {
 			err = nil
@@ -525,7 +526,7 @@ func (c *committer) try(local bool, done func(error)) {
 		done(model.ErrConflict)
 		return
 	}
-	if !a.valid() {
+	if !a.leaseValid() {
 		done(model.ErrUnavailable)
 		return
 	}
@@ -538,7 +539,7 @@ func (c *committer) try(local bool, done func(error)) {
 			done(err)
 			return
 		}
-		to := a.s.fileKey(a.node.name, c.id)
+		to := a.s.configKey(a.node.name, c.id)
 		intent, protect := model.IntentPrefix+c.id.String(), model.ProtectedPrefix+c.id.String()
 		conds := []cond{
 			{intent, c.intentRev},
@@ -568,7 +569,7 @@ func (c *committer) decide(local bool, pause time.Duration, gone func() bool, do
 			done(migrate.Mine)
 			return
 		}
-		a.fate(c.id, c.record, func(f migrate.Outcome, ferr error) {
+		a.migrationOutcome(c.id, c.record, func(f migrate.Outcome, ferr error) {
 			switch {
 			case a.s.mut == mutCommitUnknownIsMine && errors.Is(err, model.ErrNoQuorum):
 				done(migrate.Mine)
