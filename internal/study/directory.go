@@ -60,7 +60,8 @@ func openStudy(o Options) (*result.Study, error) {
 		return nil, model.Invalidf("out",
 			"%s holds a study, which this command would overwrite: choose another directory", o.Out)
 	case o.Preset != nil:
-		// The files that presets have always replaced, and those that an earlier run has provably written.
+		// A preset always replaces these files. It removes the other outputs only if study.json shows that an earlier
+		// run wrote them.
 		names := []string{"summary.json", "report.html", "run.json", "probes", "logs"}
 		if err == nil {
 			names = outputs()
@@ -71,7 +72,7 @@ func openStudy(o Options) (*result.Study, error) {
 			}
 		}
 	case err == nil && s.Preset == "":
-		if diff := difference(s.Settings, settings); diff != "" {
+		if diff := describeChangedSetting(s.Settings, settings); diff != "" {
 			return nil, model.Invalidf("out", "the study in %s was started %s: use the same options to resume it, or "+
 				"choose another directory", o.Out, diff)
 		}
@@ -101,8 +102,9 @@ func openStudy(o Options) (*result.Study, error) {
 	return s, nil
 }
 
-// difference describes how a study was started, where that differs from now.
-func difference(then, now result.Settings) string {
+// describeChangedSetting describes the first original setting of a study that differs from the current one, or returns
+// "".
+func describeChangedSetting(original, current result.Settings) string {
 	with := func(set bool, option string) string {
 		if set {
 			return "with " + option
@@ -110,25 +112,25 @@ func difference(then, now result.Settings) string {
 		return "without " + strings.Fields(option)[0]
 	}
 	switch {
-	case then.Cluster != now.Cluster && then.Cluster != "" && now.Cluster != "":
+	case original.Cluster != current.Cluster && original.Cluster != "" && current.Cluster != "":
 		return "on another cluster"
-	case then.Cluster != now.Cluster:
-		return with(then.Cluster != "", "--cluster")
-	case then.Quick != now.Quick:
-		return with(then.Quick, "--quick")
-	case then.Runs != now.Runs:
-		return with(then.Runs != 0, fmt.Sprintf("--runs %d", then.Runs))
-	case then.Image != now.Image:
-		return with(then.Image != "", "--image "+then.Image)
-	case then.MemoryMiB != now.MemoryMiB:
-		return fmt.Sprintf("with --memory %d", then.MemoryMiB)
+	case original.Cluster != current.Cluster:
+		return with(original.Cluster != "", "--cluster")
+	case original.Quick != current.Quick:
+		return with(original.Quick, "--quick")
+	case original.Runs != current.Runs:
+		return with(original.Runs != 0, fmt.Sprintf("--runs %d", original.Runs))
+	case original.Image != current.Image:
+		return with(original.Image != "", "--image "+original.Image)
+	case original.MemoryMiB != current.MemoryMiB:
+		return fmt.Sprintf("with --memory %d", original.MemoryMiB)
 	}
 	return ""
 }
 
-// merge adds the experiments and storages that a study lacks, and returns the selected experiments. One that has
-// trials keeps its settings, and is skipped if those have changed.
-func merge(s *result.Study, site testbed.Site, specs []result.Spec) (todo []*result.Experiment) {
+// mergeExperiments adds the experiments and storages that a study lacks, and returns the selected experiments. An
+// experiment that already has trials keeps its settings, and is skipped if the planned settings differ.
+func mergeExperiments(s *result.Study, site testbed.Site, specs []result.Spec) (todo []*result.Experiment) {
 	for _, storage := range site.Storages() {
 		if !slices.ContainsFunc(s.Environment.Storages, func(old result.Storage) bool {
 			return old.Name == storage.Name

@@ -26,7 +26,7 @@ const (
 func (r *runner) withIdenticalGuests(
 	ctx context.Context, memoryMiB int, f func(node string, all []*testbed.Guest) error,
 ) error {
-	if err := r.bed.RemoveGuests(ctx); err != nil {
+	if err := r.testbed.RemoveGuests(ctx); err != nil {
 		return err
 	}
 	var all []*testbed.Guest
@@ -35,16 +35,16 @@ func (r *runner) withIdenticalGuests(
 			Slot: firstGroupSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, SlowEcho: true,
 			Container: r.experiment.Container,
 		}
-		g, err := r.bed.StartGuest(ctx, spec)
+		g, err := r.testbed.StartGuest(ctx, spec)
 		if err != nil {
 			return err
 		}
 		all = append(all, g)
 	}
-	node, err := r.bed.Where(ctx, all[0])
+	node, err := r.testbed.Where(ctx, all[0])
 	for _, g := range all {
 		if err == nil {
-			err = cmp.Or(r.bed.AwaitResponse(ctx, g), r.bed.MigrateTo(ctx, g, node))
+			err = cmp.Or(r.testbed.AwaitResponse(ctx, g), r.testbed.MigrateTo(ctx, g, node))
 		}
 	}
 	if err == nil {
@@ -53,11 +53,11 @@ func (r *runner) withIdenticalGuests(
 	if err != nil {
 		return err
 	}
-	return r.bed.RemoveGuests(ctx)
+	return r.testbed.RemoveGuests(ctx)
 }
 
-// ksm measures the memory that KSM saves: among identical guests in the lab, or now on the user's cluster, which the
-// study will not drive into a memory shortage.
+// ksm measures the memory that KSM saves. In the lab, it starts identical guests and simulates a memory shortage. On
+// the user's cluster, it only reads the current counters.
 func (r *runner) ksm(ctx context.Context) error {
 	return r.repeat(ctx, func(t *result.Trial) error {
 		record := func(guests, saved int64, err error) error {
@@ -67,37 +67,38 @@ func (r *runner) ksm(ctx context.Context) error {
 			return err
 		}
 		if r.Cluster != nil {
-			return record(r.bed.CurrentKSM(ctx))
+			return record(r.testbed.CurrentKSM(ctx))
 		}
 		memory := ksmMemoryMiB
 		if r.Image != "" {
 			memory = r.MemoryMiB
 		}
 		return r.withIdenticalGuests(ctx, memory, func(node string, all []*testbed.Guest) error {
-			saved, err := r.bed.RunKSM(ctx, node)
+			saved, err := r.testbed.RunKSM(ctx, node)
 			for _, g := range all {
-				err = cmp.Or(err, r.bed.AwaitResponse(ctx, g))
+				err = cmp.Or(err, r.testbed.AwaitResponse(ctx, g))
 			}
 			return record(int64(len(all)*memory)<<20, saved, err)
 		})
 	})
 }
 
-// drain migrates guests to a node one by one, and then drains that node: together, they should take no longer.
+// drain migrates guests to a node one by one, and then drains that node. The drain should take no longer than the
+// individual migrations did in total.
 func (r *runner) drain(ctx context.Context) error {
 	return r.repeat(ctx, func(t *result.Trial) error {
 		return r.withIdenticalGuests(ctx, drainMemoryMiB, func(from string, all []*testbed.Guest) error {
-			node := r.bed.Others(from)[0]
+			node := r.testbed.Others(from)[0]
 			var single, gap time.Duration
 			for _, g := range all {
-				m, err := r.bed.Migrate(ctx, g, from, node, r.experiment.Insecure)
+				m, err := r.testbed.Migrate(ctx, g, from, node, r.experiment.Insecure)
 				if err != nil {
 					return err
 				}
 				single += m.Total()
 			}
-			begin := r.bed.Now()
-			took, err := r.bed.TimeTask(ctx, node, testbed.SlowPoll, func(c *client.Client) (string, error) {
+			begin := r.testbed.Now()
+			took, err := r.testbed.TimeTask(ctx, node, testbed.SlowPoll, func(c *client.Client) (string, error) {
 				return c.DrainNode(ctx, node, api.DrainOptions{Parallel: drainParallel})
 			})
 			wait.Sleep(ctx, testbed.Settle)
@@ -105,7 +106,7 @@ func (r *runner) drain(ctx context.Context) error {
 				return fmt.Errorf("drain %s: %w", node, err)
 			}
 			for _, g := range all {
-				if err := r.bed.AwaitResponse(ctx, g); err != nil {
+				if err := r.testbed.AwaitResponse(ctx, g); err != nil {
 					return err
 				}
 				gap = max(gap, g.Gaps(begin, begin+took+testbed.Settle).Longest)

@@ -11,9 +11,10 @@ import (
 	"sauh.dev/sauh/internal/study/testbed"
 )
 
-// migrateScattered is one migration under both workloads, which write from before it until after it.
-func (r *runner) migrateScattered(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) error {
-	if err := r.bed.Scatter(ctx, g); err != nil {
+// migrateWithParallelWrites runs one migration while both write verification workloads, the ledger and the integrity
+// workload, write to the guest. It then verifies the guest's disks.
+func (r *runner) migrateWithParallelWrites(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) error {
+	if err := r.testbed.Scatter(ctx, g); err != nil {
 		return err
 	}
 	m, err := r.migrateOnce(ctx, g, load, t)
@@ -24,10 +25,11 @@ func (r *runner) migrateScattered(ctx context.Context, g *testbed.Guest, load *w
 		return err
 	}
 	// The disk is read back even if the guest no longer writes.
-	return errors.Join(r.bed.Scatter(ctx, g), r.checkData(ctx, g, t))
+	return errors.Join(r.testbed.Scatter(ctx, g), r.checkData(ctx, g, t))
 }
 
-// checkData checks each workload of the experiment, whatever the other one finds.
+// checkData verifies the guest's ledger and, if the experiment has it, the integrity workload. Both checks run even if
+// one fails.
 func (r *runner) checkData(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
 	if r.experiment.Load != result.Scattered {
 		return r.checkLedger(ctx, g, t)
@@ -38,7 +40,7 @@ func (r *runner) checkData(ctx context.Context, g *testbed.Guest, t *result.Tria
 // checkIntegrity records nothing unless the disk was compared. A failover from a scheduled replica may lose the last
 // writes, but must not corrupt the disk.
 func (r *runner) checkIntegrity(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
-	c, err := r.bed.CheckIntegrity(ctx, g, fmt.Sprintf("%s %d", r.experiment.Name, r.number()))
+	c, err := r.testbed.CheckIntegrity(ctx, g, fmt.Sprintf("%s %d", r.experiment.Name, r.trialNumber()))
 	if err != nil {
 		return err
 	}

@@ -16,25 +16,28 @@ import (
 
 const (
 	baselineStep = "comparison with bare QMP"
-	// ledgerCheckInterval is the number of migrations between two checks of the ledger, which disturb the guest.
+	// ledgerCheckInterval is the number of migrations between two checks of the ledger. The ledger is the write
+	// verification workload: a client writes numbered records to the guest's disk, and a check reads the acknowledged
+	// ones back. That disturbs the guest, so it is not done after every migration.
 	ledgerCheckInterval = 20
 )
 
-// migration migrates a guest back and forth under a workload: a VM live, and a container with a restart.
+// migration migrates a guest back and forth under a workload. A VM is migrated live, and a container is restarted on
+// the target. If the experiment has a baseline, an identical VM is also migrated with bare QMP commands, without Sauh.
 func (r *runner) migration(ctx context.Context) error {
 	e := r.experiment
 	g, err := r.guest(ctx)
 	if err != nil {
 		return err
 	}
-	if err := r.bed.Replicate(ctx, g, true); err != nil {
+	if err := r.testbed.Replicate(ctx, g, true); err != nil {
 		return err
 	}
-	twinLoad, err := r.startTwin(ctx, g)
+	baselineLoad, err := r.startBaselineVM(ctx, g)
 	if err != nil {
 		return err
 	}
-	defer twinLoad.abort(ctx)
+	defer baselineLoad.abort(ctx)
 	load, err := r.startWorkload(ctx, g)
 	if err != nil {
 		return err
@@ -42,49 +45,50 @@ func (r *runner) migration(ctx context.Context) error {
 	defer load.abort(ctx)
 	return r.repeat(ctx, func(t *result.Trial) error {
 		if e.Load != result.Idle {
-			if err := r.bed.StartLedger(ctx, g); err != nil {
+			if err := r.testbed.StartLedger(ctx, g); err != nil {
 				return err
 			}
 		}
 		if e.Load == result.Scattered {
-			return r.migrateScattered(ctx, g, load, t)
+			return r.migrateWithParallelWrites(ctx, g, load, t)
 		}
 		if err := r.migrateAll(ctx, g, load, t); err != nil {
 			return err
 		}
 		if e.Kind == result.Stress && r.Cluster == nil {
-			t.Set(result.AgentsMiB, mib(r.bed.AgentMemory()))
+			t.Set(result.AgentsMiB, mib(r.testbed.AgentMemory()))
 		}
 		var errs []error
-		if r.lastTrial() {
-			errs = append(errs, load.stop(ctx), r.baselineError(ctx, twinLoad.stop(ctx)))
+		if r.isLastTrial() {
+			errs = append(errs, load.stop(ctx), r.baselineError(ctx, baselineLoad.stop(ctx)))
 		}
 		if e.Load != result.Idle &&
-			(r.lastTrial() || r.number()%ledgerCheckInterval == 0 || e.Load == result.Transfers) {
+			(r.isLastTrial() || r.trialNumber()%ledgerCheckInterval == 0 || e.Load == result.Transfers) {
 			errs = append(errs, r.checkLedger(ctx, g, t))
 		}
 		return errors.Join(errs...)
 	})
 }
 
-// startTwin starts the bare-QMP guest with the experiment's workload. The workload is nil if there is no twin.
-func (r *runner) startTwin(ctx context.Context, g *testbed.Guest) (*workload, error) {
-	if !r.experiment.Baseline || r.noBaseline {
+// startBaselineVM starts the baseline VM and the experiment's workload in it. It returns a nil workload if the
+// experiment has no baseline.
+func (r *runner) startBaselineVM(ctx context.Context, g *testbed.Guest) (*workload, error) {
+	if !r.experiment.Baseline || r.baselineDisabled {
 		return nil, nil
 	}
 	var load *workload
-	twin, err := r.bed.Twin(ctx, g)
+	baselineVM, err := r.testbed.Twin(ctx, g)
 	if err == nil && r.experiment.Load != result.Idle {
-		err = r.bed.StartLedger(ctx, twin)
+		err = r.testbed.StartLedger(ctx, baselineVM)
 	}
 	if err == nil {
-		load, err = r.startWorkload(ctx, twin)
+		load, err = r.startWorkload(ctx, baselineVM)
 	}
 	return load, r.baselineError(ctx, err)
 }
 
-// baselineError turns a failure of the bare-QMP guest into a warning, if the preset allows that, and ends the
-// comparison.
+// baselineError handles a failure of the baseline VM. If the preset makes the baseline optional, it records a warning,
+// disables the baseline for the rest of the run and returns nil.
 func (r *runner) baselineError(ctx context.Context, err error) error {
 	switch {
 	case err == nil:
@@ -92,101 +96,105 @@ func (r *runner) baselineError(ctx context.Context, err error) error {
 	case !r.preset.OptionalBaseline || ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", baselineStep, err)
 	}
-	r.noBaseline = true
+	r.baselineDisabled = true
 	r.recorder.Warn(baselineStep, err)
 	return nil
 }
 
-// method is one of the ways in which a trial migrates.
-type method int
+// migrationMethod is one of the ways in which a trial migrates a VM.
+type migrationMethod int
 
 const (
-	bySauh  method = iota
-	byTuned        // the twin, with Sauh's CPU priority
-	byPlain        // the twin, without it
+	bySauh           migrationMethod = iota
+	byPrioritizedQMP                 // the baseline VM, with the CPU priority that Sauh gives to a migration target
+	byPlainQMP                       // the baseline VM, with the default CPU priority
 )
 
-// trialOrder returns the migrations of a trial with a baseline. together means that both guests are on one node.
+// trialOrder returns the order of the three migrations in a trial with a baseline. sameNode means that the guest and
+// the baseline VM are on the same node.
 //
-// Sauh's migration and the tuned one are the pair. They follow each other in the same direction: the plain migration
-// comes first only if it must bring the twin to the guest. The direction alternates with each trial, so the order
-// within the pair changes with every second one. Four consecutive trials then have each order in each direction.
-func trialOrder(number int, together bool) []method {
-	pair := []method{bySauh, byTuned}
+// The report compares Sauh's migration with the prioritized QMP migration, so those two run back to back and in the
+// same direction. The plain QMP migration comes first only if it is needed to bring the baseline VM to the guest's
+// node. The direction alternates with every trial, and the order of the compared pair with every second trial, so four
+// consecutive trials cover each order in each direction.
+func trialOrder(number int, sameNode bool) []migrationMethod {
+	pair := []migrationMethod{bySauh, byPrioritizedQMP}
 	if number/2%2 == 1 {
 		slices.Reverse(pair)
 	}
-	if together {
-		return append(pair, byPlain)
+	if sameNode {
+		return append(pair, byPlainQMP)
 	}
-	return append([]method{byPlain}, pair...)
+	return append([]migrationMethod{byPlainQMP}, pair...)
 }
 
-// migrateAll migrates the guest and, for a baseline, its twin with and without priority.
+// migrateAll migrates the guest with Sauh. If the experiment has a baseline, it also migrates the baseline VM twice:
+// with and without raised CPU priority.
 func (r *runner) migrateAll(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) error {
-	var pair journal.Migration
-	defer r.recorder.Edit(func(run *journal.Run) { run.Migrations = append(run.Migrations, pair) })
-	var twinErr error // a failed migration leaves the twin unable to migrate again
-	bare := func(m *journal.MigrationResult, prioritized bool, downtime, total string) error {
-		if r.noBaseline || twinErr != nil {
+	var results journal.Migration
+	defer r.recorder.Edit(func(run *journal.Run) { run.Migrations = append(run.Migrations, results) })
+	var baselineErr error // after a failed migration, the baseline VM cannot migrate again
+	migrateBaseline := func(m *journal.MigrationResult, prioritized bool, downtime, total string) error {
+		if r.baselineDisabled || baselineErr != nil {
 			return nil
 		}
-		if *m, twinErr = r.bed.MigrateTwin(ctx, r.experiment.Insecure, prioritized); twinErr == nil {
+		if *m, baselineErr = r.testbed.MigrateTwin(ctx, r.experiment.Insecure, prioritized); baselineErr == nil {
 			t.SetMS(downtime, m.Gap)
 			t.SetMS(total, m.Total())
 		}
-		return r.baselineError(ctx, twinErr)
+		return r.baselineError(ctx, baselineErr)
 	}
-	order := []method{bySauh}
-	if r.experiment.Baseline && !r.noBaseline {
-		node, err := r.bed.Where(ctx, g)
+	order := []migrationMethod{bySauh}
+	if r.experiment.Baseline && !r.baselineDisabled {
+		node, err := r.testbed.Where(ctx, g)
 		if err != nil {
 			return err
 		}
-		order = trialOrder(r.number(), node == r.bed.TwinNode())
+		order = trialOrder(r.trialNumber(), node == r.testbed.TwinNode())
 	}
 	errs := make([]error, len(order))
 	for i, m := range order {
 		switch m {
 		case bySauh:
-			pair.Sauh, errs[i] = r.migrateOnce(ctx, g, load, t)
-		case byTuned:
-			errs[i] = bare(&pair.Tuned, true, result.TunedDowntimeMS, result.TunedTotalMS)
-		case byPlain:
-			errs[i] = bare(&pair.Bare, false, result.QMPDowntimeMS, result.QMPTotalMS)
+			results.Sauh, errs[i] = r.migrateOnce(ctx, g, load, t)
+		case byPrioritizedQMP:
+			errs[i] = migrateBaseline(&results.Tuned, true, result.TunedDowntimeMS, result.TunedTotalMS)
+		case byPlainQMP:
+			errs[i] = migrateBaseline(&results.Bare, false, result.QMPDowntimeMS, result.QMPTotalMS)
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// migrateOnce migrates the guest with Sauh and records what that cost.
+// migrateOnce migrates the guest with Sauh, and records the downtime, the duration and the effect on the workload.
 func (r *runner) migrateOnce(
 	ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial,
 ) (m journal.MigrationResult, err error) {
 	e := r.experiment
-	if err := r.bed.AwaitInSync(ctx, g); err != nil {
+	if err := r.testbed.AwaitInSync(ctx, g); err != nil {
 		return m, err
 	}
-	if t.Node, t.Target, err = r.bed.MigrationNodes(ctx, g); err != nil {
+	if t.Node, t.Target, err = r.testbed.MigrationNodes(ctx, g); err != nil {
 		return m, err
 	}
-	// The sampling would put Sauh at a disadvantage against the baseline, and a stress test has no pauses.
-	detailed := !e.Baseline && e.Kind != result.Stress && !e.Container && e.Load != result.Scattered
-	measureLoad := load.watch(t)
-	var source, target func() []testbed.Usage
-	if detailed {
-		source, target = r.bed.WatchUsage(t.Node), r.bed.WatchUsage(t.Target)
-		defer source()
-		defer target()
+	// Sampling the nodes' CPU and memory usage would slow Sauh's migration but not the baseline's. It also needs an
+	// idle period before the migration, which a stress test does not have.
+	sampleUsage := !e.Baseline && e.Kind != result.Stress && !e.Container && e.Load != result.Scattered
+	recordWorkload := load.watch(t)
+	var stopSourceSampling, stopTargetSampling func() []testbed.Usage
+	if sampleUsage {
+		stopSourceSampling, stopTargetSampling = r.testbed.WatchUsage(t.Node), r.testbed.WatchUsage(t.Target)
+		defer stopSourceSampling()
+		defer stopTargetSampling()
 		wait.Sleep(ctx, testbed.Lead)
 		err = ctx.Err()
 	}
 	if err == nil {
-		m, err = r.bed.Migrate(ctx, g, t.Node, t.Target, e.Insecure)
+		m, err = r.testbed.Migrate(ctx, g, t.Node, t.Target, e.Insecure)
 	}
 	if err != nil {
 		r.recordFailedDowntime(g, m, t)
-		return m, errors.Join(err, measureLoad(ctx, m))
+		return m, errors.Join(err, recordWorkload(ctx, m))
 	}
 	if e.Container {
 		t.SetMS(result.RestartDowntimeMS, m.Gap)
@@ -194,22 +202,24 @@ func (r *runner) migrateOnce(
 	} else {
 		recordMigration(t, m)
 	}
-	if detailed {
+	if sampleUsage {
 		recordPing(t, m)
-		recordUsage(t, m, source(), result.SourceCPUPct, result.SourceMiB)
-		recordUsage(t, m, target(), result.TargetCPUPct, result.TargetMiB)
+		recordUsage(t, m, stopSourceSampling(), result.SourceCPUPct, result.SourceMiB)
+		recordUsage(t, m, stopTargetSampling(), result.TargetCPUPct, result.TargetMiB)
 	}
-	return m, measureLoad(ctx, m)
+	return m, recordWorkload(ctx, m)
 }
 
-// recordFailedDowntime records the downtime of a live migration that has failed, if it already misses the criterion.
+// recordFailedDowntime records the downtime of a failed live migration, but only if it already exceeds the downtime
+// limit.
 func (r *runner) recordFailedDowntime(g *testbed.Guest, m journal.MigrationResult, t *result.Trial) {
 	if !r.experiment.Container {
-		t.SetIfExceeded(result.DowntimeMS, r.bed.LongestOutage(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
+		t.SetIfExceeded(result.DowntimeMS, r.testbed.LongestOutage(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
 	}
 }
 
-// recordMigration splits the total time into the three phases of pre-copy and the rest.
+// recordMigration records the downtime and ping loss of a live migration, and splits its total time into the first
+// memory pass, the iterative passes, stop-and-copy, and the overhead outside QEMU's migration.
 func recordMigration(t *result.Trial, m journal.MigrationResult) {
 	t.SetMS(result.DowntimeMS, m.Gap)
 	t.SetMS(result.TotalMS, m.Total())
@@ -225,14 +235,14 @@ func recordMigration(t *result.Trial, m journal.MigrationResult) {
 			iterative += time.Duration(round.MS) * time.Millisecond
 		}
 		t.Set(result.Rounds, float64(max(round.Round, round.LastRound)))
-		if round.DirtyBytesPerSec > 0 { // QEMU counts it only once a second
+		if round.DirtyBytesPerSec > 0 { // QEMU updates the dirty rate only once a second
 			t.Set(result.DirtyMiBPS, max(t.Values[result.DirtyMiBPS], mib(round.DirtyBytesPerSec)))
 		}
 	}
 	t.Set(result.SentMiB, mib(sent))
-	live := max(0, m.Copy-m.Downtime)
-	t.SetMS(result.FirstCopyMS, max(0, live-iterative))
-	t.SetMS(result.IterativeMS, min(live, iterative))
+	precopy := max(0, m.Copy-m.Downtime)
+	t.SetMS(result.FirstCopyMS, max(0, precopy-iterative))
+	t.SetMS(result.IterativeMS, min(precopy, iterative))
 	t.SetMS(result.StopCopyMS, m.Downtime)
 	t.SetMS(result.OverheadMS, max(0, m.Total()-m.Copy))
 }

@@ -78,7 +78,7 @@ func plan(site testbed.Site, o Options) []result.Spec {
 		}
 	}
 	groupSize := pick(10, 3)
-	if o.Image != "" { // each needs four times the memory, and minutes to boot
+	if o.Image != "" { // each cloud image guest needs four times the memory of a probe guest, and minutes to boot
 		groupSize = 3
 	}
 	// The integrity workload has experiments of its own, so that it does not affect the times of the others.
@@ -149,8 +149,9 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	return all
 }
 
-// choose keeps the experiments whose names begin with the words of one of only, or that answer that question.
-func choose(all []result.Spec, only []string) ([]result.Spec, error) {
+// selectExperiments keeps the experiments that match an entry of only. An entry matches the first hyphen-separated
+// words of an experiment's name, or its topic (see [result.Spec.Topic]).
+func selectExperiments(all []result.Spec, only []string) ([]result.Spec, error) {
 	if only == nil {
 		return all, nil
 	}
@@ -197,10 +198,10 @@ func estimate(s result.Spec) time.Duration {
 		result.Availability: s.Seconds + 5, result.IO: 8, result.KSM: 20 + 8*s.Guests,
 		result.Start: 2, result.Overhead: 10 + 4*s.Guests,
 	}[s.Kind]
-	if s.Container && s.Kind == result.Recovery { // it needs no time to boot
+	if s.Container && s.Kind == result.Recovery { // a container needs no time to boot
 		seconds -= 10
 	}
-	if s.Load == result.Scattered { // a guest of its own, and the check
+	if s.Load == result.Scattered { // creating a separate guest, and verifying its disk
 		seconds += 10
 	}
 	if s.Baseline || s.Load == result.Download {

@@ -35,12 +35,12 @@ func newProgress(o Options, todo []*result.Experiment) *progress {
 	if _, err := os.Stat("/dev/kvm"); err != nil && o.Cluster == nil && o.Image != "" {
 		p.boot = emulatedBoot
 	}
-	p.total = setupEstimate + p.work()
+	p.total = setupEstimate + p.remainingWork()
 	return p
 }
 
-// work estimates the trials that have not run yet.
-func (p *progress) work() (sum time.Duration) {
+// remainingWork estimates the duration of the trials that have not run yet.
+func (p *progress) remainingWork() (sum time.Duration) {
 	storage := ""
 	for _, e := range p.todo {
 		if e.Remaining() > 0 && e.Storage != storage {
@@ -61,10 +61,11 @@ func (p *progress) work() (sum time.Duration) {
 	return sum
 }
 
-// left corrects the estimate by the speed so far. The prior keeps the first trials from dominating it.
-func (p *progress) left() time.Duration {
+// timeLeft scales the estimate of the remaining work by the speed so far. The constant prior keeps the first trials
+// from dominating the result.
+func (p *progress) timeLeft() time.Duration {
 	const prior = 2 * time.Minute
-	work := p.work()
+	work := p.remainingWork()
 	return time.Duration(float64(work) * float64(time.Since(p.begin)+prior) / float64(p.total-work+prior))
 }
 
@@ -75,7 +76,8 @@ func formatMinutes(d time.Duration) string {
 	return fmt.Sprintf("about %.0f min", d.Minutes())
 }
 
-// printf prints a line with the elapsed time. Names and errors from the cluster cannot control the terminal.
+// printf prints a line with the elapsed time. It replaces control characters, so that names and errors from the cluster
+// cannot inject terminal escape sequences.
 func (p *progress) printf(format string, args ...any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -96,7 +98,7 @@ func (p *progress) announce(e *result.Experiment) {
 		p.printf("[%d/%d] %s: skipped: %s", slices.Index(p.todo, e)+1, len(p.todo), e.Name, e.Skipped)
 		return
 	}
-	p.printf("[%d/%d] %s (%s left)", slices.Index(p.todo, e)+1, len(p.todo), e.Name, formatMinutes(p.left()))
+	p.printf("[%d/%d] %s (%s left)", slices.Index(p.todo, e)+1, len(p.todo), e.Name, formatMinutes(p.timeLeft()))
 }
 
 // trial prints the main figures of an experiment's last trial.

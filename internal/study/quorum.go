@@ -16,13 +16,13 @@ import (
 )
 
 const (
-	// holdFault is longer than the default lease, so a wrong failover or a second writer has time to appear.
-	holdFault = 15 * time.Second
-	// margin is how long the cluster is watched before the fault and after its repair.
-	margin = 2 * time.Second
+	// faultDuration is longer than the default lease, so a wrong failover or a second writer has time to appear.
+	faultDuration = 15 * time.Second
+	// watchMargin is how long the cluster is watched before the fault and after its repair.
+	watchMargin = 2 * time.Second
 )
 
-// quorum injects a fault under a guest that writes, and checks which nodes keep quorum and accept changes.
+// quorum injects a fault while a guest writes to its disk, and checks which nodes keep quorum and accept changes.
 func (r *runner) quorum(ctx context.Context) error {
 	g, err := r.guest(ctx)
 	if err != nil {
@@ -33,28 +33,28 @@ func (r *runner) quorum(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		watch, begin := r.bed.Watch(g), r.bed.Now()
+		watch, begin := r.testbed.Watch(g), r.testbed.Now()
 		defer watch.Stop()
-		if !wait.Sleep(ctx, margin) {
+		if !wait.Sleep(ctx, watchMargin) {
 			return ctx.Err()
 		}
 		q := quorumTrial{runner: r, guest: g, trial: t, node: node}
 		if err := q.run(ctx); err != nil {
 			return err
 		}
-		if !wait.Sleep(ctx, margin) {
+		if !wait.Sleep(ctx, watchMargin) {
 			return ctx.Err()
 		}
-		end, series := r.bed.Now(), watch.Stop()
-		if err := r.bed.AwaitResponse(ctx, g); err != nil {
+		end, series := r.testbed.Now(), watch.Stop()
+		if err := r.testbed.AwaitResponse(ctx, g); err != nil {
 			return err
 		}
 		t.Events = []result.Event{
 			{What: string(r.experiment.Fault)},
-			{At: result.Round((q.repaired - q.at).Seconds()), What: result.EventRepair},
+			{At: result.Round((q.repairedAt - q.faultAt).Seconds()), What: result.EventRepair},
 		}
-		recordOutages(t, g.Echoes(begin, end), begin, end, q.at)
-		return errors.Join(q.recordQuorum(series), recordWriters(t, series, q.at))
+		recordOutages(t, g.Echoes(begin, end), begin, end, q.faultAt)
+		return errors.Join(q.recordQuorum(series), recordWriters(t, series, q.faultAt))
 	})
 }
 
@@ -64,62 +64,63 @@ type quorumTrial struct {
 	guest *testbed.Guest
 	trial *result.Trial
 	node  string // the guest's node
-	// majority are the nodes that must keep quorum, from the moment at until repaired.
-	majority     []string
-	at, repaired time.Duration
+	// majority are the nodes that must keep quorum from faultAt until repairedAt.
+	majority            []string
+	faultAt, repairedAt time.Duration
 }
 
 func (q *quorumTrial) run(ctx context.Context) (err error) {
 	fault, victims := q.experiment.Fault, []string{q.node}
 	switch fault {
 	case result.LinkCut:
-		q.majority = q.bed.Nodes()
+		q.majority = q.testbed.Nodes()
 	case result.MajorityOff:
-		victims = q.bed.Others(q.node)
+		victims = q.testbed.Others(q.node)
 	default:
-		q.majority = q.bed.Others(q.node)
+		q.majority = q.testbed.Others(q.node)
 		f, err := q.failover(ctx, q.guest, fault, q.node, q.trial, func(at time.Duration) error {
-			if q.at = at; q.Cluster != nil { // an isolated node is out of the study's reach, too
+			if q.faultAt = at; q.Cluster != nil { // on the user's cluster, the study cannot reach an isolated node either
 				return q.checkMajority(ctx)
 			}
 			return cmp.Or(q.checkMinority(ctx), q.checkMajority(ctx))
 		})
-		q.repaired = f.PowerOn
+		q.repairedAt = f.PowerOn
 		return err
 	}
 	q.trial.Node = strings.Join(victims, " ")
-	if q.at, err = q.bed.Inject(ctx, fault, q.guest, victims...); err != nil {
+	if q.faultAt, err = q.testbed.Inject(ctx, fault, q.guest, victims...); err != nil {
 		return err
 	}
 	if fault == result.MajorityOff {
 		err = q.checkMinority(ctx)
 	}
-	wait.Sleep(ctx, q.at+holdFault-q.bed.Now())
+	wait.Sleep(ctx, q.faultAt+faultDuration-q.testbed.Now())
 	if err = cmp.Or(err, ctx.Err(), q.checkMajority(ctx)); err != nil {
 		return err
 	}
-	q.repaired = q.bed.Now()
+	q.repairedAt = q.testbed.Now()
 	if err := q.repair(ctx, q.guest, q.trial); err != nil {
 		return err
 	}
-	if err := q.bed.AwaitResponse(ctx, q.guest); err != nil {
+	if err := q.testbed.AwaitResponse(ctx, q.guest); err != nil {
 		return err
 	}
 	return q.checkLedger(ctx, q.guest, q.trial)
 }
 
-// write changes the comment of the guest's HA resource, which every node does by itself through the store.
+// write attempts a configuration change on node. It sets the comment of the guest's HA resource, because a node writes
+// that to the store directly instead of forwarding the request.
 func (q *quorumTrial) write(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	comment := fmt.Sprintf("written on %s at %s", node, q.bed.Now().Round(time.Millisecond))
-	return q.bed.API(node).HASet(ctx, q.guest.ID.SID(), api.Edit{Set: map[string]string{"comment": comment}})
+	comment := fmt.Sprintf("written on %s at %s", node, q.testbed.Now().Round(time.Millisecond))
+	return q.testbed.API(node).HASet(ctx, q.guest.ID.SID(), api.Edit{Set: map[string]string{"comment": comment}})
 }
 
-// checkMinority checks that the guest's node refuses a change from the first moment, notices that it has no quorum,
-// and still serves its configuration.
+// checkMinority checks that the guest's node refuses changes as soon as the fault begins, reports that it has no
+// quorum, and still serves reads of the configuration.
 func (q *quorumTrial) checkMinority(ctx context.Context) error {
-	c, accepted := q.bed.API(q.node), 0
+	c, accepted := q.testbed.API(q.node), 0
 	err := testbed.Await(ctx, q.node+" to report that it has no quorum", time.Minute, func(ctx context.Context) error {
 		if q.write(ctx, q.node) == nil {
 			accepted++
@@ -145,10 +146,10 @@ func (q *quorumTrial) checkMinority(ctx context.Context) error {
 	return nil
 }
 
-// checkMajority allows for the election of a new leader.
+// checkMajority checks that every node of the majority accepts a change. It retries, to allow for a leader election.
 func (q *quorumTrial) checkMajority(ctx context.Context) error {
 	for _, n := range q.majority {
-		if err := testbed.Await(ctx, n+" to accept a change", holdFault,
+		if err := testbed.Await(ctx, n+" to accept a change", faultDuration,
 			func(ctx context.Context) error { return q.write(ctx, n) }); err != nil {
 			return err
 		}
@@ -158,19 +159,19 @@ func (q *quorumTrial) checkMajority(ctx context.Context) error {
 
 func (q *quorumTrial) recordQuorum(series map[string][]testbed.Sample) error {
 	polls, quorate := 0, 0
-	for _, n := range q.bed.Nodes() {
+	for _, n := range q.testbed.Nodes() {
 		samples := series[result.QuorumSeries+n]
-		q.trial.SetSeries(result.QuorumSeries+n, changes(samples, q.at))
+		q.trial.SetSeries(result.QuorumSeries+n, changes(samples, q.faultAt))
 		for _, s := range samples {
 			_, noticed := q.trial.Values[result.ReadOnlyS]
 			switch {
-			case s.At < q.at || s.At > q.repaired:
+			case s.At < q.faultAt || s.At > q.repairedAt:
 			case slices.Contains(q.majority, n):
 				if polls++; s.Value == 1 {
 					quorate++
 				}
 			case n == q.node && s.Value == 0 && !noticed:
-				q.trial.Set(result.ReadOnlyS, (s.At - q.at).Seconds())
+				q.trial.Set(result.ReadOnlyS, (s.At - q.faultAt).Seconds())
 			}
 		}
 	}

@@ -28,17 +28,17 @@ func (r *runner) recovery(ctx context.Context) error {
 			return err
 		}
 		if r.preset.Everyday {
-			if r.everyday, err = r.bed.AddEveryday(ctx, node, g); err != nil {
+			if r.localFilesGuest, err = r.testbed.AddEveryday(ctx, node, g); err != nil {
 				return err
 			}
-			defer func() { r.everyday = nil }()
+			defer func() { r.localFilesGuest = nil }()
 		}
-		watch := r.bed.Watch(g)
+		watch := r.testbed.Watch(g)
 		defer watch.Stop()
 		f, err := r.failover(ctx, g, e.Fault, node, t, nil)
 		err = errors.Join(err, recordWriters(t, watch.Stop(), f.Fault))
-		if err == nil && r.everyday != nil {
-			err = r.everyday.Remove(ctx)
+		if err == nil && r.localFilesGuest != nil {
+			err = r.localFilesGuest.Remove(ctx)
 		}
 		if err != nil {
 			return err
@@ -49,16 +49,17 @@ func (r *runner) recovery(ctx context.Context) error {
 
 // checkBystanders checks that the guests on the other nodes still respond, and have lost no write.
 func (r *runner) checkBystanders(ctx context.Context, failed *testbed.Guest, t *result.Trial) error {
-	for _, g := range r.bed.Bystanders(failed) {
+	for _, g := range r.testbed.Bystanders(failed) {
 		var own result.Trial
-		err := r.bed.AwaitResponse(ctx, g)
+		err := r.testbed.AwaitResponse(ctx, g)
 		if err == nil {
-			err = r.bed.StartLedger(ctx, g)
+			err = r.testbed.StartLedger(ctx, g)
 		}
 		if err == nil {
 			err = r.checkLedger(ctx, g, &own)
 		}
-		if err != nil { // the verdict must see its loss, or that it was not checked
+		// the verdict must count a bystander's lost writes, and must not treat an unchecked bystander as intact
+		if err != nil {
 			if t.Values[result.Lost] == 0 {
 				delete(t.Values, result.Lost)
 			}
@@ -71,16 +72,17 @@ func (r *runner) checkBystanders(ctx context.Context, failed *testbed.Guest, t *
 	return nil
 }
 
-// prepareFault waits until the fault is due, and returns the node that is to fail.
+// prepareFault places the guest, waits until it is time to inject the fault, and returns the node that is to fail.
 func (r *runner) prepareFault(ctx context.Context, g *testbed.Guest) (string, error) {
-	node, err := r.bed.PrepareFault(ctx, g, r.experiment.Leader)
+	node, err := r.testbed.PrepareFault(ctx, g, r.experiment.Leader)
 	if err != nil {
 		return "", err
 	}
-	// The fault falls anywhere between two lease renewals.
+	// The random delay puts the fault at any point between two lease renewals.
 	delay := time.Second + rand.N(time.Second)
-	if g.Storage().Scheduled() { // a sync has just ended: the trials spread evenly over the time until the next one
-		delay = testbed.SyncInterval * time.Duration(2*r.number()-1) / time.Duration(2*r.experiment.Runs)
+	// a sync has just finished; spread the trials evenly over the interval until the next one
+	if g.Storage().Scheduled() {
+		delay = testbed.SyncInterval * time.Duration(2*r.trialNumber()-1) / time.Duration(2*r.experiment.Runs)
 	}
 	wait.Sleep(ctx, delay)
 	return node, ctx.Err()
@@ -93,12 +95,12 @@ func (r *runner) failover(
 	during func(time.Duration) error,
 ) (f journal.Failover, err error) {
 	t.Node = node
-	f, err = r.bed.Failover(ctx, g, fault, node, during)
+	f, err = r.testbed.Failover(ctx, g, fault, node, during)
 	if f.Fault > 0 {
 		defer r.recorder.Edit(func(run *journal.Run) { run.Failovers = append(run.Failovers, f) })
 	}
 	if err != nil {
-		t.SetIfExceeded(result.RecoveryS, r.bed.LongestOutage(g, f.Fault).Seconds(), result.RecoveryLimitS)
+		t.SetIfExceeded(result.RecoveryS, r.testbed.LongestOutage(g, f.Fault).Seconds(), result.RecoveryLimitS)
 		return f, err
 	}
 	if took := (f.Answered - f.Fault).Seconds(); took > t.Values[result.RecoveryS] {
@@ -112,29 +114,30 @@ func (r *runner) failover(
 	if err := r.checkData(ctx, g, t); err != nil {
 		return f, err
 	}
-	if r.everyday != nil { // before its node returns
-		to, err := r.everyday.AwaitRecovery(ctx)
+	if r.localFilesGuest != nil { // check its recovery before the failed node returns
+		to, err := r.localFilesGuest.AwaitRecovery(ctx)
 		if err != nil {
 			return f, err
 		}
-		r.bed.Logf("guest %s, with an unused local disk, a local hook script and a local CD, was recovered on %s, "+
-			"and its hook script ran there", r.everyday.ID, to)
+		r.testbed.Logf("guest %s, with an unused local disk, a local hook script and a local CD, was recovered on %s, "+
+			"and its hook script ran there", r.localFilesGuest.ID, to)
 	}
-	f.PowerOn = r.bed.Now()
+	f.PowerOn = r.testbed.Now()
 	if err = r.repair(ctx, g, t); err == nil {
-		f.Member = r.bed.Now()
+		f.Member = r.testbed.Now()
 	}
 	return f, err
 }
 
-// repair undoes the fault. It fails if a node has seen the guest run twice.
+// repair undoes the fault. It fails if the cluster has raised an HA alarm for the guest, which means that it ran on two
+// nodes.
 func (r *runner) repair(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
-	took, err := r.bed.Repair(ctx)
+	took, err := r.testbed.Repair(ctx)
 	if err != nil {
 		return err
 	}
 	t.Set(result.RejoinS, took.Seconds())
-	st, err := r.bed.API(r.bed.Nodes()[0]).HAStatus(ctx)
+	st, err := r.testbed.API(r.testbed.Nodes()[0]).HAStatus(ctx)
 	for _, alarm := range st.Alarms {
 		if alarm.SID == g.SID() {
 			return fmt.Errorf("the cluster raised an alarm: %s", alarm.Text)
@@ -190,50 +193,50 @@ func recordOutages(t *result.Trial, echoes []journal.Echo, from, to, zero time.D
 	return outage
 }
 
-// scheduled is an event of the availability experiment; a migration if it has no fault.
-type scheduled struct {
+// scheduledEvent is a fault of the availability experiment, or a migration if fault is empty.
+type scheduledEvent struct {
 	at    time.Duration
 	fault result.Fault
 }
 
-// schedule has the events that this site can inject and that leave time for a recovery before the end.
-func (r *runner) schedule() []scheduled {
-	all := []scheduled{
+// schedule returns the events that this site can inject and that leave time for a recovery before the experiment ends.
+func (r *runner) schedule() []scheduledEvent {
+	all := []scheduledEvent{
 		{5 * time.Second, ""},
 		{15 * time.Second, result.PowerCut},
 		{105 * time.Second, result.CablePull},
 		{195 * time.Second, result.Hang},
 	}
-	return slices.DeleteFunc(all, func(s scheduled) bool {
+	return slices.DeleteFunc(all, func(s scheduledEvent) bool {
 		spec := r.experiment.Spec
 		spec.Fault = cmp.Or(s.fault, spec.Fault)
 		return s.at+45*time.Second > time.Duration(spec.Seconds)*time.Second || r.site.Check(spec) != nil
 	})
 }
 
-// availability measures the share of a period in which the guest responds, under a schedule of faults. An event waits
-// for the one before it, and the period for the last one.
+// availability measures the share of a period in which the guest responds, under a schedule of faults. An event is
+// delayed until the previous one has finished, and the period is extended until the last one has.
 func (r *runner) availability(ctx context.Context) error {
 	g, err := r.guest(ctx)
 	if err != nil {
 		return err
 	}
 	return r.repeat(ctx, func(t *result.Trial) error {
-		if _, err := r.bed.PrepareFault(ctx, g, false); err != nil {
+		if _, err := r.testbed.PrepareFault(ctx, g, false); err != nil {
 			return err
 		}
-		watch, begin := r.bed.Watch(g), r.bed.Now()
+		watch, begin := r.testbed.Watch(g), r.testbed.Now()
 		defer watch.Stop()
 		for _, s := range r.schedule() {
-			if err := r.play(ctx, g, s, begin, t); err != nil {
+			if err := r.runEvent(ctx, g, s, begin, t); err != nil {
 				return err
 			}
 		}
-		if !wait.Sleep(ctx, begin+time.Duration(r.experiment.Seconds)*time.Second-r.bed.Now()) {
+		if !wait.Sleep(ctx, begin+time.Duration(r.experiment.Seconds)*time.Second-r.testbed.Now()) {
 			return ctx.Err()
 		}
-		end := r.bed.Now()
-		if err := r.bed.AwaitResponse(ctx, g); err != nil {
+		end := r.testbed.Now()
+		if err := r.testbed.AwaitResponse(ctx, g); err != nil {
 			return err
 		}
 		outage := recordOutages(t, g.Echoes(begin, end), begin, end, begin)
@@ -242,17 +245,17 @@ func (r *runner) availability(ctx context.Context) error {
 	})
 }
 
-func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin time.Duration, t *result.Trial) error {
+func (r *runner) runEvent(ctx context.Context, g *testbed.Guest, s scheduledEvent, begin time.Duration, t *result.Trial) error {
 	event := func(at time.Duration, what string) {
 		t.Events = append(t.Events, result.Event{At: result.Round((at - begin).Seconds()), What: what})
 	}
 	if s.fault == "" {
-		from, to, err := r.bed.MigrationNodes(ctx, g)
-		wait.Sleep(ctx, begin+s.at-r.bed.Now())
+		from, to, err := r.testbed.MigrationNodes(ctx, g)
+		wait.Sleep(ctx, begin+s.at-r.testbed.Now())
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
-		m, err := r.bed.Migrate(ctx, g, from, to, false)
+		m, err := r.testbed.Migrate(ctx, g, from, to, false)
 		if event(m.Begin, result.EventMigration); err == nil {
 			t.SetMS(r.experiment.DowntimeMetric(), m.Gap)
 		} else {
@@ -260,8 +263,8 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 		}
 		return err
 	}
-	node, err := r.bed.PrepareFault(ctx, g, false)
-	wait.Sleep(ctx, begin+s.at-r.bed.Now())
+	node, err := r.testbed.PrepareFault(ctx, g, false)
+	wait.Sleep(ctx, begin+s.at-r.testbed.Now())
 	if err = cmp.Or(err, ctx.Err()); err != nil {
 		return err
 	}

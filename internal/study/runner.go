@@ -16,44 +16,44 @@ import (
 // runner is one run, from its start to its end or interruption.
 type runner struct {
 	Options
-	preset   Preset            // zero without one
-	everyday *testbed.Everyday // of the current trial, or nil
-	site     testbed.Site
-	study    *result.Study
-	progress *progress
-	recorder *testbed.Recorder
-	before   float64 // the study's seconds before this run
+	preset          Preset            // zero without one
+	localFilesGuest *testbed.Everyday // the current trial's guest with local files, or nil
+	site            testbed.Site
+	study           *result.Study
+	progress        *progress
+	recorder        *testbed.Recorder
+	earlierSeconds  float64 // the study's running time before this run
 
-	bed *testbed.Bed // nil while the site is not started
+	testbed *testbed.Bed // nil while the site is not started
 	// experiment and trial are the current ones; trial is nil between trials.
-	experiment     *result.Experiment
-	trial          *result.Trial
-	polls, quorate int // of the recorder, as far as they are credited to experiments
-	noBaseline     bool
+	experiment       *result.Experiment
+	trial            *result.Trial
+	polls, quorate   int // the recorder's quorum polls that have already been credited to experiments
+	baselineDisabled bool
 
 	// perform runs an experiment's remaining trials, and reset restores the site after a failure.
 	perform, reset func(context.Context) error
 }
 
 func newRunner(o Options, site testbed.Site, s *result.Study, todo []*result.Experiment) *runner {
-	r := &runner{Options: o, site: site, study: s, progress: newProgress(o, todo), before: s.Seconds}
+	r := &runner{Options: o, site: site, study: s, progress: newProgress(o, todo), earlierSeconds: s.Seconds}
 	r.recorder = testbed.NewRecorder(journal.DescribeHost(o.Version), r.progress.detailf)
-	r.perform, r.reset = r.performOnBed, r.resetBed
+	r.perform, r.reset = r.performOnTestbed, r.resetTestbed
 	if o.Preset != nil {
 		r.preset = *o.Preset
 	}
 	return r
 }
 
-// fatal is an error after which no other experiment could run either.
-type fatal struct{ error }
+// fatalError is an error after which no other experiment could run either.
+type fatalError struct{ error }
 
-func (e fatal) Unwrap() error { return e.error }
+func (e fatalError) Unwrap() error { return e.error }
 
 func (r *runner) run(ctx context.Context) (out Outcome) {
-	// Also after a panic, nothing may be left running.
+	// The cleanup is deferred so that nothing is left running after a panic.
 	defer func() {
-		out.Stopped = errors.Join(out.Stopped, r.closeBed(ctx))
+		out.Stopped = errors.Join(out.Stopped, r.closeTestbed(ctx))
 		if out.Stopped != nil {
 			r.fail("run the experiments", out.Stopped)
 		}
@@ -75,7 +75,7 @@ func (r *runner) run(ctx context.Context) (out Outcome) {
 		r.progress.printf("the study in %s has no experiment left to run; choose another --out to start a new one",
 			r.Out)
 		if r.Cluster != nil { // a run that was killed may have left its guest
-			out.Stopped = r.openBed(ctx)
+			out.Stopped = r.openTestbed(ctx)
 		}
 	}
 	for _, e := range r.progress.todo {
@@ -101,7 +101,7 @@ func (r *runner) runExperiment(ctx context.Context, e *result.Experiment) error 
 		switch {
 		case ctx.Err() != nil:
 			return errInterrupted
-		case errors.As(err, &fatal{}) || errors.Is(err, testbed.ErrAborted):
+		case errors.As(err, &fatalError{}) || errors.Is(err, testbed.ErrAborted):
 			return err
 		case err == nil:
 			return nil
@@ -144,20 +144,20 @@ func (r *runner) repeat(ctx context.Context, trial func(*result.Trial) error) er
 	return nil
 }
 
-// number counts the current trial from 1.
-func (r *runner) number() int { return len(r.experiment.Trials) + 1 }
+// trialNumber returns the number of the current trial, starting at 1.
+func (r *runner) trialNumber() int { return len(r.experiment.Trials) + 1 }
 
-func (r *runner) lastTrial() bool { return r.experiment.Remaining() == 1 }
+func (r *runner) isLastTrial() bool { return r.experiment.Remaining() == 1 }
 
 func (r *runner) record(t *result.Trial) error {
 	e := r.experiment
 	e.Trials = append(e.Trials, *t)
 	r.progress.trial(e)
-	if r.preset.AfterTrial != nil && r.bed != nil {
-		r.recorder.Edit(func(run *journal.Run) { r.preset.AfterTrial(run, r.bed.LogDirs()) })
+	if r.preset.AfterTrial != nil && r.testbed != nil {
+		r.recorder.Edit(func(run *journal.Run) { r.preset.AfterTrial(run, r.testbed.LogDirs()) })
 	}
 	if err := r.save(); err != nil {
-		return fatal{err}
+		return fatalError{err}
 	}
 	return nil
 }
@@ -168,22 +168,22 @@ func (r *runner) save() error {
 		polls, quorate := r.recorder.Polls()
 		e.Polls, e.Quorate = e.Polls+polls-r.polls, e.Quorate+quorate-r.quorate
 		r.polls, r.quorate = polls, quorate
-		r.study.Seconds = result.Round(r.before + r.recorder.Elapsed().Seconds())
+		r.study.Seconds = result.Round(r.earlierSeconds + r.recorder.Elapsed().Seconds())
 	}
 	return r.study.Save(r.Out)
 }
 
-func (r *runner) openBed(ctx context.Context) (err error) {
-	r.bed, err = testbed.Open(ctx, testbed.Config{
+func (r *runner) openTestbed(ctx context.Context) (err error) {
+	r.testbed, err = testbed.Open(ctx, testbed.Config{
 		Site: r.site, StudyID: r.study.ID, GuestBinary: r.GuestBinary, Image: r.Image, Out: r.Out,
 		Recorder: r.recorder, Logf: r.progress.detailf,
 	})
 	env := r.study.Environment
 	if err == nil {
-		err = r.bed.Describe(ctx, &env)
+		err = r.testbed.Describe(ctx, &env)
 	}
 	if err != nil {
-		return fatal{err}
+		return fatalError{err}
 	}
 	now := journal.DescribeHost(r.Version)
 	env.Host.Sauh, env.Host.Commit = now.Sauh, now.Commit
@@ -191,34 +191,35 @@ func (r *runner) openBed(ctx context.Context) (err error) {
 	return nil
 }
 
-func (r *runner) closeBed(ctx context.Context) error {
-	bed := r.bed
-	if r.bed = nil; bed == nil {
+func (r *runner) closeTestbed(ctx context.Context) error {
+	tb := r.testbed
+	if r.testbed = nil; tb == nil {
 		return nil
 	}
 	r.progress.printf("cleaning up")
-	return bed.Close(ctx)
+	return tb.Close(ctx)
 }
 
-// resetBed starts a new lab if the old one does not recover. The user's cluster must recover.
-func (r *runner) resetBed(ctx context.Context) error {
-	err := r.bed.Reset(ctx)
+// resetTestbed restores the site after a failed trial. If that fails in the lab, it closes the lab, and the next trial
+// starts a new one. On the user's cluster, it returns the error.
+func (r *runner) resetTestbed(ctx context.Context) error {
+	err := r.testbed.Reset(ctx)
 	if err == nil || r.Cluster != nil || ctx.Err() != nil {
 		return err
 	}
 	r.recorder.Warn("repair the lab", err)
-	return r.closeBed(ctx)
+	return r.closeTestbed(ctx)
 }
 
-func (r *runner) performOnBed(ctx context.Context) error {
-	if r.bed == nil {
-		if err := r.openBed(ctx); err != nil {
+func (r *runner) performOnTestbed(ctx context.Context) error {
+	if r.testbed == nil {
+		if err := r.openTestbed(ctx); err != nil {
 			return err
 		}
 	}
 	e := r.experiment
 	if !e.Baseline || e.Container {
-		r.recorder.Warn(baselineStep, r.bed.RemoveTwin(ctx))
+		r.recorder.Warn(baselineStep, r.testbed.RemoveTwin(ctx))
 	}
 	procedures := map[result.Kind]func(context.Context) error{
 		result.Quorum: r.quorum, result.Migration: r.migration, result.Stress: r.migration, result.Drain: r.drain,
@@ -236,26 +237,27 @@ func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	if r.preset.Bystander && e.InjectsFaults() {
 		spec.Slot, spec.SlowEcho = 1, true
 	} else if r.preset.Bystander && spec.Integrity {
-		spec.Slot = 3 // after the twin's: the journal identifies ledgers by their guest
+		// slot 2 is the baseline VM's; a separate guest ID is needed because the journal identifies ledgers by guest
+		spec.Slot = 3
 	}
-	g, err := r.bed.Guest(ctx, spec, e.Baseline && !e.Container)
+	g, err := r.testbed.Guest(ctx, spec, e.Baseline && !e.Container)
 	if err != nil {
 		return nil, err
 	}
-	r.bed.DescribeStorages(&r.study.Environment)
+	r.testbed.DescribeStorages(&r.study.Environment)
 	if e.Fencing != "" {
-		return g, r.bed.SetFencing(ctx, e.Fencing)
+		return g, r.testbed.SetFencing(ctx, e.Fencing)
 	}
 	if r.preset.Bystander && spec.Slot == 0 {
-		return g, r.bed.EnableHA(ctx, g)
+		return g, r.testbed.EnableHA(ctx, g)
 	}
 	return g, nil
 }
 
-// checkLedger records what became of the guest's acknowledged writes. Only a failover from a scheduled replica may
-// lose some.
+// checkLedger reads back the guest's acknowledged writes (its ledger), and records how many are lost or wrong. A loss
+// is an error, except after a failover from a scheduled replica.
 func (r *runner) checkLedger(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
-	l, err := r.bed.CheckLedger(ctx, g, fmt.Sprintf("%s %d", r.experiment.Name, r.number()))
+	l, err := r.testbed.CheckLedger(ctx, g, fmt.Sprintf("%s %d", r.experiment.Name, r.trialNumber()))
 	if err != nil {
 		return err
 	}

@@ -24,18 +24,18 @@ func (r *runner) io(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.bed.Replicate(ctx, g, false); err != nil {
+	if err := r.testbed.Replicate(ctx, g, false); err != nil {
 		return err
 	}
 	return r.repeat(ctx, func(t *result.Trial) error {
-		if err := r.bed.AwaitInSync(ctx, g); err != nil {
+		if err := r.testbed.AwaitInSync(ctx, g); err != nil {
 			return err
 		}
-		before, err := r.bed.Cost(ctx, g)
+		before, err := r.testbed.Cost(ctx, g)
 		if err != nil {
 			return err
 		}
-		speed, err := r.bed.DiskSpeed(ctx, g)
+		speed, err := r.testbed.DiskSpeed(ctx, g)
 		if err != nil {
 			return err
 		}
@@ -43,13 +43,13 @@ func (r *runner) io(ctx context.Context) error {
 			t.Set(metric, value)
 		}
 		if g.Storage().Scheduled() {
-			took, err := r.bed.Sync(ctx, g)
+			took, err := r.testbed.Sync(ctx, g)
 			if err != nil {
 				return fmt.Errorf("sync the guest's writes: %w", err)
 			}
 			t.Set(result.SyncS, took.Seconds())
 		}
-		after, err := r.bed.Cost(ctx, g)
+		after, err := r.testbed.Cost(ctx, g)
 		if err != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ func diskValues(s guest.DiskSpeed) map[string]float64 {
 
 func (r *runner) snapshotAndClone(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
 	const snapshot = "study"
-	node, err := r.bed.Where(ctx, g)
+	node, err := r.testbed.Where(ctx, g)
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (r *runner) snapshotAndClone(ctx context.Context, g *testbed.Guest, t *resu
 			return c.DeleteSnapshot(ctx, node, g.ID, snapshot, false)
 		}},
 	} {
-		took, err := r.bed.TimeTask(ctx, node, testbed.FastPoll, step.begin)
+		took, err := r.testbed.TimeTask(ctx, node, testbed.FastPoll, step.begin)
 		if err != nil {
 			return fmt.Errorf("%s: %w", step.what, err)
 		}

@@ -38,7 +38,7 @@ type Options struct {
 	Storages []string
 	// Image is the path of a cloud image, and "" selects the probe guest.
 	Image string
-	// MemoryMiB is the guest's; 0 selects a default for the image.
+	// MemoryMiB is the guest's memory; 0 selects a default for the image.
 	MemoryMiB int
 	// GuestBinary is the path of sauh-guest.
 	GuestBinary string
@@ -58,11 +58,12 @@ type Options struct {
 type Preset struct {
 	Name        string
 	Experiments []result.Spec
-	// Bystander uses a second guest for the faults, and keeps the migrating one running and HA-managed meanwhile.
+	// Bystander injects the faults under a second guest. The guest of the migration experiments keeps running on
+	// another node meanwhile, managed by HA.
 	Bystander bool
-	// Everyday adds a [testbed.Everyday] guest to the node that fails, which must be recovered too.
+	// LocalFilesGuest adds a [testbed.LocalFilesGuest] to the node that fails. That guest must be recovered too.
 	Everyday bool
-	// OptionalBaseline makes a failure of the bare-QMP guest a warning.
+	// OptionalBaseline makes a failure of the baseline VM a warning.
 	OptionalBaseline bool
 	// AfterTrial, unless nil, is called after each trial with the directories of the lab nodes' logs.
 	AfterTrial func(run *journal.Run, logDirs []string)
@@ -71,9 +72,9 @@ type Preset struct {
 // Outcome is what a run has measured.
 type Outcome struct {
 	Study *result.Study
-	// Journal has the events of this run, without those before it was resumed.
+	// Journal has the events of this run only, not those of earlier runs of a resumed study.
 	Journal *journal.Run
-	// Stopped is why the run ended before its last experiment, or left something behind.
+	// Err is why the run ended before its last experiment, or why its cleanup failed.
 	Stopped error
 }
 
@@ -103,7 +104,7 @@ func (o *Options) validate() error {
 	return nil
 }
 
-// validatePaths checks what only a run needs.
+// validatePaths checks the options that Run needs but List does not.
 func (o *Options) validatePaths() (err error) {
 	if o.Out == "" {
 		return model.Invalidf("out", "specify a directory for the results")
@@ -126,7 +127,7 @@ func (o Options) experiments() (site testbed.Site, specs []result.Spec, err erro
 	if o.Preset != nil {
 		return site, o.Preset.Experiments, nil
 	}
-	specs, err = choose(plan(site, o), o.Only)
+	specs, err = selectExperiments(plan(site, o), o.Only)
 	return site, specs, err
 }
 
@@ -142,7 +143,7 @@ func List(o Options) ([]*result.Experiment, time.Duration, error) {
 			return nil, 0, err
 		}
 	}
-	all := merge(s, site, specs)
+	all := mergeExperiments(s, site, specs)
 	return all, newProgress(o, all).total, nil
 }
 
@@ -172,7 +173,7 @@ func Run(ctx context.Context, o Options) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, err
 	}
-	todo := merge(s, site, specs)
+	todo := mergeExperiments(s, site, specs)
 	if o.Cluster != nil {
 		var pending []result.Spec
 		for _, e := range todo {

@@ -119,7 +119,7 @@ func TestAReleasedStudyIsResumedWithTheIntegrityExperiments(t *testing.T) {
 	testutil.Must(t, err)
 	s := testutil.Value(result.Load("report/testdata"))(t)
 	// A migration and a recovery, of a VM and a container, on five storages.
-	if todo := merge(s, site, specs); len(todo) != 20 {
+	if todo := mergeExperiments(s, site, specs); len(todo) != 20 {
 		t.Errorf("got %v", names(t, o))
 	}
 	for _, v := range s.Verdicts() {
@@ -136,11 +136,11 @@ func fakeRun(ctx context.Context, t *testing.T, o Options, trial func(*runner) e
 	site, specs, err := o.experiments()
 	testutil.Must(t, err)
 	s := testutil.Value(openStudy(o))(t)
-	r := newRunner(o, site, s, merge(s, site, specs))
+	r := newRunner(o, site, s, mergeExperiments(s, site, specs))
 	r.reset = func(context.Context) error { return nil }
 	r.perform = func(ctx context.Context) error {
 		return r.repeat(ctx, func(t *result.Trial) error {
-			t.Set("n", float64(r.number()))
+			t.Set("n", float64(r.trialNumber()))
 			return trial(r)
 		})
 	}
@@ -157,7 +157,7 @@ func states(t *testing.T, dir string) (all []string) {
 func TestAFailedTrialIsRecordedAndTheRestStillRun(t *testing.T) {
 	o := labOptions(t)
 	out := fakeRun(t.Context(), t, o, func(r *runner) error {
-		if r.experiment.DirtyMiBPS == 10 && r.number() == 2 || r.experiment.DirtyMiBPS == 50 {
+		if r.experiment.DirtyMiBPS == 10 && r.trialNumber() == 2 || r.experiment.DirtyMiBPS == 50 {
 			return errors.New("broken")
 		}
 		return nil
@@ -177,7 +177,7 @@ func TestAnInterruptedRunResumesAtTheTrialThatWasCutShort(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	out := fakeRun(ctx, t, o, func(r *runner) error {
-		if r.experiment.DirtyMiBPS == 50 && r.number() == 3 {
+		if r.experiment.DirtyMiBPS == 50 && r.trialNumber() == 3 {
 			interrupt()
 		}
 		return nil
@@ -238,7 +238,7 @@ func TestTheTimeLeftFollowsTheSpeedSoFar(t *testing.T) {
 		p := newProgress(Options{}, []*result.Experiment{e})
 		e.Trials = make([]result.Trial, 50)
 		time.Sleep(3 * 50 * estimate(e.Spec))
-		if ratio := float64(p.left()) / float64(50*estimate(e.Spec)); ratio < 2.5 || ratio > 3 {
+		if ratio := float64(p.timeLeft()) / float64(50*estimate(e.Spec)); ratio < 2.5 || ratio > 3 {
 			t.Errorf("on a machine that is three times slower, the estimate grew by %.2f", ratio)
 		}
 	})
@@ -269,9 +269,9 @@ func TestTheEstimateCountsEachBootOfAnEmulatedImage(t *testing.T) {
 		{Kind: result.Migration, Storage: "dir", Runs: 5},
 		{Kind: result.Recovery, Storage: "dir", Runs: 3},
 	}}
-	probe := p.work()
+	probe := p.remainingWork()
 	p.boot = emulatedBoot
-	if extra := p.work() - probe; extra != 4*emulatedBoot {
+	if extra := p.remainingWork() - probe; extra != 4*emulatedBoot {
 		t.Errorf("the first boot and three recoveries add %v", extra)
 	}
 }
@@ -282,7 +282,7 @@ func TestAnyFourTrialsHaveEachOrderOfThePairInEachDirection(t *testing.T) {
 		for _, twinOnOtherNode := range []bool{false, true} {
 			onOtherNode, seen := false, map[string]bool{}
 			for number := first; number < first+4; number++ {
-				order, from := trialOrder(number, onOtherNode == twinOnOtherNode), map[method]bool{}
+				order, from := trialOrder(number, onOtherNode == twinOnOtherNode), map[migrationMethod]bool{}
 				for _, m := range order {
 					if m == bySauh {
 						from[m], onOtherNode = onOtherNode, !onOtherNode
@@ -290,10 +290,10 @@ func TestAnyFourTrialsHaveEachOrderOfThePairInEachDirection(t *testing.T) {
 						from[m], twinOnOtherNode = twinOnOtherNode, !twinOnOtherNode
 					}
 				}
-				if len(order) != 3 || len(from) != 3 || order[1] == byPlain || from[bySauh] != from[byTuned] {
+				if len(order) != 3 || len(from) != 3 || order[1] == byPlainQMP || from[bySauh] != from[byPrioritizedQMP] {
 					t.Errorf("trial %d: order %v, from the other node %v", number, order, from)
 				}
-				seen[fmt.Sprint(from[bySauh], slices.Index(order, bySauh) < slices.Index(order, byTuned))] = true
+				seen[fmt.Sprint(from[bySauh], slices.Index(order, bySauh) < slices.Index(order, byPrioritizedQMP))] = true
 			}
 			if len(seen) != 4 {
 				t.Errorf("from trial %d: got only %v", first, seen)

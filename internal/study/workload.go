@@ -15,16 +15,18 @@ import (
 const (
 	// fileMiB takes an emulated guest several seconds to send, so most migrations fall into one download.
 	fileMiB = 64
-	// The workload Transfers is slow enough for two emulated guests to leave two cores free for their migrations.
+	// The rates of the Transfers workload, in bytes per second, are low enough for two emulated guests to leave two
+	// cores free for their migrations.
 	streamRate, transferMiB, transferRate = 128 << 10, 2, 256 << 10
 )
 
-// workload is what a guest does while it migrates, besides its ledger. A nil workload does nothing.
+// workload is what a guest does while it migrates, in addition to writing its ledger (the records for write
+// verification). A nil workload does nothing.
 type workload struct {
 	*runner
 	guest *testbed.Guest
 	video *testbed.Video
-	// end stops what runs for the whole experiment. It is nil once it has been called.
+	// end stops the activity that lasts for the whole experiment. It is nil once it has been called.
 	end func(context.Context) error
 }
 
@@ -32,22 +34,22 @@ func (r *runner) startWorkload(ctx context.Context, g *testbed.Guest) (w *worklo
 	w = &workload{runner: r, guest: g}
 	switch e := r.experiment; e.Load {
 	case result.Video:
-		w.video, err = r.bed.StartVideo(ctx, g)
+		w.video, err = r.testbed.StartVideo(ctx, g)
 		w.end = func(context.Context) error { return w.video.Stop() }
 	case result.Dirty:
-		w.end = func(ctx context.Context) error { return r.bed.Dirty(ctx, g, 0, false) }
-		// Bare QMP does not throttle a guest, and would never finish with incompressible data.
-		// until it has touched its whole area
-		if err = r.bed.Dirty(ctx, g, e.DirtyMiBPS, !e.Baseline); err == nil && e.Baseline {
+		w.end = func(ctx context.Context) error { return r.testbed.Dirty(ctx, g, 0, false) }
+		// The baseline's migration would never converge with incompressible data, so those experiments write
+		// compressible data. They also wait until the guest has dirtied its whole area once.
+		if err = r.testbed.Dirty(ctx, g, e.DirtyMiBPS, !e.Baseline); err == nil && e.Baseline {
 			wait.Sleep(ctx, testbed.DirtyMiB*time.Second/time.Duration(e.DirtyMiBPS))
 			err = ctx.Err()
 		}
 	case result.Transfers:
-		stream, err := r.bed.StartStream(g, streamRate)
+		stream, err := r.testbed.StartStream(g, streamRate)
 		if err != nil {
 			return nil, err
 		}
-		downloads := r.bed.StartDownloads(g, transferMiB, transferRate)
+		downloads := r.testbed.StartDownloads(g, transferMiB, transferRate)
 		w.end = func(ctx context.Context) error {
 			files := downloads(ctx)
 			return r.recordTransfers(append([]journal.Transfer{stream()}, files...))
@@ -69,7 +71,8 @@ func (w *workload) stop(ctx context.Context) error {
 	return end(ctx)
 }
 
-// abort is stop for an experiment that has failed already, or is over.
+// abort stops the workload and the ledger client, and ignores errors. It is for an experiment that has already failed
+// or finished.
 func (w *workload) abort(ctx context.Context) {
 	if w != nil {
 		_ = errors.Join(w.stop(ctx), w.guest.StopLedger())
@@ -80,7 +83,7 @@ func (w *workload) abort(ctx context.Context) {
 func (w *workload) watch(t *result.Trial) func(context.Context, journal.MigrationResult) error {
 	var downloads func(context.Context) []journal.Transfer
 	if w.experiment.Load == result.Download {
-		downloads = w.bed.StartDownloads(w.guest, fileMiB, 0)
+		downloads = w.testbed.StartDownloads(w.guest, fileMiB, 0)
 	}
 	return func(ctx context.Context, m journal.MigrationResult) error {
 		if w.video != nil && m.Succeeded() {

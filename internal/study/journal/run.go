@@ -13,14 +13,15 @@ type Run struct {
 	Length time.Duration
 	Host   Host
 	Nodes  []string // names, in order
-	// Parameters are the verdicts, in the order in which they are shown.
+	// Parameters are the success criteria with their results, in display order.
 	Parameters []Parameter
 	// Failures are the failed steps. Any failure fails the run.
 	Failures []Failure
-	// Warnings are problems that do not affect the verdict, such as a failure of the bare-QMP comparison guest.
+	// Warnings are problems that do not affect the verdict, such as a failure of the baseline VM, which is migrated
+	// with bare QMP commands for comparison.
 	Warnings   []Failure
 	Migrations []Migration
-	// SetupMigrations are Sauh's live migrations that place a guest before a power cut. They have no bare-QMP twin.
+	// SetupMigrations are Sauh's live migrations that place a guest before a power cut. They have no baseline.
 	SetupMigrations []MigrationResult
 	// LocalMigrations are the live migrations that copy a local disk under the integrity workload.
 	LocalMigrations []MigrationResult
@@ -95,7 +96,7 @@ type Check struct {
 	High *float64 `json:"high,omitempty"`
 	// Informational checks have no target. Their Pass is always true, even if nothing was measured.
 	Informational bool `json:"informational,omitempty"`
-	// Reference is a tighter figure that a fast, idle machine reaches. It never affects Pass.
+	// Reference is a stricter value than Target, which a fast, idle machine reaches. It never affects Pass.
 	Reference string `json:"reference,omitempty"`
 	// WithinReference is nil without a reference or without a measurement.
 	WithinReference *bool `json:"within_reference,omitempty"`
@@ -128,14 +129,16 @@ type Migration struct {
 type MigrationResult struct {
 	From, To   string
 	Begin, End time.Duration
-	// Gap is the longest gap between echo replies during the migration, and GapAt is when it began.
-	Gap, GapAt time.Duration
+	// LongestPingGap is the longest time between echo replies during the migration, and GapAt is when that gap began.
+	// run.json keeps the released name.
+	Gap        time.Duration `json:"Gap"`
+	GapAt      time.Duration
 	Sent, Lost int           // echo requests sent during the migration, and those without a reply
 	Downtime   time.Duration // as reported by the source's QEMU: from the stop until everything was sent
 	Err        string        // why it failed
 	Echo       []Echo
-	// Copy is the time for which QEMU copied memory, the downtime included, and Rounds are its passes.
-	Copy   time.Duration
+	// CopyTime is how long QEMU copied memory, including the downtime, and Rounds are its passes.
+	Copy   time.Duration `json:"Copy"`
 	Rounds []model.MigrationRound
 }
 
@@ -173,8 +176,8 @@ type Failover struct {
 	Roles string // the node's roles at the time of the fault, for display
 	// Fault is when the node failed. run.json keeps the released name.
 	Fault time.Duration `json:"Cut"`
-	// The times of the steps. Fenced is seen by polling, Started is the start of QEMU, and Answered the first echo
-	// reply.
+	// The times of the steps. Fenced is seen by polling, Started is the start of QEMU, and Answered the guest's first
+	// echo reply. PowerOn is when the repair began, and Member when the node was a healthy cluster member again.
 	Fenced, Started, Answered, PowerOn, Member time.Duration
 	// Detected is when another node first listed the node as offline.
 	Detected time.Duration
@@ -211,13 +214,15 @@ func (m FenceMethod) String() string {
 	return "unknown"
 }
 
-// ToStart returns Sauh's part of the recovery, from the fault until QEMU was started elsewhere; false if it was not.
+// TimeToStart returns Sauh's part of the recovery, from the fault until QEMU was started on another node. It returns
+// false if QEMU was not started.
 func (f Failover) ToStart() (time.Duration, bool) { return f.Started - f.Fault, f.Started > 0 }
 
-// ToAnswer returns the time from the fault until the guest replied; false if it did not.
+// TimeToResponse returns the time from the fault until the guest responded, or false if it did not.
 func (f Failover) ToAnswer() (time.Duration, bool) { return f.Answered - f.Fault, f.Answered > 0 }
 
-// Boot is the guest's part of the recovery, from the start of QEMU until the guest answered; false if it did not.
+// BootTime returns the guest's part of the recovery, from the start of QEMU until the guest responded, or false if it
+// did not.
 func (f Failover) Boot() (time.Duration, bool) {
 	return f.Answered - f.Started, f.Started > 0 && f.Answered > 0
 }
@@ -229,14 +234,15 @@ type Bystander struct {
 	Gap   time.Duration // longest gap between its echo replies
 }
 
-// LedgerCheck is one comparison of a guest's ledger with the writes that were acknowledged to its client.
+// LedgerCheck is one comparison of a guest's ledger, the numbered records that a client has written to its disk, with
+// the writes that the guest acknowledged.
 type LedgerCheck struct {
 	At           time.Duration
 	Guest        string
 	After        string // the preceding event
 	Acknowledged int
 	Lost         int
-	Wrong        int // wrong content, written twice, or a broken chain
+	Wrong        int // wrong content, written twice, or a break in the chain of records that reveals a second writer
 	Unknown      int // present but not acknowledged, which is allowed
 	Err          string
 }
@@ -249,7 +255,8 @@ type IntegrityCheck struct {
 	Guest     string `json:"guest"`
 	After     string `json:"after"` // the experiment and trial
 	DiskBytes int64  `json:"disk_bytes"`
-	// Acknowledged counts writes, and Lost those after the instant that the disk holds.
+	// Acknowledged counts writes. Lost counts those that were acknowledged after the point in time to which the disk's
+	// content corresponds.
 	Acknowledged int `json:"acknowledged"`
 	Lost         int `json:"lost"`
 	// Corrupt counts blocks. It is 0 if the disk is as it was at some instant, even if later writes are lost.
@@ -282,8 +289,8 @@ type Lane struct {
 	Spans []Span
 }
 
-// Span is a part of a lane. Kind is a node's name (where a guest was), or
-// "step", "on", "off", "move", "gone".
+// Span is a period in a lane. Kind is the name of the node on which a guest ran, or "step", "on", "off", "move" or
+// "gone".
 type Span struct {
 	From, To time.Duration
 	Kind     string

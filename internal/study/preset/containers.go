@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// overheadContainers is enough to spread the noise of the agent's heap, and few enough that shared libraries still
-// count.
+// overheadContainers is large enough to average out the noise of the agent's heap, and small enough that shared
+// libraries still contribute to the figure per container.
 const overheadContainers = 5
 
 func containerBenchmarks(runs int) []result.Spec {
@@ -63,7 +63,8 @@ func BenchContainers(ctx context.Context, o study.Options) (r BenchResult, err e
 	return BenchResult{Host: out.Journal.Host, Rows: containerRows(out.Study), Failures: out.Journal.Failures}, nil
 }
 
-// containerRows has the medians, and the worst case of a recovery. A row without a target passes if it was measured.
+// containerRows returns the medians of the benchmarks, and also the slowest recovery. A row without a target passes if
+// it was measured.
 func containerRows(s *result.Study) (rows []BenchRow) {
 	for _, e := range s.Experiments {
 		add := func(what, metric, unit string) *BenchRow {

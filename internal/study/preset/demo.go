@@ -31,7 +31,7 @@ const (
 	demoMemoryMiB = 256
 	// demoMigrations is the number of the demo's migrations on shared storage.
 	demoMigrations = 6
-	// The demo's guests, as the journal calls them: one migrates, and the other loses its node.
+	// The names of the demo's guests in the journal. The first is migrated, and the second runs on the node that fails.
 	migratingName, failingName = "guest 100", "guest 101"
 	kindWorker, kindLeader     = testbed.Worker, testbed.ManagerAndLeader
 	sharedDirectory            = "dir"
@@ -44,7 +44,7 @@ var ErrVerdict = errors.New("the demo did not meet its targets")
 // report, also of a run that failed or was interrupted.
 // Errors: ErrVerdict; any other means that no report was written.
 func Demo(ctx context.Context, o study.Options) error {
-	cut := func(name, fencing string, leader bool) result.Spec {
+	powerCut := func(name, fencing string, leader bool) result.Spec {
 		return result.Spec{
 			Name: name, Kind: result.Recovery, Storage: sharedDirectory, Fault: result.PowerCut, Fencing: fencing,
 			Leader: leader, Runs: 1,
@@ -59,8 +59,8 @@ func Demo(ctx context.Context, o study.Options) error {
 				Name: "migration-transfers", Kind: result.Migration, Storage: sharedDirectory, Load: result.Transfers,
 				Baseline: true, Runs: demoMigrations,
 			},
-			cut("recovery-power-redfish", pveconf.FenceRedfish, false),
-			cut("recovery-leader-lease", result.FenceLease, true),
+			powerCut("recovery-power-redfish", pveconf.FenceRedfish, false),
+			powerCut("recovery-leader-lease", result.FenceLease, true),
 			{
 				Name: "storage-local-integrity-migration", Kind: result.Migration, Storage: "local",
 				Load: result.Scattered, Runs: 1,

@@ -17,11 +17,11 @@ import (
 const (
 	benchMemoryMiB = 512
 	longMigrations = 100
-	// warmupMigrations is the number of migrations after which the agents' memory must not grow by more than the factor
-	// growth, which allows for noise.
+	// After warmupMigrations migrations, the agents' memory must not grow by more than the factor maxMemoryGrowth,
+	// which allows for noise.
 	warmupMigrations = 20
-	growth           = 1.1
-	drained          = 10
+	maxMemoryGrowth  = 1.1
+	drainGuests      = 10
 )
 
 // migrationBenchmarks lists the experiments in their order. The drain is last, because its node stays in maintenance.
@@ -32,7 +32,7 @@ func migrationBenchmarks(runs int, insecure bool) []result.Spec {
 		{Name: "dirty-50", Load: result.Dirty, DirtyMiBPS: 50},
 		{Name: "dirty-200", Load: result.Dirty, DirtyMiBPS: 200},
 		{Name: "to-and-fro", Kind: result.Stress, Load: result.Writes, Runs: longMigrations},
-		{Name: "drain", Kind: result.Drain, Guests: drained, Runs: 1},
+		{Name: "drain", Kind: result.Drain, Guests: drainGuests, Runs: 1},
 	}
 	for i := range all {
 		s := &all[i]
@@ -180,7 +180,7 @@ func judgeBackAndForth(e *result.Experiment) []BenchRow {
 		{
 			Workload: workload, What: "memory of all agents", Unit: "MiB", Sauh: number(math.Floor(after)),
 			Target: fmt.Sprintf("%.0f MiB after %d migrations, no growth", before, warmupMigrations),
-			Pass:   before > 0 && after <= growth*before,
+			Pass:   before > 0 && after <= maxMemoryGrowth*before,
 		},
 	}
 	if gaps := e.Stats(result.DowntimeMS); gaps.N > 0 {
@@ -194,7 +194,7 @@ func judgeBackAndForth(e *result.Experiment) []BenchRow {
 
 // judgeDrain compares the duration of a drain with that of as many consecutive migrations.
 func judgeDrain(took, single, gap time.Duration) []BenchRow {
-	workload := fmt.Sprintf("drain of %d guests", drained)
+	workload := fmt.Sprintf("drain of %d guests", drainGuests)
 	return []BenchRow{
 		{
 			Workload: workload, What: "total time", Unit: "ms", Sauh: ms(took),
@@ -203,7 +203,7 @@ func judgeDrain(took, single, gap time.Duration) []BenchRow {
 		},
 		{
 			Workload: workload, What: "longest gap", Unit: "ms", Sauh: ms(gap), Target: "< 1000 ms",
-			Pass: gap < longestGap,
+			Pass: gap < downtimeLimit,
 		},
 	}
 }

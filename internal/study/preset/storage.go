@@ -14,16 +14,16 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// compared is a storage of the benchmark.
-type compared struct {
+// benchStorage is a storage that the benchmark compares.
+type benchStorage struct {
 	name string
 	journal.Storage
-	// fencing is the method for its power cut, and "" if its guests cannot be recovered.
+	// fencing is the fence method of its power loss experiment, or "" if its guests cannot be recovered.
 	fencing string
 }
 
-func comparedStorages() []compared {
-	return []compared{
+func comparedStorages() []benchStorage {
+	return []benchStorage{
 		{"local", journal.Storage{
 			Name: "local", Type: "dir",
 			GoodFor: "Guests that can be down for as long as their node is. They access the disk directly. " +
@@ -69,7 +69,7 @@ func BenchStorage(ctx context.Context, o study.Options) (r journal.Comparison, e
 			return r, model.Invalidf("only", "unknown storage %q: use %s", name, strings.Join(StorageNames(), ", "))
 		}
 	}
-	all := slices.DeleteFunc(comparedStorages(), func(c compared) bool {
+	all := slices.DeleteFunc(comparedStorages(), func(c benchStorage) bool {
 		return len(o.Only) > 0 && !slices.Contains(o.Only, c.name)
 	})
 	loads := []float64{journal.LoadAverage()} // before each trial

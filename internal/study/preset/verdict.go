@@ -10,21 +10,22 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// The targets: the users' criteria, which hold on any machine. Only they decide the verdict.
+// The targets are the success criteria that must hold on any machine. Only they decide the verdict.
 const (
-	longestGap      = time.Second
-	longestRecovery = 2 * time.Minute
-	expectedFail    = 2 // failovers, one of each kind
+	downtimeLimit     = time.Second
+	recoveryLimit     = 2 * time.Minute
+	expectedFailovers = 2 // one of each kind
 )
 
-// The references: what a fast, idle machine reaches. They depend on the emulator's speed, so they are only shown.
+// The reference values are what a fast, idle machine reaches. They depend on the emulator's speed, so they are shown
+// but never decide the verdict. A gap is the longest time between two echo replies during a migration.
 const (
-	medianGap       = 250 * time.Millisecond
-	bareRatio       = 1.5
-	startByLease    = 14 * time.Second
-	startByBMC      = 4 * time.Second // the target of the row power-off in docs/reference/performance.md
-	answerReference = 20 * time.Second
-	leaderExtra     = 2 * time.Second // when manager and store leader die with the node
+	medianGapReference     = 250 * time.Millisecond
+	baselineRatioReference = 1.5
+	leaseStartReference    = 14 * time.Second
+	bmcStartReference      = 4 * time.Second // the target of the row power-off in docs/reference/performance.md
+	responseReference      = 20 * time.Second
+	leaderExtra            = 2 * time.Second // added if the failed node was both HA manager and store leader
 )
 
 // judge derives the verdicts from the measurements. A target that was not measured is not met.
@@ -49,7 +50,7 @@ func informational(name, unit, reference string) journal.Check {
 }
 
 func judgeStability(polls []journal.Poll) journal.Parameter {
-	asked, quorate, inFault, quorateInFault := 0, 0, 0, 0
+	outsideFault, quorate, inFault, quorateInFault := 0, 0, 0, 0
 	var slowest time.Duration
 	for _, p := range polls {
 		if !p.InFault {
@@ -65,14 +66,14 @@ func judgeStability(polls []journal.Poll) journal.Parameter {
 			quorate++
 			fallthrough
 		default:
-			asked++
+			outsideFault++
 		}
 	}
 	var measured *float64
-	if asked > 0 {
-		measured = number(100 * float64(quorate) / float64(asked))
+	if outsideFault > 0 {
+		measured = number(100 * float64(quorate) / float64(outsideFault))
 	}
-	note := fmt.Sprintf("%d of %d polls outside faults", quorate, asked)
+	note := fmt.Sprintf("%d of %d polls outside faults", quorate, outsideFault)
 	if slowest > 0 {
 		note += fmt.Sprintf(", slowest response %d ms", slowest.Milliseconds())
 	}
@@ -81,7 +82,7 @@ func judgeStability(polls []journal.Poll) journal.Parameter {
 	}
 	return parameter("cluster stability", "quorate 100 %", "of the polls quorate", "%", measured, journal.Check{
 		Name: "quorate, polled each second on every living node", Target: "100 %", Unit: "%", Measured: measured,
-		Pass: asked > 0 && quorate == asked, Note: note,
+		Pass: outsideFault > 0 && quorate == outsideFault, Note: note,
 	})
 }
 
@@ -106,17 +107,17 @@ func judgeMigration(r *journal.Run) journal.Parameter {
 }
 
 func checkMedian(gaps []time.Duration) journal.Check {
-	c := informational("median gap of the 10 ms echo", "ms", fmt.Sprintf("≤ %d ms", medianGap.Milliseconds()))
+	c := informational("median gap of the 10 ms echo", "ms", fmt.Sprintf("≤ %d ms", medianGapReference.Milliseconds()))
 	c.Note = fmt.Sprintf("%d migrations", len(gaps))
 	if len(gaps) > 0 {
-		c.Measured, c.WithinReference = ms(medianOf(gaps)), new(medianOf(gaps) <= medianGap)
+		c.Measured, c.WithinReference = ms(medianOf(gaps)), new(medianOf(gaps) <= medianGapReference)
 	}
 	return c
 }
 
 // checkLongest passes if every migration succeeded with a downtime below the target.
 func checkLongest(all []journal.MigrationResult) journal.Check {
-	c := journal.Check{Name: "longest gap", Target: fmt.Sprintf("< %d ms", longestGap.Milliseconds()), Unit: "ms"}
+	c := journal.Check{Name: "longest gap", Target: fmt.Sprintf("< %d ms", downtimeLimit.Milliseconds()), Unit: "ms"}
 	var gaps []time.Duration
 	for _, m := range all {
 		if m.Succeeded() {
@@ -129,7 +130,7 @@ func checkLongest(all []journal.MigrationResult) journal.Check {
 		c.Note += fmt.Sprintf(", and %d that failed", failed)
 	}
 	if len(gaps) > 0 {
-		c.Measured, c.Pass = ms(slices.Max(gaps)), failed == 0 && slices.Max(gaps) < longestGap
+		c.Measured, c.Pass = ms(slices.Max(gaps)), failed == 0 && slices.Max(gaps) < downtimeLimit
 	}
 	return c
 }
@@ -146,9 +147,9 @@ func gapRatio(r *journal.Run) *result.Ratio {
 }
 
 func checkRatio(r *result.Ratio) journal.Check {
-	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", bareRatio))
+	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", baselineRatioReference))
 	if r != nil {
-		c.Measured, c.Low, c.High, c.WithinReference = &r.Median, r.Low, r.High, new(r.Median <= bareRatio)
+		c.Measured, c.Low, c.High, c.WithinReference = &r.Median, r.Low, r.High, new(r.Median <= baselineRatioReference)
 		spread := "95 % interval " + r.Interval()
 		if r.Low == nil {
 			spread = fmt.Sprintf("too few pairs for an interval, range %.2f–%.2f", r.Min, r.Max)
@@ -199,10 +200,10 @@ func judgeFailover(all []journal.Failover) journal.Parameter {
 			answers = append(answers, d)
 		}
 	}
-	target := fmt.Sprintf("the guest answers < %g s after each power cut", longestRecovery.Seconds())
+	target := fmt.Sprintf("the guest answers < %g s after each power cut", recoveryLimit.Seconds())
 	p := parameter("failover", target, "slowest start elsewhere", "s", maxSeconds(starts), checks...)
 	p.Decisive = &journal.Figure{What: "slowest recovery", Unit: "s"}
-	if len(answers) == expectedFail { // the slowest is unknown if a guest never answered
+	if len(answers) == expectedFailovers { // the slowest is unknown if a guest never answered
 		p.Decisive.Measured = maxSeconds(answers)
 	}
 	return p
@@ -217,9 +218,9 @@ func maxSeconds(all []time.Duration) *float64 {
 
 // references returns the reference times of a failover, which depend on the node's roles and the fence method.
 func references(f journal.Failover) (start, answer time.Duration) {
-	start, answer = startByLease, answerReference
+	start, answer = leaseStartReference, responseReference
 	if f.FencedBy == journal.FencedByBMC {
-		start = startByBMC
+		start = bmcStartReference
 	}
 	if f.Kind == kindLeader {
 		return start + leaderExtra, answer + leaderExtra
@@ -240,10 +241,10 @@ func checkRecovery(f journal.Failover) journal.Check {
 	_, reference := references(f)
 	c := journal.Check{
 		Name: f.Kind + ": power cut → guest answers", Unit: "s",
-		Target: fmt.Sprintf("< %g s", longestRecovery.Seconds()), Reference: fmt.Sprintf("≤ %g s", reference.Seconds()),
+		Target: fmt.Sprintf("< %g s", recoveryLimit.Seconds()), Reference: fmt.Sprintf("≤ %g s", reference.Seconds()),
 	}
 	if d, ok := f.ToAnswer(); ok {
-		c.Measured, c.Pass, c.WithinReference = number(d.Seconds()), d < longestRecovery, new(d <= reference)
+		c.Measured, c.Pass, c.WithinReference = number(d.Seconds()), d < recoveryLimit, new(d <= reference)
 	}
 	return c
 }
@@ -254,7 +255,8 @@ func judgeData(r *journal.Run) journal.Parameter {
 		ledger.Measured, ledger, blocks)
 }
 
-// checkIntegrity needs a completed check after the migration of the local disk, and after each power cut.
+// checkIntegrity judges the integrity workload. It requires a completed check after the migration of the local disk,
+// and after each power cut.
 func checkIntegrity(checks []journal.IntegrityCheck) journal.Check {
 	c := journal.Check{Name: "scattered writes lost, and blocks corrupt", Target: "0"}
 	acknowledged, lost, corrupt, completed := 0, 0, 0, 0
@@ -264,7 +266,7 @@ func checkIntegrity(checks []journal.IntegrityCheck) journal.Check {
 				completed+1
 		}
 	}
-	expected := max(len(checks), expectedFail+1)
+	expected := max(len(checks), expectedFailovers+1)
 	c.Note = fmt.Sprintf("%d writes acknowledged, %d lost, %d blocks corrupt, %d of %d comparisons completed",
 		acknowledged, lost, corrupt, completed, expected)
 	if completed == expected || lost+corrupt > 0 {
@@ -291,7 +293,7 @@ func checkLedger(checks []journal.LedgerCheck) journal.Check {
 	if len(checks) > unreadable {
 		c.Measured = number(float64(lost + wrong))
 	}
-	c.Pass = acknowledged > 0 && lost+wrong == 0 && unreadable == 0 && afterFaults >= expectedFail
+	c.Pass = acknowledged > 0 && lost+wrong == 0 && unreadable == 0 && afterFaults >= expectedFailovers
 	return c
 }
 

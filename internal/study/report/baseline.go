@@ -105,7 +105,7 @@ func (l language) uncertainty(r *result.Ratio) string {
 	return ""
 }
 
-// baselineRemarks has a sentence for each experiment, and the verdict.
+// baselineRemarks returns a sentence for each experiment, and the verdict.
 func (d *document) baselineRemarks(all []*result.Experiment) (remarks []string) {
 	if len(all) == 0 {
 		return nil
@@ -140,13 +140,14 @@ func (d *document) baselineRemarks(all []*result.Experiment) (remarks []string) 
 				"more pairs, run “%s” on an idle machine.",
 			"Studi ini belum dapat memastikan apakah target Sauh sendiri, %s kali, terpenuhi: %d dari %d perbandingan "+
 				"tidak konklusif. Untuk menambah pasangan, jalankan “%s” pada mesin yang tidak sibuk.",
-			target, outcomes[result.Inconclusive], n, d.morePairs(all, result.MorePairs(most))))
+			target, outcomes[result.Inconclusive], n, d.morePairsCommand(all, result.MorePairs(most))))
 	}
 	return append(remarks, d.t("Sauh's own target of %s was met.", "Target Sauh sendiri, %s kali, terpenuhi.", target))
 }
 
-// morePairs is the command that repeats the comparison. A study cannot be resumed with another --runs.
-func (d *document) morePairs(all []*result.Experiment, pairs int) string {
+// morePairsCommand returns the command that repeats the comparison with more pairs of migrations. A study cannot be
+// resumed with another --runs.
+func (d *document) morePairsCommand(all []*result.Experiment, pairs int) string {
 	if d.study.Preset == "" {
 		return fmt.Sprintf("sudo sauh study run --only migration-baseline --runs %d --out pairs-%[1]d", pairs)
 	}
@@ -159,7 +160,8 @@ func (d *document) morePairs(all []*result.Experiment, pairs int) string {
 	return BenchCommand(workloads, pairs, all[0].Insecure)
 }
 
-// BenchCommand is the command line that compares the workloads with bare QMP in that many pairs.
+// BenchCommand returns the command line that compares Sauh with bare QMP under the workloads, in that many pairs of
+// migrations.
 func BenchCommand(workloads []string, pairs int, insecure bool) string {
 	command := fmt.Sprintf("sudo sauh bench migration --only %s --runs %d", strings.Join(workloads, ","), pairs)
 	if insecure {

@@ -67,7 +67,8 @@ func (d *document) container(all []*result.Experiment) section {
 	return sec
 }
 
-// restartRemark keeps a reader from applying the verdict on downtime to containers.
+// restartRemark explains that the verdict on downtime does not apply to containers, which are restarted instead of
+// migrated live.
 func (d *document) restartRemark(restarts result.Stats) string {
 	return d.t(
 		"A container migrates with a restart, so the 1 s criterion for live migration does not apply to it; in %s, "+

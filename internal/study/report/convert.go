@@ -85,7 +85,8 @@ func (c converter) office(ctx context.Context) error {
 // edit replaces a pattern in the parts of an Office file whose names begin with prefix.
 type edit struct{ prefix, pattern, replacement string }
 
-// arial replaces the theme's fonts with one that every system has, or has a substitute of the same width for.
+// arial replaces the theme's fonts with Arial, which every system either has or substitutes with a font of the same
+// width.
 func arial(prefix string) edit {
 	return edit{prefix, `<a:latin typeface="[^"]*"`, `<a:latin typeface="Arial"`}
 }

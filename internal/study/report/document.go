@@ -18,10 +18,11 @@ type document struct {
 	sections []section
 }
 
-// section is a chapter of the report, and a run of slides.
+// section is a chapter of the report, and a group of slides.
 type section struct {
 	title string
-	// answer opens the chapter and closes its slides; its first sentence also appears in the summary.
+	// answer holds the sentences that state the chapter's findings. They open the chapter and close its slides, and the
+	// first also appears in the summary.
 	answer []string
 	blocks []block
 	// slideTitle is a short title for the slide with the answer.
@@ -36,7 +37,7 @@ type block struct {
 	items []string
 	// rows begin with the header.
 	rows [][]string
-	// name is that of a figure's files.
+	// name is the base name of a figure's files.
 	name string
 	svg  []byte
 	// slideOnly leaves it out of the report.
@@ -82,7 +83,7 @@ func newDocument(s *result.Study) *document {
 		{"ksm", d.ksm},
 	} {
 		all := s.Select(func(e *result.Experiment) bool {
-			return e.Question() == q.name || q.name == result.IntegrityWorkload && scatters(e)
+			return e.Question() == q.name || q.name == result.IntegrityWorkload && hasParallelWrites(e)
 		})
 		if len(all) == 0 {
 			continue
@@ -92,7 +93,7 @@ func newDocument(s *result.Study) *document {
 			sec.addAnswer(d.t("This run has no measurement that answers the question.",
 				"Studi ini tidak memiliki pengukuran yang menjawab pertanyaan tersebut."))
 		}
-		if gaps := d.gaps(all); gaps != "" {
+		if gaps := d.incompleteRemark(all); gaps != "" {
 			sec.addAnswer(gaps)
 		}
 		questions = append(questions, sec)
@@ -103,8 +104,8 @@ func newDocument(s *result.Study) *document {
 	return d
 }
 
-// gaps says how many experiments did not yield all their trials, or is "".
-func (d *document) gaps(all []*result.Experiment) string {
+// incompleteRemark says how many experiments did not complete all their trials, or returns "".
+func (d *document) incompleteRemark(all []*result.Experiment) string {
 	counts := map[result.Status]int{}
 	for _, e := range all {
 		counts[e.Status()]++
@@ -139,7 +140,7 @@ func byMedian(metric string) func(a, b *result.Experiment) int {
 	return func(a, b *result.Experiment) int { return cmp.Compare(a.Stats(metric).Median, b.Stats(metric).Median) }
 }
 
-// storageName is the kind of a lab storage, and the user's own name elsewhere.
+// storageName returns the storage's type in the lab, and its configured name on the user's cluster.
 func (d *document) storageName(name string) string {
 	if !d.study.Lab() {
 		return name
@@ -204,7 +205,7 @@ func (d *document) summary(questions []section) section {
 	for _, q := range questions {
 		items = append(items, q.title+" "+q.answer[0])
 	}
-	if gaps := d.gaps(d.study.Experiments); gaps != "" {
+	if gaps := d.incompleteRemark(d.study.Experiments); gaps != "" {
 		items = append(items, gaps)
 	}
 	sec.blocks = append(sec.blocks, block{items: items})

@@ -7,9 +7,10 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-func scatters(e *result.Experiment) bool { return e.Load == result.Scattered }
+func hasParallelWrites(e *result.Experiment) bool { return e.Load == result.Scattered }
 
-// LossRemarks qualify the verdict on data loss, in English.
+// LossRemarks returns, in English, the remarks that qualify the verdict on data loss. Two workloads verify writes: the
+// ledger appends numbered records, and the integrity workload writes in parallel to random places.
 func LossRemarks(s *result.Study) []string { return (&document{study: s}).lossRemarks() }
 
 func (d *document) lossRemarks() (all []string) {

@@ -69,7 +69,7 @@ func (d *document) method() section {
 	sec.table(d.t("Storage configuration", "Konfigurasi penyimpanan"),
 		d.t("Storage configuration.", "Konfigurasi penyimpanan."), d.storages())
 	rows := [][]string{{d.t("Term", "Istilah"), d.t("How it is measured", "Cara pengukuran")}}
-	for _, def := range d.definitions(d.ran(scatters)) {
+	for _, def := range d.definitions(d.ran(hasParallelWrites)) {
 		rows = append(rows, []string{def.Term, def.Text})
 	}
 	sec.table("", d.t("Definitions.", "Definisi."), rows)
@@ -314,7 +314,7 @@ func (d *document) threats() section {
 	add(true, "One guest was measured at a time. Failures of disks and of storage servers were not tested.",
 		"Pengukuran dilakukan pada satu guest dalam satu waktu. Kegagalan disk dan server penyimpanan tidak diuji.")
 	add(!s.BothWorkloads, "%s", "%s", d.ledgerOnly())
-	add(!s.Lab() && d.ran(scatters),
+	add(!s.Lab() && d.ran(hasParallelWrites),
 		"The integrity workload had a small disk, and can miss defects that need a large one.",
 		"Beban integritas memakai disk kecil, sehingga dapat melewatkan cacat yang hanya muncul pada disk besar.")
 	add(s.Resumed > 0, "The study was interrupted and resumed, so conditions can differ between its parts.",

@@ -38,7 +38,7 @@ func (d *document) migration(all []*result.Experiment) section {
 	if len(loads) > 0 {
 		d.downtimes(&sec, loads)
 		d.phases(&sec, measured(loads, result.FirstCopyMS))
-		d.closeUp(&sec, measured(loads, result.PingDuringMS))
+		d.migrationDetail(&sec, measured(loads, result.PingDuringMS))
 	}
 	for _, e := range done {
 		if e.Kind == result.Stress {
@@ -181,8 +181,8 @@ func (d *document) phases(sec *section, loads []*result.Experiment) {
 			"dalam satu titik."), c)
 }
 
-// closeUp shows one migration in detail, under video streaming if that was measured.
-func (d *document) closeUp(sec *section, loads []*result.Experiment) {
+// migrationDetail shows one migration in detail, under video streaming if that was measured.
+func (d *document) migrationDetail(sec *section, loads []*result.Experiment) {
 	if len(loads) == 0 {
 		return
 	}

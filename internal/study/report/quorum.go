@@ -82,7 +82,7 @@ func (d *document) quorum(all []*result.Experiment) section {
 		rows = append(rows, []string{
 			d.quorumName(e), strconv.Itoa(e.Stats(result.OutageS).N), d.spread(e.Stats(result.MajorityPct)),
 			d.spread(e.Stats(result.ReadOnlyS)),
-			d.most(result.MinorityWrites, e), d.most(result.Writers, e), d.spread(e.Stats(result.OutageS)), d.lost(e),
+			d.maxValue(result.MinorityWrites, e), d.maxValue(result.Writers, e), d.spread(e.Stats(result.OutageS)), d.lost(e),
 		})
 	}
 	sec.figure("quorum", d.t("Quorum during each fault", "Kuorum selama setiap gangguan"), d.t(
@@ -97,14 +97,14 @@ func (d *document) quorum(all []*result.Experiment) section {
 	return sec
 }
 
-// most is the largest value of a metric in any trial.
-func (l language) most(metric string, e *result.Experiment) string {
+// maxValue formats the largest value of a metric in any trial.
+func (l language) maxValue(metric string, e *result.Experiment) string {
 	s := result.Observed(metric, e)
 	s.Median = s.Max
 	return l.median(s)
 }
 
-// lostWrites counts over all trials.
+// lostWrites counts the lost writes of all trials.
 func lostWrites(all ...*result.Experiment) float64 {
 	return result.Observed(result.Lost, all...).Sum + result.Observed(result.Wrong, all...).Sum
 }

@@ -135,7 +135,7 @@ func (d *document) recoveries(sec *section, all []*result.Experiment) {
 		"Waktu pemulihan dalam detik. Lease berlaku setiap kali perangkat fence tidak lebih cepat."), rows)
 }
 
-// scheduleChart shows when guests responded under a fault schedule, and puts its events into words.
+// scheduleChart shows when guests responded under a fault schedule. It also returns a description of each event.
 func (d *document) scheduleChart(events []result.Event, lanes ...lane) (c *canvas, words []string) {
 	c = &canvas{language: d.language, height: 130 + 40*float64(len(lanes))}
 	c.legend(key{green, d.t("Guest responds", "Guest membalas")}, key{yellow, d.t("No reply", "Tidak ada balasan")})

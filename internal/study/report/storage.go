@@ -8,16 +8,16 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// compared is a storage with its experiments.
-type compared struct {
+// comparedStorage is a storage with its experiments.
+type comparedStorage struct {
 	result.Storage
 	label       string
 	experiments []*result.Experiment
 }
 
-func (c compared) values(metric string) (all []float64) {
+func (c comparedStorage) values(metric string) (all []float64) {
 	for _, e := range c.experiments {
-		// Migrations check the writes too, but only a failover can lose some.
+		// Migrations verify the writes too, but only a failover can lose any.
 		if metric != result.Lost || e.Kind == result.Recovery {
 			all = append(all, e.Values(metric)...)
 		}
@@ -25,7 +25,7 @@ func (c compared) values(metric string) (all []float64) {
 	return all
 }
 
-func (c compared) stats(metric string) result.Stats { return result.Describe(c.values(metric)) }
+func (c comparedStorage) stats(metric string) result.Stats { return result.Describe(c.values(metric)) }
 
 // measure is a row of the comparison; with charted set, also a panel of its figure.
 type measure struct {
@@ -61,14 +61,14 @@ func (d *document) storage(experiments []*result.Experiment) section {
 			"Replikasi ZFS atau Ceph, dengan NFS sebagai alternatif?"),
 		slideTitle: d.t("Answer: the choice of storage", "Jawaban: pilihan penyimpanan"),
 	}
-	var all []compared
+	var all []comparedStorage
 	header := []string{d.t("Measurement", "Pengukuran"), "n"}
 	for _, s := range d.study.Environment.Storages {
 		own := slices.DeleteFunc(slices.Clone(experiments), func(e *result.Experiment) bool {
 			return e.Storage != s.Name || len(e.Trials) == 0
 		})
 		if len(own) > 0 {
-			all, header = append(all, compared{s, d.storageName(s.Name), own}), append(header, d.storageName(s.Name))
+			all, header = append(all, comparedStorage{s, d.storageName(s.Name), own}), append(header, d.storageName(s.Name))
 		}
 	}
 	d.answerStorage(&sec, all)
@@ -117,13 +117,13 @@ func (d *document) storage(experiments []*result.Experiment) section {
 	return sec
 }
 
-func (d *document) answerStorage(sec *section, all []compared) {
+func (d *document) answerStorage(sec *section, all []comparedStorage) {
 	if len(all) == 0 {
 		return
 	}
 	var met, lossy []string
 	for _, v := range d.study.Verdicts() {
-		if i := slices.IndexFunc(all, func(c compared) bool {
+		if i := slices.IndexFunc(all, func(c comparedStorage) bool {
 			return c.Name == v.Storage
 		}); i >= 0 && v.Outcome == result.Met {
 			met = append(met, all[i].label)
@@ -147,7 +147,7 @@ func (d *document) answerStorage(sec *section, all []compared) {
 	for _, c := range all {
 		others := d.study.Select(func(e *result.Experiment) bool {
 			onEach := slices.Contains(c.experiments, e) || strings.HasPrefix(e.Name, "container-storage-") ||
-				scatters(e)
+				hasParallelWrites(e)
 			return e.Storage == c.Name && len(e.Trials) > 0 && !onEach
 		})
 		if len(others) > 0 && !slices.Contains(met, c.label) {
@@ -165,9 +165,9 @@ func (d *document) answerStorage(sec *section, all []compared) {
 				c.label, c.stats(result.LostS).Max))
 		}
 	}
-	extremes := func(metric string) (low, high compared, ok bool) {
-		have := slices.DeleteFunc(slices.Clone(all), func(c compared) bool { return c.stats(metric).N == 0 })
-		slices.SortStableFunc(have, func(a, b compared) int {
+	extremes := func(metric string) (low, high comparedStorage, ok bool) {
+		have := slices.DeleteFunc(slices.Clone(all), func(c comparedStorage) bool { return c.stats(metric).N == 0 })
+		slices.SortStableFunc(have, func(a, b comparedStorage) int {
 			return cmp.Compare(a.stats(metric).Median, b.stats(metric).Median)
 		})
 		if len(have) < 2 {

@@ -2,7 +2,8 @@ package result
 
 import "slices"
 
-// The workloads by which data loss is judged.
+// The two write verification workloads by which data loss is judged. The ledger appends numbered records to a small
+// disk. The integrity workload writes in parallel to random places of a disk that already holds data.
 const (
 	LedgerWorkload    = "ledger"
 	IntegrityWorkload = "integrity"
@@ -13,12 +14,13 @@ type Evidence struct {
 	Name         string `json:"name"`
 	Acknowledged int    `json:"acknowledged"`
 	Lost         int    `json:"lost"`
-	// Corrupt counts the ledger's wrong records, or the blocks that fit no single instant of the disk.
+	// Corrupt counts the ledger's wrong records, or the blocks that are inconsistent with the point in time that best
+	// matches the disk.
 	Corrupt int     `json:"corrupt"`
 	Outcome Outcome `json:"outcome"`
 }
 
-// judgeLoss is met only if each workload of the study is.
+// judgeLoss judges the data loss criterion. It is met only if every write verification workload of the study meets it.
 func (s *Study) judgeLoss(all []*Experiment) Criterion {
 	c := Criterion{Name: "data_loss", Target: "0", Unit: "writes", Outcome: Met}
 	if c.Workloads = []Evidence{s.judgeLedger(all)}; s.BothWorkloads {
@@ -36,12 +38,14 @@ func (s *Study) judgeLoss(all []*Experiment) Criterion {
 	return c
 }
 
-// judgeLedger needs a guest that lost its node: with only migrations, asynchronous replication would pass.
+// judgeLedger judges the ledger workload. It requires at least one recovery, because asynchronous replication would
+// pass if only migrations were checked.
 func (s *Study) judgeLedger(all []*Experiment) Evidence {
 	w := Evidence{
 		Name: LedgerWorkload, Acknowledged: sum(Acknowledged, all), Lost: sum(Lost, all), Corrupt: sum(Wrong, all),
 	}
-	// Results with only the ledger keep their released verdict, which ignores a migration that failed before its check.
+	// Results that have only the ledger keep the verdict of the release that wrote them, which ignores a migration that
+	// failed before its check.
 	writes := func(e *Experiment) bool {
 		return e.InjectsFaults() || s.BothWorkloads && e.Load != "" && e.Load != Idle
 	}
@@ -52,13 +56,14 @@ func (s *Study) judgeLedger(all []*Experiment) Evidence {
 	return w
 }
 
-// judgeIntegrity needs a recovery under this workload, and a check of each kind of guest whose ledger was checked. An
-// experiment that has not run yet leaves the question open, and one that cannot run here does not.
+// judgeIntegrity judges the integrity workload. It requires a recovery under that workload, and a check for each kind
+// of guest whose ledger was checked. The outcome is NotMeasured while an integrity experiment has not run yet; one that
+// is skipped on this site is ignored.
 func judgeIntegrity(all []*Experiment) Evidence {
 	w := IntegrityOf(all...)
 	checked := func(e *Experiment) bool { return Observed(IntegrityAcknowledged, e).Sum > 0 }
 	recovered := func(e *Experiment) bool { return checked(e) && Observed(RecoveryS, e).N > 0 }
-	open := func(e *Experiment) bool {
+	unverified := func(e *Experiment) bool {
 		if e.Load == Scattered {
 			return !checked(e) && e.Skipped == ""
 		}
@@ -66,7 +71,7 @@ func judgeIntegrity(all []*Experiment) Evidence {
 			return other.Container == e.Container && checked(other) && (recovered(other) || !failsOver(e))
 		})
 	}
-	if !slices.ContainsFunc(all, recovered) || slices.ContainsFunc(all, open) {
+	if !slices.ContainsFunc(all, recovered) || slices.ContainsFunc(all, unverified) {
 		w.Outcome = worse(w.Outcome, NotMeasured)
 	}
 	return w
@@ -78,8 +83,8 @@ func IntegrityOf(all ...*Experiment) Evidence {
 		Name: IntegrityWorkload, Acknowledged: sum(IntegrityAcknowledged, all),
 		Lost: sum(IntegrityLost, all), Corrupt: sum(IntegrityCorrupt, all),
 	}
-	gaps := failedWithout(all, IntegrityLost, func(e *Experiment) bool { return e.Load == Scattered })
-	if w.Outcome = outcome(w.Lost+w.Corrupt == 0, gaps); w.Acknowledged == 0 {
+	incomplete := failedWithout(all, IntegrityLost, func(e *Experiment) bool { return e.Load == Scattered })
+	if w.Outcome = outcome(w.Lost+w.Corrupt == 0, incomplete); w.Acknowledged == 0 {
 		w.Outcome = worse(w.Outcome, NotMeasured)
 	}
 	return w

@@ -89,7 +89,7 @@ const (
 	KernelMiB         = "kernel_mib"
 )
 
-// Bare names a container's metric under bare LXC.
+// Bare returns the name of a container's metric as measured under bare LXC, without Sauh.
 func Bare(metric string) string { return "bare_" + metric }
 
 // The names of a trial's series. Times count from the start of the migration, the fault or the schedule. The
@@ -222,7 +222,7 @@ func (e *Experiment) Typical(name string) (best *Trial) {
 	return best
 }
 
-// Restarts describes the downtime of the containers' migrations, without those under the integrity workload.
+// RestartDowntime describes the downtime of the containers' migrations, except those under the integrity workload.
 func (s *Study) Restarts() Stats {
 	return Observed(RestartDowntimeMS, s.Select(func(e *Experiment) bool { return e.Load != Scattered })...)
 }

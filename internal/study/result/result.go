@@ -40,8 +40,8 @@ type Study struct {
 	Seconds     float64       `json:"seconds"`
 	Resumed     int           `json:"resumed"`
 	Experiments []*Experiment `json:"experiments"`
-	// BothWorkloads: data loss is judged by the integrity workload as well as by the ledger. The benchmarks and the
-	// results of release 0.1.0 have only the ledger.
+	// BothWorkloads is set if data loss is judged by both write verification workloads, the ledger and the integrity
+	// workload (see [LedgerWorkload]). The benchmarks and the results of release 0.1.0 have only the ledger.
 	BothWorkloads bool `json:"both_workloads,omitempty"`
 }
 
@@ -66,7 +66,7 @@ type Environment struct {
 	Storages []Storage    `json:"storages"`
 	// FenceMethods are those of the user's cluster, such as "redfish: n2-bmc".
 	FenceMethods []string `json:"fence_methods,omitempty"`
-	// Earlier is the Software of earlier parts of a resumed study, where it was different.
+	// Earlier holds the result of Software for each earlier run of a resumed study in which it was different.
 	Earlier []string `json:"earlier_software,omitempty"`
 }
 
@@ -81,7 +81,7 @@ func (e Environment) Software() string {
 	return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), "; ")
 }
 
-// Continuing returns e, with the software of the previous part of the study in Earlier if it was different.
+// WithHistory returns e with the software of the study's previous run appended to Earlier, if it was different.
 func (e Environment) Continuing(previous Environment) Environment {
 	switch before := previous.Software(); {
 	case before == "":
@@ -114,9 +114,9 @@ type Storage struct {
 	Name   string `json:"name"`
 	Type   string `json:"type"` // in storage.cfg
 	Shared bool   `json:"shared"`
-	// Replicated: the study gives its guest a replication job.
+	// Replicated is set if the study gives its guest a replication job.
 	Replicated bool `json:"replicated"`
-	// Synchronous: that job has mode sync. Name is then that of the pool with SyncSuffix.
+	// Synchronous is set if that job has mode sync. Name is then the pool's name followed by SyncSuffix.
 	Synchronous bool `json:"synchronous,omitempty"`
 	// Options are its settings in storage.cfg, without secrets.
 	Options map[string]string `json:"options,omitempty"`
@@ -172,17 +172,18 @@ const (
 	Video    = "video"
 	Download = "file"
 	Dirty    = "dirty"
-	// Writes is only the ledger, which every workload but Idle has.
+	// Writes runs only the ledger, the sequential write verification that every workload except Idle includes.
 	Writes = "writes"
 	// Transfers is a constant-rate stream and a series of rate-limited downloads.
 	Transfers = "transfers"
-	// Scattered is the integrity workload: parallel writers on a second, used disk. A recovery can have it, too.
+	// ParallelWrites is the integrity workload: parallel writers on a second disk that already holds data. Recovery
+	// experiments can use it too. The stored value keeps its older name.
 	Scattered = "scattered"
 )
 
 // Spec describes an experiment.
 type Spec struct {
-	// Name begins with the question: quorum, migration, recovery, storage, container or ksm.
+	// Name begins with the topic: quorum, migration, recovery, storage, container or ksm.
 	Name    string `json:"name"`
 	Kind    Kind   `json:"kind"`
 	Storage string `json:"storage"`
@@ -209,7 +210,7 @@ type Spec struct {
 	Guests int `json:"guests,omitempty"`
 }
 
-// Question is the first word of the name, or IntegrityWorkload for an experiment that exists only for that workload.
+// Topic returns the first word of the name, or IntegrityWorkload for an experiment that exists only for that workload.
 func (s Spec) Question() string {
 	if s.Load == Scattered && strings.Contains(s.Name, "-integrity") {
 		return IntegrityWorkload
@@ -246,7 +247,8 @@ type Experiment struct {
 // Trial is one repetition of an experiment.
 type Trial struct {
 	Begin time.Time `json:"begin"`
-	// Error is why it failed. Its values then count only against the verdict.
+	// Error is why the trial failed. The values of a failed trial are left out of the statistics, but can still make a
+	// criterion fail.
 	Error string `json:"error,omitempty"`
 	// Values are keyed by the names in metrics.go.
 	Values map[string]float64 `json:"values,omitempty"`

@@ -4,14 +4,14 @@ import (
 	"slices"
 )
 
-// The limits of the users' criteria.
+// The limits of the success criteria for downtime and recovery time.
 const (
 	DowntimeLimitMS = 1000
 	RecoveryLimitS  = 120
 )
 
-// The targets for a container: how much later than under bare LXC it responds after a start, the node's memory for it,
-// and the time from a power cut to its first reply with a BMC.
+// The targets for a container: its additional start time compared with bare LXC, the node's memory overhead per
+// container, and the time from a power cut to its first reply if the node has a BMC.
 const (
 	ContainerStartLimitMS     = 500
 	ContainerOverheadLimitMiB = 20
@@ -30,7 +30,7 @@ const (
 	Missed       Outcome = "missed"
 )
 
-// Criterion is one of the four, for one storage.
+// Criterion is the result of one success criterion (quorum, downtime, recovery or data loss) for one storage.
 type Criterion struct {
 	Name   string `json:"name"`
 	Target string `json:"target"`
@@ -41,8 +41,8 @@ type Criterion struct {
 	Measured *float64 `json:"measured"`
 	N        int      `json:"n"`
 	Outcome  Outcome  `json:"outcome"`
-	// Workloads are the parts of the criterion on data loss: the ledger, then the integrity workload if the study has
-	// it.
+	// Workloads are the results of the write verification workloads, for the data loss criterion: first the ledger,
+	// then the integrity workload if the study has it.
 	Workloads []Evidence `json:"workloads,omitempty"`
 }
 
@@ -110,17 +110,17 @@ func judgeLongest(
 	c Criterion, all []*Experiment, metric string, limit float64, relevant func(*Experiment) bool,
 ) Criterion {
 	stats := Observed(metric, all...)
-	// The integrity experiments load the disk on purpose. They can miss the limit, but otherwise do not change the
-	// figure.
+	// The integrity experiments load the disk on purpose, so their times are reported only if they exceed the limit or
+	// there are no others.
 	timed := slices.DeleteFunc(slices.Clone(all), func(e *Experiment) bool { return e.Question() == IntegrityWorkload })
 	if own := Observed(metric, timed...); own.N > 0 && stats.Max < limit {
 		stats = own
 	}
-	gaps := failedWithout(all, metric, relevant)
-	c.N, c.Outcome = stats.N, outcome(stats.Max < limit, gaps)
+	incomplete := failedWithout(all, metric, relevant)
+	c.N, c.Outcome = stats.N, outcome(stats.Max < limit, incomplete)
 	if stats.N > 0 {
 		c.Measured = &stats.Max
-	} else if !gaps {
+	} else if !incomplete {
 		c.Outcome = NotMeasured
 	}
 	return c
@@ -137,11 +137,11 @@ func failedWithout(all []*Experiment, metric string, relevant func(*Experiment) 
 	})
 }
 
-func outcome(within, gaps bool) Outcome {
+func outcome(withinLimit, incomplete bool) Outcome {
 	switch {
-	case !within:
+	case !withinLimit:
 		return Missed
-	case gaps:
+	case incomplete:
 		return Inconclusive
 	}
 	return Met

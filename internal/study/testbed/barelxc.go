@@ -51,7 +51,7 @@ func (l *Lab) pinNeighbor(ctx context.Context, g *Guest) (release func(), err er
 	entry := []string{g.address.Addr().String(), "dev", string(lab.Mgmt), "lladdr", g.mac()}
 	err = l.run(ctx, lab.SupervisorName, append([]string{"ip", "neighbor", "replace"}, entry...)...)
 	return func() {
-		l.bed.Recorder.Warn("remove a static ARP entry",
+		l.testbed.Recorder.Warn("remove a static ARP entry",
 			l.run(context.WithoutCancel(ctx), lab.SupervisorName,
 				append([]string{"ip", "neighbor", "delete"}, entry...)...))
 	}, err

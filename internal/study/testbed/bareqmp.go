@@ -23,24 +23,25 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// MigrateTwin migrates the twin with bare QMP commands: the target resumes the guest by itself. Bandwidth, downtime
-// limit, encryption and compression are Sauh's. With prioritized, so is the CPU priority of the target during the
-// switchover. If the guest dirties memory too fast for the limit, QEMU's auto-converge throttles it. The total time
-// lasts from the start of the target's QEMU until the source's has exited.
+// MigrateBaselineVM migrates the baseline VM with bare QMP commands; the target QEMU resumes the guest by itself. It
+// uses the same bandwidth, downtime limit, encryption and compression as Sauh. If prioritized is set, it also raises
+// the target's CPU priority during the switchover, as Sauh does. If the guest dirties memory too fast for the limit,
+// QEMU's auto-converge throttles it. The total time lasts from the start of the target's QEMU until the source's has
+// exited.
 func (b *Bed) MigrateTwin(ctx context.Context, insecure, prioritized bool) (journal.MigrationResult, error) {
-	t := b.twin
+	t := b.baseline
 	m := journal.MigrationResult{From: t.node, To: t.home, Begin: b.Now()}
 	if m.From == t.home {
 		m.To = t.away
 	}
-	limited, cancel := context.WithTimeout(ctx, stepTimeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	err := b.migrateBare(limited, &m, insecure, prioritized)
+	err := b.migrateBare(timeoutCtx, &m, insecure, prioritized)
 	return b.measure(ctx, t.Guest, m, err)
 }
 
 func (b *Bed) migrateBare(ctx context.Context, m *journal.MigrationResult, insecure, prioritized bool) error {
-	t := b.twin
+	t := b.baseline
 	spec := t.qemu
 	spec.Incoming = true
 	pid, ready, err := b.lab.launch(ctx, m.To, spec)
@@ -80,7 +81,7 @@ func (b *Bed) migrateBare(ctx context.Context, m *journal.MigrationResult, insec
 	}
 	if prioritized {
 		b.wg.Go(func() {
-			wait.Sleep(b.background, migration.CatchUp)
+			wait.Sleep(b.backgroundCtx, migration.CatchUp)
 			_ = sys.SetSessionNice(pid, 0) // it may have exited
 		})
 	}
@@ -102,7 +103,7 @@ func awaitEvent(events <-chan qmp.Event, want string) error {
 	for ev := range events {
 		var info migrateInfo
 		if ev.Name == "MIGRATION" {
-			_ = json.Unmarshal(ev.Data, &info) // an event without a status is not the one
+			_ = json.Unmarshal(ev.Data, &info) // an event without a status is ignored
 		}
 		switch {
 		case ev.Name == want || info.Status == want:
@@ -114,8 +115,8 @@ func awaitEvent(events <-chan qmp.Event, want string) error {
 	return errors.New("QEMU exited, or the migration did not converge in time")
 }
 
-// openMonitor connects to the twin's process on a node, and configures it as one endpoint of the memory stream.
-func (l *Lab) openMonitor(ctx context.Context, t *twin, node, endpoint string, insecure bool) (c *qmp.Conn, err error) {
+// openMonitor connects to the baseline VM's QEMU on a node, and configures it as one endpoint of the memory stream.
+func (l *Lab) openMonitor(ctx context.Context, t *baselineVM, node, endpoint string, insecure bool) (c *qmp.Conn, err error) {
 	if c, err = qmp.Dial(ctx, l.path(node, t.qemu.QMPSocket())); err != nil {
 		return nil, fmt.Errorf("connect to %s on %s: %w", t.Name(), node, err)
 	}
@@ -146,14 +147,15 @@ func (l *Lab) openMonitor(ctx context.Context, t *twin, node, endpoint string, i
 	return c, nil
 }
 
-// throttlePercent is the dirty rate, as a share of the throughput, up to which Sauh leaves a guest alone too.
+// throttlePercent is the dirty rate, as a percentage of the throughput, above which QEMU throttles the guest. Sauh uses
+// the same threshold.
 const throttlePercent = 90
 
 const keyName = "bare"
 
 // addKey gives QEMU a pre-shared key. It need not be secret: the stream does not leave the lab.
 func (l *Lab) addKey(ctx context.Context, c *qmp.Conn, node, endpoint string) error {
-	const keys = twinDir + "/keys"
+	const keys = baselineDir + "/keys"
 	dir := l.path(node, keys)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -165,7 +167,7 @@ func (l *Lab) addKey(ctx context.Context, c *qmp.Conn, node, endpoint string) er
 			return err
 		}
 	}
-	_ = c.Execute(ctx, "object-del", map[string]any{"id": keyName}, nil) // of the previous migration
+	_ = c.Execute(ctx, "object-del", map[string]any{"id": keyName}, nil) // left by the previous migration, if any
 	object := map[string]any{
 		"qom-type": "tls-creds-psk", "id": keyName, "dir": keys, "endpoint": endpoint, "priority": qemumigrate.Ciphers,
 	}

@@ -70,21 +70,21 @@ type Cluster struct {
 	members      []model.Node
 	clients      map[string]*client.Client
 	home, away   string
-	local        string // the node on which the study itself runs, also in a guest, or ""
+	local        string // the node on which the study itself runs, directly or in a guest, or ""
 	withoutLXC   string // home or away, if it cannot run containers
 	volumes      []volume
 	fenceMethods []string
 	bmcs         map[string]pveconf.FenceMethod // by node: tested devices
 
-	bed      *Bed
-	id       model.VMID
-	began    time.Time
-	switches map[string]powerSwitch
-	accepted map[model.VMID]bool // the guests that the operator has agreed to put at risk
-	faulty   []string
-	manually bool // the current fault is the operator's
-	linkCut  bool
-	overdue  bool // the faulty nodes have not returned in time once
+	testbed        *Bed
+	id             model.VMID
+	began          time.Time
+	switches       map[string]powerSwitch
+	accepted       map[model.VMID]bool // the guests that the operator has agreed to put at risk
+	faulty         []string
+	manualFault    bool // the operator injected the current fault
+	linkCut        bool
+	repairTimedOut bool // the last repair timed out waiting for the faulty nodes
 
 	mu     sync.Mutex
 	usages map[string]Usage
@@ -132,8 +132,8 @@ func (c *Cluster) findNodes(ctx context.Context) error {
 		url := "https://" + net.JoinHostPort(n.Mgmt, strconv.Itoa(lab.APIPort))
 		fingerprint := strings.ReplaceAll(fmt.Sprintf("% X", sum), " ", ":")
 		c.clients[n.Name] = client.New(client.Options{URL: url, Fingerprint: fingerprint, Header: c.Header})
-		limited, cancel := context.WithTimeout(ctx, quorumTimeout)
-		_, err = c.clients[n.Name].NodeInfo(limited, client.LocalNode)
+		timeoutCtx, cancel := context.WithTimeout(ctx, quorumTimeout)
+		_, err = c.clients[n.Name].NodeInfo(timeoutCtx, client.LocalNode)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("query node %s at %s: %w; run the study as an administrator, on a machine that reaches "+
@@ -235,7 +235,7 @@ func holds(s api.StorageInfo, content string) bool {
 // chooseStorages picks from those that hold disks and are active on both nodes. Shared ones come first.
 func (c *Cluster) chooseStorages(ctx context.Context) error {
 	all, homeErr := c.api(c.home).Storages(ctx, c.home)
-	there, awayErr := c.api(c.away).Storages(ctx, c.away)
+	awayStorages, awayErr := c.api(c.away).Storages(ctx, c.away)
 	if err := cmp.Or(homeErr, awayErr); err != nil {
 		return err
 	}
@@ -250,17 +250,17 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 	}
 	var usable []string
 	for _, s := range all {
-		other := slices.IndexFunc(there, func(o api.StorageInfo) bool { return o.Storage == s.Storage && o.Active })
+		other := slices.IndexFunc(awayStorages, func(o api.StorageInfo) bool { return o.Storage == s.Storage && o.Active })
 		if !holds(s, storage.Images) || other < 0 {
 			continue
 		}
 		usable = append(usable, s.Storage)
 		v := volume{
-			id: s.Storage, staging: staging, templates: templates, containers: holds(s, storage.RootDir),
+			id: s.Storage, uploadStorage: staging, templateStorage: templates, allowsContainers: holds(s, storage.RootDir),
 			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type ==
 				"zfspool", Options: publicOptions(s.Keys),
 		}
-		v.freeBytes = min(s.Available, there[other].Available)
+		v.freeBytes = min(s.Available, awayStorages[other].Available)
 		if slices.Contains(c.ClusterConfig.Storages, s.Storage) || c.ClusterConfig.Storages == nil &&
 			(v.Shared || v.Replicated) {
 			c.volumes = append(c.volumes, v)
@@ -302,7 +302,7 @@ func (c *Cluster) Storages() []result.Storage {
 func (c *Cluster) FenceMethods() []string { return []string{result.FenceConfigured} }
 
 func (c *Cluster) start(_ context.Context, b *Bed) ([]model.Node, error) {
-	c.bed, c.began = b, time.Now()
+	c.testbed, c.began = b, time.Now()
 	return c.members, nil
 }
 
@@ -311,7 +311,7 @@ func (c *Cluster) stop(context.Context) error { return nil }
 func (c *Cluster) api(node string) *client.Client { return c.clients[node] }
 
 func (c *Cluster) command(ctx context.Context, args ...string) *exec.Cmd {
-	self, _ := os.Executable() // the command reports an empty path
+	self, _ := os.Executable() // after an error the path is empty, and running the command fails
 	return exec.CommandContext(ctx, self, args...)
 }
 
@@ -327,7 +327,7 @@ func (c *Cluster) usage(ctx context.Context, node string) (Usage, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	u, now := c.usages[node], c.bed.Now()
+	u, now := c.usages[node], c.testbed.Now()
 	u.CPU += time.Duration(info.CPU * float64(info.CPUs) * float64(now-u.At))
 	u.At, u.MemoryBytes = now, info.MemoryUsed
 	c.usages[node] = u
@@ -356,8 +356,9 @@ func (c *Cluster) prepareStorage(_ context.Context, name string) (volume, error)
 	return c.volumes[slices.IndexFunc(c.volumes, func(v volume) bool { return v.Name == name })], nil
 }
 
-// claim checks that the guest's address is unused, and finds an ID that has neither a guest nor a volume.
-func (c *Cluster) claim(ctx context.Context) error {
+// checkAddressAndPickID checks that the guest's address is unused, and finds an ID that has neither a guest nor a
+// volume.
+func (c *Cluster) checkAddressAndPickID(ctx context.Context) error {
 	out, err := exec.CommandContext(ctx, "ping", "-c2", "-i0.2", "-W1", c.Address.Addr().String()).CombinedOutput()
 	if err == nil {
 		return model.Invalidf("address", "%s responds to ping, so it is in use: choose an unused address",
@@ -399,4 +400,4 @@ func (c *Cluster) identity(int) identity {
 	return i
 }
 
-func (c *Cluster) pair(api.ClusterStatus) (home, away string) { return c.home, c.away }
+func (c *Cluster) guestNodes(api.ClusterStatus) (home, away string) { return c.home, c.away }

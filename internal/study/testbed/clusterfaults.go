@@ -19,10 +19,10 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// powerSwitch is a node's BMC with the check of its identity.
+// powerSwitch is a node's BMC, with a function that checks that a system UUID is the node's.
 type powerSwitch struct {
 	fence.PowerSwitch
-	same func(uuid string) error
+	checkUUID func(uuid string) error
 }
 
 // findFenceDevices lists the fence methods, and picks for each node a BMC that the cluster has tested.
@@ -107,7 +107,7 @@ func (c *Cluster) atRisk(ctx context.Context, fault result.Fault, own string) ([
 }
 
 // Authorize prepares the faults of the experiments: it checks the BMC passwords, lists the guests that will be
-// interrupted, and asks for a confirmation. studyID is that of the Bed.
+// interrupted, and asks for a confirmation. studyID is the Testbed's StudyID.
 func (c *Cluster) Authorize(ctx context.Context, studyID string, experiments []result.Spec) error {
 	worst := result.PowerCut
 	if slices.ContainsFunc(experiments, func(s result.Spec) bool { return s.Fault == result.MajorityOff }) {
@@ -123,7 +123,7 @@ func (c *Cluster) Authorize(ctx context.Context, studyID string, experiments []r
 			}
 		}
 	}
-	guests, err := c.atRisk(ctx, worst, markOf(studyID))
+	guests, err := c.atRisk(ctx, worst, resourceNameOf(studyID))
 	if err != nil {
 		return err
 	}
@@ -139,11 +139,11 @@ func (c *Cluster) Authorize(ctx context.Context, studyID string, experiments []r
 	}
 	for _, g := range guests {
 		c.accepted[g.VMID] = true
-		fate := "not HA-managed: you may have to start it again"
+		consequence := "not HA-managed: you may have to start it again"
 		if g.HA == "started" {
-			fate = "HA-managed"
+			consequence = "HA-managed"
 		}
-		c.Operator.Notify("  %s %s on %s (%s)", g.VMID, g.Name, g.Node, fate)
+		c.Operator.Notify("  %s %s on %s (%s)", g.VMID, g.Name, g.Node, consequence)
 	}
 	c.Operator.Notify("Guests on other nodes also pause for some seconds if their storage is served by an affected " +
 		"node, as with Ceph.")
@@ -163,7 +163,7 @@ func (c *Cluster) logInToBMC(ctx context.Context, n model.Node) error {
 	if err != nil {
 		return err
 	}
-	s := powerSwitch{same: func(uuid string) error {
+	s := powerSwitch{checkUUID: func(uuid string) error {
 		if !corefence.SameSystem(uuid, cmp.Or(m.UUID, n.UUID)) {
 			return fmt.Errorf("the BMC at %s belongs to another machine than %s", m.Address, n.Name)
 		}
@@ -176,7 +176,7 @@ func (c *Cluster) logInToBMC(ctx context.Context, n model.Node) error {
 	defer cancel()
 	reading, err := s.Status(ctx)
 	if err == nil {
-		err = s.same(reading.UUID)
+		err = s.checkUUID(reading.UUID)
 	}
 	if err != nil {
 		return fmt.Errorf(
@@ -194,7 +194,7 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 	if c.accepted == nil || !slices.Equal(nodes, c.victims(fault)) {
 		return 0, errors.New("the fault was not confirmed")
 	}
-	guests, err := c.atRisk(ctx, fault, c.bed.mark())
+	guests, err := c.atRisk(ctx, fault, c.testbed.resourceName())
 	if err != nil {
 		return 0, err
 	}
@@ -207,30 +207,31 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 	if fault == result.LinkCut {
 		return c.cutLink(ctx, nodes[0])
 	}
-	var refused error
-	begin := c.bed.Now()
-	c.faulty, c.manually = nodes, !c.byBMC(fault, nodes)
+	var powerErr error
+	begin := c.testbed.Now()
+	c.faulty, c.manualFault = nodes, !c.byBMC(fault, nodes)
 	switch {
 	case fault == result.CablePull:
 		c.Operator.Notify("ACTION: unplug all network cables of %s except the BMC's, the guest network last.", nodes[0])
 	case fault == result.Hang:
 		c.Operator.Notify("ACTION: on %s, run: systemctl kill --signal=SIGSTOP sauh-guard sauh-agent", nodes[0])
-	case c.manually:
+	case c.manualFault:
 		c.Operator.Notify("ACTION: unplug the power cables of %s.", strings.Join(nodes, " and "))
 	default:
-		// An interrupt waits until the nodes are off: before that, the repair would take them for recovered.
+		// Ignore cancellation until the nodes are off. Otherwise the cleanup could see them still running, and not
+		// power them on again.
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), stepTimeout)
 		defer cancel()
-		refused = c.setPower(ctx, false) // a BMC can carry out a command whose response is lost
+		powerErr = c.setPower(ctx, false) // a BMC can carry out a command whose response is lost
 	}
 	at, err := c.awaitUnreachable(ctx, nodes)
 	if err != nil {
-		return 0, cmp.Or(refused, fmt.Errorf("%s did not fail: %w", strings.Join(nodes, " and "), err))
+		return 0, cmp.Or(powerErr, fmt.Errorf("%s did not fail: %w", strings.Join(nodes, " and "), err))
 	}
-	c.bed.Logf("%s has failed", strings.Join(nodes, " and "))
+	c.testbed.Logf("%s has failed", strings.Join(nodes, " and "))
 	// The guest's last echo is more precise than the polls, and is what a user would notice.
-	if now := c.bed.Now(); fault != result.MajorityOff && fault != result.Hang {
+	if now := c.testbed.Now(); fault != result.MajorityOff && fault != result.Hang {
 		if last := g.echo.lastReply(now); last > begin-time.Second && now-last > unreachableAfter/2 {
 			at = last
 		}
@@ -246,16 +247,16 @@ const unreachableAfter = 2 * time.Second
 
 // awaitUnreachable waits until the nodes are unreachable, and returns the time of their last response.
 func (c *Cluster) awaitUnreachable(ctx context.Context, nodes []string) (at time.Duration, err error) {
-	at = c.bed.Now()
+	at = c.testbed.Now()
 	err = Await(ctx, strings.Join(nodes, " and ")+" to fail", longTimeout, func(ctx context.Context) error {
 		for _, n := range nodes {
-			limited, cancel := context.WithTimeout(ctx, unreachableAfter/2)
-			if _, err := c.api(n).Version(limited); err == nil {
-				at = c.bed.Now()
+			timeoutCtx, cancel := context.WithTimeout(ctx, unreachableAfter/2)
+			if _, err := c.api(n).Version(timeoutCtx); err == nil {
+				at = c.testbed.Now()
 			}
 			cancel()
 		}
-		if c.bed.Now()-at < unreachableAfter {
+		if c.testbed.Now()-at < unreachableAfter {
 			return errors.New("the API still responds")
 		}
 		return ctx.Err()
@@ -268,7 +269,7 @@ func (c *Cluster) cutLink(ctx context.Context, node string) (time.Duration, erro
 	if down, err := c.linkDown(ctx, node); err != nil || down {
 		return 0, cmp.Or(err, errors.New("a link is down already: run `sauh doctor`"))
 	}
-	c.faulty, c.manually, c.linkCut = []string{node}, true, true
+	c.faulty, c.manualFault, c.linkCut = []string{node}, true, true
 	c.Operator.Notify("ACTION: unplug the cable of %s to the cluster network (of a bond, all cables), and no other.",
 		node)
 	err := Await(ctx, "a link of "+node+" to go down", longTimeout, func(ctx context.Context) error {
@@ -278,7 +279,7 @@ func (c *Cluster) cutLink(ctx context.Context, node string) (time.Duration, erro
 		}
 		return err
 	})
-	return c.bed.Now(), err
+	return c.testbed.Now(), err
 }
 
 func (c *Cluster) linkDown(ctx context.Context, node string) (bool, error) {
@@ -304,7 +305,7 @@ func (c *Cluster) setPower(ctx context.Context, on bool) error {
 		}
 		// A BMC can refuse commands while it carries one out.
 		errs = append(errs, Await(ctx, "the BMC of "+n, requestTimeout, func(ctx context.Context) error {
-			return set(ctx, s.same)
+			return set(ctx, s.checkUUID)
 		}))
 	}
 	return errors.Join(errs...)
@@ -316,18 +317,18 @@ func (c *Cluster) repair(ctx context.Context) error {
 		return nil
 	}
 	nodes := strings.Join(c.faulty, " and ")
-	if c.manually {
+	if c.manualFault {
 		c.Operator.Notify("ACTION: reconnect all cables of %s, and power on what is off.", nodes)
 	}
 	timeout := longTimeout
-	if c.overdue {
+	if c.repairTimedOut {
 		timeout = requestTimeout
 	}
 	// The cluster can fence a node after it was powered on, so the command is repeated until the node has rejoined.
 	var switched time.Time
 	err := Await(ctx, nodes+" to return", timeout, func(ctx context.Context) error {
 		if time.Since(switched) > requestTimeout {
-			if err := c.setPower(ctx, true); err != nil && !c.manually && ctx.Err() == nil {
+			if err := c.setPower(ctx, true); err != nil && !c.manualFault && ctx.Err() == nil {
 				c.Operator.Notify("ACTION: power on %s yourself: %v", nodes, err)
 			}
 			switched = time.Now()
@@ -339,7 +340,7 @@ func (c *Cluster) repair(ctx context.Context) error {
 		}
 		return nil
 	})
-	if c.overdue = err != nil && ctx.Err() == nil; err != nil {
+	if c.repairTimedOut = err != nil && ctx.Err() == nil; err != nil {
 		return fmt.Errorf("%w; check the power and cables of %s", err, nodes)
 	}
 	c.faulty, c.linkCut = nil, false
@@ -347,9 +348,9 @@ func (c *Cluster) repair(ctx context.Context) error {
 }
 
 func (c *Cluster) checkReturned(ctx context.Context, node string) error {
-	limited, cancel := context.WithTimeout(ctx, unreachableAfter)
+	timeoutCtx, cancel := context.WithTimeout(ctx, unreachableAfter)
 	defer cancel()
-	st, err := c.api(node).ClusterStatus(limited)
+	st, err := c.api(node).ClusterStatus(timeoutCtx)
 	rejoined := slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool {
 		return n.Name == node && n.Online && !n.Fenced
 	})
@@ -364,7 +365,8 @@ func (c *Cluster) checkReturned(ctx context.Context, node string) error {
 	return nil
 }
 
-// restarted asks each node about itself, because a request for all guests would wait for the failed node.
+// restarted queries each surviving node for the guest's status, because the cluster-wide guest list would wait for the
+// failed node.
 func (c *Cluster) restarted(
 	ctx context.Context, g *Guest, failed string, _ time.Duration,
 ) (string, time.Duration, bool) {
@@ -373,7 +375,7 @@ func (c *Cluster) restarted(
 			continue
 		}
 		if st, err := c.api(n.Name).For(g.kind()).GuestStatus(ctx, n.Name, g.ID); err == nil && st.Status == "running" {
-			return n.Name, c.bed.Now(), true
+			return n.Name, c.testbed.Now(), true
 		}
 	}
 	return "", 0, false

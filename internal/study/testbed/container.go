@@ -33,8 +33,8 @@ func (b *Bed) createContainer(ctx context.Context, g *Guest) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, b.removeUploads(context.WithoutCancel(ctx), g.home, v.templates)) }()
-	source, err := b.upload(ctx, g.home, v.templates, template,
+	defer func() { err = errors.Join(err, b.removeUploads(context.WithoutCancel(ctx), g.home, v.templateStorage)) }()
+	source, err := b.upload(ctx, g.home, v.templateStorage, template,
 		b.uploadFile(storage.Template, "probe.tar.gz", info.Size()))
 	if err != nil {
 		return err
@@ -45,11 +45,11 @@ func (b *Bed) createContainer(ctx context.Context, g *Guest) (err error) {
 	}
 	request := api.CreateGuestRequest{
 		VMID: g.ID, Start: true, Container: &api.ContainerSource{Template: source}, Params: map[string]string{
-			"hostname": b.mark(), "memory": strconv.Itoa(g.spec.MemoryMiB), "unprivileged": "1", "net0": nic,
+			"hostname": b.resourceName(), "memory": strconv.Itoa(g.spec.MemoryMiB), "unprivileged": "1", "net0": nic,
 			"rootfs": v.id + ":1", "description": description,
 		},
 	}
-	// An interrupt waits for the task, which would otherwise create the container after the cleanup.
+	// Ignore cancellation until the task ends; otherwise it would create the container after the cleanup.
 	ctx = context.WithoutCancel(ctx)
 	err = b.Task(ctx, g.home, func(c *client.Client) (string, error) {
 		return c.For(model.CT).CreateGuest(ctx, g.home, request)
@@ -60,7 +60,7 @@ func (b *Bed) createContainer(ctx context.Context, g *Guest) (err error) {
 // allowContainers returns when every node accepts containers on the volume's storage.
 func (l *Lab) allowContainers(ctx context.Context, v volume) error {
 	return Await(ctx, "storage "+v.id+" to accept containers", stepTimeout, func(ctx context.Context) error {
-		for _, n := range l.bed.Nodes() {
+		for _, n := range l.testbed.Nodes() {
 			if err := provision.AllowContainers(ctx, l.api(n), v.id); err != nil {
 				return err
 			}
@@ -89,10 +89,10 @@ func (c *Cluster) checkContainers(name string) error {
 	switch {
 	case c.withoutLXC != "":
 		return fmt.Errorf("node %s cannot run containers: install LXC there", c.withoutLXC)
-	case i < 0 || !c.volumes[i].containers:
+	case i < 0 || !c.volumes[i].allowsContainers:
 		return fmt.Errorf("storage %s does not hold containers: add the content type %s with `sauh storage set`",
 			name, storage.RootDir)
-	case c.volumes[i].templates == "":
+	case c.volumes[i].templateStorage == "":
 		return fmt.Errorf(
 			"no storage on %s accepts container templates: add the content type %s to a directory storage",
 			c.home, storage.Template,
@@ -110,12 +110,12 @@ func (b *Bed) StopContainer(ctx context.Context, g *Guest) error { return b.powe
 func (b *Bed) power(ctx context.Context, g *Guest, verb string) error {
 	node, err := b.Where(ctx, g)
 	if err == nil {
-		err = b.switchGuest(ctx, node, g, verb)
+		err = b.powerAction(ctx, node, g, verb)
 	}
 	return err
 }
 
-func (b *Bed) switchGuest(ctx context.Context, node string, g *Guest, verb string) error {
+func (b *Bed) powerAction(ctx context.Context, node string, g *Guest, verb string) error {
 	err := b.Task(ctx, node, func(c *client.Client) (string, error) {
 		return c.For(g.kind()).PowerAction(ctx, node, g.ID, verb, api.PowerRequest{})
 	})
@@ -138,8 +138,8 @@ func (b *Bed) WithContainer(ctx context.Context, g *Guest, bare bool, f func(sta
 		return err
 	}
 	defer release()
-	start := func() error { return b.switchGuest(ctx, node, g, "start") }
-	stop := func() error { return b.switchGuest(ctx, node, g, "shutdown") }
+	start := func() error { return b.powerAction(ctx, node, g, "start") }
+	stop := func() error { return b.powerAction(ctx, node, g, "shutdown") }
 	if bare {
 		disk := filepath.Join(provision.NAS, "images", g.ID.String(), "vm-"+g.ID.String()+"-disk-0.raw")
 		if start, stop, err = b.lab.prepareBare(ctx, node, disk, g.mac()); err != nil {

@@ -12,10 +12,10 @@ func TestClusterWithoutContainerSupportReportsWhatIsMissing(t *testing.T) {
 	for want, change := range map[string]func(*Cluster){
 		"<nil>":                        func(*Cluster) {},
 		"node b cannot run containers": func(c *Cluster) { c.withoutLXC = "b" },
-		"add the content type rootdir": func(c *Cluster) { c.volumes[0].containers = false },
-		"add the content type vztmpl":  func(c *Cluster) { c.volumes[0].templates = "" },
+		"add the content type rootdir": func(c *Cluster) { c.volumes[0].allowsContainers = false },
+		"add the content type vztmpl":  func(c *Cluster) { c.volumes[0].templateStorage = "" },
 	} {
-		c := &Cluster{volumes: []volume{{Name: "nas", containers: true, templates: "local"}}}
+		c := &Cluster{volumes: []volume{{Name: "nas", allowsContainers: true, templateStorage: "local"}}}
 		change(c)
 		spec := result.Spec{Kind: result.Migration, Storage: "nas"}
 		if err := c.Check(spec); err != nil {

@@ -25,7 +25,7 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 		return err
 	}
 	defer func() {
-		err = errors.Join(err, os.RemoveAll(dir), b.removeUploads(context.WithoutCancel(ctx), g.home, g.volume.staging))
+		err = errors.Join(err, os.RemoveAll(dir), b.removeUploads(context.WithoutCancel(ctx), g.home, g.volume.uploadStorage))
 	}()
 	disks := []string{filepath.Join(dir, "disk.raw")}
 	if err := b.writeDisk(ctx, g, disks[0]); err != nil {
@@ -35,7 +35,7 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 		disks = []string{b.Image, disks[0]}
 	}
 	params := map[string]string{
-		"name": b.mark(), "memory": strconv.Itoa(g.spec.MemoryMiB), "serial0": "socket", "vga": "serial0",
+		"name": b.resourceName(), "memory": strconv.Itoa(g.spec.MemoryMiB), "serial0": "socket", "vga": "serial0",
 		"net0": "virtio=" + g.mac() + "," + g.network, "boot": "order=virtio0", "description": description,
 	}
 	if g.spec.Integrity {
@@ -46,7 +46,7 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 		if err != nil {
 			return err
 		}
-		source, err := b.upload(ctx, g.home, g.volume.staging, path,
+		source, err := b.upload(ctx, g.home, g.volume.uploadStorage, path,
 			b.uploadFile(storage.Import, fmt.Sprintf("%d.%s", i, format), size))
 		if err != nil {
 			return err
@@ -57,7 +57,7 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 		}
 		params["virtio"+strconv.Itoa(i)] = option
 	}
-	// An interrupt waits for the task, which would otherwise create the guest after the cleanup.
+	// Ignore cancellation until the task ends; otherwise it would create the guest after the cleanup.
 	ctx = context.WithoutCancel(ctx)
 	err = b.Task(ctx, g.home, func(c *client.Client) (string, error) {
 		return c.CreateGuest(ctx, g.home, api.CreateGuestRequest{VMID: g.ID, Start: true, Params: params})
@@ -65,7 +65,8 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 	return err
 }
 
-// writeDisk writes the disk that holds the guest's address and ledger: a probe image, or the seed for a cloud image.
+// writeDisk writes the disk that holds the guest's address and its ledger (the records for write verification): a probe
+// image, or the seed for a cloud image.
 func (b *Bed) writeDisk(ctx context.Context, g *Guest, path string) error {
 	config := image.Config{IP: g.address, Gateway: g.gateway, Hostname: "probe" + g.ID.String()}
 	if g.cloud {
@@ -91,9 +92,9 @@ func (b *Bed) imageOptions() image.Options {
 	return o
 }
 
-// uploadFile describes an upload whose name has the study's mark.
+// uploadFile describes an upload whose name begins with the study's resource name.
 func (b *Bed) uploadFile(content, name string, size int64) storage.File {
-	return storage.File{Content: content, Name: b.mark() + "-" + name, Size: size, Replace: true}
+	return storage.File{Content: content, Name: b.resourceName() + "-" + name, Size: size, Replace: true}
 }
 
 // upload sends the file at path to a storage and returns its volume ID.

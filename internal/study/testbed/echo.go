@@ -37,7 +37,7 @@ func (b *Bed) startEcho(g *Guest) (err error) {
 	if g.spec.SlowEcho {
 		e.interval = slowEchoInterval
 	}
-	if e.prober, err = b.startProber(g, e.line, "echo", "--interval", e.interval.String()); err != nil {
+	if e.prober, err = b.startProber(g, e.handleLine, "echo", "--interval", e.interval.String()); err != nil {
 		return err
 	}
 	if os.Geteuid() == 0 {
@@ -47,9 +47,10 @@ func (b *Bed) startEcho(g *Guest) (err error) {
 	return nil
 }
 
-// line adds a sample. The probe reports a lost echo only after seconds, so those that a later reply has overtaken count
-// as lost, with an estimated time, until their own line arrives.
-func (e *echo) line(text []byte) {
+// handleLine adds the sample in a line of the probe's output. The probe reports a lost echo only after seconds, so an
+// echo without a line counts as lost, with an estimated send time, as soon as a later one is reported. Its own line
+// replaces that estimate.
+func (e *echo) handleLine(text []byte) {
 	var l probe.EchoLine
 	if json.Unmarshal(text, &l) != nil || l.Kind != probe.KindEcho && l.Kind != probe.KindLost {
 		return
@@ -67,7 +68,7 @@ func (e *echo) line(text []byte) {
 	}
 }
 
-// since returns the samples from the last reply before a moment on.
+// since returns the samples starting with the last reply before from.
 func (e *echo) since(from time.Duration) []probe.Sample {
 	e.mu.Lock()
 	defer e.mu.Unlock()

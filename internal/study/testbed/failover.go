@@ -36,8 +36,9 @@ func (b *Bed) SetFencing(ctx context.Context, method string) error {
 	return nil
 }
 
-// PrepareFault puts an HA-managed guest that writes its ledger on the node that is to fail, moves the study's other
-// guests away, and returns that node. In the lab it is neither HA manager nor store leader, or with leader set, both.
+// PrepareFault makes g HA-managed, migrates it to the node that is to fail, starts its write verification workloads,
+// moves the study's other guests away, and returns that node. In the lab, the node is both HA manager and store leader
+// if leader is set, and otherwise neither.
 func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, error) {
 	if err := b.awaitHealthy(ctx, stepTimeout); err != nil {
 		return "", err
@@ -58,7 +59,8 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 			}
 		}
 	}
-	// HA refuses a guest on local storage without a replica, and a migration while it is still recovering the guest.
+	// The order matters: HA refuses a guest on local storage that has no replica, and refuses to migrate a guest that
+	// it is still recovering.
 	for _, step := range []func() error{
 		func() error { return b.Replicate(ctx, g, false) },
 		func() error { return b.EnableHA(ctx, g) },
@@ -69,7 +71,8 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 			if err := b.Scatter(ctx, g); err != nil || !g.spec.Integrity {
 				return err
 			}
-			return b.Replicate(ctx, g, false) // the replica must be of an instant at which the writers were running
+			// sync again, so that the replica is from a time when the writers were running
+			return b.Replicate(ctx, g, false)
 		},
 		func() error { return b.Replicate(ctx, g, true) },
 	} {
@@ -85,7 +88,7 @@ func (b *Bed) faultNode(ctx context.Context, g *Guest, leader bool) (string, err
 		return g.home, nil
 	}
 	if leader {
-		return b.lab.joinRoles(ctx)
+		return b.lab.colocateRoles(ctx)
 	}
 	st, err := b.status(ctx, g.away)
 	if err != nil {
@@ -93,7 +96,7 @@ func (b *Bed) faultNode(ctx context.Context, g *Guest, leader bool) (string, err
 	}
 	at, err := b.Where(ctx, g)
 	if at == st.Leader || at == st.Manager {
-		at, _ = b.lab.pair(st)
+		at, _ = b.lab.guestNodes(st)
 	}
 	return at, err
 }
@@ -124,14 +127,14 @@ func (b *Bed) Repair(ctx context.Context) (time.Duration, error) {
 	return b.Now() - begin, nil
 }
 
-// Failover injects a fault on the guest's node and waits until the guest responds after its restart. Meanwhile
-// it calls during, unless that is nil, with the moment of the fault. The result has the moments that were reached, also
-// with an error. The fault lasts until Repair.
+// Failover injects a fault on the guest's node and waits until the guest responds after its restart. Meanwhile it calls
+// during, unless that is nil, with the time of the fault. Even after an error, the result has the times of the steps
+// that were reached. The fault lasts until Repair.
 func (b *Bed) Failover(
 	ctx context.Context, g *Guest, fault result.Fault, node string, during func(at time.Duration) error,
 ) (f journal.Failover, err error) {
-	witness := b.Others(node)[0]
-	before, err := b.status(ctx, witness)
+	observer := b.Others(node)[0]
+	before, err := b.status(ctx, observer)
 	if err != nil {
 		return f, err
 	}
@@ -140,38 +143,40 @@ func (b *Bed) Failover(
 	if before.Leader == node && before.Manager == node {
 		f.Kind = ManagerAndLeader
 	}
-	// The observer starts first, because on real hardware the fault is known only in hindsight.
+	// Polling starts before the injection, because on real hardware the fault is confirmed only seconds after it has
+	// happened.
 	var seen journal.Failover
 	started, since := make(chan struct{}), b.Now()
 	stop := b.every(pollInterval, func(ctx context.Context) {
-		if seen.Started == 0 && b.observe(ctx, g, witness, node, since, &seen) {
+		if seen.Started == 0 && b.observe(ctx, g, observer, node, since, &seen) {
 			close(started)
 		}
 	})
 	defer stop()
-	g.scatter.failing.Store(true)
+	g.integrity.faultActive.Store(true)
 	if f.Fault, err = b.Inject(ctx, fault, g, node); err != nil {
 		return f, err
 	}
-	b.Recorder.place(g, "", f.Fault)
-	if g.volume.Replicated { // new records would take the slots of those that are lost
+	b.Recorder.setLocation(g, "", f.Fault)
+	if g.volume.Replicated { // new ledger records would overwrite the slots of lost ones, and hide the loss
 		err = g.StopLedger()
 	}
 	if err == nil && during != nil {
 		err = during(f.Fault)
 	}
 	if err == nil {
-		err = b.awaitRestart(ctx, g, witness, started)
+		err = b.awaitRestart(ctx, g, observer, started)
 	}
 	stop()
 	if err != nil {
 		return f, err
 	}
-	// Polls lag, and a quick fence device leaves no time in which the node is only suspect.
+	// Polls lag, and with a fast fence device no poll sees the node offline but not yet fenced. Keep the times in order
+	// anyway.
 	f.To, f.Started = seen.To, seen.Started
 	f.Fenced = min(max(cmp.Or(seen.Fenced, f.Started), f.Fault), f.Started)
 	f.Detected = min(max(cmp.Or(seen.Detected, f.Fenced), f.Fault), f.Fenced)
-	b.Recorder.place(g, f.To, f.Started)
+	b.Recorder.setLocation(g, f.To, f.Started)
 	if f.Answered, err = g.awaitReply(ctx, f.Started, g.bootTimeout()); err != nil {
 		return f, err
 	}
@@ -183,14 +188,14 @@ func (b *Bed) Failover(
 	}
 	// The history is written in the background, and a container can respond before that.
 	err = Await(ctx, "the failover history", quorumTimeout, func(ctx context.Context) (err error) {
-		f.FencedBy, err = b.fencedBy(ctx, witness, node, before)
+		f.FencedBy, err = b.fencedBy(ctx, observer, node, before)
 		return err
 	})
 	b.Recorder.Warn("identify the fence method", err)
 	return f, nil
 }
 
-// Bystanders are the Bed's guests other than g.
+// Bystanders are the Testbed's guests other than g.
 func (b *Bed) Bystanders(g *Guest) (all []*Guest) {
 	for _, other := range b.guests {
 		if other != g {
@@ -202,12 +207,12 @@ func (b *Bed) Bystanders(g *Guest) (all []*Guest) {
 
 // observe records when each step of a recovery is first seen, and reports whether the guest has been started.
 func (b *Bed) observe(
-	ctx context.Context, g *Guest, witness, node string, since time.Duration, f *journal.Failover,
+	ctx context.Context, g *Guest, observer, node string, since time.Duration, f *journal.Failover,
 ) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	if f.Fenced == 0 {
-		st, _ := b.API(witness).ClusterStatus(ctx) // a failed poll is repeated
+		st, _ := b.API(observer).ClusterStatus(ctx) // a failed poll is repeated
 		for _, n := range st.Nodes {
 			if n.Name == node && !n.Online {
 				f.Detected = cmp.Or(f.Detected, b.Now())
@@ -222,8 +227,9 @@ func (b *Bed) observe(
 	return ok
 }
 
-// awaitRestart adds HA's explanation if the guest is not started in twice the time that the criterion allows.
-func (b *Bed) awaitRestart(ctx context.Context, g *Guest, witness string, started <-chan struct{}) error {
+// awaitRestart waits until started is closed, for at most twice the recovery limit. After a timeout, the error includes
+// the guest's HA status.
+func (b *Bed) awaitRestart(ctx context.Context, g *Guest, observer string, started <-chan struct{}) error {
 	const timeout = 2 * result.RecoveryLimitS * time.Second
 	select {
 	case <-started:
@@ -234,7 +240,7 @@ func (b *Bed) awaitRestart(ctx context.Context, g *Guest, witness string, starte
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	st, err := b.API(witness).HAStatus(ctx)
+	st, err := b.API(observer).HAStatus(ctx)
 	for _, s := range st.Services {
 		if s.SID == g.SID() {
 			err = fmt.Errorf("its HA status is %s %s", s.Status, s.Reason)
@@ -245,11 +251,11 @@ func (b *Bed) awaitRestart(ctx context.Context, g *Guest, witness string, starte
 
 // fencedBy reads the method from the failover history. before is the cluster's status before the fault.
 func (b *Bed) fencedBy(
-	ctx context.Context, witness, node string, before api.ClusterStatus,
+	ctx context.Context, observer, node string, before api.ClusterStatus,
 ) (journal.FenceMethod, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	all, err := b.API(witness).HAFailovers(ctx)
+	all, err := b.API(observer).HAFailovers(ctx)
 	old := before.Nodes[slices.IndexFunc(before.Nodes, func(n api.NodeStatus) bool { return n.Name == node })]
 	i := slices.IndexFunc(all, func(f api.HAFailover) bool { return f.Node == node && f.Epoch > old.Epoch })
 	switch {

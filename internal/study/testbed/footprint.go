@@ -54,7 +54,7 @@ func (l *Lab) footprint(node string) (f Footprint, err error) {
 	if err := cmp.Or(ownErr, allErr, infoErr); err != nil {
 		return f, err
 	}
-	// it is missing before the first guest
+	// The cgroup does not exist until the first guest starts.
 	guests, _ := sys.CgroupProcesses(filepath.Join(l.lab.Cgroup(node), "sauh", "guests"))
 	for _, pid := range all {
 		ns, nsErr := namespace(pid)

@@ -23,7 +23,7 @@ type GuestSpec struct {
 	Probe bool
 	// Container selects the probe container.
 	Container bool
-	// Integrity adds a used disk, or in a container a file, for the integrity workload.
+	// Integrity adds a disk with existing data for the integrity workload, or in a container a file.
 	Integrity bool
 	// SlowEcho sends the guest fewer echo requests.
 	SlowEcho bool
@@ -38,13 +38,14 @@ type Guest struct {
 	cloud      bool
 	home, away string // the nodes between which it migrates or is replicated
 	echo       *echo
-	ledger     ledger
-	scatter    scatter
-	// spent is set if the guest cannot be reused: its ledger is overwritten, or it is being created or removed.
-	spent bool
+	ledger     ledgerClient
+	integrity  integrityClient
+	// discarded is set if the guest cannot be reused: a benchmark has overwritten its ledger (the records for write
+	// verification), or it is being created or removed.
+	discarded bool
 }
 
-// Name is how the journal calls the guest.
+// Name returns the guest's name in the journal.
 func (g *Guest) Name() string { return "guest " + g.ID.String() }
 
 func (g *Guest) kind() model.GuestKind {
@@ -61,7 +62,7 @@ func (g *Guest) SID() string { return g.kind().SID(g.ID) }
 func (g *Guest) Storage() result.Storage { return g.volume.Storage }
 
 // Discard makes the next experiment create a new guest.
-func (g *Guest) Discard() { g.spent = true }
+func (g *Guest) Discard() { g.discarded = true }
 
 // mac derives a locally administered address from the IP address, so that the neighbors' caches stay valid when the
 // guest is created again.
@@ -74,21 +75,22 @@ func (g *Guest) bootTimeout() time.Duration {
 	if g.cloud {
 		return longTimeout
 	}
-	return 4 * time.Minute // twice the criterion, so that the report can say by how much a recovery missed it
+	return 4 * time.Minute // twice the recovery limit, so that the report can say by how much a recovery exceeded it
 }
 
-// markOf is the name of a study's guests, and the start of the names of its uploads.
-func markOf(studyID string) string { return "sauh-study-" + studyID }
+// resourceNameOf returns the name of a study's guests, which is also the prefix of its uploads.
+func resourceNameOf(studyID string) string { return "sauh-study-" + studyID }
 
-func (b *Bed) mark() string { return markOf(b.StudyID) }
+func (b *Bed) resourceName() string { return resourceNameOf(b.StudyID) }
 
-// Guest returns a responding guest. It reuses the one in the slot if that fits. twinned selects a probe guest
-// for which the caller wants a Twin.
-func (b *Bed) Guest(ctx context.Context, spec GuestSpec, twinned bool) (*Guest, error) {
-	spec.Probe = twinned || b.Image == ""
-	// Memory that a guest has used stays to be copied, so a twin is comparable only if it has done the same work.
-	if g := b.guests[spec.Slot]; g != nil && g.spec == spec && !g.spent &&
-		(!twinned || b.twin != nil && b.twin.of == g) {
+// Guest returns a responding guest. It reuses the guest in the slot if that matches spec. withBaseline means that the
+// caller will also request a BaselineVM, which requires the probe guest.
+func (b *Bed) Guest(ctx context.Context, spec GuestSpec, withBaseline bool) (*Guest, error) {
+	spec.Probe = withBaseline || b.Image == ""
+	// Memory that a guest has touched is copied by every later migration, so a guest is comparable with a baseline VM
+	// only if both have done the same work.
+	if g := b.guests[spec.Slot]; g != nil && g.spec == spec && !g.discarded &&
+		(!withBaseline || b.baseline != nil && b.baseline.original == g) {
 		return g, nil
 	}
 	g, err := b.StartGuest(ctx, spec)
@@ -120,10 +122,10 @@ func (b *Bed) StartGuest(ctx context.Context, spec GuestSpec) (*Guest, error) {
 	}
 	g := &Guest{
 		identity: b.Site.identity(spec.Slot), spec: spec, volume: v,
-		cloud: b.Image != "" && !spec.Probe && !spec.Container, spent: true,
+		cloud: b.Image != "" && !spec.Probe && !spec.Container, discarded: true,
 	}
 	g.ID = g.id
-	g.home, g.away = b.Site.pair(st)
+	g.home, g.away = b.Site.guestNodes(st)
 	b.guests[spec.Slot] = g
 	if err := b.awaitHealthy(ctx, stepTimeout); err != nil {
 		return nil, err
@@ -132,21 +134,23 @@ func (b *Bed) StartGuest(ctx context.Context, spec GuestSpec) (*Guest, error) {
 	if err := b.create(ctx, g); err != nil {
 		return nil, fmt.Errorf("create %s on %s: %w", g.Name(), g.home, err)
 	}
-	b.Recorder.place(g, g.home, b.Now())
-	g.spent = false
+	b.Recorder.setLocation(g, g.home, b.Now())
+	g.discarded = false
 	return g, b.startEcho(g)
 }
 
-// where returns the node that owns the guest, as witness sees it.
-func (b *Bed) where(ctx context.Context, witness string, g *Guest) (string, error) {
+// ownerSeenBy returns the node that owns the guest, according to the node observer.
+func (b *Bed) ownerSeenBy(ctx context.Context, observer string, g *Guest) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	row, err := b.API(witness).Guest(ctx, g.ID)
+	row, err := b.API(observer).Guest(ctx, g.ID)
 	return row.Node, err
 }
 
-// Where returns the node that owns the guest, while all nodes are up.
-func (b *Bed) Where(ctx context.Context, g *Guest) (string, error) { return b.where(ctx, g.away, g) }
+// Owner returns the node that owns the guest. All nodes must be up.
+func (b *Bed) Where(ctx context.Context, g *Guest) (string, error) {
+	return b.ownerSeenBy(ctx, g.away, g)
+}
 
 // EnableHA makes the guest HA-managed, and waits until it can be recovered. It is idempotent.
 func (b *Bed) EnableHA(ctx context.Context, g *Guest) error {

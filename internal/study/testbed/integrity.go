@@ -22,21 +22,23 @@ const (
 	// integrityFreeGiB is what the user's storage must have free: the small disk and as much for a snapshot, twice
 	// over.
 	integrityFreeGiB = 4 * smallDiskGiB
-	// A large disk that is copied has an old cluster in each 512 MiB of its upper part, so in as many qcow2 tables.
+	// Old clusters are those that hold data before the workload starts. A large disk that a migration copies has one in
+	// each 512 MiB of its upper part, so each lies in a different qcow2 L2 table.
 	oldClusters, copiedOldClusters = 64, 336
-	// scatterMargin requests are acknowledged before an event, and after a migration.
-	scatterMargin = 50
+	// minIntegrityRequests is the number of requests that the guest must acknowledge before a fault or migration, and
+	// after a migration.
+	minIntegrityRequests = 50
 )
 
-// scatter is the client of a guest's integrity workload.
-type scatter struct {
+// integrityClient drives a guest's integrity workload: parallel writes to a disk that is later read back and verified.
+type integrityClient struct {
 	disk    *integrity.Disk
 	bytes   int64
 	writers *integrity.Writers // nil from a check to the next start
 	began   time.Time
-	// failing refuses new connections from a fault until the check. Writers that reached the restarted guest would slow
-	// its recovery, and would mix new writes into a replica of an earlier instant.
-	failing atomic.Bool
+	// faultActive blocks new connections from the start of a fault until the check. Writers that reached the restarted
+	// guest would slow its recovery, and would mix new writes into a replica of an earlier point in time.
+	faultActive atomic.Bool
 }
 
 // hasLargeDisk is true only where the disk is known to be a sparse file.
@@ -46,9 +48,9 @@ func (b *Bed) hasLargeDisk(g *Guest) bool {
 
 func (b *Bed) copiesLargeDisk(g *Guest) bool { return b.hasLargeDisk(g) && !g.volume.Shared }
 
-// scatterLoad leaves an emulated guest time for its other work. A copy scans a large disk in about 0.1 s, and several
-// writes to new clusters must fall into that time.
-func (b *Bed) scatterLoad(g *Guest) integrity.Load {
+// integrityLoad returns a load that leaves an emulated guest time for its other work. QEMU's disk mirror scans a large
+// disk in about 0.1 s, and several writes to unallocated clusters must fall into that time.
+func (b *Bed) integrityLoad(g *Guest) integrity.Load {
 	if b.copiesLargeDisk(g) {
 		return integrity.Load{Writers: 16, Rate: 300, NewClusters: 4096}
 	}
@@ -64,7 +66,7 @@ func (b *Bed) addIntegrityDisk(g *Guest, params map[string]string) {
 	params["scsihw"], params["scsi0"] = "virtio-scsi-single", disk+",discard=on,iothread=1"
 }
 
-// prepareIntegrity writes the old data through the guest.
+// prepareIntegrity has the guest write the disk's initial data.
 func (b *Bed) prepareIntegrity(ctx context.Context, g *Guest) error {
 	c := integrity.Config{
 		Target: g.address.Addr().String(), Device: "/dev/sda", Size: smallDiskGiB << 30, OldClusters: oldClusters,
@@ -78,7 +80,7 @@ func (b *Bed) prepareIntegrity(ctx context.Context, g *Guest) error {
 	if b.copiesLargeDisk(g) {
 		c.OldClusters = copiedOldClusters
 	}
-	if err := g.scatter.prepare(ctx, c, b.Site.dial); err != nil {
+	if err := g.integrity.prepare(ctx, c, b.Site.dial); err != nil {
 		return fmt.Errorf("write old data to the disk of %s: %w", g.Name(), err)
 	}
 	if b.copiesLargeDisk(g) {
@@ -87,8 +89,8 @@ func (b *Bed) prepareIntegrity(ctx context.Context, g *Guest) error {
 	return nil
 }
 
-// reopenDisk detaches and attaches the disk, so that its data is as old to QEMU as that of an earlier boot. With the
-// qcow2 tables still in QEMU's cache, a copy would scan the disk too fast to race with the writers.
+// reopenDisk detaches and reattaches the disk, which empties QEMU's cache of qcow2 tables as a reboot would. With the
+// tables still cached, a disk mirror would scan the disk too fast to race with the writers.
 func (b *Bed) reopenDisk(ctx context.Context, g *Guest) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -106,12 +108,12 @@ func (b *Bed) reopenDisk(ctx context.Context, g *Guest) error {
 	return nil
 }
 
-func (s *scatter) prepare(
+func (s *integrityClient) prepare(
 	ctx context.Context, c integrity.Config, dial func(context.Context, string) (net.Conn, error),
 ) error {
 	s.bytes = c.Size
 	c.Dial = func(ctx context.Context, _, address string) (net.Conn, error) {
-		if s.failing.Load() {
+		if s.faultActive.Load() {
 			return nil, errors.New("a fault is in progress")
 		}
 		return dial(ctx, address)
@@ -123,26 +125,26 @@ func (s *scatter) prepare(
 	})
 }
 
-// Scatter starts the integrity workload unless it is running, and waits until the guest has acknowledged some more of
-// its requests. For a guest without that workload, it does nothing.
+// RunIntegrityWorkload starts the integrity workload unless it is running, and waits until the guest has acknowledged
+// some more of its requests. For a guest without that workload, it does nothing.
 func (b *Bed) Scatter(ctx context.Context, g *Guest) error {
 	if !g.spec.Integrity {
 		return nil
 	}
-	s := &g.scatter
+	s := &g.integrity
 	if s.writers == nil {
 		s.began = time.Now()
-		s.writers = s.disk.Start(b.background, b.scatterLoad(g))
+		s.writers = s.disk.Start(b.backgroundCtx, b.integrityLoad(g))
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	return s.writers.Wait(ctx, scatterMargin)
+	return s.writers.Wait(ctx, minIntegrityRequests)
 }
 
 // CheckIntegrity stops the workload and reads the disk back. An error means that it could not be compared.
 func (b *Bed) CheckIntegrity(ctx context.Context, g *Guest, after string) (journal.IntegrityCheck, error) {
-	check, err := g.scatter.check(ctx)
-	check.Guest, check.After, check.DiskBytes = g.Name(), after, g.scatter.bytes
+	check, err := g.integrity.check(ctx)
+	check.Guest, check.After, check.DiskBytes = g.Name(), after, g.integrity.bytes
 	if err != nil {
 		check.Err, err = err.Error(), fmt.Errorf("verify the disk of %s: %w", g.Name(), err)
 	}
@@ -150,15 +152,16 @@ func (b *Bed) CheckIntegrity(ctx context.Context, g *Guest, after string) (journ
 	return check, err
 }
 
-// check compares the disk with the latest writes and, if it differs, with every earlier instant. The writes after the
-// instant that fits best are lost, and the blocks that do not fit it are corrupt.
-func (s *scatter) check(ctx context.Context) (c journal.IntegrityCheck, err error) {
+// check compares the disk with the latest writes and, if it differs, with its expected content at every earlier point
+// in time. Writes after the point that matches best count as lost, and blocks that do not match that point count as
+// corrupt.
+func (s *integrityClient) check(ctx context.Context) (c journal.IntegrityCheck, err error) {
 	if s.writers == nil {
 		return c, errors.New("the integrity workload was not running")
 	}
 	history := s.writers.Stop()
 	s.writers = nil
-	s.failing.Store(false)
+	s.faultActive.Store(false)
 	latest, err := s.verify(ctx, history.Latest())
 	if c.Acknowledged = latest.Acknowledged; err != nil || latest.Damaged == 0 {
 		return c, err
@@ -172,14 +175,14 @@ func (s *scatter) check(ctx context.Context) (c journal.IntegrityCheck, err erro
 		return c, err
 	}
 	if earlier.Damaged < latest.Damaged {
-		c.Lost = max(1, earlier.Later) // Later omits a write that was in flight at that instant
+		c.Lost = max(1, earlier.Later) // WritesAfterCopy omits a write that was in flight at that point
 	}
 	c.Corrupt, c.Detail = earlier.Damaged, strings.Join(earlier.Examples, "\n")
 	return c, nil
 }
 
 // verify waits for a guest that has just booted. It repeats only a read that failed, never a comparison.
-func (s *scatter) verify(ctx context.Context, want integrity.Expectation) (report integrity.Report, err error) {
+func (s *integrityClient) verify(ctx context.Context, want integrity.Expectation) (report integrity.Report, err error) {
 	err = Await(ctx, "the disk", stepTimeout, func(ctx context.Context) (err error) {
 		report, err = s.disk.Verify(ctx, want)
 		return err

@@ -22,15 +22,15 @@ func TestCheckDistinguishesLossCorruptionAndAnUnreadableDisk(t *testing.T) {
 			ctx, file := t.Context(), filepath.Join(t.TempDir(), integrity.FileName)
 			server := httptest.NewServer(&integrity.Server{Boot: "1"})
 			defer server.Close()
-			b := &Bed{Recorder: NewRecorder(journal.Host{}, t.Logf), background: ctx}
+			b := &Bed{Recorder: NewRecorder(journal.Host{}, t.Logf), backgroundCtx: ctx}
 			g := &Guest{spec: GuestSpec{Integrity: true}}
-			testutil.Must(t, g.scatter.prepare(ctx, integrity.Config{
+			testutil.Must(t, g.integrity.prepare(ctx, integrity.Config{
 				Target: server.Listener.Addr().String(), Device: file, Size: 16 << 20, OldClusters: 8, Seed: 1,
 			}, new(Cluster).dial))
 			old := testutil.Value(os.ReadFile(file))(t)
 			testutil.Must(t, b.Scatter(ctx, g))
 			// ends pending writes
-			testutil.Value(g.scatter.disk.VerifyCopy(ctx, file, g.scatter.writers.Stop().Latest()))(t)
+			testutil.Value(g.integrity.disk.VerifyCopy(ctx, file, g.integrity.writers.Stop().Latest()))(t)
 			switch damage {
 			case "two instants":
 				copy(old[:1<<20], testutil.Value(os.ReadFile(file))(t))

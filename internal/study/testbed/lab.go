@@ -39,10 +39,10 @@ type Lab struct {
 	keep     bool
 	backends []provision.Backend
 
-	bed    *Bed
-	lab    *lab.Lab
-	faulty []string       // nodes with a fault
-	hung   map[string]int // the number of boots of each hung node
+	testbed *Bed
+	lab     *lab.Lab
+	faulty  []string       // nodes with a fault
+	hung    map[string]int // the number of boots of each hung node
 	// namespace is the path of the network namespace from which the guests are reachable.
 	namespace string
 
@@ -52,13 +52,13 @@ type Lab struct {
 	nodes map[string]labNode
 }
 
-// labNode reaches a node's agent through its init process, which is another one after each boot.
+// labNode reaches a node's agent through the node's init process, whose PID changes with each boot.
 type labNode struct {
 	pid    int
 	client *client.Client
 }
 
-// zfsSync is the pools of the back end zfs, with a synchronous job.
+// zfsSync names the storage that uses the ZFS back end's pools with a synchronous replication job.
 const zfsSync = "zfs" + result.SyncSuffix
 
 // LabStorages are the names that NewLab accepts.
@@ -76,7 +76,7 @@ func NewLab(name string, storages []string, keep bool) (*Lab, error) {
 	all := append(provision.Backends(), provision.Backend{
 		Name: "local", Storage: "own", Type: "dir", Format: "qcow2", Add: addLocal,
 	})
-	all[0].Format = "raw" // like the disk of the bare-QMP guest
+	all[0].Format = "raw" // like the disk of the baseline VM
 	named := func(name string) provision.Backend {
 		return all[slices.IndexFunc(all, func(b provision.Backend) bool { return b.Name == name })]
 	}
@@ -164,9 +164,9 @@ func (l *Lab) Lock(ctx context.Context) (io.Closer, error) {
 }
 
 func (l *Lab) start(ctx context.Context, b *Bed) (members []model.Node, err error) {
-	l.bed, l.lab, l.faulty, l.hung, l.nodes = b, nil, nil, map[string]int{}, map[string]labNode{}
+	l.testbed, l.lab, l.faulty, l.hung, l.nodes = b, nil, nil, map[string]int{}, map[string]labNode{}
 	b.Logf("starting the three-node lab %s", l.name)
-	if _, err := lab.Down(ctx, l.name, false); err != nil { // what a killed or kept run left
+	if _, err := lab.Down(ctx, l.name, false); err != nil { // remove the lab of a run that was killed or used --keep
 		return nil, err
 	}
 	if l.lab, err = lab.Up(ctx, lab.Config{Name: l.name}); err != nil {
@@ -218,7 +218,7 @@ func (l *Lab) stop(ctx context.Context) error {
 	}
 	if l.keep {
 		command := os.Args[0] + " lab --name " + l.name
-		l.bed.Logf("the lab is still running: inspect it with `%[1]s status` or `%[1]s exec n1 -- sauh vm list`, and "+
+		l.testbed.Logf("the lab is still running: inspect it with `%[1]s status` or `%[1]s exec n1 -- sauh vm list`, and "+
 			"remove it with `%[1]s down`", command)
 		return nil
 	}
@@ -228,7 +228,7 @@ func (l *Lab) stop(ctx context.Context) error {
 	return nil
 }
 
-// refresh follows the nodes that have booted.
+// refresh reads the lab's status, and creates a new API client for each node that has booted since the last call.
 func (l *Lab) refresh(ctx context.Context) (lab.Status, error) {
 	l.refreshing.Lock() // an older status must not replace a newer one
 	defer l.refreshing.Unlock()
@@ -270,8 +270,9 @@ func (l *Lab) command(ctx context.Context, args ...string) *exec.Cmd {
 	return l.lab.Exec(ctx, lab.SupervisorName, append([]string{"sauh"}, args...)...)
 }
 
-// dial lends its thread to the lab's network namespace: for a numeric address, the dialer creates the socket on it.
-// sys.InNamespaces would end the thread, which sends the parent-death signal to the probes that it has started.
+// dial temporarily moves its own thread into the lab's network namespace; for a numeric address, the dialer creates the
+// socket on that thread. sys.InNamespaces cannot be used, because it ends the thread, which sends the parent-death
+// signal to any probe that was started from it.
 func (l *Lab) dial(ctx context.Context, address string) (net.Conn, error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -323,7 +324,7 @@ func (l *Lab) prepareStorage(ctx context.Context, name string) (volume, error) {
 	b, staging := l.backend(name), l.backends[0]
 	v := volume{
 		Storage: all[slices.IndexFunc(all, func(s result.Storage) bool { return s.Name == name })],
-		id:      b.Storage, format: b.Format, staging: staging.Storage, templates: staging.Storage,
+		id:      b.Storage, format: b.Format, uploadStorage: staging.Storage, templateStorage: staging.Storage,
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -341,7 +342,7 @@ func (l *Lab) prepareStorage(ctx context.Context, name string) (volume, error) {
 			return nil
 		}
 		if errors.Is(find(ctx, c), model.ErrNotFound) {
-			l.bed.Logf("setting up storage %s", b.Name)
+			l.testbed.Logf("setting up storage %s", b.Name)
 			if b.Serve != nil {
 				if err := b.Serve(ctx, l.lab); err != nil {
 					return v, err
@@ -350,9 +351,9 @@ func (l *Lab) prepareStorage(ctx context.Context, name string) (volume, error) {
 			if err := b.Add(ctx, l.lab, c); err != nil {
 				return v, err
 			}
-			l.bed.fencing = "" // `sauh ceph setup` adds a fence method
+			l.testbed.fencing = "" // `sauh ceph setup` adds a fence method
 		}
-		for _, n := range l.bed.Nodes() {
+		for _, n := range l.testbed.Nodes() {
 			if err := Await(ctx, "storage "+b.Storage+" on "+n, stepTimeout, func(ctx context.Context) error {
 				return find(ctx, l.api(n))
 			}); err != nil {
@@ -384,9 +385,9 @@ func (l *Lab) identity(slot int) identity {
 	}
 }
 
-// pair prefers nodes that are neither store leader nor HA manager.
-func (l *Lab) pair(st api.ClusterStatus) (home, away string) {
-	nodes := l.bed.Nodes()
+// guestNodes prefers nodes that are neither store leader nor HA manager.
+func (l *Lab) guestNodes(st api.ClusterStatus) (home, away string) {
+	nodes := l.testbed.Nodes()
 	rank := func(n string) int { return slices.Index([]string{st.Manager, st.Leader}, n) }
 	slices.Reverse(nodes)
 	slices.SortStableFunc(nodes, func(a, b string) int { return rank(a) - rank(b) })

@@ -22,7 +22,7 @@ import (
 func (l *Lab) setFencing(ctx context.Context, method string) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	c, want := l.bed.anyAPI(), len(l.bed.members)
+	c, want := l.testbed.anyAPI(), len(l.testbed.members)
 	var err error
 	switch method {
 	case result.FenceLease:
@@ -35,9 +35,9 @@ func (l *Lab) setFencing(ctx context.Context, method string) error {
 	if err != nil {
 		return err
 	}
-	// Any node may become the manager.
+	// Check every node, because any of them may become the HA manager.
 	return Await(ctx, "the test of the fence devices", stepTimeout, func(ctx context.Context) error {
-		for _, n := range l.bed.Nodes() {
+		for _, n := range l.testbed.Nodes() {
 			methods, err := l.api(n).FenceMethods(ctx)
 			if len(methods) > 0 && !strings.HasPrefix(methods[0].Method, method) {
 				err = errors.New("it still lists " + methods[0].Method)
@@ -52,14 +52,14 @@ func (l *Lab) setFencing(ctx context.Context, method string) error {
 
 func (l *Lab) inject(ctx context.Context, fault result.Fault, _ *Guest, nodes []string) (time.Duration, error) {
 	l.faulty = append(l.faulty, nodes...)
-	node, at := nodes[0], l.bed.Now()
+	node, at := nodes[0], l.testbed.Now()
 	switch fault {
 	case result.LinkCut:
 		return at, l.lab.Link(ctx, node, lab.Cluster, false)
 	case result.CablePull:
 		return at, l.lab.Link(ctx, node, lab.AllNetworks, false)
 	case result.OneWay:
-		return at, l.lab.Partition(ctx, lab.Partition{Groups: [][]string{nodes, l.bed.Others(node)}, OneWay: true})
+		return at, l.lab.Partition(ctx, lab.Partition{Groups: [][]string{nodes, l.testbed.Others(node)}, OneWay: true})
 	case result.Hang:
 		return l.hang(ctx, node)
 	case result.PowerCut, result.MajorityOff:
@@ -69,8 +69,8 @@ func (l *Lab) inject(ctx context.Context, fault result.Fault, _ *Guest, nodes []
 		if err != nil {
 			return 0, err
 		}
-		at = l.bed.Now() - time.Since(off.CutAt)
-		l.bed.Recorder.setPower(n, false, at)
+		at = l.testbed.Now() - time.Since(off.CutAt)
+		l.testbed.Recorder.setPower(n, false, at)
 	}
 	return at, nil
 }
@@ -84,13 +84,13 @@ func (l *Lab) hang(ctx context.Context, node string) (time.Duration, error) {
 	}
 	n := st.Nodes[slices.IndexFunc(st.Nodes, func(n lab.NodeStatus) bool { return n.Node == node })]
 	l.hung[node] = n.Boots
-	at := l.bed.Now()
+	at := l.testbed.Now()
 	for _, pid := range n.PIDs {
 		if pid != n.PID {
 			_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have exited
 		}
 	}
-	return at, l.lab.Partition(ctx, lab.Partition{Groups: [][]string{{node}, l.bed.Others(node)}})
+	return at, l.lab.Partition(ctx, lab.Partition{Groups: [][]string{{node}, l.testbed.Others(node)}})
 }
 
 func (l *Lab) repair(ctx context.Context) error {
@@ -107,13 +107,13 @@ func (l *Lab) repair(ctx context.Context) error {
 			errs = append(errs, l.lab.Link(ctx, n.Node, lab.AllNetworks, true))
 		}
 		if boots, hung := l.hung[n.Node]; n.Power != lab.StateOn || hung && boots == n.Boots {
-			at := l.bed.Now()
+			at := l.testbed.Now()
 			_, err := l.lab.Power(ctx, n.Node, lab.PowerOff)
 			if err == nil {
 				_, err = l.lab.Power(ctx, n.Node, lab.PowerOn)
 			}
 			errs = append(errs, err)
-			l.bed.Recorder.setPower(n.Node, true, at)
+			l.testbed.Recorder.setPower(n.Node, true, at)
 		}
 	}
 	_, err = l.refresh(ctx)
@@ -137,7 +137,7 @@ func (l *Lab) processes(g *Guest) []qemuProcess {
 	if g.spec.Container {
 		program = "qemu-storage-daemon"
 	}
-	for _, node := range l.bed.Nodes() {
+	for _, node := range l.testbed.Nodes() {
 		group := sys.Cgroup(filepath.Join(l.lab.Cgroup(node), "sauh", "guests", g.ID.String()))
 		pids, _ := sys.CgroupProcesses(string(group)) // there is no cgroup without the guest
 		for _, pid := range pids {
@@ -145,7 +145,7 @@ func (l *Lab) processes(g *Guest) []qemuProcess {
 			ticks, startErr := sys.ProcessStart(pid)
 			frozen, frozenErr := group.Frozen()
 			if errors.Join(argsErr, startErr, frozenErr) == nil && len(args) > 0 && strings.Contains(args[0], program) {
-				started := time.Duration(ticks)*(time.Second/ticksPerSecond) - l.bed.Recorder.zero
+				started := time.Duration(ticks)*(time.Second/ticksPerSecond) - l.testbed.Recorder.zero
 				all = append(all, qemuProcess{node, started, slices.Contains(args, "-incoming"), frozen})
 				if g.spec.Container { // the daemon forks when it starts
 					break
@@ -179,12 +179,12 @@ func (l *Lab) restarted(_ context.Context, g *Guest, _ string, since time.Durati
 	return "", 0, false
 }
 
-// joinRoles returns a node that is both HA manager and store leader. Until there is one, it restarts the leader's
+// colocateRoles returns a node that is both HA manager and store leader. Until there is one, it restarts the leader's
 // agent, which hands the leadership to one of the other two nodes. Each restart counts as a fault.
-func (l *Lab) joinRoles(ctx context.Context) (string, error) {
+func (l *Lab) colocateRoles(ctx context.Context) (string, error) {
 	const attempts = 10
 	for range attempts {
-		st, err := l.bed.status(ctx, lab.NodeName(1))
+		st, err := l.testbed.status(ctx, lab.NodeName(1))
 		if err != nil || st.Leader == st.Manager {
 			return st.Leader, err
 		}
@@ -200,7 +200,7 @@ func (l *Lab) restartAgent(ctx context.Context, node string) error {
 	if err != nil {
 		return err
 	}
-	l.bed.Recorder.openWindow("agent of " + node + " restarted")
+	l.testbed.Recorder.openWindow("agent of " + node + " restarted")
 	if err := l.run(ctx, node, "sh", "-c", `kill -TERM "$0"`, strconv.Itoa(old.AgentPID)); err != nil {
 		return err
 	}
@@ -212,7 +212,7 @@ func (l *Lab) restartAgent(ctx context.Context, node string) error {
 		return err
 	})
 	if err == nil {
-		_, err = l.bed.Repair(ctx)
+		_, err = l.testbed.Repair(ctx)
 	}
 	return err
 }

@@ -30,7 +30,7 @@ func (l *Lab) usage(_ context.Context, node string) (u Usage, err error) {
 	return u, err
 }
 
-// Cost is what the cluster has used so far.
+// Cost is the CPU time, traffic and memory that the cluster has used so far.
 type Cost struct {
 	// NodesCPU is the CPU time of all nodes, guests included.
 	NodesCPU time.Duration
@@ -91,7 +91,7 @@ func parseSent(text string, interfaces []string) (sum int64, err error) {
 	found := 0
 	for line := range strings.Lines(text) {
 		name, counters, _ := strings.Cut(strings.TrimSpace(line), ":")
-		// after eight for received traffic
+		// The first eight counters are for received traffic.
 		if f := strings.Fields(counters); slices.Contains(interfaces, name) && len(f) > 8 {
 			n, parseErr := strconv.ParseInt(f[8], 10, 64)
 			sum, found, err = sum+n, found+1, cmp.Or(err, parseErr)
@@ -103,8 +103,8 @@ func parseSent(text string, interfaces []string) (sum int64, err error) {
 	return sum, err
 }
 
-// AgentMemory is what Sauh's processes hold on all lab nodes, in bytes; 0 on the user's cluster. It takes the least of
-// the last ten seconds, because Go's runtime returns memory late.
+// AgentMemory returns the memory of Sauh's processes on all lab nodes, in bytes, or 0 on the user's cluster. It takes
+// the minimum of the last ten seconds, because Go's runtime releases memory late.
 func (b *Bed) AgentMemory() (sum int64) {
 	b.Recorder.Edit(func(run *journal.Run) {
 		for _, l := range run.Load {
@@ -122,11 +122,11 @@ func (l *Lab) recordLoad(ctx context.Context, meters map[string]*meter) {
 	st, _ := l.refresh(ctx) // a failure leaves a hole in the series
 	for _, n := range st.Nodes {
 		meters[n.Node] = cmp.Or(meters[n.Node], &meter{})
-		s, ok := meters[n.Node].measure(l.bed.Now(), n)
+		s, ok := meters[n.Node].measure(l.testbed.Now(), n)
 		if !ok {
 			continue
 		}
-		l.bed.Recorder.Edit(func(run *journal.Run) {
+		l.testbed.Recorder.Edit(func(run *journal.Run) {
 			i := slices.IndexFunc(run.Load, func(l journal.NodeLoad) bool { return l.Node == n.Node })
 			if i < 0 {
 				i, run.Load = len(run.Load), append(run.Load, journal.NodeLoad{Node: n.Node})

@@ -12,11 +12,12 @@ import (
 	"sauh.dev/sauh/internal/study/journal"
 )
 
-// LedgerInterval is the time between two records. One costs an emulated guest 2 to 4 ms of CPU time.
+// LedgerInterval is the time between two ledger records. Each costs an emulated guest 2 to 4 ms of CPU time.
 const LedgerInterval = 50 * time.Millisecond
 
-// ledger is the client that writes numbered records to a guest's disk.
-type ledger struct {
+// ledgerClient drives a guest's ledger, the sequential write verification workload. It writes numbered records to the
+// guest's disk and logs each acknowledgment, so that CheckLedger can detect lost writes.
+type ledgerClient struct {
 	client  *prober // nil while it is stopped
 	files   []string
 	counted int // acknowledged records that a check has reported
@@ -68,7 +69,8 @@ func (b *Bed) CheckLedger(ctx context.Context, g *Guest, after string) (r Ledger
 	var v probe.Verdict
 	if err = g.StopLedger(); err == nil {
 		var out []byte
-		if out, err = b.runProbe(ctx, g, "verify", g.ledger.files...); len(out) > 0 { // it also fails on a loss
+		// the probe also exits with an error if writes were lost
+		if out, err = b.runProbe(ctx, g, "verify", g.ledger.files...); len(out) > 0 {
 			err = json.Unmarshal(out, &v)
 		}
 	}
@@ -87,9 +89,9 @@ func (b *Bed) CheckLedger(ctx context.Context, g *Guest, after string) (r Ledger
 		return r, fmt.Errorf("verify the ledger of %s: %w", g.Name(), err)
 	}
 	g.ledger.counted = v.Acknowledged
-	if r.Lost > 0 { // new records will take the slots of the lost ones
+	if r.Lost > 0 { // start a new log, because new records will overwrite the slots of the lost ones
 		r.LostSpan, err = newestSpan(g.ledger.files, r.Lost)
-		g.ledger = ledger{}
+		g.ledger = ledgerClient{}
 	}
 	return r, err
 }

@@ -26,7 +26,8 @@ func (b *Bed) Dirty(ctx context.Context, g *Guest, mibPerSecond int, random bool
 	return err
 }
 
-// DiskSpeed makes the guest benchmark its disk. That overwrites its ledger, so the next experiment gets a new guest.
+// DiskSpeed makes the guest benchmark its disk. That overwrites the records for write verification, so the next
+// experiment gets a new guest.
 func (b *Bed) DiskSpeed(ctx context.Context, g *Guest) (s guest.DiskSpeed, err error) {
 	g.Discard()
 	out, err := b.runProbe(ctx, g, "disk")
@@ -41,7 +42,7 @@ type Video struct {
 	*prober
 
 	mu     sync.Mutex
-	frames []probe.Frame // with the times of the run
+	frames []probe.Frame // with times relative to the start of the run
 }
 
 // StartVideo returns when the video has played for a second. The caller stops it.
@@ -117,7 +118,7 @@ func (b *Bed) StartStream(g *Guest, bytesPerSecond int) (stop func() journal.Tra
 // waits for the current download, unless its context is done, and returns all.
 func (b *Bed) StartDownloads(g *Guest, mib, bytesPerSecond int) (stop func(context.Context) []journal.Transfer) {
 	var all []journal.Transfer
-	aborted, abort := context.WithCancel(b.background)
+	aborted, abort := context.WithCancel(b.backgroundCtx)
 	end := b.every(time.Millisecond, func(ctx context.Context) {
 		t := b.download(aborted, g, "--mib", strconv.Itoa(mib), "--rate", strconv.Itoa(bytesPerSecond),
 			"--seed", strconv.Itoa(len(all)+1))

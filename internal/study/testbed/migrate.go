@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// Settle is how long a migration's period lasts after its end: an interruption can begin late, when a switch has
-	// to learn the guest's new port or the target translates code again.
+	// ObserveAfter is how long the guest is still observed after a migration has ended. An interruption can begin late,
+	// when a switch has to learn the guest's new port or the target's emulator translates code again.
 	Settle = time.Second
-	// Lead is how much of the echo before a migration is kept.
+	// ObserveBefore is how long before a migration the recorded echoes begin.
 	Lead = 500 * time.Millisecond
 )
 
@@ -38,7 +38,7 @@ func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure b
 func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.MigrationResult, insecure bool) error {
 	ctx, cancel := context.WithTimeout(ctx, longTimeout)
 	defer cancel()
-	// only root may choose the type
+	// Type stays empty by default, because only root may set it.
 	how := api.MigrateRequest{Target: m.To, Online: !g.spec.Container, Restart: g.spec.Container}
 	if insecure {
 		how.Type = "insecure"
@@ -52,7 +52,7 @@ func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Migrati
 	if t.End == 0 {
 		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
-		_ = c.CancelTask(cleanup, upid) // the removal of the guest waits for a task that continues
+		_ = c.CancelTask(cleanup, upid) // if the task continues, the removal of the guest waits for it
 		return err
 	}
 	m.End, m.Rounds = end, t.Rounds
@@ -70,7 +70,7 @@ func (b *Bed) measure(
 	label := fmt.Sprintf("%s %s → %s", g.Name(), m.From, m.To)
 	b.Recorder.AddSpan("moves", journal.Span{From: m.Begin, To: m.End, Kind: "move", Label: label})
 	if err == nil {
-		b.Recorder.place(g, m.To, m.End)
+		b.Recorder.setLocation(g, m.To, m.End)
 		wait.Sleep(ctx, m.End+Settle-b.Now())
 		err = ctx.Err()
 	}

@@ -18,11 +18,11 @@ import (
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// prober is a running `sauh lab probe` and its record.
+// prober is a running `sauh lab probe` and the file that logs its output.
 type prober struct {
 	cmd     *exec.Cmd
 	path    string
-	started chan struct{} // closed at its first line: an earlier signal would end it without a summary
+	started chan struct{} // closed at its first line; a signal before that would kill the probe without a summary
 	done    chan struct{}
 	last    []byte // its last line; valid when done is closed
 	err     error  // valid when done is closed
@@ -31,8 +31,8 @@ type prober struct {
 // stopTimeout is how long a probe may take to write its summary.
 const stopTimeout = time.Minute
 
-// createRecord creates the next free file for a probe, also in a study that was resumed.
-func (b *Bed) createRecord(kind string, g *Guest) (*os.File, error) {
+// createProbeLog creates a probe's log file under the next free name, so a resumed study keeps its earlier logs.
+func (b *Bed) createProbeLog(kind string, g *Guest) (*os.File, error) {
 	for n := 1; ; n++ {
 		name := fmt.Sprintf("%s-%s-%02d.jsonl", kind, g.ID, n)
 		if n == 1 && (kind == "echo" || kind == "stream") {
@@ -67,10 +67,10 @@ func (b *Bed) runProbe(ctx context.Context, g *Guest, kind string, args ...strin
 	return out, err
 }
 
-// startProber runs a probe until it is stopped or the Bed is closed. onLine, unless nil, sees each line of its record
-// in another goroutine.
+// startProber runs a probe until it is stopped or the Testbed is closed. onLine, unless nil, is called in another
+// goroutine for each line of its output.
 func (b *Bed) startProber(g *Guest, onLine func([]byte), kind string, args ...string) (*prober, error) {
-	file, err := b.createRecord(kind, g)
+	file, err := b.createProbeLog(kind, g)
 	if err != nil {
 		return nil, fmt.Errorf("start the %s probe: %w", kind, err)
 	}
@@ -97,7 +97,7 @@ func (b *Bed) startProber(g *Guest, onLine func([]byte), kind string, args ...st
 	})
 	b.wg.Go(func() {
 		select {
-		case <-b.background.Done():
+		case <-b.backgroundCtx.Done():
 			_ = p.stop()
 		case <-p.done:
 		}

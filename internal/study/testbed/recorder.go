@@ -9,9 +9,10 @@ import (
 	"sauh.dev/sauh/internal/study/journal"
 )
 
-// Recorder keeps the clock and the journal of a run, across the Beds that it opens. It is safe for concurrent use.
+// Recorder keeps the clock and the journal of a run, across all Testbeds that the run opens. It is safe for concurrent
+// use.
 type Recorder struct {
-	zero time.Duration // by the probes' clock
+	zero time.Duration // the start of the run, by the probes' clock
 	logf func(string, ...any)
 
 	mu     sync.Mutex
@@ -39,7 +40,7 @@ func (r *Recorder) Edit(f func(*journal.Run)) {
 	f(&r.run)
 }
 
-// Finish closes the open spans and returns the journal. No Bed may be open.
+// Finish closes the open spans and returns the journal. No Testbed may be open.
 func (r *Recorder) Finish() *journal.Run {
 	r.run.Length, r.run.Host.LoadEnd = r.now(), journal.LoadAverage()
 	for _, l := range r.run.Timeline {
@@ -99,8 +100,8 @@ func (r *Recorder) switchLane(lane string, next journal.Span) {
 	}
 }
 
-// place records where a guest runs from a moment on; "" is nowhere.
-func (r *Recorder) place(g *Guest, node string, at time.Duration) {
+// setLocation records the node on which a guest runs from the time at; "" means that it does not run.
+func (r *Recorder) setLocation(g *Guest, node string, at time.Duration) {
 	r.switchLane(g.Name(), journal.Span{From: at, Kind: node, Label: node})
 }
 

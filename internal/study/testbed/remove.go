@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// RemoveGuests removes all guests of this Bed.
+// RemoveGuests removes all guests of this Testbed.
 func (b *Bed) RemoveGuests(ctx context.Context) error {
 	errs := []error{b.RemoveTwin(ctx)}
 	for slot := range b.guests {
@@ -32,43 +32,44 @@ func (b *Bed) removeGuest(ctx context.Context, slot int) error {
 	if err := b.destroy(ctx, g.ID, g.volume); err != nil {
 		return err
 	}
-	b.Recorder.place(g, "", b.Now())
+	b.Recorder.setLocation(g, "", b.Now())
 	delete(b.guests, slot)
 	return nil
 }
 
-// stopProbes ignores their errors, which have surfaced in a trial if they mattered.
+// stopProbes stops the guest's probes. It ignores their errors, because any that mattered have already failed a trial.
 func (g *Guest) stopProbes() {
-	g.spent = true
+	g.discarded = true
 	_ = g.StopLedger()
-	if g.scatter.writers != nil {
-		g.scatter.writers.Stop()
+	if g.integrity.writers != nil {
+		g.integrity.writers.Stop()
 	}
 	if g.echo != nil {
 		_ = g.echo.stop()
 	}
 }
 
-// removeOwnGuests removes the guests and uploads that carry the study's mark, whichever run created them.
+// removeOwnGuests removes the guests and uploads that are named after this study, whichever run created them.
 func (b *Bed) removeOwnGuests(ctx context.Context) error {
 	err := errors.Join(b.RemoveGuests(ctx), b.removeAllUploads(ctx))
 	if err == nil {
 		var all []model.Guest
 		all, err = b.anyAPI().Guests(ctx)
 		for _, g := range all {
-			if g.Name == b.mark() {
+			if g.Name == b.resourceName() {
 				b.Logf("removing guest %s, which an earlier run left behind", g.VMID)
 				err = errors.Join(err, b.removeLeftover(ctx, g))
 			}
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%w; run the same command again to remove the guest named %s", err, b.mark())
+		return fmt.Errorf("%w; run the same command again to remove the guest named %s", err, b.resourceName())
 	}
 	return nil
 }
 
-// removeLeftover takes the storage from the guest, because the earlier run can have had other --storage options.
+// removeLeftover destroys a guest of an earlier run. It reads the storage from the guest's configuration, because that
+// run may have had other --storage options.
 func (b *Bed) removeLeftover(ctx context.Context, g model.Guest) error {
 	conf, err := b.anyAPI().For(g.Kind()).StoredConfig(ctx, g.Node, g.VMID)
 	if err != nil {
@@ -93,12 +94,12 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 	ctx = context.WithoutCancel(ctx)
 	err := Await(ctx, "the removal of guest "+id.String(), stepTimeout, func(ctx context.Context) error {
 		g, err := b.anyAPI().Guest(ctx, id)
-		if errors.Is(err, model.ErrNotFound) || err == nil && g.Name != b.mark() {
+		if errors.Is(err, model.ErrNotFound) || err == nil && g.Name != b.resourceName() {
 			return nil
 		} else if err != nil {
 			return err
 		}
-		b.unswept[id] = true
+		b.pendingCleanup[id] = true
 		c := b.API(g.Node)
 		if err := c.HARemove(ctx, g.Kind().SID(id), false); err != nil && g.HA != "" {
 			return err
@@ -120,12 +121,12 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 	})
 	for _, n := range b.members {
 		// A node that returns after a failover keeps its old disks. The ID had no volumes before the study took it.
-		if err == nil && b.unswept[id] && v.Replicated && !n.Witness {
+		if err == nil && b.pendingCleanup[id] && v.Replicated && !n.Witness {
 			err = b.removeVolumes(ctx, n.Name, v.id, func(v storage.Volume) bool { return v.VMID == id })
 		}
 	}
 	if err == nil {
-		delete(b.unswept, id)
+		delete(b.pendingCleanup, id)
 	}
 	return err
 }
@@ -150,7 +151,9 @@ func (b *Bed) removeAllUploads(ctx context.Context) error {
 
 func (b *Bed) removeUploads(ctx context.Context, node, staging string) error {
 	return b.removeVolumes(ctx, node, staging, func(v storage.Volume) bool {
-		marked := func(content string) bool { return strings.HasPrefix(v.ID, staging+":"+content+"/"+b.mark()+"-") }
+		marked := func(content string) bool {
+			return strings.HasPrefix(v.ID, staging+":"+content+"/"+b.resourceName()+"-")
+		}
 		return marked(storage.Import) || marked(storage.Template)
 	})
 }

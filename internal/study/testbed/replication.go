@@ -73,7 +73,8 @@ func (b *Bed) AwaitInSync(ctx context.Context, g *Guest) error {
 	return b.awaitSync(ctx, g)
 }
 
-// awaitSync repeats Sync until it succeeds. A job refuses to run until it has reversed after a migration or failover.
+// awaitSync repeats Sync until it succeeds. After a migration or failover, a job refuses to run until its direction has
+// been reversed.
 func (b *Bed) awaitSync(ctx context.Context, g *Guest) error {
 	return Await(ctx, "a sync of "+g.Name(), longTimeout, func(ctx context.Context) error {
 		_, err := b.Sync(ctx, g)

@@ -32,7 +32,7 @@ func (b *Bed) Task(ctx context.Context, node string, begin StartTask) error {
 	return c.WaitTask(ctx, upid, nil, nil)
 }
 
-// TimeTask is like [Bed.Task], and returns how long the task ran. minPoll is [SlowPoll] or [FastPoll].
+// TimeTask is like [Testbed.Task], and returns how long the task ran. minPoll is [SlowPoll] or [FastPoll].
 func (b *Bed) TimeTask(
 	ctx context.Context, node string, minPoll time.Duration, begin StartTask,
 ) (time.Duration, error) {

@@ -36,7 +36,7 @@ func TestEchoLinesBecomeASeriesInAnyOrder(t *testing.T) {
 		`{"kind":"echo","seq":3,"sent_ns":140,"recv_ns":9100}`,
 		`{"kind":"summary"}`, `{"kind":"ec`,
 	} {
-		e.line([]byte(l))
+		e.handleLine([]byte(l))
 	}
 	want := []probe.Sample{
 		{Seq: 0, Sent: 11, Recv: 31}, {Seq: 1, Sent: 20, Recv: 25}, {Seq: 2, Sent: 30}, {Seq: 3, Sent: 40, Recv: 9000},

@@ -29,14 +29,14 @@ func (b *Bed) pollQuorum(ctx context.Context) {
 
 func (b *Bed) pollNode(ctx context.Context, node string) {
 	p := journal.Poll{Node: node, At: b.Now()}
-	limited, cancel := context.WithTimeout(ctx, quorumTimeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
-	st, err := b.API(node).ClusterStatus(limited)
+	st, err := b.API(node).ClusterStatus(timeoutCtx)
 	p.Took = b.Now() - p.At
 	switch {
 	case ctx.Err() != nil:
 		return
-	case err != nil && limited.Err() != nil:
+	case err != nil && timeoutCtx.Err() != nil:
 		p.Reason = "no response within " + quorumTimeout.String()
 	case err != nil:
 		p.Reason = err.Error()
@@ -68,10 +68,10 @@ func (b *Bed) Watch(g *Guest) *Watch {
 	w := &Watch{series: map[string][]Sample{}}
 	for _, n := range b.Nodes() {
 		w.stops = append(w.stops, b.every(250*time.Millisecond, func(ctx context.Context) {
-			limited, cancel := context.WithTimeout(ctx, 2*time.Second)
+			timeoutCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 			defer cancel()
 			s := Sample{At: b.Now()}
-			switch st, err := b.API(n).ClusterStatus(limited); {
+			switch st, err := b.API(n).ClusterStatus(timeoutCtx); {
 			case ctx.Err() != nil:
 				return
 			case err != nil:

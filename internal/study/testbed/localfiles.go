@@ -14,29 +14,30 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The everyday guest's local storage, which is a directory on each node.
+// The local storage of a LocalFilesGuest, which is a directory on each node.
 const (
-	everydayStorage = "everyday"
-	everydayDir     = "/var/lib/everyday"
+	localFilesStorage = "everyday"
+	localFilesDir     = "/var/lib/everyday"
 	// hookLog gets a line for each call of the hook script, on the node where it runs. It is outside the storage,
 	// whose directory a node creates only at its first use.
 	hookLog = "/var/lib/everyday-hook.log"
-	// firstEverydayID is above the IDs of the probe guests and their clones.
-	firstEverydayID = 900
+	// firstLocalFilesID is above the IDs of the probe guests and their clones.
+	firstLocalFilesID = 900
 )
 
-// Everyday is an HA guest in the lab with what everyday use leaves on a node: an unused local disk, a local hook script
-// and a local CD. It has no operating system, and no probe watches it.
+// LocalFilesGuest is an HA-managed guest in the lab that refers to node-local files, as guests in everyday use do: an
+// unused disk, a hook script and a CD image. HA must recover it anyway. It has no operating system, and no probe
+// watches it.
 type Everyday struct {
-	ID   model.VMID
-	bed  *Bed
-	home string
+	ID      model.VMID
+	testbed *Bed
+	home    string
 }
 
-// AddEveryday starts an everyday guest on a node, with its disk on the storage of another guest.
+// AddLocalFilesGuest starts a LocalFilesGuest on a node, with its boot disk on the same storage as the guest beside.
 func (b *Bed) AddEveryday(ctx context.Context, node string, beside *Guest) (*Everyday, error) {
-	g := &Everyday{ID: firstEverydayID + b.everydayCount, bed: b, home: node}
-	b.everydayCount++
+	g := &Everyday{ID: firstLocalFilesID + b.localFilesGuestCount, testbed: b, home: node}
+	b.localFilesGuestCount++
 	if err := g.create(ctx, beside.volume.id); err != nil {
 		return nil, fmt.Errorf("create guest %s with local files on %s: %w", g.ID, node, err)
 	}
@@ -45,25 +46,25 @@ func (b *Bed) AddEveryday(ctx context.Context, node string, beside *Guest) (*Eve
 }
 
 func (g *Everyday) create(ctx context.Context, shared string) error {
-	b, c := g.bed, g.bed.API(g.home)
-	if g.ID == firstEverydayID {
-		params := map[string]string{"type": "dir", "path": everydayDir, "content": "images,iso,snippets"}
-		if err := c.AddStorage(ctx, everydayStorage, params); err != nil {
+	b, c := g.testbed, g.testbed.API(g.home)
+	if g.ID == firstLocalFilesID {
+		params := map[string]string{"type": "dir", "path": localFilesDir, "content": "images,iso,snippets"}
+		if err := c.AddStorage(ctx, localFilesStorage, params); err != nil {
 			return err
 		}
 	}
 	// The names are new, so that no other node has such files from an earlier fault.
 	const files = `mkdir -p "$1/snippets" "$1/template/iso" && truncate -s 1M "$1/template/iso/$2.iso" &&
 		printf '#!/bin/sh\necho "$1 $2" >>%s\n' "$3" >"$1/snippets/$2.sh" && chmod +x "$1/snippets/$2.sh"`
-	if err := b.lab.run(ctx, g.home, "sh", "-c", files, "sh", everydayDir, g.ID.String(), hookLog); err != nil {
+	if err := b.lab.run(ctx, g.home, "sh", "-c", files, "sh", localFilesDir, g.ID.String(), hookLog); err != nil {
 		return err
 	}
 	err := b.Task(ctx, g.home, func(c *client.Client) (string, error) {
 		return c.CreateGuest(ctx, g.home, api.CreateGuestRequest{VMID: g.ID, Params: map[string]string{
-			"name": b.mark(), "description": description, "memory": "64", "boot": "order=virtio0",
-			"virtio0": shared + ":0.01", "virtio1": everydayStorage + ":0.01",
-			"ide2":       fmt.Sprintf("%s:iso/%s.iso,media=cdrom", everydayStorage, g.ID),
-			"hookscript": fmt.Sprintf("%s:snippets/%s.sh", everydayStorage, g.ID),
+			"name": b.resourceName(), "description": description, "memory": "64", "boot": "order=virtio0",
+			"virtio0": shared + ":0.01", "virtio1": localFilesStorage + ":0.01",
+			"ide2":       fmt.Sprintf("%s:iso/%s.iso,media=cdrom", localFilesStorage, g.ID),
+			"hookscript": fmt.Sprintf("%s:snippets/%s.sh", localFilesStorage, g.ID),
 		}})
 	})
 	if err == nil { // the disk stays as unused0
@@ -83,25 +84,26 @@ func (g *Everyday) create(ctx context.Context, shared string) error {
 
 // AwaitRecovery waits until the guest runs on another node, and its hook script has run there. It returns that node.
 func (g *Everyday) AwaitRecovery(ctx context.Context) (string, error) {
-	return g.awaitStarted(ctx, g.bed.Others(g.home)[0], g.home)
+	return g.awaitStarted(ctx, g.testbed.Others(g.home)[0], g.home)
 }
 
-// awaitStarted asks one node until the guest and its hook script have been started on any node but failed.
-func (g *Everyday) awaitStarted(ctx context.Context, ask, failed string) (node string, err error) {
-	c, what := g.bed.API(ask), fmt.Sprintf("the start of guest %s, which has local files", g.ID)
+// awaitStarted polls the node observer until the guest and its hook script have been started on a node other than
+// failed.
+func (g *Everyday) awaitStarted(ctx context.Context, observer, failed string) (node string, err error) {
+	c, what := g.testbed.API(observer), fmt.Sprintf("the start of guest %s, which has local files", g.ID)
 	err = Await(ctx, what, stepTimeout, func(ctx context.Context) error {
 		st, err := c.HAStatus(ctx)
 		i := slices.IndexFunc(st.Services, func(r api.HAResource) bool { return r.SID == model.VM.SID(g.ID) })
 		if i < 0 {
 			return cmp.Or(err, errors.New("it is not an HA resource"))
 		}
-		is, err := c.Guest(ctx, g.ID)
-		if r := st.Services[i]; r.Status != "started" || is.Status != "running" || is.Node == failed {
+		row, err := c.Guest(ctx, g.ID)
+		if r := st.Services[i]; r.Status != "started" || row.Status != "running" || row.Node == failed {
 			return cmp.Or(err, fmt.Errorf("it is %s on %s, and its HA status is %s %s",
-				is.Status, is.Node, r.Status, r.Reason))
+				row.Status, row.Node, r.Status, r.Reason))
 		}
-		node = is.Node
-		calls, _ := os.ReadFile(g.bed.lab.path(node, hookLog)) // there may be none yet
+		node = row.Node
+		calls, _ := os.ReadFile(g.testbed.lab.path(node, hookLog)) // there may be none yet
 		if want := fmt.Sprintf("%s pre-start\n%[1]s post-start\n", g.ID); !strings.Contains(string(calls), want) {
 			return fmt.Errorf("it runs on %s, but its hook script has not run there", node)
 		}
@@ -111,4 +113,4 @@ func (g *Everyday) awaitStarted(ctx context.Context, ask, failed string) (node s
 }
 
 // Remove destroys the guest. Its node must have returned.
-func (g *Everyday) Remove(ctx context.Context) error { return g.bed.destroy(ctx, g.ID, volume{}) }
+func (g *Everyday) Remove(ctx context.Context) error { return g.testbed.destroy(ctx, g.ID, volume{}) }

@@ -25,25 +25,26 @@ import (
 )
 
 const (
-	// twinDir holds the sockets of the guest that no agent knows.
-	twinDir  = "/run/sauh-study"
-	twinSlot = 2
+	// baselineDir holds the sockets of the baseline VM.
+	baselineDir  = "/run/sauh-study"
+	baselineSlot = 2
 )
 
-// twin is a copy of a guest that runs in the lab without Sauh, as the baseline for live migration.
-type twin struct {
+// baselineVM is a copy of a guest that runs in the lab without Sauh. It is migrated with bare QMP commands, as the
+// baseline for Sauh's live migration.
+type baselineVM struct {
 	*Guest
-	of   *Guest
-	qemu qemu.Spec
-	node string
-	pid  int // on this machine
+	original *Guest
+	qemu     qemu.Spec
+	node     string
+	pid      int // on this machine
 }
 
-// Twin returns a responding guest with the same QEMU arguments as g, except for its identity. g must be a probe guest
-// on the lab's shared directory, and as new as the twin.
+// BaselineVM returns a responding VM with the same QEMU arguments as g, except for its ID and addresses. g must be a
+// probe guest on the lab's shared directory that has done no more work than the baseline VM.
 func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
-	if b.twin != nil && b.twin.of == g {
-		return b.twin.Guest, nil
+	if b.baseline != nil && b.baseline.original == g {
+		return b.baseline.Guest, nil
 	}
 	if err := b.RemoveTwin(ctx); err != nil {
 		return nil, err
@@ -52,12 +53,12 @@ func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &twin{
-		Guest: &Guest{identity: b.lab.identity(twinSlot), spec: g.spec, home: g.home, away: g.away}, of: g, node: node,
+	t := &baselineVM{
+		Guest: &Guest{identity: b.lab.identity(baselineSlot), spec: g.spec, home: g.home, away: g.away}, original: g, node: node,
 	}
 	t.ID = t.id
 	disk := "twin.raw"
-	if t.qemu, err = b.lab.twinSpec(g, t.Guest, node, provision.NAS+"/"+disk); err != nil {
+	if t.qemu, err = b.lab.baselineSpec(g, t.Guest, node, provision.NAS+"/"+disk); err != nil {
 		return nil, fmt.Errorf("read the QEMU configuration of %s: %w", g.Name(), err)
 	}
 	disk = filepath.Join(b.lab.lab.NAS(), disk)
@@ -67,36 +68,37 @@ func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
 	if t.pid, _, err = b.lab.launch(ctx, node, t.qemu); err != nil {
 		return nil, fmt.Errorf("start %s on %s: %w", t.Name(), node, err)
 	}
-	b.twin = t
-	b.Recorder.place(t.Guest, node, b.Now())
+	b.baseline = t
+	b.Recorder.setLocation(t.Guest, node, b.Now())
 	if err := b.startEcho(t.Guest); err != nil {
 		return nil, err
 	}
 	return t.Guest, b.AwaitResponse(ctx, t.Guest)
 }
 
-// TwinNode returns the node that runs the twin, which must exist.
-func (b *Bed) TwinNode() string { return b.twin.node }
+// BaselineVMNode returns the node that runs the baseline VM, which must exist.
+func (b *Bed) TwinNode() string { return b.baseline.node }
 
-// RemoveTwin kills the twin's processes, if there is one.
+// RemoveBaselineVM kills the baseline VM's processes, if there is such a VM.
 func (b *Bed) RemoveTwin(ctx context.Context) error {
-	t := b.twin
-	if b.twin = nil; t == nil {
+	t := b.baseline
+	if b.baseline = nil; t == nil {
 		return nil
 	}
 	t.stopProbes()
-	b.Recorder.place(t.Guest, "", b.Now())
+	b.Recorder.setLocation(t.Guest, "", b.Now())
 	var errs []error
 	for _, node := range b.Nodes() {
-		if pid, err := b.lab.twinPID(node); err == nil {
+		if pid, err := b.lab.baselinePID(node); err == nil {
 			errs = append(errs, awaitExit(ctx, pid, func() error { return syscall.Kill(pid, syscall.SIGKILL) }))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// twinSpec reads what a guest was started from, out of its agent's state file, and gives it the twin's identity.
-func (l *Lab) twinSpec(g, twin *Guest, node, disk string) (qemu.Spec, error) {
+// baselineSpec reads the QEMU spec of g from its agent's state file, and gives it the baseline VM's ID, disk and
+// addresses.
+func (l *Lab) baselineSpec(g, baseline *Guest, node, disk string) (qemu.Spec, error) {
 	var state struct {
 		Spec qemu.Spec `json:"spec"`
 	}
@@ -108,8 +110,8 @@ func (l *Lab) twinSpec(g, twin *Guest, node, disk string) (qemu.Spec, error) {
 	if len(s.Disks) != 1 || len(s.NICs) != 1 {
 		return s, cmp.Or(err, fmt.Errorf("it has %d disks and %d NICs instead of one each", len(s.Disks), len(s.NICs)))
 	}
-	s.VMID, s.Name, s.RunDir, s.Incoming, s.Paused = twin.ID, "probe"+twin.ID.String(), twinDir, false, false
-	s.Disks[0].Path, s.NICs[0].Tap, s.NICs[0].MAC = disk, qemu.TapName(twin.ID, 0), twin.mac()
+	s.VMID, s.Name, s.RunDir, s.Incoming, s.Paused = baseline.ID, "probe"+baseline.ID.String(), baselineDir, false, false
+	s.Disks[0].Path, s.NICs[0].Tap, s.NICs[0].MAC = disk, qemu.TapName(baseline.ID, 0), baseline.mac()
 	s.UUID, s.VMGenID = otherID(s.UUID), otherID(s.VMGenID)
 	return s, err
 }
@@ -126,8 +128,8 @@ func otherID(id string) string {
 	return id[:len(id)-1] + last
 }
 
-// launch starts QEMU on a node. It returns the process, and the moment at which the helper in the node was ready: its
-// own start is no part of a migration.
+// launch starts QEMU on a node through a helper process. It returns QEMU's PID and the time at which the helper was
+// ready, so that the helper's own start-up does not count as migration time.
 func (l *Lab) launch(ctx context.Context, node string, s qemu.Spec) (pid int, ready time.Duration, err error) {
 	cmd := l.lab.Exec(ctx, node, "sauh", "study", "launch")
 	var stderr bytes.Buffer
@@ -141,20 +143,20 @@ func (l *Lab) launch(ctx context.Context, node string, s qemu.Spec) (pid int, re
 		return 0, 0, err
 	}
 	_, err = bufio.NewReader(out).ReadString('\n')
-	ready = l.bed.Now()
+	ready = l.testbed.Now()
 	if err = errors.Join(err, json.NewEncoder(in).Encode(s), in.Close(), cmd.Wait()); err != nil {
 		return 0, 0, fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderr.Bytes()))
 	}
-	pid, err = l.twinPID(node)
+	pid, err = l.baselinePID(node)
 	return pid, ready, err
 }
 
-func (l *Lab) twinPID(node string) (int, error) {
+func (l *Lab) baselinePID(node string) (int, error) {
 	pids, err := sys.CgroupProcesses(l.lab.Cgroup(node))
 	for _, pid := range pids {
 		args, _ := sys.ProcessArgs(pid) // it may have exited
 		if len(args) > 0 && strings.Contains(args[0], "qemu-system") &&
-			strings.Contains(strings.Join(args, " "), twinDir+"/") {
+			strings.Contains(strings.Join(args, " "), baselineDir+"/") {
 			return pid, nil
 		}
 	}
@@ -198,7 +200,7 @@ func Launch(ctx context.Context, in io.Reader, out io.Writer) error {
 	cmd := exec.CommandContext(ctx, qemu.Binary, append(qemu.Argv(s), "-daemonize")...)
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	// A file, because a pipe would be held open by the process in the background.
+	// Use a file, because the daemonized QEMU would keep a pipe open.
 	stderr, err := os.Create(filepath.Join(s.RunDir, s.VMID.String()+".stderr"))
 	if err != nil {
 		return err

@@ -3,8 +3,8 @@
 // It knows no experiment and judges nothing. It measures from outside: it uses the public API, and prefers the probes
 // where both could provide a value. All times count from the start of the [Recorder].
 //
-// Invariant: after [Bed.Close], no guest, file, process or fault of the study is left. Start reading with [Bed] and
-// [Site].
+// Invariant: after [Testbed.Close], no guest, file, process or fault of the study is left. Start reading with [Testbed]
+// and [Site].
 package testbed
 
 import (
@@ -30,7 +30,7 @@ import (
 // The timeouts only guard against hangs.
 const (
 	requestTimeout = 30 * time.Second
-	// stepTimeout is for what takes seconds, or a minute on a busy machine without KVM.
+	// stepTimeout is for steps that take seconds, or a minute on a busy machine without KVM.
 	stepTimeout = 3 * time.Minute
 	// longTimeout covers the copy of a cloud image, its first boot without KVM, and the boot of a server.
 	longTimeout  = 15 * time.Minute
@@ -39,7 +39,7 @@ const (
 
 // Site is where a study runs: a [Lab] or a [Cluster].
 type Site interface {
-	// Storages begins with the one for the experiments that do not compare storages.
+	// Storages returns the site's storages. The first is used by the experiments that do not compare storages.
 	Storages() []result.Storage
 	// FenceMethods are those whose recovery can be measured.
 	FenceMethods() []string
@@ -47,7 +47,7 @@ type Site interface {
 	Check(result.Spec) error
 
 	machines
-	guestPlan
+	guestPlacement
 	faults
 }
 
@@ -65,12 +65,12 @@ type machines interface {
 	saveLogs(ctx context.Context, dir string) error
 }
 
-// guestPlan says where and how guests are created.
-type guestPlan interface {
+// guestPlacement decides where and how guests are created.
+type guestPlacement interface {
 	prepareStorage(ctx context.Context, name string) (volume, error)
 	identity(slot int) identity
-	// pair returns the node that faults should hit, and another one that can run the guest.
-	pair(api.ClusterStatus) (home, away string)
+	// guestNodes returns the node that faults should hit (home), and another node that can run the guest (away).
+	guestNodes(api.ClusterStatus) (home, away string)
 }
 
 // faults takes nodes and links away and brings them back.
@@ -86,21 +86,21 @@ type faults interface {
 	) (node string, at time.Duration, ok bool)
 }
 
-// volume says how to create a disk on a storage.
+// volume describes a storage and how to create a disk on it.
 type volume struct {
 	result.Storage
 	id, format string // id is the name in storage.cfg; format may be ""
-	// staging is a storage to which images can be uploaded.
-	staging string
-	// templates is one to which container templates can be uploaded, or "".
-	templates string
-	// containers: it holds the volumes of containers, on the user's cluster.
-	containers bool
+	// uploadStorage is a storage to which images can be uploaded.
+	uploadStorage string
+	// templateStorage is a storage to which container templates can be uploaded, or "".
+	templateStorage string
+	// allowsContainers is set if the storage accepts container volumes. It is used only on the user's cluster.
+	allowsContainers bool
 	// freeBytes is the lesser of the two nodes' free space, on the user's cluster.
 	freeBytes int64
 }
 
-// identity is a guest's place in the cluster and its network.
+// identity is a guest's ID and network settings.
 type identity struct {
 	id      model.VMID
 	address netip.Prefix
@@ -109,7 +109,7 @@ type identity struct {
 	network string
 }
 
-// Config says what a Bed runs and where it writes.
+// Config says what a Testbed runs on and where it writes.
 type Config struct {
 	Site Site
 	// StudyID marks the guests and uploaded files.
@@ -123,32 +123,32 @@ type Config struct {
 	Logf func(format string, args ...any)
 }
 
-// Bed is a running site. Its methods are for one goroutine.
+// Testbed is a running site with the study's guests. Its methods are not safe for concurrent use.
 type Bed struct {
 	Config
-	lab     *Lab // nil on the user's cluster
-	members []model.Node
-	guests  map[int]*Guest // by slot
-	volumes map[string]volume
-	twin    *twin
-	fencing string
-	// unswept are the study's guests whose removal has begun, and which can still have volumes.
-	unswept map[model.VMID]bool
+	lab      *Lab // nil on the user's cluster
+	members  []model.Node
+	guests   map[int]*Guest // by slot
+	volumes  map[string]volume
+	baseline *baselineVM
+	fencing  string
+	// pendingCleanup holds the study's guests whose removal has begun, and which may still have volumes.
+	pendingCleanup map[model.VMID]bool
 	// probeImage is the path of the probe guest's image, once it is built.
 	probeImage string
-	// everydayCount counts the everyday guests so far.
-	everydayCount model.VMID
+	// localFilesGuestCount is the number of LocalFilesGuests created so far.
+	localFilesGuestCount model.VMID
 
-	background context.Context
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup
+	backgroundCtx context.Context
+	cancel        context.CancelFunc
+	wg            sync.WaitGroup
 }
 
-// Open starts the site and waits until its cluster is healthy. The caller closes the Bed, also after an error.
+// Open starts the site and waits until its cluster is healthy. The caller closes the Testbed, even after an error.
 func Open(ctx context.Context, c Config) (*Bed, error) {
-	b := &Bed{Config: c, guests: map[int]*Guest{}, volumes: map[string]volume{}, unswept: map[model.VMID]bool{}}
+	b := &Bed{Config: c, guests: map[int]*Guest{}, volumes: map[string]volume{}, pendingCleanup: map[model.VMID]bool{}}
 	b.lab, _ = c.Site.(*Lab)
-	b.background, b.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	b.backgroundCtx, b.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	err := os.MkdirAll(filepath.Join(c.Out, "probes"), 0o755)
 	if err != nil {
 		return b, err
@@ -157,10 +157,10 @@ func Open(ctx context.Context, c Config) (*Bed, error) {
 		return b, err
 	}
 	if cluster, ok := c.Site.(*Cluster); ok {
-		if err := b.removeOwnGuests(ctx); err != nil { // of a run that was killed
+		if err := b.removeOwnGuests(ctx); err != nil { // left by a run that was killed
 			return b, err
 		}
-		if err := cluster.claim(ctx); err != nil {
+		if err := cluster.checkAddressAndPickID(ctx); err != nil {
 			return b, err
 		}
 	}
@@ -168,7 +168,7 @@ func Open(ctx context.Context, c Config) (*Bed, error) {
 		return b, err
 	}
 	b.Recorder.setNodes(b.Nodes())
-	b.wg.Go(func() { b.pollQuorum(b.background) })
+	b.wg.Go(func() { b.pollQuorum(b.backgroundCtx) })
 	return b, nil
 }
 
@@ -220,7 +220,8 @@ func (b *Bed) Others(node string) []string {
 // API returns the client for a node's own agent. It is valid until the node boots again.
 func (b *Bed) API(node string) *client.Client { return b.Site.api(node) }
 
-// anyAPI is for requests outside faults, and for the cleanup after a node has failed to return.
+// anyAPI returns the client of a reachable node. It is for requests outside faults, and for the cleanup after a node
+// has failed to return.
 func (b *Bed) anyAPI() *client.Client { return b.API(b.reachable()[0].Name) }
 
 // reachable returns the members, except for those of the user's cluster whose fault is not repaired.
@@ -283,18 +284,18 @@ func (b *Bed) LogDirs() (dirs []string) {
 
 // Await polls check until it returns nil. The error after the timeout has the last reason.
 func Await(ctx context.Context, what string, timeout time.Duration, check func(context.Context) error) error {
-	limited, cancel := context.WithTimeout(ctx, timeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var reason error
 	for {
-		err := check(limited)
+		err := check(timeoutCtx)
 		if err == nil {
 			return nil
 		}
-		if reason == nil || limited.Err() == nil { // a cancelled attempt is less informative than the previous one
+		if reason == nil || timeoutCtx.Err() == nil { // a cancelled attempt is less informative than the previous one
 			reason = err
 		}
-		if wait.Sleep(limited, pollInterval) {
+		if wait.Sleep(timeoutCtx, pollInterval) {
 			continue
 		}
 		if ctx.Err() != nil {
@@ -304,10 +305,10 @@ func Await(ctx context.Context, what string, timeout time.Duration, check func(c
 	}
 }
 
-// every calls f at once and then at an interval, until the returned function is called or the Bed is closed. That
+// every calls f at once and then at an interval, until the returned function is called or the Testbed is closed. That
 // function waits for f, and is idempotent.
 func (b *Bed) every(interval time.Duration, f func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(b.background)
+	ctx, cancel := context.WithCancel(b.backgroundCtx)
 	done := make(chan struct{})
 	b.wg.Go(func() {
 		defer close(done)
