@@ -113,7 +113,8 @@ func newIdentity(address string) (identity, error) {
 	}, nil
 }
 
-// serve starts the BMC, which runs until ctx is done. With the fault "wrong", the BMC controls the node other instead.
+// serve starts the BMC, which runs until ctx is done. other is the node that it controls instead under the fault
+// "wrong".
 func (c *controller) serve(ctx context.Context, other *node) error {
 	c.redfish.Other = bmcMachine{other}
 	if err := c.reconcile(); err != nil {
@@ -149,7 +150,7 @@ func (c *controller) reconcile() error {
 	return errors.Join(c.ipmi.kill(), c.setAddress(false))
 }
 
-// setAddress is idempotent.
+// setAddress adds or removes the BMC's address. It is idempotent.
 func (c *controller) setAddress(present bool) error {
 	link, err := netlink.LinkByName(string(Mgmt))
 	if err != nil {

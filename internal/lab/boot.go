@@ -172,8 +172,8 @@ func setUpMounts(spec bootSpec) error {
 
 // prepareContainers sets up what containers need on a real node.
 func prepareContainers() error {
-	// A user namespace may mount proc and sysfs only if they are fully visible somewhere, and the lab covers files in
-	// them.
+	// A user namespace may mount proc and sysfs only if they are fully visible somewhere. The lab mounts over files in
+	// the usual ones, so mount a second, uncovered pair.
 	const hidden = "/run/lab-uncovered"
 	if err := os.Mkdir(hidden, 0o700); err != nil {
 		return err
@@ -192,7 +192,7 @@ func prepareContainers() error {
 			return err
 		}
 	}
-	// As under systemd, so that the containers' mount namespaces do not keep a storage mounted.
+	// Make the mounts shared, as systemd does, so that the containers' mount namespaces do not keep a storage mounted.
 	return unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, "")
 }
 

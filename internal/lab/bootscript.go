@@ -25,7 +25,7 @@ const (
 // a node runs it at each boot, before its units and before its NICs have a carrier; the lab runs it when it starts,
 // before the nodes boot. Daemons that the script starts keep running. It must be safe to run twice.
 func (r *Lab) SetBootScript(ctx context.Context, node, script string) error {
-	if _, err := r.call(ctx, request{Op: "exec", Node: node}); err != nil { // the node exists and is on
+	if _, err := r.call(ctx, request{Op: "exec", Node: node}); err != nil { // check that the node exists and is on
 		return err
 	}
 	file, inside := filepath.Join(nodesPath(r.dir), node, "etc", bootScriptName), nodeBootScript

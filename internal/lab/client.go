@@ -28,15 +28,15 @@ type Lab struct {
 	started *os.Process
 }
 
-// pointer records the location of a named lab.
-type pointer struct {
+// labLocation records the directory and cgroup of a named lab.
+type labLocation struct {
 	Dir    string `json:"dir"`
 	Cgroup string `json:"cgroup"`
 }
 
-func readPointer(name string) (pointer, error) {
-	p := pointer{Dir: filepath.Join(StateRoot, name)}
-	text, err := os.ReadFile(pointerPath(name))
+func readLocation(name string) (labLocation, error) {
+	p := labLocation{Dir: filepath.Join(StateRoot, name)}
+	text, err := os.ReadFile(locationPath(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		root, err := sys.Cgroup2Root()
 		if err != nil {
@@ -52,7 +52,7 @@ func readPointer(name string) (pointer, error) {
 
 // DataDir returns the data directory of an existing lab, or "".
 func DataDir(name string) string {
-	if p, err := readPointer(name); err == nil && exists(configPath(p.Dir)) {
+	if p, err := readLocation(name); err == nil && exists(configPath(p.Dir)) {
 		return p.Dir
 	}
 	return ""
@@ -67,7 +67,7 @@ func Open(ctx context.Context, name string) (*Lab, error) {
 	if err := needRoot(); err != nil {
 		return nil, err
 	}
-	p, err := readPointer(name)
+	p, err := readLocation(name)
 	if err != nil {
 		return nil, err
 	}

@@ -122,8 +122,8 @@ func validateName(name string) error {
 	return nil
 }
 
-// complete fills in the defaults and runs the checks that do not depend on the host.
-func (c Config) complete() (Config, error) {
+// withDefaults fills in the defaults and runs the checks that do not depend on the host.
+func (c Config) withDefaults() (Config, error) {
 	if c.Name == "" {
 		c.Name = DefaultName
 	}
@@ -178,16 +178,16 @@ func validateUnits(units []Unit) error {
 
 // Paths of a lab's files.
 
-func controlPath(dir string) string  { return filepath.Join(dir, "control.sock") }
-func configPath(dir string) string   { return filepath.Join(dir, "room.json") }
-func logPath(dir string) string      { return filepath.Join(dir, "room.log") }
-func binaryPath(dir string) string   { return filepath.Join(dir, "sauh") }
-func nasPath(dir string) string      { return filepath.Join(dir, "nas") }
-func nodesPath(dir string) string    { return filepath.Join(dir, "nodes") }
-func setupPath(dir string) string    { return filepath.Join(dir, "setup") }
-func runPath(dir string) string      { return filepath.Join(dir, "run") }
-func cgroupName(name string) string  { return "sauh-lab-" + name }
-func pointerPath(name string) string { return filepath.Join("/run/sauh-lab", name+".json") }
+func controlPath(dir string) string   { return filepath.Join(dir, "control.sock") }
+func configPath(dir string) string    { return filepath.Join(dir, "room.json") }
+func logPath(dir string) string       { return filepath.Join(dir, "room.log") }
+func binaryPath(dir string) string    { return filepath.Join(dir, "sauh") }
+func nasPath(dir string) string       { return filepath.Join(dir, "nas") }
+func nodesPath(dir string) string     { return filepath.Join(dir, "nodes") }
+func setupPath(dir string) string     { return filepath.Join(dir, "setup") }
+func runPath(dir string) string       { return filepath.Join(dir, "run") }
+func cgroupName(name string) string   { return "sauh-lab-" + name }
+func locationPath(name string) string { return filepath.Join("/run/sauh-lab", name+".json") }
 
 func (c Config) runsAgents() bool {
 	return slices.ContainsFunc(c.Units, func(u Unit) bool { return u.Name == "sauh-agent" })

@@ -77,7 +77,7 @@ func TestParseUnit(t *testing.T) {
 }
 
 func TestConfigDefaultsAndValidation(t *testing.T) {
-	c, err := Config{}.complete()
+	c, err := Config{}.withDefaults()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +86,7 @@ func TestConfigDefaultsAndValidation(t *testing.T) {
 	if diff := cmp.Diff(want, c); diff != "" {
 		t.Errorf("defaults (-want +got):\n%s", diff)
 	}
-	_, err = Config{Name: "Über"}.complete()
+	_, err = Config{Name: "Über"}.withDefaults()
 	if want := `name: "Über" is not a valid lab name: use lower-case letters, digits and '-', ` +
 		`at most 20 characters`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)

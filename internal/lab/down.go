@@ -26,7 +26,7 @@ func Down(ctx context.Context, name string, keepData bool) ([]string, error) {
 	if err := needRoot(); err != nil {
 		return nil, err
 	}
-	p, err := readPointer(name)
+	p, err := readLocation(name)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +39,7 @@ func Down(ctx context.Context, name string, keepData bool) ([]string, error) {
 	if err != nil {
 		return removed, fmt.Errorf("remove lab %q: %w", name, err)
 	}
-	return removed, errors.Join(remove(pointerPath(name)), removeIfEmpty(filepath.Dir(pointerPath(name))))
+	return removed, errors.Join(remove(locationPath(name)), removeIfEmpty(filepath.Dir(locationPath(name))))
 }
 
 // removeCgroup kills all processes in the cgroup and removes it. The supervisor is pid 1 of a pid namespace and the
@@ -92,7 +92,8 @@ func removeDir(dir string, keepData bool) ([]string, error) {
 	if err := removeIfEmpty(dir); err != nil {
 		return nil, err
 	}
-	return []string{dir}, nil // StateRoot stays: processes in the lab's system have it mounted
+	// StateRoot stays, because it is a mount point for processes in the lab's Debian system (package system)
+	return []string{dir}, nil
 }
 
 func remove(path string) error {

@@ -25,7 +25,7 @@ const (
 	internetNameserver = "10.10.3.3"
 )
 
-// internetRules hide the lab's addresses behind the only one that slirp4netns serves.
+// internetRules masquerade the lab's addresses, because slirp4netns serves only one address.
 const internetRules = `table ip sauh_lab_internet
 delete table ip sauh_lab_internet
 table ip sauh_lab_internet {

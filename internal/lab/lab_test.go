@@ -460,7 +460,7 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 					t.Errorf("BMC %d still exists: %v", pid, err)
 				}
 			}
-			for _, path := range []string{c.Dir, pointerPath(c.Name)} {
+			for _, path := range []string{c.Dir, locationPath(c.Name)} {
 				if exists(path) {
 					t.Errorf("%s still exists", path)
 				}
@@ -527,7 +527,7 @@ func TestUpRefusesAndChangesNothing(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), c.wantErr) || c.kind != nil && !errors.Is(err, c.kind) {
 			t.Errorf("%s: %v", what, err)
 		}
-		if exists(good.Dir) || len(observeHost(t, good).Cgroups) != 0 || exists(pointerPath(good.Name)) {
+		if exists(good.Dir) || len(observeHost(t, good).Cgroups) != 0 || exists(locationPath(good.Name)) {
 			t.Errorf("%s: something is left behind", what)
 		}
 	}

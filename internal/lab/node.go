@@ -137,7 +137,7 @@ func (n *node) run(ctx context.Context) {
 				n.handleSignal(ctx, s)
 			}
 		case st := <-ended:
-			n.initEnded(ctx, st)
+			n.handleInitExit(ctx, st)
 		}
 	}
 }
@@ -158,7 +158,7 @@ func (n *node) power(ctx context.Context, a PowerAction) (PowerResult, error) {
 	res := PowerResult{Node: n.name}
 	var err error
 	doErr := n.do(ctx, func() { err = n.applyPower(ctx, a, &res) })
-	res.Power = n.report().Power
+	res.Power = n.currentStatus().Power
 	return res, errors.Join(doErr, err)
 }
 
@@ -172,7 +172,7 @@ func (n *node) applyPower(ctx context.Context, a PowerAction, res *PowerResult) 
 			if err := n.cutPower(ctx, res); err != nil {
 				return err
 			}
-			n.set(StateOff, "by command")
+			n.setPowerState(StateOff, "by command")
 		}
 		if a == PowerOff {
 			return nil
@@ -209,7 +209,7 @@ func (n *node) shutdown(ctx context.Context, reboot bool, res *PowerResult) erro
 	select {
 	case st := <-n.machine.ended:
 		res.Changed, res.CutAt = true, time.Now()
-		n.initEnded(ctx, st)
+		n.handleInitExit(ctx, st)
 		return nil
 	case <-limit.C:
 		return fmt.Errorf("shut down %s: its init did not stop the units; see its init.log", n.name)
@@ -223,7 +223,7 @@ func (n *node) shutdown(ctx context.Context, reboot bool, res *PowerResult) erro
 func (n *node) cutPower(ctx context.Context, res *PowerResult) error {
 	res.CutAt = time.Now()
 	for _, network := range AllNetworks.each() {
-		if err := n.supervisor.switches.set(n.name, network, false); err != nil {
+		if err := n.supervisor.switches.setPort(n.name, network, false); err != nil {
 			return err
 		}
 	}
@@ -235,14 +235,14 @@ func (n *node) cutPower(ctx context.Context, res *PowerResult) error {
 
 // cleanUp waits until all processes of a killed node have exited, and removes its ports and cgroups.
 func (n *node) cleanUp(ctx context.Context, res *PowerResult) error {
-	limited, cancel := context.WithTimeout(ctx, killTimeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	select {
 	case <-n.machine.ended:
-	case <-limited.Done():
-		return fmt.Errorf("power off %s: its init did not exit: %w", n.name, limited.Err())
+	case <-timeoutCtx.Done():
+		return fmt.Errorf("power off %s: its init did not exit: %w", n.name, timeoutCtx.Err())
 	}
-	if err := sys.Cgroup(n.cgroup()).WaitEmpty(limited); err != nil {
+	if err := sys.Cgroup(n.cgroup()).WaitEmpty(timeoutCtx); err != nil {
 		return fmt.Errorf("power off %s: %w", n.name, err)
 	}
 	res.Killed = time.Since(res.CutAt)
@@ -266,39 +266,39 @@ func (n *node) cleanUp(ctx context.Context, res *PowerResult) error {
 func (n *node) handleSignal(ctx context.Context, s powerSignal) {
 	var res PowerResult
 	if err := n.cutPower(ctx, &res); err != nil {
-		n.set(StateFailed, err.Error())
+		n.setPowerState(StateFailed, err.Error())
 		return
 	}
 	if s.off {
-		n.set(StateOff, s.reason)
+		n.setPowerState(StateOff, s.reason)
 		return
 	}
 	n.reset(ctx, s.reason)
 }
 
-// initEnded handles the exit of pid 1. In a pid namespace, reboot(2) kills it with SIGHUP for a restart and with SIGINT
+// handleInitExit handles the exit of pid 1. In a pid namespace, reboot(2) kills it with SIGHUP for a restart and with SIGINT
 // for a power-off.
-func (n *node) initEnded(ctx context.Context, st unix.WaitStatus) {
-	n.machine.ended = replay(st)
+func (n *node) handleInitExit(ctx context.Context, st unix.WaitStatus) {
+	n.machine.ended = exitedWith(st)
 	var res PowerResult
 	if err := n.cutPower(ctx, &res); err != nil {
-		n.set(StateFailed, err.Error())
+		n.setPowerState(StateFailed, err.Error())
 		return
 	}
 	switch {
 	case st.Signaled() && st.Signal() == unix.SIGHUP:
 		n.reset(ctx, "rebooted itself")
 	case st.Signaled() && st.Signal() == unix.SIGINT:
-		n.set(StateOff, "powered itself off")
+		n.setPowerState(StateOff, "powered itself off")
 	case st.Signaled():
-		n.set(StateFailed, fmt.Sprintf("its init was killed by signal %d", st.Signal()))
+		n.setPowerState(StateFailed, fmt.Sprintf("its init was killed by signal %d", st.Signal()))
 	default:
-		n.set(StateFailed,
+		n.setPowerState(StateFailed,
 			fmt.Sprintf("its init exited with status %d, see %s", st.ExitStatus(), logPath(n.supervisor.config.Dir)))
 	}
 }
 
-func replay(st unix.WaitStatus) <-chan unix.WaitStatus {
+func exitedWith(st unix.WaitStatus) <-chan unix.WaitStatus {
 	ch := make(chan unix.WaitStatus, 1)
 	ch <- st
 	return ch
@@ -306,7 +306,7 @@ func replay(st unix.WaitStatus) <-chan unix.WaitStatus {
 
 func (n *node) reset(ctx context.Context, reason string) {
 	n.countReset(reason)
-	n.set(StateOff, reason)
+	n.setPowerState(StateOff, reason)
 	if !wait.Sleep(ctx, resetPause) {
 		return
 	}
@@ -330,7 +330,7 @@ func (n *node) boot(ctx context.Context, cardReset bool, res *PowerResult) error
 		n.mu.Lock()
 		n.status.Boots++
 		n.mu.Unlock()
-		n.set(StateOn, "")
+		n.setPowerState(StateOn, "")
 		n.supervisor.log.Printf("%s: on after %v", n.name, res.Booted)
 		return nil
 	}
@@ -340,7 +340,7 @@ func (n *node) boot(ctx context.Context, cardReset bool, res *PowerResult) error
 	} else {
 		n.powered.Store(false)
 	}
-	n.set(StateFailed, err.Error())
+	n.setPowerState(StateFailed, err.Error())
 	return err
 }
 
@@ -398,7 +398,7 @@ func (n *node) plugIn() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for network, up := range n.links {
-		if err := n.supervisor.switches.set(n.name, network, up); err != nil {
+		if err := n.supervisor.switches.setPort(n.name, network, up); err != nil {
 			return err
 		}
 	}
@@ -469,7 +469,7 @@ func (n *node) link(ctx context.Context, network Network, up bool) error {
 	var err error
 	doErr := n.do(ctx, func() {
 		for _, one := range network.each() {
-			if err = n.supervisor.switches.set(n.name, one, up); err != nil {
+			if err = n.supervisor.switches.setPort(n.name, one, up); err != nil {
 				return
 			}
 			n.mu.Lock()
@@ -480,8 +480,8 @@ func (n *node) link(ctx context.Context, network Network, up bool) error {
 	return errors.Join(doErr, err)
 }
 
-// open returns the node's namespaces and the cgroup for a program; see openInside.
-func (n *node) open(ctx context.Context) ([]*os.File, error) {
+// openNamespaces returns the node's namespaces and the cgroup for a program; see openInside.
+func (n *node) openNamespaces(ctx context.Context) ([]*os.File, error) {
 	var files []*os.File
 	err := model.Errorf(model.ErrUnavailable, "%s is powered off: run `sauh lab power %s on`", n.name, n.name)
 	doErr := n.do(ctx, func() {
@@ -492,7 +492,7 @@ func (n *node) open(ctx context.Context) ([]*os.File, error) {
 	return files, errors.Join(doErr, err)
 }
 
-func (n *node) set(power, reason string) {
+func (n *node) setPowerState(power, reason string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.status.Power, n.status.Why, n.status.Since = power, reason, time.Now()
@@ -509,7 +509,7 @@ func (n *node) countReset(reason string) {
 	n.status.Resets = append(n.status.Resets, ResetRecord{At: time.Now(), Why: reason})
 }
 
-func (n *node) report() NodeStatus {
+func (n *node) currentStatus() NodeStatus {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	st := n.status

@@ -19,9 +19,9 @@ const OutsideAddress = "192.0.2.1"
 // outsideRouter is the lab's own address in that network, on the interface outsidePort.
 const outsideRouter, outsidePort = "192.0.2.254", "outside"
 
-// Outside is a network namespace that plays the internet for a test. The nodes reach it by their default route. It has
-// a route to the management network only, so it can reply to a guest of a private network only through NAT. Nothing
-// connects it to the host's network.
+// Outside is a network namespace that stands in for the internet in a test. The nodes reach it by their default route.
+// It has a route only to the management network, so it can reply to a guest in a private network only through NAT.
+// Nothing connects it to the host's network.
 type Outside struct{ namespace *os.File }
 
 // AddOutside connects an [Outside] to the lab and gives the nodes a default route, also after a power cycle. A lab can

@@ -41,7 +41,7 @@ func (s *switches) restorePortRules() error {
 	return s.apply(s.drops)
 }
 
-// apply needs mu. It replaces the whole table in one transaction.
+// apply replaces the whole nftables table in one transaction. The caller holds mu.
 func (s *switches) apply(wanted map[Drop]bool) error {
 	if len(wanted) == 0 && len(s.drops) == 0 {
 		return nil

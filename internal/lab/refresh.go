@@ -9,15 +9,15 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// RefreshRoot makes a running node see what was installed in its system since the node booted. Its overlays cache
-// lookups, including those of files that did not exist; a remount drops that cache.
+// RefreshRoot makes a running node see the files that were installed in its underlying root file system since the node
+// booted. Its overlays cache lookups, including those of files that did not exist; a remount drops that cache.
 func (r *Lab) RefreshRoot(ctx context.Context, node string) error {
 	_, err := r.call(ctx, request{Op: "refresh", Node: node})
 	return err
 }
 
 func (n *node) refreshRoot(ctx context.Context) error {
-	files, err := n.open(ctx)
+	files, err := n.openNamespaces(ctx)
 	if err != nil {
 		return err
 	}

@@ -14,8 +14,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// A service is a program that works for a lab in the host's namespaces, and so has the host's network. It is in the
-// lab's cgroup, so Down ends it.
+// A service is a helper program of a lab that runs in the host's namespaces, and so has the host's network. It is in
+// the lab's cgroup, so Down kills it.
 
 func (r *Lab) serviceCgroup(name string) string {
 	return filepath.Join(r.cgroup, SupervisorName, name+".service")
@@ -71,7 +71,7 @@ func (r *Lab) startService(ctx context.Context, name string, argv []string) erro
 	if err != nil {
 		return err
 	}
-	go func() { _ = cmd.Wait() }() // in case this process outlives it
+	go func() { _ = cmd.Wait() }() // reap the service if this process outlives it
 	_ = ready.SetReadDeadline(time.Now().Add(upTimeout))
 	defer context.AfterFunc(ctx, func() { _ = ready.SetReadDeadline(time.Unix(1, 0)) })()
 	if _, err := ready.Read(make([]byte, 1)); err != nil {

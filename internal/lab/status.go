@@ -34,9 +34,9 @@ type PowerResult struct {
 	Power string `json:"power"` // the resulting state
 	// Changed is false if the node was in that state already.
 	Changed bool `json:"changed"`
-	// CutAt is when the power was cut; zero if it was not.
+	// CutAt is when the node lost power; zero if it did not.
 	CutAt time.Time `json:"cut_at,omitzero"`
-	// Killed is how long it took from the cut until no process of the node was left.
+	// Killed is how long it took from CutAt until no process of the node was left.
 	Killed time.Duration `json:"killed_ns,omitempty"`
 	// Booted is how long it took from power on until the units were started.
 	Booted time.Duration `json:"booted_ns,omitempty"`

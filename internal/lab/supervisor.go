@@ -252,7 +252,7 @@ func (s *supervisor) status() Status {
 	st := Status{Name: s.config.Name, Dir: s.config.Dir, Since: s.since, Drops: s.switches.dropped()}
 	st.Forward = s.forwards.address(len(s.nodes) + 1)
 	for _, n := range s.nodes {
-		node := n.report()
+		node := n.currentStatus()
 		node.Forward = s.forwards.address(n.index)
 		st.Nodes = append(st.Nodes, node)
 	}
@@ -268,7 +268,7 @@ func (s *supervisor) openNode(ctx context.Context, name string) ([]*os.File, err
 	if err != nil {
 		return nil, err
 	}
-	return n.open(ctx)
+	return n.openNamespaces(ctx)
 }
 
 func openInside(pid int, cgroup string) ([]*os.File, error) {

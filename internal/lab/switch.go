@@ -22,7 +22,7 @@ type switches struct {
 
 	mu    sync.Mutex
 	drops map[Drop]bool
-	// byPort: the kernel has no nftables for bridges, so the rules are attached to the ports.
+	// byPort is set if the kernel has no nftables for bridges, so the rules are attached to the ports.
 	byPort bool
 }
 
@@ -108,8 +108,8 @@ func (s *switches) unplug(node string) error {
 	return nil
 }
 
-// set brings a port up or down. It ignores a missing port.
-func (s *switches) set(node string, n Network, up bool) error {
+// setPort brings a port up or down. It ignores a missing port.
+func (s *switches) setPort(node string, n Network, up bool) error {
 	link, err := netlink.LinkByName(portName(node, n))
 	if errors.As(err, &netlink.LinkNotFoundError{}) {
 		return nil
@@ -142,7 +142,7 @@ func setUpLoopback() error {
 func addBridge(name string, mac net.HardwareAddr) error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name, attrs.HardwareAddr = name, mac
-	snooping := false // no querier here: snooping would forget groups
+	snooping := false // without an IGMP querier, snooping would expire multicast groups
 	bridge := &netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: &snooping}
 	if err := netlink.LinkAdd(bridge); err != nil {
 		return fmt.Errorf("create bridge %s: %w", name, err)

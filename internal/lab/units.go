@@ -146,7 +146,7 @@ func (u *units) watch(ctx context.Context, unit Unit, ended <-chan unix.WaitStat
 		next, err := u.start(unit)
 		if err != nil {
 			u.log.Printf("restart %s: %v", unit.Name, err)
-			next = replay(unix.WaitStatus(1 << 8)) // exit status 1: try again after the delay
+			next = exitedWith(unix.WaitStatus(1 << 8)) // exit status 1: try again after the delay
 		}
 		ended = next
 	}

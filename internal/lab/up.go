@@ -28,7 +28,7 @@ const upTimeout = 60 * time.Second
 // Up creates a lab and returns when all its nodes have booted and started their units. It requires root, and returns
 // model.ErrExists if the lab exists. On failure, it leaves nothing behind. The lab outlives this process.
 func Up(ctx context.Context, c Config) (*Lab, error) {
-	c, err := c.complete()
+	c, err := c.withDefaults()
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func Up(ctx context.Context, c Config) (*Lab, error) {
 		return nil, err
 	}
 	if c.runsAgents() {
-		// for all nodes; after an error, each agent probes and reports it
+		// Probe the accelerator once for all nodes. If that fails, each agent probes it again and reports the error.
 		_, _ = qemu.ProbeAccel(ctx, image.DefaultCacheDir)
 	}
 	if err := r.start(ctx, c); err != nil {
@@ -67,11 +67,11 @@ func Up(ctx context.Context, c Config) (*Lab, error) {
 // the host. Its remaining processes are killed. An earlier lab of that name keeps its data, directory and number of
 // nodes.
 func Restart(ctx context.Context, c Config) (*Lab, error) {
-	c, err := c.complete()
+	c, err := c.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	p, err := readPointer(c.Name)
+	p, err := readLocation(c.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (r *Lab) start(ctx context.Context, c Config) error {
 	} else if err != nil {
 		return fmt.Errorf("create cgroup: %w", err)
 	}
-	if err := writeJSON(pointerPath(c.Name), pointer{Dir: c.Dir, Cgroup: r.cgroup}); err != nil {
+	if err := writeJSON(locationPath(c.Name), labLocation{Dir: c.Dir, Cgroup: r.cgroup}); err != nil {
 		return err
 	}
 	if err := r.prepareDir(c); err != nil {
@@ -160,7 +160,7 @@ func (r *Lab) supervise(ctx context.Context, cgroup *os.File) error {
 		return err
 	}
 	defer ready.Close()
-	// No context: the lab outlives the caller's.
+	// The supervisor gets no context, because the lab outlives the caller.
 	//nolint:noctx // the process outlives the caller
 	cmd := exec.Command(binaryPath(r.dir), "lab", "internal", "room", r.dir)
 	cmd.Dir = "/"

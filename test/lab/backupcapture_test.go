@@ -79,7 +79,7 @@ func (r *testLab) suspend(node string, find func(string) ([]int, error)) (resume
 }
 
 // mustWriteMore waits for enough records to reach blocks that the guest has not written since the capture began.
-func (l *ledger) mustWriteMore() {
+func (l *writeVerifier) mustWriteMore() {
 	const records = 2 * 64 << 10 / 512
 	l.g.r.t.Helper()
 	for want := l.Acknowledged() + records; l.Acknowledged() < want; {
@@ -109,7 +109,7 @@ func (g *guest) mustBeReleased(node string) {
 	})
 }
 
-// mustBeConsistent compares the ledgers on the two raw disks of a stopped copy of a twin guest. The second disk may
+// mustBeConsistent compares the ledgers on the two raw disks of a stopped copy of a mirrorLedger guest. The second disk may
 // lack the last record.
 func (r *testLab) mustBeConsistent(id model.VMID) {
 	r.t.Helper()
@@ -128,7 +128,7 @@ func TestBackupAndCloneAreConsistentAndNeverStallTheGuest(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "storage set nas --content images,backup")
 	g := r.Guest(160)
-	g.twin, g.params = true, map[string]string{"virtio1": "nas:0.125,format=raw"}
+	g.mirrorLedger, g.params = true, map[string]string{"virtio1": "nas:0.125,format=raw"}
 	l := g.On("n1").Ledger()
 	l.mustWriteMore()
 
@@ -262,7 +262,7 @@ func TestBackupLetsReplicationContinue(t *testing.T) {
 	r.ownStorage()
 	r.Must("n1", "storage set nas --content images,backup")
 	g := r.Guest(165)
-	g.storage, g.twin, g.params = "own", true, map[string]string{"virtio1": "own:1,format=raw"}
+	g.storage, g.mirrorLedger, g.params = "own", true, map[string]string{"virtio1": "own:1,format=raw"}
 	l := g.On("n1").Ledger()
 	job := map[string]string{"target": "n2", "schedule": "every 2s"}
 	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "165-0", job); err != nil {

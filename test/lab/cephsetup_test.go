@@ -128,7 +128,7 @@ func TestCephSetupSurvivesNodeLossAndReturn(t *testing.T) {
 }
 
 // switchToNodeKeys switches a pool from a shared key to per-node keys while a guest runs on it.
-func (r *testLab) switchToNodeKeys(l *ledger) {
+func (r *testLab) switchToNodeKeys(l *writeVerifier) {
 	r.t.Helper()
 	r.Must("n1", "ceph pool create early --pgs 8 --no-storage")
 	r.Must("n1", "storage add rbd early --pool early")

@@ -142,7 +142,7 @@ func (c *haContainer) survive() {
 	for round := 1; round <= rounds && !t.Failed(); round++ {
 		for _, fault := range []struct {
 			name   string
-			inject func(lost string, l *ledger)
+			inject func(lost string, l *writeVerifier)
 		}{{"power cut", c.cutPower}, {"hung owner", c.hangOwner}} {
 			began, lost, l := time.Now(), c.owner, c.Ledger()
 			c.dirtyCache()
@@ -165,7 +165,7 @@ func (c *haContainer) dirtyCache() {
 	c.r.Shell(c.owner, fmt.Sprintf("sauh ct exec %s -- sh -c '%s' </dev/null", c.id, script))
 }
 
-func (c *haContainer) cutPower(lost string, l *ledger) {
+func (c *haContainer) cutPower(lost string, l *writeVerifier) {
 	r := c.r
 	r.PowerOff(lost)
 	c.mustLeave(lost)
@@ -184,7 +184,7 @@ func (c *haContainer) cutPower(lost string, l *ledger) {
 
 // hangOwner stops the owner's agent, and the storage daemon in the middle of its work. The daemon wakes as soon as the
 // container has another owner, and the agent when the successor has written.
-func (c *haContainer) hangOwner(lost string, l *ledger) {
+func (c *haContainer) hangOwner(lost string, l *writeVerifier) {
 	r, t := c.r, c.r.t
 	node := r.initOf(lost)
 	pids := testutil.Value(c.cgroup(lost).Child(sys.DiskCgroup).Procs())(t)

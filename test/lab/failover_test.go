@@ -34,7 +34,7 @@ func (r *testLab) failedOver(node string, g *guest, within time.Duration, ok fun
 
 // MustBeIntactUntil checks that every record acknowledged before the given time is present. It returns how many later
 // records were lost, and the time that they span.
-func (l *ledger) MustBeIntactUntil(at time.Time) (lost int, span time.Duration) {
+func (l *writeVerifier) MustBeIntactUntil(at time.Time) (lost int, span time.Duration) {
 	t := l.g.r.t
 	t.Helper()
 	until := probe.Now() - time.Since(at)

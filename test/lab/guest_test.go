@@ -44,8 +44,8 @@ type guest struct {
 	storage string
 	// diskOptions are the disk's options, each followed by a comma.
 	diskOptions string
-	// twin makes the guest write the ledger to virtio1 as well as virtio0.
-	twin bool
+	// mirrorLedger makes the guest write its verification records to virtio1 as well as virtio0.
+	mirrorLedger bool
 }
 
 // Guest returns a handle on a guest, which need not exist. IDs are 100 to 199 and form the last byte of the address.
@@ -166,9 +166,9 @@ func (g *guest) MustBe(status, node string, within time.Duration) {
 // create creates and starts the guest.
 func (g *guest) create(node string) {
 	g.r.t.Helper()
-	file := g.disk(image.Config{Quiet: true, Twin: g.twin})
+	file := g.disk(image.Config{Quiet: true, Twin: g.mirrorLedger})
 	options := g.diskOptions
-	if !strings.Contains(options, "format=") { // tests read the ledger from the file
+	if !strings.Contains(options, "format=") { // tests read the verification records from the file
 		options += "format=raw,"
 	}
 	params := map[string]string{
@@ -327,14 +327,15 @@ func (g *guest) MustRespond(within time.Duration) (st labguest.Stats) {
 	return st
 }
 
-// ledger is a client that writes records into the guest and keeps what was acknowledged.
-type ledger struct {
+// writeVerifier is a client that appends numbered records to a log on the guest's disk (the ledger), and remembers
+// which were acknowledged, so that lost writes can be detected.
+type writeVerifier struct {
 	g       *guest
 	out     history
 	running *probetest.Running[probe.LedgerSummary]
 }
 
-// history is the ledger client's log.
+// history is the output of a writeVerifier's probe.
 type history struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -352,14 +353,14 @@ func (h *history) Write(line []byte) (int, error) {
 }
 
 // Acknowledged is how many records the guest has acknowledged so far.
-func (l *ledger) Acknowledged() int {
+func (l *writeVerifier) Acknowledged() int {
 	l.out.mu.Lock()
 	defer l.out.mu.Unlock()
 	return l.out.acks
 }
 
 // MustProgress waits until the guest acknowledges more records.
-func (l *ledger) MustProgress(within time.Duration) {
+func (l *writeVerifier) MustProgress(within time.Duration) {
 	l.g.r.t.Helper()
 	before := l.Acknowledged()
 	l.g.r.Eventually(fmt.Sprintf("guest %d acknowledges records", l.g.id), within, func() error {
@@ -371,7 +372,7 @@ func (l *ledger) MustProgress(within time.Duration) {
 }
 
 // lastDisconnect distinguishes an unreachable guest ("connect to ledger") from a hung disk ("wait for ledger").
-func (l *ledger) lastDisconnect() string {
+func (l *writeVerifier) lastDisconnect() string {
 	l.out.mu.Lock()
 	defer l.out.mu.Unlock()
 	i := bytes.LastIndex(l.out.text.Bytes(), []byte(`{"kind":"`+probe.KindDisconnect))
@@ -385,10 +386,10 @@ func (l *ledger) lastDisconnect() string {
 // ledgerInterval keeps the ledger short enough to be read back quickly.
 const ledgerInterval = 20 * time.Millisecond
 
-// Ledger starts writing records and returns after the first acknowledgement.
-func (g *guest) Ledger() *ledger {
+// StartWriteVerifier starts writing records and returns after the first acknowledgement.
+func (g *guest) Ledger() *writeVerifier {
 	g.r.t.Helper()
-	l := &ledger{g: g}
+	l := &writeVerifier{g: g}
 	p := probe.NewLedger(probe.LedgerConfig{Target: g.ip, Interval: ledgerInterval}, &l.out)
 	l.running = startIn(g.r, p.Run)
 	l.MustProgress(waitTimeout)
@@ -410,7 +411,7 @@ func startIn[S any](r *testLab, run func(context.Context) (S, error)) *probetest
 
 // MustBeIntact stops writing and checks that every acknowledged record is unchanged on the guest's disk, and that there
 // was no other writer.
-func (l *ledger) MustBeIntact() probe.LedgerSummary {
+func (l *writeVerifier) MustBeIntact() probe.LedgerSummary {
 	t := l.g.r.t
 	t.Helper()
 	sum, err := l.running.Stop()
@@ -428,8 +429,8 @@ func stallOf(sum probe.LedgerSummary) time.Duration {
 	return time.Duration(sum.LongestMS * float64(time.Millisecond))
 }
 
-// verify checks the records of a ledger whose writer has stopped.
-func (l *ledger) verify() probe.Verdict {
+// verify reads the records back and checks them. The writer must have stopped.
+func (l *writeVerifier) verify() probe.Verdict {
 	t := l.g.r.t
 	t.Helper()
 	var h probe.History

@@ -26,7 +26,7 @@ const (
 func (r *testLab) hang(owner string, by barrier, guests ...*guest) {
 	r.t.Helper()
 	var old []process
-	var ledgers []*ledger
+	var ledgers []*writeVerifier
 	for _, g := range guests {
 		old, ledgers = append(old, g.QEMU()), append(ledgers, g.Ledger())
 		if by == byBlocklist {

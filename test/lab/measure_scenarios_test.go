@@ -113,7 +113,7 @@ func networksGone(hold time.Duration) scenario {
 func (r *testLab) isolateAll(hold time.Duration) time.Duration {
 	type before struct {
 		g    *guest
-		l    *ledger
+		l    *writeVerifier
 		qemu process
 		boot string
 	}

@@ -49,7 +49,7 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	r.Must("n3", "vm create 104 --name waits --memory 64")
 	r.Must("n3", "api put /nodes/n3/qemu/103/config onboot=1")
 	kept := map[*guest]int{managed: managed.QEMU().pid, local: local.QEMU().pid}
-	ledgers := []*ledger{managed.Ledger(), lost.Ledger()}
+	ledgers := []*writeVerifier{managed.Ledger(), lost.Ledger()}
 	r.Refused("n1", "cluster recover --yes", "has quorum")
 
 	r.PowerOff("n2")

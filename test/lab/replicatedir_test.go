@@ -51,7 +51,7 @@ func TestGuestOnDirectoryStorageFailsOverToItsReplica(t *testing.T) {
 
 // partitionFromReplica isolates n1, which runs a writing HA guest that is replicated to n2. The guest keeps writing
 // there until the lease expires, so n1 returns with a diverged disk.
-func (g *guest) partitionFromReplica(l *ledger) (f api.Failover) {
+func (g *guest) partitionFromReplica(l *writeVerifier) (f api.Failover) {
 	r := g.r
 	r.t.Helper()
 	r.Unplug("n1")

@@ -124,7 +124,7 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 	r.SyncNow("n2", "102-0")
 	moving := r.ProbeContainer(103, "n3", nil)
 	staying := r.ProbeContainer(104, "n2", map[string]string{"mp0": "/tmp,mp=/mnt"})
-	boots, ledgers := map[*guest]string{}, map[*guest]*ledger{}
+	boots, ledgers := map[*guest]string{}, map[*guest]*writeVerifier{}
 	for g := range homes {
 		boots[g], ledgers[g] = g.MustRespond(waitTimeout).BootID, g.Ledger()
 	}

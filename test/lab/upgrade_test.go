@@ -134,7 +134,7 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	r := openPrevious(t, previous)
 	resident, migrating := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n2").WithHA()
 	guests := []*guest{resident, migrating}
-	boots, ledgers := map[model.VMID]string{}, map[model.VMID]*ledger{}
+	boots, ledgers := map[model.VMID]string{}, map[model.VMID]*writeVerifier{}
 	for _, g := range guests {
 		boots[g.id], ledgers[g.id] = g.MustRespond(waitTimeout).BootID, g.Ledger()
 	}

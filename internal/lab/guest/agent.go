@@ -94,7 +94,7 @@ func (g *Guest) agent(powerOff func()) *qga.Server {
 			powerOff()
 			return nil, qga.ErrNoResponse
 		},
-		// There is no file system to freeze: the ledger is on the raw disk.
+		// There is no file system to freeze, because the guest writes only to the raw disk.
 		"guest-fsfreeze-status": func(json.RawMessage) (any, error) { return qga.Thawed, nil },
 		"guest-fstrim": func(json.RawMessage) (any, error) {
 			return map[string]any{"paths": []any{}}, trimUnused()
@@ -149,7 +149,7 @@ func (v agentConn) Write(b []byte) (int, error) {
 
 // setAgent makes the guest agent unresponsive (/agent?silent=1) or responsive again.
 func (g *Guest) setAgent(w http.ResponseWriter, r *http.Request) {
-	silent, err := number(r.URL.Query(), "silent", 0, 0, 1)
+	silent, err := intParam(r.URL.Query(), "silent", 0, 0, 1)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return

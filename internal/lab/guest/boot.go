@@ -25,7 +25,7 @@ const (
 	console    = "/dev/ttyS0"
 	netIf      = "eth0"
 	deviceWait = 10 * time.Second
-	// readBuffer is how much of the ledger is read at once.
+	// readBuffer is how many bytes of the ledger (the write verification records) are read at once.
 	readBuffer = 1 << 20
 )
 
@@ -78,7 +78,7 @@ func runServices(ctx context.Context, c Config, boot ledger.BootID, booted time.
 			return err
 		}
 		defer second.Close()
-		region = twin{region, &section{f: second, off: LedgerOffset}}
+		region = mirroredDevice{region, &section{f: second, off: LedgerOffset}}
 	}
 	service := NewLedgerService(region, LedgerSize, boot, buffers[:readBuffer])
 	g := New(c, boot, booted, service, freeMiB()*3/4, kernelFaults())
@@ -107,8 +107,8 @@ func runServices(ctx context.Context, c Config, boot ledger.BootID, booted time.
 		wg.Go(func() { logError(watchButton(ctx, f, stop)) })
 	}
 	wg.Go(func() { logError(g.serveAgent(ctx, stop)) })
-	logError(useNewMemory(systemDir))
-	wg.Go(func() { logError(useNewCPUs(ctx, systemDir)) })
+	logError(onlineHotpluggedMemory(systemDir))
+	wg.Go(func() { logError(onlineHotpluggedCPUs(ctx, systemDir)) })
 	wg.Go(func() { logError(service.Open(time.Now, buffers[readBuffer:])) })
 	fmt.Fprintf(tty, "%s %s %s\n", ReadyPrefix, c.Hostname, c.IP.Addr())
 	if !c.Quiet {

@@ -25,7 +25,8 @@ type Config struct {
 	Gateway  netip.Addr   `json:"gateway,omitzero"` // optional
 	Hostname string       `json:"hostname"`         // a DNS label
 	Quiet    bool         `json:"quiet,omitempty"`  // no prompt on the serial port
-	Twin     bool         `json:"twin,omitempty"`   // also write each ledger record to a second disk of the same size
+	// also write each write verification record (see package ledger) to a second disk of the same size
+	Twin bool `json:"twin,omitempty"`
 }
 
 var hostname = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)

@@ -23,8 +23,8 @@ type Dirtier struct {
 
 	mu   sync.Mutex
 	rate int // MiB/s
-	// from mmap: Go's runtime would keep the old area while it allocates the new one, and a small guest cannot hold
-	// both
+	// mem comes from mmap, because Go's runtime would keep the old area while it allocates a new one, and a small guest
+	// cannot hold both.
 	mem       []byte
 	next      int // offset of the page to write next
 	remainder int // bytes carried over to the next step, less than a page

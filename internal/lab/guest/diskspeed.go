@@ -19,7 +19,8 @@ import (
 
 // Parameters of the disk benchmark.
 const (
-	// speedSize is the number of bytes written and read sequentially, at the end of the ledger's region.
+	// speedSize is the number of bytes written and read sequentially. They overwrite the end of the ledger partition,
+	// which holds the write verification records.
 	speedSize  = 64 << 20
 	speedBlock = 1 << 20
 	speedSmall = 4 << 10

@@ -1,8 +1,9 @@
 // Package guest is the probe guest, the program that the lab's virtual machines run. It is the init of a guest that
 // boots Debian's kernel from its own disk. It serves what probes measure from outside: ICMP and UDP echo, a
-// constant-bit-rate stream, large files with known hashes, a configurable memory dirty rate, a ledger whose records are
-// acknowledged only once they are on disk, and a guest agent. It can inject faults: an unresponsive guest agent, a
-// kernel panic and a hang.
+// constant-bit-rate stream, large files with known hashes, a configurable memory dirty rate, a guest agent, and the
+// ledger. The ledger is a log for write verification: its records are acknowledged only once they are on disk, and are
+// read back later to detect lost writes. The guest can also inject faults: an unresponsive guest agent, a kernel panic
+// and a hang.
 //
 // It is not for production and has no access control.
 //

@@ -429,18 +429,18 @@ func TestTwinLedgerDetectsInconsistentDisks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	write(twin{first, second}, 3)
+	write(mirroredDevice{first, second}, 3)
 	write(first, 1) // power was lost before the write to the second disk
-	write(twin{first, second}, 1)
+	write(mirroredDevice{first, second}, 1)
 	if s, err := open(second); err != nil || s.Status().Last != 5 {
 		t.Errorf("the second disk has %d records: %v", s.Status().Last, err)
 	}
 	write(first, 2)
-	if _, err := open(twin{first, second}); err == nil {
+	if _, err := open(mirroredDevice{first, second}); err == nil {
 		t.Error("a disk that is two records behind was accepted")
 	}
 	write(second, 3)
-	if _, err := open(twin{first, second}); err == nil {
+	if _, err := open(mirroredDevice{first, second}); err == nil {
 		t.Error("a newer second disk was accepted")
 	}
 }

@@ -56,8 +56,8 @@ func (g *Guest) Handler() http.Handler {
 	return mux
 }
 
-// number parses a query parameter between low and high. It returns def if the parameter is missing.
-func number(q url.Values, name string, def, low, high int) (int, error) {
+// intParam parses a query parameter between low and high. It returns def if the parameter is missing.
+func intParam(q url.Values, name string, def, low, high int) (int, error) {
 	text := q.Get(name)
 	if text == "" {
 		return def, nil
@@ -72,7 +72,7 @@ func number(q url.Values, name string, def, low, high int) (int, error) {
 // stream sends a chunk every ChunkInterval until the client disconnects. The schedule is absolute: chunks delayed by a
 // pause are sent immediately after it, as a video source would.
 func (g *Guest) stream(w http.ResponseWriter, r *http.Request) {
-	rate, err := number(r.URL.Query(), "rate", defaultRate, minStreamRate, maxStreamRate)
+	rate, err := intParam(r.URL.Query(), "rate", defaultRate, minStreamRate, maxStreamRate)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
@@ -113,14 +113,14 @@ func fileOf(r *http.Request) (File, error) {
 	if err != nil || mib < 1 || mib > maxFileMiB {
 		return File{}, fmt.Errorf("size %q: use a number of MiB from 1 to %d", r.PathValue("mib"), maxFileMiB)
 	}
-	seed, err := number(r.URL.Query(), "seed", 0, 0, 1<<62)
+	seed, err := intParam(r.URL.Query(), "seed", 0, 0, 1<<62)
 	return File{MiB: mib, Seed: uint64(seed)}, err
 }
 
 // file sends a File, optionally limited to rate=BYTES_PER_S.
 func (g *Guest) file(w http.ResponseWriter, r *http.Request) {
 	f, err := fileOf(r)
-	rate, rateErr := number(r.URL.Query(), "rate", 0, blockSize, maxStreamRate)
+	rate, rateErr := intParam(r.URL.Query(), "rate", 0, blockSize, maxStreamRate)
 	if err == nil {
 		err = rateErr
 	}
@@ -152,8 +152,8 @@ func (g *Guest) hash(w http.ResponseWriter, r *http.Request) {
 }
 
 func (g *Guest) setDirty(w http.ResponseWriter, r *http.Request) {
-	rate, err := number(r.URL.Query(), "mib_per_s", 0, 0, maxDirtyMiB)
-	size, sizeErr := number(r.URL.Query(), "mib", defaultDirty, 1, g.maxDirty)
+	rate, err := intParam(r.URL.Query(), "mib_per_s", 0, 0, maxDirtyMiB)
+	size, sizeErr := intParam(r.URL.Query(), "mib", defaultDirty, 1, g.maxDirty)
 	if err == nil {
 		err = sizeErr
 	}

@@ -18,15 +18,15 @@ import (
 
 // LedgerStatus is the response to STATUS.
 type LedgerStatus struct {
-	Open  bool   `json:"open"` // false while the region is still scanned
+	Open  bool   `json:"open"` // false while the region is still being scanned
 	Last  uint64 `json:"last"`
 	Slots uint64 `json:"slots"`
 	Boot  string `json:"boot"`
 	Error string `json:"error,omitempty"` // why it cannot be opened
 }
 
-// LedgerService serves the ledger over TCP; the protocol is in DESIGN.md.
-// Open it once; until then requests wait.
+// LedgerService serves the ledger, the log of numbered records for write verification (see package ledger), over TCP.
+// The protocol is in DESIGN.md. Call Open once; until then requests wait.
 type LedgerService struct {
 	dev    ledger.Device
 	size   int64
@@ -46,19 +46,19 @@ func NewLedgerService(dev ledger.Device, size int64, boot ledger.BootID, readBuf
 	return &LedgerService{dev: dev, size: size, boot: boot, opened: make(chan struct{}), readBuf: readBuf}
 }
 
-// Open scans the region for the last record. buf as for ledger.Open.
+// Open scans the region for the last record. buf is the scratch buffer of ledger.Open.
 func (s *LedgerService) Open(now func() time.Time, buf []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer close(s.opened)
 	s.log, s.err = ledger.Open(s.dev, s.size, s.boot, now, buf)
-	if t, ok := s.dev.(twin); ok && s.err == nil {
+	if t, ok := s.dev.(mirroredDevice); ok && s.err == nil {
 		s.err = t.checkConsistent(s.log.Last(), s.size, buf)
 	}
 	return s.err
 }
 
-// Status does not wait for Open.
+// Status returns the ledger's state, without waiting for Open.
 func (s *LedgerService) Status() LedgerStatus {
 	st := LedgerStatus{Boot: s.boot.String(), Slots: uint64(s.size / ledger.SlotSize)}
 	select {

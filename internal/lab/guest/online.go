@@ -17,8 +17,8 @@ import (
 // systemDir is the sysfs directory of CPUs and memory.
 const systemDir = "/sys/devices/system"
 
-// useNewMemory makes the kernel bring hotplugged memory online as movable, so that it can be unplugged again.
-func useNewMemory(dir string) error {
+// onlineHotpluggedMemory makes the kernel bring hotplugged memory online as movable, so that it can be unplugged again.
+func onlineHotpluggedMemory(dir string) error {
 	err := os.WriteFile(filepath.Join(dir, "memory", "auto_online_blocks"), []byte("online_movable"), 0)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil // the kernel has no memory hotplug
@@ -26,8 +26,8 @@ func useNewMemory(dir string) error {
 	return err
 }
 
-// useNewCPUs brings hotplugged CPUs online until ctx is done. It waits for uevents, so that an idle guest does no work.
-func useNewCPUs(ctx context.Context, dir string) error {
+// onlineHotpluggedCPUs brings hotplugged CPUs online until ctx is done. It waits for uevents, so that an idle guest does no work.
+func onlineHotpluggedCPUs(ctx context.Context, dir string) error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK,
 		unix.NETLINK_KOBJECT_UEVENT)
 	if err != nil {

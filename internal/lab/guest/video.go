@@ -64,7 +64,7 @@ func (g *Guest) putVideo(w http.ResponseWriter, r *http.Request) {
 // open. Nothing is retransmitted.
 func (g *Guest) video(w http.ResponseWriter, r *http.Request) {
 	frames := g.clip.Load()
-	port, err := number(r.URL.Query(), "port", 0, 1, 65535)
+	port, err := intParam(r.URL.Query(), "port", 0, 1, 65535)
 	client, addrErr := netip.ParseAddrPort(r.RemoteAddr)
 	if frames == nil || err != nil || port == 0 || addrErr != nil {
 		http.Error(w, "upload a clip with PUT /video, then request /video?port=UDP_PORT", http.StatusBadRequest)

@@ -37,7 +37,7 @@ func mbrCode() (code []byte, err error) {
 const sector = 512
 
 // writeDisk creates the raw image: a partition table, a boot partition with loader, kernel and initramfs, and an empty
-// ledger.
+// partition for the ledger (the write verification records).
 func writeDisk(ctx context.Context, dir, disk string, vmlinuz, initrd []byte) error {
 	code, err := mbrCode()
 	if err != nil {

@@ -115,7 +115,7 @@ func (k *kernel) fetch(ctx context.Context, cache string) (err error) {
 	if _, err := run(ctx, tmp, "dpkg-deb", "-x", deb, "root"); err != nil {
 		return fmt.Errorf("unpack kernel: %w", err)
 	}
-	return k.keep(ctx, filepath.Join(tmp, "root"), filepath.Join(tmp, "keep"))
+	return k.saveToCache(ctx, filepath.Join(tmp, "root"), filepath.Join(tmp, "keep"))
 }
 
 // download returns the path of the package's file.
@@ -135,16 +135,17 @@ func (k *kernel) download(ctx context.Context, dir string) (string, error) {
 	return debs[0], nil
 }
 
-// keep copies what a guest needs from the unpacked package and puts it in place.
-func (k *kernel) keep(ctx context.Context, root, keep string) error {
-	if err := os.Mkdir(keep, 0o755); err != nil {
+// saveToCache moves the kernel and the wanted modules from the unpacked package in root to the directory staging, and
+// renames that to the kernel's cache directory.
+func (k *kernel) saveToCache(ctx context.Context, root, staging string) error {
+	if err := os.Mkdir(staging, 0o755); err != nil {
 		return fmt.Errorf("save kernel: %w", err)
 	}
 	images, err := filepath.Glob(filepath.Join(root, "boot", "vmlinuz-*"))
 	if err != nil || len(images) != 1 {
 		return fmt.Errorf("package %s contains %d kernels, expected one", k.pkg, len(images))
 	}
-	if err := os.Rename(images[0], filepath.Join(keep, "vmlinuz")); err != nil {
+	if err := os.Rename(images[0], filepath.Join(staging, "vmlinuz")); err != nil {
 		return fmt.Errorf("save kernel: %w", err)
 	}
 	found, err := findModules(root)
@@ -162,11 +163,11 @@ func (k *kernel) keep(ctx context.Context, root, keep string) error {
 				return fmt.Errorf("%w: decompress a module, which requires the package xz-utils: %w", ErrMissing, err)
 			}
 		}
-		if err := os.Rename(file, filepath.Join(keep, fmt.Sprintf("%02d-%s.ko", i, name))); err != nil {
+		if err := os.Rename(file, filepath.Join(staging, fmt.Sprintf("%02d-%s.ko", i, name))); err != nil {
 			return fmt.Errorf("save module: %w", err)
 		}
 	}
-	if err := os.Rename(keep, k.dir); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := os.Rename(staging, k.dir); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("move kernel into place: %w", err)
 	}
 	return nil

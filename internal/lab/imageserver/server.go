@@ -61,7 +61,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 	mux.HandleFunc("GET /index.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(index) // the node has gone
+		_ = json.NewEncoder(w).Encode(index) // an error means that the node has disconnected
 	})
 	server := &http.Server{Handler: mux, ErrorLog: s.log, ReadHeaderTimeout: time.Minute}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()

@@ -13,11 +13,11 @@ const (
 	kindLost        = "lost"           // zeroes instead of a write
 	kindStale       = "stale"          // an earlier write
 	kindResurrected = "resurrected"    // data instead of zeroes
-	kindLate        = "late"           // a write from after the copy
+	kindLate        = "late"           // a write that was issued after the snapshot or copy was taken
 	kindMisplaced   = "misplaced"      // a block of another address or disk
 	kindTorn        = "torn"           // not a block that anything wrote
 	kindUntouched   = "untouched"      // old data or an unwritten block has changed
-	kindMixed       = "mixed instants" // valid, but not at the instant that is consistent with the most blocks
+	kindMixed       = "mixed instants" // valid by itself, but not at the point in time that matches the most blocks
 	kindIO          = "I/O error"
 )
 
@@ -31,7 +31,8 @@ type Report struct {
 	// Damaged counts wrong blocks and failed requests. Kinds breaks it down.
 	Damaged int            `json:"damaged"`
 	Kinds   map[string]int `json:"kinds,omitempty"`
-	// Later counts the acknowledged requests that were issued after the earliest instant that explains a copy.
+	// WritesAfterCopy counts the acknowledged requests that were issued after the earliest point in time that matches
+	// the content of a snapshot or copy.
 	Later int `json:"later,omitempty"`
 	// Restarts counts the guest's boots between the first request and the check.
 	Restarts int      `json:"restarts"`
@@ -59,17 +60,18 @@ func (r *Report) add(kind string, block int64, detail string) {
 	}
 }
 
-// reading is what a block held at some time in a window.
+// reading is the content that a block was found to hold, which must have been valid at some time in window.
 type reading struct {
 	block   int64
 	found   content
 	changes []change
 	window  interval
-	boot    string // the boot whose requests count without a flush
+	boot    string // the boot whose acknowledged requests must be visible even without a flush
 }
 
-// binding is the time from which a change must be visible.
-func (r reading) binding(c change) time.Duration {
+// requiredFrom returns the time from which a change must be visible: its acknowledgement, or for another boot its
+// flush.
+func (r reading) requiredFrom(c change) time.Duration {
 	if c.boot == r.boot {
 		return c.acknowledged
 	}
@@ -82,10 +84,10 @@ func (e Expectation) check(found map[int64]content, boot string) (Report, state)
 	report := h.summary(boot)
 	report.Blocks = len(found)
 	changes, valid := h.changes(), map[int64][]interval{}
-	boot = e.liveBoot(boot)
+	boot = e.unflushedBoot(boot)
 	for _, block := range slices.Sorted(maps.Keys(found)) {
 		r := reading{block, found[block], changes[block], e.window, boot}
-		times, version := h.explain(r)
+		times, version := h.validTimes(r)
 		if version != 0 {
 			next[block] = version
 		}
@@ -112,8 +114,8 @@ func (e Expectation) check(found map[int64]content, boot string) (Report, state)
 	return report, next
 }
 
-// liveBoot is the boot whose unflushed requests the disk must hold, if any.
-func (e Expectation) liveBoot(reader string) (boot string) {
+// unflushedBoot returns the boot whose unflushed requests the disk must hold, if any.
+func (e Expectation) unflushedBoot(reader string) (boot string) {
 	if e.window.to == never {
 		return reader
 	}
@@ -139,9 +141,9 @@ func (h *History) summary(reader string) Report {
 	return report
 }
 
-// explain returns the disjoint times in the window at which the block may have held what was found, and its version.
-// A version is possible from its issue until a later one is binding.
-func (h *History) explain(r reading) (times []interval, version int64) {
+// validTimes returns the disjoint intervals of the window in which the block may have held what was found, and the
+// version found. A version is possible from the time its request was issued until a later change must be visible.
+func (h *History) validTimes(r reading) (times []interval, version int64) {
 	version = r.found.Version
 	if r.found != (content{}) && (r.found.Run != h.run || r.found.Block != r.block) {
 		return nil, garbage
@@ -163,7 +165,7 @@ func (h *History) explain(r reading) (times []interval, version int64) {
 	}
 	for _, c := range slices.Backward(r.changes) {
 		consider(c.result(), c.issued)
-		if until = min(until, r.binding(c)); until <= r.window.from {
+		if until = min(until, r.requiredFrom(c)); until <= r.window.from {
 			break
 		}
 	}
@@ -171,25 +173,26 @@ func (h *History) explain(r reading) (times []interval, version int64) {
 	return times, version
 }
 
-// wrongBeforeWrite finds damage that a later request overwrote.
+// wrongBeforeWrite finds damage that a later request overwrote, using the content that the guest read before each
+// write.
 func (h *History) wrongBeforeWrite(block int64, changes []change) (reading, bool) {
 	for i, c := range changes {
 		if c.before == nil {
 			continue
 		}
 		r := reading{block, c.before[block-c.Block], changes[:i], interval{c.issued, c.issued + 1}, c.boot}
-		if times, _ := h.explain(r); len(times) == 0 {
+		if times, _ := h.validTimes(r); len(times) == 0 {
 			return r, true
 		}
 	}
 	return reading{}, false
 }
 
-// reportDamage reports a reading that the history does not explain.
+// reportDamage reports a reading that matches no point in the history.
 func (h *History) reportDamage(report *Report, r reading) {
 	want, since, written := h.base[r.block], time.Duration(0), int64(0)
 	for _, c := range r.changes {
-		if r.binding(c) <= r.window.from {
+		if r.requiredFrom(c) <= r.window.from {
 			want, since, written = c.result(), c.acknowledged, c.Version
 		}
 	}

@@ -33,7 +33,7 @@ var errIO = errors.New("I/O error in the guest")
 
 type verb uint8
 
-// The verbs up to verbDiscard respond with what the blocks held before.
+// The requests up to verbDiscard respond with the previous content of their blocks.
 const (
 	verbRead        verb = iota
 	verbWrite            // self-describing blocks
@@ -42,7 +42,7 @@ const (
 	verbUnmapZeroes      // the same, but the disk may free them
 	verbDiscard
 	verbFlush
-	verbFence // a flush that also ends all other connections
+	verbFence // a flush that also closes all other connections
 	verbWipe  // verbUnmapZeroes of any length
 )
 

@@ -11,7 +11,7 @@ type layout struct {
 	used       map[int64]bool // false for old data that must stay untouched
 	writable   []int64
 	last       int64 // the cluster of the previous request
-	// Of the budget of new clusters, left remain.
+	// budget is the number of new clusters that the writers may allocate, and left is how many of those remain.
 	budget, left int
 }
 
@@ -22,11 +22,11 @@ func newLayout(c Config, run uint64) *layout {
 	}
 }
 
-// lowClusters is the size of the part without old data: 32 GiB of 200. A block job that scans the disk passes it first,
-// and then takes its time with the metadata of the old data.
+// lowClusters is the size of the lower part of the region, which has no old data: 32 GiB of 200. A block job that scans
+// the disk passes that part first, and then slows down on the metadata of the old data.
 func (l *layout) lowClusters() int64 { return (l.end - l.first) * 32 / 200 }
 
-// oldData returns the writes of n clusters. Every second one is never changed again.
+// oldData returns the requests that write n clusters of initial data. Every second cluster is never changed again.
 func (l *layout) oldData(n int) (writes []request) {
 	start := l.first + l.lowClusters()
 	for i := range int64(n) {
@@ -76,20 +76,20 @@ func (l *layout) next() request {
 	switch {
 	case l.oneIn(8), v != verbWrite && l.oneIn(2): // only a whole cluster can be freed
 		start, count = 0, clusterBlocks
-	case l.oneIn(16) && (l.used[l.last+1] || l.spend()) && l.claim(l.last+1):
+	case l.oneIn(16) && (l.used[l.last+1] || l.mayAllocate()) && l.claim(l.last+1):
 		count = clusterBlocks - start + 1 + l.random.Int64N(clusterBlocks)
 	}
 	return l.request(v, l.last*clusterBlocks+start, count)
 }
 
-// spend decides at random whether to use a new cluster. The probability falls with the remaining budget, so that some
-// is left for the end of a long operation.
-func (l *layout) spend() bool {
+// mayAllocate decides at random whether to use a new cluster. The probability falls with the remaining budget, so that
+// some is left for the end of a long operation.
+func (l *layout) mayAllocate() bool {
 	return l.left > 0 && l.random.IntN(l.budget) < l.left && l.random.IntN(l.budget) < l.left
 }
 
 func (l *layout) newCluster() (int64, bool) {
-	if l.oneIn(2) || !l.spend() {
+	if l.oneIn(2) || !l.mayAllocate() {
 		return 0, false
 	}
 	span := l.lowClusters()

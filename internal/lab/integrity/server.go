@@ -71,8 +71,8 @@ func (s *Server) serve(conn net.Conn, stream *bufio.ReadWriter, dev *device) {
 // Disconnect waits for the running requests and closes all connections.
 func (s *Server) Disconnect() { s.fence(nil) }
 
-// fence waits for the running requests and closes all other connections. After a rollback with memory these have no
-// client any more, and would keep the disk open.
+// fence waits for the running requests and closes all connections but keep. After a rollback to a snapshot with memory,
+// those have no client any more, and would keep the disk open.
 func (s *Server) fence(keep net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -34,9 +34,9 @@ func (l Lab) poweredOn(ctx context.Context) (nodes []lab.NodeStatus) {
 func (l Lab) Ports(ctx context.Context) (ports []Port, err error) {
 	err = errors.New("no node responds")
 	for _, n := range l.poweredOn(ctx) {
-		limited, cancel := context.WithTimeout(ctx, requestTimeout)
+		timeoutCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 		c := client.New(client.Options{Socket: n.Path(client.DefaultSocket)})
-		forwards, failed := c.Forwards(limited)
+		forwards, failed := c.Forwards(timeoutCtx)
 		c.Close()
 		cancel()
 		if failed == nil {

@@ -138,9 +138,9 @@ const dialTimeout = 2 * time.Second
 func (r *relay) dial(ctx context.Context, p Port) (net.Conn, error) {
 	err := errors.New("no node is up")
 	for _, node := range r.cluster.Nodes(ctx) {
-		limited, cancel := context.WithTimeout(ctx, dialTimeout)
+		timeoutCtx, cancel := context.WithTimeout(ctx, dialTimeout)
 		var c net.Conn
-		c, err = r.cluster.Dial(limited, p.Protocol+"4", net.JoinHostPort(node, strconv.Itoa(p.Number)))
+		c, err = r.cluster.Dial(timeoutCtx, p.Protocol+"4", net.JoinHostPort(node, strconv.Itoa(p.Number)))
 		cancel()
 		if err == nil {
 			return c, nil

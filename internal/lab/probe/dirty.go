@@ -25,7 +25,8 @@ func Dirty(ctx context.Context, target string, rate, size int, random bool) erro
 // diskTimeout bounds the benchmark: 128 MiB and 400 small requests take seconds, or a minute on a very busy storage.
 const diskTimeout = 2 * time.Minute
 
-// Disk runs the disk benchmark in the guest at target. It overwrites the end of the guest's ledger.
+// Disk runs the disk benchmark in the guest at target. It overwrites the end of the partition that holds the guest's
+// write verification records (see [Ledger]).
 func Disk(ctx context.Context, target string) (s guest.DiskSpeed, err error) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()

@@ -64,8 +64,9 @@ type LedgerSummary struct {
 	LastNumber   uint64        `json:"last_number"`
 }
 
-// Ledger appends records one at a time and keeps a history of the acknowledgements. When the connection breaks, it
-// reconnects and continues with the next record. The record in flight stays unknown and is never resent.
+// Ledger is the write verification probe. It appends numbered records to a log on the guest's disk (the ledger), one at
+// a time, and keeps a history of the acknowledgements for [Verify]. When the connection breaks, it reconnects and
+// continues with the next record. The record in flight stays unknown and is never resent.
 type Ledger struct {
 	cfg LedgerConfig
 	rec *recorder
@@ -166,8 +167,8 @@ func payload(run, seq uint64) []byte {
 	return b
 }
 
-// identity is the inverse of payload; ok is false for bytes that payload did not generate.
-func identity(b []byte) (run, seq uint64, ok bool) {
+// parsePayload is the inverse of payload; ok is false for bytes that payload did not generate.
+func parsePayload(b []byte) (run, seq uint64, ok bool) {
 	if len(b) != payloadSize {
 		return 0, 0, false
 	}

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 )
 
-// History is the recorded output of one or more ledger probe runs.
+// History is the recorded output of one or more runs of [Ledger], the write verification probe.
 type History struct {
 	Acks    []LedgerLine // in the order of the file
 	Unknown []LedgerLine
@@ -64,7 +64,7 @@ type Verdict struct {
 	// Unacknowledged counts records on the disk for which no response arrived. These are allowed: a record whose
 	// response was lost may or may not exist.
 	Unacknowledged int `json:"unacknowledged"`
-	// Twice counts records that are in more than one slot, because something resent them.
+	// Duplicated counts records that are in more than one slot, because something resent them.
 	Twice int `json:"twice"`
 	// Foreign counts records that belong to no run in the history.
 	Foreign int           `json:"foreign"`
@@ -119,7 +119,7 @@ func (c *verifier) slot(n uint64, slot []byte) {
 	if !ok {
 		return
 	}
-	run, seq, ours := identity(r.Payload)
+	run, seq, ours := parsePayload(r.Payload)
 	if !ours || !c.runs[run] {
 		c.v.Foreign++
 		return
@@ -146,7 +146,7 @@ func (c *verifier) compare(a LedgerLine, slot []byte, r ledger.Record, sum uint3
 		c.fault(a, "acknowledged, but its slot holds no valid record of that number")
 		return
 	}
-	run, seq, ours := identity(r.Payload)
+	run, seq, ours := parsePayload(r.Payload)
 	switch {
 	case !ours || run != a.Run || seq != a.Seq:
 		c.v.Wrong++
@@ -164,7 +164,7 @@ func (c *verifier) fault(a LedgerLine, text string) {
 	}
 }
 
-// verdict ends the check at slot end: what was acknowledged beyond it is lost.
+// verdict ends the check at slot end. Records that were acknowledged beyond it count as lost.
 func (c *verifier) verdict(end uint64) Verdict {
 	for n, acks := range c.acks {
 		for _, a := range acks {

@@ -147,7 +147,7 @@ func (v *Video) Run(ctx context.Context) (VideoSummary, error) {
 		return VideoSummary{}, fmt.Errorf("listen for the video: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
-	_ = conn.SetReadBuffer(4 << 20) // the kernel's limit applies; a full buffer would count as the guest's loss
+	_ = conn.SetReadBuffer(4 << 20) // limited by the kernel; a full buffer would count as frames that the guest lost
 	host, _, _ := net.SplitHostPort(v.target)
 	if source, err := net.ResolveUDPAddr("udp4", address(host, guest.VideoPort)); err == nil {
 		_, _ = conn.WriteToUDP(nil, source) // lets the stream pass a stateful firewall

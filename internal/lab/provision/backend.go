@@ -44,7 +44,7 @@ type Backend struct {
 	Type    string // in storage.cfg
 	About   string
 	Format  string // of a probe guest's disk
-	// Replicated: each node has its own pool, so guests need replication jobs to fail over.
+	// Replicated is set if each node has its own pool, so guests need replication jobs to fail over.
 	Replicated bool
 	// Programs are its prerequisites, and Daemons the names of its processes.
 	Programs []Program
@@ -65,7 +65,8 @@ const (
 	nfsStorage  = "nfs"
 )
 
-// Backends starts with the shared directory, which every lab cluster gets.
+// Backends returns the storages that a lab can provide. The first is the shared directory, which every lab cluster
+// gets.
 func Backends() []Backend {
 	return []Backend{
 		{
@@ -92,7 +93,7 @@ func Backends() []Backend {
 	}
 }
 
-// CheckPrograms names the packages of all programs that are missing.
+// CheckPrograms returns an error that names the packages of all missing programs.
 func CheckPrograms(programs ...Program) error {
 	var missing []string
 	for _, p := range programs {

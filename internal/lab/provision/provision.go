@@ -50,7 +50,8 @@ func SetFenceDevices(ctx context.Context, l *lab.Lab, c *client.Client, methodTy
 	return c.SetFenceFile(ctx, config, "")
 }
 
-// CheckFenceDevices returns nil if the node of c lists exactly want fence methods and all have passed their test.
+// CheckFenceDevices returns nil if the node of c lists exactly want fence methods and all have passed their fence test,
+// which the API reports as the grade "rehearsed".
 func CheckFenceDevices(ctx context.Context, c *client.Client, want int) error {
 	methods, err := c.FenceMethods(ctx)
 	if err != nil {

@@ -20,7 +20,7 @@ const (
 	joinTimeout = 2 * time.Minute
 )
 
-// clearFaults undoes what the user has injected: the remaining steps need all nodes.
+// clearFaults undoes the faults that the user has injected, because the remaining steps need all nodes.
 func (s *setup) clearFaults(ctx context.Context) error {
 	st, err := s.lab.Status(ctx)
 	if err != nil {
@@ -102,7 +102,7 @@ func (s *setup) join(ctx context.Context, c *client.Client, member string) error
 		return c.CreateCluster(ctx, api.CreateClusterRequest{Name: clusterName})
 	}
 	var key api.JoinKey
-	err = s.on(ctx, member, func(c *client.Client) (err error) {
+	err = s.withClient(ctx, member, func(c *client.Client) (err error) {
 		key, err = c.ClusterKey(ctx, joinTimeout)
 		return err
 	})

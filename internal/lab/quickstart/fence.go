@@ -72,7 +72,8 @@ func addFenceMethod(
 	return m, c.SetFenceFile(ctx, file.Text+string(section), file.Digest)
 }
 
-// testFenceMethod runs the fence test that does not switch the power.
+// testFenceMethod runs the fence test that does not switch the power. The API reports a passed test as the grade
+// "rehearsed".
 func testFenceMethod(ctx context.Context, c *client.Client, m pveconf.FenceMethod) error {
 	results, err := c.FenceTest(ctx, m.Nodes[0], false)
 	if err != nil {

@@ -191,8 +191,8 @@ func (s *setup) startGuest(ctx context.Context, c *client.Client, g *model.Guest
 	return nil
 }
 
-// migrationTarget is another node than home: if possible one that is not in maintenance, and of those the target of a
-// replication job.
+// migrationTarget returns a node other than home. It prefers one that is not in maintenance, and among those the target
+// of a replication job.
 func migrationTarget(nodes []api.HANodeStatus, home string, jobs []api.Replication) (target string) {
 	best := -1
 	for _, n := range nodes {

@@ -56,7 +56,7 @@ func setForwardAddress(ctx context.Context, c *client.Client) error {
 	return c.SetOptions(ctx, api.Edit{Set: map[string]string{key: "127.0.0.1"}})
 }
 
-// setInternet comes before the guests start, so that they get the right name server.
+// setInternet applies the internet option. It runs before the guests start, so that they get the right name server.
 func (s *setup) setInternet(ctx context.Context) error {
 	if s.state.Internet {
 		s.progress("connecting the lab to the internet")

@@ -52,7 +52,7 @@ func (s *setup) reportMissingDisks() {
 }
 
 // setRootPassword changes the node's own /etc/shadow: its root file system is an overlay, so the host's is untouched.
-// Naming the hash keeps PAM, and any directory service of the host, out of it.
+// Specifying the hash method makes chpasswd bypass PAM, and with it any directory service of the host.
 func (s *setup) setRootPassword(ctx context.Context, node string) error {
 	cmd := s.lab.Exec(ctx, node, "chpasswd", "--crypt-method", "SHA512")
 	cmd.Stdin = strings.NewReader("root:" + s.state.Password + "\n")

@@ -81,8 +81,8 @@ type setup struct {
 	rootLogin     bool // root@pam has the generated password
 }
 
-// Run creates or completes the cluster and prints how to use it. It needs root. After an error the lab stays as far as
-// it got, and another Run continues there.
+// Run creates or completes the cluster and prints how to use it. It needs root. After an error the lab keeps running,
+// and another Run continues the setup.
 func Run(ctx context.Context, o Options) error {
 	s := &setup{Options: o}
 	if err := checkPrograms(o.Storage); err != nil {
@@ -109,7 +109,7 @@ func Run(ctx context.Context, o Options) error {
 	return nil
 }
 
-// lockLab keeps two runs for one lab apart. An abstract socket is released with its process and leaves no file.
+// lockLab prevents concurrent runs for one lab. An abstract socket is released with its process and leaves no file.
 func lockLab(ctx context.Context, name string) (io.Closer, error) {
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "unix", fmt.Sprintf("@sauh-lab-quickstart-%.40s", name))
@@ -125,14 +125,14 @@ const openTimeout = 30 * time.Second
 
 // startLab opens or starts the lab and forwards its ports. The steps that can fail on the host come first.
 func (s *setup) startLab(ctx context.Context) error {
-	opening, cancel := context.WithTimeout(ctx, openTimeout)
+	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	var err error
-	s.lab, err = lab.Open(opening, s.Name)
+	s.lab, err = lab.Open(openCtx, s.Name)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case err != nil && opening.Err() != nil: // its guests may be running, so do not restart it automatically
+	case err != nil && openCtx.Err() != nil: // its guests may be running, so do not restart it automatically
 		return fmt.Errorf("lab %s did not respond within %v: stop it with `%s` and run the command again",
 			s.Name, openTimeout, s.command("down --keep-data"))
 	case err != nil && !errors.Is(err, model.ErrNotFound) && !errors.Is(err, model.ErrUnavailable):
@@ -191,8 +191,8 @@ func (s *setup) listen(ctx context.Context) (lab.Listeners, error) {
 	return listeners, err
 }
 
-// listenInsteadOf listens on the ports from port on. If the lab itself holds some of them, it gives its ports up, but
-// only once the others are known to be free. The cluster address gets the next port, or any free one.
+// listenInsteadOf listens on the ports that begin at port. If the lab itself holds some of them, it releases its ports,
+// but only once the others are known to be free. The cluster address gets the next port, or any free one.
 func (s *setup) listenInsteadOf(ctx context.Context, current, port int) (lab.Listeners, error) {
 	overlaps := false
 	for p := port; current != 0 && p <= port+nodeCount; p++ {
@@ -239,9 +239,9 @@ func (s *setup) readNodes(ctx context.Context) error {
 	return nil
 }
 
-// on calls f with a client for the local socket of a node's agent. The socket is reached through the node's init, which
-// is another process after each boot.
-func (s *setup) on(ctx context.Context, node string, f func(*client.Client) error) error {
+// withClient calls f with a client for the local socket of a node's agent. The socket is reached through the node's
+// init process, whose PID changes with each boot.
+func (s *setup) withClient(ctx context.Context, node string, f func(*client.Client) error) error {
 	if err := s.readNodes(ctx); err != nil {
 		return err
 	}
@@ -274,7 +274,7 @@ func firstNode() string { return lab.NodeName(1) }
 // ensure repeats an idempotent step on a node until it succeeds.
 func (s *setup) ensure(ctx context.Context, what, node string, step func(context.Context, *client.Client) error) error {
 	return s.retry(ctx, what, func(ctx context.Context) error {
-		return s.on(ctx, node, func(c *client.Client) error { return step(ctx, c) })
+		return s.withClient(ctx, node, func(c *client.Client) error { return step(ctx, c) })
 	})
 }
 
@@ -285,25 +285,25 @@ func (e permanentError) Unwrap() error { return e.error }
 
 // retry calls try until it succeeds, fails with a permanentError, or stepTimeout has passed.
 func (s *setup) retry(ctx context.Context, what string, try func(context.Context) error) error {
-	limited, cancel := context.WithTimeout(ctx, stepTimeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	var reason error
 	reported := time.Now()
 	for {
-		err := try(limited)
+		err := try(timeoutCtx)
 		switch {
 		case err == nil:
 			return nil
 		case errors.As(err, &permanentError{}):
 			return fmt.Errorf("%s: %w", what, err)
-		case reason == nil || limited.Err() == nil: // an interrupted attempt is less informative than the previous one
+		case reason == nil || timeoutCtx.Err() == nil: // an interrupted attempt is less informative than the previous one
 			reason = err
 		}
-		wait.Sleep(limited, pollInterval)
+		wait.Sleep(timeoutCtx, pollInterval)
 		switch {
 		case ctx.Err() != nil:
 			return fmt.Errorf("%s: %w", what, ctx.Err())
-		case limited.Err() != nil:
+		case timeoutCtx.Err() != nil:
 			return fmt.Errorf("%s: timed out after %v: %w", what, stepTimeout, reason)
 		case time.Since(reported) >= reportInterval:
 			s.progress("  still waiting to %s: %v", what, reason)

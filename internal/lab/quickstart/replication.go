@@ -12,10 +12,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// formerSchedule is that of the jobs which earlier releases gave the guest.
+// formerSchedule is the schedule of the replication jobs that earlier releases created for the guest.
 const formerSchedule = "every 15s"
 
-// readJobs updates the guest and its replication jobs.
+// readJobs reloads the guest and its replication jobs.
 func (s *setup) readJobs(ctx context.Context, c *client.Client) error {
 	g, err := c.Guest(ctx, s.guest.VMID)
 	if err != nil {
@@ -61,11 +61,11 @@ func checkReplicas(jobs []api.Replication, bootID string) error {
 		st, current := j.State, false
 		switch {
 		case j.Obsolete || j.Values["disable"] == "1":
-			continue // the user has changed it
+			continue // the user has changed the job
 		case j.Synchronous():
 			current = st.Synchronous.Status == model.SyncInSync
 		case (st.Sync != 0 || j.Source == j.Target) && j.Values["schedule"] != formerSchedule:
-			continue // likewise
+			continue // the user has created or rescheduled the job
 		default:
 			// HA overestimates the age of a replica from before the boot, because lab nodes share the host's uptime.
 			current = st.BootID == bootID && st.Target == j.Target && st.Failures == 0

@@ -40,8 +40,8 @@ func (s *setup) printSummary() {
 	var migrate strings.Builder
 	migrate.WriteString(s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target))
 	for _, j := range s.jobs {
-		// After a migration, HA can use the replica only when it has synced. The job refuses to run until it has
-		// reversed.
+		// After a migration, HA can use the replica only when it has synced. The job refuses to run until its direction
+		// has been reversed.
 		if j.IdleReason != "" || j.Target != s.target && !j.Synchronous() {
 			continue
 		}

@@ -21,17 +21,17 @@ import (
 // Dir is the system's root directory.
 const Dir = "/var/cache/sauh/system"
 
-// marker is a file that only the system has.
-const marker = "/etc/sauh-lab-system"
+// markerFile exists only in the lab's Debian system, not on the host.
+const markerFile = "/etc/sauh-lab-system"
 
-// replaced ends with the directory that contains Dir.
-func replaced() []string { return []string{"/boot", "/etc", "/usr", "/var"} }
+// replacedDirs returns the host directories that the system's replace. /var must be last, because it contains Dir.
+func replacedDirs() []string { return []string{"/boot", "/etc", "/usr", "/var"} }
 
 // ErrUnavailable means that the system has not been built, or that this process may not enter it.
 var ErrUnavailable = errors.New("the lab's system is not available: run `sudo make setup`, and this command with sudo")
 
 // Entered reports whether this process is in the system.
-func Entered() bool { return exists(marker) }
+func Entered() bool { return exists(markerFile) }
 
 // Enter executes this program again in the system, and returns only if that fails or is not necessary: the process is
 // there already, or it is the packaged program, which uses its node's own system. The files and directories in paths
@@ -41,10 +41,10 @@ func Enter(paths ...string) error {
 	if err != nil || Entered() || filepath.Dir(program) == "/usr/bin" {
 		return err
 	}
-	if !exists(Dir + marker) {
+	if !exists(Dir + markerFile) {
 		return ErrUnavailable
 	}
-	mounts, err := plan(append(paths, filepath.Dir(program)))
+	mounts, err := planMounts(append(paths, filepath.Dir(program)))
 	if err != nil {
 		return err
 	}
@@ -71,9 +71,10 @@ func execIn(mounts []sys.Mount) error {
 	return fmt.Errorf("enter the lab's system: %w", err)
 }
 
-// plan binds the host's paths into the system, and then the system's directories over the host's.
-func plan(paths []string) ([]sys.Mount, error) {
-	// The first one contains Dir, and would otherwise bring copies of the other mounts along.
+// planMounts returns the mounts that bind the host's paths into the system, and then the system's directories over the
+// host's.
+func planMounts(paths []string) ([]sys.Mount, error) {
+	// The parent of Dir must be bound first. Otherwise its recursive bind would include copies of the other mounts.
 	shared := []string{
 		filepath.Dir(Dir), "/var/lib/sauh-lab", "/var/tmp", "/usr/local", "/etc/hosts", "/etc/resolv.conf",
 	}
@@ -90,7 +91,7 @@ func plan(paths []string) ([]sys.Mount, error) {
 		if err != nil {
 			return nil, err
 		}
-		if given == "" || !within(path, replaced()) || within(path, shared) {
+		if given == "" || !within(path, replacedDirs()) || within(path, shared) {
 			continue
 		}
 		if inUse(Dir + path) {
@@ -111,7 +112,7 @@ func plan(paths []string) ([]sys.Mount, error) {
 	for _, path := range shared {
 		mounts = append(mounts, sys.Mount{Source: path, Target: Dir + path, Flags: unix.MS_BIND | unix.MS_REC})
 	}
-	for _, dir := range replaced() {
+	for _, dir := range replacedDirs() {
 		if exists(dir) {
 			mounts = append(mounts, sys.Mount{Source: Dir + dir, Target: dir, Flags: unix.MS_BIND | unix.MS_REC})
 		}

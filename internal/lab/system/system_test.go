@@ -40,7 +40,7 @@ func TestProgramsComeFromSystemAndNamedPathsFromHost(t *testing.T) {
 	hostVar := testutil.Value(os.OpenRoot("/var"))(t)
 	defer hostVar.Close()
 	paths := []string{"/var/images/guest.img", "/var/lib/reports/new"}
-	testutil.Must(t, sys.MountAll(testutil.Value(plan(paths))(t)))
+	testutil.Must(t, sys.MountAll(testutil.Value(planMounts(paths))(t)))
 	for file, want := range map[string]string{
 		"/etc/passwd": "system", "/usr/bin/qemu": "system", "/var/lib/dpkg/status": "system",
 		"/var/home/ann/key": "host", "/var/images/guest.img": "host", "/var/lib/sauh-lab/room/log": "host",
@@ -57,7 +57,7 @@ func TestProgramsComeFromSystemAndNamedPathsFromHost(t *testing.T) {
 
 func TestAPathThatTheSystemNeedsIsRefused(t *testing.T) {
 	newHost(t)
-	if _, err := plan([]string{"/var/lib"}); err == nil || !strings.Contains(err.Error(), "has its own /var/lib") {
+	if _, err := planMounts([]string{"/var/lib"}); err == nil || !strings.Contains(err.Error(), "has its own /var/lib") {
 		t.Errorf("got %v, want a refusal", err)
 	}
 }

@@ -31,7 +31,7 @@ type Device struct {
 	deadline    time.Time
 	open        bool
 	expectClose bool // 'V' was in the last write
-	cardReset   bool // this watchdog caused the last reset
+	cardReset   bool // this watchdog caused the last reset (WDIOF_CARDRESET)
 }
 
 // New returns a disarmed Device. When the timer expires, the Device is disarmed and expired is called on its own

@@ -1,5 +1,6 @@
-// Package ledger implements the probe guest's ledger: numbered, checksummed records of one sector each, appended to a
-// region of the guest's disk. Its check detects lost, altered and overwritten records from the disk contents only.
+// Package ledger implements the probe guest's ledger, a log for write verification: numbered, checksummed records of
+// one sector each, appended to a region of the guest's disk. Its check detects lost, altered and overwritten records
+// from the disk contents only.
 //
 // The package has the format, the writer and the check. The TCP service is in package guest, and the client, which
 // keeps its own history, is in package probe. The same check runs on both sides, so a client need not trust the guest.
@@ -30,11 +31,11 @@ const (
 )
 
 var (
-	// ErrEmpty: the slot was never written; it is all zero.
+	// ErrEmpty means that the slot was never written; it is all zero.
 	ErrEmpty = errors.New("slot is empty")
-	// ErrCorrupt: the slot holds an invalid record, or one with a wrong checksum.
+	// ErrCorrupt means that the slot holds an invalid record, or one with a wrong checksum.
 	ErrCorrupt = errors.New("slot is corrupt")
-	// ErrFull: the region has no free slot.
+	// ErrFull means that the region has no free slot.
 	ErrFull = errors.New("ledger is full")
 )
 

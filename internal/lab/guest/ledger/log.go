@@ -73,8 +73,8 @@ func (l *Log) Append(payload []byte) (Receipt, error) {
 	return Receipt{Number: r.Number, Checksum: sum, Boot: l.boot}, nil
 }
 
-// ReadSlots calls visit for the slots of records first to last, in order, until
-// visit returns false. The slot is valid only during the call. buf as for Open.
+// ReadSlots calls visit for the slots of records first to last, in order, until visit returns false. The slot is valid
+// only during the call. buf is a scratch buffer, as for Open.
 func ReadSlots(dev io.ReaderAt, first, last uint64, buf []byte, visit func(n uint64, slot []byte) bool) error {
 	per := uint64(len(buf) / SlotSize)
 	for n := first; n <= last; {

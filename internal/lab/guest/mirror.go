@@ -7,15 +7,15 @@ import (
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 )
 
-// twin is a ledger on two disks. Each record is written to the second disk after the first, so comparing them shows
-// whether they are from the same point in time.
-type twin struct {
+// mirroredDevice stores the write verification records (see package ledger) on two disks. Each record is written to the
+// second disk after the first, so comparing them shows whether they are from the same point in time.
+type mirroredDevice struct {
 	ledger.Device
 	second ledger.Device
 }
 
 // WriteAt implements ledger.Device.
-func (t twin) WriteAt(p []byte, off int64) (int, error) {
+func (t mirroredDevice) WriteAt(p []byte, off int64) (int, error) {
 	n, err := t.Device.WriteAt(p, off)
 	if err == nil {
 		_, err = t.second.WriteAt(p, off)
@@ -24,8 +24,8 @@ func (t twin) WriteAt(p []byte, off int64) (int, error) {
 }
 
 // checkConsistent fails if the disks are from different points in time. After a power loss the second disk may lack the
-// last record, which is then copied to it. buf is as for ledger.Open.
-func (t twin) checkConsistent(last uint64, size int64, buf []byte) error {
+// last record, which is then copied to it. buf is the scratch buffer of ledger.Open.
+func (t mirroredDevice) checkConsistent(last uint64, size int64, buf []byte) error {
 	other, err := ledger.Open(t.second, size, ledger.BootID{}, time.Now, buf)
 	if err != nil || other.Last() == last {
 		return err
