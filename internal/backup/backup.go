@@ -34,7 +34,8 @@ const (
 	VMFirewall        = "qemu-server.fw"
 	ContainerConfig   = "pct.conf"
 	ContainerFirewall = "pct.fw"
-	// References is Sauh's own: the settings of the cluster that referred to the guest. A backup may lack it.
+	// References holds the cluster settings that referred to the guest. Proxmox VE does not write this file, so a
+	// backup may lack it.
 	References = "sauh-references.json"
 	// ClusterDump is the only file of a Cluster backup.
 	ClusterDump = "cluster.dump"
@@ -60,8 +61,8 @@ type Info struct {
 	// Identity is the UID of the guest, or the UUID of the cluster. Earlier releases and Proxmox VE record none.
 	Identity string
 
-	// Relation and Owners are set by the agent's catalog, not by a target. Owners is nil unless the backup is that of a
-	// guest that this cluster has destroyed.
+	// Relation and Owners are set by the agent's catalog, not by a target. Owners is nil unless the backup belongs to a
+	// guest that was destroyed in this cluster.
 	Relation Relation             `json:"-"`
 	Owners   *access.FormerOwners `json:"-"`
 }
@@ -71,19 +72,20 @@ type Relation int
 
 // The relations.
 const (
-	// Unassigned backups are of an unknown guest. They are never pruned.
+	// Unassigned means that the backup's guest is unknown. Such a backup is never pruned.
 	Unassigned Relation = iota
-	// Present is the guest that has the backup's ID now.
+	// Present means that the backup belongs to the guest that currently has its ID.
 	Present
-	// Former is a guest that was destroyed, or that another cluster has. Only with Owners is it pruned.
+	// Former means that the guest was destroyed or belongs to another cluster. Such a backup is pruned only if
+	// Info.Owners is set.
 	Former
 )
 
 // Verification is the result of the latest check of a backup.
 type Verification struct {
-	// State is "ok" or "failed", and is about the data.
+	// State is the result of checking the data: "ok" or "failed".
 	State string `json:"state"`
-	// Boot is "ok" or "failed" if the backup was also started.
+	// Boot is the result of a boot test, "ok" or "failed". It is empty if there was none.
 	Boot string `json:"boot,omitempty"`
 	Time int64  `json:"time"` // Unix seconds
 	UPID string `json:"upid,omitempty"`
@@ -95,7 +97,7 @@ const (
 	Failed = "failed"
 )
 
-// Annotation changes the attributes of a backup that are not nil.
+// Annotation is a change to the attributes of a backup. Nil fields are left unchanged.
 type Annotation struct {
 	Notes        *string
 	Protected    *bool
@@ -123,7 +125,8 @@ type Disk struct {
 	// container's volume it is the configuration key: "rootfs" or "mp0".
 	Device string
 	Size   int64 // bytes
-	// Mark identifies the instant of this backup if the source tracks changes from then on. It is unique.
+	// Mark is a unique ID of this backup's point in time, if the source tracks changes from then on. The next
+	// incremental backup names it as its base.
 	Mark string
 }
 

@@ -68,7 +68,7 @@ const (
 // IsDir reports whether an entry of this type can be listed.
 func (t EntryType) IsDir() bool { return t == Directory || t == FileSystem }
 
-// Packing is the format of a download. Its value is the extension that it adds to the name.
+// Packing is the archive format of a download. Its value is the extension that is added to the file name.
 type Packing string
 
 // The formats of downloads.

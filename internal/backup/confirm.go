@@ -9,8 +9,8 @@ func WithConfirm(ctx context.Context, confirm func(context.Context) error) conte
 	return context.WithValue(ctx, confirmKey{}, confirm)
 }
 
-// Confirm asks whether the data of a new backup was consistent while it was read. A target calls it after its last
-// read, and lists the backup only if the result is nil.
+// Confirm checks with the caller of the backup that the source stayed consistent while it was read. A target calls it
+// after its last read, and commits the backup only if the result is nil.
 func Confirm(ctx context.Context) error {
 	if confirm, ok := ctx.Value(confirmKey{}).(func(context.Context) error); ok && ctx.Err() == nil {
 		return confirm(ctx)

@@ -42,7 +42,8 @@ type Repository struct {
 	Password string
 	// PendingPassword is tried after Password. It is the new password during a change, and otherwise "".
 	PendingPassword string
-	// FailFast gives up within seconds on a server that refuses the first request. Otherwise outages are waited out.
+	// FailFast gives up within seconds if the server refuses the first request. Otherwise requests are retried until a
+	// timeout.
 	FailFast bool
 	// Cache is a private directory of this node for this repository. Its content may be deleted at any time.
 	Cache string
@@ -83,14 +84,14 @@ type Request struct {
 	WriteOptions
 }
 
-// Export is a disk at one instant. It is Socket, else Path, else Data.
+// Export is a point-in-time view of a disk. It is read from the first of Socket, Path and Data that is set.
 type Export struct {
 	// Socket is connected to an NBD server, before the handshake, and Name is the export there.
 	Socket *os.File `json:"-"`
 	Name   string
 	// Bitmap is a dirty bitmap of the export with the changes since the backup whose Disk.Mark is Base. Both may be "".
 	Bitmap, Base string
-	// Discard lets the reader discard what it has passed. It cannot read that again.
+	// Discard lets the reader discard the ranges before its read position, which it then cannot read again.
 	Discard bool
 
 	// Path and Format are an image that nothing writes, as storage.Driver.File returns it.

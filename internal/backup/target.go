@@ -7,19 +7,20 @@ import (
 	"os"
 )
 
-// Target is an open place for backups. Several processes on several nodes may use one place at a time.
+// Target is an open backup location. Several processes on several nodes may use one location at a time.
 //
 // Methods report their progress with storage.Progress, and to the user with [Logf]. They return model.ErrNotFound for
 // an unknown name, storage.ErrNoSpace, model.ErrUnavailable and ErrCorrupt.
 type Target interface {
 	// List returns the complete backups, in no particular order.
 	List(ctx context.Context) ([]Info, error)
-	// Write creates a backup, if [Confirm] agrees. It returns model.ErrExists if the guest has one of the same time.
+	// Write creates a backup, unless [Confirm] fails. It returns model.ErrExists if the guest already has a backup with
+	// the same time.
 	Write(ctx context.Context, src Source, o WriteOptions) (Result, error)
 	// Manifest reads little more than the configuration.
 	Manifest(ctx context.Context, name string) (Manifest, error)
 	// Read passes the data of a backup to dst. It returns nil only if the whole backup is intact, including the disks
-	// that dst does not want. An empty dst therefore verifies it.
+	// that dst omits. An empty dst therefore verifies the backup.
 	Read(ctx context.Context, name string, dst Destination) error
 	Annotate(ctx context.Context, name string, a Annotation) error
 	// Delete returns model.ErrBusy for a protected backup.
@@ -61,8 +62,8 @@ type Image interface {
 	io.ReaderAt
 	// Data yields the ranges that may contain something other than zeroes.
 	Data() iter.Seq2[Extent, error]
-	// Base is the Disk.Mark of an earlier backup if Changes are known, and "" otherwise. A target that has no intact
-	// backup with that mark and the same size must read all Data.
+	// Base returns the Disk.Mark of the earlier backup to which Changes is relative, or "" if changes are not tracked.
+	// A target that has no intact backup with that mark and the same size must read all Data.
 	Base() string
 	// Changes yields the ranges that were written since Base.
 	Changes() iter.Seq2[Extent, error]

@@ -24,7 +24,7 @@ import (
 // directory is a backup.Target.
 type directory struct {
 	path string
-	host string // see partial
+	host string // tag of this host in the names of partial archives
 }
 
 // Open returns the target in dir. Its parent must exist; dir itself is created for the first backup.
@@ -44,7 +44,7 @@ func (d *directory) Close() error { return nil }
 
 func (d *directory) join(file string) string { return filepath.Join(d.path, file) }
 
-// explain gives an error of the directory's file system its kind and a remedy.
+// explain wraps a file system error in the matching sentinel error, and adds a remedy.
 func (d *directory) explain(err error) error {
 	switch {
 	case err == nil:

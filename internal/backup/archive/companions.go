@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// The companion files of an archive. All but the record are Proxmox VE's.
+// The companion files that are stored beside an archive. All but the record are the same as in Proxmox VE.
 const (
 	notesSuffix     = ".notes"
 	protectedSuffix = ".protected"
@@ -25,12 +25,12 @@ const (
 	maxCompanion = 64 << 10
 )
 
-// record is what Sauh knows about an archive in addition to Proxmox VE.
+// record is the content of the recordSuffix file: the metadata that Proxmox VE does not keep.
 type record struct {
 	// Checksum is nil for an archive that Sauh has not written.
 	Checksum     *checksum            `json:"checksum,omitempty"`
 	Verification *backup.Verification `json:"verification,omitempty"`
-	// VerifiedSize is the size of the archive at that verification, which says nothing about a file of another size.
+	// VerifiedSize is the size of the archive when it was verified. Verification is ignored if the size has changed.
 	VerifiedSize int64  `json:"verified-size,omitempty"`
 	Identity     string `json:"identity,omitempty"`
 }

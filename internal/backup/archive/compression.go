@@ -65,7 +65,7 @@ func buffer(out io.Writer, produce func(io.Writer) error) error {
 
 // compressWith runs a program between produce and out.
 func compressWith(ctx context.Context, out io.Writer, produce func(io.Writer) error, argv ...string) error {
-	theirs, input, err := os.Pipe()
+	childStdin, input, err := os.Pipe()
 	if err != nil {
 		return err
 	}
@@ -74,15 +74,15 @@ func compressWith(ctx context.Context, out io.Writer, produce func(io.Writer) er
 		// A smaller pipe only costs more context switches.
 		_ = raw.Control(func(fd uintptr) { _, _ = unix.FcntlInt(fd, unix.F_SETPIPE_SZ, bufferSize) })
 	}
-	compressed, err := filter(ctx, theirs, argv...)
-	theirs.Close()
+	compressed, err := filter(ctx, childStdin, argv...)
+	childStdin.Close()
 	if err != nil {
 		return err
 	}
 	copied := make(chan error, 1)
 	go func() {
 		_, err := io.CopyBuffer(out, compressed, make([]byte, bufferSize))
-		compressed.Close() // after an error, this ends produce
+		compressed.Close() // after an error, this makes the writes of produce fail
 		copied <- err
 	}()
 	err = buffer(input, produce)
@@ -94,7 +94,7 @@ func compressWith(ctx context.Context, out io.Writer, produce func(io.Writer) er
 	return cmp.Or(err, copyErr)
 }
 
-// filter runs a program whose Debian package has the same name.
+// filter pipes r through a program. If that is missing, the error suggests the Debian package of the same name.
 func filter(ctx context.Context, r io.Reader, argv ...string) (io.ReadCloser, error) {
 	output, err := sys.Filter(ctx, r, argv...)
 	if errors.Is(err, sys.ErrNoProgram) {
@@ -106,9 +106,9 @@ func filter(ctx context.Context, r io.Reader, argv ...string) (io.ReadCloser, er
 // plainReader is the uncompressed content of an archive.
 type plainReader struct {
 	io.ReadCloser
-	// checked reports whether the compression has a checksum.
-	checked bool
-	// err is the decoder's failure. It is the cause of whatever the reader of the content reports.
+	// hasChecksum reports whether the compression format has a checksum.
+	hasChecksum bool
+	// err is the decompressor's error. It takes precedence over the consumer's error, which it has caused.
 	err error
 }
 
@@ -121,7 +121,7 @@ func decompress(ctx context.Context, file io.Reader) (*plainReader, error) {
 		return nil, err
 	}
 	has := func(magic string) bool { return bytes.HasPrefix(start, []byte(magic)) }
-	plain := &plainReader{checked: true}
+	plain := &plainReader{hasChecksum: true}
 	switch {
 	case has("\x28\xb5\x2f\xfd"), has("\x50\x2a\x4d\x18"): // the second is the skippable frame that pzstd writes first
 		plain.ReadCloser, err = filter(ctx, r, "zstd", "--decompress", "--stdout", "--memory=128MB")
@@ -136,7 +136,7 @@ func decompress(ctx context.Context, file io.Reader) (*plainReader, error) {
 	case has("BZh"):
 		plain.ReadCloser = io.NopCloser(bzip2.NewReader(r))
 	default:
-		plain.ReadCloser, plain.checked = io.NopCloser(r), false
+		plain.ReadCloser, plain.hasChecksum = io.NopCloser(r), false
 	}
 	return plain, nil
 }

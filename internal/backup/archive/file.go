@@ -30,10 +30,10 @@ type fileWriter struct {
 	dir  *directory
 	file *os.File
 	sum  checksum
-	// err is the first failure. It is the cause of whatever a compressor reports later.
+	// err is the first write error. It takes precedence over the compressor's error, which it has caused.
 	err      error
 	flushed  int64      // the size at the start of the latest flush
-	flushing chan error // nil unless a flush is yet to be waited for
+	flushing chan error // nil unless a flush is outstanding
 }
 
 func (w *fileWriter) Write(p []byte) (int, error) {
@@ -91,8 +91,8 @@ type fileReader struct {
 	total   int64 // for reports of progress; 0 for none
 	sum     checksum
 	dropped int64
-	// err is a failure to read. It is the cause of whatever a decoder reports, and does not mean that the archive is
-	// bad.
+	// err is an I/O error, which does not mean that the archive is corrupt. It takes precedence over the decoder's
+	// error, which it has caused.
 	err error
 }
 
@@ -105,7 +105,7 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	if r.total > 0 {
 		storage.Progress(r.ctx, r.sum.Size, r.total)
 	} else {
-		storage.Advanced(r.ctx) // a long run of zeroes yields nothing to the reader of the content
+		storage.Advanced(r.ctx) // the consumer reports no progress during a long run of zeroes
 	}
 	if r.sum.Size-r.dropped >= cacheWindow {
 		r.dropped = r.sum.Size

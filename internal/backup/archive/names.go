@@ -62,7 +62,7 @@ func parseName(volume string) (n name, ok bool) {
 
 func (n name) isVMA() bool { return strings.HasPrefix(n.format, "vma") }
 
-// parseTime returns zero for other text.
+// parseTime parses the timestamp in an archive's name. It returns the zero time if that is invalid.
 func parseTime(stamp string) time.Time {
 	t, err := time.ParseInLocation(timeLayout, stamp, time.Local)
 	if err != nil || len(stamp) != len(timeLayout) { // the layout also accepts fractions of a second

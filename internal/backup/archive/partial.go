@@ -26,8 +26,8 @@ const abandonedAfter = time.Hour
 
 var (
 	partialPattern = regexp.MustCompile(`^\.(.+)\.([0-9a-f]{8})\.partial$`)
-	// companionDraftPattern matches the temporary names of sys.WritePublicFile.
-	companionDraftPattern = regexp.MustCompile(`^\..+\.(?:notes|protected|sauh|log)-[0-9]+$`)
+	// companionTempPattern matches the temporary names of sys.WritePublicFile.
+	companionTempPattern = regexp.MustCompile(`^\..+\.(?:notes|protected|sauh|log)-[0-9]+$`)
 )
 
 func hostTag(host string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(host))) }
@@ -49,7 +49,7 @@ func parsePartial(file string) (n name, host string, ok bool) {
 	return n, match[2], ok
 }
 
-// begin reserves a name, in all formats.
+// begin creates the partial archive for n. It fails if the name is in use with any extension.
 func (d *directory) begin(n name) (*partial, error) {
 	own := fmt.Sprintf(".%s.%s.partial", n.file, d.host)
 	f, err := createLocked(d.join(own))
@@ -65,7 +65,7 @@ func (d *directory) begin(n name) (*partial, error) {
 		err = errExists(n)
 	}
 	if err != nil {
-		_ = d.remove(own) // otherwise, it is a leftover
+		_ = d.remove(own) // if this fails, Maintain removes the file
 		f.Close()
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func hasStem(file, stem string) bool {
 	return ok && n.stem == stem
 }
 
-// createLocked starts again if a sweep takes the new file for a leftover before it is locked.
+// createLocked creates and locks a file. It retries if a concurrent sweep removes the file before it is locked.
 func createLocked(path string) (*os.File, error) {
 	const attempts = 3
 	for range attempts {
@@ -109,7 +109,7 @@ func isAt(f *os.File, path string) bool {
 	return openErr == nil && namedErr == nil && os.SameFile(open, named)
 }
 
-// commit gives the archive its name. Its data and its companions are durable.
+// commit renames the archive to its final name. Its data and companion files must already be durable.
 func (p *partial) commit() error {
 	from, to := p.file.Name(), p.dir.join(p.name.file)
 	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
@@ -128,7 +128,7 @@ func (p *partial) commit() error {
 	return nil
 }
 
-// discard removes the partial archive, after the companions that were written for it.
+// discard removes the companion files that were written for the partial archive, and then the archive.
 func (p *partial) discard() error {
 	if complete, err := p.dir.exists(p.name.file); err != nil {
 		return err
@@ -162,15 +162,15 @@ func (d *directory) Maintain(ctx context.Context) error {
 	return err
 }
 
-// isStray reports whether file is the draft of a companion, or the record of an archive that is gone, perhaps because
-// Proxmox VE has removed it. files is sorted.
+// isStray reports whether file is the temporary file of a companion, or the record of an archive that is gone, perhaps
+// because Proxmox VE has removed it. files is sorted.
 func isStray(file string, files []string) bool {
 	archive, isRecord := strings.CutSuffix(file, recordSuffix)
 	if _, ok := parseName(namePrefix + archive); ok && isRecord {
 		_, found := slices.BinarySearch(files, archive)
 		return !found
 	}
-	return companionDraftPattern.MatchString(file)
+	return companionTempPattern.MatchString(file)
 }
 
 func (d *directory) isAbandoned(file string) bool {

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// maxClusterDump bounds the memory for a file that only has the name of a backup of the cluster.
+// maxClusterDump limits the size of a cluster backup, which is read into memory. Any file could have such a name.
 const maxClusterDump = 64 << 20
 
 func (d *directory) Manifest(ctx context.Context, volume string) (backup.Manifest, error) {
@@ -68,7 +68,7 @@ func (d *directory) Read(ctx context.Context, volume string, dst backup.Destinat
 	return d.readAll(ctx, a, func(plain io.Reader) error {
 		switch a.typ {
 		case backup.VM:
-			if len(dst.Disks) == 0 { // otherwise, the disks apply the limit
+			if len(dst.Disks) == 0 { // in a restore, the disk writers apply the bandwidth limit
 				plain = io.TeeReader(plain, storage.RateLimited(ctx, io.Discard, storage.Bandwidth(ctx)))
 			}
 			return readVM(ctx, plain, dst.Disks)
@@ -98,7 +98,7 @@ func (d *directory) readAll(ctx context.Context, a entry, consume func(io.Reader
 		return mismatch("it has %d bytes instead of %d", a.size, want.Size)
 	}
 	sum, err := d.read(ctx, a, func(plain *plainReader) error {
-		if r.Checksum == nil && !plain.checked {
+		if r.Checksum == nil && !plain.hasChecksum {
 			backup.Logf(ctx, "warning: %s is not compressed and has no checksum in a %s file, so damage to its data "+
 				"cannot be detected", a.file, recordSuffix)
 		}
@@ -138,7 +138,7 @@ func (d *directory) read(ctx context.Context, a entry, consume func(*plainReader
 
 func decode(ctx context.Context, a entry, file io.Reader, consume func(*plainReader) error) error {
 	if a.typ == backup.Cluster { // the compression and its checksum are part of the dump
-		return consume(&plainReader{ReadCloser: io.NopCloser(file), checked: true})
+		return consume(&plainReader{ReadCloser: io.NopCloser(file), hasChecksum: true})
 	}
 	plain, err := decompress(ctx, file)
 	if err != nil {
@@ -150,7 +150,7 @@ func decode(ctx context.Context, a entry, file io.Reader, consume func(*plainRea
 		return nil
 	case plain.err != nil:
 		return contentError(a, plain.err)
-	case a.typ == backup.Container: // the errors of tree have a remedy
+	case a.typ == backup.Container: // the errors of package tree already include a remedy
 		return fmt.Errorf("backup %s: %w", a.file, err)
 	default:
 		return contentError(a, err)

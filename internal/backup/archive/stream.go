@@ -13,8 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// withheld is how much of the end of a stream is sent only once the backup has succeeded.
-const withheld = 64 << 10
+// withheldBytes is the size of the stream's tail, which is sent only after the backup has succeeded.
+const withheldBytes = 64 << 10
 
 // Stream is one archive in a pipe. Its methods are those of backup.Target, and ignore names.
 type Stream struct {
@@ -23,7 +23,7 @@ type Stream struct {
 	Head []byte
 }
 
-// Write leaves a truncated stream, unless it returns nil.
+// Write writes an archive to Pipe. If it fails, the stream is truncated, so that it cannot be restored.
 func (s Stream) Write(ctx context.Context, src backup.Source, o backup.WriteOptions) (backup.Result, error) {
 	n, err := newName(src.Manifest, o.Compression)
 	if err := cmp.Or(err, checkSource(src)); err != nil {
@@ -49,13 +49,13 @@ type delayedWriter struct {
 	to   io.Writer
 	held bytes.Buffer
 	sent int64
-	// err is the first failure. It is the cause of whatever a compressor reports later.
+	// err is the first write error. It takes precedence over the compressor's error, which it has caused.
 	err error
 }
 
 func (w *delayedWriter) Write(p []byte) (int, error) {
 	w.held.Write(p)
-	if err := w.send(w.held.Len() - withheld); err != nil {
+	if err := w.send(w.held.Len() - withheldBytes); err != nil {
 		return 0, err
 	}
 	return len(p), nil

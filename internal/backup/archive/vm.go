@@ -28,7 +28,7 @@ func writeVM(ctx context.Context, w io.Writer, src backup.Source) (read int64, e
 		if src.Images[d.Device] == nil {
 			return 0, model.Errorf(model.ErrInvalid, "disk %s has no source", d.Device)
 		}
-		// Proxmox VE would drop the last part of a sector.
+		// Round up, because Proxmox VE does not restore a partial last sector.
 		h.Devices = append(h.Devices, vma.Device{Name: d.Device, Size: roundUp(d.Size, vma.SectorSize)})
 		v.total += d.Size
 	}
@@ -89,7 +89,7 @@ func (v *vmWriter) copyDisk(ctx context.Context, index int, size int64, image ba
 	return nil
 }
 
-// vmDisks omits the memory, which is not restored.
+// vmDisks returns the devices of an archive except for the VM's memory, which is not restored.
 func vmDisks(h vma.Header) (disks []backup.Disk) {
 	for _, d := range h.Devices {
 		if d.Name != vma.VMState {

@@ -31,7 +31,7 @@ func (d *directory) Write(ctx context.Context, src backup.Source, o backup.Write
 	defer p.file.Close()
 	result, err := p.write(ctx, src, o)
 	if err != nil {
-		_ = p.discard() // what it leaves is removed by the next backup
+		_ = p.discard() // if this fails, the next backup removes the leftovers
 		return backup.Result{}, err
 	}
 	return result, nil
@@ -51,8 +51,8 @@ func checkSource(src backup.Source) error {
 }
 
 func (p *partial) write(ctx context.Context, src backup.Source, o backup.WriteOptions) (backup.Result, error) {
-	log := &journal{}
-	ctx = log.record(ctx)
+	log := &logBuffer{}
+	ctx = log.tee(ctx)
 	backup.Logf(ctx, "creating archive %s", p.dir.join(p.name.file))
 	read, sum, err := p.writeData(ctx, src, o)
 	if err != nil {
@@ -112,11 +112,11 @@ func (p *partial) writeCompanions(o backup.WriteOptions, sum checksum, log []byt
 	return d.writeRecord(n, record{Checksum: &sum, Identity: o.Identity})
 }
 
-// journal is the text of an archive's log file.
-type journal struct{ text bytes.Buffer }
+// logBuffer collects the text of an archive's log file.
+type logBuffer struct{ text bytes.Buffer }
 
-// record returns a context whose log also goes into j.
-func (j *journal) record(ctx context.Context) context.Context {
+// tee returns a context whose backup.Logf also appends to j.
+func (j *logBuffer) tee(ctx context.Context) context.Context {
 	return backup.WithLog(ctx, func(format string, args ...any) {
 		const limit = 1 << 20 // a container can cause a warning for each of its files
 		if j.text.Len() < limit {
@@ -126,6 +126,6 @@ func (j *journal) record(ctx context.Context) context.Context {
 	})
 }
 
-func (j *journal) add(format string, args ...any) {
+func (j *logBuffer) add(format string, args ...any) {
 	fmt.Fprintf(&j.text, "%s INFO: %s\n", time.Now().Format(time.DateTime), fmt.Sprintf(format, args...))
 }

@@ -23,9 +23,9 @@ const (
 	disk = "drive-scsi0"
 )
 
-// Place is a place for backups under test.
+// Place is the backup location under test.
 type Place struct {
-	// Open opens the same place at each call. It is empty at first. The suite closes the targets.
+	// Open opens the same location, which is initially empty, at each call. The suite closes the targets.
 	Open func() (backup.Target, error)
 	// Compression goes into each backup's options.
 	Compression string

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// maxCopied is the size of the largest file that is kept in memory to pass it under several names.
+// maxCopied is the size of the largest hard-linked file that is buffered in memory to output a copy for each link.
 const maxCopied = 16 << 20
 
 // Archive is a stream of files that can only be read from its start.
@@ -96,36 +96,36 @@ func (s *indexed) Read(ctx context.Context, name string, w io.Writer) error {
 	})
 }
 
-var errEnough = errors.New("the rest of the archive is not needed")
+var errStopScan = errors.New("the rest of the archive is not needed")
 
 func (s *indexed) Walk(ctx context.Context, top string, preferCopies bool, visit Visit) error {
 	x, root, err := s.find(ctx, top)
 	if err != nil {
 		return err
 	}
-	// The content of a hard link comes earlier, and may have a name outside of top.
+	// A hard link's content is stored with an earlier entry, which may be outside top.
 	links, last := map[uint32][]string{}, uint32(0)
 	x.visit(top, root, func(name string, n node) {
-		if last = max(last, n.at); n.link {
-			links[n.at] = append(links[n.at], name)
+		if last = max(last, n.headerNumber); n.hardLink {
+			links[n.headerNumber] = append(links[n.headerNumber], name)
 		}
 	})
 	below, at := strings.TrimSuffix(top, "/")+"/", uint32(0)
 	err = s.archive.Scan(ctx, func(h *tar.Header, content io.Reader) error {
 		if at++; at > last {
-			return errEnough
+			return errStopScan
 		}
 		names := links[at]
 		slices.Sort(names)
-		if n, _ := x.find(h.Name); n.at == at && !n.link && strings.HasPrefix(h.Name+"/", below) {
+		if n, _ := x.find(h.Name); n.headerNumber == at && !n.hardLink && strings.HasPrefix(h.Name+"/", below) {
 			names = slices.Insert(names, 0, h.Name)
 		}
 		return visitAs(names, h, content, preferCopies, visit)
 	})
-	if err != nil && !errors.Is(err, errEnough) {
+	if err != nil && !errors.Is(err, errStopScan) {
 		return err
 	}
-	// Only the version that was indexed is known to be intact. An archive that has been deleted was still open.
+	// Only the version that was indexed is known to be intact. Deletion is harmless, because the file was open.
 	if version, err := s.archive.Version(); err == nil && version != x.version {
 		return model.Errorf(model.ErrUnavailable, "the archive has changed while it was read; retry")
 	} else if !errors.Is(err, model.ErrNotFound) {
@@ -134,7 +134,7 @@ func (s *indexed) Walk(ctx context.Context, top string, preferCopies bool, visit
 	return nil
 }
 
-// visitAs passes one file under each of its names.
+// visitAs visits one file once for each of its names, as hard links or as copies.
 func visitAs(names []string, h *tar.Header, content io.Reader, preferCopies bool, visit Visit) error {
 	copies := preferCopies && len(names) > 1 && h.Size <= maxCopied
 	var data []byte

@@ -30,7 +30,7 @@ type Source interface {
 // Visit receives a file. It need not read the content.
 type Visit = func(h *tar.Header, content io.Reader) error
 
-// New returns a browser that takes over s.
+// New returns a browser for s. Closing the browser closes s.
 func New(s Source) backup.Browser { return browser{s} }
 
 type browser struct{ Source }

@@ -19,11 +19,12 @@ const (
 // node is an entry of an archive. Of several entries with one name, the last counts.
 type node struct {
 	size, modified int64
-	// at is the number of the header, from 1, that has the file's content. It is 0 for a directory without a header.
-	at   uint32
-	kind byte // a type flag of tar other than TypeLink
-	// link is set for a hard link, whose content is stored under another name.
-	link bool
+	// headerNumber is the position, from 1, of the tar header that has the file's content. It is 0 for a directory
+	// without a header.
+	headerNumber uint32
+	kind         byte // a type flag of tar other than TypeLink
+	// hardLink means that the content is stored under another name.
+	hardLink bool
 }
 
 // index has the entries of an archive by directory and name.
@@ -45,9 +46,9 @@ func (x *index) find(name string) (node, bool) {
 	return n, ok
 }
 
-// add records the header with the number at.
+// add indexes h, whose position in the archive is at.
 func (x *index) add(h *tar.Header, at uint32) error {
-	n := node{modified: h.ModTime.Unix(), at: at, kind: h.Typeflag}
+	n := node{modified: h.ModTime.Unix(), headerNumber: at, kind: h.Typeflag}
 	switch {
 	case h.Name == "/":
 		return nil
@@ -56,7 +57,7 @@ func (x *index) add(h *tar.Header, at uint32) error {
 		if n, ok = x.find(h.Linkname); !ok || n.kind == tar.TypeDir {
 			return malformed("%q is a hard link to %q, which is not a file in it", h.Name, h.Linkname)
 		}
-		n.link = true
+		n.hardLink = true
 	case h.Typeflag == tar.TypeReg:
 		n.size = h.Size
 	case entryType(h.Typeflag) == "":

@@ -25,7 +25,8 @@ import (
 )
 
 const (
-	// scratch is a tmpfs that only the appliance sees. It has the disks' overlays, and holds XFS's largest journal.
+	// scratch is a tmpfs that only the appliance sees. It holds the disks' overlays, and is large enough to replay the
+	// largest XFS journal.
 	scratch, scratchOptions = "/tmp", "size=3g,mode=1777"
 	memoryMiB               = 512
 	// tempDir is not scratch itself, because QEMU replaces a TMPDIR of /tmp by the node's /var/tmp.
@@ -34,7 +35,8 @@ const (
 	sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 )
 
-// appliance is a guestfish process with its QEMU, and the NBD servers of its disks. It runs one command at a time.
+// appliance is libguestfs's helper VM: a guestfish process with its QEMU, and the NBD servers of its disks. It runs one
+// command at a time.
 type appliance struct {
 	cmd    *exec.Cmd
 	input  *os.File
@@ -42,15 +44,15 @@ type appliance struct {
 	reader *bufio.Reader // of output
 	// messages is a file in memory with guestfish's standard error.
 	messages *os.File
-	// marker ends the output of each command. It is random, and the VM never sees it.
-	marker    string
+	// delimiter ends the output of each command. It is random, and the VM never sees it.
+	delimiter string
 	listeners []net.Listener
-	// activity has a value after a read of a disk, and failure the first error of one.
+	// activity is signalled after each disk read, and failure receives the first read error.
 	activity chan struct{}
 	failure  chan error
-	// ended is set when the process has been killed.
-	ended bool
-	kill  func()
+	// closed is set when the process has been killed.
+	closed bool
+	kill   func()
 }
 
 // launch starts an appliance with disks, which become /dev/sda, /dev/sdb and so on.
@@ -64,7 +66,7 @@ func launch(ctx context.Context, disks []backup.DiskReader, o backup.BrowseOptio
 		return nil, err
 	}
 	storage.Advanced(ctx)
-	a := &appliance{marker: rand.Text(), activity: make(chan struct{}, 1), failure: make(chan error, 1)}
+	a := &appliance{delimiter: rand.Text(), activity: make(chan struct{}, 1), failure: make(chan error, 1)}
 	err = a.start(guestfish, image, len(disks), o)
 	lock.Close()
 	if err == nil {
@@ -93,7 +95,7 @@ func (a *appliance) start(guestfish, image string, disks int, o backup.BrowseOpt
 	}
 	a.messages, a.reader = os.NewFile(uintptr(fd), "guestfish"), bufio.NewReaderSize(a.output, 64<<10)
 
-	// A confined program starts with an empty standard input.
+	// sys.Confinement replaces the standard input, so the shell restores it from descriptor 3.
 	cmd := exec.Command("/bin/sh", "-c", `exec "$0" <&3 3<&-`, guestfish) //nolint:noctx // close ends it
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", stdout, a.messages, []*os.File{stdin}
 	cmd.Env = []string{
@@ -129,7 +131,7 @@ func (a *appliance) isolate(image string, disks int) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return fmt.Errorf("isolate the mounts: %w", err)
 	}
-	dir, err := os.Open(image) // scratch may be about to hide it
+	dir, err := os.Open(image) // before the tmpfs is mounted, which may hide the image
 	if err != nil {
 		return err
 	}
@@ -197,13 +199,13 @@ type watchedDisk struct {
 func (d watchedDisk) ReadAt(p []byte, offset int64) (int, error) {
 	n, err := d.disk.ReadAt(p, offset)
 	if n < len(p) {
-		offer(d.a.failure, err)
+		trySend(d.a.failure, err)
 	}
-	offer(d.a.activity, struct{}{})
+	trySend(d.a.activity, struct{}{})
 	return n, err
 }
 
-func offer[T any](to chan<- T, value T) {
+func trySend[T any](to chan<- T, value T) {
 	select {
 	case to <- value:
 	default:
@@ -212,10 +214,10 @@ func offer[T any](to chan<- T, value T) {
 
 // close kills the appliance, which has nothing to save. It may be called again.
 func (a *appliance) close() {
-	if a.ended {
+	if a.closed {
 		return
 	}
-	a.ended = true
+	a.closed = true
 	if a.cmd != nil {
 		a.kill()
 		_ = a.cmd.Wait() // it was killed

@@ -39,8 +39,8 @@ func quote(text string) string {
 	return string(append(out, '"'))
 }
 
-// run runs a command, and passes its output to w. After any error but a commandError or model.ErrInvalid, the
-// appliance has ended.
+// run runs a command, and passes its output to w. After any error but a commandError or model.ErrInvalid, the appliance
+// is closed.
 func (a *appliance) run(ctx context.Context, w io.Writer, argv ...string) error {
 	var line strings.Builder
 	line.WriteString("-" + argv[0]) // with the dash, guestfish continues after an error
@@ -51,7 +51,7 @@ func (a *appliance) run(ctx context.Context, w io.Writer, argv ...string) error 
 		return model.Errorf(model.ErrInvalid, "the path is too long or invalid; download a directory above it")
 	}
 	stop := a.watch(ctx)
-	_, err := fmt.Fprintf(a.input, "%s\necho %s\n", line.String(), a.marker)
+	_, err := fmt.Fprintf(a.input, "%s\necho %s\n", line.String(), a.delimiter)
 	if err == nil {
 		err = a.copyOutput(w)
 	}
@@ -71,8 +71,8 @@ func (a *appliance) run(ctx context.Context, w io.Writer, argv ...string) error 
 	return nil
 }
 
-// watch reports the reads of disks as progress. It kills the appliance when ctx ends, or when a read fails: the guest's
-// kernel could otherwise pass that off as a missing file or file system. stop returns the cause, or nil.
+// watch reports disk reads as progress. It kills the appliance when ctx ends, or when a read fails, which the
+// appliance's kernel could otherwise report as a missing file or file system. stop returns the cause, or nil.
 func (a *appliance) watch(ctx context.Context) (stop func() error) {
 	done, result := make(chan struct{}), make(chan error)
 	go func() {
@@ -102,18 +102,18 @@ func (a *appliance) watch(ctx context.Context) (stop func() error) {
 
 var errExited = errors.New("guestfish has exited")
 
-// copyOutput copies up to the marker.
+// copyOutput copies a command's output to w, up to the delimiter.
 func (a *appliance) copyOutput(w io.Writer) error {
-	marker := []byte(a.marker + "\n")
+	delimiter := []byte(a.delimiter + "\n")
 	for {
-		if _, err := a.reader.Peek(len(marker)); err != nil {
+		if _, err := a.reader.Peek(len(delimiter)); err != nil {
 			return errExited
 		}
 		buffered, _ := a.reader.Peek(a.reader.Buffered())
-		data, _, found := bytes.Cut(buffered, marker)
-		used := len(data) + len(marker)
-		if !found { // the end may be the start of the marker
-			used = len(buffered) - len(marker) + 1
+		data, _, found := bytes.Cut(buffered, delimiter)
+		used := len(data) + len(delimiter)
+		if !found { // the last bytes may be the start of the delimiter
+			used = len(buffered) - len(delimiter) + 1
 			data = data[:used]
 		}
 		if _, err := w.Write(data); err != nil {

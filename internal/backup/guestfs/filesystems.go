@@ -20,18 +20,18 @@ type fileSystem struct {
 
 // findFileSystems does not use list-filesystems, which omits encrypted devices, and mounts every btrfs.
 func findFileSystems(ctx context.Context, a *appliance, disks []backup.DiskReader) ([]fileSystem, error) {
-	var whole, devices []string
+	var diskDevices, devices []string
 	for _, command := range []string{"list-devices", "list-partitions", "list-md-devices", "lvs", "list-ldm-volumes"} {
 		out, err := a.text(ctx, command)
 		if err != nil {
 			return nil, err
 		}
-		if devices = append(devices, strings.Fields(out)...); whole == nil {
-			whole = devices
+		if devices = append(devices, strings.Fields(out)...); diskDevices == nil {
+			diskDevices = devices
 		}
 	}
-	if len(whole) != len(disks) {
-		return nil, model.Errorf(model.ErrUnavailable, "the appliance has found %d of %d disks; retry", len(whole),
+	if len(diskDevices) != len(disks) {
+		return nil, model.Errorf(model.ErrUnavailable, "the appliance has found %d of %d disks; retry", len(diskDevices),
 			len(disks))
 	}
 	var all []fileSystem
@@ -40,11 +40,11 @@ func findFileSystems(ctx context.Context, a *appliance, disks []backup.DiskReade
 		if err != nil && !errors.As(err, new(commandError)) {
 			return nil, err
 		}
-		f := fileSystem{name: deviceName(device, whole, disks), device: device, kind: strings.TrimSpace(kind)}
+		f := fileSystem{name: deviceName(device, diskDevices, disks), device: device, kind: strings.TrimSpace(kind)}
 		partitioned := slices.ContainsFunc(devices, func(other string) bool { return partition(device, other) != "" })
 		// The content of LVM's and RAID's members is listed as volumes.
 		member := strings.HasSuffix(f.kind, "_member") && f.kind != "zfs_member"
-		if !member && f.kind != "swap" && !(partitioned && slices.Contains(whole, device)) {
+		if !member && f.kind != "swap" && !(partitioned && slices.Contains(diskDevices, device)) {
 			all = append(all, f)
 		}
 	}
@@ -60,14 +60,14 @@ func partition(disk, device string) string {
 	return ""
 }
 
-// deviceName returns "scsi0", "scsi0-part1", "lvm-GROUP-VOLUME" or "md0". whole has the device of each disk.
-func deviceName(device string, whole []string, disks []backup.DiskReader) string {
+// deviceName returns "scsi0", "scsi0-part1", "lvm-GROUP-VOLUME" or "md0". diskDevices has the device of each disk.
+func deviceName(device string, diskDevices []string, disks []backup.DiskReader) string {
 	for i, d := range disks {
 		key := strings.ReplaceAll(strings.TrimPrefix(d.Device, "drive-"), "/", "_")
-		if device == whole[i] {
+		if device == diskDevices[i] {
 			return key
 		}
-		if number := partition(whole[i], device); number != "" {
+		if number := partition(diskDevices[i], device); number != "" {
 			return key + "-part" + number
 		}
 	}

@@ -54,7 +54,7 @@ func (s *source) Close() error {
 }
 
 func (s *source) start(ctx context.Context) (err error) {
-	if len(s.disks) == 0 || s.appliance != nil && !s.appliance.ended {
+	if len(s.disks) == 0 || s.appliance != nil && !s.appliance.closed {
 		return nil
 	}
 	s.mounted = ""
@@ -75,8 +75,8 @@ type file struct {
 	entry  backup.Entry
 }
 
-// with calls f with the file at a path of the backup.
-func (s *source) with(ctx context.Context, name string, f func(file) error) error {
+// withFile calls f with the file at a path of the backup, while it holds the lock.
+func (s *source) withFile(ctx context.Context, name string, f func(file) error) error {
 	if err := s.lock.Take(ctx); err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (f fileSystem) entry() backup.Entry {
 }
 
 func (s *source) Stat(ctx context.Context, name string) (e backup.Entry, err error) {
-	err = s.with(ctx, name, func(f file) error {
+	err = s.withFile(ctx, name, func(f file) error {
 		e = f.entry
 		return nil
 	})
@@ -150,7 +150,7 @@ func (s *source) Stat(ctx context.Context, name string) (e backup.Entry, err err
 }
 
 func (s *source) List(ctx context.Context, dir string) (entries []backup.Entry, err error) {
-	err = s.with(ctx, dir, func(f file) (err error) {
+	err = s.withFile(ctx, dir, func(f file) (err error) {
 		switch {
 		case dir == "/":
 			for _, fs := range s.fileSystems {
@@ -175,11 +175,11 @@ func (s *source) List(ctx context.Context, dir string) (entries []backup.Entry, 
 }
 
 func (s *source) Read(ctx context.Context, name string, w io.Writer) error {
-	return s.with(ctx, name, func(f file) error { return s.appliance.run(ctx, w, "download", f.path, "-") })
+	return s.withFile(ctx, name, func(f file) error { return s.appliance.run(ctx, w, "download", f.path, "-") })
 }
 
 func (s *source) Walk(ctx context.Context, top string, _ bool, visit files.Visit) error {
-	return s.with(ctx, top, func(f file) error {
+	return s.withFile(ctx, top, func(f file) error {
 		switch h := f.status.header(top); {
 		case top == "/":
 			return model.Errorf(model.ErrInvalid,

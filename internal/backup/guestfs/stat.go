@@ -76,7 +76,7 @@ func (a *appliance) describe(ctx context.Context, dir string, names []string) (e
 		if count > 0 {
 			batch, err = a.statuses(ctx, count, "lstatnslist", dir, list)
 		} else if batch[0], err = a.lstat(ctx, path.Join(dir, names[0])); errors.As(err, new(commandError)) {
-			err = nil // as in a list, the file is still shown
+			err = nil // as with lstatnslist, a file that cannot be examined is still listed
 		}
 		if err != nil {
 			return nil, err

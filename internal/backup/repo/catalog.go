@@ -32,7 +32,7 @@ type entry struct {
 	Data     json.RawMessage   `json:"data"`
 }
 
-// batch is the content that one commit adds to the catalog.
+// batch is the entries of one commit. It is stored as one content, which is kopia's term for a deduplicated block.
 type batch struct {
 	Entries []entry `json:"entries"`
 }
@@ -55,7 +55,8 @@ func entryID(kind, name string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// loadCatalog also makes the contents that others have committed visible.
+// loadCatalog reads the catalog. It also refreshes kopia's index, so that the commits of other processes become
+// visible.
 func (t *target) loadCatalog(ctx context.Context) (*catalog, error) {
 	if err := t.makeCache(); err != nil {
 		return nil, t.indexError(ctx, err)
@@ -109,8 +110,9 @@ func (c *catalog) get(id string, value any) bool {
 	return ok && !e.Deleted && json.Unmarshal(e.Data, value) == nil
 }
 
-// next returns a time at which an entry supersedes the current one, even if that came from a node with a faster clock.
-func (c *catalog) next(id string) time.Time {
+// nextModTime returns a time at which an entry supersedes the current one, even if that came from a node with a faster
+// clock.
+func (c *catalog) nextModTime(id string) time.Time {
 	now := c.now().UTC()
 	if last := c.entries[id].Modified; !now.After(last) {
 		return last.Add(time.Nanosecond)
@@ -118,11 +120,13 @@ func (c *catalog) next(id string) time.Time {
 	return now
 }
 
-func (c *catalog) set(id string, labels map[string]string, value any) entry {
-	return entry{ID: id, Labels: labels, Modified: c.next(id), Data: mustJSON(value)}
+func (c *catalog) newEntry(id string, labels map[string]string, value any) entry {
+	return entry{ID: id, Labels: labels, Modified: c.nextModTime(id), Data: mustJSON(value)}
 }
 
-func (c *catalog) unset(id string) entry { return entry{ID: id, Modified: c.next(id), Deleted: true} }
+func (c *catalog) tombstone(id string) entry {
+	return entry{ID: id, Modified: c.nextModTime(id), Deleted: true}
+}
 
 func mustJSON(value any) []byte {
 	data, err := json.Marshal(value)

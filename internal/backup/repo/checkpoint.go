@@ -17,9 +17,9 @@ const (
 	checkpointLabel = "sauh-checkpoint"
 	// checkpointEvery is well below the four hours in which garbage collection expects to learn of used data.
 	checkpointEvery = 30 * time.Minute
-	// A checkpoint is due earlier when the upload has grown by checkpointBytes and by one part in checkpointShare. Each
-	// adds a blob to the index, so their number must grow more slowly than the upload. checkpointGap spares a fast
-	// target the syncs for what it would write again in a moment.
+	// A checkpoint is due earlier when the upload has grown both by checkpointBytes and by 1/checkpointShare of its
+	// size. Each checkpoint adds an index blob, so their number must grow more slowly than the upload. checkpointGap is
+	// the minimum interval: on a fast target, more syncs would cost more than uploading the data again.
 	checkpointBytes = 32 << 20
 	checkpointShare = 16
 	checkpointGap   = 2 * time.Second
@@ -27,24 +27,26 @@ const (
 	checkpointLifetime = 8 * 24 * time.Hour
 )
 
-// checkpoint is an incomplete snapshot, which keeps garbage collection from marking what a pass has written.
+// checkpoint is an incomplete kopia snapshot. It keeps garbage collection from deleting the data of an unfinished
+// backup.
 type checkpoint struct {
-	// id is that of its entry.
+	// id is the ID of its catalog entry.
 	id string
-	// saved is when it was last written, or when the pass began; stored is what the operation had stored then.
-	saved  time.Time
-	stored int64
+	// savedAt is when it was last written, or when the pass began. storedBytes is what the operation had stored by
+	// then.
+	savedAt     time.Time
+	storedBytes int64
 }
 
 func newCheckpoint(ctx context.Context, now time.Time) checkpoint {
 	stored, _, _ := operationOf(ctx).state()
-	return checkpoint{id: entryID(checkpointLabel, rand.Text()), saved: now, stored: stored}
+	return checkpoint{id: entryID(checkpointLabel, rand.Text()), savedAt: now, storedBytes: stored}
 }
 
 func (c checkpoint) due(now time.Time, stored int64) bool {
-	age := now.Sub(c.saved)
+	age := now.Sub(c.savedAt)
 	return age >= checkpointEvery ||
-		age >= checkpointGap && stored-c.stored >= max(checkpointBytes, stored/checkpointShare)
+		age >= checkpointGap && stored-c.storedBytes >= max(checkpointBytes, stored/checkpointShare)
 }
 
 // saveCheckpoint replaces the checkpoint if that is due. written returns the objects of the current disk.
@@ -69,10 +71,10 @@ func (p *pass) saveCheckpoint(ctx context.Context, device string, written func()
 	if err != nil {
 		return err
 	}
-	// Without the tag of a record, no release lists it.
+	// The snapshot has no recordTag, so no release of Sauh lists it as a backup.
 	m, labels := p.catalog.snapshot(r, root)
 	m.IncompleteReason, labels[checkpointLabel] = "checkpoint", r.guest()
-	e := p.catalog.set(p.checkpoint.id, labels, m)
+	e := p.catalog.newEntry(p.checkpoint.id, labels, m)
 	p.catalog.entries[e.ID] = e
 	if err := writeBatch(ctx, p.writer.session, []entry{e}); err != nil {
 		return err
@@ -80,16 +82,16 @@ func (p *pass) saveCheckpoint(ctx context.Context, device string, written func()
 	if err := p.writer.session.Flush(ctx); err != nil {
 		return fmt.Errorf("write a checkpoint: %w", err)
 	}
-	p.checkpoint.saved = p.catalog.now()
-	p.checkpoint.stored, _, _ = operationOf(ctx).state()
+	p.checkpoint.savedAt = p.catalog.now()
+	p.checkpoint.storedBytes, _, _ = operationOf(ctx).state()
 	return nil
 }
 
-// unsetCheckpoints returns the entries that delete the selected checkpoints.
-func (c *catalog) unsetCheckpoints(selects func(guest string, age time.Duration) bool) (entries []entry) {
+// checkpointTombstones returns the entries that delete the selected checkpoints.
+func (c *catalog) checkpointTombstones(selects func(guest string, age time.Duration) bool) (entries []entry) {
 	for id, e := range c.entries {
 		if guest, ok := e.Labels[checkpointLabel]; ok && !e.Deleted && selects(guest, c.now().Sub(e.Modified)) {
-			entries = append(entries, c.unset(id))
+			entries = append(entries, c.tombstone(id))
 		}
 	}
 	return entries
@@ -99,12 +101,12 @@ func checkpointsOf(r record) func(string, time.Duration) bool {
 	return func(guest string, _ time.Duration) bool { return guest == r.guest() }
 }
 
-// dropCheckpoints deletes the selected checkpoints, and reports whether there were any. A running backup writes its own
-// again.
+// dropCheckpoints deletes the selected checkpoints, and reports whether there were any. A running backup recreates its
+// checkpoint.
 func (t *target) dropCheckpoints(
 	ctx context.Context, c *catalog, selects func(string, time.Duration) bool,
 ) (bool, error) {
-	entries := c.unsetCheckpoints(selects)
+	entries := c.checkpointTombstones(selects)
 	if len(entries) == 0 {
 		return false, nil
 	}

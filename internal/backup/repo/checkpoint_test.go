@@ -63,14 +63,14 @@ type killedWriter struct {
 
 func (b killedWriter) put(ctx context.Context, id blob.ID, data []byte) error {
 	if b.dead.Load() {
-		return refusef("killed")
+		return permanentErrorf("killed")
 	}
 	return b.backend.put(ctx, id, data)
 }
 
 func (b killedWriter) remove(ctx context.Context, id blob.ID) error {
 	if b.dead.Load() {
-		return refusef("killed")
+		return permanentErrorf("killed")
 	}
 	return b.backend.remove(ctx, id)
 }
@@ -105,7 +105,7 @@ func TestAKilledBackupIsResumedDaysLater(t *testing.T) {
 	}
 	f.want(result, image)
 	c := testutil.Value(f.loadCatalog(t.Context()))(t)
-	left := c.unsetCheckpoints(checkpointsOf(record{Type: backup.VM, VMID: 100}))
+	left := c.checkpointTombstones(checkpointsOf(record{Type: backup.VM, VMID: 100}))
 	equal(t, "checkpoints after the backup", len(left), 0)
 }
 
@@ -125,11 +125,11 @@ func TestADamagedCheckpointDoesNotBlockMaintenance(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrUnavailable, "read at offset")
 	// The checkpoint's directory is replaced by one that the repository does not have.
 	c := testutil.Value(f.loadCatalog(t.Context()))(t)
-	id := c.unsetCheckpoints(checkpointsOf(record{Type: backup.VM, VMID: 100}))[0].ID
+	id := c.checkpointTombstones(checkpointsOf(record{Type: backup.VM, VMID: 100}))[0].ID
 	var m snapshot.Manifest
 	c.get(id, &m)
 	m.RootEntry.ObjectID = testutil.Value(object.ParseID("k" + strings.Repeat("ab", 16)))(t)
-	testutil.Must(t, f.commit(t.Context(), c.set(id, c.entries[id].Labels, m)))
+	testutil.Must(t, f.commit(t.Context(), c.newEntry(id, c.entries[id].Labels, m)))
 	testutil.Must(t, f.nextDay())
 	f.want(kept, image)
 }

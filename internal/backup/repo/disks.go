@@ -132,7 +132,7 @@ func (r *randomAccess) fill(ctx context.Context, p []byte, offset int64, s span,
 	return parts.Wait()
 }
 
-// recentObjects is a cache with two generations. When the new one has half of the capacity, the old one is dropped.
+// recentObjects is a cache with two generations. When the new one reaches half of the capacity, the old one is dropped.
 type recentObjects[T any] struct {
 	capacity int // in elements
 

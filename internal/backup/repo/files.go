@@ -60,25 +60,25 @@ type files struct {
 	timeout time.Duration
 
 	layout atomic.Pointer[sharded.Parameters]
-	// durable has the directories whose entries in their parents have been synced.
-	durable sync.Map
+	// syncedDirs is the set of directories whose entries in their parents have been synced.
+	syncedDirs sync.Map
 	// writing has a channel for each blob that is being written, which is closed when the write has ended.
 	writing sync.Map
 }
 
 // call runs one request that reports no progress.
 func (f *files) call[T any](ctx context.Context, request func(fileSystem) (T, error)) (T, error) {
-	return f.callAdvancing(ctx, func(_ context.Context, sys fileSystem) (T, error) { return request(sys) })
+	return f.callWithProgress(ctx, func(_ context.Context, sys fileSystem) (T, error) { return request(sys) })
 }
 
-// callAdvancing runs one request. It abandons a request that hangs, because a system call cannot be interrupted.
-func (f *files) callAdvancing[T any](
+// callWithProgress runs one request. It abandons a request that stalls, because a system call cannot be interrupted.
+func (f *files) callWithProgress[T any](
 	ctx context.Context, request func(context.Context, fileSystem) (T, error),
 ) (T, error) {
-	working := ctx
+	stallCtx := ctx
 	if f.timeout > 0 {
 		var stop func()
-		working, stop = storage.WhileAdvancing(ctx, f.timeout)
+		stallCtx, stop = storage.WhileAdvancing(ctx, f.timeout)
 		defer stop()
 	}
 	type result struct {
@@ -90,7 +90,7 @@ func (f *files) callAdvancing[T any](
 		var r result
 		var sys fileSystem
 		if sys, r.err = f.connect(ctx); r.err == nil {
-			r.value, r.err = request(working, sys)
+			r.value, r.err = request(stallCtx, sys)
 		}
 		done <- r
 	}()
@@ -98,7 +98,7 @@ func (f *files) callAdvancing[T any](
 	select {
 	case r := <-done:
 		return r.value, r.err
-	case <-working.Done():
+	case <-stallCtx.Done():
 		return none, cmp.Or(context.Cause(ctx), fmt.Errorf("no response for %s", f.timeout))
 	}
 }
@@ -108,9 +108,9 @@ func (f *files) do(ctx context.Context, request func(fileSystem) error) error {
 	return err
 }
 
-// present fails if the repository has vanished. An unmounted file system must look neither empty nor corrupt, and
+// checkPresent fails if the repository has vanished. An unmounted file system must look neither empty nor corrupt, and
 // nothing may be written to its mount point.
-func (f *files) present(sys fileSystem) error {
+func (f *files) checkPresent(sys fileSystem) error {
 	_, err := sys.stat(path.Join(f.root, formatFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return errNoRepository
@@ -124,7 +124,7 @@ func (f *files) blobError(sys fileSystem, id blob.ID, err error) error {
 		return err
 	}
 	if id != format.KopiaRepositoryBlobID {
-		if err := f.present(sys); err != nil {
+		if err := f.checkPresent(sys); err != nil {
 			return err
 		}
 	}
@@ -144,7 +144,7 @@ func (f *files) locate(sys fileSystem, id blob.ID) (string, error) {
 		case err != nil:
 			return "", err
 		case layout.Load(bytes.NewReader(data)) != nil || !validLayout(layout):
-			return "", refusal{corruptf("the file %s is damaged: restore it from a copy", sharded.ParametersFile)}
+			return "", permanentError{corruptf("the file %s is damaged: restore it from a copy", sharded.ParametersFile)}
 		default:
 			f.layout.Store(layout)
 		}
@@ -199,7 +199,7 @@ func (f *files) get(ctx context.Context, id blob.ID, offset, length int64) ([]by
 			return nil, err
 		}
 		data, err := readFile(sys, name, offset, length)
-		if errors.Is(err, fs.ErrNotExist) && f.present(sys) == nil { // it may have been mounted again just now
+		if errors.Is(err, fs.ErrNotExist) && f.checkPresent(sys) == nil { // it may have been mounted again just now
 			data, err = readFile(sys, name, offset, length)
 		}
 		return data, f.blobError(sys, id, err)
@@ -220,12 +220,13 @@ func (f *files) stat(ctx context.Context, id blob.ID) (blob.Metadata, error) {
 	})
 }
 
-// walk visits the files below dir whose paths without slashes start with prefix. above is that form of dir.
-func (f *files) walk(ctx context.Context, dir, above, prefix string, visit func(string, string, fs.FileInfo)) error {
+// walk visits the files below dir whose flattened paths start with prefix. A flattened path is relative to the root and
+// has no slashes, like a blob ID. flatDir is the flattened path of dir.
+func (f *files) walk(ctx context.Context, dir, flatDir, prefix string, visit func(string, string, fs.FileInfo)) error {
 	entries, err := f.call(ctx, func(sys fileSystem) ([]fs.FileInfo, error) {
 		entries, err := sys.readDir(dir)
 		if len(entries) == 0 { // the file system may have been unmounted for a moment
-			if err := f.present(sys); err != nil {
+			if err := f.checkPresent(sys); err != nil {
 				return nil, err
 			}
 			entries, err = sys.readDir(dir)
@@ -234,14 +235,14 @@ func (f *files) walk(ctx context.Context, dir, above, prefix string, visit func(
 			return nil, err
 		}
 		// This also detects a listing that a lost connection cut short.
-		return entries, f.present(sys)
+		return entries, f.checkPresent(sys)
 	})
 	if err == nil {
 		storage.Advanced(ctx) // a listing of all packs takes many requests
 	}
 	for i := 0; err == nil && i < len(entries); i++ {
 		entry := entries[i]
-		name, joined := path.Join(dir, entry.Name()), above+entry.Name()
+		name, joined := path.Join(dir, entry.Name()), flatDir+entry.Name()
 		switch {
 		case !entry.IsDir():
 			if strings.HasPrefix(joined, prefix) {
@@ -289,7 +290,7 @@ func ignoreMissing(err error) error {
 }
 
 func (f *files) put(ctx context.Context, id blob.ID, data []byte) error {
-	_, err := f.callAdvancing(ctx, func(ctx context.Context, sys fileSystem) (struct{}, error) {
+	_, err := f.callWithProgress(ctx, func(ctx context.Context, sys fileSystem) (struct{}, error) {
 		return struct{}{}, f.write(ctx, sys, id, data)
 	})
 	return err
@@ -300,7 +301,7 @@ func (f *files) write(ctx context.Context, sys fileSystem, id blob.ID, data []by
 	f.writing.Store(id, ended)
 	defer close(ended)
 	defer f.writing.CompareAndDelete(id, ended)
-	if err := cmp.Or(ctx.Err(), f.present(sys)); err != nil {
+	if err := cmp.Or(ctx.Err(), f.checkPresent(sys)); err != nil {
 		return err
 	}
 	name, err := f.locate(sys, id)
@@ -311,14 +312,14 @@ func (f *files) write(ctx context.Context, sys fileSystem, id blob.ID, data []by
 		return err
 	}
 	if err = writeFile(ctx, sys, name, data, true); err != nil {
-		f.durable.Clear() // a directory may have been deleted
+		f.syncedDirs.Clear() // a directory may have been deleted
 	}
 	return err
 }
 
 // makeShard creates a directory below the root. Another process may have created it without syncing it yet.
 func (f *files) makeShard(sys fileSystem, dir string) error {
-	if _, ok := f.durable.Load(dir); ok || dir == f.root {
+	if _, ok := f.syncedDirs.Load(dir); ok || dir == f.root {
 		return nil
 	}
 	if err := f.makeShard(sys, path.Dir(dir)); err != nil {
@@ -327,7 +328,7 @@ func (f *files) makeShard(sys fileSystem, dir string) error {
 	if err := makeDir(sys, dir); err != nil {
 		return err
 	}
-	f.durable.Store(dir, true)
+	f.syncedDirs.Store(dir, true)
 	return nil
 }
 
@@ -378,7 +379,7 @@ func writeFile(ctx context.Context, sys fileSystem, name string, data []byte, re
 		err = sys.rename(temporary, name, replace)
 	}
 	if err != nil {
-		_ = sys.remove(temporary) // or sweep does
+		_ = sys.remove(temporary) // if this fails, sweep removes the file
 		return err
 	}
 	return sys.syncDir(path.Dir(name))
@@ -411,7 +412,7 @@ func (f *files) create(ctx context.Context, data []byte) error {
 		if err != nil {
 			return err
 		}
-		if f.present(sys) == nil {
+		if f.checkPresent(sys) == nil {
 			return blob.ErrBlobAlreadyExists
 		}
 		for _, e := range entries {

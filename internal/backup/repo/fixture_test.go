@@ -53,7 +53,7 @@ func newDirectoryFixture(t *testing.T) fixture {
 
 func testSettings(ahead *atomic.Int64) settings {
 	set := defaults()
-	set.pause, set.waitOutOutages = time.Millisecond, false
+	set.retryDelay, set.waitOutOutages = time.Millisecond, false
 	set.now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	set.wrap = func(b backend) backend { return futureBackend{b, set.now} }
 	return set

@@ -21,8 +21,8 @@ type imageWriter struct {
 	*writer
 	image backup.Image
 	size  int64
-	// base are the segments of an intact backup of the disk, or nil. If incremental is set, the image's changes are
-	// relative to it. Otherwise it only spares a careful writer from reading chunks back.
+	// base are the segments of an intact earlier backup of the disk, or nil. If incremental is set, the image's changes
+	// are relative to it. Otherwise it only tells writer.verifyReused which chunks need not be read back.
 	base        []span
 	incremental bool
 	threads     int
@@ -39,11 +39,11 @@ type imageWriter struct {
 	buffers  chan []byte
 }
 
-// segment is an index of chunks that is being written.
+// segment is the index of segmentSize bytes of the image, while its chunks are being written.
 type segment struct {
 	span   *span
 	chunks []span
-	// intact are the chunks of the base.
+	// intact are the corresponding chunks of the base, which are known to be undamaged.
 	intact  []span
 	pending sync.WaitGroup
 }

@@ -14,7 +14,7 @@ const (
 	chunkSize = 128 << 10
 	// segmentSize is what one index of chunks covers. An incremental backup reads and writes only those that changed.
 	segmentSize = 64 << 20
-	// maxPiece is the size of the zeroes in an empty segment, and the size at which an index is split.
+	// maxPiece is the largest data that is stored as one content. Larger files, indexes and runs of zeroes are split.
 	maxPiece = 4 << 20
 	// wholeSplitter makes one content of up to maxPiece bytes.
 	wholeSplitter = "FIXED-8M"

@@ -34,7 +34,7 @@ func localError(err error) error {
 	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT):
 		return storage.ErrNoSpace
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, unix.EROFS), errors.Is(err, unix.ENOTDIR):
-		return refusef("%v; check that the path is a directory to which root can write", err)
+		return permanentErrorf("%v; check that the path is a directory to which root can write", err)
 	}
 	return err
 }

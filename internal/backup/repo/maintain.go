@@ -23,13 +23,15 @@ import (
 const (
 	// abandonedAfter is the age at which a temporary file or cache is deleted.
 	abandonedAfter = 24 * time.Hour
-	// lostAfter is how long maintenance waits for a damaged batch to be restored before it frees its backups' data.
+	// lostAfter is how long maintenance waits for the user to restore a damaged batch. It then frees the data of the
+	// backups in that batch.
 	lostAfter = 7 * 24 * time.Hour
 	// maxBatches is the number of batches at which the catalog is compacted. kopia would do that at 16.
 	maxBatches = 12
 )
 
-// errMarking means that garbage collection could not find all used data, although the target responds.
+// errMarking means that the mark phase of garbage collection could not find all used data, although the target
+// responds.
 var errMarking = errors.New("find unused data")
 
 func (t *target) Maintain(ctx context.Context) error {
@@ -54,7 +56,8 @@ func (t *target) Maintain(ctx context.Context) error {
 	}
 	err := t.runWithReserve(ctx, maintain)
 	if errors.Is(err, errMarking) {
-		// Nothing has checked what a checkpoint refers to, and it is not worth blocking maintenance for.
+		// A checkpoint may refer to missing data, because its references are never checked. Drop all checkpoints and
+		// retry.
 		failure := err
 		err = t.runWithReserve(ctx, func(ctx context.Context, c *catalog) error {
 			dropped, err := t.dropCheckpoints(ctx, c, func(string, time.Duration) bool { return true })
@@ -69,7 +72,7 @@ func (t *target) Maintain(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
-	// The catalog is now in one pack, whose loss would hide every backup. Another pack gets a copy.
+	// The catalog is now in one pack, whose loss would hide every backup. Write a copy to another pack.
 	return t.runWithReserve(ctx, func(ctx context.Context, c *catalog) error {
 		return t.commit(ctx, slices.Collect(maps.Values(c.entries))...)
 	})
@@ -87,7 +90,7 @@ func (t *target) collect(ctx context.Context, c *catalog, rewriting *bool) error
 		}
 		err := maintenance.RunExclusive(ctx, w, maintenance.ModeFull, true,
 			func(ctx context.Context, p maintenance.RunParameters) error {
-				if err := snapshotgc.Run(ctx, newMarker(w, c), true, safety, p.MaintenanceStartTime); err != nil {
+				if err := snapshotgc.Run(ctx, newGCMarker(w, c), true, safety, p.MaintenanceStartTime); err != nil {
 					return fmt.Errorf("%w in repository %s: %w; verify its backups, and delete the corrupt ones",
 						errMarking, t.store.location, err)
 				}
@@ -136,8 +139,8 @@ func (t *target) skipRewrite(ctx context.Context) error {
 	})
 }
 
-// compact replaces the batches of the catalog with its current entries. Garbage collection must not run without a
-// damaged batch, so compact fails until that batch is restored or given up.
+// compact replaces the batches of the catalog with its current entries. Garbage collection would delete the data of the
+// backups in a damaged batch, so compact fails until that batch is restored or lostAfter has passed.
 func (t *target) compact(ctx context.Context, c *catalog) error {
 	for id, cause := range c.damaged {
 		since := c.now()

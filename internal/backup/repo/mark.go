@@ -12,10 +12,10 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// marker is the repository as one run of kopia's garbage collection sees it. kopia keeps the union of what VerifyObject
-// returns for the files of all snapshots, and would look up every chunk of every backup. A marker leaves out what it
-// has returned before, so the cost follows the data that differs.
-type marker struct {
+// gcMarker wraps the repository for the mark phase of one run of kopia's garbage collection. kopia keeps the union of
+// what VerifyObject returns for the files of all snapshots, and would look up every chunk of every backup. A gcMarker
+// omits the contents that it has already returned, so the cost depends only on the data that differs between backups.
+type gcMarker struct {
 	kopia.DirectRepositoryWriter
 	// disks names the guest and device of each image. It only selects what an image is compared with.
 	disks map[object.ID]string
@@ -24,12 +24,13 @@ type marker struct {
 	// visited are the indirect objects whose contents have been returned, and latest has one of them for each disk.
 	visited map[object.ID]bool
 	latest  map[string]object.ID
-	// failure is returned from then on, because visited has objects whose contents were not returned.
+	// failure is the first error. Later calls also return it, because visited then has objects whose contents were not
+	// returned.
 	failure error
 }
 
-func newMarker(w kopia.DirectRepositoryWriter, c *catalog) *marker {
-	m := &marker{
+func newGCMarker(w kopia.DirectRepositoryWriter, c *catalog) *gcMarker {
+	m := &gcMarker{
 		DirectRepositoryWriter: w,
 		disks:                  map[object.ID]string{}, visited: map[object.ID]bool{}, latest: map[string]object.ID{},
 	}
@@ -43,7 +44,7 @@ func newMarker(w kopia.DirectRepositoryWriter, c *catalog) *marker {
 
 // VerifyObject returns at least those contents of an object that no earlier call has returned. It fails if one is
 // missing from the index, so that no pack is deleted from which the index could be recovered.
-func (m *marker) VerifyObject(ctx context.Context, id object.ID) (used []content.ID, err error) {
+func (m *gcMarker) VerifyObject(ctx context.Context, id object.ID) (used []content.ID, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	disk := m.disks[id]
@@ -57,7 +58,7 @@ func (m *marker) VerifyObject(ctx context.Context, id object.ID) (used []content
 }
 
 // visit adds the contents of id to used, except those that it shares with known, which is empty or has been visited.
-func (m *marker) visit(ctx context.Context, id, known object.ID, used *[]content.ID) error {
+func (m *gcMarker) visit(ctx context.Context, id, known object.ID, used *[]content.ID) error {
 	if id == known || m.visited[id] {
 		return nil
 	}

@@ -32,7 +32,7 @@ func TestMarkingFindsWhatKopiaFindsAndVisitsSharedChunksOnce(t *testing.T) {
 	got, want := map[content.ID]bool{}, map[content.ID]bool{}
 	var visits, kopiaVisits int
 	testutil.Must(t, f.session(t.Context(), func(ctx context.Context, w kopia.DirectRepositoryWriter) error {
-		m := newMarker(w, c)
+		m := newGCMarker(w, c)
 		for _, r := range c.records() { // in any order
 			for _, id := range testutil.Value(m.VerifyObject(ctx, r.Disks[0].Object))(t) {
 				got[id] = true

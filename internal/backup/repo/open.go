@@ -38,11 +38,11 @@ const (
 	client = "sauh"
 )
 
-// settings are what tests change.
+// settings are the parameters that tests override.
 type settings struct {
-	// timeout is how long a target may be unresponsive, and pause the delay before the first retry.
-	timeout, pause time.Duration
-	// waitOutOutages repeats a request that fails at once until the timeout.
+	// timeout is how long a target may be unresponsive, and retryDelay the delay before the first retry.
+	timeout, retryDelay time.Duration
+	// waitOutOutages retries a request that fails immediately until the timeout, instead of only minAttempts times.
 	waitOutOutages bool
 	now            func() time.Time
 	safety         maintenance.SafetyParameters
@@ -52,7 +52,7 @@ type settings struct {
 func defaults() settings {
 	return settings{
 		timeout:        time.Minute, // a NAS may have to spin up its disks
-		pause:          500 * time.Millisecond,
+		retryDelay:     500 * time.Millisecond,
 		waitOutOutages: true,
 		now:            time.Now,
 		safety:         maintenance.SafetyFull,
@@ -79,10 +79,10 @@ func newStore(at backup.Repository, set settings) (*store, error) {
 		return nil, model.Invalidf("password", "a repository requires a password")
 	}
 	s := &store{
-		settings: set,
-		failFast: at.FailFast,
-		slots:    make(chan struct{}, uploads),
-		decoders: make(chan struct{}, min(runtime.GOMAXPROCS(0), maxThreads)),
+		settings:    set,
+		failFast:    at.FailFast,
+		uploadSlots: make(chan struct{}, uploads),
+		decoders:    make(chan struct{}, min(runtime.GOMAXPROCS(0), maxThreads)),
 	}
 	var err error
 	switch {

@@ -132,7 +132,7 @@ func TestAnUnresponsiveServerIsUnavailable(t *testing.T) {
 	defer unresponsive.Close()
 	private, public := repotest.NewKey(t)
 	set := defaults()
-	set.timeout, set.pause = 20*time.Millisecond, time.Millisecond
+	set.timeout, set.retryDelay = 20*time.Millisecond, time.Millisecond
 	for _, at := range []backup.Repository{
 		{S3: &backup.S3{Endpoint: unresponsive.Addr().String(), Bucket: "bucket", AccessKey: "a", SecretKey: "s"}},
 		{SFTP: &backup.SFTP{

@@ -15,9 +15,9 @@ import (
 // cleanupTimeout limits how long a failed operation delays its error to free space.
 const cleanupTimeout = 10 * time.Second
 
-// operation is one call of a Target's method. It reaches the store through the context.
+// operation is the state of one call of a Target's method. It reaches the store through the context.
 //
-// kopia retries some requests forever and drops the cause of others. The store therefore ends the operation on its
+// kopia retries some requests forever and drops the cause of others. The store therefore cancels the operation on its
 // first failure, and that failure is the operation's error.
 type operation struct {
 	cancel context.CancelCauseFunc
@@ -25,11 +25,11 @@ type operation struct {
 	mu      sync.Mutex
 	failure error
 	stored  int64
-	// loose are the packs and session markers that no index can refer to yet.
-	loose []blob.ID
-	// metered makes moved, the bytes from and to the target, the operation's progress.
-	metered bool
-	moved   int64
+	// unindexed are the packs and kopia session markers that no index can refer to yet.
+	unindexed []blob.ID
+	// If metered is set, transferredBytes, which counts both directions, is reported as the operation's progress.
+	metered          bool
+	transferredBytes int64
 }
 
 type operationKey struct{}
@@ -57,7 +57,7 @@ func (op *operation) progress(ctx context.Context, done, total int64) {
 	storage.Progress(ctx, done, total)
 }
 
-// meter begins the operation's only phase, for work whose total is not known.
+// meter begins the operation's only phase, and reports transferred bytes as progress. It is for work of unknown size.
 func (op *operation) meter(ctx context.Context, phase string) {
 	op.mu.Lock()
 	defer op.mu.Unlock()
@@ -65,34 +65,34 @@ func (op *operation) meter(ctx context.Context, phase string) {
 	storage.Phase(ctx, phase)
 }
 
-func (op *operation) transferred(ctx context.Context, bytes int) {
+func (op *operation) addTransferred(ctx context.Context, bytes int) {
 	op.mu.Lock()
 	defer op.mu.Unlock()
 	if op.metered {
-		op.moved += int64(bytes)
-		storage.Progress(ctx, op.moved, 0)
+		op.transferredBytes += int64(bytes)
+		storage.Progress(ctx, op.transferredBytes, 0)
 	}
 }
 
-// writing records a blob before it is written, because a write that fails may still take effect.
-func (op *operation) writing(id blob.ID, size int) {
+// recordWrite records a blob before it is written, because a write that fails may still take effect.
+func (op *operation) recordWrite(id blob.ID, size int) {
 	op.mu.Lock()
 	defer op.mu.Unlock()
 	op.stored += int64(size)
 	if isPackOrSession(id) {
-		op.loose = append(op.loose, id)
+		op.unindexed = append(op.unindexed, id)
 	} else if isIndex(id) {
-		op.loose = nil
+		op.unindexed = nil
 	}
 }
 
-func (op *operation) state() (stored int64, loose []blob.ID, failure error) {
+func (op *operation) state() (stored int64, unindexed []blob.ID, failure error) {
 	op.mu.Lock()
 	defer op.mu.Unlock()
-	return op.stored, slices.Clone(op.loose), op.failure
+	return op.stored, slices.Clone(op.unindexed), op.failure
 }
 
-// run calls f as an operation. If it fails, run deletes its loose blobs, which maintenance would keep for days.
+// run calls f as an operation. If it fails, run deletes its unindexed blobs, which maintenance would keep for days.
 func (s *store) run(parent context.Context, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
@@ -101,9 +101,9 @@ func (s *store) run(parent context.Context, f func(context.Context) error) error
 	if err == nil {
 		return nil
 	}
-	_, loose, failure := op.state()
+	_, unindexed, failure := op.state()
 	if failure == nil || errors.Is(failure, storage.ErrNoSpace) {
-		s.discard(parent, loose)
+		s.discard(parent, unindexed)
 	}
 	if ctx.Err() != nil {
 		return context.Cause(ctx)

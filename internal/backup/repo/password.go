@@ -42,7 +42,8 @@ func ChangePassword(ctx context.Context, at backup.Repository, password string) 
 	})
 }
 
-// withFormat runs an operation that needs neither the index nor a cache. A user waits for it.
+// withFormat runs an operation that needs only the format blob, not the index or a cache. It fails fast, because a user
+// is waiting.
 func withFormat(ctx context.Context, at backup.Repository, set settings, f func(context.Context, *store) error) error {
 	at.FailFast = true
 	s, err := newStore(at, set)
@@ -75,7 +76,7 @@ func (s *store) loadFormat(ctx context.Context) (id []byte, err error) {
 	return header.UniqueID, nil
 }
 
-// unlock decrypts the repository's keys. The manager writes to blobs.
+// unlock decrypts the repository's keys. The returned manager writes its changes to the given storage.
 func (s *store) unlock(ctx context.Context, at backup.Repository, blobs blob.Storage) (m *format.Manager, err error) {
 	if _, err := s.loadFormat(ctx); err != nil {
 		return nil, err
@@ -107,7 +108,8 @@ func (s *store) tryPasswords(at backup.Repository, open func(password string) er
 // opens if it is interrupted between them.
 type passwordWriter struct{ *store }
 
-// PutBlob deletes the first of them instead. Its absence means no retention mode.
+// PutBlob deletes the first of those blobs, the retention configuration, instead of writing it. Its absence means no
+// retention mode.
 func (w passwordWriter) PutBlob(ctx context.Context, id blob.ID, data blob.Bytes, o blob.PutOptions) error {
 	if id == format.KopiaBlobCfgBlobID {
 		return w.DeleteBlob(ctx, id)

@@ -80,7 +80,8 @@ func (t *target) Read(ctx context.Context, name string, dst backup.Destination) 
 	return t.recordDamage(ctx, name, err)
 }
 
-// recordDamage passes on the error of a read. If data is corrupt, it first makes later backups check what they reuse.
+// recordDamage returns the error of a read. If that is backup.ErrCorrupt, it first records the damage in the
+// repository, so that later backups check the data that they reuse.
 func (t *target) recordDamage(ctx context.Context, name string, cause error) error {
 	if !errors.Is(cause, backup.ErrCorrupt) {
 		return cause

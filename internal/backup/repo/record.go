@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// recordTag is the tag of a snapshot that has its record.
+// recordTag is the snapshot tag that holds the backup's record as JSON.
 const recordTag = "tag:sauh"
 
 // The kinds of entries besides snapshots. Each attribute of a backup is an entry of its own, so that concurrent changes
@@ -34,7 +34,7 @@ const (
 	lostBatchKind    = "sauh-lost-manifests"
 )
 
-// record is what never changes about a backup.
+// record is the immutable metadata of a backup.
 type record struct {
 	Type     backup.Type `json:"type"`
 	VMID     model.VMID  `json:"vmid"`
@@ -58,7 +58,8 @@ type part struct {
 	Object object.ID `json:"object"`
 }
 
-// damage records that corrupt data was found. A backup of an earlier generation may refer to that data.
+// damage records that corrupt data was found. Each finding starts a new generation, identified by a random string. A
+// backup of an earlier generation may refer to the corrupt data.
 type damage struct {
 	Generation string `json:"generation"`
 	Cause      string `json:"cause"`
@@ -96,7 +97,7 @@ func (c *catalog) snapshot(r record, root *snapshot.DirEntry) (snapshot.Manifest
 func (c *catalog) snapshotEntry(r record, root *snapshot.DirEntry) entry {
 	m, labels := c.snapshot(r, root)
 	m.Tags, m.Pins = map[string]string{recordTag: string(mustJSON(r))}, []string{client}
-	return c.set(entryID(snapshot.ManifestType, r.name()), labels, m)
+	return c.newEntry(entryID(snapshot.ManifestType, r.name()), labels, m)
 }
 
 // records returns the backups by name. It ignores the snapshots of other programs.
@@ -119,14 +120,14 @@ func (c *catalog) find(name string) (record, error) {
 	if r, ok := c.records()[name]; ok {
 		return r, nil
 	}
-	if err := c.incomplete(); err != nil {
+	if err := c.checkIntact(); err != nil {
 		return record{}, fmt.Errorf("backup %s is not listed: %w", name, err)
 	}
 	return record{}, model.Errorf(model.ErrNotFound, "backup %s does not exist", name)
 }
 
-// incomplete returns an error if a batch is damaged.
-func (c *catalog) incomplete() error {
+// checkIntact returns an error if a batch is damaged.
+func (c *catalog) checkIntact() error {
 	for _, err := range c.damaged {
 		return fmt.Errorf("part of the repository's list of backups is damaged: %w", err)
 	}
@@ -154,13 +155,13 @@ func totalSize(parts []part) (size int64) {
 	return size
 }
 
-func (c *catalog) failed(r record) bool {
+func (c *catalog) failedVerification(r record) bool {
 	v := c.info(r).Verification
 	return v != nil && v.State == backup.Failed
 }
 
 func (c *catalog) attribute(kind, name string, value any) entry {
-	return c.set(entryID(kind, name), map[string]string{manifest.TypeLabelKey: kind}, value)
+	return c.newEntry(entryID(kind, name), map[string]string{manifest.TypeLabelKey: kind}, value)
 }
 
 func (c *catalog) damage() (d damage) {
@@ -168,8 +169,8 @@ func (c *catalog) damage() (d damage) {
 	return d
 }
 
-// reportDamage starts a new generation, after which no backup relies on data that it has not checked. Data that is
-// known to be damaged needs none.
+// reportDamage starts a new generation, after which no backup relies on data that it has not checked. It does nothing
+// if the same damage started the current generation.
 func (t *target) reportDamage(ctx context.Context, c *catalog, cause error) error {
 	if c.damage().Cause == cause.Error() {
 		return nil
@@ -179,7 +180,7 @@ func (t *target) reportDamage(ctx context.Context, c *catalog, cause error) erro
 
 func (t *target) List(ctx context.Context) (all []backup.Info, err error) {
 	err = t.run(ctx, func(ctx context.Context, c *catalog) error {
-		if err := c.incomplete(); err != nil {
+		if err := c.checkIntact(); err != nil {
 			backup.Logf(ctx, "warning: %v", err)
 		}
 		for _, r := range c.records() {
@@ -222,12 +223,13 @@ func (t *target) Delete(ctx context.Context, name string) error {
 		if c.info(r).Protected {
 			return model.Errorf(model.ErrBusy, "backup %s is protected: remove the protection first", name)
 		}
-		return t.commit(ctx, c.unset(r.entry), c.unset(entryID(notesKind, name)), c.unset(entryID(identityKind, name)),
-			c.unset(entryID(protectedKind, name)), c.unset(entryID(verificationKind, name)))
+		return t.commit(ctx, c.tombstone(r.entry), c.tombstone(entryID(notesKind, name)), c.tombstone(entryID(identityKind, name)),
+			c.tombstone(entryID(protectedKind, name)), c.tombstone(entryID(verificationKind, name)))
 	})
 }
 
-// runWithReserve is run for operations that must work on a full target. The next backup restores the reserve.
+// runWithReserve is run for operations that must work on a full target: it deletes reserveBlob to make space, and
+// retries. The next backup recreates that blob.
 func (t *target) runWithReserve(ctx context.Context, f func(context.Context, *catalog) error) error {
 	err := t.run(ctx, f)
 	if !errors.Is(err, storage.ErrNoSpace) {

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// checkReferences returns errStale if garbage collection has marked something that the backup needs. What a listed
-// parent refers to is safe.
+// checkReferences returns errStale if garbage collection has deleted a content that the backup needs. It skips the
+// segments of parents that are still in the catalog, which cannot have been collected.
 func (p *pass) checkReferences(ctx context.Context, c *catalog, root object.ID) error {
 	workers, ctx := errgroup.WithContext(ctx)
 	workers.SetLimit(readers)

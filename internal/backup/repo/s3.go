@@ -71,10 +71,10 @@ func newBucket(at backup.S3, timeout time.Duration) (backend, error) {
 
 func (b *bucket) translate(err error) error {
 	if errors.As(err, new(*tls.CertificateVerificationError)) {
-		return refusef("%v; check the endpoint, or set ca-cert", err)
+		return permanentErrorf("%v; check the endpoint, or set ca-cert", err)
 	}
 	if errors.Is(err, http.ErrSchemeMismatch) {
-		return refusef("the server does not use TLS: check the port, or set tls to 0")
+		return permanentErrorf("the server does not use TLS: check the port, or set tls to 0")
 	}
 	var response minio.ErrorResponse
 	if !errors.As(err, &response) {
@@ -82,7 +82,7 @@ func (b *bucket) translate(err error) error {
 	}
 	switch status, code := response.StatusCode, response.Code; {
 	case code == minio.NoSuchBucket:
-		return refusef("bucket %s does not exist: check the name, or create the bucket", b.name)
+		return permanentErrorf("bucket %s does not exist: check the name, or create the bucket", b.name)
 	case status == http.StatusNotFound:
 		return blob.ErrBlobNotFound
 	case status == http.StatusRequestedRangeNotSatisfiable:
@@ -91,9 +91,9 @@ func (b *bucket) translate(err error) error {
 		strings.Contains(response.Message, "no space left on device"):
 		return storage.ErrNoSpace
 	case status == http.StatusForbidden, status == http.StatusUnauthorized:
-		return refusef("access denied (%s): check access-key, secret-key, the bucket's policy and the clock", code)
+		return permanentErrorf("access denied (%s): check access-key, secret-key, the bucket's policy and the clock", code)
 	case status == http.StatusBadRequest && code != "RequestTimeout", status/100 == 3:
-		return refusef("the server rejected the request (%v): check endpoint, bucket, region and tls", err)
+		return permanentErrorf("the server rejected the request (%v): check endpoint, bucket, region and tls", err)
 	}
 	return err
 }
@@ -147,21 +147,21 @@ func (b *bucket) list(ctx context.Context, prefix blob.ID) ([]blob.Metadata, err
 	return all, ctx.Err() // the iterator ends silently with its context
 }
 
-// advancingReader reports each read of an upload as progress.
-type advancingReader struct {
+// progressReader reports each read of an upload as progress.
+type progressReader struct {
 	io.ReadSeeker
-	advanced func()
+	onRead func()
 }
 
-func (r advancingReader) Read(p []byte) (int, error) {
-	r.advanced()
+func (r progressReader) Read(p []byte) (int, error) {
+	r.onRead()
 	return r.ReadSeeker.Read(p)
 }
 
 func (b *bucket) upload(ctx context.Context, id blob.ID, data []byte, o minio.PutObjectOptions) error {
 	sum := md5.Sum(data)
 	o.ContentType, o.DisableContentSha256 = "application/x-kopia", true
-	body := advancingReader{bytes.NewReader(data), func() { storage.Advanced(ctx) }}
+	body := progressReader{bytes.NewReader(data), func() { storage.Advanced(ctx) }}
 	_, err := b.client.PutObject(ctx, b.name, b.prefix+string(id), body, int64(len(data)),
 		base64.StdEncoding.EncodeToString(sum[:]), "", o)
 	return err

@@ -53,7 +53,7 @@ func sshConfig(at backup.SFTP) (*ssh.ClientConfig, error) {
 			if bytes.Equal(key.Marshal(), hostKey.Marshal()) {
 				return nil
 			}
-			return refusef("the server's host key is %s, not the configured %s; if it was replaced, update host-key",
+			return permanentErrorf("the server's host key is %s, not the configured %s; if it was replaced, update host-key",
 				ssh.FingerprintSHA256(key), ssh.FingerprintSHA256(hostKey))
 		},
 	}
@@ -117,7 +117,7 @@ func (d *sftpDialer) connect(ctx context.Context) (fileSystem, error) {
 	_, session.canSync = client.HasExtension("fsync@openssh.com")
 	_, session.canReplace = client.HasExtension("posix-rename@openssh.com")
 	go func() {
-		_ = client.Wait() // the requests report why
+		_ = client.Wait() // the pending requests report the error
 		conn.Close()
 		close(session.ended)
 	}()
@@ -127,16 +127,16 @@ func (d *sftpDialer) connect(ctx context.Context) (fileSystem, error) {
 
 func (d *sftpDialer) login(conn net.Conn) (*sftp.Client, error) {
 	secure, channels, requests, err := ssh.NewClientConn(conn, d.address, d.config)
-	var refused refusal
+	var refused permanentError
 	switch {
 	case err == nil:
 		return sftp.NewClient(ssh.NewClient(secure, channels, requests), sftp.UseConcurrentWrites(true))
 	case errors.As(err, &refused):
 		return nil, refused
 	case errors.As(err, new(*ssh.AlgorithmNegotiationError)):
-		return nil, refusef("%v; check that host-key is one of the server's keys", err)
+		return nil, permanentErrorf("%v; check that host-key is one of the server's keys", err)
 	case strings.Contains(err.Error(), "unable to authenticate"):
-		return nil, refusef("the server rejected the login of %s: check username, and ssh-key or ssh-password",
+		return nil, permanentErrorf("the server rejected the login of %s: check username, and ssh-key or ssh-password",
 			d.config.User)
 	}
 	return nil, err
@@ -165,7 +165,7 @@ func sftpError(verb, name string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, fs.ErrPermission):
-		return refusef("%s %s: permission denied; give the user write access to the path", verb, name)
+		return permanentErrorf("%s %s: permission denied; give the user write access to the path", verb, name)
 	}
 	return fmt.Errorf("%s %s: %w", verb, name, err)
 }
@@ -220,7 +220,7 @@ func (s *sftpSession) rename(from, to string, replace bool) error {
 		return s.writeError("rename", from, 0, s.client.PosixRename(from, to))
 	}
 	if replace && path.Base(to) == formatFile {
-		return refusal{model.Invalidf("new-password", "the server cannot replace a file atomically "+
+		return permanentError{model.Invalidf("new-password", "the server cannot replace a file atomically "+
 			"(posix-rename@openssh.com), so changing the password could destroy the repository: create a new one")}
 	}
 	err := s.client.Rename(from, to)

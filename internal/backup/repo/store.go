@@ -21,7 +21,7 @@ import (
 
 const (
 	storeType = "sauh"
-	// minAttempts is how often a request that fails at once is made, even if outages are not waited out.
+	// minAttempts is the number of attempts for a request that fails immediately, even without settings.waitOutOutages.
 	minAttempts = 4
 	// transferPiece is the part of a large blob after which progress is reported.
 	transferPiece = 4 << 20
@@ -34,8 +34,8 @@ const (
 	reserveSize = 8 << 20
 )
 
-// backend is a place for blobs. Its methods make one attempt, which fails if it stalls. Their errors are
-// blob.ErrBlobNotFound, blob.ErrInvalidRange for a blob that is too short, storage.ErrNoSpace, a refusal, or transient.
+// backend stores blobs. Its methods make one attempt, which fails if it stalls. Their errors are blob.ErrBlobNotFound,
+// blob.ErrInvalidRange for a blob that is too short, storage.ErrNoSpace, a permanentError, or transient.
 type backend interface {
 	// get returns the whole blob if length is negative.
 	get(ctx context.Context, id blob.ID, offset, length int64) ([]byte, error)
@@ -46,31 +46,31 @@ type backend interface {
 	put(ctx context.Context, id blob.ID, data []byte) error
 	// remove succeeds if the blob does not exist.
 	remove(ctx context.Context, id blob.ID) error
-	// create writes the format blob into an empty place. It returns blob.ErrBlobAlreadyExists if there is one.
+	// create writes the format blob into an empty location. It returns blob.ErrBlobAlreadyExists if there is one.
 	create(ctx context.Context, data []byte) error
-	// sweep deletes what interrupted writes left before a time.
+	// sweep deletes the temporary files of interrupted writes that are older than the given time.
 	sweep(ctx context.Context, before time.Time) error
 	close()
 }
 
-// refusal is an error that another attempt would not change. Its text includes the remedy.
-type refusal struct{ error }
+// permanentError is an error that a retry would not change. Its text includes the remedy.
+type permanentError struct{ error }
 
-func (r refusal) Unwrap() error { return r.error }
+func (r permanentError) Unwrap() error { return r.error }
 
-func refusef(format string, args ...any) error {
-	return refusal{model.Errorf(model.ErrUnavailable, format, args...)}
+func permanentErrorf(format string, args ...any) error {
+	return permanentError{model.Errorf(model.ErrUnavailable, format, args...)}
 }
 
 var (
-	errNoRepository = refusef(
+	errNoRepository = permanentErrorf(
 		"the repository is missing: check that the location is correct and that its file system is mounted",
 	)
-	errOldFormat = refusef("its format is too old: create a new repository")
+	errOldFormat = permanentErrorf("its format is too old: create a new repository")
 )
 
 func errNotEmpty(entry string) error {
-	return refusal{model.Errorf(model.ErrExists,
+	return permanentError{model.Errorf(model.ErrExists,
 		"the location contains %q but no repository: choose an empty directory or prefix", entry)}
 }
 
@@ -85,8 +85,9 @@ type store struct {
 	backend  backend
 	location string
 	settings settings
-	// slots limits the uploads, and decoders the reads that decrypt at once, for which kopia takes 8 MiB each.
-	slots, decoders chan struct{}
+	// uploadSlots limits the concurrent uploads, and decoders the concurrent decryptions, for which kopia takes 8 MiB
+	// each.
+	uploadSlots, decoders chan struct{}
 	// failFast is backup.Repository.FailFast, and reached is set once the target has responded.
 	failFast bool
 	reached  atomic.Bool
@@ -96,7 +97,7 @@ type store struct {
 	largeIndexes sync.Map
 }
 
-// request makes attempts until one has a result. If none has, it ends the operation.
+// request retries attempt until it returns a definite result. If it gives up, it fails the whole operation.
 func (s *store) request(ctx context.Context, attempt func() error) error {
 	var firstFailure time.Time
 	for n := 1; ; n++ {
@@ -115,21 +116,21 @@ func (s *store) request(ctx context.Context, attempt func() error) error {
 		case n == 1:
 			firstFailure = time.Now()
 		}
-		if !s.retries(err, n, time.Since(firstFailure)) {
+		if !s.shouldRetry(err, n, time.Since(firstFailure)) {
 			err = s.explain(err)
 			operationOf(ctx).fail(err)
 			return err
 		}
-		wait.Sleep(ctx, s.settings.pause<<(min(n, minAttempts)-1))
+		wait.Sleep(ctx, s.settings.retryDelay<<(min(n, minAttempts)-1))
 	}
 }
 
-// retries reports whether a request that has been failing for some attempts and some time is made again.
-func (s *store) retries(err error, attempts int, failing time.Duration) bool {
+// shouldRetry reports whether to retry a request, given its number of attempts and how long it has been failing.
+func (s *store) shouldRetry(err error, attempts int, failing time.Duration) bool {
 	reached := s.reached.Load()
 	remounting := reached && errors.Is(err, errNoRepository)
 	switch {
-	case errors.Is(err, storage.ErrNoSpace), errors.As(err, new(refusal)) && !remounting, failing >= s.settings.timeout:
+	case errors.Is(err, storage.ErrNoSpace), errors.As(err, new(permanentError)) && !remounting, failing >= s.settings.timeout:
 		return false
 	case attempts < minAttempts:
 		return true
@@ -142,7 +143,7 @@ func (s *store) explain(err error) error {
 	case errors.Is(err, storage.ErrNoSpace):
 		return model.Errorf(storage.ErrNoSpace, "no space left for repository %s: add space, or delete backups "+
 			"(maintenance frees their space over several days)", s.location)
-	case errors.As(err, new(refusal)):
+	case errors.As(err, new(permanentError)):
 		return fmt.Errorf("repository %s: %w", s.location, err)
 	default:
 		return model.Errorf(model.ErrUnavailable, "repository %s is not available: %v; "+
@@ -155,7 +156,7 @@ func (s *store) get(ctx context.Context, id blob.ID, offset, length int64) (data
 		data, err = s.backend.get(ctx, id, offset, length)
 		return err
 	})
-	operationOf(ctx).transferred(ctx, len(data))
+	operationOf(ctx).addTransferred(ctx, len(data))
 	return data, err
 }
 
@@ -213,26 +214,26 @@ func (s *store) ListBlobs(ctx context.Context, prefix blob.ID, visit func(blob.M
 
 func (s *store) PutBlob(ctx context.Context, id blob.ID, data blob.Bytes, o blob.PutOptions) error {
 	if o.HasRetentionOptions() || o.DoNotRecreate {
-		err := s.explain(refusef("object locking is not supported: disable the repository's retention mode"))
+		err := s.explain(permanentErrorf("object locking is not supported: disable the repository's retention mode"))
 		operationOf(ctx).fail(err)
 		return err
 	}
 	if !o.SetModTime.IsZero() {
 		return blob.ErrSetTimeUnsupported
 	}
-	s.slots <- struct{}{}
-	defer func() { <-s.slots }()
+	s.uploadSlots <- struct{}{}
+	defer func() { <-s.uploadSlots }()
 	// kopia reuses its buffer when this returns, but a write that timed out may continue.
 	own := bytes.NewBuffer(make([]byte, 0, data.Length()))
 	if _, err := data.WriteTo(own); err != nil {
 		return err
 	}
-	operationOf(ctx).writing(id, own.Len())
+	operationOf(ctx).recordWrite(id, own.Len())
 	err := s.request(ctx, func() error { return s.backend.put(ctx, id, own.Bytes()) })
 	if err != nil {
 		return err
 	}
-	operationOf(ctx).transferred(ctx, own.Len())
+	operationOf(ctx).addTransferred(ctx, own.Len())
 	if o.GetModTime == nil {
 		return nil
 	}
@@ -266,11 +267,11 @@ func (s *store) reserve(ctx context.Context) error {
 	return s.request(ctx, func() error { return s.backend.put(ctx, reserveBlob, data) })
 }
 
-// creator is a store for kopia's Initialize, which it reduces to one exclusive write. It omits the other blob, whose
-// absence means no retention mode.
+// creator is a store for kopia's Initialize, which it reduces to one exclusive write of the format blob. It omits the
+// retention configuration, whose absence means no retention mode.
 type creator struct{ *store }
 
-// GetBlob leaves the check for an existing repository to that write.
+// GetBlob always reports a missing blob. The exclusive write detects an existing repository.
 func (creator) GetBlob(context.Context, blob.ID, int64, int64, blob.OutputBuffer) error {
 	return blob.ErrBlobNotFound
 }

@@ -42,7 +42,7 @@ func (t *target) Write(ctx context.Context, src backup.Source, o backup.WriteOpt
 			return err
 		}
 		for n := 1; ; n++ {
-			p := &pass{target: t, catalog: c, src: src, options: o, result: &result, repeated: n > 1}
+			p := &pass{target: t, catalog: c, src: src, options: o, result: &result, isRetry: n > 1}
 			storage.Phase(ctx, model.PhaseBackup)
 			err := t.session(ctx, p.run)
 			result.Stored, _, _ = operationOf(ctx).state()
@@ -106,8 +106,8 @@ type pass struct {
 	src     backup.Source
 	options backup.WriteOptions
 	result  *backup.Result
-	// repeated trusts no earlier backup.
-	repeated bool
+	// isRetry is set for all passes but the first. Such a pass builds on no earlier backup.
+	isRetry bool
 
 	record     record
 	writer     *writer
@@ -129,17 +129,17 @@ func (p *pass) run(ctx context.Context, session kopia.DirectRepositoryWriter) er
 		Type: p.src.Type, VMID: p.src.VMID, Time: p.src.Time.Unix(), Identity: p.options.Identity,
 		Generation: c.damage().Generation,
 	}
-	p.writer = &writer{target: p.target, session: session, careful: p.repeated || p.record.Generation != ""}
+	p.writer = &writer{target: p.target, session: session, verifyReused: p.isRetry || p.record.Generation != ""}
 	p.checkpoint, p.result.Incremental = newCheckpoint(ctx, c.now()), nil
-	if err := c.wantUnused(p.record.name()); err != nil {
+	if err := c.checkNameUnused(p.record.name()); err != nil {
 		return err
 	}
 	for _, r := range c.records() {
 		switch {
 		case r.guest() != p.record.guest():
-		case c.failed(r):
-			p.writer.careful = true
-		case r.Generation == p.record.Generation && !p.repeated:
+		case c.failedVerification(r):
+			p.writer.verifyReused = true
+		case r.Generation == p.record.Generation && !p.isRetry:
 			p.bases = append(p.bases, r)
 		}
 	}
@@ -170,7 +170,7 @@ func (p *pass) run(ctx context.Context, session kopia.DirectRepositoryWriter) er
 	return p.commit(ctx, root)
 }
 
-func (c *catalog) wantUnused(name string) error {
+func (c *catalog) checkNameUnused(name string) error {
 	if _, ok := c.records()[name]; ok {
 		return model.Errorf(model.ErrExists, "backup %s already exists", name)
 	}
@@ -187,7 +187,7 @@ func (p *pass) base(d backup.Disk) (base record, disk part, isParent bool) {
 			case mark != "" && old.Mark == mark:
 				return r, old, true
 			case disk.Name == "" && r.Generation != "":
-				base, disk = r, old // a careful writer has checked it
+				base, disk = r, old // it was written with verifyReused, so its chunks are intact
 			}
 		}
 	}
@@ -269,7 +269,7 @@ func (p *pass) commit(ctx context.Context, root *snapshot.DirEntry) error {
 		return err
 	}
 	name := p.record.name()
-	if err := c.wantUnused(name); err != nil {
+	if err := c.checkNameUnused(name); err != nil {
 		return err
 	}
 	if c.damage().Generation != p.record.Generation {
@@ -285,9 +285,9 @@ func (p *pass) commit(ctx context.Context, root *snapshot.DirEntry) error {
 		c.snapshotEntry(p.record, root),
 		c.attribute(notesKind, name, p.options.Notes),
 		c.attribute(protectedKind, name, p.options.Protected),
-		c.unset(entryID(verificationKind, name)),
+		c.tombstone(entryID(verificationKind, name)),
 	}
-	entries = append(entries, c.unsetCheckpoints(checkpointsOf(p.record))...)
+	entries = append(entries, c.checkpointTombstones(checkpointsOf(p.record))...)
 	for _, e := range entries {
 		c.entries[e.ID] = e
 	}

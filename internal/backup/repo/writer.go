@@ -21,17 +21,18 @@ const flushAfter = 64 << 10
 type writer struct {
 	target  *target
 	session kopia.DirectRepositoryWriter
-	// careful reads back the contents that the repository already has, and replaces damaged ones.
-	careful bool
+	// verifyReused reads back the contents that the repository already has, and replaces damaged ones.
+	verifyReused bool
 
 	written, repaired atomic.Int64
 	repairing         sync.Mutex
 }
 
-// put stores at most maxPiece bytes. If their ID is intact, they are not read back.
+// put stores at most maxPiece bytes. If the resulting ID equals intact, an object known to be undamaged, the data is
+// not read back.
 func (w *writer) put(ctx context.Context, prefix content.IDPrefix, data []byte, intact object.ID) (object.ID, error) {
 	id, err := w.add(ctx, prefix, data)
-	if err == nil && w.careful && id != intact {
+	if err == nil && w.verifyReused && id != intact {
 		err = w.repair(ctx, id, data)
 	}
 	if err == nil && w.written.Add(1)%flushAfter == 0 {
@@ -67,7 +68,7 @@ func (w *writer) repair(ctx context.Context, objectID object.ID, data []byte) er
 	w.repairing.Lock()
 	defer w.repairing.Unlock()
 	if now, err := w.session.ContentInfo(ctx, id); err != nil || now.PackBlobID != old.PackBlobID {
-		return err // repaired for another offset
+		return err // another goroutine has repaired the same content
 	}
 	if err := w.session.ContentManager().DeleteContent(ctx, id); err != nil {
 		return fmt.Errorf("replace chunk %s: %w", id, err)

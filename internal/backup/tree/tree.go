@@ -26,8 +26,8 @@ const (
 	configDir = "/etc/vzdump"
 	// maxConfigSize is the largest file that Proxmox VE's cluster file system holds.
 	maxConfigSize = 1 << 20
-	// The file backup.References is a PAX comment on the configuration, which other readers ignore. They would restore
-	// an entry of its own into the container.
+	// The file backup.References is stored as a PAX comment in the header of the configuration file, which other
+	// readers ignore. They would extract a separate entry into the container.
 	commentRecord, referencesMark = "comment", backup.References + ":"
 )
 
@@ -112,7 +112,7 @@ func check(in *source) error {
 	return nil
 }
 
-// source is a stream that ends with its context. It remembers why it ended, which its reader does not report.
+// source is a stream that ends with its context. It records why it ended, which the tar reader does not report.
 type source struct {
 	ctx context.Context
 	r   io.Reader
@@ -127,7 +127,7 @@ func (s *source) Read(p []byte) (n int, err error) {
 	if err = context.Cause(s.ctx); err == nil {
 		n, err = s.r.Read(p)
 	}
-	// The archive's file counts as progress only when it is read, and a little of it can hold gigabytes.
+	// Report progress for the uncompressed data, because one read of the compressed file can expand to gigabytes.
 	if s.unreported += n; s.unreported >= bufferSize {
 		s.unreported = 0
 		storage.Advanced(s.ctx)

@@ -78,7 +78,7 @@ type archiver struct {
 	out        *bufio.Writer
 	buffer     []byte
 	exclusions []exclusion
-	// links has the first name of each file with several.
+	// links has the first name of each file with several hard links.
 	links map[inode]string
 	// used is the space in use on the file systems so far, as an estimate of the stream's size.
 	read, written, used int64
@@ -95,8 +95,8 @@ func (a *archiver) write(parts ...[]byte) error {
 	return context.Cause(a.ctx)
 }
 
-// readError is never ignored, because it may be the only sign that the volume's snapshot is gone. It hides the cause,
-// which callers would take for an error of the target.
+// readError returns the error for an unreadable file. It is never ignored, because it may be the only sign that the
+// volume's snapshot is gone. It does not wrap err, which callers would take for an error of the target.
 func readError(name string, err error) error {
 	return model.Errorf(model.ErrUnavailable, "cannot read %.300q in the container: %v", name, err)
 }

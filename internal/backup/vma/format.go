@@ -92,8 +92,9 @@ type Device struct {
 
 func (d Device) clusters() int64 { return (d.Size + ClusterSize - 1) / ClusterSize }
 
-// seal stores the checksum of a header in its field at an offset, and reports whether it was there already.
-func seal(header []byte, at int) bool {
+// setChecksum stores the checksum of a header in the field at the given offset, and reports whether the field was
+// already correct.
+func setChecksum(header []byte, at int) bool {
 	field := header[at : at+md5.Size]
 	old := [md5.Size]byte(field)
 	clear(field)

@@ -51,7 +51,7 @@ func hasDevice(devices []Device, name string) bool {
 	return slices.ContainsFunc(devices, func(d Device) bool { return d.Name == name })
 }
 
-// encode gives the devices the IDs from 1.
+// encode returns the binary header. It numbers the devices from 1.
 func (h Header) encode(uuid []byte) ([]byte, error) {
 	if err := h.validate(); err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func (h Header) encode(uuid []byte) ([]byte, error) {
 	copy(raw[uuidAt:], uuid)
 	binary.BigEndian.PutUint64(raw[timeAt:], uint64(h.Time.Unix()))
 	put(headerSizeAt, len(raw))
-	seal(raw, headerSumAt)
+	setChecksum(raw, headerSumAt)
 	return raw, nil
 }
 
@@ -112,7 +112,7 @@ func readHeader(r io.Reader) (rawHeader, error) {
 	switch {
 	case int64(len(raw)) < size:
 		return nil, truncated()
-	case !seal(raw, headerSumAt):
+	case !setChecksum(raw, headerSumAt):
 		return nil, corrupt("the header does not match its checksum")
 	case raw.number(versionAt) != formatVersion:
 		return nil, model.Errorf(model.ErrInvalid, "VMA version %d is not supported", raw.number(versionAt))
@@ -126,7 +126,7 @@ func (h rawHeader) number(at int) int64 { return int64(binary.BigEndian.Uint32(h
 
 func (h rawHeader) uuid() []byte { return h[uuidAt:timeAt] }
 
-// time is zero if it is absurd, since JSON has no years beyond 9999.
+// time returns the creation time, or zero if it is implausible, since JSON has no years beyond 9999.
 func (h rawHeader) time() time.Time {
 	const limit = 1 << 37 // the year 6325
 	if seconds := binary.BigEndian.Uint64(h[timeAt:]); seconds < limit {
@@ -171,7 +171,7 @@ func (h rawHeader) files() (map[string][]byte, error) {
 	return files, nil
 }
 
-// devices also returns the ID of each.
+// devices returns the table of devices, and the ID of each.
 func (h rawHeader) devices() (devices []Device, ids []int, err error) {
 	for id := 1; id < tableEntries; id++ {
 		entry := devicesAt + id*deviceEntrySize

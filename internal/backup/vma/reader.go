@@ -109,7 +109,7 @@ func (r *Reader) readExtent() error {
 		return err
 	}
 	switch {
-	case !bytes.HasPrefix(header, []byte(extentMagic)) || !seal(header, extentSumAt):
+	case !bytes.HasPrefix(header, []byte(extentMagic)) || !setChecksum(header, extentSumAt):
 		return corrupt("the header of an extent is damaged")
 	case !bytes.HasPrefix(header[uuidAt:], r.uuid):
 		return corrupt("an extent belongs to another archive")

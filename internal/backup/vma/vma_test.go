@@ -47,7 +47,7 @@ func extent(clusters ...cluster) []byte {
 		}
 	}
 	binary.BigEndian.PutUint16(raw[6:], uint16(len(raw)/4096))
-	seal(raw[:512], 24)
+	setChecksum(raw[:512], 24)
 	return raw
 }
 
@@ -59,7 +59,7 @@ func encoded(t testing.TB, devices ...Device) []byte {
 func patched(raw []byte, sumAt, at int, data string) []byte {
 	raw = slices.Clone(raw)
 	copy(raw[at:], data)
-	seal(raw, sumAt)
+	setChecksum(raw, sumAt)
 	return raw
 }
 
@@ -159,7 +159,7 @@ func TestTheWriterProducesTheLayoutOfProxmoxVE(t *testing.T) {
 	} {
 		copy(want[at:], data)
 	}
-	seal(want, 32)
+	setChecksum(want, 32)
 	e := extent(cluster{1, 0, 0}, cluster{1, 1, 2}, cluster{1, 2, 0})
 	if diff := cmp.Diff(slices.Concat(want, patched(e[:512], 24, 8, uuid), e[512:]), archive.Bytes()); diff != "" {
 		t.Error(diff)
@@ -317,9 +317,9 @@ func resealed(archive []byte) []byte {
 	if size < blobsAt || size > len(archive) {
 		return archive
 	}
-	seal(archive[:size], headerSumAt)
+	setChecksum(archive[:size], headerSumAt)
 	for rest := archive[size:]; len(rest) >= extentHeaderSize; {
-		seal(rest[:extentHeaderSize], extentSumAt)
+		setChecksum(rest[:extentHeaderSize], extentSumAt)
 		rest = rest[min(len(rest), extentHeaderSize+blockSize*int(binary.BigEndian.Uint16(rest[blockCountAt:]))):]
 	}
 	return archive

@@ -102,7 +102,7 @@ func (w *Writer) flush() error {
 	copy(header, extentMagic)
 	binary.BigEndian.PutUint16(header[blockCountAt:], uint16((len(w.extent)-extentHeaderSize)/blockSize))
 	copy(header[uuidAt:], w.uuid[:])
-	seal(header, extentSumAt)
+	setChecksum(header, extentSumAt)
 	_, err := w.to.Write(w.extent)
 	clear(header)
 	w.extent, w.clusters = header, 0

@@ -20,7 +20,7 @@ import (
 
 // A worker that browses a backup runs until it is cancelled. For each call of the backup.Browser, the agent sends one
 // end of a new socket pair over the control socket, writes a fileCall to the other end, and reads frames until one has
-// an outcome. Closing the socket cancels the call. The encoding is gob, because JSON alters names that are not UTF-8.
+// Done set. Closing the socket cancels the call. The encoding is gob, because JSON alters names that are not UTF-8.
 
 type fileMethod int
 
@@ -41,7 +41,7 @@ type frame struct {
 	Data    []byte
 	Entries []backup.Entry
 	Done    bool
-	// Error and Kinds are those of an outcome.
+	// Error and Kinds have the same meaning as in outcome.
 	Error string
 	Kinds []string
 }
@@ -51,13 +51,13 @@ type frame struct {
 func (p Process) Browse(
 	ctx context.Context, at backup.Location, name string, o backup.BrowseOptions,
 ) (backup.Browser, error) {
-	control, theirs, err := socketPair()
+	control, workerEnd, err := socketPair()
 	if err != nil {
 		return nil, err
 	}
 	if o.Cgroup = p.Cgroup; p.Cgroup != "" {
 		if err := os.MkdirAll(p.Cgroup, 0o755); err != nil {
-			return nil, errors.Join(err, control.Close(), theirs.Close())
+			return nil, errors.Join(err, control.Close(), workerEnd.Close())
 		}
 	}
 	opening, stop := storage.WhileAdvancing(ctx, cmp.Or(p.Stall, storage.StallTimeout))
@@ -67,9 +67,9 @@ func (p Process) Browse(
 	b := &remoteBrowser{control: control, cancel: cancel, ended: make(chan struct{})}
 	p.Stall = math.MaxInt64 // an idle worker makes no progress, and the callers limit each call
 	go func() {
-		_, b.err = p.call(ctx, request{Op: opBrowse, At: at, Name: name, Browse: o, control: theirs})
+		_, b.err = p.call(ctx, request{Op: opBrowse, At: at, Name: name, Browse: o, control: workerEnd})
 		close(b.ended)
-		theirs.Close() // this fails the calls that the worker has not received
+		workerEnd.Close() // this fails the calls that the worker has not received
 	}()
 	if _, err := control.Read(make([]byte, 1)); err != nil { // the worker sends one byte when it is ready
 		_ = b.Close()
@@ -83,19 +83,19 @@ func (p Process) Browse(
 	return b, nil
 }
 
-func socketPair() (ours *net.UnixConn, theirs *os.File, err error) {
+func socketPair() (ours *net.UnixConn, workerEnd *os.File, err error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, nil, fmt.Errorf("create a socket pair: %w", err)
 	}
-	theirs = os.NewFile(uintptr(fds[1]), "socket")
+	workerEnd = os.NewFile(uintptr(fds[1]), "socket")
 	if ours, err = unixConn(os.NewFile(uintptr(fds[0]), "socket")); err != nil {
-		theirs.Close()
+		workerEnd.Close()
 	}
-	return ours, theirs, err
+	return ours, workerEnd, err
 }
 
-// unixConn takes over f.
+// unixConn converts f to a connection, and closes f.
 func unixConn(f *os.File) (*net.UnixConn, error) {
 	defer f.Close()
 	conn, err := net.FileConn(f)
@@ -105,7 +105,7 @@ func unixConn(f *os.File) (*net.UnixConn, error) {
 	return conn.(*net.UnixConn), nil
 }
 
-// remoteBrowser is the agent's side.
+// remoteBrowser is the agent's client of a browsing worker.
 type remoteBrowser struct {
 	control *net.UnixConn
 	cancel  func()
@@ -138,14 +138,14 @@ func (b *remoteBrowser) Download(ctx context.Context, path string, format backup
 }
 
 func (b *remoteBrowser) call(ctx context.Context, c fileCall, w io.Writer) ([]backup.Entry, error) {
-	conn, theirs, err := socketPair()
+	conn, workerEnd, err := socketPair()
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	_, _, err = b.control.WriteMsgUnix([]byte{0}, unix.UnixRights(int(theirs.Fd())), nil)
-	theirs.Close()
+	_, _, err = b.control.WriteMsgUnix([]byte{0}, unix.UnixRights(int(workerEnd.Fd())), nil)
+	workerEnd.Close()
 	if err == nil {
 		err = gob.NewEncoder(conn).Encode(c)
 	}

@@ -109,7 +109,7 @@ func serveCall(ctx context.Context, b backup.Browser, conn net.Conn) {
 		cancel()
 	}()
 	out := &frameWriter{to: gob.NewEncoder(conn)}
-	ctx = storage.WithProgress(storage.WithAdvances(ctx, out.advanced), func(int64, int64) { out.advanced() })
+	ctx = storage.WithProgress(storage.WithAdvances(ctx, out.reportProgress), func(int64, int64) { out.reportProgress() })
 	var (
 		last = frame{Done: true}
 		err  error
@@ -151,7 +151,7 @@ func (w *frameWriter) send(f frame) error {
 	return w.to.Encode(f)
 }
 
-func (w *frameWriter) advanced() { _ = w.send(frame{}) }
+func (w *frameWriter) reportProgress() { _ = w.send(frame{}) }
 
 func (w *frameWriter) Write(p []byte) (int, error) {
 	if err := w.send(frame{Data: p}); err != nil {

@@ -8,10 +8,10 @@ import (
 	"sauh.dev/sauh/internal/backup"
 )
 
-// A worker commits a backup only when the agent has answered its message with Confirm. An agent that refuses closes the
-// worker's input, and so does one that hangs and is killed.
+// Before a worker commits a backup, it sends a message with Confirm and waits for the agent's reply. To refuse, the
+// agent closes the worker's input. The input is also closed if the agent hangs and is killed.
 
-// confirm is the agent's side.
+// confirm is the agent's side: it replies to the worker if backup.Confirm succeeds.
 func (c *child) confirm(ctx context.Context) error {
 	if err := backup.Confirm(ctx); err != nil {
 		return err

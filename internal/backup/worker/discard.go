@@ -18,9 +18,9 @@ const (
 	maxDiscards     = 32
 )
 
-// discarder tells QEMU which parts of a running guest's disks the backup has passed. QEMU then frees them in the
-// scratch images, and no longer copies them when the guest overwrites them. Targets read their disks one after another
-// and in ascending order. It is not safe for concurrent use.
+// discarder tells QEMU which parts of a running guest's disks the backup has finished reading. QEMU then frees them in
+// the scratch (fleecing) images, and no longer copies them when the guest overwrites them. Targets read their disks one
+// after another and in ascending order. It is not safe for concurrent use.
 type discarder struct {
 	disks []*cursor
 	last  time.Time
@@ -28,40 +28,41 @@ type discarder struct {
 
 // cursor is the position of a backup in one disk. A nil cursor discards nothing.
 type cursor struct {
-	all  *discarder
-	conn *nbd.Conn
-	// Everything below passed may be discarded, and everything below discarded is.
-	passed, discarded int64
+	discarder *discarder
+	conn      *nbd.Conn
+	// Everything below the offset discardable may be discarded, and everything below discarded has been.
+	discardable, discarded int64
 }
 
 func (d *discarder) add(conn *nbd.Conn) *cursor {
-	c := &cursor{all: d, conn: conn}
+	c := &cursor{discarder: d, conn: conn}
 	d.disks = append(d.disks, c)
 	return c
 }
 
-// use must precede each request at offset. QEMU refuses one for a discarded range too, but with an error that does not
-// say why.
-func (c *cursor) use(offset int64) error {
+// checkNotDiscarded must precede each request at offset. QEMU also refuses a request for a discarded range, but with an
+// error that does not say why.
+func (c *cursor) checkNotDiscarded(offset int64) error {
 	if c != nil && offset < c.discarded {
 		return fmt.Errorf("offset %d: %w", offset, backup.ErrDiscarded)
 	}
 	return nil
 }
 
-// read is use for a read, which also gives up what lies before offset.
-func (c *cursor) read(offset int64) error {
-	if err := c.use(offset); err != nil || c == nil {
+// advance must precede each read at offset. It calls checkNotDiscarded, and makes the range before offset discardable.
+func (c *cursor) advance(offset int64) error {
+	if err := c.checkNotDiscarded(offset); err != nil || c == nil {
 		return err
 	}
-	c.passed = offset - offset%discardUnit
-	return c.all.discard()
+	c.discardable = offset - offset%discardUnit
+	return c.discarder.discard()
 }
 
-// finish gives up the rest of the disk, except for its end, through which the agent checks the capture.
+// finish makes the rest of the disk discardable, except for its last unit, which the agent reads to check that the
+// point-in-time view is still valid.
 func (c *cursor) finish() {
 	if c != nil {
-		c.passed = max(0, c.conn.Size()-1) / discardUnit * discardUnit
+		c.discardable = max(0, c.conn.Size()-1) / discardUnit * discardUnit
 	}
 }
 
@@ -71,8 +72,8 @@ func (d *discarder) discard() error {
 	}
 	requests := 0
 	for _, c := range d.disks {
-		for ; c.discarded < c.passed && requests < maxDiscards; requests++ {
-			offset, length := c.discarded, min(c.passed-c.discarded, nbd.MaxTrim)
+		for ; c.discarded < c.discardable && requests < maxDiscards; requests++ {
+			offset, length := c.discarded, min(c.discardable-c.discarded, nbd.MaxTrim)
 			c.discarded += length
 			// A refusal only means that the scratch image's storage has not freed the range.
 			if err := c.conn.Trim(offset, length); err != nil && !errors.As(err, new(*nbd.Error)) {

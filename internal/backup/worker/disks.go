@@ -19,16 +19,16 @@ import (
 
 // limiter applies one bandwidth limit to all disks of an operation.
 type limiter struct {
-	mu    sync.Mutex
-	paced io.Writer // guarded by mu
-	// advanced reports progress that moves no data.
-	advanced func()
+	mu          sync.Mutex
+	rateLimited io.Writer // guarded by mu
+	// reportProgress resets the stall timeout during work that transfers no data.
+	reportProgress func()
 }
 
 func newLimiter(ctx context.Context) *limiter {
 	return &limiter{
-		paced:    storage.RateLimited(ctx, io.Discard, storage.Bandwidth(ctx)),
-		advanced: func() { storage.Advanced(ctx) },
+		rateLimited:    storage.RateLimited(ctx, io.Discard, storage.Bandwidth(ctx)),
+		reportProgress: func() { storage.Advanced(ctx) },
 	}
 }
 
@@ -36,7 +36,7 @@ func newLimiter(ctx context.Context) *limiter {
 func (f *limiter) wait(p []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	_, err := f.paced.Write(p)
+	_, err := f.rateLimited.Write(p)
 	return err
 }
 
@@ -63,7 +63,7 @@ func openExport(ctx context.Context, device string, e backup.Export, f *limiter,
 			return nil, err
 		}
 		s := &nbdImage{
-			Conn: c, device: device, export: e, limiter: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break),
+			Conn: c, device: device, export: e, limiter: f, closeConn: c.Close, stop: context.AfterFunc(ctx, c.Break),
 		}
 		if e.Discard {
 			s.cursor = d.add(c)
@@ -79,7 +79,7 @@ func openExport(ctx context.Context, device string, e backup.Export, f *limiter,
 			return nil, err
 		}
 		return &nbdImage{
-			Conn: i.Conn, device: device, limiter: f, end: i.Close, stop: context.AfterFunc(ctx, i.Break),
+			Conn: i.Conn, device: device, limiter: f, closeConn: i.Close, stop: context.AfterFunc(ctx, i.Break),
 		}, nil
 	}
 	return memoryImage{bytes.NewReader(e.Data)}, nil
@@ -88,25 +88,25 @@ func openExport(ctx context.Context, device string, e backup.Export, f *limiter,
 // nbdImage is a disk that an NBD server exports.
 type nbdImage struct {
 	*nbd.Conn
-	device  string
-	export  backup.Export
-	limiter *limiter
-	end     func() error
-	stop    func() bool
-	cursor  *cursor
+	device    string
+	export    backup.Export
+	limiter   *limiter
+	closeConn func() error
+	stop      func() bool
+	cursor    *cursor
 }
 
 func (s *nbdImage) size() int64 { return s.Size() }
 
 func (s *nbdImage) close() {
 	s.stop()
-	_ = s.end() // it was only read
+	_ = s.closeConn() // it was only read
 }
 
 func (s *nbdImage) ReadAt(p []byte, offset int64) (n int, err error) {
 	wanted := len(p)
 	p = p[:max(0, min(int64(wanted), s.Size()-offset))]
-	if err := s.cursor.read(offset); err != nil {
+	if err := s.cursor.advance(offset); err != nil {
 		return 0, fmt.Errorf("read disk %s: %w", s.device, err)
 	}
 	for n < len(p) {
@@ -144,7 +144,7 @@ func (s *nbdImage) extents(metaContext string, wanted func(flags uint32) bool) i
 	return func(yield func(backup.Extent, error) bool) {
 		for at := int64(0); at < s.Size(); {
 			var parts []nbd.Extent
-			err := s.cursor.use(at)
+			err := s.cursor.checkNotDiscarded(at)
 			if err == nil {
 				parts, err = s.Status(metaContext, at, s.Size()-at)
 			}
@@ -152,7 +152,7 @@ func (s *nbdImage) extents(metaContext string, wanted func(flags uint32) bool) i
 				yield(backup.Extent{}, fmt.Errorf("read the block status of disk %s: %w", s.device, err))
 				return
 			}
-			s.limiter.advanced()
+			s.limiter.reportProgress()
 			for _, p := range parts {
 				at += p.Length
 				if wanted(p.Flags) && !yield(backup.Extent{Offset: p.Offset, Length: p.Length}, nil) {

@@ -23,8 +23,8 @@ type Local struct{}
 
 var _ backup.Engine = Local{}
 
-// with calls f with the open target.
-func with(ctx context.Context, at backup.Location, f func(backup.Target) error) error {
+// withTarget opens the target, calls f, and closes the target.
+func withTarget(ctx context.Context, at backup.Location, f func(backup.Target) error) error {
 	target, err := open(ctx, at)
 	if err != nil {
 		return err
@@ -32,17 +32,17 @@ func with(ctx context.Context, at backup.Location, f func(backup.Target) error) 
 	return errors.Join(f(target), target.Close())
 }
 
-// mover is the part of backup.Target that a stream also has.
-type mover interface {
+// streamTarget is the subset of backup.Target that an archive.Stream also implements.
+type streamTarget interface {
 	Write(ctx context.Context, src backup.Source, o backup.WriteOptions) (backup.Result, error)
 	Manifest(ctx context.Context, name string) (backup.Manifest, error)
 	Read(ctx context.Context, name string, dst backup.Destination) error
 }
 
-// withMover is [with] for a location that can be a stream.
-func withMover(ctx context.Context, at backup.Location, f func(mover) error) error {
+// withStreamTarget is [withTarget] for a location that can be a stream.
+func withStreamTarget(ctx context.Context, at backup.Location, f func(streamTarget) error) error {
 	if at.Stream == nil {
-		return with(ctx, at, func(t backup.Target) error { return f(t) })
+		return withTarget(ctx, at, func(t backup.Target) error { return f(t) })
 	}
 	defer context.AfterFunc(ctx, at.Stream.Close)() // the other end may neither read nor write
 	return f(archive.Stream{Pipe: at.Stream.Socket, Head: at.Stream.Head})
@@ -50,7 +50,7 @@ func withMover(ctx context.Context, at backup.Location, f func(mover) error) err
 
 // List implements backup.Engine.
 func (Local) List(ctx context.Context, at backup.Location) (all []backup.Info, err error) {
-	err = with(ctx, at, func(t backup.Target) (err error) {
+	err = withTarget(ctx, at, func(t backup.Target) (err error) {
 		all, err = t.List(ctx)
 		return err
 	})
@@ -59,7 +59,7 @@ func (Local) List(ctx context.Context, at backup.Location) (all []backup.Info, e
 
 // Manifest implements backup.Engine.
 func (Local) Manifest(ctx context.Context, at backup.Location, name string) (m backup.Manifest, err error) {
-	err = withMover(ctx, at, func(t mover) (err error) {
+	err = withStreamTarget(ctx, at, func(t streamTarget) (err error) {
 		m, err = t.Manifest(ctx, name)
 		return err
 	})
@@ -68,12 +68,12 @@ func (Local) Manifest(ctx context.Context, at backup.Location, name string) (m b
 
 // Annotate implements backup.Engine.
 func (Local) Annotate(ctx context.Context, at backup.Location, name string, a backup.Annotation) error {
-	return with(ctx, at, func(t backup.Target) error { return t.Annotate(ctx, name, a) })
+	return withTarget(ctx, at, func(t backup.Target) error { return t.Annotate(ctx, name, a) })
 }
 
 // Delete implements backup.Engine. It tries all names, and returns the errors of all.
 func (Local) Delete(ctx context.Context, at backup.Location, names ...string) error {
-	return with(ctx, at, func(t backup.Target) (err error) {
+	return withTarget(ctx, at, func(t backup.Target) (err error) {
 		storage.Phase(ctx, model.PhaseDelete)
 		for _, name := range names {
 			storage.Advanced(ctx)
@@ -88,20 +88,20 @@ func (Local) Delete(ctx context.Context, at backup.Location, names ...string) er
 
 // Maintain implements backup.Engine.
 func (Local) Maintain(ctx context.Context, at backup.Location) error {
-	return with(ctx, at, func(t backup.Target) error { return t.Maintain(ctx) })
+	return withTarget(ctx, at, func(t backup.Target) error { return t.Maintain(ctx) })
 }
 
 // Backup implements backup.Engine.
 func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (res backup.Result, err error) {
 	src := backup.Source{Manifest: r.Manifest, Images: map[string]backup.Image{}, Tree: r.Tree}
 	src.Disks = slices.Clone(r.Disks)
-	flow, discards := newLimiter(ctx), &discarder{}
+	limit, discards := newLimiter(ctx), &discarder{}
 	for i, d := range src.Disks {
 		export, ok := r.Exports[d.Device]
 		if !ok {
 			return res, fmt.Errorf("disk %s has no source", d.Device)
 		}
-		image, err := openExport(ctx, d.Device, export, flow, discards)
+		image, err := openExport(ctx, d.Device, export, limit, discards)
 		if err != nil {
 			return res, fmt.Errorf("open disk %s: %w", d.Device, err)
 		}
@@ -114,7 +114,7 @@ func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (
 		}
 		src.Images[d.Device] = image
 	}
-	err = withMover(ctx, at, func(t mover) (err error) {
+	err = withStreamTarget(ctx, at, func(t streamTarget) (err error) {
 		res, err = t.Write(ctx, src, r.WriteOptions)
 		return err
 	})
@@ -123,9 +123,9 @@ func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (
 
 // Restore implements backup.Engine.
 func (Local) Restore(ctx context.Context, at backup.Location, name string, r backup.RestoreRequest) error {
-	return withMover(ctx, at, func(t mover) (err error) {
+	return withStreamTarget(ctx, at, func(t streamTarget) (err error) {
 		dst := backup.Destination{Disks: map[string]io.WriterAt{}, Tree: r.Tree}
-		flow := newLimiter(ctx)
+		limit := newLimiter(ctx)
 		var volumes []*volume
 		defer func() {
 			for _, v := range volumes {
@@ -135,7 +135,7 @@ func (Local) Restore(ctx context.Context, at backup.Location, name string, r bac
 			}
 		}()
 		for device, v := range r.Volumes {
-			opened, err := openVolume(ctx, device, v, flow)
+			opened, err := openVolume(ctx, device, v, limit)
 			if err != nil {
 				return err
 			}

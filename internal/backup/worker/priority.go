@@ -14,8 +14,8 @@ const IdleIO = 8
 
 type priorityKey struct{}
 
-// WithIOPriority sets the I/O priority of the workers that are started below ctx: a best-effort level from 0 (highest)
-// to 7 (the default), or IdleIO.
+// WithIOPriority sets the I/O priority of the workers that are started with the returned context: a best-effort level
+// from 0 (highest) to 7 (the default), or IdleIO.
 func WithIOPriority(ctx context.Context, level int) context.Context {
 	return context.WithValue(ctx, priorityKey{}, level)
 }

@@ -106,24 +106,24 @@ func (p Process) call(ctx context.Context, r request) (outcome, error) {
 	}
 	defer c.stop()
 	limit := cmp.Or(p.Stall, storage.StallTimeout)
-	working, stop := storage.WhileAdvancing(ctx, limit)
+	stallCtx, stop := storage.WhileAdvancing(ctx, limit)
 	defer stop()
 	for {
 		select {
 		case m, ok := <-c.messages:
 			if !ok {
-				return outcome{}, c.died()
+				return outcome{}, c.exitError()
 			}
 			if m.Outcome != nil {
 				return *m.Outcome, m.Outcome.err()
 			}
-			m.report(working)
+			m.report(stallCtx)
 			if m.Confirm {
-				if err := c.confirm(working); err != nil {
+				if err := c.confirm(stallCtx); err != nil {
 					return c.cancel(err)
 				}
 			}
-		case <-working.Done():
+		case <-stallCtx.Done():
 			if ctx.Err() != nil {
 				return c.cancel(context.Cause(ctx))
 			}
@@ -146,21 +146,21 @@ type child struct {
 	// exited is closed when the process has been reaped; exit and stderr are valid from then on.
 	exited chan struct{}
 	exit   error
-	stderr head
+	stderr prefixBuffer
 }
 
 func (p Process) start(ctx context.Context, r *request) (*child, error) {
 	if p.Refresh != nil {
 		r.At = p.Refresh(r.At)
 	}
-	theirs, input, err := os.Pipe()
+	workerEnd, input, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	defer theirs.Close()
+	defer workerEnd.Close()
 	c := &child{input: input, messages: make(chan message), exited: make(chan struct{})}
 	cmd := exec.Command(p.Command[0], p.Command[1:]...) //nolint:noctx // closing its input cancels it
-	cmd.Dir, cmd.Stdin, cmd.Stderr, cmd.ExtraFiles = "/", theirs, &c.stderr, r.detach()
+	cmd.Dir, cmd.Stdin, cmd.Stderr, cmd.ExtraFiles = "/", workerEnd, &c.stderr, r.detach()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // see storage.Run
 	cmd.WaitDelay = time.Second
 	out, err := cmd.StdoutPipe()
@@ -233,8 +233,8 @@ func (c *child) stop() {
 	}
 }
 
-// died explains the end of a worker that has sent no outcome.
-func (c *child) died() error {
+// exitError describes why a worker has ended without sending an outcome.
+func (c *child) exitError() error {
 	c.stop()
 	select {
 	case <-c.exited:
@@ -245,10 +245,10 @@ func (c *child) died() error {
 	}
 }
 
-// head keeps the beginning of what is written to it.
-type head []byte
+// prefixBuffer keeps the beginning of what is written to it.
+type prefixBuffer []byte
 
-func (h *head) Write(p []byte) (int, error) {
+func (h *prefixBuffer) Write(p []byte) (int, error) {
 	const limit = 4 << 10
 	*h = append(*h, p[:min(len(p), limit-len(*h))]...)
 	return len(p), nil

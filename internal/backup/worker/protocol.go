@@ -104,7 +104,7 @@ func (r *request) attach(inherit func(fd uintptr, name string) *os.File) {
 	}
 }
 
-// message has one of its fields.
+// message is sent by the worker. Exactly one field is set.
 type message struct {
 	Log      string    `json:",omitempty"`
 	Phase    string    `json:",omitempty"`

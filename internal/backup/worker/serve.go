@@ -40,7 +40,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	to := &reporter{out: json.NewEncoder(out)}
 	ctx, cancel := followAgent(ctx, input, to)
 	defer cancel()
-	ctx = storage.WithBandwidth(to.listen(ctx), r.Bandwidth)
+	ctx = storage.WithBandwidth(to.forwardReports(ctx), r.Bandwidth)
 	ended := make(chan outcome, 1)
 	go func() { ended <- r.run(ctx) }()
 	select {
@@ -97,8 +97,8 @@ func (r *request) run(ctx context.Context) (o outcome) {
 type reporter struct {
 	mu  sync.Mutex
 	out *json.Encoder
-	// counted and advanced are when the last messages with Progress and with Advanced were sent.
-	counted, advanced time.Time
+	// lastProgress and lastAdvanced are when the last messages with Progress and with Advanced were sent.
+	lastProgress, lastAdvanced time.Time
 }
 
 func (r *reporter) send(m message) error {
@@ -106,24 +106,24 @@ func (r *reporter) send(m message) error {
 	defer r.mu.Unlock()
 	switch now := time.Now(); {
 	case m.Phase != "":
-		r.counted = time.Time{}
+		r.lastProgress = time.Time{}
 	case m.Progress != nil:
-		if now.Sub(r.counted) < reportEvery && m.Progress.Done != m.Progress.Total {
+		if now.Sub(r.lastProgress) < reportEvery && m.Progress.Done != m.Progress.Total {
 			return nil
 		}
-		r.counted = now
+		r.lastProgress = now
 	case m.Advanced:
-		if now.Sub(r.advanced) < reportEvery {
+		if now.Sub(r.lastAdvanced) < reportEvery {
 			return nil
 		}
-		r.advanced = now
+		r.lastAdvanced = now
 	}
 	return r.out.Encode(m)
 }
 
-// listen sends what the operation below ctx reports. It ignores errors: if the agent is gone, the closed input cancels
-// the operation.
-func (r *reporter) listen(ctx context.Context) context.Context {
+// forwardReports returns a context whose log lines, phases and progress are sent to the agent. It ignores errors: if
+// the agent is gone, the closed input cancels the operation.
+func (r *reporter) forwardReports(ctx context.Context) context.Context {
 	send := func(m message) { _ = r.send(m) }
 	ctx = backup.WithLog(ctx, func(format string, args ...any) { send(message{Log: fmt.Sprintf(format, args...)}) })
 	ctx = storage.WithPhases(ctx, func(phase string) { send(message{Phase: phase}) })

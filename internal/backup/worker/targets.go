@@ -24,7 +24,7 @@ func (Local) Init(ctx context.Context, at backup.Location) error {
 	if at.Repository != nil {
 		return repo.Init(ctx, *at.Repository)
 	}
-	return with(ctx, at, func(backup.Target) error { return nil })
+	return withTarget(ctx, at, func(backup.Target) error { return nil })
 }
 
 // CheckPassword implements backup.Engine.

@@ -30,9 +30,9 @@ type Browser struct {
 	Node Pair
 	CA   *x509.Certificate
 
-	mu    sync.Mutex
-	cert  *x509.Certificate // guarded by mu
-	tried time.Time         // the last renewal; guarded by mu
+	mu          sync.Mutex
+	cert        *x509.Certificate // guarded by mu
+	lastAttempt time.Time         // the last renewal attempt; guarded by mu
 }
 
 // SelfSigned creates the server certificate of a node that has no cluster, and therefore no CA.
@@ -73,8 +73,8 @@ func (b *Browser) Certificate(now time.Time, caKey func() []byte) (_ tls.Certifi
 	}
 	valid := func() bool { return b.cert != nil && !now.Before(b.cert.NotBefore) && now.Before(b.cert.NotAfter) }
 	due := !valid() || b.cert.NotAfter.Sub(now) < browserRenewal && b.cert.NotAfter.Before(b.Node.Cert.NotAfter)
-	if due && now.Sub(b.tried).Abs() >= browserRetry {
-		b.tried = now
+	if due && now.Sub(b.lastAttempt).Abs() >= browserRetry {
+		b.lastAttempt = now
 		if err = b.renew(now, caKey()); err != nil {
 			err = fmt.Errorf("renew %s: %w", b.File, err)
 		}

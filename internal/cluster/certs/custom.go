@@ -61,7 +61,7 @@ const acmeMark = "# issued by ACME\n"
 // SetFromACME is like [Custom.Set], for a text with both chain and key.
 func (o *Custom) SetFromACME(text []byte) error { return o.set(acmeMark, text, text) }
 
-// IsFromACME reports whether the certificate was ordered, rather than uploaded.
+// IsFromACME reports whether the certificate was obtained through ACME, rather than uploaded.
 func (o *Custom) IsFromACME() bool {
 	text, err := os.ReadFile(o.file)
 	return err == nil && strings.HasPrefix(string(text), acmeMark)

@@ -12,10 +12,11 @@ import (
 	"time"
 )
 
-// Every node has the CA's key, a removed one too, so the CA's signature does not prove membership. Members know each
-// other by their keys instead. A member that was off does not know the keys of the nodes that joined meanwhile, and
-// may need one of them to catch up. The member that admits a node therefore endorses the new key with its own key,
-// inside the new certificate, followed by the endorsements of its own certificate.
+// Every node has the CA's key, even a removed one, so the CA's signature does not prove membership. Members identify
+// each other by their keys instead. A member that was offline does not know the keys of the nodes that joined
+// meanwhile, and may need one of them to catch up. The member that admits a node therefore endorses (signs) the new key
+// with its own key. The new certificate contains this endorsement, followed by those in the admitting member's
+// certificate.
 
 // endorsement says that the holder of Signer admitted a key when the membership was at Version.
 type endorsement struct {
@@ -73,8 +74,8 @@ func (k *Keeper) Admit(
 	return ca.create(cert, cert.PublicKey)
 }
 
-// AdmittedSince reports whether the certificate's key joined after the membership known, admitted by one of the keys
-// that isMember accepts, or by a node that itself joined in this way.
+// AdmittedSince reports whether the certificate's key was admitted at or after the version of known, either by a key
+// that isMember accepts or by a node that was itself admitted in this way.
 func AdmittedSince(cert *x509.Certificate, known Membership, isMember func(keyID string) bool) bool {
 	key := cert.RawSubjectPublicKeyInfo
 	chain := endorsementsIn(cert)

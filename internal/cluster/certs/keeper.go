@@ -15,7 +15,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// How long before its expiry a certificate is renewed. The CA comes first, because it limits the nodes' certificates.
+// How long before its expiry a certificate is renewed. The CA is renewed earlier, because no node certificate can
+// outlast it.
 const (
 	CARenewal   = 2 * 365 * 24 * time.Hour
 	NodeRenewal = 365 * 24 * time.Hour
@@ -88,8 +89,8 @@ func (k *Keeper) Client() *tls.Config {
 	return config
 }
 
-// Renew issues a new certificate, saves it, and presents it on all new connections, also those of the store. caKey is
-// the CA's key as PEM. The certificate is for addresses, or for the present ones if addresses is nil.
+// Renew issues a new certificate, saves it, and presents it on all new connections, including those of the store. caKey
+// is the CA's key as PEM. The certificate is for addresses, or for the current ones if addresses is nil.
 func (k *Keeper) Renew(caKey []byte, addresses []string, now time.Time) error {
 	k.changes.Lock()
 	defer k.changes.Unlock()

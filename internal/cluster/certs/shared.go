@@ -18,7 +18,7 @@ func ParseWithKey(text []byte) (*tls.Certificate, error) {
 	return &cert, nil
 }
 
-// PrintWithKey is the inverse of [ParseWithKey].
+// EncodeWithKey is the inverse of [ParseWithKey].
 func PrintWithKey(cert tls.Certificate) ([]byte, error) { return encodeWithKey(cert) }
 
 // sharedTemplate describes the certificate of the cluster address. Its subject cannot be a node's name, and it is not a
@@ -31,8 +31,9 @@ func (p Pair) sharedTemplate(addr netip.Addr, name string, now time.Time) *x509.
 	return t
 }
 
-// IssueShared returns the certificate of the cluster address with its key, signed by the CA p. All nodes present the
-// same one, so that a pinned fingerprint and a browser's exception survive a move. name may be "".
+// IssueShared returns the certificate of the cluster address (the floating IP address of the API) with its key, signed
+// by the CA p. All nodes present the same one, so that a pinned fingerprint and a browser's exception remain valid when
+// the address moves to another node. name may be "".
 func (p Pair) IssueShared(addr netip.Addr, name string, now time.Time) ([]byte, error) {
 	key, err := newKey()
 	if err != nil {

@@ -15,7 +15,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// dir is a configuration directory. The embedded node serves the local files in it.
+// dir is a configuration directory. The embedded node serves the local files in it: temporary files, which are kept on
+// this node's disk instead of in the store. See isLocal.
 type dir struct {
 	fs.LoopbackNode
 	t *tree
@@ -36,23 +37,23 @@ const (
 	fileEntryTTL = time.Second
 )
 
-func (d *dir) at(name string) string { return path.Join(d.Path(nil), name) }
+func (d *dir) childPath(name string) string { return path.Join(d.Path(nil), name) }
 
 // Lookup implements fs.NodeLookuper.
 func (d *dir) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
-	p := d.at(name)
+	p := d.childPath(name)
 	if isLocal(p) {
 		return d.LoopbackNode.Lookup(ctx, name, out)
 	}
 	if to, ok := d.t.links()[p]; ok {
 		out.Mode, out.Size = fuse.S_IFLNK|0o777, uint64(len(to))
 		out.SetEntryTimeout(fixedEntryTTL)
-		return d.NewInode(ctx, &fs.MemSymlink{Data: []byte(to)}, identity(p, fuse.S_IFLNK)), 0
+		return d.NewInode(ctx, &fs.MemSymlink{Data: []byte(to)}, stableAttr(p, fuse.S_IFLNK)), 0
 	}
 	if data, _, ok := d.t.content(p); ok {
 		d.t.describe(p, false, len(data), &out.Attr)
 		out.SetEntryTimeout(fileEntryTTL)
-		return d.NewInode(ctx, &file{t: d.t, path: p}, d.t.fileIdentity(p)), 0
+		return d.NewInode(ctx, &file{t: d.t, path: p}, d.t.fileStableAttr(p)), 0
 	}
 	if !d.t.isDir(p) {
 		return nil, syscall.ENOENT
@@ -65,7 +66,7 @@ func (d *dir) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.
 
 func (d *dir) child(ctx context.Context, p string, out *fuse.EntryOut) *fs.Inode {
 	d.t.describe(p, true, 0, &out.Attr)
-	return d.NewInode(ctx, &dir{fs.LoopbackNode{RootData: d.RootData}, d.t}, identity(p, fuse.S_IFDIR))
+	return d.NewInode(ctx, &dir{fs.LoopbackNode{RootData: d.RootData}, d.t}, stableAttr(p, fuse.S_IFDIR))
 }
 
 // Getattr implements fs.NodeGetattrer.
@@ -96,7 +97,7 @@ func (d *dir) OpendirHandle(context.Context, uint32) (fs.FileHandle, uint32, sys
 	here := d.Path(nil)
 	all := []fuse.DirEntry{{Name: ".", Mode: fuse.S_IFDIR}, {Name: "..", Mode: fuse.S_IFDIR}}
 	for name, mode := range d.t.names(here) {
-		all = append(all, fuse.DirEntry{Name: name, Mode: mode, Ino: identity(path.Join(here, name), mode).Ino})
+		all = append(all, fuse.DirEntry{Name: name, Mode: mode, Ino: stableAttr(path.Join(here, name), mode).Ino})
 	}
 	slices.SortFunc(all, func(a, b fuse.DirEntry) int { return strings.Compare(a.Name, b.Name) })
 	return &openDir{all: all}, 0, 0
@@ -180,7 +181,7 @@ func (d *dir) ensureLocal() syscall.Errno {
 func (d *dir) Create(
 	ctx context.Context, name string, flags, mode uint32, out *fuse.EntryOut,
 ) (*fs.Inode, fs.FileHandle, uint32, syscall.Errno) {
-	p := d.at(name)
+	p := d.childPath(name)
 	switch {
 	case isNumber(name):
 		return nil, nil, 0, syscall.EPERM
@@ -190,20 +191,20 @@ func (d *dir) Create(
 		}
 		return d.LoopbackNode.Create(ctx, name, flags, mode, out)
 	}
-	if errno := d.t.writable(p); errno != 0 {
+	if errno := d.t.checkWritable(p); errno != 0 {
 		return nil, nil, 0, errno
 	}
 	f := &file{t: d.t, path: p}
-	over := d.t.cancelDelete(p)
+	ifRevision := d.t.cancelDelete(p)
 	h := &handle{
-		f: f, base: over, writes: true, emptied: true, replaces: over != 0 || flags&syscall.O_EXCL == 0,
+		f: f, baseRevision: ifRevision, forWriting: true, truncated: true, replaces: ifRevision != 0 || flags&syscall.O_EXCL == 0,
 		appends: flags&syscall.O_APPEND != 0,
 	}
 	d.t.mu.Lock()
 	d.t.drafts[p] = h
 	d.t.mu.Unlock()
 	d.t.describe(p, false, 0, &out.Attr)
-	return d.NewInode(ctx, f, d.t.fileIdentity(p)), h, fuse.FOPEN_DIRECT_IO, 0
+	return d.NewInode(ctx, f, d.t.fileStableAttr(p)), h, fuse.FOPEN_DIRECT_IO, 0
 }
 
 // Mkdir implements fs.NodeMkdirer. The store has no directories, so a new one is local until it contains a file.
@@ -211,7 +212,7 @@ func (d *dir) Mkdir(ctx context.Context, name string, mode uint32, out *fuse.Ent
 	if errno := d.ensureLocal(); errno != 0 {
 		return nil, errno
 	}
-	p := d.at(name)
+	p := d.childPath(name)
 	if isLocal(p) {
 		return d.LoopbackNode.Mkdir(ctx, name, mode, out)
 	}
@@ -223,21 +224,21 @@ func (d *dir) Mkdir(ctx context.Context, name string, mode uint32, out *fuse.Ent
 
 // Rmdir implements fs.NodeRmdirer.
 func (d *dir) Rmdir(_ context.Context, name string) syscall.Errno {
-	p := d.at(name)
+	p := d.childPath(name)
 	s := d.t.Snapshot()
 	switch {
 	case isLocal(p):
 	case isFixedDir(s, p):
 		return syscall.EPERM
-	case d.t.inUse(s, p):
+	case d.t.hasKeysBelow(s, p):
 		return syscall.ENOTEMPTY
 	}
 	return fs.ToErrno(syscall.Rmdir(d.t.localPath(p)))
 }
 
-// onlyLocal refuses links and devices, which the store cannot hold, unless their name is local.
-func (d *dir) onlyLocal(name string) syscall.Errno {
-	if !isLocal(d.at(name)) {
+// requireLocal refuses links and devices, which the store cannot hold, unless their name is local.
+func (d *dir) requireLocal(name string) syscall.Errno {
+	if !isLocal(d.childPath(name)) {
 		return syscall.EPERM
 	}
 	return d.ensureLocal()
@@ -245,7 +246,7 @@ func (d *dir) onlyLocal(name string) syscall.Errno {
 
 // Symlink implements fs.NodeSymlinker.
 func (d *dir) Symlink(ctx context.Context, target, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
-	if errno := d.onlyLocal(name); errno != 0 {
+	if errno := d.requireLocal(name); errno != 0 {
 		return nil, errno
 	}
 	return d.LoopbackNode.Symlink(ctx, target, name, out)
@@ -258,7 +259,7 @@ func (d *dir) Link(
 	if _, ok := target.(*local); !ok {
 		return nil, syscall.EPERM
 	}
-	if errno := d.onlyLocal(name); errno != 0 {
+	if errno := d.requireLocal(name); errno != 0 {
 		return nil, errno
 	}
 	return d.LoopbackNode.Link(ctx, target, name, out)
@@ -266,7 +267,7 @@ func (d *dir) Link(
 
 // Mknod implements fs.NodeMknoder.
 func (d *dir) Mknod(ctx context.Context, name string, mode, dev uint32, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
-	if errno := d.onlyLocal(name); errno != 0 {
+	if errno := d.requireLocal(name); errno != 0 {
 		return nil, errno
 	}
 	return d.LoopbackNode.Mknod(ctx, name, mode, dev, out)
@@ -276,10 +277,10 @@ func (d *dir) Mknod(ctx context.Context, name string, mode, dev uint32, out *fus
 func (d *dir) Rename(
 	ctx context.Context, name string, to fs.InodeEmbedder, newName string, flags uint32,
 ) syscall.Errno {
-	errno := d.t.rename(ctx, d.at(name), path.Join(to.EmbeddedInode().Path(nil), newName), flags)
+	errno := d.t.rename(ctx, d.childPath(name), path.Join(to.EmbeddedInode().Path(nil), newName), flags)
 	if child := d.GetChild(name); errno == 0 && child != nil {
 		if f, ours := child.Operations().(*file); ours {
-			d.t.movedAway(f)
+			d.t.markRenamed(f)
 		}
 	}
 	return errno

@@ -39,8 +39,8 @@ type file struct {
 	fs.Inode
 	t    *tree
 	path string
-	// moved is set once the file was renamed, so that path refers to another file.
-	moved atomic.Bool
+	// renamed is set once the file has been renamed, after which path refers to another file.
+	renamed atomic.Bool
 
 	mu sync.Mutex
 	// opening maps each thread that is in open(2) to its handle, which O_TRUNC may still truncate; guarded by mu.
@@ -59,7 +59,7 @@ var (
 // content returns the file's current data. ok is false if it was deleted or renamed. Callers then return ESTALE, and
 // the kernel looks the name up again.
 func (f *file) content() (data []byte, revision int64, ok bool) {
-	if f.moved.Load() {
+	if f.renamed.Load() {
 		return nil, 0, false
 	}
 	return f.t.content(f.path)
@@ -91,10 +91,10 @@ func (f *file) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, s
 	if flags&syscall.O_ACCMODE == syscall.O_RDONLY {
 		return &handle{f: f, data: data}, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_NOFLUSH, 0
 	}
-	if errno := f.t.writable(f.path); errno != 0 {
+	if errno := f.t.checkWritable(f.path); errno != 0 {
 		return nil, 0, errno
 	}
-	h := &handle{f: f, data: slices.Clone(data), base: revision, writes: true, appends: flags&syscall.O_APPEND != 0}
+	h := &handle{f: f, data: slices.Clone(data), baseRevision: revision, forWriting: true, appends: flags&syscall.O_APPEND != 0}
 	if caller, ok := fuse.FromContext(ctx); ok {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -139,7 +139,7 @@ func (f *file) resize(ctx context.Context, fh fs.FileHandle, size uint64) syscal
 	// For O_TRUNC, the kernel opens the file and then truncates it, within the same system call.
 	if caller, ok := fuse.FromContext(ctx); ok && size == 0 {
 		if h := f.takeOpening(caller.Pid); h != nil {
-			h.empty()
+			h.truncate()
 			return 0
 		}
 	}
@@ -147,7 +147,7 @@ func (f *file) resize(ctx context.Context, fh fs.FileHandle, size uint64) syscal
 	if !ok {
 		return syscall.ESTALE
 	}
-	h := &handle{f: f, data: slices.Clone(data), base: revision, writes: true}
+	h := &handle{f: f, data: slices.Clone(data), baseRevision: revision, forWriting: true}
 	if errno := h.resize(size); errno != 0 {
 		return errno
 	}
@@ -156,19 +156,19 @@ func (f *file) resize(ctx context.Context, fh fs.FileHandle, size uint64) syscal
 
 // handle is an open file. It buffers writes until it is closed.
 type handle struct {
-	f       *file
-	writes  bool
-	appends bool
+	f          *file
+	forWriting bool
+	appends    bool
 
-	mu   sync.Mutex
-	data []byte
-	base int64 // the revision that data is based on; guarded by mu, like all fields below
+	mu           sync.Mutex
+	data         []byte
+	baseRevision int64 // the revision that data is based on; guarded by mu, like all fields below
 	// replaces is set if data replaces the file regardless of its revision.
 	replaces bool
-	// written means that data must be committed. emptied means that the file was only truncated or created, so a shell
+	// dirty means that data must be committed. truncated means that the file was only truncated or created, so a shell
 	// may be about to write to it.
-	written, emptied bool
-	gone             bool // the file was deleted before it was committed
+	dirty, truncated bool
+	deleted          bool // the file was deleted before it was committed
 	// overflowed means that a write was refused, so data is incomplete and must not be committed.
 	overflowed bool
 }
@@ -185,7 +185,7 @@ var (
 func (h *handle) pending() (size int, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.data), h.written || h.emptied
+	return len(h.data), h.dirty || h.truncated
 }
 
 // Read implements fs.FileReader.
@@ -213,7 +213,7 @@ func (h *handle) Write(_ context.Context, data []byte, off int64) (uint32, sysca
 		h.data = append(h.data, make([]byte, missing)...)
 	}
 	copy(h.data[off:], data)
-	h.written, h.emptied = true, false
+	h.dirty, h.truncated = true, false
 	return uint32(len(data)), 0
 }
 
@@ -233,15 +233,15 @@ func (h *handle) resize(size uint64) syscall.Errno {
 		return h.overflow()
 	}
 	h.data = append(h.data, make([]byte, max(0, int(size)-len(h.data)))...)[:size]
-	h.written = true
+	h.dirty = true
 	return 0
 }
 
-// empty implements O_TRUNC.
-func (h *handle) empty() {
+// truncate implements O_TRUNC.
+func (h *handle) truncate() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.data, h.emptied, h.replaces = nil, true, true
+	h.data, h.truncated, h.replaces = nil, true, true
 }
 
 // Flush implements fs.FileFlusher. Its result is that of close(2).
@@ -252,7 +252,7 @@ func (h *handle) Fsync(ctx context.Context, _ uint32) syscall.Errno { return h.c
 
 // Release implements fs.FileReleaser.
 func (h *handle) Release(ctx context.Context) syscall.Errno {
-	if !h.writes {
+	if !h.forWriting {
 		return 0
 	}
 	h.f.mu.Lock()
@@ -264,7 +264,7 @@ func (h *handle) Release(ctx context.Context) syscall.Errno {
 	h.f.mu.Unlock()
 	errno := syscall.Errno(0)
 	h.mu.Lock()
-	emptied := h.emptied
+	emptied := h.truncated
 	h.mu.Unlock()
 	if emptied {
 		errno = h.commit(ctx, true)
@@ -273,33 +273,34 @@ func (h *handle) Release(ctx context.Context) syscall.Errno {
 	return errno
 }
 
-// commit stores the buffered data. If emptied is set, it also stores a file that was only truncated.
-func (h *handle) commit(ctx context.Context, emptied bool) syscall.Errno {
+// commit stores the buffered data. If includeTruncated is set, it also stores a file that was only truncated.
+func (h *handle) commit(ctx context.Context, includeTruncated bool) syscall.Errno {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.overflowed {
 		return syscall.EFBIG
 	}
-	if h.gone || !h.written && !(emptied && h.emptied) {
+	if h.deleted || !h.dirty && !(includeTruncated && h.truncated) {
 		return 0
 	}
-	over := h.base
-	if h.written && h.replaces {
-		over = Any
+	ifRevision := h.baseRevision
+	if h.dirty && h.replaces {
+		ifRevision = Any
 	}
-	revision, err := h.f.t.put(context.WithoutCancel(ctx), h.f.path, slices.Clone(h.data), over)
-	if !h.written && errors.Is(err, model.ErrConflict) {
+	revision, err := h.f.t.put(context.WithoutCancel(ctx), h.f.path, slices.Clone(h.data), ifRevision)
+	if !h.dirty && errors.Is(err, model.ErrConflict) {
 		return 0 // a newer write supersedes the truncation
 	}
 	if err != nil {
 		return h.f.t.refuse(h.f.path, err)
 	}
-	h.written, h.emptied, h.base = false, false, revision
+	h.dirty, h.truncated, h.baseRevision = false, false, revision
 	h.f.t.dropDraft(h) // before close(2) returns, because the next call may rename the file
 	return 0
 }
 
-// dropDraft forgets a new file once it has been stored or refused.
+// dropDraft removes a new file from the drafts (files that are not yet in the store) once it has been stored or
+// refused.
 func (t *tree) dropDraft(h *handle) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -317,6 +318,6 @@ func (t *tree) abandon(path string) {
 	if h != nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.gone = true
+		h.deleted = true
 	}
 }

@@ -10,31 +10,31 @@ import (
 // The generated files have the format of pmxcfs, for compatibility with scripts. Their versions are store revisions.
 
 type members struct {
-	Nodename string            `json:"nodename"`
-	Version  int64             `json:"version"`
-	Cluster  clusterOf         `json:"cluster"`
-	Nodelist map[string]nodeOf `json:"nodelist"`
+	Nodename string               `json:"nodename"`
+	Version  int64                `json:"version"`
+	Cluster  clusterEntry         `json:"cluster"`
+	Nodelist map[string]nodeEntry `json:"nodelist"`
 }
 
-type clusterOf struct {
+type clusterEntry struct {
 	Name    string `json:"name"`
 	Version int64  `json:"version"`
 	Nodes   int    `json:"nodes"`
 	Quorate int    `json:"quorate"`
 }
 
-type nodeOf struct {
+type nodeEntry struct {
 	ID     int    `json:"id"`
 	Online int    `json:"online"`
 	IP     string `json:"ip"`
 }
 
 type guests struct {
-	Version int64              `json:"version"`
-	IDs     map[string]guestOf `json:"ids"`
+	Version int64                 `json:"version"`
+	IDs     map[string]guestEntry `json:"ids"`
 }
 
-type guestOf struct {
+type guestEntry struct {
 	Node    string `json:"node"`
 	Type    string `json:"type"`
 	Version int64  `json:"version"`
@@ -52,7 +52,7 @@ func (t *tree) generate(s Snapshot, path string) []byte {
 	case logFile:
 		return printJSON(map[string][]line{"data": t.Journal.lines()})
 	case errorsFile:
-		return []byte(t.Journal.refusals())
+		return []byte(t.Journal.errorsText())
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func printJSON(v any) []byte {
 	return append(text, '\n')
 }
 
-func one(yes bool) int {
+func boolToInt(yes bool) int {
 	if yes {
 		return 1
 	}
@@ -74,28 +74,28 @@ func one(yes bool) int {
 
 func (t *tree) members(s Snapshot) members {
 	version := t.Journal.nodes.Load()
-	m := members{Nodename: t.Node, Version: version, Nodelist: map[string]nodeOf{}}
+	m := members{Nodename: t.Node, Version: version, Nodelist: map[string]nodeEntry{}}
 	for kv := range s.All(model.NodePrefix) {
 		var n model.Node
 		if json.Unmarshal(kv.Value, &n) == nil {
-			m.Nodelist[n.Name] = nodeOf{ID: n.ID, Online: one(t.Online(n.Name)), IP: n.Mgmt}
+			m.Nodelist[n.Name] = nodeEntry{ID: n.ID, Online: boolToInt(t.Online(n.Name)), IP: n.Mgmt}
 		}
 	}
-	m.Cluster = clusterOf{Name: t.Cluster, Version: version, Nodes: len(m.Nodelist), Quorate: one(t.Quorate())}
+	m.Cluster = clusterEntry{Name: t.Cluster, Version: version, Nodes: len(m.Nodelist), Quorate: boolToInt(t.Quorate())}
 	return m
 }
 
 func guestsIn(s Snapshot, version int64) guests {
-	g := guests{Version: version, IDs: map[string]guestOf{}}
+	g := guests{Version: version, IDs: map[string]guestEntry{}}
 	for kv := range s.All(model.ConfigPrefix + "nodes/") {
 		node, id, ok := model.ParseGuestConfigKey(kv.Key)
 		kind := model.KindOfKey(kv.Key)
-		if ok && kind == model.CT { // or it is a plain file that an earlier version stored
+		if ok && kind == model.CT { // without a VMID record, it is a plain file that an earlier version stored
 			record, _ := s.Get(model.VMIDPrefix + id.String())
 			ok = model.ReservesContainer(record.Value)
 		}
 		if ok {
-			g.IDs[id.String()] = guestOf{Node: node, Type: kind.Type(), Version: kv.ModRevision}
+			g.IDs[id.String()] = guestEntry{Node: node, Type: kind.Type(), Version: kv.ModRevision}
 		}
 	}
 	return g
@@ -104,7 +104,7 @@ func guestsIn(s Snapshot, version int64) guests {
 // versions returns the revisions of the files outside nodes/.
 func (t *tree) versions(s Snapshot) map[string]int64 {
 	v := map[string]int64{
-		"starttime": t.Journal.begun.Unix(), "clinfo": t.Journal.nodes.Load(), "vmlist": t.Journal.guests.Load(),
+		"starttime": t.Journal.started.Unix(), "clinfo": t.Journal.nodes.Load(), "vmlist": t.Journal.guests.Load(),
 	}
 	for kv := range s.All(model.ConfigPrefix) {
 		if path := strings.TrimPrefix(kv.Key, model.ConfigPrefix); !strings.HasPrefix(path, "nodes/") {

@@ -83,7 +83,7 @@ func (m *memory) changes() (puts int, renamed []string) {
 	return m.puts, slices.Clone(m.renamed)
 }
 
-func (m *memory) Put(_ context.Context, path string, data []byte, over int64) (int64, error) {
+func (m *memory) Put(_ context.Context, path string, data []byte, ifRevision int64) (int64, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.puts++
@@ -93,20 +93,20 @@ func (m *memory) Put(_ context.Context, path string, data []byte, over int64) (i
 		return 0, model.Errorf(model.ErrNoQuorum, "no quorum")
 	case strings.Contains(string(data), "bad"):
 		return 0, &model.InvalidError{Param: "word", Line: 1, Msg: "it is bad"}
-	case over != Any && m.keys[key].ModRevision != over:
+	case ifRevision != Any && m.keys[key].ModRevision != ifRevision:
 		return 0, model.Errorf(model.ErrConflict, "someone else changed it")
 	}
 	return m.change(store.Event{Key: key, Value: data}), nil
 }
 
-func (m *memory) Delete(_ context.Context, path string, over int64) error {
+func (m *memory) Delete(_ context.Context, path string, ifRevision int64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	key := model.ConfigPrefix + path
 	if strings.Contains(string(m.keys[key].Value), "used") {
 		return model.Errorf(model.ErrBusy, "it is in use")
 	}
-	if over != Any && m.keys[key].ModRevision != over {
+	if ifRevision != Any && m.keys[key].ModRevision != ifRevision {
 		return model.Errorf(model.ErrConflict, "someone else changed it")
 	}
 	m.change(store.Event{Key: key, Deleted: true})

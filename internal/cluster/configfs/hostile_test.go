@@ -17,7 +17,7 @@ func FuzzWrites(f *testing.F) {
 		m := &memory{quorum: true}
 		m.journal = NewJournal(time.Now())
 		config := Config{Snapshot: m.snapshot, Changer: m, Journal: m.journal, Log: slog.New(slog.DiscardHandler)}
-		h := &handle{f: &file{t: &tree{Config: config}, path: "a"}, writes: true}
+		h := &handle{f: &file{t: &tree{Config: config}, path: "a"}, forWriting: true}
 		var want []byte
 		for _, at := range []int64{first, second} {
 			n, errno := h.Write(context.Background(), data, at)

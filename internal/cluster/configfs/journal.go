@@ -15,20 +15,20 @@ import (
 
 // The number of changes and of errors that the journal keeps.
 const (
-	keptLines    = 500
-	keptRefusals = 50
+	keptLines  = 500
+	keptErrors = 50
 )
 
 // Journal records modification times, which the store lacks, and refused changes. All mounts of a node share it. It is
 // safe for concurrent use.
 type Journal struct {
-	begun time.Time
+	started time.Time
 
 	// Only Observe writes these fields. It shares no lock with readers, because the store watch waits for it.
-	listed        bool                   // the initial list, which is not a change, has been seen
-	changed       sync.Map               // path → time.Time, for changes after begun
-	guests, nodes atomic.Int64           // the revisions of the last change to a guest configuration and to a member
-	log           atomic.Pointer[[]line] // newest last; published entries are immutable
+	seenInitialList bool                   // the initial list, which is not a change, has been seen
+	changed         sync.Map               // path → time.Time, for changes since started
+	guests, nodes   atomic.Int64           // the revisions of the last change to a guest configuration and to a member
+	log             atomic.Pointer[[]line] // newest last; published entries are immutable
 
 	mu     sync.Mutex
 	errors []string // guarded by mu
@@ -48,7 +48,7 @@ type line struct {
 
 // NewJournal returns an empty journal. Files that have not changed since have now as their modification time.
 func NewJournal(now time.Time) *Journal {
-	j := &Journal{begun: now}
+	j := &Journal{started: now}
 	j.log.Store(&[]line{})
 	return j
 }
@@ -66,20 +66,21 @@ func (j *Journal) Observe(now time.Time, events []store.Event) {
 		case strings.HasPrefix(e.Key, model.NodePrefix):
 			j.nodes.Store(max(j.nodes.Load(), e.ModRevision))
 		}
-		if node, ok := strings.CutPrefix(e.Key, model.TaskPrefix); ok && j.listed {
-			j.tasks(now, node, e)
+		if node, ok := strings.CutPrefix(e.Key, model.TaskPrefix); ok && j.seenInitialList {
+			j.recordTasks(now, node, e)
 		}
-		if ok && j.listed {
+		if ok && j.seenInitialList {
 			if writers == nil {
 				writers = writersOf(events)
 			}
 			j.record(now, path, writers[e.ModRevision], e)
 		}
 	}
-	j.listed = true
+	j.seenInitialList = true
 }
 
-// writersOf maps each revision to the node that wrote it, according to the store's transaction slots.
+// writersOf maps each revision to the node that wrote it. Every transaction also writes a key below model.AppliedPrefix
+// that names its node.
 func writersOf(events []store.Event) map[int64]string {
 	writers := map[int64]string{}
 	for _, e := range events {
@@ -108,11 +109,11 @@ func (j *Journal) record(now time.Time, path, node string, e store.Event) {
 	})
 }
 
-// tasks logs the starts and ends of a node's tasks in the wording of Proxmox VE.
-func (j *Journal) tasks(now time.Time, node string, e store.Event) {
-	var news []model.TaskEvent
-	_ = json.Unmarshal(e.Value, &news) // an invalid record yields no lines
-	for _, t := range news {
+// recordTasks logs the starts and ends of a node's tasks in the wording of Proxmox VE.
+func (j *Journal) recordTasks(now time.Time, node string, e store.Event) {
+	var taskEvents []model.TaskEvent
+	_ = json.Unmarshal(e.Value, &taskEvents) // an invalid record yields no lines
+	for _, t := range taskEvents {
 		l := line{
 			UID: e.ModRevision, Time: now.Unix(), Priority: 6, Tag: "task", Node: node, User: model.UserOfTask(t.UPID),
 			Message: "starting task " + t.UPID,
@@ -141,7 +142,7 @@ func (j *Journal) changedAt(path string) time.Time {
 	if at, ok := j.changed.Load(path); ok {
 		return at.(time.Time)
 	}
-	return j.begun
+	return j.started
 }
 
 // lines returns the latest changes, newest first.
@@ -152,15 +153,15 @@ func (j *Journal) lines() []line {
 	return log
 }
 
-func (j *Journal) refused(now time.Time, path string, err error) {
+func (j *Journal) recordError(now time.Time, path string, err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	text := strings.ReplaceAll(path+": "+limits.Shorten(err.Error()), "\n", "; ")
 	j.errors = append(j.errors, now.UTC().Format(time.RFC3339)+" "+text+"\n")
-	j.errors = j.errors[max(0, len(j.errors)-keptRefusals):]
+	j.errors = j.errors[max(0, len(j.errors)-keptErrors):]
 }
 
-func (j *Journal) refusals() string {
+func (j *Journal) errorsText() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return strings.Join(j.errors, "")

@@ -34,7 +34,7 @@ const (
 
 // Serve keeps the configuration mounted on dir, which it creates, until ctx is done. unmounter is the command line of a
 // process that is started for each mount and calls [Unmounter]. If it is nil, processes that access the mount hang for
-// as long as the agent does.
+// as long as the agent hangs.
 func Serve(ctx context.Context, dir string, unmounter []string, c Config) {
 	lastErr := ""
 	for ctx.Err() == nil {
@@ -58,11 +58,11 @@ func serveOnce(ctx context.Context, dir string, unmounter []string, c Config) er
 		return err
 	}
 	defer m.unmount()
-	alive, err := m.startUnmounter(unmounter)
+	pingPipe, err := m.startUnmounter(unmounter)
 	if err != nil {
 		return err
 	}
-	defer alive.Close()
+	defer pingPipe.Close()
 	c.Log.Info("configuration file system mounted", "dir", dir)
 	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()
@@ -74,8 +74,8 @@ func serveOnce(ctx context.Context, dir string, unmounter []string, c Config) er
 			c.Log.Warn("configuration file system was unmounted externally", "dir", dir)
 			return nil
 		case <-tick.C:
-			c.Snapshot() // every reader calls this, so do not ping while it hangs
-			_, _ = alive.WriteString("\n")
+			c.Snapshot() // every read calls this, so if it hangs, the pings stop too
+			_, _ = pingPipe.WriteString("\n")
 		}
 	}
 }
@@ -92,16 +92,16 @@ func mount(dir string, c Config) (*mounted, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create directory for local files: %w", err)
 	}
-	switch there, err := sys.MountedOn(dir); {
+	switch existing, err := sys.MountedOn(dir); {
 	case err != nil:
 		return nil, err
-	case there.Type == "fuse."+fileSystem: // left behind by a killed agent
+	case existing.Type == "fuse."+fileSystem: // left behind by a killed agent
 		if err := sys.ForceUnmount(dir); err != nil {
 			return nil, err
 		}
-	case there.Type != "":
+	case existing.Type != "":
 		return nil, fmt.Errorf("a file system of type %s is mounted on %s: unmount it, or remove the directory from "+
-			"\"mounts\" in agent.json", there.Type, dir)
+			"\"mounts\" in agent.json", existing.Type, dir)
 	}
 	// Open and mount it here, because the library would leak the descriptor to children and needs fusermount.
 	dev, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -145,13 +145,13 @@ func (m *mounted) unmount() {
 // startUnmounter starts the process that unmounts if this one hangs or dies. The caller must ping it through the
 // returned file.
 func (m *mounted) startUnmounter(command []string) (*os.File, error) {
-	theirs, alive, err := os.Pipe()
+	theirs, pingPipe, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer theirs.Close()
 	if command == nil {
-		return alive, nil
+		return pingPipe, nil
 	}
 	argv := append(slices.Clone(command), m.dir, m.name)
 	p, err := os.StartProcess(argv[0], argv, &os.ProcAttr{
@@ -159,11 +159,11 @@ func (m *mounted) startUnmounter(command []string) (*os.File, error) {
 		Sys: &syscall.SysProcAttr{Setsid: true}, // terminal signals for this process must not reach it
 	})
 	if err != nil {
-		alive.Close()
+		pingPipe.Close()
 		return nil, fmt.Errorf("start %s: %w", command[0], err)
 	}
-	go func() { _, _ = p.Wait() }() // it exits when alive is closed
-	return alive, nil
+	go func() { _, _ = p.Wait() }() // it exits when pingPipe is closed
+	return pingPipe, nil
 }
 
 // Unmounter is the main function of the unmounter process. It force-unmounts the named mount on dir when in reaches EOF
@@ -186,8 +186,8 @@ func Unmounter(in io.Reader, dir, name string, timeout time.Duration) error {
 			}
 		case <-late.C:
 		}
-		if there, err := sys.MountedOn(dir); err != nil || there.Source != name {
-			return err // this agent or the next has already unmounted it
+		if existing, err := sys.MountedOn(dir); err != nil || existing.Source != name {
+			return err // this agent or a restarted one has already unmounted it
 		}
 		return sys.ForceUnmount(dir)
 	}

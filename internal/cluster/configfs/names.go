@@ -12,7 +12,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// temporary matches the names of programs' temporary files. A missing pattern only costs time; see DESIGN.md.
+// temporary matches the names of programs' temporary files. One that is not matched is replicated like any other file,
+// which only costs time; see DESIGN.md.
 var temporary = regexp.MustCompile(`^\.|~$|^#.*#$|^sed[A-Za-z0-9]{6}$|^tmp|\.(tmp|swp|lock|new|dpkg-)`)
 
 // The files that are generated on read.
@@ -48,8 +49,8 @@ func (t *tree) links() map[string]string {
 	local := "nodes/" + t.Node
 	all := map[string]string{"local": local, "qemu-server": local + "/qemu-server", "lxc": local + "/lxc"}
 	s := t.Snapshot()
-	if _, isFile := s.Get(model.ConfigPrefix + "lxc"); isFile || t.inUse(s, "lxc") {
-		delete(all, "lxc") // it would hide what a version without that link stored there
+	if _, isFile := s.Get(model.ConfigPrefix + "lxc"); isFile || t.hasKeysBelow(s, "lxc") {
+		delete(all, "lxc") // the link would hide files that an older version stored at that path
 	}
 	return all
 }
@@ -68,27 +69,27 @@ func isFixedDir(s Snapshot, path string) bool {
 	return member
 }
 
-// identity derives a stable inode number from a path, so that a shell's working directory stays valid.
-func identity(path string, mode uint32) fs.StableAttr {
+// stableAttr derives a stable inode number from a path, so that a shell's working directory stays valid.
+func stableAttr(path string, mode uint32) fs.StableAttr {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(path)) // it never fails
 	return fs.StableAttr{Mode: mode, Ino: h.Sum64()>>2 + 2, Gen: 2}
 }
 
-// fileIdentity is identity for a file. The kernel keeps a renamed file's inode under the new name, so the next file
+// fileStableAttr is stableAttr for a file. The kernel keeps a renamed file's inode under the new name, so the next file
 // with the old name gets a new generation.
-func (t *tree) fileIdentity(path string) fs.StableAttr {
+func (t *tree) fileStableAttr(path string) fs.StableAttr {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	id := identity(path, fuse.S_IFREG)
+	id := stableAttr(path, fuse.S_IFREG)
 	id.Gen += t.renamed[path]
 	return id
 }
 
-// movedAway is called after a rename, before the kernel learns of it. Later accesses to f return ESTALE.
-func (t *tree) movedAway(f *file) {
+// markRenamed is called after a rename, before the kernel learns of it. Later accesses to f return ESTALE.
+func (t *tree) markRenamed(f *file) {
 	t.mu.Lock()
 	t.renamed[f.path]++
 	t.mu.Unlock()
-	f.moved.Store(true)
+	f.renamed.Store(true)
 }

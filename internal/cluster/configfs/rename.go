@@ -23,18 +23,18 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 	if flags&^unix.RENAME_NOREPLACE != 0 {
 		return syscall.EINVAL
 	}
-	over := int64(Any)
+	ifRevision := int64(Any)
 	if flags != 0 {
-		over = 0
+		ifRevision = 0
 	}
 	for _, path := range []string{from, to} {
-		if errno := t.writable(path); errno != 0 {
+		if errno := t.checkWritable(path); errno != 0 {
 			return errno
 		}
 	}
 	switch {
 	case isLocal(from):
-		return t.publish(ctx, from, to, over)
+		return t.publish(ctx, from, to, ifRevision)
 	case isLocal(to):
 		// Editors make backups this way before they write a new file. In between, the guest, storage or HA resource
 		// would not exist.
@@ -44,7 +44,7 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 	if _, revision, ok := t.content(from); !ok || revision == 0 {
 		return syscall.EXDEV // a directory, or a file that is not stored yet
 	}
-	if _, _, taken := t.content(to); taken && over == 0 {
+	if _, _, taken := t.content(to); taken && ifRevision == 0 {
 		return syscall.EEXIST
 	}
 	if err := t.Changer.Rename(ctx, from, to); err != nil {
@@ -55,7 +55,7 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 }
 
 // publish moves a local file into the store.
-func (t *tree) publish(ctx context.Context, from, to string, over int64) syscall.Errno {
+func (t *tree) publish(ctx context.Context, from, to string, ifRevision int64) syscall.Errno {
 	info, err := os.Lstat(t.localPath(from))
 	switch {
 	case err != nil:
@@ -69,7 +69,7 @@ func (t *tree) publish(ctx context.Context, from, to string, over int64) syscall
 	if err != nil {
 		return fs.ToErrno(err)
 	}
-	if _, err := t.put(ctx, to, data, over); err != nil {
+	if _, err := t.put(ctx, to, data, ifRevision); err != nil {
 		return t.refuse(to, err)
 	}
 	return fs.ToErrno(os.Remove(t.localPath(from)))

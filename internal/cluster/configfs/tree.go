@@ -21,9 +21,9 @@ import (
 )
 
 var (
-	// ErrFixed means that the change cannot be made through the file system.
+	// ErrImmutable means that the change cannot be made through the file system.
 	ErrFixed = errors.New("this file cannot be changed")
-	// ErrCopy means that the file must be copied and deleted instead of renamed, which `mv` then does.
+	// ErrMustCopy means that the file must be copied and deleted instead of renamed, which `mv` then does.
 	ErrCopy = errors.New("cannot be renamed: copy it and delete the original")
 )
 
@@ -38,13 +38,12 @@ type Snapshot interface {
 const Any = -1
 
 // Changer changes the configuration. Paths are those of the store below model.ConfigPrefix. Each method returns once
-// [Config.Snapshot] shows the change. Errors: the sentinels of model, ErrFixed, ErrCopy.
+// [Config.Snapshot] shows the change. Errors: the sentinels of model, ErrImmutable, ErrMustCopy.
 type Changer interface {
-	// Put replaces a file's content with data, provided that it is still at revision over. 0 means that it must not
-	// exist.
-	Put(ctx context.Context, path string, data []byte, over int64) (revision int64, err error)
-	// Delete deletes a file if it is at revision over, or unconditionally with [Any].
-	Delete(ctx context.Context, path string, over int64) error
+	// Put replaces a file's content with data, provided that it is still at ifRevision. 0 means that it must not exist.
+	Put(ctx context.Context, path string, data []byte, ifRevision int64) (revision int64, err error)
+	// Delete deletes a file if it is at ifRevision, or unconditionally with [Any].
+	Delete(ctx context.Context, path string, ifRevision int64) error
 	Rename(ctx context.Context, from, to string) error
 }
 
@@ -105,18 +104,18 @@ func (t *tree) content(path string) (data []byte, revision int64, ok bool) {
 	return nil, 0, t.drafts[path] != nil
 }
 
-// isDir reports whether an ordinary path is a directory.
+// isDir reports whether a path that is not local is a directory.
 func (t *tree) isDir(path string) bool {
 	s := t.Snapshot()
-	if isFixedDir(s, path) || t.inUse(s, path) {
+	if isFixedDir(s, path) || t.hasKeysBelow(s, path) {
 		return true
 	}
 	info, err := os.Lstat(t.localPath(path))
 	return err == nil && info.IsDir()
 }
 
-// inUse reports whether there is configuration below a path.
-func (t *tree) inUse(s Snapshot, path string) bool {
+// hasKeysBelow reports whether the store has configuration files below a path.
+func (t *tree) hasKeysBelow(s Snapshot, path string) bool {
 	for range s.All(model.ConfigPrefix + path + "/") {
 		return true
 	}
@@ -137,8 +136,8 @@ func (t *tree) describe(path string, isDir bool, size int, out *fuse.Attr) {
 }
 
 // put writes a file and records its warnings.
-func (t *tree) put(ctx context.Context, path string, data []byte, over int64) (int64, error) {
-	revision, err := t.Changer.Put(ctx, path, data, over)
+func (t *tree) put(ctx context.Context, path string, data []byte, ifRevision int64) (int64, error) {
+	revision, err := t.Changer.Put(ctx, path, data, ifRevision)
 	if err == nil {
 		t.warn(path)
 	}
@@ -153,7 +152,7 @@ func (t *tree) warn(path string) {
 	}
 	if warnings := w.Warnings(path); len(warnings) > 0 {
 		t.Log.Warn("configuration file was saved with warnings; see .errors", "file", path)
-		t.Journal.refused(time.Now(), path, errors.New("saved, but: "+strings.Join(warnings, "\n")))
+		t.Journal.recordError(time.Now(), path, errors.New("saved, but: "+strings.Join(warnings, "\n")))
 	}
 }
 
@@ -165,9 +164,9 @@ func (t *tree) refuse(path string, err error) syscall.Errno {
 	if errors.Is(err, ErrCopy) {
 		return syscall.EXDEV // not a refusal: mv falls back to copying
 	}
-	// the error may quote a secret
+	// The error is not logged, because it may quote a secret.
 	t.Log.Info("configuration change rejected; see .errors for the reason", "file", path)
-	t.Journal.refused(time.Now(), path, err)
+	t.Journal.recordError(time.Now(), path, err)
 	return errnoOf(err)
 }
 
@@ -196,8 +195,8 @@ func errnoOf(err error) syscall.Errno {
 	return syscall.EIO
 }
 
-// writable refuses a change to a generated file, and any change without quorum.
-func (t *tree) writable(path string) syscall.Errno {
+// checkWritable refuses a change to a generated file, and any change without quorum.
+func (t *tree) checkWritable(path string) syscall.Errno {
 	if slices.Contains(generatedFiles(), path) {
 		return t.refuse(path, ErrFixed)
 	}

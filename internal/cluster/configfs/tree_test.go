@@ -22,7 +22,7 @@ func TestLogNamesRejectedFileWithoutItsContent(t *testing.T) {
 	if got := log.String(); strings.Contains(got, "hush") || !strings.Contains(got, "domains.cfg") {
 		t.Errorf("the log has %s", got)
 	}
-	if got := tree.Journal.refusals(); !strings.Contains(got, "hush") {
+	if got := tree.Journal.errorsText(); !strings.Contains(got, "hush") {
 		t.Errorf(".errors has %q", got)
 	}
 }

@@ -20,11 +20,11 @@ const gitPause = time.Second
 
 // Unlink implements fs.NodeUnlinker.
 func (d *dir) Unlink(ctx context.Context, name string) syscall.Errno {
-	p := d.at(name)
+	p := d.childPath(name)
 	if isLocal(p) {
 		return d.LoopbackNode.Unlink(ctx, name)
 	}
-	if errno := d.t.writable(p); errno != 0 {
+	if errno := d.t.checkWritable(p); errno != 0 {
 		return errno
 	}
 	switch _, revision, ok := d.t.content(p); {

@@ -35,7 +35,7 @@ func TestDelayedDeletionSparesNewerFile(t *testing.T) {
 		files.deleteLater("a.cfg", m.set("config/a.cfg", "three"))
 		m.set("config/a.cfg", "another node's")
 		files.deletions.Wait()
-		if refusals := m.journal.refusals(); !exists() || refusals != "" {
+		if refusals := m.journal.errorsText(); !exists() || refusals != "" {
 			t.Errorf("another node's file exists: %v, refused: %s", exists(), refusals)
 		}
 	})

@@ -12,11 +12,11 @@ import (
 // CheckVacant returns an error if a mount on dir would hide something. dir may be missing, empty, or an earlier mount
 // of this package.
 func CheckVacant(dir string) error {
-	switch there, err := sys.MountedOn(dir); {
-	case err != nil || there.Type == "fuse."+fileSystem:
+	switch existing, err := sys.MountedOn(dir); {
+	case err != nil || existing.Type == "fuse."+fileSystem:
 		return err
-	case there.Type != "":
-		return fmt.Errorf("a file system of type %s is mounted on %s", there.Type, dir)
+	case existing.Type != "":
+		return fmt.Errorf("a file system of type %s is mounted on %s", existing.Type, dir)
 	}
 	switch info, err := os.Lstat(dir); {
 	case errors.Is(err, fs.ErrNotExist):

@@ -41,17 +41,17 @@ func (p *Process) addVolume(ctx context.Context, m Mount) (mount *os.File, err e
 	if err := e.open(ctx, conn); err != nil {
 		return nil, fmt.Errorf("%s: open %s: %w", e.Key, e.Image.Path, p.explain(err))
 	}
-	if err := s.present(ctx, conn, e); err != nil {
+	if err := s.addToServer(ctx, conn, e); err != nil {
 		return nil, err
 	}
-	served := s.served(e)
+	served := s.serverVolume(e)
 	abort := func() { _ = volumeserver.Remove(context.WithoutCancel(ctx), s.serverSocket(), served) }
-	err = s.unlessHeld(ctx, []export{e}, abort, func() (err error) {
+	err = s.abortOnStorageFailure(ctx, []export{e}, abort, func() (err error) {
 		mount, err = e.mountServed(p.state.Server.PID, m)
 		return err
 	})
 	if err == nil {
-		err = p.record(func(added []export) []export { return append(added, e) })
+		err = p.updateAdded(func(added []export) []export { return append(added, e) })
 	}
 	if err != nil {
 		mount.Close()
@@ -68,12 +68,12 @@ func (p *Process) dropVolume(ctx context.Context, key string) error {
 	if i < len(p.state.Exports) {
 		return nil
 	}
-	return errors.Join(p.record(func(added []export) []export { return slices.DeleteFunc(added, has) }),
+	return errors.Join(p.updateAdded(func(added []export) []export { return slices.DeleteFunc(added, has) }),
 		p.closeVolume(ctx, all[i]))
 }
 
-// record changes the list of added volumes, and saves the state.
-func (p *Process) record(change func([]export) []export) error {
+// updateAdded changes the list of volumes that were added since the start, and saves the state.
+func (p *Process) updateAdded(change func([]export) []export) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	before := p.added
@@ -85,13 +85,13 @@ func (p *Process) record(change func([]export) []export) error {
 	return err
 }
 
-// open adds the block nodes of a volume to a running daemon.
+// open adds the block nodes of a volume to a running qemu-storage-daemon.
 func (e export) open(ctx context.Context, conn *qmp.Conn) error {
 	defer sys.HoldZvols(ctx, e.Image.Path)()
-	var lent []*os.File
-	defer func() { sys.CloseAll(lent) }()
+	var sharedFiles []*os.File
+	defer func() { sys.CloseAll(sharedFiles) }()
 	nodes, err := e.blockdevs(ctx, func(f *os.File) (string, error) {
-		lent = append(lent, f)
+		sharedFiles = append(sharedFiles, f)
 		return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), f.Fd()), nil
 	})
 	for _, n := range nodes {
@@ -102,19 +102,19 @@ func (e export) open(ctx context.Context, conn *qmp.Conn) error {
 	return err
 }
 
-// closeVolume removes what exists of a volume that is not mounted any more, which releases the lock on its image.
+// closeVolume removes the exports and block nodes of an unmounted volume, which releases the lock on its image.
 func (p *Process) closeVolume(ctx context.Context, e export) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
 	s := p.state.Spec
 	detached := awaitDetached(ctx, e)
-	_ = volumeserver.Remove(ctx, s.serverSocket(), s.served(e)) // it may not have been added
+	_ = volumeserver.Remove(ctx, s.serverSocket(), s.serverVolume(e)) // it may not have been added
 	conn, err := p.QMP(ctx)
 	if err != nil {
 		return err
 	}
-	p.exporting.Lock()
-	defer p.exporting.Unlock()
+	p.exportMu.Lock()
+	defer p.exportMu.Unlock()
 	nodes, err := e.blockdevs(ctx, func(f *os.File) (string, error) { return "", f.Close() })
 	errs := []error{detached, err, block.Of(conn).Unexport(ctx, e.name())}
 	for _, text := range slices.Backward(nodes) {

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Daemon is the storage daemon of a running or starting container. [Process] describes the methods.
+// Daemon is the qemu-storage-daemon of a running or starting container. [Process] describes the methods.
 type Daemon interface {
 	Spec() Spec
 	QMP(ctx context.Context) (*qmp.Conn, error)

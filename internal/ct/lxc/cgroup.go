@@ -21,7 +21,8 @@ const (
 	// payloadCgroup has the limits and is frozen by a pause. LXC creates and removes the cgroups below it.
 	payloadCgroup = "ct"
 	monitorCgroup = "monitor"
-	// startCgroup is where lxc-start begins. LXC creates missing cgroups, so it must die with the guest's.
+	// startCgroup is where lxc-start begins. LXC creates missing cgroups, so lxc-start must be inside the guest's
+	// cgroup and be killed with it.
 	startCgroup = "start"
 )
 
@@ -36,7 +37,8 @@ type Limits struct {
 	CPUUnits int64 `json:"cpu_units,omitempty"`
 }
 
-// createCgroups creates the children of group, but never group itself: the guard removes it to forbid the start.
+// createCgroups creates the children of group, but never group itself: the guard, which enforces the node's lease,
+// removes it to forbid the start.
 func createCgroups(id model.VMID, group sys.Cgroup) error {
 	for _, name := range []string{sys.DiskCgroup, startCgroup, payloadCgroup} {
 		err := os.Mkdir(string(group.Child(name)), 0o755)
@@ -53,7 +55,7 @@ func createCgroups(id model.VMID, group sys.Cgroup) error {
 	return nil
 }
 
-// enable passes a controller down to the children of group. If that fails, setting the limit reports it.
+// enable enables a controller for the children of group. Errors are ignored here and surface when the limit is set.
 func enable(group sys.Cgroup, controller string) {
 	if parent := filepath.Dir(string(group)); isBelow(parent, cgroupRoot) {
 		enable(sys.Cgroup(parent), controller)
@@ -87,18 +89,18 @@ func readCgroup(group sys.Cgroup, file string) string {
 // apply sets the limits of the container in group, and returns the names of those that have no controller.
 func (l Limits) apply(group sys.Cgroup) (missing []string, err error) {
 	payload := group.Child(payloadCgroup)
-	note := func(name string, wanted bool, failed error) {
-		if !errors.Is(failed, fs.ErrNotExist) {
-			err = errors.Join(err, failed)
+	collect := func(name string, wanted bool, writeErr error) {
+		if !errors.Is(writeErr, fs.ErrNotExist) {
+			err = errors.Join(err, writeErr)
 		} else if wanted {
 			missing = append(missing, name)
 		}
 	}
-	note("swap", true, writeCgroup(payload, "memory.swap.max", strconv.FormatInt(l.SwapMiB<<20, 10)))
-	note("memory", true, writeCgroup(payload, "memory.max", strconv.FormatInt(l.MemoryMiB<<20, 10)))
-	note("cores", l.Cores > 0, pinCPUs(group, l.Cores))
-	note("cpulimit", l.CPULimit > 0, payload.ShareCPU(l.CPULimit, 0))
-	note("cpuunits", l.CPUUnits > 0, group.ShareCPU(0, l.CPUUnits))
+	collect("swap", true, writeCgroup(payload, "memory.swap.max", strconv.FormatInt(l.SwapMiB<<20, 10)))
+	collect("memory", true, writeCgroup(payload, "memory.max", strconv.FormatInt(l.MemoryMiB<<20, 10)))
+	collect("cores", l.Cores > 0, pinCPUs(group, l.Cores))
+	collect("cpulimit", l.CPULimit > 0, payload.ShareCPU(l.CPULimit, 0))
+	collect("cpuunits", l.CPUUnits > 0, group.ShareCPU(0, l.CPUUnits))
 	return missing, err
 }
 
@@ -125,7 +127,7 @@ func (l Limits) unenforced(group sys.Cgroup) (names []string) {
 // UnenforcedLimits returns the names of the container's limits for which the node has no cgroup controller.
 func (p *Process) UnenforcedLimits() []string { return p.Spec().Limits.unenforced(p.state.Cgroup) }
 
-// pinCPUs gives the container the CPUs that the fewest other containers have.
+// pinCPUs pins the container to the CPUs that the fewest other containers use.
 func pinCPUs(group sys.Cgroup, cores int) error {
 	payload := group.Child(payloadCgroup)
 	cpus := parseCPUs(readCgroup(group, "cpuset.cpus.effective"))

@@ -13,9 +13,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// host is what LXC's configuration depends on besides the Spec.
-type host struct {
-	// cgroup is the guest's, relative to the root of the hierarchy.
+// hostInfo is what LXC's configuration depends on besides the Spec.
+type hostInfo struct {
+	// cgroup is the guest's cgroup, relative to the root of the hierarchy.
 	cgroup   string
 	appArmor bool
 	pids     bool // the controller is available
@@ -29,7 +29,7 @@ const (
 	maxProcesses = 32768
 )
 
-// configWriter builds LXC's configuration. A value cannot add a line.
+// configWriter builds LXC's configuration. It rejects control characters, so that a value cannot inject a line.
 type configWriter struct {
 	text strings.Builder
 	err  error
@@ -43,7 +43,7 @@ func (w *configWriter) set(key, value string) {
 }
 
 // config returns LXC's configuration file.
-func (s Spec) config(h host) (string, error) {
+func (s Spec) config(h hostInfo) (string, error) {
 	w := &configWriter{}
 	for _, p := range s.includes() {
 		w.set(p.Key, p.Value)
@@ -105,7 +105,7 @@ func (s Spec) includes() []pveconf.Prop {
 	return lines
 }
 
-// rawValue returns the last value of a raw key, or "".
+// rawValue returns the last value of a key in Spec.Raw, the user's own lxc.* lines, or "".
 func (s Spec) rawValue(key string) (value string) {
 	for _, p := range s.Raw {
 		if p.Key == key {
@@ -125,7 +125,7 @@ func (s Spec) utsName() string {
 	return name
 }
 
-func (s Spec) writeConfinement(w *configWriter, h host) {
+func (s Spec) writeConfinement(w *configWriter, h hostInfo) {
 	f := s.Features
 	w.set("lxc.seccomp.profile", s.path(seccompFile))
 	// common.conf would show the node's FUSE connections, through which a privileged container could abort them.
@@ -164,7 +164,7 @@ func (s Spec) writeConfinement(w *configWriter, h host) {
 // writeLXCFS mounts the files of lxcfs without its hook. LXC runs these hooks with the container's environment and
 // before it confines the container, so a variable such as PATH or LD_PRELOAD would run the container's code on the
 // node.
-func writeLXCFS(w *configWriter, h host) {
+func writeLXCFS(w *configWriter, h hostInfo) {
 	for _, hook := range []string{"pre-mount", "mount", "autodev"} {
 		w.set("lxc.hook."+hook, "")
 	}
@@ -178,15 +178,16 @@ func writeLXCFS(w *configWriter, h host) {
 	}
 }
 
-// deviceEntry is the line of fstab that mounts the node mnt/dev/KEY in the container.
+// deviceEntry returns the fstab line that bind-mounts the device node mnt/dev/KEY in the container.
 func (s Spec) deviceEntry(key, path string) string {
 	target := strings.NewReplacer(`\`, `\134`, " ", `\040`, "\t", `\011`).Replace(strings.TrimPrefix(path, "/"))
 	return s.path(mountDir, "dev", key) + " " + target + " none bind,create=file 0 0"
 }
 
 // numbersNICsByPosition reports whether LXC's index of a NIC is its position, as in earlier releases, instead of the
-// number in its key, as in Proxmox VE. It is so if a raw key could otherwise change its meaning: one that names the
-// position of a NIC with another number, or that defines an additional NIC with such a number.
+// number in its key, as in Proxmox VE. It is true if the newer numbering could change the meaning of a line in
+// Spec.Raw: one that refers to a NIC by a position that differs from its number, or that defines an additional NIC with
+// that number.
 func (s Spec) numbersNICsByPosition() bool {
 	for i, n := range s.NICs {
 		number := strings.TrimPrefix(n.Key, "net")

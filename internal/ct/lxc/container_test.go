@@ -361,7 +361,7 @@ func TestAdoptCleansUpAfterAnApplicationThatExitedUnobserved(t *testing.T) {
 	wantOutput(t, p, "ls /dev/.lxc", "proc\nsys")
 	testutil.Must(t, p.Close())
 	testutil.Must(t, os.WriteFile(p.volumePath("rootfs")+"/stop", nil, 0o600))
-	testutil.Eventually(t, "the monitor has exited", func() bool { return p.state.Monitor.alive() != nil })
+	testutil.Eventually(t, "the monitor has exited", func() bool { return p.state.Monitor.checkAlive() != nil })
 	_, _, err := Adopt(t.Context(), runDir, s.VMID)
 	testutil.WantErrorWith(t, err, model.ErrNotFound, "not running")
 	wantNothingLeft(t, s, p.state.Exports...)

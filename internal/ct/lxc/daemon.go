@@ -25,7 +25,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// DaemonBinary is the program that serves the volumes.
+// DaemonBinary is the program that opens the volumes' images. "The daemon" in this package always means this program.
 const DaemonBinary = "qemu-storage-daemon"
 
 // Image is a volume as [storage.Driver.File] returns it.
@@ -34,24 +34,25 @@ type Image struct {
 	Format storage.Format `json:"format"`
 }
 
-// export is an image that the daemon serves.
+// export is a volume that the daemon serves.
 type export struct {
 	Key      string `json:"key"`
 	Image    Image  `json:"image"`
 	ReadOnly bool   `json:"read_only,omitempty"`
-	// Served means that the daemon exports it through NBD to the volume server, and not through FUSE.
+	// ViaNBD means that the daemon exports it through NBD to the volume server (package volumeserver), and not through
+	// FUSE.
 	Served bool `json:"served,omitempty"`
 	// File is where the image appears in the mount namespace of the volume server, or else of the daemon. Its random
 	// name identifies the loop device.
 	File string `json:"file"`
 	// Loop is the loop device, once there is one.
 	Loop string `json:"loop,omitempty"`
-	// Read and Written are the bytes that the loop device had counted before.
+	// Read and Written are the loop device's byte counters at the time of the mount. traffic subtracts them.
 	Read    int64 `json:"read,omitempty"`
 	Written int64 `json:"written,omitempty"`
-	// Errors is the number of errors that the file system had on record when it was mounted; nil if that is unknown.
+	// Errors is the file system's error count when it was mounted; nil if that is unknown.
 	Errors *int64 `json:"errors,omitempty"`
-	// Redirectable means that the top node only passes requests on; see [Process.Redirect].
+	// Redirectable means that the top block node only passes requests on; see [Process.Redirect].
 	Redirectable bool `json:"redirectable,omitempty"`
 	// QEMU is the version of the daemon.
 	QEMU qemubug.Version `json:"qemu,omitzero"`
@@ -73,11 +74,11 @@ type daemon struct {
 	dir     string // exists, and is covered by a tmpfs in the daemon's mount namespace
 	exports []export
 	output  *os.File
-	release func() // closes the zvols held open for the daemon; it may be repeated
+	release func() // closes the zvols held open for the daemon; idempotent
 }
 
-// newDaemon prepares the command, and records its version in exports.
-// monitor is the daemon's end of its QMP socket, which it takes over.
+// newDaemon prepares the command, and records the daemon's version in exports. monitor is the daemon's end of its QMP
+// socket, of which newDaemon takes ownership.
 func newDaemon(
 	ctx context.Context, dir string, exports []export, monitor *os.File, listens bool,
 ) (_ *daemon, err error) {
@@ -166,7 +167,8 @@ func prepareThread(dir string, exports []export) error {
 	return nil
 }
 
-// closeInherited closes this side's copies, so that the daemon's exit ends the QMP dialogue.
+// closeInherited closes this process's copies of the daemon's files, so that the daemon's exit closes the QMP
+// connection.
 func (d *daemon) closeInherited() {
 	sys.CloseAll(d.cmd.ExtraFiles)
 	d.cmd.ExtraFiles = nil
@@ -180,8 +182,9 @@ func (d *daemon) close() {
 	}
 }
 
-// startTied starts the daemon so that it is killed when this process dies. The channel is closed when it has exited.
-func (d *daemon) startTied() (<-chan struct{}, error) {
+// startWithDeathSignal starts the daemon so that it is killed when this process dies. The channel is closed when it has
+// exited.
+func (d *daemon) startWithDeathSignal() (<-chan struct{}, error) {
 	defer d.closeInherited()
 	started, exited := make(chan error, 1), make(chan struct{})
 	d.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
@@ -244,7 +247,7 @@ func notInstalled(program, packages string) error {
 // maxOutput is how much of a program's output is kept.
 const maxOutput = 64 << 10
 
-// memoryFile takes a program's output. It cannot grow, and needs no reader.
+// memoryFile returns a fixed-size file in memory for a program's output. Unlike a pipe, it needs no reader.
 func memoryFile() (*os.File, error) {
 	fd, err := unix.MemfdCreate("output", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -273,14 +276,14 @@ func socketPair() (net.Conn, *os.File, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("create a socket pair: %w", err)
 	}
-	ours, theirs := os.NewFile(uintptr(fds[0]), "qmp"), os.NewFile(uintptr(fds[1]), "qmp")
+	ours, childEnd := os.NewFile(uintptr(fds[0]), "qmp"), os.NewFile(uintptr(fds[1]), "qmp")
 	defer ours.Close()
 	conn, err := net.FileConn(ours)
 	if err != nil {
-		theirs.Close()
+		childEnd.Close()
 		return nil, nil, err
 	}
-	return conn, theirs, nil
+	return conn, childEnd, nil
 }
 
 // quit asks the daemon to flush its images and exit.

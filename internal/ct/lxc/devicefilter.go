@@ -70,8 +70,8 @@ func replaceFilter(group sys.Cgroup, rules []deviceRule) error {
 	return nil
 }
 
-// compileRules goes through the rules from the last to the first, until all requested kinds of access are allowed or
-// one is denied. The context is the kernel's bpf_cgroup_dev_ctx.
+// compileRules returns an eBPF program that goes through the rules from the last to the first, until all requested
+// kinds of access are allowed or one is denied. Its context is the kernel's bpf_cgroup_dev_ctx.
 func compileRules(rules []deviceRule) asm.Instructions {
 	const kind, undecided, major, minor = asm.R2, asm.R3, asm.R4, asm.R5
 	code := asm.Instructions{

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// qmpTimeout bounds a dialogue with the daemon. A healthy one answers in milliseconds.
+// qmpTimeout bounds a QMP exchange with qemu-storage-daemon. A healthy one answers in milliseconds.
 const qmpTimeout = 3 * time.Second
 
 // The ioctls of linux/fs.h and linux/ext4.h.
@@ -35,8 +35,8 @@ func dial(ctx context.Context, s Spec) (*qmp.Conn, error) {
 	return qmp.Dial(ctx, s.qmpSocket())
 }
 
-// SocketDir is a directory for root in which the daemon can create sockets and open files. It is removed with the
-// container's other runtime files.
+// SocketDir returns a root-only directory in which the storage daemon can create sockets and open files. It is removed
+// with the container's other runtime files.
 func (p *Process) SocketDir() string { return p.state.Spec.path(socketDir) }
 
 // NBDSocket is where the daemon serves the volumes to the volume server, to backups and to replication.
@@ -46,8 +46,8 @@ func (p *Process) NBDSocket() string { return p.state.Spec.nbdSocket() }
 // Errors: model.ErrUnavailable if the daemon does not respond, model.ErrNotFound if it has exited.
 func (p *Process) QMP(ctx context.Context) (*qmp.Conn, error) {
 	select {
-	case p.dialing <- struct{}{}:
-		defer func() { <-p.dialing }()
+	case p.connLock <- struct{}{}:
+		defer func() { <-p.connLock }()
 	case <-ctx.Done():
 		return nil, p.explain(ctx.Err())
 	}
@@ -86,7 +86,7 @@ func (p *Process) explain(err error) error {
 	switch {
 	case errors.As(err, &refusal) || errors.Is(err, context.Canceled):
 		return err
-	case p.state.Daemon.alive() != nil:
+	case p.state.Daemon.checkAlive() != nil:
 		return notRunning(p.state.Spec.VMID)
 	}
 	return model.Errorf(model.ErrUnavailable, "the storage daemon of container %s is not responding: it is frozen or "+
@@ -121,11 +121,11 @@ type freezer struct {
 // SyncFilesystems writes out the volumes without blocking the container. It returns early when ctx ends.
 func (p *Process) SyncFilesystems(ctx context.Context) {
 	done := make(chan struct{})
-	go func() { // it ends with the daemon at the latest
+	go func() { // a blocked call returns when the storage daemon exits
 		defer close(done)
 		for _, e := range p.exports() {
 			if root, err := p.openVolume(e.Key); err == nil {
-				_ = unix.Syncfs(int(root.Fd())) // a freeze reports what cannot be written
+				_ = unix.Syncfs(int(root.Fd())) // FreezeFilesystems reports write errors
 				root.Close()
 			}
 		}
@@ -219,10 +219,11 @@ func (p *Process) ThawFilesystems(ctx context.Context) error {
 	}
 }
 
-// thawAbandoned thaws what an earlier agent has left frozen, in case its child was killed with it.
+// thawAbandoned thaws the file systems that the agent left frozen before its restart, in case the freezer's child
+// process was killed with it.
 func (p *Process) thawAbandoned(ctx context.Context) {
 	done := make(chan struct{})
-	go func() { // it waits for a frozen daemon, and ends with the daemon at the latest
+	go func() { // it blocks while the storage daemon is frozen, at most until that exits
 		defer close(done)
 		for _, e := range p.exports() {
 			if root, err := p.openVolume(e.Key); err == nil {
@@ -266,7 +267,7 @@ func (p *Process) Grow(ctx context.Context, key string, size int64) error {
 		return fmt.Errorf("resize %s: %w", key, err)
 	}
 	result := make(chan error, 1)
-	go func() { result <- p.growFilesystem(ctx, e, size) }() // it ends with the daemon at the latest
+	go func() { result <- p.growFilesystem(ctx, e, size) }() // a blocked call returns when the storage daemon exits
 	select {
 	case err = <-result:
 	case <-ctx.Done():

@@ -79,21 +79,22 @@ func (p *Process) Exec(ctx context.Context, c Command, stdin io.Reader, stdout, 
 	if err != nil {
 		return 0, err
 	}
-	const script = `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"` // only the agent is spared
+	const script = `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"` // do not inherit the agent's OOM protection
 	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", script}, argv...)...)
 	cmd.Dir, cmd.Env = "/", []string{"PATH=" + os.Getenv("PATH")}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
-	// Always pipes: LXC gives the streams to the container's root, so they must not be the node's /dev/null.
+	// Always use pipes: LXC changes the owner of the streams to the container's root, so they must not be the node's
+	// /dev/null.
 	input, err := cmd.StdinPipe()
 	if err != nil {
 		return 0, err
 	}
 	defer input.Close()
 	var copies sync.WaitGroup
-	var outputs, theirs []*os.File
+	var outputs, childEnds []*os.File
 	defer func() {
-		sys.CloseAll(theirs)
+		sys.CloseAll(childEnds)
 		for _, r := range outputs {
 			_ = r.SetReadDeadline(time.Now()) // it may be closed
 		}
@@ -104,10 +105,10 @@ func (p *Process) Exec(ctx context.Context, c Command, stdin io.Reader, stdout, 
 		if err != nil {
 			return 0, err
 		}
-		outputs, theirs = append(outputs, r), append(theirs, w)
+		outputs, childEnds = append(outputs, r), append(childEnds, w)
 		copies.Go(func() { copyOutput(cmp.Or(to, io.Discard), r) })
 	}
-	cmd.Stdout, cmd.Stderr = theirs[0], theirs[1]
+	cmd.Stdout, cmd.Stderr = childEnds[0], childEnds[1]
 	if err := sys.StartWithDefaultSlack(cmd); err != nil {
 		return 0, fmt.Errorf("run lxc-attach: %w", err)
 	}
@@ -149,7 +150,8 @@ func startTerminal(argv []string, columns, rows uint16) (*sys.Terminal, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
 	defer cancel()
-	_ = poll(ctx, func() bool { return !terminal.Starting() }) // the user sees a program that hangs
+	// after a timeout, the user simply sees the hanging program
+	_ = poll(ctx, func() bool { return !terminal.Starting() })
 	return terminal, nil
 }
 
@@ -170,7 +172,7 @@ func (p *Process) Console(mode string) (*sys.Terminal, error) {
 	if mode == "shell" {
 		return p.ExecTerminal(Command{}, columns, rows)
 	}
-	argv := p.tool("lxc-console", "--escape=-1") // none, and so no banner
+	argv := p.tool("lxc-console", "--escape=-1") // no escape character, and so no banner
 	switch {
 	case mode == "console" && s.Console, mode == "tty" && s.TTYs == 0 && s.Console:
 		argv = append(argv, "-t", "0")

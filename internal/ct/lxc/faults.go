@@ -13,7 +13,7 @@ import (
 // Fault is a problem of a volume of a running container.
 type Fault struct {
 	Mount Mount
-	// Held says why the volume's requests wait for its storage; nil if they do not.
+	// Held is the storage failure for which the volume server is holding back the volume's requests, or nil.
 	Held *volumeserver.Failure
 	// ReadOnly means that the kernel has made the file system read-only after an error, until the next start.
 	ReadOnly bool
@@ -23,7 +23,7 @@ type Fault struct {
 func (p *Process) Faults() (all []Fault) {
 	st := p.current()
 	for _, e := range st.Exports {
-		f := Fault{Mount: Mount{Key: e.Key, Image: e.Image}, Held: st.Spec.served(e).Failure()}
+		f := Fault{Mount: Mount{Key: e.Key, Image: e.Image}, Held: st.Spec.serverVolume(e).Failure()}
 		if i := slices.IndexFunc(st.Spec.Mounts, func(m Mount) bool { return m.Key == e.Key }); i >= 0 {
 			f.Mount = st.Spec.Mounts[i]
 		}

@@ -32,7 +32,7 @@ type File struct {
 // container. The caller closes the file; reads fail once the container has stopped.
 func (p *Process) Pull(name string) (io.ReadCloser, error) {
 	var f *os.File
-	err := p.asRoot(name, func(a access) (err error) {
+	err := p.asRoot(name, func(a rootAccess) (err error) {
 		f, err = a.open(name, unix.O_RDONLY)
 		return err
 	})
@@ -55,7 +55,7 @@ func (p *Process) Push(ctx context.Context, file File, content io.Reader) error 
 	}
 	created := false
 	var f, spool *os.File
-	err = p.asRoot(file.Path, func(a access) (err error) {
+	err = p.asRoot(file.Path, func(a rootAccess) (err error) {
 		if f, err = a.open(file.Path, unix.O_WRONLY); errors.Is(err, unix.ENOENT) {
 			f, err = a.create(file.Path)
 			created = err == nil
@@ -89,7 +89,7 @@ func (p *Process) Push(ctx context.Context, file File, content io.Reader) error 
 	}
 	if err = p.fill(ctx, f, content, uid, gid, file.Mode); err != nil && created {
 		// the first error is the one to report
-		_ = p.asRoot(file.Path, func(a access) error { return a.remove(file.Path) })
+		_ = p.asRoot(file.Path, func(a rootAccess) error { return a.remove(file.Path) })
 	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", file.Path, err)
@@ -105,9 +105,10 @@ func (p *Process) fill(ctx context.Context, f *os.File, content io.Reader, uid, 
 	if mode == 0 {
 		mode = info.Mode()
 	}
-	// Like the container's root, leave the attributes of a file of the node alone. A write clears the setuid bit.
-	ours := p.state.Spec.IDMap.owns(f)
-	if ours {
+	// Like the container's root, do not change the owner or mode of a file that belongs to the node. A write would
+	// clear its setuid bit.
+	containerOwns := p.state.Spec.IDMap.owns(f)
+	if containerOwns {
 		if err := errors.Join(f.Chown(uid, gid), f.Chmod(mode.Perm())); err != nil {
 			return err
 		}
@@ -118,7 +119,7 @@ func (p *Process) fill(ctx context.Context, f *os.File, content io.Reader, uid, 
 	if err := cmp.Or(err, f.Truncate(size)); err != nil {
 		return err
 	}
-	if ours {
+	if containerOwns {
 		const specialBits = unix.S_ISUID | unix.S_ISGID | unix.S_ISVTX // as in an octal mode
 		for bit, flag := range map[fs.FileMode]fs.FileMode{
 			unix.S_ISUID: fs.ModeSetuid, unix.S_ISGID: fs.ModeSetgid,
@@ -211,9 +212,9 @@ func (m IDMap) owns(f *os.File) bool {
 	return unix.Fstat(int(f.Fd()), &st) == nil && m.covers(false, int(st.Uid)) && m.covers(true, int(st.Gid))
 }
 
-// access opens files like the container's root. A Go program cannot enter a user namespace, so a thread takes that
+// rootAccess opens files like the container's root. A Go program cannot enter a user namespace, so a thread takes that
 // user's IDs, and overrides permissions only for files whose owners belong to the container, as the kernel would.
-type access struct {
+type rootAccess struct {
 	root  *os.File
 	idmap IDMap
 }
@@ -221,7 +222,7 @@ type access struct {
 var errSpecialFile = errors.New("not a regular file")
 
 // asRoot runs f on a thread with the IDs of the container's root, and explains its error about the file name.
-func (p *Process) asRoot(name string, f func(access) error) error {
+func (p *Process) asRoot(name string, f func(rootAccess) error) error {
 	if !path.IsAbs(name) || strings.ContainsRune(name, 0) {
 		return model.Invalidf("path", "%q is not an absolute path", name)
 	}
@@ -233,7 +234,7 @@ func (p *Process) asRoot(name string, f func(access) error) error {
 		return err
 	}
 	defer root.Close()
-	a := access{root, p.state.Spec.IDMap}
+	a := rootAccess{root, p.state.Spec.IDMap}
 	err = sys.OnThread(func() error {
 		if err := a.idmap.becomeRoot(); err != nil {
 			return err
@@ -262,8 +263,8 @@ func (m IDMap) becomeRoot() error {
 	return nil
 }
 
-// override leaves the thread without capabilities, or with only the one that overrides file permissions.
-func override(on bool) error {
+// setDACOverride leaves the thread without effective capabilities, or with only CAP_DAC_OVERRIDE.
+func setDACOverride(on bool) error {
 	header, data := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
 	if err := unix.Capget(&header, &data[0]); err != nil {
 		return err
@@ -276,9 +277,9 @@ func override(on bool) error {
 }
 
 // resolve returns a handle of name, and leaves the thread with the capabilities that apply to that file.
-func (a access) resolve(name string) (*os.File, error) {
+func (a rootAccess) resolve(name string) (*os.File, error) {
 	lookUp := func(privileged bool) (*os.File, error) {
-		if err := override(privileged); err != nil {
+		if err := setDACOverride(privileged); err != nil {
 			return nil, err
 		}
 		how := unix.OpenHow{
@@ -302,11 +303,11 @@ func (a access) resolve(name string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	ours := a.idmap.owns(handle)
-	if err = checkStorage(handle); err == nil {
-		err = override(ours)
+	containerOwns := a.idmap.owns(handle)
+	if err = checkNotPseudoFS(handle); err == nil {
+		err = setDACOverride(containerOwns)
 	}
-	if err == nil && denied && !ours {
+	if err == nil && denied && !containerOwns {
 		err = unix.EACCES
 	}
 	if err != nil {
@@ -316,8 +317,8 @@ func (a access) resolve(name string) (*os.File, error) {
 	return handle, nil
 }
 
-// checkStorage refuses the kernel's own file systems, which would act on the node's namespaces.
-func checkStorage(f *os.File) error {
+// checkNotPseudoFS refuses pseudo file systems such as proc and sysfs, which would act on the node's namespaces.
+func checkNotPseudoFS(f *os.File) error {
 	var fs unix.Statfs_t
 	if err := unix.Fstatfs(int(f.Fd()), &fs); err != nil {
 		return err
@@ -329,7 +330,7 @@ func checkStorage(f *os.File) error {
 	return nil
 }
 
-func (a access) open(name string, flags int) (*os.File, error) {
+func (a rootAccess) open(name string, flags int) (*os.File, error) {
 	handle, err := a.resolve(name)
 	if err != nil {
 		return nil, err
@@ -345,7 +346,7 @@ func (a access) open(name string, flags int) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-func (a access) create(name string) (*os.File, error) {
+func (a rootAccess) create(name string) (*os.File, error) {
 	dir, base := path.Split(name)
 	parent, err := a.resolve(dir)
 	if err != nil {
@@ -363,7 +364,7 @@ func (a access) create(name string) (*os.File, error) {
 }
 
 // temporary creates a file without a name.
-func (a access) temporary(dir string) (*os.File, error) {
+func (a rootAccess) temporary(dir string) (*os.File, error) {
 	parent, err := a.resolve(dir)
 	if err != nil {
 		return nil, err
@@ -376,7 +377,7 @@ func (a access) temporary(dir string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), dir), nil
 }
 
-func (a access) remove(name string) error {
+func (a rootAccess) remove(name string) error {
 	dir, base := path.Split(name)
 	parent, err := a.resolve(dir)
 	if err != nil {

@@ -35,7 +35,8 @@ func init() { //nolint:gochecknoinits // see above
 	}
 }
 
-// runHelper does a job for the container whose runtime directory is dir, without the agent.
+// runHelper runs the reboot hook or the mknod server for the container whose runtime directory is dir. It does not
+// depend on the agent.
 func runHelper(job, dir string, args []string) error {
 	var st state
 	text, err := os.ReadFile(filepath.Join(dir, stateFile))
@@ -149,8 +150,9 @@ func (s Spec) enableHook() error {
 
 func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
-// beforeReboot saves the NICs that LXC does not know from the end of the container's network namespace, and creates
-// stand-ins for those that it still expects. args name the namespaces, unless the environment does.
+// beforeReboot moves the container's NICs back to the node, so that those added since the start survive the destruction
+// of its network namespace. It also creates placeholders for removed NICs that LXC still expects. The namespace is
+// named in args or in the environment.
 func (s Spec) beforeReboot(args []string) error {
 	path := os.Getenv("LXC_NET_NS")
 	for _, arg := range args {
@@ -174,7 +176,8 @@ func (s Spec) beforeReboot(args []string) error {
 	return err
 }
 
-// afterReboot repeats the changes since the start. LXC has set the container up, and init does not run yet.
+// afterReboot reapplies the hostname and NIC changes made since the start. LXC has set the container up, and init does
+// not run yet.
 func (s Spec) afterReboot(pid string) error {
 	uts, err := os.Open("/proc/" + pid + "/ns/uts")
 	if err != nil {

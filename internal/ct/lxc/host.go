@@ -65,7 +65,7 @@ func CheckHost(s Spec) error {
 	return nil
 }
 
-// checkSubordinateIDs anticipates newuidmap, which LXC uses if it is installed.
+// checkSubordinateIDs fails early for a map that newuidmap, which LXC uses if it is installed, would reject.
 func checkSubordinateIDs(m IDMap) error {
 	if _, err := exec.LookPath("newuidmap"); err != nil {
 		return nil //nolint:nilerr // LXC writes the map itself
@@ -176,20 +176,20 @@ func Version(ctx context.Context) string {
 const lxcfsDir = "/var/lib/lxcfs"
 
 // inspectHost collects the facts for a container in the cgroup group, whose controllers are enabled.
-func inspectHost(group string) (host, error) {
+func inspectHost(group string) (hostInfo, error) {
 	// LXC counts from the cgroup of process 1, without systemd's init.scope.
 	text, err := os.ReadFile("/proc/1/cgroup")
 	if err != nil {
-		return host{}, err
+		return hostInfo{}, err
 	}
 	_, base, _ := strings.Cut(string(text), "0::")
 	base = filepath.Join(cgroupRoot, strings.TrimSuffix(strings.TrimSpace(base), "/init.scope"))
 	relative, err := filepath.Rel(base, group)
 	if err != nil || !filepath.IsLocal(relative) {
-		return host{}, model.Errorf(model.ErrUnavailable, "containers need their cgroup %s to be below %s", group, base)
+		return hostInfo{}, model.Errorf(model.ErrUnavailable, "containers need their cgroup %s to be below %s", group, base)
 	}
 	controllers, _ := os.ReadFile(filepath.Join(group, payloadCgroup, "cgroup.controllers"))
-	h := host{
+	h := hostInfo{
 		cgroup: relative, appArmor: HasAppArmor(), pids: slices.Contains(strings.Fields(string(controllers)), "pids"),
 	}
 	if _, err := os.Stat(filepath.Join(lxcfsDir, "proc/meminfo")); err == nil {

@@ -17,11 +17,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// The methods in this file and in nics.go must not run at the same time. Their changes
-// survive a reboot from inside, for which LXC does not read its configuration again: mounts are in the monitor's tree,
-// devices in a file that LXC reads at each boot, and the rest is repeated by [runHelper].
+// The methods in this file and in nics.go must not run at the same time. Their changes survive a reboot from inside the
+// container, for which LXC does not read its configuration again: mounts are in the mount namespace of LXC's monitor,
+// devices are in a file that LXC reads at each boot, and [runHelper] reapplies the rest.
 
-// recordSpec changes the Spec, and saves the state. The change is kept even if that fails: the container has it.
+// recordSpec changes the Spec, and saves the state. The change is kept even if saving fails, because it has already
+// been applied to the container.
 func (p *Process) recordSpec(change func(*Spec)) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -35,7 +36,7 @@ func (p *Process) recordSpec(change func(*Spec)) error {
 // container's root could otherwise change.
 func (p *Process) AddMount(ctx context.Context, m Mount) error {
 	s := p.Spec()
-	if err := errors.Join(m.validate(s.Mounts), p.checkStorage(), p.checkBindSource(m)); err != nil {
+	if err := errors.Join(m.validate(s.Mounts), p.checkStorageAvailable(), p.checkBindSource(m)); err != nil {
 		return err
 	}
 	root, err := p.openOfInit("root", unix.O_PATH)
@@ -49,13 +50,13 @@ func (p *Process) AddMount(ctx context.Context, m Mount) error {
 	}
 	defer t.close()
 	earlier := sortedMounts(s.Mounts)
-	err = p.inMonitor(func() error { // before a volume is opened
+	err = p.inMonitor(func() error { // check the mount point before a volume is opened
 		dir, err := t.mountPoint(m, earlier)
 		if err != nil {
 			return err
 		}
 		defer dir.Close()
-		if !shows(root, m.Path, dir) {
+		if !resolvesTo(root, m.Path, dir) {
 			return model.Errorf(model.ErrBusy, "%s: the container has mounted another file system on or above %s; "+
 				"unmount that, or choose another path", m.Key, m.Path)
 		}
@@ -77,23 +78,25 @@ func (p *Process) AddMount(ctx context.Context, m Mount) error {
 	if err := p.recordSpec(func(s *Spec) { s.Mounts = append(slices.Clone(s.Mounts), m) }); err != nil {
 		return err
 	}
-	if !shows(root, m.Path, t.sources[m.Key]) {
+	if !resolvesTo(root, m.Path, t.sources[m.Key]) {
 		return model.Errorf(model.ErrBusy, "%s appears at the next start, because the container has made its mounts "+
 			"private; run `sauh ct reboot %s`", m.Key, s.VMID)
 	}
 	return nil
 }
 
-// checkStorage refuses what would hang until the volumes are served again.
-func (p *Process) checkStorage() error {
+// checkStorageAvailable fails if I/O to the volumes would block, because the container is frozen or its storage has
+// failed.
+func (p *Process) checkStorageAvailable() error {
 	if p.Frozen() {
 		return model.Errorf(model.ErrUnavailable, "container %s is frozen because this node's lease has expired",
 			p.Spec().VMID)
 	}
-	return p.Spec().heldError(p.exports())
+	return p.Spec().storageFailure(p.exports())
 }
 
-// checkBindSource refuses a directory that the monitor sees differently, because the node's mounts do not propagate.
+// checkBindSource refuses a directory that LXC's monitor sees differently, because later mounts on the node do not
+// propagate to it.
 func (p *Process) checkBindSource(m Mount) error {
 	if !m.Bind() || m.isDevice() {
 		return nil
@@ -108,7 +111,7 @@ func (p *Process) checkBindSource(m Mount) error {
 		return err
 	}
 	defer root.Close()
-	if !shows(root, m.Volume, dir) {
+	if !resolvesTo(root, m.Volume, dir) {
 		return model.Errorf(model.ErrBusy, "%s was mounted on the node after the container started; "+
 			"run `sauh ct reboot %s`",
 			m.Volume, p.Spec().VMID)
@@ -117,7 +120,7 @@ func (p *Process) checkBindSource(m Mount) error {
 }
 
 // abandon releases the source of a mount that could not be added.
-func (p *Process) abandon(ctx context.Context, t *tree, m Mount) error {
+func (p *Process) abandon(ctx context.Context, t *mountTree, m Mount) error {
 	t.sources[m.Key].Close()
 	err := p.inMonitor(func() error {
 		_ = unix.Unmount(t.path("volumes", m.Key), unix.MNT_DETACH) // it may not be mounted
@@ -132,8 +135,8 @@ func (p *Process) abandon(ctx context.Context, t *tree, m Mount) error {
 	return errors.Join(err, p.dropVolume(ctx, m.Key))
 }
 
-// shows reports whether an absolute path below root leads to dir.
-func shows(root *os.File, path string, dir *os.File) bool {
+// resolvesTo reports whether an absolute path below root leads to dir.
+func resolvesTo(root *os.File, path string, dir *os.File) bool {
 	seen, err := openBeneath(root, "."+path)
 	if err != nil {
 		return false
@@ -144,10 +147,10 @@ func shows(root *os.File, path string, dir *os.File) bool {
 	return err1 == nil && err2 == nil && os.SameFile(a, b)
 }
 
-// openTree returns the tree of the running container, for use with [Process.inMonitor].
-func (p *Process) openTree(ctx context.Context) (_ *tree, err error) {
+// openTree returns the mountTree of the running container, for use with [Process.inMonitor].
+func (p *Process) openTree(ctx context.Context) (_ *mountTree, err error) {
 	s := p.Spec()
-	t := &tree{spec: s, dir: s.path(mountDir), sources: map[string]*os.File{}}
+	t := &mountTree{spec: s, dir: s.path(mountDir), sources: map[string]*os.File{}}
 	for _, m := range s.Mounts {
 		if !m.Bind() && err == nil {
 			t.sources[m.Key], err = p.openVolume(m.Key)
@@ -186,7 +189,7 @@ func (p *Process) AddDevice(d pveconf.Device) (err error) {
 	defer ns.Close()
 	var node *os.File
 	err = p.inMonitor(func() (err error) {
-		t := &tree{spec: s, dir: s.path(mountDir)}
+		t := &mountTree{spec: s, dir: s.path(mountDir)}
 		_ = os.Remove(t.path("dev", d.Key)) // an earlier attempt may have left it
 		if err = t.addDevice(d); err == nil {
 			node, err = cloneMount(unix.AT_FDCWD, t.path("dev", d.Key))
@@ -260,7 +263,7 @@ func (s Spec) setHostname(ns *os.File) error {
 // WithRoot calls f with the root file system of the running container, with its owners as on disk. If the
 // storage fails meanwhile, it returns an error, and f continues when the storage is back.
 func (p *Process) WithRoot(f func(root *os.File) error) error {
-	if err := p.checkStorage(); err != nil {
+	if err := p.checkStorageAvailable(); err != nil {
 		return err
 	}
 	root, err := p.openVolume(p.Spec().Mounts[0].Key)
@@ -268,13 +271,13 @@ func (p *Process) WithRoot(f func(root *os.File) error) error {
 		return err
 	}
 	result := make(chan error, 1)
-	go func() { // it ends with the daemon at the latest
+	go func() { // a blocked call returns when the storage daemon exits
 		defer root.Close()
 		result <- f(root)
 	}()
 	ctx, cancel := context.WithTimeout(p.ctx, openTimeout)
 	defer cancel()
-	if poll(ctx, func() bool { err = p.checkStorage(); return err != nil || len(result) > 0 }) != nil {
+	if poll(ctx, func() bool { err = p.checkStorageAvailable(); return err != nil || len(result) > 0 }) != nil {
 		return storage.Unreachablef("the storage of container %s is not responding", p.Spec().VMID)
 	}
 	if err != nil {
@@ -283,8 +286,8 @@ func (p *Process) WithRoot(f func(root *os.File) error) error {
 	return <-result
 }
 
-// CheckListed returns an error if the container has a volume open that listed does not have by its key. That is left by
-// an AddMount whose caller could not record it.
+// CheckListed returns an error if the container has an open volume whose key is not in listed. That happens if the
+// caller of AddMount failed to record the mount.
 func (p *Process) CheckListed(listed []pveconf.Mount) error {
 	for _, e := range p.exports() {
 		if !slices.ContainsFunc(listed, func(m pveconf.Mount) bool { return m.Key == e.Key }) {

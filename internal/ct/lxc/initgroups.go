@@ -18,9 +18,9 @@ import (
 // Debian's LXC applies lxc.init.groups only in a privileged container. In an unprivileged one, LXC therefore runs this
 // program as root, which changes the IDs and executes the real command.
 const (
-	// switchUserArgument makes any program that has this package do that.
+	// switchUserArgument, as the first argument, makes any program that imports this package run switchUser.
 	switchUserArgument = "switch-container-user"
-	// switchUserFile is the program's name in the container's /dev, and in the tree's.
+	// switchUserFile is the program's name in the container's /dev, and in the dev directory of the mountTree.
 	switchUserFile = ".sauh-init"
 )
 
@@ -86,7 +86,7 @@ func (s Spec) withCommand(args []string) []string {
 }
 
 // addSwitchUser puts this program, read-only, where the container's root can reach it.
-func (t *tree) addSwitchUser() error {
+func (t *mountTree) addSwitchUser() error {
 	if !t.spec.switchesUser() {
 		return nil
 	}

@@ -20,13 +20,13 @@ import (
 // inRootOf is the name of path in the mount namespace of a process.
 func inRootOf(pid int, path string) string { return fmt.Sprintf("/proc/%d/root%s", pid, path) }
 
-// attach puts a loop device on the export's file in the process with the given ID.
+// attach creates a loop device on the export's file, in the mount namespace of the given process.
 func (e *export) attach(pid int) (*os.File, error) {
 	flag := os.O_RDWR
 	if e.ReadOnly {
 		flag = os.O_RDONLY
 	}
-	// Not os.OpenFile: Go's poller would send the daemon a request while it blocks the runtime.
+	// Not os.OpenFile: Go's poller would send a FUSE request to the file's server while it blocks the runtime.
 	fd, err := unix.Open(inRootOf(pid, e.File), flag|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open the export of %s: %w", e.Key, err)

@@ -21,12 +21,14 @@ type Maintenance struct {
 	Dir string
 	// Running is nil for a stopped container.
 	Running *Process
-	// Cgroup, if set, holds the daemons that serve a stopped container's volumes, so that the guard can stop them.
+	// Cgroup, if set, holds the storage daemons that serve a stopped container's volumes, so that the guard can stop
+	// them when the node's lease expires.
 	Cgroup sys.Cgroup
 }
 
-// with calls f with a detached mount of a volume and with its root directory. exited may be nil; see [confinement].
-func (v Maintenance) with(ctx context.Context, m Mount, exited func(), f func(mount, root *os.File) error) error {
+// withVolume calls f with a detached mount of a volume and with its root directory. exited may be nil; see
+// [confinement].
+func (v Maintenance) withVolume(ctx context.Context, m Mount, exited func(), f func(mount, root *os.File) error) error {
 	if v.Running == nil {
 		e := volumeExport(v.Dir, m.Key, m.Image, m.ReadOnly)
 		return withDeviceIn(ctx, e, confinement{v.Cgroup, exited}, func(e export, _ *os.File) error {
@@ -93,7 +95,7 @@ func (v Maintenance) Space(ctx context.Context, m Mount) (fs sys.FileSystem, err
 	} else if m.Bind() {
 		return sys.StatFS(m.Volume)
 	}
-	err = v.with(ctx, m, nil, func(_, root *os.File) (err error) {
+	err = v.withVolume(ctx, m, nil, func(_, root *os.File) (err error) {
 		fs, err = sys.StatFS(fmt.Sprintf("/proc/self/fd/%d", root.Fd()))
 		return err
 	})
@@ -108,7 +110,7 @@ func (v Maintenance) Trim(ctx context.Context, m Mount) (trimmed int64, err erro
 	if err := v.checkDiscards(ctx, m); err != nil {
 		return 0, err
 	}
-	err = v.with(ctx, m, nil, func(_, root *os.File) error {
+	err = v.withVolume(ctx, m, nil, func(_, root *os.File) error {
 		if err := unix.Syncfs(int(root.Fd())); err != nil { // deleted blocks are free only after a commit
 			return err
 		}
@@ -127,7 +129,7 @@ func (v Maintenance) Trim(ctx context.Context, m Mount) (trimmed int64, err erro
 	return trimmed, err
 }
 
-// checkDiscards goes by the version of the daemon that serves the volume, or will.
+// checkDiscards fails if the storage daemon that serves the volume, or would serve it, ignores discards.
 func (v Maintenance) checkDiscards(ctx context.Context, m Mount) error {
 	if v.Running != nil {
 		for _, e := range v.Running.exports() {

@@ -27,9 +27,9 @@ func (s Spec) createsDevices() bool { return s.Features.Mknod && len(s.IDMap) > 
 
 func (s Spec) mknodSocket() string { return s.path(socketDir, "mknod") }
 
-// writeMknodFilter copies the container's seccomp filter to a path that is different files for the monitor and for
-// lxc-attach. Without AppArmor, lxc-attach must not get mknodRules: it then often mistakes the listener for a process
-// ID, and loses the command's exit status.
+// writeMknodFilter copies the container's seccomp filter to a path that resolves to different files in the mount
+// namespaces of LXC's monitor and of lxc-attach. Without AppArmor, lxc-attach must not get mknodRules: it then often
+// mistakes the listener for a process ID, and loses the command's exit status.
 func (s Spec) writeMknodFilter(withRules bool) error {
 	text, err := os.ReadFile(s.path(seccompFile))
 	if err != nil {
@@ -162,13 +162,13 @@ func emulateMknod(ids IDMap, m proxyMessage, proc, memory *os.File) error {
 			return err
 		}
 		unix.Umask(umask)
-		return access{root, ids}.mknod(name, unix.S_IFCHR|mode, device)
+		return rootAccess{root, ids}.mknod(name, unix.S_IFCHR|mode, device)
 	})
 }
 
 // mayMknod reports whether a process is the container's root and has CAP_MKNOD.
 func mayMknod(ids IDMap, proc string) (umask int, ok bool) {
-	text, _ := os.ReadFile(proc + "status") // a process that has exited may not
+	text, _ := os.ReadFile(proc + "status") // a process that has exited is refused
 	last := map[string]string{}
 	for line := range strings.Lines(string(text)) {
 		if fields := strings.Fields(line); len(fields) > 1 {
@@ -184,7 +184,7 @@ func mayMknod(ids IDMap, proc string) (umask int, ok bool) {
 // callersPath reads a path from the memory of a process, and makes it absolute within that process's root directory.
 func callersPath(proc string, memory *os.File, address uint64, dirFD int32) (string, error) {
 	buffer := make([]byte, unix.PathMax)
-	n, _ := memory.ReadAt(buffer, int64(address)) // it may end with the mapping
+	n, _ := memory.ReadAt(buffer, int64(address)) // a short read at the end of the mapping is expected
 	name, _, complete := bytes.Cut(buffer[:n], []byte{0})
 	if !complete || len(name) == 0 {
 		return "", errNotEmulated
@@ -203,7 +203,7 @@ func callersPath(proc string, memory *os.File, address uint64, dirFD int32) (str
 	return "/" + strings.TrimPrefix(dir, root) + "/" + string(name), nil
 }
 
-func (a access) mknod(name string, mode uint32, device uint64) error {
+func (a rootAccess) mknod(name string, mode uint32, device uint64) error {
 	dir, base := path.Split(name)
 	parent, err := a.resolve(dir)
 	if err != nil {

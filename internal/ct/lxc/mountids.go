@@ -10,8 +10,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// diskMap returns the map of a mount with its own ID ranges: from the IDs on disk, as IDRange.Container, to the node's.
-// Other IDs appear as they would without these ranges; shifted means that the disk has the node's IDs.
+// diskMap returns the ID map for a mount that has its own ID ranges. It maps the IDs on disk, stored in
+// IDRange.Container, to the node's IDs. Other IDs appear as they would without these ranges. shifted means that the
+// disk stores the node's IDs.
 func (m IDMap) diskMap(own []pveconf.DiskIDs, shifted bool) IDMap {
 	var mapped, rest IDMap
 	for _, c := range m {
@@ -53,7 +54,7 @@ func (m IDMap) without(cut IDRange, side func(IDRange) int) (out IDMap) {
 }
 
 // setAttributes gives a clone of the source of m its options and its ID map.
-func (t *tree) setAttributes(m Mount, mount *os.File) error {
+func (t *mountTree) setAttributes(m Mount, mount *os.File) error {
 	attr := m.attributes()
 	attr.Propagation = unix.MS_PRIVATE
 	var userns *os.File

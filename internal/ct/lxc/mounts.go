@@ -47,12 +47,12 @@ func (m Mount) attributes() unix.MountAttr {
 	return a
 }
 
-// tree builds a container's file systems in the mount namespace from which LXC starts:
+// mountTree builds a container's file systems in the mount namespace from which LXC starts:
 //
 //	mnt/volumes/KEY  each volume with its owners as on disk, for freezing and growing it
 //	mnt/root         what the container sees
 //	mnt/dev/KEY      device nodes with the container's owners
-type tree struct {
+type mountTree struct {
 	spec Spec
 	// dir exists, and is covered by a tmpfs in that namespace.
 	dir string
@@ -64,11 +64,11 @@ type tree struct {
 	unshift bool
 }
 
-func (t *tree) path(elements ...string) string {
+func (t *mountTree) path(elements ...string) string {
 	return filepath.Join(t.dir, filepath.Join(elements...))
 }
 
-func (t *tree) close() {
+func (t *mountTree) close() {
 	for key, f := range t.sources {
 		f.Close()
 		delete(t.sources, key)
@@ -101,7 +101,7 @@ func userNamespace(ctx context.Context, m IDMap) (*os.File, error) {
 }
 
 // build runs on a thread of its own, whose mount namespace it replaces.
-func (t *tree) build() error {
+func (t *mountTree) build() error {
 	s := t.spec
 	if err := sys.UnshareMounts(); err != nil {
 		return err
@@ -128,8 +128,9 @@ func (t *tree) build() error {
 	return t.addSwitchUser()
 }
 
-// buildShared is build for a container, to which later mounts in the tree propagate.
-func (t *tree) buildShared() error {
+// buildShared is like build, but makes the root a shared mount, so that later mounts propagate into the running
+// container.
+func (t *mountTree) buildShared() error {
 	if err := t.build(); err != nil {
 		return err
 	}
@@ -154,8 +155,8 @@ func makePublicDir(path string) error {
 	return os.Chmod(path, 0o711)
 }
 
-// add mounts m in the tree, in which the earlier mounts are already.
-func (t *tree) add(m Mount, earlier []Mount) error {
+// add mounts m in the tree. earlier are the mounts that the tree already has.
+func (t *mountTree) add(m Mount, earlier []Mount) error {
 	if err := t.addSource(m); err != nil {
 		return err
 	}
@@ -198,7 +199,7 @@ func cloneMount(dirFD int, path string) (*os.File, error) {
 }
 
 // addSource makes the source of m a mount of this namespace, which is required to clone it.
-func (t *tree) addSource(m Mount) error {
+func (t *mountTree) addSource(m Mount) error {
 	if m.isDevice() {
 		mount, err := mountDevice(m)
 		if err != nil {
@@ -226,7 +227,7 @@ func (t *tree) addSource(m Mount) error {
 
 // shifted reports whether the owners in a file system are already the node's IDs for the container, as in a volume
 // from Proxmox VE. IDs that are mapped to themselves do not count.
-func (t *tree) shifted(root *os.File) bool {
+func (t *mountTree) shifted(root *os.File) bool {
 	var st unix.Stat_t
 	if unix.Fstat(int(root.Fd()), &st) != nil {
 		return false
@@ -236,7 +237,7 @@ func (t *tree) shifted(root *os.File) bool {
 }
 
 // mountPoint opens the directory on which m is mounted, and creates it if necessary. It follows no symbolic link.
-func (t *tree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
+func (t *mountTree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
 	root, err := os.OpenFile(t.path("root"), unix.O_PATH, 0)
 	if err != nil || m.Path == "/" {
 		return root, err
@@ -249,7 +250,7 @@ func (t *tree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
 		}
 	}
 	// The node's root cannot create files through an idmapped mount, so this uses the source.
-	if !parent.Bind() { // in a directory of the node, it would bypass the permissions
+	if !parent.Bind() { // in a bind mount, creating it would bypass the node's permissions
 		err = t.makeDirs(parent, strings.TrimPrefix(strings.TrimPrefix(m.Path, parent.Path), "/"))
 	}
 	var dir *os.File
@@ -281,7 +282,7 @@ func openBeneath(dir *os.File, name string) (*os.File, error) {
 }
 
 // makeDirs creates a relative path in the source of parent, for the container's root.
-func (t *tree) makeDirs(parent Mount, path string) error {
+func (t *mountTree) makeDirs(parent Mount, path string) error {
 	source := t.sources[parent.Key]
 	uid, gid := 0, 0
 	if t.shifted(source) {
@@ -311,9 +312,9 @@ func (t *tree) makeDirs(parent Mount, path string) error {
 	return nil
 }
 
-// mkdir creates a directory in a volume. The view of a volume is mounted read-only, because a writable mount would wait
-// for ext4's multi-mount protection; it becomes writable only when a mount point is missing.
-func (t *tree) mkdir(source, dir *os.File, name string) error {
+// mkdir creates a directory in a volume. [ViewTree] mounts volumes read-only, because a writable mount would wait for
+// ext4's multi-mount protection. mkdir remounts one writable only when a mount point is missing.
+func (t *mountTree) mkdir(source, dir *os.File, name string) error {
 	err := unix.Mkdirat(int(dir.Fd()), name, 0o755)
 	if !t.unshift || !errors.Is(err, unix.EROFS) {
 		return err
@@ -328,7 +329,7 @@ func (t *tree) mkdir(source, dir *os.File, name string) error {
 	return unix.Mkdirat(int(dir.Fd()), name, 0o755)
 }
 
-func (t *tree) addDevice(d pveconf.Device) error {
+func (t *mountTree) addDevice(d pveconf.Device) error {
 	st, err := statDevice(d)
 	if err != nil {
 		return err

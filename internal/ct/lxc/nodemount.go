@@ -45,7 +45,7 @@ func (v Maintenance) Mount(ctx context.Context, n NodeMount, f func(_ context.Co
 			return err
 		}
 	}
-	t := &tree{spec: Spec{IDMap: n.IDMap, Mounts: n.Mounts}, sources: map[string]*os.File{}}
+	t := &mountTree{spec: Spec{IDMap: n.IDMap, Mounts: n.Mounts}, sources: map[string]*os.File{}}
 	defer t.close()
 	if len(n.IDMap) > 0 {
 		var err error
@@ -71,7 +71,7 @@ func (v Maintenance) Mount(ctx context.Context, n NodeMount, f func(_ context.Co
 			kill(errors.New("timed out writing to the storage; recent writes may have been lost"))
 		}
 	}()
-	var lost error
+	var endCause error
 	roots := map[string]*os.File{}
 	volumes := slices.DeleteFunc(slices.Clone(n.Mounts), Mount.Bind)
 	err := v.withAll(serving, volumes, t, roots, func() { end(errDaemonExited) }, func() error {
@@ -79,35 +79,35 @@ func (v Maintenance) Mount(ctx context.Context, n NodeMount, f func(_ context.Co
 			return err
 		}
 		f(session, func() error {
-			if v.Running != nil { // files that stay open are still served by the container's daemon
+			if v.Running != nil { // files that stay open are still served by the container's storage daemon
 				return nil
 			}
 			return n.unmount()
 		})
-		lost = context.Cause(session)
+		endCause = context.Cause(session)
 		_, err := Detach(n.Target)
 		if v.Running != nil { // a stopped container's volumes are written out when they are closed
 			err = errors.Join(err, v.Running.syncVolumes(serving, volumes, roots))
 		}
 		return err
 	})
-	return explainLoss(err, lost)
+	return explainLoss(err, endCause)
 }
 
 // withAll adds the volumes to the sources of t and their root directories to roots, and calls f.
 func (v Maintenance) withAll(
-	ctx context.Context, volumes []Mount, t *tree, roots map[string]*os.File, exited func(), f func() error,
+	ctx context.Context, volumes []Mount, t *mountTree, roots map[string]*os.File, exited func(), f func() error,
 ) error {
 	if len(volumes) == 0 {
 		return f()
 	}
-	return v.with(ctx, volumes[0], exited, func(mount, root *os.File) error {
+	return v.withVolume(ctx, volumes[0], exited, func(mount, root *os.File) error {
 		t.sources[volumes[0].Key], roots[volumes[0].Key] = mount, root
 		return v.withAll(ctx, volumes[1:], t, roots, exited, f)
 	})
 }
 
-// syncVolumes writes out the writable volumes. It fails instead of waiting for held requests.
+// syncVolumes writes out the writable volumes. It fails instead of waiting if their storage has failed.
 func (p *Process) syncVolumes(ctx context.Context, volumes []Mount, roots map[string]*os.File) (err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, forcedUnmountTimeout, errors.New("the storage is not responding"))
 	defer cancel()
@@ -130,14 +130,14 @@ func (p *Process) syncVolume(ctx context.Context, key string, root *os.File) err
 		return err
 	}
 	synced := make(chan error, 1)
-	go func() { // it ends with the daemon at the latest
+	go func() { // a blocked call returns when the storage daemon exits
 		err := unix.Syncfs(fd)
 		synced <- errors.Join(err, unix.Close(fd))
 	}()
 	var fault error
 	err = poll(ctx, func() bool {
 		done := len(synced) > 0
-		fault = p.unwritable(key)
+		fault = p.checkWritable(key)
 		return done || fault != nil
 	})
 	if err = cmp.Or(err, fault); err != nil {
@@ -146,8 +146,8 @@ func (p *Process) syncVolume(ctx context.Context, key string, root *os.File) err
 	return <-synced
 }
 
-// unwritable says why writes to a volume do not reach its storage now.
-func (p *Process) unwritable(key string) error {
+// checkWritable returns an error if writes to a volume currently do not reach its storage.
+func (p *Process) checkWritable(key string) error {
 	if p.Frozen() {
 		return p.checkNotPaused()
 	}
@@ -161,12 +161,12 @@ func (p *Process) unwritable(key string) error {
 	return nil
 }
 
-// nodeRootOnDisk owns the files that the node's root creates in an unprivileged container. The container cannot give a
-// file that owner, so none of its own appears as root's.
+// nodeRootOnDisk is the on-disk owner of the files that the node's root creates in an unprivileged container. The
+// container cannot assign that owner, so none of its own files appears to belong to the node's root.
 const nodeRootOnDisk = math.MaxInt32
 
-// withNodeRoot adds the node's root, which could otherwise create no file in an idmapped mount. As in Proxmox VE, the
-// container sees its files as nobody's and cannot change their owner.
+// withNodeRoot adds the node's root to the map, since it could otherwise create no file in an idmapped mount. As in
+// Proxmox VE, the container sees such files as owned by the user nobody, and cannot change their owner.
 func (m IDMap) withNodeRoot() IDMap {
 	out := slices.Clone(m)
 	for _, group := range []bool{false, true} {
@@ -177,7 +177,7 @@ func (m IDMap) withNodeRoot() IDMap {
 	return out
 }
 
-func (n NodeMount) attach(t *tree, dir string) error {
+func (n NodeMount) attach(t *mountTree, dir string) error {
 	if entries, _ := os.ReadDir(n.Target); len(entries) > 0 {
 		return model.Errorf(model.ErrExists, "%s is not empty; unmount it or move its files away", n.Target)
 	}

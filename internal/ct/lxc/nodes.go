@@ -19,7 +19,8 @@ func nodeName(key string) string { return qemu.Disk{ID: key}.Node() }
 // imageID names the block nodes of an image that has another node above it.
 func imageID(key string) string { return "image-" + key }
 
-// passThrough describes the top node of a volume. An export cannot change its node, but this node can change its child.
+// passThrough describes the top block node of a volume. An export cannot change its node, but this node can change its
+// child.
 func passThrough(key, child string) map[string]any { return block.PassThrough(nodeName(key), child) }
 
 func (e export) disk() qemu.Disk {

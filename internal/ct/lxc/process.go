@@ -21,16 +21,16 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Process is a running container: LXC's monitor, the container's own processes, the storage daemon and the volume
-// server. It is safe for concurrent use. A reboot from inside replaces only the container's own processes.
+// Process is a running container: LXC's monitor, the container's own processes, qemu-storage-daemon ("the daemon") and
+// the volume server. It is safe for concurrent use. A reboot from inside replaces only the container's own processes.
 type Process struct {
 	// state does not change; spec and added have the changes since the start.
 	state           state
 	monitor, daemon *sys.PidFD
 	// server is the volume server, or the daemon if there is none.
 	server *sys.PidFD
-	// exporting is held while NBD exports of volumes are added or removed.
-	exporting sync.Mutex
+	// exportMu is held while NBD exports of volumes are added or removed.
+	exportMu sync.Mutex
 
 	// ctx is cancelled by Close.
 	ctx   context.Context
@@ -41,16 +41,16 @@ type Process struct {
 	unmountErr error
 	done       chan struct{}
 
-	dialing chan struct{} // a lock for conn that a context can stop waiting for
-	conn    *qmp.Conn
+	connLock chan struct{} // guards conn; a channel, so that waiting can be cancelled
+	conn     *qmp.Conn
 
 	mu    sync.Mutex
 	spec  Spec
 	added []export
-	// hold keeps the daemon running after Halt, until it is closed; nil otherwise.
-	hold   chan struct{}
-	frozen *freezer
-	files  map[*os.File]bool // opened in the container; nil once it has stopped
+	// keepDaemon keeps the daemon running after Halt, until it is closed. It is nil otherwise.
+	keepDaemon chan struct{}
+	frozen     *freezer
+	files      map[*os.File]bool // opened in the container; nil once it has stopped
 }
 
 // watch supervises the container of st. conn may be nil. It returns os.ErrProcessDone if the container does not run.
@@ -64,14 +64,15 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 		_ = monitor.Close()
 		return nil, err
 	}
-	server, err := cmp.Or(st.Server, st.Daemon).open() // without a recorded server, it would be killed as a leftover
+	// a state without a server falls back to the daemon, or the container would be killed as a leftover
+	server, err := cmp.Or(st.Server, st.Daemon).open()
 	if err != nil {
 		_, _ = monitor.Close(), daemon.Close()
 		return nil, err
 	}
 	p := &Process{
 		state: st, spec: st.Spec, monitor: monitor, daemon: daemon, server: server, conn: conn,
-		dialing:   make(chan struct{}, 1),
+		connLock:  make(chan struct{}, 1),
 		unmounted: make(chan struct{}), done: make(chan struct{}), files: map[*os.File]bool{},
 	}
 	p.ctx, p.close = context.WithCancel(context.Background())
@@ -85,7 +86,7 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 	})
 	p.wg.Go(func() {
 		if server.Wait() == nil && !daemon.Ended() {
-			_ = daemon.DiscardUnsentOnExit(st.Daemon.PID) // as for a power cut
+			_ = daemon.DiscardUnsentOnExit(st.Daemon.PID) // as in a power loss
 			_ = st.Cgroup.Kill()
 		}
 	})
@@ -97,11 +98,12 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 	return p, nil
 }
 
-// finish ends what is left after the monitor has exited. serving ends when the daemon exits, or with Close.
+// finish unmounts the volumes and stops the remaining processes after the monitor has exited. serving ends when the
+// daemon exits, or with Close.
 func (p *Process) finish(serving context.Context) {
 	_ = p.ThawFilesystems(serving)
 	p.mu.Lock()
-	files, hold := p.files, p.hold
+	files, hold := p.files, p.keepDaemon
 	p.files = nil
 	p.mu.Unlock()
 	for f := range files {
@@ -174,8 +176,8 @@ func (p *Process) Close() error {
 	p.close()
 	_, _, _ = p.monitor.Close(), p.daemon.Close(), p.server.Close() // closing twice is harmless
 	p.wg.Wait()
-	p.dialing <- struct{}{}
-	defer func() { <-p.dialing }()
+	p.connLock <- struct{}{}
+	defer func() { <-p.connLock }()
 	if p.conn != nil {
 		_ = p.conn.Close()
 	}
@@ -210,7 +212,7 @@ func (p *Process) Wait(ctx context.Context) error {
 func (p *Process) Shutdown(ctx context.Context, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	p.release()
+	p.releaseDaemon()
 	if err := p.signalUntil(ctx, p.done); errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("the container did not shut down within %s; its init may be ignoring the halt signal",
 			timeout)
@@ -258,25 +260,25 @@ func (p *Process) signalUntil(ctx context.Context, done <-chan struct{}) error {
 // daemon keeps running, and Done stays open, until [Process.Stop].
 func (p *Process) Halt(ctx context.Context, timeout time.Duration) error {
 	p.mu.Lock()
-	if p.hold == nil {
-		p.hold = make(chan struct{})
+	if p.keepDaemon == nil {
+		p.keepDaemon = make(chan struct{})
 	}
 	p.mu.Unlock()
 	if err := p.Resume(); err != nil {
-		p.release()
+		p.releaseDaemon()
 		return err
 	}
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := p.signalUntil(limited, p.unmounted); err != nil {
 		if ctx.Err() != nil { // if it still shuts down, it ends as usual
-			p.release()
+			p.releaseDaemon()
 			return context.Cause(ctx)
 		}
 		p.killContainer()
 	}
 	if err := waitFor(ctx, p.unmounted); err != nil {
-		p.release()
+		p.releaseDaemon()
 		return err
 	}
 	if p.unmountErr != nil {
@@ -285,24 +287,26 @@ func (p *Process) Halt(ctx context.Context, timeout time.Duration) error {
 	return nil
 }
 
-// release lets a daemon that Halt has kept quit.
-func (p *Process) release() {
+// releaseDaemon lets the daemon quit if Halt has kept it running.
+func (p *Process) releaseDaemon() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.hold != nil {
-		close(p.hold)
-		p.hold = nil
+	if p.keepDaemon != nil {
+		close(p.keepDaemon)
+		p.keepDaemon = nil
 	}
 }
 
 // killContainer kills everything but the daemon. The monitor comes first, or it might boot the container again.
 func (p *Process) killContainer() {
-	for _, name := range []string{startCgroup, monitorCgroup, startCgroup, payloadCgroup} { // it moves between the two
+	// the monitor moves between start and monitor
+	for _, name := range []string{startCgroup, monitorCgroup, startCgroup, payloadCgroup} {
 		_ = p.state.Cgroup.Child(name).Kill() // Stop kills the whole cgroup if this has no effect
 	}
 }
 
-// stopCleanly waits for as long as the volumes make progress: the page cache of a container may hold gigabytes.
+// stopCleanly kills the container's processes, and reports whether it then stopped completely. It waits for as long as
+// the volumes make progress: the page cache of a container may hold gigabytes.
 func (p *Process) stopCleanly(ctx context.Context, grace time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, max(grace, 2*time.Minute))
 	defer cancel()
@@ -328,17 +332,17 @@ func (p *Process) stopCleanly(ctx context.Context, grace time.Duration) bool {
 }
 
 // Stop kills the container's processes and lets the volumes be unmounted. If they write nothing for grace, or at once
-// if grace is zero, it kills the storage daemon too, which is like a power cut. nil means that nothing runs anymore.
+// if grace is zero, it kills the storage daemon too, which is like a power loss. nil means that nothing runs anymore.
 func (p *Process) Stop(ctx context.Context, grace time.Duration) error {
-	p.release()
+	p.releaseDaemon()
 	if grace > 0 && !p.Frozen() && p.stopCleanly(ctx, grace) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	kept := p.daemon.DiscardUnsentOnExit(p.state.Daemon.PID) // or the kernel would keep sending its writes
+	discardErr := p.daemon.DiscardUnsentOnExit(p.state.Daemon.PID) // or the kernel would keep sending its writes
 	if !p.Running() {
-		kept = nil
+		discardErr = nil
 	}
 	if err := p.state.Cgroup.Kill(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("kill container %s: %w", p.state.Spec.VMID, err)
@@ -347,7 +351,7 @@ func (p *Process) Stop(ctx context.Context, grace time.Duration) error {
 	case <-p.done: // p may be closed
 		return nil
 	default:
-		return errors.Join(p.Wait(ctx), kept)
+		return errors.Join(p.Wait(ctx), discardErr)
 	}
 }
 
@@ -376,7 +380,7 @@ func (p *Process) Resume() error { return p.payload().Thaw() }
 // Paused reports whether Pause is in effect.
 func (p *Process) Paused() bool { return readCgroup(p.payload(), "cgroup.freeze") == "1" }
 
-// Frozen reports whether the guard has ordered the whole cgroup to freeze.
+// Frozen reports whether the guard has frozen the whole cgroup, as it does when the node's lease expires.
 func (p *Process) Frozen() bool { return readCgroup(p.state.Cgroup, "cgroup.freeze") == "1" }
 
 // SetLimits changes the container's limits, and returns the names of those for which the node has no controller.

@@ -29,10 +29,11 @@ func (s Spec) export(m Mount) export {
 	return e
 }
 
-// name is unique, so that a held write never reaches another volume with the same key.
+// name returns the NBD export name. It is unique, so that a write that the volume server has held back never reaches
+// another volume with the same key.
 func (e export) name() string { return filepath.Base(e.File) }
 
-func (s Spec) served(e export) volumeserver.Volume {
+func (s Spec) serverVolume(e export) volumeserver.Volume {
 	return volumeserver.Volume{
 		Socket: s.nbdSocket(), Export: e.name(), File: e.File, Status: s.path(socketDir, e.name()),
 	}
@@ -44,11 +45,11 @@ func (s Spec) serve(ctx context.Context, conn *qmp.Conn, e export) error {
 		block.Export{ID: e.name(), Name: e.name(), Node: nodeName(e.Key), Writable: !e.ReadOnly})
 }
 
-// present makes the volume server provide the file of a volume that the daemon has opened.
-func (s Spec) present(ctx context.Context, conn *qmp.Conn, e export) error {
+// addToServer makes the volume server provide the file of a volume that the storage daemon has opened.
+func (s Spec) addToServer(ctx context.Context, conn *qmp.Conn, e export) error {
 	err := s.serve(ctx, conn, e)
 	if err == nil {
-		err = volumeserver.Add(ctx, s.serverSocket(), s.served(e))
+		err = volumeserver.Add(ctx, s.serverSocket(), s.serverVolume(e))
 	}
 	if err != nil {
 		return fmt.Errorf("serve %s: %w", e.Key, err)
@@ -56,7 +57,8 @@ func (s Spec) present(ctx context.Context, conn *qmp.Conn, e export) error {
 	return nil
 }
 
-// startServer starts the volume server beside the daemon, so that the guard freezes both.
+// startServer starts the volume server in the storage daemon's cgroup, so that the guard freezes both when the node's
+// lease expires.
 func (l *launch) startServer(ctx context.Context) error {
 	s := l.Spec
 	listener, err := listen(s.serverSocket())
@@ -82,7 +84,7 @@ func (l *launch) startServer(ctx context.Context) error {
 	l.Server, _ = identify(cmd.Process.Pid) // if it has exited, the first request fails
 	go func() { _ = cmd.Wait() }()          // the Process watches it
 	for _, e := range l.Exports {
-		if err := s.present(ctx, l.conn, e); err != nil {
+		if err := s.addToServer(ctx, l.conn, e); err != nil {
 			return err
 		}
 	}
@@ -92,9 +94,9 @@ func (l *launch) startServer(ctx context.Context) error {
 
 func (l *launch) killServer() { _ = l.server.Kill() } // it may have exited
 
-// unlessHeld runs f, which mounts volumes and cannot be interrupted. If the volume server holds a request of theirs, or
-// ctx ends, it calls abort to make their requests fail.
-func (s Spec) unlessHeld(ctx context.Context, exports []export, abort func(), f func() error) error {
+// abortOnStorageFailure runs f, which mounts volumes and cannot be interrupted. If the volume server holds back one of
+// their requests because the storage has failed, or if ctx ends, it calls abort to make their requests fail.
+func (s Spec) abortOnStorageFailure(ctx context.Context, exports []export, abort func(), f func() error) error {
 	exports = slices.Clone(exports) // f changes them
 	done, cause := make(chan struct{}), make(chan error, 1)
 	go func() {
@@ -105,7 +107,7 @@ func (s Spec) unlessHeld(ctx context.Context, exports []export, abort func(), f 
 				return
 			case <-time.After(200 * time.Millisecond):
 			}
-			if err := errors.Join(s.heldError(exports), context.Cause(ctx)); err != nil {
+			if err := errors.Join(s.storageFailure(exports), context.Cause(ctx)); err != nil {
 				abort()
 				cause <- err
 				return
@@ -120,9 +122,9 @@ func (s Spec) unlessHeld(ctx context.Context, exports []export, abort func(), f 
 	return err
 }
 
-func (s Spec) heldError(exports []export) error {
+func (s Spec) storageFailure(exports []export) error {
 	for _, e := range exports {
-		switch f := s.served(e).Failure(); {
+		switch f := s.serverVolume(e).Failure(); {
 		case f == nil:
 		case f.NoSpace:
 			return model.Errorf(storage.ErrNoSpace,
@@ -159,8 +161,8 @@ func (p *Process) resize(ctx context.Context, e export, size int64) error {
 	if err != nil {
 		return err
 	}
-	p.exporting.Lock()
-	defer p.exporting.Unlock()
+	p.exportMu.Lock()
+	defer p.exportMu.Unlock()
 	err = block.Of(conn).Unexport(ctx, e.name())
 	if err == nil {
 		err = conn.Execute(ctx, "block_resize", map[string]any{"node-name": nodeName(e.Key), "size": size}, nil)
@@ -175,10 +177,10 @@ func (p *Process) resize(ctx context.Context, e export, size int64) error {
 
 // Reexport restores the NBD exports of the volumes after an interrupted [Process.Grow]. It does nothing during one.
 func (p *Process) Reexport(ctx context.Context) error {
-	if !p.exporting.TryLock() {
+	if !p.exportMu.TryLock() {
 		return nil
 	}
-	defer p.exporting.Unlock()
+	defer p.exportMu.Unlock()
 	conn, err := p.QMP(ctx)
 	for _, e := range p.exports() {
 		if err == nil {

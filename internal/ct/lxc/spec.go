@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Spec is everything that a container starts with, resolved for this node. It is stored as JSON for later agents.
+// Spec is everything that a container starts with, resolved for this node. It is stored as JSON, so that a restarted
+// agent can adopt the container.
 type Spec struct {
 	VMID model.VMID `json:"vmid"`
 	// RunDir holds one directory per container. All users must be able to traverse it and its parents.
@@ -38,7 +39,7 @@ type Spec struct {
 	HaltSignal string `json:"halt_signal,omitempty"`
 	// Debug makes LXC log every step.
 	Debug bool `json:"debug,omitempty"`
-	// Raw lines come last in LXC's configuration.
+	// Raw are the user's own lxc.* lines. They come last in LXC's configuration.
 	Raw []pveconf.Prop `json:"raw,omitempty"`
 
 	// [Start] sets the remaining fields.
@@ -84,9 +85,9 @@ type NIC struct {
 	Peer string `json:"peer"`
 	Name string `json:"name"`
 	MAC  string `json:"mac,omitempty"`
-	// Setup is the caller's record of the other settings.
+	// Setup is an opaque description of the NIC's other settings, which is stored for the caller.
 	Setup string `json:"setup,omitempty"`
-	// Static is set at each boot if HostManaged is. Otherwise the container does that.
+	// Static is applied at each boot if HostManaged is set. Otherwise the container configures its addresses itself.
 	Static      Addressing `json:"static,omitzero"`
 	HostManaged bool       `json:"host_managed,omitempty"`
 }
@@ -126,7 +127,7 @@ func ParseIDRange(value string) (IDRange, error) {
 	return r, nil
 }
 
-// toHost returns the node's ID for one of the container.
+// toHost maps an ID of the container to the node's ID.
 func (m IDMap) toHost(group bool, id int) (host int, ok bool) {
 	for _, r := range m {
 		if r.Group == group && id >= r.Container && id < r.Container+r.Count {
@@ -188,7 +189,7 @@ func (s Spec) Validate() error {
 	if _, err := s.haltSignal(); err != nil {
 		return err
 	}
-	_, err := s.config(host{})
+	_, err := s.config(hostInfo{})
 	return err
 }
 
@@ -256,7 +257,7 @@ const (
 	stateFile   = "state.json"
 	logFile     = "lxc.log"
 	pidFile     = "monitor.pid"
-	socketDir   = "disk"    // only root's
+	socketDir   = "disk"    // accessible only to root
 	exportDir   = "exports" // a tmpfs in the daemon's mount namespace
 	mountDir    = "mnt"     // a tmpfs in the monitor's mount namespace
 )

@@ -66,7 +66,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Proc
 		o.Logf = func(string, ...any) {}
 	}
 	l := &launch{StartOptions: o, Spec: s, Cgroup: group, Started: time.Now()}
-	// Killing the daemon also ends this process's own I/O on the volumes.
+	// Killing the storage daemon also ends this process's own I/O on the volumes.
 	stop := context.AfterFunc(ctx, func() { _ = group.Kill() })
 	p, err := l.run(ctx)
 	if !stop() {
@@ -111,7 +111,7 @@ type launch struct {
 	StartOptions
 	state
 	conn *qmp.Conn
-	// reaped is closed when the daemon has exited; nil if it was not started.
+	// reaped is closed when the storage daemon has exited; nil if it was not started.
 	reaped chan struct{}
 	server *os.Process
 }
@@ -126,7 +126,7 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := l.write(); err != nil { // so that the next agent finds an interrupted start
+	if err := l.write(); err != nil { // so that a restarted agent finds an interrupted start
 		return nil, err
 	}
 	if err := createCgroups(s.VMID, l.Cgroup); err != nil {
@@ -146,7 +146,7 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	if err := l.beforeMount(ctx); err != nil {
 		return nil, err
 	}
-	if err := s.unlessHeld(ctx, l.Exports, l.killServer, func() error { return l.startMonitor(ctx) }); err != nil {
+	if err := s.abortOnStorageFailure(ctx, l.Exports, l.killServer, func() error { return l.startMonitor(ctx) }); err != nil {
 		return nil, err
 	}
 	if l.Paused && l.Cgroup.Child(payloadCgroup).Freeze() != nil {
@@ -167,14 +167,14 @@ func (l *launch) exitedEarly() error {
 		l.Spec.describeOutput())
 }
 
-// undo lets the daemon close its images if it can, and removes everything.
+// undo cleans up after a failed start. It first lets the storage daemon close its images, if it can.
 func (l *launch) undo(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*killTimeout)
 	defer cancel()
 	if l.conn != nil {
 		orderly, cancel := context.WithTimeout(ctx, killTimeout)
 		if l.unmount(orderly) == nil && quit(orderly, l.conn) == nil {
-			_ = waitFor(orderly, l.reaped) // or it is killed
+			_ = waitFor(orderly, l.reaped) // after the timeout, it is killed below
 		}
 		cancel()
 		_ = l.conn.Close()
@@ -221,7 +221,7 @@ func (l *launch) startDaemon(ctx context.Context) error {
 	return nil
 }
 
-// avoidOOMKill makes the OOM killer avoid a process that has little memory and that the whole container needs. That
+// avoidOOMKill makes the OOM killer avoid a process that uses little memory and that the whole container needs. That
 // takes CAP_SYS_RESOURCE.
 func avoidOOMKill(pid int) {
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("-500"), 0)
@@ -238,7 +238,7 @@ func listen(path string) (*os.File, error) {
 }
 
 // mountVolumes mounts each volume without attaching it anywhere.
-func (l *launch) mountVolumes(t *tree) error {
+func (l *launch) mountVolumes(t *mountTree) error {
 	for i := range l.Exports {
 		e := &l.Exports[i]
 		m := l.Spec.Mounts[slices.IndexFunc(l.Spec.Mounts, func(m Mount) bool { return m.Key == e.Key })]
@@ -287,7 +287,7 @@ func (l *launch) writeConfig() error {
 
 // startMonitor mounts the file systems and runs lxc-start, which leaves a monitor process behind.
 func (l *launch) startMonitor(ctx context.Context) (err error) {
-	t := &tree{spec: l.Spec, dir: l.Spec.path(mountDir), sources: map[string]*os.File{}}
+	t := &mountTree{spec: l.Spec, dir: l.Spec.path(mountDir), sources: map[string]*os.File{}}
 	defer t.close()
 	if err := l.mountVolumes(t); err != nil {
 		return err
@@ -326,7 +326,7 @@ func (l *launch) startMonitor(ctx context.Context) (err error) {
 	}
 	if err != nil {
 		return model.Errorf(model.ErrUnavailable, "LXC cannot start container %s: %s", s.VMID,
-			reason(string(log), readOutput(output), err))
+			startFailureReason(string(log), readOutput(output), err))
 	}
 	text, _ := os.ReadFile(s.path(pidFile)) // the monitor removes it when it exits
 	pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
@@ -338,8 +338,8 @@ func (l *launch) startMonitor(ctx context.Context) (err error) {
 
 var errorLine = regexp.MustCompile(`(?m) ERROR +\S+ - \S+:\d+ - (.*)$`)
 
-// reason returns LXC's first errors. The later ones only report that the start has failed.
-func reason(log, output string, cause error) string {
+// startFailureReason returns LXC's first errors. The later ones only report that the start has failed.
+func startFailureReason(log, output string, cause error) string {
 	const most = 2
 	var lines []string
 	for _, m := range errorLine.FindAllStringSubmatch(log, most) {
@@ -356,7 +356,7 @@ func reason(log, output string, cause error) string {
 	return cause.Error()
 }
 
-// lockGuest keeps two starts of one container apart.
+// lockGuest takes the lock that prevents concurrent starts and adoptions of one container.
 func lockGuest(runDir string, id model.VMID) (*os.File, error) {
 	lock, err := sys.TryLockFile(runDir + "/" + id.String() + ".lock")
 	if errors.Is(err, unix.EWOULDBLOCK) {

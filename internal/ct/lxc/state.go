@@ -17,17 +17,17 @@ import (
 // killTimeout bounds the wait for killed processes, which may be blocked on their storage.
 const killTimeout = 10 * time.Second
 
-// state is what a later agent needs. Monitor is zero until the start is complete.
+// state is what a restarted agent needs to adopt the container. Monitor is zero until the start is complete.
 type state struct {
-	Spec    Spec       `json:"spec"`
-	BootID  string     `json:"boot_id"`
-	Cgroup  sys.Cgroup `json:"cgroup"`
-	Started time.Time  `json:"started"`
-	Daemon  identity   `json:"daemon"`
-	Monitor identity   `json:"monitor"`
+	Spec    Spec            `json:"spec"`
+	BootID  string          `json:"boot_id"`
+	Cgroup  sys.Cgroup      `json:"cgroup"`
+	Started time.Time       `json:"started"`
+	Daemon  processIdentity `json:"daemon"`
+	Monitor processIdentity `json:"monitor"`
 	// Server is the volume server.
-	Server  identity `json:"server,omitzero"`
-	Exports []export `json:"exports"`
+	Server  processIdentity `json:"server,omitzero"`
+	Exports []export        `json:"exports"`
 }
 
 func (st state) write() error {
@@ -38,19 +38,19 @@ func (st state) write() error {
 	return sys.WriteFile(st.Spec.path(stateFile), text)
 }
 
-// identity distinguishes a process from a later one with the same ID.
-type identity struct {
+// processIdentity distinguishes a process from a later one with the same PID.
+type processIdentity struct {
 	PID   int    `json:"pid"`
 	Ticks uint64 `json:"start_ticks"`
 }
 
-func identify(pid int) (identity, error) {
+func identify(pid int) (processIdentity, error) {
 	ticks, err := sys.ProcessStart(pid)
-	return identity{pid, ticks}, err
+	return processIdentity{pid, ticks}, err
 }
 
-// alive returns os.ErrProcessDone if the process has exited.
-func (i identity) alive() error {
+// checkAlive returns os.ErrProcessDone if the process has exited.
+func (i processIdentity) checkAlive() error {
 	now, err := identify(i.PID)
 	if err == nil && now != i {
 		return os.ErrProcessDone
@@ -59,7 +59,7 @@ func (i identity) alive() error {
 }
 
 // open returns os.ErrProcessDone if the process has exited.
-func (i identity) open() (*sys.PidFD, error) {
+func (i processIdentity) open() (*sys.PidFD, error) {
 	if i.PID == 0 {
 		return nil, os.ErrProcessDone
 	}
@@ -67,7 +67,7 @@ func (i identity) open() (*sys.PidFD, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := i.alive(); err != nil {
+	if err := i.checkAlive(); err != nil {
 		_ = fd.Close()
 		return nil, err
 	}
@@ -90,8 +90,9 @@ func List(runDir string) ([]model.VMID, error) {
 	return ids, nil
 }
 
-// Adopt finds a container that an earlier agent started, even a frozen one. If it does not run, the error is
-// model.ErrNotFound, and its processes, files and cgroup are removed; leftover then lists the NICs that it had.
+// Adopt reattaches to a container that was started before the agent restarted, even a frozen one. If it is not running,
+// the error is model.ErrNotFound, and its processes, files and cgroup are removed; leftover then lists the NICs that it
+// had.
 func Adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, leftover []NIC, err error) {
 	if _, err := os.Stat(Spec{RunDir: runDir, VMID: id}.path()); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, notRunning(id)
@@ -151,7 +152,7 @@ func adopt(ctx context.Context, runDir string, id model.VMID) (_ *Process, ended
 	return nil, st, notRunning(id)
 }
 
-// finish lets the daemon of a container that has stopped unobserved close its images.
+// finish lets the storage daemon close its images after the container has stopped while no agent was watching.
 func (st state) finish(ctx context.Context) {
 	daemon, err := st.Daemon.open()
 	if err != nil {

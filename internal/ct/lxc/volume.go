@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// openTimeout bounds the time until the daemon has opened its images. It is the same as for a VM.
+	// openTimeout bounds the time until qemu-storage-daemon has opened its images. It is the same as for a VM.
 	openTimeout = 30 * time.Second
 	// releaseTimeout bounds the wait for an unmount by another process, and for the daemon's exit.
 	releaseTimeout = 30 * time.Second
@@ -141,7 +141,8 @@ func withDevice(ctx context.Context, e export, f func(export, *os.File) error) e
 	return withDeviceIn(ctx, e, confinement{}, f)
 }
 
-// confinement is for a daemon that the guard may freeze or kill. Both fields are optional.
+// confinement is for a storage daemon that the guard may freeze or kill when the node's lease expires. Both fields are
+// optional.
 type confinement struct {
 	// cgroup is entered before the daemon's first instruction. It is never created here.
 	cgroup sys.Cgroup
@@ -154,12 +155,12 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	socket, theirs, err := socketPair()
+	socket, childEnd, err := socketPair()
 	if err != nil {
 		return err
 	}
 	defer socket.Close()
-	d, err := newDaemon(ctx, dir, []export{e}, theirs, false)
+	d, err := newDaemon(ctx, dir, []export{e}, childEnd, false)
 	if err != nil {
 		return err
 	}
@@ -169,7 +170,7 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 		d.cmd.Args = append([]string{"sh", "-c", enter, string(c.cgroup), d.cmd.Path}, d.cmd.Args[1:]...)
 		d.cmd.Path = "/bin/sh"
 	}
-	exited, err := d.startTied()
+	exited, err := d.startWithDeathSignal()
 	if err != nil {
 		return fmt.Errorf("start %s: %w", DaemonBinary, err)
 	}
@@ -187,11 +188,11 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 				img.Path))
 		}
 	}()
-	open, cancel := context.WithTimeout(ctx, openTimeout)
+	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	conn, err := qmp.NewConn(open, socket)
+	conn, err := qmp.NewConn(openCtx, socket)
 	if err != nil {
-		return d.explain(open, err)
+		return d.explain(openCtx, err)
 	}
 	d.release() // the last close can block, so leave it to the daemon
 	defer func() { _ = conn.Close() }()
@@ -205,11 +206,11 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 		err = flush(ctx, device, e.ReadOnly)
 	}
 	device.Close()
-	end, cancel := context.WithTimeout(ctx, releaseTimeout)
+	releaseCtx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	// Also after an error: a killed daemon would keep its lock on an RBD image for a while.
-	if released := errors.Join(awaitDetached(end, e), quit(end, conn), waitFor(end, exited)); err == nil {
-		err = released
+	if releaseErr := errors.Join(awaitDetached(releaseCtx, e), quit(releaseCtx, conn), waitFor(releaseCtx, exited)); err == nil {
+		err = releaseErr
 	}
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)

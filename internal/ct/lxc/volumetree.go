@@ -30,7 +30,7 @@ type TreeVolume struct {
 // root is an O_PATH descriptor of a detached tree of mounts, which can be passed to another process. In all other
 // respects, ViewTree is like [WithVolume].
 func ViewTree(ctx context.Context, dir string, volumes []TreeVolume, ids IDMap, f func(root *os.File) error) error {
-	t := &tree{spec: Spec{IDMap: ids}, unshift: true}
+	t := &mountTree{spec: Spec{IDMap: ids}, unshift: true}
 	if len(ids) > 0 {
 		var inverse IDMap
 		for _, r := range ids {
@@ -42,17 +42,17 @@ func ViewTree(ctx context.Context, dir string, volumes []TreeVolume, ids IDMap, 
 		}
 		defer t.userns.Close()
 	}
-	return t.with(ctx, dir, volumes, false, f)
+	return t.withVolumes(ctx, dir, volumes, false, f)
 }
 
 // CreateTree is like [ViewTree], but it creates an empty file system on each volume, and the tree is writable.
 func CreateTree(ctx context.Context, dir string, volumes []TreeVolume, f func(root *os.File) error) error {
-	return new(tree).with(ctx, dir, volumes, true, f)
+	return new(mountTree).withVolumes(ctx, dir, volumes, true, f)
 }
 
 // EditTree is like [CreateTree], but it keeps the file systems.
 func EditTree(ctx context.Context, dir string, volumes []TreeVolume, f func(root *os.File) error) error {
-	return new(tree).with(ctx, dir, volumes, false, f)
+	return new(mountTree).withVolumes(ctx, dir, volumes, false, f)
 }
 
 // HoldsSystem reports whether a mount at path can hold files by which the operating system is identified or configured.
@@ -65,7 +65,7 @@ func HoldsSystem(path string) bool {
 // systemRoot opens the root directory of a starting container, with the volumes that hold its operating system and with
 // owners as on disk. root is the mount of the root volume.
 func (l *launch) systemRoot(root *os.File) (*os.File, error) {
-	t := &tree{spec: Spec{IDMap: l.Spec.IDMap}, sources: map[string]*os.File{}}
+	t := &mountTree{spec: Spec{IDMap: l.Spec.IDMap}, sources: map[string]*os.File{}}
 	defer t.close()
 	for _, m := range l.Spec.Mounts {
 		if !m.Bind() && HoldsSystem(m.Path) && (m.Path == "/" || !m.ReadOnly || !strings.HasPrefix(m.Path, "/etc")) {
@@ -86,8 +86,8 @@ func (l *launch) systemRoot(root *os.File) (*os.File, error) {
 	return t.detach(l.Spec.path())
 }
 
-// with mounts the first volume and calls itself for the others.
-func (t *tree) with(
+// withVolumes mounts the volumes recursively, and then calls f with the root of the tree.
+func (t *mountTree) withVolumes(
 	ctx context.Context, dir string, volumes []TreeVolume, format bool, f func(root *os.File) error,
 ) error {
 	if len(volumes) == 0 {
@@ -107,12 +107,12 @@ func (t *tree) with(
 		}
 		t.sources[v.Key] = mount
 		t.spec.Mounts = append(t.spec.Mounts, Mount{Key: v.Key, Image: v.Image, Path: v.Path})
-		return t.with(ctx, dir, volumes[1:], format, f)
+		return t.withVolumes(ctx, dir, volumes[1:], format, f)
 	})
 }
 
 // detach builds the tree in a temporary mount namespace, and returns a copy that lasts as long as its descriptor.
-func (t *tree) detach(dir string) (root *os.File, err error) {
+func (t *mountTree) detach(dir string) (root *os.File, err error) {
 	t.dir = filepath.Join(dir, exportDir)
 	err = sys.OnThread(func() error {
 		if err := t.build(); err != nil {

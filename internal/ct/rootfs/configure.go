@@ -31,7 +31,7 @@ func (t tree) configure(s Settings, node fs.FS) error {
 		return model.Invalidf("ostype", "Sauh cannot configure containers of type %q; delete the option to have the "+
 			"type detected, or use unmanaged", s.OSType)
 	}
-	if system.OSType == Unmanaged { // otherwise, as in Proxmox VE, the container's files decide
+	if system.OSType == Unmanaged { // as in Proxmox VE, a detected type takes precedence over the setting
 		system.OSType = s.OSType
 	}
 	links, err := s.links()
@@ -45,7 +45,7 @@ func (t tree) configure(s Settings, node fs.FS) error {
 	}
 	for _, step := range []struct {
 		what string
-		live bool // a running container takes it too
+		live bool // also applied to a running container
 		do   func() error
 	}{
 		{"network", true, func() error { return t.setNetwork(system, links, s) }},
@@ -151,7 +151,7 @@ func (t tree) setResolver(s Settings) error {
 	for _, server := range s.Nameservers {
 		block, replaced = append(block, "nameserver "+server), append(replaced, "nameserver")
 	}
-	if len(s.Nameservers) == 0 && !t.Exists(resolverFile) && t.present(resolverFile) {
+	if len(s.Nameservers) == 0 && !t.Exists(resolverFile) && t.lexists(resolverFile) {
 		return nil // the link is the container's only source of servers
 	}
 	return t.edit(resolverFile, 0o644, func(old []string) []string {

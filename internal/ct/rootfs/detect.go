@@ -74,7 +74,7 @@ func Detect(root *os.File) (System, error) {
 func (t tree) system() System {
 	release := t.osRelease()
 	s := System{OSType: t.osType(release), Arch: t.architecture(), Init: t.initSystem()}
-	if s.OSType == NixOS && t.present("/sbin/init") { // a script that runs systemd
+	if s.OSType == NixOS && t.lexists("/sbin/init") { // a script that runs systemd
 		s.Init = Systemd
 	}
 	s.Name = strings.Map(func(r rune) rune {
@@ -146,7 +146,7 @@ func (t tree) osType(release map[string]string) string {
 			return marker[1]
 		}
 	}
-	if t.Exists("/nix/store") && t.present("/sbin/init") { // its first boot fills /etc
+	if t.Exists("/nix/store") && t.lexists("/sbin/init") { // its first boot fills /etc
 		return NixOS
 	}
 	return Unmanaged
@@ -163,7 +163,7 @@ func (t tree) architecture() string {
 
 // interpreter returns the program that runs a script, or "".
 func (t tree) interpreter(script string) string {
-	if line, isScript := strings.CutPrefix(t.peek(script), "#!"); isScript {
+	if line, isScript := strings.CutPrefix(t.readSmallFile(script), "#!"); isScript {
 		return keyword(line)
 	}
 	return ""

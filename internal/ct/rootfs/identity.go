@@ -50,7 +50,7 @@ func (t tree) resetMachineID() error {
 		return nil
 	}
 	id := []byte(hex.EncodeToString(randomBytes(16)) + "\n")
-	if t.present(machineID) || t.initSystem() == Systemd {
+	if t.lexists(machineID) || t.initSystem() == Systemd {
 		if err := t.WriteFile(machineID, id, 0o444); err != nil {
 			return err
 		}

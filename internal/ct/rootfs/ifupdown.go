@@ -68,7 +68,7 @@ func (t tree) setInterfaces(links []link, alpine bool, s Settings) error {
 	const file = "/etc/network/interfaces"
 	var wanted []definition
 	for _, l := range links {
-		if !t.claimed(file, l, s) && alpine {
+		if !t.ignoredWithNotice(file, l, s) && alpine {
 			l = withoutDHCPv6(l, s)
 		}
 		for _, d := range []definition{{l.name, "inet", l.v4}, {l.name, "inet6", l.v6}} {

@@ -22,7 +22,7 @@ func netifrcVariable(kind, name string) string {
 func (t tree) setNetifrc(links []link, s Settings) error {
 	var block []string
 	for _, l := range links {
-		if !l.configured() || t.claimed(netifrcFile, l, s) {
+		if !l.configured() || t.ignoredWithNotice(netifrcFile, l, s) {
 			continue
 		}
 		block = append(block, netifrcLines(withoutDHCPv6(l, s))...)
@@ -37,13 +37,13 @@ func (t tree) setNetifrc(links []link, s Settings) error {
 			return err
 		}
 	}
-	old := t.peek(netifrcFile)
+	old := t.readSmallFile(netifrcFile)
 	change := func(old []string) []string { return withBlock(old, block, nil) }
 	if err := t.edit(netifrcFile, 0o644, change); err != nil {
 		return err
 	}
 	// netifrc would try DHCP on an interface that has lost its configuration.
-	now := t.peek(netifrcFile)
+	now := t.readSmallFile(netifrcFile)
 	return t.eachFile(defaultRunlevel, "net.", "", func(file, name string) error {
 		if variable := netifrcVariable("config", name) + "="; strings.Contains(old, variable) &&
 			!strings.Contains(now, variable) {

@@ -88,7 +88,7 @@ const (
 func (t tree) serviceState(service, initSystem string) (installed, enabled bool) {
 	switch service {
 	case NetworkScripts:
-		return t.Exists(networkScript), t.present(networkScriptLink) || t.enabled("network.service")
+		return t.Exists(networkScript), t.lexists(networkScriptLink) || t.enabled("network.service")
 	case Netifrc:
 		return initSystem != Systemd && t.Exists(netifrcScripts+"net.lo"), true
 	}
@@ -126,8 +126,9 @@ func (t tree) setNetwork(system System, links []link, s Settings) error {
 	return t.Symlink(t.unitFile(unitOf(system.Network)), wantedUnits+unitOf(system.Network))
 }
 
-// claimed is [tree.ignored] for the file that holds a NIC's addresses. It reports that they have no effect.
-func (t tree) claimed(file string, l link, s Settings) bool {
+// ignoredWithNotice is [tree.ignored] for the file that holds a NIC's addresses. If the file is ignored, it logs that
+// the addresses have no effect.
+func (t tree) ignoredWithNotice(file string, l link, s Settings) bool {
 	ignored := t.ignored(file)
 	if ignored && l.configured() {
 		s.log("the addresses of %s have no effect, because a .pve-ignore file protects %s in the container",
@@ -163,11 +164,11 @@ func configures(links []link, name string) bool {
 	return slices.ContainsFunc(links, func(l link) bool { return l.name == name && l.configured() })
 }
 
-// rewritten begins a file that belongs to Sauh.
-const rewritten = "# Sauh rewrites this file at each start."
+// managedHeader is the first line of a file that Sauh writes in full.
+const managedHeader = "# Sauh rewrites this file at each start."
 
-// peek returns the content of a small file, or "".
-func (t tree) peek(file string) string {
+// readSmallFile returns the content of a file of at most 64 KiB, or "".
+func (t tree) readSmallFile(file string) string {
 	text, _ := t.ReadFile(file, 64<<10)
 	return string(text)
 }

@@ -135,11 +135,11 @@ func TestNetworkManagerWithoutIfcfgGetsKeyfiles(t *testing.T) {
 		{Name: "eth0", IP: eth0.IP, Gateway: eth0.Gateway, IP6: "auto"},
 	}})
 	c.want(files{
-		file: rewritten + "\n[connection]\nid=eth0\ntype=ethernet\ninterface-name=eth0\nautoconnect-priority=100\n\n" +
+		file: managedHeader + "\n[connection]\nid=eth0\ntype=ethernet\ninterface-name=eth0\nautoconnect-priority=100\n\n" +
 			"[ipv4]\nmethod=manual\naddress1=192.0.2.10/24\ngateway=192.0.2.1\ndns=192.0.2.2\n" +
 			"dns-search=node.test\n\n" +
 			"[ipv6]\nmethod=auto\ndns=2001:db8::2\ndns-search=node.test\n",
-		deviceSettings[1:]: rewritten +
+		deviceSettings[1:]: managedHeader +
 			"\n[device-sauh]\nmatch-device=interface-name:eth0\nmanaged=1\nkeep-configuration=no\n",
 	})
 	if mode := testutil.Value(os.Stat(c.path(file)))(t).Mode(); mode != 0o600 {
@@ -233,7 +233,7 @@ func TestAContainerFromProxmoxKeepsItsDropInsClientIDAndPrecedence(t *testing.T)
 
 func TestDropInsUnderSauhsOwnNameStillApply(t *testing.T) {
 	first := networkdDir[1:] + "05-sauh-eth0.network"
-	c := newContainer(t, ubuntu.with(files{first: rewritten, first + ".d/route.conf": "mine"}))
+	c := newContainer(t, ubuntu.with(files{first: managedHeader, first + ".d/route.conf": "mine"}))
 	c.configure(Settings{NICs: []NIC{{Name: "eth0", IP: "dhcp"}}})
 	c.want(files{first: "-> eth0.network", first + ".d/route.conf": "mine"})
 	if text := string(testutil.Value(os.ReadFile(c.path(first)))(t)); !strings.Contains(text, "ClientIdentifier=mac") {

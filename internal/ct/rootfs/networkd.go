@@ -10,10 +10,11 @@ const (
 	networkdDir  = "/etc/systemd/network/"
 	// networkdPrefix sorts before the files of templates and of netplan (10-netplan-*). The first match wins.
 	networkdPrefix = "05-sauh-"
-	// setAside ends the name of a file that Sauh has replaced, and restores when it no longer configures the NIC.
-	setAside = ".before-sauh"
-	// byProxmox is in the description of Proxmox VE's files.
-	byProxmox = "autoconfigured by PVE"
+	// backupSuffix is appended to the name of a file that Sauh has replaced. Sauh restores the file when it no longer
+	// configures the NIC.
+	backupSuffix = ".before-sauh"
+	// proxmoxSignature appears in the description of the files that Proxmox VE wrote.
+	proxmoxSignature = "autoconfigured by PVE"
 
 	unitDir     = "/etc/systemd/system/"
 	wantedUnits = unitDir + "multi-user.target.wants/"
@@ -29,7 +30,7 @@ func (t tree) unitFile(unit string) string {
 	return ""
 }
 
-func (t tree) enabled(unit string) bool { return t.present(wantedUnits + unit) }
+func (t tree) enabled(unit string) bool { return t.lexists(wantedUnits + unit) }
 
 func (t tree) masked(unit string) bool {
 	target, _ := t.Readlink(unitDir + unit)
@@ -52,18 +53,18 @@ func (t tree) setNetworkd(links []link, s Settings) error {
 	var kept []string
 	for _, l := range links {
 		file, first := networkdFiles(l.name)
-		if t.claimed(file, l, s) || t.claimed(first, l, s) {
+		if t.ignoredWithNotice(file, l, s) || t.ignoredWithNotice(first, l, s) {
 			continue
 		}
-		old := t.peek(file)
-		imported := strings.Contains(old, byProxmox)
-		foreign := t.present(file) && !imported && !strings.HasPrefix(old, rewritten)
+		old := t.readSmallFile(file)
+		imported := strings.Contains(old, proxmoxSignature)
+		foreign := t.lexists(file) && !imported && !strings.HasPrefix(old, managedHeader)
 		// Without an address setting, the file still activates the link and its drop-ins.
 		if !l.configured() && !imported && (foreign || !t.Exists(file+".d")) {
 			continue
 		}
 		if foreign {
-			if err := t.Rename(file, file+setAside); err != nil {
+			if err := t.Rename(file, file+backupSuffix); err != nil {
 				return err
 			}
 		}
@@ -71,8 +72,8 @@ func (t tree) setNetworkd(links []link, s Settings) error {
 			return err
 		}
 		// In a container from Proxmox VE, the files that took precedence there keep it.
-		if !imported && l.configured() || t.present(first) {
-			if err := t.putFirst(l.name, s); err != nil {
+		if !imported && l.configured() || t.lexists(first) {
+			if err := t.givePrecedence(l.name, s); err != nil {
 				return err
 			}
 		}
@@ -80,7 +81,7 @@ func (t tree) setNetworkd(links []link, s Settings) error {
 	}
 	return t.eachFile(networkdDir, "", ".network", func(file, name string) error {
 		name, isFirst := strings.CutPrefix(name, networkdPrefix)
-		if slices.Contains(kept, name) || t.ignored(file) || !isFirst && !strings.HasPrefix(t.peek(file), rewritten) {
+		if slices.Contains(kept, name) || t.ignored(file) || !isFirst && !strings.HasPrefix(t.readSmallFile(file), managedHeader) {
 			return nil
 		}
 		if _, err := t.Readlink(file + ".d"); err == nil && isFirst {
@@ -88,20 +89,21 @@ func (t tree) setNetworkd(links []link, s Settings) error {
 				return err
 			}
 		}
-		if t.present(file + setAside) {
-			return t.Rename(file+setAside, file)
+		if t.lexists(file + backupSuffix) {
+			return t.Rename(file+backupSuffix, file)
 		}
 		return t.Remove(file)
 	})
 }
 
-// putFirst links to a NIC's file and to its drop-ins. Links stay correct when Proxmox VE rewrites the file.
-func (t tree) putFirst(name string, s Settings) error {
+// givePrecedence creates links with networkdPrefix to a NIC's file and to its drop-ins. Links stay correct when Proxmox
+// VE rewrites the file.
+func (t tree) givePrecedence(name string, s Settings) error {
 	file, first := networkdFiles(name)
 	if err := t.Symlink(name+".network", first); err != nil {
 		return err
 	}
-	if !t.present(first + ".d") {
+	if !t.lexists(first + ".d") {
 		return t.Symlink(name+".network.d", first+".d")
 	}
 	if _, notLink := t.Readlink(first + ".d"); notLink != nil && t.Exists(file+".d") {
@@ -114,11 +116,11 @@ func (t tree) putFirst(name string, s Settings) error {
 // networkFile keeps the DHCP client ID of an imported container, because another one can get another address.
 func networkFile(l link, s Settings, imported bool) []string {
 	text := []string{
-		rewritten + " Put your own settings in " + l.name + ".network.d/.",
+		managedHeader + " Put your own settings in " + l.name + ".network.d/.",
 		"[Match]", "Name=" + l.name, "", "[Network]",
 	}
 	if imported {
-		text = append(text, "Description=Interface "+l.name+", formerly "+byProxmox)
+		text = append(text, "Description=Interface "+l.name+", formerly "+proxmoxSignature)
 	}
 	switch {
 	case l.v4.method == dhcp && l.v6.method == dhcp:

@@ -24,7 +24,7 @@ func (t tree) setNetworkManager(links []link, s Settings) error {
 	if matches == nil {
 		err = t.remove(deviceSettings)
 	} else {
-		err = t.set(deviceSettings, rewritten, "[device-sauh]", "match-device="+strings.Join(matches, ";"), "managed=1",
+		err = t.set(deviceSettings, managedHeader, "[device-sauh]", "match-device="+strings.Join(matches, ";"), "managed=1",
 			"keep-configuration=no")
 	}
 	if err != nil {
@@ -35,11 +35,11 @@ func (t tree) setNetworkManager(links []link, s Settings) error {
 	}
 	for _, l := range links {
 		file := keyfileDir + l.name + keyfileSuffix
-		if !l.configured() || t.claimed(file, l, s) {
+		if !l.configured() || t.ignoredWithNotice(file, l, s) {
 			continue
 		}
-		if t.present(file) && !strings.HasPrefix(t.peek(file), rewritten) {
-			if err := t.Rename(file, keyfileAside(l.name)); err != nil {
+		if t.lexists(file) && !strings.HasPrefix(t.readSmallFile(file), managedHeader) {
+			if err := t.Rename(file, keyfileBackup(l.name)); err != nil {
 				return err
 			}
 		}
@@ -50,17 +50,18 @@ func (t tree) setNetworkManager(links []link, s Settings) error {
 	}
 	return t.eachFile(keyfileDir, "", keyfileSuffix, func(file, name string) error {
 		switch {
-		case configures(links, name) || t.ignored(file) || !strings.HasPrefix(t.peek(file), rewritten):
+		case configures(links, name) || t.ignored(file) || !strings.HasPrefix(t.readSmallFile(file), managedHeader):
 			return nil
-		case t.present(keyfileAside(name)):
-			return t.Rename(keyfileAside(name), file)
+		case t.lexists(keyfileBackup(name)):
+			return t.Rename(keyfileBackup(name), file)
 		}
 		return t.Remove(file)
 	})
 }
 
-// keyfileAside is a hidden file, because NetworkManager reads all others in the directory.
-func keyfileAside(name string) string { return keyfileDir + "." + name + keyfileSuffix + setAside }
+// keyfileBackup returns the name under which a replaced keyfile is kept. It is hidden, because NetworkManager reads all
+// other files in the directory.
+func keyfileBackup(name string) string { return keyfileDir + "." + name + keyfileSuffix + backupSuffix }
 
 func (t tree) hasIfcfgPlugin() bool {
 	for _, dir := range []string{"/usr/lib64/NetworkManager/", "/usr/lib/NetworkManager/"} {
@@ -77,7 +78,7 @@ func (t tree) hasIfcfgPlugin() bool {
 // keyfile follows nm-settings-keyfile(5). NetworkManager adds the route to a gateway outside the subnet by itself.
 func keyfile(l link, s Settings) []string {
 	text := []string{
-		rewritten, "[connection]", "id=" + l.name, "type=ethernet", "interface-name=" + l.name,
+		managedHeader, "[connection]", "id=" + l.name, "type=ethernet", "interface-name=" + l.name,
 		"autoconnect-priority=100",
 	}
 	for i, f := range []family{l.v4, l.v6} {

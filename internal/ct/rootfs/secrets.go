@@ -77,7 +77,7 @@ func (t tree) enableServices() error {
 	switch {
 	case t.masked(gettys):
 		return t.remove(unitDir + gettys)
-	case t.Exists("/etc/alpine-release") && t.Exists(networking) && !t.present(defaultRunlevel+"networking"):
+	case t.Exists("/etc/alpine-release") && t.Exists(networking) && !t.lexists(defaultRunlevel+"networking"):
 		return t.Symlink(networking, "/etc/runlevels/boot/networking")
 	}
 	return nil

@@ -18,7 +18,7 @@ import (
 
 // Some packages create a private key when they are installed, so everyone who downloads a template has it.
 
-// replaceable reports whether name is a regular file that the container's administrator has not claimed.
+// replaceable reports whether name is a regular file that no .pve-ignore file protects.
 func (t tree) replaceable(name string) bool {
 	info, err := t.Lstat(name)
 	return err == nil && info.Mode().IsRegular() && !t.ignored(name)
@@ -32,7 +32,7 @@ func (t tree) resetTLSKeys() error {
 		{"/etc/pki/tls/private/postfix.key", "/etc/pki/tls/certs/postfix.pem"},
 		{"/etc/pki/dovecot/private/dovecot.pem", "/etc/pki/dovecot/certs/dovecot.pem"},
 	} {
-		if t.replaceable(pair.key) && (!t.present(pair.certificate) || t.replaceable(pair.certificate)) {
+		if t.replaceable(pair.key) && (!t.lexists(pair.certificate) || t.replaceable(pair.certificate)) {
 			if err := t.resetTLSKey(pair.key, pair.certificate); err != nil {
 				return err
 			}
@@ -101,7 +101,7 @@ func (t tree) resetDropbearKeys() error {
 		return err
 	}
 	for kind, key := range keys {
-		if name := file(kind); !t.present(name) && !t.ignored(name) {
+		if name := file(kind); !t.lexists(name) && !t.ignored(name) {
 			if err := t.WriteFile(name, key, 0o600); err != nil {
 				return err
 			}

@@ -11,7 +11,7 @@ import (
 
 // Settings are the options of a container that take effect inside it, with the values of its configuration file.
 type Settings struct {
-	// OSType counts only if it is Unmanaged, or if the distribution is not recognized.
+	// OSType is used only if it is Unmanaged, or if the distribution is not recognized.
 	OSType   string
 	Hostname string
 	// Nameservers and SearchDomains default to the node's.

@@ -23,7 +23,7 @@ func AllowPasswordLogin(root *os.File) error {
 	if !t.Exists(config) {
 		return nil
 	}
-	// The first value of a keyword counts.
+	// sshd uses the first value of a keyword.
 	settings := []string{"PermitRootLogin yes", "PasswordAuthentication yes"}
 	if text, _ := t.ReadFile(config, maxFile); includesDropIns.Match(text) {
 		return t.set(config+".d/00-sauh-password.conf", settings...)

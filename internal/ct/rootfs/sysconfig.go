@@ -34,7 +34,7 @@ func (t tree) setVariables(file string, block []string, replaced ...string) erro
 
 // setRoutes puts routes before the administrator's, which may depend on them. It removes a file that becomes empty.
 func (t tree) setRoutes(file string, routes []string) error {
-	if rest, _ := cutBlocks(lines(t.peek(file))); len(routes)+len(rest) == 0 && t.peek(file) != "" {
+	if rest, _ := cutBlocks(lines(t.readSmallFile(file))); len(routes)+len(rest) == 0 && t.readSmallFile(file) != "" {
 		return t.remove(file)
 	}
 	return t.edit(file, 0o644, func(old []string) []string {
@@ -42,10 +42,11 @@ func (t tree) setRoutes(file string, routes []string) error {
 	})
 }
 
-// releaseInterfaces removes Sauh's lines for the interfaces that it no longer configures. routeFiles are prefixes.
+// releaseInterfaces removes Sauh's lines for the interfaces that it no longer configures. routeFiles are the name
+// prefixes of their route files.
 func (t tree) releaseInterfaces(dir string, links []link, routeFiles ...string) error {
 	return t.eachFile(dir, "ifcfg-", "", func(file, name string) error {
-		old := lines(t.peek(file))
+		old := lines(t.readSmallFile(file))
 		if configures(links, name) || !slices.Contains(old, beginMarker) || !interfaceName.MatchString(name) {
 			return nil
 		}
@@ -69,7 +70,7 @@ func (t tree) releaseInterfaces(dir string, links []link, routeFiles ...string) 
 func (t tree) setNetworkScripts(links []link, s Settings) error {
 	for _, l := range links {
 		file := redHatDir + "ifcfg-" + l.name
-		if !l.configured() || t.claimed(file, l, s) {
+		if !l.configured() || t.ignoredWithNotice(file, l, s) {
 			continue
 		}
 		block, replaced := redHatVariables(l, s)
@@ -148,7 +149,7 @@ func redHatVariables(l link, s Settings) (block, replaced []string) {
 func (t tree) setWicked(links []link, s Settings) error {
 	for _, l := range links {
 		file := suseDir + "ifcfg-" + l.name
-		if !l.configured() || t.claimed(file, l, s) {
+		if !l.configured() || t.ignoredWithNotice(file, l, s) {
 			continue
 		}
 		protocol := map[[2]bool]string{

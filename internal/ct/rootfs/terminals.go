@@ -77,7 +77,7 @@ func (t tree) setContainerGettys(count int) error {
 	if file == "" || count == 0 || t.ignored(dropIn) {
 		return nil
 	}
-	err := t.set(dropIn, rewritten,
+	err := t.set(dropIn, managedHeader,
 		"[Unit]", "ConditionPathExists=", "ConditionPathExists=/dev/tty%I", "",
 		"[Service]", "TTYPath=/dev/tty%I", "Environment=TERM=linux", "ExecStart=",
 		"ExecStart=-/sbin/agetty --noclear --keep-baud - 115200,38400,9600 $TERM")

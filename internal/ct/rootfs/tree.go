@@ -28,13 +28,14 @@ type tree struct{ inroot.Root }
 
 func ignoreFile(name string) string { return path.Join(path.Dir(name), ".pve-ignore."+path.Base(name)) }
 
-// ignored reports whether the container's administrator has claimed a file, with a marker beside it or in /etc.
+// ignored reports whether the container's administrator has protected a file with a .pve-ignore file beside it or in
+// /etc.
 func (t tree) ignored(name string) bool {
-	return t.present(ignoreFile(name)) || t.present(ignoreFile("/etc/"+path.Base(name)))
+	return t.lexists(ignoreFile(name)) || t.lexists(ignoreFile("/etc/"+path.Base(name)))
 }
 
-// present is Exists without following a final symbolic link.
-func (t tree) present(name string) bool {
+// lexists is like Exists, but does not follow a final symbolic link.
+func (t tree) lexists(name string) bool {
 	_, err := t.Lstat(name)
 	return err == nil
 }
@@ -103,8 +104,8 @@ func isMarker(line, marker string) bool {
 	return line == marker || line == strings.Replace(marker, "SAUH", "PVE", 1)
 }
 
-// cutBlocks removes the managed blocks, and returns the position of the first, or -1. A block without an end marker
-// is not one: the lines after its start may be the administrator's.
+// cutBlocks removes the managed blocks, which are the lines from beginMarker to endMarker, and returns the position of
+// the first, or -1. Without an end marker, the lines are kept, because they may be the administrator's.
 func cutBlocks(all []string) (rest []string, at int) {
 	at, begin := -1, -1
 	for _, line := range all {

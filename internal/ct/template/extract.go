@@ -46,8 +46,8 @@ type extractor struct {
 	// dirTimes are set last, because creating a file changes the time of its directory.
 	dirTimes         map[string]time.Time
 	devices, skipped int
-	// inherits is set once a directory has a default ACL, which the kernel passes on to new files.
-	inherits bool
+	// hasDefaultACL is set once a directory has a default ACL, which the kernel passes on to new files.
+	hasDefaultACL bool
 }
 
 func absolute(name string) string { return path.Join("/", name) }
@@ -170,7 +170,7 @@ func (x *extractor) entry(h *tar.Header, content *untar.Reader) error {
 	return cmp.Or(setTime(dir, base, h.ModTime), err)
 }
 
-// replacing calls create, and again after removing an earlier file of that name.
+// replacing calls create. If a file of that name exists, it removes the file and calls create again.
 func (x *extractor) replacing(name string, create func() error) error {
 	if err := create(); !errors.Is(err, unix.EEXIST) {
 		return err
@@ -222,7 +222,7 @@ func (x *extractor) hardLink(dir int, name, target string) error {
 	return nil
 }
 
-// copyFile replaces a hard link whose target is on another volume.
+// copyFile creates a copy in place of a hard link whose target is on another volume.
 func (x *extractor) copyFile(dir int, name string, h *tar.Header) error {
 	if target, err := x.root.Readlink(absolute(h.Linkname)); err == nil {
 		return x.symlink(dir, name, target, h)
@@ -322,7 +322,7 @@ func (x *extractor) setAttributes(fd int, h *tar.Header) error {
 	if err := unix.Fchownat(fd, "", h.Uid, h.Gid, unix.AT_EMPTY_PATH); err != nil {
 		return fmt.Errorf("set the owner: %w", err)
 	}
-	if x.inherits {
+	if x.hasDefaultACL {
 		for _, name := range []string{xattr.AccessACL, xattr.DefaultACL} {
 			if err := unix.Removexattr(file, name); err != nil && !errors.Is(err, unix.ENODATA) {
 				return fmt.Errorf("remove the inherited ACL: %w", err)
@@ -340,7 +340,7 @@ func (x *extractor) setAttributes(fd int, h *tar.Header) error {
 	for _, name := range slices.Sorted(maps.Keys(attributes)) { // capabilities and ACLs get their space first
 		switch err := unix.Setxattr(file, name, attributes[name], 0); {
 		case err == nil:
-			x.inherits = x.inherits || name == xattr.DefaultACL
+			x.hasDefaultACL = x.hasDefaultACL || name == xattr.DefaultACL
 		case errors.Is(err, unix.E2BIG), errors.Is(err, unix.ENOSPC) && hasFreeSpace(fd):
 			lost = append(lost, name)
 		default:

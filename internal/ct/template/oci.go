@@ -33,7 +33,7 @@ func (p platform) String() string { return p.OS + "/" + p.Architecture }
 
 func (p platform) native() bool { return p.OS == "linux" && p.Architecture == runtime.GOARCH }
 
-func (p platform) runs() bool {
+func (p platform) runnable() bool {
 	return p.native() || p == platform{"linux", "386"} && runtime.GOARCH == "amd64"
 }
 
@@ -121,7 +121,7 @@ func (a archive) chooseImage(ctx context.Context) (image, error) {
 	var others []string
 	for queue, read := index.Manifests, 0; len(queue) > 0 && read < maxDocuments; queue = queue[1:] {
 		d := queue[0]
-		if d.Platform != nil && !d.Platform.runs() {
+		if d.Platform != nil && !d.Platform.runnable() {
 			others = append(others, d.Platform.String())
 			continue
 		}
@@ -141,7 +141,7 @@ func (a archive) chooseImage(ctx context.Context) (image, error) {
 		switch {
 		case img.config.native():
 			return img, nil
-		case !img.config.runs():
+		case !img.config.runnable():
 			others = append(others, img.config.String())
 		case usable == nil:
 			usable = []image{img}

@@ -71,7 +71,8 @@ func (r *Reader) readHeader(b *block) (*tar.Header, error) {
 	plain, kind := *b, b[typeField]
 	switch kind {
 	case tar.TypeXHeader, tar.TypeXGlobalHeader, tar.TypeGNULongName, tar.TypeGNULongLink, tar.TypeGNUSparse:
-		// For these types archive/tar would read on. It gets a regular file's header with the same checksum.
+		// For these types, archive/tar would read beyond the header. Give it a regular file's header with the same
+		// checksum.
 		plain[typeField], plain[unusedByte] = tar.TypeReg, plain[unusedByte]+kind-tar.TypeReg
 	}
 	h, err := tar.NewReader(bytes.NewReader(plain[:])).Next()

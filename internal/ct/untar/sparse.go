@@ -23,7 +23,7 @@ const (
 type sparseMap struct {
 	// encoded has two varints for each extent: the length of the hole before it, and its own length.
 	encoded []byte
-	// end is that of the last extent, and data the length of all.
+	// end is the end offset of the last extent, and data the total length of all extents.
 	end, data int64
 }
 

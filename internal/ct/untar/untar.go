@@ -22,7 +22,7 @@ type Reader struct {
 	stored, padding int64
 	// at is the position in the entry's content, which has size bytes.
 	at, size int64
-	// start and end are those of the current or next extent of data, and extents are the later ones.
+	// start and end delimit the current or next extent of data, and extents holds the later ones.
 	start, end int64
 	extents    sparseMap
 }

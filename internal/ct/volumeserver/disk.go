@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// connections is how many a volume has. QEMU works on perConnection requests for each.
+	// connections is the number of NBD connections per volume. QEMU processes up to perConnection requests on each.
 	connections, perConnection = 4, 16
 	// retryInterval is the time after which a failed request is repeated.
 	retryInterval = time.Second
@@ -24,26 +24,26 @@ const (
 	cluster = 64 << 10
 )
 
-// disk is an export whose requests succeed or wait. They fail only when their context ends.
+// disk is an NBD export whose failed requests are held: they are retried until they succeed or their context ends.
 type disk struct {
 	Volume
-	link atomic.Pointer[link]
-	held holder
+	conns atomic.Pointer[connSet]
+	held  heldRequests
 }
 
-// link is a set of connections to one incarnation of the export.
-type link struct {
+// connSet is the connections to one instance of the export, which is recreated when the volume grows.
+type connSet struct {
 	conns []*nbd.Pipeline
-	// replaced is closed when the disk has a newer link.
+	// replaced is closed when the disk has a newer connSet.
 	replaced chan struct{}
 }
 
 // pick fills one connection after the other, because larger batches need fewer system calls.
-func (l *link) pick() *nbd.Pipeline {
+func (l *connSet) pick() *nbd.Pipeline {
 	return l.conns[max(0, slices.IndexFunc(l.conns, func(c *nbd.Pipeline) bool { return c.Pending() < perConnection }))]
 }
 
-func (l *link) close() {
+func (l *connSet) close() {
 	for _, c := range l.conns {
 		c.Close()
 	}
@@ -51,12 +51,12 @@ func (l *link) close() {
 
 // openDisk keeps the disk connected until ctx ends.
 func openDisk(ctx context.Context, v Volume, fatal chan<- error) (*disk, error) {
-	d := &disk{Volume: v, held: holder{path: v.Status}}
+	d := &disk{Volume: v, held: heldRequests{path: v.Status}}
 	l, err := d.dial(ctx)
 	if err != nil {
 		return nil, err
 	}
-	d.link.Store(l)
+	d.conns.Store(l)
 	go func() {
 		if err := d.stayConnected(ctx); err != nil {
 			fatal <- err
@@ -65,8 +65,8 @@ func openDisk(ctx context.Context, v Volume, fatal chan<- error) (*disk, error) 
 	return d, nil
 }
 
-func (d *disk) dial(ctx context.Context) (*link, error) {
-	l := &link{replaced: make(chan struct{})}
+func (d *disk) dial(ctx context.Context) (*connSet, error) {
+	l := &connSet{replaced: make(chan struct{})}
 	for range connections {
 		c, err := nbd.DialPipeline(ctx, d.Socket, d.Export)
 		if err != nil {
@@ -78,11 +78,12 @@ func (d *disk) dial(ctx context.Context) (*link, error) {
 	return l, nil
 }
 
-// stayConnected replaces a link that has ended. Repeating its requests is safe, because QEMU completes those of an
-// export before it allows another with the same ID. After a protocol error, an old write could follow a newer one.
+// stayConnected replaces a connSet that has been disconnected. Repeating its requests is safe, because QEMU completes
+// the requests of an export before it allows another export with the same ID. A protocol error is fatal, because an old
+// write could then follow a newer one.
 func (d *disk) stayConnected(ctx context.Context) error {
 	for ctx.Err() == nil {
-		old := d.link.Load()
+		old := d.conns.Load()
 		stop := context.AfterFunc(ctx, old.close)
 		ended := make(chan error, len(old.conns))
 		for _, c := range old.conns {
@@ -98,7 +99,7 @@ func (d *disk) stayConnected(ctx context.Context) error {
 			return err
 		}
 		if l := d.redial(ctx); l != nil {
-			d.link.Store(l)
+			d.conns.Store(l)
 			close(old.replaced)
 		}
 	}
@@ -106,7 +107,7 @@ func (d *disk) stayConnected(ctx context.Context) error {
 }
 
 // redial returns nil if ctx ends first.
-func (d *disk) redial(ctx context.Context) *link {
+func (d *disk) redial(ctx context.Context) *connSet {
 	for wait.Sleep(ctx, redialInterval) {
 		if l, err := d.dial(ctx); err == nil {
 			return l
@@ -115,32 +116,32 @@ func (d *disk) redial(ctx context.Context) *link {
 	return nil
 }
 
-func (d *disk) size() int64 { return d.link.Load().conns[0].Size() }
+func (d *disk) size() int64 { return d.conns.Load().conns[0].Size() }
 
-// do repeats a request until it succeeds. QEMU reports unknown errors as EINVAL, so only ENOTSUP can be final, if the
-// request is optional.
+// do repeats a request until it succeeds. QEMU reports unknown errors as EINVAL, so the only error that is treated as
+// final is ENOTSUP, and only if the request is optional.
 func (d *disk) do(ctx context.Context, optional bool, request func(*nbd.Pipeline) error) error {
-	var mine *Failure
-	defer func() { d.held.release(mine) }()
+	var holdReason *Failure
+	defer func() { d.held.release(holdReason) }()
 	for {
-		l := d.link.Load()
+		l := d.conns.Load()
 		err := request(l.pick())
 		if err == nil {
 			return nil
 		}
-		var refusal *nbd.Error
-		if errors.As(err, &refusal) {
-			errno := unix.Errno(refusal.Errno)
+		var serverErr *nbd.Error
+		if errors.As(err, &serverErr) {
+			errno := unix.Errno(serverErr.Errno)
 			if errno == unix.ENOTSUP && optional {
 				return errno
 			}
-			mine = d.held.hold(mine, failureOf(errno))
+			holdReason = d.held.hold(holdReason, failureOf(errno))
 		}
 		if !wait.SleepOrWake(ctx, retryInterval, l.replaced) {
 			return unix.EIO
 		}
-		if refusal == nil && d.link.Load() == l {
-			mine = d.held.hold(mine, Failure{Reason: "the storage daemon does not export the volume", Unexported: true})
+		if serverErr == nil && d.conns.Load() == l {
+			holdReason = d.held.hold(holdReason, Failure{Reason: "the storage daemon does not export the volume", Unexported: true})
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Failure says why the server holds requests of a volume.
+// Failure says why the server holds requests of a volume, that is, retries them instead of failing them.
 type Failure struct {
 	Reason  string `json:"reason"`
 	NoSpace bool   `json:"no_space,omitempty"`
@@ -23,7 +23,7 @@ func failureOf(errno unix.Errno) Failure {
 	if errno == unix.ENOSPC {
 		return Failure{Reason: "No space left on device", NoSpace: true}
 	}
-	return Failure{Reason: "Input/output error"} // NBD does not have the storage's own error
+	return Failure{Reason: "Input/output error"} // NBD does not pass on the storage's own error
 }
 
 // Failure returns nil unless the server holds requests of v. It waits neither for the server nor for the storage.
@@ -35,8 +35,8 @@ func (v Volume) Failure() *Failure {
 	return &f
 }
 
-// holder counts the held requests of a volume, and keeps its status file.
-type holder struct {
+// heldRequests counts the held requests of a volume, and maintains its status file.
+type heldRequests struct {
 	path string
 
 	mu    sync.Mutex
@@ -46,7 +46,7 @@ type holder struct {
 }
 
 // hold records a failure of a request. previous is the last result of hold for that request, or nil.
-func (h *holder) hold(previous *Failure, f Failure) *Failure {
+func (h *heldRequests) hold(previous *Failure, f Failure) *Failure {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if previous == nil {
@@ -64,7 +64,7 @@ func (h *holder) hold(previous *Failure, f Failure) *Failure {
 }
 
 // release ends the hold of a request, if previous is not nil.
-func (h *holder) release(previous *Failure) {
+func (h *heldRequests) release(previous *Failure) {
 	if previous == nil {
 		return
 	}

@@ -45,7 +45,7 @@ type file struct {
 	device  *os.File
 	quick   sys.QuickIO // of device
 	buffers *buffers
-	// idle takes a transfer if a worker waits for one.
+	// idle hands a transfer to a waiting worker, if there is one.
 	idle    chan transfer
 	running sync.WaitGroup
 }
@@ -130,7 +130,7 @@ func (f *file) handle(ctx context.Context, message []byte) {
 		f.reply(id, bytesOf(&fuse.AttrOut{Attr: attr}), nil)
 	case opStatfs: // the block size becomes the loop device's discard granularity
 		f.reply(id, bytesOf(&fuse.StatfsOut{Bsize: page, Frsize: page, NameLen: 255}), nil)
-	case opOpen: // nothing is cached between the loop device and the daemon
+	case opOpen: // nothing is cached between the loop device and the storage daemon
 		f.reply(id, bytesOf(&fuse.OpenOut{OpenFlags: fuse.FOPEN_DIRECT_IO}), nil)
 	case opRelease:
 		f.reply(id, nil, nil)
@@ -152,7 +152,8 @@ func (f *file) reply(id uint64, data []byte, err error) {
 	_ = f.quick.WriteAll([][]byte{bytesOf(&header), data})            // it fails if the request is no longer awaited
 }
 
-// within reports whether a range is part of the disk. The daemon would refuse any other for ever.
+// within reports whether a range is part of the disk. The NBD server would refuse any other range, and the request
+// would be retried forever.
 func (f *file) within(offset, length uint64) bool {
 	size := uint64(f.size()) //nolint:gosec // not negative
 	return length > 0 && offset <= size && length <= size-offset

@@ -1,6 +1,6 @@
-// Package volumeserver presents NBD exports of a storage daemon as files for loop devices. Unlike QEMU's own FUSE
-// export, it keeps many requests in flight, and it repeats a request that fails until the storage is back, so that the
-// file system above never sees the error.
+// Package volumeserver presents NBD exports of qemu-storage-daemon as files for loop devices. Unlike QEMU's own FUSE
+// export, it keeps many requests in flight, and it holds a request that fails: it repeats the request until the storage
+// is back, so that the file system above never sees the error.
 //
 // The server is a process of its own, because it must outlive the agent and be frozen with its container. Start reading
 // with [Command] and [Add].
@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	// argument makes any program that has this package act as the server.
+	// argument, as the first argument, makes any program that imports this package act as the server.
 	argument   = "serve-container-volumes"
 	listenerFD = 3
 )
@@ -38,8 +38,9 @@ func init() { //nolint:gochecknoinits // see above
 	}
 }
 
-// Command returns the arguments and the environment that make this program a server, which exits with the process
-// daemon. It must get a mount namespace of its own, and a listening socket as descriptor 3.
+// Command returns the arguments and the environment that make this program a server. daemon is the PID of
+// qemu-storage-daemon, with which the server exits. It must get a mount namespace of its own, and a listening socket as
+// descriptor 3.
 func Command(daemon int) (args, env []string) {
 	// With one thread, requests are passed on in batches and without context switches.
 	return []string{argument, strconv.Itoa(daemon)}, []string{"GOMAXPROCS=1", "GOGC=50"}
@@ -47,8 +48,8 @@ func Command(daemon int) (args, env []string) {
 
 // Volume is an export that the server presents as a file.
 type Volume struct {
-	// Socket is that of the NBD server. The server reconnects whenever the export disappears, and then has its new
-	// size.
+	// Socket is the path of the NBD server's socket. The volume server reconnects whenever the export disappears, and
+	// then picks up its new size.
 	Socket, Export string
 	// File is created in the server's mount namespace.
 	File string
@@ -122,7 +123,7 @@ func serve(daemonPID string) error {
 }
 
 type server struct {
-	// ended takes the reason for which the process exits.
+	// ended receives the reason for which the process exits.
 	ended chan error
 	// stops has the context.CancelFunc of each Volume.
 	stops sync.Map

@@ -143,7 +143,7 @@ func (s System) program(name string) string {
 	return ""
 }
 
-// Refusal returns nil for ifupdown2, and otherwise a model.ErrUnavailable that says what to do.
+// CheckSupported returns nil for ifupdown2, and otherwise a model.ErrUnavailable that says what to do.
 func (m Manager) Refusal() error {
 	switch m {
 	case Ifupdown2:

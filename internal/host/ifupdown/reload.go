@@ -16,18 +16,19 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// Check runs ifupdown2's syntax check on c and changes nothing. The check fails on any warning, so Check accepts those
-// that are wrong, and those that the interfaces file already causes.
+// Check runs ifupdown2's syntax check on c and changes nothing. That check fails on any warning, so Check ignores false
+// warnings, and those that the current interfaces file already causes.
 func (s System) Check(ctx context.Context, c *netconf.Config) error {
 	messages, err := s.run(ctx, "ifup", c.String(), "--all", "--syntax-check")
 	if !errors.As(err, new(*exec.ExitError)) || len(messages) == 0 {
 		return failure(err, messages)
 	}
-	if messages = slices.DeleteFunc(messages, wrongWarning); len(messages) == 0 {
+	if messages = slices.DeleteFunc(messages, isFalseWarning); len(messages) == 0 {
 		return nil
 	}
 	if current, readErr := s.Read(); readErr == nil {
-		old, _ := s.run(ctx, "ifup", current.String(), "--all", "--syntax-check") // without output, nothing is excused
+		// if this fails, no warning counts as known
+		old, _ := s.run(ctx, "ifup", current.String(), "--all", "--syntax-check")
 		known := func(m string) bool { return strings.HasPrefix(m, "warning: ") && slices.Contains(old, m) }
 		if messages = slices.DeleteFunc(messages, known); len(messages) == 0 {
 			return nil
@@ -40,9 +41,9 @@ func (s System) Check(ctx context.Context, c *netconf.Config) error {
 	return failure(err, messages)
 }
 
-// wrongWarning recognizes warnings about lines that are necessary: a reload resets a bridge without an MTU to 1500, and
-// does not create one without bridge-ports.
-func wrongWarning(message string) bool {
+// isFalseWarning recognizes warnings about lines that are in fact necessary: a reload resets a bridge without an MTU to
+// 1500, and does not create one without bridge-ports.
+func isFalseWarning(message string) bool {
 	return strings.Contains(message, "bridge inherits mtu from its ports") ||
 		strings.Contains(message, `bridge-ports: invalid value "none"`)
 }

@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	// carrierCheck is how often KeepMultipath polls, because a kernel notification can get lost.
-	carrierCheck = 5 * time.Second
-	// linkSettle is how long a link must be back before its address is announced again. A switch brings its ports up
+	// carrierPollInterval is how often KeepMultipath polls, because a kernel notification can get lost.
+	carrierPollInterval = 5 * time.Second
+	// linkUpDelay is how long a link must be back before its address is announced again. A switch brings its ports up
 	// one at a time. If an announcement arrives before the peer's own port is up, the peer's only attempt fails with
 	// "no route to host", and that connection stays on one path.
-	linkSettle = time.Second
+	linkUpDelay = time.Second
 	// staleLossFile sets the number of retransmission intervals after which the kernel stops using an unresponsive
 	// path. The default of 4 is for lossy links; the kernel's documentation recommends 1 for a fast switchover.
 	staleLossFile = "/proc/sys/net/mptcp/stale_loss_cnt"
@@ -67,7 +67,7 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 		for range addrUpdates { // until the subscription has ended
 		}
 	}()
-	ticker := time.NewTicker(carrierCheck)
+	ticker := time.NewTicker(carrierPollInterval)
 	defer ticker.Stop()
 	links := make([]trackedAddr, len(addrs))
 	for i, addr := range addrs {
@@ -75,18 +75,18 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 	}
 	notices, addrNotices := updates, addrUpdates
 	for {
-		settled := followCarriers(ctx, links, time.Now(), log)
+		announceDue := followCarriers(ctx, links, time.Now(), log)
 		select {
 		case _, ok := <-notices:
 			if !ok {
-				log.Warn("kernel link notifications stopped; polling interface carrier instead", "every", carrierCheck)
+				log.Warn("kernel link notifications stopped; polling interface carrier instead", "every", carrierPollInterval)
 				notices = nil
 			}
 		case _, ok := <-addrNotices:
 			if !ok {
 				addrNotices = nil
 			}
-		case <-settled:
+		case <-announceDue:
 		case <-ticker.C:
 		case <-ctx.Done():
 			return nil
@@ -128,19 +128,19 @@ func followCarriers(ctx context.Context, links []trackedAddr, now time.Time, log
 		}
 	}
 	inUse := slices.ContainsFunc(links, func(l trackedAddr) bool { return l.up && l.state == announced })
-	var settled <-chan time.Time
+	var announceDue <-chan time.Time
 	for i := range links {
 		l := &links[i]
-		switch wait := linkSettle - now.Sub(l.since); {
+		switch wait := linkUpDelay - now.Sub(l.since); {
 		case !l.up && l.state != withdrawn && inUse:
 			l.state = logEndpointChange(log, l.addr, l.state, withdrawn, withdraw(ctx, l.addr))
 		case l.up && l.state == withdrawn && inUse && wait > 0:
-			settled = time.After(wait)
+			announceDue = time.After(wait)
 		case l.up && l.state != announced:
 			l.state = logEndpointChange(log, l.addr, l.state, announced, EnableMultipath(ctx, []netip.Addr{l.addr}))
 		}
 	}
-	return settled
+	return announceDue
 }
 
 func logEndpointChange(log *slog.Logger, addr netip.Addr, from, to linkState, err error) linkState {

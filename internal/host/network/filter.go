@@ -116,28 +116,28 @@ func LocalNetworks(addresses ...string) ([]netip.Prefix, error) {
 
 // table remembers the ruleset that was last installed in an nftables table.
 type table struct {
-	set  string
-	seen time.Time // when the kernel was last known to match set
+	installed string
+	seen      time.Time // when the kernel was last known to have that ruleset
 }
 
 // ensure installs text, unless it is in force already. If text is empty, it runs the ruleset remove instead.
 func (t *table) ensure(ctx context.Context, name, text, remove string) error {
-	if text == t.set && !t.seen.IsZero() && (text == "" || time.Since(t.seen) < recheckInterval) {
+	if text == t.installed && !t.seen.IsZero() && (text == "" || time.Since(t.seen) < recheckInterval) {
 		return nil
 	}
 	tables, err := sys.Output(ctx, "nft", "list", "tables")
-	there := strings.Contains(string(tables), " "+name+"\n")
+	exists := strings.Contains(string(tables), " "+name+"\n")
 	switch {
-	case text == "" && !there: // nft need not be installed
+	case text == "" && !exists: // nft need not be installed
 	case err != nil:
 		return nftError(err)
-	case text == t.set && text != "" && there:
+	case text == t.installed && text != "" && exists:
 	default:
 		if err := nft(ctx, cmp.Or(text, remove)); err != nil {
 			return err
 		}
 	}
-	t.set, t.seen = text, time.Now()
+	t.installed, t.seen = text, time.Now()
 	return nil
 }
 
@@ -163,13 +163,13 @@ func nftError(err error) error {
 // track enables connection tracking for the guests.
 func (f *Filter) track(ctx context.Context, guests []firewall.Guest) error {
 	if f.tracking == nil {
-		t, err := tracking(ctx)
+		t, err := detectTracking(ctx)
 		if err != nil {
 			return err
 		}
 		f.tracking = &t
 	}
-	// A guest that migrates back continues connections of which this node has an outdated state.
+	// A guest that migrates back continues connections for which this node's conntrack state is outdated.
 	if err := enableSysctl("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"); err != nil ||
 		*f.tracking == firewall.InBridge {
 		return err
@@ -201,14 +201,14 @@ func nft(ctx context.Context, text string, options ...string) error {
 	return nftError(err)
 }
 
-// tracking detects how the kernel can track bridged connections, by checking a rule that is never installed.
-func tracking(ctx context.Context) (firewall.Tracking, error) {
+// detectTracking detects how the kernel can track bridged connections, by checking a rule that is never installed.
+func detectTracking(ctx context.Context) (firewall.Tracking, error) {
 	_, _ = sys.Output(ctx, "modprobe", "-q", "nf_conntrack_bridge") // the module may be built in or missing
-	const ask = "table bridge sauh-asks {\n\tchain c {\n\t\ttype filter hook prerouting priority 10;\n\t\t%s\n\t}\n}\n"
-	if err := nft(ctx, fmt.Sprintf(ask, "accept"), "-c"); err != nil {
+	const probe = "table bridge sauh-asks {\n\tchain c {\n\t\ttype filter hook prerouting priority 10;\n\t\t%s\n\t}\n}\n"
+	if err := nft(ctx, fmt.Sprintf(probe, "accept"), "-c"); err != nil {
 		return 0, err
 	}
-	if nft(ctx, fmt.Sprintf(ask, "ct state new accept"), "-c") == nil {
+	if nft(ctx, fmt.Sprintf(probe, "ct state new accept"), "-c") == nil {
 		return firewall.InBridge, nil
 	}
 	if _, err := os.Stat(bridgeSettings + "bridge-nf-call-iptables"); err != nil {

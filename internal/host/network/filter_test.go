@@ -270,7 +270,7 @@ func TestConnectionsSurviveIncomingMigration(t *testing.T) {
 func TestConnectionsInVLANAreTracked(t *testing.T) {
 	r := newLab(t)
 	for _, tap := range []string{"tap100i0", "eth9"} {
-		must(t, setGate(link(t, tap), Tap{Name: tap, Tag: 5}))
+		must(t, setTapFilter(link(t, tap), Tap{Name: tap, Tag: 5}))
 	}
 	const on = "[OPTIONS]\nenable: 1\n"
 	must(t, r.filter.Set(t.Context(), parsed(t, firewall.OfCluster, on), []firewall.Guest{{

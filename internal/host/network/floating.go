@@ -13,7 +13,7 @@ import (
 )
 
 // A floating address moves between nodes. It is a deprecated host address without a route, so the kernel never chooses
-// it as a source, and it has a lifetime. These properties also tell it from the node's own addresses.
+// it as a source, and it has a lifetime. These properties also distinguish it from the node's own addresses.
 const floatingFlags = unix.IFA_F_DEPRECATED | unix.IFA_F_NOPREFIXROUTE
 
 func isFloating(a netlink.Addr) bool {
@@ -96,7 +96,7 @@ func FindNeighbor(ctx context.Context, iface string, addr netip.Addr) (net.Hardw
 	if addr.Is4() {
 		entry.Family = netlink.FAMILY_V4
 	}
-	_ = netlink.NeighDel(&entry) // an old entry proves nothing, and there may be none
+	_ = netlink.NeighDel(&entry) // a cached entry may be outdated; the error means that there is none
 	entry.Flags = unix.NTF_USE   // which makes the kernel resolve it
 	if err := netlink.NeighSet(&entry); err != nil {
 		return nil, fmt.Errorf("look for %s on %s: %w", addr, iface, err)

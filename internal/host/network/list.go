@@ -17,7 +17,7 @@ import (
 // Interface is one of the node's own interfaces, which excludes the loopback and those of guests.
 type Interface struct {
 	Name string
-	Kind string // "eth", "bridge", "bond" or "vlan"; from [WithTunnels] also "unknown"
+	Kind string // "eth", "bridge", "bond" or "vlan"; from [AllInterfaces] also "unknown"
 	Up   bool
 	MTU  int
 	// Addresses are the static and DHCP addresses. Leased is set if one came from DHCP.
@@ -27,7 +27,7 @@ type Interface struct {
 	Gateways []netip.Addr
 	// Ports are the interfaces of a bridge or a bond.
 	Ports []string
-	// Filters is set for a VLAN-aware bridge.
+	// VLANAware is set for a bridge with VLAN filtering.
 	Filters bool
 	// Tag and Parent are set for a VLAN interface.
 	Tag    int
@@ -44,7 +44,7 @@ func Interfaces(ctx context.Context) ([]Interface, error) {
 
 const unknownKind = "unknown"
 
-// WithTunnels is [Interfaces] plus those of other kinds, such as dummy, VXLAN and WireGuard interfaces.
+// AllInterfaces is [Interfaces] plus those of other kinds, such as dummy, VXLAN and WireGuard interfaces.
 func WithTunnels(ctx context.Context) ([]Interface, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
@@ -78,7 +78,7 @@ func WithTunnels(ctx context.Context) ([]Interface, error) {
 	return list, ctx.Err()
 }
 
-// OfGuestNetwork reports whether an interface belongs to a guest network.
+// BelongsToGuestNetwork reports whether an interface is part of a guest network (SDN).
 func OfGuestNetwork(l netlink.Link) bool { return sdn.IsDevice(l.Attrs().Name, l.Attrs().Alias) }
 
 // describe returns nil for an interface that is not the node's own.

@@ -293,7 +293,7 @@ func TestKeepMultipathWithdrawsAnAddressWhileItsLinkIsDown(t *testing.T) {
 	now := time.Now()
 	follow := func(want ...string) (settles bool) {
 		t.Helper()
-		settled := followCarriers(t.Context(), links, now, slog.New(slog.DiscardHandler))
+		announceDue := followCarriers(t.Context(), links, now, slog.New(slog.DiscardHandler))
 		got := map[string]bool{}
 		for _, e := range endpoints(t) {
 			got[e] = true
@@ -305,7 +305,7 @@ func TestKeepMultipathWithdrawsAnAddressWhileItsLinkIsDown(t *testing.T) {
 		if d := cmp.Diff(wanted, got); d != "" {
 			t.Errorf("endpoints (-want +got):\n%s", d)
 		}
-		return settled != nil
+		return announceDue != nil
 	}
 	down := func(name string) { must(t, netlink.LinkSetDown(link(t, name))) }
 	up := func(name string) { must(t, netlink.LinkSetUp(link(t, name))) }
@@ -316,7 +316,7 @@ func TestKeepMultipathWithdrawsAnAddressWhileItsLinkIsDown(t *testing.T) {
 	if !follow(second) {
 		t.Error("no recheck is scheduled for a link that has returned")
 	}
-	now = now.Add(linkSettle)
+	now = now.Add(linkUpDelay)
 	follow(first, second)
 
 	// The last path stays, whichever network returns first, until the other one is used again.
@@ -328,9 +328,9 @@ func TestKeepMultipathWithdrawsAnAddressWhileItsLinkIsDown(t *testing.T) {
 	follow(first, second)
 	follow(first)
 	up(far2)
-	now = now.Add(linkSettle)
+	now = now.Add(linkUpDelay)
 	follow(first)
-	now = now.Add(linkSettle)
+	now = now.Add(linkUpDelay)
 	follow(first, second)
 	must(t, netlink.LinkDel(link(t, "e1")))
 	follow(second)

@@ -21,7 +21,7 @@ type nicIDs struct {
 	byIdentity map[string]firewall.NICID // nil until they were read from the kernel
 }
 
-// load reads the IDs that an earlier agent installed.
+// load reads the IDs from the rules that were installed before the agent restarted.
 func (n *nicIDs) load(ctx context.Context) error {
 	if n.byIdentity != nil {
 		return nil

@@ -14,10 +14,10 @@ import (
 // was gone for a moment. It then stalls when the remaining network fails.
 
 const (
-	// pathCheck is how often a connection's paths are counted.
-	pathCheck = 3 * time.Second
-	// maxPathCheck is that interval for a connection that stays on one path, as it always does with some peers.
-	maxPathCheck = 10 * pathCheck
+	// pathCheckInterval is how often a connection's paths are counted.
+	pathCheckInterval = 3 * time.Second
+	// maxPathCheckInterval is that interval for a connection that stays on one path, as it always does with some peers.
+	maxPathCheckInterval = 10 * pathCheckInterval
 	// pathWait is how long a new connection may take to get its second path.
 	pathWait = time.Second
 	// trialTimeout bounds a trial connection, including pathWait.
@@ -65,15 +65,15 @@ func (d Redialer) DialContext(ctx context.Context, network, addr string) (net.Co
 }
 
 func (d Redialer) watch(ctx context.Context, conn *watchedConn, addr string) {
-	for delay := pathCheck; wait.Sleep(ctx, delay); {
+	for delay := pathCheckInterval; wait.Sleep(ctx, delay); {
 		if d.paths(conn.Conn) > 1 {
-			delay = pathCheck
+			delay = pathCheckInterval
 			continue
 		}
 		if d.getsTwoPaths(ctx, addr) && d.paths(conn.Conn) < 2 {
 			d.Replace(conn)
 		}
-		delay = min(2*delay, maxPathCheck)
+		delay = min(2*delay, maxPathCheckInterval)
 	}
 }
 

@@ -48,7 +48,7 @@ func TestAConnectionIsReplacedOnlyWhenANewOneGetsASecondPath(t *testing.T) {
 		}
 
 		networks.Store(2)
-		<-time.After(maxPathCheck + trialTimeout)
+		<-time.After(maxPathCheckInterval + trialTimeout)
 		if replaced.Load() != 1 {
 			t.Errorf("with two networks again: replaced %d times", replaced.Load())
 		}

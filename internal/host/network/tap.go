@@ -73,11 +73,11 @@ func join(tap, bridge netlink.Link, t Tap) error {
 			return err
 		}
 	}
-	gated := t
+	filtered := t
 	if vlanAware(bridge) {
-		gated.Tag, gated.Trunks = 0, nil
+		filtered.Tag, filtered.Trunks = 0, nil
 	}
-	if err := setGate(tap, gated); err != nil {
+	if err := setTapFilter(tap, filtered); err != nil {
 		return err
 	}
 	if !bridged {
@@ -137,7 +137,8 @@ func addTap(t Tap) error {
 	if err != nil {
 		return err
 	}
-	// The tap's MAC address must differ from the guest's. A high one does not become the bridge's.
+	// The tap's MAC address must differ from the guest's. It is high because a bridge adopts the lowest address of its
+	// ports.
 	return netlink.LinkSetHardwareAddr(link, randomHardwareAddr(0xfe))
 }
 

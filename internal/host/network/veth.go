@@ -36,7 +36,7 @@ func CreateVeth(ctx context.Context, v Veth) error {
 		return err
 	}
 	attrs := netlink.NewLinkAttrs()
-	// A high address does not become the bridge's.
+	// The MAC address is high because a bridge adopts the lowest address of its ports.
 	attrs.Name, attrs.MTU, attrs.HardwareAddr = v.Port.Name, v.Port.MTU, randomHardwareAddr(0xfe)
 	pair := netlink.NewVeth(attrs)
 	pair.PeerName = v.Peer

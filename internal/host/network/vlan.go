@@ -17,22 +17,22 @@ const maxVLAN = 4094
 // portVLAN is a range of VLANs on a port of a VLAN-aware bridge.
 type portVLAN struct {
 	Range
-	// own marks the port's untagged VLAN (PVID).
-	own bool
+	// untagged marks the port's untagged VLAN (PVID).
+	untagged bool
 }
 
 // portVLANs returns a NIC's VLANs: its untagged one, which is its tag or else VLAN 1, and its trunks. Without a tag or
 // trunks, all VLANs pass.
 func portVLANs(t Tap) []portVLAN {
-	own := max(1, t.Tag)
-	out := []portVLAN{{Range{own, own}, true}}
+	pvid := max(1, t.Tag)
+	out := []portVLAN{{Range{pvid, pvid}, true}}
 	trunks := t.Trunks
 	if t.Tag == 0 && trunks == nil {
 		trunks = []Range{{2, maxVLAN}}
 	}
 	for _, r := range trunks {
 		// Exclude the untagged VLAN from the tagged ranges.
-		for _, part := range []Range{{r.First, min(r.Last, own-1)}, {max(r.First, own+1), min(r.Last, maxVLAN)}} {
+		for _, part := range []Range{{r.First, min(r.Last, pvid-1)}, {max(r.First, pvid+1), min(r.Last, maxVLAN)}} {
 			if part.First <= part.Last {
 				out = append(out, portVLAN{part, false})
 			}
@@ -50,7 +50,7 @@ func setPortVLANs(port netlink.Link, t Tap) error {
 	for _, v := range portVLANs(t) {
 		var err error
 		if v.First == v.Last { // the kernel refuses a range of one VLAN, and any range as the PVID
-			err = netlink.BridgeVlanAdd(port, uint16(v.First), v.own, v.own, false, false)
+			err = netlink.BridgeVlanAdd(port, uint16(v.First), v.untagged, v.untagged, false, false)
 		} else {
 			err = netlink.BridgeVlanAddRange(port, uint16(v.First), uint16(v.Last), false, false, false, false)
 		}

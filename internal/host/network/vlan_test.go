@@ -181,7 +181,7 @@ func TestPortVLANsMatchNIC(t *testing.T) {
 	}
 }
 
-// This needs a kernel with VLAN-aware bridges. Without one, the gate has the same effect.
+// This needs a kernel with VLAN-aware bridges. Without one, the tap filter has the same effect.
 func TestVLANAwareBridgeSeparatesVLANs(t *testing.T) {
 	inNamespace(t)
 	addBridge(t)

@@ -1,6 +1,6 @@
-// Package rados is a shortcut for the few `ceph` commands that a recovery waits for. That program spends most of its
-// time on starting and on downloading the syntax of all commands; Ceph's Python binding, on which it is built, starts
-// much faster. This package is no client library and reports no errors: when the shortcut fails, the caller
+// Package rados is a shortcut for the few `ceph` commands that an HA recovery waits for. That program spends most of
+// its time on starting and on downloading the syntax of all commands; Ceph's Python binding, on which it is built,
+// starts much faster. This package is not a client library and reports no errors: when the shortcut fails, the caller
 // runs `ceph`, which explains why. Only idempotent commands may be listed in [commands].
 package rados
 

@@ -21,7 +21,7 @@ func (c Cgroup) Frozen() (bool, error) {
 	if frozen, err := c.event("frozen"); frozen || err != nil {
 		return frozen, err
 	}
-	if ordered, err := c.freezeOrdered(); !ordered || err != nil {
+	if requested, err := c.freezeRequested(); !requested || err != nil {
 		return false, err
 	}
 	threads, err := c.threads()
@@ -33,13 +33,13 @@ func (c Cgroup) Frozen() (bool, error) {
 	return err == nil && slices.Equal(threads, again), err
 }
 
-// freezeOrdered reports whether Freeze was called on c itself, and not only on a cgroup above it.
-func (c Cgroup) freezeOrdered() (bool, error) {
-	ordered, err := os.ReadFile(filepath.Join(string(c), "cgroup.freeze"))
+// freezeRequested reports whether Freeze was called on c itself, and not only on a cgroup above it.
+func (c Cgroup) freezeRequested() (bool, error) {
+	requested, err := os.ReadFile(filepath.Join(string(c), "cgroup.freeze"))
 	if err != nil {
 		return false, fmt.Errorf("read freezer state of cgroup %s: %w", c, cgroupGone(err))
 	}
-	return bytes.HasPrefix(ordered, []byte("1")), nil
+	return bytes.HasPrefix(requested, []byte("1")), nil
 }
 
 // threads lists the ids of the threads in the cgroup and below it, sorted.

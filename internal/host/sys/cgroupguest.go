@@ -8,7 +8,8 @@ import (
 	"strconv"
 )
 
-// DiskCgroup is the child of a container's cgroup that holds its storage daemon and volume server, and nothing else.
+// DiskCgroup is the child of a container's cgroup that holds its qemu-storage-daemon and volume server, and nothing
+// else.
 const DiskCgroup = "disk"
 
 // Child returns the cgroup with the given name below c. It need not exist.
@@ -22,8 +23,9 @@ func (c Cgroup) HasDiskCgroup() bool {
 
 // GuestFrozen reports whether the guest in c runs no user code and cannot write to its disks.
 //
-// For a VM, that is [Cgroup.Frozen]. A container's threads can wait in the kernel for its frozen storage daemon, and
-// then never count as frozen. So for a container, the freeze must be ordered for c and confirmed for [DiskCgroup].
+// For a VM, that is [Cgroup.Frozen]. A container's threads can wait in the kernel for its frozen qemu-storage-daemon,
+// and then never count as frozen. So for a container, the freeze must be requested for c and confirmed for
+// [DiskCgroup].
 func (c Cgroup) GuestFrozen() (bool, error) {
 	frozen, err := c.Child(DiskCgroup).Frozen()
 	if errors.Is(err, fs.ErrNotExist) {
@@ -32,7 +34,7 @@ func (c Cgroup) GuestFrozen() (bool, error) {
 	if !frozen || err != nil {
 		return false, err
 	}
-	return c.freezeOrdered()
+	return c.freezeRequested()
 }
 
 // LimitDescendants sets how many cgroups may exist below c.

@@ -45,7 +45,7 @@ func (p *PidFD) DiscardUnsentOnExit(pid int) error {
 func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) error) error {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	entries, err := os.ReadDir(dir)
-	if hiddenByExit(pid, err) {
+	if deniedBecauseExiting(pid, err) {
 		return nil
 	} else if err != nil {
 		return fmt.Errorf("list connections of process %d: %w", pid, err)
@@ -69,15 +69,16 @@ func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) err
 		closed := raw.Control(func(fd uintptr) { failed = withConnection(int(fd), number, do) })
 		errs = append(errs, closed, failed)
 	}
-	if err := errors.Join(errs...); err != nil && !hiddenByExit(pid, err) {
+	if err := errors.Join(errs...); err != nil && !deniedBecauseExiting(pid, err) {
 		return fmt.Errorf("modify connections of process %d: %w", pid, err)
 	}
 	return nil
 }
 
-// hiddenByExit reports whether err is a permission error for a process that has begun to exit. The kernel then gives
-// its entries in /proc to root, well before its pidfd reports the end. Root cannot reach its sockets either.
-func hiddenByExit(pid int, err error) bool {
+// deniedBecauseExiting reports whether err is a permission error for a process that has begun to exit. The kernel then
+// makes root the owner of its entries in /proc, well before its pidfd reports the exit. Root cannot reach its sockets
+// either.
+func deniedBecauseExiting(pid int, err error) bool {
 	return errors.Is(err, fs.ErrPermission) && exiting(pid)
 }
 

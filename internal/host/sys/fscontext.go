@@ -98,7 +98,7 @@ func kernelMessages(fd int) string {
 // closed. It returns unix.EWOULDBLOCK if another caller holds it. If something is already mounted there, it returns
 // unix.EXDEV without accessing that file system, which may hang.
 func HoldMountPoint(path string) (*os.File, error) {
-	f, err := openBelow(path)
+	f, err := openUnmounted(path)
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func HoldMountPoint(path string) (*os.File, error) {
 		f.Close()
 		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}
-	again, err := openBelow(path) // the previous holder may have mounted
+	again, err := openUnmounted(path) // the previous holder may have mounted
 	if err != nil {
 		f.Close()
 		return nil, err
@@ -115,8 +115,8 @@ func HoldMountPoint(path string) (*os.File, error) {
 	return f, nil
 }
 
-// openBelow opens a directory unless something is mounted on it.
-func openBelow(path string) (*os.File, error) {
+// openUnmounted opens a directory unless something is mounted on it.
+func openUnmounted(path string) (*os.File, error) {
 	parent, err := os.OpenFile(filepath.Dir(path), unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return nil, err

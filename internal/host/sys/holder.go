@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// StartHolder starts argv, program first, in a session of its own with file as its descriptor
-// 3 and this process's standard error. The caller waits for it.
+// StartHolder starts a process that keeps file open independently of this one. It runs argv in a session of its own,
+// with file as its descriptor 3 and this process's standard error. The caller waits for it.
 func StartHolder(argv []string, file *os.File) (*os.Process, error) {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {

@@ -31,7 +31,7 @@ func ProcessIO(pid int) (total int64, err error) {
 		return 0, err
 	}
 	defer func() { _ = p.Close() }()
-	// The counters above miss send(2) and recv(2). Without ptrace permission, they are all there is.
+	// The counters above miss send(2) and recv(2). Without ptrace permission, the TCP counters are left out.
 	_ = p.eachConnection(pid, func(fd int, _ netip.AddrPort) error {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 			total += int64(info.Bytes_acked + info.Bytes_received)

@@ -21,7 +21,7 @@ func systemPaths() []string {
 	}
 }
 
-// StartWithin starts a program that can open only the given files and directories, and the system's common ones.
+// StartWithLandlock starts a program that can open only the given files and directories, and the system's common ones.
 // Missing paths are skipped. It returns errors.ErrUnsupported, and starts nothing, if the kernel lacks Landlock
 // (optional since Linux 5.13).
 func StartWithin(cmd *exec.Cmd, paths ...string) error {

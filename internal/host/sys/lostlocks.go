@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// HasLostLocks reports whether a process can no longer read a file on NFS, although a new descriptor can. Linux fails
-// all I/O on a descriptor for good once the server has dropped its locks, which a server may do when a client is silent
-// for longer than its lease. The call blocks while that file's server does not respond.
+// HasLostLocks reports whether a process can no longer read a file on NFS, although a new descriptor can. Linux
+// permanently fails all I/O on a descriptor once the server has dropped its locks, which a server may do when a client
+// is unreachable for longer than its NFS lease. The call blocks while that file's server does not respond.
 func HasLostLocks(pid int, path string) bool {
 	var fs unix.Statfs_t
 	path, err := filepath.EvalSymlinks(path)
@@ -44,8 +44,8 @@ func HasLostLocks(pid int, path string) bool {
 	return false
 }
 
-// onlyOldFails alternates between the two reads, so that a server with intermittent errors is not mistaken for lost
-// locks.
+// onlyOldFails reports whether reads through the old descriptor always fail while those through a fresh one succeed. It
+// alternates between them, so that a server with intermittent errors is not mistaken for lost locks.
 func onlyOldFails(old, fresh func() error) bool {
 	const rounds = 16
 	for range rounds {

@@ -80,14 +80,14 @@ func (c Confinement) filter() filter {
 	clone.load(dataArgument0)
 	clone.when(unix.BPF_JSET, namespaces, refuse(unix.EPERM))
 	clone.end(allow)
-	f.only(unix.SYS_CLONE, clone)
-	f.only(unix.SYS_SOCKET, c.sockets())
+	f.forSyscall(unix.SYS_CLONE, clone)
+	f.forSyscall(unix.SYS_SOCKET, c.sockets())
 	f.end(allow)
 	return f
 }
 
-// only lets inner decide on one system call.
-func (f *filter) only(number uint32, inner filter) {
+// forSyscall emits code that runs inner for the system call with the given number.
+func (f *filter) forSyscall(number uint32, inner filter) {
 	*f = append(*f, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_K | unix.BPF_JEQ, K: number, Jf: uint8(len(inner))})
 	*f = append(*f, inner...)
 }

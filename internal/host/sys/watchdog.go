@@ -101,8 +101,8 @@ func (w *Watchdog) setUp() error {
 	return nil
 }
 
-// CardReset reports whether the device says that it caused the last reboot. false proves nothing: softdog and many
-// other drivers do not record it.
+// CausedLastReboot reports whether the device says that it reset the machine (WDIOF_CARDRESET). false is inconclusive:
+// softdog and many other drivers do not record it.
 func (w *Watchdog) CardReset() bool { return w.reset }
 
 // Identity returns the driver's name for the device.

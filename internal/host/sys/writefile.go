@@ -28,7 +28,7 @@ func writeFile(file string, data []byte, mode os.FileMode) error {
 		err = os.Rename(f.Name(), file)
 	}
 	if err != nil {
-		_ = os.Remove(f.Name()) // the error above is the one that counts
+		_ = os.Remove(f.Name()) // the first error is the one to report
 		return fmt.Errorf("write %s: %w", file, err)
 	}
 	return syncDir(dir)

@@ -8,7 +8,7 @@ import (
 	"os"
 )
 
-// Config configures the process of one end.
+// Config configures the process at one end of the tunnel.
 type Config struct {
 	Key []byte `json:"key"`
 	// Addresses are passed to [Connect]. Without any, the end listens.

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// Timeout is how long an end waits for a working network before it gives up the stream.
+// Timeout is how long one end of the tunnel waits for a working network before it gives up the stream.
 const Timeout = time.Minute
 
 const (
@@ -65,14 +65,14 @@ func connect(ctx context.Context, local io.ReadWriteCloser, key []byte, dial dia
 	if err != nil {
 		return err
 	}
-	h := stallTimer{session: s}
+	stall := stallTimer{session: s}
 	for first := 0; ; {
 		began := time.Now()
 		conn, err := handshake(ctx, func(ctx context.Context) (net.Conn, error) {
 			return dial(ctx, first)
 		}, func(c net.Conn) *tls.Conn { return tls.Client(c, config) })
 		if err == nil {
-			if err = s.carry(conn); !h.progressed(time.Since(began)) {
+			if err = s.run(conn); !stall.progressed(time.Since(began)) {
 				first++ // it connected but carried nothing, so try another network
 			}
 		}
@@ -82,7 +82,7 @@ func connect(ctx context.Context, local io.ReadWriteCloser, key []byte, dial dia
 		if !wait.Sleep(ctx, retryDelay) {
 			return context.Cause(ctx)
 		}
-		if errors.Is(err, errGone) || h.expired(time.Since(began)) {
+		if errors.Is(err, errGone) || stall.expired(time.Since(began)) {
 			return fmt.Errorf("%w: %w", ErrLost, err)
 		}
 	}
@@ -99,20 +99,20 @@ type stallTimer struct {
 const stableAfter = 5 * time.Second
 
 // progressed reports whether the current or last connection, which has lasted for the given time, was working.
-func (h *stallTimer) progressed(lasted time.Duration) bool {
-	now := h.progress()
-	moved := now != h.frames || lasted >= stableAfter
-	if h.frames = now; moved {
-		h.stalled = 0
+func (stall *stallTimer) progressed(lasted time.Duration) bool {
+	now := stall.progress()
+	moved := now != stall.frames || lasted >= stableAfter
+	if stall.frames = now; moved {
+		stall.stalled = 0
 	}
 	return moved
 }
 
 // expired adds time without a connection, and reports whether Timeout is reached. Each step is capped, so that time in
 // which this process was frozen does not count.
-func (h *stallTimer) expired(d time.Duration) bool {
-	h.stalled += min(d, connectTimeout+retryDelay)
-	return h.stalled >= Timeout
+func (stall *stallTimer) expired(d time.Duration) bool {
+	stall.stalled += min(d, connectTimeout+retryDelay)
+	return stall.stalled >= Timeout
 }
 
 // handshake opens a connection to a peer that has the key.
@@ -151,31 +151,31 @@ func Accept(ctx context.Context, local io.ReadWriteCloser, key []byte, listeners
 	}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	h := stallTimer{session: s}
+	stall := stallTimer{session: s}
 	var current *tls.Conn
 	var began time.Time
-	var over chan error // the result of current
+	var result chan error // the result of current
 	for {
 		select {
 		case conn := <-conns:
 			if current != nil {
 				_ = current.NetConn().Close()
-				if <-over == nil {
+				if <-result == nil {
 					return nil
 				}
 			}
-			current, began, over = conn, time.Now(), make(chan error, 1)
-			go func() { over <- s.carry(conn) }()
-		case err := <-over:
+			current, began, result = conn, time.Now(), make(chan error, 1)
+			go func() { result <- s.run(conn) }()
+		case err := <-result:
 			if err == nil {
 				return nil
 			}
-			current, over = nil, nil
+			current, result = nil, nil
 		case <-tick.C: // a frozen process gets only one of the missed ticks
-			if current != nil && h.progressed(time.Since(began)) {
+			if current != nil && stall.progressed(time.Since(began)) {
 				continue
 			}
-			if h.expired(time.Second) {
+			if stall.expired(time.Second) {
 				return ErrLost
 			}
 		case <-ctx.Done():

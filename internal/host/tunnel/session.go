@@ -49,8 +49,8 @@ type session struct {
 func newSession(local io.ReadWriteCloser) *session {
 	s := &session{local: local}
 	s.change.L = &s.mu
-	s.copying.Go(s.collect)
-	s.copying.Go(s.deliver)
+	s.copying.Go(s.readLocal)
+	s.copying.Go(s.writeLocal)
 	return s
 }
 
@@ -82,8 +82,8 @@ func (s *session) progress() uint64 {
 	return s.acked + s.received
 }
 
-// collect queues the local process's output until EOF.
-func (s *session) collect() {
+// readLocal queues the local process's output until EOF.
+func (s *session) readLocal() {
 	buf := make([]byte, maxFrame)
 	for {
 		s.mu.Lock()
@@ -111,8 +111,8 @@ func (s *session) collect() {
 	}
 }
 
-// deliver writes received frames to the local process. Once that has stopped reading, they are discarded.
-func (s *session) deliver() {
+// writeLocal writes received frames to the local process. Once that has stopped reading, they are discarded.
+func (s *session) writeLocal() {
 	gone := false
 	for {
 		s.mu.Lock()
@@ -143,10 +143,10 @@ func (s *session) deliver() {
 	}
 }
 
-// carry runs the session over one connection until that breaks. It returns nil if the stream is finished. Calls must
-// not overlap.
-func (s *session) carry(conn *tls.Conn) error {
-	if err := s.greet(conn); err != nil {
+// run runs the session over one connection until that breaks. It returns nil if the stream is finished. Calls must not
+// overlap.
+func (s *session) run(conn *tls.Conn) error {
+	if err := s.resume(conn); err != nil {
 		_ = conn.Close()
 		return fmt.Errorf("tunnel: start session: %w", err)
 	}
@@ -170,8 +170,8 @@ func (s *session) carry(conn *tls.Conn) error {
 	return fmt.Errorf("tunnel: %w", err)
 }
 
-// greet exchanges the numbers of received frames, and resumes sending after those that the other end has.
-func (s *session) greet(conn *tls.Conn) error {
+// resume exchanges the numbers of received frames, and resumes sending after those that the other end has.
+func (s *session) resume(conn *tls.Conn) error {
 	s.mu.Lock()
 	mine := binary.BigEndian.AppendUint64(nil, s.received)
 	s.mu.Unlock()
@@ -197,33 +197,33 @@ func (s *session) greet(conn *tls.Conn) error {
 // link is a session on one connection.
 type link struct {
 	*session
-	conn     *tls.Conn
-	broken   bool   // guarded by mu
-	reported uint64 // the last number of delivered frames that was reported to the other end
-	due      bool   // a keepalive is due; guarded by mu
+	conn         *tls.Conn
+	broken       bool   // guarded by mu
+	reported     uint64 // the last number of delivered frames that was reported to the other end
+	keepaliveDue bool   // guarded by mu
 }
 
-// A header precedes each frame. It holds the frame's length, or idle if there is no frame, and the number of frames
-// delivered to the sender's process.
+// A header precedes each frame. It holds the frame's length, or noFrame, and the number of frames delivered to the
+// sender's process.
 const (
 	headerSize = 12
-	idle       = 1<<32 - 1
+	noFrame    = 1<<32 - 1
 )
 
 var errProtocol = errors.New("protocol violation by the peer")
 
 // send writes frames and acknowledgements until the connection breaks or the stream is finished.
 func (l *link) send() error {
-	pulse := time.AfterFunc(keepaliveInterval, l.wake)
-	defer pulse.Stop()
+	keepalive := time.AfterFunc(keepaliveInterval, l.wake)
+	defer keepalive.Stop()
 	w := bufio.NewWriterSize(l.conn, headerSize+maxFrame)
 	for {
-		pulse.Reset(keepaliveInterval)
+		keepalive.Reset(keepaliveInterval)
 		frame, have, last, ok := l.next()
 		if !ok {
 			return nil
 		}
-		size := uint32(idle)
+		size := uint32(noFrame)
 		if have {
 			size = uint32(len(frame))
 		}
@@ -247,7 +247,7 @@ func (l *link) send() error {
 func (l *link) wake() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.due = true
+	l.keepaliveDue = true
 	l.change.Broadcast()
 }
 
@@ -262,8 +262,8 @@ func (l *link) next() (frame []byte, have, last, ok bool) {
 		switch {
 		case l.broken:
 			return nil, false, false, false
-		case have || l.due || delivered >= l.reported+window/4 || l.finishedLocked():
-			l.reported, l.due = delivered, false
+		case have || l.keepaliveDue || delivered >= l.reported+window/4 || l.finishedLocked():
+			l.reported, l.keepaliveDue = delivered, false
 			if have {
 				frame = l.out[l.sent-l.acked]
 				l.sent++
@@ -284,11 +284,11 @@ func (l *link) receive() error {
 			return err
 		}
 		size, acked := binary.BigEndian.Uint32(header), binary.BigEndian.Uint64(header[4:])
-		if size != idle && size > maxFrame {
+		if size != noFrame && size > maxFrame {
 			return errProtocol
 		}
 		var frame []byte
-		if size != idle {
+		if size != noFrame {
 			frame = make([]byte, size)
 		}
 		if _, err := io.ReadFull(r, frame); err != nil {

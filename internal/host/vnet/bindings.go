@@ -9,10 +9,11 @@ import (
 
 const bindingTable = "sauh-net-bindings"
 
-// ErrNotBound means that a guest that is connected now could use the addresses of others.
+// ErrNotBound means that the bindings are not in force, so that a guest could spoof the addresses of others.
 var ErrNotBound = errors.New("bind NICs to their addresses")
 
-// Binding limits what a guest sends through one port of a bridge. The port need not exist yet.
+// Binding is an anti-spoofing rule: it limits what a guest sends through one port of a bridge. The port need not exist
+// yet.
 type Binding struct {
 	Port string
 	// MACs and Addresses are the sources that the guest may use. Without MACs, it can send nothing.

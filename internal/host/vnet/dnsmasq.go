@@ -34,7 +34,7 @@ func (s server) path(name string) string { return filepath.Join(s.dir, name) }
 
 func (s server) argument() string { return "--conf-file=" + s.path("dnsmasq.conf") }
 
-// removeServers stops the servers that spec lacks.
+// removeServers stops the servers of networks that are no longer in spec.
 func (h *Host) removeServers(ctx context.Context, spec Spec) error {
 	entries, err := os.ReadDir(h.Dir)
 	for _, e := range entries {
@@ -51,8 +51,8 @@ func (h *Host) removeServers(ctx context.Context, spec Spec) error {
 	return err
 }
 
-// allowServers raises the limit of inotify instances, which is 128 by default, because each dnsmasq takes one.
-func allowServers(count int) {
+// raiseInotifyLimit raises the limit of inotify instances, which is 128 by default, because each dnsmasq takes one.
+func raiseInotifyLimit(count int) {
 	const file, forOthers = "/proc/sys/fs/inotify/max_user_instances", 112
 	text, _ := os.ReadFile(file)
 	if limit, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && limit < count+forOthers {
@@ -78,7 +78,7 @@ func (s server) ensure(ctx context.Context, n Network, mtu int) error {
 		}
 	}
 	conf := s.configuration(n, mtu, device.Index)
-	served, reassigned := extend(s.read("served"), leases)
+	served, reassigned := mergeLeases(s.read("served"), leases)
 	if reassigned || !slices.Equal(s.read("dnsmasq.conf"), conf) {
 		if err := s.stop(ctx); err != nil {
 			return err
@@ -101,9 +101,9 @@ func (s server) ensure(ctx context.Context, n Network, mtu int) error {
 	return s.start(ctx)
 }
 
-// extend adds leases to those that a server has had. It reports whether an address has gone to another MAC address:
-// dnsmasq would keep it for the first one until the lease time is over, unless it is restarted.
-func extend(served, leases []string) (_ []string, reassigned bool) {
+// mergeLeases adds leases to those that a server has served since its start. It reports whether an address has gone to
+// another MAC address: dnsmasq would keep it for the first one until the lease time is over, unless it is restarted.
+func mergeLeases(served, leases []string) (_ []string, reassigned bool) {
 	owners := map[string]string{}
 	for _, line := range served {
 		mac, address, _ := strings.Cut(line, ",")
@@ -130,7 +130,7 @@ func (s server) configuration(n Network, mtu, device int) []string {
 		"dhcp-authoritative", "dhcp-ignore-clid", "dhcp-ignore-names", "no-ping", "quiet-dhcp",
 		"dhcp-option-force=option:mtu," + strconv.Itoa(mtu),
 	}
-	if len(translated(n)) == 0 {
+	if len(natSubnets(n)) == 0 {
 		lines = append(lines, "no-resolv")
 	}
 	for i, subnet := range n.Routed() {

@@ -17,8 +17,8 @@ import (
 // A node has two interfaces in a routed network. The gateway has the same addresses on every node, so a guest finds it
 // wherever it runs. The other has addresses specific to this node, so that guests on other nodes can reply to it.
 //
-// Both are ports of the bridge, not the bridge itself. To a guest's firewall they are then like any other machine, and
-// it does not matter that a request enters by one and the reply leaves by the other.
+// Both are ports of the bridge, not the bridge itself. A guest's firewall then treats them like any other machine, and
+// it does not matter that a request enters through one and the reply leaves through the other.
 
 func gatewayMAC(n Network) net.HardwareAddr { return stableMAC("gateway", n.Name) }
 
@@ -43,7 +43,7 @@ func ensureGateway(node string, n Network, bridge netlink.Link, mtu int) error {
 	}
 	attrs := attributes(sdn.GatewayDevice+n.Name, mtu)
 	attrs.HardwareAddr = gatewayMAC(n)
-	// The routes by the node's own address are preferred.
+	// The higher metric makes the kernel prefer the routes through the node's own interface.
 	if err := attach(n, attrs, sdn.GatewayPort+n.Name, bridge, gateways, 20); err != nil || len(n.Own) == 0 {
 		return err
 	}
@@ -72,7 +72,7 @@ func attach(
 			LinkIndex: peer.Attrs().Index, Family: unix.AF_BRIDGE, Flags: netlink.NTF_MASTER | netlink.NTF_STICKY,
 			State: netlink.NUD_NOARP, HardwareAddr: attrs.HardwareAddr,
 		}),
-		setting("ipv4", attrs.Name, "rp_filter", "2"), setting("ipv4", attrs.Name, "forwarding", "1"),
+		setSysctl("ipv4", attrs.Name, "rp_filter", "2"), setSysctl("ipv4", attrs.Name, "forwarding", "1"),
 		setAddresses(link, addresses, metric), forgetNeighbors(link, n.Guests),
 	)
 	if err != nil {

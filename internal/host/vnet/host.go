@@ -26,7 +26,7 @@ type Spec struct {
 	Networks []Network
 	Forwards []Forward
 	Bindings []Binding
-	// Closed are the addresses that guests never reach by NAT.
+	// Blocked are the addresses that guests can never reach through NAT.
 	Closed []netip.Addr
 	// Private are networks that guests reach only where a subnet allows it. The node's own are added to them.
 	Private []netip.Prefix
@@ -40,9 +40,11 @@ type Spec struct {
 type Network struct {
 	sdn.Network
 
-	// Endpoints are the ends of the tunnel, including this node's. Senders are all addresses that they may send from.
+	// Endpoints are the nodes' VXLAN endpoints, including this node's. Senders are all addresses from which those nodes
+	// may send.
 	Endpoints, Senders []netip.Addr
-	// Own has this node's address in each routed subnet of a tunnel, and Others have the other nodes'.
+	// NodeAddresses has this node's address in each routed subnet of a VXLAN network, and OtherNodeAddresses has those
+	// of the other nodes.
 	Own, Others []netip.Addr
 	Guests      []Guest
 }
@@ -71,9 +73,9 @@ type Host struct {
 	rules, handover, bindings network.Table
 }
 
-// Set makes the node follow spec, and removes what an earlier call built beyond it. It is idempotent. The result says,
-// by network, what does not work; one network's problem does not affect the others. While the
-// bindings are not in force, each problem is an [ErrNotBound].
+// Set applies spec to the node, and removes what earlier calls built that spec no longer has. It is idempotent. It
+// returns the errors by network name; one network's error does not affect the others. If the bindings cannot be
+// applied, each error is an [ErrNotBound].
 func (h *Host) Set(ctx context.Context, spec Spec) map[string]error {
 	if _, err := os.Stat(h.Dir); len(spec.Networks) == 0 && errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -115,7 +117,7 @@ func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) er
 	if err := startRouting(routing); err != nil {
 		return err
 	}
-	allowServers(len(spec.Networks))
+	raiseInotifyLimit(len(spec.Networks))
 	for _, n := range spec.Networks {
 		mtu, err := ensureLinks(ctx, spec.Node, n, uplinks)
 		if err == nil && n.Served() {
@@ -125,7 +127,7 @@ func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) er
 			problems[n.Name] = err
 		}
 	}
-	// A kernel without nft_dup_ipv4 only loses a guest's outgoing connections when it migrates.
+	// The error is ignored: without nft_dup_ipv4, a guest only loses its outgoing connections when it migrates.
 	_ = h.handover.Ensure(ctx, "ip", handoverTable, handoverRules(spec))
 	if len(spec.Networks) == 0 {
 		return os.RemoveAll(h.Dir)
@@ -133,8 +135,9 @@ func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) er
 	return nil
 }
 
-// withoutConflicts leaves out what would cut off an interface of the node: a network with its name, and the gateway of
-// one with its addresses. The bridge of the latter stays, because its guests would not be connected again.
+// withoutConflicts omits what would disconnect an interface of the node: a network with the same name, and the gateway
+// of a network with overlapping addresses. In the latter case the bridge is kept, because its guests would not be
+// reconnected to a new one.
 func withoutConflicts(networks []Network, uplinks []network.Interface, problems map[string]error) (out []Network) {
 	for _, n := range networks {
 		if slices.ContainsFunc(uplinks, func(i network.Interface) bool { return i.Name == n.Name }) {

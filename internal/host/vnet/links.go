@@ -46,7 +46,7 @@ func devices(n Network) []string {
 	return names
 }
 
-// removeLinks deletes the interfaces of guest networks that spec lacks.
+// removeLinks deletes the interfaces of guest networks that are no longer in spec.
 func removeLinks(spec Spec) error {
 	var keep []string
 	for _, n := range spec.Networks {
@@ -160,8 +160,8 @@ func configure(want netlink.LinkAttrs, bridge netlink.Link) (netlink.Link, error
 		return nil, fmt.Errorf("look up interface %s: %w", want.Name, err)
 	}
 	has := link.Attrs()
-	err = errors.Join(setting("ipv4", has.Name, "arp_ignore", "1"), setting("ipv4", has.Name, "arp_announce", "2"))
-	if off := setting("ipv6", has.Name, "disable_ipv6", "1"); !errors.Is(off, fs.ErrNotExist) {
+	err = errors.Join(setSysctl("ipv4", has.Name, "arp_ignore", "1"), setSysctl("ipv4", has.Name, "arp_announce", "2"))
+	if off := setSysctl("ipv6", has.Name, "disable_ipv6", "1"); !errors.Is(off, fs.ErrNotExist) {
 		err = errors.Join(err, off)
 	}
 	if err == nil && want.HardwareAddr != nil && !bytes.Equal(has.HardwareAddr, want.HardwareAddr) {
@@ -182,20 +182,20 @@ func configure(want netlink.LinkAttrs, bridge netlink.Link) (netlink.Link, error
 	return link, nil
 }
 
-func settingPath(family, device, name string) string {
+func sysctlPath(family, device, name string) string {
 	return filepath.Join("/proc/sys/net", family, "conf", device, name)
 }
 
-func hasSetting(family, device, name, value string) bool {
-	now, _ := os.ReadFile(settingPath(family, device, name)) // an unreadable setting does not match
+func hasSysctl(family, device, name, value string) bool {
+	now, _ := os.ReadFile(sysctlPath(family, device, name)) // an unreadable setting does not match
 	return strings.TrimSpace(string(now)) == value
 }
 
-func setting(family, device, name, value string) error {
-	if hasSetting(family, device, name, value) {
+func setSysctl(family, device, name, value string) error {
+	if hasSysctl(family, device, name, value) {
 		return nil
 	}
-	return os.WriteFile(settingPath(family, device, name), []byte(value), 0)
+	return os.WriteFile(sysctlPath(family, device, name), []byte(value), 0)
 }
 
 // ensureVLAN connects the network's bridge to the zone's as a guest's NIC with that tag would be.
@@ -218,7 +218,7 @@ func ensureVLAN(ctx context.Context, n Network, bridge netlink.Link, mtu int) er
 	filters := b != nil && b.VlanFiltering != nil && *b.VlanFiltering
 	alias := fmt.Sprintf("VLAN %d, filtering %t", n.Tag, filters)
 	if port.Attrs().Alias != alias || port.Attrs().MasterIndex != trunk.Attrs().Index {
-		// A high address does not become that of the zone's bridge.
+		// The MAC address is high because a bridge adopts the lowest address of its ports.
 		mac := append(net.HardwareAddr{0xfe}, port.Attrs().HardwareAddr[1:]...)
 		if err := netlink.LinkSetHardwareAddr(port, mac); err != nil {
 			return fmt.Errorf("configure interface %s: %w", pair.PeerName, err)

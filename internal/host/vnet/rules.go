@@ -82,8 +82,8 @@ func subnets(list []sdn.Subnet) (s set) {
 	return s
 }
 
-// hostEnds returns the node's interfaces in a network.
-func hostEnds(n Network) set {
+// nodeInterfaces returns the node's interfaces in a network.
+func nodeInterfaces(n Network) set {
 	if len(n.Routed()) == 0 {
 		return nil
 	}
@@ -111,7 +111,7 @@ func ruleset(spec Spec, uplinks []network.Interface, routing []string) string {
 	}
 	t.tunnelPorts = set{strconv.Itoa(sdn.VXLANPort)}
 	for _, n := range spec.Networks {
-		t.bridges, t.ends = append(t.bridges, names(n.Name)...), append(t.ends, hostEnds(n)...)
+		t.bridges, t.interfaces = append(t.bridges, names(n.Name)...), append(t.interfaces, nodeInterfaces(n)...)
 		t.routed = append(t.routed, subnets(n.Routed())...)
 		t.tunnelPorts = append(t.tunnelPorts, strconv.Itoa(tunnelPort(n)))
 	}
@@ -123,45 +123,46 @@ func ruleset(spec Spec, uplinks []network.Interface, routing []string) string {
 	return t.String()
 }
 
-// layout is a node's networks, in the terms of the rules.
+// layout is a node's networks, in the terms of the rules. interfaces holds the nodeInterfaces of all networks.
 type layout struct {
 	rules
 	Spec
 
-	bridges, ends, routed, tunnelPorts set
-	public                             []netip.Addr // where ports are forwarded
+	bridges, interfaces, routed, tunnelPorts set
+	public                                   []netip.Addr // where ports are forwarded
 }
 
 // input lets guests reach nothing on the node but DHCP, DNS and ping, and lets only peers into a tunnel.
 func (t *layout) input() {
 	t.chain("untracked", "filter", "prerouting", -310, func() {
-		t.add("iifname %s meta mark set 0", t.ends) // the mark of the guest's firewall
-		// With br_netfilter, a packet would be tracked on the bridge before the gateway gets it, which would settle
-		// that its connection is not translated. The firewall marks those that it tracks in a zone of its own.
+		t.add("iifname %s meta mark set 0", t.interfaces) // clear the mark that the guest's firewall has set
+		// With br_netfilter, a packet would be tracked on the bridge before the gateway gets it, and its connection
+		// could then no longer be translated. The guest firewall marks the packets that it tracks in a conntrack zone
+		// of its own.
 		t.add("iifname %s meta mark 0 notrack", t.bridges)
 		t.untrackTunnels()
 	})
 	t.chain("untracked-output", "filter", "output", -310, t.untrackTunnels)
 	t.chain("input", "filter", "input", -10, func() {
 		for _, n := range t.Networks { // first, because they are most of the packets
-			if guests := slices.Concat(t.bridges, t.ends); n.Type == sdn.VXLAN {
+			if guests := slices.Concat(t.bridges, t.interfaces); n.Type == sdn.VXLAN {
 				t.add("%s iifname != %s ip saddr %s accept", tunnelPackets(n), guests, addresses(n.Senders, true))
 				t.add("%s iifname != %s ip6 saddr %s accept", tunnelPackets(n), guests, addresses(n.Senders, false))
 			}
 		}
-		t.add("iifname %s ct direction reply accept", t.ends)
+		t.add("iifname %s ct direction reply accept", t.interfaces)
 		for _, n := range t.Networks {
 			if n.Served() {
 				t.add("iifname %s udp dport 67 accept", names(sdn.GatewayDevice+n.Name))
 			}
 			for _, s := range n.Routed() {
-				t.add("iifname %s ip daddr %s icmp type echo-request accept", hostEnds(n), s.Prefix)
+				t.add("iifname %s ip daddr %s icmp type echo-request accept", nodeInterfaces(n), s.Prefix)
 				if n.DHCP {
-					t.add("iifname %s ip daddr %s meta l4proto { tcp, udp } th dport 53 accept", hostEnds(n), s.Gateway)
+					t.add("iifname %s ip daddr %s meta l4proto { tcp, udp } th dport 53 accept", nodeInterfaces(n), s.Gateway)
 				}
 			}
 		}
-		t.add("iifname %s drop", slices.Concat(t.bridges, t.ends))
+		t.add("iifname %s drop", slices.Concat(t.bridges, t.interfaces))
 		t.add(`iifname != "lo" ip daddr %s drop`, t.routed)
 		for _, n := range t.Networks {
 			if n.Type == sdn.VXLAN {
@@ -188,34 +189,34 @@ func (t *layout) untrackTunnels() {
 // forward isolates the networks. With br_netfilter, bridged packets pass it too, with their bridge on both sides.
 func (t *layout) forward(routing []string) {
 	t.chain("outbound", "", "", 0, func() {
-		t.add("oifname %s drop", slices.Concat(t.bridges, t.ends))
+		t.add("oifname %s drop", slices.Concat(t.bridges, t.interfaces))
 		t.add("ct direction reply accept")
 		t.add("ip daddr %s drop", addresses(t.Closed, true))
 		t.add("udp dport %s drop", t.tunnelPorts)
 		t.add("ct state invalid drop")                    // it would leave untranslated
 		t.add("ct state new tcp flags & syn != syn drop") // see handoverRules
 		for _, n := range t.Networks {
-			for _, s := range translated(n) {
+			for _, s := range natSubnets(n) {
 				t.add("ip saddr %s ip daddr %s accept", s.Prefix, prefixes(s.Allow))
 			}
 		}
 		t.add("ip daddr %s drop", prefixes(t.Private))
 		t.add("meta l4proto { tcp, udp } th dport %s drop", storagePorts)
 		for _, n := range t.Networks {
-			t.add("ip saddr %s accept", subnets(translated(n)))
+			t.add("ip saddr %s accept", subnets(natSubnets(n)))
 		}
 	})
 	t.chain("forward", "filter", "forward", -10, func() {
 		for _, n := range t.Networks {
 			t.add("iifname %q oifname %[1]q accept", n.Name)
 			t.add("iifname %q drop", n.Name)
-			t.add("iifname %s oifname %[1]s accept", hostEnds(n))
-			t.add("iifname %s ip saddr %s jump outbound", hostEnds(n), subnets(n.Routed()))
+			t.add("iifname %s oifname %[1]s accept", nodeInterfaces(n))
+			t.add("iifname %s ip saddr %s jump outbound", nodeInterfaces(n), subnets(n.Routed()))
 		}
-		t.add("iifname %s drop", t.ends)
-		t.add("oifname %s ct direction reply accept", t.ends)
-		t.add("oifname %s ct status dnat accept", t.ends)
-		t.add("oifname %s drop", t.ends)
+		t.add("iifname %s drop", t.interfaces)
+		t.add("oifname %s ct direction reply accept", t.interfaces)
+		t.add("oifname %s ct status dnat accept", t.interfaces)
+		t.add("oifname %s drop", t.interfaces)
 		for _, name := range routing {
 			t.add("meta nfproto ipv4 iifname %q oifname != %[1]q drop", name)
 		}
@@ -235,26 +236,27 @@ func (t *layout) translate() {
 	t.redirectDNS()
 	public := addresses(t.public, true)
 	t.chain("arriving", "nat", "prerouting", -100, func() {
-		t.add("iifname %s meta l4proto { tcp, udp } th dport 53 jump dns", t.ends)
-		t.add("iifname != %s ip daddr %s jump forwards", slices.Concat(t.bridges, t.ends), public)
+		t.add("iifname %s meta l4proto { tcp, udp } th dport 53 jump dns", t.interfaces)
+		t.add("iifname != %s ip daddr %s jump forwards", slices.Concat(t.bridges, t.interfaces), public)
 	})
 	t.chain("local", "nat", "output", -100, func() { t.add("ip daddr %s jump forwards", public) })
 	t.chain("leaving", "nat", "postrouting", 100, func() {
 		// The reply must come back to this node, wherever the guest runs by then.
-		t.add("oifname %s ct status dnat masquerade", t.ends)
-		t.add("oifname %s accept", t.ends)
+		t.add("oifname %s ct status dnat masquerade", t.interfaces)
+		t.add("oifname %s accept", t.interfaces)
 		// Some servers trust ports below 1024.
-		t.add("iifname %s meta l4proto { tcp, udp } masquerade to :1024-65535", t.ends)
-		t.add("iifname %s masquerade", t.ends)
+		t.add("iifname %s meta l4proto { tcp, udp } masquerade to :1024-65535", t.interfaces)
+		t.add("iifname %s masquerade", t.interfaces)
 	})
 }
 
-// redirectDNS lets a guest's gateway answer the queries for servers that NAT does not reach. Guests that cloud-init has
-// configured with the node's resolver, or with the gateway of their former network, then resolve names as they are.
+// redirectDNS makes a guest's gateway answer the queries for DNS servers that the guest cannot reach through NAT.
+// Guests that cloud-init has configured with the node's resolver, or with the gateway of their former network, then
+// resolve names without reconfiguration.
 func (t *layout) redirectDNS() {
 	each := func(rule func(Network, sdn.Subnet)) {
 		for _, n := range t.Networks {
-			for _, s := range translated(n) {
+			for _, s := range natSubnets(n) {
 				if n.Served() {
 					rule(n, s)
 				}
@@ -263,7 +265,7 @@ func (t *layout) redirectDNS() {
 	}
 	t.chain("dns-gateway", "", "", 0, func() {
 		each(func(n Network, s sdn.Subnet) {
-			t.add("iifname %s ip saddr %s dnat ip to %s", hostEnds(n), s.Prefix, s.Gateway)
+			t.add("iifname %s ip saddr %s dnat ip to %s", nodeInterfaces(n), s.Prefix, s.Gateway)
 		})
 	})
 	t.chain("dns", "", "", 0, func() {
@@ -276,13 +278,13 @@ func (t *layout) redirectDNS() {
 	})
 }
 
-// handoverRules keep a guest's outgoing TCP connections through a migration. Only the node on which a connection began
-// can translate it. So a gateway copies the packets of connections that it does not know to the other nodes, of which
-// all but that one drop them.
+// handoverRules keep a guest's outgoing TCP connections alive through a migration. Only the node on which a connection
+// began has its NAT state. So a gateway copies the packets of unknown connections to all other nodes, and all but the
+// original node drop them.
 func handoverRules(spec Spec) string {
 	var copies rules
 	for _, n := range spec.Networks {
-		for _, s := range translated(n) {
+		for _, s := range natSubnets(n) {
 			for _, other := range n.Others {
 				if s.Prefix.Contains(other) && slices.ContainsFunc(n.Own, s.Prefix.Contains) {
 					copies.add("iifname %q ip saddr %s dup to %s device %q",

@@ -22,8 +22,9 @@ func ensureTunnel(n Network, bridge netlink.Link, local netip.Addr, mtu int) err
 		LinkAttrs: attributes(sdn.TunnelDevice+n.Name, mtu), VxlanId: n.Tag, SrcAddr: local.AsSlice(),
 		Port: tunnelPort(n), Learning: true, UDPCSum: true,
 	}
-	// The kernel drops frames that arrive from a tunnel with the tunnel's own address as their source. So a guest hears
-	// only the gateway and the DHCP server of its own node, also on a kernel without nftables for bridges.
+	// The kernel drops frames that arrive from a tunnel with the tunnel's own MAC address as their source. So a guest
+	// receives frames only from the gateway and the DHCP server of its own node, even on a kernel without nftables for
+	// bridges.
 	want.HardwareAddr = gatewayMAC(n)
 	link, _ := netlink.LinkByName(want.Name) // ensureLink reports errors
 	if old, ok := link.(*netlink.Vxlan); ok &&

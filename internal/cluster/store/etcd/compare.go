@@ -31,7 +31,7 @@ func (s *Server) compareData() {
 	case <-s.ctx.Done():
 		return
 	}
-	for delay := s.resend; wait.Sleep(s.ctx, delay); {
+	for delay := s.resendInterval; wait.Sleep(s.ctx, delay); {
 		differs, decided := s.differsFromMajority()
 		if differs {
 			dir := s.etcd.Config().Dir
@@ -47,12 +47,13 @@ func (s *Server) compareData() {
 	}
 }
 
-// differsFromMajority compares the hash of all revisions up to this member's latest with the voters' hashes.
+// differsFromMajority compares the hash of all revisions up to this member's latest with the voters' hashes. decided is
+// false if no hash has a majority.
 func (s *Server) differsFromMajority() (differs, decided bool) {
 	server := s.etcd.Server
 	voters := slices.DeleteFunc(server.Cluster().Members(), func(m *membership.Member) bool { return m.IsLearner })
 	if len(voters) < 3 && !server.IsLearner() {
-		return false, true // the others are never a majority
+		return false, true // the other voters can never form a majority
 	}
 	own, _, err := server.KV().HashStorage().HashByRev(0)
 	if err != nil {

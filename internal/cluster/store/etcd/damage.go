@@ -85,7 +85,7 @@ func Check(dir string, hasRun bool) error {
 		return asDamage(logFileIn(logDir, err), err)
 	}
 	if applied < snapshot {
-		return checkReceived(dir, applied, snapshot)
+		return checkReceivedSnapshot(dir, applied, snapshot)
 	}
 	// A follower that crashes between applying and logging an entry looks the same. Replacing it is safe: a majority
 	// has every applied entry in its log.
@@ -97,8 +97,8 @@ func Check(dir string, hasRun bool) error {
 	return nil
 }
 
-// checkReceived examines the leader's snapshot with which etcd replaces a database that is older than the log.
-func checkReceived(dir string, applied, snapshot uint64) error {
+// checkReceivedSnapshot examines the leader's snapshot with which etcd replaces a database that is older than the log.
+func checkReceivedSnapshot(dir string, applied, snapshot uint64) error {
 	path := filepath.Join(datadir.ToSnapDir(dir), fmt.Sprintf("%016x.snap.db", snapshot))
 	_, err := checkDB(path)
 	if errors.Is(err, fs.ErrNotExist) {

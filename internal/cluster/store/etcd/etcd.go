@@ -43,15 +43,16 @@ import (
 const DefaultPeerPort = 2380
 
 const (
-	// the maximum that etcd allows for electionTimeout; heartbeats are an idle member's main cost
+	// heartbeat is the longest interval that etcd allows with this electionTimeout. Heartbeats are an idle member's
+	// main cost.
 	heartbeat = 200 * time.Millisecond
 	// commitEvery is how long applied entries may wait before they are written to the database. Until then, reads see
 	// them, and they are durable in the log, which is synced for each write.
 	commitEvery     = time.Second
 	electionTimeout = 1000 * time.Millisecond // etcd's default: a failed leader is replaced after 1 to 2 s
 
-	// The keys are small and change slowly, at one renewal per second and node. These bounds keep a member's disk usage
-	// at a few tens of megabytes.
+	// The keys are small and change slowly, at one lease renewal per second and node. These bounds keep a member's disk
+	// usage at a few tens of megabytes.
 	snapshotEvery    = 5000       // raft entries between two snapshots
 	catchUpEntries   = 2000       // entries kept in memory for a follower that lags
 	keepRevisions    = "10000"    // history for watches; compacted every 5 minutes, and by size in trimHistory
@@ -69,8 +70,8 @@ const (
 const PeerTimeout = 1500 * time.Millisecond
 
 // TunePeers sets the idle timeout of peer connections for the whole process. etcd's default of 5 s would be added to
-// every longer network outage, and use up the lease. It must be called before the first Start, because etcd keeps the
-// timeouts in package variables.
+// every longer network outage, and could make the node's HA lease expire. It must be called before the first Start,
+// because etcd keeps the timeouts in package variables.
 func TunePeers() {
 	rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout = PeerTimeout, PeerTimeout
 	proberInterval = probeEvery
@@ -93,13 +94,14 @@ type Config struct {
 	Name string
 	// DataDir is created with mode 0700. If it holds a member already, Initial and Existing have no effect.
 	DataDir string
-	// Addresses are the node's IPs, one in each network. The member listens on all of them; on one that
-	// no interface has yet, as soon as it appears.
+	// Addresses are the node's IPs, one in each network. The member listens on all of them. If no interface has one of
+	// them yet, it starts to listen there as soon as the address appears.
 	Addresses []string
 	PeerPort  int // 0 means DefaultPeerPort
 	TLS       TLSFiles
-	// Verify, if not nil, refuses a peer whose certificate the CA has signed. It is called for each connection and
-	// request, and while a request lasts. listed says that the store has a member of the certificate's name.
+	// Verify, if not nil, can reject a peer although the CA has signed its certificate. It is called for each
+	// connection and request, and periodically while a request lasts. listed reports whether the store has a member
+	// with the certificate's name.
 	Verify func(cert *x509.Certificate, listed bool) error `json:"-"`
 	// Token is the cluster's UUID. It distinguishes clusters that were created with the same names and addresses. All
 	// founding members must use the same one.
@@ -118,7 +120,9 @@ type Config struct {
 	Logger     *slog.Logger // nil discards
 }
 
-func (c *Config) stretch(d time.Duration) time.Duration { return d * time.Duration(max(c.Slowdown, 1)) }
+func (c *Config) withSlowdown(d time.Duration) time.Duration {
+	return d * time.Duration(max(c.Slowdown, 1))
+}
 
 // PeerURLs returns the URLs under which a node with these addresses is reached by other members.
 func PeerURLs(addresses []string, port int) []string {
@@ -172,7 +176,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("start store: %w", err)
 	}
-	retunePeers(cfg.stretch(PeerTimeout))
+	retunePeers(cfg.withSlowdown(PeerTimeout))
 	port, err := listenForPeers(ec, cfg.Verify)
 	if err != nil {
 		return nil, fmt.Errorf("start store: %w", err)
@@ -285,8 +289,8 @@ func (c *Config) embed() (*embed.Config, error) {
 }
 
 func (c *Config) tune(ec *embed.Config) {
-	ec.TickMs = uint(c.stretch(heartbeat).Milliseconds())
-	ec.ElectionMs = uint(c.stretch(electionTimeout).Milliseconds())
+	ec.TickMs = uint(c.withSlowdown(heartbeat).Milliseconds())
+	ec.ElectionMs = uint(c.withSlowdown(electionTimeout).Milliseconds())
 	ec.BackendBatchInterval = commitEvery
 	ec.PreVote = true
 	ec.StrictReconfigCheck = true

@@ -35,10 +35,10 @@ const addressPoll = 250 * time.Millisecond
 // peerPort serves the other members in place of etcd's own listeners, which accept every certificate of the CA, and do
 // not start unless every address exists. systemd-networkd assigns no address to a link without carrier.
 type peerPort struct {
-	verify    func(cert *x509.Certificate, listed bool) error
-	tls       *tls.Config
-	listeners []net.Listener
-	absent    []url.URL // whose address no interface has yet
+	verify      func(cert *x509.Certificate, listed bool) error
+	tls         *tls.Config
+	listeners   []net.Listener
+	pendingURLs []url.URL // the URLs whose address no interface has yet
 
 	member   *etcdserver.EtcdServer
 	server   http.Server
@@ -61,7 +61,7 @@ func listenForPeers(ec *embed.Config, verify func(*x509.Certificate, bool) error
 	for _, u := range ec.ListenPeerUrls {
 		switch ln, err := p.listen(u); {
 		case errors.Is(err, syscall.EADDRNOTAVAIL):
-			p.absent = append(p.absent, u)
+			p.pendingURLs = append(p.pendingURLs, u)
 		case err != nil:
 			p.close()
 			return nil, err
@@ -129,14 +129,14 @@ func (p *peerPort) serve(e *embed.Etcd, twoNetworks bool, logger *slog.Logger) e
 			}
 		})
 	}
-	for _, u := range p.absent {
-		p.routines.Go(func() { p.serveLate(ctx, u, logger) })
+	for _, u := range p.pendingURLs {
+		p.routines.Go(func() { p.serveWhenAvailable(ctx, u, logger) })
 	}
 	return nil
 }
 
 // isRemovalCheck reports whether the request is one of the two by which a removed member learns of its removal: a
-// stream, which etcd refuses for a removed ID, and the member list that othersRemovedIt reads.
+// stream, which etcd refuses for a removed ID, and the member list that removedByPeers reads.
 func (p *peerPort) isRemovalCheck(r *http.Request) bool {
 	if r.Method != http.MethodGet {
 		return false
@@ -146,8 +146,8 @@ func (p *peerPort) isRemovalCheck(r *http.Request) bool {
 	return r.URL.Path == "/members" || stream && p.member.IsIDRemoved(uint64(id))
 }
 
-// serveLate serves peers on u from the time its address appears.
-func (p *peerPort) serveLate(ctx context.Context, u url.URL, logger *slog.Logger) {
+// serveWhenAvailable serves peers on u as soon as its address appears.
+func (p *peerPort) serveWhenAvailable(ctx context.Context, u url.URL, logger *slog.Logger) {
 	logger.Warn("no interface has this address yet; the store will listen on it when it appears", "address", u.Host)
 	ticker := time.NewTicker(addressPoll)
 	defer ticker.Stop()
@@ -169,7 +169,8 @@ func (p *peerPort) serveLate(ctx context.Context, u url.URL, logger *slog.Logger
 	}
 }
 
-// close ends all connections. It follows the member's stop, which needs them to hand over the leadership.
+// close ends all connections. Call it after the member has stopped, because the member needs them to transfer the
+// leadership.
 func (p *peerPort) close() {
 	p.cancel()
 	_ = p.server.Close()

@@ -18,8 +18,8 @@ import (
 // Usage describes a member's database.
 type Usage struct {
 	SizeBytes, InUseBytes, QuotaBytes int64
-	// Alarm is set while the store refuses writes because some member has reached its quota. A member that has room
-	// learns of that from its next write.
+	// Alarm is set while the store refuses writes because some member has reached its quota. A member below its quota
+	// learns of the alarm when its next write fails.
 	Alarm bool
 }
 
@@ -32,13 +32,13 @@ func (s *Server) Usage() Usage {
 	}
 }
 
-// hasRoom reports whether the database is far enough below its quota for writes to keep succeeding.
-func (u Usage) hasRoom() bool {
+// hasFreeSpace reports whether the database is far enough below its quota for writes to keep succeeding.
+func (u Usage) hasFreeSpace() bool {
 	return u.SizeBytes < u.QuotaBytes-max(u.QuotaBytes/20, maxRequestBytes)
 }
 
-// quotaAlarms asks through the log, which costs a write: etcd's local query is not synchronized with the installation
-// of a snapshot.
+// quotaAlarms lists the NOSPACE alarms through the Raft log, which costs a write. etcd's local query is not
+// synchronized with the installation of a snapshot.
 func (s *Server) quotaAlarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error) {
 	resp, err := s.etcd.Server.Alarm(ctx, &etcdserverpb.AlarmRequest{
 		Action: etcdserverpb.AlarmRequest_GET, Alarm: etcdserverpb.AlarmType_NOSPACE,
@@ -49,9 +49,10 @@ func (s *Server) quotaAlarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, 
 	return resp.GetAlarms(), err
 }
 
-// refusedAtQuota returns the outcome of an attempt that etcd answered with "no space". It commits the write that
-// crosses the quota and reports the error all the same, so only the slot can tell.
-func (s *Server) refusedAtQuota(ctx context.Context, a Attempt) (Outcome, error) {
+// outcomeAtQuota returns the outcome of an attempt that etcd answered with "no space". etcd also reports that error for
+// the write that crosses the quota, although it commits it. Only the attempt's slot key (see slot) shows which
+// happened.
+func (s *Server) outcomeAtQuota(ctx context.Context, a Attempt) (Outcome, error) {
 	s.alarm.Store(true)
 	resp, err := s.client.Get(ctx, a.Slot)
 	if err != nil {
@@ -64,18 +65,18 @@ func (s *Server) refusedAtQuota(ctx context.Context, a Attempt) (Outcome, error)
 		"discarding old revisions; retry in a minute, and run `sauh doctor` if the error persists")
 }
 
-// reclaim shrinks this member's database if it is at the quota, and then clears its alarm. With all, it also
-// clears those of others, which may be offline or removed; a member that is still full raises its alarm again. shrunk
-// is the revision at which the database was last defragmented, since repeating that gains nothing.
-func (s *Server) reclaim(ctx context.Context, shrunk *int64, all bool) error {
+// reclaim shrinks this member's database if it is at the quota, and then clears its alarm. With all, it also clears the
+// alarms of other members, which may be offline or removed; a member that is still full raises its alarm again.
+// shrunkAt is the revision at which the database was last defragmented, since repeating that gains nothing.
+func (s *Server) reclaim(ctx context.Context, shrunkAt *int64, all bool) error {
 	server := s.etcd.Server
-	if revision := server.KV().Rev(); !s.Usage().hasRoom() && revision != *shrunk {
+	if revision := server.KV().Rev(); !s.Usage().hasFreeSpace() && revision != *shrunkAt {
 		if err := s.shrink(ctx, revision); err != nil {
 			return err
 		}
-		*shrunk = revision
+		*shrunkAt = revision
 	}
-	if !s.Usage().hasRoom() {
+	if !s.Usage().hasFreeSpace() {
 		return errors.New("its current data fills the quota; `sauh doctor` has the remedy")
 	}
 	alarms, err := s.quotaAlarms(ctx)
@@ -103,7 +104,7 @@ func (s *Server) shrink(ctx context.Context, revision int64) error {
 	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
 		return err
 	}
-	// A copy that filled the disk would stop the member.
+	// Defragmentation copies the database. A copy that filled the disk would stop the member.
 	dir := s.etcd.Config().Dir
 	s.etcd.Server.Backend().ForceCommit()
 	s.etcd.Server.Backend().ForceCommit() // pages are free one commit after their last reader

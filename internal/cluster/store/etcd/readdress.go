@@ -7,8 +7,9 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 )
 
-// Redirect makes this member dial the named one at other URLs, until it stops or the change is recorded. It needs no
-// quorum, so members that have all moved can find each other. A name that is no other member's has no effect.
+// Redirect makes this member dial the named member at new URLs, until it stops or the member list is updated. It needs
+// no quorum, so members whose addresses have all changed can find each other. It does nothing if no other member has
+// that name.
 func (s *Server) Redirect(name string, peerURLs []string) error {
 	server := s.etcd.Server
 	raft, _ := privateField(reflect.ValueOf(server).Elem().FieldByName("r"), "transport").(*rafthttp.Transport)

@@ -23,8 +23,9 @@ func (s *stream) Read(p []byte) (int, error) {
 	return s.Conn.Read(p)
 }
 
-// dialStreams sets up the transport of the streams over which a member receives Raft messages. A stream that has lost
-// its second path is closed: etcd then dials again, and meanwhile sends its messages as separate requests.
+// dialStreams sets up the transport of the streams over which a member receives Raft messages. A multipath TCP stream
+// that has lost its path through the second network is closed: etcd then dials again, and meanwhile sends its messages
+// as separate requests.
 func dialStreams(tr *http.Transport, timeout, idleTimeout time.Duration, twoNetworks bool) {
 	dial := (&net.Dialer{Timeout: timeout}).DialContext
 	if twoNetworks {
@@ -42,7 +43,7 @@ func dialStreams(tr *http.Transport, timeout, idleTimeout time.Duration, twoNetw
 }
 
 // dialRequests sets up a transport of separate requests, so that it keeps no idle connection that has lost its second
-// path.
+// multipath TCP path.
 func dialRequests(tr *http.Transport, timeout time.Duration) {
 	tr.DialContext = network.Redialer{
 		Dial: (&net.Dialer{Timeout: timeout}).DialContext, TLS: tr.TLSClientConfig.Clone(),

@@ -15,11 +15,11 @@ const queryTimeout = time.Second
 // ErrRemoved means that the member was permanently removed from the cluster.
 var ErrRemoved = errors.New("this node was removed from the store membership")
 
-// stopReason returns why the member stopped by itself. etcd stops when the others reject it, which they always do after
-// its removal. A member that was off at the time has no such entry in its log, so it asks them.
+// stopReason returns why the member stopped by itself. etcd stops when the other members reject it, which they always
+// do after its removal. A member that was offline at the time has no entry for the removal in its log, so it asks them.
 func (s *Server) stopReason(err error) error {
 	id := s.etcd.Server.MemberID()
-	if s.etcd.Server.IsIDRemoved(uint64(id)) || s.othersRemovedIt() {
+	if s.etcd.Server.IsIDRemoved(uint64(id)) || s.removedByPeers() {
 		return ErrRemoved
 	}
 	if err != nil {
@@ -28,8 +28,8 @@ func (s *Server) stopReason(err error) error {
 	return errors.New("store stopped: the other members rejected this member, or it could not write its log")
 }
 
-// othersRemovedIt reports whether the other members, authenticated by the CA, no longer list this one.
-func (s *Server) othersRemovedIt() bool {
+// removedByPeers reports whether the other members, authenticated by the CA, no longer list this one.
+func (s *Server) removedByPeers() bool {
 	var urls []string
 	for _, m := range s.etcd.Server.Cluster().Members() {
 		if m.ID != s.etcd.Server.MemberID() {

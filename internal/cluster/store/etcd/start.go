@@ -85,8 +85,8 @@ func (h exitHook) explain(message string, fields []zapcore.Field) error {
 	return nil
 }
 
-// startEtcd starts the member. A joining member must list exactly the current members, and another node may have been
-// added since it got its list; it then takes the list from its peers. Each further attempt takes one more such node.
+// startEtcd starts the member. A joining member must list exactly the current members. If another node has been added
+// since it got its list, it fetches the list from its peers and retries, once for each such node.
 func startEtcd(ctx context.Context, ec *embed.Config) (*embed.Etcd, error) {
 	for attempt := 0; ; attempt++ {
 		e, err := embed.StartEtcd(ec)

@@ -27,7 +27,7 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 		var attempts atomic.Int32
 		s := &Server{client: &clientv3.Client{KV: unresponsiveKV{}}, Writer: &Writer{
 			leaderChanged: func() <-chan struct{} { return nil },
-			ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, leaderWait: leaderTimeout,
+			ctx:           t.Context(), timeout: totalTimeout, resendInterval: attemptTimeout, leaderWait: leaderTimeout,
 			quorate: func() bool { return false }, slots: newSlots("n1"),
 			commit: func(ctx context.Context, _ Attempt) (Outcome, error) {
 				attempts.Add(1)
@@ -56,7 +56,7 @@ func slowServer(t *testing.T, delay time.Duration, answer func(attempt int32) Ou
 	var attempts atomic.Int32
 	return &Server{client: &clientv3.Client{KV: slowKV{delay: delay}}, Writer: &Writer{
 		leaderChanged: func() <-chan struct{} { return nil },
-		ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, leaderWait: leaderTimeout,
+		ctx:           t.Context(), timeout: totalTimeout, resendInterval: attemptTimeout, leaderWait: leaderTimeout,
 		slots:   newSlots("n1"),
 		quorate: func() bool { return true },
 		commit: func(ctx context.Context, _ Attempt) (Outcome, error) {

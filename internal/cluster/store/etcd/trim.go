@@ -26,54 +26,54 @@ func (s *Server) trimHistory(log *slog.Logger) {
 	}
 	tick := time.NewTicker(trimInterval)
 	defer tick.Stop()
-	kept := int64(0) // bytes in use after the last trim
-	shrunk, alarmed, logged := int64(0), false, ""
-	rounds := 0 // with an alarm; from the second on, every member that is full has seen it
+	baseline := int64(0) // bytes in use after the last trim
+	shrunkAt, alarmed, lastLogged := int64(0), false, ""
+	rounds := 0 // ticks with an alarm; from the second on, every full member has seen the alarm
 	for {
 		select {
 		case <-tick.C:
 		case <-s.ctx.Done():
 			return
 		}
-		if u := s.Usage(); u.Alarm || !u.hasRoom() {
+		if u := s.Usage(); u.Alarm || !u.hasFreeSpace() {
 			ctx, cancel := context.WithTimeout(s.ctx, trimInterval)
 			_, _ = s.quotaAlarms(ctx) // without quorum, the last result stands
 			cancel()
 		}
 		usage := s.Usage()
 		if usage.Alarm != alarmed {
-			if alarmed, logged = usage.Alarm, ""; alarmed {
+			if alarmed, lastLogged = usage.Alarm, ""; alarmed {
 				log.Warn("the configuration store has reached its size limit and refuses writes; reclaiming space")
 			} else {
 				log.Info("the configuration store accepts writes again", "bytes", usage.SizeBytes)
 			}
 		}
 		if !usage.Alarm {
-			kept, rounds = s.trim(kept, usage.QuotaBytes/historyShare), 0
+			baseline, rounds = s.trim(baseline, usage.QuotaBytes/historyShare), 0
 			continue
 		}
 		rounds++
 		ctx, cancel := context.WithTimeout(s.ctx, compactTimeout)
-		if err := s.reclaim(ctx, &shrunk, rounds%2 == 0); err != nil && err.Error() != logged && s.ctx.Err() == nil {
-			logged = err.Error()
+		if err := s.reclaim(ctx, &shrunkAt, rounds%2 == 0); err != nil && err.Error() != lastLogged && s.ctx.Err() == nil {
+			lastLogged = err.Error()
 			log.Error("cannot reclaim space in the configuration store yet", "err", err)
 		}
 		cancel()
 	}
 }
 
-// trim compacts the history if the database has grown by limit bytes beyond kept, and returns the new baseline.
-func (s *Server) trim(kept, limit int64) int64 {
+// trim compacts the history if the database has grown by limit bytes beyond baseline, and returns the new baseline.
+func (s *Server) trim(baseline, limit int64) int64 {
 	file := s.etcd.Server.Backend()
 	used := file.SizeInUse()
-	if used < kept+limit || s.etcd.Server.Leader() != s.etcd.Server.MemberID() {
-		return min(kept, used)
+	if used < baseline+limit || s.etcd.Server.Leader() != s.etcd.Server.MemberID() {
+		return min(baseline, used)
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, compactTimeout)
 	defer cancel()
 	_, err := s.client.Compact(ctx, s.etcd.Server.KV().Rev()-minHistory, clientv3.WithCompactPhysical())
 	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
-		return kept // retried at the next tick
+		return baseline // retried at the next tick
 	}
 	file.ForceCommit()
 	return file.SizeInUse()

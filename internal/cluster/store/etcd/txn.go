@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Attempt implements [Path].
+// Attempt implements [Transport].
 func (s *Server) Attempt(ctx context.Context, a Attempt) (Outcome, error) {
 	conds := []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(a.Slot), "=", a.SlotRevision)}
 	for _, c := range a.Txn.If {
@@ -33,7 +33,7 @@ func (s *Server) Attempt(ctx context.Context, a Attempt) (Outcome, error) {
 		return Outcome{}, store.ErrNoQuorum
 	}
 	if errors.Is(clientError(err), rpctypes.ErrNoSpace) {
-		return s.refusedAtQuota(ctx, a)
+		return s.outcomeAtQuota(ctx, a)
 	}
 	if err != nil {
 		return Outcome{}, translate(err)
@@ -47,7 +47,7 @@ func (s *Server) Attempt(ctx context.Context, a Attempt) (Outcome, error) {
 	return out, nil
 }
 
-// LeaderChanged implements [Path].
+// LeaderChanged implements [Transport].
 func (s *Server) LeaderChanged() <-chan struct{} { return s.etcd.Server.LeaderChangedNotify() }
 
 // isTransient reports whether another attempt can succeed.

@@ -27,7 +27,8 @@ const (
 	retryPause    = 20 * time.Millisecond // after an attempt that failed at once
 )
 
-// Attempt is one try to commit Txn. It succeeds only while the key Slot has SlotRevision, and then writes ID into it.
+// Attempt is one try to commit Txn. Slot is a key that deduplicates the attempts of a transaction: an attempt succeeds
+// only while that key has SlotRevision, and then writes the transaction's ID to it.
 type Attempt struct {
 	Slot         string
 	SlotRevision int64
@@ -44,7 +45,7 @@ type Outcome struct {
 	SlotID       string
 }
 
-// Path carries a [Writer]'s attempts to the log: a member, or a connection to one.
+// Transport delivers a [Writer]'s attempts to the Raft log. It is a member, or a connection to one.
 type Path interface {
 	// Attempt makes one attempt. store.ErrNoQuorum means that its outcome is unknown.
 	Attempt(ctx context.Context, a Attempt) (Outcome, error)
@@ -64,10 +65,11 @@ type Writer struct {
 	// timeout bounds a read or a transaction: totalTimeout, except in tests that must not depend on the machine's
 	// speed.
 	timeout time.Duration
-	// leaderWait replaces timeout for as long as quorate reports a leader; resend is the time between two attempts.
-	leaderWait, resend time.Duration
-	quorate            func() bool
-	leaderChanged      func() <-chan struct{}
+	// leaderWait replaces timeout for as long as quorate reports a leader. resendInterval is the time between two
+	// attempts.
+	leaderWait, resendInterval time.Duration
+	quorate                    func() bool
+	leaderChanged              func() <-chan struct{}
 }
 
 // commitFunc sends one attempt.
@@ -79,7 +81,7 @@ func NewWriter(ctx context.Context, node string, slowdown int, p Path) *Writer {
 	n := time.Duration(max(slowdown, 1))
 	return &Writer{
 		ctx: ctx, commit: p.Attempt, idBase: newIDBase(), slots: newSlots(node), quorate: p.Quorate,
-		timeout: n * totalTimeout, leaderWait: n * leaderTimeout, resend: n * attemptTimeout,
+		timeout: n * totalTimeout, leaderWait: n * leaderTimeout, resendInterval: n * attemptTimeout,
 		leaderChanged: p.LeaderChanged,
 	}
 }
@@ -135,7 +137,8 @@ func describe(t store.Txn) string {
 	return fmt.Sprintf("%s and %d more", t.Then[0].Key, len(t.Then)-1)
 }
 
-// Bounded returns the context of one request: it ends after s.timeout, or after s.leaderWait while there is a leader.
+// WithRequestTimeout returns the context of one request: it ends after s.timeout, or after s.leaderWait while there is
+// a leader.
 func (s *Writer) Bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, max(s.timeout, s.leaderWait))
 	var check func()
@@ -167,21 +170,21 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 
 	p := proposal{id: s.newID(), slot: sl}
 	results := make(chan attemptResult)
-	began, interval := time.Now(), s.resend
+	began, interval := time.Now(), s.resendInterval
 	var newLeader <-chan struct{}
 	next := time.NewTimer(interval)
 	defer next.Stop()
 	send := func() {
 		p.sent++
 		newLeader = s.leaderChanged()
-		a, et := attemptResult{attempt: p.sent, compared: sl.revision}, Attempt{
+		a, attempt := attemptResult{attempt: p.sent, expectedSlotRevision: sl.revision}, Attempt{
 			Slot: sl.key, SlotRevision: sl.revision, ID: p.id, Txn: t,
 		}
 		if p.voiding {
-			a.void, et.ID, et.Txn = true, p.voidID(), store.Txn{}
+			a.void, attempt.ID, attempt.Txn = true, p.voidID(), store.Txn{}
 		}
 		attempts.Go(func() {
-			a.resp, a.err = s.commit(total, et)
+			a.resp, a.err = s.commit(total, attempt)
 			select {
 			case results <- a:
 			case <-total.Done():
@@ -195,10 +198,10 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 			interval *= 2
 			send()
 		case <-newLeader:
-			interval = s.resend
+			interval = s.resendInterval
 			send()
 		case a := <-results:
-			switch revision, outcome := p.judge(a); outcome {
+			switch revision, outcome := p.nextStep(a); outcome {
 			case committed:
 				return revision, nil
 			case conflict:
@@ -208,10 +211,10 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 			case sendNow:
 				send()
 			case sendSoon:
-				interval = s.resend / 2 // nothing is in flight, so do not back off
+				interval = s.resendInterval / 2 // nothing is in flight, so do not back off
 				next.Reset(retryPause)
 			case sendLater: // after the newest attempt's response is due
-				next.Reset(time.Since(began) + s.resend)
+				next.Reset(time.Since(began) + s.resendInterval)
 			case keepWaiting:
 			}
 		case <-total.Done():
@@ -229,8 +232,8 @@ type proposal struct {
 	sent int // the number of the newest attempt
 	// answered counts the attempts whose outcome is known.
 	answered int
-	// voiding is set if a condition has failed, but an earlier attempt could still arrive when it holds again. Further
-	// attempts only write the slot, which makes that one fail.
+	// voiding is set if a condition has failed, but an earlier attempt could still arrive when the condition holds
+	// again. Further attempts then write only the slot, which invalidates the earlier attempt.
 	voiding bool
 }
 
@@ -238,17 +241,17 @@ func (p *proposal) voidID() string { return p.id + "-void" }
 
 // attemptResult is the result of one attempt.
 type attemptResult struct {
-	attempt  int
-	compared int64 // the slot revision that the attempt required
-	void     bool  // it only writes the slot
-	resp     Outcome
-	err      error
+	attempt              int
+	expectedSlotRevision int64
+	void                 bool // it only writes the slot
+	resp                 Outcome
+	err                  error
 }
 
-type outcome int
+type step int
 
 const (
-	committed outcome = iota
+	committed step = iota
 	conflict
 	failed
 	sendNow
@@ -257,9 +260,9 @@ const (
 	keepWaiting
 )
 
-// judge decides the next step after an attempt's result. An attempt that was not the first to arrive learns the
+// nextStep decides how to continue after an attempt's result. An attempt that was not the first to arrive learns the
 // transaction's outcome from the slot.
-func (p *proposal) judge(a attemptResult) (revision int64, o outcome) {
+func (p *proposal) nextStep(a attemptResult) (revision int64, o step) {
 	newest := a.attempt == p.sent
 	switch {
 	case a.err != nil && !isTransient(a.err):
@@ -283,16 +286,16 @@ func (p *proposal) judge(a attemptResult) (revision int64, o outcome) {
 	case a.resp.SlotID == p.voidID():
 		p.slot.revision = found
 		return 0, conflict
-	case found == a.compared && newest && (p.answered == p.sent || a.void):
+	case found == a.expectedSlotRevision && newest && (p.answered == p.sent || a.void):
 		return 0, conflict
-	case found == a.compared && newest:
+	case found == a.expectedSlotRevision && newest:
 		p.voiding = true
 		return 0, sendNow
-	case found == a.compared:
+	case found == a.expectedSlotRevision:
 		// A newer attempt could still be committed, if a key that must be absent is deleted in the meantime. Wait for
 		// its response.
 		return 0, sendLater
-	case a.compared == p.slot.revision:
+	case a.expectedSlotRevision == p.slot.revision:
 		p.slot.revision = found
 		return 0, sendNow
 	}

@@ -12,12 +12,13 @@ import (
 
 // Files of a client in the data directory.
 const (
-	// clientMarker says that the directory holds no voter. It contains the damage that led to this, if any.
+	// clientMarker is a file whose presence means that the directory holds no voting member. If the node became a
+	// client because its store was damaged, the file describes the damage.
 	clientMarker = "client"
 	cacheFile    = "cache"
 )
 
-// DamagedSuffix is appended to the name of a data directory that was set aside.
+// DamagedSuffix is appended to the name of a damaged data directory when it is moved out of the way.
 const DamagedSuffix = ".damaged"
 
 // MarkClient makes [Open] start the store in dir as a client.
@@ -65,7 +66,8 @@ func markMember(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// setAside renames a damaged directory, in place of an earlier one, and creates a client's.
+// setAside renames a damaged directory, replacing an earlier damaged one, and creates a client's directory in its
+// place.
 func setAside(dir, damage string) error {
 	if _, err := os.Lstat(dir); err == nil {
 		if err := os.RemoveAll(dir + DamagedSuffix); err != nil {

@@ -1,8 +1,8 @@
 // Package hybrid is a node's store: an embedded member while the node has a vote, and a client of the voters otherwise.
 // The role changes while the store is in use, and transactions and watches continue across the change.
 //
-// Invariant: a member ID is never started again without its data. A data directory that holds the client marker has
-// never voted with its present contents, and only such a directory is emptied. Start reading with [Open].
+// Invariant: a member ID is never started again without its data. The member data in a directory that has the client
+// marker file has never voted, and only such a directory is emptied. Start reading with [Open].
 package hybrid
 
 import (
@@ -43,8 +43,8 @@ type Store struct {
 	current   atomic.Pointer[backend]
 	damage    atomic.Pointer[string]
 	suspended atomic.Bool
-	// changing is held while the role or the data directory changes.
-	changing sync.Mutex
+	// roleMu is held while the role or the data directory changes.
+	roleMu sync.Mutex
 
 	ctx      context.Context //nolint:containedctx // ends with Close or the store's end
 	stop     context.CancelCauseFunc
@@ -95,14 +95,14 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	return s, nil
 }
 
-func (s *Store) stretch(d time.Duration) time.Duration {
+func (s *Store) withSlowdown(d time.Duration) time.Duration {
 	return d * time.Duration(max(s.cfg.Member.Slowdown, 1))
 }
 
 // Member returns the embedded member, nil on a client.
 func (s *Store) Member() *etcd.Server { return s.current.Load().server }
 
-// Damage describes the damage because of which this node gave up its member, or returns "" once it has recovered.
+// Damage describes the damage that made this node discard its member, or returns "" once it has recovered.
 func (s *Store) Damage() string {
 	if text := s.damage.Load(); text != nil {
 		return *text
@@ -124,8 +124,8 @@ func (s *Store) read(ctx context.Context, f func(context.Context, common) error)
 			return err
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case b.ctx.Err() != nil: // replaced meanwhile
-		case errors.Is(err, store.ErrClosed): // about to be replaced
+		case b.ctx.Err() != nil: // the role has changed; retry
+		case errors.Is(err, store.ErrClosed): // the role is about to change
 			return store.ErrNoQuorum
 		default:
 			return err
@@ -162,7 +162,7 @@ func (s *Store) List(ctx context.Context, prefix string, r store.Read) (kvs []st
 	return kvs, revision, err
 }
 
-// Attempt implements etcd.Path.
+// Attempt implements etcd.Transport.
 func (s *Store) Attempt(ctx context.Context, a etcd.Attempt) (etcd.Outcome, error) {
 	out, err := s.current.Load().common().Attempt(ctx, a)
 	if errors.Is(err, store.ErrClosed) {
@@ -171,7 +171,7 @@ func (s *Store) Attempt(ctx context.Context, a etcd.Attempt) (etcd.Outcome, erro
 	return out, err
 }
 
-// LeaderChanged implements etcd.Path.
+// LeaderChanged implements etcd.Transport.
 func (s *Store) LeaderChanged() <-chan struct{} { return s.current.Load().common().LeaderChanged() }
 
 // Quorate reports whether this node knows a leader, or reaches a voter that does.
@@ -188,7 +188,7 @@ func (s *Store) MemberID() string {
 	return ""
 }
 
-// TransferLeadership does nothing unless this node leads.
+// TransferLeadership hands the leadership to another voter. It does nothing unless this node is the leader.
 func (s *Store) TransferLeadership(ctx context.Context) error {
 	if m := s.Member(); m != nil {
 		return m.TransferLeadership(ctx)
@@ -211,7 +211,7 @@ func (s *Store) Promote(ctx context.Context, id string) error {
 	return s.current.Load().common().Promote(ctx, id)
 }
 
-// RemoveMember implements remote.Membership. The empty ID of a client is no error.
+// RemoveMember implements remote.Membership. It ignores the empty ID, which MemberID returns on a client.
 func (s *Store) RemoveMember(ctx context.Context, id string) error {
 	if id == "" {
 		return nil
@@ -249,9 +249,9 @@ func (s *Store) Err() error {
 func (s *Store) Close() (err error) {
 	s.closed.Do(func() {
 		s.stop(store.ErrClosed)
-		s.changing.Lock() // s.ctx aborts a role change in progress
+		s.roleMu.Lock() // s.ctx aborts a role change in progress
 		b := s.current.Load()
-		s.changing.Unlock()
+		s.roleMu.Unlock()
 		s.routines.Wait()
 		if b.server != nil {
 			b.service.Close()

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// firstContact is how long a client that starts waits for a voter before it shows its cache.
-	firstContact = 3 * time.Second
+	// firstContactTimeout is how long a starting client waits for a voter before it serves its cache.
+	firstContactTimeout = 3 * time.Second
 	// verifyEvery is how often a node without quorum asks the others whether it is still in the cluster.
 	verifyEvery = 3 * time.Second
 	// cacheEvery is the shortest interval between two writes of a client's cache.
@@ -47,14 +47,14 @@ func (s *Store) start(ctx context.Context) error {
 		s.log.Error(err.Error() + "; the node keeps its guests and resynchronizes as soon as the other nodes have " +
 			"quorum; if no majority of the nodes is intact, run `sauh cluster recover`")
 	}
-	if err := discardMember(dir); err != nil { // of a learner that never got its vote
+	if err := discardMember(dir); err != nil { // the files of a learner that was never promoted
 		return fmt.Errorf("start store: %w", err)
 	}
 	if damage := DamageIn(dir); damage != "" {
 		s.damage.Store(&damage)
 	}
 	client := s.useClient()
-	ctx, cancel := context.WithTimeout(ctx, s.stretch(firstContact))
+	ctx, cancel := context.WithTimeout(ctx, s.withSlowdown(firstContactTimeout))
 	defer cancel()
 	if !client.Synchronized(ctx) {
 		s.seed(client)
@@ -102,7 +102,7 @@ func (s *Store) useClient() *remote.Client {
 func (s *Store) keepCache(b *backend) {
 	var saved int64
 	for running := b.client.Synchronized(b.ctx); running; {
-		running = b.ctx.Err() == nil // one more round after the end
+		running = b.ctx.Err() == nil // save once more after the context has ended
 		if edit := b.client.LastEdit(); edit != saved {
 			if err := s.saveCache(b); err != nil {
 				s.log.Warn("cannot save this node's copy of the configuration", "err", err)
@@ -116,15 +116,15 @@ func (s *Store) keepCache(b *backend) {
 
 func (s *Store) saveCache(b *backend) error {
 	if s.Suspended() {
-		return nil // the directory is the member's
+		return nil // the directory still belongs to the suspended member
 	}
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	s.roleMu.Lock()
+	defer s.roleMu.Unlock()
 	if s.current.Load() != b {
 		return nil
 	}
 	dir := s.cfg.Member.DataDir
-	// A removed member's files stay until a voter has accepted the node as a client, which is now.
+	// A removed member's files are kept until a voter has accepted the node as a client, which has now happened.
 	if !IsClient(dir) {
 		if err := markClient(dir, ""); err != nil {
 			return err
@@ -140,7 +140,7 @@ func (s *Store) saveCache(b *backend) error {
 
 // supervise turns a member that lost its vote into a client, and ends the store of a node that was removed.
 func (s *Store) supervise() {
-	tick := time.NewTicker(s.stretch(verifyEvery))
+	tick := time.NewTicker(s.withSlowdown(verifyEvery))
 	defer tick.Stop()
 	for hadQuorum := true; ; {
 		b := s.current.Load()
@@ -169,8 +169,9 @@ func (s *Store) supervise() {
 	}
 }
 
-// verify asks the other nodes about this one. A member that was off while it was replaced may know none of the present
-// voters, and the voters refuse the certificate of a removed node, so neither learns it from the store.
+// verify asks the other nodes whether this one is still in the cluster and still a member. The store itself may never
+// report that: a member that was offline while it was replaced may know none of the current voters, and the voters
+// refuse the certificate of a removed node.
 func (s *Store) verify(b *backend) {
 	ids, err := s.cfg.Verify(s.ctx)
 	switch {
@@ -182,8 +183,8 @@ func (s *Store) verify(b *backend) {
 }
 
 func (s *Store) demote(b *backend) {
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	s.roleMu.Lock()
+	defer s.roleMu.Unlock()
 	if s.ctx.Err() != nil {
 		return
 	}
@@ -195,11 +196,11 @@ func (s *Store) demote(b *backend) {
 	}
 }
 
-// StartMember turns a client into the learner that AddLearner created for this node. members is the list that includes
-// it. The node remains a client until the learner has caught up, and if that fails.
+// StartMember turns a client into the learner that AddLearner created for this node. members is the member list,
+// including that learner. The node remains a client until the learner has caught up, or if it fails to.
 func (s *Store) StartMember(ctx context.Context, members []etcd.Member) error {
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	s.roleMu.Lock()
+	defer s.roleMu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.ctx, cancel)()
@@ -249,10 +250,11 @@ func catchUp(ctx context.Context, server *etcd.Server) error {
 	}
 }
 
-// Resynchronized forgets the damage on a node that needs no member any more, because other nodes have all the votes.
+// ClearDamage removes the record of damage on a node that does not need a member again, because other nodes have all
+// the votes.
 func (s *Store) Resynchronized() error {
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	s.roleMu.Lock()
+	defer s.roleMu.Unlock()
 	if s.damage.Swap(nil) == nil || s.Member() != nil {
 		return nil
 	}

@@ -14,8 +14,8 @@ import (
 // A member whose disk is full keeps its data and its place among the voters. Until there is space, the node is a client
 // of the others, so that it renews its lease and its guests keep running.
 
-// spaceEvery is how soon free space is noticed.
-const spaceEvery = time.Second
+// spacePollInterval is how often a suspended member checks for free space.
+const spacePollInterval = time.Second
 
 // Suspended reports whether this node's member waits for disk space.
 func (s *Store) Suspended() bool { return s.suspended.Load() }
@@ -33,9 +33,9 @@ func (s *Store) suspend(cause error) {
 	s.suspended.Store(true)
 	s.useClient()
 	s.routines.Go(func() {
-		for s.Suspended() && wait.Sleep(s.ctx, spaceEvery) {
+		for s.Suspended() && wait.Sleep(s.ctx, spacePollInterval) {
 			if err := s.resume(); err != nil && !errors.Is(err, etcd.ErrDiskFull) {
-				s.stop(err) // the next start deals with it
+				s.stop(err) // the next Open handles the cause
 			}
 		}
 	})
@@ -43,8 +43,8 @@ func (s *Store) suspend(cause error) {
 
 // resume starts the member again on its own data.
 func (s *Store) resume() error {
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	s.roleMu.Lock()
+	defer s.roleMu.Unlock()
 	dir := s.cfg.Member.DataDir
 	if err := etcd.CheckSpace(dir); err != nil {
 		return err
@@ -53,16 +53,16 @@ func (s *Store) resume() error {
 	if err != nil {
 		return err
 	}
-	// The node must not fall behind what it has seen as a client.
-	brief, cancel := context.WithTimeout(s.ctx, catchUpPause)
+	// Wait for the member to catch up, so that reads do not return older data than they did as a client.
+	briefCtx, cancel := context.WithTimeout(s.ctx, catchUpPause)
 	defer cancel()
-	if s.current.Load().client.Synchronized(brief) {
+	if s.current.Load().client.Synchronized(briefCtx) {
 		err = catchUp(s.ctx, server)
 	}
 	if err = errors.Join(err, s.ctx.Err()); err == nil {
 		s.log.Info("the configuration store has disk space again")
 		s.useMember(server)
-	} else if errors.Is(endOf(s.ctx, server), etcd.ErrRemoved) {
+	} else if errors.Is(awaitStopReason(s.ctx, server), etcd.ErrRemoved) {
 		err = errors.Join(server.Close(), markClient(dir, ""))
 	} else {
 		return errors.Join(err, server.Close())
@@ -71,8 +71,8 @@ func (s *Store) resume() error {
 	return err
 }
 
-// endOf returns why a member has stopped, or nil if it does not stop within a moment.
-func endOf(ctx context.Context, server *etcd.Server) error {
-	wait.SleepOrWake(ctx, firstContact, server.Done())
+// awaitStopReason returns why a member has stopped, or nil if it does not stop within firstContactTimeout.
+func awaitStopReason(ctx context.Context, server *etcd.Server) error {
+	wait.SleepOrWake(ctx, firstContactTimeout, server.Done())
 	return server.Err()
 }

@@ -29,23 +29,24 @@ func (s *Store) Watch(ctx context.Context, prefix string, from int64) <-chan sto
 	return ch
 }
 
-// watch follows one backend after the other, and returns the reason for the end.
+// watch forwards the changes from the current backend, switches to the next one when the role changes, and returns why
+// the watch ended.
 func (s *Store) watch(ctx context.Context, prefix string, from int64, ch chan<- store.Batch) error {
 	for {
 		b := s.current.Load()
-		one, cancel := context.WithCancel(ctx)
+		backendCtx, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(b.ctx, cancel)
-		err := b.follow(one, prefix, from, func(batch store.Batch) error {
+		err := b.follow(backendCtx, prefix, from, func(batch store.Batch) error {
 			select {
 			case ch <- batch:
 				from = batch.Revision + 1
 				return nil
-			case <-one.Done():
-				return one.Err()
+			case <-backendCtx.Done():
+				return backendCtx.Err()
 			}
 		})
 		if errors.Is(err, store.ErrClosed) {
-			<-one.Done() // the member has stopped; either a client replaces it or the store ends
+			<-backendCtx.Done() // the member has stopped; either a client replaces it or the store ends
 		}
 		stop()
 		cancel()

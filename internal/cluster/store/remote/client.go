@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// pollHold is how long a voter holds routine changes back: half the interval of lease renewals, so that no node
-	// looks suspect because its renewals arrive in batches.
+	// pollHold is how long a voter delays the response to a poll if there are only routine changes (see isRoutine). It
+	// is half the interval of lease renewals, so that the batching does not make a node appear to have missed one.
 	pollHold = 500 * time.Millisecond
 	// contactTTL is how long a client reports quorum after the last response from a voter with quorum. It allows for
 	// one unresponsive voter.
@@ -31,8 +31,8 @@ type Config struct {
 	Log      *slog.Logger
 }
 
-// Client reads from a replica that it keeps up to date, and passes writes to a voter. It is an etcd.Path: an
-// etcd.Writer turns its attempts into transactions. It is safe for concurrent use.
+// Client reads from a replica that it keeps up to date, and passes writes to a voter. It is an etcd.Transport, through
+// which an etcd.Writer commits transactions. It is safe for concurrent use.
 type Client struct {
 	cfg     Config
 	replica *replica
@@ -51,23 +51,27 @@ func NewClient(cfg Config) *Client {
 	return &Client{cfg: cfg, replica: newReplica(), voters: newSelector()}
 }
 
-func (c *Client) stretch(d time.Duration) time.Duration {
+func (c *Client) withSlowdown(d time.Duration) time.Duration {
 	return d * time.Duration(max(c.cfg.Slowdown, 1))
 }
 
 // Seed provides keys for Local reads until a voter responds. It has no effect after that.
 func (c *Client) Seed(kvs []store.KV, revision int64) { c.replica.seed(kvs, revision) }
 
-// Synchronized waits until the replica has come from a voter, and reports whether that happened before ctx was done.
-func (c *Client) Synchronized(ctx context.Context) bool { return await(ctx, 1, c.replica.confirmed) }
+// WaitSynchronized waits until the replica has been loaded from a voter, and reports whether that happened before ctx
+// was done.
+func (c *Client) Synchronized(ctx context.Context) bool {
+	return await(ctx, 1, c.replica.syncedPosition)
+}
 
-// LastEdit is the revision of the last change other than lease renewals and measurements, 0 before the first response.
+// LastEdit returns the revision of the last change other than lease renewals and load reports, or 0 before the first
+// response.
 func (c *Client) LastEdit() int64 { return c.replica.lastEdit() }
 
 // Run keeps the replica up to date until ctx is done.
 func (c *Client) Run(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
-		resp, err := c.call(ctx, request{Op: opPoll, HoldMS: c.stretch(pollHold).Milliseconds()},
+		resp, err := c.call(ctx, request{Op: opPoll, HoldMS: c.withSlowdown(pollHold).Milliseconds()},
 			c.pollTimeout(failures))
 		if err == nil && resp.Leader != "" {
 			failures = 0
@@ -78,15 +82,15 @@ func (c *Client) Run(ctx context.Context) {
 	}
 }
 
-// pollTimeout is the timeout of a poll after so many failures. It grows because all voters may merely be slow, but only
-// once each of them has had a turn, and it starts over so that a network outage does not delay the reconnection.
+// pollTimeout returns the timeout of a poll after the given number of failures. It doubles after every five, because
+// all voters may merely be slow, and starts over after 15, so that a network outage does not delay the reconnection.
 func (c *Client) pollTimeout(failures int) time.Duration {
-	return c.stretch(responseTimeout) << (failures / 5 % 3)
+	return c.withSlowdown(responseTimeout) << (failures / 5 % 3)
 }
 
 // LeaderName is the name of the store's leader, "" without quorum.
 func (c *Client) LeaderName() string {
-	if last := c.contact.Load(); last != nil && time.Since(last.at) < c.stretch(contactTTL) {
+	if last := c.contact.Load(); last != nil && time.Since(last.at) < c.withSlowdown(contactTTL) {
 		return last.leader
 	}
 	return ""
@@ -95,10 +99,10 @@ func (c *Client) LeaderName() string {
 // Quorate reports whether a voter with quorum has responded recently.
 func (c *Client) Quorate() bool { return c.LeaderName() != "" }
 
-// LeaderChanged implements etcd.Path. A client does not learn of elections in time, and relies on resending.
+// LeaderChanged implements etcd.Transport. A client does not learn of elections in time, and relies on resending.
 func (c *Client) LeaderChanged() <-chan struct{} { return nil }
 
-// Attempt implements etcd.Path. After it, Local reads usually show the outcome.
+// Attempt implements etcd.Transport. After it, Local reads usually show the outcome.
 func (c *Client) Attempt(ctx context.Context, a etcd.Attempt) (etcd.Outcome, error) {
 	resp, err := c.call(ctx, request{Op: opAttempt, Attempt: attemptOf(a)}, serviceTimeout)
 	if errors.Is(err, store.ErrNoQuorum) {
@@ -119,8 +123,8 @@ func (c *Client) prepare(ctx context.Context, r store.Read) error {
 		return nil
 	}
 	for failures := 0; ctx.Err() == nil; failures++ {
-		resp, err := c.call(ctx, request{Op: opSync}, c.stretch(responseTimeout)<<min(failures, 2))
-		if err == nil && await(ctx, resp.Current, c.replica.confirmed) {
+		resp, err := c.call(ctx, request{Op: opSync}, c.withSlowdown(responseTimeout)<<min(failures, 2))
+		if err == nil && await(ctx, resp.Current, c.replica.syncedPosition) {
 			return nil
 		}
 		wait.Sleep(ctx, retryPause/2)
@@ -159,10 +163,11 @@ func (c *Client) Follow(ctx context.Context, prefix string, from int64, deliver 
 	return c.replica.watch(ctx, prefix, max(from, 2), deliver)
 }
 
-// change sends a request about the members, to further voters while there is no answer. All of them are idempotent.
-func (c *Client) change(ctx context.Context, op operation, m member) (resp *response, err error) {
+// memberRequest sends a membership request, and retries with other voters if there is no response. All such requests
+// are idempotent.
+func (c *Client) memberRequest(ctx context.Context, op operation, m member) (resp *response, err error) {
 	for range 3 {
-		resp, err = c.call(ctx, request{Op: op, Member: m}, c.stretch(memberTimeout))
+		resp, err = c.call(ctx, request{Op: op, Member: m}, c.withSlowdown(memberTimeout))
 		if !errors.Is(err, store.ErrNoQuorum) || ctx.Err() != nil || !c.Quorate() {
 			break
 		}
@@ -172,7 +177,7 @@ func (c *Client) change(ctx context.Context, op operation, m member) (resp *resp
 
 // Members implements [Membership]. Unlike a voter, a client needs quorum for it.
 func (c *Client) Members(ctx context.Context) ([]etcd.Member, error) {
-	resp, err := c.change(ctx, opMembers, member{})
+	resp, err := c.memberRequest(ctx, opMembers, member{})
 	if err != nil {
 		return nil, fmt.Errorf("list members: %w", err)
 	}
@@ -185,7 +190,7 @@ func (c *Client) Members(ctx context.Context) ([]etcd.Member, error) {
 
 // AddLearner implements [Membership].
 func (c *Client) AddLearner(ctx context.Context, name string, peerURLs []string) (string, error) {
-	resp, err := c.change(ctx, opAdd, member{Name: name, PeerURLs: peerURLs})
+	resp, err := c.memberRequest(ctx, opAdd, member{Name: name, PeerURLs: peerURLs})
 	if err != nil {
 		return "", err
 	}
@@ -197,18 +202,18 @@ func (c *Client) AddLearner(ctx context.Context, name string, peerURLs []string)
 
 // Promote implements [Membership].
 func (c *Client) Promote(ctx context.Context, id string) error {
-	_, err := c.change(ctx, opPromote, member{ID: id})
+	_, err := c.memberRequest(ctx, opPromote, member{ID: id})
 	return err
 }
 
 // RemoveMember implements [Membership].
 func (c *Client) RemoveMember(ctx context.Context, id string) error {
-	_, err := c.change(ctx, opRemove, member{ID: id})
+	_, err := c.memberRequest(ctx, opRemove, member{ID: id})
 	return err
 }
 
 // UpdateMember implements [Membership].
 func (c *Client) UpdateMember(ctx context.Context, id string, peerURLs []string) error {
-	_, err := c.change(ctx, opUpdate, member{ID: id, PeerURLs: peerURLs})
+	_, err := c.memberRequest(ctx, opUpdate, member{ID: id, PeerURLs: peerURLs})
 	return err
 }

@@ -17,19 +17,19 @@ import (
 // without a snapshot.
 const feedBackfill = 2048
 
-// feed follows a voter's store for all its clients. It starts with the first one.
+// feed watches a voter's store on behalf of all its clients. It starts with the first client's request.
 type feed struct {
 	st store.Store
 
 	mu      sync.Mutex
 	history history
-	// urgent is the revision of the last change that clients should see at once; woken is closed when it rises.
-	urgent int64
-	woken  chan struct{}
+	// urgentRevision is that of the last change that clients should see at once. urgentChanged is closed when it rises.
+	urgentRevision int64
+	urgentChanged  chan struct{}
 }
 
 func newFeed(st store.Store) *feed {
-	return &feed{st: st, history: newHistory(), woken: make(chan struct{})}
+	return &feed{st: st, history: newHistory(), urgentChanged: make(chan struct{})}
 }
 
 // isRoutine reports whether a key changes all the time, so that its changes are delivered in batches.
@@ -39,7 +39,7 @@ func isRoutine(key string) bool {
 
 // revisionOf returns the revision of a store.
 func revisionOf(ctx context.Context, st store.Store, r store.Read) (int64, error) {
-	_, revision, err := st.List(ctx, model.AppliedPrefix+"/", r) // no node has an empty name
+	_, revision, err := st.List(ctx, model.AppliedPrefix+"/", r) // an empty listing, since no node has an empty name
 	return revision, err
 }
 
@@ -82,14 +82,14 @@ func (f *feed) add(b store.Batch) {
 	defer f.mu.Unlock()
 	f.history.add(b.Events, b.Revision)
 	if slices.ContainsFunc(b.Events, func(e store.Event) bool { return !isRoutine(e.Key) }) {
-		f.urgent = b.Revision
-		close(f.woken)
-		f.woken = make(chan struct{})
+		f.urgentRevision = b.Revision
+		close(f.urgentChanged)
+		f.urgentChanged = make(chan struct{})
 	}
 }
 
-// reach waits until the feed has revision.
-func (f *feed) reach(ctx context.Context, revision int64) bool {
+// waitForRevision waits until the feed has revision, and reports whether that happened before ctx was done.
+func (f *feed) waitForRevision(ctx context.Context, revision int64) bool {
 	return await(ctx, revision, func() (int64, <-chan struct{}) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -97,14 +97,14 @@ func (f *feed) reach(ctx context.Context, revision int64) bool {
 	})
 }
 
-// hold waits for an urgent change after revision, for at most limit.
-func (f *feed) hold(ctx context.Context, revision int64, limit time.Duration) {
+// waitForUrgent waits for a change after revision that is not routine, for at most limit.
+func (f *feed) waitForUrgent(ctx context.Context, revision int64, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	await(ctx, revision+1, func() (int64, <-chan struct{}) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		return f.urgent, f.woken
+		return f.urgentRevision, f.urgentChanged
 	})
 }
 
@@ -115,8 +115,8 @@ func (f *feed) covers(revision int64) bool {
 	return revision > 0 && revision >= f.history.since
 }
 
-// changes adds the changes after revision to out, if the feed has them all.
-func (f *feed) changes(revision int64, out *response) {
+// addChanges adds the changes after revision to out, if the feed has them all.
+func (f *feed) addChanges(revision int64, out *response) {
 	f.mu.Lock()
 	events, ok := f.history.after(revision)
 	last := f.history.revision
@@ -136,7 +136,7 @@ func (f *feed) snapshot(ctx context.Context, out *response) error {
 	if err != nil {
 		return err
 	}
-	if !f.reach(ctx, revision) {
+	if !f.waitForRevision(ctx, revision) {
 		return store.ErrNoQuorum
 	}
 	for _, kv := range kvs {

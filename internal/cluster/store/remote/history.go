@@ -15,7 +15,8 @@ const (
 	historyBytes  = 8 << 20
 )
 
-// history is the recent changes of the store, without those of the writers' slots. Its owner locks it.
+// history is the recent changes of the store, without those of the slot keys by which etcd.Writer deduplicates
+// transactions. Its owner provides the locking.
 type history struct {
 	events   []store.Event // all changes after since, in order
 	bytes    int

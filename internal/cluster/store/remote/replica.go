@@ -17,13 +17,13 @@ type replica struct {
 	data    map[string]store.KV
 	keys    []string // of data, sorted
 	history history  // its revision is the replica's, 0 while the replica is empty
-	// current is set if the replica came from a voter. One that was read from disk could belong to an earlier history
-	// of the store, so a snapshot replaces it.
-	current bool
-	// loads counts the snapshots that replaced such a replica, which ends its watches.
-	loads int
-	// edited is the revision of the last change that is not routine.
-	edited int64
+	// fromVoter is set once the replica has been loaded from a voter. One that was read from disk could predate a
+	// restore of the store, so a snapshot replaces it.
+	fromVoter bool
+	// reloads counts the snapshots that replaced a replica from disk. Each one ends the open watches.
+	reloads int
+	// lastEditRevision is the revision of the last change that is not routine; see isRoutine.
+	lastEditRevision int64
 }
 
 func newReplica() *replica { return &replica{history: newHistory()} }
@@ -35,11 +35,11 @@ func (r *replica) position() (int64, <-chan struct{}) {
 	return r.history.revision, r.history.advanced
 }
 
-// confirmed is position, except that a replica from disk counts as empty.
-func (r *replica) confirmed() (int64, <-chan struct{}) {
+// syncedPosition is like position, except that a replica from disk counts as empty.
+func (r *replica) syncedPosition() (int64, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.current {
+	if !r.fromVoter {
 		return 0, r.history.advanced
 	}
 	return r.history.revision, r.history.advanced
@@ -70,7 +70,7 @@ func (r *replica) replace(kvs []store.KV) {
 func (r *replica) update(resp *response) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.current && resp.Revision <= r.history.revision || !r.current && !resp.Full {
+	if r.fromVoter && resp.Revision <= r.history.revision || !r.fromVoter && !resp.Full {
 		return
 	}
 	if resp.Full {
@@ -78,12 +78,12 @@ func (r *replica) update(resp *response) {
 		for i, c := range resp.Snapshot {
 			kvs[i] = c.event().KV
 		}
-		if !r.current && r.history.revision != 0 {
-			r.loads++
+		if !r.fromVoter && r.history.revision != 0 {
+			r.reloads++
 		}
 		r.replace(kvs)
 		r.history.reset(resp.Since)
-		r.current, r.edited = true, resp.Revision
+		r.fromVoter, r.lastEditRevision = true, resp.Revision
 	}
 	var events []store.Event
 	for _, c := range resp.Changes {
@@ -101,7 +101,7 @@ func (r *replica) update(resp *response) {
 
 func (r *replica) apply(e store.Event) {
 	if !isRoutine(e.Key) {
-		r.edited = e.ModRevision
+		r.lastEditRevision = e.ModRevision
 	}
 	i, exists := slices.BinarySearch(r.keys, e.Key)
 	switch {
@@ -118,7 +118,7 @@ func (r *replica) apply(e store.Event) {
 func (r *replica) lastEdit() int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.edited
+	return r.lastEditRevision
 }
 
 func (r *replica) get(key string) (store.KV, bool) {
@@ -145,13 +145,13 @@ func (r *replica) list(prefix string) ([]store.KV, int64) {
 // empty batches, because the slots that a transaction writes are not replicated but do raise the revision.
 func (r *replica) watch(ctx context.Context, prefix string, from int64, deliver func(store.Batch) error) error {
 	r.mu.Lock()
-	loads := r.loads
+	loads := r.reloads
 	r.mu.Unlock()
 	for {
 		r.mu.Lock()
 		events, ok := r.history.after(from - 1)
 		b, advanced := store.Batch{Revision: r.history.revision}, r.history.advanced
-		ok = ok && loads == r.loads
+		ok = ok && loads == r.reloads
 		r.mu.Unlock()
 		if !ok {
 			return store.ErrCompacted

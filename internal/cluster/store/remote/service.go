@@ -63,7 +63,7 @@ func (s *Service) Close() {
 	s.wg.Wait()
 }
 
-// Refuse answers a client on a node that is not a voter.
+// Refuse tells a client that this node cannot serve it, because it is not a voter or has no quorum.
 func Refuse(w http.ResponseWriter) { reply(w, response{}, store.ErrNoQuorum) }
 
 // Serve answers one request of the given node, which the caller has authenticated as a member of the cluster.
@@ -89,8 +89,8 @@ func (s *Service) Serve(w http.ResponseWriter, r *http.Request, node string) {
 	var out response
 	if req.Op == opPoll {
 		err = s.poll(ctx, w, req, &out)
-	} else if err = s.do(ctx, node, req, &out); err == nil && s.feed.reach(ctx, out.Current) {
-		s.feed.changes(req.After, &out)
+	} else if err = s.do(ctx, node, req, &out); err == nil && s.feed.waitForRevision(ctx, out.Current) {
+		s.feed.addChanges(req.After, &out)
 	}
 	out.Leader = s.voter.LeaderName()
 	reply(w, out, err)
@@ -101,15 +101,15 @@ func (s *Service) poll(ctx context.Context, w http.ResponseWriter, req request, 
 	if err != nil {
 		return err
 	}
-	if !s.feed.reach(ctx, now) { // a feed that has just started
+	if !s.feed.waitForRevision(ctx, now) { // a feed that has just started
 		return store.ErrNoQuorum
 	}
 	if !s.feed.covers(req.After) {
 		_ = http.NewResponseController(w).Flush() // the client allows more time once the response has begun
 		return s.feed.snapshot(ctx, out)
 	}
-	s.feed.hold(ctx, req.After, time.Duration(req.HoldMS)*time.Millisecond)
-	s.feed.changes(req.After, out)
+	s.feed.waitForUrgent(ctx, req.After, time.Duration(req.HoldMS)*time.Millisecond)
+	s.feed.addChanges(req.After, out)
 	return nil
 }
 
@@ -150,7 +150,7 @@ func (s *Service) attempt(ctx context.Context, node string, wire *attempt, out *
 	return err
 }
 
-// members reads first, so that the list includes every change that was acknowledged before.
+// members does a linearizable read first, so that the list includes every change that was acknowledged before.
 func (s *Service) members(ctx context.Context, out *response) error {
 	if _, err := revisionOf(ctx, s.voter, store.Linearizable); err != nil {
 		return err
@@ -164,7 +164,7 @@ func (s *Service) members(ctx context.Context, out *response) error {
 
 func reply(w http.ResponseWriter, out response, err error) {
 	if errors.Is(err, store.ErrClosed) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		err = store.ErrNoQuorum // another voter may do better
+		err = store.ErrNoQuorum // the client then tries another voter
 	}
 	if err != nil {
 		out = response{Kind: model.KindOf(err), Error: err.Error()}

@@ -17,13 +17,13 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The times of a client's requests, before Config.Slowdown.
+// The timeouts of a client's requests, before Config.Slowdown is applied.
 const (
 	// overdueAfter is how long a voter may take before further requests go to another one. It is shorter than the
 	// interval at which a transaction is resent.
 	overdueAfter = 350 * time.Millisecond
-	// responseTimeout is how long a poll or a read waits for a response to begin. It doubles after each failure, up to
-	// bodyTimeout, which is how long a response that has begun may stall.
+	// responseTimeout is how long a poll or a read waits for a response to begin. It grows up to fourfold after
+	// failures. bodyTimeout is how long a response that has begun may stall.
 	responseTimeout = time.Second
 	bodyTimeout     = 8 * time.Second
 	retryPause      = 100 * time.Millisecond
@@ -101,9 +101,9 @@ func (c *Client) call(ctx context.Context, req request, timeout time.Duration) (
 	if node == "" {
 		return nil, store.ErrNoQuorum
 	}
-	req.After, _ = c.replica.confirmed()
+	req.After, _ = c.replica.syncedPosition()
 	hold := time.Duration(req.HoldMS) * time.Millisecond
-	overdue := time.AfterFunc(hold+c.stretch(overdueAfter), func() { c.voters.fail(node) })
+	overdue := time.AfterFunc(hold+c.withSlowdown(overdueAfter), func() { c.voters.fail(node) })
 	resp, err := c.exchange(ctx, node, req, hold+timeout)
 	overdue.Stop()
 	if err != nil && ctx.Err() == nil {
@@ -123,7 +123,7 @@ func (c *Client) call(ctx context.Context, req request, timeout time.Duration) (
 	c.replica.update(resp)
 	// A replica that waits for a snapshot is outdated, so the client does not report quorum, although its writes
 	// succeed.
-	if revision, _ := c.replica.confirmed(); resp.Leader == "" {
+	if revision, _ := c.replica.syncedPosition(); resp.Leader == "" {
 		c.voters.fail(node)
 	} else if c.voters.succeed(node); revision >= max(resp.Current, 1) {
 		c.contact.Store(&contact{time.Now(), resp.Leader})
@@ -148,7 +148,7 @@ func (c *Client) exchange(ctx context.Context, node string, req request, timeout
 	if r.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("status %s", r.Status)
 	}
-	data, err := io.ReadAll(timedReader{r.Body, timer, c.stretch(bodyTimeout)})
+	data, err := io.ReadAll(timedReader{r.Body, timer, c.withSlowdown(bodyTimeout)})
 	if err != nil {
 		return nil, err
 	}

@@ -12,11 +12,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// A gate is a pair of BPF programs, one per direction, that the kernel runs for each packet of a tap. They put a NIC
-// into its VLAN, even on a bridge that is not VLAN-aware, and drop traffic above its rate limit. They need only the
-// kernel's bpf classifier.
+// A tap filter is a pair of BPF programs, one per direction, that the kernel runs for each packet of a tap. They put a
+// NIC into its VLAN, even on a bridge that is not VLAN-aware, and drop traffic above its rate limit. They need only the
+// kernel's bpf classifier. The kernel lists them under the name "gate".
 //
-// A packet that a gate cannot handle is dropped, so traffic never leaks out of its VLAN.
+// A packet that the filter cannot handle is dropped, so traffic never leaks out of its VLAN.
 
 // direction is a packet's direction, as the kernel's ingress or egress hook.
 type direction uint32
@@ -34,8 +34,8 @@ const (
 	second  = 1_000_000_000
 )
 
-// setGate replaces a tap's gate with the one that t needs, or removes it.
-func setGate(tap netlink.Link, t Tap) error {
+// setTapFilter replaces a tap's filter with the one that t needs, or removes it.
+func setTapFilter(tap netlink.Link, t Tap) error {
 	hooks := &netlink.Clsact{
 		LinkIndex: tap.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
 	}
@@ -46,22 +46,22 @@ func setGate(tap netlink.Link, t Tap) error {
 		return nil
 	}
 	if err := netlink.QdiscAdd(hooks); err != nil && !errors.Is(err, unix.EEXIST) {
-		return gateError(err)
+		return tapFilterError(err)
 	}
 	for _, d := range []direction{fromGuest, toGuest} {
-		if err := install(tap, t, d); err != nil {
-			return gateError(err)
+		if err := installTapFilter(tap, t, d); err != nil {
+			return tapFilterError(err)
 		}
 	}
 	return nil
 }
 
-func gateError(err error) error {
+func tapFilterError(err error) error {
 	return model.Errorf(model.ErrUnavailable, "this node's kernel does not support VLAN filtering or rate limits: "+
 		"the sch_ingress and cls_bpf modules are required (%v)", err)
 }
 
-func install(tap netlink.Link, t Tap, d direction) error {
+func installTapFilter(tap netlink.Link, t Tap, d direction) error {
 	bucket, err := ebpf.NewMap(&ebpf.MapSpec{
 		Name: "bucket", Type: ebpf.Array, KeySize: 4, ValueSize: 16, MaxEntries: 1,
 	})
@@ -70,7 +70,7 @@ func install(tap netlink.Link, t Tap, d direction) error {
 	}
 	defer func() { _ = bucket.Close() }()
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
-		Name: "gate", Type: ebpf.SchedCLS, Instructions: gate(t, d, bucket.FD()),
+		Name: "gate", Type: ebpf.SchedCLS, Instructions: tapFilterProgram(t, d, bucket.FD()),
 	})
 	if err != nil {
 		return err
@@ -82,16 +82,16 @@ func install(tap netlink.Link, t Tap, d direction) error {
 	})
 }
 
-// Offsets of the fields of struct __sk_buff that a gate reads.
+// Offsets of the fields of struct __sk_buff that the filter reads.
 const (
 	skbLen         = 0
 	skbVLANPresent = 20
 	skbVLANTCI     = 24
 )
 
-// gate returns the program for one direction. bucket is the map with the available bytes and the time of the last
-// update.
-func gate(t Tap, d direction, bucket int) asm.Instructions {
+// tapFilterProgram returns the program for one direction. bucket is the map with the available bytes and the time of
+// the last update.
+func tapFilterProgram(t Tap, d direction, bucket int) asm.Instructions {
 	p := asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}
 	if t.BytesPerSecond > 0 {
 		p = append(p, limit(min(t.BytesPerSecond, maxRate), bucket)...)
