@@ -45,8 +45,8 @@ func (g *Service) cloneBandwidth(id model.VMID, r api.CloneRequest) (int64, erro
 	return g.Storages.Bandwidth(pveconf.TransferClone, r.Bandwidth, names...)
 }
 
-// limited returns a context whose copies keep to the limit, and logs the limit.
-func limited(ctx context.Context, limit int64, t *task.Task) context.Context {
+// withBandwidthLimit returns a context whose copies keep to the limit, and logs the limit.
+func withBandwidthLimit(ctx context.Context, limit int64, t *task.Task) context.Context {
 	if limit > 0 {
 		t.Logf("bandwidth limit: %s/s", units.FormatBytes(limit))
 	}

@@ -71,9 +71,9 @@ type reconcileState struct {
 	backoff time.Duration
 }
 
-// RecoverInterrupted completes or undoes the operations that earlier agents have left, and those that could not be
-// undone at once, until ctx ends. It handles guests concurrently, since a QEMU or a storage may hang, and retries each
-// with a backoff.
+// RecoverInterrupted completes or undoes the operations that an agent restart has interrupted, and those that could not
+// be undone at once, until ctx ends. It handles guests concurrently, since a QEMU or a storage may hang, and retries
+// each with a backoff.
 func (g *Service) RecoverInterrupted(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -90,7 +90,8 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 				continue
 			}
 			entry := g.Processes.Get(f.ID)
-			// the guest may be paused, or its file systems frozen
+			// no backoff for an interrupted disk move or backup, because the guest may be paused or its file systems
+			// frozen
 			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Capture().Active) {
 				s.next, s.backoff = time.Time{}, 0
 			} else if !g.Disks.NeedsReconcile(f.ID, f.Config, entry != nil) {
@@ -119,7 +120,7 @@ func (g *Service) sweepBackups(ctx context.Context) {
 		pause := reconcileInterval
 		for _, id := range g.Disks.BackupsLeft() {
 			if p := qemuvm.Of(g.Processes.Get(id)); g.Processes.Unknown(id) != nil || p != nil && p.Capture().Active {
-				continue // QEMU may have them open
+				continue // QEMU may have the backup's files open
 			}
 			if f, err := g.Files.Own(id); err == nil && f.Config.Lock() == pveconf.LockBackup &&
 				g.Disks.NeedsReconcile(id, f.Config, false) {
@@ -147,7 +148,8 @@ func (g *Service) reconcile(ctx context.Context, id model.VMID) error {
 	defer unlock()
 	logf := guest.LogTo(g.Log, id)
 	if names, err := g.storageNames(); err == nil {
-		busy := func(name string) bool { return g.Storages.CheckNoLooseVolume(name) != nil } // old parts expire there
+		// another copy may be running there; old partial copies expire anyway
+		busy := func(name string) bool { return g.Storages.CheckNoLooseVolume(name) != nil }
 		g.Disks.RemovePartialCopies(ctx, id, slices.DeleteFunc(names, busy), logf)
 	}
 	return g.Disks.Reconcile(ctx, id, logf)
@@ -161,8 +163,8 @@ func (g *Service) storageNames() (names []string, err error) {
 	return names, err
 }
 
-// begin starts a task on a guest if check succeeds.
-func (g *Service) begin(
+// checkAndStart starts a task on a guest if check succeeds.
+func (g *Service) checkAndStart(
 	ctx context.Context, typ string, id model.VMID, what string, check func() error, f func(
 		context.Context, *task.Task,
 	) error,
@@ -252,7 +254,7 @@ func (g *Service) DescribeSnapshot(ctx context.Context, id model.VMID, name, des
 // CreateSnapshot implements api.GuestSnapshots.
 func (g *Service) CreateSnapshot(ctx context.Context, id model.VMID, r api.SnapshotRequest) (string, error) {
 	want := disks.SnapshotRequest(r)
-	return g.begin(ctx, g.taskType(id, "snapshot"), id, "snapshot", func() error {
+	return g.checkAndStart(ctx, g.taskType(id, "snapshot"), id, "snapshot", func() error {
 		return g.Disks.CheckSnapshot(ctx, id, want)
 	},
 		func(ctx context.Context, t *task.Task) error { return g.Disks.Snapshot(ctx, id, want, t.Logf) })
@@ -266,7 +268,7 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 		}
 		return nil // clients expect this error as the task's result
 	}
-	return g.begin(ctx, g.taskType(id, "delsnapshot"), id, "snapshot deletion", check,
+	return g.checkAndStart(ctx, g.taskType(id, "delsnapshot"), id, "snapshot deletion", check,
 		func(ctx context.Context, t *task.Task) error {
 			return g.Disks.DeleteSnapshot(ctx, id, name, force, t.Logf)
 		})
@@ -275,7 +277,7 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 // Rollback implements api.GuestSnapshots. HA afterwards starts a resource whose requested state is started, regardless
 // of start.
 func (g *Service) Rollback(ctx context.Context, id model.VMID, name string, start bool) (string, error) {
-	return g.begin(ctx, g.taskType(id, "rollback"), id, "rollback", func() error {
+	return g.checkAndStart(ctx, g.taskType(id, "rollback"), id, "rollback", func() error {
 		if err := errors.Join(g.Resources.CheckNotFrozen(g.Node, id),
 			g.Disks.CheckRollback(ctx, id, name)); err != nil {
 			return err
@@ -291,7 +293,7 @@ func (g *Service) ResizeDisk(ctx context.Context, id model.VMID, r api.ResizeDis
 		return "", err
 	}
 	want.SkipLock = r.SkipLock
-	return g.begin(ctx, "resize", id, guest.LockResize, func() error {
+	return g.checkAndStart(ctx, "resize", id, guest.LockResize, func() error {
 		_, _, err := g.Disks.CheckResize(ctx, id, r.Disk, want)
 		return errors.Join(g.checkDigest(id, r.Digest), err)
 	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Resize(ctx, id, r.Disk, want, t.Logf) })
@@ -322,9 +324,9 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	if err != nil {
 		return "", err
 	}
-	return g.begin(ctx, g.moveType(id), id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+	return g.checkAndStart(ctx, g.moveType(id), id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
 		t.SetSubject(r.Disk)
-		err := g.Disks.Move(limited(ctx, limit, t), id, want, t.Logf)
+		err := g.Disks.Move(withBandwidthLimit(ctx, limit, t), id, want, t.Logf)
 		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) &&
 			g.Resources.States()[id] != "" {
 			t.Logf("NOTE: %s has no replica until the next sync, so HA cannot recover guest %s; "+
@@ -337,7 +339,7 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 // ExportDisk implements api.GuestDisks.
 func (g *Service) ExportDisk(ctx context.Context, id model.VMID, r api.ExportDiskRequest) (string, error) {
 	want := disks.ExportRequest(r)
-	return g.begin(ctx, g.taskType(id, "export"), id, "export of "+r.Disk, func() error {
+	return g.checkAndStart(ctx, g.taskType(id, "export"), id, "export of "+r.Disk, func() error {
 		return g.Disks.CheckExport(ctx, id, want)
 	},
 		func(ctx context.Context, t *task.Task) error { return g.Disks.Export(ctx, id, want, t.Logf) })
@@ -384,7 +386,7 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 		ctx context.Context, t *task.Task,
 	) error {
 		defer free()
-		if err := g.Disks.Clone(limited(ctx, limit, t), id, want, t.Logf); err != nil || r.Target == "" ||
+		if err := g.Disks.Clone(withBandwidthLimit(ctx, limit, t), id, want, t.Logf); err != nil || r.Target == "" ||
 			r.Target == g.Node {
 			return err
 		}
@@ -475,7 +477,7 @@ func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
 
 // MakeTemplate implements api.GuestDisks.
 func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) (string, error) {
-	return g.begin(ctx, g.taskType(id, "template"), id, "template", func() error {
+	return g.checkAndStart(ctx, g.taskType(id, "template"), id, "template", func() error {
 		return cmp.Or(g.checkNotManaged(id), g.Disks.CheckTemplate(ctx, id))
 	},
 		func(ctx context.Context, t *task.Task) error {
@@ -498,7 +500,7 @@ func (g *Service) checkNotManaged(id model.VMID) error {
 
 // SuspendToDisk implements api.GuestDisks. It first sets an HA resource to stopped, so that HA does not start it again.
 func (g *Service) SuspendToDisk(ctx context.Context, id model.VMID, where string) (string, error) {
-	return g.begin(ctx, "qmsuspend", id, "hibernation", func() error {
+	return g.checkAndStart(ctx, "qmsuspend", id, "hibernation", func() error {
 		return errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckSuspend(ctx, id))
 	}, func(ctx context.Context, t *task.Task) error {
 		return g.LeaveStopped(ctx, id, t.Logf, func() error { return g.Disks.Suspend(ctx, id, where, t.Logf) })
@@ -507,7 +509,7 @@ func (g *Service) SuspendToDisk(ctx context.Context, id model.VMID, where string
 
 // Unlock implements api.GuestDisks.
 func (g *Service) Unlock(ctx context.Context, id model.VMID) (string, error) {
-	return g.begin(ctx, g.taskType(id, "unlock"), id, "unlock", func() error { return nil }, func(
+	return g.checkAndStart(ctx, g.taskType(id, "unlock"), id, "unlock", func() error { return nil }, func(
 		ctx context.Context, t *task.Task,
 	) error {
 		return g.Disks.Unlock(ctx, id, t.Logf)
@@ -530,7 +532,7 @@ func (g *Service) Rescan(ctx context.Context, id model.VMID, dryRun bool) ([]str
 	}
 	scanner := *g.Disks
 	if dryRun {
-		scanner.Files = dryFiles{scanner.Files}
+		scanner.Files = dryRunFiles{scanner.Files}
 	}
 	return scanner.Rescan(ctx, id, names)
 }

@@ -19,7 +19,7 @@ func (g *Service) ReassignDisk(ctx context.Context, id model.VMID, r api.Reassig
 	if r.Check {
 		return "", check()
 	}
-	return g.begin(ctx, g.moveType(id), id, "reassignment of "+r.Disk, check, func(
+	return g.checkAndStart(ctx, g.moveType(id), id, "reassignment of "+r.Disk, check, func(
 		ctx context.Context, t *task.Task,
 	) error {
 		unlock, err := g.Tasks.Locks.TryLock(r.Target, "reassignment of a disk from guest "+id.String())
@@ -35,7 +35,7 @@ func (g *Service) ReassignDisk(ctx context.Context, id model.VMID, r api.Reassig
 		if err != nil || strings.HasPrefix(plan.TargetDisk, "unused") {
 			return err
 		}
-		err = g.Editor.EditLocked(context.WithoutCancel(ctx), r.Target, setting(plan.TargetDisk, plan.Value(volume)),
+		err = g.Editor.EditLocked(context.WithoutCancel(ctx), r.Target, singleKeyEdit(plan.TargetDisk, plan.Value(volume)),
 			t.Logf)
 		if err != nil {
 			return fmt.Errorf("guest %s now owns %s, but it could not be attached as %s: %w",
@@ -46,7 +46,7 @@ func (g *Service) ReassignDisk(ctx context.Context, id model.VMID, r api.Reassig
 	})
 }
 
-func setting(key, value string) api.GuestEdit {
+func singleKeyEdit(key, value string) api.GuestEdit {
 	return api.GuestEdit{Set: map[string]string{key: value}}
 }
 
@@ -72,7 +72,7 @@ func (g *Service) planReassign(
 	if err != nil || strings.HasPrefix(want.TargetDisk, "unused") {
 		return plan, err
 	}
-	edit := setting(want.TargetDisk, plan.Value(plan.Volume))
+	edit := singleKeyEdit(want.TargetDisk, plan.Value(plan.Volume))
 	edit.Reassign = true
 	return plan, g.Editor.CheckEdit(ctx, r.Target, edit)
 }
@@ -106,13 +106,13 @@ func (g *Service) moveCloudInit(ctx context.Context, id model.VMID, r api.MoveDi
 	if r.Format != "" {
 		props = props.Set("format", r.Format)
 	}
-	edit := setting(r.Disk, props.Print(pveconf.DiskFormat()))
+	edit := singleKeyEdit(r.Disk, props.Print(pveconf.DiskFormat()))
 	edit.Digest = r.Digest
 	check := func() error { return g.Editor.CheckEdit(ctx, id, edit) }
 	if r.Check {
 		return "", check()
 	}
-	return g.begin(ctx, "qmmove", id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+	return g.checkAndStart(ctx, "qmmove", id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
 		if err := g.Editor.EditLocked(ctx, id, edit, t.Logf); err != nil {
 			return err
 		}
@@ -127,10 +127,10 @@ func (g *Service) moveCloudInit(ctx context.Context, id model.VMID, r api.MoveDi
 	})
 }
 
-// dryFiles applies edits to a copy of a configuration, which it discards.
-type dryFiles struct{ disks.Files }
+// dryRunFiles applies edits to a copy of a configuration, which it discards.
+type dryRunFiles struct{ disks.Files }
 
-func (f dryFiles) Edit(ctx context.Context, id model.VMID, _ string, change func(*pveconf.Guest) error) error {
+func (f dryRunFiles) Edit(ctx context.Context, id model.VMID, _ string, change func(*pveconf.Guest) error) error {
 	conf, err := f.Read(ctx, id)
 	if err != nil {
 		return err

@@ -57,7 +57,8 @@ func (g *Service) Reattach(ctx context.Context, id model.VMID, r api.ReattachReq
 	return p.apply(ctx, r.Allow)
 }
 
-// reattachPlan decides under which keys a guest gets back the configuration lines that a recovery has left behind.
+// reattachPlan decides under which keys a guest gets back the disks and CDs that an HA recovery has removed from its
+// configuration, because the new node lacked their volumes. A line is one such configuration entry.
 type reattachPlan struct {
 	*Service
 	guest    state.Guest
@@ -74,7 +75,7 @@ func (g *Service) newReattachPlan(id model.VMID) (*reattachPlan, error) {
 	}
 	set, err := g.Storages.Cached()
 	lines := slices.DeleteFunc(state.LeftLines(g.Files.Cache.Snapshot(), id), func(l state.LeftLine) bool {
-		return l.AttachedIn(f.Config, g.Node, set.All) // by an edit; the record is about to be updated
+		return l.AttachedIn(f.Config, g.Node, set.All) // reattached by a manual edit; the record is about to be updated
 	})
 	return &reattachPlan{Service: g, guest: f, storages: set, lines: lines, set: map[string]string{}}, err
 }
@@ -100,10 +101,10 @@ func (p *reattachPlan) add(ctx context.Context, l state.LeftLine) (key, note str
 	switch {
 	case l.Key == "vmstate":
 		note = "the saved memory no longer matches the disks"
-	case p.taken(l.Key, l.IsCD()):
+	case p.isKeyTaken(l.Key, l.IsCD()):
 		note = l.Key + " is in use"
 	default:
-		err := p.Editor.CheckEdit(ctx, p.guest.ID, setting(l.Key, l.Value))
+		err := p.Editor.CheckEdit(ctx, p.guest.ID, singleKeyEdit(l.Key, l.Value))
 		if err == nil {
 			p.set[l.Key] = l.Value
 			return l.Key, "", nil
@@ -116,7 +117,7 @@ func (p *reattachPlan) add(ctx context.Context, l state.LeftLine) (key, note str
 	if _, onStorage := state.VolumeStorage(l.Volume()); l.IsCD() || !onStorage || p.isForeign(l) {
 		return "", "", fmt.Errorf("%s; change that, or drop this line with --discard", note)
 	}
-	for n := 0; key == "" || p.taken(key, false); n++ {
+	for n := 0; key == "" || p.isKeyTaken(key, false); n++ {
 		key = "unused" + strconv.Itoa(n)
 	}
 	p.set[key] = l.Volume()
@@ -128,8 +129,8 @@ func (p *reattachPlan) isForeign(l state.LeftLine) bool {
 	return named && owner != p.guest.ID
 }
 
-// taken reports whether a key has a value now, in a pending change or in the plan. A CD may go into an empty drive.
-func (p *reattachPlan) taken(key string, cd bool) bool {
+// isKeyTaken reports whether a key has a value now, in a pending change or in the plan. A CD may go into an empty drive.
+func (p *reattachPlan) isKeyTaken(key string, cd bool) bool {
 	values := []string{p.set[key], p.guest.Config.Values()[key]}
 	if changes, err := p.guest.Config.Pending(); err == nil {
 		values = append(values, changes.Set.Values()[key])
@@ -195,24 +196,24 @@ func (p *reattachPlan) apply(ctx context.Context, allow func(map[string]string) 
 		return nil, err
 	}
 	edit := api.GuestEdit{Set: p.set, Digest: pveconf.Digest(p.guest.Raw)}
-	failed := p.Editor.EditLocked(ctx, id, edit, func(format string, args ...any) {
+	editErr := p.Editor.EditLocked(ctx, id, edit, func(format string, args ...any) {
 		p.Log.Info("reattach: "+fmt.Sprintf(format, args...), "vmid", id)
 	})
 	conf, err := state.ReadGuest(ctx, p.Store, p.Node, id) // a failed hotplug may have saved a part of the edit
 	if err != nil {
-		return nil, errors.Join(failed, err)
+		return nil, errors.Join(editErr, err)
 	}
-	waiting, _ := pending.Keys(conf) // the editor has read them
+	pendingKeys, _ := pending.Keys(conf) // cannot fail, because the editor has just parsed them
 	var attached []state.LeftLine
 	for i, l := range p.lines {
 		if l.AttachedIn(conf, p.Node, p.storages.All) {
 			attached = append(attached, l)
 		}
-		if slices.Contains(waiting, out[i].As) {
+		if slices.Contains(pendingKeys, out[i].As) {
 			out[i].Note = "the change is pending until the next start"
 		}
 	}
-	return out, errors.Join(failed, state.ForgetLeft(ctx, p.Store, id, attached))
+	return out, errors.Join(editErr, state.ForgetLeft(ctx, p.Store, id, attached))
 }
 
 func (p *reattachPlan) discard(ctx context.Context, allow func(map[string]string) error) ([]api.Reattachment, error) {
@@ -227,7 +228,7 @@ func (p *reattachPlan) discard(ctx context.Context, allow func(map[string]string
 			node := l.Node
 			if l.IsOn(p.Node, p.storages.All) {
 				node = p.Node
-			} else if !p.Online(node) { // on its return, the record keeps it from cleaning the volume up
+			} else if !p.Online(node) { // when that node returns, only the record keeps it from deleting the volume
 				return nil, model.Errorf(model.ErrBusy, "node %s, which has %s, is offline; start it first, or run "+
 					"`sauh cluster remove %[1]s --force` if it will not return", node, r.Volume)
 			}

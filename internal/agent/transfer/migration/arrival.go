@@ -54,7 +54,7 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 			return "", fmt.Errorf("allocate a volume on node %s: %w", a.Node, err)
 		}
 		volume = v.ID
-	} else if recorded, err := a.Leftovers.hasPlain(id, volume); !recorded {
+	} else if recorded, err := a.Leftovers.hasEntryWithoutSnapshot(id, volume); !recorded {
 		return "", errors.Join(err, model.Errorf(model.ErrConflict, "%s was not created by this migration", volume))
 	}
 	file, format, err := drv.File(ctx, volume)
@@ -77,7 +77,7 @@ func (a *Target) start(ctx context.Context, _ string, id model.VMID) (log []stri
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(a.Ctx, startLimit) // it starts even if the source is gone
+	ctx, cancel := context.WithTimeout(a.Ctx, startLimit) // the start continues even if the source disconnects
 	defer cancel()
 	if err := a.Cache.Await(ctx, o.Config.ModRevision); err != nil { // the firewall reads the cache
 		return nil, err
@@ -100,7 +100,7 @@ func (a *Target) start(ctx context.Context, _ string, id model.VMID) (log []stri
 // lockInterval is how often a lock is retried while a container is down.
 const lockInterval = 50 * time.Millisecond
 
-// clear deletes the copies of a migration that failed, without waiting for [Leftovers.Run].
+// clear deletes the volumes that a failed migration has created here, without waiting for [Leftovers.Run].
 func (a *Target) clear(ctx context.Context, _ string, id model.VMID) (none struct{}, err error) {
 	unlock, err := a.Locks.TryLock(id, guest.LockCleanup)
 	if err != nil {

@@ -15,13 +15,13 @@ import (
 	hostnetwork "sauh.dev/sauh/internal/host/network"
 )
 
-// migrationConfig returns the settings of a migration. The request takes precedence over the guest's configuration,
-// that over datacenter.cfg, and that over the defaults. disks is set for a live migration with local disks. old is why
-// QEMU cannot do post-copy, or nil. instead is a line for the task's log if a setting of datacenter.cfg had to be
-// replaced, and otherwise "".
+// migrationConfig returns the settings of a migration. In order of precedence, they come from the request, the guest's
+// configuration, datacenter.cfg and the defaults. disks is set for a live migration with local disks. tooOld is why the
+// guest's QEMU cannot do post-copy, or nil. notice is a line for the task's log if a setting of datacenter.cfg had to
+// be replaced, and otherwise "".
 func migrationConfig(
-	r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration, disks bool, old error,
-) (c migrate.Config, instead string, err error) {
+	r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration, disks bool, tooOld error,
+) (c migrate.Config, notice string, err error) {
 	c = migrate.Defaults()
 	c.Disks = disks
 	c.Bandwidth = withGuestLimit(r.Bandwidth().Limit(pveconf.TransferMigration, dc.LimitKiB), guest)
@@ -44,16 +44,16 @@ func migrationConfig(
 		c.Stream.Channels, c.Stream.Compression = 0, ""
 	}
 	c.Stream = withChannels(c.Stream, r)
-	c, instead, err = withConvergence(c, r, dc, old)
-	return withDowntime(c, r, guest), instead, err
+	c, notice, err = withConvergence(c, r, dc, tooOld)
+	return withDowntime(c, r, guest), notice, err
 }
 
 // withConvergence adds the convergence policy. Post-copy is impossible with an old QEMU, and with local disks, because
 // the source could fail with data that the target needs. It is then refused if the request asks for it. If only
 // datacenter.cfg does, throttling is used, so that drains and HA can still migrate the guest.
 func withConvergence(
-	c migrate.Config, r api.MigrateRequest, dc pveconf.DatacenterMigration, old error,
-) (_ migrate.Config, instead string, err error) {
+	c migrate.Config, r api.MigrateRequest, dc pveconf.DatacenterMigration, tooOld error,
+) (_ migrate.Config, notice string, err error) {
 	if r.Convergence != "" {
 		c.Converge = migrate.Policy(r.Convergence)
 	} else if dc.Convergence != "" && r.Channels == 0 && r.Compression == "" { // these options rule out post-copy
@@ -66,12 +66,12 @@ func withConvergence(
 		c.Converge = migrate.Throttle
 		return c, "convergence: using throttling instead of post-copy (set in datacenter.cfg) because local disks " +
 			"are being migrated", nil
-	case old != nil && r.Convergence == "":
+	case tooOld != nil && r.Convergence == "":
 		c.Converge = migrate.Throttle
 		return c, fmt.Sprintf("WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): %v",
-			old), nil
-	case old != nil:
-		return c, "", model.Invalidf("convergence", "%v; choose throttle or none", old)
+			tooOld), nil
+	case tooOld != nil:
+		return c, "", model.Invalidf("convergence", "%v; choose throttle or none", tooOld)
 	case c.Disks:
 		return c, "", model.Invalidf("convergence",
 			"post-copy is not supported when migrating local disks; choose throttle or none")
@@ -110,12 +110,12 @@ func withGuestLimit(limit int64, guest *pveconf.Guest) int64 {
 }
 
 // diskBandwidth returns the limit for the disks that migrate with a guest, in bytes per second; 0 is none.
-func (d *Source) diskBandwidth(r api.MigrateRequest, guest *pveconf.Guest, along []qemumigrate.Disk) (int64, error) {
-	if len(along) == 0 {
+func (d *Source) diskBandwidth(r api.MigrateRequest, guest *pveconf.Guest, migrating []qemumigrate.Disk) (int64, error) {
+	if len(migrating) == 0 {
 		return 0, nil
 	}
 	var names []string
-	for _, x := range along {
+	for _, x := range migrating {
 		from, _ := state.VolumeStorage(x.Volume)
 		names = append(names, from, x.Storage)
 	}

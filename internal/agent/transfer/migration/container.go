@@ -50,7 +50,7 @@ func (d *Source) checkRestart(ctx context.Context, f state.Guest, restart bool) 
 	return nil
 }
 
-func serves(c disks.Container, volume string) bool {
+func hasOpen(c disks.Container, volume string) bool {
 	return slices.ContainsFunc(c.Volumes(), func(v disks.ServedVolume) bool { return v.Volume == volume })
 }
 
@@ -78,7 +78,7 @@ func (d *Source) containerDisks(
 		var err error
 		i := slices.IndexFunc(served, func(v disks.ServedVolume) bool { return v.Volume == x.Volume })
 		if i >= 0 && !slices.Contains(kept, x.Volume) {
-			one, err = tracked(ctx, served[i], set, to)
+			one, err = trackedDisk(ctx, served[i], set, to)
 		} else {
 			one, err = offlineDisk(model.CT, f.ID, x, set, to)
 		}
@@ -90,8 +90,9 @@ func (d *Source) containerDisks(
 	return withUnused(f.ID, f.Config, set, to, out)
 }
 
-// tracked describes a volume that is copied in passes. Its target storage may be of any type.
-func tracked(
+// trackedDisk describes a running container's volume that is copied in passes, with its writes tracked in between. Its
+// target storage may be of any type.
+func trackedDisk(
 	ctx context.Context, v disks.ServedVolume, set storages.Set, to pveconf.StorageMap,
 ) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(v.Volume)
@@ -140,9 +141,9 @@ func (a *Target) checkContainer(ctx context.Context, r CheckRequest, set storage
 	if err := a.Containers.CheckNode(ctx, r.VMID, conf); err != nil || !r.Running {
 		return err
 	}
-	admitted, err := a.Memory.Admit(r.VMID, conf.MemoryMiB())
+	releaseMemory, err := a.Memory.Admit(r.VMID, conf.MemoryMiB())
 	if err == nil {
-		admitted() // the start admits it again
+		releaseMemory() // the start admits it again
 	}
 	return err
 }

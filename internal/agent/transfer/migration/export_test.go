@@ -25,7 +25,7 @@ func (a *Target) AdoptReplica(ctx context.Context, id model.VMID, x qemumigrate.
 	return a.adoptReplica(ctx, id, x)
 }
 
-func (a *Target) CatchUp(p *qemuvm.VM) { a.catchUp(p) }
+func (a *Target) CatchUp(p *qemuvm.VM) { a.restorePriorityLater(p) }
 
 func (a *Target) Check(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {
 	return a.check(ctx, peer, r)
@@ -106,10 +106,10 @@ func (l *Leftovers) Create(
 	return l.create(ctx, id, drv, qemumigrate.Disk{Storage: on}, build)
 }
 
-func (l *Leftovers) LeftAt(noted string, at storage.Mark) { l.leftAt(noted, at) }
+func (l *Leftovers) LeftAt(noted string, at storage.Mark) { l.setFinalMark(noted, at) }
 
 func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []qemumigrate.Disk) error {
-	return l.reattached(ctx, id, disks)
+	return l.forgetReattached(ctx, id, disks)
 }
 
 func (l *Leftovers) PruneLeftBehind(ctx context.Context) { l.pruneLeftBehind(ctx) }

@@ -12,15 +12,16 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// pruneLeftBehind removes the records of what recoveries have left behind, for each line that this node knows to be
-// obsolete: its guest has the volume again or no longer exists, or the volume was deleted.
+// pruneLeftBehind prunes the store's records of configuration lines that HA recoveries have dropped from guests,
+// because their volumes stayed on the failed node. It removes each line that this node knows to be obsolete: its guest
+// has the volume again or no longer exists, or the volume was deleted.
 func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
 	snap := l.Storages.Cache.Snapshot()
 	set, err := l.Storages.In(snap)
 	if err != nil {
 		return
 	}
-	volumes, seen := listings{set, map[string][]storage.Volume{}}, map[model.VMID]bool{}
+	volumes, seen := volumeListCache{set, map[string][]storage.Volume{}}, map[model.VMID]bool{}
 	for kv := range snap.All(model.LeftPrefix) {
 		number, _, _ := strings.Cut(strings.TrimPrefix(kv.Key, model.LeftPrefix), "/")
 		id, err := model.ParseVMID(number)
@@ -34,11 +35,11 @@ func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
 			switch here := g.Node == l.Node; {
 			case !exists, here && line.AttachedIn(g.Config, g.Node, set.All):
 				return false
-			case line.IsCD(): // it may be reported because its image is missing
+			case line.IsCD(): // a missing image may be the very reason for the record
 				return true
 			default:
 				mine := line.Node == l.Node || here && line.IsOn(l.Node, set.All)
-				return !mine || !volumes.lack(ctx, line.Volume())
+				return !mine || !volumes.isMissing(ctx, line.Volume())
 			}
 		})
 		if len(obsolete) > 0 || len(lines) == 0 { // an empty record is deleted too
@@ -47,14 +48,14 @@ func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
 	}
 }
 
-// listings lists each storage at most once, however many volumes are looked up.
-type listings struct {
+// volumeListCache lists each storage at most once, however many volumes are looked up.
+type volumeListCache struct {
 	set       storages.Set
 	byStorage map[string][]storage.Volume // nil for one that cannot be listed
 }
 
-// lack reports whether a storage responds, and does not have a volume.
-func (s listings) lack(ctx context.Context, volume string) bool {
+// isMissing reports whether a volume's storage responds and does not have the volume.
+func (s volumeListCache) isMissing(ctx context.Context, volume string) bool {
 	name, onStorage := state.VolumeStorage(volume)
 	if _, listed := s.byStorage[name]; onStorage && !listed {
 		s.byStorage[name] = s.list(ctx, name)
@@ -67,7 +68,7 @@ func (s listings) lack(ctx context.Context, volume string) bool {
 	return err == nil && !held
 }
 
-func (s listings) list(ctx context.Context, name string) []storage.Volume {
+func (s volumeListCache) list(ctx context.Context, name string) []storage.Volume {
 	drv, err := s.set.Driver(name)
 	if err != nil {
 		return nil

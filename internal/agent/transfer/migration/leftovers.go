@@ -47,13 +47,14 @@ type Leftovers struct {
 	LeftoversDeps
 
 	mu sync.Mutex // held while a file of entries is read and written
-	// guests are read-locked while a volume arrives, and locked by clear.
+	// guests has a lock for each guest, which is read-locked while a volume is received, and locked by clear.
 	guests map[model.VMID]*sync.RWMutex
-	// final has the marks that describe the content of volumes at the switchover, by "VOLUME@SNAPSHOT". It is not
-	// persistent, because a crash may have cost the volume its last writes.
+	// final maps "VOLUME@SNAPSHOT" to the mark (snapshot name and ID) that identifies the volume's content at the
+	// switchover. It is not persistent, because the volume may lose its last writes in a crash.
 	final map[string]storage.Mark
-	// migrating has the guests whose migration this agent has recorded and not yet seen end. The modification time of a
-	// file of entries says when that was last true; a volume that was written later has a user's data.
+	// migrating has the guests for which this agent has added entries and whose migration it has not yet seen end. The
+	// modification time of a guest's file of entries is when that was last true. A volume that was written later may
+	// hold a user's data, and is kept.
 	migrating map[model.VMID]bool
 }
 
@@ -76,16 +77,17 @@ func (l *Leftovers) guest(id model.VMID) *sync.RWMutex {
 	return l.guests[id]
 }
 
-// receiving blocks clear for a guest until done is called. The cleanup of a failed migration would otherwise act on a
+// beginReceive blocks clear for a guest until done is called. The cleanup of a failed migration would otherwise act on a
 // volume of the next attempt, which has the same name.
-func (l *Leftovers) receiving(id model.VMID) (done func()) {
+func (l *Leftovers) beginReceive(id model.VMID) (done func()) {
 	g := l.guest(id)
 	g.RLock()
 	return g.RUnlock
 }
 
-// leftAt records that the volume of an entry has the content of a mark, and can become a replica if its guest has left.
-func (l *Leftovers) leftAt(entry string, at storage.Mark) {
+// setFinalMark records the mark of an entry's volume at the switchover, with which the volume can become a replica once
+// its guest has left.
+func (l *Leftovers) setFinalMark(entry string, at storage.Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.final[entry] = at
@@ -93,7 +95,7 @@ func (l *Leftovers) leftAt(entry string, at storage.Mark) {
 
 // remove deletes an entry.
 func (l *Leftovers) remove(id model.VMID, entry string) error {
-	defer l.keepTime(id)()
+	defer l.preserveModTime(id)()
 	return l.edit(id, func(all []string) []string {
 		volume, snapshot := splitEntry(entry)
 		delete(l.final, volume+"@"+snapshot)
@@ -171,22 +173,22 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	if err != nil && !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
-	lost, err := storecache.Read[model.Failover](ctx, l.Store, model.FailoverKey(id, l.Node))
+	failover, err := storecache.Read[model.Failover](ctx, l.Store, model.FailoverKey(id, l.Node))
 	if err != nil {
 		return err
 	}
-	left, err := storecache.Read[map[string]string](ctx, l.Store, model.LeftKey(id, l.Node))
+	leftBehind, err := storecache.Read[map[string]string](ctx, l.Store, model.LeftKey(id, l.Node))
 	if err != nil {
 		return err
 	}
 	var errs []error
 	for _, entry := range all {
 		volume, _ := splitEntry(entry)
-		// The guest did not migrate with this volume, but failed over without it when this node was lost. It has writes
-		// that exist nowhere else, and failover.Service.setAside keeps it.
-		newest := conf == nil && (!lost.Value.Settled && slices.Contains(lost.Value.Volumes, volume) ||
-			isLeft(lost.Value.Left, volume) || isLeft(left.Value, volume))
-		if newest {
+		// The guest did not migrate with this volume, but failed over without it when this node was lost. The volume
+		// has writes that exist nowhere else, and package failover keeps it.
+		hasUniqueWrites := conf == nil && (!failover.Value.Settled && slices.Contains(failover.Value.Volumes, volume) ||
+			isLeftBehind(failover.Value.Left, volume) || isLeftBehind(leftBehind.Value, volume))
+		if hasUniqueWrites {
 			logf("keeping %s: it contains writes that the guest's current disk does not have", volume)
 		} else if err := l.cleanVolume(unlimited, id, conf, entry, logf); err != nil {
 			errs = append(errs, fmt.Errorf("cannot clean up %s: %w", entry, err))
@@ -197,8 +199,8 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	return errors.Join(errs...)
 }
 
-// isLeft reports whether a volume is in one of the configuration lines that a recovery has left behind.
-func isLeft(lines map[string]string, volume string) bool {
+// isLeftBehind reports whether a volume is in one of the configuration lines that a recovery has left behind.
+func isLeftBehind(lines map[string]string, volume string) bool {
 	for _, line := range lines {
 		if state.LeftVolume(line) == volume {
 			return true
@@ -224,29 +226,29 @@ func (l *Leftovers) cleanVolume(
 		return err
 	}
 	switch snapshot {
-	case leftParts:
+	case tagParts:
 		if r, ok := drv.(storage.PartRemover); ok && !drv.Features().Shared {
 			return r.RemoveParts(ctx, id)
 		}
 		return nil
-	case leftNew:
-		if created, err := isCreated(ctx, drv, volume); !created {
+	case tagNew:
+		if created, err := isNonReplica(ctx, drv, volume); !created {
 			return err
 		}
 		snapshot = ""
 	}
-	if snapshot == leftState {
-		if needed, err := l.namedAnywhere(ctx, id, volume); err != nil || needed {
+	if snapshot == tagTPMState {
+		if needed, err := l.isReferencedOnAnyNode(ctx, id, volume); err != nil || needed {
 			return err
 		}
 		snapshot = ""
-	} else if drv.Features().Shared { // it has become shared since, so another node may use it
+	} else if drv.Features().Shared { // the storage has become shared since, so another node may use the volume
 		return nil
 	}
 	if replaced, err := l.isReplaced(ctx, id, drv, entry, snapshot); err != nil {
 		return err
 	} else if replaced {
-		if own, err := isCreated(ctx, drv, volume); !own { // a replica needs no warning
+		if own, err := isNonReplica(ctx, drv, volume); !own { // a replica needs no warning
 			return err
 		}
 		logf("WARN: keeping volume %s, because it may be another one of the same name or have other data; "+
@@ -273,7 +275,7 @@ func (l *Leftovers) cleanVolume(
 	return err
 }
 
-// retirer is a storage whose volumes cannot return to a sync, but can become replicas as they are.
+// retirer is a storage whose volumes cannot be rolled back to a sync, but can become replicas in their current state.
 type retirer interface {
 	Retire(ctx context.Context, volid string, at storage.Mark) error
 }
@@ -297,25 +299,25 @@ func (l *Leftovers) keepAsReplica(
 	return snapsync.Receiver{Storages: l.Storages.ReplicaStorages}.Demote(ctx, volume, snapshot)
 }
 
-// reattached removes volumes that a guest on this node has again from the records of what it once left here. Those
-// would keep them after its migration.
-func (l *Leftovers) reattached(ctx context.Context, id model.VMID, disks []qemumigrate.Disk) error {
-	along := func(line string) bool {
+// forgetReattached removes disks that are attached to the guest again from the records of what a recovery once left
+// behind on this node. Those records would otherwise keep the volumes from being deleted after the migration.
+func (l *Leftovers) forgetReattached(ctx context.Context, id model.VMID, disks []qemumigrate.Disk) error {
+	migrating := func(line string) bool {
 		return slices.ContainsFunc(disks, func(d qemumigrate.Disk) bool { return d.Volume == state.LeftVolume(line) })
 	}
 	key := model.FailoverKey(id, l.Node)
-	lost, err := storecache.Read[model.Failover](ctx, l.Store, key)
+	failover, err := storecache.Read[model.Failover](ctx, l.Store, key)
 	if err != nil {
 		return err
 	}
 	var txn store.Txn
-	before := len(lost.Value.Left)
-	maps.DeleteFunc(lost.Value.Left, func(_, line string) bool { return along(line) })
-	if lost.Value.Settled && len(lost.Value.Left) < before {
-		txn.If = append(txn.If, store.Cond{Key: key, Revision: lost.Revision})
-		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(lost.Value)))
+	before := len(failover.Value.Left)
+	maps.DeleteFunc(failover.Value.Left, func(_, line string) bool { return migrating(line) })
+	if failover.Value.Settled && len(failover.Value.Left) < before {
+		txn.If = append(txn.If, store.Cond{Key: key, Revision: failover.Revision})
+		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(failover.Value)))
 	}
-	leaves := func(line state.LeftLine) bool { return line.Node == l.Node && along(line.Value) }
+	leaves := func(line state.LeftLine) bool { return line.Node == l.Node && migrating(line.Value) }
 	if err := state.DropLeft(ctx, l.Store, &txn, id, leaves); err != nil {
 		return err
 	}
@@ -325,8 +327,8 @@ func (l *Leftovers) reattached(ctx context.Context, id model.VMID, disks []qemum
 	return err
 }
 
-// namedAnywhere reports whether the guest's configuration names a volume, on whichever node.
-func (l *Leftovers) namedAnywhere(ctx context.Context, id model.VMID, volume string) (bool, error) {
+// isReferencedOnAnyNode reports whether the guest's configuration names a volume, on whichever node.
+func (l *Leftovers) isReferencedOnAnyNode(ctx context.Context, id model.VMID, volume string) (bool, error) {
 	all, _, err := l.Store.List(ctx, model.ConfigPrefix+"nodes/", store.Linearizable)
 	if err != nil {
 		return false, err

@@ -215,7 +215,7 @@ func limitDiskSizes(ctx context.Context, s qemu.Spec, r qemumigrate.StartRequest
 	return nil
 }
 
-// withVolumes replaces the source's volumes in its machine description with those of the target.
+// withVolumes replaces the source's volumes with those of the target in machine, a qemu.Spec in JSON.
 func withVolumes(machine []byte, volumes map[string]string) ([]byte, error) {
 	return editMachine(machine, func(s *qemu.Spec) {
 		for i, d := range s.Disks {
@@ -227,7 +227,8 @@ func withVolumes(machine []byte, volumes map[string]string) ([]byte, error) {
 	})
 }
 
-// withoutDisks removes the disks that are copied from a machine description, because the target does not have them yet.
+// withoutDisks removes the disks that are copied from machine, a qemu.Spec in JSON, because the target does not have
+// them yet.
 func withoutDisks(machine []byte, disks []qemumigrate.Disk) ([]byte, error) {
 	return editMachine(machine, func(s *qemu.Spec) {
 		s.Disks = slices.DeleteFunc(s.Disks, func(d qemu.Disk) bool {
@@ -272,19 +273,19 @@ func (a *Target) allocate(
 	if err != nil {
 		return nil, err
 	}
-	made := map[string]string{}
+	created := map[string]string{}
 	for _, d := range disks {
 		if d.Since != "" {
-			if made[d.Volume], err = a.adoptReplica(ctx, id, d); err != nil {
+			if created[d.Volume], err = a.adoptReplica(ctx, id, d); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		if made[d.Volume], err = a.allocateOne(ctx, id, d, set, content[d.Volume]); err != nil {
+		if created[d.Volume], err = a.allocateOne(ctx, id, d, set, content[d.Volume]); err != nil {
 			return nil, fmt.Errorf("allocate a target volume for %s: %w", d.Volume, err)
 		}
 	}
-	return made, nil
+	return created, nil
 }
 
 func (a *Target) allocateOne(
@@ -323,12 +324,12 @@ func (a *Target) allocateOne(
 }
 
 // recordLeftovers adds the disks that migrate with a guest to [Leftovers]. It is called before the migration, and again
-// with left set after the commit. Unused volumes are recorded only then: if this node fails in between, the guest can
-// be recovered elsewhere, and these are the only copies.
-func (d *Source) recordLeftovers(id model.VMID, disks []qemumigrate.Disk, left bool) error {
+// with committed set after the commit. Unused volumes are recorded only then: if this node fails in between, the guest
+// can be recovered elsewhere, and these are the only copies.
+func (d *Source) recordLeftovers(id model.VMID, disks []qemumigrate.Disk, committed bool) error {
 	var errs []error
 	for _, x := range disks {
-		if x.Unused == left {
+		if x.Unused == committed {
 			errs = append(errs, d.Leftovers.add(id, d.Leftovers.entryOf(context.Background(), x)))
 		}
 	}

@@ -16,10 +16,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// These take the place of the snapshot in an entry while a volume is being created. They are not valid snapshot names.
+// These tags take the place of the snapshot in a [Leftovers] entry while a volume is being created. They are not valid
+// snapshot names.
 const (
-	leftNew   = "!new"   // with the ID that it is about to get
-	leftParts = "!parts" // with its storage, which may have an incomplete image
+	tagNew   = "!new"   // follows the ID that the volume is about to get
+	tagParts = "!parts" // follows the name of a storage that may hold an incomplete image
 )
 
 // create calls build to create the volume for an incoming disk, and records it. Each entry is written before what it
@@ -28,28 +29,29 @@ func (l *Leftovers) create(
 	ctx context.Context, id model.VMID, drv storage.Driver, d qemumigrate.Disk,
 	build func(context.Context) (storage.Volume, error),
 ) (storage.Volume, error) {
-	defer l.receiving(id)()
-	parts := d.Storage + ":@" + leftParts
+	defer l.beginReceive(id)()
+	parts := d.Storage + ":@" + tagParts
 	if !drv.Features().Shared { // on a shared storage, another node may take the name
 		if err := l.add(id, parts); err != nil {
 			return storage.Volume{}, err
 		}
 		named := ""
 		ctx = storage.WithNaming(ctx, func(volume string) error {
-			taken := named
-			named = volume + "@" + leftNew
-			return l.replace(id, taken, named)
+			previous := named
+			named = volume + "@" + tagNew
+			return l.replace(id, previous, named)
 		})
 	}
 	v, err := build(ctx)
 	if err == nil {
-		err = l.replace(id, v.ID+"@"+leftNew, l.entryOf(ctx, qemumigrate.Disk{Volume: v.ID, TPMState: d.TPMState}))
+		err = l.replace(id, v.ID+"@"+tagNew, l.entryOf(ctx, qemumigrate.Disk{Volume: v.ID, TPMState: d.TPMState}))
 	}
 	return v, errors.Join(err, l.remove(id, parts))
 }
 
-// entryOf is leftoverEntry with the volume's identity, if it has one: "VOLUME@[SNAPSHOT]=IDENTITY". A user may reuse
-// the name before the cleanup runs. If the lookup fails, IDENTITY is empty, and the volume is kept.
+// entryOf is like leftoverEntry, but appends the volume's identity (see storages.Service.Identity) if it has one:
+// "VOLUME@[SNAPSHOT]=IDENTITY". That detects a user's reuse of the name before the cleanup runs. If the lookup fails,
+// IDENTITY is empty, and the volume is kept.
 func (l *Leftovers) entryOf(ctx context.Context, x qemumigrate.Disk) string {
 	identity, err := l.Storages.Identity(context.WithoutCancel(ctx), x.Volume)
 	if identity == "" && err == nil {
@@ -92,30 +94,32 @@ func (l *Leftovers) isReplaced(
 	return l.Storages.IsForeign(ctx, volume, info.ModTime(), evidence)
 }
 
-// markActive records that a migration of this agent lasted until now, and whether it may continue.
+// markActive updates the modification time of a guest's file of entries, if this agent is migrating the guest; see
+// Leftovers.migrating. continues is false if the migration has ended.
 func (l *Leftovers) markActive(id model.VMID, continues bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.migrating[id] {
-		_ = unix.Utimes(l.file(id), nil) // by the volumes' clock; a failure only keeps more
+		// nil uses the clock that also stamps the volumes; after a failure, more volumes are kept
+		_ = unix.Utimes(l.file(id), nil)
 	}
 	if !continues {
 		delete(l.migrating, id)
 	}
 }
 
-// keepTime returns a function that restores the current modification time of a guest's file of entries.
-func (l *Leftovers) keepTime(id model.VMID) (restore func()) {
+// preserveModTime returns a function that restores the current modification time of a guest's file of entries.
+func (l *Leftovers) preserveModTime(id model.VMID) (restore func()) {
 	info, err := os.Stat(l.file(id))
 	return func() {
 		if err == nil {
-			_ = os.Chtimes(l.file(id), time.Time{}, info.ModTime()) // it may be gone
+			_ = os.Chtimes(l.file(id), time.Time{}, info.ModTime()) // the file may have been deleted
 		}
 	}
 }
 
-// hasPlain reports whether a volume is recorded for a guest, without a snapshot.
-func (l *Leftovers) hasPlain(id model.VMID, volume string) (bool, error) {
+// hasEntryWithoutSnapshot reports whether a volume is recorded for a guest, without a snapshot.
+func (l *Leftovers) hasEntryWithoutSnapshot(id model.VMID, volume string) (bool, error) {
 	all, err := l.volumes(id)
 	return slices.ContainsFunc(all, func(entry string) bool {
 		v, snapshot := splitEntry(entry)
@@ -123,8 +127,9 @@ func (l *Leftovers) hasPlain(id model.VMID, volume string) (bool, error) {
 	}), err
 }
 
-// isCreated reports whether a volume may be from create, or from a user. A replica is not.
-func isCreated(ctx context.Context, drv storage.Driver, volume string) (bool, error) {
+// isNonReplica returns false if a volume is a replica or is known not to exist. Any other volume may have been created
+// by create or by a user.
+func isNonReplica(ctx context.Context, drv storage.Driver, volume string) (bool, error) {
 	r, ok := drv.(storage.Replicator)
 	if !ok {
 		return true, nil

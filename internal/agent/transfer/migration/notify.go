@@ -33,7 +33,8 @@ type panickedRequest struct {
 	VMID model.VMID `json:"vmid"`
 }
 
-// notifyTimeout limits a notification of the target. A target that misses that of a panic considers the guest healthy.
+// notifyTimeout limits a notification of the target. A target that misses a panic notification considers the guest
+// healthy.
 const notifyTimeout = 5 * time.Second
 
 // notifyPanic tells target if the kernel of a migrated guest has panicked. p is the exited source process, whose events

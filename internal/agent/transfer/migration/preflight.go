@@ -22,20 +22,20 @@ import (
 // preflight is one run of the checks of [Source.Migrate] that starts nothing.
 type preflight struct {
 	*Source
-	guest   state.Guest
-	process *qemuvm.VM // nil unless the guest is a running VM
-	set     storages.Set
-	storage string             // the targetstorage parameter
-	along   []qemumigrate.Disk // the disks that would be copied
-	// misplaced is why the local disks cannot go to the target storage.
-	misplaced error
+	guest     state.Guest
+	process   *qemuvm.VM // nil unless the guest is a running VM
+	set       storages.Set
+	storage   string             // the targetstorage parameter
+	migrating []qemumigrate.Disk // the disks that would be copied
+	// targetStorageErr is why the local disks cannot go to the target storage.
+	targetStorageErr error
 	// blocked is set if no node can take the guest. The targets are not contacted then, because their answers would
 	// repeat the blocker, and because a target must not be disturbed while it receives the guest.
 	blocked bool
 }
 
-// CheckMigration implements api.MigrationChecks. For a VM, it sends the targets only the request that every release
-// answers.
+// CheckMigration implements api.MigrationChecks. For a VM, it sends the targets only the check request that every
+// release supports.
 func (d *Source) CheckMigration(
 	ctx context.Context, id model.VMID, target, targetStorage string,
 ) (api.MigrationCheck, error) {
@@ -88,25 +88,25 @@ func (pf *preflight) checkGuest(ctx context.Context) (blockers []api.MigrationIs
 	id := pf.guest.ID
 	_, locked := pf.checkState(pf.guest, true)
 	paused := pf.checkRestart(ctx, pf.guest, true)
-	for _, err := range []error{pf.Allowed(pf.Node, id), pf.needQuorum(id), locked, paused, pf.busy()} {
+	for _, err := range []error{pf.Allowed(pf.Node, id), pf.needQuorum(id), locked, paused, pf.checkNotBusy()} {
 		if err != nil {
 			blockers = append(blockers, issue(api.IssueGuest, err))
 		}
 	}
-	along, err := pf.localDisksToMigrate(ctx, pf.guest, pf.process, pf.set, pf.storage)
+	migrating, err := pf.localDisksToMigrate(ctx, pf.guest, pf.process, pf.set, pf.storage)
 	invalid := new(model.InvalidError)
 	switch {
 	case errors.As(err, &invalid) && invalid.Param == "targetstorage":
-		pf.misplaced = errors.New(invalid.Msg)
+		pf.targetStorageErr = errors.New(invalid.Msg)
 	case err != nil:
 		blockers = append(blockers, issue(api.IssueDisks, err))
 	}
-	pf.along = along
+	pf.migrating = migrating
 	return blockers
 }
 
-// busy reports an operation that holds the guest's lock, unless a migration would wait for it.
-func (pf *preflight) busy() error {
+// checkNotBusy reports an operation that holds the guest's lock, unless a migration would wait for it.
+func (pf *preflight) checkNotBusy() error {
 	by, held := pf.Tasks.Locks.Holders()[pf.guest.ID]
 	if !held || slices.Contains([]string{
 		guest.LockReplication, guest.LockDeviceSync, guest.LockUnprotect, guest.LockCleanup, guest.LockConfig,
@@ -119,7 +119,7 @@ func (pf *preflight) busy() error {
 
 func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules) api.MigrationTarget {
 	t := api.MigrationTarget{Node: to.Name}
-	if err := pf.online(to.Name); err != nil {
+	if err := pf.checkOnline(to.Name); err != nil {
 		t.Reasons = append(t.Reasons, issue(api.IssueOffline, err))
 	}
 	if err := pf.CheckTarget(to.Name); err != nil {
@@ -127,14 +127,14 @@ func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules
 	}
 	pf.checkStorages(&t)
 	if len(t.Reasons) == 0 && !pf.blocked {
-		pf.ask(ctx, to, &t)
+		pf.askTarget(ctx, to, &t)
 	}
-	rules.check(&t, pf.undone(pf.guest.ID, to.Name))
+	rules.check(&t, pf.revertReason(pf.guest.ID, to.Name))
 	t.Eligible = len(t.Reasons) == 0 && !pf.blocked
-	job, replicated := pf.replicasOn(pf.guest, to.Name, pf.along)
+	job, replicated := pf.replicasOn(pf.guest, to.Name, pf.migrating)
 	last := pf.Replication.State(job.ID)
 	t.Replicated = t.Replicated || len(replicated) > 0 && last.Source == pf.Node && last.Sync != 0 &&
-		!slices.ContainsFunc(qemumigrate.MirroredDisks(pf.along), func(x qemumigrate.Disk) bool {
+		!slices.ContainsFunc(qemumigrate.MirroredDisks(pf.migrating), func(x qemumigrate.Disk) bool {
 			unsent := !slices.Contains(replicated, x) || !slices.Contains(last.Volumes, x.Volume)
 			own := func(d pveconf.Prop) bool { return d.Value == x.Volume }
 			return unsent && slices.ContainsFunc(pf.guest.Config.OwnDisks(), own)
@@ -161,22 +161,22 @@ func (pf *preflight) checkStorages(t *api.MigrationTarget) {
 	for _, name := range pf.set.NamesOf(slices.DeleteFunc(slices.Clone(disks), isLocal(pf.set))) {
 		need(name, api.IssueStorage)
 	}
-	if pf.misplaced != nil {
-		t.Reasons = append(t.Reasons, issue(api.IssueTargetStorage, pf.misplaced))
+	if pf.targetStorageErr != nil {
+		t.Reasons = append(t.Reasons, issue(api.IssueTargetStorage, pf.targetStorageErr))
 	}
-	for _, x := range pf.along {
+	for _, x := range pf.migrating {
 		need(x.Storage, api.IssueTargetStorage)
 	}
 }
 
-// ask makes the node run its own checks.
-func (pf *preflight) ask(ctx context.Context, to model.Node, t *api.MigrationTarget) {
+// askTarget has the node run its own checks.
+func (pf *preflight) askTarget(ctx context.Context, to model.Node, t *api.MigrationTarget) {
 	r := api.MigrateRequest{Target: to.Name, Online: true, TargetStorage: pf.storage}
-	along, err := pf.withoutReplicated(ctx, pf.guest.ID, to.Name, pf.along)
-	t.Replicated = err == nil && len(along) < len(pf.along)
-	var instead string
+	migrating, err := pf.withoutReplicated(ctx, pf.guest.ID, to.Name, pf.migrating)
+	t.Replicated = err == nil && len(migrating) < len(pf.migrating)
+	var notice string
 	if err == nil {
-		_, instead, _, err = pf.negotiate(ctx, r, pf.guest, pf.process, along)
+		_, notice, _, err = pf.negotiate(ctx, r, pf.guest, pf.process, migrating)
 	}
 	if err != nil {
 		why := strings.TrimPrefix(err.Error(), refusalPrefix(to.Name, pf.guest.ID))
@@ -188,18 +188,18 @@ func (pf *preflight) ask(ctx context.Context, to model.Node, t *api.MigrationTar
 				fmt.Errorf("volumes with snapshots are copied during the downtime unless they are replicated: %s",
 					strings.Join(slow, ", "))))
 	}
-	if instead != "" {
-		instead = strings.TrimPrefix(instead, "WARN: ")
-		t.Warnings = append(t.Warnings, api.MigrationIssue{Code: api.IssueSettings, Message: instead})
+	if notice != "" {
+		notice = strings.TrimPrefix(notice, "WARN: ")
+		t.Warnings = append(t.Warnings, api.MigrationIssue{Code: api.IssueSettings, Message: notice})
 	}
 }
 
 // copiedWhileDown lists the volumes of a running container that cannot be copied to a node before its shutdown.
 func (pf *preflight) copiedWhileDown(node string) (volumes []string) {
 	c := pf.container(pf.guest.ID)
-	_, replicated := pf.replicasOn(pf.guest, node, pf.along)
-	for _, x := range pf.along {
-		if c != nil && x.Node == "" && serves(c, x.Volume) && !slices.Contains(replicated, x) {
+	_, replicated := pf.replicasOn(pf.guest, node, pf.migrating)
+	for _, x := range pf.migrating {
+		if c != nil && x.Node == "" && hasOpen(c, x.Volume) && !slices.Contains(replicated, x) {
 			volumes = append(volumes, x.Volume)
 		}
 	}

@@ -22,7 +22,7 @@ type haRules struct {
 	labels  map[string]rules.Node
 }
 
-// rulesOf reads a guest's rules. Rules that cannot be read restrict nothing: HA then makes no decisions either.
+// rulesOf reads a guest's HA rules. Invalid rules restrict nothing, because HA does not act on them either.
 func (d *Source) rulesOf(id model.VMID) haRules {
 	s := d.Cache.Snapshot()
 	resources, _ := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources)
@@ -60,27 +60,27 @@ func (d *Source) rulesOf(id model.VMID) haRules {
 	return r
 }
 
-// undone calls Undone, which examines the whole cluster, only for a guest that has rules.
-func (d *Source) undone(id model.VMID, target string) string {
+// revertReason calls WhyHAReverts. That examines the whole cluster, so it is skipped for a guest without rules.
+func (d *Source) revertReason(id model.VMID, target string) string {
 	if r := d.rulesOf(id); r.Affinity == nil && len(r.Together) == 0 || target == d.Node {
 		return ""
 	}
 	return d.WhyHAReverts(id, target)
 }
 
-// check adds the rules that forbid the target. undone says why HA would migrate the guest away from it.
-func (r haRules) check(t *api.MigrationTarget, undone string) {
+// check adds the rules that forbid the target to t. revertReason is why HA would migrate the guest away from it, or "".
+func (r haRules) check(t *api.MigrationTarget, revertReason string) {
 	issuef := func(format string, args ...any) api.MigrationIssue {
 		return api.MigrationIssue{Code: api.IssueHARule, Message: fmt.Sprintf(format, args...)}
 	}
 	if a := r.Affinity; a != nil && a.Strict {
 		if _, allowed := a.Priority[t.Node]; !allowed {
-			undone = fmt.Sprintf("HA rule '%s' does not allow the guest on node %s", a.Rule, t.Node)
+			revertReason = fmt.Sprintf("HA rule '%s' does not allow the guest on node %s", a.Rule, t.Node)
 		}
 	}
-	if undone != "" {
+	if revertReason != "" {
 		t.Blocking = append(t.Blocking, api.HABlocking{SID: r.sid, Cause: "node-affinity"})
-		t.Reasons = append(t.Reasons, issuef("%s", undone))
+		t.Reasons = append(t.Reasons, issuef("%s", revertReason))
 	}
 	for _, a := range r.Apart {
 		if r.running[a.SID] == t.Node {

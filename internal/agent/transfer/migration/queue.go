@@ -26,7 +26,7 @@ type Queue struct {
 
 	mu     sync.Mutex
 	budget drain.Budget
-	// waiting and active are guarded by mu. A guest's turn is closed when it becomes active.
+	// waiting and active are guarded by mu. A guest's turn channel is closed when it becomes active.
 	waiting, active map[model.VMID]*queuedGuest
 }
 

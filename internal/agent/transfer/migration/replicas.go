@@ -24,15 +24,15 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// A guest that migrates to a node with replicas of its disks continues on those, and its old volumes become the
-// replicas. See agent/protocol/snapsync/DESIGN.md.
+// This file handles the migration of a guest to a node that has replicas of its disks. The guest continues on those,
+// and its old volumes become the replicas. See agent/protocol/snapsync/DESIGN.md.
 
 // prepareReplicas updates the replicas that target has of a guest's disks, and returns the disks with the snapshot that
 // it has of each. p is the guest's process or nil. No other sync touches the replicas until free is called, which the
 // caller must do also after an error. Disks without a usable replica are sent in full, unless that loses snapshots.
 func (d *Source) prepareReplicas(
 	ctx context.Context, f state.Guest, p *qemuvm.VM, target string, disks []qemumigrate.Disk, t *task.Task,
-) (with []qemumigrate.Disk, free func(), err error) {
+) (prepared []qemumigrate.Disk, free func(), err error) {
 	free = func() {}
 	if p != nil { // a snapshot may have been taken before the guest was locked
 		if err := d.checkSnapshots(f, target, disks); err != nil {
@@ -50,19 +50,19 @@ func (d *Source) prepareReplicas(
 	unclaim, err := d.Replication.AwaitClaim(ctx, job)
 	if err == nil {
 		free = unclaim
-		with, err = d.syncForMigration(ctx, job, p, replicated, t.Logf)
+		prepared, err = d.syncForMigration(ctx, job, p, replicated, t.Logf)
 	}
 	if err == nil && (p != nil || d.container(f.ID) == nil) { // a running container is synced again
 		err = d.Replication.BeginMigration(ctx, job)
 	}
 	if err == nil && p != nil {
-		d.track(job, with)
+		d.prepareReverseSync(job, prepared)
 	}
 	if err == nil {
 		others := slices.DeleteFunc(slices.Clone(disks), func(x qemumigrate.Disk) bool {
 			return slices.Contains(replicated, x)
 		})
-		return append(with, others...), free, nil
+		return append(prepared, others...), free, nil
 	}
 	if p != nil {
 		stopTrackingWrites(ctx, p, replicated, t.Logf)
@@ -94,12 +94,12 @@ func (d *Source) explainFullCopies(
 	}
 }
 
-// track prepares the first sync after a live migration for storages that do not know their changes. The volumes here
-// become replicas as they are at the switchover, and the target's QEMU records the writes from then on.
-func (d *Source) track(job pveconf.Replication, disks []qemumigrate.Disk) {
+// prepareReverseSync makes the first sync after a live migration incremental on storages that do not track changes. The
+// volumes here become replicas as they are at the switchover, and the target's QEMU records the writes from then on.
+func (d *Source) prepareReverseSync(job pveconf.Replication, disks []qemumigrate.Disk) {
 	snapshot := snapsync.SnapshotAt(job.ID, time.Now().Add(time.Millisecond)) // not the name of the last sync
 	for i, x := range disks {
-		drv, _ := d.Storages.Driver(x.Storage) // it has just been synced
+		drv, _ := d.Storages.Driver(x.Storage) // cannot fail, because the storage has just been synced
 		if _, ok := drv.(retirer); ok {
 			disks[i].Final = storage.Mark{Snapshot: snapshot, ID: rand.Text()}
 			disks[i].Track = dirty.MarkBitmap(disks[i].Final)
@@ -107,11 +107,11 @@ func (d *Source) track(job pveconf.Replication, disks []qemumigrate.Disk) {
 	}
 }
 
-// retire is the other half of track, for a guest that has left.
-func (d *Source) retire(disks []qemumigrate.Disk) {
+// recordFinalMarks passes the marks that prepareReverseSync has chosen to [Leftovers], once the guest has left.
+func (d *Source) recordFinalMarks(disks []qemumigrate.Disk) {
 	for _, x := range disks {
 		if x.Track != "" {
-			d.Leftovers.leftAt(leftoverEntry(x), x.Final)
+			d.Leftovers.setFinalMark(leftoverEntry(x), x.Final)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func stopTrackingWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.D
 // becomes a replica at that snapshot if its guest ends up on the other node.
 func leftoverEntry(x qemumigrate.Disk) string {
 	if x.TPMState {
-		return x.Volume + "@" + leftState
+		return x.Volume + "@" + tagTPMState
 	}
 	if x.Since == "" {
 		return x.Volume
@@ -152,12 +152,12 @@ func leftoverEntry(x qemumigrate.Disk) string {
 	return x.Volume + "@" + x.Since
 }
 
-// leftState marks the entry of a TPM state, which may be on a shared storage. It is not a valid snapshot name.
-const leftState = "!tpm"
+// tagTPMState marks the entry of a TPM state, which may be on a shared storage. It is not a valid snapshot name.
+const tagTPMState = "!tpm"
 
 // adoptReplica promotes a local replica to a disk of an incoming guest.
 func (a *Target) adoptReplica(ctx context.Context, id model.VMID, x qemumigrate.Disk) (string, error) {
-	defer a.Leftovers.receiving(id)()
+	defer a.Leftovers.beginReceive(id)()
 	free, err := a.Replicas.Claim(ctx, id)
 	if err != nil {
 		return "", err
@@ -172,7 +172,7 @@ func (a *Target) adoptReplica(ctx context.Context, id model.VMID, x qemumigrate.
 	if err := a.Keeper.Promote(ctx, x.Volume); err != nil {
 		return "", err
 	}
-	// Only now, because the promotion of an image can replace its file.
+	// Add the volume's identity only now, because promoting an image can replace its file.
 	return x.Volume, a.Leftovers.replace(id, leftoverEntry(x), a.Leftovers.entryOf(ctx, x))
 }
 

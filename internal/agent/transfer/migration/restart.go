@@ -29,12 +29,13 @@ import (
 // defaultShutdownTimeout is Proxmox VE's for a restart migration.
 const defaultShutdownTimeout = 180 * time.Second
 
-// restart is the migration of a running container. core/migrate/DESIGN.md describes it.
+// restart is the migration of a running container: it is shut down here and started on the target.
+// core/migrate/DESIGN.md describes it.
 type restart struct {
 	*transfer
 	container disks.Container
 	saved     restartState
-	// disks migrate with the container. Those with Since continue from the replicas of job.
+	// disks migrate with the container. Those whose Since is set continue from the replicas of job.
 	disks []qemumigrate.Disk
 	job   pveconf.Replication
 	// inSync are the volumes of which the target has a synchronous replica.
@@ -45,10 +46,10 @@ type restart struct {
 // migrateRestart copies a container's local volumes while it runs, shuts it down, and starts it on the target. After a
 // failure before the change of ownership, the container runs here.
 func (d *Source) migrateRestart(
-	ctx context.Context, f state.Guest, c disks.Container, r api.MigrateRequest, how migrate.Config, check CheckRequest,
+	ctx context.Context, f state.Guest, c disks.Container, r api.MigrateRequest, settings migrate.Config, check CheckRequest,
 	t *task.Task,
 ) error {
-	bandwidth := pveconf.LowerLimit(how.DiskBandwidth, d.Queue.shareMiB()<<20)
+	bandwidth := pveconf.LowerLimit(settings.DiskBandwidth, d.Queue.shareMiB()<<20)
 	m := &restart{
 		transfer: d.newTransfer(f.ID, r.Target, bandwidth, t), container: c,
 		saved: restartState{Target: r.Target, PID: c.PID(), Timeout: cmp.Or(r.ShutdownTimeout, defaultShutdownTimeout)},
@@ -65,13 +66,13 @@ func (d *Source) migrateRestart(
 	}
 	began := time.Now()
 	m.job, _ = d.replicasOn(f, r.Target, check.Disks)
-	along, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, bandwidth), f, nil, r.Target, check.Disks, t)
+	migrating, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, bandwidth), f, nil, r.Target, check.Disks, t)
 	defer free()
-	if m.disks = along; err == nil {
+	if m.disks = migrating; err == nil {
 		err = m.copyAhead(ctx, began)
 	}
 	if err == nil { // the copy may have taken hours
-		err = cmp.Or(m.askAgain(ctx, check, how.StallLimit), d.needQuorum(f.ID))
+		err = cmp.Or(m.recheckTarget(ctx, check, settings.StallLimit), d.needQuorum(f.ID))
 	}
 	if err == nil {
 		err = m.switchOver(ctx)
@@ -82,13 +83,13 @@ func (d *Source) migrateRestart(
 	return m.finish(ctx, err)
 }
 
-// askAgain repeats the target's check. It waits up to limit for a target that is online but does not respond.
-func (m *restart) askAgain(ctx context.Context, check CheckRequest, limit time.Duration) error {
+// recheckTarget repeats the target's check. It waits up to limit for a target that is online but does not respond.
+func (m *restart) recheckTarget(ctx context.Context, check CheckRequest, limit time.Duration) error {
 	for end := time.Now().Add(limit); ; wait.Sleep(ctx, time.Second) {
 		err := m.AskTarget(ctx, m.target, check)
 		unresponsive := errors.Is(err, context.DeadlineExceeded) ||
 			errors.Is(err, model.ErrUnavailable) && !IsRefusal(err, m.target, m.id)
-		if !unresponsive || ctx.Err() != nil || m.online(m.target) != nil || time.Now().After(end) {
+		if !unresponsive || ctx.Err() != nil || m.checkOnline(m.target) != nil || time.Now().After(end) {
 			return err
 		}
 	}
@@ -105,7 +106,7 @@ func (m *restart) finish(ctx context.Context, failure error) error {
 	return errors.Join(failure, err)
 }
 
-func (m *restart) tracked() []qemumigrate.Disk {
+func (m *restart) trackedDisks() []qemumigrate.Disk {
 	return slices.DeleteFunc(slices.Clone(m.disks), func(x qemumigrate.Disk) bool {
 		return x.Node == "" || x.Since != ""
 	})
@@ -114,18 +115,18 @@ func (m *restart) tracked() []qemumigrate.Disk {
 // copyAhead copies all that can be copied while the container runs, and repeats until a pass is short. The first sync
 // of the replicas began at began.
 func (m *restart) copyAhead(ctx context.Context, began time.Time) error {
-	var closed []qemumigrate.Disk
+	var unopened []qemumigrate.Disk
 	for _, x := range m.disks {
 		switch {
 		case x.Since != "" || x.Node != "":
-		case serves(m.container, x.Volume):
+		case hasOpen(m.container, x.Volume):
 			m.task.Logf("NOTE: %s has snapshots and is not replicated, so all of it is copied during the downtime",
 				x.Volume)
 		default:
-			closed = append(closed, x)
+			unopened = append(unopened, x)
 		}
 	}
-	if err := m.transferAll(ctx, closed); err != nil {
+	if err := m.transferAll(ctx, unopened); err != nil {
 		return err
 	}
 	if err := m.sendTracked(ctx, m.bandwidth, "while the container runs"); err != nil {
@@ -213,7 +214,7 @@ func (m *restart) syncReplicas(ctx context.Context) error {
 
 // sendTracked makes one pass over the tracked volumes. when is for the log.
 func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string) error {
-	for _, x := range m.tracked() {
+	for _, x := range m.trackedDisks() {
 		if err := m.writeIntent(ctx); err != nil {
 			return err
 		}

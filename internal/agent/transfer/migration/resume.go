@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// restartState is the state file with which a later agent finishes a restart migration. It does not survive a reboot.
+// restartState is the state file with which a restarted agent finishes a container's restart migration. It does not
+// survive a reboot.
 type restartState struct {
 	Target string `json:"target"`
 	// PID identifies the run of the container that was being migrated.
@@ -51,7 +52,7 @@ func (d *Source) resume(ctx context.Context, id model.VMID, n restartState, logf
 		return "", fmt.Errorf("%w: %w", errUndecided, err)
 	}
 	if c := d.container(id); c != nil && c.PID() == n.PID {
-		if err := release(ctx, c, n); err != nil {
+		if err := releaseContainer(ctx, c, n); err != nil {
 			return "", err
 		}
 	}
@@ -74,12 +75,13 @@ func (d *Source) resume(ctx context.Context, id model.VMID, n restartState, logf
 	return d.Node, nil
 }
 
-// release ends the tracking in a container that keeps running, or completes its shutdown.
-func release(ctx context.Context, c disks.Container, n restartState) error {
+// releaseContainer stops tracking the writes of a container that keeps running, or completes its shutdown if that has
+// begun.
+func releaseContainer(ctx context.Context, c disks.Container, n restartState) error {
 	if n.Down {
-		halted := c.Halt(ctx, n.Timeout)
+		haltErr := c.Halt(ctx, n.Timeout)
 		if err := c.End(ctx); err != nil {
-			return errors.Join(halted, err)
+			return errors.Join(haltErr, err)
 		}
 		return nil
 	}
@@ -90,7 +92,7 @@ func release(ctx context.Context, c disks.Container, n restartState) error {
 	return errors.Join(errs...)
 }
 
-// startHere is Start for a guest that HA or a user may have started already.
+// startHere calls Start, unless HA or a user has started the guest already.
 func (m *Shared) startHere(ctx context.Context, id model.VMID, logf guest.Logf) error {
 	if m.Processes.Get(id) != nil {
 		return nil
@@ -116,8 +118,8 @@ func (d *Source) startOnTarget(ctx context.Context, id model.VMID, target string
 	return nil
 }
 
-// ResumeRestarts finishes the restart migrations that an earlier agent left, or that a missing quorum kept from
-// ending, until ctx ends.
+// ResumeRestarts finishes the restart migrations that an agent restart or a loss of quorum has interrupted, until ctx
+// ends.
 func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -152,7 +154,7 @@ func (d *Source) hasIntent(id model.VMID) bool {
 
 func (d *Source) resumeSaved(ctx context.Context, e journal.Entry[restartState], logf guest.Logf) error {
 	n, found, err := e.Get()
-	if !found { // its task has just ended, or it is unreadable
+	if !found { // the migration's task has just ended, or the state file is unreadable
 		return errors.Join(err, e.Delete())
 	}
 	_, err = d.resume(ctx, e.Guest, n, logf)

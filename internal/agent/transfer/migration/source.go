@@ -48,7 +48,7 @@ type Shared struct {
 	Claims    *qemumigrate.Claims
 	// Leftovers cleans up the volumes of guests that migrate with local disks.
 	Leftovers *Leftovers
-	// Synchronous has the replicas that need no copy.
+	// Synchronous manages the synchronous replicas, whose disks need not be copied.
 	Synchronous *syncrep.Service
 	// Containers may be nil if there are none.
 	Containers Containers
@@ -179,7 +179,7 @@ func (d *Source) Migrate(ctx context.Context, id model.VMID, r api.MigrateReques
 	if err := d.CheckTarget(r.Target); err != nil {
 		return "", err
 	}
-	if why := d.undone(id, r.Target); why != "" {
+	if why := d.revertReason(id, r.Target); why != "" {
 		return "", model.Errorf(model.ErrBusy, "cannot migrate guest %s to %s: %s", id, r.Target, why)
 	}
 	return d.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })
@@ -198,8 +198,8 @@ func (d *Source) CheckTarget(target string) error {
 	return nil
 }
 
-// Begin checks a migration and starts its task. The task first calls first under the guest's lock, and fails if that
-// does.
+// Begin checks a migration and starts its task. The task begins by calling first under the guest's lock, and fails if
+// that returns an error.
 func (d *Source) Begin(
 	ctx context.Context, id model.VMID, r api.MigrateRequest, first func(context.Context, *task.Task) error,
 ) (string, error) {
@@ -228,14 +228,14 @@ func (d *Source) Begin(
 	if err != nil {
 		return "", err
 	}
-	along, err := d.localDisksToMigrate(ctx, f, p, set, r.TargetStorage)
+	migrating, err := d.localDisksToMigrate(ctx, f, p, set, r.TargetStorage)
 	if err == nil {
-		along, err = d.withoutReplicated(ctx, id, target, along)
+		migrating, err = d.withoutReplicated(ctx, id, target, migrating)
 	}
 	if err != nil {
 		return "", err
 	}
-	how, instead, check, err := d.negotiate(ctx, r, f, p, along)
+	settings, notice, check, err := d.negotiate(ctx, r, f, p, migrating)
 	if err != nil {
 		return "", err
 	}
@@ -247,7 +247,7 @@ func (d *Source) Begin(
 			return err
 		}
 		var targets []string
-		for _, x := range along {
+		for _, x := range migrating {
 			targets = append(targets, x.Storage)
 		}
 		release, err := d.Storages.Hold(ctx, "migration of guest "+id.String(), targets...)
@@ -255,31 +255,31 @@ func (d *Source) Begin(
 			return err
 		}
 		defer release()
-		f, err := d.recheckDisks(ctx, f, p, r, along)
+		f, err := d.recheckDisks(ctx, f, p, r, migrating)
 		if err == nil { // it may have been started before the lock was taken
 			err = d.checkRestart(ctx, f, r.Restart)
 		}
-		if err == nil && len(along) > 0 {
-			err = d.Leftovers.reattached(ctx, id, along)
+		if err == nil && len(migrating) > 0 {
+			err = d.Leftovers.forgetReattached(ctx, id, migrating)
 		}
 		switch c := d.container(id); {
 		case err != nil:
 		case c != nil:
-			err = d.migrateRestart(ctx, f, c, r, how, check, t)
-		case p == nil && len(along) > 0:
-			err = d.migrateStopped(ctx, f, target, how, along, t)
+			err = d.migrateRestart(ctx, f, c, r, settings, check, t)
+		case p == nil && len(migrating) > 0:
+			err = d.migrateStopped(ctx, f, target, settings, migrating, t)
 		case p == nil:
 			err = d.MigrateOffline(ctx, id, target, t)
 		default:
-			if instead != "" {
-				t.Logf("%s", instead)
+			if notice != "" {
+				t.Logf("%s", notice)
 			}
-			err = d.migrateOnline(ctx, f, p, target, how, accepted, t)
+			err = d.migrateOnline(ctx, f, p, target, settings, accepted, t)
 		}
 		if err == nil {
 			d.sendHistory(ctx, id, target, t.Logf)
 		}
-		if len(along) > 0 && !errors.Is(err, qemumigrate.ErrAbandoned) {
+		if len(migrating) > 0 && !errors.Is(err, qemumigrate.ErrAbandoned) {
 			d.Replication.EndMigration(ctx, id, target)
 		}
 		return err
@@ -325,30 +325,30 @@ func (d *Source) checkState(f state.Guest, online bool) (*qemuvm.VM, error) {
 
 // negotiate determines the settings of a migration, as config does, and asks the target whether it accepts them.
 func (d *Source) negotiate(
-	ctx context.Context, r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk,
-) (how migrate.Config, instead string, check CheckRequest, err error) {
-	if err := d.online(r.Target); err != nil {
-		return how, "", check, err
+	ctx context.Context, r api.MigrateRequest, f state.Guest, p *qemuvm.VM, migrating []qemumigrate.Disk,
+) (settings migrate.Config, notice string, check CheckRequest, err error) {
+	if err := d.checkOnline(r.Target); err != nil {
+		return settings, "", check, err
 	}
 	if err := d.checkNetworks(f, r.Target); err != nil {
-		return how, "", check, err
+		return settings, "", check, err
 	}
 	if p != nil {
-		if err := d.checkSnapshots(f, r.Target, along); err != nil {
-			return how, "", check, err
+		if err := d.checkSnapshots(f, r.Target, migrating); err != nil {
+			return settings, "", check, err
 		}
 	}
-	if how, instead, err = d.config(r, f, p, along); err != nil {
-		return how, "", check, err
+	if settings, notice, err = d.config(r, f, p, migrating); err != nil {
+		return settings, "", check, err
 	}
-	if how.DiskBandwidth, err = d.diskBandwidth(r, f.Config, along); err != nil {
-		return how, "", check, err
+	if settings.DiskBandwidth, err = d.diskBandwidth(r, f.Config, migrating); err != nil {
+		return settings, "", check, err
 	}
 	if check, err = d.checkRequest(ctx, f, p); err != nil {
-		return how, "", check, err
+		return settings, "", check, err
 	}
-	check.Stream, check.Disks = how.Stream, along
-	return how, instead, check, d.AskTarget(ctx, r.Target, check)
+	check.Stream, check.Disks = settings.Stream, migrating
+	return settings, notice, check, d.AskTarget(ctx, r.Target, check)
 }
 
 // localDisksToMigrate returns the local disks that migrate with the guest; see runningDisks. If all attached disks are
@@ -371,29 +371,29 @@ func (d *Source) localDisksToMigrate(
 	if set.LocalReason(all) == "" && !tpm {
 		return nil, nil
 	}
-	var along []qemumigrate.Disk
+	var migrating []qemumigrate.Disk
 	switch {
 	case f.Kind() == model.CT:
-		along, err = d.containerDisks(ctx, f, set, to)
+		migrating, err = d.containerDisks(ctx, f, set, to)
 	case p == nil:
-		along, err = stoppedDisks(f.ID, f.Config, set, to)
+		migrating, err = stoppedDisks(f.ID, f.Config, set, to)
 	default:
-		along, err = runningDisks(ctx, f.Config, p.Spec(), set, to)
+		migrating, err = runningDisks(ctx, f.Config, p.Spec(), set, to)
 	}
-	for _, x := range along { // the cleanup after the migration deletes it here
+	for _, x := range migrating { // the cleanup after the migration deletes it here
 		if user := d.Storages.UserOf(x.Volume, f.ID); user != "" {
 			return nil, model.Errorf(model.ErrBusy,
 				"cannot migrate guest %s with %s, which is also in use as %s; detach it from one of the guests first",
 				f.ID, x.Volume, user)
 		}
 	}
-	return along, err
+	return migrating, err
 }
 
 // recheckDisks reads a guest's configuration again under its lock, because it may have got a snapshot since f was read.
-// It returns an error if the local disks no longer match along.
+// It returns an error if the local disks no longer match migrating.
 func (d *Source) recheckDisks(
-	ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []qemumigrate.Disk,
+	ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, migrating []qemumigrate.Disk,
 ) (state.Guest, error) {
 	conf, err := state.GuestEditor{Node: d.Node, Store: d.Store}.Read(ctx, f.ID)
 	if err != nil {
@@ -408,7 +408,7 @@ func (d *Source) recheckDisks(
 	if err == nil {
 		now, err = d.withoutReplicated(ctx, f.ID, r.Target, now)
 	}
-	if err == nil && !slices.EqualFunc(now, along, sameDisk) {
+	if err == nil && !slices.EqualFunc(now, migrating, sameDisk) {
 		err = model.Errorf(model.ErrBusy, "the disks of guest %s were modified concurrently; retry", f.ID)
 	}
 	return f, err
@@ -420,12 +420,12 @@ func sameDisk(a, b qemumigrate.Disk) bool {
 	return a == b
 }
 
-// config returns the settings for migrating a guest with the disks along. p is its process, or nil if it is stopped.
-// instead is as in migrationConfig. An unreadable datacenter.cfg is an error, because it may require more than the
-// defaults.
+// config returns the settings for migrating a guest with the given local disks. p is its process, or nil if it is
+// stopped. notice is as in migrationConfig. An unreadable datacenter.cfg is an error, because it may require more than
+// the defaults.
 func (d *Source) config(
-	r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk,
-) (how migrate.Config, instead string, err error) {
+	r api.MigrateRequest, f state.Guest, p *qemuvm.VM, migrating []qemumigrate.Disk,
+) (settings migrate.Config, notice string, err error) {
 	dc, _, err := state.DecodeConfig(d.Cache.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
 	if err != nil {
 		return migrate.Config{}, "", err
@@ -437,22 +437,22 @@ func (d *Source) config(
 	if p == nil { // no memory is migrated
 		return migrationConfig(r, f.Config, wanted, false, nil)
 	}
-	var old error
+	var tooOld error
 	if s := p.Spec(); s.QEMU.Known() && !s.QEMU.Supported() {
-		old = fmt.Errorf("the guest still runs on QEMU %s", s.QEMU)
+		tooOld = fmt.Errorf("the guest still runs on QEMU %s", s.QEMU)
 		if s.Accel == qemu.TCG && s.QEMU.Major < 8 {
-			return how, "", model.Errorf(model.ErrInvalid, "%v, which corrupts memory in a live migration without "+
-				"KVM; restart it with `sauh vm reboot`, or migrate it offline", old)
+			return settings, "", model.Errorf(model.ErrInvalid, "%v, which corrupts memory in a live migration without "+
+				"KVM; restart it with `sauh vm reboot`, or migrate it offline", tooOld)
 		}
 	}
-	how, instead, err = migrationConfig(r, f.Config, wanted, len(qemumigrate.MirroredDisks(along)) > 0, old)
+	settings, notice, err = migrationConfig(r, f.Config, wanted, len(qemumigrate.MirroredDisks(migrating)) > 0, tooOld)
 	var overridden string
-	how.Stream, overridden = streamFor(how.Stream, r, p.Spec().QEMU)
-	return how, cmp.Or(overridden, instead), err // a request for channels rules out post-copy, so only one is set
+	settings.Stream, overridden = streamFor(settings.Stream, r, p.Spec().QEMU)
+	return settings, cmp.Or(overridden, notice), err // a request for channels rules out post-copy, so only one is set
 }
 
 func (d *Source) migrateOnline(
-	ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, accepted acceptance,
+	ctx context.Context, f state.Guest, p *qemuvm.VM, target string, settings migrate.Config, accepted acceptance,
 	t *task.Task,
 ) error {
 	id, check := f.ID, accepted.request
@@ -462,17 +462,17 @@ func (d *Source) migrateOnline(
 	}
 	check.Machine = state.MustJSON(p.MigratingSpec())
 	deps := d.deps(func(_ model.VMID, line string) { t.Logf("%s", line) })
-	deps.Config = how
+	deps.Config = settings
 	share := d.Queue.shareMiB() << 20
-	deps.Config.Bandwidth = pveconf.LowerLimit(how.Bandwidth, share)
-	deps.Config.DiskBandwidth = pveconf.LowerLimit(how.DiskBandwidth, share)
-	along, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, deps.Config.DiskBandwidth), f, p, target,
+	deps.Config.Bandwidth = pveconf.LowerLimit(settings.Bandwidth, share)
+	deps.Config.DiskBandwidth = pveconf.LowerLimit(settings.DiskBandwidth, share)
+	migrating, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, deps.Config.DiskBandwidth), f, p, target,
 		check.Disks, t)
 	defer free()
 	if err != nil {
 		return err
 	}
-	check.Disks = along
+	check.Disks = migrating
 	set, err := d.Storages.Cached()
 	if err != nil {
 		return err
@@ -507,14 +507,14 @@ func (d *Source) migrateOnline(
 		stopTrackingWrites(ctx, p, check.Disks, t.Logf)
 	}
 	if err == nil {
-		d.retire(check.Disks)
-		if left := d.recordLeftovers(id, check.Disks, true); left != nil {
-			t.Logf("WARN: unused volumes also remain on this node: %v", left)
+		d.recordFinalMarks(check.Disks)
+		if cleanupErr := d.recordLeftovers(id, check.Disks, true); cleanupErr != nil {
+			t.Logf("WARN: unused volumes also remain on this node: %v", cleanupErr)
 		}
 	}
 	if !errors.Is(err, qemumigrate.ErrAbandoned) {
-		if left := d.Leftovers.clear(ctx, id, t.Logf); left != nil {
-			t.Logf("NOTE: %v; will retry", left)
+		if cleanupErr := d.Leftovers.clear(ctx, id, t.Logf); cleanupErr != nil {
+			t.Logf("NOTE: %v; will retry", cleanupErr)
 		}
 	}
 	if err == nil {
@@ -627,7 +627,7 @@ func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) 
 	return r, err
 }
 
-func (d *Source) online(target string) error {
+func (d *Source) checkOnline(target string) error {
 	if !d.Liveness.Online(target) {
 		return model.Errorf(model.ErrUnavailable,
 			"node %s is not online; run `sauh cluster status` to see which nodes are online", target)
@@ -637,7 +637,7 @@ func (d *Source) online(target string) error {
 
 // AskTarget asks the target whether it accepts a guest. It fails if the target is offline.
 func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) error {
-	if err := d.online(target); err != nil {
+	if err := d.checkOnline(target); err != nil {
 		return err
 	}
 	if r.Start {

@@ -50,13 +50,13 @@ func stoppedDisks(
 
 // withUnused adds the guest's own unused local volumes to the disks that migrate with it.
 func withUnused(
-	id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, along []qemumigrate.Disk,
+	id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, migrating []qemumigrate.Disk,
 ) ([]qemumigrate.Disk, error) {
 	conf = conf.Clone()
 	pending.KeepOwn(conf, id, nil)
 	for _, d := range provision.UnusedDisks(conf) {
 		if set.LocalReason([]pveconf.Disk{d}) == "" ||
-			slices.ContainsFunc(along, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
+			slices.ContainsFunc(migrating, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
 		one, err := offlineDisk(conf.Kind(), id, d, set, to)
@@ -64,9 +64,9 @@ func withUnused(
 			return nil, err
 		}
 		one.Unused = true
-		along = append(along, one)
+		migrating = append(migrating, one)
 	}
-	return along, nil
+	return migrating, nil
 }
 
 // offlineDisk describes a volume that is copied while no process has it open.
@@ -118,7 +118,7 @@ func confWithout(conf *pveconf.Guest, disks []qemumigrate.Disk) *pveconf.Guest {
 
 // migrateStopped migrates a stopped guest with local volumes.
 func (d *Source) migrateStopped(
-	ctx context.Context, f state.Guest, target string, how migrate.Config, disks []qemumigrate.Disk, t *task.Task,
+	ctx context.Context, f state.Guest, target string, settings migrate.Config, disks []qemumigrate.Disk, t *task.Task,
 ) error {
 	id := f.ID
 	set, err := d.Storages.Cached()
@@ -129,12 +129,12 @@ func (d *Source) migrateStopped(
 	if err != nil {
 		return err
 	}
-	disks, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, how.DiskBandwidth), f, nil, target, disks, t)
+	disks, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, settings.DiskBandwidth), f, nil, target, disks, t)
 	defer free()
 	if err != nil {
 		return err
 	}
-	x := d.newTransfer(id, target, how.DiskBandwidth, t)
+	x := d.newTransfer(id, target, settings.DiskBandwidth, t)
 	if err = x.commit(ctx, disks); err != nil {
 		x.abort(ctx)
 	}

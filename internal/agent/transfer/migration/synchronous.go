@@ -12,14 +12,14 @@ import (
 // withoutReplicated leaves out the disks of which target has a synchronous replica. To a migration, they are like disks
 // on a shared storage.
 func (d *Source) withoutReplicated(
-	ctx context.Context, id model.VMID, target string, along []qemumigrate.Disk,
+	ctx context.Context, id model.VMID, target string, migrating []qemumigrate.Disk,
 ) ([]qemumigrate.Disk, error) {
 	replicated, err := d.Synchronous.Replicated(ctx, id, target)
 	if err != nil || len(replicated) == 0 {
-		return along, err
+		return migrating, err
 	}
 	var rest []qemumigrate.Disk
-	for _, x := range along {
+	for _, x := range migrating {
 		switch name, _ := state.VolumeStorage(x.Volume); {
 		case !slices.Contains(replicated, x.Volume) || x.TPMState: // a running TPM gets a new volume
 			rest = append(rest, x)

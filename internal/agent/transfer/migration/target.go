@@ -55,7 +55,7 @@ type TargetDeps struct {
 	Ctx      context.Context //nolint:containedctx // ends when the node leaves the cluster or the agent stops
 }
 
-// Target receives guests on this node, and resolves the migrations that an earlier agent has left.
+// Target receives guests on this node, and resolves the migrations that an agent restart has interrupted.
 type Target struct {
 	TargetDeps
 
@@ -100,10 +100,10 @@ func (a *Target) targetDeps() qemumigrate.TargetDeps {
 		Allocate:  a.allocate,
 		Start:     a.startIncoming,
 		Protect:   a.protectIncoming,
-		Ready:     a.readyFor,
+		Ready:     a.prepareResume,
 		Commit:    a.Synchronous.CommitLive,
-		Continued: a.continued,
-		Finished:  a.finished,
+		Continued: a.onResumed,
+		Finished:  a.onFinished,
 	}
 }
 
@@ -113,7 +113,7 @@ func (a *Target) startIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 	if err != nil {
 		return nil, fmt.Errorf("configuration of guest %s: %w", r.VMID, err)
 	}
-	at := a.Protector.Term()
+	term := a.Protector.Term()
 	set, err := a.Storages.Read(ctx)
 	if err != nil {
 		return nil, err
@@ -129,13 +129,13 @@ func (a *Target) startIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 	if err := limitDiskSizes(ctx, spec, r, set); err != nil {
 		return nil, err
 	}
-	admitted, err := a.Memory.Admit(r.VMID, spec.MemoryMiB)
+	releaseMemory, err := a.Memory.Admit(r.VMID, spec.MemoryMiB)
 	if err != nil {
 		return nil, err
 	}
-	defer admitted()
+	defer releaseMemory()
 	disks := append(conf.Disks(), qemuvm.DisksOf(spec)...)
-	if err := a.Protector.CreateCgroup(ctx, r.VMID, disks, set, r.Protected, at); err != nil {
+	if err := a.Protector.CreateCgroup(ctx, r.VMID, disks, set, r.Protected, term); err != nil {
 		return nil, err
 	}
 	p, err := a.Runtime.StartSpec(ctx, spec, sys.Cgroup(a.Paths.CgroupOf(r.VMID.String())), func(
@@ -167,17 +167,18 @@ func (a *Target) protectIncoming(ctx context.Context, id model.VMID) error {
 	if f.Err != nil {
 		return f.Err
 	}
-	at := a.Protector.Term()
+	term := a.Protector.Term()
 	set, err := a.Storages.Read(ctx)
 	if err != nil {
 		return err
 	}
-	return a.Protector.Protect(ctx, id, f.Config, set, at)
+	return a.Protector.Protect(ctx, id, f.Config, set, term)
 }
 
-// readyFor returns an error if a guest must not resume here now. The guest is paused from here on, so its process gets
-// the highest CPU priority. Any earlier, it would take CPU time from running guests, possibly including its own source.
-func (a *Target) readyFor(_ context.Context, id model.VMID) error {
+// prepareResume returns an error if a guest must not resume here now. The guest is paused from here on, so its process
+// gets the highest CPU priority. Any earlier, it would take CPU time from running guests, possibly including its own
+// source.
+func (a *Target) prepareResume(_ context.Context, id model.VMID) error {
 	if _, ok := a.Lease.Valid(); !ok {
 		return model.Errorf(model.ErrUnavailable, "node %s has no valid lease, so guest %s cannot run there",
 			a.Node, id)
@@ -188,17 +189,17 @@ func (a *Target) readyFor(_ context.Context, id model.VMID) error {
 	return nil
 }
 
-// continued marks a process as no longer incoming, although in post-copy part of its memory is still on the source.
-func (a *Target) continued(id model.VMID) {
+// onResumed marks a process as no longer incoming, although in post-copy part of its memory is still on the source.
+func (a *Target) onResumed(id model.VMID) {
 	if p := qemuvm.Of(a.Processes.Get(id)); p != nil && p.Entry.Incoming.Swap(false) { // also if it stays paused
-		a.wg.Go(func() { a.catchUp(p) })
+		a.wg.Go(func() { a.restorePriorityLater(p) })
 	}
 }
 
-// finished undoes Prepare when a migration has ended.
-func (a *Target) finished(id model.VMID, owner bool, _ string) {
+// onFinished undoes Prepare when a migration has ended.
+func (a *Target) onFinished(id model.VMID, owner bool, _ string) {
 	if owner {
-		a.continued(id)
+		a.onResumed(id)
 	}
 	a.mu.Lock()
 	unlock := a.arriving[id]
@@ -217,7 +218,7 @@ func (a *Target) finished(id model.VMID, owner bool, _ string) {
 // translated or its memory mapped again.
 const CatchUp = time.Second
 
-func (a *Target) catchUp(p *qemuvm.VM) {
+func (a *Target) restorePriorityLater(p *qemuvm.VM) {
 	select {
 	case <-time.After(CatchUp):
 	case <-p.Done():
@@ -250,7 +251,7 @@ func (a *Target) Prepare(
 	a.mu.Unlock()
 	answer, err := a.live.Prepare(ctx, r)
 	if err != nil && !a.Claims.Busy(r.VMID) {
-		a.finished(r.VMID, false, "")
+		a.onFinished(r.VMID, false, "")
 	}
 	return answer, err
 }
@@ -280,13 +281,13 @@ func (a *Target) awaitReady(ctx context.Context) string {
 	for end := time.Now().Add(readyTimeout); ; wait.Sleep(ctx, readyTimeout/100) {
 		_, leased := a.Lease.Valid()
 		quorate := a.Quorate()
-		over := ctx.Err() != nil || time.Now().After(end)
+		timedOut := ctx.Err() != nil || time.Now().After(end)
 		switch {
 		case quorate && leased:
 			return ""
-		case over && !quorate:
+		case timedOut && !quorate:
 			return "it has no quorum"
-		case over:
+		case timedOut:
 			return "it has no valid lease"
 		}
 	}
@@ -379,11 +380,11 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 				"which every node supports, or migrate it offline", strings.Join(lacks, ", "))
 		}
 	}
-	admitted, err := a.Memory.Admit(r.VMID, spec.MemoryMiB)
+	releaseMemory, err := a.Memory.Admit(r.VMID, spec.MemoryMiB)
 	if err != nil {
 		return refuse("%v", err)
 	}
-	admitted() // startIncoming admits it again
+	releaseMemory() // startIncoming admits it again
 	if err := a.Memory.CheckFree(spec.MemoryMiB, spec.HugePagesMiB, r.InUse); err != nil {
 		return refuse("%v", err)
 	}
@@ -394,9 +395,9 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 func (a *Target) checkHibernated(
 	ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set,
 ) error {
-	there := state.Roster{Cache: a.Cache}
+	roster := state.Roster{Cache: a.Cache}
 	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, qemuvm.Resolver{
-		Set: set, Info: a.Host, Roster: there,
+		Set: set, Info: a.Host, Roster: roster,
 	}); err != nil {
 		return err
 	}
@@ -407,7 +408,7 @@ func (a *Target) checkHibernated(
 		return errors.New("the guest is hibernated with cpu: host, which requires KVM; resume it on its current node " +
 			"and shut it down before migrating")
 	}
-	from, err := there.Node(peer)
+	from, err := roster.Node(peer)
 	offers := a.Host.CPUFeatures(spec.Accel)
 	if err != nil || offers == nil {
 		return err
@@ -427,10 +428,10 @@ func (a *Target) checkStream(r CheckRequest) (err error) {
 	return err
 }
 
-// ResolveInterrupted resolves the migrations that an earlier agent of this node has left. Before it returns, it locks
-// all guests that are known to be affected, so that nothing else touches them first. It then keeps looking until ctx
-// ends: a migration record that names this node as the source, and whose guest is not locked, has no task any more. A
-// guest whose process could not be adopted stays locked in the same way until it is.
+// ResolveInterrupted resolves the migrations that a restart of this node's agent has interrupted. Before it returns, it
+// locks all guests that are known to be affected, so that nothing else touches them first. It then keeps looking until
+// ctx ends: a migration record that names this node as the source, and whose guest is not locked, has no task any more.
+// A guest whose process could not be adopted stays locked in the same way until it is.
 func (a *Target) ResolveInterrupted(ctx context.Context) {
 	states := qemumigrate.StateDir{Dir: a.Dir}
 	for id := range a.Processes.List() {

@@ -10,8 +10,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// transfer moves a guest and its local volumes to a node without migrating a process. The migration record keeps the
-// guest from being started meanwhile, and [Leftovers] decides which of the two copies of each volume stays.
+// transfer moves a guest and its local volumes to a node without migrating a process. The migration record
+// (model.Intent) keeps the guest from being started meanwhile, and [Leftovers] decides which of the two copies of each
+// volume stays.
 type transfer struct {
 	*Source
 	id     model.VMID
@@ -21,7 +22,7 @@ type transfer struct {
 	bandwidth int64
 
 	intent  int64             // the migration record's revision; 0 before writeIntent
-	volumes map[string]string // the target's volumes by the source's
+	volumes map[string]string // maps the source's volume IDs to the target's
 }
 
 func (d *Source) newTransfer(id model.VMID, target string, bandwidth int64, t *task.Task) *transfer {
@@ -51,7 +52,7 @@ func (x *transfer) transferAll(ctx context.Context, disks []qemumigrate.Disk) er
 		}
 		volume, err := x.transferVolume(ctx, x.id, x.target, d, x.bandwidth, x.task)
 		if err != nil {
-			if set, unread := x.Storages.Cached(); unread == nil && !d.Unused {
+			if set, storagesErr := x.Storages.Cached(); storagesErr == nil && !d.Unused {
 				err = set.ExplainMissing(ctx, d.Volume, err)
 			}
 			return err

@@ -12,7 +12,7 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-var Failed = failed
+var Failed = stateAfterFailure
 
 type ReplicaRequest = replicaRequest
 
@@ -25,11 +25,11 @@ func (t *replicaTarget) Call(ctx context.Context, request func(context.Context) 
 func (r *Scheduler) Claim(job pveconf.Replication) (func(), error) { return r.claim(job) }
 
 func (r *Scheduler) Follow(ctx context.Context, job pveconf.Replication) (func(), error) {
-	return r.follow(ctx, job, maxConcurrentSyncs)
+	return r.claimWithProgress(ctx, job, maxConcurrentSyncs)
 }
 
 func (r *Scheduler) Observed(ctx context.Context, id model.VMID) context.Context {
-	return r.observed(ctx, id)
+	return r.withProgressRecorder(ctx, id)
 }
 
 func (r *Replicas) Held() *map[model.VMID]holder { return &r.held }

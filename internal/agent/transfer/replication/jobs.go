@@ -31,7 +31,7 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 	now := time.Now()
 	out := make([]api.Replication, 0, len(jobs))
 	for _, job := range jobs {
-		job = r.reversing(job)
+		job = r.withPendingReversal(job)
 		row := api.Replication{
 			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target,
 			Values:     state.Without(state.APISection(job.Section).Values, "target"),
@@ -77,7 +77,7 @@ func (r *Scheduler) edit(
 	})
 }
 
-// clearRecord deletes the record of a new or removed job.
+// clearRecord is an editRecord function that deletes the record, for a new or removed job.
 func clearRecord([]byte) []byte { return nil }
 
 // clearFailures removes the failures from a job's record, so that the next run does not wait for their backoff.
@@ -113,7 +113,7 @@ func (r *Scheduler) AddJob(
 
 // JobWith returns the ID of a guest's active job that has the options for a new one, or "".
 func (r *Scheduler) JobWith(guest model.VMID, values map[string]string) string {
-	jobs, _ := r.Jobs() // a new job is refused with the error
+	jobs, _ := r.Jobs() // if the jobs cannot be read, adding a new one reports the error
 	for _, job := range jobs {
 		has := state.APISection(job.Section).Values
 		has["comment"], has["mode"] = job.Comment, modeOf(job.Section)
@@ -152,7 +152,7 @@ func (r *Scheduler) checkDisks(job pveconf.Replication, conf *pveconf.Guest) err
 	}
 	set, err := r.Storages.Cached()
 	if err == nil {
-		_, _, err = replicated(job, conf, set)
+		_, _, err = replicatedVolumes(job, conf, set)
 	}
 	return err
 }
@@ -176,11 +176,11 @@ func (r *Scheduler) add(
 			return model.Errorf(model.ErrExists, "replication job '%s' already exists", id)
 		}
 		e := api.Edit{Set: withDefaultMode(state.Without(values, "source"))}
-		s, err := r.section(pveconf.Section{Type: "local", ID: id}, e, conf)
+		s, err := r.editSection(pveconf.Section{Type: "local", ID: id}, e, conf)
 		if err == nil {
 			err = checkLoss(pveconf.Section{}, s)
 		}
-		if errors.As(err, new(needlessError)) {
+		if errors.As(err, new(nothingToReplicateError)) {
 			return fmt.Errorf("%w; to move its disks to a local storage first, add --move-to STORAGE", err)
 		} else if err != nil {
 			return err
@@ -193,8 +193,8 @@ func (r *Scheduler) add(
 	})
 }
 
-// section applies an edit to s, and validates the resulting job. conf is as in checkDisks.
-func (r *Scheduler) section(s pveconf.Section, e api.Edit, conf *pveconf.Guest) (pveconf.Section, error) {
+// editSection applies an edit to s, and validates the resulting job. conf is as in checkDisks.
+func (r *Scheduler) editSection(s pveconf.Section, e api.Edit, conf *pveconf.Guest) (pveconf.Section, error) {
 	comment, commented := e.Set["comment"]
 	if commented {
 		e.Set = state.Without(e.Set, "comment")
@@ -222,7 +222,7 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit, conf *pveconf.Guest) 
 		return s, err
 	}
 	if job.Synchronous = false; err != nil && r.checkDisks(job, conf) == nil {
-		err = orSchedule(err)
+		err = suggestSchedule(err)
 	}
 	return s, err
 }
@@ -230,14 +230,14 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit, conf *pveconf.Guest) 
 // SetReplication implements api.Replications.
 func (r *Scheduler) SetReplication(ctx context.Context, id string, e api.Edit) error {
 	e = withoutOtherMode(e)
-	changes := false
+	modeChanges := false
 	edit := r.update(id, e, func(old, next pveconf.Section) error {
-		changes = modeOf(old) != modeOf(next)
+		modeChanges = modeOf(old) != modeOf(next)
 		return nil
 	})
 	check := edit.Check
 	edit.Check = func(old, next []byte) error {
-		if err := check(old, next); err != nil || !changes {
+		if err := check(old, next); err != nil || !modeChanges {
 			return err
 		}
 		return errModeChange
@@ -262,7 +262,7 @@ func (r *Scheduler) update(id string, e api.Edit, check func(old, next pveconf.S
 			return model.Invalidf("mode",
 				"job %s is synchronous and loses no data; to accept a loss, also set the mode to scheduled", id)
 		}
-		if all.Sections[i], err = r.section(old, e, nil); err != nil {
+		if all.Sections[i], err = r.editSection(old, e, nil); err != nil {
 			return err
 		}
 		return cmp.Or(checkLoss(old, all.Sections[i]), check(old, all.Sections[i]))
@@ -328,8 +328,8 @@ func (r *Scheduler) runnable(id string) (pveconf.Replication, error) {
 	return job, nil
 }
 
-// RunReplication implements api.Replications. The task waits for running syncs, and then starts another: theirs does
-// not have the latest writes.
+// RunReplication implements api.Replications. The task waits for a running sync and then starts another, because that
+// sync lacks the latest writes.
 func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, error) {
 	job, err := r.runnable(id)
 	if err != nil {
@@ -348,7 +348,7 @@ func (r *Scheduler) AwaitSync(ctx context.Context, job pveconf.Replication, logf
 	free, err := r.claim(job)
 	if err != nil {
 		logf("waiting for a running sync to finish")
-		if free, err = r.follow(ctx, job, maxConcurrentSyncs); err != nil {
+		if free, err = r.claimWithProgress(ctx, job, maxConcurrentSyncs); err != nil {
 			return ctx.Err()
 		}
 	}
@@ -394,7 +394,7 @@ func (r *Scheduler) ValidateFile(old, next []byte) error {
 				continue
 			}
 		}
-		if _, err := r.section(job.Section, api.Edit{}, nil); err != nil {
+		if _, err := r.editSection(job.Section, api.Edit{}, nil); err != nil {
 			return err
 		}
 		if was.ID != "" && modeOf(was) != modeOf(job.Section) {

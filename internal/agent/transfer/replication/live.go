@@ -17,10 +17,11 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// scratcher is a storage that does not track the changes to its volumes. A running guest's QEMU does that instead, and
-// saves what the guest overwrites during a sync in a scratch file next to the volume. QEMU does not write a TPM's
-// state, so that is read in full.
-type scratcher interface {
+// scratchStorage is a storage, such as a directory, that does not track the changes to its volumes. A running guest's
+// QEMU does that instead. During a sync, it provides a view: a point-in-time image of the disk, for which it saves the
+// blocks that the guest overwrites in a scratch file next to the volume. QEMU does not write a TPM's state, so that is
+// read in full.
+type scratchStorage interface {
 	Scratch(ctx context.Context, volid string, size int64) (path string, release func(), err error)
 	ReadRaw(ctx context.Context, volid string, most int64) ([]byte, error)
 }
@@ -28,9 +29,9 @@ type scratcher interface {
 // releaseTimeout limits the removal of a view.
 const releaseTimeout = 10 * time.Second
 
-// live returns the snapsync.Storage for a volume whose changes QEMU tracks, or for a TPM's state. It returns
+// trackedStorage returns the snapsync.Storage for a volume whose changes QEMU tracks, or for a TPM's state. It returns
 // model.ErrBusy while the guest is stopped.
-func (s *replicaSource) live(volume string, on snapsync.Storage, beside scratcher) (snapsync.Storage, error) {
+func (s *replicaSource) trackedStorage(volume string, on snapsync.Storage, scratchDriver scratchStorage) (snapsync.Storage, error) {
 	if err := s.Processes.Unknown(s.guest); err != nil {
 		s.busy = true
 		return nil, err
@@ -50,18 +51,18 @@ func (s *replicaSource) live(volume string, on snapsync.Storage, beside scratche
 	}
 	d := p.Spec().Disks[i]
 	if d.TPM != "" {
-		if kept := s.states[volume]; kept != nil {
-			return kept, nil
+		if cached := s.states[volume]; cached != nil {
+			return cached, nil
 		}
 		return &dirty.State{Storage: on, Read: func(ctx context.Context) ([]byte, error) {
-			return beside.ReadRaw(ctx, volume, qemu.TPMStateSize)
+			return scratchDriver.ReadRaw(ctx, volume, qemu.TPMStateSize)
 		}}, nil
 	}
 	return dirty.Volume{
 		Storage: on,
 		QEMU:    p, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: p.Spec().NBDSocket(),
 		Scratch: func(ctx context.Context, size int64) (string, func(), error) {
-			return beside.Scratch(ctx, volume, size)
+			return scratchDriver.Scratch(ctx, volume, size)
 		},
 	}, nil
 }
@@ -71,14 +72,14 @@ func errStopped(id model.VMID) error {
 		"only while it is running; start it", id)
 }
 
-// liveVolumes are a guest's volumes, grouped by how their snapshots are taken.
-type liveVolumes struct {
+// classifiedVolumes are a guest's volumes, grouped by how their snapshots are taken.
+type classifiedVolumes struct {
 	disks  []dirty.Volume
 	states []*dirty.State
 	others []string // their storage takes the snapshots
 }
 
-func (s *replicaSource) classify(volumes []string) (all liveVolumes, err error) {
+func (s *replicaSource) classify(volumes []string) (all classifiedVolumes, err error) {
 	for _, v := range volumes {
 		on, err := s.Storage(v)
 		if err != nil {
@@ -89,7 +90,7 @@ func (s *replicaSource) classify(volumes []string) (all liveVolumes, err error) 
 			all.disks = append(all.disks, on)
 		case *dirty.State:
 			all.states = append(all.states, on)
-			s.states[v] = on // it holds the content that is sent
+			s.states[v] = on // keep it for the send, because it holds the content read at the snapshot
 		default:
 			all.others = append(all.others, v)
 		}
@@ -98,14 +99,14 @@ func (s *replicaSource) classify(volumes []string) (all liveVolumes, err error) 
 }
 
 // snapshotLive creates a consistent view of all disks, which release removes. The caller holds the guest's lock.
-func (s *replicaSource) snapshotLive(ctx context.Context, all liveVolumes, name string) error {
-	ended := s.Arbiters.Of(s.guest).BeginView(s.end)
+func (s *replicaSource) snapshotLive(ctx context.Context, all classifiedVolumes, name string) error {
+	ended := s.Arbiters.Of(s.guest).BeginView(s.cancel)
 	s.release = func() {
-		gone := true
+		released := true
 		for _, v := range all.disks {
-			gone = s.releaseLive(context.WithoutCancel(ctx), v) && gone
+			released = s.releaseLive(context.WithoutCancel(ctx), v) && released
 		}
-		ended(gone)
+		ended(released)
 		if p := qemuvm.Of(s.Processes.Get(s.guest)); p == nil || !p.Running() {
 			s.busy = true // the guest has stopped meanwhile
 		}
@@ -118,12 +119,12 @@ func (s *replicaSource) snapshotLive(ctx context.Context, all liveVolumes, name 
 	})
 }
 
-// releaseLive removes a volume's view, and reports whether it is gone.
+// releaseLive removes a volume's view, and reports whether it no longer exists.
 func (r *Scheduler) releaseLive(ctx context.Context, v dirty.Volume) bool {
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	err := v.Release(ctx)
-	if err != nil && !errors.Is(err, model.ErrNotFound) { // the view has ended with QEMU
+	if err != nil && !errors.Is(err, model.ErrNotFound) { // with ErrNotFound, QEMU has exited and the view with it
 		r.Log.Warn("a disk's replication snapshot still uses space and will be released when QEMU responds", "disk",
 			v.Device, "err", err)
 		return false
@@ -131,7 +132,7 @@ func (r *Scheduler) releaseLive(ctx context.Context, v dirty.Volume) bool {
 	return true
 }
 
-// Live reports whether a guest has a replicated disk whose changes only its running QEMU can track.
+// IsTrackedByQEMU reports whether a guest has a replicated disk whose changes only its running QEMU can track.
 func (r *Scheduler) Live(id model.VMID) bool {
 	f, err := r.Files.Owner(id)
 	if err != nil || f.Err != nil || f.Kind() == model.CT {
@@ -141,19 +142,19 @@ func (r *Scheduler) Live(id model.VMID) bool {
 	if err != nil {
 		return false
 	}
-	left := excludedDisks(f.Config)
+	excluded := excludedDisks(f.Config)
 	return slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool {
 		name, _ := state.VolumeStorage(d.Value)
 		drv, err := set.On(f.Node).Driver(name)
-		_, live := drv.(scratcher)
-		return err == nil && live && !left[d.Key] && !drv.Features().Shared
+		_, live := drv.(scratchStorage)
+		return err == nil && live && !excluded[d.Key] && !drv.Features().Shared
 	})
 }
 
 // releaseInterval is the time between two attempts to remove a view.
 const releaseInterval = 10 * time.Second
 
-// releaseStaleViews removes the views that an earlier agent or a failed sync has left in the QEMU of a job's guest.
+// releaseStaleViews removes the views that an agent restart or a failed sync has left in the QEMU of a job's guest.
 func (r *Scheduler) releaseStaleViews(ctx context.Context, job pveconf.Replication) {
 	free, err := r.claim(job)
 	if err != nil {
@@ -165,26 +166,26 @@ func (r *Scheduler) releaseStaleViews(ctx context.Context, job pveconf.Replicati
 		if err != nil {
 			return
 		}
-		gone := r.releaseViews(ctx, job)
+		released := r.releaseViews(ctx, job)
 		unlock()
-		r.Arbiters.Of(job.Guest).SetClean(gone)
-		if !gone {
+		r.Arbiters.Of(job.Guest).SetClean(released)
+		if !released {
 			wait.Sleep(ctx, releaseInterval)
 		}
 	})
 }
 
-func (r *Scheduler) releaseViews(ctx context.Context, job pveconf.Replication) (gone bool) {
+func (r *Scheduler) releaseViews(ctx context.Context, job pveconf.Replication) (released bool) {
 	if r.Processes.Unknown(job.Guest) != nil {
 		return false
 	}
-	gone = true
+	released = true
 	volumes, _, _ := r.Volumes(job) // the cycle reports the error
 	for _, volume := range volumes {
 		on, err := (&replicaSource{Scheduler: r, guest: job.Guest}).Storage(volume)
 		if v, ok := on.(dirty.Volume); ok && err == nil && !r.releaseLive(ctx, v) {
-			gone = false
+			released = false
 		}
 	}
-	return gone
+	return released
 }

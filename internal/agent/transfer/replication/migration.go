@@ -25,7 +25,7 @@ import (
 func (r *Scheduler) JobFor(
 	f state.Guest, target string, disks []qemumigrate.Disk,
 ) (pveconf.Replication, []qemumigrate.Disk) {
-	jobs, _ := r.Jobs() // jobs that cannot be read do not run
+	jobs, _ := r.Jobs() // if replication.cfg is invalid, no job runs
 	i := slices.IndexFunc(jobs, func(j pveconf.Replication) bool {
 		return j.Guest == f.ID && j.Target == target && !j.Synchronous
 	})
@@ -64,7 +64,7 @@ func (r *Scheduler) WhyNoSnapshots(volume string) string {
 		return err.Error()
 	}
 	_, replicates := drv.(snapsync.Storage)
-	if _, byQEMU := drv.(scratcher); byQEMU || !replicates {
+	if _, byQEMU := drv.(scratchStorage); byQEMU || !replicates {
 		return "storage " + name + " cannot replicate them"
 	}
 	return ""
@@ -76,21 +76,22 @@ func (r *Scheduler) snapshots(id model.VMID) (names []string) {
 	if err != nil {
 		return nil
 	}
-	all, _ := f.Config.Snapshots() // sections that cannot be read cannot be rolled back to either
+	all, _ := f.Config.Snapshots() // snapshots that cannot be parsed are unusable, so they are not replicated
 	for _, s := range all {
 		names = append(names, s.Name)
 	}
 	return names
 }
 
-// AwaitClaim claims a job's guest as soon as no cycle works on it. Waiting costs less than the full copy that is the
-// alternative. It does not wait for the syncs of other guests, which can take hours.
+// AwaitClaim waits until no sync works on a job's guest, and then reserves the guest until free is called. Waiting
+// costs less than the alternative, a full copy. It does not wait for the syncs of other guests, which can take hours.
 func (r *Scheduler) AwaitClaim(ctx context.Context, job pveconf.Replication) (free func(), err error) {
-	return r.follow(ctx, job, math.MaxInt)
+	return r.claimWithProgress(ctx, job, math.MaxInt)
 }
 
-// BeginMigration records that a migration is about to take over a job's replicas, which it has just synced. Images in
-// directories do not return to that sync once they are written, so it no longer counts for a failover.
+// BeginMigration records that a migration is about to take over a job's replicas, which it has just synced. Images on
+// directory storages cannot be rolled back to that sync once they are written, so for them it no longer counts for a
+// failover.
 func (r *Scheduler) BeginMigration(ctx context.Context, job pveconf.Replication) error {
 	live := r.Live(job.Guest)
 	return r.editState(ctx, job, func(s *model.ReplicationState) {
@@ -101,8 +102,8 @@ func (r *Scheduler) BeginMigration(ctx context.Context, job pveconf.Replication)
 	})
 }
 
-// EndMigration follows each migration of a guest with local disks. If the guest has left, it gives its job to target a
-// moment to reverse, because a migration back would otherwise find no job and copy everything.
+// EndMigration is called after each migration of a guest with local disks. If the guest has left, it waits briefly for
+// its job to target to reverse direction, because a migration back would otherwise find no job and copy everything.
 func (r *Scheduler) EndMigration(ctx context.Context, id model.VMID, target string) {
 	job, _ := r.JobFor(state.Guest{ID: id}, target, nil)
 	if job.ID == "" || !r.State(job.ID).Migrating {
@@ -134,7 +135,7 @@ func (r *Scheduler) editState(ctx context.Context, job pveconf.Replication, edit
 	err := state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, key,
 		func(old []byte) ([]byte, error) {
 			var s model.ReplicationState
-			_ = json.Unmarshal(old, &s) // a missing or unreadable record has no sync
+			_ = json.Unmarshal(old, &s) // a missing or invalid record counts as never synced
 			edit(&s)
 			return state.MustJSON(s), nil
 		})
@@ -144,8 +145,8 @@ func (r *Scheduler) editState(ctx context.Context, job pveconf.Replication, edit
 	return state.AwaitCached(ctx, r.Store, r.Cache, key)
 }
 
-// reversing returns a job with its future direction, if its guest has just migrated to its target.
-func (r *Scheduler) reversing(job pveconf.Replication) pveconf.Replication {
+// withPendingReversal returns a job with its future direction, if its guest has just migrated to its target.
+func (r *Scheduler) withPendingReversal(job pveconf.Replication) pveconf.Replication {
 	f, err := r.Files.Owner(job.Guest)
 	if s := r.State(job.ID); err == nil && f.Node == job.Target && s.Migrating && s.Source != f.Node {
 		job.Target = s.Source
@@ -160,22 +161,23 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 		return
 	}
 	f, err := storecache.Get[model.Failover](r.Cache.Snapshot(), model.FailoverKey(job.Guest, s.Source))
-	byFailover := f.Value.To == r.Node && f.Value.Job == job.ID && !s.Migrating // the record can predate a migration
+	// the failover record may be older than a migration to this node
+	byFailover := f.Value.To == r.Node && f.Value.Job == job.ID && !s.Migrating
 	if err != nil || f.Revision != 0 && (!f.Value.Settled || byFailover) {
 		r.endMigrating(ctx, job)
-		return // the failover reverses it when the old disks are set aside
+		return // the failover reverses the job once the old node has set its disks aside
 	}
-	back := job
-	back.Target = s.Source
-	volumes, keys, unable := r.Volumes(back)
-	_, gone := r.Roster.Node(back.Target)
-	jobs, unread := r.Jobs()
-	taken := slices.ContainsFunc(jobs, func(j pveconf.Replication) bool {
-		return j.Guest == job.Guest && j.Target == back.Target
+	reversed := job
+	reversed.Target = s.Source
+	volumes, keys, volumesErr := r.Volumes(reversed)
+	_, lookupErr := r.Roster.Node(reversed.Target)
+	jobs, jobsErr := r.Jobs()
+	duplicate := slices.ContainsFunc(jobs, func(j pveconf.Replication) bool {
+		return j.Guest == job.Guest && j.Target == reversed.Target
 	})
-	if errors.Join(unable, gone, unread) != nil || taken {
+	if errors.Join(volumesErr, lookupErr, jobsErr) != nil || duplicate {
 		r.endMigrating(ctx, job)
-		r.forgetReplicas(ctx, job, s)
+		r.invalidateIfVolumesChanged(ctx, job, s)
 		return
 	}
 	free, err := r.claim(job)
@@ -184,14 +186,14 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 	}
 	r.wg.Go(func() {
 		defer free()
-		if err := r.dropUnused(ctx, job, s.Volumes, volumes); err != nil {
+		if err := r.deleteUnusedReplicas(ctx, job, s.Volumes, volumes); err != nil {
 			r.Log.Warn("cannot delete replicas that the migrated guest does not use", "job", job.ID, "err", err)
 		}
 		var next []byte
-		if at, ok := r.commonSync(ctx, job, volumes, r.awaitReplicas(ctx, back, volumes)); ok && s.Migrating {
-			next = state.MustJSON(r.syncedAt(back, at, volumes, keys))
+		if at, ok := r.commonSync(ctx, job, volumes, r.awaitReplicas(ctx, reversed, volumes)); ok && s.Migrating {
+			next = state.MustJSON(r.reversedState(reversed, at, volumes, keys))
 		}
-		err := reverseJob(ctx, r.Store, job.ID, r.Node, back.Target, next)
+		err := reverseJob(ctx, r.Store, job.ID, r.Node, reversed.Target, next)
 		if err != nil && !errors.Is(err, model.ErrConflict) && ctx.Err() == nil {
 			r.Log.Warn("cannot reverse replication direction", "job", job.ID, "err", err)
 		}
@@ -201,43 +203,43 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 // awaitReplicas waits until the node that a guest has left has deleted its volumes or made replicas of them, and
 // returns those. A sync would fail before that. It returns nil if the node is unavailable or takes too long.
 func (r *Scheduler) awaitReplicas(
-	ctx context.Context, back pveconf.Replication, volumes []string,
+	ctx context.Context, reversed pveconf.Replication, volumes []string,
 ) map[string]storage.Lineage {
 	ctx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
 	defer cancel()
-	old := &replicaTarget{Peers: r.Peers, Node: back.Target}
+	old := &replicaTarget{Peers: r.Peers, Node: reversed.Target}
 	for ; ctx.Err() == nil; wait.Sleep(ctx, reversalPoll) {
-		there, err := old.Lineages(ctx, back.Guest, volumes)
+		remote, err := old.Lineages(ctx, reversed.Guest, volumes)
 		switch {
-		case errors.Is(err, model.ErrConflict) && r.mine(back): // its store cache is behind
+		case errors.Is(err, model.ErrConflict) && r.runsHere(reversed): // that node's store cache is behind; retry
 		case err != nil:
 			return nil
-		case !slices.ContainsFunc(slices.Collect(maps.Values(there)),
+		case !slices.ContainsFunc(slices.Collect(maps.Values(remote)),
 			func(l storage.Lineage) bool { return !l.Replica }):
-			return there
+			return remote
 		}
 	}
 	return nil
 }
 
-// commonSync returns the time of the newest snapshot of the replicas there, if it is the same for all volumes and
-// the guest's volumes descend from it.
+// commonSync returns the time of the newest snapshot of the remote replicas, if it is the same for all volumes and the
+// guest's volumes descend from it.
 func (r *Scheduler) commonSync(
-	ctx context.Context, job pveconf.Replication, volumes []string, there map[string]storage.Lineage,
+	ctx context.Context, job pveconf.Replication, volumes []string, remote map[string]storage.Lineage,
 ) (at time.Time, ok bool) {
-	local := &replicaSource{Scheduler: r, guest: job.Guest}
+	source := &replicaSource{Scheduler: r, guest: job.Guest}
 	for i, v := range volumes {
-		marks := there[v].Marks
+		marks := remote[v].Marks
 		if len(marks) == 0 {
 			return at, false
 		}
 		newest := marks[len(marks)-1]
 		taken := snapsync.SnapshotTime(newest.Snapshot)
-		on, err := local.Storage(v)
+		on, err := source.Storage(v)
 		if err != nil || taken.IsZero() || newest.ID == "" || i > 0 && !taken.Equal(at) {
 			return at, false
 		}
-		if here, err := on.Lineage(ctx, v); err != nil || !slices.Contains(here.Marks, newest) {
+		if lineage, err := on.Lineage(ctx, v); err != nil || !slices.Contains(lineage.Marks, newest) {
 			return at, false
 		}
 		at = taken
@@ -245,8 +247,8 @@ func (r *Scheduler) commonSync(
 	return at, len(volumes) > 0
 }
 
-// syncedAt is the state of a reversed job whose replicas date from at. Its first sync is due at once.
-func (r *Scheduler) syncedAt(job pveconf.Replication, at time.Time, volumes, keys []string) model.ReplicationState {
+// reversedState is the state of a reversed job whose replicas date from at. Its first sync is due at once.
+func (r *Scheduler) reversedState(job pveconf.Replication, at time.Time, volumes, keys []string) model.ReplicationState {
 	s := model.ReplicationState{Source: r.Node, Target: job.Target, Sync: at.Unix(), Volumes: volumes, Keys: keys}
 	if clock := sys.BootTime() - max(time.Since(at), 0); clock > 0 {
 		s.BootID, s.Clock = r.BootID, uint64(clock.Microseconds()) //nolint:gosec // it is positive
@@ -254,9 +256,9 @@ func (r *Scheduler) syncedAt(job pveconf.Replication, at time.Time, volumes, key
 	return s
 }
 
-// forgetReplicas invalidates a job that cannot reverse while its guest is here with other volumes than the replicas.
-// Back on its old node, the guest may have other disks with the same names.
-func (r *Scheduler) forgetReplicas(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
+// invalidateIfVolumesChanged invalidates the replicas of a job that cannot reverse, if its guest now has other volumes
+// than those replicated. Back on its old node, the guest could have different disks under the replicas' names.
+func (r *Scheduler) invalidateIfVolumesChanged(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
 	volumes, _, err := r.Volumes(job)
 	if err != nil || s.Sync == 0 {
 		return
@@ -270,9 +272,9 @@ func (r *Scheduler) forgetReplicas(ctx context.Context, job pveconf.Replication,
 	}
 }
 
-// dropUnused deletes the replicas here of the disks that a migration has copied to new volumes. replicated are the
+// deleteUnusedReplicas deletes the replicas here of the disks that a migration has copied to new volumes. replicated are the
 // volumes of the last sync, and own those that the guest has now.
-func (r *Scheduler) dropUnused(ctx context.Context, job pveconf.Replication, replicated, own []string) error {
+func (r *Scheduler) deleteUnusedReplicas(ctx context.Context, job pveconf.Replication, replicated, own []string) error {
 	if len(replicated) > 0 && !slices.ContainsFunc(replicated, func(v string) bool {
 		return !slices.Contains(own, v)
 	}) {
@@ -300,8 +302,8 @@ func ReverseJob(ctx context.Context, st store.Store, id, from, to string) error 
 	return reverseJob(ctx, st, id, from, to, nil)
 }
 
-// reverseJob also replaces the job's state; nil stands for one without a sync. That still names the source, so that
-// the job reverses again if the guest is already migrating back.
+// reverseJob is like ReverseJob, and replaces the job's state with next. If next is nil, the new state records no sync.
+// It still names the source, so that the job reverses again if the guest is already migrating back.
 func reverseJob(ctx context.Context, st store.Store, id, from, to string, next []byte) error {
 	if next == nil {
 		next = state.MustJSON(model.ReplicationState{Source: from})
@@ -327,7 +329,8 @@ const (
 	// reversalTimeout is how long a migration waits for its job to reverse, which usually takes one Interval.
 	reversalTimeout = 10 * time.Second
 	reversalPoll    = 100 * time.Millisecond
-	// ShortSync is the duration of a sync in which a guest writes so little that another one is not worth its time.
+	// ShortSync is the duration below which a sync before a migration is not repeated, because the guest has written
+	// little meanwhile.
 	ShortSync = 2 * time.Second
 	// MaxSyncs limits the syncs before a migration.
 	MaxSyncs = 3

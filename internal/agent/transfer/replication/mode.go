@@ -40,8 +40,8 @@ func checkLoss(old, next pveconf.Section) error {
 		"accept that with a schedule or max-loss, or set the mode to sync", next.ID)
 }
 
-// orSchedule adds the alternative to the reason why a job cannot be synchronous.
-func orSchedule(err error) error {
+// suggestSchedule adds the alternative to the reason why a job cannot be synchronous.
+func suggestSchedule(err error) error {
 	const alternative = "; or accept data loss in a failover, and use a schedule such as --schedule '*/15'"
 	if invalid, ok := errors.AsType[*model.InvalidError](err); ok && invalid.Param != "" {
 		return model.Invalidf(invalid.Param, "%s", invalid.Msg+alternative)

@@ -98,7 +98,7 @@ func (r *Scheduler) changeMode(ctx context.Context, id string, e api.Edit) error
 		return err
 	}
 	defer free()
-	defer r.Tasks.AwaitCache(ctx) // so that the old mode does not begin again
+	defer r.Tasks.AwaitCache(ctx) // so that the scheduler does not restart the old mode from a stale cache
 	edit := r.update(id, e, func(_, next pveconf.Section) error {
 		if (modeOf(next) == pveconf.ModeSync) == job.Synchronous {
 			return state.WriteError("update replication job "+id, store.ErrConflict)
@@ -113,17 +113,18 @@ func (r *Scheduler) changeMode(ctx context.Context, id string, e api.Edit) error
 		next, err := edit.Apply(old[0])
 		return [][]byte{next, nil, old[2]}, err
 	})
-	if err == nil && !job.Synchronous { // a job that stays scheduled needs them
-		r.forgetSnapshots(ctx, job, r.logf(job.ID))
+	// delete the snapshots only now, because the job still needs them if the edit fails
+	if err == nil && !job.Synchronous {
+		r.deleteSnapshots(ctx, job, r.logf(job.ID))
 	}
 	return err
 }
 
 // quiesce ends the work of a job's current mode on both nodes, until free is called.
 func (r *Scheduler) quiesce(ctx context.Context, job pveconf.Replication) (free func(), err error) {
-	soon, cancel := context.WithTimeout(ctx, syncTimeout)
+	waitCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	unclaim, err := r.AwaitClaim(soon, job)
+	unclaim, err := r.AwaitClaim(waitCtx, job)
 	if err != nil {
 		return nil, err
 	}

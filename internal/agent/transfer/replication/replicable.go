@@ -12,15 +12,15 @@ import (
 func (r *Scheduler) Replicable(job pveconf.Replication, conf *pveconf.Guest) error {
 	set, err := r.Storages.Cached()
 	if err == nil {
-		_, _, err = replicated(job, conf, set)
+		_, _, err = replicatedVolumes(job, conf, set)
 	}
-	if errors.As(err, new(needlessError)) {
+	if errors.As(err, new(nothingToReplicateError)) {
 		return nil
 	}
 	return err
 }
 
-// checkFile is the check of a state.SectionEdit of the jobs.
+// checkFile validates an edit of replication.cfg. It refuses one after which HA could not recover a guest.
 func (r *Scheduler) checkFile(old, next []byte) error {
 	if _, err := pveconf.ParseReplications(next); err != nil || old == nil {
 		return err

@@ -67,11 +67,11 @@ func NewReplicas(d ReplicasDeps) *Replicas {
 	return &Replicas{ReplicasDeps: d, held: map[model.VMID]holder{}}
 }
 
-// holder is an operation that is changing a guest's replicas. end interrupts its incoming stream, and is nil if it has
+// holder is an operation that is changing a guest's replicas. interrupt ends its incoming stream, and is nil if it has
 // none.
 type holder struct {
-	done chan struct{}
-	end  func()
+	done      chan struct{}
+	interrupt func()
 }
 
 // Claim waits for exclusive access to a guest's replicas. A failed node may have left a stream that has not ended yet.
@@ -100,8 +100,8 @@ func (r *Replicas) hold(ctx context.Context, id model.VMID, seize bool, end func
 				close(mine)
 			}, nil
 		}
-		if seize && other.end != nil {
-			other.end() // under mu, so that its request is still running
+		if seize && other.interrupt != nil {
+			other.interrupt() // called under mu, which guarantees that the holder's request is still running
 		}
 		r.mu.Unlock()
 		select {
@@ -112,7 +112,7 @@ func (r *Replicas) hold(ctx context.Context, id model.VMID, seize bool, end func
 	}
 }
 
-// MayChange refuses a peer that does not own the guest. It may not know yet that the guest has changed nodes.
+// CheckPeerOwns refuses a peer that does not own the guest. It may not know yet that the guest has changed nodes.
 func (r *Replicas) MayChange(peer string, id model.VMID) error {
 	if f, err := r.Files.Owner(id); err == nil && f.Node == peer {
 		return state.FailoverPending(r.Cache.Snapshot(), id, r.Node)
@@ -120,14 +120,15 @@ func (r *Replicas) MayChange(peer string, id model.VMID) error {
 	return model.Errorf(model.ErrConflict, "guest %s is no longer on node %s", id, peer)
 }
 
-// lineages begins a cycle. A node runs one at a time for a guest, so any stream of an earlier cycle is obsolete.
+// lineages returns the snapshot histories of a guest's replicas. It is the first request of a sync cycle, and a node
+// runs one cycle at a time for a guest, so any stream of an earlier cycle is obsolete.
 func (r *Replicas) lineages(ctx context.Context, peer string, q replicaRequest) (map[string]storage.Lineage, error) {
 	if err := r.MayChange(peer, q.VMID); err != nil {
 		return nil, err
 	}
-	soon, cancel := context.WithTimeout(ctx, ReplicaTimeout/2) // so that the caller gets the reason before it times out
+	waitCtx, cancel := context.WithTimeout(ctx, ReplicaTimeout/2) // so that the caller gets the reason before it times out
 	defer cancel()
-	free, err := r.Seize(soon, q.VMID)
+	free, err := r.Seize(waitCtx, q.VMID)
 	if err != nil {
 		return nil, err
 	}
@@ -152,8 +153,9 @@ func (r *Replicas) prepare(ctx context.Context, peer string, q replicaRequest) (
 	return struct{}{}, r.Synchronous.ClaimFormer(ctx, q.VMID, peer)
 }
 
-// prune continues even if the caller stops waiting. It applies the log of an image in a directory, which can take long,
-// and would otherwise start over each time.
+// prune deletes obsolete replicas and snapshots. For an image on a directory storage, that applies its log of received
+// changes, which can take long. It continues even if the caller stops waiting, because it would otherwise start over
+// each time.
 func (r *Replicas) prune(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
 	if err := r.MayChange(peer, q.VMID); err != nil {
 		return struct{}{}, err
@@ -163,12 +165,12 @@ func (r *Replicas) prune(ctx context.Context, peer string, q replicaRequest) (st
 		return struct{}{}, err
 	}
 	defer free()
-	working, cancel := storage.WhileAdvancing(r.Ctx, storage.StallTimeout)
+	stallCtx, cancel := storage.WhileAdvancing(r.Ctx, storage.StallTimeout)
 	defer cancel()
-	return struct{}{}, r.Keeper.Prune(working, q.VMID, q.Keep)
+	return struct{}{}, r.Keeper.Prune(stallCtx, q.VMID, q.Keep)
 }
 
-// digests only reads, so it runs while a segment arrives.
+// digests returns checksums of parts of a replica. It only reads, so it may run while a stream is being received.
 func (r *Replicas) digests(ctx context.Context, peer string, q digestsRequest) ([]byte, error) {
 	if err := r.MayChange(peer, q.VMID); err != nil {
 		return nil, err
@@ -211,7 +213,8 @@ type replicaTarget struct {
 	Peers *peer.Client
 	Node  string
 	Bytes int64 // sent so far
-	// Await is set if the caller needs the replica with its log applied, however long that takes.
+	// Await is set if the caller must wait until the target has applied the received changes to the replica, however
+	// long that takes.
 	Await bool
 }
 
@@ -242,8 +245,8 @@ func (t *replicaTarget) Prune(ctx context.Context, id model.VMID, keep snapsync.
 	})
 }
 
-// call makes a request. With Await, it repeats one that timed out while the target applied a log. The target ends
-// that if it makes no progress.
+// call makes a request. With Await, it repeats a request that timed out while the target was applying changes. The
+// target aborts that work if it stalls.
 func (t *replicaTarget) call(ctx context.Context, request func(context.Context) error) error {
 	for {
 		began := time.Now()
@@ -265,17 +268,18 @@ func (t *replicaTarget) Receive(
 	if x.Whole {
 		q.Set("whole", "1")
 	}
-	answered, stop := context.WithCancel(ctx)
+	responseCtx, stop := context.WithCancel(ctx)
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	defer stop()
 	_, err := t.Peers.Stream[struct{}](ctx, t.Node, replicaReceive, q, "the replication stream", ReplicaTimeout,
 		func(w io.Writer) error {
 			err := send(&countingWriter{ctx, w, &t.Bytes})
-			waiting.Go(func() { // the target writes out its cache without a sign of progress; Stream limits that
-				for answered.Err() == nil {
+			// the target reports no progress while it flushes its cache, so reset the stall timeout; Stream has its own
+			waiting.Go(func() {
+				for responseCtx.Err() == nil {
 					storage.Advanced(ctx)
-					wait.Sleep(answered, Interval)
+					wait.Sleep(responseCtx, Interval)
 				}
 			})
 			return err

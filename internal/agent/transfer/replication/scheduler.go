@@ -68,14 +68,14 @@ type Scheduler struct {
 	mu      sync.Mutex
 	running map[model.VMID]string // the job that works on a guest; guarded by mu
 	logs    map[string][]string   // the log of each job's last cycle; guarded by mu
-	// steps has the progress of the running syncs that are not tasks; guarded by mu.
-	steps map[model.VMID]step
+	// progress has the progress of the running syncs that are not tasks; guarded by mu.
+	progress map[model.VMID]syncProgress
 }
 
 // NewScheduler returns a new [Scheduler]. It starts nothing.
 func NewScheduler(d SchedulerDeps) *Scheduler {
 	return &Scheduler{
-		SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}, steps: map[model.VMID]step{},
+		SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}, progress: map[model.VMID]syncProgress{},
 	}
 }
 
@@ -106,7 +106,7 @@ func (r *Scheduler) Run(ctx context.Context) {
 }
 
 func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
-	if !r.mine(job) || job.Synchronous && job.Remove == "" {
+	if !r.runsHere(job) || job.Synchronous && job.Remove == "" {
 		return
 	}
 	if !job.Synchronous && r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() {
@@ -122,7 +122,7 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 	}
 	now, state := time.Now(), r.State(job.ID)
 	if job.Remove != "" && state.Failures == 0 {
-		state.Try = 0 // it does not wait for its schedule
+		state.Try = 0 // a removal does not wait for the job's schedule
 	}
 	if next := snapsync.Next(job, state, r.Node, now); next.IsZero() || next.After(now) {
 		return
@@ -133,13 +133,13 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 	}
 	r.wg.Go(func() {
 		defer free()
-		_, _ = r.Sync(r.observed(ctx, job.Guest), job, false, r.logf(job.ID)) // Sync records the error
+		_, _ = r.Sync(r.withProgressRecorder(ctx, job.Guest), job, false, r.logf(job.ID)) // Sync records the error
 	})
 }
 
-// mine reports whether this node runs a job, which it does if it owns the guest. If the guest no longer exists, the
+// runsHere reports whether this node runs a job, which it does if it owns the guest. If the guest no longer exists, the
 // target removes the job and its replicas.
-func (r *Scheduler) mine(job pveconf.Replication) bool {
+func (r *Scheduler) runsHere(job pveconf.Replication) bool {
 	f, err := r.Files.Owner(job.Guest)
 	if errors.Is(err, model.ErrNotFound) {
 		return job.Remove != "" && job.Target == r.Node
@@ -164,15 +164,15 @@ func (r *Scheduler) idleReason(job pveconf.Replication) string {
 			"or after a failover when its old node is back", job.Guest, job.Target)
 	case r.HasNoDisks(job):
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToReplicate(job), job.ID)
-	case !job.Synchronous && r.stopped(f) && r.Live(job.Guest):
+	case !job.Synchronous && r.isStopped(f) && r.Live(job.Guest):
 		return errStopped(job.Guest).Error()
 	}
 	return ""
 }
 
-// stopped reports whether a guest is known not to run. For another node's guest, that is what the node has published
+// isStopped reports whether a guest is known not to run. For another node's guest, that is what the node has published
 // during its latest boot.
-func (r *Scheduler) stopped(g state.Guest) bool {
+func (r *Scheduler) isStopped(g state.Guest) bool {
 	if g.Node == r.Node {
 		return r.Processes.Get(g.ID) == nil
 	}
@@ -187,16 +187,17 @@ func (r *Scheduler) stopped(g state.Guest) bool {
 // excluded.
 func (r *Scheduler) HasNoDisks(job pveconf.Replication) bool {
 	_, _, err := r.Volumes(job)
-	var nothing needlessError
+	var nothing nothingToReplicateError
 	return errors.As(err, &nothing)
 }
 
-// claim lets one job at a time work on a guest.
+// claim reserves a guest for one job until free is called. It fails if the guest is reserved, or if this node runs too
+// many syncs.
 func (r *Scheduler) claim(job pveconf.Replication) (free func(), err error) {
 	return r.claimWithin(job, maxConcurrentSyncs)
 }
 
-// claimWithin is claim for a node that may work on limit guests at once.
+// claimWithin is like claim, with limit as the maximum number of concurrent syncs.
 func (r *Scheduler) claimWithin(job pveconf.Replication, limit int) (free func(), err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -213,7 +214,7 @@ func (r *Scheduler) claimWithin(job pveconf.Replication, limit int) (free func()
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		delete(r.running, job.Guest)
-		delete(r.steps, job.Guest)
+		delete(r.progress, job.Guest)
 	}, nil
 }
 
@@ -234,18 +235,18 @@ func (r *Scheduler) logf(id string) func(string, ...any) {
 func (r *Scheduler) Sync(
 	ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any),
 ) (at time.Time, err error) {
-	working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	stallCtx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	if now, err := r.Job(job.ID); err == nil && now.Synchronous != job.Synchronous {
 		return at, model.Errorf(model.ErrBusy, "the mode of job %s has just changed; retry", job.ID)
 	}
 	if job.Synchronous { // a synchronous job gets here only for its removal
-		return at, r.removeSynchronous(working, job)
+		return at, r.removeSynchronous(stallCtx, job)
 	}
 	if job.Remove != "" {
-		err := r.remove(working, job, logf)
+		err := r.remove(stallCtx, job, logf)
 		if err != nil {
-			r.record(ctx, job, failed(r.State(job.ID), r.Node, time.Now(), err))
+			r.record(ctx, job, stateAfterFailure(r.State(job.ID), r.Node, time.Now(), err))
 		}
 		return at, err
 	}
@@ -253,14 +254,14 @@ func (r *Scheduler) Sync(
 	volumes, keys, err := r.Volumes(job)
 	if err == nil {
 		var busy bool
-		if at, busy, err = r.syncOnce(working, job, locked, volumes, to, logf); busy {
+		if at, busy, err = r.syncOnce(stallCtx, job, locked, volumes, to, logf); busy {
 			return at, err
 		}
 	}
 	if err != nil {
 		logf("sync failed: %v", err)
 		r.Log.Warn("replication failed", "job", job.ID, "err", err)
-		r.record(ctx, job, failed(r.State(job.ID), r.Node, began, err))
+		r.record(ctx, job, stateAfterFailure(r.State(job.ID), r.Node, began, err))
 		return at, err
 	}
 	took := time.Since(began)
@@ -281,7 +282,7 @@ func (r *Scheduler) syncOnce(
 	ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to *replicaTarget,
 	logf func(string, ...any),
 ) (at time.Time, busy bool, err error) {
-	reading, end := context.WithCancelCause(ctx)
+	cycleCtx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	done, err := r.Arbiters.Of(job.Guest).BeginSync(end)
 	if err != nil {
@@ -289,7 +290,7 @@ func (r *Scheduler) syncOnce(
 	}
 	defer done()
 	source := &replicaSource{
-		Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{},
+		Scheduler: r, guest: job.Guest, locked: locked, cancel: end, release: func() {}, states: map[string]*dirty.State{},
 	}
 	cycle := snapsync.Cycle{
 		Job: job.ID, Guest: job.Guest, Volumes: volumes, Local: source, Remote: to, Rate: int64(job.Rate * 1e6),
@@ -298,18 +299,18 @@ func (r *Scheduler) syncOnce(
 		Invalidate: func(ctx context.Context) error { return r.Invalidate(ctx, job) },
 		Snapshots:  func() []string { return r.snapshots(job.Guest) },
 	}
-	at, err = cycle.Run(reading)
+	at, err = cycle.Run(cycleCtx)
 	source.release()
-	why := context.Cause(reading)
+	why := context.Cause(cycleCtx)
 	if err != nil && why != nil && !errors.Is(why, context.Canceled) {
 		err = why
 	}
 	return at, err != nil && (source.busy || errors.Is(err, arbiter.ErrWanted)), err
 }
 
-// failed returns a job's state after a failed cycle on node. If the last cycle ran on another node, its replicas are
+// stateAfterFailure returns a job's state after a failed cycle on node. If the last cycle ran on another node, its replicas are
 // dropped from the state, because their names may refer to other disks on this one.
-func failed(s model.ReplicationState, node string, began time.Time, err error) model.ReplicationState {
+func stateAfterFailure(s model.ReplicationState, node string, began time.Time, err error) model.ReplicationState {
 	if s.Source != node {
 		s = model.ReplicationState{Target: s.Target}
 	}
@@ -335,9 +336,9 @@ func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) err
 	return r.Cache.Await(ctx, kv.ModRevision) // a failure is recorded on top of the cached state
 }
 
-// record writes a job's state, unless the guest has left this node, whose successor then does.
+// record writes a job's state, unless the guest has left this node; its new node writes the state then.
 func (r *Scheduler) record(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
-	if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) || !r.mine(job) {
+	if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) || !r.runsHere(job) {
 		return // the agent is stopping, which is not a failure
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
@@ -363,7 +364,7 @@ func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf fu
 			return err
 		}
 	}
-	r.forgetSnapshots(ctx, job, logf)
+	r.deleteSnapshots(ctx, job, logf)
 	if job.Remove == pveconf.RemoveFull {
 		if err := r.discard(ctx, job); err != nil {
 			return fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
@@ -377,8 +378,8 @@ func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf fu
 	return r.drop(ctx, job.ID)
 }
 
-// forgetSnapshots deletes a job's snapshots of the guest's disks, if this node has the guest.
-func (r *Scheduler) forgetSnapshots(ctx context.Context, job pveconf.Replication, logf func(string, ...any)) {
+// deleteSnapshots deletes a job's snapshots of the guest's disks, if this node has the guest.
+func (r *Scheduler) deleteSnapshots(ctx context.Context, job pveconf.Replication, logf func(string, ...any)) {
 	f, err := r.Files.Owner(job.Guest)
 	if err != nil || f.Node != r.Node {
 		return
@@ -443,19 +444,19 @@ func (r *Scheduler) Volumes(job pveconf.Replication) (volumes, keys []string, er
 	if err != nil {
 		return nil, nil, err
 	}
-	return replicated(job, f.Config, set)
+	return replicatedVolumes(job, f.Config, set)
 }
 
-// replicated is Volumes for a given configuration. It returns an error if a volume cannot be replicated.
-func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
+// replicatedVolumes is Volumes for a given configuration. It returns an error if a volume cannot be replicated.
+func replicatedVolumes(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
 	if conf.Template() {
 		return nil, nil, model.Errorf(model.ErrInvalid,
 			"guest %s is a template and does not need replication; copy it with `%s clone`",
 			job.Guest, conf.Kind().Command())
 	}
-	left := excludedDisks(conf)
+	excluded := excludedDisks(conf)
 	for _, d := range conf.Drives() {
-		if strings.HasPrefix(d.Volume, "/") && !d.CDROM && !left[d.Key] {
+		if strings.HasPrefix(d.Volume, "/") && !d.CDROM && !excluded[d.Key] {
 			if conf.Kind() == model.CT {
 				return nil, nil, model.Errorf(model.ErrInvalid,
 					"cannot replicate guest %s: %s is a bind mount; exclude it with replicate=0", job.Guest, d.Key)
@@ -465,7 +466,7 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) 
 	}
 	for _, d := range conf.OwnDisks() {
 		name, _ := state.VolumeStorage(d.Value)
-		if left[d.Key] || set.LocalReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) == "" {
+		if excluded[d.Key] || set.LocalReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) == "" {
 			continue
 		}
 		drv, err := set.On(job.Target).Driver(name)
@@ -483,7 +484,7 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) 
 			return nil, nil, cannotReplicate(job, conf, d.Key,
 				"storage "+name+" does not support incremental replication")
 		}
-		_, live := drv.(scratcher)
+		_, live := drv.(scratchStorage)
 		if live && conf.Kind() == model.CT {
 			return nil, nil, cannotReplicate(job, conf, d.Key, "containers cannot be replicated on directory storages")
 		}
@@ -509,13 +510,13 @@ func excludedDisks(conf *pveconf.Guest) map[string]bool {
 	return out
 }
 
-// needlessError means that a job has nothing to replicate.
-type needlessError struct{ error }
+// nothingToReplicateError means that a job has nothing to replicate.
+type nothingToReplicateError struct{ error }
 
-func (e needlessError) Unwrap() error { return e.error }
+func (e nothingToReplicateError) Unwrap() error { return e.error }
 
 func nothingToReplicate(job pveconf.Replication) error {
-	return needlessError{model.Errorf(model.ErrInvalid, "guest %s has no local disks to replicate", job.Guest)}
+	return nothingToReplicateError{model.Errorf(model.ErrInvalid, "guest %s has no local disks to replicate", job.Guest)}
 }
 
 func cannotReplicate(job pveconf.Replication, conf *pveconf.Guest, key, why string) error {
@@ -551,8 +552,8 @@ type replicaSource struct {
 	guest   model.VMID
 	locked  bool                    // the caller holds the guest's lock
 	busy    bool                    // the guest was in use or stopped
-	end     context.CancelCauseFunc // cancels the cycle
-	release func()                  // removes the cycle's views
+	cancel  context.CancelCauseFunc // cancels the cycle
+	release func()                  // removes the cycle's point-in-time views of the disks
 	states  map[string]*dirty.State // the TPM states that were read, by volume
 }
 
@@ -567,15 +568,16 @@ func (s *replicaSource) Storage(volume string) (snapsync.Storage, error) {
 	if !ok {
 		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support incremental replication", name)
 	}
-	if beside, ok := drv.(scratcher); ok {
-		return s.live(volume, can, beside)
+	if scratchDriver, ok := drv.(scratchStorage); ok {
+		return s.trackedStorage(volume, can, scratchDriver)
 	}
 	return can, nil
 }
 
 // Snapshot implements snapsync.Local.
 func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error {
-	if len(volumes) > 1 || s.Live(id) { // otherwise QEMU takes no part
+	// a single volume with storage snapshots needs no pause, so QEMU need not respond
+	if len(volumes) > 1 || s.Live(id) {
 		if err := s.Disks.CheckResponsive(ctx, id); err != nil {
 			return err
 		}

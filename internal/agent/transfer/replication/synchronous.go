@@ -60,14 +60,14 @@ func (r *Scheduler) describeSynchronous(row *api.Replication, job pveconf.Replic
 // also works on a witness.
 func (r *Scheduler) covers(job pveconf.Replication, s model.ReplicationState) bool {
 	f, err := r.Files.Owner(job.Guest)
-	set, unread := r.Storages.Cached()
-	if err != nil || f.Err != nil || unread != nil {
+	set, storagesErr := r.Storages.Cached()
+	if err != nil || f.Err != nil || storagesErr != nil {
 		return false
 	}
-	left := excludedDisks(f.Config)
+	excluded := excludedDisks(f.Config)
 	return !slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool {
 		local := set.LocalReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) != ""
-		return local && !left[d.Key] && !slices.Contains(s.Volumes, d.Value)
+		return local && !excluded[d.Key] && !slices.Contains(s.Volumes, d.Value)
 	})
 }
 
@@ -89,8 +89,8 @@ func (r *Scheduler) VerifyReplication(ctx context.Context, id string) (string, e
 // removeSynchronous is remove for a synchronous job. It records a failure, and nothing else, in the job's record.
 func (r *Scheduler) removeSynchronous(ctx context.Context, job pveconf.Replication) error {
 	err := r.Synchronous.Remove(ctx, job.Guest)
-	_, gone := r.Roster.Node(job.Target)
-	if err == nil && job.Remove == pveconf.RemoveFull && !errors.Is(gone, model.ErrNotFound) {
+	_, lookupErr := r.Roster.Node(job.Target)
+	if err == nil && job.Remove == pveconf.RemoveFull && !errors.Is(lookupErr, model.ErrNotFound) {
 		if err = r.Synchronous.Discard(ctx, job); err != nil {
 			err = fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
 		} else if err := r.discard(ctx, job); err != nil { // the job may have been scheduled until its last sync

@@ -15,13 +15,14 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// attachment is what the next agent must know of a guest's process. It is a file beside the relay's socket, which each
-// new process removes.
+// attachment records which disks of a guest's process write to the relay, for a restarted agent. It is stored in a file
+// beside the relay's socket, which is removed whenever the guest gets a new process.
 type attachment struct {
-	// Arriving says that the process of an incoming migration has replicas as its disks, and may not run yet.
+	// Arriving is set if the process is the target of a live migration, has replicas as its disks, and must not run
+	// yet.
 	Arriving bool `json:"arriving,omitempty"`
 	// Disks write to the relay, and have done so since they were identical to their replicas.
-	Disks []wantedDisk `json:"disks,omitempty"`
+	Disks []diskSpec `json:"disks,omitempty"`
 }
 
 func (s *Service) attachmentFile(id model.VMID) string {
@@ -59,12 +60,13 @@ func removeFile(path string) error {
 	return nil
 }
 
-// stillAttached returns the disks of p that an earlier link has attached. It sends no command to QEMU.
-func (s *Service) stillAttached(p process) (all []disk) {
-	a, _ := s.attachment(p.id) // without it, the replica is marked stale
+// previouslyAttached returns the disks of p that an earlier link has attached to the relay. It sends no command to
+// QEMU.
+func (s *Service) previouslyAttached(p process) (all []disk) {
+	a, _ := s.attachment(p.id) // if the file is unreadable, no disk counts as attached, and the replica is marked stale
 	has := p.disks()
 	for _, wanted := range a.Disks {
-		d, err := find(has, wanted.Key, wanted.Volume)
+		d, err := findDisk(has, wanted.Key, wanted.Volume)
 		if err != nil {
 			return nil
 		}
@@ -74,7 +76,7 @@ func (s *Service) stillAttached(p process) (all []disk) {
 	return all
 }
 
-func find(has []disk, key, volume string) (disk, error) {
+func findDisk(has []disk, key, volume string) (disk, error) {
 	at := slices.IndexFunc(has, func(d disk) bool { return d.Disk == key && d.volume == volume })
 	if at < 0 {
 		return disk{}, fmt.Errorf("the running guest does not have %s; stop and start it", key)
@@ -82,10 +84,10 @@ func find(has []disk, key, volume string) (disk, error) {
 	return has[at], nil
 }
 
-// wanted describes the attached disks to the replica's node.
-func (l *link) wanted() (all []wantedDisk) {
+// diskSpecs describes the attached disks for the replica's node.
+func (l *link) diskSpecs() (all []diskSpec) {
 	for _, d := range l.attached {
-		all = append(all, wantedDisk{Key: d.Disk, Volume: d.volume, Format: d.format, Size: d.size})
+		all = append(all, diskSpec{Key: d.Disk, Volume: d.volume, Format: d.format, Size: d.size})
 	}
 	return all
 }
@@ -95,14 +97,14 @@ func (l *link) has(volumes []string) bool {
 	return slices.EqualFunc(l.attached, volumes, func(d disk, volume string) bool { return d.volume == volume })
 }
 
-// attach makes exactly the given volumes write to the relay. The relay must be released, and the caller holds the
-// guest's lock.
+// attach makes exactly the given volumes write to the relay. The relay must not be holding writes, and the caller holds
+// the guest's lock.
 func (s *Service) attach(ctx context.Context, l *link, volumes, keys []string) error {
 	id, has := l.guest.id, l.guest.disks()
 	all := make([]disk, len(keys))
 	err := s.detachAll(ctx, l)
 	for i := 0; err == nil && i < len(keys); i++ {
-		all[i], err = find(has, keys[i], volumes[i])
+		all[i], err = findDisk(has, keys[i], volumes[i])
 	}
 	if err != nil {
 		return err
@@ -119,15 +121,15 @@ func (s *Service) attach(ctx context.Context, l *link, volumes, keys []string) e
 	return nil
 }
 
-// holdWrites attaches the disks of a process that has not run yet, and leaves its relay holding. After an error, the
-// caller marks the replica as stale before the guest runs.
+// holdWrites attaches the disks of a process that has not run yet, and leaves the relay holding its writes, that is,
+// not acknowledging them. After an error, the caller marks the replica as stale before the guest runs.
 func (s *Service) holdWrites(ctx context.Context, e *entry, p process, volumes, keys []string) error {
 	if err := s.listen(ctx, e, p); err != nil {
 		return err
 	}
 	e.link.relay.Release() // QEMU may flush while its graph changes
 	defer e.link.relay.Hold()
-	e.link.unwritten = true
+	e.link.noWritesAcked = true
 	return s.attach(ctx, e.link, volumes, keys)
 }
 

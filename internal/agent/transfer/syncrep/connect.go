@@ -17,20 +17,20 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// awaitRetry waits after a failure. It ends early when the target comes back online.
+// awaitRetry backs off after a failure. It returns early when the target comes back online.
 func (s *session) awaitRetry(ctx context.Context) {
 	if s.failures == 0 {
 		return
 	}
 	offline := !s.Online(s.job.Target)
-	for end := time.Now().Add(min(firstRetry<<min(s.failures-1, 10), lastRetry)); time.Now().Before(end); {
+	for end := time.Now().Add(min(minBackoff<<min(s.failures-1, 10), maxBackoff)); time.Now().Before(end); {
 		_ = s.resume(ctx, s.link.guest) // strict mode may have been turned off
 		select {
 		case <-ctx.Done():
 			return
 		case <-s.retry:
 			return
-		case <-time.After(firstRetry):
+		case <-time.After(minBackoff):
 		}
 		if offline && s.Online(s.job.Target) {
 			s.failures = 1 // its agent may not be ready yet, and the next wait must be short
@@ -39,14 +39,14 @@ func (s *session) awaitRetry(ctx context.Context) {
 	}
 }
 
-// connect is [replica.Connect].
+// connect implements the step [replica.Connect].
 func (s *session) connect(ctx context.Context) error {
 	s.awaitRetry(ctx)
-	_ = s.resume(ctx, s.link.guest) // it is retried
-	if s.unfit != nil {
-		return s.unfit
+	_ = s.resume(ctx, s.link.guest) // the next attempt retries a failed resume
+	if s.jobErr != nil {
+		return s.jobErr
 	}
-	if err := s.refuseWriters(s.id, s.volumes); err != nil {
+	if err := s.checkNoOtherWriters(s.id, s.volumes); err != nil {
 		return err
 	}
 	if stopped := s.link.guest.stopped(); stopped != nil {
@@ -55,27 +55,28 @@ func (s *session) connect(ctx context.Context) error {
 		}
 	}
 	for !s.link.has(s.volumes) {
-		err := s.locked(s.id, func() error { return s.attach(ctx, s.link, s.volumes, s.keys) })
+		err := s.withGuestLock(s.id, func() error { return s.attach(ctx, s.link, s.volumes, s.keys) })
 		if err == nil {
 			break
 		}
-		if !wait.Sleep(ctx, poll) || !errors.Is(err, errLocked) {
+		if !wait.Sleep(ctx, pollInterval) || !errors.Is(err, errLocked) {
 			return err
 		}
 	}
 	return s.openStreams(ctx, openRequest{})
 }
 
-// rejoin is [replica.Rejoin]. It waits for a restarting agent as long as a write waits for an unresponsive replica.
-// Without quorum, the writes of a running guest could not be released anyway, so that time does not count.
+// rejoin implements the step [replica.Rejoin]. It waits for a restarting agent as long as a write waits for an
+// unresponsive replica. Time without quorum does not count, because the held writes of a running guest could not be
+// released then either.
 func (s *session) rejoin(ctx context.Context) error {
-	request := openRequest{Rejoin: true, Unflushed: !s.starting && !s.link.unwritten}
-	for end := time.Now().Add(s.Timeout); ; wait.Sleep(ctx, poll) {
-		// if it is unreadable, keep waiting
+	request := openRequest{Rejoin: true, Unflushed: !s.starting && !s.link.noWritesAcked}
+	for end := time.Now().Add(s.Timeout); ; wait.Sleep(ctx, pollInterval) {
+		// if the target's liveness record cannot be decoded, keep waiting
 		live, _ := storecache.Get[model.Live](s.Cache.Snapshot(), model.LivePrefix+s.job.Target)
 		switch {
-		case !replica.Current(s.cached(s.id), s.Node):
-			return errChanged
+		case !replica.Current(s.cachedRecord(s.id), s.Node):
+			return errJobChanged
 		case live.Value.Fenced || live.Value.Left:
 			return errOffline(s.job.Target)
 		case !s.starting && !s.Quorate():
@@ -95,7 +96,7 @@ func (s *session) rejoin(ctx context.Context) error {
 
 var errSlowRecheck = errors.New("the guest did not stop in order, and comparing its disks would delay its start")
 
-// recheck is [replica.Recheck].
+// recheck implements the step [replica.Recheck]. It has a timeout if the guest's start is waiting for it.
 func (s *session) recheck(ctx context.Context, c *connection) error {
 	if s.starting {
 		var cancel context.CancelFunc
@@ -110,9 +111,9 @@ func (s *session) recheck(ctx context.Context, c *connection) error {
 
 // openStreams asks the target to open the replicas of the attached disks, and connects to each.
 func (s *session) openStreams(ctx context.Context, request openRequest) (err error) {
-	s.began, s.sent = time.Now(), 0
-	request.VMID, request.Disks = s.id, s.link.wanted()
-	if s.response, err = s.Service.call[opened](ctx, s.job.Target, openPath, request); err != nil {
+	s.began, s.bytesSent = time.Now(), 0
+	request.VMID, request.Disks = s.id, s.link.diskSpecs()
+	if s.response, err = s.Service.call[openResponse](ctx, s.job.Target, openPath, request); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
@@ -143,10 +144,10 @@ func (s *Service) clearOutdatedError(ctx context.Context, id model.VMID) {
 	outdated := func(r replica.Record) bool {
 		return r.Error != "" && r.Error == errOffline(r.Target).Error() && s.Online(r.Target)
 	}
-	if job, exists := s.job(id); exists && outdated(s.cached(id)) {
-		_ = s.commit(ctx, id, job, func(r replica.Record) (replica.Record, error) { // it is retried
+	if job, exists := s.job(id); exists && outdated(s.cachedRecord(id)) {
+		_ = s.commit(ctx, id, job, func(r replica.Record) (replica.Record, error) { // the next reconcile retries
 			if !outdated(r) {
-				return r, errChanged
+				return r, errJobChanged
 			}
 			r.Error = ""
 			return r, nil
@@ -154,7 +155,8 @@ func (s *Service) clearOutdatedError(ctx context.Context, id model.VMID) {
 	}
 }
 
-// call makes a request that may take as long as the target's storage does. It ends when that node goes offline.
+// call sends a request to node. It has no timeout, because the response depends on that node's storage, but fails when
+// the node goes offline.
 func (s *Service) call[T any](ctx context.Context, node, path string, request any) (response T, err error) {
 	if !s.Online(node) {
 		return response, errOffline(node)
@@ -162,7 +164,7 @@ func (s *Service) call[T any](ctx context.Context, node, path string, request an
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		for wait.Sleep(ctx, interval) {
+		for wait.Sleep(ctx, reconcileInterval) {
 			if !s.Online(node) {
 				cancel(errOffline(node))
 			}
@@ -172,7 +174,8 @@ func (s *Service) call[T any](ctx context.Context, node, path string, request an
 	switch {
 	case err == nil:
 		return response, nil
-	case strings.HasPrefix(err.Error(), "node "+node+" returned 501 "): // it serves peers only when it has started
+	// an agent serves peer requests only after its startup
+	case strings.HasPrefix(err.Error(), "node "+node+" returned 501 "):
 		return response, errStarting(node)
 	}
 	return response, cmp.Or(context.Cause(ctx), err)

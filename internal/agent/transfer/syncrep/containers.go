@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Containers starts containers with another runtime, and makes its paused starts call BeforeMount. A container writes
-// to its volumes before it can be paused, so they must be attached earlier than a VM's disks.
+// Containers wraps the container runtime so that paused starts call BeforeMount. A container writes to its volumes
+// before it can be paused, so they must be attached to the relay earlier than a VM's disks.
 type Containers struct {
 	guest.Runtime
 	// Planner returns the runtime that plans the starts.

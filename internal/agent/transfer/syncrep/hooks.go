@@ -13,29 +13,29 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 )
 
-// effect is how an operation on a guest affects its replication.
-type effect int
+// operationEffect is how an operation on a guest affects its replication.
+type operationEffect int
 
 const (
-	// suspends is the effect of any operation that is not known to be harmless: it may write a disk without QEMU, or
-	// need the guest's plain disks.
-	suspends effect = iota
-	// interrupts makes a resync wait, because the operation may make QEMU close its images.
-	interrupts
-	// edits may change which disks the guest has.
-	edits
-	// harmless operations also work without quorum.
+	// suspendsReplication is the effect of any operation that is not known to be harmless: it may write a disk without
+	// QEMU, or need the disks to be detached from the relay.
+	suspendsReplication operationEffect = iota
+	// interruptsResync makes a resync wait, because the operation may make QEMU close its images.
+	interruptsResync
+	// editsConfig means that the operation may change which disks the guest has.
+	editsConfig
+	// harmless operations need no preparation, and so also work without quorum.
 	harmless
 )
 
 // effectOf returns the effect of an operation, by the name with which it locks the guest. target is the node of the
 // replica.
-func effectOf(what, target string) effect {
+func effectOf(what, target string) operationEffect {
 	switch what {
 	case guest.LockMigration + target, "hibernation", "snapshot", "snapshot deletion":
-		return interrupts
+		return interruptsResync
 	case guest.LockConfig, "configuration file update", "rescan":
-		return edits
+		return editsConfig
 	case guest.LockReplication, guest.LockDeviceSync, guest.LockCleanup, guest.LockInterrupted, guest.LockBackup,
 		guest.LockClone, "live clone", "start", "start at boot", "stop", "reboot", "reset", "suspend", "resume",
 		"unlock",
@@ -49,19 +49,20 @@ func effectOf(what, target string) effect {
 			return harmless
 		}
 	}
-	return suspends
+	return suspendsReplication
 }
 
-// involved reports whether a guest has or had a synchronous job.
-func (s *Service) involved(id model.VMID) bool {
+// hasOrHadJob reports whether a guest has or had a synchronous job.
+func (s *Service) hasOrHadJob(id model.VMID) bool {
 	_, has := s.job(id)
-	return has || s.cached(id).Synchronous.Status != "" || s.mayRelyOnRelay(id)
+	return has || s.cachedRecord(id).Synchronous.Status != "" || s.mayRelyOnRelay(id)
 }
 
-// isUnattached reports whether a guest's process would write without a replica that counts as in sync, if it ran. An
-// agent that dies during a start leaves such a process paused, until the next one has marked the replica as stale.
+// isUnattached reports whether a guest has a process whose disks are not attached to the relay, although its replica is
+// recorded as in sync. Such a process must not run. An agent that dies during a start leaves it paused, until the
+// restarted agent has marked the replica as stale.
 func (s *Service) isUnattached(id model.VMID) bool {
-	if s.Processes.Get(id) == nil || !replica.Current(s.cached(id), s.Node) {
+	if s.Processes.Get(id) == nil || !replica.Current(s.cachedRecord(id), s.Node) {
 		return false
 	}
 	a, _ := s.attachment(id) // an unreadable file lists no disk
@@ -78,17 +79,17 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 	}
 	job, _ := s.job(id)
 	if what == "resume" {
-		if r := s.cached(id); r.Synchronous.Paused && s.mustWait(job, r) && !replica.Current(r, s.Node) {
+		if r := s.cachedRecord(id); r.Synchronous.Paused && s.requiresInSync(job, r) && !replica.Current(r, s.Node) {
 			return model.Errorf(model.ErrBusy, "guest %s stays paused until its replica is in sync, "+
 				"because its job is strict; to resume it with one copy, run `sauh replication set %s --strict=false`",
 				id, job.ID)
 		}
 	}
 	eff := effectOf(what, job.Target)
-	if (eff == interrupts || what == "resume" || what == "monitor command") && s.isUnattached(id) {
-		eff = suspends
+	if (eff == interruptsResync || what == "resume" || what == "monitor command") && s.isUnattached(id) {
+		eff = suspendsReplication
 	}
-	if eff == harmless || !s.involved(id) {
+	if eff == harmless || !s.hasOrHadJob(id) {
 		return nil
 	}
 	f, err := s.Files.Own(id)
@@ -98,9 +99,9 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), qemuTimeout)
 	defer cancel()
 	switch eff {
-	case suspends:
+	case suspendsReplication:
 		return s.Suspend(ctx, id)
-	case interrupts:
+	case interruptsResync:
 		release, err := s.Arbiters.Of(id).Exclusive(ctx)
 		if err != nil {
 			return err
@@ -108,11 +109,11 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 		release()
 	default:
 	}
-	return s.with(ctx, id, func(e *entry) error {
+	return s.withEntry(ctx, id, func(e *entry) error {
 		if err := s.takeOverIfDue(ctx, e); err != nil || s.Processes.Get(id) != nil {
 			return err
 		}
-		if s.finish(e); !replica.Current(s.cached(id), s.Node) {
+		if s.closeLink(e); !replica.Current(s.cachedRecord(id), s.Node) {
 			return nil
 		}
 		// the cache may lack the last edit
@@ -123,10 +124,10 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 	})
 }
 
-// checkStopped marks the replica of a stopped guest as stale if the guest has lost one of its disks, whose name another
-// disk could get, or if the job no longer runs.
+// checkStopped marks the replica of a stopped guest as stale if the job is gone or has another target, or if a
+// replicated disk was removed from the guest, because another disk could get its name.
 func (s *Service) checkStopped(ctx context.Context, f state.Guest) error {
-	r := s.cached(f.ID)
+	r := s.cachedRecord(f.ID)
 	if !replica.Current(r, s.Node) || f.Err != nil {
 		return nil
 	}
@@ -140,22 +141,22 @@ func (s *Service) checkStopped(ctx context.Context, f state.Guest) error {
 	return s.markStale(ctx, f.ID, nil)
 }
 
-// Suspend marks a guest's replica as stale, and gives a running guest its plain disks. Replication continues when the
-// caller releases the guest's lock. For a guest without a synchronous job, it does nothing.
+// Suspend marks a guest's replica as stale, and detaches a running guest's disks from the relay. Replication continues
+// when the caller releases the guest's lock. For a guest without a synchronous job, it does nothing.
 func (s *Service) Suspend(ctx context.Context, id model.VMID) error {
-	if !s.involved(id) {
+	if !s.hasOrHadJob(id) {
 		return nil
 	}
 	if err := s.Processes.Unknown(id); err != nil {
 		return err
 	}
-	return s.with(ctx, id, func(e *entry) error {
+	return s.withEntry(ctx, id, func(e *entry) error {
 		if err := s.takeOverIfDue(ctx, e); err != nil {
 			return err
 		}
 		p, running := s.process(id)
 		if !running || !p.Running() {
-			s.finish(e)
+			s.closeLink(e)
 			return s.markStale(ctx, id, nil)
 		}
 		if err := s.release(ctx, e, p); err != nil {
@@ -167,7 +168,7 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID) error {
 
 // BeforeDiskChange is called before a running guest gets the disks of conf.
 func (s *Service) BeforeDiskChange(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
-	if err := s.refuseOthers(id, conf); err != nil {
+	if err := s.checkForeignDisks(id, conf); err != nil {
 		return err
 	}
 	return s.Suspend(ctx, id)
@@ -185,14 +186,14 @@ func (s *Service) ReplicatesDisk(id model.VMID, key string) bool {
 	if !has {
 		return false
 	}
-	_, keys, _ := s.Volumes(job) // a job that cannot run includes none
+	_, keys, _ := s.Volumes(job) // on error, the job includes no disk
 	return slices.Contains(keys, key)
 }
 
-// BeginTrim suspends a VM's replication until end is called, because quorum drops discards. The resync frees the same
-// blocks of the replica.
+// BeginTrim suspends a VM's replication until end is called, because QEMU's quorum block driver, which duplicates the
+// writes, drops discards. The resync frees the same blocks of the replica.
 func (s *Service) BeginTrim(id model.VMID) (end func(), err error) {
-	if job, _ := s.job(id); !s.runs(job) {
+	if job, _ := s.job(id); !s.isActive(job) {
 		return func() {}, nil
 	}
 	return s.Locks.TryLock(id, "trim")
@@ -201,12 +202,12 @@ func (s *Service) BeginTrim(id model.VMID) (end func(), err error) {
 // InSync reports whether a guest of this node has a replica with every write to every disk of its job.
 func (s *Service) InSync(id model.VMID) bool {
 	job, exists := s.job(id)
-	return exists && s.covers(job, s.cached(id))
+	return exists && s.covers(job, s.cachedRecord(id))
 }
 
 func (s *Service) covers(job pveconf.Replication, r replica.Record) bool {
 	volumes, keys, err := s.Volumes(job)
-	for i, volume := range volumes { // a failover needs each under the key that it has now
+	for i, volume := range volumes { // a failover needs each volume under its current configuration key
 		if at := slices.Index(r.Volumes, volume); at < 0 || at < len(r.Keys) && r.Keys[at] != keys[i] {
 			return false
 		}
@@ -223,7 +224,7 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, name string, logf
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 	err := errors.New("it is not in sync")
-	if r := s.cached(id); s.covers(job, r) && (r.Synchronous.Clean || s.flush(ctx, id)) {
+	if r := s.cachedRecord(id); s.covers(job, r) && (r.Synchronous.Clean || s.flush(ctx, id)) {
 		_, err = s.call[struct{}](ctx, job.Target, snapshotPath, snapshotRequest{VMID: id, Name: name})
 	}
 	if err != nil {
@@ -246,20 +247,20 @@ func (s *Service) Remove(ctx context.Context, id model.VMID) error {
 	if _, err := s.Files.Own(id); err != nil {
 		return nil //nolint:nilerr // the guest was destroyed
 	}
-	return s.with(ctx, id, func(e *entry) error {
-		if s.cached(id).Target == s.Node {
+	return s.withEntry(ctx, id, func(e *entry) error {
+		if s.cachedRecord(id).Target == s.Node {
 			return model.Errorf(model.ErrBusy, "the replica of guest %s has not been promoted yet", id)
 		}
 		if err := s.takeOverIfDue(ctx, e); err != nil {
 			return err
 		}
 		if p, running := s.process(id); running {
-			if err := s.retire(ctx, e, p); !errors.Is(err, errLocked) { // Run detaches the disks later
+			if err := s.stopReplicating(ctx, e, p); !errors.Is(err, errLocked) { // Run detaches the disks later
 				return err
 			}
 			return nil
 		}
-		s.finish(e)
+		s.closeLink(e)
 		return s.markStale(ctx, id, nil)
 	})
 }

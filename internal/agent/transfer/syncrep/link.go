@@ -24,7 +24,10 @@ import (
 // qemuTimeout bounds a command. After a restart of the agent, QEMU may wait 16 s before it reconnects to the relay.
 const qemuTimeout = time.Minute
 
-// link is the relay of one process. Its socket stays while a disk may be attached to it, also between agents.
+// link is the NBD relay of one guest process, with the session that replicates through it. The process sends a copy of
+// each write to the relay, which forwards it to the replica, holds it (does not acknowledge it), or, once released,
+// acknowledges it without the replica. The relay's socket file exists while a disk may be attached to it, also across
+// agent restarts.
 type link struct {
 	guest    process
 	relay    *nbd.Relay
@@ -34,12 +37,13 @@ type link struct {
 	// session is nil while none runs. released is set if the record is then stale and the relay is released.
 	session  *session
 	released bool
-	// attached are the disks that are known to write to the relay. unwritten says that it has acknowledged none of the
-	// process's writes. A running session owns both.
-	attached  []disk
-	unwritten bool
+	// attached are the disks that are known to write to the relay. noWritesAcked is set while the relay has
+	// acknowledged none of the process's writes. A running session owns both fields.
+	attached      []disk
+	noWritesAcked bool
 
-	// diverged is set when a write has failed locally, which the replica may have. The base bitmaps mark its blocks.
+	// diverged is set when a write has failed on the local disk but may have reached the replica. The base bitmaps (see
+	// basePrefix) mark its blocks.
 	diverged atomic.Bool
 	watchers sync.WaitGroup
 	unwatch  context.CancelFunc
@@ -49,13 +53,13 @@ func (s *Service) socket(id model.VMID) string {
 	return filepath.Join(s.Paths.SyncRun(), id.String()+".sock")
 }
 
-// listen gives a guest a link, unless it has one. A new relay holds writes.
+// listen creates the guest's link, unless it has one for p. A new relay holds writes.
 func (s *Service) listen(ctx context.Context, e *entry, p process) error {
 	if e.link != nil && e.link.guest == p {
 		return nil
 	}
-	s.finish(e)
-	// The socket is replaced in one step, because its existence tells the next agent that QEMU may be waiting.
+	s.closeLink(e)
+	// The socket is replaced atomically, because its existence tells a restarted agent that QEMU may be waiting for it.
 	path, user := s.socket(e.id), p.user()
 	if err := s.createRunDir(); err != nil {
 		return err
@@ -68,7 +72,7 @@ func (s *Service) listen(ctx context.Context, e *entry, p process) error {
 	if err := os.Chown(path, user, -1); err != nil {
 		return err
 	}
-	l := &link{guest: p, relay: nbd.NewRelay(), attached: s.stillAttached(p)}
+	l := &link{guest: p, relay: nbd.NewRelay(), attached: s.previouslyAttached(p)}
 	if l.listener, err = net.FileListener(socket); err != nil {
 		return err
 	}
@@ -82,14 +86,14 @@ func (s *Service) listen(ctx context.Context, e *entry, p process) error {
 }
 
 func (l *link) accept() {
-	const maxClients = 128 // twice the most disks; QEMU is not trusted
+	const maxClients = 128 // twice the maximum number of disks; QEMU is not trusted
 	slots := make(chan struct{}, maxClients)
 	for {
 		conn, err := l.listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		} else if err != nil { // out of descriptors
-			time.Sleep(interval)
+			time.Sleep(reconcileInterval)
 			continue
 		}
 		select {
@@ -124,8 +128,9 @@ func (l *link) close() {
 	l.wg.Wait()
 }
 
-// finish closes a guest's link. If its process has exited, the session first records how.
-func (s *Service) finish(e *entry) {
+// closeLink closes a guest's link. If the process has exited, it first waits for the session to record whether the stop
+// was clean.
+func (s *Service) closeLink(e *entry) {
 	l := e.link
 	if l == nil {
 		return
@@ -134,16 +139,16 @@ func (s *Service) finish(e *entry) {
 	if exited && l.session != nil {
 		select {
 		case <-l.session.ended:
-		case <-time.After(commitTimeout): // the next start compares the copies
+		case <-time.After(commitTimeout): // without that record, the next start compares the disks with their replicas
 		}
 	}
 	l.close()
 	if e.offline.Swap(false) {
-		e.busy = time.Now()
+		e.lastBusy = time.Now()
 	}
 	if e.link = nil; exited {
-		_ = os.Remove(s.socket(e.id)) // a leftover only costs the next process a commit
-		_ = s.forgetAttachment(e.id)  // the next process removes it too
+		_ = os.Remove(s.socket(e.id)) // a leftover socket only causes one extra write to the store
+		_ = s.forgetAttachment(e.id)  // the next start removes the file too
 	}
 }
 
@@ -152,7 +157,7 @@ func (s *Service) release(ctx context.Context, e *entry, p process) error {
 	if err := s.listen(ctx, e, p); err != nil || e.link.released {
 		return err
 	}
-	if !s.Quorate() { // a session that works is better than writes that wait
+	if !s.Quorate() { // the replica cannot be marked stale, so stopping the session would block the guest's writes
 		return state.WriteError("suspend the replication of guest "+e.id.String(), store.ErrNoQuorum)
 	}
 	if err := s.takeOverIfDue(ctx, e); err != nil {
@@ -167,19 +172,19 @@ func (s *Service) release(ctx context.Context, e *entry, p process) error {
 	return nil
 }
 
-// detach follows release. It gives the guest its plain disks again, and closes the link. The caller holds the guest's
-// lock.
+// detach detaches the guest's disks from the relay, and closes the link. The caller has called release, and holds the
+// guest's lock.
 func (s *Service) detach(ctx context.Context, e *entry) error {
 	if err := s.detachAll(ctx, e.link); err != nil {
 		return fmt.Errorf("suspend the replication of guest %s: %w", e.id, err)
 	}
-	s.finish(e)
+	s.closeLink(e)
 	return os.Remove(s.socket(e.id))
 }
 
-// watch sets l.diverged when a request of w fails, or may have.
+// watch sets l.diverged when a request of w fails, or when the event for such a failure may have been missed.
 func (l *link) watch(ctx context.Context, w *writer) {
-	for first := true; ctx.Err() == nil && l.guest.Running(); wait.Sleep(ctx, poll) {
+	for first := true; ctx.Err() == nil && l.guest.Running(); wait.Sleep(ctx, pollInterval) {
 		conn, err := w.QMP(ctx)
 		if err != nil {
 			continue
@@ -201,23 +206,23 @@ func (l *link) watch(ctx context.Context, w *writer) {
 func (s *Service) resume(ctx context.Context, p process) error {
 	id := p.id
 	job, _ := s.job(id)
-	r := s.cached(id)
+	r := s.cachedRecord(id)
 	e := s.entry(id)
 	if r.Synchronous.Status != "" { // a forced removal of the job deletes the record
 		e.paused.Store(r.Synchronous.Paused)
 	}
-	if !e.paused.Load() || s.mustWait(job, r) && !replica.Current(r, s.Node) {
+	if !e.paused.Load() || s.requiresInSync(job, r) && !replica.Current(r, s.Node) {
 		return nil
 	}
 	if s.Locks.Blocks(id) {
 		return errLocked
 	}
-	unlock, err := s.Locks.TryLockOrBorrow(id, guest.LockReplication) // a backup may take hours
+	unlock, err := s.Locks.TryLockOrBorrow(id, guest.LockReplication) // do not wait for a backup, which may take hours
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	done, err := s.Arbiters.Of(id).BeginSync(func(error) {}) // not while the backup captures the disks
+	done, err := s.Arbiters.Of(id).BeginSync(func(error) {}) // fails while the backup captures the disks
 	if err != nil {
 		return err
 	}
@@ -225,14 +230,15 @@ func (s *Service) resume(ctx context.Context, p process) error {
 	return s.unpause(ctx, p)
 }
 
-// runs reports whether a job, which may be the zero value, is meant to keep a replica.
-func (s *Service) runs(job pveconf.Replication) bool {
+// isActive reports whether a job, which may be the zero value, should be replicating from this node.
+func (s *Service) isActive(job pveconf.Replication) bool {
 	return job.Synchronous && !job.Disable && job.Remove == "" && job.Target != s.Node && !s.HasNoDisks(job)
 }
 
-// mustWait reports whether a guest may run only while it is in sync. That begins when it first is.
-func (s *Service) mustWait(job pveconf.Replication, r replica.Record) bool {
-	return job.Strict && len(r.Volumes) > 0 && s.runs(job)
+// requiresInSync reports whether a guest may run only while its replica is in sync. That applies to a strict job once
+// its first sync has completed.
+func (s *Service) requiresInSync(job pveconf.Replication, r replica.Record) bool {
+	return job.Strict && len(r.Volumes) > 0 && s.isActive(job)
 }
 
 // unpause is resume for a caller that holds the guest's lock.
@@ -242,7 +248,7 @@ func (s *Service) unpause(ctx context.Context, p process) error {
 	}
 	id := p.id
 	job, _ := s.job(id)
-	if s.entry(id).paused.Store(false); s.cached(id).Synchronous.Status == "" {
+	if s.entry(id).paused.Store(false); s.cachedRecord(id).Synchronous.Status == "" {
 		return nil
 	}
 	return s.commit(ctx, id, job, func(r replica.Record) (replica.Record, error) {

@@ -14,14 +14,14 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 )
 
-// Replicated returns the volumes that a migration of a guest to target need not copy. It returns an error if target is
-// the node of the replica and that cannot be used.
+// Replicated returns the volumes that a migration of a guest to target need not copy. It returns an error if target has
+// the replica, but that is not in sync or lacks one of the guest's snapshots.
 func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) ([]string, error) {
 	job, exists := s.job(id)
 	if !exists || job.Target != target {
 		return nil, nil
 	}
-	r, err := s.read(ctx, id)
+	r, err := s.readRecord(ctx, id)
 	if err != nil {
 		return nil, err
 	}
@@ -47,10 +47,10 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 // AwaitStopped is for a guest that was running when its migration began. It waits until the record says how the guest
 // has stopped, and then returns the result of Replicated.
 func (s *Service) AwaitStopped(ctx context.Context, id model.VMID, target string) ([]string, error) {
-	if !s.involved(id) {
+	if !s.hasOrHadJob(id) {
 		return nil, nil
 	}
-	if err := s.with(ctx, id, func(e *entry) error { s.finish(e); return nil }); err != nil {
+	if err := s.withEntry(ctx, id, func(e *entry) error { s.closeLink(e); return nil }); err != nil {
 		return nil, err
 	}
 	return s.Replicated(ctx, id, target)
@@ -60,7 +60,7 @@ func (s *Service) AwaitStopped(ctx context.Context, id model.VMID, target string
 // disks, they must be in sync; the source aborts the migration before they fall behind.
 func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
 	id := vm.Spec().VMID
-	m, err := s.listed(ctx, id)
+	m, err := s.currentManifest(ctx, id)
 	if err = errors.Join(err, s.forgetAttachment(id)); err != nil {
 		return err
 	}
@@ -76,35 +76,37 @@ func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
 	for _, d := range used {
 		volumes = append(volumes, d.Volume)
 	}
-	return s.with(ctx, id, func(e *entry) error {
-		s.finish(e) // of the process that the guest had here before
+	return s.withEntry(ctx, id, func(e *entry) error {
+		s.closeLink(e) // the link belongs to a process that the guest had here before
 		r, err := s.prepareArrival(ctx, e, f.Node, volumes)
 		if err != nil {
 			return err
 		}
-		s.beginBitmaps(ctx, process{lifetime: vm.Entry, id: id, vm: vm}, r.Synchronous.Replicas)
+		s.createBaseBitmaps(ctx, process{lifetime: vm.Entry, id: id, vm: vm}, r.Synchronous.Replicas)
 		return s.saveAttachment(id, attachment{Arriving: true})
 	})
 }
 
-// listed returns a guest's marker. That includes the disks which it has just left here, and which are replicas already.
-func (s *Service) listed(ctx context.Context, id model.VMID) (m marker, err error) {
-	r, err := s.read(ctx, id)
+// currentManifest returns a guest's manifest, after adding the disks that the guest has just left behind on this node
+// and that are now its replicas.
+func (s *Service) currentManifest(ctx context.Context, id model.VMID) (m manifest, err error) {
+	r, err := s.readRecord(ctx, id)
 	if err != nil {
 		return m, err
 	} else if !r.Synchronous.Former {
-		return s.marker(id)
+		return s.readManifest(id)
 	}
-	err = s.with(ctx, id, func(*entry) (err error) {
-		m, err = s.claimFormer(id, r)
+	err = s.withEntry(ctx, id, func(*entry) (err error) {
+		m, err = s.claimFormerDisks(id, r)
 		return err
 	})
 	return m, err
 }
 
-// prepareArrival checks that this node's replicas of some volumes are in sync, and deletes their fallback.
+// prepareArrival checks that this node's replicas of the given volumes are in sync, and deletes their fallback
+// snapshot.
 func (s *Service) prepareArrival(ctx context.Context, e *entry, owner string, volumes []string) (record, error) {
-	r, _, m, err := s.replicaOf(ctx, e.id, owner)
+	r, _, m, err := s.checkReplicaRole(ctx, e.id, owner)
 	uncovered := func(volume string) bool { return !slices.Contains(r.Volumes, volume) }
 	if errors.Is(err, model.ErrConflict) ||
 		err == nil && (!replica.Current(r.Record, owner) || slices.ContainsFunc(volumes, uncovered)) {
@@ -114,12 +116,12 @@ func (s *Service) prepareArrival(ctx context.Context, e *entry, owner string, vo
 	if err != nil {
 		return r, err
 	}
-	return r, s.dropFallback(ctx, e, m)
+	return r, s.deleteFallback(ctx, e, m)
 }
 
-// expect serves the request of [Service.CommitStopped].
-func (s *Service) expect(ctx context.Context, peer string, id model.VMID) (struct{}, error) {
-	return struct{}{}, s.with(ctx, id, func(e *entry) error {
+// prepareStoppedArrival serves the request of [Service.CommitStopped] on the migration's target.
+func (s *Service) prepareStoppedArrival(ctx context.Context, peer string, id model.VMID) (struct{}, error) {
+	return struct{}{}, s.withEntry(ctx, id, func(e *entry) error {
 		r, err := s.prepareArrival(ctx, e, peer, nil)
 		if err != nil {
 			return err
@@ -128,26 +130,28 @@ func (s *Service) expect(ctx context.Context, peer string, id model.VMID) (struc
 	})
 }
 
-// CommitLive adds the swap of the roles to the transaction with which this node takes a guest in a live migration, if
-// the guest's process has replicas as its disks. file is the guest's configuration.
+// CommitLive extends the transaction that makes this node the owner of a guest in a live migration, so that it also
+// swaps the roles of primary and replica. It does nothing unless the guest's process has replicas as its disks. file is
+// the guest's configuration.
 func (s *Service) CommitLive(
 	ctx context.Context, txn *store.Txn, id model.VMID, file store.KV, fresh store.Read,
 ) error {
 	if a, err := s.attachment(id); err != nil || !a.Arriving {
 		return err
 	}
-	return s.swapWith(ctx, txn, id, file, s.Node, fresh)
+	return s.addRoleSwap(ctx, txn, id, file, s.Node, fresh)
 }
 
-// CommitStopped commits txn, which gives a stopped guest of this node to target. It swaps the roles too, if that is the
-// node of a replica that is in sync. file is the guest's configuration.
+// CommitStopped commits txn, which transfers a stopped guest of this node to target. If target has a replica that is in
+// sync, it also swaps the roles of primary and replica. file is the guest's configuration.
 func (s *Service) CommitStopped(ctx context.Context, txn store.Txn, id model.VMID, file store.KV, target string) error {
-	r := s.cached(id)
+	r := s.cachedRecord(id)
 	swaps := replica.Current(r, s.Node) && r.Target == target
 	if swaps {
 		_, err := s.call[struct{}](ctx, target, expectPath, id)
 		if swaps = err == nil; errors.Is(err, model.ErrUnavailable) {
-			_, err = s.call[string](ctx, target, lackingPath, id) // release 0.2.0 has only this, and swaps them itself
+			// release 0.2.0 lacks expectPath, and swaps the roles itself
+			_, err = s.call[string](ctx, target, lackingPath, id)
 		}
 		if err != nil {
 			return err
@@ -157,7 +161,7 @@ func (s *Service) CommitStopped(ctx context.Context, txn store.Txn, id model.VMI
 		whole := store.Txn{If: slices.Clone(txn.If), Then: slices.Clone(txn.Then)}
 		var err error
 		if swaps {
-			err = s.swapWith(ctx, &whole, id, file, target, store.Linearizable)
+			err = s.addRoleSwap(ctx, &whole, id, file, target, store.Linearizable)
 		}
 		if err == nil {
 			_, err = s.Store.Txn(ctx, whole)
@@ -168,13 +172,13 @@ func (s *Service) CommitStopped(ctx context.Context, txn store.Txn, id model.VMI
 	}
 }
 
-// swapWith adds [replica.Migrated] and the reversal of the job to the transaction that moves a guest to target. Without
-// them, that node swaps the roles afterwards.
-func (s *Service) swapWith(
+// addRoleSwap adds [replica.Migrated] and the reversal of the job's direction to the transaction that migrates a guest
+// to target. If the replica there is not in sync, it adds nothing, and target swaps the roles afterwards.
+func (s *Service) addRoleSwap(
 	ctx context.Context, txn *store.Txn, id model.VMID, file store.KV, target string, fresh store.Read,
 ) error {
-	kvs, _, err := s.Store.List(ctx, recordsOf(id), fresh)
-	r := newest(synchronous(kvs))
+	kvs, _, err := s.Store.List(ctx, recordPrefix(id), fresh)
+	r := newest(synchronousRecords(kvs))
 	if err != nil || r.Synchronous.Status != model.SyncInSync || r.Target != target {
 		return err
 	}
@@ -194,18 +198,18 @@ func (s *Service) swapWith(
 // Arrive is called after a live migration has made this node the guest's owner, and before its process runs. It closes
 // the replicas that the process takes over, and returns nil once the process may write. It is idempotent.
 func (s *Service) Arrive(ctx context.Context, id model.VMID) error {
-	m, err := s.marker(id)
+	m, err := s.readManifest(id)
 	a, unread := s.attachment(id)
 	if err = errors.Join(err, unread); err != nil || len(m.Volumes) == 0 && !a.Arriving {
 		return err
 	}
 	defer s.Wake()
-	return s.with(ctx, id, func(e *entry) error {
+	return s.withEntry(ctx, id, func(e *entry) error {
 		p, running := s.process(id)
-		if err := s.fence(ctx, e); err != nil || !a.Arriving || !running {
+		if err := s.closeReplicas(ctx, e); err != nil || !a.Arriving || !running {
 			return err
 		}
-		why := s.holdArrived(ctx, e, p)
+		why := s.holdIncomingWrites(ctx, e, p)
 		if why == nil {
 			return nil
 		}
@@ -220,8 +224,8 @@ func (s *Service) Arrive(ctx context.Context, id model.VMID) error {
 	})
 }
 
-// holdArrived is holdWrites for the process of an incoming migration.
-func (s *Service) holdArrived(ctx context.Context, e *entry, p process) error {
+// holdIncomingWrites calls holdWrites for the process of a completed incoming migration, and saves its attachment.
+func (s *Service) holdIncomingWrites(ctx context.Context, e *entry, p process) error {
 	conn, err := p.vm.QMP(ctx)
 	if err != nil {
 		return err
@@ -232,10 +236,11 @@ func (s *Service) holdArrived(ctx context.Context, e *entry, p process) error {
 	if err := conn.Execute(ctx, "query-migrate", nil, &migration); err != nil {
 		return err
 	}
-	switch r := s.cached(p.id); {
+	switch r := s.cachedRecord(p.id); {
 	case e.link != nil || len(r.Volumes) == 0:
 		return errors.New("the migration was interrupted")
-	case migration.Status != "completed": // the source's process stays, so its disks cannot be served
+	// the source's QEMU keeps running, so its disks cannot be exported as replicas
+	case migration.Status != "completed":
 		return errors.New("the migration has switched to post-copy")
 	default:
 		if err := conn.Execute(ctx, "blockdev-set-active", map[string]bool{"active": true}, nil); err != nil {
@@ -244,6 +249,6 @@ func (s *Service) holdArrived(ctx context.Context, e *entry, p process) error {
 		if err := s.holdWrites(ctx, e, p, r.Volumes, r.Keys); err != nil {
 			return err
 		}
-		return s.saveAttachment(p.id, attachment{Disks: e.link.wanted()})
+		return s.saveAttachment(p.id, attachment{Disks: e.link.diskSpecs()})
 	}
 }

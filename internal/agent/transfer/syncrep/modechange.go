@@ -15,15 +15,15 @@ type recycler interface {
 	Recycle(ctx context.Context, volid string) error
 }
 
-// ClaimFormer lists the disks that a guest of owner had on this node as its replicas, if its record allows that. It is
-// for a record that is about to be deleted.
+// ClaimFormer lists the disks that a guest of owner had on this node as its replicas, if the job's record allows that.
+// Call it before that record is deleted.
 func (s *Service) ClaimFormer(ctx context.Context, id model.VMID, owner string) error {
-	r, err := s.read(ctx, id)
+	r, err := s.readRecord(ctx, id)
 	if err != nil || !r.Synchronous.Former {
 		return err
 	}
-	return s.with(ctx, id, func(*entry) error {
-		_, _, _, err := s.replicaOf(ctx, id, owner)
+	return s.withEntry(ctx, id, func(*entry) error {
+		_, _, _, err := s.checkReplicaRole(ctx, id, owner)
 		return err
 	})
 }
@@ -31,15 +31,15 @@ func (s *Service) ClaimFormer(ctx context.Context, id model.VMID, owner string) 
 // HandOver gives this node's synchronous replicas of a guest to a scheduled job. Those that the job cannot continue
 // from are deleted. It is idempotent.
 func (s *Service) HandOver(ctx context.Context, id model.VMID) error {
-	if m, err := s.marker(id); err != nil || len(m.Volumes) == 0 {
+	if m, err := s.readManifest(id); err != nil || len(m.Volumes) == 0 {
 		return err
 	}
-	return s.with(ctx, id, func(e *entry) error {
-		r, err := s.read(ctx, id)
+	return s.withEntry(ctx, id, func(e *entry) error {
+		r, err := s.readRecord(ctx, id)
 		if err != nil {
 			return err
 		}
-		own, err := state.ReadGuestFile(ctx, s.Store, s.Node, id) // after the record, as in discard
+		own, err := state.ReadGuestFile(ctx, s.Store, s.Node, id) // read after the job's record; see discard
 		if err != nil {
 			return err
 		}
@@ -47,9 +47,9 @@ func (s *Service) HandOver(ctx context.Context, id model.VMID) error {
 			return model.Errorf(model.ErrBusy, "the synchronous replica of guest %s on node %s is still in use",
 				id, s.Node)
 		}
-		m, err := s.marker(id)
+		m, err := s.readManifest(id)
 		if err == nil {
-			err = s.fence(ctx, e)
+			err = s.closeReplicas(ctx, e)
 		}
 		if err != nil {
 			return err
@@ -61,7 +61,7 @@ func (s *Service) HandOver(ctx context.Context, id model.VMID) error {
 					return fmt.Errorf("reuse the replica of %s: %w", volume, err)
 				}
 				delete(m.Volumes, volume)
-				if err := s.save(id, m); err != nil {
+				if err := s.saveManifest(id, m); err != nil {
 					return err
 				}
 			}

@@ -22,7 +22,7 @@ import (
 type process struct {
 	lifetime
 	id model.VMID
-	// A VM has vm, and a container volumes. It also has ct, unless it is still starting.
+	// A VM has only vm. A container has volumes, its storage daemon, and also ct once it has started.
 	vm      *qemuvm.VM
 	volumes lxc.Daemon
 	ct      *lxcct.Container
@@ -34,12 +34,12 @@ type lifetime interface {
 	Done() <-chan struct{}
 }
 
-// span is a lifetime that ends when it is closed.
-type span chan struct{}
+// manualLifetime is a lifetime that ends when the channel is closed.
+type manualLifetime chan struct{}
 
-func (s span) Done() <-chan struct{} { return s }
+func (s manualLifetime) Done() <-chan struct{} { return s }
 
-func (s span) Running() bool {
+func (s manualLifetime) Running() bool {
 	select {
 	case <-s:
 		return false
@@ -61,15 +61,15 @@ func (s *Service) process(id model.VMID) (process, bool) {
 	return p, running != nil
 }
 
-// monitored is a QEMU or a storage daemon.
-type monitored interface {
+// qmpEndpoint is a QEMU or a qemu-storage-daemon.
+type qmpEndpoint interface {
 	QMP(ctx context.Context) (*qmp.Conn, error)
 }
 
-// daemon sends commands to a storage daemon.
-type daemon struct{ monitored }
+// storageDaemon sends commands to a qemu-storage-daemon.
+type storageDaemon struct{ qmpEndpoint }
 
-func (d daemon) Execute(ctx context.Context, command string, args, out any) error {
+func (d storageDaemon) Execute(ctx context.Context, command string, args, out any) error {
 	conn, err := d.QMP(ctx)
 	if err != nil {
 		return err
@@ -79,9 +79,10 @@ func (d daemon) Execute(ctx context.Context, command string, args, out any) erro
 
 // writer is a program that has disks of a guest open: its QEMU, or the storage daemon of a container or a TPM.
 type writer struct {
-	monitored
+	qmpEndpoint
 	block.Monitor
-	// socket is that of its NBD server. dir is a private directory of a container's daemon, and otherwise "".
+	// socket is the path of its NBD server's socket. dir is the private directory of a container's storage daemon, and
+	// otherwise "".
 	socket, dir string
 }
 
@@ -91,12 +92,12 @@ type disk struct {
 	qemu         *writer
 	volume, path string
 	format       storage.Format
-	// dropsDiscards says that the guest's own discards have no effect while the disk is replicated, but would
-	// otherwise.
+	// dropsDiscards is set if the guest's discards normally free space, but have no effect while the disk is
+	// replicated.
 	dropsDiscards bool
-	// unsuitable says why it cannot be attached to a relay.
+	// unsuitable is the reason why the disk cannot be attached to a relay, or nil.
 	unsuitable error
-	size       int64 // once it is attached
+	size       int64 // in bytes; set once the disk is attached
 }
 
 var errRestart = errors.New("the guest was started without support for this; stop and start it")
@@ -107,7 +108,7 @@ func (p process) disks() (all []disk) {
 		return p.mounts()
 	}
 	spec := p.vm.Spec()
-	own := &writer{monitored: p.vm, Monitor: block.Of(p.vm), socket: spec.NBDSocket()}
+	own := &writer{qmpEndpoint: p.vm, Monitor: block.Of(p.vm), socket: spec.NBDSocket()}
 	for _, d := range spec.Disks {
 		one := disk{
 			Disk: d.ID, Object: d.Object(), Node: d.Node(), qemu: own,
@@ -115,7 +116,7 @@ func (p process) disks() (all []disk) {
 		}
 		if tpm, served := p.vm.TPMDaemon(); d.TPM != "" && served {
 			one.Quorum = block.Quorum{Disk: d.ID, Exported: tpm.Exported, Node: tpm.Image}
-			one.qemu = &writer{monitored: tpm, Monitor: block.Of(daemon{tpm}), socket: tpm.NBDSocket()}
+			one.qemu = &writer{qmpEndpoint: tpm, Monitor: block.Of(storageDaemon{tpm}), socket: tpm.NBDSocket()}
 		} else if d.TPM != "" {
 			one.unsuitable = errRestart
 		}
@@ -127,7 +128,7 @@ func (p process) disks() (all []disk) {
 }
 
 func (p process) mounts() (all []disk) {
-	own := &writer{p.volumes, block.Of(daemon{p.volumes}), p.volumes.NBDSocket(), p.volumes.SocketDir()}
+	own := &writer{p.volumes, block.Of(storageDaemon{p.volumes}), p.volumes.NBDSocket(), p.volumes.SocketDir()}
 	for _, m := range p.volumes.Spec().Mounts {
 		if m.Bind() || m.ReadOnly {
 			continue
@@ -151,7 +152,8 @@ func (p process) attach(ctx context.Context, d *disk, socket string) (err error)
 		if err != nil {
 			return err
 		}
-		if v := conn.Version(); !v.AtLeast(8, 0) { // quorum would drop its zero writes
+		// the quorum block driver of older versions drops write-zeroes requests
+		if v := conn.Version(); !v.AtLeast(8, 0) {
 			return fmt.Errorf("the container still runs on QEMU %s; restart it with `sauh ct reboot`", v)
 		}
 		d.Punches = d.format == storage.Raw && sys.PunchesHoles(d.path)
@@ -180,8 +182,8 @@ func (p process) user() int {
 	return int(p.vm.Spec().User)
 }
 
-// trackSinceStart creates a bitmap with all writes to d. The guest must not have run yet. A TPM gets none, because it
-// writes at once and has little state.
+// trackSinceStart creates a dirty bitmap that records all writes to d. The guest must not have run yet. A TPM state
+// gets none, because the TPM writes as soon as it starts, and its state is small enough to compare in full.
 func (p process) trackSinceStart(ctx context.Context, d disk, name string) error {
 	if p.vm != nil && d.Exported != "" || d.unsuitable != nil {
 		return nil
@@ -189,8 +191,8 @@ func (p process) trackSinceStart(ctx context.Context, d disk, name string) error
 	return d.qemu.Apply(ctx, d.bitmap(name).Add())
 }
 
-// executes reports whether the guest is not paused, also if it waits for the relay.
-func (p process) executes(ctx context.Context) bool {
+// isUnpaused reports whether the guest is not paused. A guest that waits for the relay counts as unpaused.
+func (p process) isUnpaused(ctx context.Context) bool {
 	if p.vm == nil {
 		return p.ct != nil && !p.ct.Paused()
 	}
@@ -206,7 +208,7 @@ func (p process) pause(ctx context.Context) {
 		_ = p.ct.BeginPause() // it fails only for a container that has stopped
 		return
 	}
-	const timeout = 2 * time.Second // QEMU is waiting for those writes already, and pauses after their release
+	const timeout = 2 * time.Second // QEMU is already waiting for held writes, and pauses once they are released
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn, err := p.vm.QMP(ctx)

@@ -21,7 +21,7 @@ const commitTimeout = 10 * time.Second
 var errDeposed = model.Errorf(model.ErrConflict, "the guest belongs to another node")
 
 func (s *Service) jobs() []pveconf.Replication {
-	// if it is unreadable, no job runs
+	// if replication.cfg is invalid, no job runs
 	all, _ := storecache.Decode(s.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	return all.Value
 }
@@ -35,17 +35,18 @@ func (s *Service) job(id model.VMID) (pveconf.Replication, bool) {
 	return pveconf.Replication{}, false
 }
 
-// record is the record of a synchronous job, which may have been removed from the configuration.
+// record is the state of a synchronous job in the store, with its key and revision. The job may have been removed from
+// the configuration.
 type record struct {
 	replica.Record
 	key      string
 	revision int64
 }
 
-func recordsOf(id model.VMID) string { return model.ReplicationPrefix + id.String() + "-" }
+func recordPrefix(id model.VMID) string { return model.ReplicationPrefix + id.String() + "-" }
 
-// synchronous returns the records of synchronous jobs among kvs. The newest is first.
-func synchronous(kvs []store.KV) (all []record) {
+// synchronousRecords returns the records of synchronous jobs among kvs. The newest is first.
+func synchronousRecords(kvs []store.KV) (all []record) {
 	for _, kv := range kvs {
 		r := record{key: kv.Key, revision: kv.ModRevision}
 		if json.Unmarshal(kv.Value, &r.Record) == nil && r.Synchronous.Status != "" {
@@ -63,20 +64,20 @@ func newest(all []record) record {
 	return all[0]
 }
 
-// cached returns a guest's record from the store cache, or the zero value.
-func (s *Service) cached(id model.VMID) replica.Record {
-	return newest(synchronous(slices.Collect(s.Cache.Snapshot().All(recordsOf(id))))).Record
+// cachedRecord returns a guest's record from the store cache, or the zero value.
+func (s *Service) cachedRecord(id model.VMID) replica.Record {
+	return newest(synchronousRecords(slices.Collect(s.Cache.Snapshot().All(recordPrefix(id))))).Record
 }
 
-// read is cached, but linearizable.
-func (s *Service) read(ctx context.Context, id model.VMID) (record, error) {
-	kvs, _, err := s.Store.List(ctx, recordsOf(id), store.Linearizable)
-	return newest(synchronous(kvs)), state.WriteError("read the replication state of guest "+id.String(), err)
+// readRecord is like cachedRecord, but reads linearizably.
+func (s *Service) readRecord(ctx context.Context, id model.VMID) (record, error) {
+	kvs, _, err := s.Store.List(ctx, recordPrefix(id), store.Linearizable)
+	return newest(synchronousRecords(kvs)), state.WriteError("read the replication state of guest "+id.String(), err)
 }
 
-// commit changes the record of a guest's job, if this node owns the guest, and returns when the store cache has it. It
-// deletes the records of the guest's former synchronous jobs, which are all of them if job has no ID. change may be
-// called repeatedly.
+// commit changes the record of a guest's job, if this node owns the guest, and returns when the store cache shows the
+// change. It also deletes the records of the guest's former synchronous jobs; if job has no ID, it deletes all of them.
+// change may be called repeatedly.
 func (s *Service) commit(
 	ctx context.Context, id model.VMID, job pveconf.Replication, change func(replica.Record) (replica.Record, error),
 ) (err error) {
@@ -84,7 +85,7 @@ func (s *Service) commit(
 	defer cancel()
 	for range state.EditTries {
 		var txn store.Txn
-		if txn, err = s.prepare(ctx, id, job, change); err != nil || len(txn.Then) == 0 {
+		if txn, err = s.prepareCommit(ctx, id, job, change); err != nil || len(txn.Then) == 0 {
 			break
 		}
 		var revision int64
@@ -110,15 +111,16 @@ func (s *Service) awaitCache(ctx context.Context, revision int64) error {
 	return nil
 }
 
-func (s *Service) prepare(
+func (s *Service) prepareCommit(
 	ctx context.Context, id model.VMID, job pveconf.Replication, change func(replica.Record) (replica.Record, error),
 ) (txn store.Txn, err error) {
-	// The migration record is read first: a migration that commits after the owner was read then fails the comparison.
+	// The migration record (model.Intent) is read before the owner, so that the transaction fails if a migration
+	// commits after the owner was read.
 	intent, err := storecache.Read[model.Intent](ctx, s.Store, model.IntentPrefix+id.String())
 	if err != nil {
 		return txn, err
 	}
-	kvs, _, err := s.Store.List(ctx, recordsOf(id), store.Linearizable)
+	kvs, _, err := s.Store.List(ctx, recordPrefix(id), store.Linearizable)
 	if err != nil {
 		return txn, err
 	}
@@ -132,9 +134,9 @@ func (s *Service) prepare(
 		{Key: owner.Key, Revision: owner.ModRevision},
 		{Key: model.IntentPrefix + id.String(), Revision: intent.Revision},
 	}
-	// Without a record, as after a forced removal, any migration may be one to the replica.
-	own, migrating := record{key: model.ReplicationPrefix + job.ID}, intent.Revision != 0 && len(synchronous(kvs)) == 0
-	for _, r := range synchronous(kvs) {
+	// Without a job record, as after a forced removal, assume that any migration targets the replica's node.
+	own, migrating := record{key: model.ReplicationPrefix + job.ID}, intent.Revision != 0 && len(synchronousRecords(kvs)) == 0
+	for _, r := range synchronousRecords(kvs) {
 		if r.Target == s.Node {
 			return txn, model.Errorf(model.ErrBusy, "its replica has not been promoted yet; retry")
 		}
@@ -152,7 +154,7 @@ func (s *Service) prepare(
 			return txn, err
 		}
 		if i := slices.IndexFunc(kvs, func(kv store.KV) bool { return kv.Key == own.key }); i >= 0 {
-			own.revision = kvs[i].ModRevision // it may be that of a scheduled job
+			own.revision = kvs[i].ModRevision // the key may hold the record of a scheduled job
 		}
 		txn.If = append(txn.If, store.Cond{Key: own.key, Revision: own.revision})
 		txn.Then = append(txn.Then, store.Put(own.key, state.MustJSON(next)))
@@ -163,7 +165,8 @@ func (s *Service) prepare(
 	return txn, nil
 }
 
-// markStale commits that the guest's replica may fall behind. also may be nil, or changes the new record further.
+// markStale commits that the guest's replica may fall behind. If also is not nil, it makes further changes to the new
+// record.
 func (s *Service) markStale(
 	ctx context.Context, id model.VMID, also func(old replica.Record, next *replica.Record),
 ) error {

@@ -20,33 +20,35 @@ import (
 const exitTimeout = 5 * time.Second
 
 type openRequest struct {
-	VMID  model.VMID   `json:"vmid"`
-	Disks []wantedDisk `json:"disks"`
-	// Rejoin asks for replicas that are in sync, as they are. With Unflushed, they must be intact.
+	VMID  model.VMID `json:"vmid"`
+	Disks []diskSpec `json:"disks"`
+	// Rejoin asks to export replicas that are in sync without changing them. Unflushed additionally requires that they
+	// still have all acknowledged writes; see intactFile.
 	Rejoin    bool `json:"rejoin,omitempty"`
 	Unflushed bool `json:"unflushed,omitempty"`
 }
 
-type wantedDisk struct {
+type diskSpec struct {
 	Key    string         `json:"key"`
 	Volume string         `json:"volume"`
 	Format storage.Format `json:"format"`
 	Size   int64          `json:"size"` // bytes
 }
 
-// opened is the response to an openRequest.
-type opened struct {
+// openResponse is the response to an openRequest.
+type openResponse struct {
 	// Token identifies this connection in later requests.
 	Token string `json:"token"`
 	// Copies has the ID of each volume's replica.
 	Copies map[string]string `json:"copies"`
 }
 
-// replicaOf checks, linearizably, that this node is the target of a guest that belongs to owner.
-func (s *Service) replicaOf(
+// checkReplicaRole checks, linearizably, that the guest belongs to owner and is replicated to this node. It returns the
+// job's record, the guest's configuration and the manifest.
+func (s *Service) checkReplicaRole(
 	ctx context.Context, id model.VMID, owner string,
-) (r record, conf *pveconf.Guest, m marker, err error) {
-	if r, err = s.read(ctx, id); err != nil {
+) (r record, conf *pveconf.Guest, m manifest, err error) {
+	if r, err = s.readRecord(ctx, id); err != nil {
 		return r, nil, m, err
 	}
 	if conf, err = state.ReadGuest(ctx, s.Store, owner, id); err != nil {
@@ -55,24 +57,25 @@ func (s *Service) replicaOf(
 	if owner == s.Node || r.Source != owner || r.Target != s.Node {
 		return r, nil, m, model.Errorf(model.ErrConflict, "guest %s is not replicated from %s to %s", id, owner, s.Node)
 	}
-	m, err = s.claimFormer(id, r)
+	m, err = s.claimFormerDisks(id, r)
 	return r, conf, m, err
 }
 
-// open creates the replicas that are missing, and serves them to the guest's node.
-func (s *Service) open(ctx context.Context, peer string, q openRequest) (response opened, err error) {
-	// The process of an incoming migration takes the images only after Arrive has closed them.
-	a, _ := s.attachment(q.VMID) // if it is unreadable, wait for the process
+// open creates the replicas that are missing, and exports all of them to the guest's node.
+func (s *Service) open(ctx context.Context, peer string, q openRequest) (response openResponse, err error) {
+	// Wait until the guest has no process here. The process of an incoming migration does not conflict with a rejoin,
+	// because it takes over the images only after Arrive has stopped exporting them.
+	a, _ := s.attachment(q.VMID) // if the file is unreadable, wait for the process to exit
 	harmless := q.Rejoin && a.Arriving
-	for end := time.Now().Add(exitTimeout); !harmless && s.Processes.CheckAbsent(q.VMID) != nil; wait.Sleep(ctx, poll) {
+	for end := time.Now().Add(exitTimeout); !harmless && s.Processes.CheckAbsent(q.VMID) != nil; wait.Sleep(ctx, pollInterval) {
 		if time.Now().After(end) || ctx.Err() != nil {
 			return response, model.Errorf(model.ErrBusy, "node %s still has a process of guest %s", s.Node, q.VMID)
 		}
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
-	err = s.with(ctx, q.VMID, func(e *entry) error {
-		r, conf, m, err := s.replicaOf(ctx, q.VMID, peer)
+	err = s.withEntry(ctx, q.VMID, func(e *entry) error {
+		r, conf, m, err := s.checkReplicaRole(ctx, q.VMID, peer)
 		if err != nil {
 			return err
 		}
@@ -83,7 +86,7 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (respons
 		if r.Synchronous.Status != model.SyncStale {
 			return model.Errorf(model.ErrConflict, "the replica of guest %s is in use", q.VMID)
 		}
-		if err := s.fence(ctx, e); err != nil {
+		if err := s.closeReplicas(ctx, e); err != nil {
 			return err
 		}
 		if err := s.prepareFallback(ctx, e, m, r.Record, q.Disks); err != nil {
@@ -91,19 +94,19 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (respons
 		}
 		var images []qemu.Disk
 		for _, d := range q.Disks {
-			image, err := s.provide(ctx, q.VMID, m, d)
+			image, err := s.ensureReplica(ctx, q.VMID, m, d)
 			if err != nil {
 				return fmt.Errorf("prepare the replica of %s on node %s: %w", d.Key, s.Node, err)
 			}
 			images = append(images, image)
 		}
 		wanted := func(v string) bool {
-			return slices.ContainsFunc(q.Disks, func(d wantedDisk) bool { return d.Volume == v })
+			return slices.ContainsFunc(q.Disks, func(d diskSpec) bool { return d.Volume == v })
 		}
-		if err := errors.Join(s.deleteReplicas(ctx, q.VMID, m, wanted), s.prune(ctx, e, m, conf)); err != nil {
+		if err := errors.Join(s.deleteReplicas(ctx, q.VMID, m, wanted), s.pruneSnapshots(ctx, e, m, conf)); err != nil {
 			s.Log.Warn("cannot delete an obsolete replica or snapshot", "vmid", q.VMID, "err", err)
 		}
-		response = opened{Token: rand.Text(), Copies: map[string]string{}}
+		response = openResponse{Token: rand.Text(), Copies: map[string]string{}}
 		for _, d := range q.Disks {
 			response.Copies[d.Volume] = m.Volumes[d.Volume]
 		}
@@ -112,9 +115,9 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (respons
 	return response, err
 }
 
-// reopen serves replicas that are in sync.
-func (s *Service) reopen(ctx context.Context, e *entry, r record, m marker, q openRequest) (opened, error) {
-	response := opened{Token: rand.Text(), Copies: r.Synchronous.Replicas}
+// reopen exports replicas that are in sync, for a rejoin.
+func (s *Service) reopen(ctx context.Context, e *entry, r record, m manifest, q openRequest) (openResponse, error) {
+	response := openResponse{Token: rand.Text(), Copies: r.Synchronous.Replicas}
 	if r.Synchronous.Status != model.SyncInSync {
 		return response, model.Errorf(model.ErrConflict, "the replica of guest %s is no longer in sync", q.VMID)
 	}
@@ -144,8 +147,8 @@ func (s *Service) reopen(ctx context.Context, e *entry, r record, m marker, q op
 	return response, s.serve(ctx, e, response.Token, q.Disks, images)
 }
 
-// provide returns the replica of a disk, which it creates or enlarges if necessary.
-func (s *Service) provide(ctx context.Context, id model.VMID, m marker, d wantedDisk) (image qemu.Disk, err error) {
+// ensureReplica returns the replica of a disk, which it creates or enlarges if necessary.
+func (s *Service) ensureReplica(ctx context.Context, id model.VMID, m manifest, d diskSpec) (image qemu.Disk, err error) {
 	drv, err := s.driver(d.Volume)
 	if err != nil {
 		return image, err
@@ -155,10 +158,10 @@ func (s *Service) provide(ctx context.Context, id model.VMID, m marker, d wanted
 	}
 	mark := func() error {
 		m.Volumes[d.Volume] = rand.Text()
-		return s.save(id, m)
+		return s.saveManifest(id, m)
 	}
 	if r, ok := drv.(storage.Replicator); ok {
-		if l, err := r.Lineage(ctx, d.Volume); err == nil && l.Replica { // of a scheduled job
+		if l, err := r.Lineage(ctx, d.Volume); err == nil && l.Replica { // the replica of a scheduled job
 			if err := mark(); err != nil {
 				return image, err
 			}
@@ -167,7 +170,7 @@ func (s *Service) provide(ctx context.Context, id model.VMID, m marker, d wanted
 			}
 		}
 	}
-	switch err = s.exists(ctx, d.Volume); {
+	switch err = s.checkVolumeExists(ctx, d.Volume); {
 	case errors.Is(err, storage.ErrNotFound):
 		if err = mark(); err == nil {
 			_, err = drv.Allocate(ctx, storage.Allocation{
@@ -204,7 +207,7 @@ func adopt(ctx context.Context, drv storage.Driver, volume string, l storage.Lin
 	return nil
 }
 
-func grow(ctx context.Context, drv storage.Driver, d wantedDisk) error {
+func grow(ctx context.Context, drv storage.Driver, d diskSpec) error {
 	from, copies := drv.(storage.Copier)
 	resizer, resizes := drv.(storage.Resizer)
 	if !copies || !resizes {
@@ -221,7 +224,7 @@ func grow(ctx context.Context, drv storage.Driver, d wantedDisk) error {
 }
 
 // deleteReplicas deletes the replicas that are not to be kept, and removes them from m.
-func (s *Service) deleteReplicas(ctx context.Context, id model.VMID, m marker, keep func(volume string) bool) error {
+func (s *Service) deleteReplicas(ctx context.Context, id model.VMID, m manifest, keep func(volume string) bool) error {
 	for volume := range m.Volumes {
 		if keep(volume) {
 			continue
@@ -234,7 +237,7 @@ func (s *Service) deleteReplicas(ctx context.Context, id model.VMID, m marker, k
 			return fmt.Errorf("delete %s: %w", volume, err)
 		}
 		delete(m.Volumes, volume)
-		if err := s.save(id, m); err != nil {
+		if err := s.saveManifest(id, m); err != nil {
 			return err
 		}
 	}
@@ -254,12 +257,13 @@ func (s *Service) Discard(ctx context.Context, job pveconf.Replication) (err err
 func (s *Service) discard(ctx context.Context, _ string, id model.VMID) (struct{}, error) {
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
-	return struct{}{}, s.with(ctx, id, func(e *entry) error {
-		r, err := s.read(ctx, id)
+	return struct{}{}, s.withEntry(ctx, id, func(e *entry) error {
+		r, err := s.readRecord(ctx, id)
 		if err != nil {
 			return err
 		}
-		// In this order: a guest that arrives in between had a record that was in sync, or is being failed over.
+		// Read the job's record before the owner. If the guest arrives on this node after the second read, the record
+		// was in sync at the first, or the guest is being failed over.
 		own, err := state.ReadGuestFile(ctx, s.Store, s.Node, id)
 		if err != nil {
 			return err
@@ -268,9 +272,9 @@ func (s *Service) discard(ctx context.Context, _ string, id model.VMID) (struct{
 			gone == nil && r.Synchronous.Status == model.SyncInSync {
 			return model.Errorf(model.ErrBusy, "guest %s needs its disks on node %s", id, s.Node)
 		}
-		m, err := s.claimFormer(id, r)
+		m, err := s.claimFormerDisks(id, r)
 		if err == nil {
-			err = s.fence(ctx, e)
+			err = s.closeReplicas(ctx, e)
 		}
 		if err != nil {
 			return err

@@ -18,19 +18,21 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// A disk's base bitmap marks every block in which the replica with a certain ID may differ from it, even after that
-// replica has lost its unflushed writes. The ID is in its name. Without one, all blocks are compared.
+// A disk's base bitmap is a dirty bitmap that marks every block in which the replica may differ from the disk, even if
+// the replica has lost its unflushed writes. Its name is basePrefix followed by the replica's ID. Without one, a resync
+// compares all blocks. nextBitmap collects writes while the base bitmap is being reset.
 const (
 	basePrefix = "sauh-base-"
 	nextBitmap = "sauh-sync-next"
 )
 
-// undisturbed runs f when no operation other than a backup uses the guest. It repeats f if one interrupts it.
-func (s *session) undisturbed(ctx context.Context, f func(context.Context) error) error {
-	if s.starting { // the start has the guest's lock, and waits
+// betweenOperations runs f while no operation other than a backup uses the guest. It repeats f if an operation
+// interrupts it.
+func (s *session) betweenOperations(ctx context.Context, f func(context.Context) error) error {
+	if s.starting { // the start holds the guest's lock, and waits for this session
 		return f(ctx)
 	}
-	for ; ctx.Err() == nil; wait.Sleep(ctx, poll) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, pollInterval) {
 		try, interrupt := context.WithCancelCause(ctx)
 		done, err := s.Arbiters.Of(s.id).BeginSync(interrupt)
 		if err == nil {
@@ -48,28 +50,29 @@ func (s *session) undisturbed(ctx context.Context, f func(context.Context) error
 	return ctx.Err()
 }
 
-// resync makes the replica identical and durable.
+// resync makes the replica identical to the guest's disks, and flushes it.
 func (s *session) resync(ctx context.Context, c *connection) error {
 	job, _ := s.Service.job(s.id)
 	s.link.diverged.Store(false)
 	s.done.Store(0)
 	s.total.Store(s.link.size())
 	var mu sync.Mutex
-	pace := storage.RateLimited(ctx, io.Discard, int64(job.Rate*1e6))
+	limiter := storage.RateLimited(ctx, io.Discard, int64(job.Rate*1e6))
 	count := func(ctx context.Context, data []byte) error {
 		mu.Lock()
 		defer mu.Unlock()
-		s.sent += int64(len(data))
-		for part := range slices.Chunk(data, blockSize) { // an interruption need not wait for all of it
-			if _, err := pace.Write(part); err != nil || ctx.Err() != nil {
+		s.bytesSent += int64(len(data))
+		// in small parts, so that the rate limit does not delay a cancellation
+		for part := range slices.Chunk(data, blockSize) {
+			if _, err := limiter.Write(part); err != nil || ctx.Err() != nil {
 				return errors.Join(err, ctx.Err())
 			}
 		}
 		return nil
 	}
 	for _, d := range s.link.attached {
-		one := scan{session: s, conn: c, disk: d, advanced: func(n int64) { s.done.Add(n) }}
-		one.differs = func(ctx context.Context, w *nbd.Window, data []byte, offset int64, zero bool) error {
+		one := scan{session: s, conn: c, disk: d, onProgress: func(n int64) { s.done.Add(n) }}
+		one.onDifference = func(ctx context.Context, w *nbd.Window, data []byte, offset int64, zero bool) error {
 			if zero {
 				return one.clear(ctx, w, data, offset)
 			}
@@ -78,21 +81,21 @@ func (s *session) resync(ctx context.Context, c *connection) error {
 			}
 			return count(ctx, data)
 		}
-		one.spanDone = func(context.Context, *nbd.Window) error { return c.Flush() } // bounds the replica's dirty cache
+		one.onSpanDone = func(context.Context, *nbd.Window) error { return c.Flush() } // bounds the replica's dirty cache
 		bitmaps, err := d.bitmaps(ctx)
 		if err != nil {
 			return err
 		}
-		if base := basePrefix + c.Copies[d.volume]; !s.distrusted && slices.Contains(bitmaps, base) {
+		if base := basePrefix + c.Copies[d.volume]; !s.bitmapsInvalid && slices.Contains(bitmaps, base) {
 			one.bitmap = base
 		} else {
 			s.logf(s.id, "comparing all %s of %s with its replica", units.FormatBytes(d.size), d.Disk)
 		}
-		if err := s.undisturbed(ctx, one.run); err != nil {
+		if err := s.betweenOperations(ctx, one.run); err != nil {
 			return fmt.Errorf("resync %s: %w", d.Disk, err)
 		}
 	}
-	return s.undisturbed(ctx, func(ctx context.Context) error { return s.renewBitmaps(ctx, c) })
+	return s.betweenOperations(ctx, func(ctx context.Context) error { return s.renewBitmaps(ctx, c) })
 }
 
 // clear zeroes adjacent blocks of the replica, and frees their space if the storage can.
@@ -107,8 +110,8 @@ func (s *scan) clear(ctx context.Context, w *nbd.Window, zeroes []byte, offset i
 	for at := 0; at < len(zeroes); at += blockSize {
 		offsets = append(offsets, offset+int64(at))
 	}
-	theirs, err := s.digests(ctx, offsets)
-	for i, sum := range theirs {
+	replicaSums, err := s.digests(ctx, offsets)
+	for i, sum := range replicaSums {
 		if err == nil && sum != (digest{}) { // the storage frees only whole chunks
 			err = w.Copy(zeroes[i*blockSize:min((i+1)*blockSize, len(zeroes))], offsets[i], true)
 		}
@@ -116,8 +119,8 @@ func (s *scan) clear(ctx context.Context, w *nbd.Window, zeroes []byte, offset i
 	return err
 }
 
-// needsDiscards reports whether a volume is thin, but may store the zeroes that are written to it. What such a volume
-// has discarded stays zero, unlike on some physical disks.
+// needsDiscards reports whether a volume is thin-provisioned, but may allocate space for zeroes that are written to it.
+// Its discarded blocks reliably read as zero, unlike those of some physical disks.
 func (s *Service) needsDiscards(volume string) bool {
 	name, _ := state.VolumeStorage(volume)
 	set, _ := s.Storages.Cached() // writing zeroes is always correct
@@ -146,7 +149,8 @@ func (d disk) bitmaps(ctx context.Context) (names []string, err error) {
 	return names, err
 }
 
-// renewBitmaps flushes a replica that has everything, and leaves only later writes in the base bitmaps.
+// renewBitmaps flushes a replica that has received all writes, and resets the base bitmaps so that they mark only later
+// writes.
 func (s *session) renewBitmaps(ctx context.Context, c *connection) error {
 	for _, d := range s.link.attached {
 		next := d.bitmap(nextBitmap)
@@ -173,7 +177,7 @@ func (s *session) renewBitmaps(ctx context.Context, c *connection) error {
 		for _, name := range names {
 			if name == base.Name {
 				empty = base.Clear()
-			} else if strings.HasPrefix(name, basePrefix) { // of a replica that has been replaced
+			} else if strings.HasPrefix(name, basePrefix) { // the bitmap of a replica that has been recreated
 				actions = append(actions, d.bitmap(name).Remove())
 			}
 		}
@@ -185,9 +189,10 @@ func (s *session) renewBitmaps(ctx context.Context, c *connection) error {
 	return nil
 }
 
-// beginBitmaps gives base bitmaps to a new process, whose disks were identical to the replicas in copies when it
-// started. A disk for which that fails is compared.
-func (s *Service) beginBitmaps(ctx context.Context, p process, copies map[string]string) {
+// createBaseBitmaps creates the base bitmaps of a new process, whose disks were identical to their replicas when it
+// started. copies maps volumes to replica IDs. If it fails for a disk, the next resync compares all blocks of that
+// disk.
+func (s *Service) createBaseBitmaps(ctx context.Context, p process, copies map[string]string) {
 	for _, d := range p.disks() {
 		if id := copies[d.volume]; id != "" {
 			if err := p.trackSinceStart(ctx, d, basePrefix+id); err != nil {

@@ -28,15 +28,15 @@ type scan struct {
 	disk disk
 	// bitmap limits the scan to the blocks that it marks; "" is all.
 	bitmap string
-	// differs is called concurrently with adjacent blocks that differ, or that the guest has just written. Either all
-	// of them are zero, or none.
-	differs func(ctx context.Context, w *nbd.Window, data []byte, offset int64, zero bool) error
-	// spanDone is called after each span that had blocks to compare, while its window is open.
-	spanDone func(ctx context.Context, w *nbd.Window) error
-	// advanced is called with each number of bytes that the scan has passed.
-	advanced func(bytes int64)
+	// onDifference is called concurrently with runs of adjacent blocks that differ, or that the guest has just written.
+	// Either all blocks of a run are zero, or none.
+	onDifference func(ctx context.Context, w *nbd.Window, data []byte, offset int64, zero bool) error
+	// onSpanDone is called after each span (see spanSize) that had blocks to compare, before w is closed.
+	onSpanDone func(ctx context.Context, w *nbd.Window) error
+	// onProgress is called with the number of bytes scanned since the last call.
+	onProgress func(bytes int64)
 
-	offset int64 // of the first span that is not complete
+	offset int64 // the start of the first span that is not complete
 }
 
 // overlay is the node that a scan exports if the disk is below a FUSE export.
@@ -55,8 +55,9 @@ func (s *scan) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() {
-		// QEMU may be waiting for held writes, whose release must not wait for this. Later users repeat it.
-		short, cancel := context.WithTimeout(context.WithoutCancel(ctx), interval)
+		// Use a short timeout: QEMU may be blocked on held writes, and their release must not wait for this cleanup.
+		// The next scan or detach repeats it.
+		short, cancel := context.WithTimeout(context.WithoutCancel(ctx), reconcileInterval)
 		defer cancel()
 		_ = s.disk.endScan(short)
 	}()
@@ -67,7 +68,7 @@ func (s *scan) run(ctx context.Context) (err error) {
 			return err
 		}
 		export.Bitmaps, metaContexts = []block.Bitmap{frozen}, append(metaContexts, nbd.Dirty(scanBitmap))
-	} else if err := qemu.Drain(ctx); err != nil { // or such a write could still fill what is mapped as a hole
+	} else if err := qemu.Drain(ctx); err != nil { // otherwise, such a write could still fill a block that is mapped as a hole
 		return err
 	}
 	if qemu.dir != "" {
@@ -134,7 +135,7 @@ func (s *scan) span(ctx context.Context, images []*nbd.Conn) error {
 	if err != nil {
 		return err
 	}
-	if s.advanced(length - int64(len(offsets))*blockSize); len(offsets) == 0 {
+	if s.onProgress(length - int64(len(offsets))*blockSize); len(offsets) == 0 {
 		return nil
 	}
 	w := s.conn.Window(s.disk.Disk, s.offset, length)
@@ -155,7 +156,7 @@ func (s *scan) span(ctx context.Context, images []*nbd.Conn) error {
 	if err := group.Wait(); err != nil {
 		return err
 	}
-	return s.spanDone(ctx, w)
+	return s.onSpanDone(ctx, w)
 }
 
 // digests returns the digests of the replica's blocks at the given offsets.
@@ -174,23 +175,23 @@ func (s *scan) digests(ctx context.Context, offsets []int64) (all []digest, err 
 }
 
 func (s *scan) batch(ctx context.Context, w *nbd.Window, image *nbd.Conn, offsets []int64) error {
-	theirs, err := s.digests(ctx, offsets)
+	replicaSums, err := s.digests(ctx, offsets)
 	if err != nil {
 		return err
 	}
 	return readRuns(image, offsets, s.disk.size, func(data []byte, offset int64) error {
-		defer s.advanced(storage.RoundUp(int64(len(data)), blockSize))
-		from, zero := 0, false // the blocks from there on differ, and have not been reported
+		defer s.onProgress(storage.RoundUp(int64(len(data)), blockSize))
+		from, zero := 0, false // the blocks from this offset on differ, and have not been reported yet
 		report := func(to int) error {
 			if from >= to {
 				return nil
 			}
-			return s.differs(ctx, w, data[from:to], offset+int64(from), zero)
+			return s.onDifference(ctx, w, data[from:to], offset+int64(from), zero)
 		}
 		for at := 0; at < len(data); at += blockSize {
-			ours := digestOf(data[at:min(at+blockSize, len(data))])
-			same, empty := ours == theirs[0], ours == digest{}
-			if theirs = theirs[1:]; same || empty != zero {
+			localSum := digestOf(data[at:min(at+blockSize, len(data))])
+			same, empty := localSum == replicaSums[0], localSum == digest{}
+			if replicaSums = replicaSums[1:]; same || empty != zero {
 				if err := report(at); err != nil {
 					return err
 				}

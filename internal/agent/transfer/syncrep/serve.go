@@ -35,9 +35,9 @@ func (s *Service) Register(p *peer.Client) {
 	p.Handle("peer/"+mapPath, s.mapSpan)
 	p.Handle("peer/"+digestsPath, s.digests)
 	p.Handle("peer/"+snapshotPath, s.snapshot)
-	p.Handle("peer/"+lackingPath, s.lacking)
+	p.Handle("peer/"+lackingPath, s.findMissingSnapshot)
 	p.Handle("peer/"+discardPath, s.discard)
-	p.Handle("peer/"+expectPath, s.expect)
+	p.Handle("peer/"+expectPath, s.prepareStoppedArrival)
 	p.HandleMember(streamPath, s.stream)
 }
 
@@ -49,29 +49,29 @@ type readRequest struct {
 	Offsets []int64    `json:"offsets"`
 }
 
-// dial connects to an open replica, before the handshake.
+// dial connects to the NBD server of an exported replica. It does not perform the handshake.
 func (s *Service) dial(ctx context.Context, q readRequest) (conn net.Conn, export string, size int64, err error) {
-	err = s.with(ctx, q.VMID, func(e *entry) error {
-		var disks []wantedDisk
-		if e.served != nil && e.served.token == q.Token {
-			disks = e.served.disks
+	err = s.withEntry(ctx, q.VMID, func(e *entry) error {
+		var disks []diskSpec
+		if e.server != nil && e.server.token == q.Token {
+			disks = e.server.disks
 		}
-		i := slices.IndexFunc(disks, func(d wantedDisk) bool { return d.Key == q.Key })
+		i := slices.IndexFunc(disks, func(d diskSpec) bool { return d.Key == q.Key })
 		if i < 0 {
 			return model.Errorf(model.ErrConflict, "node %s has closed the replica of guest %s", s.Node, q.VMID)
 		}
 		export, size = qemu.Disk{ID: q.Key}.Node(), disks[i].Size
-		conn, err = new(net.Dialer).DialContext(ctx, "unix", e.served.socket)
-		if err == nil && len(q.Offsets) == 0 { // a stream
-			e.served.streams = append(e.served.streams, conn)
+		conn, err = new(net.Dialer).DialContext(ctx, "unix", e.server.socket)
+		if err == nil && len(q.Offsets) == 0 { // the connection will carry the guest's writes
+			e.server.streams = append(e.server.streams, conn)
 		}
 		return err
 	})
 	return conn, export, size, err
 }
 
-// reading calls f with a replica and the size of its disk.
-func (s *Service) reading(ctx context.Context, q readRequest, f func(image *nbd.Conn, size int64) error) error {
+// readReplica calls f with an NBD connection to a replica, and the size of its disk.
+func (s *Service) readReplica(ctx context.Context, q readRequest, f func(image *nbd.Conn, size int64) error) error {
 	ctx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	conn, export, size, err := s.dial(ctx, q)
@@ -91,7 +91,7 @@ func (s *Service) reading(ctx context.Context, q readRequest, f func(image *nbd.
 }
 
 func (s *Service) mapSpan(ctx context.Context, _ string, q readRequest) (m blockMap, err error) {
-	err = s.reading(ctx, q, func(image *nbd.Conn, size int64) (err error) {
+	err = s.readReplica(ctx, q, func(image *nbd.Conn, size int64) (err error) {
 		m, err = mapBlocks(image, nbd.Allocation, q.Offsets[0], size, isData)
 		return err
 	})
@@ -99,7 +99,7 @@ func (s *Service) mapSpan(ctx context.Context, _ string, q readRequest) (m block
 }
 
 func (s *Service) digests(ctx context.Context, _ string, q readRequest) (all []byte, err error) {
-	err = s.reading(ctx, q, func(image *nbd.Conn, size int64) error {
+	err = s.readReplica(ctx, q, func(image *nbd.Conn, size int64) error {
 		return readRuns(image, q.Offsets, size, func(data []byte, _ int64) error {
 			for part := range slices.Chunk(data, blockSize) {
 				sum := digestOf(part)
@@ -111,7 +111,7 @@ func (s *Service) digests(ctx context.Context, _ string, q readRequest) (all []b
 	return all, err
 }
 
-// stream carries the NBD requests for one replica. When it ends, all replicas of the guest are closed.
+// stream carries the NBD requests for one replica. When it ends, this node stops exporting all replicas of the guest.
 func (s *Service) stream(w http.ResponseWriter, r *http.Request, _ string) {
 	ctx, query := r.Context(), r.URL.Query()
 	id, bad := model.ParseVMID(query.Get("vmid"))
@@ -134,8 +134,8 @@ func (s *Service) stream(w http.ResponseWriter, r *http.Request, _ string) {
 		splice(primary, image)
 	}
 	ctx = context.WithoutCancel(ctx)
-	err = cmp.Or(err, s.with(ctx, id, func(e *entry) error {
-		if e.served == nil || e.served.token != q.Token {
+	err = cmp.Or(err, s.withEntry(ctx, id, func(e *entry) error {
+		if e.server == nil || e.server.token != q.Token {
 			return nil
 		}
 		return s.closeIntact(ctx, e)

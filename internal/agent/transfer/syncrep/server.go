@@ -15,33 +15,35 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// served is the replicas of a guest while they are open.
-type served struct {
+// replicaServer is the qemu-storage-daemon that exports a guest's replicas over NBD.
+type replicaServer struct {
 	*qemu.ImageServer
 	token, socket string
-	disks         []wantedDisk
+	disks         []diskSpec
 	// streams are the connections that carry the guest's writes.
 	streams []net.Conn
 }
 
-func (s *Service) serve(ctx context.Context, e *entry, token string, disks []wantedDisk, images []qemu.Disk) error {
+func (s *Service) serve(ctx context.Context, e *entry, token string, disks []diskSpec, images []qemu.Disk) error {
 	socket := filepath.Join(s.Paths.Run, "replica-"+e.id.String()+".sock")
 	_ = os.Remove(socket) // left by a server that was killed
-	// The kernel has each acknowledged write to a raw image, but the daemon caches the metadata of a qcow2 image.
+	// If qemu-storage-daemon dies, acknowledged writes to a raw image survive in the page cache, but the cached
+	// metadata of a qcow2 image is lost.
 	cached := slices.ContainsFunc(images, func(d qemu.Disk) bool { return d.Format != storage.Raw })
 	server, err := qemu.ServeImages(ctx, images, socket)
 	if err != nil {
 		return err
 	}
-	e.served = &served{ImageServer: server, token: token, socket: socket, disks: disks}
+	e.server = &replicaServer{ImageServer: server, token: token, socket: socket, disks: disks}
 	if err := s.setIntact(e.id, !cached); err != nil {
-		return errors.Join(err, s.fence(ctx, e))
+		return errors.Join(err, s.closeReplicas(ctx, e))
 	}
 	return nil
 }
 
-// intactFile has the ID of this boot while a guest's replicas have every write that they have acknowledged on their
-// last connection, and would keep them if this agent and its storage daemon died.
+// intactFile returns the path of a file that contains the current boot ID while a guest's replicas are intact. Intact
+// replicas have every write that they acknowledged on their last connection, and would keep it if this agent and its
+// storage daemon died.
 func (s *Service) intactFile(id model.VMID) string {
 	return filepath.Join(s.Paths.SyncRun(), id.String()+".intact")
 }
@@ -63,35 +65,36 @@ func (s *Service) setIntact(id model.VMID, intact bool) error {
 	return sys.WriteFile(s.intactFile(id), []byte(boot))
 }
 
-// fence returns nil when nothing can write to a guest's replicas any more. They no longer count as intact.
-func (s *Service) fence(ctx context.Context, e *entry) error {
+// closeReplicas stops exporting a guest's replicas. If it returns nil, nothing can write to them any more. They no
+// longer count as intact; see intactFile.
+func (s *Service) closeReplicas(ctx context.Context, e *entry) error {
 	if err := s.setIntact(e.id, false); err != nil {
 		return err
 	}
 	return s.stopServer(ctx, e)
 }
 
-// closeIntact is like fence, but the replicas are intact afterwards if they can be flushed.
+// closeIntact is like closeReplicas, but flushes the replicas first. If that succeeds, they count as intact afterwards.
 func (s *Service) closeIntact(ctx context.Context, e *entry) error {
-	if e.served == nil {
+	if e.server == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
 	defer cancel()
-	for _, stream := range e.served.streams { // so that no write is acknowledged after the flush
+	for _, stream := range e.server.streams { // so that no write is acknowledged after the flush
 		stream.Close()
 	}
 	var err error
-	for _, d := range e.served.disks {
-		err = errors.Join(err, e.served.flush(ctx, d))
+	for _, d := range e.server.disks {
+		err = errors.Join(err, e.server.flush(ctx, d))
 	}
 	if err := s.setIntact(e.id, err == nil); err != nil {
-		return errors.Join(err, s.fence(ctx, e))
+		return errors.Join(err, s.closeReplicas(ctx, e))
 	}
 	return s.stopServer(ctx, e)
 }
 
-func (v *served) flush(ctx context.Context, d wantedDisk) error {
+func (v *replicaServer) flush(ctx context.Context, d diskSpec) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", v.socket)
 	if err != nil {
 		return err
@@ -106,14 +109,14 @@ func (v *served) flush(ctx context.Context, d wantedDisk) error {
 }
 
 func (s *Service) stopServer(ctx context.Context, e *entry) error {
-	if e.served == nil {
+	if e.server == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
 	defer cancel()
-	if err := e.served.Stop(ctx); err != nil {
+	if err := e.server.Stop(ctx); err != nil {
 		return err
 	}
-	e.served = nil
+	e.server = nil
 	return nil
 }

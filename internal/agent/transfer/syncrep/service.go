@@ -1,8 +1,12 @@
-// Package syncrep replicates the local disks of guests synchronously. On the guest's node it runs the steps of
-// core/replica, whose DESIGN.md has the safety argument. On the other node it serves the replicas, and promotes them.
+// Package syncrep replicates the local disks of guests synchronously. On the guest's node, the primary, it runs the
+// steps of core/replica, whose DESIGN.md has the safety argument. On the other node, it exports the replicas over NBD,
+// and promotes them to the guest's disks after a migration or failover.
 //
-// It does not manage jobs; agent/transfer/replication does. Invariant: nothing writes a guest's disk without its
-// replica unless the job's record says so. Start reading with [Service.Run] and session.go.
+// The guest's process sends a copy of each write to a relay in the agent (see [link]), which forwards it to the
+// replica. The job's record in the store says whether the replica is stale, syncing or in sync. Invariant: nothing
+// writes a guest's disk without its replica unless that record allows it.
+//
+// It does not manage jobs; agent/transfer/replication does. Start reading with [Service.Run] and session.go.
 package syncrep
 
 import (
@@ -33,9 +37,10 @@ import (
 )
 
 const (
-	// interval is how often the guests are reconciled without an event.
-	interval = time.Second
-	// closeTimeout is how long an agent that stops tries to let its guests continue without it.
+	// reconcileInterval is how often the guests are reconciled without an event.
+	reconcileInterval = time.Second
+	// closeTimeout is how long a stopping agent tries to detach its guests from their relays, so that they keep
+	// running.
 	closeTimeout = 3 * time.Second
 	// logLines is how many lines of a job's log are kept.
 	logLines = 100
@@ -56,7 +61,8 @@ type Deps struct {
 	Peers     *peer.Client
 	Quorate   func() bool
 	Online    func(node string) bool
-	// Guards reports whether a guest is frozen when this node's lease expires.
+	// Guards reports whether the guard freezes a guest when this node's lease expires, as it does for HA-managed
+	// guests.
 	Guards func(model.VMID) bool
 	// Timeout is how long a write may wait for the replica before that counts as failed.
 	Timeout time.Duration
@@ -74,7 +80,7 @@ type Service struct {
 
 	wake chan struct{}
 	wg   sync.WaitGroup
-	// closed ends when the agent stops, and with it the store cache.
+	// closed is cancelled when the agent stops, after which the store cache is no longer updated.
 	closed    context.Context //nolint:containedctx // the lifetime of the service
 	setClosed context.CancelFunc
 
@@ -85,25 +91,27 @@ type Service struct {
 // entry is this node's state for one guest.
 type entry struct {
 	id model.VMID
-	// lock is a mutex for link and served, whose acquisition can be cancelled.
-	lock   chan struct{}
-	link   *link   // as the primary
-	served *served // as the replica
-	pruned time.Time
-	// fallbackDue is when the replicas' fallback may be checked again. noFallback is set while there is none.
-	fallbackDue time.Time
-	noFallback  bool
-	// slowDeletion is when a deletion of the fallback ended that may have made the replicas stale.
-	slowDeletion time.Time
+	// lock guards link and server. It is a channel so that waiting for it can be cancelled.
+	lock           chan struct{}
+	link           *link          // set while this node is the primary
+	server         *replicaServer // set while this node exports the replicas
+	lastMaintained time.Time
+	// nextFallbackCheck is when the deletion of the fallback snapshot may be retried. noFallback is set while it is
+	// known that there is no such snapshot.
+	nextFallbackCheck time.Time
+	noFallback        bool
+	// lastSlowDeletion is when the fallback snapshot was last deleted so slowly that the replicas may have become
+	// stale.
+	lastSlowDeletion time.Time
 
-	// start is set from BeforeStart until its outcome. Meanwhile, only the start changes link.
+	// start is set from BeforeStart until the start has succeeded or failed. Meanwhile, only the start changes link.
 	start atomic.Pointer[start]
 
-	// offline is set while link is that of a stopped guest. busy is when the guest was last seen running or locked, and
-	// covered the revision of a configuration whose disks were all in sync.
-	offline atomic.Bool
-	busy    time.Time
-	covered int64
+	// offline is set while link syncs a stopped guest. lastBusy is when the guest was last seen running or locked.
+	// inSyncRevision is the revision of the last configuration whose disks were all in sync.
+	offline        atomic.Bool
+	lastBusy       time.Time
+	inSyncRevision int64
 
 	// paused is the record's Paused, as last seen.
 	paused atomic.Bool
@@ -127,15 +135,15 @@ func (s *Service) entry(id model.VMID) *entry {
 	return s.guests[id]
 }
 
-// known returns nil for a guest that has no entry.
-func (s *Service) known(id model.VMID) *entry {
+// existingEntry returns nil for a guest that has no entry.
+func (s *Service) existingEntry(id model.VMID) *entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.guests[id]
 }
 
-// with calls f while it holds a guest's entry.
-func (s *Service) with(ctx context.Context, id model.VMID, f func(*entry) error) error {
+// withEntry calls f with a guest's entry locked.
+func (s *Service) withEntry(ctx context.Context, id model.VMID, f func(*entry) error) error {
 	e := s.entry(id)
 	select {
 	case e.lock <- struct{}{}:
@@ -185,7 +193,7 @@ func (s *Service) Run(ctx context.Context) {
 			}
 		}
 	}
-	tick := time.NewTicker(interval)
+	tick := time.NewTicker(reconcileInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		for _, e := range s.entries() {
@@ -227,18 +235,18 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 		return nil
 	}
 	p, running := s.process(e.id)
-	if running || e.busy.IsZero() || s.Locks.IsHeld(e.id) {
-		e.busy = time.Now()
+	if running || e.lastBusy.IsZero() || s.Locks.IsHeld(e.id) {
+		e.lastBusy = time.Now()
 	}
 	f, err := s.Files.Own(e.id)
 	if staysStopped := e.offline.Load() && !running && err == nil; e.link != nil && e.link.guest != p && !staysStopped {
-		s.finish(e)
+		s.closeLink(e)
 	}
-	s.cleanFallback(ctx, e)
+	s.reconcileFallback(ctx, e)
 	if err != nil {
 		return s.maintainReplicas(ctx, e)
 	}
-	if running && p.incoming() && e.link == nil { // the guest's downtime must not include the promotion
+	if running && p.incoming() && e.link == nil { // promoting the replicas now would prolong the migration's downtime
 		return nil
 	}
 	if err := s.takeOverIfDue(ctx, e); err != nil {
@@ -255,47 +263,48 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 			return err
 		}
 		return s.syncStopped(ctx, e, f)
-	case !s.runs(job):
-		return s.retire(ctx, e, p)
+	case !s.isActive(job):
+		return s.stopReplicating(ctx, e, p)
 	case e.link == nil && !s.mayRelyOnRelay(e.id) && s.Locks.IsHeld(e.id):
-		return nil // the operation may need the disks as they are
+		return nil // do not attach the disks while another operation uses them
 	}
-	volumes, keys, unfit := s.Volumes(job)
-	if e.link != nil && e.link.session.serves(job, volumes, keys) {
+	volumes, keys, jobErr := s.Volumes(job)
+	if e.link != nil && e.link.session.isRunningFor(job, volumes, keys) {
 		return nil
 	}
 	if err := s.listen(ctx, e, p); err != nil {
 		return err
 	}
 	e.link.stopSession()
-	s.startSession(ctx, e.link, job, volumes, keys, unfit, false)
+	s.startSession(ctx, e.link, job, volumes, keys, jobErr, false)
 	return nil
 }
 
-// mayRelyOnRelay reports whether a running guest may wait for a relay, or its record may claim that it does.
+// mayRelyOnRelay reports whether a running guest's disks may be attached to a relay, or the job's record says that the
+// replica is in sync.
 func (s *Service) mayRelyOnRelay(id model.VMID) bool {
 	_, err := os.Stat(s.socket(id))
-	return !errors.Is(err, os.ErrNotExist) || replica.Current(s.cached(id), s.Node)
+	return !errors.Is(err, os.ErrNotExist) || replica.Current(s.cachedRecord(id), s.Node)
 }
 
-// retire ends the replication of a running guest whose job is disabled or gone.
-func (s *Service) retire(ctx context.Context, e *entry, p process) error {
+// stopReplicating ends the replication of a running guest whose job is disabled or gone.
+func (s *Service) stopReplicating(ctx context.Context, e *entry, p process) error {
 	if e.link != nil || s.mayRelyOnRelay(e.id) {
 		if err := s.release(ctx, e, p); err != nil {
 			return err
 		}
-		if err := s.locked(e.id, func() error { return s.detach(ctx, e) }); err != nil {
+		if err := s.withGuestLock(e.id, func() error { return s.detach(ctx, e) }); err != nil {
 			return err
 		}
 	}
 	uses := func(volume string) bool { // as after a migration during which the job was removed by force
 		return slices.ContainsFunc(p.disks(), func(d disk) bool { return d.volume == volume })
 	}
-	return errors.Join(s.unlist(e.id, uses), s.resume(ctx, p))
+	return errors.Join(s.removeFromManifest(e.id, uses), s.resume(ctx, p))
 }
 
-// locked calls f under a guest's lock. It returns errLocked if an operation holds that.
-func (s *Service) locked(id model.VMID, f func() error) error {
+// withGuestLock calls f under a guest's lock. It returns errLocked if an operation holds that.
+func (s *Service) withGuestLock(id model.VMID, f func() error) error {
 	if s.Locks.IsHeld(id) {
 		return errLocked
 	}
@@ -309,8 +318,9 @@ func (s *Service) locked(id model.VMID, f func() error) error {
 
 var errLocked = model.Errorf(model.ErrBusy, "another operation is using the guest")
 
-// close ends all work. A guest that the guard would freeze anyway, or whose job is strict, stays in sync, and its
-// writes wait for the next agent. Any other continues on one copy.
+// close ends all work when the agent stops. A guest that is HA-protected, and so would be frozen by the guard, or whose
+// job is strict, stays in sync, and its writes wait until the agent is back. Any other guest continues without its
+// replica.
 func (s *Service) close(ctx context.Context) {
 	s.setClosed()
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
@@ -324,14 +334,14 @@ func (s *Service) close(ctx context.Context) {
 			if job, _ := s.job(e.id); running && !job.Strict && !s.Guards(e.id) {
 				err := s.release(ctx, e, e.link.guest)
 				if err == nil {
-					err = s.locked(e.id, func() error { return s.detach(ctx, e) })
+					err = s.withGuestLock(e.id, func() error { return s.detach(ctx, e) })
 				}
 				if err != nil {
 					s.Log.Warn("the guest's writes wait until the agent runs again", "vmid", e.id, "err", err)
 				}
 			}
-			s.finish(e)
-			_ = s.closeIntact(ctx, e) // the server is killed with this process
+			s.closeLink(e)
+			_ = s.closeIntact(ctx, e) // even after an error, the storage daemon is killed when the agent exits
 		})
 	}
 	wg.Wait()

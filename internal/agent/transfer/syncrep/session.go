@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	// poll is how often a session checks whether it may proceed.
-	poll = 50 * time.Millisecond
-	// The wait after a failed attempt doubles from firstRetry to lastRetry.
-	firstRetry, lastRetry = 250 * time.Millisecond, 30 * time.Second
+	// pollInterval is how often a session checks whether it may proceed.
+	pollInterval = 50 * time.Millisecond
+	// The wait after a failed attempt doubles from minBackoff to maxBackoff.
+	minBackoff, maxBackoff = 250 * time.Millisecond, 30 * time.Second
 	// maxRejoins is how many connections may be lost in a row before the guest continues without its replica.
 	maxRejoins = 3
 	// renewInterval is how often the bitmaps are reset, which bounds what a resync has to compare.
@@ -37,56 +37,58 @@ type session struct {
 	id            model.VMID
 	job           pveconf.Replication
 	volumes, keys []string
-	unfit         error // why the job cannot run
+	jobErr        error // why the job cannot run
 
 	cancel context.CancelFunc
 	ended  chan struct{}
-	// retry ends the wait for the next attempt, and verify has a verification for Watch.
+	// retry ends the backoff before the next attempt. verify passes a verification request to the Watch step.
 	retry  chan struct{}
 	verify chan verification
 	// open is the connection to the replica, or nil. done and total are the progress of a resync in bytes.
 	open        atomic.Pointer[connection]
 	done, total atomic.Int64
-	// mayRun receives nil when a guest that is starting has identical copies or a stale replica, and otherwise why not.
-	mayRun chan error
+	// startResult receives nil when a starting guest may run, because its replica is identical or recorded as stale.
+	// Otherwise, it receives the reason why the guest must not run.
+	startResult chan error
 
-	// The rest belongs to run.
-	// starting is set until mayRun has its value, and rejoined while the connection is that of a Rejoin.
+	// Only run uses the remaining fields. starting is set until startResult has been sent. rejoined is set if the
+	// connection was opened by the Rejoin step.
 	starting, rejoined bool
 	// response and streams are what Connect or Rejoin has opened, until the next step uses them.
-	response opened
-	streams  map[string]io.ReadWriteCloser
-	cause    error // of the last failure
-	failures int
-	began    time.Time
-	sent     int64
-	// distrusted is set while the replica is known to differ in blocks that no bitmap marks.
-	distrusted bool
+	response  openResponse
+	streams   map[string]io.ReadWriteCloser
+	cause     error // the last failure
+	failures  int
+	began     time.Time
+	bytesSent int64
+	// bitmapsInvalid is set while the replica is known to differ in blocks that no bitmap marks.
+	bitmapsInvalid bool
 }
 
 // connection is the primary's end of one connection to the replica.
 type connection struct {
 	*nbd.Mirror
-	opened
+	openResponse
 }
 
 // startSession runs a session on l. starting says that the guest has not run yet, and that its start holds its lock.
 func (s *Service) startSession(
-	ctx context.Context, l *link, job pveconf.Replication, volumes, keys []string, unfit error, starting bool,
+	ctx context.Context, l *link, job pveconf.Replication, volumes, keys []string, jobErr error, starting bool,
 ) {
 	ctx, cancel := context.WithCancel(qmp.WithCommandTimeout(context.WithoutCancel(ctx), qemuTimeout))
 	l.released, l.session = false, &session{
-		Service: s, link: l, id: job.Guest, job: job, volumes: volumes, keys: keys, unfit: unfit, cancel: cancel,
+		Service: s, link: l, id: job.Guest, job: job, volumes: volumes, keys: keys, jobErr: jobErr, cancel: cancel,
 		ended: make(chan struct{}), retry: make(chan struct{}, 1), verify: make(chan verification),
-		starting: starting, mayRun: make(chan error, 1),
+		starting: starting, startResult: make(chan error, 1),
 	}
-	r := s.cached(job.Guest)
-	attached := unfit == nil && l.has(volumes) && listsExactly(r, job, volumes, keys)
+	r := s.cachedRecord(job.Guest)
+	attached := jobErr == nil && l.has(volumes) && listsExactly(r, job, volumes, keys)
 	go l.session.run(ctx, replica.First(r, s.Node, attached))
 }
 
-// serves reports whether the session, which may be nil, runs and is for these disks.
-func (s *session) serves(job pveconf.Replication, volumes, keys []string) bool {
+// isRunningFor reports whether the session, which may be nil, is for this job and these disks, and has not ended before
+// its guest.
+func (s *session) isRunningFor(job pveconf.Replication, volumes, keys []string) bool {
 	if s == nil {
 		return false
 	}
@@ -106,7 +108,7 @@ func listsExactly(r replica.Record, job pveconf.Replication, volumes, keys []str
 
 func (s *session) run(ctx context.Context, step replica.Step) {
 	defer close(s.ended)
-	defer s.letRun(errors.New("the guest has stopped, or belongs to another node"))
+	defer s.unblockStart(errors.New("the guest has stopped, or belongs to another node"))
 	defer s.disconnect()
 	for step != replica.End {
 		result, err := replica.Done, s.do(ctx, step)
@@ -121,16 +123,16 @@ func (s *session) run(ctx context.Context, step replica.Step) {
 			result = s.fail(ctx, step, err)
 		}
 		if step == replica.MarkStale || step == replica.MarkInSync && result == replica.Done {
-			s.letRun(err)
+			s.unblockStart(err)
 		}
 		step = replica.Next(step, result)
 	}
 }
 
-func (s *session) letRun(err error) {
+func (s *session) unblockStart(err error) {
 	if s.starting {
 		s.starting = false
-		s.mayRun <- err
+		s.startResult <- err
 	}
 }
 
@@ -140,8 +142,8 @@ func (s *session) fail(ctx context.Context, step replica.Step, err error) replic
 	switch {
 	case step == replica.MarkStale:
 		s.Log.Debug("cannot record that the replica is stale", "vmid", s.id, "err", err)
-		wait.Sleep(ctx, firstRetry)
-	case step == replica.Rejoin && errors.Is(err, errChanged): // as on the source of a migration
+		wait.Sleep(ctx, minBackoff)
+	case step == replica.Rejoin && errors.Is(err, errJobChanged): // expected on the source of a migration, so not logged
 	case step == replica.Rejoin || errors.Is(err, errSlowRecheck):
 		s.logf(s.id, "the replica cannot stay in sync: %v", err)
 	default:
@@ -155,10 +157,10 @@ func (s *session) fail(ctx context.Context, step replica.Step, err error) replic
 
 // exit returns the result for a guest that has exited.
 func (s *session) exit() replica.Result {
-	if s.link.guest.stopped() != nil { // it ends only in Watch
+	if s.link.guest.stopped() != nil { // the sync of a stopped guest ends only in the Watch step, when it is in sync
 		return replica.Stopped
 	}
-	if c := s.open.Load(); c == nil || !c.Finish() || s.distrusted {
+	if c := s.open.Load(); c == nil || !c.Finish() || s.bitmapsInvalid {
 		return replica.Crashed
 	}
 	if s.link.watchers.Wait(); s.link.diverged.Load() {
@@ -188,7 +190,7 @@ func (s *session) do(ctx context.Context, step replica.Step) error {
 	}
 	if step == replica.Copy || step == replica.Recheck {
 		s.open.Store(&connection{s.link.relay.Forward(s.streams, s.Timeout), s.response})
-		s.streams, s.link.unwritten, s.rejoined = nil, false, step == replica.Recheck
+		s.streams, s.link.noWritesAcked, s.rejoined = nil, false, step == replica.Recheck
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -214,9 +216,9 @@ func (s *session) do(ctx context.Context, step replica.Step) error {
 func (s *session) step(ctx context.Context, step replica.Step, c *connection) error {
 	switch step {
 	case replica.MarkStale:
-		return s.fallBehind(ctx)
+		return s.recordStale(ctx)
 	case replica.Release:
-		s.link.unwritten = false
+		s.link.noWritesAcked = false
 		s.link.relay.Release()
 		return nil
 	case replica.Rejoin:
@@ -232,10 +234,10 @@ func (s *session) step(ctx context.Context, step replica.Step, c *connection) er
 	case replica.Copy:
 		return s.resync(ctx, c)
 	case replica.MarkInSync:
-		return s.caughtUp(ctx)
+		return s.markInSync(ctx)
 	default:
 		if stopped := s.link.guest.stopped(); stopped != nil {
-			close(stopped.span)
+			close(stopped.manualLifetime)
 			return nil
 		}
 		return s.watch(ctx, c)
@@ -246,20 +248,20 @@ func (s *session) step(ctx context.Context, step replica.Step, c *connection) er
 func (s *session) advance(ctx context.Context, from string, next func(replica.Record) replica.Record) error {
 	return s.commit(ctx, s.id, s.job, func(r replica.Record) (replica.Record, error) {
 		if r.Synchronous.Status != from || r.Source != s.Node || r.Target != s.job.Target {
-			return r, errChanged
+			return r, errJobChanged
 		}
 		return next(r), nil
 	})
 }
 
-var errChanged = errors.New("the job was changed")
+var errJobChanged = errors.New("the job was changed")
 
-// fallBehind commits that the replica is stale. In strict mode, after a failure or a restart of the agent, it pauses
+// recordStale commits that the replica is stale. In strict mode, after a failure or a restart of the agent, it pauses
 // the guest before its writes are released.
-func (s *session) fallBehind(ctx context.Context) error {
+func (s *session) recordStale(ctx context.Context) error {
 	job, _ := s.Service.job(s.id)
-	r := s.cached(s.id)
-	pausing := (s.cause != nil || replica.Current(r, s.Node)) && s.mustWait(job, r) && s.link.guest.executes(ctx)
+	r := s.cachedRecord(s.id)
+	pausing := (s.cause != nil || replica.Current(r, s.Node)) && s.requiresInSync(job, r) && s.link.guest.isUnpaused(ctx)
 	var known string
 	err := s.markStale(ctx, s.id, func(old replica.Record, next *replica.Record) {
 		if known = old.Error; s.cause != nil {
@@ -277,11 +279,12 @@ func (s *session) fallBehind(ctx context.Context) error {
 	return err
 }
 
-func (s *session) caughtUp(ctx context.Context) error {
-	if err := s.refuseWriters(s.id, s.volumes); err != nil { // one may have been starting when the job was added
+func (s *session) markInSync(ctx context.Context) error {
+	// another guest may have been starting when the job was added
+	if err := s.checkNoOtherWriters(s.id, s.volumes); err != nil {
 		return err
 	}
-	if err := s.saveAttachment(s.id, attachment{Disks: s.link.wanted()}); err != nil {
+	if err := s.saveAttachment(s.id, attachment{Disks: s.link.diskSpecs()}); err != nil {
 		return err
 	}
 	took, from := time.Since(s.began), model.SyncSyncing
@@ -289,12 +292,12 @@ func (s *session) caughtUp(ctx context.Context) error {
 		from = model.SyncInSync
 	}
 	err := s.advance(ctx, from, func(r replica.Record) replica.Record {
-		r.Bytes, r.Seconds = s.sent, took.Seconds()
+		r.Bytes, r.Seconds = s.bytesSent, took.Seconds()
 		return replica.InSync(r, s.volumes, s.keys, time.Now().Unix())
 	})
 	if err == nil {
-		s.cause, s.failures, s.distrusted = nil, 0, false
-		s.logf(s.id, "in sync with node %s: sent %s in %.1f s", s.job.Target, units.FormatBytes(s.sent), took.Seconds())
+		s.cause, s.failures, s.bitmapsInvalid = nil, 0, false
+		s.logf(s.id, "in sync with node %s: sent %s in %.1f s", s.job.Target, units.FormatBytes(s.bytesSent), took.Seconds())
 	}
 	return err
 }
@@ -302,16 +305,16 @@ func (s *session) caughtUp(ctx context.Context) error {
 // watch waits for a failure. Meanwhile it does the work that needs a replica in sync: it resumes the guest, renews the
 // bitmaps and runs verifications.
 func (s *session) watch(ctx context.Context, c *connection) error {
-	tick := time.NewTicker(interval)
+	tick := time.NewTicker(reconcileInterval)
 	defer tick.Stop()
 	for renewed := time.Now(); ; {
-		if !replica.Current(s.cached(s.id), s.Node) {
-			return errChanged
+		if !replica.Current(s.cachedRecord(s.id), s.Node) {
+			return errJobChanged
 		}
-		_ = s.resume(ctx, s.link.guest) // it is retried
+		_ = s.resume(ctx, s.link.guest) // the next tick retries a failed resume
 		if time.Since(renewed) > renewInterval {
 			// After a failure, the old bitmaps remain valid.
-			_, renewed = s.undisturbed(ctx, func(ctx context.Context) error {
+			_, renewed = s.betweenOperations(ctx, func(ctx context.Context) error {
 				return s.renewBitmaps(ctx, c)
 			}), time.Now()
 		}

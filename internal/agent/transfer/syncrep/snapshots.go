@@ -13,7 +13,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// Each node takes its own snapshots of identical content. A name can be used again, so the marker has each one's time.
+// snapshotRequest asks the replica's node to snapshot the replicas. Each node takes its own snapshot of identical
+// content. A name can be reused, so the manifest also records each snapshot's time.
 
 type snapshotRequest struct {
 	VMID model.VMID `json:"vmid"`
@@ -30,8 +31,8 @@ func snapshotTimes(conf *pveconf.Guest) (map[string]int64, error) {
 	return times, err
 }
 
-// obsolete returns the snapshots of the replicas that the guest no longer has.
-func obsolete(m marker, conf *pveconf.Guest) (names []string) {
+// obsoleteSnapshots returns the snapshots of the replicas that the guest no longer has.
+func obsoleteSnapshots(m manifest, conf *pveconf.Guest) (names []string) {
 	times, err := snapshotTimes(conf)
 	for name, at := range m.Snapshots {
 		if now, has := times[name]; err == nil && (!has || now != at) {
@@ -41,11 +42,11 @@ func obsolete(m marker, conf *pveconf.Guest) (names []string) {
 	return names
 }
 
-// prune deletes the obsolete snapshots, and removes them from m.
-func (s *Service) prune(ctx context.Context, e *entry, m marker, conf *pveconf.Guest) error {
+// pruneSnapshots deletes the obsolete snapshots, and removes them from m.
+func (s *Service) pruneSnapshots(ctx context.Context, e *entry, m manifest, conf *pveconf.Guest) error {
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
-	for _, name := range obsolete(m, conf) {
+	for _, name := range obsoleteSnapshots(m, conf) {
 		for volume := range m.Volumes {
 			if err := s.changeSnapshot(ctx, e, volume, name, false); err != nil &&
 				!errors.Is(err, storage.ErrNotFound) {
@@ -54,7 +55,7 @@ func (s *Service) prune(ctx context.Context, e *entry, m marker, conf *pveconf.G
 			storage.Advanced(ctx)
 		}
 		delete(m.Snapshots, name)
-		if err := s.save(e.id, m); err != nil {
+		if err := s.saveManifest(e.id, m); err != nil {
 			return err
 		}
 	}
@@ -78,11 +79,11 @@ func (s *Service) changeSnapshot(ctx context.Context, e *entry, volume, name str
 	}
 	remove := func() error { return snaps.DeleteSnapshot(ctx, volume, name) }
 	take := func() error { return snaps.Snapshot(ctx, volume, name) }
-	if by, err := snaps.SnapshotMaker(ctx, volume); err == nil && by == storage.ByQEMU && e.served != nil {
-		if i := slices.IndexFunc(e.served.disks, func(d wantedDisk) bool { return d.Volume == volume }); i >= 0 {
-			args := map[string]string{"device": qemu.Disk{ID: e.served.disks[i].Key}.Node(), "name": name}
-			remove = func() error { return e.served.Execute(ctx, "blockdev-snapshot-delete-internal-sync", args, nil) }
-			take = func() error { return e.served.Execute(ctx, "blockdev-snapshot-internal-sync", args, nil) }
+	if by, err := snaps.SnapshotMaker(ctx, volume); err == nil && by == storage.ByQEMU && e.server != nil {
+		if i := slices.IndexFunc(e.server.disks, func(d diskSpec) bool { return d.Volume == volume }); i >= 0 {
+			args := map[string]string{"device": qemu.Disk{ID: e.server.disks[i].Key}.Node(), "name": name}
+			remove = func() error { return e.server.Execute(ctx, "blockdev-snapshot-delete-internal-sync", args, nil) }
+			take = func() error { return e.server.Execute(ctx, "blockdev-snapshot-internal-sync", args, nil) }
 		}
 	}
 	have, err := snaps.Snapshots(ctx, volume)
@@ -97,8 +98,8 @@ func (s *Service) changeSnapshot(ctx context.Context, e *entry, volume, name str
 
 // snapshot serves the request of [Service.Snapshot].
 func (s *Service) snapshot(ctx context.Context, peer string, q snapshotRequest) (struct{}, error) {
-	return struct{}{}, s.with(ctx, q.VMID, func(e *entry) error {
-		r, conf, m, err := s.replicaOf(ctx, q.VMID, peer)
+	return struct{}{}, s.withEntry(ctx, q.VMID, func(e *entry) error {
+		r, conf, m, err := s.checkReplicaRole(ctx, q.VMID, peer)
 		if err != nil {
 			return err
 		}
@@ -107,13 +108,13 @@ func (s *Service) snapshot(ctx context.Context, peer string, q snapshotRequest) 
 		if err != nil || !known || !replica.Current(r.Record, peer) {
 			return errors.Join(err, model.Errorf(model.ErrConflict, "it is not in sync"))
 		}
-		if err := s.dropFallback(ctx, e, m); err != nil {
+		if err := s.deleteFallback(ctx, e, m); err != nil {
 			return err
 		}
-		// The primary resumes the guest when it stops waiting. Until this has succeeded in time, the snapshot is
-		// obsolete.
+		// The primary resumes the guest when its request times out, after which the snapshot could have later writes.
+		// The time 0 marks the snapshot as obsolete until it is known to have been taken before that.
 		m.Snapshots[q.Name] = 0
-		err = s.save(q.VMID, m)
+		err = s.saveManifest(q.VMID, m)
 		for _, volume := range r.Volumes {
 			if err == nil {
 				err = s.changeSnapshot(ctx, e, volume, q.Name, true)
@@ -123,14 +124,14 @@ func (s *Service) snapshot(ctx context.Context, peer string, q snapshotRequest) 
 			return err
 		}
 		m.Snapshots[q.Name] = at
-		return s.save(q.VMID, m)
+		return s.saveManifest(q.VMID, m)
 	})
 }
 
 // MissingSnapshots lists the snapshots of a guest's replicated disks that this node has not taken of the replicas.
 func (s *Service) MissingSnapshots(id model.VMID, conf *pveconf.Guest) (names []string) {
-	m, _ := s.marker(id)       // a failover reports the error
-	all, _ := conf.Snapshots() // unreadable ones cannot be rolled back to anywhere
+	m, _ := s.readManifest(id) // a failover reports the error
+	all, _ := conf.Snapshots() // snapshots that cannot be parsed are unusable on every node
 	for _, snap := range all {
 		replicated := slices.ContainsFunc(snap.Config.OwnDisks(), func(d pveconf.Prop) bool {
 			return m.Volumes[d.Value] != ""
@@ -142,10 +143,10 @@ func (s *Service) MissingSnapshots(id model.VMID, conf *pveconf.Guest) (names []
 	return names
 }
 
-// lacking returns a snapshot of the guest that its replicas do not have, or "".
-func (s *Service) lacking(ctx context.Context, peer string, id model.VMID) (name string, err error) {
-	err = s.with(ctx, id, func(*entry) error {
-		_, conf, m, err := s.replicaOf(ctx, id, peer)
+// findMissingSnapshot returns a snapshot of the guest that its replicas do not have, or "".
+func (s *Service) findMissingSnapshot(ctx context.Context, peer string, id model.VMID) (name string, err error) {
+	err = s.withEntry(ctx, id, func(*entry) error {
+		_, conf, m, err := s.checkReplicaRole(ctx, id, peer)
 		if err != nil {
 			return err
 		}

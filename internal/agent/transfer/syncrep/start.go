@@ -15,39 +15,40 @@ import (
 
 // start is the start of a guest that has or had a synchronous job.
 type start struct {
-	job    pveconf.Replication
-	before replica.Record
-	// rejoins says that the record was left in sync, so the process must not write before prepareProcess has succeeded.
+	job      pveconf.Replication
+	previous replica.Record
+	// rejoins is set if the record was left in sync, so the process must not write before prepareProcess has succeeded,
+	// which sets prepared.
 	rejoins, prepared bool
-	// tracks says that the copies are identical, and that the process waits for its bitmaps.
-	tracks bool
+	// needsBitmaps is set if the disks are identical to their replicas, and the process starts paused so that its base
+	// bitmaps can be created.
+	needsBitmaps bool
 	// done is the lifetime of a container until it has a process.
-	done span
+	done manualLifetime
 }
 
-// BeforeStart is called directly before a guest's process is created. paused says that the guest will not run by
-// itself, and resume that replication must resume it. The caller holds the guest's lock, and calls after with the
-// outcome.
+// BeforeStart is called directly before a guest's process is created. paused is set if the guest starts paused, and
+// resume if replication must then resume it. The caller holds the guest's lock, and calls after with the outcome.
 func (s *Service) BeforeStart(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
 ) (after func(started bool, logf guest.Logf) error, err error) {
-	if err := errors.Join(s.refuseOthers(id, conf), s.forgetAttachment(id)); err != nil {
+	if err := errors.Join(s.checkForeignDisks(id, conf), s.forgetAttachment(id)); err != nil {
 		return nil, err
 	}
-	old, err := s.read(ctx, id)
+	old, err := s.readRecord(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	if old.revision == 0 && !resume && !s.involved(id) {
-		return func(bool, guest.Logf) error { return nil }, s.refuseReplicas(id, conf)
+	if old.revision == 0 && !resume && !s.hasOrHadJob(id) {
+		return func(bool, guest.Logf) error { return nil }, s.checkNoUnpromotedReplicas(id, conf)
 	}
-	st := &start{done: make(span)}
-	err = s.with(ctx, id, func(e *entry) error {
-		s.finish(e)
+	st := &start{done: make(manualLifetime)}
+	err = s.withEntry(ctx, id, func(e *entry) error {
+		s.closeLink(e)
 		if err := s.takeOver(ctx, e); err != nil {
 			return err
 		}
-		if err := s.refuseReplicas(id, conf); err != nil {
+		if err := s.checkNoUnpromotedReplicas(id, conf); err != nil {
 			return err
 		}
 		if err := s.recordStart(ctx, id, st, paused, resume); err != nil {
@@ -66,39 +67,41 @@ func (s *Service) BeforeStart(
 			defer close(st.done)
 			return s.afterStart(ctx, st, p, resume, logf)
 		}
-		if close(st.done); !started && paused && conf.Kind() == model.VM && replica.Current(st.before, s.Node) {
-			// It has not run, unlike a container's init.
-			return s.commit(ctx, id, st.job, func(replica.Record) (replica.Record, error) { return st.before, nil })
+		if close(st.done); !started && paused && conf.Kind() == model.VM && replica.Current(st.previous, s.Node) {
+			// A VM that failed to start paused has written nothing, so restore the record. A container's init may have
+			// run.
+			return s.commit(ctx, id, st.job, func(replica.Record) (replica.Record, error) { return st.previous, nil })
 		}
 		return nil
 	}, err
 }
 
-// recordStart commits that the copies may come to differ, or that the replica is stale if the process cannot rejoin it.
+// recordStart commits that the disks may no longer be identical to their replicas, or that the replica is stale if the
+// new process cannot rejoin it.
 func (s *Service) recordStart(ctx context.Context, id model.VMID, st *start, paused, resume bool) error {
 	st.job, _ = s.job(id)
 	var volumes, keys []string
-	able := paused && s.runs(st.job)
-	if able {
-		var unfit error
-		volumes, keys, unfit = s.Volumes(st.job)
-		able = unfit == nil
+	canRejoin := paused && s.isActive(st.job)
+	if canRejoin {
+		var jobErr error
+		volumes, keys, jobErr = s.Volumes(st.job)
+		canRejoin = jobErr == nil
 	}
 	return s.markStale(ctx, id, func(old replica.Record, next *replica.Record) {
-		st.before, st.rejoins = old, able && replica.Current(old, s.Node) && listsExactly(old, st.job, volumes, keys)
-		st.tracks = paused && replica.Current(old, s.Node) && old.Target == st.job.Target && old.Synchronous.Clean
+		st.previous, st.rejoins = old, canRejoin && replica.Current(old, s.Node) && listsExactly(old, st.job, volumes, keys)
+		st.needsBitmaps = paused && replica.Current(old, s.Node) && old.Target == st.job.Target && old.Synchronous.Clean
 		if st.rejoins {
 			*next = replica.Started(old)
 		}
 		next.Synchronous.Paused = resume
-		next.Failures, next.Error = 0, "" // they belong to the previous process
+		next.Failures, next.Error = 0, "" // those failures belong to the previous process
 	})
 }
 
 // BeforeMount attaches the volumes of a container that is starting.
 func (s *Service) BeforeMount(ctx context.Context, d lxc.Daemon) error {
 	id := d.Spec().VMID
-	e := s.known(id)
+	e := s.existingEntry(id)
 	if e == nil {
 		return nil
 	}
@@ -110,14 +113,14 @@ func (s *Service) BeforeMount(ctx context.Context, d lxc.Daemon) error {
 
 // prepareProcess returns nil when a new process may write: its disks are attached, or the replica is marked as stale.
 func (s *Service) prepareProcess(ctx context.Context, st *start, p process) error {
-	ctx, r := qmp.WithCommandTimeout(ctx, qemuTimeout), st.before
-	if st.tracks && p.ct == nil {
-		s.beginBitmaps(ctx, p, r.Synchronous.Replicas)
+	ctx, r := qmp.WithCommandTimeout(ctx, qemuTimeout), st.previous
+	if st.needsBitmaps && p.ct == nil {
+		s.createBaseBitmaps(ctx, p, r.Synchronous.Replicas)
 	}
 	if st.prepared = !st.rejoins; st.prepared {
 		return nil
 	}
-	err := s.with(ctx, p.id, func(e *entry) error {
+	err := s.withEntry(ctx, p.id, func(e *entry) error {
 		var why error
 		switch {
 		case p.ct != nil:
@@ -132,7 +135,7 @@ func (s *Service) prepareProcess(ctx context.Context, st *start, p process) erro
 			return s.runWithoutReplica(ctx, e)
 		}
 		s.startSession(ctx, e.link, st.job, r.Volumes, r.Keys, nil, true)
-		return <-e.link.session.mayRun // each step until then has a timeout
+		return <-e.link.session.startResult // each step until then has a timeout
 	})
 	st.prepared = err == nil
 	return err
@@ -148,13 +151,13 @@ func (s *Service) runWithoutReplica(ctx context.Context, e *entry) error {
 
 func (s *Service) afterStart(ctx context.Context, st *start, p process, resume bool, logf guest.Logf) error {
 	if st.prepared { // the container that was starting has a process now, whose session rejoins the replica
-		if err := s.with(ctx, p.id, func(e *entry) error {
+		if err := s.withEntry(ctx, p.id, func(e *entry) error {
 			if e.link == nil {
 				return nil
 			}
 			return s.listen(ctx, e, p)
 		}); err != nil {
-			logf("WARN: %v", err) // Run repeats it
+			logf("WARN: %v", err) // Run retries
 		}
 	} else if err := s.prepareProcess(ctx, st, p); err != nil {
 		if running := s.Processes.Get(p.id); running != nil {
@@ -163,7 +166,7 @@ func (s *Service) afterStart(ctx context.Context, st *start, p process, resume b
 		return fmt.Errorf("%w, because its replica would have missed writes unnoticed: %w",
 			guest.ErrStoppedAtStart, err)
 	}
-	if r := s.cached(p.id); resume && s.mustWait(st.job, r) && !replica.Current(r, s.Node) {
+	if r := s.cachedRecord(p.id); resume && s.requiresInSync(st.job, r) && !replica.Current(r, s.Node) {
 		logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict",
 			st.job.Target, st.job.ID)
 	} else if resume {

@@ -26,8 +26,8 @@ const IdleDelay = 3 * time.Second
 // stoppedGuest takes the place of the process while the replica of a stopped guest is synced. Nothing writes its disks,
 // because each operation that locks the guest ends the sync first. It counts as stopped cleanly once it is in sync.
 type stoppedGuest struct {
-	span
-	// server reads the disks while the session has a connection.
+	manualLifetime
+	// server is the qemu-storage-daemon that reads the disks while the session is connected.
 	server *qemu.ImageServer
 }
 
@@ -40,35 +40,35 @@ func (p process) stopped() *stoppedGuest {
 // syncStopped keeps a session for a stopped guest whose replica is not in sync.
 func (s *Service) syncStopped(ctx context.Context, e *entry, f state.Guest) error {
 	job, _ := s.job(e.id)
-	if e.link == nil && replica.Current(s.cached(e.id), s.Node) && e.covered == f.Revision {
+	if e.link == nil && replica.Current(s.cachedRecord(e.id), s.Node) && e.inSyncRevision == f.Revision {
 		return nil
 	}
-	if !s.runs(job) || checkIdle(f) != nil {
-		s.finish(e)
+	if !s.isActive(job) || checkIdle(f) != nil {
+		s.closeLink(e)
 		return nil
 	}
-	volumes, keys, unfit := s.Volumes(job)
-	if e.link != nil && e.link.guest.Running() && e.link.session.serves(job, volumes, keys) {
+	volumes, keys, jobErr := s.Volumes(job)
+	if e.link != nil && e.link.guest.Running() && e.link.session.isRunningFor(job, volumes, keys) {
 		return nil
 	}
-	if s.finish(e); s.covers(job, s.cached(e.id)) {
-		e.covered = f.Revision
+	if s.closeLink(e); s.covers(job, s.cachedRecord(e.id)) {
+		e.inSyncRevision = f.Revision
 		return nil
 	}
 	_, migrating := s.Cache.Snapshot().Get(model.IntentPrefix + e.id.String())
-	if unfit != nil || migrating || time.Since(e.busy) < s.IdleDelay {
+	if jobErr != nil || migrating || time.Since(e.lastBusy) < s.IdleDelay {
 		return nil
 	}
-	if err := s.refuseReplicas(e.id, f.Config); err != nil {
+	if err := s.checkNoUnpromotedReplicas(e.id, f.Config); err != nil {
 		return err
 	}
-	return s.locked(e.id, func() error {
+	return s.withGuestLock(e.id, func() error {
 		if s.Processes.CheckAbsent(e.id) != nil {
 			return errLocked
 		}
 		e.offline.Store(true)
 		e.link = &link{
-			guest: process{lifetime: &stoppedGuest{span: make(span)}, id: e.id}, relay: nbd.NewRelay(),
+			guest: process{lifetime: &stoppedGuest{manualLifetime: make(manualLifetime)}, id: e.id}, relay: nbd.NewRelay(),
 			unwatch: func() {},
 		}
 		s.startSession(ctx, e.link, job, volumes, keys, nil, false)
@@ -88,9 +88,9 @@ func checkIdle(f state.Guest) error {
 func (s *Service) checkOfflineSync(job pveconf.Replication) error {
 	f, err := s.Files.Own(job.Guest)
 	if err == nil && !s.Locks.IsHeld(job.Guest) {
-		_, _, unfit := s.Volumes(job)
-		if err = cmp.Or(checkIdle(f), unfit); err == nil && s.cached(f.ID).Target != s.Node {
-			err = s.refuseReplicas(f.ID, f.Config)
+		_, _, jobErr := s.Volumes(job)
+		if err = cmp.Or(checkIdle(f), jobErr); err == nil && s.cachedRecord(f.ID).Target != s.Node {
+			err = s.checkNoUnpromotedReplicas(f.ID, f.Config)
 		}
 	}
 	return err
@@ -98,14 +98,14 @@ func (s *Service) checkOfflineSync(job pveconf.Replication) error {
 
 // endOfflineSync ends the sync of a stopped guest, if one runs, for an operation that has locked the guest.
 func (s *Service) endOfflineSync(id model.VMID) error {
-	if e := s.known(id); e == nil || !e.offline.Load() {
+	if e := s.existingEntry(id); e == nil || !e.offline.Load() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), qemuTimeout)
 	defer cancel()
-	return s.with(ctx, id, func(e *entry) error {
+	return s.withEntry(ctx, id, func(e *entry) error {
 		if e.offline.Load() {
-			s.finish(e)
+			s.closeLink(e)
 		}
 		return nil
 	})
@@ -123,7 +123,8 @@ func (s *session) openDisks(ctx context.Context, stopped *stoppedGuest) error {
 		if err == nil {
 			image.Path, image.Format, err = drv.File(ctx, volume)
 		}
-		// a process that has crashed may have left writes in the cache, but the copies must stay identical
+		// Flush the writes that a crashed process may have left in the page cache. If a power loss dropped them after
+		// the sync, the disk would differ from its replica.
 		if err == nil {
 			err = flushDisk(ctx, image.Path)
 		}

@@ -16,13 +16,13 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 )
 
-// promoted is the model.Failover.Snapshot of a guest that has continued from its synchronous replica.
-const promoted = "sync"
+// promotedSnapshot is the value of model.Failover.Snapshot for a guest that has failed over to its synchronous replica.
+const promotedSnapshot = "sync"
 
 // CheckReplicas returns an error if this node lacks the replica of one of the volumes.
 func (s *Service) CheckReplicas(ctx context.Context, volumes []string) error {
 	for _, v := range volumes {
-		if err := s.exists(ctx, v); err != nil {
+		if err := s.checkVolumeExists(ctx, v); err != nil {
 			return fmt.Errorf("the replica of %s: %w", v, err)
 		}
 	}
@@ -31,31 +31,32 @@ func (s *Service) CheckReplicas(ctx context.Context, volumes []string) error {
 
 // Promote turns the replicas of a guest that this node now owns into its disks. It is idempotent.
 func (s *Service) Promote(ctx context.Context, id model.VMID) error {
-	return s.with(ctx, id, func(e *entry) error { return s.takeOver(ctx, e) })
+	return s.withEntry(ctx, id, func(e *entry) error { return s.takeOver(ctx, e) })
 }
 
-// takeOverIfDue is takeOver unless the store cache shows no reason for it.
+// takeOverIfDue calls takeOver if the store cache suggests that there are replicas to promote.
 func (s *Service) takeOverIfDue(ctx context.Context, e *entry) error {
-	if r := s.cached(e.id); r.Target != s.Node && !s.hasMigratedHere(e.id, r) {
+	if r := s.cachedRecord(e.id); r.Target != s.Node && !s.hasMigratedHere(e.id, r) {
 		return nil
 	}
 	return s.takeOver(ctx, e)
 }
 
-// hasMigratedHere reports whether a migration has made this node the primary, which still lists its disks as replicas.
+// hasMigratedHere reports whether a migration has made this node the primary, while its manifest still lists the
+// guest's disks as replicas.
 func (s *Service) hasMigratedHere(id model.VMID, r replica.Record) bool {
 	if !replica.Current(r, s.Node) || !r.Synchronous.Former {
 		return false
 	}
-	m, _ := s.marker(id) // a start reports the error
+	m, _ := s.readManifest(id) // a start reports the error
 	differs := func(volume string) bool { return m.Volumes[volume] != r.Synchronous.Replicas[volume] }
 	return len(m.Volumes) > 0 && !slices.ContainsFunc(r.Volumes, differs)
 }
 
-// takeOver promotes the replicas, if the guest has come to their node by a migration or a failover. It also swaps the
-// roles, unless the migration has.
+// takeOver promotes this node's replicas, if the guest has come here by a migration or a failover. It also swaps the
+// roles of primary and replica, unless the migration has done so.
 func (s *Service) takeOver(ctx context.Context, e *entry) error {
-	r, err := s.read(ctx, e.id)
+	r, err := s.readRecord(ctx, e.id)
 	if err != nil || r.Target != s.Node && !s.hasMigratedHere(e.id, r.Record) {
 		return err
 	}
@@ -71,7 +72,7 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 	}
 	if r.Target != s.Node {
 		s.logf(e.id, "the guest has moved to this node; its replica is on node %s now", r.Target)
-		return s.unmark(ctx, e, r, conf)
+		return s.promoteVolumes(ctx, e, r, conf)
 	}
 	failover, err := storecache.Read[model.Failover](ctx, s.Store, model.FailoverKey(e.id, r.Source))
 	if err != nil {
@@ -79,7 +80,7 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 	}
 	failedOver := failover.Value.Synchronous && failover.Value.To == s.Node && failover.Value.Snapshot == ""
 	if r.Synchronous.Status != model.SyncInSync && !failedOver {
-		if err := s.refuseReplicas(e.id, conf); err != nil {
+		if err := s.checkNoUnpromotedReplicas(e.id, conf); err != nil {
 			return err
 		}
 	}
@@ -93,14 +94,14 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 	}
 	if failedOver {
 		key := model.FailoverKey(e.id, r.Source)
-		failover.Value.Snapshot, failover.Value.Settled = promoted, true
+		failover.Value.Snapshot, failover.Value.Settled = promotedSnapshot, true
 		txn.If = append(txn.If, store.Cond{Key: key, Revision: failover.Revision})
 		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(failover.Value)))
 	}
 	if err := s.reverseJob(ctx, &txn, r, store.Linearizable); err != nil {
 		return err
 	}
-	if err := s.unmark(ctx, e, r, conf); err != nil {
+	if err := s.promoteVolumes(ctx, e, r, conf); err != nil {
 		return err
 	}
 	revision, err := s.Store.Txn(ctx, txn)
@@ -111,27 +112,27 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 	return s.Cache.Await(ctx, revision)
 }
 
-// unmark closes the replicas that the guest uses, and turns them into ordinary volumes.
-func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.Guest) error {
-	if err := s.fence(ctx, e); err != nil {
+// promoteVolumes stops exporting the replicas that the guest uses, and turns them into ordinary volumes.
+func (s *Service) promoteVolumes(ctx context.Context, e *entry, r record, conf *pveconf.Guest) error {
+	if err := s.closeReplicas(ctx, e); err != nil {
 		return err
 	}
-	m, err := s.marker(e.id)
+	m, err := s.readManifest(e.id)
 	if err != nil {
 		return err
 	}
-	if s.Processes.Get(e.id) == nil { // a migration has already done all of this
-		if err := s.restoreFallback(ctx, e.id, m, r.Record); err != nil {
+	if s.Processes.Get(e.id) == nil { // a live migration has already done these steps
+		if err := s.undoInterruptedResync(ctx, e.id, m, r.Record); err != nil {
 			return err
 		}
-		if err := s.dropFallback(ctx, e, m); err != nil {
+		if err := s.deleteFallback(ctx, e, m); err != nil {
 			return err
 		}
 		used := slices.DeleteFunc(slices.Clone(r.Volumes), func(v string) bool { return !conf.References(v) })
 		if err := s.CheckReplicas(ctx, used); err != nil {
 			return err
 		}
-		if err := s.prune(ctx, e, m, conf); err != nil {
+		if err := s.pruneSnapshots(ctx, e, m, conf); err != nil {
 			return err
 		}
 	}
@@ -140,7 +141,8 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 	}
 	maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return conf.References(v) })
 	_, hasTPM := conf.TPMState()
-	keep := func(v string) bool { // a live migration has brought the TPM's state in a new volume
+	// a live migration transfers the TPM state into a new volume, so its replica is not kept
+	keep := func(v string) bool {
 		i := slices.Index(r.Volumes, v)
 		return i >= 0 && (!hasTPM || r.Keys[i] != "tpmstate0")
 	}
@@ -148,7 +150,7 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 		s.Log.Warn("cannot delete the replica of a disk that the guest has left behind", "vmid", e.id, "err", err)
 	}
 	clear(m.Volumes)
-	return s.save(e.id, m)
+	return s.saveManifest(e.id, m)
 }
 
 // reverseJob adds to txn that the job's target becomes the guest's previous node.

@@ -18,7 +18,7 @@ import (
 
 var errDiffers = errors.New("the replica differs")
 
-// verification is a request to a session that is in sync.
+// verification asks a session that is in sync to compare the disks with their replicas.
 type verification struct {
 	ctx    context.Context //nolint:containedctx // of the task, which gets the progress
 	logf   func(string, ...any)
@@ -26,7 +26,7 @@ type verification struct {
 }
 
 func (s *Service) sessionOf(ctx context.Context, id model.VMID) (found *session) {
-	_ = s.with(ctx, id, func(e *entry) error { // after an error, the result is nil
+	_ = s.withEntry(ctx, id, func(e *entry) error { // after an error, the result is nil
 		if e.link != nil {
 			found = e.link.session
 		}
@@ -38,7 +38,7 @@ func (s *Service) sessionOf(ctx context.Context, id model.VMID) (found *session)
 // Verify compares a running guest's disks with their replicas. If they differ, it returns an error and begins a resync.
 func (s *Service) Verify(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
 	running := s.sessionOf(ctx, id)
-	if running == nil || !replica.Current(s.cached(id), s.Node) {
+	if running == nil || !replica.Current(s.cachedRecord(id), s.Node) {
 		return model.Errorf(model.ErrBusy, "guest %s must be running and in sync; see `sauh replication list`", id)
 	}
 	v := verification{ctx, logf, make(chan error, 1)}
@@ -68,13 +68,13 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 	storage.Phase(v.ctx, model.PhaseVerify)
 	for _, d := range s.link.attached {
 		one := scan{session: s, conn: c, disk: d}
-		one.advanced = func(n int64) {
+		one.onProgress = func(n int64) {
 			mu.Lock()
 			defer mu.Unlock()
 			done += n
 			storage.Progress(v.ctx, min(done, total), total)
 		}
-		one.differs = func(_ context.Context, _ *nbd.Window, data []byte, offset int64, _ bool) error {
+		one.onDifference = func(_ context.Context, _ *nbd.Window, data []byte, offset int64, _ bool) error {
 			mu.Lock()
 			defer mu.Unlock()
 			for at := int64(0); at < int64(len(data)); at += blockSize {
@@ -84,7 +84,7 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 			}
 			return nil
 		}
-		one.spanDone = func(ctx context.Context, w *nbd.Window) error {
+		one.onSpanDone = func(ctx context.Context, w *nbd.Window) error {
 			err := d.qemu.Drain(ctx) // a write that the local disk has may not have reached the relay yet
 			for _, e := range suspects {
 				if err != nil || w.Written(e.Offset, e.Length) {
@@ -98,7 +98,7 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 			}
 			return err
 		}
-		interrupted = s.undisturbed(ctx, func(ctx context.Context) error {
+		interrupted = s.betweenOperations(ctx, func(ctx context.Context) error {
 			suspects = nil
 			return one.run(ctx)
 		})
@@ -121,11 +121,11 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 
 // forgetBitmaps makes the next resync compare all blocks.
 func (s *session) forgetBitmaps(ctx context.Context, c *connection) {
-	s.distrusted = true
-	ctx, cancel := context.WithTimeout(ctx, interval) // QEMU may be waiting for held writes
+	s.bitmapsInvalid = true
+	ctx, cancel := context.WithTimeout(ctx, reconcileInterval) // QEMU may be waiting for held writes
 	defer cancel()
 	for _, d := range s.link.attached {
-		// This is for a later session, which does not have the flag.
+		// Remove the bitmap too, because a later session starts without bitmapsInvalid.
 		_ = d.qemu.RemoveBitmap(ctx, d.bitmap(basePrefix+c.Copies[d.volume]))
 	}
 }
@@ -133,24 +133,24 @@ func (s *session) forgetBitmaps(ctx context.Context, c *connection) {
 // Await returns when a guest is in sync, or with the error of the next attempt.
 func (s *Service) Await(ctx context.Context, id model.VMID) error {
 	storage.Phase(ctx, model.PhaseReplicate)
-	var nudged *session
-	for failures := s.cached(id).Failures; ctx.Err() == nil; wait.Sleep(ctx, poll) {
-		r, running := s.cached(id), s.sessionOf(ctx, id)
+	var woken *session
+	for failures := s.cachedRecord(id).Failures; ctx.Err() == nil; wait.Sleep(ctx, pollInterval) {
+		r, running := s.cachedRecord(id), s.sessionOf(ctx, id)
 		job, _ := s.job(id)
 		switch {
 		case s.InSync(id):
 			return nil
 		case r.Failures > failures:
 			return model.Errorf(model.ErrUnavailable, "%s", r.Error)
-		case !s.runs(job):
+		case !s.isActive(job):
 			return model.Errorf(model.ErrBusy, "the job of guest %s no longer runs; see `sauh replication list`", id)
 		case running == nil && s.Processes.Get(id) == nil:
 			if err := s.checkOfflineSync(job); err != nil {
 				return err
 			}
 		case running == nil:
-		case running != nudged:
-			nudged = running
+		case running != woken:
+			woken = running
 			select {
 			case running.retry <- struct{}{}:
 			default:

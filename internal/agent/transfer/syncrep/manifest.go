@@ -19,24 +19,24 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// marker lists the volumes of this node that are replicas of a guest's disks. Only those are overwritten, and no guest
-// starts on them. It is a local file, so it stays true if an older cluster configuration is restored.
-type marker struct {
-	// Volumes has the ID of each replica.
+// manifest lists the volumes of this node that are replicas of a guest's disks. Replication overwrites only those, and
+// no guest starts on them. It is a local file, so it stays true if an older cluster configuration is restored.
+type manifest struct {
+	// Volumes maps each volume to the random ID of its replica. A recreated replica gets a new ID.
 	Volumes map[string]string `json:"volumes"`
 	// Snapshots has the time of each guest snapshot that the replicas may have, by name.
 	Snapshots map[string]int64 `json:"snapshots"`
-	// Fallback is never nil, so that copies of a marker share it like the maps.
+	// Fallback is never nil, so that copies of a manifest value share it, as they share the maps.
 	Fallback *fallback `json:"fallback,omitzero"`
 }
 
-func (s *Service) markerFile(id model.VMID) string {
+func (s *Service) manifestFile(id model.VMID) string {
 	return filepath.Join(s.Paths.SyncReplicas(), id.String()+".json")
 }
 
-func (s *Service) marker(id model.VMID) (marker, error) {
-	m := marker{map[string]string{}, map[string]int64{}, &fallback{}}
-	text, err := os.ReadFile(s.markerFile(id))
+func (s *Service) readManifest(id model.VMID) (manifest, error) {
+	m := manifest{map[string]string{}, map[string]int64{}, &fallback{}}
+	text, err := os.ReadFile(s.manifestFile(id))
 	if errors.Is(err, os.ErrNotExist) {
 		return m, nil
 	}
@@ -47,31 +47,31 @@ func (s *Service) marker(id model.VMID) (marker, error) {
 		err = errors.New("it is incomplete")
 	}
 	if err != nil {
-		return m, fmt.Errorf("read %s on node %s: %w", s.markerFile(id), s.Node, err)
+		return m, fmt.Errorf("read %s on node %s: %w", s.manifestFile(id), s.Node, err)
 	}
 	return m, nil
 }
 
-// save replaces a marker durably.
-func (s *Service) save(id model.VMID, m marker) error {
+// saveManifest replaces a guest's manifest durably, and removes the file if it lists no volume.
+func (s *Service) saveManifest(id model.VMID, m manifest) error {
 	if err := os.MkdirAll(s.Paths.SyncReplicas(), 0o700); err != nil {
 		return err
 	}
-	if err := sys.WriteFile(s.markerFile(id), state.MustJSON(m)); err != nil || len(m.Volumes) > 0 {
+	if err := sys.WriteFile(s.manifestFile(id), state.MustJSON(m)); err != nil || len(m.Volumes) > 0 {
 		return err
 	}
-	return os.Remove(s.markerFile(id)) // if a crash undoes this, the file is empty
+	return os.Remove(s.manifestFile(id)) // if a crash undoes the removal, the file lists no volume
 }
 
 // IsReplica reports whether a volume of this node is a synchronous replica.
 func (s *Service) IsReplica(id model.VMID, volume string) bool {
-	m, _ := s.marker(id) // a start reports the error
+	m, _ := s.readManifest(id) // a start reports the error
 	return m.Volumes[volume] != ""
 }
 
-// refuseReplicas keeps a guest from starting on replicas that have not been promoted.
-func (s *Service) refuseReplicas(id model.VMID, conf *pveconf.Guest) error {
-	m, err := s.marker(id)
+// checkNoUnpromotedReplicas returns an error if one of the guest's disks is still listed as a replica.
+func (s *Service) checkNoUnpromotedReplicas(id model.VMID, conf *pveconf.Guest) error {
+	m, err := s.readManifest(id)
 	for _, d := range conf.OwnDisks() {
 		if m.Volumes[d.Value] != "" {
 			return s.notPromoted(id, conf.Kind(), d.Value)
@@ -80,19 +80,19 @@ func (s *Service) refuseReplicas(id model.VMID, conf *pveconf.Guest) error {
 	return err
 }
 
-// refuseOthers keeps a guest from writing to another guest's replica, or to a disk that another guest's job
-// replicates: its replica may be in sync, or about to be.
-func (s *Service) refuseOthers(id model.VMID, conf *pveconf.Guest) error {
+// checkForeignDisks returns an error if conf would let a guest write to another guest's replica, or to a disk that
+// another guest's job replicates. Such writes would bypass a replica that is in sync, or about to be.
+func (s *Service) checkForeignDisks(id model.VMID, conf *pveconf.Guest) error {
 	for _, d := range conf.Disks() {
 		owner, owned := pveconf.OwnerOf(d.Volume)
 		if !owned || owner == id || d.ReadOnly || d.CDROM {
 			continue
 		}
 		var replicated []string
-		if job, _ := s.job(owner); s.runs(job) && slices.Contains(s.Files.Of(s.Node), owner) {
-			replicated, _, _ = s.Volumes(job) // a job that cannot run has none
+		if job, _ := s.job(owner); s.isActive(job) && slices.Contains(s.Files.Of(s.Node), owner) {
+			replicated, _, _ = s.Volumes(job) // on error, the job has no volumes
 		}
-		if r := s.cached(owner); replica.Current(r, s.Node) {
+		if r := s.cachedRecord(owner); replica.Current(r, s.Node) {
 			replicated = append(replicated, r.Volumes...)
 		}
 		if s.IsReplica(owner, d.Volume) || slices.Contains(replicated, d.Volume) {
@@ -104,9 +104,9 @@ func (s *Service) refuseOthers(id model.VMID, conf *pveconf.Guest) error {
 	return nil
 }
 
-// refuseWriters fails if another guest has one of a guest's volumes open for writing, which it may have done since
-// before the job existed.
-func (s *Service) refuseWriters(id model.VMID, volumes []string) error {
+// checkNoOtherWriters returns an error if another guest has one of a guest's volumes open for writing. That guest may
+// have been started before the job was created.
+func (s *Service) checkNoOtherWriters(id model.VMID, volumes []string) error {
 	for other, p := range s.Processes.List() {
 		for _, d := range p.Info().Disks {
 			if other != id && !d.ReadOnly && slices.Contains(volumes, d.Volume) {
@@ -125,63 +125,64 @@ func (s *Service) Forget(ctx context.Context, volume string) error {
 	if !s.IsReplica(id, volume) {
 		return nil
 	}
-	return s.with(ctx, id, func(*entry) error { return s.unlist(id, func(v string) bool { return v == volume }) })
+	return s.withEntry(ctx, id, func(*entry) error { return s.removeFromManifest(id, func(v string) bool { return v == volume }) })
 }
 
-// unlist turns the replicas that selected accepts into ordinary volumes.
-func (s *Service) unlist(id model.VMID, selected func(volume string) bool) error {
-	m, err := s.marker(id)
+// removeFromManifest turns the selected replicas into ordinary volumes.
+func (s *Service) removeFromManifest(id model.VMID, selected func(volume string) bool) error {
+	m, err := s.readManifest(id)
 	before := len(m.Volumes)
 	if maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return selected(v) }); err != nil ||
 		len(m.Volumes) == before {
 		return err
 	}
-	return s.save(id, m)
+	return s.saveManifest(id, m)
 }
 
 func (s *Service) notPromoted(id model.VMID, kind model.GuestKind, volume string) error {
 	return model.Errorf(model.ErrConflict, "%s on node %s is a replica and may be out of date; move guest %s to the "+
 		"node with its current disks with `%s failover %[3]s --to NODE`, or delete %[5]s to use the replica as it is",
-		volume, s.Node, id, kind.Command(), s.markerFile(id))
+		volume, s.Node, id, kind.Command(), s.manifestFile(id))
 }
 
-// claimFormer marks the disks that a guest had on this node as its replicas, if the record allows that.
-func (s *Service) claimFormer(id model.VMID, r record) (marker, error) {
-	m, err := s.marker(id)
+// claimFormerDisks adds the disks that a guest had on this node before it left to the manifest, as its replicas, if the
+// job's record allows that (see model.SyncState.Former). It returns the manifest.
+func (s *Service) claimFormerDisks(id model.VMID, r record) (manifest, error) {
+	m, err := s.readManifest(id)
 	if err != nil || len(m.Volumes) > 0 || !r.Synchronous.Former || r.Target != s.Node {
 		return m, err
 	}
 	maps.Copy(m.Volumes, r.Synchronous.Replicas)
 	maps.Copy(m.Snapshots, r.Synchronous.Snapshots)
-	return m, s.save(id, m)
+	return m, s.saveManifest(id, m)
 }
 
 // maintainInterval is how often maintainReplicas runs for a guest on another node.
 const maintainInterval = 10 * time.Second
 
-// maintainReplicas marks former disks as replicas, and deletes snapshots that the guest no longer has.
+// maintainReplicas calls claimFormerDisks if necessary, and deletes replica snapshots that the guest no longer has.
 func (s *Service) maintainReplicas(ctx context.Context, e *entry) error {
-	if time.Since(e.pruned) < maintainInterval {
+	if time.Since(e.lastMaintained) < maintainInterval {
 		return nil
 	}
-	e.pruned = time.Now()
-	m, err := s.marker(e.id)
+	e.lastMaintained = time.Now()
+	m, err := s.readManifest(e.id)
 	if err != nil {
 		return err
 	}
-	if r := s.cached(e.id); len(m.Volumes) == 0 && r.Synchronous.Former && r.Target == s.Node {
-		_, _, _, err := s.replicaOf(ctx, e.id, r.Source)
+	if r := s.cachedRecord(e.id); len(m.Volumes) == 0 && r.Synchronous.Former && r.Target == s.Node {
+		_, _, _, err := s.checkReplicaRole(ctx, e.id, r.Source)
 		return err
 	}
 	f, err := s.Files.Owner(e.id)
-	if err != nil || f.Err != nil || !s.Replicates(e.id) || len(obsolete(m, f.Config)) == 0 {
+	if err != nil || f.Err != nil || !s.Replicates(e.id) || len(obsoleteSnapshots(m, f.Config)) == 0 {
 		return err
 	}
-	_, conf, m, err := s.replicaOf(ctx, e.id, f.Node)
+	_, conf, m, err := s.checkReplicaRole(ctx, e.id, f.Node)
 	if err != nil {
 		return err
 	}
-	return s.prune(ctx, e, m, conf)
+	return s.pruneSnapshots(ctx, e, m, conf)
 }
 
 func (s *Service) driver(volume string) (storage.Driver, error) {
@@ -196,8 +197,8 @@ func (s *Service) driver(volume string) (storage.Driver, error) {
 	return drv, nil
 }
 
-// exists returns storage.ErrNotFound if this node lacks a volume.
-func (s *Service) exists(ctx context.Context, volume string) error {
+// checkVolumeExists returns storage.ErrNotFound if this node lacks a volume.
+func (s *Service) checkVolumeExists(ctx context.Context, volume string) error {
 	drv, err := s.driver(volume)
 	if err != nil {
 		return err
