@@ -15,18 +15,18 @@ func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	mode, _ := storecache.Get[ha.Mode](s, model.HAModeKey)
 	request, _ := storecache.Get[ha.NodeRequest](s, model.HARequestPrefix+node)
 	now := time.Now().Unix()
-	what, since, until, of := mode.Value.At(now), mode.Value.Since, mode.Value.Until, ""
-	if what == ha.Armed { // the cluster's mode takes precedence, as in the manager and the worker
-		what, since, until, of = request.Value.DisarmAt(now), request.Value.Since, request.Value.Until, " --node "+node
+	disarmMode, since, until, nodeFlag := mode.Value.At(now), mode.Value.Since, mode.Value.Until, ""
+	if disarmMode == ha.Armed { // the cluster's mode takes precedence, as in the manager and the worker
+		disarmMode, since, until, nodeFlag = request.Value.DisarmAt(now), request.Value.Since, request.Value.Until, " --node "+node
 	}
-	if what != ha.DisarmFreeze || !h.IsManaged(id) {
+	if disarmMode != ha.DisarmFreeze || !h.IsManaged(id) {
 		return nil
 	}
 	when := formatTime(" since ", since) + formatTime(" until ", until)
 	return model.Errorf(model.ErrBusy,
 		"cannot change the state of %s: HA is disarmed (freeze)%s; run `sauh ha arm%s` to rearm it, or `sauh "+
 			"ha disarm --mode ignore%s` to start, stop and migrate guests manually",
-		h.SID(id), when, of, of)
+		h.SID(id), when, nodeFlag, nodeFlag)
 }
 
 // formatTime formats a Unix time after prefix, or returns "" for 0.

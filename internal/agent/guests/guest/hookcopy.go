@@ -39,7 +39,7 @@ func (h *Hooks) CheckSnippets(ctx context.Context, id model.VMID, conf *pveconf.
 // unpack writes the copy of a hook script to a file that only root can access. The caller holds the guest's script
 // lock.
 func (h *Hooks) unpack(id model.VMID, volume string, c *snippets.Copy) (file string, remove func(), err error) {
-	h.swept.Do(func() { _ = os.RemoveAll(h.Dir) }) // leftovers of an agent that was killed during a script
+	h.cleanDirOnce.Do(func() { _ = os.RemoveAll(h.Dir) }) // leftovers of an agent that was killed during a script
 	dir := filepath.Join(h.Dir, id.String())
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", nil, err

@@ -32,7 +32,7 @@ type HooksDeps struct {
 	Snippets *snippets.Service
 	// Dir holds the copies of scripts from other nodes while they run.
 	Dir string
-	// Usable is [Executable], which blocks while the script's storage hangs.
+	// CheckFile checks a script's file. Outside tests it is [Executable], which blocks while the script's storage hangs.
 	Usable func(path string) error
 }
 
@@ -41,7 +41,7 @@ type HooksDeps struct {
 type Hooks struct {
 	HooksDeps
 
-	swept sync.Once // empties Dir
+	cleanDirOnce sync.Once // empties Dir
 
 	mu    sync.Mutex
 	locks map[model.VMID]chan struct{} // holds a token while a script of the guest runs; guarded by mu
@@ -125,11 +125,11 @@ func (h *Hooks) lock(ctx context.Context, id model.VMID) (done func(), err error
 	if h.locks[id] == nil {
 		h.locks[id] = make(chan struct{}, 1)
 	}
-	turn := h.locks[id]
+	token := h.locks[id]
 	h.mu.Unlock()
 	select {
-	case turn <- struct{}{}:
-		return func() { <-turn }, nil
+	case token <- struct{}{}:
+		return func() { <-token }, nil
 	case <-ctx.Done():
 		return nil, fmt.Errorf("a previous hookscript of guest %s is still running: %w", id, ctx.Err())
 	}

@@ -31,7 +31,8 @@ type interruptible struct {
 	cancel context.CancelCauseFunc
 	// restarting is set while the holder itself stops or starts the guest.
 	restarting bool
-	// borrowers are waited for before the holder unlocks or restarts the guest.
+	// borrowers are the operations that share the lock through TryLockOrBorrow. The holder waits for them before it
+	// unlocks or restarts the guest.
 	borrowers sync.WaitGroup
 	// unlocking refuses new borrowers.
 	unlocking bool
@@ -47,9 +48,9 @@ func (l *Locks) TryLockInterruptible(ctx context.Context, id model.VMID, what st
 	ctx, cancel := context.WithCancelCause(ctx)
 	holder := &interruptible{cancel: cancel}
 	l.mu.Lock()
-	l.yielding[id] = holder
+	l.interruptible[id] = holder
 	l.mu.Unlock()
-	l.Released() // HA may have seen the guest as busy
+	l.Released() // wakes HA, which may have seen the guest as busy before the holder became interruptible
 	return ctx, func() {
 		l.mu.Lock()
 		holder.unlocking = true
@@ -60,11 +61,11 @@ func (l *Locks) TryLockInterruptible(ctx context.Context, id model.VMID, what st
 	}, nil
 }
 
-// TryLockOrBorrow is TryLock for a short operation that does not disturb a backup. If an interruptible holder has the
-// lock, it keeps it, and does not unlock or restart the guest until the operation has ended.
+// TryLockOrBorrow is like TryLock, for a short operation that does not disturb a backup. If an interruptible holder has
+// the lock, the operation shares it, and the holder does not unlock or restart the guest until the operation has ended.
 func (l *Locks) TryLockOrBorrow(id model.VMID, what string) (unlock func(), err error) {
 	l.mu.Lock()
-	if holder := l.yielding[id]; holder != nil && !holder.restarting && !holder.unlocking {
+	if holder := l.interruptible[id]; holder != nil && !holder.restarting && !holder.unlocking {
 		defer l.mu.Unlock()
 		holder.borrowers.Add(1)
 		return holder.borrowers.Done, nil
@@ -78,7 +79,7 @@ func (l *Locks) TryLockOrBorrow(id model.VMID, what string) (unlock func(), err 
 func (l *Locks) Restarting(id model.VMID) (done func()) {
 	set := func(restarting bool) {
 		l.mu.Lock()
-		holder := l.yielding[id]
+		holder := l.interruptible[id]
 		if holder != nil {
 			holder.restarting = restarting
 		}
@@ -97,7 +98,7 @@ func (l *Locks) Restarting(id model.VMID) (done func()) {
 func (l *Locks) Cancel(id model.VMID, by string) (released <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	holder := l.yielding[id]
+	holder := l.interruptible[id]
 	if holder == nil {
 		return nil
 	}
@@ -145,6 +146,6 @@ func (l *Locks) Blocks(id model.VMID) bool {
 }
 
 func (l *Locks) blocksLocked(id model.VMID) bool {
-	holder := l.yielding[id]
+	holder := l.interruptible[id]
 	return l.held[id] != "" && (holder == nil || holder.restarting)
 }

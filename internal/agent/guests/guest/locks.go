@@ -30,14 +30,14 @@ type Locks struct {
 	clones map[model.VMID]int           // the number of clones that share the lock; guarded by mu
 	done   map[model.VMID]chan struct{} // closed on release; guarded by mu
 
-	yielding map[model.VMID]*interruptible // guarded by mu
+	interruptible map[model.VMID]*interruptible // guarded by mu
 }
 
 // NewLocks returns a new [Locks].
 func NewLocks(d LocksDeps) *Locks {
 	return &Locks{
 		LocksDeps: d, held: map[model.VMID]string{}, clones: map[model.VMID]int{}, done: map[model.VMID]chan struct{}{},
-		yielding: map[model.VMID]*interruptible{},
+		interruptible: map[model.VMID]*interruptible{},
 	}
 }
 
@@ -54,14 +54,15 @@ const (
 )
 
 // The locks of a container whose file systems the node uses. A live mount writes through the running container's
-// storage daemon, and a measurement does not write.
+// storage daemon, and a disk usage measurement does not write.
 const (
 	LockMount     = "mount"
 	LockLiveMount = "live mount"
 	LockDiskUsage = "disk usage measurement"
 )
 
-// LockInterrupted is held until the store has decided the outcome of a migration that an earlier agent left unfinished.
+// LockInterrupted is held until the outcome of a migration that was interrupted by an agent restart has been read from
+// or committed to the store.
 const LockInterrupted = "cleanup of an interrupted migration"
 
 // LockMigration is followed by the name of the target node.
@@ -116,7 +117,7 @@ func (l *Locks) acquire(id model.VMID, what string) (unlock func(), by *api.Gues
 		if l.clones[id] == 0 {
 			delete(l.held, id)
 			delete(l.clones, id)
-			delete(l.yielding, id)
+			delete(l.interruptible, id)
 			if done, ok := l.done[id]; ok {
 				close(done)
 				delete(l.done, id)

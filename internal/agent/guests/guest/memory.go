@@ -40,7 +40,7 @@ type Memory struct {
 	mu       sync.Mutex
 	reserved map[model.VMID]int64 // admitted guests that may not be in the process table yet; guarded by mu
 	ksm      corememory.Merging   // used only by TuneKSM, like ksmRead
-	ksmRead  bool                 // the KSM state left by an earlier agent has been read
+	ksmRead  bool                 // set once the KSM state from before the agent's start has been read
 }
 
 // NewMemory returns a new [Memory].
@@ -153,7 +153,7 @@ func (n *Memory) TuneKSM(r corememory.Reading) {
 	if !n.ksmRead {
 		n.ksmRead = true
 		if c, err := n.KSM.Read(); err == nil && c.Active {
-			n.ksm.Pages = 1 // the earlier agent's value is unknown, so force an update
+			n.ksm.Pages = 1 // the value set before the agent's start is unknown, so force an update
 		}
 	}
 	next := n.ksm.Next(r)

@@ -11,7 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Ownership holds the records that decide whether a node may start a guest, each read linearizably.
+// Ownership holds the records that decide whether a node may start a guest, each read linearizably. Protected is the
+// protection record (see [Protector.Acknowledge]), and Intent the migration record.
 type Ownership struct {
 	Config    store.KV // the configuration under the owner's path
 	Protected storecache.Record[model.Protected]

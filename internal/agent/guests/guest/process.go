@@ -123,8 +123,9 @@ func (p *Process) Usage() model.GuestUse {
 // ShutdownTimeout is the default time that a guest has to shut down.
 const ShutdownTimeout = time.Minute
 
-// CheckNotMigrating refuses a guest whose migration is undecided, because resuming it here could make it run on both
-// nodes. The cache is sufficient for this check: without quorum, no node can decide a migration.
+// CheckNotMigrating refuses a guest whose migration is neither committed nor aborted, because resuming it here could
+// make it run on both nodes. The cache is sufficient for this check: without quorum, no node can commit or abort a
+// migration.
 func CheckNotMigrating(files state.Guests, id model.VMID, p *Process) error {
 	if _, err := files.Own(id); err != nil {
 		return err

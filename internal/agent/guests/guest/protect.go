@@ -39,7 +39,7 @@ type ProtectorDeps struct {
 type Protector struct {
 	ProtectorDeps
 
-	wg sync.WaitGroup // fence markers that a storage has not accepted yet
+	wg sync.WaitGroup // fence marker writes in progress
 }
 
 // NewProtector returns a new [Protector].
@@ -55,7 +55,7 @@ type Lease interface {
 	Valid() (epoch uint64, ok bool)
 }
 
-// Term is the state of the node's lease at one instant.
+// Term is the state of the node's lease at one instant. It is unrelated to a Raft term.
 type Term struct {
 	Epoch uint64
 	Valid bool
@@ -66,12 +66,12 @@ type Term struct {
 const markerTimeout = 2 * time.Second
 
 // CreateCgroup creates a guest's cgroup. If protect is set, only the guard may create it, and does so while registering
-// the guest under the epoch of at.
+// the guest under term's epoch.
 func (s *Protector) CreateCgroup(
-	ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, protect bool, at Term,
+	ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, protect bool, term Term,
 ) error {
 	if protect {
-		return s.protectDisks(ctx, id, disks, set, at)
+		return s.protectDisks(ctx, id, disks, set, term)
 	}
 	if err := sys.Cgroup(s.Paths.CgroupOf(id.String())).Create(); err != nil {
 		return fmt.Errorf("cgroup of guest %s: %w", id, err)
@@ -91,7 +91,7 @@ func (s *Protector) RemoveCgroup(ctx context.Context, id model.VMID, protect boo
 
 // Protect registers the cgroup of a possibly running guest with the guard. It covers the storages in the configuration
 // and those that the process has open, because the configuration may have changed since the start.
-func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, at Term) error {
+func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, term Term) error {
 	disks := conf.Disks()
 	if p := s.Processes.Get(id); p != nil {
 		info := p.Info()
@@ -102,21 +102,21 @@ func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Gu
 			disks = append(disks, *info.MovingTo)
 		}
 	}
-	return s.protectDisks(ctx, id, disks, set, at)
+	return s.protectDisks(ctx, id, disks, set, term)
 }
 
 // protectDisks registers a guest with the guard, with the late-write policy and the fence markers of its storages. The
-// guard refuses unless the lease is valid and its epoch is that of at.
+// guard refuses unless the lease is valid and its epoch is that of term.
 func (s *Protector) protectDisks(
-	ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, at Term,
+	ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, term Term,
 ) error {
-	if !at.Valid {
+	if !term.Valid {
 		return model.Errorf(model.ErrNoQuorum,
 			"guest %s is HA-managed and cannot run on %s until the node renews its lease (see `sauh cluster status`)",
 			id, s.Node)
 	}
 	g := lease.Group{
-		Name: id.String(), Cgroup: s.Paths.CgroupOf(id.String()), Epoch: at.Epoch, OnDeadline: lease.FreezeGroup,
+		Name: id.String(), Cgroup: s.Paths.CgroupOf(id.String()), Epoch: term.Epoch, OnDeadline: lease.FreezeGroup,
 	}
 	disks = state.RequiredDisks(disks, set.All)
 	written := set.NamesOf(slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool {

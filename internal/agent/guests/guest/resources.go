@@ -43,7 +43,7 @@ func (h *Resources) List() ([]pveconf.HAResource, error) {
 
 // States maps each HA-managed guest to its requested state. Ignored resources are left out.
 func (h *Resources) States() map[model.VMID]pveconf.HAState {
-	all, _ := h.List() // without a valid version, HA decides nothing either
+	all, _ := h.List() // without a valid version of the file, HA manages no guest either
 	return StatesOf(state.WithoutStaleResources(h.Cache.Snapshot(), all))
 }
 

@@ -23,7 +23,7 @@ type Runtime interface {
 	Plan(
 		ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory,
 	) (Plan, error)
-	// List returns the guests that an earlier agent may have left running.
+	// List returns the guests that may still be running from before the agent's start.
 	List() ([]model.VMID, error)
 	// Adopt attaches to such a guest. model.ErrNotFound means that it is not running.
 	Adopt(ctx context.Context, id model.VMID) (*Process, error)

@@ -62,7 +62,7 @@ type Guard interface {
 	Refresh(ctx context.Context) error
 }
 
-// AdoptAll reattaches to the processes that an earlier agent started during this boot.
+// AdoptAll reattaches to the guest processes that were started before the agent was restarted.
 func (ps *Table) AdoptAll(ctx context.Context) {
 	var ids []model.VMID
 	for _, rt := range ps.Runtimes {
@@ -90,7 +90,8 @@ func (ps *Table) AdoptAll(ctx context.Context) {
 	wg.Wait()
 	for name := range ps.Guard.Guarded() {
 		if id, err := model.ParseVMID(name); err == nil && ps.Get(id) == nil {
-			ps.Unguard(ctx, id) // it exited while no agent ran; its group would only cause a needless freeze or reset
+			// it exited while the agent was down; its registration would only cause a needless freeze or reset
+			ps.Unguard(ctx, id)
 		}
 	}
 }
@@ -110,12 +111,12 @@ func (ps *Table) Adopt(ctx context.Context, id model.VMID) bool {
 	if gone {
 		why = nil
 	}
-	known := ps.SetUnknown(id, why)
+	alreadyLogged := ps.SetUnknown(id, why)
 	switch {
 	case err == nil:
 		ps.Log.Info("reattached to running guest", "vmid", id, "pid", p.Info().PID)
 		ps.Add(id, p)
-	case !known:
+	case !alreadyLogged:
 		ps.Log.Warn("cannot reattach to guest", "vmid", id, "err", err)
 	}
 	return err == nil || gone
@@ -136,7 +137,7 @@ func (ps *Table) SetUnknown(id model.VMID, why error) (was bool) {
 // Set replaces a guest's entry, or removes it if p is nil. Unlike Add, it does not watch the process.
 func (ps *Table) Set(id model.VMID, p *Process) {
 	if p != nil {
-		// without it, the guest is queried more often
+		// without a cgroup monitor, the guest is queried more often
 		p.cgroup, _ = sys.Cgroup(ps.Paths.CgroupOf(id.String())).Monitor()
 	}
 	ps.mu.Lock()
@@ -248,7 +249,8 @@ func (ps *Table) Exited(id model.VMID) bool {
 }
 
 // Unguard unregisters a guest from the guard if its cgroup is empty. A cgroup with a process stays registered, even if
-// the table has lost track of that process, because the guest's protection record promises it.
+// the table has lost track of that process, because the guest's protection record states that all its processes are
+// under the guard.
 func (ps *Table) Unguard(ctx context.Context, id model.VMID) {
 	populated, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Populated()
 	if populated || err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -55,7 +55,7 @@ const cacheSyncTimeout = time.Second
 func (g Tasks) AwaitCache(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cacheSyncTimeout)
 	defer cancel()
-	// matches no key; only the revision is needed
+	// the prefix matches no key; only the store's revision is needed
 	if _, revision, err := g.Store.List(ctx, model.VMIDPrefix+"0", store.Local); err == nil {
 		_ = g.Cache.Await(ctx, revision) // after a timeout, the cache catches up later
 	}

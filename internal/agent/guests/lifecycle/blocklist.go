@@ -62,7 +62,7 @@ func (c *blocklistRecovery) checkGuests(ctx context.Context) bool {
 		if unwatched[p] < blocklistChecks {
 			continue
 		}
-		if err := c.RestartForDisks(ctx, id, p, blocklisted); err != nil {
+		if err := c.RestartForDisks(ctx, id, p, blocklistedReason); err != nil {
 			c.Log.Warn("cannot restart guest with blocklisted Ceph disks yet", "vmid", id, "err", err)
 		}
 	}
@@ -99,4 +99,4 @@ func (c *blocklistRecovery) lostImage(ctx context.Context, p *guest.Process) (bo
 	return false, nil
 }
 
-const blocklisted = "Ceph blocklisted this node while it was unresponsive, and the guest's disks are still inaccessible"
+const blocklistedReason = "Ceph blocklisted this node while it was unresponsive, and the guest's disks are still inaccessible"

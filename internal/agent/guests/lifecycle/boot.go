@@ -30,15 +30,15 @@ func (o *Power) StartOnBoot(ctx context.Context) {
 		return
 	}
 	all, err := o.Resources.List()
-	for !o.Quorate() || err != nil { // without ha/resources.cfg, HA resources would look like ordinary guests
+	for !o.Quorate() || err != nil { // until ha/resources.cfg can be read, HA resources would look like ordinary guests
 		if !wait.Sleep(ctx, time.Second) {
 			return
 		}
 		all, err = o.Resources.List()
 	}
-	waiting := bootWait{Guests: o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, o.managed(all)))}
+	waiting := bootWait{Guests: o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, o.managedStates(all)))}
 	if ctx.Err() != nil {
-		return // the next agent continues
+		return // the restarted agent continues
 	}
 	waiting.Until = sys.BootTime() + bootStorageTimeout
 	o.saveWaiting(waiting)
@@ -100,12 +100,12 @@ func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
 	if o.hasRun(id) {
 		return false
 	}
-	var again atomic.Bool
+	var retry atomic.Bool
 	upid, err := o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("start"), id, "start at boot", func(
 		ctx context.Context, t *task.Task,
 	) error {
 		err := o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
-		if again.Store(isTransient(err)); again.Load() {
+		if retry.Store(isTransient(err)); retry.Load() {
 			t.Logf("a start at boot is tried up to %d times within %.0f minutes",
 				maxStarts, bootStorageTimeout.Minutes())
 		}
@@ -114,12 +114,12 @@ func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
 	if err == nil {
 		err = o.Tasks.List.Wait(ctx, upid)
 	} else {
-		again.Store(true) // another task has the guest's lock
+		retry.Store(true) // another task has the guest's lock
 	}
 	if err != nil && ctx.Err() == nil {
 		o.Log.Warn("cannot start guest at boot", "vmid", id, "err", err)
 	}
-	return again.Load()
+	return retry.Load()
 }
 
 // nodeShutdownTimeout is the time that a guest has to shut down with its node, unless its startup option sets one. The
@@ -145,7 +145,7 @@ func (o *Power) StartRank(id model.VMID) int64 {
 	return startRank(f.Config)
 }
 
-// managed returns the requested states of the guests that HA starts.
-func (o *Power) managed(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
+// managedStates returns the requested states of the guests that HA starts.
+func (o *Power) managedStates(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
 	return guest.StatesOf(state.WithoutStaleResources(o.Cache.Snapshot(), all))
 }

@@ -24,8 +24,8 @@ const bootStorageTimeout = 30 * time.Minute
 // maxStarts limits the attempts to start a guest, each of which runs its hook script.
 const maxStarts = 10
 
-// isTransient reports whether a start failed for a reason that passes after an outage. An image is in use while an NFS
-// server still has this node's earlier locks.
+// isTransient reports whether a start failed for a reason that goes away by itself after an outage. That includes a
+// locked image, because an NFS server keeps this node's earlier locks for a while.
 func isTransient(err error) bool {
 	_, notReady := errors.AsType[*guest.NotReadyError](err)
 	_, locked := errors.AsType[*guest.LockedError](err)
@@ -35,7 +35,7 @@ func isTransient(err error) bool {
 // bootWait lists the guests that have yet to start. It outlasts an agent restart, but not a reboot.
 type bootWait struct {
 	Guests []model.VMID `json:"guests"`
-	// Until is a time since the boot.
+	// Until is the deadline, as the time since the machine booted.
 	Until time.Duration `json:"until"`
 }
 
@@ -83,7 +83,7 @@ func (o *Power) startWhenStoragesReturn(ctx context.Context, w bootWait) {
 		if err != nil || !o.Quorate() {
 			continue
 		}
-		files := slices.DeleteFunc(bootOrder(o.Files.List(), o.Node, o.managed(all)), func(f state.Guest) bool {
+		files := slices.DeleteFunc(bootOrder(o.Files.List(), o.Node, o.managedStates(all)), func(f state.Guest) bool {
 			return !slices.Contains(w.Guests, f.ID) || o.hasRun(f.ID) || repeats[f.ID] == maxStarts-1
 		})
 		ready, others := o.withReachableStorages(ctx, files)
@@ -108,21 +108,21 @@ func (o *Power) withReachableStorages(
 	ctx context.Context, files []state.Guest,
 ) (ready []state.Guest, others []model.VMID) {
 	set, _ := o.Storages.Cached() // a start reports an invalid storage.cfg
-	answers := map[string]error{}
-	away := func(name string) bool {
-		if _, asked := answers[name]; !asked {
+	results := map[string]error{}
+	isUnreachable := func(name string) bool {
+		if _, queried := results[name]; !queried {
 			ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 			defer cancel()
 			d, err := set.Driver(name)
 			if err == nil {
 				_, err = d.Capacity(ctx)
 			}
-			answers[name] = err
+			results[name] = err
 		}
-		return errors.Is(answers[name], storage.ErrUnreachable)
+		return errors.Is(results[name], storage.ErrUnreachable)
 	}
 	for _, f := range files {
-		if slices.ContainsFunc(set.NamesOf(f.Config.Disks()), away) {
+		if slices.ContainsFunc(set.NamesOf(f.Config.Disks()), isUnreachable) {
 			others = append(others, f.ID)
 		} else {
 			ready = append(ready, f)

@@ -13,17 +13,18 @@ import (
 )
 
 // DryRun returns an error if this node could not start a guest that another node owns. It plans a start and changes
-// nothing. Local disks count as present, because a migration or a replica provides them. Memory is left to placement.
-// storage.ErrUnreachable means that the result is unknown.
+// nothing. Local disks count as present, because a migration or a replica provides them. Free memory is not checked,
+// except for huge pages; HA placement does that. storage.ErrUnreachable means that the result is unknown.
 func (s *Starter) DryRun(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
 	_, err := s.dryRun(ctx, Request{ID: id}, conf)
 	return err
 }
 
-// DryRunRecovery is DryRun for a start by HA. It also returns what the guest would start without.
+// DryRunRecovery is like DryRun, for a start by HA. It also describes what that start would omit, such as a missing CD
+// image.
 func (s *Starter) DryRunRecovery(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest,
-) (without []string, err error) {
+) (omitted []string, err error) {
 	return s.dryRun(ctx, Request{ID: id, Recovered: true}, conf)
 }
 
@@ -40,7 +41,7 @@ func (s *Starter) dryRun(ctx context.Context, r Request, conf *pveconf.Guest) ([
 		return nil, err
 	}
 	conf = conf.Clone()
-	// the recovery or the start removes it
+	// a real recovery or start would remove such a lock
 	if ha.IsStaleLock(conf.Lock()) || s.Disks.NeedsReconcile(r.ID, conf, false) {
 		conf.Delete("lock")
 	}
@@ -59,5 +60,5 @@ func (s *Starter) dryRun(ctx context.Context, r Request, conf *pveconf.Guest) ([
 	if err := s.Hooks.CheckSnippets(ctx, r.ID, p.Config); err != nil {
 		return nil, err
 	}
-	return p.without, p.Plan.Check()
+	return p.omitted, p.Plan.Check()
 }

@@ -22,14 +22,14 @@ func (o *Power) ShutdownTimeout(id model.VMID, requested time.Duration, fallback
 	return o.shutdownTimeout(id, requested, fallback)
 }
 
-type Planned = planned
+type Planned = startPlan
 
 var StartInOrder = startInOrder
 
 var RetryStart = retryStart
 
 func (s *Starter) Launch(
-	ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, logf guest.Logf,
+	ctx context.Context, id model.VMID, p startPlan, o guest.Ownership, term guest.Term, logf guest.Logf,
 ) error {
-	return s.launch(ctx, Request{ID: id, Log: logf}, p, o, at)
+	return s.launch(ctx, Request{ID: id, Log: logf}, p, o, term)
 }

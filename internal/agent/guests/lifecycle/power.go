@@ -51,7 +51,7 @@ func NewPower(d PowerDeps) *Power {
 
 var _ api.Power = (*Power)(nil)
 
-// overruleTimeout is how long a cancelled shutdown has to release the guest.
+// overruleTimeout is how long a cancelled shutdown task has to release the guest's lock.
 const overruleTimeout = 10 * time.Second
 
 // Start implements api.Power.
@@ -89,7 +89,7 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 // Stop implements api.Power.
 func (o *Power) Stop(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
 	if r.Overrule {
-		if err := o.overrule(ctx, id); err != nil {
+		if err := o.cancelShutdowns(ctx, id); err != nil {
 			return "", err
 		}
 	}
@@ -98,8 +98,8 @@ func (o *Power) Stop(ctx context.Context, id model.VMID, r api.PowerRequest) (st
 	})
 }
 
-// overrule cancels the guest's running shutdown tasks and waits for them.
-func (o *Power) overrule(ctx context.Context, id model.VMID) error {
+// cancelShutdowns cancels the guest's running shutdown tasks and waits for them.
+func (o *Power) cancelShutdowns(ctx context.Context, id model.VMID) error {
 	ctx, cancel := context.WithTimeout(ctx, overruleTimeout)
 	defer cancel()
 	all, err := o.Tasks.List.ListTasks(ctx)
@@ -122,7 +122,7 @@ func (o *Power) overrule(ctx context.Context, id model.VMID) error {
 
 // Shutdown implements api.Power.
 func (o *Power) Shutdown(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	// the guard freezes the guest without quorum, so it would not respond
+	// without quorum, the guard freezes an HA-managed guest, so it could not react to a shutdown request
 	if o.Resources.States()[id] == pveconf.HAStarted && !o.Quorate() {
 		return "", state.WriteError("request that "+o.Files.Kind(id).SID(id)+" be stopped", store.ErrNoQuorum)
 	}
@@ -167,7 +167,7 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil {
 		return "", err
 	}
-	p, err := o.running(id, r)
+	p, err := o.runningProcess(id, r)
 	if err != nil {
 		return "", err
 	}
@@ -198,8 +198,8 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 	})
 }
 
-// running returns the process of a local guest, or an error if the guest is not running or may not be changed now.
-func (o *Power) running(id model.VMID, r api.PowerRequest) (*guest.Process, error) {
+// runningProcess returns the process of a local guest, or an error if the guest is not running or may not be changed now.
+func (o *Power) runningProcess(id model.VMID, r api.PowerRequest) (*guest.Process, error) {
 	f, err := o.Files.Own(id)
 	if err != nil {
 		return nil, err
@@ -211,13 +211,13 @@ func (o *Power) running(id model.VMID, r api.PowerRequest) (*guest.Process, erro
 	if p == nil {
 		return nil, model.Errorf(model.ErrBusy, "%s %s not running", f.Kind().Noun(), id)
 	}
-	if err := notLocked(f.Config, r); err != nil {
+	if err := checkNotLocked(f.Config, r); err != nil {
 		return nil, err
 	}
 	return p, o.Resources.CheckNotFrozen(o.Node, id)
 }
 
-func notLocked(conf *pveconf.Guest, r api.PowerRequest) error {
+func checkNotLocked(conf *pveconf.Guest, r api.PowerRequest) error {
 	if lock := conf.Lock(); lock != "" && !r.SkipLock {
 		return model.Errorf(model.ErrBusy, "%s is locked (%s)", conf.Kind().Noun(), lock)
 	}
@@ -230,7 +230,7 @@ func (o *Power) control(
 		context.Context, *guest.Process, guest.Controller,
 	) error,
 ) (string, error) {
-	p, err := o.running(id, r)
+	p, err := o.runningProcess(id, r)
 	if err != nil {
 		return "", err
 	}
@@ -291,17 +291,17 @@ func (o *Power) runStop(
 		return "", err
 	}
 	p := o.Processes.Get(id)
-	wanted := o.Resources.States()[id] == pveconf.HAStarted
-	if p == nil && !wanted && operation != "stop" { // stop is idempotent
+	startRequested := o.Resources.States()[id] == pveconf.HAStarted
+	if p == nil && !startRequested && operation != "stop" { // stop is idempotent
 		return "", model.Errorf(model.ErrBusy, "%s %s not running", file.Kind().Noun(), id)
 	}
-	if err := notLocked(file.Config, r); err != nil {
+	if err := checkNotLocked(file.Config, r); err != nil {
 		return "", err
 	}
 	if err := o.Resources.CheckNotFrozen(o.Node, id); err != nil {
 		return "", err
 	}
-	if wanted && !o.Quorate() {
+	if startRequested && !o.Quorate() {
 		return "", state.WriteError("request that "+o.Files.Kind(id).SID(id)+" be stopped", store.ErrNoQuorum)
 	}
 	if r.SkipLock {
@@ -328,12 +328,12 @@ func (o *Power) runStop(
 // LeaveStopped asks HA not to restart the guest, and then calls stop. If that fails and the guest is still running, it
 // restores the requested state.
 func (o *Power) LeaveStopped(ctx context.Context, id model.VMID, logf func(string, ...any), stop func() error) error {
-	wanted := o.Resources.States()[id] == pveconf.HAStarted
+	startRequested := o.Resources.States()[id] == pveconf.HAStarted
 	if err := o.Resources.RequestState(ctx, id, pveconf.HAStarted, pveconf.HAStopped); err != nil {
 		return err
 	}
 	err := stop()
-	if p := o.Processes.Get(id); err != nil && wanted && p != nil && p.Running() {
+	if p := o.Processes.Get(id); err != nil && startRequested && p != nil && p.Running() {
 		o.restoreStarted(ctx, id, logf)
 	}
 	return err

@@ -68,7 +68,7 @@ func (o *Power) checkRestartable(id model.VMID, p *guest.Process) error {
 	if err != nil {
 		return err
 	}
-	if err := notLocked(file.Config, api.PowerRequest{}); err != nil {
+	if err := checkNotLocked(file.Config, api.PowerRequest{}); err != nil {
 		return err
 	}
 	return guest.CheckNotMigrating(o.Files, id, p)

@@ -36,9 +36,10 @@ type StarterDeps struct {
 	Volumes   *guest.Volumes
 	Disks     diskRecovery
 	Hooks     *guest.Hooks
-	// Profile lengthens the time for a start on slow machines.
+	// Profile holds the timing parameters, which lengthen the start timeout on slow machines.
 	Profile lease.Params
-	// Admit returns when no other generation of the cluster can write to the guest's shared storages.
+	// Admit returns when no other generation of the cluster can write to the guest's shared storages. A new generation
+	// begins when the cluster is recovered after the loss of its majority.
 	Admit func(
 		ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf,
 	) error
@@ -119,7 +120,7 @@ type Request struct {
 	ID model.VMID
 	// HAOnly aborts the start unless the requested HA state is still started.
 	HAOnly bool
-	// Recovered starts the guest without a CD or pending changes that would keep it down. HAOnly implies it.
+	// Recovered omits a missing CD image or pending changes that would make the start fail. HAOnly implies it.
 	Recovered bool
 	// Paused starts the guest in the paused state.
 	Paused bool
@@ -130,9 +131,9 @@ type Request struct {
 	SkipLock bool
 	// Debug copies LXC's whole log of a container's start to Log.
 	Debug bool
-	// admitted is called with the configuration once the guest's records allow the start. Its error aborts the start.
-	admitted func(conf *pveconf.Guest) error
-	// keepPending does not apply the pending changes. dryRun means that the plan will not be started.
+	// onAdmitted is called with the configuration once the checks of mayStart have passed. Its error aborts the start.
+	onAdmitted func(conf *pveconf.Guest) error
+	// keepPending leaves the pending changes unapplied. dryRun means that the plan will not be started.
 	keepPending, dryRun bool
 	// From is the saved memory from which the guest resumes. If it is nil, the guest boots, unless it is hibernated.
 	From *pveconf.SavedMemory
@@ -142,23 +143,23 @@ type Request struct {
 // ErrNotWanted means that HA no longer requests the start.
 var ErrNotWanted = model.Errorf(model.ErrConflict, "the guest is no longer requested to start on this node")
 
-// errHook aborts the first pass of Start for a guest with a hook script.
-var errHook = errors.New("the guest has a hookscript")
+// errHasHookScript aborts the first pass of Start for a guest with a hook script.
+var errHasHookScript = errors.New("the guest has a hookscript")
 
 // Start boots a guest; no other path does. If the guest has a hook script, the checks of startOnce run both before and
 // after its pre-start phase, because the script takes time and may change the guest. The caller holds the guest's lock.
 func (s *Starter) Start(ctx context.Context, r Request) error {
 	var conf *pveconf.Guest
 	first := r
-	first.admitted = func(c *pveconf.Guest) error {
+	first.onAdmitted = func(c *pveconf.Guest) error {
 		if c.HookScript() == "" {
 			return nil
 		}
 		conf = c.Clone()
-		return errHook
+		return errHasHookScript
 	}
 	err := s.startOnce(ctx, first)
-	if !errors.Is(err, errHook) {
+	if !errors.Is(err, errHasHookScript) {
 		return err
 	}
 	if err := s.Hooks.Run(ctx, r.ID, conf, guest.PreStart, r.Log); err != nil {
@@ -178,20 +179,21 @@ func (s *Starter) Start(ctx context.Context, r Request) error {
 // the guard before its process starts, which requires a valid lease whose epoch is still the one from before those
 // checks.
 func (s *Starter) startOnce(parent context.Context, r Request) error {
-	// Outside the deadline: the accelerator probe of a node that has just booted can take longer.
+	// This is outside the start timeout, because probing for KVM can take longer on a node that has just booted.
 	for _, rt := range s.Runtimes {
 		if err := rt.Ready(parent); err != nil {
 			return err
 		}
 	}
-	rt, o, at, err := s.prepare(parent, r)
+	rt, o, term, err := s.prepare(parent, r)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(parent, s.Profile.Stretch(startTimeout))
 	defer cancel()
 	wantPaused := r.Paused
-	r.Paused = wantPaused || s.Synchronous.Replicates(r.ID) // so that its first write is tracked
+	// so that replication can attach the disks before the first write
+	r.Paused = wantPaused || s.Synchronous.Replicates(r.ID)
 	p, err := s.planStart(ctx, rt, r, o)
 	if err != nil {
 		return err
@@ -204,11 +206,11 @@ func (s *Starter) startOnce(parent context.Context, r Request) error {
 	if err := s.commit(ctx, r.ID, p, &o.Config); err != nil {
 		return err
 	}
-	for _, what := range p.without {
+	for _, what := range p.omitted {
 		r.Log("WARN: the guest starts without %s", what)
 	}
 	defer func() {
-		if err := s.Volumes.Free(parent, r.ID, p.free, r.Log); err != nil {
+		if err := s.Volumes.Free(parent, r.ID, p.volumesToFree, r.Log); err != nil {
 			r.Log("WARN: %v", err)
 		}
 	}()
@@ -234,7 +236,7 @@ func (s *Starter) startOnce(parent context.Context, r Request) error {
 	if err != nil {
 		return err
 	}
-	err = s.launch(ctx, r, p, o, at)
+	err = s.launch(ctx, r, p, o, term)
 	if afterErr := after(err == nil, r.Log); errors.Is(afterErr, guest.ErrStoppedAtStart) {
 		return afterErr
 	} else if afterErr != nil {
@@ -248,7 +250,7 @@ func (s *Starter) startOnce(parent context.Context, r Request) error {
 
 // prepare does the part of a start that takes longer for larger disks, outside the start's time limit.
 func (s *Starter) prepare(ctx context.Context, r Request) (guest.Runtime, guest.Ownership, guest.Term, error) {
-	rt, o, at, err := s.mayStart(ctx, r)
+	rt, o, term, err := s.mayStart(ctx, r)
 	began := time.Now()
 	if err == nil {
 		err = s.Adopt(ctx, r.ID, r.Log)
@@ -259,27 +261,28 @@ func (s *Starter) prepare(ctx context.Context, r Request) (guest.Runtime, guest.
 	if err == nil && time.Since(began) > recheckAfter {
 		return s.mayStart(ctx, r)
 	}
-	return rt, o, at, err
+	return rt, o, term, err
 }
 
-// mayStart reads the guest's records, and refuses a start that they or the state of the node rule out.
+// mayStart reads the guest's records, and refuses a start that they or the state of the node rule out. It also returns
+// the lease's state from before those reads.
 func (s *Starter) mayStart(
 	ctx context.Context, r Request,
-) (rt guest.Runtime, o guest.Ownership, at guest.Term, err error) {
+) (rt guest.Runtime, o guest.Ownership, term guest.Term, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startTimeout))
 	defer cancel()
 	if err := s.CheckOpen(); err != nil {
-		return rt, o, at, err
+		return rt, o, term, err
 	}
 	if p := s.Processes.Get(r.ID); p != nil {
-		return rt, o, at, model.Errorf(model.ErrBusy, "guest %s is already running (pid %d)", r.ID, p.Info().PID)
+		return rt, o, term, model.Errorf(model.ErrBusy, "guest %s is already running (pid %d)", r.ID, p.Info().PID)
 	}
 	if err := s.Processes.Unknown(r.ID); err != nil {
-		return rt, o, at, guest.NotReady(err)
+		return rt, o, term, guest.NotReady(err)
 	}
 	// Read the epoch before the records. If the node is fenced after this point, the guard rejects that epoch. So if
 	// the guard accepts the guest, no other node has recovered it since the reads below.
-	at = s.Protector.Term()
+	term = s.Protector.Term()
 	rt, o, err = s.lookUp(ctx, r.ID)
 	switch in := o.Intent.Value; {
 	case err != nil:
@@ -288,38 +291,40 @@ func (s *Starter) mayStart(
 	case r.HAOnly && o.State != pveconf.HAStarted:
 		err = ErrNotWanted
 	}
-	return rt, o, at, err
+	return rt, o, term, err
 }
 
-// claimStorages writes the fence markers, and then waits until no other generation of the cluster can write to the
-// storages. It must precede the first write to the guest's disks. A recovery relies on the order of the two steps.
+// claimStorages writes the fence markers, and then calls [StarterDeps.Admit]. It must precede the first write to the
+// guest's disks. A recovery relies on the order of the two steps.
 func (s *Starter) claimStorages(ctx context.Context, r Request, conf *pveconf.Guest, set storages.Set) error {
 	s.Protector.WriteMarkers(ctx, conf, set, r.Markers)
 	return s.Admit(ctx, conf, set, r.Markers, r.Log)
 }
 
-// planned is a guest's configuration, with its pending changes applied, and its plan.
-type planned struct {
-	Config *pveconf.Guest
-	Plan   guest.Plan
-	free   []string // volumes to delete
+// startPlan is a guest's configuration, with its pending changes applied, and its plan.
+type startPlan struct {
+	Config        *pveconf.Guest
+	Plan          guest.Plan
+	volumesToFree []string // volumes to delete
 	// from is the saved memory to resume from, or nil to boot. hibernated is set if the configuration has memory saved
 	// by hibernation.
 	from       *pveconf.SavedMemory
 	hibernated bool
-	// unchanged is the configuration before its pending changes were applied, or nil if there were none.
-	unchanged *pveconf.Guest
-	// without describes what an unattended start omits. ejected has the configuration lines of the ejected CD drives.
-	without []string
+	// beforePending is the configuration before its pending changes were applied, or nil if there were none.
+	beforePending *pveconf.Guest
+	// omitted describes what an unattended start leaves out. ejected has the configuration lines of the ejected CD
+	// drives.
+	omitted []string
 	ejected map[string]string
 }
 
 // plan applies the pending changes in memory and has the runtime plan the start. It refuses a locked guest.
-func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest.Ownership) (p planned, err error) {
+func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest.Ownership) (p startPlan, err error) {
 	if p.Config, err = pveconf.ParseKind(rt.Kind(), o.Config.Value); err != nil {
 		return p, fmt.Errorf("%s: %w", rt.Kind().ConfigPath(s.Node, r.ID), err)
 	}
-	if err := p.Config.CheckNotDestroyed(); err != nil { // even with SkipLock: what it wrote would be deleted
+	// even with SkipLock, because the guest's disks are being deleted
+	if err := p.Config.CheckNotDestroyed(); err != nil {
 		return p, &guest.ConfigLockedError{Err: err}
 	}
 	hibernated := p.Config.Suspended()
@@ -329,21 +334,21 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 		}
 	}
 	p.from, p.hibernated = cmp.Or(r.From, hibernated), hibernated != nil
-	if p.from == nil && !r.keepPending { // saved memory does not fit a changed machine
+	if p.from == nil && !r.keepPending { // saved memory can be loaded only into unchanged hardware
 		if changes, err := p.Config.Pending(); err != nil || !changes.IsEmpty() {
-			p.unchanged = p.Config.Clone()
+			p.beforePending = p.Config.Clone()
 		}
-		if p.free, err = state.ApplyPending(r.ID, p.Config); err != nil {
+		if p.volumesToFree, err = state.ApplyPending(r.ID, p.Config); err != nil {
 			return p, err
 		}
 	}
-	if r.admitted != nil {
-		if err := r.admitted(p.Config); err != nil {
+	if r.onAdmitted != nil {
+		if err := r.onAdmitted(p.Config); err != nil {
 			return p, err
 		}
 	}
-	if r.unattended() {
-		if err := p.ejectMissing(ctx, o.Storages); err != nil {
+	if r.isUnattended() {
+		if err := p.ejectMissingCDs(ctx, o.Storages); err != nil {
 			return p, err
 		}
 	}
@@ -406,7 +411,7 @@ func (s *Starter) check(ctx context.Context, rt guest.Runtime, id model.VMID, o 
 
 // commit stores the configuration with its pending changes applied, if it differs, so that it describes the machine
 // that is about to run. A configuration that fails planning never gets here, so its changes can still be reverted.
-func (s *Starter) commit(ctx context.Context, id model.VMID, p planned, file *store.KV) error {
+func (s *Starter) commit(ctx context.Context, id model.VMID, p startPlan, file *store.KV) error {
 	next := p.Config.Bytes()
 	if bytes.Equal(next, file.Value) {
 		return nil
@@ -426,18 +431,18 @@ func (s *Starter) commit(ctx context.Context, id model.VMID, p planned, file *st
 }
 
 // createCgroup creates the guest's cgroup. It has the guard do that if the protection record names this node, or if the
-// guest is HA-managed and not tied to this node; in the latter case, it then writes that record. at is the lease from
-// before o was read.
+// guest is HA-managed and not tied to this node; in the latter case, it then writes that record. term is the lease's
+// state from before o was read.
 func (s *Starter) createCgroup(
-	ctx context.Context, id model.VMID, conf *pveconf.Guest, o guest.Ownership, at guest.Term,
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, o guest.Ownership, term guest.Term,
 ) (protect bool, err error) {
-	mine := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
-	tied := conf.HostAccess() != "" || o.Storages.LocalReason(state.EssentialDisks(conf.Disks(), o.Storages.All)) != ""
-	protect = mine || o.State != "" && !tied
-	if err := s.Protector.CreateCgroup(ctx, id, conf.Disks(), o.Storages, protect, at); err != nil {
+	protectedHere := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
+	tiedToNode := conf.HostAccess() != "" || o.Storages.LocalReason(state.EssentialDisks(conf.Disks(), o.Storages.All)) != ""
+	protect = protectedHere || o.State != "" && !tiedToNode
+	if err := s.Protector.CreateCgroup(ctx, id, conf.Disks(), o.Storages, protect, term); err != nil {
 		return false, err
 	}
-	if protect && !mine {
+	if protect && !protectedHere {
 		if _, err := s.Protector.Acknowledge(ctx, id, o.Protected.Revision, o.Config); err != nil {
 			s.Protector.RemoveCgroup(ctx, id, protect)
 			return false, err
@@ -447,9 +452,9 @@ func (s *Starter) createCgroup(
 }
 
 // launch has the runtime start the guest in its cgroup.
-func (s *Starter) launch(ctx context.Context, r Request, p planned, o guest.Ownership, at guest.Term) error {
+func (s *Starter) launch(ctx context.Context, r Request, p startPlan, o guest.Ownership, term guest.Term) error {
 	id := r.ID
-	protect, err := s.createCgroup(ctx, id, p.Config, o, at)
+	protect, err := s.createCgroup(ctx, id, p.Config, o, term)
 	if err != nil {
 		return err
 	}

@@ -10,13 +10,13 @@ import (
 )
 
 // WithDisks lets f write to the disks of a stopped guest under the conditions of a start: this node owns the guest, no
-// replica counts as current, and if the guest is HA-managed, group is under the guard. Every process that opens a disk
-// must be in group, and must have exited when f returns. The caller holds the guest's lock.
+// synchronous replica is recorded as in sync, and if the guest is HA-managed, group is under the guard. Every process
+// that opens a disk must be in group, and must have exited when f returns. The caller holds the guest's lock.
 func (s *Starter) WithDisks(
 	ctx context.Context, id model.VMID, logf guest.Logf, f func(o guest.Ownership, group sys.Cgroup) error,
 ) error {
 	r := Request{ID: id, Log: logf}
-	_, o, at, err := s.prepare(ctx, r)
+	_, o, term, err := s.prepare(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -24,7 +24,7 @@ func (s *Starter) WithDisks(
 	if err != nil {
 		return err
 	}
-	if err := notLocked(conf, api.PowerRequest{}); err != nil {
+	if err := checkNotLocked(conf, api.PowerRequest{}); err != nil {
 		return err
 	}
 	begin, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startTimeout))
@@ -39,7 +39,7 @@ func (s *Starter) WithDisks(
 	if err != nil {
 		return err
 	}
-	protect, err := s.createCgroup(begin, id, conf, o, at)
+	protect, err := s.createCgroup(begin, id, conf, o, term)
 	if err != nil {
 		return err
 	}

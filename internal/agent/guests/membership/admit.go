@@ -205,7 +205,7 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 func (m *Service) reserve(
 	ctx context.Context, r JoinRequest, s storecache.Record[joinSecret], cluster store.KV, n model.Node,
 ) error {
-	vacate, err := m.vacate(ctx, n.Name)
+	claim, err := m.claimName(ctx, n.Name)
 	if err != nil {
 		return state.WriteError("admit "+n.Name, err)
 	}
@@ -213,12 +213,12 @@ func (m *Service) reserve(
 		If: append([]store.Cond{
 			{Key: model.JoinPrefix + r.ID, Revision: s.Revision},
 			{Key: model.ClusterKey, Revision: cluster.ModRevision},
-		}, vacate.If...),
+		}, claim.If...),
 		Then: append([]store.Op{
 			store.Delete(model.JoinPrefix + r.ID),
 			store.Put(model.NodePrefix+n.Name, state.MustJSON(n)),
 			store.Put(model.ClusterKey, cluster.Value),
-		}, vacate.Then...),
+		}, claim.Then...),
 	})
 	return state.WriteError("admit "+n.Name, err)
 }
@@ -253,7 +253,7 @@ func (m *Service) recordVote(ctx context.Context, name, id string) error {
 	for {
 		n, err := storecache.Read[model.Node](ctx, m.Store, model.NodePrefix+name)
 		if err == nil && n.Revision == 0 {
-			return nil // removed again
+			return nil // the node has been removed meanwhile
 		}
 		if err == nil {
 			n.Value.Votes, n.Value.MemberID = 1, id
@@ -262,8 +262,8 @@ func (m *Service) recordVote(ctx context.Context, name, id string) error {
 				Then: []store.Op{store.Put(model.NodePrefix+name, state.MustJSON(n.Value))},
 			})
 		}
-		again := errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrNoQuorum)
-		if !again || ctx.Err() != nil {
+		retry := errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrNoQuorum)
+		if !retry || ctx.Err() != nil {
 			return err
 		}
 		wait.Sleep(ctx, 100*time.Millisecond)
@@ -279,7 +279,7 @@ func (m *Service) rollback(node model.Node, id string, secret *storecache.Record
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), rollbackTimeout)
 	defer cancel()
 	steps := []func() error{
-		func() error { return m.withdrawRecords(ctx, node, id) },
+		func() error { return m.rollBackRecords(ctx, node, id) },
 		func() error { return m.removeLearner(ctx, node, id) },
 	}
 	if secret != nil {
@@ -317,7 +317,7 @@ func (m *Service) removeLearner(ctx context.Context, node model.Node, id string)
 		return err
 	}
 	for _, x := range members {
-		if x.ID == id || id == "" && x.Name == "" && x.Learner && owns(node, x) {
+		if x.ID == id || id == "" && x.Name == "" && x.Learner && ownsMember(node, x) {
 			return m.Store.RemoveMember(ctx, x.ID)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 // A node leaves in six steps. After the first, its own agent continues even if the requester disconnects. If that agent
-// exits, the next one resumes (watchLeaving).
+// exits, it resumes after its restart (see watchLeaving in package agent).
 //
 //  1. Refuse incoming guests, and check that no guest operation is running and that the remaining voters keep quorum.
 //  2. Mark the node's record as Leaving. The transaction also compares and writes the cluster record, so that two nodes
@@ -30,10 +30,10 @@ import (
 //  5. Remove the node from the store's members.
 //  6. Kill any HA-managed guests, and wipe the membership from the disk, starting with its file.
 //
-// A crash before step 2 changes nothing. After step 2 or 4, the next agent finds the record marked or deleted, and
-// continues from there. After step 5, its store reports the removal, and it wipes. The last node of a cluster goes from
-// step 3 to 6. If a node cannot perform step 5, because it is off or its store member is stopped, the leader does; see
-// [Service.Sweep].
+// A crash before step 2 changes nothing. After step 2 or 4, the restarted agent finds the record marked or deleted, and
+// continues from there. After step 5, its store reports the removal, and it performs step 6. The last node of a cluster
+// goes from step 3 to 6. If a node cannot perform step 5, because it is off or its store member is stopped, the leader
+// does; see [Service.Sweep].
 
 // LeaveRetry is the delay before a failed step is retried.
 const LeaveRetry = time.Second
@@ -77,7 +77,7 @@ func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 			"guest operations are in progress on this node (%v); wait for them to finish", busy)
 	}
 	if ids := m.Files.Of(m.Node); len(ids) > 0 {
-		return m.ownsGuests(m.Node, ids)
+		return m.ownsGuestsError(m.Node, ids)
 	}
 	for range 5 {
 		err = m.markOnce(ctx, destroy != "")
@@ -91,7 +91,7 @@ func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 	return err
 }
 
-func (m *Service) ownsGuests(node string, ids []model.VMID) error {
+func (m *Service) ownsGuestsError(node string, ids []model.VMID) error {
 	if !m.Quorate() {
 		return model.Errorf(model.ErrBusy, "%s still owns guests (%s), which cannot be migrated or destroyed without "+
 			"quorum; bring more nodes online, or see `sauh cluster recover --help` if they are lost for good", node,
@@ -178,10 +178,10 @@ func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 		switch {
 		case err == nil, errors.Is(err, etcd.ErrRemoved):
 			return outcome, nil
-		case errors.Is(err, ErrStays), errors.Is(err, errOwner), errors.As(err, new(neededError)):
+		case errors.Is(err, ErrStays), errors.Is(err, errOwnsGuests), errors.As(err, new(quorumNeededError)):
 			m.Leaving.Store(false)
 			return "", err
-		case m.removed():
+		case m.wasRemoved():
 			return outcome, nil
 		case ctx.Err() != nil:
 			return "", fmt.Errorf("leave the cluster: %w", err)
@@ -195,8 +195,8 @@ func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 	}
 }
 
-// removed reports whether the store has stopped because the other members removed this node.
-func (m *Service) removed() bool {
+// wasRemoved reports whether the store has stopped because the other members removed this node.
+func (m *Service) wasRemoved() bool {
 	select {
 	case <-m.Store.Done():
 		return errors.Is(m.Store.Err(), etcd.ErrRemoved)
@@ -205,13 +205,13 @@ func (m *Service) removed() bool {
 	}
 }
 
-// errOwner means that the node stays because it owns a guest.
-var errOwner = model.Errorf(model.ErrBusy, "this node received a guest while leaving and remains a cluster member")
+// errOwnsGuests means that the node stays because it owns a guest.
+var errOwnsGuests = model.Errorf(model.ErrBusy, "this node received a guest while leaving and remains a cluster member")
 
-// neededError means that the node stays because quorum depends on it.
-type neededError struct{ error }
+// quorumNeededError means that the node stays because quorum depends on it.
+type quorumNeededError struct{ error }
 
-func (e neededError) Unwrap() error { return e.error }
+func (e quorumNeededError) Unwrap() error { return e.error }
 
 // leaveOnce makes one attempt at steps 3 to 5. dropped reports whether it got past step 3.
 func (m *Service) leaveOnce(ctx context.Context) (dropped bool, err error) {
@@ -225,30 +225,30 @@ func (m *Service) leaveOnce(ctx context.Context) (dropped bool, err error) {
 	if busy := m.Locks.Holders(); len(busy) > 0 {
 		return false, model.Errorf(model.ErrBusy, "guest operations are in progress on this node (%v)", busy)
 	}
-	ids, err := m.guestsHere(ctx, len(others) == 0)
+	ids, err := m.listGuests(ctx, len(others) == 0)
 	if err != nil {
 		return false, err
 	}
 	if len(ids) > 0 && self.Revision != 0 {
-		if err := m.unmark(ctx, self); err != nil {
+		if err := m.clearLeaving(ctx, self); err != nil {
 			return false, err
 		}
-		return false, fmt.Errorf("%w; migrate or destroy guest %s first", errOwner, state.JoinIDs(ids))
+		return false, fmt.Errorf("%w; migrate or destroy guest %s first", errOwnsGuests, state.JoinIDs(ids))
 	}
 	if len(others) == 0 {
 		return true, nil
 	}
 	if needed := m.checkQuorumWithout(ctx, self.Value, others); needed != nil {
-		if err := m.unmark(ctx, self); err != nil {
+		if err := m.clearLeaving(ctx, self); err != nil {
 			return false, err
 		}
-		return false, neededError{needed}
+		return false, quorumNeededError{needed}
 	}
 	return true, m.dropSelf(ctx)
 }
 
-// guestsHere lists the guests under this node's path, or under any node's.
-func (m *Service) guestsHere(ctx context.Context, anywhere bool) ([]model.VMID, error) {
+// listGuests lists the guests under this node's path, or under any node's.
+func (m *Service) listGuests(ctx context.Context, anywhere bool) ([]model.VMID, error) {
 	prefix := model.ConfigPrefix + "nodes/"
 	if !anywhere {
 		prefix += m.Node + "/"
@@ -263,7 +263,7 @@ func (m *Service) guestsHere(ctx context.Context, anywhere bool) ([]model.VMID, 
 	return ids, err
 }
 
-func (m *Service) unmark(ctx context.Context, self storecache.Record[model.Node]) error {
+func (m *Service) clearLeaving(ctx context.Context, self storecache.Record[model.Node]) error {
 	self.Value.Leaving = false
 	key := model.NodePrefix + m.Node
 	_, err := m.Store.Txn(ctx, store.Txn{

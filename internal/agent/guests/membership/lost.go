@@ -10,9 +10,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// vacate returns the part of a join's transaction that claims the node's name, which must be unused or belong to a lost
-// node. It also deletes a lost node's liveness record, so that the new node registers above the epoch of its guard.
-func (m *Service) vacate(ctx context.Context, name string) (store.Txn, error) {
+// claimName returns the part of a join's transaction that claims the node's name. The name must be unused, or belong to
+// a node that a cluster recovery has marked as lost. It also deletes a lost node's liveness record, so that the new
+// node registers with a higher epoch than its guard has seen.
+func (m *Service) claimName(ctx context.Context, name string) (store.Txn, error) {
 	record, live := model.NodePrefix+name, model.LivePrefix+name
 	old, err := storecache.Read[model.Node](ctx, m.Store, record)
 	if err != nil || !old.Value.Lost {
@@ -25,9 +26,9 @@ func (m *Service) vacate(ctx context.Context, name string) (store.Txn, error) {
 	}, err
 }
 
-// withdraw returns the operation that undoes the node record of a failed join. A name that owns guests belonged to a
-// lost node, and is recorded as lost again.
-func (m *Service) withdraw(n model.Node) store.Op {
+// undoNodeRecord returns the operation that undoes the node record of a failed join. If guests are stored under the
+// node's name, it has replaced a lost node, and is recorded as lost again.
+func (m *Service) undoNodeRecord(n model.Node) store.Op {
 	if len(state.Guests{Cache: m.Cache}.Of(n.Name)) > 0 {
 		return store.Put(model.NodePrefix+n.Name, state.MustJSON(n.AsLost()))
 	}
@@ -37,10 +38,10 @@ func (m *Service) withdraw(n model.Node) store.Op {
 // errJoined means that a join which was about to be rolled back has completed.
 var errJoined = errors.New("the node has joined")
 
-// withdrawRecords is deleteRecords for a join that failed. The store's leader can record the vote of the member id,
-// too. The joining node then considers itself a member, and its records stay: the result is errJoined.
-func (m *Service) withdrawRecords(ctx context.Context, n model.Node, id string) error {
-	op := m.withdraw(n)
+// rollBackRecords undoes the records of a failed join. The store's leader may meanwhile have recorded the member id as
+// a voter. The joining node then considers itself a member, so its records stay, and the result is errJoined.
+func (m *Service) rollBackRecords(ctx context.Context, n model.Node, id string) error {
+	op := m.undoNodeRecord(n)
 	record, err := storecache.Read[model.Node](ctx, m.Store, op.Key)
 	if err != nil {
 		return err

@@ -38,7 +38,7 @@ type Deps struct {
 	Roster        state.Roster
 	Files         state.Guests
 	Locks         *guest.Locks
-	Liveness      renewal
+	Liveness      livenessRenewer
 	Quorate       func() bool
 	Leaving       *atomic.Bool    // set while the node refuses incoming guests
 	Ctx           context.Context //nolint:containedctx // a join outlives its request
@@ -53,7 +53,7 @@ type Service struct {
 
 	wg        sync.WaitGroup        // joins in progress
 	admitting sync.Mutex            // serializes joins
-	stall     atomic.Pointer[error] // see Stalled
+	stall     atomic.Pointer[error] // the result of Stalled
 	// upgradeWait is set while the node waits for the upgrade of others.
 	upgradeWait atomic.Pointer[error]
 }
@@ -63,8 +63,8 @@ func New(d Deps) *Service {
 	return &Service{Deps: d}
 }
 
-// renewal writes this node's liveness record and observes those of the others.
-type renewal interface {
+// livenessRenewer writes this node's liveness record and observes those of the others.
+type livenessRenewer interface {
 	Online(node string) bool
 	Pause()
 	Resume()
@@ -126,7 +126,7 @@ func (m *Service) Bootstrap(
 		t.If = append(t.If, store.Cond{Key: k})
 		t.Then = append(t.Then, store.Put(k, v))
 	}
-	// A new store must elect itself before it accepts a write.
+	// A new store must elect itself leader before it accepts a write.
 	tried := false
 	return state.RetryNoQuorum(ctx, 15*time.Second, func() error {
 		_, err := m.Store.Txn(ctx, t)
@@ -153,7 +153,7 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 	}
 	keys, err := m.Store.Get(ctx, state.TicketKeysKey, store.Linearizable)
 	if err == nil || errors.Is(err, store.ErrNotFound) {
-		gone, _ := m.Roster.Node(node) // an earlier try may have deleted the record
+		gone, _ := m.Roster.Node(node) // an earlier attempt may have deleted the record
 		remaining := slices.DeleteFunc(m.Roster.Nodes(), func(n model.Node) bool { return n.Name == node })
 		if err := m.checkQuorumWithout(ctx, gone, remaining); err != nil {
 			return err
@@ -255,7 +255,7 @@ type Outcome string
 const (
 	hasLeft    Outcome = "left cluster"             // at its own request
 	Removed    Outcome = "was removed from cluster" // by another node
-	Superseded Outcome = "must join again"          // by a recovery
+	Superseded Outcome = "must join again"          // the cluster was recovered without it after a loss of quorum
 )
 
 // Involuntary reports whether the cluster continues without the node, which did not ask to leave it.

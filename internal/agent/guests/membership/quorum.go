@@ -13,13 +13,13 @@ import (
 // probeTimeout is how long a voter has to show that it is running.
 const probeTimeout = 5 * time.Second
 
-// missingVoters returns the voters among the remaining nodes that are not up, if the others are no majority without
-// them. A voter that is leaving counts only while it is not up, because it then cannot give up its vote.
+// missingVoters returns the voters among the remaining nodes that are not up, if the others do not form a majority
+// without them. A voter that is leaving counts only while it is not up, because it then cannot give up its vote.
 func missingVoters(ctx context.Context, remaining []model.Node, up func(context.Context, string) bool) []model.Node {
 	voters := slices.DeleteFunc(slices.Clone(remaining), func(n model.Node) bool { return n.Votes == 0 })
 	leaving := slices.ContainsFunc(voters, func(n model.Node) bool { return n.Leaving })
 	if len(voters)%2 == 1 && !leaving {
-		return nil // a majority of an even number of voters is still a majority after one of them has gone
+		return nil // one voter leaves an even number of them, and what remains of their majority is still a majority
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -70,7 +70,7 @@ const stallReportDelay = 30 * time.Second
 // recordStall records why a leave is not progressing, unless the cause is likely to be transient.
 func (m *Service) recordStall(ctx context.Context, began time.Time, cause error) {
 	others := slices.DeleteFunc(m.Roster.Nodes(), func(n model.Node) bool { return n.Name == m.Node })
-	// The others no longer respond to a node whose record is deleted.
+	// Use the liveness records, because the other nodes no longer respond to a node whose record is deleted.
 	missing := missingVoters(ctx, others, func(_ context.Context, name string) bool { return m.Liveness.Online(name) })
 	var err error
 	switch {

@@ -54,7 +54,7 @@ func (m *Service) sweepMembers(ctx context.Context, previous []etcd.Member) ([]e
 			return nil, fmt.Errorf("read %s: %w", kv.Key, err)
 		}
 		members = slices.DeleteFunc(members, func(x etcd.Member) bool {
-			return owns(n, x) || x.ID == m.Store.MemberID()
+			return ownsMember(n, x) || x.ID == m.Store.MemberID()
 		})
 	}
 	for _, x := range members {
@@ -66,8 +66,8 @@ func (m *Service) sweepMembers(ctx context.Context, previous []etcd.Member) ([]e
 	return members, err
 }
 
-// owns reports whether a store member is that of a node. A member that has not started yet has no name.
-func owns(n model.Node, x etcd.Member) bool {
+// ownsMember reports whether a store member is that of a node. A member that has not started yet has no name.
+func ownsMember(n model.Node, x etcd.Member) bool {
 	return x.Name == n.Name || x.Name == "" && slices.Contains(x.PeerURLs, PeerURLs(n)[0])
 }
 

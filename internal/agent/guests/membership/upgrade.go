@@ -14,7 +14,8 @@ import (
 // upgradePoll is how soon a waiting node notices the last upgrade. A check reads only memory.
 const upgradePoll = 100 * time.Millisecond
 
-// checkLevels refuses to work in a cluster in which another member may run a release that is too old.
+// checkLevels returns an error if another member may run a release that is too old to work with this one. Each node's
+// record states the compatibility level of its release.
 func (m *Service) checkLevels() error {
 	others := slices.DeleteFunc(m.Roster.Nodes(), func(n model.Node) bool { return n.Name == m.Node })
 	if err := ha.CheckLevels(others...); err != nil {
@@ -24,9 +25,9 @@ func (m *Service) checkLevels() error {
 	return nil
 }
 
-// AfterUpgrade calls start at once if all other members can run beside this release. Otherwise it gives spawn a routine
-// that calls start as soon as they can, unless ctx ends first. The agent must not exit instead: nodes that were
-// upgraded together need each other's votes to replace the old levels in their records.
+// AfterUpgrade calls start at once if all other members are compatible with this release. Otherwise it uses spawn to
+// run a goroutine that calls start as soon as they are, unless ctx ends first. The agent must not exit instead: nodes
+// that were upgraded together need each other's votes to replace the old compatibility levels in their records.
 func (m *Service) AfterUpgrade(ctx context.Context, spawn func(func()), start func()) {
 	err := m.checkLevels()
 	if err == nil {
