@@ -1,10 +1,11 @@
 // Package arbiter decides when replication may use a guest's disks.
 //
 // The guest's lock orders operations, but a sync holds it only while it takes its snapshot, and a backup lets syncs run
-// under its own. The arbiter covers the rest. Invariants: operations go first, and no sync runs between
-// [Disks.Exclusive] and its release.
+// while it holds the lock. The arbiter covers the rest of a sync. That may include a view: a point-in-time image of the
+// disks, which adds nodes to QEMU's block graph. Invariants: operations take precedence over syncs, and no sync runs
+// between [Disks.Exclusive] and its release.
 //
-// It sends no commands; vm/block does.
+// It sends no commands to QEMU; vm/block does.
 package arbiter
 
 import (
@@ -26,7 +27,8 @@ var (
 const (
 	// syncTimeout is how long an interrupted sync may take to end.
 	syncTimeout = time.Minute
-	// viewTimeout is how long an operation waits for the end of a view. After that, QEMU refuses what conflicts.
+	// viewTimeout is how long an operation waits for the removal of a view. After that it proceeds, and QEMU refuses
+	// any command that conflicts with the view.
 	viewTimeout = 10 * time.Second
 )
 
@@ -45,13 +47,13 @@ type Disks struct {
 
 	mu sync.Mutex
 	// sync is the running sync, and view the part of it that has nodes in QEMU's block graph.
-	sync, view *use
+	sync, view *activity
 	exclusive  int
 	shared     bool
 	clean      bool
 }
 
-type use struct {
+type activity struct {
 	interrupt context.CancelCauseFunc
 	done      chan struct{}
 }
@@ -63,7 +65,7 @@ func (d *Disks) Exclusive(ctx context.Context) (release func(), err error) {
 	d.exclusive++
 	running := d.sync
 	d.mu.Unlock()
-	release = sync.OnceFunc(func() { d.change(func() { d.exclusive-- }) })
+	release = sync.OnceFunc(func() { d.withLock(func() { d.exclusive-- }) })
 	if running == nil {
 		return release, nil
 	}
@@ -89,13 +91,13 @@ func (d *Disks) Share(ctx context.Context, begin func() error) error {
 	}
 	defer release()
 	err = begin()
-	d.change(func() { d.shared = err == nil })
+	d.withLock(func() { d.shared = err == nil })
 	return err
 }
 
 // Unshare undoes Share, and runs end after the last sync. It also runs end if that sync hangs.
 func (d *Disks) Unshare(ctx context.Context, end func() error) error {
-	d.change(func() { d.shared = false })
+	d.withLock(func() { d.shared = false })
 	if release, err := d.Exclusive(ctx); err == nil {
 		defer release()
 	}
@@ -116,10 +118,10 @@ func (d *Disks) BeginSync(interrupt context.CancelCauseFunc) (done func(), err e
 	if d.exclusive > 0 {
 		return nil, ErrWanted
 	}
-	u := &use{interrupt, make(chan struct{})}
+	u := &activity{interrupt, make(chan struct{})}
 	d.sync = u
 	return func() {
-		d.change(func() { d.sync = nil })
+		d.withLock(func() { d.sync = nil })
 		close(u.done)
 	}, nil
 }
@@ -127,15 +129,15 @@ func (d *Disks) BeginSync(interrupt context.CancelCauseFunc) (done func(), err e
 // BeginView records that a sync changes QEMU's block graph, until done reports whether it has restored it. The caller
 // holds the guest's lock, unless the disks are shared.
 func (d *Disks) BeginView(interrupt context.CancelCauseFunc) (done func(clean bool)) {
-	u := &use{interrupt, make(chan struct{})}
-	d.change(func() { d.view = u })
+	u := &activity{interrupt, make(chan struct{})}
+	d.withLock(func() { d.view = u })
 	return func(clean bool) {
-		d.change(func() { d.view, d.clean = nil, clean })
+		d.withLock(func() { d.view, d.clean = nil, clean })
 		close(u.done)
 	}
 }
 
-// Clean reports whether QEMU is known to have no view left over, from an earlier agent or from a failed sync.
+// Clean reports whether QEMU is known to have no view left over from an agent restart or a failed sync.
 func (d *Disks) Clean() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -143,9 +145,10 @@ func (d *Disks) Clean() bool {
 }
 
 // SetClean records the result of removing leftover views.
-func (d *Disks) SetClean(clean bool) { d.change(func() { d.clean = clean }) }
+func (d *Disks) SetClean(clean bool) { d.withLock(func() { d.clean = clean }) }
 
-// EndView interrupts a sync that has a view, and waits for it. Every operation that locks a guest needs that.
+// EndView interrupts a sync that has a view, and waits until the view is removed. Every operation that locks a guest
+// must call it.
 func (g *Guests) EndView(id model.VMID) {
 	if view := g.Of(id).interruptView(ErrWanted); view != nil {
 		select {
@@ -158,7 +161,7 @@ func (g *Guests) EndView(id model.VMID) {
 // OutOfSpace interrupts a sync whose view takes the space that the guest needs. It does not wait.
 func (g *Guests) OutOfSpace(id model.VMID) { g.Of(id).interruptView(ErrFull) }
 
-func (d *Disks) interruptView(cause error) *use {
+func (d *Disks) interruptView(cause error) *activity {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.view != nil {
@@ -167,7 +170,7 @@ func (d *Disks) interruptView(cause error) *use {
 	return d.view
 }
 
-func (d *Disks) change(f func()) {
+func (d *Disks) withLock(f func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	f()

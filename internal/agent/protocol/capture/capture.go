@@ -2,7 +2,8 @@
 // guest runs.
 //
 // Invariant: the guest never waits for the reader, and never sees an error because of it. What the guest overwrites
-// during a capture is first copied to a local scratch image (fleecing). If that fails, the capture breaks.
+// during a capture is first copied to a local scratch image (fleecing). If that copy fails, the guest's write succeeds
+// and the capture fails.
 //
 // Start reading with [Capturer].
 package capture

@@ -19,7 +19,8 @@ const watchInterval = 250 * time.Millisecond
 var errReaderStalled = errors.New("the process that reads the disks stopped responding and was disconnected, " +
 	"so that the guest can continue; check the node's load and retry")
 
-// Live is a view of a running guest that is ended before it can harm the guest.
+// Live is a point-in-time view of a running guest's disks. A watcher ends it early if the scratch space runs out or a
+// stalled reader blocks QEMU.
 type Live struct {
 	view  *dirty.View
 	space *Space
@@ -48,7 +49,7 @@ func Watch(ctx context.Context, view *dirty.View, space *Space) *Live {
 				l.abortErr = errReaderStalled
 			}
 		}
-		_ = view.End(context.WithoutCancel(ctx), false) // End repeats it, and reports the error
+		_ = view.End(context.WithoutCancel(ctx), false) // Live.End repeats this, and reports the error
 	})
 	return l
 }

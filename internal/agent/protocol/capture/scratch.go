@@ -32,23 +32,24 @@ type Space struct {
 	scratch Scratch
 	id      model.VMID
 	// storage is where volumes are allocated, "" for files.
-	storage string
-	volumes int
-	places  map[string]*place // by description
+	storage   string
+	volumes   int
+	locations map[string]*location // by description
 	// images are in the order of the view's disks.
 	images []image
 }
 
-// image is the scratch image of a volume or a host path, in the place with that description.
-type image struct{ volume, place string }
+// image is a scratch image. volume is the volume or host path that it belongs to, and location is a key of
+// Space.locations.
+type image struct{ volume, location string }
 
-// place is a file system or a storage that has scratch images.
-type place struct {
+// location is a file system or a storage that has scratch images.
+type location struct {
 	capacity func(context.Context) (storage.Capacity, error)
-	// before is the free space at the start of the capture.
-	before   int64
-	interval time.Duration
-	checked  time.Time
+	// initialFree is the free space at the start of the capture.
+	initialFree int64
+	interval    time.Duration
+	checked     time.Time
 }
 
 const (
@@ -69,7 +70,7 @@ func (s Scratch) Reserve(
 	if err := s.Free(ctx, id); err != nil {
 		return nil, err
 	}
-	space := &Space{scratch: s, id: id, places: map[string]*place{}}
+	space := &Space{scratch: s, id: id, locations: map[string]*location{}}
 	if fleecing == "" {
 		return space, nil
 	}
@@ -91,7 +92,7 @@ func (s Scratch) records() journal.Journal[string] {
 	return journal.Journal[string]{Dir: s.Dir, Suffix: ".storage"}
 }
 
-// Left returns the guests that may have scratch volumes on this node, even if they have since migrated or been
+// GuestsWithVolumes returns the guests that may have scratch volumes on this node, even if they have since migrated or been
 // destroyed.
 func (s Scratch) Left() (ids []model.VMID) {
 	for _, e := range s.records().Entries() {
@@ -139,8 +140,8 @@ func (s Scratch) deleteVolumes(ctx context.Context, id model.VMID, name string) 
 
 func (s Scratch) file(id model.VMID) string { return filepath.Join(s.Dir, id.String()+".raw") }
 
-// besideVolume is a storage that can put a scratch file next to a volume.
-type besideVolume interface {
+// scratchStorage is a storage that can put a scratch file next to a volume.
+type scratchStorage interface {
 	Scratch(ctx context.Context, volid string, size int64) (path string, release func(), err error)
 }
 
@@ -163,16 +164,16 @@ func (sp *Space) create(ctx context.Context, volume string, size int64) (string,
 	}
 	name, _, _ := strings.Cut(volume, ":")
 	drv, _ := sp.scratch.Storage(name) // a host path has none
-	if beside, ok := drv.(besideVolume); ok && !drv.Features().Shared {
-		if err := sp.watch(ctx, volume, "storage "+name, drv.Capacity, 0); err != nil {
+	if scratchDriver, ok := drv.(scratchStorage); ok && !drv.Features().Shared {
+		if err := sp.addImage(ctx, volume, "storage "+name, drv.Capacity, 0); err != nil {
 			return "", nil, err
 		}
-		return beside.Scratch(ctx, volume, size)
+		return scratchDriver.Scratch(ctx, volume, size)
 	}
 	if err := os.MkdirAll(sp.scratch.Dir, 0o700); err != nil {
 		return "", nil, err
 	}
-	if err := sp.watch(ctx, volume, "the file system of "+sp.scratch.Dir, sp.scratch.capacity, 0); err != nil {
+	if err := sp.addImage(ctx, volume, "the file system of "+sp.scratch.Dir, sp.scratch.capacity, 0); err != nil {
 		return "", nil, err
 	}
 	path := sp.scratch.file(sp.id)
@@ -201,7 +202,7 @@ func (sp *Space) allocate(ctx context.Context, volume string, size int64) (strin
 		return "", err
 	}
 	sp.volumes++
-	if err := sp.watch(ctx, volume, "storage "+sp.storage, drv.Capacity, volumeInterval); err != nil {
+	if err := sp.addImage(ctx, volume, "storage "+sp.storage, drv.Capacity, volumeInterval); err != nil {
 		return "", err
 	}
 	path, _, err := drv.File(ctx, v.ID)
@@ -215,29 +216,29 @@ func (s Scratch) capacity(context.Context) (storage.Capacity, error) {
 	return storage.Capacity{Total: total * st.Bsize, Available: free * st.Bsize}, err
 }
 
-// watch records that the scratch image of volume is in the place what.
-func (sp *Space) watch(
+// addImage records that the scratch image of volume is in the place what.
+func (sp *Space) addImage(
 	ctx context.Context, volume, what string, capacity func(context.Context) (storage.Capacity, error),
 	interval time.Duration,
 ) error {
 	sp.images = append(sp.images, image{volume, what})
 	now, err := capacity(ctx)
-	sp.places[what] = &place{capacity: capacity, before: now.Available, interval: interval}
+	sp.locations[what] = &location{capacity: capacity, initialFree: now.Available, interval: interval}
 	return err
 }
 
-// Check returns storage.ErrNoSpace if the scratch images are about to fill what guests or the node also need. The
-// caller then ends the capture. Space that was already low counts when half of the rest is gone.
+// Check returns storage.ErrNoSpace if the scratch images are about to use up space that guests or the node also need.
+// The caller then ends the capture. If free space was low from the start, it fails once half of that is used.
 func (sp *Space) Check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, volumeInterval)
 	defer cancel()
-	for what, p := range sp.places {
+	for what, p := range sp.locations {
 		if time.Since(p.checked) < p.interval {
 			continue
 		}
 		p.checked = time.Now()
 		now, err := p.capacity(ctx)
-		if err == nil && now.Available < min(maxReserve, now.Total/20, p.before/2) {
+		if err == nil && now.Available < min(maxReserve, now.Total/20, p.initialFree/2) {
 			return model.Errorf(storage.ErrNoSpace, "%s is almost full, and has the scratch images for the blocks "+
 				"that the guest overwrites meanwhile; %s", what, remedy)
 		}
@@ -251,10 +252,10 @@ func (sp *Space) explain(ctx context.Context, i int, device string) error {
 	ctx, cancel := context.WithTimeout(ctx, volumeInterval)
 	defer cancel()
 	img := sp.images[i]
-	now, err := sp.places[img.place].capacity(ctx)
+	now, err := sp.locations[img.location].capacity(ctx)
 	if err != nil || now.Available < min(maxReserve, now.Total/20) {
 		return fmt.Errorf("the scratch image for the blocks that the guest overwrites on %s is on %s, which is full "+
-			"or not responding; %s", device, img.place, remedy)
+			"or not responding; %s", device, img.location, remedy)
 	}
 	source := img.volume
 	if name, _, _ := strings.Cut(source, ":"); !strings.HasPrefix(source, "/") {
@@ -262,7 +263,7 @@ func (sp *Space) explain(ctx context.Context, i int, device string) error {
 	}
 	return model.Errorf(model.ErrUnavailable, "the blocks that the guest overwrites on %s could not be saved within "+
 		"%s; check %s, which has that disk, then the scratch image on %s, and retry", device, dirty.CopyTimeout, source,
-		img.place)
+		img.location)
 }
 
 // remedy is what to do about a scratch image that is full or slow.

@@ -19,12 +19,12 @@ const (
 	maxWriteOut = time.Hour
 )
 
-// WhileWritingOut returns a context for a sync or a freeze of a guest's file systems, whose duration grows with the
+// WithWritebackTimeout returns a context for a sync or a freeze of a guest's file systems, whose duration grows with the
 // guest's dirty pages. It ends when written, the number of bytes that the guest has written to its disks, stops
 // growing. cancel must be called.
 func WhileWritingOut(
 	ctx context.Context, written func(context.Context) int64,
-) (below context.Context, cancel context.CancelFunc) {
+) (derived context.Context, cancel context.CancelFunc) {
 	ctx, expire := context.WithTimeout(ctx, maxWriteOut)
 	ctx, end := context.WithCancelCause(ctx)
 	done := make(chan struct{})

@@ -1,5 +1,6 @@
 // Package dirty reads a point-in-time view of a running guest's disks, and the blocks that have changed since an
-// earlier view, for replication, backups and clones. QEMU tracks the changes in dirty bitmaps.
+// earlier view, for replication, backups and clones. QEMU tracks the changes in dirty bitmaps. A mark (storage.Mark) is
+// the name and ID of a snapshot since which a bitmap tracks them.
 //
 // The package does not know where the data goes, and keeps no state: everything is in the guest's QEMU, so a restarted
 // agent can continue. Invariants: no write of a guest waits for another node or fails because of a copy; every write
@@ -52,7 +53,8 @@ type Disk struct {
 	Child    string
 	SetChild func(ctx context.Context, node string) error
 
-	// captured selects the nodes of a [View] instead of replication's, which go on top of them.
+	// captured selects the block nodes of a backup's or clone's [View]. Otherwise those of replication are used, which
+	// are stacked on top of them.
 	captured bool
 	// discards lets the reader of a [View] discard ranges of it.
 	discards bool
@@ -60,8 +62,9 @@ type Disk struct {
 
 const (
 	// CopyTimeout is how long a write of the guest waits until the old data has been read from the disk and written to
-	// the scratch image. Then the view breaks. It outlasts a storage's failover. Older versions of QEMU keep only 32
-	// bits of its nanoseconds, which for this value leaves 4 s, nearly the most that they can wait.
+	// the scratch image. After that, the write proceeds and the view becomes unreadable. It outlasts a storage's
+	// failover. Older versions of QEMU keep only 32 bits of its nanoseconds, which for this value leaves 4 s, nearly
+	// the most that they can wait.
 	CopyTimeout = 47 * time.Second
 	// queryTimeout limits a QMP command.
 	queryTimeout = 10 * time.Second
@@ -71,9 +74,9 @@ const (
 
 // The nodes of a view: the copy-before-write filter, the scratch image with the old data, and the snapshot-access node
 // that combines them.
-func (d Disk) before() string  { return d.nodeName("before") }
-func (d Disk) scratch() string { return d.nodeName("scratch") }
-func (d Disk) view() string    { return d.nodeName("view") }
+func (d Disk) cbwNode() string     { return d.nodeName("before") }
+func (d Disk) scratchNode() string { return d.nodeName("scratch") }
+func (d Disk) viewNode() string    { return d.nodeName("view") }
 
 func (d Disk) nodeName(role string) string {
 	if d.captured {
@@ -90,8 +93,8 @@ func (d Disk) exportedBitmap() string {
 	return "sauh-asked"
 }
 
-// capture returns the disk as a [View] uses it.
-func (d Disk) capture() Disk {
+// forCapture returns the disk as a [View] uses it.
+func (d Disk) forCapture() Disk {
 	d.captured = true
 	return d
 }
@@ -109,9 +112,9 @@ func (d Disk) bitmap(name string) block.Bitmap { return block.Bitmap{Node: d.Nod
 // graph is a disk's part of QEMU's block graph.
 type graph struct {
 	block.Node
-	// viewed reports whether there is a view, and below is the node whose content a view has.
-	viewed bool
-	below  string
+	// hasView is set if the nodes of a view exist. below is the node on which the view is stacked.
+	hasView bool
+	below   string
 }
 
 func (d Disk) inspect(ctx context.Context) (graph, error) {
@@ -124,9 +127,9 @@ func (d Disk) inspect(ctx context.Context) (graph, error) {
 		switch n.Name {
 		case d.Node:
 			g.Node = n
-		case d.before(), d.scratch():
-			g.viewed = true
-		case d.capture().before():
+		case d.cbwNode(), d.scratchNode():
+			g.hasView = true
+		case d.forCapture().cbwNode():
 			g.below = n.Name
 		case block.Front(d.Device):
 			g.below = cmp.Or(g.below, n.Name)
@@ -194,7 +197,7 @@ func Snapshot(
 		all = append(all, d.Disk)
 		bitmaps = append(bitmaps, d.bitmap(bitmapOf(storage.Mark{Snapshot: snapshot, ID: rand.Text()})).Add())
 	}
-	return insert(ctx, all, quiesce, func(ctx context.Context) error {
+	return insertViews(ctx, all, quiesce, func(ctx context.Context) error {
 		for _, x := range states {
 			if err := x.snapshot(ctx, snapshot); err != nil {
 				return err
@@ -207,9 +210,9 @@ func Snapshot(
 	})
 }
 
-// insert gives each disk a view. first runs at the same instant, and adds the bitmaps: if the guest keeps writing, a
-// write between the two steps is known to have changed, and is in the view as well.
-func insert(
+// insertViews gives each disk a view. first runs just before the views take effect, and adds the bitmaps. If the guest
+// keeps writing, a write between the two steps is marked as changed, and is in the view as well.
+func insertViews(
 	ctx context.Context, disks []Disk, quiesce func(begin func(context.Context) error) error,
 	first func(context.Context) error,
 ) error {
@@ -223,7 +226,7 @@ func insert(
 			return err
 		}
 		for _, d := range disks {
-			if err := d.setDrive(ctx, d.before()); err != nil {
+			if err := d.setDrive(ctx, d.cbwNode()); err != nil {
 				return err
 			}
 		}
@@ -234,7 +237,7 @@ func insert(
 	}
 	for _, d := range disks {
 		access := map[string]any{
-			"driver": "snapshot-access", "node-name": d.view(), "file": d.before(), "discard": d.viewDiscard(),
+			"driver": "snapshot-access", "node-name": d.viewNode(), "file": d.cbwNode(), "discard": d.viewDiscard(),
 		}
 		if err := d.block().AddNode(ctx, access); err != nil {
 			return err
@@ -245,24 +248,25 @@ func insert(
 
 // prepare adds the copy-before-write node, which no device uses yet.
 func (d Disk) prepare(ctx context.Context) error {
-	if err := d.Release(ctx); err != nil { // left by an agent that exited
+	if err := d.Release(ctx); err != nil { // a view may be left from before an agent restart
 		return err
 	}
-	own, err := d.inspect(ctx)
+	state, err := d.inspect(ctx)
 	if err != nil {
 		return err
 	}
-	if err := d.addScratch(ctx, own.Image.Size); err != nil {
+	if err := d.addScratch(ctx, state.Image.Size); err != nil {
 		return err
 	}
-	// A VM's discards are dropped, or one fstrim would copy all its free space. A storage daemon relies on them.
+	// A VM's discards are dropped, or one fstrim would copy all its free space to the scratch image. A container's
+	// storage daemon relies on discards.
 	discard := "ignore"
 	if d.Child != "" {
 		discard = "unmap"
 	}
 	return d.block().AddNode(ctx, map[string]any{
 		"discard": discard,
-		"driver":  "copy-before-write", "node-name": d.before(), "file": own.below, "target": d.scratch(),
+		"driver":  "copy-before-write", "node-name": d.cbwNode(), "file": state.below, "target": d.scratchNode(),
 		"on-cbw-error": "break-snapshot", "cbw-timeout": int(CopyTimeout.Seconds()),
 	})
 }
@@ -279,7 +283,7 @@ func (d Disk) addScratch(ctx context.Context, size int64) error {
 	file := append(qemu.ImageFile(path), qemu.Option{Name: "cache", Value: cache},
 		qemu.Option{Name: "discard", Value: d.viewDiscard()})
 	return d.QEMU.Plug(ctx, "blockdev-add", map[string]any{
-		"driver": "raw", "node-name": d.scratch(), "size": size, "file": file, "cache": cache,
+		"driver": "raw", "node-name": d.scratchNode(), "size": size, "file": file, "cache": cache,
 		"discard": d.viewDiscard(),
 	})
 }
@@ -303,18 +307,18 @@ func (d Disk) setDrive(ctx context.Context, node string) error {
 // Release removes the disk's view. It is idempotent.
 func (d Disk) Release(ctx context.Context) error {
 	g, err := d.inspect(ctx)
-	if err != nil || !g.viewed {
+	if err != nil || !g.hasView {
 		return err
 	}
-	if err := errors.Join(d.unexport(ctx), d.block().RemoveNode(ctx, d.view()), d.setDrive(ctx, g.below)); err != nil {
+	if err := errors.Join(d.unexport(ctx), d.block().RemoveNode(ctx, d.viewNode()), d.setDrive(ctx, g.below)); err != nil {
 		return err
 	}
-	for _, n := range []string{d.before(), d.scratch()} {
+	for _, n := range []string{d.cbwNode(), d.scratchNode()} {
 		if err := d.block().RemoveNode(ctx, n); err != nil {
 			return err
 		}
 	}
-	if g, err = d.inspect(ctx); err == nil && g.viewed {
+	if g, err = d.inspect(ctx); err == nil && g.hasView {
 		err = model.Errorf(model.ErrBusy, "QEMU has not released the temporary snapshot of disk %s", d.Device)
 	}
 	return err

@@ -20,13 +20,13 @@ var _ snapsync.Segmenter = Volume{}
 // maxRanges bounds the ranges of a segment, and so the memory for a fragmented disk.
 const maxRanges = 8192
 
-// transfer sends a disk in up to two passes: what was written to the part that the target has from an earlier
-// attempt, and then the rest.
+// transfer sends a disk in segments, which the target keeps as they arrive. It makes up to two passes: first over what
+// the guest has changed in the part that an earlier attempt sent, and then over the rest.
 type transfer struct {
 	disk    Disk
 	target  snapsync.Target
 	changes storage.Changes
-	segment storage.Segment // without its range
+	segment storage.Segment // the template for each segment, without its range
 	passes  []pass
 
 	done, total int64 // bytes to read
@@ -51,7 +51,7 @@ func (v Volume) SendSegments(ctx context.Context, to string, target snapsync.Tar
 	}
 	for i, p := range t.passes {
 		err := t.disk.read(ctx, p.since, func(r reader) error {
-			if i == 0 { // which saves the usual sync a second export
+			if i == 0 { // counting the first pass here saves the usual sync a second export
 				if err := t.begin(ctx, r); err != nil {
 					return err
 				}
@@ -65,9 +65,9 @@ func (v Volume) SendSegments(ctx context.Context, to string, target snapsync.Tar
 	return nil
 }
 
-// plan chooses between a log for the replica and a new image, and finds where to resume.
+// plan chooses between sending a log of changes to the replica and sending a new image, and finds where to resume.
 func (t *transfer) plan(ctx context.Context, to string) error {
-	own, err := t.disk.inspect(ctx)
+	state, err := t.disk.inspect(ctx)
 	if err != nil {
 		return err
 	}
@@ -84,22 +84,22 @@ func (t *transfer) plan(ctx context.Context, to string) error {
 		}
 		return m
 	}
-	size, base, have := own.Image.Size, t.target.Base, t.target.Partial
+	size, base, partial := state.Image.Size, t.target.Base, t.target.Partial
 	t.changes.Size = size
 	rest := pass{end: size, since: tracked(base.ID)}
 	switch {
 	case rest.since.ID != "":
 		t.changes.From = base
-	case have.Size > 0 && have.Size <= size && have.Base == "":
+	case partial.Size > 0 && partial.Size <= size && partial.Base == "":
 		t.segment.Compared = true
 	case base.ID != "" && t.target.ReplicaSize <= size:
 		t.changes.From, t.segment.Compared = base, true
 	}
-	continues := have.Base == t.changes.From.ID && (have.Size == size || have.Base == "" && t.segment.Compared)
-	if since := tracked(have.Mark); continues && since.ID != "" && have.Offset > 0 {
-		t.target.Logf("resuming interrupted transfer at %s", units.FormatBytes(have.Offset))
-		t.segment.Resumes, rest.begin = have, have.Offset
-		t.passes = []pass{{end: have.Offset, since: since}}
+	continues := partial.Base == t.changes.From.ID && (partial.Size == size || partial.Base == "" && t.segment.Compared)
+	if since := tracked(partial.Mark); continues && since.ID != "" && partial.Offset > 0 {
+		t.target.Logf("resuming interrupted transfer at %s", units.FormatBytes(partial.Offset))
+		t.segment.Resumes, rest.begin = partial, partial.Offset
+		t.passes = []pass{{end: partial.Offset, since: since}}
 	} else if t.segment.Compared {
 		t.target.Logf("sending only the blocks that differ on the target")
 	}
@@ -124,24 +124,24 @@ func (t *transfer) begin(ctx context.Context, r reader) error {
 	} else if !t.segment.Compared {
 		return nil
 	}
-	return t.take(ctx, 0, 0, func(storage.ChangesWriter) error { return nil })
+	return t.sendSegment(ctx, 0, 0, func(storage.ChangesWriter) error { return nil })
 }
 
-func (t *transfer) take(ctx context.Context, begin, end int64, parts func(storage.ChangesWriter) error) error {
+func (t *transfer) sendSegment(ctx context.Context, begin, end int64, parts func(storage.ChangesWriter) error) error {
 	c, s := t.changes, t.segment
 	s.Begin, s.End, c.Segment = begin, end, &s
 	return t.target.Receive(ctx, c, parts)
 }
 
-// send sends a pass, one window to a segment.
+// send sends a pass, with one segment for each window.
 func (t *transfer) send(ctx context.Context, r reader, p pass) error {
-	f := filter{all: p.since.ID == ""}
-	compared := f.all && t.segment.Compared
+	f := filter{omitEqual: p.since.ID == ""}
+	compared := f.omitEqual && t.segment.Compared
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	w, err := r.window(ctx, p.begin, p.end)
 	if err == nil && compared {
-		f.theirs, err = t.digests(ctx, w)
+		f.targetDigests, err = t.digests(ctx, w)
 	}
 	for err == nil && w.begin < p.end {
 		var next window
@@ -151,17 +151,17 @@ func (t *transfer) send(ctx context.Context, r reader, p pass) error {
 		wait := func() ([]byte, error) { return nil, nil }
 		if compared {
 			wait = t.prefetch(ctx, next)
-		} else if f.all { // a new image starts with zeroes
+		} else if f.omitEqual { // a new image starts with zeroes
 			w.zeroes = nil
 		}
-		err = t.take(ctx, w.begin, w.end, func(out storage.ChangesWriter) error {
+		err = t.sendSegment(ctx, w.begin, w.end, func(out storage.ChangesWriter) error {
 			return t.sendWindow(ctx, r, w, f, out)
 		})
 		if err != nil {
 			cancel()
 		}
-		theirs, failed := wait()
-		w, f.theirs, err = next, theirs, cmp.Or(err, failed)
+		targetDigests, digestErr := wait()
+		w, f.targetDigests, err = next, targetDigests, cmp.Or(err, digestErr)
 	}
 	return err
 }
@@ -172,16 +172,16 @@ func (t *transfer) prefetch(ctx context.Context, w window) (wait func() ([]byte,
 	if t.changes.From.ID == "" {
 		return func() ([]byte, error) { return t.digests(ctx, w) }
 	}
-	var theirs []byte
+	var targetDigests []byte
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		theirs, err = t.digests(ctx, w)
+		targetDigests, err = t.digests(ctx, w)
 		done <- err
 	}()
 	return func() ([]byte, error) {
 		err := <-done
-		return theirs, err
+		return targetDigests, err
 	}
 }
 
@@ -196,12 +196,12 @@ func (t *transfer) digests(ctx context.Context, w window) ([]byte, error) {
 	for _, r := range w.data {
 		blocks += storage.RoundUp(r.Length, storage.DigestBlock) / storage.DigestBlock
 	}
-	theirs, err := t.target.Digests(ctx, t.changes.From.ID, w.data)
-	if want := int(blocks) * len(storage.Digest{}); err == nil && len(theirs) != want {
-		err = model.Errorf(model.ErrUnavailable, "the target sent %d bytes of digests, not %d", len(theirs), want)
+	targetDigests, err := t.target.Digests(ctx, t.changes.From.ID, w.data)
+	if want := int(blocks) * len(storage.Digest{}); err == nil && len(targetDigests) != want {
+		err = model.Errorf(model.ErrUnavailable, "the target sent %d bytes of digests, not %d", len(targetDigests), want)
 	}
 	storage.Advanced(ctx)
-	return theirs, err
+	return targetDigests, err
 }
 
 // sendWindow writes the parts of a window in ascending order.
@@ -220,7 +220,7 @@ func (t *transfer) sendWindow(ctx context.Context, r reader, w window, f filter,
 		for at, end := data.Offset, data.Offset+data.Length; at < end; at += storage.MaxPart {
 			chunk := buffer[:min(end-at, storage.MaxPart)]
 			if _, err := r.image.Read(chunk, at); err != nil {
-				return r.failed(ctx, err)
+				return r.wrapError(ctx, err)
 			}
 			if err := f.write(out, at, chunk); err != nil {
 				return err
@@ -234,9 +234,10 @@ func (t *transfer) sendWindow(ctx context.Context, r reader, w window, f filter,
 
 // filter decides what to send of each block.
 type filter struct {
-	// all is set if blocks that the target has are omitted. theirs are its remaining digests, or nil if it has zeroes.
-	all    bool
-	theirs []byte
+	// omitEqual is set if blocks that the target already has are omitted. targetDigests are the digests of its
+	// remaining blocks, or nil if those are all zero.
+	omitEqual     bool
+	targetDigests []byte
 }
 
 type action int
@@ -248,11 +249,11 @@ const (
 )
 
 func (f *filter) decide(b []byte) action {
-	var theirs storage.Digest
-	f.theirs = f.theirs[copy(theirs[:], f.theirs):]
-	zero, empty := storage.IsZero(b), theirs == storage.Digest{}
+	var targetDigests storage.Digest
+	f.targetDigests = f.targetDigests[copy(targetDigests[:], f.targetDigests):]
+	zero, empty := storage.IsZero(b), targetDigests == storage.Digest{}
 	switch {
-	case f.all && (zero && empty || !empty && storage.DigestOf(b) == theirs):
+	case f.omitEqual && (zero && empty || !empty && storage.DigestOf(b) == targetDigests):
 		return omit
 	case zero:
 		return sendZeroes
@@ -334,7 +335,7 @@ func (d Disk) read(ctx context.Context, since storage.Mark, f func(reader) error
 	}
 	var conns [2]*nbd.Conn
 	for i, metaContext := range metaContexts {
-		if conns[i], err = nbd.Open(ctx, sockets[i], d.view(), metaContext); err != nil {
+		if conns[i], err = nbd.Open(ctx, sockets[i], d.viewNode(), metaContext); err != nil {
 			return err
 		}
 		defer conns[i].Close() //nolint:errcheck // it was only read
@@ -343,7 +344,7 @@ func (d Disk) read(ctx context.Context, since storage.Mark, f func(reader) error
 	return f(reader{d, conns[0], conns[1]})
 }
 
-func (r reader) failed(ctx context.Context, err error) error {
+func (r reader) wrapError(ctx context.Context, err error) error {
 	return fmt.Errorf("read disk %s: %w", r.disk.Device, cmp.Or(ctx.Err(), err))
 }
 
@@ -357,7 +358,7 @@ func (r reader) count(ctx context.Context, p pass, sum *int64) (err error) {
 
 var errWindowFull = errors.New("the window is full")
 
-// window returns the one that starts at begin and ends at end or earlier.
+// window returns the window that starts at begin and ends at end or earlier.
 func (r reader) window(ctx context.Context, begin, end int64) (window, error) {
 	w := window{begin: begin}
 	add := func(e nbd.Extent) error {
@@ -385,7 +386,7 @@ func (r reader) window(ctx context.Context, begin, end int64) (window, error) {
 	case err == nil:
 		w.end = end
 	case !errors.Is(err, errWindowFull):
-		return window{}, r.failed(ctx, err)
+		return window{}, r.wrapError(ctx, err)
 	}
 	return w, nil
 }

@@ -32,11 +32,11 @@ func serve(ctx context.Context, disks []Disk, bitmaps []string) (conns []*net.Un
 	return conns, nil
 }
 
-func (d Disk) exportID() string { return "export-" + d.view() }
+func (d Disk) exportID() string { return "export-" + d.viewNode() }
 
 // export adds an export that has the name of the view's node.
 func (d Disk) export(ctx context.Context, bitmap string) error {
-	e := block.Export{ID: d.exportID(), Node: d.view(), Writable: d.discards} // the node itself refuses writes
+	e := block.Export{ID: d.exportID(), Node: d.viewNode(), Writable: d.discards} // the node itself refuses writes
 	if bitmap != "" {
 		if err := d.block().Transaction(ctx, d.bitmap(bitmap).CopyTo(d.exportedBitmap(), false)...); err != nil {
 			return err
@@ -52,7 +52,7 @@ func (d Disk) open(ctx context.Context, bitmap, metaContext string) (*nbd.Conn, 
 	if err != nil {
 		return nil, err
 	}
-	return nbd.Open(ctx, conns[0], d.view(), metaContext)
+	return nbd.Open(ctx, conns[0], d.viewNode(), metaContext)
 }
 
 // unexport undoes serve for one disk. It is idempotent.

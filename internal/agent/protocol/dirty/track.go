@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// pending records the writes since the instant of a view whose backup is not stored yet.
-	pending = "sauh-pending"
+	// pendingBitmap records the writes since the instant of a view whose backup is not stored yet.
+	pendingBitmap = "sauh-pending"
 	// trackPrefix begins the name of a backup's bitmap.
 	trackPrefix = "sauh-backup"
 	// maxTracks bounds a disk's bitmaps for backups, since nothing else removes that of a deleted storage. Each takes
@@ -20,14 +20,15 @@ const (
 	maxTracks = 4
 )
 
-// trackBitmap records the writes to a disk since its last stored backup on one track.
+// trackBitmap records the writes to a disk since its last stored backup on one track. A track is a series of
+// incremental backups, named after their storage.
 type trackBitmap struct {
 	track string // as escapeTrack returns it
 	size  string // of the disk at that backup
 	mark  string
 }
 
-// name has no dot, which would make it one of replication's marks.
+// name returns the bitmap's name in QEMU. It has no dot, because [Disk.Marks] would take it for a replication bitmap.
 func (b trackBitmap) name() string {
 	return strings.Join([]string{trackPrefix, b.track, b.size, b.mark}, ":")
 }
@@ -50,7 +51,7 @@ func (v *View) beginTracking(ctx context.Context) error {
 	for i, d := range v.disks {
 		if v.tracks(d) {
 			v.Exports[i].Mark = rand.Text()
-			actions = append(actions, d.bitmap(pending).Add())
+			actions = append(actions, d.bitmap(pendingBitmap).Add())
 		}
 	}
 	if len(actions) == 0 {
@@ -61,10 +62,10 @@ func (v *View) beginTracking(ctx context.Context) error {
 
 // base returns the bitmap that has all writes since the track's last stored backup. Bitmaps are not persistent and
 // belong to the block node, so none survives a restart, a migration, a rollback, or a moved or replaced disk.
-func (v *View) base(d Disk, own block.Node) (trackBitmap, bool) {
-	for _, have := range own.Bitmaps {
+func (v *View) base(d Disk, state block.Node) (trackBitmap, bool) {
+	for _, have := range state.Bitmaps {
 		if b, ok := parseTrack(have.Name); ok && v.tracks(d) && b.track == escapeTrack(v.track) {
-			return b, have.Current() && b.size == strconv.FormatInt(own.Image.Size, 10)
+			return b, have.Current() && b.size == strconv.FormatInt(state.Image.Size, 10)
 		}
 	}
 	return trackBitmap{}, false
@@ -76,13 +77,13 @@ func (v *View) commit(ctx context.Context) error {
 		if !v.tracks(d) {
 			continue
 		}
-		own, err := d.inspect(ctx)
+		state, err := d.inspect(ctx)
 		if err != nil {
 			return err
 		}
 		next := trackBitmap{escapeTrack(v.track), strconv.FormatInt(v.Exports[i].Size, 10), v.Exports[i].Mark}
-		actions, kept := d.bitmap(pending).CopyTo(next.name(), true), 1
-		for _, have := range own.Bitmaps { // QEMU lists the newest first
+		actions, kept := d.bitmap(pendingBitmap).CopyTo(next.name(), true), 1
+		for _, have := range state.Bitmaps { // QEMU lists the newest first
 			switch b, ok := parseTrack(have.Name); {
 			case !ok:
 			case b.track == next.track || kept == maxTracks:

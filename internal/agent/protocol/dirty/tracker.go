@@ -25,8 +25,8 @@ type Tracker struct {
 
 // The bitmaps of a Tracker: the writes since the current pass began, and those that the pass sends.
 const (
-	tracked = "sauh-tracked"
-	sending = "sauh-sending"
+	trackedBitmap = "sauh-tracked"
+	sendingBitmap = "sauh-sending"
 )
 
 // passExport is the ID of the export that a pass reads.
@@ -46,7 +46,7 @@ func (t Tracker) SendAll(ctx context.Context, w io.Writer) (int64, error) {
 	if err := t.block().AddOverlay(ctx, t.overlay(), t.Node, t.Dir); err != nil {
 		return 0, err
 	}
-	if err := t.block().Apply(ctx, t.bitmap(tracked).Add()); err != nil {
+	if err := t.block().Apply(ctx, t.bitmap(trackedBitmap).Add()); err != nil {
 		return 0, err
 	}
 	return t.send(ctx, nbd.Allocation, nil, w)
@@ -56,11 +56,11 @@ func (t Tracker) SendAll(ctx context.Context, w io.Writer) (int64, error) {
 // complete the copy.
 func (t Tracker) SendChanges(ctx context.Context, w io.Writer) (int64, error) {
 	// One transaction, so that each write is in this pass or in the next.
-	actions := append(t.bitmap(tracked).CopyTo(sending, false), t.bitmap(tracked).Clear())
+	actions := append(t.bitmap(trackedBitmap).CopyTo(sendingBitmap, false), t.bitmap(trackedBitmap).Clear())
 	if err := t.block().Transaction(ctx, actions...); err != nil {
 		return 0, err
 	}
-	return t.send(ctx, nbd.Dirty(sending), []block.Bitmap{t.bitmap(sending)}, w)
+	return t.send(ctx, nbd.Dirty(sendingBitmap), []block.Bitmap{t.bitmap(sendingBitmap)}, w)
 }
 
 func (t Tracker) send(
@@ -85,7 +85,7 @@ func (t Tracker) send(
 		return 0, err
 	}
 	storage.Expect(w, total)
-	read, err := sendParts(ctx, image, storage.Changes{To: storage.Mark{ID: tracked}}, metaContext, w)
+	read, err := sendParts(ctx, image, storage.Changes{To: storage.Mark{ID: trackedBitmap}}, metaContext, w)
 	if err == nil {
 		storage.Expect(w, 0) // zeroes take no space in the stream
 	}
@@ -107,12 +107,12 @@ func selectedBytes(ctx context.Context, image *nbd.Conn, metaContext string) (su
 
 func (t Tracker) endPass(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
-	return errors.Join(t.block().Unexport(ctx, passExport), t.block().RemoveBitmap(ctx, t.bitmap(sending)))
+	return errors.Join(t.block().Unexport(ctx, passExport), t.block().RemoveBitmap(ctx, t.bitmap(sendingBitmap)))
 }
 
-// End stops tracking, also if an earlier agent began it. It is idempotent.
+// End stops tracking, even if that began before an agent restart. It is idempotent.
 func (t Tracker) End(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
 	return errors.Join(t.endPass(ctx), t.block().RemoveNode(ctx, t.overlay()),
-		t.block().RemoveBitmap(ctx, t.bitmap(tracked)))
+		t.block().RemoveBitmap(ctx, t.bitmap(trackedBitmap)))
 }

@@ -19,7 +19,7 @@ type View struct {
 	// Exports are in the order of the disks.
 	Exports []Export
 
-	// syncs keeps replication away while the view ends, because its views go on top of this one.
+	// syncs blocks replication while the view ends, because replication's views are stacked on this one.
 	syncs *arbiter.Disks
 	disks []Disk
 	track string
@@ -32,9 +32,9 @@ type Export struct {
 	Conn *net.UnixConn
 	Name string
 	Size int64 // bytes
-	// Mark names this instant if changes are tracked from it on.
+	// Mark identifies this instant, if changes are tracked from it on.
 	Mark string
-	// Bitmap has the changes since the instant Base. Both are "" if those are unknown.
+	// Bitmap has the changes since the instant that Base identifies. Both are "" if those changes are unknown.
 	Bitmap, Base string
 	// Discards reports that the reader may discard whole multiples of 4 MiB, except for the end of the disk. QEMU then
 	// no longer keeps them in the scratch image, and refuses to read them.
@@ -49,25 +49,25 @@ func Open(
 ) (*View, error) {
 	disks = slices.Clone(disks)
 	for i, d := range disks {
-		disks[i] = d.capture()
+		disks[i] = d.forCapture()
 		disks[i].discards = d.canDiscard(ctx)
 	}
 	v := &View{syncs: syncs, disks: disks, track: track, Exports: make([]Export, len(disks))}
 	if err := Release(ctx, disks); err != nil {
 		return nil, err
 	}
-	if err := insert(ctx, disks, quiesce, v.beginTracking); err != nil {
+	if err := insertViews(ctx, disks, quiesce, v.beginTracking); err != nil {
 		return nil, err
 	}
 	bases := make([]string, len(disks))
 	for i, d := range disks {
-		own, err := d.inspect(ctx)
+		state, err := d.inspect(ctx)
 		if err != nil {
 			return nil, err
 		}
 		e := &v.Exports[i]
-		e.Name, e.Size, e.Discards = d.view(), own.Image.Size, d.discards
-		if base, ok := v.base(d, own.Node); ok {
+		e.Name, e.Size, e.Discards = d.viewNode(), state.Image.Size, d.discards
+		if base, ok := v.base(d, state.Node); ok {
 			bases[i], e.Bitmap, e.Base = base.name(), d.exportedBitmap(), base.mark
 		}
 	}
@@ -113,10 +113,10 @@ func Release(ctx context.Context, disks []Disk) error {
 		}
 	}
 	for _, d := range disks {
-		if err := d.capture().Release(ctx); err != nil {
+		if err := d.forCapture().Release(ctx); err != nil {
 			return err
 		}
-		if err := d.block().RemoveBitmap(ctx, d.bitmap(pending)); err != nil {
+		if err := d.block().RemoveBitmap(ctx, d.bitmap(pendingBitmap)); err != nil {
 			return err
 		}
 	}
@@ -128,7 +128,8 @@ func (v *View) Disconnect() {
 	for _, e := range v.Exports {
 		control(e.Conn, func(fd int) {
 			_ = unix.Shutdown(fd, unix.SHUT_RDWR) // at worst the peer is gone already
-			// QEMU notices that only when the socket has room again. The reader then gets a reply that is too short.
+			// QEMU notices the shutdown only when the socket's buffer has space again, so drain it. The reader then
+			// gets a truncated reply.
 			for buffer, n := make([]byte, 64<<10), 1; n > 0; {
 				n, _, _ = unix.Recvfrom(fd, buffer, unix.MSG_DONTWAIT)
 			}
@@ -143,24 +144,24 @@ func control(conn *net.UnixConn, f func(fd int)) {
 	}
 }
 
-// holdTimeout is how long QEMU may wait for a reader.
-const holdTimeout = 2 * time.Second
+// blockedTimeout is how long QEMU may wait for a reader.
+const blockedTimeout = 2 * time.Second
 
 // Blocked reports whether QEMU is blocked by a reader that stopped in the middle of a reply. QEMU completes all replies
 // before it resets a disk or pauses, and the guest stalls meanwhile. Disconnect frees it.
 func (v *View) Blocked(ctx context.Context) bool {
-	before := v.unread()
+	before := v.unreadBytes()
 	if before == 0 {
 		return false
 	}
-	short, cancel := context.WithTimeout(ctx, holdTimeout)
+	short, cancel := context.WithTimeout(ctx, blockedTimeout)
 	defer cancel()
 	_ = v.disks[0].do(short, "query-version", nil, nil) // only the timeout matters
-	return ctx.Err() == nil && short.Err() != nil && v.unread() == before
+	return ctx.Err() == nil && short.Err() != nil && v.unreadBytes() == before
 }
 
-// unread is the number of bytes that wait for the readers, not counting the messages of a handshake.
-func (v *View) unread() (sum int) {
+// unreadBytes is the number of bytes that wait for the readers, not counting the messages of a handshake.
+func (v *View) unreadBytes() (sum int) {
 	const handshake = 4096
 	for _, e := range v.Exports {
 		control(e.Conn, func(fd int) {

@@ -80,14 +80,17 @@ func (v VMCapturer) addLive(ctx context.Context, c *capture.Capture, m machine, 
 		}
 		add(c, saved, e)
 	}
-	c.Confirm, c.End = nil, in.end // no other node starts the guest while this QEMU still responds
+	// no confirmation is needed: no other node starts the guest while this QEMU still responds
+	c.Confirm, c.End = nil, in.end
 	c.Check = func(ctx context.Context, err error) error { return in.explain(ctx, m, err) }
 	return nil
 }
 
-// ExportIdle exports a disk or a mount point that nothing writes. ConfirmIdle must follow the reading.
+// ExportIdle exports a disk or a mount point that nothing writes. After reading it, call the function that ConfirmIdle
+// returns.
 func (v VMCapturer) ExportIdle(ctx context.Context, id model.VMID, d pveconf.Disk) (e backup.Export, err error) {
-	// The image lock of a reader on a node that hangs would keep the guest from starting elsewhere.
+	// Take no image lock for an HA-managed guest: if this node hung, the lock would keep the guest from starting
+	// elsewhere.
 	e = backup.Export{Path: d.Volume, Format: cmp.Or(d.Format, string(storage.Raw)), NoLock: v.Managed(id)}
 	if !strings.HasPrefix(d.Volume, "/") {
 		var format storage.Format
@@ -128,8 +131,8 @@ func (v VMCapturer) Release(ctx context.Context, id model.VMID) error {
 
 // undoBackup removes the lock of a backup that was interrupted. The capture of a VM is released already.
 func (s *Service) undoBackup(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process) error {
-	if p != nil && p.Spec().Paused && !conf.Freeze() { // the stop mode starts a VM paused
-		status, err := machine{p}.responds(ctx)
+	if p != nil && p.Spec().Paused && !conf.Freeze() { // a backup in stop mode starts the VM paused
+		status, err := machine{p}.statusWithTimeout(ctx)
 		if status == "prelaunch" {
 			err = machine{p}.resume(ctx)
 		}

@@ -20,11 +20,12 @@ func (s *Service) ownsBackupLock(id model.VMID, conf *pveconf.Guest) bool {
 	if conf.Lock() != pveconf.LockBackup {
 		return false
 	}
-	_, found, _ := s.backupLocks().Of(id).Get() // an unreadable record unlocks nothing
+	_, found, _ := s.backupLocks().Of(id).Get() // if the record is unreadable, the lock is not removed
 	return found
 }
 
-// NeedsReconcile is the function of that name, and also reports the lock of one of this node's backups.
+// NeedsReconcile is like the function [NeedsReconcile], but also reports a lock that one of this node's backups has
+// set.
 func (s *Service) NeedsReconcile(id model.VMID, conf *pveconf.Guest, running bool) bool {
 	return NeedsReconcile(conf, running) || s.ownsBackupLock(id, conf)
 }
@@ -65,7 +66,7 @@ func (s *Service) UnlockAfterBackup(ctx context.Context, id model.VMID) error {
 	return s.backupLocks().Of(id).Delete()
 }
 
-// BackupsLeft lists the guests for SweepBackup.
+// BackupsLeft lists the guests for which an interrupted backup may have left something that SweepBackup deletes.
 func (s *Service) BackupsLeft() []model.VMID {
 	ids := s.Scratch().Left()
 	for _, e := range s.backupLocks().Entries() {

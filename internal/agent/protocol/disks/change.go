@@ -111,7 +111,7 @@ func (s *Service) CheckResize(
 			"truncate the file system; give a larger size with its unit, or an increase such as +4G", key,
 			units.FormatBytes(now))
 	}
-	return d.volume, size, s.checkQuota(ctx, resized(id, conf, key, size))
+	return d.volume, size, s.checkQuota(ctx, resizeQuota(id, conf, key, size))
 }
 
 // sizeUnit is the alignment that the size of a raw image needs for direct I/O, which is at most a page.
@@ -128,11 +128,11 @@ func (s *Service) Resize(ctx context.Context, id model.VMID, key string, want Si
 	if err != nil {
 		return err
 	}
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err != nil {
 		return err
 	}
-	unreserve, err := s.reserve(ctx, resized(id, conf, key, size))
+	unreserve, err := s.reserve(ctx, resizeQuota(id, conf, key, size))
 	if err != nil {
 		return err
 	}
@@ -176,7 +176,7 @@ func editPending(conf *pveconf.Guest, volume string, f func(next *pveconf.Guest,
 func (s *Service) grow(ctx context.Context, p Process, volume string, size int64, logf Logf) error {
 	node := ""
 	if p != nil {
-		if (machine{p}).truncated(volume) {
+		if (machine{p}).isTruncated(volume) {
 			return model.Errorf(model.ErrBusy, "the guest was migrated with a disk that is smaller than its volume "+
 				"%s, and QEMU cannot resize it; stop and start the guest first", volume)
 		}
@@ -185,7 +185,7 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 	if err := s.growVolume(ctx, volume, size, node != ""); err != nil || node == "" {
 		return err
 	}
-	return uninterrupted(ctx, "the resize", logf, func(ctx context.Context) error {
+	return runToCompletion(ctx, "the resize", logf, func(ctx context.Context) error {
 		return doLong(ctx, machine{p}, "block_resize", map[string]any{"node-name": node, "size": size})
 	})
 }
@@ -245,7 +245,7 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 	if err := checkUnlocked(conf); err != nil {
 		return err
 	}
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err != nil {
 		return err
 	}
@@ -255,7 +255,7 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 			"you can't convert a %s to template if %[1]s is running; stop guest %s first",
 			kind.Noun(), id)
 	}
-	if err := onlyVolumes(id, conf); err != nil && kind == model.CT { // it could never be cloned
+	if err := checkOnlyVolumes(id, conf); err != nil && kind == model.CT { // such a template could never be cloned
 		return err
 	}
 	if snaps, err := conf.Snapshots(); err != nil || len(snaps) > 0 {
@@ -270,18 +270,18 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 			func(storage.Cloner) error { return nil }); err != nil {
 			return err
 		}
-		if err := s.noSnapshots(ctx, id, d.volume); err != nil {
+		if err := s.checkNoForeignSnapshots(ctx, id, d.volume); err != nil {
 			return err
 		}
-		if err := s.notOpen(ctx, d.volume); err != nil {
+		if err := s.checkNotOpen(ctx, d.volume); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// notOpen refuses a volume that another program has open, which could not become a base.
-func (s *Service) notOpen(ctx context.Context, volume string) error {
+// checkNotOpen refuses a volume that another program has open, which could not become a base.
+func (s *Service) checkNotOpen(ctx context.Context, volume string) error {
 	drv, err := s.Storage(storageOf(volume))
 	checker, ok := drv.(storage.UseChecker)
 	if !ok || storage.IsBase(volume) {

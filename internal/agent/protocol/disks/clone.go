@@ -33,8 +33,8 @@ type CloneRequest struct {
 	Format   storage.Format // "" keeps each disk's format; only for a full clone
 }
 
-// cloned is a planned disk of a clone.
-type cloned struct {
+// cloneDiskPlan is a disk to clone, and whether its clone is linked.
+type cloneDiskPlan struct {
 	disk
 	linked bool
 }
@@ -45,11 +45,11 @@ func (s *Service) CheckClone(ctx context.Context, id model.VMID, r CloneRequest)
 	if err != nil {
 		return err
 	}
-	return s.checkQuota(ctx, s.clonedGuest(id, r, conf, all))
+	return s.checkQuota(ctx, s.cloneQuota(id, r, conf, all))
 }
 
 // planClone returns the clone's configuration without its disks, and the disks to clone.
-func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) (*pveconf.Guest, []cloned, error) {
+func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) (*pveconf.Guest, []cloneDiskPlan, error) {
 	from, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return nil, nil, err
@@ -61,17 +61,17 @@ func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) 
 	if r.Snapshot != "" {
 		snap, ok, err := from.Snapshot(r.Snapshot)
 		if err != nil || !ok {
-			return nil, nil, errors.Join(err, missing(ok, r.Snapshot))
+			return nil, nil, errors.Join(err, errIfNoSnapshot(ok, r.Snapshot))
 		}
 		if snap.State != "" {
 			return nil, nil, model.Errorf(model.ErrBusy, "snapshot '%s' is incomplete (%s)", r.Snapshot, snap.State)
 		}
 		from = snap.Config
 	}
-	if err := onlyVolumes(id, from); err != nil {
+	if err := checkOnlyVolumes(id, from); err != nil {
 		return nil, nil, err
 	}
-	if err := cmp.Or(s.checkCloneSource(id, from, r), s.accepts(r.Storage, from.Kind())); err != nil {
+	if err := cmp.Or(s.checkCloneSource(id, from, r), s.checkContentType(r.Storage, from.Kind())); err != nil {
 		return nil, nil, err
 	}
 	if r.Linked && !template {
@@ -83,19 +83,19 @@ func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) 
 		return nil, nil, model.Invalidf("storage",
 			"a linked clone uses its template's storage and a fixed format; set full to create a full clone")
 	}
-	var all []cloned
+	var all []cloneDiskPlan
 	for _, d := range disksOf(from) {
 		linked := !full && storage.IsBase(d.volume) && d.key != tpmState // swtpm does not read backing images
-		all = append(all, cloned{d, linked})
+		all = append(all, cloneDiskPlan{d, linked})
 	}
 	conf, err := s.cloneConfig(from, id, r)
 	if err == nil {
-		err = s.canCopy(all, r.Storage)
+		err = s.checkCopyable(all, r.Storage)
 	}
 	return conf, all, err
 }
 
-func (s *Service) canCopy(all []cloned, to string) error {
+func (s *Service) checkCopyable(all []cloneDiskPlan, to string) error {
 	for _, d := range all {
 		if d.linked {
 			continue
@@ -107,7 +107,7 @@ func (s *Service) canCopy(all []cloned, to string) error {
 			if err := s.withCapability(to+":", "be copied", func(storage.Copier) error { return nil }); err != nil {
 				return err
 			}
-			if err := s.usable(d.disk, to); err != nil {
+			if err := s.checkTargetStorage(d.disk, to); err != nil {
 				return err
 			}
 		}
@@ -185,7 +185,7 @@ func (s *Service) clonedCloudInit(d pveconf.Disk, r CloneRequest) (string, error
 // Clone creates the guest r.NewID on this node from the current disks or a snapshot of another guest. The caller holds
 // the locks of both. After an error, the clone is removed.
 func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf Logf) error {
-	release, err := s.hold(ctx, "clone of guest "+id.String(), r.Storage)
+	release, err := s.holdStorage(ctx, "clone of guest "+id.String(), r.Storage)
 	if err != nil {
 		return err
 	}
@@ -194,11 +194,11 @@ func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf
 	if err != nil {
 		return err
 	}
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err != nil {
 		return err
 	}
-	unreserve, err := s.reserve(ctx, s.clonedGuest(id, r, conf, all))
+	unreserve, err := s.reserve(ctx, s.cloneQuota(id, r, conf, all))
 	if err != nil {
 		return err
 	}
@@ -227,7 +227,7 @@ func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf
 }
 
 func (s *Service) cloneDisks(
-	ctx context.Context, id model.VMID, p Process, r CloneRequest, all []cloned, logf Logf,
+	ctx context.Context, id model.VMID, p Process, r CloneRequest, all []cloneDiskPlan, logf Logf,
 ) error {
 	from, err := s.Files.Read(ctx, id)
 	if err != nil {
@@ -273,8 +273,9 @@ func (s *Service) cloneDisks(
 	return s.copyLive(ctx, live, liveCopy{CloneRequest: r, from: from, process: p, record: record, logf: logf})
 }
 
-// reserveName records each new volume of a clone as an unused disk before it exists, so that removeClone finds it after
-// a crash. A volume that an earlier guest with this ID has left is never recorded, because its name is taken.
+// reserveName returns a function that records each new volume of a clone as an unused disk before it exists, so that
+// removeClone finds it after a crash. A volume left by an earlier guest with this ID is never recorded, because new
+// volumes get free names.
 func (s *Service) reserveName(ctx context.Context, clone model.VMID) func(volume string) error {
 	return func(volume string) error {
 		if owner, _ := pveconf.OwnerOf(volume); owner != clone { // a scratch volume of the source
@@ -297,7 +298,7 @@ func dropReservation(conf *pveconf.Guest) {
 	}
 }
 
-func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest, logf Logf) (v storage.Volume, err error) {
+func (s *Service) cloneDisk(ctx context.Context, d cloneDiskPlan, r CloneRequest, logf Logf) (v storage.Volume, err error) {
 	a := storage.Allocation{VMID: r.NewID}
 	if pveconf.IsMountKey(d.key) {
 		a.Content = storage.RootDir // the driver may not know the new guest yet

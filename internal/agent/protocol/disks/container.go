@@ -27,11 +27,11 @@ type Containers interface {
 type Container interface {
 	// PID identifies this run of the container.
 	PID() int
-	// DaemonPID is the process of its storage daemon.
+	// DaemonPID is the process of its qemu-storage-daemon, which serves its volumes.
 	DaemonPID() int
 	// SocketDir is a private directory of its storage daemon.
 	SocketDir() string
-	// NBDSocket is that of its NBD server.
+	// NBDSocket is the path of that daemon's NBD socket.
 	NBDSocket() string
 	// Execute runs a QMP command in its storage daemon.
 	Execute(ctx context.Context, command string, args, out any) error
@@ -59,7 +59,7 @@ type ServedVolume struct {
 	ReadOnly bool
 }
 
-// container implements holder.
+// container implements volumeHolder.
 type container struct {
 	Container
 	id model.VMID
@@ -121,7 +121,7 @@ func (c container) thaw(ctx context.Context) error {
 // checkMounts refuses a snapshot that would lack a volume of a running container, or be inside an image that the
 // container has opened read-only, which nothing can write.
 func (s *Service) checkMounts(id model.VMID, conf *pveconf.Guest, by map[string]storage.Maker) error {
-	h, _ := s.holder(id) // the snapshot reports an unknown state
+	h, _ := s.holderOf(id) // taking the snapshot reports the error
 	c, running := h.(container)
 	if !running {
 		return nil
@@ -138,7 +138,7 @@ func (s *Service) checkMounts(id model.VMID, conf *pveconf.Guest, by map[string]
 
 // growContainer enlarges a container's volume and its file system. h is nil if the container is stopped.
 func (s *Service) growContainer(
-	ctx context.Context, id model.VMID, h holder, volume string, size int64, logf Logf,
+	ctx context.Context, id model.VMID, h volumeHolder, volume string, size int64, logf Logf,
 ) error {
 	var served ServedVolume
 	var open bool
@@ -155,13 +155,13 @@ func (s *Service) growContainer(
 		return err
 	}
 	if open {
-		err = uninterrupted(ctx, "the resize", logf, func(ctx context.Context) error {
+		err = runToCompletion(ctx, "the resize", logf, func(ctx context.Context) error {
 			defer storage.WatchProcess(ctx, c.pid())()
 			return c.Grow(ctx, served.Key, size)
 		})
 	} else {
-		err = uninterrupted(ctx, "the resize", logf, func(ctx context.Context) error {
-			// Not even a stall ends it, because an interrupted resize2fs can damage the file system.
+		err = runToCompletion(ctx, "the resize", logf, func(ctx context.Context) error {
+			// Not even a stall cancels it, because an interrupted resize2fs can damage the file system.
 			return s.Containers.GrowFilesystem(context.WithoutCancel(ctx), volume)
 		})
 	}
@@ -171,9 +171,9 @@ func (s *Service) growContainer(
 	return nil
 }
 
-// accepts checks a storage that was chosen for a guest's volumes; "" is one that the guest already uses. For a VM,
-// the driver does when it creates the volume.
-func (s *Service) accepts(name string, kind model.GuestKind) error {
+// checkContentType returns an error if a storage does not allow a container's volumes. "" is a storage that the guest
+// already uses. For a VM, the driver checks this when it creates the volume.
+func (s *Service) checkContentType(name string, kind model.GuestKind) error {
 	if kind != model.CT || name == "" {
 		return nil
 	}
@@ -206,7 +206,7 @@ func (s *Service) checkCloneSource(id model.VMID, from *pveconf.Guest, r CloneRe
 	if from.Kind() != model.CT || r.Snapshot != "" {
 		return nil
 	}
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if h != nil {
 		return model.Errorf(model.ErrBusy, "Full clone of a running container is only possible from a snapshot; "+
 			"create one with `sauh ct snapshot %s NAME` and clone that, or stop the container", id)

@@ -55,7 +55,7 @@ type Process interface {
 	GiveSocket(ctx context.Context, socket *os.File, name string) error
 	Running() bool
 	Done() <-chan struct{}
-	// Capture returns what NoteCapture has last recorded, in this agent or an earlier one.
+	// Capture returns what NoteCapture has last recorded, even before an agent restart.
 	Capture() qemu.Capture
 	NoteCapture(c qemu.Capture) error
 	Mover
@@ -130,8 +130,8 @@ const (
 	pauseTimeout = time.Minute
 )
 
-// hold is Hold for the storage that gets a new volume; "" is one that the guest already uses.
-func (s *Service) hold(ctx context.Context, what, name string) (release func(), err error) {
+// holdStorage is Hold for the storage that gets a new volume; "" is one that the guest already uses.
+func (s *Service) holdStorage(ctx context.Context, what, name string) (release func(), err error) {
 	if s.Hold == nil {
 		return func() {}, nil
 	}
@@ -143,8 +143,9 @@ func (s *Service) replicates(id model.VMID) bool {
 	return s.Synchronous != nil && s.Synchronous.Replicates(id)
 }
 
-// suspendReplication must be called before QEMU creates or deletes a snapshot, which it cannot do below a quorum node.
-func (s *Service) suspendReplication(ctx context.Context, h holder) error {
+// suspendReplication must be called before QEMU creates or deletes a snapshot, which it cannot do below the quorum
+// block node that synchronous replication inserts.
+func (s *Service) suspendReplication(ctx context.Context, h volumeHolder) error {
 	if h != nil && s.Synchronous != nil {
 		return s.Synchronous.Suspend(ctx, h.guest())
 	}
@@ -163,9 +164,9 @@ func disksOf(conf *pveconf.Guest) []disk {
 	return out
 }
 
-// onlyVolumes refuses a guest with a disk that is a host device or file. A snapshot would not cover that disk, and a
+// checkOnlyVolumes refuses a guest with a disk that is a host device or file. A snapshot would not cover that disk, and a
 // clone would share it.
-func onlyVolumes(id model.VMID, conf *pveconf.Guest) error {
+func checkOnlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 	for _, d := range conf.Disks() {
 		if !d.CDROM && strings.HasPrefix(d.Volume, "/") {
 			return model.Errorf(model.ErrInvalid, "%s is the host path %s, which does not support snapshots or "+
@@ -192,9 +193,9 @@ func storageOf(volume string) string {
 	return name
 }
 
-// withCapability calls f with a volume's storage driver as a T. If the driver is not one, missing completes the error
+// withCapability calls f with a volume's storage driver as a T. If the driver is not one, action completes the error
 // "volumes cannot ...", as in "have snapshots".
-func (s *Service) withCapability[T any](volume, missing string, f func(T) error) error {
+func (s *Service) withCapability[T any](volume, action string, f func(T) error) error {
 	drv, err := s.Storage(storageOf(volume))
 	if err != nil {
 		return err
@@ -202,7 +203,7 @@ func (s *Service) withCapability[T any](volume, missing string, f func(T) error)
 	can, ok := drv.(T)
 	if !ok {
 		return model.Errorf(model.ErrInvalid, "volumes on storage %s cannot %s; move the disk to another storage first",
-			storageOf(volume), missing)
+			storageOf(volume), action)
 	}
 	return f(can)
 }

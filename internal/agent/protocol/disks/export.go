@@ -36,14 +36,14 @@ func (s *Service) planExport(ctx context.Context, id model.VMID, r ExportRequest
 	if !filepath.IsAbs(r.File) || filepath.Clean(r.File) != r.File {
 		return d, model.Invalidf("file", "%q is not an absolute file path", r.File)
 	}
-	there, err := onFile(ctx, r.File, func(context.Context) (bool, error) {
+	exists, err := onFile(ctx, r.File, func(context.Context) (bool, error) {
 		_, err := os.Lstat(r.File)
 		return err == nil, nil
 	})
 	if err != nil {
 		return d, err
 	}
-	if there {
+	if exists {
 		return d, exportExists(r.File)
 	}
 	conf, err := s.Files.Read(ctx, id)
@@ -66,7 +66,7 @@ func (s *Service) planExport(ctx context.Context, id model.VMID, r ExportRequest
 	if d, err = findDisk(conf, r.Disk); err != nil {
 		return d, err
 	}
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err == nil && h != nil {
 		err = model.Errorf(model.ErrBusy, "guest %s is running, so the export would be inconsistent; stop it, "+
 			"or create a snapshot with `%s snapshot %s NAME` and export it with --snapshot NAME", id,

@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// holder is the process that has a running guest's volumes open: a VM's QEMU, or a container's storage daemon.
-type holder interface {
+// volumeHolder is the process that has a running guest's volumes open: a VM's QEMU, or a container's storage daemon.
+type volumeHolder interface {
 	do(ctx context.Context, command string, args, out any) error
 	guest() model.VMID
 	// pid is the process that executes the commands.
@@ -24,8 +24,9 @@ type holder interface {
 	End(ctx context.Context) error
 }
 
-// holder returns nil only for a guest that is known to be stopped.
-func (s *Service) holder(id model.VMID) (holder, error) {
+// holderOf returns the guest's volumeHolder. It returns nil without an error only for a guest that is known to be
+// stopped.
+func (s *Service) holderOf(id model.VMID) (volumeHolder, error) {
 	if s.Containers != nil {
 		if c := s.Containers.Running(id); c != nil {
 			return container{c, id}, nil
@@ -39,13 +40,13 @@ func (s *Service) holder(id model.VMID) (holder, error) {
 }
 
 // vmOf returns nil unless h is a running VM.
-func vmOf(h holder) Process {
+func vmOf(h volumeHolder) Process {
 	m, _ := h.(machine)
 	return m.Process
 }
 
-// snapshotInside creates internal snapshots of disks in one QEMU transaction, which cannot be interrupted.
-func snapshotInside(ctx context.Context, h holder, all []disk, name string, logf Logf) error {
+// createInternalSnapshots creates internal snapshots of disks in one QEMU transaction, which cannot be interrupted.
+func createInternalSnapshots(ctx context.Context, h volumeHolder, all []disk, name string, logf Logf) error {
 	var actions []any
 	for _, d := range all {
 		actions = append(actions, map[string]any{
@@ -53,13 +54,13 @@ func snapshotInside(ctx context.Context, h holder, all []disk, name string, logf
 			"data": map[string]string{"device": h.nodeOf(d.volume), "name": name},
 		})
 	}
-	return indivisible(ctx, logf, func(ctx context.Context) error {
+	return runStep(ctx, logf, func(ctx context.Context) error {
 		return doLong(ctx, h, "transaction", map[string]any{"actions": actions})
 	})
 }
 
-// deleteInside is idempotent.
-func deleteInside(ctx context.Context, h holder, d disk, name string) error {
+// deleteInternalSnapshot is idempotent.
+func deleteInternalSnapshot(ctx context.Context, h volumeHolder, d disk, name string) error {
 	args := map[string]string{"device": h.nodeOf(d.volume), "name": name}
 	err := doLong(ctx, h, "blockdev-snapshot-delete-internal-sync", args)
 	if refusal, ok := errors.AsType[*qmp.Error](err); ok && strings.Contains(refusal.Desc, "does not exist") {

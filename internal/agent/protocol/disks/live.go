@@ -22,7 +22,7 @@ import (
 // liveCopy describes the clone of a running guest.
 type liveCopy struct {
 	CloneRequest
-	name    string // of the only new volume; "" for the next free disk name
+	name    string // the name of the new volume, if there is only one; "" for the next free disk name
 	from    *pveconf.Guest
 	process Process
 	record  func(disk, storage.Volume) error // records a volume in the clone's configuration
@@ -43,7 +43,7 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 		a := storage.Allocation{
 			VMID: c.NewID, Name: c.name, Format: s.formatOn(d, c.Storage, c.Format, c.logf), Size: minSize(d.key),
 		}
-		v, err := s.emptyLike(ctx, d.volume, c.Storage, a)
+		v, err := s.allocateLike(ctx, d.volume, c.Storage, a)
 		if err == nil {
 			err = c.record(d, v) // before it is filled, so that it is never lost
 		}
@@ -58,25 +58,25 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 	}
 	storage.Phase(ctx, model.PhaseCopy)
 	// A target that hangs can block the copy beyond ctx, and the capture must not wait for that.
-	_, err = storage.Within(ctx, func() (bool, error) { return true, s.copyInstant(ctx, in, all, targets, c.logf) },
+	_, err = storage.Within(ctx, func() (bool, error) { return true, s.copyCaptured(ctx, in, all, targets, c.logf) },
 		func(error) error { return context.Cause(ctx) })
 	// The short timeouts apply again: a capture that does not end in time is left to Reconcile.
 	ctx = qmp.WithCommandTimeout(ctx, 0)
 	if err != nil {
 		return errors.Join(in.explain(ctx, m, err), in.end(ctx, false))
 	}
-	if err := in.end(ctx, false); err != nil { // the copy is complete all the same
+	if err := in.end(ctx, false); err != nil { // the copy is complete nevertheless
 		c.logf("WARN: %v", err)
 	}
 	return nil
 }
 
-// copyInstant copies the captured disks to their target volumes.
-func (s *Service) copyInstant(ctx context.Context, in *instant, all []disk, targets []string, logf Logf) error {
+// copyCaptured copies the captured disks to their target volumes.
+func (s *Service) copyCaptured(ctx context.Context, in *liveCapture, all []disk, targets []string, logf Logf) error {
 	defer context.AfterFunc(ctx, in.view.Disconnect)()
 	sources := make([]*nbd.Conn, len(in.view.Exports))
 	var done, total int64
-	for i, e := range in.view.Exports { // all at once: QEMU may limit the time until a handshake
+	for i, e := range in.view.Exports { // open all of them now, because QEMU may limit the time until a handshake
 		var err error
 		if sources[i], err = nbd.Open(ctx, e.Conn, e.Name, nbd.Allocation); err != nil {
 			return err
@@ -174,8 +174,8 @@ func writeData(to *nbd.Image, data []byte, offset int64) error {
 	return nil
 }
 
-// emptyLike allocates a volume as large as another one, on a storage, "" for its own. a.Size is a minimum.
-func (s *Service) emptyLike(ctx context.Context, volume, to string, a storage.Allocation) (storage.Volume, error) {
+// allocateLike allocates a volume as large as another one, on a storage, "" for its own. a.Size is a minimum.
+func (s *Service) allocateLike(ctx context.Context, volume, to string, a storage.Allocation) (storage.Volume, error) {
 	src, err := s.inspectVolume(ctx, volume)
 	if err != nil {
 		return storage.Volume{}, err

@@ -53,15 +53,15 @@ func (m machine) nodeOf(volume string) string {
 	return ""
 }
 
-// truncated reports whether the guest sees only the beginning of a volume.
-func (m machine) truncated(volume string) bool {
+// isTruncated reports whether the guest sees only the beginning of a volume.
+func (m machine) isTruncated(volume string) bool {
 	return slices.ContainsFunc(m.Spec().Disks, func(d qemu.Disk) bool { return d.Volume == volume && d.Bytes > 0 })
 }
 
 // tpmState is the disk that swtpm writes instead of QEMU.
 const tpmState = "tpmstate0"
 
-func (m machine) has(d disk) bool { return m.nodeOf(d.volume) != "" }
+func (m machine) hasWritable(d disk) bool { return m.nodeOf(d.volume) != "" }
 
 func (m machine) volumes(writable bool) (all []string) {
 	for _, d := range m.Spec().Disks {
@@ -80,8 +80,8 @@ func (m machine) status(ctx context.Context) (string, error) {
 	return s.Status, err
 }
 
-// responds is status with a short timeout. A QEMU that is blocked on a storage does not respond.
-func (m machine) responds(ctx context.Context) (status string, err error) {
+// statusWithTimeout is like status, with a short timeout. A QEMU that is blocked on a storage does not respond.
+func (m machine) statusWithTimeout(ctx context.Context) (status string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	if status, err = m.status(ctx); errors.Is(err, context.DeadlineExceeded) {
@@ -92,7 +92,7 @@ func (m machine) responds(ctx context.Context) (status string, err error) {
 
 // pause pauses the guest; resume continues it if it was running. After an error there is nothing to resume.
 func (m machine) pause(ctx context.Context) (resume func() error, err error) {
-	status, err := m.responds(ctx)
+	status, err := m.statusWithTimeout(ctx)
 	if err != nil || status != "running" {
 		return func() error { return nil }, err
 	}
@@ -113,8 +113,8 @@ func (m machine) resume(ctx context.Context) error {
 	return m.do(ctx, "cont", nil, nil)
 }
 
-// transfer is the result of query-migrate while memory is saved to a file or loaded from one.
-type transfer struct {
+// memoryTransfer is the result of query-migrate while memory is saved to a file or loaded from one.
+type memoryTransfer struct {
 	Status string `json:"status"`
 	Error  string `json:"error-desc"`
 	RAM    struct {
@@ -126,9 +126,9 @@ type transfer struct {
 }
 
 // await polls until the transfer is in one of the states or has ended, and calls onPoll in between.
-func (m machine) await(ctx context.Context, onPoll func(transfer) error, states ...string) error {
+func (m machine) await(ctx context.Context, onPoll func(memoryTransfer) error, states ...string) error {
 	for {
-		var t transfer
+		var t memoryTransfer
 		if err := m.do(ctx, "query-migrate", nil, &t); err != nil {
 			return err
 		}
@@ -175,7 +175,7 @@ func (m machine) prepareSave(ctx context.Context) error {
 		return err
 	}
 	return m.do(ctx, "migrate-set-parameters",
-		map[string]any{"max-bandwidth": 0, "downtime-limit": shortPause, "tls-creds": ""}, nil)
+		map[string]any{"max-bandwidth": 0, "downtime-limit": downtimeLimitMS, "tls-creds": ""}, nil)
 }
 
 // isPaused reports whether a guest is paused for any reason, in which case an operation must not resume it. p may be
@@ -184,7 +184,7 @@ func isPaused(ctx context.Context, p Process) (bool, error) {
 	if p == nil {
 		return false, nil
 	}
-	status, err := machine{p}.responds(ctx)
+	status, err := machine{p}.statusWithTimeout(ctx)
 	return status != "running", err
 }
 
@@ -192,7 +192,7 @@ func isPaused(ctx context.Context, p Process) (bool, error) {
 func (m machine) restoreRunState(ctx context.Context, wasPaused bool) error {
 	ctx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
 	defer cancel()
-	var t transfer
+	var t memoryTransfer
 	if err := m.do(ctx, "query-migrate", nil, &t); err != nil {
 		return err
 	}
@@ -202,7 +202,7 @@ func (m machine) restoreRunState(ctx context.Context, wasPaused bool) error {
 		if err := m.do(ctx, "migrate_cancel", nil, nil); err != nil {
 			return err
 		}
-		if err := m.await(ctx, func(transfer) error { return nil }, "cancelled", "failed", "completed"); err != nil {
+		if err := m.await(ctx, func(memoryTransfer) error { return nil }, "cancelled", "failed", "completed"); err != nil {
 			return err
 		}
 	}

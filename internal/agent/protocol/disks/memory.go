@@ -30,8 +30,8 @@ func DropMemory(conf *pveconf.Guest) map[string]string {
 	return dropped
 }
 
-// newMemory allocates the volume for a running guest's memory, and calls record to add it to the configuration.
-func (s *Service) newMemory(
+// allocateMemoryVolume allocates the volume for a running guest's memory, and calls record to add it to the configuration.
+func (s *Service) allocateMemoryVolume(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, record func(
 		*pveconf.Guest, pveconf.SavedMemory,
 	) error,
@@ -41,7 +41,7 @@ func (s *Service) newMemory(
 		return pveconf.SavedMemory{}, model.Invalidf("vmstatestorage",
 			"guest %s has no disk on a storage; specify the storage for its memory state with vmstatestorage", id)
 	}
-	release, err := s.hold(ctx, "saving of the memory of guest "+id.String(), where)
+	release, err := s.holdStorage(ctx, "saving of the memory of guest "+id.String(), where)
 	if err != nil {
 		return pveconf.SavedMemory{}, err
 	}
@@ -101,7 +101,7 @@ func (s *Service) memoryStorage(conf *pveconf.Guest) string {
 		}
 		first = cmp.Or(first, name)
 	}
-	return cmp.Or(first, unusable) // newMemory reports why that one is unusable
+	return cmp.Or(first, unusable) // allocateMemoryVolume reports why that storage is unusable
 }
 
 // deleteMemory deletes the volume of a memory state. If the configuration does not name it yet, volume is "" and it is
@@ -136,8 +136,8 @@ func (s *Service) deleteMemory(ctx context.Context, id model.VMID, volume, name 
 const (
 	// liveRounds is how many rounds are saved while the guest runs. It is paused for the remaining memory.
 	liveRounds = 4
-	// shortPause is the downtime limit in milliseconds, with which QEMU may finish earlier.
-	shortPause = 50
+	// downtimeLimitMS is the downtime limit in milliseconds, with which QEMU may finish earlier.
+	downtimeLimitMS = 50
 	// headerShare is the memory's size divided by the space for page headers: QEMU adds 8 bytes to each page of 4 KiB,
 	// and two passes are written.
 	headerShare = 256
@@ -154,7 +154,7 @@ func memoryVolumeSize(memory int64) int64 {
 
 // mustPause reports whether the guest has to pause for the rest of a transfer into capacity bytes, 0 for no limit. A
 // running guest may rewrite all its memory before the current pass ends, so that much must still fit after the pass.
-func (t transfer) mustPause(capacity int64) bool {
+func (t memoryTransfer) mustPause(capacity int64) bool {
 	if t.RAM.Rounds >= liveRounds {
 		return true
 	}
@@ -187,10 +187,10 @@ func (s *Service) syncMemory(ctx context.Context, m pveconf.SavedMemory) error {
 	return nil
 }
 
-// save writes a guest's memory to its volume, mostly while the guest runs. It calls whilePaused once the guest is
+// saveMemory writes a guest's memory to its volume, mostly while the guest runs. It calls whilePaused once the guest is
 // paused, so that disk snapshots match the memory. After success, the guest stays paused. After an error, it runs
 // unless it was paused before.
-func (s *Service) save(
+func (s *Service) saveMemory(
 	ctx context.Context, p Process, wasPaused bool, to pveconf.SavedMemory, logf Logf,
 	whilePaused func(context.Context) error,
 ) (err error) {
@@ -206,7 +206,7 @@ func (s *Service) save(
 		return err
 	}
 	storage.Phase(ctx, model.PhaseSaveMemory)
-	report := func(t transfer) error {
+	report := func(t memoryTransfer) error {
 		storage.Progress(ctx, t.RAM.Transferred, t.RAM.Transferred+t.RAM.Remaining)
 		return nil
 	}
@@ -218,11 +218,11 @@ func (s *Service) save(
 	if err := m.prepareSave(ctx); err != nil {
 		return err
 	}
-	if err := m.begin(ctx, "migrate", path, os.O_WRONLY); err != nil {
+	if err := m.beginTransfer(ctx, "migrate", path, os.O_WRONLY); err != nil {
 		return err
 	}
 	stopped := wasPaused
-	err = m.await(ctx, func(t transfer) error {
+	err = m.await(ctx, func(t memoryTransfer) error {
 		if stopped || !t.mustPause(capacity) {
 			return report(t)
 		}
@@ -243,7 +243,7 @@ func (s *Service) save(
 	if err := m.await(ctx, report, "completed"); err != nil {
 		return err
 	}
-	var t transfer
+	var t memoryTransfer
 	if err := m.do(ctx, "query-migrate", nil, &t); err != nil {
 		return err
 	}
@@ -252,9 +252,9 @@ func (s *Service) save(
 	return m.setPauseBeforeSwitchover(ctx, false)
 }
 
-// begin starts to write the memory to path (migrate) or to read it from there (migrate-incoming). QEMU gets the
+// beginTransfer starts to write the memory to path (migrate) or to read it from there (migrate-incoming). QEMU gets the
 // file open if it cannot open it itself: before 8.2, or to write to a device, which it would try to truncate.
-func (m machine) begin(ctx context.Context, command, path string, flag int) error {
+func (m machine) beginTransfer(ctx context.Context, command, path string, flag int) error {
 	conn, err := m.QMP(ctx)
 	if err != nil {
 		return err
@@ -292,10 +292,10 @@ func (s *Service) Load(ctx context.Context, p Process, from pveconf.SavedMemory,
 	}
 	storage.Phase(ctx, model.PhaseRestore)
 	defer storage.WatchProcess(ctx, p.PID())() // QEMU has no counters for what it loads
-	if err := m.begin(ctx, "migrate-incoming", path, os.O_RDONLY); err != nil {
+	if err := m.beginTransfer(ctx, "migrate-incoming", path, os.O_RDONLY); err != nil {
 		return err
 	}
-	if err := m.await(ctx, func(transfer) error { return nil }, "completed"); err != nil {
+	if err := m.await(ctx, func(memoryTransfer) error { return nil }, "completed"); err != nil {
 		return fmt.Errorf("load the memory state from %s: %w", from.Volume, err)
 	}
 	logf("loaded the memory state from %s", from.Volume)

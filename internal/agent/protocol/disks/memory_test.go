@@ -9,7 +9,7 @@ import (
 func TestASavedMemoryFitsItsDeviceHoweverMuchTheGuestRewrites(t *testing.T) {
 	for _, memory := range []int64{units.GiB, 16 * units.GiB, 1024 * units.GiB} {
 		for percent := int64(0); percent <= 100; percent += 5 { // of the memory, in each pass
-			var now transfer
+			var now memoryTransfer
 			now.RAM.Total, now.RAM.Remaining, now.RAM.Rounds = memory, memory, 1
 			for paused := false; now.RAM.Remaining > 0; now.RAM.Rounds++ {
 				paused = paused || now.mustPause(memoryVolumeSize(memory))

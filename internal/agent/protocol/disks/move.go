@@ -29,7 +29,7 @@ func (s *Service) CheckMove(ctx context.Context, id model.VMID, r MoveRequest) e
 	if err != nil {
 		return err
 	}
-	return s.checkQuota(ctx, s.moved(id, d, r))
+	return s.checkQuota(ctx, s.moveQuota(id, d, r))
 }
 
 func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (disk, error) {
@@ -56,10 +56,10 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	if owner, _ := pveconf.OwnerOf(d.volume); isUnused(d.key) && owner != id {
 		return d, model.Invalidf("disk", "%s does not belong to guest %s; attach it before you move it", d.volume, id)
 	}
-	if err := cmp.Or(s.usable(d, r.Storage), s.accepts(r.Storage, conf.Kind())); err != nil {
+	if err := cmp.Or(s.checkTargetStorage(d, r.Storage), s.checkContentType(r.Storage, conf.Kind())); err != nil {
 		return d, err
 	}
-	if h, _ := s.holder(id); h != nil && vmOf(h) == nil && opened(h, d) { // Move reports an unknown state
+	if h, _ := s.holderOf(id); h != nil && vmOf(h) == nil && hasOpen(h, d) { // Move reports the error of holderOf
 		return d, model.Errorf(model.ErrBusy, "cannot move volumes of a running container; stop CT %s first", id)
 	}
 	if r.Delete {
@@ -80,8 +80,8 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	return d, err
 }
 
-// usable refuses a storage that cannot hold a disk. "" is the disk's current storage.
-func (s *Service) usable(d disk, to string) error {
+// checkTargetStorage refuses a storage that cannot hold a disk. "" is the disk's current storage.
+func (s *Service) checkTargetStorage(d disk, to string) error {
 	if to == "" {
 		return nil
 	}
@@ -94,7 +94,7 @@ func (s *Service) usable(d disk, to string) error {
 
 // Move moves a disk of a running or stopped guest to another storage or format.
 func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf Logf) error {
-	release, err := s.hold(ctx, "move of a disk of guest "+id.String(), r.Storage)
+	release, err := s.holdStorage(ctx, "move of a disk of guest "+id.String(), r.Storage)
 	if err != nil {
 		return err
 	}
@@ -103,17 +103,17 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if err != nil {
 		return err
 	}
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err != nil {
 		return err
 	}
-	unreserve, err := s.reserve(ctx, s.moved(id, d, r))
+	unreserve, err := s.reserve(ctx, s.moveQuota(id, d, r))
 	if err != nil {
 		return err
 	}
 	defer unreserve()
 	a := storage.Allocation{VMID: id, Format: s.formatOn(d, r.Storage, r.Format, logf)}
-	if p := vmOf(h); p != nil && opened(h, d) {
+	if p := vmOf(h); p != nil && hasOpen(h, d) {
 		return s.moveLive(ctx, id, p, d, r, a, logf)
 	}
 	a.Size = minSize(d.key)
@@ -133,14 +133,14 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 			err, v.ID)
 	}
 	if err != nil {
-		return errors.Join(err, s.dispose(ctx, id, disk{d.key, v.ID}, true, logf))
+		return errors.Join(err, s.keepOrDelete(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
 	if storage.IsBase(d.volume) && !isUnused(d.key) {
 		if err := s.makeBase(ctx, id, disk{d.key, v.ID}, logf); err != nil {
 			logf("WARN: %s is not a base volume, so new clones of the template copy it: %v", v.ID, err)
 		}
 	}
-	return s.dispose(ctx, id, d, r.Delete, logf)
+	return s.keepOrDelete(ctx, id, d, r.Delete, logf)
 }
 
 // createAsUnused records the volume that create makes as an unused disk before it exists, so that no crash leaves a
@@ -153,10 +153,10 @@ func (s *Service) createAsUnused(
 		if err := s.awaitQuorum(ctx, id); err != nil {
 			return err
 		}
-		taken := reserved.Swap(&volume)
+		previous := reserved.Swap(&volume)
 		return s.Files.Edit(ctx, id, "reserve the name of a moved disk", func(conf *pveconf.Guest) error {
-			if taken != nil {
-				conf.DropUnused(*taken)
+			if previous != nil {
+				conf.DropUnused(*previous)
 			}
 			return conf.AddUnused(volume)
 		})
@@ -204,8 +204,8 @@ func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage
 	})
 }
 
-// dispose deletes an unused volume and its entry in the configuration if remove is set, and otherwise keeps both.
-func (s *Service) dispose(ctx context.Context, id model.VMID, d disk, remove bool, logf Logf) error {
+// keepOrDelete deletes an unused volume and its entry in the configuration if remove is set, and otherwise keeps both.
+func (s *Service) keepOrDelete(ctx context.Context, id model.VMID, d disk, remove bool, logf Logf) error {
 	if !remove {
 		logf("keeping %s as an unused disk", d.volume)
 		return nil

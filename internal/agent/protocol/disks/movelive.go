@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// opened reports whether a process has a disk's volume open.
-func opened(h holder, d disk) bool { return slices.Contains(h.volumes(false), d.volume) }
+// hasOpen reports whether a process has a disk's volume open.
+func hasOpen(h volumeHolder, d disk) bool { return slices.Contains(h.volumes(false), d.volume) }
 
 // moveLive moves a disk that a running guest has open. DESIGN.md explains why the configuration always names an image
 // that has every acknowledged write.
@@ -25,7 +25,7 @@ func (s *Service) moveLive(
 	ctx context.Context, id model.VMID, p Process, d disk, r MoveRequest, a storage.Allocation, logf Logf,
 ) error {
 	from, ok := p.Spec().Disk(d.key)
-	if !ok || from.Volume != d.volume || !(machine{p}).has(d) || d.key == "tpmstate0" {
+	if !ok || from.Volume != d.volume || !(machine{p}).hasWritable(d) || d.key == "tpmstate0" {
 		return model.Errorf(model.ErrBusy,
 			"%s is in use and cannot be moved while the guest is running; stop the guest first", d.key)
 	}
@@ -33,7 +33,7 @@ func (s *Service) moveLive(
 	defer cancel()
 	a.Mirrored = true
 	v, err := s.createAsUnused(ctx, id, func(ctx context.Context) (storage.Volume, error) {
-		return s.emptyLike(ctx, d.volume, r.Storage, a)
+		return s.allocateLike(ctx, d.volume, r.Storage, a)
 	})
 	if err != nil {
 		return err
@@ -42,7 +42,7 @@ func (s *Service) moveLive(
 		return conf.AddUnused(v.ID)
 	})
 	if err != nil {
-		return errors.Join(err, s.dispose(ctx, id, disk{d.key, v.ID}, true, logf))
+		return errors.Join(err, s.keepOrDelete(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
 	logf("mirroring %s to %s while the guest is running", d.volume, v.ID)
 	storage.Phase(ctx, model.PhaseCopy)
@@ -50,13 +50,13 @@ func (s *Service) moveLive(
 	if err == nil {
 		err = p.BeginMove(ctx, to)
 	}
-	if p.Moving() == nil { // nothing has begun
-		return errors.Join(err, s.dispose(ctx, id, disk{d.key, v.ID}, true, logf))
+	if p.Moving() == nil { // the mirror was not started
+		return errors.Join(err, s.keepOrDelete(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
 	if err == nil {
 		err = s.awaitMirror(ctx, p, d.key, logf)
 	}
-	if err == nil && !to.Direct { // or the guest would be paused while the page cache is written back
+	if err == nil && !to.Direct { // otherwise the guest would stay paused while the page cache is written back
 		err = syncImage(ctx, to.Path)
 	}
 	if err == nil {
@@ -65,16 +65,16 @@ func (s *Service) moveLive(
 	if err != nil && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)) {
 		err = fmt.Errorf("%w (%w)", context.Cause(ctx), err)
 	}
-	moved, undone := s.reconcileMoveWithRetry(ctx, id, p, logf)
+	moved, cleanupErr := s.reconcileMoveWithRetry(ctx, id, p, logf)
 	switch {
-	case undone != nil:
-		return errors.Join(err, fmt.Errorf("cleanup is incomplete and will be retried: %w", undone))
+	case cleanupErr != nil:
+		return errors.Join(err, fmt.Errorf("cleanup is incomplete and will be retried: %w", cleanupErr))
 	case !moved && err == nil:
 		return model.Errorf(model.ErrUnavailable, "%s remains on %s", d.key, d.volume)
 	case !moved:
 		return fmt.Errorf("%s remains on %s: %w", d.key, d.volume, err)
 	}
-	return s.dispose(ctx, id, d, r.Delete, logf)
+	return s.keepOrDelete(ctx, id, d, r.Delete, logf)
 }
 
 // imageOf returns a running VM's disk as it would be on another volume.
@@ -153,7 +153,8 @@ func (s *Service) reconcileMove(ctx context.Context, id model.VMID, p Process, l
 	if m == nil {
 		return false, nil
 	}
-	// Read by writing: an earlier change whose response was lost may still be in flight, and must fail after this.
+	// Read the configuration with a write that changes nothing. An earlier change whose response was lost may still be
+	// in flight, and the new revision makes it fail.
 	var conf *pveconf.Guest
 	err = s.Files.Edit(ctx, id, "check the volume "+m.To.ID, func(now *pveconf.Guest) error {
 		conf = now.Clone()
@@ -176,7 +177,7 @@ func (s *Service) reconcileMove(ctx context.Context, id model.VMID, p Process, l
 	if err := ignoreExited(p.DropMove(ctx)); err != nil {
 		return false, err
 	}
-	return false, s.dispose(ctx, id, disk{m.To.ID, m.To.Volume}, true, logf)
+	return false, s.keepOrDelete(ctx, id, disk{m.To.ID, m.To.Volume}, true, logf)
 }
 
 // switchBack puts the volume that the process still uses back into the configuration, after QEMU has refused the new

@@ -23,30 +23,31 @@ func (s *Service) reserve(ctx context.Context, c quota.Change) (release func(), 
 	return s.Quotas.Reserve(ctx, c)
 }
 
-// copyOf describes a guest that gets a volume as large as another one.
-func (s *Service) copyOf(id model.VMID, volume string) quota.Change {
+// copyQuota returns the quota change for a guest that gets a volume as large as another one.
+func (s *Service) copyQuota(id model.VMID, volume string) quota.Change {
 	return quota.Change{ID: id, NewVolumes: func(ctx context.Context) ([]int64, error) {
 		size, err := s.volumeSize(ctx, volume)
 		return []int64{size}, err
 	}}
 }
 
-// moved describes a move. One that deletes the old volume needs no quota, although both exist for a while.
-func (s *Service) moved(id model.VMID, d disk, r MoveRequest) quota.Change {
+// moveQuota returns the quota change of a disk move. A move that deletes the old volume needs no quota, although both
+// volumes exist for a while.
+func (s *Service) moveQuota(id model.VMID, d disk, r MoveRequest) quota.Change {
 	if r.Delete {
 		return quota.Change{ID: id}
 	}
-	return s.copyOf(id, d.volume)
+	return s.copyQuota(id, d.volume)
 }
 
-func (s *Service) reassigned(r Reassignment) quota.Change {
-	c := s.copyOf(r.Target, r.Volume)
+func (s *Service) reassignQuota(r Reassignment) quota.Change {
+	c := s.copyQuota(r.Target, r.Volume)
 	c.From = r.source
 	return c
 }
 
-// clonedGuest describes a clone. A linked clone counts with its full size, to which it can grow.
-func (s *Service) clonedGuest(id model.VMID, r CloneRequest, conf *pveconf.Guest, all []cloned) quota.Change {
+// cloneQuota returns the quota change of a clone. A linked clone counts with its full size, to which it can grow.
+func (s *Service) cloneQuota(id model.VMID, r CloneRequest, conf *pveconf.Guest, all []cloneDiskPlan) quota.Change {
 	sizes := func(ctx context.Context) (sizes []int64, _ error) {
 		from, err := s.Files.Read(ctx, id)
 		if err != nil {
@@ -68,13 +69,13 @@ func (s *Service) clonedGuest(id model.VMID, r CloneRequest, conf *pveconf.Guest
 	return quota.Change{ID: r.NewID, Pool: r.Pool, Config: conf, NewVolumes: sizes}
 }
 
-func resized(id model.VMID, conf *pveconf.Guest, key string, size int64) quota.Change {
+func resizeQuota(id model.VMID, conf *pveconf.Guest, key string, size int64) quota.Change {
 	next := conf.Clone()
 	_ = setOption(next, key, "size", units.FormatSize(size)) // findDisk has parsed it
 	return quota.Change{ID: id, Config: next}
 }
 
-func rolledBack(id model.VMID, conf *pveconf.Guest, snapshot string) quota.Change {
+func rollbackQuota(id model.VMID, conf *pveconf.Guest, snapshot string) quota.Change {
 	next := conf.Clone()
 	_ = next.Rollback(snapshot) // the rollback reports a missing snapshot
 	return quota.Change{ID: id, Config: next}

@@ -29,7 +29,8 @@ type Reassignment struct {
 	Volume string
 	source model.VMID
 	props  pveconf.Props
-	// replicated volumes carry snapshots that belong to the source's replication jobs. They are copied.
+	// replicated is set if the volume has snapshots of the source's replication jobs. It is then copied instead of
+	// renamed.
 	replicated bool
 }
 
@@ -59,11 +60,11 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 	if r.Target == id {
 		return plan, model.Invalidf("target-vmid", "must be different than source VMID to reassign disk")
 	}
-	from, err := s.reassignable(ctx, id)
+	from, err := s.readForReassign(ctx, id)
 	if err != nil {
 		return plan, err
 	}
-	to, err := s.reassignable(ctx, r.Target)
+	to, err := s.readForReassign(ctx, r.Target)
 	if err != nil {
 		return plan, err
 	}
@@ -102,7 +103,7 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 	if plan.replicated, err = s.hasReplicationSnapshots(ctx, d.volume); err != nil {
 		return plan, err
 	}
-	return plan, s.checkQuota(ctx, s.reassigned(plan))
+	return plan, s.checkQuota(ctx, s.reassignQuota(plan))
 }
 
 // checkKinds refuses what cannot be reassigned between containers, or between a container and a VM.
@@ -121,8 +122,8 @@ func checkKinds(from, to *pveconf.Guest, r ReassignRequest) error {
 	return nil
 }
 
-// reassignable reads a guest that may give or take a disk.
-func (s *Service) reassignable(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
+// readForReassign reads a guest's configuration, and refuses a template or a locked guest.
+func (s *Service) readForReassign(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return nil, err
@@ -139,7 +140,7 @@ func (s *Service) reassignable(ctx context.Context, id model.VMID) (*pveconf.Gue
 
 // checkReassignable refuses a disk that the guest, or anything else, still needs under its present name.
 func (s *Service) checkReassignable(id model.VMID, conf *pveconf.Guest, d disk) error {
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err != nil {
 		return err
 	}
@@ -147,7 +148,7 @@ func (s *Service) checkReassignable(id model.VMID, conf *pveconf.Guest, d disk) 
 	rest.Delete(d.key)
 	owner, _ := pveconf.OwnerOf(d.volume)
 	switch user := pending.UsedBy(rest, d.volume); {
-	case h != nil && (!isUnused(d.key) || opened(h, d)):
+	case h != nil && (!isUnused(d.key) || hasOpen(h, d)):
 		return model.Errorf(model.ErrBusy, "Cannot move disk to another %s while the source %[1]s is running - "+
 			"detach first with `%s set %s --delete %s`, or stop guest %[3]s", kind.Noun(), kind.Command(), id, d.key)
 	case conf.Protection():
@@ -201,7 +202,7 @@ func (s *Service) Reassign(ctx context.Context, r Reassignment, logf Logf) (stri
 	if err != nil {
 		return "", err
 	}
-	unreserve, err := s.reserve(ctx, s.reassigned(r))
+	unreserve, err := s.reserve(ctx, s.reassignQuota(r))
 	if err != nil {
 		return "", err
 	}
@@ -243,7 +244,7 @@ func (s *Service) reassignCopy(ctx context.Context, r Reassignment, logf Logf) (
 	if _, err := s.referenceBoth(ctx, r, v.ID); err != nil {
 		return "", fmt.Errorf("%w; the copy %s has been kept", err, v.ID)
 	}
-	if err := s.dispose(ctx, r.source, disk{r.Disk, r.Volume}, true, logf); err != nil {
+	if err := s.keepOrDelete(ctx, r.source, disk{r.Disk, r.Volume}, true, logf); err != nil {
 		logf("WARN: %v", err)
 	}
 	return v.ID, nil

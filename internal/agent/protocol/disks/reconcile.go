@@ -12,7 +12,7 @@ import (
 // failure of its node. The caller holds the guest's lock, so the operation is no longer running. Reconcile is
 // idempotent, and leaves other values of `lock` alone.
 func (s *Service) Reconcile(ctx context.Context, id model.VMID, logf Logf) error {
-	h, holderErr := s.holder(id)
+	h, holderErr := s.holderOf(id)
 	p := vmOf(h)
 	if p != nil && p.Capture().Active { // first, because the guest may be paused and this needs no quorum
 		if err := s.releaseCapture(ctx, id, p, logf); err != nil {

@@ -13,14 +13,14 @@ import (
 )
 
 // SnapshotForSync takes a consistent snapshot of some of a guest's volumes for replication. The snapshot is not
-// recorded in the configuration, so the caller must delete it. with, unless it is nil, runs at the same point in time.
+// recorded in the configuration, so the caller must delete it. alsoRun, unless it is nil, runs at the same point in
+// time.
 //
-// A running VM is paused unless one volume is all there is to snapshot. The pause is under `lock: snapshot`, so that
-// the next agent resumes the guest if this one exits. A VM's file systems are not flushed, so its snapshot is
-// crash-consistent. Those of a container are flushed and frozen. The caller holds the guest's lock, or has borrowed it
-// from a backup.
+// A running VM is paused unless there is only one volume to snapshot. The pause is under `lock: snapshot`, so that the
+// agent resumes the guest after a restart. A VM's file systems are not flushed, so its snapshot is crash-consistent.
+// Those of a container are flushed and frozen. The caller holds the guest's lock, or shares it with a backup.
 func (s *Service) SnapshotForSync(
-	ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error,
+	ctx context.Context, id model.VMID, volumes []string, name string, alsoRun func(context.Context) error,
 ) error {
 	quiet := func(string, ...any) {}
 	conf, err := s.Files.Read(ctx, id)
@@ -34,22 +34,22 @@ func (s *Service) SnapshotForSync(
 	if len(all) != len(volumes) {
 		return model.Errorf(model.ErrBusy, "the disks of guest %s changed during the operation", id)
 	}
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err != nil {
 		return err
 	}
 	// the snapshot of a single volume is consistent by itself
-	if with == nil && (h == nil || len(all) == 1 && vmOf(h) != nil) {
+	if alsoRun == nil && (h == nil || len(all) == 1 && vmOf(h) != nil) {
 		return s.takeAll(ctx, all, name, quiet)
 	}
 	if h == nil {
 		return model.Errorf(model.ErrBusy, "guest %s has stopped", id)
 	}
 	take := func() error {
-		if err := s.takeAll(ctx, all, name, quiet); err != nil || with == nil {
+		if err := s.takeAll(ctx, all, name, quiet); err != nil || alsoRun == nil {
 			return err
 		}
-		return with(ctx)
+		return alsoRun(ctx)
 	}
 	if conf.Lock() == pveconf.LockBackup {
 		return snapshotDuringBackup(ctx, h, take)
@@ -79,7 +79,7 @@ func (s *Service) SnapshotForSync(
 
 // snapshotDuringBackup pauses a guest for take without the lock of a snapshot. A VM's pause is recorded like the
 // backup's own, and a container thaws by itself when the agent exits.
-func snapshotDuringBackup(ctx context.Context, h holder, take func() error) error {
+func snapshotDuringBackup(ctx context.Context, h volumeHolder, take func() error) error {
 	if m, ok := h.(machine); ok {
 		return m.quiesce(ctx, false, true, func(string, ...any) {}, take)
 	}
@@ -112,8 +112,9 @@ func deleteLaterSyncs(ctx context.Context, snaps storage.Snapshotter, volume, na
 	return nil
 }
 
-// ownSnapshots lists a volume's snapshots for an operation that discards those after one, or all of them for "". It
-// refuses if a set-aside disk needs them: the advice to delete them by hand would lead to the loss of that disk.
+// ownSnapshots lists a volume's snapshots for an operation that discards those later than after, or all of them for "".
+// It returns an error if a disk that was kept after a failover depends on them, because the usual advice to delete them
+// by hand would destroy that disk.
 func ownSnapshots(ctx context.Context, snaps storage.Snapshotter, volume, after string) ([]string, error) {
 	if b, ok := snaps.(storage.Brancher); ok {
 		if err := b.ReleaseSnapshots(ctx, volume, after); err != nil {
@@ -127,9 +128,9 @@ func noSnapshot(volume, name string) error {
 	return model.Errorf(model.ErrNotFound, "volume %s no longer has snapshot %s", volume, name)
 }
 
-// noSnapshots refuses a volume with snapshots that are not in the configuration, such as those of a replication job or
+// checkNoForeignSnapshots refuses a volume with snapshots that are not in the configuration, such as those of a replication job or
 // another program. A base volume has a snapshot of its own, and is accepted.
-func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string) error {
+func (s *Service) checkNoForeignSnapshots(ctx context.Context, id model.VMID, volume string) error {
 	drv, err := s.Storage(storageOf(volume))
 	if err != nil {
 		return err

@@ -39,7 +39,7 @@ func (s *Service) Rescan(ctx context.Context, id model.VMID, storages []string) 
 			return err
 		}
 		for _, v := range all {
-			line, err := s.compare(conf, v)
+			line, err := s.applyScannedVolume(conf, v)
 			if err != nil {
 				return err
 			}
@@ -52,8 +52,8 @@ func (s *Service) Rescan(ctx context.Context, id model.VMID, storages []string) 
 	return lines, err
 }
 
-// compare updates a configuration to match one volume, and describes the change.
-func (s *Service) compare(conf *pveconf.Guest, v storage.Volume) (string, error) {
+// applyScannedVolume updates a configuration to match one volume, and describes the change.
+func (s *Service) applyScannedVolume(conf *pveconf.Guest, v storage.Volume) (string, error) {
 	for _, d := range disksOf(conf) {
 		if !pveconf.SameVolume(d.volume, v.ID) {
 			continue

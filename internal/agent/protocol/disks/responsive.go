@@ -13,13 +13,13 @@ import (
 // for the requests to all disks, so it would hang the whole guest until that storage returns. Read-only
 // drives are left out: they are rarely busy, and a lost ISO storage must not stop replication.
 func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
-	// with a single storage, the operation itself uses it before it pauses the guest
+	// with a single storage, the operation accesses it before it pauses the guest, so no check is needed
 	return s.checkResponsive(ctx, id, 2)
 }
 
 // checkResponsive is CheckResponsive for a guest that uses at least the given number of storages.
-func (s *Service) checkResponsive(ctx context.Context, id model.VMID, least int) error {
-	h, err := s.holder(id)
+func (s *Service) checkResponsive(ctx context.Context, id model.VMID, minStorages int) error {
+	h, err := s.holderOf(id)
 	if err != nil || h == nil {
 		return err
 	}
@@ -30,7 +30,7 @@ func (s *Service) checkResponsive(ctx context.Context, id model.VMID, least int)
 			names = append(names, name)
 		}
 	}
-	if len(names) < least {
+	if len(names) < minStorages {
 		return nil
 	}
 	short, cancel := context.WithTimeout(ctx, queryTimeout)

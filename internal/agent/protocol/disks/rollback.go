@@ -23,7 +23,7 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 	}
 	snap, ok, err := conf.Snapshot(name)
 	if err != nil || !ok {
-		return errors.Join(err, missing(ok, name))
+		return errors.Join(err, errIfNoSnapshot(ok, name))
 	}
 	if conf.Template() {
 		return model.Errorf(model.ErrInvalid, "guest %s is a template and cannot be modified", id)
@@ -34,7 +34,7 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 	if err := checkUnlocked(conf, LockRollback); err != nil { // an interrupted rollback may be repeated
 		return err
 	}
-	if err := s.checkQuota(ctx, rolledBack(id, conf, name)); err != nil {
+	if err := s.checkQuota(ctx, rollbackQuota(id, conf, name)); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -70,7 +70,7 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if err != nil {
 		return err
 	}
-	unreserve, err := s.reserve(ctx, rolledBack(id, conf, name))
+	unreserve, err := s.reserve(ctx, rollbackQuota(id, conf, name))
 	if err != nil {
 		return err
 	}
@@ -87,10 +87,10 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 		return fmt.Errorf("%w; the guest was not changed", context.Cause(ctx))
 	}
 	// Stop the guest before writing the lock, because Reconcile completes a rollback whose lock it finds.
-	if err := s.end(ctx, id, logf); err != nil {
+	if err := s.stopForRollback(ctx, id, logf); err != nil {
 		return err
 	}
-	err = s.commitTo(ctx, id, "start the rollback", func(conf *pveconf.Guest) error {
+	err = s.writeCommitLock(ctx, id, "start the rollback", func(conf *pveconf.Guest) error {
 		if err := conf.Set("parent", name); err != nil {
 			return err
 		}
@@ -129,7 +129,7 @@ func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name strin
 	}
 	snap, ok, err := conf.Snapshot(name)
 	if err != nil || !ok {
-		return errors.Join(err, missing(ok, name))
+		return errors.Join(err, errIfNoSnapshot(ok, name))
 	}
 	for _, d := range disksOf(snap.Config) {
 		err := s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
@@ -146,8 +146,8 @@ func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name strin
 	return nil
 }
 
-func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {
-	h, err := s.holder(id)
+func (s *Service) stopForRollback(ctx context.Context, id model.VMID, logf Logf) error {
+	h, err := s.holderOf(id)
 	if err != nil || h == nil {
 		return err
 	}
@@ -159,7 +159,7 @@ func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {
 // It ignores a cancellation, which would leave disks that are partly old and partly new until Reconcile, shortly
 // afterwards, resumes the rollback without a task.
 func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) (snap pveconf.Snapshot, err error) {
-	err = uninterrupted(ctx, "a rollback", logf, func(ctx context.Context) (err error) {
+	err = runToCompletion(ctx, "a rollback", logf, func(ctx context.Context) (err error) {
 		snap, err = s.rollBackDisks(ctx, id, logf)
 		return err
 	})
@@ -173,7 +173,7 @@ func (s *Service) rollBackDisks(ctx context.Context, id model.VMID, logf Logf) (
 	}
 	snap, ok, err := conf.Snapshot(conf.Parent())
 	if err != nil || !ok {
-		return snap, errors.Join(err, missing(ok, conf.Parent()))
+		return snap, errors.Join(err, errIfNoSnapshot(ok, conf.Parent()))
 	}
 	for _, d := range disksOf(snap.Config) {
 		logf("rolling back %s (%s) to %s", d.key, d.volume, snap.Name)

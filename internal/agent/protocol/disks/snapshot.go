@@ -34,13 +34,13 @@ func (s *Service) CheckSnapshot(ctx context.Context, id model.VMID, r SnapshotRe
 	if r.Memory && conf.Kind() == model.CT {
 		return model.Invalidf("vmstate", "the snapshot of a container cannot include its memory")
 	}
-	if err := onlyVolumes(id, conf); err != nil {
+	if err := checkOnlyVolumes(id, conf); err != nil {
 		return err
 	}
 	if err := conf.Clone().AddSnapshot(r.Name, s.Now(), r.Description); err != nil {
 		return err
 	}
-	by, err := s.makers(ctx, conf)
+	by, err := s.snapshotMakers(ctx, conf)
 	if err != nil {
 		return err
 	}
@@ -72,8 +72,8 @@ func (s *Service) checkNameFree(ctx context.Context, conf *pveconf.Guest, name s
 	return nil
 }
 
-// makers returns, for each disk, whether QEMU or the storage driver takes its snapshots while the guest runs.
-func (s *Service) makers(ctx context.Context, conf *pveconf.Guest) (map[string]storage.Maker, error) {
+// snapshotMakers returns, for each disk, whether QEMU or the storage driver takes its snapshots while the guest runs.
+func (s *Service) snapshotMakers(ctx context.Context, conf *pveconf.Guest) (map[string]storage.Maker, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	by := map[string]storage.Maker{}
@@ -102,7 +102,7 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	if err := s.CheckSnapshot(ctx, id, r); err != nil {
 		return err
 	}
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err != nil {
 		return err
 	}
@@ -125,8 +125,8 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	if err != nil {
 		return err
 	}
-	if err = s.take(ctx, id, r, h, wasPaused, logf); err == nil {
-		err = context.Cause(ctx) // the last step may have been indivisible
+	if err = s.takeSnapshot(ctx, id, r, h, wasPaused, logf); err == nil {
+		err = context.Cause(ctx) // the last step may have run to completion despite a cancellation
 	}
 	if err == nil {
 		err = s.unlock(ctx, id, "finish the snapshot", func(conf *pveconf.Guest) error {
@@ -140,22 +140,22 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	return nil
 }
 
-// take creates the snapshots of the disks, and saves the memory if requested.
-func (s *Service) take(
-	ctx context.Context, id model.VMID, r SnapshotRequest, h holder, wasPaused bool, logf Logf,
+// takeSnapshot creates the snapshots of the disks, and saves the memory if requested.
+func (s *Service) takeSnapshot(
+	ctx context.Context, id model.VMID, r SnapshotRequest, h volumeHolder, wasPaused bool, logf Logf,
 ) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
 	}
-	by, err := s.makers(ctx, conf)
+	by, err := s.snapshotMakers(ctx, conf)
 	if err != nil {
 		return err
 	}
 	all := disksOf(conf)
 	storage.Phase(ctx, model.PhaseSnapshot)
 	if h == nil {
-		err := indivisible(ctx, logf, func(ctx context.Context) error {
+		err := runStep(ctx, logf, func(ctx context.Context) error {
 			if s.replicates(id) {
 				s.Synchronous.Snapshot(ctx, id, r.Name, logf)
 			}
@@ -176,13 +176,13 @@ func (s *Service) take(
 		defer freeze(ctx, conf, p, logf)()
 		return s.takeRunning(ctx, m, all, by, r.Name, logf)
 	}
-	memory, err := s.newMemory(ctx, id, conf, p, r.Name, "", func(conf *pveconf.Guest, m pveconf.SavedMemory) error {
+	memory, err := s.allocateMemoryVolume(ctx, id, conf, p, r.Name, "", func(conf *pveconf.Guest, m pveconf.SavedMemory) error {
 		return conf.EditSnapshot(r.Name, func(c *pveconf.Guest) error { return c.SetSavedMemory(m) })
 	})
 	if err != nil {
 		return err
 	}
-	err = s.save(ctx, p, wasPaused, memory, logf, func(ctx context.Context) error {
+	err = s.saveMemory(ctx, p, wasPaused, memory, logf, func(ctx context.Context) error {
 		storage.Phase(ctx, model.PhaseSnapshot)
 		return s.takeConsistent(ctx, m, all, by, r.Name, logf)
 	})
@@ -221,7 +221,7 @@ func (s *Service) takeEach(ctx context.Context, all []disk, name string, logf Lo
 		switch {
 		case err != nil:
 		case mustFinish(d):
-			err = indivisible(ctx, logf, take)
+			err = runStep(ctx, logf, take)
 		default:
 			err = take(ctx)
 		}
@@ -246,7 +246,7 @@ func (s *Service) takeRunning(
 
 // takePaused takes the snapshots while the guest's writes are held back.
 func (s *Service) takePaused(
-	ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf,
+	ctx context.Context, h volumeHolder, all []disk, by map[string]storage.Maker, name string, logf Logf,
 ) error {
 	resume, err := h.pause(ctx)
 	if err != nil {
@@ -257,30 +257,30 @@ func (s *Service) takePaused(
 
 // takeConsistent takes the snapshots. They are consistent only if the guest writes nothing, or QEMU takes them all.
 func (s *Service) takeConsistent(
-	ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf,
+	ctx context.Context, h volumeHolder, all []disk, by map[string]storage.Maker, name string, logf Logf,
 ) error {
-	var inside, outside []disk
+	var byQEMU, byDriver []disk
 	for _, d := range all {
 		if by[d.key] == storage.ByQEMU && h.nodeOf(d.volume) != "" {
-			inside = append(inside, d)
+			byQEMU = append(byQEMU, d)
 		} else {
-			outside = append(outside, d)
+			byDriver = append(byDriver, d)
 		}
 	}
 	if s.replicates(h.guest()) {
 		s.Synchronous.Snapshot(ctx, h.guest(), name, logf)
 	}
-	if len(inside) > 0 {
+	if len(byQEMU) > 0 {
 		if err := s.suspendReplication(ctx, h); err != nil {
 			return err
 		}
-		logf("creating QEMU snapshot of %d disks", len(inside))
-		if err := snapshotInside(ctx, h, inside, name, logf); err != nil {
+		logf("creating QEMU snapshot of %d disks", len(byQEMU))
+		if err := createInternalSnapshots(ctx, h, byQEMU, name, logf); err != nil {
 			return err
 		}
 	}
-	// The guest is paused for a driver's snapshot, so a cancellation does not wait for one.
-	return s.takeEach(ctx, outside, name, logf, func(d disk) bool { return by[d.key] == storage.ByQEMU })
+	// The guest is paused during a storage driver's snapshot, so a cancellation interrupts those instead of waiting.
+	return s.takeEach(ctx, byDriver, name, logf, func(d disk) bool { return by[d.key] == storage.ByQEMU })
 }
 
 // freeze freezes the guest's file systems if its guest agent is enabled for that. If the guest agent does not respond,
@@ -322,7 +322,7 @@ func tryFreeze(ctx context.Context, agent *qga.Client, logf Logf) bool {
 }
 
 // undoSnapshot removes the snapshots that the configuration lists as being prepared. It is idempotent.
-func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, wasPaused bool, logf Logf) error {
+func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h volumeHolder, wasPaused bool, logf Logf) error {
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	if c, ok := h.(container); ok {
@@ -331,7 +331,8 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, was
 		}
 	}
 	if p := vmOf(h); p != nil {
-		if _, err := (machine{p}).responds(ctx); err != nil { // waiting here would keep every other operation out
+		// waiting for QEMU here would block every other operation on the guest
+		if _, err := (machine{p}).statusWithTimeout(ctx); err != nil {
 			return fmt.Errorf("%w; guest %s is unlocked when QEMU responds again, or stop it with "+
 				"`sauh vm stop %[2]s --skiplock`", err, id)
 		}
@@ -370,7 +371,7 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, was
 // deleteSnapshotData deletes a snapshot from the storages. With force, it skips what cannot be deleted. A cancellation
 // takes effect between the disks, and is an error even with force.
 func (s *Service) deleteSnapshotData(
-	ctx context.Context, id model.VMID, snap pveconf.Snapshot, h holder, force bool, logf Logf,
+	ctx context.Context, id model.VMID, snap pveconf.Snapshot, h volumeHolder, force bool, logf Logf,
 ) error {
 	var errs []error
 	for _, d := range disksOf(snap.Config) {
@@ -379,7 +380,7 @@ func (s *Service) deleteSnapshotData(
 		}
 		logf("deleting snapshot %s of %s (%s)", snap.Name, d.key, d.volume)
 		storage.Phase(ctx, model.PhaseDelete)
-		err := uninterrupted(ctx, "this step", logf, func(ctx context.Context) error {
+		err := runToCompletion(ctx, "this step", logf, func(ctx context.Context) error {
 			return s.deleteSnapshot(ctx, h, d, snap.Name)
 		})
 		if err != nil && !errors.Is(err, storage.ErrNotFound) {
@@ -399,7 +400,7 @@ func (s *Service) deleteSnapshotData(
 
 // deleteSnapshot deletes one disk's snapshot, through QEMU if that has the image open. It must work even if the volume
 // could not get a new snapshot, as on a full file system.
-func (s *Service) deleteSnapshot(ctx context.Context, h holder, d disk, name string) error {
+func (s *Service) deleteSnapshot(ctx context.Context, h volumeHolder, d disk, name string) error {
 	if storage.IsBase(d.volume) {
 		return nil // it never had one
 	}
@@ -409,7 +410,7 @@ func (s *Service) deleteSnapshot(ctx context.Context, h holder, d disk, name str
 			if err := s.suspendReplication(ctx, h); err != nil {
 				return err
 			}
-			return deleteInside(ctx, h, d, name)
+			return deleteInternalSnapshot(ctx, h, d, name)
 		}
 		return snaps.DeleteSnapshot(ctx, d.volume, name)
 	})
@@ -422,12 +423,12 @@ func (s *Service) CheckDelete(ctx context.Context, id model.VMID, name string) e
 		return err
 	}
 	if _, ok, err := conf.Snapshot(name); err != nil || !ok {
-		return errors.Join(err, missing(ok, name))
+		return errors.Join(err, errIfNoSnapshot(ok, name))
 	}
 	return checkUnlocked(conf)
 }
 
-func missing(ok bool, name string) error {
+func errIfNoSnapshot(ok bool, name string) error {
 	if ok {
 		return nil
 	}
@@ -441,7 +442,7 @@ func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 	if err := s.CheckDelete(ctx, id, name); err != nil {
 		return err
 	}
-	err := s.commitTo(ctx, id, "start deleting the snapshot", func(conf *pveconf.Guest) error {
+	err := s.writeCommitLock(ctx, id, "start deleting the snapshot", func(conf *pveconf.Guest) error {
 		if err := conf.EditSnapshot(name, func(snap *pveconf.Guest) error {
 			return snap.Set("snapstate", pveconf.SnapshotDelete)
 		}); err != nil {
@@ -457,7 +458,7 @@ func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 
 // finishDelete deletes the snapshots whose deletion has begun. It is idempotent.
 func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, logf Logf) error {
-	h, err := s.holder(id)
+	h, err := s.holderOf(id)
 	if err != nil {
 		return err
 	}

@@ -53,13 +53,13 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 	if err != nil {
 		return err
 	}
-	memory, err := s.newMemory(ctx, id, conf, p, hibernationName(s), where, func(
+	memory, err := s.allocateMemoryVolume(ctx, id, conf, p, hibernationName(s), where, func(
 		conf *pveconf.Guest, m pveconf.SavedMemory,
 	) error {
 		return conf.SetSavedMemory(m)
 	})
 	if err == nil {
-		err = s.save(ctx, p, wasPaused, memory, logf, func(context.Context) error { return nil })
+		err = s.saveMemory(ctx, p, wasPaused, memory, logf, func(context.Context) error { return nil })
 	}
 	if err == nil {
 		err = s.syncMemory(ctx, memory)

@@ -11,8 +11,8 @@ import (
 // Thawer is a [Process] whose thaw can be retried in the background, without the guest's lock. A guest agent answers
 // only when an abandoned freeze is complete, which can take an hour, and the file systems are frozen from then on.
 type Thawer interface {
-	// ThawLater arranges for the thaw to be retried until the guest agent responds, also by later agents and on other
-	// nodes. It reports whether the request is in the store; if not, only this agent knows of it.
+	// ThawLater arranges for the thaw to be retried until the guest agent responds, even after an agent restart or on
+	// another node. It reports whether the request is in the store; if not, only this agent knows of it.
 	ThawLater(ctx context.Context) (recorded bool)
 	// SuspendThaws keeps those retries from undoing a new freeze, until resume is called.
 	SuspendThaws() (resume func())
@@ -21,7 +21,7 @@ type Thawer interface {
 const (
 	// thawTimeout is how long an operation waits for a thaw, which takes milliseconds unless the guest runs hooks.
 	thawTimeout = 20 * time.Second
-	// cancelledThawTimeout is what remains of that for an operation that was cancelled.
+	// cancelledThawTimeout is how long an operation still waits for a thaw after it was cancelled.
 	cancelledThawTimeout = 2 * time.Second
 )
 
@@ -42,19 +42,20 @@ func suspendThaws(p Process) (resume func()) {
 }
 
 // thaw undoes any freeze, even if ctx has ended. It returns within seconds, and leaves a guest agent that has not
-// responded by then to [Thawer]. open means that a later agent would not know of the pending thaw.
-func thaw(ctx context.Context, p Process, logf Logf) (open bool) {
+// responded by then to [Thawer]. unrecorded means that the pending thaw is not in the store, so a restarted agent would
+// not know of it.
+func thaw(ctx context.Context, p Process, logf Logf) (unrecorded bool) {
 	err := tryThaw(ctx, qga.Open(p.Spec().AgentSocket()))
 	_, refused := errors.AsType[*qga.Error](err)
 	switch t, ok := thawerOf(p); {
 	case err == nil:
 	case ok && !refused:
-		open = !t.ThawLater(context.WithoutCancel(ctx))
+		unrecorded = !t.ThawLater(context.WithoutCancel(ctx))
 		logf("WARN: guest file systems may still be frozen, and will be thawed when the guest agent responds: %v", err)
 	default:
 		logf("WARN: guest file systems may still be frozen: %v", err)
 	}
-	return open
+	return unrecorded
 }
 
 func tryThaw(ctx context.Context, agent *qga.Client) error {

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// If the target has an older replica of a disk, only the writes since then are sent.
+// This file handles disks of which the target has an older replica. Only the writes since its last sync are sent.
 
 // writesBitmap returns the dirty bitmap that records the guest's writes since before the target's last sync.
 func writesBitmap(d Disk) block.Bitmap { return block.Bitmap{Node: d.Node, Name: "sauh-written"} }
@@ -56,8 +56,8 @@ func (s *source) catchUp(ctx context.Context, d Disk, bandwidth int64) error {
 	return err
 }
 
-// track adds the bitmaps of [Disk.Track]. The guest has not run here yet.
-func (r *target) track(ctx context.Context) {
+// addTrackingBitmaps adds the bitmaps of [Disk.Track]. The guest has not run here yet.
+func (r *target) addTrackingBitmaps(ctx context.Context) {
 	for _, d := range r.disks {
 		if d.Track == "" {
 			continue

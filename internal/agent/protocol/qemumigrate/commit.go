@@ -18,17 +18,17 @@ var errExited = errors.New("QEMU has exited")
 // errFenced means that this node's epoch is no longer the one in the migration record.
 var errFenced = errors.New("this node was fenced during the migration")
 
-// committer sends the transaction that makes this node the guest's owner. It reads the compared keys in advance, so
-// that only the transaction itself adds to the downtime.
+// committer sends the commit: the transaction that makes this node the guest's owner and deletes the migration record
+// (model.Intent). It reads the compared keys in advance, so that only the transaction itself adds to the downtime.
 type committer struct {
 	TargetDeps
-	id      model.VMID
-	local   LocalState
-	guarded bool // the process is under the guard
-	gone    <-chan struct{}
+	id         model.VMID
+	local      LocalState
+	guarded    bool // the process is under the guard
+	qemuExited <-chan struct{}
 
-	intent                  model.Intent
-	intentKV, conf, protect store.KV
+	intent                      model.Intent
+	intentKV, conf, protectedKV store.KV
 }
 
 // load reads the keys that the commit compares. It returns store.ErrConflict if the migration record is gone. After an
@@ -50,13 +50,13 @@ func (c *committer) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.intent, c.intentKV, c.conf, c.protect = intent, kv, conf, protect
+	c.intent, c.intentKV, c.conf, c.protectedKV = intent, kv, conf, protect
 	return nil
 }
 
 // guard puts the process under the guard if the guest has a protection record, which the commit assigns to this node.
 func (c *committer) guard(ctx context.Context) error {
-	if c.protect.ModRevision == 0 || c.guarded {
+	if c.protectedKV.ModRevision == 0 || c.guarded {
 		return nil
 	}
 	if c.Protect == nil {
@@ -69,15 +69,15 @@ func (c *committer) guard(ctx context.Context) error {
 	return nil
 }
 
-// once reads the keys and makes one attempt to commit. A conflict is not an error, because the caller reads the state
+// attempt reads the keys and makes one attempt to commit. A conflict is not an error, because the caller reads the state
 // again.
-func (c *committer) once(ctx context.Context) error {
+func (c *committer) attempt(ctx context.Context) error {
 	err := c.load(ctx)
 	if err == nil {
 		err = c.guard(ctx)
 	}
 	if err == nil {
-		err = c.try(ctx, store.Linearizable)
+		err = c.sendCommit(ctx, store.Linearizable)
 	}
 	if errors.Is(err, store.ErrConflict) {
 		return nil
@@ -85,9 +85,9 @@ func (c *committer) once(ctx context.Context) error {
 	return err
 }
 
-// try sends the commit. It also compares this node's liveness record, so a node that is fenced between the read and the
+// sendCommit sends the commit. It also compares this node's liveness record, so a node that is fenced between the read and the
 // transaction does not become the owner.
-func (c *committer) try(ctx context.Context, fresh store.Read) error {
+func (c *committer) sendCommit(ctx context.Context, consistency store.Read) error {
 	if c.intentKV.ModRevision == 0 {
 		// Comparing with revision 0 would match a missing record, which is exactly when this node must not take the
 		// guest.
@@ -98,7 +98,7 @@ func (c *committer) try(ctx context.Context, fresh store.Read) error {
 			return err
 		}
 	}
-	epoch, live, err := c.epoch(ctx, c.Node, fresh)
+	epoch, live, err := c.epoch(ctx, c.Node, consistency)
 	if live.ModRevision != 0 && (err != nil || epoch != c.intent.TargetEpoch) {
 		return errFenced
 	}
@@ -107,13 +107,13 @@ func (c *committer) try(ctx context.Context, fresh store.Read) error {
 	}
 	t, err := c.txn(live)
 	if err == nil && c.Commit != nil {
-		err = c.Commit(ctx, &t, c.id, c.conf, fresh)
+		err = c.Commit(ctx, &t, c.id, c.conf, consistency)
 	}
 	if err != nil {
 		return err
 	}
 	select {
-	case <-c.gone:
+	case <-c.qemuExited:
 		return errExited
 	default:
 	}
@@ -128,26 +128,25 @@ func (c *committer) txn(live store.KV) (store.Txn, error) {
 			{Key: c.intentKV.Key, Revision: c.intentKV.ModRevision},
 			{Key: c.conf.Key, Revision: c.conf.ModRevision},
 			{Key: to},
-			{Key: c.protect.Key, Revision: c.protect.ModRevision},
+			{Key: c.protectedKV.Key, Revision: c.protectedKV.ModRevision},
 			{Key: live.Key, Revision: live.ModRevision},
 		},
 		Then: []store.Op{store.Delete(c.conf.Key), store.Put(to, c.targetConfig()), store.Delete(c.intentKV.Key)},
 	}
-	if c.protect.ModRevision == 0 {
+	if c.protectedKV.ModRevision == 0 {
 		return t, nil
 	}
 	value, err := json.Marshal(model.Protected{Node: c.Node})
-	t.Then = append(t.Then, store.Put(c.protect.Key, value))
+	t.Then = append(t.Then, store.Put(c.protectedKV.Key, value))
 	return t, err
 }
 
-// decide retries the commit until the outcome is known. It stops trying when gone is closed, which means that QEMU has
-// exited.
-func (c *committer) decide(ctx context.Context, gone <-chan struct{}) migrate.Outcome {
-	c.gone = gone
+// commitUntilDecided retries the commit until the outcome is known. It stops trying when qemuExited is closed.
+func (c *committer) commitUntilDecided(ctx context.Context, qemuExited <-chan struct{}) migrate.Outcome {
+	c.qemuExited = qemuExited
 	pause := minBackoff
-	for fresh := store.Local; ; fresh = store.Linearizable {
-		err := c.try(ctx, fresh)
+	for consistency := store.Local; ; consistency = store.Linearizable {
+		err := c.sendCommit(ctx, consistency)
 		if err == nil {
 			return migrate.Mine
 		}
@@ -157,11 +156,11 @@ func (c *committer) decide(ctx context.Context, gone <-chan struct{}) migrate.Ou
 		}
 		c.log(c.id, fmt.Sprintf("cannot take ownership of the guest: %v; retrying", err))
 		select {
-		case <-gone:
+		case <-qemuExited:
 			return migrate.Theirs
 		default:
 		}
-		if errors.Is(err, errFenced) && fresh == store.Linearizable {
+		if errors.Is(err, errFenced) && consistency == store.Linearizable {
 			return migrate.Theirs
 		}
 		if !errors.Is(err, store.ErrConflict) {

@@ -38,7 +38,7 @@ type Disk struct {
 	// Track names a dirty bitmap in which the target records the guest's writes from its arrival on, so that the
 	// source's volume can become a replica. The bitmap may be missing, but it never lacks a write. "" is none.
 	Track string `json:"track,omitempty"`
-	// Final is the mark that Track stands for. Only the source needs it.
+	// Final is the mark (snapshot name and ID) after which the bitmap Track is named. Only the source needs it.
 	Final storage.Mark `json:"-"`
 	// ReadOnly marks a volume that the guest only reads. The target creates it from the content in the request, and
 	// QEMU copies nothing.
@@ -83,7 +83,7 @@ func (m monitor) putDiskKeys(ctx context.Context, q QEMU, key, endpoint string) 
 	return m.do(ctx, "object-add", object, nil)
 }
 
-// doIgnoringRefusal runs a command that QEMU refuses if there is nothing left to do.
+// doIgnoringRefusal runs a command and ignores an error response, which QEMU sends if there is nothing left to do.
 func (m monitor) doIgnoringRefusal(ctx context.Context, command string, args any) error {
 	var refusal *qmp.Error
 	if err := m.do(ctx, command, args, nil); err != nil && !errors.As(err, &refusal) {
@@ -128,7 +128,7 @@ func (m monitor) unexportDisks(ctx context.Context) error {
 func (s *source) connectDisk(ctx context.Context, prefix string, d Disk) (map[string]any, error) {
 	node := map[string]any{
 		"driver": "nbd", "node-name": prefix + d.Node, "export": d.Node, "open-timeout": 5,
-		"server":  map[string]any{"type": "inet", "host": s.to.Host, "port": s.to.DisksPort},
+		"server":  map[string]any{"type": "inet", "host": s.prepared.Host, "port": s.prepared.DisksPort},
 		"discard": "unmap", "detect-zeroes": "unmap",
 	}
 	if s.key != "" {
@@ -154,7 +154,7 @@ func (s *source) startMirrors(ctx context.Context, bandwidth int64) error {
 		job := block.Mirror{
 			ID: copyJob + d.Node, Source: d.Node, Target: node, Version: m.Version(), HidesBase: d.HidesBase,
 			Bandwidth: (bandwidth + n - 1) / n,
-			Paused:    func(f func() error) error { return m.paused(ctx, f) },
+			Paused:    func(f func() error) error { return m.whilePaused(ctx, f) },
 		}
 		if d.Since != "" {
 			if _, err := s.connectDisk(ctx, changesNode, d); err != nil {
@@ -164,9 +164,9 @@ func (s *source) startMirrors(ctx context.Context, bandwidth int64) error {
 		}
 		jobs = append(jobs, job)
 	}
-	working, cancel := storage.WhileAdvancing(qmp.WithCommandTimeout(ctx, s.Config.StallLimit), s.Config.StallLimit)
+	stallCtx, cancel := storage.WhileAdvancing(qmp.WithCommandTimeout(ctx, s.Config.StallLimit), s.Config.StallLimit)
 	defer cancel()
-	return m.block().StartMirrors(working, jobs...)
+	return m.block().StartMirrors(stallCtx, jobs...)
 }
 
 // mirrors returns the mirror jobs of a migration.
@@ -240,7 +240,7 @@ func (s *source) mirror(ctx context.Context, how migrate.Mirror) error {
 	}
 	starting, cancel := context.WithCancel(ctx) // the start waits for the target
 	defer cancel()
-	defer context.AfterFunc(s.user, cancel)()
+	defer context.AfterFunc(s.userCtx, cancel)()
 	storage.Phase(ctx, string(migrate.PhaseDisks))
 	if err := s.startMirrors(starting, how.Bandwidth); err != nil {
 		return err
@@ -268,36 +268,36 @@ func (s *source) pollMirrors(ctx context.Context) []migrate.Event {
 		s.state.Phase != migrate.PhasePrecopy {
 		return nil
 	}
-	soon, cancel := context.WithTimeout(ctx, pollTimeout)
+	pollCtx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	all, err := monitor{s.qemu.QMP()}.mirrors(soon)
+	all, err := monitor{s.qemu.QMP()}.mirrors(pollCtx)
 	if err != nil {
 		s.unresponsive = errors.Is(err, context.DeadlineExceeded)
 		return nil // the next poll retries
 	}
 	s.unresponsive = false
-	seen := migrate.Mirrored{Ready: len(all) == len(s.mirrored)}
+	progress := migrate.Mirrored{Ready: len(all) == len(s.mirrored)}
 	total := int64(0)
 	for _, j := range all {
 		if j.Status == block.Concluded || j.Status == block.Aborting {
 			return []migrate.Event{migrate.Failed{Reason: "disk mirror failed: " + j.Error}}
 		}
-		seen.Copied += j.Done
+		progress.Copied += j.Done
 		total += j.Total
-		seen.Ready = seen.Ready && j.Status == block.Ready
+		progress.Ready = progress.Ready && j.Status == block.Ready
 	}
-	seen.Left = total - seen.Copied
+	progress.Left = total - progress.Copied
 	if s.state.Phase == migrate.PhaseDisks {
-		storage.Progress(ctx, seen.Copied, total)
-		identical := s.converge(soon, all)
-		seen.Ready = seen.Ready && identical
+		storage.Progress(ctx, progress.Copied, total)
+		identical := s.synchronizeMirrors(pollCtx, all)
+		progress.Ready = progress.Ready && identical
 	}
-	return []migrate.Event{seen}
+	return []migrate.Event{progress}
 }
 
-// converge makes the guest's writes wait for the target once every disk has been copied once. Earlier, they would queue
-// behind the copy. It reports whether all disks are identical; the next call repeats what has failed.
-func (s *source) converge(ctx context.Context, jobs []block.Job) (identical bool) {
+// synchronizeMirrors makes the guest's writes wait for the target once every disk has been copied once. Earlier, they
+// would queue behind the copy. It reports whether all disks are identical; the next call repeats what has failed.
+func (s *source) synchronizeMirrors(ctx context.Context, jobs []block.Job) (identical bool) {
 	if s.firstPass == nil {
 		s.firstPass = map[string]int64{}
 		for _, d := range s.mirrored {
@@ -337,7 +337,7 @@ func (r *target) exportDisks(ctx context.Context, host string) (err error) {
 
 // sendUnused sends the unused volumes, and returns their IDs on the target by their IDs on the source.
 func (s *source) sendUnused() (sent map[string]string, err error) {
-	ctx, end := context.WithCancel(s.user)
+	ctx, end := context.WithCancel(s.userCtx)
 	defer end()
 	gone := s.qemu.QMP().Done()
 	go func() {
@@ -372,7 +372,7 @@ func (r *target) allocate(ctx context.Context) (err error) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(r.aborted, cancel)()
+	defer context.AfterFunc(r.abortCtx, cancel)()
 	if r.local.Volumes, err = r.Allocate(ctx, r.id, r.disks, r.content); err == nil {
 		maps.Copy(r.local.Volumes, r.sent)
 	}

@@ -281,7 +281,7 @@ func TestMirrorsReportTheirProgressLikeOtherCopies(t *testing.T) {
 // replace it.
 func TestSendingUnusedVolumesKeepsTheQMPConnection(t *testing.T) {
 	q := &realQEMU{conn: new(qmp.Conn)}
-	s := &source{user: t.Context(), qemu: q}
+	s := &source{userCtx: t.Context(), qemu: q}
 	if _, err := s.sendUnused(); err != nil {
 		t.Fatal(err)
 	}

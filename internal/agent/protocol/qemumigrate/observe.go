@@ -13,7 +13,7 @@ import (
 )
 
 // observer turns the store's state into events for one side: the migration's outcome, the fencing of the other node,
-// and the loss of quorum. It watches the migration record, and also polls once a second.
+// and the loss of quorum. It watches the migration record (model.Intent), and also polls once a second.
 type observer struct {
 	deps  Deps
 	id    model.VMID
@@ -25,15 +25,15 @@ type observer struct {
 }
 
 func (d Deps) observe(ctx context.Context, id model.VMID, n LocalState) *observer {
-	return begin(ctx, &observer{deps: d, id: id, local: n, out: make(chan migrate.Event)}, (*observer).run)
+	return startObserver(ctx, &observer{deps: d, id: id, local: n, out: make(chan migrate.Event)}, (*observer).run)
 }
 
 // observeNode starts an observer that only checks the other node's liveness.
 func (d Deps) observeNode(ctx context.Context, n LocalState) *observer {
-	return begin(ctx, &observer{deps: d, local: n, out: make(chan migrate.Event)}, (*observer).runNodeOnly)
+	return startObserver(ctx, &observer{deps: d, local: n, out: make(chan migrate.Event)}, (*observer).runNodeOnly)
 }
 
-func begin(ctx context.Context, o *observer, f func(*observer, context.Context)) *observer {
+func startObserver(ctx context.Context, o *observer, f func(*observer, context.Context)) *observer {
 	ctx, o.cancel = context.WithCancel(ctx)
 	o.wg.Go(func() {
 		f(o, ctx)
@@ -107,7 +107,7 @@ func (o *observer) run(ctx context.Context) {
 func (o *observer) checkPeer(ctx context.Context) {
 	epoch, kv, err := o.deps.epoch(ctx, o.local.Other, store.Local)
 	if kv.ModRevision == 0 {
-		return // the record is unknown here, or the context has ended
+		return // the liveness record could not be read from the local store, or the context has ended
 	}
 	if err != nil {
 		o.send(ctx, migrate.Failed{Reason: err.Error()})

@@ -47,5 +47,5 @@ func (m monitor) accept(ctx context.Context, q QEMU, hosts []string, key string)
 
 // connect opens the source's side of the post-copy tunnel, and returns the arguments for migrate.
 func (s *source) connect(ctx context.Context) (map[string]any, error) {
-	return fdAddress(streamSocket), s.qemu.Connect(ctx, streamSocket, s.key, s.to.Addresses)
+	return fdAddress(streamSocket), s.qemu.Connect(ctx, streamSocket, s.key, s.prepared.Addresses)
 }

@@ -2,9 +2,10 @@
 // machines of core/migrate, and executes their actions. It does not start QEMU, and knows nothing of the network, the
 // guard or HTTP; the agent supplies those as functions.
 //
-// Invariants: the target resumes the guest only after the commit that made it the owner, and the source only after the
-// abort that deleted the migration record. A process resumes only with proof that its memory is current.
-// core/migrate/DESIGN.md has the argument.
+// A migration exists while its migration record (model.Intent, "intent" in names) is in the store. Invariants: the
+// target resumes the guest only after the commit that made it the owner, and the source only after the abort that
+// deleted the migration record. A process resumes only with proof that its memory is current. core/migrate/DESIGN.md
+// has the argument.
 //
 // Start reading with [Source] and [Target.Prepare]. Failed, cancelled and interrupted migrations all end in resolve.go.
 package qemumigrate
@@ -24,7 +25,7 @@ import (
 )
 
 // ErrAbandoned means that the agent stopped during a migration; see SourceDeps.Stopping. Nothing was undone, and the
-// next agent resolves the migration in [Target.Recover].
+// restarted agent resolves the migration in [Target.Recover].
 var ErrAbandoned = errors.New("the agent is stopping; the migration will be resolved when it restarts")
 
 // QEMU is a guest's process on this node.
@@ -243,7 +244,7 @@ type TargetDeps struct {
 	// epoch. It is called just before the commit, and must not block. It may be nil.
 	Ready func(ctx context.Context, id model.VMID) error
 	// Commit may add conditions and operations to the commit. file is the guest's configuration. It may be nil.
-	Commit func(ctx context.Context, txn *store.Txn, id model.VMID, file store.KV, fresh store.Read) error
+	Commit func(ctx context.Context, txn *store.Txn, id model.VMID, file store.KV, consistency store.Read) error
 	// Continued is called when this node owns a guest and has resumed it. It may be nil.
 	Continued func(id model.VMID)
 	// Finished is called at the end of each incoming migration. owner means that this node now owns the guest; Find

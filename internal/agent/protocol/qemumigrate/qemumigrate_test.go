@@ -106,7 +106,7 @@ func TestFallbackToOneNetworkIsLogged(t *testing.T) {
 		},
 		{migrate.Stream{MPTCP: true, Postcopy: true}, false, nil, ""},
 	} {
-		s := &source{mirrored: c.disk, to: PrepareResponse{MPTCP: c.has}}
+		s := &source{mirrored: c.disk, prepared: PrepareResponse{MPTCP: c.has}}
 		s.Config.Stream = c.s
 		if got := s.singlePathNote(); got != c.want {
 			t.Errorf("%+v: %q, want %q", c, got, c.want)
@@ -585,9 +585,9 @@ func TestCommitFailsWithoutMigrationRecord(t *testing.T) {
 			t.Errorf("load: %v", err)
 		}
 		c.conf, _ = w.managerStore.Get(w.ctx, model.GuestConfigKey(nodeA, guest), store.Linearizable)
-		c.protect, _ = w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Linearizable)
+		c.protectedKV, _ = w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Linearizable)
 		c.intentKV.Key, c.intent.TargetEpoch = intentKey(guest), 1
-		if err := c.try(w.ctx, store.Linearizable); !errors.Is(err, store.ErrConflict) {
+		if err := c.sendCommit(w.ctx, store.Linearizable); !errors.Is(err, store.ErrConflict) {
 			t.Errorf("try: %v", err)
 		}
 		if err := w.verify(false); err != nil {
@@ -617,11 +617,11 @@ func TestFencedTargetCannotCommit(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.put(model.LivePrefix+nodeB, model.Live{Epoch: 2, Fenced: true})
-		if err := c.try(w.ctx, store.Linearizable); !errors.Is(err, errFenced) {
+		if err := c.sendCommit(w.ctx, store.Linearizable); !errors.Is(err, errFenced) {
 			t.Errorf("fenced: %v", err)
 		}
 		w.put(model.LivePrefix+nodeB, model.Live{Epoch: 2})
-		if err := c.try(w.ctx, store.Linearizable); !errors.Is(err, errFenced) {
+		if err := c.sendCommit(w.ctx, store.Linearizable); !errors.Is(err, errFenced) {
 			t.Errorf("fenced and back: %v", err)
 		}
 		if _, err := c.Store.Txn(w.ctx, late); !errors.Is(err, store.ErrConflict) {
@@ -629,7 +629,7 @@ func TestFencedTargetCannotCommit(t *testing.T) {
 		}
 		w.put(model.LivePrefix+nodeB, model.Live{Epoch: 1})
 		c.Ready = func(context.Context, model.VMID) error { return errDead }
-		if err := c.try(w.ctx, store.Linearizable); !errors.Is(err, errDead) {
+		if err := c.sendCommit(w.ctx, store.Linearizable); !errors.Is(err, errDead) {
 			t.Errorf("without a lease: %v", err)
 		}
 		if err := d.deleteIntent(w.ctx, guest, rev); err != nil {
@@ -649,7 +649,7 @@ func TestGuestProtectedDuringMigrationIsGuardedBeforeTheCommit(t *testing.T) {
 		deps := w.nodes[nodeB].currentAgent().targetDeps()
 		deps.Protect = func(context.Context, model.VMID) error { protected++; return nil }
 		c := committer{TargetDeps: deps, id: guest, local: LocalState{Task: "UPID:1", IntentRevision: rev}}
-		if err := c.once(w.ctx); err != nil || protected != 1 {
+		if err := c.attempt(w.ctx); err != nil || protected != 1 {
 			t.Errorf("protected %d times, %v", protected, err)
 		}
 		kv, err := w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Local)

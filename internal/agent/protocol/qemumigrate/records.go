@@ -66,8 +66,8 @@ func (d Deps) hasEpoch(ctx context.Context, node string, epoch uint64) (bool, er
 	return err == nil && now == epoch, nil
 }
 
-// writeIntent writes the migration record, and returns it with its revision. If sent is true and the error is
-// store.ErrNoQuorum, the record may have been written nevertheless.
+// writeIntent writes the migration record (model.Intent), and returns it with its revision. If sent is true and the
+// error is store.ErrNoQuorum, the record may have been written nevertheless.
 func (d Deps) writeIntent(ctx context.Context, r Request) (in model.Intent, revision int64, sent bool, err error) {
 	in = model.Intent{VMID: r.VMID, Source: d.Node, Target: r.Target, Task: r.Task}
 	if in.SourceEpoch, _, err = d.epoch(ctx, d.Node, store.Linearizable); err != nil {
@@ -113,7 +113,7 @@ func (d Deps) deleteIntent(ctx context.Context, id model.VMID, revision int64) e
 type ownership struct {
 	intent bool // this task's migration record still exists
 	owner  bool // the configuration is under this node's path
-	proven bool // migrate.Facts.Proven
+	proven bool // the process's memory is known to be current; see migrate.Facts.Proven
 }
 
 // ownership reads the guest's ownership linearizably. It reads the migration record first: once that is gone, the
@@ -135,7 +135,7 @@ func (d Deps) ownership(ctx context.Context, id model.VMID, n LocalState) (owner
 		o.proven = conf.CreateRevision < n.IntentRevision
 		return o, nil
 	}
-	deleted, err := d.deletion(ctx, id, n.IntentRevision)
+	deleted, err := d.deletionRevision(ctx, id, n.IntentRevision)
 	o.proven = err == nil && conf.CreateRevision == deleted
 	if errors.Is(err, store.ErrCompacted) {
 		err = nil // without the history, there is no proof
@@ -143,9 +143,9 @@ func (d Deps) ownership(ctx context.Context, id model.VMID, n LocalState) (owner
 	return o, err
 }
 
-// deletion returns the revision that deleted the migration record of the given revision, which must be gone. It returns
+// deletionRevision returns the revision that deleted the migration record of the given revision, which must be gone. It returns
 // store.ErrCompacted if the store no longer has that history.
-func (d Deps) deletion(ctx context.Context, id model.VMID, revision int64) (int64, error) {
+func (d Deps) deletionRevision(ctx context.Context, id model.VMID, revision int64) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	key := intentKey(id)

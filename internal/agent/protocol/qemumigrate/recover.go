@@ -11,12 +11,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Recover resolves a guest's migration that a previous agent left unfinished, and returns model.ErrNotFound if there is
+// Recover resolves a guest's migration that an agent restart has interrupted, and returns model.ErrNotFound if there is
 // none. It can take long, because a target waits for the remaining memory, and no decision is possible without quorum.
 //
-// Call it for each guest that has a state file or a migration record that names this node, before anything else acts on
-// the guest. It claims the guest, and returns model.ErrBusy if that fails. When ctx ends, it returns without further
-// changes.
+// Call it for each guest that has a state file or a migration record (model.Intent) that names this node, before
+// anything else acts on the guest. It claims the guest, and returns model.ErrBusy if that fails. When ctx ends, it
+// returns without further changes.
 func (t *Target) Recover(ctx context.Context, id model.VMID) (migrate.Verdict, error) {
 	free, err := t.deps.Claims.Claim(id)
 	if err != nil {
@@ -58,9 +58,9 @@ func (t *Target) recover(ctx context.Context, id model.VMID) (migrate.Verdict, e
 	case err != nil:
 		return "", err
 	case v == migrate.VerdictPostcopy && n.Role == migrate.RoleSource:
-		return migrate.VerdictMoved, t.serve(ctx, id, n, s.qemu)
+		return migrate.VerdictMoved, t.resumePostcopySource(ctx, id, n, s.qemu)
 	case v == migrate.VerdictPostcopy:
-		return migrate.VerdictHere, t.fetch(ctx, id, n, s.qemu)
+		return migrate.VerdictHere, t.resumePostcopyTarget(ctx, id, n, s.qemu)
 	}
 	if s.qemu != nil {
 		d.dropKeyFiles(ctx, id, s.qemu)
@@ -79,7 +79,7 @@ func (d TargetDeps) unblock(ctx context.Context, id model.VMID) (freed bool, err
 	}
 	o, err := d.ownership(ctx, id, n)
 	if err == nil && o.intent {
-		// another party may have decided
+		// a conflict means that another node has committed or aborted meanwhile
 		if err = d.deleteIntent(ctx, id, n.IntentRevision); err == nil || errors.Is(err, store.ErrConflict) {
 			o, err = d.ownership(ctx, id, n)
 		}
@@ -114,8 +114,8 @@ func (d Deps) dropKeyFiles(ctx context.Context, id model.VMID, q QEMU) {
 	}
 }
 
-// serve continues as the source of a migration in post-copy.
-func (t *Target) serve(ctx context.Context, id model.VMID, n LocalState, q QEMU) error {
+// resumePostcopySource continues as the source of a migration in post-copy.
+func (t *Target) resumePostcopySource(ctx context.Context, id model.VMID, n LocalState, q QEMU) error {
 	s := newSource(ctx, SourceDeps{Deps: t.deps.Deps, Peer: t.deps.Peer(n.Other), Stopping: ctx}, Request{
 		VMID: id, Target: n.Other, Task: n.Task,
 	})
@@ -132,8 +132,8 @@ func (t *Target) serve(ctx context.Context, id model.VMID, n LocalState, q QEMU)
 	return nil
 }
 
-// fetch continues as the target of a migration in post-copy.
-func (t *Target) fetch(ctx context.Context, id model.VMID, n LocalState, q QEMU) error {
+// resumePostcopyTarget continues as the target of a migration in post-copy.
+func (t *Target) resumePostcopyTarget(ctx context.Context, id model.VMID, n LocalState, q QEMU) error {
 	run := t.newRun(id, n)
 	run.state = run.state.Resume(0)
 	run.subscribe(ctx, q)
@@ -158,11 +158,11 @@ func (d Deps) loadState(ctx context.Context, id model.VMID, q QEMU) (LocalState,
 	if ierr != nil {
 		return LocalState{}, ierr
 	}
-	concerned := kv.ModRevision != 0 && (in.Source == d.Node || in.Target == d.Node)
+	involvesThisNode := kv.ModRevision != 0 && (in.Source == d.Node || in.Target == d.Node)
 	switch {
-	case err == nil && (!concerned || in.Task == n.Task):
+	case err == nil && (!involvesThisNode || in.Task == n.Task):
 		return n, nil
-	case !concerned:
+	case !involvesThisNode:
 		return LocalState{}, model.Errorf(model.ErrNotFound, "guest %s was not being migrated", id)
 	}
 	n = LocalState{
@@ -176,7 +176,7 @@ func (d Deps) loadState(ctx context.Context, id model.VMID, q QEMU) (LocalState,
 			if err != nil {
 				return LocalState{}, err
 			}
-			n.WasRunning = !paused(status)
+			n.WasRunning = !isPausedStatus(status)
 		}
 	}
 	return n, nil

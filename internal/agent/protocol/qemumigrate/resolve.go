@@ -25,7 +25,7 @@ type resolver struct {
 
 	copied       bool // QEMU has reported that it sent all of the memory
 	unresponsive bool // QEMU did not respond to the last query, and nothing has been done about it yet
-	refused      int
+	refusals     int
 	last         migrate.Decision
 }
 
@@ -43,7 +43,7 @@ func (s *resolver) run(ctx context.Context) (migrate.Verdict, error) {
 	pause := minBackoff
 	s.yankMirrors(ctx)
 	for {
-		d, err := s.once(ctx, time.Since(began))
+		d, err := s.stepOnce(ctx, time.Since(began))
 		if err == nil && d.Step == migrate.StepNothing {
 			return d.Verdict, nil
 		}
@@ -77,7 +77,7 @@ func needsDelay(s migrate.Step) bool {
 	return s == migrate.StepWait || s == migrate.StepCancel || s == migrate.StepYank
 }
 
-func (s *resolver) once(ctx context.Context, waited time.Duration) (migrate.Decision, error) {
+func (s *resolver) stepOnce(ctx context.Context, waited time.Duration) (migrate.Decision, error) {
 	f, revision, err := s.facts(ctx)
 	if err != nil {
 		return migrate.Decision{}, err
@@ -109,15 +109,15 @@ const maxActivations = 20
 // source has deactivated them only if it sent all of the memory.
 func (s *resolver) activateImages(ctx context.Context, f migrate.Facts) error {
 	if f.QEMU == "running" || f.WasRunning || f.Role == migrate.RoleSource && f.QEMU != "postmigrate" ||
-		s.refused >= maxActivations {
+		s.refusals >= maxActivations {
 		return nil
 	}
 	if err := claimDisks(ctx, s.qemu, s.local); err != nil {
-		return err // it is retried for as long as the storage is down
+		return err // does not count as a refusal, so it is retried for as long as the storage is down
 	}
 	err := monitor{s.qemu.QMP()}.activateImages(ctx)
 	if err != nil {
-		s.refused++
+		s.refusals++
 	}
 	return err
 }
@@ -132,11 +132,11 @@ func claimDisks(ctx context.Context, q QEMU, n LocalState) error {
 	return q.RefreshImages(ctx)
 }
 
-// facts returns the current facts, and the revision of the migration record if that exists.
+// facts returns the input for migrate.Resolve, and the revision of the migration record (model.Intent) if that exists.
 func (s *resolver) facts(ctx context.Context) (migrate.Facts, int64, error) {
 	f := migrate.Facts{
 		Role: s.local.Role, NeedsConfirmation: s.local.Postcopy, GiveUp: s.giveUp, WasRunning: s.local.WasRunning,
-		Grace: s.grace, Refused: s.refused,
+		Grace: s.grace, Refused: s.refusals,
 	}
 	in, kv, err := getJSON[model.Intent](ctx, s.deps, intentKey(s.id), store.Linearizable)
 	if err != nil {
@@ -221,7 +221,8 @@ func (d Deps) reconnect(ctx context.Context, id model.VMID, old QEMU) (q QEMU, g
 	if errors.Is(err, model.ErrNotFound) {
 		return nil, true
 	}
-	wait.Sleep(ctx, minBackoff) // the caller may retry at once; it also notices the end of ctx
+	// back off, because the caller may retry at once; the caller also notices the end of ctx
+	wait.Sleep(ctx, minBackoff)
 	if err != nil {
 		return nil, false
 	}
@@ -250,12 +251,12 @@ func (s *resolver) do(ctx context.Context, step migrate.Step, revision int64) er
 	case migrate.StepAbort:
 		err := s.deps.deleteIntent(ctx, s.id, revision)
 		if errors.Is(err, store.ErrConflict) {
-			return nil // another party has decided, so read the state again
+			return nil // another node has committed or aborted, so read the state again
 		}
 		return err
 	case migrate.StepCommit:
-		s.commit.gone = s.qemu.QMP().Done()
-		return s.commit.once(ctx)
+		s.commit.qemuExited = s.qemu.QMP().Done()
+		return s.commit.attempt(ctx)
 	case migrate.StepCancel:
 		return monitor{s.qemu.QMP()}.do(ctx, "migrate_cancel", nil, nil)
 	case migrate.StepYank:
@@ -278,7 +279,7 @@ func (s *resolver) resume(ctx context.Context) error {
 		return err
 	}
 	if err := m.cont(ctx); err != nil {
-		s.refused++
+		s.refusals++
 		return err
 	}
 	if err := m.announce(ctx); err != nil {

@@ -30,8 +30,8 @@ func (f *failure) Unwrap() error { return f.cause }
 // or ctx. It wraps model.ErrBusy if another migration has claimed the guest, and ErrAbandoned if the migration is left
 // unresolved.
 //
-// When ctx ends, the migration is cancelled and the guest stays, unless the target already has the memory. In that case
-// the store decides.
+// When ctx ends, the migration is cancelled and the guest stays, unless the target already has the memory. In that
+// case, the source's abort races with the target's commit, and the first transaction in the store wins.
 //
 // Unless the agent stops, Source returns only when the outcome is known, which can take long without quorum.
 func Source(ctx context.Context, d SourceDeps, r Request) error {
@@ -47,9 +47,9 @@ func Source(ctx context.Context, d SourceDeps, r Request) error {
 	return s.runToEnd(base)
 }
 
-func newSource(user context.Context, d SourceDeps, r Request) *source {
+func newSource(userCtx context.Context, d SourceDeps, r Request) *source {
 	s := &source{
-		SourceDeps: d, Request: r, mirrored: MirroredDisks(r.Disks), user: user,
+		SourceDeps: d, Request: r, mirrored: MirroredDisks(r.Disks), userCtx: userCtx,
 		state: migrate.Source{Config: d.Config},
 	}
 	s.driver = driver{began: time.Now(), step: s.step, do: s.do}
@@ -64,8 +64,8 @@ func (s *source) runToEnd(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("migrate guest %s to %s: %w", r.VMID, r.Target, err)
 	}
-	if s.Progress != nil && s.seen.Round > 0 {
-		s.Progress(s.seen, s.state.Journal.Rounds)
+	if s.Progress != nil && s.lastProgress.Round > 0 {
+		s.Progress(s.lastProgress, s.state.Journal.Rounds)
 	}
 	if fin.OK {
 		s.logSummary()
@@ -88,7 +88,7 @@ func (s *source) logSummary() {
 	for _, line := range s.state.FinalRounds() {
 		s.log(s.VMID, line)
 	}
-	if p := s.seen; p.DowntimeMS > 0 {
+	if p := s.lastProgress; p.DowntimeMS > 0 {
 		s.log(s.VMID,
 			fmt.Sprintf("memory copied in %d ms; rounds: %d; downtime: %d ms", p.TotalMS, p.Round, p.DowntimeMS))
 	}
@@ -100,15 +100,15 @@ type source struct {
 	Request
 	mirrored []Disk // the request's disks that QEMU mirrors
 	driver
-	user  context.Context // ends when the user cancels
-	state migrate.Source
-	local LocalState
-	qemu  QEMU
-	key   string // the stream's key
-	to    PrepareResponse
-	cause error // the first error
+	userCtx  context.Context // ends when the user cancels
+	state    migrate.Source
+	local    LocalState
+	qemu     QEMU
+	key      string // the stream's key
+	prepared PrepareResponse
+	cause    error // the first error
 
-	seen         model.Progress // the latest sample
+	lastProgress model.Progress // the latest sample
 	nodeOnly     bool           // the observer only checks the target's liveness
 	unresponsive bool           // QEMU did not respond to the last poll
 	// firstPass is how many bytes each mirror copies before the guest's writes wait for the target.
@@ -140,7 +140,7 @@ func (s *source) run(ctx context.Context) (*migrate.Finish, error) {
 	fin, err := s.feed(ctx, migrate.Begin{})
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
-	cancelled := s.user.Done()
+	cancelled := s.userCtx.Done()
 	for fin == nil && err == nil {
 		var evs []migrate.Event
 		select {
@@ -151,7 +151,7 @@ func (s *source) run(ctx context.Context) (*migrate.Finish, error) {
 				return nil, ErrAbandoned
 			}
 			cancelled = nil
-			s.setCause(context.Cause(s.user))
+			s.setCause(context.Cause(s.userCtx))
 			evs = []migrate.Event{migrate.Cancel{}}
 		case ev, ok := <-s.events:
 			evs = s.qemuEvent(ctx, ev, ok)
@@ -218,9 +218,9 @@ func (s *source) poll(ctx context.Context) []migrate.Event {
 	if err != nil {
 		return []migrate.Event{migrate.Tick{}}
 	}
-	s.seen = i.progress(s.state.Phase)
+	s.lastProgress = i.progress(s.state.Phase)
 	if s.Progress != nil {
-		s.Progress(s.seen, s.state.Journal.Rounds)
+		s.Progress(s.lastProgress, s.state.Journal.Rounds)
 	}
 	return []migrate.Event{
 		i.counters(),
@@ -235,10 +235,10 @@ func (s *source) setCause(err error) {
 	}
 }
 
-// failed returns the event for an error. An error that the user's cancellation caused becomes Cancel.
-func (s *source) failed(err error) migrate.Event {
-	if s.user.Err() != nil && errors.Is(err, s.user.Err()) {
-		s.setCause(context.Cause(s.user))
+// failureEvent returns the event for an error. An error that the user's cancellation caused becomes Cancel.
+func (s *source) failureEvent(err error) migrate.Event {
+	if s.userCtx.Err() != nil && errors.Is(err, s.userCtx.Err()) {
+		s.setCause(context.Cause(s.userCtx))
 		return migrate.Cancel{}
 	}
 	s.setCause(err)
@@ -247,7 +247,7 @@ func (s *source) failed(err error) migrate.Event {
 
 func (s *source) result(err error) migrate.Event {
 	if err != nil {
-		return s.failed(err)
+		return s.failureEvent(err)
 	}
 	return migrate.Done{}
 }
@@ -286,7 +286,7 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 		disconnecting.Go(func() { s.qemu.Disconnect(ctx) })
 		defer disconnecting.Wait()
 		if last, ok := s.closeImages(ctx); ok {
-			s.seen, s.state = last.progress(migrate.Phase(s.seen.Phase)), s.state.WithFinalProgress(time.Since(s.began),
+			s.lastProgress, s.state = last.progress(migrate.Phase(s.lastProgress.Phase)), s.state.WithFinalProgress(time.Since(s.began),
 				last.counters())
 		}
 		return s.result(s.qemu.Destroy(ctx))
@@ -371,7 +371,7 @@ func (s *source) logError(err error) {
 }
 
 func (s *source) check() error {
-	q, err := s.Find(s.user, s.VMID)
+	q, err := s.Find(s.userCtx, s.VMID)
 	if errors.Is(err, model.ErrNotFound) {
 		return model.Errorf(model.ErrNotFound, "guest %s is not running on node %s; migrate it without --online",
 			s.VMID, s.Node)
@@ -380,22 +380,22 @@ func (s *source) check() error {
 		return err
 	}
 	s.qemu = q
-	status, err := monitor{q.QMP()}.status(s.user)
+	status, err := monitor{q.QMP()}.status(s.userCtx)
 	if err != nil {
 		return err
 	}
-	if status != "running" && !paused(status) {
+	if status != "running" && !isPausedStatus(status) {
 		return model.Errorf(model.ErrBusy, "cannot migrate guest %s while QEMU is in state %q", s.VMID, status)
 	}
 	s.local = LocalState{Role: migrate.RoleSource, WasRunning: status == "running"}
 	if s.Check == nil {
 		return nil
 	}
-	return s.Check(s.user, s.Request)
+	return s.Check(s.userCtx, s.Request)
 }
 
-// paused reports whether a QEMU status is that of a guest that waits to be resumed, as after a start with freeze=1.
-func paused(status string) bool { return status == "paused" || status == "prelaunch" }
+// isPausedStatus reports whether a QEMU status is that of a guest that waits to be resumed, as after a start with freeze=1.
+func isPausedStatus(status string) bool { return status == "paused" || status == "prelaunch" }
 
 func (s *source) writeIntent(ctx context.Context) migrate.Event {
 	in, rev, sent, err := s.Deps.writeIntent(ctx, s.Request)
@@ -423,7 +423,7 @@ func (s *source) prepare() error {
 	if err != nil {
 		return err
 	}
-	storage.Phase(s.user, string(migrate.PhasePrepare))
+	storage.Phase(s.userCtx, string(migrate.PhasePrepare))
 	ctx, cancel := s.prepareContext()
 	defer cancel()
 	if s.Config.Stream.Secure || s.Config.Stream.Postcopy {
@@ -433,17 +433,17 @@ func (s *source) prepare() error {
 	configured := make(chan error, 1)
 	go func() { configured <- monitor{s.qemu.QMP()}.setUpSource(ctx, s.qemu, s.key, s.Config) }()
 	asked := time.Now()
-	s.to, err = s.Peer.Prepare(ctx, PrepareRequest{
+	s.prepared, err = s.Peer.Prepare(ctx, PrepareRequest{
 		VMID: s.VMID, Task: s.Task, IntentRevision: s.local.IntentRevision, WasRunning: s.local.WasRunning,
 		Machine: s.Machine,
-		Stream:  s.usable(s.Config.Stream), Key: s.key,
+		Stream:  s.withSupportedOptions(s.Config.Stream), Key: s.key,
 		Disks: slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.Unused }), Content: s.Content,
 		Sent: sent,
 	})
-	if refused := <-configured; err == nil {
-		err = refused
+	if setupErr := <-configured; err == nil {
+		err = setupErr
 	}
-	if err != nil && ctx.Err() != nil && s.user.Err() == nil {
+	if err != nil && ctx.Err() != nil && s.userCtx.Err() == nil {
 		return context.Cause(ctx)
 	}
 	if err != nil {
@@ -453,7 +453,7 @@ func (s *source) prepare() error {
 	if line := s.singlePathNote(); line != "" {
 		s.log(s.VMID, "NOTE: "+line)
 	}
-	if s.local.Peers = s.to.peers(); len(s.local.Peers) == 0 {
+	if s.local.Peers = s.prepared.peers(); len(s.local.Peers) == 0 {
 		return nil
 	}
 	return s.States.Save(s.VMID, s.local)
@@ -466,7 +466,7 @@ func (s *source) prepareContext() (context.Context, func()) {
 	if len(s.mirrored) > 0 {
 		limit = max(limit, s.Config.StallLimit)
 	}
-	ctx, cancel := context.WithCancelCause(s.user)
+	ctx, cancel := context.WithCancelCause(s.userCtx)
 	timeout := time.AfterFunc(limit, func() {
 		cancel(model.Errorf(model.ErrUnavailable, "node %s was not ready within %s; check it and its storages",
 			s.Target, limit))
@@ -474,7 +474,7 @@ func (s *source) prepareContext() (context.Context, func()) {
 	var asking sync.WaitGroup
 	asking.Go(func() {
 		for len(s.mirrored) > 0 && wait.Sleep(ctx, askInterval) {
-			if alive(ctx, s.Peer, s.VMID) != nil {
+			if askIfAlive(ctx, s.Peer, s.VMID) != nil {
 				timeout.Reset(limit)
 			}
 		}
@@ -492,9 +492,9 @@ func (s *source) singlePathNote() string {
 	switch stream := s.Config.Stream; {
 	case !stream.MPTCP || stream.Postcopy:
 		return ""
-	case !s.to.MPTCP:
+	case !s.prepared.MPTCP:
 		node := s.Target
-		if !s.usable(stream).MPTCP {
+		if !s.withSupportedOptions(stream).MPTCP {
 			node = s.Node
 		}
 		return fmt.Sprintf("multipath: Multipath TCP is missing or disabled on %s; the migration uses one network "+
@@ -510,8 +510,8 @@ func (s *source) singlePathNote() string {
 // migration and none of an earlier one.
 func (s *source) transfer(ctx context.Context) error {
 	s.subscribe(ctx)
-	s.pace(ctx)
-	to := address(s.qemu.QMP().Version(), s.to.Host, s.to.Port, s.to.MPTCP)
+	s.startKernelPacing(ctx)
+	to := address(s.qemu.QMP().Version(), s.prepared.Host, s.prepared.Port, s.prepared.MPTCP)
 	if s.Config.Stream.Postcopy {
 		var err error
 		if to, err = s.connect(ctx); err != nil {

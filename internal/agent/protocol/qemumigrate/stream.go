@@ -44,8 +44,8 @@ func newKey() string {
 	return hex.EncodeToString(b)
 }
 
-// side has the settings of one end of a stream.
-type side struct {
+// streamEnd has the settings of one end of a stream.
+type streamEnd struct {
 	migrate.Stream
 	key      string
 	endpoint string         // server on the target, client on the source
@@ -57,7 +57,7 @@ type side struct {
 // were cut off, the source would fail and resume while the target completes. Without it, the end mark is the last byte,
 // so once the target has read it, the source can no longer fail. A process keeps the capabilities and parameters of an
 // earlier attempt, so setUp sets all of them.
-func (m monitor) setUp(ctx context.Context, q QEMU, s side) error {
+func (m monitor) setUp(ctx context.Context, q QEMU, s streamEnd) error {
 	err := m.do(ctx, "qom-set", map[string]any{"path": "/machine", "property": "suppress-vmdesc", "value": true}, nil)
 	if err != nil {
 		return err
@@ -104,7 +104,7 @@ func capabilities(all ...map[string]any) []map[string]any {
 }
 
 // putKeys gives QEMU the stream's key, replacing that of an earlier attempt.
-func (m monitor) putKeys(ctx context.Context, q QEMU, s side) error {
+func (m monitor) putKeys(ctx context.Context, q QEMU, s streamEnd) error {
 	dir, err := q.PutKeys(ctx, keyUser+":"+s.key+"\n")
 	if err != nil {
 		return fmt.Errorf("migration key: %w", err)
@@ -159,9 +159,9 @@ func anyAddress(host string) string {
 	return "0.0.0.0"
 }
 
-// usable returns s without multipath TCP if this node's kernel does not offer it. Trying is not an option: QEMU 10
-// refuses a second migrate-incoming after it has failed to create the socket.
-func (d Deps) usable(s migrate.Stream) migrate.Stream {
+// withSupportedOptions returns s without multipath TCP if this node's kernel does not offer it. It cannot just be
+// tried: QEMU 10 refuses a second migrate-incoming after it has failed to create the socket.
+func (d Deps) withSupportedOptions(s migrate.Stream) migrate.Stream {
 	s.MPTCP = s.MPTCP && (d.CheckMultipath == nil || d.CheckMultipath() == nil)
 	return s
 }
@@ -169,7 +169,7 @@ func (d Deps) usable(s migrate.Stream) migrate.Stream {
 // listenAt tries multipath TCP if wanted, then plain TCP where QEMU lacks it, and reports which one was taken.
 func (m monitor) listenAt(ctx context.Context, host string, wanted bool) (mptcp bool, err error) {
 	var refusal *qmp.Error
-	if wanted { // a second subflow joins at another address of this node
+	if wanted { // listen on all addresses, because a second subflow connects to another address of this node
 		if err = m.incoming(ctx, address(m.Version(), anyAddress(host), "0", true)); !errors.As(err, &refusal) {
 			return true, err
 		}
@@ -194,7 +194,7 @@ func (m monitor) listen(
 	ctx context.Context, q QEMU, hosts []string, s migrate.Stream, key string,
 ) (PrepareResponse, error) {
 	// With late activation, only cont activates and locks the images, which is after the commit.
-	err := m.setUp(ctx, q, side{
+	err := m.setUp(ctx, q, streamEnd{
 		Stream: s, key: key, endpoint: "server", caps: map[string]any{"late-block-activate": true},
 	})
 	if err != nil {
@@ -226,7 +226,7 @@ func (m monitor) listenAddress(ctx context.Context, host string, mptcp bool) (Pr
 
 // setUpSource configures a source. It does not start the copy.
 func (m monitor) setUpSource(ctx context.Context, q QEMU, key string, c migrate.Config) error {
-	return m.setUp(ctx, q, side{
+	return m.setUp(ctx, q, streamEnd{
 		Stream: c.Stream, key: key, endpoint: "client",
 		caps: map[string]any{"auto-converge": c.Converge == migrate.Throttle, "pause-before-switchover": c.Disks},
 		params: throttle(0, map[string]any{

@@ -32,8 +32,8 @@ func NewTarget(d TargetDeps) *Target {
 	return t
 }
 
-// Close stops all incoming migrations without resolving them, and waits for their goroutines. The next agent resolves
-// them in Recover.
+// Close stops all incoming migrations without resolving them, and waits for their goroutines. The restarted agent
+// resolves them in Recover.
 func (t *Target) Close() {
 	t.mu.Lock() // so that a migration that is just beginning is waited for
 	t.end(ErrAbandoned)
@@ -148,7 +148,7 @@ func (t *Target) newRun(id model.VMID, n LocalState) *target {
 		prepared: make(chan struct{}),
 		done:     make(chan struct{}),
 	}
-	run.aborted, run.stopWork = context.WithCancel(context.Background())
+	run.abortCtx, run.stopWork = context.WithCancel(context.Background())
 	run.driver = driver{began: time.Now(), step: run.step, do: run.do}
 	return run
 }
@@ -182,7 +182,7 @@ type target struct {
 	unanswered int  // counts the queries after the source has given up; see maxUnanswered
 	nodeOnly   bool // the observer only checks the source's liveness
 
-	aborted  context.Context //nolint:containedctx // ends with the first call of abort
+	abortCtx context.Context //nolint:containedctx // ends with the first call of abort
 	stopWork context.CancelFunc
 
 	events      <-chan qmp.Event
@@ -212,7 +212,7 @@ func (r *target) run(ctx context.Context) (notify func()) {
 	if r.unsubscribe != nil {
 		r.unsubscribe()
 	}
-	r.ready(context.Cause(ctx))
+	r.finishPrepare(context.Cause(ctx))
 	if err != nil {
 		return func() {} // abandoned
 	}
@@ -245,8 +245,8 @@ func (r *target) dropKeys(ctx context.Context) {
 	}
 }
 
-// ready releases the call of Prepare. Only the first call has an effect.
-func (r *target) ready(cause error) {
+// finishPrepare lets the waiting call of Prepare return. Only the first call has an effect.
+func (r *target) finishPrepare(cause error) {
 	select {
 	case <-r.prepared:
 	default:
@@ -339,14 +339,14 @@ func (r *target) do(ctx context.Context, a migrate.Action) migrate.Event {
 		r.log(r.id, a.Line)
 	case migrate.Start:
 		err := r.start(ctx)
-		r.ready(err)
+		r.finishPrepare(err)
 		if err != nil {
 			return migrate.Failed{Reason: err.Error()}
 		}
 		return migrate.Done{}
 	case migrate.Commit:
 		r.arrived = time.Now()
-		return migrate.Decided{Outcome: r.decide(ctx, r.qemu.QMP().Done())}
+		return migrate.Decided{Outcome: r.commitUntilDecided(ctx, r.qemu.QMP().Done())}
 	case migrate.Continue:
 		return r.resume(ctx)
 	case migrate.Announce:
@@ -354,7 +354,7 @@ func (r *target) do(ctx context.Context, a migrate.Action) migrate.Event {
 			r.log(r.id, fmt.Sprintf("cannot announce the guest's location to the network: %v", err))
 		}
 	case migrate.AskSource:
-		return alive(ctx, r.Peer(r.local.Other), r.id)
+		return askIfAlive(ctx, r.Peer(r.local.Other), r.id)
 	case migrate.Remove:
 		if err := r.qemu.Destroy(ctx); err != nil {
 			return migrate.Failed{Reason: err.Error()}
@@ -394,7 +394,7 @@ func (r *target) start(ctx context.Context) error {
 	if err := r.States.Save(r.id, r.local); err != nil {
 		return err
 	}
-	r.guarded = r.protect.ModRevision != 0
+	r.guarded = r.protectedKV.ModRevision != 0
 	q, err := r.Start(ctx, StartRequest{
 		VMID: r.id, Config: r.conf.Value, Machine: r.machine, Protected: r.guarded, Volumes: r.local.Volumes,
 		Disks: r.disks,
@@ -403,7 +403,7 @@ func (r *target) start(ctx context.Context) error {
 		return err
 	}
 	r.subscribe(ctx, q)
-	if r.response, err = (monitor{q.QMP()}).listen(ctx, q, hosts, r.usable(r.stream), r.key); err != nil {
+	if r.response, err = (monitor{q.QMP()}).listen(ctx, q, hosts, r.withSupportedOptions(r.stream), r.key); err != nil {
 		return err
 	}
 	if err := r.exportDisks(ctx, hosts[0]); err != nil {
@@ -438,7 +438,7 @@ func (r *target) resume(ctx context.Context) migrate.Event {
 	if err := claimDisks(ctx, r.qemu, r.local); err != nil {
 		return migrate.Failed{Reason: err.Error()}
 	}
-	r.track(ctx)
+	r.addTrackingBitmaps(ctx)
 	activate := monitor{r.qemu.QMP()}.cont
 	if !r.local.WasRunning {
 		activate = monitor{r.qemu.QMP()}.activateImages
@@ -454,9 +454,9 @@ func (r *target) resume(ctx context.Context) migrate.Event {
 	return migrate.Done{}
 }
 
-// alive asks the other agent whether it is still working on a guest's migration. It returns nil if it is not, or does
+// askIfAlive asks the other agent whether it is still working on a guest's migration. It returns nil if it is not, or does
 // not respond.
-func alive(ctx context.Context, other Peer, id model.VMID) migrate.Event {
+func askIfAlive(ctx context.Context, other Peer, id model.VMID) migrate.Event {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	if busy, err := other.Busy(ctx, BusyRequest{VMID: id}); err != nil || !busy {

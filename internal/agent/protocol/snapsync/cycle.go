@@ -1,5 +1,6 @@
 // Package snapsync implements scheduled replication of guests' disks to other nodes: the sync cycle of a job, its
-// schedule, the target's side, and failover to the replicas.
+// schedule, the target's side, and failover to the replicas. A volume's lineage is the list of its snapshots, and a
+// mark is one of them, with its name and unique ID.
 //
 // It does not know how nodes communicate, or how a consistent snapshot of a guest's disks is taken. Invariants: after
 // any interruption, each replica equals its disk at some snapshot; both sides keep their newest common snapshot;
@@ -48,7 +49,7 @@ type Remote interface {
 	Prune(ctx context.Context, id model.VMID, keep Retention) error
 }
 
-// Cycle brings a target up to date.
+// Cycle is one run of a job. It brings the target's replicas up to date.
 type Cycle struct {
 	Job     string // the job's ID
 	Guest   model.VMID
@@ -88,11 +89,11 @@ func IsJobSnapshot(snapshot string) bool { return jobSnapshotPattern.MatchString
 // Run performs one sync, and returns the time of the snapshot that the target then has. The next cycle reuses or
 // removes whatever an interrupted one leaves.
 func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
-	there, err := c.resumeInterrupted(ctx)
+	remote, err := c.resumeInterrupted(ctx)
 	if err != nil {
 		return at, err
 	}
-	here, err := c.compare(ctx, there)
+	local, err := c.localLineages(ctx, remote)
 	if err != nil {
 		return at, err
 	}
@@ -102,12 +103,12 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 	if err := c.Local.Snapshot(ctx, c.Guest, c.Volumes, name); err != nil {
 		return at, err
 	}
-	routes, err := c.routes(ctx, here, there, name)
+	routes, err := c.routes(ctx, local, remote, name)
 	if err != nil {
 		return at, err
 	}
-	for _, v := range replacingLast(c.Volumes, routes) {
-		if err := c.send(ctx, v, routes[v], name, there); err != nil {
+	for _, v := range sendOrder(c.Volumes, routes) {
+		if err := c.send(ctx, v, routes[v], name, remote); err != nil {
 			return at, fmt.Errorf("%s: %w", v, err)
 		}
 	}
@@ -122,14 +123,14 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 }
 
 // resumeInterrupted completes the partial transfers of an earlier cycle, and returns the target's lineages afterwards.
-func (c Cycle) resumeInterrupted(ctx context.Context) (there map[string]storage.Lineage, err error) {
-	there, err = c.Remote.Lineages(ctx, c.Guest, c.Volumes)
+func (c Cycle) resumeInterrupted(ctx context.Context) (remote map[string]storage.Lineage, err error) {
+	remote, err = c.Remote.Lineages(ctx, c.Guest, c.Volumes)
 	if err != nil {
 		return nil, err
 	}
 	finished := false
 	for _, v := range c.Volumes {
-		part := there[v].Part
+		part := remote[v].Part
 		if part == "" {
 			continue
 		}
@@ -141,18 +142,18 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (there map[string]storage.
 		if !ok {
 			continue
 		}
-		here, err := s.Lineage(ctx, v)
+		local, err := s.Lineage(ctx, v)
 		if err != nil {
 			return nil, err
 		}
-		t, ok := resumption(here, there[v])
+		t, ok := resumeTransfer(local, remote[v])
 		if !ok {
 			continue
 		}
 		c.Logf("%s: resuming interrupted transfer", v)
 		storage.Phase(ctx, model.PhaseReplicate)
 		err = c.Remote.Receive(ctx, c.Guest, v, t, func(w io.Writer) error {
-			return r.SendRest(ctx, v, part, c.metered(ctx, w, 0))
+			return r.SendRest(ctx, v, part, c.meteredWriter(ctx, w, 0))
 		})
 		if errors.Is(err, storage.ErrNotFound) {
 			c.Logf("%s: the snapshot of the interrupted transfer no longer exists, restarting the transfer: %v", v, err)
@@ -164,7 +165,7 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (there map[string]storage.
 		finished = true
 	}
 	if !finished {
-		return there, nil
+		return remote, nil
 	}
 	return c.Remote.Lineages(ctx, c.Guest, c.Volumes)
 }
@@ -183,26 +184,26 @@ func (c Cycle) bookmark(ctx context.Context, snapshot string) {
 	}
 }
 
-// compare returns the volumes' lineages, and removes the job's snapshots except for the target's newest
+// localLineages returns the volumes' lineages, and removes the job's snapshots except for the target's newest
 // one and that of a partial transfer.
-func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (map[string]storage.Lineage, error) {
+func (c Cycle) localLineages(ctx context.Context, remote map[string]storage.Lineage) (map[string]storage.Lineage, error) {
 	all, needed := map[string]storage.Lineage{}, map[string][]string{}
 	for _, v := range c.Volumes {
 		s, err := c.Local.Storage(v)
 		if err != nil {
 			return nil, err
 		}
-		here, err := s.Lineage(ctx, v)
+		local, err := s.Lineage(ctx, v)
 		if err != nil {
 			return nil, err
 		}
-		if l, ok := there[v]; ok && !l.Replica { // checked before deleting a snapshot that the two may have in common
+		if l, ok := remote[v]; ok && !l.Replica { // checked before deleting a snapshot that the two may have in common
 			return nil, notAReplica(v)
 		}
-		all[v], needed[v] = here, []string{common(here, there[v])}
-		if staging := there[v].Staging; staging != nil {
-			if i := indexOf(here.Marks, storage.Mark{ID: staging.Partial.Mark}); i >= 0 {
-				needed[v] = append(needed[v], here.Marks[i].Snapshot)
+		all[v], needed[v] = local, []string{commonSnapshot(local, remote[v])}
+		if staging := remote[v].Staging; staging != nil {
+			if i := indexOf(local.Marks, storage.Mark{ID: staging.Partial.Mark}); i >= 0 {
+				needed[v] = append(needed[v], local.Marks[i].Snapshot)
 			}
 		}
 	}
@@ -212,9 +213,9 @@ func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (m
 	return all, nil
 }
 
-// routes plans the streams that lead to the snapshot until. here are the lineages from before it was taken.
+// routes plans the streams that lead to the snapshot until. local has the lineages from before that snapshot was taken.
 func (c Cycle) routes(
-	ctx context.Context, here, there map[string]storage.Lineage, until string,
+	ctx context.Context, local, remote map[string]storage.Lineage, until string,
 ) (map[string]route, error) {
 	var snapshots []string
 	if c.Snapshots != nil {
@@ -222,10 +223,10 @@ func (c Cycle) routes(
 	}
 	routes := map[string]route{}
 	for _, v := range c.Volumes {
-		l := here[v]
-		if len(snapshots) > 0 { // one of them may be newer than the lineage
+		l := local[v]
+		if len(snapshots) > 0 { // a guest snapshot may have been taken since the lineage was read
 			var err error
-			if l, err = c.before(ctx, v, until); err != nil {
+			if l, err = c.lineageBefore(ctx, v, until); err != nil {
 				return nil, err
 			}
 		}
@@ -236,7 +237,7 @@ func (c Cycle) routes(
 					m.Snapshot, v)
 			}
 		}
-		r := findRoute(l, there[v], snapshots, c.Complete)
+		r := findRoute(l, remote[v], snapshots, c.Complete)
 		if c.Snapshots == nil {
 			r.first = Transfer{Whole: r.first.Whole}
 		}
@@ -245,8 +246,8 @@ func (c Cycle) routes(
 	return routes, nil
 }
 
-// before returns the lineage of a volume up to, but without, a snapshot.
-func (c Cycle) before(ctx context.Context, volume, snapshot string) (storage.Lineage, error) {
+// lineageBefore returns the lineage of a volume up to, but without, a snapshot.
+func (c Cycle) lineageBefore(ctx context.Context, volume, snapshot string) (storage.Lineage, error) {
 	s, err := c.Local.Storage(volume)
 	if err != nil {
 		return storage.Lineage{}, err
@@ -264,14 +265,14 @@ func notAReplica(volume string) error {
 		"persists, the volume may have data that the guest lacks; inspect it before you delete it there", volume)
 }
 
-// common returns the local snapshot or bookmark that matches a replica's newest job snapshot, or "".
-func common(here, there storage.Lineage) string {
-	last := lastJobSnapshot(there.Marks)
-	if !there.Replica || last < 0 {
+// commonSnapshot returns the local snapshot or bookmark that matches a replica's newest job snapshot, or "".
+func commonSnapshot(local, remote storage.Lineage) string {
+	last := lastJobSnapshot(remote.Marks)
+	if !remote.Replica || last < 0 {
 		return ""
 	}
-	newest := there.Marks[last].ID
-	for _, m := range slices.Concat(here.Marks, here.Bookmarks) {
+	newest := remote.Marks[last].ID
+	for _, m := range slices.Concat(local.Marks, local.Bookmarks) {
 		if m.ID != "" && m.ID == newest {
 			return m.Snapshot
 		}
@@ -290,12 +291,12 @@ func lastJobSnapshot(marks []storage.Mark) int {
 	return -1
 }
 
-// replacingLast is the order in which volumes are sent. A replica that receives changes also keeps its previous sync,
+// sendOrder is the order in which volumes are sent. A replica that receives changes also keeps its previous sync,
 // and one that is replaced or rolled back does not. Sending those last keeps a consistent set for as long as possible.
-func replacingLast(volumes []string, routes map[string]route) []string {
+func sendOrder(volumes []string, routes map[string]route) []string {
 	var changed, replaced []string
 	for _, v := range volumes {
-		if r := routes[v]; r.first.Whole || r.discards {
+		if r := routes[v]; r.first.Whole || r.discardsLastSync {
 			replaced = append(replaced, v)
 		} else {
 			changed = append(changed, v)
@@ -304,7 +305,7 @@ func replacingLast(volumes []string, routes map[string]route) []string {
 	return append(changed, replaced...)
 }
 
-func (c Cycle) send(ctx context.Context, volume string, r route, until string, there map[string]storage.Lineage) error {
+func (c Cycle) send(ctx context.Context, volume string, r route, until string, remote map[string]storage.Lineage) error {
 	s, err := c.Local.Storage(volume)
 	if err != nil {
 		return err
@@ -314,16 +315,17 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string, t
 	} else {
 		c.Logf("%s: incremental sync since %s", volume, r.since)
 	}
-	if segmenter, ok := s.(Segmenter); ok && there[volume].Staging != nil && c.Digests != nil {
+	if segmenter, ok := s.(Segmenter); ok && remote[volume].Staging != nil && c.Digests != nil {
 		storage.Phase(ctx, model.PhaseReplicate)
-		return segmenter.SendSegments(ctx, until, c.target(volume, r, there))
+		return segmenter.SendSegments(ctx, until, c.target(volume, r, remote))
 	}
 	if len(r.via) > 0 {
 		c.Logf("%s: sending snapshots %s", volume, strings.Join(r.via, ", "))
 	}
-	from, t, discards := r.since, r.first, r.discards && c.Invalidate != nil
+	from, t, discards := r.since, r.first, r.discardsLastSync && c.Invalidate != nil
 	for _, to := range append(r.via, until) {
-		if discards && !t.Whole { // the old replica is kept until the full stream has arrived
+		// a full stream keeps the old replica until it has arrived, so it invalidates nothing yet
+		if discards && !t.Whole {
 			if err := c.Invalidate(ctx); err != nil {
 				return err
 			}
@@ -335,7 +337,7 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string, t
 			total = e.Estimate(ctx, volume, from, to)
 		}
 		err := c.Remote.Receive(ctx, c.Guest, volume, t, func(w io.Writer) error {
-			return s.SendSince(ctx, volume, from, to, c.metered(ctx, w, total))
+			return s.SendSince(ctx, volume, from, to, c.meteredWriter(ctx, w, total))
 		})
 		if err != nil {
 			return err
@@ -345,8 +347,8 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string, t
 	return nil
 }
 
-// metered limits the rate of a stream and reports its progress. total is an estimate, or 0.
-func (c Cycle) metered(ctx context.Context, w io.Writer, total int64) io.Writer {
+// meteredWriter limits the rate of a stream and reports its progress. total is an estimate, or 0.
+func (c Cycle) meteredWriter(ctx context.Context, w io.Writer, total int64) io.Writer {
 	return storage.RateLimited(ctx, storage.CountedWriter(storage.WithProgress(ctx, func(done, _ int64) {
 		if total > 0 {
 			total = max(total, done)

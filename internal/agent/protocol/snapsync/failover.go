@@ -58,7 +58,7 @@ func Unusable(job pveconf.Replication, s model.ReplicationState, node string, di
 // ReplicaSetOf computes the data loss of a failover to a job's replicas. live is the liveness record of the guest's
 // node, either the current one or that from the time of its failure.
 func ReplicaSetOf(job pveconf.Replication, s model.ReplicationState, live model.Live, now time.Time) ReplicaSet {
-	if job.Synchronous { // it allows no loss
+	if job.Synchronous { // a synchronous job allows no loss, so Bound is 0
 		c := ReplicaSet{Job: job, State: s}
 		if c.State.Sync = s.Synchronous.Since; !replica.Current(s, s.Source) {
 			c.Lost = max(time.Second, now.Sub(time.Unix(c.State.Sync, 0)))
@@ -66,18 +66,19 @@ func ReplicaSetOf(job pveconf.Replication, s model.ReplicationState, live model.
 		return c
 	}
 	return ReplicaSet{
-		Job: job, State: s, Lost: max(0, lost(s, live, now)+renewalSlack), Bound: job.MayLose(time.Unix(s.Sync, 0)),
+		Job: job, State: s, Lost: max(0, lossInterval(s, live, now)+renewalSlack), Bound: job.MayLose(time.Unix(s.Sync, 0)),
 	}
 }
 
-// renewalSlack is how long a node may have run after its last renewal without being late for the next: the interval of
-// a second, and half a second for delivery.
+// renewalSlack is how long a node may have run after its last lease renewal without being late for the next: the
+// interval of a second, and half a second for delivery.
 const renewalSlack = 1500 * time.Millisecond
 
-// lost is the time from the last sync to the last renewal, by the boot clock of the guest's node. If that has rebooted
-// since, its wall clock gives the time until its agent started. The result is at least the time for which that agent
-// ran, whatever clock was wrong. A record without OnlineSeq counts from the boot instead, which overstates the loss.
-func lost(s model.ReplicationState, live model.Live, now time.Time) time.Duration {
+// lossInterval returns the time from the last sync to the last lease renewal of the guest's node, by that node's boot
+// clock. If the node has rebooted since the sync, the time until its agent started is taken from the wall clock. The
+// result is at least the time for which that agent ran, even if a wall clock was wrong. A record without OnlineSeq
+// counts from the boot instead, which overstates the loss.
+func lossInterval(s model.ReplicationState, live model.Live, now time.Time) time.Duration {
 	if s.BootID != "" && s.BootID == live.BootID {
 		//nolint:gosec // microseconds since a boot
 		return time.Duration(int64(live.Seq)-int64(s.Clock)) * time.Microsecond
@@ -112,13 +113,13 @@ func (k Receiver) Common(ctx context.Context, job string, volumes []string) (sna
 		if err != nil {
 			return "", err
 		}
-		var here []string
+		var shared []string
 		for _, m := range l.Marks {
 			if strings.HasPrefix(m.Snapshot, Prefix(job)) && (i == 0 || slices.Contains(all, m.Snapshot)) {
-				here = append(here, m.Snapshot)
+				shared = append(shared, m.Snapshot)
 			}
 		}
-		if all = here; len(all) == 0 {
+		if all = shared; len(all) == 0 {
 			return "", model.Errorf(model.ErrConflict,
 				"replica of %s has no snapshot in common with the guest's other disks", v)
 		}
@@ -175,8 +176,8 @@ func (k Receiver) rollBack(ctx context.Context, volume, snapshot string) error {
 	return nil
 }
 
-// setAsideName returns the new name of a disk that is set aside. It keeps the guest's ID, so that the disk is listed
-// with the guest's volumes, and the base in the ID of a linked clone.
+// setAsideName returns the new name of a disk that is set aside (see [Receiver.SetAside]). It keeps the guest's ID, so
+// that the disk is listed with the guest's volumes, and the base in the ID of a linked clone.
 func setAsideName(volume string, at time.Time) string {
 	name := storage.BaseName(volume)
 	kind, rest, _ := strings.Cut(name, "-")
@@ -184,15 +185,15 @@ func setAsideName(volume string, at time.Time) string {
 	return fmt.Sprintf("%s%s-%s-lost-%d-%s", strings.TrimSuffix(volume, name), kind, vmid, at.Unix(), rest)
 }
 
-// lastSnapshot is taken of a set-aside disk, to measure what was written after the last sync.
-const lastSnapshot = "lost"
+// setAsideSnapshot is taken of a set-aside disk, to measure what was written after the last sync.
+const setAsideSnapshot = "lost"
 
 // SetAside runs on a node that has returned after a failover. It renames the guest's old disks, with the time of the
 // failover in their names, and creates replicas in their place, at the snapshot from which the guest was started
 // elsewhere. It deletes nothing, and may be repeated until it succeeds. A missing disk is storage.ErrNotFound, unless
-// gone says that it will not reappear. The caller has ensured that nothing on this node writes the disks.
+// missingIsFinal says that it will not reappear. The caller has ensured that nothing on this node writes the disks.
 func (k Receiver) SetAside(
-	ctx context.Context, f model.Failover, gone bool, logf func(string, ...any),
+	ctx context.Context, f model.Failover, missingIsFinal bool, logf func(string, ...any),
 ) (kept []model.KeptDisk, err error) {
 	for _, v := range f.Volumes {
 		s, err := k.storageOf(v)
@@ -200,7 +201,7 @@ func (k Receiver) SetAside(
 			return kept, err
 		}
 		disk, err := setAside(ctx, s, v, f)
-		if gone && errors.Is(err, storage.ErrNotFound) {
+		if missingIsFinal && errors.Is(err, storage.ErrNotFound) {
 			logf("WARN: %s no longer exists on this node", v)
 			continue
 		}
@@ -272,16 +273,16 @@ func setAside(ctx context.Context, s Storage, volume string, f model.Failover) (
 	if l, err = s.Lineage(ctx, disk.Volume); err != nil {
 		return disk, err
 	}
-	if !slices.ContainsFunc(l.Marks, func(m storage.Mark) bool { return m.Snapshot == lastSnapshot }) {
-		err := s.Snapshot(ctx, disk.Volume, lastSnapshot)
-		// an image may have one that is not a mark, or support none
+	if !slices.ContainsFunc(l.Marks, func(m storage.Mark) bool { return m.Snapshot == setAsideSnapshot }) {
+		err := s.Snapshot(ctx, disk.Volume, setAsideSnapshot)
+		// an image file may already have a snapshot of that name that its lineage omits, or support no snapshots
 		if err != nil && !errors.Is(err, model.ErrInvalid) && !errors.Is(err, storage.ErrExists) {
 			return disk, err
 		}
 	}
 	var n counter
 	storage.Phase(ctx, model.PhaseSnapshot)
-	if err := sendWithProgress(ctx, s, disk.Volume, f.Snapshot, lastSnapshot, &n); err != nil {
+	if err := sendWithProgress(ctx, s, disk.Volume, f.Snapshot, setAsideSnapshot, &n); err != nil {
 		n = -1 // for example, the snapshot no longer exists
 	}
 	disk.Bytes = int64(n)

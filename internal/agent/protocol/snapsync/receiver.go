@@ -76,8 +76,8 @@ func (k Receiver) LineagesWithPartials(ctx context.Context, volumes []string) (m
 		if err != nil {
 			return nil, err
 		}
-		l, there := out[v]
-		if stager, ok := s.(storage.Stager); ok && (l.Replica || !there) {
+		l, exists := out[v]
+		if stager, ok := s.(storage.Stager); ok && (l.Replica || !exists) {
 			staging, err := stager.Staging(ctx, v)
 			if err != nil {
 				return nil, err
@@ -93,7 +93,7 @@ func (k Receiver) LineagesWithPartials(ctx context.Context, volumes []string) (m
 		if err != nil {
 			return nil, err
 		}
-		if part := partOf(parts, v); part != "" && (l.Replica || !there) {
+		if part := partOf(parts, v); part != "" && (l.Replica || !exists) {
 			l.Replica, l.Part = true, part
 			out[v] = l
 		}
@@ -139,14 +139,14 @@ func (k Receiver) Receive(ctx context.Context, volume string, t Transfer, from i
 	case !l.Replica:
 		return notAReplica(volume)
 	}
-	there := err == nil
+	exists := err == nil
 	if !t.Whole {
 		if err := rewind(ctx, s, volume, l.Marks, t); err != nil {
 			return err
 		}
 	}
 	err = s.ReceiveInto(ctx, volume, from)
-	if t.Whole && there && errors.Is(err, storage.ErrNoSpace) {
+	if t.Whole && exists && errors.Is(err, storage.ErrNoSpace) {
 		return model.Errorf(storage.ErrNoSpace, "the target lacks space for a new replica of %s in addition to the "+
 			"old one; free up space there, or remove the job with its replicas and add it again (%v)", volume, err)
 	}

@@ -23,58 +23,58 @@ type route struct {
 	since string   // the snapshot or bookmark on the source that the first stream follows, "" for a full sync
 	via   []string // the guest snapshots to send before the cycle's own, oldest first
 	first Transfer
-	// discards is set if the first stream removes the replica's last sync without bringing a new one.
-	discards bool
+	// discardsLastSync is set if the first stream removes the replica's last sync without bringing a new one.
+	discardsLastSync bool
 }
 
 // findRoute starts from the newest snapshot that both sides have. snapshots are the names of the guest's snapshots.
 // With complete, it starts early enough to send all of them that the replica lacks, with a full sync if necessary.
-func findRoute(here, there storage.Lineage, snapshots []string, complete bool) route {
-	guests := func(marks []storage.Mark) []storage.Mark {
+func findRoute(local, remote storage.Lineage, snapshots []string, complete bool) route {
+	guestSnapshots := func(marks []storage.Mark) []storage.Mark {
 		return slices.DeleteFunc(slices.Clone(marks), func(m storage.Mark) bool {
 			return m.ID == "" || !slices.Contains(snapshots, m.Snapshot)
 		})
 	}
-	last := lastJobSnapshot(there.Marks)
-	for i, base := range slices.Backward(there.Marks) {
-		if i != last && indexOf(guests(here.Marks), base) < 0 {
+	last := lastJobSnapshot(remote.Marks)
+	for i, base := range slices.Backward(remote.Marks) {
+		if i != last && indexOf(guestSnapshots(local.Marks), base) < 0 {
 			continue
 		}
 		var r route
-		skipped := here.Marks // the order of a bookmark among the snapshots is unknown
-		if at := indexOf(here.Marks, base); at >= 0 {
-			r.since, r.via, skipped = here.Marks[at].Snapshot, names(guests(here.Marks[at+1:])), here.Marks[:at]
-		} else if at := indexOf(here.Bookmarks, base); at >= 0 {
-			r.since = here.Bookmarks[at].Snapshot
+		skipped := local.Marks // the order of a bookmark among the snapshots is unknown
+		if at := indexOf(local.Marks, base); at >= 0 {
+			r.since, r.via, skipped = local.Marks[at].Snapshot, names(guestSnapshots(local.Marks[at+1:])), local.Marks[:at]
+		} else if at := indexOf(local.Bookmarks, base); at >= 0 {
+			r.since = local.Bookmarks[at].Snapshot
 		} else {
 			continue
 		}
-		lacks := func(m storage.Mark) bool { return indexOf(there.Marks[:i], m) < 0 }
-		if complete && slices.ContainsFunc(guests(skipped), lacks) {
+		lacks := func(m storage.Mark) bool { return indexOf(remote.Marks[:i], m) < 0 }
+		if complete && slices.ContainsFunc(guestSnapshots(skipped), lacks) {
 			continue
 		}
-		r.first, r.discards = Transfer{Base: base.Snapshot, Obsolete: obsolete(here.Marks, there.Marks[:i])}, i < last
+		r.first, r.discardsLastSync = Transfer{Base: base.Snapshot, Obsolete: obsoleteSnapshots(local.Marks, remote.Marks[:i])}, i < last
 		return r
 	}
-	via := names(guests(here.Marks))
-	return route{via: via, first: Transfer{Whole: true}, discards: last >= 0 && len(via) > 0}
+	via := names(guestSnapshots(local.Marks))
+	return route{via: via, first: Transfer{Whole: true}, discardsLastSync: last >= 0 && len(via) > 0}
 }
 
-// resumption describes the stream that completes an interrupted transfer. ok is false if the replica must first be
+// resumeTransfer describes the stream that completes an interrupted transfer. ok is false if the replica must first be
 // rolled back to a guest snapshot, which discards the partial transfer.
-func resumption(here, there storage.Lineage) (t Transfer, ok bool) {
-	later := there.Marks[lastJobSnapshot(there.Marks)+1:]
-	shared := func(m storage.Mark) bool { return indexOf(here.Marks, m) >= 0 }
+func resumeTransfer(local, remote storage.Lineage) (t Transfer, ok bool) {
+	later := remote.Marks[lastJobSnapshot(remote.Marks)+1:]
+	shared := func(m storage.Mark) bool { return indexOf(local.Marks, m) >= 0 }
 	if n := len(later); n > 0 && shared(later[n-1]) {
 		return Transfer{Base: later[n-1].Snapshot}, true
 	}
 	return Transfer{}, !slices.ContainsFunc(later, shared)
 }
 
-// obsolete lists the snapshots of a replica that may have been the guest's, and that the source does not have.
-func obsolete(here, there []storage.Mark) (all []string) {
-	for _, m := range there {
-		if !IsJobSnapshot(m.Snapshot) && storage.CheckSnapshot(m.Snapshot) == nil && indexOf(here, m) < 0 {
+// obsoleteSnapshots lists the snapshots of a replica that may have been the guest's, and that the source does not have.
+func obsoleteSnapshots(local, remote []storage.Mark) (all []string) {
+	for _, m := range remote {
+		if !IsJobSnapshot(m.Snapshot) && storage.CheckSnapshot(m.Snapshot) == nil && indexOf(local, m) < 0 {
 			all = append(all, m.Snapshot)
 		}
 	}

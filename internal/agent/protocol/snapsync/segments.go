@@ -9,7 +9,8 @@ import (
 )
 
 // Segmenter is a Storage whose snapshots have no content once their cycle has ended, but that knows what was written
-// since each. It resumes a transfer to a storage.Stager from a later snapshot.
+// since each. It sends a volume in segments, parts that the target keeps as they arrive, so that it can resume a
+// transfer to a storage.Stager from a later snapshot.
 type Segmenter interface {
 	// SendSegments sends the snapshot to, which must be the newest.
 	SendSegments(ctx context.Context, to string, target Target) error
@@ -18,7 +19,7 @@ type Segmenter interface {
 // Target is the receiving end of a [Segmenter].
 type Target struct {
 	storage.Staging
-	// Base is the replica's snapshot that can be changed, or zero if there is none.
+	// Base is the replica's snapshot to which changes can be applied, or zero if there is none.
 	Base storage.Mark
 	// Receive makes the target receive one segment.
 	Receive func(ctx context.Context, c storage.Changes, parts func(storage.ChangesWriter) error) error
@@ -28,13 +29,13 @@ type Target struct {
 }
 
 // target describes a volume's replica to a Segmenter.
-func (c Cycle) target(volume string, r route, there map[string]storage.Lineage) Target {
-	l := there[volume]
+func (c Cycle) target(volume string, r route, remote map[string]storage.Lineage) Target {
+	l := remote[volume]
 	t := Target{Staging: *l.Staging}
 	if n := len(l.Marks); n == 1 || n > 1 && r.since != "" {
 		t.Base = l.Marks[n-1]
 	} else {
-		t.Base = c.shared(l.Marks, there)
+		t.Base = c.newestSharedSnapshot(l.Marks, remote)
 	}
 	t.Receive = func(ctx context.Context, changes storage.Changes, parts func(storage.ChangesWriter) error) error {
 		x := Transfer{Whole: changes.From.ID == "", Base: changes.From.Snapshot}
@@ -56,12 +57,12 @@ func (c Cycle) target(volume string, r route, there map[string]storage.Lineage) 
 	return t
 }
 
-// shared returns the newest of marks that a failover could use, or zero. Only one snapshot of a replica can be
-// compared, and it loses the others.
-func (c Cycle) shared(marks []storage.Mark, there map[string]storage.Lineage) storage.Mark {
+// newestSharedSnapshot returns the newest of marks that a failover could use, or zero. A replica can be compared at
+// only one of its snapshots, and loses the others.
+func (c Cycle) newestSharedSnapshot(marks []storage.Mark, remote map[string]storage.Lineage) storage.Mark {
 	for _, m := range slices.Backward(marks) {
 		lacks := func(volume string) bool {
-			other := names(there[volume].Marks)
+			other := names(remote[volume].Marks)
 			return len(other) > 0 && !slices.Contains(other, m.Snapshot)
 		}
 		if !slices.ContainsFunc(c.Volumes, lacks) && !SnapshotTime(m.Snapshot).Before(c.Synced) {

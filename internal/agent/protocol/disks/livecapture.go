@@ -18,8 +18,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// instant is a point-in-time view of a running VM's disks, for a backup or a clone.
-type instant struct {
+// liveCapture is a point-in-time view of a running VM's disks, for a backup or a clone.
+type liveCapture struct {
 	*capture.Live
 	view *dirty.View
 	// index has the position of each disk in the view, by key. The TPM's state is not among them.
@@ -40,7 +40,7 @@ func (m machine) viewOf(d qemu.Disk) dirty.Disk {
 }
 
 // captureLive captures disks that m writes. Nothing is left after an error.
-func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capture.Request) (_ *instant, err error) {
+func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capture.Request) (_ *liveCapture, err error) {
 	if err := s.checkResponsive(ctx, r.ID, 1); err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 		return nil, err
 	}
 	defer allowSyncs()
-	in := &instant{index: map[string]int{}}
+	in := &liveCapture{index: map[string]int{}}
 	in.end = func(ctx context.Context, stored bool) error {
 		ctx = context.WithoutCancel(ctx)
 		if in.Live != nil {
@@ -108,9 +108,9 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 }
 
 // quiesce runs f while the guest's file systems are frozen and while it is paused, as far as requested. Both are
-// recorded first, so that the next agent can undo them.
+// recorded first, so that a restarted agent can undo them.
 func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f func() error) (err error) {
-	status, err := m.responds(ctx)
+	status, err := m.statusWithTimeout(ctx)
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f f
 		logf("the guest is not running (%s), so its file systems are captured as they are", status)
 		return f()
 	}
-	// An earlier agent may have left it frozen.
+	// The guest may still be frozen from before an agent restart.
 	c := qemu.Capture{Active: true, Frozen: freeze || m.Capture().Frozen, Paused: pause}
 	if err := m.NoteCapture(c); err != nil {
 		return err
@@ -219,7 +219,7 @@ func readTPM(ctx context.Context, path string) ([]byte, error) {
 }
 
 // explain is capture.Live.Explain for a guest that may have stopped.
-func (in *instant) explain(ctx context.Context, m machine, err error) error {
+func (in *liveCapture) explain(ctx context.Context, m machine, err error) error {
 	if err = in.Explain(ctx, err); err != nil && ctx.Err() == nil && m.exited() {
 		return fmt.Errorf("guest %s stopped while its disks were being read; retry: %w", m.Spec().VMID, err)
 	}

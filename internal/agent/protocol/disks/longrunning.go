@@ -22,9 +22,9 @@ func copyContext(ctx context.Context) (context.Context, func()) {
 	return storage.WhileAdvancing(qmp.WithCommandTimeout(ctx, storage.StallTimeout), storage.StallTimeout)
 }
 
-// uninterrupted runs f until it returns or stalls. If ctx ends meanwhile, it only logs that the operation, named by
+// runToCompletion runs f until it returns or stalls. If ctx ends meanwhile, it only logs that the operation, named by
 // what, cannot be cancelled.
-func uninterrupted(ctx context.Context, what string, logf Logf, f func(context.Context) error) error {
+func runToCompletion(ctx context.Context, what string, logf Logf, f func(context.Context) error) error {
 	logged := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(logged)
@@ -38,18 +38,19 @@ func uninterrupted(ctx context.Context, what string, logf Logf, f func(context.C
 	return storage.UntilStalled(context.WithoutCancel(ctx), f)
 }
 
-// indivisible is uninterrupted for one step of an operation that can be cancelled between its steps. It does not begin
-// the step if ctx has ended.
-func indivisible(ctx context.Context, logf Logf, f func(context.Context) error) error {
+// runStep is like runToCompletion, for one step of an operation that can be cancelled between its steps. It does not
+// begin the step if ctx has ended.
+func runStep(ctx context.Context, logf Logf, f func(context.Context) error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return uninterrupted(ctx, "this step", logf, f)
+	return runToCompletion(ctx, "this step", logf, f)
 }
 
-// commitTo writes the lock of an operation that Reconcile completes, unless ctx has ended. The write itself cannot be
-// cancelled: it could still succeed, and the operation would then run although its task was cancelled.
-func (s *Service) commitTo(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error {
+// writeCommitLock writes the `lock` value that commits the guest to an operation, unless ctx has ended: from then on,
+// Reconcile completes the operation if it is interrupted. The write itself cannot be cancelled, because it could still
+// succeed, and the operation would then run although its task was cancelled.
+func (s *Service) writeCommitLock(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("%s: %w; no disk was changed", what, context.Cause(ctx))
 	}
@@ -57,7 +58,7 @@ func (s *Service) commitTo(ctx context.Context, id model.VMID, what string, f fu
 }
 
 // doLong sends a command to which QEMU responds only when it has done all the work, and waits while QEMU does I/O.
-func doLong(ctx context.Context, h holder, command string, args any) error {
+func doLong(ctx context.Context, h volumeHolder, command string, args any) error {
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
 		defer storage.WatchProcess(ctx, h.pid())()
 		return h.do(ctx, command, args, nil)
