@@ -55,9 +55,9 @@ func Build(cfg []pveconf.FenceMethod, n Node, env Env) *Set {
 		if !c.For(n.Name) {
 			continue
 		}
-		m, err := method(c, n, env)
+		m, err := buildMethod(c, n, env)
 		if err != nil {
-			m.Fencer = broken{err}
+			m.Fencer = brokenFencer{err}
 		}
 		methods = append(methods, m)
 	}
@@ -68,7 +68,7 @@ func Build(cfg []pveconf.FenceMethod, n Node, env Env) *Set {
 	return NewSet(n.Name, guests, env.Now, methods...)
 }
 
-func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
+func buildMethod(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	m := Method{
 		Name: c.Name(), Node: n.Name, Kind: fence.Power, UUID: n.UUID, Gap: c.VerifyGap,
 		Order: c.Order, Delay: c.Delay, QueryTimeout: c.AskTimeout, Timeout: c.Timeout,
@@ -117,7 +117,7 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 // PowerSwitch is a BMC that can also power its machine on.
 type PowerSwitch interface {
 	BMC
-	PowerOn(ctx context.Context, same func(uuid string) error) error
+	PowerOn(ctx context.Context, identify func(uuid string) error) error
 }
 
 // NewPowerSwitch returns the client for the BMC of a fence method. now is the clock of its readings.
@@ -142,9 +142,9 @@ func NoRBD(storages []string) string {
 		strings.Join(storages, ", "))
 }
 
-// broken is a Fencer that could not be created. Every call returns err.
-type broken struct{ err error }
+// brokenFencer is a Fencer that could not be created. Every call returns err.
+type brokenFencer struct{ err error }
 
-func (b broken) Query(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
-func (b broken) Fence(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
-func (b broken) Test(context.Context) error                    { return b.err }
+func (b brokenFencer) Query(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
+func (b brokenFencer) Fence(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
+func (b brokenFencer) Test(context.Context) error                    { return b.err }

@@ -35,8 +35,9 @@ type Fencer interface {
 type BMC interface {
 	// Status reads the power state and the system UUID.
 	Status(ctx context.Context) (fence.Reading, error)
-	// PowerOff sends the power-off command if same accepts the system UUID. Otherwise it returns the error from same.
-	PowerOff(ctx context.Context, same func(uuid string) error) error
+	// PowerOff calls identify with the system UUID, and sends the power-off command if that returns nil. Otherwise it
+	// returns the error from identify.
+	PowerOff(ctx context.Context, identify func(uuid string) error) error
 }
 
 const (
@@ -98,7 +99,7 @@ func (p power) Fence(ctx context.Context) (fence.Evidence, error) {
 
 // poll reads the power state until the evidence is conclusive or the command is due to be repeated.
 func (p power) poll(ctx context.Context, ev *fence.Evidence) (conclusive bool, err error) {
-	again, cancel := context.WithTimeout(ctx, resendInterval)
+	resend, cancel := context.WithTimeout(ctx, resendInterval)
 	defer cancel()
 	for {
 		r, err := p.bmc.Status(ctx)
@@ -111,7 +112,7 @@ func (p power) poll(ctx context.Context, ev *fence.Evidence) (conclusive bool, e
 		}
 		if r.Power == fence.Off {
 			delay = p.method.OffFor()
-		} else if again.Err() != nil {
+		} else if resend.Err() != nil {
 			return false, context.Cause(ctx)
 		}
 		if !wait.Sleep(ctx, delay) {

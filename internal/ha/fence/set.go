@@ -33,7 +33,7 @@ type Set struct {
 	node    string
 	now     func() time.Duration
 	methods []*entry
-	guests  []model.VMID // the node's guests; a proof that covers all of them ends a race
+	guests  []model.VMID // the node's guests; a proof that covers all of them cancels the other methods
 
 	wg sync.WaitGroup
 }
@@ -59,7 +59,7 @@ type Result struct {
 // Grade is an alias of core/fence.Grade.
 type Grade = fence.Grade
 
-// Outcome is the result of a race between methods.
+// Outcome is the result of running a node's methods concurrently.
 type Outcome struct {
 	Node string `json:"node"`
 	// Proof is the first proof that covers all guests, or nil. Check it against the latest signs of life before using
@@ -71,7 +71,7 @@ type Outcome struct {
 	Results []Result `json:"said"`
 }
 
-// Signs returns the node's latest sign of life of each kind. It is called whenever evidence is judged.
+// LivenessSignals returns the node's latest heartbeat and lease renewal. It is called whenever evidence is evaluated.
 type Signs func() []fence.Sign
 
 // Reasons why a method produced no proof, in addition to the sentinels of core/fence.

@@ -67,8 +67,8 @@ func (b timed) Status(ctx context.Context) (core.Reading, error) {
 	return r, nil
 }
 
-func (b timed) PowerOff(ctx context.Context, same func(string) error) error {
-	if err := same(b.id); err != nil {
+func (b timed) PowerOff(ctx context.Context, identify func(string) error) error {
+	if err := identify(b.id); err != nil {
 		return err
 	}
 	b.commands++
@@ -81,8 +81,8 @@ func (b timed) PowerOff(ctx context.Context, same func(string) error) error {
 	return nil
 }
 
-// method returns a Method for b that has passed its fence test.
-func method(name string, b *fake, now func() time.Duration) fence.Method {
+// buildMethod returns a Method for b that has passed its fence test.
+func buildMethod(name string, b *fake, now func() time.Duration) fence.Method {
 	m := core.Method{
 		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, Gap: 400 * time.Millisecond, Digest: "d",
 		LastTest: core.TestResult{Digest: "d", At: 1},
@@ -110,7 +110,7 @@ func TestQueryProvesPowerOffAfterVerifyGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		b := &fake{id: uuid, power: core.Off, delay: 5 * time.Millisecond}
-		set := fence.NewSet("n2", nil, now, method("a", b, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("a", b, now))
 		defer set.Close()
 		got := set.Query(t.Context(), noSigns)
 		want := &core.Proof{
@@ -130,7 +130,7 @@ func TestQueryOfRunningNodeReadsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.On}
-		set := fence.NewSet("n2", nil, now, method("a", b, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("a", b, now))
 		defer set.Close()
 		got := set.Query(t.Context(), noSigns)
 		if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrNotOff) || b.queries != 1 || b.commands != 0 {
@@ -143,9 +143,9 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		set := fence.NewSet("n2", nil, now,
-			method("hangs", &fake{id: uuid, power: core.On, delay: time.Hour}, now),
-			method("slow", &fake{id: uuid, power: core.On, offAfter: 5 * time.Second}, now),
-			method("fast", &fake{id: uuid, power: core.On, offAfter: time.Second}, now))
+			buildMethod("hangs", &fake{id: uuid, power: core.On, delay: time.Hour}, now),
+			buildMethod("slow", &fake{id: uuid, power: core.On, offAfter: 5 * time.Second}, now),
+			buildMethod("fast", &fake{id: uuid, power: core.On, offAfter: time.Second}, now))
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 		want := map[string]string{
 			"hangs": fence.ErrSuperseded.Error(), "slow": fence.ErrSuperseded.Error(), "fast": "proof",
@@ -167,7 +167,7 @@ func TestMethodIgnoringItsDeadlineIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		set := fence.NewSet("n2", nil, now,
-			method("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, ignoresContext: true}, now))
+			buildMethod("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, ignoresContext: true}, now))
 		got := set.Query(t.Context(), noSigns)
 		if took := time.Since(start); got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrTimeout) ||
 			took > 2500*time.Millisecond {
@@ -184,9 +184,9 @@ func TestHigherOrderMethodsRunAfterLowerOnesFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		last, first := &fake{id: uuid, power: core.On}, &fake{id: uuid, power: core.On, delay: time.Hour}
-		second := method("second", last, now)
+		second := buildMethod("second", last, now)
 		second.Order = 1
-		set := fence.NewSet("n2", nil, now, second, method("first", first, now))
+		set := fence.NewSet("n2", nil, now, second, buildMethod("first", first, now))
 		defer set.Close()
 		start := time.Now()
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
@@ -204,7 +204,7 @@ func TestNodeRespondingDuringDelayIsNotFenced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.On}
-		m := method("a", b, now)
+		m := buildMethod("a", b, now)
 		m.Delay = 2 * time.Second
 		set := fence.NewSet("n2", nil, now, m)
 		defer set.Close()
@@ -221,7 +221,7 @@ func TestNodeRespondingDuringDelayIsNotFenced(t *testing.T) {
 func TestSignOfLifeAfterReadingVoidsProof(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		set := fence.NewSet("n2", nil, now, method("liar", &fake{id: uuid, power: core.Off}, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("liar", &fake{id: uuid, power: core.Off}, now))
 		defer set.Close()
 		heard := now() + 100*time.Millisecond
 		got := set.Query(t.Context(), func() []core.Sign { return []core.Sign{{Kind: core.Renewal, At: heard}} })
@@ -235,7 +235,7 @@ func TestOtherMachinesBMCIsNeitherTrustedNorUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: other, power: core.Off}
-		set := fence.NewSet("n2", nil, now, method("stranger", b, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("stranger", b, now))
 		defer set.Close()
 		for _, got := range []fence.Outcome{
 			set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil),
@@ -251,7 +251,7 @@ func TestMethodWithFailedFenceTestIsNotQueried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.Off}
-		m := method("a", b, now)
+		m := buildMethod("a", b, now)
 		m.LastTest = core.TestResult{At: 1, Digest: "d", Failed: "device failure"}
 		set := fence.NewSet("n2", nil, now, m)
 		defer set.Close()
@@ -272,7 +272,7 @@ func TestDroppedCommandsAndFailedReadingsAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		b := &fake{id: uuid, power: core.On, dropsFirst: true, fails: 3}
-		set := fence.NewSet("n2", nil, now, method("a", b, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("a", b, now))
 		defer set.Close()
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 		if got.Proof == nil || b.commands != 2 || time.Since(start) > 4*time.Second {
@@ -285,7 +285,7 @@ func TestNodeThatStaysOnTimesOutWithoutProof(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		b := &fake{id: uuid, power: core.On, offAfter: time.Hour}
-		set := fence.NewSet("n2", nil, now, method("a", b, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("a", b, now))
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 		if got.Proof != nil || got.Results[0].Err == nil || time.Since(start) > 10*time.Second+time.Second {
 			t.Errorf("%+v after %v", got, time.Since(start))
@@ -327,7 +327,7 @@ func TestRaceContinuesAfterPartialProof(t *testing.T) {
 				Fencer: storage{after: time.Second, guests: []model.VMID{100}, now: now},
 			}
 			set := fence.NewSet("n2", c.guests, now,
-				method("bmc", &fake{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
+				buildMethod("bmc", &fake{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
 			got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 			if got.Proof == nil || got.Proof.Method != c.winner || len(got.Partial) != c.partial {
 				t.Errorf("%v: %+v", c.guests, got)
@@ -379,7 +379,7 @@ func TestFenceTests(t *testing.T) {
 				return []core.Sign{{Kind: core.Heartbeat, At: time.Hour + heard}}
 			}
 			b := c.bmc
-			set := fence.NewSet("n2", nil, now, method("a", &b, now))
+			set := fence.NewSet("n2", nil, now, buildMethod("a", &b, now))
 			defer set.Close()
 			opts := fence.TestOptions{At: 7, Signs: signs}
 			if c.switching {
@@ -408,8 +408,8 @@ func TestPowerOffTestStopsAfterFirstPowerOff(t *testing.T) {
 		ceph := fence.Method{
 			Name: "ceph", Node: "n2", Kind: core.Storage, Timeout: time.Second, Fencer: storage{now: now},
 		}
-		set := fence.NewSet("n2", nil, now, method("stranger", failing, now), method("bmc", b, now), ceph,
-			method("pdu", b, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("stranger", failing, now), buildMethod("bmc", b, now), ceph,
+			buildMethod("pdu", b, now))
 		defer set.Close()
 		try := func(names ...string) (out []string) {
 			b.offAt = time.Time{} // powered on again
@@ -434,7 +434,7 @@ func TestPowerOffTestHonorsItsPrecheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.On}
-		set := fence.NewSet("n2", nil, now, method("bmc", b, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("bmc", b, now))
 		defer set.Close()
 		got := set.Test(t.Context(), fence.TestOptions{
 			At: 7, Signs: noSigns, Switch: func(context.Context) error { return errBroken },

@@ -79,7 +79,7 @@ func (s *Service) adoptConfig(ctx context.Context) error {
 		return err
 	}
 	pick := func(recorded, configured string) string {
-		if s.lacks(recorded) && s.has(configured) {
+		if s.isUnassigned(recorded) && s.isAssigned(configured) {
 			return configured
 		}
 		return recorded
@@ -131,7 +131,7 @@ func (s *Service) reconcile(ctx context.Context) (done bool, err error) {
 		return true, nil
 	}
 	// If another node has recorded the move first, the former addresses are already aliases.
-	gone := slices.DeleteFunc(strings.Fields(rec.Aliases), s.has)
+	gone := slices.DeleteFunc(strings.Fields(rec.Aliases), s.isAssigned)
 	for _, a := range without(append(rec.Addresses(), gone...), self.Addresses()) {
 		if err := s.Machine.Forget(ctx, parse(a)); err != nil {
 			s.Log.Warn("cannot remove a former multipath endpoint", "address", a, "err", err)
@@ -142,7 +142,7 @@ func (s *Service) reconcile(ctx context.Context) (done bool, err error) {
 	unused := func(a string) bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return !ceph && !slices.Contains(s.pending, a) && s.lacks(a)
+		return !ceph && !slices.Contains(s.pending, a) && s.isUnassigned(a)
 	}
 	if sameAddresses(rec, self) && !slices.ContainsFunc(strings.Fields(rec.Aliases), unused) {
 		return false, nil

@@ -115,14 +115,14 @@ func (s *Service) ChangeAddresses(ctx context.Context, r api.AddressChange) (api
 		return result, saveConfig(s.Paths.Config, to)
 	}
 	for _, a := range without(to.Addresses(), ms.Node.Addresses()) {
-		if !s.has(a) {
+		if !s.isAssigned(a) {
 			return result, model.Errorf(model.ErrInvalid, "no interface of node %s has the address %s; "+
 				"assign it first, or replace the old address with `sauh network set` and `sauh network apply`", s.Node,
 				a)
 		}
 	}
 	// A node that has lost an old address already can only gain from the change, and may have no quorum until then.
-	if old := without(ms.Node.Addresses(), to.Addresses()); !slices.ContainsFunc(old, s.lacks) {
+	if old := without(ms.Node.Addresses(), to.Addresses()); !slices.ContainsFunc(old, s.isUnassigned) {
 		if err := s.checkSafe(ctx, old, r.KeepOld); err != nil {
 			return result, err
 		}
@@ -161,14 +161,14 @@ func (s *Service) resolve(n model.Node, r api.AddressChange) (model.Node, error)
 		r.Cluster = cmp.Or(r.Cluster, r.Mgmt) // a node with one network keeps one
 	}
 	var err error
-	if n.Mgmt, err = s.usable("mgmt", n.Name, n.Mgmt, r.Mgmt); err == nil {
-		n.Cluster, err = s.usable("cluster", n.Name, n.Cluster, r.Cluster)
+	if n.Mgmt, err = s.validateAddress("mgmt", n.Name, n.Mgmt, r.Mgmt); err == nil {
+		n.Cluster, err = s.validateAddress("cluster", n.Name, n.Cluster, r.Cluster)
 	}
 	return n, err
 }
 
-// usable returns the address that replaces old in its canonical form, or old if text is empty or means the same.
-func (s *Service) usable(param, node, old, text string) (string, error) {
+// validateAddress returns the address that replaces old in its canonical form, or old if text is empty or means the same.
+func (s *Service) validateAddress(param, node, old, text string) (string, error) {
 	if text == "" {
 		return old, nil
 	}
@@ -199,7 +199,8 @@ func (s *Service) usable(param, node, old, text string) (string, error) {
 	return addr.String(), nil
 }
 
-// checkSafe refuses to give up old addresses while something depends on them or on the running agent.
+// checkSafe returns an error if a Ceph monitor is bound to an old address that would be removed, or if the agent's
+// restart would interrupt a task.
 func (s *Service) checkSafe(ctx context.Context, old []string, keepOld bool) error {
 	conf, _ := s.Cache.Snapshot().Get(model.ConfigPrefix + daemons.Conf)
 	monitors := ceph.Mons(conf.Value)
@@ -226,7 +227,7 @@ func (s *Service) checkSafe(ctx context.Context, old []string, keepOld bool) err
 }
 
 func (s *Service) runningTasks(ctx context.Context) (types []string) {
-	tasks, _ := s.Tasks(ctx) // the list is in memory
+	tasks, _ := s.Tasks(ctx) // cannot fail: the list is in memory
 	for _, t := range tasks {
 		if t.End == 0 && !slices.Contains(types, t.Type) {
 			types = append(types, t.Type)
@@ -251,7 +252,7 @@ func (s *Service) Announce(ctx context.Context, to model.Node) (release func(), 
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.pending = nil
-		s.nudge()
+		s.wakeUp()
 	}
 	err = s.editRecord(ctx, s.Node, func(n *model.Node) { n.SetAliases(append(n.AllAddresses(), to.Addresses()...)) })
 	if err != nil {
@@ -266,13 +267,13 @@ func (s *Service) errChanging() error {
 		s.Node)
 }
 
-// probeLimit allows for the other nodes to update their firewalls.
-const probeLimit = 10 * time.Second
+// probeTimeout leaves the other nodes time to update their firewalls.
+const probeTimeout = 10 * time.Second
 
 // probe returns an error unless each online node answers on at least one network from the addresses of to. One is
 // enough, because the nodes move to a new subnet one after the other.
 func (s *Service) probe(ctx context.Context, to model.Node) error {
-	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	for _, n := range s.roster().Nodes() {
 		for n.Name != s.Node && s.Online(n.Name) && !s.Machine.Reaches(ctx, parse(to.Cluster), parse(n.Cluster)) &&
@@ -291,7 +292,7 @@ func (s *Service) probe(ctx context.Context, to model.Node) error {
 func (s *Service) Switch(to model.Node) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	defer s.nudge() // after a failure, Run restores the certificate
+	defer s.wakeUp() // after a failure, Run restores the certificate
 	if s.switched {
 		return s.errChanging()
 	}
@@ -345,13 +346,13 @@ func (s *Service) RecordMove(ctx context.Context, node string, r api.AddressChan
 	return result, s.publish(ctx, to, func(string) bool { return false })
 }
 
-// Moved returns the addresses at which other nodes were reported to be, for the firewall.
+// Moved returns the new addresses of unreachable nodes that RecordMove was given, so that the firewall admits them.
 func (s *Service) Moved() (addresses []netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for node, moved := range s.moved {
 		if _, err := s.roster().Node(node); err != nil || s.Store.Quorate() && s.Online(node) {
-			delete(s.moved, node) // from here on its record counts
+			delete(s.moved, node) // from now on, the node's record in the store has its addresses
 			continue
 		}
 		for _, a := range moved {
@@ -362,15 +363,15 @@ func (s *Service) Moved() (addresses []netip.Addr) {
 	return addresses
 }
 
-func (s *Service) nudge() {
+func (s *Service) wakeUp() {
 	select {
 	case s.wake <- struct{}{}:
 	default:
 	}
 }
 
-func (s *Service) has(address string) bool   { return s.Machine.Has(parse(address)) }
-func (s *Service) lacks(address string) bool { return !s.has(address) }
+func (s *Service) isAssigned(address string) bool   { return s.Machine.Has(parse(address)) }
+func (s *Service) isUnassigned(address string) bool { return !s.isAssigned(address) }
 
 // parse returns the zero address for invalid text.
 func parse(text string) netip.Addr {

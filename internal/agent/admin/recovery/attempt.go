@@ -32,7 +32,7 @@ type Source struct {
 	Dump    dump.Dump
 	Cluster model.Cluster
 	CA      certs.Pair
-	// formerCA has signed the certificates of Nodes if CA is new, and is nil otherwise.
+	// formerCA is the CA that signed the certificates of Nodes. It is nil unless CA had to be newly generated.
 	formerCA *x509.Certificate
 	Nodes    []model.Node // by name
 
@@ -92,7 +92,8 @@ func (s *Source) Node(name string) (model.Node, bool) {
 	return s.Nodes[i], true
 }
 
-// Attempt is a recovery or restore that has changed nothing yet.
+// Attempt is a recovery or restore that has changed nothing yet. It prepares a new generation of the cluster: a new
+// store, in which this node is the only voter.
 type Attempt struct {
 	*Source
 	// Self is this node's record in the new generation.
@@ -110,9 +111,9 @@ type Attempt struct {
 	// Heartbeat reports whether a node has sent a heartbeat within a lease; nil without a store.
 	Heartbeat func(node string) bool
 
-	newest   generation.Generation // of those on the storages
-	answered map[string]Status     // the last answer of each node
-	outdated bool                  // a node that responds has a newer configuration
+	newest    generation.Generation // the newest generation found in the markers on the shared storages
+	responses map[string]Status     // the last response of each node
+	outdated  bool                  // a node that responds has a newer configuration
 }
 
 func (a *Attempt) command() string {
@@ -209,7 +210,7 @@ func (a *Attempt) ageWarnings() (warnings []string) {
 			"saved copy and may lack recent changes; see `sauh cluster snapshots`")
 	}
 	for _, name := range a.Survivors {
-		if _, ok := a.answered[name]; !ok {
+		if _, ok := a.responses[name]; !ok {
 			warnings = append(warnings,
 				"node "+name+" does not respond; if it runs, it will stop its guests on shared storage")
 		} else if !a.knowsGuestsOf(name) {
@@ -228,7 +229,7 @@ func (a *Attempt) ageWarnings() (warnings []string) {
 // knowsGuestsOf reports whether Source has every change that a survivor has. Otherwise the survivor may run guests that
 // Source places on another node.
 func (a *Attempt) knowsGuestsOf(survivor string) bool {
-	s, ok := a.answered[survivor]
+	s, ok := a.responses[survivor]
 	current := s.Revision <= configRevision(a.snap) || !a.Restore && !s.newerThan(statusOf(a.snap))
 	return ok && current && !s.Generation.After(a.generation) && !a.generation.After(s.Generation)
 }
@@ -236,7 +237,7 @@ func (a *Attempt) knowsGuestsOf(survivor string) bool {
 // guests predicts what becomes of the other nodes' guests.
 func (a *Attempt) guests() []api.RecoveryGuest {
 	all := a.markers().set.All
-	// An unreadable file causes no guest to be recovered.
+	// If one of these cannot be decoded, HA recovers no guest.
 	resources, _ := state.Effective(a.snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	protected, _ := state.ProtectedIn(a.snap)
 	states := guest.StatesOf(resources.Value)
@@ -267,7 +268,8 @@ func (a *Attempt) guests() []api.RecoveryGuest {
 	return out
 }
 
-// waitsFor reports whether the new generation leaves a node's guests alone, by having no liveness record of it.
+// waitsFor reports whether a node's guests must wait for that node to return. The new store then has no liveness record
+// of the node, so HA cannot fence it and does not recover its guests.
 func (a *Attempt) waitsFor(node string) bool {
 	_, known := a.snap.Get(model.LivePrefix + node)
 	return a.Restore || !known || slices.Contains(a.Survivors, node)
@@ -292,8 +294,8 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		nodes = append(nodes, n) // the machine that this one replaces
 	}
 	reachable = []string{}
-	if a.answered == nil {
-		a.answered = map[string]Status{}
+	if a.responses == nil {
+		a.responses = map[string]Status{}
 	}
 	querier := Querier{Cluster: a.Cluster.UUID, CA: cmp.Or(a.formerCA, a.CA.Cert), Slowdown: a.Profile.Slowdown}
 	contacts, newest, newestOn := querier.queryAll(ctx, nodes), statusOf(a.snap), ""
@@ -304,7 +306,7 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		}
 		reachable = append(reachable, name)
 		if c.Status != nil {
-			a.answered[name] = *c.Status
+			a.responses[name] = *c.Status
 		}
 		switch {
 		case c.Status != nil && c.Status.Quorate:
@@ -349,7 +351,7 @@ func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 	b := a.markers()
 	probes := func(name string) (map[string][]byte, error) { return b.read(ctx, name, healthGroup) }
 	logf("checking for %s that the lost nodes stay unresponsive", a.Profile.TakeAfter().Round(time.Second))
-	before, _ := fromEach(b.names(), probes) // the takeover reports storages that do not respond
+	before, _ := forEachParallel(b.names(), probes) // TakeOver later reports the storages that do not respond
 	for end, last := time.Now().Add(a.Profile.TakeAfter()), false; !last; {
 		last = time.Now().After(end)
 		if _, err := a.checkNetwork(ctx); err != nil {
@@ -360,11 +362,12 @@ func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 		}
 	}
 	responding := slices.Sorted(maps.Keys(before))
-	after, _ := fromEach(responding, probes)
-	claims, _ := fromEach(responding, func(name string) ([]generation.Marker, error) { return b.claims(ctx, name) })
+	after, _ := forEachParallel(responding, probes)
+	claims, _ := forEachParallel(responding, func(name string) ([]generation.Marker, error) { return b.claims(ctx, name) })
 	unresponsive := a.lost()
 	if a.Quorate == nil {
-		unresponsive = append(unresponsive, a.Self) // this machine runs no probes
+		// without a store, this machine runs no storage probes, so a probe under its name comes from another machine
+		unresponsive = append(unresponsive, a.Self)
 	}
 	for _, name := range responding {
 		for _, n := range unresponsive {

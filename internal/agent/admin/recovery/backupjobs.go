@@ -18,7 +18,8 @@ func (a *Attempt) pausedJobs() (file []byte, warning string) {
 	}
 	var paused []string
 	for _, j := range jobs.Jobs() {
-		if j.Enabled && jobs.Set(j.Changed(map[string]string{"enabled": "0"}, nil)) == nil { // else it cannot run
+		// a job that Set rejects cannot run anyway
+		if j.Enabled && jobs.Set(j.Changed(map[string]string{"enabled": "0"}, nil)) == nil {
 			paused = append(paused, j.ID)
 		}
 	}

@@ -14,13 +14,13 @@ import (
 
 const factorsKey = model.ConfigPrefix + access.FactorsFile
 
-// lockedFactor is a set of recovery keys without a key. Every release requires a second factor of its user, and accepts
-// none.
+// lockedFactor returns a second factor that locks its user out: an empty set of recovery keys. Every release of Sauh
+// then requires a second factor from the user, and accepts none.
 func lockedFactor(d dump.Dump) *access.UserFactors {
 	return &access.UserFactors{Recovery: &access.Recovery{Created: d.Time, Hashes: []string{}}}
 }
 
-// factorsWithoutSecrets has a locked factor for each user who needs a second factor. known is false if the file of
+// factorsWithoutSecrets returns a locked factor for each user who needs a second factor. known is false if the file of
 // factors cannot be read.
 func factorsWithoutSecrets(d dump.Dump) (locked access.Factors, known bool) {
 	factors, err := access.ParseFactors(valueOf(d.KVs, factorsKey))
@@ -33,8 +33,8 @@ func factorsWithoutSecrets(d dump.Dump) (locked access.Factors, known bool) {
 	return locked, err == nil
 }
 
-// withLockedFactors makes sure that a dump without secrets admits no user with only a password who needed a second
-// factor. It returns a warning that names the locked users, if there are any.
+// withLockedFactors locks out the users who need a second factor, which a dump without secrets lacks. Otherwise they
+// could log in with only a password. It returns a warning that names the locked users, if there are any.
 func withLockedFactors(d dump.Dump) (_ dump.Dump, warning string) {
 	const remedy = "as root on a node, give each a new one with `sauh user tfa add USER`, or allow the password " +
 		"alone with `sauh user tfa remove USER recovery`"
@@ -51,12 +51,12 @@ func withLockedFactors(d dump.Dump) (_ dump.Dump, warning string) {
 	if len(locked) == 0 {
 		return d, ""
 	}
-	return d, why + someOf(slices.Sorted(maps.Keys(locked))) + "; " + remedy
+	return d, why + joinTruncated(slices.Sorted(maps.Keys(locked))) + "; " + remedy
 }
 
 // usersWithExternalPasswords lists the users whose passwords still work after a restore without secrets.
 func usersWithExternalPasswords(d dump.Dump) (users []string) {
-	conf, _ := access.Parse(valueOf(d.KVs, state.UserCfgKey)) // a line that it skips admits no user
+	conf, _ := access.Parse(valueOf(d.KVs, state.UserCfgKey)) // a user whose line cannot be parsed cannot log in
 	realms, _ := access.ParseRealms(valueOf(d.KVs, model.ConfigPrefix+access.RealmsFile))
 	for user := range conf.Users {
 		_, name, _ := access.SplitUser(user)
@@ -67,8 +67,8 @@ func usersWithExternalPasswords(d dump.Dump) (users []string) {
 	return users
 }
 
-// someOf keeps the warning short for a directory with thousands of users.
-func someOf(users []string) string {
+// joinTruncated joins the first few names, which keeps the warning short for an LDAP directory with thousands of users.
+func joinTruncated(users []string) string {
 	const shown = 20
 	if len(users) <= shown {
 		return strings.Join(users, ", ")

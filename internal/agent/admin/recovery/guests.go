@@ -18,8 +18,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// kill needs no connection to the guest's process, which may be frozen. A killed process runs no more of its own code,
-// even if a storage delays its exit.
+// kill kills a guest through its cgroup. It needs no connection to the process, which may be frozen. A killed process
+// runs no more of its own code, even if a storage delays its exit.
 func (w *Watcher) kill(id model.VMID) (killed bool, err error) {
 	group := sys.Cgroup(w.Paths.CgroupOf(id.String()))
 	if killed, err = group.Populated(); killed {
@@ -31,8 +31,9 @@ func (w *Watcher) kill(id model.VMID) (killed bool, err error) {
 	return killed, nil
 }
 
-// stopSharedGuests kills the guests of a superseded node that can write to shared storage, unless the recovery named
-// the node as a survivor: the new generation then knows that they are here. The guard's guests are the caller's job.
+// stopSharedGuests kills this node's guests that can write to shared storage. It is called once a later generation has
+// superseded the node's. It does nothing if the recovery named the node as a survivor, because the new generation then
+// knows that the guests are here. The caller kills the guests that the guard protects.
 func (w *Watcher) stopSharedGuests() {
 	if slices.Contains(w.Successor().Survivors, w.Node) {
 		return
@@ -56,10 +57,10 @@ func (w *Watcher) stopSharedGuests() {
 	}
 }
 
-// Guarded is the guard's state before the node's first renewal in a new generation.
+// GuardState is the guard's state before the node's first lease renewal in a new generation.
 type Guarded struct {
 	Epoch uint64
-	// Has reports whether a guest is under the guard, and so may be frozen.
+	// Protects reports whether the guard protects a guest, which may therefore be frozen.
 	Has func(model.VMID) bool
 }
 
@@ -73,7 +74,7 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, log
 		return err
 	}
 	b, unreadable := w.markers()
-	fences, failed := fromEach(b.names(), func(name string) (uint64, error) {
+	fences, failed := forEachParallel(b.names(), func(name string) (uint64, error) {
 		if _, err := w.step(ctx, b, name); err != nil {
 			return 0, err
 		}
@@ -84,7 +85,7 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, log
 		return b.fencedAt(ctx, name, w.Node)
 	})
 	if w.Successor() != nil {
-		return nil // the caller ends the membership
+		return nil // a later generation exists; the caller ends this node's membership
 	}
 	for _, name := range slices.Sorted(maps.Keys(failed)) {
 		logf("WARN: guests start on storage %s only when it can be claimed: %v", name, failed[name])
@@ -115,30 +116,30 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, log
 	return w.setEpoch(ctx, own, guarded, slices.Max(slices.AppendSeq([]uint64{0}, maps.Values(fences))), logf)
 }
 
-// firstWrite is how long a new store may take to elect itself.
-const firstWrite = 15 * time.Second
+// firstWriteTimeout is how long a new single-member store may take to elect its leader and accept a write.
+const firstWriteTimeout = 15 * time.Second
 
 // setEpoch keeps the node's epoch, so that the guard resumes its guests, or raises it, so that the guard kills them.
 func (w *Watcher) setEpoch(
-	ctx context.Context, own generation.Generation, guarded Guarded, fenced uint64, logf guest.Logf,
+	ctx context.Context, own generation.Generation, guarded Guarded, markerEpoch uint64, logf guest.Logf,
 ) error {
 	key := model.LivePrefix + w.Node
-	return state.RetryNoQuorum(ctx, w.Profile.Stretch(firstWrite), func() error {
+	return state.RetryNoQuorum(ctx, w.Profile.Stretch(firstWriteTimeout), func() error {
 		rec, err := storecache.Read[model.Live](ctx, w.Store, key)
 		if err != nil || rec.Revision == 0 { // after a restore, the node registers above all earlier epochs
 			return err
 		}
 		live := rec.Value
 		live.Epoch = max(live.Epoch, guarded.Epoch)
-		if !generation.MayResume(live.Epoch, fenced) {
-			live.Epoch = max(own.FirstEpoch(), fenced)
+		if !generation.MayResume(live.Epoch, markerEpoch) {
+			live.Epoch = max(own.FirstEpoch(), markerEpoch)
 			logf("WARN: the lost nodes had fenced this node, so its HA-managed guests are restarted")
 		}
 		_, err = w.Store.Txn(ctx, store.Txn{
 			If:   []store.Cond{{Key: key, Revision: rec.Revision}},
 			Then: []store.Op{store.Put(key, state.MustJSON(live))},
 		})
-		if errors.Is(err, store.ErrConflict) { // with an attempt whose response was lost
+		if errors.Is(err, store.ErrConflict) { // the conflict is with an earlier try whose response was lost; retry
 			return store.ErrNoQuorum
 		}
 		return err

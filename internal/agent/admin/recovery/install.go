@@ -149,12 +149,13 @@ func (p *Pending) install(paths nodeconfig.Paths) error {
 	if err := os.RemoveAll(paths.Nodes()); err != nil {
 		return err
 	}
-	return nodeconfig.SaveJSON(paths.Membership(), p.Membership) // which also syncs the renames
+	// this also syncs the directory, and with it the renames
+	return nodeconfig.SaveJSON(paths.Membership(), p.Membership)
 }
 
 func swapStores(paths nodeconfig.Paths) error {
 	if _, err := os.Lstat(staged(paths)); errors.Is(err, fs.ErrNotExist) {
-		return nil // done before
+		return nil // already swapped
 	}
 	if _, err := os.Lstat(paths.StoreData()); err == nil {
 		if err := os.RemoveAll(OldStore(paths)); err != nil {

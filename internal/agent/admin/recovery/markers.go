@@ -16,7 +16,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// The groups of markers. The storage probes write those in healthGroup.
+// The name prefixes of markers, which are small records that nodes write to a shared storage. The storage probes write
+// those in healthGroup.
 const (
 	fenceGroup  = "fence/"
 	healthGroup = "health/"
@@ -28,7 +29,7 @@ type sharedMarkers struct {
 	set     storages.Set
 }
 
-// nameOf returns a node's name in markers, and for "" the cluster's.
+// nameOf returns the name that identifies a node in marker names. For "", it returns the cluster's name.
 func (b sharedMarkers) nameOf(node string) string {
 	return guest.NewProtector(guest.ProtectorDeps{Cluster: b.cluster}).MarkerName(node)
 }
@@ -54,9 +55,9 @@ func (b sharedMarkers) writtenBy(disks []pveconf.Disk) []string {
 	})
 }
 
-// fromEach calls f for all storages in parallel, so that one that hangs delays no other. It returns the results of the
-// calls that succeeded, and the errors of the others, by storage.
-func fromEach[T any](names []string, f func(name string) (T, error)) (map[string]T, map[string]error) {
+// forEachParallel calls f for all names in parallel, so that a storage that hangs delays no other. It returns the
+// results of the calls that succeeded, and the errors of the others, by name.
+func forEachParallel[T any](names []string, f func(name string) (T, error)) (map[string]T, map[string]error) {
 	results, failed := map[string]T{}, map[string]error{}
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -108,7 +109,7 @@ func (b sharedMarkers) write(ctx context.Context, name, marker string, value []b
 	return s.SetMarker(ctx, marker, value)
 }
 
-// claims reads the generation markers of a storage.
+// claims reads a storage's generation markers. With such a marker, a generation claims the storage for its guests.
 func (b sharedMarkers) claims(ctx context.Context, name string) ([]generation.Marker, error) {
 	values, err := b.read(ctx, name, b.claimPrefix())
 	if err != nil {
@@ -143,7 +144,8 @@ func (b sharedMarkers) fence(ctx context.Context, name, node string, epoch uint6
 	return b.write(ctx, name, fenceGroup+b.nameOf(node), lease.FormatFenceMarker(epoch))
 }
 
-// hasFiles reports whether a storage has a path for fence markers, to which every release writes them.
+// hasFiles reports whether a storage is file-based, that is, has a path for fence markers. Every release of Sauh writes
+// fence markers to such storages.
 func (b sharedMarkers) hasFiles(name string) bool {
 	d, err := b.set.Driver(name)
 	return err == nil && d.FenceMarkerPath(b.nameOf("")) != ""

@@ -17,25 +17,25 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// Member is what a change of generation needs from one membership of the node.
+// Member has the components of a running cluster member that a change of generation uses.
 type Member struct {
 	*Watcher
-	Release    string // of Sauh
+	Release    string // Sauh's version
 	Certs      *certs.Keeper
 	Addresses  []netip.Addr // cluster network first
 	Liveness   *liveness.Liveness
 	Heartbeats *fencing.Heartbeats
 	Locks      *guest.Locks
-	// Damaged means that the node's view of the store is a saved copy.
+	// Damaged means that the node's store is damaged, and its store cache was loaded from a saved copy.
 	Damaged bool
-	// CatchUp returns when the node's view is current.
+	// CatchUp blocks until the node's store cache is current.
 	CatchUp func(context.Context) error
 }
 
 func (m *Member) dump() dump.Dump { return dumpOf(m.Cache.Snapshot(), m.Node, m.Release, time.Now()) }
 
-// KeepSnapshots saves snapshots of the configuration until ctx is done. They follow the list of nodes promptly, because
-// a node whose store is damaged finds the others through its newest snapshot.
+// KeepSnapshots saves snapshots of the configuration until ctx is done. It saves one promptly after the list of nodes
+// changes, because a node whose store is damaged finds the others through its newest snapshot.
 func (m *Member) KeepSnapshots(ctx context.Context) {
 	members, stop := m.Cache.Subscribe(model.NodePrefix)
 	defer stop()
@@ -48,7 +48,7 @@ func (m *Member) Complete(ctx context.Context, logf guest.Logf) error {
 	if p == nil {
 		return err
 	}
-	// Without the guard's response, any guest may be frozen.
+	// If the guard does not respond, assume that any guest may be frozen.
 	guarded := Guarded{Has: func(model.VMID) bool { return true }}
 	if m.Liveness.Refresh(ctx) == nil {
 		status, _ := m.Liveness.Status()
@@ -88,8 +88,8 @@ func (m *Member) Retire(ctx context.Context, endLease func()) {
 	}
 }
 
-// mayLaunch reports whether an operation in progress may still start a guest's process. The excepted ones never do, and
-// can wait for ever for the quorum of the earlier generation.
+// mayLaunch reports whether an operation in progress may still start a guest's process. The three kinds listed here
+// never do, and may block forever waiting for the earlier generation's quorum.
 func (m *Member) mayLaunch() bool {
 	for _, holder := range m.Locks.Holders() {
 		if !slices.Contains([]string{guest.LockInterrupted, guest.LockCleanup, guest.LockReplication}, holder) {
@@ -102,8 +102,8 @@ func (m *Member) mayLaunch() bool {
 // ErrInterrupted means that a restore has interrupted a [Startup].
 var ErrInterrupted = errors.New("a restore replaces the node's store")
 
-// Startup lets a restore interrupt the start of a member. A node without any copy of the configuration waits there for
-// quorum.
+// Startup lets a restore interrupt the start of a member, which blocks waiting for quorum on a node without any copy of
+// the configuration.
 type Startup struct {
 	interrupt atomic.Pointer[func() bool]
 }

@@ -59,7 +59,7 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		if node, id, ok := state.GuestAt(a.snap, kv.Key); ok {
 			kv.Value, _ = a.withoutReplay(state.GuestOf(a.snap, kv.Key, kv.Value, node, id))
 		}
-		// The lost nodes may have recorded since that a synchronous replica is stale.
+		// A synchronous replica counts as stale, because the lost nodes may have marked it so after the dump was taken.
 		var r replica.Record
 		if hasPrefix(kv.Key, model.ReplicationPrefix) && json.Unmarshal(kv.Value, &r) == nil &&
 			r.Synchronous.Status != "" {
@@ -84,12 +84,13 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		store.KV{Key: generation.Key, Value: state.MustJSON(g)})
 }
 
-// withoutReplay returns a guest's configuration for the new store. A node repeats a rollback, and deletes a clone, that
-// it finds unfinished. Unless Source is known to be current for the guest, these may have completed since, and the
-// disks hold newer data, so they are left to the administrator, with a warning.
+// withoutReplay returns a guest's configuration for the new store. A node that finds an unfinished rollback repeats it,
+// and one that finds an unfinished clone deletes it. Unless Source is known to be current for the guest, the operation
+// may have completed since, and the disks may hold newer data. withoutReplay then edits the configuration so that
+// neither happens, and returns a warning for the administrator.
 func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
 	lock, current := g.Config.Lock(), !a.Restore && !a.Damaged && g.Node == a.Self.Name
-	if !current && lock == pveconf.LockBackup { // no node has the record by which it would remove this lock
+	if !current && lock == pveconf.LockBackup { // no node has a record of that backup, so none would remove the lock
 		conf := g.Config.Clone()
 		conf.Delete("lock")
 		return conf.Bytes(), ""
@@ -109,7 +110,7 @@ func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
 		conf.Parent())
 }
 
-// record is Self as the only voter.
+// record returns this node's record for the new store, in which it is the only voter.
 func (a *Attempt) record() model.Node {
 	n := a.Self
 	n.Votes, n.MemberID, n.Lost, n.Leaving, n.Joining = 1, "", false, false, false

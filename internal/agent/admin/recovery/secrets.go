@@ -85,7 +85,7 @@ func withoutSecrets(d dump.Dump) dump.Dump {
 			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey, snippets.Prefix)
 	})
 	for i, kv := range d.KVs {
-		switch path.Base(kv.Key) { // which includes the last valid copy that HA keeps
+		switch path.Base(kv.Key) { // the base name also matches the last valid copy of the file, which HA keeps
 		case "datacenter.cfg":
 			d.KVs[i].Value = proxyUser.ReplaceAll(kv.Value, []byte("$1"))
 		case "domains.cfg":

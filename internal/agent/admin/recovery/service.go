@@ -32,7 +32,7 @@ type Deps struct {
 	// Profile returns the lease profile of a cluster.
 	Profile func(model.Cluster) (lease.Params, error)
 	// Replace stops the member old, which is nil if none runs, and starts the new generation. It returns when guests
-	// can start. With ErrChanged it has changed nothing.
+	// can start. If it returns ErrChanged, it has changed nothing.
 	Replace func(ctx context.Context, old *Member, p *Pending, logf guest.Logf) error
 }
 
@@ -114,7 +114,7 @@ func (s *Service) planRecovery(ctx context.Context, m *Member, survivors []strin
 	}
 	var found bool
 	if at.Self, found = at.Node(m.Node); !found {
-		// It has deleted its record in order to leave. Its guests are gone, but it still has the configuration.
+		// The node has deleted its record in order to leave. Its guests are gone, but it still has the configuration.
 		ms, err := nodeconfig.LoadMembership(s.Paths.Membership())
 		if err != nil || ms == nil {
 			return nil, api.RecoveryPlan{}, cmp.Or(err, ErrChanged)
@@ -181,12 +181,12 @@ func (s *Service) Restore(ctx context.Context, r api.RestoreRequest, backup io.R
 		return api.RecoveryPlan{}, model.Errorf(model.ErrInvalid, "cannot restore this file: %v; "+
 			"use an unchanged file from `sauh cluster backup` or `sauh cluster snapshots`", err)
 	}
-	m, absent := s.Member()
+	m, memberErr := s.Member()
 	at, err := s.attempt(m, d, r.Survivors)
 	if err != nil {
 		return api.RecoveryPlan{}, err
 	}
-	name, err := s.restorable(m, absent, at.Cluster)
+	name, err := s.checkRestorable(m, memberErr, at.Cluster)
 	if err != nil {
 		return api.RecoveryPlan{}, err
 	}
@@ -202,8 +202,8 @@ func (s *Service) Restore(ctx context.Context, r api.RestoreRequest, backup io.R
 	if plan.Refusal != "" {
 		return plan, model.Errorf(model.ErrBusy, "%s", plan.Refusal)
 	}
-	// A task, so that a stopping agent waits for it. Its ID would be of no use to the caller: the node's name may
-	// change.
+	// Run the restore as a task, so that a stopping agent waits for it. The task's ID would be of no use to the caller,
+	// because the node's name may change.
 	upid, err := s.Tasks.Start(ctx, "clusterrestore", at.Cluster.Name, func(ctx context.Context, t *task.Task) error {
 		return s.startGeneration(ctx, m, at, t.Logf)
 	})
@@ -213,9 +213,9 @@ func (s *Service) Restore(ctx context.Context, r api.RestoreRequest, backup io.R
 	return plan, s.Tasks.Wait(context.WithoutCancel(ctx), upid)
 }
 
-// restorable refuses a restore on a member whose own store works. absent is the reason why m is nil. It returns the
-// node's name in the cluster, if it has one.
-func (s *Service) restorable(m *Member, absent error, backup model.Cluster) (string, error) {
+// checkRestorable refuses a restore on a member whose own store works. memberErr is the reason why m is nil. It returns
+// the node's name in the cluster, if it has one.
+func (s *Service) checkRestorable(m *Member, memberErr error, backup model.Cluster) (string, error) {
 	ms, err := nodeconfig.LoadMembership(s.Paths.Membership())
 	switch {
 	case err != nil || ms == nil:
@@ -225,7 +225,7 @@ func (s *Service) restorable(m *Member, absent error, backup model.Cluster) (str
 			"cluster; run `sauh cluster leave` first, or `sauh cluster destroy %[1]s` if this is its only node",
 			ms.Cluster.Name)
 	case m == nil && !s.Startup.waiting():
-		return "", absent
+		return "", memberErr
 	case m != nil && m.Quorate():
 		return "", model.Errorf(model.ErrExists, "this node is a member of cluster %s, which has quorum; "+
 			"a backup can only replace a cluster that is lost", ms.Cluster.Name)

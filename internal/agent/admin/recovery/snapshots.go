@@ -50,7 +50,8 @@ func transient(key string) bool {
 		model.BackupJobPrefix, realmsync.RunPrefix) || perStore(key)
 }
 
-// perStore reports whether a key means nothing in another store.
+// perStore reports whether a key is meaningful only in the store that it was written to, and so is never copied to a
+// new one.
 func perStore(key string) bool {
 	return hasPrefix(key, model.AppliedPrefix, model.TaskPrefix, model.JoinPrefix, model.ManagerKey,
 		model.HAHealthPrefix, model.HALoadPrefix, model.HAIdlePrefix, model.HABridgesPrefix, restore.IncompletePrefix,
@@ -98,7 +99,7 @@ func (s Snapshots) path(name string) string { return filepath.Join(string(s), na
 // configuration has changed.
 func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, urgent <-chan struct{}, log *slog.Logger) {
 	d := current()
-	last, _ := s.Newest(d.UUID) // without one, everything is new
+	last, _ := s.Newest(d.UUID) // if there is no snapshot yet, the first dump counts as changed
 	saved := versionOf(last)
 	for {
 		if version := versionOf(d); version != saved {

@@ -43,27 +43,30 @@ type WatcherDeps struct {
 	IsMember func(*x509.Certificate) error
 }
 
-// Watcher claims the shared storages for the node's generation, and finds out when a later generation exists.
+// Watcher claims the shared storages for the node's generation, and detects a later generation, which supersedes it.
+//
+// A generation claims a storage by writing a marker to it. It then waits for earlier generations to notice the marker
+// and stop their guests, and rewrites the marker as "settled". Only then may its guests start on the storage.
 type Watcher struct {
 	WatcherDeps
 
-	timing     generation.Timing
-	superseded chan struct{}
-	successor  atomic.Pointer[generation.Generation]
-	polling    sync.Map // the storages with a poll in progress
-	fenced     sync.Map // the fence markers that this agent has written
+	timing        generation.Timing
+	superseded    chan struct{}
+	successor     atomic.Pointer[generation.Generation]
+	pollInFlight  sync.Map // the storages with a poll in progress
+	writtenFences sync.Map // the fence markers that this agent has written
 
-	mu      sync.Mutex
-	seen    map[string]time.Time // by storage: since when the generation's unsettled marker was in every read
-	settled map[string]bool
-	rivals  []model.Node // their records at the last poll
+	mu             sync.Mutex
+	claimSeenSince map[string]time.Time // by storage: since when the generation's unsettled marker was in every read
+	settled        map[string]bool
+	rivals         []model.Node // the records of the nodes that ran in another generation at the last poll
 }
 
 // NewWatcher returns a new [Watcher]. It starts nothing.
 func NewWatcher(d WatcherDeps) *Watcher {
 	return &Watcher{
 		WatcherDeps: d, timing: generation.TimingOf(d.Profile), superseded: make(chan struct{}),
-		seen: map[string]time.Time{}, settled: map[string]bool{},
+		claimSeenSince: map[string]time.Time{}, settled: map[string]bool{},
 	}
 }
 
@@ -78,7 +81,7 @@ func (w *Watcher) Superseded() <-chan struct{} { return w.superseded }
 // Successor returns the later generation, or nil.
 func (w *Watcher) Successor() *generation.Generation { return w.successor.Load() }
 
-func (w *Watcher) yield(to generation.Generation, source string) {
+func (w *Watcher) markSuperseded(to generation.Generation, source string) {
 	if w.successor.CompareAndSwap(nil, &to) {
 		w.Log.Warn("the cluster was recovered without this node", "on", to.Node, "source", source)
 		close(w.superseded)
@@ -97,7 +100,7 @@ func (w *Watcher) ServeStatus(_ context.Context, _ string, q StatusQuery) (*Stat
 	return &s, err
 }
 
-// configRevision is the revision of the last write to a configuration file.
+// configRevision returns the revision of the last write to a configuration file.
 func configRevision(snap storecache.Snapshot) (revision int64) {
 	for kv := range snap.All(model.ConfigPrefix) {
 		revision = max(revision, kv.ModRevision)
@@ -129,9 +132,10 @@ func (w *Watcher) markers() (sharedMarkers, error) {
 	return sharedMarkers{w.Cluster.UUID, set}, err
 }
 
-// toPoll lists the storages that this node's guests write to or that are still to be claimed, or all.
+// toPoll lists the storages that this node's guests write to or that are still to be claimed. If all is set, it lists
+// all shared storages.
 func (w *Watcher) toPoll(b sharedMarkers, all bool) []string {
-	own, _ := generationIn(w.Cache.Snapshot()) // step reports it
+	own, _ := generationIn(w.Cache.Snapshot()) // step reports the error
 	w.mu.Lock()
 	names := slices.DeleteFunc(b.names(), func(name string) bool {
 		return !all && (own.Number == 0 || w.settled[name])
@@ -162,12 +166,12 @@ func (w *Watcher) disksOf(id model.VMID) (disks []pveconf.Disk) {
 }
 
 func (w *Watcher) pollStorage(ctx context.Context, b sharedMarkers, name string) {
-	if _, busy := w.polling.LoadOrStore(name, true); busy {
+	if _, busy := w.pollInFlight.LoadOrStore(name, true); busy {
 		return
 	}
-	defer w.polling.Delete(name)
+	defer w.pollInFlight.Delete(name)
 	if _, err := w.step(ctx, b, name); err != nil && ctx.Err() == nil {
-		// the storage's probe reports it
+		// the storage's health probe reports the failure to the user
 		w.Log.Debug("cannot check the generation markers", "storage", name, "err", err)
 	}
 }
@@ -190,11 +194,12 @@ func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
 	for i, c := range querier.queryAll(ctx, nodes) {
 		later := c.Status != nil && c.Status.Generation.After(own)
 		switch {
-		// A restored node has a new key. Removed nodes know the CA's key too, so that alone ends no working cluster.
+		// A restored node has a new key, so its certificate is not a member's. But removed nodes know the CA's key too,
+		// so a signature by the CA is trusted only if this node has no quorum.
 		case later && (w.IsMember(c.Cert) == nil || !w.Quorate()):
-			w.yield(c.Status.Generation, "node "+nodes[i].Name)
+			w.markSuperseded(c.Status.Generation, "node "+nodes[i].Name)
 		case c.Status != nil && (c.Status.Superseded || !later && !own.After(c.Status.Generation)):
-			// It is leaving the earlier generation, or has just joined this one.
+			// The node is leaving the earlier generation, or has just joined this one.
 		case later, c.Cert != nil && nodes[i].Lost:
 			rivals = append(rivals, nodes[i])
 		}
@@ -216,17 +221,17 @@ func (w *Watcher) Rivals() (names []string) {
 	return names
 }
 
-// YieldTo reports whether one of the endpoints, which an administrator vouches for, belongs to a later generation of
-// this cluster. The node is superseded then.
+// YieldTo reports whether one of the endpoints, which an administrator has supplied in a join key, belongs to a later
+// generation of this cluster. If so, it marks this node as superseded.
 func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
 	querier, err := w.querier()
 	own, ownErr := generationIn(w.Cache.Snapshot())
 	if err != nil || ownErr != nil {
 		return false
 	}
-	_, _ = fromEach(endpoints, func(endpoint string) (struct{}, error) {
+	_, _ = forEachParallel(endpoints, func(endpoint string) (struct{}, error) {
 		if c := querier.Query(ctx, []string{endpoint}); c.Status != nil && c.Status.Generation.After(own) {
-			w.yield(c.Status.Generation, "join key")
+			w.markSuperseded(c.Status.Generation, "join key")
 		}
 		return struct{}{}, nil
 	})
@@ -241,7 +246,7 @@ func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (delay
 		return 0, err
 	}
 	w.mu.Lock()
-	since, seen := w.seen[name]
+	since, seen := w.claimSeenSince[name]
 	w.mu.Unlock()
 	var seenFor time.Duration
 	if seen {
@@ -257,8 +262,8 @@ func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (delay
 	case err != nil:
 		return 0, err
 	case step == generation.Yield:
-		w.yield(newest, "storage "+name)
-		return 0, w.refusal()
+		w.markSuperseded(newest, "storage "+name)
+		return 0, w.errIfSuperseded()
 	case step == generation.Claim:
 		return w.timing.Settle, nil
 	case step == generation.Wait:
@@ -274,18 +279,19 @@ func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (delay
 func (w *Watcher) recordStep(name string, step generation.Step, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	_, seen := w.seen[name]
+	_, seen := w.claimSeenSince[name]
 	switch {
 	case err != nil, step == generation.Use:
-		delete(w.seen, name)
+		delete(w.claimSeenSince, name)
 	case step == generation.Claim, step == generation.Wait && !seen:
-		w.seen[name] = time.Now()
+		w.claimSeenSince[name] = time.Now()
 	}
 	w.settled[name] = err == nil && (step == generation.Use || step == generation.Settle)
 }
 
 // dropStaleFence resets a fence marker for this node that an earlier generation left on a storage which was unavailable
-// during the recovery. The guard would otherwise take it for a fencing at the next freeze.
+// during the recovery. Otherwise, the next time the guard freezes its guests, it would conclude that the node was
+// fenced.
 func (w *Watcher) dropStaleFence(ctx context.Context, b sharedMarkers, name string) {
 	fenced, err := b.fencedAt(ctx, name, w.Node)
 	if epoch, valid := w.Lease.Valid(); err == nil && valid && fenced > epoch {
@@ -296,7 +302,7 @@ func (w *Watcher) dropStaleFence(ctx context.Context, b sharedMarkers, name stri
 	}
 }
 
-func (w *Watcher) refusal() error {
+func (w *Watcher) errIfSuperseded() error {
 	by := w.Successor()
 	if by == nil {
 		return nil
@@ -307,17 +313,17 @@ func (w *Watcher) refusal() error {
 		w.Cluster.Name, by.Node, w.Node))
 }
 
-// fenceTimeout bounds the fence markers of one start, as on storages with files.
+// fenceTimeout bounds the writing of fence markers for one guest start. File-based storages have the same limit.
 const fenceTimeout = 2 * time.Second
 
-// Admit returns when a guest may write to its shared storages. fenced are the nodes that the guest may come from; the
-// caller has written their fence markers to the storages with files.
+// Admit blocks until a guest may write to its shared storages. fenced lists the fenced nodes that may have run the
+// guest before. The caller has written their fence markers to the file-based storages.
 func (w *Watcher) Admit(
 	ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf,
 ) error {
 	b := sharedMarkers{w.Cluster.UUID, set}
 	names := b.writtenBy(conf.Disks())
-	_, failed := fromEach(names, func(name string) (struct{}, error) {
+	_, failed := forEachParallel(names, func(name string) (struct{}, error) {
 		w.writeFences(ctx, b, name, fenced)
 		return struct{}{}, w.await(ctx, b, name, logf)
 	})
@@ -326,10 +332,11 @@ func (w *Watcher) Admit(
 			return err
 		}
 	}
-	return w.refusal()
+	return w.errIfSuperseded()
 }
 
-// writeFences writes fence markers to a storage without files. No guard reads them there, but a recovery does.
+// writeFences writes fence markers to a storage that is not file-based. No guard reads them there, but a later cluster
+// recovery does.
 func (w *Watcher) writeFences(ctx context.Context, b sharedMarkers, name string, fenced []ha.FenceMarker) {
 	if b.hasFiles(name) {
 		return
@@ -338,14 +345,14 @@ func (w *Watcher) writeFences(ctx context.Context, b sharedMarkers, name string,
 	defer cancel()
 	for _, p := range fenced {
 		key := fmt.Sprintf("%s/%s/%d", name, p.Node, p.Epoch)
-		if _, done := w.fenced.Load(key); done {
+		if _, done := w.writtenFences.Load(key); done {
 			continue
 		}
 		if err := b.fence(ctx, name, p.Node, p.Epoch); err != nil {
 			w.Log.Warn("cannot write fence marker for a fenced node", "node", p.Node, "storage", name, "err", err)
 			return
 		}
-		w.fenced.Store(key, true)
+		w.writtenFences.Store(key, true)
 	}
 }
 
@@ -372,8 +379,8 @@ func (w *Watcher) AwaitStorages(ctx context.Context, logf guest.Logf) error {
 	if err != nil {
 		return err
 	}
-	_, _ = fromEach(b.names(), func(name string) (struct{}, error) { // Run keeps trying the others
+	_, _ = forEachParallel(b.names(), func(name string) (struct{}, error) { // Run keeps trying the others
 		return struct{}{}, w.await(ctx, b, name, logf)
 	})
-	return w.refusal()
+	return w.errIfSuperseded()
 }

@@ -49,7 +49,7 @@ func describe(snap storecache.Snapshot, g state.Guest) api.OrphanedGuest {
 		VMID: g.ID, Node: g.Node, LocalDisks: []string{}, SharedDisks: []string{}, Replicas: []string{},
 	}
 	row.Name, _ = g.Config.Get("name")
-	// a restore reports an unreadable file
+	// A parse error is ignored here. RestoreOrphan reports it.
 	all, _ := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	for _, d := range dataDisks(g.Config) {
 		if isShared(d, all.Value) {
@@ -67,7 +67,7 @@ func describe(snap storecache.Snapshot, g state.Guest) api.OrphanedGuest {
 	return row
 }
 
-// replicated leaves out the disks that are excluded from replication.
+// replicated removes the disks that are excluded from replication.
 func replicated(disks []pveconf.Disk) []pveconf.Disk {
 	return slices.DeleteFunc(disks, func(d pveconf.Disk) bool { return d.NoReplicate })
 }
@@ -86,12 +86,12 @@ func isShared(d pveconf.Disk, all []pveconf.Storage) bool {
 	return local == "" || d.Shared
 }
 
-// references lists the settings that name a node. Files that cannot be parsed are reported by the doctor.
+// references lists the settings that name a node. It skips files that cannot be parsed, which `sauh doctor` reports.
 func references(snap storecache.Snapshot, node string) []api.NodeReference {
 	out := []api.NodeReference{}
 	add := func(what, command string) { out = append(out, api.NodeReference{What: what, Command: command}) }
 	text := func(key string) []byte { kv, _ := snap.Get(key); return kv.Value }
-	without := func(nodes []string) string {
+	joinOthers := func(nodes []string) string {
 		return strings.Join(slices.DeleteFunc(nodes, func(n string) bool {
 			name, _, _ := strings.Cut(n, ":")
 			return name == node
@@ -113,7 +113,7 @@ func references(snap storecache.Snapshot, node string) []api.NodeReference {
 		case len(st.Nodes) == 1:
 			add("storage "+st.ID, "sauh storage remove "+st.ID)
 		default:
-			add("storage "+st.ID, "sauh storage set "+st.ID+" --nodes "+without(st.Nodes))
+			add("storage "+st.ID, "sauh storage set "+st.ID+" --nodes "+joinOthers(st.Nodes))
 		}
 	}
 	rules, _ := pveconf.ParseHARules(text(state.HARulesKey))
@@ -124,7 +124,7 @@ func references(snap storecache.Snapshot, node string) []api.NodeReference {
 		case len(r.Nodes) == 1:
 			add("HA rule "+r.ID, "sauh ha rules remove "+r.ID)
 		default:
-			add("HA rule "+r.ID, "sauh ha rules set "+r.ID+" --nodes "+without(pveconf.SplitList(nodes)))
+			add("HA rule "+r.ID, "sauh ha rules set "+r.ID+" --nodes "+joinOthers(pveconf.SplitList(nodes)))
 		}
 	}
 	methods, _ := pveconf.ParseFence(text(state.FenceCfgKey))
@@ -134,7 +134,7 @@ func references(snap storecache.Snapshot, node string) []api.NodeReference {
 		case len(m.Nodes) == 1:
 			add("fence method "+m.ID, "sauh ha fence remove "+m.ID)
 		default:
-			add("fence method "+m.ID, "sauh ha fence set "+m.Type+" "+m.ID+" nodes="+without(m.Nodes))
+			add("fence method "+m.ID, "sauh ha fence set "+m.Type+" "+m.ID+" nodes="+joinOthers(m.Nodes))
 		}
 	}
 	if key := state.NodeFirewallKey(node); text(key) != nil {

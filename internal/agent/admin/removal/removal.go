@@ -1,8 +1,9 @@
-// Package removal removes a lost node that still owns guests, and restores or discards the orphaned guests.
+// Package removal removes a lost node that still owns guests, and restores or discards those guests. The removal
+// orphans them: it moves each configuration into a model.Orphan record, which belongs to no node.
 //
-// Invariant: a removal starts nothing, so it is safe even if the node is only partitioned. It records for each guest
-// whether the guest is known to have stopped. A restore that could create a second writer needs that record or the
-// operator's confirmation. Neither step deletes a volume. Start reading with [Service.ForceRemove].
+// Invariant: a removal starts no guest, so it is safe even if the node is only partitioned. It records for each guest
+// whether the guest is known to have stopped. A restore that could create a second writer of a disk needs that record
+// or the operator's confirmation. Neither step deletes a volume. Start reading with [Service.ForceRemove].
 package removal
 
 import (
@@ -40,8 +41,8 @@ type Deps struct {
 	Protector *guest.Protector
 	Resources *guest.Resources
 	Tasks     guest.Tasks
-	TakeAfter time.Duration // lease.Params.TakeAfter
-	// Drop removes an offline node that owns no guests.
+	TakeAfter time.Duration // how long after a node's last lease renewal its guests may be recovered
+	// RemoveNode removes an offline node that owns no guests.
 	Drop func(ctx context.Context, node string) error
 	// RemoveHA and RemoveJob are api.HA's HARemove and api.Replications' RemoveReplication.
 	RemoveHA  func(ctx context.Context, sid string, purge bool) error
@@ -54,14 +55,14 @@ type Service struct{ Deps }
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service { return &Service{Deps: d} }
 
-// A transaction has at most 1,024 operations and 1.5 MiB.
+// These limits keep a transaction below the store's maximum of 1,024 operations and 1.5 MiB.
 const (
 	batchKeys  = 800
 	batchBytes = 512 << 10
 )
 
-// poll is how often a removal checks whether the node's lease has expired.
-const poll = 100 * time.Millisecond
+// pollInterval is how often a removal checks whether the node's lease has expired.
+const pollInterval = 100 * time.Millisecond
 
 // ForceRemove implements api.Removal.
 func (s *Service) ForceRemove(ctx context.Context, node string) (string, error) {
@@ -90,7 +91,7 @@ func (s *Service) checkOffline(node string) error {
 	return model.ValidateNodeName(node)
 }
 
-// orphanGuests fences the node and takes all guests from it.
+// orphanGuests fences the node, and replaces the configuration of each of its guests with an orphan record.
 func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf) error {
 	what := "remove node " + node
 	if err := state.AwaitCached(ctx, s.Store, s.Cache, model.NodePrefix+node); err != nil {
@@ -104,9 +105,9 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 	if err != nil {
 		return err
 	}
-	off := live.Value.Left || s.Failovers.PoweredOff(ctx, guests[0], false, logf) == nil
+	allStopped := live.Value.Left || s.Failovers.PoweredOff(ctx, guests[0], false, logf) == nil
 	for conflicts := 0; conflicts < state.EditTries; {
-		txn, ids := batch(s.Cache.Snapshot(), node, live, off)
+		txn, ids := orphanTxn(s.Cache.Snapshot(), node, live, allStopped)
 		if len(ids) == 0 {
 			return nil
 		}
@@ -123,7 +124,7 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 		if err := state.AwaitCached(ctx, s.Store, s.Cache, model.LivePrefix+node); err != nil {
 			return err
 		}
-		if now, _ := s.Cache.Snapshot().Get(model.LivePrefix + node); now.ModRevision != live.Revision {
+		if current, _ := s.Cache.Snapshot().Get(model.LivePrefix + node); current.ModRevision != live.Revision {
 			return model.Errorf(model.ErrConflict, "node %s is responding again and was not removed; "+
 				"see `sauh vm orphan list`, and return its guests with "+
 				"`sauh vm orphan restore --from %[1]s --to %[1]s`", node)
@@ -132,8 +133,9 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 	return state.WriteError(what, store.ErrConflict)
 }
 
-// fence waits until the node's lease has expired and HA has had time to recover what it can, and returns the node's
-// liveness record, marked as fenced. If the node renews that record, it first kills its guarded guests.
+// fence waits until the node's lease has expired and HA has had time to recover the node's guests. It then marks the
+// node's liveness record (model.Live) as fenced, unless the node has shut down cleanly, and returns the record. If a
+// fenced node returns, it kills its HA-managed guests before it renews its lease.
 func (s *Service) fence(
 	ctx context.Context, node string, logf guest.Logf,
 ) (live storecache.Record[model.Live], err error) {
@@ -144,40 +146,41 @@ func (s *Service) fence(
 	ctx, cancel := context.WithTimeout(ctx, 5*s.TakeAfter+time.Minute)
 	defer cancel()
 	began := sys.BootTime()
-	for waiting := false; ; wait.Sleep(ctx, poll) {
+	for logged := false; ; wait.Sleep(ctx, pollInterval) {
 		if err := s.checkOffline(node); err != nil {
 			return live, err
 		}
-		v, unresponsiveFor := s.Liveness.Verdict(node)
+		verdict, unresponsiveFor := s.Liveness.Verdict(node)
 		if ctx.Err() != nil {
 			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later",
-				node, v.Reason)
+				node, verdict.Reason)
 		}
-		recovering := unresponsiveFor < 2*s.TakeAfter && ownsGuarded(s.Cache.Snapshot(), node)
+		recovering := unresponsiveFor < 2*s.TakeAfter && ownsProtectedGuest(s.Cache.Snapshot(), node)
 		// The last heartbeat of a node that was powered off can be later than its last renewal.
 		lastSeen := s.lastSeen(node)
 		seenRecently := lastSeen != 0 && sys.BootTime()-lastSeen < s.TakeAfter
-		if seenRecently && lastSeen > began && !v.Live.Left {
+		if seenRecently && lastSeen > began && !verdict.Live.Left {
 			return live, model.Errorf(model.ErrBusy, "node %s is still running: it is sending heartbeats; "+
 				"power it off, or repair its connection to the cluster", node)
 		}
-		if !v.May || !v.Live.Left && (unresponsiveFor < s.TakeAfter || recovering || seenRecently) {
-			if !waiting {
+		if !verdict.May || !verdict.Live.Left && (unresponsiveFor < s.TakeAfter || recovering || seenRecently) {
+			if !logged {
 				logf("waiting for the lease of node %s to expire, and for HA to recover its guests", node)
 			}
-			waiting = true
+			logged = true
 			continue
 		}
-		live = storecache.Record[model.Live]{Value: v.Live, Revision: v.Revision}
-		if v.Live.Left || v.Live.Fenced {
+		live = storecache.Record[model.Live]{Value: verdict.Live, Revision: verdict.Revision}
+		if verdict.Live.Left || verdict.Live.Fenced {
 			return live, nil
 		}
-		live.Value = lease.Fence(v.Live, s.Node)
+		live.Value = lease.Fence(verdict.Live, s.Node)
 		live.Revision, err = s.Store.Txn(ctx, store.Txn{
-			If:   []store.Cond{{Key: key, Revision: v.Revision}},
+			If:   []store.Cond{{Key: key, Revision: verdict.Revision}},
 			Then: []store.Op{store.Put(key, state.MustJSON(live.Value))},
 		})
-		if !errors.Is(err, store.ErrConflict) { // otherwise the node has renewed, or the manager has fenced it
+		// on a conflict, retry: the node has renewed its lease, or the HA manager has fenced it
+		if !errors.Is(err, store.ErrConflict) {
 			return live, state.WriteError("mark node "+node+" as fenced", err)
 		}
 	}
@@ -185,28 +188,29 @@ func (s *Service) fence(
 
 // lastSeen returns when the node last sent a heartbeat or renewed its lease, or 0 if it never has.
 func (s *Service) lastSeen(node string) (at time.Duration) {
-	for _, sign := range s.Signs(node) {
-		at = max(at, sign.At)
+	for _, signal := range s.Signs(node) {
+		at = max(at, signal.At)
 	}
 	return at
 }
 
-func guardedBy(snap storecache.Snapshot, id model.VMID, node string) bool {
-	// unreadable proves nothing
+func isProtectedOn(snap storecache.Snapshot, id model.VMID, node string) bool {
+	// A protection record states that a node's guard freezes the guest when the lease expires. A record that cannot be
+	// decoded counts as not protected.
 	protected, _ := storecache.Get[model.Protected](snap, model.ProtectedPrefix+id.String())
 	return protected.Value.Node == node
 }
 
-func ownsGuarded(snap storecache.Snapshot, node string) bool {
+func ownsProtectedGuest(snap storecache.Snapshot, node string) bool {
 	return slices.ContainsFunc(state.GuestsBelow(snap, node+"/"), func(g state.Guest) bool {
-		return guardedBy(snap, g.ID, node)
+		return isProtectedOn(snap, g.ID, node)
 	})
 }
 
-// batch returns the transaction that orphans as many of the node's guests as fit, provided that the node stays fenced.
-// off means that none of its guests is running.
-func batch(
-	snap storecache.Snapshot, node string, live storecache.Record[model.Live], off bool,
+// orphanTxn returns a transaction that orphans as many of the node's guests as fit into it. The transaction fails if
+// the node's liveness record has changed. allStopped means that none of the node's guests is running.
+func orphanTxn(
+	snap storecache.Snapshot, node string, live storecache.Record[model.Live], allStopped bool,
 ) (txn store.Txn, ids []model.VMID) {
 	txn.If = []store.Cond{{Key: model.LivePrefix + node, Revision: live.Revision}}
 	size, now := 0, time.Now().Unix()
@@ -218,12 +222,12 @@ func batch(
 		if size += len(kv.Value); len(ids) > 0 && (size > batchBytes || len(txn.If) > batchKeys) {
 			break
 		}
-		// The target of a migration may have begun to run the guest.
+		// If the guest has a migration record (model.Intent), it may already be running on the migration's target.
 		_, migrating := snap.Get(model.IntentPrefix + id.String())
 		orphan := model.Orphan{
 			VMID: id, Kind: model.KindOfKey(kv.Key), Node: node, At: now, Config: kv.Value, Epoch: live.Value.Epoch,
 			Identity: state.IdentityIn(snap, id),
-			Stopped:  !migrating && (off || live.Revision != 0 && guardedBy(snap, id, node)),
+			Stopped:  !migrating && (allStopped || live.Revision != 0 && isProtectedOn(snap, id, node)),
 		}
 		addChanges(&txn, snap, orphan.Changes())
 		ids = append(ids, id)
@@ -245,7 +249,8 @@ func addChanges(txn *store.Txn, snap storecache.Snapshot, changes []model.KeyCha
 	}
 }
 
-// commit applies the changes that plan derives from the current state of the store, again after a conflict.
+// commit applies the changes that plan derives from the current state of the store. After a conflict, it calls plan
+// again and retries.
 func (s *Service) commit(
 	ctx context.Context, what string, plan func(storecache.Snapshot) ([]model.KeyChange, error),
 ) error {
@@ -273,14 +278,14 @@ func (s *Service) commit(
 	return state.WriteError(what, store.ErrConflict)
 }
 
-// Tidy follows the removal of a node. It deletes the state that a later node of the same name must not inherit, and
-// replaces the key of the heartbeats, which the removed node knows.
+// CleanUp is called after a node has been removed. It deletes the state that a later node of the same name must not
+// inherit, and replaces the key that authenticates heartbeats, because the removed node knows it.
 func (s *Service) Tidy(ctx context.Context, node string) error {
 	stale := []model.KeyChange{fencing.NewHeartbeatKey()}
 	for _, key := range model.NodeStateKeys(node) {
 		stale = append(stale, model.KeyChange{Key: key})
 	}
-	// unreadable: no replica
+	// A record that cannot be decoded is skipped. It cannot make a replica count as usable.
 	syncs, _ := storecache.List[model.ReplicationState](s.Cache.Snapshot(), model.ReplicationPrefix)
 	for job, sync := range syncs {
 		if sync.Value.Target == node {

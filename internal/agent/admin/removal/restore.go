@@ -57,13 +57,13 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 	if err != nil {
 		return err
 	}
-	found := s.survey(ctx, o, set)
+	found := s.inspectDisks(ctx, o, set)
 	if err := s.checkRestore(o, found, r); err != nil {
 		return err
 	}
 	file := o.Raw
 	if o.Err == nil {
-		if file, err = found.configuration(o.Config.Clone()); err != nil {
+		if file, err = found.adaptConfig(o.Config.Clone()); err != nil {
 			return fmt.Errorf("restore guest %s: %w", o.ID, err)
 		}
 	}
@@ -73,7 +73,8 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 	if err != nil {
 		return err
 	}
-	// A later node of the same name has higher epochs, and its marker must not be lowered.
+	// Write no fence marker if the node's name has been reused: the new node has higher epochs, and the epoch in its
+	// marker must not be lowered.
 	if _, reused := s.Cache.Snapshot().Get(model.NodePrefix + o.Node); !reused && o.Record.Epoch != 0 {
 		s.Protector.WriteMarkers(ctx, o.Config, set, []ha.FenceMarker{{Node: o.Node, Epoch: o.Record.Epoch}})
 	}
@@ -87,22 +88,23 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 	return nil
 }
 
-// checkRestore demands the confirmations that the restore needs, all in one error.
-func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphanRequest) error {
-	if down := found.unreachable; down != nil {
+// checkRestore returns an error if a shared storage is unreachable, or if the request lacks confirmations that the
+// restore needs. One error names all missing confirmations.
+func (s *Service) checkRestore(o state.Orphan, found diskInventory, r api.RestoreOrphanRequest) error {
+	if listErr := found.sharedListErr; listErr != nil {
 		return model.Errorf(model.ErrUnavailable, "cannot restore guest %s on %s: %v; repair the storage and retry, "+
-			"or if it is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, down, down.storage)
+			"or if it is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, listErr, listErr.storage)
 	}
 	var problems []string
 	if losses := found.losses(); len(losses) > 0 && !r.AcceptLoss {
 		remedy := "choose a node that has the disks, or use --accept-loss to continue without that data"
-		if found.unavailable {
+		if found.localListFailed {
 			remedy = "mount or repair the storage and retry, " + remedy
 		}
 		problems = append(problems, strings.Join(losses, "; ")+"; "+remedy)
 	}
-	conflicts := o.Err != nil || !o.Config.Template() && (found.writesShared || found.replicas != nil)
-	if conflicts && !o.Record.Stopped && !r.NodeIsOff {
+	unsafeToRunTwice := o.Err != nil || !o.Config.Template() && (found.writesShared || found.replicas != nil)
+	if unsafeToRunTwice && !o.Record.Stopped && !r.NodeIsOff {
 		problems = append(problems,
 			fmt.Sprintf("it may still be running on the removed node %s, and two instances would corrupt its data; "+
 				"make sure that the machine is powered off or reinstalled, then use --node-is-off", o.Node))
@@ -138,14 +140,14 @@ func (s *Service) restoreChanges(
 	return changes, nil
 }
 
-// survey is what this node has of an orphaned guest's disks.
-type survey struct {
-	missing      []missingDisk
-	ejected      []pveconf.Disk // missing CDs
-	replicas     *ha.Replica    // that replace local disks
-	writesShared bool           // the guest writes to a disk that the removed node may reach, too
-	unreachable  *listError     // a shared storage whose disks are probably not lost
-	unavailable  bool           // a local storage could not be listed
+// diskInventory describes which of an orphaned guest's disks this node can use.
+type diskInventory struct {
+	missing         []missingDisk
+	ejected         []pveconf.Disk // CD images that this node lacks
+	replicas        *ha.Replica    // replicas on this node that replace the guest's local disks
+	writesShared    bool           // the guest writes to a disk that the removed node may reach, too
+	sharedListErr   *listError     // a shared storage that could not be listed; its disks are probably not lost
+	localListFailed bool           // a local storage could not be listed
 }
 
 // listError means that a storage could not list its volumes.
@@ -159,7 +161,7 @@ type missingDisk struct {
 	why string
 }
 
-func (f survey) losses() (out []string) {
+func (f diskInventory) losses() (out []string) {
 	for _, d := range f.missing {
 		out = append(out, fmt.Sprintf("%s (%s) is missing: %s", d.Key, d.Volume, d.why))
 	}
@@ -171,27 +173,27 @@ func (f survey) losses() (out []string) {
 	return out
 }
 
-func (s *Service) survey(ctx context.Context, o state.Orphan, set storages.Set) (found survey) {
+func (s *Service) inspectDisks(ctx context.Context, o state.Orphan, set storages.Set) (found diskInventory) {
 	all := dataDisks(o.Config)
 	if memory, ok := o.Config.Get("vmstate"); ok {
 		all = append(all, pveconf.Disk{Key: "vmstate", Volume: memory})
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(all)+1)*s.Storages.Timeout())
 	defer cancel()
-	found.replicas = s.replicasHere(ctx, o, set)
+	found.replicas = s.localReplicas(ctx, o, set)
 	volumes := volumeFinder{set: set, listed: map[string][]storage.Volume{}}
 	for _, d := range all {
 		if found.replicas != nil && slices.Contains(found.replicas.Failover.Volumes, d.Volume) {
 			continue
 		}
 		err := volumes.find(ctx, d.Volume)
-		down, unlisted := errors.AsType[*listError](err)
-		if unlisted && isShared(d, set.All) {
-			found.unreachable = down
+		listErr, listFailed := errors.AsType[*listError](err)
+		if listFailed && isShared(d, set.All) {
+			found.sharedListErr = listErr
 			return found
 		} else if err != nil {
 			found.missing = append(found.missing, missingDisk{d, err.Error()})
-			found.unavailable = found.unavailable || unlisted
+			found.localListFailed = found.localListFailed || listFailed
 		} else if isShared(d, set.All) && !d.ReadOnly {
 			found.writesShared = true
 		}
@@ -205,8 +207,8 @@ func (s *Service) survey(ctx context.Context, o state.Orphan, set storages.Set) 
 	return found
 }
 
-// replicasHere returns this node's replicas of the guest's local disks, or nil if it has no usable ones.
-func (s *Service) replicasHere(ctx context.Context, o state.Orphan, set storages.Set) *ha.Replica {
+// localReplicas returns this node's replicas of the guest's local disks, or nil if it has no usable ones.
+func (s *Service) localReplicas(ctx context.Context, o state.Orphan, set storages.Set) *ha.Replica {
 	local := replicated(failover.LocalDisks(o.Config, set.All))
 	if len(local) == 0 || o.Node == s.Node {
 		return nil
@@ -261,10 +263,11 @@ func (f volumeFinder) find(ctx context.Context, volume string) error {
 	return nil
 }
 
-// configuration returns the guest's configuration without what the node does not have.
-func (f survey) configuration(conf *pveconf.Guest) ([]byte, error) {
+// adaptConfig removes from conf the disks and CD images that this node lacks, and the saved memory and locks that no
+// longer apply. It returns the resulting file.
+func (f diskInventory) adaptConfig(conf *pveconf.Guest) ([]byte, error) {
 	lock := conf.Lock()
-	stale := f.replicas != nil // saved memory fits only the disks that it was saved with
+	stale := f.replicas != nil // saved memory is valid only with the disk contents that it was saved with
 	for _, d := range f.missing {
 		stale = stale || !strings.HasPrefix(d.Key, "unused")
 		conf.Delete(d.Key)
@@ -284,7 +287,8 @@ func (f survey) configuration(conf *pveconf.Guest) ([]byte, error) {
 	return conf.Bytes(), nil
 }
 
-// DiscardOrphan implements api.Removal. The record goes last, so that the call can be repeated after a failure.
+// DiscardOrphan implements api.Removal. The orphan record is deleted last, so that the call can be repeated after a
+// failure.
 func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 	unlock, err := s.Tasks.Locks.TryLock(id, "discard")
 	if err != nil {
@@ -329,7 +333,7 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 		}
 		changes = append(changes, state.Retirement(snap, id, conf)...)
 		for kv := range snap.All(model.FailoverPrefix + id.String() + "/") {
-			// replicas yet to be promoted
+			// Delete the records of failovers whose replicas have not been promoted yet.
 			if rec, _ := storecache.Get[model.Failover](snap, kv.Key); rec.Value.Snapshot == "" {
 				changes = append(changes, model.KeyChange{Key: kv.Key})
 			}

@@ -15,19 +15,19 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// move brings a guest's disks from shared storages to a local one. It does nothing unless it was prepared.
-type move struct {
+// diskMove moves a guest's disks from shared storages to a local one. It does nothing unless prepare was called.
+type diskMove struct {
 	*Service
 	id    model.VMID
 	to    string
 	disks []pveconf.Disk
-	// after is the guest's configuration as it will be, except for the names of the new volumes.
-	after  *pveconf.Guest
-	unlock func()
+	// plannedConfig is the guest's configuration after the move, except for the names of the new volumes.
+	plannedConfig *pveconf.Guest
+	unlock        func()
 }
 
 // prepare checks the move, and locks the guest.
-func (m *move) prepare(ctx context.Context, r api.ReplicationSetup) error {
+func (m *diskMove) prepare(ctx context.Context, r api.ReplicationSetup) error {
 	drv, err := m.Storages.Responding(ctx, r.MoveTo)
 	if err != nil {
 		return err
@@ -40,8 +40,8 @@ func (m *move) prepare(ctx context.Context, r api.ReplicationSetup) error {
 		return model.Invalidf("max-loss", "guest %s is an HA resource, and HA would never use the replicas of this "+
 			"job; omit max-loss, or use a value above 0", m.id)
 	}
-	m.to, m.after = r.MoveTo, m.after.Clone()
-	for i, d := range m.after.Disks() {
+	m.to, m.plannedConfig = r.MoveTo, m.plannedConfig.Clone()
+	for i, d := range m.plannedConfig.Disks() {
 		from, _ := state.VolumeStorage(d.Volume)
 		if !m.Storages.Shared(from) || d.CDROM || d.CloudInit() || d.NoReplicate || d.Shared {
 			continue
@@ -49,9 +49,9 @@ func (m *move) prepare(ctx context.Context, r api.ReplicationSetup) error {
 		if err := m.Disks.CheckMove(ctx, m.id, disks.MoveRequest{Disk: d.Key, Storage: m.to}); err != nil {
 			return err
 		}
-		value, _ := m.after.Get(d.Key)
+		value, _ := m.plannedConfig.Get(d.Key)
 		moved := strings.Replace(value, d.Volume, fmt.Sprintf("%s:vm-%s-disk-%d", m.to, m.id, i), 1)
-		if err := m.after.Set(d.Key, moved); err != nil {
+		if err := m.plannedConfig.Set(d.Key, moved); err != nil {
 			return err
 		}
 		m.disks = append(m.disks, d)
@@ -67,7 +67,7 @@ func (m *move) prepare(ctx context.Context, r api.ReplicationSetup) error {
 }
 
 // run moves the disks, and unlocks the guest.
-func (m *move) run(ctx context.Context, logf guest.Logf) error {
+func (m *diskMove) run(ctx context.Context, logf guest.Logf) error {
 	defer m.unlock()
 	defer m.Tasks.AwaitCache(context.WithoutCancel(ctx))
 	for _, d := range m.disks {

@@ -31,7 +31,7 @@ import (
 
 const (
 	setupPath = "replication/setup"
-	// setupTimeout bounds everything before the task.
+	// setupTimeout bounds the steps that run before the task starts.
 	setupTimeout = 25 * time.Second
 	// startTimeout is how long HA may take to start a stopped guest, and poll how often that is checked.
 	startTimeout, poll = time.Minute, 100 * time.Millisecond
@@ -49,7 +49,7 @@ type Deps struct {
 	Disks     *disks.Service
 	Jobs      *replication.Scheduler
 	HA        *haadmin.ResourceService
-	// Assessment is the cluster as the HA manager's placement sees it.
+	// Assessment returns the HA manager's view of the cluster, which is the input for placement.
 	Assessment func() ha.Assessment
 }
 
@@ -91,26 +91,26 @@ func (s *Service) SetUpReplication(ctx context.Context, r api.ReplicationSetup) 
 }
 
 func (s *Service) setUpHere(ctx context.Context, r api.ReplicationSetup) (_ api.NewReplication, err error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), setupTimeout) // the client may leave
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), setupTimeout) // continue if the client disconnects
 	defer cancel()
 	s.Tasks.AwaitCache(ctx)
 	f, err := s.Files.Readable(r.VMID)
 	if err != nil {
 		return api.NewReplication{}, err
 	}
-	m := &move{Service: s, id: r.VMID, after: f.Config, unlock: func() {}}
+	m := &diskMove{Service: s, id: r.VMID, plannedConfig: f.Config, unlock: func() {}}
 	if r.MoveTo != "" {
 		if err := m.prepare(ctx, r); err != nil {
 			return api.NewReplication{}, err
 		}
-		r.Job = s.Jobs.JobWith(r.VMID, r.Values) // of an attempt that was interrupted
+		r.Job = s.Jobs.JobWith(r.VMID, r.Values) // reuse the job of an interrupted attempt
 	}
 	defer func() {
 		if err != nil {
 			m.unlock()
 		}
 	}()
-	job, err := s.create(ctx, r, m.after)
+	job, err := s.create(ctx, r, m.plannedConfig)
 	out := api.NewReplication{ID: job.ID, Target: job.Target}
 	if err != nil || r.MoveTo == "" && r.HA == nil {
 		return out, err
@@ -131,7 +131,8 @@ func (s *Service) setUpHere(ctx context.Context, r api.ReplicationSetup) (_ api.
 	return out, err
 }
 
-// Create creates the job and the HA resource of a setup without a move, for a guest of this node. It starts no task.
+// Create creates the replication job and the HA resource for a guest of this node. It moves no disks and starts no
+// task.
 func (s *Service) Create(ctx context.Context, r api.ReplicationSetup) (pveconf.Replication, error) {
 	f, err := s.Files.Readable(r.VMID)
 	if err != nil {
@@ -168,8 +169,8 @@ func (s *Service) create(
 	return job, err
 }
 
-// AwaitReplica returns when a job of this node has a replica. If that has to wait until the guest is started, it logs
-// that and returns nil.
+// AwaitReplica blocks until a job of this node has a replica. If the first sync has to wait for the guest's start, it
+// logs that and returns nil.
 func (s *Service) AwaitReplica(ctx context.Context, job pveconf.Replication, logf guest.Logf) error {
 	if (job.Synchronous || s.Jobs.Live(job.Guest)) && !s.awaitProcess(ctx, job.Guest) {
 		when := "when it runs"

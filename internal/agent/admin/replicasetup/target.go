@@ -18,7 +18,7 @@ import (
 // queryTimeout keeps a hung storage on one node from holding up the choice of another.
 const queryTimeout = 10 * time.Second
 
-// Needs is what the node of a guest's replicas must offer.
+// Needs describes what a node must provide to be the target of a guest's replication.
 type Needs struct {
 	VMID      model.VMID
 	Kind      model.GuestKind
@@ -47,7 +47,8 @@ func (s *Service) needs(id model.VMID, conf *pveconf.Guest) Needs {
 	return n
 }
 
-// target returns the node that a setup names, or chooses one. No disk moves unless that node has the storage.
+// target returns the target node that the request names, or chooses one. If disks are to be moved, a named node must
+// have the destination storage too.
 func (s *Service) target(ctx context.Context, r api.ReplicationSetup, conf *pveconf.Guest) (string, error) {
 	node := r.Values["target"]
 	if node == "" {
@@ -81,7 +82,7 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 		i := slices.IndexFunc(cluster.Guests, func(g place.Guest) bool {
 			return g.VMID == job.Guest && g.Node == s.Node
 		})
-		if i >= 0 && job.Guest != n.VMID { // as after a failure of this node
+		if i >= 0 && job.Guest != n.VMID { // place the guest where it would run after a failure of this node
 			cluster.Guests[i].Node, cluster.Guests[i].Starting = job.Target, true
 		}
 	}
@@ -94,7 +95,8 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 	}
 	maps.Copy(r.Exclude, unfit)
 	node, verdicts := place.NewPlanner(cluster).Choose(r)
-	if node == "" { // disks may be thin, and other guests may be stopped at the time of a failover
+	// retry without the space and memory checks: disks may be thin, and other guests may be stopped at a failover
+	if node == "" {
 		r.Exclude, r.MemoryMiB = unfit, 0
 		node, verdicts = place.NewPlanner(cluster).Choose(r)
 	}

@@ -20,13 +20,13 @@ import (
 )
 
 // Obstacle implements [Machine]. The nodes are checked again at the end, because Ceph can take seconds to respond.
-func (n *Node) Obstacle(ctx context.Context, acting bool) string {
+func (n *Node) Obstacle(ctx context.Context, active bool) string {
 	if why := cmp.Or(n.nodesObstacle(), n.guestObstacle()); why != "" {
 		return why
 	}
-	why := cmp.Or(n.cephObstacle(ctx), n.replicaObstacle(ctx, acting))
-	if why == "" && acting {
-		why = cmp.Or(n.awaitRenewals(ctx), n.copyObstacle(ctx))
+	why := cmp.Or(n.cephObstacle(ctx), n.replicaObstacle(ctx, active))
+	if why == "" && active {
+		why = cmp.Or(n.awaitRenewals(ctx), n.diskCopyObstacle(ctx))
 	}
 	return cmp.Or(why, n.nodesObstacle())
 }
@@ -34,8 +34,9 @@ func (n *Node) Obstacle(ctx context.Context, acting bool) string {
 // renewalPoll is the interval at which awaitRenewals reads the leases.
 const renewalPoll = 100 * time.Millisecond
 
-// awaitRenewals returns "" when every other node has renewed its lease since the call. Being online proves less: a dead
-// node counts as online for some seconds, also when this agent has just started.
+// awaitRenewals returns "" when every other node has renewed its lease since the call, or else the reason why one has
+// not. That is stricter than being online: a dead node counts as online for some seconds, and also right after this
+// agent has started.
 func (n *Node) awaitRenewals(ctx context.Context) string {
 	first := map[string]int64{}
 	for ; ; wait.Sleep(ctx, renewalPoll) {
@@ -73,8 +74,8 @@ func (n *Node) guestObstacle() string {
 	return ""
 }
 
-// copyObstacle names a task that a reboot would cancel.
-func (n *Node) copyObstacle(ctx context.Context) string {
+// diskCopyObstacle reports a running task that copies disks, which a reboot would cancel.
+func (n *Node) diskCopyObstacle(ctx context.Context) string {
 	tasks, err := n.d.Tasks.ListTasks(ctx)
 	if err != nil {
 		return "the tasks are unknown: " + err.Error()
@@ -87,8 +88,8 @@ func (n *Node) copyObstacle(ctx context.Context) string {
 	return ""
 }
 
-// leastVotes is the smallest number of voters of which a majority remains without one.
-const leastVotes = 3
+// minVoters is the smallest number of voters that keeps quorum while one of them is down.
+const minVoters = 3
 
 func (n *Node) nodesObstacle() string {
 	snap, votes := n.d.Cache.Snapshot(), 0
@@ -106,7 +107,7 @@ func (n *Node) nodesObstacle() string {
 			return "node " + node.Name + " is joining or leaving, or its store is suspended; see 'sauh cluster status'"
 		}
 	}
-	if votes < leastVotes {
+	if votes < minVoters {
 		return "the cluster would lose quorum without one node; add a third node or a witness, " +
 			"or update each node by hand"
 	}
@@ -127,7 +128,8 @@ func (n *Node) cephObstacle(ctx context.Context) string {
 		st, err = ceph.ParseStatus(answer)
 	}
 	switch {
-	case err != nil && len(local.Daemons) == 0 && !local.Installed: // such as a witness: the other nodes check
+	// a node without Ceph, such as a witness; the other nodes check Ceph in their turn
+	case err != nil && len(local.Daemons) == 0 && !local.Installed:
 		return ""
 	case err != nil:
 		return "Ceph's state is unknown: " + err.Error()
@@ -208,8 +210,9 @@ type replicaRequest struct {
 	Retry bool   `json:"retry"`
 }
 
-// checkReplica reports whether a job of this node cannot run, such as that of a stopped guest, which other nodes may
-// not know yet. It also retries the job, which would otherwise wait for its schedule.
+// checkReplica reports whether a job of this node is idle because it cannot run, for example because its guest is
+// stopped. Other nodes may not know that yet. On request, it also retries the job, which would otherwise wait for its
+// schedule.
 func (n *Node) checkReplica(ctx context.Context, _ string, r replicaRequest) (idle bool, err error) {
 	jobs, _, err := n.d.Replications.Replications(ctx)
 	i := slices.IndexFunc(jobs, func(j api.Replication) bool { return j.ID == r.Job })

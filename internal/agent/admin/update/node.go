@@ -109,7 +109,7 @@ func (n *Node) Inspect(ctx context.Context, node string, packages bool) (p rollo
 }
 
 func (n *Node) planGuest(ctx context.Context, id model.VMID) rollout.GuestPlan {
-	g, _ := n.guests().Owner(id) // the check reports a guest without a configuration
+	g, _ := n.guests().Owner(id) // CheckMigration reports a guest without a configuration
 	p := rollout.GuestPlan{VMID: id, Action: rollout.Live}
 	if g.Config != nil {
 		p.Name = g.Config.Name()
@@ -151,7 +151,7 @@ func (n *Node) Apt(ctx context.Context, job string, install bool, logf Logf) err
 
 // Running implements [Machine]. A witness counts as being in maintenance mode, because it never gets guests.
 func (n *Node) Running() ([]model.VMID, bool) {
-	// damaged counts as none
+	// A record that cannot be decoded counts as no request for maintenance mode.
 	request, _ := storecache.Get[ha.NodeRequest](n.d.Cache.Snapshot(), model.HARequestPrefix+n.d.Node)
 	return slices.Sorted(maps.Keys(n.d.Processes.List())), request.Value.Maintenance || n.roster().IsWitness(n.d.Node)
 }
@@ -159,8 +159,8 @@ func (n *Node) Running() ([]model.VMID, bool) {
 // Relocated implements [Machine].
 func (n *Node) Relocated() []model.VMID {
 	running, _ := n.Running()
-	picture := n.d.Assessment()
-	return slices.DeleteFunc(running, func(id model.VMID) bool { return picture.NoLive(id) == "" })
+	assessment := n.d.Assessment()
+	return slices.DeleteFunc(running, func(id model.VMID) bool { return assessment.NoLive(id) == "" })
 }
 
 // Drain implements [Machine].
@@ -173,17 +173,17 @@ func (n *Node) Drain(ctx context.Context) error {
 		err = n.d.Tasks.Wait(ctx, upid)
 	}
 	if maintenance.OnlyGuestsRemain(err) {
-		return remaining{err}
+		return guestsRemainError{err}
 	}
 	return err
 }
 
-// errGuestsRemain is what [Machine.Drain] wraps if nothing else has gone wrong.
+// errGuestsRemain matches the error of [Machine.Drain] if the only problem is that guests remain on the node.
 var errGuestsRemain = errors.New("guests remain")
 
-type remaining struct{ error }
+type guestsRemainError struct{ error }
 
-func (remaining) Is(target error) bool { return target == errGuestsRemain }
+func (guestsRemainError) Is(target error) bool { return target == errGuestsRemain }
 
 // Reboot implements [Machine].
 func (n *Node) Reboot(ctx context.Context) error { return n.d.Nodes.ShutdownNode(ctx, true) }
@@ -222,16 +222,16 @@ func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) erro
 	}
 	var byHA []model.VMID
 	for _, id := range u.Guests {
-		g, gone := n.guests().Owner(id)
+		g, ownerErr := n.guests().Owner(id)
 		switch {
-		case gone != nil:
+		case ownerErr != nil:
 		case g.Node == n.d.Node && !managed(id) && u.Rebooted && slices.Contains(u.Staying, id):
 			err = n.start(ctx, id, logf)
 		case g.Node == n.d.Node || u.Maintenance:
 		case managed(id):
 			byHA = append(byHA, id)
 		default:
-			err = n.fetch(ctx, id, logf)
+			err = n.migrateBack(ctx, id, logf)
 		}
 		if err != nil {
 			return fmt.Errorf("guest %s: %w", id, err)
@@ -240,8 +240,8 @@ func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) erro
 	return n.awaitHA(ctx, byHA, logf)
 }
 
-// whileBusy repeats f while it fails with a temporary error.
-func whileBusy(ctx context.Context, f func() error) error {
+// retryWhileBusy repeats f while it fails with model.ErrBusy, for up to busyTimeout.
+func retryWhileBusy(ctx context.Context, f func() error) error {
 	for began := time.Now(); ; wait.Sleep(ctx, returnPoll) {
 		if err := f(); !errors.Is(err, model.ErrBusy) || time.Since(began) > busyTimeout || ctx.Err() != nil {
 			return err
@@ -251,7 +251,7 @@ func whileBusy(ctx context.Context, f func() error) error {
 
 func (n *Node) start(ctx context.Context, id model.VMID, logf Logf) error {
 	logf("starting guest %s, which the reboot has shut down", id)
-	return whileBusy(ctx, func() error {
+	return retryWhileBusy(ctx, func() error {
 		if n.d.Processes.Get(id) != nil {
 			return nil
 		}
@@ -259,7 +259,7 @@ func (n *Node) start(ctx context.Context, id model.VMID, logf Logf) error {
 		if err == nil {
 			err = n.d.Tasks.Wait(ctx, upid)
 		}
-		if n.d.Processes.Get(id) != nil { // perhaps by onboot
+		if n.d.Processes.Get(id) != nil { // it may have been started by its onboot option
 			return nil
 		}
 		return err
@@ -274,9 +274,9 @@ func (n *Node) sendBack(ctx context.Context, to string, id model.VMID) (upid str
 	})
 }
 
-func (n *Node) fetch(ctx context.Context, id model.VMID, logf Logf) error {
+func (n *Node) migrateBack(ctx context.Context, id model.VMID, logf Logf) error {
 	logf("migrating guest %s back", id)
-	return whileBusy(ctx, func() error {
+	return retryWhileBusy(ctx, func() error {
 		g, err := n.guests().Owner(id)
 		if err != nil || g.Node == n.d.Node {
 			return nil // it was deleted, or has arrived
@@ -293,18 +293,18 @@ func (n *Node) fetch(ctx context.Context, id model.VMID, logf Logf) error {
 	})
 }
 
-// awaitHA waits while HA brings its resources back.
+// awaitHA waits while HA migrates the given HA-managed guests back to this node.
 func (n *Node) awaitHA(ctx context.Context, ids []model.VMID, logf Logf) error {
-	for moving := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, returnPoll) {
-		picture := n.d.Assessment()
+	for lastProgress := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, returnPoll) {
+		assessment := n.d.Assessment()
 		ids = slices.DeleteFunc(ids, func(id model.VMID) bool {
 			g, err := n.guests().Owner(id)
-			if slices.Contains(picture.Departing(g.Node), id) {
-				moving = time.Now()
+			if slices.Contains(assessment.Departing(g.Node), id) {
+				lastProgress = time.Now()
 			}
 			return err != nil || g.Node == n.d.Node && n.d.Processes.Get(id) != nil
 		})
-		if len(ids) == 0 || time.Since(moving) > haTimeout {
+		if len(ids) == 0 || time.Since(lastProgress) > haTimeout {
 			for _, id := range ids {
 				logf("NOTE: HA has not brought guest %s back; see 'sauh ha explain %[1]s'", id)
 			}

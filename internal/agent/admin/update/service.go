@@ -1,7 +1,8 @@
-// Package update updates and reboots the nodes of a cluster one at a time. core/rollout describes its record.
+// Package update updates and reboots the nodes of a cluster one at a time. Package core/rollout describes the record of
+// an update in the store.
 //
-// Invariant: a node is drained, upgraded or rebooted only in its turn, and only after a check, made just before, that
-// the cluster can spare it. Start reading with [Service.Run].
+// Invariant: a node is drained, upgraded or rebooted only in its turn, and only right after a check that the cluster
+// stays healthy without it. Start reading with [Service.Run].
 package update
 
 import (
@@ -28,20 +29,22 @@ import (
 // Logf adds a line to a task's log.
 type Logf = func(format string, args ...any)
 
-// Machine is this node as an update sees it. All methods can be repeated.
+// Machine has the operations that an update performs on this node. All methods are safe to repeat.
 type Machine interface {
-	// Inspect returns the plan of any node. With packages, it also asks APT.
+	// Inspect returns the update plan of any node. If packages is set, it also queries APT for available upgrades.
 	Inspect(ctx context.Context, node string, packages bool) (rollout.NodePlan, error)
-	// Obstacle says why the cluster cannot spare this node now, or returns "". With acting, it also retries failed
-	// replication jobs, needs a fresh sign of life from each node, and reports tasks that copy disks.
-	Obstacle(ctx context.Context, acting bool) string
-	// Apt downloads or installs the upgrades. A job that has begun is followed to its end, not started again.
+	// Obstacle returns the reason why this node must not be taken out of service now, or "". active is set during the
+	// update, as opposed to its planning. Obstacle then also retries failed replication jobs, waits for a lease renewal
+	// by each node, and reports tasks that copy disks.
+	Obstacle(ctx context.Context, active bool) string
+	// Apt downloads or installs the upgrades. If the APT run named job has already started, Apt waits for it instead of
+	// starting another.
 	Apt(ctx context.Context, job string, install bool, logf Logf) error
 	// Running lists the running guests, and reports whether the node is in maintenance mode.
 	Running() (guests []model.VMID, maintenance bool)
 	// Relocated lists the running VMs that HA would restart on another node if this one were drained.
 	Relocated() []model.VMID
-	// Drain fails if a guest remains.
+	// Drain moves the guests to other nodes. It fails if a guest remains.
 	Drain(ctx context.Context) error
 	// Reboot returns when the node has begun to shut down.
 	Reboot(ctx context.Context) error
@@ -51,9 +54,9 @@ type Machine interface {
 	Return(ctx context.Context, n rollout.NodeUpdate, logf Logf) error
 }
 
-// Noout is Ceph's flag, which keeps it from rebalancing while a node reboots.
+// Noout controls Ceph's noout flag, which keeps Ceph from rebalancing while a node reboots.
 type Noout interface {
-	// NeedsNoout reports whether the cluster has its own Ceph, without the flag.
+	// NeedsNoout reports whether this node runs OSDs and the flag is not set yet.
 	NeedsNoout(ctx context.Context) (bool, error)
 	SetNoout(ctx context.Context, set bool) error
 }
@@ -61,7 +64,7 @@ type Noout interface {
 // Timing has the intervals and timeouts.
 type Timing struct {
 	Poll time.Duration
-	// Wait is how long a node waits for the cluster to become healthy.
+	// HealthTimeout is how long a node waits for the cluster to become healthy.
 	Wait    time.Duration
 	Offline func(step string) time.Duration
 }
@@ -168,13 +171,14 @@ func (s *Service) StartUpdate(ctx context.Context, o rollout.UpdateOptions) erro
 
 // ResumeUpdate implements api.ClusterUpdates. It does not refuse an unhealthy cluster, because the steps wait for it.
 func (s *Service) ResumeUpdate(ctx context.Context, shutdown bool) error {
-	plan := s.PlanUpdate(ctx, rollout.UpdateOptions{RebootOnly: true}) // APT may be what has failed
+	// skip the package query: APT may be the cause of the failure
+	plan := s.PlanUpdate(ctx, rollout.UpdateOptions{RebootOnly: true})
 	_, err := s.edit(ctx, func(u *rollout.Update) error {
 		if u.State != rollout.Failed {
 			return model.Errorf(model.ErrNotFound, "no update has failed; see 'sauh cluster update status'")
 		}
 		o := u.UpdateOptions
-		o.Shutdown = shutdown // guests that were allowed earlier stay allowed
+		o.Shutdown = shutdown // guests whose shutdown was allowed in an earlier attempt may still be shut down
 		*u = u.Begin(plan, o, rand.Text(), api.UserOf(ctx), time.Now())
 		if n := u.Current(); n != nil && !s.d.Online(n.Node) {
 			return model.Errorf(model.ErrUnavailable, "%s", offline(n.Node))

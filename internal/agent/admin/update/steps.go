@@ -29,20 +29,21 @@ func (s *Service) Run(ctx context.Context) {
 		attempt, node string
 		since         time.Time
 	}
-	rebooting := ""
+	rebootingAttempt := ""
 	for ctx.Err() == nil {
 		u := s.LastUpdate()
 		var err error
 		if n := u.Current(); u.State == rollout.Running {
 			away := !s.d.Online(n.Node)
 			if n.Node == s.d.Node {
-				away = rebooting == u.Attempt
+				away = rebootingAttempt == u.Attempt
 			}
 			if !away || absent.attempt != u.Attempt || absent.node != n.Node || !s.d.Online(s.d.Node) {
 				absent.attempt, absent.node, absent.since = u.Attempt, n.Node, time.Now()
 			}
 			switch limit := s.d.Timing.Offline(n.Step); {
-			case time.Since(absent.since) > limit && n.Node == s.d.Node: // or it could reboot at any later time
+			// cancel the reboot, which could otherwise happen at any later time
+			case time.Since(absent.since) > limit && n.Node == s.d.Node:
 				if err = s.d.Machine.CancelReboot(ctx); err == nil {
 					err = s.giveUp(ctx, u,
 						fmt.Sprintf("the node has not shut down within %v; see its task nodereboot", limit))
@@ -51,7 +52,7 @@ func (s *Service) Run(ctx context.Context) {
 				err = s.giveUp(ctx, u, fmt.Sprintf("the node has not come back within %v; check its console", limit))
 			case n.Node == s.d.Node && !away && s.d.Online(s.d.Node):
 				if err = s.work(ctx, u); errors.Is(err, errRebooting) {
-					rebooting, absent.since, err = u.Attempt, time.Now(), nil
+					rebootingAttempt, absent.since, err = u.Attempt, time.Now(), nil
 				}
 			}
 		} else if u.Noout {
@@ -72,7 +73,7 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// giveUp fails the update unless it has moved on since seen.
+// giveUp marks the update as failed, unless it has advanced since the state seen.
 func (s *Service) giveUp(ctx context.Context, seen rollout.Update, why string) error {
 	_, err := s.edit(ctx, func(u *rollout.Update) error {
 		if u.State != rollout.Running || u.Attempt != seen.Attempt || u.Current().Node != seen.Current().Node ||
@@ -85,7 +86,8 @@ func (s *Service) giveUp(ctx context.Context, seen rollout.Update, why string) e
 	return err
 }
 
-// clearNoout also runs after a failure: a node may stay down, and Ceph must then restore its replicas.
+// clearNoout clears the noout flag. It also runs after a failed update: a node may stay down, and Ceph must then
+// restore its replicas.
 func (s *Service) clearNoout(ctx context.Context) error {
 	if err := s.d.Noout.SetNoout(ctx, false); err != nil {
 		return err
@@ -125,11 +127,12 @@ func (s *Service) work(ctx context.Context, u rollout.Update) (result error) {
 		case taskCtx.Err() != nil:
 			result = errors.New("its task was stopped")
 		}
-		_ = w.record(ctx, func(u *rollout.Update, _ *rollout.NodeUpdate) { u.Fail(result.Error()) }) // or it is over
+		// fails only if the update is over or the agent is stopping
+		_ = w.record(ctx, func(u *rollout.Update, _ *rollout.NodeUpdate) { u.Fail(result.Error()) })
 		return result
 	})
 	if err == nil {
-		_ = s.d.Tasks.Wait(context.WithoutCancel(ctx), upid) // result has its error
+		_ = s.d.Tasks.Wait(context.WithoutCancel(ctx), upid) // the task has stored its error in result
 		return result
 	}
 	return err
@@ -221,7 +224,8 @@ func (w *worker) drain(ctx context.Context) (string, error) {
 	return rollout.Upgrade, w.vacate(ctx)
 }
 
-// vacate returns when the cluster can spare this node, and only guests run on it that may be shut down.
+// vacate drains this node. It returns when the cluster is healthy without the node, and the only guests left are those
+// that may be shut down.
 func (w *worker) vacate(ctx context.Context) error {
 	unexpected := func() bool {
 		guests, _ := w.d.Machine.Running()
@@ -263,7 +267,7 @@ func (w *worker) vacate(ctx context.Context) error {
 	}
 }
 
-// awaitHealth returns when the cluster can spare this node.
+// awaitHealth blocks until this node can be taken out of service.
 func (w *worker) awaitHealth(ctx context.Context) error {
 	for began := time.Now(); ; wait.Sleep(ctx, w.d.Timing.Poll) {
 		why := w.d.Machine.Obstacle(ctx, true)
@@ -273,7 +277,8 @@ func (w *worker) awaitHealth(ctx context.Context) error {
 		if why != "" && why != w.node.Waiting {
 			w.logf("waiting: %s", why)
 		}
-		if why == "" || why != w.node.Waiting || w.LastUpdate().Canceling { // which also confirms this node's turn
+		// the write also confirms that it is still this node's turn
+		if why == "" || why != w.node.Waiting || w.LastUpdate().Canceling {
 			err := w.record(ctx, func(u *rollout.Update, n *rollout.NodeUpdate) {
 				if n.Waiting = why; u.Canceling && why != "" {
 					u.State, n.Waiting = rollout.Canceled, ""
@@ -290,7 +295,8 @@ func (w *worker) awaitHealth(ctx context.Context) error {
 }
 
 func (w *worker) upgrade(ctx context.Context) (string, error) {
-	// After APT has restarted the agent, the job is only followed. APT may be waiting for this node's services.
+	// If APT has restarted the agent, skip the health check and only wait for the running job: APT may be waiting for
+	// this node's services.
 	job := w.attempt + "-install"
 	if w.node.Job != job {
 		if err := w.vacate(ctx); err != nil {
@@ -323,7 +329,7 @@ func (w *worker) reboot(ctx context.Context) (string, error) {
 		}
 	}
 	if err == nil {
-		err = w.vacate(ctx) // Ceph may have taken long to respond
+		err = w.vacate(ctx) // check again, because Ceph may have been slow to respond
 	}
 	if err == nil {
 		err = w.d.Machine.Reboot(ctx)
@@ -336,7 +342,8 @@ func (w *worker) reboot(ctx context.Context) (string, error) {
 }
 
 func (w *worker) verify(ctx context.Context) (string, error) {
-	if n := w.node; n.Rebooted && len(n.Staying) > 0 { // they need not stay down while Ceph catches up
+	// restart the guests that the reboot shut down, without waiting for Ceph to catch up
+	if n := w.node; n.Rebooted && len(n.Staying) > 0 {
 		n.Maintenance = true
 		if err := w.d.Machine.Return(ctx, n, w.logf); err != nil {
 			w.logf("%v; the step %s tries again", err, rollout.Return)

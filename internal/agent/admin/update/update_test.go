@@ -197,7 +197,7 @@ func (m *machine) CancelReboot(ctx context.Context) error { return m.do(ctx, "ca
 func (m *machine) Drain(ctx context.Context) (err error) {
 	failure := m.do(ctx, "drain", func() {
 		if m.maintenance = true; m.stuck {
-			err = remaining{errors.New("a guest remains")}
+			err = guestsRemainError{errors.New("a guest remains")}
 		} else {
 			m.guests = nil
 		}
@@ -489,10 +489,10 @@ func TestABackupDelaysTheNode(t *testing.T) {
 		<-end
 		return nil
 	}))(t)
-	during := n.copyObstacle(t.Context())
+	during := n.diskCopyObstacle(t.Context())
 	close(end)
 	testutil.Must(t, tasks.Wait(t.Context(), upid))
-	if after := n.copyObstacle(t.Context()); !strings.Contains(during, "vzdump is running on n1") || after != "" {
+	if after := n.diskCopyObstacle(t.Context()); !strings.Contains(during, "vzdump is running on n1") || after != "" {
 		t.Errorf("during the backup: %q; after it: %q", during, after)
 	}
 }

@@ -35,9 +35,9 @@ type Deps struct {
 	// NoSpace is called for a guest whose storage is full, and StorageError for any other error of a storage.
 	NoSpace      func(model.VMID)
 	StorageError func(storage, guest, reason string)
-	// LostLocks is sys.HasLostLocks.
+	// LostLocks reports whether the NFS server has dropped a process's locks on a file. See sys.HasLostLocks.
 	LostLocks func(pid int, path string) bool
-	// KeptRunning reports whether HA starts the guest when it stops.
+	// KeptRunning reports whether HA restarts the guest if it stops.
 	KeptRunning func(model.VMID) bool
 	Restart     func(ctx context.Context, id model.VMID, p *guest.Process, why string) error
 }
@@ -47,7 +47,7 @@ type Service struct {
 	deps Deps
 
 	mu        sync.Mutex
-	restarted map[model.VMID]time.Time // for a read-only file system
+	restarted map[model.VMID]time.Time // when each container was last restarted because of a read-only file system
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -73,7 +73,7 @@ func (s *Service) WatchContainer(ctx context.Context, id model.VMID, p *guest.Pr
 		}
 		select {
 		case <-idle:
-			go func() { // it can wait for the storage, and must not delay the status or the agent's exit
+			go func() { // react can block on the storage, and must not delay the status or the agent's exit
 				s.react(ctx, id, p, c, faults)
 				wait.Sleep(ctx, reactInterval)
 				idle <- struct{}{}
@@ -107,13 +107,13 @@ func (s *Service) record(id model.VMID, p *guest.Process, faults []lxc.Fault) {
 
 func (s *Service) react(ctx context.Context, id model.VMID, p *guest.Process, c Container, faults []lxc.Fault) {
 	var err error
-	waiting := false
+	requestsHeld := false
 	for _, f := range faults {
 		if f.Held != nil && err == nil {
-			waiting, err = true, s.reactToHold(ctx, id, p, c, f)
+			requestsHeld, err = true, s.reactToHeldRequests(ctx, id, p, c, f)
 		}
 	}
-	if !waiting { // otherwise a restart would fail, and lose the held writes
+	if !requestsHeld { // while the volume server holds back failed requests, a restart would fail and lose those writes
 		err = s.restartReadOnly(ctx, id, p, faults[0].Mount.Key)
 	}
 	if err != nil && ctx.Err() == nil {
@@ -121,7 +121,7 @@ func (s *Service) react(ctx context.Context, id model.VMID, p *guest.Process, c 
 	}
 }
 
-func (s *Service) reactToHold(ctx context.Context, id model.VMID, p *guest.Process, c Container, f lxc.Fault) error {
+func (s *Service) reactToHeldRequests(ctx context.Context, id model.VMID, p *guest.Process, c Container, f lxc.Fault) error {
 	switch {
 	case f.Held.Unexported:
 		return c.Reexport(ctx)

@@ -41,7 +41,7 @@ func codeOf(f guest.DiskFault) doctor.Code {
 	return doctor.GuestIOHeld
 }
 
-// reporter is the state of the notifications with one code.
+// reporter tracks the notifications for one kind of fault.
 type reporter struct {
 	code doctor.Code
 	// seen is when each guest last had the fault. unsent are the faults that have not been reported.

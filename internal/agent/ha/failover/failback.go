@@ -23,7 +23,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// This file handles the disks of a failed node after it has returned.
+// This file handles the disks of a failed node after it has returned. A failover record (model.Failover) tracks the
+// steps. Its Snapshot is empty until the new owner has promoted its replicas, that is, made them the guest's disks.
 
 // The delay after a failed attempt grows from retryDelay to maxRetryDelay, because each attempt may create a task, and
 // only a limited number of tasks is kept.
@@ -32,46 +33,47 @@ const (
 	maxRetryDelay = 5 * time.Minute
 )
 
-// vanished reports whether a record's disks have been missing for VanishAfter.
+// vanished reports whether the disks of a failover record have been missing for VanishAfter, and so count as deleted.
 func (f *Service) vanished(key string, missing bool) bool {
-	since, known := f.missing[key]
+	since, known := f.missingSince[key]
 	switch {
 	case !missing:
-		delete(f.missing, key)
+		delete(f.missingSince, key)
 		return false
 	case !known:
 		since = time.Now()
-		f.missing[key] = since
+		f.missingSince[key] = since
 	}
 	return time.Since(since) >= f.VanishAfter
 }
 
-// all returns the failover records by key.
-func (f *Service) all() map[string]storecache.Record[model.Failover] {
+// records returns the failover records by key.
+func (f *Service) records() map[string]storecache.Record[model.Failover] {
 	// unreadable records are logged
 	out, _ := storecache.List[model.Failover](f.Cache.Snapshot(), model.FailoverPrefix)
 	return out
 }
 
-// Run sets aside this node's old disks of guests that failed over, and reverses their replication jobs, until ctx ends.
+// Run reconciles the failover records until ctx ends. It preserves this node's old disks of guests that failed over to
+// another node, and reverses the replication jobs of guests that failed over to this one.
 func (f *Service) Run(ctx context.Context) {
 	next, failures := map[string]time.Time{}, map[string]int{}
 	for ctx.Err() == nil {
 		if _, valid := f.Lease.Valid(); valid && f.Quorate() {
-			for key, rec := range f.all() {
-				id, lost, ok := model.ParseFailoverKey(model.FailoverPrefix + key)
+			for key, rec := range f.records() {
+				id, failedNode, ok := model.ParseFailoverKey(model.FailoverPrefix + key)
 				if !ok || time.Now().Before(next[key]) {
 					continue
 				}
-				if err := f.reconcile(ctx, id, lost, rec); err != nil && ctx.Err() == nil {
+				if err := f.reconcile(ctx, id, failedNode, rec); err != nil && ctx.Err() == nil {
 					f.Log.Warn("cannot reconcile the guest's old disks or replication job after failover", "vmid", id,
-						"lost", lost, "err", err)
+						"lost", failedNode, "err", err)
 					next[key] = time.Now().Add(min(retryDelay<<min(failures[key], 10), maxRetryDelay))
 					failures[key]++
 					continue
 				}
 				delete(failures, key)
-				if rec.Value.Settled || rec.Value.Snapshot == "" && rec.Value.To == f.Node && f.Liveness.Online(lost) {
+				if rec.Value.Settled || rec.Value.Snapshot == "" && rec.Value.To == f.Node && f.Liveness.Online(failedNode) {
 					next[key] = time.Now().Add(retryDelay) // the remaining steps are not urgent
 				}
 			}
@@ -82,25 +84,25 @@ func (f *Service) Run(ctx context.Context) {
 
 // reconcile takes this node's next step for one failover record.
 func (f *Service) reconcile(
-	ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover],
+	ctx context.Context, id model.VMID, failedNode string, rec storecache.Record[model.Failover],
 ) error {
 	g, err := f.Files.Owner(id) // fails if the guest was destroyed, but its old disks are still kept
-	_, gone := state.Roster{Cache: f.Cache}.Node(lost)
+	_, nodeErr := state.Roster{Cache: f.Cache}.Node(failedNode)
 	switch v := rec.Value; {
-	case errors.Is(gone, model.ErrNotFound) && v.Snapshot != "" && (g.Node == f.Node || err != nil && v.To == f.Node):
-		return f.write(ctx, id, lost, rec.Revision, nil) // the failed node was removed from the cluster, with its disks
-	case err != nil && v.Snapshot == "" && lost == f.Node:
+	case errors.Is(nodeErr, model.ErrNotFound) && v.Snapshot != "" && (g.Node == f.Node || err != nil && v.To == f.Node):
+		return f.write(ctx, id, failedNode, rec.Revision, nil) // the failed node was removed from the cluster, with its disks
+	case err != nil && v.Snapshot == "" && failedNode == f.Node:
 		return f.write(ctx, id, f.Node, rec.Revision, nil)
-	case v.Snapshot == "" && v.To == f.Node && g.Node == f.Node && f.Liveness.Online(lost):
-		return f.giveBack(ctx, id, lost, rec)
+	case v.Snapshot == "" && v.To == f.Node && g.Node == f.Node && f.Liveness.Online(failedNode):
+		return f.giveBack(ctx, id, failedNode, rec)
 	case v.Snapshot == "":
-		return nil // the failed node's disks are still the newest
-	case lost == f.Node && g.Node != f.Node && !v.Settled:
+		return nil // the replicas are not promoted yet, so the failed node's disks are still the newest
+	case failedNode == f.Node && g.Node != f.Node && !v.Settled:
 		return f.setAside(ctx, id, rec)
-	case lost == f.Node && v.Settled && (g.Node != v.To || !f.shouldReverse(id, lost, v)):
-		return f.forget(ctx, id, rec)
-	case v.Settled && g.Node == f.Node && v.To == f.Node && f.shouldReverse(id, lost, v):
-		return f.reverse(ctx, lost, v)
+	case failedNode == f.Node && v.Settled && (g.Node != v.To || !f.shouldReverse(id, failedNode, v)):
+		return f.pruneKeptDisks(ctx, id, rec)
+	case v.Settled && g.Node == f.Node && v.To == f.Node && f.shouldReverse(id, failedNode, v):
+		return f.reverse(ctx, failedNode, v)
 	}
 	return nil
 }
@@ -108,13 +110,13 @@ func (f *Service) reconcile(
 // giveBack returns a guest that cannot start from its replicas here to its previous node, which is online again and has
 // all its data. Otherwise the guest could neither run nor migrate.
 func (f *Service) giveBack(
-	ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover],
+	ctx context.Context, id model.VMID, failedNode string, rec storecache.Record[model.Failover],
 ) error {
 	unusable := f.CheckReplicas(ctx, rec.Value)
 	if unusable == nil {
 		return nil // its next start uses the replicas
 	}
-	upid, err := f.Tasks.Start(ctx, "failback", id, "failback to node "+lost, func(
+	upid, err := f.Tasks.Start(ctx, "failback", id, "failback to node "+failedNode, func(
 		ctx context.Context, t *task.Task,
 	) error {
 		t.Logf("guest %s cannot start from its replicas on this node: %v", id, unusable)
@@ -125,18 +127,18 @@ func (f *Service) giveBack(
 		if err != nil {
 			return err
 		}
-		live, err := storecache.Read[model.Live](ctx, f.Store, model.LivePrefix+lost)
+		live, err := storecache.Read[model.Live](ctx, f.Store, model.LivePrefix+failedNode)
 		if err != nil {
 			return err
 		}
 		if live.Value.Fenced || live.Value.Left {
-			return model.Errorf(model.ErrUnavailable, "node %s has not returned yet", lost)
+			return model.Errorf(model.ErrUnavailable, "node %s has not returned yet", failedNode)
 		}
-		conf, err := withLeft(o, rec.Value.Left)
+		conf, err := withDroppedOptions(o, rec.Value.Left)
 		if err != nil {
 			return err
 		}
-		to, record, protected := o.Kind().ConfigKey(lost, id), model.FailoverKey(id, lost), model.ProtectedPrefix+
+		to, record, protected := o.Kind().ConfigKey(failedNode, id), model.FailoverKey(id, failedNode), model.ProtectedPrefix+
 			id.String()
 		txn := store.Txn{
 			If: []store.Cond{
@@ -145,22 +147,22 @@ func (f *Service) giveBack(
 				{Key: model.IntentPrefix + id.String()},
 				{Key: protected, Revision: o.Protected.Revision},
 				{Key: record, Revision: rec.Revision},
-				{Key: model.LivePrefix + lost, Revision: live.Revision},
+				{Key: model.LivePrefix + failedNode, Revision: live.Revision},
 			},
 			Then: []store.Op{store.Delete(o.Config.Key), store.Put(to, conf.Bytes()), store.Delete(record)},
 		}
 		if o.Protected.Revision != 0 {
-			txn.Then = append(txn.Then, store.Put(protected, state.MustJSON(model.Protected{Node: lost})))
+			txn.Then = append(txn.Then, store.Put(protected, state.MustJSON(model.Protected{Node: failedNode})))
 		}
 		var revision int64
-		returned := func(l state.LeftLine) bool { return l.AttachedIn(conf, lost, o.Storages.All) }
+		returned := func(l state.LeftLine) bool { return l.AttachedIn(conf, failedNode, o.Storages.All) }
 		if err = state.DropLeft(ctx, f.Store, &txn, id, returned); err == nil {
 			revision, err = f.Store.Txn(ctx, txn)
 		}
 		if err != nil {
 			return state.WriteError("return guest "+id.String()+" to its previous node", err)
 		}
-		t.Logf("returned guest %s to node %s without data loss", id, lost)
+		t.Logf("returned guest %s to node %s without data loss", id, failedNode)
 		return f.Cache.Await(ctx, revision)
 	})
 	if err != nil {
@@ -169,9 +171,9 @@ func (f *Service) giveBack(
 	return f.Tasks.List.Wait(ctx, upid)
 }
 
-// withLeft returns a guest's configuration with the lines that the failover dropped, except for keys that were set
-// since.
-func withLeft(o guest.Ownership, left map[string]string) (*pveconf.Guest, error) {
+// withDroppedOptions returns a guest's configuration with the options that the failover dropped, except for those that
+// were set again since.
+func withDroppedOptions(o guest.Ownership, left map[string]string) (*pveconf.Guest, error) {
 	conf, err := o.Parse()
 	if err != nil {
 		return nil, err
@@ -184,7 +186,7 @@ func withLeft(o guest.Ownership, left map[string]string) (*pveconf.Guest, error)
 	return conf, err
 }
 
-// setAside preserves this node's old disks of a guest, which have the writes that the failover lost.
+// setAside preserves this node's old disks of a guest under new names. They have the writes that the failover lost.
 func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Record[model.Failover]) error {
 	if f.Processes.CheckAbsent(id) != nil {
 		return nil // the process is being killed
@@ -206,16 +208,17 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Re
 		t.Logf("guest %s failed over to node %s using the replica from %s",
 			id, rec.Value.To, snapsync.SnapshotTime(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
 		next := rec.Value
-		working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+		stallCtx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 		defer cancel()
-		kept, err := f.Keeper.SetAside(working, next, gone, t.Logf)
+		kept, err := f.Keeper.SetAside(stallCtx, next, gone, t.Logf)
 		if err != nil {
 			return err
 		}
-		if f.receives(id, next) {
-			f.Keeper.Seed(working, kept, t.Logf)
+		if f.willReceiveReplicas(id, next) {
+			f.Keeper.Seed(stallCtx, kept, t.Logf)
 		}
-		// Cancelling the task skips the copies, which would otherwise start again.
+		// Record the result even if the task was cancelled. Otherwise the copying that the user cancelled would start
+		// again.
 		ctx, done := context.WithTimeout(context.WithoutCancel(ctx), f.Storages.Timeout())
 		defer done()
 		next.Settled, next.Kept = true, append(slices.Clone(next.Kept), kept...)
@@ -227,8 +230,9 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Re
 	return f.Tasks.List.Wait(ctx, upid)
 }
 
-// forget removes from the record the kept disks that the user has deleted, or whose storage was removed.
-func (f *Service) forget(ctx context.Context, id model.VMID, rec storecache.Record[model.Failover]) error {
+// pruneKeptDisks removes from the failover record the preserved disks that the user has deleted, or whose storage was
+// removed. It deletes the record when none is left.
+func (f *Service) pruneKeptDisks(ctx context.Context, id model.VMID, rec storecache.Record[model.Failover]) error {
 	set, err := f.Storages.Read(ctx)
 	if err != nil {
 		return err
@@ -259,8 +263,8 @@ func (f *Service) forget(ctx context.Context, id model.VMID, rec storecache.Reco
 }
 
 // write replaces a record; nil deletes it.
-func (f *Service) write(ctx context.Context, id model.VMID, lost string, revision int64, value []byte) error {
-	key := model.FailoverKey(id, lost)
+func (f *Service) write(ctx context.Context, id model.VMID, failedNode string, revision int64, value []byte) error {
+	key := model.FailoverKey(id, failedNode)
 	op := store.Put(key, value)
 	if value == nil {
 		op = store.Delete(key)
@@ -274,42 +278,43 @@ func (f *Service) write(ctx context.Context, id model.VMID, lost string, revisio
 
 // shouldReverse reports whether the job that the guest failed over with must be reversed: its target now owns the
 // guest, and no other job replicates it to the failed node.
-func (f *Service) shouldReverse(id model.VMID, lost string, v model.Failover) bool {
+func (f *Service) shouldReverse(id model.VMID, failedNode string, v model.Failover) bool {
 	// an unreadable file counts as having no jobs
 	jobs, _ := storecache.Decode(f.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
-	is := func(j pveconf.Replication) bool { return j.ID == v.Job && j.Target == v.To && j.Remove == "" }
-	taken := func(j pveconf.Replication) bool { return j.Guest == id && j.Target == lost }
-	return slices.ContainsFunc(jobs.Value, is) && !slices.ContainsFunc(jobs.Value, taken)
+	isFailoverJob := func(j pveconf.Replication) bool { return j.ID == v.Job && j.Target == v.To && j.Remove == "" }
+	targetsFailedNode := func(j pveconf.Replication) bool { return j.Guest == id && j.Target == failedNode }
+	return slices.ContainsFunc(jobs.Value, isFailoverJob) && !slices.ContainsFunc(jobs.Value, targetsFailedNode)
 }
 
-// receives reports whether a job will replicate a guest to this node, which it failed over from.
-func (f *Service) receives(id model.VMID, v model.Failover) bool {
-	// as in shouldReverse
+// willReceiveReplicas reports whether a job will replicate a guest to this node, which it failed over from.
+func (f *Service) willReceiveReplicas(id model.VMID, v model.Failover) bool {
+	// an unreadable file counts as having no jobs
 	jobs, _ := storecache.Decode(f.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	return f.shouldReverse(id, f.Node, v) || slices.ContainsFunc(jobs.Value, func(j pveconf.Replication) bool {
 		return j.Guest == id && j.Target == f.Node && j.Remove == ""
 	})
 }
 
-// reverse makes the failed node the target of that job. The record can predate a migration or another failover that has
-// brought the guest back. That one then reverses the job, and needs the job's state for it.
-func (f *Service) reverse(ctx context.Context, lost string, v model.Failover) error {
-	// unreadable counts as no sync
+// reverse makes the failed node the target of the job that the guest failed over with. It does nothing if the guest has
+// left and come back since this failover, by a migration or another failover. That later operation reverses the job,
+// and needs the job's state to do so.
+func (f *Service) reverse(ctx context.Context, failedNode string, v model.Failover) error {
+	// a record that cannot be decoded counts as never synced
 	job, _ := storecache.Get[model.ReplicationState](f.Cache.Snapshot(), model.ReplicationPrefix+v.Job)
-	fromElsewhere := !slices.Contains([]string{"", lost, f.Node}, job.Value.Source)
+	fromElsewhere := !slices.Contains([]string{"", failedNode, f.Node}, job.Value.Source)
 	if fromElsewhere || job.Value.Migrating || job.Value.Synchronous.Status != "" {
 		return nil
 	}
-	f.Log.Info("reversing replication direction", "job", v.Job, "target", lost)
-	return replication.ReverseJob(ctx, f.Store, v.Job, f.Node, lost)
+	f.Log.Info("reversing replication direction", "job", v.Job, "target", failedNode)
+	return replication.ReverseJob(ctx, f.Store, v.Job, f.Node, failedNode)
 }
 
 // Failovers implements api.Failovers.
 func (f *Service) Failovers(context.Context) ([]api.Failover, error) {
 	var out []api.Failover
-	for key, rec := range f.all() {
-		if id, lost, ok := model.ParseFailoverKey(model.FailoverPrefix + key); ok {
-			out = append(out, api.Failover{Guest: id, From: lost, Failover: rec.Value})
+	for key, rec := range f.records() {
+		if id, failedNode, ok := model.ParseFailoverKey(model.FailoverPrefix + key); ok {
+			out = append(out, api.Failover{Guest: id, From: failedNode, Failover: rec.Value})
 		}
 	}
 	slices.SortFunc(out, func(a, b api.Failover) int {

@@ -44,15 +44,15 @@ type Deps struct {
 	Quorate   func() bool
 	Liveness  guest.Observer
 	Fencing   *fencing.Fencer
-	TakeAfter time.Duration // lease.Params.TakeAfter
+	TakeAfter time.Duration // how long after a node's last lease renewal its guests may be recovered
 	Tasks     guest.Tasks
 	Processes *guest.Table
 	Starter   *lifecycle.Starter
 	Lease     guest.Lease
 	Replicas  *replication.Replicas
-	// Synchronous has the replicas of synchronous jobs.
+	// Synchronous manages the replicas of synchronous replication jobs.
 	Synchronous *syncrep.Service
-	// AskOwner calls [Service.Release] on another node.
+	// RequestRelease calls [Service.Release] on another node.
 	AskOwner func(ctx context.Context, node string, r ReleaseRequest) (revision int64, err error)
 	// VanishAfter is how long a disk must be missing to count as deleted. A pool that is being imported appears before
 	// its volumes.
@@ -64,16 +64,16 @@ type Deps struct {
 type Service struct {
 	Deps
 
-	missing map[string]time.Time // by guest: since when a disk has been missing; owned by Run
+	missingSince map[string]time.Time // by guest: since when a disk has been missing; owned by Run
 
-	queryMu  sync.Mutex             // held during a query, because a fence device serves one at a time
-	answers  map[string]powerAnswer // the latest of each node; guarded by asking
-	reuseFor time.Duration          // maxAnswerAge, except in tests
+	queryMu      sync.Mutex             // held during a query, because a fence device serves one at a time
+	powerResults map[string]powerResult // the latest result for each node; guarded by queryMu
+	reuseFor     time.Duration          // maxPowerResultAge, except in tests
 }
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{Deps: d, missing: map[string]time.Time{}, answers: map[string]powerAnswer{}, reuseFor: maxAnswerAge}
+	return &Service{Deps: d, missingSince: map[string]time.Time{}, powerResults: map[string]powerResult{}, reuseFor: maxPowerResultAge}
 }
 
 // Failover implements api.Failovers.
@@ -93,7 +93,7 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 	case !f.Quorate():
 		return "", state.WriteError("fail over guest "+id.String(), store.ErrNoQuorum)
 	}
-	take := f.take
+	take := f.takeOver
 	if f.Liveness.Online(g.Node) {
 		if err := f.checkMisplaced(ctx, g, r.AcceptLoss); err != nil {
 			return "", err
@@ -116,8 +116,8 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 	})
 }
 
-// take reassigns a failed node's guest to this node.
-func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.FailoverRequest) error {
+// takeOver reassigns a failed node's guest to this node.
+func (f *Service) takeOver(ctx context.Context, t *task.Task, g state.Guest, r api.FailoverRequest) error {
 	replica, unreplicated, err := f.planReplicas(ctx, g, r.AcceptLoss, t.Logf)
 	if err != nil {
 		return err
@@ -143,14 +143,14 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 // planReplicas finds this node's replica of the guest's local disks, or nil if it needs none, and checks the data loss.
 // The guest continues without the disks whose keys are in unreplicated.
 func (f *Service) planReplicas(
-	ctx context.Context, g state.Guest, accept bool, logf func(string, ...any),
+	ctx context.Context, g state.Guest, acceptLoss bool, logf func(string, ...any),
 ) (replica *ha.Replica, unreplicated []string, err error) {
 	set, err := f.Storages.Read(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	unreplicated = f.unreplicated(g, LocalDisks(g.Config, set.All))
-	if len(unreplicated) > 0 && !accept {
+	if len(unreplicated) > 0 && !acceptLoss {
 		return nil, nil, model.Errorf(model.ErrInvalid, "only node %s has %s of guest %s; "+
 			"bring the node back online, or use --accept-loss to continue without that data",
 			g.Node, strings.Join(unreplicated, ", "), g.ID)
@@ -164,19 +164,19 @@ func (f *Service) planReplicas(
 			return nil, nil, err
 		}
 	}
-	own := LocalDisks(conf, set.All)
-	if len(own) == 0 {
+	localDisks := LocalDisks(conf, set.All)
+	if len(localDisks) == 0 {
 		return nil, unreplicated, nil
 	}
-	replica, err = f.usableReplica(ctx, g, own, accept, logf)
+	replica, err = f.usableReplica(ctx, g, localDisks, acceptLoss, logf)
 	return replica, unreplicated, err
 }
 
 // usableReplica returns this node's replica of the given local disks, if its data loss is allowed or accepted.
 func (f *Service) usableReplica(
-	ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any),
+	ctx context.Context, g state.Guest, localDisks []pveconf.Disk, acceptLoss bool, logf func(string, ...any),
 ) (*ha.Replica, error) {
-	all, why := ReplicasOf(f.Cache.Snapshot(), g.ID, g.Node, own, time.Now())
+	all, why := ReplicasOf(f.Cache.Snapshot(), g.ID, g.Node, localDisks, time.Now())
 	i := slices.IndexFunc(all, func(c VerifiedReplicas) bool { return c.Job.Target == f.Node })
 	if i < 0 {
 		return nil, model.Errorf(model.ErrNotFound, "node %s has no usable replicas of the disks of guest %s: %s; "+
@@ -192,12 +192,12 @@ func (f *Service) usableReplica(
 		return nil, err
 	}
 	if c.Job.Synchronous {
-		return c.Replicas(), f.checkSynchronous(g, c, accept, logf)
+		return c.Replicas(), f.checkSynchronous(g, c, acceptLoss, logf)
 	}
 	logf("the replicas are from %s; later writes are lost (up to %v, or more if the guest kept running while node %s "+
 		"was unresponsive)",
 		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime), c.Lost.Round(time.Millisecond), g.Node)
-	if c.Lost > c.Bound && !accept {
+	if c.Lost > c.Bound && !acceptLoss {
 		return nil, model.Errorf(model.ErrInvalid, "up to %v of writes by guest %s would be lost, "+
 			"but replication job %s allows only %v; bring node %s back online, or use --accept-loss",
 			c.Lost.Round(time.Second), g.ID, c.Job.ID, c.Bound.Round(time.Second), g.Node)
@@ -206,7 +206,7 @@ func (f *Service) usableReplica(
 }
 
 // checkSynchronous refuses a stale replica unless the loss is accepted.
-func (f *Service) checkSynchronous(g state.Guest, c VerifiedReplicas, accept bool, logf func(string, ...any)) error {
+func (f *Service) checkSynchronous(g state.Guest, c VerifiedReplicas, acceptLoss bool, logf func(string, ...any)) error {
 	if c.Lost == 0 {
 		logf("the replica is in sync, so no acknowledged write is lost")
 		return nil
@@ -216,7 +216,7 @@ func (f *Service) checkSynchronous(g state.Guest, c VerifiedReplicas, accept boo
 	if c.State.Synchronous.Partial && !f.Synchronous.HasFallback(g.ID) {
 		loss += ", and an interrupted resync may have left its file systems inconsistent"
 	}
-	if !accept {
+	if !acceptLoss {
 		return model.Errorf(model.ErrInvalid, "%s; bring node %s back online, or use --accept-loss", loss, g.Node)
 	}
 	logf("WARN: %s", loss)
@@ -276,8 +276,8 @@ func (f *Service) fenceOwner(
 	}, err
 }
 
-// PoweredOff returns an error unless a fence device or the operator confirms that the guest's node is off. Nothing else
-// proves that a guest outside the guard has stopped.
+// ConfirmPowerOff returns an error unless a fence device or the operator confirms that the guest's node is off. Nothing
+// else proves that a guest has stopped if the guard does not protect it.
 func (f *Service) PoweredOff(ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any)) error {
 	out, err := f.queryPower(ctx, g.Node, confirmedOff)
 	if err != nil {
@@ -322,17 +322,17 @@ func LocalDisks(conf *pveconf.Guest, all []pveconf.Storage) []pveconf.Disk {
 	return out
 }
 
-// unreplicated returns the keys of the disks in own that cannot have a replica here, because they are excluded from
-// replication or were added after the last sync. It returns none if the guest could not boot without them, or would
-// have no disk left.
-func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string) {
+// unreplicated returns the keys of the given local disks that cannot have a replica here, because they are excluded
+// from replication or were added after the last sync. It returns none if the guest could not boot without them, or
+// would have no disk left.
+func (f *Service) unreplicated(g state.Guest, localDisks []pveconf.Disk) (keys []string) {
 	s := f.Cache.Snapshot()
 	// ReplicasOf reports a parse error
 	jobs, _ := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
 	hasReplica := map[string]bool{}
 	for _, job := range jobs.Value {
 		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
-		for _, d := range own {
+		for _, d := range localDisks {
 			if job.Guest == g.ID && job.Target == f.Node &&
 				snapsync.Unusable(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
 				hasReplica[d.Key] = true
@@ -340,7 +340,7 @@ func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string
 		}
 	}
 	replicated := slices.ContainsFunc(jobs.Value, func(job pveconf.Replication) bool { return job.Guest == g.ID })
-	for _, d := range own {
+	for _, d := range localDisks {
 		never := !replicated || d.NoReplicate || strings.HasPrefix(d.Volume, "/")
 		if !hasReplica[d.Key] && (never || len(hasReplica) > 0) {
 			keys = append(keys, d.Key)
@@ -360,19 +360,20 @@ func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string
 	return keys
 }
 
-// VerifiedReplicas are replicas that a guest can fail over to, and the revision of the job's record that shows it.
+// VerifiedReplicas are replicas that a guest can fail over to according to the job's state record, together with that
+// record's revision.
 type VerifiedReplicas struct {
 	snapsync.ReplicaSet
 	revision int64
 	volumes  []string
-	before   storecache.Record[model.Failover] // from an earlier failure of the same node
+	previous storecache.Record[model.Failover] // the record of an earlier failover from the same node, if any
 }
 
 // Replicas describes the replicas for the transaction that moves the guest.
 func (c VerifiedReplicas) Replicas() *ha.Replica {
-	return &ha.Replica{Node: c.Job.Target, Revision: c.revision, Replaces: c.before.Revision, Failover: model.Failover{
+	return &ha.Replica{Node: c.Job.Target, Revision: c.revision, Replaces: c.previous.Revision, Failover: model.Failover{
 		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(),
-		Kept:        c.before.Value.Kept,
+		Kept:        c.previous.Value.Kept,
 		Synchronous: c.Job.Synchronous,
 	}}
 }
@@ -380,7 +381,7 @@ func (c VerifiedReplicas) Replicas() *ha.Replica {
 // ReplicasOf lists the replicas that can replace the given disks of a guest on node, least loss first. why explains the
 // jobs that do not qualify.
 func ReplicasOf(
-	s storecache.Snapshot, id model.VMID, node string, own []pveconf.Disk, now time.Time,
+	s storecache.Snapshot, id model.VMID, node string, localDisks []pveconf.Disk, now time.Time,
 ) (out []VerifiedReplicas, why string) {
 	jobs, err := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
@@ -389,16 +390,16 @@ func ReplicasOf(
 	live, _ := storecache.Get[model.Live](s, model.LivePrefix+node)
 	before, _ := storecache.Get[model.Failover](s, model.FailoverKey(id, node))
 	var volumes []string
-	for _, d := range own {
+	for _, d := range localDisks {
 		volumes = append(volumes, d.Volume)
 	}
 	for _, job := range jobs.Value {
 		if job.Guest != id {
 			continue
 		}
-		// an unreadable record proves nothing
+		// a record that cannot be decoded counts as never synced, so the job does not qualify
 		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
-		if missing := snapsync.Unusable(job, state.Value, node, own); missing != "" {
+		if missing := snapsync.Unusable(job, state.Value, node, localDisks); missing != "" {
 			why = strings.TrimPrefix(why+"; ", "; ") + job.ID + ": " + missing
 			continue
 		}
@@ -410,8 +411,8 @@ func ReplicasOf(
 	return out, why
 }
 
-// Adopt promotes this node's replicas of a guest that has failed over. It does nothing if that is done already, or for
-// any other guest. The caller holds the guest's lock.
+// PromoteReplicas makes this node's replicas the disks of a guest that has failed over to it. It does nothing if they
+// are promoted already, or if the guest has not failed over. The caller holds the guest's lock.
 func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
 	kvs, _, err := f.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
 	if err != nil {
@@ -425,14 +426,14 @@ func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ..
 		if rec.Value.To != f.Node || rec.Value.Snapshot != "" {
 			continue
 		}
-		if err := f.adoptFrom(ctx, id, kv.Key, rec, logf); err != nil {
+		if err := f.promote(ctx, id, kv.Key, rec, logf); err != nil {
 			return fmt.Errorf("promote the replicas of guest %s: %w", id, err)
 		}
 	}
 	return nil
 }
 
-func (f *Service) adoptFrom(
+func (f *Service) promote(
 	ctx context.Context, id model.VMID, key string, rec storecache.Record[model.Failover], logf func(string, ...any),
 ) error {
 	if rec.Value.Synchronous {
@@ -461,8 +462,8 @@ func (f *Service) adoptFrom(
 	return nil
 }
 
-// recordPromotion writes the failover's record, and clears its job's last sync. The replicas are the guest's disks now,
-// so they must not count if the guest returns before the job has reversed.
+// recordPromotion writes the failover record, and clears the job's last sync. The promoted volumes are the guest's
+// disks now, so they must not count as replicas if the guest returns to its old node before the job is reversed.
 func (f *Service) recordPromotion(ctx context.Context, key string, revision int64, next model.Failover) error {
 	job, err := state.Read(ctx, f.Store, model.ReplicationPrefix+next.Job)
 	if err != nil {
@@ -473,8 +474,8 @@ func (f *Service) recordPromotion(ctx context.Context, key string, revision int6
 		Then: []store.Op{store.Put(key, state.MustJSON(next))},
 	}
 	if job.ModRevision != 0 {
-		_, lost, _ := model.ParseFailoverKey(key)
-		unsynced := model.ReplicationState{Source: lost, Target: f.Node, Volumes: next.Volumes}
+		_, failedNode, _ := model.ParseFailoverKey(key)
+		unsynced := model.ReplicationState{Source: failedNode, Target: f.Node, Volumes: next.Volumes}
 		txn.Then = append(txn.Then, store.Put(job.Key, state.MustJSON(unsynced)))
 	}
 	_, err = f.Store.Txn(ctx, txn)

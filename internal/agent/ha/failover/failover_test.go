@@ -28,9 +28,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func failoverRecord(n *agenttest.Node, lost string) (f model.Failover) {
+func failoverRecord(n *agenttest.Node, failedNode string) (f model.Failover) {
 	n.T.Helper()
-	if text := n.Get(model.FailoverKey(300, lost)); text != "" {
+	if text := n.Get(model.FailoverKey(300, failedNode)); text != "" {
 		testutil.Must(n.T, json.Unmarshal([]byte(text), &f))
 	}
 	return f
@@ -456,8 +456,8 @@ func TestPromotedReplicasDoNotCountIfTheGuestReturnsBeforeItsJobReverses(t *test
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	n.Sync()
-	now, own := time.Now(), []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}
-	if all, _ := failover.ReplicasOf(n.Member.Cache.Snapshot(), 300, "n2", own, now); len(all) != 0 {
+	now, localDisks := time.Now(), []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}
+	if all, _ := failover.ReplicasOf(n.Member.Cache.Snapshot(), 300, "n2", localDisks, now); len(all) != 0 {
 		t.Errorf("back on n2, the guest could fail over to replicas that are gone: %+v", all)
 	}
 	r := n.Member.Replication

@@ -19,32 +19,32 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Departure is a guest's configuration as it continues on another node, without its old node.
+// Departure is a guest's configuration after it has been adapted to run on another node.
 type Departure struct {
 	Config *pveconf.Guest
-	// Left are the lines, by key, whose volumes only the old node has, and the guest's saved memory if it cannot use
-	// it.
+	// LeftBehind has the configuration lines, by key, whose volumes only the old node has. It also has the guest's
+	// saved memory if the guest cannot resume from it.
 	Left map[string]string
-	// undone are the other lines that were removed. They apply again if the guest returns without having started.
-	undone map[string]string
+	// removed has the other lines that were removed. They apply again if the guest returns without having started.
+	removed map[string]string
 }
 
-// Depart plans a recovery's change to a configuration, and does not modify conf. replica means that the guest continues
-// from replicas, and unreplicated are the keys of the disks that it continues without.
+// PlanDeparture returns the configuration that a guest has after a recovery, and does not modify conf. replica means
+// that the guest continues from replicas, and unreplicated are the keys of the disks that it continues without.
 func Depart(conf *pveconf.Guest, all []pveconf.Storage, replica bool, unreplicated []string) (Departure, error) {
 	conf = conf.Clone()
 	left, err := leaveBehind(conf, all, unreplicated)
-	d := Departure{Config: conf, Left: left, undone: map[string]string{}}
+	d := Departure{Config: conf, Left: left, removed: map[string]string{}}
 	lock := conf.Lock()
 	memory, _ := conf.Get("vmstate")
 	_, local := state.VolumesOf([]pveconf.Disk{{Volume: memory}}, all)
-	// Saved memory is newer than a replica of the disks, or on the old node.
+	// Saved memory is unusable if the guest continues from replicas, which are older, or if only the old node has it.
 	dropMemory := lock == disks.LockSuspended && (replica || local != "")
 	if dropMemory {
-		d.undone, d.Left["vmstate"] = disks.DropMemory(conf), memory
+		d.removed, d.Left["vmstate"] = disks.DropMemory(conf), memory
 	}
 	if dropMemory || replica && lock == disks.LockRollback { // a replica may lack the snapshot to roll back to
-		d.undone["lock"] = lock
+		d.removed["lock"] = lock
 		conf.Delete("lock")
 	}
 	if ha.IsStaleLock(lock) {
@@ -53,7 +53,7 @@ func Depart(conf *pveconf.Guest, all []pveconf.Storage, replica bool, unreplicat
 	return d, err
 }
 
-// Without describes what the guest leaves behind.
+// DescribeLeftBehind returns the key and volume of each entry of LeftBehind.
 func (d Departure) Without() (out []string) {
 	for _, key := range slices.Sorted(maps.Keys(d.Left)) {
 		out = append(out, fmt.Sprintf("%s (%s)", key, state.LeftVolume(d.Left[key])))
@@ -84,7 +84,7 @@ func leaveBehind(
 	}
 	next, unreadable := conf.Pending()
 	if unreadable != nil {
-		return left, err // the guest starts without them
+		return left, err // the guest starts without the unreadable pending changes
 	}
 	taken := func(key string) bool { _, has := conf.Get(key); return has || left[key] != "" }
 	for _, d := range next.Set.Disks() {
@@ -95,7 +95,8 @@ func leaveBehind(
 		}
 		key := d.Key
 		value, _ := next.Set.Get(key)
-		for n := 0; !d.CDROM && taken(key); n++ { // the key is taken by the disk that it was to replace
+		// the disk that the pending one was to replace has the key, so record the pending one as unused
+		for n := 0; !d.CDROM && taken(key); n++ {
 			key, value = "unused"+strconv.Itoa(n), d.Volume
 		}
 		left[key] = value
@@ -110,7 +111,7 @@ func leaveBehind(
 func MoveConfig(
 	ctx context.Context, st store.Store, a ha.Recover, unreplicated []string, logf func(string, ...any),
 ) (int64, error) {
-	txn := state.Comparing(a.Compares(), protect(a.VMID, a.To))
+	txn := state.Comparing(a.Compares(), putProtectionRecord(a.VMID, a.To))
 	d, err := reassign(ctx, st, &txn, a, unreplicated)
 	if err != nil {
 		return 0, err
@@ -119,7 +120,7 @@ func MoveConfig(
 		next := a.Replica.Failover
 		next.At, next.Left = time.Now().Unix(), map[string]string{}
 		maps.Copy(next.Left, d.Left)
-		maps.Copy(next.Left, d.undone)
+		maps.Copy(next.Left, d.removed)
 		txn.Then = append(txn.Then, store.Put(model.FailoverKey(a.VMID, a.From), state.MustJSON(next)))
 	}
 	revision, err := st.Txn(ctx, txn)
@@ -129,7 +130,7 @@ func MoveConfig(
 	return revision, err
 }
 
-// HandOver is MoveConfig for the owner of a stopped guest on shared storage.
+// HandOver is like MoveConfig, but is called by the current owner of a stopped guest on shared storage.
 func HandOver(ctx context.Context, st store.Store, a ha.Handover, logf func(string, ...any)) (int64, error) {
 	txn, move := state.Comparing(a.Compares()), ha.Recover{VMID: a.VMID, Kind: a.Kind, From: a.From, To: a.To}
 	d, err := reassign(ctx, st, &txn, move, nil)
@@ -141,7 +142,7 @@ func HandOver(ctx context.Context, st store.Store, a ha.Handover, logf func(stri
 			a.VMID, memory)
 	}
 	if a.Protected {
-		txn.Then = append(txn.Then, protect(a.VMID, a.To))
+		txn.Then = append(txn.Then, putProtectionRecord(a.VMID, a.To))
 	}
 	revision, err := st.Txn(ctx, txn)
 	if err == nil {
@@ -150,7 +151,7 @@ func HandOver(ctx context.Context, st store.Store, a ha.Handover, logf func(stri
 	return revision, err
 }
 
-func protect(id model.VMID, node string) store.Op {
+func putProtectionRecord(id model.VMID, node string) store.Op {
 	return store.Put(model.ProtectedPrefix+id.String(), state.MustJSON(model.Protected{Node: node}))
 }
 

@@ -29,9 +29,9 @@ const ReleasePath = "failover/release"
 // ReleaseRequest asks the owner of a misplaced guest to give it to the caller.
 type ReleaseRequest struct {
 	VMID model.VMID `json:"vmid"`
-	// Revision is that of the configuration whose disks the caller has looked for.
+	// Revision is the revision of the guest configuration whose disks the caller has checked.
 	Revision int64 `json:"revision"`
-	// DryRun only checks.
+	// DryRun runs the checks and changes nothing.
 	DryRun bool `json:"dry_run,omitempty"`
 }
 
@@ -40,7 +40,8 @@ func notMisplaced(kind model.GuestKind, id model.VMID, owner, to string) error {
 		"`%[4]s migrate %[2]s --to %[3]s`", owner, id, to, kind.Command())
 }
 
-// localVolumes sorts a guest's local disks by whether this node has them. A disk given by path counts as held.
+// localVolumes splits a guest's local disks into those that this node has and those that it lacks. A disk given by path
+// counts as present.
 func (f *Service) localVolumes(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set,
 ) (held, missing []string, err error) {

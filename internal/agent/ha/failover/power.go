@@ -16,15 +16,15 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// maxAnswerAge is how long the result of a power query is reused for other guests. It must be less than a machine needs
-// from power-on until it has rejoined the store and started a guest.
-const maxAnswerAge = 5 * time.Second
+// maxPowerResultAge is how long the result of a power query is reused for other guests. It must be less than a machine
+// needs from power-on until it has rejoined the store and started a guest.
+const maxPowerResultAge = 5 * time.Second
 
-// powerAnswer is the result of one query of a node's fence devices.
-type powerAnswer struct {
+// powerResult is the result of one query of a node's fence devices.
+type powerResult struct {
 	fence.Outcome
-	// live is the revision of the node's liveness record before the query. A new boot or epoch changes it.
-	live         int64
+	// liveRevision is the revision of the node's liveness record before the query. A new boot or epoch changes it.
+	liveRevision int64
 	began, ended time.Duration
 }
 
@@ -39,11 +39,11 @@ func deniesOff(s fence.Result) bool {
 	return fencing.IsRefusal(s.Err) && !fencing.IsBlocklist(s.Method)
 }
 
-// queryPower asks a node's fence devices whether it is off, or reuses their latest answer if that is recent and nothing
-// was seen of the node since. confirmed says that the operator has declared the node off.
+// queryPower asks a node's fence devices whether it is off, or reuses their latest result if that is recent and the
+// node has shown no sign of life since. confirmed means that the operator has declared the node off.
 //
-// An answer that refuses a failover serves only the requests that were waiting for it. A later request may follow a
-// remedy, such as powering the node off.
+// A result that prevents a failover is reused only for the requests that were already waiting for it. Before a later
+// request, the operator may have fixed the cause, for example by powering the node off.
 func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (fence.Outcome, error) {
 	requested := sys.BootTime()
 	f.queryMu.Lock()
@@ -53,16 +53,16 @@ func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (
 		return fence.Outcome{}, state.WriteError("look up node "+node, err)
 	}
 	signs := func() []corefence.Sign { return f.Fencing.Signs(node) }
-	a, known := f.answers[node]
+	a, known := f.powerResults[node]
 	allows := provesOff(a.Outcome) || confirmed && !slices.ContainsFunc(a.Results, deniesOff)
 	seen := slices.ContainsFunc(signs(), func(s corefence.Sign) bool { return s.At >= a.began })
-	if known && a.live == live.Revision && !seen && a.age() < f.reuseFor && (allows || requested < a.ended) {
+	if known && a.liveRevision == live.Revision && !seen && a.age() < f.reuseFor && (allows || requested < a.ended) {
 		return a.Outcome, nil
 	}
-	delete(f.answers, node)
-	a = powerAnswer{live: live.Revision, began: sys.BootTime()}
+	delete(f.powerResults, node)
+	a = powerResult{liveRevision: live.Revision, began: sys.BootTime()}
 	devices := f.Fencing.Set(f.Cache.Snapshot(), fencing.SetKey{Node: node, Purpose: "failover"})
-	// A device that a cancelled query still occupies has not been asked, and might report "on".
+	// Retry while a device is still busy with a cancelled query: it has not been asked yet, and might report "on".
 	for a.Outcome = devices.Query(ctx, signs); ctx.Err() == nil && !provesOff(a.Outcome) && anyBusy(a.Outcome); {
 		wait.Sleep(ctx, 20*time.Millisecond)
 		a.Outcome = devices.Query(ctx, signs)
@@ -70,12 +70,13 @@ func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (
 	if a.ended = sys.BootTime(); ctx.Err() != nil { // a BMC may have been about to report "on"
 		return fence.Outcome{}, ctx.Err()
 	}
-	f.answers[node] = a
+	f.powerResults[node] = a
 	return a.Outcome, nil
 }
 
-// age counts a proof from its last reading, because the agent may have stalled between that and the query's end.
-func (a powerAnswer) age() time.Duration {
+// age returns the age of the result. For a proof of power-off, it counts from the device's last reading, because the
+// agent may have stalled between that reading and the end of the query.
+func (a powerResult) age() time.Duration {
 	if provesOff(a.Outcome) {
 		return sys.BootTime() - (a.Proof.Since + a.Proof.Lasted)
 	}

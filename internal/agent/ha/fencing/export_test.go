@@ -19,7 +19,9 @@ import (
 
 func (b *Heartbeats) AlarmLog() []api.HAAlarm { return b.alarms() }
 
-func (b *Heartbeats) Begin(ctx context.Context, cfg heartbeat.Config) bool { return b.begin(ctx, cfg) }
+func (b *Heartbeats) Begin(ctx context.Context, cfg heartbeat.Config) bool {
+	return b.tryStart(ctx, cfg)
+}
 
 func (b *Heartbeats) BackOff(id model.VMID) { b.backOff(id) }
 
@@ -32,7 +34,7 @@ type LeaseLiveness = leaseLiveness
 func (f *Fencer) Active() *atomic.Bool { return &f.active }
 
 func (f *Fencer) Due(snap storecache.Snapshot, node string, now time.Time) []string {
-	return f.due(snap, node, now)
+	return f.dueTests(snap, node, now)
 }
 
 func (f *Fencer) Unblocked() *map[string]uint64 { return &f.unblocked }
@@ -53,7 +55,7 @@ func (f *Fencer) RunTests(
 	return f.testMethods(ctx, node, ready, names)
 }
 
-func (f *Fencer) Release(ctx context.Context) { f.release(ctx) }
+func (f *Fencer) Release(ctx context.Context) { f.unblockReturned(ctx) }
 
 func (f *Fencer) Logged() *map[string]loggedResult { return &f.logged }
 

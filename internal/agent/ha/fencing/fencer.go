@@ -38,12 +38,13 @@ type FencerDeps struct {
 	// Heartbeat returns a node's last heartbeat.
 	Heartbeat func(node string) (corefence.Sign, bool)
 	Quorate   func() bool
-	// Profile lengthens the time for restoring storage access on slow machines.
+	// Profile scales the timeout for restoring storage access on slow machines.
 	Profile lease.Params
 }
 
-// Fencer queries and triggers the methods of ha/fence.cfg on the manager's behalf, and tests them periodically. The
-// manager decides what a result proves, and for how long.
+// Fencer queries and triggers the fence methods of ha/fence.cfg on the HA manager's behalf, and tests them
+// periodically. A method is a BMC (IPMI or Redfish) or the Ceph blocklist. The manager decides what a result proves,
+// and for how long.
 type Fencer struct {
 	FencerDeps
 
@@ -52,7 +53,7 @@ type Fencer struct {
 	wg sync.WaitGroup
 	mu sync.Mutex
 	// sets has a separate set per method and purpose, so that a hanging query does not block a power-off.
-	sets   map[SetKey]builtSet     // guarded by mu, as all below
+	sets   map[SetKey]cachedSet    // guarded by mu, as all below
 	logged map[string]loggedResult // by node and method: the last logged result
 	// by node: one more than the last epoch in which it was removed from the blocklist
 	unblocked map[string]uint64
@@ -62,7 +63,7 @@ type Fencer struct {
 // NewFencer returns a new [Fencer]. It starts nothing.
 func NewFencer(d FencerDeps) *Fencer {
 	return &Fencer{
-		FencerDeps: d, sets: map[SetKey]builtSet{}, logged: map[string]loggedResult{},
+		FencerDeps: d, sets: map[SetKey]cachedSet{}, logged: map[string]loggedResult{},
 		unblocked: map[string]uint64{}, busy: map[string]bool{},
 	}
 }
@@ -91,17 +92,17 @@ type leaseLiveness interface {
 // SetKey identifies a set of methods. Method "" means all methods of the node.
 type SetKey struct{ Node, Method, Purpose string }
 
-// builtSet is a set and what it was built from.
-type builtSet struct {
+// cachedSet is a set of methods, with a fingerprint of the inputs that it was built from.
+type cachedSet struct {
 	*fence.Set
-	from string
+	inputs string
 }
 
 // Wait closes all methods and waits for their goroutines.
 func (f *Fencer) Wait() {
 	f.mu.Lock()
 	sets := f.sets
-	f.sets = map[SetKey]builtSet{}
+	f.sets = map[SetKey]cachedSet{}
 	f.mu.Unlock()
 	for _, s := range sets {
 		s.Close()
@@ -126,7 +127,8 @@ func methodsFor(s storecache.Snapshot, node string) ([]pveconf.FenceMethod, int6
 
 // TestResultsOf returns the last fence test of each of a node's methods.
 func TestResultsOf(s storecache.Snapshot, node string) (map[string]corefence.TestResult, int64) {
-	rec, _ := storecache.Get[[]corefence.TestResult](s, model.HAFenceTestPrefix+node) // unreadable counts as untested
+	// a record that cannot be decoded counts as untested
+	rec, _ := storecache.Get[[]corefence.TestResult](s, model.HAFenceTestPrefix+node)
 	out := map[string]corefence.TestResult{}
 	for _, r := range rec.Value {
 		out[r.Method] = r
@@ -139,14 +141,14 @@ func (f *Fencer) Set(snap storecache.Snapshot, key SetKey) *fence.Set {
 	cfg, rev := methodsFor(snap, key.Node)
 	tests, testsRevision := TestResultsOf(snap, key.Node)
 	node, _ := storecache.Get[model.Node](snap, model.NodePrefix+key.Node)
-	// if unreadable, no guest is covered
+	// if storage.cfg is unreadable, the blocklist counts as fencing no guest
 	storages, _ := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	guests := guestsToFence(snap, key.Node, storages.Value)
-	from := fmt.Sprint(rev, testsRevision, node.Revision, storages.Revision, guests, secretsOf(snap))
+	inputs := fmt.Sprint(rev, testsRevision, node.Revision, storages.Revision, guests, secretsVersion(snap))
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	old, ok := f.sets[key]
-	if ok && old.from == from {
+	if ok && old.inputs == inputs {
 		return old.Set
 	}
 	if ok {
@@ -170,7 +172,7 @@ func (f *Fencer) Set(snap storecache.Snapshot, key SetKey) *fence.Set {
 		Members:  func() []string { return memberAddresses(f.Cache.Snapshot()) },
 		Run:      rados.Output, Now: sys.BootTime, Wall: time.Now, Profile: f.Profile,
 	})
-	f.sets[key] = builtSet{s, from}
+	f.sets[key] = cachedSet{s, inputs}
 	return s
 }
 
@@ -183,8 +185,8 @@ func memberAddresses(s storecache.Snapshot) (all []string) {
 	return all
 }
 
-// secretsOf returns a number that changes when a password changes.
-func secretsOf(s storecache.Snapshot) (newest int64) {
+// secretsVersion returns a number that changes when the password of a fence device changes.
+func secretsVersion(s storecache.Snapshot) (newest int64) {
 	for kv := range s.All(model.ConfigPrefix + "priv/fence/") {
 		newest += kv.ModRevision
 	}
@@ -212,7 +214,7 @@ func UsableRBD(all []pveconf.Storage) []string {
 	return storages.OnRBD(usable)
 }
 
-// Signs returns a node's latest signs of life.
+// LivenessSignals returns a node's latest lease renewal and heartbeat.
 func (f *Fencer) Signs(node string) []corefence.Sign {
 	var out []corefence.Sign
 	if at, ok := f.Liveness.Renewed(node); ok {
@@ -304,7 +306,7 @@ func (f *Fencer) trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, erro
 		defer done()
 	}
 	s := f.Set(f.Cache.Snapshot(), SetKey{a.Node, a.Method, "shoot"})
-	signs := func() []corefence.Sign { return f.signsSince(a) }
+	signs := func() []corefence.Sign { return f.signalsForTrigger(a) }
 	proof, err := f.proofOf(a.Node, a.Method, s.Fence(ctx, begun, signs, func(ctx context.Context) error {
 		if err := f.recheck(ctx, a); err != nil {
 			return err
@@ -328,9 +330,9 @@ func (f *Fencer) trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, erro
 	return ha.ActionDone{Action: a}, nil
 }
 
-// signsSince returns the node's signs of life for a TriggerFence. Any change of its liveness record counts as one,
-// whether by a renewal or by a fencing on another proof.
-func (f *Fencer) signsSince(a ha.TriggerFence) []corefence.Sign {
+// signalsForTrigger returns the node's liveness signals during a TriggerFence action. Any change of its liveness record
+// since the manager's decision counts as a signal, whether the node has renewed its lease or was fenced by other means.
+func (f *Fencer) signalsForTrigger(a ha.TriggerFence) []corefence.Sign {
 	out := f.Signs(a.Node)
 	live, err := storecache.Get[model.Live](f.Cache.Snapshot(), model.LivePrefix+a.Node)
 	if err == nil && live.Revision > a.LiveRevision {
@@ -350,7 +352,7 @@ func (f *Fencer) recheck(ctx context.Context, a ha.TriggerFence) error {
 	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()
 	var live model.Live
-	revision, err := readNow(ctx, f.Store, model.LivePrefix+a.Node, &live)
+	revision, err := readLinearizable(ctx, f.Store, model.LivePrefix+a.Node, &live)
 	if err == nil && revision != a.LiveRevision {
 		err = model.Errorf(model.ErrBusy, "%s has responded or been fenced since fencing was requested", a.Node)
 	}
@@ -360,7 +362,7 @@ func (f *Fencer) recheck(ctx context.Context, a ha.TriggerFence) error {
 // checkManager returns an error unless this node is the manager and has a valid lease.
 func (f *Fencer) checkManager(ctx context.Context) error {
 	var manager model.Manager
-	if _, err := readNow(ctx, f.Store, model.ManagerKey, &manager); err != nil {
+	if _, err := readLinearizable(ctx, f.Store, model.ManagerKey, &manager); err != nil {
 		return err
 	}
 	if manager.Node != f.Node {
@@ -425,7 +427,7 @@ func (f *Fencer) proofOf(node, method string, out fence.Outcome) (corefence.Proo
 	return *proof, nil
 }
 
-// Methods returns a node's configured methods and their grades.
+// Methods returns a node's configured methods, each with the grade that its last test earned.
 func (f *Fencer) Methods(node string) ([]fence.Result, error) {
 	snap := f.Cache.Snapshot()
 	if _, err := storecache.Decode(snap, state.FenceCfgKey, pveconf.ParseFence); err != nil {
@@ -443,15 +445,15 @@ const (
 	testPollInterval = 10 * time.Second
 )
 
-// releaseInterval is how often returned nodes are checked for. While such a node is blocklisted, guests that are
-// recovered there cannot start.
+// releaseInterval is how often the manager checks for fenced nodes that have returned. While such a node is
+// blocklisted, guests that are recovered there cannot start.
 const releaseInterval = time.Second
 
 // Run runs the due fence tests while this node is the manager. These tests only query the devices.
 func (f *Fencer) Run(ctx context.Context) { f.whileActive(ctx, testPollInterval, f.runDueTests) }
 
 // Readmit removes returned nodes from the blocklist while this node is the manager.
-func (f *Fencer) Readmit(ctx context.Context) { f.whileActive(ctx, releaseInterval, f.release) }
+func (f *Fencer) Readmit(ctx context.Context) { f.whileActive(ctx, releaseInterval, f.unblockReturned) }
 
 func (f *Fencer) whileActive(ctx context.Context, interval time.Duration, do func(context.Context)) {
 	for ctx.Err() == nil {
@@ -470,7 +472,7 @@ func (f *Fencer) runDueTests(ctx context.Context) {
 		if name != f.Node && !f.Liveness.Online(name) {
 			continue
 		}
-		due := f.due(snap, name, time.Now())
+		due := f.dueTests(snap, name, time.Now())
 		if len(due) == 0 {
 			continue
 		}
@@ -480,9 +482,9 @@ func (f *Fencer) runDueTests(ctx context.Context) {
 	}
 }
 
-// due lists a node's methods that have no recent test of their current configuration. A failed power-off test is not
-// retried early, because only the operator can repeat it.
-func (f *Fencer) due(snap storecache.Snapshot, node string, now time.Time) []string {
+// dueTests lists a node's methods that have no recent test of their current configuration. A failed power-off test is
+// not retried early, because only the operator can repeat it.
+func (f *Fencer) dueTests(snap storecache.Snapshot, node string, now time.Time) []string {
 	cfg, _ := methodsFor(snap, node)
 	if len(cfg) == 0 {
 		return nil
@@ -491,27 +493,28 @@ func (f *Fencer) due(snap storecache.Snapshot, node string, now time.Time) []str
 	digests := f.Set(snap, SetKey{Node: node}).Digests()
 	var out []string
 	for _, m := range cfg {
-		r, made := tests[m.Name()]
+		r, tested := tests[m.Name()]
 		every := testInterval
 		if r.Failed != "" && !r.Refuted {
 			every = retestInterval
 		}
-		if !made || r.Digest != digests[m.Name()] || now.Sub(time.Unix(r.At, 0)) > every {
+		if !tested || r.Digest != digests[m.Name()] || now.Sub(time.Unix(r.At, 0)) > every {
 			out = append(out, m.Name())
 		}
 	}
 	return out
 }
 
-// Test tests a node's methods and records the results. With switching, one of them really powers the node off. That
-// requires another node that is online, has no guests, and is in maintenance mode or disarmed.
-func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]corefence.TestResult, error) {
+// Test tests a node's methods and records the results. If powerOff is set, one method really powers the node off. The
+// node must then be another one that is online and has no guests, and it must be in maintenance mode or HA must be
+// disarmed.
+func (f *Fencer) Test(ctx context.Context, node string, powerOff bool) ([]corefence.TestResult, error) {
 	snap := f.Cache.Snapshot()
 	switch {
 	case node != f.Node && !f.Liveness.Online(node):
 		return nil, model.Errorf(model.ErrUnavailable,
 			"node %s is not online; a fence device test requires a running node", node)
-	case switching && node == f.Node:
+	case powerOff && node == f.Node:
 		return nil, model.Errorf(model.ErrInvalid, "%s cannot test powering itself off; run the test on another node",
 			node)
 	}
@@ -519,7 +522,7 @@ func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]coref
 	if len(names) == 0 {
 		return nil, model.Errorf(model.ErrNotFound, "ha/fence.cfg has no method for node %s", node)
 	}
-	if !switching {
+	if !powerOff {
 		return f.testMethods(ctx, node, nil, names)
 	}
 	vacant := func(ctx context.Context) error { return f.checkVacant(ctx, node) }
@@ -529,9 +532,9 @@ func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]coref
 	return f.testMethods(ctx, node, vacant, names)
 }
 
-// testOrder returns the names of a node's methods in test order. A power-off test ends with the first method that
-// switches, so methods without such a test come first, then those that failed it, then those that passed. Repeating the
-// test thus covers each of them.
+// testOrder returns the names of a node's methods in test order. A power-off test ends with the first method that sends
+// the power-off command, so methods without such a test come first, then those that failed it, then those that passed.
+// Repeating the test thus covers each of them.
 func testOrder(snap storecache.Snapshot, node string) []string {
 	cfg, _ := methodsFor(snap, node)
 	tests, _ := TestResultsOf(snap, node)
@@ -539,7 +542,7 @@ func testOrder(snap storecache.Snapshot, node string) []string {
 		r := tests[m.Name()]
 		switch {
 		case IsBlocklist(m.Name()):
-			return 0 // it switches nothing
+			return 0 // it powers nothing off, so it does not end the test
 		case r.Refuted:
 			return 2
 		case r.Switched:
@@ -565,8 +568,8 @@ func (f *Fencer) checkVacant(ctx context.Context, node string) error {
 	defer cancel()
 	var request ha.NodeRequest
 	var mode ha.Mode
-	_, err := readNow(ctx, f.Store, model.HARequestPrefix+node, &request)
-	_, merr := readNow(ctx, f.Store, model.HAModeKey, &mode)
+	_, err := readLinearizable(ctx, f.Store, model.HARequestPrefix+node, &request)
+	_, merr := readLinearizable(ctx, f.Store, model.HAModeKey, &mode)
 	guests, _, gerr := f.Store.List(ctx, model.ConfigPrefix+"nodes/"+node+"/", store.Linearizable)
 	intents, _, ierr := f.Store.List(ctx, model.IntentPrefix, store.Linearizable)
 	if err := errors.Join(err, merr, gerr, ierr); err != nil {
@@ -593,8 +596,8 @@ func (f *Fencer) checkVacant(ctx context.Context, node string) error {
 	return nil
 }
 
-// readNow reads a record linearizably into out and returns its revision, or 0 if it does not exist.
-func readNow(ctx context.Context, st store.Store, key string, out any) (int64, error) {
+// readLinearizable reads a record into out and returns its revision, or 0 if it does not exist.
+func readLinearizable(ctx context.Context, st store.Store, key string, out any) (int64, error) {
 	kv, err := st.Get(ctx, key, store.Linearizable)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
@@ -677,8 +680,8 @@ func mergeTestResults(before, results []corefence.TestResult) []corefence.TestRe
 	return out
 }
 
-// release removes from the blocklist the nodes that have killed their guests and registered again.
-func (f *Fencer) release(ctx context.Context) {
+// unblockReturned removes from the blocklist the nodes that have killed their guests and registered again.
+func (f *Fencer) unblockReturned(ctx context.Context) {
 	snap := f.Cache.Snapshot()
 	records, _ := storecache.List[model.Live](snap, model.LivePrefix)
 	for node, l := range records {
@@ -695,15 +698,15 @@ func (f *Fencer) release(ctx context.Context) {
 	}
 }
 
-// unblockTimeout bounds one release, so that unresponsive Ceph monitors delay neither other nodes nor a new fencing of
-// this one.
+// unblockTimeout bounds one removal from the blocklist, so that unresponsive Ceph monitors delay neither other nodes
+// nor a new fencing of this one.
 const unblockTimeout = 6 * time.Second
 
 // checkReturned returns an error if a node must stay on the blocklist: it is offline or was fenced again, or this node
 // is no longer the manager.
 func (f *Fencer) checkReturned(ctx context.Context, node string, epoch uint64) error {
 	var live model.Live
-	revision, err := readNow(ctx, f.Store, model.LivePrefix+node, &live)
+	revision, err := readLinearizable(ctx, f.Store, model.LivePrefix+node, &live)
 	switch {
 	case err != nil:
 		return err

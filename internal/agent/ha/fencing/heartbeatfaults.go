@@ -18,7 +18,7 @@ func (b *Heartbeats) Sender() *heartbeat.Service { return b.sender.Load() }
 func (b *Heartbeats) Faults(online func(node string) bool) (out []doctor.Issue) {
 	s := b.Sender()
 	if s == nil {
-		return nil // Problems reports that
+		return nil // Problems reports that heartbeats are not running
 	}
 	for _, n := range s.Networks() {
 		why := n.Err

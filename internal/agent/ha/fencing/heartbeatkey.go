@@ -7,15 +7,17 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// HeartbeatKey holds the secret from which the key of the heartbeats is derived, once a node has been removed.
+// HeartbeatKey is the store key of the secret from which the heartbeats' HMAC key is derived. It exists once a node has
+// been removed.
 const HeartbeatKey = "heartbeat-key"
 
-// NewHeartbeatKey returns the write that replaces the key of the heartbeats.
+// NewHeartbeatKey returns the store write that replaces the heartbeats' secret with a random one.
 func NewHeartbeatKey() model.KeyChange {
 	return model.KeyChange{Key: HeartbeatKey, Value: []byte(rand.Text())}
 }
 
-// secret returns what the key of the heartbeats is derived from, or nil. That is the CA's key until a node is removed.
+// secret returns the secret from which the heartbeats' HMAC key is derived, or nil. Until a node is removed, the secret
+// is the CA's private key.
 func (b *Heartbeats) secret() []byte {
 	snap := b.Cache.Snapshot()
 	kv, replaced := snap.Get(HeartbeatKey)

@@ -34,7 +34,7 @@ type HeartbeatsDeps struct {
 	Processes *guest.Table
 	Lease     guest.Lease
 	Timeout   time.Duration // of the status queries to QEMU: QueryTimeout, except in tests
-	TakeAfter time.Duration // how long a fenced node's lease can last
+	TakeAfter time.Duration // how long after a node's last lease renewal its guests may be recovered
 }
 
 // Heartbeats announces this node's running guests to the other members and receives their heartbeats, to detect guests
@@ -42,13 +42,13 @@ type HeartbeatsDeps struct {
 type Heartbeats struct {
 	HeartbeatsDeps
 
-	sender atomic.Pointer[heartbeat.Service] // nil until it runs
-	why    atomic.Pointer[string]            // why it could not start, or nil
-	wg     sync.WaitGroup
+	sender   atomic.Pointer[heartbeat.Service] // nil until it runs
+	startErr atomic.Pointer[string]            // why the service could not start, or nil
+	wg       sync.WaitGroup
 
 	mu        sync.Mutex
 	skipUntil map[model.VMID]time.Time // guests whose QEMU timed out, and when to query them again; guarded by mu
-	// blocklisted has the other nodes that are fenced only by their storage; guarded by mu.
+	// blocklisted has the other nodes that are fenced only by the Ceph blocklist; guarded by mu.
 	blocklisted map[string]blocklisting
 }
 
@@ -79,24 +79,24 @@ func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []ne
 	if len(addresses) > 0 {
 		cfg.Addrs = [2]netip.Addr{addresses[len(addresses)-1], addresses[0]} // management first
 	}
-	if b.begin(ctx, cfg) {
+	if b.tryStart(ctx, cfg) {
 		return
 	}
 	b.wg.Go(func() {
 		for wait.Sleep(ctx, startRetryInterval) {
-			if b.begin(ctx, cfg) {
+			if b.tryStart(ctx, cfg) {
 				return
 			}
 		}
 	})
 }
 
-// begin starts the heartbeats and reports success. Each distinct error is logged once.
-func (b *Heartbeats) begin(ctx context.Context, cfg heartbeat.Config) bool {
+// tryStart starts the heartbeats and reports success. Each distinct error is logged once.
+func (b *Heartbeats) tryStart(ctx context.Context, cfg heartbeat.Config) bool {
 	s, err := heartbeat.Start(ctx, cfg)
 	if err != nil {
 		why := err.Error()
-		if old := b.why.Swap(&why); old == nil || *old != why {
+		if old := b.startErr.Swap(&why); old == nil || *old != why {
 			b.Log.Error(
 				"cannot start heartbeats: this node cannot detect duplicate guest instances or fence other nodes",
 				"err", err,
@@ -105,17 +105,18 @@ func (b *Heartbeats) begin(ctx context.Context, cfg heartbeat.Config) bool {
 		return false
 	}
 	b.sender.Store(s)
-	b.why.Store(nil)
+	b.startErr.Store(nil)
 	return true
 }
 
-// ReportStray raises an alarm for a local QEMU that runs a guest of owner. The caller kills it.
+// ReportStray raises an alarm for a stray QEMU: one that runs on this node although the node owner owns its guest. The
+// caller kills it.
 func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time) {
 	b.Log.Error("A GUEST OWNED BY ANOTHER NODE WAS RUNNING ON THIS NODE", "vmid", id, "owner", owner, "started",
 		started)
 	s := b.sender.Load()
 	if s == nil {
-		return // Problems reports that, and the stray process was logged above
+		return // Problems reports that heartbeats are not running, and the stray process was logged above
 	}
 	since := max(sys.BootTime()-time.Since(started), 0)
 	s.Found(coreheartbeat.Found{VMID: id, Owner: owner, Epoch: b.Epoch(), Since: since})
@@ -124,7 +125,7 @@ func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time)
 // Problems lists the online nodes from which no heartbeat has arrived. This node cannot be sure that they have failed,
 // so it never triggers their fence devices.
 func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Issue {
-	if why := b.why.Load(); why != nil {
+	if why := b.startErr.Load(); why != nil {
 		text := "heartbeats are not running on " + b.Node + ": " + *why +
 			"; the node cannot detect duplicate guest instances or fence other nodes"
 		return []doctor.Issue{{Code: doctor.HeartbeatsOff, Text: text}}
@@ -158,7 +159,7 @@ func (b *Heartbeats) OnlyClusterNetwork(limit time.Duration) (only bool) {
 	}
 	for _, n := range b.Roster.Nodes() {
 		since, ok := s.Heard(n.Name)
-		if ok && since.Networks[0] < limit { // as in Members
+		if ok && since.Networks[0] < limit { // index 0 is the management network, as in Members
 			return false
 		}
 		only = only || ok && since.Any < limit/2
@@ -200,7 +201,7 @@ func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var out []heartbeat.Guest
-	claim := func(id model.VMID) {
+	announce := func(id model.VMID) {
 		kv, isVM := snap.Get(model.VM.ConfigKey(b.Node, id))
 		if !isVM {
 			kv, _ = snap.Get(model.CT.ConfigKey(b.Node, id))
@@ -216,20 +217,20 @@ func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 		if p.Incoming.Load() || b.backingOff(id) || known && !awake || mayOverlap(id) {
 			continue
 		}
-		if _, moves := snap.Get(model.IntentPrefix + id.String()); known && !moves && !b.Locks.IsHeld(id) &&
+		if _, migrating := snap.Get(model.IntentPrefix + id.String()); known && !migrating && !b.Locks.IsHeld(id) &&
 			p.RunState.Running(now) {
-			claim(id)
+			announce(id)
 			continue
 		}
 		wg.Go(func() {
-			heard := p.RunState.BeginQuery()
+			recordRunning := p.RunState.BeginQuery()
 			s, err := p.Status(ctx)
 			if err != nil {
 				b.backOff(id)
 			}
 			if err == nil && s == guest.StatusRunning {
-				heard(now)
-				claim(id)
+				recordRunning(now)
+				announce(id)
 			}
 		})
 	}

@@ -7,17 +7,18 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// blocklisting is a node's fenced record, and when this agent first saw it.
+// blocklisting is the liveness record of a blocklisted node, and when this agent first saw it.
 type blocklisting struct {
 	live model.Live
 	seen time.Duration
 }
 
-// mayOverlap returns a test for the guests that are recovered after a blocklist entry, while their old process may
-// still run. Heartbeats omit them until the old node's lease has expired, so that only a longer overlap raises an
-// alarm.
+// mayOverlap returns a predicate for the guests that may legitimately have two processes: they were recovered after
+// their node was blocklisted, and the old process runs until that node's lease expires. Heartbeats omit them until
+// then, so that only a longer overlap raises an alarm.
 func (b *Heartbeats) mayOverlap(snap storecache.Snapshot, now time.Duration) func(model.VMID) bool {
-	records, _ := storecache.List[model.Live](snap, model.LivePrefix) // one that cannot be read exempts no guest
+	// a record that cannot be decoded exempts no guest
+	records, _ := storecache.List[model.Live](snap, model.LivePrefix)
 	current := map[string]blocklisting{}
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -15,7 +15,7 @@ func checkContainers(old, next []byte) error {
 	if err != nil {
 		return err
 	}
-	before, _ := pveconf.ParseHAResources(old) // everything is new if it cannot be read
+	before, _ := pveconf.ParseHAResources(old) // if the old file cannot be parsed, all settings count as new
 	for _, r := range all {
 		if r.Unsupported != "" || len(r.After)+len(r.ResetOn) == 0 {
 			continue

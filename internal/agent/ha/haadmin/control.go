@@ -26,9 +26,9 @@ type ManagerView struct {
 }
 
 // Assessment returns the manager's current assessment of the cluster.
-func (s ManagerView) Assessment() ha.Assessment { return s.of(s.View()) }
+func (s ManagerView) Assessment() ha.Assessment { return s.assess(s.View()) }
 
-func (s ManagerView) of(v ha.View) ha.Assessment { return ha.Assess(s.Node, s.Params, v) }
+func (s ManagerView) assess(v ha.View) ha.Assessment { return ha.Assess(s.Node, s.Params, v) }
 
 // ServicesDeps are the dependencies of [Services].
 type ServicesDeps struct {
@@ -52,9 +52,9 @@ func NewServices(d ServicesDeps) *Services {
 type NodesDeps struct {
 	Store  store.Store
 	Roster state.Roster
-	// End begins this node's graceful shutdown or reboot.
+	// Shutdown begins this node's graceful shutdown or reboot.
 	End func(ctx context.Context, reboot bool) error
-	// Drain is like End, but leaves the machine running, and returns when it may go down.
+	// Drain is like Shutdown, but leaves the machine running, and returns when it may be powered off or rebooted.
 	Drain func(ctx context.Context, reboot bool) error
 	// RackChanged tells Ceph in which rack a node is.
 	RackChanged func(ctx context.Context, node, rack string) error
@@ -94,7 +94,7 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 		}
 		return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s: %s", sid, kind, node, refusal)
 	}
-	if p.Restarts(id, c.Kind) { // the owner asks again before it stops the guest
+	if p.Restarts(id, c.Kind) { // the guest's node repeats this check before it stops the guest
 		if err := h.CheckRelocation(ctx, id, node); migration.IsRefusal(err, node, id) {
 			return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s, and keeps running: %v", sid, kind, node, err)
 		}
@@ -132,8 +132,8 @@ func (h *Services) StopService(ctx context.Context, sid string, timeout time.Dur
 	return state.EditSectionsAnd(ctx, h.Store, edit, model.HACommandPrefix+sid, command)
 }
 
-// request edits a node's ha.NodeRequest, and deletes the record if it becomes empty.
-func (h *Nodes) request(ctx context.Context, what, node string, change func(*ha.NodeRequest)) error {
+// editRequest edits a node's ha.NodeRequest, and deletes the record if it becomes empty.
+func (h *Nodes) editRequest(ctx context.Context, what, node string, change func(*ha.NodeRequest)) error {
 	if _, err := h.Roster.Node(node); err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (h *Nodes) Maintenance(ctx context.Context, node string, on bool) error {
 	if on {
 		what = "put " + node + " into maintenance mode"
 	}
-	return h.request(ctx, what, node, func(r *ha.NodeRequest) { r.Maintenance = on })
+	return h.editRequest(ctx, what, node, func(r *ha.NodeRequest) { r.Maintenance = on })
 }
 
 // Disarm implements api.HANodes.
@@ -172,7 +172,7 @@ func (h *Nodes) Disarm(ctx context.Context, d api.HADisarm) error {
 		until = now.Add(d.For).Unix()
 	}
 	if d.Node != "" {
-		return h.request(ctx, "disarm "+d.Node, d.Node, func(r *ha.NodeRequest) {
+		return h.editRequest(ctx, "disarm "+d.Node, d.Node, func(r *ha.NodeRequest) {
 			r.Disarm, r.Until, r.Since = mode, until, now.Unix()
 		})
 	}
@@ -184,7 +184,7 @@ func (h *Nodes) Disarm(ctx context.Context, d api.HADisarm) error {
 // Arm implements api.HANodes.
 func (h *Nodes) Arm(ctx context.Context, node string) error {
 	if node != "" {
-		return h.request(ctx, "arm "+node, node, func(r *ha.NodeRequest) {
+		return h.editRequest(ctx, "arm "+node, node, func(r *ha.NodeRequest) {
 			r.Disarm, r.Until, r.Since = ha.Armed, 0, 0
 		})
 	}
@@ -197,13 +197,14 @@ const maxLabel = 63
 
 // IsLabel reports whether s can name a rack or a site.
 func IsLabel(s string) bool {
-	odd := func(r rune) bool {
+	invalid := func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("-_.", r)
 	}
-	return len(s) <= maxLabel && !strings.ContainsFunc(s, odd)
+	return len(s) <= maxLabel && !strings.ContainsFunc(s, invalid)
 }
 
-// Label implements api.HANodes. Rules that the new labels bring into conflict are dropped, and shown by HAStatus.
+// Label implements api.HANodes. Rules that conflict because of the new labels lose their effect, and HAStatus reports
+// them.
 func (h *Nodes) Label(ctx context.Context, node string, rack, site *string) error {
 	for param, label := range map[string]*string{"rack": rack, "site": site} {
 		if label != nil && !IsLabel(*label) {

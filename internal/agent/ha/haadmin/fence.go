@@ -25,9 +25,9 @@ import (
 type fenceDrivers interface {
 	// Methods returns a node's methods and their grades, without contacting a device.
 	Methods(node string) ([]fence.Result, error)
-	// Test tests each method against a running node and records the results. With switching, it really powers the node
-	// off.
-	Test(ctx context.Context, node string, switching bool) ([]corefence.TestResult, error)
+	// Test tests each method against a running node and records the results. If powerOff is set, it really powers the
+	// node off.
+	Test(ctx context.Context, node string, powerOff bool) ([]corefence.TestResult, error)
 }
 
 // FenceDevicesDeps are the dependencies of [FenceDevices].
@@ -52,7 +52,8 @@ const FenceSecretKey = model.ConfigPrefix + "priv/fence/"
 func (h *FenceDevices) FenceFile(context.Context) (api.HAFenceFile, error) {
 	kv, _ := h.Cache.Snapshot().Get(state.FenceCfgKey)
 	out := api.HAFenceFile{Text: string(kv.Value), Digest: pveconf.Digest(kv.Value)}
-	if file, err := pveconf.ParseSections(kv.Value); err == nil { // the text of an invalid file is needed to fix it
+	// otherwise return only the text, which the user needs to fix the file
+	if file, err := pveconf.ParseSections(kv.Value); err == nil {
 		for _, s := range file.Sections {
 			out.Devices = append(out.Devices, api.HAFenceDevice{
 				Type: s.Type, ID: s.ID, Values: state.APISection(s).Values,
@@ -163,7 +164,7 @@ func (h *FenceDevices) methodEdit(id api.Section, e api.Edit) state.SectionEdit 
 			return model.Invalidf("type", "%s already exists with type %s; remove it first, or choose another name",
 				id.ID, f.Sections[i].Type)
 		}
-		return state.ApplyEdit(&f.Sections[i], e, h.usableMethod)
+		return state.ApplyEdit(&f.Sections[i], e, h.parseUsableMethod)
 	})
 }
 
@@ -180,8 +181,8 @@ func (h *FenceDevices) checkPasswordFile(ctx context.Context, path string) error
 	return err
 }
 
-// usableMethod parses one method, and refuses unknown nodes and unusable storages.
-func (h *FenceDevices) usableMethod(s pveconf.Section) (pveconf.FenceMethod, error) {
+// parseUsableMethod parses one method, and refuses unknown nodes and unusable storages.
+func (h *FenceDevices) parseUsableMethod(s pveconf.Section) (pveconf.FenceMethod, error) {
 	m, err := pveconf.FenceFromSection(s)
 	switch {
 	case err != nil:
@@ -307,11 +308,11 @@ func fenceMethod(node, name, grade, reason string, r corefence.TestResult) api.H
 }
 
 // FenceTest implements api.HAFencing.
-func (h *FenceDevices) FenceTest(ctx context.Context, node string, switching bool) ([]api.HAFenceMethod, error) {
+func (h *FenceDevices) FenceTest(ctx context.Context, node string, powerOff bool) ([]api.HAFenceMethod, error) {
 	if _, err := h.Roster.Node(node); err != nil {
 		return nil, err
 	}
-	results, err := h.Drivers.Test(ctx, node, switching)
+	results, err := h.Drivers.Test(ctx, node, powerOff)
 	if err != nil {
 		return nil, err
 	}
@@ -325,7 +326,7 @@ func (h *FenceDevices) awaitTestResults(ctx context.Context, node string, result
 		tests, _ := fencing.TestResultsOf(h.Cache.Snapshot(), node)
 		missing := func(r corefence.TestResult) bool {
 			t := tests[r.Method]
-			return t.At < r.At || t.At == r.At && t != r // tells two tests within one second apart
+			return t.At < r.At || t.At == r.At && t != r // distinguishes two tests within the same second
 		}
 		if !slices.ContainsFunc(results, missing) {
 			return
@@ -359,8 +360,8 @@ func (h *FenceDevices) AddCephStorage(ctx context.Context, storage string) (name
 		for state.FindSection(*f, "", id) >= 0 { // another method has that name
 			id += "-ceph"
 		}
-		made := pveconf.Section{Type: pveconf.FenceCeph, ID: id}.With("storages", storage)
-		f.Sections, name = append(f.Sections, made), made.Type+": "+made.ID
+		section := pveconf.Section{Type: pveconf.FenceCeph, ID: id}.With("storages", storage)
+		f.Sections, name = append(f.Sections, section), section.Type+": "+section.ID
 		return nil
 	}))
 	return name, err

@@ -14,7 +14,8 @@ import (
 )
 
 // checkLocalDisks refuses a guest that needs disks which no other node has. It returns an *api.NoReplicaError if a
-// replica is all that is missing. What a recovery leaves behind, such as a CD or a pending disk, does not count.
+// replica is all that is missing. Volumes that a recovery can leave behind, such as a CD image or a pending disk, do
+// not count.
 func (h *ResourceService) checkLocalDisks(f state.Guest) error {
 	set, err := h.Storages.Cached()
 	if err != nil {
@@ -30,17 +31,17 @@ func (h *ResourceService) checkLocalDisks(f state.Guest) error {
 			fmt.Sprintf(format, args...))
 	}
 	move := fmt.Sprintf("move it to a shared storage with `%s disk move`", f.Kind().Command())
-	own := failover.LocalDisks(f.Config, set.All)
-	if len(own) == 0 || f.Config.Template() {
+	localDisks := failover.LocalDisks(f.Config, set.All)
+	if len(localDisks) == 0 || f.Config.Template() {
 		return refuse("%s", move)
 	}
-	if i := slices.IndexFunc(own, func(d pveconf.Disk) bool { return d.NoReplicate }); i >= 0 {
-		why = set.LocalReason(own[i : i+1])
+	if i := slices.IndexFunc(localDisks, func(d pveconf.Disk) bool { return d.NoReplicate }); i >= 0 {
+		why = set.LocalReason(localDisks[i : i+1])
 		return refuse("remove its option replicate=0, or %s", move)
 	}
 	snap := h.Cache.Snapshot()
-	replicas, _ := failover.ReplicasOf(snap, f.ID, f.Node, own, time.Now())
-	if slices.ContainsFunc(replicas, func(r failover.VerifiedReplicas) bool { return statesLoss(r.Job) }) {
+	replicas, _ := failover.ReplicasOf(snap, f.ID, f.Node, localDisks, time.Now())
+	if slices.ContainsFunc(replicas, func(r failover.VerifiedReplicas) bool { return hasLossPolicy(r.Job) }) {
 		return nil
 	}
 	jobs, err := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
@@ -60,7 +61,7 @@ func (h *ResourceService) checkLocalDisks(f state.Guest) error {
 		case job.Target == f.Node:
 			refusal = refuse("the guest is on the target node of job %s; retry when the job has reversed, or remove it",
 				job.ID)
-		case !statesLoss(job):
+		case !hasLossPolicy(job):
 			refusal = refuse("HA does not use the replicas of job %s, which lack the latest writes; "+
 				"run `sauh replication set %[1]s --mode sync`, or accept that loss with `--max-loss SECONDS`", job.ID)
 		default:
@@ -72,7 +73,7 @@ func (h *ResourceService) checkLocalDisks(f state.Guest) error {
 	return refusal
 }
 
-// statesLoss reports whether a job loses nothing, or its user has decided what may be lost.
-func statesLoss(job pveconf.Replication) bool {
+// hasLossPolicy reports whether a job is synchronous, or its user has specified how much data a failover may lose.
+func hasLossPolicy(job pveconf.Replication) bool {
 	return job.Synchronous || job.AcceptsLoss() || job.MaxLoss == 0
 }

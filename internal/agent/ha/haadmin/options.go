@@ -68,7 +68,7 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 		if err != nil {
 			return nil, state.InFile(state.DatacenterKey, err)
 		}
-		before, _ := d.Migration() // an invalid setting names no network
+		before, _ := d.Migration() // an invalid setting counts as having no migration network
 		for _, key := range e.Delete {
 			if !slices.Contains(slices.Concat(api.OptionKeys(), pveconf.ForeignDatacenterKeys(), d.Keys()), key) {
 				return nil, model.Invalidf("delete", "unknown setting '%s'", key)

@@ -20,8 +20,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Each HA interface of the API has its own type here. Files are edited under their digest, requests are records that
-// the manager and the workers read, and status comes from the store cache. None of these types makes HA decisions.
+// Each HA interface of the API has its own type in this package. Edits of configuration files are checked against the
+// file's digest. Requests are written as store records, which the HA manager and the workers read. Status comes from
+// the store cache. None of these types makes HA decisions.
 
 // ResourceServiceDeps are the dependencies of [ResourceService].
 type ResourceServiceDeps struct {
@@ -124,7 +125,7 @@ func (h *ResourceService) add(ctx context.Context, r api.HAResource, beforeSync 
 	err := state.EditKeys(ctx, h.Store, what, []string{
 		state.HAResourcesKey, f.Key(),
 	}, func(old [][]byte) ([][]byte, error) {
-		if len(old[1]) == 0 { // it was destroyed or moved a moment ago
+		if len(old[1]) == 0 { // the guest has just been destroyed or has moved to another node
 			return nil, state.WriteError(what, store.ErrConflict)
 		}
 		if conf, err := pveconf.ParseAt(f.Key(), old[1]); err == nil && conf.CheckNotDestroyed() != nil {
@@ -284,9 +285,10 @@ func (h *ResourceService) HARemove(ctx context.Context, sid string, purge bool) 
 		sid = file.Sections[i].Type + ":" + id.String()
 		file.Sections = slices.Delete(file.Sections, i, i+1)
 		if _, err := findSection(*file, id.String()); err == nil && isCT {
-			return nil // it was a leftover beside the guest's own resource
+			// the removed entry was left over from an earlier container, and the VM with this ID remains a resource
+			return nil
 		}
-		return stopWaitingFor(file, id)
+		return removeDependenciesOn(file, id)
 	})
 	if err != nil {
 		return err
@@ -299,8 +301,8 @@ func (h *ResourceService) HARemove(ctx context.Context, sid string, purge bool) 
 	return nil
 }
 
-// stopWaitingFor removes a deleted resource from the dependencies of the others.
-func stopWaitingFor(file *pveconf.SectionFile, id model.VMID) error {
+// removeDependenciesOn removes a deleted resource from the dependencies of the others.
+func removeDependenciesOn(file *pveconf.SectionFile, id model.VMID) error {
 	for i, s := range file.Sections {
 		r, err := pveconf.HAResourceFromSection(s)
 		if err != nil {

@@ -22,9 +22,9 @@ type RulesDeps struct {
 	Store  store.Store
 	Cache  *storecache.Cache
 	Roster state.Roster
-	// Known returns the HA resources.
+	// Resources returns the HA resources.
 	Known func() ([]pveconf.HAResource, error)
-	// View is used to list the rules that have no effect.
+	// View returns the HA manager's view, which lists the rules that have no effect.
 	View func() ha.View
 	// Recoverable refuses a change after which HA could not recover a guest.
 	Recoverable *recoverable.Checker
@@ -141,17 +141,17 @@ func (h *Rules) ruleSection(s pveconf.Section, e api.Edit) (pveconf.Section, err
 		}
 	}
 	if _, named := e.Set["resources"]; named {
-		if err := h.knownResources(r.Resources); err != nil {
+		if err := h.checkResourcesExist(r.Resources); err != nil {
 			return s, err
 		}
 	}
 	if _, named := e.Set["nodes"]; named {
-		return s, h.knownNodes(r.Nodes)
+		return s, h.checkNodesExist(r.Nodes)
 	}
 	return s, nil
 }
 
-// withTypes gives each bare guest ID in a list of resources the type of its guest.
+// withTypes prefixes each bare guest ID in a list of resources with its guest's type, as in vm:100.
 func (h *Rules) withTypes(list string) string {
 	words, changed := pveconf.SplitList(list), false
 	for i, word := range words {
@@ -165,7 +165,7 @@ func (h *Rules) withTypes(list string) string {
 	return strings.Join(words, ",")
 }
 
-func (h *Rules) knownResources(named []string) error {
+func (h *Rules) checkResourcesExist(named []string) error {
 	all, err := h.Known()
 	if err != nil {
 		return err
@@ -190,7 +190,7 @@ func (h *Rules) knownResources(named []string) error {
 	return nil
 }
 
-func (h *Rules) knownNodes(named []pveconf.RuleNode) error {
+func (h *Rules) checkNodesExist(named []pveconf.RuleNode) error {
 	for _, n := range named {
 		if _, err := h.Roster.Host(n.Name); err != nil {
 			return model.Invalidf("nodes", "%s", err)
@@ -275,7 +275,7 @@ func (h *Rules) PurgeRules(ctx context.Context, sid string) error {
 		return nil
 	}
 	return h.editRules(ctx, "remove "+sid+" from the rules", "", func(f *pveconf.SectionFile) error {
-		var left []pveconf.Section
+		var kept []pveconf.Section
 		for _, s := range f.Sections {
 			r, err := pveconf.HARuleFromSection(s)
 			if err != nil {
@@ -284,12 +284,12 @@ func (h *Rules) PurgeRules(ctx context.Context, sid string) error {
 			rest := slices.DeleteFunc(slices.Clone(r.Resources), func(o string) bool { return o == sid })
 			switch {
 			case len(rest) == len(r.Resources):
-				left = append(left, s)
+				kept = append(kept, s)
 			case len(rest) > 1 || len(rest) == 1 && r.Type == pveconf.NodeAffinity:
-				left = append(left, s.With("resources", strings.Join(rest, ",")))
+				kept = append(kept, s.With("resources", strings.Join(rest, ",")))
 			}
 		}
-		f.Sections = left
+		f.Sections = kept
 		return nil
 	})
 }
@@ -311,10 +311,10 @@ func (h *Rules) ValidateFile(old, next []byte) error {
 		}) {
 			continue
 		}
-		if err := h.knownResources(r.Resources); err != nil {
+		if err := h.checkResourcesExist(r.Resources); err != nil {
 			return err
 		}
-		if err := h.knownNodes(r.Nodes); err != nil {
+		if err := h.checkNodesExist(r.Nodes); err != nil {
 			return err
 		}
 	}

@@ -64,7 +64,7 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	if !out.Quorate {
 		out.Voters = h.voters()
 	}
-	p := h.of(view)
+	p := h.assess(view)
 	for _, n := range h.Roster.Hosts() {
 		out.Nodes = append(out.Nodes, h.nodeStatus(p, view, n))
 	}
@@ -81,7 +81,7 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	}
 	for _, s := range services {
 		s.Protection = verdicts[s.SID]
-		out.Services = append(out.Services, withStay(p, h.serviceStatus(snap, owners, s)))
+		out.Services = append(out.Services, withStayReason(p, h.serviceStatus(snap, owners, s)))
 	}
 	out.Tolerance = h.Verdicts.Tolerance(view)
 	return out, nil
@@ -161,7 +161,7 @@ func (h *Status) nodeStatus(p ha.Assessment, view ha.View, n model.Node) api.HAN
 	i := slices.IndexFunc(view.Members, func(m ha.Member) bool { return m.Name == n.Name })
 	if i >= 0 {
 		m := view.Members[i]
-		s.Mode, s.Lost = string(np.Shutdown), lost(m.Health)
+		s.Mode, s.Lost = string(np.Shutdown), describeLosses(m.Health)
 		if m.Request.Maintenance {
 			s.Mode = "maintenance"
 		}
@@ -179,11 +179,11 @@ func (h *Status) nodeStatus(p ha.Assessment, view ha.View, n model.Node) api.HAN
 		s.Quarantine = "the node was repeatedly unresponsive recently; guests are placed on it only if no other node " +
 			"is eligible"
 	}
-	s.Fencing, _ = h.Methods(n.Name) // Problems lists an unreadable file
+	s.Fencing, _ = h.Methods(n.Name) // Problems reports an unreadable ha/fence.cfg
 	return s
 }
 
-func lost(h ha.NodeHealth) string {
+func describeLosses(h ha.NodeHealth) string {
 	var parts []string
 	for _, name := range h.Lost {
 		parts = append(parts, "storage "+name)
@@ -215,8 +215,8 @@ func (h *Status) serviceStatus(s storecache.Snapshot, owners map[string]string, 
 	return r
 }
 
-// withStay explains why a running guest stays on a node that is being evacuated.
-func withStay(p ha.Assessment, r api.HAResource) api.HAResource {
+// withStayReason adds to r the reason why a running guest cannot leave a node that is being evacuated.
+func withStayReason(p ha.Assessment, r api.HAResource) api.HAResource {
 	id, err := pveconf.ParseSID(r.SID)
 	leaving := p.Node(r.Node).Leaving
 	if err != nil || leaving == "" || r.Status != string(ha.StatusStarted) {
@@ -254,8 +254,8 @@ func nodeState(l nodeObserver, node string) api.HANodeStatus {
 	return s
 }
 
-// planned checks the nodes of a plan, and returns each of them once.
-func (h *Status) planned(nodes []string) ([]string, error) {
+// checkPlanNodes validates the nodes that a plan assumes to be down, and returns them sorted and without duplicates.
+func (h *Status) checkPlanNodes(nodes []string) ([]string, error) {
 	if len(nodes) == 0 {
 		return nil, model.Invalidf("nodes", "specify the nodes that are assumed to fail, such as n2,n3")
 	}
@@ -269,7 +269,7 @@ func (h *Status) planned(nodes []string) ([]string, error) {
 
 // HAMaintenancePlan implements api.HA.
 func (h *Status) HAMaintenancePlan(_ context.Context, nodes []string) (api.HAPlan, error) {
-	nodes, err := h.planned(nodes)
+	nodes, err := h.checkPlanNodes(nodes)
 	if err != nil {
 		return api.HAPlan{}, err
 	}
@@ -287,7 +287,7 @@ func (h *Status) HAMaintenancePlan(_ context.Context, nodes []string) (api.HAPla
 
 // HAWhatIf implements api.HA.
 func (h *Status) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error) {
-	nodes, err := h.planned(nodes)
+	nodes, err := h.checkPlanNodes(nodes)
 	if err != nil {
 		return api.HAPlan{}, err
 	}
@@ -301,7 +301,7 @@ func (h *Status) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error)
 		}
 	}
 	if !out.Quorate {
-		out.Frozen = frozenWithout(view, nodes)
+		out.Frozen = frozenOnQuorumLoss(view, nodes)
 	}
 	return out, nil
 }
@@ -311,8 +311,9 @@ func (h *Status) emptyPlan(nodes []string) api.HAPlan {
 	return api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}, Quorate: quorate}
 }
 
-// frozenWithout lists the running guests that the guards of the other nodes freeze when their leases expire.
-func frozenWithout(v ha.View, lost []string) (out []api.HAPlacement) {
+// frozenOnQuorumLoss lists the running guests on the surviving nodes that their guards would freeze if the lost nodes
+// cost the cluster its quorum.
+func frozenOnQuorumLoss(v ha.View, lost []string) (out []api.HAPlacement) {
 	for _, g := range v.Guests {
 		st := v.Statuses[g.VMID].State
 		runs := st == ha.StatusStarted || st == ha.StatusMigrate
@@ -335,11 +336,11 @@ func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, 
 		return api.HAExplanation{}, err
 	}
 	sid = all[i].SID
-	id, _ := pveconf.ParseSID(sid) // it has matched
+	id, _ := pveconf.ParseSID(sid) // cannot fail: sid is that of an existing resource
 	snap, view := h.Cache.Snapshot(), h.View()
-	p, st := h.of(view), view.Statuses[id].Status
+	p, st := h.assess(view), view.Statuses[id].Status
 	out := api.HAExplanation{
-		HAResource: withStay(p, h.serviceStatus(snap, ownersIn(snap), all[i])),
+		HAResource: withStayReason(p, h.serviceStatus(snap, ownersIn(snap), all[i])),
 		Since:      st.Since, Hold: st.Hold, Failures: st.Failures, Tried: st.Tried,
 		MoveFailures: st.MoveFailures, Away: st.Away, Command: commandOf(snap, sid), Rules: rulesAbout(snap, sid),
 		Nodes: []api.HAVerdict{}, Log: []api.HADecision{},
@@ -368,13 +369,13 @@ func rulesAbout(s storecache.Snapshot, sid string) []string {
 	var out []string
 	for _, r := range all.Value {
 		if slices.Contains(r.Resources, sid) && !r.Disabled {
-			out = append(out, ruleSentence(r))
+			out = append(out, describeRule(r))
 		}
 	}
 	return out
 }
 
-func ruleSentence(r pveconf.HARule) string {
+func describeRule(r pveconf.HARule) string {
 	must := "should"
 	if r.Strict {
 		must = "must"

@@ -10,12 +10,12 @@ import (
 )
 
 const (
-	// repeatAfter is how long the log does not repeat an error of an action.
+	// repeatAfter is the minimum interval between two warnings about the same error of an action.
 	repeatAfter = 10 * time.Minute
-	// seriesGap ends a series of failures. It is longer than any backoff.
+	// seriesGap is the time without a failure after which a series of failures ends. It is longer than any backoff.
 	seriesGap = time.Minute
-	// usualConflicts is how many consecutive conflicts count as ordinary races between nodes.
-	usualConflicts = 8
+	// maxQuietConflicts is how many consecutive conflicts count as ordinary races between nodes, and cause no warning.
+	maxQuietConflicts = 8
 )
 
 // actionLog logs the outcomes of actions. It is safe for concurrent use.
@@ -30,7 +30,7 @@ type actionLog struct {
 type failures struct {
 	count  int
 	last   time.Time
-	logged map[string]time.Time // by the error without its numbers
+	logged map[string]time.Time // when each error was logged, by ha.ErrorClass (its text without numbers)
 }
 
 // LogAction returns a function that logs the outcome of an action, and each of its errors only once in a while.
@@ -69,7 +69,7 @@ func (l *actionLog) count(a ha.Action, err error) (attempts int, warn bool) {
 	f.count, f.last = f.count+1, now
 	maps.DeleteFunc(f.logged, func(_ string, at time.Time) bool { return now.Sub(at) >= repeatAfter })
 	kind := ha.ErrorClass(err.Error())
-	if _, known := f.logged[kind]; known || FailKind(err) == ha.FailConflict && f.count <= usualConflicts {
+	if _, known := f.logged[kind]; known || FailKind(err) == ha.FailConflict && f.count <= maxQuietConflicts {
 		return f.count, false
 	}
 	f.logged[kind] = now

@@ -13,11 +13,11 @@ import (
 // builds a view every few seconds. The zero value is ready.
 type guestCache struct {
 	mu      sync.Mutex
-	changed int64 // of the snapshot that guests describes
+	changed int64 // the Snapshot.Changed value that guests was built from
 	guests  []ha.Guest
 }
 
-// at returns what [Guests] does for all nodes. The caller may change the elements, but not their slices and maps.
+// at returns the same as [Guests] for all nodes. The caller may change the elements, but not their slices and maps.
 func (g *guestCache) at(s storecache.Snapshot, c ClusterRecords) []ha.Guest {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -25,7 +25,7 @@ func (g *guestCache) at(s storecache.Snapshot, c ClusterRecords) []ha.Guest {
 		g.changed, g.guests = s.Changed(), Guests(s, c, "")
 		return slices.Clone(g.guests)
 	}
-	var local []state.Guest // the age of their replicas grows with each renewal
+	var local []state.Guest // guests with local disks are rebuilt, because their replicas age with each lease renewal
 	var at []int
 	out := slices.Clone(g.guests)
 	for i := range out {

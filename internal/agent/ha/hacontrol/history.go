@@ -64,7 +64,8 @@ func (h *History) Recording(
 			}
 			h.enqueue(func(all *ha.Failovers) { all.Fenced(f) })
 		case ha.Recover:
-			live, _ := storecache.Get[model.Live](before, model.LivePrefix+a.From) // the manager has just read it
+			// it can be decoded, because the manager has just read it
+			live, _ := storecache.Get[model.Live](before, model.LivePrefix+a.From)
 			r := ha.Recovery{VMID: a.VMID, Kind: a.Kind, To: a.To, Revision: revision, RecoveredMS: now}
 			if a.Replica != nil {
 				r.Replica, r.LostSeconds = true, a.Replica.Failover.Lost
@@ -148,7 +149,7 @@ func (h *History) observe() {
 	if manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey); manager.Value.Node != h.node {
 		return
 	}
-	stored, _ := storecache.Get[ha.Failovers](snap, ha.FailoversKey) // a damaged history has nothing open
+	stored, _ := storecache.Get[ha.Failovers](snap, ha.FailoversKey) // a damaged history has no open failovers
 	all := stored.Value.Clone()
 	for _, apply := range h.pending() {
 		apply(&all)
@@ -157,7 +158,7 @@ func (h *History) observe() {
 	h.recordStranded(snap, all, time.Now())
 }
 
-// requestedStates is nil if the resources cannot be read.
+// requestedStates returns the requested state of each HA resource, or nil if the resources cannot be read.
 func requestedStates(snap storecache.Snapshot) map[model.VMID]pveconf.HAState {
 	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
@@ -171,7 +172,7 @@ func (h *History) recordStranded(snap storecache.Snapshot, all ha.Failovers, now
 	requested := sync.OnceValue(func() map[model.VMID]pveconf.HAState { return requestedStates(snap) })
 	for i := range all {
 		f := &all[i]
-		live, _ := storecache.Get[model.Live](snap, model.LivePrefix+f.Node) // a damaged one is not fenced
+		live, _ := storecache.Get[model.Live](snap, model.LivePrefix+f.Node) // a damaged record counts as not fenced
 		if !live.Value.Fenced || all.Last(f.Node, live.Value.Epoch) != f || f.Truncated {
 			continue
 		}
@@ -207,7 +208,8 @@ func (h *History) recordOutcomes(snap storecache.Snapshot, all ha.Failovers) {
 		return
 	}
 	for _, r := range open {
-		status, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+r.SID()) // a damaged one ends nothing
+		// a damaged status leaves the recovery open
+		status, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+r.SID())
 		if outcome, node, at := outcomeOf(r, requested[r.VMID], status, time.Now()); outcome != "" {
 			h.enqueue(func(all *ha.Failovers) {
 				all.Ended(r.Revision, outcome, node, status.Value.Reason, at.UnixMilli())
@@ -221,7 +223,7 @@ func outcomeOf(
 	r ha.Recovery, requested pveconf.HAState, status storecache.Record[ha.Status], now time.Time,
 ) (ha.Outcome, string, time.Time) {
 	st, at := status.Value, now
-	// Since has whole seconds only. It is the better time if the change was not seen as it happened.
+	// Since has a resolution of one second, so use it only if the change was noticed late.
 	if since := time.Unix(st.Since, 0); st.Since != 0 && now.Sub(since) > 2*time.Second {
 		at = since
 	}

@@ -132,10 +132,10 @@ type refusedError struct{ error }
 
 // FailKind classifies the error of an action for the state machines.
 func FailKind(err error) ha.FailKind {
-	var away *storageError
+	var storageErr *storageError
 	var locked *guest.LockedError
 	var config *guest.ConfigLockedError
-	var own *guest.NotReadyError
+	var notReady *guest.NotReadyError
 	switch {
 	case errors.As(err, new(refusedError)):
 		return ha.FailRefused
@@ -143,9 +143,9 @@ func FailKind(err error) ha.FailKind {
 		return ha.FailLocked
 	case errors.As(err, &config):
 		return ha.FailConfigLocked
-	case errors.As(err, &away):
+	case errors.As(err, &storageErr):
 		return ha.FailStorage
-	case errors.As(err, &own):
+	case errors.As(err, &notReady):
 		return ha.FailUnready
 	case errors.Is(err, store.ErrConflict), errors.Is(err, model.ErrBusy):
 		return ha.FailConflict

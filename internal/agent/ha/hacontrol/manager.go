@@ -30,7 +30,7 @@ type ManagerDeps struct {
 	Store    store.Store
 	Quorate  func() bool
 	Cache    *storecache.Cache
-	Liveness watcher
+	Liveness livenessObserver
 	Rules    *state.RuleCache
 	Fencing  *fencing.Fencer
 	Params   ha.Params
@@ -41,8 +41,8 @@ type ManagerDeps struct {
 type Manager struct {
 	ManagerDeps
 
-	guests  guestCache
-	fencing atomic.Int64 // the revision of the liveness record that it last tried to fence
+	guests            guestCache
+	lastFenceRevision atomic.Int64 // the revision of the liveness record in the last attempt to fence a node
 }
 
 // NewManager returns a new [Manager]. It starts nothing.
@@ -50,8 +50,8 @@ func NewManager(d ManagerDeps) *Manager {
 	return &Manager{ManagerDeps: d}
 }
 
-// watcher reports the liveness of other nodes, and whether this one has a lease.
-type watcher interface {
+// livenessObserver reports the liveness of other nodes, and whether this one has a lease.
+type livenessObserver interface {
 	guest.Observer
 	Valid() (epoch uint64, ok bool)
 }
@@ -59,7 +59,7 @@ type watcher interface {
 // Run runs the manager, active or on standby, until ctx is done.
 func (m *Manager) Run(ctx context.Context) {
 	if (state.Roster{Cache: m.Cache}).IsWitness(m.Node) {
-		return // it is not among the members that the other managers see
+		return // the other managers do not count a witness as a member
 	}
 	changed, stop := m.Cache.SubscribeFunc(concernsHA)
 	defer stop()
@@ -69,8 +69,8 @@ func (m *Manager) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { history.Run(ctx) })
-	paced := make(chan struct{}, 1)
-	wg.Go(func() { forwardAtMostEvery(ctx, capacityInterval, capacity, paced) })
+	throttled := make(chan struct{}, 1)
+	wg.Go(func() { forwardAtMostEvery(ctx, capacityInterval, capacity, throttled) })
 	s := ha.New(m.Node, m.Params)
 	machine{
 		Step: func(now time.Duration, ev ha.Event) (actions []ha.Action) {
@@ -82,14 +82,15 @@ func (m *Manager) Run(ctx context.Context) {
 		Do:    history.Recording(m.Do),
 		fence: m.Fencing.Execute,
 		Log:   LogAction(m.Log),
-	}.run(ctx, changed, paced, m.Woken)
+	}.run(ctx, changed, throttled, m.Woken)
 }
 
 // View returns the manager's current view. An unreadable record must not look like a missing one, so the view then has
 // no quorum, and nothing is decided.
 func (m *Manager) View() ha.View { return m.view(true) }
 
-// view leaves the guests out on a standby node, which only watches the active manager, unless complete is set.
+// view builds the view. On a standby node, which only watches the active manager, it omits the guests unless complete
+// is set.
 func (m *Manager) view(complete bool) ha.View {
 	snap := m.Cache.Snapshot()
 	c, err := ReadCluster(snap, m.Rules)
@@ -104,10 +105,10 @@ func (m *Manager) view(complete bool) ha.View {
 	}
 	if complete || manager.Value.Node == m.Node {
 		v.Guests = m.guests.at(snap, c)
-		markIdle(v.Guests, m.idle(snap, c))
+		markIdle(v.Guests, m.idleGuests(snap, c))
 	}
-	loads := m.measured(snap, c, v.Guests)
-	measure(v.Guests, loads)
+	loads := m.measuredLoads(snap, c, v.Guests)
+	setLoads(v.Guests, loads)
 	networks := networksOf(v.Guests)
 	for name, n := range c.nodes {
 		if n.Value.Witness {
@@ -138,7 +139,7 @@ func (m *Manager) member(
 ) ha.Member {
 	verdict, _ := m.Liveness.Verdict(name)
 	if n.Value.Leaving {
-		verdict.Revision = 0 // it has no guests, and accepts none
+		verdict.Revision = 0 // a leaving node has no guests, and must not get any
 	}
 	history, _ := storecache.Get[ha.History](snap, model.HAHistoryPrefix+name)
 	out := ha.Member{
@@ -165,7 +166,7 @@ func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.TakeManager:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.ManagerKey, state.MustJSON(a.Manager)))
 	case ha.FenceNode:
-		if m.fencing.Swap(a.LiveRevision) != a.LiveRevision { // not for each retry
+		if m.lastFenceRevision.Swap(a.LiveRevision) != a.LiveRevision { // log once, not for each retry
 			m.Log.Warn("ha: "+a.Why(), "revision", a.LiveRevision)
 		}
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.LivePrefix+a.Node, state.MustJSON(a.NewLive)))
@@ -196,8 +197,8 @@ func setStatus(ctx context.Context, st store.Store, a ha.SetStatus) (int64, erro
 	return state.Transact(ctx, st, compares, ops...)
 }
 
-// idle lists the stopped guests by node. A node's report counts only while it is online, and in the same boot.
-func (m *Manager) idle(snap storecache.Snapshot, c ClusterRecords) map[string][]model.VMID {
+// idleGuests lists the stopped guests by node. A node's report counts only while it is online, and in the same boot.
+func (m *Manager) idleGuests(snap storecache.Snapshot, c ClusterRecords) map[string][]model.VMID {
 	// without a readable record, all guests count as running
 	reported, _ := storecache.List[ha.NodeIdle](snap, model.HAIdlePrefix)
 	out := map[string][]model.VMID{}
@@ -211,12 +212,13 @@ func (m *Manager) idle(snap storecache.Snapshot, c ClusterRecords) map[string][]
 	return out
 }
 
-// measured returns the loads of the online nodes, if placement uses them.
-func (m *Manager) measured(snap storecache.Snapshot, c ClusterRecords, guests []ha.Guest) load.Known {
+// measuredLoads returns the loads of the online nodes, if placement uses them.
+func (m *Manager) measuredLoads(snap storecache.Snapshot, c ClusterRecords, guests []ha.Guest) load.Known {
 	if c.policy.Placing != place.Dynamic {
 		return load.Known{}
 	}
-	reported, _ := storecache.List[load.Record](snap, model.HALoadPrefix) // unreadable counts as not measured
+	// a record that cannot be decoded counts as not measured
+	reported, _ := storecache.List[load.Record](snap, model.HALoadPrefix)
 	records := map[string]load.Record{}
 	for node, r := range reported {
 		if (node == m.Node || m.Liveness.Online(node)) && r.Value.Valid(c.live[node].Value) {
@@ -239,8 +241,8 @@ func markIdle(guests []ha.Guest, idle map[string][]model.VMID) {
 	}
 }
 
-// measure fills in the guests' measured loads.
-func measure(guests []ha.Guest, k load.Known) {
+// setLoads fills in the guests' measured loads.
+func setLoads(guests []ha.Guest, k load.Known) {
 	for i := range guests {
 		g := &guests[i]
 		u, known := k.Guests[g.VMID]

@@ -12,14 +12,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// KeepReadable saves the last valid version of each HA configuration file while this node is the manager.
+// KeepLastValid saves the last valid version of each HA configuration file while this node is the manager.
 func (m *Manager) KeepReadable(ctx context.Context) {
 	changed, stop := m.Cache.SubscribeFunc(concernsHA)
 	defer stop()
 	retry := time.NewTicker(time.Second)
 	defer retry.Stop()
 	for ctx.Err() == nil {
-		m.saveReadable(ctx)
+		m.saveLastValid(ctx)
 		select {
 		case <-ctx.Done():
 		case <-changed:
@@ -28,7 +28,7 @@ func (m *Manager) KeepReadable(ctx context.Context) {
 	}
 }
 
-func (m *Manager) saveReadable(ctx context.Context) {
+func (m *Manager) saveLastValid(ctx context.Context) {
 	s := m.Cache.Snapshot()
 	manager, err := storecache.Get[model.Manager](s, model.ManagerKey)
 	if err != nil || manager.Value.Node != m.Node || !m.Quorate() {

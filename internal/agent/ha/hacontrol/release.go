@@ -8,8 +8,9 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// releaseExited releases the cgroups of exited guests from the guard until ctx is done. The guard refuses that without
-// a lease, so a guest that exits then leaves one behind. It would block the guest's handover, and could reset the node.
+// releaseExited removes the cgroups of exited guests from the guard, until ctx is done. The guard refuses that while
+// the node has no lease, so a guest that exits at such a time leaves its cgroup behind. That cgroup would block the
+// guest's handover to another node, and could make the watchdog reset this one.
 func (w *Worker) releaseExited(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, w.Params.NoQuorumPoll) {
 		if _, valid := w.Lease.Valid(); !valid {
@@ -20,7 +21,8 @@ func (w *Worker) releaseExited(ctx context.Context) {
 			if err != nil || !alive || !w.Processes.Exited(id) || w.Locks.IsHeld(id) {
 				continue
 			}
-			if unlock, err := w.Locks.TryLock(id, guest.LockUnprotect); err == nil { // a start has the lock
+			// skip a locked guest, which may be starting
+			if unlock, err := w.Locks.TryLock(id, guest.LockUnprotect); err == nil {
 				if w.Processes.Exited(id) {
 					w.Processes.Unguard(ctx, id)
 				}

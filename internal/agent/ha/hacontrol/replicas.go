@@ -28,7 +28,8 @@ func jobsByGuest(s storecache.Snapshot) map[model.VMID][]pveconf.Replication {
 	return jobs
 }
 
-// replicaNodes returns the nodes that a guest with local disks can migrate to by its replicas, or why there are none.
+// replicaNodes returns the nodes to which a guest with local disks can migrate because they have a current replica, or
+// the reason why there are none.
 func replicaNodes(
 	s storecache.Snapshot, c ClusterRecords, f state.Guest, jobs []pveconf.Replication,
 ) (nodes []string, why string) {
@@ -41,7 +42,7 @@ func replicaNodes(
 	}
 	var problems []string
 	for _, job := range jobs {
-		// unreadable counts as no sync
+		// a record that cannot be decoded counts as never synced
 		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		problem := snapsync.Unusable(job, last.Value, f.Node, own)
 		switch {
@@ -60,14 +61,15 @@ func replicaNodes(
 	if len(nodes) == 0 {
 		return nil, "no other node has a current replica (" + strings.Join(problems, "; ") + ")"
 	}
-	if why := localCD(f, c); why != "" {
+	if why := localCDReason(f, c); why != "" {
 		return nil, why
 	}
 	return nodes, ""
 }
 
-// noFailover says why HA does not start the replicas of a scheduled job that is disabled or accepts no loss.
-func noFailover(job pveconf.Replication) string {
+// noFailoverReason explains why HA does not use the replicas of a scheduled job: it is disabled, or allows no data
+// loss.
+func noFailoverReason(job pveconf.Replication) string {
 	if job.Disable {
 		return "its replication job " + job.ID + " is disabled"
 	}
@@ -81,19 +83,20 @@ func isSynchronous(job pveconf.Replication) bool {
 	return job.Synchronous && !job.Disable && job.Remove == ""
 }
 
-// migrating reports whether a migration is using the replicas of a job that allows automatic failover. The guest stays
-// under the guard meanwhile, as it does when its replicas are behind.
-func migrating(s storecache.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
+// replicasMigrating reports whether a migration is using the replicas of a job that allows automatic failover. The
+// guard keeps protecting the guest meanwhile, as it does when its replicas lag.
+func replicasMigrating(s storecache.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
 	return slices.ContainsFunc(jobs, func(job pveconf.Replication) bool {
-		// unreadable counts as no sync
+		// a record that cannot be decoded counts as never synced
 		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		return last.Value.Migrating && last.Value.Failures == 0 && !job.Disable && job.MayLose(now) != 0
 	})
 }
 
-// pinned names the CD image or pending disk that is the only obstacle to a guest's migration.
-func pinned(f state.Guest, c ClusterRecords, dispensable bool) string {
-	if why := localCD(f, c); why != "" || !dispensable {
+// pinnedReason explains which local CD image or pending disk is the only obstacle to a guest's migration. dispensable
+// means that a recovery could leave all of the guest's local volumes behind.
+func pinnedReason(f state.Guest, c ClusterRecords, dispensable bool) string {
+	if why := localCDReason(f, c); why != "" || !dispensable {
 		return why
 	}
 	for _, d := range state.RequiredDisks(state.DisksWithPending(f.Config), c.storages) {
@@ -105,8 +108,8 @@ func pinned(f state.Guest, c ClusterRecords, dispensable bool) string {
 	return ""
 }
 
-// localCD names a CD image that keeps the guest from migrating.
-func localCD(f state.Guest, c ClusterRecords) string {
+// localCDReason explains which local CD image keeps the guest from migrating, or returns "".
+func localCDReason(f state.Guest, c ClusterRecords) string {
 	for _, d := range state.RequiredDisks(f.Config.Disks(), c.storages) {
 		if _, local := state.VolumesOf([]pveconf.Disk{d}, c.storages); local != "" && d.CDROM {
 			return fmt.Sprintf("a local CD image cannot migrate; "+
@@ -117,9 +120,9 @@ func localCD(f state.Guest, c ClusterRecords) string {
 	return ""
 }
 
-// moveWithDisks runs a planned move of a replicated guest, and returns the revision in which it is on the target.
-// Unless the manager has withdrawn the move, any error counts as a failure. The worker would otherwise retry it
-// indefinitely, while a relocated guest stays stopped.
+// moveWithDisks migrates a replicated guest, and returns the store revision at which the target owns it. Unless the
+// manager has withdrawn the request, any error counts as a failed attempt. Otherwise the worker would retry
+// indefinitely, while a guest that was stopped for relocation stays down.
 func (w *Worker) moveWithDisks(ctx context.Context, a ha.Migrate, online bool) (int64, error) {
 	err := w.migrate(ctx, a, online)
 	if err == nil {

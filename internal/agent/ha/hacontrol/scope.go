@@ -32,8 +32,8 @@ func concernsHA(s storecache.Snapshot, key string) bool {
 	return !strings.HasPrefix(key, model.VMIDPrefix) && !strings.HasPrefix(key, model.HAIdlePrefix)
 }
 
-// reads selects the keys that the worker's view can depend on.
-func (w *Worker) reads(s storecache.Snapshot, key string) bool {
+// viewDependsOn selects the keys that the worker's view can depend on.
+func (w *Worker) viewDependsOn(s storecache.Snapshot, key string) bool {
 	if node, _, ok := model.ParseGuestConfigKey(key); ok {
 		return node == w.Node
 	}

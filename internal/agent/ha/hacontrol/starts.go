@@ -16,8 +16,8 @@ import (
 const maxLogLines = 500
 
 // startSeries runs HA's consecutive attempts to start a guest in one task. A guest that waits for a lock is retried
-// hundreds of times, which would flood the task history. A series ends when the guest starts, when a failure counts
-// against it, or when it should no longer start here. It is safe for concurrent use.
+// hundreds of times, which would flood the task history. A series ends when the guest starts, when it fails in a way
+// that counts towards max_restart, or when it should no longer start here. It is safe for concurrent use.
 type startSeries struct {
 	tasks *task.List
 	mu    sync.Mutex
@@ -48,13 +48,13 @@ func newStartSeries(tasks *task.List) *startSeries {
 func (ss *startSeries) try(ctx context.Context, id model.VMID, start func(context.Context, guest.Logf) error) error {
 	a := attempt{start, make(chan error, 1)}
 	for {
-		s, err := ss.of(ctx, id)
+		s, err := ss.getOrCreate(ctx, id)
 		if err != nil {
 			return err
 		}
 		select {
 		case s.attempts <- a:
-		case <-s.ended: // it has just been cancelled
+		case <-s.ended: // the series has just ended; start a new one
 			continue
 		case <-ctx.Done():
 			return ctx.Err()
@@ -68,8 +68,8 @@ func (ss *startSeries) try(ctx context.Context, id model.VMID, start func(contex
 	}
 }
 
-// of returns the guest's series, and creates it if necessary.
-func (ss *startSeries) of(ctx context.Context, id model.VMID) (*series, error) {
+// getOrCreate returns the guest's series, and creates it if necessary.
+func (ss *startSeries) getOrCreate(ctx context.Context, id model.VMID) (*series, error) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	if s := ss.open[id]; s != nil {
@@ -131,7 +131,7 @@ func (s *series) run(ctx context.Context, t *task.Task) error {
 // logFailure logs a failed attempt. A repeated error is logged only at attempts 2, 4, 8 …
 func (s *series) logFailure(t *task.Task, n int, err error) {
 	switch why := err.Error(); {
-	case s.first(why):
+	case s.markLogged(why):
 		t.Logf("attempt %d: %s", n, why)
 	case n&(n-1) == 0:
 		t.Logf("attempt %d, as before: %s", n, why)
@@ -141,14 +141,14 @@ func (s *series) logFailure(t *task.Task, n int, err error) {
 // logf returns a logger that omits the lines of earlier attempts.
 func (s *series) logf(t *task.Task) guest.Logf {
 	return func(format string, args ...any) {
-		if line := fmt.Sprintf(format, args...); s.first(line) {
+		if line := fmt.Sprintf(format, args...); s.markLogged(line) {
 			t.Logf("%s", line)
 		}
 	}
 }
 
-// first records a line, and reports whether it is new and within the limit.
-func (s *series) first(line string) bool {
+// markLogged records a line, and reports whether it is new and within maxLogLines.
+func (s *series) markLogged(line string) bool {
 	if s.logged[line] || len(s.logged) >= maxLogLines {
 		return false
 	}

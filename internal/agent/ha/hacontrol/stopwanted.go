@@ -16,15 +16,15 @@ var errStopNotWanted = model.Errorf(model.ErrConflict, "the requested state chan
 
 // whileStopWanted returns a context that is cancelled when the guest's requested state changes to one that needs no
 // stop. The caller must call release.
-func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (while context.Context, release func()) {
+func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (stopCtx context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	changed, unsubscribe := w.Cache.Subscribe(state.HAResourcesKey)
-	began, _ := w.Requested(id)
+	initial, _ := w.Requested(id)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for {
-			if now, ok := w.Requested(id); ok && now != began && now != pveconf.HAStopped && now != pveconf.HADisabled {
+			if current, ok := w.Requested(id); ok && current != initial && current != pveconf.HAStopped && current != pveconf.HADisabled {
 				cancel(errStopNotWanted)
 				return
 			}

@@ -41,8 +41,8 @@ type ClusterRecords struct {
 	unix      int64
 }
 
-// ReadCluster reads the records. After an error, nothing may be decided: with a record missing, guests could appear
-// unguarded, tied to their node, not migrating, or armed although they were disarmed.
+// ReadCluster reads the records. After an error, the caller must decide nothing: with a record missing, a guest could
+// appear unprotected, tied to its node or not migrating, and HA could appear armed although it was disarmed.
 func ReadCluster(s storecache.Snapshot, ruleCache *state.RuleCache) (ClusterRecords, error) {
 	storages, err1 := state.Effective(s, state.StorageCfgKey, pveconf.ParseStorages)
 	resources, err2 := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources)
@@ -60,7 +60,8 @@ func ReadCluster(s storecache.Snapshot, ruleCache *state.RuleCache) (ClusterReco
 	c.modes, err8 = storecache.List[ha.NodeMode](s, model.HANodePrefix)
 	mode, err9 := storecache.Get[ha.Mode](s, model.HAModeKey)
 	c.mode = mode.Value
-	c.health, _ = storecache.List[ha.NodeHealth](s, model.HAHealthPrefix) // unreadable counts as healthy
+	// a record that cannot be decoded counts as healthy
+	c.health, _ = storecache.List[ha.NodeHealth](s, model.HAHealthPrefix)
 	var err10 error
 	c.policy, c.rules, err10 = ruleCache.Read(s, resources.Value, c.nodes)
 	return c, errors.Join(err1, err2, err3, err4, err5, err6, err7, err8, err9, err10)
@@ -119,18 +120,18 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 		if local == "" {
 			_, local = state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
 		}
-		live := ""
+		noLiveReason := ""
 		if local != "" && !slices.ContainsFunc(jobs[f.ID], isSynchronous) {
-			live = migration.NoLiveSnapshots(f.Config, c.storages)
+			noLiveReason = migration.NoLiveSnapshots(f.Config, c.storages)
 		}
 		if migration.TPMInSnapshots(f.Config) {
-			live = migration.NoLiveTPM
+			noLiveReason = migration.NoLiveTPM
 		}
 		onRBD := corefence.AllOn(storages.OnRBD(c.storages), fencing.DisksToFence(f.Config, c.storages))
 		g := ha.Guest{
 			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(),
 			CPUs:     f.Config.Cores() * f.Config.Sockets(),
-			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: live,
+			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: noLiveReason,
 			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()), Networks: state.NetworksOf(s, f.Config),
 			Media: media, Dispensable: local != "" && essential == "", Refusals: refusals(checks, f),
 		}
@@ -138,7 +139,7 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 			g.CPUs = f.Config.Container().Cores // 0 means unlimited, also in placement
 		}
 		if why := f.Config.HostAccess(); why != "" {
-			g.Local, g.Dispensable, local = why, false, "" // replicas do not help
+			g.Local, g.Dispensable, local = why, false, "" // replicas do not help a guest that accesses the host
 		}
 		_, managed := c.states[f.ID]
 		if managed && local != "" {
@@ -148,14 +149,15 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
 		}
 		if g.Dispensable || g.Replicas != nil && len(g.Replicas.Usable) > 0 {
-			g.Pinned = pinned(f, c, g.Dispensable)
+			g.Pinned = pinnedReason(f, c, g.Dispensable)
 		}
 		out = append(out, g)
 	}
 	return out
 }
 
-// refusals are the other nodes' reasons for not being able to start a guest. A hook script may remove them.
+// refusals returns the other nodes' reasons for not being able to start a guest. They are uncertain if the guest has a
+// hook script, which may remove the cause.
 func refusals(checks map[string]ha.StartChecks, f state.Guest) (out map[string]place.Refusal) {
 	for node, r := range checks {
 		if result := r.Guests[f.ID]; result.Error != "" && node != f.Node {
@@ -187,7 +189,7 @@ func addReplicas(
 			r.Usable = append(r.Usable, *w.Replicas())
 		case w.Bound == 0 || w.Job.Disable:
 			if !w.Job.Synchronous {
-				g.NoFailover = noFailover(w.Job)
+				g.NoFailover = noFailoverReason(w.Job)
 			}
 			continue // the job allows no loss, or no longer updates the replica
 		case w.Lost <= w.Bound:
@@ -198,10 +200,11 @@ func addReplicas(
 		}
 		g.Replicas = &r
 	}
-	if i := slices.IndexFunc(jobs, isSynchronous); g.Replicas == nil && i >= 0 { // it stays under the guard meanwhile
+	// the guard keeps protecting the guest while its replica is not in sync
+	if i := slices.IndexFunc(jobs, isSynchronous); g.Replicas == nil && i >= 0 {
 		r.Why, g.Replicas = "its replica on "+jobs[i].Target+" is not in sync; see `sauh replication list`", &r
 	}
-	if g.Replicas == nil && migrating(s, jobs, time.Unix(c.unix, 0)) {
+	if g.Replicas == nil && replicasMigrating(s, jobs, time.Unix(c.unix, 0)) {
 		r.Why, g.Replicas = "its replicas are being exchanged by a migration", &r
 	}
 	r.Shared = slices.DeleteFunc(slices.Clone(g.Storages), func(name string) bool {

@@ -70,17 +70,18 @@ func NewWorker(d WorkerDeps) *Worker {
 	return &Worker{WorkerDeps: d, starts: newStartSeries(d.Tasks)}
 }
 
-// LeaveState is the result of ha.Worker.MayLeave for one view.
+// LeaveState says whether the worker is done with this node's guests, so that the node may shut down. It is the result
+// of ha.Worker.MayLeave for one view.
 type LeaveState struct {
 	Revision int64 // of the view
 	May      bool
-	Why      string // the reason if May is false
-	Isolated bool   // it may leave, but the view had no quorum or no lease
+	Why      string // the reason if Allowed is false
+	Isolated bool   // leaving is allowed, but the view had no quorum or no lease
 }
 
 // Run keeps this node's HA resources in their requested state until ctx is done.
 func (w *Worker) Run(ctx context.Context) {
-	changed, stop := w.Cache.SubscribeFunc(w.reads)
+	changed, stop := w.Cache.SubscribeFunc(w.viewDependsOn)
 	defer stop()
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -114,8 +115,8 @@ func (w *Worker) updateLeave(state ha.Worker, now time.Duration, ev ha.Event) {
 	}
 }
 
-// cancelUnguarded ends the backups of stopped HA resources when the lease is lost. The guard does not stop their
-// readers, and another node may start the guests.
+// cancelUnguarded cancels the backups of stopped HA resources when the lease is lost. The guard does not stop the
+// processes that read their disks, and another node may start the guests.
 func (w *Worker) cancelUnguarded(ev ha.Event) {
 	v, ok := ev.(ha.LocalView)
 	if !ok || v.LeaseValid {
@@ -143,7 +144,7 @@ func (w *Worker) feedExits(state ha.Worker, now time.Duration, actions *[]ha.Act
 			var more []ha.Action
 			state, more = state.Step(now, gone)
 			for _, a := range more {
-				if _, wake := a.(ha.Wake); !wake { // the next step sets the wake
+				if _, wake := a.(ha.Wake); !wake { // the next step returns a new Wake action
 					*actions = append(*actions, a)
 				}
 			}
@@ -180,8 +181,8 @@ func (w *Worker) View() ha.LocalView {
 	}
 	groups := w.Guard.Guarded()
 	for id, p := range w.Processes.List() {
-		is := p.Health()
-		hp := ha.Process{Guarded: groups[id.String()], AgentReady: is.AgentReady, Fault: is.Fault}
+		health := p.Health()
+		hp := ha.Process{Guarded: groups[id.String()], AgentReady: health.AgentReady, Fault: health.Fault}
 		if p.Incoming.Load() {
 			hp.State = ha.ProcessIncoming
 		}
@@ -205,7 +206,7 @@ func (w *Worker) AwaitsManager(id model.VMID) bool {
 	return managed && v.AwaitManager && w.Armed()
 }
 
-// Armed reports whether HA acts on this node.
+// Armed reports whether HA is enabled for this node: neither the node nor the cluster is disarmed.
 func (w *Worker) Armed() bool {
 	v := w.View()
 	return v.Mode.At(v.Unix) == ha.Armed && v.Request.DisarmAt(v.Unix) == ha.Armed
@@ -220,9 +221,9 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.SetStatus:
 		return setStatus(ctx, w.Store, a)
 	case ha.Acknowledge:
-		return w.besideBackup(a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
+		return w.underSharedLock(a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
 	case ha.Unacknowledge:
-		return w.besideBackup(a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
+		return w.underSharedLock(a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
 	case ha.Start:
 		return w.underLock(ctx, a.VMID, "HA: start", func() (int64, error) { return 0, w.doStart(ctx, a) })
 	case ha.Stop:
@@ -264,8 +265,8 @@ func (w *Worker) underLock(ctx context.Context, id model.VMID, what string, f fu
 	return f()
 }
 
-// besideBackup is underLock for actions that need not interrupt a backup.
-func (w *Worker) besideBackup(id model.VMID, what string, f func() (int64, error)) (int64, error) {
+// underSharedLock is like underLock, but shares the lock with a running backup instead of interrupting it.
+func (w *Worker) underSharedLock(id model.VMID, what string, f func() (int64, error)) (int64, error) {
 	unlock, err := w.Locks.TryLockOrBorrow(id, what)
 	if err != nil {
 		return 0, err
@@ -275,7 +276,7 @@ func (w *Worker) besideBackup(id model.VMID, what string, f func() (int64, error
 }
 
 func (w *Worker) doAcknowledge(ctx context.Context, a ha.Acknowledge) (int64, error) {
-	at := w.Protector.Term()
+	term := w.Protector.Term()
 	f, err := w.Files.Readable(a.VMID)
 	if err != nil {
 		return 0, err
@@ -285,7 +286,7 @@ func (w *Worker) doAcknowledge(ctx context.Context, a ha.Acknowledge) (int64, er
 		if err != nil {
 			return 0, err
 		}
-		if err := w.Protector.Protect(ctx, a.VMID, f.Config, set, at); err != nil {
+		if err := w.Protector.Protect(ctx, a.VMID, f.Config, set, term); err != nil {
 			return 0, err
 		}
 	}
@@ -329,10 +330,12 @@ func (w *Worker) checkRelocation(ctx context.Context, a ha.Stop) error {
 	if err := w.Migrations.CheckRelocation(ctx, a.VMID, a.Target); err != nil {
 		return refusedError{err}
 	}
-	return w.checkStatus(ctx, ha.Guest{VMID: a.VMID, Kind: a.Kind}, a.StatusRevision) // the response may have been slow
+	// check again, because the target may have been slow to respond
+	return w.checkStatus(ctx, ha.Guest{VMID: a.VMID, Kind: a.Kind}, a.StatusRevision)
 }
 
-// checkStatus returns a conflict if the status that asked for a move has changed.
+// checkStatus returns store.ErrConflict if the guest's HA status has changed since the revision that requested the
+// migration.
 func (w *Worker) checkStatus(ctx context.Context, g ha.Guest, revision int64) error {
 	rec, err := storecache.Read[ha.Status](ctx, w.Store, model.HAStatusPrefix+g.SID())
 	if err == nil && rec.Revision != revision {
@@ -362,15 +365,15 @@ func (w *Worker) doStop(ctx context.Context, a ha.Stop) error {
 	return w.Tasks.Wait(ctx, upid)
 }
 
-// resetDeadline bounds the request to QEMU.
-const resetDeadline = 5 * time.Second
+// resetTimeout bounds the reset request to QEMU.
+const resetTimeout = 5 * time.Second
 
 func (w *Worker) doReset(ctx context.Context, a ha.Reset) error {
 	p := w.Processes.Get(a.VMID)
 	if p == nil {
 		return store.ErrConflict
 	}
-	ctx, cancel := context.WithTimeout(ctx, resetDeadline)
+	ctx, cancel := context.WithTimeout(ctx, resetTimeout)
 	defer cancel()
 	c, err := p.Control()
 	if err == nil {
@@ -394,21 +397,21 @@ func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 
 // migrate runs a migration task through the agent's only migration path.
 func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
-	still := func(ctx context.Context) error {
+	checkStillWanted := func(ctx context.Context) error {
 		return w.checkStatus(ctx, ha.Guest{VMID: a.VMID, Kind: a.Kind}, a.StatusRevision)
 	}
-	if err := still(ctx); err != nil {
+	if err := checkStillWanted(ctx); err != nil {
 		return err
 	}
 	f, err := w.Files.Owner(a.VMID)
 	if err == nil && f.Node == a.Target {
 		return nil
 	}
-	leave, err := w.Queue.Enter(ctx, a.VMID, still)
+	release, err := w.Queue.Enter(ctx, a.VMID, checkStillWanted)
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer release()
 	tasks := guest.Tasks{Locks: w.Locks, Store: w.Store, Cache: w.Cache}
 	if err := tasks.Interrupt(ctx, a.VMID, "HA: migration to "+a.Target); err != nil {
 		return err
@@ -419,7 +422,7 @@ func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
 	}
 	upid, err := w.Migrations.Begin(ctx, a.VMID, r, func(ctx context.Context, t *task.Task) error {
 		t.Logf("%s", a.Why())
-		return still(ctx)
+		return checkStillWanted(ctx)
 	})
 	if online && migration.IsRefusal(err, a.Target, a.VMID) {
 		return refusedError{err}
@@ -459,15 +462,15 @@ func (w *Worker) doDiscard(ctx context.Context, a ha.Discard) error {
 // strayTimeout bounds each query about a QEMU that is about to be killed.
 const strayTimeout = 500 * time.Millisecond
 
-// checkStray raises an alarm if a QEMU that is about to be killed may have run at the same time as the guest on its
-// owner. That excludes a frozen, incoming or already migrated QEMU. It also excludes a guest whose protection record
-// names this node, because the owner waits for that.
+// checkStray raises an alarm if a QEMU that is about to be killed may have run at the same time as the same guest on
+// the node that owns it. That excludes a frozen, incoming or already migrated QEMU. It also excludes a guest whose
+// protection record names this node, because no other node starts such a guest.
 func (w *Worker) checkStray(ctx context.Context, id model.VMID, p *guest.Process) {
 	f, err := w.Files.Owner(id)
 	if err != nil || f.Node == w.Node || p.Incoming.Load() || w.Processes.Frozen(id) {
 		return
 	}
-	// if unreadable, it exempts no guest
+	// a record that cannot be decoded exempts no guest
 	live, _ := storecache.Get[model.Live](w.Cache.Snapshot(), model.LivePrefix+w.Node)
 	if live.Value.Blocklists(id) || w.protectedHere(ctx, id) {
 		return

@@ -36,7 +36,7 @@ type DrainDeps struct {
 	Assessment func() ha.Assessment
 	Managed    func() (func(model.VMID) bool, error)
 	Maintain   func(ctx context.Context, node string, on bool) error
-	// Interrupt is guest.Tasks.Interrupt.
+	// Interrupt interrupts a guest's backup on behalf of the operation by. See guest.Tasks.Interrupt.
 	Interrupt func(ctx context.Context, id model.VMID, by string) error
 }
 
@@ -59,14 +59,14 @@ const (
 	gatherDelay = 400 * time.Millisecond
 	// stayTimeout is the time without progress after which the remaining guests count as staying.
 	stayTimeout = 10 * time.Second
-	// unmovedTimeout replaces it for guests that HA could move but does not, because it may be waiting for other guests
-	// or for a user.
+	// unmovedTimeout replaces stayTimeout for guests that HA could migrate but has not, because it may be waiting for
+	// other guests or for a user.
 	unmovedTimeout = time.Minute
-	// startTimeout replaces it for guests that HA has moved but not started, which may wait five minutes for
-	// dependencies.
+	// startTimeout replaces stayTimeout for guests that HA has relocated but not started, which may wait five minutes
+	// for dependencies.
 	startTimeout = 6 * time.Minute
-	// maxChanges is how often a new reason for a guest counts as progress, because HA retries a failing migration
-	// forever.
+	// maxChanges limits how often a change in a guest's reason for staying counts as progress, because HA retries a
+	// failing migration forever.
 	maxChanges = 6
 	// drainPollInterval is how often the remaining guests are checked, in addition to after each migration.
 	drainPollInterval = 500 * time.Millisecond
@@ -97,9 +97,9 @@ func (e *Drain) DrainGuests(ctx context.Context, o api.DrainOptions) (string, er
 func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	e.Queue.SetBudget(drain.Budget{})
 	defer e.Queue.SetBudget(drain.DefaultBudget())
-	stays, before := newOutcomes(e.Node), e.Assessment()
+	results, before := newOutcomes(e.Node), e.Assessment()
 	for id := range e.Processes.List() { // HA may move one before the first poll below
-		stays.follow(id, before)
+		results.track(id, before)
 	}
 	if err := e.Maintain(ctx, e.Node, true); err != nil {
 		return err
@@ -112,31 +112,32 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 			}
 		}
 	}
-	open := time.AfterFunc(gatherDelay, func() { e.Queue.SetBudget(b) })
-	defer open.Stop()
+	gatherTimer := time.AfterFunc(gatherDelay, func() { e.Queue.SetBudget(b) })
+	defer gatherTimer.Stop()
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
 	begun := map[model.VMID]*guest.Process{}
-	var left, down map[model.VMID]string
+	var remaining, down map[model.VMID]string
 	changes := map[model.VMID]int{}
 	sent := make(chan struct{}, 1)
-	for since := time.Now(); ctx.Err() == nil; wait.SleepOrWake(ctx, drainPollInterval, sent) {
+	for lastProgress := time.Now(); ctx.Err() == nil; wait.SleepOrWake(ctx, drainPollInterval, sent) {
 		managed, err := e.Managed()
 		for id, p := range e.Processes.List() {
 			if err != nil || managed(id) || begun[id] == p || p.Incoming.Load() {
 				continue
 			}
 			if begun[id] != nil && e.Assessment().IsContainer(id) &&
-				(stays.of(id) != "" || slices.Contains(stays.inTransit(), id)) {
-				begun[id] = p // a failed migration has restarted it here, and another would do the same
+				(results.stayReason(id) != "" || slices.Contains(results.inTransit(), id)) {
+				// a failed migration has restarted the container here, and another attempt would do the same
+				begun[id] = p
 				continue
 			}
 			begun[id] = p
-			stays.begin(id)
+			results.begin(id)
 			wg.Go(func() {
-				stays.record(id, e.send(ctx, id, t))
+				results.record(id, e.migrateGuest(ctx, id, t))
 				select {
 				case sent <- struct{}{}:
 				default: // a poll is already due
@@ -144,34 +145,34 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 			})
 		}
 		assessment := e.Assessment()
-		here := e.left(assessment, managed, stays)
-		off, starting := stays.down(assessment, here)
-		progress := len(here) != len(left)
-		for id, why := range here {
-			if before, known := left[id]; !known || why != before {
+		nowRemaining := e.remainingGuests(assessment, managed, results)
+		nowDown, starting := results.downGuests(assessment, nowRemaining)
+		progress := len(nowRemaining) != len(remaining)
+		for id, why := range nowRemaining {
+			if before, known := remaining[id]; !known || why != before {
 				changes[id]++
 				progress = progress || changes[id] <= maxChanges
 			}
 		}
-		if progress || !slices.Equal(slices.Sorted(maps.Keys(off)), slices.Sorted(maps.Keys(down))) {
-			since = time.Now()
+		if progress || !slices.Equal(slices.Sorted(maps.Keys(nowDown)), slices.Sorted(maps.Keys(down))) {
+			lastProgress = time.Now()
 		}
-		left, down = here, off
-		empty := len(left) == 0 && err == nil
-		if (empty || e.over(left, time.Since(since))) && (!starting || time.Since(since) > startTimeout) {
+		remaining, down = nowRemaining, nowDown
+		empty := len(remaining) == 0 && err == nil
+		if (empty || e.stalled(remaining, time.Since(lastProgress))) && (!starting || time.Since(lastProgress) > startTimeout) {
 			if empty {
 				t.Logf("no running guests remain on %s", e.Node)
 			}
-			return cmp.Or(failure(e.Node, left, down), err)
+			return cmp.Or(drainError(e.Node, remaining, down), err)
 		}
 	}
 	return ctx.Err()
 }
 
-// over reports whether no further guest will leave, given the time without progress.
-func (e *Drain) over(left map[model.VMID]string, unchanged time.Duration) bool {
+// stalled reports whether no further guest will leave, given the time without progress.
+func (e *Drain) stalled(remaining map[model.VMID]string, unchanged time.Duration) bool {
 	timeout := stayTimeout
-	for id, why := range left {
+	for id, why := range remaining {
 		holder := e.Locks.Holders()[id]
 		if e.Queue.Has(id) || holder != "" && e.Processes.Get(id) == nil || holder == hacontrol.LockStop {
 			return false // it is being migrated or relocated
@@ -183,26 +184,27 @@ func (e *Drain) over(left map[model.VMID]string, unchanged time.Duration) bool {
 	return unchanged > timeout
 }
 
-// left maps the guests that run here, or that HA is relocating, to the reason why they stay; "" if they are leaving.
-func (e *Drain) left(assessment ha.Assessment, managed func(model.VMID) bool, s *outcomes) map[model.VMID]string {
+// remainingGuests maps the guests that run here, or that HA is relocating, to the reason why they stay, or to "" if
+// they are leaving.
+func (e *Drain) remainingGuests(assessment ha.Assessment, managed func(model.VMID) bool, s *outcomes) map[model.VMID]string {
 	out := map[model.VMID]string{}
 	for _, id := range assessment.Departing(e.Node) {
 		out[id] = ""
-		s.follow(id, assessment)
+		s.track(id, assessment)
 	}
 	for _, id := range s.inTransit() { // a container has no process while it is migrated
 		out[id] = ""
 	}
 	for id := range e.Processes.List() {
 		if managed == nil || !managed(id) {
-			out[id] = s.of(id)
+			out[id] = s.stayReason(id)
 			continue
 		}
-		switch s.follow(id, assessment); {
+		switch s.track(id, assessment); {
 		case assessment.Disarmed(id):
 			out[id] = "HA is disarmed"
-		case s.of(id) != "" || e.Queue.Has(id):
-			out[id] = s.of(id)
+		case s.stayReason(id) != "" || e.Queue.Has(id):
+			out[id] = s.stayReason(id)
 		default:
 			out[id] = assessment.Stays(id)
 		}
@@ -210,7 +212,7 @@ func (e *Drain) left(assessment ha.Assessment, managed func(model.VMID) bool, s 
 	return out
 }
 
-// Stays returns why a drain would leave a running guest on this node, or "" if placement has a node for it.
+// StayReason returns why a drain would leave a running guest on this node, or "" if placement has a node for it.
 func (e *Drain) Stays(id model.VMID) string {
 	managed, err := e.Managed()
 	assessment := e.Assessment()
@@ -226,15 +228,15 @@ func (e *Drain) Stays(id model.VMID) string {
 	return assessment.Stays(id)
 }
 
-// send migrates one guest to the best target, and tries the next one if that fails.
-func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
-	leave, err := e.Queue.Enter(ctx, id, func(context.Context) error { return nil })
+// migrateGuest migrates one guest to the best target, and tries the next one if that fails.
+func (e *Drain) migrateGuest(ctx context.Context, id model.VMID, t *task.Task) error {
+	release, err := e.Queue.Enter(ctx, id, func(context.Context) error { return nil })
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer release()
 	refused := map[string]string{}
-	idle := 0 // consecutive busy errors while no operation holds its lock
+	busyErrors := 0 // consecutive busy errors while no operation holds the guest's lock
 	restart, kind, noun := e.Assessment().IsContainer(id), model.VM, "VM"
 	if restart {
 		kind, noun = model.CT, "container"
@@ -260,14 +262,14 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, model.ErrBusy) && idle < 2:
-			if idle++; e.Locks.Holders()[id] != "" {
-				idle = 0
+		case errors.Is(err, model.ErrBusy) && busyErrors < 2:
+			if busyErrors++; e.Locks.Holders()[id] != "" {
+				busyErrors = 0
 			}
-			wait.Sleep(ctx, busyRetryInterval) // the other operation comes first
+			wait.Sleep(ctx, busyRetryInterval) // let the other operation finish first
 		default:
 			t.Logf("cannot migrate guest %s to %s: %v", id, target, err)
-			refused[target], idle = err.Error(), 0
+			refused[target], busyErrors = err.Error(), 0
 			if (restart || begun) && e.Processes.Get(id) == nil {
 				return fmt.Errorf("%s %s %w (%w); find it with `%s list`, and start it",
 					noun, id, errLeftStopped, err, kind.Command())

@@ -12,11 +12,11 @@ import (
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
 func (e *Drain) Over(left map[model.VMID]string, unchanged time.Duration) bool {
-	return e.over(left, unchanged)
+	return e.stalled(left, unchanged)
 }
 
 func (e *Drain) Send(ctx context.Context, id model.VMID, t *task.Task) error {
-	return e.send(ctx, id, t)
+	return e.migrateGuest(ctx, id, t)
 }
 
 type ShutdownRecord = shutdownRecord
@@ -31,12 +31,12 @@ func (e *Shutdown) Begin(ctx context.Context, n shutdownRecord) (string, error) 
 	return e.begin(ctx, n)
 }
 
-func (e *Shutdown) Forget() { e.forget() }
+func (e *Shutdown) Forget() { e.retractAnnouncement() }
 
 func (e *Shutdown) IsCurrent(upid string) bool { return e.isCurrent(upid) }
 
-func (e *Shutdown) Last(concerned func(model.VMID) bool) map[model.VMID]*guest.Process {
-	return e.last(concerned)
+func (e *Shutdown) Last(selected func(model.VMID) bool) map[model.VMID]*guest.Process {
+	return e.nextToStop(selected)
 }
 
 func (e *Shutdown) Unmanaged() func(model.VMID) bool { return e.unmanaged() }
@@ -55,6 +55,6 @@ var ReadShutdownRecord = readShutdownRecord
 
 const StayTimeout = stayTimeout
 
-var Staying = staying
+var Staying = stayingError
 
 const UnmovedTimeout = unmovedTimeout

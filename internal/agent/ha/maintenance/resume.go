@@ -16,14 +16,14 @@ import (
 type shutdownRecord struct {
 	Kind   ha.ShutdownKind `json:"ends"`
 	BootID string          `json:"boot_id"`
-	// Machine means that the agent, not the caller, powers off or reboots the machine afterwards.
+	// Machine is set if the agent, not the caller, powers off or reboots the machine afterwards.
 	Machine bool `json:"machine,omitempty"`
-	// Resumed means that an earlier agent began the shutdown.
+	// Resumed means that the shutdown began before the agent was restarted.
 	Resumed bool `json:"again,omitempty"`
 }
 
-// Resume continues, as a new task, a shutdown that an earlier agent of this boot left unfinished. If there is none, it
-// deletes any old shutdown records.
+// Resume continues, as a new task, a shutdown that was interrupted by a restart of the agent in the same boot. If there
+// is none, it deletes any old shutdown records.
 func (e *Shutdown) Resume() {
 	n, err := readShutdownRecord(e.StateFile)
 	if err != nil {
@@ -43,7 +43,7 @@ func (e *Shutdown) Resume() {
 	e.mu.Lock()
 	e.clearRecord()
 	e.mu.Unlock()
-	e.wg.Go(e.forget)
+	e.wg.Go(e.retractAnnouncement)
 }
 
 // saveRecord saves the shutdown record; e.mu must be held. A failure matters only if the agent restarts.
@@ -63,8 +63,8 @@ func (e *Shutdown) clearRecord() {
 	}
 }
 
-// drained clears the record after that task has finished, unless the agent must still bring the machine down.
-func (e *Shutdown) drained(upid string) {
+// onDrained clears the record after the task upid has finished, unless the agent must still bring the machine down.
+func (e *Shutdown) onDrained(upid string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.upid == upid && !e.record.Machine {
@@ -72,7 +72,7 @@ func (e *Shutdown) drained(upid string) {
 	}
 }
 
-// powerRequested clears the record after the power-off or reboot for that task was requested.
+// powerRequested clears the record after the power-off or reboot that follows the task upid was requested.
 func (e *Shutdown) powerRequested(upid string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -81,7 +81,7 @@ func (e *Shutdown) powerRequested(upid string) {
 	}
 }
 
-// readShutdownRecord returns the record that an earlier agent left, or the zero value.
+// readShutdownRecord returns the record from before the agent's restart, or the zero value.
 func readShutdownRecord(file string) (shutdownRecord, error) {
 	var n shutdownRecord
 	data, err := os.ReadFile(file)

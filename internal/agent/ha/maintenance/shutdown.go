@@ -28,7 +28,7 @@ import (
 
 // ShutdownDeps are the dependencies of [Shutdown].
 type ShutdownDeps struct {
-	Ctx       context.Context // the membership's context, which cancels everything in progress
+	Ctx       context.Context // cancelled when the node's cluster membership ends, which stops everything in progress
 	Cache     *storecache.Cache
 	Node      string
 	BootID    string
@@ -46,21 +46,22 @@ type ShutdownDeps struct {
 	Wake func()
 	// Power powers off or reboots the machine.
 	Power func(ctx context.Context, reboot bool) error
-	// ShuttingDown reports whether the machine is going down. If it has not been for Timeout, the node returns to
-	// service.
+	// ShuttingDown reports whether the machine is going down. If that is false for Timeout after the drain, the node
+	// returns to service.
 	ShuttingDown func(ctx context.Context) bool
 	Timeout      time.Duration
 	// Rank is a guest's position in the start order. Guests are stopped rank by rank, highest first.
 	Rank func(id model.VMID) int64
 	// Stop stops a guest's process.
 	Stop func(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error
-	// StateFile records a shutdown in progress for the next agent.
+	// StateFile records a shutdown in progress, so that it survives a restart of the agent.
 	StateFile string
 }
 
-// Shutdown shuts this node down gracefully. It announces the shutdown in the store before anything stops, lets the
-// guests migrate or stop according to the policy in datacenter.cfg, and then marks the node as left, so that no other
-// node has to wait for its lease. Stopping only the agent is not a shutdown: the guests keep running.
+// Shutdown shuts this node down gracefully. It announces the shutdown in the store (ha/node/<node>) before anything
+// stops, and lets the guests migrate or stop according to the policy in datacenter.cfg. It then sets Left in the node's
+// liveness record, which means a clean shutdown, so that no other node has to wait for its lease. Stopping only the
+// agent is not a shutdown: the guests keep running.
 type Shutdown struct {
 	ShutdownDeps
 
@@ -86,12 +87,12 @@ const (
 	shutdownPollInterval = 100 * time.Millisecond
 	// announceRetryInterval is the delay between writes of ha/node while there is no quorum.
 	announceRetryInterval = time.Second
-	// leaveTimeout bounds the write of Left. Without it, the other nodes wait for the lease.
+	// leaveTimeout bounds the write of Left. If that fails, the other nodes wait for the lease to expire.
 	leaveTimeout = 10 * time.Second
 	// RecoveryTimeout is how long a drained node waits for its machine to begin going down before it returns to
 	// service.
 	RecoveryTimeout = 5 * time.Minute
-	// powerChecks is the number of checks during that time.
+	// powerChecks is how often the machine's state is checked during RecoveryTimeout.
 	powerChecks = 20
 )
 
@@ -180,14 +181,14 @@ func (e *Shutdown) beginTask(ctx context.Context, n shutdownRecord) error {
 
 // run is the shutdown task. It is abandoned when the membership or the agent ends, because no worker is left to allow
 // the node to leave.
-func (e *Shutdown) run(ctx context.Context, end ha.ShutdownKind, t *task.Task) error {
+func (e *Shutdown) run(ctx context.Context, kind ha.ShutdownKind, t *task.Task) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(e.Ctx, func() { cancel(qemumigrate.ErrAbandoned) })()
-	err := e.drain(ctx, end, t)
+	err := e.drain(ctx, kind, t)
 	switch {
 	case err == nil:
-		e.drained(t.UPID())
+		e.onDrained(t.UPID())
 		e.wg.Go(func() { e.awaitPowerOff(t.UPID()) })
 	case errors.Is(context.Cause(ctx), qemumigrate.ErrAbandoned):
 		return qemumigrate.ErrAbandoned // the agent is exiting, and perhaps the machine too
@@ -219,11 +220,11 @@ func (e *Shutdown) isCurrent(upid string) bool {
 }
 
 // drain runs the steps of the graceful shutdown.
-func (e *Shutdown) drain(ctx context.Context, end ha.ShutdownKind, t *task.Task) error {
-	e.Log.Info("starting graceful node shutdown", "end", end)
+func (e *Shutdown) drain(ctx context.Context, kind ha.ShutdownKind, t *task.Task) error {
+	e.Log.Info("starting graceful node shutdown", "end", kind)
 	e.RefuseMigrations(true)
 	e.Worker.SetOthersStopped(false)
-	rev, isolated := e.announce(ctx, end, t)
+	rev, isolated := e.announce(ctx, kind, t)
 	e.cancelDiskCopies(ctx, t)
 	unmanaged := make(chan error, 1)
 	e.wg.Go(func() {
@@ -257,7 +258,7 @@ func (e *Shutdown) drain(ctx context.Context, end ha.ShutdownKind, t *task.Task)
 	return nil
 }
 
-// DiskCopies lists the types of tasks that copy guests' disks. A node's shutdown cancels them.
+// DiskCopyTaskTypes lists the types of tasks that copy guests' disks. A node's shutdown cancels them.
 func DiskCopies() []string {
 	return []string{"qmclone", "qmmove", "vzclone", "move_volume", "vzdump", "qmrestore", "vzrestore"}
 }
@@ -284,18 +285,18 @@ func (e *Shutdown) cancelDiskCopies(ctx context.Context, t *task.Task) {
 }
 
 // announce writes ha/node and returns the revision. isolated means that the lease expired before that succeeded.
-func (e *Shutdown) announce(ctx context.Context, end ha.ShutdownKind, t *task.Task) (rev int64, isolated bool) {
+func (e *Shutdown) announce(ctx context.Context, kind ha.ShutdownKind, t *task.Task) (rev int64, isolated bool) {
 	key := model.HANodePrefix + e.Node
 	for ctx.Err() == nil {
 		rec, err := e.Store.Get(ctx, key, store.Linearizable)
 		if err == nil || errors.Is(err, store.ErrNotFound) {
 			rev, err = e.Store.Txn(ctx, store.Txn{
 				If:   []store.Cond{{Key: key, Revision: rec.ModRevision}},
-				Then: []store.Op{store.Put(key, state.MustJSON(ha.NodeMode{Shutdown: end, BootID: e.BootID}))},
+				Then: []store.Op{store.Put(key, state.MustJSON(ha.NodeMode{Shutdown: kind, BootID: e.BootID}))},
 			})
 		}
 		if err == nil {
-			t.Logf("%s: cluster notified", end)
+			t.Logf("%s: cluster notified", kind)
 			return rev, false
 		}
 		if e.Worker.MayLeave().Isolated {
@@ -310,7 +311,7 @@ func (e *Shutdown) announce(ctx context.Context, end ha.ShutdownKind, t *task.Ta
 
 // awaitWorker waits until the worker allows the node to leave, based on a view of rev or later.
 func (e *Shutdown) awaitWorker(ctx context.Context, rev int64, isolated bool, t *task.Task) error {
-	logged := map[string]bool{"": true} // a guest that no node accepts alternates between two reasons
+	logged := map[string]bool{"": true} // log each reason once: a guest that no node accepts alternates between two
 	for ctx.Err() == nil {
 		l := e.Worker.MayLeave()
 		if l.May && (l.Revision >= rev || l.Isolated || isolated) {
@@ -334,25 +335,25 @@ func (e *Shutdown) unmanaged() func(model.VMID) bool {
 
 func everyGuest() func(model.VMID) bool { return func(model.VMID) bool { return true } }
 
-// stopAll stops the guests that which selects, in rank order. Each is shut down, and forced off after a timeout. which
-// is called again on each poll.
-func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(model.VMID) bool) error {
+// stopAll stops the selected guests in rank order. Each is shut down, and forced off after a timeout. newFilter is
+// called on each poll, and returns the predicate that selects the guests.
+func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, newFilter func() func(model.VMID) bool) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	begun := map[model.VMID]bool{}
 	for ctx.Err() == nil {
-		concerned := which()
+		selected := newFilter()
 		for id := range e.Locks.Holders() { // a backup may have started since cancelDiskCopies
 			e.Locks.Cancel(id, "node shutdown")
 		}
-		left := e.last(concerned)
-		for id, p := range left {
+		next := e.nextToStop(selected)
+		for id, p := range next {
 			if begun[id] {
 				continue
 			}
 			unlock, err := e.Locks.TryLock(id, "node shutdown")
 			if err != nil {
-				continue // the other operation comes first
+				continue // retry when the other operation has finished
 			}
 			begun[id] = true
 			t.Logf("stopping guest %s", id)
@@ -363,7 +364,7 @@ func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(
 				}
 			})
 		}
-		if len(left) == 0 && !e.starting(concerned) {
+		if len(next) == 0 && !e.mayBeStarting(selected) {
 			return nil
 		}
 		wait.Sleep(ctx, shutdownPollInterval)
@@ -371,11 +372,11 @@ func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(
 	return ctx.Err()
 }
 
-// last returns the selected processes of the highest rank.
-func (e *Shutdown) last(concerned func(model.VMID) bool) map[model.VMID]*guest.Process {
+// nextToStop returns the selected processes of the highest rank.
+func (e *Shutdown) nextToStop(selected func(model.VMID) bool) map[model.VMID]*guest.Process {
 	out, highest := map[model.VMID]*guest.Process{}, int64(-1)
 	for id, p := range e.Processes.List() {
-		if !concerned(id) {
+		if !selected(id) {
 			continue
 		}
 		switch rank := e.Rank(id); {
@@ -388,18 +389,18 @@ func (e *Shutdown) last(concerned func(model.VMID) bool) map[model.VMID]*guest.P
 	return out
 }
 
-// starting reports whether a selected guest is locked, and so may be about to get a process.
-func (e *Shutdown) starting(which func(model.VMID) bool) bool {
+// mayBeStarting reports whether a selected guest is locked, and so may be about to get a process.
+func (e *Shutdown) mayBeStarting(selected func(model.VMID) bool) bool {
 	for id := range e.Locks.Holders() {
-		if which(id) {
+		if selected(id) {
 			return true
 		}
 	}
 	return false
 }
 
-// returnToService undoes that task's shutdown, at most once: it clears Left, accepts guests again and deletes ha/node.
-// A later shutdown is not affected.
+// returnToService undoes the shutdown of the task upid, at most once: it clears Left, accepts guests again and deletes
+// ha/node. A later shutdown is not affected.
 func (e *Shutdown) returnToService(upid string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -411,13 +412,13 @@ func (e *Shutdown) returnToService(upid string) {
 	e.Starter.RefuseStarts(false)
 	e.RefuseMigrations(false)
 	e.Liveness.Return()
-	e.wg.Go(e.forget)
+	e.wg.Go(e.retractAnnouncement)
 }
 
-// forget deletes the ha/node record of an earlier agent or a cancelled shutdown, and retries until it succeeds. It
-// first waits until the node has registered again, because the guests of a node that has left without that record are
-// recovered at once. The record of a newer shutdown stays.
-func (e *Shutdown) forget() {
+// retractAnnouncement deletes the ha/node record of a shutdown that was cancelled or predates this agent, and retries
+// until it succeeds. It first waits until the node has registered again, because HA immediately recovers the guests of
+// a node that has Left set and no such record. The record of a newer shutdown stays.
+func (e *Shutdown) retractAnnouncement() {
 	key := model.HANodePrefix + e.Node
 	for e.Ctx.Err() == nil {
 		if !e.registered() {
@@ -476,7 +477,7 @@ func PowerOff(ctx context.Context, reboot bool) error {
 // one that crashed.
 func MachineShuttingDown(ctx context.Context) bool {
 	if _, err := os.Stat("/run/systemd/system"); errors.Is(err, fs.ErrNotExist) {
-		return false // it would have gone down at once
+		return false // without systemd, the machine would have gone down at once
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()

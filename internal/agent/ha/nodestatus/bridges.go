@@ -55,7 +55,8 @@ func (b Bridges) Flush(ctx context.Context) (err error) {
 // counts as having all of them.
 func (b Bridges) Publish(ctx context.Context) error {
 	snap, key := b.Cache.Snapshot(), model.HABridgesPrefix+b.Node
-	self, _ := storecache.Get[model.Node](snap, model.NodePrefix+b.Node) // readers compare with the same record
+	// if the record is damaged, readers see the same empty version
+	self, _ := storecache.Get[model.Node](snap, model.NodePrefix+b.Node)
 	if self.Revision == 0 || self.Value.Witness {
 		return nil
 	}
@@ -72,7 +73,7 @@ func (b Bridges) Publish(ctx context.Context) error {
 	_, err := b.Store.Txn(ctx, store.Txn{
 		If: []store.Cond{
 			{Key: key, Revision: old.ModRevision},
-			{Key: model.NodePrefix + b.Node, Revision: self.Revision}, // a removed node leaves no record
+			{Key: model.NodePrefix + b.Node, Revision: self.Revision}, // do not write for a node that was just removed
 		},
 		Then: []store.Op{op},
 	})

@@ -14,23 +14,23 @@ import (
 
 const ConfirmAfter = confirmAfter
 
-func (h *Health) Returning() *func() []string { return &h.returning }
+func (h *Health) Returning() *func() []string { return &h.recovering }
 
-func (h *Health) Doubts() *func() []string { return &h.doubts }
+func (h *Health) Doubts() *func() []string { return &h.unconfirmed }
 
 func (h *Health) HoldReason(id model.VMID) string { return h.holdReason(id) }
 
-func (h *Health) Publish(ctx context.Context, sure bool) { h.publish(ctx, sure) }
+func (h *Health) Publish(ctx context.Context, reportLosses bool) { h.publish(ctx, reportLosses) }
 
 func (h *Health) State() *func() health.State { return &h.state }
 
 func (h *Health) Step(ctx context.Context) { h.step(ctx) }
 
-func (h *Health) Sure() bool { return h.sure() }
+func (h *Health) Sure() bool { return h.canReportLosses() }
 
-func (h *Health) Wanted() ([]health.Target, []string, error) { return h.wanted() }
+func (h *Health) Wanted() ([]health.Target, []string, error) { return h.targets() }
 
-func (h *Health) Watch() **health.Node { return &h.watch }
+func (h *Health) Watch() **health.Node { return &h.monitor }
 
 func (i *Idle) Update(ctx context.Context) { i.update(ctx) }
 

@@ -34,25 +34,26 @@ type HealthDeps struct {
 	ProbeDir string // directory of the probes' locks
 	// Command probes a storage, whose location is appended to it; nil disables probes.
 	Command []string
-	// Place returns a storage's location on this node: a directory, or the result of its driver's Place. "" means that
-	// it is not probed.
+	// Location returns a storage's location on this node: a directory, or the result of its driver's Place method. ""
+	// means that the storage is not probed.
 	Place func(pveconf.Storage) string
 	// Activate mounts the named storage, if it needs that.
 	Activate func(context.Context, string) error
-	// Mark distinguishes this node's probes from those of other nodes on the same storage.
+	// ProbeName distinguishes this node's probes from those of other nodes on the same storage.
 	Mark string
 	Held func(model.VMID) string
-	// NetworkChanging reports whether a network change is on trial. Its rollback repairs what it breaks, so no guest
-	// should leave for that.
+	// NetworkChanging reports whether a network change is applied but not yet confirmed. If it breaks something, it is
+	// rolled back, so no guest should be migrated because of it.
 	NetworkChanging func() bool
-	// Settled returns an error if it is still undecided whether the guest continues on this node.
+	// CheckSettled returns an error if it is still undecided whether the guest continues on this node.
 	Settled func(model.VMID, *guest.Process) error
 	Retry   time.Duration // RetryInterval
 	Renew   time.Duration // the lease's renewal interval
 	Wake    func()
 	// NoSpace, if set, is called for a guest that is paused because its storage is full. It must not block.
 	NoSpace func(model.VMID)
-	// LostLocks is sys.HasLostLocks, and Restart restarts a guest for which it is true.
+	// LostLocks reports whether the NFS server has dropped a process's locks on a file (see sys.HasLostLocks). Restart
+	// restarts such a guest.
 	LostLocks func(pid int, path string) bool
 	Restart   func(ctx context.Context, id model.VMID, p *guest.Process, why string) error
 	Panics    PanicRecords
@@ -64,17 +65,17 @@ type HealthDeps struct {
 type Health struct {
 	HealthDeps
 
-	needs      *needs
-	watch      *health.Node
-	state      func() health.State // watch.State
-	doubts     func() []string     // watch.Doubts
-	returning  func() []string     // watch.Returning
-	isolatedAt time.Duration       // when this node was last seen to be isolated, on Clock
+	needs       *needs
+	monitor     *health.Node
+	state       func() health.State // monitor.State
+	unconfirmed func() []string     // monitor.Unconfirmed
+	recovering  func() []string     // monitor.Recovering
+	isolatedAt  time.Duration       // when this node was last seen to be isolated, on Clock
 }
 
 // NewHealth returns a new [Health]. It starts nothing.
 func NewHealth(d HealthDeps) *Health {
-	watch := health.New(health.Config{
+	monitor := health.New(health.Config{
 		Params: corehealth.DefaultParams(), ReadBridges: health.Bridges, Log: d.Log.With("part", "health"),
 		Changed: func(health.State) {},
 		Open: func(t health.Target) health.Prober {
@@ -84,7 +85,7 @@ func NewHealth(d HealthDeps) *Health {
 	})
 	return &Health{
 		HealthDeps: d, needs: newNeeds(d.Node, d.Bridge),
-		watch: watch, state: watch.State, doubts: watch.Doubtful, returning: watch.Returning,
+		monitor: monitor, state: monitor.State, unconfirmed: monitor.Doubtful, recovering: monitor.Returning,
 	}
 }
 
@@ -102,9 +103,9 @@ const (
 func (h *Health) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { h.watch.Run(ctx) })
+	wg.Go(func() { h.monitor.Run(ctx) })
 	h.isolatedAt = h.Clock()
-	h.setTargets() // so that the first record keeps what an earlier agent reported as lost
+	h.setTargets() // so that the first record keeps the losses that were reported before the agent restarted
 	for ctx.Err() == nil {
 		h.step(ctx)
 		wait.Sleep(ctx, healthInterval)
@@ -114,20 +115,20 @@ func (h *Health) Run(ctx context.Context) {
 // step publishes before it adds targets. A storage that has just got its first guest then has until the next step to
 // answer its first probe; reporting it as unconfirmed would cancel a migration to this node.
 func (h *Health) step(ctx context.Context) {
-	h.publish(ctx, h.sure())
+	h.publish(ctx, h.canReportLosses())
 	h.setTargets()
 }
 
 // setTargets keeps the current targets if the configuration cannot be read.
 func (h *Health) setTargets() {
-	if targets, bridges, err := h.wanted(); err == nil {
-		h.watch.Set(targets, bridges)
+	if targets, bridges, err := h.targets(); err == nil {
+		h.monitor.Set(targets, bridges)
 	}
 }
 
-// sure reports whether observed losses cannot be an effect of this node's own isolation. It must be called at every
-// step.
-func (h *Health) sure() bool {
+// canReportLosses reports whether this node has been connected long enough that observed losses cannot be an effect of
+// its own isolation. It must be called at every step.
+func (h *Health) canReportLosses() bool {
 	now := h.Clock()
 	if at, ok := h.Liveness.Renewed(h.Node); !ok || now-at > max(isolatedAfter, 2*h.Renew) || h.NetworkChanging() {
 		h.isolatedAt = now
@@ -135,15 +136,16 @@ func (h *Health) sure() bool {
 	return now-h.isolatedAt >= confirmAfter
 }
 
-// wanted lists what to watch: the bridges of this node's guests, and this node's storages that any guest of the cluster
-// uses. A loss is thus known before a guest is sent here, and after the last one has left.
-func (h *Health) wanted() (targets []health.Target, bridges []string, err error) {
+// targets lists what to watch: the bridges of this node's guests, and this node's storages that any guest of the
+// cluster uses. A loss is thus known before a guest is sent here, and after the last one has left.
+func (h *Health) targets() (targets []health.Target, bridges []string, err error) {
 	snap := h.Cache.Snapshot()
 	cfg, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil || (state.Roster{Cache: h.Cache}).IsWitness(h.Node) {
 		return nil, nil, err
 	}
-	stored, _ := storecache.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // unreadable counts as healthy
+	// a record that cannot be decoded counts as healthy
+	stored, _ := storecache.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node)
 	used, bridges := h.needs.at(snap)
 	for _, s := range cfg.Value {
 		if h.Command == nil || !used[s.ID] || s.Unsupported != "" || s.Disable || !s.OnNode(h.Node) {
@@ -159,20 +161,21 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 	return targets, bridges, nil
 }
 
-// publish updates the record. Doubt about a storage is reported at once, and a lost storage or network only if sure is
-// set. A storage that is recorded as lost stays so while it is in doubt.
-func (h *Health) publish(ctx context.Context, sure bool) {
+// publish updates the record. A storage whose probes have not confirmed that it works is reported at once, under Doubt.
+// A lost storage or network is reported only if reportLosses is set. A storage that is recorded as lost stays so until
+// its probes confirm it again.
+func (h *Health) publish(ctx context.Context, reportLosses bool) {
 	key := model.HAHealthPrefix + h.Node
 	rec, err := storecache.Get[ha.NodeHealth](h.Cache.Snapshot(), key)
 	stored := rec.Value
-	current, doubts := h.state(), h.doubts()
+	current, unconfirmed := h.state(), h.unconfirmed()
 	want := ha.NodeHealth{}
 	for _, s := range current.Storages {
-		if sure {
+		if reportLosses {
 			want.Lost = append(want.Lost, s.Name)
 		}
 	}
-	for _, s := range doubts {
+	for _, s := range unconfirmed {
 		switch {
 		case slices.Contains(want.Lost, s):
 		case slices.Contains(stored.Lost, s):
@@ -182,13 +185,13 @@ func (h *Health) publish(ctx context.Context, sure bool) {
 		}
 	}
 	slices.Sort(want.Lost)
-	for _, s := range h.returning() {
+	for _, s := range h.recovering() {
 		if slices.Contains(want.Lost, s) {
 			want.Returning = append(want.Returning, s)
 		}
 	}
 	switch {
-	case !sure:
+	case !reportLosses:
 		want.NetworkDown = stored.NetworkDown
 	case len(current.Networks) > 0:
 		want.NetworkDown = current.Networks[0].Name
@@ -246,13 +249,13 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 
 // GuestError counts a guest's I/O error against its storage, and triggers a probe.
 func (h *Health) GuestError(storage, guest, reason string) {
-	h.watch.GuestError(storage, guest, reason)
+	h.monitor.GuestError(storage, guest, reason)
 }
 
 // Current returns the storages and networks that this node has lost.
 func (h *Health) Current() health.State { return h.state() }
 
-// holdReason returns why a guest's missed pings do not count, or "".
+// holdReason returns the reason why a guest's missed guest agent pings should be ignored now, or "".
 func (h *Health) holdReason(id model.VMID) string {
 	if h.NetworkChanging() {
 		return "network change"
@@ -262,8 +265,9 @@ func (h *Health) holdReason(id model.VMID) string {
 
 // ConfirmStorages is [health.Node.Confirm] for the shared storages.
 func (h *Health) ConfirmStorages() map[string]time.Time {
-	probed := h.watch.Confirm()
-	cfg, _ := storecache.Decode(h.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages) // if invalid, all count
+	probed := h.monitor.Confirm()
+	// if the file is invalid, all storages count as shared
+	cfg, _ := storecache.Decode(h.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	for _, s := range cfg.Value {
 		if !s.Shared {
 			delete(probed, s.ID)
@@ -273,4 +277,4 @@ func (h *Health) ConfirmStorages() map[string]time.Time {
 }
 
 // Latencies returns the usual probe latency of each storage.
-func (h *Health) Latencies() map[string]time.Duration { return h.watch.MedianLatency() }
+func (h *Health) Latencies() map[string]time.Duration { return h.monitor.MedianLatency() }

@@ -37,8 +37,8 @@ func setHealth(n *agenttest.Node, s health.State, doubts ...string) {
 func TestLossIsPublishedWhenCertainAndClearedAtOnce(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	key := model.HAHealthPrefix + "n1"
-	publish := func(sure bool) string {
-		n.Member.Health.Publish(t.Context(), sure)
+	publish := func(reportLosses bool) string {
+		n.Member.Health.Publish(t.Context(), reportLosses)
 		n.Sync()
 		return n.Get(key)
 	}

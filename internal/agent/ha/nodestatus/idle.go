@@ -55,7 +55,7 @@ func (i *Idle) update(ctx context.Context) {
 	}
 	key := model.HAIdlePrefix + i.Node
 	stored, err := storecache.Get[ha.NodeIdle](snap, key)
-	current := i.idle(snap, guest.StatesOf(resources.Value))
+	current := i.stoppedGuests(snap, guest.StatesOf(resources.Value))
 	empty := len(current.Guests)+len(current.Managed) == 0
 	same := slices.Equal(stored.Value.Guests, current.Guests) && slices.Equal(stored.Value.Managed, current.Managed)
 	if err == nil && stored.Value.BootID == current.BootID && same || empty && stored.Revision == 0 {
@@ -70,8 +70,8 @@ func (i *Idle) update(ctx context.Context) {
 	i.Log.Debug("published the list of stopped guests", "idle", current, "err", err)
 }
 
-// idle lists the guests that are certainly stopped, and that no operation has locked.
-func (i *Idle) idle(snap storecache.Snapshot, resources map[model.VMID]pveconf.HAState) ha.NodeIdle {
+// stoppedGuests lists the guests that are certainly stopped, and that no operation has locked.
+func (i *Idle) stoppedGuests(snap storecache.Snapshot, resources map[model.VMID]pveconf.HAState) ha.NodeIdle {
 	busy := i.Locks.Holders()
 	out := ha.NodeIdle{BootID: i.BootID}
 	for kv := range snap.All(model.ConfigPrefix + "nodes/" + i.Node + "/") {

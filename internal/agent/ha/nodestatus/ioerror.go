@@ -28,11 +28,11 @@ func (h *Health) resumeAfterErrors(ctx context.Context, id model.VMID, p *qemuvm
 			return
 		case <-failed:
 		}
-		for still := true; still; {
+		for paused := true; paused; {
 			if !wait.Sleep(ctx, h.Retry) {
 				return
 			}
-			still = h.tryAgain(ctx, id, p)
+			paused = h.tryResume(ctx, id, p)
 		}
 		p.Entry.SetDiskFaults()
 		if p.Halted.Swap(false) {
@@ -41,8 +41,8 @@ func (h *Health) resumeAfterErrors(ctx context.Context, id model.VMID, p *qemuvm
 	}
 }
 
-// tryAgain resumes the guest if an I/O error has paused it, and reports whether it may still be paused.
-func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (still bool) {
+// tryResume resumes the guest if an I/O error has paused it, and reports whether it may still be paused.
+func (h *Health) tryResume(ctx context.Context, id model.VMID, p *qemuvm.VM) (paused bool) {
 	lost := h.lostLocks(ctx, p) // first, because it can block
 	if h.Held(id) != "" || h.Settled(id, p.Entry) != nil {
 		return true // the operation in progress may need it paused
@@ -62,7 +62,8 @@ func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (sti
 	return true // the next check shows the result
 }
 
-// lostLocks reports whether no retry on the failed disk can succeed. It does not outlast ctx, even if the server hangs.
+// lostLocks reports whether the NFS server has dropped QEMU's locks on the failed disk, so that no retry can succeed.
+// It returns when ctx is done, even if the server hangs.
 func (h *Health) lostLocks(ctx context.Context, p *qemuvm.VM) bool {
 	failure, disks := p.Failure.Load(), p.Spec().Disks
 	i := slices.IndexFunc(disks, func(d qemu.Disk) bool { return failure != nil && d.ID == failure.Disk })
@@ -87,7 +88,7 @@ func (h *Health) ioError(id model.VMID, p *qemuvm.VM, i corehealth.Incident, fai
 			i.Action)
 	}
 	if name, ok := state.VolumeStorage(i.Volume); ok && !i.NoSpace {
-		h.watch.GuestError(name, id.String(), i.Reason)
+		h.monitor.GuestError(name, id.String(), i.Reason)
 	}
 	if !paused {
 		return

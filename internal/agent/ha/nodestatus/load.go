@@ -31,7 +31,7 @@ type LoadDeps struct {
 	Machine sys.Cgroup
 	Memory  func() (total, available int64, err error)
 	Clock   func() time.Duration
-	// Merge, if set, receives the memory readings for KSM.
+	// TuneKSM, if set, receives the memory readings from which KSM is tuned.
 	Merge func(corememory.Reading)
 }
 
@@ -39,9 +39,9 @@ type LoadDeps struct {
 type Load struct {
 	LoadDeps
 
-	meter  load.Meter
-	before map[model.VMID]load.Use // the usage of incoming guests on their source nodes
-	failed bool                    // the last reading failed
+	meter       load.Meter
+	sourceUsage map[model.VMID]load.Use // the usage of incoming guests on their source nodes
+	failed      bool                    // the last reading failed
 }
 
 // NewLoad returns a new [Load]. It starts nothing.
@@ -95,7 +95,7 @@ func (l *Load) update(ctx context.Context) {
 	}
 }
 
-// reportMemory passes the memory readings to Merge.
+// reportMemory passes the memory readings to TuneKSM.
 func (l *Load) reportMemory(r load.Reading) {
 	total, available, err := l.Memory()
 	if l.Merge == nil || err != nil {
@@ -121,13 +121,13 @@ func (l *Load) read(snap storecache.Snapshot) (load.Reading, error) {
 	}
 	r := load.Reading{
 		Node: load.Counter{CPU: cpu, MemoryMiB: (total - available) >> 20}, Guests: map[model.VMID]load.Counter{},
-		Before: l.before,
+		Before: l.sourceUsage,
 	}
-	l.before = map[model.VMID]load.Use{}
+	l.sourceUsage = map[model.VMID]load.Use{}
 	for id, p := range l.Processes.List() {
 		if p.Incoming.Load() {
 			if u, ok := sourceUsage(snap, id); ok {
-				l.before[id] = u
+				l.sourceUsage[id] = u
 			}
 			continue
 		}
@@ -155,7 +155,7 @@ func sourceUsage(snap storecache.Snapshot, id model.VMID) (load.Use, bool) {
 	if err != nil {
 		return load.Use{}, false
 	}
-	there, _ := storecache.Get[load.Record](snap, model.HALoadPrefix+intent.Value.Source) // only an estimate
-	u, ok := there.Value.Guests[id]
+	sourceLoad, _ := storecache.Get[load.Record](snap, model.HALoadPrefix+intent.Value.Source) // only an estimate
+	u, ok := sourceLoad.Value.Guests[id]
 	return u, ok
 }

@@ -17,8 +17,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// PanicRecords remember, next to a guest's other files, that its kernel has panicked and has not been reset since. QEMU
-// reports a panic only once, so a later agent would consider the guest healthy. Each record refers to one process.
+// PanicRecords are files, next to a guest's other runtime files, which record that its kernel has panicked and has not
+// been reset since. QEMU reports a panic only once, so a restarted agent would otherwise consider the guest healthy.
+// Each record refers to one process.
 type PanicRecords struct{ Dir string }
 
 // panicRecord identifies the process.
@@ -61,8 +62,8 @@ func (d PanicRecords) set(id model.VMID, f qemu.Facts, panicked bool) error {
 // panicFollower reports a recorded panic first, and then the events from QEMU and from the migration's source node.
 type panicFollower struct {
 	health.Follower
-	panicked  bool
-	elsewhere <-chan struct{}
+	panicked         bool
+	panickedAtSource <-chan struct{}
 }
 
 // Follow implements health.Follower.
@@ -79,7 +80,7 @@ func (r panicFollower) Follow(ctx context.Context, report func(corehealth.Incide
 			select {
 			case <-ctx.Done():
 				return
-			case <-r.elsewhere:
+			case <-r.panickedAtSource:
 				report(corehealth.Incident{Kind: corehealth.PanickedElsewhere, Time: time.Now()})
 			}
 		}

@@ -25,14 +25,15 @@ import (
 )
 
 const (
-	// roundInterval is how long a refusal can outlast its cause, and so delay a recovery.
+	// roundInterval is the time between rounds of checks. A failed check can outlast its cause, and so delay a
+	// recovery, by that long.
 	roundInterval = 5 * time.Second
 	// changeInterval batches the changes of a busy cluster.
 	changeInterval = 500 * time.Millisecond
 	// repeatAfter is how soon a guest that passed, or a CD image, is checked again.
 	repeatAfter = 30 * time.Second
-	// roundBudget bounds the time that a round spends on repeating passed guests, and again on refused ones. Changed
-	// guests do not count, and a round in which a result changes has no bound.
+	// roundBudget bounds the time that a round spends on rechecking guests that passed, and separately on those that
+	// failed. Checks of changed guests do not count, and the bound is lifted if a result changes.
 	roundBudget = 5 * time.Millisecond
 	// maxText keeps the record small.
 	maxText = 300
@@ -54,23 +55,23 @@ type StartChecker struct {
 	StartCheckerDeps
 
 	// The fields below belong to Run.
-	guests   map[model.VMID]*candidate
-	inputs   [3]int64 // revisions that concern all guests
-	images   map[string]bool
-	searched time.Time // for images
+	guests           map[model.VMID]*candidate
+	inputs           [3]int64 // the revisions of the keys that affect all guests' results
+	images           map[string]bool
+	imagesSearchedAt time.Time // when searchImages last ran
 }
 
 // candidate is a guest that could be recovered here.
 type candidate struct {
 	state.Guest
 	images []string // in its CD drives
-	// local are its disks on its own node, and replica stands in for them here.
+	// local are the guest's node-local disks, and replica describes this node's replicas of them, if any.
 	local   []pveconf.Disk
 	replica *model.Failover
 
 	result ha.StartCheck
-	// at is the time of the last check, or zero if the guest has changed since.
-	at time.Time
+	// checkedAt is the time of the last check, or zero if the guest has changed since.
+	checkedAt time.Time
 }
 
 // NewStartChecker returns a new [StartChecker]. It starts nothing.
@@ -112,18 +113,18 @@ func (r *StartChecker) Round(ctx context.Context, now time.Time) error {
 	if err != nil || (state.Roster{Cache: r.Cache}).IsWitness(r.Node) {
 		return err
 	}
-	if err := r.follow(snap, set, now); err != nil {
+	if err := r.updateCandidates(snap, set, now); err != nil {
 		return err
 	}
-	if now.Sub(r.searched) >= repeatAfter {
+	if now.Sub(r.imagesSearchedAt) >= repeatAfter {
 		r.searchImages(ctx, set)
-		r.searched = now
+		r.imagesSearchedAt = now
 	}
 	var changed, refused, passed []*candidate
 	for _, c := range r.guests {
-		switch age := now.Sub(c.at); {
+		switch age := now.Sub(c.checkedAt); {
 		case c.replica == nil && len(c.local) > 0: // no replica here, which placement already knows
-		case c.at.IsZero():
+		case c.checkedAt.IsZero():
 			changed = append(changed, c)
 		case c.result.Error != "" && age >= roundInterval:
 			refused = append(refused, c)
@@ -131,16 +132,16 @@ func (r *StartChecker) Round(ctx context.Context, now time.Time) error {
 			passed = append(passed, c)
 		}
 	}
-	away := map[string]bool{}
+	timedOut := map[string]bool{}
 	for _, c := range changed {
-		r.check(ctx, c, set, now, away)
+		r.check(ctx, c, set, now, timedOut)
 	}
 	for _, due := range [][]*candidate{refused, passed} {
-		slices.SortFunc(due, func(a, b *candidate) int { return a.at.Compare(b.at) })
-		differs := false // then its cause may concern the others too
+		slices.SortFunc(due, func(a, b *candidate) int { return a.checkedAt.Compare(b.checkedAt) })
+		differs := false // if one result changes, the cause may affect the other guests too
 		for began := time.Now(); len(due) > 0 && (differs || time.Since(began) < roundBudget); due = due[1:] {
 			passed := due[0].result.Error == ""
-			r.check(ctx, due[0], set, now, away)
+			r.check(ctx, due[0], set, now, timedOut)
 			differs = differs || passed != (due[0].result.Error == "")
 		}
 	}
@@ -150,8 +151,8 @@ func (r *StartChecker) Round(ctx context.Context, now time.Time) error {
 	return r.publish(ctx)
 }
 
-// follow brings the candidates up to date with the store.
-func (r *StartChecker) follow(snap storecache.Snapshot, set storages.Set, now time.Time) error {
+// updateCandidates brings the candidates up to date with the store.
+func (r *StartChecker) updateCandidates(snap storecache.Snapshot, set storages.Set, now time.Time) error {
 	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
 		return err
@@ -174,7 +175,7 @@ func (r *StartChecker) follow(snap storecache.Snapshot, set storages.Set, now ti
 		had := c.replica != nil
 		if c.Guest = g; len(c.local) > 0 {
 			if c.replica = r.replicaOf(snap, c, now); had != (c.replica != nil) {
-				c.at, c.result = time.Time{}, ha.StartCheck{}
+				c.checkedAt, c.result = time.Time{}, ha.StartCheck{}
 			}
 		}
 		next[g.ID] = c
@@ -204,8 +205,8 @@ func (r *StartChecker) replicaOf(snap storecache.Snapshot, c *candidate, now tim
 	return nil
 }
 
-// searchImages looks for each CD image once, and marks the guests of those that have vanished or returned as changed.
-// So they do not wait for their turn in a large cluster.
+// searchImages checks once for each CD image whether it exists. If an image has vanished or returned, its guests are
+// marked as changed, so that they are rechecked at once even in a large cluster.
 func (r *StartChecker) searchImages(ctx context.Context, set storages.Set) {
 	found := map[string]bool{}
 	for _, c := range r.guests {
@@ -214,25 +215,25 @@ func (r *StartChecker) searchImages(ctx context.Context, set storages.Set) {
 				found[image] = set.CheckCD(ctx, image) == nil
 			}
 			if was, known := r.images[image]; !known || was != found[image] {
-				c.at = time.Time{}
+				c.checkedAt = time.Time{}
 			}
 		}
 	}
 	r.images = found
 }
 
-// check updates a candidate's result. away has the sets of storages that have timed out in this round, so that it waits
-// only once for each.
-func (r *StartChecker) check(ctx context.Context, c *candidate, set storages.Set, now time.Time, away map[string]bool) {
+// check updates a candidate's result. timedOut has the sets of storages that have timed out in this round, so that the
+// round waits only once for each.
+func (r *StartChecker) check(ctx context.Context, c *candidate, set storages.Set, now time.Time, timedOut map[string]bool) {
 	volumes := c.Config.Disks()
 	for _, snippet := range pending.Snippets(c.Config) {
 		volumes = append(volumes, pveconf.Disk{Volume: snippet})
 	}
 	names := strings.Join(set.NamesOf(volumes), ", ")
-	c.at, c.result = now, ha.StartCheck{}
-	if !away[names] {
-		without, err := r.plan(ctx, c, set)
-		for _, what := range without {
+	c.checkedAt, c.result = now, ha.StartCheck{}
+	if !timedOut[names] {
+		omitted, err := r.dryRun(ctx, c, set)
+		for _, what := range omitted {
 			c.result.Without = append(c.result.Without, shorten(what))
 		}
 		if !errors.Is(err, storage.ErrUnreachable) && !errors.Is(err, context.DeadlineExceeded) {
@@ -241,13 +242,14 @@ func (r *StartChecker) check(ctx context.Context, c *candidate, set storages.Set
 			}
 			return
 		}
-		away[names] = true
+		timedOut[names] = true
 	}
 	c.result = ha.StartCheck{Error: "a storage does not respond; the guest uses " + names, Uncertain: true}
 }
 
-// plan goes through the steps of a recovery on this node.
-func (r *StartChecker) plan(ctx context.Context, c *candidate, set storages.Set) (without []string, err error) {
+// dryRun goes through the steps of a recovery on this node, and changes nothing. omitted describes what the guest would
+// start without.
+func (r *StartChecker) dryRun(ctx context.Context, c *candidate, set storages.Set) (omitted []string, err error) {
 	if c.Err != nil {
 		return nil, c.Err
 	}
@@ -260,13 +262,13 @@ func (r *StartChecker) plan(ctx context.Context, c *candidate, set storages.Set)
 	if err != nil {
 		return nil, err
 	}
-	without, err = r.Starter.DryRunRecovery(ctx, c.ID, d.Config)
+	omitted, err = r.Starter.DryRunRecovery(ctx, c.ID, d.Config)
 	if c.replica != nil && c.replica.Synchronous {
 		for _, name := range r.Failovers.Synchronous.MissingSnapshots(c.ID, c.Config) {
-			without = append(without, "snapshot "+name+" (the replica lacks it, which also prevents a migration there)")
+			omitted = append(omitted, "snapshot "+name+" (the replica lacks it, which also prevents a migration there)")
 		}
 	}
-	return without, err
+	return omitted, err
 }
 
 func shorten(text string) string {

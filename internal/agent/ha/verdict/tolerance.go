@@ -56,7 +56,7 @@ func (s *Service) unrecovered(view ha.View, nodes []string) (lost []api.HAPlacem
 			lost = append(lost, Placement(f))
 		default:
 			others = append(others, api.HAPlacement{
-				SID: g.SID(), From: g.Node, Reason: noQuorum(nodes...), Wanted: true,
+				SID: g.SID(), From: g.Node, Reason: noQuorumReason(nodes...), Wanted: true,
 			})
 		}
 	}
@@ -66,7 +66,7 @@ func (s *Service) unrecovered(view ha.View, nodes []string) (lost []api.HAPlacem
 	return lost
 }
 
-// Placement is a forecast as the API shows it.
+// Placement converts a forecast to its API form.
 func Placement(f ha.Forecast) api.HAPlacement {
 	p := api.HAPlacement{SID: f.Guest.SID(), From: f.Guest.Node, To: f.To, Reason: f.Reason, Wanted: f.Wanted}
 	if f.Replica != nil {

@@ -35,7 +35,7 @@ type Deps struct {
 	View func() ha.View
 }
 
-// Service gives the verdict. It is safe for concurrent use.
+// Service computes the verdicts. It is safe for concurrent use.
 type Service struct{ Deps }
 
 // New returns a new [Service]. It starts nothing.
@@ -63,7 +63,8 @@ func (s *Service) refresh(ctx context.Context) (int64, error) {
 	changed, stop := s.Cache.Subscribe(model.HAStartablePrefix, model.HACheckKey)
 	defer stop()
 	err := state.EditRecord(ctx, s.Store, "check the HA resources", model.HACheckKey, func(old []byte) ([]byte, error) {
-		count, _ := strconv.ParseInt(string(old), 10, 64) // any other value will do
+		// the value only has to change, so a parse error does not matter
+		count, _ := strconv.ParseInt(string(old), 10, 64)
 		return state.MustJSON(count + 1), nil
 	})
 	if err != nil {
@@ -98,7 +99,8 @@ func (s *Service) refresh(ctx context.Context) (int64, error) {
 
 func (s *Service) online(node string) bool { return node == s.Node || s.Liveness.Online(node) }
 
-// unchecked lists the online nodes that have no start checks, or none since a request.
+// unchecked lists the online nodes that have published no start checks, or none since the refresh with the revision
+// request.
 func (s *Service) unchecked(view ha.View, request int64) (nodes []string) {
 	records := state.StartChecksIn(s.Cache.Snapshot())
 	for _, m := range view.Members {
@@ -113,7 +115,7 @@ func (s *Service) unchecked(view ha.View, request int64) (nodes []string) {
 // Of returns the verdict on each HA resource of a view with quorum, by ID. Each assumes that only the guest's own node
 // fails, besides those that have failed already.
 func (s *Service) Of(view ha.View) []api.HAProtection {
-	// the view has read it
+	// cannot fail: the view has quorum, so the file is readable
 	resources, _ := state.Effective(s.Cache.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
 	nodes, listed := map[string]bool{}, map[model.VMID]bool{}
 	for _, r := range resources.Value {
@@ -124,11 +126,11 @@ func (s *Service) Of(view ha.View) []api.HAProtection {
 			nodes[g.Node] = true
 		}
 	}
-	out, judge := []api.HAProtection{}, s.judge(view)
+	out, verdictOf := []api.HAProtection{}, s.verdictFunc(view)
 	for node := range nodes {
 		for _, f := range s.Forecast(view, node) {
 			if listed[f.Guest.VMID] {
-				out = append(out, judge(f))
+				out = append(out, verdictOf(f))
 			}
 		}
 	}
@@ -144,7 +146,7 @@ func (s *Service) OfGuest(view ha.View, id model.VMID) (p api.HAProtection, node
 	}
 	all := s.Forecast(view, view.Guests[i].Node)
 	f := all[slices.IndexFunc(all, func(f ha.Forecast) bool { return f.Guest.VMID == id })]
-	if p = s.judge(view)(f); p.Reason == noQuorum(f.Guest.Node) { // no placement would happen
+	if p = s.verdictFunc(view)(f); p.Reason == noQuorumReason(f.Guest.Node) { // no placement would happen
 		return p, nil, true
 	}
 	return p, f.Nodes, true
@@ -155,11 +157,12 @@ func (s *Service) Forecast(view ha.View, nodes ...string) []ha.Forecast {
 	return ha.ForecastFailure(s.Node, s.Params, view, nodes)
 }
 
-// judge returns the function that turns the forecast for a failure of a guest's node into its verdict.
-func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
+// verdictFunc returns the function that turns the forecast for a failure of a guest's node into its verdict.
+func (s *Service) verdictFunc(view ha.View) func(ha.Forecast) api.HAProtection {
 	snap := s.Cache.Snapshot()
 	checks, quorate := state.StartChecksIn(snap), map[string]bool{}
-	all, _ := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages) // the view has read it
+	// cannot fail: the view has quorum, so the file is readable
+	all, _ := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	for _, m := range view.Members {
 		quorate[m.Name] = s.SpareVotes(m.Name) >= 0
 	}
@@ -167,7 +170,7 @@ func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
 		g, st := f.Guest, view.Statuses[f.Guest.VMID]
 		p := api.HAProtection{
 			SID: g.SID(), VMID: g.VMID, Node: g.Node, Verdict: api.HAUnprotected, Reason: f.Reason,
-			Left: leftBy(snap, g.VMID),
+			Left: leftBehind(snap, g.VMID),
 		}
 		switch waits := st.State == ha.StatusRecovery || st.State == ha.StatusFence; {
 		case view.Resources[g.VMID] == "":
@@ -187,33 +190,34 @@ func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
 			p.Verdict, p.Reason = api.HADown, cmp.Or(st.Hold, st.Reason)
 		case f.To == "":
 		case !quorate[g.Node]:
-			p.Reason = noQuorum(g.Node)
+			p.Reason = noQuorumReason(g.Node)
 		default:
 			p.Verdict, p.To, p.Reason = api.HAProtected, f.To, ""
 			if f.Replica != nil {
 				p.Replica, p.LossSeconds = true, f.Replica.Failover.Lost
 			}
-			p.Without = append(leaves(snap, all.Value, f), checks[f.To].Guests[g.VMID].Without...)
+			p.Without = append(wouldLeaveBehind(snap, all.Value, f), checks[f.To].Guests[g.VMID].Without...)
 		}
 		return p
 	}
 }
 
-func noQuorum(without ...string) string {
-	return "without " + strings.Join(without, " and ") + ", the other nodes would have no quorum"
+func noQuorumReason(failed ...string) string {
+	return "without " + strings.Join(failed, " and ") + ", the other nodes would have no quorum"
 }
 
-// leaves describes what a recovery would leave on the guest's node.
-func leaves(snap storecache.Snapshot, all []pveconf.Storage, f ha.Forecast) []string {
+// wouldLeaveBehind describes what a recovery would leave on the guest's node.
+func wouldLeaveBehind(snap storecache.Snapshot, all []pveconf.Storage, f ha.Forecast) []string {
 	g, ok := state.GuestOn(snap, f.Guest.Node, f.Guest.VMID)
 	if !ok || f.Guest.Local == "" && f.Guest.Lock == "" && len(g.Config.Unused()) == 0 {
 		return nil
 	}
-	d, _ := failover.Depart(g.Config, all, f.Replica != nil, nil) // its error is a refusal of each node
+	// if this fails, each node's start check already reports the error
+	d, _ := failover.Depart(g.Config, all, f.Replica != nil, nil)
 	return d.Without()
 }
 
-func leftBy(snap storecache.Snapshot, id model.VMID) (out []api.LeftBehind) {
+func leftBehind(snap storecache.Snapshot, id model.VMID) (out []api.LeftBehind) {
 	byNode := state.LeftBy(snap, id)
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
 		for _, key := range slices.Sorted(maps.Keys(byNode[node])) {
@@ -224,13 +228,13 @@ func leftBy(snap storecache.Snapshot, id model.VMID) (out []api.LeftBehind) {
 	return out
 }
 
-// SpareVotes is how many more votes than quorum needs would be online without some nodes. It is negative without
-// quorum.
-func (s *Service) SpareVotes(without ...string) int {
+// SpareVotes returns how many online votes beyond quorum would remain if the given nodes failed. It is negative if
+// quorum would be lost.
+func (s *Service) SpareVotes(failed ...string) int {
 	all, online := 0, 0
 	for _, n := range (state.Roster{Cache: s.Cache}).Nodes() {
 		all += n.Votes
-		if s.online(n.Name) && !slices.Contains(without, n.Name) {
+		if s.online(n.Name) && !slices.Contains(failed, n.Name) {
 			online += n.ActiveVotes()
 		}
 	}
