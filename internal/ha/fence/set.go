@@ -96,7 +96,7 @@ func NewSet(node string, guests []model.VMID, now func() time.Duration, methods 
 	return s
 }
 
-// Close waits for calls that a race has abandoned. They are bounded by their own timeouts.
+// Close waits for the method calls that Query or Fence has stopped waiting for. They are bounded by their own timeouts.
 func (s *Set) Close() { s.wg.Wait() }
 
 // Query asks all methods concurrently whether the node is already off or blocklisted, and changes nothing. It returns
@@ -227,9 +227,9 @@ func (s *Set) race(
 		longest = max(longest, limit(e))
 		s.wg.Go(func() { results <- indexedResult{i, s.try(ctx, e, signs, op)} })
 	}
-	late := time.NewTimer(longest + grace)
-	defer late.Stop()
-	why := s.collect(ctx, &out, results, late.C)
+	deadline := time.NewTimer(longest + grace)
+	defer deadline.Stop()
+	why := s.collect(ctx, &out, results, deadline.C)
 	for i := range out.Results {
 		if res := &out.Results[i]; res.Proof == nil && res.Err == nil {
 			res.fail(why)
@@ -247,7 +247,7 @@ type indexedResult struct {
 
 // collect gathers results until one is a complete proof or no more can arrive. It returns the error to record for the
 // methods without a result.
-func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan indexedResult, late <-chan time.Time) error {
+func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan indexedResult, deadline <-chan time.Time) error {
 	for range out.Results {
 		select {
 		case r := <-results:
@@ -256,12 +256,12 @@ func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan indexedR
 			if p == nil {
 				continue
 			}
-			if s.complete(*p) {
+			if s.coversAllGuests(*p) {
 				out.Proof = p
 				return ErrSuperseded
 			}
 			out.Partial = append(out.Partial, *p)
-		case <-late:
+		case <-deadline:
 			return ErrTimeout
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -270,10 +270,10 @@ func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan indexedR
 	return nil
 }
 
-// complete reports whether a proof covers every guest of the node.
-func (s *Set) complete(p fence.Proof) bool {
-	left := slices.ContainsFunc(s.guests, func(id model.VMID) bool { return !p.Covers(id) })
-	return p.Kind == fence.Power || len(s.guests) > 0 && !left
+// coversAllGuests reports whether a proof covers every guest of the node.
+func (s *Set) coversAllGuests(p fence.Proof) bool {
+	uncovered := slices.ContainsFunc(s.guests, func(id model.VMID) bool { return !p.Covers(id) })
+	return p.Kind == fence.Power || len(s.guests) > 0 && !uncovered
 }
 
 func (res *Result) fail(err error) { res.Err, res.Reason = err, err.Error() }
@@ -285,7 +285,7 @@ func (s *Set) try(ctx context.Context, e *entry, signs Signs, op operation) (res
 	defer func() { res.Took = s.now() - start }()
 	var err error
 	if res.Grade, err = e.Grade(); err != nil {
-		res.fail(err) // do not contact it: it could be another machine's BMC
+		res.fail(err) // do not contact an unusable device: it could be another machine's BMC
 		return res
 	}
 	select {
@@ -296,20 +296,20 @@ func (s *Set) try(ctx context.Context, e *entry, signs Signs, op operation) (res
 	}
 	defer func() { e.idle <- struct{}{} }()
 	res.Evidence, err = op(ctx, e)
-	proof, judged := fence.Judge(e.Method.Method, res.Evidence, signs())
+	proof, proofErr := fence.Judge(e.Method.Method, res.Evidence, signs())
 	switch {
 	case err != nil: // evidence from a call that failed is incomplete, and never a proof
 		res.fail(err)
-	case judged != nil:
-		res.fail(judged)
+	case proofErr != nil:
+		res.fail(proofErr)
 	default:
 		res.Proof = &proof
 	}
 	return res
 }
 
-// Release undoes the lasting effects of fencing once the node's guests are dead. precheck is called right before each
-// step, and an error from it skips that step.
+// Release undoes the lasting effects of fencing, such as blocklist entries, once the node's guests are dead. precheck
+// is called right before each step, and an error from it skips that step.
 func (s *Set) Release(ctx context.Context, dead fence.Dead, precheck func(context.Context) error) error {
 	var errs []error
 	for _, e := range s.methods {
@@ -320,34 +320,34 @@ func (s *Set) Release(ctx context.Context, dead fence.Dead, precheck func(contex
 	return errors.Join(errs...)
 }
 
-// TestOptions configures a fence test.
+// TestOptions configures a fence test, which checks a method while the node is healthy.
 type TestOptions struct {
 	// At is the time of the test, in Unix seconds.
 	At int64
-	// Signs returns the node's signs of life.
+	// LivenessSignals returns the node's latest heartbeat and lease renewal.
 	Signs Signs
-	// Switch is nil for a harmless test. Otherwise one method really powers the node off. Switch is called right before
-	// the command, and prevents it by returning an error: the node must have no guests.
+	// BeforePowerOff is nil for a query-only test. Otherwise one method really powers the node off. BeforePowerOff is
+	// called right before the command, and must return an error to prevent it if the node has guests.
 	Switch func(context.Context) error
 	// Names lists the methods to test, in order. Empty means all.
 	Names []string
 }
 
-// Test tests methods one at a time on a running node. With Switch, it stops after the first method that sent the
-// power-off command, because the remaining ones would find the node off and seem faulty. Methods that do not control
-// the power are tested as usual. The caller stores the results for Env.LastTest.
+// Test tests methods one at a time on a running node. With BeforePowerOff, it stops after the first method that sent
+// the power-off command, because the remaining ones would find the node off and seem faulty. Methods that do not
+// control the power are tested as usual. The caller stores the results for Env.LastTest.
 func (s *Set) Test(ctx context.Context, opts TestOptions) []fence.TestResult {
 	var out []fence.TestResult
 	for _, e := range s.named(opts.Names) {
 		r := fence.TestResult{Method: e.Name, Digest: e.Digest, At: opts.At}
 		start := s.now()
-		ordered, err := s.testMethod(ctx, e, opts, &r)
+		commandSent, err := s.testMethod(ctx, e, opts, &r)
 		if err != nil {
-			r.Failed, r.Refuted = err.Error(), ordered
+			r.Failed, r.Refuted = err.Error(), commandSent
 		}
 		r.Took = s.now() - start
 		out = append(out, r)
-		if ordered {
+		if commandSent {
 			break
 		}
 	}
@@ -368,40 +368,41 @@ func (s *Set) named(names []string) []*entry {
 	return out
 }
 
-// testMethod tests one method. ordered reports whether it attempted to power the node off, successfully or not.
+// testMethod tests one method. commandSent reports whether it attempted to power the node off, successfully or not.
 func (s *Set) testMethod(
 	ctx context.Context, e *entry, opts TestOptions, r *fence.TestResult,
-) (ordered bool, err error) {
+) (commandSent bool, err error) {
 	select {
 	case <-e.idle:
 	default:
 		return false, ErrBusy
 	}
 	defer func() { e.idle <- struct{}{} }()
-	ask, cancel := context.WithTimeoutCause(ctx, e.QueryTimeout, ErrTimeout)
+	queryCtx, cancel := context.WithTimeoutCause(ctx, e.QueryTimeout, ErrTimeout)
 	defer cancel()
-	if err := e.Fencer.Test(ask); err != nil || opts.Switch == nil || e.Kind == fence.Storage {
+	if err := e.Fencer.Test(queryCtx); err != nil || opts.Switch == nil || e.Kind == fence.Storage {
 		return false, err
 	}
 	if err := opts.Switch(ctx); err != nil {
 		return false, err
 	}
-	if err := s.switchOff(ctx, e, opts, r); err != nil {
+	if err := s.testPowerOff(ctx, e, opts, r); err != nil {
 		return true, err
 	}
 	r.Switched = true
 	return true, nil
 }
 
-// switchOff powers the node off and checks the method's report against the node's signs of life.
-func (s *Set) switchOff(ctx context.Context, e *entry, opts TestOptions, r *fence.TestResult) error {
-	shot, cancel := context.WithTimeoutCause(ctx, e.Timeout, ErrTimeout)
+// testPowerOff powers the node off and checks the method's report against the node's signs of life.
+func (s *Set) testPowerOff(ctx context.Context, e *entry, opts TestOptions, r *fence.TestResult) error {
+	fenceCtx, cancel := context.WithTimeoutCause(ctx, e.Timeout, ErrTimeout)
 	defer cancel()
-	ev, err := e.Fencer.Fence(shot)
+	ev, err := e.Fencer.Fence(fenceCtx)
 	if err != nil {
 		return err
 	}
-	// Judge the evidence as if the test had passed, since that is what is being established.
+	// Evaluate the evidence as if the method had already passed this test. Otherwise an untested method could never
+	// pass.
 	m := e.Method.Method
 	m.LastTest = fence.TestResult{Digest: m.Digest, At: r.At, Switched: true}
 	proof, err := fence.Judge(m, ev, nil)

@@ -10,7 +10,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// blocker blocks and unblocks the connections of a cgroup; see [network.EgressBlocker].
+// blocker blocks and unblocks the outgoing packets of a cgroup, so that writes still buffered in a frozen guest's
+// sockets do not reach its storage; see [network.EgressBlocker].
 type blocker interface {
 	Block(cgroup string) error
 	Unblock(cgroup string) error
@@ -31,8 +32,8 @@ func openBlocker(cgroupRoot string) (blocker, error) {
 	return b, nil
 }
 
-// supported returns g without BlockNetwork if this guard cannot block connections.
-func (l *loop) supported(g lease.Group) lease.Group {
+// withSupportedOptions returns g, with BlockNetwork cleared if this guard cannot block connections.
+func (l *loop) withSupportedOptions(g lease.Group) lease.Group {
 	g.BlockNetwork = g.BlockNetwork && l.blocker != nil
 	return g
 }
@@ -47,7 +48,7 @@ func (l *loop) block(g lease.Group) error {
 	}
 	select {
 	case l.blocked <- struct{}{}:
-	default: // a pending request runs after this block, and covers it
+	default: // dropUnresolved is already due, and will run after this block
 	}
 	return nil
 }
@@ -74,14 +75,14 @@ func (l *loop) unblock(g lease.Group) error {
 	if !g.BlockNetwork {
 		return nil
 	}
-	if !l.retire(g) {
+	if !l.removeIfEmpty(g) {
 		return l.blocker.Unblock(g.Cgroup)
 	}
 	return l.markGroup(g)
 }
 
-// retire blocks and removes the cgroup of a group without processes, and reports whether the cgroup is gone.
-func (l *loop) retire(g lease.Group) bool {
+// removeIfEmpty blocks and removes the cgroup of a group without processes, and reports whether the cgroup is gone.
+func (l *loop) removeIfEmpty(g lease.Group) bool {
 	c := sys.Cgroup(g.Cgroup)
 	if populated, err := c.Populated(); populated || err != nil {
 		return errors.Is(err, fs.ErrNotExist)
@@ -92,10 +93,10 @@ func (l *loop) retire(g lease.Group) bool {
 	return c.Remove() == nil
 }
 
-// release handles the connections of a group that is no longer protected: it retires an empty cgroup, and unblocks any
-// other.
+// release handles the connections of a group that is no longer protected. It removes an empty cgroup, whose leftover
+// sockets stay blocked, and unblocks any other.
 func (l *loop) release(g lease.Group) error {
-	if !g.BlockNetwork || l.retire(g) {
+	if !g.BlockNetwork || l.removeIfEmpty(g) {
 		return nil
 	}
 	return l.blocker.Unblock(g.Cgroup)

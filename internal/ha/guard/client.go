@@ -112,12 +112,12 @@ func (c *Client) exchange(ctx context.Context, req request) (response, error) {
 	if _, err := conn.Write(append(line, '\n')); err != nil {
 		return response{}, err
 	}
-	answer, err := bufio.NewReader(conn).ReadBytes('\n')
+	reply, err := bufio.NewReader(conn).ReadBytes('\n')
 	if err != nil {
 		return response{}, errors.Join(errors.New("the connection closed before a response was received"), err)
 	}
 	var r response
-	if err := json.Unmarshal(answer, &r); err != nil {
+	if err := json.Unmarshal(reply, &r); err != nil {
 		return response{}, err
 	}
 	return r, nil

@@ -36,8 +36,9 @@ type Config struct {
 	CgroupRoot string
 	// Params fixes the timings, for tests. With the zero value the guard follows the HA profile that the agent names.
 	Params lease.Params
-	// Holder is the command line of a process that calls Hold with Socket. That process keeps the watchdog open, so
-	// that the guard's death does not feed it. If Holder is empty, Status reports a weakness.
+	// Holder is the command line of a process that calls Hold with Socket. That process keeps the watchdog open:
+	// otherwise the guard's death would close the device, which restarts its timer. If Holder is empty, Status reports
+	// a weakness.
 	Holder []string
 	// Reset resets the machine. It has no default, so that a test cannot reset its host by accident; see
 	// WithMachineReset.
@@ -70,7 +71,7 @@ type watchdog interface {
 func openDevice(path string) (watchdog, error) {
 	w, err := sys.TakeWatchdog(path)
 	if err != nil {
-		return nil, err // an untyped nil
+		return nil, err // not w, which would be a non-nil interface holding a nil pointer
 	}
 	return w, nil
 }

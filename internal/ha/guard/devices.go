@@ -14,17 +14,17 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// iTCOIdentity is that of the watchdog in Intel's chipsets. From version 2 on, the driver programs one countdown, but
-// many boards reset only at the end of a second one.
+// iTCOIdentity is the identity string of the watchdog in Intel's chipsets. From version 2 on, the driver programs one
+// countdown, but many boards reset only at the end of a second one.
 const iTCOIdentity = "iTCO_wdt"
 
 // candidate is a watchdog device as sysfs describes it. Reading sysfs does not arm the device; opening the device does.
 type candidate struct {
-	path     string
-	identity string        // empty if unknown
-	minimum  time.Duration // 0 if unknown
-	noWayOut bool          // it cannot be stopped once it is open
-	inert    bool          // it is configured to do nothing when it expires
+	path       string
+	identity   string        // empty if unknown
+	minTimeout time.Duration // 0 if unknown
+	noWayOut   bool          // it cannot be stopped once it is open
+	noAction   bool          // it is configured to do nothing when it expires
 }
 
 // candidates lists the devices to try, best first. root is "/" outside of tests.
@@ -57,14 +57,14 @@ func describe(root, path string) candidate {
 	name := filepath.Base(path)
 	if name == "watchdog" && !exists(path+"0") {
 		c.noWayOut = read("module/ipmi_watchdog/parameters/nowayout") == "Y"
-		c.inert = read("module/ipmi_watchdog/parameters/action") == "none"
+		c.noAction = read("module/ipmi_watchdog/parameters/action") == "none"
 		return c
 	}
 	if name == "watchdog" {
 		name += "0"
 	}
 	seconds, _ := strconv.Atoi(read("class/watchdog", name, "min_timeout"))
-	c.identity, c.minimum = read("class/watchdog", name, "identity"), time.Duration(seconds)*time.Second
+	c.identity, c.minTimeout = read("class/watchdog", name, "identity"), time.Duration(seconds)*time.Second
 	c.noWayOut = read("class/watchdog", name, "nowayout") == "1"
 	return c
 }
@@ -87,44 +87,45 @@ func (c candidate) rank() int {
 
 func isSoftware(identity string) bool { return strings.Contains(strings.ToLower(identity), "software") }
 
-// check rejects a device that is known not to fit p without being opened.
+// check rejects a device if sysfs already shows that it does not fit p.
 func (c candidate) check(p lease.Params) error {
 	switch {
-	case c.inert:
+	case c.noAction:
 		return errors.New("ipmi_watchdog is loaded with action=none; load it with action=reset")
-	case c.minimum > p.LongestWatchdog():
-		return fmt.Errorf("%s has a minimum timeout of %v", c.identity, c.minimum)
+	case c.minTimeout > p.LongestWatchdog():
+		return fmt.Errorf("%s has a minimum timeout of %v", c.identity, c.minTimeout)
 	}
 	return nil
 }
 
-// needsFallback reports whether the machine has watchdogs, but none that fits every profile. The guard learns the
-// profile only later, and a cluster cannot change it.
+// needsFallback reports whether the machine has watchdogs, but none that fits every HA profile, so that softdog should
+// be loaded. The guard learns the cluster's profile only later, and a cluster cannot change it.
 func needsFallback(all []candidate) bool {
-	fast, _ := lease.GuardProfile(lease.ProfileFast) // a known profile
+	fast, _ := lease.GuardProfile(lease.ProfileFast) // cannot fail: the profile is built in
 	return len(all) > 0 && !slices.ContainsFunc(all, func(c candidate) bool {
 		return c.identity != iTCOIdentity && c.check(fast) == nil
 	})
 }
 
-// fit sets the shortest timeout of at least p.Watchdog that the device accepts, and returns the resulting timings.
-func fit(w watchdog, p lease.Params) (lease.Params, error) {
+// fitTimeout sets the shortest timeout of at least p.Watchdog that the device accepts, and returns the resulting
+// timings.
+func fitTimeout(w watchdog, p lease.Params) (lease.Params, error) {
 	countdowns := time.Duration(1)
 	if w.Identity() == iTCOIdentity && w.Version() != 1 {
 		countdowns = 2
 	}
-	why := fmt.Errorf("it counts down twice, so a timeout of %v can take %v", p.Watchdog, countdowns*p.Watchdog)
+	lastErr := fmt.Errorf("it counts down twice, so a timeout of %v can take %v", p.Watchdog, countdowns*p.Watchdog)
 	for timeout := p.Watchdog; countdowns*timeout <= p.LongestWatchdog(); timeout += time.Second {
-		if why = w.SetTimeout(timeout); why != nil {
+		if lastErr = w.SetTimeout(timeout); lastErr != nil {
 			continue
 		}
 		fitted := p.WithWatchdog(w.Timeout(), countdowns*w.Timeout())
 		if w.Timeout() >= p.Watchdog && fitted.Validate() == nil {
 			return fitted, nil
 		}
-		why = fmt.Errorf("set to %v, it reports %v", timeout, w.Timeout())
+		lastErr = fmt.Errorf("set to %v, it reports %v", timeout, w.Timeout())
 	}
-	return p, fmt.Errorf("%s: %w", w.Identity(), why)
+	return p, fmt.Errorf("%s: %w", w.Identity(), lastErr)
 }
 
 // noDeviceError explains why no watchdog fits p; reasons has one entry for each device.

@@ -110,7 +110,7 @@ func TestReleasingAGuestLeavesItRunning(t *testing.T) {
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	file, _ := startGuest(t, r.root, "100")
 	must(t, r.client.Unprotect(t.Context(), "100"))
-	if _, ok, err := sys.Cgroup(filepath.Join(GuestsDir(r.root), "100")).Mark(mark); ok || err != nil {
+	if _, ok, err := sys.Cgroup(filepath.Join(GuestsDir(r.root), "100")).Mark(groupXattr); ok || err != nil {
 		t.Errorf("the mark of a released guest: %v, %v", ok, err)
 	}
 	must(t, r.client.Fence(t.Context(), 9))

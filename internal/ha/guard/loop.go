@@ -19,9 +19,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// mark names the extended attribute that holds a protected group's lease.Group as JSON on its cgroup. A restarted guard
-// uses it to find the groups of its predecessor.
-const mark = "sauh.guard"
+// groupXattr names the extended attribute that marks a protected group's cgroup. It holds the lease.Group as JSON. A
+// restarted guard uses it to find the groups of its predecessor.
+const groupXattr = "sauh.guard"
 
 // Run runs the guard until ctx is done and no group is protected. It then disarms the watchdog and returns nil. It
 // never stops while a group is protected. It returns an error at once if it cannot operate, for example because another
@@ -43,7 +43,7 @@ func Run(ctx context.Context, cfg Config) error {
 	defer srv.close()
 	name, params := startProfile(cfg)
 	assumed := params
-	if cfg.Watchdog != NoWatchdog { // until the device is open, its timeout can be the longest one
+	if cfg.Watchdog != NoWatchdog { // until the device is open, assume the longest allowed timeout
 		assumed.Watchdog = params.LongestWatchdog()
 	}
 	l := &loop{
@@ -53,7 +53,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	go l.muter.run(srv.done) // not waited for, like the fence marker readers
 	if l.blocker, err = cfg.openBlocker(cfg.CgroupRoot); err != nil {
-		l.cannotBlock = err.Error()
+		l.cannotBlockReason = err.Error()
 		l.log.Warn("cannot block guests' connections; guests on Ceph or NFS reset this node when its lease expires",
 			"err", err)
 	} else {
@@ -61,7 +61,7 @@ func Run(ctx context.Context, cfg Config) error {
 		go l.dropUnresolved(srv.done) // not waited for, like the fence marker readers
 	}
 	for i, g := range found {
-		found[i] = l.supported(g)
+		found[i] = l.withSupportedOptions(g)
 	}
 	l.state = lease.NewGuard(assumed, cfg.Watchdog != NoWatchdog, cfg.now(), found)
 	l.watchdog.init(cfg)
@@ -86,14 +86,14 @@ func scan(cfg Config) ([]lease.Group, error) {
 	var found []lease.Group
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		value, ok, err := sys.Cgroup(path).Mark(mark)
+		value, ok, err := sys.Cgroup(path).Mark(groupXattr)
 		if errors.Is(err, fs.ErrNotExist) || (err == nil && !ok) {
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		// An unreadable mark counts as a group of the oldest epoch that requires a reset.
+		// A group whose attribute cannot be decoded counts as one of the oldest epoch that requires a reset.
 		g := lease.Group{OnDeadline: lease.FreezeGroup}
 		if err := json.Unmarshal(value, &g); err != nil {
 			g = lease.Group{OnDeadline: lease.ResetMachine}
@@ -105,7 +105,7 @@ func scan(cfg Config) ([]lease.Group, error) {
 }
 
 // loop is the goroutine that performs all operations on the cgroups and the watchdog, in order. If one of them hangs,
-// feeding stops too.
+// the watchdog is no longer fed either.
 type loop struct {
 	cfg      Config
 	log      *slog.Logger
@@ -116,10 +116,10 @@ type loop struct {
 	watchdog watchdogManager
 	profile  profile
 
-	blocker     blocker // nil if the kernel cannot block; cannotBlock then says why
-	cannotBlock string
-	blocked     chan struct{} // wakes dropUnresolved
-	muter       *muter
+	blocker           blocker // nil if the kernel cannot block; cannotBlockReason then says why
+	cannotBlockReason string
+	blocked           chan struct{} // wakes dropUnresolved
+	muter             *muter
 
 	// wake is when the state machine needs its next step. Only a step changes it, so frequent requests cannot postpone
 	// that step.
@@ -195,20 +195,20 @@ func (l *loop) stop() {
 func (l *loop) step(ev lease.GuardEvent) error {
 	before := l.state
 	now := l.cfg.now()
-	next, actions, refused := l.state.Step(now, ev)
+	next, actions, rejectErr := l.state.Step(now, ev)
 	l.state = next
 	for len(actions) > 0 {
 		done, progress := l.perform(actions)
-		now = l.cfg.now() // also without progress, so that the loop pauses after a slow attempt
+		now = l.cfg.now() // read the clock even without progress, so that the loop pauses after a slow attempt
 		if !progress {
 			break
 		}
 		l.state, actions, _ = l.state.Step(now, done)
 	}
-	// A later reading of the clock would postpone a feeding that has become due since the last step.
+	// Use the time of the last step: a later one would postpone a watchdog feeding that has become due since.
 	l.wake = l.state.Next(now)
 	l.logChanges(before)
-	return refused
+	return rejectErr
 }
 
 // perform executes the actions in order. progress reports whether a feeding, freeze or kill was confirmed.
@@ -284,7 +284,7 @@ func (l *loop) freeze(g lease.Group) bool {
 	return frozen || errors.Is(err, fs.ErrNotExist)
 }
 
-// thaw unmutes, unblocks and thaws a group.
+// thaw undoes freeze: it unmutes a container's NICs, unblocks the connections and thaws the cgroup.
 func (l *loop) thaw(g lease.Group) error {
 	l.mute(g, false)
 	if err := l.unblock(g); err != nil {
@@ -296,7 +296,8 @@ func (l *loop) thaw(g lease.Group) error {
 	return nil
 }
 
-// mute mutes or unmutes the NICs of a container. A frozen VM sends nothing by itself.
+// mute stops or resumes the transmissions of a container's NICs. A VM needs none of this, because a frozen VM sends
+// nothing.
 func (l *loop) mute(g lease.Group, muted bool) {
 	if sys.Cgroup(g.Cgroup).HasDiskCgroup() {
 		l.muter.set(g.Name, muted)
@@ -317,7 +318,7 @@ func (l *loop) kill(g lease.Group) bool {
 	if populated, err := c.Populated(); populated || (err != nil && !errors.Is(err, fs.ErrNotExist)) {
 		return false
 	}
-	l.mute(g, false) // a pending mute must not affect the next container
+	l.mute(g, false) // cancel a pending mute, which must not affect the next container with this ID
 	return c.Remove() == nil
 }
 
@@ -362,7 +363,7 @@ func (l *loop) handle(c call) {
 		)
 		return
 	}
-	err := l.follow(c.req.Profile)
+	err := l.followProfile(c.req.Profile)
 	if err != nil {
 		c.reply <- errorResponse(err)
 		return
@@ -408,7 +409,7 @@ func (l *loop) protect(g lease.Group) error {
 	if g.Cgroup != want {
 		return model.Invalidf("cgroup", "guest %s must be in %s, not in %s", g.Name, want, g.Cgroup)
 	}
-	g = l.supported(g)
+	g = l.withSupportedOptions(g)
 	ev := lease.ProtectGroup{Group: g}
 	if _, _, err := l.state.Step(l.cfg.now(), ev); err != nil { // a dry run; the real step follows
 		return err
@@ -419,8 +420,8 @@ func (l *loop) protect(g lease.Group) error {
 	return l.step(ev)
 }
 
-// markGroup creates the group's cgroup and marks it for a later guard. It must precede the registration: a superfluous
-// mark only pauses a guest, but a missing one leaves a guest that no guard freezes.
+// markGroup creates the group's cgroup and sets groupXattr on it, for a restarted guard. It must precede the
+// registration: a superfluous attribute only pauses a guest, but a missing one leaves a guest that no guard freezes.
 func (l *loop) markGroup(g lease.Group) error {
 	value, err := json.Marshal(g)
 	if err != nil {
@@ -433,7 +434,7 @@ func (l *loop) markGroup(g lease.Group) error {
 	if err := c.LimitDescendants(maxDescendants); err != nil {
 		return err
 	}
-	return c.SetMark(mark, value)
+	return c.SetMark(groupXattr, value)
 }
 
 // maxDescendants limits the cgroups that a container can create, because the loop must visit each of them to freeze,
@@ -453,7 +454,7 @@ func (l *loop) unprotect(name string) error {
 			return err
 		}
 	}
-	return sys.Cgroup(filepath.Join(GuestsDir(l.cfg.CgroupRoot), name)).ClearMark(mark)
+	return sys.Cgroup(filepath.Join(GuestsDir(l.cfg.CgroupRoot), name)).ClearMark(groupXattr)
 }
 
 func (l *loop) status() Status {
@@ -461,7 +462,7 @@ func (l *loop) status() Status {
 		PID: os.Getpid(), Epoch: l.state.Epoch(), Groups: l.state.Groups(),
 		Watchdog: l.cfg.Watchdog, Weaknesses: slices.Concat(l.cfg.weaknesses, l.watchdog.weaknesses()),
 		Profile: l.profile.name, Stopping: l.stopping, Resetting: l.state.Resetting(),
-		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlock,
+		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlockReason,
 	}
 	if _, deadline, ok := l.state.Lease(); ok {
 		s.Leased, s.LeftMS = true, (deadline - l.cfg.now()).Milliseconds()

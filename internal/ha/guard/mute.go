@@ -10,8 +10,9 @@ import (
 // muteRetry is the interval at which a failed unmute is repeated: the container has no network until it succeeds.
 const muteRetry = time.Second
 
-// muter mutes the NICs of frozen containers, whose network stack would otherwise keep answering for addresses that
-// their successors use. It runs outside the loop, because a NIC driver that resets its device can block it for seconds.
+// muter stops the NICs of frozen containers from sending. The kernel would otherwise keep answering for a container's
+// addresses after it has been recovered on another node. It runs outside the loop, because a NIC driver that resets its
+// device can block it for seconds.
 type muter struct {
 	apply func(muted map[string]bool) error
 	log   *slog.Logger

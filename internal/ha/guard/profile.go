@@ -10,20 +10,21 @@ import (
 )
 
 const (
-	// profileMark is the mark on the guests' directory that tells a restarted guard the profile of its predecessor.
-	profileMark = "sauh.profile"
+	// profileXattr is the extended attribute on the guests' directory that tells a restarted guard the HA profile of
+	// its predecessor.
+	profileXattr = "sauh.profile"
 	// profileRetry is how long a profile for which no watchdog was found is refused without another search.
 	profileRetry = 10 * time.Second
 )
 
-// profile is the HA profile that the guard follows.
+// profile is the HA profile, a named set of lease and watchdog timings, that the guard follows.
 type profile struct {
 	name   string       // empty until an agent names one
-	params lease.Params // before they are fitted to a watchdog
+	params lease.Params // the timings before they are adjusted to the watchdog device
 
-	refused   string
-	refusal   error
-	refusedAt time.Duration
+	refusedName string
+	refusalErr  error
+	refusedAt   time.Duration
 }
 
 // startProfile returns the profile and the timings with which a guard starts.
@@ -31,16 +32,16 @@ func startProfile(cfg Config) (string, lease.Params) {
 	if cfg.Params != (lease.Params{}) {
 		return "", cfg.Params
 	}
-	name, _, _ := sys.Cgroup(GuestsDir(cfg.CgroupRoot)).Mark(profileMark)
+	name, _, _ := sys.Cgroup(GuestsDir(cfg.CgroupRoot)).Mark(profileXattr)
 	if p, err := lease.GuardProfile(string(name)); err == nil {
 		return string(name), p
 	}
 	return "", lease.GuardParams()
 }
 
-// follow switches to the timings of the agent's profile. It touches the watchdog only while no group is protected, so
-// that the switch needs no safety argument of its own.
-func (l *loop) follow(name string) error {
+// followProfile switches to the timings of the agent's profile. It touches the watchdog only while no group is
+// protected, so the switch cannot endanger a guest.
+func (l *loop) followProfile(name string) error {
 	if name == "" || name == l.profile.name || l.cfg.Params != (lease.Params{}) {
 		return nil
 	}
@@ -60,11 +61,11 @@ func (l *loop) follow(name string) error {
 			"the guard cannot switch from the HA profile %s to %s while it has HA-managed guests; reboot this node",
 			cmp.Or(l.profile.name, lease.ProfileDefault), name)
 	}
-	if name == l.profile.refused && l.cfg.now() < l.profile.refusedAt+profileRetry {
-		return l.profile.refusal
+	if name == l.profile.refusedName && l.cfg.now() < l.profile.refusedAt+profileRetry {
+		return l.profile.refusalErr
 	}
 	if err := l.switchTo(name, p); err != nil {
-		l.profile.refused, l.profile.refusal, l.profile.refusedAt = name, err, l.cfg.now()
+		l.profile.refusedName, l.profile.refusalErr, l.profile.refusedAt = name, err, l.cfg.now()
 		l.log.Error("cannot switch to the cluster's HA profile", "profile", name, "err", err)
 		return err
 	}
@@ -84,5 +85,5 @@ func (l *loop) switchTo(name string, p lease.Params) error {
 	l.wake = l.state.Next(l.cfg.now())
 	l.profile = wanted
 	l.log.Info("following HA profile", "profile", name, "lease", p.Lease, "watchdog", p.Watchdog)
-	return sys.Cgroup(GuestsDir(l.cfg.CgroupRoot)).SetMark(profileMark, []byte(name))
+	return sys.Cgroup(GuestsDir(l.cfg.CgroupRoot)).SetMark(profileXattr, []byte(name))
 }

@@ -55,7 +55,7 @@ type Status struct {
 	Identity string `json:"identity,omitempty"`
 	// TimeoutS is the longest time from a feeding to the reset in seconds, 0 until the watchdog is armed.
 	TimeoutS float64 `json:"timeout_s"`
-	// SpreadMS is how much earlier than the freeze margin guests are frozen, because the watchdog can fire early.
+	// SpreadMS is how much earlier than usual guests are frozen, in milliseconds, because this watchdog can fire early.
 	SpreadMS int64 `json:"spread_ms,omitempty"`
 	// Grade is the kind of watchdog that covers a hung guard: GradeHardware, GradeSoftware or GradeNone.
 	Grade string `json:"grade"`
@@ -77,7 +77,7 @@ type Status struct {
 const (
 	GradeHardware = "hardware" // a separate device
 	GradeSoftware = "software" // a kernel timer: covers a hung guard, but not a hung kernel
-	GradeNone     = "none"     // a hung guard protects nothing
+	GradeNone     = "none"     // nothing stops the guests if the guard hangs
 )
 
 func errorResponse(err error) response { return response{Error: err.Error(), Kind: model.KindOf(err)} }

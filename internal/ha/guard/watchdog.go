@@ -25,8 +25,8 @@ type watchdogManager struct {
 	chosen candidate // describes device
 	// unstoppable are the rejected devices that cannot be stopped, by path.
 	unstoppable map[string]watchdog
-	// dismissed is when an earlier guard's holder was told to exit. The kernel may take a moment to free the device.
-	dismissed time.Time
+	// dismissedAt is when an earlier guard's holder was told to exit. The kernel may take a moment to free the device.
+	dismissedAt time.Time
 
 	holder       *os.Process
 	holderExited chan struct{} // receives a value when the holder has exited
@@ -42,12 +42,12 @@ func (d *watchdogManager) init(cfg Config) {
 func (d *watchdogManager) isOpen() bool { return d.device != nil }
 
 // mayRetry reports whether a busy device may still become free, because its holder was dismissed just now.
-func (d *watchdogManager) mayRetry() bool { return time.Since(d.dismissed) < 2*time.Second }
+func (d *watchdogManager) mayRetry() bool { return time.Since(d.dismissedAt) < 2*time.Second }
 
 // feed feeds the open watchdog.
 func (d *watchdogManager) feed() error {
 	for _, w := range d.unstoppable {
-		_ = w.Feed() // if this fails the machine is reset, which is safe
+		_ = w.Feed() // if this fails, the machine is reset, which is safe
 	}
 	return d.device.Feed()
 }
@@ -57,7 +57,7 @@ func (d *watchdogManager) feed() error {
 // allowed.
 func (d *watchdogManager) arm(p lease.Params) (lease.Params, error) {
 	if d.device == nil && dismiss(d.cfg.Socket) {
-		d.dismissed = time.Now()
+		d.dismissedAt = time.Now()
 	}
 	var reasons []error
 	for _, c := range candidates(d.cfg.root, d.cfg.Watchdog) {
@@ -82,7 +82,7 @@ func (d *watchdogManager) try(c candidate, p lease.Params) (lease.Params, error)
 	}
 	if d.device != nil && c.path == d.chosen.path {
 		before := d.device.Timeout()
-		fitted, err := fit(d.device, p)
+		fitted, err := fitTimeout(d.device, p)
 		if err != nil {
 			err = errors.Join(err, d.device.SetTimeout(before))
 		}
@@ -95,7 +95,7 @@ func (d *watchdogManager) try(c candidate, p lease.Params) (lease.Params, error)
 			return p, err
 		}
 	}
-	fitted, err := fit(w, p)
+	fitted, err := fitTimeout(w, p)
 	if err != nil {
 		return p, errors.Join(err, d.release(c, w))
 	}

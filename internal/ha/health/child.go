@@ -108,10 +108,10 @@ func (c *Child) Close() error {
 func (p *process) waitExit(limit time.Duration) bool {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
-	for late := time.After(limit); !p.pidfd.Ended(); {
+	for timeout := time.After(limit); !p.pidfd.Ended(); {
 		select {
 		case <-tick.C:
-		case <-late:
+		case <-timeout:
 			return false
 		}
 	}
@@ -123,27 +123,27 @@ func start(command []string, lock string) (_ *process, err error) {
 	if err := os.MkdirAll(filepath.Dir(lock), 0o700); err != nil {
 		return nil, inconclusive("start the probe", err)
 	}
-	held, err := sys.TryLockFile(lock)
+	lockFile, err := sys.TryLockFile(lock)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return nil, model.Errorf(model.ErrUnavailable,
 			"a probe process started by a previous agent is still blocked (%s is locked)", lock)
 	} else if err != nil {
 		return nil, inconclusive("start the probe", err)
 	}
-	defer held.Close()
-	theirIn, in, err := os.Pipe()
+	defer lockFile.Close()
+	childIn, in, err := os.Pipe()
 	if err != nil {
 		return nil, inconclusive("start the probe", err)
 	}
-	defer theirIn.Close()
-	out, theirOut, err := os.Pipe()
+	defer childIn.Close()
+	out, childOut, err := os.Pipe()
 	if err != nil {
 		in.Close()
 		return nil, inconclusive("start the probe", err)
 	}
-	defer theirOut.Close()
+	defer childOut.Close()
 	proc, err := os.StartProcess(command[0], command, &os.ProcAttr{
-		Dir: "/", Env: os.Environ(), Files: []*os.File{theirIn, theirOut, os.Stderr, held},
+		Dir: "/", Env: os.Environ(), Files: []*os.File{childIn, childOut, os.Stderr, lockFile},
 		Sys: &syscall.SysProcAttr{Setsid: true}, // terminal signals for this process must not reach the probe
 	})
 	if err != nil {

@@ -30,8 +30,8 @@ type Guest struct {
 	QEMU   Follower
 	// Agent is nil if the guest has no guest agent.
 	Agent Pinger
-	// Held returns the reason why missed pings currently do not count ("frozen", "migrating", "shutting down"), or ""
-	// if they do. It is called before and after each ping.
+	// HoldReason returns the reason why missed pings currently do not count ("frozen", "migrating", "shutting down"),
+	// or "" if they do. It is called before and after each ping.
 	Held func() string
 	// Changed is called with each new condition, never concurrently. It is not called for the initial zero value.
 	Changed func(core.Condition)
@@ -63,8 +63,8 @@ func (g *Guest) Run(ctx context.Context) {
 	}
 }
 
-// pingInterval returns the time until the next ping. It is short until the guest's first response, which others may be
-// waiting for.
+// pingInterval returns the time until the next ping. It is short until the guest's first response, because the start of
+// dependent guests may be waiting for that.
 func (g *Guest) pingInterval() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -103,8 +103,8 @@ func (g *Guest) ping(ctx context.Context) {
 	if !ok {
 		return
 	}
-	short, cancel := context.WithTimeout(ctx, g.Params.PingWait)
-	err := g.Agent.Ping(short)
+	pingCtx, cancel := context.WithTimeout(ctx, g.Params.PingWait)
+	err := g.Agent.Ping(pingCtx)
 	cancel()
 	if err != nil && !errors.Is(err, qga.ErrUnresponsive) {
 		return

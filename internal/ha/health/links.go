@@ -47,8 +47,8 @@ func Bridges(names []string) (map[string]core.Bridge, error) {
 func nicState(a *netlink.LinkAttrs) core.NIC {
 	const up = unix.IFF_UP | unix.IFF_LOWER_UP
 	// Some drivers only ever report "unknown".
-	passes := a.OperState == netlink.OperUp || a.OperState == netlink.OperUnknown
-	c := core.NIC{Name: a.Name, Forwarding: a.RawFlags&up == up && passes, State: a.OperState.String()}
+	operUp := a.OperState == netlink.OperUp || a.OperState == netlink.OperUnknown
+	c := core.NIC{Name: a.Name, Forwarding: a.RawFlags&up == up && operUp, State: a.OperState.String()}
 	if a.RawFlags&unix.IFF_UP == 0 {
 		c.State = "administratively down"
 	}

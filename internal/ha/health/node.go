@@ -68,18 +68,18 @@ type Node struct {
 
 // storage is a target with its probe state.
 type storage struct {
-	target    Target
-	machine   *core.Storage                 // guarded by Node.mu
-	trigger   chan struct{}                 // requests an early probe
-	latencies [latencySamples]time.Duration // ring buffer of the durations of successful probes; guarded by Node.mu
-	probes    int
-	good      time.Time // the start of the last successful probe
-	ended     time.Time // the start of the last probe that has ended
-	failed    bool      // that probe failed
-	started   bool
-	cancel    context.CancelFunc
-	after     <-chan struct{} // closed when the previous command's probes have stopped; nil if there were none
-	done      chan struct{}   // closed when these probes have stopped
+	target             Target
+	machine            *core.Storage                 // guarded by Node.mu
+	trigger            chan struct{}                 // requests an early probe
+	latencies          [latencySamples]time.Duration // ring buffer of the durations of successful probes; guarded by Node.mu
+	probes             int
+	lastSuccessStart   time.Time // the start of the last successful probe
+	lastCompletedStart time.Time // the start of the last probe that has completed
+	lastFailed         bool      // the last completed probe failed
+	started            bool
+	cancel             context.CancelFunc
+	previousDone       <-chan struct{} // closed when the previous command's probes have stopped; nil if there were none
+	done               chan struct{}   // closed when these probes have stopped
 }
 
 // latencySamples is the number of probes over which the median latency is taken.
@@ -108,7 +108,7 @@ func (n *Node) Set(targets []Target, bridges []string) {
 		}
 		next := &storage{target: t, machine: machine, trigger: make(chan struct{}, 1), done: make(chan struct{})}
 		if old != nil && old.started {
-			next.after = old.done
+			next.previousDone = old.done
 			old.stop()
 		}
 		n.storages[t.Name], changed = next, true
@@ -130,7 +130,7 @@ func (n *Node) Set(targets []Target, bridges []string) {
 		return
 	}
 	n.links = links
-	n.poke()
+	n.wakeUp()
 }
 
 // stop cancels the probes if they were started. Node.mu must be held.
@@ -140,7 +140,7 @@ func (s *storage) stop() {
 	}
 }
 
-func (n *Node) poke() {
+func (n *Node) wakeUp() {
 	select {
 	case n.wake <- struct{}{}:
 	default:
@@ -158,7 +158,7 @@ func (n *Node) GuestError(name, guest, reason string) {
 	}
 	s.machine.GuestError(guest, reason)
 	s.probeSoon()
-	n.poke()
+	n.wakeUp()
 }
 
 // State returns the latest state.
@@ -168,11 +168,11 @@ func (n *Node) State() State {
 	return n.state
 }
 
-// Doubtful returns the sorted names of the storages that are not known to be healthy: those that are lost, whose last
-// probe failed or hangs, or that have not responded yet. It reflects a [Node.Set] immediately.
+// Unconfirmed returns the sorted names of the storages that are not known to be healthy: those that are lost, whose
+// last probe failed or hangs, or that have not responded yet. It reflects a [Node.Set] immediately.
 func (n *Node) Doubtful() []string { return n.filter((*core.Storage).Doubtful) }
 
-// Returning returns the sorted names of the storages that still count as lost although they show no more failures.
+// Recovering returns the sorted names of the storages that still count as lost although they show no more failures.
 func (n *Node) Returning() []string { return n.filter((*core.Storage).Returning) }
 
 // filter returns the sorted names of the storages that satisfy match.
@@ -195,14 +195,15 @@ func (n *Node) Confirm() map[string]time.Time {
 	defer n.mu.Unlock()
 	out := map[string]time.Time{}
 	for name, s := range n.storages {
-		out[name] = s.good
+		out[name] = s.lastSuccessStart
 		s.probeSoon()
 	}
 	return out
 }
 
-// Unresponsive has the named storages probed now, and returns those without a response when ctx ends. A storage that
-// is not watched counts as responding. So does one whose probes have always failed, such as a read-only share.
+// Unresponsive probes the named storages now, and returns those that have not responded when ctx ends. A storage that
+// is not monitored counts as responding. So does one that responds with an error but has never passed a probe, such as
+// a read-only share.
 func (n *Node) Unresponsive(ctx context.Context, names []string) []string {
 	const interval = 20 * time.Millisecond
 	since, names := time.Now(), slices.Clone(names)
@@ -213,7 +214,7 @@ func (n *Node) Unresponsive(ctx context.Context, names []string) []string {
 			if s != nil && first {
 				s.probeSoon()
 			}
-			return s == nil || !s.ended.Before(since) && (!s.failed || s.good.IsZero())
+			return s == nil || !s.lastCompletedStart.Before(since) && (!s.lastFailed || s.lastSuccessStart.IsZero())
 		})
 		n.mu.Unlock()
 		if len(names) == 0 || ctx.Err() != nil {
@@ -274,11 +275,11 @@ func (n *Node) startProbes(ctx context.Context, wg *sync.WaitGroup) {
 		if s.started {
 			continue
 		}
-		own, cancel := context.WithCancel(ctx)
+		probeCtx, cancel := context.WithCancel(ctx)
 		s.started, s.cancel = true, cancel
 		wg.Go(func() {
 			defer cancel()
-			n.probe(own, s)
+			n.probe(probeCtx, s)
 		})
 	}
 }
@@ -286,8 +287,8 @@ func (n *Node) startProbes(ctx context.Context, wg *sync.WaitGroup) {
 // probe probes one storage until ctx is done.
 func (n *Node) probe(ctx context.Context, s *storage) {
 	defer close(s.done)
-	if s.after != nil {
-		<-s.after
+	if s.previousDone != nil {
+		<-s.previousDone
 	}
 	prober := n.c.Open(s.target)
 	defer n.closeProber(s.target, prober)
@@ -300,7 +301,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		}
 		if errors.Is(err, core.ErrNotProbed) {
 			n.c.Log.Warn("cannot probe storage", "storage", s.target.Name, "err", err)
-			n.update(func() { s.machine.NotProbed(); s.ended, s.failed = began, false })
+			n.update(func() { s.machine.NotProbed(); s.lastCompletedStart, s.lastFailed = began, false })
 			wait.Sleep(ctx, n.c.Params.ProbeEvery)
 			continue
 		}
@@ -312,11 +313,11 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		}
 		n.update(func() {
 			s.machine.EndProbe(failure)
-			s.ended, s.failed = began, err != nil
+			s.lastCompletedStart, s.lastFailed = began, err != nil
 			if err == nil {
 				s.latencies[s.probes%latencySamples] = took
 				s.probes++
-				s.good = began
+				s.lastSuccessStart = began
 			}
 		})
 		// A guest's error triggers the next probe early, but probes stay a tick apart, so that one glitch counts as one
@@ -339,7 +340,7 @@ func (n *Node) update(change func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	change()
-	n.poke()
+	n.wakeUp()
 }
 
 // evaluate updates the state and reports a change. Only Run calls it.

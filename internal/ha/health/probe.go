@@ -24,7 +24,7 @@ const (
 	probeRequest = "probe"
 	okResponse   = "ok"
 	errorPrefix  = "error "
-	// inconclusivePrefix precedes the text of a core.ErrUntried.
+	// inconclusivePrefix precedes the text of a core.ErrNotProbed.
 	inconclusivePrefix = "untried "
 	// probeSize is the number of bytes that a probe writes. O_DIRECT requires whole blocks, and no storage has larger
 	// ones.

@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Alarm is a double run that this node detected. Its durations refer to the boot clock at the time it was raised.
+// Alarm reports that this node has detected a guest running on two nodes at once, a "double run". Its durations refer
+// to the boot clock at the time it was raised.
 type Alarm struct {
 	core.Alarm
 	// Observer is the node that raised the alarm. At is the wall-clock time, for display.
@@ -33,7 +34,7 @@ func (b *Service) Alarms() []Alarm {
 func (b *Service) alarms() []Alarm {
 	var out []Alarm
 	for _, a := range b.detector.Alarms() {
-		out = append(out, Alarm{Alarm: a, Observer: b.cfg.Node, At: b.at[a.ID]})
+		out = append(out, Alarm{Alarm: a, Observer: b.cfg.Node, At: b.raisedAt[a.ID]})
 	}
 	return out
 }
@@ -54,13 +55,13 @@ func (b *Service) Acknowledge(id string) error {
 	}
 	b.mu.Lock()
 	b.detector.Step(sys.BootTime(), core.Acknowledge{ID: id})
-	delete(b.at, id)
+	delete(b.raisedAt, id)
 	b.mu.Unlock()
 	b.cfg.Log.Warn("double-run alarm acknowledged", "alarm", id)
 	return nil
 }
 
-// Found raises an alarm for a local QEMU that runs another node's guest. The caller kills that process.
+// ReportStray raises an alarm for a local QEMU that runs another node's guest. The caller kills that process.
 func (b *Service) Found(f core.Found) {
 	b.mu.Lock()
 	raised := b.detector.Step(sys.BootTime(), f)
@@ -76,7 +77,7 @@ func (b *Service) raise(raised []core.Alarm) {
 	now := time.Now()
 	b.mu.Lock()
 	for _, a := range raised {
-		b.at[a.ID] = now
+		b.raisedAt[a.ID] = now
 	}
 	b.mu.Unlock()
 	b.save()

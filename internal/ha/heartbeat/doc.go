@@ -24,7 +24,7 @@
 //		return err
 //	}
 //	defer b.Wait() // after ctx was cancelled
-//	if s, ok := b.Heard("n2"); ok {
+//	if s, ok := b.HeartbeatAge("n2"); ok {
 //		member.Heard = min(sinceRenewal, s.Any) // for fencing
 //	}
 //

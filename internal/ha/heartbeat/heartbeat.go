@@ -27,7 +27,7 @@ type (
 	Guest = core.Guest
 	// Key is a cluster secret of at least MinSecret bytes, with its ID.
 	Key = core.Key
-	// Silence is the time since a member's last heartbeat.
+	// Age is the time since a member's last heartbeat.
 	Silence = core.SinceHeard
 )
 
@@ -108,7 +108,7 @@ type Service struct {
 	recorder core.Recorder
 	keys     []Key
 	members  []Member
-	at       map[string]time.Time // when each alarm was raised
+	raisedAt map[string]time.Time // when each alarm was raised
 	unsaved  bool                 // the file could not be written
 	seq      uint64
 	counters Counters
@@ -126,18 +126,19 @@ func Start(ctx context.Context, cfg Config) (*Service, error) {
 	if cfg.Port == 0 {
 		cfg.Port = DefaultPort
 	}
-	b := &Service{cfg: cfg, file: filepath.Join(cfg.StateDir, "double-runs.json"), at: map[string]time.Time{}}
+	b := &Service{cfg: cfg, file: filepath.Join(cfg.StateDir, "double-runs.json"), raisedAt: map[string]time.Time{}}
 	alarms, err := loadAlarms(b.file)
 	if err != nil {
 		return nil, fmt.Errorf("start heartbeats: %w", err)
 	}
 	now := sys.BootTime()
-	b.seq = uint64(now.Microseconds()) // higher than any number that an earlier agent used during this boot
-	latched := make([]core.Alarm, len(alarms))
+	// higher than any sequence number that the agent used before a restart in the same boot
+	b.seq = uint64(now.Microseconds())
+	unacknowledged := make([]core.Alarm, len(alarms))
 	for i, a := range alarms {
-		latched[i], b.at[a.ID] = a.Alarm, a.At
+		unacknowledged[i], b.raisedAt[a.ID] = a.Alarm, a.At
 	}
-	b.detector = core.NewDetector(now, cfg.Node, cfg.Boot, latched)
+	b.detector = core.NewDetector(now, cfg.Node, cfg.Boot, unacknowledged)
 	for n := range b.links {
 		b.links[n] = &link{b: b, network: core.Network(n), addr: cfg.Addrs[n]}
 		if n > 0 && cfg.Addrs[n] == cfg.Addrs[0] {
@@ -213,13 +214,13 @@ func (b *Service) sample(ctx context.Context) {
 
 // setKeys adopts the keys that are long enough. b.mu must be held.
 func (b *Service) setKeys(keys []Key) {
-	var good []Key
+	var valid []Key
 	for _, k := range keys[:min(2, len(keys))] {
 		if len(k.Secret) >= core.MinSecret {
-			good = append(good, k)
+			valid = append(valid, k)
 		}
 	}
-	b.keys = good
+	b.keys = valid
 }
 
 // broadcast sends one datagram to each member on each network.
@@ -271,8 +272,8 @@ func (b *Service) receive(n core.Network, from netip.Addr, data []byte) {
 	b.raise(raised)
 }
 
-// Heard returns the time since a member's last authentic datagram, excluding time in which this process was suspended.
-// ok is false for this node and for non-members.
+// HeartbeatAge returns the time since a member's last authentic datagram, excluding time in which this process was
+// suspended. ok is false for this node and for non-members.
 func (b *Service) Heard(node string) (s Silence, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -32,12 +32,12 @@ type link struct {
 	network core.Network
 	addr    netip.Addr
 
-	mu    sync.Mutex
-	conn  *net.UDPConn // nil without a socket
-	index int          // of the interface
-	ended chan struct{}
-	err   error
-	// unsent is replaced, never changed; see NetworkStatus.
+	mu         sync.Mutex
+	conn       *net.UDPConn // nil without a socket
+	index      int          // of the interface
+	readerDone chan struct{}
+	err        error
+	// unsent is NetworkStatus.Unsent. The map is shared with callers, so it is replaced, never modified.
 	unsent map[string]string
 }
 
@@ -49,7 +49,7 @@ func (l *link) ensure(ctx context.Context) error {
 	}
 	index, err := interfaceOf(l.addr)
 	l.mu.Lock()
-	have, old := l.conn != nil && !isClosed(l.ended), l.index
+	have, old := l.conn != nil && !isClosed(l.readerDone), l.index
 	l.mu.Unlock()
 	if have && err == nil && index == old {
 		return nil
@@ -86,7 +86,7 @@ func (l *link) open(ctx context.Context, index int) error {
 	_ = conn.SetReadBuffer(receiveBuffer) // a smaller buffer loses datagrams only if the agent is starved of CPU
 	ended := make(chan struct{})
 	l.mu.Lock()
-	l.conn, l.index, l.ended = conn, index, ended
+	l.conn, l.index, l.readerDone = conn, index, ended
 	l.mu.Unlock()
 	l.b.wg.Go(func() {
 		defer close(ended)
@@ -114,7 +114,7 @@ func (l *link) read(conn *net.UDPConn) {
 // close closes the socket and waits for its reader.
 func (l *link) close() {
 	l.mu.Lock()
-	conn, ended := l.conn, l.ended
+	conn, ended := l.conn, l.readerDone
 	l.conn = nil
 	l.mu.Unlock()
 	if conn != nil {

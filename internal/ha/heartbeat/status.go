@@ -37,7 +37,7 @@ func (l *link) status() NetworkStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := NetworkStatus{Network: l.network, Addr: l.addr, Unsent: l.unsent}
-	s.Listening = l.conn != nil && !isClosed(l.ended)
+	s.Listening = l.conn != nil && !isClosed(l.readerDone)
 	if l.err != nil {
 		s.Err = l.err.Error()
 	}
@@ -73,7 +73,7 @@ func (r *Rejections) persist(now time.Duration) bool {
 	return r.last-r.first >= rejectionLimit && now-r.last <= rejectionGap
 }
 
-// Rejections returns the latest series, and whether it has lasted for a while and still continues.
+// Rejections returns the latest series, and whether it has lasted for rejectionLimit and still continues.
 func (b *Service) Rejections() (r Rejections, persist bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

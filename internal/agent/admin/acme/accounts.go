@@ -47,17 +47,17 @@ func (s *Service) ACMEAccounts() []api.ACMEAccountName {
 
 func (s *Service) account(name string) (a account, err error) {
 	kv, ok := s.d.Cache.Snapshot().Get(accountPrefix + name)
-	if !ok || acmeconf.CheckID("name", name) != nil { // clients match on the first words
+	if !ok || acmeconf.CheckID("name", name) != nil { // Proxmox VE clients match on the start of this error
 		return a, model.Errorf(model.ErrNotFound, "ACME account config file '%s' does not exist; register it with "+
 			"'sauh acme account add'", name)
 	}
 	if json.Unmarshal(kv.Value, &a) != nil || a.Directory == "" {
-		return a, damaged(name)
+		return a, errDamagedAccount(name)
 	}
 	return a, nil
 }
 
-func damaged(name string) error {
+func errDamagedAccount(name string) error {
 	return fmt.Errorf("ACME account '%s' cannot be read; delete /etc/sauh/cluster/%s%[1]s, and register it again",
 		name, acmeconf.Dir)
 }
@@ -76,12 +76,12 @@ func (s *Service) login(name string) (*acme.Client, account, error) {
 	}
 	c := s.client(a.Directory)
 	if c.Key, c.KID = parseKey(a.Key), acme.KeyID(a.Location); c.Key == nil {
-		return nil, a, damaged(name)
+		return nil, a, errDamagedAccount(name)
 	}
 	return c, a, nil
 }
 
-// parseKey also reads the RSA keys of Proxmox VE. It returns nil for an invalid key.
+// parseKey parses an account's private key, including the RSA keys of Proxmox VE. It returns nil for an invalid key.
 func parseKey(text string) crypto.Signer {
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
@@ -122,7 +122,7 @@ func (s *Service) ACMEMeta(ctx context.Context, directory string) (api.ACMEMeta,
 	if _, network := errors.AsType[*url.Error](err); network {
 		return api.ACMEMeta{}, fmt.Errorf("%w; check the URL, this node's DNS, and the option http_proxy", err)
 	}
-	if err != nil || d.OrderURL == "" { // the response is not quoted, because it may be any server's
+	if err != nil || d.OrderURL == "" { // do not quote the response: the URL may point to any server
 		return api.ACMEMeta{}, fmt.Errorf("%s is not an ACME directory; its URL usually ends in /directory", directory)
 	}
 	return api.ACMEMeta{
@@ -148,7 +148,7 @@ func (s *Service) RegisterACMEAccount(ctx context.Context, r api.ACMERegistratio
 		return "", exists
 	}
 	request := &acme.Account{Contact: contacts(r.Emails)}
-	if r.EABKeyID != "" { // providers differ in the kind of base64
+	if r.EABKeyID != "" { // providers use different base64 variants
 		key, err := base64.RawURLEncoding.DecodeString(strings.NewReplacer("+", "-", "/", "_", "=",
 			"").Replace(r.EABKey))
 		if err != nil || len(key) == 0 {

@@ -33,29 +33,29 @@ func (s *Service) nodeRequest() (acmeconf.Request, error) {
 	return acmeconf.ParseNode(options)
 }
 
-func renewalOf(cert *x509.Certificate) time.Time {
+func renewalTime(cert *x509.Certificate) time.Time {
 	return acmeconf.RenewalTime(cert.NotBefore, cert.NotAfter)
 }
 
 // OrderNodeCertificate implements api.ACMECertificates.
 func (s *Service) OrderNodeCertificate(ctx context.Context, renew, force bool) (string, error) {
 	r, err := s.nodeRequest()
-	present := s.d.Own.Leaf()
+	current := s.d.Own.Leaf()
 	switch {
 	case err != nil:
 		return "", err
 	case len(r.Domains) == 0:
 		return "", model.Errorf(model.ErrInvalid, "node %s has no ACME domain; name one with "+
 			"'sauh node certificate order %[1]s --domain NAME', or in the option acmedomain0", s.d.Node)
-	case renew && present == nil:
+	case renew && current == nil:
 		return "", model.Errorf(model.ErrNotFound, "node %s has no certificate to renew; order one", s.d.Node)
-	case force || present == nil:
+	case force || current == nil:
 	case !renew:
 		return "", model.Invalidf("force", "this node already has a custom certificate; use force to replace it")
-	case time.Now().Before(renewalOf(present)):
+	case time.Now().Before(renewalTime(current)):
 		return "", model.Invalidf("force",
 			"the certificate is not due for renewal before %s; use force to renew it now",
-			renewalOf(present).UTC().Format(time.DateOnly))
+			renewalTime(current).UTC().Format(time.DateOnly))
 	}
 	o, err := s.prepare(r)
 	if err != nil {
@@ -113,7 +113,8 @@ func (s *Service) ForName(name string) *tls.Certificate {
 	return nil
 }
 
-// clusterOrder reports whether the cluster's name has had a certificate, and how that was ordered.
+// clusterOrder returns the order with which the certificate for the cluster's name was obtained, and whether there is
+// one.
 func (s *Service) clusterOrder() (api.ACMEOrder, bool) {
 	o, _ := storecache.Get[api.ACMEOrder](s.d.Cache.Snapshot(), clusterOrderKey) // a damaged record counts as none
 	return o.Value, o.Value.Account != ""
@@ -125,7 +126,7 @@ func (s *Service) ClusterCertificate() api.ClusterCertificate {
 	info.ACMEOrder, _ = s.clusterOrder()
 	if cert := s.clusterCert(); cert != nil {
 		info.Names, info.Issuer = cert.Leaf.DNSNames, cert.Leaf.Issuer.String()
-		info.NotAfter, info.Renewal = cert.Leaf.NotAfter.Unix(), renewalOf(cert.Leaf).Unix()
+		info.NotAfter, info.Renewal = cert.Leaf.NotAfter.Unix(), renewalTime(cert.Leaf).Unix()
 	}
 	return info
 }
@@ -144,7 +145,8 @@ func (s *Service) Register(p *peer.Client) {
 	})
 }
 
-// OrderClusterCertificate implements api.ACMECertificates. An HTTP challenge reaches only the address's holder.
+// OrderClusterCertificate implements api.ACMECertificates. It forwards the order to the node that holds the cluster
+// address, because an HTTP challenge reaches only that node.
 func (s *Service) OrderClusterCertificate(ctx context.Context, o api.ACMEOrder) (string, error) {
 	if st := s.d.Address(); st.Name != "" && st.Holder != "" && st.Holder != s.d.Node {
 		return s.d.Peers.Call[string](ctx, st.Holder, orderPath, forwardedOrder{o, api.UserOf(ctx)})
@@ -152,8 +154,8 @@ func (s *Service) OrderClusterCertificate(ctx context.Context, o api.ACMEOrder) 
 	return s.orderHere(ctx, o)
 }
 
-func (s *Service) orderHere(ctx context.Context, how api.ACMEOrder) (string, error) {
-	o, err := s.prepareCluster(how)
+func (s *Service) orderHere(ctx context.Context, params api.ACMEOrder) (string, error) {
+	o, err := s.prepareCluster(params)
 	if err != nil {
 		return "", err
 	}
@@ -162,18 +164,18 @@ func (s *Service) orderHere(ctx context.Context, how api.ACMEOrder) (string, err
 	})
 }
 
-func (s *Service) prepareCluster(how api.ACMEOrder) (order, error) {
+func (s *Service) prepareCluster(params api.ACMEOrder) (order, error) {
 	name := s.d.Address().Name
 	if name == "" {
 		return order{}, model.Errorf(model.ErrInvalid, "the cluster has no DNS name; set one with "+
 			"'sauh cluster address set CIDR --name NAME'")
 	}
-	d, err := acmeconf.NewDomain("plugin", name, how.Plugin, how.Alias)
+	d, err := acmeconf.NewDomain("plugin", name, params.Plugin, params.Alias)
 	if err != nil {
 		return order{}, err
 	}
 	return s.prepare(acmeconf.Request{
-		Account: cmp.Or(how.Account, acmeconf.DefaultAccount), Domains: []acmeconf.Domain{d},
+		Account: cmp.Or(params.Account, acmeconf.DefaultAccount), Domains: []acmeconf.Domain{d},
 	})
 }
 
@@ -182,19 +184,19 @@ func (s *Service) issueForCluster(ctx context.Context, t *task.Task, o order) er
 	if err != nil {
 		return err
 	}
-	how := api.ACMEOrder{Account: o.Account, Plugin: o.Domains[0].Plugin, Alias: o.Domains[0].Alias}
-	return s.setCluster(ctx, text, state.MustJSON(how))
+	params := api.ACMEOrder{Account: o.Account, Plugin: o.Domains[0].Plugin, Alias: o.Domains[0].Alias}
+	return s.setCluster(ctx, text, state.MustJSON(params))
 }
 
-func (s *Service) setCluster(ctx context.Context, cert, how []byte) error {
+func (s *Service) setCluster(ctx context.Context, cert, params []byte) error {
 	return s.edit(ctx, "save the cluster's certificate", []string{clusterCertKey, clusterOrderKey},
-		func([][]byte) ([][]byte, error) { return [][]byte{cert, how}, nil })
+		func([][]byte) ([][]byte, error) { return [][]byte{cert, params}, nil })
 }
 
 // RevokeClusterCertificate implements api.ACMECertificates. It stops using and renewing the certificate even if the
 // certificate authority cannot be reached.
 func (s *Service) RevokeClusterCertificate(ctx context.Context) (string, error) {
-	how, ordered := s.clusterOrder()
+	params, ordered := s.clusterOrder()
 	cert := s.clusterCert()
 	if cert == nil && !ordered {
 		return "", model.Errorf(model.ErrNotFound, "the cluster's name has no ACME certificate")
@@ -203,7 +205,7 @@ func (s *Service) RevokeClusterCertificate(ctx context.Context) (string, error) 
 		if err := s.setCluster(ctx, nil, nil); err != nil || cert == nil {
 			return err
 		}
-		c, _, err := s.login(how.Account)
+		c, _, err := s.login(params.Account)
 		if err == nil {
 			err = revoke(ctx, c, cert.Leaf)
 		}

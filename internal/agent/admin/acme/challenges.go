@@ -64,7 +64,8 @@ func changeTXT(ctx context.Context, p acmeconf.Plugin, add bool, name, value str
 	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
 	defer cancel()
 	_, err := sys.OutputWithEnv(ctx, env, p.Data["HOOK"], action, name, value)
-	if exit, ran := errors.AsType[exitError](err); ran { // its messages may have the data in any encoding
+	// do not quote the hook's output, which may contain the plugin's credentials in any encoding
+	if exit, ran := errors.AsType[exitError](err); ran {
 		return fmt.Errorf("the hook has failed with status %d; run it by hand to see why", exit.ExitCode())
 	}
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// order is a request whose account and plugins exist.
+// order is a certificate request, together with its account's client and its plugins.
 type order struct {
 	acmeconf.Request
 	client  *acme.Client
@@ -161,7 +161,7 @@ func (s *Service) present(
 	t.Logf("added the TXT record %s; waiting %v for the name servers", name, p.Delay)
 	wait.Sleep(ctx, p.Delay)
 	return func() {
-		// Also after a cancellation, but briefly: an agent that stops waits for its tasks.
+		// Remove the record even after a cancellation, but with a short timeout: a stopping agent waits for its tasks.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
 		if err := changeTXT(ctx, p, false, name, value); err != nil {

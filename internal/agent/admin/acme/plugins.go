@@ -15,7 +15,8 @@ import (
 
 const pluginsKey = model.ConfigPrefix + acmeconf.PluginsFile
 
-// parsePlugins adds the plugin standalone, which always exists. Its error does not quote the file.
+// parsePlugins parses the plugins file, and adds the built-in plugin "standalone". Its error does not quote the file,
+// which contains credentials.
 func parsePlugins(text []byte) (pveconf.SectionFile, error) {
 	f, err := pveconf.ParseSections(text)
 	if err != nil {
@@ -41,7 +42,8 @@ func (s *Service) ACMEPlugins() (list []api.ACMEPlugin, err error) {
 		p := api.ACMEPlugin{
 			Plugin: section.ID, Type: section.Type, API: v["api"], Nodes: v["nodes"], Digest: pveconf.Digest(kv.Value),
 		}
-		if parsed, _ := acmeconf.ParsePlugin(section); parsed.Disabled { // an order reports an invalid plugin
+		// a parse error is reported when a certificate is ordered
+		if parsed, _ := acmeconf.ParsePlugin(section); parsed.Disabled {
 			p.Disable = 1
 		}
 		if seconds, err := strconv.Atoi(v["validation-delay"]); err == nil {

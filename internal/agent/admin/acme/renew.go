@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// firstCheck leaves a starting node time to find its quorum.
-	firstCheck = 2 * time.Minute
+	// firstCheckDelay leaves a starting node time to get quorum.
+	firstCheckDelay = 2 * time.Minute
 	// checkInterval stays below Let's Encrypt's limit of five failed validations an hour.
 	checkInterval = time.Hour
 	// reportInterval limits the notifications about a renewal that keeps failing.
@@ -23,7 +23,7 @@ const (
 
 // Run renews certificates until ctx is done.
 func (s *Service) Run(ctx context.Context) {
-	for wait.Sleep(ctx, firstCheck); ctx.Err() == nil; wait.Sleep(ctx, checkInterval) {
+	for wait.Sleep(ctx, firstCheckDelay); ctx.Err() == nil; wait.Sleep(ctx, checkInterval) {
 		s.RenewDue(ctx, time.Now())
 	}
 }
@@ -31,13 +31,13 @@ func (s *Service) Run(ctx context.Context) {
 // RenewDue renews this node's certificate if that is due at now, and the cluster's if this node holds its address. It
 // reports failures as notifications.
 func (s *Service) RenewDue(ctx context.Context, now time.Time) {
-	r, invalid := s.nodeRequest()
+	r, requestErr := s.nodeRequest()
 	ordered := s.d.Own.IsFromACME() // an uploaded certificate is never replaced
-	if cert := s.d.Own.Leaf(); ordered && cert != nil && now.After(renewalOf(cert)) &&
-		(invalid != nil || len(r.Domains) > 0) {
+	if cert := s.d.Own.Leaf(); ordered && cert != nil && now.After(renewalTime(cert)) &&
+		(requestErr != nil || len(r.Domains) > 0) {
 		s.renew(ctx, now, "", cert, func(ctx context.Context, t *task.Task) error {
-			if invalid != nil {
-				return invalid
+			if requestErr != nil {
+				return requestErr
 			}
 			o, err := s.prepare(r)
 			if err != nil {
@@ -46,18 +46,18 @@ func (s *Service) RenewDue(ctx context.Context, now time.Time) {
 			return s.issueForNode(ctx, t, o)
 		})
 	}
-	how, ordered := s.clusterOrder()
+	params, ordered := s.clusterOrder()
 	address := s.d.Address()
 	if !ordered || address.Name == "" || address.Holder != s.d.Node {
 		return
 	}
 	var cert *x509.Certificate
-	if present := s.ForName(address.Name); present != nil {
-		cert = present.Leaf
+	if current := s.ForName(address.Name); current != nil {
+		cert = current.Leaf
 	}
-	if cert == nil || now.After(renewalOf(cert)) {
+	if cert == nil || now.After(renewalTime(cert)) {
 		s.renew(ctx, now, "cluster", cert, func(ctx context.Context, t *task.Task) error {
-			o, err := s.prepareCluster(how)
+			o, err := s.prepareCluster(params)
 			if err != nil {
 				return err
 			}
@@ -81,14 +81,14 @@ func (s *Service) renew(
 	if ctx.Err() != nil || now.Sub(s.reported[id]) < reportInterval {
 		return
 	}
-	names, kept := s.d.Address().Name, "The name has no trusted certificate."
+	names, consequence := s.d.Address().Name, "The name has no trusted certificate."
 	if old != nil {
 		names = strings.Join(old.DNSNames, ", ")
-		kept = "The present certificate stays in use, and expires on " + old.NotAfter.UTC().Format(time.DateOnly) + "."
+		consequence = "The present certificate stays in use, and expires on " + old.NotAfter.UTC().Format(time.DateOnly) + "."
 	}
 	err = s.d.Post(ctx, notify.Notification{
 		Severity: notify.Error, Title: "Renewal of the certificate for " + names + " failed",
-		Message: fmt.Sprintf("%v\n\n%s Node %s tries again every hour.", err, kept, s.d.Node),
+		Message: fmt.Sprintf("%v\n\n%s Node %s tries again every hour.", err, consequence, s.d.Node),
 		Fields:  map[string]string{notify.FieldType: notify.Certificate, notify.FieldHostname: s.d.Node},
 	})
 	if err != nil {

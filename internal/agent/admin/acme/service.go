@@ -64,7 +64,7 @@ const (
 	requestTimeout = 20 * time.Second
 	// taskTimeout bounds a task, apart from the validation delays of its plugins.
 	taskTimeout = 10 * time.Minute
-	// maxRetries of one request allow for rejected nonces.
+	// maxRetries is how often a request is retried, for example after a rejected nonce.
 	maxRetries = 8
 )
 
@@ -74,7 +74,7 @@ func (s *Service) client(directory string) *acme.Client {
 	if err != nil {
 		roots = x509.NewCertPool()
 	}
-	bundle, _ := os.ReadFile(s.d.CABundle) // other distributions keep it elsewhere
+	bundle, _ := os.ReadFile(s.d.CABundle) // may be missing: other distributions keep the bundle elsewhere
 	roots.AppendCertsFromPEM(bundle)
 	proxy, _ := state.DatacenterIn(s.d.Cache.Snapshot()).HTTPProxy() // doctor reports an invalid one
 	return &acme.Client{
@@ -83,7 +83,7 @@ func (s *Service) client(directory string) *acme.Client {
 			TLSClientConfig: &tls.Config{RootCAs: roots}, Proxy: http.ProxyURL(proxy), DisableKeepAlives: true,
 		}},
 		RetryBackoff: func(n int, _ *http.Request, r *http.Response) time.Duration {
-			// such a limit lasts for hours
+			// Do not retry after a rate limit, which lasts for hours.
 			if n > maxRetries || r != nil && r.StatusCode == http.StatusTooManyRequests {
 				return 0
 			}
@@ -103,7 +103,7 @@ func (s *Service) start(
 	})
 }
 
-// edit changes keys, and returns when this node sees the change.
+// edit changes store keys, and returns when this node's store cache has the change.
 func (s *Service) edit(ctx context.Context, what string, keys []string, f func(old [][]byte) ([][]byte, error)) error {
 	if err := state.EditKeys(ctx, s.d.Store, what, keys, f); err != nil {
 		return err

@@ -54,7 +54,7 @@ type Deps struct {
 	Supervisor *daemons.Supervisor
 	Fencing    *haadmin.FenceDevices
 	Profile    lease.Params
-	// SinceHeard returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if
+	// SinceContact returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if
 	// this node has no quorum.
 	SinceHeard func(node string) time.Duration
 }
@@ -203,8 +203,8 @@ func (c *Service) network(given, param string) (netip.Prefix, error) {
 	return want.Masked(), nil
 }
 
-// background starts a Ceph task and returns its ID.
-func (c *Service) background(
+// startTask starts a Ceph task and returns its ID.
+func (c *Service) startTask(
 	ctx context.Context, typ, id string, f func(context.Context, *task.Task, map[string][]byte) error,
 ) (string, error) {
 	return c.Tasks.Start(ctx, typ, id, func(ctx context.Context, t *task.Task) error {
@@ -223,7 +223,7 @@ func (c *Service) background(
 
 // CreateCephDaemon implements api.CephNode.
 func (c *Service) CreateCephDaemon(ctx context.Context, kind string) (string, error) {
-	return c.background(ctx, "cephcreate"+kind, kind+"."+c.Node, func(
+	return c.startTask(ctx, "cephcreate"+kind, kind+"."+c.Node, func(
 		ctx context.Context, _ *task.Task, files map[string][]byte,
 	) error {
 		if kind == "mgr" {
@@ -252,7 +252,7 @@ func (c *Service) createMon(ctx context.Context, files map[string][]byte) error 
 		First: first, FSID: ceph.FSID(files[daemons.Conf]), Address: address, Keyring: files[daemons.MonKeyring],
 	})
 	if err != nil && !slices.Contains(c.Supervisor.List(), daemons.Daemon{Kind: "mon", ID: c.Node}) {
-		_ = c.forgetMon(context.WithoutCancel(ctx), address) // clients skip a missing monitor
+		_ = c.removeMonFromConf(context.WithoutCancel(ctx), address) // harmless if it fails: clients skip a missing monitor
 	}
 	return err
 }
@@ -290,7 +290,7 @@ func (c *Service) editMons(ctx context.Context, f func([]string) []string) error
 	return err
 }
 
-func (c *Service) forgetMon(ctx context.Context, address netip.Addr) error {
+func (c *Service) removeMonFromConf(ctx context.Context, address netip.Addr) error {
 	return c.editMons(ctx, func(all []string) []string {
 		return slices.DeleteFunc(all, func(a string) bool { return a == address.String() })
 	})
@@ -298,7 +298,7 @@ func (c *Service) forgetMon(ctx context.Context, address netip.Addr) error {
 
 // DestroyCephDaemon implements api.CephNode.
 func (c *Service) DestroyCephDaemon(ctx context.Context, kind string) (string, error) {
-	return c.background(ctx, "cephdestroy"+kind, kind+"."+c.Node, func(
+	return c.startTask(ctx, "cephdestroy"+kind, kind+"."+c.Node, func(
 		ctx context.Context, _ *task.Task, files map[string][]byte,
 	) error {
 		if kind == "mgr" {
@@ -311,7 +311,7 @@ func (c *Service) DestroyCephDaemon(ctx context.Context, kind string) (string, e
 		if err := c.Supervisor.DestroyMon(ctx); err != nil {
 			return err
 		}
-		return c.forgetMon(ctx, address)
+		return c.removeMonFromConf(ctx, address)
 	})
 }
 
@@ -329,7 +329,7 @@ func (c *Service) CheckCephOSD(ctx context.Context, path string, size int64) err
 
 // CreateCephOSD implements api.CephNode.
 func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (string, error) {
-	return c.background(ctx, "cephcreateosd", filepath.Base(path), func(
+	return c.startTask(ctx, "cephcreateosd", filepath.Base(path), func(
 		ctx context.Context, t *task.Task, _ map[string][]byte,
 	) error {
 		id, err := c.Supervisor.CreateOSD(ctx, path, size)
@@ -337,7 +337,7 @@ func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (s
 			return err
 		}
 		t.Logf("created osd.%d on %s of node %s", id, path, c.Node)
-		if err := retrySlow(ctx, t.Logf, func() error { return c.placeNew(ctx) }); err != nil {
+		if err := retryUnresponsive(ctx, t.Logf, func() error { return c.applyRackLabel(ctx) }); err != nil {
 			return fmt.Errorf(
 				"osd.%d is running, but its rack is not set in Ceph; retry with `sauh node label %s --rack RACK`: %w",
 				id, c.Node, err,
@@ -349,13 +349,14 @@ func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (s
 
 // DestroyCephOSD implements api.CephNode.
 func (c *Service) DestroyCephOSD(ctx context.Context, id int, wipe, force bool) (string, error) {
-	return c.background(ctx, "cephdestroyosd", fmt.Sprintf("osd.%d", id), func(
+	return c.startTask(ctx, "cephdestroyosd", fmt.Sprintf("osd.%d", id), func(
 		ctx context.Context, t *task.Task, _ map[string][]byte,
 	) error {
 		if err := c.Supervisor.DestroyOSD(ctx, id, wipe, force, t.Logf); err != nil {
 			return err
 		}
-		return updateRules(ctx, daemons.Ask) // it may have been the last in its rack, or the only one outside a rack
+		// the OSD may have been the last in its rack, or the only one outside a rack
+		return updateRules(ctx, daemons.Ask)
 	})
 }
 

@@ -63,7 +63,7 @@ func (c *Service) RestartCeph(ctx context.Context, service string) (string, erro
 		}
 		id = service
 	}
-	return c.background(ctx, "cephrestart", id, func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
+	return c.startTask(ctx, "cephrestart", id, func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
 		return c.Supervisor.Restart(ctx, service, t.Logf)
 	})
 }

@@ -29,9 +29,9 @@ type failingNode struct {
 
 func (f *failingNode) reporter() failureReporter {
 	return failureReporter{
-		log: slog.New(slog.DiscardHandler), marked: map[string]markDown{},
-		registered: func(string) int64 { return 1 },
-		silence: func(string) time.Duration {
+		log: slog.New(slog.DiscardHandler), lastMarkDown: map[string]markDown{},
+		registeredAt: func(string) int64 { return 1 },
+		sinceContact: func(string) time.Duration {
 			if f.returnsAfter > 0 && time.Since(f.start) >= f.returnsAfter {
 				return 0
 			}
@@ -51,7 +51,7 @@ func (f *failingNode) reporter() failureReporter {
 			f.record("election")
 			return nil
 		},
-		ask: func(_ context.Context, command ...string) ([]byte, error) {
+		runCeph: func(_ context.Context, command ...string) ([]byte, error) {
 			if command[1] != "dump" {
 				f.record(strings.Join(command, " "))
 				f.down = !f.osdsRejoin

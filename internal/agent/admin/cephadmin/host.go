@@ -18,12 +18,12 @@ import (
 const hostKeyPrefix = "sauh/crush-host/"
 
 // crushHost returns the name of the CRUSH host that has a node's OSDs.
-func crushHost(ctx context.Context, ask asker, tree ceph.Tree, node string) (string, error) {
-	answer, err := ask(ctx, "config-key", "get", hostKeyPrefix+node)
+func crushHost(ctx context.Context, runCeph cephRunner, tree ceph.Tree, node string) (string, error) {
+	output, err := runCeph(ctx, "config-key", "get", hostKeyPrefix+node)
 	if _, missing := errors.AsType[*ceph.Refusal](err); err != nil && !missing {
 		return "", err
 	}
-	if host := strings.TrimSpace(string(answer)); slices.Contains(tree.Hosts(), host) {
+	if host := strings.TrimSpace(string(output)); slices.Contains(tree.Hosts(), host) {
 		return host, nil
 	}
 	return node, nil

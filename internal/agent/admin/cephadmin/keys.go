@@ -37,9 +37,9 @@ type nodeKeys struct {
 	members []string // the members at the last revocation; used by one goroutine
 }
 
-// with returns the user's capabilities in the cluster id plus more, and whether any of them is new. The caller holds
-// mu.
-func (k *nodeKeys) with(id string, more []string) (all []string, lacks bool) {
+// mergeCaps returns the user's capabilities in the Ceph cluster with the FSID id, plus more, and whether any of them is
+// new. The caller holds mu.
+func (k *nodeKeys) mergeCaps(id string, more []string) (all []string, added bool) {
 	had := k.caps
 	if id != k.fsid {
 		had = nil
@@ -50,8 +50,9 @@ func (k *nodeKeys) with(id string, more []string) (all []string, lacks bool) {
 	return all, len(all) > len(had)
 }
 
-// nodeCaps returns the OSD and manager capabilities that a node's user needs. No guest has a disk on a skipped storage,
-// because a storage in use cannot be disabled, removed from a node or switched to another user.
+// nodeCaps returns the OSD and manager capabilities that a node's user needs. It skips storages that are disabled, not
+// on the node, or use another Ceph user. No guest has a disk on those, because a storage that is in use cannot be
+// changed that way.
 func nodeCaps(all []pveconf.Storage, node string) (out []string) {
 	for _, s := range all {
 		if !storages.UsesNodeKeys(s) || s.Disable || !s.OnNode(node) {
@@ -105,8 +106,8 @@ func (c *Service) ensureOwnKey(ctx context.Context, adding ...pveconf.Storage) e
 	c.keys.mu.Lock()
 	defer c.keys.mu.Unlock()
 	id := ceph.FSID(conf)
-	caps, more := c.keys.with(id, nodeCaps(slices.Concat(set.All, adding), c.Node))
-	if !more {
+	caps, added := c.keys.mergeCaps(id, nodeCaps(slices.Concat(set.All, adding), c.Node))
+	if !added {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, keyTimeout)
@@ -126,17 +127,17 @@ func (c *Service) ensureOwnKey(ctx context.Context, adding ...pveconf.Storage) e
 }
 
 // ensureUser creates a user, sets exactly these capabilities, and returns its keyring.
-func ensureUser(ctx context.Context, ask asker, user, caps string) ([]byte, error) {
+func ensureUser(ctx context.Context, runCeph cephRunner, user, caps string) ([]byte, error) {
 	name := "client." + user
-	// without capabilities: Ceph would reject an existing user that has others
-	answer, err := ask(ctx, "auth", "get-or-create", name)
+	// Pass no capabilities: Ceph would reject the command for an existing user that has others.
+	output, err := runCeph(ctx, "auth", "get-or-create", name)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := ask(ctx, "auth", "caps", name, "mon", "profile rbd", "osd", caps, "mgr", caps); err != nil {
+	if _, err := runCeph(ctx, "auth", "caps", name, "mon", "profile rbd", "osd", caps, "mgr", caps); err != nil {
 		return nil, err
 	}
-	return daemons.ParseKey(name, answer)
+	return daemons.ParseKey(name, output)
 }
 
 // AdmitStorage gives this node's user access to a storage that is not in storage.cfg yet.
@@ -158,12 +159,12 @@ func (c *Service) revokeKeys(ctx context.Context) error {
 	if c.activeConf() == nil {
 		return nil
 	}
-	var now []string
+	var current []string
 	for _, n := range c.Roster.Nodes() {
-		now = append(now, n.Name)
+		current = append(current, n.Name)
 	}
-	slices.Sort(now)
-	if slices.Equal(now, c.keys.members) {
+	slices.Sort(current)
+	if slices.Equal(current, c.keys.members) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, keyTimeout)
@@ -175,8 +176,8 @@ func (c *Service) revokeKeys(ctx context.Context) error {
 	if len(gone) > 0 {
 		c.Log.Info("revoked the Ceph keys of nodes that are no longer cluster members", "users", gone)
 	}
-	if err == nil || errors.Is(err, ceph.ErrNotInstalled) { // left to the nodes that have Ceph
-		c.keys.members, err = now, nil
+	if err == nil || errors.Is(err, ceph.ErrNotInstalled) { // a node without Ceph leaves the revocation to the others
+		c.keys.members, err = current, nil
 	}
 	return err
 }
@@ -199,16 +200,16 @@ func (c *Service) members(ctx context.Context) (all []string, err error) {
 // removeFormerUsers removes the node and disk users of former members, and returns them. It reads the members last,
 // because a node's record is created before its user.
 func removeFormerUsers(
-	ctx context.Context, ask asker, members func(context.Context) ([]string, error),
+	ctx context.Context, runCeph cephRunner, members func(context.Context) ([]string, error),
 ) (gone []string, err error) {
-	answer, err := ask(ctx, "auth", "ls")
+	output, err := runCeph(ctx, "auth", "ls")
 	if err != nil {
 		return nil, err
 	}
 	var all struct {
 		Users []struct{ Entity string } `json:"auth_dump"`
 	}
-	if err := json.Unmarshal(answer, &all); err != nil {
+	if err := json.Unmarshal(output, &all); err != nil {
 		return nil, fmt.Errorf("read Ceph users: %w", err)
 	}
 	nodes, err := members(ctx)
@@ -224,7 +225,7 @@ func removeFormerUsers(
 		if !ok || slices.Contains(nodes, node) {
 			continue
 		}
-		if _, err := ask(ctx, "auth", "rm", u.Entity); err != nil {
+		if _, err := runCeph(ctx, "auth", "rm", u.Entity); err != nil {
 			return gone, err
 		}
 		gone = append(gone, u.Entity)

@@ -67,7 +67,7 @@ func TestNodeCapsOnlyGrowWhileAgentRuns(t *testing.T) {
 		{"a", "vms", "second vms", false},
 		{"b", "vms", "vms", true}, // another Ceph cluster has no such user
 	} {
-		all, lacks := k.with(x.ceph, strings.Fields(x.more))
+		all, lacks := k.mergeCaps(x.ceph, strings.Fields(x.more))
 		if got := strings.Join(all, " "); got != x.want || lacks != x.lacks {
 			t.Errorf("adding %q in %s: %q, %v, want %q, %v", x.more, x.ceph, got, lacks, x.want, x.lacks)
 		}

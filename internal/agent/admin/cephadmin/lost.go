@@ -17,13 +17,13 @@ import (
 
 // ForgetCephNode implements api.Ceph.
 func (c *Service) ForgetCephNode(ctx context.Context, node string, force bool) (string, error) {
-	return c.background(ctx, "cephforget", node, func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
+	return c.startTask(ctx, "cephforget", node, func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
 		mon, commands, err := planNodeRemoval(ctx, daemons.Ask, node, force)
 		if err != nil {
 			return err
 		}
 		if mon.IsValid() { // first, because the address is unknown once Ceph has removed the monitor
-			if err := c.forgetMon(ctx, mon); err != nil {
+			if err := c.removeMonFromConf(ctx, mon); err != nil {
 				return err
 			}
 		}
@@ -40,21 +40,21 @@ func (c *Service) ForgetCephNode(ctx context.Context, node string, force bool) (
 // planNodeRemoval returns the commands that remove a lost node from Ceph, and the address of its monitor, if it had
 // one. It refuses a node with running daemons and, without force, one whose OSDs have the only replica of any data.
 func planNodeRemoval(
-	ctx context.Context, ask asker, node string, force bool,
+	ctx context.Context, runCeph cephRunner, node string, force bool,
 ) (mon netip.Addr, commands [][]string, err error) {
-	mon, running, err := lostMon(ctx, ask, node)
+	mon, running, err := findMon(ctx, runCeph, node)
 	if err != nil {
 		return mon, nil, err
 	}
-	answer, err := ask(ctx, "osd", "tree")
+	output, err := runCeph(ctx, "osd", "tree")
 	if err != nil {
 		return mon, nil, err
 	}
-	tree, err := ceph.ParseTree(answer)
+	tree, err := ceph.ParseTree(output)
 	if err != nil {
 		return mon, nil, err
 	}
-	host, err := crushHost(ctx, ask, tree, node)
+	host, err := crushHost(ctx, runCeph, tree, node)
 	if err != nil {
 		return mon, nil, err
 	}
@@ -68,7 +68,7 @@ func planNodeRemoval(
 			"remove them with `sauh ceph osd destroy ID --node %[1]s`, `sauh ceph mgr destroy --node %[1]s` and "+
 			"`sauh ceph mon destroy --node %[1]s`", node)
 	case len(commands) > 0 && !force:
-		if err := allReadable(ctx, ask); err != nil {
+		if err := checkDataAvailable(ctx, runCeph); err != nil {
 			return mon, nil,
 				fmt.Errorf("%w; wait a minute or bring node %s back online; use --force only if its disks are "+
 					"permanently lost", err, node)
@@ -99,9 +99,9 @@ func hostRemovalCommands(tree ceph.Tree, host string) (commands [][]string, up b
 	return append(commands, []string{"osd", "crush", "remove", host}), up
 }
 
-// lostMon returns the address of a node's monitor, which is invalid if there is none, and whether it is in the quorum.
-func lostMon(ctx context.Context, ask asker, node string) (at netip.Addr, runs bool, err error) {
-	answer, err := ask(ctx, "quorum_status")
+// findMon returns the address of a node's monitor, which is invalid if there is none, and whether it is in the quorum.
+func findMon(ctx context.Context, runCeph cephRunner, node string) (at netip.Addr, inQuorum bool, err error) {
+	output, err := runCeph(ctx, "quorum_status")
 	if err != nil {
 		return at, false, err
 	}
@@ -114,7 +114,7 @@ func lostMon(ctx context.Context, ask asker, node string) (at netip.Addr, runs b
 			}
 		}
 	}
-	if err := json.Unmarshal(answer, &q); err != nil {
+	if err := json.Unmarshal(output, &q); err != nil {
 		return at, false, fmt.Errorf("read Ceph monitor status: %w", err)
 	}
 	for _, m := range q.Monmap.Mons {
@@ -130,13 +130,13 @@ func lostMon(ctx context.Context, ask asker, node string) (at netip.Addr, runs b
 	return at, slices.Contains(q.Quorum, node), nil
 }
 
-// allReadable returns an error while some data cannot be read.
-func allReadable(ctx context.Context, ask asker) error {
-	answer, err := ask(ctx, "status")
+// checkDataAvailable returns an error while some placement groups cannot be read.
+func checkDataAvailable(ctx context.Context, runCeph cephRunner) error {
+	output, err := runCeph(ctx, "status")
 	if err != nil {
 		return err
 	}
-	s, err := ceph.ParseStatus(answer)
+	s, err := ceph.ParseStatus(output)
 	if err == nil && s.Readable < s.PGs {
 		err = model.Errorf(model.ErrBusy, "%d of %d Ceph placement groups have no available replica on a running node",
 			s.PGs-s.Readable, s.PGs)

@@ -45,7 +45,7 @@ func (c *Service) rejoinOSDs(ctx context.Context) {
 			continue
 		}
 		attempt, cancel := context.WithTimeout(ctx, rejoinInterval)
-		dump, err := askQuickly(attempt, "osd", "dump")
+		dump, err := runCephFast(attempt, "osd", "dump")
 		if err != nil { // the storage's status reports unresponsive monitors
 			c.Log.Debug("cannot list the Ceph OSDs", "err", err)
 		} else if err := c.Supervisor.Rejoin(attempt, dump); err != nil && ctx.Err() == nil {

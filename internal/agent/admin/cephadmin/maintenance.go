@@ -51,8 +51,8 @@ func (c *Service) ScrubCephOSD(ctx context.Context, id int, deep bool) error {
 	return scrub(ctx, daemons.Ask, id, deep)
 }
 
-func scrub(ctx context.Context, ask asker, id int, deep bool) error {
-	tree, err := cephTree(ctx, ask)
+func scrub(ctx context.Context, runCeph cephRunner, id int, deep bool) error {
+	tree, err := cephTree(ctx, runCeph)
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func scrub(ctx context.Context, ask asker, id int, deep bool) error {
 	if deep {
 		verb = "deep-scrub"
 	}
-	_, err = ask(ctx, "osd", verb, strconv.Itoa(id))
+	_, err = runCeph(ctx, "osd", verb, strconv.Itoa(id))
 	return err
 }
 
@@ -108,7 +108,7 @@ const recentEntries = "1000"
 
 // CephLog implements api.CephMaintenance.
 func (c *Service) CephLog(ctx context.Context, q ceph.LogQuery) (ceph.LogPage, error) {
-	// The file of a monitor that was stopped or destroyed is out of date.
+	// Read the log file only if a monitor runs here: that of a stopped or destroyed monitor is out of date.
 	if slices.ContainsFunc(c.Supervisor.States(ctx), func(s daemons.State) bool {
 		return s.Kind == "mon" && s.PID != 0
 	}) {
@@ -117,11 +117,11 @@ func (c *Service) CephLog(ctx context.Context, q ceph.LogQuery) (ceph.LogPage, e
 			return ceph.ReadLog(f, q)
 		}
 	}
-	answer, err := c.QueryCeph(ctx, "log", "last", recentEntries, "debug", "cluster")
+	output, err := c.QueryCeph(ctx, "log", "last", recentEntries, "debug", "cluster")
 	if err != nil {
 		return ceph.LogPage{}, err
 	}
-	text, err := ceph.FormatLog(answer)
+	text, err := ceph.FormatLog(output)
 	if err != nil {
 		return ceph.LogPage{}, err
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // recorder returns an asker for a cluster in which osd.0 is up and osd.1 is down, and the last command it received.
-func recorder() (asker, *string) {
+func recorder() (cephRunner, *string) {
 	var last string
 	return func(_ context.Context, command ...string) ([]byte, error) {
 		last = strings.Join(command, " ")

@@ -25,19 +25,19 @@ import (
 func (c *Service) QueryCeph(ctx context.Context, command ...string) (json.RawMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
-	answer, err := daemons.Ask(ctx, command...)
+	output, err := daemons.Ask(ctx, command...)
 	if err != nil {
 		return nil, model.Errorf(model.ErrUnavailable, "query Ceph: %v", err)
 	}
-	return answer, nil
+	return output, nil
 }
 
-func (c *Service) askInto(ctx context.Context, into any, command ...string) error {
-	answer, err := c.QueryCeph(ctx, command...)
+func (c *Service) queryInto(ctx context.Context, into any, command ...string) error {
+	output, err := c.QueryCeph(ctx, command...)
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(answer, into)
+	return json.Unmarshal(output, into)
 }
 
 // CephConf implements api.Ceph.
@@ -80,8 +80,8 @@ func (c *Service) SetCephOSD(ctx context.Context, id int, in bool) error {
 	return setOSD(ctx, daemons.Ask, id, in)
 }
 
-func setOSD(ctx context.Context, ask asker, id int, in bool) error {
-	tree, err := cephTree(ctx, ask)
+func setOSD(ctx context.Context, runCeph cephRunner, id int, in bool) error {
+	tree, err := cephTree(ctx, runCeph)
 	if err != nil {
 		return err
 	}
@@ -92,10 +92,10 @@ func setOSD(ctx context.Context, ask asker, id int, in bool) error {
 	if in {
 		word = "in"
 	}
-	if _, err = ask(ctx, "osd", word, strconv.Itoa(id)); err != nil {
+	if _, err = runCeph(ctx, "osd", word, strconv.Itoa(id)); err != nil {
 		return err
 	}
-	return updateRules(ctx, ask)
+	return updateRules(ctx, runCeph)
 }
 
 // rackRule puts each replica in a different rack. hostRule, Ceph's default, puts each on a different node.
@@ -142,7 +142,7 @@ func (c *Service) SetCephRack(ctx context.Context, node, rack string) error {
 }
 
 // RackChanged applies a node's rack label to the CRUSH map, if the cluster has a managed Ceph and the node has an OSD.
-// placeNew does that for the node's first OSD.
+// applyRackLabel does that when the node gets its first OSD.
 func (c *Service) RackChanged(ctx context.Context, node, rack string) error {
 	if c.activeConf() == nil {
 		return nil
@@ -154,8 +154,8 @@ func (c *Service) RackChanged(ctx context.Context, node, rack string) error {
 	return err
 }
 
-// placeNew moves this node, which has a new OSD, into the rack of its label, unless it is in a rack already.
-func (c *Service) placeNew(ctx context.Context) error {
+// applyRackLabel moves this node, which has a new OSD, into the rack of its label, unless it is in a rack already.
+func (c *Service) applyRackLabel(ctx context.Context) error {
 	self, err := c.Roster.Node(c.Node)
 	if err != nil {
 		return err
@@ -175,35 +175,35 @@ func (c *Service) placeNew(ctx context.Context) error {
 	if self.Rack != "" && i >= 0 && tree.Ancestor(tree[i].ID, "rack") == nil {
 		return c.SetCephRack(ctx, c.Node, self.Rack)
 	}
-	return assignRules(ctx, daemons.Ask, tree) // it may be the first in its rack
+	return assignRules(ctx, daemons.Ask, tree) // the new OSD may be the first in its rack
 }
 
-// asker runs a `ceph` command, as daemons.Ask does.
-type asker func(ctx context.Context, command ...string) ([]byte, error)
+// cephRunner runs a `ceph` command and returns its output, as daemons.Ask does.
+type cephRunner func(ctx context.Context, command ...string) ([]byte, error)
 
 // updateRules calls assignRules after OSDs have moved, or were marked in or out.
-func updateRules(ctx context.Context, ask asker) error {
-	tree, err := cephTree(ctx, ask)
+func updateRules(ctx context.Context, runCeph cephRunner) error {
+	tree, err := cephTree(ctx, runCeph)
 	if err != nil {
 		return err
 	}
-	return assignRules(ctx, ask, tree)
+	return assignRules(ctx, runCeph, tree)
 }
 
 // assignRules gives each pool the rack rule if there are enough racks for its replicas, and otherwise the host rule. It
 // keeps custom rules.
-func assignRules(ctx context.Context, ask asker, tree ceph.Tree) error {
-	pools, err := cephPools(ctx, ask)
+func assignRules(ctx context.Context, runCeph cephRunner, tree ceph.Tree) error {
+	pools, err := cephPools(ctx, runCeph)
 	if err != nil {
 		return err
 	}
 	racks := tree.Racks()
 	if racks > 1 {
-		if _, err := ask(ctx, "osd", "crush", "rule", "create-replicated", rackRule, "default", "rack"); err != nil {
+		if _, err := runCeph(ctx, "osd", "crush", "rule", "create-replicated", rackRule, "default", "rack"); err != nil {
 			return err
 		}
 	}
-	answer, err := ask(ctx, "osd", "crush", "rule", "dump")
+	output, err := runCeph(ctx, "osd", "crush", "rule", "dump")
 	if err != nil {
 		return err
 	}
@@ -211,7 +211,7 @@ func assignRules(ctx context.Context, ask asker, tree ceph.Tree) error {
 		ID   int    `json:"rule_id"`
 		Name string `json:"rule_name"`
 	}
-	if err := json.Unmarshal(answer, &rules); err != nil {
+	if err := json.Unmarshal(output, &rules); err != nil {
 		return fmt.Errorf("read CRUSH rules: %w", err)
 	}
 	names := map[int]string{}
@@ -223,10 +223,10 @@ func assignRules(ctx context.Context, ask asker, tree ceph.Tree) error {
 		if racks > 1 && racks >= p.Size {
 			want = rackRule
 		}
-		if now := names[p.Rule]; now == want || now != hostRule && now != rackRule {
+		if current := names[p.Rule]; current == want || current != hostRule && current != rackRule {
 			continue
 		}
-		if _, err := ask(ctx, "osd", "pool", "set", p.Name, "crush_rule", want); err != nil {
+		if _, err := runCeph(ctx, "osd", "pool", "set", p.Name, "crush_rule", want); err != nil {
 			return err
 		}
 	}
@@ -262,11 +262,11 @@ func (c *Service) CephDistribution(ctx context.Context, volid string) ([]ceph.Sh
 	if err != nil {
 		return nil, err
 	}
-	answer, err := daemons.Ask(ctx, "pg", "ls-by-pool", set.All[i].Pool)
+	output, err := daemons.Ask(ctx, "pg", "ls-by-pool", set.All[i].Pool)
 	if err != nil {
 		return nil, err
 	}
-	pgs, err := ceph.ParsePGs(number, answer)
+	pgs, err := ceph.ParsePGs(number, output)
 	if err != nil {
 		return nil, err
 	}
@@ -289,9 +289,9 @@ func objectsOf(ctx context.Context, s pveconf.Storage, image string) ([]string, 
 		into any
 		argv []string
 	}{{&info, []string{"rbd", "info", spec}}, {&parts, []string{"rbd", "diff", "--whole-object", spec}}} {
-		answer, err := sys.Output(ctx, append(q.argv, "--format", "json")...)
+		output, err := sys.Output(ctx, append(q.argv, "--format", "json")...)
 		if err == nil {
-			err = json.Unmarshal(bytes.TrimSpace(answer), q.into)
+			err = json.Unmarshal(bytes.TrimSpace(output), q.into)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("locate %s: %w", spec, err)

@@ -33,35 +33,35 @@ func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 	if p.MinSize > p.Size {
 		return "", model.Invalidf("min_size", "%d exceeds the number of replicas (size %d)", p.MinSize, p.Size)
 	}
-	return c.background(ctx, "cephcreatepool", p.Name, func(
+	return c.startTask(ctx, "cephcreatepool", p.Name, func(
 		ctx context.Context, t *task.Task, files map[string][]byte,
 	) error {
-		if err := retrySlow(ctx, t.Logf, func() error { return createPool(ctx, daemons.Ask, p) }); err != nil {
+		if err := retryUnresponsive(ctx, t.Logf, func() error { return createPool(ctx, daemons.Ask, p) }); err != nil {
 			return err
 		}
 		if !p.Storage {
 			return nil
 		}
-		if err := retrySlow(ctx, t.Logf, func() error { return c.addPoolStorage(ctx, p.Name) }); err != nil {
+		if err := retryUnresponsive(ctx, t.Logf, func() error { return c.addPoolStorage(ctx, p.Name) }); err != nil {
 			return fmt.Errorf("the pool was created, but could not be added as a storage: %w", err)
 		}
 		t.Logf("added storage %s for the pool", p.Name)
-		covered, err := c.enableFencing(ctx, p.Name, files[daemons.Conf])
+		message, err := c.enableFencing(ctx, p.Name, files[daemons.Conf])
 		if err != nil {
 			return fmt.Errorf("the pool and its storage were created, but Ceph blocklist fencing is not configured; "+
 				"run `sauh ha fence set ceph %s storages=%s`: %w", haadmin.CephMethod, p.Name, err)
 		}
-		t.Logf("%s", covered)
+		t.Logf("%s", message)
 		return nil
 	})
 }
 
 // createPool creates the pool, or completes one that an earlier attempt began.
-func createPool(ctx context.Context, ask asker, p api.CephPool) error {
-	if err := checkExistingPool(ctx, ask, p); err != nil {
+func createPool(ctx context.Context, runCeph cephRunner, p api.CephPool) error {
+	if err := checkExistingPool(ctx, runCeph, p); err != nil {
 		return err
 	}
-	tree, err := cephTree(ctx, ask)
+	tree, err := cephTree(ctx, runCeph)
 	if err != nil {
 		return err
 	}
@@ -74,20 +74,20 @@ func createPool(ctx context.Context, ask asker, p api.CephPool) error {
 		{"osd", "pool", "set", p.Name, "min_size", strconv.Itoa(p.MinSize)},
 		{"osd", "pool", "application", "enable", p.Name, "rbd"},
 	} {
-		if _, err := ask(ctx, command...); err != nil {
+		if _, err := runCeph(ctx, command...); err != nil {
 			return err
 		}
 	}
-	if err := setAutoscale(ctx, ask, p); err != nil {
+	if err := setAutoscale(ctx, runCeph, p); err != nil {
 		return err
 	}
-	return assignRules(ctx, ask, tree)
+	return assignRules(ctx, runCeph, tree)
 }
 
 // checkExistingPool rejects an existing pool with other replica counts. One with the same counts may be from an
 // interrupted setup, which then continues.
-func checkExistingPool(ctx context.Context, ask asker, p api.CephPool) error {
-	pools, err := cephPools(ctx, ask)
+func checkExistingPool(ctx context.Context, runCeph cephRunner, p api.CephPool) error {
+	pools, err := cephPools(ctx, runCeph)
 	if err != nil {
 		return err
 	}
@@ -101,9 +101,9 @@ func checkExistingPool(ctx context.Context, ask asker, p api.CephPool) error {
 	return nil
 }
 
-func tooFewHosts(copies, hosts int) error {
+func tooFewHosts(replicas, hosts int) error {
 	return fmt.Errorf("%d replicas require OSDs on as many nodes, but the number of nodes with OSDs is %d; "+
-		"add OSDs with `sauh ceph osd create`, or reduce --size", copies, hosts)
+		"add OSDs with `sauh ceph osd create`, or reduce --size", replicas, hosts)
 }
 
 // SetCephPool implements api.Ceph.
@@ -111,7 +111,7 @@ func (c *Service) SetCephPool(ctx context.Context, p api.CephPool) (string, erro
 	if err := c.checkPool(ctx, p.Name); err != nil {
 		return "", err
 	}
-	return c.background(ctx, "cephsetpool", p.Name, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error {
+	return c.startTask(ctx, "cephsetpool", p.Name, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error {
 		tree, err := cephTree(ctx, daemons.Ask)
 		if err != nil {
 			return err
@@ -125,43 +125,43 @@ func (c *Service) SetCephPool(ctx context.Context, p api.CephPool) (string, erro
 
 // setPool applies p's settings to a pool. A new size can change whether there are enough racks, so it also reassigns
 // the rules.
-func setPool(ctx context.Context, ask asker, tree ceph.Tree, p api.CephPool) error {
+func setPool(ctx context.Context, runCeph cephRunner, tree ceph.Tree, p api.CephPool) error {
 	set := func(name string, value int) error {
 		if value == 0 {
 			return nil
 		}
-		_, err := ask(ctx, "osd", "pool", "set", p.Name, name, strconv.Itoa(value))
+		_, err := runCeph(ctx, "osd", "pool", "set", p.Name, name, strconv.Itoa(value))
 		return err
 	}
 	if err := set("size", p.Size); err != nil {
 		return err
 	}
 	if p.Size != 0 {
-		if err := assignRules(ctx, ask, tree); err != nil {
+		if err := assignRules(ctx, runCeph, tree); err != nil {
 			return err
 		}
 	}
 	if err := set("min_size", p.MinSize); err != nil {
 		return err
 	}
-	if err := setAutoscale(ctx, ask, p); err != nil {
+	if err := setAutoscale(ctx, runCeph, p); err != nil {
 		return err
 	}
 	return set("pg_num", p.PGs)
 }
 
-func setAutoscale(ctx context.Context, ask asker, p api.CephPool) error {
+func setAutoscale(ctx context.Context, runCeph cephRunner, p api.CephPool) error {
 	if p.Autoscale == "" {
 		return nil
 	}
-	_, err := ask(ctx, "osd", "pool", "set", p.Name, "pg_autoscale_mode", p.Autoscale)
+	_, err := runCeph(ctx, "osd", "pool", "set", p.Name, "pg_autoscale_mode", p.Autoscale)
 	return err
 }
 
 // checkPool returns model.ErrNotFound if Ceph has no pool of that name.
 func (c *Service) checkPool(ctx context.Context, name string) error {
 	var pools []string
-	if err := c.askInto(ctx, &pools, "osd", "pool", "ls"); err != nil {
+	if err := c.queryInto(ctx, &pools, "osd", "pool", "ls"); err != nil {
 		return err
 	}
 	if !slices.Contains(pools, name) {
@@ -193,29 +193,29 @@ type cephPool struct {
 	Rule    int `json:"crush_rule"`
 }
 
-func cephPools(ctx context.Context, ask asker) ([]cephPool, error) {
-	answer, err := ask(ctx, "osd", "dump")
+func cephPools(ctx context.Context, runCeph cephRunner) ([]cephPool, error) {
+	output, err := runCeph(ctx, "osd", "dump")
 	if err != nil {
 		return nil, err
 	}
 	var dump struct{ Pools []cephPool }
-	if err := json.Unmarshal(answer, &dump); err != nil {
+	if err := json.Unmarshal(output, &dump); err != nil {
 		return nil, fmt.Errorf("read Ceph pools: %w", err)
 	}
 	return dump.Pools, nil
 }
 
 // cephTree returns the CRUSH tree.
-func cephTree(ctx context.Context, ask asker) (ceph.Tree, error) {
-	answer, err := ask(ctx, "osd", "tree")
+func cephTree(ctx context.Context, runCeph cephRunner) (ceph.Tree, error) {
+	output, err := runCeph(ctx, "osd", "tree")
 	if err != nil {
 		return nil, err
 	}
-	return ceph.ParseTree(answer)
+	return ceph.ParseTree(output)
 }
 
 // DestroyCephPool implements api.Ceph.
-func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force bool) (string, error) {
+func (c *Service) DestroyCephPool(ctx context.Context, name string, removeStorages, force bool) (string, error) {
 	if err := c.checkPool(ctx, name); err != nil {
 		return "", err
 	}
@@ -223,17 +223,17 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 	if err != nil {
 		return "", err
 	}
-	var on []string
+	var storageIDs []string
 	for _, s := range set.All {
 		if s.Type == storages.TypeRBD && s.Monitors == "" && s.Pool == name {
-			on = append(on, s.ID)
+			storageIDs = append(storageIDs, s.ID)
 		}
 	}
-	if len(on) > 0 && !all {
+	if len(storageIDs) > 0 && !removeStorages {
 		return "", model.Errorf(model.ErrBusy,
-			"storage %s uses pool %s; remove the storage first, or use --remove-storages", on[0], name)
+			"storage %s uses pool %s; remove the storage first, or use --remove-storages", storageIDs[0], name)
 	}
-	return c.background(ctx, "cephdestroypool", name, func(
+	return c.startTask(ctx, "cephdestroypool", name, func(
 		ctx context.Context, _ *task.Task, _ map[string][]byte,
 	) error {
 		if !force {
@@ -241,7 +241,7 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 				return err
 			}
 		}
-		for _, id := range on {
+		for _, id := range storageIDs {
 			if err := c.Storages.RemoveStorage(ctx, id); err != nil {
 				return err
 			}
@@ -276,9 +276,9 @@ func checkNoImages(ctx context.Context, pool string) error {
 
 // rbdList runs an `rbd` command that prints a list.
 func rbdList[T any](ctx context.Context, command ...string) (all []T, err error) {
-	answer, err := sys.Output(ctx, append(append([]string{"rbd"}, command...), "--format", "json")...)
+	output, err := sys.Output(ctx, append(append([]string{"rbd"}, command...), "--format", "json")...)
 	if err == nil {
-		err = json.Unmarshal(answer, &all)
+		err = json.Unmarshal(output, &all)
 	}
 	return all, err
 }

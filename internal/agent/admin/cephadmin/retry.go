@@ -18,8 +18,9 @@ const (
 	setupPause    = time.Second
 )
 
-// retrySlow runs an idempotent step, and repeats it while Ceph gives no answer. Other errors are returned at once.
-func retrySlow(ctx context.Context, logf func(string, ...any), step func() error) error {
+// retryUnresponsive runs an idempotent step, and repeats it while Ceph does not respond. Other errors are returned at
+// once.
+func retryUnresponsive(ctx context.Context, logf func(string, ...any), step func() error) error {
 	for attempt := 1; ; attempt++ {
 		err := step()
 		if !errors.Is(err, ceph.ErrUnresponsive) && !errors.Is(err, storage.ErrUnreachable) || ctx.Err() != nil {

@@ -24,7 +24,7 @@ func TestSetupStepIsRetriedOnlyWhileCephIsUnresponsive(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			calls, logged := 0, 0
-			err := retrySlow(t.Context(), func(string, ...any) { logged++ }, func() error {
+			err := retryUnresponsive(t.Context(), func(string, ...any) { logged++ }, func() error {
 				calls++
 				return c.results[min(calls, len(c.results))-1]
 			})

@@ -78,7 +78,7 @@ func (c *Service) guestFile(path string) (node string, id model.VMID, ok bool) {
 func kindAt(path string) model.GuestKind { return model.KindOfKey(model.ConfigPrefix + path) }
 
 // Put implements configfs.Changer.
-func (c *Service) Put(ctx context.Context, path string, data []byte, over int64) (revision int64, err error) {
+func (c *Service) Put(ctx context.Context, path string, data []byte, ifRevision int64) (revision int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	defer func() { c.audit(err, "PUT", path) }()
@@ -88,7 +88,7 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 	if err := c.Writable(); err != nil {
 		return 0, err
 	}
-	if data, err = c.clean(path, data); err != nil {
+	if data, err = c.normalize(path, data); err != nil {
 		return 0, err
 	}
 	if node, id, ok := c.guestFile(path); ok {
@@ -97,17 +97,17 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 			return 0, err
 		}
 		revision, err = c.changeGuest(ctx, node, provision.FileChange{
-			VMID: id, Kind: kindAt(path), Data: data, Over: over,
+			VMID: id, Kind: kindAt(path), Data: data, Over: ifRevision,
 		})
 	} else {
 		// an empty file still exists
-		revision, err = c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil })
+		revision, err = c.edit(ctx, path, ifRevision, func([]byte) ([]byte, error) { return notNil(data), nil })
 	}
 	return revision, textfile.Explain(data, err)
 }
 
 // Delete implements configfs.Changer.
-func (c *Service) Delete(ctx context.Context, path string, over int64) (err error) {
+func (c *Service) Delete(ctx context.Context, path string, ifRevision int64) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	defer func() { c.audit(err, "DELETE", path) }()
@@ -115,10 +115,10 @@ func (c *Service) Delete(ctx context.Context, path string, over int64) (err erro
 		return err
 	}
 	if node, id, ok := c.guestFile(path); ok {
-		_, err := c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Delete: true, Over: over})
+		_, err := c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Delete: true, Over: ifRevision})
 		return err
 	}
-	_, err = c.edit(ctx, path, over, func(old []byte) ([]byte, error) {
+	_, err = c.edit(ctx, path, ifRevision, func(old []byte) ([]byte, error) {
 		if old == nil {
 			return nil, model.Errorf(model.ErrNotFound, "%s does not exist", path)
 		}
@@ -130,9 +130,9 @@ func (c *Service) Delete(ctx context.Context, path string, over int64) (err erro
 // Rename implements configfs.Changer.
 func (c *Service) Rename(ctx context.Context, from, to string) error {
 	node, id, isGuest := c.guestFile(from)
-	target, same, toGuest := c.guestFile(to)
+	target, targetID, toGuest := c.guestFile(to)
 	switch {
-	case isGuest && toGuest && id == same && kindAt(from) == kindAt(to):
+	case isGuest && toGuest && id == targetID && kindAt(from) == kindAt(to):
 		err := c.moveGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(from), To: target})
 		c.audit(err, "PUT", to)
 		return err
@@ -176,15 +176,15 @@ func (c *Service) audit(err error, method, path string) {
 	c.Log.Info("audit", "user", access.Root, "from", "file", "method", method, "path", path, "result", result)
 }
 
-// edit changes a file other than a guest configuration by compare-and-swap. f returns nil to delete it. Unless over is
-// configfs.Any, the file must be at that revision.
+// edit changes a file other than a guest configuration by compare-and-swap. f returns nil to delete it. Unless
+// ifRevision is configfs.Any, the file must be at that revision.
 func (c *Service) edit(
-	ctx context.Context, path string, over int64, f func(old []byte) ([]byte, error),
+	ctx context.Context, path string, ifRevision int64, f func(old []byte) ([]byte, error),
 ) (revision int64, err error) {
 	key, rule := model.ConfigPrefix+path, c.rule(path)
 	old, _ := c.Cache.Snapshot().Get(key) // the transaction compares the revision, so a cached read is enough
 	for range state.EditTries {
-		if over != configfs.Any && old.ModRevision != over {
+		if ifRevision != configfs.Any && old.ModRevision != ifRevision {
 			break
 		}
 		if old.ModRevision != 0 && old.Value == nil {
@@ -249,7 +249,7 @@ func (c *Service) afterEdit(ctx context.Context, key string, old, next []byte) {
 	if key != state.HAResourcesKey {
 		return
 	}
-	before, _ := pveconf.ParseHAResources(old) // an invalid file has left no records
+	before, _ := pveconf.ParseHAResources(old) // an invalid old file has no status or command records to delete
 	after, _ := pveconf.ParseHAResources(next) // already validated
 	for _, r := range before {
 		if guest.FindResource(after, r.VMID) < 0 {
@@ -264,7 +264,7 @@ func (c *Service) changeGuest(ctx context.Context, node string, r provision.File
 	if revision, err = c.callOwner(ctx, node, r); err != nil {
 		return 0, err
 	}
-	if revision == 0 { // several transactions
+	if revision == 0 { // the change took several transactions, so read the store's current revision
 		if _, revision, err = c.Store.List(ctx, model.ClusterKey, store.Linearizable); err != nil {
 			return 0, state.WriteError("reload guest "+r.VMID.String()+" configuration", err)
 		}
@@ -300,7 +300,8 @@ func (c *Service) Register(p *peer.Client) {
 	}
 }
 
-// peerPath differs by kind, so that a version without containers does not take a container's file for a VM's.
+// peerPath returns the peer request path for a kind of guest. It differs by kind, so that a release without containers
+// does not mistake a container's file for a VM's.
 func peerPath(kind model.GuestKind) string {
 	if kind == model.CT {
 		return "config/container"

@@ -24,8 +24,8 @@ import (
 func (c *Service) Warnings(file string) (out []string) {
 	s := c.Cache.Snapshot()
 	kv, _ := s.Get(model.ConfigPrefix + file)
-	for _, complaint := range c.ignoredSettings(file, kv.Value) {
-		out = append(out, strings.TrimPrefix(complaint.Text, file+": "))
+	for _, issue := range c.ignoredSettings(file, kv.Value) {
+		out = append(out, strings.TrimPrefix(issue.Text, file+": "))
 	}
 	out = append(out, notify.MissingSecrets(s, file)...)
 	if kv.Key == state.DatacenterKey {
@@ -36,8 +36,8 @@ func (c *Service) Warnings(file string) (out []string) {
 	node, id, isGuest := state.GuestAt(s, kv.Key)
 	if isGuest {
 		g := state.GuestOf(s, kv.Key, kv.Value, node, id)
-		for _, complaint := range guestComplaints(g) {
-			out = append(out, complaint.Text)
+		for _, issue := range guestIssues(g) {
+			out = append(out, issue.Text)
 		}
 		for _, unmet := range pveconf.Unmet(g.Config) {
 			out = append(out, unmet.Warning())
@@ -49,10 +49,10 @@ func (c *Service) Warnings(file string) (out []string) {
 	return out
 }
 
-// maxNamedGuests is how many guests with the same complaint are named.
+// maxNamedGuests is how many guests with the same issue are named.
 const maxNamedGuests = 10
 
-// Complaints reports the settings without effect and the invalid SSH keys in the cluster's files and in those of this
+// Issues reports the settings without effect and the invalid SSH keys in the cluster's files and in those of this
 // node's guests.
 func (c *Service) Complaints() (out []doctor.Issue) {
 	s := c.Cache.Snapshot()
@@ -61,14 +61,14 @@ func (c *Service) Complaints() (out []doctor.Issue) {
 	}
 	guests := map[doctor.Issue][]string{}
 	for _, g := range state.GuestsBelow(s, c.Node+"/") {
-		for _, complaint := range guestComplaints(g) {
-			guests[complaint] = append(guests[complaint], g.ID.String())
+		for _, issue := range guestIssues(g) {
+			guests[issue] = append(guests[issue], g.ID.String())
 		}
 	}
 	byText := func(a, b doctor.Issue) int { return strings.Compare(a.Text, b.Text) }
-	for _, complaint := range slices.SortedFunc(maps.Keys(guests), byText) {
-		complaint.Text = nameGuests(guests[complaint]) + ": " + complaint.Text
-		out = append(out, complaint)
+	for _, issue := range slices.SortedFunc(maps.Keys(guests), byText) {
+		issue.Text = nameGuests(guests[issue]) + ": " + issue.Text
+		out = append(out, issue)
 	}
 	return out
 }
@@ -83,7 +83,7 @@ func nameGuests(ids []string) string {
 	return "guests " + strings.Join(ids, ", ")
 }
 
-func guestComplaints(g state.Guest) (out []doctor.Issue) {
+func guestIssues(g state.Guest) (out []doctor.Issue) {
 	for _, loss := range pveconf.Losses(g.Config) {
 		out = append(out, doctor.Issue{Code: doctor.SettingIgnored, Text: loss.Warning()})
 	}
@@ -134,11 +134,11 @@ func (c *Service) ignoredSettings(file string, data []byte) (out []doctor.Issue)
 			add(doctor.SettingIgnored, text)
 		}
 	case c.rule(file) != nil || isNodeConfig(file) || file == acmeconf.PluginsFile:
-		for _, loss := range append(ignoredIn(file, data), c.danglingIn(file, data)...) {
+		for _, loss := range append(ignoredIn(file, data), c.danglingReferences(file, data)...) {
 			add(doctor.SettingIgnored, loss.Warning())
 		}
 	case file == "vzdump.cron":
-		text, _ := textfile.Sections(data) // what is not text has no jobs
+		text, _ := textfile.Sections(data) // a file that is not text has no jobs
 		if backupJob.Match(text) {
 			add(doctor.BackupsIgnored, "no backup will run from this file; create each job with 'sauh backup job "+
 				"create', then delete the file")
@@ -146,8 +146,8 @@ func (c *Service) ignoredSettings(file string, data []byte) (out []doctor.Issue)
 	case state.IsStray(c.Cache.Snapshot(), model.ConfigPrefix+file):
 		add(doctor.SettingIgnored, "the file has no effect: it was stored before Sauh ran containers; move it out of "+
 			"/etc/sauh/cluster, and import it with 'sauh import pve' if you need the container")
-	case whyUnread(file) != "" && setting.Match(data):
-		add(doctor.SettingIgnored, "the file has no effect: "+whyUnread(file))
+	case unreadFileReason(file) != "" && setting.Match(data):
+		add(doctor.SettingIgnored, "the file has no effect: "+unreadFileReason(file))
 	}
 	return out
 }
@@ -195,8 +195,9 @@ func ignoredIn(file string, data []byte) (out []pveconf.Loss) {
 	return out
 }
 
-// whyUnread explains why a file that Sauh does not read has no effect. It returns "" if users would not expect one.
-func whyUnread(file string) string {
+// unreadFileReason explains why a file that Sauh does not read has no effect. It returns "" for a file that users would
+// not expect to have an effect.
+func unreadFileReason(file string) string {
 	switch dir := path.Dir(file); {
 	case file == "status.cfg":
 		return "Sauh does not push to metric servers; let Prometheus read its metrics instead"

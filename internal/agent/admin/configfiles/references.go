@@ -10,9 +10,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// danglingIn lists the names in a file that refer to nothing, such as the nodes of the cluster that it was copied from.
-// Syntax errors are reported elsewhere.
-func (c *Service) danglingIn(file string, data []byte) (out []pveconf.Loss) {
+// danglingReferences lists the names in a file that refer to nothing, such as the nodes of the cluster that it was
+// copied from. Syntax errors are reported elsewhere.
+func (c *Service) danglingReferences(file string, data []byte) (out []pveconf.Loss) {
 	switch model.ConfigPrefix + file {
 	case state.StorageCfgKey:
 		all, _ := pveconf.ParseStorages(data)

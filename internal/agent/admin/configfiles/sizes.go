@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// checkSizes applies the limits of the API's parameters to a file that is not a guest's. A file that cannot be parsed
-// has no items here; its rule refuses it.
+// checkSizes applies the limits of the API's parameters to a file other than a guest configuration. A file that cannot
+// be parsed passes here, and is refused by its fileRule.
 func checkSizes(file string, old, next []byte) error {
 	var measure func(data []byte) []limits.Size
 	_, isGuestFirewall := nicfilter.ParseKey(model.ConfigPrefix + file)

@@ -10,14 +10,15 @@ import (
 	"sauh.dev/sauh/internal/core/textfile"
 )
 
-// clean returns what is stored for a file that a user wrote. Files that Sauh does not read are stored as written.
-func (c *Service) clean(file string, data []byte) ([]byte, error) {
+// normalize returns the content to store for a file that a user wrote, with its encoding and line ends corrected. Files
+// that Sauh does not read are stored as written.
+func (c *Service) normalize(file string, data []byte) ([]byte, error) {
 	key := model.ConfigPrefix + file
-	cleaner := c.cleaner(file)
-	if cleaner == nil {
+	normalizer := c.normalizer(file)
+	if normalizer == nil {
 		return data, nil
 	}
-	cleaned, err := cleaner(data)
+	cleaned, err := normalizer(data)
 	if err != nil {
 		return nil, err
 	}
@@ -29,8 +30,8 @@ func (c *Service) clean(file string, data []byte) ([]byte, error) {
 	return cleaned, nil
 }
 
-// cleaner returns the function for a file's syntax, or nil.
-func (c *Service) cleaner(file string) func([]byte) ([]byte, error) {
+// normalizer returns the function that normalizes a file of this name, or nil.
+func (c *Service) normalizer(file string) func([]byte) ([]byte, error) {
 	key := model.ConfigPrefix + file
 	_, _, isGuest := c.guestFile(file)
 	switch {

@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	// basePrefix + a hash of the image, the storage and the size is the key of a baseRecord.
+	// basePrefix, followed by a hash of the image, the storage and the size, is the store key of a baseRecord.
 	basePrefix = "launch/base/"
 	// Templates get IDs far above those that users choose.
 	firstTemplateID, templateIDs = 900_000_000, 90_000_000
@@ -37,10 +37,12 @@ const (
 // create a template with any ID and name.
 type baseRecord struct {
 	VMID model.VMID `json:"vmid,omitempty"`
-	// Created is the revision that created the ID's key. It distinguishes the template from a later guest with its ID.
+	// Created is the store revision that created the key of the template's guest ID. It distinguishes the template from
+	// a later guest with the same ID.
 	Created int64  `json:"created,omitempty"`
 	Volume  string `json:"volume,omitempty"`
-	// Claim and Until, in Unix seconds, are set instead while a launch prepares the template.
+	// Claim and Until are set instead while a launch prepares the template. Claim is that launch's random token, and
+	// Until is when the claim expires, in Unix seconds.
 	Claim string `json:"claim,omitempty"`
 	Until int64  `json:"until,omitempty"`
 }
@@ -50,11 +52,11 @@ type baseRecord struct {
 type base struct {
 	// template is nil for a full copy.
 	template *pveconf.Guest
-	// One of these must be called, after the guest was created or was not.
+	// Exactly one of these must be called: publish if the guest was created, and abandon otherwise.
 	publish, abandon func(context.Context) error
 }
 
-func existing(template *pveconf.Guest) base {
+func existingBase(template *pveconf.Guest) base {
 	nothing := func(context.Context) error { return nil }
 	return base{template, nothing, nothing}
 }
@@ -70,7 +72,7 @@ func (j *job) findBase(ctx context.Context) (base, error) {
 		var r baseRecord
 		_ = json.Unmarshal(kv.Value, &r) // a missing or unreadable record is replaced
 		if template, err := j.templateOf(ctx, r); template != nil || err != nil {
-			return existing(template), err
+			return existingBase(template), err
 		}
 		if time.Now().Unix() < r.Until {
 			if !announced {
@@ -79,7 +81,7 @@ func (j *job) findBase(ctx context.Context) (base, error) {
 			announced = true
 			continue
 		}
-		if j.isOCI(ctx) { // only now, so that a launch with a template does not read the image
+		if j.isOCI(ctx) { // checked this late so that a launch that finds a template does not read the image
 			break
 		}
 		endClaim, err := j.claim(ctx, kv)
@@ -89,19 +91,21 @@ func (j *job) findBase(ctx context.Context) (base, error) {
 			return base{}, state.WriteError("prepare the image's template", err)
 		}
 	}
-	return existing(nil), nil
+	return existingBase(nil), nil
 }
 
-// isOCI reports whether the image also sets options of its container, which a clone would not get.
+// isOCI reports whether the image is an OCI image. Those also set options of their container, which a clone would not
+// get.
 func (j *job) isOCI(ctx context.Context) bool {
 	if j.kind != model.CT {
 		return false
 	}
-	path, err := j.Storages.VolumePath(ctx, j.Volume) // the creation reports what is wrong
+	path, err := j.Storages.VolumePath(ctx, j.Volume) // an error is reported when the guest is created
 	return err == nil && cttemplate.IsOCI(ctx, path)
 }
 
-// baseGiB is the size of a container's template. There are only three, because they count against no quota.
+// baseGiB returns the disk size of a container's template, or 0 if none fits. There are only three sizes, because
+// templates count against no quota.
 func (j *job) baseGiB() int64 {
 	for _, gib := range []int64{4, 2, 1} {
 		if j.kind == model.CT && gib*units.GiB <= j.DiskBytes {
@@ -111,13 +115,13 @@ func (j *job) baseGiB() int64 {
 	return 0
 }
 
-// baseKey returns "" for a guest that gets a full copy.
+// baseKey returns the store key of the image's baseRecord, or "" for a guest that gets a full copy.
 func (j *job) baseKey(ctx context.Context) string {
 	if j.Full || !j.Provisioner.Creator.CanLink(j.Storage) {
 		return ""
 	}
 	if j.kind == model.CT {
-		for key := range j.Guest.Params { // these decide how the image is unpacked
+		for key := range j.Guest.Params { // these options affect how the image is unpacked
 			if key != "rootfs" && pveconf.IsMountKey(key) || key == "ostype" {
 				return ""
 			}
@@ -126,10 +130,11 @@ func (j *job) baseKey(ctx context.Context) string {
 			return ""
 		}
 	}
-	version := "" // the name of a catalog image has its checksum, but another file can be replaced
+	// the name of a catalog image includes its checksum, but any other file can be replaced under the same name
+	version := ""
 	if j.Image.Name == "" {
 		name, _ := state.VolumeStorage(j.Volume)
-		all, _ := j.Storages.Content(ctx, name) // the full copy reports what is wrong
+		all, _ := j.Storages.Content(ctx, name) // after an error, the guest gets a full copy, which reports it
 		i := slices.IndexFunc(all, func(v storage.Volume) bool { return v.ID == j.Volume })
 		if i < 0 {
 			return ""
@@ -142,7 +147,8 @@ func (j *job) baseKey(ctx context.Context) string {
 	return fmt.Sprintf("%s%x", basePrefix, sum[:16])
 }
 
-// templateOf returns nil if the record's template is gone or has been changed. Its node need not be online.
+// templateOf returns the template that a record names, or nil if it is gone or has been changed. Its node need not be
+// online.
 func (j *job) templateOf(ctx context.Context, r baseRecord) (template *pveconf.Guest, err error) {
 	if r.VMID == 0 {
 		return template, nil
@@ -179,8 +185,8 @@ func (j *job) templateRequest() (r api.CreateGuestRequest, disk string) {
 	return r, "rootfs"
 }
 
-// createBase creates the template for a claimed key. If that fails, the guest gets a full copy:
-// its own disk may be large enough, and otherwise it reports the same error.
+// createBase creates the template for a claimed key. If that fails, the guest gets a full copy. That may succeed
+// because the guest's disk is larger than the template's, and otherwise it reports the same error.
 func (j *job) createBase(ctx context.Context, key string, endClaim releaseFunc) (base, error) {
 	r, disk := j.templateRequest()
 	j.step("preparing the image for linked clones, as template %s", r.VMID)
@@ -193,7 +199,8 @@ func (j *job) createBase(ctx context.Context, key string, endClaim releaseFunc) 
 		if template, err = j.Disks.Files.Read(ctx, r.VMID); err != nil {
 			return err
 		}
-		if j.kind == model.CT && template.Container().Entrypoint != "" { // the file has just been replaced
+		// the image file was replaced by an OCI image after isOCI had checked it
+		if j.kind == model.CT && template.Container().Entrypoint != "" {
 			return errors.New("an OCI image also sets options of its container")
 		}
 		kv, err := state.Read(ctx, j.Store, model.VMIDPrefix+r.VMID.String())
@@ -204,14 +211,14 @@ func (j *job) createBase(ctx context.Context, key string, endClaim releaseFunc) 
 	undo, err := j.Provisioner.Build(api.WithUser(ctx, access.Root), blueprint, j.task)
 	if err != nil {
 		j.task.Logf("the guest gets a full copy: %v", err)
-		_ = endClaim(ctx, store.Delete(key)) // the claim also expires
-		return existing(nil), ctx.Err()
+		_ = endClaim(ctx, store.Delete(key)) // if this fails, the claim expires
+		return existingBase(nil), ctx.Err()
 	}
 	return base{
 		template: template,
 		publish:  func(ctx context.Context) error { return endClaim(ctx, store.Put(key, state.MustJSON(record))) },
 		abandon: func(ctx context.Context) error {
-			_ = endClaim(ctx, store.Delete(key)) // the claim also expires
+			_ = endClaim(ctx, store.Delete(key)) // if this fails, the claim expires
 			return undo(ctx)
 		},
 	}, nil

@@ -20,13 +20,14 @@ const (
 // releaseFunc ends a claim with a change of its key. It returns store.ErrConflict if another launch has taken the key.
 type releaseFunc func(context.Context, store.Op) error
 
-// claim takes a template's key if it is unchanged, and renews the claim until it is released.
+// claim reserves a template's key for this launch if the key is unchanged, so that other launches wait instead of
+// creating the same template. It renews the claim until it is released.
 func (s *Service) claim(ctx context.Context, kv store.KV) (releaseFunc, error) {
 	token := uuid.New().String()
 	renewal := func() store.Op {
 		return store.Put(kv.Key, state.MustJSON(baseRecord{Claim: token, Until: time.Now().Add(claimTime).Unix()}))
 	}
-	if _, err := s.swap(ctx, kv.ModRevision, renewal()); err != nil {
+	if _, err := s.compareAndSwap(ctx, kv.ModRevision, renewal()); err != nil {
 		return nil, err
 	}
 	stop, stopped := make(chan struct{}), make(chan struct{})
@@ -37,7 +38,8 @@ func (s *Service) claim(ctx context.Context, kv store.KV) (releaseFunc, error) {
 			case <-stop:
 				return
 			case <-time.After(s.renewal):
-				_ = s.changeClaimed(ctx, token, renewal()) // there are several attempts before it expires
+				// a failure is harmless: there are several renewals before the claim expires
+				_ = s.changeClaimed(ctx, token, renewal())
 			}
 		}
 	}()
@@ -48,7 +50,8 @@ func (s *Service) claim(ctx context.Context, kv store.KV) (releaseFunc, error) {
 	}, nil
 }
 
-// changeClaimed compares the token and not a revision, because a renewal that timed out may have been applied.
+// changeClaimed applies op if this launch still holds the claim. It compares the token and not a revision, because a
+// renewal that timed out may have been applied.
 func (s *Service) changeClaimed(ctx context.Context, token string, op store.Op) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*state.QuorumTimeout)
 	defer cancel()
@@ -60,6 +63,6 @@ func (s *Service) changeClaimed(ctx context.Context, token string, op store.Op) 
 	if json.Unmarshal(kv.Value, &r) != nil || r.Claim != token {
 		return store.ErrConflict
 	}
-	_, err = s.swap(ctx, kv.ModRevision, op)
+	_, err = s.compareAndSwap(ctx, kv.ModRevision, op)
 	return err
 }

@@ -51,7 +51,7 @@ type Deps struct {
 	GuestNetworks *guestnet.Service
 	Replication   *replicasetup.Service
 	NextID        func(context.Context) (model.VMID, error)
-	// Assessment is the cluster as the HA manager's placement sees it.
+	// Assessment returns the HA manager's view of the cluster, which is the input for placement.
 	Assessment func() ha.Assessment
 	// Neighbors returns IP addresses by MAC address in upper case.
 	Neighbors func() (map[string][]string, error)
@@ -78,7 +78,7 @@ func (s *Service) FindImage(ctx context.Context, name string, kind model.GuestKi
 
 // Networks implements api.Launcher.
 func (s *Service) Networks() []sdn.Network {
-	applied, _ := s.GuestNetworks.Applied() // the nodes cannot read it either
+	applied, _ := s.GuestNetworks.Applied() // if the record is unreadable, no node has these networks
 	return applied.Networks
 }
 
@@ -115,7 +115,7 @@ type job struct {
 	id     model.VMID
 	kind   model.GuestKind
 	hasSSH bool
-	// replicated is set for an HA guest on a local storage, and replication is its job once that exists.
+	// replicated is set for an HA-managed guest on a local storage, and replication is its job once that exists.
 	replicated  bool
 	replication pveconf.Replication
 }
@@ -172,12 +172,14 @@ func (j *job) create(ctx context.Context) (err error) {
 	return j.awaitReplica(ctx)
 }
 
-// withLeftover marks the error of a creation unless its guest is known to be gone, so that clients show its password.
+// withLeftover prefixes the error of a creation with api.LaunchLeftover unless the guest is known to be gone. Clients
+// then still show the guest's password.
 func (j *job) withLeftover(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), state.QuorumTimeout)
 	defer cancel()
 	kv, err := state.Read(ctx, j.Store, model.VMIDPrefix+j.id.String())
-	if err == nil && kv.CreateRevision == 0 || errors.Is(cause, model.ErrExists) { // then it is another guest
+	// with ErrExists, the ID belongs to another guest
+	if err == nil && kv.CreateRevision == 0 || errors.Is(cause, model.ErrExists) {
 		return cause
 	}
 	return fmt.Errorf("%s: %w", api.LaunchLeftover, cause)

@@ -65,7 +65,7 @@ func (j *job) awaitLogin(ctx context.Context) (command string) {
 	}
 	target := cmp.Or(j.User, "USER") + "@"
 	command = "ssh " + target + address.String()
-	if leased { // the guest stays after a cancellation, so it still gets its forward
+	if leased { // a cancellation leaves the guest in place, so it still gets its port forward
 		if host, port, err := j.Forward(context.WithoutCancel(ctx)); err == nil {
 			command = fmt.Sprintf("ssh -p %d %s%s", port, target, host)
 			if self, _ := (state.Roster{Cache: j.Cache}).Node(j.Node); j.Guest.HAManaged && host == self.Mgmt {
@@ -91,8 +91,8 @@ func (j *job) awaitLogin(ctx context.Context) (command string) {
 	return command
 }
 
-// until calls done until it returns true, at least once, and for at most limit.
-func (j *job) until(ctx context.Context, limit time.Duration, done func(context.Context) bool) error {
+// pollUntil calls done until it returns true, at least once, and for at most limit.
+func (j *job) pollUntil(ctx context.Context, limit time.Duration, done func(context.Context) bool) error {
 	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for seen := time.Now(); !done(limited); wait.Sleep(limited, poll) {
@@ -125,7 +125,7 @@ func (j *job) awaitAddress(ctx context.Context) (address netip.Addr, leased bool
 		limit = containerAddressWait
 	}
 	announced := false
-	err = j.until(ctx, min(limit, j.Wait), func(ctx context.Context) bool {
+	err = j.pollUntil(ctx, min(limit, j.Wait), func(ctx context.Context) bool {
 		lease := j.leaseOf(nic)
 		address = cmp.Or(static, lease)
 		if leased = lease.IsValid() && address == lease; address.IsValid() {
@@ -136,7 +136,7 @@ func (j *job) awaitAddress(ctx context.Context) (address netip.Addr, leased bool
 		}
 		announced = true
 		wait.Sleep(ctx, 4*poll)
-		address = j.observe(ctx, nic.MAC)
+		address = j.discoverAddress(ctx, nic.MAC)
 		return address.IsValid()
 	})
 	return address, leased, err
@@ -160,8 +160,8 @@ func (j *job) leaseOf(nic pveconf.Net) netip.Addr {
 	return netip.Addr{}
 }
 
-// observe asks the guest, and then the node's neighbor table, for the address of a NIC.
-func (j *job) observe(ctx context.Context, mac string) netip.Addr {
+// discoverAddress asks the guest, and then the node's neighbor table, for the address of a NIC.
+func (j *job) discoverAddress(ctx context.Context, mac string) netip.Addr {
 	var texts []string
 	if p := j.Processes.Get(j.id); p != nil {
 		if a, ok := p.As[guest.Addresser](); ok {
@@ -177,14 +177,14 @@ func (j *job) observe(ctx context.Context, mac string) netip.Addr {
 			}
 		}
 	}
-	neighbors, _ := j.Neighbors() // without the table, the guest's answer remains
+	neighbors, _ := j.Neighbors() // if the table cannot be read, use only the guest's response
 	return firstUsable(append(texts, neighbors[mac]...)...)
 }
 
 // awaitSSH waits until the server completes a key exchange and, for a login by password, offers that method: cloud-init
 // may turn it on after the server has started.
 func (j *job) awaitSSH(ctx context.Context, at netip.AddrPort) error {
-	return j.until(ctx, j.Wait, func(ctx context.Context) bool {
+	return j.pollUntil(ctx, j.Wait, func(ctx context.Context) bool {
 		key, takesPassword := probe(ctx, at, cmp.Or(j.User, "root"))
 		if key == nil {
 			return false

@@ -40,14 +40,14 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 	if needs.Network != "" {
 		r.Networks, r.Planned = []string{needs.Network}, true
 	}
-	if s.Storages.Shared(needs.Storage) { // the placement also knows which nodes have lost it
+	if s.Storages.Shared(needs.Storage) { // the placement also knows which nodes have lost access to the storage
 		r.Storages = append(r.Storages, needs.Storage)
 	}
 	applied := sdn.Applied{Networks: s.Networks()}
 	network, exists := applied.Network(needs.Network)
 	isVNet := exists
 	for i, n := range cluster.Nodes {
-		// The picture has only the faults of networks that other guests use.
+		// The assessment has only the faults of networks that other guests use.
 		cluster.Nodes[i].NetworkFaults = state.NetworkFaults(s.Cache.Snapshot(), n.Name, r.Networks)
 		exists = exists || !cluster.Nodes[i].NetworkFaults[needs.Network].Missing
 		if !slices.ContainsFunc(set.All, func(st pveconf.Storage) bool {
@@ -81,7 +81,7 @@ func (s *Service) ReserveID(ctx context.Context, memoryMiB int64) (model.VMID, f
 			return 0, nil, err
 		}
 		release, err := s.reserve(ctx, id, memoryMiB)
-		s.Tasks.AwaitCache(ctx) // so that NextID sees this reservation, or the one that was faster
+		s.Tasks.AwaitCache(ctx) // so that NextID sees this reservation, or the concurrent one that won
 		if !errors.Is(err, store.ErrConflict) {
 			return id, release, state.WriteError("reserve a guest ID", err)
 		}
@@ -100,20 +100,20 @@ func (s *Service) reserve(ctx context.Context, id model.VMID, memoryMiB int64) (
 		return nil, store.ErrConflict
 	}
 	r := state.Reservation{Node: s.Node, MemoryMiB: memoryMiB, Until: time.Now().Add(reservationTime).Unix()}
-	revision, err := s.swap(ctx, kv.ModRevision, store.Put(kv.Key, state.MustJSON(r)))
+	revision, err := s.compareAndSwap(ctx, kv.ModRevision, store.Put(kv.Key, state.MustJSON(r)))
 	if err != nil {
 		return nil, err
 	}
 	return func() {
-		if _, err := s.swap(context.WithoutCancel(ctx), revision, store.Delete(kv.Key)); err != nil {
+		if _, err := s.compareAndSwap(context.WithoutCancel(ctx), revision, store.Delete(kv.Key)); err != nil {
 			s.Log.Warn("cannot release a reserved guest ID; it expires within an hour", "vmid", id, "err", err)
 		}
 		s.Tasks.AwaitCache(ctx)
 	}, nil
 }
 
-// swap changes a key that is still at a revision, and returns the new one.
-func (s *Service) swap(ctx context.Context, revision int64, op store.Op) (int64, error) {
+// compareAndSwap applies op if its key is still at revision, and returns the new revision.
+func (s *Service) compareAndSwap(ctx context.Context, revision int64, op store.Op) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, state.QuorumTimeout)
 	defer cancel()
 	return s.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: op.Key, Revision: revision}}, Then: []store.Op{op}})

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// These are the steps of an HA guest on a local storage. They do nothing for other guests.
+// This file has the launch steps for an HA-managed guest on a local storage. They do nothing for other guests.
 
 // checkTarget refuses the launch before anything is downloaded if no node could hold the replica.
 func (j *job) checkTarget(ctx context.Context) error {
@@ -24,7 +24,8 @@ func (j *job) checkTarget(ctx context.Context) error {
 	return err
 }
 
-// addReplication comes before the start, because the state of a TPM cannot join a job later.
+// addReplication creates the replication job. It runs before the guest starts, because the state of a running TPM
+// cannot be added to a job.
 func (j *job) addReplication(ctx context.Context) error {
 	if !j.replicated {
 		return nil

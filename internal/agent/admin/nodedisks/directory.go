@@ -32,7 +32,8 @@ Options=defaults,nofail
 WantedBy=multi-user.target
 `
 
-// Mount points and units are where Proxmox VE has them, so those of an earlier installation are listed too.
+// mountPath returns a directory's mount point. Mount points and units are where Proxmox VE has them, so those of an
+// earlier installation are listed too.
 
 func (d *Disks) mountPath(name string) string { return filepath.Join(d.root, "mnt/pve", name) }
 

@@ -67,9 +67,9 @@ type step func(ctx context.Context, t *task.Task) error
 
 // start runs a change as a task. plan checks the request and returns the work; it changes nothing.
 func (d *Disks) start(ctx context.Context, typ, id string, plan func(context.Context) (step, error)) (string, error) {
-	checking, cancel := context.WithTimeout(ctx, queryTimeout)
+	checkCtx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	if _, err := plan(checking); err != nil {
+	if _, err := plan(checkCtx); err != nil {
 		return "", err
 	}
 	return d.Tasks.Start(ctx, typ, id, func(ctx context.Context, t *task.Task) error {
@@ -79,14 +79,15 @@ func (d *Disks) start(ctx context.Context, typ, id string, plan func(context.Con
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		// A cancellation does not interrupt a program, which would leave half a pool.
+		// Run the work in a context that a cancellation does not end, because an interrupted program would leave a
+		// half-created pool. Steps check for cancellation with cancelled.
 		return storage.UntilStalled(context.WithValue(t.Stopping(), taskKey{},
-			ctx), func(running context.Context) error {
-			work, err := plan(running)
-			if err = cmp.Or(err, cancelled(running)); err != nil {
+			ctx), func(workCtx context.Context) error {
+			work, err := plan(workCtx)
+			if err = cmp.Or(err, cancelled(workCtx)); err != nil {
 				return err
 			}
-			return work(running, t)
+			return work(workCtx, t)
 		})
 	})
 }
@@ -132,7 +133,7 @@ func (d *Disks) run(ctx context.Context, t *task.Task, argv ...string) error {
 	return d.explain(argv[0], err)
 }
 
-// explain names the package of a missing program. The result still is sys.ErrNoProgram.
+// explain adds the Debian package of a missing program to err. The result still matches sys.ErrNoProgram.
 func (d *Disks) explain(program string, err error) error {
 	if !errors.Is(err, sys.ErrNoProgram) {
 		return err
@@ -149,8 +150,8 @@ func (d *Disks) explain(program string, err error) error {
 		program, d.Node, packages[program])
 }
 
-// unlessMissing drops the error of a program that is not installed, for lists that are then empty.
-func unlessMissing(err error) error {
+// ignoreMissingProgram drops the error of a program that is not installed, so that the caller returns an empty list.
+func ignoreMissingProgram(err error) error {
 	if errors.Is(err, sys.ErrNoProgram) {
 		return nil
 	}

@@ -38,7 +38,7 @@ func (d *Disks) lvmReport(ctx context.Context, command, columns string) ([]map[s
 // VolumeGroups implements api.NodeDisks.
 func (d *Disks) VolumeGroups(ctx context.Context) ([]api.VolumeGroup, error) {
 	groups, err := d.listGroups(ctx)
-	return groups, unlessMissing(err)
+	return groups, ignoreMissingProgram(err)
 }
 
 func (d *Disks) listGroups(ctx context.Context) ([]api.VolumeGroup, error) {
@@ -82,7 +82,7 @@ func (d *Disks) ThinPools(ctx context.Context) ([]api.ThinPool, error) {
 			MetadataUsed: int64(metadata * number(row["metadata_percent"]) / 100),
 		})
 	}
-	return pools, unlessMissing(err)
+	return pools, ignoreMissingProgram(err)
 }
 
 // planLVM creates a volume group and, for a thin pool, a pool of the same name that fills it.

@@ -18,8 +18,8 @@ import (
 // maxName leaves space for volume names within the limits of LVM and ZFS.
 const maxName = 48
 
-// kind is what differs between the kinds of pool. Its functions check a request and return the work.
-type kind struct {
+// poolKind has what differs between the kinds of pool. Its functions check a request and return the work.
+type poolKind struct {
 	task    string // prefix of the task types
 	create  func(context.Context, api.NewDiskPool) (step, error)
 	destroy func(context.Context, api.DiskPoolRemoval) (removal, error)
@@ -30,38 +30,38 @@ type kind struct {
 // removal is the plan to destroy a pool.
 type removal struct {
 	destroy step
-	devices []string // that are free afterwards
+	devices []string // the devices that are free afterwards
 	// holds reports whether a storage is on the pool.
 	holds func(pveconf.Storage) bool
 	// skipped are members that must not be wiped.
 	skipped []string
 }
 
-func (d *Disks) kindOf(k api.DiskPoolKind, name string) (kind, error) {
+func (d *Disks) kindOf(k api.DiskPoolKind, name string) (poolKind, error) {
 	if pveconf.ValidateStorageID(name) != nil || len(name) > maxName {
-		return kind{}, model.Invalidf("name", "%q is not a valid name: use 2 to %d letters, digits, '-', '_' or '.', "+
+		return poolKind{}, model.Invalidf("name", "%q is not a valid name: use 2 to %d letters, digits, '-', '_' or '.', "+
 			"starting with a letter and ending with a letter or digit", name, maxName)
 	}
 	switch k {
 	case api.PoolZFS:
-		return kind{"zfs", d.planZFS, d.planZFSRemoval, map[string]string{
+		return poolKind{"zfs", d.planZFS, d.planZFSRemoval, map[string]string{
 			"type": "zfspool", "pool": name, "content": "images,rootdir",
 		}}, nil
 	case api.PoolLVM:
-		return kind{"lvm", d.planLVM, d.planGroupRemoval, map[string]string{
+		return poolKind{"lvm", d.planLVM, d.planGroupRemoval, map[string]string{
 			"type": "lvm", "vgname": name, "content": "images,rootdir",
 		}}, nil
 	case api.PoolLVMThin:
-		return kind{"lvmthin", d.planLVM, d.planThinRemoval, map[string]string{
+		return poolKind{"lvmthin", d.planLVM, d.planThinRemoval, map[string]string{
 			"type": "lvmthin", "vgname": name, "thinpool": name, "content": "images,rootdir",
 		}}, nil
 	case api.PoolDirectory:
-		return kind{"dir", d.planDirectory, d.planDirectoryRemoval, map[string]string{
+		return poolKind{"dir", d.planDirectory, d.planDirectoryRemoval, map[string]string{
 			"type": "dir", "path": d.mountPath(name), "is_mountpoint": "1",
 			"content": "images,rootdir,iso,vztmpl,import,snippets",
 		}}, nil
 	}
-	return kind{}, model.Errorf(model.ErrInvalid, "unknown kind of pool %q", k)
+	return poolKind{}, model.Errorf(model.ErrInvalid, "unknown kind of pool %q", k)
 }
 
 // CreateDiskPool implements api.NodeDisks.
@@ -110,7 +110,7 @@ func (d *Disks) CreateDiskPool(ctx context.Context, request api.NewDiskPool) (st
 }
 
 // undoCreation destroys the pool that a cancelled task has just created, and leaves its disks unused.
-func (d *Disks) undoCreation(ctx context.Context, t *task.Task, k kind, p api.NewDiskPool, cause error) error {
+func (d *Disks) undoCreation(ctx context.Context, t *task.Task, k poolKind, p api.NewDiskPool, cause error) error {
 	plan, err := k.destroy(ctx, api.DiskPoolRemoval{Kind: p.Kind, Name: p.Name, Group: p.Name, CleanupDisks: true})
 	if err == nil {
 		err = plan.destroy(ctx, t)

@@ -41,7 +41,8 @@ func stableName(device string) string {
 	return device
 }
 
-// find returns a disk or partition of this node, and the disk that it is or belongs to. Errors are about param.
+// find returns a disk or partition of this node, and the disk that it is or belongs to. param is the request parameter
+// that errors name.
 func (d *Disks) find(ctx context.Context, param, path string) (dev, disk api.BlockDevice, err error) {
 	disks, err := d.list(ctx)
 	if err != nil {
@@ -71,7 +72,7 @@ func (d *Disks) idleDevice(ctx context.Context, param, path string) (api.BlockDe
 	}
 	scope := dev
 	if slices.Contains([]string{hostinfo.UseBIOSBoot, hostinfo.UseZFSReserved, hostinfo.UseExtended}, dev.Use) {
-		scope = disk // such a partition serves the others
+		scope = disk // such a partition belongs with the other partitions, so check the whole disk
 	}
 	return dev, d.checkIdle(ctx, param, scope)
 }
@@ -142,18 +143,18 @@ var devicePath = regexp.MustCompile(`/dev/[^\s,]+`)
 // queried only for a device with their signature, and must then succeed if they are installed.
 func (d *Disks) owners(ctx context.Context, dev api.BlockDevice) (map[string]string, error) {
 	owners := map[string]string{}
-	own := func(path, format string, args ...any) { owners[resolve(path)] = fmt.Sprintf(format, args...) }
+	setOwner := func(path, format string, args ...any) { owners[resolve(path)] = fmt.Sprintf(format, args...) }
 	has := func(use string) bool {
 		return slices.ContainsFunc(withPartitions(dev), func(p api.BlockDevice) bool { return p.Use == use })
 	}
 	if has("ZFS") {
 		pools, err := d.zfsStatuses(ctx)
-		if unlessMissing(err) != nil {
+		if ignoreMissingProgram(err) != nil {
 			return nil, err
 		}
 		for _, pool := range pools {
 			for _, member := range leaves(pool.Children) {
-				own(member.Name, "it belongs to ZFS pool %s; destroy the pool first", pool.Name)
+				setOwner(member.Name, "it belongs to ZFS pool %s; destroy the pool first", pool.Name)
 			}
 		}
 	}
@@ -164,25 +165,25 @@ func (d *Disks) owners(ctx context.Context, dev api.BlockDevice) (map[string]str
 		}
 		for _, g := range groups {
 			for _, pv := range g.Devices {
-				own(pv.Name, "it belongs to volume group %s; destroy the volume group first", g.Name)
+				setOwner(pv.Name, "it belongs to volume group %s; destroy the volume group first", g.Name)
 			}
 		}
 	}
 	links, _ := filepath.Glob(filepath.Join(d.root, "var/lib/ceph/osd/*/block*")) // the pattern is valid
 	for _, link := range links {
 		id := strings.TrimPrefix(filepath.Base(filepath.Dir(link)), "ceph-")
-		own(link, "it belongs to Ceph OSD %s; destroy the OSD first", id)
+		setOwner(link, "it belongs to Ceph OSD %s; destroy the OSD first", id)
 	}
 	for _, g := range d.Storages.Files.List() {
 		if g.Node == d.Node {
 			for _, path := range devicePath.FindAllString(string(g.Raw), -1) {
-				own(path, "the configuration of guest %s refers to it; remove it from the guest first", g.ID)
+				setOwner(path, "the configuration of guest %s refers to it; remove it from the guest first", g.ID)
 			}
 		}
 	}
 	directories, err := d.Directories(ctx)
 	for _, dir := range directories {
-		own(dir.Device, "it holds the directory %s; destroy the directory first", dir.Path)
+		setOwner(dir.Device, "it holds the directory %s; destroy the directory first", dir.Path)
 	}
 	return owners, err
 }
@@ -195,7 +196,7 @@ func openReason(ctx context.Context, dev api.BlockDevice) (string, error) {
 	return staysOpen(ctx, dev.Path, openReasonNow)
 }
 
-// staysOpen returns the reason that check gives for a device, unless it gives none at some point.
+// staysOpen calls check repeatedly, and returns its reason only if every call finds the device open.
 func staysOpen(ctx context.Context, path string, check func(string) (string, error)) (reason string, err error) {
 	for range openChecks {
 		if reason, err = check(path); reason == "" || err != nil {

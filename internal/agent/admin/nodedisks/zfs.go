@@ -86,7 +86,7 @@ func checkFuseOptions(p api.NewDiskPool) error {
 // vdevs returns the arguments of `zpool create` that describe the layout.
 func vdevs(p api.NewDiskPool) ([]string, error) {
 	n := len(p.Devices)
-	least, known := map[string]int{
+	minDisks, known := map[string]int{
 		"single": 1, "mirror": 2, "raid10": 4, "raidz": 3, "raidz2": 4, "raidz3": 5, "draid": 3, "draid2": 4,
 		"draid3": 5,
 	}[p.RAIDLevel]
@@ -95,8 +95,8 @@ func vdevs(p api.NewDiskPool) ([]string, error) {
 		return nil, model.Invalidf("raidlevel", "unknown RAID level %q", p.RAIDLevel)
 	case p.RAIDLevel == "single" && n != 1:
 		return nil, model.Invalidf("devices", "RAID level single takes exactly one disk, not %d", n)
-	case n < least:
-		return nil, model.Invalidf("devices", "RAID level %s needs at least %d disks, not %d", p.RAIDLevel, least, n)
+	case n < minDisks:
+		return nil, model.Invalidf("devices", "RAID level %s needs at least %d disks, not %d", p.RAIDLevel, minDisks, n)
 	case p.RAIDLevel == "raid10" && n%2 != 0:
 		return nil, model.Invalidf("devices", "RAID level raid10 needs an even number of disks, not %d", n)
 	}
@@ -105,7 +105,7 @@ func vdevs(p api.NewDiskPool) ([]string, error) {
 		group, size = "mirror", 2
 	}
 	if p.DRAID != "" {
-		suffix, err := draidSuffix(p, least-2)
+		suffix, err := draidSuffix(p, minDisks-2)
 		if err != nil {
 			return nil, err
 		}
@@ -215,7 +215,7 @@ func (d *Disks) ZFSDatasets(ctx context.Context) ([]string, error) {
 			names = append(names, name)
 		}
 	}
-	return names, unlessMissing(err)
+	return names, ignoreMissingProgram(err)
 }
 
 // destroyZFSPool retries for a few seconds while the pool is busy: udev inspects a zvol after each close, and zfs-fuse

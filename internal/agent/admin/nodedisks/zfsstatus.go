@@ -18,7 +18,7 @@ func isFuse(err error) bool { return err != nil && strings.Contains(err.Error(),
 // ZFSPools implements api.NodeDisks.
 func (d *Disks) ZFSPools(ctx context.Context) ([]api.ZFSPool, error) {
 	pools, _, err := d.listZFS(ctx)
-	return pools, unlessMissing(err)
+	return pools, ignoreMissingProgram(err)
 }
 
 // listZFS also reports whether the node runs zfs-fuse, which rounds sizes to three digits.

@@ -21,11 +21,11 @@ import (
 const (
 	// taskType and taskID are those of Proxmox VE.
 	taskType, taskID = "srvreload", "networking"
-	// stepInterval is how late a rollback can begin.
+	// stepInterval is how often the trial is evaluated, and so how late a rollback can begin.
 	stepInterval = 50 * time.Millisecond
 	// programTimeout ends a syntax check or a rollback that hangs. A DHCP client gives up after one minute.
 	programTimeout = 90 * time.Second
-	// publishTimeout bounds the wait for the store after a change, which does not need a quorum.
+	// publishTimeout bounds the wait for the store after a change. The change itself needs no quorum.
 	publishTimeout = 2 * time.Second
 )
 
@@ -68,7 +68,7 @@ func removedBridges(f files) (removed []string) {
 	return removed
 }
 
-// startLocked refuses other changes until the task has finished.
+// startLocked runs a change as a task, and refuses other changes until it has finished.
 func (s *Service) startLocked(ctx context.Context, run func(context.Context, *task.Task) error) (string, error) {
 	s.applying.Store(true)
 	upid, err := s.Tasks.Start(ctx, taskType, taskID, func(ctx context.Context, t *task.Task) error {
@@ -109,12 +109,12 @@ func (s *Service) apply(
 		}
 		defer release()
 	}
-	required, dropped := r.after(targets)
+	required, dropped := r.adjustTargets(targets)
 	for _, name := range names(dropped) {
 		t.Logf("ignoring %s, which is outside this node's new subnet", name)
 	}
 	left, err := s.LeaseRemaining(ctx)
-	critical := s.critical()
+	critical := s.partitionFreezesGuests()
 	if err != nil && critical {
 		return fmt.Errorf("ask the guard for the lease, which a rollback must meet: %w", err)
 	}
@@ -132,7 +132,7 @@ func (s *Service) apply(
 	if err := errors.Join(ctx.Err(), sys.WriteFile(s.trialFile(), []byte(f.staged.String()))); err != nil {
 		return err
 	}
-	reason := s.try(ctx, t, trial, deadline, required, f.current, func(ctx context.Context) ([]string, error) {
+	reason := s.runTrial(ctx, t, trial, deadline, required, f.current, func(ctx context.Context) ([]string, error) {
 		return s.Machine.Reload(ctx, f.current, f.staged, host)
 	})
 	if reason == "" {
@@ -148,7 +148,7 @@ func (s *Service) apply(
 	if err := s.rollBack(ctx, t, f.staged, f.current, host); err != nil {
 		return fmt.Errorf("%s; %w", reason, err)
 	}
-	s.awaitTargets(ctx, t, since(targets, time.Now()), f.current, trial.Wait)
+	s.awaitTargets(ctx, t, withSince(targets, time.Now()), f.current, trial.Wait)
 	return fmt.Errorf("the network changes were rolled back and are still staged: %s", reason)
 }
 
@@ -169,9 +169,9 @@ func (s *Service) check(ctx context.Context, c *netconf.Config) (time.Duration, 
 	return time.Since(began), err
 }
 
-// critical reports whether HA-managed guests would freeze if this node were partitioned: its own, or those of other
-// nodes that have no quorum without it.
-func (s *Service) critical() bool {
+// partitionFreezesGuests reports whether HA-managed guests would freeze if this node were partitioned: its own, or
+// those of other nodes that have no quorum without it.
+func (s *Service) partitionFreezesGuests() bool {
 	local, all := s.HAGuests()
 	votes, others := 0, 0
 	for _, n := range s.Nodes() {
@@ -182,9 +182,9 @@ func (s *Service) critical() bool {
 	return local > 0 || all > 0 && 2*others <= votes
 }
 
-// try runs reload, then probes until the trial has a verdict. It returns the reason for a rollback, or "". The reload
-// has ended or was killed when it returns.
-func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, deadline time.Time, targets []Target,
+// runTrial runs reload, then probes until the trial decides to keep the change or roll it back. It returns the reason
+// for a rollback, or "". The reload has ended or was killed when it returns.
+func (s *Service) runTrial(ctx context.Context, t *task.Task, trial *nettrial.Trial, deadline time.Time, targets []Target,
 	saved *netconf.Config, reload func(context.Context) ([]string, error),
 ) string {
 	ctx, cancel := context.WithCancel(ctx)
@@ -195,7 +195,8 @@ func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, 
 	wg.Go(func() {
 		warnings, err := reload(ctx)
 		logWarnings(t, warnings)
-		targets := since(targets, time.Now().Add(s.Lease.Lease/10)) // a link can work for a moment at first
+		// ignore early storage probes: a link can keep working for a moment after the reload
+		targets := withSince(targets, time.Now().Add(s.Lease.Lease/10))
 		for o := (nettrial.Observation{Reloaded: true, Err: err}); ; o.Probed = true {
 			select {
 			case events <- o:
@@ -225,14 +226,14 @@ func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, 
 			t.Logf("the reload took %v", time.Since(began).Round(time.Millisecond))
 		}
 		deadline = s.leaseDeadline(ctx, deadline)
-		o.Elapsed, o.Left, o.Critical = time.Since(began), time.Until(deadline), s.critical()
+		o.Elapsed, o.Left, o.Critical = time.Since(began), time.Until(deadline), s.partitionFreezesGuests()
 		if v := trial.Step(o); v.Keep || v.Rollback != "" {
 			return v.Rollback
 		}
 	}
 }
 
-// leaseDeadline returns the last known deadline if the guard does not answer at once.
+// leaseDeadline asks the guard when the lease expires. It returns last if the guard does not answer at once.
 func (s *Service) leaseDeadline(ctx context.Context, last time.Time) time.Time {
 	ctx, cancel := context.WithTimeout(ctx, s.Lease.Lease/40)
 	defer cancel()
@@ -271,7 +272,7 @@ func (s *Service) commit(t *task.Task, f files) error {
 	return nil
 }
 
-// rollBack cannot be canceled. host is used if the kernel's state cannot be read.
+// rollBack reloads the old configuration, and cannot be canceled. host is used if the kernel's state cannot be read.
 func (s *Service) rollBack(ctx context.Context, t *task.Task, tried, old *netconf.Config, host netconf.Host) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), programTimeout)
 	defer cancel()
@@ -291,7 +292,8 @@ func (s *Service) rollBack(ctx context.Context, t *task.Task, tried, old *netcon
 			t.Logf("WARN: %s is gone, so %s has no network; restart that guest", bridge, strings.Join(taps, ", "))
 		}
 	}
-	_ = os.Remove(s.trialFile()) // if it stays, the next agent reloads the same configuration once more
+	// if the file stays, the agent reloads the same configuration once more at its next start
+	_ = os.Remove(s.trialFile())
 	if err != nil {
 		return fmt.Errorf("the rollback failed too (%w); /etc/network/interfaces is unchanged, so run `ifreload -a` "+
 			"on the node's console or reboot it", err)

@@ -1,5 +1,6 @@
 // Package nodenetwork stages changes to this node's /etc/network/interfaces, applies them, and rolls them back if they
-// disconnect the node. Package netconf edits the text and package nettrial makes the decision.
+// disconnect the node. A change is on trial from its reload until probes have shown that the network still works.
+// Package netconf edits the text, and package nettrial decides whether to keep the change.
 //
 // Invariant: /etc/network/interfaces is replaced only after the new configuration has passed its trial, so a node that
 // resets in between boots with the old one. Start reading with [Service.ApplyNetwork].
@@ -220,8 +221,8 @@ func (s *Service) EditNetwork(
 	return s.write(s.stagedFile(), f.staged)
 }
 
-// host adds the addresses of the other nodes. No probe would notice that this node has taken one: it would answer
-// itself.
+// host returns the kernel's network state, plus the addresses of the other nodes. No probe would notice that this node
+// has taken one of those, because it would answer the probe itself.
 func (s *Service) host(ctx context.Context) (netconf.Host, error) {
 	h, err := s.Machine.Host(ctx)
 	h.Peers = map[netip.Addr]string{}
@@ -235,7 +236,8 @@ func (s *Service) host(ctx context.Context) (netconf.Host, error) {
 	return h, err
 }
 
-// write follows a symbolic link, and keeps the text private if the interfaces file is: it can contain passwords.
+// write writes a configuration to file. It follows a symbolic link, and keeps the file private if the interfaces file
+// is: it can contain passwords.
 func (s *Service) write(file string, c *netconf.Config) error {
 	if target, err := filepath.EvalSymlinks(file); err == nil {
 		file = target

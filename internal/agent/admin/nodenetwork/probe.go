@@ -118,8 +118,8 @@ func without(all, some []Target) []Target {
 	return slices.DeleteFunc(slices.Clone(all), func(t Target) bool { return slices.Contains(some, t) })
 }
 
-// since returns targets for which no earlier probe counts.
-func since(targets []Target, at time.Time) []Target {
+// withSince returns copies of the targets for which only storage probes that start after at count.
+func withSince(targets []Target, at time.Time) []Target {
 	out := slices.Clone(targets)
 	for i := range out {
 		out[i].since = at
@@ -161,7 +161,7 @@ func (s *Service) reachable(ctx context.Context, targets []Target) (up, down []T
 	return without(targets, down), down
 }
 
-// names has one entry per address or storage.
+// names returns the targets' names, one per address or storage.
 func names(targets []Target) []string {
 	var out []string
 	for _, t := range slices.CompactFunc(slices.Clone(targets), func(a, b Target) bool {
@@ -225,8 +225,8 @@ func segmentSize(conn net.Conn) int {
 }
 
 // carriesFullSegments sends one segment of the largest size, which shows whether the switches carry a raised MTU. More
-// would be sent as one offloaded packet, which virtual switches pass whatever their MTU. The peer closes the connection
-// when it reads the segment, since it is no request.
+// data would be sent as one offloaded packet, which virtual switches pass whatever their MTU. The peer closes the
+// connection when it reads the segment, which is not a valid request.
 func carriesFullSegments(ctx context.Context, conn net.Conn) bool {
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
 	_, err := conn.Write(make([]byte, segmentSize(conn)))

@@ -43,9 +43,9 @@ func (s *Service) planAddresses(ctx context.Context, f files) (r renumbering, er
 	return r, err
 }
 
-// after returns the targets that must answer once the addresses are replaced. While the other network stays as it is,
-// the node may move to a subnet in which it cannot reach the other nodes yet.
-func (r renumbering) after(targets []Target) (remaining, dropped []Target) {
+// adjustTargets returns the targets that must answer once the addresses are replaced. If only one of the two networks
+// changes, the node may move to a subnet in which it cannot reach the other nodes yet, so those targets are dropped.
+func (r renumbering) adjustTargets(targets []Target) (remaining, dropped []Target) {
 	for _, t := range targets {
 		p, ok := r.replaced[t.From]
 		if ok && t.To == t.From {

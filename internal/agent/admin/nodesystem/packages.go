@@ -37,7 +37,7 @@ func (s *System) Versions(context.Context) ([]api.Package, error) {
 			Package: f["package"], Version: f["version"], OldVersion: f["version"], Arch: f["architecture"],
 			Origin: cmp.Or(f["origin"], "unknown"), CurrentState: state,
 		}
-		out = append(out, described(p, f))
+		out = append(out, withDetails(p, f))
 	}
 	slices.SortFunc(out, byName)
 	return out, nil
@@ -45,7 +45,7 @@ func (s *System) Versions(context.Context) ([]api.Package, error) {
 
 func byName(a, b api.Package) int { return cmp.Compare(a.Package, b.Package) }
 
-func described(p api.Package, fields map[string]string) api.Package {
+func withDetails(p api.Package, fields map[string]string) api.Package {
 	p.Title, p.Description, _ = strings.Cut(cmp.Or(fields["description"], fields["description-en"]), "\n")
 	p.Section, p.Priority = fields["section"], fields["priority"]
 	return p
@@ -110,7 +110,7 @@ func (s *System) simulateUpgrade(ctx context.Context) ([]api.Package, error) {
 	}
 	for i, p := range out {
 		name, _, _ := strings.Cut(p.Package, ":") // without a foreign architecture
-		out[i] = described(p, details[name])
+		out[i] = withDetails(p, details[name])
 	}
 	slices.SortFunc(out, byName)
 	return out, nil

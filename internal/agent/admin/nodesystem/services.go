@@ -193,7 +193,7 @@ func (s *System) checkAction(ctx context.Context, name, action string) error {
 	return nil
 }
 
-func (s *System) guardedGuests(ctx context.Context) (int, error) {
+func (s *System) countProtectedGuests(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	st, err := guard.New(s.Paths.GuardSocket()).Status(ctx)

@@ -22,7 +22,8 @@ const zoneDir = "/usr/share/zoneinfo/"
 
 // zone reads the time zone each time, because time.Local does not follow changes. The default is UTC, as in libc.
 func (s *System) zone() *time.Location {
-	link, _ := os.Readlink(s.path("etc/localtime")) // it may be a copy, which /etc/timezone names
+	// /etc/localtime may be a copy instead of a link; /etc/timezone then has the name
+	link, _ := os.Readlink(s.path("etc/localtime"))
 	_, name, ok := strings.Cut(link, "zoneinfo/")
 	if !ok {
 		text, _ := os.ReadFile(s.path("etc/timezone"))
@@ -35,7 +36,7 @@ func (s *System) zone() *time.Location {
 }
 
 func (s *System) loadZone(name string) (*time.Location, error) {
-	// The capital excludes "localtime", which links back to /etc/localtime.
+	// Requiring a capital letter excludes "localtime", which links back to /etc/localtime.
 	if !regexp.MustCompile(`^[A-Z][\w+-]*(/[\w+-]+)*$`).MatchString(name) {
 		return nil, fs.ErrInvalid
 	}

@@ -47,7 +47,7 @@ func New(d Deps) *System {
 		s.Run = sys.Output
 	}
 	if s.HAGuests == nil {
-		s.HAGuests = s.guardedGuests
+		s.HAGuests = s.countProtectedGuests
 	}
 	return s
 }

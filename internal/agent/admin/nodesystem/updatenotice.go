@@ -21,7 +21,7 @@ func (s *System) announceUpdates(ctx context.Context, t *task.Task) error {
 		return err
 	}
 	file := filepath.Join(s.Paths.State, "announced-updates")
-	text, _ := os.ReadFile(file) // without it, all updates are new
+	text, _ := os.ReadFile(file) // if the file is missing, all updates count as new
 	announced := strings.Fields(string(text))
 	var all []string
 	var fresh []notify.Update

@@ -46,7 +46,7 @@ func (s *System) jobs() string { return filepath.Join(s.Paths.Run, "update") }
 
 // Upgrade downloads or installs all upgrades, and logs APT's output. APT runs outside the agent's service, because it
 // may restart the agent, and must never be interrupted: if ctx ends, it continues. A later call with the same job name,
-// in the same boot, follows it to its end.
+// in the same boot, waits for that run instead of starting another.
 func (s *System) Upgrade(ctx context.Context, job string, install bool, logf func(string, ...any)) error {
 	dir := filepath.Join(s.jobs(), job)
 	err := os.MkdirAll(s.jobs(), 0o700)
@@ -61,12 +61,12 @@ func (s *System) Upgrade(ctx context.Context, job string, install bool, logf fun
 	}
 	logged, problem := 0, "see the task's log"
 	for began := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, jobPoll) {
-		_, notStarted := os.Stat(filepath.Join(dir, "started"))
-		running := jobRuns(dir) // before the status is read, which is written while the lock is held
-		status, unfinished := os.ReadFile(filepath.Join(dir, "status"))
+		_, startedErr := os.Stat(filepath.Join(dir, "started"))
+		running := jobRunning(dir) // check this first: the job writes its status while it holds the lock
+		status, statusErr := os.ReadFile(filepath.Join(dir, "status"))
 		log, _ := os.ReadFile(filepath.Join(dir, "log")) // it may not exist yet
 		for line := range strings.Lines(string(log[min(logged, len(log)):])) {
-			if !strings.HasSuffix(line, "\n") && unfinished != nil {
+			if !strings.HasSuffix(line, "\n") && statusErr != nil {
 				break
 			}
 			logged += len(line)
@@ -77,11 +77,11 @@ func (s *System) Upgrade(ctx context.Context, job string, install bool, logf fun
 			}
 		}
 		switch code := strings.TrimSpace(string(status)); {
-		case unfinished == nil && code == "0":
+		case statusErr == nil && code == "0":
 			return nil
-		case unfinished == nil:
+		case statusErr == nil:
 			return fmt.Errorf("APT has failed with status %s: %s", code, problem)
-		case !running && (notStarted == nil || time.Since(began) > jobStartTimeout):
+		case !running && (startedErr == nil || time.Since(began) > jobStartTimeout):
 			return errors.New("APT was killed, or did not start; see /var/log/apt/term.log and the journal")
 		}
 	}
@@ -93,7 +93,7 @@ func (s *System) startJob(ctx context.Context, dir string, install bool) error {
 	if install {
 		command = installCommand
 	}
-	// Files, because systemd would expand the variables in a command line.
+	// Pass the script as a file, because systemd would expand the variables in a command line.
 	script := filepath.Join(dir, "job.sh")
 	if err := sys.WriteFile(script, []byte(jobScript)); err != nil {
 		return err
@@ -107,7 +107,7 @@ func (s *System) startJob(ctx context.Context, dir string, install bool) error {
 	return err
 }
 
-func jobRuns(dir string) bool {
+func jobRunning(dir string) bool {
 	lock, err := os.Open(filepath.Join(dir, "lock"))
 	if err != nil {
 		return false
@@ -116,11 +116,11 @@ func jobRuns(dir string) bool {
 	return errors.Is(unix.Flock(int(lock.Fd()), unix.LOCK_SH|unix.LOCK_NB), unix.EWOULDBLOCK)
 }
 
-// AptRuns reports whether a job of [System.Upgrade] is running.
+// AptRunning reports whether a job of [System.Upgrade] is running.
 func (s *System) AptRuns() bool {
-	entries, _ := os.ReadDir(s.jobs()) // there may have been none
+	entries, _ := os.ReadDir(s.jobs()) // the directory is missing before the first job
 	for _, e := range entries {
-		if jobRuns(filepath.Join(s.jobs(), e.Name())) {
+		if jobRunning(filepath.Join(s.jobs(), e.Name())) {
 			return true
 		}
 	}
@@ -130,21 +130,21 @@ func (s *System) AptRuns() bool {
 // replacedCode matches a mapping of a program or library that an upgrade has replaced.
 var replacedCode = regexp.MustCompile(`(?m)^\S+ ..x. .* (/usr/\S+) \(deleted\)$`)
 
-// Outdated says why the node needs a reboot, or returns "", and reports whether guests run on replaced programs, which
-// a migration corrects.
+// Outdated returns the reason why the node needs a reboot, or "". It also reports whether guests still run programs
+// that an upgrade has replaced, which a migration corrects.
 func (s *System) Outdated() (reboot string, guests bool) {
 	host, _ := os.Readlink(s.path("proc/self/ns/pid"))
 	processes, _ := filepath.Glob(s.path("proc/[0-9]*")) // the pattern is valid
 	for _, dir := range processes {
 		comm, _ := os.ReadFile(dir + "/comm") // the process may have exited
 		name := strings.TrimSpace(string(comm))
-		ofGuest := strings.HasPrefix(name, "qemu-") || name == "lxc-start" || name == "swtpm"
-		ofNode := name == "sauh" || strings.HasPrefix(name, "ceph-") || filepath.Base(dir) == "1"
-		if namespace, _ := os.Readlink(dir + "/ns/pid"); !ofGuest && !ofNode || namespace != host {
+		isGuestProcess := strings.HasPrefix(name, "qemu-") || name == "lxc-start" || name == "swtpm"
+		isNodeProcess := name == "sauh" || strings.HasPrefix(name, "ceph-") || filepath.Base(dir) == "1"
+		if namespace, _ := os.Readlink(dir + "/ns/pid"); !isGuestProcess && !isNodeProcess || namespace != host {
 			continue
 		}
 		maps, _ := os.ReadFile(dir + "/maps")
-		if m := replacedCode.FindSubmatch(maps); m != nil && ofGuest {
+		if m := replacedCode.FindSubmatch(maps); m != nil && isGuestProcess {
 			guests = true
 		} else if m != nil {
 			reboot = fmt.Sprintf("%s runs a replaced %s", name, m[1])

@@ -66,7 +66,7 @@ func failed(err error) Result { return Result{Error: err.Error()} }
 // maxResponseHeader limits what a server can make the agent read. The body is not read.
 const maxResponseHeader = 64 << 10
 
-// sendRequest follows no redirect, which would hand the secrets to another server.
+// sendRequest sends a notification by HTTP. It follows no redirect, which would hand the secrets to another server.
 func (s *Service) sendRequest(ctx context.Context, target core.Entry, n core.Notification) Result {
 	r, err := target.Request(n)
 	if err != nil {
@@ -109,7 +109,7 @@ func (s *Service) roundTrip(req *http.Request) (*http.Response, error) {
 	ctx := req.Context()
 	proxy, _ := state.DatacenterIn(s.Cache.Snapshot()).HTTPProxy() // doctor reports an invalid one
 	if host := req.URL.Hostname(); host == "localhost" || net.ParseIP(host).IsLoopback() {
-		proxy = nil // it would connect to its own machine
+		proxy = nil // the proxy would connect to its own loopback address
 	}
 	dialer := new(net.Dialer)
 	if proxy != nil {
@@ -125,16 +125,16 @@ func (s *Service) roundTrip(req *http.Request) (*http.Response, error) {
 			return conn, err
 		},
 	}
-	resp, direct := transport.RoundTrip(req)
+	resp, directErr := transport.RoundTrip(req)
 	if proxy == nil || !unreachable.Load() {
-		return resp, direct
+		return resp, directErr
 	}
 	transport, req = transport.Clone(), req.Clone(ctx)
 	transport.Proxy = http.ProxyURL(proxy)
 	req.Body, _ = req.GetBody() // the body is a string
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		return nil, fmt.Errorf("%w; through the HTTP proxy: %w", direct, err)
+		return nil, fmt.Errorf("%w; through the HTTP proxy: %w", directErr, err)
 	}
 	return resp, nil
 }

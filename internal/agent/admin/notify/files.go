@@ -18,20 +18,21 @@ func ValidateFile(snap storecache.Snapshot, key string, next []byte) error {
 	if err := core.CheckSize(files[key], next); err != nil {
 		return err
 	}
-	before, damaged := core.Parse(files[ConfigKey], files[SecretsKey])
-	if damaged != nil {
+	before, parseErr := core.Parse(files[ConfigKey], files[SecretsKey])
+	if parseErr != nil {
 		clear(files) // check only the syntax of this file, so that each can be repaired by itself
 	}
 	files[key] = next
 	after, err := core.Parse(files[ConfigKey], files[SecretsKey])
-	if err != nil || damaged != nil {
+	if err != nil || parseErr != nil {
 		return err
 	}
 	return core.CheckEdit(before, after)
 }
 
-// stored returns an empty configuration if the files cannot be parsed, which the status reports.
-func stored(snap storecache.Snapshot) *core.Config {
+// storedConfig returns the configuration in the store. It is empty if the files cannot be parsed, which
+// NotificationStatus reports.
+func storedConfig(snap storecache.Snapshot) *core.Config {
 	public, _ := snap.Get(ConfigKey)
 	secrets, _ := snap.Get(SecretsKey)
 	if c, err := core.Parse(public.Value, secrets.Value); err == nil {
@@ -45,14 +46,14 @@ func MissingSecrets(snap storecache.Snapshot, file string) []string {
 	if file != core.ConfigFile && file != core.SecretsFile {
 		return nil
 	}
-	return stored(snap).MissingSecrets()
+	return storedConfig(snap).MissingSecrets()
 }
 
 // Ignored returns what has no effect in a stored file with targets or a template, and nothing for other files.
 func Ignored(snap storecache.Snapshot, file string, data []byte) (out []string) {
 	switch {
 	case file == core.ConfigFile:
-		for _, e := range stored(snap).Entries() {
+		for _, e := range storedConfig(snap).Entries() {
 			for _, text := range e.Warnings() {
 				out = append(out, e.Name+": "+text)
 			}
@@ -69,8 +70,8 @@ func (s *Service) UsesSendmail() bool {
 	return err == nil && c.UsesSendmail()
 }
 
-// overridden applies the cluster's templates.
-func (s *Service) overridden(n core.Notification) core.Notification {
+// applyTemplates applies the cluster's custom templates to a notification.
+func (s *Service) applyTemplates(n core.Notification) core.Notification {
 	snap := s.Cache.Snapshot()
 	return n.Override(s.Cluster, time.Local, func(file string) []byte {
 		kv, _ := snap.Get(model.ConfigPrefix + file)

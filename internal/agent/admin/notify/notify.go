@@ -1,9 +1,9 @@
 // Package notify stores the notification configuration, and delivers notifications by webhook, email and Gotify.
 //
-// One node, the sender, derives notifications from the store, the HA verdict and periodic runs of doctor. It queues
-// them in the store, so that another node continues if it fails. Delivery is at least once. The results of backups are
-// events, which their nodes add to the queue with [Service.Post]. No component waits for a delivery, and nothing is
-// done until a matcher has a target.
+// One node, the sender, derives notifications from the store, from the HA verdict (whether HA could recover each guest)
+// and from periodic runs of `sauh doctor`. It queues them in the store, so that another node continues if it fails.
+// Delivery is at least once. The results of backups are events, which their nodes add to the queue with [Service.Post].
+// No component waits for a delivery, and nothing is done until a matcher has a target.
 //
 // Start reading with [Service.Run].
 package notify
@@ -79,7 +79,7 @@ type Deps struct {
 	Quorate       func() bool
 	Online        func(node string) bool
 	Users         func() (*access.Database, error)
-	// Alarms returns this node's double-run alarms.
+	// Alarms returns this node's alarms about guests that ran on two nodes at once.
 	Alarms func(context.Context) ([]api.HAAlarm, error)
 	// Check returns the verdict on each HA resource.
 	Check func(context.Context) (api.HACheck, error)
@@ -170,7 +170,7 @@ func (s *Service) TestTarget(ctx context.Context, name string) error {
 		return err
 	}
 	now := time.Now()
-	n := s.overridden(core.Notification{
+	n := s.applyTemplates(core.Notification{
 		ID: fmt.Sprintf("%d.%s", now.Unix(), rand.Text()), Time: now.Unix(), Severity: core.Info,
 		Title:   "Test notification",
 		Message: fmt.Sprintf("This is a test of the notification target %s, sent by node %s.", name, s.Node),
@@ -212,7 +212,7 @@ func (s *Service) Register(p *peer.Client) {
 	})
 }
 
-// Agents implements [Peers] with requests between agents.
+// AgentPeers implements [Peers] with requests between agents.
 type Agents struct{ Client *peer.Client }
 
 // Deliver implements [Peers].

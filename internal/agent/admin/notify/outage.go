@@ -14,8 +14,9 @@ import (
 // queryTimeout bounds the request that asks another node whether it reports an outage.
 const queryTimeout = 5 * time.Second
 
-// outage is the state of reporting that the store has lost quorum or refuses writes, so it is kept in memory. Only an
-// agent that had a working store reports its loss, so a restart does not repeat the notification.
+// outage tracks the report that the store has lost quorum or refuses writes. It is kept in memory, because the store is
+// unavailable then. Only an agent that had a working store reports its loss, so a restart does not repeat the
+// notification.
 type outage struct {
 	hadQuorum bool
 	since     time.Time
@@ -33,8 +34,9 @@ func (l *loop) endOutage() {
 	l.inOutage.Store(false)
 }
 
-// reportOutage sends a notification once an outage has lasted. refusal is the error of a write, or nil without quorum.
-func (l *loop) reportOutage(ctx context.Context, c configuration, now time.Time, refusal error) {
+// reportOutage sends a notification once an outage has lasted for Timing.Outage. writeErr is the error of a write, or
+// nil if quorum is lost.
+func (l *loop) reportOutage(ctx context.Context, c configuration, now time.Time, writeErr error) {
 	o := &l.outage
 	if !o.hadQuorum || o.stop != nil || len(c.inUse) == 0 {
 		return
@@ -48,8 +50,8 @@ func (l *loop) reportOutage(ctx context.Context, c configuration, now time.Time,
 	}
 	ctx, o.stop = context.WithCancel(ctx)
 	report := core.QuorumLost(l.Node, o.since, now)
-	if refusal != nil {
-		report = core.WritesRefused(l.Node, refusal, o.since, now)
+	if writeErr != nil {
+		report = core.WritesRefused(l.Node, writeErr, o.since, now)
 	}
 	l.wg.Go(func() {
 		if l.reportedByAnother(ctx) {
@@ -65,7 +67,8 @@ func (l *loop) reportOutage(ctx context.Context, c configuration, now time.Time,
 	})
 }
 
-// reportedByAnother asks the nodes with lower names, so that each side of a partition sends one notification.
+// reportedByAnother reports whether a reachable node with a lower name reports the outage, so that each side of a
+// partition sends one notification.
 func (s *Service) reportedByAnother(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -87,7 +90,7 @@ func (s *Service) reportedByAnother(ctx context.Context) bool {
 // sendFromMemory retries like the queue in the store, until ctx is done.
 func (s *Service) sendFromMemory(ctx context.Context, n core.Notification, target string) {
 	queue := (&core.State{Sender: s.Node}).Clone()
-	queue.Enqueue(s.overridden(n), s.Cluster, []string{target})
+	queue.Enqueue(s.applyTemplates(n), s.Cluster, []string{target})
 	for len(queue.Queue) > 0 && ctx.Err() == nil {
 		if queue.Due(target, time.Now()) {
 			queue.Record(s.attempt(ctx, s.Node, target, queue.Waiting(target)))

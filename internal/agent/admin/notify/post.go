@@ -23,7 +23,7 @@ func (s *Service) Post(ctx context.Context, n core.Notification) error {
 	if len(targets) == 0 {
 		return nil
 	}
-	n = s.overridden(n)
+	n = s.applyTemplates(n)
 	return state.EditRecord(ctx, s.Store, "queue a notification", StateKey, func(old []byte) ([]byte, error) {
 		var record core.State
 		if json.Unmarshal(old, &record) != nil {

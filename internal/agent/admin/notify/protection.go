@@ -14,12 +14,13 @@ import (
 	core "sauh.dev/sauh/internal/core/notify"
 )
 
-// protection evaluates the HA verdict if that is due. Only the sender calls it.
-func (l *loop) protection(ctx context.Context, snap storecache.Snapshot, now time.Time) []core.Report {
-	if now.Sub(l.checked) < l.Timing.Verdict {
+// protectionReports evaluates the HA verdict, that is, whether HA could recover each guest, if that is due. Only the
+// sender calls it.
+func (l *loop) protectionReports(ctx context.Context, snap storecache.Snapshot, now time.Time) []core.Report {
+	if now.Sub(l.lastVerdictCheck) < l.Timing.Verdict {
 		return nil
 	}
-	l.checked = now
+	l.lastVerdictCheck = now
 	var check api.HACheck
 	if resources, _ := snap.Get(state.HAResourcesKey); len(resources.Value) > 0 {
 		var err error
@@ -39,11 +40,11 @@ func (l *loop) protection(ctx context.Context, snap storecache.Snapshot, now tim
 	return []core.Report{core.Protections(failing, l.planned, startFailed, now)}
 }
 
-// followNodes keeps track of planned operations while another node is the sender. After a takeover, a node that was
-// shut down long ago must not count as rebooting.
-func (l *loop) followNodes(snap storecache.Snapshot, now time.Time) {
-	if now.Sub(l.checked) >= l.Timing.Verdict {
-		l.checked = now
+// trackPlannedOperations keeps track of planned operations while another node is the sender. If this node becomes the
+// sender, a node that was shut down long ago must not count as rebooting.
+func (l *loop) trackPlannedOperations(snap storecache.Snapshot, now time.Time) {
+	if now.Sub(l.lastVerdictCheck) >= l.Timing.Verdict {
+		l.lastVerdictCheck = now
 		l.planned.Observe(nodeOperations(snap), now)
 	}
 }

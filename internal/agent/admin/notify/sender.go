@@ -39,13 +39,13 @@ type loop struct {
 	// senderSeen is when the sender was last online.
 	senderSeen time.Time
 
-	examining   bool
-	examined    time.Time    // zero while this node is not the sender
-	doctorRuns  int          // since this node became the sender
-	examination *core.Report // not recorded yet
+	doctorRunning bool
+	lastDoctorRun time.Time    // when doctor last ran; zero while this node is not the sender
+	doctorRuns    int          // since this node became the sender
+	doctorReport  *core.Report // the report of doctor's last run, until it is recorded
 
-	checked time.Time // when the HA verdict was last due
-	planned core.Planned
+	lastVerdictCheck time.Time // when the HA verdict was last due
+	planned          core.Planned
 
 	outage outage
 }
@@ -91,7 +91,7 @@ func (l *loop) step(ctx context.Context, now time.Time) error {
 		l.reportOutage(ctx, c, now, nil)
 		return nil
 	}
-	err := l.work(ctx, snap, c, now)
+	err := l.stepWithQuorum(ctx, snap, c, now)
 	if err == nil || errors.Is(err, store.ErrConflict) {
 		l.endOutage()
 	} else {
@@ -100,15 +100,15 @@ func (l *loop) step(ctx context.Context, now time.Time) error {
 	return err
 }
 
-// work is a step with quorum.
-func (l *loop) work(ctx context.Context, snap storecache.Snapshot, c configuration, now time.Time) error {
+// stepWithQuorum is the part of a step that needs quorum.
+func (l *loop) stepWithQuorum(ctx context.Context, snap storecache.Snapshot, c configuration, now time.Time) error {
 	if c.err != nil {
-		return nil // doctor reports it, and what is new by then is sent when the file is corrected
+		return nil // doctor reports the error, and new events are sent once the file is corrected
 	}
 	if err := l.publishAlarms(ctx, snap, len(c.inUse) > 0); err != nil {
 		return err
 	}
-	record, damaged := storecache.Get[core.State](snap, StateKey)
+	record, parseErr := storecache.Get[core.State](snap, StateKey)
 	switch sender := record.Value.Sender; {
 	case len(c.inUse) == 0:
 		l.resign(now)
@@ -116,14 +116,14 @@ func (l *loop) work(ctx context.Context, snap storecache.Snapshot, c configurati
 	case sender == l.Node:
 	case sender != "" && l.isUp(snap, sender):
 		l.resign(now)
-		l.followNodes(snap, now)
+		l.trackPlannedOperations(snap, now)
 		return nil
 	case sender != "" && now.Sub(l.senderSeen) < l.Timing.Takeover:
 		return nil
 	}
 	next := record.Value.Clone()
 	next.Sender = l.Node
-	if record.Revision == 0 || damaged != nil {
+	if record.Revision == 0 || parseErr != nil {
 		for _, r := range haReports(snap, now) {
 			next.Ignore(r) // they happened before notifications were configured
 		}
@@ -132,9 +132,9 @@ func (l *loop) work(ctx context.Context, snap storecache.Snapshot, c configurati
 	if err := l.write(ctx, snap, StateKey, state.MustJSON(next)); err != nil {
 		return err
 	}
-	l.examination = nil
+	l.doctorReport = nil
 	l.forgetAttempts()
-	l.examine(ctx, next, now)
+	l.runDoctorIfDue(ctx, next, now)
 	for _, target := range c.inUse {
 		if waiting := next.Waiting(target); len(waiting) > 0 && next.Due(target, now) && !l.sending[target] {
 			l.sending[target] = true
@@ -155,7 +155,7 @@ func (l *loop) isUp(snap storecache.Snapshot, node string) bool {
 
 // resign drops what only the sender needs. A delivery that was not recorded is repeated by the next sender.
 func (l *loop) resign(now time.Time) {
-	l.senderSeen, l.examined, l.doctorRuns, l.examination = now, time.Time{}, 0, nil
+	l.senderSeen, l.lastDoctorRun, l.doctorRuns, l.doctorReport = now, time.Time{}, 0, nil
 	l.forgetAttempts()
 }
 
@@ -183,13 +183,13 @@ func (l *loop) update(ctx context.Context, next *core.State, snap storecache.Sna
 			return l.isUp(snap, node)
 		}, now),
 	)
-	reports = append(reports, l.protection(ctx, snap, now)...)
-	if l.examination != nil {
-		reports = append(reports, *l.examination)
+	reports = append(reports, l.protectionReports(ctx, snap, now)...)
+	if l.doctorReport != nil {
+		reports = append(reports, *l.doctorReport)
 	}
 	for _, r := range reports {
 		for _, n := range next.Observe(r) {
-			next.Enqueue(l.overridden(n), l.Cluster, c.Route(n, time.Local))
+			next.Enqueue(l.applyTemplates(n), l.Cluster, c.Route(n, time.Local))
 		}
 	}
 	next.Prune(c.inUse, now)
@@ -218,7 +218,7 @@ func haReports(snap storecache.Snapshot, now time.Time) []core.Report {
 
 // values returns the records below prefix that can be decoded.
 func values[T any](snap storecache.Snapshot, prefix string) map[string]T {
-	records, _ := storecache.List[T](snap, prefix) // the store cache logs the others
+	records, _ := storecache.List[T](snap, prefix) // the store cache logs those that cannot be decoded
 	out := make(map[string]T, len(records))
 	for key, r := range records {
 		out[key] = r.Value
@@ -269,31 +269,31 @@ func (l *loop) publishAlarms(ctx context.Context, snap storecache.Snapshot, want
 	return l.write(ctx, snap, key, state.MustJSON(alarms))
 }
 
-// examine starts a run of doctor if one is due.
-func (l *loop) examine(ctx context.Context, record *core.State, now time.Time) {
-	if l.examined.IsZero() {
-		l.examined = now
+// runDoctorIfDue starts a run of doctor if one is due.
+func (l *loop) runDoctorIfDue(ctx context.Context, record *core.State, now time.Time) {
+	if l.lastDoctorRun.IsZero() {
+		l.lastDoctorRun = now
 	}
 	interval := l.Timing.Doctor
 	if l.doctorRuns == 0 || record.Awaits(core.Doctor) {
 		interval = l.Timing.Confirm
 	}
-	if l.examining || now.Sub(l.examined) < interval {
+	if l.doctorRunning || now.Sub(l.lastDoctorRun) < interval {
 		return
 	}
-	l.examining = true
+	l.doctorRunning = true
 	l.background(ctx, func() func() {
 		ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 		defer cancel()
 		e, err := l.Examine(ctx)
 		return func() {
-			l.examining, l.examined = false, time.Now()
+			l.doctorRunning, l.lastDoctorRun = false, time.Now()
 			l.doctorRuns++
 			if err != nil {
 				l.Log.Warn("periodic health check failed", "err", err)
 			} else if l.Quorate() { // otherwise the findings show only this side of a partition
-				report := core.DoctorErrors(e.Findings, e.Nodes, l.Timing.Confirm, l.examined)
-				l.examination = &report
+				report := core.DoctorErrors(e.Findings, e.Nodes, l.Timing.Confirm, l.lastDoctorRun)
+				l.doctorReport = &report
 			}
 		}
 	})
@@ -316,7 +316,7 @@ func members(snap storecache.Snapshot) []string {
 // attempt sends notifications to a target in order, until the target turns out to be unavailable.
 func (s *Service) attempt(ctx context.Context, via, target string, waiting []core.Notification) core.Attempt {
 	a := core.Attempt{Target: target}
-	// Record progress in between, so that a change of the sender repeats little.
+	// Return after Timing.Send at the latest, so that progress is recorded and a new sender repeats few notifications.
 	for began := time.Now(); len(waiting) > 0 && time.Since(began) < s.Timing.Send; waiting = waiting[1:] {
 		n := waiting[0]
 		result, node := s.deliverVia(ctx, via, Delivery{Target: target, Notification: n})

@@ -74,11 +74,11 @@ func isPermanent(err error) bool {
 func (s *Service) recipients(settings core.Mail) (addresses, problems []string) {
 	addresses = slices.Clone(settings.To)
 	for _, id := range settings.Users {
-		book, err := s.Users()
+		db, err := s.Users()
 		if err != nil {
 			return addresses, []string{err.Error()}
 		}
-		switch user := book.Users[id]; {
+		switch user := db.Users[id]; {
 		case user == nil:
 			problems = append(problems, "user "+id+" does not exist; remove it from mailto-user")
 		case !core.IsAddress(user.Email):

@@ -18,11 +18,13 @@ import (
 )
 
 const (
-	retryEvery = 500 * time.Millisecond
-	// aliasEvery is how soon the removal of a former address from its interface is noticed.
-	aliasEvery = 2 * time.Second
-	// restartAfter lets clients read the response, or the end of the task that changed the network.
-	restartAfter = time.Second
+	retryInterval = 500 * time.Millisecond
+	// aliasPollInterval is how soon the removal of a former address from its interface is noticed. An alias is an
+	// address in a node's record other than its two current ones.
+	aliasPollInterval = 2 * time.Second
+	// restartDelay lets clients read the response, or the end of the task that changed the network, before the agent
+	// restarts.
+	restartDelay = time.Second
 )
 
 // Run adopts addresses that were changed by hand, and keeps the cluster's records of this node's addresses equal to
@@ -40,13 +42,13 @@ func (s *Service) Run(ctx context.Context) {
 			s.restartWhenIdle(ctx)
 			return
 		case err != nil:
-			if again = time.After(retryEvery); err.Error() != logged && ctx.Err() == nil &&
+			if again = time.After(retryInterval); err.Error() != logged && ctx.Err() == nil &&
 				!errors.Is(err, store.ErrNoQuorum) {
 				logged = err.Error()
 				s.Log.Warn("cannot record this node's addresses yet", "err", err)
 			}
 		case !done:
-			again = time.After(aliasEvery)
+			again = time.After(aliasPollInterval)
 		}
 		select {
 		case <-ctx.Done():
@@ -58,7 +60,7 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 func (s *Service) restartWhenIdle(ctx context.Context) {
-	for idle := false; ctx.Err() == nil; wait.Sleep(ctx, restartAfter) {
+	for idle := false; ctx.Err() == nil; wait.Sleep(ctx, restartDelay) {
 		was := idle
 		if idle = len(s.runningTasks(ctx)) == 0; idle && was {
 			s.Restart()
@@ -67,11 +69,12 @@ func (s *Service) restartWhenIdle(ctx context.Context) {
 	}
 }
 
-// adoptConfig follows an edit of agent.json that came with a change of the interface. A mere difference is not enough:
-// a node can join with other addresses than those in that file, and a link can be down at boot.
+// adoptConfig switches to the addresses in agent.json if that file was edited and the interfaces have changed
+// accordingly. A mere difference is not enough: a node can join with other addresses than those in that file, and a
+// link can be down at boot.
 func (s *Service) adoptConfig(ctx context.Context) error {
 	ms, err := s.membership()
-	if err != nil || !modified(s.Paths.Config).After(modified(s.Paths.Membership())) {
+	if err != nil || !modTime(s.Paths.Config).After(modTime(s.Paths.Membership())) {
 		return nil //nolint:nilerr // reconcile reports it
 	}
 	cfg, err := nodeconfig.LoadConfig(s.Paths.Config)
@@ -92,8 +95,8 @@ func (s *Service) adoptConfig(ctx context.Context) error {
 	return err
 }
 
-// modified returns the zero time for a file that is missing.
-func modified(path string) time.Time {
+// modTime returns a file's modification time, or the zero time if it is missing.
+func modTime(path string) time.Time {
 	info, err := os.Stat(path)
 	if err != nil {
 		return time.Time{}
@@ -103,8 +106,8 @@ func modified(path string) time.Time {
 
 var errSwitched = errors.New("the agent must restart")
 
-// own returns this node with the addresses in member.json, and makes its certificate valid for them.
-func (s *Service) own() (self model.Node, err error) {
+// certifiedSelf returns this node with the addresses in member.json, and makes its certificate valid for them.
+func (s *Service) certifiedSelf() (self model.Node, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.switched {
@@ -117,9 +120,9 @@ func (s *Service) own() (self model.Node, err error) {
 	return ms.Node, s.Certify(ms.Node.Addresses())
 }
 
-// reconcile reports whether nothing is left to do or to watch.
+// reconcile brings this node's record in line with member.json. It reports whether nothing is left to do or to watch.
 func (s *Service) reconcile(ctx context.Context) (done bool, err error) {
-	self, err := s.own()
+	self, err := s.certifiedSelf()
 	if err != nil {
 		return false, err
 	}
@@ -130,7 +133,7 @@ func (s *Service) reconcile(ctx context.Context) (done bool, err error) {
 	if sameAddresses(rec, self) && rec.Aliases == "" {
 		return true, nil
 	}
-	// If another node has recorded the move first, the former addresses are already aliases.
+	// If another node has recorded the address change first, the former addresses are already aliases.
 	gone := slices.DeleteFunc(strings.Fields(rec.Aliases), s.isAssigned)
 	for _, a := range without(append(rec.Addresses(), gone...), self.Addresses()) {
 		if err := s.Machine.Forget(ctx, parse(a)); err != nil {
@@ -138,11 +141,11 @@ func (s *Service) reconcile(ctx context.Context) (done bool, err error) {
 		}
 	}
 	// A Ceph client keeps the address with which it connected, so fencing must still block that one.
-	ceph := s.CephClients(modified(s.Paths.Membership()))
+	cephClients := s.CephClients(modTime(s.Paths.Membership()))
 	unused := func(a string) bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return !ceph && !slices.Contains(s.pending, a) && s.isUnassigned(a)
+		return !cephClients && !slices.Contains(s.pending, a) && s.isUnassigned(a)
 	}
 	if sameAddresses(rec, self) && !slices.ContainsFunc(strings.Fields(rec.Aliases), unused) {
 		return false, nil
@@ -172,7 +175,7 @@ func (s *Service) publish(ctx context.Context, to model.Node, unused func(alias 
 	})
 }
 
-// editRecord returns when this node's cache has the change.
+// editRecord edits a node's record, and returns when this node's cache has the change.
 func (s *Service) editRecord(ctx context.Context, node string, edit func(*model.Node)) error {
 	key := model.NodePrefix + node
 	err := state.EditRecord(ctx, s.Store, "record the addresses of node "+node, key, func(old []byte) ([]byte, error) {

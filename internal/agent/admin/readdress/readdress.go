@@ -121,7 +121,8 @@ func (s *Service) ChangeAddresses(ctx context.Context, r api.AddressChange) (api
 				a)
 		}
 	}
-	// A node that has lost an old address already can only gain from the change, and may have no quorum until then.
+	// Skip the checks if the node has already lost an old address: the change can only help, and the node may have no
+	// quorum until then.
 	if old := without(ms.Node.Addresses(), to.Addresses()); !slices.ContainsFunc(old, s.isUnassigned) {
 		if err := s.checkSafe(ctx, old, r.KeepOld); err != nil {
 			return result, err
@@ -158,7 +159,7 @@ func (s *Service) resolve(n model.Node, r api.AddressChange) (model.Node, error)
 		return n, model.Invalidf("mgmt", "specify a new management address, a new cluster address or both")
 	}
 	if n.Mgmt == n.Cluster {
-		r.Cluster = cmp.Or(r.Cluster, r.Mgmt) // a node with one network keeps one
+		r.Cluster = cmp.Or(r.Cluster, r.Mgmt) // a node with a single network keeps both addresses equal
 	}
 	var err error
 	if n.Mgmt, err = s.validateAddress("mgmt", n.Name, n.Mgmt, r.Mgmt); err == nil {
@@ -167,7 +168,8 @@ func (s *Service) resolve(n model.Node, r api.AddressChange) (model.Node, error)
 	return n, err
 }
 
-// validateAddress returns the address that replaces old in its canonical form, or old if text is empty or means the same.
+// validateAddress returns the address that replaces old in its canonical form, or old if text is empty or means the
+// same.
 func (s *Service) validateAddress(param, node, old, text string) (string, error) {
 	if text == "" {
 		return old, nil
@@ -278,7 +280,7 @@ func (s *Service) probe(ctx context.Context, to model.Node) error {
 	for _, n := range s.roster().Nodes() {
 		for n.Name != s.Node && s.Online(n.Name) && !s.Machine.Reaches(ctx, parse(to.Cluster), parse(n.Cluster)) &&
 			!s.Machine.Reaches(ctx, parse(to.Mgmt), parse(n.Mgmt)) {
-			if !wait.Sleep(ctx, retryEvery) {
+			if !wait.Sleep(ctx, retryInterval) {
 				return model.Errorf(model.ErrUnavailable, "node %s does not answer connections from %s, "+
 					"so nothing was changed; check the prefix length, VLAN and routes of the new addresses", n.Name,
 					strings.Join(to.Addresses(), " or "))

@@ -33,8 +33,8 @@ func jobsByGuest(s storecache.Snapshot) map[model.VMID][]pveconf.Replication {
 func replicaNodes(
 	s storecache.Snapshot, c ClusterRecords, f state.Guest, jobs []pveconf.Replication,
 ) (nodes []string, why string) {
-	own := failover.LocalDisks(f.Config, c.storages)
-	if len(own) == 0 {
+	localDisks := failover.LocalDisks(f.Config, c.storages)
+	if len(localDisks) == 0 {
 		return nil, ""
 	}
 	if len(jobs) == 0 {
@@ -44,7 +44,7 @@ func replicaNodes(
 	for _, job := range jobs {
 		// a record that cannot be decoded counts as never synced
 		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
-		problem := snapsync.Unusable(job, last.Value, f.Node, own)
+		problem := snapsync.Unusable(job, last.Value, f.Node, localDisks)
 		switch {
 		case job.Disable:
 			problem = "the job is disabled"

@@ -177,12 +177,12 @@ func refusals(checks map[string]ha.StartChecks, f state.Guest) (out map[string]p
 func addReplicas(
 	s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest,
 ) {
-	own := failover.LocalDisks(conf, c.storages)
-	if len(own) == 0 {
+	localDisks := failover.LocalDisks(conf, c.storages)
+	if len(localDisks) == 0 {
 		return
 	}
 	var r ha.Replicas
-	all, _ := failover.ReplicasOf(s, g.VMID, g.Node, own, time.Unix(c.unix, 0))
+	all, _ := failover.ReplicasOf(s, g.VMID, g.Node, localDisks, time.Unix(c.unix, 0))
 	for _, w := range all {
 		switch {
 		case w.Job.Synchronous && w.Lost == 0 && !w.Job.Disable:

@@ -41,6 +41,7 @@ type HealthDeps struct {
 	Activate func(context.Context, string) error
 	// ProbeName distinguishes this node's probes from those of other nodes on the same storage.
 	Mark string
+	// PauseReason returns why a guest is not expected to respond, such as an operation that holds its lock, or "".
 	Held func(model.VMID) string
 	// NetworkChanging reports whether a network change is applied but not yet confirmed. If it breaks something, it is
 	// rolled back, so no guest should be migrated because of it.

@@ -1,11 +1,11 @@
-// Package ceph fences a node with Ceph's OSD blocklist. This covers the guests whose writable disks are all RBD images
-// in that Ceph cluster.
+// Package ceph fences a node with Ceph's OSD blocklist. This covers, that is, stops the writes of, the guests whose
+// writable disks are all RBD images in that Ceph cluster.
 //
 // It runs the ceph and rbd programs, and is not a client library. It does not start or stop guests.
 //
-// Invariants: entries last ten years, because an expired entry would let a hung QEMU overwrite its successor's blocks.
-// An entry is removed only once the node's guests are confirmed dead. A guest is covered only if every client that has
-// its images open is blocklisted. Start reading at [Blocklist].
+// Invariants: entries last ten years, because an expired entry would let a hung QEMU overwrite blocks that the
+// recovered guest has written. An entry is removed only once the node's guests are confirmed dead. A guest is covered
+// only if every client that has its images open is blocklisted. Start reading at [Blocklist].
 package ceph
 
 import (
@@ -244,10 +244,10 @@ func (b *Blocklist) blocklisted(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	for _, a := range addresses {
-		whole := func(e entry) bool {
+		coversAddress := func(e entry) bool {
 			return e.ip == a && strings.HasSuffix(e.client, ":0/0") && e.until.Sub(b.cfg.Wall()) > minRemaining
 		}
-		if !slices.ContainsFunc(entries, whole) {
+		if !slices.ContainsFunc(entries, coversAddress) {
 			return false, nil
 		}
 	}
@@ -296,7 +296,7 @@ func (b *Blocklist) evidence(ctx context.Context) (fence.Evidence, error) {
 func (b *Blocklist) candidates() []fence.Guest {
 	var out []fence.Guest
 	for _, g := range b.cfg.Guests {
-		named := !slices.ContainsFunc(g.Disks, func(d fence.Disk) bool { return d.Writable && !imageName(d.Image) })
+		named := !slices.ContainsFunc(g.Disks, func(d fence.Disk) bool { return d.Writable && !validImageName(d.Image) })
 		if named && fence.AllOn(b.cfg.Storages, g.Disks) {
 			out = append(out, g)
 		}
@@ -304,8 +304,8 @@ func (b *Blocklist) candidates() []fence.Guest {
 	return out
 }
 
-// imageName reports whether s has the form "pool/name" and cannot be mistaken for an option.
-func imageName(s string) bool {
+// validImageName reports whether s has the form "pool/name" and cannot be mistaken for an option.
+func validImageName(s string) bool {
 	pool, name, ok := strings.Cut(s, "/")
 	return ok && pool != "" && name != "" && !strings.HasPrefix(s, "-")
 }

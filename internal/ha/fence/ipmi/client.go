@@ -88,28 +88,28 @@ func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 	return r, nil
 }
 
-// PowerOff sends the power-off command if same accepts the GUID, which is read in the same session. The machine may
-// still be running when it returns; use Status to check. It is idempotent.
-func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) error {
-	if err := c.setPower(ctx, same, powerDown); err != nil {
+// PowerOff reads the GUID, passes it to identify, and sends the power-off command in the same session if that returns
+// nil. The machine may still be running when it returns; use Status to check. It is idempotent.
+func (c *Client) PowerOff(ctx context.Context, identify func(uuid string) error) error {
+	if err := c.setPower(ctx, identify, powerDown); err != nil {
 		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
 	}
 	return nil
 }
 
 // PowerOn is the counterpart of PowerOff. Fencing never uses it.
-func (c *Client) PowerOn(ctx context.Context, same func(uuid string) error) error {
-	if err := c.setPower(ctx, same, powerUp); err != nil {
+func (c *Client) PowerOn(ctx context.Context, identify func(uuid string) error) error {
+	if err := c.setPower(ctx, identify, powerUp); err != nil {
 		return fmt.Errorf("power on through BMC %s: %w", c.cfg.Address, err)
 	}
 	return nil
 }
 
-func (c *Client) setPower(ctx context.Context, same func(uuid string) error, control byte) error {
+func (c *Client) setPower(ctx context.Context, identify func(uuid string) error, control byte) error {
 	return c.session(ctx, privilegeOperate, func(s *session) error {
 		guid, err := s.guid()
 		if err == nil {
-			err = same(guid)
+			err = identify(guid)
 		}
 		if err != nil {
 			return err
@@ -136,12 +136,12 @@ func (c *Client) session(ctx context.Context, privilege byte, f func(*session) e
 	if c.cfg.Cipher == 0 {
 		ciphers = []int{CipherSHA256, CipherSHA1}
 	}
-	// Some BMCs ignore the proposal of a suite that they lack, so suites without any response take turns. This exposes
-	// the password no more than a refusal does, which is not authenticated either: with each suite, the BMC must prove
-	// that it knows the password first.
+	// Some BMCs do not respond when offered a cipher suite that they lack, so the suites without any response are tried
+	// in turn. An attacker who forces the weaker suite by dropping packets gains no more than by forging a refusal,
+	// which is not authenticated either: with each suite, the BMC must first prove that it knows the password.
 	var failed []error
 	for resend := c.cfg.Resend; len(ciphers) > 0; resend *= 2 {
-		var again []int
+		var retry []int
 		for _, id := range ciphers {
 			err := c.trySuite(ctx, id, privilege, resend, f)
 			if errors.Is(err, errCipher) {
@@ -152,12 +152,12 @@ func (c *Client) session(ctx context.Context, privilege byte, f func(*session) e
 				return err
 			}
 			if !errors.Is(err, errNoSession) { // the BMC has this suite
-				again = []int{id}
+				retry = []int{id}
 				break
 			}
-			again = append(again, id)
+			retry = append(retry, id)
 		}
-		ciphers = again
+		ciphers = retry
 	}
 	return errors.Join(failed...)
 }

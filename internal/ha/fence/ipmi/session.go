@@ -75,7 +75,7 @@ func (s *session) open(user, password string, privilege byte) error {
 	h := handshake{password: []byte(password), user: []byte(user), console: random[:16], role: byName | privilege}
 
 	body := slices.Concat([]byte{0, privilege, 0, 0}, le32(s.consoleID), s.suite.proposal())
-	answer, err := s.handshakeStep(payloadOpenRequest, payloadOpenResponse, body, 36)
+	response, err := s.handshakeStep(payloadOpenRequest, payloadOpenResponse, body, 36)
 	switch {
 	case errors.Is(err, errNoResponse):
 		return errNoSession
@@ -84,57 +84,57 @@ func (s *session) open(user, password string, privilege byte) error {
 	case err != nil:
 		return err
 	}
-	if !bytes.Equal(answer[12:36], s.suite.proposal()) {
+	if !bytes.Equal(response[12:36], s.suite.proposal()) {
 		return fmt.Errorf("%w: it selected a different cipher suite", errCipher)
 	}
-	s.bmcID = binary.LittleEndian.Uint32(answer[8:])
+	s.bmcID = binary.LittleEndian.Uint32(response[8:])
 
 	body = slices.Concat([]byte{0, 0, 0, 0}, le32(s.bmcID), h.console, []byte{h.role, 0, 0, byte(len(user))}, h.user)
-	answer, err = s.handshakeStep(payloadRAKP1, payloadRAKP2, body, 40)
+	response, err = s.handshakeStep(payloadRAKP1, payloadRAKP2, body, 40)
 	if err != nil {
 		return err
 	}
-	h.bmc, h.guid = slices.Clone(answer[8:24]), slices.Clone(answer[24:40])
-	if !hmac.Equal(answer[40:], h.bmcProof(s.suite, s.consoleID, s.bmcID)) {
+	h.bmc, h.guid = slices.Clone(response[8:24]), slices.Clone(response[24:40])
+	if !hmac.Equal(response[40:], h.bmcProof(s.suite, s.consoleID, s.bmcID)) {
 		return fmt.Errorf("%w: wrong password", ErrAuth)
 	}
 
 	s.keys = h.keys(s.suite)
 	body = slices.Concat([]byte{0, 0, 0, 0}, le32(s.bmcID), h.consoleProof(s.suite, s.consoleID))
-	answer, err = s.handshakeStep(payloadRAKP3, payloadRAKP4, body, 8)
+	response, err = s.handshakeStep(payloadRAKP3, payloadRAKP4, body, 8)
 	if err != nil {
 		return err
 	}
-	if !hmac.Equal(answer[8:], h.integrity(s.suite, s.keys, s.bmcID)) {
+	if !hmac.Equal(response[8:], h.integrity(s.suite, s.keys, s.bmcID)) {
 		return fmt.Errorf("%w: the final handshake message failed authentication", ErrAuth)
 	}
 	return nil
 }
 
 // handshakeStep performs one exchange of the handshake. The response has at least length bytes and status 0.
-func (s *session) handshakeStep(ask, want byte, body []byte, length int) ([]byte, error) {
+func (s *session) handshakeStep(requestType, responseType byte, body []byte, length int) ([]byte, error) {
 	s.tag++
 	body[0] = s.tag
-	packet := slices.Concat(rmcpHeader(), []byte{authTypeRMCPPlus, ask}, le32(0), le32(0), le16(len(body)), body)
-	var answer []byte
+	packet := slices.Concat(rmcpHeader(), []byte{authTypeRMCPPlus, requestType}, le32(0), le32(0), le16(len(body)), body)
+	var response []byte
 	err := s.exchange(packet, func(p datagram) bool {
-		if p.kind != want || p.session != 0 || len(p.payload) < 2 || p.payload[0] != s.tag {
+		if p.kind != responseType || p.session != 0 || len(p.payload) < 2 || p.payload[0] != s.tag {
 			return false
 		}
-		answer = p.payload
-		refused := answer[1] != 0 // a rejection may have no further fields
-		return refused || len(answer) >= 8 && binary.LittleEndian.Uint32(answer[4:]) == s.consoleID
+		response = p.payload
+		refused := response[1] != 0 // a rejection may have no further fields
+		return refused || len(response) >= 8 && binary.LittleEndian.Uint32(response[4:]) == s.consoleID
 	})
 	if err != nil {
 		return nil, err
 	}
-	if err := statusError(answer[1]); err != nil {
+	if err := statusError(response[1]); err != nil {
 		return nil, err
 	}
-	if len(answer) < length {
-		return nil, fmt.Errorf("%w: message %#02x is %d bytes long", ErrProtocol, want, len(answer))
+	if len(response) < length {
+		return nil, fmt.Errorf("%w: message %#02x is %d bytes long", ErrProtocol, responseType, len(response))
 	}
-	return answer, nil
+	return response, nil
 }
 
 // statusError translates the status of a handshake message, table 13-15.
@@ -157,7 +157,7 @@ func (s *session) command(netFn, number byte, data ...byte) ([]byte, error) {
 	head := []byte{bmcAddress, netFn << 2}
 	rest := append([]byte{consoleAddress, s.requestSeq << 2, number}, data...)
 	message := slices.Concat(head, []byte{checksum(head)}, rest, []byte{checksum(rest)})
-	var answer []byte
+	var response []byte
 	match := func(p datagram) bool {
 		m, ok := s.unseal(p)
 		if !ok || len(m) < 8 || m[1]>>2 != netFn|1 || m[4]>>2 != s.requestSeq || m[5] != number {
@@ -166,17 +166,17 @@ func (s *session) command(netFn, number byte, data ...byte) ([]byte, error) {
 		if checksum(m[:2]) != m[2] || checksum(m[3:len(m)-1]) != m[len(m)-1] {
 			return false
 		}
-		answer = m[6 : len(m)-1]
+		response = m[6 : len(m)-1]
 		return true
 	}
 	// Each retransmission gets a new session sequence number, because the BMC drops duplicates.
 	if err := s.exchangeNew(func() []byte { return s.seal(message) }, match); err != nil {
 		return nil, err
 	}
-	if answer[0] != 0 {
-		return nil, CompletionError(answer[0])
+	if response[0] != 0 {
+		return nil, CompletionError(response[0])
 	}
-	return answer[1:], nil
+	return response[1:], nil
 }
 
 // close releases the session, because BMCs have few. It does not wait for the response.

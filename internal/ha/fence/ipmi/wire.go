@@ -90,7 +90,7 @@ type datagram struct {
 	session  uint32
 	sequence uint32
 	payload  []byte
-	covered  []byte // what the authentication code covers
+	covered  []byte // the bytes that the authentication code covers
 	code     []byte
 }
 
@@ -153,7 +153,7 @@ func (s *session) seal(message []byte) []byte {
 
 	packet := slices.Concat([]byte{authTypeRMCPPlus, encrypted | authenticated | payloadIPMI},
 		le32(s.bmcID), le32(s.sequence), le16(len(payload)), payload)
-	// What is covered, padding length and next header included, is a multiple of four bytes.
+	// Pad the authenticated bytes, including the padding length and next header fields, to a multiple of four.
 	fill := (4 - (len(packet)+2)%4) % 4
 	packet = append(packet, bytes.Repeat([]byte{0xff}, fill)...)
 	packet = append(packet, byte(fill), 0x07)

@@ -75,28 +75,28 @@ func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 	return r, nil
 }
 
-// PowerOff sends the power-off command if same accepts the UUID. The machine may still be running when it returns; use
-// Status to check. It is idempotent.
-func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) error {
-	if err := c.setPower(ctx, same, fence.Off, "ForceOff"); err != nil {
+// PowerOff passes the system's UUID to identify, and sends the power-off command if that returns nil. The machine may
+// still be running when it returns; use Status to check. It is idempotent.
+func (c *Client) PowerOff(ctx context.Context, identify func(uuid string) error) error {
+	if err := c.setPower(ctx, identify, fence.Off, "ForceOff"); err != nil {
 		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
 	}
 	return nil
 }
 
 // PowerOn is the counterpart of PowerOff. Fencing never uses it.
-func (c *Client) PowerOn(ctx context.Context, same func(uuid string) error) error {
-	if err := c.setPower(ctx, same, fence.On, "On"); err != nil {
+func (c *Client) PowerOn(ctx context.Context, identify func(uuid string) error) error {
+	if err := c.setPower(ctx, identify, fence.On, "On"); err != nil {
 		return fmt.Errorf("power on through BMC %s: %w", c.cfg.Address, err)
 	}
 	return nil
 }
 
-func (c *Client) setPower(ctx context.Context, same func(string) error, want fence.PowerState, resetType string) error {
+func (c *Client) setPower(ctx context.Context, identify func(string) error, want fence.PowerState, resetType string) error {
 	return c.call(ctx, func(s *session) error {
 		r, target, err := s.system(ctx)
 		if err == nil {
-			err = same(r.UUID)
+			err = identify(r.UUID)
 		}
 		if err != nil || r.Power == want { // several BMCs reject a power-off if the machine is already off
 			return err
@@ -119,7 +119,7 @@ func (c *Client) call(ctx context.Context, f func(*session) error) error {
 		TLSClientConfig: &tls.Config{
 			MinVersion:         tls.VersionTLS12,
 			InsecureSkipVerify: true, //nolint:gosec // the pin below is stricter than any authority
-			VerifyConnection:   c.pinned,
+			VerifyConnection:   c.verifyPin,
 		},
 		DisableCompression: true, MaxConnsPerHost: 1,
 	}
@@ -155,7 +155,7 @@ func wrapTimeout(ctx context.Context, err error) error {
 	return err
 }
 
-func (c *Client) pinned(cs tls.ConnectionState) error {
+func (c *Client) verifyPin(cs tls.ConnectionState) error {
 	if len(cs.PeerCertificates) == 0 {
 		return ErrCertificate
 	}
