@@ -3,17 +3,18 @@
 // dependencies through its constructor.
 //
 // [Run] serves the local socket from the start. While the node belongs to a cluster, a [Member] runs as well; otherwise
-// package standalone has the API port. Start reading at member.go, which lists the components of each layer, and at
+// package standalone serves the API port. Start reading at member.go, which lists the components of each layer, and at
 // [Member.Wire], which creates them. docs/ARCHITECTURE.md describes the packages.
 //
 // These invariants hold across the components:
 //
-//   - A guest boots only through lifecycle.Starter, which records the epoch before it reads ownership, storages and HA
-//     resources linearizably.
-//   - Only the guard creates the cgroup of an HA-managed guest.
+//   - A guest boots only through lifecycle.Starter, which records the node's fencing epoch before it reads ownership,
+//     storages and HA resources linearizably.
+//   - Only the guard, the daemon that freezes HA-managed guests when the node's lease expires, creates the cgroup of
+//     such a guest.
 //   - A guest's operations are serialized by its lock in guest.Locks.
 //   - No decision relies on the store cache unless a transaction compares the revisions again.
-//   - Stopping the agent never stops a guest: the next agent adopts the running ones.
+//   - Stopping the agent never stops a guest: the restarted agent adopts the running ones.
 package agent
 
 import (
@@ -84,10 +85,10 @@ type Agent struct {
 	Recovery   *recovery.Service
 	standalone *standalone.Server
 
-	joining sync.Mutex // held by Create, Join and Leave
-	Current atomic.Pointer[Member]
-	fatal   chan error // receives the error that stops the agent
-	wg      sync.WaitGroup
+	membershipMu sync.Mutex // serializes Create, Join and Leave
+	Current      atomic.Pointer[Member]
+	fatal        chan error // receives the error that stops the agent
+	wg           sync.WaitGroup
 }
 
 // errRestart makes [Run] start the agent again in the same process.
@@ -146,20 +147,20 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 	}
 	a.Recovery = a.newRecovery()
 	a.nonMemberAPI = server.New(server.Backend{
-		Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &examiner{Check: a.examine}, NotMember: a.noMember,
+		Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &examiner{Check: a.examine}, NotMember: a.noMemberError,
 	}, server.Options{Logger: opts.Log})
 	a.standalone = standalone.New(standalone.Deps{
 		Config: cfg, Paths: opts.Paths, Log: opts.Log, Cluster: a, HTTP: a.httpServer,
 		API: func(cluster api.Cluster, root api.Access) http.Handler {
-			b := server.Standalone{Node: cfg.Node, Cluster: cluster, Access: root, NotMember: a.noMember}
+			b := server.Standalone{Node: cfg.Node, Cluster: cluster, Access: root, NotMember: a.noMemberError}
 			return server.NewStandalone(b, server.Options{Logger: opts.Log})
 		},
 	})
 	return a, nil
 }
 
-// run serves the local socket, starts the recorded membership, and stops both in order when ctx is done. Guests keep
-// running.
+// run serves the local socket, starts the Member if a membership is stored on disk, and stops both in order when ctx is
+// done. Guests keep running.
 func (a *Agent) run(ctx context.Context) error {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
@@ -176,17 +177,18 @@ func (a *Agent) run(ctx context.Context) error {
 	srv := a.httpServer()
 	srv.ConnContext = server.LocalConnContext
 	served := make(chan error, 1)
-	// A create or join must wait until the membership has been read. Otherwise the one that it writes would be started
-	// twice.
-	a.joining.Lock()
+	// A create or join must wait until the membership file has been read. Otherwise both that request and this function
+	// would start a Member from the file that the request writes.
+	a.membershipMu.Lock()
 	go func() { served <- srv.Serve(ln) }()
-	// Before the store starts, because the node may lack its addresses until then.
+	// This precedes the start of the store, because an interrupted network change may have removed the node's
+	// addresses.
 	if err := nodenetwork.New(nodenetwork.Deps{Paths: a.Opts.Paths, Tasks: a.Tasks}).Recover(ctx); err != nil {
 		a.Log.Error("an interrupted network change is still active", "err", err)
 	}
 	a.Host.SetVersion(qemu.QEMUVersion(ctx))
 	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
-	a.joining.Unlock()
+	a.membershipMu.Unlock()
 	endSetup := a.startSetup(ctx)
 	if err == nil && ms != nil {
 		err = a.startMember(ctx, ms)
@@ -226,8 +228,8 @@ func (a *Agent) fail(err error) {
 	}
 }
 
-// leaseOf returns the lease timings of a cluster. An unknown profile is an error, because the agent must not guess.
-func (a *Agent) leaseOf(c model.Cluster) (lease.Params, error) {
+// leaseParamsOf returns the lease timings of a cluster. An unknown profile is an error, because the agent must not guess.
+func (a *Agent) leaseParamsOf(c model.Cluster) (lease.Params, error) {
 	p, err := a.Opts.Lease, error(nil)
 	if p == (lease.Params{}) {
 		p, err = lease.Profile(c.HAProfile)
@@ -261,7 +263,8 @@ func (a *Agent) mounts() []string {
 	return []string{p.Files, p.PVEFiles}
 }
 
-// hasProxmoxVE reports whether Proxmox VE is installed. It may only be stopped, and then needs its directory and port.
+// hasProxmoxVE reports whether Proxmox VE is installed. Even if it is stopped now, it needs its directory and port when
+// it starts again.
 func hasProxmoxVE() bool {
 	_, err := os.Stat("/usr/bin/pmxcfs")
 	return err == nil
@@ -280,15 +283,15 @@ func (a *Agent) member() (*Member, error) {
 	if m := a.Current.Load(); m != nil {
 		return m, nil
 	}
-	return nil, a.noMember()
+	return nil, a.noMemberError()
 }
 
-// noMember returns the error for a request that needs a running Member.
-func (a *Agent) noMember() error {
+// noMemberError returns the error for a request that needs a running Member.
+func (a *Agent) noMemberError() error {
 	if err := a.refuseWhileStarting(); err != nil {
 		return err
 	}
-	return a.notInCluster()
+	return a.notInClusterError()
 }
 
 // refuseWhileStarting returns an error if a membership is recorded but not running, because the agent is starting or
@@ -299,7 +302,7 @@ func (a *Agent) refuseWhileStarting() error {
 		return fmt.Errorf("read this node's membership: %w", err)
 	}
 	if ms != nil {
-		if err := storeRefusal(a.Opts.Paths); err != nil {
+		if err := storeStartError(a.Opts.Paths); err != nil {
 			return err
 		}
 		return model.Errorf(model.ErrUnavailable,

@@ -49,7 +49,7 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 		info.Guard = a.queryGuard(ctx)
 		if b, err := a.banner(); err == nil && b.Cluster == "" {
 			info.Standalone = &api.StandaloneInfo{
-				URL: b.URL, Fingerprint: banner.Fingerprint(b.Cert), Former: string(a.former()),
+				URL: b.URL, Fingerprint: banner.Fingerprint(b.Cert), Former: string(a.formerOutcome()),
 				Unavailable: b.Unavailable,
 			}
 		}
@@ -125,15 +125,17 @@ func (a *Agent) Status(ctx context.Context) (api.ClusterStatus, error) {
 	return s, nil
 }
 
-// addDeparting counts the voters that have no node record any more, and sets the quorum. A node without a vote has to
-// ask for them, and does so only if the known votes do not explain the quorum.
+// addDeparting adds the departing voters to s, and sets the quorum. These are etcd members whose node record has
+// already been deleted. A node without its own etcd member needs a request to list them, and sends it only if the
+// cluster is quorate although the known online votes are not a majority.
 func (m *Member) addDeparting(ctx context.Context, s *api.ClusterStatus, nodes []model.Node) {
 	if m.Store.MemberID() != "" || s.Quorate && s.TotalVotes <= s.ExpectedVotes/2 {
 		s.Departing = m.Membership.Departing(ctx, nodes)
 	}
 	s.ExpectedVotes += len(s.Departing)
 	s.Quorum = s.ExpectedVotes/2 + 1
-	if s.Quorate { // they have no lease, but the quorum shows how many of them must be running
+	// departing voters have no lease that shows them online, but enough of them must be running to reach the quorum
+	if s.Quorate {
 		s.TotalVotes += min(max(s.Quorum-s.TotalVotes, 0), len(s.Departing))
 	}
 }
@@ -146,8 +148,8 @@ func (l *clusterLayer) responds(ctx context.Context, node string) bool {
 
 // Create implements api.Cluster.
 func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
-	a.joining.Lock()
-	defer a.joining.Unlock()
+	a.membershipMu.Lock()
+	defer a.membershipMu.Unlock()
 	if err := a.refuseIfMember(); err != nil {
 		return err
 	}
@@ -247,7 +249,7 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 
 func (a *Agent) refuseIfMember() error {
 	if m := a.Current.Load(); m != nil {
-		return m.alreadyMember()
+		return m.alreadyMemberError()
 	}
 	return a.refuseWhileStarting() // otherwise the store of a membership that is about to start would be wiped
 }
@@ -275,7 +277,7 @@ func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model
 		if net.ParseIP(addr) == nil {
 			return n, model.Invalidf(param, "%q is not an IP address", addr)
 		}
-		if err := localAddress(ctx, addr); err != nil {
+		if err := checkLocalAddress(ctx, addr); err != nil {
 			return n, model.Invalidf(param,
 				"%s is not an address of this host; configure it on an interface first, or correct %s",
 				addr, a.Opts.Paths.Config)
@@ -285,7 +287,7 @@ func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model
 	return n, nil
 }
 
-func localAddress(ctx context.Context, addr string) error {
+func checkLocalAddress(ctx context.Context, addr string) error {
 	var lc net.ListenConfig
 	ln, err := lc.Listen(ctx, "tcp", net.JoinHostPort(addr, "0"))
 	if err != nil {
@@ -340,11 +342,12 @@ func configVersion(s storecache.Snapshot) int64 {
 	return v
 }
 
-// notInCluster is the error of a node without a membership. It says how the last one ended, and what to do.
-func (a *Agent) notInCluster() error {
+// notInClusterError returns the error for a node without a membership. It says how the last membership ended, and what to
+// do.
+func (a *Agent) notInClusterError() error {
 	advice := "create one with `sauh cluster create NAME`, or join one with `sauh cluster join KEY`"
 	former := ""
-	end := a.former()
+	end := a.formerOutcome()
 	if end != "" {
 		former = " (it " + string(end) + ")"
 	}
@@ -354,8 +357,8 @@ func (a *Agent) notInCluster() error {
 	return model.Errorf(model.ErrUnavailable, "this node is not in a cluster%s; %s", former, advice)
 }
 
-// alreadyMember is the error for a create or join on a member.
-func (m *Member) alreadyMember() error {
+// alreadyMemberError is the error for a create or join on a member.
+func (m *Member) alreadyMemberError() error {
 	advice := "run `sauh cluster leave` first"
 	if len(m.Roster.Nodes()) == 1 {
 		advice = "it is the only node, so delete that cluster first with `sauh cluster destroy " + m.Cluster.Name + "`"

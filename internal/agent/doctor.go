@@ -31,14 +31,14 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// examiner implements api.Doctor. It runs one examination at a time, and callers that arrive during one share its
-// result.
+// examiner implements api.Doctor, which collects the facts for `sauh doctor`. It runs one examination at a time, and
+// callers that arrive during one share its result.
 type examiner struct {
 	Check func(context.Context) core.Node
 
-	mu   sync.Mutex
-	last core.Node // guarded by mu, like done
-	done time.Time
+	mu           sync.Mutex
+	last         core.Node // guarded by mu, like done
+	lastFinished time.Time
 }
 
 // Examine implements api.Doctor.
@@ -46,12 +46,12 @@ func (c *examiner) Examine(ctx context.Context) core.Node {
 	requested := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.done.Before(requested) {
+	if !c.lastFinished.Before(requested) {
 		return c.last
 	}
 	n := c.Check(ctx)
 	if ctx.Err() == nil { // a cancelled examination is incomplete
-		c.last, c.done = n, time.Now()
+		c.last, c.lastFinished = n, time.Now()
 	}
 	return n
 }
@@ -79,7 +79,7 @@ func Examine(ctx context.Context, o Options) core.Node {
 	n := doctor.Examine(ctx, doctor.Timeout, checks)
 	n.Name, n.Member, n.Settings = self.Name, ms != nil, unknownKeys(o.Paths, self.Name)
 	if ms != nil {
-		n.Store = storeFacts(stoppedStoreStatus(o.Paths, true))
+		n.Store = storeIssue(stoppedStoreStatus(o.Paths, true))
 	}
 	if err := errors.Join(err, merr); err != nil {
 		n.Unchecked = append(n.Unchecked, core.Unchecked{What: "agent configuration", Why: err.Error()})
@@ -93,12 +93,12 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Containers(0, 0))
 	n := doctor.Examine(ctx, doctor.Timeout, append(checks, a.Opts.machine(self, false).Checks()...))
 	n.Name, n.Agent, n.Settings = self.Name, true, unknownKeys(a.Opts.Paths, self.Name)
-	if end := a.former(); end.Involuntary() {
+	if end := a.formerOutcome(); end.Involuntary() {
 		n.Former = string(end)
 	}
 	if errors.Is(a.refuseWhileStarting(), model.ErrUnavailable) {
 		n.Member, n.Starting = true, true
-		n.Store = storeFacts(stoppedStoreStatus(a.Opts.Paths, false))
+		n.Store = storeIssue(stoppedStoreStatus(a.Opts.Paths, false))
 	}
 	return n
 }
@@ -131,7 +131,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		machine.Peers = append(machine.Peers, peerOf(n))
 		checks = append(checks, doctor.Check{
 			What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
-				o, err := offset(ctx, peers, n.Name)
+				o, err := clockOffset(ctx, peers, n.Name)
 				return func(x *core.Node) { x.Offsets = append(x.Offsets, o) }, err
 			},
 		})
@@ -141,7 +141,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		n = n.WithoutGuests()
 	}
 	n.Name, n.Agent, n.Member, n.Firewall = m.Name, true, true, m.NodeFilter.Problem()
-	n.Store, n.Lab = storeFacts(m.storeStatus(a.Opts.Paths)), a.Cfg.Lab
+	n.Store, n.Lab = storeIssue(m.storeStatus(a.Opts.Paths)), a.Cfg.Lab
 	n.Settings = append(m.ConfigFiles.Complaints(), unknownKeys(a.Opts.Paths, m.Name)...)
 	n.Settings = append(n.Settings, m.BackupJobs.Complaints()...)
 	n.Settings = append(n.Settings, m.Backups.Complaints()...)
@@ -172,7 +172,8 @@ func (m *Member) addQEMUDefects(n *core.Node) {
 	}
 }
 
-// checkSetAside lists the disks that were kept after failovers.
+// checkSetAside lists the set-aside disks: original volumes that a failover to replicas has replaced, and that were
+// kept instead of deleted.
 func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
 	ctx, cancel := context.WithTimeout(ctx, doctor.Timeout/2) // leaves time to report a hung storage
 	defer cancel()
@@ -185,7 +186,8 @@ func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
 	return func(n *core.Node) { n.SetAside = found }, nil
 }
 
-// leftVolumeIssues reports the volumes that this node's guests were recovered without.
+// leftVolumeIssues reports the node-local volumes that this node's guests left behind on other nodes when they were
+// recovered.
 func (m *Member) leftVolumeIssues() (out []core.Issue) {
 	snap := m.Cache.Snapshot()
 	for _, g := range m.Guests.Local() {
@@ -238,14 +240,14 @@ func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 	return m
 }
 
-// machineChecks returns the checks of what guests need from the machine. found returns the QEMU version and the
+// machineChecks returns the checks of what guests need from the machine. detectQEMU returns the QEMU version and the
 // accelerator.
 func (o Options) machineChecks(
-	found func(context.Context) (version string, accel qemu.Accel, err error),
+	detectQEMU func(context.Context) (version string, accel qemu.Accel, err error),
 ) []doctor.Check {
 	return []doctor.Check{
 		{What: "QEMU", Do: func(ctx context.Context) (func(*core.Node), error) {
-			version, accel, err := found(ctx)
+			version, accel, err := detectQEMU(ctx)
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
@@ -302,19 +304,19 @@ func (m *Member) checkStorages(ctx context.Context, stores *storages.Service) (f
 	if err != nil {
 		return nil, err
 	}
-	lost, usual := map[string]string{}, m.Health.Latencies()
+	failures, latencies := map[string]string{}, m.Health.Latencies()
 	for _, f := range m.Health.Current().Storages {
-		lost[f.Name] = f.Reason
+		failures[f.Name] = f.Reason
 	}
 	var out []core.Storage
 	for _, s := range list {
 		if !used[s.Storage] {
 			continue
 		}
-		x := core.Storage{Name: s.Storage, Failed: lost[s.Storage], Total: s.Total, Available: s.Available}
+		x := core.Storage{Name: s.Storage, Failed: failures[s.Storage], Total: s.Total, Available: s.Available}
 		// other types are probed by external programs, whose run time hides the latency
 		if s.Path != "" || s.Type == "nfs" {
-			x.Took = usual[s.Storage]
+			x.Took = latencies[s.Storage]
 		}
 		if d, err := set.Driver(s.Storage); err == nil {
 			x.NeedsBlock = d.Features().LateWrites && d.Features().UserSpace
@@ -345,12 +347,12 @@ func checkCeph(ctx context.Context, conf string) (func(*core.Node), error) {
 const (
 	// clockPath is the peer request that returns a node's time, in Unix nanoseconds.
 	clockPath = "clock"
-	// clockTries is the number of requests, of which the fastest gives the most precise offset.
+	// clockTries is the number of requests per node. The fastest one gives the most precise offset.
 	clockTries = 5
 )
 
-// offset compares the clock of another node with this one's.
-func offset(ctx context.Context, peers *peer.Client, node string) (core.Offset, error) {
+// clockOffset measures how far the clock of another node is ahead of this node's.
+func clockOffset(ctx context.Context, peers *peer.Client, node string) (core.Offset, error) {
 	var best core.Offset
 	for i := range clockTries {
 		began := time.Now()

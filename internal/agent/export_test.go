@@ -28,11 +28,11 @@ func (m *Member) ReleaseLocalhost() error { return m.servers[len(m.servers)-1].C
 
 func (a *Agent) Run(ctx context.Context) error { return a.run(ctx) }
 
-func (a *Agent) Joining() *sync.Mutex { return &a.joining }
+func (a *Agent) Joining() *sync.Mutex { return &a.membershipMu }
 
 func (a *Agent) Member() (*Member, error) { return a.member() }
 
-func (a *Agent) NoMember() error { return a.noMember() }
+func (a *Agent) NoMember() error { return a.noMemberError() }
 
 func (a *Agent) WatchLeaving(m *Member) { a.watchLeaving(m) }
 
@@ -48,7 +48,7 @@ var CheckCeph = checkCeph
 
 const MaxIdle = apiport.MaxIdle
 
-var Offset = offset
+var Offset = clockOffset
 
 // Mounts returns the directories where the agent would mount the configuration.
 func (a *Agent) Mounts() []string { return a.mounts() }

@@ -25,14 +25,14 @@ import (
 type Identity struct {
 	Name          string
 	Cluster       model.Cluster
-	CAFingerprint string        // when the agent started
+	CAFingerprint string        // as of the agent's start
 	Certs         *certs.Keeper // nil in tests without TLS
 	addresses     []netip.Addr  // cluster network first
 	client        *tls.Config
 	Server        *tls.Config
 }
 
-// At returns the identity with the node's addresses, for tests that load none.
+// At returns a copy of the identity with the given addresses, for tests that do not load an identity from disk.
 func (id Identity) At(addresses ...netip.Addr) Identity {
 	id.addresses = addresses
 	return id
@@ -67,19 +67,20 @@ func (m *Member) verifier() trust.Verifier {
 	return trust.Verifier{Cache: m.Cache, Own: m.Certs.Cert}
 }
 
-// secureConnections makes the API check its clients' membership, and present a custom certificate. Call it after Wire.
+// secureConnections makes the API server check that client certificates belong to members, and present a custom
+// certificate if one matches. Call it after Wire.
 func (m *Member) secureConnections() {
 	node := m.Server.GetCertificate
 	m.Server.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		if own, err := m.namedCertificate(hello); own != nil || err != nil {
-			return own, err
+		if named, err := m.namedCertificate(hello); named != nil || err != nil {
+			return named, err
 		}
 		return node(hello)
 	}
 	m.Server.VerifyConnection = m.verifyMember
 }
 
-// namedCertificate returns the certificate from another CA for the name that a client asks for, or nil.
+// namedCertificate returns the ACME or custom certificate for the server name that the client requests, or nil.
 func (m *Member) namedCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	if cert := m.ACME.ForName(hello.ServerName); cert != nil {
 		return cert, nil
@@ -87,7 +88,8 @@ func (m *Member) namedCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate,
 	return m.CustomCert.For(hello)
 }
 
-// verifyServer checks the agents that this node calls. A client of the store must reach one to load its cache.
+// verifyServer checks the certificate of an agent that this node calls. The membership check is skipped until the store
+// cache is loaded, because a node without an etcd member loads the cache through such a call.
 func (m *Member) verifyServer(cs tls.ConnectionState) error {
 	if !m.cacheLoaded.Load() {
 		return nil
@@ -115,7 +117,7 @@ func (m *Member) enableCertChecks() {
 // configForBrowser is a tls.Config's GetConfigForClient. It gives browsers the short-lived certificate.
 func (m *Member) configForBrowser(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if m.Certs == nil || !certs.IsBrowser(hello) {
-		return nil, nil // the listener's configuration
+		return nil, nil // nil keeps the listener's configuration
 	}
 	config := m.Server.Clone()
 	config.Certificates, config.GetCertificate = []tls.Certificate{m.browserCertificate()}, m.namedCertificate
@@ -133,19 +135,19 @@ func (m *Member) browserCertificate() tls.Certificate {
 	return cert
 }
 
-// loadCustomCertificate loads the certificate for clients that connect by a domain name. If that fails, they get the
-// cluster's.
+// loadCustomCertificate loads the certificate for clients that connect by a domain name. If loading fails, those
+// clients get the certificate from the cluster CA.
 func (m *Member) loadCustomCertificate(p nodeconfig.Paths) *certs.Custom {
 	cluster, err := certs.LoadCert(p.NodeCert())
 	if err != nil {
 		m.Log.Warn("custom certificates are unavailable on this node", "err", err)
 		return new(certs.Custom)
 	}
-	own, err := certs.LoadCustom(p.OwnCert(), cluster)
+	custom, err := certs.LoadCustom(p.OwnCert(), cluster)
 	if err != nil {
 		m.Log.Warn("serving the cluster certificate instead of the custom certificate", "err", err)
 	}
-	return own
+	return custom
 }
 
 // publishSelf updates this node's record with its version and capabilities, and retries until that has succeeded.
@@ -170,10 +172,11 @@ func (m *Member) publishOnce(ctx context.Context, version, webURL string, host *
 	n.WebURL = webURL
 	host.Describe(&n)
 	if n.Witness {
-		n.QEMU, n.Accel, n.CPUFeatures = "", "", "" // they must not limit the guests of other nodes
+		// a witness runs no guests, so its features must not limit those of other nodes
+		n.QEMU, n.Accel, n.CPUFeatures = "", "", ""
 	}
 	probed := n.Witness || n.Accel != ""
-	if !probed { // other nodes may be waiting for the level
+	if !probed { // publish only the feature level for now, because other nodes may be waiting for it
 		n = rec.Value
 		n.Level = ha.Level
 	}

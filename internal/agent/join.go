@@ -38,11 +38,11 @@ func (a *Agent) JoinAsWitness(ctx context.Context, joinKeyText, nodeName string)
 	return a.join(ctx, joinKeyText, model.Node{Name: nodeName, Witness: true})
 }
 
-// join uses the name and addresses of agent.json for those that are "" in want.
+// join joins the cluster as the node want. An empty name or address defaults to the value in agent.json.
 func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) error {
-	a.yieldToKey(ctx, joinKeyText)
-	a.joining.Lock()
-	defer a.joining.Unlock()
+	a.leaveIfKeySupersedes(ctx, joinKeyText)
+	a.membershipMu.Lock()
+	defer a.membershipMu.Unlock()
 	if err := a.refuseIfMember(); err != nil {
 		return err
 	}
@@ -63,8 +63,9 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 	if err != nil {
 		return err
 	}
-	// Sauh 0.1.0a records no key. It would also give a witness or a node with one network a store that cannot start.
-	if reply.Node.PublicKey == "" { // the member removes the node again when it does not start
+	// An empty PublicKey identifies a cluster that runs Sauh 0.1.0a. That release would also give a witness, or a node
+	// with one network, a store configuration that cannot start.
+	if reply.Node.PublicKey == "" { // the cluster rolls back the join when this node does not start
 		return model.Errorf(model.ErrConflict, "cluster %s runs a release before Sauh %s; upgrade its nodes, and "+
 			"join again with a new key", reply.Cluster.Name, ha.MinRelease)
 	}

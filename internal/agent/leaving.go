@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// Leave implements api.Cluster. If the leave stalls, it returns the reason, and the agent keeps trying.
+// Leave implements api.Cluster. If leaving stalls, it returns the reason, and the agent keeps trying in the background.
 func (a *Agent) Leave(ctx context.Context, destroy string) error {
 	m, err := a.member()
 	if err == nil {
@@ -43,8 +43,8 @@ func (a *Agent) Leave(ctx context.Context, destroy string) error {
 }
 
 func (a *Agent) leave(m *Member, destroy string) error {
-	a.joining.Lock()
-	defer a.joining.Unlock()
+	a.membershipMu.Lock()
+	defer a.membershipMu.Unlock()
 	if now, err := a.member(); now != m { // the membership has ended meanwhile
 		return err
 	}
@@ -54,7 +54,7 @@ func (a *Agent) leave(m *Member, destroy string) error {
 	return a.completeLeave(m)
 }
 
-// completeLeave finishes the leave of a node that is marked as leaving, or whose records are gone.
+// completeLeave finishes leaving the cluster, for a node that is marked as leaving or whose records have been deleted.
 func (a *Agent) completeLeave(m *Member) error {
 	outcome, err := m.Membership.CompleteLeave(m.Ctx)
 	if err != nil {
@@ -70,7 +70,8 @@ func (a *Agent) completeLeave(m *Member) error {
 	return nil
 }
 
-// watchLeaving completes a leave that an earlier agent, or another node's `cluster remove`, has begun.
+// watchLeaving completes a departure that began before the agent restarted, or that `cluster remove` began on another
+// node.
 func (a *Agent) watchLeaving(m *Member) {
 	changed, stop := m.Cache.Subscribe(model.NodePrefix + m.Name)
 	defer stop()
@@ -82,13 +83,13 @@ func (a *Agent) watchLeaving(m *Member) {
 			}
 			continue
 		}
-		a.joining.Lock() // excludes a concurrent leave
+		a.membershipMu.Lock() // excludes a concurrent leave
 		if a.Current.Load() == m {
 			if err := a.completeLeave(m); err != nil && !errors.Is(err, membership.ErrStays) && m.Ctx.Err() == nil {
 				a.Log.Warn("this node has not left the cluster yet", "err", err)
 			}
 		}
-		a.joining.Unlock()
+		a.membershipMu.Unlock()
 		wait.Sleep(m.Ctx, membership.LeaveRetry)
 	}
 }
@@ -101,8 +102,8 @@ func (a *Agent) watchMembership(m *Member) {
 	case <-m.Store.Done():
 	}
 	if err := m.Store.Err(); errors.Is(err, etcd.ErrRemoved) {
-		a.joining.Lock()
-		defer a.joining.Unlock()
+		a.membershipMu.Lock()
+		defer a.membershipMu.Unlock()
 		if a.Current.Load() == m {
 			a.endMembership(m, membership.Removed)
 		}
@@ -113,13 +114,15 @@ func (a *Agent) watchMembership(m *Member) {
 	}
 }
 
-// endMembership ends a membership permanently. If the agent is already stopping, it leaves that to the next one.
+// endMembership ends a membership permanently. If the agent is already stopping, it does nothing, and the restarted
+// agent ends the membership.
 func (a *Agent) endMembership(m *Member, outcome membership.Outcome) {
 	if !a.Current.CompareAndSwap(m, nil) {
 		return
 	}
 	m.Liveness.KillAll(context.WithoutCancel(m.Ctx))
-	if outcome == membership.Removed { // after a recovery, watchGeneration has stopped the guests that could run twice
+	// if a cluster recovery superseded this node, watchGeneration has already stopped the guests that could run twice
+	if outcome == membership.Removed {
 		m.stopOrphans()
 	}
 	m.stopLease()
@@ -159,8 +162,8 @@ func (a *Agent) recordOutcome(outcome membership.Outcome, cluster string) {
 	}
 }
 
-// former returns how the last membership ended, or "" if there was none.
-func (a *Agent) former() membership.Outcome {
+// formerOutcome returns how the last membership ended, or "" if there was none.
+func (a *Agent) formerOutcome() membership.Outcome {
 	line, err := os.ReadFile(a.Opts.Paths.FormerMembership())
 	if err != nil {
 		return ""

@@ -99,19 +99,19 @@ type Member struct {
 
 	Cancel   context.CancelFunc // cancels Ctx
 	Routines sync.WaitGroup
-	// The renewals of the lease outlive Ctx: see Close.
+	// Lease renewal has its own context, because it must continue after Ctx is cancelled; see Close.
 	leaseCtx    context.Context //nolint:containedctx // as Ctx
 	cancelLease context.CancelFunc
 	renewals    sync.WaitGroup
 }
 
-// base is what exists before the first component is created.
+// base holds the fields that are set before the first component is created.
 type base struct {
 	Identity
 	Log        *slog.Logger
 	Ctx        context.Context //nolint:containedctx // cancelled when the member is closed
 	Store      membership.Store
-	Hybrid     *hybrid.Store // Store, or nil in tests with a store in memory
+	Hybrid     *hybrid.Store // the same value as Store, or nil in tests with an in-memory store
 	CustomCert *certs.Custom
 
 	WorkerWake  chan struct{} // wakes the HA worker after a local change
@@ -141,8 +141,8 @@ type clusterLayer struct {
 	Roster      state.Roster
 	Guests      state.Guests
 	Peers       *peer.Client
-	Directory   *voting.Directory  // nil if Hybrid is
-	Voting      *voting.Controller // nil if Hybrid is
+	Directory   *voting.Directory  // nil if Hybrid is nil
+	Voting      *voting.Controller // nil if Hybrid is nil
 	Recoverable *recoverable.Checker
 
 	Storages *storages.Service
@@ -284,7 +284,7 @@ func (l *nodeLayer) firstEpoch() uint64 {
 // openMember starts this node's store with the certificates on disk, wires the components, and loads the cache.
 func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Member, error) {
 	p := a.Opts.Paths
-	timings, err := a.leaseOf(ms.Cluster)
+	timings, err := a.leaseParamsOf(ms.Cluster)
 	if err != nil {
 		return nil, err
 	}
@@ -363,15 +363,16 @@ func (m *Member) WatchQuorum(ctx context.Context) {
 	}
 }
 
-// startMember runs the recorded membership. It wipes the membership of a node that was removed while it was off.
+// startMember starts a Member from the membership on disk. It wipes the membership of a node that was removed while it
+// was off.
 func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) error {
 	m, err := a.openRecorded(ctx, ms)
 	if errors.Is(err, recovery.ErrInterrupted) {
 		return nil
 	}
 	if errors.Is(err, etcd.ErrRemoved) {
-		a.joining.Lock() // or a create or join could lose its new files
-		defer a.joining.Unlock()
+		a.membershipMu.Lock() // otherwise the wipe could delete the new files of a concurrent create or join
+		defer a.membershipMu.Unlock()
 		a.wipeMembership()
 		a.recordOutcome(membership.Removed, ms.Cluster.Name)
 		return nil
@@ -463,7 +464,8 @@ func (a *Agent) startWork(m *Member) {
 	m.Routines.Go(func() { m.ACME.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Updates.Run(m.Ctx) })
 	m.Routines.Go(func() {
-		m.ContainerVolumes.RecoverMounts(m.Ctx, m.Log) // their locks would prevent the start
+		// the locks of interrupted mounts would prevent those containers from starting
+		m.ContainerVolumes.RecoverMounts(m.Ctx, m.Log)
 		m.Power.StartOnBoot(m.Ctx)
 	})
 }

@@ -17,7 +17,7 @@ import (
 
 func (a *Agent) newRecovery() *recovery.Service {
 	return recovery.New(recovery.Deps{
-		Paths: a.Opts.Paths, Log: a.Log, Tasks: a.Tasks, Profile: a.leaseOf, Replace: a.replaceMember,
+		Paths: a.Opts.Paths, Log: a.Log, Tasks: a.Tasks, Profile: a.leaseParamsOf, Replace: a.replaceMember,
 		Self: func(ctx context.Context, name string) (model.Node, error) { return a.selfNode(ctx, name, "", "") },
 		Member: func() (*recovery.Member, error) {
 			m, err := a.member()
@@ -37,24 +37,25 @@ func (a *Agent) forRecovery(m *Member) *recovery.Member {
 	}
 }
 
-// replaceMember is recovery.Deps.Replace.
+// replaceMember implements recovery.Deps.Replace. It stops the running or starting Member, and starts a new one on the
+// recovered store p.
 func (a *Agent) replaceMember(ctx context.Context, old *recovery.Member, p *recovery.Pending, logf guest.Logf) error {
 	stopped := false
 	if old == nil {
 		stopped = a.Recovery.Startup.Interrupt()
 	} else if m := a.Current.Load(); m != nil && m.Generation == old.Watcher && a.Current.CompareAndSwap(m, nil) {
-		m.Close() // before the lock, which a node that is leaving holds until it has quorum
+		m.Close() // before taking a.membershipMu, which a pending Leave holds until the node has quorum or m is closed
 		stopped = true
 	}
-	a.joining.Lock()
+	a.membershipMu.Lock()
 	if !stopped && (old != nil || a.refuseIfMember() != nil) {
-		a.joining.Unlock()
+		a.membershipMu.Unlock()
 		return recovery.ErrChanged
 	}
 	m, err := a.switchTo(ctx, p, logf)
-	a.joining.Unlock()
+	a.membershipMu.Unlock()
 	if err != nil {
-		// Only a restart can determine which store is in force.
+		// Only a restart of the agent can determine whether the old or the recovered store is installed.
 		a.fail(fmt.Errorf("recover the cluster: %w", err))
 		return fmt.Errorf("%w; the agent restarts, and continues the recovery if it can (see `sauh cluster status`)",
 			err)
@@ -80,8 +81,8 @@ func (a *Agent) switchTo(ctx context.Context, p *recovery.Pending, logf guest.Lo
 	return m, a.activate(m)
 }
 
-// openRecorded is openMember at the agent's start. It completes an interrupted recovery, and a restore can interrupt
-// it.
+// openRecorded calls openMember for the membership that is on disk when the agent starts, and completes an interrupted
+// cluster recovery. `sauh cluster restore` can interrupt the call.
 func (a *Agent) openRecorded(ctx context.Context, ms *nodeconfig.Membership) (m *Member, err error) {
 	err = a.Recovery.Startup.Run(ctx, func(ctx context.Context) (err error) {
 		m, err = a.openMember(ctx, ms)
@@ -98,13 +99,14 @@ func (a *Agent) openRecorded(ctx context.Context, ms *nodeconfig.Membership) (m 
 	return m, nil
 }
 
-// runRecovery keeps the snapshots and watches for a later generation until the member is closed.
+// runRecovery takes periodic snapshots of the configuration, and watches for a later generation of the cluster, until
+// the member is closed. Each `sauh cluster recover` or `sauh cluster restore` begins a new generation.
 func (a *Agent) runRecovery(m *Member) {
 	m.Routines.Go(func() { m.Generation.Run(m.Ctx) })
 	m.Routines.Go(func() { a.forRecovery(m).KeepSnapshots(m.Ctx) })
 }
 
-// watchGeneration ends the membership of a node that a later generation has superseded.
+// watchGeneration ends this node's membership when another node has recovered the cluster as a later generation.
 func (a *Agent) watchGeneration(m *Member) {
 	select {
 	case <-m.Ctx.Done():
@@ -113,19 +115,19 @@ func (a *Agent) watchGeneration(m *Member) {
 	}
 	m.Starter.RefuseStarts(true)
 	a.forRecovery(m).Retire(m.Ctx, m.stopLease)
-	m.Cancel() // before the lock, which a node that is leaving holds until it has quorum
-	a.joining.Lock()
-	defer a.joining.Unlock()
-	by := m.Generation.Successor()
-	at := time.Unix(cmp.Or(by.Started, by.Number), 0).UTC().Format(time.DateTime)
+	m.Cancel() // before taking a.membershipMu, which a pending Leave holds until the node has quorum or m is cancelled
+	a.membershipMu.Lock()
+	defer a.membershipMu.Unlock()
+	successor := m.Generation.Successor()
+	at := time.Unix(cmp.Or(successor.Started, successor.Number), 0).UTC().Format(time.DateTime)
 	a.endMembership(m,
 		membership.Outcome(fmt.Sprintf("%s, because node %s recovered cluster %s at %s UTC; it left the old cluster",
-			membership.Superseded, by.Node, m.Cluster.Name, at)))
+			membership.Superseded, successor.Node, m.Cluster.Name, at)))
 }
 
-// yieldToKey lets a member join a later generation of its own cluster that it has not found by itself. It returns when
-// the old membership has ended, or at once if the key is for anything else.
-func (a *Agent) yieldToKey(ctx context.Context, text string) {
+// leaveIfKeySupersedes ends the current membership if the join key belongs to a later generation of this cluster, which
+// the node has not discovered by itself. It returns when the membership has ended, or at once for any other key.
+func (a *Agent) leaveIfKeySupersedes(ctx context.Context, text string) {
 	m := a.Current.Load()
 	key, err := joinkey.Parse(text)
 	if m == nil || err != nil || !m.Generation.YieldTo(ctx, key.Addresses) {

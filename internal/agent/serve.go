@@ -97,7 +97,7 @@ func (m *Member) verifyMember(cs tls.ConnectionState) error {
 const (
 	headerTimeout = 10 * time.Second // also bounds the TLS handshake
 	idleTimeout   = 2 * time.Minute  // longer than the idle timeout of other members' clients
-	// up to here, the API's error names its limit; beyond, net/http responds with 431
+	// Up to this size, the API returns an error that names its own limit. Beyond it, net/http responds with 431.
 	maxHeaderBytes = 4 * api.MaxHeadBytes
 )
 
@@ -123,7 +123,8 @@ func (a *Agent) serveAPI(w http.ResponseWriter, r *http.Request) {
 	a.nonMemberAPI.ServeHTTP(w, r)
 }
 
-// How soon the API port and the console follow a change. On a member, only a renewed certificate waits for this.
+// These are the polling intervals of startSetup: without a cluster, and on a member, where only a renewed certificate
+// changes the banner.
 const (
 	standaloneInterval = 250 * time.Millisecond
 	bannerInterval     = 10 * time.Second
@@ -156,12 +157,12 @@ func (a *Agent) startSetup(ctx context.Context) (end func()) {
 	}
 }
 
-// openStandalone takes the API port, unless the node has a membership or is creating or ending one.
+// openStandalone serves the setup UI on the API port, unless the node has a membership or is creating or ending one.
 func (a *Agent) openStandalone(ctx context.Context) {
-	if a.Current.Load() != nil || !a.joining.TryLock() {
+	if a.Current.Load() != nil || !a.membershipMu.TryLock() {
 		return
 	}
-	defer a.joining.Unlock()
+	defer a.membershipMu.Unlock()
 	if a.refuseIfMember() == nil && !hasProxmoxVE() {
 		a.standalone.Open(ctx)
 	}
@@ -175,7 +176,8 @@ func (a *Agent) writeBanner() error {
 	return b.Write(a.Opts.Paths.Banner(), a.Opts.Paths.AgettyReload)
 }
 
-// banner describes the node's web UI. It reads the membership from disk, which a starting member has too.
+// banner returns the console text that describes the node's web UI. It reads the membership from disk, so that it is
+// also correct while the Member is starting.
 func (a *Agent) banner() (banner.Banner, error) {
 	url := func(mgmt string) string { return "https://" + net.JoinHostPort(mgmt, peer.APIPort) + "/" }
 	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
@@ -184,9 +186,10 @@ func (a *Agent) banner() (banner.Banner, error) {
 	}
 	if ms == nil {
 		own, err := a.standalone.Certificate(time.Now())
-		// Listening also succeeds on an address that the node does not have.
+		// The address is checked separately, because the standalone server can listen on an address that the node does
+		// not have.
 		unavailable := a.standalone.Unavailable() || hasProxmoxVE() ||
-			localAddress(context.Background(), a.Cfg.Mgmt) != nil
+			checkLocalAddress(context.Background(), a.Cfg.Mgmt) != nil
 		return banner.Banner{Node: a.Cfg.Node, URL: url(a.Cfg.Mgmt), Unavailable: unavailable, Cert: own.Cert}, err
 	}
 	b := banner.Banner{Node: ms.Node.Name, Cluster: ms.Cluster.Name, URL: url(ms.Node.Mgmt)}

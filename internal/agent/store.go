@@ -21,18 +21,19 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// openStore starts this node's store: its own member if it has a vote, and a client of the voters otherwise.
+// openStore starts this node's store: an embedded etcd member if the node has a vote, and a client of the voters
+// otherwise.
 func (m *Member) openStore(
 	ctx context.Context, p nodeconfig.Paths, ms *nodeconfig.Membership, timings lease.Params, quotaMiB int64,
 ) (err error) {
-	_, unrecorded := os.Stat(p.Membership()) // it is written after the store's first start
+	_, statErr := os.Stat(p.Membership()) // the membership file is written after the store's first start
 	m.client.VerifyConnection = m.verifyServer
 	m.Directory = voting.NewDirectory(ms, p.Nodes(), m.client)
 	m.Hybrid, err = hybrid.Open(ctx, hybrid.Config{
 		Member: etcd.Config{
 			Name: m.Name, DataDir: p.StoreData(), Addresses: ms.Node.Addresses(),
 			TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Token: ms.Cluster.UUID,
-			Initial: ms.Initial, Existing: ms.Existing, HasRun: unrecorded == nil,
+			Initial: ms.Initial, Existing: ms.Existing, HasRun: statErr == nil,
 			QuotaBytes: quotaMiB << 20,
 			Slowdown:   timings.Slowdown, Logger: m.Log.With("part", "store"), Verify: m.verifyStorePeer,
 		},
@@ -52,7 +53,7 @@ func (m *Member) runVoting() {
 	m.Routines.Go(func() { m.Membership.Sweep(m.Ctx, m.Voting.ReplaceAfter/voting.ReplaceLeases) })
 }
 
-// leaseStore is the store through which the node renews its lease.
+// leaseStore returns the store through which the node renews its lease.
 func (l *nodeLayer) leaseStore() store.Store {
 	if l.Hybrid == nil {
 		return l.Store
@@ -60,8 +61,8 @@ func (l *nodeLayer) leaseStore() store.Store {
 	return &state.AfterCatchUp{Store: l.Store, Cache: l.Cache}
 }
 
-// votesOf returns the votes that an online node contributes to the quorum. This node cannot record a stopped member
-// without quorum.
+// votesOf returns the votes that an online node contributes to the quorum. If this node's etcd member is stopped, it
+// counts 0 whatever its record says, because the record cannot be updated without quorum.
 func (m *Member) votesOf(n model.Node) int {
 	if n.Name == m.Name && m.Hybrid != nil && m.Hybrid.Member() == nil {
 		return 0
@@ -95,9 +96,9 @@ func (m *Member) storeStatus(p nodeconfig.Paths) *api.StoreStatus {
 	return s
 }
 
-// stoppedStoreStatus returns what keeps the store of a member from starting, or nil. With check it reads the store's
-// files, which no agent may be about to open.
-func stoppedStoreStatus(p nodeconfig.Paths, check bool) *api.StoreStatus {
+// stoppedStoreStatus returns the problem that prevents this node's etcd member from starting, or nil. If checkFiles is
+// set, it also reads the database files, so the caller must be sure that no agent is about to open them.
+func stoppedStoreStatus(p nodeconfig.Paths, checkFiles bool) *api.StoreStatus {
 	dir := p.StoreData()
 	if damage := hybrid.DamageIn(dir); damage != "" {
 		return &api.StoreStatus{State: api.StoreResynchronizing, Problem: damage}
@@ -105,7 +106,7 @@ func stoppedStoreStatus(p nodeconfig.Paths, check bool) *api.StoreStatus {
 	if hybrid.IsClient(dir) {
 		return nil
 	}
-	if check {
+	if checkFiles {
 		if err := etcd.Check(dir, true); errors.Is(err, etcd.ErrDamaged) {
 			return &api.StoreStatus{State: api.StoreResynchronizing, Problem: err.Error()}
 		}
@@ -116,8 +117,8 @@ func stoppedStoreStatus(p nodeconfig.Paths, check bool) *api.StoreStatus {
 	return nil
 }
 
-// storeRefusal returns the reason why a starting agent waits for its store, or nil.
-func storeRefusal(p nodeconfig.Paths) error {
+// storeStartError returns the reason why a starting agent waits for its store, or nil.
+func storeStartError(p nodeconfig.Paths) error {
 	switch s := stoppedStoreStatus(p, false); {
 	case s == nil:
 		return nil
@@ -131,8 +132,8 @@ func storeRefusal(p nodeconfig.Paths) error {
 	}
 }
 
-// storeFacts is the store's status for the doctor.
-func storeFacts(s *api.StoreStatus) *core.Issue {
+// storeIssue converts the store's status to an issue for `sauh doctor`. It returns nil if the store is healthy.
+func storeIssue(s *api.StoreStatus) *core.Issue {
 	if s == nil || s.State == api.StoreOK {
 		return nil
 	}

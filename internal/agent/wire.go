@@ -53,13 +53,14 @@ import (
 // Wire creates all components on an open store. Nothing runs yet.
 //
 // Each step is a method of the layer whose components it creates, and reaches that layer and the lower ones through its
-// receiver. A step that also needs a higher layer receives the member as up. The steps alternate between layers,
-// because a lower component often calls a higher one through an interface: the starter needs synchronous replication
-// and the generation watcher, which both need the process table of the starter's own layer.
+// receiver. A step that also needs a higher layer receives the Member as the parameter up. The steps alternate between
+// layers, because a lower component often calls a higher one through an interface. For example, lifecycle.Starter needs
+// synchronous replication and recovery.Watcher, which both need the process table of the starter's own layer.
 //
 // A step may copy only components that earlier steps have created. It must reach a later one through a closure or a
-// method of a layer, which must not be called before Wire returns. For example, the storages ask Ceph to admit a new
-// storage, a lock suspends synchronous replication, a rollback starts its guest, and a start adopts replicas.
+// method of a layer, which must not be called before Wire returns. For example, the storage service asks Ceph to admit
+// a new storage, locking a guest suspends synchronous replication, a rollback starts its guest, and starting a guest
+// after a failover turns its replicas into disks.
 func (m *Member) Wire(a *Agent, st membership.Store, timings lease.Params) {
 	m.Store, m.CustomCert = st, m.loadCustomCertificate(a.Opts.Paths)
 
@@ -76,14 +77,14 @@ func (m *Member) Wire(a *Agent, st membership.Store, timings lease.Params) {
 	// The start path of a guest.
 	m.guestLayer.wireHooks(a)
 	m.clusterLayer.wireGuestNetworks(m, a)
-	containers, starting := m.runtimeLayer.wireRuntimes(m, a)
-	m.guestLayer.wireProcesses(m, a, starting[1:])
+	containers, runtimes := m.runtimeLayer.wireRuntimes(m, a)
+	m.guestLayer.wireProcesses(m, a, runtimes[1:])
 	m.transferLayer.wireSyncReplication(a, timings)
 	m.runtimeLayer.wireContainers(m, containers)
 	m.runtimeLayer.wireThaws()
 	m.protocolLayer.wireDiskOps(m, a)
 	m.adminLayer.wireGeneration(a, timings)
-	m.guestLayer.wireStarter(m, a, timings, starting)
+	m.guestLayer.wireStarter(m, a, timings, runtimes)
 
 	// Listing, changing and migrating guests.
 	m.runtimeLayer.wireInventory(m, a)
@@ -278,14 +279,16 @@ func (l *clusterLayer) wireClusterAddress(up *Member, a *Agent, timings lease.Pa
 	})
 }
 
-// usersStore is the store for components that change users or pools.
+// usersStore returns the store for components that change users or pools. It adds session revocations and quota checks
+// to their transactions.
 func (l *clusterLayer) usersStore() store.Store { return l.Sessions.Guard(l.Quotas.MembersStore()) }
 
-func (l *clusterLayer) replicaKeeper() snapsync.Receiver {
+func (l *clusterLayer) replicaReceiver() snapsync.Receiver {
 	return snapsync.Receiver{Storages: l.Storages.ReplicaStorages}
 }
 
-// prepareNICs installs a guest's firewall rules and addresses. The filter first brings the store cache up to date.
+// prepareNICs installs a guest's firewall rules and addresses. Filter.Ready also brings the store cache up to date, so
+// it comes first.
 func (l *clusterLayer) prepareNICs(ctx context.Context, id model.VMID) error {
 	if err := l.Filter.Ready(ctx, id); err != nil {
 		return err
@@ -293,7 +296,8 @@ func (l *clusterLayer) prepareNICs(ctx context.Context, id model.VMID) error {
 	return l.GuestNetworks.Ready(ctx, id)
 }
 
-// isDelegated evaluates access.Config.Delegated on the current state of the store. After an error, it returns true.
+// isDelegated evaluates access.Config.Delegated on the current state of the store. After an error, it returns true,
+// which is the more restrictive result.
 func (l *clusterLayer) isDelegated(ctx context.Context, id model.VMID) bool {
 	if state.AwaitCached(ctx, l.Store, l.Cache, state.UserCfgKey) != nil {
 		return true

@@ -125,7 +125,7 @@ func (l *backupLayer) backupEngine() backup.Engine { return l.BackupEngine }
 func (l *adminLayer) wireReaddress(a *Agent) {
 	l.Readdress = readdress.New(readdress.Deps{
 		Node: l.Name, Paths: a.Opts.Paths, Log: l.Log, Store: l.Store, Cache: l.Cache, Online: l.Liveness.Online,
-		Tasks: a.Tasks.ListTasks, Certify: l.certify, Redirect: l.redirect, CephClients: l.hasCephClients,
+		Tasks: a.Tasks.ListTasks, Certify: l.reissueCertFor, Redirect: l.redirectPeer, CephClients: l.hasCephClients,
 		Restart: func() { a.fail(errRestart) },
 	})
 }
@@ -249,22 +249,23 @@ func (l *adminLayer) wireReplicaSetup() {
 	})
 }
 
-// admitDisk is the start path's check for another generation of the cluster, for a disk that is added to a running
-// guest. It waits only briefly, because the guest is locked meanwhile.
+// admitDisk checks, before a disk is added to a running guest, that no other generation of the cluster (see package
+// recovery) uses its storage. Starting a guest makes the same check. Here the wait is short, because the guest is
+// locked meanwhile.
 func (l *adminLayer) admitDisk(ctx context.Context, conf *pveconf.Guest, set storages.Set) error {
 	ctx, cancel := context.WithTimeout(ctx, l.Storages.Timeout())
 	defer cancel()
 	return l.Generation.Admit(ctx, conf, set, nil, func(string, ...any) {})
 }
 
-func (l *adminLayer) certify(addresses []string) error {
+func (l *adminLayer) reissueCertFor(addresses []string) error {
 	if !slices.ContainsFunc(addresses, func(a string) bool { return l.Certs.Cert().VerifyHostname(a) != nil }) {
 		return nil
 	}
 	return l.Renewer().Reissue(addresses)
 }
 
-func (l *adminLayer) redirect(node string, addresses []string) error {
+func (l *adminLayer) redirectPeer(node string, addresses []string) error {
 	l.Directory.Redirect(node, addresses)
 	if server := l.Hybrid.Member(); server != nil {
 		return server.Redirect(node, etcd.PeerURLs(addresses, etcd.DefaultPeerPort))
@@ -272,7 +273,8 @@ func (l *adminLayer) redirect(node string, addresses []string) error {
 	return nil
 }
 
-// hasCephClients errs on the safe side: any guest counts if the cluster has an RBD storage.
+// hasCephClients reports whether a guest that started before the given time may be connected to Ceph. To be safe, every
+// such guest counts if the cluster has an RBD storage.
 func (l *adminLayer) hasCephClients(before time.Time) bool {
 	all, err := storecache.Decode(l.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	if err == nil && len(storages.OnRBD(all.Value)) == 0 {

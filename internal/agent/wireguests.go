@@ -67,7 +67,8 @@ func (l *guestLayer) wireHooks(a *Agent) {
 	})
 }
 
-// wireProcesses creates the process table, and the components that manage the memory, protection and volumes of guests.
+// wireProcesses creates the process table, and the components that manage guests' memory, volumes and registration with
+// the guard.
 func (l *guestLayer) wireProcesses(up *Member, a *Agent, runtimes []guest.Runtime) {
 	paths := a.Opts.Paths
 	l.Processes = guest.NewTable(guest.TableDeps{
@@ -88,10 +89,10 @@ func (l *guestLayer) wireProcesses(up *Member, a *Agent, runtimes []guest.Runtim
 	})
 }
 
-func (l *guestLayer) wireStarter(up *Member, a *Agent, timings lease.Params, starting []guest.Runtime) {
+func (l *guestLayer) wireStarter(up *Member, a *Agent, timings lease.Params, runtimes []guest.Runtime) {
 	l.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
 		Profile: timings, Admit: up.Generation.Admit, Synchronous: up.Synchronous,
-		Node: l.Name, Paths: a.Opts.Paths, Store: l.Store, Storages: l.Storages, Runtimes: starting,
+		Node: l.Name, Paths: a.Opts.Paths, Store: l.Store, Storages: l.Storages, Runtimes: runtimes,
 		Protector: l.Protector,
 		Processes: l.Processes, Memory: l.Memory, Volumes: l.Volumes,
 		Disks: qemuvm.Disks{Service: l.DiskOps, Processes: l.Processes}, Hooks: l.Hooks,
@@ -132,7 +133,8 @@ func (l *guestLayer) startMigrated(ctx context.Context, id model.VMID, logf gues
 	return err
 }
 
-// checkArrival returns an error if a guest that is stopped on another node for a relocation could not start here.
+// checkArrival returns an error if a guest could not start on this node. It runs before another node stops the guest to
+// relocate it here.
 func (l *guestLayer) checkArrival(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
 	set, err := l.Storages.Read(ctx)
 	if err != nil {
@@ -147,17 +149,17 @@ func (l *guestLayer) checkArrival(ctx context.Context, id model.VMID, conf *pvec
 	if err != nil {
 		return err
 	}
-	admitted, err := l.Memory.Admit(id, conf.MemoryMiB())
+	releaseMemory, err := l.Memory.Admit(id, conf.MemoryMiB())
 	if err == nil {
-		admitted() // the start reserves it again
+		releaseMemory() // this is only a check; the start reserves the memory again
 	}
 	return err
 }
 
-// wireRuntimes creates the QEMU and LXC runtimes. starting is the list for the starter, which uses the first runtime
-// of each kind: the LXC runtime wrapped for synchronous replication, then the two plain ones. The process table shares
-// starting[1:], so a test that replaces a runtime there replaces it for the starter too.
-func (l *runtimeLayer) wireRuntimes(up *Member, a *Agent) (containers *lxcct.Runtime, starting []guest.Runtime) {
+// wireRuntimes creates the QEMU and LXC runtimes. runtimes is the list for the starter, which uses the first runtime of
+// each kind: the LXC runtime wrapped for synchronous replication, then the two plain ones. The process table shares
+// runtimes[1:], so a test that replaces a runtime there replaces it for the starter too.
+func (l *runtimeLayer) wireRuntimes(up *Member, a *Agent) (containers *lxcct.Runtime, runtimes []guest.Runtime) {
 	paths := a.Opts.Paths
 	l.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{
 		Node: l.Name, Paths: paths, Log: l.Log, Host: a.Host, Roster: l.Roster, PrepareNICs: l.prepareNICs,
@@ -167,11 +169,11 @@ func (l *runtimeLayer) wireRuntimes(up *Member, a *Agent) (containers *lxcct.Run
 	containers = lxcct.NewRuntime(lxcct.RuntimeDeps{
 		Node: l.Name, Paths: paths, Log: l.Log, PrepareNICs: l.prepareNICs, Networks: l.GuestNetworks,
 	})
-	starting = []guest.Runtime{syncrep.Containers{
-		Runtime: containers, Planner: func() guest.Runtime { return starting[2] },
+	runtimes = []guest.Runtime{syncrep.Containers{
+		Runtime: containers, Planner: func() guest.Runtime { return runtimes[2] },
 		BeforeMount: func(ctx context.Context, d lxc.Daemon) error { return up.Synchronous.BeforeMount(ctx, d) },
 	}, l.Runtime, containers}
-	return containers, starting
+	return containers, runtimes
 }
 
 func (l *runtimeLayer) wireContainers(up *Member, containers *lxcct.Runtime) {
@@ -299,7 +301,7 @@ func (l *transferLayer) wireSyncReplication(a *Agent, timings lease.Params) {
 // wireReplication creates both sides of scheduled replication.
 func (l *transferLayer) wireReplication(a *Agent) {
 	l.Replicas = replication.NewReplicas(replication.ReplicasDeps{
-		Ctx: l.Ctx, Node: l.Name, Cache: l.Cache, Files: l.Guests, Keeper: l.replicaKeeper(),
+		Ctx: l.Ctx, Node: l.Name, Cache: l.Cache, Files: l.Guests, Keeper: l.replicaReceiver(),
 		Synchronous: l.Synchronous,
 	})
 	l.Replication = replication.NewScheduler(replication.SchedulerDeps{
@@ -325,7 +327,7 @@ func (l *transferLayer) wireMigration(up *Member, a *Agent) {
 	l.MigrationTarget = migration.NewTarget(migration.TargetDeps{
 		Shared: shared, Log: l.Log, Addresses: l.addresses, Peers: l.Peers, Files: l.Guests, Cache: l.Cache,
 		Quorate: l.Store.Quorate, Locks: l.Tasks.Locks, Paths: paths, Lease: l.Liveness, Protector: l.Protector,
-		Memory: l.Memory, Replicas: l.Replicas, Keeper: l.replicaKeeper(), Leaving: &l.leaving, Ctx: l.Ctx,
+		Memory: l.Memory, Replicas: l.Replicas, Keeper: l.replicaReceiver(), Leaving: &l.leaving, Ctx: l.Ctx,
 	})
 	l.MigrationSource = migration.NewSource(migration.SourceDeps{
 		Shared: shared, Files: l.Guests, Roster: l.Roster, Quorate: l.Store.Quorate, Cache: l.Cache,

@@ -40,7 +40,7 @@ func (l *haLayer) wireFencing(timings lease.Params) {
 	l.Failovers = failover.New(failover.Deps{
 		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Files: l.Guests, Storages: l.Storages,
 		Quorate: l.Store.Quorate, Liveness: l.Liveness, Lease: l.Liveness, Fencing: l.Fencing, Tasks: l.Tasks,
-		Processes: l.Processes, Starter: l.Starter, Replicas: l.Replicas, Keeper: l.replicaKeeper(),
+		Processes: l.Processes, Starter: l.Starter, Replicas: l.Replicas, Keeper: l.replicaReceiver(),
 		Resources: l.Resources, TakeAfter: timings.TakeAfter(), VanishAfter: time.Minute, Synchronous: l.Synchronous,
 		AskOwner: func(ctx context.Context, node string, r failover.ReleaseRequest) (int64, error) {
 			ctx, cancel := context.WithTimeout(ctx, 2*l.Storages.Timeout()) // the owner may wait for a storage

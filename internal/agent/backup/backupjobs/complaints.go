@@ -23,7 +23,7 @@ func (s *Service) Complaints() (out []doctor.Issue) {
 	for _, err := range f.Unreadable() {
 		add(doctor.BackupsIgnored, "%s: %v", vzdump.JobsFile, err)
 	}
-	jobs, _ := s.BackupJobs() // it has the same error
+	jobs, _ := s.BackupJobs() // the error was already reported above
 	if len(jobs) == 0 {
 		return out
 	}

@@ -30,21 +30,21 @@ const (
 // scheduler is the state of [Service.Run]. Only its goroutine uses the fields.
 type scheduler struct {
 	*Service
-	// own has this node's progress of the parts that this agent has started or found unfinished, by job, until the
-	// store has their results.
-	own    map[string]*vzdump.Progress
+	// local holds, by job, the progress of this node's parts (its share of a job's run) that this agent has started or
+	// found unfinished. An entry is removed when its result is in the store.
+	local  map[string]*vzdump.Progress
 	outbox []notify.Notification
-	// offline has the time since when each node has been offline.
-	offline map[string]time.Time
-	// caughtUp means that the store cache has been current since the agent started or regained quorum.
+	// offlineSince is the time at which each offline node was first seen offline.
+	offlineSince map[string]time.Time
+	// caughtUp is set once the store cache has caught up after the agent's start or after quorum was regained.
 	caughtUp bool
 }
 
 func newScheduler(s *Service) *scheduler {
-	return &scheduler{Service: s, own: map[string]*vzdump.Progress{}, offline: map[string]time.Time{}}
+	return &scheduler{Service: s, local: map[string]*vzdump.Progress{}, offlineSince: map[string]time.Time{}}
 }
 
-// Run does this node's share of the jobs, and passes on the results of its backup runs, until ctx is done.
+// Run plans jobs, starts this node's part of each run, and sends the results as notifications, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	l := newScheduler(s)
 	changed, stop := s.Cache.Subscribe(JobsKey, planPrefix)
@@ -67,27 +67,27 @@ func (s *Service) Run(ctx context.Context) {
 
 func (l *scheduler) step(ctx context.Context, now time.Time) error {
 	if !l.Quorate() {
-		clear(l.offline)
+		clear(l.offlineSince)
 		l.caughtUp = false
 		return nil
 	}
 	if !l.caughtUp {
-		brief, cancel := context.WithTimeout(ctx, storeTimeout)
+		bounded, cancel := context.WithTimeout(ctx, storeTimeout)
 		defer cancel()
-		if err := state.AwaitCached(brief, l.Store, l.Cache, JobsKey); err != nil {
+		if err := state.AwaitCached(bounded, l.Store, l.Cache, JobsKey); err != nil {
 			return err
 		}
 		l.caughtUp = true
 	}
 	l.collect(ctx, now)
-	errs := []error{l.record(ctx)}
+	errs := []error{l.saveProgress(ctx)}
 	if f, err := jobsIn(l.Cache.Snapshot()); err == nil && !(state.Roster{Cache: l.Cache}).IsWitness(l.Node) {
 		for _, j := range f.Jobs() {
 			errs = append(errs, l.plan(ctx, j, now), l.startPart(ctx, j))
 		}
-		errs = append(errs, l.record(ctx), l.sweep(ctx, f))
+		errs = append(errs, l.saveProgress(ctx), l.sweep(ctx, f))
 	}
-	return errors.Join(append(errs, l.post(ctx))...)
+	return errors.Join(append(errs, l.flushOutbox(ctx))...)
 }
 
 // write stores value, or deletes the key if it is nil, unless the key has changed since snap. It writes nothing if the
@@ -111,24 +111,26 @@ func (l *scheduler) write(
 	return l.Cache.Await(ctx, revision)
 }
 
-// reachable is [Service.online], but true until a node has been offline for vzdump.StartTimeout.
+// reachable is like [Service.online], but stays true until a node has been offline for vzdump.StartTimeout.
 func (l *scheduler) reachable(node string, now time.Time) bool {
 	if l.online(node) {
-		delete(l.offline, node)
+		delete(l.offlineSince, node)
 		return true
 	}
-	if _, known := l.offline[node]; !known {
-		l.offline[node] = now
+	if _, known := l.offlineSince[node]; !known {
+		l.offlineSince[node] = now
 	}
-	return now.Sub(l.offline[node]) < vzdump.StartTimeout
+	return now.Sub(l.offlineSince[node]) < vzdump.StartTimeout
 }
 
-// plan advances a job's plan if this node is its planner, or can become it.
+// plan advances a job's plan if this node is the job's planner, the node that watches its schedule, or can take over
+// that role.
 func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error {
 	snap := l.Cache.Snapshot()
 	record, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record is replaced
 	p := record.Value.Clone()
-	// Nodes without leases see each other as offline, so such a node takes over only to start a run.
+	// Nodes without a lease all see each other as offline. To avoid endless takeovers, such a node takes over only when
+	// a run is due.
 	mayTakeOver := !l.online(p.Planner) && (l.Online(l.Node) || p.Next != 0 && now.Unix() >= p.Next)
 	if p.Planner != l.Node && p.Planner != "" && !mayTakeOver {
 		return nil
@@ -169,17 +171,17 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 func (l *scheduler) startPart(ctx context.Context, j vzdump.Job) error {
 	snap, key := l.Cache.Snapshot(), progressKey(j.ID, l.Node)
 	plan, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record counts as none
-	seen, _ := storecache.Get[vzdump.Progress](snap, key)
-	part, pending := plan.Value.Pending(j, l.Node, seen.Value)
-	if !pending || l.own[j.ID] != nil {
+	stored, _ := storecache.Get[vzdump.Progress](snap, key)
+	part, pending := plan.Value.Pending(j, l.Node, stored.Value)
+	if !pending || l.local[j.ID] != nil {
 		return nil
 	}
-	own := &vzdump.Progress{Part: part.ID}
+	progress := &vzdump.Progress{Part: part.ID}
 	current := store.Cond{Key: planKey(j.ID), Revision: plan.Revision}
-	if err := l.write(ctx, snap, key, state.MustJSON(own), current); err != nil {
+	if err := l.write(ctx, snap, key, state.MustJSON(progress), current); err != nil {
 		return err
 	}
-	l.own[j.ID] = own
+	l.local[j.ID] = progress
 	var o vzdump.Options
 	inv, err := l.BackupInventory()
 	if err == nil {
@@ -190,7 +192,7 @@ func (l *scheduler) startPart(ctx context.Context, j vzdump.Job) error {
 		if plan.Value.User != "" {
 			ctx = api.WithUser(ctx, plan.Value.User)
 		}
-		own.UPID, err = l.Start(ctx, o)
+		progress.UPID, err = l.Start(ctx, o)
 	}
 	if err != nil {
 		l.fail(j.ID, "the backup of "+part.Contents()+" did not start: "+err.Error())
@@ -198,26 +200,27 @@ func (l *scheduler) startPart(ctx context.Context, j vzdump.Job) error {
 	return nil
 }
 
-// fail ends an own part whose task has not reported.
+// fail marks this node's part of a job as failed, when no task has reported a result for it.
 func (l *scheduler) fail(job, why string) {
-	own := l.own[job]
-	r := vzdump.Report{Node: l.Node, JobID: job, UPID: own.UPID, Error: why}
-	own.Done, own.Error = true, r.Failure()
+	progress := l.local[job]
+	r := vzdump.Report{Node: l.Node, JobID: job, UPID: progress.UPID, Error: why}
+	progress.Done, progress.Error = true, r.Failure()
 	l.report(report{Report: r})
 }
 
-// collect takes the reports of the runs that have ended, and ends the own parts that will get none.
+// collect processes the reports of finished runs, and completes the local parts whose tasks have ended without a
+// report.
 func (l *scheduler) collect(ctx context.Context, now time.Time) {
 	// a damaged record counts as none
 	records, _ := storecache.List[vzdump.Progress](l.Cache.Snapshot(), progressPrefix)
 	for key, r := range records {
-		if job, node := splitProgressKey(key); node == l.Node && !r.Value.Done && l.own[job] == nil {
-			l.own[job] = &r.Value
+		if job, node := splitProgressKey(key); node == l.Node && !r.Value.Done && l.local[job] == nil {
+			l.local[job] = &r.Value
 		}
 	}
-	ended := map[string]model.Task{} // before the reports are taken, because a task reports before it ends
-	for job, own := range l.own {
-		if t, err := l.Task(ctx, own.UPID); err != nil || t.End != 0 {
+	ended := map[string]model.Task{} // collected before the reports, because a task sends its report before it ends
+	for job, progress := range l.local {
+		if t, err := l.Task(ctx, progress.UPID); err != nil || t.End != 0 {
 			ended[job] = t
 		}
 	}
@@ -226,26 +229,26 @@ func (l *scheduler) collect(ctx context.Context, now time.Time) {
 	l.reports = nil
 	l.mu.Unlock()
 	for _, r := range reports {
-		l.take(r, now)
+		l.handleReport(r, now)
 	}
 	for job, t := range ended {
-		switch own := l.own[job]; {
-		case own.Done:
+		switch progress := l.local[job]; {
+		case progress.Done:
 		case t.End == 0:
 			l.fail(job, "the backup was interrupted by a restart of the agent or a loss of quorum")
 		case model.TaskFailed(t.ExitStatus):
 			l.fail(job, t.ExitStatus)
 		default:
-			own.Done = true
-			l.report(report{Node: l.Node, JobID: job, UPID: own.UPID})
+			progress.Done = true
+			l.report(report{Node: l.Node, JobID: job, UPID: progress.UPID})
 		}
 	}
 }
 
-// take ends the own part that r is about, if there is one, and queues r's notification.
-func (l *scheduler) take(r report, now time.Time) {
-	if own := l.own[r.JobID]; own != nil && !own.Done && r.UPID != "" && own.UPID == r.UPID {
-		own.Done, own.Error = true, r.Failure()
+// handleReport completes the local part that r belongs to, if there is one, and queues r's notification.
+func (l *scheduler) handleReport(r report, now time.Time) {
+	if progress := l.local[r.JobID]; progress != nil && !progress.Done && r.UPID != "" && progress.UPID == r.UPID {
+		progress.Done, progress.Error = true, r.Failure()
 	}
 	failure := r.Failure()
 	if failure != "" && r.JobID != "" {
@@ -264,20 +267,20 @@ func splitProgressKey(rest string) (job, node string) {
 	return job, node
 }
 
-// record writes this node's progress to the store.
-func (l *scheduler) record(ctx context.Context) error {
-	for job, own := range l.own {
-		if err := l.write(ctx, l.Cache.Snapshot(), progressKey(job, l.Node), state.MustJSON(own)); err != nil {
+// saveProgress writes this node's progress to the store.
+func (l *scheduler) saveProgress(ctx context.Context) error {
+	for job, progress := range l.local {
+		if err := l.write(ctx, l.Cache.Snapshot(), progressKey(job, l.Node), state.MustJSON(progress)); err != nil {
 			return err
 		}
-		if own.Done {
-			delete(l.own, job)
+		if progress.Done {
+			delete(l.local, job)
 		}
 	}
 	return nil
 }
 
-func (l *scheduler) post(ctx context.Context) error {
+func (l *scheduler) flushOutbox(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	for ; len(l.outbox) > 0; l.outbox = l.outbox[1:] {
@@ -303,7 +306,7 @@ func (l *scheduler) sweep(ctx context.Context, f vzdump.JobFile) error {
 			job, node := splitProgressKey(rest)
 			_, member := snap.Get(model.NodePrefix + node)
 			_, planned := snap.Get(planKey(job))
-			stale = !planned && (!member || node == l.Node && l.own[job] == nil)
+			stale = !planned && (!member || node == l.Node && l.local[job] == nil)
 		}
 		if stale {
 			if err := l.write(ctx, snap, kv.Key, nil); err != nil {

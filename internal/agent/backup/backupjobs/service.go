@@ -39,7 +39,8 @@ func planKey(job string) string { return planPrefix + url.PathEscape(job) }
 
 func progressKey(job, node string) string { return progressPrefix + url.PathEscape(job) + "/" + node }
 
-// startWait is how long a request to run a job waits for the nodes, which normally start at once.
+// startWait is how long a request to run a job waits for the nodes to start their parts, which they normally do at
+// once.
 const startWait = 15 * time.Second
 
 // Deps are the dependencies of [Service].
@@ -67,11 +68,11 @@ type Deps struct {
 // Service implements api.BackupJobs.
 type Service struct {
 	Deps
-	// woken signals Run that there is work which the store does not show.
+	// woken signals Run that a report has arrived.
 	woken chan struct{}
 
 	mu      sync.Mutex
-	reports []report // not yet taken by Run; guarded by mu
+	reports []report // not yet processed by Run; guarded by mu
 }
 
 // report is a result that is still to be recorded and announced.
@@ -83,7 +84,7 @@ type report struct {
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service { return &Service{Deps: d, woken: make(chan struct{}, 1)} }
 
-// Notify takes the result of any backup run on this node. It does not block.
+// Notify receives the result of any backup run on this node. It does not block.
 func (s *Service) Notify(_ context.Context, o vzdump.Options, upid string, outcomes []vzdump.Outcome, runErr error) {
 	r := vzdump.Report{Node: s.Node, JobID: o.JobID, UPID: upid, Outcomes: slices.Clone(outcomes)}
 	if runErr != nil {
@@ -102,7 +103,8 @@ func (s *Service) report(r report) {
 	}
 }
 
-// announce reports the failures of a plan that no node will report: its problems if it has just begun, and lost parts.
+// announce reports the failures that no backup task will report: the problems of a plan that has just begun, and the
+// parts of the nodes in lost, which the planner has given up on.
 func (s *Service) announce(job string, p vzdump.Plan, begun bool, lost []string) {
 	if begun && len(p.Problems) > 0 {
 		s.report(report{Node: s.Node, JobID: job, Error: strings.Join(p.Problems, "; ")})
@@ -158,9 +160,9 @@ func (s *Service) settings(snap storecache.Snapshot) (vzdump.Inventory, error) {
 	storages, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	for _, st := range storages.Value {
 		retention, _ := st.Section.Get("prune-backups")
-		suits := st.Unsupported == "" && slices.Contains(st.Content, "backup")
+		supported := st.Unsupported == "" && slices.Contains(st.Content, "backup")
 		inv.Storages[st.ID] = vzdump.Storage{
-			Backups: suits && !st.Disable, Disabled: suits && st.Disable, Nodes: st.Nodes, Retention: retention,
+			Backups: supported && !st.Disable, Disabled: supported && st.Disable, Nodes: st.Nodes, Retention: retention,
 		}
 	}
 	return inv, err
@@ -182,12 +184,12 @@ func (s *Service) BackupInventory() (vzdump.Inventory, error) {
 	if err != nil {
 		return inv, err
 	}
-	book, err := s.Users()
+	users, err := s.Users()
 	if err != nil {
 		return inv, err
 	}
 	inv.Guests, inv.Pools = map[model.VMID]vzdump.Guest{}, map[string][]model.VMID{}
-	for name, pool := range book.Pools {
+	for name, pool := range users.Pools {
 		inv.Pools[name] = slices.Collect(maps.Keys(pool.Guests))
 	}
 	for _, g := range state.GuestsIn(snap) {
@@ -225,7 +227,7 @@ func (s *Service) EditBackupJobs(ctx context.Context, change func(*vzdump.JobFil
 
 // RemoveGuest removes a guest that is being destroyed from all jobs.
 func (s *Service) RemoveGuest(ctx context.Context, id model.VMID) error {
-	if f, _ := jobsIn(s.Cache.Snapshot()); len(f.Jobs()) == 0 { // a file that is not text has none
+	if f, _ := jobsIn(s.Cache.Snapshot()); len(f.Jobs()) == 0 { // a file that cannot be parsed has no jobs
 		return nil
 	}
 	return s.EditBackupJobs(ctx, func(f *vzdump.JobFile) error { return f.RemoveGuest(id) })
@@ -300,11 +302,11 @@ func tasksOf(p vzdump.Plan, v vzdump.View) (tasks []api.BackupJobTask, complete 
 	}
 	for _, node := range slices.Sorted(maps.Keys(p.Parts)) {
 		t := api.BackupJobTask{Node: node}
-		switch part, seen := p.Parts[node], v.Progress[node]; {
-		case seen.Part == part.ID && seen.UPID != "":
-			t.UPID = seen.UPID
-		case seen.Part == part.ID && seen.Done:
-			t.Error = seen.Error
+		switch part, progress := p.Parts[node], v.Progress[node]; {
+		case progress.Part == part.ID && progress.UPID != "":
+			t.UPID = progress.UPID
+		case progress.Part == part.ID && progress.Done:
+			t.Error = progress.Error
 		default:
 			t.Error = cmp.Or(part.Lost, "the node has not started the backup yet")
 			complete = complete && part.Lost != ""

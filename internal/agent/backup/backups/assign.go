@@ -17,7 +17,8 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-// Identify returns the identity for a new backup of a guest, or of the cluster's configuration if id is 0.
+// Identify returns the identity to record in a new backup of a guest, or of the cluster's configuration if id is 0. An
+// identity is a UID that distinguishes a guest from others that have had the same VMID.
 func (c *Catalog) Identify(ctx context.Context, id model.VMID) (string, error) {
 	if id == 0 {
 		cluster, err := storecache.Get[model.Cluster](c.Cache.Snapshot(), model.ClusterKey)
@@ -26,23 +27,24 @@ func (c *Catalog) Identify(ctx context.Context, id model.VMID) (string, error) {
 	return state.IdentifyForBackup(ctx, c.Store, c.Cache, id)
 }
 
-// holders are the present and the former guests with one ID, or the cluster for the ID 0.
-type holders struct {
-	// typ is that of the present one, and "" if there is none.
+// idHolders are the current guest and the destroyed guests that have had one VMID. For the ID 0, the current holder is
+// the cluster.
+type idHolders struct {
+	// typ, identity and traits describe the current holder. typ is "" if there is none.
 	typ      backup.Type
 	identity model.Identity
 	traits   pveconf.Traits
 	formers  []state.Former
 }
 
-func holdersIn(snap storecache.Snapshot, id model.VMID) holders {
+func idHoldersIn(snap storecache.Snapshot, id model.VMID) idHolders {
 	if id == 0 {
 		cluster, _ := storecache.Get[model.Cluster](snap, model.ClusterKey)
-		return holders{typ: backup.Cluster, identity: model.Identity{
+		return idHolders{typ: backup.Cluster, identity: model.Identity{
 			UID: cluster.Value.UUID, Since: max(cluster.Value.Created, 1), Assigned: time.Now().Unix(),
 		}}
 	}
-	h := holders{formers: state.FormersIn(snap, id)}
+	h := idHolders{formers: state.FormersIn(snap, id)}
 	if g, ok := state.OwnerIn(snap, id); ok {
 		h.typ, h.identity = backup.Type(g.Kind().Type()), state.IdentityOf(snap, id, g.Config)
 		h.traits = g.Config.Traits()
@@ -54,7 +56,7 @@ func holdersIn(snap storecache.Snapshot, id model.VMID) holders {
 
 // assign sets the guest that b belongs to. A backup without an identity stays unassigned until [Catalog.Adopt] gives it
 // one.
-func (h holders) assign(b *backup.Info) {
+func (h idHolders) assign(b *backup.Info) {
 	switch {
 	case b.Identity == "":
 	case b.Type == h.typ && b.Identity == h.identity.UID:
@@ -72,19 +74,19 @@ func (h holders) assign(b *backup.Info) {
 // backupKey is a key of Catalog.unrecorded.
 type backupKey struct{ storage, name string }
 
-// comparison is a key of Catalog.foreign.
+// comparison is a key of Catalog.mismatched.
 type comparison struct{ storage, name, traits string }
 
-func (h holders) comparison(storage string, b backup.Info) comparison {
+func (h idHolders) comparison(storage string, b backup.Info) comparison {
 	return comparison{storage, b.Name, strings.Join(h.traits, ",")}
 }
 
-// assigned returns a copy of a listing in which each backup is assigned to its guest.
-func (c *Catalog) assigned(storage string, listed []backup.Info) []backup.Info {
-	all, snap, byID := slices.Clone(listed), c.Cache.Snapshot(), map[model.VMID]holders{}
+// withAssignments returns a copy of a listing in which each backup is assigned to its guest.
+func (c *Catalog) withAssignments(storage string, listed []backup.Info) []backup.Info {
+	all, snap, byID := slices.Clone(listed), c.Cache.Snapshot(), map[model.VMID]idHolders{}
 	for i, b := range all {
 		if _, known := byID[b.VMID]; !known {
-			byID[b.VMID] = holdersIn(snap, b.VMID)
+			byID[b.VMID] = idHoldersIn(snap, b.VMID)
 		}
 		if uid, ok := c.unrecorded.Load(backupKey{storage, b.Name}); ok && b.Identity == "" {
 			all[i].Identity = uid.(string)
@@ -94,8 +96,9 @@ func (c *Catalog) assigned(storage string, listed []backup.Info) []backup.Info {
 	return all
 }
 
-// Adopt writes their guest's identity to the backups on a storage that have none, if they contain its configuration.
-// The guest's ID and lifetime are not enough, because another cluster may write to the storage.
+// Adopt finds the backups on a storage that have no guest identity, and writes the current guest's identity to those
+// whose saved configuration matches that guest. A matching VMID and time are not enough, because another cluster may
+// write to the storage.
 func (c *Catalog) Adopt(ctx context.Context, storage string) error {
 	all, err := c.List(ctx, storage)
 	if err != nil {
@@ -108,29 +111,30 @@ func (c *Catalog) Adopt(ctx context.Context, storage string) error {
 	return c.adopt(ctx, at, all)
 }
 
-// adopt is Adopt for some backups, which it updates.
+// adopt implements Adopt for the given backups, and updates them in place.
 func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.Info) (failed error) {
 	for i, b := range all {
 		if b.Identity != "" {
-			failed = errors.Join(failed, c.record(ctx, at, b))
+			failed = errors.Join(failed, c.saveIdentity(ctx, at, b))
 			continue
 		}
 		snap := c.Cache.Snapshot()
-		h := holdersIn(snap, b.VMID)
-		// The creator of a guest chooses its configuration, so a match proves nothing about earlier backups.
+		h := idHoldersIn(snap, b.VMID)
+		// The creator of a guest chooses its configuration and could copy another guest's. So a match does not count
+		// for a backup that is older than the guest.
 		plausible := h.identity.Covers(b.Time) || b.Time.Unix() > h.identity.Assigned
-		_, differs := c.foreign.Load(h.comparison(at.Storage, b))
+		_, differs := c.mismatched.Load(h.comparison(at.Storage, b))
 		if b.Type != h.typ || differs || !plausible && !h.identity.Older {
 			continue
 		}
 		found, err := c.compare(ctx, at, b, h)
 		switch {
 		case err != nil:
-		// An earlier guest with the ID may have been given the same address.
+		// A MAC address is weaker evidence, because an earlier guest with this ID may have had the same one.
 		case found == sameUUID, found == sameMAC && plausible:
-			err = c.stamp(ctx, at, &all[i], snap)
+			err = c.assignIdentity(ctx, at, &all[i], snap)
 		default:
-			c.foreign.Store(h.comparison(at.Storage, b), true)
+			c.mismatched.Store(h.comparison(at.Storage, b), true)
 		}
 		if failed = errors.Join(failed, err); errors.Is(err, model.ErrUnavailable) || ctx.Err() != nil {
 			break
@@ -139,23 +143,23 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 	return failed
 }
 
-// stamp writes the identity of a guest in snap to a backup.
-func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info, snap storecache.Snapshot) error {
+// assignIdentity gives a backup the identity of the guest that has its VMID in snap.
+func (c *Catalog) assignIdentity(ctx context.Context, at backup.Location, b *backup.Info, snap storecache.Snapshot) error {
 	uid, err := c.Identify(ctx, b.VMID)
 	key := model.VMIDPrefix + b.VMID.String()
-	was, reserved := snap.Get(key)
-	if is, _ := c.Cache.Snapshot().Get(key); err != nil || reserved && is.CreateRevision != was.CreateRevision {
-		return err // or another guest has the ID by now
+	before, reserved := snap.Get(key)
+	if after, _ := c.Cache.Snapshot().Get(key); err != nil || reserved && after.CreateRevision != before.CreateRevision {
+		return err // nil if another guest has taken the ID since snap
 	}
 	b.Identity, b.Relation = uid, backup.Present
 	c.unrecorded.Store(backupKey{at.Storage, b.Name}, uid)
-	return c.record(ctx, at, *b)
+	return c.saveIdentity(ctx, at, *b)
 }
 
-// record writes the identity of a backup to its storage, unless it is there already.
-func (c *Catalog) record(ctx context.Context, at backup.Location, b backup.Info) error {
+// saveIdentity writes the identity of a backup to its storage, unless it is there already.
+func (c *Catalog) saveIdentity(ctx context.Context, at backup.Location, b backup.Info) error {
 	key := backupKey{at.Storage, b.Name}
-	if _, due := c.unrecorded.Load(key); !due {
+	if _, pending := c.unrecorded.Load(key); !pending {
 		return nil
 	}
 	err := c.Engine().Annotate(ctx, at, b.Name, backup.Annotation{Identity: &b.Identity})
@@ -165,7 +169,7 @@ func (c *Catalog) record(ctx context.Context, at backup.Location, b backup.Info)
 	return err
 }
 
-// evidence is what the configuration in a backup shows about its guest.
+// evidence is how strongly the configuration in a backup matches the current guest.
 type evidence int
 
 const (
@@ -175,7 +179,7 @@ const (
 )
 
 // compare reads the configuration in a backup, and compares it with the present guest or cluster.
-func (c *Catalog) compare(ctx context.Context, at backup.Location, b backup.Info, h holders) (evidence, error) {
+func (c *Catalog) compare(ctx context.Context, at backup.Location, b backup.Info, h idHolders) (evidence, error) {
 	m, err := c.Engine().Manifest(ctx, at, b.Name)
 	switch {
 	case errors.Is(err, backup.ErrCorrupt), errors.Is(err, model.ErrInvalid), errors.Is(err, model.ErrNotFound):
@@ -209,7 +213,7 @@ func compareGuest(kind model.GuestKind, file []byte, traits pveconf.Traits) evid
 
 // adoptDaily calls Adopt and RenewFormers for a storage that is available, at most once a day.
 func (c *Catalog) adoptDaily(ctx context.Context, storage string) {
-	last, tried := c.adopted.Load(storage)
+	last, tried := c.lastAdopted.Load(storage)
 	if allowed, _ := c.Allows(storage); !allowed || tried && time.Since(last.(time.Time)) < maintenanceInterval {
 		return
 	}
@@ -220,7 +224,7 @@ func (c *Catalog) adoptDaily(ctx context.Context, storage string) {
 	if errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNoQuorum) {
 		return // the next round tries again
 	}
-	if c.adopted.Store(storage, time.Now()); err != nil && ctx.Err() == nil {
+	if c.lastAdopted.Store(storage, time.Now()); err != nil && ctx.Err() == nil {
 		c.Log.Warn("cannot assign older backups to their guests", "storage", storage, "err", err)
 	}
 }

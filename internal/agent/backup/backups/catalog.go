@@ -49,10 +49,10 @@ type Lease interface {
 type Catalog struct {
 	Deps
 
-	// foreign has the backups that were compared with a guest and are not its own. unrecorded has the guest's UID
-	// for those that are its own, but whose storage could not record that. adopted has the time of the last Adopt by
-	// storage.
-	foreign, unrecorded, adopted sync.Map
+	// mismatched is the set of backups that were compared with a guest and did not match. unrecorded has the guest's
+	// UID for backups that matched, until that UID has been written to their storage. lastAdopted has the time of the
+	// last Adopt, by storage.
+	mismatched, unrecorded, lastAdopted sync.Map
 
 	mu       sync.Mutex
 	listings map[string]*listing // by storage
@@ -63,7 +63,7 @@ func New(d Deps) *Catalog { return &Catalog{Deps: d, listings: map[string]*listi
 
 // Allows implements api.BackupCatalog.
 func (c *Catalog) Allows(id string) (allowed, only bool) {
-	st, _ := c.Storages.BackupStorage(id) // List reports why it cannot be used
+	st, _ := c.Storages.BackupStorage(id) // on an error, st allows nothing; List reports the reason
 	allowed = st.CanHoldBackups() && slices.Contains(st.Content, storage.Backup)
 	return allowed, allowed && len(st.Content) == 1
 }
@@ -143,7 +143,7 @@ func (c *Catalog) Annotate(ctx context.Context, volid string, a backup.Annotatio
 		}
 		defer c.Changed(id)
 	}
-	return unresponsive(ctx, at.Storage, c.Engine().Annotate(ctx, at, name, a))
+	return explainTimeout(ctx, at.Storage, c.Engine().Annotate(ctx, at, name, a))
 }
 
 func (c *Catalog) mayProtect(ctx context.Context, id, volid string) error {

@@ -11,15 +11,16 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// maxFailure limits the error that a record keeps, in bytes.
-const maxFailure = 1 << 10
+// maxFailureLen limits the error text in a maintenance record, in bytes.
+const maxFailureLen = 1 << 10
 
 func failureText(err error) string {
 	text := notify.OneLine(err.Error())
-	return strings.ToValidUTF8(text[:min(len(text), maxFailure)], "")
+	return strings.ToValidUTF8(text[:min(len(text), maxFailureLen)], "")
 }
 
-// notifyFailure has the type of a failed backup, so that the matchers for those select it.
+// notifyFailure sends a notification about failed maintenance. It uses the type of a failed backup, so that the
+// matchers for those select it.
 func (c *Catalog) notifyFailure(ctx context.Context, id string, failure error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()

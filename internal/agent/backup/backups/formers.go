@@ -11,16 +11,18 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// No node sees all storages, so the record of a destroyed guest expires unless a node that finds its backups renews it.
-// Backups without a record are unassigned, which loses none of them.
+// A state.Former is the record of a destroyed guest, which assigns that guest's backups to their owners. No node sees
+// all storages, so the record expires unless a node that finds such backups renews it. Backups whose record has expired
+// lose their owners, but are not deleted.
 const (
-	// formerLifetime is how long the only storage with a destroyed guest's backups may be unavailable.
+	// formerLifetime is how long a record lasts without a renewal, and so how long the only storage with a destroyed
+	// guest's backups may be unavailable.
 	formerLifetime = 90 * 24 * time.Hour
 	// formerRenewal is the age at which a record is written again.
 	formerRenewal = 7 * 24 * time.Hour
 )
 
-// RenewFormers keeps the records of the destroyed guests that have backups on a storage.
+// RenewFormers renews the records of the destroyed guests that have backups on a storage.
 func (c *Catalog) RenewFormers(ctx context.Context, storage string, now time.Time) error {
 	all, err := c.List(ctx, storage)
 	if err != nil {
@@ -45,11 +47,12 @@ func (c *Catalog) RenewFormers(ctx context.Context, storage string, now time.Tim
 	return nil
 }
 
-// ExpireFormers deletes the records that no node has renewed. The next call repeats what fails.
+// ExpireFormers deletes the records of destroyed guests that no node has renewed. A failed deletion is retried by the
+// next call.
 func (c *Catalog) ExpireFormers(ctx context.Context, now time.Time) {
 	snap := c.Cache.Snapshot()
 	for kv := range snap.All(model.FormerPrefix) {
-		f, _ := storecache.Get[state.Former](snap, kv.Key) // a damaged record has expired
+		f, _ := storecache.Get[state.Former](snap, kv.Key) // a record that cannot be decoded counts as expired
 		if now.Sub(time.Unix(f.Value.Seen, 0)) > formerLifetime &&
 			c.changeFormer(ctx, kv.ModRevision, store.Delete(kv.Key)) != nil {
 			return
@@ -57,7 +60,7 @@ func (c *Catalog) ExpireFormers(ctx context.Context, now time.Time) {
 	}
 }
 
-// changeFormer does nothing if another node has changed the record first.
+// changeFormer applies op to a record, unless another node has changed the record first.
 func (c *Catalog) changeFormer(ctx context.Context, revision int64, op store.Op) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()

@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	// loadingAfter is how many bytes a listing reads before it counts as loading an index.
-	loadingAfter = 1 << 20
+	// loadingThreshold is the number of bytes after which a listing that times out is reported as still loading the
+	// repository's index, and not as unresponsive.
+	loadingThreshold = 1 << 20
 	// listingLifetime is how long the listing of a repository is reused, and so how late a backup of another cluster
 	// appears. A directory is listed for each request, because users copy archives into it.
 	listingLifetime = 30 * time.Second
@@ -57,16 +58,16 @@ func (c *Catalog) List(ctx context.Context, id string) ([]backup.Info, error) {
 	l := c.listingOf(ctx, st)
 	select {
 	case <-l.done:
-		return c.assigned(id, l.backups), l.err
+		return c.withAssignments(id, l.backups), l.err
 	case <-ctx.Done():
-		if loaded := l.loaded.Load(); loaded >= loadingAfter && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		if loaded := l.loaded.Load(); loaded >= loadingThreshold && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return nil,
 				storage.Unreachablef(
 					"node %s is still loading the index of backup storage %s (%d MiB so far); retry in a few minutes",
 					c.Node, id, loaded>>20,
 				)
 		}
-		return nil, unresponsive(ctx, id, ctx.Err())
+		return nil, explainTimeout(ctx, id, ctx.Err())
 	}
 }
 
@@ -87,14 +88,15 @@ func (c *Catalog) listingOf(ctx context.Context, st pveconf.Storage) *listing {
 	c.listings[st.ID] = l
 	go func() {
 		defer close(l.done)
-		first := context.WithoutCancel(ctx)
-		ctx := storage.WithProgress(first, func(done, total int64) {
+		parentCtx := context.WithoutCancel(ctx)
+		ctx := storage.WithProgress(parentCtx, func(done, total int64) {
 			l.loaded.Store(done)
-			storage.Progress(first, done, total)
+			storage.Progress(parentCtx, done, total)
 		})
 		at, err := c.Storages.BackupLocation(ctx, st)
 		if at.Repository != nil {
-			at.Repository.FailFast = true // the result is the storage's status
+			// the result becomes the storage's status, so report errors without long retries
+			at.Repository.FailFast = true
 		}
 		if l.err = err; err == nil {
 			l.backups, l.err = c.listAt(ctx, at)
@@ -106,18 +108,19 @@ func (c *Catalog) listingOf(ctx context.Context, st pveconf.Storage) *listing {
 	return l
 }
 
-// listAt bypasses the cache, and does not assign the backups. The engine ends a listing that makes no progress.
+// listAt lists a target without using the cache, and does not assign the backups to guests. It needs no timeout,
+// because the engine aborts a listing that makes no progress.
 func (c *Catalog) listAt(ctx context.Context, at backup.Location) ([]backup.Info, error) {
 	all, err := c.Engine().List(ctx, at)
 	slices.SortFunc(all, func(a, b backup.Info) int {
 		return cmp.Or(cmp.Compare(a.VMID, b.VMID), cmp.Compare(a.Type, b.Type), a.Time.Compare(b.Time),
 			cmp.Compare(a.Name, b.Name))
 	})
-	return all, unresponsive(ctx, at.Storage, err)
+	return all, explainTimeout(ctx, at.Storage, err)
 }
 
-// unresponsive explains an error that is due to the deadline of ctx.
-func unresponsive(ctx context.Context, id string, err error) error {
+// explainTimeout replaces err with "not responding" if the deadline of ctx has passed.
+func explainTimeout(ctx context.Context, id string, err error) error {
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return storage.Unreachablef("backup storage %s is not responding; check its disk or server and the network", id)
 	}

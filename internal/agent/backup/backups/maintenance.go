@@ -21,25 +21,27 @@ import (
 )
 
 const (
-	// roundInterval is how often each storage is considered.
+	// roundInterval is how often each storage is checked for due work.
 	roundInterval = time.Minute
 	// statusInterval is how often an idle repository is opened, so that its status stays current.
 	statusInterval = 10 * time.Minute
-	// maintenanceInterval is the longest time between two runs, and maintenanceGap the shortest. A job prunes after
-	// each guest, and a repository frees space only a day after a deletion, so more runs would gain nothing.
+	// maintenanceInterval is the longest time between two maintenance runs, and minMaintenanceGap the shortest. A job
+	// prunes after each guest, but a repository frees space only a day after a deletion, so more runs would gain
+	// nothing.
 	maintenanceInterval = 24 * time.Hour
-	maintenanceGap      = time.Hour
-	// renewEvery is how often a run renews its record, so that other nodes do not take it for abandoned.
+	minMaintenanceGap   = time.Hour
+	// renewEvery is how often a run renews its record, so that other nodes do not consider the run abandoned.
 	renewEvery = time.Hour
 )
 
-// maintenance is the record of a target. It is also the lock that allows one run at a time.
+// maintenance is the store record of a backup storage's maintenance (garbage collection). It is also the lock that
+// allows one run at a time.
 type maintenance struct {
 	// Node holds the lock while its lease lasts.
 	Node string `json:"node,omitempty"`
 	// Started is when the last run began or renewed the record, in Unix seconds.
 	Started int64 `json:"started,omitempty"`
-	// Wanted is set by a deletion, and by a run that failed.
+	// Wanted requests an early run. It is set by a deletion, and by a run that failed.
 	Wanted bool `json:"wanted,omitempty"`
 	// Failure is the error of the last run on a repository, and Notified when a failure was last sent, in Unix seconds.
 	Failure  string `json:"failure,omitempty"`
@@ -47,17 +49,19 @@ type maintenance struct {
 }
 
 // due reports whether self, which is not maintaining the target, should start now.
-func (m maintenance) due(now time.Time, self string, gone func(node string) bool) bool {
-	age := now.Sub(time.Unix(m.Started, 0)).Abs() // a wrong clock must not postpone it for good
+func (m maintenance) due(now time.Time, self string, leaseExpired func(node string) bool) bool {
+	// absolute, so that a timestamp from a wrong clock cannot postpone the run indefinitely
+	age := now.Sub(time.Unix(m.Started, 0)).Abs()
 	if m.Node != "" {
-		// An interrupted run is repeated. After a day without a renewal, its node no longer uses the storage.
-		return m.Node == self || gone(m.Node) || age >= maintenanceInterval
+		// An interrupted run is repeated. A node that has not renewed the record for a day is assumed to have stopped
+		// using the storage.
+		return m.Node == self || leaseExpired(m.Node) || age >= maintenanceInterval
 	}
-	return age >= maintenanceInterval || m.Wanted && age >= maintenanceGap
+	return age >= maintenanceInterval || m.Wanted && age >= minMaintenanceGap
 }
 
-// isGone reports whether a node's lease has certainly expired.
-func (c *Catalog) isGone(node string) bool {
+// leaseExpired reports whether a node's lease has certainly expired.
+func (c *Catalog) leaseExpired(node string) bool {
 	verdict, _ := c.Lease.Verdict(node)
 	return verdict.May
 }
@@ -75,7 +79,7 @@ func (c *Catalog) editMaintenance(ctx context.Context, st pveconf.Storage, edit 
 	what := "record the maintenance of storage " + st.ID
 	return state.EditRecord(ctx, c.Store, what, c.maintenanceKey(st), func(old []byte) ([]byte, error) {
 		var m maintenance
-		_ = json.Unmarshal(old, &m) // a missing or damaged record is due
+		_ = json.Unmarshal(old, &m) // a missing or damaged record gives the zero value, which is due
 		err := edit(&m)
 		return state.MustJSON(m), err
 	})
@@ -93,17 +97,17 @@ func (c *Catalog) requestMaintenance(ctx context.Context, id string) {
 func (c *Catalog) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	var busy sync.Map     // of storage names: one that hangs delays no other
-	expired := time.Now() // after a long outage, the nodes get a day to renew the records of destroyed guests
+	var busy sync.Map        // the storages whose goroutine is still running, so that one that hangs delays no other
+	lastExpiry := time.Now() // after a long outage, the nodes get a day to renew the records of destroyed guests
 	for wait.Sleep(ctx, roundInterval) {
 		set, err := c.Storages.Cached()
 		if err != nil {
 			continue
 		}
 		c.forgetRemoved(ctx, set.All)
-		if time.Since(expired) >= maintenanceInterval {
-			expired = time.Now()
-			c.ExpireFormers(ctx, expired)
+		if time.Since(lastExpiry) >= maintenanceInterval {
+			lastExpiry = time.Now()
+			c.ExpireFormers(ctx, lastExpiry)
 		}
 		for _, st := range set.All {
 			if _, running := busy.LoadOrStore(st.ID, true); running {
@@ -111,7 +115,7 @@ func (c *Catalog) Run(ctx context.Context) {
 			}
 			wg.Go(func() {
 				defer busy.Delete(st.ID)
-				// A node that cannot reach the repository leaves this to another, or to its next round.
+				// If the repository is unreachable, another node or the next round retries.
 				_ = c.Storages.RecoverPassword(ctx, st, time.Now())
 				c.refreshStatus(ctx, st)
 				c.adoptDaily(ctx, st.ID)
@@ -129,7 +133,7 @@ func (c *Catalog) refreshStatus(ctx context.Context, st pveconf.Storage) {
 	c.mu.Unlock()
 	recent := l != nil && l.finished() && l.err == nil && time.Since(l.ended) < statusInterval
 	if st.Type == pveconf.TypeKopia && !recent {
-		_, _ = c.List(ctx, st.ID) // it reports the result as the storage's status
+		_, _ = c.List(ctx, st.ID) // List records the result as the storage's status
 	}
 }
 
@@ -139,8 +143,8 @@ var errNotDue = errors.New("maintenance is not due")
 // a storage that is unavailable or has no backups. Calls for one storage must not overlap. It delays no backup.
 func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error {
 	st, err := c.Storages.BackupStorage(id)
-	seen, _ := storecache.Get[maintenance](c.Cache.Snapshot(), c.maintenanceKey(st))
-	if _, leased := c.Lease.Valid(); err != nil || !leased || !seen.Value.due(now, c.Node, c.isGone) {
+	cached, _ := storecache.Get[maintenance](c.Cache.Snapshot(), c.maintenanceKey(st))
+	if _, leased := c.Lease.Valid(); err != nil || !leased || !cached.Value.due(now, c.Node, c.leaseExpired) {
 		return nil //nolint:nilerr // see above
 	}
 	at, err := c.Storages.BackupLocation(ctx, st)
@@ -148,7 +152,7 @@ func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error 
 		return nil //nolint:nilerr // the storage's status reports it, and another node may reach it
 	}
 	err = c.editMaintenance(ctx, st, func(m *maintenance) error {
-		if !m.due(now, c.Node, c.isGone) {
+		if !m.due(now, c.Node, c.leaseExpired) {
 			return errNotDue
 		}
 		m.Node, m.Started, m.Wanted = c.Node, now.Unix(), false
@@ -163,9 +167,9 @@ func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error 
 	if ctx.Err() != nil {
 		return failure // the record still names this node, so the run is repeated
 	}
-	// A run that a user or a lapsed lease has cancelled says nothing about the repository.
+	// Cancellation by a user or by an expired lease is not a failure of the repository.
 	failed := failure != nil && at.Repository != nil && !errors.Is(failure, errCancelled)
-	notified := seen.Value.Notified
+	notified := cached.Value.Notified
 	if failed && now.Sub(time.Unix(notified, 0)).Abs() >= maintenanceInterval {
 		if err = c.notifyFailure(ctx, id, failure); err == nil { // otherwise the next run sends it
 			notified = now.Unix()
@@ -190,8 +194,8 @@ var (
 	errTakenOver = errors.New("another node has taken over the maintenance")
 )
 
-// holdLock returns when ctx is done or this node may no longer have the lock. Its lease lapses before another node
-// takes the lock.
+// holdLock renews the maintenance record, and returns when ctx is done or this node may have lost the lock. Another
+// node takes the lock only after this node's lease has expired, so the lease is polled too.
 func (c *Catalog) holdLock(ctx context.Context, st pveconf.Storage) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -206,7 +210,7 @@ func (c *Catalog) holdLock(ctx context.Context, st pveconf.Storage) {
 				m.Started = time.Now().Unix()
 				return nil
 			})
-			if errors.Is(err, errTakenOver) { // after other errors, the record is valid for many more renewals
+			if errors.Is(err, errTakenOver) { // other errors are harmless, because the record stays valid for a day
 				cancel()
 			}
 		}
@@ -226,16 +230,17 @@ func (c *Catalog) maintainLocked(ctx context.Context, st pveconf.Storage, at bac
 		defer cancel()
 		c.holdLock(ctx, st)
 	})
-	if at.Repository == nil { // it only deletes leftovers, which is not worth a daily task on each node
+	// maintaining a directory only deletes leftover files, which is not worth a daily task on each node
+	if at.Repository == nil {
 		return c.Engine().Maintain(ctx, at)
 	}
 	cancelled := false
-	upid, err := c.Tasks.Start(ctx, "backupgc", at.Storage, func(running context.Context, t *task.Task) error {
-		running, stop := context.WithCancel(backup.WithLog(running, t.Logf))
+	upid, err := c.Tasks.Start(ctx, "backupgc", at.Storage, func(taskCtx context.Context, t *task.Task) error {
+		taskCtx, stop := context.WithCancel(backup.WithLog(taskCtx, t.Logf))
 		defer stop()
 		defer context.AfterFunc(ctx, stop)()
-		err := c.Engine().Maintain(running, at)
-		cancelled = running.Err() != nil
+		err := c.Engine().Maintain(taskCtx, at)
+		cancelled = taskCtx.Err() != nil
 		return err
 	})
 	if err != nil {

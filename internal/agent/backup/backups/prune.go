@@ -36,8 +36,8 @@ func (c *Catalog) Retention(storage, text string) (r vzdump.Retention, set bool,
 	return r, set, err
 }
 
-// PruneAfter prunes the older backups of the guest that has just got the backup created. It never deletes that one,
-// nor those with a later time, which a wrong clock or time zone can cause.
+// PruneAfter prunes the older backups of the guest to which the new backup, created, belongs. It never deletes the new
+// backup, nor those with a later time, which a wrong clock or time zone can cause.
 func (c *Catalog) PruneAfter(
 	ctx context.Context, at backup.Location, r vzdump.Retention, created backup.Info, logf func(string, ...any),
 ) error {
@@ -70,7 +70,7 @@ func (c *Catalog) prune(
 		if err != nil {
 			return err
 		}
-		if all = c.assigned(at.Storage, all); created.VMID != 0 {
+		if all = c.withAssignments(at.Storage, all); created.VMID != 0 {
 			all = slices.DeleteFunc(all, func(b backup.Info) bool { return b.VMID != created.VMID })
 		}
 		if err := c.adopt(ctx, at, all); err != nil {
@@ -101,11 +101,11 @@ func (c *Catalog) delete(ctx context.Context, at backup.Location, names []string
 	c.requestMaintenance(ctx, at.Storage)
 	defer c.Changed(at.Storage)
 	ctx = backup.WithLog(ctx, logf)
-	return unresponsive(ctx, at.Storage, c.Engine().Delete(ctx, at, names...))
+	return explainTimeout(ctx, at.Storage, c.Engine().Delete(ctx, at, names...))
 }
 
-// requested is the retention of an explicit prune, for which having none is an error.
-func (c *Catalog) requested(req api.PruneRequest) (vzdump.Retention, error) {
+// requestedRetention returns the retention for a user's prune request. It is an error if none is configured.
+func (c *Catalog) requestedRetention(req api.PruneRequest) (vzdump.Retention, error) {
 	if _, err := c.Storages.BackupStorage(req.Storage); err != nil {
 		return vzdump.Retention{}, err
 	}
@@ -117,7 +117,8 @@ func (c *Catalog) requested(req api.PruneRequest) (vzdump.Retention, error) {
 	return r, err
 }
 
-// selection is req.Selects, without the backups of the predecessors of the guest that the request names.
+// selection returns req.Selects. If the request names an existing guest, it excludes the backups of destroyed guests
+// that had the same VMID.
 func (c *Catalog) selection(req api.PruneRequest) func(backup.Info) bool {
 	_, exists := state.OwnerIn(c.Cache.Snapshot(), req.VMID)
 	return func(b backup.Info) bool { return (!exists || b.Relation != backup.Former) && req.Selects(b) }
@@ -125,7 +126,7 @@ func (c *Catalog) selection(req api.PruneRequest) func(backup.Info) bool {
 
 // PlanPrune implements api.BackupCatalog.
 func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.MarkedBackup, error) {
-	r, err := c.requested(req)
+	r, err := c.requestedRetention(req)
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +139,8 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 		return nil, err
 	}
 	all = slices.DeleteFunc(all, func(b backup.Info) bool { return req.VMID != 0 && b.VMID != req.VMID })
-	// A prune keeps what it cannot compare, but it has more time than this request.
+	// A real prune keeps the backups that it cannot assign, but it has more time to assign them than this request. So
+	// after a timeout, the preview could be wrong.
 	if err := c.adopt(ctx, at, all); err != nil && ctx.Err() != nil {
 		return nil, storage.Unreachablef("node %s is still assigning the older backups on storage %s to their "+
 			"guests; retry",
@@ -149,7 +151,7 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 
 // StartPrune implements api.BackupCatalog.
 func (c *Catalog) StartPrune(ctx context.Context, req api.PruneRequest) (string, error) {
-	r, err := c.requested(req)
+	r, err := c.requestedRetention(req)
 	if err != nil {
 		return "", err
 	}

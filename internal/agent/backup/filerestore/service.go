@@ -1,7 +1,7 @@
-// Package filerestore lists and downloads single files of backups. It keeps a few backups open for a short time, each
-// in a worker process, which does all reading and packing. It checks no permissions.
+// Package filerestore lists and downloads single files of backups. It keeps a few backups open for a short time. Each
+// of these sessions is a worker process, which does all reading and packing. The package checks no permissions.
 //
-// Invariant: no session outlives the agent, and no two sessions have the same user at once. Start reading at
+// Invariant: no session outlives the agent, and no two concurrent sessions run as the same Unix user. Start reading at
 // [Service.List].
 package filerestore
 
@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// maxListings bounds the listings that are in progress or wait for a retry. Others wait.
+	// maxListings bounds the listings that are in progress or kept for a client's retry. Further requests wait.
 	maxListings = 16
 	// retryWindow is how long a finished listing waits for the retry of a client that has timed out.
 	retryWindow = 30 * time.Second
@@ -29,7 +29,7 @@ type Deps struct {
 	Resolve func(ctx context.Context, volid string) (backup.Location, string, error)
 	// Browse opens a backup until ctx ends.
 	Browse func(ctx context.Context, at backup.Location, name string, o backup.BrowseOptions) (backup.Browser, error)
-	// Cache is the directory for the appliance's image.
+	// Cache is the directory for the image of the libguestfs appliance, the VM that reads guest file systems.
 	Cache string
 	// HasKVM reports whether VMs can use KVM on this node.
 	HasKVM func() bool
@@ -41,7 +41,7 @@ type Service struct {
 	ctx      context.Context //nolint:containedctx // sessions and listings outlive their requests
 	stop     func()
 	routines sync.WaitGroup
-	// listingSlots has a value for each of listings.
+	// listingSlots is a semaphore with one token for each entry of listings.
 	listingSlots chan struct{}
 
 	mu       sync.Mutex
@@ -128,12 +128,13 @@ func (s *Service) listingOf(ctx context.Context, key listingKey) (*listing, erro
 	done := make(chan struct{})
 	l = &listing{done: done}
 	s.listings[key] = l
-	go func() { // it ends with its session, for which Run waits
+	go func() { // this goroutine ends with its session, for which Run waits
 		l.err = s.use(s.ctx, key.volid, func(ctx context.Context, b backup.Browser) (err error) {
 			l.entries, err = b.List(ctx, key.path)
 			return err
 		})
-		if errors.Is(l.err, context.DeadlineExceeded) { // the caller would take it for its own, and retry forever
+		// the caller would mistake this for its own timeout, and retry forever
+		if errors.Is(l.err, context.DeadlineExceeded) {
 			l.err = model.Errorf(model.ErrUnavailable, "%v", l.err)
 		}
 		close(done)
@@ -142,7 +143,8 @@ func (s *Service) listingOf(ctx context.Context, key listingKey) (*listing, erro
 	return l, nil
 }
 
-// forget identifies a listing by its channel, so that a timer does not keep the entries in memory.
+// forget removes a finished listing. It identifies the listing by its done channel, so that the timer that calls it
+// does not keep the entries in memory.
 func (s *Service) forget(key listingKey, done chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

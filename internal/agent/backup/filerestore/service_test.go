@@ -77,13 +77,13 @@ func (worker) Download(ctx context.Context, path string, _ backup.Packing, _ io.
 	return context.Cause(ctx)
 }
 
-func (w *workers) want(open, opened int) {
+func (w *workers) want(sess, opened int) {
 	w.t.Helper()
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.open) != open || w.opened != opened {
-		w.t.Errorf("%v are open after %d starts, want %d after %d", w.open, w.opened, open, opened)
+	if len(w.open) != sess || w.opened != opened {
+		w.t.Errorf("%v are open after %d starts, want %d after %d", w.open, w.opened, sess, opened)
 	}
 }
 

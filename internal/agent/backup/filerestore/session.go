@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxSessions is small because each can have a VM, for which the node has reserved no memory.
+	// maxSessions is small because each session can run a VM, for which the node has reserved no memory.
 	maxSessions = 4
 	idleTimeout = 5 * time.Minute
 )
@@ -36,32 +36,32 @@ type session struct {
 	lastUsed time.Time
 }
 
-// use calls f with an open backup, for as long as it makes progress.
+// use calls f with the open backup, and cancels f if it stops making progress.
 func (s *Service) use(ctx context.Context, volid string, f func(context.Context, backup.Browser) error) error {
 	at, name, err := s.Resolve(ctx, volid)
 	if err != nil {
 		return err
 	}
-	open, err := s.acquire(at, name)
+	sess, err := s.acquire(at, name)
 	if err != nil {
 		return err
 	}
-	defer s.release(open)
+	defer s.release(sess)
 	select {
-	case <-open.ready:
+	case <-sess.ready:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	if open.err != nil {
-		return open.err
+	if sess.err != nil {
+		return sess.err
 	}
 	working, stop := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer stop()
-	switch err = f(working, open.browser); {
+	switch err = f(working, sess.browser); {
 	case errors.Is(err, backup.ErrClosed):
-		s.retire(open)
+		s.retire(sess)
 	case err != nil && working.Err() != nil && ctx.Err() == nil:
-		s.retire(open)
+		s.retire(sess)
 		return model.Errorf(model.ErrUnavailable, "reading backup %s has made no progress for %s; check that its "+
 			"storage responds, and retry", volid, storage.StallTimeout)
 	}
@@ -76,15 +76,15 @@ func (s *Service) acquire(at backup.Location, name string) (*session, error) {
 		return nil, model.Errorf(model.ErrUnavailable, "the agent is stopping; retry later")
 	}
 	slot, oldest := -1, time.Now()
-	for i, open := range s.sessions {
+	for i, sess := range s.sessions {
 		switch {
-		case open == nil || open.retired:
+		case sess == nil || sess.retired:
 			slot, oldest = i, time.Time{}
-		case open.name == name && reflect.DeepEqual(open.at, at):
-			open.calls++
-			return open, nil
-		case open.calls == 0 && !open.lastUsed.After(oldest):
-			slot, oldest = i, open.lastUsed
+		case sess.name == name && reflect.DeepEqual(sess.at, at):
+			sess.calls++
+			return sess, nil
+		case sess.calls == 0 && !sess.lastUsed.After(oldest):
+			slot, oldest = i, sess.lastUsed
 		}
 	}
 	if slot < 0 {
@@ -92,60 +92,60 @@ func (s *Service) acquire(at backup.Location, name string) (*session, error) {
 			"those downloads has ended", maxSessions)
 	}
 	previous := s.sessions[slot]
-	open := &session{at: at, name: name, calls: 1, ready: make(chan struct{}), closed: make(chan struct{})}
+	sess := &session{at: at, name: name, calls: 1, ready: make(chan struct{}), closed: make(chan struct{})}
 	var ctx context.Context
-	ctx, open.cancel = context.WithCancel(s.ctx)
-	s.sessions[slot] = open
-	s.routines.Go(func() { s.run(ctx, open, previous, slot) })
-	return open, nil
+	ctx, sess.cancel = context.WithCancel(s.ctx)
+	s.sessions[slot] = sess
+	s.routines.Go(func() { s.run(ctx, sess, previous, slot) })
+	return sess, nil
 }
 
 // run opens a session and closes it when it ends. previous had the slot before, and may be nil.
-func (s *Service) run(ctx context.Context, open, previous *session, slot int) {
-	defer close(open.closed)
+func (s *Service) run(ctx context.Context, sess, previous *session, slot int) {
+	defer close(sess.closed)
 	if previous != nil {
 		previous.cancel()
 		<-previous.closed
 	}
-	// No guest has an ID below 100, so these users are free.
+	// Each slot uses the Unix user of a VMID below 100, which no guest can have.
 	o := backup.BrowseOptions{Cache: s.Cache, User: model.VMID(1 + slot).User(), Emulate: !s.HasKVM()}
-	if open.browser, open.err = s.Browse(ctx, open.at, open.name, o); open.err != nil {
-		s.retire(open)
+	if sess.browser, sess.err = s.Browse(ctx, sess.at, sess.name, o); sess.err != nil {
+		s.retire(sess)
 	}
-	close(open.ready)
+	close(sess.ready)
 	for delay := idleTimeout; wait.Sleep(ctx, delay); {
-		delay = s.retireIfIdle(open)
+		delay = s.retireIfIdle(sess)
 	}
-	if open.err == nil {
-		_ = open.browser.Close() // it has only read
+	if sess.err == nil {
+		_ = sess.browser.Close() // the session is read-only, so nothing can be lost
 	}
 }
 
-// retireIfIdle returns the time until the next check.
-func (s *Service) retireIfIdle(open *session) time.Duration {
+// retireIfIdle closes a session that has been idle for idleTimeout, and returns the time until the next check.
+func (s *Service) retireIfIdle(sess *session) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if open.calls > 0 {
+	if sess.calls > 0 {
 		return idleTimeout
 	}
-	left := idleTimeout - time.Since(open.lastUsed)
+	left := idleTimeout - time.Since(sess.lastUsed)
 	if left <= 0 {
-		open.retired = true
-		open.cancel()
+		sess.retired = true
+		sess.cancel()
 	}
 	return left
 }
 
-func (s *Service) retire(open *session) {
+func (s *Service) retire(sess *session) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	open.retired = true
-	open.cancel()
+	sess.retired = true
+	sess.cancel()
 }
 
-func (s *Service) release(open *session) {
+func (s *Service) release(sess *session) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	open.calls--
-	open.lastUsed = time.Now()
+	sess.calls--
+	sess.lastUsed = time.Now()
 }

@@ -20,8 +20,8 @@ import (
 
 // Each function in this file requires the privileges of the API route that creates its setting.
 
-// errRemoved is for a job or a rule that had other guests. Destroying this guest did not delete it, so a user may have
-// removed it on purpose.
+// errRemoved reports a missing job or rule that also covered other guests. Destroying this guest did not delete it, so
+// a user may have removed it on purpose.
 var errRemoved = errors.New("it no longer exists")
 
 func (p *Plan) addForward(ctx context.Context, f sdn.Forward) error {
@@ -29,7 +29,7 @@ func (p *Plan) addForward(ctx context.Context, f sdn.Forward) error {
 	err := p.needOnGuest("VM.Config.Network")
 	if err == nil && (f.Port < sdn.FirstForwardPort || f.Port > sdn.LastForwardPort) {
 		err = p.need("/", "Sys.Modify")
-		if !p.sameCluster() { // its author would get a port such as 443 of every node
+		if !p.sameCluster() { // otherwise whoever wrote the foreign backup could claim a port such as 443 on every node
 			err = errOtherCluster
 		}
 	}
@@ -70,11 +70,11 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference, logf guest.Logf) 
 			}
 			return cmp.Or(p.mayRun(job, inventory), f.Add(job))
 		}
-		key, fits := "vmid", len(job.VMIDs) > 0
+		key, compatible := "vmid", len(job.VMIDs) > 0
 		if r.Type == api.RefExclusion {
-			key, fits = "exclude", job.All || job.Pool != ""
+			key, compatible = "exclude", job.All || job.Pool != ""
 		}
-		if !fits {
+		if !compatible {
 			return errors.New("the job now selects its guests in another way")
 		}
 		job = job.Changed(map[string]string{key: job.Values[key] + "," + id}, nil)
@@ -88,17 +88,17 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference, logf guest.Logf) 
 	return err
 }
 
-// formerJob returns a job that was deleted with its only guest.
+// formerJob rebuilds a job that was deleted together with its only guest.
 func (p *Plan) formerJob(r reference) (job vzdump.Job, err error) {
 	switch {
 	case !r.Sole:
 		return job, errRemoved
 	case p.saved.Generation != p.generation(): // the original cluster may still run it
 		return job, errors.New("the cluster was recovered or restored after the backup")
-	case strings.Contains(r.ID, "/"): // the API could not name the job
+	case strings.Contains(r.ID, "/"): // such an ID cannot appear in an API path
 		return job, errors.New("its name is invalid")
 	}
-	// Not even for root, who sees nothing of the job before the restore.
+	// These options are refused even for root, who cannot inspect the job before the restore.
 	for _, key := range []string{"script", "dumpdir", "tmpdir", "job-id", "stdout"} {
 		if r.Values[key] != "" {
 			return job, fmt.Errorf("a backup cannot set the option %s", key)
@@ -136,7 +136,8 @@ func (p *Plan) addReplication(ctx context.Context, values map[string]string) err
 	return err
 }
 
-// addDefaultHAResource adds what a launch would, for a caller who may not choose the settings.
+// addDefaultHAResource adds an HA resource with default settings, as launching a guest with HA does. It serves callers
+// who lack the privilege to choose the settings.
 func (p *Plan) addDefaultHAResource(ctx context.Context, saved map[string]string, logf guest.Logf) error {
 	if err := p.needOnGuest("VM.PowerMgmt"); err != nil {
 		return err
@@ -175,7 +176,7 @@ func (p *Plan) addHAResource(ctx context.Context, values map[string]string, logf
 	return err
 }
 
-// haState is the requested state of a resource that was in the given one.
+// haState returns the state to request for the restored HA resource, given its state in the backup.
 func (p *Plan) haState(saved pveconf.HAState) pveconf.HAState {
 	keeps := saved == pveconf.HAIgnored || saved == pveconf.HADisabled && !p.started
 	switch {

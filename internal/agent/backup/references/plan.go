@@ -17,7 +17,8 @@ import (
 // stepTimeout bounds the creation of one setting. The slowest is a replication job, which queries other nodes.
 const stepTimeout = time.Minute
 
-// Names mean other objects in another cluster, where a pool of the same name would admit other users.
+// errOtherCluster refuses settings that refer to an object by name. In another cluster, a pool with the same name would
+// give other users access to the guest.
 var errOtherCluster = errors.New("the backup is from another cluster")
 
 // Plan describes what a restore does with the references in its backup.
@@ -25,30 +26,30 @@ type Plan struct {
 	*Service
 	request api.GuestRestoreRequest
 	saved   record
-	// damage is why the record cannot be read.
-	damage error
-	// skip is why no reference is restored, or "".
-	skip string
+	// parseErr is why the backup's record cannot be read.
+	parseErr error
+	// skipReason is why no reference is restored, or "".
+	skipReason string
 	// poolErr is why the guest does not return to its pool.
 	poolErr error
 	// started is whether the guest runs after the restore.
 	started bool
 }
 
-// Plan reads the file backup.References, which may be nil, for a restore that creates or replaces a guest. It changes
-// nothing.
+// Plan parses file, the content of backup.References, for a restore that creates or replaces a guest. file may be nil.
+// Plan changes nothing.
 func (s *Service) Plan(r api.GuestRestoreRequest, file []byte, replaces bool) *Plan {
 	p := &Plan{Service: s, request: r}
 	if file != nil {
-		p.saved, p.damage = parseRecord(file)
+		p.saved, p.parseErr = parseRecord(file)
 	}
 	switch {
 	case r.GuestOnly:
-		p.skip = "only the guest was requested"
+		p.skipReason = "only the guest was requested"
 	case replaces:
-		p.skip = "a guest that is replaced keeps its current settings"
+		p.skipReason = "a guest that is replaced keeps its current settings"
 	case p.saved.UID != "" && state.IdentityIn(s.Cache.Snapshot(), p.saved.VMID).UID == p.saved.UID:
-		p.skip = "guest " + p.saved.VMID.String() + " still exists, so this is a copy"
+		p.skipReason = "guest " + p.saved.VMID.String() + " still exists, so this is a copy"
 	}
 	return p
 }
@@ -59,7 +60,7 @@ func (p *Plan) sameCluster() bool { return p.saved.Cluster == p.Cluster }
 // may add it and check accepts that.
 func (p *Plan) Pool(check func(pool string) error) string {
 	i := slices.IndexFunc(p.saved.References, func(r reference) bool { return r.Type == api.RefPool })
-	if p.poolErr = errors.New("another pool was requested"); i < 0 || p.skip != "" || p.request.Pool != "" {
+	if p.poolErr = errors.New("another pool was requested"); i < 0 || p.skipReason != "" || p.request.Pool != "" {
 		return p.request.Pool
 	}
 	pool := p.saved.References[i].ID
@@ -73,15 +74,16 @@ func (p *Plan) Pool(check func(pool string) error) string {
 }
 
 func (p *Plan) mayJoin(pool string, formerHolders []string) error {
-	book, err := p.Users()
+	users, err := p.Users()
 	if err != nil {
 		return err
 	}
-	holders := holdersOf(book, pool)
+	holders := holdersOf(users, pool)
 	switch {
 	case !p.sameCluster():
 		return errOtherCluster
-	case !containsAll(holders, formerHolders) && !containsAll(formerHolders, holders): // its administrators may remain
+	// if neither set contains the other, the name was reused, even if some administrators are in both
+	case !containsAll(holders, formerHolders) && !containsAll(formerHolders, holders):
 		return errors.New("the pool now belongs to other users")
 	case p.isRoot():
 		return nil
@@ -110,15 +112,16 @@ func (p *Plan) needOnGuest(privilege string) error {
 	return p.need("/vms/"+p.request.VMID.String(), privilege)
 }
 
-// Apply creates the references of the restored guest, and logs each one that it does not create. An HA resource starts
-// no guest that is not started already.
+// Apply creates the references of the restored guest, and logs each one that it does not create. It never makes HA
+// start a guest that the restore has not started.
 func (p *Plan) Apply(ctx context.Context, started bool, logf guest.Logf) {
-	if p.damage != nil {
+	if p.parseErr != nil {
 		logf("WARN: the backup's record of port forwards, HA, pool and jobs is invalid, so none is restored: %v",
-			p.damage)
+			p.parseErr)
 	}
 	p.started = started
-	present, _ := p.References(p.request.VMID) // an invalid file also fails the step that edits it
+	// the error can be ignored: an invalid file also fails the step that edits it
+	present, _ := p.References(p.request.VMID)
 	var skipped []string
 	for _, r := range p.saved.References {
 		exists := slices.ContainsFunc(present, func(other api.GuestReference) bool {
@@ -128,14 +131,14 @@ func (p *Plan) Apply(ctx context.Context, started bool, logf guest.Logf) {
 		case exists && r.Type == api.RefPool && p.poolErr == nil:
 			logf("restored %s", r)
 		case exists:
-		case p.skip != "":
+		case p.skipReason != "":
 			skipped = append(skipped, r.String())
 		default:
 			p.step(ctx, r, logf)
 		}
 	}
 	if len(skipped) > 0 {
-		logf("NOTE: %s; not restored: %s", p.skip, strings.Join(skipped, ", "))
+		logf("NOTE: %s; not restored: %s", p.skipReason, strings.Join(skipped, ", "))
 	}
 }
 
@@ -154,7 +157,7 @@ func (p *Plan) step(ctx context.Context, r reference, logf guest.Logf) {
 	logf("WARN: not restored: %s: %s; see `%s`", r, reason, command)
 }
 
-// create makes one setting, and returns the command that does so by hand.
+// create creates one setting, and returns the command with which a user can create it manually.
 func (p *Plan) create(ctx context.Context, r reference, logf guest.Logf) (command string, err error) {
 	switch r.Type {
 	case api.RefPool:

@@ -1,8 +1,8 @@
-// Package references finds the settings of the cluster that refer to a guest, such as its port forwards and its HA
-// resource. It records them for a backup, and creates them again for a restored guest. It deletes none.
+// Package references finds the cluster settings that refer to a guest ("references"), such as its port forwards and its
+// HA resource. It records them in a backup, and creates them again for a restored guest. It deletes none.
 //
-// Invariants: a record is untrusted input, so each setting needs the caller's permission and passes the checks of its
-// own API; and a restore takes no setting from another guest. Start reading at [Service.Plan].
+// Invariants: the record in a backup is untrusted input, so each setting needs the caller's permission and passes the
+// checks of its own API; and a restore takes no setting away from another guest. Start reading at [Service.Plan].
 package references
 
 import (
@@ -28,7 +28,7 @@ import (
 // maxRecord is the size of the largest file that a VMA archive holds, in bytes.
 const maxRecord = 1<<16 - 1
 
-// maxHolders keeps the record small.
+// maxHolders limits reference.Holders, to keep the record small.
 const maxHolders = 100
 
 // Deps are the dependencies of [Service].
@@ -36,7 +36,7 @@ type Deps struct {
 	// Cluster is the cluster's UUID.
 	Cluster string
 	Cache   *storecache.Cache
-	// AwaitCache returns when Cache has this node's writes.
+	// AwaitCache returns when Cache includes this node's writes.
 	AwaitCache func(ctx context.Context)
 	Users      func() (*access.Database, error)
 	Networks   api.GuestNetworks
@@ -54,7 +54,7 @@ type Service struct{ Deps }
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service { return &Service{Deps: d} }
 
-// record is the file backup.References.
+// record is the content of the file backup.References in a backup.
 type record struct {
 	Cluster string `json:"cluster"`
 	// Generation changes with each recovery or restore of the cluster.
@@ -65,14 +65,16 @@ type record struct {
 	References []reference `json:"references"`
 }
 
-// reference has what is needed to create the setting again.
+// reference is one setting that refers to the guest, with the data needed to create it again.
 type reference struct {
 	api.GuestReference
 	Forward sdn.Forward `json:"forward,omitzero"`
-	// RuleType and Values are those of a section. A job or a rule that outlives the guest has no values.
+	// RuleType and Values come from the setting's configuration section. Values is empty for a job or a rule that is
+	// not deleted with the guest.
 	RuleType string            `json:"rule_type,omitempty"`
 	Values   map[string]string `json:"values,omitempty"`
-	// Holders distinguish a pool from a later one with its name; see [holdersOf].
+	// Holders are the users and groups with a role on the pool. They distinguish it from a later pool with the same
+	// name.
 	Holders []string `json:"holders,omitempty"`
 }
 
@@ -128,8 +130,8 @@ func parseRecord(file []byte) (r record, err error) {
 	return r, nil
 }
 
-// check refuses what [Service.Record] never writes for a guest: text that forges lines of the task's log, and a setting
-// that does more than the log would say.
+// check rejects content that [Service.Record] never writes: control characters, which could forge lines in the task
+// log, and a setting whose effect differs from the description that would be logged.
 func (r reference) check(guest model.VMID) error {
 	texts := []string{r.String(), r.RuleType, r.Forward.Network}
 	for key, value := range r.Values {
@@ -160,7 +162,8 @@ func isSole(typ pveconf.RuleType, others int) bool {
 }
 
 func (s *Service) generation() int64 {
-	g, _ := storecache.Get[generation.Generation](s.Cache.Snapshot(), generation.Key) // the first has no record
+	// a cluster that was never recovered has no record, which gives 0
+	g, _ := storecache.Get[generation.Generation](s.Cache.Snapshot(), generation.Key)
 	return g.Value.Number
 }
 
@@ -176,30 +179,31 @@ func (s *Service) find(id model.VMID) (all []reference, err error) {
 }
 
 func (s *Service) grants(id model.VMID) (found []reference, _ error) {
-	book, err := s.Users()
+	users, err := s.Users()
 	if err != nil {
 		return nil, err
 	}
-	if pool := book.PoolOf(id); pool != "" {
+	if pool := users.PoolOf(id); pool != "" {
 		r := newReference(api.RefPool, pool)
-		r.Holders = holdersOf(book, pool)
+		r.Holders = holdersOf(users, pool)
 		r.Holders = r.Holders[:min(len(r.Holders), maxHolders)]
 		found = append(found, r)
 	}
-	if _, listed := book.ACL["/vms/"+id.String()]; listed {
+	if _, listed := users.ACL["/vms/"+id.String()]; listed {
 		found = append(found, newReference(api.RefPermissions, ""))
 	}
 	return found, nil
 }
 
-// holdersOf lists the groups and users that have a role on a pool. A user's entry includes their identity.
-func holdersOf(book *access.Database, pool string) (holders []string) {
-	if e := book.ACL["/pool/"+pool]; e != nil {
+// holdersOf lists the groups and users that have a role on a pool. A user's entry includes access.Database.Since, which
+// distinguishes the user from a deleted one with the same name.
+func holdersOf(users *access.Database, pool string) (holders []string) {
+	if e := users.ACL["/pool/"+pool]; e != nil {
 		for group := range e.Groups {
 			holders = append(holders, "@"+group)
 		}
 		for user := range e.Users {
-			holders = append(holders, fmt.Sprint(user, " ", book.Since(user)))
+			holders = append(holders, fmt.Sprint(user, " ", users.Since(user)))
 		}
 	}
 	slices.Sort(holders)

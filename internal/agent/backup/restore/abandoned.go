@@ -17,22 +17,23 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// IncompletePrefix and a record's token form the store key that lists the new volumes of a restore on shared
-// storage. The commit deletes it, so it never names a restored guest's disk. An older state of the store could, and
-// therefore must not bring the key back.
+// IncompletePrefix, followed by the token of a restore, is the store key that lists that restore's new volumes on
+// shared storage. The transaction that commits the restored guest deletes the key, so it never names a restored guest's
+// disk. The key in an older snapshot of the store could, so recovering the store must not bring it back.
 const IncompletePrefix = "restore/"
 
-// minToken is the length of a token. The cleanup removes a guest whose configuration contains its record's token, which
-// a shorter text could do by chance.
-const minToken = 26
+// minTokenLen is the length of a token. The cleanup removes a guest whose configuration contains the token of a record,
+// and a shorter string could occur there by chance.
+const minTokenLen = 26
 
-// incomplete is the value of such a key.
+// incomplete is the value of a key under IncompletePrefix.
 type incomplete struct {
-	// Node and Joined identify the cluster member that will delete the volumes if the restore fails.
+	// Node and Joined (its join time) identify the cluster member that will delete the volumes if the restore fails.
 	Node   string     `json:"node"`
 	Joined int64      `json:"joined"`
 	VMID   model.VMID `json:"vmid"`
-	// Volumes has the size of each volume in bytes, and Identities its identity, by ID.
+	// Volumes has the size of each volume in bytes, by volume ID. Identities has the value that distinguishes each from
+	// a later volume with the same name; see storages.Service.Identity.
 	Volumes    map[string]int64  `json:"volumes"`
 	Identities map[string]string `json:"identities"`
 }
@@ -49,7 +50,7 @@ func (s *Service) claim(rec *record) ([]byte, error) {
 	}), err
 }
 
-// publish adds a volume that this restore has created on shared storage to its record and its key.
+// publish adds a volume that this restore has created on shared storage to the local record and to the store key.
 func (s *Service) publish(ctx context.Context, rec *record, v storage.Volume) error {
 	if rec.Shared == nil {
 		rec.Shared = map[string]int64{}
@@ -62,7 +63,7 @@ func (s *Service) publish(ctx context.Context, rec *record, v storage.Volume) er
 	return s.whenQuorate(ctx, func() error { return s.setKey(ctx, rec, value) })
 }
 
-// setKey deletes the key if value is nil.
+// setKey writes the store key of a restore, or deletes it if value is nil.
 func (s *Service) setKey(ctx context.Context, rec *record, value []byte) error {
 	what := "record the new volumes of guest " + rec.VMID.String()
 	return state.EditKeys(ctx, s.Store, what, []string{rec.key()}, func([][]byte) ([][]byte, error) {
@@ -70,10 +71,10 @@ func (s *Service) setKey(ctx context.Context, rec *record, value []byte) error {
 	})
 }
 
-// abandoned returns the keys of restores whose node has been removed from the cluster, and whose guest is on this node
-// or on none. A node that is only offline keeps its restores.
+// abandoned returns the store records of restores whose node has been removed from the cluster, and whose guest is on
+// this node or does not exist. A node that is only offline stays responsible for its restores.
 func (s *Service) abandoned() map[string]storecache.Record[incomplete] {
-	// an unreadable one deletes nothing
+	// A record that cannot be decoded is skipped, so its volumes are kept.
 	all, _ := storecache.List[incomplete](s.Files.Cache.Snapshot(), IncompletePrefix)
 	found := map[string]storecache.Record[incomplete]{}
 	for token, r := range all {
@@ -95,7 +96,7 @@ func (s *Service) adopt(ctx context.Context, token string, r storecache.Record[i
 	if !s.Quorate() {
 		return journal.ErrPostponed
 	}
-	if len(token) < minToken || strings.Contains(token, "/") {
+	if len(token) < minTokenLen || strings.Contains(token, "/") {
 		return errors.New("the key has no valid token")
 	}
 	rec := &record{

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// sweepInterval is how often records are looked for, and maxBackoff the longest pause for one whose cleanup fails.
+	// sweepInterval is how often Run looks for records, and maxBackoff the longest delay before a failed cleanup is
+	// retried.
 	sweepInterval = 2 * time.Second
 	maxBackoff    = 10 * time.Minute
 	// activeInterval is how often a restore records that it still runs.
@@ -46,7 +47,7 @@ func (s *Service) Run(ctx context.Context) {
 	})
 }
 
-// recover cleans up after the restore with a record, unless an operation has its guest.
+// recover cleans up after the interrupted restore in e, unless another operation holds the guest's lock.
 func (s *Service) recover(ctx context.Context, e journal.Entry[*record]) error {
 	if !s.Quorate() || s.Tasks.Locks.IsHeld(e.Guest) {
 		return journal.ErrPostponed
@@ -71,7 +72,7 @@ func (s *Service) recover(ctx context.Context, e journal.Entry[*record]) error {
 
 // finish cleans up at the end of a task, whether it has succeeded or not.
 func (s *Service) finish(ctx context.Context, rec *record, logf guest.Logf) {
-	if rec.release == nil { // nothing was begun
+	if rec.release == nil { // the restore failed before it created anything
 		return
 	}
 	defer rec.release()
@@ -83,13 +84,14 @@ func (s *Service) finish(ctx context.Context, rec *record, logf guest.Logf) {
 // cleanUp deletes the volumes that the outcome of a restore has made obsolete, its placeholder or temporary guest, and
 // then its record. The caller holds the guest's lock. It is idempotent.
 func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) error {
-	file, err := s.fence(ctx, rec)
+	file, err := s.readAndBlockCommit(ctx, rec)
 	if err != nil {
 		return err
 	}
-	temporary := rec.marks(file.Value)
+	temporary := rec.hasMark(file.Value)
 	if temporary {
-		if rec.release == nil && s.Processes.Get(rec.VMID) != nil { // a boot test's guest has continued to write
+		// the guest of a boot test has kept writing to the volumes since the task ended
+		if rec.release == nil && s.Processes.Get(rec.VMID) != nil {
 			rec.Active = time.Now()
 		}
 		if err := s.stop(ctx, rec.VMID); err != nil {
@@ -123,9 +125,9 @@ func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) err
 	return s.drop(ctx, rec)
 }
 
-// fence returns the guest's file on this node. If a commit may still be on its way, it writes the file as it is, after
-// which that commit fails.
-func (s *Service) fence(ctx context.Context, rec *record) (store.KV, error) {
+// readAndBlockCommit returns the guest's configuration file on this node. If the restore's commit transaction may still
+// be in flight, it rewrites the file unchanged, so that the commit fails its revision check.
+func (s *Service) readAndBlockCommit(ctx context.Context, rec *record) (store.KV, error) {
 	file, err := state.ReadGuestFile(ctx, s.Store, s.Node, rec.VMID)
 	if err == nil && file.ModRevision != 0 && rec.Digest != "" && !rec.Decided {
 		file.ModRevision, err = s.Store.Txn(ctx, store.Txn{
@@ -136,10 +138,11 @@ func (s *Service) fence(ctx context.Context, rec *record) (store.KV, error) {
 	return file, state.WriteError("look up guest "+rec.VMID.String(), err)
 }
 
-// decide keeps in the record what is to be deleted: the old volumes if the restore was committed, else the new ones.
+// decide determines whether the restore was committed, and leaves in the record only the volumes to delete: the old
+// ones if it was, and the new ones otherwise.
 func (r *record) decide(file []byte, conf *pveconf.Guest) {
 	r.Decided = true
-	if r.Digest != "" && (r.Digest == pveconf.Digest(file) || slices.ContainsFunc(volumesOf(conf), r.created)) {
+	if r.Digest != "" && (r.Digest == pveconf.Digest(file) || slices.ContainsFunc(volumesOf(conf), r.isNew)) {
 		r.New = nil
 	} else {
 		r.Obsolete, r.Kept = nil, nil
@@ -178,7 +181,8 @@ func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.
 	return errors.Join(errs...)
 }
 
-// whyKeep returns why a volume may not be the one that the record means, or "".
+// whyKeep returns a reason to suspect that the volume now under this ID is not the one in the record, or "" if it is
+// safe to delete.
 func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id string) (string, error) {
 	identity, known := rec.Identities[id]
 	evidence := storages.ByName
@@ -202,8 +206,8 @@ func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id
 	return "", nil
 }
 
-// isOverwritten reports whether a new volume on shared storage has got another size since the task ended, as from a cp
-// onto its file. It logs that such a volume is kept.
+// isOverwritten reports whether a new volume on shared storage has changed its size since the task ended, for example
+// because a user copied another image over its file. It logs that such a volume is kept.
 func (s *Service) isOverwritten(rec *record, v storage.Volume) bool {
 	if size, listed := rec.Shared[v.ID]; rec.release != nil || !listed || v.Size == size {
 		return false
@@ -226,7 +230,7 @@ func (s *Service) findNew(ctx context.Context, rec *record) (ids []string, faile
 			defer cancel()
 			all, err := d.List(ctx)
 			for _, v := range all {
-				if !s.isOverwritten(rec, v) && v.VMID == rec.VMID && rec.created(v.ID) {
+				if !s.isOverwritten(rec, v) && v.VMID == rec.VMID && rec.isNew(v.ID) {
 					ids = append(ids, v.ID)
 				}
 			}
@@ -243,7 +247,7 @@ func (s *Service) findNew(ctx context.Context, rec *record) (ids []string, faile
 func (s *Service) deleteSnapshots(ctx context.Context, rec *record, conf *pveconf.Guest) (failed error) {
 	for _, id := range rec.Kept {
 		for _, name := range rec.Snapshots {
-			if _, again, _ := conf.Snapshot(name); again || pending.UsedBy(conf, id) != "" || !conf.References(id) {
+			if _, recreated, _ := conf.Snapshot(name); recreated || pending.UsedBy(conf, id) != "" || !conf.References(id) {
 				continue
 			}
 			err := s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error {
@@ -260,7 +264,8 @@ func (s *Service) deleteSnapshots(ctx context.Context, rec *record, conf *pvecon
 	return failed
 }
 
-// onStorage calls f with the storage of a volume, if that responds: the guest's lock is held meanwhile.
+// onStorage calls f with the driver of a volume's storage. It fails if the storage is unresponsive, so that a hung
+// storage does not keep the guest locked.
 func (s *Service) onStorage(ctx context.Context, id string, f func(context.Context, storage.Driver) error) error {
 	name, _ := state.VolumeStorage(id)
 	drv, err := s.Storages.Responding(ctx, name)
@@ -287,7 +292,8 @@ func (s *Service) stop(ctx context.Context, id model.VMID) error {
 }
 
 // remove deletes a placeholder or a temporary guest. Permissions and firewall rules that were prepared for its ID stay.
-// leftovers says that some of its volumes remain, which users of pools must not get with the ID.
+// leftovers says that some of its volumes remain. The ID is then marked as deleted, so that a pool's user cannot get
+// those volumes by creating a guest with it.
 func (s *Service) remove(ctx context.Context, id model.VMID, file store.KV, leftovers bool) error {
 	keys := []string{file.Key, model.VMIDPrefix + id.String(), model.DeletedKey(id)}
 	err := state.EditKeys(ctx, s.Store, "remove guest "+id.String(), keys, func(old [][]byte) ([][]byte, error) {

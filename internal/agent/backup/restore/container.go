@@ -79,13 +79,13 @@ func (s containers) plan(ctx context.Context, j *job) error {
 	}
 	if planned, err := j.planned(); err != nil {
 		return err
-	} else if err := lxcct.Validate(j.VMID, planned); err != nil && !j.test {
+	} else if err := lxcct.Validate(j.VMID, planned); err != nil && !j.bootTest {
 		j.warn("correct this setting after the restore: %v", err)
 	}
 	return nil
 }
 
-// chooseFormats keeps snapshots possible if they were in the container that was backed up.
+// chooseFormats selects volume formats that support snapshots if those of the original container did.
 func (s containers) chooseFormats(j *job) error {
 	for i, v := range j.volumes {
 		format, err := s.Creator.ContainerFormat(v.storage, provision.FormatLike(j.saved.Config, v.key))
@@ -139,7 +139,7 @@ func planMount(j *job, m pveconf.Mount, requested int64) error {
 	covers := func(saved pveconf.Mount) bool { return saved.Path == m.Path && j.hasData(saved.Key) }
 	switch {
 	case m.Bind() && image < 0 && !slices.ContainsFunc(j.saved.Config.Container().Mounts, covers):
-		if !j.test && !overridden {
+		if !j.bootTest && !overridden {
 			j.note("%s (%s) is a bind mount of %s, whose files are not in the backup", m.Key, m.Path, m.Volume)
 		}
 		return nil
@@ -149,12 +149,12 @@ func planMount(j *job, m pveconf.Mount, requested int64) error {
 	case image < 0 && hasImages(j) && j.hasData(m.Key):
 		return model.Errorf(model.ErrInvalid, "the backup has no data for %s", m.Key)
 	case image < 0 && !overridden && !j.hasData(m.Key):
-		if j.test {
+		if j.bootTest {
 			j.conf.Delete(m.Key)
 			return nil
 		}
 		report := j.warn
-		if m.NoBackup { // as its owner has decided
+		if m.NoBackup { // the user excluded it from backups on purpose
 			report = j.note
 		}
 		report("%s (%s) is not in the backup and gets an empty volume", m.Key, m.Path)
@@ -208,7 +208,7 @@ func (s containers) fill(ctx context.Context, j *job, logf guest.Logf) error {
 		t := &backup.Tree{Root: root, IgnoreErrors: j.Container != nil && j.Container.IgnoreUnpackErrors}
 		return s.Engine.Restore(ctx, j.at, j.name, backup.RestoreRequest{Tree: t})
 	})
-	if errors.Is(err, storage.ErrNoSpace) && !j.test {
+	if errors.Is(err, storage.ErrNoSpace) && !j.bootTest {
 		return fmt.Errorf("%w; --rootfs STORAGE:SIZE_IN_GIB and --mpN set the sizes", err)
 	}
 	return err

@@ -62,7 +62,8 @@ func mapsNodeIDs(p pveconf.Prop) bool {
 // systemdInterval is the polling interval for a container's systemd.
 const systemdInterval = 500 * time.Millisecond
 
-// awaitBoot trusts systemd if the container has it. Any other init has to keep running.
+// awaitBoot uses systemd's own status if the container has systemd. Any other init counts as booted when it has run for
+// steadyTime.
 func (containers) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (string, error) {
 	logf("waiting until systemd has started, or until another init has run for %s", steadyTime)
 	began, last := time.Now(), ""

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// kind is the part of a restore that depends on the kind of guest.
+// kind implements the steps of a restore that differ between VMs and containers.
 type kind interface {
 	// plan applies the request to j.conf and lists j.volumes. It removes the disks that are not restored, and leaves
 	// the lines of the others for the caller to point at their new volumes. It changes nothing outside j.
@@ -27,8 +27,8 @@ type kind interface {
 	fill(ctx context.Context, j *job, logf guest.Logf) error
 	// isolate removes the network and all access to the node and to other guests from a planned configuration.
 	isolate(j *job) error
-	// awaitBoot watches a guest that was just started, and returns why it counts as booted. If it does not boot before
-	// ctx reaches its deadline, the error is a notBootedError; other errors mean that the test could not tell.
+	// awaitBoot watches a guest that was just started, and returns the evidence that it has booted. If it does not boot
+	// before ctx reaches its deadline, the error is a notBootedError; other errors mean that the test was inconclusive.
 	awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (evidence string, err error)
 }
 
@@ -44,8 +44,8 @@ type job struct {
 	manifest backup.Manifest
 	saved    vzdump.Saved
 	storages storages.Set
-	// test marks the temporary guest of a boot test.
-	test bool
+	// bootTest marks the temporary guest of a boot test.
+	bootTest bool
 
 	// conf is the configuration to restore.
 	conf    *pveconf.Guest
@@ -56,13 +56,13 @@ type job struct {
 	references *references.Plan
 	// old is the guest that is replaced, or nil.
 	old *pveconf.Guest
-	// reserved is the file that the restored one replaces: the old guest's or the placeholder.
+	// reserved is the configuration file that the commit expects to replace: the old guest's or the placeholder's.
 	reserved []byte
 	// messages are for the task's log.
 	messages []string
 }
 
-// source is a backup and the place that has it.
+// source is the location and name of a backup.
 type source struct {
 	at   backup.Location
 	name string
@@ -76,7 +76,7 @@ func (s source) close() {
 
 // volume is a volume that a restore creates.
 type volume struct {
-	key string // in the configuration
+	key string // configuration key, such as scsi0
 	// device is its image in the backup, or "" if the backup has none.
 	device  string
 	storage string
@@ -116,7 +116,7 @@ func (j *job) driver(key, name string) (storage.Driver, error) {
 	switch {
 	case err == nil:
 		return drv, nil
-	case j.test:
+	case j.bootTest:
 		return nil, model.Invalidf("target-storage", "%s: %v; choose a storage with --target-storage", key, err)
 	}
 	return nil, model.Invalidf("storage", "%s: %v; choose a storage with --storage", key, err)
@@ -133,7 +133,7 @@ func (j *job) images() backup.RestoreRequest {
 	return r
 }
 
-// attach points the line of a volume's key in conf at the volume with the given ID.
+// attach changes the volume's line in conf so that it refers to the volume ID id.
 func (v volume) attach(conf *pveconf.Guest, id string) error {
 	keys, option := pveconf.KeysOf(conf.Kind()), "file"
 	if conf.Kind() == model.CT {

@@ -65,7 +65,8 @@ func guestIn(archive string, m backup.Manifest) (model.GuestKind, []byte, error)
 	return kind, file, nil
 }
 
-// plan completes a job that has its request and its manifest, and has it authorized. It changes nothing outside j.
+// plan completes a job whose request and manifest are set, and checks the caller's permissions. It changes nothing
+// outside j.
 func (s *Service) plan(ctx context.Context, j *job) (kind, error) {
 	k := s.kindOf(j.Kind)
 	var err error
@@ -78,7 +79,7 @@ func (s *Service) plan(ctx context.Context, j *job) (kind, error) {
 	if err := k.plan(ctx, j); err != nil {
 		return nil, err
 	}
-	if j.test {
+	if j.bootTest {
 		err = k.isolate(j)
 	} else {
 		err = s.planFirewall(ctx, j)
@@ -93,7 +94,7 @@ func (s *Service) plan(ctx context.Context, j *job) (kind, error) {
 	if err := j.authorize(ctx, planned); err != nil {
 		return nil, err
 	}
-	if j.test {
+	if j.bootTest {
 		return k, nil
 	}
 	return k, s.check(ctx, j, planned)
@@ -103,9 +104,9 @@ func (j *job) authorize(ctx context.Context, planned *pveconf.Guest) error {
 	if j.Authorize == nil {
 		return nil
 	}
-	p := api.RestorePlan{Kind: j.Kind, Values: requested(planned), Pool: j.Pool, Firewall: j.firewall != nil}
+	p := api.RestorePlan{Kind: j.Kind, Values: asCreateParams(planned), Pool: j.Pool, Firewall: j.firewall != nil}
 	if j.old != nil {
-		p.Replaced = requested(j.old)
+		p.Replaced = asCreateParams(j.old)
 	}
 	return j.Authorize(ctx, p)
 }
@@ -157,8 +158,8 @@ func (j *job) planned() (*pveconf.Guest, error) {
 	return conf, state.CheckGuestSize(j.VMID, conf.Bytes())
 }
 
-// requested returns the settings of a configuration as the parameters of a request that creates such a guest.
-func requested(conf *pveconf.Guest) map[string]string {
+// asCreateParams returns the settings of a configuration as the parameters of a request that creates such a guest.
+func asCreateParams(conf *pveconf.Guest) map[string]string {
 	values := conf.Values()
 	delete(values, "meta")
 	if conf.Kind() == model.CT {
@@ -197,7 +198,8 @@ func (s *Service) planFirewall(ctx context.Context, j *job) error {
 	return nil
 }
 
-// check refuses what is sure to fail after the data has been written, and warns of what the guest will lack.
+// check refuses a restore that would certainly fail after its data has been written, and warns about settings that will
+// not work.
 func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) error {
 	j.references = s.References.Plan(j.GuestRestoreRequest, j.manifest.Files[backup.References], j.old != nil)
 	j.Pool = j.references.Pool(func(pool string) error {

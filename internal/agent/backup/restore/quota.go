@@ -6,11 +6,12 @@ import (
 	"sauh.dev/sauh/internal/core/quota"
 )
 
-// growth describes the restored guest. The volumes that it replaces do not count, so that a full pool can be restored.
+// growth returns the quota change for the restored guest. The volumes that it replaces do not count, so that a guest in
+// a full pool can be restored.
 func (j *job) growth() quota.Change {
 	conf := j.conf.Clone()
 	for _, v := range j.volumes {
-		_ = v.attach(conf, v.storage+":vm-"+j.VMID.String()+"-new-"+v.key) // planned has checked it
+		_ = v.attach(conf, v.storage+":vm-"+j.VMID.String()+"-new-"+v.key) // job.planned has already reported any error
 	}
 	_, kept := j.oldVolumes()
 	for _, id := range kept {

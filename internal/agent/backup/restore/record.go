@@ -21,10 +21,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// record is what the cleanup needs to know of a restore. It is on disk before what it describes exists.
+// record is the journal entry from which the cleanup works. It is written to disk before the objects that it lists are
+// created.
 type record struct {
 	VMID model.VMID `json:"vmid"`
-	// Token is unique. It is in the configuration of the placeholder and of a boot test's guest.
+	// Token is a random ID of this restore. It also appears in the configuration of the placeholder, which reserves a
+	// new guest's ID, and of a boot test's guest.
 	Token string `json:"token"`
 	// New are the new volumes, as "STORAGE:NAME" without directory and extension. They may not exist.
 	New []string `json:"new,omitempty"`
@@ -34,21 +36,24 @@ type record struct {
 	Digest string `json:"digest,omitempty"`
 	// Decided means that the commit can no longer happen, and the lists have only what is left to delete.
 	Decided bool `json:"decided,omitempty"`
-	// Obsolete are the old guest's volumes to delete after the commit. Kept are the others, which lose Snapshots.
+	// Obsolete are the old guest's volumes to delete after the commit. Kept are its other volumes, from which only the
+	// snapshots named in Snapshots are deleted.
 	Obsolete  []string `json:"obsolete,omitempty"`
 	Kept      []string `json:"kept,omitempty"`
 	Snapshots []string `json:"snapshots,omitempty"`
-	// Identities are those of the new and obsolete volumes; "" if one could not be determined.
+	// Identities distinguishes each new or obsolete volume from a later one with the same name; see
+	// storages.Service.Identity. A value is "" if it could not be determined.
 	Identities map[string]string `json:"identities,omitempty"`
-	// Active is when the task last ran. Until a cleanup saves the record, that is the modification time of its file.
+	// Active is the last time at which the task was running. Until a cleanup saves the record, it is taken from the
+	// modification time of the record's file.
 	Active time.Time `json:"active,omitzero"`
 
-	test    bool
-	release func() // of the storages, or nil
+	bootTest bool
+	release  func() // releases the hold on the storages; nil unless the task is running and has taken it
 }
 
 func newRecord(j *job) *record {
-	return &record{VMID: j.VMID, Token: rand.Text(), Identities: map[string]string{}, test: j.test}
+	return &record{VMID: j.VMID, Token: rand.Text(), Identities: map[string]string{}, bootTest: j.bootTest}
 }
 
 // identify records the identity of a volume, even if the task was stopped.
@@ -98,19 +103,19 @@ func (s *Service) drop(ctx context.Context, rec *record) error {
 	return s.entryOf(rec).Delete()
 }
 
-// mark makes conf that of a guest which the cleanup removes.
+// mark adds the token and a lock to conf, which marks it as a temporary guest that the cleanup removes.
 func (r *record) mark(conf *pveconf.Guest) error {
 	what := "This guest is being restored from a backup."
-	if r.test {
+	if r.bootTest {
 		what = "This temporary guest tests whether a backup boots."
 	}
 	return errors.Join(conf.Set("description", what+" ("+r.Token+")"), conf.Set("lock", pveconf.LockCreate))
 }
 
-func (r *record) marks(file []byte) bool { return bytes.Contains(file, []byte(r.Token)) }
+func (r *record) hasMark(file []byte) bool { return bytes.Contains(file, []byte(r.Token)) }
 
-// created reports whether a volume is one of r.New.
-func (r *record) created(id string) bool { return slices.Contains(r.New, shortName(id)) }
+// isNew reports whether a volume is one of r.New.
+func (r *record) isNew(id string) bool { return slices.Contains(r.New, shortName(id)) }
 
 // shortName turns "nas:100/vm-100-disk-0.qcow2" into "nas:vm-100-disk-0".
 func shortName(id string) string {
@@ -119,7 +124,7 @@ func shortName(id string) string {
 	return name + ":" + base
 }
 
-// allocate creates a volume under a name that it has recorded first.
+// allocate creates a volume. It saves the name in the record first, so that the cleanup finds the volume after a crash.
 func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) error {
 	drv, err := s.Storages.Driver(v.storage)
 	if err != nil {
@@ -142,7 +147,7 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 			return err
 		}
 		a := storage.Allocation{VMID: j.VMID, Name: "vm" + suffix, Format: v.format, Size: v.size, Content: j.content()}
-		made, err := drv.Allocate(ctx, a)
+		created, err := drv.Allocate(ctx, a)
 		if errors.Is(err, storage.ErrExists) {
 			rec.New = rec.New[:len(rec.New)-1]
 			continue
@@ -150,24 +155,24 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 		if err != nil {
 			return err
 		}
-		s.identify(ctx, rec, made.ID)
+		s.identify(ctx, rec, created.ID)
 		if drv.Features().Shared {
-			err = s.publish(ctx, rec, made)
+			err = s.publish(ctx, rec, created)
 		} else {
 			err = s.save(rec)
 		}
 		if err != nil {
 			return err
 		}
-		path, format, err := drv.File(ctx, made.ID)
-		v.id, v.file = made.ID, backup.Volume{Path: path, Format: string(format)}
+		path, format, err := drv.File(ctx, created.ID)
+		v.id, v.file = created.ID, backup.Volume{Path: path, Format: string(format)}
 		return err
 	}
 	return model.Errorf(model.ErrExists, "storage %s has no free volume name for guest %s", v.storage, j.VMID)
 }
 
-// takenNames lists the short names of the volumes on a storage, and of those that the old guest names. One of these may
-// be lost, and a half-written volume must not take its place.
+// takenNames lists the short names of the volumes on a storage, and of those that the old guest refers to. One of the
+// latter may be missing, and a half-written volume must not take its name.
 func takenNames(ctx context.Context, j *job, drv storage.Driver) ([]string, error) {
 	existing, err := drv.List(ctx)
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// replaced returns the configuration of the guest that a request replaces, or nil if its ID is free.
-func (s *Service) replaced(ctx context.Context, r api.GuestRestoreRequest) (*pveconf.Guest, error) {
+// guestToReplace returns the configuration of the guest that a request replaces, or nil if its ID is free.
+func (s *Service) guestToReplace(ctx context.Context, r api.GuestRestoreRequest) (*pveconf.Guest, error) {
 	g, err := s.Files.Owner(r.VMID)
 	if err != nil {
 		return nil, nil //nolint:nilerr,nilnil // no such guest; reserving the ID decides
@@ -33,15 +33,15 @@ func (s *Service) replaced(ctx context.Context, r api.GuestRestoreRequest) (*pve
 	case g.Node != s.Node:
 		remedy = "restore it on that node"
 	default:
-		return s.replaceable(ctx, r.VMID)
+		return s.readReplaceable(ctx, r.VMID)
 	}
 	return nil, model.Errorf(model.ErrExists,
 		"unable to restore %s %s - %s %[2]s already exists on node '%[4]s'; %[5]s",
 		r.Kind.Noun(), r.VMID, g.Kind().Noun(), g.Node, remedy)
 }
 
-// replaceable reads the configuration of a guest of this node, and refuses one that must not be replaced now.
-func (s *Service) replaceable(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
+// readReplaceable reads the configuration of a guest of this node, and refuses one that must not be replaced now.
+func (s *Service) readReplaceable(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
 	if err := s.Processes.Unknown(id); err != nil {
 		return nil, err
 	}
@@ -100,7 +100,7 @@ func (j *job) oldVolumes() (obsolete, kept []string) {
 	}
 	memory, _ := j.old.Get("vmstate")
 	superseded = append(superseded, memory)
-	snapshots, _ := j.old.Snapshots() // one that cannot be read names nothing
+	snapshots, _ := j.old.Snapshots() // an unreadable snapshot contributes no volumes
 	for _, snapshot := range snapshots {
 		superseded = append(superseded, snapshot.VMState)
 	}
@@ -132,7 +132,8 @@ func (s *Service) checkUnused(ctx context.Context, j *job) error {
 				id, j.VMID, user)
 		}
 		name, _ := state.VolumeStorage(id)
-		drv, _ := j.storages.Driver(name) // a lost storage is a reason to restore
+		// the error is ignored: the old guest's storage may be gone, which is a common reason to restore
+		drv, _ := j.storages.Driver(name)
 		if checker, ok := drv.(storage.UseChecker); ok {
 			ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
 			err := checker.CheckUnused(ctx, id)
@@ -145,8 +146,8 @@ func (s *Service) checkUnused(ctx context.Context, j *job) error {
 	return nil
 }
 
-// reserve makes sure that the job's ID stays its own: a new guest gets a placeholder. A guest that is replaced is not
-// written to; its lock in the agent keeps other operations away.
+// reserve prevents other operations from taking the job's VMID. A new guest gets a placeholder, an empty and locked
+// configuration. A guest that is being replaced is not modified; its lock in the agent excludes other operations.
 func (s *Service) reserve(ctx context.Context, j *job, rec *record) error {
 	if j.old != nil {
 		return s.checkUnchanged(ctx, j)
@@ -165,7 +166,7 @@ func (s *Service) reserve(ctx context.Context, j *job, rec *record) error {
 
 // checkUnchanged repeats the checks of the guest that is replaced.
 func (s *Service) checkUnchanged(ctx context.Context, j *job) error {
-	now, err := s.replaceable(ctx, j.VMID)
+	now, err := s.readReplaceable(ctx, j.VMID)
 	if err != nil {
 		return err
 	}
@@ -184,7 +185,8 @@ func (s *Service) commit(ctx context.Context, j *job, rec *record, logf guest.Lo
 	if err := context.Cause(ctx); err != nil {
 		return err
 	}
-	ctx = context.WithoutCancel(ctx) // from here on, the task reports what the store says
+	// cancellation is ignored from here on, so that the task's result matches the store
+	ctx = context.WithoutCancel(ctx)
 	if j.old != nil {
 		if err := s.whenQuorate(ctx, func() error { return s.checkUnchanged(ctx, j) }); err != nil {
 			return err
@@ -239,7 +241,7 @@ func (s *Service) commitOnce(ctx context.Context, j *job, rec *record, file []by
 		If:   []store.Cond{{Key: now.Key, Revision: now.ModRevision}, {Key: model.IntentPrefix + j.VMID.String()}},
 		Then: []store.Op{store.Put(now.Key, file)},
 	}
-	if rec.Shared != nil && !j.test { // the volumes of a boot test remain temporary
+	if rec.Shared != nil && !j.bootTest { // the volumes of a boot test remain temporary
 		volumes, err := state.Read(ctx, s.Store, rec.key())
 		if err != nil {
 			return err

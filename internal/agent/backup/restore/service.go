@@ -88,12 +88,12 @@ func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) 
 		}
 	}()
 	socket, isStream := vzdump.StreamSocket(r.Archive)
-	if isStream { // first, because its writer may take hours to begin
+	if isStream { // open the stream before the other checks, because its writer may take hours to begin
 		if err := s.openStream(ctx, j, socket); err != nil {
 			return "", err
 		}
 	}
-	if j.old, err = s.replaced(ctx, r); err != nil {
+	if j.old, err = s.guestToReplace(ctx, r); err != nil {
 		return "", err
 	}
 	if !isStream {
@@ -141,7 +141,7 @@ func (s *Service) restore(ctx context.Context, k kind, j *job, logf guest.Logf) 
 	err = s.write(ctx, k, j, rec, logf)
 	if err == nil {
 		var release func()
-		// ZFS does not delete a volume that it is sending
+		// Stop replication first, because ZFS cannot delete a volume that it is sending.
 		if release, err = s.Arbiters.Of(j.VMID).Exclusive(ctx); err == nil {
 			defer release()
 			err = s.commit(ctx, j, rec, logf)
@@ -154,7 +154,7 @@ func (s *Service) restore(ctx context.Context, k kind, j *job, logf guest.Logf) 
 	return err
 }
 
-// write creates the job's volumes and fills them. Afterwards j.conf names them. The caller cleans up with rec.
+// write creates the job's volumes and fills them. Afterwards j.conf refers to them. The caller must clean up with rec.
 func (s *Service) write(ctx context.Context, k kind, j *job, rec *record, logf guest.Logf) error {
 	logf("restoring %s as %s %s", j.Archive, j.Kind.Noun(), j.VMID)
 	for _, message := range j.messages {

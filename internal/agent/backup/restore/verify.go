@@ -34,7 +34,7 @@ func (s *Service) VerifyBackup(ctx context.Context, r api.VerifyRequest) (string
 		return s.read(ctx, r.Volume, src, logf)
 	}
 	if r.Boot && err == nil {
-		j := &job{source: src, manifest: manifest, test: true}
+		j := &job{source: src, manifest: manifest, bootTest: true}
 		k, err := s.planTest(ctx, j, r)
 		if err != nil {
 			return "", err
@@ -50,7 +50,7 @@ func (s *Service) VerifyBackup(ctx context.Context, r api.VerifyRequest) (string
 			return err
 		}
 		result.Time, result.UPID = time.Now().Unix(), t.UPID()
-		ctx = context.WithoutCancel(ctx) // the engine ends an annotation that makes no progress
+		ctx = context.WithoutCancel(ctx) // no timeout is needed: the engine aborts an annotation that makes no progress
 		if err := s.Catalog.Annotate(ctx, r.Volume, backup.Annotation{Verification: &result}); err != nil {
 			t.Logf("WARN: cannot record the result: %v", err)
 		}
@@ -58,7 +58,8 @@ func (s *Service) VerifyBackup(ctx context.Context, r api.VerifyRequest) (string
 	})
 }
 
-// verdict is the state of a backup after reading it, or "" if the error says nothing about its data.
+// verdict converts the result of reading a backup to its verification state. The state is "" if the error does not show
+// whether the data is intact.
 func verdict(err error) backup.Verification {
 	switch {
 	case err == nil:

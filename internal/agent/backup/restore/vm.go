@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// defaultStorage gets a disk that was a path of the node, as in Proxmox VE.
+// defaultStorage receives a disk that has no storage in the backup because it was a path on the node, as in Proxmox VE.
 const defaultStorage = "local"
 
 // vms restores virtual machines.
@@ -60,7 +60,8 @@ func (s vms) plan(ctx context.Context, j *job) error {
 	return s.Creator.PinHardware(ctx, j.conf, j.saved.Foreign)
 }
 
-// renewIdentity tells the guest that it was restored, by a new generation ID. A unique guest also gets new addresses.
+// renewIdentity sets a new VM generation ID, which tells the guest that it was restored. With the option unique, it
+// also sets new MAC addresses and a new SMBIOS UUID.
 func (s vms) renewIdentity(j *job) error {
 	set := map[string]string{}
 	if j.conf.VMGenID() != "" {
@@ -122,9 +123,10 @@ func planDisk(j *job, d vzdump.SavedDisk) error {
 	return nil
 }
 
-// planCloudInit names the guest's own cloud-init volume, which its start creates and fills.
+// planCloudInit points the cloud-init drive at a volume of the new guest. The guest's next start creates and fills that
+// volume.
 func planCloudInit(j *job, d pveconf.Disk) error {
-	if j.test {
+	if j.bootTest {
 		return nil // isolate removes the drive
 	}
 	name, _ := state.VolumeStorage(d.Volume)
@@ -141,9 +143,9 @@ func planCloudInit(j *job, d pveconf.Disk) error {
 	return j.conf.Set(d.Key, props.Print(pveconf.DiskFormat()))
 }
 
-// planMedium ejects an image that this node does not have, with which the guest could not start.
+// planMedium ejects a CD image that does not exist on this node, because the guest could not start with it.
 func (s vms) planMedium(ctx context.Context, j *job, d pveconf.Disk) error {
-	if j.test || !storage.IsMedia(d.Volume) {
+	if j.bootTest || !storage.IsMedia(d.Volume) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
@@ -160,7 +162,8 @@ func (s vms) planMedium(ctx context.Context, j *job, d pveconf.Disk) error {
 func omitDisk(j *job, d pveconf.Disk) error {
 	value, _ := j.conf.Get(d.Key)
 	j.note("%s (%s) is not in the backup and is not restored", d.Key, d.Volume)
-	_ = j.conf.Set("description", strings.TrimSpace(j.conf.Description()+"\n"+d.Key+": "+value)) // it may be full
+	// the description may already be at its size limit
+	_ = j.conf.Set("description", strings.TrimSpace(j.conf.Description()+"\n"+d.Key+": "+value))
 	return removeDevice(j.conf, d.Key)
 }
 

@@ -38,9 +38,10 @@ func (vms) isolate(j *job) error {
 		}
 	}
 	if display := j.conf.VGA().Type; strings.HasPrefix(display, "qxl") || display == "virtio-gl" {
-		j.conf.Delete("vga") // SPICE, and the node's GPU
+		j.conf.Delete("vga") // these would open a SPICE port or use the node's GPU
 	}
-	// With reboot=0, a crash that resets the machine ends it, and is not mistaken for a boot in progress.
+	// With reboot=0, QEMU exits when a crash resets the machine, so a reboot loop is not mistaken for a boot in
+	// progress.
 	return errors.Join(j.conf.Set("name", "boot-test"), j.conf.Set("reboot", "0"))
 }
 
@@ -106,13 +107,14 @@ func (vms) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (st
 	switch err := ctx.Err(); {
 	case errors.Is(err, context.Canceled):
 		return "", context.Cause(ctx)
-	case watch.now == 0 || time.Since(began)-watch.now > steadyTime: // old samples prove nothing
+	// there is no recent sample, so the result is unknown
+	case watch.now == 0 || time.Since(began)-watch.now > steadyTime:
 		return "", errors.Join(errors.New("cannot read the state of the VM"), unreadable)
 	case vm.Agent != nil:
 		return "", notBootedError("the guest agent did not answer in time; " + watch.describe())
 	case !watch.booted(steadyTime):
 		return "", notBootedError("when the timeout expired, " + watch.describe())
-	case watch.wrote == 0:
+	case watch.firstWrite == 0:
 		logf("WARN: the system wrote nothing to its disks, so it may be a rescue shell; a guest agent gives a " +
 			"certain result")
 	}
@@ -159,13 +161,15 @@ func takeSample(ctx context.Context, vm *qemuvm.VM) (sample, error) {
 	return s, err
 }
 
-// cpuActivity is what at least one vCPU does.
+// cpuActivity describes the vCPUs in one sample. A field is set if it applies to at least one vCPU.
 type cpuActivity struct {
-	// kernel: it runs with paging in the upper half of the address space. Firmware and boot loaders use the lower.
+	// kernel means that a vCPU runs with paging in the upper half of the address space. Firmware and boot loaders use
+	// the lower half.
 	kernel bool
-	// idle: it has halted there with interrupts enabled. After a panic, vCPUs spin or halt with interrupts disabled.
+	// idle means that a vCPU has halted in the kernel with interrupts enabled. After a panic, vCPUs spin or halt with
+	// interrupts disabled.
 	idle bool
-	// user: it runs a user program.
+	// user means that a vCPU runs a user program.
 	user bool
 }
 
@@ -193,54 +197,55 @@ func parseRegisters(text string) (a cpuActivity) {
 // is never.
 type bootWatch struct {
 	now time.Duration
-	// kernel, user and wrote are when an operating system first ran, ran a user program, and wrote to a disk.
-	kernel, user, wrote time.Duration
-	// alive is when it last idled or ran a user program.
-	alive time.Duration
+	// firstKernel, firstUser and firstWrite are when an operating system first ran, ran a user program, and wrote to a
+	// disk.
+	firstKernel, firstUser, firstWrite time.Duration
+	// lastAlive is when it last idled or ran a user program.
+	lastAlive time.Duration
 	// baseline is what the boot loader has written, in bytes.
 	baseline int64
 }
 
 func (w *bootWatch) add(now time.Duration, s sample) {
 	w.now = now
-	if w.kernel == 0 && (s.kernel || s.user) {
-		w.kernel, w.baseline = now, s.written
+	if w.firstKernel == 0 && (s.kernel || s.user) {
+		w.firstKernel, w.baseline = now, s.written
 	}
-	if w.user == 0 && s.user {
-		w.user = now
+	if w.firstUser == 0 && s.user {
+		w.firstUser = now
 	}
-	if w.wrote == 0 && w.kernel != 0 && s.written > w.baseline {
-		w.wrote = now
+	if w.firstWrite == 0 && w.firstKernel != 0 && s.written > w.baseline {
+		w.firstWrite = now
 	}
 	if s.idle || s.user {
-		w.alive = now
+		w.lastAlive = now
 	}
 }
 
-func (w *bootWatch) isAlive() bool { return w.alive != 0 && w.now-w.alive <= aliveWindow }
+func (w *bootWatch) isAlive() bool { return w.lastAlive != 0 && w.now-w.lastAlive <= aliveWindow }
 
-// booted reports whether the system is still alive some time after it wrote to a disk or, failing that, readOnly after
-// it ran a user program.
+// booted reports whether the system is alive steadyTime after its first disk write. If it has not written, it must be
+// alive for the duration readOnly after its first user program.
 func (w *bootWatch) booted(readOnly time.Duration) bool {
-	if w.wrote != 0 {
-		return w.isAlive() && w.alive-w.wrote >= steadyTime
+	if w.firstWrite != 0 {
+		return w.isAlive() && w.lastAlive-w.firstWrite >= steadyTime
 	}
-	return w.isAlive() && w.user != 0 && w.alive-w.user >= readOnly
+	return w.isAlive() && w.firstUser != 0 && w.lastAlive-w.firstUser >= readOnly
 }
 
 // describe says what was observed.
 func (w *bootWatch) describe() string {
 	switch {
-	case w.kernel == 0:
+	case w.firstKernel == 0:
 		return "no operating system had started: the vCPUs ran only firmware or a boot loader"
 	case !w.isAlive():
 		return "a kernel had started, but its vCPUs neither idled nor ran programs, as after a kernel panic"
-	case w.wrote != 0:
+	case w.firstWrite != 0:
 		return fmt.Sprintf("an operating system started, wrote to its disks and was still alive %s later",
-			(w.alive - w.wrote).Round(time.Second))
-	case w.user != 0:
+			(w.lastAlive - w.firstWrite).Round(time.Second))
+	case w.firstUser != 0:
 		return fmt.Sprintf("an operating system started, ran user programs and was still alive %s later",
-			(w.alive - w.user).Round(time.Second))
+			(w.lastAlive - w.firstUser).Round(time.Second))
 	}
 	return "a kernel started, but no user program and no disk write was observed"
 }

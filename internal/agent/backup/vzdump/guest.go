@@ -48,18 +48,18 @@ type guestBackup struct {
 	target, logFile string
 	// stored is the name of the backup once it is complete.
 	stored string
-	// down is why the guest is not running again after a backup in stop mode.
-	down error
+	// restartErr is why the guest is not running again after a backup in stop mode.
+	restartErr error
 }
 
-// guest backs up one guest, and records the outcome.
-func (r *run) guest(ctx context.Context, id model.VMID) {
+// backUpGuest backs up one guest, and records the outcome.
+func (r *run) backUpGuest(ctx context.Context, id model.VMID) {
 	b := &guestBackup{run: r, id: id, running: r.Processes.Get(id) != nil}
 	if g, err := r.Files.Owner(id); err == nil {
 		b.kind, b.name = g.Config.Kind(), g.Config.Name()
 	}
 	b.logStart()
-	out := r.record(ctx, id, b.create)
+	out := r.backUpAndPrune(ctx, id, b.create)
 	if b.stored != "" {
 		for _, d := range b.conf.BackupOmissions() {
 			out.Omitted = append(out.Omitted, d.String())
@@ -74,14 +74,15 @@ func (r *run) guest(ctx context.Context, id model.VMID) {
 }
 
 func (b *guestBackup) create(ctx context.Context) (backup.Result, error) {
-	res, err := b.whileLocked(ctx) // HA does not wait for a script, or for the reader of a stream
+	// the steps below run without the lock, so that HA never waits for a script or for the reader of a stream
+	res, err := b.whileLocked(ctx)
 	if err == nil && b.at.Stream != nil {
 		bounded, cancel := context.WithTimeout(ctx, storage.StallTimeout)
 		defer cancel()
 		err = b.at.Stream.Finish(bounded, res.Stored)
 	}
 	if err != nil {
-		return res, errors.Join(err, b.down)
+		return res, errors.Join(err, b.restartErr)
 	}
 	if b.stored = res.Info.Name; b.at.Repository != nil {
 		b.target = b.volume(b.stored)
@@ -91,8 +92,8 @@ func (b *guestBackup) create(ctx context.Context) (backup.Result, error) {
 	if err := b.hook(ctx, "backup-end"); err != nil {
 		b.logf("WARN: the backup is complete, but %v", err)
 	}
-	if b.down != nil {
-		return res, fmt.Errorf("%s is complete, but %w", b.volume(b.stored), b.down)
+	if b.restartErr != nil {
+		return res, fmt.Errorf("%s is complete, but %w", b.volume(b.stored), b.restartErr)
 	}
 	return res, nil
 }
@@ -113,7 +114,7 @@ func (b *guestBackup) whileLocked(ctx context.Context) (res backup.Result, err e
 		return res, err
 	}
 	if err = b.hook(ctx, "backup-start"); err == nil {
-		res, err = b.inMode(ctx)
+		res, err = b.storeInMode(ctx)
 	}
 	if err != nil && ctx.Err() != nil {
 		err = causeOf(ctx)
@@ -121,7 +122,7 @@ func (b *guestBackup) whileLocked(ctx context.Context) (res backup.Result, err e
 	return res, err
 }
 
-// mode is the mode that applies. As in Proxmox VE, it is stop for a guest that does not run.
+// mode returns the effective backup mode. As in Proxmox VE, it is "stop" for a guest that is not running.
 func (b *guestBackup) mode() vzdump.Mode {
 	if !b.running {
 		return vzdump.Stop
@@ -187,10 +188,12 @@ func (b *guestBackup) check(ctx context.Context) (err error) {
 	return nil
 }
 
-// store creates the backup. captured is called when the guest may change again.
+// store creates the backup. It calls captured when the disks' state has been captured, after which the guest may write
+// again.
 //
-// Discarding what has been read keeps the scratch images small, but a repository that finds damage reads everything
-// again. That takes a new capture, which stop mode cannot provide without another restart.
+// Blocks are normally discarded from the scratch (fleecing) images once they have been read, which keeps those small.
+// But a repository that finds damage must read everything again, which then needs a new capture. In stop mode that
+// would mean another restart, so a stop-mode backup to a repository does not discard.
 func (b *guestBackup) store(ctx context.Context, captured func()) (backup.Result, error) {
 	res, err := b.attempt(ctx, captured, b.at.Repository == nil || b.o.Mode != vzdump.Stop)
 	if errors.Is(err, backup.ErrDiscarded) && ctx.Err() == nil {
@@ -198,7 +201,7 @@ func (b *guestBackup) store(ctx context.Context, captured func()) (backup.Result
 		if err := b.chooseName(ctx); err != nil {
 			return res, err
 		}
-		return b.attempt(ctx, nothing, false)
+		return b.attempt(ctx, noop, false)
 	}
 	return res, err
 }
@@ -209,7 +212,7 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 		if err := b.hook(ctx, "pre-stop"); err != nil {
 			return res, err
 		}
-		// Also after a failure, because the script may have paused a service in the guest.
+		// These hooks also run after a failure, because the pre-stop script may have paused a service in the guest.
 		captured = sync.OnceFunc(func() {
 			b.hookOrWarn(ctx, "pre-restart")
 			b.hookOrWarn(ctx, "post-restart")
@@ -226,7 +229,8 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 	var c *capture.Capture
 	if request.Manifest, err = b.manifest(ctx); err == nil {
 		storage.Phase(ctx, model.PhaseSnapshot)
-		// Replication continues: a backup can take hours, and HA does not recover a guest from old replicas.
+		// Share lets replication continue during the backup, which can take hours. HA does not recover a guest from
+		// outdated replicas.
 		err = b.Arbiters.Of(b.id).Share(ctx, func() (err error) {
 			c, err = b.Capturers[b.conf.Kind()].Begin(ctx, b.captureRequest())
 			return err
@@ -247,15 +251,15 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 	}
 	storage.Phase(ctx, model.PhaseBackup)
 	b.logTarget()
-	res, err = b.Engine.Backup(b.loggingProgress(confirming(ctx, c)), b.at, request)
+	res, err = b.Engine.Backup(b.withProgressLog(withConfirm(ctx, c)), b.at, request)
 	if len(res.Incremental) > 0 {
 		b.logf("read only the changes of %s", strings.Join(res.Incremental, ", "))
 	}
 	return res, b.finish(ctx, c, err)
 }
 
-// confirming makes the target ask the capture before it commits the backup.
-func confirming(ctx context.Context, c *capture.Capture) context.Context {
+// withConfirm returns a context that makes the target call c.Confirm before it commits the backup.
+func withConfirm(ctx context.Context, c *capture.Capture) context.Context {
 	if c.Confirm == nil {
 		return ctx
 	}
@@ -281,7 +285,7 @@ func (b *guestBackup) finish(ctx context.Context, c *capture.Capture, failure er
 	return failure
 }
 
-// lockConfig also reads the configuration that is saved.
+// lockConfig sets the backup lock in the configuration, and reads the version that the backup will contain.
 func (b *guestBackup) lockConfig(ctx context.Context) error {
 	conf, err := b.Disks.LockForBackup(ctx, b.id)
 	if err == nil {

@@ -70,7 +70,7 @@ func (r *run) logJobStart() {
 	}
 }
 
-// logJobEnd takes the error of the whole run, and that of its backups.
+// logJobEnd logs the last line. err is the error that aborted the run, and failures summarizes the failed backups.
 func (r *run) logJobEnd(err, failures error) {
 	switch {
 	case err != nil:

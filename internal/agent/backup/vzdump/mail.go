@@ -20,7 +20,8 @@ func (r *run) mail(ctx context.Context, failure error) {
 	if len(r.o.MailTo) == 0 || failure == nil && r.o.FailureOnly {
 		return
 	}
-	// Earlier releases stored a job's mailto without using it, and an upgrade alone must not start its email.
+	// Earlier releases stored a job's mailto without using it, and an upgrade must not suddenly start sending those
+	// emails.
 	if r.o.JobID != "" && !r.UsesSendmail() {
 		r.logf("NOTE: a job's mailto has no effect until a matcher has a sendmail target, such as mail-to-root; see " +
 			"'sauh notification matcher set --help'")

@@ -14,8 +14,8 @@ import (
 // A guest that must be restarted after a stop-mode backup has a file in Deps.Restarts, which contains one of these
 // phases.
 const (
-	stopping = "stopping"
-	starting = "starting"
+	phaseStopping = "stopping"
+	phaseStarting = "starting"
 )
 
 // retryEvery is the interval between attempts to start such a guest.
@@ -29,7 +29,8 @@ func (s *Service) clearRestart(id model.VMID) {
 	}
 }
 
-// ResumeRestarts starts the guests that an earlier agent has shut down for a backup. It returns when they run.
+// ResumeRestarts starts the guests that were shut down for a backup before the agent restarted. It returns when all of
+// them have been handled.
 func (s *Service) ResumeRestarts(ctx context.Context) {
 	s.restarts().ReplayExisting(ctx, journal.Policy{Interval: retryEvery}, s.resumeRestart)
 }
@@ -61,14 +62,14 @@ func (s *Service) resumeRestart(ctx context.Context, e journal.Entry[string]) er
 func (s *Service) completeRestart(ctx context.Context, id model.VMID, phase string) error {
 	switch p := s.Processes.Get(id); {
 	case p == nil:
-	case phase == stopping:
+	case phase == phaseStopping:
 		if err := errors.Join(p.Shutdown(ctx, guest.ShutdownTimeout), ctx.Err()); err != nil {
 			return err
 		}
 		if err := p.WaitCleaned(ctx); err != nil {
 			return err
 		}
-	case s.Files.Kind(id) == model.VM: // it may not have run yet
+	case s.Files.Kind(id) == model.VM: // the VM was started paused for the capture, and may not have been resumed yet
 		return resume(ctx, p)
 	default:
 		return nil

@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// run is one task.
+// run is one vzdump task, which backs up one or more guests.
 type run struct {
 	*Service
 	o        vzdump.Options
@@ -38,8 +38,9 @@ func (r *run) prepare(ctx context.Context, ids []model.VMID) (err error) {
 	case r.o.Stream != "":
 		r.at.Stream, err = backup.DialStream(ctx, r.o.Stream)
 	case r.o.Storage == "" || r.o.Empty():
-	case r.o.JobID != "": // its failure belongs in a task and a notification, whereas a user wants the error at once
-	case r.o.Script != "": // it may make the storage available
+	// a job's failure belongs in a task and a notification, whereas a user wants the error at once
+	case r.o.JobID != "":
+	case r.o.Script != "": // the hook script may make the storage available
 	default:
 		if _, err = r.Catalog.Locate(ctx, r.o.Storage); errors.Is(err, model.ErrNotFound) {
 			return fmt.Errorf("%w; choose a storage from `sauh storage list` with --storage", err)
@@ -54,20 +55,21 @@ func (r *run) closeStream() {
 	}
 }
 
-func (r *run) all(ctx context.Context, ids []model.VMID) error {
+func (r *run) execute(ctx context.Context, ids []model.VMID) error {
 	r.logJobStart()
-	err := r.inTurn(ctx, ids)
+	err := r.runSerialized(ctx, ids)
 	failures := summarize(r.outcomes)
 	r.logJobEnd(err, failures)
 	if ctx.Err() != nil && err != nil {
-		return err // which is also why a backup has failed
+		return err // the cancellation also explains any failed backup
 	}
 	return errors.Join(failures, err)
 }
 
-// inTurn returns what has ended the whole run.
-func (r *run) inTurn(ctx context.Context, ids []model.VMID) error {
-	done, err := r.takeTurn(ctx, r.o, r.task)
+// runSerialized waits for the node's previous run, and then runs the job hooks and the backups. It returns the error
+// that aborted the whole run.
+func (r *run) runSerialized(ctx context.Context, ids []model.VMID) error {
+	done, err := r.acquireRunSlot(ctx, r.o, r.task)
 	if err != nil {
 		return err
 	}
@@ -77,7 +79,7 @@ func (r *run) inTurn(ctx context.Context, ids []model.VMID) error {
 		return nil
 	}
 	if err = r.hook(ctx, "job-init"); err == nil {
-		err = r.each(ctx, ids)
+		err = r.backUpEach(ctx, ids)
 	}
 	if err == nil {
 		err = r.hook(ctx, "job-end")
@@ -88,8 +90,9 @@ func (r *run) inTurn(ctx context.Context, ids []model.VMID) error {
 	return err
 }
 
-// each makes the backups. Their failures are in r.outcomes; it returns what ends the whole run.
-func (r *run) each(ctx context.Context, ids []model.VMID) (err error) {
+// backUpEach creates the backups, and adds their results to r.outcomes. It returns only an error that aborts the whole
+// run.
+func (r *run) backUpEach(ctx context.Context, ids []model.VMID) (err error) {
 	if r.o.Storage != "" {
 		release, err := r.Storages.Hold(ctx, "a backup", r.o.Storage)
 		if err != nil {
@@ -100,39 +103,39 @@ func (r *run) each(ctx context.Context, ids []model.VMID) (err error) {
 			return err
 		}
 	}
-	if ctx, err = r.limited(ctx); err != nil {
+	if ctx, err = r.withLimits(ctx); err != nil {
 		return err
 	}
 	if err := r.hook(ctx, "job-start"); err != nil {
 		return err
 	}
 	if r.o.Cluster {
-		r.outcomes = append(r.outcomes, r.record(ctx, 0, r.cluster))
+		r.outcomes = append(r.outcomes, r.backUpAndPrune(ctx, 0, r.backUpCluster))
 	}
 	for _, id := range ids {
 		if ctx.Err() != nil {
 			break
 		}
-		r.guest(ctx, id)
+		r.backUpGuest(ctx, id)
 	}
 	return causeOf(ctx)
 }
 
-// limited applies the run's bandwidth limit and I/O priority.
-func (r *run) limited(ctx context.Context) (context.Context, error) {
-	var asked pveconf.BandwidthRequest
+// withLimits returns a context with the run's bandwidth limit and I/O priority.
+func (r *run) withLimits(ctx context.Context) (context.Context, error) {
+	var requested pveconf.BandwidthRequest
 	if kib := r.o.BandwidthKiB; kib != nil {
-		asked.KiB = cmp.Or(*kib, -1)
+		requested.KiB = cmp.Or(*kib, -1)
 	}
-	limit, err := r.Storages.Bandwidth(pveconf.TransferBackup, asked, r.o.Storage)
+	limit, err := r.Storages.Bandwidth(pveconf.TransferBackup, requested, r.o.Storage)
 	if limit > 0 {
 		r.logf("bandwidth limit: %s/s", units.FormatBytes(limit))
 	}
 	return worker.WithIOPriority(storage.WithBandwidth(ctx, limit), r.o.IONice), err
 }
 
-// record makes one backup, prunes the older ones if it succeeds, and returns its outcome.
-func (r *run) record(
+// backUpAndPrune creates one backup, prunes the older ones if it succeeds, and returns its outcome.
+func (r *run) backUpAndPrune(
 	ctx context.Context, id model.VMID, create func(context.Context) (backup.Result, error),
 ) vzdump.Outcome {
 	out, began := vzdump.Outcome{VMID: id}, time.Now()
@@ -171,12 +174,12 @@ func (r *run) prune(ctx context.Context, created backup.Info) {
 	if !r.o.Remove || r.at.Stream != nil {
 		return
 	}
-	if err := r.pruneLike(ctx, created); err != nil {
+	if err := r.applyRetention(ctx, created); err != nil {
 		r.logf("WARN: the backup is complete, but older ones were not pruned: %v", err)
 	}
 }
 
-func (r *run) pruneLike(ctx context.Context, created backup.Info) error {
+func (r *run) applyRetention(ctx context.Context, created backup.Info) error {
 	retention, err := vzdump.ParseRetention(r.o.Prune)
 	if r.o.Storage != "" {
 		retention, _, err = r.Catalog.Retention(r.o.Storage, r.o.Prune)
@@ -195,8 +198,8 @@ func (r *run) writeOptions(id model.VMID, name string) backup.WriteOptions {
 	}
 }
 
-// cluster backs up the cluster's configuration.
-func (r *run) cluster(ctx context.Context) (backup.Result, error) {
+// backUpCluster backs up the cluster's configuration.
+func (r *run) backUpCluster(ctx context.Context) (backup.Result, error) {
 	dump, err := r.ClusterDump(ctx, r.at.Repository != nil)
 	if err != nil {
 		return backup.Result{}, err
@@ -215,8 +218,8 @@ func (r *run) cluster(ctx context.Context) (backup.Result, error) {
 // progressLogEvery keeps the log of a backup that takes hours short.
 const progressLogEvery = 10 * time.Second
 
-// loggingProgress also writes the progress to the task's log, which is all that Proxmox VE's clients show.
-func (r *run) loggingProgress(ctx context.Context) context.Context {
+// withProgressLog also writes the progress to the task's log, which is all that Proxmox VE's clients show.
+func (r *run) withProgressLog(ctx context.Context) context.Context {
 	began := time.Now()
 	next, percent := began.Add(progressLogEvery), int64(0)
 	return storage.WithProgress(ctx, func(done, total int64) {

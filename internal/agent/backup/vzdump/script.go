@@ -48,7 +48,7 @@ func (r *run) hookOrWarn(ctx context.Context, phase string) { r.orWarn(ctx, r.ho
 
 func (b *guestBackup) hookOrWarn(ctx context.Context, phase string) { b.orWarn(ctx, b.hook, phase) }
 
-// orWarn runs a phase whose failure changes nothing.
+// orWarn runs a hook phase even if ctx is cancelled, and only logs a warning if it fails.
 func (r *run) orWarn(ctx context.Context, hook func(context.Context, string) error, phase string) {
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), warnHookTimeout)
 	defer cancel()

@@ -34,7 +34,8 @@ const TaskType = "vzdump"
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Node, Cluster string
-	// Restarts is a directory that survives the agent, but not a reboot.
+	// Restarts is the directory that records the guests to restart after a stop-mode backup. It survives a restart of
+	// the agent, but not a reboot.
 	Restarts  string
 	Log       *slog.Logger
 	Store     store.Store
@@ -53,7 +54,8 @@ type Deps struct {
 	HAStatus  func(model.VMID) HAStatus
 	// References returns the file backup.References of a guest, or nil. With an error, the file may be incomplete.
 	References func(model.VMID) ([]byte, error)
-	// ClusterDump returns the cluster's configuration for a target that is encrypted or not.
+	// ClusterDump returns a dump of the cluster's configuration. encrypted says whether the target is encrypted, and so
+	// may receive secrets.
 	ClusterDump func(ctx context.Context, encrypted bool) ([]byte, error)
 	// NodeDefaults reads the node's vzdump.conf. Its values are already in a run's options.
 	NodeDefaults func() vzdump.NodeDefaults
@@ -63,22 +65,23 @@ type Deps struct {
 	Notify func(ctx context.Context, o vzdump.Options, upid string, outcomes []vzdump.Outcome, err error)
 }
 
-// HAStatus is what HA wants of a guest.
+// HAStatus describes how HA manages a guest.
 type HAStatus struct {
-	// Managed is set if HA starts the guest, and Leaving if it wants it to stop or to move.
+	// Managed is set if HA is responsible for starting the guest, and Leaving if HA is about to stop, migrate or
+	// relocate it.
 	Managed, Leaving bool
 }
 
 // Service implements api.BackupRuns.
 type Service struct {
 	Deps
-	// turn holds a token during a run.
-	turn chan struct{}
+	// runSlot is a semaphore that allows one run at a time.
+	runSlot chan struct{}
 
 	mu      sync.Mutex
-	current string // the UPID of the run that has the turn; guarded by mu
+	current string // the UPID of the run that holds runSlot; guarded by mu
 
-	// times has the time of each guest's latest backup. Only the run that has the turn uses it.
+	// times has the time of each guest's latest backup. Only the run that holds runSlot uses it.
 	times map[model.VMID]time.Time
 }
 
@@ -86,7 +89,7 @@ var _ api.BackupRuns = (*Service)(nil)
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{Deps: d, turn: make(chan struct{}, 1), times: map[model.VMID]time.Time{}}
+	return &Service{Deps: d, runSlot: make(chan struct{}, 1), times: map[model.VMID]time.Time{}}
 }
 
 // SelectBackups implements api.BackupRuns.
@@ -102,7 +105,7 @@ func (s *Service) SelectBackups(ctx context.Context, sel vzdump.Selection) ([]mo
 		if err != nil {
 			return nil, err
 		}
-		conf, _ := access.Parse(users.Value) // lines that it skips name no pool
+		conf, _ := access.Parse(users.Value) // invalid lines are skipped and do not affect valid pools
 		pool, err := conf.Pool(sel.Pool)
 		if err != nil {
 			return nil, err
@@ -119,7 +122,7 @@ func (s *Service) SelectBackups(ctx context.Context, sel vzdump.Selection) ([]mo
 	own := s.Files.Of(s.Node)
 	local := slices.DeleteFunc(slices.Clone(selected), func(id model.VMID) bool { return !slices.Contains(own, id) })
 	if len(local) == 0 && len(sel.VMIDs) == 1 {
-		_, err := s.Files.Own(sel.VMIDs[0]) // it names the guest's node
+		_, err := s.Files.Own(sel.VMIDs[0]) // the error names the guest's node
 		return nil, err
 	}
 	return slices.Sorted(slices.Values(append(local, missing...))), nil
@@ -130,7 +133,7 @@ func (s *Service) Run(ctx context.Context, o vzdump.Options) (upid string, err e
 	if !s.Quorate() {
 		return "", state.WriteError("start a backup", store.ErrNoQuorum)
 	}
-	ids := o.VMIDs // a guest that has gone by its turn fails then, and not the whole run now
+	ids := o.VMIDs // not checked here, so that a missing guest fails only its own backup and not the whole run
 	if len(ids) == 0 && !o.Empty() {
 		if ids, err = s.SelectBackups(ctx, o.Selection); err != nil {
 			return "", err
@@ -147,7 +150,7 @@ func (s *Service) Run(ctx context.Context, o vzdump.Options) (upid string, err e
 	upid, err = s.Tasks.List.Start(ctx, TaskType, subject, func(ctx context.Context, t *task.Task) error {
 		defer r.closeStream()
 		r.task = t
-		err := r.all(backup.WithLog(ctx, r.logf), ids)
+		err := r.execute(backup.WithLog(ctx, r.logf), ids)
 		r.mail(ctx, err)
 		s.Tasks.AwaitCache(ctx)
 		if s.Notify != nil {
@@ -161,8 +164,8 @@ func (s *Service) Run(ctx context.Context, o vzdump.Options) (upid string, err e
 	return upid, err
 }
 
-// takeTurn waits until no other run is in progress on this node.
-func (s *Service) takeTurn(ctx context.Context, o vzdump.Options, t *task.Task) (done func(), err error) {
+// acquireRunSlot waits until no other run is in progress on this node.
+func (s *Service) acquireRunSlot(ctx context.Context, o vzdump.Options, t *task.Task) (done func(), err error) {
 	s.mu.Lock()
 	other := s.current
 	s.mu.Unlock()
@@ -177,10 +180,10 @@ func (s *Service) takeTurn(ctx context.Context, o vzdump.Options, t *task.Task) 
 		t.Logf("NOTE: waiting for the backup in progress: %s", other)
 	}
 	select {
-	case s.turn <- struct{}{}:
+	case s.runSlot <- struct{}{}:
 	default:
 		select {
-		case s.turn <- struct{}{}:
+		case s.runSlot <- struct{}{}:
 		case <-ctx.Done():
 			return nil, causeOf(ctx)
 		case <-time.After(o.LockWait):
@@ -192,7 +195,7 @@ func (s *Service) takeTurn(ctx context.Context, o vzdump.Options, t *task.Task) 
 	s.setCurrent(t.UPID())
 	return func() {
 		s.setCurrent("")
-		<-s.turn
+		<-s.runSlot
 	}, nil
 }
 
@@ -202,7 +205,8 @@ func (s *Service) setCurrent(upid string) {
 	s.current = upid
 }
 
-// nextTime returns the time of a new backup. Names have a resolution of one second, so it waits for a new one.
+// nextTime returns the time of a new backup. Backup names have a resolution of one second, so it waits for the next
+// second if the guest already has a backup in this one.
 func (s *Service) nextTime(ctx context.Context, id model.VMID) time.Time {
 	if time.Now().Truncate(time.Second).Equal(s.times[id]) {
 		wait.Sleep(ctx, time.Until(s.times[id].Add(time.Second)))

@@ -15,24 +15,25 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-func nothing() {}
+func noop() {}
 
-// inMode stores the guest, after shutting it down if the mode asks for that. A VM is started again paused, captured
-// before its first instruction and resumed, so it is down only for a restart. A container is down until the backup is
+// storeInMode backs up the guest, after shutting it down in stop mode. A VM is started again paused, captured before
+// its first instruction and resumed, so it is down only for a restart. A container is down until the backup is
 // complete.
-func (b *guestBackup) inMode(ctx context.Context) (backup.Result, error) {
+func (b *guestBackup) storeInMode(ctx context.Context) (backup.Result, error) {
 	p := b.Processes.Get(b.id)
 	if p == nil || b.o.Mode != vzdump.Stop {
-		return b.store(ctx, nothing)
+		return b.store(ctx, noop)
 	}
 	if err := b.checkRestartable(ctx, p); err != nil {
 		return backup.Result{}, err
 	}
-	if err := b.restarts().Of(b.id).Put(stopping); err != nil {
+	if err := b.restarts().Of(b.id).Put(phaseStopping); err != nil {
 		return backup.Result{}, err
 	}
 	defer func() {
-		if b.task.Stopping().Err() == nil { // otherwise the next agent completes the restart
+		// if the agent is stopping, the record stays, and the restarted agent starts the guest
+		if b.task.Stopping().Err() == nil {
 			b.clearRestart(b.id)
 		}
 	}()
@@ -43,7 +44,7 @@ func (b *guestBackup) inMode(ctx context.Context) (backup.Result, error) {
 	}
 	if b.conf.Kind() == model.CT || ctx.Err() != nil {
 		defer b.restart(ctx, false)
-		return b.store(ctx, nothing)
+		return b.store(ctx, noop)
 	}
 	b.restart(ctx, true)
 	restarted()
@@ -62,11 +63,11 @@ func (b *guestBackup) checkRestartable(ctx context.Context, p *guest.Process) er
 	return b.hook(ctx, "pre-stop")
 }
 
-// hideFromHA keeps HA from taking the shutdown for a crash until done is called. HA cannot interrupt the backup
-// meanwhile, so the backup gives way by itself when the HA manager wants the guest to move or to stop.
+// hideFromHA keeps HA from mistaking the shutdown for a crash until done is called. HA cannot interrupt the backup
+// meanwhile, so the backup cancels itself when the HA manager wants to stop, migrate or relocate the guest.
 func (b *guestBackup) hideFromHA(ctx context.Context) (done func()) {
 	const checkEvery = time.Second
-	show := b.Tasks.Locks.Restarting(b.id)
+	unhide := b.Tasks.Locks.Restarting(b.id)
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -79,7 +80,7 @@ func (b *guestBackup) hideFromHA(ctx context.Context) (done func()) {
 	return sync.OnceFunc(func() {
 		cancel()
 		wg.Wait()
-		show()
+		unhide()
 	})
 }
 
@@ -90,10 +91,11 @@ func (b *guestBackup) leftToHA(ctx context.Context) bool {
 }
 
 // cancelGrace is how long a cancelled backup still waits for the shutdown that it has requested. It is shorter than the
-// time for which an interruption waits.
+// 30 seconds for which an interrupting operation waits for the guest's lock.
 const cancelGrace = 20 * time.Second
 
-// shutDown waits a little longer if the backup is cancelled, so that a guest that is shutting down is started again.
+// shutDown shuts the guest down. If the backup is cancelled, it waits for cancelGrace more, so that a guest that is
+// already shutting down can be started again.
 func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
 	waiting, cancel := context.WithCancel(b.task.Stopping())
 	defer cancel()
@@ -113,7 +115,8 @@ func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
 		b.logf("WARN: if the guest still shuts down, start it with `%s start %s`", b.conf.Kind().Command(), b.id)
 		return fmt.Errorf("%w; use the mode snapshot, or raise stopwait", err)
 	}
-	if err := b.restarts().Of(b.id).Put(starting); err != nil { // the next agent would restart the guest once more
+	// without this update, a restarted agent would shut down and restart the guest once more
+	if err := b.restarts().Of(b.id).Put(phaseStarting); err != nil {
 		b.Log.Warn("cannot update the record of a restart", "vmid", b.id, "err", err)
 	}
 	return p.WaitCleaned(b.task.Stopping())
@@ -134,7 +137,7 @@ func (b *guestBackup) restart(ctx context.Context, paused bool) {
 		wait.Sleep(stopping, retryEvery)
 	}
 	if err != nil {
-		b.down = fmt.Errorf("the guest shut down but failed to start: %w", err)
+		b.restartErr = fmt.Errorf("the guest shut down but failed to start: %w", err)
 	} else if !paused {
 		b.hookOrWarn(ctx, "post-restart")
 	}
@@ -146,7 +149,7 @@ func (b *guestBackup) resume(ctx context.Context) {
 		return
 	}
 	if err := resume(ctx, p); err != nil {
-		b.down = fmt.Errorf("the guest is still paused: %w; run `sauh vm resume %s`", err, b.id)
+		b.restartErr = fmt.Errorf("the guest is still paused: %w; run `sauh vm resume %s`", err, b.id)
 		return
 	}
 	b.clearRestart(b.id)

@@ -30,8 +30,8 @@ type Service struct {
 	Deps
 
 	mu        sync.Mutex
-	book      *access.Database // guarded by mu
-	revisions []int64          // guarded by mu; revisions of the files that book was parsed from
+	db        *access.Database // guarded by mu
+	revisions []int64          // guarded by mu; revisions of the files that db was parsed from
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -53,15 +53,15 @@ func (a *Service) AccessDB() (*access.Database, error) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.book != nil && slices.Equal(a.revisions, revisions) {
-		return a.book, nil
+	if a.db != nil && slices.Equal(a.revisions, revisions) {
+		return a.db, nil
 	}
-	book, err := access.ReadDatabase(files)
+	db, err := access.ReadDatabase(files)
 	if err != nil {
 		return nil, err
 	}
-	a.book, a.revisions = book, revisions
-	return book, nil
+	a.db, a.revisions = db, revisions
+	return db, nil
 }
 
 // UpdateAccessDB implements api.Access. It returns once the store cache has the change, so that a newly issued ticket
@@ -79,21 +79,21 @@ func (a *Service) UpdateAccessDB(ctx context.Context, f func(*access.Database) e
 		return err
 	}
 	change := func(files map[string][]byte) error {
-		book, err := access.ReadDatabase(files)
+		db, err := access.ReadDatabase(files)
 		if err != nil {
 			return err
 		}
-		before := book.Print()
+		before := db.Print()
 		if err := extend(before); err != nil {
 			return err
 		}
-		users := maps.Clone(book.Users)
-		if err := f(book); err != nil {
+		users := maps.Clone(db.Users)
+		if err := f(db); err != nil {
 			return err
 		}
-		book.RenewIdentities(users, time.Now())
-		book.Realms.HideKeys()
-		after := book.Print()
+		db.RenewIdentities(users, time.Now())
+		db.Realms.HideKeys()
+		after := db.Print()
 		for path, next := range after {
 			if !bytes.Equal(next, before[path]) { // an unchanged file keeps the lines that Sauh does not understand
 				files[path] = next
@@ -111,13 +111,13 @@ func (a *Service) UpdateAccessDB(ctx context.Context, f func(*access.Database) e
 	return state.AwaitCached(ctx, a.Store, a.Cache, state.UserCfgKey)
 }
 
-// Since returns the identity of a user; see access.Config.Since.
+// Since returns the value that distinguishes a user from deleted users with the same name; see access.Config.Since.
 func (a *Service) Since(user string) int64 {
-	book, err := a.AccessDB()
+	db, err := a.AccessDB()
 	if err != nil {
-		return 0 // no user can log in
+		return 0 // without a readable database, no user can log in
 	}
-	return book.Since(user)
+	return db.Since(user)
 }
 
 // HostPassword implements api.Access.
@@ -137,11 +137,12 @@ func ValidateFile(path string, old, next []byte) error {
 	case access.UsersFile:
 		return access.CheckEdit(old, next)
 	}
-	book, err := access.ReadDatabase(map[string][]byte{path: next})
+	db, err := access.ReadDatabase(map[string][]byte{path: next})
 	if err != nil {
 		return model.Errorf(model.ErrInvalid, "%s", err)
 	}
-	if _, foreign := book.Factors["users"]; foreign { // its users would log in without a second factor
+	// Proxmox VE's format; if it were accepted, its users could log in without a second factor
+	if _, foreign := db.Factors["users"]; foreign {
 		return model.Errorf(model.ErrInvalid,
 			"Sauh cannot read Proxmox VE's priv/tfa.cfg; add the second factors again with `sauh user tfa add`")
 	}

@@ -48,8 +48,9 @@ type SessionsDeps struct {
 
 // Sessions ends sessions on all nodes. It implements api.Sessions.
 //
-// A revocation takes effect on this node at once, and stays in memory until the store has it. A logout also stays in a
-// file; the other revocations are found again after a restart.
+// A revocation takes effect on this node at once, and stays in memory until it has been written to the store. An
+// unsaved logout is also kept in a file. The other revocations follow from a changed password or directory account,
+// which a restarted agent detects again.
 type Sessions struct {
 	SessionsDeps
 	saving chan struct{} // semaphore held during a save
@@ -61,7 +62,8 @@ type Sessions struct {
 	revision int64               // of that record
 }
 
-// revocation must be idempotent, because it may be applied to a record that has it already.
+// revocation modifies the revocation record. It must be idempotent, because it may be applied to a record that already
+// contains it.
 type revocation func(*access.Revocations)
 
 // NewSessions returns a new [Sessions] with the logouts in the file. It starts nothing.
@@ -182,9 +184,9 @@ func (s *Sessions) record(ctx context.Context, r revocation) error {
 }
 
 // Run calls [Sessions.Step] until ctx is done.
-func (s *Sessions) Run(ctx context.Context, book func() (*access.Database, error)) {
+func (s *Sessions) Run(ctx context.Context, db func() (*access.Database, error)) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, stepInterval) {
-		b, err := book()
+		b, err := db()
 		if err == nil {
 			err = s.Step(ctx, b)
 		}
@@ -194,11 +196,12 @@ func (s *Sessions) Run(ctx context.Context, book func() (*access.Database, error
 	}
 }
 
-// Step looks for changed system passwords, and stores what only this node knows.
-func (s *Sessions) Step(ctx context.Context, book *access.Database) error {
+// Step looks for changed system passwords, and writes this node's unsaved revocations to the store.
+func (s *Sessions) Step(ctx context.Context, db *access.Database) error {
 	for id := range s.Shadow.Digests() {
-		// An earlier release did not record the node on which these users logged in.
-		if u := book.Users[id]; u != nil && len(u.LoginTokens()) > 0 {
+		// An earlier release did not record the node on which these users logged in, so every node watches their
+		// passwords.
+		if u := db.Users[id]; u != nil && len(u.LoginTokens()) > 0 {
 			s.watchHostPassword(id)
 		}
 	}
@@ -243,7 +246,7 @@ func (s *Sessions) save(ctx context.Context) error {
 	s.unsaved, s.view = s.unsaved[len(pending):], nil
 	if len(s.unsaved) == 0 && s.logouts != nil {
 		s.logouts = nil
-		_ = sys.RemoveFile(s.File) // applying its logouts again changes nothing
+		_ = sys.RemoveFile(s.File) // if the file stays, a restarted agent applies its logouts again, which is harmless
 	}
 	return nil
 }
@@ -263,7 +266,8 @@ func (g guardedStore) Txn(ctx context.Context, txn store.Txn) (int64, error) {
 		path, isFile := strings.CutPrefix(op.Key, model.ConfigPrefix)
 		return isFile && slices.Contains(loginFiles(), path)
 	}) {
-		// The unsaved revocations come first, or they would later delete a login token that txn creates.
+		// Apply the unsaved revocations in this transaction. Applied later, they would delete a login token that txn
+		// creates.
 		var err error
 		if txn, err = withRevocations(ctx, g.Store, txn, g.sessions.pending()); err != nil {
 			return 0, err

@@ -288,13 +288,13 @@ func TestARenewedTicketKeepsTheLifetimeOfItsSession(t *testing.T) {
 	p.addUser("joe@pve")
 	p.logIn("joe@pve", clitest.Stdin)
 	p.step()
-	book, now := testutil.Value(p.Member.Accounts.AccessDB())(t), time.Now()
+	db, now := testutil.Value(p.Member.Accounts.AccessDB())(t), time.Now()
 	ticket := func(age time.Duration) string {
 		s := p.Member.Sessions.Revocations().Begin("joe@pve", "old", now.Add(-age))
-		return book.Keys.Ticket(s, book.Password("joe@pve"), now)
+		return db.Keys.Ticket(s, db.Password("joe@pve"), now)
 	}
 	const age = access.SessionLifetime - time.Hour
-	s := testutil.Value(book.Keys.Verify(p.logIn("joe@pve", ticket(age)).ticket, book.Password, now))(t)
+	s := testutil.Value(db.Keys.Verify(p.logIn("joe@pve", ticket(age)).ticket, db.Password, now))(t)
 	if s.Start != now.Add(-age).Unix() {
 		t.Errorf("the renewal has moved the start to %s", time.Unix(s.Start, 0))
 	}
@@ -328,8 +328,8 @@ func TestLoginsAndLogoutsWorkWithoutQuorum(t *testing.T) {
 	p.setRootPassword("third")
 	deps := p.Member.Sessions.SessionsDeps
 	deps.Shadow = &accounts.Shadow{Path: deps.Shadow.Path}
-	book := testutil.Value(p.other.AccessDB())(t)
-	s := testutil.Value(book.Keys.Verify(newRoot.ticket, book.Password, time.Now()))(t)
+	db := testutil.Value(p.other.AccessDB())(t)
+	s := testutil.Value(db.Keys.Verify(newRoot.ticket, db.Password, time.Now()))(t)
 	if accounts.NewSessions(deps).Revocations().Check(s, time.Now()) == nil {
 		t.Error("a new agent does not notice the change")
 	}
@@ -340,8 +340,8 @@ func TestALogoutWithoutQuorumOutlastsARestartOfTheAgent(t *testing.T) {
 	p.addUser("joe@pve")
 	joe := p.logIn("joe@pve", clitest.Stdin)
 	p.step()
-	book := testutil.Value(p.other.AccessDB())(t)
-	s := testutil.Value(book.Keys.Verify(joe.ticket, book.Password, time.Now()))(t)
+	db := testutil.Value(p.other.AccessDB())(t)
+	s := testutil.Value(db.Keys.Verify(joe.ticket, db.Password, time.Now()))(t)
 	p.Store.SetQuorate(false)
 	p.logOut(joe)
 
@@ -350,7 +350,7 @@ func TestALogoutWithoutQuorumOutlastsARestartOfTheAgent(t *testing.T) {
 		t.Error("the session is valid again")
 	}
 	p.Store.SetQuorate(true)
-	testutil.Must(t, restarted.Step(t.Context(), book))
+	testutil.Must(t, restarted.Step(t.Context(), db))
 	testutil.Must(t, state.AwaitCached(t.Context(), p.Other, p.other.Cache, accounts.RevocationsKey))
 	p.want("the ticket, with quorum", joe.header, false, false)
 	if _, err := os.Stat(filepath.Join(p.Paths.State, "logouts.json")); err == nil {
@@ -367,12 +367,12 @@ func TestSessionsAreShortInARealmThatCannotReportADisabledUser(t *testing.T) {
 	for user, short := range map[string]bool{"joe@sso": true, "joe@blind": true, "joe@corp": false} {
 		p.run("sauh user add " + user)
 		p.step()
-		book, now := testutil.Value(p.Member.Accounts.AccessDB())(t), time.Now()
+		db, now := testutil.Value(p.Member.Accounts.AccessDB())(t), time.Now()
 		renewed := func(age time.Duration) http.Header {
 			s := p.Member.Sessions.Revocations().Begin(user, "old", now.Add(-age))
 			return http.Header{
-				"Cookie":              {"PVEAuthCookie=" + url.QueryEscape(book.Keys.Ticket(s, "", now))},
-				"Csrfpreventiontoken": {book.Keys.CSRF(user, now)},
+				"Cookie":              {"PVEAuthCookie=" + url.QueryEscape(db.Keys.Ticket(s, "", now))},
+				"Csrfpreventiontoken": {db.Keys.CSRF(user, now)},
 			}
 		}
 		p.want(user+" after an hour", renewed(time.Hour), true, true)
@@ -382,8 +382,8 @@ func TestSessionsAreShortInARealmThatCannotReportADisabledUser(t *testing.T) {
 		p.addToken(l, "sauh-abcd2345", "sauh login on laptop")
 		p.addToken(l, "ci", "")
 		p.step()
-		book, later := testutil.Value(p.Member.Accounts.AccessDB())(t), now.Add(3*time.Hour)
-		cli, ci := book.MayLogIn(user+"!sauh-abcd2345", later), book.MayLogIn(user+"!ci", later)
+		db, later := testutil.Value(p.Member.Accounts.AccessDB())(t), now.Add(3*time.Hour)
+		cli, ci := db.MayLogIn(user+"!sauh-abcd2345", later), db.MayLogIn(user+"!ci", later)
 		if (cli != nil) != short || ci != nil {
 			t.Errorf("%s after three hours: the login token: %v; the API token: %v", user, cli, ci)
 		}

@@ -21,8 +21,8 @@ type Shadow struct {
 }
 
 // Digests returns a value for each user ID that changes with the password and the expiry of the account. It reveals
-// nothing about the password, because it covers the salt. The map is nil if the file has never been readable, and must
-// not be changed.
+// nothing about the password, because the hashed text includes the salt. The map is nil if the file has never been
+// readable, and must not be changed.
 func (s *Shadow) Digests() map[string]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -36,20 +36,20 @@ type runner struct {
 	*Service
 	config floating.Config
 
-	iface     string
-	placeErr  error
-	placeDue  time.Duration
-	failure   error // why the node could not use the address
-	failedAt  time.Duration
-	watched   renewalID
-	watchedAt time.Duration
+	iface           string
+	ifaceErr        error
+	nextIfaceCheck  time.Duration
+	failure         error // why the node could not use the address
+	failedAt        time.Duration
+	lastRenewal     renewalID
+	lastRenewalSeen time.Duration
 
-	// owned is the revision at which this agent wrote itself as the holder, or 0.
-	owned int64
+	// holderRevision is the revision at which this agent wrote itself as the holder, or 0.
+	holderRevision int64
 	// stop is not nil while the node serves the address.
-	stop                       func()
-	renewed                    time.Duration // the renewal on which the address's lifetime is based
-	since, announced, verified time.Duration
+	stop                                     func()
+	renewed                                  time.Duration // the time of the lease renewal on which the address's lifetime is based
+	heldSince, lastAnnounced, certVerifiedAt time.Duration
 }
 
 // renewalID identifies one lease renewal of the holder.
@@ -58,7 +58,8 @@ type renewalID struct {
 	seq        uint64
 }
 
-// Run takes, holds and releases the address until ctx is done. It then releases it, so that it moves at once.
+// Run takes, holds and releases the address until ctx is done. It then releases the address, so that another node can
+// take it at once.
 func (s *Service) Run(ctx context.Context) {
 	r := &runner{Service: s}
 	changed, unsubscribe := s.d.Cache.Subscribe(floating.Prefix)
@@ -77,8 +78,8 @@ func (s *Service) Run(ctx context.Context) {
 		case <-tick:
 		}
 	}
-	if r.owned != 0 {
-		if err := r.release(context.WithoutCancel(ctx), r.owned); err != nil {
+	if r.holderRevision != 0 {
+		if err := r.release(context.WithoutCancel(ctx), r.holderRevision); err != nil {
 			s.d.Log.Info("the cluster address will move when it has expired", "err", err)
 		}
 	}
@@ -94,25 +95,25 @@ func (r *runner) step(ctx context.Context) error {
 				return err
 			}
 		}
-		r.config, r.failure, r.verified = c, nil, 0
+		r.config, r.failure, r.certVerifiedAt = c, nil, 0
 	}
 	if !r.config.Address.IsValid() || (state.Roster{Cache: r.d.Cache}).IsWitness(r.d.Node) {
 		return nil
 	}
 	holder, _ := storecache.Get[floating.Holder](snap, floating.HolderKey) // a damaged record is replaced
 	live, _ := storecache.Get[model.Live](snap, model.LivePrefix+holder.Value.Node)
-	if now := (renewalID{holder.Value.Node, live.Value.BootID, live.Value.Seq}); now != r.watched {
-		r.watched, r.watchedAt = now, r.d.Clock()
+	if now := (renewalID{holder.Value.Node, live.Value.BootID, live.Value.Seq}); now != r.lastRenewal {
+		r.lastRenewal, r.lastRenewalSeen = now, r.d.Clock()
 	}
 	own := r.rank(snap)
 	v := floating.View{
-		Self: r.d.Node, Own: own.Rank, Holder: holder.Value.Node, Owned: r.owned != 0 && holder.Revision <= r.owned,
-		HolderLive: live.Value, SinceRenewal: r.d.Clock() - r.watchedAt,
+		Self: r.d.Node, Own: own.Rank, Holder: holder.Value.Node, Owned: r.holderRevision != 0 && holder.Revision <= r.holderRevision,
+		HolderLive: live.Value, SinceRenewal: r.d.Clock() - r.lastRenewalSeen,
 	}
 	if v.Owned { // the store cache may not have the record yet
-		v.Holder, holder.Revision = r.d.Node, r.owned
+		v.Holder, holder.Revision = r.d.Node, r.holderRevision
 	}
-	// a damaged one is replaced by its node
+	// A damaged candidate record is skipped until its node replaces it.
 	candidates, _ := storecache.List[floating.Candidate](snap, floating.CandidatePrefix)
 	for node, c := range candidates {
 		if node != r.d.Node && r.d.Online(node) {
@@ -141,20 +142,20 @@ func (r *runner) step(ctx context.Context) error {
 
 func (r *runner) rank(snap storecache.Snapshot) floating.Candidate {
 	now := r.d.Clock()
-	if now >= r.placeDue {
-		place, err := r.place()
+	if now >= r.nextIfaceCheck {
+		place, err := r.mgmtInterface()
 		if err == nil && !place.Subnet.Contains(r.addr()) {
 			err = fmt.Errorf("its management subnet %s does not contain the address", place.Subnet)
 		}
-		r.iface, r.placeErr, r.placeDue = place.Interface, err, now+rankInterval
+		r.iface, r.ifaceErr, r.nextIfaceCheck = place.Interface, err, now+rankInterval
 	}
 	// a damaged record counts as none
 	request, _ := storecache.Get[ha.NodeRequest](snap, model.HARequestPrefix+r.d.Node)
 	mode, _ := storecache.Get[ha.NodeMode](snap, model.HANodePrefix+r.d.Node)
 	live, _ := storecache.Get[model.Live](snap, model.LivePrefix+r.d.Node)
 	switch {
-	case r.placeErr != nil:
-		return floating.Candidate{Rank: floating.Unable, Reason: r.placeErr.Error()}
+	case r.ifaceErr != nil:
+		return floating.Candidate{Rank: floating.Unable, Reason: r.ifaceErr.Error()}
 	case r.failure != nil && now-r.failedAt < retryAfter:
 		return floating.Candidate{Rank: floating.Unable, Reason: r.failure.Error()}
 	case r.d.MgmtIsolated():
@@ -189,20 +190,21 @@ func (r *runner) write(
 // take writes this node as the holder, unless the previous one has renewed its lease since.
 func (r *runner) take(ctx context.Context, revision int64, notRenewed store.Cond) (err error) {
 	if r.d.Clock() >= r.d.Renewed()+r.d.Timing.Hold {
-		return r.drop() // it could not hold the address
+		return r.drop() // the lease renewal is too old for this node to hold the address
 	}
-	if revision == 0 { // the configuration was restored, perhaps beside the cluster that it came from
+	// no holder record: the configuration was restored, and the original cluster may still use the address
+	if revision == 0 {
 		if err := r.checkUnused(ctx, r.iface, r.addr()); err != nil {
 			return r.fail(err)
 		}
 	}
 	conds := []store.Cond{notRenewed}
-	if r.watched.node == "" || r.watched.node == r.d.Node {
+	if r.lastRenewal.node == "" || r.lastRenewal.node == r.d.Node {
 		conds = nil
 	}
-	if r.owned, err = r.write(ctx, floating.HolderKey, revision, state.MustJSON(floating.Holder{Node: r.d.Node}),
+	if r.holderRevision, err = r.write(ctx, floating.HolderKey, revision, state.MustJSON(floating.Holder{Node: r.d.Node}),
 		conds...); err != nil {
-		r.owned = 0
+		r.holderRevision = 0
 		return err
 	}
 	return r.hold(ctx)
@@ -210,26 +212,26 @@ func (r *runner) take(ctx context.Context, revision int64, notRenewed store.Cond
 
 // hold extends the address's lifetime after each renewal of the lease.
 func (r *runner) hold(ctx context.Context) error {
-	renewed := r.d.Renewed() // before the read; see the invariant
+	renewed := r.d.Renewed() // must be read before the holder record; see the invariant in core/floating
 	until := renewed + r.d.Timing.Hold
 	if r.stop != nil && renewed == r.renewed || until-r.d.Clock() < time.Second {
 		return nil
 	}
-	brief, cancel := context.WithTimeout(ctx, storeTimeout)
+	bounded, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	holder, err := state.Read(brief, r.d.Store, floating.HolderKey)
+	holder, err := state.Read(bounded, r.d.Store, floating.HolderKey)
 	if err != nil {
 		return err
 	}
-	if holder.ModRevision != r.owned {
-		r.owned = 0
+	if holder.ModRevision != r.holderRevision {
+		r.holderRevision = 0
 		return r.drop()
 	}
 	if r.stop == nil {
 		if r.stop, err = r.d.Serve(r.addr()); err != nil {
 			return r.fail(err)
 		}
-		r.since = r.d.Clock()
+		r.heldSince = r.d.Clock()
 		r.d.Log.Info("this node holds the cluster address", "address", r.addr())
 	}
 	lifetime := (until - r.d.Clock()).Truncate(time.Second)
@@ -237,21 +239,22 @@ func (r *runner) hold(ctx context.Context) error {
 		return r.fail(err)
 	}
 	now := r.d.Clock()
-	if lifetime < time.Second || now+lifetime > until+maxDelay { // the process was stopped in between
+	// the process was paused meanwhile, so the lifetime may be too long
+	if lifetime < time.Second || now+lifetime > until+maxDelay {
 		return r.d.Host.Drop(r.addr())
 	}
 	r.renewed = renewed
-	if now-r.since < r.d.Timing.Hold || now-r.announced >= announceInterval {
-		r.announced, err = now, r.d.Host.Announce(r.addr())
+	if now-r.heldSince < r.d.Timing.Hold || now-r.lastAnnounced >= announceInterval {
+		r.lastAnnounced, err = now, r.d.Host.Announce(r.addr())
 	}
 	return errors.Join(err, r.keepCertificate(ctx))
 }
 
-// maxDelay is the part of the timing's slack that adding the address may take.
+// maxDelay is how long adding the address to the interface may take. floating.Timing leaves a margin for it.
 const maxDelay = 200 * time.Millisecond
 
 func (r *runner) keepCertificate(ctx context.Context) error {
-	if r.verified != 0 && r.d.Clock()-r.verified < certificateInterval && r.Certificate() != nil {
+	if r.certVerifiedAt != 0 && r.d.Clock()-r.certVerifiedAt < certificateInterval && r.Certificate() != nil {
 		return nil
 	}
 	snap := r.d.Cache.Snapshot()
@@ -268,12 +271,12 @@ func (r *runner) keepCertificate(ctx context.Context) error {
 		})
 	}
 	if err == nil {
-		r.verified = r.d.Clock()
+		r.certVerifiedAt = r.d.Clock()
 	}
 	return err
 }
 
-// drop closes the connections first, so that their clients notice and reconnect.
+// drop removes the address from this node. It closes the connections first, so that their clients notice and reconnect.
 func (r *runner) drop() error {
 	if r.stop == nil {
 		return nil
@@ -288,14 +291,14 @@ func (r *runner) drop() error {
 	return nil
 }
 
-// release gives the address up. If the write's result is lost, it may still be committed later, so the node has to take
-// the address again before it uses it.
+// release drops the address and clears the holder record. If the write's result is lost, it may still be committed
+// later, so the node has to take the address again before it uses it.
 func (r *runner) release(ctx context.Context, revision int64) error {
-	r.owned = 0
+	r.holderRevision = 0
 	if err := r.drop(); err != nil {
 		return err
 	}
-	if r.addr().IsValid() { // a previous agent of this node may have left it
+	if r.addr().IsValid() { // the address may remain from before a restart of the agent
 		if err := r.d.Host.Drop(r.addr()); err != nil {
 			return err
 		}

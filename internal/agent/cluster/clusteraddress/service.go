@@ -31,7 +31,7 @@ import (
 // CertificateKey has the certificate that the cluster's CA issued for the address, and its key.
 const CertificateKey = model.ConfigPrefix + "priv/cluster-address.pem"
 
-// Host is this machine's network; [Kernel] returns the real one.
+// Host abstracts this machine's network. [Kernel] returns the real implementation.
 type Host struct {
 	Place    func(netip.Addr) (network.AddressInfo, error)
 	Neighbor func(ctx context.Context, iface string, addr netip.Addr) (net.HardwareAddr, error)
@@ -55,7 +55,8 @@ type Deps struct {
 	Cache  *storecache.Cache
 	Timing floating.Timing
 	Host   Host
-	// Clock is the lease's clock, and Renewed the time on it at which this node sent its latest committed renewal.
+	// Clock is the clock of the node's lease. Renewed returns the time on that clock at which this node sent its latest
+	// committed renewal.
 	Clock, Renewed func() time.Duration
 	Online         func(node string) bool
 	// MgmtIsolated reports whether the other nodes' heartbeats arrive only on the cluster network.
@@ -72,7 +73,7 @@ func New(d Deps) *Service { return &Service{d} }
 
 // Certificate returns the certificate of the address, or nil.
 func (s *Service) Certificate() *tls.Certificate {
-	// the holder replaces an invalid one
+	// An invalid certificate gives nil until the address's holder replaces it.
 	cert, _ := storecache.Decode(s.d.Cache.Snapshot(), CertificateKey, certs.ParseWithKey)
 	return cert.Value
 }
@@ -105,8 +106,8 @@ func (s *Service) ClusterAddress() (st api.ClusterAddressStatus) {
 	return st
 }
 
-// place returns the interface and subnet of this node's management address.
-func (s *Service) place() (network.AddressInfo, error) {
+// mgmtInterface returns the interface and subnet of this node's management address.
+func (s *Service) mgmtInterface() (network.AddressInfo, error) {
 	self, err := state.Roster{Cache: s.d.Cache}.Node(s.d.Node)
 	if err != nil {
 		return network.AddressInfo{}, err
@@ -138,7 +139,7 @@ const takeTimeout = 10 * time.Second
 func (s *Service) SetClusterAddress(ctx context.Context, address string, name *string) error {
 	old := state.ClusterAddressIn(s.d.Cache.Snapshot())
 	next := floating.Config{Name: old.Name}
-	place, err := s.place()
+	place, err := s.mgmtInterface()
 	if err == nil {
 		next.Address, err = floating.ParseAddress(strings.TrimSpace(address), place.Subnet,
 			state.Roster{Cache: s.d.Cache}.Nodes())
@@ -159,7 +160,8 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 	keys := []string{floating.ConfigKey, floating.HolderKey, CertificateKey}
 	err = state.EditKeys(ctx, s.d.Store, "set the cluster address", keys, func(old [][]byte) ([][]byte, error) {
 		holder := old[1]
-		if holder == nil { // saves the first holder a second check for an address conflict
+		// an empty holder record tells the first holder that the address was already checked for conflicts
+		if holder == nil {
 			holder = state.MustJSON(floating.Holder{})
 		}
 		cert, err := s.currentCertificate(old[2], next)
@@ -175,7 +177,8 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 	return err
 }
 
-// checkNew also rejects another address of this node, which no neighbor would report.
+// checkNew rejects an address that is in use. Unlike checkUnused, it also detects this node's own addresses, for which
+// no neighbor would answer.
 func (s *Service) checkNew(ctx context.Context, iface string, addr netip.Addr) error {
 	if own, err := s.d.Host.Place(addr); err == nil && own.Interface != "" {
 		return model.Invalidf("address", "%s is in use on %s of node %s; use another one",

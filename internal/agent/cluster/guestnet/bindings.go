@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// port is the node's end of a NIC.
+// port is the host side of a NIC: its tap or veth device.
 type port struct {
 	name, key string
 	// bridge is the configured one, and next the one after pending changes. Either may be "".
@@ -53,11 +53,12 @@ type nicRef struct {
 	key string
 }
 
-// Connect calls connect when a NIC of a running guest is bound as its pending change requires. The caller has called
-// [Service.Ready], holds the guest's lock, and has disconnected the NIC if it is on another bridge.
+// Connect calls connect once a NIC of a running guest has the binding that its pending change requires. A binding is
+// the anti-spoofing filter that limits a NIC to its own MAC and IP addresses. The caller has called [Service.Ready],
+// holds the guest's lock, and has disconnected the NIC if it is on another bridge.
 func (s *Service) Connect(ctx context.Context, id model.VMID, key string, connect func() error) error {
 	s.connecting.Store(nicRef{id, key}, true)
-	defer s.Apply(ctx) // a NIC that has stayed where it was needs its former binding
+	defer s.Apply(ctx) // if connect failed, this restores the NIC's former binding
 	defer s.connecting.Delete(nicRef{id, key})
 	if err := s.bind(ctx, id); err != nil {
 		return err
@@ -65,15 +66,16 @@ func (s *Service) Connect(ctx context.Context, id model.VMID, key string, connec
 	return connect()
 }
 
-// bind brings the node up to date. It fails if the guest has a NIC that must be bound and is not.
+// bind applies the current network state to this node. It fails if a NIC of the guest needs a binding that could not be
+// installed.
 func (s *Service) bind(ctx context.Context, id model.VMID) error {
 	s.Apply(ctx)
 	v := s.view()
-	s.setting.Lock()
-	defer s.setting.Unlock()
+	s.applyMu.Lock()
+	defer s.applyMu.Unlock()
 	for _, nic := range v.guests[id].nics {
-		if n, _ := v.applied.Network(nic.Network); n.BindsNICs() && s.notBound != nil {
-			return model.Errorf(model.ErrUnavailable, "guest %s cannot use network %s: %v", id, n.Name, s.notBound)
+		if n, _ := v.applied.Network(nic.Network); n.BindsNICs() && s.bindErr != nil {
+			return model.Errorf(model.ErrUnavailable, "guest %s cannot use network %s: %v", id, n.Name, s.bindErr)
 		}
 	}
 	return nil
@@ -92,7 +94,8 @@ func (s *Service) bridgeOf(id model.VMID, p port) string {
 	return p.bridge
 }
 
-// markBound records that a guest is about to start, arrive or change a NIC.
+// markBound records that a guest's NICs need bindings from now on. It is called before the guest starts, migrates here
+// or changes a NIC.
 func (s *Service) markBound(id model.VMID) error {
 	if s.BoundDir == "" {
 		return nil
@@ -103,8 +106,8 @@ func (s *Service) markBound(id model.VMID) error {
 	return os.WriteFile(filepath.Join(s.BoundDir, id.String()), nil, 0o600)
 }
 
-// predatesBinding reports whether Sauh 0.2.0 connected a port. The upgrade must not disconnect such a guest, because
-// that release could not turn the binding off beforehand.
+// predatesBinding reports whether a port was connected by Sauh 0.2.0, which had no bindings. The upgrade must not
+// disconnect such a guest, because that release had no option to turn bindings off beforehand.
 func (s *Service) predatesBinding(id model.VMID, p port) bool {
 	_, err := os.Stat(filepath.Join(s.BoundDir, id.String()))
 	return s.BoundDir != "" && errors.Is(err, fs.ErrNotExist) && s.BridgeOf(p.name) != ""
@@ -135,7 +138,8 @@ func (s *Service) bindings(v view) (out []vnet.Binding) {
 	return out
 }
 
-// sourcesOf returns the addresses of all NICs that a guest has in a network, because it may answer through any of them.
+// sourcesOf returns the source addresses that a guest may use in a network. These are the addresses of all its NICs
+// there, because it may answer through any of them.
 func (v view) sourcesOf(g guest, n sdn.Network) (b vnet.Binding) {
 	for _, nic := range g.nics {
 		if nic.Network != n.Name || v.checkMAC(g, nic) != nil {
@@ -145,7 +149,8 @@ func (v view) sourcesOf(g guest, n sdn.Network) (b vnet.Binding) {
 		if l, ok := v.leaseOf(nic); ok {
 			b.Addresses = append(b.Addresses, l.Address)
 		}
-		if nic.Static.IsValid() && !n.Routes(nic.Static) { // no other guest can have leased it
+		// outside the routed subnets, so no other guest can have leased it
+		if nic.Static.IsValid() && !n.Routes(nic.Static) {
 			b.Addresses = append(b.Addresses, nic.Static)
 		}
 	}

@@ -18,7 +18,7 @@ func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 	if err != nil || v.revision == 0 {
 		return nil //nolint:nilerr // the edit has its own check of pending values
 	}
-	old, c := v.guests[id], changes{seen: v.Snapshot}
+	old, c := v.guests[id], changes{snap: v.Snapshot}
 	g := guest{id: id, nics: nicsOf(v.applied, merged)}
 	for _, l := range v.leases {
 		if l.VMID == id && !g.uses(l) {

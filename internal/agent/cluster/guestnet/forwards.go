@@ -13,7 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// maxForwards of one guest keeps a user from taking all ports, and its deletion within one transaction.
+// maxForwards limits the port forwards of one guest, so that a user cannot take all ports, and one transaction can
+// delete them all.
 const maxForwards = 32
 
 // Forwards returns all port forwards, by port.
@@ -28,7 +29,7 @@ func (s *Service) Forwards() []sdn.Forward {
 // Errors: model.ErrExists, model.ErrNotFound, model.ErrInvalid.
 func (s *Service) AddForward(ctx context.Context, requested sdn.Forward) (f sdn.Forward, err error) {
 	requested.Source = requested.Source.Masked()
-	err = s.request(ctx, "add the port forward", func(v view, c *changes) error {
+	err = s.changeForUser(ctx, "add the port forward", func(v view, c *changes) error {
 		f = requested
 		if err := f.Check(v.applied); err != nil {
 			return err
@@ -90,7 +91,7 @@ func pickPort(v view, c *changes, f *sdn.Forward) error {
 // planForwards makes a guest's forwards follow their NICs, and deletes those that can no longer reach it.
 func (v view) planForwards(g guest, c *changes) {
 	for _, f := range v.forwards {
-		if f.VMID != g.id || g.inFlux {
+		if f.VMID != g.id || g.unstable {
 			continue
 		}
 		if next, ok := f.Follow(g.nics); !ok {
@@ -104,7 +105,7 @@ func (v view) planForwards(g guest, c *changes) {
 // RemoveForward deletes a forward. Open connections continue. Errors: model.ErrNotFound.
 func (s *Service) RemoveForward(ctx context.Context, protocol string, port int) error {
 	key := sdn.Forward{Protocol: protocol, Port: port}.Key()
-	return s.request(ctx, "remove the port forward", func(_ view, c *changes) error {
+	return s.changeForUser(ctx, "remove the port forward", func(_ view, c *changes) error {
 		if !c.exists(key) {
 			return model.Errorf(model.ErrNotFound, "%s port %d is not forwarded; see `sauh net forward list`",
 				protocol, port)

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// Leases returns all leases, by network and address.
+// Leases returns all IP address leases, sorted by network and address.
 func (s *Service) Leases() []sdn.Lease { return s.view().leases }
 
 // AddressesOf returns the leases of a guest's NICs, in their order.
@@ -30,7 +30,7 @@ func (v view) errTaken(key string) error {
 	}
 	l, owner := v.leases[at], "reserved"
 	if l.VMID != 0 {
-		owner = "leased to another guest" // which may be another user's
+		owner = "leased to another guest" // the guest is not named, because it may be another user's
 	} else if l.Node != "" {
 		owner = "leased to node " + l.Node
 	}
@@ -57,7 +57,7 @@ func (s *Service) leaseFor(ctx context.Context, id model.VMID) error {
 
 func (s *Service) planLeases(v view, g guest, c *changes) (refused error) {
 	for _, l := range v.leases {
-		if l.VMID == g.id && !g.inFlux && !g.uses(l) {
+		if l.VMID == g.id && !g.unstable && !g.uses(l) {
 			release(l, c)
 		}
 	}
@@ -76,7 +76,7 @@ func (s *Service) planLeases(v view, g guest, c *changes) (refused error) {
 	return refused
 }
 
-// release ends a guest's use of a lease.
+// release ends a guest's use of a lease. A manual lease (a reservation) is kept.
 func release(l sdn.Lease, c *changes) {
 	if l.VMID = 0; l.Manual {
 		c.put(l.Key(), l)
@@ -167,18 +167,18 @@ func (s *Service) reconcileLeases(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var full error
+	var exhausted error
 	err = s.change(ctx, "lease the node's addresses", func(v view, c *changes) error {
-		full = s.planOwn(v, c)
+		exhausted = s.planNodeLeases(v, c)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	errs := []error{full}
+	errs := []error{exhausted}
 	for _, id := range slices.Sorted(maps.Keys(v.guests)) {
-		if g := v.guests[id]; g.node == s.Node && !g.inFlux {
-			c := changes{seen: v.Snapshot}
+		if g := v.guests[id]; g.node == s.Node && !g.unstable {
+			c := changes{snap: v.Snapshot}
 			err := s.planLeases(v, g, &c)
 			if len(c.Then) > 0 {
 				err = s.leaseFor(ctx, id)
@@ -191,8 +191,8 @@ func (s *Service) reconcileLeases(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// planOwn leases this node an address in each routed subnet of its tunnels.
-func (s *Service) planOwn(v view, c *changes) (full error) {
+// planNodeLeases leases this node an address in each routed subnet of its VXLAN networks.
+func (s *Service) planNodeLeases(v view, c *changes) (exhausted error) {
 	for _, n := range v.applied.Networks {
 		if n.Type != sdn.VXLAN || !v.has(n, s.Node) {
 			continue
@@ -206,7 +206,7 @@ func (s *Service) planOwn(v view, c *changes) (full error) {
 			}
 			address, ok := subnet.PickLast(c.leased(n.Name))
 			if !ok {
-				full = fmt.Errorf(
+				exhausted = fmt.Errorf(
 					"subnet %s has no free address for this node, which forwards ports only to its own guests",
 					subnet.Prefix,
 				)
@@ -215,21 +215,21 @@ func (s *Service) planOwn(v view, c *changes) (full error) {
 			l := sdn.Lease{Network: n.Name, Address: address, Node: s.Node}
 			c.compare(sdn.AppliedKey)
 			c.put(l.Key(), l)
-			if len(c.Then) >= batch {
-				return full
+			if len(c.Then) >= maxBatch {
+				return exhausted
 			}
 		}
 	}
-	return full
+	return exhausted
 }
 
-// has reports whether a node is a member that has the network.
+// has reports whether node is a cluster member on which the network is configured.
 func (v view) has(n sdn.Network, node string) bool {
 	return n.On(node) && slices.ContainsFunc(v.nodes, func(m model.Node) bool { return m.Name == node && !m.Witness })
 }
 
-// batch keeps a transaction within the store's limit on operations. Its changes cause the next round.
-const batch = 200
+// maxBatch keeps a transaction within the store's limit on operations. Committing one batch triggers the next round.
+const maxBatch = 200
 
 // sweep deletes the leases, forwards and statuses of networks, guests and nodes that no longer exist.
 func (v view) sweep(c *changes) {
@@ -244,7 +244,7 @@ func (v view) sweep(c *changes) {
 	for _, l := range v.leases {
 		n, ok := v.applied.Network(l.Network)
 		switch {
-		case len(c.Then) >= batch:
+		case len(c.Then) >= maxBatch:
 			return
 		case !ok, n.CheckAddress(l.Address) != nil,
 			l.Node != "" && (!v.has(n, l.Node) || n.Type != sdn.VXLAN || len(n.Routed()) == 0):
@@ -254,12 +254,12 @@ func (v view) sweep(c *changes) {
 		}
 	}
 	for _, f := range v.forwards {
-		if _, ok := v.applied.Network(f.Network); len(c.Then) < batch && (!ok || gone(f.VMID)) {
+		if _, ok := v.applied.Network(f.Network); len(c.Then) < maxBatch && (!ok || gone(f.VMID)) {
 			c.delete(f.Key())
 		}
 	}
 	for kv := range v.All(sdn.StatusPrefix) {
-		if len(c.Then) < batch && !c.exists(model.NodePrefix+strings.TrimPrefix(kv.Key, sdn.StatusPrefix)) {
+		if len(c.Then) < maxBatch && !c.exists(model.NodePrefix+strings.TrimPrefix(kv.Key, sdn.StatusPrefix)) {
 			c.delete(kv.Key)
 		}
 	}

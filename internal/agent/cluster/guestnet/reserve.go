@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// Reserve leases an address by hand, instead of any that the MAC address has in the network. Without a MAC address, it
-// only keeps the address from being leased. Errors: model.ErrExists, model.ErrNotFound, model.ErrInvalid.
+// Reserve creates a manual lease, which replaces any lease that the MAC address has in the network. Without a MAC
+// address, it only keeps the address from being leased. Errors: model.ErrExists, model.ErrNotFound, model.ErrInvalid.
 func (s *Service) Reserve(ctx context.Context, l sdn.Lease) error {
 	if l.MAC != "" {
 		mac, err := net.ParseMAC(l.MAC)
@@ -22,7 +22,7 @@ func (s *Service) Reserve(ctx context.Context, l sdn.Lease) error {
 		l.MAC = strings.ToUpper(mac.String())
 	}
 	l.Manual, l.Node = true, ""
-	return s.request(ctx, "reserve "+l.Address.String(), func(v view, c *changes) error {
+	return s.changeForUser(ctx, "reserve "+l.Address.String(), func(v view, c *changes) error {
 		n, ok := v.applied.Network(l.Network)
 		if !ok {
 			return model.Errorf(model.ErrNotFound, "network '%s' does not exist or is not applied; see `sauh net list`",
@@ -47,10 +47,10 @@ func (s *Service) Reserve(ctx context.Context, l sdn.Lease) error {
 	})
 }
 
-// Release deletes a lease. If a NIC needs it, it only stops being a manual one. Errors: model.ErrNotFound, and
-// model.ErrBusy for an automatic lease that is in use.
+// Release deletes a lease. A manual lease that is in use becomes an automatic one instead. Errors: model.ErrNotFound,
+// and model.ErrBusy for an automatic lease that is in use.
 func (s *Service) Release(ctx context.Context, network string, address netip.Addr) error {
-	return s.request(ctx, "release "+address.String(), func(v view, c *changes) error {
+	return s.changeForUser(ctx, "release "+address.String(), func(v view, c *changes) error {
 		at := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Network == network && l.Address == address })
 		if at < 0 {
 			return model.Errorf(model.ErrNotFound, "%s is not leased in network %s; see `sauh net show %[2]s`",

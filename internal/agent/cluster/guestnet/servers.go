@@ -19,7 +19,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// This file finds the servers that may trust a node's address, which guests would share through NAT.
+// This file finds the servers that the nodes depend on. They may trust a node's address, which guests share through
+// NAT, so guests must not reach them.
 
 const (
 	cephKey = model.ConfigPrefix + daemons.Conf
@@ -28,7 +29,7 @@ const (
 	resolveTimeout  = 5 * time.Second
 )
 
-func namesServers(_ storecache.Snapshot, key string) bool {
+func affectsServers(_ storecache.Snapshot, key string) bool {
 	return slices.Contains([]string{state.StorageCfgKey, state.FenceCfgKey, state.DatacenterKey, cephKey}, key)
 }
 
@@ -78,7 +79,7 @@ func (s *Service) serverAddresses(snapshot storecache.Snapshot) (out []netip.Add
 }
 
 // Servers returns the addresses and networks of the machines, other than nodes, that the nodes depend on. A guest
-// subnet that overlapped one would take its route.
+// subnet that overlapped one of them would override the route to it.
 func (s *Service) Servers(ctx context.Context) []netip.Prefix {
 	snapshot := s.Cache.Snapshot()
 	for _, host := range servers(snapshot) {
@@ -101,7 +102,7 @@ func (s *Service) Servers(ctx context.Context) []netip.Prefix {
 // resolveServers looks up the servers' names until ctx is done, so that no start of a guest waits for DNS.
 func (s *Service) resolveServers(ctx context.Context, changed chan<- struct{}) {
 	edited, stop := s.Cache.SubscribeFunc(func(now storecache.Snapshot, key string) bool {
-		return key == sdn.AppliedKey || namesServers(now, key)
+		return key == sdn.AppliedKey || affectsServers(now, key)
 	})
 	defer stop()
 	for ctx.Err() == nil {
@@ -118,7 +119,7 @@ func (s *Service) resolveServers(ctx context.Context, changed chan<- struct{}) {
 	}
 }
 
-// resolve reports whether it got an answer. Without one, the previous addresses stay.
+// resolve looks up a host name, and reports whether it succeeded. After a failure, the previous addresses are kept.
 func (s *Service) resolve(ctx context.Context, host string) bool {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()

@@ -1,8 +1,9 @@
-// Package guestnet makes a node follow the applied guest networks, and keeps their leases and port forwards in the
-// store. It does not edit the networks' configuration.
+// Package guestnet configures a node according to the applied guest networks (SDN), and keeps their IP address leases
+// and port forwards in the store. It does not edit the networks' configuration. In this package, a lease is always an
+// address lease, and a NIC's binding is the anti-spoofing filter that limits it to its own MAC and IP addresses.
 //
-// Invariant: a guest's address is in the store, and its node serves it and binds the NIC to it, before the NIC is
-// connected. Start with [Service.Ready] and [Service.Run].
+// Invariant: before a NIC is connected, its address is in the store, its node serves that address by DHCP, and its
+// binding is installed. Start with [Service.Ready] and [Service.Run].
 package guestnet
 
 import (
@@ -39,8 +40,8 @@ type Deps struct {
 	Log   *slog.Logger
 	Store store.Store
 	Cache *storecache.Cache
-	// BoundDir has a file for each guest whose NICs were prepared by a release that binds them. It must be empty after
-	// a boot. Without it, all running guests are bound.
+	// BoundDir has a file for each guest whose NICs were prepared by a release with bindings (anti-spoofing filters).
+	// It must be empty after a boot. If it is "", all running guests get bindings.
 	BoundDir string
 	// Running reports whether a guest has a process on this node.
 	Running func(model.VMID) bool
@@ -63,13 +64,13 @@ type Service struct {
 	indexed  int64                   // the revision of the networks for which guests is valid; guarded by mu
 	resolved map[string][]netip.Addr // by host name; guarded by mu
 
-	connecting sync.Map // has the nicRef of each call of Connect
+	connecting sync.Map // the set of nicRefs for which Connect is running
 
-	setting  sync.Mutex
-	spec     vnet.Spec  // what the node was last given; guarded by setting
-	setAt    time.Time  // guarded by setting
-	status   sdn.Status // the result; guarded by setting
-	notBound error      // why the bindings of spec are not in force; guarded by setting
+	applyMu sync.Mutex
+	spec    vnet.Spec  // the last argument of Set; guarded by applyMu
+	setAt   time.Time  // guarded by applyMu
+	status  sdn.Status // the result of the last Set; guarded by applyMu
+	bindErr error      // why the bindings of spec are not in force; guarded by applyMu
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -104,7 +105,7 @@ func (s *Service) Run(ctx context.Context) {
 	wg.Go(func() { s.resolveServers(ctx, resolved) })
 	logged := ""
 	for ctx.Err() == nil {
-		s.Apply(ctx) // first, because the store may be without quorum
+		s.Apply(ctx) // before the store writes, which may block without quorum
 		err := s.reconcileLeases(ctx)
 		err = errors.Join(err, s.publish(ctx, s.Apply(ctx)))
 		if err == nil {
@@ -130,7 +131,7 @@ func isInput(s storecache.Snapshot, key string) bool {
 	return isGuest || key == sdn.AppliedKey || key == floating.ConfigKey ||
 		storecache.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix,
 			model.IntentPrefix)(s, key) ||
-		namesServers(s, key)
+		affectsServers(s, key)
 }
 
 // Ready returns when the guest's NICs have their addresses, and this node serves them and binds the NICs to them. It
@@ -149,10 +150,10 @@ func (s *Service) Ready(ctx context.Context, id model.VMID) error {
 	return s.bind(ctx, id)
 }
 
-// Apply makes the node follow what it knows of the store, and returns the result. It needs no quorum.
+// Apply configures the node's networks from the store cache, and returns the resulting status. It needs no quorum.
 func (s *Service) Apply(ctx context.Context) sdn.Status {
-	s.setting.Lock()
-	defer s.setting.Unlock()
+	s.applyMu.Lock()
+	defer s.applyMu.Unlock()
 	v := s.view()
 	if v.err != nil { // keep the existing networks
 		return s.status
@@ -166,10 +167,10 @@ func (s *Service) Apply(ctx context.Context) sdn.Status {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), setTimeout)
 	defer cancel()
 	problems := map[string]string{}
-	s.notBound = nil
+	s.bindErr = nil
 	for name, err := range s.Set(ctx, spec) {
 		if errors.Is(err, vnet.ErrNotBound) {
-			s.notBound = err
+			s.bindErr = err
 		}
 		if problems[name] = err.Error(); problems[name] != s.status.Problems[name] {
 			s.Log.Warn("guest network does not work on this node", "network", name, "err", err)
@@ -195,17 +196,19 @@ func (s *Service) publish(ctx context.Context, status sdn.Status) error {
 	})
 }
 
-// conflictTries bounds the attempts of a change for which nodes compete. Some node succeeds in each round.
+// conflictTries bounds the attempts of a transaction that conflicts with those of other nodes. In each round, one node
+// succeeds.
 const conflictTries = 100
 
-// change commits what plan returns for the current view, again after a conflict, and waits until the view has it.
+// change commits the changes that plan derives from the current view, retries after a conflict, and waits until the
+// store cache has the result.
 func (s *Service) change(ctx context.Context, what string, plan func(view, *changes) error) error {
 	for range conflictTries {
 		v := s.view()
 		if v.err != nil {
 			return v.err
 		}
-		c := changes{seen: v.Snapshot}
+		c := changes{snap: v.Snapshot}
 		if err := plan(v, &c); err != nil || len(c.Then) == 0 {
 			return err
 		}
@@ -222,8 +225,9 @@ func (s *Service) change(ctx context.Context, what string, plan func(view, *chan
 	return state.WriteError(what, store.ErrConflict)
 }
 
-// request is [Service.change] for a user, who may just have changed something through another node.
-func (s *Service) request(ctx context.Context, what string, plan func(view, *changes) error) error {
+// changeForUser is [Service.change] after the store cache has caught up, because the user may just have changed
+// something through another node.
+func (s *Service) changeForUser(ctx context.Context, what string, plan func(view, *changes) error) error {
 	if err := s.catchUp(ctx); err != nil {
 		return err
 	}
@@ -234,16 +238,16 @@ func (s *Service) catchUp(ctx context.Context) error {
 	return state.AwaitCached(ctx, s.Store, s.Cache, sdn.AppliedKey)
 }
 
-// changes is a transaction that compares its keys with a snapshot.
+// changes builds a transaction that succeeds only if its keys are unchanged since a snapshot.
 type changes struct {
 	store.Txn
 
-	seen storecache.Snapshot
+	snap storecache.Snapshot
 }
 
 func (c *changes) compare(keys ...string) {
 	for _, key := range keys {
-		kv, _ := c.seen.Get(key)
+		kv, _ := c.snap.Get(key)
 		if cond := (store.Cond{Key: key, Revision: kv.ModRevision}); !slices.Contains(c.If, cond) {
 			c.If = append(c.If, cond)
 		}
@@ -272,6 +276,6 @@ func (c *changes) exists(key string) bool {
 			return !op.Delete
 		}
 	}
-	_, ok := c.seen.Get(key)
+	_, ok := c.snap.Get(key)
 	return ok
 }

@@ -35,8 +35,9 @@ type guest struct {
 	name      string // its DNS name, or ""
 	nics      []sdn.NIC
 	ports     []port
-	// inFlux is set if the configuration is unreadable or being replaced. The guest's leases then stay unchanged.
-	inFlux bool
+	// unstable is set if the configuration is unreadable, or locked because it may be being replaced. The guest's
+	// leases then stay unchanged.
+	unstable bool
 }
 
 func (s *Service) view() view {
@@ -88,7 +89,7 @@ func (v view) addressesOf(id model.VMID) (out []sdn.Lease) {
 var dnsLabel = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 func guestOf(applied sdn.Applied, g state.Guest) guest {
-	out := guest{id: g.ID, key: g.Key(), node: g.Node, inFlux: g.Err != nil || g.Config.Lock() != ""}
+	out := guest{id: g.ID, key: g.Key(), node: g.Node, unstable: g.Err != nil || g.Config.Lock() != ""}
 	if label, _, _ := strings.Cut(strings.ToLower(g.Config.Name()), "."); dnsLabel.MatchString(label) {
 		out.name = label
 	}
@@ -100,7 +101,7 @@ func guestOf(applied sdn.Applied, g state.Guest) guest {
 		next = g.Config
 	}
 	out.nics, out.ports = nicsOf(applied, g.Config), portsOf(g.ID, g.Config, next)
-	for _, nic := range nicsOf(applied, next) { // those that are being plugged in
+	for _, nic := range nicsOf(applied, next) { // add the NICs that are pending or being hot-plugged
 		if !slices.ContainsFunc(out.nics, func(has sdn.NIC) bool {
 			return has.Network == nic.Network && has.MAC == nic.MAC
 		}) {

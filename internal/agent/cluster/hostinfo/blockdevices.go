@@ -19,7 +19,7 @@ const (
 	UseExtended    = "extended partition"
 )
 
-// BlockDevices implements api.Surroundings.
+// BlockDevices implements api.HostSettings.
 func (Settings) BlockDevices(ctx context.Context) ([]api.BlockDevice, error) {
 	// Without the column NAME, lsblk prints a flat list.
 	out, err := sys.Output(ctx, "lsblk", "--json", "--bytes", "--output",
@@ -45,7 +45,8 @@ type blockDevice struct {
 	Children                                               []blockDevice
 }
 
-// probe reads the signatures of a device that lsblk cannot open, because it does not have its kernel name.
+// probe reads the signatures of a device that lsblk cannot open, because its device node does not have the kernel's
+// name for it.
 func (d *blockDevice) probe(ctx context.Context) {
 	out, err := sys.Output(ctx, "wipefs", "--no-act", "--noheadings", "--output", "TYPE,USAGE", d.Path)
 	if err != nil {

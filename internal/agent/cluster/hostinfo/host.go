@@ -28,9 +28,9 @@ type Host struct {
 	capabilities qemu.Host
 	accel        qemu.Accel
 	// features is the subset of cpu.Features that guests can use; nil if QEMU does not report it.
-	features      []string
-	last          Ticks   // counters at the last measurement; guarded by mu
-	busy, waiting float64 // the last measurement of measureCPULocked
+	features     []string
+	lastTicks    Ticks   // counters at the last measurement; guarded by mu
+	busy, ioWait float64 // the last measurement of measureCPULocked
 }
 
 // ProbeAccel determines which accelerator can boot a guest on this machine, unless SetProbed has been called.
@@ -60,7 +60,7 @@ func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
 	h.SetProbed(accel, capabilities, features)
 }
 
-// SetUndecided records why the probe has no result yet.
+// SetUndecided records why the accelerator probe has no result yet.
 func (h *Host) SetUndecided(reason string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -185,7 +185,7 @@ func (h *Host) Info() (api.NodeInfo, error) {
 	defer h.mu.Unlock()
 	h.measureCPULocked()
 	return api.NodeInfo{
-		UptimeSec: int64(sys.BootTime().Seconds()), CPU: h.busy, IOWait: h.waiting, CPUs: runtime.NumCPU(),
+		UptimeSec: int64(sys.BootTime().Seconds()), CPU: h.busy, IOWait: h.ioWait, CPUs: runtime.NumCPU(),
 		MemoryTotal: total, MemoryUsed: total - available, KSM: api.KSMStatus(merged), LXC: lxc,
 		Machine: thisMachine(), QEMU: h.version, Accel: h.accel.Name, AccelReason: h.accel.Reason,
 		CPUFeatures: h.features, CPULevel: cpu.Level(h.features),
@@ -202,10 +202,10 @@ func (h *Host) measureCPULocked() {
 	if err != nil {
 		return
 	}
-	busy, total := now.Busy-h.last.Busy, now.total-h.last.total
+	busy, total := now.Busy-h.lastTicks.Busy, now.total-h.lastTicks.total
 	if int(total) >= minCPUTicks*runtime.NumCPU() {
-		waiting := max(now.Waiting, h.last.Waiting) - h.last.Waiting // the kernel's counter can decrease
-		h.last, h.busy, h.waiting = now, float64(busy)/float64(total), float64(waiting)/float64(total)
+		waiting := max(now.Waiting, h.lastTicks.Waiting) - h.lastTicks.Waiting // the kernel's counter can decrease
+		h.lastTicks, h.busy, h.ioWait = now, float64(busy)/float64(total), float64(waiting)/float64(total)
 	}
 }
 

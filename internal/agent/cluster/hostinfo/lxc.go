@@ -8,7 +8,8 @@ import (
 	"sauh.dev/sauh/internal/ct/lxc"
 )
 
-// lxcVersion looks for LXC until it has found it, so that installing it needs no restart of the agent.
+// lxcVersion caches the LXC version. It keeps checking while LXC is missing, so that installing it needs no restart of
+// the agent.
 type lxcVersion struct {
 	mu    sync.Mutex
 	found string

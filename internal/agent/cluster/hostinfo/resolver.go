@@ -13,7 +13,7 @@ import (
 // resolverFile is where the C library and Go read their DNS servers.
 const resolverFile = "/etc/resolv.conf"
 
-// Resolver implements api.Surroundings.
+// Resolver implements api.HostSettings.
 func (Settings) Resolver() (servers []string, search string, err error) {
 	text, err := os.ReadFile(resolverFile)
 	if err != nil {
@@ -23,7 +23,7 @@ func (Settings) Resolver() (servers []string, search string, err error) {
 	return servers, search, nil
 }
 
-// SetResolver implements api.Surroundings.
+// SetResolver implements api.HostSettings.
 func (Settings) SetResolver(servers []string, search string) error {
 	return changeResolver(resolverFile, servers, search)
 }

@@ -49,7 +49,7 @@ func (s *Service) build(
 		return image, nil, nil, fmt.Errorf("build %s on node %s: %w", image.Name, s.Node, err)
 	}
 	f, err := os.Open(path)
-	_ = os.Remove(path) // the storage is the cache; the next build replaces a file that stays
+	_ = os.Remove(path) // the storage keeps the image; if the removal fails, the next build replaces the file
 	if err != nil {
 		return image, nil, nil, err
 	}

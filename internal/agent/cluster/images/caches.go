@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs"
 )
 
-// cache is a storage that can keep images for this node.
+// cache is a storage on which this node can keep copies of catalog images.
 type cache struct {
 	pveconf.Storage
 	volumes []storage.Volume
@@ -32,7 +32,7 @@ func (s *Service) caches(ctx context.Context, kinds ...string) ([]cache, error) 
 	for _, st := range set.All {
 		d, _ := set.Driver(st.ID) // nil if this node cannot use it
 		_, keepsFiles := d.(storage.FileStore)
-		_, unmounted := d.(*nfs.Direct) // nothing can be imported from it
+		_, unmounted := d.(*nfs.Direct) // QEMU's built-in NFS client, from which nothing can be imported
 		allows := func(kind string) bool { return slices.Contains(st.Content, catalog.Content(kind)) }
 		switch {
 		case !keepsFiles || unmounted || !slices.ContainsFunc(kinds, allows):
@@ -51,7 +51,8 @@ func (s *Service) caches(ctx context.Context, kinds ...string) ([]cache, error) 
 	return all, nil
 }
 
-// copiesOf returns the volume IDs of an image's copies: the current version if it is known, and then the newest.
+// copiesOf returns the volume IDs of an image's cached copies. The current version comes first if it is known, and the
+// others follow from newest to oldest.
 func copiesOf(image catalog.Image, caches []cache) []string {
 	var copies []storage.Volume
 	for _, c := range caches {
@@ -78,8 +79,8 @@ func copiesOf(image catalog.Image, caches []cache) []string {
 	return ids
 }
 
-// choose returns the storage for a download: preferred if it is usable, and otherwise the first usable one.
-func (s *Service) choose(caches []cache, kind, preferred string) (string, error) {
+// chooseStorage returns the storage for a download: preferred if it is usable, and otherwise the first usable one.
+func (s *Service) chooseStorage(caches []cache, kind, preferred string) (string, error) {
 	for _, wanted := range []string{preferred, ""} {
 		for _, c := range caches {
 			if c.err == nil && (c.ID == wanted || wanted == "") {
@@ -96,7 +97,7 @@ func (s *Service) choose(caches []cache, kind, preferred string) (string, error)
 func (s *Service) noStorage(kind string) error {
 	content := catalog.Content(kind)
 	remedy := "add one with `sauh pvesm add dir NAME --path PATH --content " + content + "`"
-	set, _ := s.Storages.Cached() // the caller has read it
+	set, _ := s.Storages.Cached() // the caller has already handled this error
 	for _, st := range set.All {
 		if st.Type == "dir" && set.Uses(st) && !st.Disable && !slices.Contains(st.Content, content) {
 			remedy = "run `sauh pvesm set " + st.ID + " --content " +

@@ -12,14 +12,15 @@ import (
 )
 
 const (
-	// listedPrefix + a source's origin is the key of the images in its index. With these, a node that cannot read the
-	// index still finds the cached copies, and knows which names it must not take from another source.
+	// listedPrefix + a source's origin is the store key that lists the images in that source's index. With this list, a
+	// node that cannot read the index still finds the cached copies, and knows which names it must not take from
+	// another source.
 	listedPrefix = "images/listed/"
 	// maxListed bounds that value. It is enough for several thousand images.
 	maxListed = 256 << 10
 )
 
-// listedImage is what a launch needs to know about a cached image.
+// listedImage has the fields that are needed to create a guest from a cached image.
 type listedImage struct {
 	Name  string `json:"name"`
 	Kind  string `json:"kind"`
@@ -46,8 +47,9 @@ func (s *Service) listed(source catalog.Source) []catalog.Image {
 	return images
 }
 
-// share publishes the images of an index to the other nodes. If that fails, the next read of the index retries.
-func (s *Service) share(ctx context.Context, source catalog.Source, images []catalog.Image) {
+// publishListed writes the images of an index to the store for the other nodes. If that fails, the next read of the
+// index retries.
+func (s *Service) publishListed(ctx context.Context, source catalog.Source, images []catalog.Image) {
 	rows := make([]listedImage, len(images))
 	for n, i := range images {
 		rows[n] = listedImage{Name: i.Name, Kind: i.Kind, User: i.User, NoSSH: i.NoSSH, CPU: i.CPU}
@@ -58,12 +60,12 @@ func (s *Service) share(ctx context.Context, source catalog.Source, images []cat
 		op, value = store.Delete(key), nil
 	}
 	if old, _ := s.Cache.Snapshot().Get(key); !bytes.Equal(old.Value, value) {
-		_ = s.swap(ctx, old.ModRevision, op)
+		_ = s.compareAndSwap(ctx, old.ModRevision, op)
 	}
 }
 
-// swap writes a key if it is still at a revision, and waits until the store cache has the write.
-func (s *Service) swap(ctx context.Context, revision int64, op store.Op) error {
+// compareAndSwap writes a key if it is still at a revision, and waits until the store cache has the write.
+func (s *Service) compareAndSwap(ctx context.Context, revision int64, op store.Op) error {
 	ctx, cancel := context.WithTimeout(ctx, state.QuorumTimeout)
 	defer cancel()
 	next, err := s.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: op.Key, Revision: revision}}, Then: []store.Op{op}})
@@ -80,7 +82,7 @@ func (s *Service) pruneListed(ctx context.Context) {
 	for _, kv := range all {
 		owns := func(source catalog.Source) bool { return kv.Key == listedPrefix+source.Origin() }
 		if err == nil && !slices.ContainsFunc(sources, owns) {
-			err = s.swap(ctx, kv.ModRevision, store.Delete(kv.Key))
+			err = s.compareAndSwap(ctx, kv.ModRevision, store.Delete(kv.Key))
 		}
 	}
 }

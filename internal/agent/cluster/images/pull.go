@@ -29,7 +29,7 @@ func (s *Service) Ensure(ctx context.Context, r Request, logf logFunc) (string, 
 			logf("using the cached image %s", copies[0])
 			return copies[0], nil
 		}
-		target, err := s.choose(caches, image.Kind, r.Storage)
+		target, err := s.chooseStorage(caches, image.Kind, r.Storage)
 		if err != nil {
 			return "", err
 		}
@@ -113,17 +113,17 @@ func (s *Service) target(ctx context.Context, p api.ImagePull) (string, error) {
 	}
 	allowed := slices.DeleteFunc(slices.Clone(caches), func(c cache) bool { return !p.Allowed(c.ID) })
 	if len(allowed) == 0 {
-		if p.Allowed("") { // on all storages
+		if p.Allowed("") { // the user may use all storages, so none is suitable
 			return "", s.noStorage(p.Kind)
 		}
 		return "", model.Errorf(model.ErrForbidden,
 			"Permission check failed: this requires Datastore.AllocateTemplate on a storage with content type %s",
 			catalog.Content(p.Kind))
 	}
-	return s.choose(allowed, p.Kind, "")
+	return s.chooseStorage(allowed, p.Kind, "")
 }
 
-// pull returns the copy of the image's current version on a storage.
+// pull returns the volume ID of the image's current version on a storage, and downloads it first if necessary.
 func (s *Service) pull(ctx context.Context, image catalog.Image, target string, logf logFunc) (string, error) {
 	sources, err := s.sources()
 	if err != nil {

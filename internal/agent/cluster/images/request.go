@@ -15,7 +15,7 @@ type Request struct {
 	Storage string
 }
 
-// Catalog is what other components use of this package. The agent's member has it as Images.
+// Catalog is the interface through which other components use this package.
 type Catalog interface {
 	// Find returns an image, or a model.ErrNotFound that lists the existing names.
 	Find(ctx context.Context, name string, kind model.GuestKind) (api.Image, error)

@@ -26,7 +26,7 @@ const (
 	listTimeout = 4 * time.Second
 	// requestTimeout bounds other requests to a source. It is shorter than the timeout of a forwarded request.
 	requestTimeout = 20 * time.Second
-	// A listing reads an index again after maxAge, or retryAfter a failure.
+	// A listing fetches an index again when it is older than maxAge, or when retryAfter has passed since a failure.
 	maxAge, retryAfter = 10 * time.Minute, time.Minute
 )
 
@@ -56,7 +56,7 @@ type Service struct {
 	pulls    map[string]chan struct{} // by image; closed when the pull ends
 }
 
-// failure is the last attempt to read a source's index.
+// failure is the last failed attempt to read a source's index.
 type failure struct {
 	at  time.Time
 	err error
@@ -69,10 +69,10 @@ func New(d Deps) *Service {
 	return &Service{Deps: d, failures: map[string]failure{}, pulls: map[string]chan struct{}{}}
 }
 
-// client applies http_proxy of datacenter.cfg. The doctor reports an invalid one.
+// client returns a client that uses http_proxy from datacenter.cfg. `sauh doctor` reports an invalid setting.
 func (s *Service) client(logf logFunc) imagesource.Client {
 	proxy, _ := state.DatacenterIn(s.Cache.Snapshot()).HTTPProxy()
-	return imagesource.Client{Dir: s.Dir, Proxy: proxy, Log: logf, Fetched: s.share}
+	return imagesource.Client{Dir: s.Dir, Proxy: proxy, Log: logf, Fetched: s.publishListed}
 }
 
 // fetch reads a source's index, and remembers a failure.
@@ -98,9 +98,9 @@ func (s *Service) failureOf(source catalog.Source, read time.Time) failure {
 	return failure{}
 }
 
-// offered returns the images of all enabled sources, in their order of precedence. It first reads the outdated indexes
-// of the administrator's sources and, if publishers is set, those of the built-in ones.
-func (s *Service) offered(ctx context.Context, publishers bool) ([]catalog.Image, error) {
+// offered returns the images of all enabled sources, in their order of precedence. It first refreshes the outdated
+// indexes of the sources that an administrator has added and, if refreshBuiltin is set, those of the built-in ones.
+func (s *Service) offered(ctx context.Context, refreshBuiltin bool) ([]catalog.Image, error) {
 	sources, err := s.sources()
 	if err != nil {
 		return nil, err
@@ -116,7 +116,7 @@ func (s *Service) offered(ctx context.Context, publishers bool) ([]catalog.Image
 		var read time.Time
 		lists[i], read, _ = s.client(nil).Saved(source)
 		recent := time.Since(read) < maxAge || time.Since(s.failureOf(source, read).at) < retryAfter
-		if recent || source.Builtin && !publishers {
+		if recent || source.Builtin && !refreshBuiltin {
 			continue
 		}
 		wg.Go(func() {
@@ -167,7 +167,7 @@ func (s *Service) Find(ctx context.Context, name string, kind model.GuestKind) (
 	return rows[0], err
 }
 
-// find contacts no source for an image that is known already.
+// find looks up an image. It contacts the sources only if the saved indexes do not have it.
 func (s *Service) find(ctx context.Context, name, kind string) (catalog.Image, error) {
 	sources, err := s.sources()
 	if err != nil {

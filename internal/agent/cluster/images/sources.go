@@ -169,9 +169,9 @@ func (s *Service) edit(ctx context.Context, what, name string, change func(*pvec
 	}
 	c, share := s.client(nil), func() {}
 	c.Fetched = func(_ context.Context, source catalog.Source, images []catalog.Image) {
-		share = func() { s.share(ctx, source, images) } // only if the source is saved
+		share = func() { s.publishListed(ctx, source, images) } // deferred until the source has been saved
 	}
-	if err := s.try(ctx, c, next, name); err != nil {
+	if err := s.testSource(ctx, c, next, name); err != nil {
 		return err
 	}
 	if err := state.EditSections(ctx, s.Store, e); err != nil {
@@ -185,8 +185,9 @@ func (s *Service) edit(ctx context.Context, what, name string, change func(*pvec
 	return nil
 }
 
-// try reads the index of a source in file, unless the source was enabled with the same URL and key before.
-func (s *Service) try(ctx context.Context, c imagesource.Client, file []byte, name string) error {
+// testSource fetches the index of the named source in file, unless the source was already enabled with the same URL and
+// key.
+func (s *Service) testSource(ctx context.Context, c imagesource.Client, file []byte, name string) error {
 	all, err := catalog.ParseSources(file, s.Builtin)
 	i := indexOf(all, name)
 	if i < 0 || all[i].Disabled || all[i].Builtin {

@@ -103,14 +103,14 @@ func (f *Filter) apply(ctx context.Context) (filtered []firewall.Guest, err erro
 	defer f.mu.Unlock()
 	s := f.Cache.Snapshot()
 	cluster, err := clusterFirewall(s)
-	var unreadable error
+	var rulesErr error
 	if err != nil || cluster.Options["enable"] == "1" {
-		filtered, unreadable = f.guests(s, cluster)
+		filtered, rulesErr = f.guests(s, cluster)
 	}
 	if err == nil {
 		err = f.Set(ctx, cluster, filtered)
 	}
-	f.logOnce(cmp.Or(err, unreadable))
+	f.logOnce(cmp.Or(err, rulesErr))
 	return filtered, err
 }
 
@@ -127,8 +127,8 @@ func (f *Filter) logOnce(err error) {
 }
 
 // guests returns the guests that have NICs with firewall=1. New connections of a guest with invalid rules are blocked,
-// and unreadable gives the reason.
-func (f *Filter) guests(s storecache.Snapshot, cluster *firewall.File) (out []firewall.Guest, unreadable error) {
+// and rulesErr gives the reason.
+func (f *Filter) guests(s storecache.Snapshot, cluster *firewall.File) (out []firewall.Guest, rulesErr error) {
 	for _, g := range f.localAndIncoming(s) {
 		next := firewall.Guest{VMID: g.ID, NICs: f.nics[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
 		file, err := guestFirewall(s, g.ID)
@@ -139,12 +139,12 @@ func (f *Filter) guests(s storecache.Snapshot, cluster *firewall.File) (out []fi
 			err = firewall.Check(cluster, file)
 		}
 		if err != nil {
-			unreadable, file = fmt.Errorf("new connections to guest %s are blocked: %w", g.ID, err), nil
+			rulesErr, file = fmt.Errorf("new connections to guest %s are blocked: %w", g.ID, err), nil
 		}
 		next.File = file
 		out = append(out, next)
 	}
-	return out, unreadable
+	return out, rulesErr
 }
 
 // localAndIncoming returns the guests with filtered NICs that are on this node or migrating to it.

@@ -88,7 +88,8 @@ func (l *PacketLog) Packets(id model.VMID) ([]firewall.LogEntry, error) {
 	return slices.DeleteFunc(entries, func(e firewall.LogEntry) bool { return id != 0 && e.Incarnation != now }), nil
 }
 
-// incarnation is the revision at which a guest's ID was reserved.
+// incarnation returns the revision at which a guest's ID was reserved, which distinguishes the guest from earlier ones
+// with that ID.
 func (l *PacketLog) incarnation(id model.VMID) int64 {
 	kv, _ := l.Cache.Snapshot().Get(model.VMIDPrefix + id.String())
 	return kv.CreateRevision

@@ -109,7 +109,8 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 	return f.Set(ctx, cluster, node)
 }
 
-// serviceNetworks returns the networks that datacenter.cfg and ceph.conf name. Those that are not set are invalid.
+// serviceNetworks returns the migration network from datacenter.cfg and the networks from ceph.conf. An unset network
+// is the zero Prefix.
 func serviceNetworks(s storecache.Snapshot) (migration, storage []netip.Prefix) {
 	datacenter, _ := state.Effective(s, state.DatacenterKey, pveconf.ParseDatacenter)
 	settings, _ := datacenter.Value.Migration()

@@ -23,7 +23,7 @@ func ValidateCluster(s storecache.Snapshot, next []byte) error {
 		kind := firewall.OfGuest
 		if IsNodeKey(kv.Key) {
 			if !isMemberKey(s, kv.Key) {
-				continue // it is kept for a node that joins under that name again
+				continue // the file of a removed node is kept in case a node with that name joins again
 			}
 			kind = firewall.OfNode
 		} else if _, ok := ParseKey(kv.Key); !ok {

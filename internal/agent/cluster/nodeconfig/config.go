@@ -35,7 +35,8 @@ type Config struct {
 	LocalStorage string `json:"local_storage"`
 	// StoreQuotaMiB is the size at which this node's copy of the configuration store refuses writes; 0 means 1024.
 	StoreQuotaMiB int64 `json:"store_quota_mib,omitempty"`
-	// Lab marks a node of `make up`, where the doctor reports what a lab always lacks as notes.
+	// Lab marks a node of the simulated cluster that `make up` starts. There, `sauh doctor` reports the features that a
+	// lab always lacks as notes instead of problems.
 	Lab bool `json:"lab,omitempty"`
 	// UnknownKeys are the file's other keys, which have no effect.
 	UnknownKeys []string `json:"-"`
@@ -98,7 +99,8 @@ func (p Paths) Mounts() string { return filepath.Join(p.Run, "mounts") }
 // ShutdownState is the file that records a node shutdown in progress.
 func (p Paths) ShutdownState() string { return filepath.Join(p.Run, "ending.json") }
 
-// SyncRun has the sockets of synchronous replication. It is beside Run, because the guests' users must reach them.
+// SyncRun has the sockets of synchronous replication. It is beside Run and not in it, because the Unix users that
+// guests run as must reach the sockets.
 func (p Paths) SyncRun() string { return filepath.Clean(p.Run) + "-sync" }
 
 // SyncReplicas has the files that mark volumes as synchronous replicas.
@@ -122,7 +124,7 @@ func (p Paths) Logouts() string { return filepath.Join(p.State, "logouts.json") 
 // StoreData is the store's data directory.
 func (p Paths) StoreData() string { return filepath.Join(p.State, "etcd") }
 
-// Nodes is the file that lists the other nodes, for a store client that starts.
+// Nodes is the file with the other nodes' addresses, which a node without an etcd member needs to reach the store.
 func (p Paths) Nodes() string { return filepath.Join(p.State, "nodes.json") }
 
 // Tasks is the directory of task logs.

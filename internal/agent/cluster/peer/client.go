@@ -252,7 +252,7 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 	}
 	live, err := storecache.Get[model.Live](p.Cache.Snapshot(), model.LivePrefix+node)
 	if err != nil {
-		live.Value = model.Live{} // all unreadable records count as the same boot
+		live.Value = model.Live{} // a record that cannot be decoded must not replace the pool on every call
 	}
 	key := fmt.Sprint(n.Mgmt, " ", n.Cluster, " ", live.Value.BootID, " ", live.Value.Epoch)
 	p.mu.Lock()

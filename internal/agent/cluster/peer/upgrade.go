@@ -38,7 +38,7 @@ func Upgrade(ctx context.Context, p *Client, node, path string, q url.Values) (i
 		return stream, nil
 	}
 	defer response.Body.Close()
-	reason, _ := io.ReadAll(io.LimitReader(response.Body, 1024)) // the status is enough
+	reason, _ := io.ReadAll(io.LimitReader(response.Body, 1024)) // if the body cannot be read, the status is enough
 	return nil, model.Errorf(model.ErrUnavailable, "node %s returned %s: %s", node, response.Status,
 		strings.TrimSpace(string(reason)))
 }

@@ -47,7 +47,7 @@ func (s *Service) admitMembers(ctx context.Context, txn *store.Txn) error {
 	var changed []string
 	was := old.PoolsByGuest()
 	for id, pool := range next.PoolsByGuest() {
-		if was[id] != pool { // the old pool too, in which an operation may be about to grow the guest
+		if was[id] != pool { // include the old pool, in which an operation may be about to grow the guest
 			changed = slices.Concat(changed, next.LimitedPools(pool), next.LimitedPools(was[id]))
 		}
 	}
@@ -55,7 +55,7 @@ func (s *Service) admitMembers(ctx context.Context, txn *store.Txn) error {
 		return nil
 	}
 	slices.Sort(changed)
-	before, after := newLedger(snap, old), newLedger(snap, next)
+	before, after := newUsageView(snap, old), newUsageView(snap, next)
 	for _, name := range slices.Compact(changed) {
 		if err := next.Pools[name].Limits.Check(name, total(before.members(name)),
 			total(after.members(name))); err != nil {

@@ -1,9 +1,10 @@
-// Package quotas enforces the limits of pools, which package core/quota defines.
+// Package quotas enforces the limits of resource pools, which package core/quota defines.
 //
-// An operation that grows a guest first writes a claim, and deletes it when the guest's configuration has the change.
-// A guest counts with the larger of the two. The claim's transaction compares one key per pool, so concurrent requests
-// on any nodes see each other, and a refusal comes before the first write to a storage. Recovery, migration and cleanup
-// take no claim, and so cannot be refused. Start reading with [Service.Reserve].
+// An operation that grows a guest first writes a claim, a record that reserves the guest's future usage. It deletes the
+// claim when the guest's configuration has the change. A guest counts with the larger of its configured and its claimed
+// usage. The claim's transaction compares one key per pool, so concurrent requests on any nodes see each other, and a
+// request is refused before its first write to a storage. Recovery, migration and cleanup write no claim, and so cannot
+// be refused. Start reading with [Service.Reserve].
 package quotas
 
 import (
@@ -53,7 +54,7 @@ type Service struct {
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service { return &Service{Deps: d, held: map[string]bool{}} }
 
-// configIn returns the pools with their limits. The caller does not change them.
+// configIn returns the pools with their limits. The caller must not modify them.
 func (s *Service) configIn(snap storecache.Snapshot) *access.Config {
 	users, _ := snap.Get(usersKey)
 	pools, _ := snap.Get(poolsKey)
@@ -71,7 +72,7 @@ func readConfig(users, pools []byte) *access.Config {
 	return c
 }
 
-// inUse reports whether any pool may have limits. Without one, no change costs a request to the store.
+// inUse reports whether any pool may have limits. If none does, quota checks send no requests to the store.
 func (s *Service) inUse() bool {
 	kv, _ := s.Cache.Snapshot().Get(poolsKey)
 	return len(kv.Value) > 0
@@ -86,7 +87,7 @@ func (s *Service) current(ctx context.Context) (storecache.Snapshot, error) {
 // PoolUsage implements api.Quotas.
 func (s *Service) PoolUsage(pools []string) map[string]quota.Usage {
 	snap := s.Cache.Snapshot()
-	l, out := newLedger(snap, s.configIn(snap)), map[string]quota.Usage{}
+	l, out := newUsageView(snap, s.configIn(snap)), map[string]quota.Usage{}
 	for _, name := range pools {
 		out[name] = total(l.members(name))
 	}
@@ -111,7 +112,7 @@ func (s *Service) Check(ctx context.Context, c quota.Change) error {
 // Reserve implements quota.Gate.
 func (s *Service) Reserve(ctx context.Context, c quota.Change) (release func(), err error) {
 	r := &request{Change: c, key: claimPrefix + s.Node + "/" + rand.Text()}
-	s.hold(r.key, true)
+	s.setHeld(r.key, true)
 	for end := time.Now().Add(reserveTimeout); ; {
 		var txn store.Txn
 		if txn, err = s.admit(ctx, r); err == nil && len(txn.Then) > 0 {
@@ -123,24 +124,24 @@ func (s *Service) Reserve(ctx context.Context, c quota.Change) (release func(), 
 		}
 	}
 	if err != nil {
-		s.hold(r.key, false) // Sweep deletes a claim whose response was lost
+		s.setHeld(r.key, false) // if the claim was written and only the response was lost, Sweep deletes it
 		return nil, err
 	}
 	return func() { s.release(context.WithoutCancel(ctx), r) }, nil
 }
 
-// ReserveTemporary is Reserve for a temporary guest that is derived from guest of. It counts in that guest's pool,
-// unless the user could create it anywhere.
-func (s *Service) ReserveTemporary(ctx context.Context, of model.VMID, c quota.Change) (release func(), err error) {
+// ReserveTemporary is Reserve for a temporary guest that is derived from the guest source. It counts against that
+// guest's pool, unless the user may create guests outside of pools.
+func (s *Service) ReserveTemporary(ctx context.Context, source model.VMID, c quota.Change) (release func(), err error) {
 	config := s.configIn(s.Cache.Snapshot())
-	c.Pool = config.PoolOf(of)
+	c.Pool = config.PoolOf(source)
 	if c.Pool == "" || config.Privileges(api.UserOf(ctx)).Has("/vms/"+c.ID.String(), "VM.Allocate") {
 		return func() {}, nil
 	}
 	return s.Reserve(ctx, c)
 }
 
-func (s *Service) hold(key string, held bool) {
+func (s *Service) setHeld(key string, held bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.held[key] = true; !held {
@@ -149,9 +150,10 @@ func (s *Service) hold(key string, held bool) {
 }
 
 func (s *Service) release(ctx context.Context, r *request) {
-	defer s.hold(r.key, false)
-	if r.claims {
-		// First the sizes: the configuration may lack them, and a resize that failed may have grown its volume.
+	defer s.setHeld(r.key, false)
+	if r.hasClaim {
+		// Record the sizes before deleting the claim: the configuration may lack them, and a failed resize may still
+		// have grown its volume.
 		err := s.remeasure(ctx, r.ID)
 		err = errors.Join(err, state.EditRecord(ctx, s.Store, "release quota", r.key, func([]byte) ([]byte, error) {
 			return nil, nil
@@ -165,8 +167,8 @@ func (s *Service) release(ctx context.Context, r *request) {
 // request is a change together with its measured sizes, so that a retry need not query the storages again.
 type request struct {
 	quota.Change
-	key    string
-	claims bool // the last transaction has a claim
+	key      string
+	hasClaim bool // the last transaction from admit writes a claim
 
 	sized    bool
 	added    quota.Usage // of NewVolumes
@@ -175,7 +177,7 @@ type request struct {
 
 // admit refuses a request, or returns the transaction that reserves it, which may be empty.
 func (s *Service) admit(ctx context.Context, r *request) (txn store.Txn, err error) {
-	if r.claims = false; !s.inUse() {
+	if r.hasClaim = false; !s.inUse() {
 		return txn, nil
 	}
 	snap, err := s.current(ctx)
@@ -186,12 +188,12 @@ func (s *Service) admit(ctx context.Context, r *request) (txn store.Txn, err err
 	pool := cmp.Or(r.Pool, config.PoolOf(r.ID))
 	limited := config.LimitedPools(pool)
 	if len(limited) == 0 {
-		return txn, mayCreateOutside(ctx, snap, config, r.ID, pool)
+		return txn, checkCreateOutsidePool(ctx, snap, config, r.ID, pool)
 	}
-	l := newLedger(snap, config)
+	l := newUsageView(snap, config)
 	known := l.knownSizes(r.ID)
 	if config.IsLimited(pool, quota.Disk) {
-		if err := s.size(ctx, r, known); err != nil {
+		if err := s.measureRequest(ctx, r, known); err != nil {
 			return txn, err
 		}
 		l.recordSizes(&txn, r.ID, known) // a disk that is detached loses its size in the configuration
@@ -203,7 +205,7 @@ func (s *Service) admit(ctx context.Context, r *request) (txn store.Txn, err err
 		want = quota.Of(r.ID, r.Config, sizes)
 	}
 	want = want.Plus(r.added)
-	if has := l.configured(r.ID); has.Max(want) == has && config.PoolOf(r.ID) == pool {
+	if current := l.configured(r.ID); current.Max(want) == current && config.PoolOf(r.ID) == pool {
 		return txn, nil
 	}
 	for _, name := range limited {
@@ -214,27 +216,28 @@ func (s *Service) admit(ctx context.Context, r *request) (txn store.Txn, err err
 	l.serialize(&txn, limited)
 	txn.If = append(txn.If, store.Cond{Key: r.key})
 	txn.Then = append(txn.Then, store.Put(r.key, state.MustJSON(claim{VMID: r.ID, Pool: pool, Usage: want})))
-	r.claims = true
+	r.hasClaim = true
 	return txn, nil
 }
 
 // check rejects a request if the guest's resulting usage, want, would exceed a pool's limits.
-func (l *ledger) check(pool string, r *request, want quota.Usage) error {
+func (l *usageView) check(pool string, r *request, want quota.Usage) error {
 	members := l.members(pool)
-	if _, ok := members[r.From]; ok { // the volumes stay in the pool
+	// the volumes come from another guest in the same pool, so its usage does not grow
+	if _, ok := members[r.From]; ok {
 		return nil
 	}
 	before, has := total(members), members[r.ID]
-	if has.Uncapped > 0 { // any number of cores is fewer than all
+	if has.Uncapped > 0 { // the container can already use all cores, so any limit is a reduction
 		want.Cores = 0
 	}
 	members[r.ID] = has.Max(want)
 	return l.config.Pools[pool].Limits.Check(pool, before, total(members))
 }
 
-// mayCreateOutside repeats the permission check for a new guest without a pool. The API may have seen an earlier guest
-// with this ID, on which its pool gave the user privileges.
-func mayCreateOutside(
+// checkCreateOutsidePool repeats the permission check for a new guest without a pool. The API's check may have passed
+// because of an earlier guest with this ID, on which the user had privileges through its pool.
+func checkCreateOutsidePool(
 	ctx context.Context, snap storecache.Snapshot, c *access.Config, id model.VMID, pool string,
 ) error {
 	if _, exists := state.OwnerIn(snap, id); exists || pool != "" {
@@ -243,8 +246,8 @@ func mayCreateOutside(
 	return c.Privileges(api.UserOf(ctx)).Need("/vms/"+id.String(), "VM.Allocate")
 }
 
-// size asks the storages for the sizes that a request's configuration lacks.
-func (s *Service) size(ctx context.Context, r *request, known quota.Sizes) (err error) {
+// measureRequest queries the storages for the volume sizes that a request's configuration lacks.
+func (s *Service) measureRequest(ctx context.Context, r *request, known quota.Sizes) (err error) {
 	if r.sized {
 		return nil
 	}

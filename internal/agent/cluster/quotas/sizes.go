@@ -19,14 +19,14 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// sweepInterval bounds how long a claim outlives a crash, and how long a changed volume is not measured.
+// sweepInterval bounds how long a claim outlives a crash, and how long a changed volume goes unmeasured.
 const sweepInterval = 10 * time.Second
 
-// measurement has the sizes of the volumes of a guest under a disk limit. The guest's node keeps it, because other
-// nodes cannot ask its local storages.
+// measurement has the sizes of the volumes of a guest under a disk limit. The guest's node maintains it, because other
+// nodes cannot query that node's local storages.
 type measurement struct {
 	Sizes quota.Sizes `json:"sizes"`
-	// Of has the sizes in the configuration when all volumes were last measured.
+	// Configured has the sizes that were in the configuration when all volumes were last measured.
 	Of quota.Sizes `json:"of,omitempty"`
 }
 
@@ -36,7 +36,7 @@ func measurementIn(snap storecache.Snapshot, id model.VMID) storecache.Record[me
 }
 
 // knownSizes returns the recorded sizes of a guest's volumes, and those that only its configuration has.
-func (l *ledger) knownSizes(id model.VMID) quota.Sizes {
+func (l *usageView) knownSizes(id model.VMID) quota.Sizes {
 	known := quota.Sizes{}
 	maps.Copy(known, l.measured(id))
 	if g, exists := l.guests[id]; exists {
@@ -50,7 +50,7 @@ func (l *ledger) knownSizes(id model.VMID) quota.Sizes {
 }
 
 // recordSizes adds a guest's known sizes to txn if they are not recorded yet.
-func (l *ledger) recordSizes(txn *store.Txn, id model.VMID, known quota.Sizes) {
+func (l *usageView) recordSizes(txn *store.Txn, id model.VMID, known quota.Sizes) {
 	if old := measurementIn(l.snap, id); !maps.Equal(old.Value.Sizes, known) {
 		key := sizesPrefix + id.String()
 		txn.If = append(txn.If, store.Cond{Key: key, Revision: old.Revision})
@@ -59,7 +59,7 @@ func (l *ledger) recordSizes(txn *store.Txn, id model.VMID, known quota.Sizes) {
 }
 
 // measure returns the sizes of volumes, 0 for one that does not exist. With an error it still returns those on the
-// storages that answered. It lists the storages, because opening a volume could get in the way of its guest.
+// storages that answered. It lists the storages, because opening a volume could conflict with its running guest.
 func (s *Service) measure(ctx context.Context, volumes []string) (sizes quota.Sizes, failed error) {
 	byStorage := map[string][]string{}
 	for _, volume := range volumes {
@@ -102,7 +102,8 @@ func (s *Service) remeasure(ctx context.Context, id model.VMID) error {
 	var failed error
 	next.Sizes, failed = s.measure(ctx, slices.Collect(maps.Keys(next.Of)))
 	for volume := range next.Of {
-		if was := old.Value.Sizes[volume]; was > 0 && next.Sizes[volume] == 0 { // its storage does not show it now
+		// the storage did not list it this time, so keep the last size
+		if was := old.Value.Sizes[volume]; was > 0 && next.Sizes[volume] == 0 {
 			next.Sizes[volume] = was
 		}
 	}

@@ -12,28 +12,29 @@ import (
 )
 
 const (
-	// CheckPrefix + a realm's name has the latest check of its accounts. The node that writes a new Since runs it.
+	// CheckPrefix + a realm's name is the key of the record of its latest account check. The node that succeeds in
+	// writing a new Since runs the check.
 	CheckPrefix = "realm-check/"
 	// checkInterval is how long a user who is disabled in the directory can keep a session.
 	checkInterval = time.Minute
 )
 
-// CheckAccounts asks the directories about their realms' users, unless a node has done so within checkInterval. That
-// ends the sessions of those who are disabled or deleted there, or have a new password.
+// CheckAccounts queries the directories for their realms' users, unless a node has done so within checkInterval. It
+// ends the sessions of users who are disabled or deleted there, or have a new password.
 func (s *Service) CheckAccounts(ctx context.Context, now time.Time) error {
-	book, err := s.d.Accounts.AccessDB()
+	db, err := s.d.Accounts.AccessDB()
 	if err != nil {
 		return err
 	}
 	var errs []error
 	checked := map[string]bool{}
-	for _, realm := range book.Realms.All() {
+	for _, realm := range db.Realms.All() {
 		d, err := realm.Directory()
 		if err != nil || !d.Searchable() {
 			continue
 		}
 		checked[CheckPrefix+d.Realm] = true
-		errs = append(errs, s.checkRealm(ctx, book, d, now))
+		errs = append(errs, s.checkRealm(ctx, db, d, now))
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
@@ -47,14 +48,14 @@ func (s *Service) CheckAccounts(ctx context.Context, now time.Time) error {
 }
 
 // checkRealm reports a failure unless the previous check failed too. A failure ends no session.
-func (s *Service) checkRealm(ctx context.Context, book *access.Database, d access.Directory, now time.Time) error {
+func (s *Service) checkRealm(ctx context.Context, db *access.Database, d access.Directory, now time.Time) error {
 	key, snap := CheckPrefix+d.Realm, s.d.Cache.Snapshot()
 	last, _ := storecache.Get[run](snap, key) // a damaged record is replaced
 	if now.Sub(time.Unix(last.Value.Since, 0)).Abs() < checkInterval {
 		return nil
 	}
 	var names []string
-	for id := range book.Users {
+	for id := range db.Users {
 		if name, ok := strings.CutSuffix(id, "@"+d.Realm); ok {
 			names = append(names, name)
 		}

@@ -25,14 +25,14 @@ import (
 
 const (
 	jobsKey = model.ConfigPrefix + vzdump.JobsFile
-	// RunPrefix + a job's ID has the job's latest run.
+	// RunPrefix + a job's ID is the key of the record of the job's latest run.
 	RunPrefix = "realm-sync/"
 	// interval is how late a job may start. Schedules count in minutes.
 	interval     = 5 * time.Second
 	storeTimeout = 10 * time.Second
 )
 
-// run is the record of a job. The node that writes a new Start runs the job.
+// run is the store record of a job. The node that succeeds in writing a new Start runs the job.
 type run struct {
 	// Since is the time from which the schedule counts: the latest start, or when the job was first seen enabled.
 	Since int64  `json:"since"`
@@ -247,7 +247,7 @@ func (s *Service) runJob(ctx context.Context, t *task.Task, j job) error {
 		failure = s.sync(ctx, t, r, false)
 	}
 	snap := s.d.Cache.Snapshot()
-	last, _ := storecache.Get[run](snap, RunPrefix+j.ID) // Step has written it
+	last, _ := storecache.Get[run](snap, RunPrefix+j.ID) // Step wrote the record before it started this task
 	next := run{Since: last.Value.Since, Start: last.Value.Start}
 	var err error
 	if failure != nil {

@@ -48,9 +48,9 @@ type request struct {
 }
 
 func (s *Service) prepare(realm string, options map[string]string) (r request, err error) {
-	book, err := s.d.Accounts.AccessDB()
+	db, err := s.d.Accounts.AccessDB()
 	if err == nil {
-		r.realm, err = book.Realms.Realm(realm)
+		r.realm, err = db.Realms.Realm(realm)
 	}
 	if err == nil {
 		r.dir, err = r.realm.Directory()

@@ -22,13 +22,14 @@ type cluster struct {
 	storages   []pveconf.Storage
 	jobs       []pveconf.Replication
 	rules      *rules.Set
-	// needsReplica counts only the jobs that have a replica on a node that has not failed.
+	// If needsReplica is set, a replication job counts only if it has a replica on a node that has not failed.
 	needsReplica bool
-	// network, if set, replaces the reason why a bridge does not work on a node. "" means that it works.
+	// network, if set, simulates a network change. It receives the reason why a bridge does not work on a node, and
+	// returns the new reason. "" means that the bridge works.
 	network func(node, bridge, fault string) string
 }
 
-// read returns the configuration in a snapshot, with text as the content of the file under key.
+// read returns the configuration in a snapshot, with the file under key replaced by text.
 func (k *Checker) read(s storecache.Snapshot, key string, text []byte) cluster {
 	c := cluster{snap: s, replicable: k.Replicable, managed: map[model.VMID]bool{}}
 	f := overlay{s, key, text}
@@ -58,7 +59,7 @@ func (k *Checker) read(s storecache.Snapshot, key string, text []byte) cluster {
 	return c
 }
 
-// overlay is a snapshot in which one file has another content.
+// overlay is a snapshot in which the content of one file is replaced.
 type overlay struct {
 	snap storecache.Snapshot
 	key  string
@@ -97,7 +98,7 @@ func (c cluster) obstacle(g state.Guest, conf *pveconf.Guest) *obstacle {
 	return &o
 }
 
-// standby names a node that could take a guest over.
+// standby names a node that could recover a guest, for messages.
 func (c cluster) standby(g state.Guest) string {
 	nodes, _ := c.candidates(g, g.Config)
 	return "node " + strings.Join(nodes[:min(len(nodes), 1)], "")
@@ -106,7 +107,7 @@ func (c cluster) standby(g state.Guest) string {
 // maxReasons is the number of nodes that a refusal explains.
 const maxReasons = 3
 
-// candidates returns the nodes that could take a guest over, or the obstacle if there are none.
+// candidates returns the nodes that could recover a guest, or the obstacle if there are none.
 func (c cluster) candidates(g state.Guest, conf *pveconf.Guest) (nodes []string, all obstacle) {
 	if why := conf.HostAccess(); why != "" {
 		return nil, obstacle{why: why}
@@ -124,7 +125,8 @@ func (c cluster) candidates(g state.Guest, conf *pveconf.Guest) (nodes []string,
 	return nodes, all
 }
 
-// withDisks returns the other nodes that have the guest's local disks, or the obstacle if there are none.
+// withDisks returns the other nodes that have the guest's local disks as replicas, or the obstacle if there are none. A
+// guest without local disks can use every other node.
 func (c cluster) withDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, o obstacle) {
 	var own []pveconf.Disk
 	var local, on string
@@ -133,7 +135,7 @@ func (c cluster) withDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, 
 		switch {
 		case why == "":
 			continue
-		case d.Shared: // a failover from replicas keeps it as it is
+		case d.Shared: // marked as present on every node, so it needs no replica
 		case d.NoReplicate:
 			return nil, obstacle{why + ", and has replicate=0", "omit that option or use a shared storage"}
 		default:
@@ -152,11 +154,11 @@ func (c cluster) withDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, 
 	}
 	o.why += ", and no job replicates it for HA"
 	hasJob := slices.ContainsFunc(c.jobs, func(job pveconf.Replication) bool { return job.Guest == g.ID })
-	if !hasJob && slices.ContainsFunc(others, func(node string) bool { return c.has(node, on) }) {
+	if !hasJob && slices.ContainsFunc(others, func(node string) bool { return c.hasStorage(node, on) }) {
 		o.remedy += fmt.Sprintf(", replicate the guest first with `sauh replication add %s --move-to %s`", g.ID, on)
 	}
 	for _, job := range c.jobs {
-		if job.Guest != g.ID || !slices.Contains(others, job.Target) || !c.protects(job, g, own) {
+		if job.Guest != g.ID || !slices.Contains(others, job.Target) || !c.allowsFailover(job, g, own) {
 			continue
 		}
 		if err := c.replicable(job, conf); err != nil {
@@ -168,15 +170,15 @@ func (c cluster) withDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, 
 	return nodes, o
 }
 
-// protects reports whether HA starts the replicas of a job by itself.
-func (c cluster) protects(job pveconf.Replication, g state.Guest, own []pveconf.Disk) bool {
+// allowsFailover reports whether HA would automatically fail a guest over to the replicas of a job.
+func (c cluster) allowsFailover(job pveconf.Replication, g state.Guest, own []pveconf.Disk) bool {
 	if job.Disable || job.Remove != "" || !job.Synchronous && !job.AcceptsLoss() {
 		return false
 	}
 	if !c.needsReplica {
 		return true
 	}
-	// unreadable counts as no sync
+	// A record that cannot be decoded counts as a job that has never synced.
 	last, _ := storecache.Get[model.ReplicationState](c.snap, model.ReplicationPrefix+job.ID)
 	target, _ := storecache.Get[model.Live](c.snap, model.LivePrefix+job.Target)
 	return !target.Value.Fenced && snapsync.Unusable(job, last.Value, g.Node, own) == ""
@@ -191,7 +193,7 @@ func (c cluster) obstacleOn(node string, g state.Guest, conf *pveconf.Guest) *ob
 	}
 	for _, d := range slices.DeleteFunc(conf.Disks(), state.IsCD) {
 		name, onStorage := state.VolumeStorage(d.Volume)
-		if onStorage && !c.has(node, name) {
+		if onStorage && !c.hasStorage(node, name) {
 			why := fmt.Sprintf("%s cannot use storage %s of %s", node, name, d.Key)
 			return &obstacle{why, "use a storage that " + node + " has"}
 		}
@@ -210,7 +212,7 @@ func (c cluster) obstacleOn(node string, g state.Guest, conf *pveconf.Guest) *ob
 	return nil
 }
 
-func (c cluster) has(node, storage string) bool {
+func (c cluster) hasStorage(node, storage string) bool {
 	return slices.ContainsFunc(c.storages, func(s pveconf.Storage) bool {
 		return s.ID == storage && !s.Disable && s.Unsupported == "" && s.OnNode(node)
 	})

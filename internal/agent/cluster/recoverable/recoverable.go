@@ -1,9 +1,9 @@
 // Package recoverable refuses a change after which HA could no longer recover a guest.
 //
-// It judges configuration only, so that the answer does not depend on a node that is briefly offline or a replica that
-// is catching up. Package verdict says what a failure would do right now. Invariant: a change is refused only if HA
-// manages the guest, another node could take it over before the change, and none could afterwards. Start reading at
-// [Checker].
+// It considers only the configuration, so that the result does not depend on a node that is briefly offline or a
+// replica that is catching up. Package verdict says what a failure would do right now. Invariant: a change is refused
+// only if HA manages the guest, another node could recover it before the change, and none could afterwards. Start
+// reading at [Checker].
 package recoverable
 
 import (
@@ -30,7 +30,7 @@ func (e refusedError) Unwrap() error { return e.error }
 // IsRefusal reports whether err is a refusal by a [Checker].
 func IsRefusal(err error) bool { return errors.As(err, new(refusedError)) }
 
-// cacheTimeout bounds the wait for the latest configuration. After it, the cached one decides.
+// cacheTimeout bounds the wait for the latest configuration. After it, the check uses the store cache as it is.
 const cacheTimeout = 5 * time.Second
 
 // Checker checks changes before they are made. It is safe for concurrent use.
@@ -41,10 +41,10 @@ type Checker struct {
 	Replicable func(pveconf.Replication, *pveconf.Guest) error
 }
 
-// CheckGuest checks the change of a guest's configuration from old to next. What the change leaves pending counts,
-// because the next start applies it. What was pending before does not.
+// CheckGuest checks the change of a guest's configuration from old to next. New pending values count, because the next
+// start applies them. Values that were already pending in old do not.
 func (k *Checker) CheckGuest(id model.VMID, old, next *pveconf.Guest) error {
-	return k.confirmed(func(s storecache.Snapshot) error {
+	return k.checkWithRetry(func(s storecache.Snapshot) error {
 		g, found := state.OwnerIn(s, id)
 		c := k.read(s, "", nil)
 		if !found || !c.managed[id] {
@@ -61,16 +61,16 @@ func (k *Checker) CheckGuest(id model.VMID, old, next *pveconf.Guest) error {
 	})
 }
 
-// CheckFile checks the new content of a configuration file, given by its key. Files that do not affect a recovery pass,
-// and so do invalid ones, which are the caller's to refuse.
+// CheckFile checks the new content of a configuration file, given by its key. Files that do not affect a recovery pass.
+// So do invalid files, which the caller must refuse itself.
 func (k *Checker) CheckFile(key string, next []byte) error {
 	isRules := key == state.HARulesKey || key == state.HAGroupsKey
 	if !isRules && key != state.StorageCfgKey && key != state.ReplicationCfgKey {
 		return nil
 	}
-	return k.confirmed(func(s storecache.Snapshot) error {
+	return k.checkWithRetry(func(s storecache.Snapshot) error {
 		before, after := k.read(s, "", nil), k.read(s, key, next)
-		before.needsReplica = key == state.ReplicationCfgKey // a job that protects nothing can always be removed
+		before.needsReplica = key == state.ReplicationCfgKey // a job without a usable replica can always be removed
 		exempt := func(g state.Guest) bool { return isRules && after.pinned(g) }
 		return compare(before, after, exempt, func(g state.Guest) string { return fileRemedy(key, g, before) })
 	})
@@ -107,7 +107,7 @@ func (k *Checker) CheckBridges(on string, removed []string) error {
 }
 
 func (k *Checker) checkNetwork(object string, next func(applied sdn.Applied, node, bridge, fault string) string) error {
-	return k.confirmed(func(s storecache.Snapshot) error {
+	return k.checkWithRetry(func(s storecache.Snapshot) error {
 		applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // an unreadable record has no networks
 		before := k.read(s, "", nil)
 		after := before
@@ -118,7 +118,7 @@ func (k *Checker) checkNetwork(object string, next func(applied sdn.Applied, nod
 	})
 }
 
-// compare refuses a change of the cluster for the first guest that only before can recover. exempt may be nil.
+// compare refuses a change of the cluster if some guest can be recovered before it but not after it. exempt may be nil.
 func compare(before, after cluster, exempt func(state.Guest) bool, remedy func(state.Guest) string) error {
 	for _, g := range state.GuestsBelow(after.snap, "") {
 		if g.Err != nil || !after.managed[g.ID] || exempt != nil && exempt(g) {
@@ -131,8 +131,9 @@ func compare(before, after cluster, exempt func(state.Guest) bool, remedy func(s
 	return nil
 }
 
-// confirmed repeats a check that fails on the latest configuration: the user may just have followed the remedy.
-func (k *Checker) confirmed(check func(storecache.Snapshot) error) error {
+// checkWithRetry runs check on the store cache. If that fails, it repeats the check on the latest configuration,
+// because the user may just have applied the suggested remedy.
+func (k *Checker) checkWithRetry(check func(storecache.Snapshot) error) error {
 	if check(k.Cache.Snapshot()) == nil {
 		return nil
 	}
@@ -142,7 +143,7 @@ func (k *Checker) confirmed(check func(storecache.Snapshot) error) error {
 	return check(k.Cache.Snapshot())
 }
 
-// withChange returns next with the pending values applied that old does not have.
+// withChange returns next with its pending values applied, except those that were already pending in old.
 func withChange(old, next *pveconf.Guest) (*pveconf.Guest, error) {
 	changes, err := next.Pending()
 	if err != nil {

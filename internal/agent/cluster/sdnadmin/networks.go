@@ -16,7 +16,8 @@ import (
 
 // Applied implements api.GuestNetworks.
 func (s *Service) Applied() sdn.Applied {
-	rec, _ := storecache.Get[sdn.Applied](s.Cache.Snapshot(), sdn.AppliedKey) // an unreadable record is in the log
+	// the store cache logs an unreadable record
+	rec, _ := storecache.Get[sdn.Applied](s.Cache.Snapshot(), sdn.AppliedKey)
 	return rec.Value
 }
 
@@ -64,7 +65,7 @@ func (s *Service) DeleteNetwork(ctx context.Context, name string) error {
 		if _, err := u.Running.Find(sdn.ZoneKind, n.Zone); err != nil {
 			path = sdn.ACLPath(n.Zone, "")
 		}
-		u.apply, u.also = true, revokeBelow(u.snap, path)
+		u.apply, u.extraOps = true, revokeBelow(u.snap, path)
 		return nil
 	})
 	return err

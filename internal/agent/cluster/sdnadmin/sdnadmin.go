@@ -71,15 +71,15 @@ type update struct {
 	snap storecache.Snapshot
 	// apply writes the applied record even if it is unchanged, which makes the nodes try again.
 	apply bool
-	// also holds additional writes.
-	also []store.Op
+	// extraOps holds additional writes.
+	extraOps []store.Op
 }
 
 // maxTries lets a change succeed although dozens of others are sent at the same time.
 const maxTries = 50
 
-// change runs f on the current state and commits the result, again if another change came first. It returns the
-// revision, once this node shows it.
+// change runs f on the current state and commits the result, and retries if another change came first. It returns the
+// revision once the store cache has it.
 func (s *Service) change(ctx context.Context, what string, f func(*update) error) (int64, error) {
 	for try := range maxTries {
 		if err := state.AwaitCached(ctx, s.Store, s.Cache, sdn.LockKey); err != nil {
@@ -111,8 +111,8 @@ func (s *Service) change(ctx context.Context, what string, f func(*update) error
 }
 
 func (u *update) transaction(old sdn.State) (store.Txn, error) {
-	txn, keys := store.Txn{Then: u.also}, []string{sdn.RunningKey, sdn.AppliedKey, sdn.LockKey}
-	for _, op := range u.also {
+	txn, keys := store.Txn{Then: u.extraOps}, []string{sdn.RunningKey, sdn.AppliedKey, sdn.LockKey}
+	for _, op := range u.extraOps {
 		keys = append(keys, op.Key)
 	}
 	for _, k := range sdn.Kinds() {
@@ -139,7 +139,8 @@ func (u *update) transaction(old sdn.State) (store.Txn, error) {
 	return txn, nil
 }
 
-// changeIn is [Service.change] for a change that needs the lock's token, and must fit the cluster.
+// changeIn is [Service.change] for a change that requires the token of the SDN lock, and is validated against the
+// cluster's nodes, interfaces and guests (sdn.World).
 func (s *Service) changeIn(ctx context.Context, what, token string, f func(*update, sdn.World) error) (int64, error) {
 	interfaces := s.interfaces(ctx)
 	return s.change(ctx, what, func(u *update) error {

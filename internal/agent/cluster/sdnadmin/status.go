@@ -17,10 +17,12 @@ import (
 )
 
 const (
-	// applyTimeout is how long the task of an apply waits for a node. requestTimeout is shorter than clients' timeouts.
+	// applyTimeout is how long the task of an apply waits for a node. requestTimeout is the same for an API request,
+	// and is shorter than clients' timeouts.
 	applyTimeout   = time.Minute
 	requestTimeout = 10 * time.Second
-	// statusInterval is the polling interval of a wait. A node that goes offline changes no key.
+	// statusInterval is the polling interval of await. A watch is not enough, because no key changes when a node goes
+	// offline.
 	statusInterval = 20 * time.Millisecond
 )
 

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// queryTimeout is how long a change waits for a node's interfaces. A node that misses it reports a conflict in its
-// status.
+// queryTimeout is how long a change waits for a node's interfaces. If a node does not respond in time, any conflict
+// appears later in that node's status.
 const queryTimeout = 3 * time.Second
 
 // interfaces queries the online nodes for their interfaces. For offline nodes, it returns only the known addresses.
@@ -59,7 +59,7 @@ func knownAddresses(n model.Node) sdn.Interface {
 	return out
 }
 
-// worldIn returns the world without the nodes' interfaces.
+// worldIn returns the cluster state that SDN changes are validated against, without the nodes' interfaces.
 func (s *Service) worldIn(snap storecache.Snapshot) sdn.World {
 	w := sdn.World{
 		Leases:   storecache.Values[sdn.Lease](snap, sdn.LeasePrefix),

@@ -11,12 +11,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// collectBatch is the number of keys that one transaction deletes. Its commit starts the next round.
+// collectBatch is the number of keys that one transaction deletes. Committing one batch triggers the next round.
 const collectBatch = 100
 
-// collect deletes the records that no guest needs, and the content that no record names. Every node does so, because
-// a guest's node can be down or gone.
-func (s *Service) collect(ctx context.Context, index *state.GuestIndex[user]) error {
+// collect garbage-collects the records that no guest needs, and the content that no record refers to. Every node does
+// so, because a guest's node can be down or removed.
+func (s *Service) collect(ctx context.Context, index *state.GuestIndex[snippetUser]) error {
 	return s.transact(ctx, func(snap storecache.Snapshot) (t store.Txn, err error) {
 		set, err := s.Storages.In(snap)
 		if err != nil {
@@ -26,7 +26,7 @@ func (s *Service) collect(ctx context.Context, index *state.GuestIndex[user]) er
 		used := map[string]bool{}
 		for kv := range snap.All(recordPrefix) {
 			id, volume := parseRecordKey(kv.Key)
-			proof := obsolete(snap, set, users, id, volume)
+			proof := obsoletedBy(snap, set, users, id, volume)
 			if proof == "" || len(t.Then) == collectBatch {
 				used[dataPrefix+recordIn(snap, id, volume).Value.Digest] = true
 				continue
@@ -48,8 +48,9 @@ func (s *Service) collect(ctx context.Context, index *state.GuestIndex[user]) er
 	})
 }
 
-// obsolete returns the key that shows that a guest no longer needs its copy of a volume, or "" if it may need it.
-func obsolete(snap storecache.Snapshot, set storages.Set, users map[string]user, id model.VMID, volume string) string {
+// obsoletedBy returns "" if a guest may still need its copy of a volume. Otherwise it returns the store key whose state
+// makes the copy obsolete, which the deleting transaction must compare.
+func obsoletedBy(snap storecache.Snapshot, set storages.Set, users map[string]snippetUser, id model.VMID, volume string) string {
 	g, exists := state.OwnerIn(snap, id)
 	_, orphaned := snap.Get(model.OrphanKey(id))
 	switch {

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// file is this node's file of a volume. The zero value means that there is none.
+// file describes this node's file for a snippet volume. The zero value means that there is none.
 type file struct {
 	content
 	// stamp changes when the file is edited or touched.
@@ -27,15 +27,15 @@ type file struct {
 
 func (f file) exists() bool { return f.stamp != "" }
 
-// cachedFile saves reading a file whose inode has not changed.
+// cachedFile avoids reading a file again while its inode is unchanged.
 type cachedFile struct {
 	file
 	inode   uint64
 	changed time.Time
 }
 
-// stableAge is the age from which a file's change time proves that it is unchanged: two writes within one tick of the
-// file system's clock leave the same time.
+// stableAge is how old a file's ctime must be before its digest is cached, because two writes within one tick of the
+// file system's clock leave the same ctime.
 const stableAge = 2 * time.Second
 
 // find returns a snippet's storage and its name there, or zero values.
@@ -51,7 +51,7 @@ func find(set storages.Set, volume string) (pveconf.Storage, string) {
 	return pveconf.Storage{}, ""
 }
 
-// localPath returns the path of a snippet of which each node has its own file, and "" for any other volume.
+// localPath returns the path of a snippet on a directory storage that is not shared, and "" for any other volume.
 func localPath(set storages.Set, volume string) string {
 	st, name := find(set, volume)
 	if st.Type != "dir" || st.Shared {
@@ -98,7 +98,8 @@ func onStorage[T any](
 	if st.Disable || !set.Uses(st) {
 		return none, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, set.Timeout()/2) // a caller with that timeout can still use the copy
+	// half, so that a caller with the full timeout still has time to use the stored copy
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout()/2)
 	defer cancel()
 	value, err := storage.WithinOne(ctx, s.Storages.BlockedCalls(), st.ID+" snippet copy",
 		func() (T, error) { return f(localPath(set, volume)) },

@@ -38,31 +38,35 @@ type content struct {
 
 func (c content) tooLarge() bool { return c.Size > storage.MaxSnippet }
 
-// record says which content a volume has for one guest. The store lacks that content if it exceeds a limit.
+// record says which content a snippet volume has for one guest. The content itself is in the store too, unless it
+// exceeds a limit.
 type record struct {
 	content
 	// Source is the node that has the original.
 	Source string `json:"source"`
-	// Owner is the node that last had the guest, and OwnerStamp is the last stamp of its file, if it has had one.
+	// Owner is the node that last owned the guest. OwnerStamp is the last file.stamp of that node's file, if it has had
+	// one.
 	Owner      string `json:"owner"`
 	OwnerStamp string `json:"owner_stamp,omitempty"`
 }
 
-// follow adopts an edit of the original, wherever the guest is. A deleted original changes nothing.
+// follow returns the record updated from f if node has the original, wherever the guest is. Deleting the original
+// changes nothing.
 func (r record) follow(node string, f file) record {
 	if r.Source == node {
-		return r.take(node, f)
+		return r.withOriginal(node, f)
 	}
 	return r
 }
 
-// next is follow on the node that owns the guest. That node's file also becomes the original if there is no stored
-// copy, or if it was created or changed while the guest was there. A file that an arriving guest finds there becomes
-// the original unless keep is set: it may be outdated or another guest's, and no user reviews a failover.
-func (r record) next(node string, f file, stored, keep bool) record {
+// next is follow for the node that owns the guest. That node's file f also becomes the original if there is no stored
+// copy, or if f was created or changed while the guest was on the node. When the guest has just arrived, an existing
+// file becomes the original unless keepCopy is set. It is set for HA resources, because the file may be outdated or
+// another guest's, and no user reviews a failover.
+func (r record) next(node string, f file, stored, keepCopy bool) record {
 	arrived := r.Owner != node
-	if !stored || arrived && !keep || !arrived && f.stamp != r.OwnerStamp {
-		r = r.take(node, f)
+	if !stored || arrived && !keepCopy || !arrived && f.stamp != r.OwnerStamp {
+		r = r.withOriginal(node, f)
 	}
 	if arrived || f.exists() {
 		r.Owner, r.OwnerStamp = node, f.stamp
@@ -70,7 +74,7 @@ func (r record) next(node string, f file, stored, keep bool) record {
 	return r.follow(node, f)
 }
 
-func (r record) take(node string, f file) record {
+func (r record) withOriginal(node string, f file) record {
 	if f.exists() {
 		r.content, r.Source = f.content, node
 	}

@@ -25,16 +25,16 @@ const (
 	attempts = 5
 )
 
-// user is a guest with snippets.
-type user struct {
+// snippetUser is a guest that uses snippets.
+type snippetUser struct {
 	state.Guest
 	volumes []string
 }
 
-func newIndex() *state.GuestIndex[user] {
-	return &state.GuestIndex[user]{Derive: func(g state.Guest) (user, bool) {
+func newIndex() *state.GuestIndex[snippetUser] {
+	return &state.GuestIndex[snippetUser]{Derive: func(g state.Guest) (snippetUser, bool) {
 		volumes := volumesOf(g.Config)
-		return user{g, volumes}, len(volumes) > 0
+		return snippetUser{g, volumes}, len(volumes) > 0
 	}}
 }
 
@@ -90,7 +90,7 @@ func (s *Service) Save(ctx context.Context, id model.VMID) {
 }
 
 // saveAll saves the snippets that have changed. It looks at each file once, however many guests use it.
-func (s *Service) saveAll(ctx context.Context, index *state.GuestIndex[user]) error {
+func (s *Service) saveAll(ctx context.Context, index *state.GuestIndex[snippetUser]) error {
 	snap := s.Cache.Snapshot()
 	users, _ := index.At(snap)
 	set, err := s.Storages.In(snap)
@@ -100,15 +100,15 @@ func (s *Service) saveAll(ctx context.Context, index *state.GuestIndex[user]) er
 	files, failed := map[string]file{}, map[string]error{}
 	for _, g := range users {
 		for _, volume := range g.volumes {
-			if !s.concerns(snap, set, g.Guest, volume) {
+			if !s.affectsCopy(snap, set, g.Guest, volume) {
 				continue
 			}
-			here, seen := files[volume]
+			local, seen := files[volume]
 			if !seen {
-				here, failed[volume] = s.inspect(ctx, set, volume)
-				files[volume] = here
+				local, failed[volume] = s.inspect(ctx, set, volume)
+				files[volume] = local
 			}
-			if _, _, due := s.plan(snap, g.Guest, volume, here); due && failed[volume] == nil {
+			if _, _, due := s.plan(snap, g.Guest, volume, local); due && failed[volume] == nil {
 				failed[volume] = s.save(ctx, g.ID, volume)
 			}
 		}
@@ -121,18 +121,18 @@ func (s *Service) saveAll(ctx context.Context, index *state.GuestIndex[user]) er
 	return err
 }
 
-// concerns reports whether this node's file can affect a guest's copy.
-func (s *Service) concerns(snap storecache.Snapshot, set storages.Set, g state.Guest, volume string) bool {
+// affectsCopy reports whether this node's file can affect a guest's copy.
+func (s *Service) affectsCopy(snap storecache.Snapshot, set storages.Set, g state.Guest, volume string) bool {
 	return (g.Node == s.Node || recordIn(snap, g.ID, volume).Value.Source == s.Node) && localPath(set, volume) != ""
 }
 
 // plan returns a guest's next record, whether this node's file is to be stored, and whether anything is to be written.
 func (s *Service) plan(
-	snap storecache.Snapshot, g state.Guest, volume string, here file,
+	snap storecache.Snapshot, g state.Guest, volume string, local file,
 ) (next record, upload, due bool) {
-	next = s.advance(snap, g.ID, volume, g.Node == s.Node, here)
-	if here.exists() && here.content == next.content && !here.tooLarge() && !isStored(snap, next.content) {
-		total := usedBytes(snap) + here.Size
+	next = s.desiredRecord(snap, g.ID, volume, g.Node == s.Node, local)
+	if local.exists() && local.content == next.content && !local.tooLarge() && !isStored(snap, next.content) {
+		total := usedBytes(snap) + local.Size
 		upload = total <= maxUnmanaged || total <= maxTotal && isResource(snap, g.ID)
 	}
 	return next, upload, upload || next.Source != "" && next != recordIn(snap, g.ID, volume).Value
@@ -143,14 +143,14 @@ func (s *Service) save(ctx context.Context, id model.VMID, volume string) error 
 	return s.transact(ctx, func(snap storecache.Snapshot) (t store.Txn, err error) {
 		g, ok := state.OwnerIn(snap, id)
 		set, err := s.Storages.In(snap)
-		if err != nil || !ok || !slices.Contains(volumesOf(g.Config), volume) || !s.concerns(snap, set, g, volume) {
+		if err != nil || !ok || !slices.Contains(volumesOf(g.Config), volume) || !s.affectsCopy(snap, set, g, volume) {
 			return t, err
 		}
-		here, err := s.inspect(ctx, set, volume)
+		local, err := s.inspect(ctx, set, volume)
 		if err != nil {
 			return t, err
 		}
-		next, upload, due := s.plan(snap, g, volume, here)
+		next, upload, due := s.plan(snap, g, volume, local)
 		if !due {
 			return t, nil
 		}

@@ -1,8 +1,8 @@
-// Package snippets makes a guest's hook script and cloud-init files follow it to other nodes.
+// Package snippets makes a guest's hook script and cloud-init files available on the other nodes to which it moves.
 //
-// A snippet on a storage that is not shared is a file of one node. The guest's owner keeps a copy of it in the store,
-// outside the configuration files, so neither the API nor the configuration mount shows it. A node that does not have
-// the same file uses the copy. [record.next] decides when a node's file replaces the copy.
+// A snippet on a storage that is not shared is a file on one node. The node that owns the guest keeps a copy of it in
+// the store, outside the configuration files, so neither the API nor the configuration mount shows it. A node that does
+// not have the same file uses the copy. [record.next] decides when a node's file replaces the copy.
 //
 // Invariants: no file on a storage is ever written; a guest gets the copy of its own file, whatever other guests have
 // under that name; the copies stay within maxTotal, and one that no guest uses is deleted.
@@ -76,20 +76,20 @@ func (s *Service) Substitute(ctx context.Context, id model.VMID, volume string, 
 		return nil, nil
 	}
 	snap := s.Cache.Snapshot()
-	if recordIn(snap, id, volume).Revision == 0 && s.neighbor(snap, volume).Source == "" {
+	if recordIn(snap, id, volume).Revision == 0 && s.borrowRecord(snap, volume).Source == "" {
 		return nil, nil
 	}
-	here, err := s.inspect(ctx, set, volume)
+	local, err := s.inspect(ctx, set, volume)
 	if err != nil && recordIn(snap, id, volume).Revision == 0 {
 		return nil, nil //nolint:nilerr // the file may exist, and the caller's own access to it reports the error
 	}
-	r := s.advance(snap, id, volume, true, here)
+	r := s.desiredRecord(snap, id, volume, true, local)
 	data, stored := snap.Get(dataPrefix + r.Digest)
 	switch {
-	case r.Source == "" || here.exists() && here.content == r.content:
+	case r.Source == "" || local.exists() && local.content == r.content:
 		return nil, nil
 	case stored:
-		return &Copy{Data: data.Value, Executable: r.Executable, Source: r.Source, Shadows: here.exists()}, nil
+		return &Copy{Data: data.Value, Executable: r.Executable, Source: r.Source, Shadows: local.exists()}, nil
 	case err != nil || r.Source == s.Node:
 		return nil, nil //nolint:nilerr // the caller's own access to the file reports it
 	}
@@ -118,7 +118,7 @@ func (s *Service) CloudInit(
 func (s *Service) Read(
 	ctx context.Context, id model.VMID, volume string, set storages.Set, note func(string),
 ) ([]byte, error) {
-	if forCloudInit(set, volume) {
+	if allowedForCloudInit(set, volume) {
 		c, err := s.Substitute(ctx, id, volume, set)
 		if err != nil {
 			return nil, err
@@ -144,9 +144,10 @@ func (s *Service) Read(
 	return files.Snippet(ctx, volume)
 }
 
-// forCloudInit repeats the rules by which a storage hands out snippets, which a copy must not bypass: hook scripts,
-// which only root can set, may also be hidden files, in subdirectories, or on a storage that does not allow snippets.
-func forCloudInit(set storages.Set, volume string) bool {
+// allowedForCloudInit repeats a storage's rules for which snippets cloud-init may read, so that a stored copy does not
+// bypass them. Hook scripts are exempt: only root can set them, so they may be hidden files, in subdirectories, or on a
+// storage that does not allow snippets.
+func allowedForCloudInit(set storages.Set, volume string) bool {
 	st, name := find(set, volume)
 	return slices.Contains(st.Content, storage.Snippets) && !strings.Contains(name, "/") &&
 		!strings.HasPrefix(name, ".")
@@ -177,8 +178,8 @@ func (s *Service) CheckLimits(ctx context.Context, id model.VMID, old, next *pve
 		}
 		r := recordIn(snap, id, volume).Value
 		if !exists || g.Node == s.Node {
-			here, _ := s.inspect(ctx, set, volume) // a start reports a file that cannot be read
-			r = s.advance(snap, id, volume, true, here)
+			local, _ := s.inspect(ctx, set, volume) // a start reports a file that cannot be read
+			r = s.desiredRecord(snap, id, volume, true, local)
 		}
 		if r.Source == "" || isStored(snap, r.content) || counted[r.Digest] {
 			continue
@@ -192,26 +193,27 @@ func (s *Service) CheckLimits(ctx context.Context, id model.VMID, old, next *pve
 	return nil
 }
 
-// Source returns the node whose file a guest's copy of a snippet follows, or "".
+// Source returns the node that has the original of a guest's snippet, or "".
 func (s *Service) Source(id model.VMID, volume string) string {
 	return recordIn(s.Cache.Snapshot(), id, volume).Value.Source
 }
 
-// advance returns a guest's record for a volume as it should be, given this node's file.
-func (s *Service) advance(snap storecache.Snapshot, id model.VMID, volume string, owner bool, here file) record {
+// desiredRecord returns what a guest's record for a volume should be, given this node's file.
+func (s *Service) desiredRecord(snap storecache.Snapshot, id model.VMID, volume string, owner bool, local file) record {
 	r := recordIn(snap, id, volume).Value
-	if r.Source == "" && !here.exists() {
-		r = s.neighbor(snap, volume)
+	if r.Source == "" && !local.exists() {
+		r = s.borrowRecord(snap, volume)
 	}
 	if !owner {
-		return r.follow(s.Node, here)
+		return r.follow(s.Node, local)
 	}
-	return r.next(s.Node, here, isStored(snap, r.content), r.Owner != s.Node && isResource(snap, id))
+	return r.next(s.Node, local, isStored(snap, r.content), r.Owner != s.Node && isResource(snap, id))
 }
 
-// neighbor returns the record of some guest that has the volume on this node, or the zero record. It stands in for the
-// file when a guest names the volume for the first time, as the clone of a recovered guest does.
-func (s *Service) neighbor(snap storecache.Snapshot, volume string) record {
+// borrowRecord returns the record of any other guest on this node that uses the volume, or the zero record. It
+// substitutes for a missing file when a guest refers to the volume for the first time, as the clone of a recovered
+// guest does.
+func (s *Service) borrowRecord(snap storecache.Snapshot, volume string) record {
 	for kv := range snap.All(recordPrefix) {
 		if id, v := parseRecordKey(kv.Key); v == volume {
 			if r := recordIn(snap, id, volume).Value; r.Owner == s.Node {
@@ -224,7 +226,8 @@ func (s *Service) neighbor(snap storecache.Snapshot, volume string) record {
 
 // isResource reports whether a guest is an HA resource, in any requested state.
 func isResource(snap storecache.Snapshot, id model.VMID) bool {
-	all, _ := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources) // then HA decides nothing either
+	// without a valid file, HA manages no guest either
+	all, _ := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	return slices.ContainsFunc(all.Value, func(r pveconf.HAResource) bool { return r.VMID == id })
 }
 

@@ -10,8 +10,9 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 )
 
-// Certificate returns the certificate that the server presents at now. It is kept across restarts and memberships,
-// because a browser ties its security exception to it, and replaced if it does not fit the node or its clock.
+// Certificate returns the certificate that the server presents at the given time. It is kept across restarts and
+// memberships, because a browser ties its security exception to it. It is replaced if it does not match the node's name
+// and addresses, or is not valid at that time.
 func (s *Server) Certificate(now time.Time) (certs.Pair, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -19,7 +20,7 @@ func (s *Server) Certificate(now time.Time) (certs.Pair, error) {
 	if s.cert.Cert == nil {
 		s.cert, _ = certs.Load(certFile, keyFile) // one that is missing or damaged is replaced
 	}
-	if s.fits(s.cert.Cert, now) {
+	if s.certMatches(s.cert.Cert, now) {
 		return s.cert, nil
 	}
 	pair, err := certs.SelfSigned(s.Config.Node, s.addresses(), now)
@@ -33,7 +34,7 @@ func (s *Server) Certificate(now time.Time) (certs.Pair, error) {
 	return pair, nil
 }
 
-func (s *Server) fits(cert *x509.Certificate, now time.Time) bool {
+func (s *Server) certMatches(cert *x509.Certificate, now time.Time) bool {
 	lacks := func(name string) bool { return cert.VerifyHostname(name) != nil }
 	return cert != nil && !now.Before(cert.NotBefore) && now.Before(cert.NotAfter) &&
 		!lacks(s.Config.Node) && !slices.ContainsFunc(s.addresses(), lacks)

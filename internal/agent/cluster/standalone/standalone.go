@@ -1,7 +1,7 @@
 // Package standalone serves the web UI on a node without a cluster, so that root can create or join one in a browser.
 // It owns the listeners, the self-signed certificate and root's login; server.NewStandalone decides which routes exist.
-// It does not know whether the node is a member: the agent calls [Server.Open] while it is none, and [Server.Release]
-// before a member takes the port.
+// It does not know whether the node is a member: the agent calls [Server.Open] while the node has no cluster, and
+// [Server.Release] before the member's API takes over the port.
 //
 // Invariant: when Release returns, the port is free, and requests in progress still get their responses.
 package standalone
@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// formTimeout bounds a create or join, which no client can cancel. It is above the limits of their steps.
-	formTimeout = 10 * time.Minute
+	// setupTimeout bounds a create or join, which no client can cancel. It exceeds the timeouts of their steps.
+	setupTimeout = 10 * time.Minute
 	// stopTimeout is how long requests may take to end when the agent stops.
 	stopTimeout = 2 * time.Second
 )
@@ -140,11 +140,11 @@ func (s *Server) Unavailable() bool {
 // membership.
 type detached struct {
 	api.Cluster
-	agent context.Context //nolint:containedctx // ends when the agent stops
+	agentCtx context.Context //nolint:containedctx // ends when the agent stops
 }
 
 func (d detached) run(f func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(d.agent, formTimeout)
+	ctx, cancel := context.WithTimeout(d.agentCtx, setupTimeout)
 	defer cancel()
 	return f(ctx)
 }

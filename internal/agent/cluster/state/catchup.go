@@ -9,12 +9,13 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// catchUpTimeout bounds one wait for the store cache, which stops before the lease does when the agent exits.
+// catchUpTimeout bounds one wait for the store cache, because the cache stops before the lease renewal does when the
+// agent exits.
 const catchUpTimeout = 5 * time.Second
 
-// AfterCatchUp is a store whose first Get succeeds only when the store cache is up to date. An agent can start with a
-// saved copy of the configuration, and must not get its lease, which lets HA stop guests, while the cache still has
-// that copy.
+// AfterCatchUp is a store whose first Get succeeds only when the store cache is up to date. An agent can start with an
+// outdated local copy of the configuration. It must not acquire its lease until the cache is current, because with a
+// lease the HA worker would stop guests based on that copy.
 type AfterCatchUp struct {
 	store.Store
 	Cache *storecache.Cache
@@ -25,9 +26,9 @@ type AfterCatchUp struct {
 // Get implements store.Store.
 func (s *AfterCatchUp) Get(ctx context.Context, key string, r store.Read) (store.KV, error) {
 	if !s.caughtUp.Load() {
-		brief, cancel := context.WithTimeout(ctx, catchUpTimeout)
+		bounded, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
-		if AwaitCached(brief, s.Store, s.Cache, key) != nil {
+		if AwaitCached(bounded, s.Store, s.Cache, key) != nil {
 			return store.KV{}, store.ErrNoQuorum
 		}
 		s.caughtUp.Store(true)

@@ -12,7 +12,7 @@ import (
 
 // DatacenterIn returns datacenter.cfg or, if it cannot be parsed, its last valid content.
 func DatacenterIn(s storecache.Snapshot) pveconf.Datacenter {
-	rec, _ := Effective(s, DatacenterKey, pveconf.ParseDatacenter) // without a valid content, the defaults apply
+	rec, _ := Effective(s, DatacenterKey, pveconf.ParseDatacenter) // without valid content, the defaults apply
 	return rec.Value
 }
 

@@ -185,7 +185,7 @@ func JoinIDs(ids []model.VMID) string {
 func DisksWithPending(conf *pveconf.Guest) []pveconf.Disk {
 	p, err := conf.Pending()
 	if err != nil {
-		return conf.Disks() // it cannot start
+		return conf.Disks() // a guest with invalid pending changes cannot start
 	}
 	return append(conf.Disks(), slices.DeleteFunc(p.Set.Disks(), pveconf.Disk.CloudInit)...)
 }
@@ -239,7 +239,7 @@ func ReadGuestFile(ctx context.Context, st store.Store, node string, id model.VM
 			var record store.KV
 			if record, err = Read(ctx, st, model.VMIDPrefix+id.String()); err == nil &&
 				!model.ReservesContainer(record.Value) {
-				continue // a stray file
+				continue // not a container; see IsStray
 			}
 		}
 		if err != nil || kv.ModRevision != 0 {

@@ -27,7 +27,8 @@ func (f GuestEditor) Read(ctx context.Context, id model.VMID) (*pveconf.Guest, e
 	return pveconf.ParseAt(kv.Key, kv.Value)
 }
 
-// Edit implements disks.Files. It waits a while for quorum, because a failure would undo the work that preceded it.
+// Edit implements disks.Files. It waits a while for quorum, because a failure here would roll back the operation's
+// earlier work.
 func (f GuestEditor) Edit(ctx context.Context, id model.VMID, what string, change func(*pveconf.Guest) error) error {
 	return RetryNoQuorum(ctx, QuorumTimeout, func() error {
 		return EditGuestFile(ctx, f.Store, what+" of guest "+id.String(), f.Node, id, change)

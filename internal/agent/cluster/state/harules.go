@@ -21,14 +21,14 @@ const (
 )
 
 // RuleCache caches the HA policy in datacenter.cfg and the compiled HA rules. If a file cannot be parsed, its last
-// valid version stays in force. Only if there is none does Read fail, and HA then decides nothing.
+// valid version stays in force. Read fails only if there is none, and HA then takes no action.
 type RuleCache struct {
-	mu     sync.Mutex
-	policy ha.Policy // guarded by mu, like all fields below
-	known  bool      // policy was read
-	parsed bool      // rules were read
-	last   ruleSource
-	set    *rules.Set
+	mu        sync.Mutex
+	policy    ha.Policy // guarded by mu, like all fields below
+	hasPolicy bool      // policy has been read successfully
+	hasRules  bool      // the rules have been read successfully
+	last      ruleSource
+	set       *rules.Set
 }
 
 // ruleSource is what a set of rules was compiled from.
@@ -45,16 +45,16 @@ func (b *RuleCache) Read(
 	defer b.mu.Unlock()
 	p, err := PolicyIn(s)
 	if err != nil {
-		if last, lastErr := policyOf(s, LastValidKey(DatacenterKey)); lastErr == nil && last.known {
+		if last, lastErr := policyOf(s, LastValidKey(DatacenterKey)); lastErr == nil && last.exists {
 			p, err = last.policy, nil
 		}
 	}
 	if err == nil {
-		b.policy, b.known = p, true
-	} else if !b.known {
+		b.policy, b.hasPolicy = p, true
+	} else if !b.hasPolicy {
 		return ha.Policy{}, nil, err
 	}
-	if err := b.compile(s, res, nodes); err != nil && !b.parsed {
+	if err := b.compile(s, res, nodes); err != nil && !b.hasRules {
 		return ha.Policy{}, nil, err
 	}
 	return b.policy, b.set, nil
@@ -83,7 +83,7 @@ func (b *RuleCache) compile(
 	}
 	slices.SortFunc(members, func(a, b rules.Node) int { return strings.Compare(a.Name, b.Name) })
 	src.nodes = fmt.Sprint(members)
-	if b.parsed && src == b.last {
+	if b.hasRules && src == b.last {
 		return nil
 	}
 	all := written.Value
@@ -97,7 +97,7 @@ func (b *RuleCache) compile(
 			break
 		}
 	}
-	b.parsed, b.last = true, src
+	b.hasRules, b.last = true, src
 	return nil
 }
 
@@ -110,7 +110,7 @@ func PolicyIn(s storecache.Snapshot) (ha.Policy, error) {
 // foundPolicy is a policy, and whether its file exists.
 type foundPolicy struct {
 	policy ha.Policy
-	known  bool
+	exists bool
 }
 
 // policyOf returns the HA policy in the version of datacenter.cfg under key.

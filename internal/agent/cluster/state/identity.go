@@ -20,14 +20,16 @@ import (
 
 const userIdentitiesKey = model.ConfigPrefix + access.IdentitiesFile
 
-// Former is a destroyed guest that may have backups.
+// Former is the record of a destroyed guest that may still have backups. Its identity is the UID that distinguishes it
+// from other guests that have had the same VMID.
 type Former struct {
 	model.Identity
 	Kind   model.GuestKind     `json:"kind"`
 	Owners access.FormerOwners `json:"owners"`
 	// Seen is when the guest was destroyed, or a node last found its backups, in Unix seconds.
 	Seen int64 `json:"seen"`
-	// Traits are set if only the guest's configuration was deleted, so that the guest can return; see [NewGuest].
+	// Traits are the configuration values by which the guest can be recognized. They are set if only its configuration
+	// file was deleted, so that writing the file again restores its identity; see [NewGuest].
 	Traits pveconf.Traits `json:"traits,omitempty"`
 }
 
@@ -55,7 +57,8 @@ func IdentityOf(s storecache.Snapshot, id model.VMID, conf *pveconf.Guest) model
 	i := model.Identity{Assigned: time.Now().Unix(), Older: true}
 	record, reserved := s.Get(model.VMIDPrefix + id.String())
 	deleted, anyDeleted := s.Get(model.DeletedKey(id))
-	_, restored := s.Get(generation.Key) // the store may lack guests that came and went
+	// after a cluster recovery or restore, the store may not know all earlier guests with this ID
+	_, restored := s.Get(generation.Key)
 	if restored || anyDeleted && (!reserved || deleted.CreateRevision <= record.CreateRevision) {
 		return i
 	}
@@ -110,8 +113,8 @@ func IdentifyForBackup(ctx context.Context, st store.Store, cache *storecache.Ca
 	return "", WriteError("record the identity of guest "+id.String(), store.ErrConflict)
 }
 
-// Retirement returns the writes that must accompany the deletion of a guest: its ID is recorded as used, and its
-// owners keep its backups.
+// Retirement returns the writes that must accompany the deletion of a guest. They record its ID as used and, if it has
+// backups, create the [Former] record through which its owners keep access to them.
 func Retirement(s storecache.Snapshot, id model.VMID, conf *pveconf.Guest) []model.KeyChange {
 	deleted, _ := s.Get(model.DeletedKey(id))
 	changes := []model.KeyChange{{Key: model.DeletedKey(id), Value: model.WithDeleted(deleted.Value, id)}}
@@ -130,7 +133,8 @@ func Retirement(s storecache.Snapshot, id model.VMID, conf *pveconf.Guest) []mod
 	return append(changes, model.KeyChange{Key: model.FormerKey(id, i.UID), Value: MustJSON(f)})
 }
 
-// identity returns a new identity, or takes that of a former guest with n's traits and deletes its record in txn.
+// identity returns the identity for the new guest. If a Former record matches n.Traits, it reuses that identity and
+// deletes the record in txn.
 func (n NewGuest) identity(ctx context.Context, st store.Store, txn *store.Txn) (model.Identity, error) {
 	if len(n.Traits) == 0 {
 		return newIdentity(), nil

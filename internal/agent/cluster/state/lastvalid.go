@@ -38,8 +38,8 @@ func ReadEffective[T any](ctx context.Context, st store.Store, key string, parse
 	if err != nil {
 		return none, err
 	}
-	value, unreadable := parse(file.Value)
-	if unreadable == nil {
+	value, parseErr := parse(file.Value)
+	if parseErr == nil {
 		return value, nil
 	}
 	last, err := Read(ctx, st, LastValidKey(key))
@@ -47,7 +47,7 @@ func ReadEffective[T any](ctx context.Context, st store.Store, key string, parse
 		return none, err
 	}
 	if value, err = parse(last.Value); err != nil || last.ModRevision == 0 {
-		return none, unreadable
+		return none, parseErr
 	}
 	return value, nil
 }

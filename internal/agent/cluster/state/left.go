@@ -32,8 +32,9 @@ func EssentialDisks(disks []pveconf.Disk, all []pveconf.Storage) []pveconf.Disk 
 // IsCD reports whether a drive is a CD drive that can be empty, which a cloud-init drive cannot.
 func IsCD(d pveconf.Disk) bool { return d.CDROM && !d.CloudInit() }
 
-// RecordLeft adds to txn the record that a guest continues without some lines of its configuration, whose volumes are
-// on node. Disks from an earlier record stay in it, as unused volumes if their key is taken.
+// RecordLeft adds to txn a record of the configuration lines that a guest leaves behind when it is recovered from node,
+// because their volumes exist only there. Disks from an earlier record stay in it, as unused volumes if their key is
+// taken.
 func RecordLeft(
 	ctx context.Context, st store.Store, txn *store.Txn, id model.VMID, node string, lines map[string]string,
 ) error {
@@ -77,7 +78,7 @@ func LeftVolume(value string) string {
 	return ""
 }
 
-// LeftBy returns the lines that a guest has left behind in recoveries, by node and key.
+// LeftBy returns the configuration lines that a guest has left behind in recoveries, by node and key; see [RecordLeft].
 func LeftBy(s storecache.Snapshot, id model.VMID) map[string]map[string]string {
 	records, _ := storecache.List[map[string]string](s, model.LeftKey(id, "")) // damaged ones are logged
 	out := map[string]map[string]string{}

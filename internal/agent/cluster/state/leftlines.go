@@ -15,7 +15,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// LeftLine is a line of its configuration that a guest was recovered without; see [RecordLeft].
+// LeftLine is a configuration line that was removed from a guest during a recovery, because its volume exists only on
+// the failed node; see [RecordLeft].
 type LeftLine struct{ Node, Key, Value string }
 
 // Volume is the line's volume, image or path.
@@ -24,8 +25,8 @@ func (l LeftLine) Volume() string { return LeftVolume(l.Value) }
 // IsCD reports whether the line is a CD drive.
 func (l LeftLine) IsCD() bool { return slices.Contains(strings.Split(l.Value, ","), "media=cdrom") }
 
-// IsOn reports whether the line's volume is the one that a node has under that name. On other nodes, a local volume of
-// the same name is a different one, but a CD image is the same.
+// IsOn reports whether the line's volume name means the same volume on the given node. On other nodes, a local volume
+// of the same name is a different one, but a CD image is the same.
 func (l LeftLine) IsOn(node string, all []pveconf.Storage) bool {
 	name, onStorage := VolumeStorage(l.Volume())
 	shared := slices.ContainsFunc(all, func(s pveconf.Storage) bool { return s.ID == name && s.Shared })
@@ -53,7 +54,7 @@ func LeftLines(s storecache.Snapshot, id model.VMID) (out []LeftLine) {
 }
 
 // LeftDiskNumber reports whether a guest has left a volume behind whose name ends in "disk-n". A new volume must not
-// get that name on another node, where it would conflict with the replicas and pass for the old one.
+// get that name on another node, where it would conflict with the replicas and be mistaken for the old one.
 func LeftDiskNumber(s storecache.Snapshot, id model.VMID, n int) bool {
 	return slices.ContainsFunc(LeftLines(s, id), func(l LeftLine) bool {
 		return strings.Contains(storage.BaseName(l.Volume())+".", fmt.Sprintf("-%s-disk-%d.", id, n))

@@ -32,8 +32,8 @@ func isVNet(s storecache.Snapshot, name string) bool {
 	return ok
 }
 
-// NetworkFaults returns those of the bridges and VNets that do not work on a node. Records that are absent, unreadable
-// or out of date report no fault, except for a VNet on a node that has never published any.
+// NetworkFaults returns those of the given bridges and VNets that do not work on a node. A status record that is
+// absent, unreadable or outdated counts as no fault, except for a VNet on a node that has never published a status.
 func NetworkFaults(s storecache.Snapshot, node string, bridges []string) map[string]place.NetworkFault {
 	if len(bridges) == 0 {
 		return nil

@@ -20,8 +20,9 @@ type NewGuest struct {
 	Kind model.GuestKind
 	File []byte
 	Pool string // "" for none
-	// Traits give the guest the identity of a former guest with these traits and the same ID, if only that guest's
-	// configuration was deleted. The creator of a guest chooses its traits, so set them only for root.
+	// If Traits match those of a [Former] guest with the same ID, whose configuration file was only deleted, the new
+	// guest takes over that guest's identity and so its backups. The creator of a guest chooses its traits, so set them
+	// only for root.
 	Traits pveconf.Traits
 	// firewallFrom is the guest whose firewall rules are copied. If it is 0, the guest keeps any rules that were
 	// written for its ID beforehand.
@@ -63,7 +64,7 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 		return store.Txn{}, n.wrapError(err)
 	}
 	var record model.Node
-	_ = json.Unmarshal(node.Value, &record) // an unreadable record refuses nothing
+	_ = json.Unmarshal(node.Value, &record) // a record that cannot be decoded does not prevent the creation
 	if record.Witness {
 		return store.Txn{}, n.wrapError(WitnessError(n.Node))
 	}
@@ -71,16 +72,16 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 		return store.Txn{},
 			n.wrapError(model.Errorf(model.ErrUnavailable, "%s is leaving the cluster; use another node", n.Node))
 	}
-	number, key := model.VMIDPrefix+n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)
+	vmidKey, key := model.VMIDPrefix+n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)
 	txn := store.Txn{
-		If:   []store.Cond{{Key: number}, {Key: key}, {Key: model.NodePrefix + n.Node, Revision: node.ModRevision}},
+		If:   []store.Cond{{Key: vmidKey}, {Key: key}, {Key: model.NodePrefix + n.Node, Revision: node.ModRevision}},
 		Then: []store.Op{store.Put(key, n.File)},
 	}
 	identity, err := n.identity(ctx, st, &txn)
 	if err != nil {
 		return txn, n.wrapError(err)
 	}
-	txn.Then = slices.Insert(txn.Then, 0, store.Put(number, n.Kind.IdentifiedRecord(n.Node, identity)))
+	txn.Then = slices.Insert(txn.Then, 0, store.Put(vmidKey, n.Kind.IdentifiedRecord(n.Node, identity)))
 	if err := n.withFirewall(ctx, st, &txn); err != nil || n.Pool == "" {
 		return txn, err
 	}

@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Orphan is an orphaned guest with its parsed configuration. Guest.Node is its last owner, and Guest.Revision is that
-// of the record.
+// Orphan is a guest whose node was removed from the cluster, with its parsed configuration. Guest.Node is its last
+// owner, and Guest.Revision is that of the record.
 type Orphan struct {
 	Guest
 	Record model.Orphan
@@ -29,7 +29,7 @@ func ParseOrphan(record []byte) (o Orphan, err error) {
 	return o, nil
 }
 
-// OrphansIn returns the orphaned guests by ID. A record that cannot be decoded is in the log and not in the list.
+// OrphansIn returns the orphaned guests by ID. A record that cannot be decoded is logged and omitted.
 func OrphansIn(s storecache.Snapshot) []Orphan {
 	var out []Orphan
 	for kv := range s.All(model.OrphanPrefix) {

@@ -10,18 +10,18 @@ import (
 // ReservationPrefix + vmid is the key of a [Reservation].
 const ReservationPrefix = "launch/id/"
 
-// Reservation keeps an ID from being suggested while a launch prepares its guest. It is only a hint: [NewGuest.Commit]
-// decides who gets an ID.
+// Reservation keeps an ID from being suggested as the next free one while a launch task prepares a guest with it. It is
+// only a hint: [NewGuest.Commit] decides which request gets an ID.
 type Reservation struct {
 	Node      string `json:"node"`
 	MemoryMiB int64  `json:"memory_mib"`
-	// Until ends the reservation of an agent that has died, in Unix seconds.
+	// Until is when the reservation expires, in Unix seconds, in case its agent has died.
 	Until int64 `json:"until"`
 }
 
 // ReservationsIn returns the reservations that have not expired.
 func ReservationsIn(snap storecache.Snapshot, now time.Time) map[model.VMID]Reservation {
-	all, _ := storecache.List[Reservation](snap, ReservationPrefix) // one that cannot be read reserves nothing
+	all, _ := storecache.List[Reservation](snap, ReservationPrefix) // a record that cannot be decoded reserves nothing
 	out := map[model.VMID]Reservation{}
 	for name, r := range all {
 		if id, err := model.ParseVMID(name); err == nil && now.Unix() < r.Value.Until {

@@ -14,7 +14,8 @@ func WithoutStaleResources(s storecache.Snapshot, all []pveconf.HAResource) []pv
 		if r.Kind() != model.CT {
 			return false
 		}
-		protected, _ := storecache.Get[model.Protected](s, model.ProtectedPrefix+r.ID) // it only saves the search
+		// only a hint at the owner, which saves searching all nodes
+		protected, _ := storecache.Get[model.Protected](s, model.ProtectedPrefix+r.ID)
 		g, found := GuestOn(s, protected.Value.Node, r.VMID)
 		if !found {
 			g, found = OwnerIn(s, r.VMID)

@@ -40,7 +40,7 @@ func (r Roster) Host(name string) (model.Node, error) {
 
 // IsWitness reports whether the node is a member that only votes.
 func (r Roster) IsWitness(name string) bool {
-	// an unreadable record is in the log
+	// The store cache logs an unreadable record.
 	rec, _ := storecache.Get[model.Node](r.Cache.Snapshot(), model.NodePrefix+name)
 	return rec.Value.Witness
 }

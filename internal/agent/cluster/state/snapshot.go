@@ -21,14 +21,14 @@ func byVMID[T, U any](s storecache.Snapshot, prefix string, f func(storecache.Re
 	return out, err
 }
 
-// IntentsIn returns the migrations in progress.
+// IntentsIn returns the records of the migrations in progress (model.Intent).
 func IntentsIn(s storecache.Snapshot) (map[model.VMID]ha.Intent, error) {
 	return byVMID(s, model.IntentPrefix, func(r storecache.Record[model.Intent]) ha.Intent {
 		return ha.Intent{Intent: r.Value, Revision: r.Revision}
 	})
 }
 
-// ProtectedIn returns, for each guest, the node that has acknowledged its protection.
+// ProtectedIn returns, for each guest, the record of the node whose guard enforces the lease for it.
 func ProtectedIn(s storecache.Snapshot) (map[model.VMID]ha.Protected, error) {
 	return byVMID(s, model.ProtectedPrefix, func(r storecache.Record[model.Protected]) ha.Protected {
 		return ha.Protected{Protected: r.Value, Revision: r.Revision}
@@ -53,7 +53,8 @@ func CommandsIn(s storecache.Snapshot, resources map[model.VMID]ha.Resource) map
 	})
 }
 
-// bySID lists the JSON records under prefix by guest, except those that an earlier guest of the other kind has left.
+// bySID lists the JSON records under prefix, which are keyed by HA resource ID such as vm:100, by guest. It skips those
+// left by an earlier guest with the same VMID but the other kind.
 func bySID[T, U any](
 	s storecache.Snapshot, prefix string, resources map[model.VMID]ha.Resource, f func(
 		kind string, r storecache.Record[T],

@@ -9,7 +9,8 @@ import (
 // StartChecksIn returns, by node, the results of the guest start checks that each node has published in its current
 // boot.
 func StartChecksIn(s storecache.Snapshot) map[string]ha.StartChecks {
-	records, _ := storecache.List[ha.StartChecks](s, model.HAStartablePrefix) // a damaged one refuses no guest
+	// a record that cannot be decoded excludes no guest from its node
+	records, _ := storecache.List[ha.StartChecks](s, model.HAStartablePrefix)
 	out := map[string]ha.StartChecks{}
 	for node, r := range records {
 		if live, _ := storecache.Get[model.Live](s, model.LivePrefix+node); live.Value.BootID == r.Value.BootID {

@@ -9,9 +9,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Versions without containers stored nodes/NODE/lxc/ID.conf like any file that they did not read. Such a stray file can
-// have a VM's ID and name another cluster's volumes, so it remains a plain file. A container differs from it by its
-// model.VMIDRecord, and is created only if no stray file has its ID.
+// Releases without container support stored nodes/NODE/lxc/ID.conf like any other unknown file. Such a stray file can
+// have a VM's ID and refer to another cluster's volumes, so it is not treated as a container. A real container also has
+// a model.VMIDRecord, and is created only if no stray file has its ID.
 
 // GuestAt is model.ParseGuestConfigKey for a key of s, but ok is false for a stray file.
 func GuestAt(s storecache.Snapshot, key string) (node string, id model.VMID, ok bool) {
@@ -31,7 +31,7 @@ func IsStray(s storecache.Snapshot, key string) bool {
 	return named && exists && !isGuest
 }
 
-// checkNoStray refuses a container whose ID a stray file has.
+// checkNoStray refuses a new container if a stray file has its ID.
 func (n NewGuest) checkNoStray(ctx context.Context, st store.Store) error {
 	all, _, err := st.List(ctx, NodesPrefix, store.Linearizable)
 	if err != nil {
@@ -42,7 +42,7 @@ func (n NewGuest) checkNoStray(ctx context.Context, st store.Store) error {
 			continue
 		}
 		if record, err := Read(ctx, st, model.VMIDPrefix+n.ID.String()); err != nil || record.ModRevision != 0 {
-			return n.wrapError(err) // the transaction finds that the ID is taken
+			return n.wrapError(err) // if the ID is taken, the transaction reports that
 		}
 		return model.Errorf(model.ErrExists, "unable to create CT %s: the unused file %s has that ID; delete it from "+
 			"/etc/sauh/cluster, or choose another ID", n.ID, strings.TrimPrefix(kv.Key, model.ConfigPrefix))

@@ -20,7 +20,7 @@ func (s *Service) BackupStorage(name string) (pveconf.Storage, error) {
 	if st == nil {
 		return pveconf.Storage{}, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
 	}
-	if err := usable(*st, s.Node, &s.local); err != nil {
+	if err := checkUsable(*st, s.Node, &s.local); err != nil {
 		return *st, err
 	}
 	if !st.CanHoldBackups() {
@@ -55,8 +55,8 @@ func (s *Service) BackupLocation(ctx context.Context, st pveconf.Storage) (backu
 	return backup.Location{Storage: st.ID, Dump: dump}, err
 }
 
-// onlyBackups is the error for any other use of a repository.
-func onlyBackups(st pveconf.Storage) error {
+// backupsOnlyError is the error for using a backup repository for anything but backups.
+func backupsOnlyError(st pveconf.Storage) error {
 	return model.Invalidf("storage", "storage %s has type %s and holds only backups; use another storage",
 		st.ID, st.Type)
 }

@@ -70,7 +70,7 @@ func fenceNames(file []byte) (names []string) {
 }
 
 // checkNoFencedNode refuses to remove the last storage of a Ceph fence method while a node is fenced. The node may be
-// blocklisted, and only that method would lift the entry.
+// blocklisted, and only that method would remove it from the blocklist.
 func (s *Service) checkNoFencedNode(storage string) error {
 	liveness, _ := storecache.List[model.Live](s.Cache.Snapshot(), model.LivePrefix)
 	for node, l := range liveness {

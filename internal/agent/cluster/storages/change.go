@@ -36,11 +36,11 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 	if err != nil {
 		return err
 	}
-	if err := s.mayChange(ctx, old, &next); err != nil { // fail fast, before the slow checks
+	if err := s.checkChange(ctx, old, &next); err != nil { // fail fast, before the slow checks
 		return err
 	}
 	if stillUnsupported := old.Unsupported != "" && next.Unsupported != ""; !next.Disable && !stillUnsupported {
-		if err := s.checkChanged(ctx, &old, next); err != nil {
+		if err := s.checkReachableAfterChange(ctx, &old, next); err != nil {
 			return err
 		}
 	}
@@ -52,9 +52,9 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 	return s.commitChange(ctx, old, next, c.Digest)
 }
 
-// checkChanged is checkReachable for a change. As in Proxmox VE, a storage whose location stays the same need not be
-// reachable to be enabled or to get other options. old is nil for a new storage.
-func (s *Service) checkChanged(ctx context.Context, old *pveconf.Storage, next pveconf.Storage) error {
+// checkReachableAfterChange is checkReachable for a changed storage. As in Proxmox VE, a storage whose location stays
+// the same need not be reachable to be enabled or to get other options. old is nil for a new storage.
+func (s *Service) checkReachableAfterChange(ctx context.Context, old *pveconf.Storage, next pveconf.Storage) error {
 	err := s.checkReachable(ctx, old, next, s.Timeout())
 	if old == nil || !errors.Is(err, storage.ErrUnreachable) {
 		return err
@@ -90,7 +90,7 @@ func (s *Service) replacement(
 				return nil, err
 			}
 		}
-		if err := s.mayChange(ctx, old, &next); err != nil { // a guest may have been created meanwhile
+		if err := s.checkChange(ctx, old, &next); err != nil { // a guest may have been created meanwhile
 			return nil, err
 		}
 		if file, err = pveconf.PrintStorages(slices.Insert(all, i, next)); err != nil {
@@ -104,7 +104,7 @@ func (s *Service) replacement(
 func (s *Service) commitChange(ctx context.Context, old, next pveconf.Storage, digest string) error {
 	edit := s.replacement(ctx, old, next, digest)
 	keys := []string{state.StorageCfgKey}
-	if takesAway(old, &next) {
+	if mayHarmGuests(old, &next) {
 		keys = append(keys, s.holdKeys()...)
 	}
 	err := state.EditKeys(ctx, s.Store, "update storage "+old.ID, keys, func(values [][]byte) ([][]byte, error) {
@@ -117,7 +117,8 @@ func (s *Service) commitChange(ctx context.Context, old, next pveconf.Storage, d
 	return state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey)
 }
 
-// keepsVolumes is like sameVolumes, but allows more nodes, and enabling the storage. An empty list of nodes means all.
+// keepsVolumes is like sameVolumes, but also allows adding nodes and enabling the storage. An empty list of nodes means
+// all.
 func keepsVolumes(old, next pveconf.Storage) bool {
 	dropped := func(node string) bool { return !slices.Contains(next.Nodes, node) }
 	if len(next.Nodes) == 0 || len(old.Nodes) > 0 && !slices.ContainsFunc(old.Nodes, dropped) {
@@ -153,8 +154,8 @@ func applyChange(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, err
 }
 
 // sameVolumes reports whether a change keeps the existing volumes in place, for the same nodes and with the same
-// protection: it may only affect new volumes and the content types. Switching to per-node Ceph users is allowed too,
-// because a running guest keeps its old user until its next start.
+// fencing settings. Such a change affects only new volumes and the content types. Switching to per-node Ceph users is
+// allowed too, because a running guest keeps its old user until its next start.
 func sameVolumes(old, next pveconf.Storage) bool {
 	if UsesNodeKeys(next) {
 		old.User = next.User
@@ -189,7 +190,7 @@ func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
 				return err
 			}
 		}
-		if err := s.checkChanged(ctx, was, add); err != nil {
+		if err := s.checkReachableAfterChange(ctx, was, add); err != nil {
 			return err
 		}
 		if stays {
@@ -200,7 +201,7 @@ func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
 		}
 	}
 	for _, was := range before {
-		if err := s.mayChange(ctx, was, find(all, was.ID)); err != nil {
+		if err := s.checkChange(ctx, was, find(all, was.ID)); err != nil {
 			return err
 		}
 	}

@@ -63,7 +63,8 @@ func (l *storageLocal) contentOf(id model.VMID) string {
 	return storage.Images
 }
 
-// volumeContent is the content type of a guest's volume. If no such guest exists, the storage's content types decide.
+// volumeContent returns the content type of a guest's volume. If the guest does not exist and the storage allows only
+// container volumes, it is a container volume.
 func (s *Service) volumeContent(set Set, name string, id model.VMID) string {
 	if set.Accepts(name, storage.Images) != nil && set.Accepts(name, storage.RootDir) == nil {
 		if _, err := (state.Guests{Cache: s.Cache}).Owner(id); errors.Is(err, model.ErrNotFound) {
@@ -75,7 +76,7 @@ func (s *Service) volumeContent(set Set, name string, id model.VMID) string {
 
 // markContainerVolumes sets the content type of containers' volumes, which drivers cannot tell from VM disks.
 func (s *Service) markContainerVolumes(name string, volumes []storage.Volume) {
-	set, _ := s.Cached() // the caller has opened the storage from it
+	set, _ := s.Cached() // the caller has already opened the storage, so the file is valid
 	for i, v := range volumes {
 		if v.Content == storage.Images {
 			volumes[i].Content = s.volumeContent(set, name, v.VMID)

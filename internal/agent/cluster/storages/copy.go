@@ -25,7 +25,7 @@ import (
 // copyPath is where an agent receives the copy of a volume.
 const copyPath = "storage/copy"
 
-// volumeCopy is one copy, after its checks. The target gets its name only when it is complete.
+// volumeCopy is a validated request to copy a volume. The target volume gets its name only when it is complete.
 type volumeCopy struct {
 	*Files
 	api.VolumeCopy
@@ -56,11 +56,11 @@ func (s *Files) CopyVolume(ctx context.Context, r api.VolumeCopy) (string, error
 		defer cancel()
 		c.task = t
 		t.Logf("copying %s to %s on %s", c.Volume, c.Target, c.TargetNode)
-		made, err := c.run(ctx)
+		created, err := c.run(ctx)
 		if err != nil {
 			return err
 		}
-		t.Logf("created %s", made)
+		t.Logf("created %s", created)
 		return nil
 	})
 }
@@ -76,7 +76,7 @@ func (s *Files) planCopy(ctx context.Context, r api.VolumeCopy) (*volumeCopy, er
 	if c.to, c.want, err = allocationFor(r.Target); err != nil {
 		return nil, err
 	}
-	if err := s.Storages.notBeingCloned(c.want.VMID); err != nil {
+	if err := s.Storages.checkNotBeingCloned(c.want.VMID); err != nil {
 		return nil, err
 	}
 	if _, isDisk := pveconf.OwnerOf(r.Volume); !isDisk || storage.IsMedia(r.Volume) {
@@ -95,7 +95,7 @@ func (s *Files) planCopy(ctx context.Context, r api.VolumeCopy) (*volumeCopy, er
 		c.remote = !s.Storages.Shared(c.to) || !set.Uses(*find(set.All, c.to))
 	}
 	if !c.remote {
-		return c, set.vacant(ctx, r.Target)
+		return c, set.checkVacant(ctx, r.Target)
 	}
 	if set.TypeOf(c.from).Stream != set.TypeOf(c.to).Stream {
 		return nil, model.Invalidf("target", "storages %s and %s have different types, so a volume cannot be sent "+
@@ -116,8 +116,8 @@ func allocationFor(volid string) (name string, a storage.Allocation, err error) 
 	return name, storage.Allocation{VMID: id, Name: file}, nil
 }
 
-// vacant refuses the ID of a volume that exists, or that its storage cannot have.
-func (s Set) vacant(ctx context.Context, volid string) error {
+// checkVacant refuses the ID of a volume that exists, or that is invalid for its storage.
+func (s Set) checkVacant(ctx context.Context, volid string) error {
 	name, _ := state.VolumeStorage(volid)
 	if _, err := s.Driver(name); err != nil {
 		return err
@@ -133,7 +133,7 @@ func (s Set) vacant(ctx context.Context, volid string) error {
 	return err
 }
 
-func (c *volumeCopy) run(ctx context.Context) (made string, err error) {
+func (c *volumeCopy) run(ctx context.Context) (created string, err error) {
 	from, err := c.Storages.Driver(c.from)
 	if err != nil {
 		return "", err
@@ -147,7 +147,8 @@ func (c *volumeCopy) run(ctx context.Context) (made string, err error) {
 		v, err := c.copyTo(ctx, from, volume, snapshot, c.to, c.want)
 		return v.ID, err
 	}
-	// A stream has the volume's own format and all its snapshots, and a linked clone or a base has none.
+	// A stream keeps the volume's format and includes all its snapshots, and cannot represent a snapshot, a linked
+	// clone or a base volume. In those cases, send a temporary local copy.
 	format := storage.FormatOf(c.Target, storage.Raw)
 	if snapshot != "" || format != storage.FormatOf(volume, storage.Raw) || !sendable(ctx, from, volume) {
 		a := c.temporary()
@@ -169,14 +170,15 @@ func (c *volumeCopy) run(ctx context.Context) (made string, err error) {
 	})
 }
 
-// sendable reports whether a volume is complete in itself and has no snapshots.
+// sendable reports whether a volume can be streamed as it is: it has no parent and no snapshots, and is not a base
+// volume.
 func sendable(ctx context.Context, d storage.Driver, volid string) bool {
 	if s, ok := d.(storage.Snapshotter); ok {
 		if names, err := s.Snapshots(ctx, volid); err != nil || len(names) > 0 {
 			return false
 		}
 	}
-	all, _ := d.List(ctx) // without the list, the volume is copied first
+	all, _ := d.List(ctx) // after an error the result is false, which only costs a temporary copy
 	for _, v := range all {
 		if pveconf.SameVolume(v.ID, volid) {
 			return v.Parent == "" && !storage.IsBase(volid)
@@ -209,7 +211,8 @@ func (c *volumeCopy) stableSource(
 	if !errors.Is(err, model.ErrNotFound) {
 		return v.ID, "", func() { c.discard(ctx, d, v.ID) }, err
 	}
-	// No guest of this node runs with it. Image locks detect any other, except with QEMU's built-in NFS client.
+	// No running guest on this node has the volume. Image locks reveal a writer on another node, except with QEMU's
+	// built-in NFS client.
 	if _, unlocked := d.(storage.Fileless); unlocked {
 		err = model.Errorf(model.ErrBusy, "%s is %s, and storage %s cannot tell whether that guest writes to it; "+
 			"detach the volume, or send the request to the node on which the guest runs", c.Volume, user, c.from)
@@ -282,7 +285,7 @@ func (s *Service) receiveCopy(ctx context.Context, target string, stream io.Read
 	if err != nil {
 		return v, err
 	}
-	if err := set.vacant(ctx, target); err != nil {
+	if err := set.checkVacant(ctx, target); err != nil {
 		return v, err
 	}
 	d, err := set.Driver(name)

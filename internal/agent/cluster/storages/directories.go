@@ -24,26 +24,27 @@ func fileOptions(s pveconf.Storage) dir.Options {
 	}
 }
 
-// record is the file that says that this node has seen a storage's directory.
-func (l *storageLocal) record(s pveconf.Storage) string {
-	if l.seen == "" {
+// seenFile returns the path of the file that records that this node has seen a storage's directory.
+func (l *storageLocal) seenFile(s pveconf.Storage) string {
+	if l.seenDir == "" {
 		return ""
 	}
-	return filepath.Join(l.seen, fmt.Sprintf("%x", sha256.Sum256([]byte(s.ID+"\n"+s.Path))))
+	return filepath.Join(l.seenDir, fmt.Sprintf("%x", sha256.Sum256([]byte(s.ID+"\n"+s.Path))))
 }
 
-// creation is what this node creates at its first use of a directory storage. Only the node that adds a shared storage
-// creates anything: if another node does not see the directory, it is not mounted there. For the same reason,
-// other nodes create the directory of a local storage only if its section asks for that.
+// creation returns the directories that this node creates at its first use of a directory storage. For a shared
+// storage, only the node that adds it creates any: if another node does not see the directory, it is not mounted there.
+// For the same reason, other nodes create the directory of a local storage only if its section sets create-base-path.
 func (l *storageLocal) creation(s pveconf.Storage, adding bool) dir.Creation {
 	if s.Shared && !adding {
 		return dir.Creation{}
 	}
 	base := !s.Files.NoBasePath && (adding || s.Files.BasePathSet)
-	return dir.Creation{Record: l.record(s), Base: base, Subdirs: !s.Files.NoSubdirs}
+	return dir.Creation{Record: l.seenFile(s), Base: base, Subdirs: !s.Files.NoSubdirs}
 }
 
-// withNewDirectory makes a new local storage whose directory does not exist yet ask every node to create it.
+// withNewDirectory sets create-base-path on a new local storage whose directory does not exist yet, so that every node
+// creates it.
 func withNewDirectory(s pveconf.Storage) (pveconf.Storage, error) {
 	if !isDirectory(s) || s.Shared || s.Files.BasePathSet {
 		return s, nil
@@ -54,8 +55,8 @@ func withNewDirectory(s pveconf.Storage) (pveconf.Storage, error) {
 		missing <- errors.Is(err, fs.ErrNotExist)
 	}()
 	select {
-	case is := <-missing:
-		if is {
+	case isMissing := <-missing:
+		if isMissing {
 			const key = "create-base-path"
 			return pveconf.StorageFromSection(withKeys(s.Section, []string{key}, map[string]string{key: "1"}))
 		}
@@ -70,11 +71,11 @@ func (s *Service) forgetDirectories() {
 	if err != nil || s.Cache.Snapshot().Revision() == 0 {
 		return
 	}
-	records, _ := os.ReadDir(s.local.seen) // there may be none
+	records, _ := os.ReadDir(s.local.seenDir) // there may be none
 	for _, r := range records {
-		file := filepath.Join(s.local.seen, r.Name())
+		file := filepath.Join(s.local.seenDir, r.Name())
 		owns := func(x pveconf.Storage) bool {
-			return s.local.record(x) == file || s.local.repositoryRecord(x) == file || s.local.mountFile(x) == file
+			return s.local.seenFile(x) == file || s.local.repositoryRecord(x) == file || s.local.mountFile(x) == file
 		}
 		if !slices.ContainsFunc(set.All, owns) {
 			_ = os.Remove(file) // the next round retries

@@ -14,8 +14,8 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs"
 )
 
-// DownloadExisting answers a download to a file that exists. As in Proxmox VE, it succeeds without a transfer if the
-// file has the requested checksum. exists is the storage's error.
+// DownloadExisting handles a download request whose target file already exists. As in Proxmox VE, it succeeds without a
+// transfer if the file has the requested checksum. exists is the storage's error.
 func (s *Files) DownloadExisting(
 	ctx context.Context, name string, f storage.File, sum api.Checksum, exists error,
 ) (upid string, err error) {
@@ -34,8 +34,8 @@ func (s *Files) DownloadExisting(
 	})
 }
 
-// uploadExisting answers an upload to a file that exists, and that other users' guests may need. It succeeds only if
-// the content is the same, as when Packer uploads its ISO image again.
+// uploadExisting handles an upload whose target file already exists, and may be needed by other users' guests. It
+// succeeds only if the content is the same, as when Packer uploads its ISO image again.
 func (s *Files) uploadExisting(ctx context.Context, name string, f storage.File, r io.Reader) (upid string, err error) {
 	volid := name + ":" + f.Content + "/" + f.Name
 	switch same, err := s.hasContent(ctx, name, f, r); {
@@ -52,7 +52,7 @@ func (s *Files) uploadExisting(ctx context.Context, name string, f storage.File,
 }
 
 func (s *Files) hasContent(ctx context.Context, name string, f storage.File, r io.Reader) (same bool, err error) {
-	if d, _ := s.Storages.Driver(name); d != nil { // read reports the error
+	if d, _ := s.Storages.Driver(name); d != nil { // s.read below reports the error
 		if unmounted, ok := d.(*nfs.Direct); ok {
 			return unmounted.HasContent(ctx, f, r)
 		}

@@ -26,7 +26,7 @@ type FilesDeps struct {
 	Storages *Service
 	Tasks    *task.List
 	Peers    *peer.Client
-	// CopyAttached has the QEMU of a running guest of this node copy one of its disks to a new volume on the same
+	// CopyAttached makes the QEMU of a running guest on this node copy one of its disks to a new volume on the same
 	// storage. It returns model.ErrNotFound if no such guest has the volume.
 	CopyAttached func(ctx context.Context, volid string, a storage.Allocation, t *task.Task) (storage.Volume, error)
 }
@@ -55,7 +55,7 @@ func (s *Files) fileStore(name, content string) (storage.FileStore, error) {
 	if content == storage.Snippets {
 		snippets, err := snippetsOf(d, name)
 		return snippetReceiver{k, snippets, func(file string) error {
-			return s.Storages.notCopiedHere(name + ":" + storage.Snippets + "/" + file)
+			return s.Storages.checkNotCopiedHere(name + ":" + storage.Snippets + "/" + file)
 		}}, err
 	}
 	return k, nil
@@ -69,7 +69,8 @@ func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) erro
 	return nil
 }
 
-// mayBeIdentical reports whether an upload was refused only for a file on the storage that may have the same content.
+// mayBeIdentical reports whether an upload was refused only because a file of that name exists, which may have the same
+// content.
 func mayBeIdentical(f storage.File, err error) bool {
 	_, copied := errors.AsType[copiedHereError](err)
 	return !f.Replace && !copied && errors.Is(err, storage.ErrExists)
@@ -102,7 +103,7 @@ func (s *Files) Upload(
 	} else if err != nil {
 		return "", err
 	}
-	read := &drained{r: checked, done: make(chan struct{})}
+	read := &notifyingReader{r: checked, done: make(chan struct{})}
 	upid, err := s.Tasks.Start(ctx, "imgcopy", name, func(ctx context.Context, t *task.Task) error {
 		defer read.end()
 		storage.Phase(ctx, model.PhaseCopy)
@@ -113,7 +114,7 @@ func (s *Files) Upload(
 	}
 	select {
 	case <-read.done:
-	case <-ctx.Done(): // then reading fails, too
+	case <-ctx.Done(): // the task's read from r then fails, too
 	}
 	return upid, nil
 }
@@ -144,14 +145,14 @@ func (s *Files) Receive(
 	return nil
 }
 
-// drained closes done when r is no longer being read.
-type drained struct {
+// notifyingReader closes done when r is no longer being read.
+type notifyingReader struct {
 	r    io.Reader
 	once sync.Once
 	done chan struct{}
 }
 
-func (d *drained) Read(p []byte) (int, error) {
+func (d *notifyingReader) Read(p []byte) (int, error) {
 	n, err := d.r.Read(p)
 	if err != nil {
 		d.end()
@@ -159,7 +160,7 @@ func (d *drained) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (d *drained) end() { d.once.Do(func() { close(d.done) }) }
+func (d *notifyingReader) end() { d.once.Do(func() { close(d.done) }) }
 
 // Download implements api.StorageFiles.
 func (s *Files) Download(
@@ -208,7 +209,7 @@ func (s *Files) QuerySource(ctx context.Context, from api.Source) (api.SourceInf
 	return fetch.Head(ctx, s.withProxy(from))
 }
 
-// withProxy applies http_proxy of datacenter.cfg. The doctor reports an invalid one.
+// withProxy applies http_proxy from datacenter.cfg. `sauh doctor` reports an invalid setting.
 func (s *Files) withProxy(from api.Source) api.Source {
 	from.Proxy, _ = state.DatacenterIn(s.Storages.Cache.Snapshot()).HTTPProxy()
 	return from

@@ -16,8 +16,8 @@ func (s *Service) FileUsers(_ context.Context, volid string) ([]api.FileUser, er
 	return s.fileUsers(volid), nil
 }
 
-// fileUsers counts only this node's guests on a storage that is not shared, and those that took a copy of a snippet to
-// other nodes.
+// fileUsers returns the guests that use a file. On a storage that is not shared, only this node's guests count, and
+// those on other nodes that use a stored copy of this node's snippet.
 func (s *Service) fileUsers(volid string) []api.FileUser {
 	name, _ := state.VolumeStorage(volid)
 	shared := s.Shared(name)
@@ -38,7 +38,8 @@ func usesFile(conf *pveconf.Guest, volid string) bool {
 		all = append(all, p.Set)
 	}
 	for _, section := range conf.Sections() {
-		if snapshot, err := section.Config(); err == nil { // one that cannot be read cannot be rolled back to
+		// an unreadable snapshot cannot be rolled back to, so it needs no files
+		if snapshot, err := section.Config(); err == nil {
 			all = append(all, snapshot)
 		}
 	}

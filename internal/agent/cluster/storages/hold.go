@@ -14,10 +14,10 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// No guest's configuration names a volume while it is being created. So each node lists such operations in a key of its
-// own, and a transaction that takes a storage away compares the keys of all nodes. Either it sees the hold and refuses,
-// or it commits first and the operation no longer finds the storage. A key is emptied and never deleted, so that a
-// hold that came and went changes its revision too.
+// While a volume is being created, no guest's configuration refers to it yet. So each node lists such operations,
+// called holds, in a store key of its own. A transaction that removes, relocates or disables a storage compares the
+// keys of all nodes. Either it sees the hold and refuses, or it commits first and the operation no longer finds the
+// storage. A key is emptied and never deleted, so that a hold that was taken and released also changes its revision.
 
 // hold is one operation that creates volumes on a storage.
 type hold struct {
@@ -25,7 +25,7 @@ type hold struct {
 	What    string `json:"what"`
 }
 
-// holds are those of this node. The zero value is ready.
+// holds are this node's holds. The zero value is ready to use.
 type holds struct {
 	writing sync.Mutex // held while the key is written; each write is bounded by Timeout
 
@@ -50,9 +50,9 @@ func (h *holds) record() []byte {
 
 const noHolds = "[]"
 
-// Hold keeps all nodes from removing, relocating or disabling storages until release is called. what names the
-// operation, such as "creation of guest 100". The caller opens its drivers afterwards, and releases when a guest's
-// configuration names the new volumes. Empty names are skipped. model.ErrNoQuorum.
+// Hold keeps all nodes from removing, relocating or disabling the named storages until release is called. what names
+// the operation, such as "creation of guest 100". The caller opens its drivers afterwards, and calls release once a
+// guest's configuration refers to the new volumes. Empty names are skipped. Errors: model.ErrNoQuorum.
 func (s *Service) Hold(ctx context.Context, what string, names ...string) (release func(), err error) {
 	var own []*hold
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
@@ -94,7 +94,7 @@ func (s *Service) admitHeld(ctx context.Context, held []*hold) {
 	}
 	for _, h := range held {
 		if st := find(set.All, h.Storage); st != nil && st.OnNode(s.Node) {
-			_ = s.Admit(ctx, *st) // the node may have access already; if not, the operation says so
+			_ = s.Admit(ctx, *st) // the node may have access already; if not, the operation reports the error
 		}
 	}
 }
@@ -111,7 +111,8 @@ func (s *Service) publishHolds(ctx context.Context, what string) error {
 	})
 }
 
-// dropStaleHolds removes the holds of an earlier agent, and those that were released without a quorum.
+// dropStaleHolds removes from the store the holds from before a restart of the agent, and those that were released
+// without quorum.
 func (s *Service) dropStaleHolds(ctx context.Context) {
 	kv, ok := s.Cache.Snapshot().Get(model.StorageUsePrefix + s.Node)
 	if ok && !bytes.Equal(kv.Value, s.holds.record()) && s.Quorate() {
@@ -119,7 +120,7 @@ func (s *Service) dropStaleHolds(ctx context.Context) {
 	}
 }
 
-// holdKeys are the keys of all members, whether they exist or not.
+// holdKeys returns the hold keys of all members, whether they exist or not.
 func (s *Service) holdKeys() []string {
 	keys := []string{model.StorageUsePrefix + s.Node}
 	for _, n := range (state.Roster{Cache: s.Cache}).Nodes() {
@@ -153,7 +154,8 @@ func (s *Service) HeldElsewhere(what string) string {
 	return node
 }
 
-// The operations that create a volume without holding the lock of its guest. The volume's ID follows copyHold.
+// These holds name the operations that create a volume without holding the lock of its guest. copyHold is followed by
+// the source volume's ID.
 const (
 	allocationHold = "allocation of a volume"
 	copyHold       = "copy of "
@@ -170,8 +172,8 @@ func (s *Service) CheckNoLooseVolume(name string) error {
 	return nil
 }
 
-// notHeld refuses a storage on which a node is creating volumes.
-func (s *Service) notHeld(name string) error {
+// checkNotHeld refuses a storage on which a node is creating volumes.
+func (s *Service) checkNotHeld(name string) error {
 	if node, h := s.findHold(func(_ string, h hold) bool { return h.Storage == name }); node != "" {
 		return model.Errorf(model.ErrBusy, "storage '%s' is in use by the %s on node %s; wait for that to finish, "+
 			"or if the node is down, start it or remove it from the cluster", name, h.What, node)
@@ -179,12 +181,12 @@ func (s *Service) notHeld(name string) error {
 	return nil
 }
 
-// FileConditions are what a transaction that changes storage.cfg from old to next must compare. Call it before
-// ValidateFile.
+// FileConditions returns the comparisons that a transaction needs to change storage.cfg from old to next. Call it
+// before ValidateFile.
 func (s *Service) FileConditions(old, next []byte) []store.Cond {
 	before, _ := pveconf.ParseStorages(old)
 	after, _ := pveconf.ParseStorages(next)
-	if !slices.ContainsFunc(before, func(was pveconf.Storage) bool { return takesAway(was, find(after, was.ID)) }) {
+	if !slices.ContainsFunc(before, func(was pveconf.Storage) bool { return mayHarmGuests(was, find(after, was.ID)) }) {
 		return nil
 	}
 	var conds []store.Cond

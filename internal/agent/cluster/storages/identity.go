@@ -12,9 +12,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// A cleanup can run long after its task, when a user has given the name of one of its volumes to another volume.
+// The cleanup of an interrupted task can run much later, when a user may have created another volume under one of its
+// names. The functions in this file keep the cleanup from deleting such a volume.
 
-// Identity is that of storage.Identifier, or "" if the storage has none.
+// Identity returns a value that distinguishes a volume from a later one with the same name; see storage.Identifier. It
+// is "" if the storage cannot provide one.
 func (s *Service) Identity(ctx context.Context, volid string) (string, error) {
 	name, _ := state.VolumeStorage(volid)
 	drv, err := s.Driver(name)
@@ -27,8 +29,8 @@ func (s *Service) Identity(ctx context.Context, volid string) (string, error) {
 	return identifier.Identity(ctx, volid)
 }
 
-// IsReplaced reports whether a volume exists and may not be the one with the recorded identity, which is also so if
-// there is none. A missing one is not replaced, so that its driver can complete an interrupted deletion.
+// IsReplaced reports whether a volume exists and may not be the one with the recorded identity. A volume without an
+// identity counts as replaced. A missing one does not, so that its driver can complete an interrupted deletion.
 func (s *Service) IsReplaced(ctx context.Context, volid, recorded string) (bool, error) {
 	identity, err := s.Identity(ctx, volid)
 	if errors.Is(err, storage.ErrNotFound) {
@@ -45,21 +47,21 @@ const writeSlack = time.Minute
 // wait for quorum.
 const unattendedLimit = 5 * time.Minute
 
-// Evidence is what an interrupted task knows of a volume.
+// Evidence is how an interrupted task recognizes a volume as its own.
 type Evidence int
 
 const (
-	// ByName means that the task ended before it had identified the volume.
+	// ByName means that only the name is known, because the task ended before it recorded the volume's identity.
 	ByName Evidence = iota
-	// ByIdentity means that it is the task's volume, whatever its content is now.
+	// ByIdentity means that the identity matches, although a user may have changed the content since.
 	ByIdentity
 	// BySync means that the volume is a replica, whose content its last sync identifies.
 	BySync
 )
 
 // IsForeign reports whether a volume exists and may hold a user's data instead of that of an interrupted task, which
-// was last active at a time. A file is foreign if it was written later. Other volumes have no such time, and are
-// foreign once a user could have written to them.
+// last ran at the time active. A file is foreign if it was modified later. Other volumes have no modification time, and
+// count as foreign once a user could have written to them.
 func (s *Service) IsForeign(ctx context.Context, volid string, active time.Time, known Evidence) (bool, error) {
 	name, _ := state.VolumeStorage(volid)
 	drv, err := s.Driver(name)
@@ -88,8 +90,9 @@ func isForeign(v storage.Volume, shared bool, active time.Time, known Evidence) 
 	return known == ByName || known == ByIdentity && unattended > unattendedLimit
 }
 
-// notBeingCloned refuses a user's volume for an incomplete clone, whose cleanup deletes the names that it has reserved.
-func (s *Service) notBeingCloned(id model.VMID) error {
+// checkNotBeingCloned refuses to create a user's volume for an incomplete clone, whose cleanup deletes the volume names
+// that it has reserved.
+func (s *Service) checkNotBeingCloned(id model.VMID) error {
 	g, err := s.Files.Owner(id)
 	if err == nil && g.Err == nil && pveconf.IsIncompleteClone(g.Config) {
 		return model.Errorf(model.ErrBusy, "guest %s is an incomplete clone on node %s; wait until that node has "+

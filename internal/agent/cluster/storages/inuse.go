@@ -14,15 +14,15 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// takesAway reports whether a change can harm guests that use a storage. next is nil if the storage is removed.
-func takesAway(old pveconf.Storage, next *pveconf.Storage) bool {
+// mayHarmGuests reports whether a change can harm guests that use a storage. next is nil if the storage is removed.
+func mayHarmGuests(old pveconf.Storage, next *pveconf.Storage) bool {
 	return next == nil || !keepsVolumes(old, *next)
 }
 
-// mayChange refuses a change of a storage that would harm a guest. next is nil if the storage is removed. Callers
+// checkChange refuses a change of a storage that would harm a guest. next is nil if the storage is removed. Callers
 // repeat it last, after every slow check.
-func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pveconf.Storage) error {
-	if !takesAway(old, next) {
+func (s *Service) checkChange(ctx context.Context, old pveconf.Storage, next *pveconf.Storage) error {
+	if !mayHarmGuests(old, next) {
 		return nil
 	}
 	if next == nil {
@@ -60,7 +60,8 @@ func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pvec
 		if loses(g.Node) {
 			return "the guest is on " + g.Node + ": keep that node in the list, or migrate the guest first"
 		}
-		// The storage would no longer be probed or get fence markers, or a running guest would be guarded too weakly.
+		// A disabled storage is no longer probed and gets no fence markers. A newly shared one needs stricter
+		// enforcement by the guard than a running guest was started with.
 		managed := slices.ContainsFunc(resources.Value, func(r pveconf.HAResource) bool {
 			return r.VMID == g.ID && r.State != pveconf.HAIgnored
 		})
@@ -89,13 +90,14 @@ func needs(conf *pveconf.Guest, name string) bool {
 	})
 }
 
-// checkUnused refuses a storage on which a guest has a volume or a snippet, or on which one is being created. If
-// objection is not nil, only the guests count for which it returns a remedy.
+// checkUnused refuses a storage on which a guest has a volume or a snippet, or on which a volume is being created. If
+// objection is not nil, a guest counts only if objection returns a remedy for it.
 func (s *Service) checkUnused(ctx context.Context, name string, objection func(state.Guest) (remedy string)) error {
 	if err := state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey); err != nil {
 		return err
 	}
-	if err := s.notHeld(name); err != nil { // first: an operation writes its guest before it releases
+	// checked first, because an operation updates its guest before it releases its hold
+	if err := s.checkNotHeld(name); err != nil {
 		return err
 	}
 	for _, g := range s.Files.List() {
@@ -105,17 +107,17 @@ func (s *Service) checkUnused(ctx context.Context, name string, objection func(s
 				continue
 			}
 		}
-		if err := usedBy(g, name, remedy); err != nil {
+		if err := checkNotUsedBy(g, name, remedy); err != nil {
 			return err
 		}
 	}
-	if err := s.noOrphanOn(name); err != nil {
+	if err := s.checkNoOrphanOn(name); err != nil {
 		return err
 	}
 	return s.checkNoPendingFailover(name)
 }
 
-func usedBy(g state.Guest, name, remedy string) error {
+func checkNotUsedBy(g state.Guest, name, remedy string) error {
 	if g.Err != nil && bytes.Contains(g.Raw, []byte(name+":")) {
 		return model.Errorf(model.ErrBusy, "storage '%s' is referenced by the configuration of guest %s on %s, which "+
 			"cannot be parsed; fix that first", name, g.ID, g.Node)

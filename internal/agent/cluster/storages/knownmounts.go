@@ -16,13 +16,15 @@ import (
 	"sauh.dev/sauh/internal/storage/dir"
 )
 
-// Each node records on which mount it has found a directory storage, so that it refuses the directory below the mount
-// point later. A record in the store also protects the nodes that have never mounted it.
+// Each node records the mount point on which it has found a directory storage. If that file system is not mounted
+// later, the node refuses the empty directory underneath. A record in the store also protects the nodes that have never
+// mounted it.
 
 // mountPrefix, followed by a storage's name, is the key of its mountRecord.
 const mountPrefix = "storage-mount/"
 
-// mountRecord says that the directory at Path has the marker for Mount.
+// mountRecord says that the directory at Path is on the mount point Mount, and contains the marker file that identifies
+// that mount.
 type mountRecord struct {
 	Path  string `json:"path"`
 	Mount string `json:"mount,omitempty"`
@@ -39,10 +41,10 @@ func isDirectory(s pveconf.Storage) bool {
 
 // mountFile is the file with this node's record, or "" if it keeps none.
 func (l *storageLocal) mountFile(s pveconf.Storage) string {
-	if l.seen == "" {
+	if l.seenDir == "" {
 		return ""
 	}
-	return l.record(s) + ".mount"
+	return l.seenFile(s) + ".mount"
 }
 
 // withMounts adds what this node and the cluster have recorded of a storage's mount.
@@ -96,7 +98,7 @@ func (s *Service) RecordMounts(ctx context.Context) {
 
 // recordMount records the mount of one storage.
 func (s *Service) recordMount(ctx context.Context, st pveconf.Storage) {
-	if !isDirectory(st) || usable(st, s.Node, &s.local) != nil {
+	if !isDirectory(st) || checkUsable(st, s.Node, &s.local) != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())

@@ -13,14 +13,14 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// CheckCD says why this node cannot put an image into a CD drive. The image is a volume or a path.
+// CheckCD returns an error if this node cannot put an image into a CD drive. The image is a volume or a path.
 func (s Set) CheckCD(ctx context.Context, image string) (err error) {
 	path := image
 	switch {
 	case image == "none" || image == "cdrom":
 		return nil
 	case !filepath.IsAbs(image):
-		// the driver has found a remote image
+		// A result that is not a path is a remote image, which the driver has already checked.
 		if path, _, err = s.File(ctx, image); err != nil || !filepath.IsAbs(path) {
 			return err
 		}
@@ -52,5 +52,5 @@ func (s Set) ForDryRun(conf *pveconf.Guest) Set {
 	return s
 }
 
-// Assumes reports whether a volume only counts as present; see ForDryRun.
+// Assumes reports whether ForDryRun assumes a volume to be present without checking it.
 func (s Set) Assumes(volid string) bool { return s.assumed[volid] != "" }

@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Holds reports whether this node has a volume that a guest can use, which a replica is not. It returns an error if the
-// storage cannot tell.
+// Holds reports whether this node has a volume that a guest can use. A replica does not count. It returns an error if
+// the storage cannot tell.
 func (s Set) Holds(ctx context.Context, volid string) (bool, error) {
 	name, _ := state.VolumeStorage(volid)
 	d, err := s.Driver(name)

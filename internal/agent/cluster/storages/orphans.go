@@ -22,8 +22,8 @@ func (s *Service) orphanUsing(volid string) string {
 	return ""
 }
 
-// noOrphanOn refuses a storage that holds a volume of an orphaned guest.
-func (s *Service) noOrphanOn(name string) error {
+// checkNoOrphanOn refuses a storage that holds a volume of an orphaned guest.
+func (s *Service) checkNoOrphanOn(name string) error {
 	for _, o := range state.OrphansIn(s.Cache.Snapshot()) {
 		for _, volume := range append(pending.Volumes(o.Config), o.Config.KeptVolumes()...) {
 			if st, _ := state.VolumeStorage(volume); st == name {

@@ -18,13 +18,13 @@ import (
 
 // A storage of type kopia has no driver and no volumes, so all code for guests' disks skips it.
 
-// repositories is what this node remembers of repositories. The zero value is ready.
+// repositories holds the last known status of backup repositories. The zero value is ready to use.
 type repositories struct {
 	mu     sync.Mutex
 	failed map[string]error // by BackupVersion: the error of the latest listing
 }
 
-// repositoryAt describes a repository to the engine.
+// repositoryAt returns the location of a repository for the backup engine.
 func repositoryAt(st pveconf.Storage, keys secrets, cache string) backup.Location {
 	r, to := st.Repository, &backup.Repository{Password: keys[secretPassword], Cache: cache}
 	switch r.Backend {
@@ -74,16 +74,17 @@ func (s *Service) locateRepository(ctx context.Context, st pveconf.Storage) (bac
 	return at, nil
 }
 
-// repositoryRecord is the file that says that this node has created or found the repository in a local directory.
+// repositoryRecord returns the path of the file that records that this node has created or found the repository in a
+// local directory.
 func (l *storageLocal) repositoryRecord(st pveconf.Storage) string {
-	if l.seen == "" {
+	if l.seenDir == "" {
 		return ""
 	}
-	return l.record(st) + ".repository"
+	return l.seenFile(st) + ".repository"
 }
 
 func (l *storageLocal) recordRepository(st pveconf.Storage) {
-	if record := l.repositoryRecord(st); record != "" && os.MkdirAll(l.seen, 0o700) == nil {
+	if record := l.repositoryRecord(st); record != "" && os.MkdirAll(l.seenDir, 0o700) == nil {
 		_ = os.WriteFile(record, nil, 0o600) // without it, the next use connects again
 	}
 }
@@ -102,7 +103,7 @@ func (s *Service) repositorySpace(ctx context.Context, st pveconf.Storage, addin
 
 // repositoryStatus does not open the repository, which is too expensive for a poll. Servers report no capacity.
 func (s *Service) repositoryStatus(ctx context.Context, st pveconf.Storage) (space storage.Capacity, err error) {
-	if err = usable(st, s.Node, &s.local); err != nil {
+	if err = checkUsable(st, s.Node, &s.local); err != nil {
 		return space, err
 	}
 	if st.Repository.Backend == pveconf.BackendDir {
@@ -129,7 +130,7 @@ func (s *Service) ReportRepository(version string, err error) {
 	}
 }
 
-// BackupVersion identifies a storage with the settings and secrets by which its backups are reached.
+// BackupVersion returns a string that changes whenever the settings or secrets for reaching a storage's backups change.
 func (s *Service) BackupVersion(st pveconf.Storage) string {
 	var version strings.Builder
 	version.WriteString(fmt.Sprintln(st.ID, st.Path, st.Server, st.Export, st.Files.BackupDir, st.Repository))
@@ -180,7 +181,7 @@ func sameRepository(a, b pveconf.Repository) bool {
 		a.User == b.User && a.RemotePath == b.RemotePath
 }
 
-func elsewhere(st pveconf.Storage) error {
+func repositoryElsewhereError(st pveconf.Storage) error {
 	return model.Invalidf("nodes", "the repository of storage %s cannot be checked from this node; "+
 		"run the command on a node that has its directory: %s", st.ID, strings.Join(st.Nodes, ", "))
 }

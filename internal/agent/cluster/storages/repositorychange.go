@@ -86,11 +86,11 @@ func (s *Service) changeRepository(ctx context.Context, old pveconf.Storage, c a
 	if err != nil {
 		return err
 	}
-	if err := s.mayChange(ctx, old, &next); err != nil {
+	if err := s.checkChange(ctx, old, &next); err != nil {
 		return err
 	}
 	if newPassword != "" {
-		if err := s.mayChangePassword(next); err != nil {
+		if err := s.checkPasswordChangeable(next); err != nil {
 			return err
 		}
 	}
@@ -114,7 +114,7 @@ func (s *Service) changedRepository(
 ) (pveconf.Storage, error) {
 	given, newKey := c.Set["host-key"]
 	if newKey {
-		c.Set["host-key"] = "pending" // it may have several lines
+		c.Set["host-key"] = "pending" // a placeholder, because the given key may have several lines
 	}
 	next, err := applyChange(old, c)
 	if err != nil {
@@ -149,10 +149,10 @@ func (s *Service) connect(ctx context.Context, st pveconf.Storage, keys secrets,
 			return state.WitnessError(s.Node)
 		}
 		if len(st.Nodes) > 0 && !slices.Contains(st.Nodes, s.Node) {
-			return elsewhere(st)
+			return repositoryElsewhereError(st)
 		}
-		if record := s.local.record(st); create && record != "" {
-			_ = os.Remove(record) // that of an earlier storage, if there is one
+		if record := s.local.seenFile(st); create && record != "" {
+			_ = os.Remove(record) // a record left by an earlier storage, if there is one
 		}
 		if _, err := s.repositorySpace(ctx, st, create); err != nil {
 			return err

@@ -38,7 +38,7 @@ func pendingPasswordKey(id string) string { return secretKey(id, "pending-pw") }
 // pendingPassword returns the record of a storage, and the file that has it, or nil.
 func (s *Service) pendingPassword(id string) (p pendingPassword, file []byte) {
 	kv, _ := s.Cache.Snapshot().Get(pendingPasswordKey(id))
-	_ = json.Unmarshal(kv.Value, &p) // a damaged record has no password, and is old
+	_ = json.Unmarshal(kv.Value, &p) // a damaged record has no password, and counts as expired
 	return p, kv.Value
 }
 
@@ -63,8 +63,8 @@ func takeNewPassword(params map[string]string) (string, error) {
 	return password, nil
 }
 
-// mayChangePassword refuses a storage that stands for several repositories.
-func (s *Service) mayChangePassword(st pveconf.Storage) error {
+// checkPasswordChangeable refuses a storage that is a separate repository on each of several nodes.
+func (s *Service) checkPasswordChangeable(st pveconf.Storage) error {
 	if st.Repository.Backend != pveconf.BackendDir || st.Shared {
 		return nil
 	}
@@ -97,7 +97,8 @@ func (s *Service) changePassword(ctx context.Context, st pveconf.Storage, passwo
 		return err
 	}
 
-	// Neither a client that disconnects nor a slow store may extend the time that the record allows for.
+	// A client that disconnects must not interrupt the change, and the change must end within changeTimeout even if the
+	// store is slow.
 	ctx = context.WithoutCancel(ctx)
 	changing, cancel := context.WithTimeout(ctx, s.Profile.Stretch(connectTimeout))
 	defer cancel()
@@ -129,7 +130,8 @@ func (s *Service) errPasswordChanging(id string) error {
 		"retry in %.0f minutes", id, s.changeTimeout().Minutes()+1)
 }
 
-// RecoverPassword completes or undoes a change of a repository's password that is no longer running at now.
+// RecoverPassword completes or rolls back a change of a repository's password that has exceeded changeTimeout at the
+// time now.
 func (s *Service) RecoverPassword(ctx context.Context, st pveconf.Storage, now time.Time) error {
 	p, record := s.pendingPassword(st.ID)
 	if st.Type != pveconf.TypeKopia || record == nil || now.Sub(time.Unix(p.Started, 0)).Abs() < s.changeTimeout() {
@@ -178,12 +180,12 @@ func (s *Service) editPassword(
 // RefreshPasswords returns a location of [Service.BackupLocation] with the passwords that are stored now. It returns
 // any other location unchanged.
 func (s *Service) RefreshPasswords(at backup.Location) backup.Location {
-	set, _ := s.Cached() // without it, the passwords stay
+	set, _ := s.Cached() // after an error, the location is returned unchanged
 	st := find(set.All, at.Storage)
 	if at.Repository == nil || st == nil || at.Repository.Cache != s.cacheOf(*st) {
 		return at
 	}
-	// In this order, a change that ends between the two reads leaves one that works.
+	// Read the pending password first, so that one of the two works even if a change finishes between the reads.
 	r := *at.Repository
 	pending, _ := s.pendingPassword(st.ID)
 	r.Password, r.PendingPassword = s.storedSecrets(st.ID)[secretPassword], pending.Password

@@ -57,8 +57,8 @@ func (s *Service) storedSecrets(id string) secrets {
 	return found
 }
 
-// files returns the contents of secretKeys after the change from stored to keys; nil is no file. A secret that the
-// change does not touch keeps its content in old, which may be newer than stored.
+// files returns the contents of the secretKeys files after the change from stored to keys; nil means no file. A secret
+// that the change does not touch keeps its content in old, which may be newer than stored.
 func (keys secrets) files(stored secrets, old [][]byte) ([][]byte, error) {
 	files := slices.Clone(old)
 	for i, name := range secretNames() {

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// In is the last readable storage.cfg in a snapshot, which need not come from this node's store.
+// In returns the storages from the last valid storage.cfg in a snapshot, which need not come from this node's store.
 func (s *Service) In(snap storecache.Snapshot) (Set, error) {
 	r, err := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	return Set{Node: s.Node, All: r.Value, local: &s.local}, err

@@ -44,28 +44,30 @@ func snippetsOf(d any, name string) (snippetStore, error) {
 type snippetReceiver struct {
 	storage.FileStore
 	snippets snippetStore
-	// free refuses a name that is taken by a guest's copy of another node's snippet.
-	free func(name string) error
+	// checkName refuses a name that is taken by a guest's stored copy of another node's snippet.
+	checkName func(name string) error
 }
 
 func (k snippetReceiver) CheckFile(ctx context.Context, f storage.File) error {
-	return cmp.Or(k.free(f.Name), k.snippets.CheckSnippet(ctx, f))
+	return cmp.Or(k.checkName(f.Name), k.snippets.CheckSnippet(ctx, f))
 }
 
 func (k snippetReceiver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
-	if err := k.free(f.Name); err != nil {
+	if err := k.checkName(f.Name); err != nil {
 		return storage.Volume{}, err
 	}
 	return k.snippets.ReceiveSnippet(ctx, f, r)
 }
 
-// copiedHereError wraps a model.ErrExists for a name that no file on the storage needs to have.
+// copiedHereError wraps a model.ErrExists for a name that is taken by a stored copy of a snippet, and not necessarily
+// by a file on the storage.
 type copiedHereError struct{ error }
 
 func (e copiedHereError) Unwrap() error { return e.error }
 
-// notCopiedHere refuses a snippet that a guest has brought to this node as a copy. A new file would replace that copy.
-func (s *Service) notCopiedHere(volid string) error {
+// checkNotCopiedHere refuses the name of a snippet that a guest on this node uses as a stored copy from another node. A
+// new file would replace that copy.
+func (s *Service) checkNotCopiedHere(volid string) error {
 	for _, g := range s.fileUsers(volid) {
 		if source := s.CopiedFrom(g.VMID, volid); source != "" && source != s.Node {
 			return copiedHereError{model.Errorf(model.ErrExists,
@@ -75,8 +77,8 @@ func (s *Service) notCopiedHere(volid string) error {
 	return nil
 }
 
-// snippetUnused refuses a snippet that a guest needs.
-func (s *Service) snippetUnused(volid string) error {
+// checkSnippetUnused refuses a snippet that a guest needs.
+func (s *Service) checkSnippetUnused(volid string) error {
 	var ids []string
 	for _, g := range s.fileUsers(volid) {
 		ids = append(ids, g.VMID.String())
@@ -101,5 +103,5 @@ func (s *Service) deleter(d storage.Driver, name, volid string) (func(context.Co
 	if err != nil {
 		return nil, err
 	}
-	return snippets.DeleteSnippet, s.snippetUnused(volid)
+	return snippets.DeleteSnippet, s.checkSnippetUnused(volid)
 }

@@ -43,11 +43,12 @@ type Deps struct {
 	Files   state.Guests
 	Quorate func() bool
 	Tasks   *task.List
-	// Profile lengthens the timeout on slow machines.
+	// Profile is the cluster's lease timing, which lengthens the timeouts on slow machines.
 	Profile lease.Params
 	// Mounts is the directory that records which exports the agent has mounted.
 	Mounts string
-	// Seen is the directory that records which directory storages the node has used. Without it, none is created.
+	// Seen is the directory that records which directory storages the node has used. If it is "", the node creates no
+	// storage directories.
 	Seen string
 	// Caches is the directory for the caches of backup repositories, and Engine opens the repositories.
 	Caches string
@@ -78,7 +79,7 @@ func New(d Deps) *Service {
 	witness := func() bool { return d.Cache != nil && state.Roster{Cache: d.Cache}.IsWitness(d.Node) }
 	return &Service{Deps: d, local: storageLocal{
 		node:   d.Node,
-		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, cache: d.Cache,
+		mounts: d.Mounts, seenDir: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, cache: d.Cache,
 	}}
 }
 
@@ -108,7 +109,7 @@ type storageLocal struct {
 	blocked storage.BlockedCalls
 	locks   storage.KeyedMutex
 	mounts  string // see Deps.Mounts
-	seen    string // see Deps.Seen
+	seenDir string // see Deps.Seen
 	timeout time.Duration
 	witness func() bool       // whether this node is a witness; nil means no
 	cache   *storecache.Cache // may be nil
@@ -131,8 +132,8 @@ func (l *storageLocal) mountsNFS() bool {
 	return l.nfs.known
 }
 
-// Place returns what a probe needs to find a storage on this node: the driver's place, or else the storage's path,
-// which may be "".
+// Place returns the location that a health probe needs to find a storage on this node: the one from storage.Probed, or
+// else the storage's path, which may be "".
 func (s *Service) Place(x pveconf.Storage) string {
 	if d, err := openStorage(x, s.Node, &s.local); err == nil {
 		if p, ok := d.(storage.Probed); ok {
@@ -144,7 +145,7 @@ func (s *Service) Place(x pveconf.Storage) string {
 
 // Activate mounts a storage that needs it, such as NFS, and does nothing for others.
 func (s *Service) Activate(ctx context.Context, name string) error {
-	d, _ := s.Driver(name) // the probe of a storage that cannot be opened fails by itself
+	d, _ := s.Driver(name) // if the storage cannot be opened, its health probe reports that
 	if mounted, ok := d.(interface{ Activate(context.Context) error }); ok {
 		return mounted.Activate(ctx)
 	}
@@ -157,7 +158,7 @@ func (s *Service) Cached() (Set, error) {
 	return Set{Node: s.Node, All: r.Value, local: &s.local}, err
 }
 
-// Read reads storage.cfg linearizably, for callers that decide whether and how a guest is guarded.
+// Read reads storage.cfg linearizably, for callers that decide how the guard must enforce the lease for a guest.
 func (s *Service) Read(ctx context.Context) (Set, error) {
 	all, err := state.ReadEffective(ctx, s.Store, state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil {
@@ -198,7 +199,7 @@ func (s *Service) Driver(name string) (storage.Driver, error) {
 	return set.Driver(name)
 }
 
-// Responding is Driver for a storage that responds now. model.ErrUnavailable if it does not.
+// Responding is like Driver, but returns model.ErrUnavailable if the storage does not respond now.
 func (s *Service) Responding(ctx context.Context, name string) (storage.Driver, error) {
 	drv, err := s.Driver(name)
 	if err != nil {
@@ -216,8 +217,8 @@ func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.D
 	return openAdding(s, node, local, false)
 }
 
-// usable refuses a storage that a node must not use.
-func usable(s pveconf.Storage, node string, local *storageLocal) error {
+// checkUsable refuses a storage that a node must not use.
+func checkUsable(s pveconf.Storage, node string, local *storageLocal) error {
 	switch {
 	case s.Unsupported != "":
 		return model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: %s", s.ID, s.Unsupported)
@@ -234,12 +235,12 @@ func usable(s pveconf.Storage, node string, local *storageLocal) error {
 
 // openAdding is openStorage for a storage that may be new.
 func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool) (storage.Driver, error) {
-	if err := usable(s, node, local); err != nil {
+	if err := checkUsable(s, node, local); err != nil {
 		return nil, err
 	}
 	switch s.Type {
 	case pveconf.TypeKopia:
-		return nil, onlyBackups(s)
+		return nil, backupsOnlyError(s)
 	case "dir":
 		return openDirectory(s, local, adding)
 	case "nfs":
@@ -337,7 +338,7 @@ func (s *Service) space(ctx context.Context, st pveconf.Storage) (storage.Capaci
 func keysOf(st pveconf.Storage) map[string]string {
 	keys, secret := map[string]string{}, pveconf.StorageTypeOf(st.Type).Secrets
 	for _, o := range st.Section.Options {
-		if !slices.Contains(secret, o.Key) { // written there by mistake
+		if !slices.Contains(secret, o.Key) { // a secret may have been written to storage.cfg by mistake
 			keys[o.Key] = o.Value
 		}
 	}
@@ -457,11 +458,11 @@ func (s *Service) checkReachable(
 		return model.Invalidf("type", "storage type %q cannot be used: %s", add.Type, add.Unsupported)
 	}
 	if add.Type == pveconf.TypeKopia {
-		return nil // storage.cfg has no password to open it with
+		return nil // opening a repository needs its password, which is not in storage.cfg
 	}
 	adding, writing := old == nil || old.Path != add.Path, old == nil || relocates(*old, add)
-	if record := s.local.record(add); adding && record != "" {
-		_ = os.Remove(record) // that of an earlier storage, if there is one
+	if record := s.local.seenFile(add); adding && record != "" {
+		_ = os.Remove(record) // a record left by an earlier storage, if there is one
 	}
 	d, err := openAdding(add, s.Node, &s.local, adding)
 	switch {
@@ -500,7 +501,7 @@ func checkDistinct(add pveconf.Storage, all []pveconf.Storage) error {
 // sameData returns the option by which two storages overlap, and a description of the overlap; both are "" if they do
 // not. Storages on a server overlap even if their nodes differ.
 func sameData(x, add pveconf.Storage) (key, what string) {
-	overlap := sameNodes(x.Nodes, add.Nodes)
+	overlap := nodesOverlap(x.Nodes, add.Nodes)
 	switch {
 	case overlap && x.Path != "" && add.Path != "" && path.Clean(x.Path) == path.Clean(add.Path):
 		return "path", "directory " + x.Path
@@ -551,8 +552,8 @@ func (s *Service) checkOwnDirectory(ctx context.Context, add pveconf.Storage, al
 	return nil
 }
 
-// sameNodes reports whether two node lists overlap. An empty list means all nodes.
-func sameNodes(a, b []string) bool {
+// nodesOverlap reports whether two node lists overlap. An empty list means all nodes.
+func nodesOverlap(a, b []string) bool {
 	return len(a) == 0 || len(b) == 0 || slices.ContainsFunc(a, func(n string) bool { return slices.Contains(b, n) })
 }
 
@@ -594,8 +595,8 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 	return state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey)
 }
 
-// checkNoPendingFailover refuses a storage on which a failed node has disks that it has yet to set aside after a
-// failover.
+// checkNoPendingFailover refuses a storage that holds the original disks of a failed-over guest, until the failed node
+// has returned and set them aside.
 func (s *Service) checkNoPendingFailover(name string) error {
 	all, err := storecache.List[model.Failover](s.Cache.Snapshot(), model.FailoverPrefix)
 	for key, rec := range all {

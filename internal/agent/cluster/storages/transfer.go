@@ -32,7 +32,8 @@ func (s Set) TypeOf(name string) pveconf.StorageType {
 	return pveconf.StorageType{}
 }
 
-// SnapshotDisks returns the memory volumes and former disks that a guest's snapshots and hibernation refer to.
+// SnapshotDisks returns the volumes that only a guest's snapshots or its hibernation refer to: saved memory and former
+// disks.
 func SnapshotDisks(conf *pveconf.Guest) []pveconf.Disk {
 	var out []pveconf.Disk
 	for _, volume := range conf.KeptVolumes() {

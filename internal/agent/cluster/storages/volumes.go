@@ -43,7 +43,7 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	if !s.Quorate() {
 		return storage.Volume{}, state.WriteError("allocate a volume on "+name, store.ErrNoQuorum)
 	}
-	if err := s.notBeingCloned(a.VMID); err != nil {
+	if err := s.checkNotBeingCloned(a.VMID); err != nil {
 		return storage.Volume{}, err
 	}
 	release, err := s.Hold(ctx, allocationHold, name)
@@ -103,9 +103,9 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 	return ""
 }
 
-// neededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk that is
-// arriving, or one that is yet to be set aside.
-func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid string) error {
+// checkNotNeededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk of an
+// incoming migration, or an original disk that has not been set aside since a failover.
+func (s *Service) checkNotNeededElsewhere(ctx context.Context, d storage.Driver, volid string) error {
 	snap := s.Cache.Snapshot()
 	jobs, err := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
@@ -117,12 +117,12 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 		}
 		// an unreadable state lists no replica
 		last, _ := storecache.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID)
-		is := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Replicas[volid] != ""
-		if r, ok := d.(storage.Replicator); ok && !is {
+		isReplica := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Replicas[volid] != ""
+		if r, ok := d.(storage.Replicator); ok && !isReplica {
 			l, err := r.Lineage(ctx, volid)
-			is = err == nil && l.Replica
+			isReplica = err == nil && l.Replica
 		}
-		if is {
+		if isReplica {
 			return model.Errorf(model.ErrBusy,
 				"volume %s is a replica of replication job %s; delete it with `sauh replication remove %s`",
 				volid, j.ID, j.ID)
@@ -132,7 +132,7 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 		if !state.OwnsVolume(g.ID, volid) {
 			continue
 		}
-		if _, moves := snap.Get(model.IntentPrefix + g.ID.String()); moves {
+		if _, migrating := snap.Get(model.IntentPrefix + g.ID.String()); migrating {
 			return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", g.ID)
 		}
 		return state.FailoverPending(snap, g.ID, s.Node)
@@ -163,7 +163,7 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	}
 	checkCtx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
-	if err := s.neededElsewhere(checkCtx, d, volid); err != nil {
+	if err := s.checkNotNeededElsewhere(checkCtx, d, volid); err != nil {
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {

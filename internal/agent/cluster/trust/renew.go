@@ -72,7 +72,7 @@ func (r Renewer) Reissue(addresses []string) error {
 
 // RenewCertificate implements api.NodeCertificates.
 func (r Renewer) RenewCertificate(ctx context.Context) (*x509.Certificate, error) {
-	// Until the record has the key, members know the node only by its present certificate.
+	// Publish first: until the node's record has its public key, members accept only its current certificate.
 	if err := r.Publish(ctx); err != nil {
 		return nil, err
 	}

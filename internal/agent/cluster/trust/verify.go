@@ -1,9 +1,9 @@
 // Package trust decides which certificates belong to members of the cluster, and keeps this node's certificate and the
 // cluster's CA from expiring.
 //
-// Invariant: the CA's signature alone admits no one to the API, because removed nodes know the CA's key. A certificate
-// counts only for the key in its node's record, or if a member endorsed it after this node's view of the cluster.
-// Start reading with [Verifier.Member].
+// Invariant: the CA's signature is not enough for access to the API, because removed nodes know the CA's key. A
+// certificate is accepted only if its key is in its node's record, or if a member has endorsed it for a join that this
+// node's store cache has not seen yet. Start reading with [Verifier.Member].
 package trust
 
 import (
@@ -30,7 +30,8 @@ func (v Verifier) Member(cert *x509.Certificate) error {
 	if recorded(snap, cert) {
 		return nil
 	}
-	cluster, _ := storecache.Get[model.Cluster](snap, model.ClusterKey) // if unreadable, no endorsement matches
+	// if the record cannot be decoded, no endorsement matches
+	cluster, _ := storecache.Get[model.Cluster](snap, model.ClusterKey)
 	if certs.AdmittedSince(cert, MembershipOf(cluster.Value, cluster.Revision), func(key string) bool {
 		return slices.ContainsFunc(v.nodes(), func(n model.Node) bool { return n.PublicKey == key })
 	}) {
@@ -40,8 +41,9 @@ func (v Verifier) Member(cert *x509.Certificate) error {
 		strconv.Quote(cert.Subject.CommonName), cluster.Value.Name)
 }
 
-// Peer is Member for the nodes that this node needs in order to catch up: its store's peers and the servers that it
-// calls. It relies on the CA alone until the node has caught up with its own join, and so knows the members' keys.
+// Peer is like Member, for the nodes that this node needs in order to catch up: its etcd peers and the agents that it
+// calls. Until the store cache contains this node's own join, and with it the members' keys, the CA's signature is
+// enough.
 func (v Verifier) Peer(cert *x509.Certificate) error {
 	err := v.Member(cert)
 	if err == nil || !recorded(v.Cache.Snapshot(), v.Own()) {
@@ -50,8 +52,9 @@ func (v Verifier) Peer(cert *x509.Certificate) error {
 	return err
 }
 
-// StorePeer is Peer for the store's port. listed means that the store has a member with the certificate's name: a
-// leaving node deletes its record first, and is needed for the store's quorum until it has left the store, too.
+// StorePeer is Peer for etcd's peer port. listed means that etcd has a member with the certificate's name. Such a
+// member is accepted without a node record, because a leaving node deletes its record first, and is needed for quorum
+// until it has left etcd, too.
 func (v Verifier) StorePeer(cert *x509.Certificate, listed bool) error {
 	if _, exists := v.Cache.Snapshot().Get(model.NodePrefix + cert.Subject.CommonName); listed && !exists {
 		return nil
@@ -74,7 +77,7 @@ func recorded(snap storecache.Snapshot, cert *x509.Certificate) bool {
 	}
 }
 
-// MembershipOf describes the member list by the cluster's record, which each join writes, and its revision.
+// MembershipOf identifies a version of the member list by the revision of the cluster's record, which each join writes.
 func MembershipOf(cluster model.Cluster, revision int64) certs.Membership {
 	return certs.Membership{Scope: cluster.UUID, Version: revision}
 }

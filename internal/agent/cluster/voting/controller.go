@@ -1,7 +1,8 @@
-// Package voting connects a node to the voters of the store, and gives it a vote when one is free.
+// Package voting manages which nodes are voters, that is, run an etcd member. The other nodes are clients of the
+// voters. The package connects a node to the voters, and makes it a voter when there is a vacancy.
 //
 // [Directory] is the network of the node's store client. [Controller] carries out the decisions of core/voters and
-// keeps the votes in the node records equal to the store's list of members, which is the authority.
+// keeps the votes in the node records equal to etcd's member list, which is authoritative.
 package voting
 
 import (
@@ -51,8 +52,8 @@ type Deps struct {
 // ReplaceLeases is the usual [Deps.ReplaceAfter], in leases.
 const ReplaceLeases = 6
 
-// swapPauses times [Deps.ReplaceAfter] is how long a node that could not start its member leaves working voters alone.
-// Each attempt costs the cluster a vote for a while.
+// swapPauses times [Deps.ReplaceAfter] is how long a node that could not start its etcd member waits before it replaces
+// a working voter again. Each attempt costs the cluster a vote for a while.
 const swapPauses = 60
 
 // changeTimeout bounds one attempt to take a vote, which includes copying the store.
@@ -62,17 +63,17 @@ const changeTimeout = 5 * time.Minute
 type Controller struct {
 	Deps
 
-	offline map[string]time.Time // since when each node has been offline while this one had quorum
-	wanted  time.Time            // since when this node should take a vote; zero if it should not
-	paused  time.Time            // no attempt before
-	clean   bool                 // the store lists no member of this node that the node does not run
-	lastErr string
+	offlineSince  map[string]time.Time // since when each node has been offline while this one had quorum
+	wantedSince   time.Time            // since when this node should take a vote; zero if it should not
+	pausedUntil   time.Time            // no attempt is made before this time
+	noStaleMember bool                 // etcd is known to list no stale member for this node
+	lastErr       string
 
-	swapPaused time.Time // no working voter is replaced before
+	swapPausedUntil time.Time // no working voter is replaced before this time
 }
 
 // New returns a new [Controller]. It starts nothing.
-func New(d Deps) *Controller { return &Controller{Deps: d, offline: map[string]time.Time{}} }
+func New(d Deps) *Controller { return &Controller{Deps: d, offlineSince: map[string]time.Time{}} }
 
 // Run checks the votes until ctx is done.
 func (c *Controller) Run(ctx context.Context) {
@@ -89,8 +90,8 @@ func (c *Controller) Run(ctx context.Context) {
 func (c *Controller) check(ctx context.Context, now time.Time) error {
 	quorate, suspended := c.Store.Quorate(), c.Store.Suspended()
 	if !quorate || suspended {
-		clear(c.offline)
-		c.wanted = time.Time{}
+		clear(c.offlineSince)
+		c.wantedSince = time.Time{}
 	}
 	if !quorate {
 		return nil
@@ -108,11 +109,11 @@ func (c *Controller) check(ctx context.Context, now time.Time) error {
 		return c.update(ctx, self, n)
 	}
 	if id := c.Store.MemberID(); id != "" {
-		c.clean, c.wanted = false, time.Time{}
-		clear(c.offline)
+		c.noStaleMember, c.wantedSince = false, time.Time{}
+		clear(c.offlineSince)
 		return c.checkMember(ctx, id, records)
 	}
-	if !c.clean || records[c.Node].Value.Votes > 0 {
+	if !c.noStaleMember || records[c.Node].Value.Votes > 0 {
 		return c.removeOwnMember(ctx, records[c.Node])
 	}
 	return c.checkClient(ctx, now, records)
@@ -167,7 +168,7 @@ func (c *Controller) update(ctx context.Context, r storecache.Record[model.Node]
 
 func peerURLs(n model.Node) []string { return etcd.PeerURLs(n.Addresses(), etcd.DefaultPeerPort) }
 
-// memberOf finds a node's member. One that has not started yet has no name.
+// memberOf finds a node's etcd member. One that has not started yet has no name, and is matched by its peer URL.
 func memberOf(n model.Node, members []etcd.Member) (etcd.Member, bool) {
 	for _, m := range members {
 		if m.Name == n.Name || m.Name == "" && slices.Contains(m.PeerURLs, peerURLs(n)[0]) {
@@ -177,7 +178,8 @@ func memberOf(n model.Node, members []etcd.Member) (etcd.Member, bool) {
 	return etcd.Member{}, false
 }
 
-// removeOwnMember removes the member of a client: its data was damaged, or it never caught up.
+// removeOwnMember removes this node's stale etcd member while the node runs as a client, because its data was damaged
+// or it never caught up.
 func (c *Controller) removeOwnMember(ctx context.Context, self storecache.Record[model.Node]) error {
 	members, err := c.Store.Members(ctx)
 	if err != nil {
@@ -188,7 +190,7 @@ func (c *Controller) removeOwnMember(ctx context.Context, self storecache.Record
 			return err
 		}
 	}
-	c.clean = true
+	c.noStaleMember = true
 	return c.recordVote(ctx, self, nil)
 }
 
@@ -199,14 +201,14 @@ func (c *Controller) checkClient(
 	nodes := c.observe(now, records)
 	d, ok := voters.Decide(c.Node, nodes)
 	if !ok {
-		c.wanted = time.Time{}
+		c.wantedSince = time.Time{}
 		if countVoters(records) >= voters.Max {
 			return c.Store.Resynchronized()
 		}
 		return nil
 	}
-	if c.wanted.IsZero() {
-		c.wanted = now
+	if c.wantedSince.IsZero() {
+		c.wantedSince = now
 	}
 	if !c.due(now, d) {
 		return nil
@@ -223,13 +225,13 @@ func (c *Controller) checkClient(
 	if d, ok = voters.Decide(c.Node, nodes); !ok || !c.due(now, d) {
 		return nil
 	}
-	c.wanted = time.Time{}
+	c.wantedSince = time.Time{}
 	if err := c.takeVote(ctx, d, ids, records[c.Node].Value); err != nil {
-		c.clean = false
+		c.noStaleMember = false
 		if !errors.Is(err, errTaken) && !errors.Is(err, store.ErrNoQuorum) && !errors.Is(err, model.ErrBusy) {
-			c.paused = time.Now().Add(c.ReplaceAfter)
+			c.pausedUntil = time.Now().Add(c.ReplaceAfter)
 			if d.Swap {
-				c.swapPaused = time.Now().Add(swapPauses * c.ReplaceAfter)
+				c.swapPausedUntil = time.Now().Add(swapPauses * c.ReplaceAfter)
 			}
 		}
 		return err
@@ -244,38 +246,38 @@ func countVoters(records map[string]storecache.Record[model.Node]) (n int) {
 	return n
 }
 
-// due reports whether the more suitable nodes have had their time. A swap waits, too, because labels are set one by
-// one.
+// due reports whether this node has waited long enough for the more suitable nodes to take the vote. Replacing a
+// working voter (a swap) waits one more period, because administrators set the nodes' site and rack labels one by one.
 func (c *Controller) due(now time.Time, d voters.Decision) bool {
 	turns := d.Rank
 	if d.Swap {
-		if now.Before(c.swapPaused) {
+		if now.Before(c.swapPausedUntil) {
 			return false
 		}
 		turns++
 	}
-	return !now.Before(c.paused) && now.Sub(c.wanted) >= time.Duration(turns)*c.ReplaceAfter
+	return !now.Before(c.pausedUntil) && now.Sub(c.wantedSince) >= time.Duration(turns)*c.ReplaceAfter
 }
 
 // observe describes the nodes, and records since when they have been offline.
 func (c *Controller) observe(now time.Time, records map[string]storecache.Record[model.Node]) []voters.Node {
-	for name := range c.offline {
+	for name := range c.offlineSince {
 		if _, ok := records[name]; !ok {
-			delete(c.offline, name)
+			delete(c.offlineSince, name)
 		}
 	}
 	leader, nodes := c.Store.LeaderName(), make([]voters.Node, 0, len(records))
 	for name, r := range records {
 		n, online := r.Value, name == c.Node || c.Online(name) && !r.Value.Suspended
 		if online {
-			delete(c.offline, name)
-		} else if c.offline[name].IsZero() {
-			c.offline[name] = now
+			delete(c.offlineSince, name)
+		} else if c.offlineSince[name].IsZero() {
+			c.offlineSince[name] = now
 		}
 		nodes = append(nodes, voters.Node{
 			Name: name, ID: n.ID, Site: n.Site, Rack: n.Rack, Witness: n.Witness, Member: n.Votes > 0,
 			Leader: name == leader, Online: online, Ineligible: n.Leaving || n.Joining,
-			Lost: !online && now.Sub(c.offline[name]) >= c.ReplaceAfter,
+			Lost: !online && now.Sub(c.offlineSince[name]) >= c.ReplaceAfter,
 		})
 	}
 	return nodes
@@ -294,7 +296,7 @@ func (c *Controller) takeVote(ctx context.Context, d voters.Decision, ids map[st
 	if _, err := c.Store.AddLearner(ctx, c.Node, peerURLs(self)); err != nil {
 		return err
 	}
-	// Of two nodes that add themselves at once, at least the later one sees both.
+	// If two nodes add themselves at once, at least the later one sees both.
 	members, err := c.Store.Members(ctx)
 	if err != nil {
 		return err

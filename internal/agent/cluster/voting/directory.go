@@ -40,8 +40,8 @@ func AddressesOf(nodes []model.Node) []Address {
 	return out
 }
 
-// Directory knows the other nodes without the store, because a client needs them to read it. It implements
-// remote.Network.
+// Directory keeps the other nodes' addresses outside the store, because a node without an etcd member needs them to
+// reach the store. It implements remote.Network.
 type Directory struct {
 	self    model.Node
 	cluster string // UUID

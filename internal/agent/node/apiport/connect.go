@@ -22,7 +22,7 @@ func SplitConnect(ln net.Listener) (secure, plain net.Listener) {
 	return sniffingListener{ln, p}, p
 }
 
-// OnlyConnectWithoutTLS keeps all other unencrypted requests from next.
+// OnlyConnectWithoutTLS wraps next so that CONNECT is the only unencrypted request that reaches it.
 func OnlyConnectWithoutTLS(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS != nil || r.Method == http.MethodConnect {

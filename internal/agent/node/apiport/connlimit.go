@@ -14,14 +14,14 @@ const MaxIdle = 512
 
 // connLimiter keeps idle connections from crowding out others, by closing the one that has been idle longest.
 type connLimiter struct {
-	mu      sync.Mutex
-	waiting map[net.Conn]*list.Element // guarded by mu
-	order   *list.List                 // of net.Conn, oldest first; guarded by mu
+	mu    sync.Mutex
+	idle  map[net.Conn]*list.Element // guarded by mu
+	order *list.List                 // of net.Conn, oldest first; guarded by mu
 }
 
 // LimitIdle returns the ConnState of an http.Server that keeps at most [MaxIdle] connections without a request.
 func LimitIdle() func(net.Conn, http.ConnState) {
-	return (&connLimiter{waiting: map[net.Conn]*list.Element{}, order: list.New()}).watch
+	return (&connLimiter{idle: map[net.Conn]*list.Element{}, order: list.New()}).watch
 }
 
 // watch is the ConnState of an http.Server. A connection is new until the header of its first request has been read.
@@ -31,17 +31,17 @@ func (d *connLimiter) watch(c net.Conn, state http.ConnState) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if e := d.waiting[c]; e != nil {
+	if e := d.idle[c]; e != nil {
 		d.order.Remove(e)
-		delete(d.waiting, c)
+		delete(d.idle, c)
 	}
 	if state != http.StateNew && (state != http.StateIdle || isMember(c)) {
 		return
 	}
-	d.waiting[c] = d.order.PushBack(c)
+	d.idle[c] = d.order.PushBack(c)
 	if oldest := d.order.Front(); d.order.Len() > MaxIdle {
 		d.order.Remove(oldest)
-		delete(d.waiting, oldest.Value.(net.Conn))
+		delete(d.idle, oldest.Value.(net.Conn))
 		conn := oldest.Value.(net.Conn)
 		if secure, ok := conn.(*tls.Conn); ok {
 			conn = secure.NetConn() // skip close_notify, which could block

@@ -7,7 +7,8 @@ import (
 	"sauh.dev/sauh/internal/ct/lxc"
 )
 
-// Containers checks whether the node can run unprivileged containers. The node has count of the cluster's total.
+// Containers checks whether the node can run unprivileged containers. count is the number of containers on this node,
+// and total the number in the cluster.
 func Containers(count, total int) Check {
 	return Check{What: "LXC", Do: func(context.Context) (func(*core.Node), error) {
 		c := core.Containers{Count: count, Total: total, AppArmor: lxc.HasAppArmor()}

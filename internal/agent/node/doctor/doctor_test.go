@@ -116,7 +116,7 @@ func TestCustomCertificateIsCheckedIfPresent(t *testing.T) {
 	m := Machine{Own: filepath.Join(t.TempDir(), "own.pem")}
 	seen := func() []core.Certificate {
 		t.Helper()
-		record, err := m.ownCertificate(t.Context())
+		record, err := m.customCertificate(t.Context())
 		must(t, err)
 		var n core.Node
 		record(&n)

@@ -24,13 +24,13 @@ func Retry(ctx context.Context, try func() (noResponse bool)) {
 
 // Check is one part of an examination.
 type Check struct {
-	What string // "the clock"
+	What string // names the check in messages, such as "clock"
 	// Do runs the check and returns a function that records the result. It should return when ctx is done, and is
 	// abandoned if it does not.
 	Do func(ctx context.Context) (record func(*core.Node), err error)
 }
 
-// Examine runs all checks concurrently. Those that fail or exceed limit are listed in Unseen.
+// Examine runs all checks concurrently. Those that fail or exceed limit are listed in the result's Unchecked.
 func Examine(ctx context.Context, limit time.Duration, checks []Check) core.Node {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

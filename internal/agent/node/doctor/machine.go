@@ -64,7 +64,7 @@ func (m Machine) Checks() []Check {
 		checks = append(checks, Check{"node certificate", m.certificate})
 	}
 	if m.Own != "" {
-		checks = append(checks, Check{"custom certificate", m.ownCertificate})
+		checks = append(checks, Check{"custom certificate", m.customCertificate})
 	}
 	return checks
 }
@@ -140,7 +140,7 @@ func (m Machine) names(ctx context.Context) (func(*core.Node), error) {
 	for _, p := range append([]Peer{m.Peer}, m.Peers...) {
 		addrs, err := m.lookup(ctx, p.Name)
 		if err != nil {
-			continue // nameServers reports it
+			continue // the nameServers check reports the failure
 		}
 		out = append(out, core.Name{Name: p.Name, Resolved: addrs, Known: []string{p.Mgmt, p.Cluster}})
 	}
@@ -176,10 +176,10 @@ func (p endpoint) check(ctx context.Context) (func(*core.Node), error) {
 }
 
 const (
-	echoes    = 5                      // number of small packets, sent one at a time
-	echoWait  = 300 * time.Millisecond // a slower path is useless for the store
-	smallEcho = 64                     // bytes
-	longTries = 3                      // failures after which a packet size counts as too large
+	echoCount      = 5                      // number of small packets, sent one at a time
+	echoTimeout    = 300 * time.Millisecond // a slower path is useless for the store
+	smallEchoBytes = 64                     // bytes
+	mtuTries       = 3                      // failures after which a packet size counts as too large
 )
 
 // usualMTUs returns common MTUs in descending order, from jumbo frames through tunnels to the IPv6 minimum.
@@ -197,12 +197,12 @@ func checkPath(ctx context.Context, own endpoint, address, node string) (func(*c
 	}
 	at, err := network.LookupAddress(from)
 	if err != nil || at.Interface == "" || !at.Up {
-		return func(*core.Node) {}, err // the address check reports it
+		return func(*core.Node) {}, err // the check of the local address reports this problem
 	}
 	p := core.Path{To: node, Network: own.network, MTU: at.MTU}
 	var took []time.Duration
-	for range echoes {
-		d, err := echo(ctx, from, to, smallEcho)
+	for range echoCount {
+		d, err := echo(ctx, from, to, smallEchoBytes)
 		if err != nil {
 			return nil, err
 		}
@@ -221,7 +221,7 @@ func checkPath(ctx context.Context, own endpoint, address, node string) (func(*c
 // pathMTU returns the largest packet size that is echoed: mtu, or else the next common MTU that works.
 func pathMTU(ctx context.Context, from, to netip.Addr, mtu int) (int, error) {
 	for _, size := range append([]int{mtu}, usualMTUs()...) {
-		for range longTries {
+		for range mtuTries {
 			if size > mtu {
 				break
 			}
@@ -235,7 +235,7 @@ func pathMTU(ctx context.Context, from, to netip.Addr, mtu int) (int, error) {
 
 // echo returns the round-trip time, or 0 after a timeout or without a route.
 func echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, error) {
-	short, cancel := context.WithTimeout(ctx, echoWait)
+	short, cancel := context.WithTimeout(ctx, echoTimeout)
 	defer cancel()
 	d, err := network.Echo(short, from, to, size)
 	switch {
@@ -259,8 +259,8 @@ func median(all []time.Duration) time.Duration {
 }
 
 const (
-	diskTries = 9               // blocks written and read; the median is reported
-	diskWait  = 4 * time.Second // for all of them
+	diskTries   = 9               // blocks written and read; the median is reported
+	diskTimeout = 4 * time.Second // for all of them
 )
 
 // disk reads the free space, and tests synchronous writes like the store's in a child process.
@@ -281,7 +281,7 @@ func (m Machine) disk(ctx context.Context) (func(*core.Node), error) {
 
 // write returns the latency of each block. A timeout is an error only if no block has completed.
 func (m Machine) write(ctx context.Context) (took []time.Duration, err error) {
-	ctx, cancel := context.WithTimeout(ctx, diskWait)
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 	child := health.NewChild(append(slices.Clone(m.Probe), m.State, "doctor"), m.Lock)
 	defer func() { _ = child.Close() }() // a hung child exits when its disk responds
@@ -291,7 +291,7 @@ func (m Machine) write(ctx context.Context) (took []time.Duration, err error) {
 		case ctx.Err() != nil && len(took) > 0:
 			return took, nil
 		case ctx.Err() != nil:
-			return nil, fmt.Errorf("no response for %s", diskWait)
+			return nil, fmt.Errorf("no response for %s", diskTimeout)
 		case err != nil:
 			return nil, err
 		}
@@ -303,21 +303,21 @@ func (m Machine) write(ctx context.Context) (took []time.Duration, err error) {
 // certificate verifies the node's certificate as its peers do.
 func (m Machine) certificate(context.Context) (func(*core.Node), error) {
 	c := core.Certificate{Name: m.Cert}
-	ends, err := m.verify()
-	if c.Expires = ends; err != nil {
+	expires, err := m.verify()
+	if c.Expires = expires; err != nil {
 		c.Bad = err.Error()
 	}
 	return func(n *core.Node) { n.Certificates = append(n.Certificates, c) }, nil
 }
 
-func (m Machine) verify() (ends time.Time, err error) {
+func (m Machine) verify() (expires time.Time, err error) {
 	own, err := certs.Load(m.Cert, m.Key)
 	if err != nil {
-		return ends, err
+		return expires, err
 	}
 	ca, err := certs.LoadCert(m.CA)
 	if err != nil {
-		return ends, err
+		return expires, err
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(ca)
@@ -325,8 +325,8 @@ func (m Machine) verify() (ends time.Time, err error) {
 	return own.Cert.NotAfter, err
 }
 
-// ownCertificate checks the custom certificate, if there is one.
-func (m Machine) ownCertificate(context.Context) (func(*core.Node), error) {
+// customCertificate checks the custom certificate, if there is one.
+func (m Machine) customCertificate(context.Context) (func(*core.Node), error) {
 	c := core.Certificate{Name: m.Own, Custom: true}
 	own, err := certs.LoadCustom(m.Own, nil)
 	switch leaf := own.Leaf(); {

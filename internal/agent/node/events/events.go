@@ -29,37 +29,37 @@ const retained = 4096
 
 // Journal implements api.Events. It is safe for concurrent use.
 type Journal struct {
-	done <-chan struct{}
-	now  atomic.Pointer[state]
+	done    <-chan struct{}
+	current atomic.Pointer[state]
 
 	// Only Observe accesses the following fields.
-	listed   bool                    // the initial list, which yields no events, has been seen
+	listed   bool                    // the initial list of all keys, which yields no events, has been processed
 	owners   map[model.VMID]string   // the node of each guest
 	types    map[model.VMID]string   // "lxc" for each container
-	idle     map[string][]model.VMID // the stopped guests of each node
+	stopped  map[string][]model.VMID // the stopped guests of each node
 	liveness map[string]model.Live   // the liveness record of each node, without Seq
 }
 
 // state is immutable once it is published.
 type state struct {
-	events   []api.Event // the spare capacity belongs to later states
+	events   []api.Event // later states append into the spare capacity
 	from, at int64       // events is complete for the revisions in (from, at]
 	next     chan struct{}
 }
 
-// New returns an empty journal whose Done channel is done.
+// New returns an empty journal. [Journal.Done] returns the channel done.
 func New(done <-chan struct{}) *Journal {
 	j := &Journal{
 		done: done, owners: map[model.VMID]string{}, types: map[model.VMID]string{},
-		idle: map[string][]model.VMID{}, liveness: map[string]model.Live{},
+		stopped: map[string][]model.VMID{}, liveness: map[string]model.Live{},
 	}
-	j.now.Store(&state{next: make(chan struct{})})
+	j.current.Store(&state{next: make(chan struct{})})
 	return j
 }
 
 // Since implements api.Events.
 func (j *Journal) Since(revision int64) (events []api.Event, now int64, lost bool) {
-	s := j.now.Load()
+	s := j.current.Load()
 	first, _ := slices.BinarySearchFunc(s.events, revision+1, func(e api.Event, r int64) int {
 		return cmp.Compare(e.Revision, r)
 	})
@@ -67,16 +67,16 @@ func (j *Journal) Since(revision int64) (events []api.Event, now int64, lost boo
 }
 
 // Next implements api.Events.
-func (j *Journal) Next() <-chan struct{} { return j.now.Load().next }
+func (j *Journal) Next() <-chan struct{} { return j.current.Load().next }
 
 // Done implements api.Events.
 func (j *Journal) Done() <-chan struct{} { return j.done }
 
 // Observe consumes a batch from the store cache: first all keys, then each change. Calls must not overlap.
 func (j *Journal) Observe(at time.Time, batch []store.Event) {
-	old := j.now.Load()
+	old := j.current.Load()
 	batch = slices.Clone(batch)
-	// they are in key order after a reload
+	// After a reload of the store cache, the events are in key order.
 	slices.SortStableFunc(batch, func(a, b store.Event) int { return cmp.Compare(a.ModRevision, b.ModRevision) })
 	next := *old
 	var added []api.Event
@@ -89,16 +89,16 @@ func (j *Journal) Observe(at time.Time, batch []store.Event) {
 	}
 	if !j.listed {
 		j.listed, next.from = true, next.at
-		j.now.Store(&next)
+		j.current.Store(&next)
 		return
 	}
 	if len(added) == 0 {
-		j.now.Store(&next)
+		j.current.Store(&next)
 		return
 	}
 	next.add(added)
 	next.next = make(chan struct{})
-	j.now.Store(&next)
+	j.current.Store(&next)
 	close(old.next)
 }
 
@@ -167,9 +167,9 @@ func (j *Journal) translate(e store.Event, batch []store.Event) []api.Event {
 
 // tasks returns the events for a node's latest task updates.
 func tasks(node string, e store.Event) (out []api.Event) {
-	var news []model.TaskEvent
-	_ = json.Unmarshal(e.Value, &news) // an invalid record yields no events
-	for _, t := range news {
+	var updates []model.TaskEvent
+	_ = json.Unmarshal(e.Value, &updates) // an invalid record yields no events
+	for _, t := range updates {
 		change := "started"
 		if t.Ended {
 			change = "ended"
@@ -230,8 +230,8 @@ func (j *Journal) stateEvents(changed bool, ids ...model.VMID) (out []api.Event)
 func (j *Journal) idleChanged(node string, e store.Event) []api.Event {
 	var now ha.NodeIdle
 	_ = json.Unmarshal(e.Value, &now) // an invalid or deleted record lists no guests
-	before := j.idle[node]
-	j.idle[node] = now.Guests
+	before := j.stopped[node]
+	j.stopped[node] = now.Guests
 	count := make(map[model.VMID]int, len(now.Guests))
 	both := slices.Concat(before, now.Guests)
 	for _, id := range both {

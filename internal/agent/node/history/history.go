@@ -39,7 +39,7 @@ type DB struct {
 type history struct {
 	series rrd.Series
 	dirty  bool      // has unsaved measurements
-	saved  time.Time // or loaded
+	saved  time.Time // time of the last save or load
 }
 
 // Open returns the DB whose files are in dir, which need not exist.
@@ -120,7 +120,7 @@ func (b *DB) Save(now time.Time) {
 	case h == nil || now.Sub(h.saved) < saveAfter:
 	case h.dirty:
 		b.write(now, oldest, h)
-	default: // it was only read, so evict it
+	default: // it has no unsaved measurements, so evict it from memory
 		delete(b.all, oldest)
 	}
 }

@@ -30,13 +30,13 @@ type Journal[T any] struct {
 	Suffix string
 }
 
-// Entry is the place of one operation's record, which need not exist.
+// Entry is the location of one operation's record, which need not exist.
 type Entry[T any] struct {
 	Guest model.VMID
 	Path  string
 }
 
-// Of returns the entry of an operation of which a guest has only one at a time.
+// Of returns the entry for an operation that runs at most once per guest at a time.
 func (j Journal[T]) Of(id model.VMID) Entry[T] {
 	return Entry[T]{id, filepath.Join(j.Dir, id.String()+j.Suffix)}
 }
@@ -49,7 +49,7 @@ func (j Journal[T]) OfRun(id model.VMID, token string) Entry[T] {
 
 // Entries returns the entries that exist.
 func (j Journal[T]) Entries() (all []Entry[T]) {
-	files, _ := os.ReadDir(j.Dir) // it exists after the first entry
+	files, _ := os.ReadDir(j.Dir) // a missing directory means that there are no entries
 	for _, f := range files {
 		name, ok := strings.CutSuffix(f.Name(), j.Suffix)
 		name, _, _ = strings.Cut(name, "-")
@@ -72,7 +72,7 @@ func (e Entry[T]) Put(record T) error {
 	return sys.WriteFile(e.Path, data)
 }
 
-// Get returns the record. found is false if there is none, and with an error.
+// Get returns the record. found is false if there is none, or if err is not nil.
 func (e Entry[T]) Get() (record T, found bool, err error) {
 	data, err := os.ReadFile(e.Path)
 	if errors.Is(err, fs.ErrNotExist) {

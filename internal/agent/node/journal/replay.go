@@ -51,8 +51,8 @@ func (j Journal[T]) Jobs(f func(context.Context, Entry[T]) error) (jobs []Job) {
 	return jobs
 }
 
-// Replay runs the jobs that pending lists, one after another, in rounds until ctx is done. A job is finished when it
-// is no longer listed, whatever it has returned.
+// Replay runs the jobs that pending lists, one after another, in rounds until ctx is done. A job is finished when
+// pending no longer lists it, regardless of its result.
 func Replay(ctx context.Context, p Policy, pending func() []Job) {
 	type backoff struct {
 		until time.Time
@@ -76,8 +76,9 @@ func Replay(ctx context.Context, p Policy, pending func() []Job) {
 	}
 }
 
-// ReplayExisting makes one attempt at each entry that exists now, all at once, and returns when all have been made or
-// ctx is done. It is for operations that clean up after themselves as long as their agent runs.
+// ReplayExisting makes one attempt at each entry that exists now, concurrently, and returns when all attempts have been
+// made or ctx is done. A postponed attempt is repeated. It is meant for operations that leave an entry behind only if
+// the agent crashes.
 func (j Journal[T]) ReplayExisting(ctx context.Context, p Policy, f func(context.Context, Entry[T]) error) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -1,5 +1,7 @@
-// Package liveness runs the lease state machines of core/lease. It renews this node's liveness record, passes deadlines
-// to the guard, and records when other nodes' renewals arrive. It makes no decisions about guests.
+// Package liveness runs the lease state machines of core/lease. It renews this node's liveness record, passes the
+// resulting deadlines to the guard, and records when other nodes' renewals arrive. The guard is the daemon that freezes
+// HA-managed guests when the deadline passes; a "group" is the cgroup of one such guest. This package makes no
+// decisions about guests.
 //
 // Invariants: the record is written only after the guard has responded. A lease counts only once the guard has accepted
 // it. The guard is never called with a lock held, or on behalf of a caller that only needs its last known state.
@@ -60,25 +62,26 @@ type Config struct {
 // Liveness maintains this node's lease and observes those of other nodes. It is safe for concurrent use.
 type Liveness struct {
 	Config
-	gate   sync.Mutex // held while the record is written
-	paused bool       // guarded by gate
+	writeMu sync.Mutex // held while the record is written
+	paused  bool       // guarded by writeMu
 
 	wake chan struct{} // wakes Run after Leave or Return
 
-	mu         sync.Mutex
-	observer   *lease.Observer          // guarded by mu, like all fields below
-	renewals   map[string]time.Duration // when each node's last own write arrived
-	lastWrites map[string]lastWrite
-	left       chan struct{} // closed when the node has left; nil unless Leave was called
-	epoch      uint64        // of the last renewal
-	deadline   time.Duration
-	last       guard.Status    // the guard's last status
-	lastAt     time.Duration   // when it arrived
-	lastErr    error           // the error of the latest status request
-	groups     map[string]bool // the guard's groups, as last confirmed; false for one that is being killed
-	// counts starts and ends of group changes; a status that overlaps one has unreliable groups
-	changes  int
-	changing int // group changes in progress
+	mu            sync.Mutex
+	observer      *lease.Observer          // guarded by mu, like all fields below
+	renewals      map[string]time.Duration // when each node's last own write arrived
+	lastWrites    map[string]lastWrite
+	left          chan struct{} // closed when the node has left; nil unless Leave was called
+	epoch         uint64        // of the last renewal
+	deadline      time.Duration
+	lastStatus    guard.Status    // the guard's last status
+	lastStatusAt  time.Duration   // when it arrived
+	lastStatusErr error           // the error of the latest status request
+	groups        map[string]bool // the guard's groups, as last confirmed; false for one that is being killed
+	// groupChangeSeq counts the starts and ends of group changes. The groups in a guard status that overlaps a change
+	// are unreliable.
+	groupChangeSeq       int
+	groupChangesInFlight int // group changes in progress
 }
 
 // New returns a Liveness. Call Run to start it.
@@ -87,7 +90,7 @@ func New(c Config) *Liveness {
 		Config: c, wake: make(chan struct{}, 1), observer: lease.NewObserver(c.Params, c.Node),
 		renewals:   map[string]time.Duration{},
 		lastWrites: map[string]lastWrite{}, groups: map[string]bool{},
-		lastErr: errors.New("the guard has not been contacted yet"),
+		lastStatusErr: errors.New("the guard has not been contacted yet"),
 	}
 }
 
@@ -128,8 +131,8 @@ type lastWrite struct {
 	renewed  bool
 }
 
-// LastSeen is when, on Clock, this agent last saw node renew its record. Unlike [Liveness.Renewed], it does not count
-// the record that the agent found at its start, which may be of any age.
+// LastSeen returns when, on Clock, this agent last saw node renew its record. Unlike [Liveness.Renewed], it does not
+// count the record that the agent found at its start, which may be of any age.
 func (l *Liveness) LastSeen(node string) (at time.Duration, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -149,8 +152,8 @@ func (l *Liveness) Verdict(node string) (lease.Verdict, time.Duration) {
 	now := l.Clock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	silence, _ := l.observer.SinceRenewal(node, now)
-	return l.observer.MayTake(node, now), silence
+	sinceRenewal, _ := l.observer.SinceRenewal(node, now)
+	return l.observer.MayTake(node, now), sinceRenewal
 }
 
 // Renewed returns when, on Clock, node's last renewal arrived here. ok is false if none has.
@@ -177,20 +180,20 @@ func (l *Liveness) LastSent() time.Duration {
 }
 
 func (l *Liveness) validLocked() bool {
-	return l.deadline-l.Params.FreezeMargin-time.Duration(l.last.SpreadMS)*time.Millisecond > l.Clock()
+	return l.deadline-l.Params.FreezeMargin-time.Duration(l.lastStatus.SpreadMS)*time.Millisecond > l.Clock()
 }
 
 // Pause stops writes to the record until Resume. It waits for a write in progress.
 func (l *Liveness) Pause() {
-	l.gate.Lock()
-	defer l.gate.Unlock()
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	l.paused = true
 }
 
 // Resume ends a Pause.
 func (l *Liveness) Resume() {
-	l.gate.Lock()
-	defer l.gate.Unlock()
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	l.paused = false
 }
 
@@ -204,7 +207,7 @@ func (l *Liveness) Leave(ctx context.Context) error {
 	left := l.left
 	l.deadline = 0
 	l.mu.Unlock()
-	l.poke()
+	l.wakeRun()
 	select {
 	case <-left:
 		return nil
@@ -218,10 +221,10 @@ func (l *Liveness) Return() {
 	l.mu.Lock()
 	l.left = nil
 	l.mu.Unlock()
-	l.poke()
+	l.wakeRun()
 }
 
-func (l *Liveness) poke() {
+func (l *Liveness) wakeRun() {
 	select {
 	case l.wake <- struct{}{}:
 	default:
@@ -263,7 +266,7 @@ func (l *Liveness) runRenewer(ctx context.Context, r lease.Renewer) {
 			}
 		}
 		if leaving != nil && wanted != leaving {
-			return // Return was called; a new Renewer registers
+			return // Return was called, so Run starts a new Renewer, which registers the node again
 		}
 		if _, tick := ev.(lease.Tick); !tick {
 			continue
@@ -301,10 +304,10 @@ func (l *Liveness) do(ctx context.Context, a lease.Action) lease.Event {
 	case lease.Read:
 		return l.read(ctx)
 	case lease.Renew:
-		return l.writeGuarded(ctx, a.Live, a.IfRevision)
+		return l.writeIfGuardResponds(ctx, a.Live, a.IfRevision)
 	case lease.Register:
 		l.Log.Info("registering", "epoch", a.Live.Epoch, "boot", a.Live.BootID)
-		return l.writeGuarded(ctx, a.Live, a.IfRevision)
+		return l.writeIfGuardResponds(ctx, a.Live, a.IfRevision)
 	case lease.Extend:
 		l.extend(ctx, a)
 	case lease.Fenced:
@@ -330,9 +333,9 @@ func (l *Liveness) read(ctx context.Context) lease.Event {
 	return lease.ReadBack{Live: live, Revision: kv.ModRevision}
 }
 
-// writeGuarded writes the record only if the guard responds. Without its guard, a node could not stop its guests when
-// the lease expires, so it must count as dead.
-func (l *Liveness) writeGuarded(ctx context.Context, live model.Live, rev int64) lease.Event {
+// writeIfGuardResponds writes the record only if the guard responds. Without its guard, a node could not stop its
+// guests when the lease expires, so it must count as dead.
+func (l *Liveness) writeIfGuardResponds(ctx context.Context, live model.Live, rev int64) lease.Event {
 	if err := l.Refresh(ctx); err != nil {
 		l.Log.Warn("guard is not responding, so this node is not considered alive", "err", err)
 		wait.Sleep(ctx, l.Params.Renew)
@@ -342,8 +345,8 @@ func (l *Liveness) writeGuarded(ctx context.Context, live model.Live, rev int64)
 }
 
 func (l *Liveness) write(ctx context.Context, live model.Live, rev int64) lease.Event {
-	l.gate.Lock()
-	defer l.gate.Unlock()
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	if l.paused {
 		wait.Sleep(ctx, l.Params.Renew/4)
 		return lease.Unknown{}
@@ -375,13 +378,13 @@ func (l *Liveness) extend(ctx context.Context, a lease.Extend) {
 		return
 	}
 	l.mu.Lock()
-	was := l.validLocked()
+	wasValid := l.validLocked()
 	if l.epoch = a.Epoch; l.left == nil {
 		l.deadline = a.Deadline
 	}
-	is := l.validLocked()
+	isValid := l.validLocked()
 	l.mu.Unlock()
-	if is && !was {
+	if isValid && !wasValid {
 		l.Changed()
 	}
 }
@@ -394,11 +397,11 @@ func (l *Liveness) killBefore(ctx context.Context, epoch uint64) {
 	l.mu.Unlock()
 	l.Changed()
 	for ctx.Err() == nil {
-		err := l.change(ctx, l.Params.Stretch(killTimeout), func(ctx context.Context) error {
+		err := l.changeGroups(ctx, l.Params.Stretch(killTimeout), func(ctx context.Context) error {
 			return l.Guard.Fence(ctx, epoch)
 		}, func() {})
 		if err == nil {
-			_ = l.Refresh(ctx) // the next renewal refreshes again
+			_ = l.Refresh(ctx) // after an error, the next renewal refreshes the status
 			return
 		}
 		l.Log.Error("guard has not killed the HA-managed guests yet", "err", err)
@@ -439,15 +442,15 @@ func (l *Liveness) Refresh(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, l.Params.Stretch(guardTimeout))
 	defer cancel()
 	l.mu.Lock()
-	before := l.changes
+	before := l.groupChangeSeq
 	l.mu.Unlock()
 	s, err := l.Guard.Status(ctx)
 	changed := false
 	l.mu.Lock()
-	l.lastErr = err
+	l.lastStatusErr = err
 	if err == nil {
-		l.last, l.lastAt = s, l.Clock()
-		if l.changes == before && l.changing == 0 {
+		l.lastStatus, l.lastStatusAt = s, l.Clock()
+		if l.groupChangeSeq == before && l.groupChangesInFlight == 0 {
 			groups := map[string]bool{}
 			for _, g := range s.Groups {
 				groups[g.Name] = g.State != lease.Killing
@@ -467,11 +470,11 @@ func (l *Liveness) Refresh(ctx context.Context) error {
 func (l *Liveness) Status() (guard.Status, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := l.last
+	s := l.lastStatus
 	if s.Leased {
-		s.LeftMS -= (l.Clock() - l.lastAt).Milliseconds()
+		s.LeftMS -= (l.Clock() - l.lastStatusAt).Milliseconds()
 	}
-	return s, l.lastErr
+	return s, l.lastStatusErr
 }
 
 // Guarded returns the cached names of the guard's groups. The value is false for a group that is being killed.
@@ -483,33 +486,34 @@ func (l *Liveness) Guarded() map[string]bool {
 
 // Protect registers a group with the guard; see [guard.Client.Protect].
 func (l *Liveness) Protect(ctx context.Context, g lease.Group) error {
-	return l.change(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error {
+	return l.changeGroups(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error {
 		return l.Guard.Protect(ctx, g)
 	}, func() { l.groups[g.Name] = true })
 }
 
 // Unprotect unregisters a group; see [guard.Client.Unprotect].
 func (l *Liveness) Unprotect(ctx context.Context, name string) error {
-	return l.change(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error {
+	return l.changeGroups(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error {
 		return l.Guard.Unprotect(ctx, name)
 	}, func() { delete(l.groups, name) })
 }
 
-// change sends a request that changes the guard's groups. If it succeeds, change calls record with l.mu held.
-func (l *Liveness) change(
+// changeGroups sends a request that changes the guard's groups. If it succeeds, changeGroups calls record with l.mu
+// held.
+func (l *Liveness) changeGroups(
 	ctx context.Context, limit time.Duration, request func(context.Context) error, record func(),
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	l.mu.Lock()
-	l.changes++
-	l.changing++
+	l.groupChangeSeq++
+	l.groupChangesInFlight++
 	l.mu.Unlock()
 	err := request(ctx)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.changes++
-	l.changing--
+	l.groupChangeSeq++
+	l.groupChangesInFlight--
 	if err == nil {
 		record()
 	}

@@ -243,7 +243,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 	t.Run("no guard", func(t *testing.T) {
 		n := newNode(t)
 		n.l.Guard = guard.New(filepath.Join(t.TempDir(), "none"))
-		if ev := n.l.writeGuarded(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) {
+		if ev := n.l.writeIfGuardResponds(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) {
 			t.Errorf("the write returned %#v", ev)
 		}
 		if v := n.get(liveKey); v != "" {
@@ -257,7 +257,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 		ln, err := net.Listen("unix", socket) // the kernel accepts connections, but nothing responds
 		must(t, err)
 		defer ln.Close()
-		if ev := n.l.writeGuarded(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) {
+		if ev := n.l.writeIfGuardResponds(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) {
 			t.Errorf("the write returned %#v", ev)
 		}
 		if v := n.get(liveKey); v != "" {

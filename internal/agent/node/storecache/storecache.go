@@ -36,8 +36,8 @@ type Cache struct {
 	onBatch func([]store.Event)
 	loaded  chan struct{} // closed after the first list
 
-	// now is written only by Run and read without a lock, so readers never delay Run.
-	now atomic.Pointer[Snapshot]
+	// current is written only by Run and read without a lock, so readers never delay Run.
+	current atomic.Pointer[Snapshot]
 
 	mu   sync.RWMutex
 	subs map[*subscriber]bool // guarded by mu
@@ -50,7 +50,7 @@ func New(st store.Store, log *slog.Logger, onBatch func([]store.Event)) *Cache {
 		onBatch = func([]store.Event) {}
 	}
 	m := &Cache{st: st, log: log, onBatch: onBatch, loaded: make(chan struct{}), subs: map[*subscriber]bool{}}
-	m.now.Store(&Snapshot{log: log})
+	m.current.Store(&Snapshot{log: log})
 	return m
 }
 
@@ -99,7 +99,7 @@ func (m *Cache) replace(kvs []store.KV, rev int64) {
 		}
 	}
 	m.onBatch(events)
-	m.now.Store(&next)
+	m.current.Store(&next)
 	select {
 	case <-m.loaded:
 	default:
@@ -111,10 +111,10 @@ func (m *Cache) replace(kvs []store.KV, rev int64) {
 func (m *Cache) apply(b store.Batch) {
 	m.onBatch(b.Events)
 	next := m.Snapshot() // Run is the only writer
-	var announced []string
+	var changedKeys []string
 	for _, e := range b.Events {
 		if !isRoutine(next, e) {
-			announced = append(announced, e.Key)
+			changedKeys = append(changedKeys, e.Key)
 		}
 		if e.Deleted {
 			next.all = next.all.without(e.Key)
@@ -122,11 +122,11 @@ func (m *Cache) apply(b store.Batch) {
 			next.all = next.all.with(&entry{kv: e.KV})
 		}
 	}
-	if next.rev = b.Revision; len(announced) > 0 {
+	if next.rev = b.Revision; len(changedKeys) > 0 {
 		next.changed = b.Revision
 	}
-	m.now.Store(&next)
-	m.notify(func(s *subscriber) bool { return s.wants(next, announced) })
+	m.current.Store(&next)
+	m.notify(func(s *subscriber) bool { return s.wants(next, changedKeys) })
 }
 
 // isRoutine reports whether an event is one that no subscriber is woken for: the store's own bookkeeping, which
@@ -151,4 +151,4 @@ func isRenewal(was Snapshot, e store.Event) bool {
 }
 
 // Snapshot returns the current snapshot without copying or locking.
-func (m *Cache) Snapshot() Snapshot { return *m.now.Load() }
+func (m *Cache) Snapshot() Snapshot { return *m.current.Load() }

@@ -289,7 +289,7 @@ func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
 	m, _, other := startCache(t, nil)
 	var log bytes.Buffer
 	m.log = slog.New(slog.NewTextHandler(&log, nil))
-	m.now.Store(&Snapshot{log: m.log, rev: m.Snapshot().rev, all: m.Snapshot().all})
+	m.current.Store(&Snapshot{log: m.log, rev: m.Snapshot().rev, all: m.Snapshot().all})
 	rev := put(t, other, "r/good", `{"node":"n1","term":3}`, "r/bad", `{"node":`)
 	m.reaches(t, rev)
 	want := map[string]Record[model.Manager]{"good": {Value: model.Manager{Node: "n1", Term: 3}, Revision: rev}}

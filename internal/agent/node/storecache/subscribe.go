@@ -21,15 +21,15 @@ func hasPrefix(key string, prefixes ...string) bool {
 	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(key, p) })
 }
 
-// Subscribe returns a channel that has an element after a key with one of the prefixes changed (any key, if there is no
-// prefix), and a function that ends the subscription. Notifications do not pile up. Lease renewals, measurements and
-// task events wake no subscriber, and a reload of the store wakes all.
+// Subscribe returns a channel that receives a value after a key with one of the prefixes has changed (any key, if there
+// is no prefix), and a function that ends the subscription. Notifications are coalesced. Lease renewals, load
+// measurements and task events wake no subscriber, and a reload of the store wakes all.
 func (m *Cache) Subscribe(prefixes ...string) (changed <-chan struct{}, stop func()) {
 	return m.SubscribeFunc(Prefixes(prefixes...))
 }
 
-// Filter selects the keys whose changes wake a subscriber. It gets the snapshot after the change. It delays the cache,
-// so it must do no more than look up a few keys.
+// Filter selects the keys whose changes wake a subscriber. It receives the snapshot after the change. It runs in the
+// cache's update loop, so it must do no more than look up a few keys.
 type Filter func(s Snapshot, key string) bool
 
 // Prefixes selects the keys with one of the prefixes, or all keys if there is none.

@@ -131,7 +131,7 @@ func (c *cursor) next() {
 
 func (c *cursor) nextChunk() { c.chunks, c.i = c.chunks[1:], 0 }
 
-// sameChunk reports whether both are at the same place of a chunk that their tables share.
+// sameChunk reports whether both cursors are at the same position in a chunk that their tables share.
 func (c *cursor) sameChunk(o cursor) bool {
 	return len(c.chunks) > 0 && len(o.chunks) > 0 && &c.chunks[0][c.i] == &o.chunks[0][o.i]
 }

@@ -26,8 +26,8 @@ func (ts *List) guestOf(id string) model.Identity {
 	return model.Identity{}
 }
 
-// upidTime is the time for the UPID of a user's task. It is never before the user's identity, whatever the clocks
-// say, because that comparison decides whose task it is.
+// upidTime returns the time for the UPID of a user's task. It is never before the user's creation time, even if the
+// nodes' clocks differ, because an earlier task would be attributed to a deleted user with the same name.
 func (ts *List) upidTime(user string, now time.Time) time.Time {
 	if i := ts.identities.Load(); i != nil {
 		return time.Unix(max(now.Unix(), i.UserSince(user)), 0)
@@ -35,7 +35,8 @@ func (ts *List) upidTime(user string, now time.Time) time.Time {
 	return now
 }
 
-// identify records which guest a task is about: the one that had the ID at its start, or else the one that it created.
+// identify records the UID of the guest that a task is about: the guest that had the task's VMID when it started, or
+// else the guest that it created.
 func (ts *List) identify(t *Task) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -51,7 +52,7 @@ func (ts *List) view(t *Task) model.Task {
 	uid := t.guest
 	t.mu.Unlock()
 	present := ts.guestOf(rec.ID)
-	mayBeIts := uid == "" && (rec.End == 0 || present.Older)
-	rec.Former = present.UID != "" && uid != present.UID && !mayBeIts
+	mayBelongToPresent := uid == "" && (rec.End == 0 || present.Older)
+	rec.Former = present.UID != "" && uid != present.UID && !mayBelongToPresent
 	return rec
 }

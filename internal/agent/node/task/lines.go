@@ -20,7 +20,7 @@ func (ts *List) persistLines(t *Task) (stop func()) {
 			select {
 			case <-end:
 				return
-			case <-t.more:
+			case <-t.unsavedLines:
 			}
 			t.mu.Lock()
 			fresh := t.lines[written:len(t.lines):len(t.lines)] // lines is append-only

@@ -23,7 +23,8 @@ type sample struct {
 // meter holds a task's progress, and derives the rate and the time left.
 type meter struct {
 	current model.Progress
-	// transfer is the last report of transferred data. A task that has ended shows it, and not its cleanup.
+	// transfer is the last report with transferred data. A finished task shows this, and not the progress of its
+	// cleanup.
 	transfer model.Progress
 	samples  []sample // of the current phase, oldest first
 }
@@ -50,7 +51,7 @@ func (m *meter) running(now time.Time) *model.Progress {
 		return nil
 	}
 	p := m.current
-	if p.Round == 0 { // QEMU measures the rounds itself
+	if p.Round == 0 { // in a live migration, QEMU reports the rate
 		p.BytesPerSec = m.rate(now)
 	}
 	if net := p.BytesPerSec - p.DirtyBytesPerSec; net > 0 {

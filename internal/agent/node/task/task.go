@@ -35,9 +35,10 @@ import (
 )
 
 const (
-	// kept is the number of finished tasks that a node keeps. Proxmox VE's active list has about as many.
-	kept = 500
-	// keptPerUser is the number of a user's latest tasks that other users' tasks do not displace: one page of the list.
+	// keptTasks is the number of finished tasks that a node keeps. Proxmox VE's active list has about as many.
+	keptTasks = 500
+	// keptPerUser is the number of a user's latest tasks that are kept even if other users have started more than
+	// keptTasks. It is one page of the task list.
 	keptPerUser = 50
 	// maxKept bounds the list, however many users there are.
 	maxKept = 2000
@@ -48,11 +49,11 @@ const maxFileName = 200
 
 // List runs a node's tasks, and keeps the finished ones on its disk.
 type List struct {
-	dir  string
-	boot string // the ID of this boot
-	node func() string
-	log  *slog.Logger
-	ctx  context.Context //nolint:containedctx // tasks outlive the request that starts them
+	dir    string
+	bootID string // the ID of this boot
+	node   func() string
+	log    *slog.Logger
+	ctx    context.Context //nolint:containedctx // tasks outlive the request that starts them
 	// cancel cancels all tasks. Its cause distinguishes an agent shutdown from a user's request.
 	cancel  context.CancelCauseFunc
 	wg      sync.WaitGroup
@@ -60,32 +61,32 @@ type List struct {
 
 	identities atomic.Pointer[Identities]
 
-	mu      sync.Mutex
-	next    uint32           // guarded by mu
-	stopped bool             // guarded by mu
-	all     map[string]*Task // guarded by mu
-	retired []string         // the UPIDs of the finished tasks, oldest first; guarded by mu
+	mu       sync.Mutex
+	next     uint32           // guarded by mu
+	stopped  bool             // guarded by mu
+	all      map[string]*Task // guarded by mu
+	finished []string         // the UPIDs of the finished tasks, oldest first; guarded by mu
 }
 
 // Task is one operation, as its function sees it. It is safe for concurrent use.
 type Task struct {
-	mu       sync.Mutex
-	rec      model.Task // guarded by mu
-	lines    []string   // guarded by mu
-	guest    string     // the UID of its guest, or ""; guarded by mu
-	warnings int        // number of warnings in lines; guarded by mu
-	err      error      // the function's result; guarded by mu
-	meter    meter      // guarded by mu
-	phase    string     // the last one of storage.Phase; guarded by mu
-	cancel   context.CancelFunc
-	stops    context.Context // cancelled by Stop
-	log      *slog.Logger
-	done     chan struct{}
-	more     chan struct{} // signals lines that are not on disk yet; capacity 1
+	mu           sync.Mutex
+	rec          model.Task // guarded by mu
+	lines        []string   // guarded by mu
+	guest        string     // the UID of its guest, or ""; guarded by mu
+	warnings     int        // number of warnings in lines; guarded by mu
+	err          error      // the function's result; guarded by mu
+	meter        meter      // guarded by mu
+	phase        string     // the last phase reported through storage.Phase; guarded by mu
+	cancel       context.CancelFunc
+	stopCtx      context.Context // cancelled by List.Stop
+	log          *slog.Logger
+	done         chan struct{}
+	unsavedLines chan struct{} // signals lines that are not on disk yet; capacity 1
 }
 
-// Open loads the tasks in dir, and marks those that an earlier agent did not finish as interrupted. node returns the
-// node name for new tasks.
+// Open loads the tasks in dir, and marks those that were running when the agent last stopped as interrupted. node
+// returns the node name for new tasks.
 func Open(ctx context.Context, dir string, node func() string, log *slog.Logger) (*List, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("task directory: %w", err)
@@ -94,7 +95,7 @@ func Open(ctx context.Context, dir string, node func() string, log *slog.Logger)
 	if err != nil {
 		return nil, err
 	}
-	ts := &List{dir: dir, boot: boot, node: node, log: log, all: map[string]*Task{}, changes: make(chan struct{}, 1)}
+	ts := &List{dir: dir, bootID: boot, node: node, log: log, all: map[string]*Task{}, changes: make(chan struct{}, 1)}
 	ts.ctx, ts.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	files, err := filepath.Glob(filepath.Join(dir, "*.json"))
 	if err != nil {
@@ -105,7 +106,7 @@ func Open(ctx context.Context, dir string, node func() string, log *slog.Logger)
 			ts.all[t.rec.UPID] = t
 		}
 	}
-	ts.retired = slices.SortedFunc(maps.Keys(ts.all), func(a, b string) int {
+	ts.finished = slices.SortedFunc(maps.Keys(ts.all), func(a, b string) int {
 		x, y := &ts.all[a].rec, &ts.all[b].rec
 		return cmp.Or(cmp.Compare(x.End, y.End), cmp.Compare(x.Start, y.Start), cmp.Compare(a, b))
 	})
@@ -135,7 +136,7 @@ func (ts *List) load(file string) *Task {
 			s.Lines = lines
 		}
 		s.End, s.ExitStatus = max(s.Start, last), "interrupted: the agent was restarted"
-		if s.BootID != "" && s.BootID != ts.boot {
+		if s.BootID != "" && s.BootID != ts.bootID {
 			s.ExitStatus = "interrupted: the node lost power or was restarted"
 		}
 		s.Lines = append(s.Lines, "TASK ERROR: "+s.ExitStatus)
@@ -144,7 +145,7 @@ func (ts *List) load(file string) *Task {
 	close(done)
 	t := &Task{rec: s.Task, lines: s.Lines, guest: s.Guest, cancel: func() {}, log: ts.log, done: done}
 	if interrupted {
-		ts.save(t) // after the next boot, the cause can no longer be determined
+		ts.save(t) // saved now, because after another reboot the cause could no longer be determined
 	}
 	return t
 }
@@ -224,8 +225,8 @@ func (ts *List) register(user, typ, id string) (context.Context, *Task, error) {
 			UPID: model.UPID(node, os.Getpid(), ts.next, stamp, typ, id, user), Node: node,
 			Type: typ, ID: id, User: user, Start: now.Unix(),
 		},
-		cancel: cancel, stops: ts.ctx, log: ts.log.With("task", typ, "id", id), done: make(chan struct{}),
-		more: make(chan struct{}, 1),
+		cancel: cancel, stopCtx: ts.ctx, log: ts.log.With("task", typ, "id", id), done: make(chan struct{}),
+		unsavedLines: make(chan struct{}, 1),
 	}
 	ts.all[t.rec.UPID] = t
 	ts.wg.Add(1)
@@ -259,13 +260,13 @@ func (t *Task) LogVerbatim(line string) {
 func (t *Task) addLocked(line string) {
 	t.lines = append(t.lines, line)
 	select {
-	case t.more <- struct{}{}:
+	case t.unsavedLines <- struct{}{}:
 	default:
 	}
 }
 
 // Stopping returns a context that only List.Stop cancels, so it outlives the cancellation of the task.
-func (t *Task) Stopping() context.Context { return t.stops }
+func (t *Task) Stopping() context.Context { return t.stopCtx }
 
 // UPID returns the task's ID.
 func (t *Task) UPID() string {
@@ -280,7 +281,7 @@ func (t *Task) explain(ctx context.Context, err error) string {
 		return err.Error()
 	}
 	reason := "cancelled by the user"
-	if stopped := context.Cause(t.stops); stopped != nil {
+	if stopped := context.Cause(t.stopCtx); stopped != nil {
 		reason = stopped.Error()
 	}
 	return strings.ReplaceAll(err.Error(), context.Canceled.Error(), reason)
@@ -305,7 +306,7 @@ func (t *Task) finish(ctx context.Context, err error) {
 
 func (ts *List) save(t *Task) {
 	t.mu.Lock()
-	s := storedTask{Task: t.rec, Lines: append([]string(nil), t.lines...), BootID: ts.boot, Guest: t.guest}
+	s := storedTask{Task: t.rec, Lines: append([]string(nil), t.lines...), BootID: ts.bootID, Guest: t.guest}
 	t.mu.Unlock()
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err == nil {
@@ -322,9 +323,9 @@ func (ts *List) retire(upid string) {
 	ts.mu.Lock()
 	var staying, oldest []string
 	counts := map[string]int{}
-	for _, id := range slices.Backward(append(ts.retired, upid)) {
+	for _, id := range slices.Backward(append(ts.finished, upid)) {
 		user, _, _ := strings.Cut(ts.all[id].record().User, "!") // a token counts as its user
-		if counts[user]++; len(staying) < kept || counts[user] <= keptPerUser && len(staying) < maxKept {
+		if counts[user]++; len(staying) < keptTasks || counts[user] <= keptPerUser && len(staying) < maxKept {
 			staying = append(staying, id)
 		} else {
 			oldest = append(oldest, id)
@@ -332,7 +333,7 @@ func (ts *List) retire(upid string) {
 		}
 	}
 	slices.Reverse(staying)
-	ts.retired = staying
+	ts.finished = staying
 	ts.mu.Unlock()
 	for _, id := range oldest {
 		ts.remove(ts.file(id))

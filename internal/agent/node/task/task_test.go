@@ -274,7 +274,7 @@ func TestUnreadableTaskFileIsSkipped(t *testing.T) {
 
 func TestOnlyTheNewestTasksAreKept(t *testing.T) {
 	dir := t.TempDir()
-	for i := range kept {
+	for i := range keptTasks {
 		rec := storedTask{
 			UPID: fmt.Sprintf("UPID:n1:%04d", i), Node: "n1", Start: int64(1000 + i), End: int64(1000 + i),
 			ExitStatus: "OK",
@@ -288,7 +288,7 @@ func TestOnlyTheNewestTasksAreKept(t *testing.T) {
 	ts.ended(t, upid)
 	list, err := ts.ListTasks(t.Context())
 	must(t, err)
-	if len(list) != kept || list[0].UPID != upid || list[1].UPID != fmt.Sprintf("UPID:n1:%04d", kept-1) {
+	if len(list) != keptTasks || list[0].UPID != upid || list[1].UPID != fmt.Sprintf("UPID:n1:%04d", keptTasks-1) {
 		t.Errorf("%d tasks, %s and %s first", len(list), list[0].UPID, list[1].UPID)
 	}
 	if _, err := ts.Task(t.Context(), "UPID:n1:0000"); !errors.Is(err, model.ErrNotFound) {
@@ -296,14 +296,14 @@ func TestOnlyTheNewestTasksAreKept(t *testing.T) {
 	}
 	files, err := os.ReadDir(dir)
 	must(t, err)
-	if len(files) != kept {
+	if len(files) != keptTasks {
 		t.Errorf("%d files are kept", len(files))
 	}
 }
 
 func TestOneUsersTasksDoNotDisplaceAnothers(t *testing.T) {
 	dir := t.TempDir()
-	for i := range keptPerUser + 1 + kept {
+	for i := range keptPerUser + 1 + keptTasks {
 		user := fmt.Sprintf("busy@pve!token%d", i)
 		if i <= keptPerUser {
 			user = "quiet@pve"
@@ -329,10 +329,10 @@ func TestALongTaskIsStillThereWhenItHasEnded(t *testing.T) {
 	upid := start(t, ts, "qmigrate", "100", func(context.Context, *Task) error { <-end; return nil })
 	ts.mu.Lock()
 	ts.all[upid].rec.Start = 1 // before all others
-	for i := range kept {
+	for i := range keptTasks {
 		id := fmt.Sprintf("UPID:%d", i)
 		ts.all[id] = &Task{rec: model.Task{UPID: id, Start: 2, End: 3}}
-		ts.retired = append(ts.retired, id)
+		ts.finished = append(ts.finished, id)
 	}
 	ts.mu.Unlock()
 	close(end)
@@ -347,10 +347,10 @@ func TestARunningTaskIsNeverTrimmed(t *testing.T) {
 	end := make(chan struct{})
 	upid := start(t, ts, "qmigrate", "100", func(context.Context, *Task) error { <-end; return nil })
 	ts.mu.Lock()
-	for i := range kept + 1 {
+	for i := range keptTasks + 1 {
 		id := fmt.Sprintf("UPID:%d", i)
 		ts.all[id] = &Task{rec: model.Task{UPID: id, Start: 1 << 40, End: 1 << 40}}
-		ts.retired = append(ts.retired, id)
+		ts.finished = append(ts.finished, id)
 	}
 	ts.mu.Unlock()
 	ts.ended(t, start(t, ts, "qmstart", "101", func(context.Context, *Task) error { return nil }))

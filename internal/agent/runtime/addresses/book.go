@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// bookLifetime is how long all clients of a node share one list.
-	bookLifetime = 2 * time.Second
+	// listLifetime is how long the address list is cached for all clients of a node.
+	listLifetime = 2 * time.Second
 	// nodeTimeout is how long the list waits for a node, as the other cluster-wide lists do.
 	nodeTimeout = time.Second
 )
@@ -35,7 +35,7 @@ type BookDeps struct {
 	Ask func(ctx context.Context, node string) (map[model.VMID]Observed, error)
 }
 
-// Book implements api.AddressBook.
+// Book is the cluster-wide list of guest addresses. It implements api.AddressBook.
 type Book struct {
 	BookDeps
 
@@ -45,7 +45,7 @@ type Book struct {
 	configured map[model.VMID]configured
 }
 
-// configured are the addresses in one revision of a guest's configuration.
+// configured holds the addresses in one revision of a guest's configuration.
 type configured struct {
 	revision  int64
 	macs, ips []string
@@ -59,11 +59,12 @@ func NewBook(d BookDeps) *Book { return &Book{BookDeps: d} }
 func (b *Book) GuestAddresses(ctx context.Context) []api.GuestAddresses {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if time.Since(b.built) < bookLifetime {
+	if time.Since(b.built) < listLifetime {
 		return b.rows
 	}
 	guests := b.Guests()
-	observed := b.askNodes(context.WithoutCancel(ctx), guests) // other clients wait for the same answers
+	// not cancelled, because other clients wait for the same result
+	observed := b.askNodes(context.WithoutCancel(ctx), guests)
 	rows, parsed := make([]api.GuestAddresses, len(guests)), make(map[model.VMID]configured, len(guests))
 	running := map[model.VMID][]Claim{}
 	for i, g := range guests {
@@ -74,8 +75,8 @@ func (b *Book) GuestAddresses(ctx context.Context) []api.GuestAddresses {
 			}
 		}
 		parsed[g.ID] = c
-		seen, runs := observed[g.Node][g.ID]
-		if runs {
+		seen, isRunning := observed[g.Node][g.ID]
+		if isRunning {
 			running[g.ID] = c.claims
 		}
 		rows[i] = api.GuestAddresses{
@@ -135,15 +136,15 @@ func staticIPs(conf *pveconf.Guest) []string {
 			texts = append(texts, address)
 		}
 	}
-	return usable(texts)
+	return reachableIPs(texts)
 }
 
 // maxAddresses bounds what one guest adds to the list from one source.
 const maxAddresses = 16
 
-// usable returns the distinct addresses among texts at which a guest can be reached, in canonical form and IPv4 first.
-// It drops loopback and link-local addresses, and those with an IPv6 zone, which is arbitrary text.
-func usable(texts []string) []string {
+// reachableIPs returns the distinct addresses among texts at which a guest can be reached, in canonical form and IPv4
+// first. It drops loopback and link-local addresses, and those with an IPv6 zone, which is arbitrary text.
+func reachableIPs(texts []string) []string {
 	var v4, v6 []string
 	for _, text := range texts {
 		ip, err := netip.ParseAddr(text)

@@ -50,7 +50,7 @@ type ObserverDeps struct {
 // Observer finds the addresses of this node's guests.
 type Observer struct {
 	ObserverDeps
-	// requests has a receiver while Run is idle. Run closes what it receives when the refresh is complete.
+	// requests has a receiver while Run is idle. Run closes each channel that it receives when the refresh is complete.
 	requests chan chan struct{}
 
 	mu      sync.Mutex
@@ -82,7 +82,8 @@ func (o *Observer) Run(ctx context.Context) {
 	}
 }
 
-// Observed has an entry for each running guest. A slow guest agent does not delay it; a later call has its answer.
+// Observed returns an entry for each running guest. It does not wait for a slow guest agent, whose answer appears in a
+// later call.
 func (o *Observer) Observed() map[model.VMID]Observed {
 	done := make(chan struct{})
 	select {
@@ -93,7 +94,7 @@ func (o *Observer) Observed() map[model.VMID]Observed {
 		}
 	default: // a refresh is in progress
 	}
-	neighbors, _ := o.Neighbors() // without the table, the other sources remain
+	neighbors, _ := o.Neighbors() // after an error, only the guest agents' addresses are reported
 	out := map[model.VMID]Observed{}
 	for _, g := range o.Running() {
 		var seen []string
@@ -101,7 +102,7 @@ func (o *Observer) Observed() map[model.VMID]Observed {
 			seen = append(seen, neighbors[mac]...)
 		}
 		slices.Sort(seen) // the kernel's order changes
-		out[g.ID] = Observed{o.report(g).ips, usable(seen)}
+		out[g.ID] = Observed{o.report(g).ips, reachableIPs(seen)}
 	}
 	return out
 }
@@ -153,7 +154,7 @@ func query(ctx context.Context, g Running) report {
 			others = append(others, a.IP)
 		}
 	}
-	r := report{pid: g.PID, ips: usable(slices.Concat(onNICs, others)), expires: time.Now().Add(reportLifetime)}
+	r := report{pid: g.PID, ips: reachableIPs(slices.Concat(onNICs, others)), expires: time.Now().Add(reportLifetime)}
 	if len(r.ips) == 0 {
 		r.expires = time.Now().Add(emptyLifetime)
 	}

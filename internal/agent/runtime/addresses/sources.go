@@ -36,7 +36,7 @@ func RunningGuests(files state.Guests, processes *guest.Table, busy func(model.V
 	}
 }
 
-// Register makes o answer other nodes.
+// Register serves [Observer.Observed] to other nodes.
 func (o *Observer) Register(peers *peer.Client) {
 	peers.Handle("peer/"+peerPath, func(context.Context, string, struct{}) (map[model.VMID]Observed, error) {
 		return o.Observed(), nil

@@ -19,11 +19,11 @@ import (
 // nodeFiles holds the rows derived from the configurations of one node's guests. It is immutable.
 type nodeFiles struct {
 	node string
-	// If the number of files and their highest revision are unchanged, so are all files.
-	count     int
-	written   int64
-	rows      []model.Guest // by id
-	revisions []int64       // of each row's configuration
+	// count is the number of files, and maxRevision their highest revision. If both are unchanged, so are all files.
+	count       int
+	maxRevision int64
+	rows        []model.Guest // by id
+	revisions   []int64       // of each row's configuration
 }
 
 // nodeGuests holds the statuses that a node reported (nil if it did not respond), and caches the rows last built from
@@ -59,19 +59,19 @@ func (v *Inventory) PollRunState(ctx context.Context) func(context.Context) []*a
 func (v *Inventory) rows(ctx context.Context, statuses map[string]*nodeGuests, revision int64) []*api.GuestRows {
 	all, newer := v.knownFiles(), map[string]bool{}
 	for _, f := range all {
-		if f.written > revision {
+		if f.maxRevision > revision {
 			newer[f.node] = true
 		}
 	}
-	var again map[string][]model.Guest
+	var requeried map[string][]model.Guest
 	if len(newer) > 0 {
-		again = v.queryStatuses(ctx, func(node string) bool { return newer[node] })
+		requeried = v.queryStatuses(ctx, func(node string) bool { return newer[node] })
 	}
 	states := v.haStates()
 	out := make([]*api.GuestRows, 0, len(all))
 	for _, f := range all {
 		n := statuses[f.node]
-		if reported, ok := again[f.node]; ok || n == nil {
+		if reported, ok := requeried[f.node]; ok || n == nil {
 			n = &nodeGuests{reported: reported}
 		}
 		out = append(out, n.rows(f, states))
@@ -131,7 +131,7 @@ func (v *Inventory) knownFiles() []*nodeFiles {
 			now = append(now, &nodeFiles{node: node})
 		}
 		f := now[len(now)-1]
-		f.count, f.written = f.count+1, max(f.written, kv.ModRevision)
+		f.count, f.maxRevision = f.count+1, max(f.maxRevision, kv.ModRevision)
 	}
 	last := map[string]*nodeFiles{}
 	if known := v.known.Load(); known != nil {
@@ -141,7 +141,7 @@ func (v *Inventory) knownFiles() []*nodeFiles {
 	}
 	for i, f := range now {
 		was := cmp.Or(last[f.node], &nodeFiles{})
-		if was.count == f.count && was.written == f.written {
+		if was.count == f.count && was.maxRevision == f.maxRevision {
 			now[i] = was
 		} else {
 			f.read(state.GuestsBelow(snap, f.node+"/"), was)

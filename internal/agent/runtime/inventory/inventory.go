@@ -82,7 +82,8 @@ func rowOf(f state.Guest) model.Guest {
 	}
 	if f.Kind() == model.CT {
 		c := f.Config.Container()
-		row.Type, row.CPUs, row.SwapMiB = model.CT.Type(), c.Cores, c.SwapMiB // without a limit, its node adds the CPUs
+		// without a cores limit, the container's node fills in its own CPU count
+		row.Type, row.CPUs, row.SwapMiB = model.CT.Type(), c.Cores, c.SwapMiB
 	}
 	if row.BalloonMinMiB, _ = f.Config.BalloonMiB(); row.BalloonMinMiB > 0 {
 		row.Shares = f.Config.Shares()

@@ -25,8 +25,9 @@ func (v *Inventory) NextID(ctx context.Context) (model.VMID, error) {
 	}
 	lower, upper, _ := state.DatacenterIn(snap).IDRange() // the default range, if it is invalid
 	for id := lower; id < upper; id++ {
-		// Earlier releases did not record which of the IDs that share a key they deleted. They suggested the lowest.
-		listed, unnamed := recorded(snap, id)
+		// Many IDs share one model.DeletedKey, and earlier releases did not record which of them was deleted. Those
+		// releases suggested the lowest free ID, so only the lowest ID of such a key is assumed to have been used.
+		listed, unnamed := deletionRecorded(snap, id)
 		if !taken[id] && !listed && (!unnamed || id >= lower+model.DeletedKeys) {
 			return id, nil
 		}
@@ -35,7 +36,7 @@ func (v *Inventory) NextID(ctx context.Context) (model.VMID, error) {
 		"widen it with `sauh config set next-id=lower=ID,upper=ID`, or choose an ID yourself", lower, upper)
 }
 
-func recorded(snap storecache.Snapshot, id model.VMID) (listed, unnamed bool) {
+func deletionRecorded(snap storecache.Snapshot, id model.VMID) (listed, unnamed bool) {
 	kv, _ := snap.Get(model.DeletedKey(id))
 	return model.ListsDeleted(kv.Value, id)
 }

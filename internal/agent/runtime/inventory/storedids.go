@@ -29,17 +29,17 @@ const (
 
 // scan is one listing of a storage. Its fields are guarded by Inventory.mu.
 type scan struct {
-	// settings is the revision of storage.cfg.
-	settings int64
-	// awaited ends when requests no longer wait for the scan.
-	awaited context.Context //nolint:containedctx // it is only waited for
+	// configRevision is the revision of storage.cfg.
+	configRevision int64
+	// waitCtx is done when the scan has finished, or requests should stop waiting for it.
+	waitCtx context.Context //nolint:containedctx // it is only waited for
 	// ids include those of the earlier scans.
 	ids          map[model.VMID]bool
 	began, ended time.Time
 	err          error
 }
 
-// storedIDs returns the IDs on this node's storages, as far as they respond in time.
+// storedIDs returns the guest IDs on those storages of this node that respond in time.
 func (v *Inventory) storedIDs(ctx context.Context) map[model.VMID]bool {
 	await(ctx, v.startScans(ctx, func(s *scan) bool { return time.Since(s.ended) > scanLifetime }))
 	return v.scannedIDs()
@@ -63,17 +63,17 @@ func (v *Inventory) startScans(ctx context.Context, stale func(*scan) bool) []*s
 	defer v.mu.Unlock()
 	for _, st := range set.All {
 		last := v.scans[st.ID]
-		if last != nil && (last.ended.IsZero() || last.settings == file.ModRevision && !stale(last)) {
+		if last != nil && (last.ended.IsZero() || last.configRevision == file.ModRevision && !stale(last)) {
 			continue
 		}
-		s, timeout := &scan{settings: file.ModRevision, ids: map[model.VMID]bool{}, began: time.Now()}, scanWait
+		s, timeout := &scan{configRevision: file.ModRevision, ids: map[model.VMID]bool{}, began: time.Now()}, scanWait
 		if last != nil {
 			if s.ids = last.ids; last.ended.Sub(last.began) > scanWait {
 				timeout = 0
 			}
 		}
-		awaited, finished := context.WithTimeout(context.WithoutCancel(ctx), timeout)
-		s.awaited, v.scans[st.ID] = awaited, s
+		waitCtx, finished := context.WithTimeout(context.WithoutCancel(ctx), timeout)
+		s.waitCtx, v.scans[st.ID] = waitCtx, s
 		go func() { // both listings end by themselves if the storage hangs
 			defer finished()
 			v.scan(context.WithoutCancel(ctx), st.ID, s)
@@ -114,7 +114,7 @@ func (v *Inventory) RecordStoredIDs(ctx context.Context) error {
 	for id := range v.scannedIDs() {
 		snap := v.Cache.Snapshot()
 		_, reserved := snap.Get(model.VMIDPrefix + id.String())
-		if listed, _ := recorded(snap, id); listed || reserved {
+		if listed, _ := deletionRecorded(snap, id); listed || reserved {
 			continue
 		}
 		if _, exists := state.OwnerIn(snap, id); exists {
@@ -131,7 +131,7 @@ func (v *Inventory) RecordStoredIDs(ctx context.Context) error {
 func await(ctx context.Context, scans []*scan) {
 	for _, s := range scans {
 		select {
-		case <-s.awaited.Done():
+		case <-s.waitCtx.Done():
 		case <-ctx.Done():
 		}
 	}

@@ -42,11 +42,11 @@ func (s *Service) Apply(
 	return applied, err
 }
 
-// inOrder puts deletions first, and a mount point before those inside it.
+// inOrder sorts keys so that deletions come first, and a mount point before those inside it.
 func inOrder(conf *pveconf.Guest, keys []string) []string {
-	waiting, _ := conf.Pending() // the caller has read it
+	changes, _ := conf.Pending() // the caller has already parsed the pending section
 	rank := func(key string) string {
-		value, _ := waiting.Set.Get(key)
+		value, _ := changes.Set.Get(key)
 		if m, err := pveconf.ParseMount(key, value); pveconf.IsMountKey(key) && err == nil {
 			return m.Path
 		}
@@ -71,7 +71,8 @@ type step func(context.Context) error
 
 func nothingToDo(context.Context) error { return nil }
 
-// plan returns the step that gives a container the value of key in conf, or else the reason why there is none.
+// plan returns the step that applies the value of key in conf to a running container, or else the reason why there is
+// none.
 func (s *Service) plan(c *Container, conf *pveconf.Guest, key string) (_ step, why string) {
 	family, _, _ := pveconf.SplitIndex(key)
 	switch key {
@@ -86,7 +87,7 @@ func (s *Service) plan(c *Container, conf *pveconf.Guest, key string) (_ step, w
 	has := c.Spec()
 	want, err := specOf(has.VMID, conf, has.RunDir)
 	switch {
-	case err != nil: // it depends on another pending change
+	case err != nil: // the value may be valid only together with another pending change
 		return nil, err.Error()
 	case family == "net":
 		return s.planNIC(c, want, s.Runtime.settings(conf), key)
@@ -190,7 +191,8 @@ func (s *Service) addMount(ctx context.Context, c *Container, m lxc.Mount, conf 
 			return err
 		}
 	}
-	if !m.Bind() && s.Protector.Guards(id) { // the guard must know a storage before the container writes to it
+	// an HA-managed container's storages must be registered with the guard before it writes to them
+	if !m.Bind() && s.Protector.Guards(id) {
 		if err := s.Protector.Protect(ctx, id, conf, set, s.Protector.Term()); err != nil {
 			return err
 		}

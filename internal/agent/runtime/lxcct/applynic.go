@@ -106,15 +106,15 @@ func (s *Service) replaceNIC(ctx context.Context, c *Container, nic lxc.NIC, n p
 	return err
 }
 
-// giveLease sets a NIC's address in its new network. Many DHCP clients send a request only when their lease expires,
-// and then get the same address.
+// giveLease sets a NIC's leased address in its new network directly, because many DHCP clients send a request only when
+// their old lease expires. They then get this same address.
 func (s *Service) giveLease(c *Container, n pveconf.ContainerNIC) error {
 	for _, l := range s.Runtime.Networks.AddressesOf(c.Spec().VMID) {
 		for _, subnet := range s.Runtime.Networks.Network(n.Bridge).Routed() {
 			if l.Network != n.Bridge || l.MAC != n.MAC || !subnet.Prefix.Contains(l.Address) {
 				continue
 			}
-			if !subnet.SNAT { // as DHCP does
+			if !subnet.SNAT { // without SNAT, the DHCP server announces no gateway either
 				subnet.Gateway = netip.Addr{}
 			}
 			return c.SetLease(n.Key, netip.PrefixFrom(l.Address, subnet.Prefix.Bits()), subnet.Gateway)
@@ -123,8 +123,8 @@ func (s *Service) giveLease(c *Container, n pveconf.ContainerNIC) error {
 	return fmt.Errorf("the NIC has no address in network %s; see `sauh net show %[1]s`", n.Bridge)
 }
 
-// writeNetwork updates the container's own network configuration and hostname, which it reads when it reboots, and
-// with resolver also its DNS servers.
+// writeNetwork updates the network configuration and hostname in the container's file system, which it reads when it
+// reboots. If resolver is set, it also updates the DNS servers.
 func (c *Container) writeNetwork(want lxc.Spec, settings pveconf.Container, resolver bool) error {
 	if want.Mounts[0].ReadOnly {
 		return nil

@@ -25,11 +25,12 @@ const (
 	releaseTimeout = 20 * time.Second
 )
 
-// Capturer captures containers for backups.
+// Capturer provides a container's volumes, as of one instant, for a backup.
 type Capturer struct {
 	Disks   Disks
 	Scratch capture.Scratch
-	// Idle has the rules for reading volumes that nothing writes, which are those of a VM.
+	// Idle implements the checks for reading volumes that are not being written, which are the same as for a stopped
+	// VM.
 	Idle disks.VMCapturer
 }
 
@@ -40,11 +41,11 @@ type session struct {
 	Capturer
 	capture.Request
 	result capture.Capture
-	// container is nil if it is stopped.
+	// container is nil if the container is stopped.
 	container *Container
 	// live is nil if nothing writes the volumes.
 	live *capture.Live
-	// unmount is nil without a tree.
+	// unmount is nil unless the volumes are mounted as a file tree for an archive.
 	unmount func()
 }
 
@@ -127,7 +128,8 @@ func (s *session) includes(volume string) bool {
 	return false
 }
 
-// openView starts the view of the included volumes that the running container writes, and returns their keys.
+// openView starts a point-in-time view of the included volumes that the running container can write to, and returns
+// their keys.
 func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if s.container == nil {
 		return nil, nil
@@ -154,7 +156,8 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if s.Pause {
 		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
 	}
-	syncs := new(arbiter.Disks) // scheduled syncs do not use the storage daemon, so the view never waits for them
+	// scheduled replication does not use qemu-storage-daemon, so the view need not wait for it
+	syncs := new(arbiter.Disks)
 	if all := s.Idle.Disks; all.Synchronous != nil && all.Synchronous.Replicates(s.ID) {
 		syncs = all.Arbiters.Of(s.ID)
 	}
@@ -171,7 +174,7 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 func (s *session) whileFrozen(ctx context.Context, f func(context.Context) error) error {
 	writing, cancel := capture.WhileWritingOut(ctx, func(context.Context) int64 { return s.container.BytesWritten() })
 	defer cancel()
-	s.container.SyncFilesystems(writing) // it leaves little to write while the container waits
+	s.container.SyncFilesystems(writing) // syncing first shortens the freeze
 	start := time.Now()
 	if err := s.container.FreezeFilesystems(writing); err != nil {
 		return err
@@ -211,7 +214,8 @@ func (s *session) end(ctx context.Context, stored bool) error {
 	return s.Release(ctx, s.ID)
 }
 
-// Release implements capture.Capturer. The mounts of a tree end with the agent, and adopting a container thaws it.
+// Release implements capture.Capturer. After a crash of the agent, the mounts of a file tree are already gone, and the
+// restarted agent has thawed the container when it adopted it.
 func (c Capturer) Release(ctx context.Context, id model.VMID) error {
 	if err := c.Disks.Processes.Unknown(id); err != nil {
 		return err
@@ -249,10 +253,11 @@ func mountView(
 	case root = <-mounted:
 	}
 	return root, sync.OnceFunc(func() {
-		// A reader that hangs on its target keeps the tree open. Its mounts then vanish when it exits.
-		const orderly = 2 * time.Second
+		// A reader that hangs on its backup target keeps the tree busy. The mounts then disappear when that reader
+		// exits.
+		const unmountTimeout = 2 * time.Second
 		close(release)
-		defer time.AfterFunc(orderly, kill).Stop()
+		defer time.AfterFunc(unmountTimeout, kill).Stop()
 		<-ended //nolint:errcheck // nothing was written, so no error matters
 	}), nil
 }
@@ -270,7 +275,8 @@ func (c *Container) disk(m lxc.Mount) dirty.Disk {
 	}
 }
 
-// storageDaemon implements dirty.QEMU. The daemon runs as root, so it opens files and sockets by itself.
+// storageDaemon implements dirty.QEMU for a container's qemu-storage-daemon. That daemon runs as root, so it can open
+// files and sockets itself and needs no passed descriptors.
 type storageDaemon struct{ diskContainer }
 
 func (d storageDaemon) Plug(ctx context.Context, command string, args any) error {

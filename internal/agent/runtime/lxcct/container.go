@@ -72,7 +72,7 @@ func (i instance) Running() bool { return i.c.Running() }
 
 func (i instance) Done() <-chan struct{} { return i.c.Done() }
 
-// QEMU returns the version of the storage daemon.
+// QEMU returns the version of the container's qemu-storage-daemon.
 func (i instance) QEMU() qemubug.Version { return i.c.QEMU() }
 
 func (i instance) Info() guest.Info {

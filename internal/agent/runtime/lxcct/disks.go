@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Disks implements disks.Containers, and what migrations need of containers.
+// Disks implements disks.Containers, and the container operations that migrations need.
 type Disks struct {
 	*Runtime
 	Storages  *storages.Service
@@ -90,7 +90,7 @@ func (d Disks) ResetIdentity(ctx context.Context, id model.VMID, conf *pveconf.G
 // diskContainer implements disks.Container.
 type diskContainer struct{ *Container }
 
-// Execute takes as long as ctx allows: a snapshot of a large image is slow.
+// Execute runs a QMP command with no timeout other than that of ctx, because a snapshot of a large image is slow.
 func (c diskContainer) Execute(ctx context.Context, command string, args, out any) error {
 	conn, err := c.QMP(ctx)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// Users can set `lock: mounted` too. This node therefore keeps a record of each one that it sets, and removes no other
-// on its own.
+// mountLocks records the containers on which this node has set `lock: mounted`. Users can set that lock too, and crash
+// recovery must not remove theirs.
 
 func (v *Volumes) mountLocks() journal.Journal[string] {
 	return journal.Journal[string]{Dir: v.Containers.Runtime.Paths.MountLocks()}
@@ -38,7 +38,7 @@ func (v *Volumes) RecoverMounts(ctx context.Context, log *slog.Logger) {
 }
 
 func (v *Volumes) recoverMount(ctx context.Context, id model.VMID, log *slog.Logger) error {
-	// Other operations soon fail on the lock in the configuration.
+	// Another operation may hold the guest's lock, but only briefly: it fails on the lock in the configuration.
 	const timeout, pause = 10 * time.Second, 100 * time.Millisecond
 	var release func()
 	var err error

@@ -16,8 +16,8 @@ import (
 // lockMounted is the lock in the configuration of a mounted container.
 const lockMounted = "mounted"
 
-// nodeMount is a task that keeps a container mounted on the node. It holds the container's lock and cannot be preempted
-// by HA, which therefore cannot change the container's protection meanwhile.
+// nodeMount is a task that keeps a container mounted on the node. It holds the container's lock, and HA cannot
+// interrupt it. So the container's registration with the guard cannot change meanwhile.
 type nodeMount struct {
 	upid string
 	// ready is closed when the tree is mounted.
@@ -56,14 +56,14 @@ func (v *Volumes) Mount(ctx context.Context, id model.VMID) (string, error) {
 		v.Tasks.AwaitCache(ctx)
 		return v.Containers.Runtime.Paths.ContainerRoot(id), nil
 	case <-m.ended:
-		_ = v.Tasks.List.Wait(ctx, upid) // for the release of the lock
+		_ = v.Tasks.List.Wait(ctx, upid) // wait until the task has released the guest's lock
 		return "", m.err
 	case <-ctx.Done():
 		return "", errors.Join(ctx.Err(), v.Tasks.List.CancelTask(context.WithoutCancel(ctx), upid))
 	}
 }
 
-// register records a container's mount, or with nil its end.
+// register records a container's mount. A nil m removes the record.
 func (v *Volumes) register(id model.VMID, m *nodeMount) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -76,7 +76,7 @@ func (v *Volumes) keepMounted(
 	ctx context.Context, id model.VMID, running *Container, m *nodeMount, logf guest.Logf,
 ) error {
 	target := v.Containers.Runtime.Paths.ContainerRoot(id)
-	return v.write(ctx, id, running, logf, func(s volumeSet) error {
+	return v.withWritable(ctx, id, running, logf, func(s volumeSet) error {
 		err := v.Editor.Edit(ctx, id, "set the lock", func(conf *pveconf.Guest) error {
 			if lock := conf.Lock(); lock != "" {
 				return model.Errorf(model.ErrBusy, "CT is locked (%s)", lock)
@@ -150,7 +150,8 @@ func (v *Volumes) Unmount(ctx context.Context, id model.VMID) (string, error) {
 	}
 	select {
 	case err := <-result:
-		return m.upid, api.Applied(err) // waiting for the container's lock would not help
+		// marked so that the API does not wait for the container's lock and retry, which would not help
+		return m.upid, api.Applied(err)
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}

@@ -26,7 +26,7 @@ func (i instance) Measure(context.Context) guest.Reading {
 	}
 }
 
-// AddressQuery reads the network namespace, which disturbs no task.
+// AddressQuery reads the network namespace, which is safe even while a task uses the container.
 func (i instance) AddressQuery(bool) func(context.Context) ([]guest.Address, error) {
 	return func(context.Context) (out []guest.Address, err error) {
 		all, err := i.c.Interfaces()

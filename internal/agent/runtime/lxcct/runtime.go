@@ -123,7 +123,7 @@ func (r *Runtime) Plan(
 	return plan{rt: r, spec: s, settings: r.settings(conf)}, nil
 }
 
-// settings are a container's options. Without a DNS server of its own, it gets that of its private network.
+// settings returns a container's options. A container without a DNS server of its own gets that of its private network.
 func (r *Runtime) settings(conf *pveconf.Guest) pveconf.Container {
 	c := conf.Container()
 	if server, domain, ok := r.Networks.Resolver(conf); ok && len(c.Nameservers) == 0 {
@@ -152,7 +152,7 @@ func (p plan) MemoryMiB() int64 { return p.spec.Limits.MemoryMiB }
 
 func (p plan) Notes() []string { return nil }
 
-// Check has nothing to add: planning has found the volumes, directories and devices.
+// Check does nothing, because planning has already checked the volumes, directories and devices.
 func (p plan) Check() error { return nil }
 
 func (p plan) Start(ctx context.Context, group sys.Cgroup, logf guest.Logf) (_ *guest.Process, err error) {
@@ -195,7 +195,7 @@ func (c *Container) announce(nics []pveconf.ContainerNIC) {
 			}
 			ns, err := c.NetworkNamespace()
 			if err != nil {
-				return // it has stopped
+				return // the container has stopped
 			}
 			for _, n := range nics {
 				address, _ := netip.ParsePrefix(n.IP)                // zero for DHCP

@@ -23,7 +23,8 @@ type ServiceDeps struct {
 	Memory    *guest.Memory
 	Storages  *storages.Service
 	Protector *guest.Protector
-	// Admit returns an error while another generation of the cluster can write to the guest's shared storages.
+	// Admit returns an error while another generation of the cluster, that is, the cluster before or after a `sauh
+	// cluster recover`, can write to the guest's shared storages.
 	Admit func(context.Context, *pveconf.Guest, storages.Set) error
 	// Replicates reports whether a guest has a synchronous replication job.
 	Replicates func(model.VMID) bool
@@ -37,7 +38,7 @@ func NewService(d ServiceDeps) *Service { return &Service{ServiceDeps: d} }
 
 var _ api.Containers = (*Service)(nil)
 
-// find returns nil for a stopped container.
+// find returns a running container of this node, or nil if it is stopped.
 func (s *Service) find(id model.VMID) (*Container, error) {
 	f, err := s.Files.Own(id)
 	if err != nil {
@@ -67,7 +68,7 @@ func (s *Service) Exec(ctx context.Context, id model.VMID, r api.ExecRequest) (i
 	if r.Terminal == nil {
 		return c.Exec(ctx, command, r.Stdin, r.Stdout, r.Stderr)
 	}
-	terminal, err := c.ExecTerminal(command, characters(r.Terminal.Columns), characters(r.Terminal.Rows))
+	terminal, err := c.ExecTerminal(command, clampUint16(r.Terminal.Columns), clampUint16(r.Terminal.Rows))
 	if err != nil {
 		return 0, err
 	}
@@ -86,7 +87,7 @@ func (s *Service) Exec(ctx context.Context, id model.VMID, r api.ExecRequest) (i
 					resize = nil
 					continue
 				}
-				_ = terminal.Resize(characters(size.Columns), characters(size.Rows)) // the command may have ended
+				_ = terminal.Resize(clampUint16(size.Columns), clampUint16(size.Rows)) // the command may have ended
 			}
 		}
 	})
@@ -104,7 +105,7 @@ func (s *Service) Exec(ctx context.Context, id model.VMID, r api.ExecRequest) (i
 	return terminal.Wait(), nil
 }
 
-func characters(n int) uint16 { return uint16(min(max(n, 0), math.MaxUint16)) }
+func clampUint16(n int) uint16 { return uint16(min(max(n, 0), math.MaxUint16)) }
 
 // Push implements api.Containers.
 func (s *Service) Push(ctx context.Context, id model.VMID, file api.ContainerFile, content io.Reader) error {

@@ -49,7 +49,7 @@ func NewVolumes(d VolumesDeps) *Volumes {
 
 var _ api.ContainerVolumes = (*Volumes)(nil)
 
-// volumeSet is a container's volumes and the way to reach them.
+// volumeSet is a container's volumes and the means to access them.
 type volumeSet struct {
 	lxc.Maintenance
 	mounts []lxc.Mount
@@ -62,7 +62,7 @@ func (v *Volumes) inUse(c *Container) volumeSet {
 	return volumeSet{lxc.Maintenance{Dir: v.Containers.Runtime.Paths.QEMURun(), Running: c.Process}, s.Mounts, s.IDMap}
 }
 
-// configured returns the volumes of a stopped container. Unlike a start, it tolerates faults in the other options.
+// configured returns the volumes of a stopped container. Unlike a start, it tolerates errors in the other options.
 func (v *Volumes) configured(ctx context.Context, conf *pveconf.Guest, set storages.Set) (s volumeSet, err error) {
 	c := conf.Container()
 	if len(c.Mounts) == 0 || c.Mounts[0].Key != "rootfs" {
@@ -83,9 +83,9 @@ func (v *Volumes) configured(ctx context.Context, conf *pveconf.Guest, set stora
 	return s, resolveVolumes(ctx, lxc.Spec{Mounts: s.mounts}, set)
 }
 
-// write calls f with volumes to which it may write. running is nil for a stopped container. The caller holds the
+// withWritable calls f with volumes to which it may write. running is nil for a stopped container. The caller holds the
 // container's lock.
-func (v *Volumes) write(
+func (v *Volumes) withWritable(
 	ctx context.Context, id model.VMID, running *Container, logf guest.Logf, f func(volumeSet) error,
 ) error {
 	if running != nil {
@@ -158,7 +158,7 @@ func (v *Volumes) Trim(ctx context.Context, id model.VMID, rootOnly bool) (strin
 		if err != nil {
 			return err
 		}
-		return v.write(ctx, id, running, t.Logf, func(s volumeSet) error { return s.trim(ctx, id, rootOnly, t.Logf) })
+		return v.withWritable(ctx, id, running, t.Logf, func(s volumeSet) error { return s.trim(ctx, id, rootOnly, t.Logf) })
 	})
 }
 
@@ -204,7 +204,7 @@ func (v *Volumes) Check(ctx context.Context, id model.VMID, r api.FsckRequest) (
 	}
 	key := cmp.Or(r.Volume, "rootfs")
 	return v.Tasks.Start(ctx, "vzfsck", id, "file system check", func(ctx context.Context, t *task.Task) error {
-		return v.write(ctx, id, nil, t.Logf, func(s volumeSet) error {
+		return v.withWritable(ctx, id, nil, t.Logf, func(s volumeSet) error {
 			i := slices.IndexFunc(s.mounts, func(m lxc.Mount) bool { return m.Key == key })
 			switch {
 			case i < 0:

@@ -144,14 +144,14 @@ func GuestHistory(id model.VMID) string { return "qemu/" + id.String() }
 
 func storageHistory(storage string) string { return "storage/" + storage }
 
-// sampleAll takes one sample of everything. since is the boot clock, which is monotonic.
-func (m *Collector) sampleAll(ctx context.Context, now time.Time, since time.Duration) {
+// sampleAll takes one sample of everything. uptime is the time on the boot clock, which is monotonic.
+func (m *Collector) sampleAll(ctx context.Context, now time.Time, uptime time.Duration) {
 	nics, err := network.AllTraffic()
 	if err != nil {
 		m.Log.Debug("cannot read network traffic counters", "err", err)
 	}
 	all := append([]sample{measureNode(nics)}, m.guests(ctx, nics)...)
-	all = append(all, m.spaces()...)
+	all = append(all, m.storageSamples()...)
 	rates := map[string]*rrd.Rates{}
 	for _, x := range all {
 		if !x.up {
@@ -162,7 +162,7 @@ func (m *Collector) sampleAll(ctx context.Context, now time.Time, since time.Dur
 			r = &rrd.Rates{}
 		}
 		rates[x.name] = r
-		m.History.Add(now, x.name, x.values(r, since))
+		m.History.Add(now, x.name, x.values(r, uptime))
 	}
 	m.rates = rates
 	m.mu.Lock()
@@ -171,8 +171,8 @@ func (m *Collector) sampleAll(ctx context.Context, now time.Time, since time.Dur
 }
 
 // values returns the values for the history: counters become rates per second, and CPU time a fraction of the capacity.
-func (x sample) values(r *rrd.Rates, since time.Duration) map[string]float64 {
-	values := r.Next(since, x.counters)
+func (x sample) values(r *rrd.Rates, uptime time.Duration) map[string]float64 {
+	values := r.Next(uptime, x.counters)
 	for _, key := range []string{"cpu", "iowait"} {
 		if used, ok := values[key]; ok {
 			values[key] = used / x.gauges["maxcpu"]
@@ -287,8 +287,8 @@ func (m *Collector) measureGuest(
 	}
 }
 
-// spaces returns the latest samples of the storages.
-func (m *Collector) spaces() []sample {
+// storageSamples returns the latest samples of the storages.
+func (m *Collector) storageSamples() []sample {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var out []sample

@@ -13,8 +13,8 @@ const MaxHistory = maxHistory
 
 func (m *Collector) QueryStorages(ctx context.Context) { m.queryStorages(ctx) }
 
-func (m *Collector) SampleAll(ctx context.Context, now time.Time, since time.Duration) {
-	m.sampleAll(ctx, now, since)
+func (m *Collector) SampleAll(ctx context.Context, now time.Time, uptime time.Duration) {
+	m.sampleAll(ctx, now, uptime)
 }
 
 const NodeHistory = nodeHistory

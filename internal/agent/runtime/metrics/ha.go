@@ -12,7 +12,8 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// haCache keeps frequent scrapes from evaluating the verdict each time.
+// haCache keeps frequent scrapes from evaluating the HA verdicts each time. A verdict says whether HA could recover a
+// guest if its node failed now.
 type haCache struct {
 	mu     sync.Mutex
 	at     time.Time
@@ -29,7 +30,8 @@ func (m *Collector) haStatus() api.HAStatus {
 	return m.ha.status
 }
 
-// collectHA reports the verdict on this node's HA resources. The manager adds those of offline nodes.
+// collectHA reports the verdicts on this node's HA resources. The node that is the HA manager adds those of offline
+// nodes.
 func (m *Collector) collectHA(out chan<- prometheus.Metric) {
 	if resources, _ := m.Files.Cache.Snapshot().Get(state.HAResourcesKey); len(resources.Value) == 0 {
 		return

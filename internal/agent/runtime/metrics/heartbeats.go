@@ -8,15 +8,15 @@ func (m *Collector) collectHeartbeats(out chan<- prometheus.Metric) {
 		desc := prometheus.NewDesc("sauh_heartbeat_"+name, help, nil, labels)
 		out <- prometheus.MustNewConstMetric(desc, kind, float64(v))
 	}
-	b, is := m.Heartbeats(), map[bool]uint64{true: 1}
-	send("up", "Whether the heartbeats have started.", prometheus.GaugeValue, is[b != nil], nil)
+	b, boolValue := m.Heartbeats(), map[bool]uint64{true: 1}
+	send("up", "Whether the heartbeats have started.", prometheus.GaugeValue, boolValue[b != nil], nil)
 	if b == nil {
 		return
 	}
 	for _, n := range b.Networks() {
 		if n.Addr.IsValid() {
 			send("link_up", "Whether the node can listen and send on the network.", prometheus.GaugeValue,
-				is[n.Listening && n.Err == ""], prometheus.Labels{"network": n.Network.String()})
+				boolValue[n.Listening && n.Err == ""], prometheus.Labels{"network": n.Network.String()})
 		}
 	}
 	c := b.Counters()

@@ -69,11 +69,11 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 	send := func(name, help string, kind prometheus.ValueType, v float64, labels, values []string) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, labels, nil), kind, v, values...)
 	}
-	is := map[bool]float64{true: 1}
+	boolValue := map[bool]float64{true: 1}
 	send("sauh_build_info", "Version of the running agent.", prometheus.GaugeValue, 1, []string{"version"},
 		[]string{m.Version})
 	send("sauh_cluster_quorate", "Whether this node has quorum, which is required for changes.", prometheus.GaugeValue,
-		is[m.Quorate()], nil, nil)
+		boolValue[m.Quorate()], nil, nil)
 	jobs, _ := m.BackupJobs() // doctor reports a file that cannot be read
 	for _, j := range jobs {
 		if j.Enabled {
@@ -86,7 +86,7 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 	m.collectHA(out)
 	m.collectHeartbeats(out)
 	if merged, err := sys.DefaultKSM.Read(); err == nil { // not every kernel has it
-		send("sauh_node_merging", "Whether KSM is active.", prometheus.GaugeValue, is[merged.Active], nil, nil)
+		send("sauh_node_merging", "Whether KSM is active.", prometheus.GaugeValue, boolValue[merged.Active], nil, nil)
 		send("sauh_node_merging_saved_bytes", "Memory saved by KSM.", prometheus.GaugeValue, float64(merged.Saved), nil,
 			nil)
 		send("sauh_node_merging_passes_total", "Number of full KSM scans.", prometheus.CounterValue,
@@ -100,12 +100,12 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		labels, metrics := metricsOf(kind)
 		switch kind {
 		case "qemu":
-			send("sauh_guest_up", "Whether the guest process is running.", prometheus.GaugeValue, is[x.up], labels,
+			send("sauh_guest_up", "Whether the guest process is running.", prometheus.GaugeValue, boolValue[x.up], labels,
 				x.labels)
 			send("sauh_guest_info", "Type of the guest: qemu or lxc.", prometheus.GaugeValue, 1,
 				append(labels, "type"), slices.Concat(x.labels, []string{x.kind.Type()}))
 		case "storage":
-			send("sauh_storage_up", "Whether the storage is reachable from this node.", prometheus.GaugeValue, is[x.up],
+			send("sauh_storage_up", "Whether the storage is reachable from this node.", prometheus.GaugeValue, boolValue[x.up],
 				labels, x.labels)
 		}
 		if !x.up {

@@ -12,14 +12,14 @@ import (
 
 // collectReplicas reports the enabled synchronous jobs of this node's guests.
 func (m *Collector) collectReplicas(out chan<- prometheus.Metric) {
-	snap, is := m.Files.Cache.Snapshot(), map[bool]float64{true: 1}
+	snap, boolValue := m.Files.Cache.Snapshot(), map[bool]float64{true: 1}
 	jobs, _ := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications) // doctor reports the error
 	for _, job := range jobs.Value {
 		_, own := state.GuestOn(snap, m.Files.Node, job.Guest)
 		if !own || !job.Synchronous || job.Disable || job.Remove != "" {
 			continue
 		}
-		// without one, it is not in sync
+		// A job without a valid record counts as not in sync.
 		record, _ := storecache.Get[replica.Record](snap, model.ReplicationPrefix+job.ID)
 		send := func(name, help string, v float64) {
 			desc := prometheus.NewDesc(name, help, []string{"id", "vmid"}, nil)
@@ -27,8 +27,8 @@ func (m *Collector) collectReplicas(out chan<- prometheus.Metric) {
 		}
 		r := record.Value
 		send("sauh_replication_in_sync", "Whether the synchronous replica has every acknowledged write.",
-			is[replica.Current(r, m.Files.Node)])
-		send("sauh_replication_paused", "Whether strict mode has paused the guest.", is[r.Synchronous.Paused])
+			boolValue[replica.Current(r, m.Files.Node)])
+		send("sauh_replication_paused", "Whether strict mode has paused the guest.", boolValue[r.Synchronous.Paused])
 		send("sauh_replication_failures", "Failures since the replica was last in sync.", float64(r.Failures))
 	}
 }

@@ -15,10 +15,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// maxRecordAge bounds the time in which an administrator can find an abandoned volume and write to it unnoticed.
+// maxRecordAge is the age after which the volumes of an interrupted task are no longer deleted, because an
+// administrator may have found them and written to them.
 const maxRecordAge = 24 * time.Hour
 
-// recoverNewVolumes is deleteAbandoned for a guest on which no task runs.
+// recoverNewVolumes calls deleteAbandoned for a guest on which no task is running.
 func (o *Provisioner) recoverNewVolumes(ctx context.Context, e journal.Entry[*newVolumesRecord]) error {
 	c, id := o.Creator, e.Guest
 	if !o.canRecover(id) {
@@ -32,7 +33,8 @@ func (o *Provisioner) recoverNewVolumes(ctx context.Context, e journal.Entry[*ne
 	if g, err := o.Files.Owner(id); err == nil {
 		digest = pveconf.Digest(g.Raw)
 	}
-	if digest == rec.Digest && c.isCurrent(rec) { // the guest's lock must not wait for a storage that hangs
+	// probe first, so that the guest's lock is not held while a storage hangs
+	if digest == rec.Digest && c.isCurrent(rec) {
 		for _, name := range rec.Storages {
 			if _, err := c.Storages.Responding(ctx, name); err != nil && !errors.Is(err, model.ErrNotFound) {
 				return err
@@ -51,22 +53,23 @@ func (c *Creator) isCurrent(rec *newVolumesRecord) bool {
 	return rec.Generation == c.generation() && time.Since(rec.Time) < maxRecordAge
 }
 
-// deleteAbandoned deletes the volumes of a batch that did not end cleanly, except planned ones, and its record. If the
-// guest has been created or changed since, or the record is not current, it keeps them: they may hold data by now.
-// The caller holds the guest's lock.
+// deleteAbandoned deletes the volumes of a volumeBatch that did not end cleanly, and its record. It skips the volumes
+// for which planned returns true. If the guest has been created or changed since, or the record is too old or from
+// before a cluster recovery, it keeps all volumes, because they may hold data by now. The caller holds the guest's
+// lock.
 func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned func(volume string) bool) error {
 	rec, _, err := c.newVolumes().Of(id).Get()
 	if rec == nil {
 		return err
 	}
-	unchanged, err := c.fence(ctx, id, rec)
+	unchanged, err := c.blockLateCommit(ctx, id, rec)
 	if err == nil {
 		err = state.AwaitCached(ctx, c.Store, c.Storages.Cache, model.VMIDPrefix+id.String())
 	}
 	if err != nil {
 		return err
 	}
-	rec.Volumes = slices.DeleteFunc(rec.Volumes, func(v string) bool { return planned(v) || c.isNamed(v) })
+	rec.Volumes = slices.DeleteFunc(rec.Volumes, func(v string) bool { return planned(v) || c.isReferenced(v) })
 	if unchanged && c.isCurrent(rec) {
 		if err := c.deleteRecorded(ctx, id, rec); err != nil {
 			return err
@@ -78,8 +81,8 @@ func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned fu
 	return c.newVolumes().Of(id).Delete()
 }
 
-// isNamed reports whether any guest has the volume, even as an unused disk.
-func (c *Creator) isNamed(volume string) bool {
+// isReferenced reports whether any guest refers to the volume, even as an unused disk.
+func (c *Creator) isReferenced(volume string) bool {
 	return c.Volumes.UserOf(volume, 0) != "" || slices.ContainsFunc(c.Storages.Files.List(), func(g state.Guest) bool {
 		return g.Err == nil && g.Config.References(volume)
 	})
@@ -88,7 +91,7 @@ func (c *Creator) isNamed(volume string) bool {
 // deleteRecorded deletes the record's volumes, each only once, and then the guest's incomplete images.
 func (c *Creator) deleteRecorded(ctx context.Context, id model.VMID, rec *newVolumesRecord) error {
 	c.writeNewVolumes(id, rec)
-	if err := c.notCreatedElsewhere(id); err != nil { // it may attach one of the volumes
+	if err := c.checkNotCreatedElsewhere(id); err != nil { // that creation may attach one of the volumes
 		return err
 	}
 	for len(rec.Volumes) > 0 {
@@ -107,27 +110,28 @@ func (c *Creator) deleteRecorded(ctx context.Context, id model.VMID, rec *newVol
 	return nil
 }
 
-// removeParts deletes a guest's incomplete images on a storage, unless one of them may be another task's.
+// removeParts deletes a guest's partially written images on a storage, unless one of them may be another task's.
 func (c *Creator) removeParts(ctx context.Context, id model.VMID, rec *newVolumesRecord, name string) error {
-	drv, _ := c.Storages.Driver(name) // nil if it was removed
+	drv, _ := c.Storages.Driver(name) // nil if the storage was removed
 	remover, ok := drv.(storage.PartRemover)
 	if _, err := c.Storages.Files.Owner(id); !ok || rec.Digest == "" && err == nil {
 		return nil
 	}
-	if err := errors.Join(c.notCreatedElsewhere(id), c.Storages.CheckNoLooseVolume(name)); err != nil {
+	if err := errors.Join(c.checkNotCreatedElsewhere(id), c.Storages.CheckNoLooseVolume(name)); err != nil {
 		return err
 	}
 	return storage.UntilStalled(ctx, func(ctx context.Context) error { return remover.RemoveParts(ctx, id) })
 }
 
-func (c *Creator) notCreatedElsewhere(id model.VMID) error {
+func (c *Creator) checkNotCreatedElsewhere(id model.VMID) error {
 	if node := c.Storages.HeldElsewhere(creationOf(id)); node != "" {
 		return model.Errorf(model.ErrBusy, "node %s is creating guest %s", node, id)
 	}
 	return nil
 }
 
-// deleteIdentical deletes a volume if it is the one that was recorded.
+// deleteIdentical deletes a volume if it still has the recorded identity, and so is not a later volume with the same
+// name.
 func (c *Creator) deleteIdentical(ctx context.Context, volume, recorded string) error {
 	replaced, err := c.Storages.IsReplaced(ctx, volume, recorded)
 	if err != nil {
@@ -141,9 +145,10 @@ func (c *Creator) deleteIdentical(ctx context.Context, volume, recorded string) 
 	return c.Volumes.Delete(ctx, volume)
 }
 
-// fence reports whether this node's guest still has the record's configuration or, without one, whether the ID is still
-// free. If so, it rewrites a key that the batch's transaction compares, so that this cannot be committed late.
-func (c *Creator) fence(ctx context.Context, id model.VMID, rec *newVolumesRecord) (unchanged bool, err error) {
+// blockLateCommit reports whether this node's guest still has the configuration in the record or, for a new guest,
+// whether the ID is still free. If so, it rewrites a key that the batch's transaction compares, so that the transaction
+// fails if it is still in flight.
+func (c *Creator) blockLateCommit(ctx context.Context, id model.VMID, rec *newVolumesRecord) (unchanged bool, err error) {
 	var compared store.KV
 	var txn store.Txn
 	if rec.Digest != "" {

@@ -23,7 +23,7 @@ func placeAppended(old, next []byte) []byte {
 	}
 	for _, key := range added.Keys() {
 		value, _ := added.Get(key)
-		switch before, set := conf.Get(key); { // each line of these adds to the value
+		switch before, set := conf.Get(key); { // for these options, each line adds to the value
 		case set && key == "description":
 			value = before + "\n" + value
 		case set && key == "env" && bytes.Contains(text, []byte("lxc.environment.runtime")):

@@ -23,12 +23,13 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Blueprint is a guest whose system disk comes from an image.
+// Blueprint describes a new guest whose system disk comes from an image.
 type Blueprint struct {
 	api.CreateGuestRequest
-	// Disk is the key of the system disk. That of a VM is at least as large as its image.
+	// Disk is the key of the system disk. A VM's system disk is at least as large as its image.
 	Disk string
-	// Template, if not nil, has one disk with the image's content, of which the system disk becomes a linked clone.
+	// Template, if not nil, is a template guest whose only disk has the image's content. The system disk becomes a
+	// linked clone of that disk.
 	Template *pveconf.Guest
 	// Prepare may change the files of a container. It may be nil.
 	Prepare func(root *os.File) error
@@ -36,7 +37,8 @@ type Blueprint struct {
 	Created func(ctx context.Context) error
 }
 
-// CheckBuild refuses what Build would, before an image is downloaded. Without hasImage, r lacks the image.
+// CheckBuild returns the error that Build would, so that it can be reported before an image is downloaded. hasImage
+// says whether r already refers to the image.
 func (o *Provisioner) CheckBuild(ctx context.Context, r api.CreateGuestRequest, hasImage bool) error {
 	plan, err := o.planBuild(ctx, r, hasImage)
 	if err != nil {
@@ -53,7 +55,7 @@ func (o *Provisioner) planBuild(ctx context.Context, r api.CreateGuestRequest, h
 	r.Params = maps.Clone(r.Params)
 	plan, err := o.Creator.planGuest(ctx, r)
 	if invalid, ok := errors.AsType[*model.InvalidError](err); ok && invalid.Param == "ostemplate" && !hasImage {
-		err = nil // a container's template is planned last
+		err = nil // the template is checked last, so all other checks have passed
 	}
 	if err == nil && r.HAManaged {
 		err = o.checkHAManaged(ctx, r.VMID, plan)
@@ -134,8 +136,8 @@ func (o *Provisioner) bringUp(ctx context.Context, b Blueprint, t *task.Task) er
 	return nil
 }
 
-// discard removes a guest that Build has created at that revision. Unlike a destruction, it keeps what was prepared
-// for the ID before: permissions, firewall rules, backup jobs and volumes. The caller holds the guest's lock.
+// discard removes a guest that Build has created at the given revision. Unlike destroy, it keeps what existed for the
+// ID beforehand: permissions, firewall rules, backup jobs and volumes. The caller holds the guest's lock.
 func (o *Provisioner) discard(
 	ctx context.Context, id model.VMID, revision int64, plan *newGuest, logf guest.Logf,
 ) error {
@@ -143,7 +145,7 @@ func (o *Provisioner) discard(
 	if kv, err := state.Read(ctx, c.Store, number); err != nil || kv.CreateRevision != revision {
 		return err // nil if it was already destroyed
 	}
-	if _, _, err := c.mayDestroy(ctx, id, api.DestroyRequest{Force: true}); err != nil {
+	if _, _, err := c.checkDestroyable(ctx, id, api.DestroyRequest{Force: true}); err != nil {
 		return err
 	}
 	if p := c.Processes.Get(id); p != nil {
@@ -178,7 +180,7 @@ func (o *Provisioner) discard(
 	return errors.Join(errs...)
 }
 
-// adapt turns the plan of an ordinary creation into that of b.
+// adapt changes the plan of an ordinary creation so that the system disk comes from b's image.
 func (g *newGuest) adapt(ctx context.Context, b Blueprint, logf guest.Logf) error {
 	i := slices.IndexFunc(g.volumes, func(v newVolume) bool { return v.key == b.Disk })
 	if i < 0 {
@@ -253,8 +255,9 @@ func cloneBase(ctx context.Context, drv storage.Driver, v newVolume) (storage.Vo
 	return cloner.Clone(ctx, v.base, v.alloc)
 }
 
-// CanLink reports whether new guests on a storage should be linked clones. Those on a local storage could be neither
-// migrated nor replicated. On a storage of files they are qcow2 images, which the storage's format may rule out.
+// CanLink reports whether new guests on a storage should be linked clones. Linked clones on a local storage could be
+// neither migrated nor replicated. On a file storage they are qcow2 images, so they are not used if the storage's
+// format is raw.
 func (c *Creator) CanLink(name string) bool {
 	set, err := c.Storages.Cached()
 	if err != nil || !c.Storages.Shared(name) {

@@ -46,11 +46,11 @@ type FileChange struct {
 	VMID model.VMID `json:"vmid"`
 	// Kind is that of the file's directory.
 	Kind model.GuestKind `json:"-"`
-	// Data is the new content, based on revision Over.
+	// Data is the new content. Over is the revision of the file that it replaces.
 	Data []byte `json:"data,omitempty"`
 	Over int64  `json:"over,omitempty"`
-	// Delete deletes the file instead, at revision Over if that is positive. To migrates the guest to that node
-	// instead.
+	// If Delete is set, the file is deleted instead, and must be at revision Over if that is positive. If To is set,
+	// the guest is migrated to that node instead.
 	Delete bool   `json:"delete,omitempty"`
 	To     string `json:"to,omitempty"`
 }
@@ -127,7 +127,7 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	x, id := w.Editor, r.VMID
 	what := "write the configuration of guest " + id.String()
 	switch f, err := x.Files.Owner(id); {
-	case err != nil: // it existed when the file was opened
+	case err != nil: // the guest was deleted after the file was opened
 		return 0, state.WriteError(what, store.ErrConflict)
 	case f.Node != x.Node:
 		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s; its configuration file is %s",
@@ -161,7 +161,7 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 			return 0, err
 		}
 	}
-	if !j.repairs { // a repair is never refused
+	if !j.repairs { // replacing an unreadable file skips these checks, so that a repair is never refused
 		if err := x.CheckAddresses(id, j.conf); err != nil {
 			return 0, err
 		}
@@ -177,7 +177,8 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	if err != nil || len(j.free) == 0 {
 		return rev, state.WriteError(what, err)
 	}
-	if err := x.Volumes.Free(ctx, id, j.free, w.logf(id)); err != nil { // the written file lists them as unused
+	// on failure, the volumes stay in the file as unused disks
+	if err := x.Volumes.Free(ctx, id, j.free, w.logf(id)); err != nil {
 		x.Log.Warn("guest configuration file was written but not fully applied", "vmid", id, "err", err)
 	}
 	return 0, nil
@@ -192,9 +193,9 @@ func (w *FileWriter) logf(id model.VMID) func(format string, args ...any) {
 // editRunning applies the change as `sauh vm set` would, because the main section must describe the running guest. Raw
 // LXC keys cannot be pending, so they are saved in the main section and apply at the next start.
 func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, j checkedFile) error {
-	if j.untied != "" {
+	if j.removedHostAccess != "" {
 		return model.Errorf(model.ErrBusy, "%s cannot be removed while container %s runs, because HA would not know "+
-			"that it still has access to the node; run `sauh ct shutdown %[2]s` first", j.untied, id)
+			"that it still has access to the node; run `sauh ct shutdown %[2]s` first", j.removedHostAccess, id)
 	}
 	e := j.edit
 	for _, key := range editedKeys(e) {
@@ -228,11 +229,12 @@ type checkedFile struct {
 	repairs bool
 	// changesRaw is set if a container's lxc.* lines differ, which edit cannot express.
 	changesRaw bool
-	// untied is a raw key that prevented the container's recovery by HA and is no longer in the file, or "".
-	untied string
+	// removedHostAccess is a raw LXC key that was removed from the file, and that gave the container access to the node
+	// and so prevented its recovery by HA. It is "" if there is none.
+	removedHostAccess string
 }
 
-func removedRawTie(was, conf *pveconf.Guest) string {
+func removedHostAccessKey(was, conf *pveconf.Guest) string {
 	has := func(g *pveconf.Guest, key string) bool {
 		return slices.ContainsFunc(g.Container().Raw, func(p pveconf.Prop) bool { return p.Key == key })
 	}
@@ -292,8 +294,9 @@ func (w *FileWriter) checkFile(
 	j = checkedFile{conf: conf, edit: e, free: free}
 	if conf.Kind() == model.CT {
 		j.changesRaw = !slices.Equal(was.Container().Raw, conf.Container().Raw)
-		j.untied = removedRawTie(was, conf)
-		known.Set = maps.Clone(e.Set) // the file keeps the values as they were written
+		j.removedHostAccess = removedHostAccessKey(was, conf)
+		// a copy, because planning normalizes the values and the file keeps them as written
+		known.Set = maps.Clone(e.Set)
 		if _, err := w.Editor.Creator.planContainerEdit(ctx, id, was, known); err != nil {
 			return j, err
 		}
@@ -303,10 +306,11 @@ func (w *FileWriter) checkFile(
 			return j, err
 		}
 	}
-	return j, complete(w.Editor.Creator.Datacenter(), conf, e)
+	return j, fillGenerated(w.Editor.Creator.Datacenter(), conf, e)
 }
 
-// sameSection ignores what cleaning changes: a written file is cleaned, but the stored one may not have been.
+// sameSection compares two sections after textfile.Settings has normalized them, because a written file is normalized
+// but the stored one may not have been.
 func sameSection(a, b pveconf.GuestSection) bool {
 	clean := func(text string) string {
 		if data, err := textfile.Settings([]byte(text)); err == nil {
@@ -386,8 +390,8 @@ func keepAsUnused(id model.VMID, conf, was *pveconf.Guest, e api.GuestEdit) (fre
 // revertPending reverts the pending changes of edited keys. Otherwise the next start would undo the edit, and might
 // delete the disk that it names.
 func revertPending(conf *pveconf.Guest, edited []string) (free []string, err error) {
-	waits, err := pending.Keys(conf)
-	edited = slices.DeleteFunc(edited, func(key string) bool { return !slices.Contains(waits, key) })
+	pendingKeys, err := pending.Keys(conf)
+	edited = slices.DeleteFunc(edited, func(key string) bool { return !slices.Contains(pendingKeys, key) })
 	if err != nil || len(edited) == 0 {
 		return nil, err // leave the section unchanged
 	}
@@ -416,20 +420,20 @@ func difference(was, conf *pveconf.Guest) (e api.GuestEdit) {
 	return e
 }
 
-// complete fills in what the API would: missing MAC addresses and the password hash.
-func complete(d pveconf.Datacenter, conf *pveconf.Guest, e api.GuestEdit) error {
+// fillGenerated fills in the values that the API would generate: missing MAC addresses and the password hash.
+func fillGenerated(d pveconf.Datacenter, conf *pveconf.Guest, e api.GuestEdit) error {
 	for key, value := range e.Set {
-		whole, err := value, error(nil)
+		filled, err := value, error(nil)
 		switch family, _, _ := pveconf.SplitIndex(key); {
 		case family == "net" && conf.Kind() == model.CT:
-			whole, err = addContainerMAC(d, key, value)
+			filled, err = addContainerMAC(d, key, value)
 		case family == "net":
-			whole, err = addMAC(d, key, value)
+			filled, err = addMAC(d, key, value)
 		case key == "cipassword":
-			whole = qemuvm.HashPassword(value, conf.OSType())
+			filled = qemuvm.HashPassword(value, conf.OSType())
 		}
-		if err == nil && whole != value {
-			err = conf.Set(key, whole)
+		if err == nil && filled != value {
+			err = conf.Set(key, filled)
 		}
 		if err != nil {
 			return err

@@ -94,7 +94,7 @@ func (c *Creator) planTemplate(
 			return err
 		}
 		logf("detected %s (%s), ostype %s", cmp.Or(system.Name, "an unknown system"), system.Arch, system.OSType)
-		known := pveconf.Unmet(conf) // the task has reported them
+		known := pveconf.Unmet(conf) // the task has already logged these
 		if err := errors.Join(setDefault(conf, "arch", system.Arch),
 			setDefault(conf, "ostype", system.OSType)); err != nil {
 			return err

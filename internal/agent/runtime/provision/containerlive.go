@@ -11,18 +11,18 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// applyToContainer applies those pending changes among keys that a running container can take, and records that they
+// applyToContainer applies those pending changes among keys that a running container supports, and records that they
 // are no longer pending. After a crash in between they are still pending, and the next start applies them again.
 func (x *Editor) applyToContainer(ctx context.Context, id model.VMID, keys []string) error {
 	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
 	if err != nil {
 		return err
 	}
-	waiting, err := pending.Keys(conf)
+	pendingChanges, err := pending.Keys(conf)
 	if err != nil {
 		return err
 	}
-	keys = slices.DeleteFunc(keys, func(key string) bool { return !slices.Contains(waiting, key) })
+	keys = slices.DeleteFunc(keys, func(key string) bool { return !slices.Contains(pendingChanges, key) })
 	if len(keys) == 0 {
 		return nil
 	}

@@ -87,7 +87,7 @@ func (containerPlanner) planEdit(
 	return volumes, x.Creator.chooseFormats(volumes, FormatLike(old, "rootfs"))
 }
 
-func (containerPlanner) standIn(v newVolume) string { return v.placeholder() }
+func (containerPlanner) placeholderValue(v newVolume) string { return v.placeholder() }
 
 func (containerPlanner) applyLive(
 	ctx context.Context, x *Editor, id model.VMID, e api.GuestEdit, _ []storage.Volume, _ guest.Logf,
@@ -142,8 +142,8 @@ func (c *Creator) checkSoleWriter(id model.VMID, set map[string]string) error {
 	return nil
 }
 
-// checkEdit refuses an edit after which no node could start the container. One that cannot start as it is may be
-// repaired step by step.
+// checkEdit refuses an edit after which no node could start the container. A container that already cannot start may be
+// edited, so that it can be repaired step by step.
 func (containerPlanner) checkEdit(
 	_ context.Context, _ *Editor, id model.VMID, old, next *pveconf.Guest, _ api.GuestEdit,
 ) error {
@@ -208,7 +208,7 @@ func (c *Creator) planMount(
 		}
 		return nil, nil //nolint:nilnil // nothing to create
 	}
-	if slices.Contains(pending.Volumes(old), m.Volume) { // its storage need not respond
+	if slices.Contains(pending.Volumes(old), m.Volume) { // already attached, so its storage need not respond
 		i := slices.IndexFunc(old.Disks(), func(d pveconf.Disk) bool { return d.Volume == m.Volume && d.Size != 0 })
 		if i >= 0 {
 			m.Props = m.Props.Set("size", units.FormatSize(old.Disks()[i].Size))

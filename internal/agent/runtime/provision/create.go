@@ -74,7 +74,7 @@ type newVolume struct {
 	storage   string
 	file      string // image to copy, "" for an empty volume
 	guestDisk string // the ID of file if it is a guest's volume
-	base      string // the volume to make a linked clone of, "" for none
+	base      string // the base volume of a linked clone, "" for none
 	baseSize  int64
 	alloc     storage.Allocation
 	props     pveconf.Props
@@ -185,7 +185,7 @@ func (c *Creator) planDisk(
 		v.alloc.Format = ""
 		v.warning = fmt.Sprintf("storage %s does not support format %s; using its default format", name, f)
 	}
-	// the others are small enough for snapshots, or are copies
+	// Fixed-size volumes keep the default format, and so do copies of guest disks.
 	if disk.Format == "" && !fixedSize && v.guestDisk == "" {
 		if err := c.chooseDiskFormat(&v, old); err != nil {
 			return err
@@ -345,7 +345,7 @@ func (c *Creator) resolveCommit(ctx context.Context, g state.NewGuest, created [
 	for _, v := range created {
 		t.Logf("WARN: keeping volume %s until it is known whether guest %s was created", v.ID, id)
 	}
-	return &keepVolumes{state.WriteError("create guest "+id.String(), store.ErrNoQuorum)}
+	return &unknownOutcomeError{state.WriteError("create guest "+id.String(), store.ErrNoQuorum)}
 }
 
 func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string, ...any)) (storage.Volume, error) {

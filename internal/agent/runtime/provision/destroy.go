@@ -21,9 +21,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// mayDestroy returns an error if the guest is running (without Force), is an HA resource (without Purge), has the
+// checkDestroyable returns an error if the guest is running (without Force), is an HA resource (without Purge), has the
 // protection option, is locked, or shares a volume with another guest.
-func (c *Creator) mayDestroy(
+func (c *Creator) checkDestroyable(
 	ctx context.Context, id model.VMID, r api.DestroyRequest,
 ) (guest.Ownership, *pveconf.Guest, error) {
 	if err := c.Processes.Unknown(id); err != nil {
@@ -58,7 +58,7 @@ func (c *Creator) mayDestroy(
 			return o, nil, model.Errorf(model.ErrBusy,
 				"volume %s of guest %s is also in use as %s; detach it there first", volume, id, user)
 		}
-		if running { // it holds its own volumes; forget checks them again after the stop
+		if running { // a running guest holds its own volumes open; forget checks them again after the stop
 			continue
 		}
 		if err := c.checkUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {
@@ -83,8 +83,8 @@ func (c *Creator) checkUnused(ctx context.Context, volume string) error {
 	return checker.CheckUnused(ctx, volume)
 }
 
-// Forget deletes a guest's configuration, its other records and the keys in also, and returns the configuration. It
-// keeps the volumes. The caller holds the guest's lock.
+// Forget deletes a guest's configuration, its other store records and the keys in also, and returns the configuration.
+// It keeps the volumes. The caller holds the guest's lock.
 func (c *Creator) Forget(ctx context.Context, id model.VMID, also ...string) (*pveconf.Guest, error) {
 	return c.forget(ctx, id, false, also...)
 }
@@ -109,16 +109,16 @@ func retryConflicts(transact func() error) (err error) {
 	return err
 }
 
-// checkRemoval calls mayDestroy, and returns the transaction conditions under which the result stays valid.
+// checkRemoval calls checkDestroyable, and returns the transaction conditions under which the result stays valid.
 func (c *Creator) checkRemoval(
 	ctx context.Context, id model.VMID, skipLock bool,
 ) (guest.Ownership, *pveconf.Guest, []store.Cond, error) {
-	// read first, so that the transaction fails if the guest is added later
+	// Read the HA resources first, so that the transaction fails if the guest is added to them later.
 	resources, err := state.Read(ctx, c.Store, state.HAResourcesKey)
 	if err != nil {
 		return guest.Ownership{}, nil, nil, state.WriteError("destroy guest "+id.String(), err)
 	}
-	o, conf, err := c.mayDestroy(ctx, id, api.DestroyRequest{SkipLock: skipLock})
+	o, conf, err := c.checkDestroyable(ctx, id, api.DestroyRequest{SkipLock: skipLock})
 	return o, conf, []store.Cond{
 		{Key: resources.Key, Revision: resources.ModRevision},
 		{Key: o.Config.Key, Revision: o.Config.ModRevision},

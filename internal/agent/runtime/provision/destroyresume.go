@@ -15,10 +15,10 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// destroyRecord shows that this node has begun to destroy a guest. The lock alone does not: a user can set it, and an
-// import or a restored store can bring it back.
+// destroyRecord is the journal entry that shows that this node has begun to destroy a guest. The "destroyed" lock in
+// the configuration is not enough: a user can set it, and an import or a restored store can bring it back.
 type destroyRecord struct {
-	// Digest is that of the configuration with its lock.
+	// Digest is the digest of the configuration after the lock was set.
 	Digest string `json:"digest"`
 	Purge  bool   `json:"purge,omitempty"`
 	Lost   bool   `json:"unreferenced,omitempty"`
@@ -26,11 +26,12 @@ type destroyRecord struct {
 
 // beganDestroy returns the record if it describes this content of the guest's configuration.
 func (c *Creator) beganDestroy(id model.VMID, file []byte) (rec destroyRecord, ok bool) {
-	rec, found, _ := c.destroys().Of(id).Get() // an unreadable record destroys nothing
+	rec, found, _ := c.destroys().Of(id).Get() // an unreadable record counts as none, so nothing is destroyed
 	return rec, found && rec.Digest == pveconf.Digest(file)
 }
 
-// lockDestroyed is the point of no return: the guest no longer starts, but keeps its ID and the names of its volumes.
+// lockDestroyed sets the "destroyed" lock, which is the point of no return. The guest can no longer start, but keeps
+// its ID and the names of its volumes.
 func (c *Creator) lockDestroyed(
 	ctx context.Context, id model.VMID, r api.DestroyRequest,
 ) (conf *pveconf.Guest, err error) {
@@ -100,7 +101,8 @@ func (c *Creator) checkInterrupted(ctx context.Context, id model.VMID) error {
 	return err
 }
 
-// probeStorages checks the storages of the volumes. With all, it checks the others that this node can use too.
+// probeStorages checks that the storages of the volumes respond. If all is set, it checks every other storage that this
+// node can use too.
 func (c *Creator) probeStorages(ctx context.Context, volumes []string, all bool) error {
 	set, err := c.Storages.Cached()
 	if err != nil {

@@ -112,18 +112,18 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	running := x.Processes.Get(id) != nil || x.Processes.Unknown(id) != nil
 	var free []string
 	err = state.EditFile(ctx, x.Store, "update guest "+id.String(), file.Key, func(old []byte) ([]byte, error) {
-		conf, asked, err := stageEdit(ctx, id, store.KV{Key: file.Key, Value: old}, e)
+		conf, toFree, err := stageEdit(ctx, id, store.KV{Key: file.Key, Value: old}, e)
 		if err != nil {
 			return nil, err
 		}
-		if free = asked; !running {
-			asked, err = state.ApplyPending(id, conf)
-			free = append(free, asked...)
+		if free = toFree; !running {
+			toFree, err = state.ApplyPending(id, conf)
+			free = append(free, toFree...)
 		}
 		return conf.Bytes(), err
 	})
-	if errors.Is(err, model.ErrNoQuorum) && len(created) > 0 { // it may have been written
-		err = &keepVolumes{
+	if errors.Is(err, model.ErrNoQuorum) && len(created) > 0 { // the transaction may still have been committed
+		err = &unknownOutcomeError{
 			fmt.Errorf("%w; volume %s is kept until it is known whether the guest has it", err, created[0].ID),
 		}
 	}
@@ -150,8 +150,8 @@ func editedKeys(e api.GuestEdit) []string {
 	return keys
 }
 
-// orphans returns the new volumes that the configuration does not use, because their change was rejected.
-func (x *Editor) orphans(ctx context.Context, id model.VMID, created []storage.Volume) (ids []string) {
+// unusedNewVolumes returns the new volumes that the configuration does not use, because their change was rejected.
+func (x *Editor) unusedNewVolumes(ctx context.Context, id model.VMID, created []storage.Volume) (ids []string) {
 	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
 	for _, v := range created {
 		if err == nil && pending.UsedBy(conf, v.ID) == "" {
@@ -210,7 +210,7 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pve
 	dry := e
 	dry.Set = maps.Clone(e.Set)
 	for _, v := range volumes {
-		dry.Set[v.key] = rules.standIn(v)
+		dry.Set[v.key] = rules.placeholderValue(v)
 	}
 	next, _, err := stageEdit(ctx, id, kv, dry)
 	if err == nil {

@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// The sizes of a volume that is examined for use as a 4m EFI disk: that of the variables, and a generous rounding of
-// it.
+// A blank volume is treated as a 4m EFI disk only if its size is in this range: from the size of the UEFI variables to
+// a generous rounding of it.
 const minEFIDisk, maxEFIDisk = 528 * units.KiB, 8 * units.MiB
 
 // withEFIType gives efitype=4m to an EFI disk without a type whose volume is still blank. Scripts allocate such a
@@ -48,5 +48,5 @@ func isBlankEFIDisk(ctx context.Context, drv storage.Driver, volume string) bool
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	content, err := qemu.ReadImage(ctx, file, format, filepath.Join(dir, "content"))
-	return err == nil && len(content) == 0 // without trailing zeroes
+	return err == nil && len(content) == 0 // ReadImage omits trailing zeroes
 }

@@ -11,8 +11,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// FormatLike returns the format to request for a volume that joins or replaces those of conf: [api.FormatAuto], so that
-// snapshots stay possible, unless the volume of that key, or else the root volume, is a raw file.
+// FormatLike returns the format to request for a container volume that is added to conf or replaces one in it. That is
+// [api.FormatAuto], so that snapshots stay possible, unless the volume of that key, or else the root volume, is a raw
+// file.
 func FormatLike(conf *pveconf.Guest, key string) string {
 	mounts := conf.Container().Mounts
 	for _, like := range []string{key, "rootfs"} {

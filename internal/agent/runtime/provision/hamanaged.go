@@ -37,7 +37,7 @@ func (g *newGuest) creates(d pveconf.Disk) bool {
 	return slices.ContainsFunc(g.volumes, func(v newVolume) bool { return v.key == d.Key })
 }
 
-// addHAResource makes a new guest HA-managed, with the requested state that it is in.
+// addHAResource makes a new guest HA-managed. The requested state is the guest's current one.
 func (o *Provisioner) addHAResource(ctx context.Context, id model.VMID, started bool, t *task.Task) error {
 	requested := pveconf.HAStopped
 	if started {

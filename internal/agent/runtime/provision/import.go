@@ -86,7 +86,7 @@ func (p *importPlan) refuse(format string, args ...any) {
 	}
 }
 
-func (p *importPlan) lose(what, format string, args ...any) {
+func (p *importPlan) addLoss(what, format string, args ...any) {
 	p.Losses = append(p.Losses, pveconf.Loss{What: what, Why: fmt.Sprintf(format, args...)})
 }
 
@@ -94,8 +94,8 @@ func (p *importPlan) note(format string, args ...any) {
 	p.Notes = append(p.Notes, fmt.Sprintf(format, args...))
 }
 
-// must turns an error into a problem.
-func (p *importPlan) must(err error) {
+// refuseOnError adds err, if it is not nil, to the problems that prevent the import.
+func (p *importPlan) refuseOnError(err error) {
 	if err != nil {
 		p.refuse("%v", err)
 	}
@@ -103,11 +103,11 @@ func (p *importPlan) must(err error) {
 
 func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*importPlan, error) {
 	p := &importPlan{Importer: g, id: id}
-	if f, err := g.Files.Owner(id); err == nil { // its volumes would be in use, too
+	if f, err := g.Files.Owner(id); err == nil { // stop here, or each of its volumes would also be reported as in use
 		p.refuse("guest %s already exists on node %s", id, f.Node)
 		return p, nil
 	}
-	if p.must(p.parse(file)); len(p.Problems) > 0 {
+	if p.refuseOnError(p.parse(file)); len(p.Problems) > 0 {
 		return p, nil
 	}
 	var err error
@@ -117,7 +117,7 @@ func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*impor
 	p.Losses = append(p.Losses, pveconf.Losses(p.conf)...)
 	for _, err := range p.conf.SSHKeyProblems() {
 		if errors.Is(err, sshkeys.ErrPrivate) {
-			p.must(err)
+			p.refuseOnError(err)
 		} else {
 			p.note("%v; the value is kept, but the guest cannot use that key", err)
 		}
@@ -126,7 +126,7 @@ func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*impor
 	p.rules().adapt(ctx, p)
 	p.checkSettings()
 	p.checkStart(ctx)
-	p.must(state.CheckGuestSize(id, p.conf.Bytes()))
+	p.refuseOnError(state.CheckGuestSize(id, p.conf.Bytes()))
 	return p, ctx.Err()
 }
 
@@ -156,12 +156,12 @@ func (p *importPlan) parse(file []byte) (err error) {
 }
 
 // checkLock refuses a configuration that was copied during a task: it may not describe the disks, and a start would
-// complete or undo the task on them. Only hibernation ends with a lock.
+// complete or undo the task on them. Hibernation is the only task that leaves a lock when it succeeds.
 func (p *importPlan) checkLock() {
 	switch lock := p.conf.Lock(); lock {
-	case "", disks.LockSuspended: // the lost memory is reported
+	case "", disks.LockSuspended: // checkSnapshots reports the lost memory state
 	case disks.LockRollback:
-		p.must(interruptedRollback(p.conf.Kind(), p.id))
+		p.refuseOnError(interruptedRollback(p.conf.Kind(), p.id))
 	default:
 		p.refuse("lock: %s: the configuration was copied during a task; let the task finish or run `%s unlock %s` in "+
 			"Proxmox VE, then copy the configuration again", lock, p.rules().proxmox().tool, p.id)

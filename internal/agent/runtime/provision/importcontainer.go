@@ -23,7 +23,7 @@ import (
 func (containerPlanner) proxmox() proxmoxCommands { return proxmoxCommands{"pct", "pct rescan"} }
 
 func (containerPlanner) adapt(ctx context.Context, p *importPlan) {
-	p.must(state.NewGuest{Node: p.Node, ID: p.id, Kind: model.CT}.CheckContainer(ctx, p.Store))
+	p.refuseOnError(state.NewGuest{Node: p.Node, ID: p.id, Kind: model.CT}.CheckContainer(ctx, p.Store))
 	p.dropUnsupported()
 	p.checkVolumes(ctx)
 	p.checkSnapshots(ctx)
@@ -58,23 +58,23 @@ func (containerPlanner) checkFile(
 
 func (containerPlanner) completeFile(_ context.Context, g *Importer, conf *pveconf.Guest, _ []byte) ([]byte, error) {
 	all := difference(pveconf.NewGuest(model.CT), conf)
-	err := complete(state.DatacenterIn(g.Files.Cache.Snapshot()), conf, all)
+	err := fillGenerated(state.DatacenterIn(g.Files.Cache.Snapshot()), conf, all)
 	return conf.Bytes(), err
 }
 
 // dropUnsupported removes the options that a container cannot have, which are reported as losses.
 func (p *importPlan) dropUnsupported() {
-	p.must(dropUnsupported(p.conf))
-	all, _ := p.conf.Snapshots() // parse has read them and the pending changes
+	p.refuseOnError(dropUnsupported(p.conf))
+	all, _ := p.conf.Snapshots() // parse has already validated the snapshots and the pending changes
 	for _, s := range all {
-		p.must(p.conf.EditSnapshot(s.Name, dropUnsupported))
+		p.refuseOnError(p.conf.EditSnapshot(s.Name, dropUnsupported))
 	}
-	if waiting, _ := p.conf.Pending(); len(pveconf.Unsupported(waiting.Set)) > 0 {
-		for _, loss := range pveconf.Losses(waiting.Set) {
-			p.lose("[PENDING] "+loss.What, "%s", loss.Why)
+	if pendingChanges, _ := p.conf.Pending(); len(pveconf.Unsupported(pendingChanges.Set)) > 0 {
+		for _, loss := range pveconf.Losses(pendingChanges.Set) {
+			p.addLoss("[PENDING] "+loss.What, "%s", loss.Why)
 		}
-		p.must(dropUnsupported(waiting.Set))
-		p.conf.SetPending(waiting)
+		p.refuseOnError(dropUnsupported(pendingChanges.Set))
+		p.conf.SetPending(pendingChanges)
 	}
 }
 
@@ -97,14 +97,14 @@ func dropUnsupported(conf *pveconf.Guest) error {
 	return nil
 }
 
-// checkContainer is keepHardware for a container, and names what gives it access to the node.
+// checkContainer gives NICs a MAC address, and reports the settings that give the container access to the node.
 func (p *importPlan) checkContainer() {
 	c := p.conf.Container()
 	for _, n := range c.NICs {
 		if value, _ := p.conf.Get(n.Key); n.MAC == "" {
 			value, err := addContainerMAC(state.DatacenterIn(p.Files.Cache.Snapshot()), n.Key, value)
-			p.must(err)
-			p.must(p.conf.Set(n.Key, value))
+			p.refuseOnError(err)
+			p.refuseOnError(p.conf.Set(n.Key, value))
 			p.note("%s has no MAC address and gets a new one", n.Key)
 		}
 	}
@@ -168,7 +168,7 @@ func checkUnmounted(ctx context.Context, conf *pveconf.Guest, set storages.Set) 
 	for _, d := range conf.OwnDisks() {
 		path, format, err := set.File(ctx, d.Value)
 		if err != nil || format != storage.Raw || !filepath.IsAbs(path) {
-			continue // a start reports it
+			continue // the container's start reports a missing volume
 		}
 		fs, err := storage.Within(ctx, func() (superblock, error) { return readSuperblock(path) },
 			func(cause error) error { return cause })
@@ -211,7 +211,8 @@ func readSuperblock(file string) (superblock, error) {
 	return superblock{valid: valid, mounted: features&needsRecovery != 0, bytes: blocks << (10 + shift)}, nil
 }
 
-// dryRun is skipped where the checks of a start cannot pass: they need the root volume, and refuse a template.
+// dryRun runs the checks of a start. It skips them where they cannot pass: they need the root volume, and refuse a
+// template.
 func (containerPlanner) dryRun(ctx context.Context, p *importPlan, next *pveconf.Guest) error {
 	if next.Template() || slices.Contains(p.broken, "rootfs") {
 		return nil

@@ -16,8 +16,8 @@ func isGuestDisk(source string) bool {
 	return isVolume && owned && !storage.IsMedia(source)
 }
 
-// importImage fills a new volume from its image. A raw guest disk is copied without looking at it, because a guest may
-// have written an archive or another image to it.
+// importImage fills a new volume from its image. A raw guest disk is copied without format detection, because the guest
+// may have written an archive or another image to it.
 func (c *Creator) importImage(ctx context.Context, to storage.Driver, v newVolume) (storage.Volume, error) {
 	if v.guestDisk == "" {
 		return to.Import(ctx, v.alloc, v.file)

@@ -15,24 +15,24 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// checkSnapshots drops the snapshots that the guest could not be rolled back to, and memory that cannot be loaded.
-// Volumes that only these named become unused disks.
+// checkSnapshots drops the snapshots that the guest could not be rolled back to, and saved memory that cannot be
+// loaded. Volumes that only those referred to become unused disks.
 func (p *importPlan) checkSnapshots(ctx context.Context) {
 	before := pveimport.References(p.conf.Bytes())
 	if _, saved := p.conf.Get("vmstate"); saved {
 		disks.DropMemory(p.conf)
-		p.lose("hibernation state", "it cannot be loaded; the guest boots from its disks as after a power loss")
+		p.addLoss("hibernation state", "it cannot be loaded; the guest boots from its disks as after a power loss")
 	}
 	all, err := p.conf.Snapshots()
-	p.must(err)
+	p.refuseOnError(err)
 	inventory := map[string][]string{}
 	for _, s := range all {
-		switch err := p.restorable(ctx, s, inventory); {
+		switch err := p.checkRestorable(ctx, s, inventory); {
 		case err == nil:
 			p.checkSnapshot(ctx, s, before)
 		case isAbsent(err):
-			p.lose("snapshot "+s.Name, "%v", err)
-			p.must(p.conf.RemoveSnapshot(s.Name))
+			p.addLoss("snapshot "+s.Name, "%v", err)
+			p.refuseOnError(p.conf.RemoveSnapshot(s.Name))
 		default:
 			p.refuse("snapshot %s: %v", s.Name, err)
 		}
@@ -40,15 +40,15 @@ func (p *importPlan) checkSnapshots(ctx context.Context) {
 	p.repairTree()
 	for _, r := range before {
 		owned := (r.Kind == pveimport.Disk || r.Kind == pveimport.Memory) && state.OwnsVolume(p.id, r.Volume)
-		if owned && !p.conf.References(r.Volume) && p.reachable(ctx, r) == nil {
-			p.must(p.conf.AddUnused(r.Volume))
+		if owned && !p.conf.References(r.Volume) && p.checkReference(ctx, r) == nil {
+			p.refuseOnError(p.conf.AddUnused(r.Volume))
 			p.note("%s becomes an unused disk", r.Volume)
 		}
 	}
 }
 
-// restorable returns an error if a rollback to s would fail. inventory caches the snapshots of volumes.
-func (p *importPlan) restorable(ctx context.Context, s pveconf.Snapshot, inventory map[string][]string) error {
+// checkRestorable returns an error if a rollback to s would fail. inventory caches the snapshots of volumes.
+func (p *importPlan) checkRestorable(ctx context.Context, s pveconf.Snapshot, inventory map[string][]string) error {
 	if s.State != "" {
 		return fmt.Errorf("it is unfinished (snapstate: %s); let its task finish or run "+
 			"`%s delsnapshot %s %s --force` in Proxmox VE, then copy the configuration again", s.State,
@@ -59,7 +59,7 @@ func (p *importPlan) restorable(ctx context.Context, s pveconf.Snapshot, invento
 		if slices.ContainsFunc(current, func(c pveconf.Prop) bool {
 			return c.Value == d.Value && slices.Contains(p.broken, c.Key)
 		}) {
-			continue // reported as a problem, and the right copy may have the snapshot
+			continue // already reported as a problem, and a correct copy of the volume may have the snapshot
 		}
 		if _, known := inventory[d.Value]; !known {
 			names, err := p.snapshotsOf(ctx, d)
@@ -76,7 +76,7 @@ func (p *importPlan) restorable(ctx context.Context, s pveconf.Snapshot, invento
 }
 
 func (p *importPlan) snapshotsOf(ctx context.Context, d pveconf.Prop) ([]string, error) {
-	if err := p.reachable(ctx, pveimport.Reference{Key: d.Key, Volume: d.Value}); err != nil {
+	if err := p.checkReference(ctx, pveimport.Reference{Key: d.Key, Volume: d.Value}); err != nil {
 		return nil, err
 	}
 	name, _ := state.VolumeStorage(d.Value)
@@ -90,13 +90,13 @@ func (p *importPlan) snapshotsOf(ctx context.Context, d pveconf.Prop) ([]string,
 	return snapshots.Snapshots(ctx, d.Value)
 }
 
-// checkSnapshot names what a rollback to a snapshot that is kept would lack.
+// checkSnapshot reports what would be missing after a rollback to a snapshot that is kept.
 func (p *importPlan) checkSnapshot(ctx context.Context, s pveconf.Snapshot, references []pveimport.Reference) {
 	for _, r := range references {
 		if r.Section != s.Name || r.Kind == pveimport.Disk && !strings.HasPrefix(r.Volume, "/") {
 			continue
 		}
-		err := p.reachable(ctx, r)
+		err := p.checkReference(ctx, r)
 		machine, _ := s.Config.Get("runningmachine")
 		if r.Kind == pveimport.Memory && !strings.Contains(machine, "+sauh") {
 			err = errors.New("memory that Proxmox VE saved cannot be loaded")
@@ -104,8 +104,8 @@ func (p *importPlan) checkSnapshot(ctx context.Context, s pveconf.Snapshot, refe
 		switch {
 		case err == nil:
 		case r.Kind == pveimport.Memory:
-			p.lose("memory of snapshot "+s.Name, "%v; a rollback restores the disks", err)
-			p.must(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { disks.DropMemory(conf); return nil }))
+			p.addLoss("memory of snapshot "+s.Name, "%v; a rollback restores the disks", err)
+			p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { disks.DropMemory(conf); return nil }))
 		default:
 			p.note("after a rollback to %s, change %s: %v", s.Name, r.Key, err)
 		}
@@ -114,7 +114,7 @@ func (p *importPlan) checkSnapshot(ctx context.Context, s pveconf.Snapshot, refe
 
 // repairTree removes parent references that are dangling or form a cycle.
 func (p *importPlan) repairTree() {
-	all, _ := p.conf.Snapshots() // parse has read them
+	all, _ := p.conf.Snapshots() // parse has already validated them
 	parents := map[string]string{}
 	for _, s := range all {
 		parents[s.Name] = s.Parent
@@ -132,7 +132,7 @@ func (p *importPlan) repairTree() {
 		}
 		if s.Parent != "" && (!exists || at == s.Name) {
 			parents[s.Name] = ""
-			p.must(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { conf.Delete("parent"); return nil }))
+			p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { conf.Delete("parent"); return nil }))
 		}
 	}
 }

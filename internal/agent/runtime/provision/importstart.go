@@ -17,48 +17,48 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// keepHardware pins the Proxmox VE defaults that differ from Sauh's.
-func (p *importPlan) keepHardware(ctx context.Context) {
+// pinHardware pins the Proxmox VE defaults that differ from Sauh's.
+func (p *importPlan) pinHardware(ctx context.Context) {
 	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" {
 		p.refuse("arch: %s guests are not supported; Sauh runs only x86_64 guests", arch)
-		p.Losses = nil // they would suggest that it runs
+		p.Losses = nil // a list of lost settings would suggest that the guest can run
 	}
-	p.must(p.pinDefaults(ctx, p.conf, true))
+	p.refuseOnError(p.pinDefaults(ctx, p.conf, true))
 	for _, n := range p.conf.Nets() {
 		if value, _ := p.conf.Get(n.Key); n.MAC == "" {
 			value, err := addMAC(state.DatacenterIn(p.Files.Cache.Snapshot()), n.Key, value)
-			p.must(errors.Join(err, p.conf.Set(n.Key, value)))
+			p.refuseOnError(errors.Join(err, p.conf.Set(n.Key, value)))
 			p.note("%s has no MAC address and gets a new one", n.Key)
 		}
 	}
-	all, _ := p.conf.Snapshots() // parse has read them and the pending changes
+	all, _ := p.conf.Snapshots() // parse has already validated the snapshots and the pending changes
 	for _, s := range all {
-		p.must(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { return p.pinDefaults(ctx, conf, false) }))
+		p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { return p.pinDefaults(ctx, conf, false) }))
 	}
 	// Pending changes can replace the pinned values by defaults again.
-	waiting, _ := p.conf.Pending()
+	pendingChanges, _ := p.conf.Pending()
 	next, err := pending.Merged(p.conf)
 	if err != nil {
 		return // checkStart reports it
 	}
 	pinned := next.Clone()
-	p.must(p.pinDefaults(ctx, pinned, false))
+	p.refuseOnError(p.pinDefaults(ctx, pinned, false))
 	for _, key := range []string{"cpu", "machine"} {
 		old, _ := next.Get(key)
 		if value, _ := pinned.Get(key); value != old {
-			p.must(waiting.Set.Set(key, value))
-			waiting.Delete = slices.DeleteFunc(waiting.Delete,
+			p.refuseOnError(pendingChanges.Set.Set(key, value))
+			pendingChanges.Delete = slices.DeleteFunc(pendingChanges.Delete,
 				func(d pveconf.PendingDelete) bool { return d.Key == key })
-			p.conf.SetPending(waiting)
+			p.conf.SetPending(pendingChanges)
 		}
 	}
 }
 
-// checkSettings reports options that have no effect with the guest's other options, on this node or in this cluster.
+// checkSettings reports options that have no effect because of the guest's other options, this node or this cluster.
 func (p *importPlan) checkSettings() {
 	for _, unmet := range pveconf.Unmet(p.conf) {
 		if unmet.What == "efidisk0: pre-enrolled-keys" { // Proxmox VE has Secure Boot on i440fx too
-			p.lose("Secure Boot", "it requires machine=q35")
+			p.addLoss("Secure Boot", "it requires machine=q35")
 		} else {
 			p.note("%s", unmet.Warning())
 		}
@@ -69,7 +69,7 @@ func (p *importPlan) checkSettings() {
 	}
 	if slices.ContainsFunc(p.conf.Affinity(), absent) {
 		value, _ := p.conf.Get("affinity")
-		p.lose("affinity: "+value, "node %s does not have all of these CPUs", p.Node)
+		p.addLoss("affinity: "+value, "node %s does not have all of these CPUs", p.Node)
 	}
 	for _, n := range p.conf.Nets() {
 		same := func(o pveconf.Net) bool { return strings.EqualFold(o.MAC, n.MAC) && o.Bridge == n.Bridge }
@@ -92,7 +92,7 @@ func (p *importPlan) pinDefaults(ctx context.Context, conf *pveconf.Guest, repor
 	case conf.Machine() == former:
 		p.note("machine: pinned to %s, which Proxmox VE uses for this Windows guest", conf.Machine())
 	default:
-		p.lose("machine type "+former, "not every node's QEMU has it; with %s, Windows may detect new NICs",
+		p.addLoss("machine type "+former, "not every node's QEMU has it; with %s, Windows may detect new NICs",
 			conf.Machine())
 	}
 	return err
@@ -112,15 +112,15 @@ func (g *Importer) pinImported(ctx context.Context, conf *pveconf.Guest) (former
 	return old.Machine(), conf.PinMachine(v)
 }
 
-// checkStart reports what a start on this node would refuse or leave out. A template does not start, so that is only
-// a note about its clones.
+// checkStart reports what a start on this node would refuse or omit. A template never starts, so for a template this is
+// only a note about its clones.
 func (p *importPlan) checkStart(ctx context.Context) {
 	switch err := p.dryRun(ctx); {
 	case err == nil:
 	case p.conf.Template():
 		p.note("clones cannot start on this node: %v", err)
 	default:
-		p.must(err)
+		p.refuseOnError(err)
 	}
 }
 
@@ -158,7 +158,7 @@ func (vmPlanner) dryRun(ctx context.Context, p *importPlan, next *pveconf.Guest)
 	for _, note := range spec.Notes {
 		if key, why, _ := strings.Cut(note, ": "); key == "vga" || key == "audio0" {
 			value, _ := next.Get(key)
-			p.lose(key+": "+value, "%s", strings.TrimPrefix(why, next.VGA().Type+": "))
+			p.addLoss(key+": "+value, "%s", strings.TrimPrefix(why, next.VGA().Type+": "))
 		} else {
 			p.note("%s", note)
 		}
@@ -169,8 +169,8 @@ func (vmPlanner) dryRun(ctx context.Context, p *importPlan, next *pveconf.Guest)
 	return p.tryMachine(ctx, spec)
 }
 
-// withoutUnusable removes what was reported already, so that it hides no other problem, and what a check must not
-// touch: a start would create the cloud-init volume, and refuse a template.
+// withoutUnusable removes from conf the keys that were already reported, so that they hide no other problem. It also
+// removes the cloud-init volume, which a start would create, and the template flag, which a start refuses.
 func (p *importPlan) withoutUnusable(conf *pveconf.Guest) error {
 	for _, key := range p.broken {
 		conf.Delete(key)

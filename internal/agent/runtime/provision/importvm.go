@@ -16,10 +16,10 @@ func (vmPlanner) proxmox() proxmoxCommands { return proxmoxCommands{"qm", "qm di
 func (vmPlanner) adapt(ctx context.Context, p *importPlan) {
 	p.checkVolumes(ctx)
 	p.checkSnapshots(ctx)
-	p.keepHardware(ctx)
+	p.pinHardware(ctx)
 }
 
-// checkStorage has nothing to add to the dry run of a start.
+// checkStorage does nothing, because the dry run of a start makes these checks for a VM.
 func (vmPlanner) checkStorage(*importPlan, pveimport.Reference, string) error { return nil }
 
 // checkContent accepts everything: only the guest knows what its disks should contain.

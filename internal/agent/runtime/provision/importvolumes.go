@@ -28,15 +28,15 @@ const (
 	sizeSlack = 64 * units.MiB
 )
 
-// checkVolumes checks the references of the current and the pending configuration. It drops those that the guest runs
-// without.
+// checkVolumes checks the volumes that the current and the pending configuration refer to. It drops the references that
+// are absent and that the guest does not need.
 func (p *importPlan) checkVolumes(ctx context.Context) {
 	attached := map[string]string{} // keys by volume
 	file := pveimport.Rewrite(p.conf.Bytes(), func(r pveimport.Reference) string {
 		if r.InSnapshot() || r.Kind == pveimport.Memory {
 			return r.Volume
 		}
-		err := p.reachable(ctx, r)
+		err := p.checkReference(ctx, r)
 		if err == nil && r.Kind == pveimport.Disk {
 			err = p.checkDisk(ctx, r)
 		}
@@ -49,7 +49,7 @@ func (p *importPlan) checkVolumes(ctx context.Context) {
 		switch {
 		case err == nil:
 		case optional && isAbsent(err):
-			p.lose(r.Place(), "%v", err)
+			p.addLoss(r.Place(), "%v", err)
 			return ""
 		case r.Key == "cicustom" && !p.hasCloudInit():
 			p.note("cicustom, which has no effect without a cloud-init drive: %v", err)
@@ -60,7 +60,7 @@ func (p *importPlan) checkVolumes(ctx context.Context) {
 		return r.Volume
 	})
 	conf, err := pveconf.ParseKind(p.conf.Kind(), file)
-	if p.must(err); err == nil {
+	if p.refuseOnError(err); err == nil {
 		p.conf = conf
 	}
 }
@@ -76,8 +76,8 @@ func isAbsent(err error) bool {
 	return errors.Is(err, model.ErrNotFound) || errors.Is(err, model.ErrInvalid)
 }
 
-// reachable returns an error if the guest could not use the target of a reference.
-func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error {
+// checkReference returns an error if the guest could not use the target of a reference.
+func (p *importPlan) checkReference(ctx context.Context, r pveimport.Reference) error {
 	name, isVolume := state.VolumeStorage(r.Volume)
 	switch {
 	case r.Kind == pveimport.Storage:
@@ -92,7 +92,7 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 			"%s is a path of the node; copy it into an image with `mke2fs -t ext4 -d`, and map it with --volume",
 			r.Volume)
 	case !isVolume:
-		return p.hostPath(ctx, r.Volume)
+		return p.checkHostPath(ctx, r.Volume)
 	}
 	if _, err := p.set.Driver(name); err != nil {
 		return err
@@ -121,7 +121,7 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 	return nil
 }
 
-func (p *importPlan) hostPath(ctx context.Context, path string) error {
+func (p *importPlan) checkHostPath(ctx context.Context, path string) error {
 	ctx, cancel := context.WithTimeout(ctx, p.set.Timeout())
 	defer cancel()
 	_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(path) },
@@ -259,8 +259,8 @@ func (p *importPlan) checkHostDisk(ctx context.Context, r pveimport.Reference, d
 // drive returns the drive of a current or pending reference, with the size that its volume must have.
 func (p *importPlan) drive(r pveimport.Reference) (pveconf.Disk, error) {
 	conf := p.conf
-	if waiting, err := conf.Pending(); err == nil && r.Section != "" {
-		conf = waiting.Set
+	if pendingChanges, err := conf.Pending(); err == nil && r.Section != "" {
+		conf = pendingChanges.Set
 	}
 	value, _ := conf.Get(r.Key)
 	d, err := pveconf.ParseDisk(r.Key, value)

@@ -13,18 +13,19 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// newVolumesRecord lists volumes that a guest's configuration does not name yet.
+// newVolumesRecord is the journal entry that lists new volumes to which a guest's configuration does not refer yet.
 type newVolumesRecord struct {
-	// Digest is that of the configuration without them, or "" if the guest is new.
+	// Digest is the digest of the configuration without the volumes, or "" if the guest is new.
 	Digest string `json:"digest,omitempty"`
 	// Storages may have incomplete images of the guest.
 	Storages []string `json:"storages"`
 	Volumes  []string `json:"volumes,omitempty"`
 	// Identities distinguish the volumes from later ones with the same names. A volume without one is never deleted.
 	Identities map[string]string `json:"identities,omitempty"`
-	// Generation identifies the store's history. A recovered store may lack a transaction that was committed.
+	// Generation changes when the cluster is recovered or restored. The store may then lack a transaction that was
+	// committed.
 	Generation string `json:"generation"`
-	// Fenced means that the transaction can no longer be committed.
+	// CommitBlocked means that the transaction can no longer be committed. Its JSON name is "fenced".
 	Fenced bool `json:"fenced,omitempty"`
 	// Time is when the task last wrote the record.
 	Time time.Time `json:"time"`
@@ -35,7 +36,8 @@ func (c *Creator) generation() string {
 	return pveconf.Digest(kv.Value)
 }
 
-// writeNewVolumes replaces a guest's record. If it cannot, it deletes the old one, which may list another's volume.
+// writeNewVolumes replaces a guest's record. If it cannot, it deletes the old record, whose volume names another task
+// may have reused.
 func (c *Creator) writeNewVolumes(id model.VMID, rec *newVolumesRecord) {
 	e := c.newVolumes().Of(id)
 	if err := e.Put(rec); err != nil {
@@ -45,7 +47,7 @@ func (c *Creator) writeNewVolumes(id model.VMID, rec *newVolumesRecord) {
 }
 
 // volumeBatch creates the volumes for one transaction on a guest's configuration, and keeps a record of them on this
-// node until that has succeeded. The guest's lock is held from beginVolumes to end.
+// node until the transaction has succeeded. The guest's lock is held from beginVolumes to end.
 type volumeBatch struct {
 	c       *Creator
 	id      model.VMID
@@ -54,15 +56,16 @@ type volumeBatch struct {
 	record  newVolumesRecord
 }
 
-// keepVolumes marks the error of a transaction whose outcome is unknown, so that the guest may have the new volumes.
-type keepVolumes struct{ error }
+// unknownOutcomeError marks the error of a transaction whose outcome is unknown. The guest may have the new volumes, so
+// they must be kept.
+type unknownOutcomeError struct{ error }
 
-func (e *keepVolumes) Unwrap() error { return e.error }
+func (e *unknownOutcomeError) Unwrap() error { return e.error }
 
 func creationOf(id model.VMID) string { return "creation of guest " + id.String() }
 
-// beginVolumes keeps the volumes' storages configured until end. file is the configuration, or nil for a new guest,
-// and next is what the task intends to write.
+// beginVolumes starts a batch, and keeps the volumes' storages from being removed until end is called. file is the
+// current configuration, or nil for a new guest, and next is what the task intends to write.
 func (c *Creator) beginVolumes(
 	ctx context.Context, id model.VMID, file []byte, next *pveconf.Guest, volumes []newVolume,
 ) (b *volumeBatch, err error) {
@@ -83,7 +86,7 @@ func (c *Creator) beginVolumes(
 		return next.References(volume) ||
 			slices.ContainsFunc(volumes, func(v newVolume) bool { return v.guestDisk == volume })
 	}
-	if err := c.deleteAbandoned(ctx, id, planned); err != nil { // their record is about to be replaced
+	if err := c.deleteAbandoned(ctx, id, planned); err != nil { // now, because their record is about to be replaced
 		c.Log.Warn("cannot delete the volumes of an interrupted task; find them with `sauh storage content`",
 			"vmid", id, "err", err)
 	}
@@ -115,11 +118,11 @@ func (b *volumeBatch) create(ctx context.Context, v newVolume, logf guest.Logf) 
 	return vol, nil
 }
 
-// end deletes the volumes after an error. It leaves to deleteAbandoned those that it cannot delete, and all of them if
-// the outcome is unknown.
+// end finishes the batch. After an error, it deletes the new volumes. It leaves to deleteAbandoned those that it cannot
+// delete, and all of them if the transaction's outcome is unknown.
 func (b *volumeBatch) end(ctx context.Context, err error) {
 	defer b.release()
-	if _, unknown := errors.AsType[*keepVolumes](err); unknown || len(b.record.Storages) == 0 {
+	if _, unknown := errors.AsType[*unknownOutcomeError](err); unknown || len(b.record.Storages) == 0 {
 		return
 	}
 	if err != nil {

@@ -34,7 +34,7 @@ func adoptImageSettings(conf *pveconf.Guest, image template.Info, root *os.File)
 		}
 	}
 	if program, _, _ := strings.Cut(conf.Container().Entrypoint, " "); isInit(program) {
-		return nil // it configures the network and has its own signals
+		return nil // an init system configures the network itself and has its own signals
 	}
 	raw, err := processSettings(image, inroot.New(root))
 	if err != nil {

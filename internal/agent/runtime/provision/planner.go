@@ -12,14 +12,14 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// planner holds the rules in which the kinds of guests differ. It has no state.
+// planner implements the rules that differ between VMs and containers. It has no state.
 type planner interface {
 	creationRules
 	editRules
 	importRules
 }
 
-// plannerOf is the only place that chooses by kind.
+// plannerOf returns the planner for a kind of guest.
 func plannerOf(kind model.GuestKind) planner {
 	if kind == model.CT {
 		return containerPlanner{}
@@ -39,8 +39,8 @@ type creationRules interface {
 type editRules interface {
 	// planEdit normalizes the values of an edit and returns the volumes to create.
 	planEdit(ctx context.Context, x *Editor, id model.VMID, old *pveconf.Guest, e api.GuestEdit) ([]newVolume, error)
-	// standIn is the value with which an edit is checked before its volume exists.
-	standIn(v newVolume) string
+	// placeholderValue returns the value with which an edit is validated before its volume exists.
+	placeholderValue(v newVolume) string
 	// checkEdit refuses or completes an edit that turns old into next.
 	checkEdit(ctx context.Context, x *Editor, id model.VMID, old, next *pveconf.Guest, e api.GuestEdit) error
 	// applyLive applies as many of the saved changes as possible to a running guest, and returns the volumes to delete.
@@ -49,7 +49,7 @@ type editRules interface {
 }
 
 type importRules interface {
-	// proxmox names the commands of Proxmox VE for this kind, for remedies.
+	// proxmox returns the Proxmox VE commands for this kind of guest, for advice in error messages.
 	proxmox() proxmoxCommands
 	// adapt checks the volumes and snapshots of an import, and changes what must differ from Proxmox VE.
 	adapt(ctx context.Context, p *importPlan)
@@ -61,7 +61,8 @@ type importRules interface {
 	dryRun(ctx context.Context, p *importPlan, next *pveconf.Guest) error
 	// checkFile refuses a file that was written to the configuration mount. It may change next.
 	checkFile(ctx context.Context, g *Importer, id model.VMID, next *pveconf.Guest, set storages.Set) error
-	// completeFile adds to such a file what a creation would have chosen. conf is the parsed file.
+	// completeFile adds to such a file the values that creating the guest would have generated. conf is the parsed
+	// file.
 	completeFile(ctx context.Context, g *Importer, conf *pveconf.Guest, file []byte) ([]byte, error)
 }
 

@@ -56,7 +56,7 @@ func (o *Provisioner) startDestroy(
 	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil {
 		return "", err
 	}
-	if _, _, err := o.Creator.mayDestroy(ctx, id, r); err != nil {
+	if _, _, err := o.Creator.checkDestroyable(ctx, id, r); err != nil {
 		return "", err
 	}
 	if !r.Purge {
@@ -67,7 +67,8 @@ func (o *Provisioner) startDestroy(
 	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("destroy"), id, "destroy", func(
 		ctx context.Context, t *task.Task,
 	) error {
-		release, err := o.Arbiters.Of(id).Exclusive(ctx) // ZFS does not delete a volume that it is sending
+		// stop replication first: ZFS cannot delete a volume that it is sending
+		release, err := o.Arbiters.Of(id).Exclusive(ctx)
 		if err != nil {
 			return err
 		}
@@ -111,7 +112,7 @@ func (o *Provisioner) startDestroy(
 // purge removes a guest from HA and replication. It first checks that the guest can be destroyed, and the caller holds
 // the guest's lock, so a refusal changes nothing.
 func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyRequest) error {
-	if _, _, err := o.Creator.mayDestroy(ctx, id, r); err != nil {
+	if _, _, err := o.Creator.checkDestroyable(ctx, id, r); err != nil {
 		return err
 	}
 	if err := o.Unprotect(ctx, id.String(), true); err != nil && !errors.Is(err, model.ErrNotFound) {

@@ -11,7 +11,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// growth describes a guest that gets conf and new volumes. A container's conf already has their sizes.
+// growth returns the quota change for a guest that gets conf and new volumes. A container's conf already has their
+// sizes.
 func (c *Creator) growth(id model.VMID, conf *pveconf.Guest, volumes []newVolume) quota.Change {
 	return quota.Change{ID: id, Config: conf, NewVolumes: func(ctx context.Context) (sizes []int64, _ error) {
 		for _, v := range volumes {

@@ -26,7 +26,7 @@ func AdaptContainer(conf *pveconf.Guest) ([]pveconf.Loss, error) {
 }
 
 // OverrideContainer sets options of a restored container as its creation would. It returns the sizes, in bytes, of the
-// new volumes that they ask for, by key.
+// new volumes that those options request, by key.
 func (c *Creator) OverrideContainer(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, params map[string]string,
 ) (map[string]int64, error) {

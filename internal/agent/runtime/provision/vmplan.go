@@ -159,7 +159,7 @@ func (vmPlanner) planEdit(
 	return plan.volumes, nil
 }
 
-func (vmPlanner) standIn(newVolume) string { return "none" }
+func (vmPlanner) placeholderValue(newVolume) string { return "none" }
 
 func (vmPlanner) checkEdit(
 	ctx context.Context, x *Editor, _ model.VMID, old, next *pveconf.Guest, e api.GuestEdit,
@@ -176,7 +176,7 @@ func (vmPlanner) applyLive(
 	}
 	free, err := x.Hotplug.Apply(ctx, id, p, editedKeys(e), logf)
 	if err != nil {
-		free = append(free, x.orphans(ctx, id, created)...)
+		free = append(free, x.unusedNewVolumes(ctx, id, created)...)
 	}
 	return free, err
 }

@@ -19,7 +19,7 @@ type DiskGuestsDeps struct {
 	Processes *guest.Table
 	Protector *guest.Protector
 	Thaws     *Thaws
-	// StartGuest enters the start path.
+	// StartGuest starts a guest through lifecycle.Starter.
 	StartGuest func(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error
 }
 
@@ -41,7 +41,7 @@ func (g DiskGuests) Process(id model.VMID) (disks.Process, error) {
 		return nil, nil
 	}
 	if p := Of(entry); p != nil {
-		return thawedProcess{diskProcess{p}, g.Thaws}, nil
+		return thawingProcess{diskProcess{p}, g.Thaws}, nil
 	}
 	return nil, model.Errorf(model.ErrBusy, "this operation is not possible while CT %s is running; stop it first", id)
 }
@@ -67,19 +67,19 @@ func (g DiskGuests) Guard(ctx context.Context, id model.VMID) error {
 	return g.Protector.Protect(ctx, id, conf, set, g.Protector.Term())
 }
 
-// thawedProcess adds disks.Thawer.
-type thawedProcess struct {
+// thawingProcess adds disks.Thawer.
+type thawingProcess struct {
 	diskProcess
 	thaws *Thaws
 }
 
-var _ disks.Thawer = thawedProcess{}
+var _ disks.Thawer = thawingProcess{}
 
 // ThawLater implements disks.Thawer.
-func (p thawedProcess) ThawLater(ctx context.Context) bool { return p.thaws.add(ctx, p.Spec().VMID) }
+func (p thawingProcess) ThawLater(ctx context.Context) bool { return p.thaws.add(ctx, p.Spec().VMID) }
 
 // SuspendThaws implements disks.Thawer.
-func (p thawedProcess) SuspendThaws() (resume func()) { return p.thaws.suspend(p.Spec().VMID) }
+func (p thawingProcess) SuspendThaws() (resume func()) { return p.thaws.suspend(p.Spec().VMID) }
 
 // diskProcess implements disks.Process.
 type diskProcess struct{ *VM }
@@ -92,7 +92,7 @@ func (p diskProcess) End(ctx context.Context) error {
 	return p.Entry.WaitCleaned(ctx)
 }
 
-// Disks adds to the disk operations what the start path needs for virtual machines.
+// Disks adds the operations that lifecycle.Starter needs for virtual machines to the disk service.
 type Disks struct {
 	*disks.Service
 	Processes *guest.Table

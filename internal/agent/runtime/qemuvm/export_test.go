@@ -10,7 +10,7 @@ import (
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
 func (x *Hotplug) Has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
-	return x.has(ctx, now, conf, key)
+	return x.isInEffect(ctx, now, conf, key)
 }
 
 func (s *Runtime) MakeTap(ctx context.Context, spec qemu.Spec, n qemu.NIC) error {

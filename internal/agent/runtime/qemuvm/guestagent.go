@@ -35,11 +35,11 @@ func NewGuestAgents(d GuestAgentsDeps) *GuestAgents {
 }
 
 const (
-	// agentFileLimit bounds a whole file transfer, because a guest could respond to each chunk in time and never
+	// agentFileTimeout bounds a whole file transfer, because a guest could respond to each chunk in time and never
 	// finish.
-	agentFileLimit = 2 * time.Minute
-	// syncLimit is the timeout for commands that flush the guest's dirty pages.
-	syncLimit = time.Minute
+	agentFileTimeout = 2 * time.Minute
+	// syncTimeout is the timeout for commands that flush the guest's dirty pages.
+	syncTimeout = time.Minute
 )
 
 // agentOf returns the client for a guest's agent after a successful ping. The error messages are Proxmox VE's.
@@ -112,7 +112,7 @@ func (g *GuestAgents) command(
 	case "suspend-ram", "suspend-hybrid":
 		return json.RawMessage("{}"), c.CallNoReply(ctx, "guest-"+command, nil)
 	case "fsfreeze-freeze", "fsfreeze-thaw":
-		limit = syncLimit
+		limit = syncTimeout
 	case "fstrim":
 		return g.trim(ctx, c, id)
 	}
@@ -152,7 +152,7 @@ func (g *GuestAgents) AgentReadFile(
 	if err != nil {
 		return nil, false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, agentFileLimit)
+	ctx, cancel := context.WithTimeout(ctx, agentFileTimeout)
 	defer cancel()
 	data, more, err := c.ReadFile(ctx, path, offset, count)
 	return data, more, agentError(err)
@@ -164,7 +164,7 @@ func (g *GuestAgents) AgentWriteFile(ctx context.Context, id model.VMID, path st
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, agentFileLimit)
+	ctx, cancel := context.WithTimeout(ctx, agentFileTimeout)
 	defer cancel()
 	return agentError(c.WriteFile(ctx, path, data, add))
 }

@@ -34,7 +34,8 @@ type HotplugDeps struct {
 	Protector *guest.Protector
 	Memory    *guest.Memory
 	Volumes   *guest.Volumes
-	// Admit returns an error while another generation of the cluster can write to the guest's shared storages.
+	// Admit returns an error while another generation of the cluster, that is, the cluster before or after a `sauh
+	// cluster recover`, can write to the guest's shared storages.
 	Admit func(context.Context, *pveconf.Guest, storages.Set) error
 	// BeforeDiskChange suspends synchronous replication until the guest is unlocked.
 	BeforeDiskChange func(context.Context, model.VMID, *pveconf.Guest) error
@@ -71,21 +72,21 @@ func (x *Hotplug) Apply(
 	if err != nil {
 		return nil, err
 	}
-	waiting, err := pending.Keys(conf)
+	pendingKeys, err := pending.Keys(conf)
 	if err != nil {
 		return nil, err
 	}
-	waiting = slices.DeleteFunc(waiting, func(key string) bool {
+	pendingKeys = slices.DeleteFunc(pendingKeys, func(key string) bool {
 		return !slices.Contains(keys, key) || pending.PartOf(key) == pending.Fixed
 	})
-	if len(waiting) == 0 {
+	if len(pendingKeys) == 0 {
 		return nil, nil
 	}
-	if i := slices.Index(waiting, "hotplug"); i > 0 { // first, because it determines what may be hotplugged
-		waiting = slices.Insert(slices.Delete(waiting, i, i+1), 0, "hotplug")
+	if i := slices.Index(pendingKeys, "hotplug"); i > 0 { // first, because it determines what may be hotplugged
+		pendingKeys = slices.Insert(slices.Delete(pendingKeys, i, i+1), 0, "hotplug")
 	}
-	if slices.ContainsFunc(waiting, func(key string) bool {
-		return isDevice(key) || isPlugged(key) && p.Spec().Grows()
+	if slices.ContainsFunc(pendingKeys, func(key string) bool {
+		return isDevice(key) || isHotpluggable(key) && p.Spec().Grows()
 	}) {
 		if err := p.Reconcile(ctx); err != nil {
 			return nil, fmt.Errorf("the change is pending: %w", err)
@@ -93,19 +94,19 @@ func (x *Hotplug) Apply(
 	}
 	var c applyResult
 	var errs []error
-	for _, key := range waiting {
+	for _, key := range pendingKeys {
 		applied, err := x.change(ctx, id, p, conf, key)
-		is := "is unchanged"
+		status := "is unchanged"
 		if size, other := sizesOf(conf, p.Spec())[key]; other {
-			is = "is " + size + " now"
+			status = "is " + size + " now"
 		}
 		var held *qemu.HeldError
 		switch {
 		case errors.As(err, &held) || errors.Is(err, model.ErrUnavailable):
-			errs = append(errs, fmt.Errorf("the change to %s is pending, it %s: %w", key, is, err))
+			errs = append(errs, fmt.Errorf("the change to %s is pending, it %s: %w", key, status, err))
 		case err != nil:
 			c.refused = append(c.refused, key)
-			errs = append(errs, fmt.Errorf("%s %s: %w", key, is, err))
+			errs = append(errs, fmt.Errorf("%s %s: %w", key, status, err))
 		case applied:
 			c.applied = append(c.applied, key)
 			if _, err := pending.Apply(conf, key); err != nil {
@@ -134,8 +135,8 @@ func isDevice(key string) bool {
 	return part == pending.NIC || part == pending.Disk
 }
 
-// isPlugged reports whether a key describes hotpluggable devices: a disk, a NIC, vCPUs or memory.
-func isPlugged(key string) bool {
+// isHotpluggable reports whether a key describes hotpluggable devices: a disk, a NIC, vCPUs or memory.
+func isHotpluggable(key string) bool {
 	part := pending.PartOf(key)
 	return isDevice(key) || part == pending.CPUs || part == pending.Memory
 }
@@ -340,13 +341,13 @@ func (x *Hotplug) reconcile(ctx context.Context, id model.VMID, p *VM) error {
 	if err != nil {
 		return err
 	}
-	waiting, err := pending.Keys(conf)
+	pendingKeys, err := pending.Keys(conf)
 	if err != nil {
 		return err
 	}
 	c := applyResult{resized: len(sizesOf(conf, now)) > 0}
-	for _, key := range waiting {
-		if has, err := x.has(ctx, now, conf, key); err != nil {
+	for _, key := range pendingKeys {
+		if has, err := x.isInEffect(ctx, now, conf, key); err != nil {
 			return err
 		} else if has {
 			c.applied = append(c.applied, key)
@@ -361,8 +362,8 @@ func (x *Hotplug) reconcile(ctx context.Context, id model.VMID, p *VM) error {
 	})
 }
 
-// has reports whether the pending change of a key is already in effect in now.
-func (x *Hotplug) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
+// isInEffect reports whether the pending change of a key is already in effect in the running Spec now.
+func (x *Hotplug) isInEffect(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
 	next := conf.Clone()
 	_, err := pending.Apply(next, key)
 	switch {
@@ -372,11 +373,11 @@ func (x *Hotplug) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, k
 		return next.CPULimit() == now.CPULimit, nil
 	case key == "cpuunits":
 		return next.CPUUnits() == now.CPUUnits, nil
-	case !isPlugged(key):
+	case !isHotpluggable(key):
 		return false, nil
 	}
 	if !isDevice(key) {
-		_, left, err := towards(now, next, pending.PartOf(key))
+		_, left, err := nextResizeStep(now, next, pending.PartOf(key))
 		return err == nil && left == "", nil
 	}
 	set, err := x.Storages.Read(ctx)
@@ -387,19 +388,19 @@ func (x *Hotplug) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, k
 	return err == nil && now.ChangeMethod(s, key) == qemu.Same, nil
 }
 
-// Follow reconciles changes that an earlier agent left unfinished, and devices that the guest releases late, until ctx
-// is done.
+// Follow reconciles changes that were unfinished when the agent restarted, and devices that the guest releases late,
+// until ctx is done.
 func (x *Hotplug) Follow(ctx context.Context, id model.VMID, p *VM) {
 	f, err := x.Files.Own(id)
-	left := err == nil && len(f.Config.Sections()) > 0 // pending changes may already be in effect
+	needed := err == nil && len(f.Config.Sections()) > 0 // pending changes may already be in effect
 	for ctx.Err() == nil {
 		if conn, err := p.QMP(ctx); err == nil {
 			events := conn.Subscribe(ctx)
-			left = x.tryReconcile(ctx, id, p, left)
+			needed = x.tryReconcile(ctx, id, p, needed)
 			for ev := range events {
 				// without KVM, a vCPU unplug causes only the latter
 				if ev.Name == "DEVICE_DELETED" || ev.Name == "ACPI_DEVICE_OST" {
-					left = x.tryReconcile(ctx, id, p, left)
+					needed = x.tryReconcile(ctx, id, p, needed)
 				}
 			}
 		}
@@ -410,12 +411,12 @@ func (x *Hotplug) Follow(ctx context.Context, id model.VMID, p *VM) {
 // followPause is the delay between attempts to reach a monitor or take a guest's lock.
 const followPause = time.Second
 
-// tryReconcile reconciles if must is set or the VM differs from its Spec. Only then does it take the guest's lock,
+// tryReconcile reconciles if force is set or the VM differs from its Spec. Only then does it take the guest's lock,
 // which blocks users' operations. It reports whether reconciliation is still needed.
-func (x *Hotplug) tryReconcile(ctx context.Context, id model.VMID, p *VM, must bool) (left bool) {
+func (x *Hotplug) tryReconcile(ctx context.Context, id model.VMID, p *VM, force bool) (stillNeeded bool) {
 	for ctx.Err() == nil {
-		if agrees, err := p.MatchesSpec(ctx); err != nil || agrees && !must {
-			return must
+		if agrees, err := p.MatchesSpec(ctx); err != nil || agrees && !force {
+			return force
 		}
 		unlock, err := x.Locks.TryLock(id, guest.LockDeviceSync)
 		if err == nil {
@@ -429,5 +430,5 @@ func (x *Hotplug) tryReconcile(ctx context.Context, id model.VMID, p *VM, must b
 		}
 		wait.Sleep(ctx, followPause)
 	}
-	return must
+	return force
 }

@@ -24,7 +24,7 @@ func (x *Hotplug) connect(ctx context.Context, next qemu.Spec, n qemu.NIC) error
 	return x.Runtime.Networks.Connect(ctx, next.VMID, n.ID, func() error { return x.Runtime.makeTap(ctx, next, n) })
 }
 
-// changesNetwork reports whether a NIC enters or leaves a network in which the nodes lease its address.
+// changesNetwork reports whether a NIC enters or leaves a guest network in which Sauh serves DHCP.
 func (x *Hotplug) changesNetwork(now, next qemu.Spec, key string) bool {
 	from, _ := now.NIC(key)
 	to, _ := next.NIC(key)

@@ -13,11 +13,11 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// unmergeRetry is how often a node without enough memory tries again to take a VM out of KSM.
+// unmergeRetry is how often a node without enough memory tries again to exclude a VM from KSM.
 const unmergeRetry = time.Minute
 
-// LeaveKSM takes a running VM out of KSM as soon as delegated reports that users were given it. It returns when that
-// is done, or ctx is.
+// LeaveKSM excludes a running VM from KSM as soon as delegated reports that users have permissions on it or its pool.
+// It returns when it has done so, or when ctx is done.
 func (s *Runtime) LeaveKSM(ctx context.Context, id model.VMID, vm *VM, delegated func(model.VMID) bool) {
 	if slices.Contains(vm.Spec().MachineOptions, qemu.NoMemoryMerging) {
 		return
@@ -44,13 +44,14 @@ func (s *Runtime) LeaveKSM(ctx context.Context, id model.VMID, vm *VM, delegated
 }
 
 func (s *Runtime) unmerge(ctx context.Context, vm *VM) error {
-	s.unmerging.Lock()
-	defer s.unmerging.Unlock()
+	s.unmergeMu.Lock()
+	defer s.unmergeMu.Unlock()
 	_, available, err := hostinfo.Memory()
 	if err != nil {
 		return err
 	}
-	if merged := vm.MergedBytes(); merged > available/2 { // the kernel would kill a guest for lack of memory
+	// unmerging could otherwise make the kernel kill a guest for lack of memory
+	if merged := vm.MergedBytes(); merged > available/2 {
 		return fmt.Errorf("its merged pages need %s, and the node has %s available",
 			units.FormatBytes(merged), units.FormatBytes(available))
 	}

@@ -31,8 +31,8 @@ func NewMonitors(d MonitorsDeps) *Monitors {
 	return &Monitors{MonitorsDeps: d}
 }
 
-// monitorLimit bounds a user's monitor command. Some commands dump the guest's memory.
-const monitorLimit = 2 * time.Minute
+// monitorTimeout bounds a user's monitor command. Some commands dump the guest's memory.
+const monitorTimeout = 2 * time.Minute
 
 func (m *Monitors) proc(id model.VMID) (*VM, error) { return runningVM(m.Files, m.Processes, id) }
 
@@ -87,8 +87,8 @@ func (m *Monitors) Screenshot(ctx context.Context, id model.VMID) ([]byte, error
 	return p.Screenshot(ctx)
 }
 
-// Monitor implements api.Monitor, using the spare monitor. A command that may change the guest takes its lock, so that
-// it cannot disturb a migration.
+// Monitor implements api.Monitor, using the VM's second QMP socket. A command that may change the guest takes its lock,
+// so that it cannot disturb a migration.
 func (m *Monitors) Monitor(ctx context.Context, id model.VMID, line string) (string, error) {
 	p, err := m.proc(id)
 	if err != nil {
@@ -109,7 +109,7 @@ func (m *Monitors) Monitor(ctx context.Context, id model.VMID, line string) (str
 			return "", err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, monitorLimit)
+	ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
 	defer cancel()
 	conn, err := qmp.Dial(ctx, p.Spec().SpareSocket())
 	if err != nil {

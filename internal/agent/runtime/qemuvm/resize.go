@@ -12,9 +12,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// towards returns s one step closer to the vCPU count or memory size of conf, and the ID of the device that differs, or
-// "" if s already matches. It returns an error if s cannot reach the target.
-func towards(s qemu.Spec, conf *pveconf.Guest, part pending.Part) (next qemu.Spec, id string, err error) {
+// nextResizeStep returns s one step closer to the vCPU count or memory size of conf, and the ID of the device that
+// differs, or "" if s already matches. It returns an error if s cannot reach the target.
+func nextResizeStep(s qemu.Spec, conf *pveconf.Guest, part pending.Part) (next qemu.Spec, id string, err error) {
 	if part == pending.CPUs {
 		return s.TowardsCPUs(cmp.Or(conf.VCPUs(), s.Sockets*s.Cores))
 	}
@@ -25,7 +25,7 @@ func towards(s qemu.Spec, conf *pveconf.Guest, part pending.Part) (next qemu.Spe
 // failure the VM keeps its intermediate size. Additional memory must pass the same admission check as a start. Errors
 // are as for [qemu.Process.Change].
 func (x *Hotplug) resize(ctx context.Context, p *VM, conf *pveconf.Guest, part pending.Part) (done bool, err error) {
-	if _, id, err := towards(p.Spec(), conf, part); err != nil || id == "" {
+	if _, id, err := nextResizeStep(p.Spec(), conf, part); err != nil || id == "" {
 		return err == nil, nil //nolint:nilerr // the change stays pending; see PendingReason
 	}
 	if part == pending.Memory {
@@ -36,7 +36,7 @@ func (x *Hotplug) resize(ctx context.Context, p *VM, conf *pveconf.Guest, part p
 		defer release()
 	}
 	for {
-		next, id, err := towards(p.Spec(), conf, part)
+		next, id, err := nextResizeStep(p.Spec(), conf, part)
 		if err != nil || id == "" {
 			return err == nil, err
 		}
@@ -51,18 +51,19 @@ func (x *Hotplug) resize(ctx context.Context, p *VM, conf *pveconf.Guest, part p
 func (x *Hotplug) allowMemory(p *VM, mib int64) (release func(), err error) {
 	s := p.Spec()
 	group := sys.Cgroup(x.Runtime.Paths.CgroupOf(s.VMID.String()))
-	admitted := func() {}
+	unreserve := func() {}
 	if mib > s.MemoryMiB {
-		if admitted, err = x.Memory.Admit(s.VMID, mib); err != nil {
-			return nil, model.Errorf(model.ErrBusy, "%v", err) // a pending change would make the next start fail
+		if unreserve, err = x.Memory.Admit(s.VMID, mib); err != nil {
+			// refuse the change: if it stayed pending, the next start would fail
+			return nil, model.Errorf(model.ErrBusy, "%v", err)
 		}
 		if err := LimitMemory(group, s, mib); err != nil {
-			admitted()
+			unreserve()
 			return nil, err
 		}
 	}
 	return func() {
-		admitted()
+		unreserve()
 		if err := LimitMemory(group, s, p.Spec().MemoryMiB); err != nil {
 			x.Log.Warn("cannot update the guest's memory limit", "vmid", s.VMID, "err", err)
 		}
@@ -90,7 +91,7 @@ func PendingReason(s qemu.Spec, conf *pveconf.Guest, key string) string {
 	}
 	switch part := pending.PartOf(key); part {
 	case pending.CPUs, pending.Memory:
-		_, id, err := towards(s, next, part)
+		_, id, err := nextResizeStep(s, next, part)
 		if err != nil {
 			return err.Error()
 		}

@@ -34,7 +34,7 @@ type RuntimeDeps struct {
 	// PrepareNICs returns when a guest's firewall rules and addresses are in place.
 	PrepareNICs func(context.Context, model.VMID) error
 	Networks    *guestnet.Service
-	// Delegated reports whether users were given a guest, or its pool. Its memory is then never merged.
+	// Delegated reports whether users have permissions on a guest or its pool. Its memory is then never merged by KSM.
 	Delegated func(context.Context, model.VMID) bool
 	// ReplicatesDisk reports whether a guest's synchronous replication job includes the disk with a key. It may be nil.
 	ReplicatesDisk func(id model.VMID, key string) bool
@@ -48,8 +48,8 @@ type Runtime struct {
 	BridgeExists func(ctx context.Context, name string) (bool, error)
 	Launch       func(ctx context.Context, spec qemu.Spec, group sys.Cgroup, log guest.Logf) (*qemu.Process, error)
 
-	// unmerging lets one VM at a time count on the node's available memory.
-	unmerging sync.Mutex
+	// unmergeMu serializes unmerging, so that two VMs do not rely on the same available memory.
+	unmergeMu sync.Mutex
 }
 
 // NewRuntime returns a new [Runtime]. It starts nothing.
@@ -77,7 +77,7 @@ func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 		return nil, err
 	}
 	incoming := p.Spec().Incoming && s.NeverRan(ctx, id, p)
-	// the previous agent may have died while the priority was raised
+	// The agent may have died while the priority was raised.
 	if err := p.SetPriority(qemu.PriorityNormal); err != nil && !incoming {
 		s.Log.Warn("cannot apply the guest's CPU limit and weight", "err", err)
 	}

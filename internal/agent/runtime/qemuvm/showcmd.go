@@ -50,7 +50,7 @@ func (m *Monitors) CommandLine(ctx context.Context, id model.VMID, snapshot stri
 	return append([]string{qemu.Binary}, qemu.Argv(spec)...), nil
 }
 
-// configToShow returns a copy of a configuration. That of a template becomes one of a guest with read-only disks.
+// configToShow returns a copy of a guest's or a snapshot's configuration. A template is converted with [Startable].
 func (m *Monitors) configToShow(id model.VMID, snapshot string) (*pveconf.Guest, error) {
 	if _, err := m.Files.Own(id); err != nil {
 		return nil, err

@@ -18,9 +18,10 @@ import (
 )
 
 const (
-	// thawPrefix + vmid: the guest's file systems may be frozen. It is in the store, so that it follows a migration.
+	// thawPrefix + vmid is a store key that says that the guest's file systems may be frozen. It is in the store so
+	// that it follows the guest through a migration.
 	thawPrefix = "thaw/"
-	// thawInterval is the pause between two attempts, in which others can use the guest agent's port.
+	// thawInterval is the pause between two attempts, during which other callers can use the guest agent's port.
 	thawInterval = time.Second
 )
 
@@ -57,7 +58,8 @@ func (t *Thaws) suspend(id model.VMID) (resume func()) {
 	return mu.Unlock
 }
 
-// add requests a thaw. It always writes a new revision, which a retry that has just succeeded does not delete.
+// add requests a thaw. It always writes a new revision, so that a concurrent retry that has just succeeded does not
+// delete the request.
 func (t *Thaws) add(ctx context.Context, id model.VMID) (recorded bool) {
 	ctx, cancel := context.WithTimeout(ctx, qga.DefaultTimeout)
 	defer cancel()
@@ -103,7 +105,7 @@ func (t *Thaws) retry(ctx context.Context, snap storecache.Snapshot, id model.VM
 	}
 	defer mu.Unlock()
 	g, exists := state.OwnerIn(snap, id)
-	if exists && (g.Node != t.Node || !t.thawed(ctx, snap, g)) {
+	if exists && (g.Node != t.Node || !t.tryThaw(ctx, snap, g)) {
 		if _, unrecorded := t.unrecorded.Load(id); unrecorded {
 			t.add(ctx, id)
 		}
@@ -123,8 +125,8 @@ func (t *Thaws) retry(ctx context.Context, snap storecache.Snapshot, id model.VM
 	_, _ = t.Store.Txn(ctx, done) // the next round tries again
 }
 
-// thawed tries to thaw a guest of this node, and reports whether nothing more can be done.
-func (t *Thaws) thawed(ctx context.Context, snap storecache.Snapshot, g state.Guest) bool {
+// tryThaw tries to thaw a guest of this node, and reports whether no further attempt is needed.
+func (t *Thaws) tryThaw(ctx context.Context, snap storecache.Snapshot, g state.Guest) bool {
 	vm := Of(t.Processes.Get(g.ID))
 	if vm == nil {
 		_, migrating := snap.Get(model.IntentPrefix + g.ID.String())
@@ -133,7 +135,7 @@ func (t *Thaws) thawed(ctx context.Context, snap storecache.Snapshot, g state.Gu
 	if vm.Agent == nil {
 		return true
 	}
-	// Not through vm.Agent, whose other users would wait for each attempt.
+	// Use a separate client, because the other users of vm.Agent would have to wait for each attempt.
 	ctx, cancel := context.WithTimeout(ctx, qga.DefaultTimeout)
 	defer cancel()
 	n, err := qga.Open(vm.Spec().AgentSocket()).Thaw(ctx)

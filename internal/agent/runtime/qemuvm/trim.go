@@ -16,13 +16,13 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// trimLimit bounds a trim of all of a guest's disks.
-const trimLimit = 10 * time.Minute
+// trimTimeout bounds a trim of all of a guest's disks.
+const trimTimeout = 10 * time.Minute
 
 // trim has the guest trim its file systems. The guest cannot tell whether its discards are ignored, so trim fails if
 // all disks ignore them, and otherwise adds those that do to the response as "warnings".
 func (g *GuestAgents) trim(ctx context.Context, c *qga.Client, id model.VMID) (json.RawMessage, error) {
-	ctx, cancel := context.WithTimeout(ctx, trimLimit)
+	ctx, cancel := context.WithTimeout(ctx, trimTimeout)
 	defer cancel()
 	f, err := g.Files.Readable(id)
 	if err != nil {
@@ -93,14 +93,16 @@ func discardProblem(ctx context.Context, id model.VMID, conf *pveconf.Guest, d q
 	return strings.Join(problems, ". Also, ")
 }
 
-// checkNotCaptured fails while the VM's disks have the filter of package dirty, which drops discards.
+// checkNotCaptured fails while the VM's disks have a copy-before-write filter (see package dirty), which drops
+// discards.
 func checkNotCaptured(ctx context.Context, id model.VMID, p *VM) error {
 	ctx, cancel := context.WithTimeout(ctx, qga.DefaultTimeout)
 	defer cancel()
 	var nodes []struct {
 		Driver string `json:"drv"`
 	}
-	_ = p.Execute(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &nodes) // the trim needs no monitor
+	// an unresponsive monitor must not prevent the trim
+	_ = p.Execute(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &nodes)
 	for _, n := range nodes {
 		if n.Driver == "copy-before-write" {
 			return model.Errorf(model.ErrBusy, "VM %s ignores discards while a backup, clone or replication reads its "+

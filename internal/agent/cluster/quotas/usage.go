@@ -17,32 +17,33 @@ import (
 const (
 	usersKey = model.ConfigPrefix + "user.cfg"
 	poolsKey = model.ConfigPrefix + access.PoolsFile
-	// serialPrefix + pool is written, and compared, by each transaction that grows the pool's usage.
+	// serialPrefix + pool is a key that every transaction that grows the pool's usage compares and writes, so that
+	// those transactions are serialized.
 	serialPrefix = "quota/pool/"
-	// claimPrefix + node + "/" + token is a claim.
+	// claimPrefix + node + "/" + token is the key of a claim.
 	claimPrefix = "quota/claim/"
-	// sizesPrefix + vmid is a measurement.
+	// sizesPrefix + vmid is the key of a measurement.
 	sizesPrefix = "quota/sizes/"
 )
 
-// claim is the usage that an operation in progress may give a guest.
+// claim reserves the usage that a guest will have when an operation in progress has finished.
 type claim struct {
 	VMID model.VMID `json:"vmid"`
-	// Pool counts the claim while the guest is in none.
+	// Pool is the pool that the claim counts against while the guest is not in any pool.
 	Pool  string      `json:"pool"`
 	Usage quota.Usage `json:"usage"`
 }
 
-// ledger is the usage of all pools at one revision.
-type ledger struct {
+// usageView computes the resource usage of all pools at one store revision.
+type usageView struct {
 	snap   storecache.Snapshot
 	config *access.Config
 	guests map[model.VMID]state.Guest
 	claims []claim
 }
 
-func newLedger(snap storecache.Snapshot, config *access.Config) *ledger {
-	l := &ledger{snap: snap, config: config, guests: map[model.VMID]state.Guest{}}
+func newUsageView(snap storecache.Snapshot, config *access.Config) *usageView {
+	l := &usageView{snap: snap, config: config, guests: map[model.VMID]state.Guest{}}
 	for _, g := range state.GuestsIn(snap) {
 		l.guests[g.ID] = g
 	}
@@ -60,16 +61,16 @@ func isMember(snap storecache.Snapshot, node string) bool {
 	return ok
 }
 
-// measured returns the recorded sizes of a guest's volumes. The caller does not change them.
-func (l *ledger) measured(id model.VMID) quota.Sizes {
+// measured returns the recorded sizes of a guest's volumes. The caller must not modify them.
+func (l *usageView) measured(id model.VMID) quota.Sizes {
 	if _, exists := l.guests[id]; !exists { // the record may be that of an earlier guest
 		return nil
 	}
 	return measurementIn(l.snap, id).Value.Sizes
 }
 
-// configured is the usage of a guest without its claims.
-func (l *ledger) configured(id model.VMID) quota.Usage {
+// configured returns the usage of a guest according to its configuration, without its claims.
+func (l *usageView) configured(id model.VMID) quota.Usage {
 	g, exists := l.guests[id]
 	if !exists {
 		return quota.Usage{}
@@ -77,8 +78,8 @@ func (l *ledger) configured(id model.VMID) quota.Usage {
 	return quota.Of(id, g.Config, l.measured(id))
 }
 
-// claimed is the usage of a guest with its claims.
-func (l *ledger) claimed(id model.VMID) quota.Usage {
+// claimed returns the usage of a guest including its claims.
+func (l *usageView) claimed(id model.VMID) quota.Usage {
 	u := l.configured(id)
 	for _, c := range l.claims {
 		if c.VMID == id {
@@ -89,7 +90,7 @@ func (l *ledger) claimed(id model.VMID) quota.Usage {
 }
 
 // members returns the usage of each guest of a pool and of the pools inside it.
-func (l *ledger) members(pool string) map[model.VMID]quota.Usage {
+func (l *usageView) members(pool string) map[model.VMID]quota.Usage {
 	within := func(name string) bool { return name == pool || strings.HasPrefix(name, pool+"/") }
 	out := map[model.VMID]quota.Usage{}
 	for name, p := range l.config.Pools {
@@ -115,7 +116,7 @@ func total(members map[model.VMID]quota.Usage) (sum quota.Usage) {
 }
 
 // serialize makes txn conflict with every other transaction that has grown one of the pools since the snapshot.
-func (l *ledger) serialize(txn *store.Txn, pools []string) {
+func (l *usageView) serialize(txn *store.Txn, pools []string) {
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(pools))) {
 		kv, _ := l.snap.Get(serialPrefix + name)
 		txn.If = append(txn.If, store.Cond{Key: serialPrefix + name, Revision: kv.ModRevision})
