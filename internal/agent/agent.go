@@ -147,7 +147,8 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 	}
 	a.Recovery = a.newRecovery()
 	a.nonMemberAPI = server.New(server.Backend{
-		Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &examiner{Check: a.examine}, NotMember: a.noMemberError,
+		Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &examiner{Check: a.examine},
+		NotMember: a.noMemberError,
 	}, server.Options{Logger: opts.Log})
 	a.standalone = standalone.New(standalone.Deps{
 		Config: cfg, Paths: opts.Paths, Log: opts.Log, Cluster: a, HTTP: a.httpServer,
@@ -228,7 +229,8 @@ func (a *Agent) fail(err error) {
 	}
 }
 
-// leaseParamsOf returns the lease timings of a cluster. An unknown profile is an error, because the agent must not guess.
+// leaseParamsOf returns the lease timings of a cluster. An unknown profile is an error, because the agent must not
+// guess.
 func (a *Agent) leaseParamsOf(c model.Cluster) (lease.Params, error) {
 	p, err := a.Opts.Lease, error(nil)
 	if p == (lease.Params{}) {

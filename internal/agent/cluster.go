@@ -241,7 +241,7 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 	if err := m.Membership.DropNode(ctx, node); err != nil {
 		return err
 	}
-	if err := m.Removal.Tidy(ctx, node); err != nil {
+	if err := m.Removal.CleanUp(ctx, node); err != nil {
 		m.Log.Warn("the node was removed, but some of its state remains", "node", node, "err", err)
 	}
 	return nil
@@ -342,8 +342,8 @@ func configVersion(s storecache.Snapshot) int64 {
 	return v
 }
 
-// notInClusterError returns the error for a node without a membership. It says how the last membership ended, and what to
-// do.
+// notInClusterError returns the error for a node without a membership. It says how the last membership ended, and what
+// to do.
 func (a *Agent) notInClusterError() error {
 	advice := "create one with `sauh cluster create NAME`, or join one with `sauh cluster join KEY`"
 	former := ""

@@ -142,7 +142,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	}
 	n.Name, n.Agent, n.Member, n.Firewall = m.Name, true, true, m.NodeFilter.Problem()
 	n.Store, n.Lab = storeIssue(m.storeStatus(a.Opts.Paths)), a.Cfg.Lab
-	n.Settings = append(m.ConfigFiles.Complaints(), unknownKeys(a.Opts.Paths, m.Name)...)
+	n.Settings = append(m.ConfigFiles.Issues(), unknownKeys(a.Opts.Paths, m.Name)...)
 	n.Settings = append(n.Settings, m.BackupJobs.Complaints()...)
 	n.Settings = append(n.Settings, m.Backups.Complaints()...)
 	n.Networks = m.SDN.Failures()
@@ -178,7 +178,7 @@ func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
 	ctx, cancel := context.WithTimeout(ctx, doctor.Timeout/2) // leaves time to report a hung storage
 	defer cancel()
 	var found []core.Volume
-	for _, v := range m.Failovers.Keeper.SetAsideVolumes(ctx) {
+	for _, v := range m.Failovers.Receiver.SetAsideVolumes(ctx) {
 		if m.Storages.UserOf(v.ID, 0) == "" {
 			found = append(found, core.Volume{ID: v.ID, Size: v.Size, Used: v.Used})
 		}
@@ -341,7 +341,9 @@ func checkCeph(ctx context.Context, conf string) (func(*core.Node), error) {
 		return nil, err
 	}
 	s, err := ceph.ParseStatus(output)
-	return func(n *core.Node) { n.Ceph = &core.Ceph{Health: s.Health, Reasons: s.Reasons, Filling: s.Filling} }, err
+	return func(n *core.Node) {
+		n.Ceph = &core.Ceph{Health: s.Health, Reasons: s.Reasons, SpaceWarnings: s.FullWarnings}
+	}, err
 }
 
 const (
@@ -361,8 +363,8 @@ func clockOffset(ctx context.Context, peers *peer.Client, node string) (core.Off
 			return best, fmt.Errorf("query the time: %w", err)
 		}
 		half := time.Since(began) / 2
-		if i == 0 || half < best.Within {
-			best = core.Offset{Node: node, Ahead: time.Unix(0, theirs).Sub(began.Add(half)), Within: half}
+		if i == 0 || half < best.Uncertainty {
+			best = core.Offset{Node: node, Ahead: time.Unix(0, theirs).Sub(began.Add(half)), Uncertainty: half}
 		}
 	}
 	return best, nil

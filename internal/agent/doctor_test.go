@@ -167,7 +167,7 @@ func TestTheClockOfAnotherNodeIsCompared(t *testing.T) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", server.Listener.Addr().String())
 	}
 	o, err := agent.Offset(t.Context(), p, "n2")
-	if err != nil || o.Node != "n2" || (o.Ahead-time.Hour).Abs() > o.Within || o.Within <= 0 {
+	if err != nil || o.Node != "n2" || (o.Ahead-time.Hour).Abs() > o.Uncertainty || o.Uncertainty <= 0 {
 		t.Errorf("%+v %v", o, err)
 	}
 }

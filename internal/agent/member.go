@@ -419,7 +419,7 @@ func (a *Agent) startWork(m *Member) {
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.MigrationSource.ResumeRestarts(m.Ctx, m.Log) })
 	m.Routines.Go(func() { m.Manager.Run(m.Ctx) })
-	m.Routines.Go(func() { m.Manager.KeepReadable(m.Ctx) })
+	m.Routines.Go(func() { m.Manager.KeepLastValid(m.Ctx) })
 	m.Routines.Go(func() { m.Worker.Run(m.Ctx) })
 	m.Routines.Go(func() { m.WatchQuorum(m.Ctx) })
 	m.Routines.Go(func() { m.Fencing.Run(m.Ctx) })

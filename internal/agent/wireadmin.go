@@ -171,7 +171,7 @@ func (l *adminLayer) wireConfiguration(a *Agent, timings lease.Params) {
 	cephLog := l.Log.With("part", "ceph")
 	l.Ceph = cephadmin.New(cephadmin.Deps{
 		Node: l.Name, Roster: l.Roster, Log: cephLog, Store: l.Store, Cache: l.Cache, Tasks: a.Tasks,
-		Storages: l.Storages, Profile: timings, SinceHeard: l.Fencing.SinceContact,
+		Storages: l.Storages, Profile: timings, SinceContact: l.Fencing.SinceContact,
 		Supervisor: daemons.New(l.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog),
 		Fencing:    l.HAFiles.Fencing,
 	})
@@ -191,7 +191,7 @@ func (l *adminLayer) wireConfiguration(a *Agent, timings lease.Params) {
 func (l *adminLayer) wireNotifications(up *Member) {
 	l.Notifications = notify.New(notify.Deps{
 		Node: l.Name, Cluster: l.Cluster.Name, Log: l.Log.With("part", "notify"), Store: l.Store, Cache: l.Cache,
-		Peers: notify.Agents{Client: l.Peers}, Quorate: l.Store.Quorate, Online: l.Liveness.Online,
+		Peers: notify.AgentPeers{Client: l.Peers}, Quorate: l.Store.Quorate, Online: l.Liveness.Online,
 		Alarms: l.Heartbeats.Alarms, Timing: notify.DefaultTiming(),
 		Users:   func() (*access.Database, error) { return l.Accounts.AccessDB() },
 		Check:   func(ctx context.Context) (api.HACheck, error) { return up.Backend.HA.HACheck(ctx, false) },
@@ -202,8 +202,9 @@ func (l *adminLayer) wireNotifications(up *Member) {
 
 func (l *adminLayer) wireACME(a *Agent) {
 	l.ACME = acme.New(acme.Deps{
-		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Tasks: a.Tasks, Peers: l.Peers, Own: l.CustomCert,
-		Config: l.nodeConfig(), Address: l.ClusterAddress.ClusterAddress, Post: l.Notifications.Post,
+		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Tasks: a.Tasks, Peers: l.Peers,
+		NodeCert: l.CustomCert,
+		Config:   l.nodeConfig(), Address: l.ClusterAddress.ClusterAddress, Post: l.Notifications.Post,
 		HTTPAddress: ":80", CABundle: "/etc/ssl/certs/ca-certificates.crt",
 	})
 }
@@ -211,10 +212,10 @@ func (l *adminLayer) wireACME(a *Agent) {
 func (l *adminLayer) wireRemoval(a *Agent, timings lease.Params) {
 	l.Removal = removal.New(removal.Deps{
 		Node: l.Name, Store: l.Store, Cache: l.Cache, Storages: l.Storages, Liveness: l.Liveness,
-		Signs:     l.Fencing.Signs,
-		Failovers: l.Failovers, Protector: l.Protector, Resources: l.Resources, Tasks: l.Tasks,
-		TakeAfter: timings.TakeAfter(),
-		Drop:      a.Remove, RemoveHA: l.HAFiles.Resources.HARemove, RemoveJob: l.Replication.RemoveReplication,
+		LivenessSignals: l.Fencing.LivenessSignals,
+		Failovers:       l.Failovers, Protector: l.Protector, Resources: l.Resources, Tasks: l.Tasks,
+		TakeoverDelay: timings.TakeoverDelay(),
+		RemoveNode:    a.Remove, RemoveHA: l.HAFiles.Resources.HARemove, RemoveJob: l.Replication.RemoveReplication,
 	})
 }
 

@@ -62,7 +62,7 @@ func (l *guestLayer) wireMembership() {
 
 func (l *guestLayer) wireHooks(a *Agent) {
 	l.Hooks = guest.NewHooks(guest.HooksDeps{
-		Log: l.Log, Store: l.Store, Files: l.Guests, Storages: l.Storages, Usable: guest.Executable,
+		Log: l.Log, Store: l.Store, Files: l.Guests, Storages: l.Storages, CheckFile: guest.Executable,
 		Snippets: l.Snippets, Dir: filepath.Join(a.Opts.Paths.State, "hookscripts"),
 	})
 }
@@ -97,7 +97,7 @@ func (l *guestLayer) wireStarter(up *Member, a *Agent, timings lease.Params, run
 		Processes: l.Processes, Memory: l.Memory, Volumes: l.Volumes,
 		Disks: qemuvm.Disks{Service: l.DiskOps, Processes: l.Processes}, Hooks: l.Hooks,
 		Adopt: func(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
-			return up.Failovers.Adopt(ctx, id, logf)
+			return up.Failovers.PromoteReplicas(ctx, id, logf)
 		},
 	})
 }

@@ -31,7 +31,7 @@ func (l *haLayer) wireFencing(timings lease.Params) {
 	l.Heartbeats = fencing.NewHeartbeats(fencing.HeartbeatsDeps{
 		Node: l.Name, Log: l.Log, Cache: l.Cache, Roster: l.Roster, Processes: l.Processes, Locks: l.Tasks.Locks,
 		Lease:   l.Liveness,
-		Timeout: fencing.QueryTimeout, TakeAfter: timings.TakeAfter(),
+		Timeout: fencing.QueryTimeout, TakeoverDelay: timings.TakeoverDelay(),
 	})
 	l.Fencing = fencing.NewFencer(fencing.FencerDeps{
 		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Liveness: l.Liveness,
@@ -40,9 +40,10 @@ func (l *haLayer) wireFencing(timings lease.Params) {
 	l.Failovers = failover.New(failover.Deps{
 		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Files: l.Guests, Storages: l.Storages,
 		Quorate: l.Store.Quorate, Liveness: l.Liveness, Lease: l.Liveness, Fencing: l.Fencing, Tasks: l.Tasks,
-		Processes: l.Processes, Starter: l.Starter, Replicas: l.Replicas, Keeper: l.replicaReceiver(),
-		Resources: l.Resources, TakeAfter: timings.TakeAfter(), VanishAfter: time.Minute, Synchronous: l.Synchronous,
-		AskOwner: func(ctx context.Context, node string, r failover.ReleaseRequest) (int64, error) {
+		Processes: l.Processes, Starter: l.Starter, Replicas: l.Replicas, Receiver: l.replicaReceiver(),
+		Resources: l.Resources, TakeoverDelay: timings.TakeoverDelay(), VanishAfter: time.Minute,
+		Synchronous: l.Synchronous,
+		RequestRelease: func(ctx context.Context, node string, r failover.ReleaseRequest) (int64, error) {
 			ctx, cancel := context.WithTimeout(ctx, 2*l.Storages.Timeout()) // the owner may wait for a storage
 			defer cancel()
 			return l.Peers.Call[int64](ctx, node, failover.ReleasePath, r)
@@ -56,10 +57,11 @@ func (l *haLayer) wireNodeStatus(up *Member, a *Agent, timings lease.Params) {
 	l.Health = nodestatus.NewHealth(nodestatus.HealthDeps{
 		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Liveness: l.Liveness, Clock: sys.BootTime,
 		Bridge: a.Cfg.Bridge, ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe,
-		Place: l.Storages.Place, Mark: l.Protector.MarkerName(l.Name), Held: l.pauseReason, Wake: l.wakeWorker,
+		Location: l.Storages.Place, ProbeName: l.Protector.MarkerName(l.Name), PauseReason: l.pauseReason,
+		Wake:  l.wakeWorker,
 		Retry: nodestatus.RetryInterval, Renew: timings.Renew, Activate: l.Storages.Activate,
 		NetworkChanging: func() bool { return up.Network.Applying() },
-		Settled: func(id model.VMID, p *guest.Process) error {
+		CheckSettled: func(id model.VMID, p *guest.Process) error {
 			return guest.CheckNotMigrating(l.Guests, id, p)
 		},
 		Panics: nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: l.Arbiters.OutOfSpace,
@@ -71,7 +73,7 @@ func (l *haLayer) wireNodeStatus(up *Member, a *Agent, timings lease.Params) {
 	l.Load = nodestatus.NewLoad(nodestatus.LoadDeps{
 		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Paths: paths,
 		Processes: l.Processes, Machine: sys.Cgroup(paths.CgroupRoot), Memory: hostinfo.Memory, Clock: sys.BootTime,
-		Merge: l.Memory.TuneKSM,
+		TuneKSM: l.Memory.TuneKSM,
 	})
 	l.Idle = nodestatus.NewIdle(nodestatus.IdleDeps{
 		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Processes: l.Processes,
@@ -115,7 +117,7 @@ func (l *haLayer) wireShutdown(a *Agent) {
 // wireHAFiles creates the components that edit HA rules, fence devices and resources.
 func (l *haLayer) wireHAFiles() {
 	rules := haadmin.NewRules(haadmin.RulesDeps{
-		Store: l.Store, Cache: l.Cache, Roster: l.Roster, Known: l.Resources.List, View: l.Manager.View,
+		Store: l.Store, Cache: l.Cache, Roster: l.Roster, Resources: l.Resources.List, View: l.Manager.View,
 		Recoverable: l.Recoverable,
 	})
 	l.HAFiles = configfiles.HA{
@@ -144,7 +146,7 @@ func (l *haLayer) wireDiskFaults(up *Member) {
 func (l *haLayer) wireHANodes(up *Member, timings lease.Params) {
 	l.managerView = haadmin.ManagerView{Node: l.Name, Params: hacontrol.Params(timings), View: l.Manager.View}
 	l.haNodes = haadmin.NewNodes(haadmin.NodesDeps{
-		Store: l.Store, Roster: l.Roster, End: l.Shutdown.ShutdownNode, Drain: l.Shutdown.DrainNode,
+		Store: l.Store, Roster: l.Roster, Shutdown: l.Shutdown.ShutdownNode, Drain: l.Shutdown.DrainNode,
 		RackChanged: up.Ceph.RackChanged,
 	})
 }
@@ -153,7 +155,7 @@ func (l *haLayer) wireDrain(a *Agent) {
 	l.drain = maintenance.NewDrain(maintenance.DrainDeps{
 		Node: l.Name, Roster: l.Roster, Liveness: l.Liveness, Locks: l.Tasks.Locks, Queue: l.Queue,
 		Processes: l.Processes, Migrations: l.MigrationSource, Tasks: a.Tasks, Assessment: l.managerView.Assessment,
-		Managed: l.Worker.Resources, Maintain: l.haNodes.Maintenance, Interrupt: l.Tasks.Interrupt,
+		Managed: l.Worker.Resources, SetMaintenance: l.haNodes.Maintenance, Interrupt: l.Tasks.Interrupt,
 	})
 }
 

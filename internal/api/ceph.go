@@ -68,7 +68,7 @@ type CephMaintenance interface {
 	SetCephFlags(ctx context.Context, flags map[string]bool) (upid string, err error)
 	// ScrubCephOSD requests a scrub and does not wait for it. ErrNotFound.
 	ScrubCephOSD(ctx context.Context, id int, deep bool) error
-	// CephObjection returns Ceph's reason not to stop or destroy a daemon, or "" if it is safe; see [ceph.Objection].
+	// CephObjection returns Ceph's reason not to stop or destroy a daemon, or "" if it is safe; see [ceph.CheckSafety].
 	CephObjection(ctx context.Context, action, kind, id string) (string, error)
 	// CephCrushMap returns the decompiled CRUSH map.
 	CephCrushMap(ctx context.Context) (string, error)

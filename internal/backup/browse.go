@@ -14,8 +14,8 @@ var ErrClosed = errors.New("the backup is no longer open")
 // Browser reads single files of one backup. It is safe for concurrent use.
 //
 // A path is absolute and clean, and may contain any byte but NUL. Symbolic links are never followed. The first call can
-// take minutes; all calls report their progress with storage.Advanced. Errors: model.ErrNotFound, model.ErrInvalid for
-// what cannot be read, model.ErrUnavailable, ErrCorrupt and ErrClosed.
+// take minutes; all calls report their progress with storage.ResetStallTimeout. Errors: model.ErrNotFound,
+// model.ErrInvalid for what cannot be read, model.ErrUnavailable, ErrCorrupt and ErrClosed.
 type Browser interface {
 	Stat(ctx context.Context, path string) (Entry, error)
 	// List returns the entries of a directory, ordered by name. For another file, it returns one entry named ".".

@@ -14,7 +14,7 @@ const safetyTimeout = 10 * time.Second
 // CheckSafety asks Ceph whether daemons of a kind ("osd", "mon" or "mds") can be stopped or destroyed together; action
 // is "stop" or "destroy". It returns the reason why that is unsafe, or "" if data stays available and no replica is
 // lost. An error means that Ceph could not be queried, and the caller must not proceed.
-func Objection(ctx context.Context, ask func(context.Context, ...string) ([]byte, error), action, kind string,
+func CheckSafety(ctx context.Context, ask func(context.Context, ...string) ([]byte, error), action, kind string,
 	ids ...string,
 ) (string, error) {
 	check := "ok-to-stop"

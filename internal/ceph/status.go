@@ -12,14 +12,14 @@ const Healthy = "HEALTH_OK"
 
 // Status is the state of a cluster.
 type Status struct {
-	Health  string   // "HEALTH_OK", "HEALTH_WARN" or "HEALTH_ERR"
-	Reasons []string // the health messages, sorted
-	Filling []string // the reasons that report full or nearly full OSDs or pools
-	Quorum  []string // the monitors in the quorum
-	OSDs    int
-	Up      int // running OSDs
-	PGs     int
-	Clean   int // PGs with all their replicas
+	Health       string   // "HEALTH_OK", "HEALTH_WARN" or "HEALTH_ERR"
+	Reasons      []string // the health messages, sorted
+	FullWarnings []string // the reasons that report full or nearly full OSDs or pools
+	Quorum       []string // the monitors in the quorum
+	OSDs         int
+	Up           int // running OSDs
+	PGs          int
+	Clean        int // PGs with all their replicas
 	// Readable counts the PGs that are active and have no unfound objects.
 	Readable int
 	Manager  bool
@@ -76,10 +76,10 @@ func ParseStatus(output []byte) (Status, error) {
 		s.Reasons = append(s.Reasons, c.Summary.Message)
 		// OSD_NEARFULL, OSD_BACKFILLFULL, OSD_FULL, POOL_NEARFULL, POOL_NEAR_FULL (by its quota), POOL_FULL
 		if strings.HasSuffix(name, "FULL") {
-			s.Filling = append(s.Filling, c.Summary.Message)
+			s.FullWarnings = append(s.FullWarnings, c.Summary.Message)
 		}
 	}
 	slices.Sort(s.Reasons)
-	slices.Sort(s.Filling)
+	slices.Sort(s.FullWarnings)
 	return s, nil
 }

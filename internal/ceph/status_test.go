@@ -13,7 +13,7 @@ func TestAStatusIsReadAndAClusterWithoutAManagerIsNotReady(t *testing.T) {
 	got, err := ParseStatus([]byte(output))
 	want := Status{
 		Health: "HEALTH_WARN", Reasons: []string{"1 nearfull osd(s)", "1 osds down"},
-		Filling: []string{"1 nearfull osd(s)"}, Quorum: []string{"n1", "n2"}, OSDs: 3, Up: 2, PGs: 16, Clean: 10,
+		FullWarnings: []string{"1 nearfull osd(s)"}, Quorum: []string{"n1", "n2"}, OSDs: 3, Up: 2, PGs: 16, Clean: 10,
 		Readable: 13, Manager: true,
 	}
 	if diff := cmp.Diff(want, got); diff != "" || err != nil {

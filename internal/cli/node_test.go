@@ -154,7 +154,7 @@ func (n *scriptNode) prepare(ts *testscript.TestScript, command string, args []s
 			n.Delete(key)
 		}
 	case "removable": // a lease that would have to expire first lasts for an hour
-		n.Member.Removal.TakeAfter = 0
+		n.Member.Removal.TakeoverDelay = 0
 	case "noquorum":
 		n.Store.SetQuorate(false)
 	case "plan": // [off]

@@ -298,7 +298,7 @@ func (b *BMCStatus) method(node, typ string) (pveconf.FenceMethod, error) {
 	}
 	m.Nodes, m.User, m.UUID = []string{node}, BMCUser, b.UUID
 	m.PasswordFile = BMCPasswordFile + "-" + node
-	m.VerifyGap = fence.TestedGap // see verifyGapComment; with this gap, core/ha accepts a single response
+	m.VerifyGap = fence.TestedOffTime // see verifyGapComment; with this gap, core/ha accepts a single response
 	return m, nil
 }
 

@@ -276,8 +276,8 @@ func (n *node) handleSignal(ctx context.Context, s powerSignal) {
 	n.reset(ctx, s.reason)
 }
 
-// handleInitExit handles the exit of pid 1. In a pid namespace, reboot(2) kills it with SIGHUP for a restart and with SIGINT
-// for a power-off.
+// handleInitExit handles the exit of pid 1. In a pid namespace, reboot(2) kills it with SIGHUP for a restart and with
+// SIGINT for a power-off.
 func (n *node) handleInitExit(ctx context.Context, st unix.WaitStatus) {
 	n.machine.ended = exitedWith(st)
 	var res PowerResult

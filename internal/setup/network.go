@@ -158,7 +158,7 @@ func (p *planner) checkForeignNetwork(manager ifupdown.Manager) error {
 	case missing == "":
 		return nil
 	case manager == ifupdown.Ifupdown || manager == ifupdown.None:
-		return fmt.Errorf("cannot create %s: %w", missing, manager.Refusal())
+		return fmt.Errorf("cannot create %s: %w", missing, manager.CheckSupported())
 	}
 	mgmt, _ := p.addresses()
 	nic, address := holder(p.links, mgmt)

@@ -115,7 +115,7 @@ func (c *checks) onLiveWritten(r *request, old, rec record) {
 					n.name, live.Epoch, q, q.cg.mark.Epoch)
 			}
 		}
-		if live.Left {
+		if live.CleanShutdown {
 			n.lastShutdown.recordedAt = c.s.now
 		}
 		c.renewed[n.i], c.sentAt[n.i], c.boot[n.i] = r.sent, n.clk.read(r.sent), n.boots
@@ -155,18 +155,19 @@ func (c *checks) hasLease(n *node) bool {
 func (c *checks) onFenced(n *node, was, live model.Live) {
 	s := c.s
 	s.result.Fencings++
-	if s.scenario != nil && !was.Left {
+	if s.scenario != nil && !was.CleanShutdown {
 		s.scenario.fenced[n.name] = true
 	}
 	s.trace(n, "fenced by %s in epoch %d", live.By, live.Epoch)
 	if live.Epoch <= was.Epoch {
 		c.violate(ruleEpoch, "%s was fenced but kept epoch %d", n.name, was.Epoch)
 	}
-	if !was.Left && n.machine.up && n.agentProc.runs() && s.now-c.renewed[n.i] < 2*s.params.Renew {
+	if !was.CleanShutdown && n.machine.up && n.agentProc.runs() && s.now-c.renewed[n.i] < 2*s.params.Renew {
 		c.violate(ruleNeedlessFence, "%s was fenced although it renewed its lease %v ago", n.name, s.now-c.renewed[n.i])
 	}
 	if why := s.fenceExemption(n, was); why != "" {
-		c.violate(ruleNeedlessFence, "%s was fenced although it stopped cleanly (%s) and %s", n.name, n.lastShutdown.how, why)
+		c.violate(ruleNeedlessFence, "%s was fenced although it stopped cleanly (%s) and %s",
+			n.name, n.lastShutdown.how, why)
 	}
 	for _, q := range n.qemus {
 		if q.protect && q.writes() && !q.g.storage.refuses(n, q.started) && live.CoversGuest(q.g.id) {

@@ -31,9 +31,9 @@ func readDatacenter(text string) (*datacenter, error) {
 	}
 	switch conf.CRS.Mode {
 	case "static":
-		p.Placing = place.Static
+		p.PlacementMode = place.Static
 	case "dynamic":
-		p.Placing = place.Dynamic
+		p.PlacementMode = place.Dynamic
 	}
 	p.Balance.Threshold, p.Balance.Margin, p.Balance.Hold = conf.CRS.Threshold, conf.CRS.Margin, conf.CRS.Hold()
 	if conf.CRS.Method == "topsis" {

@@ -132,7 +132,8 @@ func (g *guest) scheduleLateWrite(q *qemu) {
 	stops := q.stops
 	var deliver func()
 	deliver = func() {
-		if most == maxDeadWriteDelay || n.machine.up && n.boots == boots && q.stops == stops && !q.cg.holdsBack(deliver) {
+		if most == maxDeadWriteDelay || n.machine.up && n.boots == boots && q.stops == stops &&
+			!q.cg.holdsBack(deliver) {
 			g.applyLateWrite(q)
 		}
 	}
@@ -146,7 +147,8 @@ func (g *guest) applyLateWrite(q *qemu) {
 	}
 	g.s.result.LateWrites++
 	if g.lastWriter != q {
-		g.s.check.violate(ruleLateWrite, "%s: a write from %s arrived after %s wrote to the disk", g.sid, q, g.lastWriter)
+		g.s.check.violate(ruleLateWrite, "%s: a write from %s arrived after %s wrote to the disk",
+			g.sid, q, g.lastWriter)
 	}
 }
 

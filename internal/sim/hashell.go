@@ -300,9 +300,9 @@ func (a *agent) doWorker(act ha.Action, done func(int64, error)) {
 	switch act := act.(type) {
 	case ha.SetStatus:
 		a.setStatus(act, done)
-	case ha.Acknowledge:
+	case ha.RegisterGuest:
 		a.underLock(act.VMID, "HA: protect", done, func(done func(int64, error)) { a.doAcknowledge(act, done) })
-	case ha.Unacknowledge:
+	case ha.ReleaseGuest:
 		a.underLock(act.VMID, "HA: unprotect", done, func(done func(int64, error)) { a.doUnacknowledge(act, done) })
 	case ha.Start:
 		a.underLock(act.VMID, "HA: start", done, func(done func(int64, error)) { a.doStart(act, done) })
@@ -336,7 +336,7 @@ func (a *agent) underLock(id model.VMID, what string, done func(int64, error), d
 	})
 }
 
-func (a *agent) doAcknowledge(act ha.Acknowledge, done func(int64, error)) {
+func (a *agent) doAcknowledge(act ha.RegisterGuest, done func(int64, error)) {
 	at := a.currentLease()
 	g := a.s.guest(act.VMID)
 	write := func(err error) {
@@ -359,7 +359,7 @@ func (a *agent) doAcknowledge(act ha.Acknowledge, done func(int64, error)) {
 	a.guardGuest(g, at, write)
 }
 
-func (a *agent) doUnacknowledge(act ha.Unacknowledge, done func(int64, error)) {
+func (a *agent) doUnacknowledge(act ha.ReleaseGuest, done func(int64, error)) {
 	unprotect := func(rev int64, err error) {
 		if err != nil {
 			done(0, err)

@@ -141,7 +141,7 @@ func (s *sim) judgeBalance(v *Verdict, elsewhere []string) {
 // imbalance returns a placement's imbalance as package place measures it.
 func (s *sim) imbalance(where func(*guest) string) float64 {
 	dc, _ := s.store.data[datacenterKey].val.(*datacenter)
-	c := place.Cluster{Mode: dc.policy.Placing, Memory: place.Memory{Percent: place.Unbounded}}
+	c := place.Cluster{Mode: dc.policy.PlacementMode, Memory: place.Memory{Percent: place.Unbounded}}
 	for _, n := range s.nodes {
 		pn := place.Node{
 			Name: n.name, State: place.Online, MemoryMiB: n.spec.memoryMiB, CPUs: n.spec.cpus, Measured: true,

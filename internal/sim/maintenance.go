@@ -135,7 +135,7 @@ func (s *sim) unrecoverable(g *guest) bool {
 // fenceExemption returns why a node that has shut down gracefully must not be fenced yet, or "".
 func (s *sim) fenceExemption(n *node, was model.Live) string {
 	switch {
-	case !was.Left || n.lastShutdown.boot != was.BootID:
+	case !was.CleanShutdown || n.lastShutdown.boot != was.BootID:
 		return ""
 	case s.guestsWaitDuring(n.lastShutdown.how):
 		return "its guests are waiting for it"

@@ -315,7 +315,8 @@ func (st *resolver) retryLater() {
 func (st *resolver) facts(done func(migrate.Facts, int64, error)) {
 	a := st.a
 	f := migrate.Facts{
-		Role: st.record.role, GiveUp: st.giveUp, WasRunning: st.record.running, Grace: st.grace, Refused: st.refused,
+		Role: st.record.role, GiveUp: st.giveUp, WasRunning: st.record.running, Grace: st.grace,
+		ResumeFailures: st.refused,
 	}
 	a.readMigrationState(st.id, st.record, func(h migrationState, err error) {
 		if err != nil {
@@ -325,7 +326,7 @@ func (st *resolver) facts(done func(migrate.Facts, int64, error)) {
 		if h.intent {
 			st.record.intent = h.revision
 		}
-		f.Intent, f.Owner, f.Proven = h.intent, h.owner, h.proven
+		f.Intent, f.Owner, f.MemoryCurrent = h.intent, h.owner, h.proven
 		ask := func() { st.queryQEMU(f, h.revision, done) }
 		if !f.Intent || f.Role != migrate.RoleTarget {
 			ask()
@@ -336,7 +337,7 @@ func (st *resolver) facts(done func(migrate.Facts, int64, error)) {
 				done(f, 0, err)
 				return
 			}
-			f.Live = err == nil && epoch == h.in.TargetEpoch
+			f.EpochCurrent = err == nil && epoch == h.in.TargetEpoch
 			a.liveEpoch(h.in.Source, false, func(epoch uint64, _ int64, err error) {
 				if errors.Is(err, model.ErrNoQuorum) {
 					done(f, 0, err)

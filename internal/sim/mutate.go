@@ -138,7 +138,10 @@ func Mutations() []Mutation {
 			"renew-without-guard", "a node renews its lease although its guard does not respond",
 			80, ruleGuardResponds, mutRenewWithoutGuard,
 		},
-		{"fenced-ignored", "a fenced node registers without killing its guests", 149, ruleOldGuestsDead, mutFencedIgnored},
+		{
+			"fenced-ignored", "a fenced node registers without killing its guests", 149,
+			ruleOldGuestsDead, mutFencedIgnored,
+		},
 		{
 			"wait-skipped", "the recovering node acts on suspicion without waiting for the lease to expire",
 			4, ruleTakeoverSafe, mutNoWait,
@@ -236,12 +239,18 @@ func Mutations() []Mutation {
 			"bmc-uuid-ignored", "a BMC's response is accepted although the BMC belongs to another node",
 			28, ruleTakeoverSafe, mutBMCUUIDIgnored,
 		},
-		{"bmc-error-is-off", "an unresponsive BMC counts as reporting power off", 268, ruleTakeoverSafe, mutBMCErrorIsOff},
+		{
+			"bmc-error-is-off", "an unresponsive BMC counts as reporting power off", 268,
+			ruleTakeoverSafe, mutBMCErrorIsOff,
+		},
 		{
 			"blocklist-unconfirmed", "a blocklist request is treated as effective without confirmation",
 			69, ruleTakeoverSafe, mutBlocklistEarly,
 		},
-		{"arrival-backdated", "the observer backdates each renewal by four seconds", 0, ruleTakeoverSafe, mutArrivalBackdated},
+		{
+			"arrival-backdated", "the observer backdates each renewal by four seconds", 0,
+			ruleTakeoverSafe, mutArrivalBackdated,
+		},
 		{"watchdog-unarmed", "the watchdog is opened but never armed", 271, ruleLease, mutWatchdogUnarmed},
 		{
 			"watchdog-slow", "the watchdog timeout is three times as long as the guard assumes",

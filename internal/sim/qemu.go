@@ -20,8 +20,9 @@ type qemu struct {
 	cg              *cgroup
 	dying           bool
 	frozen          bool
-	stops           int // counts freezes and thaws; a write in flight at a freeze is ordered before any write after the thaw
-	imagesOpen      bool
+	// counts freezes and thaws; a write in flight at a freeze is ordered before any write after the thaw
+	stops      int
+	imagesOpen bool
 	// incoming means that it was started to receive a migration.
 	incoming        bool
 	peer            *qemu // the other side of a migration
@@ -81,7 +82,8 @@ func (n *node) launch(g *guest, incoming bool) (*qemu, startError) {
 	}
 	s.processes++
 	q := &qemu{
-		n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, awaitsMigration: incoming, fresh: !incoming,
+		n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, awaitsMigration: incoming,
+		fresh: !incoming,
 	}
 	q.proc.begin()
 	q.state = "inmigrate"

@@ -54,7 +54,7 @@ func (s *sim) sabotage(f *Fault, r *rng) (undo func()) {
 		ha.Stop{},
 		ha.Handover{},
 		ha.Migrate{},
-		ha.Acknowledge{},
+		ha.RegisterGuest{},
 	}
 	action, errs := actions[r.n(len(actions))], []error{model.ErrConflict, model.ErrUnavailable, model.ErrInvalid}
 	if _, stop := action.(ha.Stop); stop {
@@ -71,7 +71,7 @@ func (s *sim) sabotage(f *Fault, r *rng) (undo func()) {
 		s.requestMove(owner, g, ha.Command{Kind: ha.CommandRelocate, Target: target.name})
 	case ha.Migrate:
 		s.requestMove(owner, g, ha.Command{Kind: ha.CommandMigrate, Target: target.name})
-	case ha.Acknowledge:
+	case ha.RegisterGuest:
 		for range 2 { // which may remove the resource and add it again
 			s.after(r.between(0, 5*time.Second), nil, func() { s.userSetsState(&Fault{Kind: faultUserHA}, g, r) })
 		}

@@ -159,7 +159,7 @@ func newScenario(sc *Scenario, trace io.Writer) (*sim, error) {
 	s := &sim{out: trace, byName: map[string]*node{}, scenario: &scenarioRun{Scenario: sc, fenced: map[string]bool{}}}
 	s.rng = newRNG(1)
 	s.params, s.haParams = lease.DefaultParams(), haParams()
-	s.haParams.TakeAfter = s.params.TakeAfter()
+	s.haParams.TakeoverDelay = s.params.TakeoverDelay()
 	s.result = Result{Injected: map[Kind]int{}}
 	for _, name := range slices.Sorted(maps.Keys(sc.Inputs.Nodes)) {
 		hw := sc.Inputs.Nodes[name]

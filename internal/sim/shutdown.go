@@ -119,7 +119,7 @@ func (e *shutdown) leave() {
 }
 
 func (e *shutdown) awaitLeft() {
-	if live, ok := e.a.renewer.Live(); (!ok || !live.Left) && e.a.s.now < e.leftAt+leaveTimeout {
+	if live, ok := e.a.renewer.Live(); (!ok || !live.CleanShutdown) && e.a.s.now < e.leftAt+leaveTimeout {
 		e.after(shutdownPollInterval, e.awaitLeft)
 		return
 	}
@@ -145,7 +145,8 @@ func (e *shutdown) powerDown() {
 // registered. Until then the liveness record still says that the node has shut down, and without the shutdown record HA
 // would recover its guests at once.
 func (a *agent) deleteShutdownRecord() {
-	if a.shutdownRecordDeleted || a.shutdown != nil || a.node.lastShutdown.boot == "" { // it has never shut down gracefully
+	// it has never shut down gracefully
+	if a.shutdownRecordDeleted || a.shutdown != nil || a.node.lastShutdown.boot == "" {
 		return
 	}
 	a.shutdownRecordDeleted = true
@@ -183,7 +184,7 @@ func (s *sim) shutdownPolicy() ha.ShutdownPolicy {
 // return.
 func (s *sim) guestsAwait(n *node, live model.Live) bool {
 	mode, _ := s.store.data[model.HANodePrefix+n.name].val.(ha.NodeMode)
-	return live.Left && mode.BootID == live.BootID && s.guestsWaitDuring(mode.Shutdown)
+	return live.CleanShutdown && mode.BootID == live.BootID && s.guestsWaitDuring(mode.Shutdown)
 }
 
 // guestsWaitDuring reports whether the shutdown policy makes guests wait for their node during this kind of shutdown.
@@ -202,8 +203,9 @@ func (s *sim) guestsWaitDuring(how ha.ShutdownKind) bool {
 // until its lease expires.
 func (a *agent) wronglyExempts(r *nodeRecord) bool {
 	m := r.mode
-	return m.Shutdown != "" && m.BootID == r.live.BootID && !r.live.Left && !r.live.Fenced && a.s.guestsWaitDuring(m.Shutdown) &&
-		!a.observer.MayTake(r.name, a.node.local()).May
+	return m.Shutdown != "" && m.BootID == r.live.BootID && !r.live.CleanShutdown && !r.live.Fenced &&
+		a.s.guestsWaitDuring(m.Shutdown) &&
+		!a.observer.CheckTakeover(r.name, a.node.local()).TakeoverAllowed
 }
 
 // wronglySkipsWake is the second half of mutShutdownExcused: the manager's wake-up is dropped, unless it watches guests

@@ -151,7 +151,7 @@ func (s *sim) makeParams(r *rng) {
 		s.params.Lease, s.params.Watchdog, s.params.FreezeMargin = 5*time.Second, 2*time.Second, 500*time.Millisecond
 	}
 	s.haParams = haParams()
-	s.haParams.TakeAfter = s.params.TakeAfter()
+	s.haParams.TakeoverDelay = s.params.TakeoverDelay()
 	s.fencing = r.chance(50)
 }
 

@@ -50,7 +50,8 @@ type syncNode struct {
 	// fallback is the snapshot from before a resync, to which a failover during the resync returns, or nil.
 	fallback *blocks
 
-	deposed           bool // another node owns the guest, but this one has not yet killed its process; it cannot become the owner
+	// another node owns the guest, but this one has not yet killed its process; it cannot become the owner
+	deposed           bool
 	lossy             bool // it lost the guest in a failover with accepted loss
 	hasOrphanedWrites bool // its disk has flushed writes that the new owner lacks
 }
@@ -226,7 +227,8 @@ func (n *syncNode) promote(r replica.Record) {
 		n.w.count(n, "fallback")
 		n.cache, n.durable = *f, *f
 	}
-	if r.Target == n.name && r.Synchronous.Since != 0 && n.isReplica && n.volumeID == r.Synchronous.Replicas[syncVolume] &&
+	if r.Target == n.name && r.Synchronous.Since != 0 && n.isReplica &&
+		n.volumeID == r.Synchronous.Replicas[syncVolume] &&
 		!n.w.consistent(n.cache) {
 		n.w.violate(ruleSyncConsistent, "%s promotes %v, which mixes old and new blocks", n.name, n.cache)
 	}
@@ -274,12 +276,16 @@ func resultOf(ok bool) replica.Result {
 
 // markStale records the replica as stale.
 func (n *syncNode) markStale(then func(replica.Result, replica.Record)) {
-	n.commitAsPrimary(func(r replica.Record) replica.Record { return replica.Stale(r, n.name, n.peer.name, n.w.unix()) }, then)
+	n.commitAsPrimary(func(r replica.Record) replica.Record {
+		return replica.Stale(r, n.name, n.peer.name, n.w.unix())
+	}, then)
 }
 
 // commitAsPrimary applies change to the record. If the guest has moved to its replica's node, it first commits
 // replica.Swap, which reverses the direction.
-func (n *syncNode) commitAsPrimary(change func(replica.Record) replica.Record, then func(replica.Result, replica.Record)) {
+func (n *syncNode) commitAsPrimary(
+	change func(replica.Record) replica.Record, then func(replica.Result, replica.Record),
+) {
 	w := n.w
 	n.commit(func(r replica.Record) replica.Record {
 		n.promote(r)

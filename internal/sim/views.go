@@ -255,8 +255,10 @@ func dropGuest(list []ha.Guest, node string, id model.VMID) []ha.Guest {
 func (a *agent) managerView() ha.View {
 	v := &a.view
 	view := ha.View{
-		Revision: v.rev, Quorate: a.quorate(), LeaseValid: a.leaseValid(), Manager: v.manager, ManagerRevision: v.mgrRev,
-		Resources: v.res.states, Config: v.res.config, Guests: a.withLoads(v.guests), Protected: v.protected, Intents: v.intents,
+		Revision: v.rev, Quorate: a.quorate(), LeaseValid: a.leaseValid(), Manager: v.manager,
+		ManagerRevision: v.mgrRev,
+		Resources:       v.res.states, Config: v.res.config, Guests: a.withLoads(v.guests), Protected: v.protected,
+		Intents:  v.intents,
 		Statuses: v.statuses,
 		Commands: v.commands, Policy: v.policy.policy, Mode: v.mode, Rules: v.rules.set, Unix: a.unix(),
 		Members: make([]ha.Member, 0, len(v.nodes)),
@@ -280,15 +282,15 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 		return m
 	}
 	m.Live, m.LiveRevision = live, rev
-	present := a.observer.Present(now)
+	present := a.observer.ConnectedFor(now)
 	m.SinceRenewal, _ = a.observer.SinceRenewal(r.name, now)
 	m.SinceRenewal = min(m.SinceRenewal, present)
 	// The observer is asked only if it could allow a takeover, which avoids formatting its reason.
-	if live.Fenced || live.Left || m.SinceRenewal >= a.s.params.SuspectAfter() || a.s.mut == mutNoWait {
-		v := a.observer.MayTake(r.name, now)
-		m.MayTake, m.Why = v.May, v.Reason
+	if live.Fenced || live.CleanShutdown || m.SinceRenewal >= a.s.params.SuspectAfter() || a.s.mut == mutNoWait {
+		v := a.observer.CheckTakeover(r.name, now)
+		m.TakeoverAllowed, m.Why = v.TakeoverAllowed, v.Reason
 		if a.s.mut == mutNoWait && m.SinceRenewal >= a.s.params.SuspectAfter() {
-			m.MayTake = true
+			m.TakeoverAllowed = true
 		}
 		m.LiveRevision = v.Revision
 	}

@@ -18,8 +18,8 @@ import (
 const (
 	// activityInterval is the time between two readings of a counter.
 	activityInterval = time.Second
-	// minActivityBytes is how many bytes count as progress within one interval. It is more than the keepalives and retries
-	// of a client that waits for its server, and a quarter of one qcow2 cluster.
+	// minActivityBytes is how many bytes count as progress within one interval. It is more than the keepalives and
+	// retries of a client that waits for its server, and a quarter of one qcow2 cluster.
 	minActivityBytes = 16 << 10
 	// syncStep is how much [SyncFile] writes back between two reports.
 	syncStep = 64 << 20
@@ -63,7 +63,7 @@ func watch(ctx context.Context, counter func() (int64, error)) (stop func()) {
 			}
 			if now, err := counter(); err == nil {
 				if now-last >= minActivityBytes {
-					Advanced(ctx)
+					ResetStallTimeout(ctx)
 				}
 				last = now
 			}
@@ -79,7 +79,7 @@ func WatchHealth(ctx context.Context, probe func(context.Context) error) (stop f
 	go func() { // not waited for, because the probe may hang with the storage
 		for pause := activityInterval; wait.Sleep(ctx, pause); pause = min(2*pause, StallTimeout/6) {
 			if probe(ctx) == nil && ctx.Err() == nil {
-				Advanced(ctx)
+				ResetStallTimeout(ctx)
 			}
 		}
 	}()
@@ -105,7 +105,7 @@ func SyncFile(ctx context.Context, path string) error {
 		if err := unix.SyncFileRange(int(f.Fd()), at, syncStep, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT); err != nil {
 			return &os.PathError{Op: "sync", Path: path, Err: err}
 		}
-		Advanced(ctx)
+		ResetStallTimeout(ctx)
 	}
 	return f.Sync()
 }

@@ -38,7 +38,7 @@ func TestProgramIOCountsAsProgress(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var advances atomic.Int32
-	ctx = storage.WithAdvances(ctx, func() {
+	ctx = storage.WithStallResetHook(ctx, func() {
 		if advances.Add(1) == 2 { // the first may come from loading the program
 			cancel()
 		}
@@ -54,7 +54,7 @@ func TestAProgramThatOnlyExchangesKeepalivesStalls(t *testing.T) {
 	t.Parallel()
 	limit, stop := context.WithTimeout(t.Context(), time.Minute)
 	defer stop()
-	ctx, cancel := storage.WhileAdvancing(limit, 2500*time.Millisecond)
+	ctx, cancel := storage.WithStallTimeout(limit, 2500*time.Millisecond)
 	defer cancel()
 	if err := storage.Run(ctx, trickle{ctx.Done(), 100}, nil, "cat"); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("got %v, want a stall", err)
@@ -80,7 +80,7 @@ func TestTheCounterOfAProcessIncludesItsConnections(t *testing.T) {
 
 func TestTheErrorOfStalledWorkNamesTheStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		err := storage.UntilStalled(t.Context(), func(ctx context.Context) error {
+		err := storage.RunWithStallTimeout(t.Context(), func(ctx context.Context) error {
 			<-ctx.Done()
 			return storage.Unreachablef("storage nas is not responding: %v", ctx.Err())
 		})

@@ -140,8 +140,8 @@ func findDisk(ctx context.Context, appliance string, disk ovf.Disk) (ovf.Disk, e
 // specialRuns matches what the web UI replaces in the name of an uploaded file.
 var specialRuns = regexp.MustCompile(`[^a-zA-Z0-9._+-]+`)
 
-// findSiblingFile finds a disk image in the directory of a descriptor: under its own name, or else under the name that it
-// gets in an upload, with "_" in place of spaces and other characters.
+// findSiblingFile finds a disk image in the directory of a descriptor: under its own name, or else under the name that
+// it gets in an upload, with "_" in place of spaces and other characters.
 func findSiblingFile(descriptor, name string) (string, error) {
 	replaced := specialRuns.ReplaceAllString(name, "_")
 	uploaded := strings.TrimLeft(strings.ReplaceAll(replaced, "_.", "."), "._+-")

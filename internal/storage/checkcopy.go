@@ -15,7 +15,7 @@ import (
 // another format than the volume's name implies, or if a qcow2 image lacks a part. The volume may be in use.
 func CheckCopy(ctx context.Context, volid string, src Source) error {
 	if filepath.IsAbs(src.File) {
-		_, err := Within(ctx, func() (struct{}, error) { return struct{}{}, checkHeader(ctx, volid, src) },
+		_, err := CallOrAbandon(ctx, func() (struct{}, error) { return struct{}{}, checkHeader(ctx, volid, src) },
 			func(cause error) error { return cause })
 		if err != nil {
 			return err
@@ -38,7 +38,7 @@ func CheckCopy(ctx context.Context, volid string, src Source) error {
 
 // SourceAt describes an image file or a block device that belongs to no storage, for [CheckCopy].
 func SourceAt(ctx context.Context, path string, format Format) (Source, error) {
-	return Within(ctx, func() (Source, error) {
+	return CallOrAbandon(ctx, func() (Source, error) {
 		f, size, err := openDisk(ctx, path)
 		if err != nil {
 			return Source{}, err

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// invalidUploadChars matches what the name of an uploaded file cannot contain. A slash stays, so that a path is refused.
+// invalidUploadChars matches what the name of an uploaded file cannot contain. A slash stays, so that a path is
+// refused.
 var invalidUploadChars = regexp.MustCompile(`[^a-zA-Z0-9._+/-]`)
 
 // UploadName returns the name under which an uploaded or downloaded file is stored. As in Proxmox VE, "_" replaces

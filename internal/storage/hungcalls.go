@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// cleanupGracePeriod is how long the caller waits for a timed-out operation to clean up. That takes milliseconds unless the storage
-// hangs.
+// cleanupGracePeriod is how long the caller waits for a timed-out operation to clean up. That takes milliseconds unless
+// the storage hangs.
 const cleanupGracePeriod = 300 * time.Millisecond
 
-// hungAfter is how long an abandoned operation may run before its storage counts as hung. It equals the shortest timeout
-// of any caller.
+// hungAfter is how long an abandoned operation may run before its storage counts as hung. It equals the shortest
+// timeout of any caller.
 const hungAfter = 2 * time.Second
 
 // BlockedCalls tracks abandoned operations that are still blocked in the kernel. Each holds a thread, and Go allows
@@ -58,8 +58,8 @@ func (w *BlockedCalls) abandon(kind string, began time.Time, ended <-chan struct
 
 // CallOrAbandon runs f, but returns when ctx is done even if f is blocked on a hung storage. It then returns
 // onTimeout(ctx.Err()) while f keeps running, so f must check ctx before it commits anything.
-func Within[T any](ctx context.Context, f func() (T, error), onTimeout func(cause error) error) (T, error) {
-	return WithinOne(ctx, nil, "", f, onTimeout)
+func CallOrAbandon[T any](ctx context.Context, f func() (T, error), onTimeout func(cause error) error) (T, error) {
+	return CallUnlessHung(ctx, nil, "", f, onTimeout)
 }
 
 // errHung is the reason why an operation was not started.
@@ -69,7 +69,7 @@ func (errHung) Error() string { return "an earlier request is still blocked" }
 
 // CallUnlessHung is [CallOrAbandon], and also records an abandoned call in w under kind, which names the storage and
 // the operation. While that call is hung, further calls of the same kind fail immediately.
-func WithinOne[T any](
+func CallUnlessHung[T any](
 	ctx context.Context, w *BlockedCalls, kind string, f func() (T, error), onTimeout func(cause error) error,
 ) (T, error) {
 	type result struct {

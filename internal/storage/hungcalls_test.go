@@ -21,7 +21,11 @@ func TestHungStorageBlocksOnlyOneCall(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			defer cancel()
 			began := time.Now()
-			_, err = storage.WithinOne(ctx, &waits, kind, func() (int, error) { calls.Add(1); <-back; return 0, nil },
+			_, err = storage.CallUnlessHung(ctx, &waits, kind, func() (int, error) {
+				calls.Add(1)
+				<-back
+				return 0, nil
+			},
 				func(cause error) error { return fmt.Errorf("it does not answer: %w", cause) })
 			return time.Since(began), err
 		}
@@ -57,7 +61,7 @@ func TestShortTimeoutsLeaveFewBlockedCalls(t *testing.T) {
 			go func() {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
-				_, _ = storage.WithinOne(ctx, &waits, "space", func() (int, error) {
+				_, _ = storage.CallUnlessHung(ctx, &waits, "space", func() (int, error) {
 					calls.Add(1)
 					<-back
 					return 0, nil
@@ -80,14 +84,14 @@ func TestQuicklyCancelledCallDoesNotBlockOthers(t *testing.T) {
 		onTimeout := func(cause error) error { return cause }
 		gone, cancel := context.WithCancel(t.Context())
 		cancel()
-		_, err := storage.WithinOne(gone, &waits, "list", func() (int, error) {
+		_, err := storage.CallUnlessHung(gone, &waits, "list", func() (int, error) {
 			time.Sleep(time.Second)
 			return 0, nil
 		}, onTimeout)
 		if !errors.Is(err, context.Canceled) {
 			t.Fatal(err)
 		}
-		if got, err := storage.WithinOne(t.Context(), &waits, "list", func() (int, error) { return 7, nil },
+		if got, err := storage.CallUnlessHung(t.Context(), &waits, "list", func() (int, error) { return 7, nil },
 			onTimeout); err != nil || got != 7 {
 			t.Errorf("%d, %v", got, err)
 		}

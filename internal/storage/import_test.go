@@ -63,7 +63,7 @@ func TestADriverWithoutFilesReadsNoFileThroughAnImage(t *testing.T) {
 // A guest that has escaped into its QEMU process can rewrite the image's header after the inspection.
 func TestACopyReadsNoOtherFileThatAnImageNames(t *testing.T) {
 	works := exec.CommandContext(t.Context(), "true")
-	if err := cmp.Or(sys.StartWithin(works), works.Wait()); errors.Is(err, errors.ErrUnsupported) {
+	if err := cmp.Or(sys.StartWithLandlock(works), works.Wait()); errors.Is(err, errors.ErrUnsupported) {
 		t.Skip(err)
 	} else if err != nil {
 		t.Fatal(err)
@@ -94,11 +94,11 @@ func TestACopyReadsNoOtherFileThatAnImageNames(t *testing.T) {
 
 func TestNotRunDistinguishesStartFailures(t *testing.T) {
 	for script, want := range map[string]bool{"exit 0": false, "exit 1": false, "exit 127": true, "kill -9 $$": false} {
-		if err := storage.Run(t.Context(), nil, nil, "sh", "-c", script); storage.NotRun(err) != want {
+		if err := storage.Run(t.Context(), nil, nil, "sh", "-c", script); storage.FailedToStart(err) != want {
 			t.Errorf("%s: %v", script, err)
 		}
 	}
-	if err := storage.Run(t.Context(), nil, nil, "/no/such/program"); !storage.NotRun(err) {
+	if err := storage.Run(t.Context(), nil, nil, "/no/such/program"); !storage.FailedToStart(err) {
 		t.Errorf("a missing program: %v", err)
 	}
 }

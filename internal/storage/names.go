@@ -65,7 +65,7 @@ const (
 )
 
 // InvalidSizeError returns the error for an invalid volume size.
-func BadSize(n int64) error {
+func InvalidSizeError(n int64) error {
 	return model.Invalidf("size", "%d bytes is not a valid volume size", n)
 }
 
@@ -140,7 +140,7 @@ func CheckBlock(id string, a Allocation) error {
 			a.Name, prefix, prefix)
 	}
 	if a.Size < 0 || a.Size > MaxSize {
-		return BadSize(a.Size)
+		return InvalidSizeError(a.Size)
 	}
 	return nil
 }

@@ -11,13 +11,13 @@ type nameRecorderKey struct{}
 // WithNameRecorder makes drivers under ctx call record with the ID chosen for a new volume, before the volume exists
 // under that ID. A caller that stores the ID can thus find the volume after a crash. If another volume takes the name
 // first, record is called again with the next one. The ID of a linked clone lacks the prefix of its base.
-func WithNaming(ctx context.Context, record func(volid string) error) context.Context {
+func WithNameRecorder(ctx context.Context, record func(volid string) error) context.Context {
 	return context.WithValue(ctx, nameRecorderKey{}, record)
 }
 
 // RecordNewName calls the function set by [WithNameRecorder], if any. A driver calls it with a name that it has just
 // found to be free, and must not create the volume if it fails.
-func Naming(ctx context.Context, volid string) error {
+func RecordNewName(ctx context.Context, volid string) error {
 	if record, ok := ctx.Value(nameRecorderKey{}).(func(string) error); ok {
 		return record(volid)
 	}

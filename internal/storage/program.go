@@ -42,7 +42,7 @@ func (e *ToolError) StderrContains(texts ...string) bool {
 
 // FailedToStart reports whether err means that a program could not run at all, because the program or a library is
 // missing, or the node is out of memory.
-func NotRun(err error) bool {
+func FailedToStart(err error) bool {
 	var toolErr *ToolError
 	const noExecution, noProgram = 126, 127
 	switch {
@@ -91,7 +91,7 @@ func (s Source) run(ctx context.Context, out io.Writer, files []string, argv ...
 		return explainMissingQemuImg(Run(ctx, nil, out, argv...))
 	}
 	err := run(ctx, func(c *exec.Cmd) error {
-		return sys.StartWithin(c, slices.Concat(s.Files, files)...)
+		return sys.StartWithLandlock(c, slices.Concat(s.Files, files)...)
 	}, nil, nil, out, argv)
 	if errors.Is(err, errors.ErrUnsupported) {
 		err = Run(ctx, nil, out, argv...)

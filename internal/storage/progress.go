@@ -40,14 +40,14 @@ func Phase(ctx context.Context, phase string) {
 	if report, ok := ctx.Value(phaseKey{}).(func(string)); ok {
 		report(phase)
 	}
-	Advanced(ctx)
+	ResetStallTimeout(ctx)
 }
 
 type stallResetKey struct{}
 
 // ResetStallTimeout reports progress that has no byte count, such as a deleted snapshot. It restarts the timer of every
 // [WithStallTimeout] that ctx derives from. It does not change the progress that a task displays.
-func Advanced(ctx context.Context) {
+func ResetStallTimeout(ctx context.Context) {
 	if restart, ok := ctx.Value(stallResetKey{}).(func()); ok {
 		restart()
 	}
@@ -55,10 +55,10 @@ func Advanced(ctx context.Context) {
 
 // WithStallResetHook returns a context under which each call of [ResetStallTimeout] also calls report, which must be
 // quick.
-func WithAdvances(ctx context.Context, report func()) context.Context {
+func WithStallResetHook(ctx context.Context, report func()) context.Context {
 	return context.WithValue(ctx, stallResetKey{}, func() {
 		report()
-		Advanced(ctx)
+		ResetStallTimeout(ctx)
 	})
 }
 
@@ -68,18 +68,18 @@ const StallTimeout = 3 * time.Minute
 // WithStallTimeout returns a context that is cancelled, with the cause model.ErrUnavailable, when timeout passes
 // without a call of [ResetStallTimeout] or a new byte count from [Progress]. It is the only time limit for work that
 // grows with the size of the data. The caller must call cancel.
-func WhileAdvancing(ctx context.Context, timeout time.Duration) (child context.Context, cancel func()) {
+func WithStallTimeout(ctx context.Context, timeout time.Duration) (child context.Context, cancel func()) {
 	parent := ctx
 	ctx, end := context.WithCancelCause(ctx)
 	stall := time.AfterFunc(timeout, func() {
 		end(model.Errorf(model.ErrUnavailable, "the operation made no progress for %s: check the storages that it uses",
 			timeout))
 	})
-	ctx = WithAdvances(ctx, func() { stall.Reset(timeout) })
+	ctx = WithStallResetHook(ctx, func() { stall.Reset(timeout) })
 	var last atomic.Int64
 	child = WithProgress(ctx, func(done, total int64) {
 		if last.Swap(done) != done {
-			Advanced(ctx)
+			ResetStallTimeout(ctx)
 		}
 		Progress(parent, done, total)
 	})
@@ -91,8 +91,8 @@ func WhileAdvancing(ctx context.Context, timeout time.Duration) (child context.C
 
 // RunWithStallTimeout runs f under [WithStallTimeout] with [StallTimeout]. If f fails because of a stall, the error
 // says so.
-func UntilStalled(ctx context.Context, f func(context.Context) error) error {
-	stallCtx, cancel := WhileAdvancing(ctx, StallTimeout)
+func RunWithStallTimeout(ctx context.Context, f func(context.Context) error) error {
+	stallCtx, cancel := WithStallTimeout(ctx, StallTimeout)
 	defer cancel()
 	err := f(stallCtx)
 	if stall := context.Cause(stallCtx); err != nil && stall != nil && ctx.Err() == nil && !errors.Is(err, stall) {
@@ -125,7 +125,7 @@ func (p percentWriter) Write(output []byte) (int, error) {
 }
 
 // ProgressReader wraps r and reports the bytes read, out of total, with [Progress].
-func Counted(ctx context.Context, r io.Reader, total int64) io.Reader {
+func ProgressReader(ctx context.Context, r io.Reader, total int64) io.Reader {
 	return &progressReader{ctx: ctx, r: r, total: total}
 }
 
@@ -144,14 +144,14 @@ func (c *progressReader) Read(p []byte) (int, error) {
 
 // ProgressWriter reports the progress of a stream that is written to w. The total is unknown unless the producer of the
 // stream calls [ExpectBytes], for which the producer must get this writer itself, and not a wrapper.
-func CountedWriter(ctx context.Context, w io.Writer) io.Writer {
+func ProgressWriter(ctx context.Context, w io.Writer) io.Writer {
 	return &progressWriter{to: w, report: func(done, total int64) { Progress(ctx, done, total) }}
 }
 
 // ExpectBytes announces that about n more bytes will be written to w or skipped. If there are more, the total grows
 // with them. A producer that may have overestimated ends with an n of 0. ExpectBytes does nothing unless w is a
 // [ProgressWriter].
-func Expect(w io.Writer, n int64) {
+func ExpectBytes(w io.Writer, n int64) {
 	if c, ok := w.(*progressWriter); ok {
 		c.total, c.hasTotal = c.done+n, true
 		c.add(0)
@@ -159,7 +159,7 @@ func Expect(w io.Writer, n int64) {
 }
 
 // CountSkippedBytes counts n bytes that were announced with [ExpectBytes] but need not be written, such as zeroes.
-func Skipped(w io.Writer, n int64) {
+func CountSkippedBytes(w io.Writer, n int64) {
 	if c, ok := w.(*progressWriter); ok {
 		c.add(n)
 	}

@@ -30,7 +30,7 @@ func TestCopyReportsProgress(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := io.ReadAll(storage.Counted(ctx, strings.NewReader("12345"), 5)); err != nil {
+	if _, err := io.ReadAll(storage.ProgressReader(ctx, strings.NewReader("12345"), 5)); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff([][2]int64{{0, 1000}, {123, 1000}, {1000, 1000}, {5, 5}, {5, 5}}, reports); diff != "" ||
@@ -45,7 +45,8 @@ func TestCopyReportsProgress(t *testing.T) {
 func TestCopyDoesNotTimeOutWhileAdvancing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reports int64
-		ctx, cancel := storage.WhileAdvancing(storage.WithProgress(t.Context(), func(done, _ int64) { reports = done }),
+		ctx, cancel := storage.WithStallTimeout(storage.WithProgress(t.Context(),
+			func(done, _ int64) { reports = done }),
 			time.Hour)
 		defer cancel()
 		for done := range int64(99) {
@@ -65,12 +66,12 @@ func TestCopyDoesNotTimeOutWhileAdvancing(t *testing.T) {
 
 func TestProgressWithoutBytesRestartsEveryTimeoutAbove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		outer, cancel := storage.WhileAdvancing(t.Context(), time.Minute)
+		outer, cancel := storage.WithStallTimeout(t.Context(), time.Minute)
 		defer cancel()
-		inner, cancel := storage.WhileAdvancing(storage.WithProgress(outer, func(int64, int64) {}), time.Minute)
+		inner, cancel := storage.WithStallTimeout(storage.WithProgress(outer, func(int64, int64) {}), time.Minute)
 		defer cancel()
 		for _, step := range []func(){
-			func() { storage.Advanced(inner) },
+			func() { storage.ResetStallTimeout(inner) },
 			func() { storage.Phase(inner, model.PhaseDelete) },
 			func() { storage.Progress(inner, 1, 2) },
 		} {

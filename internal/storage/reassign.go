@@ -38,4 +38,6 @@ func CheckReassign(volid, to string) error {
 }
 
 // VolumeExistsError returns the error for a volume name that is in use.
-func Taken(volid string) error { return model.Errorf(ErrExists, "volume %s already exists", volid) }
+func VolumeExistsError(volid string) error {
+	return model.Errorf(ErrExists, "volume %s already exists", volid)
+}

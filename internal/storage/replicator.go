@@ -15,7 +15,7 @@ type Lineage struct {
 	Bookmarks []Mark `json:"bookmarks,omitempty"`
 	// ResumeToken is the volume's token from Resumer.ResumeTokens, if that was requested. If it is set and Marks is
 	// empty, only the partial transfer exists.
-	Part string `json:"part,omitempty"`
+	ResumeToken string `json:"part,omitempty"`
 	// Staging, too, is set only on request, by a target that accepts segments.
 	Staging *Staging `json:"staging,omitempty"`
 }
@@ -51,7 +51,7 @@ type Replicator interface {
 // Resumer is a Replicator that keeps the received part of an interrupted stream, so that only the rest has to be sent.
 type Resumer interface {
 	// ResumeTokens maps each partially received volume to its resume token for SendRest.
-	Parts(ctx context.Context) (map[string]string, error)
+	ResumeTokens(ctx context.Context) (map[string]string, error)
 	// SendRest writes the rest of the interrupted stream whose resume token is part, for ReceiveInto. It returns
 	// ErrNotFound if volid no longer has the snapshot; the caller then sends a new stream, which replaces the partially
 	// received data.

@@ -96,17 +96,17 @@ type Allocation struct {
 	// The other fields are for Allocate, when QEMU is about to copy a running guest's disk into the volume.
 
 	// DataSize is how many bytes the copy is known to take on a thin storage.
-	Data int64
+	DataSize int64
 	// Mirrored says that a QEMU mirror job writes all Size bytes, including the zeroes. A driver that cannot turn those
 	// into holes requires space for all of them, and otherwise fails with the error of [ExplainMirrorNoSpace].
 	Mirrored bool
 	// SkipZeroing lets the driver leave old data in the first Size bytes. Set it only if no guest can read the volume
 	// before the copy is complete, not even after a crash.
-	Unreadable bool
+	SkipZeroing bool
 }
 
 // ExplainMirrorNoSpace adds the reason and the remedies to an ErrNoSpace for the whole size of a mirrored volume.
-func MirrorDoesNotFit(err error) error {
+func ExplainMirrorNoSpace(err error) error {
 	if !errors.Is(err, ErrNoSpace) {
 		return err
 	}
@@ -134,7 +134,7 @@ const maxThin = 256 << 40
 
 // MinFreeSpace is the free space that a storage must have to create a thin volume of size bytes, or to enlarge one to
 // it.
-func ThinNeed(size int64) int64 {
+func MinFreeSpace(size int64) int64 {
 	if size > maxThin {
 		return size
 	}
@@ -142,7 +142,7 @@ func ThinNeed(size int64) int64 {
 }
 
 // MinFreeSpace is the free space that a storage must have to allocate a as a thin volume.
-func (a Allocation) ThinNeed() int64 { return max(a.Data, ThinNeed(a.Size)) }
+func (a Allocation) MinFreeSpace() int64 { return max(a.DataSize, MinFreeSpace(a.Size)) }
 
 // UseChecker is a Driver that can detect whether a process has an image open.
 type UseChecker interface {

@@ -139,7 +139,7 @@ func mergeExperiments(s *result.Study, site testbed.Site, specs []result.Spec) (
 		}
 	}
 	for _, spec := range specs {
-		s.BothWorkloads = s.BothWorkloads || spec.Load == result.Scattered
+		s.BothWorkloads = s.BothWorkloads || spec.Load == result.ParallelWrites
 		e := s.Find(spec.Name)
 		if e == nil {
 			e = &result.Experiment{}

@@ -41,7 +41,7 @@ func (r *runner) withIdenticalGuests(
 		}
 		all = append(all, g)
 	}
-	node, err := r.testbed.Where(ctx, all[0])
+	node, err := r.testbed.Owner(ctx, all[0])
 	for _, g := range all {
 		if err == nil {
 			err = cmp.Or(r.testbed.AwaitResponse(ctx, g), r.testbed.MigrateTo(ctx, g, node))
@@ -101,7 +101,7 @@ func (r *runner) drain(ctx context.Context) error {
 			took, err := r.testbed.TimeTask(ctx, node, testbed.SlowPoll, func(c *client.Client) (string, error) {
 				return c.DrainNode(ctx, node, api.DrainOptions{Parallel: drainParallel})
 			})
-			wait.Sleep(ctx, testbed.Settle)
+			wait.Sleep(ctx, testbed.ObserveAfter)
 			if err = cmp.Or(err, ctx.Err()); err != nil {
 				return fmt.Errorf("drain %s: %w", node, err)
 			}
@@ -109,7 +109,7 @@ func (r *runner) drain(ctx context.Context) error {
 				if err := r.testbed.AwaitResponse(ctx, g); err != nil {
 					return err
 				}
-				gap = max(gap, g.Gaps(begin, begin+took+testbed.Settle).Longest)
+				gap = max(gap, g.Gaps(begin, begin+took+testbed.ObserveAfter).Longest)
 			}
 			t.SetMS(result.TotalMS, took)
 			t.SetMS(result.SingleMS, single)

@@ -13,8 +13,10 @@ import (
 
 // migrateWithParallelWrites runs one migration while both write verification workloads, the ledger and the integrity
 // workload, write to the guest. It then verifies the guest's disks.
-func (r *runner) migrateWithParallelWrites(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) error {
-	if err := r.testbed.Scatter(ctx, g); err != nil {
+func (r *runner) migrateWithParallelWrites(
+	ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial,
+) error {
+	if err := r.testbed.RunIntegrityWorkload(ctx, g); err != nil {
 		return err
 	}
 	m, err := r.migrateOnce(ctx, g, load, t)
@@ -25,13 +27,13 @@ func (r *runner) migrateWithParallelWrites(ctx context.Context, g *testbed.Guest
 		return err
 	}
 	// The disk is read back even if the guest no longer writes.
-	return errors.Join(r.testbed.Scatter(ctx, g), r.checkData(ctx, g, t))
+	return errors.Join(r.testbed.RunIntegrityWorkload(ctx, g), r.checkData(ctx, g, t))
 }
 
 // checkData verifies the guest's ledger and, if the experiment has it, the integrity workload. Both checks run even if
 // one fails.
 func (r *runner) checkData(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
-	if r.experiment.Load != result.Scattered {
+	if r.experiment.Load != result.ParallelWrites {
 		return r.checkLedger(ctx, g, t)
 	}
 	return errors.Join(r.checkLedger(ctx, g, t), r.checkIntegrity(ctx, g, t))

@@ -49,7 +49,7 @@ func (r *runner) migration(ctx context.Context) error {
 				return err
 			}
 		}
-		if e.Load == result.Scattered {
+		if e.Load == result.ParallelWrites {
 			return r.migrateWithParallelWrites(ctx, g, load, t)
 		}
 		if err := r.migrateAll(ctx, g, load, t); err != nil {
@@ -77,7 +77,7 @@ func (r *runner) startBaselineVM(ctx context.Context, g *testbed.Guest) (*worklo
 		return nil, nil
 	}
 	var load *workload
-	baselineVM, err := r.testbed.Twin(ctx, g)
+	baselineVM, err := r.testbed.BaselineVM(ctx, g)
 	if err == nil && r.experiment.Load != result.Idle {
 		err = r.testbed.StartLedger(ctx, baselineVM)
 	}
@@ -138,19 +138,19 @@ func (r *runner) migrateAll(ctx context.Context, g *testbed.Guest, load *workloa
 		if r.baselineDisabled || baselineErr != nil {
 			return nil
 		}
-		if *m, baselineErr = r.testbed.MigrateTwin(ctx, r.experiment.Insecure, prioritized); baselineErr == nil {
-			t.SetMS(downtime, m.Gap)
+		if *m, baselineErr = r.testbed.MigrateBaselineVM(ctx, r.experiment.Insecure, prioritized); baselineErr == nil {
+			t.SetMS(downtime, m.LongestPingGap)
 			t.SetMS(total, m.Total())
 		}
 		return r.baselineError(ctx, baselineErr)
 	}
 	order := []migrationMethod{bySauh}
 	if r.experiment.Baseline && !r.baselineDisabled {
-		node, err := r.testbed.Where(ctx, g)
+		node, err := r.testbed.Owner(ctx, g)
 		if err != nil {
 			return err
 		}
-		order = trialOrder(r.trialNumber(), node == r.testbed.TwinNode())
+		order = trialOrder(r.trialNumber(), node == r.testbed.BaselineVMNode())
 	}
 	errs := make([]error, len(order))
 	for i, m := range order {
@@ -179,14 +179,14 @@ func (r *runner) migrateOnce(
 	}
 	// Sampling the nodes' CPU and memory usage would slow Sauh's migration but not the baseline's. It also needs an
 	// idle period before the migration, which a stress test does not have.
-	sampleUsage := !e.Baseline && e.Kind != result.Stress && !e.Container && e.Load != result.Scattered
+	sampleUsage := !e.Baseline && e.Kind != result.Stress && !e.Container && e.Load != result.ParallelWrites
 	recordWorkload := load.watch(t)
 	var stopSourceSampling, stopTargetSampling func() []testbed.Usage
 	if sampleUsage {
 		stopSourceSampling, stopTargetSampling = r.testbed.WatchUsage(t.Node), r.testbed.WatchUsage(t.Target)
 		defer stopSourceSampling()
 		defer stopTargetSampling()
-		wait.Sleep(ctx, testbed.Lead)
+		wait.Sleep(ctx, testbed.ObserveBefore)
 		err = ctx.Err()
 	}
 	if err == nil {
@@ -197,7 +197,7 @@ func (r *runner) migrateOnce(
 		return m, errors.Join(err, recordWorkload(ctx, m))
 	}
 	if e.Container {
-		t.SetMS(result.RestartDowntimeMS, m.Gap)
+		t.SetMS(result.RestartDowntimeMS, m.LongestPingGap)
 		t.SetMS(result.TotalMS, m.Total())
 	} else {
 		recordMigration(t, m)
@@ -221,10 +221,10 @@ func (r *runner) recordFailedDowntime(g *testbed.Guest, m journal.MigrationResul
 // recordMigration records the downtime and ping loss of a live migration, and splits its total time into the first
 // memory pass, the iterative passes, stop-and-copy, and the overhead outside QEMU's migration.
 func recordMigration(t *result.Trial, m journal.MigrationResult) {
-	t.SetMS(result.DowntimeMS, m.Gap)
+	t.SetMS(result.DowntimeMS, m.LongestPingGap)
 	t.SetMS(result.TotalMS, m.Total())
 	t.Set(result.PingLossPct, 100*float64(m.Lost)/float64(m.Sent))
-	if t.Rounds = m.Rounds; len(m.Rounds) == 0 || m.Copy == 0 {
+	if t.Rounds = m.Rounds; len(m.Rounds) == 0 || m.CopyTime == 0 {
 		return
 	}
 	var sent int64
@@ -240,11 +240,11 @@ func recordMigration(t *result.Trial, m journal.MigrationResult) {
 		}
 	}
 	t.Set(result.SentMiB, mib(sent))
-	precopy := max(0, m.Copy-m.Downtime)
+	precopy := max(0, m.CopyTime-m.Downtime)
 	t.SetMS(result.FirstCopyMS, max(0, precopy-iterative))
 	t.SetMS(result.IterativeMS, min(precopy, iterative))
 	t.SetMS(result.StopCopyMS, m.Downtime)
-	t.SetMS(result.OverheadMS, max(0, m.Total()-m.Copy))
+	t.SetMS(result.OverheadMS, max(0, m.Total()-m.CopyTime))
 }
 
 func recordPing(t *result.Trial, m journal.MigrationResult) {

@@ -84,7 +84,8 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	// The integrity workload has experiments of its own, so that it does not affect the times of the others.
 	integrity := func(migration, recovery string, s result.Storage, container bool) {
 		spec := result.Spec{
-			Kind: result.Migration, Storage: s.Name, Container: container, Load: result.Scattered, Runs: pick(2, 1),
+			Kind: result.Migration, Storage: s.Name, Container: container, Load: result.ParallelWrites,
+			Runs: pick(2, 1),
 		}
 		spec.Name = migration
 		if all = append(all, spec); s.Shared || s.Replicated {
@@ -159,7 +160,7 @@ func selectExperiments(all []result.Spec, only []string) ([]result.Spec, error) 
 		if strings.HasSuffix(name+result.SyncSuffix, "storage-"+s.Storage) { // storage-zfs does not select zfs-sync
 			return false
 		}
-		return strings.HasPrefix(s.Name+"-", name+"-") || s.Question() == name
+		return strings.HasPrefix(s.Name+"-", name+"-") || s.Topic() == name
 	}
 	for _, name := range only {
 		if !slices.ContainsFunc(all, func(s result.Spec) bool { return selects(name, s) }) {
@@ -201,7 +202,7 @@ func estimate(s result.Spec) time.Duration {
 	if s.Container && s.Kind == result.Recovery { // a container needs no time to boot
 		seconds -= 10
 	}
-	if s.Load == result.Scattered { // creating a separate guest, and verifying its disk
+	if s.Load == result.ParallelWrites { // creating a separate guest, and verifying its disk
 		seconds += 10
 	}
 	if s.Baseline || s.Load == result.Download {

@@ -79,7 +79,8 @@ func (q *quorumTrial) run(ctx context.Context) (err error) {
 	default:
 		q.majority = q.testbed.Others(q.node)
 		f, err := q.failover(ctx, q.guest, fault, q.node, q.trial, func(at time.Duration) error {
-			if q.faultAt = at; q.Cluster != nil { // on the user's cluster, the study cannot reach an isolated node either
+			// on the user's cluster, the study cannot reach an isolated node either
+			if q.faultAt = at; q.Cluster != nil {
 				return q.checkMajority(ctx)
 			}
 			return cmp.Or(q.checkMinority(ctx), q.checkMajority(ctx))

@@ -27,8 +27,8 @@ func (r *runner) recovery(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if r.preset.Everyday {
-			if r.localFilesGuest, err = r.testbed.AddEveryday(ctx, node, g); err != nil {
+		if r.preset.LocalFilesGuest {
+			if r.localFilesGuest, err = r.testbed.AddLocalFilesGuest(ctx, node, g); err != nil {
 				return err
 			}
 			defer func() { r.localFilesGuest = nil }()
@@ -245,7 +245,9 @@ func (r *runner) availability(ctx context.Context) error {
 	})
 }
 
-func (r *runner) runEvent(ctx context.Context, g *testbed.Guest, s scheduledEvent, begin time.Duration, t *result.Trial) error {
+func (r *runner) runEvent(
+	ctx context.Context, g *testbed.Guest, s scheduledEvent, begin time.Duration, t *result.Trial,
+) error {
 	event := func(at time.Duration, what string) {
 		t.Events = append(t.Events, result.Event{At: result.Round((at - begin).Seconds()), What: what})
 	}
@@ -257,7 +259,7 @@ func (r *runner) runEvent(ctx context.Context, g *testbed.Guest, s scheduledEven
 		}
 		m, err := r.testbed.Migrate(ctx, g, from, to, false)
 		if event(m.Begin, result.EventMigration); err == nil {
-			t.SetMS(r.experiment.DowntimeMetric(), m.Gap)
+			t.SetMS(r.experiment.DowntimeMetric(), m.LongestPingGap)
 		} else {
 			r.recordFailedDowntime(g, m, t)
 		}

@@ -16,15 +16,15 @@ import (
 // runner is one run, from its start to its end or interruption.
 type runner struct {
 	Options
-	preset          Preset            // zero without one
-	localFilesGuest *testbed.Everyday // the current trial's guest with local files, or nil
+	preset          Preset                   // zero without one
+	localFilesGuest *testbed.LocalFilesGuest // the current trial's guest with local files, or nil
 	site            testbed.Site
 	study           *result.Study
 	progress        *progress
 	recorder        *testbed.Recorder
 	earlierSeconds  float64 // the study's running time before this run
 
-	testbed *testbed.Bed // nil while the site is not started
+	testbed *testbed.Testbed // nil while the site is not started
 	// experiment and trial are the current ones; trial is nil between trials.
 	experiment       *result.Experiment
 	trial            *result.Trial
@@ -53,9 +53,9 @@ func (e fatalError) Unwrap() error { return e.error }
 func (r *runner) run(ctx context.Context) (out Outcome) {
 	// The cleanup is deferred so that nothing is left running after a panic.
 	defer func() {
-		out.Stopped = errors.Join(out.Stopped, r.closeTestbed(ctx))
-		if out.Stopped != nil {
-			r.fail("run the experiments", out.Stopped)
+		out.Err = errors.Join(out.Err, r.closeTestbed(ctx))
+		if out.Err != nil {
+			r.fail("run the experiments", out.Err)
 		}
 		out.Study, out.Journal = r.study, r.recorder.Finish()
 		host := &r.study.Environment.Host
@@ -63,7 +63,7 @@ func (r *runner) run(ctx context.Context) (out Outcome) {
 		if r.experiment != nil {
 			host.LoadEnd = out.Journal.Host.LoadEnd
 		}
-		out.Stopped = errors.Join(out.Stopped, r.save())
+		out.Err = errors.Join(out.Err, r.save())
 	}()
 	pending := slices.ContainsFunc(r.progress.todo, func(e *result.Experiment) bool { return e.Remaining() > 0 })
 	started := slices.ContainsFunc(r.study.Experiments, func(e *result.Experiment) bool { return len(e.Trials) > 0 })
@@ -75,12 +75,12 @@ func (r *runner) run(ctx context.Context) (out Outcome) {
 		r.progress.printf("the study in %s has no experiment left to run; choose another --out to start a new one",
 			r.Out)
 		if r.Cluster != nil { // a run that was killed may have left its guest
-			out.Stopped = r.openTestbed(ctx)
+			out.Err = r.openTestbed(ctx)
 		}
 	}
 	for _, e := range r.progress.todo {
-		if out.Stopped == nil && (e.Remaining() > 0 || e.Skipped != "") {
-			out.Stopped = r.runExperiment(ctx, e)
+		if out.Err == nil && (e.Remaining() > 0 || e.Skipped != "") {
+			out.Err = r.runExperiment(ctx, e)
 		}
 	}
 	return out
@@ -187,7 +187,7 @@ func (r *runner) openTestbed(ctx context.Context) (err error) {
 	}
 	now := journal.DescribeHost(r.Version)
 	env.Host.Sauh, env.Host.Commit = now.Sauh, now.Commit
-	r.study.Environment = env.Continuing(r.study.Environment)
+	r.study.Environment = env.WithHistory(r.study.Environment)
 	return nil
 }
 
@@ -219,7 +219,7 @@ func (r *runner) performOnTestbed(ctx context.Context) error {
 	}
 	e := r.experiment
 	if !e.Baseline || e.Container {
-		r.recorder.Warn(baselineStep, r.testbed.RemoveTwin(ctx))
+		r.recorder.Warn(baselineStep, r.testbed.RemoveBaselineVM(ctx))
 	}
 	procedures := map[result.Kind]func(context.Context) error{
 		result.Quorum: r.quorum, result.Migration: r.migration, result.Stress: r.migration, result.Drain: r.drain,
@@ -233,7 +233,7 @@ func (r *runner) performOnTestbed(ctx context.Context) error {
 func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	e := r.experiment
 	spec := testbed.GuestSpec{Storage: e.Storage, MemoryMiB: r.MemoryMiB, Container: e.Container}
-	spec.Integrity = e.Load == result.Scattered
+	spec.Integrity = e.Load == result.ParallelWrites
 	if r.preset.Bystander && e.InjectsFaults() {
 		spec.Slot, spec.SlowEcho = 1, true
 	} else if r.preset.Bystander && spec.Integrity {

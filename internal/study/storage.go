@@ -75,7 +75,7 @@ func diskValues(s guest.DiskSpeed) map[string]float64 {
 
 func (r *runner) snapshotAndClone(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
 	const snapshot = "study"
-	node, err := r.testbed.Where(ctx, g)
+	node, err := r.testbed.Owner(ctx, g)
 	if err != nil {
 		return err
 	}

@@ -62,7 +62,7 @@ type Preset struct {
 	// another node meanwhile, managed by HA.
 	Bystander bool
 	// LocalFilesGuest adds a [testbed.LocalFilesGuest] to the node that fails. That guest must be recovered too.
-	Everyday bool
+	LocalFilesGuest bool
 	// OptionalBaseline makes a failure of the baseline VM a warning.
 	OptionalBaseline bool
 	// AfterTrial, unless nil, is called after each trial with the directories of the lab nodes' logs.
@@ -75,7 +75,7 @@ type Outcome struct {
 	// Journal has the events of this run only, not those of earlier runs of a resumed study.
 	Journal *journal.Run
 	// Err is why the run ended before its last experiment, or why its cleanup failed.
-	Stopped error
+	Err error
 }
 
 const (

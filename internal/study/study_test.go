@@ -163,8 +163,8 @@ func TestAFailedTrialIsRecordedAndTheRestStillRun(t *testing.T) {
 		return nil
 	})
 	want := []string{"failed [1 3 4] 1", "failed [] 3", "done [1 2 3 4] 0"}
-	if diff := cmp.Diff(want, states(t, o.Out)); diff != "" || out.Stopped != nil || len(out.Journal.Failures) != 4 {
-		t.Errorf("%v, %v: %s", out.Stopped, out.Journal.Failures, diff)
+	if diff := cmp.Diff(want, states(t, o.Out)); diff != "" || out.Err != nil || len(out.Journal.Failures) != 4 {
+		t.Errorf("%v, %v: %s", out.Err, out.Journal.Failures, diff)
 	}
 	fakeRun(t.Context(), t, o, func(*runner) error {
 		t.Error("a failed trial was repeated")
@@ -183,21 +183,21 @@ func TestAnInterruptedRunResumesAtTheTrialThatWasCutShort(t *testing.T) {
 		return nil
 	})
 	if diff := cmp.Diff([]string{"done [1 2 3 4] 0", "incomplete [1 2] 0", "incomplete [] 0"},
-		states(t, o.Out)); diff != "" || out.Stopped == nil {
-		t.Errorf("%v: %s", out.Stopped, diff)
+		states(t, o.Out)); diff != "" || out.Err == nil {
+		t.Errorf("%v: %s", out.Err, diff)
 	}
 	trials := 0
 	out = fakeRun(t.Context(), t, o, func(*runner) error { trials++; return nil })
-	if trials != 6 || out.Stopped != nil || out.Study.Resumed != 1 || len(out.Study.WithStatus(result.Done)) != 3 {
-		t.Errorf("%d trials, %v: %v", trials, out.Stopped, states(t, o.Out))
+	if trials != 6 || out.Err != nil || out.Study.Resumed != 1 || len(out.Study.WithStatus(result.Done)) != 3 {
+		t.Errorf("%d trials, %v: %v", trials, out.Err, states(t, o.Out))
 	}
 }
 
 func TestAFaultThatWasNotConfirmedEndsTheRunWithoutAFailedTrial(t *testing.T) {
 	o := labOptions(t)
 	out := fakeRun(t.Context(), t, o, func(*runner) error { return fmt.Errorf("inject: %w", testbed.ErrAborted) })
-	if !errors.Is(out.Stopped, testbed.ErrAborted) || len(out.Study.WithStatus(result.Incomplete)) != 3 {
-		t.Errorf("%v: %v", out.Stopped, states(t, o.Out))
+	if !errors.Is(out.Err, testbed.ErrAborted) || len(out.Study.WithStatus(result.Incomplete)) != 3 {
+		t.Errorf("%v: %v", out.Err, states(t, o.Out))
 	}
 }
 
@@ -290,10 +290,12 @@ func TestAnyFourTrialsHaveEachOrderOfThePairInEachDirection(t *testing.T) {
 						from[m], twinOnOtherNode = twinOnOtherNode, !twinOnOtherNode
 					}
 				}
-				if len(order) != 3 || len(from) != 3 || order[1] == byPlainQMP || from[bySauh] != from[byPrioritizedQMP] {
+				if len(order) != 3 || len(from) != 3 || order[1] == byPlainQMP ||
+					from[bySauh] != from[byPrioritizedQMP] {
 					t.Errorf("trial %d: order %v, from the other node %v", number, order, from)
 				}
-				seen[fmt.Sprint(from[bySauh], slices.Index(order, bySauh) < slices.Index(order, byPrioritizedQMP))] = true
+				seen[fmt.Sprint(from[bySauh],
+					slices.Index(order, bySauh) < slices.Index(order, byPrioritizedQMP))] = true
 			}
 			if len(seen) != 4 {
 				t.Errorf("from trial %d: got only %v", first, seen)
@@ -306,7 +308,8 @@ func TestThePhasesOfAMigrationAddUpToItsTotal(t *testing.T) {
 	const ms = time.Millisecond
 	var trial result.Trial
 	recordMigration(&trial, journal.MigrationResult{
-		Begin: time.Second, End: 2 * time.Second, Gap: 90 * ms, Sent: 200, Lost: 1, Copy: 800 * ms, Downtime: 30 * ms,
+		Begin: time.Second, End: 2 * time.Second, LongestPingGap: 90 * ms, Sent: 200, Lost: 1, CopyTime: 800 * ms,
+		Downtime: 30 * ms,
 		Rounds: []model.MigrationRound{
 			{Round: 1, Phase: "precopy", MS: 600, Bytes: 8 << 20, DirtyBytesPerSec: 7 << 20},
 			{Round: 2, LastRound: 3, Phase: "precopy", MS: 70, Bytes: 1 << 20, DirtyBytesPerSec: 5 << 20},

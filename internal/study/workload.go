@@ -87,7 +87,7 @@ func (w *workload) watch(t *result.Trial) func(context.Context, journal.Migratio
 	}
 	return func(ctx context.Context, m journal.MigrationResult) error {
 		if w.video != nil && m.Succeeded() {
-			sum := w.video.Count(m.Begin, m.End+testbed.Settle)
+			sum := w.video.Count(m.Begin, m.End+testbed.ObserveAfter)
 			t.Set(result.Frames, float64(sum.Frames))
 			t.Set(result.LostFrames, float64(sum.Lost))
 			t.Set(result.Stalls, float64(sum.Stalls))

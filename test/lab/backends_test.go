@@ -37,7 +37,7 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 		"nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas",
 	) {
 		w := s.start(integrity.Load{Writers: 4, Rate: 100, NewClusters: 16})
-		l, began := g.Ledger(), time.Now()
+		l, began := g.StartWriteVerifier(), time.Now()
 		command := "vm migrate 155 --online --to " + target
 		if !shared[from] && shared[to] {
 			moveDisk(to)

@@ -109,8 +109,8 @@ func (g *guest) mustBeReleased(node string) {
 	})
 }
 
-// mustBeConsistent compares the ledgers on the two raw disks of a stopped copy of a mirrorLedger guest. The second disk may
-// lack the last record.
+// mustBeConsistent compares the ledgers on the two raw disks of a stopped copy of a mirrorLedger guest. The second disk
+// may lack the last record.
 func (r *testLab) mustBeConsistent(id model.VMID) {
 	r.t.Helper()
 	var records [2]int
@@ -129,7 +129,7 @@ func TestBackupAndCloneAreConsistentAndNeverStallTheGuest(t *testing.T) {
 	r.Must("n1", "storage set nas --content images,backup")
 	g := r.Guest(160)
 	g.mirrorLedger, g.params = true, map[string]string{"virtio1": "nas:0.125,format=raw"}
-	l := g.On("n1").Ledger()
+	l := g.On("n1").StartWriteVerifier()
 	l.mustWriteMore()
 
 	before := time.Now()
@@ -198,7 +198,7 @@ func TestBackupYieldsToHA(t *testing.T) {
 	g.mustBeReleased("n3")
 	g.MustRespond(waitTimeout)
 
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	g.slowBackup("n3")
 	poweredOff := r.PowerOff("n3")
 	g.MustStartElsewhere("n3", poweredOff)
@@ -263,7 +263,7 @@ func TestBackupLetsReplicationContinue(t *testing.T) {
 	r.Must("n1", "storage set nas --content images,backup")
 	g := r.Guest(165)
 	g.storage, g.mirrorLedger, g.params = "own", true, map[string]string{"virtio1": "own:1,format=raw"}
-	l := g.On("n1").Ledger()
+	l := g.On("n1").StartWriteVerifier()
 	job := map[string]string{"target": "n2", "schedule": "every 2s"}
 	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "165-0", job); err != nil {
 		t.Fatal(err)

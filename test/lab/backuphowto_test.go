@@ -12,7 +12,7 @@ func TestBackupHowTo(t *testing.T) {
 	const page, documented, actual = "backup.md", "/mnt/nas", "/srv/nas"
 	r := open(t)
 	g := r.Guest(100).On("n1")
-	writes := g.Ledger()
+	writes := g.StartWriteVerifier()
 	p := r.HowTo(page, "Add a backup storage")
 	p.run("n1", []string{"echo correct-horse | " + p.Command(documented, actual)})
 	p.Step("n1", documented, actual)

@@ -96,7 +96,7 @@ func TestGuestLeavesTheOnlyNodeThatCannotReachCeph(t *testing.T) {
 	g := r.onCeph(157, "n3")
 	g.WithHA().losesPath(cephPorts)
 
-	old, l := g.QEMU(), g.Ledger()
+	old, l := g.QEMU(), g.StartWriteVerifier()
 	var restores []func()
 	for _, n := range r.names {
 		restores = append(restores, r.blockPorts(n, cephPorts))
@@ -136,7 +136,7 @@ func TestGuestOnCephSurvivesNodeFailure(t *testing.T) {
 	r.fenceByBlocklist()
 	lost := r.otherThan(r.Cluster("n1").Manager, "n1")
 	g := r.onCeph(145, "n1")
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	g.Migrate("n1", lost, true)
 	l.MustProgress(waitTimeout)
 	g.WithHA()
@@ -156,7 +156,7 @@ func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
 	r.fenceByBlocklist()
 	owner := r.otherThan(r.Cluster("n1").Manager, "n1") // n1 runs the test's Ceph commands
 	g := r.Guest(145).On(owner)
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	r.Must("n1", "vm disk move 145 virtio0 --delete --storage fast")
 	l.MustProgress(waitTimeout)
 	g.WithHA()
@@ -183,7 +183,7 @@ func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
 	l.MustBeIntact()
 
 	unmanaged := r.onCeph(146, owner) // not HA-managed, but the blocklist applies to it too
-	own, was := unmanaged.Ledger(), unmanaged.QEMU()
+	own, was := unmanaged.StartWriteVerifier(), unmanaged.QEMU()
 	r.hang(owner, byBlocklist, g)
 	own.MustProgress(waitTimeout)
 	own.MustBeIntact()

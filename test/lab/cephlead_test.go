@@ -42,7 +42,7 @@ func TestGuestSurvivesLossOfCephLeader(t *testing.T) {
 		lost := r.cephLeader()
 		owner := r.otherThan(lost)
 		g.On(owner)
-		l := g.Ledger()
+		l := g.StartWriteVerifier()
 		r.PowerOff(lost)
 		r.Throughout(20*time.Second, "Ceph has lost its leader", nil)
 		l.MustProgress(waitTimeout)

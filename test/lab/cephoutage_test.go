@@ -40,7 +40,7 @@ func TestGuestOnCephSurvivesClusterWideOutages(t *testing.T) {
 func (g *guest) survivesLossOfAllNetworks() {
 	r, t := g.r, g.r.t
 	before, boot := g.QEMU(), g.MustRespond(waitTimeout).BootID
-	l, since := g.Ledger(), time.Now()
+	l, since := g.StartWriteVerifier(), time.Now()
 	r.Signal("n1", agentUnit, syscall.SIGSTOP)
 	r.Signal("n2", agentUnit, syscall.SIGSTOP)
 	r.waitOut(15 * time.Second)
@@ -80,7 +80,7 @@ func (g *guest) survivesLossOfAllNetworks() {
 // Ceph recovers by itself only if an OSD is connected to the leading monitor, so the test moves them all away from it.
 func (g *guest) survivesOSDsMarkedDown() {
 	r, t := g.r, g.r.t
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	l.MustProgress(waitTimeout)
 	leader := r.Shell("n1", `ceph quorum_status | sed -n 's/.*"quorum_leader_name":"\([^"]*\)".*/\1/p'`)
 	r.Shell(leader, "pkill -STOP -x ceph-mon")

@@ -81,7 +81,7 @@ func TestCephSetupSurvivesNodeLossAndReturn(t *testing.T) {
 	r.Refused("n2", "ceph purge --destroy-all-data", "storage own uses this Ceph cluster")
 
 	g := r.Guest(146).On("n1")
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	r.switchToNodeKeys(l)
 	r.Must("n1", "vm disk move 146 virtio0 --delete --storage own")
 	r.Must("n1", "ceph pool destroy early --remove-storages")

@@ -15,7 +15,7 @@ func TestRollingRebootsWaitForCeph(t *testing.T) {
 	r.setUpOwnCeph("own", "")
 	g := r.Guest(145).On("n1")
 	r.Must("n1", "vm disk move 145 virtio0 --delete --storage own")
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	r.Must("n3", "api post /nodes/n3/ceph/stop service=osd")
 	r.Eventually("the plan is refused", waitTimeout, func() error {
 		if out := r.Sauh("n1", "cluster update --reboot-only --dry-run").String(); !strings.Contains(out,

@@ -42,7 +42,7 @@ func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testi
 	r.Must("n1", "storage set small --content images,rootdir")
 	c := r.ProbeContainer(150, "n1", map[string]string{"rootfs": "small:0.25"})
 	boot := c.MustRespond(waitTimeout).BootID
-	l := c.Ledger()
+	l := c.StartWriteVerifier()
 	r.Shell("n1", "dd if=/dev/zero of="+dir+"/rest bs=64k 2>/dev/null || true")
 	awaitFault("io-error", "guest-io-held", "waits for its storage: No space left on device")
 	r.Signal("n1", agentUnit, syscall.SIGKILL)

@@ -42,7 +42,7 @@ func TestContainerOnCephSurvivesPowerCutsAndHungOwners(t *testing.T) {
 func TestContainerIsRelocatedByHAAndPausedByALostQuorum(t *testing.T) {
 	r := open(t)
 	c := newHAContainer(r, "nas", nil)
-	l := c.Ledger()
+	l := c.StartWriteVerifier()
 	r.Refused("n1", "ha migrate vm:150 --to n3", "use ct:150")
 	r.Must("n1", "ha migrate 150 --to n3")
 	c.mustRunOn("n3")
@@ -144,7 +144,7 @@ func (c *haContainer) survive() {
 			name   string
 			inject func(lost string, l *writeVerifier)
 		}{{"power cut", c.cutPower}, {"hung owner", c.hangOwner}} {
-			began, lost, l := time.Now(), c.owner, c.Ledger()
+			began, lost, l := time.Now(), c.owner, c.StartWriteVerifier()
 			c.dirtyCache()
 			l.MustProgress(waitTimeout)
 			fault.inject(lost, l)

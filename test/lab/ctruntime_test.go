@@ -175,7 +175,7 @@ func TestContainerRunsAndSurvivesAgentRestart(t *testing.T) {
 		t.Errorf("usage: %+v", row.Use)
 	}
 
-	l, boot, agent := c.Ledger(), c.MustRespond(waitTimeout).BootID, r.PID("n1", "sauh-agent")
+	l, boot, agent := c.StartWriteVerifier(), c.MustRespond(waitTimeout).BootID, r.PID("n1", "sauh-agent")
 	r.Signal("n1", "sauh-agent", syscall.SIGKILL)
 	l.MustProgress(waitTimeout)
 	r.Eventually("a new agent adopts the container", waitTimeout, func() error {
@@ -306,7 +306,7 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 func (c *probeContainer) mustKeepSyncedData() {
 	c.r.t.Helper()
 	c.MustRespond(waitTimeout)
-	l := c.Ledger()
+	l := c.StartWriteVerifier()
 	c.MustPrint("head -c 16777216 /dev/urandom >/random && md5sum /random >/sum && sync", "")
 	l.MustProgress(waitTimeout)
 	c.r.Shell(c.node, fmt.Sprintf("echo 1 >/sys/fs/cgroup/sauh/guests/%s/disk/cgroup.kill", c.id))

@@ -57,7 +57,7 @@ func (l *writeVerifier) MustBeIntactUntil(at time.Time) (lost int, span time.Dur
 		t.Errorf("records acknowledged before the sync point: %+v", v)
 	}
 	v := read(all)
-	if v.Wrong != 0 || v.Twice != 0 || !v.Chain.OK() {
+	if v.Wrong != 0 || v.Duplicated != 0 || !v.Chain.OK() {
 		t.Errorf("the guest has data from different sync points: %+v", v)
 	}
 	return v.Lost, all.Acks[len(all.Acks)-1].At - until
@@ -73,7 +73,7 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 	r.Must("n3", "replication add 147 --to n2 --schedule "+notSoon())
 	first := r.SyncedAfter("147-0", 0)
 	g.WithHA()
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	r.SyncNow("n3", "147-0")
 	r.Throughout(2*time.Second, "the guest writes data that will be lost", nil)
 	l.MustProgress(waitTimeout)
@@ -97,7 +97,7 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 	r.Record("loss overstated", reported-span)
 	t.Log(r.Must("n3", "replication status").out)
 
-	next := g.Ledger()
+	next := g.StartWriteVerifier()
 	r.PowerOn("n1")
 	r.startZFS("n1")
 	f = r.failedOver("n3", g, waitTimeout, func(f api.Failover) bool { return f.Settled })

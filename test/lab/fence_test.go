@@ -18,7 +18,7 @@ func TestGuestOfHungAgentIsFrozenBeforeRecovery(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n3").WithHA()
 	old, epoch := g.QEMU(), r.epoch("n3")
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	since := r.Signal("n3", agentUnit, syscall.SIGSTOP)
 	g.MustStartElsewhere("n3", since)
 	frozen := r.Logged("n3", guardUnit, since, "guest is now frozen", "guest=100")
@@ -116,7 +116,7 @@ func TestANodeWhoseGuardHangsIsResetByTheWatchdog(t *testing.T) {
 func testGuardFailure(t *testing.T, sig syscall.Signal) {
 	r := open(t)
 	g := r.Guest(100).On("n2").WithHA()
-	old, l := g.QEMU(), g.Ledger()
+	old, l := g.QEMU(), g.StartWriteVerifier()
 	since := r.Signal("n2", guardUnit, sig)
 	var reset lab.ResetRecord
 	r.Eventually("n2 is reset", waitTimeout, func() error {

@@ -166,7 +166,7 @@ func (g *guest) MustBe(status, node string, within time.Duration) {
 // create creates and starts the guest.
 func (g *guest) create(node string) {
 	g.r.t.Helper()
-	file := g.disk(image.Config{Quiet: true, Twin: g.mirrorLedger})
+	file := g.disk(image.Config{Quiet: true, MirrorLedger: g.mirrorLedger})
 	options := g.diskOptions
 	if !strings.Contains(options, "format=") { // tests read the verification records from the file
 		options += "format=raw,"
@@ -387,7 +387,7 @@ func (l *writeVerifier) lastDisconnect() string {
 const ledgerInterval = 20 * time.Millisecond
 
 // StartWriteVerifier starts writing records and returns after the first acknowledgement.
-func (g *guest) Ledger() *writeVerifier {
+func (g *guest) StartWriteVerifier() *writeVerifier {
 	g.r.t.Helper()
 	l := &writeVerifier{g: g}
 	p := probe.NewLedger(probe.LedgerConfig{Target: g.ip, Interval: ledgerInterval}, &l.out)

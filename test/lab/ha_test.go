@@ -22,7 +22,7 @@ func TestGuestIsRecoveredWhenItsNodeWasManagerAndLeader(t *testing.T) {
 // has expired, with every acknowledged write.
 func failover(r *testLab, g *guest, lost string) {
 	t := r.t
-	old, boot, l := g.QEMU(), g.MustRespond(waitTimeout).BootID, g.Ledger()
+	old, boot, l := g.QEMU(), g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	since := r.PowerOff(lost)
 	started := g.MustStartElsewhere(lost, since)
 	r.MustBeFencedByLease(lost, since)
@@ -45,7 +45,7 @@ func failover(r *testLab, g *guest, lost string) {
 func TestCrashedHAGuestIsRestarted(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n2").WithHA()
-	old, l := g.QEMU(), g.Ledger()
+	old, l := g.QEMU(), g.StartWriteVerifier()
 	since := g.Kill()
 	r.Eventually("the guest is running again", waitTimeout, func() error {
 		for _, p := range r.sampler.alive(g.id) {

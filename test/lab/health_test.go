@@ -34,7 +34,7 @@ func (r *testLab) awaitHealthReports() { r.waitOut(lossReportDelay - time.Since(
 func guestLinkDown(r *testLab) time.Duration {
 	g := r.Guest(100).On("n2").WithHA()
 	r.awaitHealthReports()
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	since := r.UnplugNetwork("n2", lab.Mgmt)
 	var took time.Duration
 	r.Eventually("guest 100 has left n2", waitTimeout, func() error {
@@ -59,7 +59,7 @@ func storageFails(r *testLab) time.Duration { return storageLost(r, fails) }
 func storageLost(r *testLab, mode lossMode) time.Duration {
 	g := r.Guest(100).On("n2").WithHA()
 	r.awaitHealthReports()
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	since := time.Now()
 	defer r.loseStorage("n2", mode)()
 	took := g.AwaitRestart(since)
@@ -115,7 +115,7 @@ func (g *guest) losesPath(ports string) {
 	r := g.r
 	r.t.Helper()
 	r.awaitHealthReports()
-	old, l := g.QEMU(), g.Ledger()
+	old, l := g.QEMU(), g.StartWriteVerifier()
 	since, restore := time.Now(), r.blockPorts(old.node, ports)
 	g.MustStartElsewhere(old.node, since)
 	g.MustRespond(waitTimeout)

@@ -28,7 +28,7 @@ func (r *testLab) hang(owner string, by barrier, guests ...*guest) {
 	var old []process
 	var ledgers []*writeVerifier
 	for _, g := range guests {
-		old, ledgers = append(old, g.QEMU()), append(ledgers, g.Ledger())
+		old, ledgers = append(old, g.QEMU()), append(ledgers, g.StartWriteVerifier())
 		if by == byBlocklist {
 			r.exempt(g.id)
 		}

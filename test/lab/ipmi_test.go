@@ -37,7 +37,7 @@ func TestIsolatedNodeIsFencedByIPMI(t *testing.T) {
 	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
 	g := r.Guest(100).On(lost).WithHA()
 	old := g.QEMU()
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	since := r.Unplug(lost)
 	g.MustStartElsewhere(lost, since)
 	r.managerLogged(since, ipmiOf(lost)+" fences "+lost)

@@ -35,7 +35,7 @@ func (g *guest) connections(node string) (elements []string, queued int) {
 func (g *guest) mustSendNothingAfterTakeover(ports string) {
 	r, t := g.r, g.r.t
 	t.Helper()
-	old, l := g.QEMU(), g.Ledger()
+	old, l := g.QEMU(), g.StartWriteVerifier()
 	owner := old.node
 	nft := func(node, rules string) string { return r.Shell(node, "nft '"+rules+"'") }
 	onArrival := func(table string, connections []string, action string) {
@@ -100,7 +100,7 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 func (g *guest) isolateUntilRecovered() {
 	r := g.r
 	r.t.Helper()
-	old, l := g.QEMU(), g.Ledger()
+	old, l := g.QEMU(), g.StartWriteVerifier()
 	since := r.Unplug(old.node)
 	g.MustStartElsewhere(old.node, since)
 	g.MustRespond(waitTimeout)

@@ -32,7 +32,7 @@ func rebootByMigration(r *testLab) time.Duration {
 	r.Must("n1", "ha options --shutdown-policy migrate")
 	t.Cleanup(func() { r.Must("n1", "ha options --shutdown-policy conditional") })
 	g := r.Guest(100).On("n2").WithHA()
-	boot, l, epoch := g.MustRespond(waitTimeout).BootID, g.Ledger(), r.epoch("n2")
+	boot, l, epoch := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier(), r.epoch("n2")
 	began := time.Now()
 	res, err := r.Power(t.Context(), "n2", lab.PowerReboot)
 	if err != nil {
@@ -61,7 +61,7 @@ func rebootByMigration(r *testLab) time.Duration {
 func TestAShutdownFailsOverWithoutWaitingForTheLease(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n2").WithHA()
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	since := time.Now()
 	res, err := r.Power(t.Context(), "n2", lab.PowerShutdown)
 	if err != nil {

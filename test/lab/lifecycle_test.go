@@ -36,7 +36,7 @@ func TestGuestsSurviveAgentRestartAndAreAdopted(t *testing.T) {
 	r := open(t)
 	unmanaged, managed := r.Guest(101).On("n2"), r.Guest(100).On("n2").WithHA()
 	before := map[*guest]process{unmanaged: unmanaged.QEMU(), managed: managed.QEMU()}
-	e, l := unmanaged.Echo(), managed.Ledger()
+	e, l := unmanaged.Echo(), managed.StartWriteVerifier()
 	since := r.Signal("n2", agentUnit, syscall.SIGKILL)
 	restarted := r.Logged("n2", initUnit, since, "sauh-agent started")
 	for g := range before {

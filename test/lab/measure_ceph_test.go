@@ -68,7 +68,7 @@ func powerCutOnCeph(r *testLab) time.Duration {
 // cephUnreachable returns a guest's longest write stall when only its node loses its connections to Ceph.
 func cephUnreachable(r *testLab) time.Duration {
 	g := r.guestOnCeph().On(r.names[rand.N(len(r.names))]).WithHA()
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	g.losesPath(cephPorts)
 	return stallOf(l.MustBeIntact())
 }
@@ -94,7 +94,7 @@ func containerPowerCut(storage string) scenario {
 			return cmp.Or(err, errors.New("it is on "+c.owner))
 		})
 		c.mustRunOn(lost)
-		l := c.Ledger()
+		l := c.StartWriteVerifier()
 		l.MustProgress(waitTimeout)
 		r.waitOut(rand.N(anyPhase))
 		since := r.PowerOff(lost)

@@ -61,7 +61,7 @@ func failoverAfter(inject fault, leader bool) scenario {
 		}
 		g := r.Guest(100).On(lost).WithHA()
 		r.AwaitHealthy()
-		l := g.Ledger()
+		l := g.StartWriteVerifier()
 		st := r.Cluster(lost)
 		if is := st.Manager == lost && st.Leader == lost; is != leader {
 			r.t.Fatalf("%s should be manager and leader: %v; manager %s, leader %s",
@@ -81,7 +81,7 @@ func failoverAfter(inject fault, leader bool) scenario {
 func qemuKilled(r *testLab) time.Duration {
 	home := r.nextNode()
 	g := r.Guest(100).On(home).WithHA()
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	took := g.AwaitRestart(g.Kill())
 	g.MustRespond(waitTimeout)
 	l.MustBeIntact()
@@ -120,7 +120,7 @@ func (r *testLab) isolateAll(hold time.Duration) time.Duration {
 	var guests []before
 	for i, node := range []string{"n1", "n3"} {
 		g := r.Guest(model.VMID(100 + i)).On(node).WithHA()
-		guests = append(guests, before{g, g.Ledger(), g.QEMU(), g.MustRespond(waitTimeout).BootID})
+		guests = append(guests, before{g, g.StartWriteVerifier(), g.QEMU(), g.MustRespond(waitTimeout).BootID})
 	}
 	boots := r.boots()
 	since := time.Now()

@@ -22,7 +22,7 @@ type baseline struct {
 func measureBaseline(t *testing.T) (b baseline) {
 	r := open(t)
 	g := r.Guest(100).On("n2")
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	for range 20 {
 		b.command = max(b.command, r.Must("n1", "cluster status").took)
 	}
@@ -78,7 +78,7 @@ func TestMeasureSpeedTargets(t *testing.T) {
 	)
 	p, h := lease.DefaultParams(), ha.DefaultParams()
 	recovery := p.Renew + 2*b.start // from the moment at which a node may be fenced
-	byLease, frozen := p.TakeAfter()+recovery, p.Lease
+	byLease, frozen := p.TakeoverDelay()+recovery, p.Lease
 	for _, c := range []struct {
 		name string
 		test func(*testing.T)
@@ -119,7 +119,10 @@ func TestMeasureSpeedTargets(t *testing.T) {
 			limits{"node reset": lease.GuardParams().Watchdog + b.start},
 		},
 		{"shutdown", TestAShutdownFailsOverWithoutWaitingForTheLease, limits{elsewhere: p.Lease/2 + b.start}},
-		{"IPMI and cut cables", TestIsolatedNodeIsFencedByIPMI, limits{elsewhere: h.FenceDelay + h.Confirm + recovery}},
+		{
+			"IPMI and cut cables", TestIsolatedNodeIsFencedByIPMI,
+			limits{elsewhere: h.FenceDelay + h.ConfirmOff + recovery},
+		},
 		{"Redfish hangs", TestFencingFallsBackToTheLeaseWhenTheBMCHangs, limits{elsewhere: byLease}},
 		{"full storage", TestAGuestWaitsWhileItsStorageIsFull, limits{
 			"guest resumed": p.Lease + b.stall, "guest stall": p.Lease/2 + b.stall,

@@ -67,7 +67,7 @@ func (m *migration) signal(node string, sig syscall.Signal) {
 func (b migrationFault) inject(t *testing.T) {
 	r := open(t)
 	g := b.prepare(r.Guest(101).On("n1"))
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	m := b.hold(g)
 	faultInjectors()[b.fault](m)
 	m.resume()
@@ -147,7 +147,7 @@ func TestGuestSurvivesMigrationFaults(t *testing.T) {
 func TestBusyGuestMigratesByPostcopy(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	g.Dirty(busy)
 	const limit, pause = 40000, 50 * time.Millisecond
 	// Without compression, a round takes a second.
@@ -180,7 +180,7 @@ func TestBusyGuestMigratesByPostcopy(t *testing.T) {
 func TestMultipathMigrationSurvivesLossOfOneNetwork(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	g.Dirty(busy)
 	m := g.Begin("n1", api.MigrateRequest{
 		Target: "n2", Online: true, BandwidthKiB: slow, Multipath: "1", Downtime: 300 * time.Millisecond,

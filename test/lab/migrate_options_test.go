@@ -19,7 +19,7 @@ func TestAMigrationFollowsTheSettingsOfNodesAndDatacenter(t *testing.T) {
 
 func (g *guest) migratesOverOneNetworkWithoutMultipath() {
 	r, t := g.r, g.r.t
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	r.Shell("n2", "echo 0 >/proc/sys/net/mptcp/enabled")
 	for _, to := range []string{"n2", "n1"} { // n2 is the target, then the source
 		a := r.Must("n3", "vm migrate 101 --online --multipath --to "+to)

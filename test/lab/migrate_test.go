@@ -19,7 +19,7 @@ import (
 func TestLiveMigration(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
-	boot, e, l := g.MustRespond(waitTimeout).BootID, g.Echo(), g.Ledger()
+	boot, e, l := g.MustRespond(waitTimeout).BootID, g.Echo(), g.StartWriteVerifier()
 	for _, to := range []string{"n2", "n3", "n1"} {
 		since, from := time.Now(), g.QEMU().node
 		out := r.Must("n2", fmt.Sprintf("vm migrate 101 --to %s --online", to)).out
@@ -54,7 +54,7 @@ func TestInterruptedMigrationLeavesGuestOnExactlyOneNode(t *testing.T) {
 	} {
 		r.step(c.name, func() {
 			t, g := r.t, r.Guest(101).On("n1").WithHA()
-			boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+			boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 			m := migrationFault{"precopy", c.name}.hold(g)
 			c.inject(m)
 			m.resume()

@@ -24,7 +24,7 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
 	g := r.Guest(142).On("n1")
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	r.Shell("n1", "mkdir -p "+images+"; cd "+images+
 		"; echo kept >vm-142-disk-7.raw; truncate -s 1M vm-142-disk-7.raw; head -c 40M /dev/urandom >vm-142-disk-8.raw")
 	r.Must("n1", "vm disk rescan 142")

@@ -30,7 +30,7 @@ func TestGuestOnNFSSurvivesNodeFailure(t *testing.T) {
 	lost := r.otherThan(st.Manager, st.Leader)
 	r.startNFS(st.Leader, noLateWrites)
 	g := r.Guest(147).On(lost)
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	r.Must("n1", "vm disk move 147 virtio0 --delete --storage vms --format qcow2")
 	l.MustProgress(waitTimeout)
 	g.WithHA()

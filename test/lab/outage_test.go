@@ -13,7 +13,7 @@ func (r *testLab) survivesOutage(disconnect func()) {
 	t := r.t
 	g := r.Guest(100).On("n3").WithHA()
 	before, boot, epoch := g.QEMU(), g.MustRespond(waitTimeout).BootID, r.epoch("n3")
-	l, since := g.Ledger(), time.Now()
+	l, since := g.StartWriteVerifier(), time.Now()
 	disconnect()
 	plugged := r.Plug("n3")
 	r.Eventually("n3 renews its lease and its guest runs", waitTimeout, func() error {
@@ -48,7 +48,7 @@ func TestOnlyAnOutageLongerThanTheLeaseTriggersRecovery(t *testing.T) {
 
 	g := r.Guest(100)
 	before, boot, epoch := g.QEMU(), g.MustRespond(waitTimeout).BootID, r.epoch("n3")
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	since := r.Unplug("n3")
 	g.MustStartElsewhere("n3", since)
 	r.MustBeFencedByLease("n3", since)

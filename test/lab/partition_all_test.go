@@ -35,7 +35,7 @@ func TestPartitionedOwnersOnZFSNeverWriteAgain(t *testing.T) {
 	}
 	first := r.SyncedAfter("147-0", 0)
 	g.WithHA()
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	r.SyncedAfter("147-0", r.SyncedAfter("147-0", first.Sync).Sync)
 	if f := g.partitionFromReplica(l); len(f.Kept) != 1 || f.Kept[0].Bytes <= 0 {
 		t.Errorf("n1 keeps %+v", f.Kept)

@@ -21,7 +21,7 @@ func TestWithoutAQuorumReadsWorkAndWritesAreRefused(t *testing.T) {
 	r.Must("n1", "storage add dir spare --path /srv/nas/spare --shared --late-writes no")
 	before := r.dumpConfig()
 	boot, was, unmanagedWas := managed.MustRespond(waitTimeout).BootID, managed.QEMU(), unmanaged.QEMU()
-	unmanagedLedger, managedLedger := unmanaged.Ledger(), managed.Ledger()
+	unmanagedLedger, managedLedger := unmanaged.StartWriteVerifier(), managed.StartWriteVerifier()
 
 	r.PowerOff("n3")
 	since := r.PowerOff("n2")

@@ -49,7 +49,7 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	r.Must("n3", "vm create 104 --name waits --memory 64")
 	r.Must("n3", "api put /nodes/n3/qemu/103/config onboot=1")
 	kept := map[*guest]int{managed: managed.QEMU().pid, local: local.QEMU().pid}
-	ledgers := []*writeVerifier{managed.Ledger(), lost.Ledger()}
+	ledgers := []*writeVerifier{managed.StartWriteVerifier(), lost.StartWriteVerifier()}
 	r.Refused("n1", "cluster recover --yes", "has quorum")
 
 	r.PowerOff("n2")
@@ -125,7 +125,7 @@ func TestARecoveryCopesWithATakeoverAndANodeThatStillRuns(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n1").WithHA()
 	r.Guest(101).On("n2")
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	g.MustStartElsewhere("n1", r.Unplug("n1"))
 	l.MustProgress(waitTimeout)
 	r.Signal("n2", agentUnit, syscall.SIGSTOP)

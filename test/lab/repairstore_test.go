@@ -95,7 +95,7 @@ func (g *guest) mustStillBe(before process) {
 func TestADamagedStoreResynchronizesUnderARunningGuest(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n3").WithHA()
-	before, l := g.QEMU(), g.Ledger()
+	before, l := g.QEMU(), g.StartWriteVerifier()
 	since := r.truncateStore("n3")
 	r.awaitStore("n3", api.StoreOK)
 	r.allSeeThreeVotes()

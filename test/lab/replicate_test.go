@@ -62,7 +62,7 @@ func TestMigrationToReplicaNodeReusesTheReplica(t *testing.T) {
 	r.Must("n1", "replication add 146 --to n3 --schedule */15")
 	other := r.SyncedAfter("146-1", 0)
 	r.Refused("n1", "vm destroy 146", "running")
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	for _, move := range [][2]string{{"n1", "n2"}, {"n2", "n1"}} {
 		g.Migrate(move[0], move[1], true)
 		r.Eventually("the job has reversed", waitTimeout, func() error {

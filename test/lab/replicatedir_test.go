@@ -18,7 +18,7 @@ func TestGuestOnDirectoryStorageFailsOverToItsReplica(t *testing.T) {
 	g := r.Guest(149).On("n1")
 	boot := g.MustRespond(waitTimeout).BootID
 	r.Must("n1", "vm disk move 149 virtio0 --delete --storage own --format qcow2")
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	if err := r.API("n3").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{
 		"target": "n2", "schedule": "every 5s",
 	}); err != nil {
@@ -68,7 +68,7 @@ func (g *guest) partitionFromReplica(l *writeVerifier) (f api.Failover) {
 	lost, span := l.MustBeIntactUntil(snapsync.SnapshotTime(f.Snapshot))
 	r.t.Logf("%d records of the last %.1f s are lost; Sauh reports %.1f s", lost, span.Seconds(), f.Lost)
 
-	after := g.Ledger()
+	after := g.StartWriteVerifier()
 	r.Plug("n1")
 	f = r.failedOver("n3", g, waitTimeout, func(f api.Failover) bool { return f.Settled })
 	r.AwaitReversed(g.id.String()+"-0", "n2", "n1")

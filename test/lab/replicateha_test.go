@@ -19,7 +19,7 @@ func TestHAMigratesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 	r.Must("n1", "replication add 149 --to n3 --schedule "+notSoon())
 	r.Must("n1", "replication run 149-0") // waits for the first sync
 	g.WithHA()
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	r.Must("n1", "vm snapshot 149 second --vmstate")
 	r.Refused("n2", "ha migrate vm:149 --to n2", "n2 has no current replica", "choose n3")
 

@@ -56,7 +56,7 @@ func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
 
 	t.Log("a voter loses power; its guest is recovered, and a non-voter takes its vote")
 	g.On("n3").WithHA()
-	l := g.Ledger()
+	l := g.StartWriteVerifier()
 	since := r.PowerOff("n3")
 	g.MustStartElsewhere("n3", since)
 	l.MustProgress(waitTimeout)
@@ -156,7 +156,7 @@ func TestNonVoterSurvivesNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	for _, network := range []lab.Network{lab.Cluster, lab.Mgmt} {
 		awaitPaths(2)
 		r.UnplugNetwork("n6", network)
-		r.Throughout(lease.DefaultParams().TakeAfter(), "n6 keeps its lease with one network", func() error {
+		r.Throughout(lease.DefaultParams().TakeoverDelay(), "n6 keeps its lease with one network", func() error {
 			in, err := r.API("n6").NodeInfo(r.ctx(waitTimeout), "n6")
 			if err == nil && in.Guard.LeaseMS <= 0 {
 				err = fmt.Errorf("guard %+v", in.Guard)
@@ -170,7 +170,7 @@ func TestNonVoterSurvivesNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	awaitPaths(2)
 
 	g := r.Guest(100).On("n6").WithHA()
-	before, since, l := g.QEMU(), time.Now(), g.Ledger()
+	before, since, l := g.QEMU(), time.Now(), g.StartWriteVerifier()
 	for _, n := range r.names {
 		r.Unplug(n)
 	}

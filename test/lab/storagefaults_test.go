@@ -33,7 +33,7 @@ func TestAGuestWaitsWhileItsStorageIsFull(t *testing.T) {
 	other, g := r.Guest(100).On("n1"), r.Guest(149).On("n1")
 	boot := g.MustRespond(waitTimeout).BootID
 	r.Must("n1", "vm disk move 149 virtio0 --delete --storage small")
-	l, untouched := g.Ledger(), other.Ledger()
+	l, untouched := g.StartWriteVerifier(), other.StartWriteVerifier()
 	r.Shell("n1", "dd if=/dev/zero of="+dir+"/rest bs=64k 2>/dev/null || true")
 	full := time.Now()
 	r.Eventually("the guest is paused", waitTimeout, func() error {

@@ -19,7 +19,7 @@ func TestAllDisksLeaveAStorageWhileTheirGuestsWrite(t *testing.T) {
 		r.Must("n1", "vm disk move "+id+" virtio0 --delete --storage old")
 	}
 	boot := []string{g.MustRespond(waitTimeout).BootID, h.MustRespond(waitTimeout).BootID}
-	l, k := g.Ledger(), h.Ledger()
+	l, k := g.StartWriteVerifier(), h.StartWriteVerifier()
 	if reported := r.Must("n3", "storage migrate old new").out; strings.Count(reported, " moved to new ") != 2 {
 		t.Errorf("got\n%s", reported)
 	}

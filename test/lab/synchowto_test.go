@@ -13,7 +13,7 @@ func TestSynchronousReplicationHowTo(t *testing.T) {
 	r.ownStorage()
 	s := &subject{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
 	s.storage, s.diskOptions, s.params = "own", "discard=on,", map[string]string{"agent": "1"}
-	l := s.On("n1").Ledger()
+	l := s.On("n1").StartWriteVerifier()
 
 	r.HowTo(page, "Create a job").Run("n3")
 	if list := r.HowTo(page, "Check the status").Run("n3"); !strings.Contains(list, "in-sync") {

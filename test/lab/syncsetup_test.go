@@ -33,7 +33,7 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	r.AwaitHealthy()
 	r.ownStorage()
 	s := &subject{guest: r.Guest(100).On("n1").WithHA(), row: syncRaw, node: "n1", other: "n2"}
-	l := s.Ledger()
+	l := s.StartWriteVerifier()
 	r.Must("n3", "replication add 100 --to n2 --move-to own")
 	s.mustBeInSync()
 	r.Eventually("the guard covers the guest", waitTimeout, func() error {

@@ -126,7 +126,7 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 	staying := r.ProbeContainer(104, "n2", map[string]string{"mp0": "/tmp,mp=/mnt"})
 	boots, ledgers := map[*guest]string{}, map[*guest]*writeVerifier{}
 	for g := range homes {
-		boots[g], ledgers[g] = g.MustRespond(waitTimeout).BootID, g.Ledger()
+		boots[g], ledgers[g] = g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	}
 
 	refused := r.Sauh("n1", "cluster update --yes")
@@ -172,7 +172,7 @@ func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
 	r := open(t)
 	r.offerUpdate()
 	g := r.Guest(101).On("n2")
-	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	hold := func(node string) (awaitInstallation, release func()) {
 		file := filepath.Join(r.NAS(), "hold-"+node)
 		testutil.Must(t, os.WriteFile(file, nil, 0o644))

@@ -136,7 +136,7 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	guests := []*guest{resident, migrating}
 	boots, ledgers := map[model.VMID]string{}, map[model.VMID]*writeVerifier{}
 	for _, g := range guests {
-		boots[g.id], ledgers[g.id] = g.MustRespond(waitTimeout).BootID, g.Ledger()
+		boots[g.id], ledgers[g.id] = g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
 	}
 	versions, epochs := map[string]string{}, map[string]uint64{}
 	for _, n := range r.Cluster("n1").Nodes {

@@ -58,8 +58,8 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 
 	r.setUpOwnCeph("fast", "")
 	onCeph := r.onCeph(102, "n2").WithHA()
-	cephBoot, cephWrites := onCeph.MustRespond(waitTimeout).BootID, onCeph.Ledger()
-	ctBoot, ctWrites := ct.MustRespond(waitTimeout).BootID, ct.Ledger()
+	cephBoot, cephWrites := onCeph.MustRespond(waitTimeout).BootID, onCeph.StartWriteVerifier()
+	ctBoot, ctWrites := ct.MustRespond(waitTimeout).BootID, ct.StartWriteVerifier()
 	undisturbed := func() {
 		t.Helper()
 		r.AwaitHealthy()

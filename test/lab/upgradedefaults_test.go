@@ -24,7 +24,7 @@ func TestAnUpgradeDisturbsNoGuestThatTheNewDefaultsWouldRefuse(t *testing.T) {
 	r.Must("n2", "storage add dir share --path /mnt/share --shared --content images")
 	vm := r.Guest(100).On("n1")
 	r.Must("n1", "vm disk move 100 virtio0 --storage share --delete")
-	boot, writes := vm.WithHA().MustRespond(waitTimeout).BootID, vm.Ledger()
+	boot, writes := vm.WithHA().MustRespond(waitTimeout).BootID, vm.StartWriteVerifier()
 
 	r.Must("n1", "net create office --subnet 10.50.0.0/24")
 	nic := map[string]string{"net0": "name=eth0,bridge=office,ip=dhcp"}

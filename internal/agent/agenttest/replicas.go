@@ -102,7 +102,7 @@ func NewFailoverNode(t *testing.T) (*Node, *LastSeen, *ReplicaStorage) {
 	live := model.Live{BootID: "b", Epoch: 3, Seq: 130e6}
 	rev := n.Put(model.LivePrefix+"n2", string(state.MustJSON(live)))
 	h := &LastSeen{
-		Result:       lease.Verdict{May: true, Reason: "silent for 1m0s", Live: live, Revision: rev},
+		Result:       lease.Verdict{TakeoverAllowed: true, Reason: "silent for 1m0s", Live: live, Revision: rev},
 		Unresponsive: time.Minute,
 	}
 	k := &ReplicaStorage{
@@ -111,11 +111,11 @@ func NewFailoverNode(t *testing.T) (*Node, *LastSeen, *ReplicaStorage) {
 		},
 	}
 	f := n.Member.Failovers
-	f.Liveness, f.TakeAfter, f.VanishAfter = h, 0, 0
-	f.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
+	f.Liveness, f.TakeoverDelay, f.VanishAfter = h, 0, 0
+	f.Receiver.Storages = func() (map[string]snapsync.Storage, error) {
 		return map[string]snapsync.Storage{"tank": k}, nil
 	}
-	f.Replicas.Keeper = f.Keeper
+	f.Replicas.Keeper = f.Receiver
 	return n, h, k
 }
 

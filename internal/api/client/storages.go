@@ -126,7 +126,7 @@ func (c *Client) Download(
 	if from.Compression != "" {
 		v.Set("compression", from.Compression)
 	}
-	if from.AnyCertificate {
+	if from.InsecureSkipVerify {
 		v.Set("verify-certificates", "0")
 	}
 	return upid, c.post(ctx, "/nodes/"+esc(node)+"/storage/"+esc(name)+"/download-url", v, &upid)

@@ -105,7 +105,7 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	if r.total > 0 {
 		storage.Progress(r.ctx, r.sum.Size, r.total)
 	} else {
-		storage.Advanced(r.ctx) // the consumer reports no progress during a long run of zeroes
+		storage.ResetStallTimeout(r.ctx) // the consumer reports no progress during a long run of zeroes
 	}
 	if r.sum.Size-r.dropped >= cacheWindow {
 		r.dropped = r.sum.Size

@@ -54,7 +54,7 @@ func (a progressWriter) Write(p []byte) (int, error) {
 	if a.ctx.Err() != nil {
 		return 0, context.Cause(a.ctx)
 	}
-	storage.Advanced(a.ctx)
+	storage.ResetStallTimeout(a.ctx)
 	return a.to.Write(p)
 }
 

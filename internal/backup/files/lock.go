@@ -22,7 +22,7 @@ func (t Lock) Take(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-time.After(time.Second):
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func (w progressWriter) Write(p []byte) (int, error) {
 	if w.ctx.Err() != nil {
 		return 0, context.Cause(w.ctx)
 	}
-	storage.Advanced(w.ctx)
+	storage.ResetStallTimeout(w.ctx)
 	return w.to.Write(p)
 }
 

@@ -65,7 +65,7 @@ func launch(ctx context.Context, disks []backup.DiskReader, o backup.BrowseOptio
 	if err != nil {
 		return nil, err
 	}
-	storage.Advanced(ctx)
+	storage.ResetStallTimeout(ctx)
 	a := &appliance{delimiter: rand.Text(), activity: make(chan struct{}, 1), failure: make(chan error, 1)}
 	err = a.start(guestfish, image, len(disks), o)
 	lock.Close()

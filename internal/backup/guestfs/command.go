@@ -56,7 +56,7 @@ func (a *appliance) run(ctx context.Context, w io.Writer, argv ...string) error 
 		err = a.copyOutput(w)
 	}
 	cause, message := stop(), a.takeMessage()
-	storage.Advanced(ctx)
+	storage.ResetStallTimeout(ctx)
 	if errors.Is(err, errExited) {
 		err = model.Errorf(model.ErrUnavailable, "guestfish has exited (%s); check the node's memory, and retry",
 			cmp.Or(message, "no message"))
@@ -80,7 +80,7 @@ func (a *appliance) watch(ctx context.Context) (stop func() error) {
 		for cause == nil {
 			select {
 			case <-a.activity:
-				storage.Advanced(ctx)
+				storage.ResetStallTimeout(ctx)
 			case cause = <-a.failure:
 			case <-ctx.Done():
 				cause = context.Cause(ctx)

@@ -31,7 +31,8 @@ func findFileSystems(ctx context.Context, a *appliance, disks []backup.DiskReade
 		}
 	}
 	if len(diskDevices) != len(disks) {
-		return nil, model.Errorf(model.ErrUnavailable, "the appliance has found %d of %d disks; retry", len(diskDevices),
+		return nil, model.Errorf(model.ErrUnavailable, "the appliance has found %d of %d disks; retry",
+			len(diskDevices),
 			len(disks))
 	}
 	var all []fileSystem

@@ -36,7 +36,7 @@ type fileSystem interface {
 	open(name string) (readerAtCloser, error)
 	stat(name string) (fs.FileInfo, error)
 	readDir(name string) ([]fs.FileInfo, error)
-	// writeNew creates a file and syncs it. It reports each transferPiece with storage.Advanced.
+	// writeNew creates a file and syncs it. It reports each transferPiece with storage.ResetStallTimeout.
 	writeNew(ctx context.Context, name string, data []byte) error
 	// rename fails if to exists, unless replace is set.
 	rename(from, to string, replace bool) error
@@ -78,7 +78,7 @@ func (f *files) callWithProgress[T any](
 	stallCtx := ctx
 	if f.timeout > 0 {
 		var stop func()
-		stallCtx, stop = storage.WhileAdvancing(ctx, f.timeout)
+		stallCtx, stop = storage.WithStallTimeout(ctx, f.timeout)
 		defer stop()
 	}
 	type result struct {
@@ -144,7 +144,9 @@ func (f *files) locate(sys fileSystem, id blob.ID) (string, error) {
 		case err != nil:
 			return "", err
 		case layout.Load(bytes.NewReader(data)) != nil || !validLayout(layout):
-			return "", permanentError{corruptf("the file %s is damaged: restore it from a copy", sharded.ParametersFile)}
+			return "", permanentError{
+				corruptf("the file %s is damaged: restore it from a copy", sharded.ParametersFile),
+			}
 		default:
 			f.layout.Store(layout)
 		}
@@ -238,7 +240,7 @@ func (f *files) walk(ctx context.Context, dir, flatDir, prefix string, visit fun
 		return entries, f.checkPresent(sys)
 	})
 	if err == nil {
-		storage.Advanced(ctx) // a listing of all packs takes many requests
+		storage.ResetStallTimeout(ctx) // a listing of all packs takes many requests
 	}
 	for i := 0; err == nil && i < len(entries); i++ {
 		entry := entries[i]
@@ -277,7 +279,7 @@ func (f *files) sweep(ctx context.Context, before time.Time) error {
 	})
 	for i := 0; err == nil && i < len(stale); i++ {
 		err = f.do(ctx, func(sys fileSystem) error { return ignoreMissing(sys.remove(stale[i])) })
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 	}
 	return err
 }
@@ -360,7 +362,7 @@ func writePieces(ctx context.Context, file io.Writer, data []byte, sync func() e
 			if _, err := file.Write(piece); err != nil {
 				return err
 			}
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 		if err := sync(); err != nil {
 			return err

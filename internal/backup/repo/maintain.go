@@ -122,7 +122,7 @@ func reportComputing(ctx context.Context) (stop func()) {
 	return repeat(interval, func() {
 		now := used()
 		if now-last >= busy {
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 		last = now
 	})

@@ -72,7 +72,7 @@ func (m *gcMarker) visit(ctx context.Context, id, known object.ID, used *[]conte
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	storage.Advanced(ctx)
+	storage.ResetStallTimeout(ctx)
 	index, _ := id.IndexObjectID()
 	if err := m.visit(ctx, index, object.EmptyID, used); err != nil {
 		return err

@@ -223,7 +223,8 @@ func (t *target) Delete(ctx context.Context, name string) error {
 		if c.info(r).Protected {
 			return model.Errorf(model.ErrBusy, "backup %s is protected: remove the protection first", name)
 		}
-		return t.commit(ctx, c.tombstone(r.entry), c.tombstone(entryID(notesKind, name)), c.tombstone(entryID(identityKind, name)),
+		return t.commit(ctx, c.tombstone(r.entry), c.tombstone(entryID(notesKind, name)),
+			c.tombstone(entryID(identityKind, name)),
 			c.tombstone(entryID(protectedKind, name)), c.tombstone(entryID(verificationKind, name)))
 	})
 }

@@ -91,7 +91,8 @@ func (b *bucket) translate(err error) error {
 		strings.Contains(response.Message, "no space left on device"):
 		return storage.ErrNoSpace
 	case status == http.StatusForbidden, status == http.StatusUnauthorized:
-		return permanentErrorf("access denied (%s): check access-key, secret-key, the bucket's policy and the clock", code)
+		return permanentErrorf("access denied (%s): check access-key, secret-key, the bucket's policy and the clock",
+			code)
 	case status == http.StatusBadRequest && code != "RequestTimeout", status/100 == 3:
 		return permanentErrorf("the server rejected the request (%v): check endpoint, bucket, region and tls", err)
 	}
@@ -139,7 +140,7 @@ func (b *bucket) list(ctx context.Context, prefix blob.ID) ([]blob.Metadata, err
 		if o.Err != nil {
 			return nil, b.translate(o.Err)
 		}
-		storage.Advanced(ctx) // a listing of all packs takes many requests
+		storage.ResetStallTimeout(ctx) // a listing of all packs takes many requests
 		if id := strings.TrimPrefix(o.Key, b.prefix); id != "" && !strings.Contains(id, "/") {
 			all = append(all, blob.Metadata{BlobID: blob.ID(id), Length: o.Size, Timestamp: o.LastModified})
 		}
@@ -161,7 +162,7 @@ func (r progressReader) Read(p []byte) (int, error) {
 func (b *bucket) upload(ctx context.Context, id blob.ID, data []byte, o minio.PutObjectOptions) error {
 	sum := md5.Sum(data)
 	o.ContentType, o.DisableContentSha256 = "application/x-kopia", true
-	body := progressReader{bytes.NewReader(data), func() { storage.Advanced(ctx) }}
+	body := progressReader{bytes.NewReader(data), func() { storage.ResetStallTimeout(ctx) }}
 	_, err := b.client.PutObject(ctx, b.name, b.prefix+string(id), body, int64(len(data)),
 		base64.StdEncoding.EncodeToString(sum[:]), "", o)
 	return err

@@ -53,7 +53,8 @@ func sshConfig(at backup.SFTP) (*ssh.ClientConfig, error) {
 			if bytes.Equal(key.Marshal(), hostKey.Marshal()) {
 				return nil
 			}
-			return permanentErrorf("the server's host key is %s, not the configured %s; if it was replaced, update host-key",
+			return permanentErrorf("the server's host key is %s, not the configured %s; if it was replaced, "+
+				"update host-key",
 				ssh.FingerprintSHA256(key), ssh.FingerprintSHA256(hostKey))
 		},
 	}

@@ -42,7 +42,7 @@ type backend interface {
 	stat(ctx context.Context, id blob.ID) (blob.Metadata, error)
 	list(ctx context.Context, prefix blob.ID) ([]blob.Metadata, error)
 	// put replaces a blob atomically and durably. It may read data after it has returned an error. It reports each
-	// transferPiece, or smaller parts, with storage.Advanced.
+	// transferPiece, or smaller parts, with storage.ResetStallTimeout.
 	put(ctx context.Context, id blob.ID, data []byte) error
 	// remove succeeds if the blob does not exist.
 	remove(ctx context.Context, id blob.ID) error
@@ -109,7 +109,7 @@ func (s *store) request(ctx context.Context, attempt func() error) error {
 		case err == nil, errors.Is(err, blob.ErrBlobNotFound), errors.Is(err, blob.ErrInvalidRange),
 			errors.Is(err, blob.ErrBlobAlreadyExists):
 			s.reached.Store(true)
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 			return err
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
@@ -130,7 +130,8 @@ func (s *store) shouldRetry(err error, attempts int, failing time.Duration) bool
 	reached := s.reached.Load()
 	remounting := reached && errors.Is(err, errNoRepository)
 	switch {
-	case errors.Is(err, storage.ErrNoSpace), errors.As(err, new(permanentError)) && !remounting, failing >= s.settings.timeout:
+	case errors.Is(err, storage.ErrNoSpace), errors.As(err, new(permanentError)) && !remounting,
+		failing >= s.settings.timeout:
 		return false
 	case attempts < minAttempts:
 		return true

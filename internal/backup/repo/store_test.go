@@ -67,7 +67,7 @@ func TestALargeIndexBlobReportsProgress(t *testing.T) {
 		data := make([]byte, 32*mib+1)
 		testutil.Value(filled(1, int64(len(data))).ReadAt(data, 0))(t)
 		s := &store{settings: defaults(), backend: slowLink{data: data}}
-		ctx, stop := storage.WhileAdvancing(t.Context(), storage.StallTimeout)
+		ctx, stop := storage.WithStallTimeout(t.Context(), storage.StallTimeout)
 		defer stop()
 		var got output
 		testutil.Must(t, s.ListBlobs(ctx, "x", func(m blob.Metadata) error {

@@ -130,7 +130,7 @@ func (s *source) Read(p []byte) (n int, err error) {
 	// Report progress for the uncompressed data, because one read of the compressed file can expand to gigabytes.
 	if s.unreported += n; s.unreported >= bufferSize {
 		s.unreported = 0
-		storage.Advanced(s.ctx)
+		storage.ResetStallTimeout(s.ctx)
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		s.ended = s.ended || n < len(p)

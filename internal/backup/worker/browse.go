@@ -60,9 +60,9 @@ func (p Process) Browse(
 			return nil, errors.Join(err, control.Close(), workerEnd.Close())
 		}
 	}
-	opening, stop := storage.WhileAdvancing(ctx, cmp.Or(p.Stall, storage.StallTimeout))
+	opening, stop := storage.WithStallTimeout(ctx, cmp.Or(p.Stall, storage.StallTimeout))
 	defer stop()
-	ctx, cancel := context.WithCancel(storage.WithAdvances(ctx, func() { storage.Advanced(opening) }))
+	ctx, cancel := context.WithCancel(storage.WithStallResetHook(ctx, func() { storage.ResetStallTimeout(opening) }))
 	defer context.AfterFunc(opening, cancel)()
 	b := &remoteBrowser{control: control, cancel: cancel, ended: make(chan struct{})}
 	p.Stall = math.MaxInt64 // an idle worker makes no progress, and the callers limit each call
@@ -154,7 +154,7 @@ func (b *remoteBrowser) call(ctx context.Context, c fileCall, w io.Writer) ([]ba
 		if err = frames.Decode(&f); err != nil {
 			break
 		}
-		if storage.Advanced(ctx); f.Done {
+		if storage.ResetStallTimeout(ctx); f.Done {
 			return f.Entries, (&outcome{Error: f.Error, Kinds: f.Kinds}).err()
 		}
 		if len(f.Data) > 0 {

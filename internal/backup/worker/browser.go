@@ -109,7 +109,8 @@ func serveCall(ctx context.Context, b backup.Browser, conn net.Conn) {
 		cancel()
 	}()
 	out := &frameWriter{to: gob.NewEncoder(conn)}
-	ctx = storage.WithProgress(storage.WithAdvances(ctx, out.reportProgress), func(int64, int64) { out.reportProgress() })
+	ctx = storage.WithProgress(storage.WithStallResetHook(ctx, out.reportProgress),
+		func(int64, int64) { out.reportProgress() })
 	var (
 		last = frame{Done: true}
 		err  error

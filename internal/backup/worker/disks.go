@@ -28,7 +28,7 @@ type limiter struct {
 func newLimiter(ctx context.Context) *limiter {
 	return &limiter{
 		rateLimited:    storage.RateLimited(ctx, io.Discard, storage.Bandwidth(ctx)),
-		reportProgress: func() { storage.Advanced(ctx) },
+		reportProgress: func() { storage.ResetStallTimeout(ctx) },
 	}
 }
 
@@ -63,7 +63,7 @@ func openExport(ctx context.Context, device string, e backup.Export, f *limiter,
 			return nil, err
 		}
 		s := &nbdImage{
-			Conn: c, device: device, export: e, limiter: f, closeConn: c.Close, stop: context.AfterFunc(ctx, c.Break),
+			Conn: c, device: device, export: e, limiter: f, closeConn: c.Close, stop: context.AfterFunc(ctx, c.Abort),
 		}
 		if e.Discard {
 			s.cursor = d.add(c)
@@ -79,7 +79,7 @@ func openExport(ctx context.Context, device string, e backup.Export, f *limiter,
 			return nil, err
 		}
 		return &nbdImage{
-			Conn: i.Conn, device: device, limiter: f, closeConn: i.Close, stop: context.AfterFunc(ctx, i.Break),
+			Conn: i.Conn, device: device, limiter: f, closeConn: i.Close, stop: context.AfterFunc(ctx, i.Abort),
 		}, nil
 	}
 	return memoryImage{bytes.NewReader(e.Data)}, nil
@@ -198,7 +198,7 @@ func openVolume(ctx context.Context, device string, v backup.Volume, f *limiter)
 	if err != nil {
 		return nil, fmt.Errorf("open the new volume of %s: %w", device, err)
 	}
-	return &volume{image: i, device: device, limiter: f, stop: context.AfterFunc(ctx, i.Break)}, nil
+	return &volume{image: i, device: device, limiter: f, stop: context.AfterFunc(ctx, i.Abort)}, nil
 }
 
 func (v *volume) WriteAt(p []byte, offset int64) (n int, err error) {

@@ -76,7 +76,7 @@ func (Local) Delete(ctx context.Context, at backup.Location, names ...string) er
 	return withTarget(ctx, at, func(t backup.Target) (err error) {
 		storage.Phase(ctx, model.PhaseDelete)
 		for _, name := range names {
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 			if ctx.Err() != nil {
 				return errors.Join(err, context.Cause(ctx))
 			}

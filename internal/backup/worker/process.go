@@ -106,7 +106,7 @@ func (p Process) call(ctx context.Context, r request) (outcome, error) {
 	}
 	defer c.stop()
 	limit := cmp.Or(p.Stall, storage.StallTimeout)
-	stallCtx, stop := storage.WhileAdvancing(ctx, limit)
+	stallCtx, stop := storage.WithStallTimeout(ctx, limit)
 	defer stop()
 	for {
 		select {

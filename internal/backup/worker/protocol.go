@@ -122,7 +122,7 @@ func (m message) report(ctx context.Context) {
 	case m.Progress != nil:
 		storage.Progress(ctx, m.Progress.Done, m.Progress.Total)
 	case m.Advanced:
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 	case m.Log != "":
 		backup.Logf(ctx, "%s", m.Log)
 	}

@@ -127,6 +127,6 @@ func (r *reporter) forwardReports(ctx context.Context) context.Context {
 	send := func(m message) { _ = r.send(m) }
 	ctx = backup.WithLog(ctx, func(format string, args ...any) { send(message{Log: fmt.Sprintf(format, args...)}) })
 	ctx = storage.WithPhases(ctx, func(phase string) { send(message{Phase: phase}) })
-	ctx = storage.WithAdvances(ctx, func() { send(message{Advanced: true}) })
+	ctx = storage.WithStallResetHook(ctx, func() { send(message{Advanced: true}) })
 	return storage.WithProgress(ctx, func(done, total int64) { send(message{Progress: &progress{done, total}}) })
 }

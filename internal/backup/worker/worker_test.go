@@ -134,7 +134,7 @@ func TestAWorkerReportsItsPhasesAndAdvances(t *testing.T) {
 	var phases []string
 	advances := 0
 	ctx := storage.WithPhases(t.Context(), func(phase string) { phases = append(phases, phase) })
-	ctx = storage.WithAdvances(ctx, func() { advances++ })
+	ctx = storage.WithStallResetHook(ctx, func() { advances++ })
 	err := e.Delete(ctx, backup.Location{Dump: t.TempDir()}, "backup/none.vma")
 	// The phase counts as one advance in the agent, so the second has come from the worker.
 	if !errors.Is(err, model.ErrNotFound) || len(phases) != 1 || phases[0] != model.PhaseDelete || advances < 2 {

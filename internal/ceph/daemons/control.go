@@ -122,7 +122,7 @@ func (k *Supervisor) checkStop(ctx context.Context, selected []Daemon) error {
 			continue
 		}
 		what := strings.Join(names, ", ")
-		objection, err := ceph.Objection(ctx, k.ask, "stop", kind, ids...)
+		objection, err := ceph.CheckSafety(ctx, k.ask, "stop", kind, ids...)
 		if err != nil {
 			return fmt.Errorf("check whether %s can be stopped: %w; use --force to skip the check", what, err)
 		}

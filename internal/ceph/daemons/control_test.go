@@ -137,7 +137,8 @@ func TestANewMonitorDoesNotInheritAnOldClusterLog(t *testing.T) {
 func TestADaemonThatCouldNotBeStoppedIsStillSupervised(t *testing.T) {
 	k, f := runningNode(t, "", nil)
 	f.stuck = errors.New("it does not exit")
-	if err := k.Stop(t.Context(), "osd.1", true, t.Logf); !errors.Is(err, f.stuck) || k.hasStopMarker(Daemon{"osd", "1"}) {
+	if err := k.Stop(t.Context(), "osd.1", true, t.Logf); !errors.Is(err, f.stuck) ||
+		k.hasStopMarker(Daemon{"osd", "1"}) {
 		t.Errorf("got %v, marked as stopped: %v", err, k.hasStopMarker(Daemon{"osd", "1"}))
 	}
 }

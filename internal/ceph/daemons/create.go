@@ -334,8 +334,8 @@ func (k *Supervisor) osdAt(path string) (d Daemon, ok bool) {
 	return d, false
 }
 
-// rollBackPartialOSDs rolls back the OSDs that a crash left partially created. Otherwise their numbers would count as lost
-// forever, and their disks as used.
+// rollBackPartialOSDs rolls back the OSDs that a crash left partially created. Otherwise their numbers would count as
+// lost forever, and their disks as used.
 func (k *Supervisor) rollBackPartialOSDs(ctx context.Context) error {
 	for _, d := range k.listPartial() {
 		if d.Kind != "osd" {
@@ -478,7 +478,7 @@ func (k *Supervisor) DestroyOSD(ctx context.Context, id int, wipe, force bool, l
 			"removing only the local data", d.Name())
 	}
 	if known && !force {
-		objection, err := ceph.Objection(ctx, k.ask, "destroy", "osd", d.ID)
+		objection, err := ceph.CheckSafety(ctx, k.ask, "destroy", "osd", d.ID)
 		if err != nil {
 			return fmt.Errorf("check whether %s can be destroyed: %w", d.Name(), err)
 		}
@@ -506,8 +506,8 @@ func (k *Supervisor) DestroyOSD(ctx context.Context, id int, wipe, force bool, l
 	return k.removeLocked(ctx, d)
 }
 
-// isRegistered reports whether Ceph's OSD with d's number is this node's. Ceph reuses the number of a removed OSD, on any
-// node.
+// isRegistered reports whether Ceph's OSD with d's number is this node's. Ceph reuses the number of a removed OSD, on
+// any node.
 func (k *Supervisor) isRegistered(ctx context.Context, d Daemon) (bool, error) {
 	answer, err := k.ask(ctx, "osd", "dump")
 	if err != nil {

@@ -282,7 +282,8 @@ func (k *Supervisor) remove(ctx context.Context, d Daemon) error {
 
 // disable stops d permanently and keeps its data. The caller holds mu.
 func (k *Supervisor) disable(ctx context.Context, d Daemon) error {
-	if err := os.Rename(filepath.Join(k.recordDir, d.Name()), k.partialRecord(d)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Rename(filepath.Join(k.recordDir, d.Name()), k.partialRecord(d)); err != nil &&
+		!errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return k.service.stop(ctx, d)

@@ -384,7 +384,8 @@ func TestPartialOSDIsRolledBackByNextCreate(t *testing.T) {
 		}
 		t.Setenv("BROKEN", "")
 		c.fails = nil
-		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(c.osds) != 1 || len(k.listPartial()) != 0 {
+		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(c.osds) != 1 ||
+			len(k.listPartial()) != 0 {
 			t.Errorf("second attempt: %v, Ceph lists %v, and %v remains", err, c.osds, k.listPartial())
 		}
 	}

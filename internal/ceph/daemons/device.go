@@ -37,8 +37,8 @@ func (k *Supervisor) uuid(d Daemon) string {
 	return strings.TrimSpace(string(text))
 }
 
-// eraseOSD removes an OSD's file or, with wipe, the signatures on its device. After a reboot, the device name may belong
-// to another disk, so a device without this OSD's label is left alone and reported to logf.
+// eraseOSD removes an OSD's file or, with wipe, the signatures on its device. After a reboot, the device name may
+// belong to another disk, so a device without this OSD's label is left alone and reported to logf.
 func (k *Supervisor) eraseOSD(ctx context.Context, d Daemon, wipe bool, logf func(string, ...any)) error {
 	path, err := filepath.EvalSymlinks(filepath.Join(d.dir(k.lib), "block"))
 	var info os.FileInfo

@@ -145,7 +145,7 @@ func probeVerify() *cobra.Command {
 		if err == nil && !v.OK() {
 			err = fmt.Errorf("ledger of %s: %d of %d acknowledged records lost, %d wrong, %d written twice, "+
 				"%d breaks in the chain",
-				target, v.Lost, v.Acknowledged, v.Wrong, v.Twice, len(v.Chain.Problems))
+				target, v.Lost, v.Acknowledged, v.Wrong, v.Duplicated, len(v.Chain.Problems))
 		}
 		return err
 	}

@@ -102,9 +102,9 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 		// An interrupted run has its report, too.
 		err = renderStudy(context.WithoutCancel(cmd.Context()), env, out, o.Out, outcome.Study)
 		switch failed := outcome.Study.WithStatus(result.Failed); {
-		case outcome.Stopped != nil:
+		case outcome.Err != nil:
 			return errors.Join(fmt.Errorf("%w; the results so far are saved, and the same command resumes the study",
-				outcome.Stopped), err)
+				outcome.Err), err)
 		case len(failed) > 0:
 			return errors.Join(fmt.Errorf("%s failed; see the report, and the nodes' logs in %s",
 				output.Plural(len(failed), "experiment"), filepath.Join(o.Out, "logs")), err)
@@ -225,7 +225,7 @@ func renderStudy(ctx context.Context, env *command.Env, out *command.Printer, di
 		for _, remark := range append(report.LossRemarks(s), report.BaselineRemarks(s)...) {
 			fmt.Fprintln(w, output.Escape(remark))
 		}
-		if restarts := s.Restarts(); restarts.N > 0 {
+		if restarts := s.RestartDowntime(); restarts.N > 0 {
 			fmt.Fprintf(w,
 				"The downtime criterion does not apply to containers, which migrate with a restart: up to %s.\n",
 				journal.Value(&restarts.Max, "ms"))

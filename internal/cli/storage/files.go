@@ -134,7 +134,7 @@ func storageDownload(env *command.Env) *cobra.Command {
 		if format = cmp.Or(*compression, format); format == "none" {
 			format = ""
 		}
-		source := api.Source{URL: args[1], AnyCertificate: *insecure, Compression: format}
+		source := api.Source{URL: args[1], InsecureSkipVerify: *insecure, Compression: format}
 		upid, err := c.Download(ctx, *flags.node, args[0], file, sum, source)
 		if err != nil {
 			return err

@@ -19,7 +19,7 @@ func ParseWithKey(text []byte) (*tls.Certificate, error) {
 }
 
 // EncodeWithKey is the inverse of [ParseWithKey].
-func PrintWithKey(cert tls.Certificate) ([]byte, error) { return encodeWithKey(cert) }
+func EncodeWithKey(cert tls.Certificate) ([]byte, error) { return encodeWithKey(cert) }
 
 // sharedTemplate describes the certificate of the cluster address. Its subject cannot be a node's name, and it is not a
 // client certificate, so it cannot authenticate a member.
@@ -43,7 +43,7 @@ func (p Pair) IssueShared(addr netip.Addr, name string, now time.Time) ([]byte, 
 	if err != nil {
 		return nil, err
 	}
-	return PrintWithKey(Pair{Cert: cert, Key: key}.TLSCertificate(p.Cert))
+	return EncodeWithKey(Pair{Cert: cert, Key: key}.TLSCertificate(p.Cert))
 }
 
 // SharedIsCurrent reports whether a result of [Pair.IssueShared] still fits its arguments, and is not due for renewal.

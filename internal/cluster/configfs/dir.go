@@ -197,8 +197,9 @@ func (d *dir) Create(
 	f := &file{t: d.t, path: p}
 	ifRevision := d.t.cancelDelete(p)
 	h := &handle{
-		f: f, baseRevision: ifRevision, forWriting: true, truncated: true, replaces: ifRevision != 0 || flags&syscall.O_EXCL == 0,
-		appends: flags&syscall.O_APPEND != 0,
+		f: f, baseRevision: ifRevision, forWriting: true, truncated: true,
+		replaces: ifRevision != 0 || flags&syscall.O_EXCL == 0,
+		appends:  flags&syscall.O_APPEND != 0,
 	}
 	d.t.mu.Lock()
 	d.t.drafts[p] = h

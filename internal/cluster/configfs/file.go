@@ -94,7 +94,9 @@ func (f *file) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, s
 	if errno := f.t.checkWritable(f.path); errno != 0 {
 		return nil, 0, errno
 	}
-	h := &handle{f: f, data: slices.Clone(data), baseRevision: revision, forWriting: true, appends: flags&syscall.O_APPEND != 0}
+	h := &handle{
+		f: f, data: slices.Clone(data), baseRevision: revision, forWriting: true, appends: flags&syscall.O_APPEND != 0,
+	}
 	if caller, ok := fuse.FromContext(ctx); ok {
 		f.mu.Lock()
 		defer f.mu.Unlock()

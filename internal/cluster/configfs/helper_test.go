@@ -117,7 +117,7 @@ func (m *memory) Rename(_ context.Context, from, to string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if strings.HasSuffix(from, ".cfg") {
-		return ErrCopy
+		return ErrMustCopy
 	}
 	m.renamed = append(m.renamed, from+" "+to)
 	kv := m.keys[model.ConfigPrefix+from]

@@ -39,7 +39,7 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 		// Editors make backups this way before they write a new file. In between, the guest, storage or HA resource
 		// would not exist.
 		return t.refuse(from, fmt.Errorf("%w by renaming, which would remove it temporarily: copy it instead",
-			ErrFixed))
+			ErrImmutable))
 	}
 	if _, revision, ok := t.content(from); !ok || revision == 0 {
 		return syscall.EXDEV // a directory, or a file that is not stored yet

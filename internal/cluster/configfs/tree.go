@@ -22,9 +22,9 @@ import (
 
 var (
 	// ErrImmutable means that the change cannot be made through the file system.
-	ErrFixed = errors.New("this file cannot be changed")
+	ErrImmutable = errors.New("this file cannot be changed")
 	// ErrMustCopy means that the file must be copied and deleted instead of renamed, which `mv` then does.
-	ErrCopy = errors.New("cannot be renamed: copy it and delete the original")
+	ErrMustCopy = errors.New("cannot be renamed: copy it and delete the original")
 )
 
 // Snapshot is this node's cached view of the store at one revision.
@@ -161,7 +161,7 @@ func (t *tree) refuse(path string, err error) syscall.Errno {
 	if err == nil {
 		return 0
 	}
-	if errors.Is(err, ErrCopy) {
+	if errors.Is(err, ErrMustCopy) {
 		return syscall.EXDEV // not a refusal: mv falls back to copying
 	}
 	// The error is not logged, because it may quote a secret.
@@ -175,7 +175,7 @@ func errnoOf(err error) syscall.Errno {
 	switch {
 	case errors.As(err, &plain):
 		return plain
-	case errors.Is(err, ErrFixed):
+	case errors.Is(err, ErrImmutable):
 		return syscall.EPERM
 	case errors.Is(err, model.ErrInvalid):
 		return syscall.EINVAL
@@ -198,7 +198,7 @@ func errnoOf(err error) syscall.Errno {
 // checkWritable refuses a change to a generated file, and any change without quorum.
 func (t *tree) checkWritable(path string) syscall.Errno {
 	if slices.Contains(generatedFiles(), path) {
-		return t.refuse(path, ErrFixed)
+		return t.refuse(path, ErrImmutable)
 	}
 	if t.Quorate() {
 		return 0

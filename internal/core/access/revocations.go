@@ -155,7 +155,7 @@ func usableIn(b *Database, now time.Time) func(user string) bool {
 }
 
 // HasAccount reports whether [Revocations.SetAccount] would change nothing.
-func (r *Revocations) Knows(user string, a DirectoryAccount, now time.Time) bool {
+func (r *Revocations) HasAccount(user string, a DirectoryAccount, now time.Time) bool {
 	old := r.Directory[user]
 	return a.Disabled == old.Disabled && !isNewPassword(old, a, now)
 }
@@ -166,7 +166,7 @@ func isNewPassword(old, a DirectoryAccount, now time.Time) bool {
 
 // SetAccount records a user's state in a directory, and ends the sessions that this state invalidates.
 func (r *Revocations) SetAccount(user string, a DirectoryAccount, now time.Time) {
-	if r.Knows(user, a, now) {
+	if r.HasAccount(user, a, now) {
 		return
 	}
 	old := r.Directory[user]

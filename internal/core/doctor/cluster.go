@@ -182,7 +182,9 @@ func (f *findings) clocks(nodes []Node) {
 	slices.SortStableFunc(all, func(a, b Offset) int { return cmp.Compare(a.Ahead, b.Ahead) })
 	median := all[(len(all)-1)/2]
 	var inSync []string
-	skewed := func(o Offset) bool { return (o.Ahead - median.Ahead).Abs() > maxClockSkew+o.Within+median.Within }
+	skewed := func(o Offset) bool {
+		return (o.Ahead - median.Ahead).Abs() > maxClockSkew+o.Uncertainty+median.Uncertainty
+	}
 	for _, o := range all {
 		if !skewed(o) {
 			inSync = append(inSync, o.Node)
@@ -217,7 +219,7 @@ func (f *findings) paths(nodes []Node) {
 				case p.Network != network:
 				case p.Lost:
 					down = append(down, of)
-				case p.Passes < p.MTU:
+				case p.LargestReply < p.MTU:
 					of.what = describeMTULoss(p)
 					short = append(short, of)
 				case p.RoundTrip > slowPath:
@@ -235,8 +237,8 @@ func (f *findings) paths(nodes []Node) {
 // describeMTULoss describes which packet sizes pass a path that drops packets of this node's MTU.
 func describeMTULoss(p Path) string {
 	s := fmt.Sprintf(": packets of %d bytes are dropped", p.MTU)
-	if p.Passes > 0 {
-		s += fmt.Sprintf(", packets of %d bytes arrive", p.Passes)
+	if p.LargestReply > 0 {
+		s += fmt.Sprintf(", packets of %d bytes arrive", p.LargestReply)
 	}
 	return s
 }

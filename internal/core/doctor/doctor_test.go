@@ -32,10 +32,10 @@ func healthy() Facts {
 			if other == name {
 				continue
 			}
-			n.Offsets = append(n.Offsets, Offset{Node: other, Within: time.Millisecond})
+			n.Offsets = append(n.Offsets, Offset{Node: other, Uncertainty: time.Millisecond})
 			for _, network := range []string{Management, ClusterNetwork} {
 				n.Paths = append(n.Paths, Path{
-					To: other, Network: network, RoundTrip: time.Millisecond, MTU: 9000, Passes: 9000,
+					To: other, Network: network, RoundTrip: time.Millisecond, MTU: 9000, LargestReply: 9000,
 				})
 			}
 		}
@@ -272,10 +272,10 @@ func crossNodeSymptoms() []symptom {
 			between(func(*Path) {}),
 		},
 		{
-			PathMTU, between(func(p *Path) { p.Passes = 1500 }), "n3",
+			PathMTU, between(func(p *Path) { p.LargestReply = 1500 }), "n3",
 			"between n3 and n1 and n2 on the cluster network: packets of 9000 bytes are dropped, " +
 				"packets of 1500 bytes arrive",
-			between(func(p *Path) { p.MTU, p.Passes = 1500, 1500 }),
+			between(func(p *Path) { p.MTU, p.LargestReply = 1500, 1500 }),
 		},
 		{
 			PathSlow, between(func(p *Path) { p.RoundTrip = 25 * time.Millisecond }), "n3",
@@ -329,9 +329,9 @@ func machineSymptoms() []symptom {
 			"10.0.2.1 (cluster network) is not assigned to any interface", address(func(a *Address) { a.Subnet = "" }),
 		},
 		{
-			AddressTwice, address(func(a *Address) { a.Taken = "02:00:00:00:00:01" }), "n1",
+			AddressTwice, address(func(a *Address) { a.DuplicateMAC = "02:00:00:00:00:01" }), "n1",
 			"10.0.2.1 is also used by the machine with MAC address 02:00:00:00:00:01",
-			address(func(a *Address) { a.Taken = "" }),
+			address(func(a *Address) { a.DuplicateMAC = "" }),
 		},
 		{
 			LinkDown, address(func(a *Address) { a.Up = false }), "n1", "eth1 (cluster network)",
@@ -368,7 +368,7 @@ func machineSymptoms() []symptom {
 			"/var/lib/sauh: 120ms per block", disk(func(d *Disk) { d.Took = slowDisk }),
 		},
 		{
-			CertificateBad, certificate(func(c *Certificate) { c.Bad = "not of this CA" }), "n1",
+			CertificateBad, certificate(func(c *Certificate) { c.Invalid = "not of this CA" }), "n1",
 			"node.pem: not of this CA", certificate(func(*Certificate) {}),
 		},
 		{
@@ -379,7 +379,7 @@ func machineSymptoms() []symptom {
 		{
 			CustomCertBad, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now() }), "n1",
 			"node.pem: expired on 2026-03-01",
-			certificate(func(c *Certificate) { c.Bad = "not of this CA" }),
+			certificate(func(c *Certificate) { c.Invalid = "not of this CA" }),
 		},
 		{
 			CustomCertAging, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(24*time.Hour) }),
@@ -405,7 +405,7 @@ func guestSymptoms() []symptom {
 		},
 		{
 			CephFilling, first(func(n *Node) {
-				n.Ceph = &Ceph{Health: "HEALTH_WARN", Filling: []string{"1 nearfull osd(s)"}}
+				n.Ceph = &Ceph{Health: "HEALTH_WARN", SpaceWarnings: []string{"1 nearfull osd(s)"}}
 			}), "n1", "1 nearfull osd(s)",
 			first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down"}} }),
 		},

@@ -137,8 +137,8 @@ func (f *findings) network(n Node) {
 		case !a.Up:
 			f.add(n.Name, LinkDown, "%s (%s network)", a.Interface, a.Network)
 		}
-		if a.Taken != "" {
-			f.add(n.Name, AddressTwice, "%s is also used by the machine with MAC address %s", a.Address, a.Taken)
+		if a.DuplicateMAC != "" {
+			f.add(n.Name, AddressTwice, "%s is also used by the machine with MAC address %s", a.Address, a.DuplicateMAC)
 		}
 		for _, b := range n.Addresses[:i] {
 			switch {
@@ -181,8 +181,8 @@ func (f *findings) disks(n Node) {
 		f.latency(n.Name, name, s.Took)
 	}
 	if c := n.Ceph; c != nil {
-		if len(c.Filling) > 0 {
-			f.add(n.Name, CephFilling, "%s", strings.Join(c.Filling, "; "))
+		if len(c.SpaceWarnings) > 0 {
+			f.add(n.Name, CephFilling, "%s", strings.Join(c.SpaceWarnings, "; "))
 		}
 		switch c.Health {
 		case "HEALTH_OK":
@@ -277,8 +277,8 @@ func (f *findings) certificates(n Node, now time.Time) {
 			bad, aging, warnWithin = CustomCertBad, CustomCertAging, customCertExpiryWarning
 		}
 		switch left, day := c.Expires.Sub(now), c.Expires.UTC().Format("2006-01-02"); {
-		case c.Bad != "":
-			f.add(n.Name, bad, "%s: %s", c.Name, c.Bad)
+		case c.Invalid != "":
+			f.add(n.Name, bad, "%s: %s", c.Name, c.Invalid)
 		case c.Custom && left <= 0:
 			f.add(n.Name, bad, "%s: expired on %s", c.Name, day)
 		case left < warnWithin:

@@ -177,9 +177,9 @@ type Clock struct {
 
 // Offset is how far another node's clock is ahead of this node's, with an error of at most Uncertainty.
 type Offset struct {
-	Node   string        `json:"node"`
-	Ahead  time.Duration `json:"ahead_ns"`
-	Within time.Duration `json:"within_ns"`
+	Node        string        `json:"node"`
+	Ahead       time.Duration `json:"ahead_ns"`
+	Uncertainty time.Duration `json:"within_ns"`
 }
 
 // Name is a node's name as this node resolves it.
@@ -206,7 +206,7 @@ type Address struct {
 	MTU       int    `json:"mtu,omitempty"`
 	Up        bool   `json:"up"`
 	// DuplicateMAC is the MAC address of another machine that also uses the address.
-	Taken string `json:"taken,omitempty"`
+	DuplicateMAC string `json:"taken,omitempty"`
 }
 
 // Path is the connection to another node over one network.
@@ -217,8 +217,8 @@ type Path struct {
 	// RoundTrip is the median.
 	RoundTrip time.Duration `json:"round_trip_ns,omitempty"`
 	// MTU is this node's MTU, and LargestReply the largest tested packet that got a reply, in bytes.
-	MTU    int `json:"mtu,omitempty"`
-	Passes int `json:"passes,omitempty"`
+	MTU          int `json:"mtu,omitempty"`
+	LargestReply int `json:"passes,omitempty"`
 }
 
 // Disk is the result of a write and read-back test of a file system.
@@ -253,7 +253,7 @@ type Ceph struct {
 	Health  string   `json:"health,omitempty"`
 	Reasons []string `json:"reasons,omitempty"`
 	// SpaceWarnings are those of Reasons that concern low free space.
-	Filling []string `json:"filling,omitempty"`
+	SpaceWarnings []string `json:"filling,omitempty"`
 }
 
 // QEMU describes the node's QEMU installation.
@@ -296,7 +296,7 @@ type Certificate struct {
 	Name    string    `json:"name"`
 	Expires time.Time `json:"ends,omitzero"`
 	// Invalid is the reason why other nodes reject it, or "".
-	Bad string `json:"bad,omitempty"`
+	Invalid string `json:"bad,omitempty"`
 	// Custom is set for a certificate that was installed for browsers, which request it by its domain name.
 	Custom bool `json:"own,omitempty"`
 }

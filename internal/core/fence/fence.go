@@ -77,13 +77,13 @@ type Method struct {
 	// trusted only after a test that powers the node off.
 	AnyUUID bool `json:"any_uuid,omitempty"`
 	// MinOffTime is the configured time for which the node must read as off, or 0 for the default; see RequiredOffTime.
-	Gap time.Duration `json:"gap_ns"`
+	MinOffTime time.Duration `json:"gap_ns"`
 	// Digest identifies the configuration, so that a test of a different one does not count.
 	Digest string `json:"digest"`
 	// LastTest is zero if the method was never tested.
 	LastTest TestResult `json:"rehearsal"`
 	// UnusableReason says why the method cannot prove anything in this cluster, or is "".
-	Useless string `json:"useless,omitempty"`
+	UnusableReason string `json:"useless,omitempty"`
 }
 
 // TestResult is the result of a fence test. It is stored as JSON, where a test is called a rehearsal.
@@ -93,14 +93,14 @@ type TestResult struct {
 	At     int64  `json:"at"` // Unix seconds; 0 if never tested
 	// PoweredOff means that the test powered the node off, rather than only querying it, and that the node stopped
 	// responding.
-	Switched bool `json:"switched,omitempty"`
+	PoweredOff bool `json:"switched,omitempty"`
 	// PowerOffFailed means that a power-off test failed after the command was sent. A query cannot show that the fault
 	// is repaired, so PowerOffFailed and Failed stay set until a power-off test passes.
-	Refuted bool `json:"refuted,omitempty"`
+	PowerOffFailed bool `json:"refuted,omitempty"`
 	// Failed is the reason for the failure, or "".
 	Failed string `json:"failed,omitempty"`
 	// OffEarlyBy is how long signs of life kept arriving after the first "off" reading.
-	Early time.Duration `json:"early_ns,omitempty"`
+	OffEarlyBy time.Duration `json:"early_ns,omitempty"`
 	// Took is how long the method needed for its proof or response.
 	Took time.Duration `json:"took_ns,omitempty"`
 }
@@ -123,8 +123,8 @@ func (m Method) testIsCurrent() bool { return m.LastTest.At != 0 && m.LastTest.D
 func (m Method) Grade() (Grade, error) {
 	identified := m.Kind == Storage || ValidUUID(m.UUID)
 	switch {
-	case m.Useless != "":
-		return Unusable, fmt.Errorf("%w: %s", ErrNotCovered, m.Useless)
+	case m.UnusableReason != "":
+		return Unusable, fmt.Errorf("%w: %s", ErrNotCovered, m.UnusableReason)
 	case m.testIsCurrent() && m.LastTest.Failed != "":
 		return Unusable, fmt.Errorf("%w: the last test failed: %s; %s",
 			ErrTestFailed, m.LastTest.Failed, m.remedy())
@@ -136,7 +136,7 @@ func (m Method) Grade() (Grade, error) {
 		return Unusable, fmt.Errorf(
 			"%w: the system UUID of %s is unknown; set uuid in ha/fence.cfg to the UUID that the BMC reports",
 			ErrUnidentified, m.Node)
-	case m.testIsCurrent() && m.LastTest.Switched:
+	case m.testIsCurrent() && m.LastTest.PoweredOff:
 		return Unidentified, nil
 	}
 	return Unusable, fmt.Errorf("%w: with uuid any, it is trusted only after a test that powers %s off",
@@ -145,7 +145,7 @@ func (m Method) Grade() (Grade, error) {
 
 // remedy tells the operator how to make the method usable after a failed test.
 func (m Method) remedy() string {
-	if m.LastTest.Refuted {
+	if m.LastTest.PowerOffFailed {
 		return "repair the device and test it by powering " + m.Node + " off"
 	}
 	return "repair the device and test it again"
@@ -154,28 +154,28 @@ func (m Method) remedy() string {
 // The default times for which a node must read as off. Power supplies hold up for about 20 ms, but a BMC may report the
 // commanded state instead of the actual one, so the time is long until a power-off test has been run.
 const (
-	TestedGap   = 500 * time.Millisecond // equals core/ha's Params.ConfirmOff, so the manager needs no second query
-	UntestedGap = 2 * time.Second
+	TestedOffTime   = 500 * time.Millisecond // equals core/ha's Params.ConfirmOff, so the manager needs no second query
+	UntestedOffTime = 2 * time.Second
 )
 
 // RequiredOffTime returns how long the node must read as off: MinOffTime, or else a default. A time shorter than
 // UntestedOffTime applies only after a passed test of either kind. A power-off test shortens the default, and sets a
 // minimum of twice the time by which the BMC reported "off" too early.
-func (m Method) OffFor() time.Duration {
+func (m Method) RequiredOffTime() time.Duration {
 	passed := m.testIsCurrent() && m.LastTest.Failed == ""
-	poweredOff := m.testIsCurrent() && m.LastTest.Switched
-	offTime := m.Gap
+	poweredOff := m.testIsCurrent() && m.LastTest.PoweredOff
+	offTime := m.MinOffTime
 	switch {
 	case offTime > 0 && !passed:
-		offTime = max(offTime, UntestedGap)
+		offTime = max(offTime, UntestedOffTime)
 	case offTime > 0:
 	case poweredOff:
-		offTime = TestedGap
+		offTime = TestedOffTime
 	default:
-		offTime = UntestedGap
+		offTime = UntestedOffTime
 	}
 	if poweredOff {
-		offTime = max(offTime, 2*m.LastTest.Early)
+		offTime = max(offTime, 2*m.LastTest.OffEarlyBy)
 	}
 	return offTime
 }
@@ -283,9 +283,9 @@ func (p *Proof) checkOff(m Method, readings []Reading) error {
 		return fmt.Errorf("%w: its power state is %s", ErrNotOff, readings[len(readings)-1].Power)
 	}
 	p.Since = readings[first].Asked
-	if p.Lasted = readings[len(readings)-1].Asked - readings[first].Answered; p.Lasted < m.OffFor() ||
+	if p.Lasted = readings[len(readings)-1].Asked - readings[first].Answered; p.Lasted < m.RequiredOffTime() ||
 		first == len(readings)-1 {
-		return fmt.Errorf("%w: the readings must be at least %v apart", ErrNotVerified, m.OffFor())
+		return fmt.Errorf("%w: the readings must be at least %v apart", ErrNotVerified, m.RequiredOffTime())
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ const ms = time.Millisecond
 // bmc returns an identified method that has passed a query-only test and has a gap of 400 ms.
 func bmc() fence.Method {
 	return fence.Method{
-		Name: "ipmi: b", Node: "n2", Kind: fence.Power, UUID: uuid, Gap: 400 * ms, Digest: "d1",
+		Name: "ipmi: b", Node: "n2", Kind: fence.Power, UUID: uuid, MinOffTime: 400 * ms, Digest: "d1",
 		LastTest: fence.TestResult{Digest: "d1", At: 5},
 	}
 }
@@ -121,7 +121,7 @@ func TestRejectedEvidence(t *testing.T) {
 			fence.ErrAlive,
 		},
 		{"BMC is known to report off early", with(func(m *fence.Method) {
-			m.LastTest = fence.TestResult{Digest: "d1", At: 5, Switched: true, Early: 700 * ms}
+			m.LastTest = fence.TestResult{Digest: "d1", At: 5, PoweredOff: true, OffEarlyBy: 700 * ms}
 		}), off(1000*ms, 2000*ms), nil, fence.ErrNotVerified},
 		{
 			"storage does not blocklist the node",
@@ -174,7 +174,7 @@ func TestAcceptedEvidence(t *testing.T) {
 			m.LastTest = fence.TestResult{Digest: "d0", At: 5, Failed: "old"}
 		}), off(1000*ms, 3010*ms), nil, fence.Untested},
 		{"uuid any, tested by powering off", with(func(m *fence.Method) {
-			m.UUID, m.AnyUUID, m.LastTest = "", true, fence.TestResult{Digest: "d1", At: 5, Switched: true}
+			m.UUID, m.AnyUUID, m.LastTest = "", true, fence.TestResult{Digest: "d1", At: 5, PoweredOff: true}
 		}), off(1000*ms, 2000*ms), nil, fence.Unidentified},
 	} {
 		got, err := fence.Judge(c.method, c.ev, c.signs)
@@ -191,21 +191,21 @@ func TestGapIsLongerBeforePowerOffTest(t *testing.T) {
 		lastTest fence.TestResult
 		want     time.Duration
 	}{
-		{0, fence.TestResult{}, fence.UntestedGap},
-		{0, tested(fence.TestResult{}), fence.UntestedGap},
-		{0, tested(fence.TestResult{Switched: true}), fence.TestedGap},
-		{0, fence.TestResult{At: 5, Digest: "another", Switched: true}, fence.UntestedGap},
-		{0, tested(fence.TestResult{Switched: true, Early: 3 * time.Second}), 6 * time.Second},
-		{time.Second, fence.TestResult{}, fence.UntestedGap},
-		{time.Second, fence.TestResult{At: 5, Digest: "another"}, fence.UntestedGap},
-		{time.Second, tested(fence.TestResult{Failed: "device failure"}), fence.UntestedGap},
+		{0, fence.TestResult{}, fence.UntestedOffTime},
+		{0, tested(fence.TestResult{}), fence.UntestedOffTime},
+		{0, tested(fence.TestResult{PoweredOff: true}), fence.TestedOffTime},
+		{0, fence.TestResult{At: 5, Digest: "another", PoweredOff: true}, fence.UntestedOffTime},
+		{0, tested(fence.TestResult{PoweredOff: true, OffEarlyBy: 3 * time.Second}), 6 * time.Second},
+		{time.Second, fence.TestResult{}, fence.UntestedOffTime},
+		{time.Second, fence.TestResult{At: 5, Digest: "another"}, fence.UntestedOffTime},
+		{time.Second, tested(fence.TestResult{Failed: "device failure"}), fence.UntestedOffTime},
 		{3 * time.Second, fence.TestResult{}, 3 * time.Second},
 		{time.Second, tested(fence.TestResult{}), time.Second},
-		{time.Second, tested(fence.TestResult{Switched: true, Early: 800 * ms}), 1600 * ms},
+		{time.Second, tested(fence.TestResult{PoweredOff: true, OffEarlyBy: 800 * ms}), 1600 * ms},
 	} {
 		m := bmc()
-		m.Gap, m.LastTest = c.gap, c.lastTest
-		if got := m.OffFor(); got != c.want {
+		m.MinOffTime, m.LastTest = c.gap, c.lastTest
+		if got := m.RequiredOffTime(); got != c.want {
 			t.Errorf("gap %v, test result %+v: %v, want %v", c.gap, c.lastTest, got, c.want)
 		}
 	}
@@ -263,7 +263,7 @@ func TestUnusableMethodNamesRemedy(t *testing.T) {
 		"the fence device has not passed a test: the last test failed: it hangs; repair the device and test " +
 			"it again": {Digest: "d1", At: 5, Failed: "it hangs"},
 		"the fence device has not passed a test: the last test failed: it lies; repair the device and test it by " +
-			"powering n2 off": {Digest: "d1", At: 5, Failed: "it lies", Refuted: true},
+			"powering n2 off": {Digest: "d1", At: 5, Failed: "it lies", PowerOffFailed: true},
 	} {
 		m := bmc()
 		m.LastTest = r

@@ -62,7 +62,7 @@ type Candidate struct {
 }
 
 // Timing holds the lifetime of the address after a renewal, and how long other nodes wait before they take it over.
-type Timing struct{ Hold, TakeAfter time.Duration }
+type Timing struct{ Hold, TakeoverDelay time.Duration }
 
 // expirySlack covers the kernel, which checks the lifetimes of addresses once a second, and the drift of clocks.
 const expirySlack = 1500 * time.Millisecond
@@ -70,7 +70,7 @@ const expirySlack = 1500 * time.Millisecond
 // TimingOf derives the timing from a cluster's lease, such that the address moves before HA restarts a guest.
 func TimingOf(p lease.Params) Timing {
 	hold := max(p.Lease*2/5, 3*time.Second) // lifetimes are whole seconds, and must outlast a late renewal
-	return Timing{Hold: hold, TakeAfter: hold + expirySlack}
+	return Timing{Hold: hold, TakeoverDelay: hold + expirySlack}
 }
 
 // View is what a node knows.
@@ -112,7 +112,7 @@ func Decide(v View, t Timing) Action {
 		return Release
 	case mine && v.Owned:
 		return Hold
-	case suitable && (mine || v.Holder == "" || off || v.SinceRenewal >= t.TakeAfter):
+	case suitable && (mine || v.Holder == "" || off || v.SinceRenewal >= t.TakeoverDelay):
 		return Take
 	}
 	return Wait

@@ -21,9 +21,9 @@ func TestDecide(t *testing.T) {
 	}{
 		"free": {view{Others: ready}, floating.Take},
 		"held": {
-			view{Holder: "n2", SinceRenewal: timing.TakeAfter - time.Millisecond}, floating.Wait,
+			view{Holder: "n2", SinceRenewal: timing.TakeoverDelay - time.Millisecond}, floating.Wait,
 		},
-		"expired": {view{Holder: "n2", SinceRenewal: timing.TakeAfter}, floating.Take},
+		"expired": {view{Holder: "n2", SinceRenewal: timing.TakeoverDelay}, floating.Take},
 		"powered off": {
 			view{Holder: "n2", HolderLive: model.Live{Fenced: true}}, floating.Take,
 		},
@@ -54,8 +54,8 @@ func TestTheAddressOutlastsLateRenewalsAndMovesBeforeGuests(t *testing.T) {
 	for _, profile := range []string{lease.ProfileDefault, lease.ProfileFast, lease.ProfileSlow} {
 		p := testutil.Value(lease.Profile(profile))(t)
 		timing := floating.TimingOf(p)
-		if timing.Hold-time.Second < 3*p.Renew || timing.TakeAfter <= timing.Hold+time.Second ||
-			timing.TakeAfter >= p.Lease {
+		if timing.Hold-time.Second < 3*p.Renew || timing.TakeoverDelay <= timing.Hold+time.Second ||
+			timing.TakeoverDelay >= p.Lease {
 			t.Errorf("%s: %+v", profile, timing)
 		}
 	}

@@ -37,9 +37,9 @@ type FenceNode struct {
 	Reason       string
 	// Method, Unresponsive and CleanShutdown are only for the failover history: the fence device that gave the proof
 	// ("" for the lease), the time since the node's last sign of life, and whether it had shut down gracefully.
-	Method       string
-	Unresponsive time.Duration
-	Left         bool
+	Method        string
+	Unresponsive  time.Duration
+	CleanShutdown bool
 }
 
 // QueryPower asks a fence device for the power state of Node, and changes nothing. It is answered by FenceResult or
@@ -117,7 +117,7 @@ type SetStatus struct {
 // RegisterGuest puts a guest under the guard. The agent registers it with the guard, waits for the confirmation, and
 // then writes the protection record protected/<vmid> = {Node}, comparing Revision and the guest's configuration. It
 // must hold the guest's lock throughout, so that the guest cannot start in between.
-type Acknowledge struct {
+type RegisterGuest struct {
 	VMID                     model.VMID
 	Node                     string // this node
 	Revision, ConfigRevision int64
@@ -130,7 +130,7 @@ type Acknowledge struct {
 
 // ReleaseGuest releases a guest from the guard. The agent deletes protected/<vmid>, comparing Revision, and only then
 // tells the guard.
-type Unacknowledge struct {
+type ReleaseGuest struct {
 	VMID     model.VMID
 	Revision int64
 	Reason   string

@@ -54,11 +54,11 @@ func TestEachActionComparesItsPreconditions(t *testing.T) {
 			{Key: "ha/service/vm:100", Revision: 3},
 			{Key: "node/n2", Revision: 2},
 		}},
-		{"register", ha.Acknowledge{VMID: 100, Node: "n1", Revision: 8, ConfigRevision: 7}, []ha.Compare{
+		{"register", ha.RegisterGuest{VMID: 100, Node: "n1", Revision: 8, ConfigRevision: 7}, []ha.Compare{
 			{Key: "protected/100", Revision: 8},
 			{Key: "config/nodes/n1/qemu-server/100.conf", Revision: 7},
 		}},
-		{"release", ha.Unacknowledge{VMID: 100, Revision: 8}, []ha.Compare{{Key: "protected/100", Revision: 8}}},
+		{"release", ha.ReleaseGuest{VMID: 100, Revision: 8}, []ha.Compare{{Key: "protected/100", Revision: 8}}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -18,10 +18,10 @@ func (a ClearIntent) Key() string { return "intent " + a.VMID.SID() }
 func (a SetStatus) Key() string { return "status " + sid(a.Kind, a.VMID) }
 
 // Key implements Action.
-func (a Acknowledge) Key() string { return "guest " + a.VMID.SID() }
+func (a RegisterGuest) Key() string { return "guest " + a.VMID.SID() }
 
 // Key implements Action.
-func (a Unacknowledge) Key() string { return "guest " + a.VMID.SID() }
+func (a ReleaseGuest) Key() string { return "guest " + a.VMID.SID() }
 
 // Key implements Action.
 func (a Start) Key() string { return "guest " + a.VMID.SID() }
@@ -105,12 +105,12 @@ func (a SetStatus) Why() string {
 }
 
 // Why implements Action.
-func (a Acknowledge) Why() string {
+func (a RegisterGuest) Why() string {
 	return sid(a.Kind, a.VMID) + " is registered with the guard: " + a.Reason
 }
 
 // Why implements Action.
-func (a Unacknowledge) Why() string {
+func (a ReleaseGuest) Why() string {
 	return sid(a.Kind, a.VMID) + " is released from the guard: " + a.Reason
 }
 

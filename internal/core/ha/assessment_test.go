@@ -147,7 +147,7 @@ func TestDrainTakesLocalDisksAlong(t *testing.T) {
 	if node, why := s.assess().DrainTarget(100, map[string]string{"n2": "it is full"}); node != "n3" {
 		t.Errorf("drain target = %q: %s", node, why)
 	}
-	if why := s.assess().Stays(100); why != "the guest is tied to n1 because "+g.Local {
+	if why := s.assess().WhyNotMovable(100); why != "the guest is tied to n1 because "+g.Local {
 		t.Errorf("HA excludes the guest because of %q", why)
 	}
 }

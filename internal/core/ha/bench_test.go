@@ -28,7 +28,7 @@ func big(dead int) ha.View {
 		m := member(fmt.Sprintf("n%d", i), int64(i+1), int64(i+10))
 		m.MemoryMiB, m.CPUs, m.Rack = 512<<10, 128, fmt.Sprintf("r%d", i/40)
 		if i < dead {
-			m.Live.Fenced, m.MayTake, m.SinceRenewal = true, true, time.Minute
+			m.Live.Fenced, m.TakeoverAllowed, m.SinceRenewal = true, true, time.Minute
 		}
 		v.Members = append(v.Members, m)
 	}
@@ -62,7 +62,7 @@ func bigWithRules(t testing.TB) ha.View {
 		nodes = append(nodes, rules.Node{Name: m.Name, Rack: m.Rack})
 	}
 	v.Rules = rules.Compile(parsed, nodes)
-	v.Policy.Placing, v.Policy.Rebalance, v.Policy.Balance = place.Static, true, place.DefaultBalanceParams()
+	v.Policy.PlacementMode, v.Policy.Rebalance, v.Policy.Balance = place.Static, true, place.DefaultBalanceParams()
 	return v
 }
 

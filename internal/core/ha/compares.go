@@ -66,7 +66,7 @@ func (a Handover) Compares() []Compare {
 }
 
 // Compares requires the protection record and the configuration to be unchanged.
-func (a Acknowledge) Compares() []Compare {
+func (a RegisterGuest) Compares() []Compare {
 	return []Compare{
 		{model.ProtectedPrefix + a.VMID.String(), a.Revision},
 		{GuestKind(a.Kind).ConfigKey(a.Node, a.VMID), a.ConfigRevision},
@@ -74,6 +74,6 @@ func (a Acknowledge) Compares() []Compare {
 }
 
 // Compares requires the protection record to be unchanged.
-func (a Unacknowledge) Compares() []Compare {
+func (a ReleaseGuest) Compares() []Compare {
 	return []Compare{{model.ProtectedPrefix + a.VMID.String(), a.Revision}}
 }

@@ -25,7 +25,7 @@ func (s *stage) key(node string, id model.VMID) string {
 func TestOnlyVMsAreRebalanced(t *testing.T) {
 	for _, containers := range []bool{false, true} {
 		s := newStage(t, "n1", "n2", "n3")
-		s.policy.Rebalance, s.policy.Placing, s.policy.Balance = true, place.Static, place.DefaultBalanceParams()
+		s.policy.Rebalance, s.policy.PlacementMode, s.policy.Balance = true, place.Static, place.DefaultBalanceParams()
 		for id := model.VMID(100); id < 106; id++ {
 			if containers {
 				s.container(id, "n1")

@@ -99,10 +99,10 @@ func line(a ha.Action) string {
 		return fmt.Sprintf("clear intent %s [intent %d]", a.VMID.SID(), a.Revision)
 	case ha.SetStatus:
 		return fmt.Sprintf("status %s %s on %s", a.VMID.SID(), a.Status.State, a.Status.Node)
-	case ha.Acknowledge:
+	case ha.RegisterGuest:
 		return fmt.Sprintf("register %s [prot %d conf %d] written %v", a.VMID.SID(), a.Revision, a.ConfigRevision,
 			a.Written)
-	case ha.Unacknowledge:
+	case ha.ReleaseGuest:
 		return fmt.Sprintf("release %s [prot %d]", a.VMID.SID(), a.Revision)
 	case ha.Start:
 		return strings.TrimSpace(fmt.Sprintf("start %s attempt %d %s",
@@ -189,9 +189,9 @@ func (d *managerDialogue) member(name string) *ha.Member {
 func (d *managerDialogue) unresponsive(name string, silence time.Duration) {
 	m := d.member(name)
 	m.SinceRenewal = silence
-	m.MayTake = silence >= 11*time.Second
+	m.TakeoverAllowed = silence >= 11*time.Second
 	m.Why = fmt.Sprintf("%s is unresponsive", name)
-	if m.MayTake {
+	if m.TakeoverAllowed {
 		m.Why = fmt.Sprintf("%s was unresponsive for a whole lease", name)
 	}
 }

@@ -63,10 +63,10 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 		{"status", isA[ha.SetStatus], die, "", "vm:100 n1 started running"},
 		{"history", isA[ha.WriteHistory], func(s *stage) { s.resources[100] = pveconf.HAIgnored; s.die("n3") }, "", ""},
 		{
-			"register", isA[ha.Acknowledge], func(s *stage) { s.store.set(model.ProtectedPrefix+"100", nil) },
+			"register", isA[ha.RegisterGuest], func(s *stage) { s.store.set(model.ProtectedPrefix+"100", nil) },
 			"injected failure", "vm:100 n3 started running",
 		},
-		{"release", isA[ha.Unacknowledge], func(s *stage) { s.resources[100] = pveconf.HAIgnored }, "", ""},
+		{"release", isA[ha.ReleaseGuest], func(s *stage) { s.resources[100] = pveconf.HAIgnored }, "", ""},
 		{
 			"stop", isA[ha.Stop], func(s *stage) { s.resources[100] = pveconf.HADisabled },
 			"injected failure", "vm:100 n3 stopped",
@@ -126,7 +126,7 @@ func TestAnEarlierSeriesOfFailuresDoesNotDelayARecovery(t *testing.T) {
 		return isA[ha.FenceNode](a) && once == 1
 	})
 	s.die("n3")
-	s.run(ha.DefaultParams().TakeAfter + 400*time.Millisecond)
+	s.run(ha.DefaultParams().TakeoverDelay + 400*time.Millisecond)
 	s.wantGuests("vm:100 n1 started running")
 }
 
@@ -177,7 +177,7 @@ func TestAGuestThatOneTargetDeclinesGoesToTheNextAtOnce(t *testing.T) {
 		s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 		s.run(time.Second)
 		s.wantGuests(s.sid(100) + " n2 started running")
-		if st := s.status(100); len(st.Refused) > 0 || st.Away != "n3" {
+		if st := s.status(100); len(st.Refused) > 0 || st.Home != "n3" {
 			t.Errorf("status after the move: %+v", st)
 		}
 	}

@@ -132,14 +132,14 @@ func (s *State) onPowerState(
 	switch {
 	case !ev.Off || q.lastContact > t.queriedAt:
 		t.off = false
-	case ev.Lasted >= s.p.Confirm, t.off && t.queriedAt-t.offAt >= s.p.Confirm:
+	case ev.Lasted >= s.p.ConfirmOff, t.off && t.queriedAt-t.offAt >= s.p.ConfirmOff:
 		if !t.off {
 			t.off, t.offAt, t.offQueriedAt = true, now, t.queriedAt
 		}
 		t.proved, t.since = true, t.offQueriedAt
 	case !t.off:
 		t.off, t.offAt, t.offQueriedAt = true, now, t.queriedAt
-		t.next = now + max(s.p.QueryInterval, s.p.Confirm)
+		t.next = now + max(s.p.QueryInterval, s.p.ConfirmOff)
 	}
 	return t.next, t.proved
 }
@@ -234,7 +234,8 @@ func (d *decision) probeNodes(p plan) {
 	for _, name := range d.names {
 		n := d.nodes[name]
 		q := d.probes[name]
-		if q == nil || n.disarm != Armed || n.frozen != "" || n.Live.Left || n.LiveRevision == 0 || p.toRecover[name] == 0 {
+		if q == nil || n.disarm != Armed || n.frozen != "" || n.Live.CleanShutdown || n.LiveRevision == 0 ||
+			p.toRecover[name] == 0 {
 			continue
 		}
 		if n.sinceContact < d.p.QueryAfter {
@@ -243,7 +244,7 @@ func (d *decision) probeNodes(p plan) {
 			}
 			continue
 		}
-		if n.powerOff || n.MayTake && !p.unguarded[name] && n.Live.Covers == "" {
+		if n.powerOff || n.TakeoverAllowed && !p.unguarded[name] && n.Live.Covers == "" {
 			continue
 		}
 		d.probeNode(n, q, p.lost[name])

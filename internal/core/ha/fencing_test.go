@@ -253,7 +253,8 @@ func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
 	d.send(ha.ActionDone{Action: fence, Revision: 1001}, "wake 6.1s")
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Live.Covers, m.SinceRenewal, m.MayTake = "101", 0, true // the observer reports TakeoverAllowed for every fenced node
+	// the observer reports TakeoverAllowed for every fenced node
+	m.Live.Covers, m.SinceRenewal, m.TakeoverAllowed = "101", 0, true
 	d.view("recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]", "wake 10.52s")
 	d.done("recover vm:101", 1002, "wake 10.52s")
 	d.moved(101, "n2", 1002)
@@ -268,7 +269,7 @@ func TestNewManagerReadsCoveredGuestsFromRecord(t *testing.T) {
 	d.v.Guests[0].RBD, d.v.Guests[1].RBD = true, true
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Live.Covers, m.SinceRenewal, m.SinceContact, m.MayTake = "100", second, 3*second, true
+	m.Live.Covers, m.SinceRenewal, m.SinceContact, m.TakeoverAllowed = "100", second, 3*second, true
 	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "wake 3s")
 }
 
@@ -294,7 +295,7 @@ func TestSignOfLifeVoidsPendingTrigger(t *testing.T) {
 		d.view("wake 6.6s")
 		d.blocklisted([]model.VMID{100}, "wake 6.6s")
 		d.noContact(13 * second)
-		d.member("n3").MayTake = false // its lease would have expired
+		d.member("n3").TakeoverAllowed = false // its lease would have expired
 		d.member("n3").SinceContact = 6500 * time.Millisecond
 		d.view("trigger n3 ceph", "wake 13.1s")
 		d.blocklisted([]model.VMID{100}, "wake 13s")
@@ -310,7 +311,7 @@ func TestSignOfLifeVoidsPendingTrigger(t *testing.T) {
 		d.member("n3").SinceContact = 100 * time.Millisecond
 		d.view("wake 7.1s")
 		d.noContact(13 * second)
-		d.member("n3").MayTake, d.member("n3").SinceContact = false, 6100*time.Millisecond
+		d.member("n3").TakeoverAllowed, d.member("n3").SinceContact = false, 6100*time.Millisecond
 		d.view("trigger n3 ipmi", "query n3 ipmi", "wake 13.1s")
 	})
 }
@@ -319,7 +320,7 @@ func TestNewManagerWaitsOneLeaseAfterBlocklisting(t *testing.T) {
 	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Live.Covers, m.SinceRenewal, m.SinceContact, m.MayTake = "101", second, 7*second, true
+	m.Live.Covers, m.SinceRenewal, m.SinceContact, m.TakeoverAllowed = "101", second, 7*second, true
 	d.view("wake 9.52s")
 	m.SinceRenewal = 10520 * time.Millisecond
 	d.now = 9520 * time.Millisecond
@@ -331,7 +332,7 @@ func TestUnguardedGuestIsRecoveredAfterPowerOff(t *testing.T) {
 	delete(d.v.Protected, 100)
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.SinceRenewal, m.SinceContact, m.MayTake = time.Minute, time.Minute, true
+	m.SinceRenewal, m.SinceContact, m.TakeoverAllowed = time.Minute, time.Minute, true
 	d.view("query n3 ipmi", "status vm:100 recovery on n3")
 	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: it was not guarded on n3")
 	d.send(ha.FenceResult{Action: d.take("query n3"), Off: true, Lasted: second}, "wake 1ns")
@@ -343,7 +344,7 @@ func TestGracefulShutdownNeedsNoProof(t *testing.T) {
 	d.v.Policy.Shutdown = ha.ShutdownFreeze
 	m := d.member("n3")
 	m.Mode = ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: "boot-n3"}
-	m.Live.Left, m.MayTake, m.SinceContact, m.SinceRenewal = true, true, time.Hour, time.Hour
+	m.Live.CleanShutdown, m.TakeoverAllowed, m.SinceContact, m.SinceRenewal = true, true, time.Hour, time.Hour
 	d.view("status vm:100 freeze on n3")
 	m.Mode.BootID = "another" // from its previous boot
 	d.view("fence n3 epoch 5 by n1 [live 30]")

@@ -26,7 +26,7 @@ type StartCheck struct {
 	// Uncertain means that the cause may be transient.
 	Uncertain bool `json:"uncertain,omitempty"`
 	// Omitted describes the devices or settings that the guest would start without.
-	Without []string `json:"without,omitempty"`
+	Omitted []string `json:"without,omitempty"`
 }
 
 // Forecast is what would happen to a guest if its node failed now.
@@ -51,9 +51,10 @@ func ForecastFailure(self string, params Params, v View, nodes []string) []Forec
 	for i := range v.Members {
 		m := &v.Members[i]
 		if m.Name == self {
-			m.SinceRenewal, m.SinceContact, m.MayTake = 0, 0, false
+			m.SinceRenewal, m.SinceContact, m.TakeoverAllowed = 0, 0, false
 		}
-		if slices.Contains(nodes, m.Name) && !m.Live.Left { // a node that has shut down keeps its shutdown policy
+		// a node that has shut down keeps its shutdown policy
+		if slices.Contains(nodes, m.Name) && !m.Live.CleanShutdown {
 			m.Live.Fenced, m.Live.Covers, m.Mode = true, "", NodeMode{}
 		}
 	}
@@ -61,7 +62,7 @@ func ForecastFailure(self string, params Params, v View, nodes []string) []Forec
 	for _, m := range actual {
 		n := d.nodes[m.Name]
 		n.assumedFenced = n.Live.Fenced && !m.Live.Fenced
-		if slices.Contains(nodes, m.Name) && n.Live.Left && n.frozen == "" && n.disarm == Armed {
+		if slices.Contains(nodes, m.Name) && n.Live.CleanShutdown && n.frozen == "" && n.disarm == Armed {
 			n.Live.Fenced, n.takeover = true, true
 		}
 	}

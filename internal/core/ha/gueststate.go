@@ -125,9 +125,9 @@ func subject(a Action) (model.VMID, bool) {
 		return a.VMID, true
 	case Stop:
 		return a.VMID, true
-	case Acknowledge:
+	case RegisterGuest:
 		return a.VMID, true
-	case Unacknowledge:
+	case ReleaseGuest:
 		return a.VMID, true
 	case Discard:
 		return a.VMID, true
@@ -148,9 +148,9 @@ func verb(a Action) string {
 		return "start"
 	case Stop:
 		return "stop"
-	case Acknowledge:
+	case RegisterGuest:
 		return "registration with the guard"
-	case Unacknowledge:
+	case ReleaseGuest:
 		return "release from the guard"
 	case Migrate:
 		return "migration"

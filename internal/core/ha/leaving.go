@@ -53,7 +53,7 @@ func (p Assessment) chooseTarget(g Guest, storages []string, refused map[string]
 }
 
 // WhyNotMovable returns why HA would not move a guest off its running node, or "" if it would.
-func (p Assessment) Stays(id model.VMID) string {
+func (p Assessment) WhyNotMovable(id model.VMID) string {
 	g, st := p.guest(id), p.d.view.Statuses[id]
 	switch {
 	case g.VMID == 0:
@@ -63,7 +63,7 @@ func (p Assessment) Stays(id model.VMID) string {
 	case st.State == StatusError:
 		return "the HA resource is in the error state: " + st.Reason
 	case !g.movable():
-		return g.Tie()
+		return g.WhyTied()
 	case relocationsExhausted(&g, st):
 		return fmt.Sprintf("%d relocations failed; retry with `sauh ha relocate %s --to %s` (%s)",
 			st.MoveFailures, g.SID(), g.ReplicaNodes[0], st.Reason)
@@ -74,7 +74,7 @@ func (p Assessment) Stays(id model.VMID) string {
 
 // NoLive returns why HA would restart a VM on another node instead of migrating it live, or "".
 func (p Assessment) NoLive(id model.VMID) string {
-	if g := p.guest(id); g.Kind != KindContainer && p.d.isHA(id) && p.Stays(id) == "" {
+	if g := p.guest(id); g.Kind != KindContainer && p.d.isHA(id) && p.WhyNotMovable(id) == "" {
 		return g.NoLive
 	}
 	return ""
@@ -90,7 +90,7 @@ func (p Assessment) Restarts(id model.VMID, kind CommandKind) bool {
 func (p Assessment) DelaysShutdown(id model.VMID) bool {
 	v := p.d.view
 	return v.Policy.Shutdown == ShutdownMigrate && p.guest(id).Local == "" && v.Resources[id] == pveconf.HAStarted &&
-		v.Statuses[id].State != StatusError && (p.Stays(id) != "" || p.Progress(id, "").Stuck != "")
+		v.Statuses[id].State != StatusError && (p.WhyNotMovable(id) != "" || p.Progress(id, "").Stuck != "")
 }
 
 // Progress describes a guest that HA is moving off its node.

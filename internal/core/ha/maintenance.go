@@ -66,7 +66,7 @@ func (p Assessment) departure(g *Guest, m place.Move) Departure {
 	case g.locked():
 		d.Reason = "the guest configuration is locked (" + g.Lock + ")"
 	case m.To == "" || !g.movesTo(m.To) || relocationsExhausted(g, st):
-		d.Reason = cmp.Or(p.Stays(g.VMID), g.Node+" is not online")
+		d.Reason = cmp.Or(p.WhyNotMovable(g.VMID), g.Node+" is not online")
 	default:
 		d.To, d.Reason, d.Restart = m.To, m.Reason, p.d.moveState(g, st) == StatusRelocate
 	}
@@ -82,8 +82,9 @@ func (n *node) acceptsFallback() bool {
 // sendBack returns a guest to the node that it left for maintenance, if it has failed to start everywhere else. This
 // manager then leaves it there for the rest of that maintenance, because each further attempt would be an outage.
 func (d *decision) sendBack(g *Guest, next Status) bool {
-	home := d.nodes[next.Away]
-	if !home.acceptsFallback() || !home.online(d.p) || len(home.lostStorages(g)) > 0 || slices.Contains(next.Tried, home.Name) ||
+	home := d.nodes[next.Home]
+	if !home.acceptsFallback() || !home.online(d.p) || len(home.lostStorages(g)) > 0 ||
+		slices.Contains(next.Tried, home.Name) ||
 		g.needsLocal() || g.Lock != "" {
 		return false
 	}

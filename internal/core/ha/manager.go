@@ -162,7 +162,7 @@ type decision struct {
 // selfUsable reports whether this node is registered, and is neither fenced nor shut down.
 func (d *decision) selfUsable() bool {
 	n := d.nodes[d.self]
-	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.Left
+	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.CleanShutdown
 }
 
 // watchManager takes over as manager if the current one is gone.
@@ -190,7 +190,7 @@ func (d *decision) managerGone() (why string, at time.Duration) {
 		return name + ", the previous manager, is not a cluster member", 0
 	case m.Live.Fenced:
 		return name + ", the previous manager, is fenced", 0
-	case m.Live.Left:
+	case m.Live.CleanShutdown:
 		return name + ", the previous manager, has stopped", 0
 	case m.sinceRenewal >= d.p.Suspect:
 		return fmt.Sprintf("%s, the previous manager, has been unresponsive for %s",

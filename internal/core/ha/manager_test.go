@@ -360,7 +360,7 @@ func TestUnavailableManagerLosesManagerKey(t *testing.T) {
 			"n1 becomes the HA manager: n3, the previous manager, is fenced",
 		},
 		{"left", func(d *managerDialogue) {
-			d.member("n3").Live.Left = true
+			d.member("n3").Live.CleanShutdown = true
 		}, "n1 becomes the HA manager: n3, the previous manager, has stopped"},
 	}
 	for _, tt := range tests {
@@ -390,7 +390,7 @@ func TestManagerAvoidsUnhealthyTargets(t *testing.T) {
 	d.guest(101, "n1", pveconf.HAStarted) // n1 has the most
 	d.fenced("n3", 1001)
 	d.unresponsive("n2", 3*time.Second)
-	d.member("n4").Live.Left = true
+	d.member("n4").Live.CleanShutdown = true
 	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
 }
 
@@ -398,7 +398,7 @@ func TestManagerRecoversGuestsOfNodeThatLeft(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	m := d.member("n3")
-	m.Live.Left, m.MayTake, m.Why = true, true, "it stopped cleanly with no running guests"
+	m.Live.CleanShutdown, m.TakeoverAllowed, m.Why = true, true, "it stopped cleanly with no running guests"
 	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 	fence := d.take("fence n3").(ha.FenceNode)
 	if want := (model.Live{BootID: "boot-n3", Epoch: 5, Seq: 7, Fenced: true, By: "n1"}); fence.NewLive != want {

@@ -72,14 +72,14 @@ func (d *decision) assessFreeze(n *node) {
 		return
 	}
 	switch {
-	case !n.Live.Left && (n.MayTake || n.sinceRenewal >= d.p.Suspect):
+	case !n.Live.CleanShutdown && (n.TakeoverAllowed || n.sinceRenewal >= d.p.Suspect):
 		// The node stopped responding during its shutdown. Treat it like any other crashed node.
 	case d.view.Policy.freezes(n.shutdown):
 		n.frozen = fmt.Sprintf("%s is going down for %s; its guests wait for it to return", n.Name, n.shutdown)
-		if n.Name != d.self && !n.Live.Left {
+		if n.Name != d.self && !n.Live.CleanShutdown {
 			d.wakeIn(d.p.Suspect - n.sinceRenewal)
 		}
-	case n.Live.Left && n.shutdown == NodeReboot && n.sinceRenewal < d.p.RebootTimeout:
+	case n.Live.CleanShutdown && n.shutdown == NodeReboot && n.sinceRenewal < d.p.RebootTimeout:
 		n.frozen = fmt.Sprintf("%s is rebooting; its guests wait up to %s for it to return", n.Name, d.p.RebootTimeout)
 		d.wakeIn(d.p.RebootTimeout - n.sinceRenewal)
 	}
@@ -99,7 +99,7 @@ func (d *decision) assessTakeover(n *node) {
 		if n.powerOff || d.leaseExpired(n) {
 			n.covers = ""
 		}
-	case n.MayTake:
+	case n.TakeoverAllowed:
 		n.takeover, n.why = true, n.Why
 	case pr.method != "":
 		n.takeover, n.why, n.method = true, pr.describe(n.Name), pr.method
@@ -115,9 +115,9 @@ func (d *decision) leaseExpired(n *node) bool {
 	if q := d.probes[n.Name]; q != nil && q.renewed {
 		since = max(since, d.now-q.lastRenewal)
 	}
-	if since < d.p.TakeAfter {
+	if since < d.p.TakeoverDelay {
 		if n.Live.Covers != "" {
-			d.wakeIn(d.p.TakeAfter - since)
+			d.wakeIn(d.p.TakeoverDelay - since)
 		}
 		return false
 	}
@@ -170,7 +170,7 @@ func (d *decision) recordOutages() {
 	}
 	unresponsive := 0
 	for _, n := range d.nodes {
-		if n.sinceRenewal >= d.p.Suspect && !n.Live.Left && !n.Live.Fenced {
+		if n.sinceRenewal >= d.p.Suspect && !n.Live.CleanShutdown && !n.Live.Fenced {
 			unresponsive++
 		}
 	}
@@ -180,7 +180,7 @@ func (d *decision) recordOutages() {
 	for _, name := range d.names {
 		n := d.nodes[name]
 		known := func(s Outage) bool { return s.Revision == n.LiveRevision }
-		if n.LiveRevision == 0 || n.Live.Fenced || n.Live.Left || n.sinceRenewal < d.p.Suspect ||
+		if n.LiveRevision == 0 || n.Live.Fenced || n.Live.CleanShutdown || n.sinceRenewal < d.p.Suspect ||
 			slices.ContainsFunc(n.History.Outages, known) {
 			continue
 		}
@@ -194,19 +194,20 @@ func (d *decision) recordOutages() {
 
 // online reports whether the node is registered and responsive, and its guests may not be taken over.
 func (n *node) online(p Params) bool {
-	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.Left && !n.takeover && n.sinceRenewal < p.Suspect
+	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.CleanShutdown && !n.takeover &&
+		n.sinceRenewal < p.Suspect
 }
 
 // state returns the node's state for placement.
 func (d *decision) state(n *node) place.NodeState {
 	switch {
-	case n.LiveRevision == 0 || n.Live.Left:
+	case n.LiveRevision == 0 || n.Live.CleanShutdown:
 		return place.Offline
 	case n.assumedFenced:
 		return place.Lost
 	case n.Live.Fenced:
 		return place.Fenced
-	case n.takeover || n.MayTake && n.Name != d.self || n.sinceRenewal >= d.p.Suspect:
+	case n.takeover || n.TakeoverAllowed && n.Name != d.self || n.sinceRenewal >= d.p.Suspect:
 		return place.Suspect
 	case n.leaving != "":
 		return place.Maintenance

@@ -35,7 +35,7 @@ type Params struct {
 	// QueryAfter is the time without any sign of life after which a node's fence devices are queried, every
 	// QueryInterval. The node is proven off if it reads as off for ConfirmOff, in one result or across two, with no
 	// sign of life in between or afterwards.
-	QueryAfter, QueryInterval, Confirm time.Duration
+	QueryAfter, QueryInterval, ConfirmOff time.Duration
 	// QueryBackoffFirst and QueryBackoffMax apply to a method whose queries fail repeatedly for the same reason. The
 	// delay is QueryBackoffFirst after the second failure, and doubles up to QueryBackoffMax.
 	QueryBackoffFirst, QueryBackoffMax time.Duration
@@ -44,7 +44,7 @@ type Params struct {
 	FenceDelay time.Duration
 	// TakeoverDelay is lease.Params.TakeoverDelay: the time from a node's last renewal until its guests may be taken
 	// over.
-	TakeAfter time.Duration
+	TakeoverDelay time.Duration
 	// InFlight is how long writes of an exited QEMU may remain in flight to shared storage (lease.Params.InFlight). A
 	// restart waits that long, so that old writes cannot overtake new ones.
 	InFlight time.Duration
@@ -75,7 +75,7 @@ type Params struct {
 	FlapWindow, Quarantine time.Duration
 	// RemeasureInterval is the interval for checking the balance by measured load, because new measurements trigger no
 	// view.
-	Remeasure time.Duration
+	RemeasureInterval time.Duration
 }
 
 // DefaultParams returns the production values.
@@ -97,11 +97,11 @@ func DefaultParams() Params {
 
 		QueryAfter:        2 * time.Second, // queries are harmless
 		QueryInterval:     250 * time.Millisecond,
-		Confirm:           500 * time.Millisecond,
+		ConfirmOff:        500 * time.Millisecond,
 		QueryBackoffFirst: time.Second,
 		QueryBackoffMax:   10 * time.Second,
 		FenceDelay:        6 * time.Second,
-		TakeAfter:         lease.DefaultParams().TakeAfter(),
+		TakeoverDelay:     lease.DefaultParams().TakeoverDelay(),
 		InFlight:          lease.DefaultParams().InFlight,
 		RebootTimeout:     time.Minute, // the delay after which Proxmox VE would recover the guests
 		EvacuateAfter:     health.DefaultParams().Spread(),
@@ -118,6 +118,6 @@ func DefaultParams() Params {
 		FlapCount:         3,
 		FlapWindow:        10 * time.Minute,
 		Quarantine:        10 * time.Minute,
-		Remeasure:         10 * time.Second, // the minimum interval between a node's load records
+		RemeasureInterval: 10 * time.Second, // the minimum interval between a node's load records
 	}
 }

@@ -98,14 +98,14 @@ func (p *placement) request(g Guest, how place.Request) place.Request {
 	how.VMID, how.SID, how.MemoryMiB, how.CPUs, how.Storages = g.VMID, g.SID(), g.MemoryMiB, float64(g.CPUs),
 		p.d.needs(&g)
 	how.Networks, how.Refusals = g.Networks, g.Refusals
-	how.Node, how.NoFailback, how.Home = g.Node, p.d.view.Config[g.VMID].NoFailback, p.d.view.Statuses[g.VMID].Away
+	how.Node, how.NoFailback, how.Home = g.Node, p.d.view.Config[g.VMID].NoFailback, p.d.view.Statuses[g.VMID].Home
 	return how
 }
 
 // cluster converts the view into the input of package place.
 func (d *decision) cluster() place.Cluster {
 	pol := d.view.Policy
-	c := place.Cluster{Memory: cmp.Or(pol.Memory, place.DefaultMemory()), Mode: pol.Placing, Rules: d.view.Rules}
+	c := place.Cluster{Memory: cmp.Or(pol.Memory, place.DefaultMemory()), Mode: pol.PlacementMode, Rules: d.view.Rules}
 	c.Nodes = make([]place.Node, 0, len(d.names))
 	for _, name := range d.names {
 		c.Nodes = append(c.Nodes, d.placeNode(d.nodes[name]))
@@ -140,7 +140,7 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 	pg := place.Guest{
 		VMID: g.VMID, SID: g.SID(), Node: g.Node, MemoryMiB: g.MemoryMiB, CPUs: float64(g.CPUs), Idle: g.Idle,
 		UsedCPUs: g.Load.CPU, UsedMiB: g.Load.MemoryMiB, Storages: d.needs(g), MoveStorages: d.moveNeeds(g),
-		NoFailback: conf.NoFailback, Home: st.Away, Networks: g.Networks, Refusals: g.Refusals,
+		NoFailback: conf.NoFailback, Home: st.Home, Networks: g.Networks, Refusals: g.Refusals,
 		// moving a container would restart it
 		NoRebalance: conf.NoRebalance || g.Lock != "" || g.Local != "" || g.Kind == KindContainer,
 	}

@@ -14,7 +14,7 @@ import (
 func (w *Worker) decide(now time.Duration) []Action {
 	if !w.view.Quorate || !w.view.LeaseValid {
 		at := now + w.p.NoQuorumPoll
-		if end := w.since + w.p.TakeAfter; w.view.NodeMode.Shutdown != "" && now < end {
+		if end := w.since + w.p.TakeoverDelay; w.view.NodeMode.Shutdown != "" && now < end {
 			at = min(at, end) // see MayLeave
 		}
 		return []Action{Wake{at}}
@@ -83,7 +83,7 @@ func (w *Worker) release(o *outbox, mine map[model.VMID]bool) {
 	slices.Sort(left)
 	for _, id := range left {
 		why := "its configuration is no longer on this node"
-		w.act(o, Unacknowledge{id, w.view.Protected[id].Revision, why, w.view.Config[id].Kind})
+		w.act(o, ReleaseGuest{id, w.view.Protected[id].Revision, why, w.view.Config[id].Kind})
 	}
 }
 
@@ -133,7 +133,7 @@ func (w *Worker) reconcile(o *outbox, g Guest) {
 	if !w.managed(g) {
 		if prot.Node == w.self || prot.Revision == 0 && w.view.Processes[g.VMID].Guarded {
 			// also if the record is already deleted but the guard did not respond
-			w.act(o, Unacknowledge{g.VMID, prot.Revision, w.whyUnmanaged(), g.Kind})
+			w.act(o, ReleaseGuest{g.VMID, prot.Revision, w.whyUnmanaged(), g.Kind})
 		}
 		return
 	}
@@ -178,14 +178,14 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 	case runs && p.State == ProcessIncoming:
 		return Discard{g.VMID, true, "the process is waiting for a migration that is no longer in progress"}
 	case g.tied() && (prot.Node == w.self || prot.Revision == 0 && p.Guarded):
-		return Unacknowledge{g.VMID, prot.Revision, "the guest is tied to this node because " + g.Local, g.Kind}
+		return ReleaseGuest{g.VMID, prot.Revision, "the guest is tied to this node because " + g.Local, g.Kind}
 	case !g.tied() && prot.Node != w.self && w.protectedElsewhere(prot):
 		return nil // the other node's worker must release it first
 	case !g.tied() && prot.Node != w.self:
-		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, false, "the guest is an HA resource", g.Kind}
+		return RegisterGuest{g.VMID, w.self, prot.Revision, g.Revision, false, "the guest is an HA resource", g.Kind}
 	case !g.tied() && runs && !p.Guarded:
 		why := "the guest is recorded as guarded, but the guard does not have it"
-		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, true, why, g.Kind}
+		return RegisterGuest{g.VMID, w.self, prot.Revision, g.Revision, true, why, g.Kind}
 	case w.blockedByError(st, state):
 		return nil // until the user disables it
 	case w.mustMove(g.VMID) && (state == pveconf.HAStarted || !runs):

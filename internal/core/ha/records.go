@@ -31,7 +31,7 @@ type Status struct {
 	// Refused are the targets that have declined the guest's planned move, in this round of attempts.
 	Refused Refusals `json:"refused,omitempty"`
 	// Home is the node in maintenance that the guest left, and to which it returns.
-	Away string `json:"away,omitempty"`
+	Home string `json:"away,omitempty"`
 	// Hold is why the manager does not let the guest start, or "".
 	Hold string `json:"hold,omitempty"`
 	// Ready means that the guest agent has responded since the guest started.
@@ -83,7 +83,7 @@ type StatusRecord struct {
 func (s Status) Equivalent(o Status) bool {
 	return s.State == o.State && s.Node == o.Node && s.Reason == o.Reason && s.Target == o.Target &&
 		s.Failures == o.Failures && slices.Equal(s.Tried, o.Tried) && s.MoveFailures == o.MoveFailures &&
-		s.Away == o.Away && s.Hold == o.Hold && s.Ready == o.Ready && slices.Equal(s.Refused, o.Refused)
+		s.Home == o.Home && s.Hold == o.Hold && s.Ready == o.Ready && slices.Equal(s.Refused, o.Refused)
 }
 
 // after returns s as the successor of old, with Since updated and the log continued.
@@ -276,7 +276,7 @@ type NodeHealth struct {
 	Returning []string `json:"returning,omitempty"`
 	// Unconfirmed are storages of unknown health, which are reported at once. Guests that use them neither move here
 	// nor leave.
-	Doubt []string `json:"doubt,omitempty"`
+	Unconfirmed []string `json:"doubt,omitempty"`
 	// NetworkDown names the guest network if its link is down. Guests then migrate away.
 	NetworkDown string `json:"network_down,omitempty"`
 }
@@ -301,8 +301,8 @@ type Policy struct {
 	WarnOnly bool
 	// PlacementMode is how nodes are ranked. Memory limits the node memory available to guests; its zero value means
 	// the default.
-	Placing place.Mode
-	Memory  place.Memory
+	PlacementMode place.Mode
+	Memory        place.Memory
 	// RebalanceOnStart starts a stopped guest on the best node instead of its current one.
 	RebalanceOnStart bool
 	// Rebalance migrates running guests to even out the load, as configured by Balance.

@@ -75,7 +75,8 @@ func (d *decision) plan() plan {
 	})
 	for i, first := 0, len(guests); i < len(guests); i++ {
 		g := guests[i]
-		if i < first && d.onlyRefusingTarget(g) { // place it last, so that it takes no capacity from a guest that would start
+		// place it last, so that it takes no capacity from a guest that would start
+		if i < first && d.onlyRefusingTarget(g) {
 			guests = append(guests, g)
 			continue
 		}
@@ -147,7 +148,8 @@ func (d *decision) lostGuests(p *plan) []Guest {
 		case n == nil:
 			p.stuck = append(p.stuck, recoveryChoice{
 				guest: *g,
-				reason: cannotRecover(*g, "%s is not a cluster member, so the guest configuration must be moved manually",
+				reason: cannotRecover(*g,
+					"%s is not a cluster member, so the guest configuration must be moved manually",
 					g.Node),
 			})
 		case n.LiveRevision == 0 || n.frozen != "" || n.disarm != Armed:
@@ -179,7 +181,8 @@ func (d *decision) hasStaleStatus(n *node, g *Guest) bool {
 
 // disable ends the wait for a recovery. The guest stays on its node, whose worker stops it on its return if necessary.
 func (d *decision) disable(g Guest) {
-	d.setStatus(g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled while " + g.Node + " is unavailable"}, 0)
+	d.setStatus(g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled while " + g.Node + " is unavailable"},
+		0)
 }
 
 // checkBlockedStart handles a guest whose configuration was moved manually from a failed node. Its new owner waits for
@@ -243,7 +246,9 @@ func (d *decision) recoverable(n *node, g Guest, p *plan) bool {
 	}
 	p.unguarded[n.Name] = true
 	if n.takeover {
-		p.stuck = append(p.stuck, recoveryChoice{guest: g, reason: cannotRecover(g, "it was not guarded on %s", g.Node)})
+		p.stuck = append(p.stuck, recoveryChoice{
+			guest: g, reason: cannotRecover(g, "it was not guarded on %s", g.Node),
+		})
 	}
 	return false
 }
@@ -272,7 +277,7 @@ func (n *node) needsOwnDisks(g *Guest) string {
 	case g.Replicas != nil && g.Replicas.Why != "":
 		return only + "; " + g.Replicas.Why
 	}
-	return g.Tie()
+	return g.WhyTied()
 }
 
 func cannotRecover(g Guest, format string, args ...any) string {
@@ -306,7 +311,8 @@ func (d *decision) fenceNode(n *node, guests []recoveryChoice, blockedGuest stri
 	live.Covers = n.covers
 	d.out.add(FenceNode{
 		Node: n.Name, LiveRevision: n.LiveRevision, NewLive: live, Reason: why,
-		Method: n.method, Unresponsive: min(cmp.Or(n.sinceContact, n.sinceRenewal), n.sinceRenewal), Left: n.Live.Left,
+		Method: n.method, Unresponsive: min(cmp.Or(n.sinceContact, n.sinceRenewal), n.sinceRenewal),
+		CleanShutdown: n.Live.CleanShutdown,
 	})
 	reason := n.Name + " is being fenced; the guest is recovered afterwards"
 	if s, failing := d.failure(FenceNode{Node: n.Name}); failing {

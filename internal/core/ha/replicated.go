@@ -21,7 +21,7 @@ func (g *Guest) movesTo(node string) bool {
 }
 
 // WhyTied returns a clause that says why a guest with local disks depends on its node.
-func (g *Guest) Tie() string {
+func (g *Guest) WhyTied() string {
 	why := "the guest is tied to " + g.Node + " because " + g.Local
 	switch {
 	case g.Pinned != "":

@@ -83,7 +83,7 @@ func TestStatusReportsMissingReplica(t *testing.T) {
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
 	s.wantLog("refused vm:100: " + why)
-	if reason, stays := s.status(100).Reason, s.assess().Stays(100); reason != "not protected by HA: "+why ||
+	if reason, stays := s.status(100).Reason, s.assess().WhyNotMovable(100); reason != "not protected by HA: "+why ||
 		stays != why {
 		t.Errorf("status reason = %q, reason for staying = %q", reason, stays)
 	}
@@ -95,7 +95,7 @@ func TestAReplicatedGuestStaysWhileItsReplicaIsUnavailable(t *testing.T) {
 	s.maintain("n1", true)
 	s.run(second)
 	s.wantLog()
-	if why := s.assess().Stays(100); !strings.Contains(why, "n3 is in maintenance mode") {
+	if why := s.assess().WhyNotMovable(100); !strings.Contains(why, "n3 is in maintenance mode") {
 		t.Errorf("reason for staying = %q", why)
 	}
 	if node, why := s.assess().DrainTarget(100, nil); node != "n2" {
@@ -127,7 +127,7 @@ func TestFailingRelocationsOfReplicatedGuestAreLimited(t *testing.T) {
 	s.maintain("n1", true)
 	s.run(3 * time.Minute)
 	s.wantGuests("vm:100 n1 started running")
-	why := s.assess().Stays(100)
+	why := s.assess().WhyNotMovable(100)
 	if stops := strings.Count(strings.Join(s.log, "\n"), "stop vm:100"); stops != 3 ||
 		!strings.Contains(why, "`sauh ha relocate vm:100 --to n3`") || !strings.Contains(why, "the pool is full") {
 		t.Errorf("the guest was stopped %d times; reason for staying = %q", stops, why)

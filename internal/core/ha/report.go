@@ -66,8 +66,8 @@ func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HASta
 	if st.Node != w.self {
 		st.Failures, st.MoveFailures, st.Hold, st.Refused = 0, 0, "", nil // the guest has just arrived
 	}
-	if old.moving() || st.Away == w.self {
-		st.Away = unlessSelf(st.Away, w.self)
+	if old.moving() || st.Home == w.self {
+		st.Home = unlessSelf(st.Home, w.self)
 	}
 	st.Node, st.Target = w.self, ""
 	st.Failures += t.unreported
@@ -114,7 +114,7 @@ func (w *Worker) reason(o *outbox, g Guest, t guestState, st Status, old StatusR
 	case st.Hold != "":
 		return st.Hold
 	case g.tied():
-		return "not protected by HA: " + g.Tie()
+		return "not protected by HA: " + g.WhyTied()
 	case w.view.Protected[g.VMID].Node != w.self && w.protectedElsewhere(w.view.Protected[g.VMID]):
 		return "waiting for " + w.view.Protected[g.VMID].Node + " to release the guest"
 	case st.State == StatusStarting:

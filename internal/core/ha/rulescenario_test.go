@@ -233,7 +233,7 @@ func TestRebalanceOnStart(t *testing.T) {
 func TestAutomaticRebalancingConverges(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	s := newStage(t, "n1", "n2", "n3")
-	s.policy.Rebalance, s.policy.Placing, s.policy.Balance = true, place.Static, place.DefaultBalanceParams()
+	s.policy.Rebalance, s.policy.PlacementMode, s.policy.Balance = true, place.Static, place.DefaultBalanceParams()
 	for i := range 6 {
 		s.guest(model.VMID(100+i), "n1", pveconf.HAStarted)
 	}
@@ -259,7 +259,7 @@ func TestMeasuredLoadIsPolled(t *testing.T) {
 		place.Static: nil, place.Dynamic: {ha.Wake{At: s.now + 10*second}},
 	} {
 		v := s.view(s.nodes[0])
-		v.Policy.Placing = mode
+		v.Policy.PlacementMode = mode
 		s.nodes[0].manager, _ = s.nodes[0].manager.Step(s.now, v)
 		_, got := s.nodes[0].manager.Step(s.now, v)
 		if diff := cmp.Diff(want, got); diff != "" {

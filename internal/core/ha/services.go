@@ -26,7 +26,7 @@ func (d *decision) services() {
 			continue
 		}
 		st := d.view.Statuses[g.VMID]
-		evaluate = evaluate || n.leaving != "" || st.Away != ""
+		evaluate = evaluate || n.leaving != "" || st.Home != ""
 		if d.service(n, g, st) {
 			starts = append(starts, g)
 		}
@@ -171,7 +171,7 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 		why = st.Target + " is no longer a cluster member"
 	case !to.online(d.p):
 		why = st.Target + " is not online"
-	case to.excluded != "" && !(st.Target == st.Away && len(st.Tried) > 0 && to.acceptsFallback()):
+	case to.excluded != "" && !(st.Target == st.Home && len(st.Tried) > 0 && to.acceptsFallback()):
 		why = to.excluded
 	case len(to.lostStorages(g)) > 0:
 		why = to.describeLoss(g)
@@ -213,8 +213,8 @@ func (d *decision) command(g *Guest, st StatusRecord) bool {
 	if c.Kind == CommandRelocate || !g.live() {
 		next.State = StatusRelocate
 	}
-	if next.Away == c.Target {
-		next.Away = ""
+	if next.Home == c.Target {
+		next.Home = ""
 	}
 	next.MoveFailures, next.Failures, next.Tried, next.Refused, next.IfStopped = 0, 0, nil, nil, false
 	d.setStatus(*g, next, c.Revision)
@@ -238,7 +238,7 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	case to.excluded != "":
 		return to.excluded, nil
 	case !g.movable():
-		return g.Tie(), nil
+		return g.WhyTied(), nil
 	case !g.movesTo(c.Target):
 		return c.Target + " has no current replica of the guest's local disks; choose " +
 			strings.Join(g.ReplicaNodes, " or "), nil
@@ -286,11 +286,11 @@ func (d *decision) moveState(g *Guest, st StatusRecord) StatusState {
 func (d *decision) orderMove(g *Guest, st StatusRecord, target, why string) {
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = d.moveState(g, st), g.Node, target, why
-	if n := d.nodes[g.Node]; n != nil && n.leaving != "" && n.Health.NetworkDown == "" && next.Away == "" {
-		next.Away = g.Node
+	if n := d.nodes[g.Node]; n != nil && n.leaving != "" && n.Health.NetworkDown == "" && next.Home == "" {
+		next.Home = g.Node
 	}
-	if next.Away == target {
-		next.Away = ""
+	if next.Home == target {
+		next.Home = ""
 	}
 	d.setStatus(*g, next, 0)
 	d.moves[g.Node]++
@@ -580,7 +580,7 @@ func (d *decision) requestMove(m place.Move) {
 		why := m.Reason
 		if from.leaving != "" {
 			why = from.leaving
-		} else if st.Away == m.To {
+		} else if st.Home == m.To {
 			why = m.To + " is available again"
 		}
 		d.orderMove(g, st, m.To, why)
@@ -598,8 +598,8 @@ func (d *decision) rebalance() {
 	if wake > 0 {
 		d.out.wake(max(wake, d.now+time.Millisecond))
 	}
-	if pol.Placing == place.Dynamic {
-		d.wakeIn(d.p.Remeasure)
+	if pol.PlacementMode == place.Dynamic {
+		d.wakeIn(d.p.RemeasureInterval)
 	}
 	for _, m := range moves {
 		d.requestMove(m)

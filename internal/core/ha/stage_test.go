@@ -78,7 +78,7 @@ func (s *stage) boot(name string) {
 	a.running, a.faults, a.agentReady = map[model.VMID]bool{}, map[model.VMID]ha.GuestFault{}, map[model.VMID]bool{}
 	a.manager, a.worker = ha.New(name, ha.DefaultParams()), ha.NewWorker(name, ha.DefaultParams())
 	live, _ := s.store.kv[model.LivePrefix+name].value.(model.Live)
-	live.BootID, live.Fenced, live.Left, live.By = fmt.Sprintf("%s at %s", name, s.now), false, false, ""
+	live.BootID, live.Fenced, live.CleanShutdown, live.By = fmt.Sprintf("%s at %s", name, s.now), false, false, ""
 	s.store.set(model.LivePrefix+name, live)
 }
 
@@ -184,7 +184,7 @@ func (s *stage) feed(a *actor) (busy bool) {
 
 func (s *stage) leave(a *actor) {
 	live := s.store.kv[model.LivePrefix+a.name].value.(model.Live)
-	live.Left = true
+	live.CleanShutdown = true
 	s.store.set(model.LivePrefix+a.name, live)
 	s.die(a.name)
 	s.logf("%s left", a.name)
@@ -228,7 +228,7 @@ func (s *stage) do(a *actor, act ha.Action) (int64, bool) {
 		s.logf("trigger %s by %s", x.Node, x.Method)
 		s.die(x.Node)
 		return 0, true
-	case ha.Acknowledge:
+	case ha.RegisterGuest:
 		if x.Written {
 			return 0, true
 		}
@@ -266,9 +266,9 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 			w = append(w, write{model.HACommandPrefix + s.sid(x.VMID), nil})
 		}
 		return s.store.txn(x.Compares(), w...)
-	case ha.Acknowledge:
+	case ha.RegisterGuest:
 		return s.store.txn(x.Compares(), write{model.ProtectedPrefix + x.VMID.String(), model.Protected{Node: x.Node}})
-	case ha.Unacknowledge:
+	case ha.ReleaseGuest:
 		return s.store.txn(x.Compares(), write{model.ProtectedPrefix + x.VMID.String(), nil})
 	case ha.Recover:
 		return s.rename(x.Compares(), x.VMID, x.From, x.To, true)
@@ -367,7 +367,7 @@ func (s *stage) view(self *actor) ha.View {
 			m.Load.MemoryMiB += s.guests[id].Load.MemoryMiB
 		}
 		m.Load.CPU += 0.001 // the host's own load
-		m.MayTake = m.SinceRenewal >= ha.DefaultParams().TakeAfter || m.Live.Left
+		m.TakeoverAllowed = m.SinceRenewal >= ha.DefaultParams().TakeoverDelay || m.Live.CleanShutdown
 		m.SinceContact, m.Heartbeats, m.Fencing = m.SinceRenewal+time.Millisecond, true, s.fencing
 		m.Request, m.Mode = at[ha.NodeRequest](s, model.HARequestPrefix+a.name),
 			at[ha.NodeMode](s, model.HANodePrefix+a.name)

@@ -73,7 +73,7 @@ func (n *node) failingStorages() []string { return without(n.Health.Lost, n.Heal
 // whyUnconfirmed returns why the guest must not move here if the node has not confirmed access to one of its storages,
 // and otherwise "".
 func (n *node) whyUnconfirmed(g *Guest) string {
-	for _, all := range [][]string{n.Health.Doubt, n.Health.Returning} {
+	for _, all := range [][]string{n.Health.Unconfirmed, n.Health.Returning} {
 		for _, s := range all {
 			if slices.Contains(g.Storages, s) {
 				return n.Name + " has not confirmed access to storage " + s
@@ -87,7 +87,7 @@ func (n *node) whyUnconfirmed(g *Guest) string {
 // whose storage the node has not confirmed; otherwise "".
 func (d *decision) whyPartnerUnconfirmed(to *node, g *Guest) string {
 	rules := d.view.Rules.Of(g.SID())
-	if rules == nil || len(to.Health.Doubt)+len(to.Health.Returning) == 0 {
+	if rules == nil || len(to.Health.Unconfirmed)+len(to.Health.Returning) == 0 {
 		return ""
 	}
 	for _, sid := range rules.Together {
@@ -184,7 +184,7 @@ func (d *decision) reportStranded(n *node, g *Guest, st StatusRecord) {
 	case g.Replicas != nil && g.Replicas.Why != "":
 		why += "; " + g.Replicas.Why
 	default:
-		why += ", and " + g.Tie()
+		why += ", and " + g.WhyTied()
 	}
 	d.setInfoStatus(g, st, StatusStarted, why)
 }

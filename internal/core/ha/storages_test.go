@@ -133,7 +133,7 @@ func TestGuestsOfTwoNodesThatLoseTheStorageGoToTheThird(t *testing.T) {
 func TestNoGuestMovesToNodeWithUnconfirmedStorage(t *testing.T) {
 	s := onEach(t)
 	for _, n := range []string{"n2", "n3"} {
-		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{Doubt: []string{"nas"}})
+		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{Unconfirmed: []string{"nas"}})
 	}
 	s.loses("nas", "n1")
 	s.run(time.Minute)
@@ -151,7 +151,7 @@ func TestNoGuestMovesToNodeWithUnconfirmedStorage(t *testing.T) {
 func TestARequestToMoveToANodeThatHasNotConfirmedTheStorageIsRefused(t *testing.T) {
 	const want = "n2 has not confirmed access to storage nas; retry shortly, or check the storage on n2"
 	for name, health := range map[string]ha.NodeHealth{
-		"in doubt":  {Doubt: []string{"nas"}},
+		"in doubt":  {Unconfirmed: []string{"nas"}},
 		"returning": {Lost: []string{"nas"}, Returning: []string{"nas"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -179,7 +179,7 @@ func partnersOnN1(t *testing.T, diskless model.VMID, nodes ...string) *stage {
 	s.edit(diskless, func(g *ha.Guest) { g.Storages = nil })
 	s.setRules("resource-affinity: with\n\tresources vm:100,vm:101\n\taffinity positive\n")
 	s.run(5 * second)
-	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
+	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Unconfirmed: []string{"nas"}})
 	s.log = nil
 	return s
 }
@@ -227,7 +227,7 @@ func TestMaintenanceMovesPartnersOnlyWhenTheTargetHasConfirmedTheStoragesOfAll(t
 
 func TestMaintenanceSkipsANodeThatHasNotConfirmedTheStorage(t *testing.T) {
 	s := onEach(t)
-	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
+	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Unconfirmed: []string{"nas"}})
 	s.maintain("n1", true)
 	s.run(30 * second)
 	s.wantGuests("vm:101 n3 started running", "vm:102 n2 started running", "vm:103 n3 started running")
@@ -246,7 +246,7 @@ func TestPartnersSeparatedByUnconfirmedStorageAreReunited(t *testing.T) {
 	s.run(second)
 	s.fail = func(_ string, a ha.Action) string {
 		if m, ok := a.(ha.Migrate); ok && m.VMID == 101 {
-			s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
+			s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Unconfirmed: []string{"nas"}})
 			return "the storage is not responding"
 		}
 		return ""
@@ -272,7 +272,7 @@ func TestTheStorageOfAPartnerThatWouldNotFollowDoesNotDelayAMove(t *testing.T) {
 
 func TestADrainPrefersANodeThatHasConfirmedTheStorage(t *testing.T) {
 	s := onEach(t)
-	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
+	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Unconfirmed: []string{"nas"}})
 	if node, why := s.assess().DrainTarget(101, nil); node != "n3" {
 		t.Errorf("drain target = %q: %s", node, why)
 	}

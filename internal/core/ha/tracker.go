@@ -48,7 +48,9 @@ func (l actionTracker) failed(now time.Duration, ev ActionFailed, p Params) time
 
 // expire forgets the failures of actions that are no longer needed, so that they delay no later one.
 func (l actionTracker) expire(now time.Duration, p Params) {
-	maps.DeleteFunc(l.failing, func(key string, s failureStreak) bool { return l.inFlight[key] == nil && s.expired(now, p) })
+	maps.DeleteFunc(l.failing, func(key string, s failureStreak) bool {
+		return l.inFlight[key] == nil && s.expired(now, p)
+	})
 }
 
 // caughtUp forgets the transactions that a view of this revision includes.

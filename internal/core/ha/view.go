@@ -26,8 +26,8 @@ type Member struct {
 	SinceRenewal time.Duration
 	// TakeoverAllowed means that, by the lease, the member can no longer be running guests under its guard, provided
 	// that live/<name> still has LiveRevision. Why gives the reason either way.
-	MayTake bool
-	Why     string
+	TakeoverAllowed bool
+	Why             string
 	// Wait is the time until TakeoverAllowed becomes true, if that is only a matter of time and the amount is known;
 	// otherwise 0. It avoids polling.
 	Wait time.Duration

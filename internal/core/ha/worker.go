@@ -189,7 +189,7 @@ func (w *Worker) lockWait(now time.Duration, a Action, t *guestState) time.Durat
 
 // AwaitsStart reports whether a guest is still waiting to be started on this node, so that another attempt may follow.
 // Without quorum or a valid lease, it returns true.
-func (w Worker) ToStart(id model.VMID) bool {
+func (w Worker) AwaitsStart(id model.VMID) bool {
 	if !w.view.Quorate || !w.view.LeaseValid {
 		return true
 	}
@@ -271,7 +271,7 @@ func (w Worker) MayLeave(now time.Duration) (bool, string) {
 		return false, "the cluster state has not been loaded yet"
 	}
 	if w.isolated {
-		if left := w.p.TakeAfter - (now - w.since); left > 0 {
+		if left := w.p.TakeoverDelay - (now - w.since); left > 0 {
 			return false, "the cluster has no quorum"
 		}
 		return true, ""

@@ -323,7 +323,7 @@ func TestWorkerReportsWhetherLocalStartIsPending(t *testing.T) {
 		d.guest(100, pveconf.HAStarted)
 		c.change(&d.v)
 		w, _ := ha.NewWorker("n1", ha.DefaultParams()).Step(time.Minute, d.v)
-		if got := w.ToStart(100); got != c.want {
+		if got := w.AwaitsStart(100); got != c.want {
 			t.Errorf("%s: %v, want %v", name, got, c.want)
 		}
 	}

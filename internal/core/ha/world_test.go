@@ -179,7 +179,7 @@ func (w *world) register(m *machine) {
 	live := w.store.kv[key].value.(model.Live)
 	m.off, m.sent = false, nil
 	m.running, m.paused, m.incoming = map[model.VMID]bool{}, map[model.VMID]int64{}, map[model.VMID]int64{}
-	live.Fenced, live.By, live.Left = false, "", false
+	live.Fenced, live.By, live.CleanShutdown = false, "", false
 	live.BootID = fmt.Sprintf("%s at %d", m.name, w.store.revision)
 	m.revision = w.store.txn([]ha.Compare{{Key: key, Revision: w.store.kv[key].revision}}, write{key, live})
 	m.epoch, m.deadline = live.Epoch, w.now+lease
@@ -313,7 +313,8 @@ func (w *world) view(d *managerAgent, kv map[string]entry) ha.View {
 		v.Members = append(v.Members, ha.Member{
 			Name: m.name, Revision: kv[model.NodePrefix+m.name].revision, MemoryMiB: 16384,
 			Live: live.value.(model.Live), LiveRevision: live.revision, SinceRenewal: silence,
-			MayTake:      silence >= takeWait && !live.value.(model.Live).Fenced || live.value.(model.Live).Left,
+			TakeoverAllowed: silence >= takeWait && !live.value.(model.Live).Fenced ||
+				live.value.(model.Live).CleanShutdown,
 			Why:          "lease has expired",
 			SinceContact: silence, Heartbeats: true, Fencing: []ha.FenceMethod{{Name: "bmc", Usable: true}},
 			Storages: nil,
@@ -385,7 +386,7 @@ func (w *world) leave(m *machine) {
 	})
 	clear(m.running)
 	live := w.store.kv[key].value.(model.Live)
-	live.Left = true
+	live.CleanShutdown = true
 	w.store.txn([]ha.Compare{{Key: key, Revision: m.revision}}, write{key, live})
 	m.off, m.sent = true, nil
 }

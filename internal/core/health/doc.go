@@ -24,20 +24,20 @@ type Params struct {
 	// ErrorThreshold is the number of failures that make a storage lost even if some probes succeed. It counts
 	// consecutive failed probes plus guests with an I/O error within ErrorWindow. Guests must have been reporting
 	// errors for LostAfter.
-	Errors      int
-	ErrorWindow time.Duration
+	ErrorThreshold int
+	ErrorWindow    time.Duration
 	// SuccessThreshold is the number of consecutive successful probes after which a lost storage is available again.
 	// There must also have been no guest error for ErrorWindow.
-	Good int
+	SuccessThreshold int
 
 	// LinkDown and LinkUp are how long a link must be continuously down or up before its state changes.
 	LinkDown, LinkUp time.Duration
 
 	// PingEvery is the delay between pings of a guest agent. PingFirst replaces it until the guest agent has responded
 	// once since the guest started. PingTimeout is the timeout of a ping.
-	PingEvery, PingFirst, PingWait time.Duration
+	PingEvery, PingFirst, PingTimeout time.Duration
 	// MaxMissedPings is the number of consecutive failed pings after which a guest agent is unresponsive.
-	Misses int
+	MaxMissedPings int
 }
 
 // DefaultParams returns the production values.
@@ -46,13 +46,13 @@ func DefaultParams() Params {
 		Tick: time.Second,
 		// A storage is lost 12 to 15 s after it begins to hang or fail. Its guests should run elsewhere within 30 s:
 		// the manager waits for Spread, which leaves 9 s for the relocation on a busy machine.
-		ProbeEvery: 3 * time.Second, LostAfter: 12 * time.Second, Errors: 3, ErrorWindow: 15 * time.Second,
-		Good: 10, // 30 s; guests that moved back too early might have to leave again
+		ProbeEvery: 3 * time.Second, LostAfter: 12 * time.Second, ErrorThreshold: 3, ErrorWindow: 15 * time.Second,
+		SuccessThreshold: 10, // 30 s; guests that moved back too early might have to leave again
 		// A switch reconverges, or a bond fails over, in less than 3 s.
 		LinkDown: 3 * time.Second, LinkUp: 10 * time.Second,
 		// A guest agent is unresponsive at most 3·(10 + 5) s after its last response, which tolerates a guest that is
 		// paging. PingFirst is short because other guests may be waiting for the first response.
-		PingEvery: 10 * time.Second, PingFirst: 2 * time.Second, PingWait: 5 * time.Second, Misses: 3,
+		PingEvery: 10 * time.Second, PingFirst: 2 * time.Second, PingTimeout: 5 * time.Second, MaxMissedPings: 3,
 	}
 }
 

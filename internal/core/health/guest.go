@@ -157,7 +157,7 @@ func (g *Guest) Condition() Condition {
 	switch {
 	case g.panicked != "":
 		c.Fault, c.Reason = FaultPanicked, g.panicked
-	case g.agentReady && g.misses >= g.p.Misses:
+	case g.agentReady && g.misses >= g.p.MaxMissedPings:
 		c.Fault, c.Reason = FaultUnresponsive,
 			fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
 				g.misses, g.lastFailure)

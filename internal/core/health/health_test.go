@@ -469,7 +469,7 @@ func TestStorageIsInDoubtUnlessItResponds(t *testing.T) {
 	st := newStage()
 	doubt := func(when string, want bool) {
 		t.Helper()
-		if got := st.s.Doubtful(); got != want {
+		if got := st.s.Unconfirmed(); got != want {
 			t.Errorf("%s: %v", when, got)
 		}
 	}
@@ -489,7 +489,7 @@ func TestStorageIsInDoubtUnlessItResponds(t *testing.T) {
 	st.probe("")
 	doubt("one failed probe", false)
 	st.s = LostStorage(DefaultParams())
-	for range st.s.p.Good - 1 {
+	for range st.s.p.SuccessThreshold - 1 {
 		st.probe("")
 	}
 	doubt("lost, and recovery not confirmed", true)
@@ -550,11 +550,11 @@ func TestUnprobedStorageIsInDoubtButNotLost(t *testing.T) {
 		st.s.BeginProbe()
 		st.s.NotProbed()
 		wantVerdict(t, st.pass(st.s.p.ProbeEvery), Verdict{})
-		if !st.s.Doubtful() {
+		if !st.s.Unconfirmed() {
 			t.Fatal("an unprobed storage does not count as doubtful")
 		}
 	}
-	if st.probe(""); st.s.Doubtful() {
+	if st.probe(""); st.s.Unconfirmed() {
 		t.Error("the storage is still doubtful after a successful probe")
 	}
 }

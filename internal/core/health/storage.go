@@ -105,7 +105,7 @@ func (s *Storage) Evaluate(now time.Time) Verdict {
 	switch {
 	case !s.verdict.Lost && reason != "":
 		s.verdict = Verdict{true, reason}
-	case s.verdict.Lost && reason == "" && s.successes >= s.p.Good && len(s.guests) == 0:
+	case s.verdict.Lost && reason == "" && s.successes >= s.p.SuccessThreshold && len(s.guests) == 0:
 		s.verdict = Verdict{}
 	}
 	if reason != "" {
@@ -116,7 +116,7 @@ func (s *Storage) Evaluate(now time.Time) Verdict {
 
 // Unconfirmed reports whether, as of the last Evaluate, the storage is not known to be healthy: it is lost, failing or
 // slow, or has not responded yet.
-func (s *Storage) Doubtful() bool {
+func (s *Storage) Unconfirmed() bool {
 	return s.verdict.Lost || !s.everSucceeded || s.failures > 0 || s.probing && s.waited >= s.p.ProbeEvery
 }
 
@@ -127,7 +127,7 @@ func (s *Storage) Returning() bool { return s.verdict.Lost && s.fault() == "" }
 // fault returns why the storage should count as lost, or "".
 func (s *Storage) fault() string {
 	timedOut := s.waited >= s.p.LostAfter
-	if !timedOut && (s.errorsFor < s.p.LostAfter || s.failures+len(s.guests) < s.p.Errors) {
+	if !timedOut && (s.errorsFor < s.p.LostAfter || s.failures+len(s.guests) < s.p.ErrorThreshold) {
 		return ""
 	}
 	var parts []string

@@ -30,8 +30,8 @@ func BenchmarkASecondOf256Nodes(b *testing.B) {
 	d.Step(now, heartbeat.Members{Names: names})
 	seq := uint64(1)
 	for b.Loop() {
-		for range time.Second / heartbeat.Beat {
-			now += heartbeat.Beat
+		for range time.Second / heartbeat.Interval {
+			now += heartbeat.Interval
 			seq++
 			var in [][]byte
 			b.StopTimer()
@@ -39,7 +39,7 @@ func BenchmarkASecondOf256Nodes(b *testing.B) {
 				recorders[n].Sample(now, running[n])
 				m := heartbeat.Message{
 					From: names[n], To: "n0", Boot: "b", Seq: seq, Sent: now, Sampled: now,
-					Echo: heartbeat.Echo{Boot: "b1", Sent: now, Arrived: now}, Claims: recorders[n].Beat(),
+					Echo: heartbeat.Echo{Boot: "b1", Sent: now, Arrived: now}, Claims: recorders[n].NextClaims(),
 				}
 				in = append(in, heartbeat.Seal(m, secret(1)))
 				m.Network = heartbeat.Cluster
@@ -55,7 +55,7 @@ func BenchmarkASecondOf256Nodes(b *testing.B) {
 			}
 			recorders[0].Sample(now, running[0])
 			d.Step(now, heartbeat.OwnSample{Claims: recorders[0].All()})
-			claims := recorders[0].Beat()
+			claims := recorders[0].NextClaims()
 			for n := 1; n < nodes; n++ {
 				for k := range heartbeat.Network(2) {
 					heartbeat.Seal(heartbeat.Message{

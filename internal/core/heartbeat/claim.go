@@ -9,7 +9,7 @@ import (
 // The protocol's timings. They must be the same on all nodes.
 const (
 	// Interval is the time between heartbeats.
-	Beat = 500 * time.Millisecond
+	Interval = 500 * time.Millisecond
 	// SampleEvery is how often a node checks which guests are running. It limits the precision of a run's end.
 	SampleEvery = 250 * time.Millisecond
 	// Tolerance is the longest overlap that raises no alarm, because an agent may need that long to notice that its
@@ -19,17 +19,17 @@ const (
 	// ConfirmDelay is how long an overlap must have been certain before it raises an alarm. A node that resumes after
 	// its clock was stopped reads queued datagrams. The first ones look like a faster network, and only later ones
 	// reveal the clock's jump.
-	Confirm = time.Second
+	ConfirmDelay = time.Second
 	// AnnounceEndedFor is how long an ended run is still announced: 40 heartbeats, which only a dead network loses
 	// entirely.
-	Keep = 20 * time.Second
+	AnnounceEndedFor = 20 * time.Second
 	// MaxGap is the longest interval between samples that is not treated as a pause in which anything may have
 	// happened. It is eight samples long, and far shorter than the fastest recovery.
-	Gap = 2 * time.Second
+	MaxGap = 2 * time.Second
 
 	// retention is how long a receiver keeps an ended run. In that time, a node with 2000 guests announces each of them
 	// twice.
-	retention = 2 * Keep
+	retention = 2 * AnnounceEndedFor
 	// horizon is how far back runs are compared: retention, plus the maximum age of the clock bounds.
 	horizon = retention + 2*window
 	// clockErrorPPM is how much faster or slower than true time a node's clock may run, as for the lease.

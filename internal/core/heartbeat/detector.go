@@ -188,7 +188,7 @@ func (d *Detector) SinceHeard(now time.Duration, node string) (s SinceHeard, ok 
 	if p == nil {
 		return SinceHeard{}, false
 	}
-	now = min(now, d.sampled+Gap)
+	now = min(now, d.sampled+MaxGap)
 	since := func(heard time.Duration) time.Duration { return max(0, now-max(heard, d.awakeSince)) }
 	for n := range p.lastHeard {
 		s.Networks[n] = since(p.lastHeard[n])
@@ -217,7 +217,7 @@ func (d *Detector) setMembers(now time.Duration, names []string) {
 }
 
 func (d *Detector) sample(now time.Duration, own []Claim) []Alarm {
-	if now-d.sampled > Gap {
+	if now-d.sampled > MaxGap {
 		d.awakeSince = now
 	}
 	d.sampled = now
@@ -252,7 +252,7 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 		return
 	}
 	d.counters.Accepted++
-	if now-p.last() > Gap || !p.ever {
+	if now-p.last() > MaxGap || !p.ever {
 		p.resumedAt, p.synced = now, false
 	}
 	p.seq[network], p.lastHeard[network], p.ever = m.Seq, now, true
@@ -279,7 +279,7 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 // updateEcho records the sender's newest message. It switches to another boot only after two heartbeats without a
 // message from the current one, so that replays of an old boot cannot interfere.
 func (p *peer) updateEcho(now time.Duration, m Message) {
-	if m.Boot == p.echo.Boot && m.Sent > p.echo.Sent || m.Boot != p.echo.Boot && now-p.echo.Arrived > 2*Beat ||
+	if m.Boot == p.echo.Boot && m.Sent > p.echo.Sent || m.Boot != p.echo.Boot && now-p.echo.Arrived > 2*Interval ||
 		p.echo.Boot == "" {
 		p.echo = Echo{Boot: m.Boot, Sent: m.Sent, Arrived: now}
 	}
@@ -422,7 +422,7 @@ func (d *Detector) checkOverlap(x, y *run) (Alarm, bool) {
 func (d *Detector) confirm(now time.Duration) []Alarm {
 	var raised []Alarm
 	for key, s := range d.suspicions {
-		if now-s.at < Confirm {
+		if now-s.at < ConfirmDelay {
 			continue
 		}
 		delete(d.suspicions, key)

@@ -83,7 +83,7 @@ func TestSinceHeardIsPerNetworkAndExcludesPauses(t *testing.T) {
 		}
 	}
 	g.now += 60 * sec // this node is paused
-	if got, _ := g.d.SinceHeard(g.now, "n2"); got.Any > sec+heartbeat.Gap {
+	if got, _ := g.d.SinceHeard(g.now, "n2"); got.Any > sec+heartbeat.MaxGap {
 		t.Errorf("right after a pause: n2 counts as unresponsive for %v, which this node did not observe", got.Any)
 	}
 	g.pass(sec)
@@ -143,7 +143,7 @@ func TestReplayFromOldBootIsIgnored(t *testing.T) {
 	if e := g.d.Echo("n2"); e.Boot != present.Boot {
 		t.Errorf("the echo to n2 has boot %q, want %q: n2 could never prove its boot", e.Boot, present.Boot)
 	}
-	g.pass(3 * heartbeat.Beat)
+	g.pass(3 * heartbeat.Interval)
 	again := g.message("n2")
 	again.Boot, again.Echo = "a newer boot", heartbeat.Echo{}
 	g.hear(again)
@@ -153,7 +153,7 @@ func TestReplayFromOldBootIsIgnored(t *testing.T) {
 }
 
 // confirmed is the time after which a suspicion becomes an alarm.
-const confirmed = heartbeat.Confirm + heartbeat.SampleEvery
+const confirmed = heartbeat.ConfirmDelay + heartbeat.SampleEvery
 
 // doubleRun makes n2 and n3 claim guest 100 for three seconds until a while ago.
 func (g *dialogue) doubleRun() []heartbeat.Alarm {
@@ -181,7 +181,7 @@ func TestAnAlarmStaysUntilItIsAcknowledged(t *testing.T) {
 		}
 	}
 	if a.Raised != g.now-heartbeat.SampleEvery {
-		t.Errorf("raised at %v, not %v after it was suspected", a.Raised, heartbeat.Confirm)
+		t.Errorf("raised at %v, not %v after it was suspected", a.Raised, heartbeat.ConfirmDelay)
 	}
 	if a.Overlap < 2500*ms || a.Overlap > 3*sec {
 		t.Errorf("overlap %v of 3s with some uncertainty", a.Overlap)

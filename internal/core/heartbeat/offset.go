@@ -7,7 +7,7 @@ import (
 
 // window is the period after which clock bounds begin to expire; none is older than two windows. About forty datagrams
 // arrive in ten seconds, and the fastest gives the bound.
-const window = Keep / 2
+const window = AnnounceEndedFor / 2
 
 // bounds enclose a clock offset. A sender's time plus the offset is this node's time.
 type bounds struct{ lo, hi time.Duration }

@@ -32,7 +32,7 @@ type ownRun struct {
 func (r *Recorder) Sample(at time.Duration, running []Guest) {
 	at = at.Truncate(time.Millisecond)
 	floor := r.sampled
-	if r.sampled == 0 || at-r.sampled > Gap {
+	if r.sampled == 0 || at-r.sampled > MaxGap {
 		floor = at // there is no recent sample
 		r.endAll()
 	}
@@ -57,7 +57,7 @@ func (r *Recorder) Sample(at time.Duration, running []Guest) {
 	for _, g := range seen {
 		r.runs = append(r.runs, newRun(g, at, floor))
 	}
-	r.runs = slices.DeleteFunc(r.runs, func(run *ownRun) bool { return run.Ended && at-run.Until > Keep })
+	r.runs = slices.DeleteFunc(r.runs, func(run *ownRun) bool { return run.Ended && at-run.Until > AnnounceEndedFor })
 	r.sampled = at
 }
 
@@ -90,7 +90,7 @@ func (r *Recorder) All() []Claim {
 
 // NextClaims returns the claims for the next heartbeat, as many as fit into a datagram. Runs that began or ended within
 // AnnounceEndedFor come first, and within each group those that have waited longest.
-func (r *Recorder) Beat() []Claim {
+func (r *Recorder) NextClaims() []Claim {
 	r.beat++
 	slices.SortFunc(r.runs, func(a, b *ownRun) int {
 		return cmp.Or(cmp.Compare(a.announced, b.announced), cmp.Compare(a.VMID, b.VMID), cmp.Compare(a.Since, b.Since))
@@ -114,4 +114,6 @@ func (r *Recorder) Beat() []Claim {
 	return claims
 }
 
-func (r *Recorder) changed(run *ownRun) bool { return run.Ended || r.sampled-run.Since <= Keep }
+func (r *Recorder) changed(run *ownRun) bool {
+	return run.Ended || r.sampled-run.Since <= AnnounceEndedFor
+}

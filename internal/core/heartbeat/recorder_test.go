@@ -74,7 +74,7 @@ func TestEndedRunIsAnnouncedForTwentySeconds(t *testing.T) {
 	r.Sample(100*sec, guests(1, sec))
 	for at := 101 * sec; at <= 120*sec; at += sec {
 		r.Sample(at, nil)
-		if n := len(r.Beat()); n != 1 {
+		if n := len(r.NextClaims()); n != 1 {
 			t.Fatalf("%v after the end: reported %d times", at-100*sec, n)
 		}
 	}

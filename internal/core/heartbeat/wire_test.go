@@ -121,7 +121,7 @@ func TestTheLargestDatagramFits(t *testing.T) {
 	boot := "01234567-0123-0123-0123-0123456789ab"
 	m := heartbeat.Message{
 		From: name, To: name, Boot: boot, Echo: heartbeat.Echo{Boot: boot}, Sent: 3e7 * sec, Sampled: r.Sampled(),
-		Claims: r.Beat(),
+		Claims: r.NextClaims(),
 	}
 	if n := len(heartbeat.Seal(m, secret(1))); n > heartbeat.MaxDatagram || n < heartbeat.MaxDatagram-20 {
 		t.Errorf("%d bytes, want nearly %d", n, heartbeat.MaxDatagram)
@@ -133,9 +133,9 @@ func TestGuestsAreAnnouncedInRotationAndChangesAtOnce(t *testing.T) {
 	now := 1000 * sec
 	running := guests(1000, 0)
 	sample := func() []heartbeat.Claim {
-		now += heartbeat.Beat
+		now += heartbeat.Interval
 		r.Sample(now, running)
-		return r.Beat()
+		return r.NextClaims()
 	}
 	for range 100 { // until the starts no longer count as changes
 		sample()
@@ -164,9 +164,9 @@ func TestTypicalNodeAnnouncesAllGuestsInOneSecond(t *testing.T) {
 	r := &heartbeat.Recorder{}
 	announced := map[model.VMID]bool{}
 	for i := range 60 {
-		r.Sample(1000*sec+time.Duration(i)*heartbeat.Beat, guests(78, sec)) // 20,000 guests on 256 nodes
+		r.Sample(1000*sec+time.Duration(i)*heartbeat.Interval, guests(78, sec)) // 20,000 guests on 256 nodes
 		if i >= 58 {
-			for _, c := range r.Beat() {
+			for _, c := range r.NextClaims() {
 				announced[c.VMID] = true
 			}
 		}
@@ -182,7 +182,7 @@ func TestChangesDoNotStarveUnchangedGuests(t *testing.T) {
 	steady := guests(50, sec)
 	announced := map[model.VMID]bool{}
 	for beat := range 100 {
-		now += heartbeat.Beat
+		now += heartbeat.Interval
 		running := steady
 		for i := range 50 { // 100 starts and ends a second
 			running = append(running[:len(running):len(running)], heartbeat.Guest{
@@ -190,7 +190,7 @@ func TestChangesDoNotStarveUnchangedGuests(t *testing.T) {
 			})
 		}
 		r.Sample(now, running)
-		claims := r.Beat()
+		claims := r.NextClaims()
 		if beat < 90 {
 			continue
 		}

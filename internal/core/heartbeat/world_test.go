@@ -137,7 +137,7 @@ func (w *world) run(until time.Duration) {
 	for _, m := range w.machines {
 		w.boot(m, 0)
 		m.actualRuns = slices.DeleteFunc(slices.Clone(w.actualRuns), func(r actualRun) bool { return r.node != m.name })
-		w.at(m, w.upTo(heartbeat.Beat), func(t time.Duration) { w.sample(m, t) })
+		w.at(m, w.upTo(heartbeat.Interval), func(t time.Duration) { w.sample(m, t) })
 	}
 	for len(w.due) > 0 && w.due[0].at < until {
 		h := w.due[0]
@@ -180,7 +180,7 @@ func (w *world) running(m *machine, t time.Duration) []heartbeat.Guest {
 }
 
 func (w *world) beat(m *machine, t time.Duration) {
-	claims := m.recorder.Beat()
+	claims := m.recorder.NextClaims()
 	m.seq++
 	for _, to := range w.machines {
 		if to == m {

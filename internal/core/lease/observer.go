@@ -28,7 +28,7 @@ type observation struct {
 type Verdict struct {
 	// TakeoverAllowed means that the guests may be taken over: at once if Live.Fenced is set, and otherwise after the
 	// fence transaction, which compares the record with Revision and writes Fence(Live, …).
-	May bool
+	TakeoverAllowed bool
 	// Wait is the remaining waiting time, if TakeoverAllowed is false only because it is too early.
 	Wait time.Duration
 	// Reason is a clause for the operator, such as "unresponsive for 4.2s of the required 10.52s".
@@ -37,7 +37,7 @@ type Verdict struct {
 	Revision int64
 	// ConnectedFor is the result of Observer.ConnectedFor. Unresponsive is the time since the node's last renewal,
 	// capped at ConnectedFor.
-	Present, Unresponsive time.Duration
+	ConnectedFor, Unresponsive time.Duration
 }
 
 // NewObserver returns an empty Observer for the node self.
@@ -52,7 +52,7 @@ func (o *Observer) Record(node string, live model.Live, revision int64, now time
 	if ok && revision <= old.revision {
 		return
 	}
-	if ok && node == o.self && now-old.arrived >= o.p.AbsentAfter() {
+	if ok && node == o.self && now-old.arrived >= o.p.IsolatedAfter() {
 		o.resumedAt = now
 	}
 	o.nodes[node] = observation{live: live, revision: revision, arrived: now}
@@ -85,8 +85,8 @@ func (o *Observer) Suspect(node string, now time.Duration) bool {
 // ConnectedFor returns how long this node's own renewals have been arriving without a gap of Params.IsolatedAfter: 0
 // during such a gap, and the maximum duration if there never was one. Another node's missing renewals are meaningful
 // only within this period.
-func (o *Observer) Present(now time.Duration) time.Duration {
-	if own, ok := o.nodes[o.self]; ok && now-own.arrived >= o.p.AbsentAfter() {
+func (o *Observer) ConnectedFor(now time.Duration) time.Duration {
+	if own, ok := o.nodes[o.self]; ok && now-own.arrived >= o.p.IsolatedAfter() {
 		return 0
 	}
 	if o.resumedAt == math.MinInt64 {
@@ -98,14 +98,14 @@ func (o *Observer) Present(now time.Duration) time.Duration {
 // Online reports whether the node is known, and is not suspect, fenced or shut down.
 func (o *Observer) Online(node string, now time.Duration) bool {
 	n, ok := o.nodes[node]
-	return ok && !n.live.Fenced && !n.live.Left && !o.Suspect(node, now)
+	return ok && !n.live.Fenced && !n.live.CleanShutdown && !o.Suspect(node, now)
 }
 
 // whyIsolated returns the reason why this node cannot judge other nodes, if any: its own renewals are not arriving, or
 // resumed less than Params.IsolatedAfter ago. In the second case, wait is the remaining time. Without this rule, the
 // first node to return from a cluster-wide network outage would fence the others just before they return.
 func (o *Observer) whyIsolated(now time.Duration) (why string, wait time.Duration) {
-	grace := o.p.AbsentAfter()
+	grace := o.p.IsolatedAfter()
 	switch own, ok := o.nodes[o.self]; {
 	case !ok:
 		return "", 0
@@ -120,19 +120,19 @@ func (o *Observer) whyIsolated(now time.Duration) (why string, wait time.Duratio
 
 // CheckTakeover decides, from the lease only, whether the node's guests may be taken over. A positive verdict depends
 // on the fence transaction that follows, which fails if a renewal commits first.
-func (o *Observer) MayTake(node string, now time.Duration) Verdict {
+func (o *Observer) CheckTakeover(node string, now time.Duration) Verdict {
 	n, ok := o.nodes[node]
 	if !ok {
 		return Verdict{Reason: "this node has not seen a liveness record for it"}
 	}
-	v := Verdict{Live: n.live, Revision: n.revision, Present: o.Present(now)}
-	v.Unresponsive = min(now-n.arrived, v.Present)
-	elapsed, need := now-n.arrived, o.p.TakeAfter()
+	v := Verdict{Live: n.live, Revision: n.revision, ConnectedFor: o.ConnectedFor(now)}
+	v.Unresponsive = min(now-n.arrived, v.ConnectedFor)
+	elapsed, need := now-n.arrived, o.p.TakeoverDelay()
 	switch {
 	case n.live.Fenced:
-		v.May, v.Reason = true, fmt.Sprintf("fenced by %s in epoch %d", n.live.By, n.live.Epoch)
-	case n.live.Left:
-		v.May, v.Reason = true, "it stopped cleanly with no running guests"
+		v.TakeoverAllowed, v.Reason = true, fmt.Sprintf("fenced by %s in epoch %d", n.live.By, n.live.Epoch)
+	case n.live.CleanShutdown:
+		v.TakeoverAllowed, v.Reason = true, "it stopped cleanly with no running guests"
 	case elapsed < need:
 		v.Wait = need - elapsed
 		v.Reason = fmt.Sprintf("unresponsive for %v of the required %v", round(elapsed), round(need))
@@ -141,7 +141,7 @@ func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 			v.Wait, v.Reason = wait, fmt.Sprintf("unresponsive for %v, but %s", round(elapsed), why)
 			return v
 		}
-		v.May, v.Reason = true, fmt.Sprintf("unresponsive for %v, longer than its lease can last (%v)",
+		v.TakeoverAllowed, v.Reason = true, fmt.Sprintf("unresponsive for %v, longer than its lease can last (%v)",
 			round(elapsed), round(need))
 	}
 	return v
@@ -151,7 +151,7 @@ func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 // written in a transaction that compares the revision of live.
 func Fence(live model.Live, by string) model.Live {
 	live.Epoch++
-	live.Fenced, live.By, live.Left = true, by, false
+	live.Fenced, live.By, live.CleanShutdown = true, by, false
 	return live
 }
 

@@ -13,15 +13,15 @@ import (
 func TestTakeoverWaitsForLeaseExpiry(t *testing.T) {
 	o := lease.NewObserver(lease.DefaultParams(), "")
 	o.Record("n1", live(3, 0), 40, 100*sec)
-	v := o.MayTake("n1", 110*sec)
+	v := o.CheckTakeover("n1", 110*sec)
 	want := lease.Verdict{
 		Wait: 520 * ms, Reason: "unresponsive for 10s of the required 10.52s", Live: live(3, 0), Revision: 40,
-		Present: math.MaxInt64, Unresponsive: 10 * sec,
+		ConnectedFor: math.MaxInt64, Unresponsive: 10 * sec,
 	}
 	if diff := cmp.Diff(want, v); diff != "" {
 		t.Error(diff)
 	}
-	if v := o.MayTake("n1", 110*sec+520*ms); !v.May || v.Revision != 40 {
+	if v := o.CheckTakeover("n1", 110*sec+520*ms); !v.TakeoverAllowed || v.Revision != 40 {
 		t.Errorf("after the whole wait: %+v", v)
 	}
 }
@@ -42,12 +42,12 @@ func TestRepeatedRevisionIsNotARenewal(t *testing.T) {
 
 func TestUnknownNodeIsNeverTakenOver(t *testing.T) {
 	o := lease.NewObserver(lease.DefaultParams(), "me")
-	if v := o.MayTake("n9", 1000*sec); v.May || v.Reason == "" {
+	if v := o.CheckTakeover("n9", 1000*sec); v.TakeoverAllowed || v.Reason == "" {
 		t.Errorf("verdict on an unknown node: %+v", v)
 	}
 	o.Record("n1", live(0, 0), 1, 0)
 	o.Forget("n1")
-	if v := o.MayTake("n1", 1000*sec); v.May {
+	if v := o.CheckTakeover("n1", 1000*sec); v.TakeoverAllowed {
 		t.Errorf("verdict on a forgotten node: %+v", v)
 	}
 }
@@ -55,11 +55,11 @@ func TestUnknownNodeIsNeverTakenOver(t *testing.T) {
 func TestStoppedOrFencedNodeIsTakenOverAtOnce(t *testing.T) {
 	o := lease.NewObserver(lease.DefaultParams(), "me")
 	l := live(0, 0)
-	l.Left = true
+	l.CleanShutdown = true
 	o.Record("left", l, 1, sec)
 	o.Record("cut", lease.Fence(live(0, 0), "n2"), 2, sec)
 	for _, node := range []string{"left", "cut"} {
-		if v := o.MayTake(node, sec); !v.May {
+		if v := o.CheckTakeover(node, sec); !v.TakeoverAllowed {
 			t.Errorf("%s: %+v", node, v)
 		}
 		if o.Online(node, sec) {
@@ -86,7 +86,7 @@ func TestMissedRenewalsMakeNodeSuspect(t *testing.T) {
 
 func TestFenceRaisesEpochAndRecordsFencer(t *testing.T) {
 	l := live(3, 5*sec)
-	l.Left = true
+	l.CleanShutdown = true
 	want := live(4, 5*sec)
 	want.Fenced, want.By = true, "n2"
 	if diff := cmp.Diff(want, lease.Fence(l, "n2")); diff != "" {
@@ -100,10 +100,10 @@ func TestReconnectedObserverDelaysTakeover(t *testing.T) {
 	o.Record("n2", live(1, 0), 41, 100*sec)
 	wantMayTake := func(now time.Duration, want bool, wait time.Duration, present time.Duration) {
 		t.Helper()
-		if v := o.MayTake("n2", now); v.May != want || v.Wait != wait || v.Unresponsive > present {
+		if v := o.CheckTakeover("n2", now); v.TakeoverAllowed != want || v.Wait != wait || v.Unresponsive > present {
 			t.Errorf("at %v: %+v, want %v after %v", now, v, want, wait)
 		}
-		if got := o.Present(now); got != present {
+		if got := o.ConnectedFor(now); got != present {
 			t.Errorf("at %v: present for %v, want %v", now, got, present)
 		}
 	}
@@ -125,7 +125,7 @@ func TestShortGapInOwnRenewalsDoesNotDelayTakeover(t *testing.T) {
 	o.Record("n2", live(1, 0), 40, 100*sec)
 	o.Record("me", live(1, 0), 41, 106*sec)
 	o.Record("me", live(1, 0), 42, 110*sec) // the store changed its leader
-	if v := o.MayTake("n2", 111*sec); !v.May {
+	if v := o.CheckTakeover("n2", 111*sec); !v.TakeoverAllowed {
 		t.Errorf("%+v", v)
 	}
 }

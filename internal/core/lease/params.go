@@ -102,7 +102,7 @@ func (p Params) Stretch(d time.Duration) time.Duration { return d * time.Duratio
 
 // TakeoverDelay is how long after the arrival of a node's last renewal its guests may be taken over: L(1+2ε)+F. The
 // factor two is one ε for a slow clock on the lease holder, and one for a fast clock on the node that takes over.
-func (p Params) TakeAfter() time.Duration { return p.Lease + p.drift() + p.InFlight }
+func (p Params) TakeoverDelay() time.Duration { return p.Lease + p.drift() + p.InFlight }
 
 // SuspectAfter is the time without a renewal after which a node is shown as suspect: two missed renewals plus half an
 // interval for a late one, and at least a fifth of the lease. By default, a node is thus suspect 1.5 to 2.5 intervals
@@ -114,7 +114,7 @@ func (p Params) FenceDelay() time.Duration { return p.Lease * 3 / 5 }
 
 // IsolatedAfter is the gap in a node's own renewals after which it stops judging other nodes, and also how long it
 // waits to do so again once its renewals resume.
-func (p Params) AbsentAfter() time.Duration { return p.Lease / 2 }
+func (p Params) IsolatedAfter() time.Duration { return p.Lease / 2 }
 
 // drift is 2εL.
 func (p Params) drift() time.Duration {

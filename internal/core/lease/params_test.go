@@ -10,7 +10,7 @@ import (
 )
 
 func TestTakeAfterCoversLeaseDriftAndInFlightWrites(t *testing.T) {
-	if got, want := lease.DefaultParams().TakeAfter(), 10520*time.Millisecond; got != want {
+	if got, want := lease.DefaultParams().TakeoverDelay(), 10520*time.Millisecond; got != want {
 		t.Errorf("TakeAfter() = %v, want %v", got, want)
 	}
 }
@@ -31,7 +31,7 @@ func TestFastObserverClockOutwaitsSlowHolderClock(t *testing.T) {
 		}
 		e := float64(ppm) / 1e6
 		holder := float64(p.Lease) / (1 - e)
-		takeover := float64(p.TakeAfter()) / (1 + e)
+		takeover := float64(p.TakeoverDelay()) / (1 + e)
 		if takeover < holder {
 			t.Errorf("with %d ppm the takeover begins %v before the holder's lease expires",
 				ppm, time.Duration(holder-takeover))
@@ -93,8 +93,8 @@ func TestEveryProfileIsValidAndFitsGuard(t *testing.T) {
 		if err := errors.Join(err, guardErr, p.Validate(), g.Validate()); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		if p.TakeAfter() != want {
-			t.Errorf("%s: taken over after %v, want %v", name, p.TakeAfter(), want)
+		if p.TakeoverDelay() != want {
+			t.Errorf("%s: taken over after %v, want %v", name, p.TakeoverDelay(), want)
 		}
 		if !g.Serves(p) {
 			t.Errorf("%s: %+v does not fit the guard's %+v", name, p, g)

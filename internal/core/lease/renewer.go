@@ -187,11 +187,11 @@ func (r Renewer) next(now time.Duration) (Renewer, []Action) {
 func (r Renewer) send(now time.Duration) (Renewer, []Action) {
 	r.lastSeq = max(r.lastSeq+1, uint64(now/time.Microsecond))
 	live := r.live
-	register := !r.known || live.BootID != r.id.BootID || live.Fenced || live.Left
+	register := !r.known || live.BootID != r.id.BootID || live.Fenced || live.CleanShutdown
 	if register {
 		live.Online, live.OnlineSeq = r.id.Online, uint64(r.id.OnlineAt/time.Microsecond)
 	}
-	live.BootID, live.Seq, live.Fenced, live.By, live.Left = r.id.BootID, r.lastSeq, false, "", r.leaving
+	live.BootID, live.Seq, live.Fenced, live.By, live.CleanShutdown = r.id.BootID, r.lastSeq, false, "", r.leaving
 	live.Covers = "" // a value left from an earlier fencing must not apply to a later one
 	r.attempts = append(r.attempts, attempt{live: live, sent: now})
 	r.busy = true
@@ -216,7 +216,7 @@ func (r Renewer) committed(now time.Duration, revision int64) (Renewer, []Action
 func (r Renewer) accept(now time.Duration, a attempt, revision int64) (Renewer, []Action) {
 	r.known, r.live, r.rev = true, a.live, revision
 	r.attempts = slices.DeleteFunc(r.attempts, func(o attempt) bool { return o.live.Seq <= a.live.Seq })
-	if a.live.Left {
+	if a.live.CleanShutdown {
 		r.phase = shutDown
 		return r, nil
 	}

@@ -127,7 +127,7 @@ func TestANewBootNeedsNoKillingAndKeepsTheEpoch(t *testing.T) {
 	for _, record := range []model.Live{
 		{BootID: "a", Epoch: 6, Seq: 99, Online: 1},
 		{BootID: "a", Epoch: 6, Seq: 99, Online: 1, Fenced: true, By: "n2", Covers: "100"},
-		{BootID: "a", Epoch: 6, Seq: 99, Online: 1, Left: true},
+		{BootID: "a", Epoch: 6, Seq: 99, Online: 1, CleanShutdown: true},
 	} {
 		d := newDialogue(t, "b")
 		d.step(1*sec, lease.Tick{}, lease.Read{})
@@ -141,7 +141,7 @@ func TestLeavingNodeRecordsLeftAndDoesNotExtend(t *testing.T) {
 	d.step(1*sec, lease.ReadBack{Live: live(0, 0), Revision: 4}, lease.Renew{Live: live(0, 1*sec), IfRevision: 4})
 	d.step(1*sec+ms, lease.Leave{}) // waits for the outstanding renewal
 	leaving := live(0, 1*sec+2*ms)
-	leaving.Left = true
+	leaving.CleanShutdown = true
 	d.step(1*sec+2*ms, lease.Committed{Revision: 5}, lease.Extend{Deadline: 11 * sec}, lease.Renew{
 		Live: leaving, IfRevision: 5,
 	})

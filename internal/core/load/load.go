@@ -46,8 +46,8 @@ type Record struct {
 	// At is the time of the measurement in microseconds of the node's boot clock, like model.Live.Seq.
 	At uint64 `json:"at"`
 	// Overhead is the node's usage apart from Guests.
-	Rest   Use                `json:"rest"`
-	Guests map[model.VMID]Use `json:"guests,omitempty"`
+	Overhead Use                `json:"rest"`
+	Guests   map[model.VMID]Use `json:"guests,omitempty"`
 }
 
 // NeedsUpdate reports whether the stored record should be replaced by current.
@@ -58,7 +58,8 @@ func (stored Record) NeedsUpdate(current Record) bool {
 		return true
 	case age < minPublishInterval:
 		return false
-	case age >= refreshInterval || len(stored.Guests) != len(current.Guests) || differs(stored.Rest, current.Rest):
+	case age >= refreshInterval || len(stored.Guests) != len(current.Guests) ||
+		differs(stored.Overhead, current.Overhead):
 		return true
 	}
 	for id, u := range current.Guests {
@@ -77,7 +78,8 @@ func (stored Record) Valid(l model.Live) bool {
 func micros(n uint64) time.Duration { return time.Duration(n) * time.Microsecond }
 
 func differs(a, b Use) bool {
-	return exceedsThreshold(a.CPU, b.CPU, thresholdCPU) || exceedsThreshold(float64(a.MemoryMiB), float64(b.MemoryMiB), thresholdMemoryMiB)
+	return exceedsThreshold(a.CPU, b.CPU, thresholdCPU) ||
+		exceedsThreshold(float64(a.MemoryMiB), float64(b.MemoryMiB), thresholdMemoryMiB)
 }
 
 func exceedsThreshold(was, current, least float64) bool {
@@ -85,18 +87,18 @@ func exceedsThreshold(was, current, least float64) bool {
 }
 
 // Measured is the usage of the nodes with valid records, and of their guests. A missing entry means not measured.
-type Known struct {
+type Measured struct {
 	Nodes  map[string]Use
 	Guests map[model.VMID]Use
 }
 
 // Assign sums valid records by each guest's current owner. A guest that its owner has not measured yet keeps the usage
 // measured by its previous node.
-func Assign(records map[string]Record, owner map[model.VMID]string) Known {
-	k := Known{Nodes: make(map[string]Use, len(records)), Guests: map[model.VMID]Use{}}
+func Assign(records map[string]Record, owner map[model.VMID]string) Measured {
+	k := Measured{Nodes: make(map[string]Use, len(records)), Guests: map[model.VMID]Use{}}
 	from := map[model.VMID]string{}
 	for node, r := range records {
-		k.Nodes[node] = r.Rest
+		k.Nodes[node] = r.Overhead
 		for id, u := range r.Guests {
 			if last, ok := from[id]; !ok || last != owner[id] && (node == owner[id] || node < last) {
 				from[id], k.Guests[id] = node, u

@@ -67,7 +67,7 @@ func TestSteadyLoadIsKnownAfterTwoReadings(t *testing.T) {
 	n := newNode()
 	n.pass(2*Interval, 0.25, use{100: 1.5, 101: 0})
 	want := Record{
-		BootID: "boot", At: 110_000_000, Rest: Use{0.25, 1000 - 512},
+		BootID: "boot", At: 110_000_000, Overhead: Use{0.25, 1000 - 512},
 		Guests: map[model.VMID]Use{100: {1.5, 256}, 101: {0, 256}},
 	}
 	if diff := cmp.Diff(want, n.record(t)); diff != "" {
@@ -119,7 +119,7 @@ func TestNewGuestNeedsTwoReadings(t *testing.T) {
 func TestMigratedGuestKeepsItsAverage(t *testing.T) {
 	n := newNode()
 	n.pass(2*Interval, 0, use{})
-	n.r.Before = map[model.VMID]Use{100: {0.5, 300}}
+	n.r.Previous = map[model.VMID]Use{100: {0.5, 300}}
 	n.pass(Interval, 0, use{100: 2})
 	if got, want := n.record(t).Guests[100], (Use{0.5, 256}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
@@ -141,18 +141,19 @@ func TestDecreasedCounterRestarts(t *testing.T) {
 	}
 	before := n.record(t)
 	n.m.Read(n.now+2*Interval, Reading{})
-	if diff := cmp.Diff(before.Rest.CPU, n.record(t).Rest.CPU); diff != "" {
+	if diff := cmp.Diff(before.Overhead.CPU, n.record(t).Overhead.CPU); diff != "" {
 		t.Error(diff)
 	}
 	n.m.Read(n.now+Interval, Reading{Node: Counter{CPU: time.Hour}}) // the clock went back
-	if got := n.record(t).Rest.CPU; math.IsInf(got, 0) || math.IsNaN(got) || got > 5 {
+	if got := n.record(t).Overhead.CPU; math.IsInf(got, 0) || math.IsNaN(got) || got > 5 {
 		t.Errorf("got %v", got)
 	}
 }
 
 func TestNeedsUpdate(t *testing.T) {
 	stored := Record{
-		BootID: "b", At: 1_000_000_000, Rest: Use{2, 1000}, Guests: map[model.VMID]Use{100: {0.5, 500}, 101: {4, 8000}},
+		BootID: "b", At: 1_000_000_000, Overhead: Use{2, 1000},
+		Guests: map[model.VMID]Use{100: {0.5, 500}, 101: {4, 8000}},
 	}
 	tests := map[string]struct {
 		age    time.Duration
@@ -168,22 +169,22 @@ func TestNeedsUpdate(t *testing.T) {
 		"64 MiB":                           {time.Minute, func(r *Record) { r.Guests[100] = Use{0.5, 564} }, false},
 		"more memory":                      {time.Minute, func(r *Record) { r.Guests[100] = Use{0.5, 565} }, true},
 		"much less memory":                 {time.Minute, func(r *Record) { r.Guests[101] = Use{4, 7000} }, true},
-		"host load":                        {time.Minute, func(r *Record) { r.Rest = Use{2.3, 1000} }, true},
+		"host load":                        {time.Minute, func(r *Record) { r.Overhead = Use{2.3, 1000} }, true},
 		"a guest disappeared":              {time.Minute, func(r *Record) { delete(r.Guests, 100) }, true},
 		"a guest appeared":                 {time.Minute, func(r *Record) { r.Guests[102] = Use{} }, true},
 		"one guest replaced another": {time.Minute, func(r *Record) {
 			delete(r.Guests, 100)
 			r.Guests[102] = Use{0.5, 500}
 		}, true},
-		"large change within ten seconds": {10*sec - 1000, func(r *Record) { r.Rest = Use{9, 9000} }, false},
-		"large change after ten seconds":  {10 * sec, func(r *Record) { r.Rest = Use{9, 9000} }, true},
+		"large change within ten seconds": {10*sec - 1000, func(r *Record) { r.Overhead = Use{9, 9000} }, false},
+		"large change after ten seconds":  {10 * sec, func(r *Record) { r.Overhead = Use{9, 9000} }, true},
 		"another boot":                    {0, func(r *Record) { r.BootID = "c" }, true},
 		"the clock jumped back":           {-sec, func(*Record) {}, true},
 	}
 	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
 			current := Record{
-				BootID: stored.BootID, At: uint64(int64(stored.At) + tc.age.Microseconds()), Rest: stored.Rest,
+				BootID: stored.BootID, At: uint64(int64(stored.At) + tc.age.Microseconds()), Overhead: stored.Overhead,
 				Guests: map[model.VMID]Use{100: stored.Guests[100], 101: stored.Guests[101]},
 			}
 			tc.change(&current)
@@ -225,9 +226,9 @@ func TestRecordValidity(t *testing.T) {
 
 func TestGuestCountsOnCurrentOwner(t *testing.T) {
 	records := map[string]Record{
-		"n1": {Rest: Use{0.1, 100}, Guests: map[model.VMID]Use{100: {1, 500}, 101: {2, 600}, 102: {3, 700}}},
-		"n2": {Rest: Use{0.2, 200}, Guests: map[model.VMID]Use{101: {2.5, 650}}},
-		"n3": {Rest: Use{0.3, 300}, Guests: map[model.VMID]Use{102: {9, 9000}}},
+		"n1": {Overhead: Use{0.1, 100}, Guests: map[model.VMID]Use{100: {1, 500}, 101: {2, 600}, 102: {3, 700}}},
+		"n2": {Overhead: Use{0.2, 200}, Guests: map[model.VMID]Use{101: {2.5, 650}}},
+		"n3": {Overhead: Use{0.3, 300}, Guests: map[model.VMID]Use{102: {9, 9000}}},
 	}
 	owner := map[model.VMID]string{
 		100: "n2", // migrated, and not measured there yet
@@ -235,7 +236,7 @@ func TestGuestCountsOnCurrentOwner(t *testing.T) {
 		102: "n4", // on a node without a record
 		103: "n1", // not measured
 	}
-	want := Known{
+	want := Measured{
 		Nodes:  map[string]Use{"n1": {0.1, 100}, "n2": {3.7, 1350}, "n3": {0.3, 300}},
 		Guests: map[model.VMID]Use{100: {1, 500}, 101: {2.5, 650}, 102: {3, 700}},
 	}
@@ -247,7 +248,7 @@ func TestGuestCountsOnCurrentOwner(t *testing.T) {
 }
 
 func TestARecordIsShortAndReadsBack(t *testing.T) {
-	r := Record{BootID: "b", At: 12, Rest: Use{0.25, 488}, Guests: map[model.VMID]Use{100: {1.5, 256}}}
+	r := Record{BootID: "b", At: 12, Overhead: Use{0.25, 488}, Guests: map[model.VMID]Use{100: {1.5, 256}}}
 	data, err := json.Marshal(r)
 	if err != nil {
 		t.Fatal(err)

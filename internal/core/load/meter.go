@@ -18,7 +18,7 @@ type Reading struct {
 	Node   Counter // the whole machine, including guests
 	Guests map[model.VMID]Counter
 	// Previous is the usage of newly arrived guests on their previous nodes. It seeds their averages.
-	Before map[model.VMID]Use
+	Previous map[model.VMID]Use
 }
 
 // Meter computes a node's record from its readings. The zero value is ready. It is not safe for concurrent use.
@@ -41,7 +41,7 @@ func (m *Meter) Read(now time.Duration, r Reading) {
 	overhead := r.Node.CPU - m.last.Node.CPU
 	for id, c := range r.Guests {
 		was, known := m.guests[id]
-		if u, moved := r.Before[id]; moved && !known {
+		if u, moved := r.Previous[id]; moved && !known {
 			was, known = u.CPU, true
 		}
 		before, read := m.last.Guests[id]
@@ -77,14 +77,14 @@ func (m *Meter) Record(bootID string) (r Record, ok bool) {
 		return Record{}, false
 	}
 	r = Record{BootID: bootID, At: uint64(m.at / time.Microsecond), Guests: make(map[model.VMID]Use, len(m.guests))}
-	r.Rest.CPU = hundredths(*m.overhead)
-	r.Rest.MemoryMiB = m.last.Node.MemoryMiB
+	r.Overhead.CPU = hundredths(*m.overhead)
+	r.Overhead.MemoryMiB = m.last.Node.MemoryMiB
 	for id, cpu := range m.guests {
 		c := m.last.Guests[id]
 		r.Guests[id] = Use{hundredths(cpu), c.MemoryMiB}
-		r.Rest.MemoryMiB -= c.MemoryMiB
+		r.Overhead.MemoryMiB -= c.MemoryMiB
 	}
-	r.Rest.MemoryMiB = max(r.Rest.MemoryMiB, 0)
+	r.Overhead.MemoryMiB = max(r.Overhead.MemoryMiB, 0)
 	return r, true
 }
 

@@ -8,7 +8,7 @@ type Guest struct {
 	// Min is the guaranteed minimum, and Max the configured memory.
 	Min, Max int64
 	// Current is the current size.
-	Now int64
+	Current int64
 	// Shares is the guest's weight for memory above its minimum. With 0, it always gets exactly Min.
 	Shares int64
 }
@@ -31,7 +31,7 @@ func Balloons(r Reading, guests []Guest) map[model.VMID]int64 {
 	var auto []Guest
 	for _, g := range guests {
 		switch {
-		case g.Shares == 0 || g.Now < g.Min: // a fixed size, or the minimum was raised
+		case g.Shares == 0 || g.Current < g.Min: // a fixed size, or the minimum was raised
 			want[g.VMID] = g.Min
 		default:
 			auto = append(auto, g)
@@ -40,12 +40,14 @@ func Balloons(r Reading, guests []Guest) map[model.VMID]int64 {
 	used := r.TotalMiB - r.AvailableMiB
 	switch deficit, spare := used-r.TotalMiB*reclaimPercent/100, r.TotalMiB*returnPercent/100-used; {
 	case deficit > 0:
-		distribute(want, auto, -deficit, func(g Guest) (int64, int64) { return g.Min, g.Now })
+		distribute(want, auto, -deficit, func(g Guest) (int64, int64) { return g.Min, g.Current })
 	case spare > 0:
-		distribute(want, auto, spare, func(g Guest) (int64, int64) { return g.Now, min(g.Max, g.Now+maxReturnMiB) })
+		distribute(want, auto, spare, func(g Guest) (int64, int64) {
+			return g.Current, min(g.Max, g.Current+maxReturnMiB)
+		})
 	}
 	for _, g := range guests {
-		if want[g.VMID] == g.Now {
+		if want[g.VMID] == g.Current {
 			delete(want, g.VMID)
 		}
 	}
@@ -58,7 +60,7 @@ func distribute(want map[model.VMID]int64, guests []Guest, change int64, bounds 
 	total, low, high := change, int64(0), int64(0) // low and high bracket the MiB per share, in fixed point
 	const fractionBits = 20                        // fractional bits
 	for _, g := range guests {
-		total += g.Now
+		total += g.Current
 		high = max(high, (g.Max-g.Min)<<fractionBits/g.Shares+1)
 	}
 	at := func(g Guest, perShare int64) int64 {

@@ -13,7 +13,7 @@ type wanted = map[model.VMID]int64
 
 func TestBalloonsReclaimTheDeficit(t *testing.T) {
 	guest := func(id model.VMID, least, most, now, shares int64) memory.Guest {
-		return memory.Guest{VMID: id, Min: least, Max: most, Now: now, Shares: shares}
+		return memory.Guest{VMID: id, Min: least, Max: most, Current: now, Shares: shares}
 	}
 	for _, c := range []struct {
 		name      string
@@ -73,16 +73,16 @@ func TestBalloonsReclaimTheDeficit(t *testing.T) {
 func TestBalloonsConverge(t *testing.T) {
 	const total = 64 << 10
 	guests := []memory.Guest{
-		{VMID: 1, Min: 2048, Max: 16384, Now: 16384, Shares: 1000}, {
-			VMID: 2, Min: 4096, Max: 24576, Now: 24576, Shares: 3000,
-		}, {VMID: 3, Min: 1024, Max: 8192, Now: 8192, Shares: 500},
+		{VMID: 1, Min: 2048, Max: 16384, Current: 16384, Shares: 1000}, {
+			VMID: 2, Min: 4096, Max: 24576, Current: 24576, Shares: 3000,
+		}, {VMID: 3, Min: 1024, Max: 8192, Current: 8192, Shares: 500},
 	}
 	for _, others := range []int64{1 << 10, 16 << 10, 40 << 10, 8 << 10, 0} {
 		rounds, used := 0, int64(0)
 		for ; ; rounds++ {
 			used = others
 			for _, g := range guests {
-				used += g.Now
+				used += g.Current
 			}
 			want := memory.Balloons(memory.Reading{TotalMiB: total, AvailableMiB: total - used}, guests)
 			if len(want) == 0 {
@@ -93,11 +93,11 @@ func TestBalloonsConverge(t *testing.T) {
 			}
 			for i := range guests {
 				if mib, ok := want[guests[i].VMID]; ok {
-					guests[i].Now = mib
+					guests[i].Current = mib
 				}
 			}
 		}
-		if used > total*80/100 && guests[0].Now > guests[0].Min {
+		if used > total*80/100 && guests[0].Current > guests[0].Min {
 			t.Errorf("with %d MiB for others %d MiB are in use, and guests have more than their minimum: %v",
 				others, used, guests)
 		}

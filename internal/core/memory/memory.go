@@ -10,7 +10,7 @@ package memory
 import "time"
 
 // Limits holds the cgroup memory limits of a guest's process, in MiB.
-type Bound struct {
+type Limits struct {
 	// High is the level above which the kernel reclaims memory and throttles the process.
 	High int64
 	// Max is the level above which the kernel kills the process.
@@ -28,16 +28,16 @@ const (
 )
 
 // LimitsOf returns the limits for a guest with guestMiB of memory. tcg means that it runs without KVM.
-func BoundOf(guestMiB int64, tcg bool) Bound {
+func LimitsOf(guestMiB int64, tcg bool) Limits {
 	high := guestMiB + guestMiB/headroomDivisor + headroomMiB
 	if tcg {
 		high += translatedMiB
 	}
-	return Bound{high, high + highToMaxMiB}
+	return Limits{high, high + highToMaxMiB}
 }
 
 // KSM holds the settings of kernel samepage merging. The zero value turns scanning off; merged pages stay merged.
-type Merging struct {
+type KSM struct {
 	// KSM scans Pages pages and then sleeps for Sleep.
 	Pages int
 	Sleep time.Duration
@@ -78,16 +78,16 @@ func scanDuration(available int64) time.Duration {
 
 // Next returns the KSM settings that follow m. They change rarely: the scan rate moves in powers of two, and KSM is
 // neither started nor stopped between the two thresholds.
-func (m Merging) Next(r Reading) Merging {
+func (m KSM) Next(r Reading) KSM {
 	if r.TotalMiB <= 0 || r.GuestsMiB <= 0 {
-		return Merging{}
+		return KSM{}
 	}
 	available := 100 * r.AvailableMiB / r.TotalMiB
 	if available >= stopPercent || m.Pages == 0 && available >= startPercent {
-		return Merging{}
+		return KSM{}
 	}
 	want := r.GuestsMiB * pagesPerMiB * int64(scanSleep) / int64(scanDuration(available))
-	next := Merging{Pages: minPages, Sleep: scanSleep}
+	next := KSM{Pages: minPages, Sleep: scanSleep}
 	for int64(next.Pages) < want && next.Pages < maxPages {
 		next.Pages *= 2
 	}

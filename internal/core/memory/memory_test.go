@@ -11,13 +11,13 @@ func TestBoundLeavesHeadroomForHealthyGuest(t *testing.T) {
 	for _, c := range []struct {
 		guest      int64
 		translated bool
-		want       memory.Bound
+		want       memory.Limits
 	}{
-		{0, false, memory.Bound{High: 1024, Max: 2048}},
-		{32, true, memory.Bound{High: 32 + 1 + 2048, Max: 32 + 1 + 3072}},
-		{65536, false, memory.Bound{High: 65536 + 2048 + 1024, Max: 65536 + 2048 + 2048}},
+		{0, false, memory.Limits{High: 1024, Max: 2048}},
+		{32, true, memory.Limits{High: 32 + 1 + 2048, Max: 32 + 1 + 3072}},
+		{65536, false, memory.Limits{High: 65536 + 2048 + 1024, Max: 65536 + 2048 + 2048}},
 	} {
-		if got := memory.BoundOf(c.guest, c.translated); got != c.want {
+		if got := memory.LimitsOf(c.guest, c.translated); got != c.want {
 			t.Errorf("%d MiB, translated %v: got %+v, want %+v", c.guest, c.translated, got, c.want)
 		}
 	}
@@ -26,7 +26,7 @@ func TestBoundLeavesHeadroomForHealthyGuest(t *testing.T) {
 // A node of 64 GiB whose memory fills up and empties again.
 func TestKSMFollowsAvailableMemory(t *testing.T) {
 	const gib = 1024
-	var m memory.Merging
+	var m memory.KSM
 	for _, step := range []struct {
 		says      string
 		available int64

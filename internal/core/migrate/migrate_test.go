@@ -468,7 +468,7 @@ func TestTargetDialogues(t *testing.T) {
 
 func TestResolveDecisions(t *testing.T) {
 	src := Facts{Role: RoleSource, WasRunning: true, Grace: time.Second}
-	tgt := Facts{Role: RoleTarget, WasRunning: true, Live: true}
+	tgt := Facts{Role: RoleTarget, WasRunning: true, EpochCurrent: true}
 	for _, c := range []struct {
 		name string
 		f    func() Facts
@@ -490,31 +490,31 @@ func TestResolveDecisions(t *testing.T) {
 		{"source, node was off", with(src, func(f *Facts) { f.Intent, f.Owner = true, true }), StepAbort},
 		{
 			"source, aborted, still copying", with(src, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "active"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "running", "active"
 			}), StepCancel,
 		},
 		{
 			"source, aborted, sending the rest", with(src, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "device"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "finish-migrate", "device"
 			}), StepCancel,
 		},
 		{
 			"source, aborted, cancelling", with(src, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelling"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "running", "cancelling"
 			}), StepWait,
 		},
 		{
 			"source, aborted, cancelled", with(src, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelled"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "running", "cancelled"
 			}), StepNothing,
 		},
 		{
 			"source, aborted, paused", with(src, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "postmigrate", "completed"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "postmigrate", "completed"
 			}), StepResume,
 		},
 		{"source, aborted, was paused before", with(src, func(f *Facts) {
-			f.Owner, f.Proven, f.QEMU, f.Migration, f.WasRunning = true, true, "postmigrate", "completed", false
+			f.Owner, f.MemoryCurrent, f.QEMU, f.Migration, f.WasRunning = true, true, "postmigrate", "completed", false
 		}), StepNothing},
 		{
 			"source, configuration left and returned", with(src, func(f *Facts) {
@@ -522,7 +522,8 @@ func TestResolveDecisions(t *testing.T) {
 			}), StepDestroy,
 		},
 		{"source, refused too often", with(src, func(f *Facts) {
-			f.Owner, f.Proven, f.QEMU, f.Migration, f.Refused = true, true, "postmigrate", "completed", maxResumeFailures
+			f.Owner, f.MemoryCurrent, f.QEMU, f.Migration, f.ResumeFailures = true, true, "postmigrate",
+				"completed", maxResumeFailures
 		}), StepDestroy},
 		{"source, moved", with(src, func(f *Facts) { f.QEMU, f.Migration = "postmigrate", "completed" }), StepDestroy},
 		{"source, moved and gone", with(src, func(*Facts) {}), StepNothing},
@@ -530,7 +531,7 @@ func TestResolveDecisions(t *testing.T) {
 			f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "finish-migrate", "postcopy-active"
 		}), StepWait},
 		{"source, aborted after the switch", with(src, func(f *Facts) {
-			f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "postcopy-paused"
+			f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "finish-migrate", "postcopy-paused"
 		}), StepDestroy},
 		{
 			"source, serving pages", with(src, func(f *Facts) {
@@ -553,12 +554,12 @@ func TestResolveDecisions(t *testing.T) {
 		}), StepCommit},
 		{
 			"target, post-copy, owner, not continued", with(tgt, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "postcopy-paused"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "paused", "postcopy-paused"
 			}), StepResume,
 		},
 		{
 			"target, fetching", with(tgt, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "postcopy-active"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "running", "postcopy-active"
 			}), StepNothing,
 		},
 		{
@@ -593,14 +594,14 @@ func TestResolveDecisions(t *testing.T) {
 		},
 		{
 			"target, arrived, fenced meanwhile", with(tgt, func(f *Facts) {
-				f.Intent, f.QEMU, f.Migration, f.Live = true, "paused", "completed", false
+				f.Intent, f.QEMU, f.Migration, f.EpochCurrent = true, "paused", "completed", false
 			}), StepAbort,
 		},
 		{"target, process died", with(tgt, func(f *Facts) { f.Intent = true }), StepAbort},
 		{"target, aborted", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "completed" }), StepDestroy},
 		{
 			"target, owner, not continued", with(tgt, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "completed"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "paused", "completed"
 			}), StepResume,
 		},
 		{
@@ -615,10 +616,14 @@ func TestResolveDecisions(t *testing.T) {
 		},
 		{
 			"target, owner, running", with(tgt, func(f *Facts) {
-				f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "completed"
+				f.Owner, f.MemoryCurrent, f.QEMU, f.Migration = true, true, "running", "completed"
 			}), StepNothing,
 		},
-		{"target, owner, process died", with(tgt, func(f *Facts) { f.Owner, f.Proven = true, true }), StepNothing},
+		{
+			"target, owner, process died", with(tgt, func(f *Facts) {
+				f.Owner, f.MemoryCurrent = true, true
+			}), StepNothing,
+		},
 		{
 			"source, unresponsive", with(src, func(f *Facts) {
 				f.Intent, f.Owner, f.Unresponsive = true, true, true
@@ -626,7 +631,7 @@ func TestResolveDecisions(t *testing.T) {
 		},
 		{
 			"source, unresponsive, aborted", with(src, func(f *Facts) {
-				f.Owner, f.Proven, f.Unresponsive = true, true, true
+				f.Owner, f.MemoryCurrent, f.Unresponsive = true, true, true
 			}), StepYank,
 		},
 		{"source, unresponsive, moved", with(src, func(f *Facts) { f.Unresponsive = true }), StepDestroy},
@@ -648,7 +653,7 @@ func TestResolveDecisions(t *testing.T) {
 		{"target, unresponsive, aborted", with(tgt, func(f *Facts) { f.Unresponsive = true }), StepDestroy},
 		{
 			"target, unresponsive, owner", with(tgt, func(f *Facts) {
-				f.Owner, f.Proven, f.Unresponsive = true, true, true
+				f.Owner, f.MemoryCurrent, f.Unresponsive = true, true, true
 			}), StepWait,
 		},
 	} {
@@ -688,12 +693,13 @@ func TestResolveNeverResumesWithoutProof(t *testing.T) {
 					bit := func(i int) bool { return bools[bits>>i&1] }
 					f := Facts{
 						Role: role, QEMU: q, Migration: m,
-						Intent: bit(0), Owner: bit(1), Proven: bit(2), Live: bit(3), GiveUp: bit(4), WasRunning: bit(5),
+						Intent: bit(0), Owner: bit(1), MemoryCurrent: bit(2), EpochCurrent: bit(3), GiveUp: bit(4),
+						WasRunning:        bit(5),
 						NeedsConfirmation: bit(6), Unresponsive: bit(7),
 					}
 					d := Resolve(f)
 					n++
-					mayResume := f.Owner && !f.Intent && (f.Proven || role == RoleSource && q != "postmigrate" &&
+					mayResume := f.Owner && !f.Intent && (f.MemoryCurrent || role == RoleSource && q != "postmigrate" &&
 						!(f.NeedsConfirmation && m == "failed"))
 					if d.Step == StepResume && !mayResume {
 						t.Errorf("%+v: resume", f)
@@ -703,7 +709,8 @@ func TestResolveNeverResumesWithoutProof(t *testing.T) {
 						t.Errorf("%+v: resumes a source after the switch", f)
 					}
 					if d.Step == StepCommit &&
-						!(f.Intent && f.Live && (m == "completed" && !f.NeedsConfirmation || split) && q != "") {
+						!(f.Intent && f.EpochCurrent && (m == "completed" && !f.NeedsConfirmation || split) &&
+							q != "") {
 						t.Errorf("%+v: commit", f)
 					}
 					if d.Step == StepDestroy && q == "running" && f.Owner {

@@ -24,10 +24,10 @@ type Facts struct {
 	// matters only if Owner is set and Intent is not. On the source, the proof is that the configuration was created
 	// before the migration record. On the target, it is that the revision that deleted the record created the
 	// configuration.
-	Proven bool
+	MemoryCurrent bool
 	// EpochCurrent is set if the target still has the epoch in the migration record, so that it may become the owner.
 	// It matters only on the target.
-	Live bool
+	EpochCurrent bool
 	// NeedsConfirmation is Target.NeedsConfirmation. Resolve does not know whether the source has confirmed.
 	NeedsConfirmation bool
 	// GiveUp tells the target not to wait for more memory.
@@ -46,7 +46,7 @@ type Facts struct {
 	// commit.
 	Waited, Grace time.Duration
 	// ResumeFailures counts how often QEMU has refused to resume the guest.
-	Refused int
+	ResumeFailures int
 }
 
 // Step is what the caller of Resolve does next.
@@ -119,7 +119,7 @@ func Resolve(f Facts) Decision {
 // QEMU, because a source that is blocked on an unresponsive target would otherwise stay paused forever.
 func resolveUnresponsive(f Facts) Decision {
 	switch {
-	case f.Intent && (f.Role == RoleSource || f.GiveUp || !f.Live):
+	case f.Intent && (f.Role == RoleSource || f.GiveUp || !f.EpochCurrent):
 		return Decision{Step: StepAbort, Reason: "QEMU does not respond; the guest stays on the source"}
 	case !f.Intent && !f.Owner && (f.Role == RoleTarget || !f.NeedsConfirmation):
 		return Decision{
@@ -153,7 +153,7 @@ func resolveTarget(f Facts) Decision {
 		return Decision{
 			Step: StepAbort, Reason: "this node has no process for the incoming guest; the guest stays on the source",
 		}
-	case !f.Live:
+	case !f.EpochCurrent:
 		return Decision{
 			Step: StepAbort, Reason: "this node was fenced during the migration; the guest stays on the source",
 		}
@@ -185,7 +185,7 @@ func resolveOwn(f Facts) Decision {
 			Step:   StepDestroy,
 			Reason: "a post-copy migration had started, and QEMU cannot resume the guest on this node",
 		}
-	case postcopying(f.Migration) && f.Proven && (f.QEMU == "running" || !f.WasRunning):
+	case postcopying(f.Migration) && f.MemoryCurrent && (f.QEMU == "running" || !f.WasRunning):
 		return Decision{
 			StepNothing, VerdictPostcopy, "the guest is running on this node and fetching its memory from the source",
 		}
@@ -194,7 +194,7 @@ func resolveOwn(f Facts) Decision {
 	case f.Role == RoleTarget && f.Migration != "completed" && !postcopying(f.Migration):
 		return Decision{Step: StepDestroy, Reason: "the guest state was not received completely"}
 	// a switch to post-copy can also end in "failed"
-	case !f.Proven &&
+	case !f.MemoryCurrent &&
 		(f.QEMU == "postmigrate" || f.Role == RoleTarget || f.NeedsConfirmation && f.Migration == "failed"):
 		return Decision{
 			Step:   StepDestroy,
@@ -202,7 +202,7 @@ func resolveOwn(f Facts) Decision {
 		}
 	case !f.WasRunning:
 		return Decision{StepNothing, VerdictHere, "the guest is on this node and remains paused"}
-	case f.Refused >= maxResumeFailures:
+	case f.ResumeFailures >= maxResumeFailures:
 		return Decision{Step: StepDestroy, Reason: "QEMU refuses to resume the guest"}
 	case f.QEMU == "paused" || f.QEMU == "postmigrate" || f.QEMU == "finish-migrate":
 		return Decision{Step: StepResume, Reason: "the guest belongs to this node; resuming it"}

@@ -148,7 +148,7 @@ type Live struct {
 	// OnlineSeq is the same time on the boot clock, in microseconds like Seq. Earlier releases do not write it.
 	OnlineSeq uint64 `json:"online_seq,omitempty"`
 	// CleanShutdown means that the node shut down gracefully, with no running guests.
-	Left bool `json:"left,omitempty"`
+	CleanShutdown bool `json:"left,omitempty"`
 }
 
 // CoversGuests returns the Live.Covers value for a fence that covers only these guests.

@@ -31,9 +31,9 @@ const (
 type Conditions struct {
 	Lease lease.Params
 	// LeaseLeft is the remaining time of the node's lease, less lease.Params.WatchdogSpread; 0 or less if it has none.
-	Left time.Duration
+	LeaseLeft time.Duration
 	// CheckTook is how long ifupdown2's syntax check took, which predicts the duration of a reload.
-	Check time.Duration
+	CheckTook time.Duration
 	// Wait is how long the user wants to wait for the network after the reload; 0 is one lease.
 	Wait time.Duration
 	// Critical means that HA-managed guests depend on this node's lease or on its vote.
@@ -43,9 +43,9 @@ type Conditions struct {
 // Observation is the caller's view at one point in time.
 type Observation struct {
 	// Elapsed counts from the start of the reload.
-	Elapsed  time.Duration
-	Left     time.Duration
-	Critical bool
+	Elapsed   time.Duration
+	LeaseLeft time.Duration
+	Critical  bool
 	// Reloaded is set once the reload has ended, and Err if it failed.
 	Reloaded bool
 	Err      error
@@ -85,19 +85,19 @@ type Trial struct {
 
 // New plans a trial. It returns model.ErrUnavailable if a rollback could be too late for HA-managed guests.
 func New(c Conditions) (*Trial, error) {
-	reload := max(c.Check*3/2, minReload)
+	reload := max(c.CheckTook*3/2, minReload)
 	t := &Trial{
-		Wait: cmp.Or(c.Wait, c.Lease.Lease), params: c.Lease, leased: c.Left > c.Lease.FreezeMargin,
+		Wait: cmp.Or(c.Wait, c.Lease.Lease), params: c.Lease, leased: c.LeaseLeft > c.Lease.FreezeMargin,
 		// After the rollback's reload, links and the store's connections must recover, and a renewal must succeed.
 		Reserve: c.Lease.FreezeMargin + reload + max(2*c.Lease.Renew, c.Lease.Lease/4),
 	}
 	t.reloadTimeout = max(t.Wait, 5*reload, minReloadTimeout)
-	fits := c.Left > t.Reserve+reload
+	fits := c.LeaseLeft > t.Reserve+reload
 	if t.leased && c.Critical && !fits {
 		return nil, model.Errorf(model.ErrUnavailable, "a reload and a rollback would need %v, but the node's lease "+
 			"ends in %v; retry when the node is less busy, or first move its HA-managed guests away with "+
 			"`sauh node drain`",
-			round(t.Reserve+reload), round(c.Left))
+			round(t.Reserve+reload), round(c.LeaseLeft))
 	}
 	t.Bounded = t.leased && fits && c.Wait == 0
 	return t, nil
@@ -109,14 +109,16 @@ func round(d time.Duration) time.Duration { return d.Round(100 * time.Millisecon
 func (t *Trial) Step(o Observation) Verdict {
 	t.record(o)
 	// A renewal that was sent after the reload shows that the store works with the new configuration.
-	renewed := !t.leased || o.Elapsed+o.Left > t.reloadedAt+t.params.Lease
+	renewed := !t.leased || o.Elapsed+o.LeaseLeft > t.reloadedAt+t.params.Lease
 	switch {
 	case o.Err != nil:
 		return Verdict{Rollback: "the reload failed: " + o.Err.Error()}
 	case t.stable && renewed:
 		return Verdict{Keep: true}
-	case t.leased && (t.Bounded || o.Critical) && o.Left <= t.Reserve:
-		return Verdict{Rollback: fmt.Sprintf("%s, and the node's lease had only %v left", t.failureReason(), round(o.Left))}
+	case t.leased && (t.Bounded || o.Critical) && o.LeaseLeft <= t.Reserve:
+		return Verdict{
+			Rollback: fmt.Sprintf("%s, and the node's lease had only %v left", t.failureReason(), round(o.LeaseLeft)),
+		}
 	case !t.reloaded && o.Elapsed >= t.reloadTimeout,
 		t.reloaded && t.overdue(o.Elapsed-t.reloadedAt):
 		return Verdict{Rollback: fmt.Sprintf("%s after %v", t.failureReason(), round(o.Elapsed))}

@@ -27,12 +27,14 @@ type world struct {
 }
 
 func (w world) run(trial *nettrial.Trial) (nettrial.Verdict, nettrial.Observation) {
-	deadline := w.Left
+	deadline := w.LeaseLeft
 	for now := time.Duration(0); ; now += tick {
 		if now >= w.store && now%w.Lease.Renew == 0 {
 			deadline = now + w.Lease.Lease
 		}
-		o := nettrial.Observation{Elapsed: now, Left: deadline - now, Critical: w.Critical, Reloaded: now >= w.reload}
+		o := nettrial.Observation{
+			Elapsed: now, LeaseLeft: deadline - now, Critical: w.Critical, Reloaded: now >= w.reload,
+		}
 		if o.Reloaded {
 			o.Err, o.Probed = w.err, now%(5*tick) == 0
 		}
@@ -48,7 +50,7 @@ func (w world) run(trial *nettrial.Trial) (nettrial.Verdict, nettrial.Observatio
 func TestVerdicts(t *testing.T) {
 	node := func(critical bool, left, wait time.Duration) nettrial.Conditions {
 		return nettrial.Conditions{
-			Lease: lease.DefaultParams(), Left: left, Check: s / 2, Wait: wait, Critical: critical,
+			Lease: lease.DefaultParams(), LeaseLeft: left, CheckTook: s / 2, Wait: wait, Critical: critical,
 		}
 	}
 	ha := node(true, 10*s, 0)
@@ -91,7 +93,8 @@ func TestARollbackLeavesTimeBeforeGuestsFreeze(t *testing.T) {
 		}
 		p, _ := lease.Profile(rapid.SampledFrom([]string{lease.ProfileDefault, lease.ProfileFast}).Draw(t, "profile"))
 		w := world{
-			Lease: p, Left: p.Lease - draw("age", p.Lease/2), Check: draw("check", 3*s), Wait: draw("wait", 60*s),
+			Lease: p, LeaseLeft: p.Lease - draw("age", p.Lease/2), CheckTook: draw("check", 3*s),
+			Wait:     draw("wait", 60*s),
 			Critical: true,
 			reload:   draw("reload", 30*s), probes: draw("probes", 30*s), store: draw("store", 30*s),
 		}
@@ -100,8 +103,8 @@ func TestARollbackLeavesTimeBeforeGuestsFreeze(t *testing.T) {
 			return
 		}
 		v, o := w.run(trial)
-		if need := p.FreezeMargin + w.Check + 2*p.Renew; o.Left+tick < need {
-			t.Fatalf("%+v with %v of the lease left; a rollback needs %v", v, o.Left, need)
+		if need := p.FreezeMargin + w.CheckTook + 2*p.Renew; o.LeaseLeft+tick < need {
+			t.Fatalf("%+v with %v of the lease left; a rollback needs %v", v, o.LeaseLeft, need)
 		}
 		if v.Keep && o.Elapsed < max(w.reload, w.probes, w.store) {
 			t.Fatalf("kept at %v, before the network worked", o.Elapsed)
@@ -110,7 +113,7 @@ func TestARollbackLeavesTimeBeforeGuestsFreeze(t *testing.T) {
 }
 
 func TestASlowNodeMayChangeItsNetworkOnlyWithoutHAGuests(t *testing.T) {
-	c := nettrial.Conditions{Lease: lease.DefaultParams(), Left: 10 * s, Check: 4 * s, Critical: true}
+	c := nettrial.Conditions{Lease: lease.DefaultParams(), LeaseLeft: 10 * s, CheckTook: 4 * s, Critical: true}
 	if _, err := nettrial.New(c); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("with HA-managed guests: got %v", err)
 	}

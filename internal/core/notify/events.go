@@ -51,7 +51,7 @@ func Fencings(history ha.Failovers, live map[string]model.Live, now time.Time) R
 			formatTime(time.UnixMilli(f.LastSeenMS)), formatTime(time.UnixMilli(f.FencedMS)), method))
 	}
 	for _, node := range slices.Sorted(maps.Keys(live)) {
-		if l := live[node]; l.Fenced && !l.Left {
+		if l := live[node]; l.Fenced && !l.CleanShutdown {
 			add(node, l.Epoch, historyWait, "")
 		}
 	}

@@ -44,7 +44,7 @@ func (o *observer) expect(r Report, titles ...string) []Notification {
 
 func TestAFencingIsReportedOnceFromEitherRecord(t *testing.T) {
 	o := newObserver(t)
-	live := map[string]model.Live{"n2": {Epoch: 4, Fenced: true}, "n3": {Epoch: 2, Fenced: true, Left: true}}
+	live := map[string]model.Live{"n2": {Epoch: 4, Fenced: true}, "n3": {Epoch: 2, Fenced: true, CleanShutdown: true}}
 	history := ha.Failovers{
 		{Node: "n2", Epoch: 4, FencedMS: 1, Method: "ipmi: b"}, {Node: "n3", FencedMS: 1, Shutdown: true},
 	}

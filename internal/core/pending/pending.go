@@ -136,7 +136,7 @@ func Apply(g *pveconf.Guest, keys ...string) (free []string, err error) {
 			free = append(free, v.id)
 		}
 		g.Delete(d.Key)
-		LeaveBootOrder(g, d.Key)
+		RemoveFromBootOrder(g, d.Key)
 		dropPending(&p, d.Key)
 	}
 	for _, key := range p.Set.Keys() {

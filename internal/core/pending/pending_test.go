@@ -360,11 +360,11 @@ func TestOnlyAGuestsOwnVolumesAreKeptAsUnused(t *testing.T) {
 		}
 	}
 	had := g.Clone()
-	pending.KeepOwn(had, 100, g.Unused())
+	pending.DropForeignUnused(had, 100, g.Unused())
 	if diff := cmp.Diff(pending.Volumes(g), pending.Volumes(had)); diff != "" {
 		t.Errorf("the previous values are lost (-want +got):\n%s", diff)
 	}
-	pending.KeepOwn(g, 100, nil)
+	pending.DropForeignUnused(g, 100, nil)
 	if diff := cmp.Diff(own, pending.Volumes(g)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}

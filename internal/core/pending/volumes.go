@@ -126,7 +126,7 @@ func keepVolumes(g *pveconf.Guest, before []volume, free []string) ([]string, er
 
 // DropForeignUnused removes the unused[n] entries of guest id whose volumes belong to other guests, except the entries
 // in existing. The guest must neither keep nor migrate such a volume.
-func KeepOwn(g *pveconf.Guest, id model.VMID, existing []pveconf.Prop) {
+func DropForeignUnused(g *pveconf.Guest, id model.VMID, existing []pveconf.Prop) {
 	for _, p := range g.Unused() {
 		if owner, ok := pveconf.OwnerOf(p.Value); ok && owner != id && !slices.Contains(existing, p) {
 			g.Delete(p.Key)
@@ -153,7 +153,7 @@ func checkAttachedOnce(g *pveconf.Guest, set map[string]string) error {
 }
 
 // RemoveFromBootOrder removes a deleted device from the boot order.
-func LeaveBootOrder(g *pveconf.Guest, key string) {
+func RemoveFromBootOrder(g *pveconf.Guest, key string) {
 	order := g.BootOrder()
 	if !slices.Contains(order, key) {
 		return

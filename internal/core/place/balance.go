@@ -92,7 +92,9 @@ func (b Balancer) Step(
 	}
 	b.since = now
 	moved := b.recent(now, p.Cooldown)
-	moves = pl.rebalance(p, free, func(sid, from, to string) bool { return wouldMoveBack(moved, pl.guests[pl.bySID[sid]], to) })
+	moves = pl.rebalance(p, free, func(sid, from, to string) bool {
+		return wouldMoveBack(moved, pl.guests[pl.bySID[sid]], to)
+	})
 	for _, m := range moves {
 		g := pl.guests[pl.bySID[m.SID]]
 		moved[m.SID] = departure{now, m.From, g.UsedCPUs, float64(g.UsedMiB)}

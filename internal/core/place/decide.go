@@ -225,7 +225,8 @@ func (p *Planner) bestInClass(q *query, c class) (d decision, done bool) {
 		}
 	}
 	left = p.keepTogether(q, left)
-	if q.home >= 0 && slices.Contains(left, q.home) && (q.home == q.node || p.checkCapacity(q, q.home).kind == notRefused) {
+	if q.home >= 0 && slices.Contains(left, q.home) &&
+		(q.home == q.node || p.checkCapacity(q, q.home).kind == notRefused) {
 		return decision{node: q.home, stay: q.home == q.node, eligible: []int{q.home}}, true
 	}
 	if q.prefer == Stay && q.node >= 0 && slices.Contains(left, q.node) {

@@ -29,7 +29,8 @@ func (p *Planner) Evaluate() []Move {
 			d = p.preferReady(&q)
 		}
 		m := Move{
-			SID: g.sid, From: g.Node, To: p.nodes[d.node].Name, Reason: p.moveReason(&q, d), With: p.partnersToMove(&q, d.node),
+			SID: g.sid, From: g.Node, To: p.nodes[d.node].Name, Reason: p.moveReason(&q, d),
+			With: p.partnersToMove(&q, d.node),
 		}
 		p.Move(m.SID, m.To)
 		out = append(out, m)

@@ -97,7 +97,9 @@ func combinations(n, k, limit int) int {
 }
 
 // firstIntolerableFailure tries all sets of k nodes, and returns the first whose failure leaves guests unplaced.
-func (p *Planner) firstIntolerableFailure(online []int, guests map[int][]int, k int) (failed []string, missed []Placement) {
+func (p *Planner) firstIntolerableFailure(
+	online []int, guests map[int][]int, k int,
+) (failed []string, missed []Placement) {
 	at := make([]int, k)
 	for i := range at {
 		at[i] = i

@@ -190,10 +190,12 @@ func containerForm(name string) form {
 			},
 		}
 	case "ct-trunks":
-		return form{what: "a VLAN ID", remedy: "use a list such as 10;20", split: splitAt(";"), ok: func(s string) bool {
-			r, ok := parseRange(s)
-			return ok && r.First >= 1 && r.Last <= 4094
-		}}
+		return form{
+			what: "a VLAN ID", remedy: "use a list such as 10;20", split: splitAt(";"), ok: func(s string) bool {
+				r, ok := parseRange(s)
+				return ok && r.First >= 1 && r.Last <= 4094
+			},
+		}
 	case "ct-entrypoint":
 		return form{
 			what: "a command", remedy: "use a program and its arguments, without control characters", ok: isPrintable,

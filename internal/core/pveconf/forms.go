@@ -89,17 +89,22 @@ func deviceForm(name string) form {
 	switch name {
 	case "pve-volume-id-or-qm-path":
 		return form{
-			what: "a volume", remedy: "use storage:name (such as nas:100/vm-100-disk-0.qcow2), an absolute path or none",
+			what:   "a volume",
+			remedy: "use storage:name (such as nas:100/vm-100-disk-0.qcow2), an absolute path or none",
 			ok: func(s string) bool {
 				return volid.MatchString(s) || isPath(s) || s == "none" || s == "cdrom"
 			},
 		}
 	case "pve-volume-id-or-absolute-path":
-		return form{what: "a volume or a file", remedy: "use storage:name or an absolute path", ok: func(s string) bool {
-			return volid.MatchString(s) || isPath(s)
-		}}
+		return form{
+			what: "a volume or a file", remedy: "use storage:name or an absolute path", ok: func(s string) bool {
+				return volid.MatchString(s) || isPath(s)
+			},
+		}
 	case "pve-volume-id":
-		return form{what: "a volume", remedy: "use storage:name, such as nas:snippets/guest.yaml", ok: volid.MatchString}
+		return form{
+			what: "a volume", remedy: "use storage:name, such as nas:snippets/guest.yaml", ok: volid.MatchString,
+		}
 	case "disk-size":
 		return form{what: "a size", remedy: "use a number followed by K, M, G or T, such as 4G", ok: isSize}
 	case "wwn":
@@ -164,7 +169,8 @@ func systemForm(name string) form {
 		}
 	case "cpu-flags":
 		return form{
-			what: "a CPU flag", remedy: "use +flag or -flag, separated by ';'", ok: cpuFlag.MatchString, split: splitAt(";"),
+			what: "a CPU flag", remedy: "use +flag or -flag, separated by ';'", ok: cpuFlag.MatchString,
+			split: splitAt(";"),
 		}
 	case "phys-bits":
 		return form{what: "a number of address bits", remedy: "use an integer from 8 to 64, or host", ok: isPhysBits}
@@ -183,7 +189,8 @@ func systemForm(name string) form {
 		}
 	case "pve-cpuset":
 		return form{
-			what: "a CPU number or range", remedy: "use numbers and ranges such as 0,4-7", ok: isRange, split: splitAt(","),
+			what: "a CPU number or range", remedy: "use numbers and ranges such as 0,4-7", ok: isRange,
+			split: splitAt(","),
 		}
 	case "ranges":
 		return form{
@@ -226,7 +233,9 @@ func networkForm(name string) form {
 			what: "a bridge name", remedy: "use at most 15 letters, digits, '-', '_' and '.'", ok: bridge.MatchString,
 		}
 	case "running-mtu":
-		return form{what: "a list of MTUs", remedy: "use a form such as net0=1500,net1=9000", ok: runningMTU.MatchString}
+		return form{
+			what: "a list of MTUs", remedy: "use a form such as net0=1500,net1=9000", ok: runningMTU.MatchString,
+		}
 	case "ipv4":
 		return form{what: "an IPv4 address", remedy: "use an address such as 192.0.2.1", ok: func(s string) bool {
 			a, ok := ipAddr(s)

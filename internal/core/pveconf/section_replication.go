@@ -62,7 +62,7 @@ func (r Replication) AcceptsLoss() bool {
 // AllowedLoss returns how much time's worth of writes a failover may lose, for a replica last synced at sync. It is 0
 // unless [Replication.AcceptsLoss] is true. Without max-loss, it allows for one missed sync: it is the time until the
 // job's second run after sync, and at least a minute.
-func (r Replication) MayLose(sync time.Time) time.Duration {
+func (r Replication) AllowedLoss(sync time.Time) time.Duration {
 	if !r.AcceptsLoss() {
 		return 0
 	}

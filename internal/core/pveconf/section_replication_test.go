@@ -114,7 +114,7 @@ func TestMaxLossDefaultsFromSchedule(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := jobs[0].MayLose(sync); got != want || jobs[0].AcceptsLoss() != (want > 0) {
+		if got := jobs[0].AllowedLoss(sync); got != want || jobs[0].AcceptsLoss() != (want > 0) {
 			t.Errorf("%q: %v may be lost, want %v; accepts loss: %v", keys, got, want, jobs[0].AcceptsLoss())
 		}
 	}

@@ -240,7 +240,8 @@ func (s *ruleset) checkTooFewDomains(i int, r pveconf.HARule) []finding {
 	slices.Sort(f.resources)
 	f.rules = sortedSet(f.rules...)
 	f.reason = fmt.Sprintf("rule %s keeps %s apart, but %s %s them to %s", r.ID, joinNames(f.resources),
-		s.ruleNames(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })), confine(len(f.rules)-1),
+		s.ruleNames(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })),
+		confine(len(f.rules)-1),
 		count(len(domains), r.Domain))
 	return []finding{f}
 }

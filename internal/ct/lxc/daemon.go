@@ -41,7 +41,7 @@ type export struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// ViaNBD means that the daemon exports it through NBD to the volume server (package volumeserver), and not through
 	// FUSE.
-	Served bool `json:"served,omitempty"`
+	ViaNBD bool `json:"served,omitempty"`
 	// File is where the image appears in the mount namespace of the volume server, or else of the daemon. Its random
 	// name identifies the loop device.
 	File string `json:"file"`
@@ -119,7 +119,7 @@ func newDaemon(
 		for _, n := range nodes {
 			cmd.Args = append(cmd.Args, "--blockdev", n)
 		}
-		if e.Served {
+		if e.ViaNBD {
 			continue
 		}
 		text, err := json.Marshal(map[string]any{

@@ -186,7 +186,8 @@ func inspectHost(group string) (hostInfo, error) {
 	base = filepath.Join(cgroupRoot, strings.TrimSuffix(strings.TrimSpace(base), "/init.scope"))
 	relative, err := filepath.Rel(base, group)
 	if err != nil || !filepath.IsLocal(relative) {
-		return hostInfo{}, model.Errorf(model.ErrUnavailable, "containers need their cgroup %s to be below %s", group, base)
+		return hostInfo{}, model.Errorf(model.ErrUnavailable, "containers need their cgroup %s to be below %s",
+			group, base)
 	}
 	controllers, _ := os.ReadFile(filepath.Join(group, payloadCgroup, "cgroup.controllers"))
 	h := hostInfo{

@@ -25,7 +25,7 @@ func (s Spec) serverSocket() string { return s.path(socketDir, "server") }
 // export describes a volume of a running container.
 func (s Spec) export(m Mount) export {
 	e := newExport(s.path(exportDir), m.Key, m.Image, m.ReadOnly)
-	e.Served, e.Redirectable = true, !m.ReadOnly
+	e.ViaNBD, e.Redirectable = true, !m.ReadOnly
 	return e
 }
 

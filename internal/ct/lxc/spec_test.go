@@ -58,7 +58,8 @@ func TestConfigurationFollowsNodeCapabilities(t *testing.T) {
 	s := plainSpec()
 	s.Features = pveconf.Features{Nesting: true, Mount: []string{"nfs"}}
 	s.Raw = []pveconf.Prop{{Key: "lxc.cgroup2.pids.max", Value: "100"}}
-	lines := strings.Split(testutil.Value(s.config(hostInfo{cgroup: "guests/200", appArmor: true, pids: true}))(t), "\n")
+	lines := strings.Split(testutil.Value(s.config(hostInfo{cgroup: "guests/200", appArmor: true, pids: true}))(t),
+		"\n")
 	at := -1
 	for _, want := range []string{
 		"lxc.cgroup.dir.monitor.pivot = guests/200/start", "lxc.cgroup2.pids.max = 32768",

@@ -146,7 +146,9 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	if err := l.beforeMount(ctx); err != nil {
 		return nil, err
 	}
-	if err := s.abortOnStorageFailure(ctx, l.Exports, l.killServer, func() error { return l.startMonitor(ctx) }); err != nil {
+	if err := s.abortOnStorageFailure(ctx, l.Exports, l.killServer, func() error {
+		return l.startMonitor(ctx)
+	}); err != nil {
 		return nil, err
 	}
 	if l.Paused && l.Cgroup.Child(payloadCgroup).Freeze() != nil {

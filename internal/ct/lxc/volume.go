@@ -209,7 +209,8 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 	releaseCtx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	// Also after an error: a killed daemon would keep its lock on an RBD image for a while.
-	if releaseErr := errors.Join(awaitDetached(releaseCtx, e), quit(releaseCtx, conn), waitFor(releaseCtx, exited)); err == nil {
+	if releaseErr := errors.Join(awaitDetached(releaseCtx, e), quit(releaseCtx, conn),
+		waitFor(releaseCtx, exited)); err == nil {
 		err = releaseErr
 	}
 	if err != nil && ctx.Err() != nil {

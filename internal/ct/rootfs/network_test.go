@@ -135,7 +135,8 @@ func TestNetworkManagerWithoutIfcfgGetsKeyfiles(t *testing.T) {
 		{Name: "eth0", IP: eth0.IP, Gateway: eth0.Gateway, IP6: "auto"},
 	}})
 	c.want(files{
-		file: managedHeader + "\n[connection]\nid=eth0\ntype=ethernet\ninterface-name=eth0\nautoconnect-priority=100\n\n" +
+		file: managedHeader +
+			"\n[connection]\nid=eth0\ntype=ethernet\ninterface-name=eth0\nautoconnect-priority=100\n\n" +
 			"[ipv4]\nmethod=manual\naddress1=192.0.2.10/24\ngateway=192.0.2.1\ndns=192.0.2.2\n" +
 			"dns-search=node.test\n\n" +
 			"[ipv6]\nmethod=auto\ndns=2001:db8::2\ndns-search=node.test\n",

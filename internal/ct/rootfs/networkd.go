@@ -81,7 +81,8 @@ func (t tree) setNetworkd(links []link, s Settings) error {
 	}
 	return t.eachFile(networkdDir, "", ".network", func(file, name string) error {
 		name, isFirst := strings.CutPrefix(name, networkdPrefix)
-		if slices.Contains(kept, name) || t.ignored(file) || !isFirst && !strings.HasPrefix(t.readSmallFile(file), managedHeader) {
+		if slices.Contains(kept, name) || t.ignored(file) ||
+			!isFirst && !strings.HasPrefix(t.readSmallFile(file), managedHeader) {
 			return nil
 		}
 		if _, err := t.Readlink(file + ".d"); err == nil && isFirst {

@@ -24,7 +24,8 @@ func (t tree) setNetworkManager(links []link, s Settings) error {
 	if matches == nil {
 		err = t.remove(deviceSettings)
 	} else {
-		err = t.set(deviceSettings, managedHeader, "[device-sauh]", "match-device="+strings.Join(matches, ";"), "managed=1",
+		err = t.set(deviceSettings, managedHeader, "[device-sauh]", "match-device="+strings.Join(matches, ";"),
+			"managed=1",
 			"keep-configuration=no")
 	}
 	if err != nil {

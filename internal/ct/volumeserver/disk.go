@@ -141,7 +141,9 @@ func (d *disk) do(ctx context.Context, optional bool, request func(*nbd.Pipeline
 			return unix.EIO
 		}
 		if serverErr == nil && d.conns.Load() == l {
-			holdReason = d.held.hold(holdReason, Failure{Reason: "the storage daemon does not export the volume", Unexported: true})
+			holdReason = d.held.hold(holdReason, Failure{
+				Reason: "the storage daemon does not export the volume", Unexported: true,
+			})
 		}
 	}
 }

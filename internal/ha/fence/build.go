@@ -70,7 +70,7 @@ func Build(cfg []pveconf.FenceMethod, n Node, env Env) *Set {
 
 func buildMethod(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	m := Method{
-		Name: c.Name(), Node: n.Name, Kind: fence.Power, UUID: n.UUID, Gap: c.VerifyGap,
+		Name: c.Name(), Node: n.Name, Kind: fence.Power, UUID: n.UUID, MinOffTime: c.VerifyGap,
 		Order: c.Order, Delay: c.Delay, QueryTimeout: c.AskTimeout, Timeout: c.Timeout,
 	}
 	switch c.UUID {
@@ -92,7 +92,7 @@ func buildMethod(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	if c.Type == pveconf.FenceCeph {
 		m.Kind = fence.Storage
 		if !slices.ContainsFunc(c.Storages, func(s string) bool { return slices.Contains(n.RBD, s) }) {
-			m.Useless = NoRBD(c.Storages)
+			m.UnusableReason = NoRBD(c.Storages)
 		}
 		b := ceph.New(ceph.Config{
 			Node: n.Name, Addresses: n.Addresses, Guests: n.Guests, Storages: c.Storages, Conf: c.Conf,
@@ -146,5 +146,6 @@ func NoRBD(storages []string) string {
 type brokenFencer struct{ err error }
 
 func (b brokenFencer) Query(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
+
 func (b brokenFencer) Fence(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
 func (b brokenFencer) Test(context.Context) error                    { return b.err }

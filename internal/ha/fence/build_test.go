@@ -212,7 +212,7 @@ func TestLyingBMCIsExposedByFenceTestAndSignsOfLife(t *testing.T) {
 	defer set.Close()
 	alive := func() []core.Sign { return []core.Sign{{Kind: core.Heartbeat, At: e.Now()}} }
 	wantOutcome(t, "query", set.Query(t.Context(), alive), core.ErrAlive)
-	last := set.Test(t.Context(), fence.TestOptions{At: time.Now().Unix(), Signs: alive})[0]
+	last := set.Test(t.Context(), fence.TestOptions{At: time.Now().Unix(), LivenessSignals: alive})[0]
 	if !strings.Contains(last.Failed, "is unreliable") {
 		t.Errorf("%+v", last)
 	}
@@ -228,7 +228,7 @@ func TestFenceTestSuggestsMissingUUID(t *testing.T) {
 	address, pin := fencetest.StartRedfish(t, b)
 	set := fence.Build(parse(t, redfishSection(address, pin, "")), fence.Node{Name: "n2"}, env(nil))
 	defer set.Close()
-	last := set.Test(t.Context(), fence.TestOptions{At: time.Now().Unix(), Signs: noSigns})[0]
+	last := set.Test(t.Context(), fence.TestOptions{At: time.Now().Unix(), LivenessSignals: noSigns})[0]
 	if !strings.Contains(strings.ToLower(last.Failed), "set uuid="+uuid) {
 		t.Errorf("%+v", last)
 	}
@@ -243,9 +243,9 @@ func TestPowerOffTestMakesUnidentifiedBMCUsable(t *testing.T) {
 	set := fence.Build(cfg, n2, e)
 	defer set.Close()
 	last := set.Test(t.Context(), fence.TestOptions{
-		At: time.Now().Unix(), Signs: noSigns, Switch: func(context.Context) error { return nil },
+		At: time.Now().Unix(), LivenessSignals: noSigns, BeforePowerOff: func(context.Context) error { return nil },
 	})[0]
-	if last.Failed != "" || !last.Switched || box.On() {
+	if last.Failed != "" || !last.PoweredOff || box.On() {
 		t.Fatalf("%+v", last)
 	}
 	e.LastTest = func(string) core.TestResult { return last }
@@ -295,7 +295,7 @@ func TestBlocklistWithoutRBDStorageIsUnusable(t *testing.T) {
 	text, e := "ceph: rbd\n\tstorages fast\n", env(c)
 	set := fence.Build(parse(t, text), node, e)
 	defer set.Close()
-	last := set.Test(t.Context(), fence.TestOptions{At: 1, Signs: noSigns})[0]
+	last := set.Test(t.Context(), fence.TestOptions{At: 1, LivenessSignals: noSigns})[0]
 	e.LastTest = func(string) core.TestResult { return last }
 	after := fence.Build(parse(t, text), node, e)
 	defer after.Close()
@@ -312,7 +312,7 @@ func TestBrokenMethodReportsItsError(t *testing.T) {
 	set := fence.Build(parse(t, strings.Replace(ipmiSection("h", ""), "priv/fence/n2", "priv/gone", 1)), n2, env(nil))
 	defer set.Close()
 	wantOutcome(t, "query", set.Query(t.Context(), noSigns), os.ErrNotExist)
-	if r := set.Test(t.Context(), fence.TestOptions{At: 1, Signs: noSigns})[0]; r.Failed == "" {
+	if r := set.Test(t.Context(), fence.TestOptions{At: 1, LivenessSignals: noSigns})[0]; r.Failed == "" {
 		t.Error("its fence test passed")
 	}
 }

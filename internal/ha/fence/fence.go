@@ -70,7 +70,7 @@ func (p power) Query(ctx context.Context) (fence.Evidence, error) {
 		if p.conclusive(ev) || r.Power != fence.Off {
 			return ev, nil
 		}
-		if !wait.Sleep(ctx, p.method.OffFor()) {
+		if !wait.Sleep(ctx, p.method.RequiredOffTime()) {
 			return ev, context.Cause(ctx)
 		}
 	}
@@ -111,7 +111,7 @@ func (p power) poll(ctx context.Context, ev *fence.Evidence) (conclusive bool, e
 			}
 		}
 		if r.Power == fence.Off {
-			delay = p.method.OffFor()
+			delay = p.method.RequiredOffTime()
 		} else if resend.Err() != nil {
 			return false, context.Cause(ctx)
 		}

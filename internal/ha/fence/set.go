@@ -72,7 +72,7 @@ type Outcome struct {
 }
 
 // LivenessSignals returns the node's latest heartbeat and lease renewal. It is called whenever evidence is evaluated.
-type Signs func() []fence.Sign
+type LivenessSignals func() []fence.Sign
 
 // Reasons why a method produced no proof, in addition to the sentinels of core/fence.
 var (
@@ -101,7 +101,7 @@ func (s *Set) Close() { s.wg.Wait() }
 
 // Query asks all methods concurrently whether the node is already off or blocklisted, and changes nothing. It returns
 // at the first proof that covers all guests, or when every method has responded or timed out.
-func (s *Set) Query(ctx context.Context, signs Signs) Outcome {
+func (s *Set) Query(ctx context.Context, signs LivenessSignals) Outcome {
 	return s.race(ctx, signs, s.methods, func(ctx context.Context, e *entry) (fence.Evidence, error) {
 		ctx, cancel := context.WithTimeoutCause(ctx, e.QueryTimeout, ErrTimeout)
 		defer cancel()
@@ -114,7 +114,7 @@ func (s *Set) Query(ctx context.Context, signs Signs) Outcome {
 // since begun. A sign of life during the attempt aborts it with ErrNodeResponding; the command may or may not have
 // reached the device.
 func (s *Set) Fence(
-	ctx context.Context, begun time.Duration, signs Signs, precheck func(context.Context) error,
+	ctx context.Context, begun time.Duration, signs LivenessSignals, precheck func(context.Context) error,
 ) Outcome {
 	fire := func(ctx context.Context, e *entry) (fence.Evidence, error) {
 		if !wait.Sleep(ctx, e.Delay) {
@@ -150,7 +150,7 @@ const signPollInterval = 20 * time.Millisecond
 // fenceUnlessResponding runs one method and aborts it if the node shows a sign of life. An unreachable BMC can become
 // reachable just as the node returns.
 func (s *Set) fenceUnlessResponding(
-	ctx context.Context, e *entry, begun time.Duration, signs Signs,
+	ctx context.Context, e *entry, begun time.Duration, signs LivenessSignals,
 ) (fence.Evidence, error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	watched := make(chan struct{})
@@ -179,7 +179,7 @@ func (s *Set) fenceUnlessResponding(
 }
 
 // checkNoSignSince returns ErrNodeResponding if there was a sign of life at or after begun.
-func checkNoSignSince(begun time.Duration, signs Signs) error {
+func checkNoSignSince(begun time.Duration, signs LivenessSignals) error {
 	for _, sign := range signs() {
 		if sign.At >= begun {
 			return fmt.Errorf("%w: activity detected (%s)", ErrNodeResponding, sign.Kind)
@@ -213,7 +213,7 @@ type operation func(context.Context, *entry) (fence.Evidence, error)
 
 // race runs op on all methods concurrently. It returns at most grace after the longest limit, even if a method hangs.
 func (s *Set) race(
-	ctx context.Context, signs Signs, methods []*entry, op operation, limit func(*entry) time.Duration,
+	ctx context.Context, signs LivenessSignals, methods []*entry, op operation, limit func(*entry) time.Duration,
 ) Outcome {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(ErrSuperseded)
@@ -247,7 +247,9 @@ type indexedResult struct {
 
 // collect gathers results until one is a complete proof or no more can arrive. It returns the error to record for the
 // methods without a result.
-func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan indexedResult, deadline <-chan time.Time) error {
+func (s *Set) collect(
+	ctx context.Context, out *Outcome, results <-chan indexedResult, deadline <-chan time.Time,
+) error {
 	for range out.Results {
 		select {
 		case r := <-results:
@@ -279,7 +281,7 @@ func (s *Set) coversAllGuests(p fence.Proof) bool {
 func (res *Result) fail(err error) { res.Err, res.Reason = err, err.Error() }
 
 // try runs op on one method and judges the evidence.
-func (s *Set) try(ctx context.Context, e *entry, signs Signs, op operation) (res Result) {
+func (s *Set) try(ctx context.Context, e *entry, signs LivenessSignals, op operation) (res Result) {
 	start := s.now()
 	res.Method = e.Name
 	defer func() { res.Took = s.now() - start }()
@@ -325,10 +327,10 @@ type TestOptions struct {
 	// At is the time of the test, in Unix seconds.
 	At int64
 	// LivenessSignals returns the node's latest heartbeat and lease renewal.
-	Signs Signs
+	LivenessSignals LivenessSignals
 	// BeforePowerOff is nil for a query-only test. Otherwise one method really powers the node off. BeforePowerOff is
 	// called right before the command, and must return an error to prevent it if the node has guests.
-	Switch func(context.Context) error
+	BeforePowerOff func(context.Context) error
 	// Names lists the methods to test, in order. Empty means all.
 	Names []string
 }
@@ -343,7 +345,7 @@ func (s *Set) Test(ctx context.Context, opts TestOptions) []fence.TestResult {
 		start := s.now()
 		commandSent, err := s.testMethod(ctx, e, opts, &r)
 		if err != nil {
-			r.Failed, r.Refuted = err.Error(), commandSent
+			r.Failed, r.PowerOffFailed = err.Error(), commandSent
 		}
 		r.Took = s.now() - start
 		out = append(out, r)
@@ -380,16 +382,16 @@ func (s *Set) testMethod(
 	defer func() { e.idle <- struct{}{} }()
 	queryCtx, cancel := context.WithTimeoutCause(ctx, e.QueryTimeout, ErrTimeout)
 	defer cancel()
-	if err := e.Fencer.Test(queryCtx); err != nil || opts.Switch == nil || e.Kind == fence.Storage {
+	if err := e.Fencer.Test(queryCtx); err != nil || opts.BeforePowerOff == nil || e.Kind == fence.Storage {
 		return false, err
 	}
-	if err := opts.Switch(ctx); err != nil {
+	if err := opts.BeforePowerOff(ctx); err != nil {
 		return false, err
 	}
 	if err := s.testPowerOff(ctx, e, opts, r); err != nil {
 		return true, err
 	}
-	r.Switched = true
+	r.PoweredOff = true
 	return true, nil
 }
 
@@ -404,7 +406,7 @@ func (s *Set) testPowerOff(ctx context.Context, e *entry, opts TestOptions, r *f
 	// Evaluate the evidence as if the method had already passed this test. Otherwise an untested method could never
 	// pass.
 	m := e.Method.Method
-	m.LastTest = fence.TestResult{Digest: m.Digest, At: r.At, Switched: true}
+	m.LastTest = fence.TestResult{Digest: m.Digest, At: r.At, PoweredOff: true}
 	proof, err := fence.Judge(m, ev, nil)
 	if err != nil {
 		return err
@@ -414,7 +416,7 @@ func (s *Set) testPowerOff(ctx context.Context, e *entry, opts TestOptions, r *f
 	if !wait.Sleep(ctx, 2*lateSignWindow) {
 		return context.Cause(ctx)
 	}
-	for _, sign := range opts.Signs() {
+	for _, sign := range opts.LivenessSignals() {
 		if !proof.VoidedBy(sign) {
 			continue
 		}
@@ -424,7 +426,7 @@ func (s *Set) testPowerOff(ctx context.Context, e *entry, opts TestOptions, r *f
 				fence.ErrAlive, sign.Kind, sign.At-proof.Since,
 			)
 		}
-		r.Early = max(r.Early, sign.At-proof.Since)
+		r.OffEarlyBy = max(r.OffEarlyBy, sign.At-proof.Since)
 	}
 	return nil
 }

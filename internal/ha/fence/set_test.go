@@ -84,7 +84,7 @@ func (b timed) PowerOff(ctx context.Context, identify func(string) error) error 
 // buildMethod returns a Method for b that has passed its fence test.
 func buildMethod(name string, b *fake, now func() time.Duration) fence.Method {
 	m := core.Method{
-		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, Gap: 400 * time.Millisecond, Digest: "d",
+		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, MinOffTime: 400 * time.Millisecond, Digest: "d",
 		LastTest: core.TestResult{Digest: "d", At: 1},
 	}
 	return fence.Method{
@@ -381,18 +381,18 @@ func TestFenceTests(t *testing.T) {
 			b := c.bmc
 			set := fence.NewSet("n2", nil, now, buildMethod("a", &b, now))
 			defer set.Close()
-			opts := fence.TestOptions{At: 7, Signs: signs}
+			opts := fence.TestOptions{At: 7, LivenessSignals: signs}
 			if c.switching {
-				opts.Switch = func(context.Context) error { return nil }
+				opts.BeforePowerOff = func(context.Context) error { return nil }
 			}
 			got := set.Test(t.Context(), opts)[0]
 			passed := c.failed == nil
-			if (got.Failed == "") != passed || got.Switched != (c.switching && passed) ||
-				got.Refuted != (c.switching && !passed) || got.Digest != "d" || got.At != 7 {
+			if (got.Failed == "") != passed || got.PoweredOff != (c.switching && passed) ||
+				got.PowerOffFailed != (c.switching && !passed) || got.Digest != "d" || got.At != 7 {
 				t.Errorf("%s: %+v", c.name, got)
 			}
-			if (got.Early > 0) != c.early {
-				t.Errorf("%s: early by %v", c.name, got.Early)
+			if (got.OffEarlyBy > 0) != c.early {
+				t.Errorf("%s: early by %v", c.name, got.OffEarlyBy)
 			}
 			if !c.switching && b.commands > 0 {
 				t.Errorf("%s: %d orders", c.name, b.commands)
@@ -414,10 +414,11 @@ func TestPowerOffTestStopsAfterFirstPowerOff(t *testing.T) {
 		try := func(names ...string) (out []string) {
 			b.offAt = time.Time{} // powered on again
 			opts := fence.TestOptions{
-				At: 7, Signs: noSigns, Switch: func(context.Context) error { return nil }, Names: names,
+				At: 7, LivenessSignals: noSigns, BeforePowerOff: func(context.Context) error { return nil },
+				Names: names,
 			}
 			for _, r := range set.Test(t.Context(), opts) {
-				out = append(out, fmt.Sprint(r.Method, " ", r.Switched, " ", r.Failed == ""))
+				out = append(out, fmt.Sprint(r.Method, " ", r.PoweredOff, " ", r.Failed == ""))
 			}
 			return out
 		}
@@ -437,9 +438,10 @@ func TestPowerOffTestHonorsItsPrecheck(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, buildMethod("bmc", b, now))
 		defer set.Close()
 		got := set.Test(t.Context(), fence.TestOptions{
-			At: 7, Signs: noSigns, Switch: func(context.Context) error { return errBroken },
+			At: 7, LivenessSignals: noSigns, BeforePowerOff: func(context.Context) error { return errBroken },
 		})
-		if len(got) != 1 || got[0].Failed != errBroken.Error() || got[0].Switched || got[0].Refuted || b.commands != 0 {
+		if len(got) != 1 || got[0].Failed != errBroken.Error() || got[0].PoweredOff || got[0].PowerOffFailed ||
+			b.commands != 0 {
 			t.Errorf("%+v, %d orders", got, b.commands)
 		}
 	})

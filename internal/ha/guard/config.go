@@ -62,7 +62,7 @@ type watchdog interface {
 	Timeout() time.Duration
 	Version() uint32
 	Identity() string
-	CardReset() bool
+	CausedLastReboot() bool
 	File() *os.File
 	Disarm() error
 	Close() error

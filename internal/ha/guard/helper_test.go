@@ -96,7 +96,7 @@ func (w *feedLog) SetTimeout(d time.Duration) error { w.timeout = d; return nil 
 func (w *feedLog) Version() uint32                  { return 0 }
 func (w *feedLog) Timeout() time.Duration           { return w.timeout }
 func (w *feedLog) Identity() string                 { return "a simulated one" }
-func (w *feedLog) CardReset() bool                  { return false }
+func (w *feedLog) CausedLastReboot() bool           { return false }
 func (w *feedLog) File() *os.File                   { return w.file }
 func (w *feedLog) Disarm() error                    { return w.file.Close() }
 func (w *feedLog) Close() error                     { return w.file.Close() }
@@ -190,7 +190,7 @@ func (w *fakeWatchdog) Feed() error {
 }
 func (w *fakeWatchdog) Timeout() time.Duration { return w.timeout }
 func (w *fakeWatchdog) Identity() string       { return cmp.Or(w.identity, "Software Watchdog") }
-func (w *fakeWatchdog) CardReset() bool        { return true }
+func (w *fakeWatchdog) CausedLastReboot() bool { return true }
 func (w *fakeWatchdog) File() *os.File         { return nil }
 func (w *fakeWatchdog) Disarm() error {
 	w.mu.Lock()

@@ -107,7 +107,7 @@ func (d *watchdogManager) try(c candidate, p lease.Params) (lease.Params, error)
 	}
 	delete(d.unstoppable, c.path)
 	d.device, d.chosen = w, c
-	if w.CardReset() {
+	if w.CausedLastReboot() {
 		d.log.Warn("the last reboot was a watchdog reset: the previous guard hung, crashed or could not freeze a guest",
 			"device", c.path)
 	}
@@ -184,7 +184,7 @@ func (d *watchdogManager) describe(s *Status, p lease.Params) {
 	s.Grade, s.SpreadMS = d.grade(), p.WatchdogSpread.Milliseconds()
 	if d.device != nil {
 		s.Watchdog, s.Identity = d.chosen.path, d.device.Identity()
-		s.TimeoutS, s.WatchdogReset = p.Watchdog.Seconds(), d.device.CardReset()
+		s.TimeoutS, s.WatchdogReset = p.Watchdog.Seconds(), d.device.CausedLastReboot()
 	}
 }
 

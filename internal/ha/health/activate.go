@@ -4,7 +4,7 @@ import "context"
 
 // WithActivation returns a prober that calls activate before its first probe and after each failed one. Without that, a
 // node that has not mounted a storage yet would report it as lost, and no guest would be recovered there.
-func Activating(p Prober, activate func(context.Context) error) Prober {
+func WithActivation(p Prober, activate func(context.Context) error) Prober {
 	return &activating{Prober: p, activate: activate}
 }
 

@@ -33,7 +33,7 @@ func (e *export) Probe(context.Context) error {
 
 func TestAStorageIsMountedBeforeItsFirstProbeAndAfterAFailure(t *testing.T) {
 	e := &export{refuses: true}
-	p := health.Activating(e, e.mount)
+	p := health.WithActivation(e, e.mount)
 	want := func(message string, mounts int) {
 		t.Helper()
 		got := ""

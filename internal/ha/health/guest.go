@@ -32,7 +32,7 @@ type Guest struct {
 	Agent Pinger
 	// HoldReason returns the reason why missed pings currently do not count ("frozen", "migrating", "shutting down"),
 	// or "" if they do. It is called before and after each ping.
-	Held func() string
+	HoldReason func() string
 	// Changed is called with each new condition, never concurrently. It is not called for the initial zero value.
 	Changed func(core.Condition)
 	// IOError is called for each I/O error on one of the guest's disks.
@@ -95,7 +95,7 @@ func (g *Guest) step(change func(m *core.Guest)) {
 func (g *Guest) ping(ctx context.Context) {
 	var q core.Ping
 	var ok bool
-	held := g.Held()
+	held := g.HoldReason()
 	g.step(func(m *core.Guest) {
 		m.Hold(held)
 		q, ok = m.BeginPing()
@@ -103,13 +103,13 @@ func (g *Guest) ping(ctx context.Context) {
 	if !ok {
 		return
 	}
-	pingCtx, cancel := context.WithTimeout(ctx, g.Params.PingWait)
+	pingCtx, cancel := context.WithTimeout(ctx, g.Params.PingTimeout)
 	err := g.Agent.Ping(pingCtx)
 	cancel()
 	if err != nil && !errors.Is(err, qga.ErrUnresponsive) {
 		return
 	}
-	held = g.Held()
+	held = g.HoldReason()
 	g.step(func(m *core.Guest) {
 		m.Hold(held)
 		miss := ""

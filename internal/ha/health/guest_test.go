@@ -71,7 +71,7 @@ func watch(t *testing.T, f func(t *testing.T, p *monitored)) {
 		defer p.agent.Close()
 		g := &Guest{
 			Params: core.DefaultParams(), QEMU: p.qemu, Agent: p.agent.Client(),
-			Held: func() string { p.mu.Lock(); defer p.mu.Unlock(); return p.held },
+			HoldReason: func() string { p.mu.Lock(); defer p.mu.Unlock(); return p.held },
 			Changed: func(c core.Condition) {
 				p.mu.Lock()
 				defer p.mu.Unlock()

@@ -68,10 +68,11 @@ type Node struct {
 
 // storage is a target with its probe state.
 type storage struct {
-	target             Target
-	machine            *core.Storage                 // guarded by Node.mu
-	trigger            chan struct{}                 // requests an early probe
-	latencies          [latencySamples]time.Duration // ring buffer of the durations of successful probes; guarded by Node.mu
+	target  Target
+	machine *core.Storage // guarded by Node.mu
+	trigger chan struct{} // requests an early probe
+	// ring buffer of the durations of successful probes; guarded by Node.mu
+	latencies          [latencySamples]time.Duration
 	probes             int
 	lastSuccessStart   time.Time // the start of the last successful probe
 	lastCompletedStart time.Time // the start of the last probe that has completed
@@ -170,10 +171,10 @@ func (n *Node) State() State {
 
 // Unconfirmed returns the sorted names of the storages that are not known to be healthy: those that are lost, whose
 // last probe failed or hangs, or that have not responded yet. It reflects a [Node.Set] immediately.
-func (n *Node) Doubtful() []string { return n.filter((*core.Storage).Doubtful) }
+func (n *Node) Unconfirmed() []string { return n.filter((*core.Storage).Unconfirmed) }
 
 // Recovering returns the sorted names of the storages that still count as lost although they show no more failures.
-func (n *Node) Returning() []string { return n.filter((*core.Storage).Returning) }
+func (n *Node) Recovering() []string { return n.filter((*core.Storage).Returning) }
 
 // filter returns the sorted names of the storages that satisfy match.
 func (n *Node) filter(match func(*core.Storage) bool) []string {

@@ -190,12 +190,12 @@ func TestInconclusiveProbeLeavesStorageDoubtful(t *testing.T) {
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Minute)
 		wantState(t, n, State{})
-		if got := n.Doubtful(); !slices.Equal(got, []string{"nas"}) || w.probes["nas"] < 15 {
+		if got := n.Unconfirmed(); !slices.Equal(got, []string{"nas"}) || w.probes["nas"] < 15 {
 			t.Errorf("doubts %v after %d probes", got, w.probes["nas"])
 		}
 		w.do(func() { w.result["nas"] = nil })
 		time.Sleep(4 * time.Second)
-		if got := n.Doubtful(); len(got) > 0 {
+		if got := n.Unconfirmed(); len(got) > 0 {
 			t.Errorf("the storage responds but is still in doubt: %v", got)
 		}
 	})

@@ -62,7 +62,7 @@ func (b *Service) Acknowledge(id string) error {
 }
 
 // ReportStray raises an alarm for a local QEMU that runs another node's guest. The caller kills that process.
-func (b *Service) Found(f core.Found) {
+func (b *Service) ReportStray(f core.Found) {
 	b.mu.Lock()
 	raised := b.detector.Step(sys.BootTime(), f)
 	b.mu.Unlock()

@@ -28,7 +28,7 @@ type (
 	// Key is a cluster secret of at least MinSecret bytes, with its ID.
 	Key = core.Key
 	// Age is the time since a member's last heartbeat.
-	Silence = core.SinceHeard
+	Age = core.SinceHeard
 )
 
 // Member is a cluster member with its addresses, indexed by core.Network. An invalid address, or a second address that
@@ -229,7 +229,7 @@ func (b *Service) broadcast() {
 	b.seq++
 	keys, members := b.keys, b.members
 	m := core.Message{
-		From: b.cfg.Node, Boot: b.cfg.Boot, Seq: b.seq, Sampled: b.recorder.Sampled(), Claims: b.recorder.Beat(),
+		From: b.cfg.Node, Boot: b.cfg.Boot, Seq: b.seq, Sampled: b.recorder.Sampled(), Claims: b.recorder.NextClaims(),
 	}
 	b.mu.Unlock()
 	m.Epoch = b.cfg.Source.Epoch()
@@ -274,7 +274,7 @@ func (b *Service) receive(n core.Network, from netip.Addr, data []byte) {
 
 // HeartbeatAge returns the time since a member's last authentic datagram, excluding time in which this process was
 // suspended. ok is false for this node and for non-members.
-func (b *Service) Heard(node string) (s Silence, ok bool) {
+func (b *Service) HeartbeatAge(node string) (s Age, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.detector.SinceHeard(sys.BootTime(), node)

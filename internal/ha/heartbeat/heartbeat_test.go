@@ -145,7 +145,7 @@ func cluster(t *testing.T, count int) []*node {
 
 func hears(a *node, name string) func() bool {
 	return func() bool {
-		s, ok := a.Heard(name)
+		s, ok := a.HeartbeatAge(name)
 		return ok && s.Ever && s.Networks[0] < time.Second && s.Networks[1] < time.Second
 	}
 }
@@ -196,7 +196,7 @@ func TestDoubleRunIsReportedSavedAndAcknowledged(t *testing.T) {
 func TestStrayGuestAlarmIsReportedAndSaved(t *testing.T) {
 	n := cluster(t, 2)[0]
 	n.start(t)
-	n.Found(core.Found{VMID: 100, Owner: "n2", Epoch: 3, Since: sys.BootTime()})
+	n.ReportStray(core.Found{VMID: 100, Owner: "n2", Epoch: 3, Since: sys.BootTime()})
 	reported := n.reported()
 	if len(reported) != 1 || !reported[0].Found || reported[0].At.IsZero() {
 		t.Fatalf("reported %+v", reported)
@@ -354,7 +354,7 @@ func TestHeartbeatsOnSingleNetwork(t *testing.T) {
 		n.start(t)
 	}
 	testutil.Eventually(t, "n1 hears n2", func() bool {
-		s, _ := nodes[0].Heard("n2")
+		s, _ := nodes[0].HeartbeatAge("n2")
 		return s.Ever && s.Any < time.Second
 	})
 	if s := nodes[0].Networks()[1]; s.Addr.IsValid() || s.Listening || s.Err != "" {

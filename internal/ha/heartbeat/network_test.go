@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 
 // report is the state that a child reports.
 type report struct {
-	Heard    heartbeat.Silence
+	Heard    heartbeat.Age
 	Networks [2]heartbeat.NetworkStatus
 }
 
@@ -62,7 +62,7 @@ func child(name string) error {
 	out := json.NewEncoder(os.Stdout)
 	other := map[string]string{"n1": "n2", "n2": "n1"}[name]
 	for in.Scan() {
-		s, _ := b.Heard(other)
+		s, _ := b.HeartbeatAge(other)
 		if err := out.Encode(report{Heard: s, Networks: b.Networks()}); err != nil {
 			return err
 		}

@@ -144,7 +144,7 @@ func (s System) program(name string) string {
 }
 
 // CheckSupported returns nil for ifupdown2, and otherwise a model.ErrUnavailable that says what to do.
-func (m Manager) Refusal() error {
+func (m Manager) CheckSupported() error {
 	switch m {
 	case Ifupdown2:
 		return nil

@@ -99,7 +99,7 @@ func failure(err error, messages []string) error {
 func (s System) run(ctx context.Context, name, text string, args ...string) ([]string, error) {
 	program := s.program(name)
 	if program == "" || s.program("ifreload") == "" {
-		return nil, None.Refusal()
+		return nil, None.CheckSupported()
 	}
 	// ifupdown2 needs this directory for its lock. It is in memory, so a full disk does not prevent a rollback.
 	dir := s.path("/run/network")

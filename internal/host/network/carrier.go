@@ -79,7 +79,8 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 		select {
 		case _, ok := <-notices:
 			if !ok {
-				log.Warn("kernel link notifications stopped; polling interface carrier instead", "every", carrierPollInterval)
+				log.Warn("kernel link notifications stopped; polling interface carrier instead", "every",
+					carrierPollInterval)
 				notices = nil
 			}
 		case _, ok := <-addrNotices:

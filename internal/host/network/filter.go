@@ -204,7 +204,8 @@ func nft(ctx context.Context, text string, options ...string) error {
 // detectTracking detects how the kernel can track bridged connections, by checking a rule that is never installed.
 func detectTracking(ctx context.Context) (firewall.Tracking, error) {
 	_, _ = sys.Output(ctx, "modprobe", "-q", "nf_conntrack_bridge") // the module may be built in or missing
-	const probe = "table bridge sauh-asks {\n\tchain c {\n\t\ttype filter hook prerouting priority 10;\n\t\t%s\n\t}\n}\n"
+	const probe = "table bridge sauh-asks {\n\tchain c {\n\t\ttype filter hook prerouting priority 10;\n\t\t%s\n" +
+		"\t}\n}\n"
 	if err := nft(ctx, fmt.Sprintf(probe, "accept"), "-c"); err != nil {
 		return 0, err
 	}

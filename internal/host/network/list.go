@@ -27,7 +27,7 @@ type Interface struct {
 	Gateways []netip.Addr
 	// Ports are the interfaces of a bridge or a bond.
 	Ports []string
-	// VLANAware is set for a bridge with VLAN filtering.
+	// Filters is set for a bridge with VLAN filtering.
 	Filters bool
 	// Tag and Parent are set for a VLAN interface.
 	Tag    int
@@ -38,14 +38,14 @@ type Interface struct {
 
 // Interfaces returns the node's interfaces, sorted by name.
 func Interfaces(ctx context.Context) ([]Interface, error) {
-	list, err := WithTunnels(ctx)
+	list, err := AllInterfaces(ctx)
 	return slices.DeleteFunc(list, func(i Interface) bool { return i.Kind == unknownKind }), err
 }
 
 const unknownKind = "unknown"
 
 // AllInterfaces is [Interfaces] plus those of other kinds, such as dummy, VXLAN and WireGuard interfaces.
-func WithTunnels(ctx context.Context) ([]Interface, error) {
+func AllInterfaces(ctx context.Context) ([]Interface, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
 		return nil, fmt.Errorf("list the network interfaces: %w", err)
@@ -79,7 +79,7 @@ func WithTunnels(ctx context.Context) ([]Interface, error) {
 }
 
 // BelongsToGuestNetwork reports whether an interface is part of a guest network (SDN).
-func OfGuestNetwork(l netlink.Link) bool { return sdn.IsDevice(l.Attrs().Name, l.Attrs().Alias) }
+func BelongsToGuestNetwork(l netlink.Link) bool { return sdn.IsDevice(l.Attrs().Name, l.Attrs().Alias) }
 
 // describe returns nil for an interface that is not the node's own.
 func describe(l netlink.Link, names map[int]string) *Interface {
@@ -98,7 +98,7 @@ func describe(l netlink.Link, names map[int]string) *Interface {
 	default:
 		i.Kind = unknownKind
 	}
-	if i.Kind == "" || a.Flags&net.FlagLoopback != 0 || isContainerNIC(l) || OfGuestNetwork(l) {
+	if i.Kind == "" || a.Flags&net.FlagLoopback != 0 || isContainerNIC(l) || BelongsToGuestNetwork(l) {
 		return nil
 	}
 	return i

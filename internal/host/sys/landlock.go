@@ -24,7 +24,7 @@ func systemPaths() []string {
 // StartWithLandlock starts a program that can open only the given files and directories, and the system's common ones.
 // Missing paths are skipped. It returns errors.ErrUnsupported, and starts nothing, if the kernel lacks Landlock
 // (optional since Linux 5.13).
-func StartWithin(cmd *exec.Cmd, paths ...string) error {
+func StartWithLandlock(cmd *exec.Cmd, paths ...string) error {
 	return onThread(func() error {
 		if err := restrictTo(append(systemPaths(), paths...)); err != nil {
 			return err

@@ -27,7 +27,7 @@ func TestProgramAccessesOnlyAllowedPaths(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), "cat", filepath.Join(dir, "given/a"), filepath.Join(dir, "alone"),
 			filepath.Join(dir, "secret"))
 		cmd.Stdout = &out
-		if err := sys.StartWithin(cmd, paths...); errors.Is(err, errors.ErrUnsupported) {
+		if err := sys.StartWithLandlock(cmd, paths...); errors.Is(err, errors.ErrUnsupported) {
 			t.Skip(err)
 		} else if err != nil {
 			t.Fatal(err)

@@ -103,7 +103,7 @@ func (w *Watchdog) setUp() error {
 
 // CausedLastReboot reports whether the device says that it reset the machine (WDIOF_CARDRESET). false is inconclusive:
 // softdog and many other drivers do not record it.
-func (w *Watchdog) CardReset() bool { return w.reset }
+func (w *Watchdog) CausedLastReboot() bool { return w.reset }
 
 // Identity returns the driver's name for the device.
 func (w *Watchdog) Identity() string { return w.identity }

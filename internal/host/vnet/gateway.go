@@ -37,14 +37,14 @@ func ensureGateway(node string, n Network, bridge netlink.Link, mtu int) error {
 	var gateways, own []netip.Prefix
 	for _, s := range n.Routed() {
 		gateways = append(gateways, netip.PrefixFrom(s.Gateway, s.Prefix.Bits()))
-		if at := slices.IndexFunc(n.Own, s.Prefix.Contains); at >= 0 {
-			own = append(own, netip.PrefixFrom(n.Own[at], s.Prefix.Bits()))
+		if at := slices.IndexFunc(n.NodeAddresses, s.Prefix.Contains); at >= 0 {
+			own = append(own, netip.PrefixFrom(n.NodeAddresses[at], s.Prefix.Bits()))
 		}
 	}
 	attrs := attributes(sdn.GatewayDevice+n.Name, mtu)
 	attrs.HardwareAddr = gatewayMAC(n)
 	// The higher metric makes the kernel prefer the routes through the node's own interface.
-	if err := attach(n, attrs, sdn.GatewayPort+n.Name, bridge, gateways, 20); err != nil || len(n.Own) == 0 {
+	if err := attach(n, attrs, sdn.GatewayPort+n.Name, bridge, gateways, 20); err != nil || len(n.NodeAddresses) == 0 {
 		return err
 	}
 	attrs = attributes(sdn.NodeDevice+n.Name, mtu)

@@ -27,7 +27,7 @@ type Spec struct {
 	Forwards []Forward
 	Bindings []Binding
 	// Blocked are the addresses that guests can never reach through NAT.
-	Closed []netip.Addr
+	Blocked []netip.Addr
 	// Private are networks that guests reach only where a subnet allows it. The node's own are added to them.
 	Private []netip.Prefix
 	// Internal is an address of the node on which no port is forwarded.
@@ -45,8 +45,8 @@ type Network struct {
 	Endpoints, Senders []netip.Addr
 	// NodeAddresses has this node's address in each routed subnet of a VXLAN network, and OtherNodeAddresses has those
 	// of the other nodes.
-	Own, Others []netip.Addr
-	Guests      []Guest
+	NodeAddresses, OtherNodeAddresses []netip.Addr
+	Guests                            []Guest
 }
 
 // Guest is an address that DHCP and DNS serve.
@@ -99,7 +99,7 @@ func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) er
 	if err := publicDir(h.Dir); err != nil {
 		return err
 	}
-	uplinks, err := network.WithTunnels(ctx)
+	uplinks, err := network.AllInterfaces(ctx)
 	if err != nil {
 		return err
 	}
@@ -149,7 +149,7 @@ func withoutConflicts(networks []Network, uplinks []network.Interface, problems 
 				if slices.ContainsFunc(i.Addresses, s.Prefix.Overlaps) {
 					problems[n.Name] = fmt.Errorf("subnet %s overlaps an address of interface %s; change one",
 						s.Prefix, i.Name)
-					n.Subnets, n.Own = nil, nil
+					n.Subnets, n.NodeAddresses = nil, nil
 				}
 			}
 		}

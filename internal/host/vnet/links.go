@@ -36,7 +36,7 @@ func devices(n Network) []string {
 	if len(n.Routed()) > 0 {
 		prefixes = append(prefixes, sdn.GatewayDevice, sdn.GatewayPort)
 	}
-	if len(n.Own) > 0 {
+	if len(n.NodeAddresses) > 0 {
 		prefixes = append(prefixes, sdn.NodeDevice, sdn.NodePort)
 	}
 	names := []string{n.Name}
@@ -57,7 +57,7 @@ func removeLinks(spec Spec) error {
 		return fmt.Errorf("list the network interfaces: %w", err)
 	}
 	for _, l := range links {
-		if name := l.Attrs().Name; network.OfGuestNetwork(l) && !slices.Contains(keep, name) {
+		if name := l.Attrs().Name; network.BelongsToGuestNetwork(l) && !slices.Contains(keep, name) {
 			if err := network.Remove([]string{name}, nil, nil); err != nil {
 				return err
 			}

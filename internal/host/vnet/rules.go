@@ -158,7 +158,8 @@ func (t *layout) input() {
 			for _, s := range n.Routed() {
 				t.add("iifname %s ip daddr %s icmp type echo-request accept", nodeInterfaces(n), s.Prefix)
 				if n.DHCP {
-					t.add("iifname %s ip daddr %s meta l4proto { tcp, udp } th dport 53 accept", nodeInterfaces(n), s.Gateway)
+					t.add("iifname %s ip daddr %s meta l4proto { tcp, udp } th dport 53 accept",
+						nodeInterfaces(n), s.Gateway)
 				}
 			}
 		}
@@ -191,7 +192,7 @@ func (t *layout) forward(routing []string) {
 	t.chain("outbound", "", "", 0, func() {
 		t.add("oifname %s drop", slices.Concat(t.bridges, t.interfaces))
 		t.add("ct direction reply accept")
-		t.add("ip daddr %s drop", addresses(t.Closed, true))
+		t.add("ip daddr %s drop", addresses(t.Blocked, true))
 		t.add("udp dport %s drop", t.tunnelPorts)
 		t.add("ct state invalid drop")                    // it would leave untranslated
 		t.add("ct state new tcp flags & syn != syn drop") // see handoverRules
@@ -269,7 +270,7 @@ func (t *layout) redirectDNS() {
 		})
 	})
 	t.chain("dns", "", "", 0, func() {
-		t.add("ip daddr %s goto dns-gateway", addresses(t.Closed, true))
+		t.add("ip daddr %s goto dns-gateway", addresses(t.Blocked, true))
 		each(func(n Network, s sdn.Subnet) {
 			t.add("ip saddr %s ip daddr %s return", s.Prefix, subnets(n.Routed()))
 			t.add("ip saddr %s ip daddr %s return", s.Prefix, prefixes(s.Allow))
@@ -285,8 +286,8 @@ func handoverRules(spec Spec) string {
 	var copies rules
 	for _, n := range spec.Networks {
 		for _, s := range natSubnets(n) {
-			for _, other := range n.Others {
-				if s.Prefix.Contains(other) && slices.ContainsFunc(n.Own, s.Prefix.Contains) {
+			for _, other := range n.OtherNodeAddresses {
+				if s.Prefix.Contains(other) && slices.ContainsFunc(n.NodeAddresses, s.Prefix.Contains) {
 					copies.add("iifname %q ip saddr %s dup to %s device %q",
 						sdn.GatewayDevice+n.Name, s.Prefix, other, sdn.NodeDevice+n.Name)
 				}

@@ -72,7 +72,7 @@ func runServices(ctx context.Context, c Config, boot ledger.BootID, booted time.
 		return err
 	}
 	var region ledger.Device = &section{f: dev, off: LedgerOffset}
-	if c.Twin {
+	if c.MirrorLedger {
 		second, err := openDisk(ctx, secondDisk)
 		if err != nil {
 			return err

@@ -26,7 +26,7 @@ type Config struct {
 	Hostname string       `json:"hostname"`         // a DNS label
 	Quiet    bool         `json:"quiet,omitempty"`  // no prompt on the serial port
 	// also write each write verification record (see package ledger) to a second disk of the same size
-	Twin bool `json:"twin,omitempty"`
+	MirrorLedger bool `json:"twin,omitempty"`
 }
 
 var hostname = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)

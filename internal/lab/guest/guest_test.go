@@ -401,7 +401,7 @@ func TestOnlyPowerButtonPressPowersOff(t *testing.T) {
 	}
 }
 
-func TestTwinLedgerDetectsInconsistentDisks(t *testing.T) {
+func TestMirroredLedgerDetectsInconsistentDisks(t *testing.T) {
 	const size = 64 << 10
 	disk := func() *os.File {
 		f, err := os.CreateTemp(t.TempDir(), "disk")

@@ -26,7 +26,8 @@ func onlineHotpluggedMemory(dir string) error {
 	return err
 }
 
-// onlineHotpluggedCPUs brings hotplugged CPUs online until ctx is done. It waits for uevents, so that an idle guest does no work.
+// onlineHotpluggedCPUs brings hotplugged CPUs online until ctx is done. It waits for uevents, so that an idle guest
+// does no work.
 func onlineHotpluggedCPUs(ctx context.Context, dir string) error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK,
 		unix.NETLINK_KOBJECT_UEVENT)

@@ -148,10 +148,11 @@ func bootReal(t *testing.T) *real {
 	})
 	watch := &watcher.Guest{
 		Params: health.Params{
-			PingEvery: 500 * time.Millisecond, PingFirst: 500 * time.Millisecond, PingWait: time.Second, Misses: 3,
+			PingEvery: 500 * time.Millisecond, PingFirst: 500 * time.Millisecond, PingTimeout: time.Second,
+			MaxMissedPings: 3,
 		},
 		QEMU: p, Agent: r.qga,
-		Held: func() string { return "" },
+		HoldReason: func() string { return "" },
 		Changed: func(c health.Condition) {
 			r.mu.Lock()
 			defer r.mu.Unlock()

@@ -33,7 +33,7 @@ type Report struct {
 	Kinds   map[string]int `json:"kinds,omitempty"`
 	// WritesAfterCopy counts the acknowledged requests that were issued after the earliest point in time that matches
 	// the content of a snapshot or copy.
-	Later int `json:"later,omitempty"`
+	WritesAfterCopy int `json:"later,omitempty"`
 	// Restarts counts the guest's boots between the first request and the check.
 	Restarts int      `json:"restarts"`
 	Examples []string `json:"examples,omitempty"`
@@ -102,7 +102,7 @@ func (e Expectation) check(found map[int64]content, boot string) (Report, state)
 	at := bestInstant(valid)
 	for _, op := range h.operations {
 		if op.issued > at && op.acknowledged != never && op.Verb != verbFlush {
-			report.Later++
+			report.WritesAfterCopy++
 		}
 	}
 	for _, block := range slices.Sorted(maps.Keys(valid)) {

@@ -107,7 +107,7 @@ func TestCheckerCountsTheWritesAfterACopy(t *testing.T) {
 	write := operation{Verb: verbWrite, Block: 1, Count: 1}
 	h := script(write, write, write)
 	got, _ := h.Instant(h.began, h.began.Add(time.Second)).check(map[int64]content{1: {7, 1, 2}}, "boot")
-	if got.Later != 2 || got.Acknowledged != 3 {
-		t.Errorf("%d of %d writes are later than the first, want 2 of 3", got.Later, got.Acknowledged)
+	if got.WritesAfterCopy != 2 || got.Acknowledged != 3 {
+		t.Errorf("%d of %d writes are later than the first, want 2 of 3", got.WritesAfterCopy, got.Acknowledged)
 	}
 }

@@ -434,7 +434,7 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 			func(d *os.File) []byte {
 				return other(d, func(r *ledger.Record) { r.Payload = payload(77, at+1) })
 			},
-			Verdict{Wrong: 1, Twice: 1},
+			Verdict{Wrong: 1, Duplicated: 1},
 			"another record",
 		},
 	} {
@@ -448,7 +448,7 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 			if err != nil || v.OK() {
 				t.Fatalf("verdict %+v, %v", v, err)
 			}
-			got := Verdict{Lost: v.Lost, Wrong: v.Wrong, Twice: v.Twice, Foreign: v.Foreign}
+			got := Verdict{Lost: v.Lost, Wrong: v.Wrong, Duplicated: v.Duplicated, Foreign: v.Foreign}
 			if diff := cmp.Diff(c.want, got); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
 			}

@@ -65,7 +65,7 @@ type Verdict struct {
 	// response was lost may or may not exist.
 	Unacknowledged int `json:"unacknowledged"`
 	// Duplicated counts records that are in more than one slot, because something resent them.
-	Twice int `json:"twice"`
+	Duplicated int `json:"twice"`
 	// Foreign counts records that belong to no run in the history.
 	Foreign int           `json:"foreign"`
 	Faults  []Fault       `json:"faults,omitempty"`
@@ -73,7 +73,7 @@ type Verdict struct {
 }
 
 // OK reports whether no acknowledged record is missing, wrong or duplicated, and the chain is unbroken.
-func (v Verdict) OK() bool { return v.Lost == 0 && v.Wrong == 0 && v.Twice == 0 && v.Chain.OK() }
+func (v Verdict) OK() bool { return v.Lost == 0 && v.Wrong == 0 && v.Duplicated == 0 && v.Chain.OK() }
 
 // verifier computes the verdict from the slots, in order.
 type verifier struct {
@@ -127,7 +127,7 @@ func (c *verifier) slot(n uint64, slot []byte) {
 	id := [2]uint64{run, seq}
 	switch {
 	case c.seen[id]:
-		c.v.Twice++
+		c.v.Duplicated++
 	case !c.acked[id]:
 		c.v.Unacknowledged++
 	}

@@ -296,7 +296,8 @@ func (s *setup) retry(ctx context.Context, what string, try func(context.Context
 			return nil
 		case errors.As(err, &permanentError{}):
 			return fmt.Errorf("%s: %w", what, err)
-		case reason == nil || timeoutCtx.Err() == nil: // an interrupted attempt is less informative than the previous one
+		case reason == nil || timeoutCtx.Err() == nil:
+			// an interrupted attempt is less informative than the previous one
 			reason = err
 		}
 		wait.Sleep(timeoutCtx, pollInterval)

@@ -57,7 +57,8 @@ func TestProgramsComeFromSystemAndNamedPathsFromHost(t *testing.T) {
 
 func TestAPathThatTheSystemNeedsIsRefused(t *testing.T) {
 	newHost(t)
-	if _, err := planMounts([]string{"/var/lib"}); err == nil || !strings.Contains(err.Error(), "has its own /var/lib") {
+	if _, err := planMounts([]string{"/var/lib"}); err == nil ||
+		!strings.Contains(err.Error(), "has its own /var/lib") {
 		t.Errorf("got %v, want a refusal", err)
 	}
 }

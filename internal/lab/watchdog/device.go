@@ -116,8 +116,8 @@ func (d *Device) Timeout() (timeout, left time.Duration) {
 	return d.timeout, max(time.Until(d.deadline), 0)
 }
 
-// CardReset reports whether the watchdog caused the last reset.
-func (d *Device) CardReset() bool {
+// CausedLastReboot reports whether the watchdog caused the last reset.
+func (d *Device) CausedLastReboot() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.cardReset

@@ -145,8 +145,9 @@ func TestPowerOnRestoresDefaults(t *testing.T) {
 		open(t, d, 2*time.Second)
 		d.PowerOn(true)
 		pass(time.Hour)
-		if timeout, _ := d.Timeout(); expired.Load() != 0 || timeout != DefaultTimeout || !d.CardReset() {
-			t.Errorf("after power on: expired %d, timeout %v, card reset %v", expired.Load(), timeout, d.CardReset())
+		if timeout, _ := d.Timeout(); expired.Load() != 0 || timeout != DefaultTimeout || !d.CausedLastReboot() {
+			t.Errorf("after power on: expired %d, timeout %v, card reset %v",
+				expired.Load(), timeout, d.CausedLastReboot())
 		}
 		if errno := d.Open(); errno != 0 {
 			t.Errorf("the powered-off machine still holds it: %v", errno)

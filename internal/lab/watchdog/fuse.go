@@ -123,7 +123,7 @@ func (f *deviceFile) Ioctl(ctx context.Context, cmd uint32, arg uint64, input, o
 		return 0, putInt(output, 0)
 	case unix.WDIOC_GETBOOTSTATUS:
 		status := 0
-		if f.device.CardReset() {
+		if f.device.CausedLastReboot() {
 			status = unix.WDIOF_CARDRESET
 		}
 		return 0, putInt(output, status)

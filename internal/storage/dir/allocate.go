@@ -35,12 +35,12 @@ const (
 // Allocate creates an empty volume. Unless it is preallocated, it may be larger than the free space. Errors: see
 // storage.Driver.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	a, err := d.layout.ToAllocate(a)
+	a, err := d.layout.PrepareAllocate(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}
 	return d.call(ctx, "Allocate", func() (storage.Volume, error) {
-		if err := d.checkSpace(d.requiredSpace(a.Size, a.ThinNeed())); err != nil {
+		if err := d.checkSpace(d.requiredSpace(a.Size, a.MinFreeSpace())); err != nil {
 			return storage.Volume{}, err
 		}
 		return d.createVolume(ctx, a, func(part string) error { return d.createImage(ctx, part, a) })
@@ -134,7 +134,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 		path := filepath.Join(dir, a.Name+"."+string(a.Format))
 		err := linkNew(part, path)
 		if errors.Is(err, fs.ErrExist) {
-			return "", storage.Taken(d.layout.Volume(a, path).ID)
+			return "", storage.VolumeExistsError(d.layout.Volume(a, path).ID)
 		}
 		return path, d.storageError("create volume", err)
 	}
@@ -144,7 +144,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 			continue
 		}
 		path := filepath.Join(dir, fmt.Sprintf("vm-%s-%s.%s", a.VMID, disk, a.Format))
-		if err := storage.Naming(ctx, d.layout.Volume(a, path).ID); err != nil {
+		if err := storage.RecordNewName(ctx, d.layout.Volume(a, path).ID); err != nil {
 			return "", err
 		}
 		err := linkNew(part, path)
@@ -234,7 +234,7 @@ func (d *Driver) createImage(ctx context.Context, part string, a storage.Allocat
 	if a.Format == storage.Raw && mode == "off" {
 		if a.Mirrored && !punchesHoles(part) {
 			if err := d.checkSpace(a.Size); err != nil {
-				return storage.MirrorDoesNotFit(err)
+				return storage.ExplainMirrorNoSpace(err)
 			}
 		}
 		return d.storageError("create volume", os.Truncate(part, a.Size))

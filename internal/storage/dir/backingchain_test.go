@@ -181,7 +181,7 @@ func TestACopyIgnoresAHeaderThatChangesAfterItsCheck(t *testing.T) {
 		other, data := filepath.Join(root, "images/101/vm-101-disk-0.raw"), bytes.Repeat([]byte("x"), 1<<20)
 		testutil.Must(t, os.MkdirAll(filepath.Dir(other), 0o755))
 		if reference == "data file" {
-			if err := sys.StartWithin(exec.Command("/nonexistent")); errors.Is(err, errors.ErrUnsupported) {
+			if err := sys.StartWithLandlock(exec.Command("/nonexistent")); errors.Is(err, errors.ErrUnsupported) {
 				t.Skip("needs Landlock")
 			}
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file_raw=on,data_file="+other, src.File, "1M")

@@ -19,7 +19,7 @@ import (
 
 // Resize implements storage.Resizer. QEMU itself enlarges an image that it has open.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool) error {
-	path, v, size, err := d.layout.ToResize(volid, size)
+	path, v, size, err := d.layout.PrepareResize(volid, size)
 	if err != nil {
 		return err
 	}
@@ -30,7 +30,9 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		if err := CheckGrowth(volid, v.Size, size); err != nil {
 			return err
 		}
-		if err := d.checkSpace(d.requiredSpace(size-v.Size, min(size-v.Size, storage.ThinNeed(size)))); err != nil || open ||
+		if err := d.checkSpace(
+			d.requiredSpace(size-v.Size, min(size-v.Size, storage.MinFreeSpace(size))),
+		); err != nil || open ||
 			size == v.Size {
 			return err
 		}
@@ -43,7 +45,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 
 // MakeBase implements storage.Cloner.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
-	path, to, v, err := d.layout.ToMakeBase(volid)
+	path, to, v, err := d.layout.PrepareMakeBase(volid)
 	if err != nil {
 		return v, err
 	}
@@ -84,7 +86,7 @@ func sameFile(a, b string) bool {
 
 // Clone implements storage.Cloner: a qcow2 image whose header names the base.
 func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) (storage.Volume, error) {
-	base, v, a, err := d.layout.ToClone(volid, a)
+	base, v, a, err := d.layout.PrepareClone(volid, a)
 	if err != nil {
 		return v, err
 	}
@@ -162,7 +164,7 @@ func (d *Driver) checkNoClones(ctx context.Context, volid, path string) error {
 
 // Source implements storage.Copier.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storage.Source, release func(), err error) {
-	path, v, err := d.layout.Openable(volid)
+	path, v, err := d.layout.ParseOpenable(volid)
 	if err != nil {
 		return src, nil, err
 	}

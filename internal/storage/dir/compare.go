@@ -18,7 +18,7 @@ import (
 
 // Digests implements storage.Stager.
 func (d *Driver) Digests(ctx context.Context, volid, base string, ranges []storage.Range) ([]byte, error) {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ func digests(image *nbd.Conn, ranges []storage.Range) (all []byte, err error) {
 // Seed implements storage.Stager. The copy has neither snapshots nor a base, and shares its blocks with the original
 // if the file system has reflinks.
 func (d *Driver) Seed(ctx context.Context, volid, from string) error {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return err
 	}

@@ -144,7 +144,7 @@ func (d *Driver) call[T any](ctx context.Context, kind string, f func() (T, erro
 	if kind == streamOp {
 		blocked = nil
 	}
-	return storage.WithinOne(ctx, blocked, d.cfg.Path+" "+kind, func() (T, error) {
+	return storage.CallUnlessHung(ctx, blocked, d.cfg.Path+" "+kind, func() (T, error) {
 		return d.callIfAvailable(kind, f)
 	}, func(cause error) error {
 		return storage.Unreachablef("storage %s is not responding: %s: %v", d.cfg.Name, d.cfg.Path, cause)
@@ -175,7 +175,7 @@ func (d *Driver) unavailable(err error) error {
 
 // File returns the image's path and format, after checking which other files the image refers to.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, v, err := d.layout.Openable(volid)
+	path, v, err := d.layout.ParseOpenable(volid)
 	if err != nil {
 		return "", "", err
 	}
@@ -297,5 +297,5 @@ func (d *Driver) checkSpace(size int64) error {
 	if err != nil {
 		return d.unavailable(err)
 	}
-	return d.layout.Fits(size, s.Available)
+	return d.layout.CheckSpace(size, s.Available)
 }

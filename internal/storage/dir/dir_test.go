@@ -57,7 +57,7 @@ func suite(path func(t *testing.T) string) storagetest.Setup {
 		Small: func(t *testing.T) storage.Driver {
 			return open(t, dir.Config{Name: "store", Path: tmpfs(t, "16m")})
 		},
-		Gone: func(t *testing.T) storage.Driver {
+		Missing: func(t *testing.T) storage.Driver {
 			return open(t, dir.Config{Name: "store", Path: filepath.Join(t.TempDir(), "none")})
 		},
 	}
@@ -98,7 +98,7 @@ func TestDirPassesTheSuiteWhereFilesShareBlocks(t *testing.T) {
 	testutil.Slow(t, "repeats the suite on another file system")
 	btrfs(t) // skips once instead of in every subtest
 	s := suite(btrfs)
-	s.Small, s.Gone = nil, nil
+	s.Small, s.Missing = nil, nil
 	storagetest.Run(t, s)
 }
 

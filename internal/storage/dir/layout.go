@@ -22,7 +22,7 @@ func NewLayout(cfg Config) (Layout, error) {
 }
 
 // ParseDisk is Parse for operations that apply only to guest disks.
-func (l Layout) Disk(volid string) (string, storage.Volume, error) {
+func (l Layout) ParseDisk(volid string) (string, storage.Volume, error) {
 	path, v, err := l.Parse(volid)
 	if err == nil && v.Content != storage.Images {
 		err = model.Invalidf("volid", "%s is a read-only file, not a guest disk", volid)
@@ -32,7 +32,7 @@ func (l Layout) Disk(volid string) (string, storage.Volume, error) {
 
 // ParseOpenable is Parse for volumes that QEMU or qemu-img may open directly. That excludes import images, whose
 // headers are untrusted.
-func (l Layout) Openable(volid string) (string, storage.Volume, error) {
+func (l Layout) ParseOpenable(volid string) (string, storage.Volume, error) {
 	path, v, err := l.Parse(volid)
 	if err == nil && v.Content == storage.Import {
 		err = model.Errorf(model.ErrInvalid, "%s is an import image, not a disk: import it with %s:0,import-from=%s",

@@ -44,7 +44,8 @@ func (d *Driver) checkMounted() error {
 	for _, point := range fstabMountPoints(c.Fstab) {
 		if (isWithin(c.Path, point) || isWithin(real, point)) && !isWithin(m.Mountpoint, point) {
 			if at := resolve(point); isWithin(real, at) && !isWithin(m.Mountpoint, at) {
-				return d.unmountedError(point+" is not mounted", "run `mount "+point+"`", "remove that line from "+c.Fstab)
+				return d.unmountedError(point+" is not mounted", "run `mount "+point+"`",
+					"remove that line from "+c.Fstab)
 			}
 		}
 	}
@@ -57,7 +58,8 @@ func (d *Driver) checkMounted() error {
 	case onRoot && c.PeerMount != "" && isWithin(real, c.PeerMount) && isEmptyDir(c.PeerMount):
 		return d.unmountedError(c.PeerMount+" is empty, and a mount point on another node", "mount it", accept)
 	case onRoot && len(c.RootPeers) > 0 && !slices.ContainsFunc(c.RootPeers, d.hasRootMarker):
-		return d.unmountedError(c.Path+" is not the directory that "+c.RootPeers[0]+" has", "mount the share on each node",
+		return d.unmountedError(c.Path+" is not the directory that "+c.RootPeers[0]+" has",
+			"mount the share on each node",
 			accept)
 	}
 	return nil
@@ -75,7 +77,7 @@ func (d *Driver) hasRootMarker(node string) bool { return exists(d.rootMarker(no
 // MarkRoot reports whether the directory is on this node's root file system. If so, it creates the marker that the
 // other nodes look for once they have node in Config.RootPeers. It also works while checkMounted refuses the storage.
 func (d *Driver) MarkRoot(ctx context.Context, node string) (bool, error) {
-	return storage.WithinOne(ctx, d.cfg.BlockedCalls, d.cfg.Path+" MarkRoot", func() (bool, error) {
+	return storage.CallUnlessHung(ctx, d.cfg.BlockedCalls, d.cfg.Path+" MarkRoot", func() (bool, error) {
 		marked := d.hasRootMarker(node) // first, because it triggers an automount
 		m, err := mountOf(resolve(d.cfg.Path))
 		if err != nil || m.Mountpoint != "/" || d.cfg.Mountpoint != "" {

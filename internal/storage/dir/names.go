@@ -151,8 +151,8 @@ func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volu
 	return volumes, nil
 }
 
-// statVolume fills in v from the image's file: its sizes, its modification time and, for a clone, its base, which is part
-// of the ID.
+// statVolume fills in v from the image's file: its sizes, its modification time and, for a clone, its base, which is
+// part of the ID.
 func (d *Driver) statVolume(path string, v *storage.Volume) error {
 	f, err := os.Open(path)
 	if err != nil {

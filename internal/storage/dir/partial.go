@@ -107,7 +107,7 @@ func logSize(p partial) int64 {
 
 // Staging implements storage.Stager.
 func (d *Driver) Staging(ctx context.Context, volid string) (storage.Staging, error) {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return storage.Staging{}, err
 	}
@@ -116,7 +116,9 @@ func (d *Driver) Staging(ctx context.Context, volid string) (storage.Staging, er
 		if err == nil && r.exists {
 			err = d.statVolume(path, &v)
 		}
-		return storage.Staging{ReplicaSize: v.Size, Partial: d.describePartial(r.partial, v.Format)}, d.volumeError(volid, err)
+		return storage.Staging{
+			ReplicaSize: v.Size, Partial: d.describePartial(r.partial, v.Format),
+		}, d.volumeError(volid, err)
 	})
 }
 
@@ -218,7 +220,8 @@ func (s *segment) last() bool { return s.streamErr == nil && s.reached == s.chan
 func (d *Driver) openPartial(ctx context.Context, r replica, f storage.Format, c storage.Changes) (partial, error) {
 	p, s := r.partial, c.Segment
 	have := d.describePartial(p, f)
-	compatible := have.Size > 0 && have.Base == c.From.ID && (have.Size == c.Size || have.Base == "" && have.Size < c.Size)
+	compatible := have.Size > 0 && have.Base == c.From.ID &&
+		(have.Size == c.Size || have.Base == "" && have.Size < c.Size)
 	resumed := compatible && have.Mark == s.Resumes.Mark && have.Offset == s.Resumes.Offset && s.Begin <= have.Offset
 	switch {
 	case compatible && have.Mark == c.To.ID && have.Offset == s.Begin:

@@ -17,7 +17,8 @@ func (d *Driver) preallocation(f storage.Format) string {
 	return "off"
 }
 
-// requiredSpace is the free space that an image requires: thick bytes if the storage preallocates, and thin bytes if not.
+// requiredSpace is the free space that an image requires: thick bytes if the storage preallocates, and thin bytes if
+// not.
 func (d *Driver) requiredSpace(thick, thin int64) int64 {
 	if mode := d.preallocation(storage.Raw); mode != "off" {
 		return thick

@@ -14,8 +14,8 @@ import (
 
 // Reassign implements storage.Reassigner.
 func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
-	path, _, err1 := d.layout.Disk(volid)
-	next, _, err2 := d.layout.Disk(to)
+	path, _, err1 := d.layout.ParseDisk(volid)
+	next, _, err2 := d.layout.ParseDisk(to)
 	if err := cmp.Or(err1, err2, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}
@@ -26,7 +26,7 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 		}
 		defer f.Close()
 		if exists(next) {
-			return storage.Taken(to)
+			return storage.VolumeExistsError(to)
 		}
 		if err := errors.Join(os.MkdirAll(filepath.Dir(next), 0o755), removeStateFiles(next)); err != nil {
 			return d.volumeError(to, err)

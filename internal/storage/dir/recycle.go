@@ -8,7 +8,7 @@ import (
 // Recycle turns an unused volume into what [Driver.Seed] would create from it, without copying. The volume and its
 // snapshots are gone afterwards. Errors: storage.ErrNotFound, storage.ErrInUse.
 func (d *Driver) Recycle(ctx context.Context, volid string) error {
-	path, _, err := d.layout.Disk(volid)
+	path, _, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return err
 	}

@@ -35,7 +35,9 @@ const noSyncPoint = "0"
 
 var (
 	stateFileName = regexp.MustCompile(`^(copy|was)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`)
-	stepFileName  = regexp.MustCompile(`^(log|new)\.([A-Za-z0-9]+)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`)
+	stepFileName  = regexp.MustCompile(
+		`^(log|new)\.([A-Za-z0-9]+)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`,
+	)
 )
 
 // step advances a replica from one sync point to the next.
@@ -147,7 +149,7 @@ func (r replica) newest() string {
 
 // Lineage implements storage.Replicator.
 func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, error) {
-	path, _, err := d.layout.Disk(volid)
+	path, _, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return storage.Lineage{}, err
 	}
@@ -169,7 +171,7 @@ func (d *Driver) SendSince(_ context.Context, volid, _, to string, _ io.Writer) 
 // ReceiveInto implements storage.Replicator. Both sync points remain available until the previous one is deleted, which
 // applies the changes to the image.
 func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) error {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return err
 	}
@@ -365,7 +367,7 @@ func (d *Driver) applyLog(ctx context.Context, s step, path string, f storage.Fo
 		return d.storageError("update replica", err)
 	}
 	storage.Phase(ctx, model.PhaseApplyLog)
-	log := bufio.NewReaderSize(storage.Counted(ctx, file, info.Size()), 256<<10)
+	log := bufio.NewReaderSize(storage.ProgressReader(ctx, file, info.Size()), 256<<10)
 	c, err := storage.ReadChanges(log)
 	if err != nil {
 		return err
@@ -434,7 +436,7 @@ func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 }
 
 func (d *Driver) withReplica(ctx context.Context, volid string, do func(replica, storage.Format) error) error {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return err
 	}
@@ -452,11 +454,11 @@ func (d *Driver) withReplica(ctx context.Context, volid string, do func(replica,
 
 // Rename implements storage.Replicator.
 func (d *Driver) Rename(ctx context.Context, volid, to string) error {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return err
 	}
-	next, w, err := d.layout.Disk(to)
+	next, w, err := d.layout.ParseDisk(to)
 	if err != nil {
 		return err
 	}
@@ -505,7 +507,7 @@ func removeStateFiles(path string) error {
 // is read. Call release as soon as QEMU has opened it: that unlinks the file, so no crash can leave it behind. release
 // never removes another file that has taken the name.
 func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path string, release func(), err error) {
-	image, _, err := d.layout.Disk(volid)
+	image, _, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return "", nil, err
 	}
@@ -519,7 +521,7 @@ func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path st
 // ReadRaw returns the content of a raw volume of at most limit bytes. The volume may be in use, in which case the
 // result may include some concurrent writes.
 func (d *Driver) ReadRaw(ctx context.Context, volid string, limit int64) ([]byte, error) {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 // at. It does nothing to a replica. Errors: storage.ErrInUse, storage.ErrNotFound, and model.ErrInvalid for a linked
 // clone.
 func (d *Driver) Retire(ctx context.Context, volid string, at storage.Mark) error {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return err
 	}

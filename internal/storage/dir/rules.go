@@ -49,16 +49,16 @@ func (l Layout) Normalize(a storage.Allocation) (storage.Allocation, error) {
 		}
 	}
 	if a.Size < 0 {
-		return a, storage.BadSize(a.Size)
+		return a, storage.InvalidSizeError(a.Size)
 	}
 	return a, nil
 }
 
 // PrepareAllocate is Normalize for an empty volume, and rounds its size up.
-func (l Layout) ToAllocate(a storage.Allocation) (storage.Allocation, error) {
+func (l Layout) PrepareAllocate(a storage.Allocation) (storage.Allocation, error) {
 	a, err := l.Normalize(a)
 	if err == nil && (a.Size <= 0 || a.Size > storage.MaxSize) {
-		err = storage.BadSize(a.Size)
+		err = storage.InvalidSizeError(a.Size)
 	}
 	a.Size = storage.RoundUp(a.Size, sizeUnit)
 	return a, err
@@ -71,28 +71,28 @@ func (l Layout) Volume(a storage.Allocation, path string) storage.Volume {
 }
 
 // PrepareResize is ParseDisk for a volume that may be resized, and rounds the size up.
-func (l Layout) ToResize(volid string, size int64) (path string, v storage.Volume, rounded int64, err error) {
-	switch path, v, err = l.Disk(volid); {
+func (l Layout) PrepareResize(volid string, size int64) (path string, v storage.Volume, rounded int64, err error) {
+	switch path, v, err = l.ParseDisk(volid); {
 	case err != nil:
 	case storage.IsBase(volid):
 		err = model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)
 	case size > storage.MaxSize:
-		err = storage.BadSize(size)
+		err = storage.InvalidSizeError(size)
 	}
 	return path, v, storage.RoundUp(size, sizeUnit), err
 }
 
 // PrepareSnapshot is ParseDisk for a volume that may have snapshots.
-func (l Layout) ToSnapshot(volid string) (path string, v storage.Volume, err error) {
-	if path, v, err = l.Disk(volid); err == nil && storage.IsBase(volid) {
+func (l Layout) PrepareSnapshot(volid string) (path string, v storage.Volume, err error) {
+	if path, v, err = l.ParseDisk(volid); err == nil && storage.IsBase(volid) {
 		err = model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
 	}
 	return path, v, err
 }
 
 // PrepareSend is ParseDisk for a volume that may leave the storage.
-func (l Layout) ToSend(volid string) (path string, v storage.Volume, err error) {
-	if path, v, err = l.Disk(volid); err == nil && storage.IsBase(volid) {
+func (l Layout) PrepareSend(volid string) (path string, v storage.Volume, err error) {
+	if path, v, err = l.ParseDisk(volid); err == nil && storage.IsBase(volid) {
 		err = model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it",
 			volid)
 	}
@@ -100,8 +100,8 @@ func (l Layout) ToSend(volid string) (path string, v storage.Volume, err error) 
 }
 
 // PrepareMakeBase returns the path of a disk, and the path and volume that it has as a base.
-func (l Layout) ToMakeBase(volid string) (from, to string, v storage.Volume, err error) {
-	if from, v, err = l.Disk(volid); err != nil {
+func (l Layout) PrepareMakeBase(volid string) (from, to string, v storage.Volume, err error) {
+	if from, v, err = l.ParseDisk(volid); err != nil {
 		return "", "", v, err
 	}
 	dir, file := filepath.Split(from)
@@ -111,8 +111,8 @@ func (l Layout) ToMakeBase(volid string) (from, to string, v storage.Volume, err
 }
 
 // PrepareClone is ParseDisk for the base of a linked clone, and Normalize for the clone.
-func (l Layout) ToClone(volid string, a storage.Allocation) (string, storage.Volume, storage.Allocation, error) {
-	path, v, err := l.Disk(volid)
+func (l Layout) PrepareClone(volid string, a storage.Allocation) (string, storage.Volume, storage.Allocation, error) {
+	path, v, err := l.ParseDisk(volid)
 	switch a.Format = cmp.Or(a.Format, storage.QCOW2); {
 	case err != nil:
 	case !storage.IsBase(volid):
@@ -148,13 +148,13 @@ func CheckCopySize(source string, size, requested int64) error {
 // CopySize returns the size of a copy of source, with the errors of CheckCopySize.
 func CopySize(source string, size, requested int64) (int64, error) {
 	if requested > storage.MaxSize {
-		return 0, storage.BadSize(requested)
+		return 0, storage.InvalidSizeError(requested)
 	}
 	return storage.RoundUp(cmp.Or(requested, size), sizeUnit), CheckCopySize(source, size, requested)
 }
 
 // CheckSpace returns ErrNoSpace if size exceeds the available space.
-func (l Layout) Fits(size, available int64) error {
+func (l Layout) CheckSpace(size, available int64) error {
 	if size > available {
 		return l.NoSpace(units.FormatBytes(size) + " required, " + units.FormatBytes(available) + " available")
 	}
@@ -199,7 +199,9 @@ func CheckNewSnapshot(ctx context.Context, d storage.Snapshotter, volid, name st
 
 // InternalSnapshots lists the internal snapshots of a qcow2 file; name is used in errors. It also works while QEMU has
 // the file open, because QEMU's snapshot entries on disk are always complete.
-func (l Layout) InnerSnapshots(file, name string, qemuImg func(io.Writer, ...string) error) (all []string, err error) {
+func (l Layout) InternalSnapshots(
+	file, name string, qemuImg func(io.Writer, ...string) error,
+) (all []string, err error) {
 	var out bytes.Buffer
 	if err := qemuImg(&out, "info", "-U", "-f", "qcow2", "--output=json", file); err != nil {
 		return nil, err

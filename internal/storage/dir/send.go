@@ -28,7 +28,7 @@ const (
 
 // Send implements storage.Sender.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
-	path, v, err := d.layout.ToSend(volid)
+	path, v, err := d.layout.PrepareSend(volid)
 	if err != nil {
 		return err
 	}
@@ -61,13 +61,13 @@ func sendFile(ctx context.Context, f *os.File, to io.Writer) error {
 	var total int64
 	err = eachPiece(ctx, f, info.Size(), func(_, n int64) error {
 		total += n
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	storage.Expect(to, total)
+	storage.ExpectBytes(to, total)
 	err = eachPiece(ctx, f, info.Size(), func(at, n int64) error {
 		return sendPiece(to, at, io.NewSectionReader(f, at, n), n)
 	})
@@ -178,7 +178,7 @@ const zeroBlock = 64 << 10
 // zeroes.
 func SendPieces(ctx context.Context, from io.ReaderAt, size int64, to io.Writer) error {
 	buffer, zeroes := make([]byte, pieceSize), make([]byte, zeroBlock)
-	storage.Expect(to, size)
+	storage.ExpectBytes(to, size)
 	for at := int64(0); at < size; at += pieceSize {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -190,7 +190,7 @@ func SendPieces(ctx context.Context, from io.ReaderAt, size int64, to io.Writer)
 		for i := 0; i < len(part); i += zeroBlock {
 			block := part[i:min(len(part), i+zeroBlock)]
 			if bytes.Equal(block, zeroes[:len(block)]) {
-				storage.Skipped(to, int64(len(block)))
+				storage.CountSkippedBytes(to, int64(len(block)))
 				continue
 			}
 			if err := sendPiece(to, at+int64(i), bytes.NewReader(block), int64(len(block))); err != nil {

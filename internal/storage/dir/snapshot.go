@@ -33,7 +33,7 @@ func SnapshotPath(path, name string) string {
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker, error) {
-	path, v, err := d.layout.ToSnapshot(volid)
+	path, v, err := d.layout.PrepareSnapshot(volid)
 	if err != nil {
 		return 0, err
 	}
@@ -95,7 +95,7 @@ func noSnapshot(volid, name string) error {
 
 // Snapshots implements storage.Snapshotter.
 func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	path, v, err := d.layout.Disk(volid)
+	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +121,7 @@ func (d *Driver) snapshotsOf(ctx context.Context, volid, path string, f storage.
 	if err := d.checkChain(volid, path, f); err != nil {
 		return nil, err
 	}
-	return d.layout.InnerSnapshots(path, path, func(out io.Writer, args ...string) error {
+	return d.layout.InternalSnapshots(path, path, func(out io.Writer, args ...string) error {
 		if err := storage.QemuImg(ctx, out, args...); err != nil {
 			return model.Errorf(storage.ErrUnavailable, "storage %s: %v", d.cfg.Name, err)
 		}

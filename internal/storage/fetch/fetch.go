@@ -32,7 +32,7 @@ const (
 type Source struct {
 	URL string // http or https
 	// InsecureSkipVerify disables the verification of the server's certificate.
-	AnyCertificate bool
+	InsecureSkipVerify bool
 	// Proxy is used for HTTP and HTTPS. If it is nil, the proxy environment variables apply.
 	Proxy *url.URL
 	// Timeout replaces ResponseTimeout, for a server that creates the file on request.
@@ -192,7 +192,7 @@ func request(ctx context.Context, method string, from Source, offset int64) (*ht
 		Proxy: proxy, DisableKeepAlives: true, DisableCompression: true,
 		ResponseHeaderTimeout: cmp.Or(from.Timeout, ResponseTimeout),
 		//nolint:gosec // requested by the caller
-		TLSHandshakeTimeout: ResponseTimeout, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate},
+		TLSHandshakeTimeout: ResponseTimeout, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.InsecureSkipVerify},
 	}}
 	resp, err := client.Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {

@@ -101,7 +101,7 @@ func (p *partialDownload) truncate(size int64) error {
 // append adds all of r. total is the size of the whole file, or 0.
 func (p *partialDownload) append(ctx context.Context, r io.Reader, total int64) error {
 	start := p.size
-	r = storage.Counted(storage.WithProgress(ctx, func(done, _ int64) {
+	r = storage.ProgressReader(storage.WithProgress(ctx, func(done, _ int64) {
 		storage.Progress(ctx, start+done, total)
 	}), r, 0)
 	for {
@@ -131,7 +131,7 @@ func (p *partialDownload) checkSpace(more int64) error {
 }
 
 func (p *partialDownload) verify(ctx context.Context, sum fetch.Checksum) error {
-	checked, err := sum.Reader(storage.Counted(ctx, p.reader(), p.size))
+	checked, err := sum.Reader(storage.ProgressReader(ctx, p.reader(), p.size))
 	if err == nil {
 		_, err = io.Copy(io.Discard, checked)
 	}

@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// maxMetadataPercent is the metadata usage, in percent, above which nothing is created in a thin pool. Full metadata stops
-// every volume in the pool.
+// maxMetadataPercent is the metadata usage, in percent, above which nothing is created in a thin pool. Full metadata
+// stops every volume in the pool.
 const maxMetadataPercent = 95
 
 // checkAllocation validates an allocation.
@@ -28,7 +28,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		return storage.Volume{}, err
 	}
 	if a.Size <= 0 {
-		return storage.Volume{}, storage.BadSize(a.Size)
+		return storage.Volume{}, storage.InvalidSizeError(a.Size)
 	}
 	return d.call(ctx, func() (storage.Volume, error) {
 		if d.cfg.ThinPool == "" {
@@ -37,11 +37,11 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		var size int64
 		name, err := d.chooseName(ctx, a, func(g volumeGroup, name string) error {
 			size = storage.RoundUp(a.Size, g.extent)
-			if err := d.checkSpaceAndEnableZeroing(ctx, g, a.ThinNeed()); err != nil {
+			if err := d.checkSpaceAndEnableZeroing(ctx, g, a.MinFreeSpace()); err != nil {
 				return err
 			}
 			if err := d.checkSpace(g, size); a.Mirrored && err != nil {
-				return storage.MirrorDoesNotFit(err)
+				return storage.ExplainMirrorNoSpace(err)
 			}
 			return d.create(ctx, name, size)
 		})
@@ -61,7 +61,7 @@ func (d *Driver) allocateThick(ctx context.Context, a storage.Allocation) (stora
 		return storage.Volume{}, model.Errorf(storage.ErrExists, "volume %s already exists", d.id(a.Name))
 	}
 	size, written := storage.RoundUp(a.Size, g.extent), int64(0)
-	if a.Mirrored && a.Unreadable {
+	if a.Mirrored && a.SkipZeroing {
 		written = a.Size
 	}
 	if err := d.checkSpace(g, size); err != nil {
@@ -126,7 +126,9 @@ func (d *Driver) checkSpace(g volumeGroup, need int64) error {
 }
 
 // chooseName chooses a name for a new volume by calling try, which returns ErrExists if the name is taken.
-func (d *Driver) chooseName(ctx context.Context, a storage.Allocation, try func(g volumeGroup, name string) error) (string, error) {
+func (d *Driver) chooseName(
+	ctx context.Context, a storage.Allocation, try func(g volumeGroup, name string) error,
+) (string, error) {
 	// Serialize this driver's allocations, because each lost race for a number costs an LVM command.
 	select {
 	case d.namingSem <- struct{}{}:
@@ -153,7 +155,7 @@ func (d *Driver) chooseName(ctx context.Context, a storage.Allocation, try func(
 		if g.isTaken(name) || d.cfg.Reserved.Has(a.VMID, n) {
 			continue
 		}
-		if err := storage.Naming(ctx, d.id(name)); err != nil {
+		if err := storage.RecordNewName(ctx, d.id(name)); err != nil {
 			return "", err
 		}
 		if err := try(g, name); !errors.Is(err, storage.ErrExists) {
@@ -298,7 +300,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		return model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)
 	}
 	if size <= 0 || size > storage.MaxSize {
-		return storage.BadSize(size)
+		return storage.InvalidSizeError(size)
 	}
 	_, err := d.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (struct{}, error) {
 		var none struct{}
@@ -317,7 +319,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 			}
 			return none, d.growZeroed(ctx, v, size)
 		}
-		if err := d.checkSpaceAndEnableZeroing(ctx, g, storage.ThinNeed(size)); err != nil {
+		if err := d.checkSpaceAndEnableZeroing(ctx, g, storage.MinFreeSpace(size)); err != nil {
 			return none, err
 		}
 		return none, d.grow(ctx, v.Name, size)

@@ -19,7 +19,7 @@ func (d *Driver) lvm(ctx context.Context, args ...string) error {
 	if ctx.Err() != nil {
 		return d.storageError(ctx.Err())
 	}
-	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	if args[0] == "lvremove" { // its time grows with the volume
 		defer storage.WatchHealth(ctx, func(ctx context.Context) error { return Probe(ctx, d.Place()) })()
@@ -29,7 +29,8 @@ func (d *Driver) lvm(ctx context.Context, args ...string) error {
 
 func (d *Driver) fullName(name string) string { return d.cfg.Group + "/" + name }
 
-// checkDeviceMapper returns an error if the kernel lacks device-mapper. Much of LVM works without it, and fails too late.
+// checkDeviceMapper returns an error if the kernel lacks device-mapper. Much of LVM works without it, and fails too
+// late.
 func (d *Driver) checkDeviceMapper(ctx context.Context) error {
 	devices, err := os.ReadFile("/proc/devices")
 	if err == nil && bytes.Contains(devices, []byte(" device-mapper\n")) {

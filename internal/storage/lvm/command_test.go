@@ -26,7 +26,7 @@ func TestRemovalWithoutOutputInHealthyGroupDoesNotStall(t *testing.T) {
 	}
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	var advances atomic.Int32
-	ctx := storage.WithAdvances(t.Context(), func() {
+	ctx := storage.WithStallResetHook(t.Context(), func() {
 		if advances.Add(1) == 2 { // the start of a program can count as its I/O
 			_, _ = done.WriteString("0\n")
 		}

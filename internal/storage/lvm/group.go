@@ -134,7 +134,9 @@ func (d *Driver) readGroup(ctx context.Context) (volumeGroup, error) {
 			g.volumes = append(g.volumes, v)
 		}
 	}
-	slices.SortStableFunc(g.volumes, func(a, b logicalVolume) int { return cmp.Compare(thinIDs[a.Name], thinIDs[b.Name]) })
+	slices.SortStableFunc(g.volumes, func(a, b logicalVolume) int {
+		return cmp.Compare(thinIDs[a.Name], thinIDs[b.Name])
+	})
 	if d.cfg.ThinPool == "" {
 		return g, nil
 	}

@@ -108,7 +108,7 @@ func (d *Driver) query[T any](
 		var none T
 		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
-	return storage.WithinOne(ctx, blocked, "lvm "+d.cfg.Group+" "+kind, f, func(cause error) error {
+	return storage.CallUnlessHung(ctx, blocked, "lvm "+d.cfg.Group+" "+kind, f, func(cause error) error {
 		return storage.Unreachablef("storage %s is not responding: volume group %s: %v; check `dmesg` for hung disks",
 			d.cfg.Name, d.cfg.Group, cause)
 	})
@@ -162,7 +162,9 @@ func (d *Driver) volume(v logicalVolume) storage.Volume {
 
 // File implements storage.Driver. It activates the volume if necessary.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, err := d.withVolume(ctx, volid, func(_ volumeGroup, v logicalVolume) (string, error) { return d.activate(ctx, v) })
+	path, err := d.withVolume(ctx, volid, func(_ volumeGroup, v logicalVolume) (string, error) {
+		return d.activate(ctx, v)
+	})
 	if err != nil {
 		return "", "", err
 	}
@@ -175,7 +177,9 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 }
 
 // withVolume calls f if the volume exists.
-func (d *Driver) withVolume[T any](ctx context.Context, volid string, f func(volumeGroup, logicalVolume) (T, error)) (T, error) {
+func (d *Driver) withVolume[T any](
+	ctx context.Context, volid string, f func(volumeGroup, logicalVolume) (T, error),
+) (T, error) {
 	return d.withVolumeOrSnapshots(ctx, volid, func(g volumeGroup, v logicalVolume) (T, error) {
 		if _, ok := g.find(v.Name); !ok {
 			var none T

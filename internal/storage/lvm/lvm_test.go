@@ -52,7 +52,7 @@ func suite(thinPool string) storagetest.Setup {
 			defer groups.Unlock()
 			return open(t, lvm.Config{Group: newGroup(t, 30*units.MiB, "12M"), ThinPool: thinPool})
 		},
-		Gone: func(t *testing.T) storage.Driver {
+		Missing: func(t *testing.T) storage.Driver {
 			needLVM(t)
 			return open(t, lvm.Config{Group: "none", ThinPool: thinPool})
 		},

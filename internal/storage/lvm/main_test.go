@@ -100,8 +100,8 @@ func disk(t *testing.T, size int64) (path string, remove func()) {
 	return path, func() { _, _ = run("losetup", "--detach", path); _ = os.Remove(f.Name()) }
 }
 
-// volumeGroup is an empty volume group with extents of 1 MiB, as large as those that the suite asks for, and an empty thin
-// pool in it.
+// volumeGroup is an empty volume group with extents of 1 MiB, as large as those that the suite asks for, and an empty
+// thin pool in it.
 func volumeGroup(t *testing.T) string {
 	t.Helper()
 	needLVM(t)

@@ -31,7 +31,7 @@ func Probe(ctx context.Context, place string) error {
 	var out bytes.Buffer
 	// Take no locks: the probe changes nothing, and must not wait for commands that do.
 	err := storage.Run(ctx, nil, &out, "vgs", "--readonly", "--noheadings", "-o", "vg_missing_pv_count", group)
-	if storage.NotRun(err) {
+	if storage.FailedToStart(err) {
 		return fmt.Errorf("%w: %w", health.ErrNotProbed, err)
 	} else if err != nil {
 		return err

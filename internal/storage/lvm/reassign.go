@@ -15,7 +15,7 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 	}
 	_, err = d.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (none struct{}, err error) {
 		if g.isTaken(next) {
-			return none, storage.Taken(to)
+			return none, storage.VolumeExistsError(to)
 		}
 		if err := d.checkUnused(v); err != nil {
 			return none, err

@@ -47,7 +47,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		for _, s := range g.snapshots(v.Name) {
 			total += s.Size
 		}
-		storage.Expect(to, total)
+		storage.ExpectBytes(to, total)
 		var before *os.File
 		for _, s := range g.snapshots(v.Name) {
 			path, err := d.activate(ctx, s)
@@ -107,7 +107,7 @@ func sendChanges(to io.Writer, at int64, cur, prev []byte) error {
 	}
 	for i := 0; i < len(cur); {
 		if same(i) {
-			storage.Skipped(to, min(chunkSize, int64(len(cur)-i)))
+			storage.CountSkippedBytes(to, min(chunkSize, int64(len(cur)-i)))
 			i += int(chunkSize)
 			continue
 		}
@@ -215,7 +215,7 @@ func (r *receiver) resize(ctx context.Context, size int64) error {
 	}
 	need := size
 	if r.d.cfg.ThinPool != "" {
-		need = storage.ThinNeed(size)
+		need = storage.MinFreeSpace(size)
 	}
 	if err := r.d.checkSpaceAndEnableZeroing(ctx, g, need); err != nil {
 		return err

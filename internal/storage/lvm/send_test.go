@@ -16,9 +16,9 @@ func TestTheHolesOfAnImageCountAsProgress(t *testing.T) {
 	f := testutil.Value(os.Create(filepath.Join(t.TempDir(), "image")))(t)
 	defer f.Close()
 	testutil.Value(f.WriteAt([]byte{1}, size-1))(t)
-	var seen storagetest.Reports
+	var seen storagetest.ProgressRecorder
 	w := seen.Writer(t, io.Discard)
-	storage.Expect(w, size)
+	storage.ExpectBytes(w, size)
 	testutil.Must(t, sendImage(t.Context(), w, "", size, f, nil))
 	seen.Check(t)
 }

@@ -193,7 +193,7 @@ func (d Thin) Clone(ctx context.Context, volid string, a storage.Allocation) (st
 				volid, units.FormatBytes(base.Size), units.FormatBytes(a.Size))
 		}
 		size := max(storage.RoundUp(a.Size, g.extent), base.Size)
-		if err := d.checkSpaceAndEnableZeroing(ctx, g, min(size-base.Size, storage.ThinNeed(size))); err != nil {
+		if err := d.checkSpaceAndEnableZeroing(ctx, g, min(size-base.Size, storage.MinFreeSpace(size))); err != nil {
 			return storage.Volume{}, err
 		}
 		v, err := d.createVolume(ctx, a, size, func(part string) error {

@@ -70,7 +70,8 @@ func (d *Driver) growZeroed(ctx context.Context, v logicalVolume, size int64) er
 		if err != nil {
 			return err
 		}
-		err = d.lvm(ctx, append([]string{"lvextend", "--yes", "--size", inBytes(size), d.fullName(v.Name)}, extents...)...)
+		err = d.lvm(ctx,
+			append([]string{"lvextend", "--yes", "--size", inBytes(size), d.fullName(v.Name)}, extents...)...)
 		if attempt == 3 || !errors.Is(err, storage.ErrNoSpace) { // a new volume may have taken the extents
 			return err
 		}
@@ -88,7 +89,8 @@ func (d *Driver) zeroedExtents(ctx context.Context, size int64) ([]string, error
 	}
 	var out bytes.Buffer
 	if err = d.zeroFrom(ctx, part, 0, size); err == nil {
-		err = d.storageError(storage.Run(ctx, nil, &out, "lvs", "--noheadings", "-o", "seg_pe_ranges", d.fullName(part)))
+		err = d.storageError(storage.Run(ctx, nil, &out, "lvs", "--noheadings", "-o", "seg_pe_ranges",
+			d.fullName(part)))
 	}
 	extents := strings.Fields(out.String())
 	if err == nil && len(extents) == 0 { // lvextend would then choose any

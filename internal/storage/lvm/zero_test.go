@@ -55,7 +55,7 @@ func TestAThickVolumeContainsNoOldData(t *testing.T) {
 	v := testutil.Value(d.Import(t.Context(), storage.Allocation{VMID: 100, Size: 2 * units.MiB}, image))(t)
 	wantOnly(t, d, v.ID, own, 2*units.MiB)
 
-	a := storage.Allocation{VMID: 100, Size: int64(len(own)), Mirrored: true, Unreadable: true}
+	a := storage.Allocation{VMID: 100, Size: int64(len(own)), Mirrored: true, SkipZeroing: true}
 	v = testutil.Value(d.Allocate(t.Context(), a))(t)
 	path, _, _ = d.File(t.Context(), v.ID)
 	overwrite(t, path, own)

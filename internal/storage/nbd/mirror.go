@@ -64,7 +64,9 @@ type pendingRequest struct {
 func (r *Relay) Forward(replicas map[string]io.ReadWriteCloser, timeout time.Duration) *Mirror {
 	m := &Mirror{relay: r, links: map[string]*link{}, ended: make(chan struct{})}
 	for disk, conn := range replicas {
-		m.links[disk] = &link{mirror: m, disk: disk, conn: conn, pending: map[uint64]pendingRequest{}, lastUsed: time.Now()}
+		m.links[disk] = &link{
+			mirror: m, disk: disk, conn: conn, pending: map[uint64]pendingRequest{}, lastUsed: time.Now(),
+		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -194,7 +196,8 @@ func (l *link) addLocked(q *request) (cookie uint64) {
 	return l.cookie
 }
 
-// addInternalLocked registers a request of the relay itself. The caller sends it after unlocking, and finds the result in done.
+// addInternalLocked registers a request of the relay itself. The caller sends it after unlocking, and finds the result
+// in done.
 func (l *link) addInternalLocked(q *request) (send func(data []byte)) {
 	q.done = make(chan error, 1)
 	if err := l.mirror.err; err != nil {
@@ -258,6 +261,6 @@ func (l *link) receive() error {
 // Handshake selects an export for a [Mirror], which uses simple replies. Nothing is read beyond the handshake.
 func Handshake(ctx context.Context, conn io.ReadWriteCloser, export string) error {
 	c := &Conn{conn: conn, r: bufio.NewReader(conn), simple: true}
-	defer context.AfterFunc(ctx, c.Break)()
+	defer context.AfterFunc(ctx, c.Abort)()
 	return c.negotiate(export, nil)
 }

@@ -117,13 +117,13 @@ func Open(ctx context.Context, conn net.Conn, export string, contexts ...string)
 
 // open negotiates within ctx, and closes the connection if that fails.
 func (c *Conn) open(ctx context.Context, export string, contexts []string) error {
-	stop := context.AfterFunc(ctx, c.Break)
+	stop := context.AfterFunc(ctx, c.Abort)
 	err := c.negotiate(export, contexts)
 	if !stop() {
 		err = ctx.Err()
 	}
 	if err != nil {
-		c.Break()
+		c.Abort()
 		return fmt.Errorf("open NBD export %q: %w", export, err)
 	}
 	return nil
@@ -354,7 +354,7 @@ func (c *Conn) Close() error {
 }
 
 // Abort aborts the current request, which fails. It may be called from another goroutine.
-func (c *Conn) Break() { c.conn.Close() }
+func (c *Conn) Abort() { c.conn.Close() }
 
 func (c *Conn) request(command uint16, offset, length int64, data []byte) error {
 	return c.write(struct {
@@ -369,7 +369,7 @@ func (c *Conn) request(command uint16, offset, length int64, data []byte) error 
 // fail closes a connection on which requests and replies may be out of sync.
 func (c *Conn) fail(err error) error {
 	c.broken = err
-	c.Break()
+	c.Abort()
 	return err
 }
 

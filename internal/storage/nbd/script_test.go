@@ -231,7 +231,7 @@ func TestBreakEndsARequestToAnUnresponsiveServer(t *testing.T) {
 		go func() { _, _ = io.Copy(io.Discard, server) }()
 		go func() { _, _ = server.Write(handshake()) }()
 		c := testutil.Value(Open(t.Context(), client, "", Allocation))(t)
-		go func() { synctest.Wait(); c.Break() }()
+		go func() { synctest.Wait(); c.Abort() }()
 		if err := c.Flush(); !errors.Is(err, io.ErrClosedPipe) {
 			t.Errorf("got %v", err)
 		}

@@ -188,7 +188,7 @@ func (d *Direct) Capacity(ctx context.Context) (c storage.Capacity, err error) {
 // checkSpace rejects a size that exceeds the free space. Images are sparse, so it reserves nothing.
 func (d *Direct) checkSpace(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
-	return cmp.Or(err, d.layout.Fits(size, c.Available))
+	return cmp.Or(err, d.layout.CheckSpace(size, c.Available))
 }
 
 // CheckWritable implements storage.WriteChecker. It verifies that QEMU has the NFS client, and that the server lets

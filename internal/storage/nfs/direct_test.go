@@ -50,8 +50,8 @@ func TestSuiteWithoutKernelClient(t *testing.T) {
 			export := nfs3test.Export(t)
 			return direct(t, export), direct(t, export)
 		},
-		Small:     func(t *testing.T) storage.Driver { return direct(t, nfs3test.Small(t)) },
-		Gone:      func(t *testing.T) storage.Driver { nfs3test.Need(t); return direct(t, "/nowhere") },
+		Small:     func(t *testing.T) storage.Driver { return direct(t, nfs3test.SmallExport(t)) },
+		Missing:   func(t *testing.T) storage.Driver { nfs3test.Need(t); return direct(t, "/nowhere") },
 		Unmounted: true,
 		Parallel:  true,
 	})

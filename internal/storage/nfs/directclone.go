@@ -16,7 +16,7 @@ import (
 
 // Resize implements storage.Resizer. QEMU itself enlarges an image that it has open.
 func (d *Direct) Resize(ctx context.Context, volid string, size int64, open bool) error {
-	at, v, size, err := d.layout.ToResize(volid, size)
+	at, v, size, err := d.layout.PrepareResize(volid, size)
 	if err == nil {
 		err = d.statAndCheckChain(ctx, volid, at, &v)
 	}
@@ -24,7 +24,7 @@ func (d *Direct) Resize(ctx context.Context, volid string, size int64, open bool
 		err = dir.CheckGrowth(volid, v.Size, size)
 	}
 	if err == nil {
-		err = d.checkSpace(ctx, min(size-v.Size, storage.ThinNeed(size)))
+		err = d.checkSpace(ctx, min(size-v.Size, storage.MinFreeSpace(size)))
 	}
 	if err != nil || open || size == v.Size {
 		return err
@@ -34,7 +34,7 @@ func (d *Direct) Resize(ctx context.Context, volid string, size int64, open bool
 
 // MakeBase implements storage.Cloner.
 func (d *Direct) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
-	at, to, v, err := d.layout.ToMakeBase(volid)
+	at, to, v, err := d.layout.PrepareMakeBase(volid)
 	if err != nil {
 		return v, err
 	}
@@ -81,7 +81,7 @@ func (d *Direct) renameToBase(ctx context.Context, f *nfs3.FS, volid, at, to str
 
 // Clone implements storage.Cloner.
 func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) (v storage.Volume, err error) {
-	base, v, a, err := d.layout.ToClone(volid, a)
+	base, v, a, err := d.layout.PrepareClone(volid, a)
 	if err == nil {
 		err = d.statAndCheckChain(ctx, volid, base, &v)
 	}
@@ -114,7 +114,7 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 
 // Source implements storage.Copier.
 func (d *Direct) Source(ctx context.Context, volid, snapshot string) (src storage.Source, release func(), err error) {
-	at, v, err := d.layout.Openable(volid)
+	at, v, err := d.layout.ParseOpenable(volid)
 	if err != nil {
 		return src, nil, err
 	}

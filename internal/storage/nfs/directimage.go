@@ -31,8 +31,8 @@ func (d *Direct) url(path string) string {
 	return (&url.URL{Scheme: "nfs", Host: d.cfg.Server, Path: d.serverPath(path), RawQuery: "uid=0&gid=0"}).String()
 }
 
-// backingPrefix returns the prefix of a backing file name in a clone's header. QEMU cannot resolve a relative name from an
-// nfs:// image. The URL needs no user, because bases are world-readable.
+// backingPrefix returns the prefix of a backing file name in a clone's header. QEMU cannot resolve a relative name from
+// an nfs:// image. The URL needs no user, because bases are world-readable.
 func (d *Direct) backingPrefix() string {
 	return (&url.URL{Scheme: "nfs", Host: d.cfg.Server, Path: d.serverPath(root + "/images")}).String() + "/"
 }
@@ -156,7 +156,7 @@ func (d *Direct) statAndCheckChain(ctx context.Context, volid, path string, v *s
 
 // File returns the URL that QEMU opens, after checking which other files the image refers to.
 func (d *Direct) File(ctx context.Context, volid string) (file string, format storage.Format, err error) {
-	path, v, err := d.layout.Openable(volid)
+	path, v, err := d.layout.ParseOpenable(volid)
 	if err != nil {
 		return "", "", err
 	}

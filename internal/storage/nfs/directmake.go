@@ -24,23 +24,25 @@ func partName() string { return dir.PartPrefix + rand.Text() }
 
 // Allocate creates an empty volume. It is sparse, and may be larger than the free space.
 func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	a, err := d.layout.ToAllocate(a)
+	a, err := d.layout.PrepareAllocate(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if err := d.checkSpace(ctx, a.ThinNeed()); err != nil {
+	if err := d.checkSpace(ctx, a.MinFreeSpace()); err != nil {
 		return storage.Volume{}, err
 	}
 	if a.Mirrored && a.Format == storage.Raw { // NFSv3 cannot punch holes
 		if err := d.checkSpace(ctx, a.Size); err != nil {
-			return storage.Volume{}, storage.MirrorDoesNotFit(err)
+			return storage.Volume{}, storage.ExplainMirrorNoSpace(err)
 		}
 	}
 	return d.createVolume(ctx, a, func(part string) error {
 		if a.Format == storage.QCOW2 {
 			return d.qemuImg(ctx, nil, dir.ImgArgs("create", a.Format, d.url(part), a.Size)...)
 		}
-		return d.withConn(ctx, func(f *nfs3.FS) error { return d.storageError("", f.Truncate(ctx, exportPath(part), a.Size)) })
+		return d.withConn(ctx, func(f *nfs3.FS) error {
+			return d.storageError("", f.Truncate(ctx, exportPath(part), a.Size))
+		})
 	})
 }
 
@@ -93,7 +95,9 @@ func (d *Direct) createVolume(
 			d.discardPublished(ctx, dir, part)
 		}
 	}()
-	if err := d.withConn(ctx, func(f *nfs3.FS) error { return d.storageError("", createPart(ctx, f, part)) }); err != nil {
+	if err := d.withConn(ctx, func(f *nfs3.FS) error {
+		return d.storageError("", createPart(ctx, f, part))
+	}); err != nil {
 		return v, err
 	}
 	if err := fill(part); err != nil {
@@ -105,7 +109,8 @@ func (d *Direct) createVolume(
 			return err
 		}
 		made := d.layout.Volume(a, name)
-		if err := errors.Join(d.storageError("", f.Remove(ctx, exportPath(part))), d.stat(ctx, f, name, &made)); err != nil {
+		if err := errors.Join(d.storageError("", f.Remove(ctx, exportPath(part))),
+			d.stat(ctx, f, name, &made)); err != nil {
 			d.discard(ctx, dir, name)
 			return err
 		}
@@ -186,8 +191,8 @@ func (d *Direct) discard(ctx context.Context, dir, file string) {
 	})
 }
 
-// discardPublished is discard for an image that was being published. It also removes the final name, which exists if only the
-// server's reply was lost.
+// discardPublished is discard for an image that was being published. It also removes the final name, which exists if
+// only the server's reply was lost.
 func (d *Direct) discardPublished(ctx context.Context, dir, part string) {
 	cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
@@ -213,7 +218,7 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 		to := path.Join(dir, a.Name+"."+string(a.Format))
 		err := f.Link(ctx, exportPath(part), exportPath(to))
 		if errors.Is(err, fs.ErrExist) {
-			return "", storage.Taken(d.layout.Volume(a, to).ID)
+			return "", storage.VolumeExistsError(d.layout.Volume(a, to).ID)
 		}
 		return to, d.storageError("", err)
 	}
@@ -232,7 +237,7 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 			continue
 		}
 		to := path.Join(dir, "vm"+disk+"."+string(a.Format))
-		if err := storage.Naming(ctx, d.layout.Volume(a, to).ID); err != nil {
+		if err := storage.RecordNewName(ctx, d.layout.Volume(a, to).ID); err != nil {
 			return "", err
 		}
 		if err := f.Link(ctx, exportPath(part), exportPath(to)); !errors.Is(err, fs.ErrExist) {

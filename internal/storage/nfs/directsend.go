@@ -13,7 +13,7 @@ import (
 // Send implements storage.Sender. The caller must know that the guest is stopped. The stream is compatible with package
 // dir.
 func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
-	at, v, err := d.layout.ToSend(volid)
+	at, v, err := d.layout.PrepareSend(volid)
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func rawSnapshots(ctx context.Context, f *nfs3.FS, at string) ([]string, error) 
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker, error) {
-	at, v, err := d.layout.ToSnapshot(volid)
+	at, v, err := d.layout.PrepareSnapshot(volid)
 	switch {
 	case err != nil:
 		return 0, err
@@ -50,7 +50,7 @@ func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 
 // Snapshots implements storage.Snapshotter.
 func (d *Direct) Snapshots(ctx context.Context, volid string) (names []string, err error) {
-	at, v, err := d.layout.Disk(volid)
+	at, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (d *Direct) Snapshots(ctx context.Context, volid string) (names []string, e
 	if err != nil || v.Format != storage.QCOW2 {
 		return names, err
 	}
-	return d.layout.InnerSnapshots(d.url(at), exportPath(at), func(out io.Writer, args ...string) error {
+	return d.layout.InternalSnapshots(d.url(at), exportPath(at), func(out io.Writer, args ...string) error {
 		return d.qemuImg(ctx, out, args...)
 	})
 }
@@ -101,8 +101,10 @@ func (d *Direct) Rollback(ctx context.Context, volid, name string) error {
 }
 
 // changeSnapshot runs `qemu-img snapshot` for a qcow2 image, or calls raw for a raw one.
-func (d *Direct) changeSnapshot(ctx context.Context, volid, option, name string, raw func(f *nfs3.FS, at string) error) error {
-	at, v, err := d.layout.Disk(volid)
+func (d *Direct) changeSnapshot(
+	ctx context.Context, volid, option, name string, raw func(f *nfs3.FS, at string) error,
+) error {
+	at, v, err := d.layout.ParseDisk(volid)
 	if err != nil {
 		return err
 	}

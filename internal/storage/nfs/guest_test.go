@@ -67,7 +67,7 @@ func guest(t *testing.T, d storage.Driver, volid, command string) {
 }
 
 func TestTheServersRefusalsAreExplained(t *testing.T) {
-	d, err := nfs.NewDirect(nfs.Config{Name: "store", Server: nfs3test.Server, Export: nfs3test.Closed(t)})
+	d, err := nfs.NewDirect(nfs.Config{Name: "store", Server: nfs3test.Server, Export: nfs3test.ReadOnlyExport(t)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -92,7 +92,7 @@ func (m mountRecord) unmount(ctx context.Context, node system, recordFile string
 	if !now.is(m.source) {
 		return nil
 	}
-	_, err = storage.WithinOne(ctx, blocked, "unmount "+m.path, func() (struct{}, error) {
+	_, err = storage.CallUnlessHung(ctx, blocked, "unmount "+m.path, func() (struct{}, error) {
 		return struct{}{}, node.Unmount(m.path)
 	}, func(cause error) error { return cause })
 	switch {

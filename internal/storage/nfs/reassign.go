@@ -18,8 +18,8 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 
 // Reassign implements storage.Reassigner.
 func (d *Direct) Reassign(ctx context.Context, volid, to string) error {
-	at, _, err1 := d.layout.Disk(volid)
-	next, _, err2 := d.layout.Disk(to)
+	at, _, err1 := d.layout.ParseDisk(volid)
+	next, _, err2 := d.layout.ParseDisk(to)
 	if err := cmp.Or(err1, err2, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func (d *Direct) Reassign(ctx context.Context, volid, to string) error {
 			return d.storageError(volid, err)
 		}
 		if _, err := f.Stat(ctx, exportPath(next)); err == nil {
-			return storage.Taken(to)
+			return storage.VolumeExistsError(to)
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return d.storageError(to, err)
 		}

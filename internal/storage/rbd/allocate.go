@@ -65,10 +65,10 @@ func (d *Driver) normalize(a storage.Allocation) (storage.Allocation, error) {
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
 	a, err := d.normalize(a)
 	if err == nil && a.Size == 0 {
-		err = storage.BadSize(a.Size)
+		err = storage.InvalidSizeError(a.Size)
 	}
 	if err == nil {
-		err = d.checkSpace(ctx, a.ThinNeed())
+		err = d.checkSpace(ctx, a.MinFreeSpace())
 	}
 	if err != nil {
 		return storage.Volume{}, err
@@ -111,7 +111,9 @@ func (d *Driver) tempImage() image {
 }
 
 // createVolume calls fill to create the image under a temporary name, and then gives it its final name.
-func (d *Driver) createVolume(ctx context.Context, a storage.Allocation, fill func(part image) error) (storage.Volume, error) {
+func (d *Driver) createVolume(
+	ctx context.Context, a storage.Allocation, fill func(part image) error,
+) (storage.Volume, error) {
 	part := d.tempImage()
 	err := ctx.Err()
 	if err == nil {
@@ -154,7 +156,7 @@ func (d *Driver) chooseName(ctx context.Context, a storage.Allocation, try func(
 		if slices.Contains(taken, "vm"+disk) || slices.Contains(taken, "base"+disk) {
 			continue
 		}
-		if err := storage.Naming(ctx, d.cfg.Name+":vm"+disk); err != nil {
+		if err := storage.RecordNewName(ctx, d.cfg.Name+":vm"+disk); err != nil {
 			return "", err
 		}
 		if err := try("vm" + disk); !errors.Is(err, storage.ErrExists) {

@@ -181,8 +181,8 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 	return id, caps, nil
 }
 
-// missingFromParent reports whether an image's parent certainly does not list it as a clone. QEMU can rewrite the image's
-// header, but not that list.
+// missingFromParent reports whether an image's parent certainly does not list it as a clone. QEMU can rewrite the
+// image's header, but not that list.
 func (d *Driver) missingFromParent(ctx context.Context, l layout) bool {
 	admin, _ := d.admin()
 	parent := path.Join(l.Parent.Pool, l.Parent.Namespace, l.Parent.Image)

@@ -61,7 +61,8 @@ func Probe(ctx context.Context, place string) error {
 func (i image) onProbeImage(ctx context.Context, f func() error) error {
 	err := f()
 	if hasCode(err, enoent) {
-		_, err = i.rbd(ctx, "create", "--size", inBytes(probeObjects*probeObjectSize), "--object-size", inBytes(probeObjectSize),
+		_, err = i.rbd(ctx, "create", "--size", inBytes(probeObjects*probeObjectSize),
+			"--object-size", inBytes(probeObjectSize),
 			"--image-feature", "layering", i.spec())
 		if err == nil || hasCode(err, eexist) { // another node was first
 			err = f()

@@ -37,9 +37,9 @@ func (p *progressParser) Write(output []byte) (int, error) {
 // runRBDWithProgress is runRBD for a command whose duration grows with the image, so it times out only if it stalls. It
 // reports progress as a fraction of size bytes, unless size is 0.
 func (d *Driver) runRBDWithProgress(ctx context.Context, volid string, size int64, args ...string) error {
-	return storage.UntilStalled(ctx, func(ctx context.Context) error {
+	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error {
 		progress := &progressParser{report: func(percent int64) {
-			if storage.Advanced(ctx); size > 0 {
+			if storage.ResetStallTimeout(ctx); size > 0 {
 				storage.Progress(ctx, size*percent/100, size)
 			}
 		}}

@@ -202,8 +202,8 @@ func (d *Driver) checkPool(ctx context.Context) error {
 	return nil
 }
 
-// checkSpace rejects a size that exceeds the free space. The check is essential, because a full cluster blocks writes without
-// an error.
+// checkSpace rejects a size that exceeds the free space. The check is essential, because a full cluster blocks writes
+// without an error.
 func (d *Driver) checkSpace(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
 	if err == nil && size > c.Available {

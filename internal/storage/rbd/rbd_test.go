@@ -96,7 +96,7 @@ func TestRBDPassesTheSuite(t *testing.T) {
 			output(t, "ceph", "-c", cfg.Conf, "osd", "pool", "set-quota", cfg.Pool, "max_bytes", "16M")
 			return open(t, cfg)
 		},
-		Gone: func(t *testing.T) storage.Driver {
+		Missing: func(t *testing.T) storage.Driver {
 			cfg := plain(t)
 			cfg.Pool = "none"
 			return open(t, cfg)
@@ -116,7 +116,7 @@ func TestASentImageReportsItsTotal(t *testing.T) {
 	output(t, write...)
 	output(t, "rbd", "-c", cfg.Conf, "snap", "create", image+"@before")
 	output(t, write...)
-	var seen storagetest.Reports
+	var seen storagetest.ProgressRecorder
 	testutil.Must(t, d.Send(t.Context(), v.ID, seen.Writer(t, io.Discard)))
 	seen.Check(t)
 }

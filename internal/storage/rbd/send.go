@@ -33,17 +33,18 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		return err
 	}
 	if used := d.allocatedBytes(ctx, disk); used > 0 {
-		storage.Expect(to, used)
+		storage.ExpectBytes(to, used)
 	}
 	export := d.argv("export", "--no-progress", "--export-format", format, d.image(disk, "").spec(), "-")
 	if err := run(ctx, nil, to, export...); err != nil {
 		return d.volumeError(volid, err)
 	}
-	storage.Expect(to, 0)
+	storage.ExpectBytes(to, 0)
 	return nil
 }
 
-// allocatedBytes returns the size of the objects of an image and its snapshots, or 0 if Ceph does not report it in time.
+// allocatedBytes returns the size of the objects of an image and its snapshots, or 0 if Ceph does not report it in
+// time.
 func (d *Driver) allocatedBytes(ctx context.Context, disk string) int64 {
 	var usage struct {
 		Images []struct {
@@ -66,7 +67,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if err := d.checkSpace(ctx, a.ThinNeed()); err != nil {
+	if err := d.checkSpace(ctx, a.MinFreeSpace()); err != nil {
 		return storage.Volume{}, err
 	}
 	return d.createVolume(ctx, a, func(part image) error {

@@ -112,7 +112,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		return model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)
 	}
 	if size <= 0 || size > storage.MaxSize {
-		return storage.BadSize(size)
+		return storage.InvalidSizeError(size)
 	}
 	size = storage.RoundUp(size, sizeUnit)
 	x, err := d.info(ctx, disk)
@@ -124,7 +124,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 			"%s is already %s, and shrinking a disk is not supported: it would truncate the file system",
 			volid, units.FormatBytes(x.Size))
 	}
-	if err := d.checkSpace(ctx, min(size-x.Size, storage.ThinNeed(size))); err != nil || open || size == x.Size {
+	if err := d.checkSpace(ctx, min(size-x.Size, storage.MinFreeSpace(size))); err != nil || open || size == x.Size {
 		return err
 	}
 	return d.runRBDWithProgress(ctx, volid, 0, "resize", "--size", inBytes(size), d.image(disk, "").spec())

@@ -30,7 +30,7 @@ func TestAClientThatWaitsForCephDoesNotCountAsAdvancing(t *testing.T) {
 	defer output(t, "ceph", "-c", cfg.Conf, "osd", "unpause")
 	limit, stop := context.WithTimeout(t.Context(), time.Minute)
 	defer stop()
-	ctx, cancel := storage.WhileAdvancing(limit, 12*time.Second) // longer than between two keepalives
+	ctx, cancel := storage.WithStallTimeout(limit, 12*time.Second) // longer than between two keepalives
 	defer cancel()
 	err := storage.Run(ctx, nil, nil, "rbd", "rm", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf)
 	if err == nil || !strings.Contains(err.Error(), "no progress") {

@@ -360,7 +360,7 @@ func sending(t *testing.T, s Setup) {
 				fill(t, d, v.ID, "9")
 			}
 			var wire bytes.Buffer
-			var seen Reports
+			var seen ProgressRecorder
 			noError(t, from.Send(t.Context(), v.ID, seen.Writer(t, &wire)))
 			if !s.SendsNoTotal {
 				seen.Check(t)

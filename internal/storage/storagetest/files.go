@@ -166,7 +166,8 @@ func downloads(t *testing.T, s Setup) {
 	})
 }
 
-// damagedTransfers checks that an incomplete or corrupt transfer uses neither a name nor space, and that a retry succeeds.
+// damagedTransfers checks that an incomplete or corrupt transfer uses neither a name nor space, and that a retry
+// succeeds.
 func damagedTransfers(t *testing.T, s Setup) {
 	place := s.Small
 	if place == nil {
@@ -187,7 +188,8 @@ func damagedTransfers(t *testing.T, s Setup) {
 		}{
 			"an upload with a wrong checksum": {withChecksum(t, other, bytes.NewReader(content)), model.ErrInvalid},
 			"an interrupted upload": {
-				withChecksum(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))), gone,
+				withChecksum(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))),
+				gone,
 			},
 			"a download with a wrong checksum": {download(t, url+"/whole", other), model.ErrInvalid},
 			"an interrupted download":          {download(t, url+"/half", sum), model.ErrUnavailable},

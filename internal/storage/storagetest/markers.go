@@ -37,10 +37,10 @@ func markers(t *testing.T, s Setup) {
 	if volumes, err := two.List(t.Context()); err != nil || len(volumes) > 0 {
 		t.Errorf("markers appear as volumes: %v, %v", volumes, err)
 	}
-	if s.Gone == nil {
+	if s.Missing == nil {
 		return
 	}
-	if gone, ok := s.Gone(t).(storage.MarkerStore); ok {
+	if gone, ok := s.Missing(t).(storage.MarkerStore); ok {
 		if _, err := gone.Markers(t.Context(), "fence/"); !errors.Is(err, storage.ErrUnavailable) {
 			t.Errorf("a missing storage must not count as one without markers: %v", err)
 		}

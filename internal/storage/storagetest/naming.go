@@ -11,12 +11,12 @@ import (
 func naming(t *testing.T, s Setup) {
 	d, _ := s.New(t)
 	a := storage.Allocation{VMID: 100, Size: 4 * units.MiB}
-	refusing := storage.WithNaming(t.Context(), func(string) error { return errors.New("no quorum") })
+	refusing := storage.WithNameRecorder(t.Context(), func(string) error { return errors.New("no quorum") })
 	if v, err := d.Allocate(refusing, a); err == nil {
 		t.Errorf("%s was created although its name was not recorded", v.ID)
 	}
 	var announced string
-	v, err := d.Allocate(storage.WithNaming(t.Context(), func(volid string) error {
+	v, err := d.Allocate(storage.WithNameRecorder(t.Context(), func(volid string) error {
 		announced = volid
 		if _, _, err := d.File(t.Context(), volid); !errors.Is(err, storage.ErrNotFound) {
 			t.Errorf("%s when it is announced: got %v, want ErrNotFound", volid, err)
@@ -35,7 +35,9 @@ func removingParts(t *testing.T, s Setup) {
 	noError(t, capable.RemoveParts(t.Context(), 100))
 	kept, err := d.Allocate(t.Context(), a)
 	noError(t, err)
-	removing := storage.WithNaming(t.Context(), func(string) error { return capable.RemoveParts(t.Context(), 100) })
+	removing := storage.WithNameRecorder(t.Context(), func(string) error {
+		return capable.RemoveParts(t.Context(), 100)
+	})
 	if v, err := d.Allocate(removing, a); err == nil {
 		t.Errorf("%s was created although its part was removed", v.ID)
 	}

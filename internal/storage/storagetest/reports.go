@@ -8,20 +8,20 @@ import (
 )
 
 // ProgressRecorder records the progress of one stream.
-type Reports struct{ all []report }
+type ProgressRecorder struct{ all []report }
 
 type report struct{ done, total int64 }
 
 // Writer returns a storage.ProgressWriter whose progress is recorded.
-func (r *Reports) Writer(t *testing.T, w io.Writer) io.Writer {
-	return storage.CountedWriter(storage.WithProgress(t.Context(), func(done, total int64) {
+func (r *ProgressRecorder) Writer(t *testing.T, w io.Writer) io.Writer {
+	return storage.ProgressWriter(storage.WithProgress(t.Context(), func(done, total int64) {
 		r.all = append(r.all, report{done, total})
 	}), w)
 }
 
 // Check fails the test unless the stream began with a total within a factor of two of its length, never exceeded its
 // total, and ended at it. The tolerance of 1 KiB is for the headers of an empty stream.
-func (r *Reports) Check(t *testing.T) {
+func (r *ProgressRecorder) Check(t *testing.T) {
 	t.Helper()
 	if len(r.all) == 0 {
 		t.Fatal("the stream reported no progress")

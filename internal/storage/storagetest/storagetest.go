@@ -36,7 +36,7 @@ type Setup struct {
 	// skipped.
 	Small func(t *testing.T) storage.Driver
 	// Missing returns a driver whose storage does not exist. If it is nil, the tests that need it are skipped.
-	Gone func(t *testing.T) storage.Driver
+	Missing func(t *testing.T) storage.Driver
 	// Formats lists the supported formats, with the most capable one last. nil means raw and qcow2.
 	Formats []storage.Format
 	// Flat means that volumes are not files, so an ID has no directory or extension: "store:vm-100-disk-0".
@@ -537,7 +537,7 @@ func overcommit(t *testing.T, s Setup) {
 			noError(t, err)
 			noError(t, d.Delete(t.Context(), v.ID))
 		}
-		a.Data = size
+		a.DataSize = size
 		_, err = d.Allocate(t.Context(), a)
 		wantErr(t, "a volume for more data than fits", err, storage.ErrNoSpace)
 	}
@@ -584,10 +584,10 @@ func capacity(t *testing.T, s Setup) {
 }
 
 func missingStorage(t *testing.T, s Setup) {
-	if s.Gone == nil {
+	if s.Missing == nil {
 		t.Skip("needs a missing storage")
 	}
-	d := s.Gone(t)
+	d := s.Missing(t)
 	id := s.id(guest, "disk-0", storage.Raw)
 	src, _ := writeImage(t, units.MiB)
 	ctx := t.Context()

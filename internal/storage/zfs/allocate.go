@@ -20,7 +20,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		return storage.Volume{}, err
 	}
 	if a.Size <= 0 {
-		return storage.Volume{}, storage.BadSize(a.Size)
+		return storage.Volume{}, storage.InvalidSizeError(a.Size)
 	}
 	return d.call(ctx, func() (storage.Volume, error) {
 		// Round up in both layouts, so that a guest can use the whole size.
@@ -35,10 +35,10 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 				return storage.Volume{}, err
 			} else if full {
 				v, err := d.createVolume(ctx, a, a.Size, create)
-				return v, storage.MirrorDoesNotFit(err)
+				return v, storage.ExplainMirrorNoSpace(err)
 			}
 		}
-		return d.createVolume(ctx, a, max(a.Data, d.requiredSpace(l, a.Size, a.Size)), create)
+		return d.createVolume(ctx, a, max(a.DataSize, d.requiredSpace(l, a.Size, a.Size)), create)
 	})
 }
 
@@ -108,8 +108,8 @@ func (d *Driver) checkAllocation(a storage.Allocation) error {
 		storage.CheckBlock(d.cfg.Name, a))
 }
 
-// createVolume calls fill to create a volume under a temporary name, and then gives it its final name. need is the most space
-// that it can take.
+// createVolume calls fill to create a volume under a temporary name, and then gives it its final name. need is the most
+// space that it can take.
 func (d *Driver) createVolume(
 	ctx context.Context, a storage.Allocation, need int64, fill func(part string) error,
 ) (v storage.Volume, err error) {
@@ -134,9 +134,9 @@ func (d *Driver) createVolume(
 	return d.volume(x), nil
 }
 
-// cleanUpAndCheckSpace removes the leftovers of dead processes, and the partial replicas whose name now belongs to a guest's own
-// volume. A replica whose replacement was interrupted gets its name back if that is free. It then checks that need
-// bytes fit.
+// cleanUpAndCheckSpace removes the leftovers of dead processes, and the partial replicas whose name now belongs to a
+// guest's own volume. A replica whose replacement was interrupted gets its name back if that is free. It then checks
+// that need bytes fit.
 func (d *Driver) cleanUpAndCheckSpace(ctx context.Context, need int64) error {
 	all, err := d.listDatasets(ctx)
 	if err != nil {
@@ -157,12 +157,13 @@ func (d *Driver) cleanUpAndCheckSpace(ctx context.Context, need int64) error {
 	return d.checkSpace(need, all[0])
 }
 
-// requiredSpace is the free space for giving a volume a size, of which added bytes are new. Only a zvol can reserve space.
+// requiredSpace is the free space for giving a volume a size, of which added bytes are new. Only a zvol can reserve
+// space.
 func (d *Driver) requiredSpace(l layout, size, added int64) int64 {
 	if _, zvol := l.(zvols); zvol && !d.cfg.Sparse {
 		return added
 	}
-	return min(added, storage.ThinNeed(size))
+	return min(added, storage.MinFreeSpace(size))
 }
 
 func (d *Driver) checkSpace(need int64, pool dataset) error {
@@ -195,7 +196,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 		if taken[disk] || d.cfg.Reserved.Has(a.VMID, n) {
 			continue
 		}
-		if err := storage.Naming(ctx, d.cfg.Name+":vm-"+disk); err != nil {
+		if err := storage.RecordNewName(ctx, d.cfg.Name+":vm-"+disk); err != nil {
 			return "", err
 		}
 		if err := d.rename(ctx, part, "vm-"+disk); !errors.Is(err, storage.ErrExists) {

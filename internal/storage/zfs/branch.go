@@ -102,7 +102,8 @@ func (d *Driver) dropOrRetain(ctx context.Context, name string, snapshots []stri
 	}
 	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
-	_, err := d.zfs(ctx, "rename", d.fullName(name)+"@"+snapshot, d.fullName(name)+"@"+retainedPrefix+snapshot+":"+randomID()[:8])
+	_, err := d.zfs(ctx, "rename", d.fullName(name)+"@"+snapshot,
+		d.fullName(name)+"@"+retainedPrefix+snapshot+":"+randomID()[:8])
 	return err
 }
 
@@ -162,7 +163,9 @@ func (d *Driver) releaseBranches(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
-		position := func(x dataset) int { return slices.Index(have, strings.TrimPrefix(x.origin, d.fullName(name)+"@")) }
+		position := func(x dataset) int {
+			return slices.Index(have, strings.TrimPrefix(x.origin, d.fullName(name)+"@"))
+		}
 		newest := slices.MaxFunc(all, func(a, b dataset) int { return position(a) - position(b) })
 		if err := d.promoteClone(ctx, newest.name); err != nil {
 			return err

@@ -23,7 +23,7 @@ func (d *Driver) zfs(ctx context.Context, args ...string) (string, error) {
 	var out bytes.Buffer
 	err := d.command(ctx, nil, &out, args...)
 	if err == nil && args[0] == "destroy" { // a deletion may consist of many of these
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 	}
 	return out.String(), d.storageError(err)
 }

@@ -115,9 +115,9 @@ func (z zvols) lockTimeout(err error) error {
 		z.cfg.Name, err)
 }
 
-// searchDevices asks every zvol device for its name and returns the matching one, or "". It also has udev process that device
-// again, so that the next caller finds the link. Devices that refuse to open are retried after the others; the search
-// fails once none of them has opened for deviceTimeout.
+// searchDevices asks every zvol device for its name and returns the matching one, or "". It also has udev process that
+// device again, so that the next caller finds the link. Devices that refuse to open are retried after the others; the
+// search fails once none of them has opened for deviceTimeout.
 func searchDevices(ctx context.Context, name string) (device string, err error) {
 	noRetryCtx, cancel := context.WithCancel(ctx)
 	cancel()                                      // sys.OpenDisk then does not retry

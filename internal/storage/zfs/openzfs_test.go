@@ -253,7 +253,7 @@ func TestZvolsPassTheSuite(t *testing.T) {
 			d, _ := openZFSDriver(t, Config{Name: "store", Pool: pool})
 			return d, nil
 		},
-		Gone: func(t *testing.T) storage.Driver {
+		Missing: func(t *testing.T) storage.Driver {
 			d, _ := openZFSDriver(t, Config{Name: "store", Pool: "none"})
 			return d
 		},

@@ -34,7 +34,7 @@ func Probe(ctx context.Context, place string) error {
 	defer cancel()
 	var out bytes.Buffer
 	err := storage.Run(ctx, nil, &out, "zpool", "list", "-H", "-o", "health", pool)
-	if storage.NotRun(err) {
+	if storage.FailedToStart(err) {
 		return fmt.Errorf("%w: %w", health.ErrNotProbed, err)
 	} else if err != nil {
 		return err

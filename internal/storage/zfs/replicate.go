@@ -29,10 +29,10 @@ func (d *Driver) SendSince(ctx context.Context, volid, from, to string, w io.Wri
 		case from == "":
 			p.Size = x.size
 			if !x.uncompressed { // otherwise the target may need much less
-				p.Stored = d.numericProperty(ctx, x.name+"@"+to, "referenced")
+				p.MinSpace = d.numericProperty(ctx, x.name+"@"+to, "referenced")
 			}
 			if x.zvol { // RAID-Z padding is not sent
-				p.Stored = min(p.Stored, d.numericProperty(ctx, x.name+"@"+to, "logicalreferenced"))
+				p.MinSpace = min(p.MinSpace, d.numericProperty(ctx, x.name+"@"+to, "logicalreferenced"))
 			}
 		case p.From == "":
 			return d.noSnapshotError(volid, from)
@@ -109,7 +109,7 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 			return d.notReplicaError(name)
 		case have == p.To:
 			_, err := io.Copy(io.Discard, content)
-			if err == nil && p.Rest { // the partial state is no longer needed
+			if err == nil && p.Resumed { // the partial state is no longer needed
 				err = d.discardPart(ctx, name)
 			}
 			return err
@@ -134,11 +134,11 @@ func (d *Driver) receiveReplica(ctx context.Context, name string, p streamHeader
 	if err != nil {
 		return err
 	}
-	old, need := "", max(units.MiB, p.Stored)
-	if p.Zvol && !p.Rest && !d.cfg.Sparse { // makeReplica reserves this, and must not fail after the transfer
+	old, need := "", max(units.MiB, p.MinSpace)
+	if p.Zvol && !p.Resumed && !d.cfg.Sparse { // makeReplica reserves this, and must not fail after the transfer
 		need = p.Size
 	}
-	if p.Zvol && !p.Rest { // an earlier attempt that cannot be resumed must not count against the space
+	if p.Zvol && !p.Resumed { // an earlier attempt that cannot be resumed must not count against the space
 		if err := d.destroyIfExists(ctx, incomingPrefix+name); err != nil {
 			return err
 		}
@@ -175,8 +175,8 @@ func (d *Driver) receiveFull(
 	return d.rename(ctx, incomingPrefix+name, part)
 }
 
-// renameOldReplica gives a replica a temporary name and returns that, or "" if there is no replica. It rejects a volume that
-// was promoted meanwhile.
+// renameOldReplica gives a replica a temporary name and returns that, or "" if there is no replica. It rejects a volume
+// that was promoted meanwhile.
 func (d *Driver) renameOldReplica(ctx context.Context, name string) (old string, err error) {
 	x, err := d.find(ctx, name)
 	switch {
@@ -235,7 +235,7 @@ func (d *Driver) receiveChanges(ctx context.Context, x dataset, p streamHeader, 
 	if err := l.detach(ctx, x); err != nil {
 		return err
 	}
-	if !p.Rest {
+	if !p.Resumed {
 		if err := d.abortReceive(ctx, x); err != nil {
 			return err
 		}

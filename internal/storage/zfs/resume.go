@@ -20,8 +20,8 @@ var _ storage.Resumer = (*Driver)(nil)
 // process.
 const incomingPrefix = "sauh-arriving-"
 
-// Parts implements storage.Resumer.
-func (d *Driver) Parts(ctx context.Context) (map[string]string, error) {
+// ResumeTokens implements storage.Resumer.
+func (d *Driver) ResumeTokens(ctx context.Context) (map[string]string, error) {
 	return d.call(ctx, func() (map[string]string, error) {
 		if supported, err := d.isOpenZFS(ctx); !supported {
 			return nil, err
@@ -60,7 +60,7 @@ func (d *Driver) SendRest(ctx context.Context, volid, part string, w io.Writer) 
 
 // readToken asks ZFS for the snapshots in a resume token. For an invalid token, From and To are empty.
 func (d *Driver) readToken(ctx context.Context, token string) streamHeader {
-	p := streamHeader{Zvol: true, Rest: true}
+	p := streamHeader{Zvol: true, Resumed: true}
 	var out strings.Builder
 	// fails if a snapshot is gone, which the caller detects
 	_ = d.command(ctx, nil, &out, "send", "-n", "-v", "-t", token)
@@ -107,8 +107,8 @@ func (d *Driver) discardPart(ctx context.Context, name string) error {
 	return errors.Join(errs...)
 }
 
-// abortReceive discards the partial state of an interrupted receive. While that exists, ZFS refuses other streams and the base
-// snapshot cannot be deleted. For a full stream, the whole dataset is removed.
+// abortReceive discards the partial state of an interrupted receive. While that exists, ZFS refuses other streams and
+// the base snapshot cannot be deleted. For a full stream, the whole dataset is removed.
 func (d *Driver) abortReceive(ctx context.Context, x dataset) error {
 	if x.resumeToken == "" {
 		return nil

@@ -49,7 +49,7 @@ func half(t *testing.T, to *Driver, wire *bytes.Buffer) (part string) {
 	if err := to.ReceiveInto(t.Context(), disk, wire); !errors.Is(err, storage.ErrUnavailable) {
 		t.Fatalf("half a stream: %v", err)
 	}
-	parts, err := to.Parts(t.Context())
+	parts, err := to.ResumeTokens(t.Context())
 	must(t, err)
 	if len(parts) != 1 || parts[disk] == "" {
 		t.Fatalf("parts of an interrupted stream: %v", parts)
@@ -66,7 +66,7 @@ func resumeStream(t *testing.T, from *Driver, part string) *bytes.Buffer {
 
 func noParts(t *testing.T, d *Driver) {
 	t.Helper()
-	parts, err := d.Parts(t.Context())
+	parts, err := d.ResumeTokens(t.Context())
 	if err != nil || len(parts) != 0 {
 		t.Errorf("unneeded parts remain: %v, %v", parts, err)
 	}

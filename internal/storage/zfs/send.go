@@ -26,9 +26,9 @@ type streamHeader struct {
 	// Size is the volume's size for a full stream, or 0 if it is unknown.
 	Size int64 `json:"size,omitempty"`
 	// MinSpace is the least space that the volume of a full stream takes, or 0 if that is unknown.
-	Stored int64 `json:"stored,omitempty"`
+	MinSpace int64 `json:"stored,omitempty"`
 	// Resumed means that the stream resumes an interrupted one.
-	Rest bool `json:"rest,omitempty"`
+	Resumed bool `json:"rest,omitempty"`
 }
 
 const maxPiece = 1 << 20
@@ -121,12 +121,12 @@ func (d *Driver) sendEstimated(
 	ctx context.Context, to io.Writer, estimate int64, p streamHeader, args ...string,
 ) error {
 	if estimate > 0 {
-		storage.Expect(to, estimate)
+		storage.ExpectBytes(to, estimate)
 	}
 	if err := d.send(ctx, to, p, args...); err != nil {
 		return err
 	}
-	storage.Expect(to, 0)
+	storage.ExpectBytes(to, 0)
 	return nil
 }
 

@@ -25,7 +25,7 @@ func TestDestroyWithoutOutputOnHealthyPoolDoesNotStall(t *testing.T) {
 		}
 		return storage.Run(ctx, in, out, argv...)
 	}
-	must(t, d.Delete(storage.WithAdvances(t.Context(), func() {
+	must(t, d.Delete(storage.WithStallResetHook(t.Context(), func() {
 		select {
 		case advanced <- struct{}{}:
 		default:

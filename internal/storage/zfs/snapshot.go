@@ -202,7 +202,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		return err
 	}
 	if size <= 0 || size > storage.MaxSize {
-		return storage.BadSize(size)
+		return storage.InvalidSizeError(size)
 	}
 	return d.callNoResult(ctx, func() error {
 		x, err := d.find(ctx, name)

@@ -108,7 +108,7 @@ func (d *Driver) query[T any](
 		var none T
 		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
-	return storage.WithinOne(ctx, blocked, "zfs "+d.cfg.Pool+" "+kind, f, func(cause error) error {
+	return storage.CallUnlessHung(ctx, blocked, "zfs "+d.cfg.Pool+" "+kind, f, func(cause error) error {
 		return storage.Unreachablef("storage %s is not responding: pool %s: %v; check `zpool status`",
 			d.cfg.Name, d.cfg.Pool, cause)
 	})
@@ -123,7 +123,7 @@ func (d *Driver) callNoResult(ctx context.Context, f func() error) error {
 // uninterruptible returns the context for an operation whose outcome must be known. It ignores the caller's
 // cancellation, and ends only on a stall.
 func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) {
-	return storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
+	return storage.WithStallTimeout(context.WithoutCancel(ctx), storage.StallTimeout)
 }
 
 // Capacity implements storage.Driver. Snapshots and reservations count as used.

@@ -52,7 +52,7 @@ func TestVolumesPassTheSuite(t *testing.T) {
 		Small: func(t *testing.T) storage.Driver {
 			return driver(t, Config{Name: "store", Pool: newDataset(t, "-o", "quota=16M")})
 		},
-		Gone:       func(t *testing.T) storage.Driver { return driver(t, Config{Name: "store", Pool: "none"}) },
+		Missing:    func(t *testing.T) storage.Driver { return driver(t, Config{Name: "store", Pool: "none"}) },
 		Formats:    []storage.Format{storage.Raw},
 		Flat:       true,
 		Deactivate: off,
@@ -133,7 +133,8 @@ func TestVolumesSurviveDaemonRestart(t *testing.T) {
 func TestForeignSnapshotsAreListed(t *testing.T) {
 	d, ctx := driver(t, Config{Name: "store", Pool: newDataset(t)}), t.Context()
 	v, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB})
-	must(t, err, d.Snapshot(ctx, v.ID, "one"), command("zfs", "snapshot", d.fullName("vm-100-disk-0")+"@autosnap_11:00:02"))
+	must(t, err, d.Snapshot(ctx, v.ID, "one"),
+		command("zfs", "snapshot", d.fullName("vm-100-disk-0")+"@autosnap_11:00:02"))
 	have, err := d.Snapshots(ctx, v.ID)
 	must(t, err)
 	if diff := cmp.Diff([]string{"one", "autosnap_11:00:02"}, have); diff != "" {
@@ -232,7 +233,9 @@ func TestErrorsNameRemedy(t *testing.T) {
 			t.Errorf("%q gave %q, want %v with %q", test.said, err, test.want, test.text)
 		}
 	}
-	if err := d.storageError(&exec.Error{Name: "zfs", Err: exec.ErrNotFound}); !errors.Is(err, storage.ErrUnavailable) ||
+	if err := d.storageError(&exec.Error{
+		Name: "zfs", Err: exec.ErrNotFound,
+	}); !errors.Is(err, storage.ErrUnavailable) ||
 		!strings.Contains(err.Error(), "install") {
 		t.Errorf("without the program: %v", err)
 	}

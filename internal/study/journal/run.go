@@ -131,15 +131,15 @@ type MigrationResult struct {
 	Begin, End time.Duration
 	// LongestPingGap is the longest time between echo replies during the migration, and GapAt is when that gap began.
 	// run.json keeps the released name.
-	Gap        time.Duration `json:"Gap"`
-	GapAt      time.Duration
-	Sent, Lost int           // echo requests sent during the migration, and those without a reply
-	Downtime   time.Duration // as reported by the source's QEMU: from the stop until everything was sent
-	Err        string        // why it failed
-	Echo       []Echo
+	LongestPingGap time.Duration `json:"Gap"`
+	GapAt          time.Duration
+	Sent, Lost     int           // echo requests sent during the migration, and those without a reply
+	Downtime       time.Duration // as reported by the source's QEMU: from the stop until everything was sent
+	Err            string        // why it failed
+	Echo           []Echo
 	// CopyTime is how long QEMU copied memory, including the downtime, and Rounds are its passes.
-	Copy   time.Duration `json:"Copy"`
-	Rounds []model.MigrationRound
+	CopyTime time.Duration `json:"Copy"`
+	Rounds   []model.MigrationRound
 }
 
 // Succeeded reports whether the migration ran and succeeded.
@@ -216,14 +216,14 @@ func (m FenceMethod) String() string {
 
 // TimeToStart returns Sauh's part of the recovery, from the fault until QEMU was started on another node. It returns
 // false if QEMU was not started.
-func (f Failover) ToStart() (time.Duration, bool) { return f.Started - f.Fault, f.Started > 0 }
+func (f Failover) TimeToStart() (time.Duration, bool) { return f.Started - f.Fault, f.Started > 0 }
 
 // TimeToResponse returns the time from the fault until the guest responded, or false if it did not.
-func (f Failover) ToAnswer() (time.Duration, bool) { return f.Answered - f.Fault, f.Answered > 0 }
+func (f Failover) TimeToResponse() (time.Duration, bool) { return f.Answered - f.Fault, f.Answered > 0 }
 
 // BootTime returns the guest's part of the recovery, from the start of QEMU until the guest responded, or false if it
 // did not.
-func (f Failover) Boot() (time.Duration, bool) {
+func (f Failover) BootTime() (time.Duration, bool) {
 	return f.Answered - f.Started, f.Started > 0 && f.Answered > 0
 }
 

@@ -33,7 +33,7 @@ func echoAround(at, gap time.Duration) []Echo {
 
 func migrationResult(from, to string, at, gap, total time.Duration) MigrationResult {
 	return MigrationResult{
-		From: from, To: to, Begin: at, End: at + total, Gap: gap, GapAt: at + total/2, Sent: 120, Lost: 1,
+		From: from, To: to, Begin: at, End: at + total, LongestPingGap: gap, GapAt: at + total/2, Sent: 120, Lost: 1,
 		Downtime: 12 * time.Millisecond, Echo: echoAround(at+total/2, gap),
 	}
 }

@@ -86,15 +86,17 @@ func Summary(r *Run) ([]byte, error) {
 func summarizeMigration(m Migration) migration {
 	return migration{
 		From: m.Sauh.From, To: m.Sauh.To,
-		GapMS: milliseconds(m.Sauh.Gap, m.Sauh.Succeeded()), TotalMS: milliseconds(m.Sauh.Total(), m.Sauh.Succeeded()),
-		BareMS: milliseconds(m.Bare.Gap, m.Bare.Succeeded()), TunedMS: milliseconds(m.Tuned.Gap, m.Tuned.Succeeded()),
+		GapMS:   milliseconds(m.Sauh.LongestPingGap, m.Sauh.Succeeded()),
+		TotalMS: milliseconds(m.Sauh.Total(), m.Sauh.Succeeded()),
+		BareMS:  milliseconds(m.Bare.LongestPingGap, m.Bare.Succeeded()),
+		TunedMS: milliseconds(m.Tuned.LongestPingGap, m.Tuned.Succeeded()),
 	}
 }
 
 func summarizeFailover(f Failover) failover {
 	s := failover{
 		Kind: f.Kind, Node: f.Node, FenceReason: f.FenceReason,
-		ToStartS: seconds(f.ToStart()), ToAnswerS: seconds(f.ToAnswer()), BootS: seconds(f.Boot()),
+		ToStartS: seconds(f.TimeToStart()), ToAnswerS: seconds(f.TimeToResponse()), BootS: seconds(f.BootTime()),
 	}
 	if f.FencedBy != "" {
 		s.FencedBy = &f.FencedBy

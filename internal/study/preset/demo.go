@@ -48,12 +48,12 @@ func Demo(ctx context.Context, o study.Options) error {
 		return result.Spec{
 			Name: name, Kind: result.Recovery, Storage: sharedDirectory, Fault: result.PowerCut, Fencing: fencing,
 			Leader: leader, Runs: 1,
-			Load: result.Scattered,
+			Load: result.ParallelWrites,
 		}
 	}
 	o.MemoryMiB, o.Storages = demoMemoryMiB, []string{"local"}
 	o.Preset = &study.Preset{
-		Name: "demo", Bystander: true, Everyday: true, OptionalBaseline: true, AfterTrial: addFenceReason,
+		Name: "demo", Bystander: true, LocalFilesGuest: true, OptionalBaseline: true, AfterTrial: addFenceReason,
 		Experiments: []result.Spec{
 			{
 				Name: "migration-transfers", Kind: result.Migration, Storage: sharedDirectory, Load: result.Transfers,
@@ -63,7 +63,7 @@ func Demo(ctx context.Context, o study.Options) error {
 			powerCut("recovery-leader-lease", result.FenceLease, true),
 			{
 				Name: "storage-local-integrity-migration", Kind: result.Migration, Storage: "local",
-				Load: result.Scattered, Runs: 1,
+				Load: result.ParallelWrites, Runs: 1,
 			},
 		},
 	}

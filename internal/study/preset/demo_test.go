@@ -15,7 +15,7 @@ func TestTheFenceReasonIsTheOneThatAManagerLoggedLast(t *testing.T) {
 	const byBMC = "redfish: n3-bmc reports that n3 is powered off"
 	observer := lease.NewObserver(lease.DefaultParams(), "n1")
 	observer.Record("n3", model.Live{}, 1, 0)
-	byLease := observer.MayTake("n3", time.Minute).Reason
+	byLease := observer.CheckTakeover("n3", time.Minute).Reason
 	entry := func(second int64, node, reason string) string {
 		var b strings.Builder
 		r := slog.NewRecord(time.Unix(second, 0), slog.LevelWarn, "ha: "+ha.FenceNode{Node: node, Reason: reason}.Why(),

@@ -39,8 +39,8 @@ func printTable(w io.Writer, r *journal.Run) {
 	}
 	for _, f := range r.Failovers {
 		fmt.Fprintf(t, "%s, %s\t%s\t%s\t%s\t%s\n",
-			f.Node, f.Kind, f.FencedBy, formatSeconds(f.ToStart()), formatSeconds(f.Boot()),
-			formatSeconds(f.ToAnswer()))
+			f.Node, f.Kind, f.FencedBy, formatSeconds(f.TimeToStart()), formatSeconds(f.BootTime()),
+			formatSeconds(f.TimeToResponse()))
 	}
 	_ = t.Flush() // a failure to write to standard output cannot be reported
 	fmt.Fprintln(w, "\nOnly the targets decide the verdict. Reference values are what a fast, idle machine achieves.")

@@ -92,7 +92,7 @@ func judgeMigration(r *journal.Run) journal.Parameter {
 	for _, p := range r.Migrations {
 		paired = append(paired, p.Sauh)
 		if p.Sauh.Succeeded() {
-			sauh = append(sauh, p.Sauh.Gap)
+			sauh = append(sauh, p.Sauh.LongestPingGap)
 		}
 	}
 	median, longest := checkMedian(sauh), checkLongest(slices.Concat(paired, r.SetupMigrations))
@@ -121,7 +121,7 @@ func checkLongest(all []journal.MigrationResult) journal.Check {
 	var gaps []time.Duration
 	for _, m := range all {
 		if m.Succeeded() {
-			gaps = append(gaps, m.Gap)
+			gaps = append(gaps, m.LongestPingGap)
 		}
 	}
 	failed := len(all) - len(gaps)
@@ -140,14 +140,15 @@ func gapRatio(r *journal.Run) *result.Ratio {
 	var pairs [][2]float64
 	for _, p := range r.Migrations {
 		if p.Sauh.Succeeded() && p.Tuned.Succeeded() {
-			pairs = append(pairs, [2]float64{p.Sauh.Gap.Seconds(), p.Tuned.Gap.Seconds()})
+			pairs = append(pairs, [2]float64{p.Sauh.LongestPingGap.Seconds(), p.Tuned.LongestPingGap.Seconds()})
 		}
 	}
 	return result.Compare(pairs)
 }
 
 func checkRatio(r *result.Ratio) journal.Check {
-	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", baselineRatioReference))
+	c := informational("median gap, compared with the same move by hand", "×",
+		fmt.Sprintf("≤ %g ×", baselineRatioReference))
 	if r != nil {
 		c.Measured, c.Low, c.High, c.WithinReference = &r.Median, r.Low, r.High, new(r.Median <= baselineRatioReference)
 		spread := "95 % interval " + r.Interval()
@@ -193,10 +194,10 @@ func judgeFailover(all []journal.Failover) journal.Parameter {
 			f = all[i]
 		}
 		checks = append(checks, checkStart(f), checkRecovery(f))
-		if d, ok := f.ToStart(); ok {
+		if d, ok := f.TimeToStart(); ok {
 			starts = append(starts, d)
 		}
-		if d, ok := f.ToAnswer(); ok {
+		if d, ok := f.TimeToResponse(); ok {
 			answers = append(answers, d)
 		}
 	}
@@ -231,7 +232,7 @@ func references(f journal.Failover) (start, answer time.Duration) {
 func checkStart(f journal.Failover) journal.Check {
 	reference, _ := references(f)
 	c := informational(f.Kind+": power cut → QEMU started elsewhere", "s", fmt.Sprintf("≤ %g s", reference.Seconds()))
-	if d, ok := f.ToStart(); ok {
+	if d, ok := f.TimeToStart(); ok {
 		c.Measured, c.WithinReference, c.Note = number(d.Seconds()), new(d <= reference), "Sauh's part"
 	}
 	return c
@@ -243,7 +244,7 @@ func checkRecovery(f journal.Failover) journal.Check {
 		Name: f.Kind + ": power cut → guest answers", Unit: "s",
 		Target: fmt.Sprintf("< %g s", recoveryLimit.Seconds()), Reference: fmt.Sprintf("≤ %g s", reference.Seconds()),
 	}
-	if d, ok := f.ToAnswer(); ok {
+	if d, ok := f.TimeToResponse(); ok {
 		c.Measured, c.Pass, c.WithinReference = number(d.Seconds()), d < recoveryLimit, new(d <= reference)
 	}
 	return c

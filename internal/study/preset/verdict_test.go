@@ -18,11 +18,12 @@ func pairs(sauh, bare []int) []journal.Migration {
 	for i := range max(len(sauh), len(bare)) {
 		var p journal.Migration
 		if i < len(sauh) {
-			p.Sauh = journal.MigrationResult{End: time.Second, Gap: milli(sauh[i])}
+			p.Sauh = journal.MigrationResult{End: time.Second, LongestPingGap: milli(sauh[i])}
 		}
 		if i < len(bare) {
-			p.Tuned = journal.MigrationResult{End: time.Second, Gap: milli(bare[i])}
-			p.Bare = journal.MigrationResult{End: time.Second, Gap: 3 * p.Tuned.Gap} // flatters Sauh
+			p.Tuned = journal.MigrationResult{End: time.Second, LongestPingGap: milli(bare[i])}
+			// flatters Sauh
+			p.Bare = journal.MigrationResult{End: time.Second, LongestPingGap: 3 * p.Tuned.LongestPingGap}
 		}
 		out = append(out, p)
 	}
@@ -52,7 +53,7 @@ func goodRun() *journal.Run {
 		Polls:      []journal.Poll{{Quorate: true}, {InFault: true}, {Quorate: true, InFault: true}},
 		Migrations: pairs(sixTimes(150), sixTimes(140)), Transfers: transfers(true),
 		Failovers:       failovers([2]float64{10.4, 13}, [2]float64{10.9, 14}),
-		LocalMigrations: []journal.MigrationResult{{End: 1, Gap: milli(300)}},
+		LocalMigrations: []journal.MigrationResult{{End: 1, LongestPingGap: milli(300)}},
 		Integrity:       []journal.IntegrityCheck{{Acknowledged: 9}, {Acknowledged: 9}, {Acknowledged: 9}},
 		Ledger: []journal.LedgerCheck{
 			{Guest: migratingName, Acknowledged: 10},
@@ -85,10 +86,10 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 
 		"a slow emulator": {func(r *journal.Run) { r.Migrations = pairs(sixTimes(900), sixTimes(900)) }, nil},
 		"a setup migration": {func(r *journal.Run) {
-			r.SetupMigrations = []journal.MigrationResult{{End: 1, Gap: milli(999)}}
+			r.SetupMigrations = []journal.MigrationResult{{End: 1, LongestPingGap: milli(999)}}
 		}, nil},
 		"a slow setup migration": {func(r *journal.Run) {
-			r.SetupMigrations = []journal.MigrationResult{{End: 1, Gap: time.Second}}
+			r.SetupMigrations = []journal.MigrationResult{{End: 1, LongestPingGap: time.Second}}
 		}, []string{"live migration"}},
 		"a failed setup migration": {func(r *journal.Run) {
 			r.SetupMigrations = []journal.MigrationResult{{End: 1, Err: "x"}}
@@ -99,14 +100,14 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		"a broken stream": {func(r *journal.Run) {
 			r.Transfers[0].OK = false
 		}, []string{"live migration"}},
-		"one long gap below a second": {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = milli(999) }, nil},
+		"one long gap below a second": {func(r *journal.Run) { r.Migrations[3].Sauh.LongestPingGap = milli(999) }, nil},
 		"one gap of a second": {func(r *journal.Run) {
-			r.Migrations[3].Sauh.Gap = time.Second
+			r.Migrations[3].Sauh.LongestPingGap = time.Second
 		}, []string{"live migration"}},
 		"more than 1.5 times the baseline": {func(r *journal.Run) {
 			r.Migrations = pairs(sixTimes(160), sixTimes(100))
 		}, nil},
-		"a long gap in the baseline": {func(r *journal.Run) { r.Migrations[0].Bare.Gap = time.Minute }, nil},
+		"a long gap in the baseline": {func(r *journal.Run) { r.Migrations[0].Bare.LongestPingGap = time.Minute }, nil},
 		"a failed migration": {func(r *journal.Run) {
 			r.Migrations[0].Sauh.Err = "x"
 		}, []string{"live migration"}},
@@ -146,7 +147,7 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 
 		"no local disk": {func(r *journal.Run) { r.LocalMigrations = nil }, []string{"live migration"}},
 		"a slow local disk": {func(r *journal.Run) {
-			r.LocalMigrations[0].Gap = time.Second
+			r.LocalMigrations[0].LongestPingGap = time.Second
 		}, []string{"live migration"}},
 		"a scattered write lost": {func(r *journal.Run) { r.Integrity[1].Lost = 1 }, []string{"data integrity"}},
 		"a corrupt block":        {func(r *journal.Run) { r.Integrity[0].Corrupt = 1 }, []string{"data integrity"}},
@@ -260,7 +261,7 @@ func TestTheTableShowsInformationAndThePartsOfEachRecovery(t *testing.T) {
 
 func TestTheTableSaysWhenTheRatioHasTooFewPairs(t *testing.T) {
 	r := goodRun()
-	r.Migrations[0].Tuned.Err, r.Migrations[1].Sauh.Gap = "x", milli(280)
+	r.Migrations[0].Tuned.Err, r.Migrations[1].Sauh.LongestPingGap = "x", milli(280)
 	r.Parameters = judge(r)
 	var out strings.Builder
 	printTable(&out, r)

@@ -83,7 +83,7 @@ func newDocument(s *result.Study) *document {
 		{"ksm", d.ksm},
 	} {
 		all := s.Select(func(e *result.Experiment) bool {
-			return e.Question() == q.name || q.name == result.IntegrityWorkload && hasParallelWrites(e)
+			return e.Topic() == q.name || q.name == result.IntegrityWorkload && hasParallelWrites(e)
 		})
 		if len(all) == 0 {
 			continue
@@ -193,7 +193,7 @@ func (d *document) summary(questions []section) section {
 		remark += d.t(" Data loss is judged by two workloads, and counts as measured only after a recovery.",
 			" Kehilangan data dinilai dengan dua beban, dan baru dianggap terukur setelah ada pemulihan.")
 	}
-	if restarts := d.study.Restarts(); restarts.N > 0 {
+	if restarts := d.study.RestartDowntime(); restarts.N > 0 {
 		remark += " " + d.restartRemark(restarts)
 	}
 	sec.table(d.t("Verdict on the four criteria", "Penilaian terhadap empat kriteria"), d.t(

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-func hasParallelWrites(e *result.Experiment) bool { return e.Load == result.Scattered }
+func hasParallelWrites(e *result.Experiment) bool { return e.Load == result.ParallelWrites }
 
 // LossRemarks returns, in English, the remarks that qualify the verdict on data loss. Two workloads verify writes: the
 // ledger appends numbered records, and the integrity workload writes in parallel to random places.

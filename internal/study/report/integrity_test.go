@@ -40,7 +40,7 @@ func TestReportDistinguishesLossFromCorruption(t *testing.T) {
 		s.Experiments = append(s.Experiments, &result.Experiment{
 			Trials: trials,
 			Name:   "storage-ceph-integrity-recovery", Kind: result.Recovery, Fault: result.PowerCut, Storage: "ceph",
-			Load: result.Scattered, Runs: 1,
+			Load: result.ParallelWrites, Runs: 1,
 		})
 		text := mustBeSound(t, want, s)
 		for sentence := range cases {

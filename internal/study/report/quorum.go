@@ -82,7 +82,8 @@ func (d *document) quorum(all []*result.Experiment) section {
 		rows = append(rows, []string{
 			d.quorumName(e), strconv.Itoa(e.Stats(result.OutageS).N), d.spread(e.Stats(result.MajorityPct)),
 			d.spread(e.Stats(result.ReadOnlyS)),
-			d.maxValue(result.MinorityWrites, e), d.maxValue(result.Writers, e), d.spread(e.Stats(result.OutageS)), d.lost(e),
+			d.maxValue(result.MinorityWrites, e), d.maxValue(result.Writers, e), d.spread(e.Stats(result.OutageS)),
+			d.lost(e),
 		})
 	}
 	sec.figure("quorum", d.t("Quorum during each fault", "Kuorum selama setiap gangguan"), d.t(

@@ -89,7 +89,7 @@ func TestTheConclusionOnSynchronousReplicationFollowsTheData(t *testing.T) {
 	for _, lost := range []float64{0, 1} {
 		s.Find("storage-zfs-sync-recovery").Trials[0].Values[result.Lost] = lost
 		for _, s.Language = range []string{"en", "id"} {
-			all := s.Select(func(e *result.Experiment) bool { return e.Question() == "storage" })
+			all := s.Select(func(e *result.Experiment) bool { return e.Topic() == "storage" })
 			got += strings.Join(newDocument(s).storage(all).answer, "\n") + "\n\n"
 		}
 	}

@@ -68,7 +68,8 @@ func (d *document) storage(experiments []*result.Experiment) section {
 			return e.Storage != s.Name || len(e.Trials) == 0
 		})
 		if len(own) > 0 {
-			all, header = append(all, comparedStorage{s, d.storageName(s.Name), own}), append(header, d.storageName(s.Name))
+			all, header = append(all, comparedStorage{s, d.storageName(s.Name), own}),
+				append(header, d.storageName(s.Name))
 		}
 	}
 	d.answerStorage(&sec, all)

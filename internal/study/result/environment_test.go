@@ -20,7 +20,7 @@ func TestAResumedStudyRecordsOtherSoftware(t *testing.T) {
 		"other QEMU":   {with("7.2.0", "abc"), "Sauh 0.2.0, QEMU 7.2.0, tcg"},
 		"other commit": {with("10.0.2", "abc-dirty"), "Sauh 0.2.0, QEMU 10.0.2, tcg (abc-dirty)"},
 	} {
-		if got := strings.Join(with("10.0.2", "abc").Continuing(tt.previous).Earlier, "|"); got != tt.want {
+		if got := strings.Join(with("10.0.2", "abc").WithHistory(tt.previous).Earlier, "|"); got != tt.want {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
 	}

@@ -64,7 +64,7 @@ func judgeIntegrity(all []*Experiment) Evidence {
 	checked := func(e *Experiment) bool { return Observed(IntegrityAcknowledged, e).Sum > 0 }
 	recovered := func(e *Experiment) bool { return checked(e) && Observed(RecoveryS, e).N > 0 }
 	unverified := func(e *Experiment) bool {
-		if e.Load == Scattered {
+		if e.Load == ParallelWrites {
 			return !checked(e) && e.Skipped == ""
 		}
 		return Observed(Acknowledged, e).N > 0 && !slices.ContainsFunc(all, func(other *Experiment) bool {
@@ -83,7 +83,7 @@ func IntegrityOf(all ...*Experiment) Evidence {
 		Name: IntegrityWorkload, Acknowledged: sum(IntegrityAcknowledged, all),
 		Lost: sum(IntegrityLost, all), Corrupt: sum(IntegrityCorrupt, all),
 	}
-	incomplete := failedWithout(all, IntegrityLost, func(e *Experiment) bool { return e.Load == Scattered })
+	incomplete := failedWithout(all, IntegrityLost, func(e *Experiment) bool { return e.Load == ParallelWrites })
 	if w.Outcome = outcome(w.Lost+w.Corrupt == 0, incomplete); w.Acknowledged == 0 {
 		w.Outcome = worse(w.Outcome, NotMeasured)
 	}

@@ -10,7 +10,7 @@ func withIntegrity() *Study {
 		v := values{Acknowledged: 1, Lost: 0, IntegrityAcknowledged: 50, IntegrityLost: 0, IntegrityCorrupt: 0}
 		v[map[Kind]string{Migration: DowntimeMS, Recovery: RecoveryS}[kind]] = 100
 		s.Experiments = append(s.Experiments, &Experiment{
-			Name: string(kind) + "-integrity", Kind: kind, Storage: "a", Load: Scattered, Runs: 1,
+			Name: string(kind) + "-integrity", Kind: kind, Storage: "a", Load: ParallelWrites, Runs: 1,
 			Trials: []Trial{{Values: v}},
 		})
 	}
@@ -35,7 +35,7 @@ func TestNoDataLostNeedsBothWorkloads(t *testing.T) {
 		"its migration is pending": {func(s *Study) { s.Experiments[2].Trials = nil }, NotMeasured},
 		"no container had it":      {func(s *Study) { s.Experiments[1].Container = true }, NotMeasured},
 		"containers cannot run": {func(s *Study) {
-			spec := Spec{Storage: "a", Load: Scattered, Container: true}
+			spec := Spec{Storage: "a", Load: ParallelWrites, Container: true}
 			s.Experiments = append(s.Experiments, &Experiment{Spec: spec, Skipped: "x"})
 		}, Met},
 		"a disk was unreadable": {func(s *Study) {

@@ -223,6 +223,6 @@ func (e *Experiment) Typical(name string) (best *Trial) {
 }
 
 // RestartDowntime describes the downtime of the containers' migrations, except those under the integrity workload.
-func (s *Study) Restarts() Stats {
-	return Observed(RestartDowntimeMS, s.Select(func(e *Experiment) bool { return e.Load != Scattered })...)
+func (s *Study) RestartDowntime() Stats {
+	return Observed(RestartDowntimeMS, s.Select(func(e *Experiment) bool { return e.Load != ParallelWrites })...)
 }

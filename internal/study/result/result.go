@@ -82,7 +82,7 @@ func (e Environment) Software() string {
 }
 
 // WithHistory returns e with the software of the study's previous run appended to Earlier, if it was different.
-func (e Environment) Continuing(previous Environment) Environment {
+func (e Environment) WithHistory(previous Environment) Environment {
 	switch before := previous.Software(); {
 	case before == "":
 	case before != e.Software():
@@ -178,7 +178,7 @@ const (
 	Transfers = "transfers"
 	// ParallelWrites is the integrity workload: parallel writers on a second disk that already holds data. Recovery
 	// experiments can use it too. The stored value keeps its older name.
-	Scattered = "scattered"
+	ParallelWrites = "scattered"
 )
 
 // Spec describes an experiment.
@@ -211,8 +211,8 @@ type Spec struct {
 }
 
 // Topic returns the first word of the name, or IntegrityWorkload for an experiment that exists only for that workload.
-func (s Spec) Question() string {
-	if s.Load == Scattered && strings.Contains(s.Name, "-integrity") {
+func (s Spec) Topic() string {
+	if s.Load == ParallelWrites && strings.Contains(s.Name, "-integrity") {
 		return IntegrityWorkload
 	}
 	question, _, _ := strings.Cut(s.Name, "-")

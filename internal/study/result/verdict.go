@@ -112,7 +112,7 @@ func judgeLongest(
 	stats := Observed(metric, all...)
 	// The integrity experiments load the disk on purpose, so their times are reported only if they exceed the limit or
 	// there are no others.
-	timed := slices.DeleteFunc(slices.Clone(all), func(e *Experiment) bool { return e.Question() == IntegrityWorkload })
+	timed := slices.DeleteFunc(slices.Clone(all), func(e *Experiment) bool { return e.Topic() == IntegrityWorkload })
 	if own := Observed(metric, timed...); own.N > 0 && stats.Max < limit {
 		stats = own
 	}

@@ -28,7 +28,7 @@ import (
 // the target's CPU priority during the switchover, as Sauh does. If the guest dirties memory too fast for the limit,
 // QEMU's auto-converge throttles it. The total time lasts from the start of the target's QEMU until the source's has
 // exited.
-func (b *Bed) MigrateTwin(ctx context.Context, insecure, prioritized bool) (journal.MigrationResult, error) {
+func (b *Testbed) MigrateBaselineVM(ctx context.Context, insecure, prioritized bool) (journal.MigrationResult, error) {
 	t := b.baseline
 	m := journal.MigrationResult{From: t.node, To: t.home, Begin: b.Now()}
 	if m.From == t.home {
@@ -40,7 +40,7 @@ func (b *Bed) MigrateTwin(ctx context.Context, insecure, prioritized bool) (jour
 	return b.measure(ctx, t.Guest, m, err)
 }
 
-func (b *Bed) migrateBare(ctx context.Context, m *journal.MigrationResult, insecure, prioritized bool) error {
+func (b *Testbed) migrateBare(ctx context.Context, m *journal.MigrationResult, insecure, prioritized bool) error {
 	t := b.baseline
 	spec := t.qemu
 	spec.Incoming = true
@@ -116,7 +116,9 @@ func awaitEvent(events <-chan qmp.Event, want string) error {
 }
 
 // openMonitor connects to the baseline VM's QEMU on a node, and configures it as one endpoint of the memory stream.
-func (l *Lab) openMonitor(ctx context.Context, t *baselineVM, node, endpoint string, insecure bool) (c *qmp.Conn, err error) {
+func (l *Lab) openMonitor(
+	ctx context.Context, t *baselineVM, node, endpoint string, insecure bool,
+) (c *qmp.Conn, err error) {
 	if c, err = qmp.Dial(ctx, l.path(node, t.qemu.QMPSocket())); err != nil {
 		return nil, fmt.Errorf("connect to %s on %s: %w", t.Name(), node, err)
 	}

@@ -42,19 +42,20 @@ type baselineVM struct {
 
 // BaselineVM returns a responding VM with the same QEMU arguments as g, except for its ID and addresses. g must be a
 // probe guest on the lab's shared directory that has done no more work than the baseline VM.
-func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
+func (b *Testbed) BaselineVM(ctx context.Context, g *Guest) (*Guest, error) {
 	if b.baseline != nil && b.baseline.original == g {
 		return b.baseline.Guest, nil
 	}
-	if err := b.RemoveTwin(ctx); err != nil {
+	if err := b.RemoveBaselineVM(ctx); err != nil {
 		return nil, err
 	}
-	node, err := b.Where(ctx, g)
+	node, err := b.Owner(ctx, g)
 	if err != nil {
 		return nil, err
 	}
 	t := &baselineVM{
-		Guest: &Guest{identity: b.lab.identity(baselineSlot), spec: g.spec, home: g.home, away: g.away}, original: g, node: node,
+		Guest: &Guest{identity: b.lab.identity(baselineSlot), spec: g.spec, home: g.home, away: g.away}, original: g,
+		node: node,
 	}
 	t.ID = t.id
 	disk := "twin.raw"
@@ -77,10 +78,10 @@ func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
 }
 
 // BaselineVMNode returns the node that runs the baseline VM, which must exist.
-func (b *Bed) TwinNode() string { return b.baseline.node }
+func (b *Testbed) BaselineVMNode() string { return b.baseline.node }
 
 // RemoveBaselineVM kills the baseline VM's processes, if there is such a VM.
-func (b *Bed) RemoveTwin(ctx context.Context) error {
+func (b *Testbed) RemoveBaselineVM(ctx context.Context) error {
 	t := b.baseline
 	if b.baseline = nil; t == nil {
 		return nil
@@ -110,7 +111,8 @@ func (l *Lab) baselineSpec(g, baseline *Guest, node, disk string) (qemu.Spec, er
 	if len(s.Disks) != 1 || len(s.NICs) != 1 {
 		return s, cmp.Or(err, fmt.Errorf("it has %d disks and %d NICs instead of one each", len(s.Disks), len(s.NICs)))
 	}
-	s.VMID, s.Name, s.RunDir, s.Incoming, s.Paused = baseline.ID, "probe"+baseline.ID.String(), baselineDir, false, false
+	s.VMID, s.Name, s.RunDir, s.Incoming, s.Paused = baseline.ID, "probe"+baseline.ID.String(), baselineDir,
+		false, false
 	s.Disks[0].Path, s.NICs[0].Tap, s.NICs[0].MAC = disk, qemu.TapName(baseline.ID, 0), baseline.mac()
 	s.UUID, s.VMGenID = otherID(s.UUID), otherID(s.VMGenID)
 	return s, err

@@ -76,7 +76,7 @@ type Cluster struct {
 	fenceMethods []string
 	bmcs         map[string]pveconf.FenceMethod // by node: tested devices
 
-	testbed        *Bed
+	testbed        *Testbed
 	id             model.VMID
 	began          time.Time
 	switches       map[string]powerSwitch
@@ -250,14 +250,17 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 	}
 	var usable []string
 	for _, s := range all {
-		other := slices.IndexFunc(awayStorages, func(o api.StorageInfo) bool { return o.Storage == s.Storage && o.Active })
+		other := slices.IndexFunc(awayStorages, func(o api.StorageInfo) bool {
+			return o.Storage == s.Storage && o.Active
+		})
 		if !holds(s, storage.Images) || other < 0 {
 			continue
 		}
 		usable = append(usable, s.Storage)
 		v := volume{
-			id: s.Storage, uploadStorage: staging, templateStorage: templates, allowsContainers: holds(s, storage.RootDir),
-			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type ==
+			id: s.Storage, uploadStorage: staging, templateStorage: templates,
+			allowsContainers: holds(s, storage.RootDir),
+			Name:             s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type ==
 				"zfspool", Options: publicOptions(s.Keys),
 		}
 		v.freeBytes = min(s.Available, awayStorages[other].Available)
@@ -301,7 +304,7 @@ func (c *Cluster) Storages() []result.Storage {
 // FenceMethods implements Site.
 func (c *Cluster) FenceMethods() []string { return []string{result.FenceConfigured} }
 
-func (c *Cluster) start(_ context.Context, b *Bed) ([]model.Node, error) {
+func (c *Cluster) start(_ context.Context, b *Testbed) ([]model.Node, error) {
 	c.testbed, c.began = b, time.Now()
 	return c.members, nil
 }

@@ -63,7 +63,7 @@ func (c *Cluster) Check(s result.Spec) error {
 	}
 	full := func(v volume) bool { return v.Name == s.Storage && v.freeBytes < integrityFreeGiB<<30 }
 	switch {
-	case s.Load == result.Scattered && slices.ContainsFunc(c.volumes, full):
+	case s.Load == result.ParallelWrites && slices.ContainsFunc(c.volumes, full):
 		return fmt.Errorf("storage %s has less than %d GiB free: free some space", s.Storage, integrityFreeGiB)
 	case s.Baseline:
 		return errors.New("the comparison with bare QMP requires the lab")

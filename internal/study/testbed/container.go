@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func (b *Bed) createContainer(ctx context.Context, g *Guest) (err error) {
+func (b *Testbed) createContainer(ctx context.Context, g *Guest) (err error) {
 	v := g.volume
 	if b.lab != nil {
 		if err := b.lab.allowContainers(ctx, v); err != nil {
@@ -102,20 +102,24 @@ func (c *Cluster) checkContainers(name string) error {
 }
 
 // StartContainer starts a stopped container that HA does not manage, and does not wait for its response.
-func (b *Bed) StartContainer(ctx context.Context, g *Guest) error { return b.power(ctx, g, "start") }
+func (b *Testbed) StartContainer(ctx context.Context, g *Guest) error {
+	return b.power(ctx, g, "start")
+}
 
 // StopContainer shuts down a running container that HA does not manage.
-func (b *Bed) StopContainer(ctx context.Context, g *Guest) error { return b.power(ctx, g, "shutdown") }
+func (b *Testbed) StopContainer(ctx context.Context, g *Guest) error {
+	return b.power(ctx, g, "shutdown")
+}
 
-func (b *Bed) power(ctx context.Context, g *Guest, verb string) error {
-	node, err := b.Where(ctx, g)
+func (b *Testbed) power(ctx context.Context, g *Guest, verb string) error {
+	node, err := b.Owner(ctx, g)
 	if err == nil {
 		err = b.powerAction(ctx, node, g, verb)
 	}
 	return err
 }
 
-func (b *Bed) powerAction(ctx context.Context, node string, g *Guest, verb string) error {
+func (b *Testbed) powerAction(ctx context.Context, node string, g *Guest, verb string) error {
 	err := b.Task(ctx, node, func(c *client.Client) (string, error) {
 		return c.For(g.kind()).PowerAction(ctx, node, g.ID, verb, api.PowerRequest{})
 	})
@@ -127,8 +131,8 @@ func (b *Bed) powerAction(ctx context.Context, node string, g *Guest, verb strin
 
 // WithContainer starts a stopped container on the lab's shared directory, calls f with the time from the request to
 // its first reply, and stops it again. With bare set, lxc-start runs its root file system without Sauh.
-func (b *Bed) WithContainer(ctx context.Context, g *Guest, bare bool, f func(start time.Duration) error) error {
-	node, err := b.Where(ctx, g)
+func (b *Testbed) WithContainer(ctx context.Context, g *Guest, bare bool, f func(start time.Duration) error) error {
+	node, err := b.Owner(ctx, g)
 	if err != nil {
 		return err
 	}

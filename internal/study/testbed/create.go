@@ -16,7 +16,7 @@ import (
 
 const description = "Temporary guest of `sauh study run`, which also removes it."
 
-func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
+func (b *Testbed) create(ctx context.Context, g *Guest) (err error) {
 	if g.spec.Container {
 		return b.createContainer(ctx, g)
 	}
@@ -25,7 +25,8 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 		return err
 	}
 	defer func() {
-		err = errors.Join(err, os.RemoveAll(dir), b.removeUploads(context.WithoutCancel(ctx), g.home, g.volume.uploadStorage))
+		err = errors.Join(err, os.RemoveAll(dir),
+			b.removeUploads(context.WithoutCancel(ctx), g.home, g.volume.uploadStorage))
 	}()
 	disks := []string{filepath.Join(dir, "disk.raw")}
 	if err := b.writeDisk(ctx, g, disks[0]); err != nil {
@@ -67,7 +68,7 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 
 // writeDisk writes the disk that holds the guest's address and its ledger (the records for write verification): a probe
 // image, or the seed for a cloud image.
-func (b *Bed) writeDisk(ctx context.Context, g *Guest, path string) error {
+func (b *Testbed) writeDisk(ctx context.Context, g *Guest, path string) error {
 	config := image.Config{IP: g.address, Gateway: g.gateway, Hostname: "probe" + g.ID.String()}
 	if g.cloud {
 		return image.WriteSeed(ctx, path, b.GuestBinary, config, g.mac())
@@ -84,7 +85,7 @@ func (b *Bed) writeDisk(ctx context.Context, g *Guest, path string) error {
 	return image.Personalize(path, config)
 }
 
-func (b *Bed) imageOptions() image.Options {
+func (b *Testbed) imageOptions() image.Options {
 	o := image.Options{Guest: b.GuestBinary}
 	if cache, err := os.UserCacheDir(); err == nil && os.Geteuid() != 0 {
 		o.CacheDir = filepath.Join(cache, "sauh", "lab")
@@ -93,12 +94,12 @@ func (b *Bed) imageOptions() image.Options {
 }
 
 // uploadFile describes an upload whose name begins with the study's resource name.
-func (b *Bed) uploadFile(content, name string, size int64) storage.File {
+func (b *Testbed) uploadFile(content, name string, size int64) storage.File {
 	return storage.File{Content: content, Name: b.resourceName() + "-" + name, Size: size, Replace: true}
 }
 
 // upload sends the file at path to a storage and returns its volume ID.
-func (b *Bed) upload(ctx context.Context, node, staging, path string, file storage.File) (string, error) {
+func (b *Testbed) upload(ctx context.Context, node, staging, path string, file storage.File) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return "", err

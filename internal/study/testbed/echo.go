@@ -32,7 +32,7 @@ type echo struct {
 	samples []probe.Sample // by Seq
 }
 
-func (b *Bed) startEcho(g *Guest) (err error) {
+func (b *Testbed) startEcho(g *Guest) (err error) {
 	e := &echo{zero: b.Recorder.zero, interval: EchoInterval}
 	if g.spec.SlowEcho {
 		e.interval = slowEchoInterval
@@ -91,7 +91,7 @@ func (e *echo) lastReply(before time.Duration) time.Duration {
 
 // LongestOutage returns the longest time without a reply after since, including an outage that still lasts. It returns
 // 0 if since is 0 or the probe has failed.
-func (b *Bed) LongestOutage(g *Guest, since time.Duration) time.Duration {
+func (b *Testbed) LongestOutage(g *Guest, since time.Duration) time.Duration {
 	if since == 0 || g.echo.exited() != nil {
 		return 0
 	}
@@ -137,7 +137,7 @@ func (g *Guest) awaitReply(ctx context.Context, after, timeout time.Duration) (a
 }
 
 // AwaitResponse waits until the guest responds, allowing for a boot.
-func (b *Bed) AwaitResponse(ctx context.Context, g *Guest) error {
+func (b *Testbed) AwaitResponse(ctx context.Context, g *Guest) error {
 	_, err := g.awaitReply(ctx, b.Now(), g.bootTimeout())
 	return err
 }

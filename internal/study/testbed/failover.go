@@ -24,7 +24,7 @@ const (
 const cephFencing = pveconf.FenceCeph
 
 // SetFencing leaves the cluster with one fence method besides the lease, and waits until it is tested.
-func (b *Bed) SetFencing(ctx context.Context, method string) error {
+func (b *Testbed) SetFencing(ctx context.Context, method string) error {
 	if method == b.fencing {
 		return nil
 	}
@@ -39,7 +39,7 @@ func (b *Bed) SetFencing(ctx context.Context, method string) error {
 // PrepareFault makes g HA-managed, migrates it to the node that is to fail, starts its write verification workloads,
 // moves the study's other guests away, and returns that node. In the lab, the node is both HA manager and store leader
 // if leader is set, and otherwise neither.
-func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, error) {
+func (b *Testbed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, error) {
 	if err := b.awaitHealthy(ctx, stepTimeout); err != nil {
 		return "", err
 	}
@@ -51,7 +51,7 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 		return "", err
 	}
 	for _, other := range b.guests {
-		if at, err := b.Where(ctx, other); err != nil {
+		if at, err := b.Owner(ctx, other); err != nil {
 			return "", err
 		} else if other != g && at == node {
 			if err := b.MigrateTo(ctx, other, b.Others(node)[0]); err != nil {
@@ -68,7 +68,7 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 		func() error { return b.EnableHA(ctx, g) },
 		func() error { return b.StartLedger(ctx, g) },
 		func() error {
-			if err := b.Scatter(ctx, g); err != nil || !g.spec.Integrity {
+			if err := b.RunIntegrityWorkload(ctx, g); err != nil || !g.spec.Integrity {
 				return err
 			}
 			// sync again, so that the replica is from a time when the writers were running
@@ -83,7 +83,7 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 	return node, nil
 }
 
-func (b *Bed) faultNode(ctx context.Context, g *Guest, leader bool) (string, error) {
+func (b *Testbed) faultNode(ctx context.Context, g *Guest, leader bool) (string, error) {
 	if b.lab == nil || g.volume.Replicated {
 		return g.home, nil
 	}
@@ -94,7 +94,7 @@ func (b *Bed) faultNode(ctx context.Context, g *Guest, leader bool) (string, err
 	if err != nil {
 		return "", err
 	}
-	at, err := b.Where(ctx, g)
+	at, err := b.Owner(ctx, g)
 	if at == st.Leader || at == st.Manager {
 		at, _ = b.lab.guestNodes(st)
 	}
@@ -102,7 +102,7 @@ func (b *Bed) faultNode(ctx context.Context, g *Guest, leader bool) (string, err
 }
 
 // Inject applies a fault to nodes and returns when it took effect. The fault lasts until Repair.
-func (b *Bed) Inject(ctx context.Context, fault result.Fault, g *Guest, nodes ...string) (time.Duration, error) {
+func (b *Testbed) Inject(ctx context.Context, fault result.Fault, g *Guest, nodes ...string) (time.Duration, error) {
 	b.Recorder.openWindow(fmt.Sprintf("%s fault on %s", fault, strings.Join(nodes, " and ")))
 	at, err := b.Site.inject(ctx, fault, g, nodes)
 	if err != nil {
@@ -112,7 +112,7 @@ func (b *Bed) Inject(ctx context.Context, fault result.Fault, g *Guest, nodes ..
 }
 
 // Repair undoes all faults, and returns how long it took until the cluster was healthy.
-func (b *Bed) Repair(ctx context.Context) (time.Duration, error) {
+func (b *Testbed) Repair(ctx context.Context) (time.Duration, error) {
 	begin, timeout := b.Now(), longTimeout
 	if b.lab != nil {
 		timeout = stepTimeout
@@ -130,7 +130,7 @@ func (b *Bed) Repair(ctx context.Context) (time.Duration, error) {
 // Failover injects a fault on the guest's node and waits until the guest responds after its restart. Meanwhile it calls
 // during, unless that is nil, with the time of the fault. Even after an error, the result has the times of the steps
 // that were reached. The fault lasts until Repair.
-func (b *Bed) Failover(
+func (b *Testbed) Failover(
 	ctx context.Context, g *Guest, fault result.Fault, node string, during func(at time.Duration) error,
 ) (f journal.Failover, err error) {
 	observer := b.Others(node)[0]
@@ -196,7 +196,7 @@ func (b *Bed) Failover(
 }
 
 // Bystanders are the Testbed's guests other than g.
-func (b *Bed) Bystanders(g *Guest) (all []*Guest) {
+func (b *Testbed) Bystanders(g *Guest) (all []*Guest) {
 	for _, other := range b.guests {
 		if other != g {
 			all = append(all, other)
@@ -206,7 +206,7 @@ func (b *Bed) Bystanders(g *Guest) (all []*Guest) {
 }
 
 // observe records when each step of a recovery is first seen, and reports whether the guest has been started.
-func (b *Bed) observe(
+func (b *Testbed) observe(
 	ctx context.Context, g *Guest, observer, node string, since time.Duration, f *journal.Failover,
 ) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -229,7 +229,7 @@ func (b *Bed) observe(
 
 // awaitRestart waits until started is closed, for at most twice the recovery limit. After a timeout, the error includes
 // the guest's HA status.
-func (b *Bed) awaitRestart(ctx context.Context, g *Guest, observer string, started <-chan struct{}) error {
+func (b *Testbed) awaitRestart(ctx context.Context, g *Guest, observer string, started <-chan struct{}) error {
 	const timeout = 2 * result.RecoveryLimitS * time.Second
 	select {
 	case <-started:
@@ -250,7 +250,7 @@ func (b *Bed) awaitRestart(ctx context.Context, g *Guest, observer string, start
 }
 
 // fencedBy reads the method from the failover history. before is the cluster's status before the fault.
-func (b *Bed) fencedBy(
+func (b *Testbed) fencedBy(
 	ctx context.Context, observer, node string, before api.ClusterStatus,
 ) (journal.FenceMethod, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)

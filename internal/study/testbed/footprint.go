@@ -25,7 +25,7 @@ type Footprint struct {
 }
 
 // Footprint takes the least of ten samples in two seconds, which leaves out short-lived processes.
-func (b *Bed) Footprint(ctx context.Context, node string) (least Footprint, err error) {
+func (b *Testbed) Footprint(ctx context.Context, node string) (least Footprint, err error) {
 	for i := range 10 {
 		if !wait.Sleep(ctx, 200*time.Millisecond) {
 			return least, ctx.Err()

@@ -81,11 +81,11 @@ func (g *Guest) bootTimeout() time.Duration {
 // resourceNameOf returns the name of a study's guests, which is also the prefix of its uploads.
 func resourceNameOf(studyID string) string { return "sauh-study-" + studyID }
 
-func (b *Bed) resourceName() string { return resourceNameOf(b.StudyID) }
+func (b *Testbed) resourceName() string { return resourceNameOf(b.StudyID) }
 
 // Guest returns a responding guest. It reuses the guest in the slot if that matches spec. withBaseline means that the
 // caller will also request a BaselineVM, which requires the probe guest.
-func (b *Bed) Guest(ctx context.Context, spec GuestSpec, withBaseline bool) (*Guest, error) {
+func (b *Testbed) Guest(ctx context.Context, spec GuestSpec, withBaseline bool) (*Guest, error) {
 	spec.Probe = withBaseline || b.Image == ""
 	// Memory that a guest has touched is copied by every later migration, so a guest is comparable with a baseline VM
 	// only if both have done the same work.
@@ -104,7 +104,7 @@ func (b *Bed) Guest(ctx context.Context, spec GuestSpec, withBaseline bool) (*Gu
 }
 
 // StartGuest replaces the guest in a slot, and does not wait for its boot.
-func (b *Bed) StartGuest(ctx context.Context, spec GuestSpec) (*Guest, error) {
+func (b *Testbed) StartGuest(ctx context.Context, spec GuestSpec) (*Guest, error) {
 	if err := b.removeGuest(ctx, spec.Slot); err != nil {
 		return nil, err
 	}
@@ -140,7 +140,7 @@ func (b *Bed) StartGuest(ctx context.Context, spec GuestSpec) (*Guest, error) {
 }
 
 // ownerSeenBy returns the node that owns the guest, according to the node observer.
-func (b *Bed) ownerSeenBy(ctx context.Context, observer string, g *Guest) (string, error) {
+func (b *Testbed) ownerSeenBy(ctx context.Context, observer string, g *Guest) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	row, err := b.API(observer).Guest(ctx, g.ID)
@@ -148,12 +148,12 @@ func (b *Bed) ownerSeenBy(ctx context.Context, observer string, g *Guest) (strin
 }
 
 // Owner returns the node that owns the guest. All nodes must be up.
-func (b *Bed) Where(ctx context.Context, g *Guest) (string, error) {
+func (b *Testbed) Owner(ctx context.Context, g *Guest) (string, error) {
 	return b.ownerSeenBy(ctx, g.away, g)
 }
 
 // EnableHA makes the guest HA-managed, and waits until it can be recovered. It is idempotent.
-func (b *Bed) EnableHA(ctx context.Context, g *Guest) error {
+func (b *Testbed) EnableHA(ctx context.Context, g *Guest) error {
 	return Await(ctx, "HA to manage "+g.Name(), stepTimeout, func(ctx context.Context) error {
 		st, err := b.anyAPI().HAStatus(ctx)
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 // awaitHealthy waits until every node sees the whole cluster and can run guests on the storages in use.
-func (b *Bed) awaitHealthy(ctx context.Context, timeout time.Duration) error {
+func (b *Testbed) awaitHealthy(ctx context.Context, timeout time.Duration) error {
 	return Await(ctx, "a healthy cluster", timeout, func(ctx context.Context) error {
 		for _, n := range b.members {
 			if err := b.checkNode(ctx, n); err != nil {
@@ -26,7 +26,7 @@ func (b *Bed) awaitHealthy(ctx context.Context, timeout time.Duration) error {
 	})
 }
 
-func (b *Bed) checkNode(ctx context.Context, n model.Node) error {
+func (b *Testbed) checkNode(ctx context.Context, n model.Node) error {
 	st, err := b.status(ctx, n.Name)
 	if err == nil {
 		err = provision.CheckCluster(st, len(b.members))
@@ -52,7 +52,7 @@ func (b *Bed) checkNode(ctx context.Context, n model.Node) error {
 }
 
 // awaitRedundancy waits until the cluster's own Ceph has all replicas, so that it can lose another node.
-func (b *Bed) awaitRedundancy(ctx context.Context) error {
+func (b *Testbed) awaitRedundancy(ctx context.Context) error {
 	if _, err := b.anyAPI().CephConf(ctx); errors.Is(err, model.ErrNotFound) {
 		return nil
 	}

@@ -42,15 +42,15 @@ type integrityClient struct {
 }
 
 // hasLargeDisk is true only where the disk is known to be a sparse file.
-func (b *Bed) hasLargeDisk(g *Guest) bool {
+func (b *Testbed) hasLargeDisk(g *Guest) bool {
 	return b.lab != nil && !g.spec.Container && (g.volume.Type == "dir" || g.volume.Type == "nfs")
 }
 
-func (b *Bed) copiesLargeDisk(g *Guest) bool { return b.hasLargeDisk(g) && !g.volume.Shared }
+func (b *Testbed) copiesLargeDisk(g *Guest) bool { return b.hasLargeDisk(g) && !g.volume.Shared }
 
 // integrityLoad returns a load that leaves an emulated guest time for its other work. QEMU's disk mirror scans a large
 // disk in about 0.1 s, and several writes to unallocated clusters must fall into that time.
-func (b *Bed) integrityLoad(g *Guest) integrity.Load {
+func (b *Testbed) integrityLoad(g *Guest) integrity.Load {
 	if b.copiesLargeDisk(g) {
 		return integrity.Load{Writers: 16, Rate: 300, NewClusters: 4096}
 	}
@@ -58,7 +58,7 @@ func (b *Bed) integrityLoad(g *Guest) integrity.Load {
 }
 
 // addIntegrityDisk adds a blank disk with the options that the web UI sets.
-func (b *Bed) addIntegrityDisk(g *Guest, params map[string]string) {
+func (b *Testbed) addIntegrityDisk(g *Guest, params map[string]string) {
 	disk := fmt.Sprintf("%s:%d", g.volume.id, smallDiskGiB)
 	if b.hasLargeDisk(g) {
 		disk = fmt.Sprintf("%s:%d,format=qcow2", g.volume.id, largeDiskGiB)
@@ -67,7 +67,7 @@ func (b *Bed) addIntegrityDisk(g *Guest, params map[string]string) {
 }
 
 // prepareIntegrity has the guest write the disk's initial data.
-func (b *Bed) prepareIntegrity(ctx context.Context, g *Guest) error {
+func (b *Testbed) prepareIntegrity(ctx context.Context, g *Guest) error {
 	c := integrity.Config{
 		Target: g.address.Addr().String(), Device: "/dev/sda", Size: smallDiskGiB << 30, OldClusters: oldClusters,
 		Seed: rand.Uint64(), Wipe: g.volume.Type == "lvm", // a new thick volume can hold data of a deleted one
@@ -91,7 +91,7 @@ func (b *Bed) prepareIntegrity(ctx context.Context, g *Guest) error {
 
 // reopenDisk detaches and reattaches the disk, which empties QEMU's cache of qcow2 tables as a reboot would. With the
 // tables still cached, a disk mirror would scan the disk too fast to race with the writers.
-func (b *Bed) reopenDisk(ctx context.Context, g *Guest) error {
+func (b *Testbed) reopenDisk(ctx context.Context, g *Guest) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	c := b.API(g.home)
@@ -127,7 +127,7 @@ func (s *integrityClient) prepare(
 
 // RunIntegrityWorkload starts the integrity workload unless it is running, and waits until the guest has acknowledged
 // some more of its requests. For a guest without that workload, it does nothing.
-func (b *Bed) Scatter(ctx context.Context, g *Guest) error {
+func (b *Testbed) RunIntegrityWorkload(ctx context.Context, g *Guest) error {
 	if !g.spec.Integrity {
 		return nil
 	}
@@ -142,7 +142,7 @@ func (b *Bed) Scatter(ctx context.Context, g *Guest) error {
 }
 
 // CheckIntegrity stops the workload and reads the disk back. An error means that it could not be compared.
-func (b *Bed) CheckIntegrity(ctx context.Context, g *Guest, after string) (journal.IntegrityCheck, error) {
+func (b *Testbed) CheckIntegrity(ctx context.Context, g *Guest, after string) (journal.IntegrityCheck, error) {
 	check, err := g.integrity.check(ctx)
 	check.Guest, check.After, check.DiskBytes = g.Name(), after, g.integrity.bytes
 	if err != nil {
@@ -175,7 +175,7 @@ func (s *integrityClient) check(ctx context.Context) (c journal.IntegrityCheck, 
 		return c, err
 	}
 	if earlier.Damaged < latest.Damaged {
-		c.Lost = max(1, earlier.Later) // WritesAfterCopy omits a write that was in flight at that point
+		c.Lost = max(1, earlier.WritesAfterCopy) // WritesAfterCopy omits a write that was in flight at that point
 	}
 	c.Corrupt, c.Detail = earlier.Damaged, strings.Join(earlier.Examples, "\n")
 	return c, nil

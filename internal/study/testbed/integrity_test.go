@@ -22,13 +22,13 @@ func TestCheckDistinguishesLossCorruptionAndAnUnreadableDisk(t *testing.T) {
 			ctx, file := t.Context(), filepath.Join(t.TempDir(), integrity.FileName)
 			server := httptest.NewServer(&integrity.Server{Boot: "1"})
 			defer server.Close()
-			b := &Bed{Recorder: NewRecorder(journal.Host{}, t.Logf), backgroundCtx: ctx}
+			b := &Testbed{Recorder: NewRecorder(journal.Host{}, t.Logf), backgroundCtx: ctx}
 			g := &Guest{spec: GuestSpec{Integrity: true}}
 			testutil.Must(t, g.integrity.prepare(ctx, integrity.Config{
 				Target: server.Listener.Addr().String(), Device: file, Size: 16 << 20, OldClusters: 8, Seed: 1,
 			}, new(Cluster).dial))
 			old := testutil.Value(os.ReadFile(file))(t)
-			testutil.Must(t, b.Scatter(ctx, g))
+			testutil.Must(t, b.RunIntegrityWorkload(ctx, g))
 			// ends pending writes
 			testutil.Value(g.integrity.disk.VerifyCopy(ctx, file, g.integrity.writers.Stop().Latest()))(t)
 			switch damage {
@@ -59,12 +59,12 @@ func TestCheckDistinguishesLossCorruptionAndAnUnreadableDisk(t *testing.T) {
 func TestTheUsersStorageGetsASmallDiskAndOnlyIfItHasSpace(t *testing.T) {
 	v := volume{id: "nas", Name: "nas", Type: "dir", freeBytes: 4 << 30}
 	params := map[string]string{}
-	new(Bed).addIntegrityDisk(&Guest{volume: v}, params)
+	new(Testbed).addIntegrityDisk(&Guest{volume: v}, params)
 	if got := params["scsi0"]; got != "nas:1,discard=on,iothread=1" {
 		t.Errorf("the disk is %s", got)
 	}
 	c, spec := &Cluster{volumes: []volume{v}}, result.Spec{
-		Kind: result.Migration, Storage: "nas", Load: result.Scattered,
+		Kind: result.Migration, Storage: "nas", Load: result.ParallelWrites,
 	}
 	testutil.Must(t, c.Check(spec))
 	c.volumes[0].freeBytes--

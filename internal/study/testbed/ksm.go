@@ -18,7 +18,7 @@ import (
 // RunKSM makes a lab node believe that 4 % of its memory is available, so that its agent starts KSM, and returns the
 // bytes saved after three passes. It raises the scan rate, because the agent takes a minute for each pass. KSM is one
 // service of this machine's kernel, whose settings are restored.
-func (b *Bed) RunKSM(ctx context.Context, node string) (saved int64, err error) {
+func (b *Testbed) RunKSM(ctx context.Context, node string) (saved int64, err error) {
 	restore, err := saveKSM()
 	if err != nil {
 		return 0, err
@@ -102,7 +102,7 @@ func (l *Lab) fakeShortage(ctx context.Context, node string) error {
 }
 
 // CurrentKSM returns the configured memory of the running guests and KSM's saving on all nodes, in bytes.
-func (b *Bed) CurrentKSM(ctx context.Context) (guests, saved int64, err error) {
+func (b *Testbed) CurrentKSM(ctx context.Context) (guests, saved int64, err error) {
 	all, err := b.anyAPI().Guests(ctx)
 	for _, g := range all {
 		if g.Status == "running" {

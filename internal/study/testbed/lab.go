@@ -39,7 +39,7 @@ type Lab struct {
 	keep     bool
 	backends []provision.Backend
 
-	testbed *Bed
+	testbed *Testbed
 	lab     *lab.Lab
 	faulty  []string       // nodes with a fault
 	hung    map[string]int // the number of boots of each hung node
@@ -163,7 +163,7 @@ func (l *Lab) Lock(ctx context.Context) (io.Closer, error) {
 	return lock, err
 }
 
-func (l *Lab) start(ctx context.Context, b *Bed) (members []model.Node, err error) {
+func (l *Lab) start(ctx context.Context, b *Testbed) (members []model.Node, err error) {
 	l.testbed, l.lab, l.faulty, l.hung, l.nodes = b, nil, nil, map[string]int{}, map[string]labNode{}
 	b.Logf("starting the three-node lab %s", l.name)
 	if _, err := lab.Down(ctx, l.name, false); err != nil { // remove the lab of a run that was killed or used --keep
@@ -218,8 +218,8 @@ func (l *Lab) stop(ctx context.Context) error {
 	}
 	if l.keep {
 		command := os.Args[0] + " lab --name " + l.name
-		l.testbed.Logf("the lab is still running: inspect it with `%[1]s status` or `%[1]s exec n1 -- sauh vm list`, and "+
-			"remove it with `%[1]s down`", command)
+		l.testbed.Logf("the lab is still running: inspect it with `%[1]s status` or `%[1]s exec n1 -- sauh vm list`, "+
+			"and remove it with `%[1]s down`", command)
 		return nil
 	}
 	if _, err := l.lab.Down(ctx, false); err != nil {

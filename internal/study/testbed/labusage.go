@@ -44,7 +44,7 @@ type Cost struct {
 }
 
 // Cost reads the counters for the storage of a guest.
-func (b *Bed) Cost(ctx context.Context, g *Guest) (c Cost, err error) {
+func (b *Testbed) Cost(ctx context.Context, g *Guest) (c Cost, err error) {
 	for _, n := range b.Nodes() {
 		u, err := b.Site.usage(ctx, n)
 		if err != nil {
@@ -105,7 +105,7 @@ func parseSent(text string, interfaces []string) (sum int64, err error) {
 
 // AgentMemory returns the memory of Sauh's processes on all lab nodes, in bytes, or 0 on the user's cluster. It takes
 // the minimum of the last ten seconds, because Go's runtime releases memory late.
-func (b *Bed) AgentMemory() (sum int64) {
+func (b *Testbed) AgentMemory() (sum int64) {
 	b.Recorder.Edit(func(run *journal.Run) {
 		for _, l := range run.Load {
 			recent := l.Samples[max(0, len(l.Samples)-10):]

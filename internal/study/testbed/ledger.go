@@ -24,7 +24,7 @@ type ledgerClient struct {
 }
 
 // StartLedger starts writing records, and returns after the first is acknowledged. It is idempotent.
-func (b *Bed) StartLedger(ctx context.Context, g *Guest) error {
+func (b *Testbed) StartLedger(ctx context.Context, g *Guest) error {
 	if g.ledger.client != nil {
 		return nil
 	}
@@ -65,7 +65,7 @@ type LedgerResult struct {
 }
 
 // CheckLedger stops the client and reads the whole ledger back. An error means that it could not be compared.
-func (b *Bed) CheckLedger(ctx context.Context, g *Guest, after string) (r LedgerResult, err error) {
+func (b *Testbed) CheckLedger(ctx context.Context, g *Guest, after string) (r LedgerResult, err error) {
 	var v probe.Verdict
 	if err = g.StopLedger(); err == nil {
 		var out []byte
@@ -75,7 +75,8 @@ func (b *Bed) CheckLedger(ctx context.Context, g *Guest, after string) (r Ledger
 		}
 	}
 	r = LedgerResult{
-		Acknowledged: v.Acknowledged - g.ledger.counted, Lost: v.Lost, Wrong: v.Wrong + v.Twice + len(v.Chain.Problems),
+		Acknowledged: v.Acknowledged - g.ledger.counted, Lost: v.Lost,
+		Wrong: v.Wrong + v.Duplicated + len(v.Chain.Problems),
 	}
 	check := journal.LedgerCheck{
 		At: b.Now(), Guest: g.Name(), After: after, Acknowledged: v.Acknowledged, Lost: r.Lost, Wrong: r.Wrong,

@@ -20,7 +20,7 @@ import (
 const DirtyMiB = 128
 
 // Dirty makes the guest rewrite a part of its memory at a rate; 0 stops that. With random, it is incompressible.
-func (b *Bed) Dirty(ctx context.Context, g *Guest, mibPerSecond int, random bool) error {
+func (b *Testbed) Dirty(ctx context.Context, g *Guest, mibPerSecond int, random bool) error {
 	_, err := b.runProbe(ctx, g, "dirty", "--rate", strconv.Itoa(mibPerSecond), "--mib", strconv.Itoa(DirtyMiB),
 		"--random="+strconv.FormatBool(random))
 	return err
@@ -28,7 +28,7 @@ func (b *Bed) Dirty(ctx context.Context, g *Guest, mibPerSecond int, random bool
 
 // DiskSpeed makes the guest benchmark its disk. That overwrites the records for write verification, so the next
 // experiment gets a new guest.
-func (b *Bed) DiskSpeed(ctx context.Context, g *Guest) (s guest.DiskSpeed, err error) {
+func (b *Testbed) DiskSpeed(ctx context.Context, g *Guest) (s guest.DiskSpeed, err error) {
 	g.Discard()
 	out, err := b.runProbe(ctx, g, "disk")
 	if err == nil {
@@ -46,7 +46,7 @@ type Video struct {
 }
 
 // StartVideo returns when the video has played for a second. The caller stops it.
-func (b *Bed) StartVideo(ctx context.Context, g *Guest) (v *Video, err error) {
+func (b *Testbed) StartVideo(ctx context.Context, g *Guest) (v *Video, err error) {
 	v = &Video{}
 	v.prober, err = b.startProber(g, func(text []byte) {
 		var f probe.Frame
@@ -93,7 +93,7 @@ func (v *Video) Count(from, to time.Duration) probe.VideoSummary {
 func (v *Video) Stop() error { return errors.Join(v.exited(), v.stop()) }
 
 // StartStream reads a constant-rate stream over one connection until the returned function is called.
-func (b *Bed) StartStream(g *Guest, bytesPerSecond int) (stop func() journal.Transfer, err error) {
+func (b *Testbed) StartStream(g *Guest, bytesPerSecond int) (stop func() journal.Transfer, err error) {
 	t := journal.Transfer{Kind: "stream", Guest: g.Name(), Begin: b.Now()}
 	p, err := b.startProber(g, nil, "stream", "--rate", strconv.Itoa(bytesPerSecond))
 	return func() journal.Transfer {
@@ -116,7 +116,7 @@ func (b *Bed) StartStream(g *Guest, bytesPerSecond int) (stop func() journal.Tra
 
 // StartDownloads fetches one file after another and verifies each hash; a rate of 0 is no limit. The returned function
 // waits for the current download, unless its context is done, and returns all.
-func (b *Bed) StartDownloads(g *Guest, mib, bytesPerSecond int) (stop func(context.Context) []journal.Transfer) {
+func (b *Testbed) StartDownloads(g *Guest, mib, bytesPerSecond int) (stop func(context.Context) []journal.Transfer) {
 	var all []journal.Transfer
 	aborted, abort := context.WithCancel(b.backgroundCtx)
 	end := b.every(time.Millisecond, func(ctx context.Context) {
@@ -134,7 +134,7 @@ func (b *Bed) StartDownloads(g *Guest, mib, bytesPerSecond int) (stop func(conte
 	}
 }
 
-func (b *Bed) download(ctx context.Context, g *Guest, args ...string) journal.Transfer {
+func (b *Testbed) download(ctx context.Context, g *Guest, args ...string) journal.Transfer {
 	t := journal.Transfer{Kind: "download", Guest: g.Name(), Begin: b.Now()}
 	var sum probe.DownloadSummary
 	p, err := b.startProber(g, nil, "download", args...)

@@ -28,15 +28,15 @@ const (
 // LocalFilesGuest is an HA-managed guest in the lab that refers to node-local files, as guests in everyday use do: an
 // unused disk, a hook script and a CD image. HA must recover it anyway. It has no operating system, and no probe
 // watches it.
-type Everyday struct {
+type LocalFilesGuest struct {
 	ID      model.VMID
-	testbed *Bed
+	testbed *Testbed
 	home    string
 }
 
 // AddLocalFilesGuest starts a LocalFilesGuest on a node, with its boot disk on the same storage as the guest beside.
-func (b *Bed) AddEveryday(ctx context.Context, node string, beside *Guest) (*Everyday, error) {
-	g := &Everyday{ID: firstLocalFilesID + b.localFilesGuestCount, testbed: b, home: node}
+func (b *Testbed) AddLocalFilesGuest(ctx context.Context, node string, beside *Guest) (*LocalFilesGuest, error) {
+	g := &LocalFilesGuest{ID: firstLocalFilesID + b.localFilesGuestCount, testbed: b, home: node}
 	b.localFilesGuestCount++
 	if err := g.create(ctx, beside.volume.id); err != nil {
 		return nil, fmt.Errorf("create guest %s with local files on %s: %w", g.ID, node, err)
@@ -45,7 +45,7 @@ func (b *Bed) AddEveryday(ctx context.Context, node string, beside *Guest) (*Eve
 	return g, err
 }
 
-func (g *Everyday) create(ctx context.Context, shared string) error {
+func (g *LocalFilesGuest) create(ctx context.Context, shared string) error {
 	b, c := g.testbed, g.testbed.API(g.home)
 	if g.ID == firstLocalFilesID {
 		params := map[string]string{"type": "dir", "path": localFilesDir, "content": "images,iso,snippets"}
@@ -83,13 +83,13 @@ func (g *Everyday) create(ctx context.Context, shared string) error {
 }
 
 // AwaitRecovery waits until the guest runs on another node, and its hook script has run there. It returns that node.
-func (g *Everyday) AwaitRecovery(ctx context.Context) (string, error) {
+func (g *LocalFilesGuest) AwaitRecovery(ctx context.Context) (string, error) {
 	return g.awaitStarted(ctx, g.testbed.Others(g.home)[0], g.home)
 }
 
 // awaitStarted polls the node observer until the guest and its hook script have been started on a node other than
 // failed.
-func (g *Everyday) awaitStarted(ctx context.Context, observer, failed string) (node string, err error) {
+func (g *LocalFilesGuest) awaitStarted(ctx context.Context, observer, failed string) (node string, err error) {
 	c, what := g.testbed.API(observer), fmt.Sprintf("the start of guest %s, which has local files", g.ID)
 	err = Await(ctx, what, stepTimeout, func(ctx context.Context) error {
 		st, err := c.HAStatus(ctx)
@@ -113,4 +113,6 @@ func (g *Everyday) awaitStarted(ctx context.Context, observer, failed string) (n
 }
 
 // Remove destroys the guest. Its node must have returned.
-func (g *Everyday) Remove(ctx context.Context) error { return g.testbed.destroy(ctx, g.ID, volume{}) }
+func (g *LocalFilesGuest) Remove(ctx context.Context) error {
+	return g.testbed.destroy(ctx, g.ID, volume{})
+}

@@ -14,14 +14,14 @@ import (
 const (
 	// ObserveAfter is how long the guest is still observed after a migration has ended. An interruption can begin late,
 	// when a switch has to learn the guest's new port or the target's emulator translates code again.
-	Settle = time.Second
+	ObserveAfter = time.Second
 	// ObserveBefore is how long before a migration the recorded echoes begin.
-	Lead = 500 * time.Millisecond
+	ObserveBefore = 500 * time.Millisecond
 )
 
 // MigrationNodes returns the guest's node and the node to which it migrates next.
-func (b *Bed) MigrationNodes(ctx context.Context, g *Guest) (from, to string, err error) {
-	from, err = b.Where(ctx, g)
+func (b *Testbed) MigrationNodes(ctx context.Context, g *Guest) (from, to string, err error) {
+	from, err = b.Owner(ctx, g)
 	if from == g.home {
 		return from, g.away, err
 	}
@@ -29,13 +29,15 @@ func (b *Bed) MigrationNodes(ctx context.Context, g *Guest) (from, to string, er
 }
 
 // Migrate live-migrates a VM, or migrates a container with a restart, and measures the interruption.
-func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure bool) (journal.MigrationResult, error) {
+func (b *Testbed) Migrate(
+	ctx context.Context, g *Guest, from, to string, insecure bool,
+) (journal.MigrationResult, error) {
 	m := journal.MigrationResult{From: from, To: to, Begin: b.Now()}
 	err := b.requestMigration(ctx, g, &m, insecure)
 	return b.measure(ctx, g, m, err)
 }
 
-func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.MigrationResult, insecure bool) error {
+func (b *Testbed) requestMigration(ctx context.Context, g *Guest, m *journal.MigrationResult, insecure bool) error {
 	ctx, cancel := context.WithTimeout(ctx, longTimeout)
 	defer cancel()
 	// Type stays empty by default, because only root may set it.
@@ -57,13 +59,13 @@ func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Migrati
 	}
 	m.End, m.Rounds = end, t.Rounds
 	if p := t.Progress; p != nil {
-		m.Downtime, m.Copy = time.Duration(p.DowntimeMS)*time.Millisecond, time.Duration(p.TotalMS)*time.Millisecond
+		m.Downtime, m.CopyTime = time.Duration(p.DowntimeMS)*time.Millisecond, time.Duration(p.TotalMS)*time.Millisecond
 	}
 	return err
 }
 
 // measure adds the echo probe's measurements to a migration that has ended with err.
-func (b *Bed) measure(
+func (b *Testbed) measure(
 	ctx context.Context, g *Guest, m journal.MigrationResult, err error,
 ) (journal.MigrationResult, error) {
 	m.End = cmp.Or(m.End, b.Now())
@@ -71,25 +73,25 @@ func (b *Bed) measure(
 	b.Recorder.AddSpan("moves", journal.Span{From: m.Begin, To: m.End, Kind: "move", Label: label})
 	if err == nil {
 		b.Recorder.setLocation(g, m.To, m.End)
-		wait.Sleep(ctx, m.End+Settle-b.Now())
+		wait.Sleep(ctx, m.End+ObserveAfter-b.Now())
 		err = ctx.Err()
 	}
 	if err == nil { // an interruption that has not ended yet is measured to its end
-		_, err = g.awaitReply(ctx, m.End+Settle, requestTimeout)
+		_, err = g.awaitReply(ctx, m.End+ObserveAfter, requestTimeout)
 	}
 	if err != nil {
 		m.Err = err.Error()
 		return m, fmt.Errorf("migrate %s from %s to %s: %w", g.Name(), m.From, m.To, err)
 	}
-	gaps := g.Gaps(m.Begin, m.End+Settle)
-	m.Gap, m.GapAt, m.Sent, m.Lost = gaps.Longest, gaps.Begin, gaps.Sent, gaps.Lost
-	m.Echo = g.Echoes(m.Begin-Lead, m.End+Settle)
+	gaps := g.Gaps(m.Begin, m.End+ObserveAfter)
+	m.LongestPingGap, m.GapAt, m.Sent, m.Lost = gaps.Longest, gaps.Begin, gaps.Sent, gaps.Lost
+	m.Echo = g.Echoes(m.Begin-ObserveBefore, m.End+ObserveAfter)
 	return m, nil
 }
 
 // MigrateTo migrates a guest to a node, unless it is there.
-func (b *Bed) MigrateTo(ctx context.Context, g *Guest, node string) error {
-	at, err := b.Where(ctx, g)
+func (b *Testbed) MigrateTo(ctx context.Context, g *Guest, node string) error {
+	at, err := b.Owner(ctx, g)
 	if err != nil || at == node {
 		return err
 	}

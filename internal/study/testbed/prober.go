@@ -32,7 +32,7 @@ type prober struct {
 const stopTimeout = time.Minute
 
 // createProbeLog creates a probe's log file under the next free name, so a resumed study keeps its earlier logs.
-func (b *Bed) createProbeLog(kind string, g *Guest) (*os.File, error) {
+func (b *Testbed) createProbeLog(kind string, g *Guest) (*os.File, error) {
 	for n := 1; ; n++ {
 		name := fmt.Sprintf("%s-%s-%02d.jsonl", kind, g.ID, n)
 		if n == 1 && (kind == "echo" || kind == "stream") {
@@ -46,7 +46,7 @@ func (b *Bed) createProbeLog(kind string, g *Guest) (*os.File, error) {
 }
 
 // probeCommand prepares a probe of a guest in a session of its own, which Ctrl-C on the terminal does not reach.
-func (b *Bed) probeCommand(ctx context.Context, g *Guest, kind string, args ...string) *exec.Cmd {
+func (b *Testbed) probeCommand(ctx context.Context, g *Guest, kind string, args ...string) *exec.Cmd {
 	cmd := b.Site.command(ctx,
 		append([]string{"lab", "probe", kind, "--target", g.address.Addr().String()}, args...)...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGTERM}
@@ -54,7 +54,7 @@ func (b *Bed) probeCommand(ctx context.Context, g *Guest, kind string, args ...s
 }
 
 // runProbe runs a probe that ends by itself, and returns its output even if it fails.
-func (b *Bed) runProbe(ctx context.Context, g *Guest, kind string, args ...string) ([]byte, error) {
+func (b *Testbed) runProbe(ctx context.Context, g *Guest, kind string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	cmd := b.probeCommand(ctx, g, kind, args...)
@@ -69,7 +69,7 @@ func (b *Bed) runProbe(ctx context.Context, g *Guest, kind string, args ...strin
 
 // startProber runs a probe until it is stopped or the Testbed is closed. onLine, unless nil, is called in another
 // goroutine for each line of its output.
-func (b *Bed) startProber(g *Guest, onLine func([]byte), kind string, args ...string) (*prober, error) {
+func (b *Testbed) startProber(g *Guest, onLine func([]byte), kind string, args ...string) (*prober, error) {
 	file, err := b.createProbeLog(kind, g)
 	if err != nil {
 		return nil, fmt.Errorf("start the %s probe: %w", kind, err)

@@ -15,15 +15,15 @@ import (
 )
 
 // RemoveGuests removes all guests of this Testbed.
-func (b *Bed) RemoveGuests(ctx context.Context) error {
-	errs := []error{b.RemoveTwin(ctx)}
+func (b *Testbed) RemoveGuests(ctx context.Context) error {
+	errs := []error{b.RemoveBaselineVM(ctx)}
 	for slot := range b.guests {
 		errs = append(errs, b.removeGuest(ctx, slot))
 	}
 	return errors.Join(errs...)
 }
 
-func (b *Bed) removeGuest(ctx context.Context, slot int) error {
+func (b *Testbed) removeGuest(ctx context.Context, slot int) error {
 	g := b.guests[slot]
 	if g == nil {
 		return nil
@@ -50,7 +50,7 @@ func (g *Guest) stopProbes() {
 }
 
 // removeOwnGuests removes the guests and uploads that are named after this study, whichever run created them.
-func (b *Bed) removeOwnGuests(ctx context.Context) error {
+func (b *Testbed) removeOwnGuests(ctx context.Context) error {
 	err := errors.Join(b.RemoveGuests(ctx), b.removeAllUploads(ctx))
 	if err == nil {
 		var all []model.Guest
@@ -70,7 +70,7 @@ func (b *Bed) removeOwnGuests(ctx context.Context) error {
 
 // removeLeftover destroys a guest of an earlier run. It reads the storage from the guest's configuration, because that
 // run may have had other --storage options.
-func (b *Bed) removeLeftover(ctx context.Context, g model.Guest) error {
+func (b *Testbed) removeLeftover(ctx context.Context, g model.Guest) error {
 	conf, err := b.anyAPI().For(g.Kind()).StoredConfig(ctx, g.Node, g.VMID)
 	if err != nil {
 		return err
@@ -90,7 +90,7 @@ func (b *Bed) removeLeftover(ctx context.Context, g model.Guest) error {
 }
 
 // destroy deletes a guest with its HA resource, replication jobs and volumes, unless it is not the study's.
-func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
+func (b *Testbed) destroy(ctx context.Context, id model.VMID, v volume) error {
 	ctx = context.WithoutCancel(ctx)
 	err := Await(ctx, "the removal of guest "+id.String(), stepTimeout, func(ctx context.Context) error {
 		g, err := b.anyAPI().Guest(ctx, id)
@@ -132,7 +132,7 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 }
 
 // removeAllUploads searches every node, because an earlier run can have chosen another one.
-func (b *Bed) removeAllUploads(ctx context.Context) error {
+func (b *Testbed) removeAllUploads(ctx context.Context) error {
 	var errs []error
 	for _, n := range b.reachable() {
 		if n.Witness {
@@ -149,7 +149,7 @@ func (b *Bed) removeAllUploads(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-func (b *Bed) removeUploads(ctx context.Context, node, staging string) error {
+func (b *Testbed) removeUploads(ctx context.Context, node, staging string) error {
 	return b.removeVolumes(ctx, node, staging, func(v storage.Volume) bool {
 		marked := func(content string) bool {
 			return strings.HasPrefix(v.ID, staging+":"+content+"/"+b.resourceName()+"-")
@@ -159,7 +159,7 @@ func (b *Bed) removeUploads(ctx context.Context, node, staging string) error {
 }
 
 // removeVolumes does nothing on a node where the storage is not active.
-func (b *Bed) removeVolumes(ctx context.Context, node, name string, match func(storage.Volume) bool) error {
+func (b *Testbed) removeVolumes(ctx context.Context, node, name string, match func(storage.Volume) bool) error {
 	return Await(ctx, "the removal of the study's volumes from "+name+" on "+
 		node, stepTimeout, func(ctx context.Context) error {
 		all, err := volumesOn(ctx, b.API(node), node, name)

@@ -21,7 +21,7 @@ func (g *Guest) job() string { return g.ID.String() + "-0" }
 // Replicate gives a guest on a replicated storage a job to its other node, and returns when a sync has just finished.
 // With scheduled set, the job then runs every SyncInterval. A synchronous job ignores that, and is in sync on return.
 // On other storages it does nothing.
-func (b *Bed) Replicate(ctx context.Context, g *Guest, scheduled bool) error {
+func (b *Testbed) Replicate(ctx context.Context, g *Guest, scheduled bool) error {
 	if !g.volume.Replicated {
 		return nil
 	}
@@ -66,7 +66,7 @@ func (b *Bed) Replicate(ctx context.Context, g *Guest, scheduled bool) error {
 }
 
 // AwaitInSync waits until the guest's synchronous replica has every write. On other storages it does nothing.
-func (b *Bed) AwaitInSync(ctx context.Context, g *Guest) error {
+func (b *Testbed) AwaitInSync(ctx context.Context, g *Guest) error {
 	if !g.volume.Synchronous {
 		return nil
 	}
@@ -75,7 +75,7 @@ func (b *Bed) AwaitInSync(ctx context.Context, g *Guest) error {
 
 // awaitSync repeats Sync until it succeeds. After a migration or failover, a job refuses to run until its direction has
 // been reversed.
-func (b *Bed) awaitSync(ctx context.Context, g *Guest) error {
+func (b *Testbed) awaitSync(ctx context.Context, g *Guest) error {
 	return Await(ctx, "a sync of "+g.Name(), longTimeout, func(ctx context.Context) error {
 		_, err := b.Sync(ctx, g)
 		return err
@@ -83,8 +83,8 @@ func (b *Bed) awaitSync(ctx context.Context, g *Guest) error {
 }
 
 // Sync runs the guest's replication job now, and returns how long that took.
-func (b *Bed) Sync(ctx context.Context, g *Guest) (time.Duration, error) {
-	node, err := b.Where(ctx, g)
+func (b *Testbed) Sync(ctx context.Context, g *Guest) (time.Duration, error) {
+	node, err := b.Owner(ctx, g)
 	if err != nil {
 		return 0, err
 	}
@@ -102,7 +102,7 @@ func findJob(ctx context.Context, c *client.Client, g *Guest) (api.Replication, 
 }
 
 // removeJobs requests the removal of a guest's jobs and replicas, and returns nil once there are none.
-func (b *Bed) removeJobs(ctx context.Context, id model.VMID) error {
+func (b *Testbed) removeJobs(ctx context.Context, id model.VMID) error {
 	all, err := b.anyAPI().Replications(ctx)
 	for _, j := range all {
 		if j.Guest != id {

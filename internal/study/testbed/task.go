@@ -21,7 +21,7 @@ const (
 type StartTask func(*client.Client) (string, error)
 
 // Task starts a task through a node and waits for its result.
-func (b *Bed) Task(ctx context.Context, node string, begin StartTask) error {
+func (b *Testbed) Task(ctx context.Context, node string, begin StartTask) error {
 	ctx, cancel := context.WithTimeout(ctx, longTimeout)
 	defer cancel()
 	c := b.API(node)
@@ -33,7 +33,7 @@ func (b *Bed) Task(ctx context.Context, node string, begin StartTask) error {
 }
 
 // TimeTask is like [Testbed.Task], and returns how long the task ran. minPoll is [SlowPoll] or [FastPoll].
-func (b *Bed) TimeTask(
+func (b *Testbed) TimeTask(
 	ctx context.Context, node string, minPoll time.Duration, begin StartTask,
 ) (time.Duration, error) {
 	return timeTask(ctx, b.API(node), b.Now, minPoll, begin)

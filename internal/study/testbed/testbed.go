@@ -54,7 +54,7 @@ type Site interface {
 // machines starts and reaches a site.
 type machines interface {
 	// start returns the cluster's members once their API responds.
-	start(context.Context, *Bed) ([]model.Node, error)
+	start(context.Context, *Testbed) ([]model.Node, error)
 	stop(context.Context) error
 	api(node string) *client.Client
 	// command runs `sauh args...` in a network from which the guests are reachable.
@@ -124,7 +124,7 @@ type Config struct {
 }
 
 // Testbed is a running site with the study's guests. Its methods are not safe for concurrent use.
-type Bed struct {
+type Testbed struct {
 	Config
 	lab      *Lab // nil on the user's cluster
 	members  []model.Node
@@ -145,8 +145,10 @@ type Bed struct {
 }
 
 // Open starts the site and waits until its cluster is healthy. The caller closes the Testbed, even after an error.
-func Open(ctx context.Context, c Config) (*Bed, error) {
-	b := &Bed{Config: c, guests: map[int]*Guest{}, volumes: map[string]volume{}, pendingCleanup: map[model.VMID]bool{}}
+func Open(ctx context.Context, c Config) (*Testbed, error) {
+	b := &Testbed{
+		Config: c, guests: map[int]*Guest{}, volumes: map[string]volume{}, pendingCleanup: map[model.VMID]bool{},
+	}
 	b.lab, _ = c.Site.(*Lab)
 	b.backgroundCtx, b.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	err := os.MkdirAll(filepath.Join(c.Out, "probes"), 0o755)
@@ -173,7 +175,7 @@ func Open(ctx context.Context, c Config) (*Bed, error) {
 }
 
 // Close undoes the faults, removes the guests, saves the nodes' logs and stops the site. It works after ctx is done.
-func (b *Bed) Close(ctx context.Context) error {
+func (b *Testbed) Close(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
 	b.cancel()
 	b.wg.Wait()
@@ -193,7 +195,7 @@ func (b *Bed) Close(ctx context.Context) error {
 }
 
 // Reset undoes the faults and removes the guests, so that the next trial starts from a known state.
-func (b *Bed) Reset(ctx context.Context) error {
+func (b *Testbed) Reset(ctx context.Context) error {
 	if _, err := b.Repair(ctx); err != nil {
 		return err
 	}
@@ -201,10 +203,10 @@ func (b *Bed) Reset(ctx context.Context) error {
 }
 
 // Now is the time since the recorder started.
-func (b *Bed) Now() time.Duration { return b.Recorder.now() }
+func (b *Testbed) Now() time.Duration { return b.Recorder.now() }
 
 // Nodes returns the names of all members.
-func (b *Bed) Nodes() []string {
+func (b *Testbed) Nodes() []string {
 	var names []string
 	for _, n := range b.members {
 		names = append(names, n.Name)
@@ -213,33 +215,33 @@ func (b *Bed) Nodes() []string {
 }
 
 // Others returns all nodes but one.
-func (b *Bed) Others(node string) []string {
+func (b *Testbed) Others(node string) []string {
 	return slices.DeleteFunc(b.Nodes(), func(n string) bool { return n == node })
 }
 
 // API returns the client for a node's own agent. It is valid until the node boots again.
-func (b *Bed) API(node string) *client.Client { return b.Site.api(node) }
+func (b *Testbed) API(node string) *client.Client { return b.Site.api(node) }
 
 // anyAPI returns the client of a reachable node. It is for requests outside faults, and for the cleanup after a node
 // has failed to return.
-func (b *Bed) anyAPI() *client.Client { return b.API(b.reachable()[0].Name) }
+func (b *Testbed) anyAPI() *client.Client { return b.API(b.reachable()[0].Name) }
 
 // reachable returns the members, except for those of the user's cluster whose fault is not repaired.
-func (b *Bed) reachable() []model.Node {
+func (b *Testbed) reachable() []model.Node {
 	c, ok := b.Site.(*Cluster)
 	return slices.DeleteFunc(slices.Clone(b.members), func(n model.Node) bool {
 		return ok && slices.Contains(c.faulty, n.Name)
 	})
 }
 
-func (b *Bed) status(ctx context.Context, node string) (api.ClusterStatus, error) {
+func (b *Testbed) status(ctx context.Context, node string) (api.ClusterStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return b.API(node).ClusterStatus(ctx)
 }
 
 // Describe records the cluster and its nodes in env.
-func (b *Bed) Describe(ctx context.Context, env *result.Environment) error {
+func (b *Testbed) Describe(ctx context.Context, env *result.Environment) error {
 	st, err := b.status(ctx, b.members[0].Name)
 	if err != nil {
 		return err
@@ -266,7 +268,7 @@ func (b *Bed) Describe(ctx context.Context, env *result.Environment) error {
 }
 
 // DescribeStorages records the settings of the storages that have been used.
-func (b *Bed) DescribeStorages(env *result.Environment) {
+func (b *Testbed) DescribeStorages(env *result.Environment) {
 	for i, s := range env.Storages {
 		if v, ok := b.volumes[s.Name]; ok {
 			env.Storages[i] = v.Storage
@@ -275,7 +277,7 @@ func (b *Bed) DescribeStorages(env *result.Environment) {
 }
 
 // LogDirs returns the directories to which the lab's nodes log.
-func (b *Bed) LogDirs() (dirs []string) {
+func (b *Testbed) LogDirs() (dirs []string) {
 	for _, n := range b.Nodes() {
 		dirs = append(dirs, b.lab.lab.Log(n))
 	}
@@ -307,7 +309,7 @@ func Await(ctx context.Context, what string, timeout time.Duration, check func(c
 
 // every calls f at once and then at an interval, until the returned function is called or the Testbed is closed. That
 // function waits for f, and is idempotent.
-func (b *Bed) every(interval time.Duration, f func(context.Context)) (stop func()) {
+func (b *Testbed) every(interval time.Duration, f func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(b.backgroundCtx)
 	done := make(chan struct{})
 	b.wg.Go(func() {

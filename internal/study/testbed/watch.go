@@ -15,7 +15,7 @@ import (
 const quorumTimeout = 10 * time.Second
 
 // pollQuorum asks every node that has power, once per second.
-func (b *Bed) pollQuorum(ctx context.Context) {
+func (b *Testbed) pollQuorum(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for ok := true; ok; ok = wait.Sleep(ctx, time.Second) {
@@ -27,7 +27,7 @@ func (b *Bed) pollQuorum(ctx context.Context) {
 	}
 }
 
-func (b *Bed) pollNode(ctx context.Context, node string) {
+func (b *Testbed) pollNode(ctx context.Context, node string) {
 	p := journal.Poll{Node: node, At: b.Now()}
 	timeoutCtx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
@@ -64,7 +64,7 @@ type Watch struct {
 
 // Watch samples each node's quorum four times per second. In the lab it also counts the processes that can write
 // to the guest's disk, every 50 ms. The caller stops it.
-func (b *Bed) Watch(g *Guest) *Watch {
+func (b *Testbed) Watch(g *Guest) *Watch {
 	w := &Watch{series: map[string][]Sample{}}
 	for _, n := range b.Nodes() {
 		w.stops = append(w.stops, b.every(250*time.Millisecond, func(ctx context.Context) {
@@ -114,7 +114,7 @@ type Usage struct {
 }
 
 // WatchUsage samples a node five times per second. The returned function stops that, and is idempotent.
-func (b *Bed) WatchUsage(node string) (stop func() []Usage) {
+func (b *Testbed) WatchUsage(node string) (stop func() []Usage) {
 	var all []Usage
 	end := b.every(200*time.Millisecond, func(ctx context.Context) {
 		if u, err := b.Site.usage(ctx, node); err == nil {

@@ -20,7 +20,7 @@ type BitmapInfo struct {
 }
 
 // UpToDate reports whether the bitmap has recorded all writes since its creation.
-func (b BitmapInfo) Current() bool { return b.Recording && !b.Inconsistent }
+func (b BitmapInfo) UpToDate() bool { return b.Recording && !b.Inconsistent }
 
 // Action is a change of a bitmap, for [Monitor.Transaction].
 type Action struct {

@@ -88,7 +88,7 @@ func (m Monitor) stopRecording(ctx context.Context, b Bitmap) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if !before.Current() {
+	if !before.UpToDate() {
 		return 0, model.Errorf(model.ErrConflict, "the writes to %s were not tracked; retry", b.Node)
 	}
 	// The mirror has every write that completes from now on.
@@ -129,7 +129,7 @@ func (r *changeCopier) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 		for _, e := range extents {
 			if at += e.Length; e.Flags != 0 {
 				if err := r.add(ctx, e, limit); err != nil {

@@ -22,12 +22,12 @@ type Quorum struct {
 	Exported string
 	// CanPunchHoles says that the image can always zero a range without writing it. A FUSE export needs that for
 	// discards.
-	Punches bool
+	CanPunchHoles bool
 }
 
 // TopNodeName returns the node that a device uses instead of its image while the disk is replicated synchronously.
 // Other filters go above it.
-func Front(disk string) string { return Quorum{Disk: disk}.name("top") }
+func TopNodeName(disk string) string { return Quorum{Disk: disk}.name("top") }
 
 func (q Quorum) name(role string) string { return "sync-" + role + "-" + q.Disk }
 
@@ -53,7 +53,7 @@ func (m Monitor) Attach(ctx context.Context, q Quorum, socket string, size int64
 		{
 			"driver": "nbd", "node-name": q.name("relay"), "discard": "unmap",
 			"reconnect-delay": uint32(math.MaxUint32),
-			"export":          nbd.RelayExport(q.Disk, size, q.Punches),
+			"export":          nbd.RelayExport(q.Disk, size, q.CanPunchHoles),
 			"server":          map[string]string{"type": "unix", "path": socket},
 		},
 	} {

@@ -70,7 +70,7 @@ func startPair(t *testing.T) *pair {
 
 // guest returns connections that use the disk as its device does.
 func (p *pair) guest(n int) (all []*nbd.Conn) {
-	ctx, front := p.t.Context(), block.Front("disk")
+	ctx, front := p.t.Context(), block.TopNodeName("disk")
 	conns := testutil.Value(p.Connect(ctx, p.path("nbd"), n))(p.t)
 	p.t.Cleanup(func() { block.CloseAll(conns) })
 	testutil.Must(p.t, p.Export(ctx, block.Export{ID: "guest", Node: front, Writable: true}))

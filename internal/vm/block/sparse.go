@@ -39,7 +39,8 @@ func (m Monitor) startSparse(ctx context.Context, j Mirror) (started bool, err e
 	return true, m.setSpeed(ctx, j.ID, j.Bandwidth)
 }
 
-// canMirrorSparsely reports whether the unallocated clusters of the source are zeroes, and the target has no allocated ones.
+// canMirrorSparsely reports whether the unallocated clusters of the source are zeroes, and the target has no allocated
+// ones.
 func (m Monitor) canMirrorSparsely(ctx context.Context, j Mirror) (bool, error) {
 	if !qemubug.Version(j.Version).Supported() { // it could miss a write during the scan
 		return false, nil

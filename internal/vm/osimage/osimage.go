@@ -155,8 +155,8 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 	return path, os.Rename(built, path)
 }
 
-// lockBuildDir waits until no other build uses dir, and recreates it to drop the leftovers of a killed build. release removes
-// it.
+// lockBuildDir waits until no other build uses dir, and recreates it to drop the leftovers of a killed build. release
+// removes it.
 func lockBuildDir(ctx context.Context, dir string) (release func(), err error) {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, err

@@ -199,14 +199,17 @@ func devices(s Spec) []string {
 	if s.hasPanicDevice() {
 		// Bits 0 and 1: PANICKED and CRASH_LOADED. Newer QEMU versions enable more events by default than older ones.
 		add(Part{
-			KindDevice, append(Argument{{"driver", "pvpanic-pci"}, {"id", "panic0"}, {"events", 3}}, s.pciOptions("panic0")...),
+			KindDevice,
+			append(Argument{{"driver", "pvpanic-pci"}, {"id", "panic0"}, {"events", 3}}, s.pciOptions("panic0")...),
 		})
 	}
 	if s.GuestAgent && s.AgentISA {
 		rest = append(rest, "-chardev", socket("qga0", s.AgentSocket()),
 			"-device", fmt.Sprintf("isa-serial,id=qga0,index=%d,chardev=qga0", s.freeSerial()))
 	} else if s.GuestAgent {
-		add(Part{KindDevice, append(Argument{{"driver", "virtio-serial-pci"}, {"id", "qga0"}}, s.pciOptions("qga0")...)})
+		add(Part{
+			KindDevice, append(Argument{{"driver", "virtio-serial-pci"}, {"id", "qga0"}}, s.pciOptions("qga0")...),
+		})
 		rest = append(rest, "-chardev", socket("qga0", s.AgentSocket()),
 			"-device", "virtserialport,chardev=qga0,name=org.qemu.guest_agent.0")
 	}

@@ -59,7 +59,8 @@ func TestACDOnABlockDeviceCanBeRead(t *testing.T) {
 		var stderr string // only errors; the data goes to QEMU's output
 		line := map[string]string{"command-line": fmt.Sprintf(`qemu-io %s "read 0 2048"`, d.Node())}
 		testutil.Must(t, p.Execute(t.Context(), "human-monitor-command", line, &stderr))
-		if out := readFileOrEmpty(fmt.Sprintf("/proc/%d/fd/1", p.PID())); stderr != "" || strings.Contains(out, "read failed") {
+		if out := readFileOrEmpty(fmt.Sprintf("/proc/%d/fd/1", p.PID())); stderr != "" ||
+			strings.Contains(out, "read failed") {
 			t.Errorf("%s: %s%s", d.ID, stderr, strings.Trim(out, "\x00"))
 		}
 	}

@@ -14,11 +14,11 @@ type ChangeMethod int
 // Values of ChangeMethod.
 const (
 	// NoChange means that there is nothing to do.
-	Same ChangeMethod = iota
+	NoChange ChangeMethod = iota
 	// InPlace means that the guest keeps the device and only its backend changes.
 	InPlace
 	// Replug means that the device is unplugged, plugged, or both in that order.
-	Exchange
+	Replug
 	// Restart means that the change cannot be applied to a running VM.
 	Restart
 )
@@ -28,7 +28,7 @@ func (s Spec) WithDisk(d Disk) Spec {
 	s.Disks, d.QEMU = slices.Clone(s.Disks), s.QEMU
 	if i := slices.IndexFunc(s.Disks, func(o Disk) bool { return o.ID == d.ID }); i >= 0 {
 		d.BootIndex = s.Disks[i].BootIndex // the firmware got the boot order at the start
-		d.Names = s.Disks[i].Names
+		d.NodeSuffix = s.Disks[i].NodeSuffix
 		s.Disks[i] = d
 		return s
 	}
@@ -98,7 +98,7 @@ func (s Spec) partsOf(id string) []Part {
 
 // ChangeMethod returns how device id of a VM running as s is changed to match next. The specs must be equal otherwise.
 func (s Spec) ChangeMethod(next Spec, id string) ChangeMethod {
-	method := Same
+	method := NoChange
 	if d, has := s.Disk(id); has {
 		to, stays := next.Disk(id)
 		method = s.diskChangeMethod(next, d, to, stays)
@@ -106,9 +106,9 @@ func (s Spec) ChangeMethod(next Spec, id string) ChangeMethod {
 		to, stays := next.NIC(id)
 		method = s.nicChangeMethod(next, n, to, stays)
 	} else if (s.partsOf(id) == nil) != (next.partsOf(id) == nil) {
-		method = Exchange
+		method = Replug
 	}
-	if method == Exchange && !(s.hotpluggable(id) && next.hotpluggable(id)) {
+	if method == Replug && !(s.hotpluggable(id) && next.hotpluggable(id)) {
 		return Restart
 	}
 	return method
@@ -118,13 +118,13 @@ func (s Spec) diskChangeMethod(next Spec, d, to Disk, stays bool) ChangeMethod {
 	old, now := s.DiskParts(d), next.DiskParts(to)
 	switch {
 	case !stays:
-		return Exchange
+		return Replug
 	case sameJSON(d, to):
-		return Same
+		return NoChange
 	case d.CDROM != to.CDROM:
 		return Restart
 	case !d.CDROM && d.Volume != to.Volume:
-		return Exchange
+		return Replug
 	case !sameJSON(guestSide(old), guestSide(now)) || d.ReadOnly != to.ReadOnly:
 		return Restart // replugging would remove a disk that the guest is using
 	}
@@ -134,11 +134,11 @@ func (s Spec) diskChangeMethod(next Spec, d, to Disk, stays bool) ChangeMethod {
 func (s Spec) nicChangeMethod(next Spec, n, to NIC, stays bool) ChangeMethod {
 	switch {
 	case stays && sameJSON(n, to):
-		return Same
+		return NoChange
 	case stays && sameJSON(s.NICParts(n), next.NICParts(to)): // only the bridge, link state or rate limit differs
 		return InPlace
 	}
-	return Exchange
+	return Replug
 }
 
 // guestSide returns the parts that the guest sees or that cannot change without them. It omits a drive's medium.

@@ -28,11 +28,11 @@ func TestChangeMethod(t *testing.T) {
 		id   string
 		want ChangeMethod
 	}{
-		{"nothing", s, "virtio1", Same},
-		{"no such device", s, "virtio9", Same},
-		{"a disk is removed", s.Without("virtio1"), "virtio1", Exchange},
-		{"a disk is added", with(Disk{ID: "scsi1", Volume: "nas:b", Path: "/b"}), "scsi1", Exchange},
-		{"another volume", with(disk(func(d *Disk) { d.Volume, d.Path = "nas:b", "/b" })), "virtio1", Exchange},
+		{"nothing", s, "virtio1", NoChange},
+		{"no such device", s, "virtio9", NoChange},
+		{"a disk is removed", s.Without("virtio1"), "virtio1", Replug},
+		{"a disk is added", with(Disk{ID: "scsi1", Volume: "nas:b", Path: "/b"}), "scsi1", Replug},
+		{"another volume", with(disk(func(d *Disk) { d.Volume, d.Path = "nas:b", "/b" })), "virtio1", Replug},
 		{"backend options", with(disk(func(d *Disk) { d.Discard = true })), "virtio1", InPlace},
 		{"guest-visible options", with(disk(func(d *Disk) { d.Serial = "x" })), "virtio1", Restart},
 		{"guest access options", with(disk(func(d *Disk) { d.ReadOnly = true })), "virtio1", Restart},
@@ -41,9 +41,9 @@ func TestChangeMethod(t *testing.T) {
 		{"an IDE drive is removed", s.Without("ide2"), "ide2", Restart},
 		{"a SATA disk is added", with(Disk{ID: "sata1", Volume: "nas:b", Path: "/b"}), "sata1", Restart},
 		{"another bridge", s.WithNIC(nic(func(n *NIC) { n.Bridge = "vmbr1" })), "net1", InPlace},
-		{"another address", s.WithNIC(nic(func(n *NIC) { n.MAC = "BC:24:11:00:00:02" })), "net1", Exchange},
-		{"the bridge is removed", s.WithNIC(nic(func(n *NIC) { n.Bridge, n.Tap = "", "" })), "net1", Exchange},
-		{"a NIC is removed", s.Without("net1"), "net1", Exchange},
+		{"another address", s.WithNIC(nic(func(n *NIC) { n.MAC = "BC:24:11:00:00:02" })), "net1", Replug},
+		{"the bridge is removed", s.WithNIC(nic(func(n *NIC) { n.Bridge, n.Tap = "", "" })), "net1", Replug},
+		{"a NIC is removed", s.Without("net1"), "net1", Replug},
 	} {
 		if got := s.ChangeMethod(c.next, c.id); got != c.want {
 			t.Errorf("%s: method %d, want %d", c.name, got, c.want)

@@ -42,7 +42,7 @@ func (s *Spec) setHotplug(g *pveconf.Guest) {
 			s.MaxMemoryMiB = maxMemoryMiB(g.CPU())
 		}
 	}
-	if s.Grows() {
+	if s.HasCPUOrMemoryHotplug() {
 		typ, _, _ := splitMachine(s.Machine)
 		s.Machine = appendLayout(typ, layoutHotplug)
 	}
@@ -92,7 +92,7 @@ func invalidDIMMSize(mib, maxMiB int64) string {
 }
 
 // CheckCPUsAndMemory returns an error if the vCPU count or memory size of g is invalid.
-func CheckSizes(g *pveconf.Guest) error {
+func CheckCPUsAndMemory(g *pveconf.Guest) error {
 	if n, all := g.VCPUs(), g.Sockets()*g.Cores(); n > all {
 		return tooManyCPUs(n, all)
 	}
@@ -120,7 +120,7 @@ func dimmsFor(mib int64) (n int, size int64) {
 }
 
 // HasCPUOrMemoryHotplug reports whether vCPUs or DIMMs can be added to the running VM.
-func (s Spec) Grows() bool { return s.PluggedCPUs || s.MaxMemoryMiB > 0 }
+func (s Spec) HasCPUOrMemoryHotplug() bool { return s.PluggedCPUs || s.MaxMemoryMiB > 0 }
 
 // CPUs returns the current number of vCPUs.
 func (s Spec) CPUs() int { return cmp.Or(s.VCPUs, s.Sockets*s.Cores) }
@@ -143,7 +143,7 @@ func (s Spec) withCPUs(n int) Spec {
 
 // NextCPUStep takes one step towards n vCPUs. It returns s with one vCPU more or fewer, and the ID of that vCPU, or ""
 // if s already has n. It returns an error if a VM running as s cannot reach n.
-func (s Spec) TowardsCPUs(n int) (next Spec, id string, err error) {
+func (s Spec) NextCPUStep(n int) (next Spec, id string, err error) {
 	has, all := s.CPUs(), s.Sockets*s.Cores
 	switch {
 	case n == has:
@@ -159,7 +159,7 @@ func (s Spec) TowardsCPUs(n int) (next Spec, id string, err error) {
 }
 
 // NextMemoryStep is like NextCPUStep for memory, in steps of one DIMM.
-func (s Spec) TowardsMemory(mib int64) (next Spec, id string, err error) {
+func (s Spec) NextMemoryStep(mib int64) (next Spec, id string, err error) {
 	n := s.dimmCount()
 	switch {
 	case mib == s.MemoryMiB:
@@ -182,8 +182,8 @@ func hotplugDisabled(feature string) error {
 func cpuName(n int) string  { return "cpu" + strconv.Itoa(n) }
 func dimmName(n int) string { return "dimm" + strconv.Itoa(n) }
 
-// pluggedCPUsAndDIMMs returns the IDs of the removable vCPUs and DIMMs in reverse order. Only the last of each kind can be
-// unplugged.
+// pluggedCPUsAndDIMMs returns the IDs of the removable vCPUs and DIMMs in reverse order. Only the last of each kind can
+// be unplugged.
 func (s Spec) pluggedCPUsAndDIMMs() []string {
 	var ids []string
 	for n := s.CPUs(); s.PluggedCPUs && n > 1; n-- {

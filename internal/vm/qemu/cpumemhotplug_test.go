@@ -29,7 +29,7 @@ func walk(t *testing.T, s Spec, step func(Spec) (Spec, string, error)) (Spec, []
 		if id == "" {
 			return s, ids
 		}
-		if method := s.ChangeMethod(next, id); method != Exchange {
+		if method := s.ChangeMethod(next, id); method != Replug {
 			t.Fatalf("%s: way %d", id, method)
 		}
 		s, ids = next, append(ids, id)
@@ -45,8 +45,8 @@ func TestResizedVMEqualsFreshlyStartedVM(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, cpus := walk(t, small, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(4) })
-	s, modules := walk(t, s, func(s Spec) (Spec, string, error) { return s.TowardsMemory(2560) })
+	s, cpus := walk(t, small, func(s Spec) (Spec, string, error) { return s.NextCPUStep(4) })
+	s, modules := walk(t, s, func(s Spec) (Spec, string, error) { return s.NextMemoryStep(2560) })
 	if diff := cmp.Diff(big, s); diff != "" {
 		t.Errorf("grown (-want +got):\n%s", diff)
 	}
@@ -54,8 +54,8 @@ func TestResizedVMEqualsFreshlyStartedVM(t *testing.T) {
 		append(cpus, modules...)); diff != "" {
 		t.Errorf("plugged in (-want +got):\n%s", diff)
 	}
-	s, modules = walk(t, s, func(s Spec) (Spec, string, error) { return s.TowardsMemory(1024) })
-	s, cpus = walk(t, s, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(1) })
+	s, modules = walk(t, s, func(s Spec) (Spec, string, error) { return s.NextMemoryStep(1024) })
+	s, cpus = walk(t, s, func(s Spec) (Spec, string, error) { return s.NextCPUStep(1) })
 	if diff := cmp.Diff(small, s); diff != "" {
 		t.Errorf("shrunk again (-want +got):\n%s", diff)
 	}
@@ -93,7 +93,7 @@ func TestCheckSizesRejectsInvalidSizes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = CheckSizes(g)
+		err = CheckCPUsAndMemory(g)
 		if (err == nil) != (want == "") ||
 			err != nil && (!errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%q: %v, want %q", text, err, want)
@@ -106,14 +106,14 @@ func TestResizeFailsWithoutHotplug(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := s.TowardsCPUs(3); err == nil || !strings.Contains(err.Error(), "cpu hotplug was not enabled") {
+	if _, _, err := s.NextCPUStep(3); err == nil || !strings.Contains(err.Error(), "cpu hotplug was not enabled") {
 		t.Errorf("vCPUs: %v", err)
 	}
-	if _, _, err := s.TowardsMemory(2048); err == nil ||
+	if _, _, err := s.NextMemoryStep(2048); err == nil ||
 		!strings.Contains(err.Error(), "memory hotplug was not enabled") {
 		t.Errorf("memory: %v", err)
 	}
-	if _, id, err := s.TowardsCPUs(2); id != "" || err != nil {
+	if _, id, err := s.NextCPUStep(2); id != "" || err != nil {
 		t.Errorf("resize to the current size: %q %v", id, err)
 	}
 }
@@ -129,7 +129,7 @@ func TestOldMemoryStateGetsOldMachine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := now.ForMemory(t.Context(), then.Machine, then.CPU, node1{})
+	got, err := now.ForSavedState(t.Context(), then.Machine, then.CPU, node1{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -198,8 +198,8 @@ func TestVMGrowsMigratesAndShrinks(t *testing.T) {
 			}
 		}
 	}
-	change(p, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(3) })
-	change(p, func(s Spec) (Spec, string, error) { return s.TowardsMemory(2048) })
+	change(p, func(s Spec) (Spec, string, error) { return s.NextCPUStep(3) })
+	change(p, func(s Spec) (Spec, string, error) { return s.NextMemoryStep(2048) })
 	if matches, err := p.MatchesSpec(t.Context()); !matches || err != nil {
 		t.Errorf("the VM does not match its Spec: %v", err)
 	}
@@ -213,8 +213,8 @@ func TestVMGrowsMigratesAndShrinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	qmptest.Eject(t, there.Spec().SpareSocket())
-	change(there, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(1) })
-	change(there, func(s Spec) (Spec, string, error) { return s.TowardsMemory(1024) })
+	change(there, func(s Spec) (Spec, string, error) { return s.NextCPUStep(1) })
+	change(there, func(s Spec) (Spec, string, error) { return s.NextMemoryStep(1024) })
 	devices, err := there.devices(t.Context())
 	if err != nil || slices.ContainsFunc(devices, func(d string) bool {
 		return strings.HasPrefix(d, "cpu") || strings.HasPrefix(d, "dimm")

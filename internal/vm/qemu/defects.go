@@ -56,8 +56,8 @@ func (s Spec) Overrides() []string {
 	return lines
 }
 
-// pauseForFirstIOLimit runs change, which gives device id the settings of next. It pauses the guest meanwhile if a disk with
-// an I/O thread gets its first I/O limit, which can crash QEMU before 10.0.15.
+// pauseForFirstIOLimit runs change, which gives device id the settings of next. It pauses the guest meanwhile if a disk
+// with an I/O thread gets its first I/O limit, which can crash QEMU before 10.0.15.
 func (p *Process) pauseForFirstIOLimit(ctx context.Context, now, next Spec, id string, change func() error) error {
 	from, _ := now.Disk(id)
 	to, _ := next.Disk(id)

@@ -109,12 +109,12 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 		t.Errorf("arguments (-want +got):\n%s", diff)
 	}
 	for _, d := range asked.Disks {
-		if method := old.ChangeMethod(old.WithDisk(d), d.ID); method != Same {
+		if method := old.ChangeMethod(old.WithDisk(d), d.ID); method != NoChange {
 			t.Errorf("the unchanged %s counts as changed: %v", d.ID, method)
 		}
 	}
 	raw, _ := old.Disk("virtio0")
-	if target := argv(nodes(raw.At("nas:100/c.qcow2", "/c.qcow2", storage.QCOW2))); mentions(target, "unmap") {
+	if target := argv(nodes(raw.WithImage("nas:100/c.qcow2", "/c.qcow2", storage.QCOW2))); mentions(target, "unmap") {
 		t.Errorf("a move's target passes discards on: %s", target)
 	}
 

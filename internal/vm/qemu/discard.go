@@ -35,7 +35,7 @@ func (d Disk) CheckDiscards(ctx context.Context) error {
 // lacksHoles reports whether the file system of a directory is known not to punch holes, as NFS before version 4.2.
 // QEMU hides that from the guest.
 func lacksHoles(ctx context.Context, dir string) bool {
-	_, err := storage.Within(ctx, func() (none struct{}, err error) {
+	_, err := storage.CallOrAbandon(ctx, func() (none struct{}, err error) {
 		f, err := os.CreateTemp(dir, ".sauh-part-") // the storage deletes such a file if a crash leaves it
 		if err != nil {
 			return none, err
@@ -47,6 +47,6 @@ func lacksHoles(ctx context.Context, dir string) bool {
 }
 
 // CanDiscard reports whether a guest could discard blocks of d, whatever its options.
-func (d Disk) TakesDiscards() bool {
+func (d Disk) CanDiscard() bool {
 	return !d.ReadOnly && !d.CDROM && d.ID != efiDisk && d.ID != tpmState
 }

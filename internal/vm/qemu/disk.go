@@ -217,10 +217,10 @@ func (d Disk) Node() string { return d.node("drive") }
 
 // node names one of the disk's block nodes.
 func (d Disk) node(kind string) string {
-	if d.Names == "" {
+	if d.NodeSuffix == "" {
 		return kind + "-" + d.ID
 	}
-	return kind + "-" + d.ID + "-" + d.Names
+	return kind + "-" + d.ID + "-" + d.NodeSuffix
 }
 
 func (d Disk) hasLargeCaches() bool { return d.Format == storage.QCOW2 && !d.ReadOnly && !d.CDROM }

@@ -23,7 +23,7 @@ import (
 // DryRun has QEMU build the guest's machine without running it, which shows whether QEMU accepts the CPU and the
 // devices on this node. Empty files replace the disks, and nothing is connected to a bridge. A refusal is
 // model.ErrInvalid; any other error is inconclusive. The args option is included only if [Spec.CanDryRunArgs].
-func Try(ctx context.Context, s Spec) error {
+func DryRun(ctx context.Context, s Spec) error {
 	for n, where := range s.Serials {
 		if _, err := os.Stat(where); filepath.IsAbs(where) && err != nil {
 			return model.Errorf(model.ErrInvalid, "serial%d: this node has no device %s; remove the option", n, where)
@@ -38,7 +38,7 @@ func Try(ctx context.Context, s Spec) error {
 		return err
 	}
 	args := s.Extra
-	if !s.CanTryArgs() {
+	if !s.CanDryRunArgs() {
 		s.Extra = nil
 	}
 	refusal, err := buildMachine(ctx, s)
@@ -59,7 +59,7 @@ var reachesHost = regexp.MustCompile(`/|file|path|vfio|vhost|usb-host|loader|ker
 
 // CanDryRunArgs reports whether the args option only describes hardware, so that a dry run with it cannot affect the
 // node.
-func (s Spec) CanTryArgs() bool {
+func (s Spec) CanDryRunArgs() bool {
 	harmless := []string{"-device", "-cpu", "-smbios", "-global", "-machine", "-M", "-smp", "-rtc", "-uuid"}
 	for words := s.Extra; len(words) > 0; words = words[1:] {
 		if words[0] == "-no-hpet" || words[0] == "-no-acpi" { // without a value
@@ -97,8 +97,8 @@ func (s Spec) withoutHostResources(dir string) (Spec, error) {
 	return s, nil
 }
 
-// buildMachine runs QEMU until its monitor answers, which it does when the machine is complete. Otherwise it returns QEMU's
-// reason.
+// buildMachine runs QEMU until its monitor answers, which it does when the machine is complete. Otherwise it returns
+// QEMU's reason.
 func buildMachine(ctx context.Context, s Spec) (refusal string, err error) {
 	runtime.LockOSThread() // the death signal follows the thread
 	defer runtime.UnlockOSThread()

@@ -46,7 +46,9 @@ func VhostRegions() int {
 		return 0
 	}
 	defer f.Close()
-	if n, err := strconv.Atoi(strings.TrimSpace(readFileOrEmpty("/sys/module/vhost/parameters/max_mem_regions"))); err == nil {
+	if n, err := strconv.Atoi(
+		strings.TrimSpace(readFileOrEmpty("/sys/module/vhost/parameters/max_mem_regions")),
+	); err == nil {
 		return n
 	}
 	return 64 // the kernel's default, which QEMU assumes too

@@ -29,11 +29,11 @@ const releaseTimeout = 10 * time.Second
 func (p *Process) Change(ctx context.Context, next Spec, id string) error {
 	now := p.Spec()
 	switch now.ChangeMethod(next, id) {
-	case Same:
+	case NoChange:
 		return nil
 	case InPlace:
 		return p.changeInPlace(ctx, now, next, id)
-	case Exchange:
+	case Replug:
 	case Restart:
 		return model.Errorf(model.ErrInvalid, "%s cannot be changed while the guest is running", id)
 	}
@@ -55,7 +55,9 @@ func (p *Process) changeInPlace(ctx context.Context, now, next Spec, id string) 
 	if err := p.saveSpec(next, id); err != nil {
 		return err
 	}
-	if err := p.pauseForFirstIOLimit(ctx, now, next, id, func() error { return p.applySettings(ctx, next, id) }); err != nil {
+	if err := p.pauseForFirstIOLimit(ctx, now, next, id, func() error {
+		return p.applySettings(ctx, next, id)
+	}); err != nil {
 		if !isQMPError(err) {
 			return err
 		}
@@ -117,7 +119,8 @@ func (p *Process) remove(ctx context.Context, parts []Part) error {
 	return nil
 }
 
-// removeBackendTimeout is how long a deleted device may keep its backends in use. QEMU frees it only after an RCU grace period.
+// removeBackendTimeout is how long a deleted device may keep its backends in use. QEMU frees it only after an RCU grace
+// period.
 const removeBackendTimeout = 3 * time.Second
 
 // removeBackend removes a backend, retrying while it is in use.
@@ -149,13 +152,13 @@ func isNotFound(err error) bool {
 
 // DeviceNotReleasedError means that a guest was asked to release a device and has not done so. It may still do it, at
 // any time.
-type HeldError struct {
+type DeviceNotReleasedError struct {
 	ID string
 	// Refused is set if the guest rejected the request, rather than ignoring it.
 	Refused bool
 }
 
-func (e *HeldError) Error() string {
+func (e *DeviceNotReleasedError) Error() string {
 	what := fmt.Sprintf("the guest did not release %s within %s", e.ID, releaseTimeout)
 	if e.Refused {
 		what = "the guest refused to release " + e.ID
@@ -165,7 +168,7 @@ func (e *HeldError) Error() string {
 }
 
 // Is makes errors.Is(err, model.ErrBusy) true.
-func (e *HeldError) Is(target error) bool { return target == model.ErrBusy }
+func (e *DeviceNotReleasedError) Is(target error) bool { return target == model.ErrBusy }
 
 // requestUnplug asks the guest to release a device, and waits until it has.
 func (p *Process) requestUnplug(ctx context.Context, device Part) error {
@@ -193,13 +196,13 @@ func (p *Process) requestUnplug(ctx context.Context, device Part) error {
 				if err := conn.Err(); err != nil {
 					return p.explain(err)
 				}
-				return &HeldError{device.ID(), false}
+				return &DeviceNotReleasedError{device.ID(), false}
 			}
 			switch unplugResultOf(ev, device.ID()) {
 			case unplugDone:
 				return nil
 			case unplugRefused:
-				return &HeldError{device.ID(), true}
+				return &DeviceNotReleasedError{device.ID(), true}
 			case unplugUnknown:
 			}
 		case <-poll:
@@ -345,8 +348,8 @@ func (p *Process) changeMedium(ctx context.Context, d Disk) error {
 }
 
 // Reconcile makes the VM and its Spec agree. It finishes or rolls back a change that a killed agent began, and removes
-// the backends of devices that the guest released late. It never plugs a device. It returns *DeviceNotReleasedError or the errors of
-// Execute.
+// the backends of devices that the guest released late. It never plugs a device. It returns *DeviceNotReleasedError or
+// the errors of Execute.
 func (p *Process) Reconcile(ctx context.Context) error {
 	present, err := p.devices(ctx)
 	if err != nil {

@@ -105,7 +105,7 @@ func TestUnreleasedDeviceIsCleanedUpLater(t *testing.T) {
 	s = s.WithDisk(extraDisk("virtio1", b.image(t, "one.raw")))
 	p := b.start(t, s)
 	err := p.Change(t.Context(), s.Without("virtio1"), "virtio1")
-	var held *HeldError
+	var held *DeviceNotReleasedError
 	if !errors.As(err, &held) || !errors.Is(err, model.ErrBusy) {
 		t.Fatalf("unreleased device: %v", err)
 	}

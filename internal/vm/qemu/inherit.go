@@ -19,8 +19,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// inheritedFiles collects the descriptors that QEMU inherits because its user may not open the files. DESIGN.md explains how
-// each resource is passed.
+// inheritedFiles collects the descriptors that QEMU inherits because its user may not open the files. DESIGN.md
+// explains how each resource is passed.
 type inheritedFiles struct {
 	user  uint32
 	files []*os.File // QEMU inherits them as firstInherited and up
@@ -266,7 +266,8 @@ func diskOpenError(path string, err error) error {
 	return model.Errorf(model.ErrUnavailable, "cannot open disk %s: %v", path, err)
 }
 
-// chownToGuest makes a regular file private to user. If the storage refuses, the caller falls back to an inherited descriptor.
+// chownToGuest makes a regular file private to user. If the storage refuses, the caller falls back to an inherited
+// descriptor.
 func chownToGuest(f *os.File, user uint32) {
 	var st unix.Stat_t
 	if unix.Fstat(int(f.Fd()), &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {

@@ -15,7 +15,7 @@ import (
 const unmergeTimeout = 5 * time.Minute
 
 // KSMMergedBytes returns how much of the process's memory KSM has merged. It is 0 on a kernel without KSM.
-func (p *Process) MergedBytes() int64 {
+func (p *Process) KSMMergedBytes() int64 {
 	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/ksm_merging_pages", p.PID()))
 	pages, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
 	return pages * int64(os.Getpagesize())
@@ -23,7 +23,7 @@ func (p *Process) MergedBytes() int64 {
 
 // DisableKSM has the effect of [NoMemoryMerging] on a running process. The kernel gives the guest its own copy of each
 // merged page, and QEMU serves no device meanwhile. It is idempotent.
-func (p *Process) StopMerging(ctx context.Context) error {
+func (p *Process) DisableKSM(ctx context.Context) error {
 	ctx = qmp.WithCommandTimeout(ctx, unmergeTimeout)
 	turnOff := func(path, property string) error {
 		return p.Execute(ctx, "qom-set", map[string]any{"path": path, "property": property, "value": false}, nil)

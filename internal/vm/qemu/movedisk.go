@@ -17,21 +17,21 @@ type Move struct {
 	// To is the disk after the move.
 	To Disk `json:"to"`
 	// GuestPaused is set while the guest is paused for the move.
-	Held bool `json:"held,omitempty"`
+	GuestPaused bool `json:"held,omitempty"`
 }
 
 // Synchronizing is the status of a move between block.Running and block.Ready: the mirror is write-blocking, but the
 // images are not yet identical.
-const Following = "following"
+const Synchronizing = "following"
 
 // WithImage returns d with another image, and with node names that do not collide with d's.
-func (d Disk) At(volume, path string, format storage.Format) Disk {
+func (d Disk) WithImage(volume, path string, format storage.Format) Disk {
 	d.Volume, d.Path, d.Format = volume, path, format
 	d.Direct = d.Direct && ProbeDirect(path)
-	if d.Names == "" {
-		d.Names = "b"
+	if d.NodeSuffix == "" {
+		d.NodeSuffix = "b"
 	} else {
-		d.Names = ""
+		d.NodeSuffix = ""
 	}
 	return d
 }
@@ -128,7 +128,7 @@ func (p *Process) MoveJob(ctx context.Context) (block.Job, error) {
 	}
 	identical, err := block.Of(p).Synchronize(ctx, job.ID)
 	if !identical {
-		job.Status = Following
+		job.Status = Synchronizing
 	}
 	return job, err
 }
@@ -158,7 +158,7 @@ func (p *Process) pauseForMove(ctx context.Context, to Disk) error {
 	if err != nil || !status.Running {
 		return err
 	}
-	if err := p.recordMove(&Move{To: to, Held: true}); err != nil {
+	if err := p.recordMove(&Move{To: to, GuestPaused: true}); err != nil {
 		return err
 	}
 	return p.Execute(ctx, "stop", nil, nil)
@@ -195,7 +195,7 @@ func (p *Process) finishMove(ctx context.Context, to Disk) error {
 	if i < 0 {
 		return p.recordMove(nil)
 	}
-	if s.Disks[i].Names != to.Names {
+	if s.Disks[i].NodeSuffix != to.NodeSuffix {
 		if err := p.remove(ctx, nodes(s.Disks[i])); err != nil {
 			return err
 		}
@@ -241,7 +241,7 @@ func (p *Process) DropMove(ctx context.Context) error {
 
 // resumeAfterMove resumes a guest that pauseForMove has paused.
 func (p *Process) resumeAfterMove(ctx context.Context, m Move) error {
-	if !m.Held {
+	if !m.GuestPaused {
 		return nil
 	}
 	return p.Continue(ctx)

@@ -39,10 +39,10 @@ func nfsFile(path string) (Argument, error) {
 
 // GrowsOnNFS reports whether the guest's writes extend a file that QEMU's NFS client has open. That client reads the
 // length only when it opens the file, so another process treats everything beyond it as zeroes.
-func (d Disk) GrowsOnNFS() bool { return d.Grows() && isNFS(d.Path) }
+func (d Disk) GrowsOnNFS() bool { return d.FileGrows() && isNFS(d.Path) }
 
 // FileGrows reports whether the guest's writes can extend the image's file.
-func (d Disk) Grows() bool { return d.Format == storage.QCOW2 && !d.ReadOnly && !d.CDROM }
+func (d Disk) FileGrows() bool { return d.Format == storage.QCOW2 && !d.ReadOnly && !d.CDROM }
 
 // RefreshImages opens the file of each disk with a stale length again. The target of a migration calls it after the
 // source has released the images, and before the guest resumes. It is idempotent. Errors as Execute.

@@ -45,9 +45,9 @@ const (
 	VhostRegionsWanted = 509
 )
 
-// disableVhostIfUnusable turns vhost-net off if the node lacks it, or if it has too few memory regions for the guest's maximum
-// memory. It is never turned on again while the guest runs: without it, a guest can negotiate virtio features that
-// vhost does not have.
+// disableVhostIfUnusable turns vhost-net off if the node lacks it, or if it has too few memory regions for the guest's
+// maximum memory. It is never turned on again while the guest runs: without it, a guest can negotiate virtio features
+// that vhost does not have.
 func (s *Spec) disableVhostIfUnusable(h Host) {
 	modules, _ := dimmsFor(s.MaxMemoryMiB)
 	var why string

@@ -47,7 +47,7 @@ func TestVhostIsUsedOnlyWhereItServesTheGuest(t *testing.T) {
 func TestUSOIsOffUnlessASavedGuestMayUseIt(t *testing.T) {
 	s, err := fromText(t, "")
 	testutil.Must(t, err)
-	resumed, err := s.ForMemory(t.Context(), "pc-i440fx-9.2+sauh2", "", node1{})
+	resumed, err := s.ForSavedState(t.Context(), "pc-i440fx-9.2+sauh2", "", node1{})
 	testutil.Must(t, err)
 	old := Spec{Machine: "pc-q35-7.2+sauh2"} // that QEMU may not know the properties
 	old.disableUSO()

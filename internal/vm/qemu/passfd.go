@@ -19,7 +19,7 @@ func (p *Process) GiveDirectory(ctx context.Context, dir *os.File, label string)
 }
 
 // RevokeDirectory closes all directories that were passed with label.
-func (p *Process) TakeDirectory(ctx context.Context, label string) error {
+func (p *Process) RevokeDirectory(ctx context.Context, label string) error {
 	var sets []struct {
 		Set int `json:"fdset-id"`
 		FDs []struct {

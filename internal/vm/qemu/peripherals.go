@@ -51,7 +51,9 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 	a := Argument{{"driver", cmp.Or(driver, "VGA")}, {"id", "vga"}}
 	switch {
 	case v.Type == "virtio-gl":
-		s.addNote("vga: virtio-gl requires host GPU rendering, which this version does not support; using virtio instead")
+		s.addNote(
+			"vga: virtio-gl requires host GPU rendering, which this version does not support; using virtio instead",
+		)
 	case strings.HasPrefix(v.Type, "qxl"):
 		s.addNote("vga: %s: this version has no QXL device; the guest gets one std display, which SPICE shows", v.Type)
 	}

@@ -51,7 +51,7 @@ type Process struct {
 	tpm tpmMonitor
 
 	// fake replaces pidfd and the monitor's socket in tests; see Simulate.
-	fake StandIn
+	fake FakeProcess
 }
 
 // Facts describes a process. It does not change after the start.

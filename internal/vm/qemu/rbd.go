@@ -84,8 +84,8 @@ func unescaped(text string) string {
 	return b.String()
 }
 
-// file returns the protocol node for the image. Its conf option holds the whole path until [fileAccess.ceph] replaces it
-// with a file name.
+// file returns the protocol node for the image. Its conf option holds the whole path until [fileAccess.ceph] replaces
+// it with a file name.
 func (r rbdImage) file(path string) Argument {
 	a := Argument{{"driver", "rbd"}, {"pool", r.pool}, {"image", r.image}, {"user", r.user}, {"conf", path}}
 	if r.namespace != "" {

@@ -9,13 +9,13 @@ import (
 )
 
 // IsProxmoxVEMachine reports whether a machine name, such as "pc-i440fx-9.2+pve1", comes from Proxmox VE's QEMU.
-func OfProxmoxVE(machine string) bool { return pveSuffix.MatchString(machine) }
+func IsProxmoxVEMachine(machine string) bool { return pveSuffix.MatchString(machine) }
 
 // ForSavedState adapts s, which was built from a configuration, to a saved memory state: it uses the machine type,
 // layout and CPU from the time of the save. The process waits for the state as for an incoming migration. ForSavedState
 // fails if this node does not support the machine type.
-func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (Spec, error) {
-	if OfProxmoxVE(machine) {
+func (s Spec) ForSavedState(ctx context.Context, machine, cpu string, r Resolver) (Spec, error) {
+	if IsProxmoxVEMachine(machine) {
 		return Spec{}, model.Errorf(model.ErrInvalid, "the guest's memory state was saved by Proxmox VE and cannot "+
 			"be restored on this node: run `sauh vm unlock %s` to discard it and boot the guest from its disks", s.VMID)
 	}

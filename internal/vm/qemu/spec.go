@@ -129,7 +129,7 @@ type Disk struct {
 	Format storage.Format `json:"format"`
 	// NodeSuffix, "" or "b", distinguishes the disk's node names from those of a second open image. See
 	// Process.BeginMove.
-	Names string `json:"names,omitempty"`
+	NodeSuffix string `json:"names,omitempty"`
 	// StaleLength means that the image was opened while the source of a migration could still extend it. The guest
 	// cannot run before Process.RefreshImages.
 	StaleLength bool `json:"stale_length,omitempty"`
@@ -137,7 +137,7 @@ type Disk struct {
 	TPM string `json:"tpm,omitempty"`
 	// ViaStorageDaemon means that qemu-storage-daemon writes the TPM state, so that it can be replicated; see
 	// [TPMDaemon].
-	Served bool `json:"served,omitempty"`
+	ViaStorageDaemon bool `json:"served,omitempty"`
 	// Bytes limits the guest-visible size of a larger image. 0 means no limit.
 	Bytes int64 `json:"bytes,omitempty"`
 	// Direct bypasses the host page cache (O_DIRECT). It is false if the file system does not support that; guest

@@ -26,7 +26,8 @@ func (s Spec) argsConfigureSPICE() bool {
 // canServeSPICE reports whether the guest asks for SPICE and this node's QEMU can load its module. The result is not
 // cached: the module is a separate package, and a guest must still start after that was removed.
 func (s Spec) canServeSPICE(ctx context.Context) bool {
-	return s.SPICE && !s.argsConfigureSPICE() && exec.CommandContext(ctx, Binary, "-spice", spiceOptions, "-version").Run() == nil
+	return s.SPICE && !s.argsConfigureSPICE() &&
+		exec.CommandContext(ctx, Binary, "-spice", spiceOptions, "-version").Run() == nil
 }
 
 // checkSPICE returns why the process serves no SPICE, or nil if it does.

@@ -288,8 +288,8 @@ func adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, group
 	return nil, st.Facts.Cgroup, notRunning(id)
 }
 
-// isStillRunning reports whether the process of st is still running. A state without a PID counts as not running: the agent
-// died while starting QEMU, and never reported success.
+// isStillRunning reports whether the process of st is still running. A state without a PID counts as not running: the
+// agent died while starting QEMU, and never reported success.
 func isStillRunning(st state) (bool, error) {
 	bootID, err := sys.BootID()
 	if err != nil || bootID != st.Facts.BootID || st.Facts.PID == 0 {

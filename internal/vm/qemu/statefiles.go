@@ -23,7 +23,7 @@ const variablesMagic, variablesMagicAt = "_FVH", 40
 // returns model.ErrInvalid for other content. The size is no indicator, because swtpm truncates its file to the length
 // of the state.
 func CheckState(ctx context.Context, key, volume, path string) (blank bool, err error) {
-	head, err := storage.Within(ctx, func() ([]byte, error) {
+	head, err := storage.CallOrAbandon(ctx, func() ([]byte, error) {
 		f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)
 		if err != nil {
 			return nil, err

@@ -74,7 +74,9 @@ func (s Spec) tpm() []string {
 
 // startTPM starts the TPM of s, if it has one, and stores QEMU's end of the control socket in inherited. The TPM exits
 // when that end is closed.
-func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, inherited *inheritedFiles) (*exec.Cmd, error) {
+func startTPM(
+	ctx context.Context, s Spec, cgroupDir string, output *os.File, inherited *inheritedFiles,
+) (*exec.Cmd, error) {
 	d, ok := s.Disk(tpmState)
 	if !ok {
 		return nil, nil
@@ -91,7 +93,7 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, in
 	if err := protectForeignData(ctx, d, state); err != nil {
 		return nil, err
 	}
-	if s.User != 0 && !d.Served {
+	if s.User != 0 && !d.ViaStorageDaemon {
 		chownToGuest(state, s.User)
 	}
 	// Take the locks that QEMU takes on a writable image. They belong to the open file description, which the TPM
@@ -110,7 +112,7 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, in
 	files := []*os.File{control, state}
 	path := nameOfState(state, s.User, descriptor(firstInherited+1))
 	var dir *os.File
-	if d.Served {
+	if d.ViaStorageDaemon {
 		if dir, err = serveTPM(ctx, s, d, state, cgroupDir, output, inherited); err != nil {
 			return nil, fmt.Errorf("%s of guest %s: %w", tpmState, s.VMID, err)
 		}

@@ -42,7 +42,7 @@ func tpmDaemonOf(s Spec, monitor *tpmMonitor) TPMDaemon {
 func (p *Process) TPMDaemon() (TPMDaemon, bool) {
 	s := p.Spec()
 	d, _ := s.Disk(tpmState)
-	return tpmDaemonOf(s, &p.tpm), d.Served
+	return tpmDaemonOf(s, &p.tpm), d.ViaStorageDaemon
 }
 
 // NBDSocket returns the path of the daemon's NBD socket.

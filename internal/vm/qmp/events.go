@@ -10,8 +10,8 @@ import (
 // events.
 const maxBacklog = 4 << 20
 
-// eventNode is an element of the event list, which grows at its tail. A subscription holds only the node that it delivers
-// next, so events that all have read are garbage collected, and a slow subscriber costs only memory.
+// eventNode is an element of the event list, which grows at its tail. A subscription holds only the node that it
+// delivers next, so events that all have read are garbage collected, and a slow subscriber costs only memory.
 type eventNode struct {
 	ready chan struct{} // closed when event and next, or ended, are set
 	event Event

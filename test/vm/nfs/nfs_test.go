@@ -68,7 +68,7 @@ func TestNFSPassesTheSuite(t *testing.T) {
 			first := open(t, export, "")
 			return first, onNode2{open(t, export, secondClient), first}
 		},
-		Gone: func(t *testing.T) storage.Driver { return open(t, "/none", "") },
+		Missing: func(t *testing.T) storage.Driver { return open(t, "/none", "") },
 		Deactivate: func(path string) error {
 			export, _, _ := strings.Cut(path, "/images/")
 			if err := unix.Unmount(export, 0); !errors.Is(err, unix.EINVAL) { // not mounted

@@ -47,7 +47,7 @@ func newSite(t *testing.T, requireEAB bool) *site {
 	s.own = testutil.Value(certs.LoadCustom(filepath.Join(t.TempDir(), "own.pem"), self.Cert))(t)
 	m := s.Member
 	s.service = acme.New(acme.Deps{
-		Node: "n1", Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: s.Agent.Tasks, Own: s.own,
+		Node: "n1", Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: s.Agent.Tasks, NodeCert: s.own,
 		Config:  m.Backend.NodeConfig,
 		Address: func() api.ClusterAddressStatus { return s.address }, CABundle: s.pebble.bundle,
 		Post: func(_ context.Context, n notify.Notification) error {
@@ -131,7 +131,7 @@ pvesh get /nodes/n1/config => domain=n1.example.test
 		t.Errorf("after failed renewals, the notifications are %+v", s.posted)
 	}
 	served := testutil.Value(s.own.For(&tls.ClientHelloInfo{ServerName: "n1.example.test"}))(t)
-	uploaded := testutil.Value(certs.PrintWithKey(*served))(t)
+	uploaded := testutil.Value(certs.EncodeWithKey(*served))(t)
 	testutil.Must(t, s.own.Set(uploaded, uploaded))
 	if s.service.RenewDue(t.Context(), late.Add(100*time.Hour)); len(s.posted) != 2 {
 		t.Error("the renewal of an uploaded certificate was attempted")

@@ -40,7 +40,7 @@ func renewalTime(cert *x509.Certificate) time.Time {
 // OrderNodeCertificate implements api.ACMECertificates.
 func (s *Service) OrderNodeCertificate(ctx context.Context, renew, force bool) (string, error) {
 	r, err := s.nodeRequest()
-	current := s.d.Own.Leaf()
+	current := s.d.NodeCert.Leaf()
 	switch {
 	case err != nil:
 		return "", err
@@ -75,12 +75,12 @@ func (s *Service) issueForNode(ctx context.Context, t *task.Task, o order) error
 	if err != nil {
 		return err
 	}
-	return s.d.Own.SetFromACME(text)
+	return s.d.NodeCert.SetFromACME(text)
 }
 
 // RevokeNodeCertificate implements api.ACMECertificates.
 func (s *Service) RevokeNodeCertificate(ctx context.Context) (string, error) {
-	cert := s.d.Own.Leaf()
+	cert := s.d.NodeCert.Leaf()
 	if cert == nil {
 		return "", model.Errorf(model.ErrNotFound, "node %s has no custom certificate", s.d.Node)
 	}
@@ -96,7 +96,7 @@ func (s *Service) RevokeNodeCertificate(ctx context.Context) (string, error) {
 		if err := revoke(ctx, c, cert); err != nil {
 			return fmt.Errorf("%w; to only stop using it, run 'sauh node certificate remove %s'", err, s.d.Node)
 		}
-		return s.d.Own.Remove()
+		return s.d.NodeCert.Remove()
 	})
 }
 

@@ -68,7 +68,7 @@ func (s *Service) issue(ctx context.Context, t *task.Task, o order) ([]byte, err
 	}
 	t.Logf("the certificate is valid until %s, and is renewed automatically",
 		cert.Leaf.NotAfter.UTC().Format(time.DateOnly))
-	return certs.PrintWithKey(cert)
+	return certs.EncodeWithKey(cert)
 }
 
 func finalize(ctx context.Context, o order, placed *acme.Order) (cert tls.Certificate, err error) {

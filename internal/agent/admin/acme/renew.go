@@ -32,8 +32,8 @@ func (s *Service) Run(ctx context.Context) {
 // reports failures as notifications.
 func (s *Service) RenewDue(ctx context.Context, now time.Time) {
 	r, requestErr := s.nodeRequest()
-	ordered := s.d.Own.IsFromACME() // an uploaded certificate is never replaced
-	if cert := s.d.Own.Leaf(); ordered && cert != nil && now.After(renewalTime(cert)) &&
+	ordered := s.d.NodeCert.IsFromACME() // an uploaded certificate is never replaced
+	if cert := s.d.NodeCert.Leaf(); ordered && cert != nil && now.After(renewalTime(cert)) &&
 		(requestErr != nil || len(r.Domains) > 0) {
 		s.renew(ctx, now, "", cert, func(ctx context.Context, t *task.Task) error {
 			if requestErr != nil {
@@ -84,7 +84,8 @@ func (s *Service) renew(
 	names, consequence := s.d.Address().Name, "The name has no trusted certificate."
 	if old != nil {
 		names = strings.Join(old.DNSNames, ", ")
-		consequence = "The present certificate stays in use, and expires on " + old.NotAfter.UTC().Format(time.DateOnly) + "."
+		consequence = "The present certificate stays in use, and expires on " +
+			old.NotAfter.UTC().Format(time.DateOnly) + "."
 	}
 	err = s.d.Post(ctx, notify.Notification{
 		Severity: notify.Error, Title: "Renewal of the certificate for " + names + " failed",

@@ -28,16 +28,16 @@ import (
 
 // Deps are the dependencies of [Service].
 type Deps struct {
-	Node    string
-	Log     *slog.Logger
-	Store   store.Store
-	Cache   *storecache.Cache
-	Tasks   *task.List
-	Peers   *peer.Client
-	Own     *certs.Custom
-	Config  api.NodeConfig
-	Address func() api.ClusterAddressStatus
-	Post    func(context.Context, notify.Notification) error
+	Node     string
+	Log      *slog.Logger
+	Store    store.Store
+	Cache    *storecache.Cache
+	Tasks    *task.List
+	Peers    *peer.Client
+	NodeCert *certs.Custom
+	Config   api.NodeConfig
+	Address  func() api.ClusterAddressStatus
+	Post     func(context.Context, notify.Notification) error
 	// HTTPAddress is where HTTP-01 challenges are answered.
 	HTTPAddress string
 	// CABundle is the file of the system's certificate authorities. It is read for each request, so that a private one

@@ -56,7 +56,7 @@ type Deps struct {
 	Profile    lease.Params
 	// SinceContact returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if
 	// this node has no quorum.
-	SinceHeard func(node string) time.Duration
+	SinceContact func(node string) time.Duration
 }
 
 // Service manages this node's part of the cluster's Ceph. It implements api.Ceph and api.CephNode.
@@ -252,7 +252,8 @@ func (c *Service) createMon(ctx context.Context, files map[string][]byte) error 
 		First: first, FSID: ceph.FSID(files[daemons.Conf]), Address: address, Keyring: files[daemons.MonKeyring],
 	})
 	if err != nil && !slices.Contains(c.Supervisor.List(), daemons.Daemon{Kind: "mon", ID: c.Node}) {
-		_ = c.removeMonFromConf(context.WithoutCancel(ctx), address) // harmless if it fails: clients skip a missing monitor
+		// harmless if it fails: clients skip a missing monitor
+		_ = c.removeMonFromConf(context.WithoutCancel(ctx), address)
 	}
 	return err
 }

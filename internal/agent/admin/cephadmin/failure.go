@@ -67,7 +67,8 @@ func runCephFast(ctx context.Context, command ...string) ([]byte, error) {
 // ReportFailures watches the other nodes while this node has a monitor.
 func (c *Service) ReportFailures(ctx context.Context) {
 	r := failureReporter{
-		log: c.Log, profile: c.Profile, sinceContact: c.SinceHeard, quorum: c.Supervisor.Quorum, elect: c.Supervisor.Elect,
+		log: c.Log, profile: c.Profile, sinceContact: c.SinceContact, quorum: c.Supervisor.Quorum,
+		elect:        c.Supervisor.Elect,
 		lastMarkDown: map[string]markDown{},
 		registeredAt: func(node string) int64 {
 			// A record that cannot be decoded gives 0, which can only suppress a report.

@@ -73,7 +73,7 @@ func scrub(ctx context.Context, runCeph cephRunner, id int, deep bool) error {
 
 // CephObjection implements api.CephMaintenance.
 func (c *Service) CephObjection(ctx context.Context, action, kind, id string) (string, error) {
-	objection, err := ceph.Objection(ctx, daemons.Ask, action, kind, id)
+	objection, err := ceph.CheckSafety(ctx, daemons.Ask, action, kind, id)
 	if err != nil {
 		return "", model.Errorf(model.ErrUnavailable, "query Ceph: %v", err)
 	}

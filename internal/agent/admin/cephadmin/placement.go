@@ -199,7 +199,8 @@ func assignRules(ctx context.Context, runCeph cephRunner, tree ceph.Tree) error 
 	}
 	racks := tree.Racks()
 	if racks > 1 {
-		if _, err := runCeph(ctx, "osd", "crush", "rule", "create-replicated", rackRule, "default", "rack"); err != nil {
+		if _, err := runCeph(ctx, "osd", "crush", "rule", "create-replicated", rackRule, "default",
+			"rack"); err != nil {
 			return err
 		}
 	}

@@ -115,7 +115,9 @@ func (c *Service) Delete(ctx context.Context, path string, ifRevision int64) (er
 		return err
 	}
 	if node, id, ok := c.guestFile(path); ok {
-		_, err := c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Delete: true, Over: ifRevision})
+		_, err := c.changeGuest(ctx, node, provision.FileChange{
+			VMID: id, Kind: kindAt(path), Delete: true, Over: ifRevision,
+		})
 		return err
 	}
 	_, err = c.edit(ctx, path, ifRevision, func(old []byte) ([]byte, error) {
@@ -137,12 +139,12 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 		c.audit(err, "PUT", to)
 		return err
 	case isGuest:
-		err := model.Errorf(configfs.ErrFixed,
+		err := model.Errorf(configfs.ErrImmutable,
 			"cannot rename the configuration file of guest %s: the guest would temporarily cease to exist", id)
 		c.audit(err, "DELETE", from)
 		return err
 	case c.rule(from) != nil:
-		return configfs.ErrCopy
+		return configfs.ErrMustCopy
 	}
 	kv, ok := c.Cache.Snapshot().Get(model.ConfigPrefix + from)
 	if !ok {

@@ -197,7 +197,7 @@ func TestGuestKeepsItsDisksWhenItsFileIsDeletedAndRewritten(t *testing.T) {
 	if err := write(n, "nodes/n9/qemu-server/100.conf", text); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("for a node that does not exist: %v", err)
 	}
-	if err := n.Member.ConfigFiles.Rename(t.Context(), conf100, "100.old"); !errors.Is(err, configfs.ErrFixed) {
+	if err := n.Member.ConfigFiles.Rename(t.Context(), conf100, "100.old"); !errors.Is(err, configfs.ErrImmutable) {
 		t.Errorf("rename to another name: %v", err)
 	}
 }
@@ -241,7 +241,7 @@ func TestFilesAreValidatedLikeCommands(t *testing.T) {
 		{"user.cfg", "user:joe@pve:1:0:::::\nnobody knows\n", model.ErrInvalid},
 		{"user.cfg", "user:joe@pve:1:0:::::\n", nil},
 		{"priv/authkey.key", "{", model.ErrInvalid},
-		{"priv/sauh-ca.key", "mine\n", configfs.ErrFixed},
+		{"priv/sauh-ca.key", "mine\n", configfs.ErrImmutable},
 		{"ceph.conf", "[global]\n", model.ErrNotFound},
 		{"notes\nx", "", model.ErrInvalid},
 		{"notes", "what nobody reads\n", nil},
@@ -256,7 +256,7 @@ func TestFilesAreValidatedLikeCommands(t *testing.T) {
 		}
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), "storage.cfg",
-		"storage.old"); !errors.Is(err, configfs.ErrCopy) {
+		"storage.old"); !errors.Is(err, configfs.ErrMustCopy) {
 		t.Errorf("rename to another name: %v", err)
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), "notes", "datacenter.cfg"); !errors.Is(err, model.ErrInvalid) {

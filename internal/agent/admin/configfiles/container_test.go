@@ -52,7 +52,7 @@ func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 	}
 	const asVM = "nodes/n1/qemu-server/200.conf"
 	testutil.WantErrorWith(t, write(n, asVM, "memory: 64\n"), model.ErrExists, "CT 200 has that ID")
-	testutil.WantErrorWith(t, files.Rename(t.Context(), conf200, asVM), configfs.ErrFixed, "cannot rename")
+	testutil.WantErrorWith(t, files.Rename(t.Context(), conf200, asVM), configfs.ErrImmutable, "cannot rename")
 	err := files.Rename(t.Context(), conf200, "nodes/n2/lxc/200.conf")
 	testutil.WantErrorWith(t, err, model.ErrBusy, "`sauh ct migrate 200 --to n2`")
 	if got := n.Get(key); got != before {

@@ -54,7 +54,7 @@ const maxNamedGuests = 10
 
 // Issues reports the settings without effect and the invalid SSH keys in the cluster's files and in those of this
 // node's guests.
-func (c *Service) Complaints() (out []doctor.Issue) {
+func (c *Service) Issues() (out []doctor.Issue) {
 	s := c.Cache.Snapshot()
 	for kv := range s.All(model.ConfigPrefix) {
 		out = append(out, c.ignoredSettings(strings.TrimPrefix(kv.Key, model.ConfigPrefix), kv.Value)...)

@@ -131,7 +131,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 
 func findings(n *agenttest.Node) string {
 	var b strings.Builder
-	for _, c := range n.Member.ConfigFiles.Complaints() {
+	for _, c := range n.Member.ConfigFiles.Issues() {
 		b.WriteString(string(c.Code) + " " + c.Text + "\n")
 	}
 	return b.String()

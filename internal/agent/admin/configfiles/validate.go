@@ -76,7 +76,7 @@ func (c *Service) rule(path string) fileRule {
 		return plain(func(old, next []byte) error { return accounts.ValidateFile(path, old, next) })
 	case key == state.CACertKey, key == state.CAKeyKey, strings.HasPrefix(key, cephadmin.PrivPrefix+"ceph."):
 		return plain(func(_, _ []byte) error {
-			return model.Errorf(configfs.ErrFixed, "this file is managed by Sauh and is read-only")
+			return model.Errorf(configfs.ErrImmutable, "this file is managed by Sauh and is read-only")
 		})
 	}
 	return nil

@@ -81,7 +81,7 @@ func (d *Disks) start(ctx context.Context, typ, id string, plan func(context.Con
 		}
 		// Run the work in a context that a cancellation does not end, because an interrupted program would leave a
 		// half-created pool. Steps check for cancellation with cancelled.
-		return storage.UntilStalled(context.WithValue(t.Stopping(), taskKey{},
+		return storage.RunWithStallTimeout(context.WithValue(t.Stopping(), taskKey{},
 			ctx), func(workCtx context.Context) error {
 			work, err := plan(workCtx)
 			if err = cmp.Or(err, cancelled(workCtx)); err != nil {
@@ -121,7 +121,7 @@ func (d *Disks) query(ctx context.Context, argv ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	out, err := d.output(ctx, argv...)
-	storage.Advanced(ctx)
+	storage.ResetStallTimeout(ctx)
 	return string(out), d.explain(argv[0], err)
 }
 
@@ -129,7 +129,7 @@ func (d *Disks) query(ctx context.Context, argv ...string) (string, error) {
 func (d *Disks) run(ctx context.Context, t *task.Task, argv ...string) error {
 	t.Logf("# %s", strings.Join(argv, " "))
 	_, err := d.output(ctx, argv...)
-	storage.Advanced(ctx)
+	storage.ResetStallTimeout(ctx)
 	return d.explain(argv[0], err)
 }
 

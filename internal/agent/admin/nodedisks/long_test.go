@@ -43,7 +43,7 @@ func runSlowly(t *testing.T, programs, minutes int, tick func(context.Context)) 
 
 func TestATaskTakesAsLongAsItAdvances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if err := runSlowly(t, 1, 120, storage.Advanced); err != nil {
+		if err := runSlowly(t, 1, 120, storage.ResetStallTimeout); err != nil {
 			t.Errorf("one program with continuous output: %v", err)
 		}
 		if err := runSlowly(t, 40, 1, func(context.Context) {}); err != nil {

@@ -39,8 +39,8 @@ type removal struct {
 
 func (d *Disks) kindOf(k api.DiskPoolKind, name string) (poolKind, error) {
 	if pveconf.ValidateStorageID(name) != nil || len(name) > maxName {
-		return poolKind{}, model.Invalidf("name", "%q is not a valid name: use 2 to %d letters, digits, '-', '_' or '.', "+
-			"starting with a letter and ending with a letter or digit", name, maxName)
+		return poolKind{}, model.Invalidf("name", "%q is not a valid name: use 2 to %d letters, digits, '-', "+
+			"'_' or '.', starting with a letter and ending with a letter or digit", name, maxName)
 	}
 	switch k {
 	case api.PoolZFS:

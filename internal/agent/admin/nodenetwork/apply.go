@@ -119,7 +119,7 @@ func (s *Service) apply(
 		return fmt.Errorf("ask the guard for the lease, which a rollback must meet: %w", err)
 	}
 	trial, err := nettrial.New(nettrial.Conditions{
-		Lease: s.Lease, Left: left, Check: check, Wait: timeout, Critical: critical,
+		Lease: s.Lease, LeaseLeft: left, CheckTook: check, Wait: timeout, Critical: critical,
 	})
 	if err != nil {
 		return err
@@ -184,7 +184,8 @@ func (s *Service) partitionFreezesGuests() bool {
 
 // runTrial runs reload, then probes until the trial decides to keep the change or roll it back. It returns the reason
 // for a rollback, or "". The reload has ended or was killed when it returns.
-func (s *Service) runTrial(ctx context.Context, t *task.Task, trial *nettrial.Trial, deadline time.Time, targets []Target,
+func (s *Service) runTrial(
+	ctx context.Context, t *task.Task, trial *nettrial.Trial, deadline time.Time, targets []Target,
 	saved *netconf.Config, reload func(context.Context) ([]string, error),
 ) string {
 	ctx, cancel := context.WithCancel(ctx)
@@ -226,7 +227,7 @@ func (s *Service) runTrial(ctx context.Context, t *task.Task, trial *nettrial.Tr
 			t.Logf("the reload took %v", time.Since(began).Round(time.Millisecond))
 		}
 		deadline = s.leaseDeadline(ctx, deadline)
-		o.Elapsed, o.Left, o.Critical = time.Since(began), time.Until(deadline), s.partitionFreezesGuests()
+		o.Elapsed, o.LeaseLeft, o.Critical = time.Since(began), time.Until(deadline), s.partitionFreezesGuests()
 		if v := trial.Step(o); v.Keep || v.Rollback != "" {
 			return v.Rollback
 		}

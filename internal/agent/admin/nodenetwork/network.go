@@ -111,7 +111,7 @@ func (s *Service) manager() (ifupdown.Manager, error) {
 			"or a container runtime, so Sauh cannot change them; use a machine that boots with ifupdown2")
 	}
 	m := s.system.Manager()
-	return m, m.Refusal()
+	return m, m.CheckSupported()
 }
 
 // files are the interfaces file and its staged successor, which is the same if nothing is staged.

@@ -117,7 +117,7 @@ func jobRunning(dir string) bool {
 }
 
 // AptRunning reports whether a job of [System.Upgrade] is running.
-func (s *System) AptRuns() bool {
+func (s *System) AptRunning() bool {
 	entries, _ := os.ReadDir(s.jobs()) // the directory is missing before the first job
 	for _, e := range entries {
 		if jobRunning(filepath.Join(s.jobs(), e.Name())) {

@@ -44,7 +44,7 @@ printf 'E: no space left\nE: sub-process failed'; exit 100`} {
 	s := nodesystem.New(nodesystem.Deps{Paths: agenttest.NewAgentAt(t).Opts.Paths, Root: t.TempDir()})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	if err := s.Upgrade(ctx, "job", true, func(string, ...any) { cancel() }); ctx.Err() == nil || !s.AptRuns() {
+	if err := s.Upgrade(ctx, "job", true, func(string, ...any) { cancel() }); ctx.Err() == nil || !s.AptRunning() {
 		t.Fatalf("APT stopped when its caller was cancelled: %v", err)
 	}
 	testutil.Must(t, os.WriteFile(dir+"/go", nil, 0o644))

@@ -213,14 +213,14 @@ func (s *Service) Register(p *peer.Client) {
 }
 
 // AgentPeers implements [Peers] with requests between agents.
-type Agents struct{ Client *peer.Client }
+type AgentPeers struct{ Client *peer.Client }
 
 // Deliver implements [Peers].
-func (a Agents) Deliver(ctx context.Context, node string, d Delivery) (Result, error) {
+func (a AgentPeers) Deliver(ctx context.Context, node string, d Delivery) (Result, error) {
 	return a.Client.Call[Result](ctx, node, deliverPath, d)
 }
 
 // ReportsOutage implements [Peers].
-func (a Agents) ReportsOutage(ctx context.Context, node string) (bool, error) {
+func (a AgentPeers) ReportsOutage(ctx context.Context, node string) (bool, error) {
 	return a.Client.Call[bool](ctx, node, outagePath, struct{}{})
 }

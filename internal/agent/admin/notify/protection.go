@@ -57,7 +57,7 @@ func nodeOperations(snap storecache.Snapshot) (ops []core.Operation) {
 		if requests[node].Maintenance {
 			ops = append(ops, core.Operation{Node: node, Kind: "maintenance"})
 		}
-		if mode := modes[node]; live.Left || mode.Shutdown != "" && mode.BootID == live.BootID {
+		if mode := modes[node]; live.CleanShutdown || mode.Shutdown != "" && mode.BootID == live.BootID {
 			ops = append(ops, core.Operation{Node: node, Kind: "shutdown"})
 		}
 	}

@@ -72,7 +72,9 @@ func TestTheRecordsOfPlannedOperationsDeferTheNotification(t *testing.T) {
 		verdict  string
 		deferred bool
 	}{
-		"a reboot":            {model.LivePrefix + "n2", model.Live{BootID: "b", Left: true}, api.HAUnprotected, true},
+		"a reboot": {
+			model.LivePrefix + "n2", model.Live{BootID: "b", CleanShutdown: true}, api.HAUnprotected, true,
+		},
 		"a shutdown":          {model.HANodePrefix + "n2", shutdown("b"), api.HAUnprotected, true},
 		"an earlier shutdown": {model.HANodePrefix + "n2", shutdown("a"), api.HAUnprotected, false},
 		"maintenance": {

@@ -350,9 +350,9 @@ func recoverCommand(node string, s Status, running []string) string {
 func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 	b := a.markers()
 	probes := func(name string) (map[string][]byte, error) { return b.read(ctx, name, healthGroup) }
-	logf("checking for %s that the lost nodes stay unresponsive", a.Profile.TakeAfter().Round(time.Second))
+	logf("checking for %s that the lost nodes stay unresponsive", a.Profile.TakeoverDelay().Round(time.Second))
 	before, _ := forEachParallel(b.names(), probes) // TakeOver later reports the storages that do not respond
-	for end, last := time.Now().Add(a.Profile.TakeAfter()), false; !last; {
+	for end, last := time.Now().Add(a.Profile.TakeoverDelay()), false; !last; {
 		last = time.Now().After(end)
 		if _, err := a.checkNetwork(ctx); err != nil {
 			return err
@@ -363,7 +363,9 @@ func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 	}
 	responding := slices.Sorted(maps.Keys(before))
 	after, _ := forEachParallel(responding, probes)
-	claims, _ := forEachParallel(responding, func(name string) ([]generation.Marker, error) { return b.claims(ctx, name) })
+	claims, _ := forEachParallel(responding, func(name string) ([]generation.Marker, error) {
+		return b.claims(ctx, name)
+	})
 	unresponsive := a.lost()
 	if a.Quorate == nil {
 		// without a store, this machine runs no storage probes, so a probe under its name comes from another machine

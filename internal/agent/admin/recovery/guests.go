@@ -58,16 +58,16 @@ func (w *Watcher) stopSharedGuests() {
 }
 
 // GuardState is the guard's state before the node's first lease renewal in a new generation.
-type Guarded struct {
+type GuardState struct {
 	Epoch uint64
 	// Protects reports whether the guard protects a guest, which may therefore be frozen.
-	Has func(model.VMID) bool
+	Protects func(model.VMID) bool
 }
 
 // TakeOver claims the storages for a generation that this node has just installed, and stops the node's guests that the
 // earlier generation may have run elsewhere. It must complete before the node renews its lease, which resumes frozen
 // guests. It can be repeated.
-func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, logf guest.Logf) error {
+func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded GuardState, logf guest.Logf) error {
 	snap := w.Cache.Snapshot()
 	own, err := generationIn(snap)
 	if err != nil {
@@ -97,11 +97,11 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, log
 		}
 		for _, name := range b.writtenBy(g.Config.Disks()) {
 			_, checked := fences[name]
-			if guarded.Has(g.ID) && (!checked || p.EarlierRelease && !b.hasFiles(name)) {
+			if guarded.Protects(g.ID) && (!checked || p.EarlierRelease && !b.hasFiles(name)) {
 				why = "storage " + name + " cannot show whether a lost node has taken it over"
 			}
 		}
-		if guarded.Has(g.ID) && (unreadable != nil || g.Err != nil) {
+		if guarded.Protects(g.ID) && (unreadable != nil || g.Err != nil) {
 			why = "its storages are unknown"
 		}
 		if why == "" {
@@ -121,7 +121,7 @@ const firstWriteTimeout = 15 * time.Second
 
 // setEpoch keeps the node's epoch, so that the guard resumes its guests, or raises it, so that the guard kills them.
 func (w *Watcher) setEpoch(
-	ctx context.Context, own generation.Generation, guarded Guarded, markerEpoch uint64, logf guest.Logf,
+	ctx context.Context, own generation.Generation, guarded GuardState, markerEpoch uint64, logf guest.Logf,
 ) error {
 	key := model.LivePrefix + w.Node
 	return state.RetryNoQuorum(ctx, w.Profile.Stretch(firstWriteTimeout), func() error {

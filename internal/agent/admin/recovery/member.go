@@ -49,11 +49,11 @@ func (m *Member) Complete(ctx context.Context, logf guest.Logf) error {
 		return err
 	}
 	// If the guard does not respond, assume that any guest may be frozen.
-	guarded := Guarded{Has: func(model.VMID) bool { return true }}
+	guarded := GuardState{Protects: func(model.VMID) bool { return true }}
 	if m.Liveness.Refresh(ctx) == nil {
 		status, _ := m.Liveness.Status()
 		groups := m.Liveness.Guarded()
-		guarded = Guarded{Epoch: status.Epoch, Has: func(id model.VMID) bool { return groups[id.String()] }}
+		guarded = GuardState{Epoch: status.Epoch, Protects: func(id model.VMID) bool { return groups[id.String()] }}
 	}
 	err = m.TakeOver(ctx, p, guarded, logf)
 	if m.Successor() != nil { // another node was recovered at the same time

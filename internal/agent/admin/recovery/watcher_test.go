@@ -101,7 +101,7 @@ func TestFrozenGuestsResumeOnlyIfNoLostNodeCanHaveRunThem(t *testing.T) {
 			kill := n.FakeCgroup("100", "cgroup.kill", "")
 			testutil.Must(t, c.fault(n, dir))
 			n.Sync()
-			guarded := recovery.Guarded{Epoch: 7, Has: func(model.VMID) bool { return true }}
+			guarded := recovery.GuardState{Epoch: 7, Protects: func(model.VMID) bool { return true }}
 			testutil.Must(t, n.Member.Generation.TakeOver(t.Context(), new(recovery.Pending), guarded, t.Logf))
 			killed := len(testutil.Value(os.ReadFile(kill))(t)) > 0
 			if epoch := n.Live().Epoch; epoch != c.epoch || killed != c.wantsKill {

@@ -31,19 +31,19 @@ import (
 
 // Deps are the dependencies of [Service].
 type Deps struct {
-	Node      string
-	Store     store.Store
-	Cache     *storecache.Cache
-	Storages  *storages.Service
-	Liveness  guest.Observer
-	Signs     func(node string) []fence.Sign
-	Failovers *failover.Service
-	Protector *guest.Protector
-	Resources *guest.Resources
-	Tasks     guest.Tasks
-	TakeAfter time.Duration // how long after a node's last lease renewal its guests may be recovered
+	Node            string
+	Store           store.Store
+	Cache           *storecache.Cache
+	Storages        *storages.Service
+	Liveness        guest.Observer
+	LivenessSignals func(node string) []fence.Sign
+	Failovers       *failover.Service
+	Protector       *guest.Protector
+	Resources       *guest.Resources
+	Tasks           guest.Tasks
+	TakeoverDelay   time.Duration // how long after a node's last lease renewal its guests may be recovered
 	// RemoveNode removes an offline node that owns no guests.
-	Drop func(ctx context.Context, node string) error
+	RemoveNode func(ctx context.Context, node string) error
 	// RemoveHA and RemoveJob are api.HA's HARemove and api.Replications' RemoveReplication.
 	RemoveHA  func(ctx context.Context, sid string, purge bool) error
 	RemoveJob func(ctx context.Context, id string, keep, force bool) error
@@ -73,7 +73,7 @@ func (s *Service) ForceRemove(ctx context.Context, node string) (string, error) 
 		if err := s.orphanGuests(ctx, node, t.Logf); err != nil {
 			return err
 		}
-		if err := s.Drop(ctx, node); err != nil {
+		if err := s.RemoveNode(ctx, node); err != nil {
 			return err
 		}
 		t.Logf("node %s removed from the cluster", node)
@@ -105,7 +105,7 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 	if err != nil {
 		return err
 	}
-	allStopped := live.Value.Left || s.Failovers.PoweredOff(ctx, guests[0], false, logf) == nil
+	allStopped := live.Value.CleanShutdown || s.Failovers.ConfirmPowerOff(ctx, guests[0], false, logf) == nil
 	for conflicts := 0; conflicts < state.EditTries; {
 		txn, ids := orphanTxn(s.Cache.Snapshot(), node, live, allStopped)
 		if len(ids) == 0 {
@@ -143,7 +143,7 @@ func (s *Service) fence(
 	if _, registered := s.Cache.Snapshot().Get(key); !registered {
 		return live, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 5*s.TakeAfter+time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, 5*s.TakeoverDelay+time.Minute)
 	defer cancel()
 	began := sys.BootTime()
 	for logged := false; ; wait.Sleep(ctx, pollInterval) {
@@ -155,15 +155,16 @@ func (s *Service) fence(
 			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later",
 				node, verdict.Reason)
 		}
-		recovering := unresponsiveFor < 2*s.TakeAfter && ownsProtectedGuest(s.Cache.Snapshot(), node)
+		recovering := unresponsiveFor < 2*s.TakeoverDelay && ownsProtectedGuest(s.Cache.Snapshot(), node)
 		// The last heartbeat of a node that was powered off can be later than its last renewal.
 		lastSeen := s.lastSeen(node)
-		seenRecently := lastSeen != 0 && sys.BootTime()-lastSeen < s.TakeAfter
-		if seenRecently && lastSeen > began && !verdict.Live.Left {
+		seenRecently := lastSeen != 0 && sys.BootTime()-lastSeen < s.TakeoverDelay
+		if seenRecently && lastSeen > began && !verdict.Live.CleanShutdown {
 			return live, model.Errorf(model.ErrBusy, "node %s is still running: it is sending heartbeats; "+
 				"power it off, or repair its connection to the cluster", node)
 		}
-		if !verdict.May || !verdict.Live.Left && (unresponsiveFor < s.TakeAfter || recovering || seenRecently) {
+		if !verdict.TakeoverAllowed || !verdict.Live.CleanShutdown &&
+			(unresponsiveFor < s.TakeoverDelay || recovering || seenRecently) {
 			if !logged {
 				logf("waiting for the lease of node %s to expire, and for HA to recover its guests", node)
 			}
@@ -171,7 +172,7 @@ func (s *Service) fence(
 			continue
 		}
 		live = storecache.Record[model.Live]{Value: verdict.Live, Revision: verdict.Revision}
-		if verdict.Live.Left || verdict.Live.Fenced {
+		if verdict.Live.CleanShutdown || verdict.Live.Fenced {
 			return live, nil
 		}
 		live.Value = lease.Fence(verdict.Live, s.Node)
@@ -188,7 +189,7 @@ func (s *Service) fence(
 
 // lastSeen returns when the node last sent a heartbeat or renewed its lease, or 0 if it never has.
 func (s *Service) lastSeen(node string) (at time.Duration) {
-	for _, signal := range s.Signs(node) {
+	for _, signal := range s.LivenessSignals(node) {
 		at = max(at, signal.At)
 	}
 	return at
@@ -280,7 +281,7 @@ func (s *Service) commit(
 
 // CleanUp is called after a node has been removed. It deletes the state that a later node of the same name must not
 // inherit, and replaces the key that authenticates heartbeats, because the removed node knows it.
-func (s *Service) Tidy(ctx context.Context, node string) error {
+func (s *Service) CleanUp(ctx context.Context, node string) error {
 	stale := []model.KeyChange{fencing.NewHeartbeatKey()}
 	for _, key := range model.NodeStateKeys(node) {
 		stale = append(stale, model.KeyChange{Key: key})

@@ -32,8 +32,8 @@ type lost struct {
 
 func newLost(t *testing.T) lost {
 	n, seen, _ := agenttest.NewFailoverNode(t)
-	n.Member.Removal.Liveness, n.Member.Removal.TakeAfter = seen, 0
-	n.Member.Removal.Drop = n.Member.Membership.DropNode
+	n.Member.Removal.Liveness, n.Member.Removal.TakeoverDelay = seen, 0
+	n.Member.Removal.RemoveNode = n.Member.Membership.DropNode
 	return lost{n, seen}
 }
 
@@ -66,16 +66,18 @@ func (n lost) addShared(id model.VMID) (dir, volume string) {
 func TestARemovalRefusesANodeThatSendsHeartbeatsAndWaitsOutItsLastOne(t *testing.T) {
 	n := newLost(t)
 	removal := n.Member.Removal
-	removal.TakeAfter = time.Minute // as long as the node has not renewed
-	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Heartbeat, At: sys.BootTime()}} }
+	removal.TakeoverDelay = time.Minute // as long as the node has not renewed
+	removal.LivenessSignals = func(string) []fence.Sign {
+		return []fence.Sign{{Kind: fence.Heartbeat, At: sys.BootTime()}}
+	}
 	testutil.WantError(t, n.remove(), model.ErrBusy,
 		"node n2 is still running: it is sending heartbeats; power it off, or repair its connection to the cluster")
 
 	last := sys.BootTime()
-	removal.TakeAfter = 300 * time.Millisecond
-	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Heartbeat, At: last}} }
+	removal.TakeoverDelay = 300 * time.Millisecond
+	removal.LivenessSignals = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Heartbeat, At: last}} }
 	testutil.Must(t, n.remove())
-	if waited := sys.BootTime() - last; waited < removal.TakeAfter {
+	if waited := sys.BootTime() - last; waited < removal.TakeoverDelay {
 		t.Errorf("the node was removed %v after its last heartbeat", waited)
 	}
 }
@@ -219,7 +221,7 @@ func TestARestoreNamesMissingDisksAndUsesReplicas(t *testing.T) {
 		"\n" {
 		t.Errorf("the configuration is %q", got)
 	}
-	testutil.Must(t, n.Member.Failovers.Adopt(t.Context(), 300, t.Logf))
+	testutil.Must(t, n.Member.Failovers.PromoteReplicas(t.Context(), 300, t.Logf))
 	if got := n.Get(model.FailoverKey(300, "n2")); !strings.Contains(got, "rep_300-0_1000") {
 		t.Errorf("the replica was not promoted: %s", got)
 	}
@@ -287,7 +289,7 @@ func TestSettingsThatNameTheNodeAreReportedAndItsStateIsDeleted(t *testing.T) {
 	testutil.Must(t, n.Member.Backend.Fencing.RemoveFenceMethod(ctx, "a")) // although b still names the removed node
 
 	before := n.Member.Heartbeats.Keys()
-	testutil.Must(t, n.Member.Removal.Tidy(ctx, "n2"))
+	testutil.Must(t, n.Member.Removal.CleanUp(ctx, "n2"))
 	if left := n.Get(model.HARequestPrefix+"n2") + n.Get(model.ReplicationPrefix+"100-0"); left != "" {
 		t.Errorf("a new n2 would inherit %s", left)
 	}

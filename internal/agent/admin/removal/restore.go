@@ -93,7 +93,8 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 func (s *Service) checkRestore(o state.Orphan, found diskInventory, r api.RestoreOrphanRequest) error {
 	if listErr := found.sharedListErr; listErr != nil {
 		return model.Errorf(model.ErrUnavailable, "cannot restore guest %s on %s: %v; repair the storage and retry, "+
-			"or if it is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, listErr, listErr.storage)
+			"or if it is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, listErr,
+			listErr.storage)
 	}
 	var problems []string
 	if losses := found.losses(); len(losses) > 0 && !r.AcceptLoss {
@@ -235,7 +236,7 @@ type volumeFinder struct {
 func (f volumeFinder) find(ctx context.Context, volume string) error {
 	name, ok := state.VolumeStorage(volume)
 	if !ok {
-		_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(volume) },
+		_, err := storage.CallOrAbandon(ctx, func() (os.FileInfo, error) { return os.Stat(volume) },
 			func(cause error) error { return cause })
 		return err
 	}
@@ -271,7 +272,7 @@ func (f diskInventory) adaptConfig(conf *pveconf.Guest) ([]byte, error) {
 	for _, d := range f.missing {
 		stale = stale || !strings.HasPrefix(d.Key, "unused")
 		conf.Delete(d.Key)
-		pending.LeaveBootOrder(conf, d.Key)
+		pending.RemoveFromBootOrder(conf, d.Key)
 	}
 	for _, d := range f.ejected {
 		if err := conf.Set(d.Key, qemuvm.EmptyDrive); err != nil {

@@ -172,7 +172,7 @@ func (s *Service) create(
 // AwaitReplica blocks until a job of this node has a replica. If the first sync has to wait for the guest's start, it
 // logs that and returns nil.
 func (s *Service) AwaitReplica(ctx context.Context, job pveconf.Replication, logf guest.Logf) error {
-	if (job.Synchronous || s.Jobs.Live(job.Guest)) && !s.awaitProcess(ctx, job.Guest) {
+	if (job.Synchronous || s.Jobs.IsTrackedByQEMU(job.Guest)) && !s.awaitProcess(ctx, job.Guest) {
 		when := "when it runs"
 		if job.Synchronous {
 			when = "in the background"

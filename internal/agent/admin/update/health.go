@@ -51,7 +51,8 @@ func (n *Node) awaitRenewals(ctx context.Context) string {
 			if first[name] == 0 {
 				first[name] = kv.ModRevision
 			}
-			if kv.ModRevision > first[name] && json.Unmarshal(kv.Value, &live) == nil && !live.Fenced && !live.Left {
+			if kv.ModRevision > first[name] && json.Unmarshal(kv.Value, &live) == nil && !live.Fenced &&
+				!live.CleanShutdown {
 				renewed[name] = true
 			}
 		}
@@ -81,7 +82,7 @@ func (n *Node) diskCopyObstacle(ctx context.Context) string {
 		return "the tasks are unknown: " + err.Error()
 	}
 	for _, t := range tasks {
-		if t.End == 0 && slices.Contains(maintenance.DiskCopies(), t.Type) {
+		if t.End == 0 && slices.Contains(maintenance.DiskCopyTaskTypes(), t.Type) {
 			return fmt.Sprintf("a task of type %s is running on %s; see 'sauh task list'", t.Type, n.d.Node)
 		}
 	}

@@ -102,7 +102,7 @@ func (n *Node) Inspect(ctx context.Context, node string, packages bool) (p rollo
 	for _, id := range running {
 		p.Guests = append(p.Guests, n.planGuest(ctx, id))
 	}
-	if p.Obstacle = n.Obstacle(ctx, false); n.d.System.AptRuns() {
+	if p.Obstacle = n.Obstacle(ctx, false); n.d.System.AptRunning() {
 		p.Obstacle = "APT is still running on " + node + " for an earlier update; wait for it"
 	}
 	return p, nil
@@ -131,7 +131,7 @@ func (n *Node) planGuest(ctx context.Context, id model.VMID) rollout.GuestPlan {
 	if err != nil {
 		reasons = []string{err.Error()}
 	}
-	switch why, noLive := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.Stays(id)), n.d.Assessment().NoLive(id); {
+	switch why, noLive := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.StayReason(id)), n.d.Assessment().NoLive(id); {
 	case noLive != "":
 		p.Action, p.Reason = rollout.Stays, "HA restarts it on another node: "+noLive
 	case why != "":

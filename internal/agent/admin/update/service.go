@@ -65,8 +65,8 @@ type Noout interface {
 type Timing struct {
 	Poll time.Duration
 	// HealthTimeout is how long a node waits for the cluster to become healthy.
-	Wait    time.Duration
-	Offline func(step string) time.Duration
+	HealthTimeout  time.Duration
+	OfflineTimeout func(step string) time.Duration
 }
 
 // DefaultTiming allows Ceph an hour to catch up after a reboot.

@@ -41,7 +41,7 @@ func (s *Service) Run(ctx context.Context) {
 			if !away || absent.attempt != u.Attempt || absent.node != n.Node || !s.d.Online(s.d.Node) {
 				absent.attempt, absent.node, absent.since = u.Attempt, n.Node, time.Now()
 			}
-			switch limit := s.d.Timing.Offline(n.Step); {
+			switch limit := s.d.Timing.OfflineTimeout(n.Step); {
 			// cancel the reboot, which could otherwise happen at any later time
 			case time.Since(absent.since) > limit && n.Node == s.d.Node:
 				if err = s.d.Machine.CancelReboot(ctx); err == nil {
@@ -288,8 +288,8 @@ func (w *worker) awaitHealth(ctx context.Context) error {
 				return err
 			}
 		}
-		if time.Since(began) > w.d.Timing.Wait {
-			return fmt.Errorf("after %v, still %s", w.d.Timing.Wait, why)
+		if time.Since(began) > w.d.Timing.HealthTimeout {
+			return fmt.Errorf("after %v, still %s", w.d.Timing.HealthTimeout, why)
 		}
 	}
 }

@@ -93,10 +93,14 @@ func (m *machine) service(tasks *task.List) *Service {
 			m.locked(func() { m.posted = append(m.posted, n.Title) })
 			return nil
 		},
-		Timing: Timing{Poll: time.Millisecond, Wait: time.Hour, Offline: func(string) (limit time.Duration) {
-			m.locked(func() { limit = map[bool]time.Duration{false: time.Hour, true: time.Millisecond}[m.impatient] })
-			return limit
-		}},
+		Timing: Timing{
+			Poll: time.Millisecond, HealthTimeout: time.Hour, OfflineTimeout: func(string) (limit time.Duration) {
+				m.locked(func() {
+					limit = map[bool]time.Duration{false: time.Hour, true: time.Millisecond}[m.impatient]
+				})
+				return limit
+			},
+		},
 	})
 }
 

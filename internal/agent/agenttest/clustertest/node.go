@@ -132,7 +132,7 @@ func run(m *agent.Member) {
 	for _, routine := range []func(context.Context){
 		m.Disks.RecoverInterrupted, m.Provisioner.RecoverInterrupted, m.Snippets.Run, m.Leftovers.Run,
 		func(ctx context.Context) { m.MigrationSource.ResumeRestarts(ctx, m.Log) },
-		m.Manager.Run, m.Manager.KeepReadable, m.Worker.Run, m.WatchQuorum, m.Fencing.Run, m.Fencing.Readmit,
+		m.Manager.Run, m.Manager.KeepLastValid, m.Worker.Run, m.WatchQuorum, m.Fencing.Run, m.Fencing.Readmit,
 		m.Synchronous.Run, m.Failovers.Run, m.Idle.Run, m.Bridges.Run, m.Verdicts.Run,
 	} {
 		m.Routines.Go(func() { routine(m.Ctx) })

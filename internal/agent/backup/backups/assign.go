@@ -144,11 +144,14 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 }
 
 // assignIdentity gives a backup the identity of the guest that has its VMID in snap.
-func (c *Catalog) assignIdentity(ctx context.Context, at backup.Location, b *backup.Info, snap storecache.Snapshot) error {
+func (c *Catalog) assignIdentity(
+	ctx context.Context, at backup.Location, b *backup.Info, snap storecache.Snapshot,
+) error {
 	uid, err := c.Identify(ctx, b.VMID)
 	key := model.VMIDPrefix + b.VMID.String()
 	before, reserved := snap.Get(key)
-	if after, _ := c.Cache.Snapshot().Get(key); err != nil || reserved && after.CreateRevision != before.CreateRevision {
+	if after, _ := c.Cache.Snapshot().Get(key); err != nil ||
+		reserved && after.CreateRevision != before.CreateRevision {
 		return err // nil if another guest has taken the ID since snap
 	}
 	b.Identity, b.Relation = uid, backup.Present

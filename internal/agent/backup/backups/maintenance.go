@@ -63,7 +63,7 @@ func (m maintenance) due(now time.Time, self string, leaseExpired func(node stri
 // leaseExpired reports whether a node's lease has certainly expired.
 func (c *Catalog) leaseExpired(node string) bool {
 	verdict, _ := c.Lease.Verdict(node)
-	return verdict.May
+	return verdict.TakeoverAllowed
 }
 
 func (c *Catalog) maintenanceKey(st pveconf.Storage) string {

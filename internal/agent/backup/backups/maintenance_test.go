@@ -19,7 +19,7 @@ type leases struct{ lapsed, othersOffline atomic.Bool }
 func (l *leases) Valid() (uint64, bool) { return 1, !l.lapsed.Load() }
 
 func (l *leases) Verdict(string) (lease.Verdict, time.Duration) {
-	return lease.Verdict{May: l.othersOffline.Load()}, 0
+	return lease.Verdict{TakeoverAllowed: l.othersOffline.Load()}, 0
 }
 
 func TestMaintenanceRunsDailyAndSoonerAfterADeletionOrAFailure(t *testing.T) {

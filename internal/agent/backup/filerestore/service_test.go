@@ -71,7 +71,7 @@ func (worker) Download(ctx context.Context, path string, _ backup.Packing, _ io.
 	case "/hour":
 		for range 60 {
 			time.Sleep(time.Minute)
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 	}
 	return context.Cause(ctx)

@@ -55,7 +55,7 @@ func (s *Service) use(ctx context.Context, volid string, f func(context.Context,
 	if sess.err != nil {
 		return sess.err
 	}
-	working, stop := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	working, stop := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer stop()
 	switch err = f(working, sess.browser); {
 	case errors.Is(err, backup.ErrClosed):

@@ -247,7 +247,8 @@ func (s *Service) findNew(ctx context.Context, rec *record) (ids []string, faile
 func (s *Service) deleteSnapshots(ctx context.Context, rec *record, conf *pveconf.Guest) (failed error) {
 	for _, id := range rec.Kept {
 		for _, name := range rec.Snapshots {
-			if _, recreated, _ := conf.Snapshot(name); recreated || pending.UsedBy(conf, id) != "" || !conf.References(id) {
+			if _, recreated, _ := conf.Snapshot(name); recreated || pending.UsedBy(conf, id) != "" ||
+				!conf.References(id) {
 				continue
 			}
 			err := s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error {
@@ -272,7 +273,7 @@ func (s *Service) onStorage(ctx context.Context, id string, f func(context.Conte
 	if err != nil {
 		return err
 	}
-	ctx, stop := storage.WhileAdvancing(ctx, deleteTimeout)
+	ctx, stop := storage.WithStallTimeout(ctx, deleteTimeout)
 	defer stop()
 	return f(ctx, drv)
 }

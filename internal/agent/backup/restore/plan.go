@@ -149,7 +149,7 @@ func (j *job) planned() (*pveconf.Guest, error) {
 	conf := j.conf.Clone()
 	for _, v := range j.volumes {
 		if v.size <= 0 || v.size > storage.MaxSize {
-			return nil, fmt.Errorf("%s: %w", v.key, storage.BadSize(v.size))
+			return nil, fmt.Errorf("%s: %w", v.key, storage.InvalidSizeError(v.size))
 		}
 		if err := v.attach(conf, v.storage+":1"); err != nil {
 			return nil, err

@@ -130,7 +130,7 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	taken, err := takenNames(ctx, j, drv)
 	if err != nil {

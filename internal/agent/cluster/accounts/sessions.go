@@ -155,7 +155,9 @@ func (s *Sessions) EndSession(ctx context.Context, session access.Session) error
 func (s *Sessions) SetDirectoryAccounts(ctx context.Context, accounts map[string]access.DirectoryAccount) error {
 	now, known := time.Now(), s.Revocations()
 	changed := maps.Clone(accounts)
-	maps.DeleteFunc(changed, func(user string, a access.DirectoryAccount) bool { return known.Knows(user, a, now) })
+	maps.DeleteFunc(changed, func(user string, a access.DirectoryAccount) bool {
+		return known.HasAccount(user, a, now)
+	})
 	if len(changed) == 0 {
 		return nil
 	}

@@ -47,8 +47,9 @@ type runner struct {
 	// holderRevision is the revision at which this agent wrote itself as the holder, or 0.
 	holderRevision int64
 	// stop is not nil while the node serves the address.
-	stop                                     func()
-	renewed                                  time.Duration // the time of the lease renewal on which the address's lifetime is based
+	stop func()
+	// the time of the lease renewal on which the address's lifetime is based
+	renewed                                  time.Duration
 	heldSince, lastAnnounced, certVerifiedAt time.Duration
 }
 
@@ -107,7 +108,8 @@ func (r *runner) step(ctx context.Context) error {
 	}
 	own := r.rank(snap)
 	v := floating.View{
-		Self: r.d.Node, Own: own.Rank, Holder: holder.Value.Node, Owned: r.holderRevision != 0 && holder.Revision <= r.holderRevision,
+		Self: r.d.Node, Own: own.Rank, Holder: holder.Value.Node,
+		Owned:      r.holderRevision != 0 && holder.Revision <= r.holderRevision,
 		HolderLive: live.Value, SinceRenewal: r.d.Clock() - r.lastRenewalSeen,
 	}
 	if v.Owned { // the store cache may not have the record yet
@@ -202,7 +204,8 @@ func (r *runner) take(ctx context.Context, revision int64, notRenewed store.Cond
 	if r.lastRenewal.node == "" || r.lastRenewal.node == r.d.Node {
 		conds = nil
 	}
-	if r.holderRevision, err = r.write(ctx, floating.HolderKey, revision, state.MustJSON(floating.Holder{Node: r.d.Node}),
+	if r.holderRevision, err = r.write(ctx, floating.HolderKey, revision,
+		state.MustJSON(floating.Holder{Node: r.d.Node}),
 		conds...); err != nil {
 		r.holderRevision = 0
 		return err

@@ -21,22 +21,22 @@ func (s *Service) specOf(v view) vnet.Spec {
 		for _, subnet := range n.Subnets {
 			spec.Private = append(spec.Private, subnet.Prefix)
 		}
-		spec.Closed = append(spec.Closed, n.Peers...)
+		spec.Blocked = append(spec.Blocked, n.Peers...)
 	}
 	if len(spec.Networks) == 0 {
 		return vnet.Spec{Node: s.Node}
 	}
 	spec.Bindings = s.bindings(v)
 	for _, node := range v.nodes {
-		spec.Closed = append(spec.Closed, parseAll(node.AllAddresses()...)...)
+		spec.Blocked = append(spec.Blocked, parseAll(node.AllAddresses()...)...)
 		if node.Name == s.Node && node.Cluster != node.Mgmt {
 			spec.Internal, _ = netip.ParseAddr(node.Cluster) // zero if it has none
 		}
 	}
 	if spec.Floating = state.ClusterAddressIn(v.Snapshot).Address.Addr(); spec.Floating.IsValid() {
-		spec.Closed = append(spec.Closed, spec.Floating)
+		spec.Blocked = append(spec.Blocked, spec.Floating)
 	}
-	spec.Closed = append(spec.Closed, s.serverAddresses(v.Snapshot)...)
+	spec.Blocked = append(spec.Blocked, s.serverAddresses(v.Snapshot)...)
 	spec.Private = append(spec.Private, serviceNetworks(v.Snapshot)...)
 	for _, f := range v.forwards {
 		n, ok := v.applied.Network(f.Network)
@@ -72,9 +72,9 @@ func (s *Service) networkOf(v view, n sdn.Network) vnet.Network {
 		switch {
 		case l.Network != n.Name || n.CheckAddress(l.Address) != nil:
 		case l.Node == s.Node && n.Type == sdn.VXLAN && len(n.Routed()) > 0:
-			out.Own = append(out.Own, l.Address)
+			out.NodeAddresses = append(out.NodeAddresses, l.Address)
 		case l.Node != "":
-			out.Others = append(out.Others, l.Address)
+			out.OtherNodeAddresses = append(out.OtherNodeAddresses, l.Address)
 		default:
 			g := vnet.Guest{Address: l.Address, MAC: l.MAC}
 			if name := v.guests[l.VMID].name; named[name] == l.VMID {

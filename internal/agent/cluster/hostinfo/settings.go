@@ -78,7 +78,7 @@ type Settings struct {
 
 // Interfaces implements api.HostSettings.
 func (Settings) Interfaces(ctx context.Context) ([]api.Interface, error) {
-	list, err := network.WithTunnels(ctx)
+	list, err := network.AllInterfaces(ctx)
 	out := make([]api.Interface, len(list))
 	for i, x := range list {
 		out[i] = api.Interface(x)

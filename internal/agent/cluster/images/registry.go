@@ -30,7 +30,7 @@ func (s *Service) PullFromRegistry(ctx context.Context, target, reference, file 
 	return s.Tasks.Start(ctx, "ociregistrypull", file, func(ctx context.Context, t *task.Task) error {
 		t.Logf("pulling %s", reference)
 		storage.Phase(ctx, model.PhaseDownload)
-		return storage.UntilStalled(ctx, func(ctx context.Context) error {
+		return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error {
 			return s.save(ctx, target, f, func(use func(io.Reader, int64) error) error {
 				return oci.Pull(ctx, reference, s.client(nil).Proxy, use)
 			}, t.Logf)

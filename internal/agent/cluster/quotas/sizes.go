@@ -27,7 +27,7 @@ const sweepInterval = 10 * time.Second
 type measurement struct {
 	Sizes quota.Sizes `json:"sizes"`
 	// Configured has the sizes that were in the configuration when all volumes were last measured.
-	Of quota.Sizes `json:"of,omitempty"`
+	Configured quota.Sizes `json:"of,omitempty"`
 }
 
 func measurementIn(snap storecache.Snapshot, id model.VMID) storecache.Record[measurement] {
@@ -98,19 +98,19 @@ func (s *Service) remeasure(ctx context.Context, id model.VMID) error {
 	if !own || g.Err != nil || !config.IsLimited(config.PoolOf(id), quota.Disk) {
 		return nil
 	}
-	old, next := measurementIn(snap, id), measurement{Of: quota.Volumes(id, g.Config)}
+	old, next := measurementIn(snap, id), measurement{Configured: quota.Volumes(id, g.Config)}
 	var failed error
-	next.Sizes, failed = s.measure(ctx, slices.Collect(maps.Keys(next.Of)))
-	for volume := range next.Of {
+	next.Sizes, failed = s.measure(ctx, slices.Collect(maps.Keys(next.Configured)))
+	for volume := range next.Configured {
 		// the storage did not list it this time, so keep the last size
 		if was := old.Value.Sizes[volume]; was > 0 && next.Sizes[volume] == 0 {
 			next.Sizes[volume] = was
 		}
 	}
 	if failed != nil {
-		next.Of = nil
+		next.Configured = nil
 	}
-	if maps.Equal(next.Sizes, old.Value.Sizes) && maps.Equal(next.Of, old.Value.Of) {
+	if maps.Equal(next.Sizes, old.Value.Sizes) && maps.Equal(next.Configured, old.Value.Configured) {
 		return failed
 	}
 	key := sizesPrefix + id.String()
@@ -148,7 +148,7 @@ func (s *Service) Sweep(ctx context.Context) (failed error) {
 	pools := config.PoolsByGuest()
 	for _, g := range state.GuestsBelow(snap, s.Node+"/") {
 		if config.IsLimited(pools[g.ID], quota.Disk) &&
-			!maps.Equal(measurementIn(snap, g.ID).Value.Of, quota.Volumes(g.ID, g.Config)) {
+			!maps.Equal(measurementIn(snap, g.ID).Value.Configured, quota.Volumes(g.ID, g.Config)) {
 			failed = errors.Join(failed, s.remeasure(ctx, g.ID))
 		}
 	}

@@ -50,7 +50,9 @@ func (s *Service) collect(ctx context.Context, index *state.GuestIndex[snippetUs
 
 // obsoletedBy returns "" if a guest may still need its copy of a volume. Otherwise it returns the store key whose state
 // makes the copy obsolete, which the deleting transaction must compare.
-func obsoletedBy(snap storecache.Snapshot, set storages.Set, users map[string]snippetUser, id model.VMID, volume string) string {
+func obsoletedBy(
+	snap storecache.Snapshot, set storages.Set, users map[string]snippetUser, id model.VMID, volume string,
+) string {
 	g, exists := state.OwnerIn(snap, id)
 	_, orphaned := snap.Get(model.OrphanKey(id))
 	switch {

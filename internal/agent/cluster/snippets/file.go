@@ -101,7 +101,7 @@ func onStorage[T any](
 	// half, so that a caller with the full timeout still has time to use the stored copy
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout()/2)
 	defer cancel()
-	value, err := storage.WithinOne(ctx, s.Storages.BlockedCalls(), st.ID+" snippet copy",
+	value, err := storage.CallUnlessHung(ctx, s.Storages.BlockedCalls(), st.ID+" snippet copy",
 		func() (T, error) { return f(localPath(set, volume)) },
 		func(cause error) error {
 			return storage.Unreachablef("storage '%s' does not respond: %v", st.ID, cause)

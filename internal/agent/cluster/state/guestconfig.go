@@ -292,6 +292,6 @@ func ApplyPending(id model.VMID, conf *pveconf.Guest) (free []string, err error)
 	}
 	had := conf.Unused()
 	free, err = pending.Apply(conf, keys...)
-	pending.KeepOwn(conf, id, had)
+	pending.DropForeignUnused(conf, id, had)
 	return free, err
 }

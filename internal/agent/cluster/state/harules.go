@@ -131,9 +131,9 @@ func policyOf(s storecache.Snapshot, key string) (foundPolicy, error) {
 	p.Balance.Threshold, p.Balance.Margin, p.Balance.Hold = h.CRS.Threshold, h.CRS.Margin, h.CRS.Hold()
 	switch h.CRS.Mode {
 	case "static":
-		p.Placing = place.Static
+		p.PlacementMode = place.Static
 	case "dynamic":
-		p.Placing = place.Dynamic
+		p.PlacementMode = place.Dynamic
 	}
 	if h.CRS.Method == "topsis" {
 		p.Balance.Method = place.TOPSIS

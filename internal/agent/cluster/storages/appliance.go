@@ -33,7 +33,7 @@ func (s *Service) ImportMetadata(ctx context.Context, volid string) (api.ImportM
 	if err != nil {
 		return api.ImportMetadata{}, err
 	}
-	m, err := storage.WithinOne(ctx, &s.local.blocked, name+" ImportMetadata",
+	m, err := storage.CallUnlessHung(ctx, &s.local.blocked, name+" ImportMetadata",
 		func() (*ovf.Machine, error) { return storage.ReadAppliance(ctx, path) },
 		func(cause error) error {
 			return storage.Unreachablef("storage %s is not responding: read %s: %v", name, volid, cause)

@@ -52,7 +52,7 @@ func (s *Files) CopyVolume(ctx context.Context, r api.VolumeCopy) (string, error
 			stall = peer.WipeTimeout
 		}
 		storage.Phase(ctx, model.PhaseCopy)
-		ctx, cancel := storage.WhileAdvancing(ctx, stall)
+		ctx, cancel := storage.WithStallTimeout(ctx, stall)
 		defer cancel()
 		c.task = t
 		t.Logf("copying %s to %s on %s", c.Volume, c.Target, c.TargetNode)
@@ -166,7 +166,7 @@ func (c *volumeCopy) run(ctx context.Context) (created string, err error) {
 	}
 	q := url.Values{"target": {c.Target}}
 	return c.Peers.Stream[string](ctx, c.TargetNode, copyPath, q, c.Volume, peer.WipeTimeout, func(w io.Writer) error {
-		return sender.Send(ctx, volume, storage.CountedWriter(ctx, w))
+		return sender.Send(ctx, volume, storage.ProgressWriter(ctx, w))
 	})
 }
 
@@ -237,7 +237,7 @@ func (c *volumeCopy) discard(ctx context.Context, d storage.Driver, volid string
 }
 
 func (c *volumeCopy) removeTemporary(ctx context.Context, what string, remove func(context.Context) error) {
-	if err := storage.UntilStalled(context.WithoutCancel(ctx), remove); err != nil {
+	if err := storage.RunWithStallTimeout(context.WithoutCancel(ctx), remove); err != nil {
 		c.task.Logf("WARN: the temporary %s remains: %v", what, err)
 	}
 }

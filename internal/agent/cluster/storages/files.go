@@ -134,7 +134,7 @@ func (s *Files) Receive(
 		return err
 	}
 	logf("file %s, content type %s", f.Name, f.Content)
-	v, err := k.ReceiveFile(ctx, f, storage.Counted(ctx, r, f.Size))
+	v, err := k.ReceiveFile(ctx, f, storage.ProgressReader(ctx, r, f.Size))
 	if err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func (s *Files) Download(
 			return err
 		}
 		if from.Compression != "" {
-			checked, f.Size = storage.Counted(ctx, checked, size), 0
+			checked, f.Size = storage.ProgressReader(ctx, checked, size), 0
 			ctx = storage.WithProgress(ctx, func(int64, int64) {}) // only the compressed size is known
 		}
 		plain, err := fetch.Decompress(ctx, checked, from.Compression)
@@ -260,7 +260,7 @@ func decodedPath(ctx context.Context, image string) (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	return storage.Within(ctx, func() (string, error) {
+	return storage.CallOrAbandon(ctx, func() (string, error) {
 		if _, err := os.Stat(plain); err == nil {
 			return plain + member, nil
 		}

@@ -129,7 +129,7 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 	fetch := func(path, name string, any bool) error {
 		return n.Run(n.Member.Backend.Files.Download(t.Context(), "nas", storage.File{
 			Content: storage.Import, Name: name,
-		}, sum, api.Source{URL: srv.URL + path, AnyCertificate: any}))
+		}, sum, api.Source{URL: srv.URL + path, InsecureSkipVerify: any}))
 	}
 	for path, want := range map[string]string{"/none.raw": "404 Not Found", "/short.raw": "was interrupted"} {
 		if err := fetch(path, "a.raw", true); err == nil || !strings.Contains(err.Error(), want) {
@@ -150,7 +150,7 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 	sum.Value = fmt.Sprintf("%x", md5.Sum(make([]byte, 4096)))
 	file := storage.File{Content: storage.Import, Name: "a.raw"}
 	upid, err := n.Member.Backend.Files.Download(t.Context(), "nas", file, sum, api.Source{
-		URL: srv.URL + "/disk.raw?sig=secret", AnyCertificate: true,
+		URL: srv.URL + "/disk.raw?sig=secret", InsecureSkipVerify: true,
 	})
 	testutil.Must(t, n.Run(upid, err))
 	lines, _, err := n.Agent.Tasks.TaskLog(t.Context(), upid, 0, 0)
@@ -164,7 +164,7 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 		t.Errorf("the file is %v: %v", info, err)
 	}
 	got, err := n.Member.Backend.Files.QuerySource(t.Context(), api.Source{
-		URL: srv.URL + "/disk.raw", AnyCertificate: true,
+		URL: srv.URL + "/disk.raw", InsecureSkipVerify: true,
 	})
 	if want := (api.SourceInfo{Name: "web.raw", Type: "application/octet-stream", Size: 4096}); err != nil ||
 		got.Name != want.Name || got.Size != want.Size {

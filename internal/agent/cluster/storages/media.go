@@ -27,7 +27,7 @@ func (s Set) CheckCD(ctx context.Context, image string) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
-	_, err = storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(path) }, func(cause error) error {
+	_, err = storage.CallOrAbandon(ctx, func() (os.FileInfo, error) { return os.Stat(path) }, func(cause error) error {
 		return storage.Unreachablef("%s is unreachable: %v", image, cause)
 	})
 	if errors.Is(err, fs.ErrNotExist) {

@@ -528,7 +528,7 @@ func (s *Service) checkOwnDirectory(ctx context.Context, add pveconf.Storage, al
 		}
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		info, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(x.Path) },
+		info, err := storage.CallOrAbandon(ctx, func() (os.FileInfo, error) { return os.Stat(x.Path) },
 			func(cause error) error { return cause })
 		if err != nil {
 			return nil

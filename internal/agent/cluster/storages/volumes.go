@@ -58,7 +58,7 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	if set, err := s.Cached(); err == nil && a.Content == "" {
 		a.Content = s.volumeContent(set, name, a.VMID)
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	return d.Allocate(ctx, a)
 }
@@ -169,7 +169,7 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
 		t.Logf("deleting volume %s", volid)
 		storage.Phase(ctx, model.PhaseDelete)
-		err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) })
+		err := storage.RunWithStallTimeout(ctx, func(ctx context.Context) error { return remove(ctx, volid) })
 		if errors.Is(err, storage.ErrNotFound) {
 			return fmt.Errorf("%w; check the name and the node with `sauh storage content %s --node %s`",
 				err, name, s.Node)

@@ -31,7 +31,7 @@ type Store interface {
 	LeaderName() string
 	MemberID() string
 	StartMember(ctx context.Context, members []etcd.Member) error
-	Resynchronized() error
+	ClearDamage() error
 	Suspended() bool
 }
 
@@ -203,7 +203,7 @@ func (c *Controller) checkClient(
 	if !ok {
 		c.wantedSince = time.Time{}
 		if countVoters(records) >= voters.Max {
-			return c.Store.Resynchronized()
+			return c.Store.ClearDamage()
 		}
 		return nil
 	}

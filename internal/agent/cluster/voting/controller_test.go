@@ -25,11 +25,11 @@ type failingClient struct {
 	removed []string
 }
 
-func (*failingClient) Quorate() bool         { return true }
-func (*failingClient) Suspended() bool       { return false }
-func (*failingClient) LeaderName() string    { return "n1" }
-func (*failingClient) MemberID() string      { return "" }
-func (*failingClient) Resynchronized() error { return nil }
+func (*failingClient) Quorate() bool      { return true }
+func (*failingClient) Suspended() bool    { return false }
+func (*failingClient) LeaderName() string { return "n1" }
+func (*failingClient) MemberID() string   { return "" }
+func (*failingClient) ClearDamage() error { return nil }
 
 func (f *failingClient) Members(context.Context) ([]etcd.Member, error) { return f.members, nil }
 

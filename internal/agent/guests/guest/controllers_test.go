@@ -132,7 +132,7 @@ func TestTheKernelThrottlesAndThenKillsGuestOverMemoryLimit(t *testing.T) {
 	group := sys.Cgroup(n.Paths.CgroupOf("100"))
 	const allocate = "exec tail /dev/zero" // buffers an endless line
 	testutil.Must(t, qemuvm.LimitMemory(group, qemu.Spec{VMID: 100}, 0))
-	want := corememory.BoundOf(0, false)
+	want := corememory.LimitsOf(0, false)
 	hog := runIn(t, group, allocate)
 	for memoryEvents(t, group, "high") == 0 {
 		<-time.After(100 * time.Millisecond)

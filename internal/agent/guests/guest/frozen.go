@@ -17,7 +17,8 @@ func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	now := time.Now().Unix()
 	disarmMode, since, until, nodeFlag := mode.Value.At(now), mode.Value.Since, mode.Value.Until, ""
 	if disarmMode == ha.Armed { // the cluster's mode takes precedence, as in the manager and the worker
-		disarmMode, since, until, nodeFlag = request.Value.DisarmAt(now), request.Value.Since, request.Value.Until, " --node "+node
+		disarmMode, since, until, nodeFlag = request.Value.DisarmAt(now), request.Value.Since, request.Value.Until,
+			" --node "+node
 	}
 	if disarmMode != ha.DisarmFreeze || !h.IsManaged(id) {
 		return nil

@@ -32,8 +32,9 @@ type HooksDeps struct {
 	Snippets *snippets.Service
 	// Dir holds the copies of scripts from other nodes while they run.
 	Dir string
-	// CheckFile checks a script's file. Outside tests it is [Executable], which blocks while the script's storage hangs.
-	Usable func(path string) error
+	// CheckFile checks a script's file. Outside tests it is [Executable], which blocks while the script's storage
+	// hangs.
+	CheckFile func(path string) error
 }
 
 // Hooks runs guests' hook scripts as Proxmox VE does: on this node, as root, with the guest's ID and the phase as
@@ -170,8 +171,8 @@ func (h *Hooks) ownScript(ctx context.Context, volume string, set storages.Set) 
 	}
 	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == from })
 	path := filepath.Join(set.All[i].SnippetsPath(), name)
-	return storage.WithinOne(ctx, h.Storages.BlockedCalls(), from+" hookscript", func() (string, error) {
-		return path, h.Usable(path)
+	return storage.CallUnlessHung(ctx, h.Storages.BlockedCalls(), from+" hookscript", func() (string, error) {
+		return path, h.CheckFile(path)
 	}, func(cause error) error {
 		return storage.Unreachablef("cannot access the script on storage '%s': %v", from, cause)
 	})

@@ -64,7 +64,7 @@ func TestHungScriptStorageDoesNotBlockStop(t *testing.T) {
 	hangs := make(chan struct{})
 	defer close(hangs)
 	lookups := make(chan struct{}, 2)
-	n.Member.Hooks.Usable = func(string) error {
+	n.Member.Hooks.CheckFile = func(string) error {
 		lookups <- struct{}{}
 		<-hangs
 		return nil

@@ -39,7 +39,7 @@ type Memory struct {
 
 	mu       sync.Mutex
 	reserved map[model.VMID]int64 // admitted guests that may not be in the process table yet; guarded by mu
-	ksm      corememory.Merging   // used only by TuneKSM, like ksmRead
+	ksm      corememory.KSM       // used only by TuneKSM, like ksmRead
 	ksmRead  bool                 // set once the KSM state from before the agent's start has been read
 }
 

@@ -91,7 +91,9 @@ func (s *Protector) RemoveCgroup(ctx context.Context, id model.VMID, protect boo
 
 // Protect registers the cgroup of a possibly running guest with the guard. It covers the storages in the configuration
 // and those that the process has open, because the configuration may have changed since the start.
-func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, term Term) error {
+func (s *Protector) Protect(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, term Term,
+) error {
 	disks := conf.Disks()
 	if p := s.Processes.Get(id); p != nil {
 		info := p.Info()

@@ -89,7 +89,7 @@ func (c *Volumes) Delete(ctx context.Context, volume string) error {
 		return err
 	}
 	storage.Phase(ctx, model.PhaseDelete)
-	return storage.UntilStalled(ctx, func(ctx context.Context) error { return drv.Delete(ctx, volume) })
+	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error { return drv.Delete(ctx, volume) })
 }
 
 // UserOf describes a guest other than id that uses the volume, according to its configuration or its process on this

@@ -99,4 +99,5 @@ func (c *blocklistRecovery) lostImage(ctx context.Context, p *guest.Process) (bo
 	return false, nil
 }
 
-const blocklistedReason = "Ceph blocklisted this node while it was unresponsive, and the guest's disks are still inaccessible"
+const blocklistedReason = "Ceph blocklisted this node while it was unresponsive, and the guest's disks are still " +
+	"inaccessible"

@@ -198,7 +198,8 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 	})
 }
 
-// runningProcess returns the process of a local guest, or an error if the guest is not running or may not be changed now.
+// runningProcess returns the process of a local guest, or an error if the guest is not running or may not be changed
+// now.
 func (o *Power) runningProcess(id model.VMID, r api.PowerRequest) (*guest.Process, error) {
 	f, err := o.Files.Own(id)
 	if err != nil {

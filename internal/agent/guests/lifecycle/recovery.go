@@ -27,7 +27,8 @@ func (s *Starter) planStart(ctx context.Context, rt guest.Runtime, r Request, o 
 	if err == nil {
 		err = s.checkPendingChanges(r, p, o)
 	}
-	if err == nil || errors.Is(err, errHasHookScript) || errors.Is(err, storage.ErrUnreachable) && !p.addsStorage(o.Storages) {
+	if err == nil || errors.Is(err, errHasHookScript) || errors.Is(err, storage.ErrUnreachable) &&
+		!p.addsStorage(o.Storages) {
 		return p, err
 	}
 	r.keepPending = true

@@ -437,7 +437,8 @@ func (s *Starter) createCgroup(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, o guest.Ownership, term guest.Term,
 ) (protect bool, err error) {
 	protectedHere := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
-	tiedToNode := conf.HostAccess() != "" || o.Storages.LocalReason(state.EssentialDisks(conf.Disks(), o.Storages.All)) != ""
+	tiedToNode := conf.HostAccess() != "" ||
+		o.Storages.LocalReason(state.EssentialDisks(conf.Disks(), o.Storages.All)) != ""
 	protect = protectedHere || o.State != "" && !tiedToNode
 	if err := s.Protector.CreateCgroup(ctx, id, conf.Disks(), o.Storages, protect, term); err != nil {
 		return false, err

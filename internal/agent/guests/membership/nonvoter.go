@@ -26,7 +26,9 @@ func (m *Service) awaitConfirmation(node model.Node) {
 			return
 		case time.Now().After(deadline):
 			key := model.NodePrefix + node.Name
-			t := store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{m.undoNodeRecord(node)}}
+			t := store.Txn{
+				If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{m.undoNodeRecord(node)},
+			}
 			if _, err := m.Store.Txn(m.Ctx, t); err == nil {
 				m.Log.Warn("joining node did not respond in time, rolled back the join", "node", node.Name)
 			}

@@ -121,7 +121,9 @@ func (s *Service) react(ctx context.Context, id model.VMID, p *guest.Process, c 
 	}
 }
 
-func (s *Service) reactToHeldRequests(ctx context.Context, id model.VMID, p *guest.Process, c Container, f lxc.Fault) error {
+func (s *Service) reactToHeldRequests(
+	ctx context.Context, id model.VMID, p *guest.Process, c Container, f lxc.Fault,
+) error {
 	switch {
 	case f.Held.Unexported:
 		return c.Reexport(ctx)

@@ -73,7 +73,8 @@ func (f *Service) Run(ctx context.Context) {
 					continue
 				}
 				delete(failures, key)
-				if rec.Value.Settled || rec.Value.Snapshot == "" && rec.Value.To == f.Node && f.Liveness.Online(failedNode) {
+				if rec.Value.Settled || rec.Value.Snapshot == "" && rec.Value.To == f.Node &&
+					f.Liveness.Online(failedNode) {
 					next[key] = time.Now().Add(retryDelay) // the remaining steps are not urgent
 				}
 			}
@@ -89,8 +90,10 @@ func (f *Service) reconcile(
 	g, err := f.Files.Owner(id) // fails if the guest was destroyed, but its old disks are still kept
 	_, nodeErr := state.Roster{Cache: f.Cache}.Node(failedNode)
 	switch v := rec.Value; {
-	case errors.Is(nodeErr, model.ErrNotFound) && v.Snapshot != "" && (g.Node == f.Node || err != nil && v.To == f.Node):
-		return f.write(ctx, id, failedNode, rec.Revision, nil) // the failed node was removed from the cluster, with its disks
+	case errors.Is(nodeErr, model.ErrNotFound) && v.Snapshot != "" &&
+		(g.Node == f.Node || err != nil && v.To == f.Node):
+		// the failed node was removed from the cluster, with its disks
+		return f.write(ctx, id, failedNode, rec.Revision, nil)
 	case err != nil && v.Snapshot == "" && failedNode == f.Node:
 		return f.write(ctx, id, f.Node, rec.Revision, nil)
 	case v.Snapshot == "" && v.To == f.Node && g.Node == f.Node && f.Liveness.Online(failedNode):
@@ -131,15 +134,16 @@ func (f *Service) giveBack(
 		if err != nil {
 			return err
 		}
-		if live.Value.Fenced || live.Value.Left {
+		if live.Value.Fenced || live.Value.CleanShutdown {
 			return model.Errorf(model.ErrUnavailable, "node %s has not returned yet", failedNode)
 		}
 		conf, err := withDroppedOptions(o, rec.Value.Left)
 		if err != nil {
 			return err
 		}
-		to, record, protected := o.Kind().ConfigKey(failedNode, id), model.FailoverKey(id, failedNode), model.ProtectedPrefix+
-			id.String()
+		to, record, protected := o.Kind().ConfigKey(failedNode, id), model.FailoverKey(id, failedNode),
+			model.ProtectedPrefix+
+				id.String()
 		txn := store.Txn{
 			If: []store.Cond{
 				{Key: o.Config.Key, Revision: o.Config.ModRevision},
@@ -191,7 +195,7 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Re
 	if f.Processes.CheckAbsent(id) != nil {
 		return nil // the process is being killed
 	}
-	existing, err := f.Keeper.Lineages(ctx, rec.Value.Volumes)
+	existing, err := f.Receiver.Lineages(ctx, rec.Value.Volumes)
 	if err != nil {
 		return err // for example, the pool is missing; start no task yet
 	}
@@ -208,14 +212,14 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Re
 		t.Logf("guest %s failed over to node %s using the replica from %s",
 			id, rec.Value.To, snapsync.SnapshotTime(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
 		next := rec.Value
-		stallCtx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+		stallCtx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 		defer cancel()
-		kept, err := f.Keeper.SetAside(stallCtx, next, gone, t.Logf)
+		kept, err := f.Receiver.SetAside(stallCtx, next, gone, t.Logf)
 		if err != nil {
 			return err
 		}
 		if f.willReceiveReplicas(id, next) {
-			f.Keeper.Seed(stallCtx, kept, t.Logf)
+			f.Receiver.Seed(stallCtx, kept, t.Logf)
 		}
 		// Record the result even if the task was cancelled. Otherwise the copying that the user cancelled would start
 		// again.
@@ -245,7 +249,7 @@ func (f *Service) pruneKeptDisks(ctx context.Context, id model.VMID, rec storeca
 			volumes = append(volumes, k.Volume)
 		}
 	}
-	existing, err := f.Keeper.Lineages(ctx, volumes)
+	existing, err := f.Receiver.Lineages(ctx, volumes)
 	if err != nil {
 		return err
 	}

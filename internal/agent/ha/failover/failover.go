@@ -33,27 +33,27 @@ import (
 
 // Deps are the dependencies of [Service].
 type Deps struct {
-	Node      string
-	Keeper    snapsync.Receiver
-	Log       *slog.Logger
-	Store     store.Store
-	Cache     *storecache.Cache
-	Files     state.Guests
-	Storages  *storages.Service
-	Resources *guest.Resources
-	Quorate   func() bool
-	Liveness  guest.Observer
-	Fencing   *fencing.Fencer
-	TakeAfter time.Duration // how long after a node's last lease renewal its guests may be recovered
-	Tasks     guest.Tasks
-	Processes *guest.Table
-	Starter   *lifecycle.Starter
-	Lease     guest.Lease
-	Replicas  *replication.Replicas
+	Node          string
+	Receiver      snapsync.Receiver
+	Log           *slog.Logger
+	Store         store.Store
+	Cache         *storecache.Cache
+	Files         state.Guests
+	Storages      *storages.Service
+	Resources     *guest.Resources
+	Quorate       func() bool
+	Liveness      guest.Observer
+	Fencing       *fencing.Fencer
+	TakeoverDelay time.Duration // how long after a node's last lease renewal its guests may be recovered
+	Tasks         guest.Tasks
+	Processes     *guest.Table
+	Starter       *lifecycle.Starter
+	Lease         guest.Lease
+	Replicas      *replication.Replicas
 	// Synchronous manages the replicas of synchronous replication jobs.
 	Synchronous *syncrep.Service
 	// RequestRelease calls [Service.Release] on another node.
-	AskOwner func(ctx context.Context, node string, r ReleaseRequest) (revision int64, err error)
+	RequestRelease func(ctx context.Context, node string, r ReleaseRequest) (revision int64, err error)
 	// VanishAfter is how long a disk must be missing to count as deleted. A pool that is being imported appears before
 	// its volumes.
 	VanishAfter time.Duration
@@ -73,7 +73,10 @@ type Service struct {
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{Deps: d, missingSince: map[string]time.Time{}, powerResults: map[string]powerResult{}, reuseFor: maxPowerResultAge}
+	return &Service{
+		Deps: d, missingSince: map[string]time.Time{}, powerResults: map[string]powerResult{},
+		reuseFor: maxPowerResultAge,
+	}
 }
 
 // Failover implements api.Failovers.
@@ -112,7 +115,7 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 		if r.Start && (state == "" || state == pveconf.HAIgnored) {
 			return f.Starter.Start(ctx, lifecycle.Request{ID: id, Recovered: true, Log: t.Logf})
 		}
-		return f.Adopt(ctx, id, t.Logf)
+		return f.PromoteReplicas(ctx, id, t.Logf)
 	})
 }
 
@@ -206,7 +209,9 @@ func (f *Service) usableReplica(
 }
 
 // checkSynchronous refuses a stale replica unless the loss is accepted.
-func (f *Service) checkSynchronous(g state.Guest, c VerifiedReplicas, acceptLoss bool, logf func(string, ...any)) error {
+func (f *Service) checkSynchronous(
+	g state.Guest, c VerifiedReplicas, acceptLoss bool, logf func(string, ...any),
+) error {
 	if c.Lost == 0 {
 		logf("the replica is in sync, so no acknowledged write is lost")
 		return nil
@@ -228,7 +233,7 @@ func (f *Service) CheckReplicas(ctx context.Context, v model.Failover) error {
 	if v.Synchronous {
 		return f.Synchronous.CheckReplicas(ctx, v.Volumes)
 	}
-	_, err := f.Keeper.Common(ctx, v.Job, v.Volumes)
+	_, err := f.Receiver.Common(ctx, v.Job, v.Volumes)
 	return err
 }
 
@@ -238,13 +243,13 @@ func (f *Service) fenceOwner(
 	ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any),
 ) (m ha.Recover, err error) {
 	v, sinceRenewal := f.Liveness.Verdict(g.Node)
-	if !v.May {
+	if !v.TakeoverAllowed {
 		return m, model.Errorf(model.ErrBusy, "node %s may still be running guest %s: %s; retry later",
 			g.Node, g.ID, v.Reason)
 	}
 	logf("node %s: %s", g.Node, v.Reason)
 	live, revision := v.Live, v.Revision
-	if !live.Fenced && !live.Left {
+	if !live.Fenced && !live.CleanShutdown {
 		live = lease.Fence(live, f.Node)
 		key := model.LivePrefix + g.Node
 		revision, err = f.Store.Txn(ctx, store.Txn{
@@ -262,9 +267,9 @@ func (f *Service) fenceOwner(
 	if err != nil {
 		return m, state.WriteError("look up guest "+g.ID.String(), err)
 	}
-	guarded := prot.Value.Node == g.Node && (live.CoversGuest(g.ID) || sinceRenewal >= f.TakeAfter)
-	if !live.Left && !guarded {
-		if err := f.PoweredOff(ctx, g, confirmedOff, logf); err != nil {
+	guarded := prot.Value.Node == g.Node && (live.CoversGuest(g.ID) || sinceRenewal >= f.TakeoverDelay)
+	if !live.CleanShutdown && !guarded {
+		if err := f.ConfirmPowerOff(ctx, g, confirmedOff, logf); err != nil {
 			return m, err
 		}
 	}
@@ -278,7 +283,9 @@ func (f *Service) fenceOwner(
 
 // ConfirmPowerOff returns an error unless a fence device or the operator confirms that the guest's node is off. Nothing
 // else proves that a guest has stopped if the guard does not protect it.
-func (f *Service) PoweredOff(ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any)) error {
+func (f *Service) ConfirmPowerOff(
+	ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any),
+) error {
 	out, err := f.queryPower(ctx, g.Node, confirmedOff)
 	if err != nil {
 		return err
@@ -295,8 +302,8 @@ func (f *Service) PoweredOff(ctx context.Context, g state.Guest, confirmedOff bo
 		}
 		results = append(results, fmt.Sprintf("%s: %s", s.Method, s.Reason))
 	}
-	for _, s := range f.Fencing.Signs(g.Node) {
-		if ago := sys.BootTime() - s.At; ago < f.TakeAfter {
+	for _, s := range f.Fencing.LivenessSignals(g.Node) {
+		if ago := sys.BootTime() - s.At; ago < f.TakeoverDelay {
 			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by "+
 				"the guard: the node was last seen %v ago; power it off", g.Node, g.ID, ago.Round(time.Millisecond))
 		}
@@ -371,11 +378,13 @@ type VerifiedReplicas struct {
 
 // Replicas describes the replicas for the transaction that moves the guest.
 func (c VerifiedReplicas) Replicas() *ha.Replica {
-	return &ha.Replica{Node: c.Job.Target, Revision: c.revision, Replaces: c.previous.Revision, Failover: model.Failover{
-		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(),
-		Kept:        c.previous.Value.Kept,
-		Synchronous: c.Job.Synchronous,
-	}}
+	return &ha.Replica{
+		Node: c.Job.Target, Revision: c.revision, Replaces: c.previous.Revision, Failover: model.Failover{
+			To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(),
+			Kept:        c.previous.Value.Kept,
+			Synchronous: c.Job.Synchronous,
+		},
+	}
 }
 
 // ReplicasOf lists the replicas that can replace the given disks of a guest on node, least loss first. why explains the
@@ -413,7 +422,7 @@ func ReplicasOf(
 
 // PromoteReplicas makes this node's replicas the disks of a guest that has failed over to it. It does nothing if they
 // are promoted already, or if the guest has not failed over. The caller holds the guest's lock.
-func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
+func (f *Service) PromoteReplicas(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
 	kvs, _, err := f.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
 	if err != nil {
 		return state.WriteError("look up guest "+id.String(), err)
@@ -445,8 +454,8 @@ func (f *Service) promote(
 	}
 	defer free()
 	next := rec.Value
-	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
-		next.Snapshot, err = f.Keeper.Adopt(ctx, next.Job, next.Volumes)
+	err = storage.RunWithStallTimeout(ctx, func(ctx context.Context) (err error) {
+		next.Snapshot, err = f.Receiver.Adopt(ctx, next.Job, next.Volumes)
 		return err
 	})
 	if err != nil {

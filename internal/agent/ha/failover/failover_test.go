@@ -63,7 +63,7 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 		"its node's lease has not expired": {func(
 			_ *agenttest.Node, h *agenttest.LastSeen, _ *agenttest.ReplicaStorage,
 		) {
-			h.Result.May, h.Result.Reason = false, "unresponsive for 4s of 10.52s"
+			h.Result.TakeoverAllowed, h.Result.Reason = false, "unresponsive for 4s of 10.52s"
 		}, api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}, "unresponsive for 4s of 10.52s"},
 		"the guest was unguarded": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Delete(model.ProtectedPrefix + "300")
@@ -72,7 +72,7 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 			n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage,
 		) {
 			n.Delete(model.ProtectedPrefix + "300")
-			n.Member.Failovers.TakeAfter = time.Hour
+			n.Member.Failovers.TakeoverDelay = time.Hour
 		}, api.FailoverRequest{NodeIsOff: true}, "ago; power it off"},
 		"its node has just renewed": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":131000000}`)
@@ -142,7 +142,7 @@ func (hanging) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {
 func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _, _ := agenttest.NewFailoverNode(t)
-		n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
+		n.Member.Failovers.Receiver.Storages = func() (map[string]snapsync.Storage, error) {
 			return map[string]snapsync.Storage{"tank": hanging{}}, nil
 		}
 		if err := n.Failover(api.FailoverRequest{
@@ -328,23 +328,23 @@ func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 	if len(k.Volumes) != 1 || k.Volumes[agenttest.DiskOf300].Replica {
 		t.Fatalf("the newest existing disks were set aside: %v", k.Volumes)
 	}
-	if err := n.Member.Replication.Replicas.MayChange("n2", 300); !errors.Is(err, model.ErrBusy) {
+	if err := n.Member.Replication.Replicas.CheckPeerOwns("n2", 300); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("replicas are accepted before the disks are set aside: %v", err)
 	}
 	f := failoverRecord(n, "n1")
 	f.Snapshot = "rep_300-0_1000"
 	n.Put(model.FailoverKey(300, "n1"), string(state.MustJSON(f)))
-	existing := n.Member.Failovers.Keeper.Storages
+	existing := n.Member.Failovers.Receiver.Storages
 	tasks := func() int { all, _ := n.Agent.Tasks.ListTasks(t.Context()); return len(all) }
 	before := tasks()
-	n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
+	n.Member.Failovers.Receiver.Storages = func() (map[string]snapsync.Storage, error) {
 		return nil, errors.New("no pool")
 	}
 	if err := n.Member.Failovers.Reconcile(t.Context(), 300, "n1", n.Member.Failovers.All()["300/n1"]); err == nil ||
 		tasks() != before {
 		t.Errorf("%v; a task was started that can only fail", err)
 	}
-	n.Member.Failovers.Keeper.Storages = existing
+	n.Member.Failovers.Receiver.Storages = existing
 	n.Put(model.GuestConfigKey("n2", 300), "memory: 256\n") // whose disk has moved
 	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank"),
 		model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since the failover "+
@@ -355,7 +355,7 @@ func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 		!k.Volumes[agenttest.DiskOf300].Replica {
 		t.Fatalf("%+v, %v", f, k.Volumes)
 	}
-	testutil.Must(t, n.Member.Replication.Replicas.MayChange("n2", 300))
+	testutil.Must(t, n.Member.Replication.Replicas.CheckPeerOwns("n2", 300))
 	follow()
 	if !failoverRecord(n, "n1").Settled {
 		t.Error("the failover record was deleted while the set-aside disks still exist")

@@ -24,24 +24,24 @@ type Departure struct {
 	Config *pveconf.Guest
 	// LeftBehind has the configuration lines, by key, whose volumes only the old node has. It also has the guest's
 	// saved memory if the guest cannot resume from it.
-	Left map[string]string
+	LeftBehind map[string]string
 	// removed has the other lines that were removed. They apply again if the guest returns without having started.
 	removed map[string]string
 }
 
 // PlanDeparture returns the configuration that a guest has after a recovery, and does not modify conf. replica means
 // that the guest continues from replicas, and unreplicated are the keys of the disks that it continues without.
-func Depart(conf *pveconf.Guest, all []pveconf.Storage, replica bool, unreplicated []string) (Departure, error) {
+func PlanDeparture(conf *pveconf.Guest, all []pveconf.Storage, replica bool, unreplicated []string) (Departure, error) {
 	conf = conf.Clone()
 	left, err := leaveBehind(conf, all, unreplicated)
-	d := Departure{Config: conf, Left: left, removed: map[string]string{}}
+	d := Departure{Config: conf, LeftBehind: left, removed: map[string]string{}}
 	lock := conf.Lock()
 	memory, _ := conf.Get("vmstate")
 	_, local := state.VolumesOf([]pveconf.Disk{{Volume: memory}}, all)
 	// Saved memory is unusable if the guest continues from replicas, which are older, or if only the old node has it.
 	dropMemory := lock == disks.LockSuspended && (replica || local != "")
 	if dropMemory {
-		d.removed, d.Left["vmstate"] = disks.DropMemory(conf), memory
+		d.removed, d.LeftBehind["vmstate"] = disks.DropMemory(conf), memory
 	}
 	if dropMemory || replica && lock == disks.LockRollback { // a replica may lack the snapshot to roll back to
 		d.removed["lock"] = lock
@@ -54,9 +54,9 @@ func Depart(conf *pveconf.Guest, all []pveconf.Storage, replica bool, unreplicat
 }
 
 // DescribeLeftBehind returns the key and volume of each entry of LeftBehind.
-func (d Departure) Without() (out []string) {
-	for _, key := range slices.Sorted(maps.Keys(d.Left)) {
-		out = append(out, fmt.Sprintf("%s (%s)", key, state.LeftVolume(d.Left[key])))
+func (d Departure) DescribeLeftBehind() (out []string) {
+	for _, key := range slices.Sorted(maps.Keys(d.LeftBehind)) {
+		out = append(out, fmt.Sprintf("%s (%s)", key, state.LeftVolume(d.LeftBehind[key])))
 	}
 	return out
 }
@@ -119,7 +119,7 @@ func MoveConfig(
 	if a.Replica != nil {
 		next := a.Replica.Failover
 		next.At, next.Left = time.Now().Unix(), map[string]string{}
-		maps.Copy(next.Left, d.Left)
+		maps.Copy(next.Left, d.LeftBehind)
 		maps.Copy(next.Left, d.removed)
 		txn.Then = append(txn.Then, store.Put(model.FailoverKey(a.VMID, a.From), state.MustJSON(next)))
 	}
@@ -137,7 +137,7 @@ func HandOver(ctx context.Context, st store.Store, a ha.Handover, logf func(stri
 	if err != nil {
 		return 0, err
 	}
-	if memory, ok := d.Left["vmstate"]; ok {
+	if memory, ok := d.LeftBehind["vmstate"]; ok {
 		return 0, fmt.Errorf("the saved memory of guest %s is on local storage (%s); resume the guest first",
 			a.VMID, memory)
 	}
@@ -170,26 +170,26 @@ func reassign(
 		return d, err
 	}
 	if conf, unreadable := pveconf.ParseKind(kind, file); unreadable == nil { // an unreadable file moves unchanged
-		if d, err = Depart(conf, all, a.Replica != nil, unreplicated); err != nil {
+		if d, err = PlanDeparture(conf, all, a.Replica != nil, unreplicated); err != nil {
 			return d, fmt.Errorf("move guest %s: %w", a.VMID, err)
 		}
 		file = d.Config.Bytes()
 	}
 	txn.Then = append(txn.Then, store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file))
-	return d, state.RecordLeft(ctx, st, txn, a.VMID, a.From, d.Left)
+	return d, state.RecordLeft(ctx, st, txn, a.VMID, a.From, d.LeftBehind)
 }
 
 func (d Departure) log(a ha.Recover, unreplicated []string, logf func(string, ...any)) {
-	for _, key := range slices.Sorted(maps.Keys(d.Left)) {
+	for _, key := range slices.Sorted(maps.Keys(d.LeftBehind)) {
 		const without = "guest %s continues without %s, which is available only on node %s: %s"
 		switch {
 		case key == "vmstate":
 			logf("WARN: guest %s will boot instead of resuming: its memory state (%s) does not match its disks or is "+
-				"available only on node %s", a.VMID, d.Left[key], a.From)
+				"available only on node %s", a.VMID, d.LeftBehind[key], a.From)
 		case slices.Contains(unreplicated, key):
-			logf("WARN: "+without, a.VMID, key, a.From, d.Left[key])
+			logf("WARN: "+without, a.VMID, key, a.From, d.LeftBehind[key])
 		default:
-			logf("NOTE: "+without, a.VMID, key, a.From, d.Left[key])
+			logf("NOTE: "+without, a.VMID, key, a.From, d.LeftBehind[key])
 		}
 	}
 }

@@ -70,7 +70,9 @@ func (f *Service) checkMisplaced(ctx context.Context, g state.Guest, acceptMissi
 	if len(LocalDisks(g.Config, set.All)) == 0 {
 		return notMisplaced(g.Kind(), g.ID, g.Node, f.Node)
 	}
-	if _, err := f.AskOwner(ctx, g.Node, ReleaseRequest{VMID: g.ID, Revision: g.Revision, DryRun: true}); err != nil {
+	if _, err := f.RequestRelease(ctx, g.Node, ReleaseRequest{
+		VMID: g.ID, Revision: g.Revision, DryRun: true,
+	}); err != nil {
 		return err
 	}
 	if acceptMissing {
@@ -87,7 +89,7 @@ func (f *Service) checkMisplaced(ctx context.Context, g state.Guest, acceptMissi
 
 // takeMisplaced reassigns a misplaced guest to this node.
 func (f *Service) takeMisplaced(ctx context.Context, t *task.Task, g state.Guest, _ api.FailoverRequest) error {
-	revision, err := f.AskOwner(ctx, g.Node, ReleaseRequest{VMID: g.ID, Revision: g.Revision})
+	revision, err := f.RequestRelease(ctx, g.Node, ReleaseRequest{VMID: g.ID, Revision: g.Revision})
 	if err != nil {
 		return err
 	}

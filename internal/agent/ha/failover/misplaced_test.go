@@ -67,7 +67,7 @@ func TestAMisplacedGuestIsNotTakenWithoutItsDisksUnlessAccepted(t *testing.T) {
 	n.Storage("loc", "")
 	n.Put(model.GuestConfigKey("n2", 300), "virtio0: loc:300/vm-300-disk-0.raw\n")
 	released := false
-	n.Member.Failovers.AskOwner = func(_ context.Context, _ string, r failover.ReleaseRequest) (int64, error) {
+	n.Member.Failovers.RequestRelease = func(_ context.Context, _ string, r failover.ReleaseRequest) (int64, error) {
 		released = released || !r.DryRun
 		return 0, nil
 	}

@@ -52,7 +52,7 @@ func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (
 	if err != nil {
 		return fence.Outcome{}, state.WriteError("look up node "+node, err)
 	}
-	signs := func() []corefence.Sign { return f.Fencing.Signs(node) }
+	signs := func() []corefence.Sign { return f.Fencing.LivenessSignals(node) }
 	a, known := f.powerResults[node]
 	allows := provesOff(a.Outcome) || confirmed && !slices.ContainsFunc(a.Results, deniesOff)
 	seen := slices.ContainsFunc(signs(), func(s corefence.Sign) bool { return s.At >= a.began })

@@ -28,7 +28,7 @@ func (l *lostNode) On() bool {
 }
 
 func (l *lostNode) check(ctx context.Context, confirmed bool) error {
-	return l.n.Member.Failovers.PoweredOff(ctx, state.Guest{ID: 200, Node: "n2"}, confirmed, l.n.T.Logf)
+	return l.n.Member.Failovers.ConfirmPowerOff(ctx, state.Guest{ID: 200, Node: "n2"}, confirmed, l.n.T.Logf)
 }
 
 func newLostNode(t *testing.T) *lostNode {
@@ -39,7 +39,7 @@ func newLostNode(t *testing.T) *lostNode {
 	n.Sync()
 	l.readings.Store(0)
 	m.Off.Store(true)
-	n.Member.Failovers.TakeAfter = 0
+	n.Member.Failovers.TakeoverDelay = 0
 	n.Member.Failovers.ReuseAnswersFor(time.Hour)
 	return l
 }

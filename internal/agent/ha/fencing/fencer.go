@@ -215,7 +215,7 @@ func UsableRBD(all []pveconf.Storage) []string {
 }
 
 // LivenessSignals returns a node's latest lease renewal and heartbeat.
-func (f *Fencer) Signs(node string) []corefence.Sign {
+func (f *Fencer) LivenessSignals(node string) []corefence.Sign {
 	var out []corefence.Sign
 	if at, ok := f.Liveness.Renewed(node); ok {
 		out = append(out, corefence.Sign{Kind: corefence.Renewal, At: at})
@@ -240,7 +240,7 @@ func (f *Fencer) SinceContact(node string) time.Duration {
 // Describe fills in a member's fence methods and signs of life for the manager.
 func (f *Fencer) Describe(snap storecache.Snapshot, m *ha.Member) {
 	now, heard := sys.BootTime(), time.Duration(-1)
-	for _, s := range f.Signs(m.Name) {
+	for _, s := range f.LivenessSignals(m.Name) {
 		heard = max(heard, s.At)
 		m.Heartbeats = m.Heartbeats || s.Kind == corefence.Heartbeat
 	}
@@ -279,7 +279,9 @@ func (f *Fencer) Execute(ctx context.Context, a ha.Action) (ha.Event, error) {
 // query asks one method for the node's power state.
 func (f *Fencer) query(ctx context.Context, a ha.QueryPower) (ha.Event, error) {
 	s := f.Set(f.Cache.Snapshot(), SetKey{a.Node, a.Method, "ask"})
-	proof, err := f.proofOf(a.Node, a.Method, s.Query(ctx, func() []corefence.Sign { return f.Signs(a.Node) }))
+	proof, err := f.proofOf(a.Node, a.Method, s.Query(ctx, func() []corefence.Sign {
+		return f.LivenessSignals(a.Node)
+	}))
 	switch {
 	case err == nil:
 		return ha.FenceResult{Action: a, Off: proof.Kind == corefence.Power, Lasted: proof.Lasted}, nil
@@ -333,7 +335,7 @@ func (f *Fencer) trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, erro
 // signalsForTrigger returns the node's liveness signals during a TriggerFence action. Any change of its liveness record
 // since the manager's decision counts as a signal, whether the node has renewed its lease or was fenced by other means.
 func (f *Fencer) signalsForTrigger(a ha.TriggerFence) []corefence.Sign {
-	out := f.Signs(a.Node)
+	out := f.LivenessSignals(a.Node)
 	live, err := storecache.Get[model.Live](f.Cache.Snapshot(), model.LivePrefix+a.Node)
 	if err == nil && live.Revision > a.LiveRevision {
 		out = append(out, corefence.Sign{Kind: corefence.Renewal, At: sys.BootTime()})
@@ -495,7 +497,7 @@ func (f *Fencer) dueTests(snap storecache.Snapshot, node string, now time.Time) 
 	for _, m := range cfg {
 		r, tested := tests[m.Name()]
 		every := testInterval
-		if r.Failed != "" && !r.Refuted {
+		if r.Failed != "" && !r.PowerOffFailed {
 			every = retestInterval
 		}
 		if !tested || r.Digest != digests[m.Name()] || now.Sub(time.Unix(r.At, 0)) > every {
@@ -543,9 +545,9 @@ func testOrder(snap storecache.Snapshot, node string) []string {
 		switch {
 		case IsBlocklist(m.Name()):
 			return 0 // it powers nothing off, so it does not end the test
-		case r.Refuted:
+		case r.PowerOffFailed:
 			return 2
-		case r.Switched:
+		case r.PoweredOff:
 			return 3
 		}
 		return 1
@@ -618,7 +620,9 @@ func (f *Fencer) testMethods(
 ) ([]corefence.TestResult, error) {
 	s := f.Set(f.Cache.Snapshot(), SetKey{Node: node, Purpose: "rehearse"})
 	results := s.Test(ctx, fence.TestOptions{
-		At: time.Now().Unix(), Signs: func() []corefence.Sign { return f.Signs(node) }, Switch: ready, Names: names,
+		At: time.Now().Unix(), LivenessSignals: func() []corefence.Sign {
+			return f.LivenessSignals(node)
+		}, BeforePowerOff: ready, Names: names,
 	})
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -652,7 +656,7 @@ func (f *Fencer) testMethods(
 func (f *Fencer) unresponsive(node string) bool {
 	const usual = 2 * time.Second
 	now := sys.BootTime()
-	return node != f.Node && !slices.ContainsFunc(f.Signs(node), func(s corefence.Sign) bool {
+	return node != f.Node && !slices.ContainsFunc(f.LivenessSignals(node), func(s corefence.Sign) bool {
 		return now-s.At <= usual
 	})
 }
@@ -667,12 +671,12 @@ func mergeTestResults(before, results []corefence.TestResult) []corefence.TestRe
 			out = append(out, r)
 			continue
 		}
-		if old := out[i]; old.Digest == r.Digest && !r.Switched && !r.Refuted {
+		if old := out[i]; old.Digest == r.Digest && !r.PoweredOff && !r.PowerOffFailed {
 			switch {
-			case old.Refuted:
-				r.Refuted, r.Failed = true, old.Failed
-			case old.Switched:
-				r.Switched, r.Early, r.Took = true, old.Early, old.Took
+			case old.PowerOffFailed:
+				r.PowerOffFailed, r.Failed = true, old.Failed
+			case old.PoweredOff:
+				r.PoweredOff, r.OffEarlyBy, r.Took = true, old.OffEarlyBy, old.Took
 			}
 		}
 		out[i] = r
@@ -690,7 +694,7 @@ func (f *Fencer) unblockReturned(ctx context.Context) {
 		f.mu.Lock()
 		done := f.unblocked[node]
 		f.mu.Unlock()
-		if !blocklist || l.Value.Fenced || l.Value.Left || !f.Liveness.Online(node) && node != f.Node ||
+		if !blocklist || l.Value.Fenced || l.Value.CleanShutdown || !f.Liveness.Online(node) && node != f.Node ||
 			done > l.Value.Epoch {
 			continue
 		}
@@ -710,7 +714,8 @@ func (f *Fencer) checkReturned(ctx context.Context, node string, epoch uint64) e
 	switch {
 	case err != nil:
 		return err
-	case revision == 0 || live.Fenced || live.Left || live.Epoch != epoch || node != f.Node && !f.Liveness.Online(node):
+	case revision == 0 || live.Fenced || live.CleanShutdown || live.Epoch != epoch ||
+		node != f.Node && !f.Liveness.Online(node):
 		return model.Errorf(model.ErrBusy, "%s is no longer online with epoch %d", node, epoch)
 	}
 	return f.checkManager(ctx)

@@ -267,7 +267,8 @@ func TestUntestedMethodsComeFirst(t *testing.T) {
 	_, third := n.StartBMC("n2-old", m, "")
 	n.Put(state.FenceCfgKey, n.Get(state.FenceCfgKey)+"\n"+second+"\n"+third+"\nceph: rbd\n\tstorages fast\n")
 	n.Put(model.HAFenceTestPrefix+"n2", string(state.MustJSON([]corefence.TestResult{
-		{Method: n2BMC, At: 1, Switched: true}, {Method: "redfish: n2-pdu", At: 1, Refuted: true, Failed: "it lied"},
+		{Method: n2BMC, At: 1, PoweredOff: true},
+		{Method: "redfish: n2-pdu", At: 1, PowerOffFailed: true, Failed: "it lied"},
 	})))
 	want := []string{"ceph: rbd", "redfish: n2-old", "redfish: n2-pdu", n2BMC}
 	if diff := cmp.Diff(want, fencing.OrderForTest(n.Member.Cache.Snapshot(), "n2")); diff != "" {
@@ -277,14 +278,14 @@ func TestUntestedMethodsComeFirst(t *testing.T) {
 
 func TestPowerOffTestFindingsPersist(t *testing.T) {
 	switched := corefence.TestResult{
-		Method: "a", Digest: "1", At: 1, Switched: true, Early: time.Second, Took: time.Minute,
+		Method: "a", Digest: "1", At: 1, PoweredOff: true, OffEarlyBy: time.Second, Took: time.Minute,
 	}
 	queried := corefence.TestResult{Method: "a", Digest: "1", At: 2}
 	got := fencing.MergeTestResults([]corefence.TestResult{switched, {Method: "b", At: 1}}, []corefence.TestResult{
 		queried, {Method: "c", At: 2},
 	})
 	want := []corefence.TestResult{
-		{Method: "a", Digest: "1", At: 2, Switched: true, Early: time.Second, Took: time.Minute},
+		{Method: "a", Digest: "1", At: 2, PoweredOff: true, OffEarlyBy: time.Second, Took: time.Minute},
 		{Method: "b", At: 1},
 		{Method: "c", At: 2},
 	}
@@ -293,19 +294,21 @@ func TestPowerOffTestFindingsPersist(t *testing.T) {
 	}
 	queried.Digest = "2" // another configuration
 	if got := fencing.MergeTestResults([]corefence.TestResult{switched},
-		[]corefence.TestResult{queried}); got[0].Switched {
+		[]corefence.TestResult{queried}); got[0].PoweredOff {
 		t.Errorf("%+v", got)
 	}
 	queried.Digest, queried.Failed = "1", "it did not answer"
 	got = fencing.MergeTestResults([]corefence.TestResult{switched}, []corefence.TestResult{queried})
 	queried.Failed = ""
-	if got = fencing.MergeTestResults(got, []corefence.TestResult{queried}); got[0].Failed != "" || !got[0].Switched {
+	if got = fencing.MergeTestResults(got, []corefence.TestResult{queried}); got[0].Failed != "" || !got[0].PoweredOff {
 		t.Errorf("a failure found only by a query is not cleared: %+v", got)
 	}
 }
 
 func TestRefutedBMCNeedsPowerOffTest(t *testing.T) {
-	refuted := corefence.TestResult{Method: "a", Digest: "1", At: 2, Refuted: true, Failed: "a heartbeat arrived"}
+	refuted := corefence.TestResult{
+		Method: "a", Digest: "1", At: 2, PowerOffFailed: true, Failed: "a heartbeat arrived",
+	}
 	for _, c := range []struct {
 		name string
 		then corefence.TestResult
@@ -314,17 +317,17 @@ func TestRefutedBMCNeedsPowerOffTest(t *testing.T) {
 		{
 			"the device responds",
 			corefence.TestResult{Method: "a", Digest: "1", At: 3},
-			corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a heartbeat arrived"},
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, PowerOffFailed: true, Failed: "a heartbeat arrived"},
 		},
 		{
 			"the device times out",
 			corefence.TestResult{Method: "a", Digest: "1", At: 3, Failed: "timeout"},
-			corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a heartbeat arrived"},
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, PowerOffFailed: true, Failed: "a heartbeat arrived"},
 		},
 		{
 			"the device switched the power",
-			corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true},
-			corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true},
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, PoweredOff: true},
+			corefence.TestResult{Method: "a", Digest: "1", At: 3, PoweredOff: true},
 		},
 		{
 			"the configuration changed",
@@ -332,7 +335,7 @@ func TestRefutedBMCNeedsPowerOffTest(t *testing.T) {
 			corefence.TestResult{Method: "a", Digest: "2", At: 3},
 		},
 	} {
-		before := fencing.MergeTestResults([]corefence.TestResult{{Method: "a", Digest: "1", At: 1, Switched: true}},
+		before := fencing.MergeTestResults([]corefence.TestResult{{Method: "a", Digest: "1", At: 1, PoweredOff: true}},
 			[]corefence.TestResult{refuted})
 		if diff := cmp.Diff([]corefence.TestResult{c.want},
 			fencing.MergeTestResults(before, []corefence.TestResult{c.then})); diff != "" {
@@ -545,7 +548,7 @@ func TestOneBMCProofRecoversTwoGuests(t *testing.T) {
 	results := make(chan error, 2)
 	for _, id := range []model.VMID{200, 201} {
 		go func() {
-			results <- n.Member.Failovers.PoweredOff(t.Context(), state.Guest{ID: id, Node: "n2"}, false, t.Logf)
+			results <- n.Member.Failovers.ConfirmPowerOff(t.Context(), state.Guest{ID: id, Node: "n2"}, false, t.Logf)
 		}()
 	}
 	for range 2 {

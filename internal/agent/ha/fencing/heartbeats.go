@@ -26,15 +26,15 @@ import (
 
 // HeartbeatsDeps are the dependencies of [Heartbeats].
 type HeartbeatsDeps struct {
-	Node      string
-	Locks     *guest.Locks
-	Log       *slog.Logger
-	Cache     *storecache.Cache
-	Roster    state.Roster
-	Processes *guest.Table
-	Lease     guest.Lease
-	Timeout   time.Duration // of the status queries to QEMU: QueryTimeout, except in tests
-	TakeAfter time.Duration // how long after a node's last lease renewal its guests may be recovered
+	Node          string
+	Locks         *guest.Locks
+	Log           *slog.Logger
+	Cache         *storecache.Cache
+	Roster        state.Roster
+	Processes     *guest.Table
+	Lease         guest.Lease
+	Timeout       time.Duration // of the status queries to QEMU: QueryTimeout, except in tests
+	TakeoverDelay time.Duration // how long after a node's last lease renewal its guests may be recovered
 }
 
 // Heartbeats announces this node's running guests to the other members and receives their heartbeats, to detect guests
@@ -119,7 +119,7 @@ func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time)
 		return // Problems reports that heartbeats are not running, and the stray process was logged above
 	}
 	since := max(sys.BootTime()-time.Since(started), 0)
-	s.Found(coreheartbeat.Found{VMID: id, Owner: owner, Epoch: b.Epoch(), Since: since})
+	s.ReportStray(coreheartbeat.Found{VMID: id, Owner: owner, Epoch: b.Epoch(), Since: since})
 }
 
 // Problems lists the online nodes from which no heartbeat has arrived. This node cannot be sure that they have failed,
@@ -158,7 +158,7 @@ func (b *Heartbeats) OnlyClusterNetwork(limit time.Duration) (only bool) {
 		return false
 	}
 	for _, n := range b.Roster.Nodes() {
-		since, ok := s.Heard(n.Name)
+		since, ok := s.HeartbeatAge(n.Name)
 		if ok && since.Networks[0] < limit { // index 0 is the management network, as in Members
 			return false
 		}
@@ -173,7 +173,7 @@ func (b *Heartbeats) LastSeen(node string) (corefence.Sign, bool) {
 	if s == nil {
 		return corefence.Sign{}, false
 	}
-	since, ok := s.Heard(node)
+	since, ok := s.HeartbeatAge(node)
 	return corefence.Sign{Kind: corefence.Heartbeat, At: sys.BootTime() - since.Any}, ok && since.Ever
 }
 

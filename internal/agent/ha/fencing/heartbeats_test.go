@@ -61,7 +61,7 @@ func TestRenewalsCountAsContactWithoutHeartbeats(t *testing.T) {
 		t.Error("heartbeats are reported before any were sent")
 	}
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1}`)
-	if signs := n.Member.Fencing.Signs("n2"); len(signs) != 1 {
+	if signs := n.Member.Fencing.LivenessSignals("n2"); len(signs) != 1 {
 		t.Errorf("%+v", signs)
 	}
 }
@@ -82,10 +82,10 @@ func TestAGuestMayOverlapWithItsBlocklistedProcessOnlyUntilTheLeaseExpires(t *te
 		{"powered off", "n2", model.Live{Epoch: 2, Fenced: true}, 100, 0, false},
 		{"blocklisted", "n2", fenced, 100, 0, true},
 		{"another guest", "n2", fenced, 101, 0, false},
-		{"the lease may last", "n2", fenced, 100, b.TakeAfter - 1, true},
-		{"the lease has expired", "n2", fenced, 100, b.TakeAfter, false},
-		{"blocklisted again", "n2", again, 100, b.TakeAfter, true},
-		{"returned", "n2", model.Live{Epoch: 4}, 100, b.TakeAfter, false},
+		{"the lease may last", "n2", fenced, 100, b.TakeoverDelay - 1, true},
+		{"the lease has expired", "n2", fenced, 100, b.TakeoverDelay, false},
+		{"blocklisted again", "n2", again, 100, b.TakeoverDelay, true},
+		{"returned", "n2", model.Live{Epoch: 4}, 100, b.TakeoverDelay, false},
 	} {
 		n.Put(model.LivePrefix+step.node, string(state.MustJSON(step.live)))
 		if got := b.MayOverlap(step.id, start+step.after); got != step.want {

@@ -34,7 +34,7 @@ func (b *Heartbeats) mayOverlap(snap storecache.Snapshot, now time.Duration) fun
 	b.blocklisted = current
 	return func(id model.VMID) bool {
 		for _, c := range current {
-			if now-c.seen < b.TakeAfter && c.live.Blocklists(id) {
+			if now-c.seen < b.TakeoverDelay && c.live.Blocklists(id) {
 				return true
 			}
 		}

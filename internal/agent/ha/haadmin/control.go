@@ -53,7 +53,7 @@ type NodesDeps struct {
 	Store  store.Store
 	Roster state.Roster
 	// Shutdown begins this node's graceful shutdown or reboot.
-	End func(ctx context.Context, reboot bool) error
+	Shutdown func(ctx context.Context, reboot bool) error
 	// Drain is like Shutdown, but leaves the machine running, and returns when it may be powered off or rebooted.
 	Drain func(ctx context.Context, reboot bool) error
 	// RackChanged tells Ceph in which rack a node is.
@@ -238,7 +238,7 @@ func (h *Nodes) Label(ctx context.Context, node string, rack, site *string) erro
 
 // ShutdownNode implements api.HANodes.
 func (h *Nodes) ShutdownNode(ctx context.Context, reboot bool) error {
-	return h.End(ctx, reboot)
+	return h.Shutdown(ctx, reboot)
 }
 
 // DrainNode implements api.HANodes.

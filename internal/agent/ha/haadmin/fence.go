@@ -303,7 +303,7 @@ func (h *FenceDevices) MethodsOf(node string) ([]api.HAFenceMethod, error) {
 func fenceMethod(node, name, grade, reason string, r corefence.TestResult) api.HAFenceMethod {
 	return api.HAFenceMethod{
 		Method: name, Node: node, Grade: grade, Reason: reason,
-		TestedAt: r.At, TestError: r.Failed, PoweredOff: r.Switched, TookMS: r.Took.Milliseconds(),
+		TestedAt: r.At, TestError: r.Failed, PoweredOff: r.PoweredOff, TookMS: r.Took.Milliseconds(),
 	}
 }
 

@@ -332,7 +332,8 @@ func TestMoveReportsThatItWaitsForItsNode(t *testing.T) {
 	if reason := p().Frozen(100); reason != "" {
 		t.Errorf("got %q", reason)
 	}
-	n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: "b-n1", Epoch: 1, Seq: 2, Left: true})))
+	n.Put(model.LivePrefix+"n1",
+		string(state.MustJSON(model.Live{BootID: "b-n1", Epoch: 1, Seq: 2, CleanShutdown: true})))
 	n.Put(model.HANodePrefix+"n1", string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b-n1"})))
 	n.Sync()
 	if reason := p().Frozen(100); reason != "n1 is going down for reboot; its guests wait for it to return" {

@@ -23,7 +23,7 @@ type RulesDeps struct {
 	Cache  *storecache.Cache
 	Roster state.Roster
 	// Resources returns the HA resources.
-	Known func() ([]pveconf.HAResource, error)
+	Resources func() ([]pveconf.HAResource, error)
 	// View returns the HA manager's view, which lists the rules that have no effect.
 	View func() ha.View
 	// Recoverable refuses a change after which HA could not recover a guest.
@@ -166,7 +166,7 @@ func (h *Rules) withTypes(list string) string {
 }
 
 func (h *Rules) checkResourcesExist(named []string) error {
-	all, err := h.Known()
+	all, err := h.Resources()
 	if err != nil {
 		return err
 	}
@@ -250,7 +250,7 @@ func (h *Rules) conflicts(text []byte) ([]rules.Conflict, error) {
 		return nil, err
 	}
 	if len(groups.Value) > 0 {
-		resources, err := h.Known()
+		resources, err := h.Resources()
 		if err != nil {
 			return nil, err
 		}

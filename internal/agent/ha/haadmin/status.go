@@ -168,7 +168,7 @@ func (h *Status) nodeStatus(p ha.Assessment, view ha.View, n model.Node) api.HAN
 		if s.Disarm = string(m.Request.DisarmAt(view.Unix)); s.Disarm != "" {
 			s.Until = m.Request.Until
 		}
-		if view.Policy.Placing == place.Dynamic && s.State == "online" {
+		if view.Policy.PlacementMode == place.Dynamic && s.State == "online" {
 			s.Load = &api.HALoad{
 				Measured: m.Load != ha.Load{}, CPU: m.Load.CPU, CPUs: m.CPUs, MemoryMiB: m.Load.MemoryMiB,
 				MaxMemoryMiB: m.MemoryMiB,
@@ -222,7 +222,7 @@ func withStayReason(p ha.Assessment, r api.HAResource) api.HAResource {
 	if err != nil || leaving == "" || r.Status != string(ha.StatusStarted) {
 		return r
 	}
-	if why := p.Stays(id); why != "" {
+	if why := p.WhyNotMovable(id); why != "" {
 		r.Reason = leaving + ", but the guest cannot leave: " + why
 	}
 	return r
@@ -244,7 +244,7 @@ func nodeState(l nodeObserver, node string) api.HANodeStatus {
 	switch {
 	case v.Live.Fenced:
 		s.State = "fenced"
-	case v.Live.Left:
+	case v.Live.CleanShutdown:
 		s.State = "left"
 	case !l.Online(node):
 		s.State = "suspect"
@@ -342,7 +342,7 @@ func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, 
 	out := api.HAExplanation{
 		HAResource: withStayReason(p, h.serviceStatus(snap, ownersIn(snap), all[i])),
 		Since:      st.Since, Hold: st.Hold, Failures: st.Failures, Tried: st.Tried,
-		MoveFailures: st.MoveFailures, Away: st.Away, Command: commandOf(snap, sid), Rules: rulesAbout(snap, sid),
+		MoveFailures: st.MoveFailures, Away: st.Home, Command: commandOf(snap, sid), Rules: rulesAbout(snap, sid),
 		Nodes: []api.HAVerdict{}, Log: []api.HADecision{},
 	}
 	protection, verdicts, exists := h.Verdicts.OfGuest(view, id)

@@ -39,7 +39,7 @@ func TestViewsReflectTheConfiguration(t *testing.T) {
 	balance := place.DefaultBalanceParams()
 	balance.Threshold, balance.Method = 0.2, place.TOPSIS
 	policy := ha.Policy{
-		Shutdown: ha.ShutdownMigrate, Tolerate: 1, WarnOnly: true, Placing: place.Static, RebalanceOnStart: true,
+		Shutdown: ha.ShutdownMigrate, Tolerate: 1, WarnOnly: true, PlacementMode: place.Static, RebalanceOnStart: true,
 		Rebalance: true, Balance: balance,
 		Memory: place.DefaultMemory(),
 	}

@@ -16,7 +16,7 @@ func (x *ClusterRecords) States() *map[model.VMID]pveconf.HAState { return &x.st
 
 func (x *ClusterRecords) Storages() *[]pveconf.Storage { return &x.storages }
 
-func (m *Manager) SaveReadable(ctx context.Context) { m.saveLastValid(ctx) }
+func (m *Manager) SaveLastValid(ctx context.Context) { m.saveLastValid(ctx) }
 
 func (w *Worker) Starts() **startSeries { return &w.starts }
 

@@ -533,7 +533,7 @@ func TestRecordIsDeletedBeforeGuardRelease(t *testing.T) {
 		}
 		return nil
 	})
-	if _, err := n.Member.Worker.Do(t.Context(), ha.Unacknowledge{
+	if _, err := n.Member.Worker.Do(t.Context(), ha.ReleaseGuest{
 		VMID: 100, Revision: rev - 1,
 	}); !errors.Is(err, store.ErrConflict) {
 		t.Error(err)
@@ -541,7 +541,7 @@ func TestRecordIsDeletedBeforeGuardRelease(t *testing.T) {
 	if calls := g.Calls("unprotect"); len(calls) > 0 {
 		t.Errorf("the guard was called although the record changed: %v", calls)
 	}
-	_, err := n.Member.Worker.Do(t.Context(), ha.Unacknowledge{VMID: 100, Revision: rev})
+	_, err := n.Member.Worker.Do(t.Context(), ha.ReleaseGuest{VMID: 100, Revision: rev})
 	testutil.Must(t, err)
 	if calls := g.Calls("unprotect"); len(calls) != 1 || calls[0].Name != "100" ||
 		n.Get(model.ProtectedPrefix+"100") != "" {
@@ -558,8 +558,8 @@ func TestWorkerActionDoesNotWaitForLock(t *testing.T) {
 		ha.Start{VMID: 100},
 		ha.Stop{VMID: 100},
 		ha.Discard{VMID: 100},
-		ha.Acknowledge{VMID: 100, Node: "n1"},
-		ha.Unacknowledge{VMID: 100},
+		ha.RegisterGuest{VMID: 100, Node: "n1"},
+		ha.ReleaseGuest{VMID: 100},
 	} {
 		if _, err := n.Member.Worker.Do(t.Context(), a); hacontrol.FailKind(err) != ha.FailConflict {
 			t.Errorf("%T: %v", a, err)

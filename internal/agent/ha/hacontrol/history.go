@@ -60,7 +60,7 @@ func (h *History) Recording(
 		case ha.FenceNode:
 			f := ha.Failover{
 				Node: a.Node, Epoch: a.NewLive.Epoch, LastSeenMS: began.Add(-a.Unresponsive).UnixMilli(), FencedMS: now,
-				Method: a.Method, Shutdown: a.Left,
+				Method: a.Method, Shutdown: a.CleanShutdown,
 			}
 			h.enqueue(func(all *ha.Failovers) { all.Fenced(f) })
 		case ha.Recover:

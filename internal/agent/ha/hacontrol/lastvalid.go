@@ -13,7 +13,7 @@ import (
 )
 
 // KeepLastValid saves the last valid version of each HA configuration file while this node is the manager.
-func (m *Manager) KeepReadable(ctx context.Context) {
+func (m *Manager) KeepLastValid(ctx context.Context) {
 	changed, stop := m.Cache.SubscribeFunc(concernsHA)
 	defer stop()
 	retry := time.NewTicker(time.Second)

@@ -16,7 +16,7 @@ func TestLastValidFileSurvivesRestart(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
 	n.Put(state.DatacenterKey, "ha: shutdown_policy=freeze\n")
-	n.Member.Manager.SaveReadable(t.Context())
+	n.Member.Manager.SaveLastValid(t.Context())
 	want, err := hacontrol.ReadCluster(n.Member.Cache.Snapshot(), &state.RuleCache{})
 	testutil.Must(t, err)
 	for _, key := range []string{
@@ -24,7 +24,7 @@ func TestLastValidFileSurvivesRestart(t *testing.T) {
 	} {
 		n.Put(key, "nothing: of\nthis can be read\n")
 	}
-	n.Member.Manager.SaveReadable(t.Context()) // an invalid file is not saved
+	n.Member.Manager.SaveLastValid(t.Context()) // an invalid file is not saved
 	got, err := hacontrol.ReadCluster(n.Member.Cache.Snapshot(), &state.RuleCache{})
 	testutil.Must(t, err)
 	if diff := cmp.Diff(*want.States(), *got.States()); diff != "" {

@@ -17,7 +17,7 @@ import (
 // Params derives the HA timings from those of the lease. The default lease gives ha.DefaultParams.
 func Params(l lease.Params) ha.Params {
 	p := ha.DefaultParams()
-	p.TakeAfter, p.Suspect, p.InFlight = l.TakeAfter(), l.SuspectAfter(), l.InFlight
+	p.TakeoverDelay, p.Suspect, p.InFlight = l.TakeoverDelay(), l.SuspectAfter(), l.InFlight
 	p.PermitTimeout, p.StorageTimeout, p.RebootTimeout = l.Stretch(p.PermitTimeout), l.Stretch(p.StorageTimeout),
 		l.Stretch(p.RebootTimeout)
 	p.ShowAfter, p.MoveTimeout = l.Stretch(p.ShowAfter), l.Stretch(p.MoveTimeout)

@@ -146,15 +146,15 @@ func (m *Manager) member(
 		Name: name, Revision: n.Revision, MemoryMiB: n.Value.MemoryMiB, CPUs: n.Value.CPUs,
 		Storages: sharedOn(c.storages, name),
 		Live:     verdict.Live, LiveRevision: verdict.Revision, SinceRenewal: verdict.Unresponsive,
-		MayTake: verdict.May,
-		Why:     verdict.Reason, Wait: verdict.Wait,
+		TakeoverAllowed: verdict.TakeoverAllowed,
+		Why:             verdict.Reason, Wait: verdict.Wait,
 		Request: c.requests[name].Value, Mode: c.modes[name].Value, Health: c.health[name].Value,
 		History: history.Value, HistoryRevision: history.Revision, Rack: n.Value.Rack, Site: n.Value.Site,
 	}
 	if name != m.Node {
 		m.Fencing.Describe(snap, &out)
 		if out.SinceContact > 0 {
-			out.SinceContact = max(min(out.SinceContact, verdict.Present), 1)
+			out.SinceContact = max(min(out.SinceContact, verdict.ConnectedFor), 1)
 		}
 	}
 	return out
@@ -204,7 +204,7 @@ func (m *Manager) idleGuests(snap storecache.Snapshot, c ClusterRecords) map[str
 	out := map[string][]model.VMID{}
 	for node, r := range reported {
 		live := c.live[node].Value
-		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.Left &&
+		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.CleanShutdown &&
 			(node == m.Node || m.Liveness.Online(node)) {
 			out[node] = slices.Sorted(slices.Values(r.Value.Guests))
 		}
@@ -213,9 +213,9 @@ func (m *Manager) idleGuests(snap storecache.Snapshot, c ClusterRecords) map[str
 }
 
 // measuredLoads returns the loads of the online nodes, if placement uses them.
-func (m *Manager) measuredLoads(snap storecache.Snapshot, c ClusterRecords, guests []ha.Guest) load.Known {
-	if c.policy.Placing != place.Dynamic {
-		return load.Known{}
+func (m *Manager) measuredLoads(snap storecache.Snapshot, c ClusterRecords, guests []ha.Guest) load.Measured {
+	if c.policy.PlacementMode != place.Dynamic {
+		return load.Measured{}
 	}
 	// a record that cannot be decoded counts as not measured
 	reported, _ := storecache.List[load.Record](snap, model.HALoadPrefix)
@@ -242,7 +242,7 @@ func markIdle(guests []ha.Guest, idle map[string][]model.VMID) {
 }
 
 // setLoads fills in the guests' measured loads.
-func setLoads(guests []ha.Guest, k load.Known) {
+func setLoads(guests []ha.Guest, k load.Measured) {
 	for i := range guests {
 		g := &guests[i]
 		u, known := k.Guests[g.VMID]

@@ -36,7 +36,7 @@ func TestManualHasTimingsOfEachProfile(t *testing.T) {
 		add("The guard freezes the guests, or resets the node", seconds(guard.Lease-guard.FreezeMargin))
 		add("The same with an iTCO watchdog", freezeWithITCO)
 		add("The lease expires", seconds(guard.Lease))
-		add("The manager fences the node without a fence device", seconds(manager.TakeAfter))
+		add("The manager fences the node without a fence device", seconds(manager.TakeoverDelay))
 		add("Watchdog timeout (from the last feeding)", seconds(guard.Watchdog))
 		// Watchdog devices count whole seconds.
 		add("Longest watchdog timeout that the guard accepts", seconds(guard.LongestWatchdog().Truncate(time.Second)))

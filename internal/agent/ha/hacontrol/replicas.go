@@ -89,7 +89,7 @@ func replicasMigrating(s storecache.Snapshot, jobs []pveconf.Replication, now ti
 	return slices.ContainsFunc(jobs, func(job pveconf.Replication) bool {
 		// a record that cannot be decoded counts as never synced
 		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
-		return last.Value.Migrating && last.Value.Failures == 0 && !job.Disable && job.MayLose(now) != 0
+		return last.Value.Migrating && last.Value.Failures == 0 && !job.Disable && job.AllowedLoss(now) != 0
 	})
 }
 

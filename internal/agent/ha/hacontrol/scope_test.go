@@ -43,7 +43,8 @@ func TestGuestsOutsideHAWakeOnlyTheirOwnWorker(t *testing.T) {
 		state.HAResourcesKey:            {true, true},
 		model.LivePrefix + "n2":         {true, true},
 	} {
-		if manager, worker := concernsHA(s, key), w.viewDependsOn(s, key); manager != want.manager || worker != want.worker {
+		if manager, worker := concernsHA(s, key), w.viewDependsOn(s, key); manager != want.manager ||
+			worker != want.worker {
 			t.Errorf("%s wakes the manager: %t, the worker: %t; want %+v", key, manager, worker, want)
 		}
 	}

@@ -158,7 +158,7 @@ func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.SetEpoch(7)
 	kv, _ := n.Member.Cache.Snapshot().Get(model.GuestConfigKey("n1", 100))
-	ack := ha.Acknowledge{VMID: 100, Node: "n1", ConfigRevision: kv.ModRevision}
+	ack := ha.RegisterGuest{VMID: 100, Node: "n1", ConfigRevision: kv.ModRevision}
 	stale := ack
 	stale.ConfigRevision--
 	if _, err := n.Member.Worker.Do(t.Context(), stale); !errors.Is(err, store.ErrConflict) ||

@@ -24,7 +24,8 @@ func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (stopCtx co
 	go func() {
 		defer close(done)
 		for {
-			if current, ok := w.Requested(id); ok && current != initial && current != pveconf.HAStopped && current != pveconf.HADisabled {
+			if current, ok := w.Requested(id); ok && current != initial && current != pveconf.HAStopped &&
+				current != pveconf.HADisabled {
 				cancel(errStopNotWanted)
 				return
 			}

@@ -74,7 +74,7 @@ func NewWorker(d WorkerDeps) *Worker {
 // of ha.Worker.MayLeave for one view.
 type LeaveState struct {
 	Revision int64 // of the view
-	May      bool
+	Allowed  bool
 	Why      string // the reason if Allowed is false
 	Isolated bool   // leaving is allowed, but the view had no quorum or no lease
 }
@@ -94,7 +94,7 @@ func (w *Worker) Run(ctx context.Context) {
 			state, more = state.Step(now, ev)
 			w.updateLeave(state, now, ev)
 			w.cancelUnguarded(ev)
-			w.starts.endUnless(state.ToStart)
+			w.starts.endUnless(state.AwaitsStart)
 			return append(actions, more...)
 		},
 		View: func() ha.Event { return w.View() },
@@ -109,7 +109,7 @@ func (w *Worker) updateLeave(state ha.Worker, now time.Duration, ev ha.Event) {
 	may, why := state.MayLeave(now)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.leave.May, w.leave.Why = may, why
+	w.leave.Allowed, w.leave.Why = may, why
 	if v, ok := ev.(ha.LocalView); ok {
 		w.leave.Revision, w.leave.Isolated = v.Revision, may && !(v.Quorate && v.LeaseValid)
 	}
@@ -220,10 +220,14 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	switch a := a.(type) {
 	case ha.SetStatus:
 		return setStatus(ctx, w.Store, a)
-	case ha.Acknowledge:
-		return w.underSharedLock(a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
-	case ha.Unacknowledge:
-		return w.underSharedLock(a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
+	case ha.RegisterGuest:
+		return w.underSharedLock(a.VMID, "HA: enable protection", func() (int64, error) {
+			return w.doAcknowledge(ctx, a)
+		})
+	case ha.ReleaseGuest:
+		return w.underSharedLock(a.VMID, guest.LockUnprotect, func() (int64, error) {
+			return w.doUnacknowledge(ctx, a)
+		})
 	case ha.Start:
 		return w.underLock(ctx, a.VMID, "HA: start", func() (int64, error) { return 0, w.doStart(ctx, a) })
 	case ha.Stop:
@@ -275,7 +279,7 @@ func (w *Worker) underSharedLock(id model.VMID, what string, f func() (int64, er
 	return f()
 }
 
-func (w *Worker) doAcknowledge(ctx context.Context, a ha.Acknowledge) (int64, error) {
+func (w *Worker) doAcknowledge(ctx context.Context, a ha.RegisterGuest) (int64, error) {
 	term := w.Protector.Term()
 	f, err := w.Files.Readable(a.VMID)
 	if err != nil {
@@ -297,7 +301,7 @@ func (w *Worker) doAcknowledge(ctx context.Context, a ha.Acknowledge) (int64, er
 		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: w.Node})))
 }
 
-func (w *Worker) doUnacknowledge(ctx context.Context, a ha.Unacknowledge) (int64, error) {
+func (w *Worker) doUnacknowledge(ctx context.Context, a ha.ReleaseGuest) (int64, error) {
 	rev, err := state.Transact(ctx, w.Store, a.Compares(), store.Delete(model.ProtectedPrefix+a.VMID.String()))
 	if err != nil {
 		return 0, err

@@ -25,17 +25,17 @@ import (
 
 // DrainDeps are the dependencies of [Drain].
 type DrainDeps struct {
-	Node       string
-	Roster     state.Roster
-	Liveness   guest.Observer
-	Locks      *guest.Locks
-	Queue      *migration.Queue
-	Processes  *guest.Table
-	Migrations *migration.Source
-	Tasks      *task.List
-	Assessment func() ha.Assessment
-	Managed    func() (func(model.VMID) bool, error)
-	Maintain   func(ctx context.Context, node string, on bool) error
+	Node           string
+	Roster         state.Roster
+	Liveness       guest.Observer
+	Locks          *guest.Locks
+	Queue          *migration.Queue
+	Processes      *guest.Table
+	Migrations     *migration.Source
+	Tasks          *task.List
+	Assessment     func() ha.Assessment
+	Managed        func() (func(model.VMID) bool, error)
+	SetMaintenance func(ctx context.Context, node string, on bool) error
 	// Interrupt interrupts a guest's backup on behalf of the operation by. See guest.Tasks.Interrupt.
 	Interrupt func(ctx context.Context, id model.VMID, by string) error
 }
@@ -101,7 +101,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	for id := range e.Processes.List() { // HA may move one before the first poll below
 		results.track(id, before)
 	}
-	if err := e.Maintain(ctx, e.Node, true); err != nil {
+	if err := e.SetMaintenance(ctx, e.Node, true); err != nil {
 		return err
 	}
 	t.Logf("%s is in maintenance mode: no guests are placed on it, and HA migrates its resources away", e.Node)
@@ -159,7 +159,8 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 		}
 		remaining, down = nowRemaining, nowDown
 		empty := len(remaining) == 0 && err == nil
-		if (empty || e.stalled(remaining, time.Since(lastProgress))) && (!starting || time.Since(lastProgress) > startTimeout) {
+		if (empty || e.stalled(remaining, time.Since(lastProgress))) &&
+			(!starting || time.Since(lastProgress) > startTimeout) {
 			if empty {
 				t.Logf("no running guests remain on %s", e.Node)
 			}
@@ -186,7 +187,9 @@ func (e *Drain) stalled(remaining map[model.VMID]string, unchanged time.Duration
 
 // remainingGuests maps the guests that run here, or that HA is relocating, to the reason why they stay, or to "" if
 // they are leaving.
-func (e *Drain) remainingGuests(assessment ha.Assessment, managed func(model.VMID) bool, s *outcomes) map[model.VMID]string {
+func (e *Drain) remainingGuests(
+	assessment ha.Assessment, managed func(model.VMID) bool, s *outcomes,
+) map[model.VMID]string {
 	out := map[model.VMID]string{}
 	for _, id := range assessment.Departing(e.Node) {
 		out[id] = ""
@@ -206,14 +209,14 @@ func (e *Drain) remainingGuests(assessment ha.Assessment, managed func(model.VMI
 		case s.stayReason(id) != "" || e.Queue.Has(id):
 			out[id] = s.stayReason(id)
 		default:
-			out[id] = assessment.Stays(id)
+			out[id] = assessment.WhyNotMovable(id)
 		}
 	}
 	return out
 }
 
 // StayReason returns why a drain would leave a running guest on this node, or "" if placement has a node for it.
-func (e *Drain) Stays(id model.VMID) string {
+func (e *Drain) StayReason(id model.VMID) string {
 	managed, err := e.Managed()
 	assessment := e.Assessment()
 	switch {
@@ -225,7 +228,7 @@ func (e *Drain) Stays(id model.VMID) string {
 	case assessment.Disarmed(id):
 		return "HA is disarmed"
 	}
-	return assessment.Stays(id)
+	return assessment.WhyNotMovable(id)
 }
 
 // migrateGuest migrates one guest to the best target, and tries the next one if that fails.

@@ -33,13 +33,13 @@ func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 		{waits, maintenance.StayTimeout + 1, false},
 		{waits, maintenance.UnmovedTimeout + 1, true},
 	} {
-		if got := e.Over(c.left, c.unchanged); got != c.want {
+		if got := e.Stalled(c.left, c.unchanged); got != c.want {
 			t.Errorf("%v, unchanged for %v: over %v", c.left, c.unchanged, got)
 		}
 	}
 	n.AddRunning(102)
 	defer testutil.Value(e.Queue.Enter(t.Context(), 102, func(context.Context) error { return nil }))(t)()
-	if e.Over(waits, time.Hour) {
+	if e.Stalled(waits, time.Hour) {
 		t.Error("a drain ended while a guest was migrating")
 	}
 	for _, want := range []string{

@@ -11,7 +11,7 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-func (e *Drain) Over(left map[model.VMID]string, unchanged time.Duration) bool {
+func (e *Drain) Stalled(left map[model.VMID]string, unchanged time.Duration) bool {
 	return e.stalled(left, unchanged)
 }
 
@@ -31,11 +31,11 @@ func (e *Shutdown) Begin(ctx context.Context, n shutdownRecord) (string, error) 
 	return e.begin(ctx, n)
 }
 
-func (e *Shutdown) Forget() { e.retractAnnouncement() }
+func (e *Shutdown) RetractAnnouncement() { e.retractAnnouncement() }
 
 func (e *Shutdown) IsCurrent(upid string) bool { return e.isCurrent(upid) }
 
-func (e *Shutdown) Last(selected func(model.VMID) bool) map[model.VMID]*guest.Process {
+func (e *Shutdown) NextToStop(selected func(model.VMID) bool) map[model.VMID]*guest.Process {
 	return e.nextToStop(selected)
 }
 

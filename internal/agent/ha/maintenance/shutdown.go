@@ -259,14 +259,14 @@ func (e *Shutdown) drain(ctx context.Context, kind ha.ShutdownKind, t *task.Task
 }
 
 // DiskCopyTaskTypes lists the types of tasks that copy guests' disks. A node's shutdown cancels them.
-func DiskCopies() []string {
+func DiskCopyTaskTypes() []string {
 	return []string{"qmclone", "qmmove", "vzclone", "move_volume", "vzdump", "qmrestore", "vzrestore"}
 }
 
 // cancelDiskCopies cancels the tasks that copy disks. They can lock their guests for hours, and roll back when
 // cancelled.
 func (e *Shutdown) cancelDiskCopies(ctx context.Context, t *task.Task) {
-	copies := append(DiskCopies(), "verify", "vzmount", "vzfstrim")
+	copies := append(DiskCopyTaskTypes(), "verify", "vzmount", "vzfstrim")
 	all, err := e.Tasks.ListTasks(ctx)
 	for _, c := range all {
 		if err != nil || c.End != 0 || !slices.Contains(copies, c.Type) {
@@ -314,7 +314,7 @@ func (e *Shutdown) awaitWorker(ctx context.Context, rev int64, isolated bool, t 
 	logged := map[string]bool{"": true} // log each reason once: a guest that no node accepts alternates between two
 	for ctx.Err() == nil {
 		l := e.Worker.MayLeave()
-		if l.May && (l.Revision >= rev || l.Isolated || isolated) {
+		if l.Allowed && (l.Revision >= rev || l.Isolated || isolated) {
 			return nil // without quorum, a view of rev may never arrive
 		}
 		if !logged[l.Why] {
@@ -449,7 +449,7 @@ func (e *Shutdown) retractAnnouncement() {
 // registered reports whether the node's liveness record is from this boot, and neither left nor fenced.
 func (e *Shutdown) registered() bool {
 	live, err := storecache.Read[model.Live](e.Ctx, e.Store, model.LivePrefix+e.Node)
-	return err == nil && live.Value.BootID == e.BootID && !live.Value.Left && !live.Value.Fenced
+	return err == nil && live.Value.BootID == e.BootID && !live.Value.CleanShutdown && !live.Value.Fenced
 }
 
 // Wait waits for all goroutines, which exit when the membership's context is done.

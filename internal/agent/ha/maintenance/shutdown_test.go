@@ -52,7 +52,7 @@ const shortTakeover = 1500 * time.Millisecond
 // newIsolatedShutdownNode returns a shutdownNode that has just lost its quorum.
 func newIsolatedShutdownNode(t *testing.T) *shutdownNode {
 	base := agenttest.NewHANode(t)
-	base.Member.Worker.Params.TakeAfter = shortTakeover
+	base.Member.Worker.Params.TakeoverDelay = shortTakeover
 	n := shutdownNodeOf(t, base)
 	testutil.Eventually(t, "the worker has seen the lease", func() bool { return !n.Member.Worker.MayLeave().Isolated })
 	n.Store.SetQuorate(false)
@@ -70,7 +70,7 @@ func shutdownNodeOf(t *testing.T, base *agenttest.Node) *shutdownNode {
 		if n.Get(model.HANodePrefix+"n1") == "" {
 			n.record("a guest is stopped before the shutdown is announced")
 		}
-		if n.Live().Left {
+		if n.Live().CleanShutdown {
 			n.record("the node left with a guest")
 		}
 		n.record("stopped")
@@ -78,7 +78,7 @@ func shutdownNodeOf(t *testing.T, base *agenttest.Node) *shutdownNode {
 		return nil
 	}
 	e.Power = func(_ context.Context, reboot bool) error {
-		if !n.Live().Left {
+		if !n.Live().CleanShutdown {
 			n.record("the machine goes down before the node left")
 		}
 		n.record(map[bool]string{true: "reboot", false: "poweroff"}[reboot])
@@ -150,8 +150,8 @@ func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
 	for range 2 {
 		testutil.Must(t, <-done)
 	}
-	if diff := cmp.Diff([]string{"stopped"}, n.events()); diff != "" || !n.Live().Left {
-		t.Errorf("left: %v\n%s", n.Live().Left, diff)
+	if diff := cmp.Diff([]string{"stopped"}, n.events()); diff != "" || !n.Live().CleanShutdown {
+		t.Errorf("left: %v\n%s", n.Live().CleanShutdown, diff)
 	}
 }
 
@@ -172,8 +172,9 @@ func (n *shutdownNode) nextAgent(boot string) *maintenance.Shutdown {
 	old := n.Member.Shutdown
 	n.Agent.Tasks.Stop(qemumigrate.ErrAbandoned)
 	old.Wait()
-	if n.Get(model.HANodePrefix+"n1") == "" || n.Live().Left || len(n.events()) > 1 {
-		n.T.Errorf("events %v, announcement %q, left %v", n.events(), n.Get(model.HANodePrefix+"n1"), n.Live().Left)
+	if n.Get(model.HANodePrefix+"n1") == "" || n.Live().CleanShutdown || len(n.events()) > 1 {
+		n.T.Errorf("events %v, announcement %q, left %v", n.events(), n.Get(model.HANodePrefix+"n1"),
+			n.Live().CleanShutdown)
 	}
 	tasks, err := task.Open(n.T.Context(), n.Paths.Tasks(), func() string { return "n1" }, n.Agent.Log)
 	testutil.Must(n.T, err)
@@ -217,7 +218,7 @@ func TestShutdownResumesAfterAgentRestart(t *testing.T) {
 		d := n.events()
 		return len(d) > 0 && d[len(d)-1] == "reboot"
 	})
-	if !n.Live().Left {
+	if !n.Live().CleanShutdown {
 		t.Error("the node has not left")
 	}
 	all, err := next.Tasks.ListTasks(t.Context())
@@ -311,11 +312,13 @@ func TestAnnouncementStaysUntilNodeRegisters(t *testing.T) {
 	key, live := model.HANodePrefix+"n7", model.LivePrefix+"n7"
 	n.Put(key, string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b1"})))
 	for _, left := range []model.Live{
-		{BootID: "b1", Epoch: 1, Left: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"},
+		{BootID: "b1", Epoch: 1, CleanShutdown: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"},
 	} {
 		n.Put(live, string(state.MustJSON(left)))
 		ctx, cancel := context.WithTimeout(t.Context(), 3*maintenance.ShutdownPollInterval)
-		maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: ctx, Node: "n7", BootID: "b2", Store: n.Store}).Forget()
+		maintenance.NewShutdown(maintenance.ShutdownDeps{
+			Ctx: ctx, Node: "n7", BootID: "b2", Store: n.Store,
+		}).RetractAnnouncement()
 		cancel()
 		if n.Get(key) == "" {
 			t.Errorf("the announcement is gone while the liveness record is %+v", left)
@@ -324,7 +327,7 @@ func TestAnnouncementStaysUntilNodeRegisters(t *testing.T) {
 	n.Put(live, string(state.MustJSON(model.Live{BootID: "b2", Epoch: 3})))
 	maintenance.NewShutdown(maintenance.ShutdownDeps{
 		Ctx: t.Context(), Node: "n7", BootID: "b2", Store: n.Store,
-	}).Forget()
+	}).RetractAnnouncement()
 	if got := n.Get(key); got != "" {
 		t.Errorf("the announcement is still %s", got)
 	}
@@ -333,7 +336,8 @@ func TestAnnouncementStaysUntilNodeRegisters(t *testing.T) {
 // inService reports whether the node is back in service.
 func (n *shutdownNode) inService() bool {
 	_, valid := n.Member.Liveness.Valid()
-	return valid && !n.Live().Left && n.Get(model.HANodePrefix+"n1") == "" && n.Member.Starter.CheckOpen() == nil &&
+	return valid && !n.Live().CleanShutdown && n.Get(model.HANodePrefix+"n1") == "" &&
+		n.Member.Starter.CheckOpen() == nil &&
 		!n.Member.MigrationTarget.Leaving.Load()
 }
 
@@ -346,14 +350,14 @@ func TestNewAnnouncementIsNotDeletedAsOld(t *testing.T) {
 	unlock := n.occupy(100)
 	n.Store.SetQuorate(false)
 	var wg sync.WaitGroup
-	wg.Go(n.Member.Shutdown.Forget)
+	wg.Go(n.Member.Shutdown.RetractAnnouncement)
 	upid, err := n.Member.Shutdown.Begin(t.Context(), maintenance.ShutdownRecord{Kind: ha.NodeReboot})
 	testutil.Must(t, err)
 	n.Store.SetQuorate(true)
 	wg.Wait()
 	want := string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: n.Agent.BootID}))
 	testutil.Eventually(t, "the node has announced its shutdown", func() bool { return n.Get(key) == want })
-	n.Member.Shutdown.Forget() // however late it comes
+	n.Member.Shutdown.RetractAnnouncement() // however late it comes
 	if got := n.Get(key); got != want {
 		t.Errorf("node mode = %q, want %s", got, want)
 	}
@@ -369,7 +373,7 @@ func TestNodeReturnsToServiceIfMachineStaysUp(t *testing.T) {
 	e.Timeout, e.ShuttingDown = 100*time.Millisecond, func(context.Context) bool { return down.Load() }
 	testutil.Must(t, e.DrainNode(t.Context(), false))
 	for range 30 {
-		if !n.Live().Left {
+		if !n.Live().CleanShutdown {
 			t.Fatal("the node is in service while the machine shuts down")
 		}
 		wait.Sleep(t.Context(), 10*time.Millisecond)
@@ -410,8 +414,8 @@ func TestCancelledShutdownIsUndoneOnce(t *testing.T) {
 	}
 	unlock()
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), second))
-	if got := n.events(); !n.Live().Left || len(got) > 1 {
-		t.Errorf("left %v after %v: the machine should have stayed up", n.Live().Left, got)
+	if got := n.events(); !n.Live().CleanShutdown || len(got) > 1 {
+		t.Errorf("left %v after %v: the machine should have stayed up", n.Live().CleanShutdown, got)
 	}
 }
 
@@ -449,8 +453,8 @@ func TestShutdownWithoutQuorumWaitsForLeaseExpiry(t *testing.T) {
 	start := time.Now()
 	n := newIsolatedShutdownNode(t)
 	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
-	if took := time.Since(start); took < shortTakeover || n.Live().Left {
-		t.Errorf("after %v, left %v", took, n.Live().Left)
+	if took := time.Since(start); took < shortTakeover || n.Live().CleanShutdown {
+		t.Errorf("after %v, left %v", took, n.Live().CleanShutdown)
 	}
 }
 
@@ -502,7 +506,7 @@ func TestGuestsStopInReverseStartOrder(t *testing.T) {
 		n.AddRunning(id)
 	}
 	for _, want := range [][]model.VMID{{103}, {101, 102}, {100}} {
-		last := n.Member.Shutdown.Last(maintenance.EveryGuest())
+		last := n.Member.Shutdown.NextToStop(maintenance.EveryGuest())
 		for _, id := range want {
 			if last[id] == nil || len(last) != len(want) {
 				t.Fatalf("the guests stopped last are %v, want %v", last, want)

@@ -26,9 +26,9 @@ func (h *Health) State() *func() health.State { return &h.state }
 
 func (h *Health) Step(ctx context.Context) { h.step(ctx) }
 
-func (h *Health) Sure() bool { return h.canReportLosses() }
+func (h *Health) CanReportLosses() bool { return h.canReportLosses() }
 
-func (h *Health) Wanted() ([]health.Target, []string, error) { return h.targets() }
+func (h *Health) Targets() ([]health.Target, []string, error) { return h.targets() }
 
 func (h *Health) Watch() **health.Node { return &h.monitor }
 

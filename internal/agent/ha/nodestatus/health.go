@@ -36,21 +36,21 @@ type HealthDeps struct {
 	Command []string
 	// Location returns a storage's location on this node: a directory, or the result of its driver's Place method. ""
 	// means that the storage is not probed.
-	Place func(pveconf.Storage) string
+	Location func(pveconf.Storage) string
 	// Activate mounts the named storage, if it needs that.
 	Activate func(context.Context, string) error
 	// ProbeName distinguishes this node's probes from those of other nodes on the same storage.
-	Mark string
+	ProbeName string
 	// PauseReason returns why a guest is not expected to respond, such as an operation that holds its lock, or "".
-	Held func(model.VMID) string
+	PauseReason func(model.VMID) string
 	// NetworkChanging reports whether a network change is applied but not yet confirmed. If it breaks something, it is
 	// rolled back, so no guest should be migrated because of it.
 	NetworkChanging func() bool
 	// CheckSettled returns an error if it is still undecided whether the guest continues on this node.
-	Settled func(model.VMID, *guest.Process) error
-	Retry   time.Duration // RetryInterval
-	Renew   time.Duration // the lease's renewal interval
-	Wake    func()
+	CheckSettled func(model.VMID, *guest.Process) error
+	Retry        time.Duration // RetryInterval
+	Renew        time.Duration // the lease's renewal interval
+	Wake         func()
 	// NoSpace, if set, is called for a guest that is paused because its storage is full. It must not block.
 	NoSpace func(model.VMID)
 	// LostLocks reports whether the NFS server has dropped a process's locks on a file (see sys.HasLostLocks). Restart
@@ -81,12 +81,12 @@ func NewHealth(d HealthDeps) *Health {
 		Changed: func(health.State) {},
 		Open: func(t health.Target) health.Prober {
 			child := health.NewChild(t.Command, filepath.Join(d.ProbeDir, t.Name+".probe"))
-			return health.Activating(child, func(ctx context.Context) error { return d.Activate(ctx, t.Name) })
+			return health.WithActivation(child, func(ctx context.Context) error { return d.Activate(ctx, t.Name) })
 		},
 	})
 	return &Health{
 		HealthDeps: d, needs: newNeeds(d.Node, d.Bridge),
-		monitor: monitor, state: monitor.State, unconfirmed: monitor.Doubtful, recovering: monitor.Returning,
+		monitor: monitor, state: monitor.State, unconfirmed: monitor.Unconfirmed, recovering: monitor.Recovering,
 	}
 }
 
@@ -152,9 +152,9 @@ func (h *Health) targets() (targets []health.Target, bridges []string, err error
 		if h.Command == nil || !used[s.ID] || s.Unsupported != "" || s.Disable || !s.OnNode(h.Node) {
 			continue
 		}
-		if place := h.Place(s); place != "" {
+		if place := h.Location(s); place != "" {
 			targets = append(targets, health.Target{
-				Name: s.ID, Command: append(slices.Clone(h.Command), place, h.Mark),
+				Name: s.ID, Command: append(slices.Clone(h.Command), place, h.ProbeName),
 				Lost: slices.Contains(stored.Value.Lost, s.ID),
 			})
 		}
@@ -182,7 +182,7 @@ func (h *Health) publish(ctx context.Context, reportLosses bool) {
 		case slices.Contains(stored.Lost, s):
 			want.Lost = append(want.Lost, s)
 		default:
-			want.Doubt = append(want.Doubt, s)
+			want.Unconfirmed = append(want.Unconfirmed, s)
 		}
 	}
 	slices.Sort(want.Lost)
@@ -201,7 +201,7 @@ func (h *Health) publish(ctx context.Context, reportLosses bool) {
 		return
 	}
 	op := store.Put(key, state.MustJSON(want))
-	if len(want.Lost)+len(want.Doubt) == 0 && want.NetworkDown == "" {
+	if len(want.Lost)+len(want.Unconfirmed) == 0 && want.NetworkDown == "" {
 		op = store.Delete(key)
 	}
 	if _, err := h.Store.Txn(ctx, store.Txn{
@@ -225,7 +225,7 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 	g := health.Guest{
 		Params: corehealth.DefaultParams(), QEMU: panicFollower{
 			qemuvm.Follower{VM: p}, h.Panics.has(id, p.Facts()), p.PanickedAtSource,
-		}, Held: func() string { return h.holdReason(id) },
+		}, HoldReason: func() string { return h.holdReason(id) },
 		Changed: func(c corehealth.Condition) {
 			p.Entry.Condition.Store(&c)
 			if c.Fault != corehealth.Healthy {
@@ -261,7 +261,7 @@ func (h *Health) holdReason(id model.VMID) string {
 	if h.NetworkChanging() {
 		return "network change"
 	}
-	return h.Held(id)
+	return h.PauseReason(id)
 }
 
 // ConfirmStorages is [health.Node.Confirm] for the shared storages.

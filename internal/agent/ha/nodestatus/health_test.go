@@ -49,7 +49,7 @@ func TestLossIsPublishedWhenCertainAndClearedAtOnce(t *testing.T) {
 		Storages: []health.Finding{{Name: "nas", Reason: "no response for 15s"}},
 		Networks: []health.Finding{{Name: "vmbr0"}},
 	})
-	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Doubt: []string{"nas"}})); got != want {
+	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Unconfirmed: []string{"nas"}})); got != want {
 		t.Errorf("a node with unconfirmed findings publishes %s, want %s", got, want)
 	}
 	if got, want := publish(true),
@@ -64,7 +64,7 @@ func TestLossIsPublishedWhenCertainAndClearedAtOnce(t *testing.T) {
 	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas"}}, Networks: []health.Finding{{Name: "vmbr0"}}},
 		"other")
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{
-		Lost: []string{"nas"}, Doubt: []string{"other"}, NetworkDown: "vmbr0",
+		Lost: []string{"nas"}, Unconfirmed: []string{"other"}, NetworkDown: "vmbr0",
 	})); got != want {
 		t.Errorf("health record = %s, want %s", got, want)
 	}
@@ -89,7 +89,7 @@ func TestNewAgentKeepsRecordedLosses(t *testing.T) {
 	key := model.HAHealthPrefix + "n1"
 	n.Put(key, string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}})))
 	h := nodestatus.NewHealth(n.Member.Health.HealthDeps)
-	targets, bridges, err := h.Wanted()
+	targets, bridges, err := h.Targets()
 	testutil.Must(t, err)
 	(*h.Watch()).Set(targets, bridges)
 	h.Publish(t.Context(), false)
@@ -106,7 +106,7 @@ func TestANewlyUsedStorageHasOneStepToAnswerItsFirstProbe(t *testing.T) {
 	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
 	h := nodestatus.NewHealth(n.Member.Health.HealthDeps) // it does not run, so no probe answers
 	n.Put(model.GuestConfigKey("n2", 100), "virtio0: nas:100/a.raw\n")
-	for _, want := range []string{"", string(state.MustJSON(ha.NodeHealth{Doubt: []string{"nas"}}))} {
+	for _, want := range []string{"", string(state.MustJSON(ha.NodeHealth{Unconfirmed: []string{"nas"}}))} {
 		h.Step(t.Context())
 		n.Sync()
 		if got := n.Get(model.HAHealthPrefix + "n1"); got != want {
@@ -125,7 +125,7 @@ func TestUsedStoragesAndLocalBridgesAreWatched(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 200),
 		"virtio0: other:200/a.raw\nvirtio1: elsewhere:200/b.raw\nnet0: virtio,bridge=vmbr9\n")
 	n.Put(model.HAHealthPrefix+"n1", string(state.MustJSON(ha.NodeHealth{Lost: []string{"other"}})))
-	targets, bridges, err := n.Member.Health.Wanted()
+	targets, bridges, err := n.Member.Health.Targets()
 	testutil.Must(t, err)
 	var got []string
 	for _, target := range targets {
@@ -142,11 +142,11 @@ func TestUsedStoragesAndLocalBridgesAreWatched(t *testing.T) {
 		t.Error(diff)
 	}
 	n.Member.Health.Command = nil
-	if targets, _, _ := n.Member.Health.Wanted(); len(targets) != 0 {
+	if targets, _, _ := n.Member.Health.Targets(); len(targets) != 0 {
 		t.Errorf("without a program to probe with: %+v", targets)
 	}
 	n.Put(state.StorageCfgKey, "nonsense")
-	if _, _, err := n.Member.Health.Wanted(); err == nil {
+	if _, _, err := n.Member.Health.Targets(); err == nil {
 		t.Error("an unreadable storage.cfg returns no error, which would clear the probe targets")
 	}
 }
@@ -156,7 +156,7 @@ func TestACephStorageWithGuestDisksIsProbed(t *testing.T) {
 	n.Put(state.StorageCfgKey, "rbd: fast\n\tpool vms\n\tmonhost 10.0.0.1\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: fast:vm-100-disk-0\n")
 	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
-	targets, _, err := n.Member.Health.Wanted()
+	targets, _, err := n.Member.Health.Targets()
 	testutil.Must(t, err)
 	if len(targets) != 1 || targets[0].Name != "fast" {
 		t.Errorf("got the probe targets %+v, want storage fast", targets)
@@ -238,7 +238,7 @@ func TestMissedPingsAreIgnoredDuringNetworkChange(t *testing.T) {
 	for changing, want := range map[bool]string{false: "", true: "network change"} {
 		h := nodestatus.NewHealth(nodestatus.HealthDeps{
 			Log: slog.Default(), NetworkChanging: func() bool { return changing },
-			Held: func(model.VMID) string { return "" },
+			PauseReason: func(model.VMID) string { return "" },
 		})
 		if got := h.HoldReason(100); got != want {
 			t.Errorf("network changing: %v: got %q, want %q", changing, got, want)
@@ -260,7 +260,7 @@ func TestRecentlyIsolatedNodeReportsNoLoss(t *testing.T) {
 	})
 	at := func(now, renewed time.Duration) bool {
 		h.Clock, h.Liveness = func() time.Duration { return now }, renewedAt(renewed)
-		return h.Sure()
+		return h.CanReportLosses()
 	}
 	for _, c := range []struct {
 		now, renewed time.Duration

@@ -44,7 +44,7 @@ func (h *Health) resumeAfterErrors(ctx context.Context, id model.VMID, p *qemuvm
 // tryResume resumes the guest if an I/O error has paused it, and reports whether it may still be paused.
 func (h *Health) tryResume(ctx context.Context, id model.VMID, p *qemuvm.VM) (paused bool) {
 	lost := h.lostLocks(ctx, p) // first, because it can block
-	if h.Held(id) != "" || h.Settled(id, p.Entry) != nil {
+	if h.PauseReason(id) != "" || h.CheckSettled(id, p.Entry) != nil {
 		return true // the operation in progress may need it paused
 	}
 	s, err := p.Status(ctx)

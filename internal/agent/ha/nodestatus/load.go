@@ -32,7 +32,7 @@ type LoadDeps struct {
 	Memory  func() (total, available int64, err error)
 	Clock   func() time.Duration
 	// TuneKSM, if set, receives the memory readings from which KSM is tuned.
-	Merge func(corememory.Reading)
+	TuneKSM func(corememory.Reading)
 }
 
 // Load measures the usage of this node and its guests, and publishes it in ha/load/<node> if placement uses it.
@@ -80,7 +80,7 @@ func (l *Load) update(ctx context.Context) {
 	l.reportMemory(r)
 	current, known := l.meter.Record(l.BootID)
 	policy, err := state.PolicyIn(snap)
-	if !known || err != nil || policy.Placing != place.Dynamic {
+	if !known || err != nil || policy.PlacementMode != place.Dynamic {
 		return
 	}
 	key := model.HALoadPrefix + l.Node
@@ -98,14 +98,14 @@ func (l *Load) update(ctx context.Context) {
 // reportMemory passes the memory readings to TuneKSM.
 func (l *Load) reportMemory(r load.Reading) {
 	total, available, err := l.Memory()
-	if l.Merge == nil || err != nil {
+	if l.TuneKSM == nil || err != nil {
 		return
 	}
 	m := corememory.Reading{TotalMiB: total >> 20, AvailableMiB: available >> 20}
 	for _, g := range r.Guests {
 		m.GuestsMiB += g.MemoryMiB
 	}
-	l.Merge(m)
+	l.TuneKSM(m)
 }
 
 // read reads all counters, and skips a guest whose cgroup is being removed. A guest's memory is the resident memory of
@@ -121,7 +121,7 @@ func (l *Load) read(snap storecache.Snapshot) (load.Reading, error) {
 	}
 	r := load.Reading{
 		Node: load.Counter{CPU: cpu, MemoryMiB: (total - available) >> 20}, Guests: map[model.VMID]load.Counter{},
-		Before: l.sourceUsage,
+		Previous: l.sourceUsage,
 	}
 	l.sourceUsage = map[model.VMID]load.Use{}
 	for id, p := range l.Processes.List() {

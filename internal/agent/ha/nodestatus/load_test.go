@@ -118,7 +118,7 @@ func TestNodePublishesItsLoad(t *testing.T) {
 	m.pass(0.5, guests)
 	measure(n, m)
 	want := load.Record{
-		BootID: "boot-n1", At: uint64(m.now.Microseconds()), Rest: load.Use{CPU: 0.5, MemoryMiB: 1024},
+		BootID: "boot-n1", At: uint64(m.now.Microseconds()), Overhead: load.Use{CPU: 0.5, MemoryMiB: 1024},
 		Guests: map[model.VMID]load.Use{100: {CPU: 1.5}, 101: {}},
 	}
 	if diff := cmp.Diff(want, published(n, "n1")); diff != "" {

@@ -224,7 +224,9 @@ func (r *StartChecker) searchImages(ctx context.Context, set storages.Set) {
 
 // check updates a candidate's result. timedOut has the sets of storages that have timed out in this round, so that the
 // round waits only once for each.
-func (r *StartChecker) check(ctx context.Context, c *candidate, set storages.Set, now time.Time, timedOut map[string]bool) {
+func (r *StartChecker) check(
+	ctx context.Context, c *candidate, set storages.Set, now time.Time, timedOut map[string]bool,
+) {
 	volumes := c.Config.Disks()
 	for _, snippet := range pending.Snippets(c.Config) {
 		volumes = append(volumes, pveconf.Disk{Volume: snippet})
@@ -234,7 +236,7 @@ func (r *StartChecker) check(ctx context.Context, c *candidate, set storages.Set
 	if !timedOut[names] {
 		omitted, err := r.dryRun(ctx, c, set)
 		for _, what := range omitted {
-			c.result.Without = append(c.result.Without, shorten(what))
+			c.result.Omitted = append(c.result.Omitted, shorten(what))
 		}
 		if !errors.Is(err, storage.ErrUnreachable) && !errors.Is(err, context.DeadlineExceeded) {
 			if err != nil {
@@ -255,7 +257,7 @@ func (r *StartChecker) dryRun(ctx context.Context, c *candidate, set storages.Se
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*set.Timeout())
 	defer cancel()
-	d, err := failover.Depart(c.Config, set.All, c.replica != nil, nil)
+	d, err := failover.PlanDeparture(c.Config, set.All, c.replica != nil, nil)
 	if err == nil && c.replica != nil {
 		err = r.Failovers.CheckReplicas(ctx, *c.replica)
 	}
@@ -285,7 +287,7 @@ func (r *StartChecker) publish(ctx context.Context) error {
 		record.Guests[id] = c.result
 	}
 	maps.DeleteFunc(record.Guests, func(_ model.VMID, x ha.StartCheck) bool {
-		return x.Error == "" && x.Without == nil
+		return x.Error == "" && x.Omitted == nil
 	})
 	snap, key, value := r.Cache.Snapshot(), model.HAStartablePrefix+r.Node, state.MustJSON(record)
 	old, _ := snap.Get(key)

@@ -196,7 +196,7 @@ func (s *Service) verdictFunc(view ha.View) func(ha.Forecast) api.HAProtection {
 			if f.Replica != nil {
 				p.Replica, p.LossSeconds = true, f.Replica.Failover.Lost
 			}
-			p.Without = append(wouldLeaveBehind(snap, all.Value, f), checks[f.To].Guests[g.VMID].Without...)
+			p.Without = append(wouldLeaveBehind(snap, all.Value, f), checks[f.To].Guests[g.VMID].Omitted...)
 		}
 		return p
 	}
@@ -213,8 +213,8 @@ func wouldLeaveBehind(snap storecache.Snapshot, all []pveconf.Storage, f ha.Fore
 		return nil
 	}
 	// if this fails, each node's start check already reports the error
-	d, _ := failover.Depart(g.Config, all, f.Replica != nil, nil)
-	return d.Without()
+	d, _ := failover.PlanDeparture(g.Config, all, f.Replica != nil, nil)
+	return d.DescribeLeftBehind()
 }
 
 func leftBehind(snap storecache.Snapshot, id model.VMID) (out []api.LeftBehind) {

@@ -92,7 +92,7 @@ func TestNodeCertificateIsVerified(t *testing.T) {
 		record(&n)
 		return n.Certificates[0]
 	}
-	if c := seen(); c.Bad == "" {
+	if c := seen(); c.Invalid == "" {
 		t.Errorf("a missing certificate is reported as valid: %+v", c)
 	}
 	ca, err := certs.NewCA("demo", time.Now())
@@ -101,13 +101,13 @@ func TestNodeCertificateIsVerified(t *testing.T) {
 	must(t, err)
 	must(t, own.Save(m.Cert, m.Key))
 	must(t, os.WriteFile(m.CA, certs.EncodeCert(ca.Cert), 0o600))
-	if c := seen(); c.Bad != "" || !c.Expires.Equal(own.Cert.NotAfter) {
+	if c := seen(); c.Invalid != "" || !c.Expires.Equal(own.Cert.NotAfter) {
 		t.Errorf("a valid certificate: %+v", c)
 	}
 	other, err := certs.NewCA("other", time.Now())
 	must(t, err)
 	must(t, os.WriteFile(m.CA, certs.EncodeCert(other.Cert), 0o600))
-	if c := seen(); c.Bad == "" {
+	if c := seen(); c.Invalid == "" {
 		t.Errorf("a certificate from another CA: %+v", c)
 	}
 }
@@ -137,7 +137,7 @@ func TestCustomCertificateIsCheckedIfPresent(t *testing.T) {
 		t.Error(diff)
 	}
 	must(t, os.WriteFile(m.Own, key, 0o600))
-	if got := seen(); len(got) != 1 || got[0].Bad == "" || !got[0].Custom {
+	if got := seen(); len(got) != 1 || got[0].Invalid == "" || !got[0].Custom {
 		t.Errorf("an unreadable certificate: %+v", got)
 	}
 }

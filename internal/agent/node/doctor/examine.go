@@ -38,7 +38,7 @@ func Examine(ctx context.Context, limit time.Duration, checks []Check) core.Node
 	var wg sync.WaitGroup
 	for i, l := range checks {
 		wg.Go(func() {
-			record, err := storage.Within(ctx, func() (func(*core.Node), error) { return l.Do(ctx) },
+			record, err := storage.CallOrAbandon(ctx, func() (func(*core.Node), error) { return l.Do(ctx) },
 				func(cause error) error { return cause })
 			if errors.Is(err, context.DeadlineExceeded) {
 				err = errors.New("no response within " + limit.String())

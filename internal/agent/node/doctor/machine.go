@@ -161,13 +161,13 @@ func (p endpoint) check(ctx context.Context) (func(*core.Node), error) {
 	switch {
 	case at.Interface == "":
 	case at.Duplicate:
-		a.Taken = "(unknown; conflict detected by the kernel)"
+		a.DuplicateMAC = "(unknown; conflict detected by the kernel)"
 	case addr.Is4() && at.Up:
 		hw, err := network.FindDuplicate(ctx, addr)
 		if err != nil {
 			return nil, err
 		}
-		a.Taken = hw.String()
+		a.DuplicateMAC = hw.String()
 	}
 	if at.Subnet.IsValid() {
 		a.Subnet = at.Subnet.String()
@@ -212,7 +212,7 @@ func checkPath(ctx context.Context, own endpoint, address, node string) (func(*c
 	}
 	if p.RoundTrip = median(took); len(took) == 0 {
 		p.Lost = true
-	} else if p.Passes, err = pathMTU(ctx, from, to, at.MTU); err != nil {
+	} else if p.LargestReply, err = pathMTU(ctx, from, to, at.MTU); err != nil {
 		return nil, err
 	}
 	return func(n *core.Node) { n.Paths = append(n.Paths, p) }, nil
@@ -305,7 +305,7 @@ func (m Machine) certificate(context.Context) (func(*core.Node), error) {
 	c := core.Certificate{Name: m.Cert}
 	expires, err := m.verify()
 	if c.Expires = expires; err != nil {
-		c.Bad = err.Error()
+		c.Invalid = err.Error()
 	}
 	return func(n *core.Node) { n.Certificates = append(n.Certificates, c) }, nil
 }
@@ -331,7 +331,7 @@ func (m Machine) customCertificate(context.Context) (func(*core.Node), error) {
 	own, err := certs.LoadCustom(m.Own, nil)
 	switch leaf := own.Leaf(); {
 	case err != nil:
-		c.Bad = err.Error()
+		c.Invalid = err.Error()
 	case leaf == nil:
 		return func(*core.Node) {}, nil
 	default:

@@ -28,11 +28,11 @@ func TestPathIsMeasuredOrReportedLost(t *testing.T) {
 	}
 	got := walk(own, "127.0.0.2")
 	if len(got) != 1 || got[0].To != "n2" || got[0].Network != core.ClusterNetwork || got[0].Lost ||
-		got[0].RoundTrip <= 0 || got[0].MTU <= usualMTUs()[0] || got[0].Passes != usualMTUs()[0] {
+		got[0].RoundTrip <= 0 || got[0].MTU <= usualMTUs()[0] || got[0].LargestReply != usualMTUs()[0] {
 		t.Errorf("the loopback path: %+v", got)
 	}
 	// a documentation address (RFC 5737)
-	if got := walk(own, "192.0.2.1"); len(got) != 1 || !got[0].Lost || got[0].Passes != 0 {
+	if got := walk(own, "192.0.2.1"); len(got) != 1 || !got[0].Lost || got[0].LargestReply != 0 {
 		t.Errorf("the path to an unused address: %+v", got)
 	}
 	if got := walk(endpoint{0, core.Management, "192.0.2.1"}, "127.0.0.1"); got != nil {

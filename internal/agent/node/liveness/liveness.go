@@ -153,7 +153,7 @@ func (l *Liveness) Verdict(node string) (lease.Verdict, time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	sinceRenewal, _ := l.observer.SinceRenewal(node, now)
-	return l.observer.MayTake(node, now), sinceRenewal
+	return l.observer.CheckTakeover(node, now), sinceRenewal
 }
 
 // Renewed returns when, on Clock, node's last renewal arrived here. ok is false if none has.
@@ -273,7 +273,7 @@ func (l *Liveness) runRenewer(ctx context.Context, r lease.Renewer) {
 		}
 		at, ok := r.Wake()
 		if !ok && leaving != nil {
-			if rec, known := r.Live(); known && rec.Left {
+			if rec, known := r.Live(); known && rec.CleanShutdown {
 				l.Log.Info("node left gracefully")
 				close(leaving)
 				l.awaitReturn(ctx, leaving)

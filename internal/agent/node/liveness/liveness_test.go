@@ -464,7 +464,8 @@ func TestOtherNodesRenewalsAreRecorded(t *testing.T) {
 	if !n.l.Online("n2") {
 		t.Error("a node whose renewal has just arrived is not online")
 	}
-	if v, unresponsiveFor := n.l.Verdict("n2"); v.May || v.Live.Epoch != 3 || unresponsiveFor != shortLease().Renew {
+	if v, unresponsiveFor := n.l.Verdict("n2"); v.TakeoverAllowed || v.Live.Epoch != 3 ||
+		unresponsiveFor != shortLease().Renew {
 		t.Errorf("verdict %+v after %v", v, unresponsiveFor)
 	}
 	now += shortLease().SuspectAfter()
@@ -472,11 +473,11 @@ func TestOtherNodesRenewalsAreRecorded(t *testing.T) {
 		t.Error("a node that stopped renewing is online")
 	}
 	n.seen(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
-	if v, _ := n.l.Verdict("n2"); !v.May || n.l.Online("n2") {
+	if v, _ := n.l.Verdict("n2"); !v.TakeoverAllowed || n.l.Online("n2") {
 		t.Errorf("verdict for a fenced node: %+v", v)
 	}
 	n.seen(3, `{"boot_id":`)
-	if v, _ := n.l.Verdict("n2"); v.May {
+	if v, _ := n.l.Verdict("n2"); v.TakeoverAllowed {
 		t.Errorf("an unreadable record: %+v", v)
 	}
 	n.seen(4, `{"boot_id":"b","epoch":4,"seq":2}`)
@@ -557,7 +558,7 @@ func TestLeaveIsRecordedAndEndsLease(t *testing.T) {
 		n.run()
 		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		must(t, n.l.Leave(t.Context()))
-		if live := n.live(); !live.Left || live.Fenced {
+		if live := n.live(); !live.CleanShutdown || live.Fenced {
 			t.Errorf("the record is %+v", live)
 		}
 		if _, ok := n.l.Valid(); ok {
@@ -571,7 +572,7 @@ func TestLeaveIsRecordedAndEndsLease(t *testing.T) {
 		must(t, n.l.Leave(t.Context())) // idempotent
 		n.l.Return()
 		testutil.Eventually(t, "the node has a lease again", func() bool { _, ok := n.l.Valid(); return ok })
-		if live := n.live(); live.Left {
+		if live := n.live(); live.CleanShutdown {
 			t.Errorf("the record is %+v", live)
 		}
 	})
@@ -592,7 +593,7 @@ func TestLeaveHonorsContext(t *testing.T) {
 		n.st.SetQuorum(true)
 		testutil.Eventually(t, "the node stays registered", func() bool {
 			_, ok := n.l.Valid()
-			return ok && !n.live().Left
+			return ok && !n.live().CleanShutdown
 		})
 	})
 }

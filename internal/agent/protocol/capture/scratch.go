@@ -92,9 +92,9 @@ func (s Scratch) records() journal.Journal[string] {
 	return journal.Journal[string]{Dir: s.Dir, Suffix: ".storage"}
 }
 
-// GuestsWithVolumes returns the guests that may have scratch volumes on this node, even if they have since migrated or been
-// destroyed.
-func (s Scratch) Left() (ids []model.VMID) {
+// GuestsWithVolumes returns the guests that may have scratch volumes on this node, even if they have since migrated or
+// been destroyed.
+func (s Scratch) GuestsWithVolumes() (ids []model.VMID) {
 	for _, e := range s.records().Entries() {
 		ids = append(ids, e.Guest)
 	}
@@ -127,7 +127,7 @@ func (s Scratch) deleteVolumes(ctx context.Context, id model.VMID, name string) 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, storageTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storageTimeout)
 	defer cancel()
 	all, err := drv.List(ctx)
 	for _, v := range all {
@@ -148,7 +148,7 @@ type scratchStorage interface {
 // For returns a dirty.Disk's Scratch for the disk that is a volume or a host path.
 func (sp *Space) For(volume string) func(context.Context, int64) (string, func(), error) {
 	return func(ctx context.Context, size int64) (path string, release func(), err error) {
-		ctx, cancel := storage.WhileAdvancing(storage.WithProgress(ctx, func(int64, int64) {}), storageTimeout)
+		ctx, cancel := storage.WithStallTimeout(storage.WithProgress(ctx, func(int64, int64) {}), storageTimeout)
 		defer cancel()
 		if path, release, err = sp.create(ctx, volume, size); err != nil {
 			return "", nil, fmt.Errorf("create a scratch image for %s: %w", volume, err)

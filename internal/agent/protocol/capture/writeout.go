@@ -19,10 +19,10 @@ const (
 	maxWriteOut = time.Hour
 )
 
-// WithWritebackTimeout returns a context for a sync or a freeze of a guest's file systems, whose duration grows with the
-// guest's dirty pages. It ends when written, the number of bytes that the guest has written to its disks, stops
+// WithWritebackTimeout returns a context for a sync or a freeze of a guest's file systems, whose duration grows with
+// the guest's dirty pages. It ends when written, the number of bytes that the guest has written to its disks, stops
 // growing. cancel must be called.
-func WhileWritingOut(
+func WithWritebackTimeout(
 	ctx context.Context, written func(context.Context) int64,
 ) (derived context.Context, cancel context.CancelFunc) {
 	ctx, expire := context.WithTimeout(ctx, maxWriteOut)
@@ -41,7 +41,7 @@ func WhileWritingOut(
 			poll, stop := context.WithTimeout(ctx, writeOutPoll)
 			if now := written(poll); now-before >= minWriteOut {
 				before, since = now, time.Now()
-				storage.Advanced(ctx)
+				storage.ResetStallTimeout(ctx)
 			}
 			stop()
 		}

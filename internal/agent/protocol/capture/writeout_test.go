@@ -34,7 +34,7 @@ func TestAFreezeLastsAsLongAsTheGuestWritesOut(t *testing.T) {
 				})
 				agent := inside.Client()
 				agent.FreezeLimit = func(ctx context.Context) (context.Context, context.CancelFunc) {
-					return capture.WhileWritingOut(ctx, func(context.Context) int64 {
+					return capture.WithWritebackTimeout(ctx, func(context.Context) int64 {
 						return int64(time.Since(began).Seconds()) * tc.bytesPerSecond
 					})
 				}

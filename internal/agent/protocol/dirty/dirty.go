@@ -131,7 +131,7 @@ func (d Disk) inspect(ctx context.Context) (graph, error) {
 			g.hasView = true
 		case d.forCapture().cbwNode():
 			g.below = n.Name
-		case block.Front(d.Device):
+		case block.TopNodeName(d.Device):
 			g.below = cmp.Or(g.below, n.Name)
 		}
 	}
@@ -147,7 +147,7 @@ func (d Disk) inspect(ctx context.Context) (graph, error) {
 func (d Disk) Marks(ctx context.Context) (all []storage.Mark, err error) {
 	n, err := d.inspect(ctx)
 	for _, b := range n.Bitmaps {
-		if snapshot, id, ok := strings.Cut(b.Name, "."); ok && b.Current() {
+		if snapshot, id, ok := strings.Cut(b.Name, "."); ok && b.UpToDate() {
 			all = append(all, storage.Mark{Snapshot: snapshot, ID: id})
 		}
 	}
@@ -310,7 +310,8 @@ func (d Disk) Release(ctx context.Context) error {
 	if err != nil || !g.hasView {
 		return err
 	}
-	if err := errors.Join(d.unexport(ctx), d.block().RemoveNode(ctx, d.viewNode()), d.setDrive(ctx, g.below)); err != nil {
+	if err := errors.Join(d.unexport(ctx), d.block().RemoveNode(ctx, d.viewNode()),
+		d.setDrive(ctx, g.below)); err != nil {
 		return err
 	}
 	for _, n := range []string{d.cbwNode(), d.scratchNode()} {
@@ -355,7 +356,7 @@ func (d Disk) Send(ctx context.Context, from, to string, w io.Writer) (err error
 func sendParts(
 	ctx context.Context, image *nbd.Conn, c storage.Changes, metaContext string, w io.Writer,
 ) (int64, error) {
-	defer context.AfterFunc(ctx, image.Break)()
+	defer context.AfterFunc(ctx, image.Abort)()
 	c.Size = image.Size()
 	var sent int64
 	out, err := storage.WriteChanges(w, c)

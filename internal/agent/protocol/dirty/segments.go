@@ -198,9 +198,10 @@ func (t *transfer) digests(ctx context.Context, w window) ([]byte, error) {
 	}
 	targetDigests, err := t.target.Digests(ctx, t.changes.From.ID, w.data)
 	if want := int(blocks) * len(storage.Digest{}); err == nil && len(targetDigests) != want {
-		err = model.Errorf(model.ErrUnavailable, "the target sent %d bytes of digests, not %d", len(targetDigests), want)
+		err = model.Errorf(model.ErrUnavailable, "the target sent %d bytes of digests, not %d",
+			len(targetDigests), want)
 	}
-	storage.Advanced(ctx)
+	storage.ResetStallTimeout(ctx)
 	return targetDigests, err
 }
 
@@ -362,7 +363,7 @@ var errWindowFull = errors.New("the window is full")
 func (r reader) window(ctx context.Context, begin, end int64) (window, error) {
 	w := window{begin: begin}
 	add := func(e nbd.Extent) error {
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 		if !w.add(e) {
 			return errWindowFull
 		}

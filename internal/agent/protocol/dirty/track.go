@@ -65,7 +65,7 @@ func (v *View) beginTracking(ctx context.Context) error {
 func (v *View) base(d Disk, state block.Node) (trackBitmap, bool) {
 	for _, have := range state.Bitmaps {
 		if b, ok := parseTrack(have.Name); ok && v.tracks(d) && b.track == escapeTrack(v.track) {
-			return b, have.Current() && b.size == strconv.FormatInt(state.Image.Size, 10)
+			return b, have.UpToDate() && b.size == strconv.FormatInt(state.Image.Size, 10)
 		}
 	}
 	return trackBitmap{}, false

@@ -84,22 +84,22 @@ func (t Tracker) send(
 	if err != nil {
 		return 0, err
 	}
-	storage.Expect(w, total)
+	storage.ExpectBytes(w, total)
 	read, err := sendParts(ctx, image, storage.Changes{To: storage.Mark{ID: trackedBitmap}}, metaContext, w)
 	if err == nil {
-		storage.Expect(w, 0) // zeroes take no space in the stream
+		storage.ExpectBytes(w, 0) // zeroes take no space in the stream
 	}
 	return read, err
 }
 
 // selectedBytes returns how many bytes sendParts reads for a metadata context.
 func selectedBytes(ctx context.Context, image *nbd.Conn, metaContext string) (sum int64, err error) {
-	defer context.AfterFunc(ctx, image.Break)()
+	defer context.AfterFunc(ctx, image.Abort)()
 	err = extents(image, metaContext, 0, image.Size(), func(e nbd.Extent) error {
 		if metaContext == nbd.Allocation && e.Flags&nbd.Zero == 0 || metaContext != nbd.Allocation && e.Flags != 0 {
 			sum += e.Length
 		}
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 		return nil
 	})
 	return sum, errors.Join(ctx.Err(), err)

@@ -73,7 +73,7 @@ func TestEachPassSendsOnlyWhatChanged(t *testing.T) {
 	pass := func(send func(context.Context, io.Writer) (int64, error), meanwhile func(), want int64) {
 		t.Helper()
 		var stream bytes.Buffer
-		var seen storagetest.Reports
+		var seen storagetest.ProgressRecorder
 		if sent := testutil.Value(send(t.Context(), seen.Writer(t, &firstWrite{&stream, meanwhile})))(t); sent != want {
 			t.Errorf("sent %d bytes, want %d", sent, want)
 		}

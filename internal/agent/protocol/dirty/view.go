@@ -190,7 +190,7 @@ func (v *View) Broken(ctx context.Context) (i int, device string) {
 			return false
 		}
 		defer image.Close() //nolint:errcheck // it was only read
-		defer context.AfterFunc(ctx, image.Break)()
+		defer context.AfterFunc(ctx, image.Abort)()
 		_, err = image.Read(make([]byte, 512), image.Size()-512) // the end is never discarded
 		var refusal *nbd.Error
 		// A broken snapshot fails with EACCES, which NBD reports as EINVAL. The disk's own errors are EIO.

@@ -52,7 +52,7 @@ func (b *bench) connect(e backup.Export) *nbd.Conn {
 	}
 	image, err := nbd.Open(b.t.Context(), conn, e.Name, contexts...)
 	b.must(err)
-	b.t.Cleanup(image.Break)
+	b.t.Cleanup(image.Abort)
 	return image
 }
 
@@ -363,7 +363,7 @@ func TestScratchVolumesAreDeletedAfterAPowerLoss(t *testing.T) {
 
 	c = b.capture(capture.Request{Fleecing: "fast"})
 	b.stop(100)
-	if diff := cmp.Diff([]model.VMID{100}, b.Scratch().Left()); diff != "" {
+	if diff := cmp.Diff([]model.VMID{100}, b.Scratch().GuestsWithVolumes()); diff != "" {
 		t.Error(diff)
 	}
 	b.must(b.Scratch().Free(t.Context(), 100))
@@ -495,7 +495,7 @@ func TestTheReaderOfAStoppedHAGuestDoesNotKeepItFromStarting(t *testing.T) {
 	}
 	image, err := nbd.ReadUnlocked(t.Context(), path, "qcow2")
 	b.must(err)
-	defer image.Break()
+	defer image.Abort()
 	b.starts(image.Conn, 1)
 	b.must(c.Confirm(t.Context()))
 

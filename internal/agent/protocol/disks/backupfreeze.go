@@ -11,7 +11,7 @@ import (
 func agentOf(p Process) *qga.Client {
 	agent := qga.Open(p.Spec().AgentSocket())
 	agent.FreezeLimit = func(ctx context.Context) (context.Context, context.CancelFunc) {
-		return capture.WhileWritingOut(ctx, machine{p}.bytesWritten)
+		return capture.WithWritebackTimeout(ctx, machine{p}.bytesWritten)
 	}
 	return agent
 }

@@ -68,7 +68,7 @@ func (s *Service) UnlockAfterBackup(ctx context.Context, id model.VMID) error {
 
 // BackupsLeft lists the guests for which an interrupted backup may have left something that SweepBackup deletes.
 func (s *Service) BackupsLeft() []model.VMID {
-	ids := s.Scratch().Left()
+	ids := s.Scratch().GuestsWithVolumes()
 	for _, e := range s.backupLocks().Entries() {
 		ids = append(ids, e.Guest)
 	}

@@ -326,7 +326,7 @@ func (b *bench) Start(ctx context.Context, id model.VMID, from *pveconf.SavedMem
 		return err
 	}
 	if from != nil {
-		if spec, err = spec.ForMemory(ctx, from.Machine, from.CPU, resolver{b}); err != nil {
+		if spec, err = spec.ForSavedState(ctx, from.Machine, from.CPU, resolver{b}); err != nil {
 			return err
 		}
 	}

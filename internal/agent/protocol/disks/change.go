@@ -193,7 +193,7 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 // growVolume is the storage's part of a resize.
 func (s *Service) growVolume(ctx context.Context, volume string, size int64, open bool) error {
 	storage.Phase(ctx, model.PhaseAllocate)
-	return storage.UntilStalled(ctx, func(ctx context.Context) error {
+	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error {
 		return s.withCapability(volume, "grow", func(r storage.Resizer) error {
 			return r.Resize(ctx, volume, size, open)
 		})
@@ -324,7 +324,7 @@ func (s *Service) Template(ctx context.Context, id model.VMID, only string, logf
 }
 
 func (s *Service) makeBase(ctx context.Context, id model.VMID, d disk, logf Logf) error {
-	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	var base storage.Volume
 	err := s.withCapability(d.volume, "be converted to base volumes", func(c storage.Cloner) (err error) {

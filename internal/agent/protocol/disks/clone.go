@@ -49,7 +49,9 @@ func (s *Service) CheckClone(ctx context.Context, id model.VMID, r CloneRequest)
 }
 
 // planClone returns the clone's configuration without its disks, and the disks to clone.
-func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) (*pveconf.Guest, []cloneDiskPlan, error) {
+func (s *Service) planClone(
+	ctx context.Context, id model.VMID, r CloneRequest,
+) (*pveconf.Guest, []cloneDiskPlan, error) {
 	from, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return nil, nil, err
@@ -240,7 +242,7 @@ func (s *Service) cloneDisks(
 		}
 		from = snap.Config
 	}
-	ctx = storage.WithNaming(ctx, s.reserveName(ctx, r.NewID))
+	ctx = storage.WithNameRecorder(ctx, s.reserveName(ctx, r.NewID))
 	record := func(d disk, v storage.Volume) error {
 		logf("%s: created %s as a clone of %s", d.key, v.ID, d.volume)
 		value, _ := from.Get(d.key)
@@ -298,14 +300,16 @@ func dropReservation(conf *pveconf.Guest) {
 	}
 }
 
-func (s *Service) cloneDisk(ctx context.Context, d cloneDiskPlan, r CloneRequest, logf Logf) (v storage.Volume, err error) {
+func (s *Service) cloneDisk(
+	ctx context.Context, d cloneDiskPlan, r CloneRequest, logf Logf,
+) (v storage.Volume, err error) {
 	a := storage.Allocation{VMID: r.NewID}
 	if pveconf.IsMountKey(d.key) {
 		a.Content = storage.RootDir // the driver may not know the new guest yet
 	}
 	if d.linked {
 		storage.Phase(ctx, model.PhaseAllocate)
-		ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+		ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 		defer cancel()
 		err = s.withCapability(d.volume, "have linked clones", func(c storage.Cloner) error {
 			v, err = c.Clone(ctx, d.volume, a)
@@ -331,7 +335,7 @@ func (s *Service) copyVolume(
 	ctx context.Context, volume, snapshot, to string, a storage.Allocation,
 ) (v storage.Volume, err error) {
 	storage.Phase(ctx, model.PhaseCopy)
-	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
+	err = storage.RunWithStallTimeout(ctx, func(ctx context.Context) (err error) {
 		v, err = s.copyTo(ctx, volume, snapshot, cmp.Or(to, storageOf(volume)), a)
 		return err
 	})
@@ -381,7 +385,7 @@ func (s *Service) RemovePartialCopies(ctx context.Context, id model.VMID, storag
 
 // removeClone deletes an incomplete clone and the volumes in its configuration. It can be repeated after a failure.
 func (s *Service) removeClone(ctx context.Context, id model.VMID, logf Logf) error {
-	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {

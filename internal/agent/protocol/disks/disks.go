@@ -164,8 +164,8 @@ func disksOf(conf *pveconf.Guest) []disk {
 	return out
 }
 
-// checkOnlyVolumes refuses a guest with a disk that is a host device or file. A snapshot would not cover that disk, and a
-// clone would share it.
+// checkOnlyVolumes refuses a guest with a disk that is a host device or file. A snapshot would not cover that disk, and
+// a clone would share it.
 func checkOnlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 	for _, d := range conf.Disks() {
 		if !d.CDROM && strings.HasPrefix(d.Volume, "/") {
@@ -214,7 +214,7 @@ func (s *Service) delete(ctx context.Context, volume string) error {
 		return err
 	}
 	storage.Phase(ctx, model.PhaseDelete)
-	err = storage.UntilStalled(context.WithoutCancel(ctx), func(ctx context.Context) error {
+	err = storage.RunWithStallTimeout(context.WithoutCancel(ctx), func(ctx context.Context) error {
 		return drv.Delete(ctx, volume)
 	})
 	if !errors.Is(err, storage.ErrNotFound) {

@@ -86,7 +86,7 @@ func (s *Service) Export(ctx context.Context, id model.VMID, r ExportRequest, lo
 		return err
 	}
 	storage.Phase(ctx, model.PhaseCopy)
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	return s.withCapability(d.volume, "be exported", func(from storage.Copier) error {
 		src, release, err := from.Source(ctx, d.volume, r.Snapshot)
@@ -118,7 +118,7 @@ const fileTimeout = 10 * time.Second
 func onFile(ctx context.Context, file string, f func(context.Context) (bool, error)) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, fileTimeout)
 	defer cancel()
-	return storage.Within(ctx, func() (bool, error) { return f(ctx) }, func(cause error) error {
+	return storage.CallOrAbandon(ctx, func() (bool, error) { return f(ctx) }, func(cause error) error {
 		return model.Errorf(model.ErrUnavailable, "%s is not responding: %v", filepath.Dir(file), cause)
 	})
 }

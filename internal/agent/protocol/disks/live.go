@@ -58,7 +58,9 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 	}
 	storage.Phase(ctx, model.PhaseCopy)
 	// A target that hangs can block the copy beyond ctx, and the capture must not wait for that.
-	_, err = storage.Within(ctx, func() (bool, error) { return true, s.copyCaptured(ctx, in, all, targets, c.logf) },
+	_, err = storage.CallOrAbandon(ctx, func() (bool, error) {
+		return true, s.copyCaptured(ctx, in, all, targets, c.logf)
+	},
 		func(error) error { return context.Cause(ctx) })
 	// The short timeouts apply again: a capture that does not end in time is left to Reconcile.
 	ctx = qmp.WithCommandTimeout(ctx, 0)
@@ -122,7 +124,7 @@ func (s *Service) write(ctx context.Context, volume string, f func(*nbd.Image) e
 	if err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, image.Break)()
+	defer context.AfterFunc(ctx, image.Abort)()
 	if err = f(image); err == nil {
 		err = syncImage(ctx, path) // with progress, unlike the flush of Close
 	}
@@ -143,7 +145,7 @@ func readData(ctx context.Context, from *nbd.Conn, f func(data []byte, offset in
 		if err != nil {
 			return err
 		}
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 		for _, p := range parts {
 			end := p.Offset + p.Length
 			for ; at < end && p.Flags&nbd.Zero == 0; at += nbd.MaxRequest {
@@ -187,9 +189,9 @@ func (s *Service) allocateLike(ctx context.Context, volume, to string, a storage
 	if a.Format == "" {
 		a.Format = storage.FormatOn(drv, storage.FormatOf(volume, storage.Raw))
 	}
-	a.Size, a.Data = max(a.Size, src.Size), min(src.Used, src.Size)
+	a.Size, a.DataSize = max(a.Size, src.Size), min(src.Used, src.Size)
 	storage.Phase(ctx, model.PhaseAllocate)
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	return drv.Allocate(ctx, a)
 }

@@ -40,7 +40,9 @@ func (m machine) viewOf(d qemu.Disk) dirty.Disk {
 }
 
 // captureLive captures disks that m writes. Nothing is left after an error.
-func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capture.Request) (_ *liveCapture, err error) {
+func (s *Service) captureLive(
+	ctx context.Context, m machine, all []disk, r capture.Request,
+) (_ *liveCapture, err error) {
 	if err := s.checkResponsive(ctx, r.ID, 1); err != nil {
 		return nil, err
 	}
@@ -210,7 +212,7 @@ func readTPM(ctx context.Context, path string) ([]byte, error) {
 		return slices.Concat(state, make([]byte, qemu.TPMStateSize-len(state))), err
 	}
 	state, err := dirty.ReadStable(ctx, func(ctx context.Context) ([]byte, error) {
-		return storage.Within(ctx, read, func(cause error) error { return cause })
+		return storage.CallOrAbandon(ctx, read, func(cause error) error { return cause })
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", tpmState, err)

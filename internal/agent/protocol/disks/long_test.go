@@ -40,7 +40,7 @@ func (s slowStorage) work(ctx context.Context) error {
 		case <-time.After(time.Minute):
 		}
 		if !s.hangs {
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 	}
 	return nil

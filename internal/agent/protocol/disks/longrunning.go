@@ -19,7 +19,7 @@ import (
 // copyContext returns the context for a copy of a running guest's data. It ends only after a stall, and its QMP
 // commands wait just as long, because QEMU does not respond while it flushes or drains a slow disk.
 func copyContext(ctx context.Context) (context.Context, func()) {
-	return storage.WhileAdvancing(qmp.WithCommandTimeout(ctx, storage.StallTimeout), storage.StallTimeout)
+	return storage.WithStallTimeout(qmp.WithCommandTimeout(ctx, storage.StallTimeout), storage.StallTimeout)
 }
 
 // runToCompletion runs f until it returns or stalls. If ctx ends meanwhile, it only logs that the operation, named by
@@ -35,7 +35,7 @@ func runToCompletion(ctx context.Context, what string, logf Logf, f func(context
 			<-logged
 		}
 	}()
-	return storage.UntilStalled(context.WithoutCancel(ctx), f)
+	return storage.RunWithStallTimeout(context.WithoutCancel(ctx), f)
 }
 
 // runStep is like runToCompletion, for one step of an operation that can be cancelled between its steps. It does not
@@ -59,7 +59,7 @@ func (s *Service) writeCommitLock(ctx context.Context, id model.VMID, what strin
 
 // doLong sends a command to which QEMU responds only when it has done all the work, and waits while QEMU does I/O.
 func doLong(ctx context.Context, h volumeHolder, command string, args any) error {
-	return storage.UntilStalled(ctx, func(ctx context.Context) error {
+	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error {
 		defer storage.WatchProcess(ctx, h.pid())()
 		return h.do(ctx, command, args, nil)
 	})
@@ -70,8 +70,8 @@ func syncImage(ctx context.Context, path string) error {
 	if !filepath.IsAbs(path) {
 		return nil
 	}
-	return storage.UntilStalled(ctx, func(ctx context.Context) error {
-		_, err := storage.Within(ctx, func() (bool, error) { return true, storage.SyncFile(ctx, path) },
+	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error {
+		_, err := storage.CallOrAbandon(ctx, func() (bool, error) { return true, storage.SyncFile(ctx, path) },
 			func(error) error { return context.Cause(ctx) })
 		return err
 	})
@@ -80,7 +80,7 @@ func syncImage(ctx context.Context, path string) error {
 // awaitQuorum is called between a long copy and the configuration change that commits it, so that a short loss of
 // quorum does not discard the copy.
 func (s *Service) awaitQuorum(ctx context.Context, id model.VMID) error {
-	return storage.UntilStalled(ctx, func(ctx context.Context) error {
+	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error {
 		for {
 			if _, err := s.Files.Read(ctx, id); !errors.Is(err, model.ErrNoQuorum) || !wait.Sleep(ctx, time.Second) {
 				return err

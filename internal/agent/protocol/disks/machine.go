@@ -202,7 +202,8 @@ func (m machine) restoreRunState(ctx context.Context, wasPaused bool) error {
 		if err := m.do(ctx, "migrate_cancel", nil, nil); err != nil {
 			return err
 		}
-		if err := m.await(ctx, func(memoryTransfer) error { return nil }, "cancelled", "failed", "completed"); err != nil {
+		if err := m.await(ctx, func(memoryTransfer) error { return nil }, "cancelled", "failed",
+			"completed"); err != nil {
 			return err
 		}
 	}

@@ -30,7 +30,8 @@ func DropMemory(conf *pveconf.Guest) map[string]string {
 	return dropped
 }
 
-// allocateMemoryVolume allocates the volume for a running guest's memory, and calls record to add it to the configuration.
+// allocateMemoryVolume allocates the volume for a running guest's memory, and calls record to add it to the
+// configuration.
 func (s *Service) allocateMemoryVolume(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, record func(
 		*pveconf.Guest, pveconf.SavedMemory,
@@ -58,9 +59,9 @@ func (s *Service) allocateMemoryVolume(
 		return pveconf.SavedMemory{}, err
 	}
 	defer unreserve()
-	a := storage.Allocation{VMID: id, Name: memoryName(id, name), Format: storage.Raw, Size: size, Data: memory}
+	a := storage.Allocation{VMID: id, Name: memoryName(id, name), Format: storage.Raw, Size: size, DataSize: memory}
 	storage.Phase(ctx, model.PhaseAllocate)
-	actx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	actx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	v, err := drv.Allocate(actx, a)
 	if err != nil {

@@ -149,7 +149,7 @@ func (s *Service) createAsUnused(
 	ctx context.Context, id model.VMID, create func(context.Context) (storage.Volume, error),
 ) (storage.Volume, error) {
 	var reserved atomic.Pointer[string] // a driver that hangs may outlive the call
-	v, err := create(storage.WithNaming(ctx, func(volume string) error {
+	v, err := create(storage.WithNameRecorder(ctx, func(volume string) error {
 		if err := s.awaitQuorum(ctx, id); err != nil {
 			return err
 		}

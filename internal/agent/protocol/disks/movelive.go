@@ -84,7 +84,7 @@ func (s *Service) imageOf(ctx context.Context, from qemu.Disk, v storage.Volume)
 		return qemu.Disk{}, err
 	}
 	path, format, err := drv.File(ctx, v.ID)
-	return from.At(v.ID, path, format), err
+	return from.WithImage(v.ID, path, format), err
 }
 
 // mirrorPollInterval is how often a mirror's progress is read.
@@ -124,7 +124,7 @@ func (s *Service) commitMove(ctx context.Context, id model.VMID, p Process, d di
 	if err := s.Guests.Guard(ctx, id); err != nil {
 		return err
 	}
-	storage.Advanced(ctx)
+	storage.ResetStallTimeout(ctx)
 	if err := p.HoldMove(ctx); err != nil {
 		return err
 	}

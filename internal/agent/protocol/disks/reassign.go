@@ -220,7 +220,7 @@ func (s *Service) Reassign(ctx context.Context, r Reassignment, logf Logf) (stri
 	if err != nil {
 		return "", err
 	}
-	limited, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	limited, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	switch err := renamer.Reassign(limited, r.Volume, volume); {
 	case errors.Is(err, storage.ErrInUse), errors.Is(err, storage.ErrExists), errors.Is(err, model.ErrInvalid):
@@ -291,7 +291,7 @@ func (s *Service) referenceBoth(ctx context.Context, r Reassignment, volume stri
 	}
 	return before, s.Files.Edit(ctx, r.source, "detach "+r.Disk, func(conf *pveconf.Guest) error {
 		conf.Delete(r.Disk)
-		pending.LeaveBootOrder(conf, r.Disk)
+		pending.RemoveFromBootOrder(conf, r.Disk)
 		return conf.AddUnused(r.Volume)
 	})
 }

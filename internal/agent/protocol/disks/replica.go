@@ -106,7 +106,7 @@ func deleteLaterSyncs(ctx context.Context, snaps storage.Snapshotter, volume, na
 			if err := snaps.DeleteSnapshot(ctx, volume, later); err != nil {
 				return err
 			}
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 	}
 	return nil
@@ -128,8 +128,8 @@ func noSnapshot(volume, name string) error {
 	return model.Errorf(model.ErrNotFound, "volume %s no longer has snapshot %s", volume, name)
 }
 
-// checkNoForeignSnapshots refuses a volume with snapshots that are not in the configuration, such as those of a replication job or
-// another program. A base volume has a snapshot of its own, and is accepted.
+// checkNoForeignSnapshots refuses a volume with snapshots that are not in the configuration, such as those of a
+// replication job or another program. A base volume has a snapshot of its own, and is accepted.
 func (s *Service) checkNoForeignSnapshots(ctx context.Context, id model.VMID, volume string) error {
 	drv, err := s.Storage(storageOf(volume))
 	if err != nil {

@@ -104,7 +104,7 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 		return err
 	}
 	memory := snap.Config.SavedMemory()
-	if memory != nil && qemu.OfProxmoxVE(memory.Machine) {
+	if memory != nil && qemu.IsProxmoxVEMachine(memory.Machine) {
 		logf("WARN: the memory state was saved by Proxmox VE and is incompatible with this node; the disks were " +
 			"rolled back and the guest will boot from them")
 		memory = nil
@@ -121,7 +121,7 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 // prepareRollback deletes the replication snapshots that are in the way on ZFS while the guest still runs. ZFS refuses
 // to delete one that is being sent or held, and that must not leave the guest stopped and locked.
 func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name string) error {
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {

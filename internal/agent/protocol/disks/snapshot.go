@@ -176,7 +176,9 @@ func (s *Service) takeSnapshot(
 		defer freeze(ctx, conf, p, logf)()
 		return s.takeRunning(ctx, m, all, by, r.Name, logf)
 	}
-	memory, err := s.allocateMemoryVolume(ctx, id, conf, p, r.Name, "", func(conf *pveconf.Guest, m pveconf.SavedMemory) error {
+	memory, err := s.allocateMemoryVolume(ctx, id, conf, p, r.Name, "", func(
+		conf *pveconf.Guest, m pveconf.SavedMemory,
+	) error {
 		return conf.EditSnapshot(r.Name, func(c *pveconf.Guest) error { return c.SetSavedMemory(m) })
 	})
 	if err != nil {
@@ -197,7 +199,7 @@ func (s *Service) takeSnapshot(
 
 // takeAll snapshots the disks through their storage drivers, one after another.
 func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Logf) error {
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	for _, d := range all {
 		logf("creating snapshot of %s (%s)", d.key, d.volume)
@@ -207,7 +209,7 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
 		}
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 	}
 	return nil
 }
@@ -323,7 +325,7 @@ func tryFreeze(ctx context.Context, agent *qga.Client, logf Logf) bool {
 
 // undoSnapshot removes the snapshots that the configuration lists as being prepared. It is idempotent.
 func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h volumeHolder, wasPaused bool, logf Logf) error {
-	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	if c, ok := h.(container); ok {
 		if err := c.thaw(ctx); err != nil {

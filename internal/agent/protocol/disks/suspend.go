@@ -82,7 +82,7 @@ func hibernationName(s *Service) string { return "suspend-" + s.Now().UTC().Form
 // idempotent. It first rewrites the lock to mark that state as invalid, because the final write of Suspend may have
 // committed although its response was lost.
 func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, wasPaused bool) error {
-	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	err := s.Files.Edit(ctx, id, "undo the hibernation", func(conf *pveconf.Guest) error {
 		return conf.Set("lock", LockSuspending)

@@ -69,8 +69,8 @@ func (c *committer) guard(ctx context.Context) error {
 	return nil
 }
 
-// attempt reads the keys and makes one attempt to commit. A conflict is not an error, because the caller reads the state
-// again.
+// attempt reads the keys and makes one attempt to commit. A conflict is not an error, because the caller reads the
+// state again.
 func (c *committer) attempt(ctx context.Context) error {
 	err := c.load(ctx)
 	if err == nil {
@@ -85,8 +85,8 @@ func (c *committer) attempt(ctx context.Context) error {
 	return err
 }
 
-// sendCommit sends the commit. It also compares this node's liveness record, so a node that is fenced between the read and the
-// transaction does not become the owner.
+// sendCommit sends the commit. It also compares this node's liveness record, so a node that is fenced between the read
+// and the transaction does not become the owner.
 func (c *committer) sendCommit(ctx context.Context, consistency store.Read) error {
 	if c.intentKV.ModRevision == 0 {
 		// Comparing with revision 0 would match a missing record, which is exactly when this node must not take the

@@ -164,7 +164,7 @@ func (s *source) startMirrors(ctx context.Context, bandwidth int64) error {
 		}
 		jobs = append(jobs, job)
 	}
-	stallCtx, cancel := storage.WhileAdvancing(qmp.WithCommandTimeout(ctx, s.Config.StallLimit), s.Config.StallLimit)
+	stallCtx, cancel := storage.WithStallTimeout(qmp.WithCommandTimeout(ctx, s.Config.StallLimit), s.Config.StallLimit)
 	defer cancel()
 	return m.block().StartMirrors(stallCtx, jobs...)
 }

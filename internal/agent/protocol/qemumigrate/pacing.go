@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// minPacingRate is the lowest rate of a connection in bytes per second. The kernel sends up to 64 KiB at once and then
-	// waits accordingly, and the last such wait adds to the downtime: here up to half a second.
+	// minPacingRate is the lowest rate of a connection in bytes per second. The kernel sends up to 64 KiB at once and
+	// then waits accordingly, and the last such wait adds to the downtime: here up to half a second.
 	minPacingRate = 128 << 10
 	// impreciseLimitBelow is the bandwidth limit, in bytes per second, below which QEMU noticeably exceeds its own rate
 	// limit.

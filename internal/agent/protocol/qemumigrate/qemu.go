@@ -33,7 +33,8 @@ func (m monitor) do(ctx context.Context, command string, args, out any) error {
 
 func (m monitor) block() block.Monitor { return block.Of(m.Conn) }
 
-// whilePaused runs f while the guest is paused. If the agent exits meanwhile, resolving the migration resumes the guest.
+// whilePaused runs f while the guest is paused. If the agent exits meanwhile, resolving the migration resumes the
+// guest.
 func (m monitor) whilePaused(ctx context.Context, f func() error) error {
 	status, err := m.status(ctx)
 	if err != nil {

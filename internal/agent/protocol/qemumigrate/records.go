@@ -113,7 +113,7 @@ func (d Deps) deleteIntent(ctx context.Context, id model.VMID, revision int64) e
 type ownership struct {
 	intent bool // this task's migration record still exists
 	owner  bool // the configuration is under this node's path
-	proven bool // the process's memory is known to be current; see migrate.Facts.Proven
+	proven bool // the process's memory is known to be current; see migrate.Facts.MemoryCurrent
 }
 
 // ownership reads the guest's ownership linearizably. It reads the migration record first: once that is gone, the
@@ -143,8 +143,8 @@ func (d Deps) ownership(ctx context.Context, id model.VMID, n LocalState) (owner
 	return o, err
 }
 
-// deletionRevision returns the revision that deleted the migration record of the given revision, which must be gone. It returns
-// store.ErrCompacted if the store no longer has that history.
+// deletionRevision returns the revision that deleted the migration record of the given revision, which must be gone. It
+// returns store.ErrCompacted if the store no longer has that history.
 func (d Deps) deletionRevision(ctx context.Context, id model.VMID, revision int64) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()

@@ -136,7 +136,7 @@ func claimDisks(ctx context.Context, q QEMU, n LocalState) error {
 func (s *resolver) facts(ctx context.Context) (migrate.Facts, int64, error) {
 	f := migrate.Facts{
 		Role: s.local.Role, NeedsConfirmation: s.local.Postcopy, GiveUp: s.giveUp, WasRunning: s.local.WasRunning,
-		Grace: s.grace, Refused: s.refusals,
+		Grace: s.grace, ResumeFailures: s.refusals,
 	}
 	in, kv, err := getJSON[model.Intent](ctx, s.deps, intentKey(s.id), store.Linearizable)
 	if err != nil {
@@ -149,9 +149,9 @@ func (s *resolver) facts(ctx context.Context) (migrate.Facts, int64, error) {
 	if err != nil {
 		return f, 0, err
 	}
-	f.Intent, f.Owner, f.Proven = o.intent, o.owner, o.proven
+	f.Intent, f.Owner, f.MemoryCurrent = o.intent, o.owner, o.proven
 	if f.Intent && f.Role == migrate.RoleTarget {
-		if f.Live, err = s.deps.hasEpoch(ctx, s.deps.Node, in.TargetEpoch); err != nil {
+		if f.EpochCurrent, err = s.deps.hasEpoch(ctx, s.deps.Node, in.TargetEpoch); err != nil {
 			return f, 0, err
 		}
 		source, err := s.deps.hasEpoch(ctx, in.Source, in.SourceEpoch)

@@ -286,7 +286,9 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 		disconnecting.Go(func() { s.qemu.Disconnect(ctx) })
 		defer disconnecting.Wait()
 		if last, ok := s.closeImages(ctx); ok {
-			s.lastProgress, s.state = last.progress(migrate.Phase(s.lastProgress.Phase)), s.state.WithFinalProgress(time.Since(s.began),
+			s.lastProgress, s.state = last.progress(
+				migrate.Phase(s.lastProgress.Phase),
+			), s.state.WithFinalProgress(time.Since(s.began),
 				last.counters())
 		}
 		return s.result(s.qemu.Destroy(ctx))
@@ -394,7 +396,8 @@ func (s *source) check() error {
 	return s.Check(s.userCtx, s.Request)
 }
 
-// isPausedStatus reports whether a QEMU status is that of a guest that waits to be resumed, as after a start with freeze=1.
+// isPausedStatus reports whether a QEMU status is that of a guest that waits to be resumed, as after a start with
+// freeze=1.
 func isPausedStatus(status string) bool { return status == "paused" || status == "prelaunch" }
 
 func (s *source) writeIntent(ctx context.Context) migrate.Event {

@@ -454,8 +454,8 @@ func (r *target) resume(ctx context.Context) migrate.Event {
 	return migrate.Done{}
 }
 
-// askIfAlive asks the other agent whether it is still working on a guest's migration. It returns nil if it is not, or does
-// not respond.
+// askIfAlive asks the other agent whether it is still working on a guest's migration. It returns nil if it is not, or
+// does not respond.
 func askIfAlive(ctx context.Context, other Peer, id model.VMID) migrate.Event {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()

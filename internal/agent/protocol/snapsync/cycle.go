@@ -130,7 +130,7 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (remote map[string]storage
 	}
 	finished := false
 	for _, v := range c.Volumes {
-		part := remote[v].Part
+		part := remote[v].ResumeToken
 		if part == "" {
 			continue
 		}
@@ -186,7 +186,9 @@ func (c Cycle) bookmark(ctx context.Context, snapshot string) {
 
 // localLineages returns the volumes' lineages, and removes the job's snapshots except for the target's newest
 // one and that of a partial transfer.
-func (c Cycle) localLineages(ctx context.Context, remote map[string]storage.Lineage) (map[string]storage.Lineage, error) {
+func (c Cycle) localLineages(
+	ctx context.Context, remote map[string]storage.Lineage,
+) (map[string]storage.Lineage, error) {
 	all, needed := map[string]storage.Lineage{}, map[string][]string{}
 	for _, v := range c.Volumes {
 		s, err := c.Local.Storage(v)
@@ -305,7 +307,9 @@ func sendOrder(volumes []string, routes map[string]route) []string {
 	return append(changed, replaced...)
 }
 
-func (c Cycle) send(ctx context.Context, volume string, r route, until string, remote map[string]storage.Lineage) error {
+func (c Cycle) send(
+	ctx context.Context, volume string, r route, until string, remote map[string]storage.Lineage,
+) error {
 	s, err := c.Local.Storage(volume)
 	if err != nil {
 		return err
@@ -349,7 +353,7 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string, r
 
 // meteredWriter limits the rate of a stream and reports its progress. total is an estimate, or 0.
 func (c Cycle) meteredWriter(ctx context.Context, w io.Writer, total int64) io.Writer {
-	return storage.RateLimited(ctx, storage.CountedWriter(storage.WithProgress(ctx, func(done, _ int64) {
+	return storage.RateLimited(ctx, storage.ProgressWriter(storage.WithProgress(ctx, func(done, _ int64) {
 		if total > 0 {
 			total = max(total, done)
 		}
@@ -386,7 +390,7 @@ func dropSnapshots(ctx context.Context, s Storage, volume string, drop func(name
 	for _, name := range all {
 		if drop(name) {
 			errs = append(errs, s.DeleteSnapshot(ctx, volume, name))
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 	}
 	return errors.Join(errs...)

@@ -29,7 +29,7 @@ type pool struct {
 	parts      map[string]string // the streams of interrupted transfers
 }
 
-func (p *pool) Parts(context.Context) (map[string]string, error) { return p.parts, nil }
+func (p *pool) ResumeTokens(context.Context) (map[string]string, error) { return p.parts, nil }
 
 func (p *pool) SendRest(_ context.Context, v, part string, w io.Writer) error {
 	id := part[strings.LastIndex(part, " ")+1:]
@@ -446,7 +446,7 @@ func TestPartialTransferOfALinkedCloneIsFoundByEitherName(t *testing.T) {
 	n := newNodes()
 	n.remote.parts["tank:a"] = "half"
 	const clone = "tank:base-900-disk-0/a"
-	if l, err := n.Lineages(t.Context(), 100, []string{clone}); err != nil || l[clone].Part != "half" {
+	if l, err := n.Lineages(t.Context(), 100, []string{clone}); err != nil || l[clone].ResumeToken != "half" {
 		t.Errorf("%v, %v", l, err)
 	}
 }

@@ -66,7 +66,8 @@ func ReplicaSetOf(job pveconf.Replication, s model.ReplicationState, live model.
 		return c
 	}
 	return ReplicaSet{
-		Job: job, State: s, Lost: max(0, lossInterval(s, live, now)+renewalSlack), Bound: job.MayLose(time.Unix(s.Sync, 0)),
+		Job: job, State: s, Lost: max(0, lossInterval(s, live, now)+renewalSlack),
+		Bound: job.AllowedLoss(time.Unix(s.Sync, 0)),
 	}
 }
 
@@ -307,16 +308,16 @@ func recreateReplica(ctx context.Context, s Storage, volume, kept, snapshot stri
 
 // sendWithProgress is SendSince with a progress report, which has a total if the storage can estimate one.
 func sendWithProgress(ctx context.Context, s Storage, volume, from, to string, w io.Writer) error {
-	w = storage.CountedWriter(ctx, w)
+	w = storage.ProgressWriter(ctx, w)
 	if e, ok := s.(storage.Estimator); ok {
 		if total := e.Estimate(ctx, volume, from, to); total > 0 {
-			storage.Expect(w, total)
+			storage.ExpectBytes(w, total)
 		}
 	}
 	if err := s.SendSince(ctx, volume, from, to, w); err != nil {
 		return err
 	}
-	storage.Expect(w, 0)
+	storage.ExpectBytes(w, 0)
 	return nil
 }
 

@@ -89,12 +89,12 @@ func (k Receiver) LineagesWithPartials(ctx context.Context, volumes []string) (m
 		if !ok {
 			continue
 		}
-		parts, err := r.Parts(ctx)
+		parts, err := r.ResumeTokens(ctx)
 		if err != nil {
 			return nil, err
 		}
 		if part := partOf(parts, v); part != "" && (l.Replica || !exists) {
-			l.Replica, l.Part = true, part
+			l.Replica, l.ResumeToken = true, part
 			out[v] = l
 		}
 	}
@@ -186,7 +186,7 @@ func (k Receiver) Prune(ctx context.Context, id model.VMID, keep Retention) erro
 		for _, v := range volumes {
 			if v.VMID == id {
 				errs = append(errs, pruneVolume(ctx, s, v.ID, keep))
-				storage.Advanced(ctx)
+				storage.ResetStallTimeout(ctx)
 			}
 		}
 		if r, ok := s.(storage.Resumer); ok {
@@ -200,7 +200,7 @@ func (k Receiver) Prune(ctx context.Context, id model.VMID, keep Retention) erro
 }
 
 func pruneParts(ctx context.Context, r storage.Resumer, id model.VMID, keep Retention) error {
-	parts, err := r.Parts(ctx)
+	parts, err := r.ResumeTokens(ctx)
 	errs := []error{err}
 	for v := range parts {
 		store, _, _ := strings.Cut(v, ":")

@@ -43,7 +43,8 @@ func findRoute(local, remote storage.Lineage, snapshots []string, complete bool)
 		var r route
 		skipped := local.Marks // the order of a bookmark among the snapshots is unknown
 		if at := indexOf(local.Marks, base); at >= 0 {
-			r.since, r.via, skipped = local.Marks[at].Snapshot, names(guestSnapshots(local.Marks[at+1:])), local.Marks[:at]
+			r.since, r.via, skipped = local.Marks[at].Snapshot, names(guestSnapshots(local.Marks[at+1:])),
+				local.Marks[:at]
 		} else if at := indexOf(local.Bookmarks, base); at >= 0 {
 			r.since = local.Bookmarks[at].Snapshot
 		} else {
@@ -53,7 +54,9 @@ func findRoute(local, remote storage.Lineage, snapshots []string, complete bool)
 		if complete && slices.ContainsFunc(guestSnapshots(skipped), lacks) {
 			continue
 		}
-		r.first, r.discardsLastSync = Transfer{Base: base.Snapshot, Obsolete: obsoleteSnapshots(local.Marks, remote.Marks[:i])}, i < last
+		r.first, r.discardsLastSync = Transfer{
+			Base: base.Snapshot, Obsolete: obsoleteSnapshots(local.Marks, remote.Marks[:i]),
+		}, i < last
 		return r
 	}
 	via := names(guestSnapshots(local.Marks))

@@ -172,7 +172,9 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 }
 
 func (s *session) whileFrozen(ctx context.Context, f func(context.Context) error) error {
-	writing, cancel := capture.WhileWritingOut(ctx, func(context.Context) int64 { return s.container.BytesWritten() })
+	writing, cancel := capture.WithWritebackTimeout(ctx, func(context.Context) int64 {
+		return s.container.BytesWritten()
+	})
 	defer cancel()
 	s.container.SyncFilesystems(writing) // syncing first shortens the freeze
 	start := time.Now()

@@ -158,7 +158,9 @@ func (v *Volumes) Trim(ctx context.Context, id model.VMID, rootOnly bool) (strin
 		if err != nil {
 			return err
 		}
-		return v.withWritable(ctx, id, running, t.Logf, func(s volumeSet) error { return s.trim(ctx, id, rootOnly, t.Logf) })
+		return v.withWritable(ctx, id, running, t.Logf, func(s volumeSet) error {
+			return s.trim(ctx, id, rootOnly, t.Logf)
+		})
 	})
 }
 

@@ -100,12 +100,14 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		labels, metrics := metricsOf(kind)
 		switch kind {
 		case "qemu":
-			send("sauh_guest_up", "Whether the guest process is running.", prometheus.GaugeValue, boolValue[x.up], labels,
+			send("sauh_guest_up", "Whether the guest process is running.", prometheus.GaugeValue, boolValue[x.up],
+				labels,
 				x.labels)
 			send("sauh_guest_info", "Type of the guest: qemu or lxc.", prometheus.GaugeValue, 1,
 				append(labels, "type"), slices.Concat(x.labels, []string{x.kind.Type()}))
 		case "storage":
-			send("sauh_storage_up", "Whether the storage is reachable from this node.", prometheus.GaugeValue, boolValue[x.up],
+			send("sauh_storage_up", "Whether the storage is reachable from this node.", prometheus.GaugeValue,
+				boolValue[x.up],
 				labels, x.labels)
 		}
 		if !x.up {

@@ -120,7 +120,7 @@ func (c *Creator) removeParts(ctx context.Context, id model.VMID, rec *newVolume
 	if err := errors.Join(c.checkNotCreatedElsewhere(id), c.Storages.CheckNoLooseVolume(name)); err != nil {
 		return err
 	}
-	return storage.UntilStalled(ctx, func(ctx context.Context) error { return remover.RemoveParts(ctx, id) })
+	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error { return remover.RemoveParts(ctx, id) })
 }
 
 func (c *Creator) checkNotCreatedElsewhere(id model.VMID) error {
@@ -148,7 +148,9 @@ func (c *Creator) deleteIdentical(ctx context.Context, volume, recorded string) 
 // blockLateCommit reports whether this node's guest still has the configuration in the record or, for a new guest,
 // whether the ID is still free. If so, it rewrites a key that the batch's transaction compares, so that the transaction
 // fails if it is still in flight.
-func (c *Creator) blockLateCommit(ctx context.Context, id model.VMID, rec *newVolumesRecord) (unchanged bool, err error) {
+func (c *Creator) blockLateCommit(
+	ctx context.Context, id model.VMID, rec *newVolumesRecord,
+) (unchanged bool, err error) {
 	var compared store.KV
 	var txn store.Txn
 	if rec.Digest != "" {
@@ -161,11 +163,11 @@ func (c *Creator) blockLateCommit(ctx context.Context, id model.VMID, rec *newVo
 		}
 		unchanged, txn.If = owner.ModRevision == 0, []store.Cond{{Key: model.VMIDPrefix + id.String()}}
 	}
-	if err == nil && unchanged && !rec.Fenced {
+	if err == nil && unchanged && !rec.CommitBlocked {
 		txn.If = append(txn.If, store.Cond{Key: compared.Key, Revision: compared.ModRevision})
 		txn.Then = []store.Op{store.Put(compared.Key, compared.Value)}
 		_, err = c.Store.Txn(ctx, txn)
-		rec.Fenced = err == nil
+		rec.CommitBlocked = err == nil
 	}
 	return unchanged, state.WriteError("look up guest "+id.String(), err)
 }

@@ -383,7 +383,7 @@ func keepAsUnused(id model.VMID, conf, was *pveconf.Guest, e api.GuestEdit) (fre
 			return nil, err
 		}
 	}
-	pending.KeepOwn(conf, id, had)
+	pending.DropForeignUnused(conf, id, had)
 	return free, nil
 }
 

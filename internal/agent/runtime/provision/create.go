@@ -357,7 +357,7 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 		return storage.Volume{}, err
 	}
 	var vol storage.Volume
-	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
+	err = storage.RunWithStallTimeout(ctx, func(ctx context.Context) (err error) {
 		if v.base != "" {
 			storage.Phase(ctx, model.PhaseAllocate)
 			vol, err = cloneBase(ctx, drv, v)

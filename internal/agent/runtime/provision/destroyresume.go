@@ -19,9 +19,9 @@ import (
 // the configuration is not enough: a user can set it, and an import or a restored store can bring it back.
 type destroyRecord struct {
 	// Digest is the digest of the configuration after the lock was set.
-	Digest string `json:"digest"`
-	Purge  bool   `json:"purge,omitempty"`
-	Lost   bool   `json:"unreferenced,omitempty"`
+	Digest       string `json:"digest"`
+	Purge        bool   `json:"purge,omitempty"`
+	Unreferenced bool   `json:"unreferenced,omitempty"`
 }
 
 // beganDestroy returns the record if it describes this content of the guest's configuration.
@@ -43,7 +43,7 @@ func (c *Creator) lockDestroyed(
 		if err := conf.Set("lock", pveconf.LockDestroyed); err != nil {
 			return err
 		}
-		rec := destroyRecord{Digest: pveconf.Digest(conf.Bytes()), Purge: r.Purge, Lost: r.Unreferenced}
+		rec := destroyRecord{Digest: pveconf.Digest(conf.Bytes()), Purge: r.Purge, Unreferenced: r.Unreferenced}
 		if err := c.destroys().Of(id).Put(rec); err != nil {
 			// Destroying a guest must work on a full disk.
 			c.Log.Warn("cannot record a destroy task, so it will not resume if interrupted", "vmid", id, "err", err)
@@ -73,10 +73,10 @@ func (o *Provisioner) resumeDestroy(ctx context.Context, e journal.Entry[destroy
 	if err != nil {
 		return err
 	}
-	if err := c.probeStorages(ctx, ownVolumes(id, conf), rec.Lost); err != nil {
+	if err := c.probeStorages(ctx, ownVolumes(id, conf), rec.Unreferenced); err != nil {
 		return err
 	}
-	_, err = o.startDestroy(ctx, id, api.DestroyRequest{Purge: rec.Purge, Unreferenced: rec.Lost}, true)
+	_, err = o.startDestroy(ctx, id, api.DestroyRequest{Purge: rec.Purge, Unreferenced: rec.Unreferenced}, true)
 	return err
 }
 

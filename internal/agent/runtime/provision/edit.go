@@ -182,7 +182,7 @@ func stageEdit(
 	if free, err = pending.Stage(conf, e.Edit); err != nil {
 		return nil, nil, err
 	}
-	pending.KeepOwn(conf, id, had)
+	pending.DropForeignUnused(conf, id, had)
 	next, err := pending.Merged(conf)
 	if err != nil {
 		return nil, nil, err

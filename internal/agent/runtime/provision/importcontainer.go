@@ -145,7 +145,7 @@ func (containerPlanner) checkContent(
 			r.Place(), r.Volume)
 		return nil
 	}
-	fs, err := storage.Within(ctx, func() (superblock, error) { return readSuperblock(src.File) },
+	fs, err := storage.CallOrAbandon(ctx, func() (superblock, error) { return readSuperblock(src.File) },
 		func(cause error) error { return cause })
 	switch {
 	case err != nil:
@@ -170,7 +170,7 @@ func checkUnmounted(ctx context.Context, conf *pveconf.Guest, set storages.Set) 
 		if err != nil || format != storage.Raw || !filepath.IsAbs(path) {
 			continue // the container's start reports a missing volume
 		}
-		fs, err := storage.Within(ctx, func() (superblock, error) { return readSuperblock(path) },
+		fs, err := storage.CallOrAbandon(ctx, func() (superblock, error) { return readSuperblock(path) },
 			func(cause error) error { return cause })
 		if err == nil && fs.valid && fs.mounted {
 			return fmt.Errorf("%s: the file system in %s is mounted, or was not unmounted cleanly; stop the container "+

@@ -105,7 +105,10 @@ func (p *importPlan) checkSnapshot(ctx context.Context, s pveconf.Snapshot, refe
 		case err == nil:
 		case r.Kind == pveimport.Memory:
 			p.addLoss("memory of snapshot "+s.Name, "%v; a rollback restores the disks", err)
-			p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { disks.DropMemory(conf); return nil }))
+			p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error {
+				disks.DropMemory(conf)
+				return nil
+			}))
 		default:
 			p.note("after a rollback to %s, change %s: %v", s.Name, r.Key, err)
 		}
@@ -132,7 +135,10 @@ func (p *importPlan) repairTree() {
 		}
 		if s.Parent != "" && (!exists || at == s.Name) {
 			parents[s.Name] = ""
-			p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { conf.Delete("parent"); return nil }))
+			p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error {
+				conf.Delete("parent")
+				return nil
+			}))
 		}
 	}
 }

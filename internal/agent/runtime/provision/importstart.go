@@ -33,7 +33,9 @@ func (p *importPlan) pinHardware(ctx context.Context) {
 	}
 	all, _ := p.conf.Snapshots() // parse has already validated the snapshots and the pending changes
 	for _, s := range all {
-		p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { return p.pinDefaults(ctx, conf, false) }))
+		p.refuseOnError(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error {
+			return p.pinDefaults(ctx, conf, false)
+		}))
 	}
 	// Pending changes can replace the pinned values by defaults again.
 	pendingChanges, _ := p.conf.Pending()
@@ -201,14 +203,14 @@ func (p *importPlan) checkHugePages(spec qemu.Spec) error {
 }
 
 func (p *importPlan) tryMachine(ctx context.Context, spec qemu.Spec) error {
-	if !spec.CanTryArgs() {
+	if !spec.CanDryRunArgs() {
 		p.note(
 			"args were not checked, because they can open files, devices or ports of the node; the guest may not start",
 		)
 	}
 	ctx, cancel := context.WithTimeout(ctx, spec.StartTimeout())
 	defer cancel()
-	err := qemu.Try(ctx, spec)
+	err := qemu.DryRun(ctx, spec)
 	if err != nil && !errors.Is(err, model.ErrInvalid) {
 		p.note("QEMU could not check the guest's hardware: %v", err)
 		return nil

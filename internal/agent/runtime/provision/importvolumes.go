@@ -124,7 +124,7 @@ func (p *importPlan) checkReference(ctx context.Context, r pveimport.Reference) 
 func (p *importPlan) checkHostPath(ctx context.Context, path string) error {
 	ctx, cancel := context.WithTimeout(ctx, p.set.Timeout())
 	defer cancel()
-	_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(path) },
+	_, err := storage.CallOrAbandon(ctx, func() (os.FileInfo, error) { return os.Stat(path) },
 		func(cause error) error { return cause })
 	if errors.Is(err, os.ErrNotExist) {
 		return model.Errorf(model.ErrNotFound, "%s does not exist on node %s", path, p.Node)
@@ -204,7 +204,7 @@ func (p *importPlan) checkUnused(ctx context.Context, r pveimport.Reference, drv
 
 // checkContent checks the format and the size of a disk's image.
 func (p *importPlan) checkContent(ctx context.Context, r pveimport.Reference, src storage.Source, size int64) error {
-	ctx, cancel := storage.WhileAdvancing(ctx, verifyTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, verifyTimeout)
 	defer cancel()
 	switch err := storage.CheckCopy(ctx, r.Volume, src); {
 	case errors.Is(err, model.ErrInvalid) && src.Format == storage.Raw && isDevice(src.File):

@@ -26,7 +26,7 @@ type newVolumesRecord struct {
 	// committed.
 	Generation string `json:"generation"`
 	// CommitBlocked means that the transaction can no longer be committed. Its JSON name is "fenced".
-	Fenced bool `json:"fenced,omitempty"`
+	CommitBlocked bool `json:"fenced,omitempty"`
 	// Time is when the task last wrote the record.
 	Time time.Time `json:"time"`
 }

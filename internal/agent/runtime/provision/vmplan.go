@@ -114,7 +114,7 @@ func (vmPlanner) refuseValue(ctx context.Context, conf *pveconf.Guest, key, valu
 	case key == "cpu":
 		return qemu.CheckCPUModel(ctx, conf.CPU())
 	case slices.Contains(strings.Fields("acpi cores hotplug hugepages memory numa smp sockets vcpus"), key):
-		return qemu.CheckSizes(conf)
+		return qemu.CheckCPUsAndMemory(conf)
 	case key == "boot":
 		for _, device := range conf.BootOrder() {
 			if !slices.Contains(conf.Keys(), device) {

@@ -94,7 +94,7 @@ func balloonGuest(
 		return l, false, nil
 	}
 	now, err := p.Balloon(ctx)
-	return corememory.Guest{VMID: id, Min: least, Max: most, Now: now, Shares: conf.Shares()}, true, err
+	return corememory.Guest{VMID: id, Min: least, Max: most, Current: now, Shares: conf.Shares()}, true, err
 }
 
 // hasBalloon reports whether conf enables the balloon device.

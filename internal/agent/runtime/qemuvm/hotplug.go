@@ -86,7 +86,7 @@ func (x *Hotplug) Apply(
 		pendingKeys = slices.Insert(slices.Delete(pendingKeys, i, i+1), 0, "hotplug")
 	}
 	if slices.ContainsFunc(pendingKeys, func(key string) bool {
-		return isDevice(key) || isHotpluggable(key) && p.Spec().Grows()
+		return isDevice(key) || isHotpluggable(key) && p.Spec().HasCPUOrMemoryHotplug()
 	}) {
 		if err := p.Reconcile(ctx); err != nil {
 			return nil, fmt.Errorf("the change is pending: %w", err)
@@ -100,7 +100,7 @@ func (x *Hotplug) Apply(
 		if size, other := sizesOf(conf, p.Spec())[key]; other {
 			status = "is " + size + " now"
 		}
-		var held *qemu.HeldError
+		var held *qemu.DeviceNotReleasedError
 		switch {
 		case errors.As(err, &held) || errors.Is(err, model.ErrUnavailable):
 			errs = append(errs, fmt.Errorf("the change to %s is pending, it %s: %w", key, status, err))
@@ -162,7 +162,7 @@ func (x *Hotplug) record(ctx context.Context, id model.VMID, p *VM, c applyResul
 			}
 		}
 		_, err = pending.Stage(conf, pending.Edit{Revert: c.refused})
-		pending.KeepOwn(conf, id, had)
+		pending.DropForeignUnused(conf, id, had)
 		return conf.Bytes(), err
 	})
 	return free, err
@@ -216,18 +216,18 @@ func (x *Hotplug) changeDevice(
 		}
 	}
 	method := now.ChangeMethod(next, key)
-	if (method == qemu.InPlace || method == qemu.Exchange && pluggable) &&
+	if (method == qemu.InPlace || method == qemu.Replug && pluggable) &&
 		(isHardDisk(now, key) || isHardDisk(next, key)) {
 		if err := x.BeforeDiskChange(ctx, id, conf); err != nil {
 			return false, err
 		}
 	}
 	switch method {
-	case qemu.Same:
+	case qemu.NoChange:
 		return true, nil
 	case qemu.Restart:
 		return false, nil
-	case qemu.Exchange:
+	case qemu.Replug:
 		if !pluggable {
 			return false, nil
 		}
@@ -385,7 +385,7 @@ func (x *Hotplug) isInEffect(ctx context.Context, now qemu.Spec, conf *pveconf.G
 		return false, err
 	}
 	s, err := specWith(ctx, now, next, key, x.Runtime.Resolver(set))
-	return err == nil && now.ChangeMethod(s, key) == qemu.Same, nil
+	return err == nil && now.ChangeMethod(s, key) == qemu.NoChange, nil
 }
 
 // Follow reconciles changes that were unfinished when the agent restarted, and devices that the guest releases late,

@@ -51,9 +51,9 @@ func (s *Runtime) unmerge(ctx context.Context, vm *VM) error {
 		return err
 	}
 	// unmerging could otherwise make the kernel kill a guest for lack of memory
-	if merged := vm.MergedBytes(); merged > available/2 {
+	if merged := vm.KSMMergedBytes(); merged > available/2 {
 		return fmt.Errorf("its merged pages need %s, and the node has %s available",
 			units.FormatBytes(merged), units.FormatBytes(available))
 	}
-	return vm.StopMerging(ctx)
+	return vm.DisableKSM(ctx)
 }

@@ -16,9 +16,9 @@ import (
 // differs, or "" if s already matches. It returns an error if s cannot reach the target.
 func nextResizeStep(s qemu.Spec, conf *pveconf.Guest, part pending.Part) (next qemu.Spec, id string, err error) {
 	if part == pending.CPUs {
-		return s.TowardsCPUs(cmp.Or(conf.VCPUs(), s.Sockets*s.Cores))
+		return s.NextCPUStep(cmp.Or(conf.VCPUs(), s.Sockets*s.Cores))
 	}
-	return s.TowardsMemory(conf.MemoryMiB())
+	return s.NextMemoryStep(conf.MemoryMiB())
 }
 
 // resize plugs or unplugs vCPUs or DIMMs one at a time until the VM matches conf, and reports whether it does. After a

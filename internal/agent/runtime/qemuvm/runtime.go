@@ -107,7 +107,7 @@ func (s *Runtime) Plan(
 			"allow-ksm: has no effect, because users have permissions on the guest or its pool")
 	}
 	if err == nil && from != nil {
-		spec, err = spec.ForMemory(ctx, from.Machine, from.CPU, s.Resolver(set))
+		spec, err = spec.ForSavedState(ctx, from.Machine, from.CPU, s.Resolver(set))
 	}
 	if err != nil {
 		return nil, err

@@ -26,7 +26,7 @@ func (s *Runtime) StartSpec(
 	}
 	spec.Disks = slices.Clone(spec.Disks)
 	for i, d := range spec.Disks {
-		spec.Disks[i].Served = d.TPM != "" && s.ReplicatesDisk != nil && s.ReplicatesDisk(spec.VMID, d.ID)
+		spec.Disks[i].ViaStorageDaemon = d.TPM != "" && s.ReplicatesDisk != nil && s.ReplicatesDisk(spec.VMID, d.ID)
 	}
 	if !slices.Contains(spec.MachineOptions, qemu.NoMemoryMerging) && s.Delegated(ctx, spec.VMID) {
 		spec.MachineOptions = append(slices.Clone(spec.MachineOptions), qemu.NoMemoryMerging)
@@ -114,7 +114,7 @@ func removeTaps(ctx context.Context, log *slog.Logger, s qemu.Spec) {
 // LimitMemory sets the memory limits of a guest's cgroup, which must exist, for mib of guest memory. It is called again
 // after memory hotplug.
 func LimitMemory(group sys.Cgroup, s qemu.Spec, mib int64) error {
-	b := corememory.BoundOf(mib+s.DiskCacheMiB(), s.Accel == qemu.TCG)
+	b := corememory.LimitsOf(mib+s.DiskCacheMiB(), s.Accel == qemu.TCG)
 	err := group.LimitMemory(b.High<<20, b.Max<<20)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil // a missing memory controller is not an error

@@ -35,7 +35,7 @@ func (g *GuestAgents) trim(ctx context.Context, c *qga.Client, id model.VMID) (j
 	var ignored []string
 	effective := false
 	for _, d := range p.Spec().Disks {
-		if !d.TakesDiscards() {
+		if !d.CanDiscard() {
 			continue
 		}
 		if problem := discardProblem(ctx, id, f.Config, d); problem != "" {

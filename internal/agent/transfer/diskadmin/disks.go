@@ -324,7 +324,9 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	if err != nil {
 		return "", err
 	}
-	return g.checkAndStart(ctx, g.moveType(id), id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+	return g.checkAndStart(ctx, g.moveType(id), id, "move of "+r.Disk, check, func(
+		ctx context.Context, t *task.Task,
+	) error {
 		t.SetSubject(r.Disk)
 		err := g.Disks.Move(withBandwidthLimit(ctx, limit, t), id, want, t.Logf)
 		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) &&

@@ -35,7 +35,8 @@ func (g *Service) ReassignDisk(ctx context.Context, id model.VMID, r api.Reassig
 		if err != nil || strings.HasPrefix(plan.TargetDisk, "unused") {
 			return err
 		}
-		err = g.Editor.EditLocked(context.WithoutCancel(ctx), r.Target, singleKeyEdit(plan.TargetDisk, plan.Value(volume)),
+		err = g.Editor.EditLocked(context.WithoutCancel(ctx), r.Target,
+			singleKeyEdit(plan.TargetDisk, plan.Value(volume)),
 			t.Logf)
 		if err != nil {
 			return fmt.Errorf("guest %s now owns %s, but it could not be attached as %s: %w",

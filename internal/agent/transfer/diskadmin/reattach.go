@@ -129,7 +129,8 @@ func (p *reattachPlan) isForeign(l state.LeftLine) bool {
 	return named && owner != p.guest.ID
 }
 
-// isKeyTaken reports whether a key has a value now, in a pending change or in the plan. A CD may go into an empty drive.
+// isKeyTaken reports whether a key has a value now, in a pending change or in the plan. A CD may go into an empty
+// drive.
 func (p *reattachPlan) isKeyTaken(key string, cd bool) bool {
 	values := []string{p.set[key], p.guest.Config.Values()[key]}
 	if changes, err := p.guest.Config.Pending(); err == nil {

@@ -47,7 +47,7 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 		want := storage.Allocation{
 			VMID: id, Format: storage.FormatOn(drv, storage.Format(q.Get("format"))), Size: changes.Size,
 		}
-		want.Data, _ = strconv.ParseInt(q.Get("used"), 10, 64) // only a hint
+		want.DataSize, _ = strconv.ParseInt(q.Get("used"), 10, 64) // only a hint
 		v, err := a.Leftovers.create(ctx, id, drv, qemumigrate.Disk{Storage: q.Get("storage")},
 			func(ctx context.Context) (storage.Volume, error) { return drv.Allocate(ctx, want) })
 		if err != nil {

@@ -110,7 +110,9 @@ func withGuestLimit(limit int64, guest *pveconf.Guest) int64 {
 }
 
 // diskBandwidth returns the limit for the disks that migrate with a guest, in bytes per second; 0 is none.
-func (d *Source) diskBandwidth(r api.MigrateRequest, guest *pveconf.Guest, migrating []qemumigrate.Disk) (int64, error) {
+func (d *Source) diskBandwidth(
+	r api.MigrateRequest, guest *pveconf.Guest, migrating []qemumigrate.Disk,
+) (int64, error) {
 	if len(migrating) == 0 {
 		return 0, nil
 	}

@@ -78,7 +78,7 @@ func (q migratingVM) dropKeys(ctx context.Context, label string) error {
 	if q.exited() {
 		return nil
 	}
-	if err := q.TakeDirectory(ctx, label); err != nil && !errors.Is(err, qmp.ErrClosed) {
+	if err := q.RevokeDirectory(ctx, label); err != nil && !errors.Is(err, qmp.ErrClosed) {
 		return err
 	}
 	return nil

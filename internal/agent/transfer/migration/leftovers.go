@@ -77,8 +77,8 @@ func (l *Leftovers) guest(id model.VMID) *sync.RWMutex {
 	return l.guests[id]
 }
 
-// beginReceive blocks clear for a guest until done is called. The cleanup of a failed migration would otherwise act on a
-// volume of the next attempt, which has the same name.
+// beginReceive blocks clear for a guest until done is called. The cleanup of a failed migration would otherwise act on
+// a volume of the next attempt, which has the same name.
 func (l *Leftovers) beginReceive(id model.VMID) (done func()) {
 	g := l.guest(id)
 	g.RLock()
@@ -214,7 +214,7 @@ func isLeftBehind(lines map[string]string, volume string) bool {
 func (l *Leftovers) cleanVolume(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, entry string, logf func(string, ...any),
 ) error {
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	volume, snapshot := splitEntry(entry)
 	if conf != nil && conf.References(volume) || l.Storages.UserOf(volume, id) != "" {

@@ -295,13 +295,13 @@ func (a *Target) allocateOne(
 	if err != nil {
 		return "", err
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	want := storage.Allocation{VMID: id, Format: storage.FormatOn(drv, storage.Format(d.Format)), Size: d.Size}
 	if !d.ReadOnly && !d.TPMState { // after a failure or a crash, the volume is deleted as a leftover
-		want.Data, want.Mirrored, want.Unreadable = d.Used, true, true
+		want.DataSize, want.Mirrored, want.SkipZeroing = d.Used, true, true
 		if want.Format != storage.QCOW2 && !d.Discard { // QEMU allocates the zeroes too
-			want.Data = d.Size
+			want.DataSize = d.Size
 		}
 	}
 	if d.ReadOnly { // a cloud-init drive is recognized by its name

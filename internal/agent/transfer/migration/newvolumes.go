@@ -36,7 +36,7 @@ func (l *Leftovers) create(
 			return storage.Volume{}, err
 		}
 		named := ""
-		ctx = storage.WithNaming(ctx, func(volume string) error {
+		ctx = storage.WithNameRecorder(ctx, func(volume string) error {
 			previous := named
 			named = volume + "@" + tagNew
 			return l.replace(id, previous, named)

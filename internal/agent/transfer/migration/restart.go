@@ -46,7 +46,8 @@ type restart struct {
 // migrateRestart copies a container's local volumes while it runs, shuts it down, and starts it on the target. After a
 // failure before the change of ownership, the container runs here.
 func (d *Source) migrateRestart(
-	ctx context.Context, f state.Guest, c disks.Container, r api.MigrateRequest, settings migrate.Config, check CheckRequest,
+	ctx context.Context, f state.Guest, c disks.Container, r api.MigrateRequest, settings migrate.Config,
+	check CheckRequest,
 	t *task.Task,
 ) error {
 	bandwidth := pveconf.LowerLimit(settings.DiskBandwidth, d.Queue.shareMiB()<<20)
@@ -236,7 +237,7 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 		var sent int64
 		into, err = m.Peers.Stream[string](ctx, m.target, changesPath, q, x.Volume, timeout,
 			func(w io.Writer) (err error) {
-				sent, err = send(ctx, storage.CountedWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
+				sent, err = send(ctx, storage.ProgressWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
 				return err
 			})
 		if err != nil {

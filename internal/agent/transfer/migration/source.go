@@ -441,8 +441,8 @@ func (d *Source) config(
 	if s := p.Spec(); s.QEMU.Known() && !s.QEMU.Supported() {
 		tooOld = fmt.Errorf("the guest still runs on QEMU %s", s.QEMU)
 		if s.Accel == qemu.TCG && s.QEMU.Major < 8 {
-			return settings, "", model.Errorf(model.ErrInvalid, "%v, which corrupts memory in a live migration without "+
-				"KVM; restart it with `sauh vm reboot`, or migrate it offline", tooOld)
+			return settings, "", model.Errorf(model.ErrInvalid, "%v, which corrupts memory in a live migration "+
+				"without KVM; restart it with `sauh vm reboot`, or migrate it offline", tooOld)
 		}
 	}
 	settings, notice, err = migrationConfig(r, f.Config, wanted, len(qemumigrate.MirroredDisks(migrating)) > 0, tooOld)

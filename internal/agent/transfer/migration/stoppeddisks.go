@@ -53,7 +53,7 @@ func withUnused(
 	id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, migrating []qemumigrate.Disk,
 ) ([]qemumigrate.Disk, error) {
 	conf = conf.Clone()
-	pending.KeepOwn(conf, id, nil)
+	pending.DropForeignUnused(conf, id, nil)
 	for _, d := range provision.UnusedDisks(conf) {
 		if set.LocalReason([]pveconf.Disk{d}) == "" ||
 			slices.ContainsFunc(migrating, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
@@ -169,7 +169,7 @@ func (d *Source) send(
 	}
 	storage.Phase(ctx, model.PhaseCopy)
 	return d.Peers.Stream[string](ctx, target, volumePath, q, x.Volume, timeout, func(w io.Writer) error {
-		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
+		return from.Send(ctx, x.Volume, storage.ProgressWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
 	})
 }
 

@@ -396,7 +396,7 @@ func (a *Target) checkHibernated(
 	ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set,
 ) error {
 	roster := state.Roster{Cache: a.Cache}
-	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, qemuvm.Resolver{
+	if _, err := spec.ForSavedState(ctx, m.Machine, m.CPU, qemuvm.Resolver{
 		Set: set, Info: a.Host, Roster: roster,
 	}); err != nil {
 		return err

@@ -31,7 +31,9 @@ const releaseTimeout = 10 * time.Second
 
 // trackedStorage returns the snapsync.Storage for a volume whose changes QEMU tracks, or for a TPM's state. It returns
 // model.ErrBusy while the guest is stopped.
-func (s *replicaSource) trackedStorage(volume string, on snapsync.Storage, scratchDriver scratchStorage) (snapsync.Storage, error) {
+func (s *replicaSource) trackedStorage(
+	volume string, on snapsync.Storage, scratchDriver scratchStorage,
+) (snapsync.Storage, error) {
 	if err := s.Processes.Unknown(s.guest); err != nil {
 		s.busy = true
 		return nil, err
@@ -133,7 +135,7 @@ func (r *Scheduler) releaseLive(ctx context.Context, v dirty.Volume) bool {
 }
 
 // IsTrackedByQEMU reports whether a guest has a replicated disk whose changes only its running QEMU can track.
-func (r *Scheduler) Live(id model.VMID) bool {
+func (r *Scheduler) IsTrackedByQEMU(id model.VMID) bool {
 	f, err := r.Files.Owner(id)
 	if err != nil || f.Err != nil || f.Kind() == model.CT {
 		return false

@@ -93,7 +93,7 @@ func (r *Scheduler) AwaitClaim(ctx context.Context, job pveconf.Replication) (fr
 // directory storages cannot be rolled back to that sync once they are written, so for them it no longer counts for a
 // failover.
 func (r *Scheduler) BeginMigration(ctx context.Context, job pveconf.Replication) error {
-	live := r.Live(job.Guest)
+	live := r.IsTrackedByQEMU(job.Guest)
 	return r.editState(ctx, job, func(s *model.ReplicationState) {
 		if live {
 			*s = model.ReplicationState{Source: s.Source, Target: s.Target, Volumes: s.Volumes}
@@ -248,7 +248,9 @@ func (r *Scheduler) commonSync(
 }
 
 // reversedState is the state of a reversed job whose replicas date from at. Its first sync is due at once.
-func (r *Scheduler) reversedState(job pveconf.Replication, at time.Time, volumes, keys []string) model.ReplicationState {
+func (r *Scheduler) reversedState(
+	job pveconf.Replication, at time.Time, volumes, keys []string,
+) model.ReplicationState {
 	s := model.ReplicationState{Source: r.Node, Target: job.Target, Sync: at.Unix(), Volumes: volumes, Keys: keys}
 	if clock := sys.BootTime() - max(time.Since(at), 0); clock > 0 {
 		s.BootID, s.Clock = r.BootID, uint64(clock.Microseconds()) //nolint:gosec // it is positive
@@ -272,8 +274,8 @@ func (r *Scheduler) invalidateIfVolumesChanged(ctx context.Context, job pveconf.
 	}
 }
 
-// deleteUnusedReplicas deletes the replicas here of the disks that a migration has copied to new volumes. replicated are the
-// volumes of the last sync, and own those that the guest has now.
+// deleteUnusedReplicas deletes the replicas here of the disks that a migration has copied to new volumes. replicated
+// are the volumes of the last sync, and own those that the guest has now.
 func (r *Scheduler) deleteUnusedReplicas(ctx context.Context, job pveconf.Replication, replicated, own []string) error {
 	if len(replicated) > 0 && !slices.ContainsFunc(replicated, func(v string) bool {
 		return !slices.Contains(own, v)

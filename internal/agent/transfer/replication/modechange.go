@@ -141,7 +141,7 @@ func (r *Scheduler) quiesce(ctx context.Context, job pveconf.Replication) (free 
 	if job.Synchronous {
 		return free, nil
 	}
-	if r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() && !r.releaseViews(ctx, job) {
+	if r.IsTrackedByQEMU(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() && !r.releaseViews(ctx, job) {
 		free()
 		return nil, model.Errorf(model.ErrBusy, "guest %s has not released its last sync yet; retry", job.Guest)
 	}

@@ -38,7 +38,9 @@ func (r *Scheduler) withProgressRecorder(ctx context.Context, id model.VMID) con
 
 // claimWithProgress waits until it can claim a job's guest, and meanwhile reports the progress of the guest's running
 // sync. limit is passed to claimWithin.
-func (r *Scheduler) claimWithProgress(ctx context.Context, job pveconf.Replication, limit int) (free func(), err error) {
+func (r *Scheduler) claimWithProgress(
+	ctx context.Context, job pveconf.Replication, limit int,
+) (free func(), err error) {
 	for shown := 0; ; wait.Sleep(ctx, followInterval) {
 		if free, err = r.claimWithin(job, limit); err == nil || ctx.Err() != nil {
 			return free, err

@@ -37,7 +37,7 @@ func TestATaskShowsTheProgressOfTheSyncThatItWaitsFor(t *testing.T) {
 func TestOnlyAMigrationWaitsForALongLog(t *testing.T) {
 	for _, await := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			ctx, cancel := storage.WhileAdvancing(t.Context(), storage.StallTimeout)
+			ctx, cancel := storage.WithStallTimeout(t.Context(), storage.StallTimeout)
 			defer cancel()
 			applied := time.After(time.Hour + time.Second)
 			err := (&replication.ReplicaTarget{Await: await}).Call(ctx, func(ctx context.Context) error {

@@ -113,7 +113,7 @@ func (r *Replicas) hold(ctx context.Context, id model.VMID, seize bool, end func
 }
 
 // CheckPeerOwns refuses a peer that does not own the guest. It may not know yet that the guest has changed nodes.
-func (r *Replicas) MayChange(peer string, id model.VMID) error {
+func (r *Replicas) CheckPeerOwns(peer string, id model.VMID) error {
 	if f, err := r.Files.Owner(id); err == nil && f.Node == peer {
 		return state.FailoverPending(r.Cache.Snapshot(), id, r.Node)
 	}
@@ -123,10 +123,11 @@ func (r *Replicas) MayChange(peer string, id model.VMID) error {
 // lineages returns the snapshot histories of a guest's replicas. It is the first request of a sync cycle, and a node
 // runs one cycle at a time for a guest, so any stream of an earlier cycle is obsolete.
 func (r *Replicas) lineages(ctx context.Context, peer string, q replicaRequest) (map[string]storage.Lineage, error) {
-	if err := r.MayChange(peer, q.VMID); err != nil {
+	if err := r.CheckPeerOwns(peer, q.VMID); err != nil {
 		return nil, err
 	}
-	waitCtx, cancel := context.WithTimeout(ctx, ReplicaTimeout/2) // so that the caller gets the reason before it times out
+	// so that the caller gets the reason before it times out
+	waitCtx, cancel := context.WithTimeout(ctx, ReplicaTimeout/2)
 	defer cancel()
 	free, err := r.Seize(waitCtx, q.VMID)
 	if err != nil {
@@ -142,7 +143,7 @@ func (r *Replicas) lineages(ctx context.Context, peer string, q replicaRequest) 
 // prepare is called before a job changes its mode. It returns when no scheduled sync changes the replicas any more, and
 // when they no longer depend on the job's record.
 func (r *Replicas) prepare(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
-	if err := r.MayChange(peer, q.VMID); err != nil {
+	if err := r.CheckPeerOwns(peer, q.VMID); err != nil {
 		return struct{}{}, err
 	}
 	free, err := r.Seize(ctx, q.VMID)
@@ -157,7 +158,7 @@ func (r *Replicas) prepare(ctx context.Context, peer string, q replicaRequest) (
 // changes, which can take long. It continues even if the caller stops waiting, because it would otherwise start over
 // each time.
 func (r *Replicas) prune(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
-	if err := r.MayChange(peer, q.VMID); err != nil {
+	if err := r.CheckPeerOwns(peer, q.VMID); err != nil {
 		return struct{}{}, err
 	}
 	free, err := r.Claim(ctx, q.VMID)
@@ -165,14 +166,14 @@ func (r *Replicas) prune(ctx context.Context, peer string, q replicaRequest) (st
 		return struct{}{}, err
 	}
 	defer free()
-	stallCtx, cancel := storage.WhileAdvancing(r.Ctx, storage.StallTimeout)
+	stallCtx, cancel := storage.WithStallTimeout(r.Ctx, storage.StallTimeout)
 	defer cancel()
 	return struct{}{}, r.Keeper.Prune(stallCtx, q.VMID, q.Keep)
 }
 
 // digests returns checksums of parts of a replica. It only reads, so it may run while a stream is being received.
 func (r *Replicas) digests(ctx context.Context, peer string, q digestsRequest) ([]byte, error) {
-	if err := r.MayChange(peer, q.VMID); err != nil {
+	if err := r.CheckPeerOwns(peer, q.VMID); err != nil {
 		return nil, err
 	}
 	return r.Keeper.Digests(ctx, q.Volume, q.Base, q.Ranges)
@@ -194,7 +195,7 @@ func (r *Replicas) receive(w http.ResponseWriter, req *http.Request, peer string
 	if err != nil {
 		return err
 	}
-	if err := r.MayChange(peer, id); err != nil {
+	if err := r.CheckPeerOwns(peer, id); err != nil {
 		return err
 	}
 	free, err := r.hold(req.Context(), id, false, func() {
@@ -256,7 +257,7 @@ func (t *replicaTarget) call(ctx context.Context, request func(context.Context) 
 		if !t.Await || !errors.Is(err, model.ErrBusy) || time.Since(began) < ReplicaTimeout/2 || ctx.Err() != nil {
 			return err
 		}
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 	}
 }
 
@@ -278,7 +279,7 @@ func (t *replicaTarget) Receive(
 			// the target reports no progress while it flushes its cache, so reset the stall timeout; Stream has its own
 			waiting.Go(func() {
 				for responseCtx.Err() == nil {
-					storage.Advanced(ctx)
+					storage.ResetStallTimeout(ctx)
 					wait.Sleep(responseCtx, Interval)
 				}
 			})
@@ -303,7 +304,7 @@ type countingWriter struct {
 func (w *countingWriter) Write(b []byte) (int, error) {
 	n, err := w.to.Write(b)
 	*w.wrote += int64(n)
-	storage.Advanced(w.ctx)
+	storage.ResetStallTimeout(w.ctx)
 	return n, err
 }
 

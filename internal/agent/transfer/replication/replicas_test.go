@@ -96,7 +96,7 @@ func TestCycleReportsTheBytesSent(t *testing.T) {
 		_, _ = io.WriteString(w, "{}")
 	}), new(atomic.Int64)
 	to := &replication.ReplicaTarget{Peers: p, Node: "n2"}
-	ctx := storage.WithAdvances(t.Context(), func() { reports.Add(1) })
+	ctx := storage.WithStallResetHook(t.Context(), func() { reports.Add(1) })
 	for range 2 {
 		testutil.Must(t,
 			to.Receive(ctx, 100, "tank:vm-100-disk-0", snapsync.Transfer{Whole: true}, func(w io.Writer) error {

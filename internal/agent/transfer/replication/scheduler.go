@@ -75,7 +75,8 @@ type Scheduler struct {
 // NewScheduler returns a new [Scheduler]. It starts nothing.
 func NewScheduler(d SchedulerDeps) *Scheduler {
 	return &Scheduler{
-		SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}, progress: map[model.VMID]syncProgress{},
+		SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{},
+		progress: map[model.VMID]syncProgress{},
 	}
 }
 
@@ -109,7 +110,7 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 	if !r.runsHere(job) || job.Synchronous && job.Remove == "" {
 		return
 	}
-	if !job.Synchronous && r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() {
+	if !job.Synchronous && r.IsTrackedByQEMU(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() {
 		r.releaseStaleViews(ctx, job)
 		return
 	}
@@ -164,7 +165,7 @@ func (r *Scheduler) idleReason(job pveconf.Replication) string {
 			"or after a failover when its old node is back", job.Guest, job.Target)
 	case r.HasNoDisks(job):
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToReplicate(job), job.ID)
-	case !job.Synchronous && r.isStopped(f) && r.Live(job.Guest):
+	case !job.Synchronous && r.isStopped(f) && r.IsTrackedByQEMU(job.Guest):
 		return errStopped(job.Guest).Error()
 	}
 	return ""
@@ -235,7 +236,7 @@ func (r *Scheduler) logf(id string) func(string, ...any) {
 func (r *Scheduler) Sync(
 	ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any),
 ) (at time.Time, err error) {
-	stallCtx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	stallCtx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	if now, err := r.Job(job.ID); err == nil && now.Synchronous != job.Synchronous {
 		return at, model.Errorf(model.ErrBusy, "the mode of job %s has just changed; retry", job.ID)
@@ -290,7 +291,8 @@ func (r *Scheduler) syncOnce(
 	}
 	defer done()
 	source := &replicaSource{
-		Scheduler: r, guest: job.Guest, locked: locked, cancel: end, release: func() {}, states: map[string]*dirty.State{},
+		Scheduler: r, guest: job.Guest, locked: locked, cancel: end, release: func() {},
+		states: map[string]*dirty.State{},
 	}
 	cycle := snapsync.Cycle{
 		Job: job.ID, Guest: job.Guest, Volumes: volumes, Local: source, Remote: to, Rate: int64(job.Rate * 1e6),
@@ -308,8 +310,8 @@ func (r *Scheduler) syncOnce(
 	return at, err != nil && (source.busy || errors.Is(err, arbiter.ErrWanted)), err
 }
 
-// stateAfterFailure returns a job's state after a failed cycle on node. If the last cycle ran on another node, its replicas are
-// dropped from the state, because their names may refer to other disks on this one.
+// stateAfterFailure returns a job's state after a failed cycle on node. If the last cycle ran on another node, its
+// replicas are dropped from the state, because their names may refer to other disks on this one.
 func stateAfterFailure(s model.ReplicationState, node string, began time.Time, err error) model.ReplicationState {
 	if s.Source != node {
 		s = model.ReplicationState{Target: s.Target}
@@ -448,7 +450,9 @@ func (r *Scheduler) Volumes(job pveconf.Replication) (volumes, keys []string, er
 }
 
 // replicatedVolumes is Volumes for a given configuration. It returns an error if a volume cannot be replicated.
-func replicatedVolumes(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
+func replicatedVolumes(
+	job pveconf.Replication, conf *pveconf.Guest, set storages.Set,
+) (volumes, keys []string, err error) {
 	if conf.Template() {
 		return nil, nil, model.Errorf(model.ErrInvalid,
 			"guest %s is a template and does not need replication; copy it with `%s clone`",
@@ -516,7 +520,9 @@ type nothingToReplicateError struct{ error }
 func (e nothingToReplicateError) Unwrap() error { return e.error }
 
 func nothingToReplicate(job pveconf.Replication) error {
-	return nothingToReplicateError{model.Errorf(model.ErrInvalid, "guest %s has no local disks to replicate", job.Guest)}
+	return nothingToReplicateError{
+		model.Errorf(model.ErrInvalid, "guest %s has no local disks to replicate", job.Guest),
+	}
 }
 
 func cannotReplicate(job pveconf.Replication, conf *pveconf.Guest, key, why string) error {
@@ -577,7 +583,7 @@ func (s *replicaSource) Storage(volume string) (snapsync.Storage, error) {
 // Snapshot implements snapsync.Local.
 func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error {
 	// a single volume with storage snapshots needs no pause, so QEMU need not respond
-	if len(volumes) > 1 || s.Live(id) {
+	if len(volumes) > 1 || s.IsTrackedByQEMU(id) {
 		if err := s.Disks.CheckResponsive(ctx, id); err != nil {
 			return err
 		}

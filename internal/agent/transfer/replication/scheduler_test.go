@@ -59,7 +59,7 @@ func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
 		t.Fatalf("want the replicas kept as the guest's only data, got %v: %+v", k.Volumes, state)
 	}
 	k.Broken = nil
-	testutil.Must(t, n.Member.Failovers.Adopt(t.Context(), 300, t.Logf))
+	testutil.Must(t, n.Member.Failovers.PromoteReplicas(t.Context(), 300, t.Logf))
 	n.Delete(model.ReplicationPrefix + "300-0") // which makes it due at once
 	due(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") || len(k.Volumes) != 1 {

@@ -77,7 +77,7 @@ func (s *session) rejoin(ctx context.Context) error {
 		switch {
 		case !replica.Current(s.cachedRecord(s.id), s.Node):
 			return errJobChanged
-		case live.Value.Fenced || live.Value.Left:
+		case live.Value.Fenced || live.Value.CleanShutdown:
 			return errOffline(s.job.Target)
 		case !s.starting && !s.Quorate():
 			end = time.Now().Add(s.Timeout)

@@ -87,7 +87,7 @@ func (s *Service) createFallback(ctx context.Context, e *entry, m manifest, r re
 	for _, volume := range f.Volumes {
 		if err == nil {
 			err = s.changeSnapshot(ctx, e, volume, f.Name, true)
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 	}
 	if err != nil {
@@ -104,7 +104,7 @@ func (s *Service) deleteFallback(ctx context.Context, e *entry, m manifest) erro
 	if f.Name == "" {
 		return nil
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	interrupted := !f.Complete
 	f.Complete = false
@@ -122,7 +122,7 @@ func (s *Service) deleteFallback(ctx context.Context, e *entry, m manifest) erro
 		if err != nil && !errors.Is(err, storage.ErrNotFound) {
 			return fmt.Errorf("delete snapshot %s of %s: %w", f.Name, volume, err)
 		}
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 	}
 	*f = fallback{}
 	return s.saveManifest(e.id, m)
@@ -160,7 +160,7 @@ func (s *Service) undoInterruptedResync(ctx context.Context, id model.VMID, m ma
 // must not be exported.
 func (s *Service) rollBackToFallback(ctx context.Context, m manifest) error {
 	f := m.Fallback
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	for _, volume := range f.Volumes {
 		if m.Volumes[volume] == "" {
@@ -173,7 +173,7 @@ func (s *Service) rollBackToFallback(ctx context.Context, m manifest) error {
 		if err != nil {
 			return fmt.Errorf("return %s to its state before the interrupted resync: %w", volume, err)
 		}
-		storage.Advanced(ctx)
+		storage.ResetStallTimeout(ctx)
 	}
 	return nil
 }

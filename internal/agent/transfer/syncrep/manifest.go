@@ -125,7 +125,9 @@ func (s *Service) Forget(ctx context.Context, volume string) error {
 	if !s.IsReplica(id, volume) {
 		return nil
 	}
-	return s.withEntry(ctx, id, func(*entry) error { return s.removeFromManifest(id, func(v string) bool { return v == volume }) })
+	return s.withEntry(ctx, id, func(*entry) error {
+		return s.removeFromManifest(id, func(v string) bool { return v == volume })
+	})
 }
 
 // removeFromManifest turns the selected replicas into ordinary volumes.

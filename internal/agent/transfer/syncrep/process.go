@@ -156,7 +156,7 @@ func (p process) attach(ctx context.Context, d *disk, socket string) (err error)
 		if v := conn.Version(); !v.AtLeast(8, 0) {
 			return fmt.Errorf("the container still runs on QEMU %s; restart it with `sauh ct reboot`", v)
 		}
-		d.Punches = d.format == storage.Raw && sys.PunchesHoles(d.path)
+		d.CanPunchHoles = d.format == storage.Raw && sys.PunchesHoles(d.path)
 	}
 	if d.size, err = d.qemu.Size(ctx, d.Node); err != nil {
 		return err

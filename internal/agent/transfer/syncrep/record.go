@@ -135,7 +135,9 @@ func (s *Service) prepareCommit(
 		{Key: model.IntentPrefix + id.String(), Revision: intent.Revision},
 	}
 	// Without a job record, as after a forced removal, assume that any migration targets the replica's node.
-	own, migrating := record{key: model.ReplicationPrefix + job.ID}, intent.Revision != 0 && len(synchronousRecords(kvs)) == 0
+	own, migrating := record{
+		key: model.ReplicationPrefix + job.ID,
+	}, intent.Revision != 0 && len(synchronousRecords(kvs)) == 0
 	for _, r := range synchronousRecords(kvs) {
 		if r.Target == s.Node {
 			return txn, model.Errorf(model.ErrBusy, "its replica has not been promoted yet; retry")

@@ -67,12 +67,13 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (respons
 	// because it takes over the images only after Arrive has stopped exporting them.
 	a, _ := s.attachment(q.VMID) // if the file is unreadable, wait for the process to exit
 	harmless := q.Rejoin && a.Arriving
-	for end := time.Now().Add(exitTimeout); !harmless && s.Processes.CheckAbsent(q.VMID) != nil; wait.Sleep(ctx, pollInterval) {
+	for end := time.Now().Add(exitTimeout); !harmless &&
+		s.Processes.CheckAbsent(q.VMID) != nil; wait.Sleep(ctx, pollInterval) {
 		if time.Now().After(end) || ctx.Err() != nil {
 			return response, model.Errorf(model.ErrBusy, "node %s still has a process of guest %s", s.Node, q.VMID)
 		}
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	err = s.withEntry(ctx, q.VMID, func(e *entry) error {
 		r, conf, m, err := s.checkReplicaRole(ctx, q.VMID, peer)
@@ -148,7 +149,9 @@ func (s *Service) reopen(ctx context.Context, e *entry, r record, m manifest, q 
 }
 
 // ensureReplica returns the replica of a disk, which it creates or enlarges if necessary.
-func (s *Service) ensureReplica(ctx context.Context, id model.VMID, m manifest, d diskSpec) (image qemu.Disk, err error) {
+func (s *Service) ensureReplica(
+	ctx context.Context, id model.VMID, m manifest, d diskSpec,
+) (image qemu.Disk, err error) {
 	drv, err := s.driver(d.Volume)
 	if err != nil {
 		return image, err
@@ -255,7 +258,7 @@ func (s *Service) Discard(ctx context.Context, job pveconf.Replication) (err err
 }
 
 func (s *Service) discard(ctx context.Context, _ string, id model.VMID) (struct{}, error) {
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	return struct{}{}, s.withEntry(ctx, id, func(e *entry) error {
 		r, err := s.readRecord(ctx, id)

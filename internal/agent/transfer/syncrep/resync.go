@@ -81,7 +81,8 @@ func (s *session) resync(ctx context.Context, c *connection) error {
 			}
 			return count(ctx, data)
 		}
-		one.onSpanDone = func(context.Context, *nbd.Window) error { return c.Flush() } // bounds the replica's dirty cache
+		// bounds the replica's dirty cache
+		one.onSpanDone = func(context.Context, *nbd.Window) error { return c.Flush() }
 		bitmaps, err := d.bitmaps(ctx)
 		if err != nil {
 			return err
@@ -141,7 +142,7 @@ func (d disk) bitmaps(ctx context.Context) (names []string, err error) {
 	nodes, err := d.qemu.Nodes(ctx)
 	for _, n := range nodes {
 		for _, b := range n.Bitmaps {
-			if n.Name == d.Node && b.Current() {
+			if n.Name == d.Node && b.UpToDate() {
 				names = append(names, b.Name)
 			}
 		}

@@ -68,7 +68,8 @@ func (s *scan) run(ctx context.Context) (err error) {
 			return err
 		}
 		export.Bitmaps, metaContexts = []block.Bitmap{frozen}, append(metaContexts, nbd.Dirty(scanBitmap))
-	} else if err := qemu.Drain(ctx); err != nil { // otherwise, such a write could still fill a block that is mapped as a hole
+	} else if err := qemu.Drain(ctx); err != nil {
+		// otherwise, such a write could still fill a block that is mapped as a hole
 		return err
 	}
 	if qemu.dir != "" {

@@ -83,7 +83,7 @@ func (s *Service) readReplica(ctx context.Context, q readRequest, f func(image *
 		return err
 	}
 	defer image.Close() //nolint:errcheck // it was only read
-	defer context.AfterFunc(ctx, image.Break)()
+	defer context.AfterFunc(ctx, image.Abort)()
 	if len(q.Offsets) == 0 || slices.Min(q.Offsets) < 0 || slices.Max(q.Offsets) >= size {
 		return model.Invalidf("offsets", "must be within the disk")
 	}

@@ -104,7 +104,7 @@ func (v *replicaServer) flush(ctx context.Context, d diskSpec) error {
 		return err
 	}
 	defer image.Close() //nolint:errcheck // the flush has reported any error
-	defer context.AfterFunc(ctx, image.Break)()
+	defer context.AfterFunc(ctx, image.Abort)()
 	return image.Flush()
 }
 

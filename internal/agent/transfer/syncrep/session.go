@@ -143,7 +143,8 @@ func (s *session) fail(ctx context.Context, step replica.Step, err error) replic
 	case step == replica.MarkStale:
 		s.Log.Debug("cannot record that the replica is stale", "vmid", s.id, "err", err)
 		wait.Sleep(ctx, minBackoff)
-	case step == replica.Rejoin && errors.Is(err, errJobChanged): // expected on the source of a migration, so not logged
+	case step == replica.Rejoin && errors.Is(err, errJobChanged):
+		// expected on the source of a migration, so not logged
 	case step == replica.Rejoin || errors.Is(err, errSlowRecheck):
 		s.logf(s.id, "the replica cannot stay in sync: %v", err)
 	default:
@@ -261,7 +262,8 @@ var errJobChanged = errors.New("the job was changed")
 func (s *session) recordStale(ctx context.Context) error {
 	job, _ := s.Service.job(s.id)
 	r := s.cachedRecord(s.id)
-	pausing := (s.cause != nil || replica.Current(r, s.Node)) && s.requiresInSync(job, r) && s.link.guest.isUnpaused(ctx)
+	pausing := (s.cause != nil || replica.Current(r, s.Node)) && s.requiresInSync(job, r) &&
+		s.link.guest.isUnpaused(ctx)
 	var known string
 	err := s.markStale(ctx, s.id, func(old replica.Record, next *replica.Record) {
 		if known = old.Error; s.cause != nil {
@@ -297,7 +299,8 @@ func (s *session) markInSync(ctx context.Context) error {
 	})
 	if err == nil {
 		s.cause, s.failures, s.bitmapsInvalid = nil, 0, false
-		s.logf(s.id, "in sync with node %s: sent %s in %.1f s", s.job.Target, units.FormatBytes(s.bytesSent), took.Seconds())
+		s.logf(s.id, "in sync with node %s: sent %s in %.1f s", s.job.Target, units.FormatBytes(s.bytesSent),
+			took.Seconds())
 	}
 	return err
 }

@@ -44,7 +44,7 @@ func obsoleteSnapshots(m manifest, conf *pveconf.Guest) (names []string) {
 
 // pruneSnapshots deletes the obsolete snapshots, and removes them from m.
 func (s *Service) pruneSnapshots(ctx context.Context, e *entry, m manifest, conf *pveconf.Guest) error {
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	ctx, cancel := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	for _, name := range obsoleteSnapshots(m, conf) {
 		for volume := range m.Volumes {
@@ -52,7 +52,7 @@ func (s *Service) pruneSnapshots(ctx context.Context, e *entry, m manifest, conf
 				!errors.Is(err, storage.ErrNotFound) {
 				return fmt.Errorf("delete snapshot %s of %s: %w", name, volume, err)
 			}
-			storage.Advanced(ctx)
+			storage.ResetStallTimeout(ctx)
 		}
 		delete(m.Snapshots, name)
 		if err := s.saveManifest(e.id, m); err != nil {

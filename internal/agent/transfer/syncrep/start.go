@@ -88,7 +88,8 @@ func (s *Service) recordStart(ctx context.Context, id model.VMID, st *start, pau
 		canRejoin = jobErr == nil
 	}
 	return s.markStale(ctx, id, func(old replica.Record, next *replica.Record) {
-		st.previous, st.rejoins = old, canRejoin && replica.Current(old, s.Node) && listsExactly(old, st.job, volumes, keys)
+		st.previous, st.rejoins = old, canRejoin && replica.Current(old, s.Node) &&
+			listsExactly(old, st.job, volumes, keys)
 		st.needsBitmaps = paused && replica.Current(old, s.Node) && old.Target == st.job.Target && old.Synchronous.Clean
 		if st.rejoins {
 			*next = replica.Started(old)

@@ -68,7 +68,8 @@ func (s *Service) syncStopped(ctx context.Context, e *entry, f state.Guest) erro
 		}
 		e.offline.Store(true)
 		e.link = &link{
-			guest: process{lifetime: &stoppedGuest{manualLifetime: make(manualLifetime)}, id: e.id}, relay: nbd.NewRelay(),
+			guest:   process{lifetime: &stoppedGuest{manualLifetime: make(manualLifetime)}, id: e.id},
+			relay:   nbd.NewRelay(),
 			unwatch: func() {},
 		}
 		s.startSession(ctx, e.link, job, volumes, keys, nil, false)

@@ -221,7 +221,7 @@ func (h *Files) download(ctx context.Context, c *rest.Call) (any, error) {
 
 func sourceOf(a rest.Args) api.Source {
 	return api.Source{
-		URL: a["url"], AnyCertificate: cmp.Or(a["verify-certificates"], "1") == "0", Compression: a["compression"],
+		URL: a["url"], InsecureSkipVerify: cmp.Or(a["verify-certificates"], "1") == "0", Compression: a["compression"],
 	}
 }
 

@@ -43,7 +43,7 @@ func (s *Server) read(
 	if r == store.Local {
 		opts = append(opts, clientv3.WithSerializable())
 	}
-	total, cancel := s.Bounded(ctx)
+	total, cancel := s.WithRequestTimeout(ctx)
 	defer cancel()
 	for {
 		if ctx.Err() != nil || s.ctx.Err() != nil {

@@ -27,8 +27,9 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 		var attempts atomic.Int32
 		s := &Server{client: &clientv3.Client{KV: unresponsiveKV{}}, Writer: &Writer{
 			leaderChanged: func() <-chan struct{} { return nil },
-			ctx:           t.Context(), timeout: totalTimeout, resendInterval: attemptTimeout, leaderWait: leaderTimeout,
-			quorate: func() bool { return false }, slots: newSlots("n1"),
+			ctx:           t.Context(), timeout: totalTimeout, resendInterval: attemptTimeout,
+			leaderWait: leaderTimeout,
+			quorate:    func() bool { return false }, slots: newSlots("n1"),
 			commit: func(ctx context.Context, _ Attempt) (Outcome, error) {
 				attempts.Add(1)
 				<-ctx.Done()

@@ -54,7 +54,8 @@ func (s *Server) trimHistory(log *slog.Logger) {
 		}
 		rounds++
 		ctx, cancel := context.WithTimeout(s.ctx, compactTimeout)
-		if err := s.reclaim(ctx, &shrunkAt, rounds%2 == 0); err != nil && err.Error() != lastLogged && s.ctx.Err() == nil {
+		if err := s.reclaim(ctx, &shrunkAt, rounds%2 == 0); err != nil && err.Error() != lastLogged &&
+			s.ctx.Err() == nil {
 			lastLogged = err.Error()
 			log.Error("cannot reclaim space in the configuration store yet", "err", err)
 		}

@@ -46,7 +46,7 @@ type Outcome struct {
 }
 
 // Transport delivers a [Writer]'s attempts to the Raft log. It is a member, or a connection to one.
-type Path interface {
+type Transport interface {
 	// Attempt makes one attempt. store.ErrNoQuorum means that its outcome is unknown.
 	Attempt(ctx context.Context, a Attempt) (Outcome, error)
 	Quorate() bool
@@ -77,7 +77,7 @@ type commitFunc func(ctx context.Context, a Attempt) (Outcome, error)
 
 // NewWriter returns the writer of a node. Its transactions fail with store.ErrClosed once ctx is done. See
 // [Config.Slowdown] for slowdown.
-func NewWriter(ctx context.Context, node string, slowdown int, p Path) *Writer {
+func NewWriter(ctx context.Context, node string, slowdown int, p Transport) *Writer {
 	n := time.Duration(max(slowdown, 1))
 	return &Writer{
 		ctx: ctx, commit: p.Attempt, idBase: newIDBase(), slots: newSlots(node), quorate: p.Quorate,
@@ -139,7 +139,7 @@ func describe(t store.Txn) string {
 
 // WithRequestTimeout returns the context of one request: it ends after s.timeout, or after s.leaderWait while there is
 // a leader.
-func (s *Writer) Bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+func (s *Writer) WithRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, max(s.timeout, s.leaderWait))
 	var check func()
 	check = func() {
@@ -156,7 +156,7 @@ func (s *Writer) Bounded(ctx context.Context) (context.Context, context.CancelFu
 func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 	var attempts sync.WaitGroup
 	defer attempts.Wait()
-	total, cancel := s.Bounded(ctx)
+	total, cancel := s.WithRequestTimeout(ctx)
 	defer cancel()
 	var sl *slot
 	select {

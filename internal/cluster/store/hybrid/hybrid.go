@@ -64,7 +64,7 @@ type backend struct {
 
 // common is what members and clients both provide.
 type common interface {
-	etcd.Path
+	etcd.Transport
 	remote.Membership
 	Get(ctx context.Context, key string, r store.Read) (store.KV, error)
 	List(ctx context.Context, prefix string, r store.Read) ([]store.KV, int64, error)
@@ -138,7 +138,7 @@ func (s *Store) readFrom(ctx context.Context, b *backend, f func(context.Context
 	if b.server != nil {
 		return f(ctx, b.server)
 	}
-	ctx, cancel := s.Bounded(ctx)
+	ctx, cancel := s.WithRequestTimeout(ctx)
 	defer cancel()
 	defer context.AfterFunc(b.ctx, cancel)()
 	return f(ctx, b.client)

@@ -56,7 +56,7 @@ func (s *Store) start(ctx context.Context) error {
 	client := s.useClient()
 	ctx, cancel := context.WithTimeout(ctx, s.withSlowdown(firstContactTimeout))
 	defer cancel()
-	if !client.Synchronized(ctx) {
+	if !client.WaitSynchronized(ctx) {
 		s.seed(client)
 	}
 	return nil
@@ -101,7 +101,7 @@ func (s *Store) useClient() *remote.Client {
 // starts without quorum.
 func (s *Store) keepCache(b *backend) {
 	var saved int64
-	for running := b.client.Synchronized(b.ctx); running; {
+	for running := b.client.WaitSynchronized(b.ctx); running; {
 		running = b.ctx.Err() == nil // save once more after the context has ended
 		if edit := b.client.LastEdit(); edit != saved {
 			if err := s.saveCache(b); err != nil {
@@ -252,7 +252,7 @@ func catchUp(ctx context.Context, server *etcd.Server) error {
 
 // ClearDamage removes the record of damage on a node that does not need a member again, because other nodes have all
 // the votes.
-func (s *Store) Resynchronized() error {
+func (s *Store) ClearDamage() error {
 	s.roleMu.Lock()
 	defer s.roleMu.Unlock()
 	if s.damage.Swap(nil) == nil || s.Member() != nil {

@@ -56,7 +56,7 @@ func (s *Store) resume() error {
 	// Wait for the member to catch up, so that reads do not return older data than they did as a client.
 	briefCtx, cancel := context.WithTimeout(s.ctx, catchUpPause)
 	defer cancel()
-	if s.current.Load().client.Synchronized(briefCtx) {
+	if s.current.Load().client.WaitSynchronized(briefCtx) {
 		err = catchUp(s.ctx, server)
 	}
 	if err = errors.Join(err, s.ctx.Err()); err == nil {

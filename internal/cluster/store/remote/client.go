@@ -60,7 +60,7 @@ func (c *Client) Seed(kvs []store.KV, revision int64) { c.replica.seed(kvs, revi
 
 // WaitSynchronized waits until the replica has been loaded from a voter, and reports whether that happened before ctx
 // was done.
-func (c *Client) Synchronized(ctx context.Context) bool {
+func (c *Client) WaitSynchronized(ctx context.Context) bool {
 	return await(ctx, 1, c.replica.syncedPosition)
 }
 

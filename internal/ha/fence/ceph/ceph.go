@@ -296,7 +296,9 @@ func (b *Blocklist) evidence(ctx context.Context) (fence.Evidence, error) {
 func (b *Blocklist) candidates() []fence.Guest {
 	var out []fence.Guest
 	for _, g := range b.cfg.Guests {
-		named := !slices.ContainsFunc(g.Disks, func(d fence.Disk) bool { return d.Writable && !validImageName(d.Image) })
+		named := !slices.ContainsFunc(g.Disks, func(d fence.Disk) bool {
+			return d.Writable && !validImageName(d.Image)
+		})
 		if named && fence.AllOn(b.cfg.Storages, g.Disks) {
 			out = append(out, g)
 		}

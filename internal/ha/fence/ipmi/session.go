@@ -115,7 +115,8 @@ func (s *session) open(user, password string, privilege byte) error {
 func (s *session) handshakeStep(requestType, responseType byte, body []byte, length int) ([]byte, error) {
 	s.tag++
 	body[0] = s.tag
-	packet := slices.Concat(rmcpHeader(), []byte{authTypeRMCPPlus, requestType}, le32(0), le32(0), le16(len(body)), body)
+	packet := slices.Concat(rmcpHeader(), []byte{authTypeRMCPPlus, requestType}, le32(0), le32(0), le16(len(body)),
+		body)
 	var response []byte
 	err := s.exchange(packet, func(p datagram) bool {
 		if p.kind != responseType || p.session != 0 || len(p.payload) < 2 || p.payload[0] != s.tag {

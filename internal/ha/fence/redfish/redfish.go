@@ -92,7 +92,9 @@ func (c *Client) PowerOn(ctx context.Context, identify func(uuid string) error) 
 	return nil
 }
 
-func (c *Client) setPower(ctx context.Context, identify func(string) error, want fence.PowerState, resetType string) error {
+func (c *Client) setPower(
+	ctx context.Context, identify func(string) error, want fence.PowerState, resetType string,
+) error {
 	return c.call(ctx, func(s *session) error {
 		r, target, err := s.system(ctx)
 		if err == nil {

@@ -170,7 +170,7 @@ var (
 
 // SmallExport returns an empty export of 16 MiB. There is only one, so it waits until other tests are done with it. A
 // test shares it with its subtests.
-func Small(t *testing.T) string {
+func SmallExport(t *testing.T) string {
 	t.Helper()
 	Need(t)
 	if user, _ := smallUser.Load().(string); !strings.HasPrefix(t.Name()+"/", user+"/") {
@@ -192,7 +192,7 @@ func Small(t *testing.T) string {
 }
 
 // ReadOnlyExport returns a read-only export.
-func Closed(t *testing.T) string {
+func ReadOnlyExport(t *testing.T) string {
 	t.Helper()
 	Need(t)
 	return scratch + "/closed"

@@ -178,7 +178,9 @@ func (q *QEMU) executeDiskCommand(command string, args json.RawMessage) (out any
 			return []any{}, true, nil
 		}
 		c.writeBlocking = c.writeBlocking || command == "block-job-change"
-		return []any{map[string]any{"device": c.id, "actively-synced": c.writeBlocking && c.status == "ready"}}, true, nil
+		return []any{
+			map[string]any{"device": c.id, "actively-synced": c.writeBlocking && c.status == "ready"},
+		}, true, nil
 	case "job-pause", "job-resume":
 		c := q.mirrorLocked()
 		if c == nil || c.status == "concluded" {
