@@ -37,7 +37,7 @@ func TestRecentEntriesHaveTheFormatOfTheLogFile(t *testing.T) {
 	}
 }
 
-func TestTheSettingsOfAConfigurationAreReadBack(t *testing.T) {
+func TestSharedConfigRoundTrip(t *testing.T) {
 	for _, small := range []bool{false, true} {
 		want := ceph.Shared{
 			FSID: "f5", Public: netip.MustParsePrefix("10.0.1.0/24"), Private: netip.MustParsePrefix("10.0.2.0/24"),

@@ -28,7 +28,7 @@ func exchange(t *testing.T, address, text string) string {
 	return string(reply)
 }
 
-func TestAForwardedPortLeadsToItsNodeUntilTheLabEnds(t *testing.T) {
+func TestForwardedPortReachesNodeUntilLabIsDown(t *testing.T) {
 	t.Parallel()
 	r := newLab(t, 2, Unit{Name: "api", Argv: []string{"sauh", "helper", "echo", ":8006"}})
 	var listeners Listeners

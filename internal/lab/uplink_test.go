@@ -46,7 +46,7 @@ func seenAs(t *testing.T, r *Lab, node, address string) (peer string) {
 	return peer
 }
 
-func TestNodesReachTheOutsideOnlyOnceItIsAdded(t *testing.T) {
+func TestNodesReachExternalNetworkOnlyAfterAddOutside(t *testing.T) {
 	t.Parallel()
 	r := newLab(t, 1)
 	if route := sh(t, r, "n1", "ip route show default"); route != "" {

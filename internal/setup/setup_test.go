@@ -169,7 +169,7 @@ func TestADHCPAddressIsRefusedWithTheStanzaToUse(t *testing.T) {
 	refused(t, d, setup.Options{}, "'iface ens4 inet static' with 'address 10.9.1.11/24' and 'gateway 10.9.1.1'")
 }
 
-func TestTheInstallersIPv6StanzaIsMadeAcceptable(t *testing.T) {
+func TestInet6AutoStanzaIsRewrittenForIfupdown2(t *testing.T) {
 	d := setuptest.New(t)
 	d.Write(interfaces, setuptest.Interfaces+"iface ens4 inet6 auto\n")
 	prepare(t, d, setup.Options{})
@@ -178,7 +178,7 @@ func TestTheInstallersIPv6StanzaIsMadeAcceptable(t *testing.T) {
 	}
 }
 
-func TestAnotherNetworkManagerIsNamedAndLeftAlone(t *testing.T) {
+func TestOtherNetworkManagerIsReportedAndLeftAlone(t *testing.T) {
 	d := setuptest.New(t)
 	d.Write("/run/systemd/netif/links/2", "NETWORK_FILE=/run/systemd/network/10-netplan-ens4.network\n")
 	refused(t, d, twoNetworks(),
@@ -216,7 +216,7 @@ func TestAFailedReloadRestoresTheNetwork(t *testing.T) {
 	}
 }
 
-func TestARunThatDiedAfterTheReloadIsCompleted(t *testing.T) {
+func TestSetupResumesAfterCrashFollowingNetworkReload(t *testing.T) {
 	d := setuptest.New(t)
 	prepare(t, d, twoNetworks())
 	want := d.Files()[interfaces]

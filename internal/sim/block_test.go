@@ -19,7 +19,7 @@ func onCeph(seed uint64, cannotBlock bool, f Fault) *sim {
 	return s
 }
 
-func TestTwoMinutesWithoutAnyNetworkResetOnlyNodesThatCannotBlock(t *testing.T) {
+func TestNetworkOutageResetsOnlyNodesThatCannotBlockGuestTraffic(t *testing.T) {
 	outage := Fault{At: time.Minute, Kind: faultPartitionAll, For: 2 * time.Minute}
 	for seed := range uint64(20) {
 		if s := onCeph(seed, false, outage); s.violation != nil || s.result.Resets+s.result.Fencings > 0 {

@@ -24,7 +24,7 @@ func isolatedContainers(seed uint64, mutation string) *sim {
 	return s
 }
 
-func TestAContainerWritesLateOnAPlainLoopDeviceAndNotThroughItsDaemon(t *testing.T) {
+func TestStorageDaemonPreventsLateWritesThatLoopDeviceAllows(t *testing.T) {
 	const seeds = 10
 	found := 0
 	for seed := range uint64(seeds) {

@@ -242,7 +242,7 @@ func TestRecoveredClusterNeverSharesGuestWithReturningNodes(t *testing.T) {
 	}
 }
 
-func TestEachRuleOfARecoveryIsNeeded(t *testing.T) {
+func TestEachPlantedRecoveryBugCausesViolation(t *testing.T) {
 	for _, bug := range []recoveryBug{noStartCheck, noPolling, noSettling, noFenceCheck, fenceAfterClaims} {
 		found := false
 		for seed := uint64(0); seed < 10*recoverySeeds && !found; seed++ {

@@ -29,7 +29,7 @@ func TestActionsThatKeepFailingBackOffAndEndInRunningGuests(t *testing.T) {
 }
 
 // The guest is stopped while its node has no lease, so the guard keeps its empty group at first.
-func TestAGuestThatExitsWithoutALeaseIsHandedOver(t *testing.T) {
+func TestGuestStoppedWithoutLeaseIsLaterRelocated(t *testing.T) {
 	const seed = 921364
 	var faults []Fault
 	for _, i := range []int{6, 7, 8, 9, 11, 12} {

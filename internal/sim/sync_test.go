@@ -43,7 +43,7 @@ func TestEachRuleOfSynchronousReplicationIsNeeded(t *testing.T) {
 	}
 }
 
-func TestARunIncludesSynchronousReplicationUnlessItsFaultsAreGiven(t *testing.T) {
+func TestRunSimulatesSyncReplicationUnlessFaultsAreExplicit(t *testing.T) {
 	var whole, alone, given bytes.Buffer
 	Run(Options{Seed: 1, Trace: &whole})
 	runSync(1, mutNone, &alone, map[Kind]int{})

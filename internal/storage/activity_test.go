@@ -61,7 +61,7 @@ func TestAProgramThatOnlyExchangesKeepalivesStalls(t *testing.T) {
 	}
 }
 
-func TestTheCounterOfAProcessIncludesItsConnections(t *testing.T) {
+func TestProcessIOIncludesSocketTraffic(t *testing.T) {
 	const size = 8 << 20
 	listener := testutil.Value(net.Listen("tcp", "127.0.0.1:0"))(t)
 	defer listener.Close()
@@ -78,7 +78,7 @@ func TestTheCounterOfAProcessIncludesItsConnections(t *testing.T) {
 	}
 }
 
-func TestTheErrorOfStalledWorkNamesTheStall(t *testing.T) {
+func TestStallTimeoutErrorReportsNoProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		err := storage.RunWithStallTimeout(t.Context(), func(ctx context.Context) error {
 			<-ctx.Done()

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
+func TestInspectAcceptsVMDKAndVDIImages(t *testing.T) {
 	if _, err := exec.LookPath("qemu-img"); err != nil {
 		t.Skip("needs qemu-img")
 	}
@@ -48,7 +48,7 @@ func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
 	}
 }
 
-func TestADriverWithoutFilesReadsNoFileThroughAnImage(t *testing.T) {
+func TestInspectRejectsVMDKWithExternalExtent(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "web.vmdk")
 	text := "# Disk DescriptorFile\nversion=1\nCID=fffffffe\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\n" +
 		"RW 8 FLAT \"/etc/passwd\" 0\n"
@@ -61,7 +61,7 @@ func TestADriverWithoutFilesReadsNoFileThroughAnImage(t *testing.T) {
 }
 
 // A guest that has escaped into its QEMU process can rewrite the image's header after the inspection.
-func TestACopyReadsNoOtherFileThatAnImageNames(t *testing.T) {
+func TestConvertCannotReadUnexpectedBackingFile(t *testing.T) {
 	works := exec.CommandContext(t.Context(), "true")
 	if err := cmp.Or(sys.StartWithLandlock(works), works.Wait()); errors.Is(err, errors.ErrUnsupported) {
 		t.Skip(err)

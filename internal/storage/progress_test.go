@@ -42,7 +42,7 @@ func TestCopyReportsProgress(t *testing.T) {
 	}
 }
 
-func TestCopyDoesNotTimeOutWhileAdvancing(t *testing.T) {
+func TestCopyDoesNotTimeOutWhileMakingProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reports int64
 		ctx, cancel := storage.WithStallTimeout(storage.WithProgress(t.Context(),
@@ -64,7 +64,7 @@ func TestCopyDoesNotTimeOutWhileAdvancing(t *testing.T) {
 	})
 }
 
-func TestProgressWithoutBytesRestartsEveryTimeoutAbove(t *testing.T) {
+func TestAnyProgressResetsNestedStallTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		outer, cancel := storage.WithStallTimeout(t.Context(), time.Minute)
 		defer cancel()

@@ -51,7 +51,7 @@ func TestRateLimitedWriterDoesNotBurstAfterPause(t *testing.T) {
 }
 
 // Cancelling a slow copy does not wait for the pending data.
-func TestASlowWriterEndsWithItsContext(t *testing.T) {
+func TestRateLimitedWriterStopsOnCancellation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer time.AfterFunc(time.Second, cancel).Stop()

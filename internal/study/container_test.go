@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAContainerUndergoesTheScheduleOfTheVM(t *testing.T) {
+func TestContainerAvailabilityUsesSameFaultScheduleAsVM(t *testing.T) {
 	o := labOptions(t)
 	o.Only = []string{"recovery-availability", "container-availability"}
 	_, specs, err := o.experiments()
@@ -25,7 +25,7 @@ func TestAContainerUndergoesTheScheduleOfTheVM(t *testing.T) {
 	}
 }
 
-func TestAStudyFromBeforeContainersResumesAndGainsThem(t *testing.T) {
+func TestResumingOldStudyAddsContainerExperiments(t *testing.T) {
 	o := labOptions(t)
 	old := testutil.Value(os.ReadFile("report/testdata/study.json"))(t)
 	testutil.Must(t, os.WriteFile(filepath.Join(o.Out, result.File), old, 0o600))

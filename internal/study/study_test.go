@@ -63,7 +63,7 @@ func TestTheManualNamesEveryExperiment(t *testing.T) {
 	}
 }
 
-func TestOnlySelectsByWholeWords(t *testing.T) {
+func TestExperimentFilterMatchesWholeWords(t *testing.T) {
 	o := labOptions(t)
 	o.Quick, o.Only = true, []string{"storage-nfs", "ksm", "recovery-hang-ipmi"}
 	want := []string{
@@ -112,7 +112,7 @@ func TestSynchronousReplicationMayLoseNothingAndSkipsNoExperiment(t *testing.T) 
 	}
 }
 
-func TestAReleasedStudyIsResumedWithTheIntegrityExperiments(t *testing.T) {
+func TestResumingOldStudyAddsIntegrityExperiments(t *testing.T) {
 	o := labOptions(t)
 	o.Only = []string{"integrity"}
 	site, specs, err := o.experiments()
@@ -232,7 +232,7 @@ func TestOnlyOneRunWritesToADirectory(t *testing.T) {
 	}
 }
 
-func TestTheTimeLeftFollowsTheSpeedSoFar(t *testing.T) {
+func TestTimeLeftEstimateScalesWithObservedSpeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := &result.Experiment{Kind: result.Quorum, Runs: 100}
 		p := newProgress(Options{}, []*result.Experiment{e})
@@ -276,7 +276,7 @@ func TestTheEstimateCountsEachBootOfAnEmulatedImage(t *testing.T) {
 	}
 }
 
-func TestAnyFourTrialsHaveEachOrderOfThePairInEachDirection(t *testing.T) {
+func TestTrialOrderAndDirectionAreBalancedOverFourTrials(t *testing.T) {
 	// An experiment can be resumed at any trial, and can inherit its guests on different nodes.
 	for first := 1; first <= 4; first++ {
 		for _, twinOnOtherNode := range []bool{false, true} {
@@ -326,7 +326,7 @@ func TestThePhasesOfAMigrationAddUpToItsTotal(t *testing.T) {
 	}
 }
 
-func TestOutagesCountFromReplyToReplyAndToTheEnd(t *testing.T) {
+func TestOutageLastsUntilNextReplyOrEndOfTrial(t *testing.T) {
 	const ms = time.Millisecond
 	echoes := []journal.Echo{
 		{At: 10 * ms, Trip: ms},

@@ -46,7 +46,7 @@ func plan(t *testing.T) []*result.Experiment {
 	return all
 }
 
-func TestThePageHasEachTableOnceAndNoOther(t *testing.T) {
+func TestPageHasExactlyTheGeneratedTables(t *testing.T) {
 	page := read(t, root+pagePath)
 	var got []string
 	for _, m := range block().FindAllStringSubmatch(page, -1) {
@@ -99,7 +99,7 @@ func spells(code, name string) bool {
 }
 
 // A row whose figure no benchmark reports would keep its old value for ever.
-func TestEveryFigureOfThePageHasABenchmark(t *testing.T) {
+func TestEveryPublishedMeasurementHasBenchmark(t *testing.T) {
 	sources := benchmarkSources(t)
 	for _, l := range lookups(t) {
 		hasAllParts := func(text string) bool { return spells(text, l.name) }
@@ -279,7 +279,7 @@ func TestARowChangesOnlyIfAllOfItsFiguresHaveAResult(t *testing.T) {
 	}
 }
 
-func TestUnusableResultsAreNamedAndLeftOut(t *testing.T) {
+func TestUnusableResultsAreReportedAndSkipped(t *testing.T) {
 	page := read(t, root+pagePath)
 	for want, corrupt := range map[string]func(output){
 		"study: it was run with options": func(o output) { o.studies[fullStudy].Settings.Quick = true },

@@ -34,7 +34,7 @@ func TestBenchmarksContinueWithoutRepeatingAMissedTarget(t *testing.T) {
 	}
 }
 
-func TestTheRowsOfTheContainerBenchmarkAreRecordedAfterTheHost(t *testing.T) {
+func TestContainerBenchmarkRecordsHostThenResultRows(t *testing.T) {
 	p := mustPlan(t, repository(t), "bench", "containers")
 	t.Chdir(t.TempDir())
 	const sauh = `#!/bin/sh

@@ -102,7 +102,7 @@ func TestAnAreaWhosePackageFailedRunsAllItsTestsAgain(t *testing.T) {
 	}
 }
 
-func TestEveryChangeOfTheCodeIsAnotherRevision(t *testing.T) {
+func TestRevisionChangesWithEveryEditOrCommit(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
 	const commit = "git add . && git -c user.name=test -c user.email=test@example.org commit -qm change"

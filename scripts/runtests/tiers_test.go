@@ -70,7 +70,7 @@ func TestEveryTestRunsOnceInTheFullTierOrInTheBenchmarks(t *testing.T) {
 	}
 }
 
-func TestTheTestTierRunsEveryUnitTestAndTheCore(t *testing.T) {
+func TestTestTierRunsAllUnitTestsAndCoreLabTests(t *testing.T) {
 	src := repository(t)
 	p := mustPlan(t, src, "test")
 	var lab []string
@@ -169,7 +169,7 @@ func TestTheManualListsEveryArea(t *testing.T) {
 	}
 }
 
-func TestAreasSelectStepsAndNameTheRest(t *testing.T) {
+func TestAreaSelectionPicksStepsAndListsOmittedAreas(t *testing.T) {
 	p := mustPlan(t, repository(t), "full", "ceph", "sim")
 	if s := p.steps(); len(s) != 2 || s[0].name != "10000 simulation runs" || s[1].name != "lab tests: ceph" {
 		t.Errorf("got the steps %+v", s)
@@ -179,7 +179,7 @@ func TestAreasSelectStepsAndNameTheRest(t *testing.T) {
 	}
 }
 
-func TestAnAreaOnDemandRunsOnlyIfItIsNamed(t *testing.T) {
+func TestOnDemandAreaRunsOnlyWhenRequested(t *testing.T) {
 	src := repository(t)
 	const want = "the areas migrate-break, storage-break, os, openzfs, stock, machines"
 	if got := mustPlan(t, src, "full").omitted; got != want {

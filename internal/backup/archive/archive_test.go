@@ -322,7 +322,7 @@ func TestRenamedArchivesOfOtherProgramsAreRead(t *testing.T) {
 	}
 }
 
-func TestAMissingProgramIsNamed(t *testing.T) {
+func TestMissingCompressorErrorNamesPackage(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	d := openAt(t, t.TempDir())
 	_, err := d.Write(t.Context(), vm(0), backup.WriteOptions{Compression: zstd})

@@ -148,7 +148,7 @@ func TestAKilledWriteListsNoPartialBackup(t *testing.T) {
 	})
 }
 
-func TestAKilledChangeOfABackupIsAtomic(t *testing.T) {
+func TestDeleteAndAnnotateAreAtomicWhenKilled(t *testing.T) {
 	f := newDirectoryFixture(t)
 	at, image := f.at, filled(1, mib)
 	at.Cache = t.TempDir()

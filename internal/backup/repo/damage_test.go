@@ -128,7 +128,7 @@ func (f fixture) recover() {
 	f.collect()
 }
 
-func TestTheCatalogHasACopyAfterMaintenance(t *testing.T) {
+func TestBackupSurvivesLostManifestPackAfterMaintenance(t *testing.T) {
 	f := newDirectoryFixture(t)
 	result, _, manifests := f.metadataPacks(0, filled(1, mib))
 	testutil.Must(t, f.Maintain(t.Context()))

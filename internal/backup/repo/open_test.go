@@ -156,7 +156,7 @@ func TestAHungFileSystemTimesOut(t *testing.T) {
 	}
 }
 
-func TestWrongSettingsAreNamed(t *testing.T) {
+func TestSFTPAndS3ErrorsNameTheWrongSetting(t *testing.T) {
 	testutil.Slow(t, "starts SSH and S3 servers")
 	otherKey, otherPublic := repotest.NewKey(t)
 	t.Run("sftp", func(t *testing.T) {

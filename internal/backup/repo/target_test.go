@@ -17,14 +17,14 @@ func conform(t *testing.T, at backup.Repository) {
 	})
 }
 
-func TestADirectoryIsATarget(t *testing.T) { conform(t, repotest.Directory(t, "")) }
+func TestDirectoryTargetConformance(t *testing.T) { conform(t, repotest.Directory(t, "")) }
 
-func TestAnSFTPServerIsATarget(t *testing.T) {
+func TestSFTPTargetConformance(t *testing.T) {
 	testutil.Slow(t, "starts an SSH server")
 	conform(t, repotest.StartSFTP(t, repotest.Options{}).Repository)
 }
 
-func TestAnS3BucketIsATarget(t *testing.T) {
+func TestS3TargetConformance(t *testing.T) {
 	testutil.Slow(t, "starts an S3 server")
 	conform(t, repotest.StartS3(t, repotest.Options{TLS: true}).Repository)
 }

@@ -81,7 +81,7 @@ func TestEveryBackupOfARandomHistoryIsRestored(t *testing.T) {
 	}
 }
 
-func TestAThinDiskCostsLittle(t *testing.T) {
+func TestSparseDiskBackupSkipsHoles(t *testing.T) {
 	f := newDirectoryFixture(t)
 	const size = 4 << 40
 	image := backuptest.NewImage(size).Fill(1, 0, 1000).Fill(2, size-1000, 1000)
@@ -126,7 +126,7 @@ func TestAParentMayBeCollectedWhileItsChildIsWritten(t *testing.T) {
 	f.reopen().want(child, image)
 }
 
-func TestTheMarkOfAnotherGuestOrAFailedBackupIsNotTrusted(t *testing.T) {
+func TestIncrementalNeedsIntactParentOfSameGuest(t *testing.T) {
 	f := newDirectoryFixture(t)
 	image := filled(1, mib)
 	f.write(100, 0, image)

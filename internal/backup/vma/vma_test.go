@@ -243,7 +243,7 @@ func damaged(t testing.TB) map[string][]byte {
 	}
 }
 
-func TestDamageIsExplained(t *testing.T) {
+func TestCorruptArchiveErrorNamesDamagedPart(t *testing.T) {
 	for part, archive := range damaged(t) {
 		testutil.Bounded(t, len(archive), func() {
 			testutil.WantErrorWith(t, verify(t, bytes.NewReader(archive)), backup.ErrCorrupt, part)

@@ -106,7 +106,7 @@ func backUpFileSystems(t *testing.T, data []byte) (backup.Location, string) {
 	return at, testutil.Value(worker.Local{}.Backup(t.Context(), at, r))(t).Info.Name
 }
 
-func TestSingleFilesOfFileSystems(t *testing.T) {
+func TestBrowseAndDownloadFilesFromDiskBackup(t *testing.T) {
 	testutil.Slow(t, "boots the libguestfs appliance twice")
 	if !testutil.Privileged() {
 		t.Skip("needs privileges to create the namespaces of the libguestfs appliance")

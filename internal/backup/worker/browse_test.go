@@ -121,7 +121,7 @@ func wantDownloadError(t *testing.T, b backup.Browser, name string, kind error, 
 	testutil.WantErrorWith(t, b.Download(t.Context(), name, backup.Plain, io.Discard), kind, message)
 }
 
-func TestSingleFilesOfAnArchive(t *testing.T) {
+func TestBrowseAndDownloadFilesFromTarArchive(t *testing.T) {
 	dir := t.TempDir()
 	writeArchive(t, dir,
 		member{tar.TypeDir, "./", ""}, member{tar.TypeReg, "./bin/busybox", "program"},

@@ -129,7 +129,7 @@ func TestHungOrDeadWorkerFailsOperation(t *testing.T) {
 	}
 }
 
-func TestAWorkerReportsItsPhasesAndAdvances(t *testing.T) {
+func TestWorkerReportsPhasesAndResetsStallTimeout(t *testing.T) {
 	e := worker.Process{Command: []string{"/proc/self/exe", serveArgument}}
 	var phases []string
 	advances := 0

@@ -53,7 +53,7 @@ func TestAStoppedDaemonStaysStoppedUntilItIsStarted(t *testing.T) {
 	}
 }
 
-func TestNothingIsStoppedUnlessCephAgrees(t *testing.T) {
+func TestUnforcedStopRequiresCephOkToStop(t *testing.T) {
 	for refused, reply := range map[string]error{
 		"osd ok-to-stop 0 1": &ceph.Refusal{Reason: "32 PGs would become offline"},
 		"mon ok-to-stop n1":  &ceph.Refusal{Reason: "not enough monitors would be available"},

@@ -51,7 +51,7 @@ func TestBlankDeviceIsAccepted(t *testing.T) {
 	}
 }
 
-func TestMissingDeviceIsNamed(t *testing.T) {
+func TestMissingDeviceErrorIncludesPath(t *testing.T) {
 	missing := device(t, false) + "x"
 	if err := checkBlank(t.Context(), missing); err == nil ||
 		!strings.Contains(err.Error(), "check "+missing+" for existing data") {

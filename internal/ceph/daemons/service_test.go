@@ -11,7 +11,7 @@ import (
 )
 
 // Otherwise the supervisor would start a second one.
-func TestADaemonRunsAsSoonAsItWasStarted(t *testing.T) {
+func TestDaemonCountsAsRunningRightAfterStart(t *testing.T) {
 	root, err := sys.Cgroup2Root()
 	if err != nil {
 		t.Skip("needs cgroup v2: ", err)

@@ -19,7 +19,7 @@ func TestSecretsOnStandardInputAreReadInAnyEncoding(t *testing.T) {
 	}
 }
 
-func TestAKeyInPlaceOfItsFileNameIsNotQuoted(t *testing.T) {
+func TestKeyPassedAsFileNameIsNotLeakedInError(t *testing.T) {
 	for value, want := range map[string]string{
 		"-----BEGIN EC PRIVATE KEY-----\nSECRET": "this is a private key", "ssh-rsa AAAASECRET": "takes a file name",
 	} {

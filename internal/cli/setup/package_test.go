@@ -77,7 +77,7 @@ func (n *node) services() services {
 	}
 }
 
-func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
+func TestPackageScriptsNeverCauseHAToStopGuests(t *testing.T) {
 	on := func(name string) api.HAStatus {
 		return api.HAStatus{Services: []api.HAResource{{SID: "vm:100", State: "started", Node: name}}}
 	}

@@ -164,7 +164,7 @@ func TestExpiredCertificatesAreRefused(t *testing.T) {
 	}
 }
 
-func TestAFingerprintIsTrustedInBothForms(t *testing.T) {
+func TestFingerprintIsAcceptedWithOrWithoutColons(t *testing.T) {
 	ca := newCA(t)
 	n1 := issue(t, ca, "n1")
 	plain := strings.ToUpper(certs.Fingerprint(ca.Cert))

@@ -192,7 +192,7 @@ func TestFileRewrittenByGitIsNeverDeleted(t *testing.T) {
 	testutil.Eventually(p.t, "a.cfg reappears", func() bool { _, err := p.try("test -e a.cfg"); return err == nil })
 }
 
-func TestAGuestIsRenamedByTheChanger(t *testing.T) {
+func TestMovingGuestConfigCallsRenameHook(t *testing.T) {
 	p := newFixture(t)
 	p.set("config/nodes/n2/qemu-server/101.conf", "memory: 64\n")
 	p.sh("mv nodes/n2/qemu-server/101.conf qemu-server/")
@@ -280,7 +280,7 @@ func TestContainersHaveADirectoryALinkAndATypeInTheList(t *testing.T) {
 	}
 }
 
-func TestTheLinkForContainersHidesNoFileOfAnEarlierVersion(t *testing.T) {
+func TestLXCSymlinkDoesNotHideLegacyFiles(t *testing.T) {
 	p := newFixture(t)
 	p.set("config/lxc/200.conf", "old\n")
 	if got := p.sh("echo new >>lxc/200.conf && cat lxc/200.conf && rm lxc/200.conf"); got != "old\nnew\n" {

@@ -83,7 +83,7 @@ func TestEveryTruncationIsDetected(t *testing.T) {
 	}
 }
 
-func TestADecompressedDumpIsReadUnlessItWasConverted(t *testing.T) {
+func TestDecompressedDumpIsReadUnlessReencoded(t *testing.T) {
 	zr, err := gzip.NewReader(bytes.NewReader(encoded(t)))
 	if err != nil {
 		t.Fatal(err)

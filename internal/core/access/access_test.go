@@ -136,7 +136,7 @@ func TestPoolNoAccessOverridesMemberRole(t *testing.T) {
 	}
 }
 
-func TestRootsTokens(t *testing.T) {
+func TestRootTokenPrivileges(t *testing.T) {
 	c := parse(t, "token:root@pam!all:0:0:\ntoken:root@pam!some:0:1:\nacl:1:/vms:root@pam!some:PVEAuditor:\n")
 	all, some := c.Privileges("root@pam!all"), c.Privileges("root@pam!some")
 	if !all.Has("/", "Sys.Modify") || some.Has("/", "Sys.Modify") || !some.Has("/vms/100", "VM.Audit") ||
@@ -202,7 +202,7 @@ func TestMayLogIn(t *testing.T) {
 }
 
 // Every permission check in the Proxmox VE schema must parse.
-func TestEveryCheckOfTheSchemaIsKnown(t *testing.T) {
+func TestEverySchemaPermissionCheckParses(t *testing.T) {
 	for _, m := range schema.Load().Methods {
 		if _, err := access.ParseCheck([]byte(m.Permissions)); err != nil {
 			t.Errorf("%s: %v", m.Name, err)

@@ -25,7 +25,7 @@ acl:1:/pool/p:clerk@pve:PVEVMUser:
 pool:p:::
 `
 
-func TestChecksOfTheSchema(t *testing.T) {
+func TestAllowEvaluatesSchemaPermissionChecks(t *testing.T) {
 	c := parse(t, office)
 	const (
 		self    = `{"check":["or",["userid-param","self"],["userid-group",["User.Modify"]]]}`

@@ -225,7 +225,7 @@ func withApp(t *testing.T) (access.Factors, access.TOTP) {
 	return f, app
 }
 
-func TestACodeWorksOnce(t *testing.T) {
+func TestTOTPCodeCannotBeReused(t *testing.T) {
 	f, app := withApp(t)
 	at := func(periods int64) (string, time.Time) {
 		now := noon.Add(time.Duration(periods) * 30 * time.Second)

@@ -62,7 +62,7 @@ func TestARevocationDoesNotDependOnTheClocksOfNodes(t *testing.T) {
 	}
 }
 
-func TestADirectoryEndsSessionsOnceForEachChange(t *testing.T) {
+func TestDirectoryAccountChangeRevokesSessionsOnce(t *testing.T) {
 	var r access.Revocations
 	for i, step := range []struct {
 		account access.DirectoryAccount

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-func TestASPICETicketNamesOneGuestForAShortTime(t *testing.T) {
+func TestSPICETicketIsBoundToGuestAndExpires(t *testing.T) {
 	now := time.Unix(1767323045, 0)
 	keys := access.Keys{}.Rotate(now, []byte(strings.Repeat("a", access.KeySize)))
 	others := access.Keys{}.Rotate(now, []byte(strings.Repeat("b", access.KeySize)))

@@ -156,7 +156,7 @@ func TestConfiguredSourcesPrecedeTheBuiltinOnes(t *testing.T) {
 	}
 }
 
-func TestACopyBelongsToOneImageAndSource(t *testing.T) {
+func TestCopyNameIsUniquePerImageAndSource(t *testing.T) {
 	image := catalog.Image{Name: "a:1", Source: "site", Format: "tar.zst", Checksum: "sha256:" + sha256}
 	name := image.CopyName()
 	if name != "catalog_a_1_site_abababababababab.tar.zst" || !image.HasCopy(name) || !catalog.IsReserved(name) {

@@ -52,7 +52,7 @@ func TestLevelIncludesLowerLevels(t *testing.T) {
 	}
 }
 
-func TestAModelNamesItsFeatures(t *testing.T) {
+func TestModelStringListsCPUFlags(t *testing.T) {
 	if got := cpu.Model(cpu.Of("x86-64-v2")); got != "qemu64,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3" {
 		t.Error(got)
 	}

@@ -593,7 +593,7 @@ func TestFindingsAreMergedAndSortedBySeverity(t *testing.T) {
 	}
 }
 
-func TestARemedyFitsTheStateOfTheCluster(t *testing.T) {
+func TestRemedyDependsOnClusterState(t *testing.T) {
 	for name, c := range map[string]struct {
 		change    func(*Facts)
 		code      Code

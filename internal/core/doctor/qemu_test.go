@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/qemubug"
 )
 
-func TestADefectIsOneFindingForTheWholeCluster(t *testing.T) {
+func TestQEMUDefectIsReportedOncePerCluster(t *testing.T) {
 	nodes := []Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3", Defects: []Defect{{Code: "newer"}}}}
 	for i := range 50 {
 		nodes[i%2].AddGuestQEMU(model.VMID(100+i), qemubug.Parse("10.0.2"))

@@ -34,7 +34,7 @@ func startAll(b drain.Budget, waiting []drain.Guest) (out []model.VMID, left []d
 	}
 }
 
-func TestGuestsLeaveInOrderAndWithinTheBudget(t *testing.T) {
+func TestMigrationsStartInOrderWithinBudget(t *testing.T) {
 	for name, c := range map[string]struct {
 		budget drain.Budget
 		want   []model.VMID

@@ -42,7 +42,7 @@ func off(at ...time.Duration) fence.Evidence {
 	return ev
 }
 
-func TestTwoOffReadingsProveFromFirstRequest(t *testing.T) {
+func TestTwoOffReadingsProvePowerOffSinceFirstRequest(t *testing.T) {
 	got, err := fence.Judge(bmc(), off(1000*ms, 1410*ms), nil)
 	want := fence.Proof{
 		Node: "n2", Method: "ipmi: b", Kind: fence.Power, Grade: fence.Tested, Since: 1000 * ms, Lasted: 400 * ms,
@@ -184,7 +184,7 @@ func TestAcceptedEvidence(t *testing.T) {
 	}
 }
 
-func TestGapIsLongerBeforePowerOffTest(t *testing.T) {
+func TestRequiredOffTimeIsLongerUntilPowerOffIsTested(t *testing.T) {
 	tested := func(r fence.TestResult) fence.TestResult { r.At, r.Digest = 5, "d1"; return r }
 	for _, c := range []struct {
 		gap      time.Duration

@@ -34,7 +34,7 @@ func read(t *testing.T, kind firewall.Kind, path string) *firewall.File {
 	return f
 }
 
-func TestAGuestsFileBecomesARuleset(t *testing.T) {
+func TestGuestRulesetsMatchGoldenFiles(t *testing.T) {
 	cluster := read(t, firewall.OfCluster, "testdata/cluster.fw")
 	files, err := filepath.Glob("testdata/guest-*.fw")
 	if err != nil || len(files) == 0 {

@@ -50,7 +50,7 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-func TestTheAddressOutlastsLateRenewalsAndMovesBeforeGuests(t *testing.T) {
+func TestAddressToleratesLateRenewalsAndMovesBeforeGuests(t *testing.T) {
 	for _, profile := range []string{lease.ProfileDefault, lease.ProfileFast, lease.ProfileSlow} {
 		p := testutil.Value(lease.Profile(profile))(t)
 		timing := floating.TimingOf(p)

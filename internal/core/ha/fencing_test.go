@@ -89,7 +89,7 @@ func TestPowerOffNeedsTwoSeparateReadings(t *testing.T) {
 	d.reason("fence n3", "n3 is fenced: ipmi reports that n3 is powered off")
 }
 
-func TestOnReadingRestartsConfirmation(t *testing.T) {
+func TestPowerOnReadingRestartsPowerOffConfirmation(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(2 * second)
 	d.view("query n3 ipmi", "wake 2.5s")
@@ -106,7 +106,7 @@ func TestOnReadingRestartsConfirmation(t *testing.T) {
 	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
-func TestASignOfLifeVoidsAProof(t *testing.T) {
+func TestHeartbeatInvalidatesPowerOffReading(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(2 * second)
 	d.view("query n3 ipmi", "wake 2.5s")
@@ -120,7 +120,7 @@ func TestASignOfLifeVoidsAProof(t *testing.T) {
 	d.powerResult(true, "wake 4.6s") // counts as the first reading again
 }
 
-func TestARenewalVoidsAProof(t *testing.T) {
+func TestLeaseRenewalInvalidatesPowerOffReading(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(2 * second)
 	d.view("query n3 ipmi", "wake 2.5s")
@@ -135,7 +135,7 @@ func TestARenewalVoidsAProof(t *testing.T) {
 	d.send(ha.Tick{}, "wake 4.499s")
 }
 
-func TestUnusableMethodProvesNothing(t *testing.T) {
+func TestUnusableFenceMethodIsNotQueried(t *testing.T) {
 	d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi"})
 	d.noContact(7 * second)
 	d.view("wake 7.1s")
@@ -237,7 +237,7 @@ func TestUnresponsiveDeviceFallsBackToLease(t *testing.T) {
 	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
-func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
+func TestBlocklistFencesOnlyCoveredGuests(t *testing.T) {
 	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 	d.guest(101, "n3", pveconf.HAStarted)
 	d.guest(102, "n3", pveconf.HAStarted) // on RBD, but one of its images is also open elsewhere
@@ -362,7 +362,7 @@ func TestNoDeviceIsTriggeredWhileDisarmed(t *testing.T) {
 	d.view()
 }
 
-func TestSingleLongOffResultIsAProof(t *testing.T) {
+func TestSingleLongPowerOffReadingFencesNode(t *testing.T) {
 	for _, c := range []struct {
 		lasted time.Duration
 		proved bool

@@ -247,7 +247,7 @@ func TestPlacementCountsPendingRecoveries(t *testing.T) {
 	d.view("recover vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]")
 }
 
-func TestManagerDecidesAMigrationWhoseSourceWasFenced(t *testing.T) {
+func TestManagerAbortsMigrationFromFencedSource(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n3", Target: "n2", SourceEpoch: 4, TargetEpoch: 4}
@@ -278,7 +278,7 @@ func TestTargetThatCommittedFirstKeepsGuest(t *testing.T) {
 	d.view("wake 3s")
 }
 
-func TestManagerDecidesAMigrationWhoseTargetWasFenced(t *testing.T) {
+func TestManagerAbortsMigrationToFencedTarget(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n2", pveconf.HAStarted)
 	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 4}
@@ -287,7 +287,7 @@ func TestManagerDecidesAMigrationWhoseTargetWasFenced(t *testing.T) {
 	d.reason("clear intent", "the migration of guest 100 is aborted: target node n3 was fenced (epoch 5)")
 }
 
-func TestManagerDecidesAMigrationWhoseTargetWasFencedAndCameBack(t *testing.T) {
+func TestManagerAbortsMigrationToFencedTargetThatRejoined(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n2", pveconf.HAStarted)
 	d.v.Intents[100] = ha.Intent{Revision: 300, VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 3}

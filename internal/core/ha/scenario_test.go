@@ -151,7 +151,7 @@ func TestImpossibleCommandIsRefusedWithReason(t *testing.T) {
 	s.wantLog("refused vm:100: n3 is not online")
 }
 
-func TestAStoppedGuestIsHandedOver(t *testing.T) {
+func TestStoppedGuestIsRelocatedWithoutStarting(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HADisabled)
 	s.run(second)
@@ -562,7 +562,7 @@ func TestNodeFaultsDoNotCountAgainstGuest(t *testing.T) {
 	}
 }
 
-func TestANodeThatLeavesByMigrationWaitsForItsGuestsAndKeepsThemRunning(t *testing.T) {
+func TestMigrateShutdownPolicyKeepsGuestsRunningUntilMoved(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.guest(100, "n3", pveconf.HAStarted)

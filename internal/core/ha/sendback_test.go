@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 )
 
-func TestAGuestThatStartsNowhereElseReturnsToItsNodeInMaintenanceAndStays(t *testing.T) {
+func TestGuestReturnsToMaintenanceNodeIfAllOtherStartsFail(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.container(200, "n1")
 	s.run(second)

@@ -402,7 +402,7 @@ func (s *stage) withoutNAS(nodes ...string) {
 	}
 }
 
-func TestStartWithoutStorageBacksOffUncounted(t *testing.T) {
+func TestStartWithoutStorageBacksOffAndIsNotAFailure(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.withoutNAS("n1", "n2", "n3")

@@ -92,7 +92,7 @@ func TestSinceHeardIsPerNetworkAndExcludesPauses(t *testing.T) {
 	}
 }
 
-func TestForeignStaleAndUnprovedDatagramsAreDroppedAndCounted(t *testing.T) {
+func TestForeignStaleAndUnconfirmedDatagramsAreDropped(t *testing.T) {
 	g := newDialogue(t)
 	first := g.message("n2")
 	first.Echo = heartbeat.Echo{}
@@ -267,7 +267,7 @@ func TestOverlapBeforeAgentStartRaisesNoAlarm(t *testing.T) {
 	}
 }
 
-func TestOwnGuestsAreComparedToo(t *testing.T) {
+func TestDoubleRunWithLocalGuestRaisesAlarm(t *testing.T) {
 	g := newDialogue(t)
 	g.hear(g.message("n2"))
 	g.pass(2 * sec)
@@ -350,7 +350,7 @@ func TestRefutedSuspicionRaisesNoAlarm(t *testing.T) {
 	}
 }
 
-func TestNothingFromBeforeTheFirstExchangeIsCompared(t *testing.T) {
+func TestOverlapBeforeFirstHeartbeatRaisesNoAlarm(t *testing.T) {
 	g := newDialogue(t)
 	g.pass(1500 * ms)
 	both := claim(g.now-1500*ms, g.now)

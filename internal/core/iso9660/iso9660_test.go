@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/iso9660"
 )
 
-func TestAFileIsFoundByItsNameInBothTrees(t *testing.T) {
+func TestFilesAreListedInISO9660AndJolietTrees(t *testing.T) {
 	long := strings.Repeat("a line of text\n", 1000)
 	img, err := iso9660.Image("config-2", []iso9660.File{
 		{Path: "openstack/latest/user_data", Data: []byte(long)},

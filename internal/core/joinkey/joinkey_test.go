@@ -38,7 +38,7 @@ func TestAJoinKeyIsFoundInAPastedCommand(t *testing.T) {
 	}
 }
 
-func TestAPastedCommandWhoseMeaningWouldBeLostIsRefused(t *testing.T) {
+func TestPastedWitnessCommandOrExtraFlagsAreRejected(t *testing.T) {
 	for _, command := range []string{
 		"echo 'KEY' | sauh witness join -", "sauh witness join KEY", "sauh cluster join KEY --node-name n2",
 		"echo 'KEY' | sauh cluster join - --node-name n2",

@@ -78,7 +78,7 @@ func frozen(t *testing.T) *guardDialogue {
 	return d
 }
 
-func TestGuardFreezesAMarginBeforeTheDeadlineAndFeedsWhenThatIsConfirmed(t *testing.T) { frozen(t) }
+func TestGuardFreezesBeforeDeadlineAndFeedsWatchdogOnceFrozen(t *testing.T) { frozen(t) }
 
 func TestGuardDoesNotFeedBetweenTheLastSafeInstantAndTheConfirmedFreeze(t *testing.T) {
 	d := protected(t)
@@ -94,7 +94,7 @@ func TestGuardThawsWhenTheSameEpochIsRenewed(t *testing.T) {
 	d.step(12*sec, lease.Renewal{Epoch: 3, Deadline: 22 * sec}, lease.Thaw{Group: group("100", 3)}, lease.Feed{})
 }
 
-func TestGuardDoesNotThawForALeaseThatTheWatchdogOutlasts(t *testing.T) {
+func TestGuardDoesNotThawIfLeaseExpiresBeforeWatchdog(t *testing.T) {
 	d := frozen(t)
 	// Fed at 10.005s the watchdog lasts until 15.005s: a hang after the thaw must end before the deadline.
 	d.step(10*sec+6*ms, lease.Renewal{Epoch: 3, Deadline: 15 * sec})
@@ -172,7 +172,7 @@ func TestDeadlineBeyondOneLeaseIsRefused(t *testing.T) {
 	d.refuse(2*sec, lease.Renewal{Epoch: 3, Deadline: 12*sec + 1}, model.ErrInvalid)
 }
 
-func TestAnEarlierDeadlineShortensNothing(t *testing.T) {
+func TestRenewalWithEarlierDeadlineIsIgnored(t *testing.T) {
 	d := protected(t)
 	d.step(1*sec, lease.Renewal{Epoch: 3, Deadline: 9 * sec})
 	if _, deadline, _ := d.g.Lease(); deadline != 11*sec {
@@ -246,7 +246,7 @@ func TestARestartedGuardDoesNotFeedForAGroupWhoseStorageHasLateWrites(t *testing
 	d.step(52*sec, lease.Renewal{Epoch: 3, Deadline: 62 * sec}, lease.Thaw{Group: g}, lease.Feed{})
 }
 
-func TestLateFeedFreezesAtOnce(t *testing.T) {
+func TestLateWatchdogFeedFreezesGuestsAtOnce(t *testing.T) {
 	d := protected(t)
 	d.step(5950*ms, lease.Tick{}, lease.Feed{})
 	// The guard was not scheduled between the decision and the feeding: the watchdog now lasts until 12s.

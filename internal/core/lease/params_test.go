@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestTakeAfterCoversLeaseDriftAndInFlightWrites(t *testing.T) {
+func TestTakeoverDelayCoversLeaseDriftAndInFlightWrites(t *testing.T) {
 	if got, want := lease.DefaultParams().TakeoverDelay(), 10520*time.Millisecond; got != want {
 		t.Errorf("TakeAfter() = %v, want %v", got, want)
 	}

@@ -39,7 +39,7 @@ func live(epoch uint64, sent time.Duration) model.Live {
 	return model.Live{BootID: "b", Epoch: epoch, Seq: uint64(sent / time.Microsecond), Online: 77}
 }
 
-func TestANodeRegistersAndRenewsEverySecondFromTheSendTime(t *testing.T) {
+func TestLeaseIsRenewedEverySecondCountingFromSendTime(t *testing.T) {
 	d := newDialogue(t, "b")
 	d.step(5*sec, lease.Tick{}, lease.Read{})
 	d.step(5*sec+10*ms, lease.ReadMissing{}, lease.Register{Live: live(0, 5*sec+10*ms)})
@@ -83,7 +83,7 @@ func TestAnAgentRestartedInTheSameBootKeepsTheEpochAndRenewsBeforeItExtends(t *t
 
 // A dead agent's attempt can commit after its successor has started. The successor must not mistake it for its own,
 // which was sent later.
-func TestAnAttemptOfAnEarlierAgentIsNotExtended(t *testing.T) {
+func TestPreviousAgentsLateRenewalDoesNotExtendLease(t *testing.T) {
 	old := newDialogue(t, "b")
 	old.step(1*sec, lease.Tick{}, lease.Read{})
 	old.step(1*sec, lease.ReadBack{Live: live(0, 0), Revision: 4}, lease.Renew{Live: live(0, 1*sec), IfRevision: 4})
@@ -123,7 +123,7 @@ func TestAgentFencedInSameBootKillsGuests(t *testing.T) {
 	d.step(1*sec, lease.ReadBack{Live: lease.Fence(live(0, 0), "n2"), Revision: 4}, lease.Fenced{Epoch: 1})
 }
 
-func TestANewBootNeedsNoKillingAndKeepsTheEpoch(t *testing.T) {
+func TestRebootedNodeKeepsEpochAndKillsNoGuests(t *testing.T) {
 	for _, record := range []model.Live{
 		{BootID: "a", Epoch: 6, Seq: 99, Online: 1},
 		{BootID: "a", Epoch: 6, Seq: 99, Online: 1, Fenced: true, By: "n2", Covers: "100"},
@@ -135,7 +135,7 @@ func TestANewBootNeedsNoKillingAndKeepsTheEpoch(t *testing.T) {
 	}
 }
 
-func TestLeavingNodeRecordsLeftAndDoesNotExtend(t *testing.T) {
+func TestLeaveRecordsCleanShutdownWithoutExtendingLease(t *testing.T) {
 	d := newDialogue(t, "b")
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadBack{Live: live(0, 0), Revision: 4}, lease.Renew{Live: live(0, 1*sec), IfRevision: 4})

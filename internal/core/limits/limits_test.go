@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestAFileMayReachALimitAndStayBeyondItButNotGrowBeyondIt(t *testing.T) {
+func TestOnlyGrowthBeyondALimitIsRejected(t *testing.T) {
 	for _, c := range []struct {
 		name, head, item string
 		limit            int

@@ -55,7 +55,7 @@ func (n *node) record(t *testing.T) Record {
 // use maps guests to a constant CPU usage.
 type use = map[model.VMID]float64
 
-func TestNothingIsKnownAfterOneReading(t *testing.T) {
+func TestSingleReadingProducesNoRecord(t *testing.T) {
 	n := newNode()
 	n.pass(Interval, 1, use{100: 1})
 	if r, ok := n.m.Record("boot"); ok {
@@ -130,7 +130,7 @@ func TestMigratedGuestKeepsItsAverage(t *testing.T) {
 	}
 }
 
-func TestDecreasedCounterRestarts(t *testing.T) {
+func TestCounterResetDoesNotDistortLoad(t *testing.T) {
 	n := newNode()
 	n.pass(3*Interval, 0.5, use{100: 1})
 	n.r.Guests = map[model.VMID]Counter{100: {}}
@@ -247,7 +247,7 @@ func TestGuestCountsOnCurrentOwner(t *testing.T) {
 	}
 }
 
-func TestARecordIsShortAndReadsBack(t *testing.T) {
+func TestRecordJSONIsCompactAndRoundTrips(t *testing.T) {
 	r := Record{BootID: "b", At: 12, Overhead: Use{0.25, 488}, Guests: map[model.VMID]Use{100: {1.5, 256}}}
 	data, err := json.Marshal(r)
 	if err != nil {

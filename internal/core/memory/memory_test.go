@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/memory"
 )
 
-func TestBoundLeavesHeadroomForHealthyGuest(t *testing.T) {
+func TestMemoryLimitsLeaveHeadroomForHealthyGuest(t *testing.T) {
 	for _, c := range []struct {
 		guest      int64
 		translated bool

@@ -82,7 +82,7 @@ func toPrecopy() []exchange {
 
 const ms = time.Millisecond
 
-func TestSourceDialogues(t *testing.T) {
+func TestSourceStateMachine(t *testing.T) {
 	for name, d := range map[string][]exchange{
 		"a guest migrates": {
 			{1 * ms, Progress{Round: 1, Sent: 10, Remaining: 1 << 20}, "precopy:"},
@@ -257,7 +257,7 @@ func toPostcopy() []exchange {
 	}...)
 }
 
-func TestSourceDialoguesInPostcopy(t *testing.T) {
+func TestSourceStateMachineInPostcopy(t *testing.T) {
 	c := Defaults()
 	c.Converge, c.Stream.Postcopy = Postcopy, true
 	const s = time.Second
@@ -349,7 +349,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 	}...))
 }
 
-func TestTargetDialoguesInPostcopy(t *testing.T) {
+func TestTargetStateMachineInPostcopy(t *testing.T) {
 	const s = time.Second
 	split := []exchange{
 		{1 * s, Migration{Status: "postcopy-active"}, "ownership: Commit"},
@@ -421,7 +421,7 @@ func TestTheJournalOfRoundsIsBounded(t *testing.T) {
 	}
 }
 
-func TestTargetDialogues(t *testing.T) {
+func TestTargetStateMachine(t *testing.T) {
 	for name, d := range map[string][]exchange{
 		"a guest arrives": {
 			{1 * ms, Migration{Status: "active"}, "precopy:"},

@@ -84,7 +84,7 @@ func diff(want, got any) string {
 	return cmp.Diff(want, got, cmpopts.EquateComparable(netip.Prefix{}, netip.Addr{}), cmpopts.EquateEmpty())
 }
 
-func TestInterfacesAreReadInEverySpelling(t *testing.T) {
+func TestParseInterfacesWithAnyLineEndingOrBOM(t *testing.T) {
 	want := []netconf.Interface{
 		{
 			Name: "san", Kind: "bridge", File: "/etc/network/interfaces.d/san", Autostart: true, Method: "manual",
@@ -273,7 +273,7 @@ func TestSuspiciousButValidInputIsStagedWithNote(t *testing.T) {
 	}
 }
 
-func TestASettingOfAnotherModeIsDroppedWithANote(t *testing.T) {
+func TestInapplicableSettingIsDroppedWithWarning(t *testing.T) {
 	before := mustRun(t, parse(sample(t)), "create b0 bond slaves=ens5")
 	for _, c := range [][3]string{
 		{"vmbr0", "bridge_vids", "5"}, {"b0", "bond-primary", "ens5"}, {"b0", "bond_xmit_hash_policy", "layer2"},
@@ -299,14 +299,14 @@ func TestTheNodesAddressMayMoveButNotDisappear(t *testing.T) {
 	}
 }
 
-func TestAHandWrittenAddressOfAPeerIsNotApplied(t *testing.T) {
+func TestCheckApplyRejectsAnotherNodesAddress(t *testing.T) {
 	staged := parse(sample(t) + "\nauto ens5\niface ens5\n address 192.0.2.99/24\n")
 	if err := netconf.CheckApply(host(), parse(sample(t)), staged, nil); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestAVLANThatItsBridgeDoesNotCarryIsNoted(t *testing.T) {
+func TestVLANMissingFromBridgeVIDsGetsWarning(t *testing.T) {
 	for tag, want := range map[string]int{"1": 0, "10": 0, "11": 1, "150": 0, "200": 1} {
 		c := mustRun(t, parse(sample(t)),
 			"create vmbr1 bridge bridge_ports=ens5 bridge_vlan_aware=1 bridge_vids=10,100-199; create vmbr1."+tag+
@@ -347,7 +347,7 @@ func TestRemovalsListLeftoversOfIfup(t *testing.T) {
 }
 
 // Files are random sequences of valid, misplaced and broken lines.
-func TestAnyFileSurvivesAnEdit(t *testing.T) {
+func TestEditPreservesUnrelatedLinesOfRandomFiles(t *testing.T) {
 	pieces := append(strings.SplitAfter(sample(t), "\n"), "iface", "iface ens5\n", "auto\n", "\\", "\r\n", "#", "\xff",
 		" address x\n", " netmask\n", "auto ens5\n", "iface ens5 inet dhcp\n", "iface ens5 inet6 auto\n", " mtu 1400\n")
 	rapid.Check(t, func(t *rapid.T) {

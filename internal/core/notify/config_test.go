@@ -58,7 +58,7 @@ func change(f func(*Config) error) (public, secrets string, err error) {
 	return string(p), string(s), err
 }
 
-func TestAChangeKeepsTheRestOfBothFiles(t *testing.T) {
+func TestEditPreservesOtherConfigAndSecretEntries(t *testing.T) {
 	public, secrets, err := change(func(c *Config) error {
 		return errors.Join(
 			c.Update(entry(TypeWebhook, "hook", "secret", "name=path", "secret", pair("key", "x")), nil),
@@ -198,7 +198,7 @@ func TestMatchers(t *testing.T) {
 	}
 }
 
-func TestAMisspelledTypeIsFound(t *testing.T) {
+func TestUnknownTypesReportsMisspelledType(t *testing.T) {
 	e := Entry{
 		Values: map[string][]string{
 			"match-field": {"exact:type=fencing, failovr,vzdump", "regex:type=x", "exact:vmid=1"},
@@ -251,7 +251,7 @@ func TestNotificationTextIsEscapedInRequest(t *testing.T) {
 	}
 }
 
-func TestBlocksSelectValuesAndKeepTextEncoded(t *testing.T) {
+func TestWebhookTemplateBlocksRenderAndEscapeValues(t *testing.T) {
 	hook := entry(TypeWebhook, "hook", "method", "post", "secret", pair("a.b", "s/1"),
 		"url", `https://{{#if (eq severity "error")}}pager{{else}}chat{{/if}}.example.com/{{ secrets.a.b }}`,
 		"header", pair("Priority", `{{#if (eq severity "error")}}5{{else}}3{{/if}}{{#if secrets.none}}!{{/if}}`),

@@ -42,7 +42,7 @@ func (o *observer) expect(r Report, titles ...string) []Notification {
 	return out
 }
 
-func TestAFencingIsReportedOnceFromEitherRecord(t *testing.T) {
+func TestFencingIsReportedOnceFromLeaseOrHistory(t *testing.T) {
 	o := newObserver(t)
 	live := map[string]model.Live{"n2": {Epoch: 4, Fenced: true}, "n3": {Epoch: 2, Fenced: true, CleanShutdown: true}}
 	history := ha.Failovers{
@@ -83,7 +83,7 @@ func TestAFailoverIsReportedWhenItsGuestsHaveStarted(t *testing.T) {
 	}
 }
 
-func TestAReplicationJobIsReportedOncePerStreak(t *testing.T) {
+func TestConsecutiveReplicationFailuresAreReportedOnce(t *testing.T) {
 	o := newObserver(t)
 	job := func(sync int64, failures int) Report {
 		return Replications(map[string]model.ReplicationState{"100-0": {Sync: sync, Failures: failures}},

@@ -36,7 +36,7 @@ func warningsOf(m *ovf.Machine) (lines []string) {
 	return lines
 }
 
-func TestDescriptorsOfExportersAreRead(t *testing.T) {
+func TestParseDescriptorsExportedByOtherProducts(t *testing.T) {
 	for name, want := range map[string]struct {
 		settings map[string]string
 		disks    []ovf.Disk

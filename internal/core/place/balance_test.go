@@ -244,7 +244,7 @@ func all(c *place.Cluster, change func(*place.Guest)) {
 	}
 }
 
-func TestABundleIsBalancedAsOne(t *testing.T) {
+func TestBalancerMovesPositiveAffinityGuestsTogether(t *testing.T) {
 	c := measured()
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3", "vm:4"} {
 		load(&c, sid, "n1", 1, 4096)
@@ -384,7 +384,7 @@ func TestNoiseIsNotALoadChange(t *testing.T) {
 
 // Seven guests on three nodes of 24 cpus and 48 GiB, whose load changes twice. The moves are those of Proxmox VE's
 // balancer for the same loads, one run for each of its methods.
-func TestChangingLoadsAreFollowed(t *testing.T) {
+func TestBalancerMatchesProxmoxVEUnderChangingLoad(t *testing.T) {
 	tests := map[place.Method][]string{
 		place.BruteForce: {"vm:105 n3 n2", "vm:103 n2 n1", "vm:105 n2 n3"},
 		place.TOPSIS:     {"vm:105 n3 n2", "vm:103 n2 n3", "vm:105 n2 n1"},

@@ -178,7 +178,7 @@ func TestPlanContinuesAfterUnplacedGuest(t *testing.T) {
 	}
 }
 
-func TestAChoiceIsExplained(t *testing.T) {
+func TestExplainDescribesPlacementDecision(t *testing.T) {
 	_, verdicts := choose(place.Request{VMID: 900, MemoryMiB: 1024}, place.Cluster{Nodes: []place.Node{node("n1")}})
 	if got, want := place.Explain(verdicts),
 		"n1 has 0 other guests and would have 6 % of its memory allocated, which makes it the best "+

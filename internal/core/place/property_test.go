@@ -197,7 +197,7 @@ func TestEvaluatedMovesSatisfyStrictRules(t *testing.T) {
 	})
 }
 
-func TestANodeWithARefusalIsNeverChosen(t *testing.T) {
+func TestIneligibleNodeIsNeverChosen(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, _ := anyCluster(t)
 		g := rapid.SampledFrom(c.Guests).Draw(t, "guest")

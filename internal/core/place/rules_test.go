@@ -379,7 +379,7 @@ func TestAfterAFailedStartTheNextNodeIsTried(t *testing.T) {
 	}
 }
 
-func TestACommandIsChecked(t *testing.T) {
+func TestCheckValidatesRequestedMigrationTarget(t *testing.T) {
 	c := place.Cluster{
 		Nodes:  []place.Node{node("n1"), node("n2"), node("n3", memory(2048)), node("n4", state(place.Offline))},
 		Guests: []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n1"), ha(103, "n2"), ha(104, "n1"), ha(105, "n1")},

@@ -130,7 +130,7 @@ func TestProxmoxVEEnvironmentLinesMapToEnvOption(t *testing.T) {
 	}
 }
 
-func TestOptionsThatProxmoxVEIgnoresAreAcceptedAndNamed(t *testing.T) {
+func TestOptionsIgnoredByProxmoxVEAreAcceptedAndListed(t *testing.T) {
 	g, err := ParseContainer([]byte("unprivileged: 1\nfeatures: nesting=1,mknod=1\nrootfs: nas:a,acl=0,quota=1\n" +
 		"mp0: volume=nas:1,mp=/data,acl=0,quota=0\nmp1: /srv,mp=/b,idmap=passthrough,keepattrs=1," +
 		"mountoptions=discard\n" +

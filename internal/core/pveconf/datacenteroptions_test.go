@@ -18,7 +18,7 @@ func TestEveryDatacenterOptionOfProxmoxVEIsKnown(t *testing.T) {
 	}
 }
 
-func TestInvalidDatacenterValuesAreNamedAndTheDefaultsApply(t *testing.T) {
+func TestInvalidDatacenterValuesAreReportedAndUseDefaults(t *testing.T) {
 	for line, want := range map[string]string{
 		"next-id: lower=50":                  "from 100 to",
 		"next-id: lower=2000000":             "is empty",

@@ -192,7 +192,7 @@ func TestParseErrorsNameTheLine(t *testing.T) {
 	}
 }
 
-func TestUnknownKeysAreKeptAndNamed(t *testing.T) {
+func TestUnknownKeysAreKeptAndListedAsUnsupported(t *testing.T) {
 	g := parse(t, web+"")
 	if v, ok := g.Get("frobnicate"); !ok || v != "kept as it is" {
 		t.Errorf("frobnicate is %q, %v", v, ok)
@@ -280,7 +280,7 @@ func TestDigestIsTheSHA1OfTheFile(t *testing.T) {
 	}
 }
 
-func TestPropertyStringsArePrintedShort(t *testing.T) {
+func TestPropertyStringsArePrintedInShortForm(t *testing.T) {
 	for _, c := range []struct {
 		format     pveconf.Format
 		text, want string
@@ -305,7 +305,7 @@ func TestPropertyStringsArePrintedShort(t *testing.T) {
 	}
 }
 
-func TestPropsAreValues(t *testing.T) {
+func TestPropsMethodsDoNotMutateReceiver(t *testing.T) {
 	ps := pveconf.Props{{Key: "a", Value: "1"}, {Key: "b", Value: "2"}}
 	changed := ps.Set("a", "9").Set("c", "3").Without("b")
 	if diff := cmp.Diff(pveconf.Props{{Key: "a", Value: "9"}, {Key: "c", Value: "3"}}, changed); diff != "" {

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestDrivesFollowEachChangeAndBelongToTheCaller(t *testing.T) {
+func TestDrivesReturnsUpToDateCopy(t *testing.T) {
 	for kind, key := range map[model.GuestKind]string{model.VM: "virtio0", model.CT: "rootfs"} {
 		g := NewGuest(kind)
 		check := func(want ...string) {
@@ -33,7 +33,7 @@ func TestDrivesFollowEachChangeAndBelongToTheCaller(t *testing.T) {
 	}
 }
 
-func TestPendingChangesFollowEachChangeAndBelongToTheCaller(t *testing.T) {
+func TestPendingReturnsUpToDateCopy(t *testing.T) {
 	g, err := ParseGuest([]byte("memory: 64\n\n[PENDING]\nmemory: 128\n"))
 	if err != nil {
 		t.Fatal(err)

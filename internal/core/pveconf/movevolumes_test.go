@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestLossesExplainConsequences(t *testing.T) {
+func TestLossesListsUnsupportedOptionsWithReasons(t *testing.T) {
 	g, err := pveconf.ParseGuest(
 		[]byte(
 			"hostpci0: 0000:01:00.0\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nmemory: 512\nwings: 2\n",

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestTheOrderOfResourcesIsReadAndPrintedBack(t *testing.T) {
+func TestHAStartOrderRoundTrip(t *testing.T) {
 	text := "vm: 100\n\tstate started\n\torder 5\n\tafter 101,vm:102:agent;ct:103:30\n\treset-on panicked silent\n"
 	all, err := pveconf.ParseHAResources([]byte(text))
 	if err != nil {
@@ -34,7 +34,7 @@ func TestTheOrderOfResourcesIsReadAndPrintedBack(t *testing.T) {
 	}
 }
 
-func TestAWrongOrderIsNamedByKeyAndLine(t *testing.T) {
+func TestInvalidHAStartOrderReportsKeyAndLine(t *testing.T) {
 	for line, key := range map[string]string{
 		"order 0": "order", "order first": "order", "order 10000": "order", "after vm:100": "after",
 		"after vm:5": "after", "after vm:101:soon": "after",
@@ -49,7 +49,7 @@ func TestAWrongOrderIsNamedByKeyAndLine(t *testing.T) {
 	}
 }
 
-func TestFailuresToTolerateIsANumberWithAPolicy(t *testing.T) {
+func TestParseFailuresToTolerate(t *testing.T) {
 	for line, want := range map[string]pveconf.DatacenterHA{
 		"": {}, "failures-to-tolerate: 2": {Tolerate: 2},
 		"failures-to-tolerate: nodes=1,policy=warn": {Tolerate: 1, TolerateWarn: true},

@@ -25,7 +25,7 @@ local: 100-1
 	remove_job full
 `
 
-func TestReplicationJobsAreReadTypedAndPrintedUnchanged(t *testing.T) {
+func TestReplicationJobsParseAndRoundTrip(t *testing.T) {
 	got, err := pveconf.ParseReplications([]byte(replicationCfg))
 	if err != nil {
 		t.Fatal(err)

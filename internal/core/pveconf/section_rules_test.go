@@ -37,7 +37,7 @@ resource-affinity: chatty
 
 var noSection = cmpopts.IgnoreFields(pveconf.HARule{}, "Section")
 
-func TestRulesAreReadTyped(t *testing.T) {
+func TestParseHARules(t *testing.T) {
 	got, err := pveconf.ParseHARules([]byte(rulesCfg))
 	if err != nil {
 		t.Fatal(err)
@@ -158,7 +158,7 @@ group: empty
 	nodes n1
 `
 
-func TestGroupsBecomeRules(t *testing.T) {
+func TestHAGroupsAreConvertedToRules(t *testing.T) {
 	groups, err := pveconf.ParseHAGroups([]byte(groupsCfg))
 	if err != nil {
 		t.Fatal(err)

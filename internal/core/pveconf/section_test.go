@@ -84,7 +84,7 @@ func TestSectionFileIsPrintedAsItWasRead(t *testing.T) {
 	}
 }
 
-func TestSectionFileOfRulesIsReadWithItsLines(t *testing.T) {
+func TestParseSectionsRecordsLineNumbers(t *testing.T) {
 	got, err := pveconf.ParseSections(
 		[]byte("\n\nnode-affinity: db-near\r\n    nodes n1:2,n2\r\n\tresources vm:100,vm:101\n\tstrict\n"),
 	)
@@ -258,7 +258,7 @@ func TestPrintRejectsValuesThatDoNotRoundTrip(t *testing.T) {
 	}
 }
 
-func TestStoragesAreReadTyped(t *testing.T) {
+func TestParseStorages(t *testing.T) {
 	got, err := pveconf.ParseStorages([]byte(storageCfg))
 	if err != nil {
 		t.Fatal(err)
@@ -306,7 +306,7 @@ func TestStoragesAreReadTyped(t *testing.T) {
 	}
 }
 
-func TestASharedDirectoryHasLateWritesUnlessItSaysNo(t *testing.T) {
+func TestLateWritesDefaultsToOnForSharedDirectory(t *testing.T) {
 	tests := map[string]bool{
 		"shared 1":                    true,
 		"shared 1\n\tlate-writes no":  false,
@@ -398,7 +398,7 @@ ct: 102
 	state started
 `
 
-func TestHAResourcesAreReadTyped(t *testing.T) {
+func TestParseHAResources(t *testing.T) {
 	got, err := pveconf.ParseHAResources([]byte(resourcesCfg))
 	if err != nil {
 		t.Fatal(err)
@@ -422,7 +422,7 @@ func TestHAResourcesAreReadTyped(t *testing.T) {
 	}
 }
 
-func TestHAResourcesArePrintedBack(t *testing.T) {
+func TestPrintHAResources(t *testing.T) {
 	resources, err := pveconf.ParseHAResources([]byte(resourcesCfg))
 	if err != nil {
 		t.Fatal(err)
@@ -452,7 +452,7 @@ func TestHAResourcesArePrintedBack(t *testing.T) {
 	}
 }
 
-func TestAnEnabledResourceIsStarted(t *testing.T) {
+func TestHAStateEnabledIsAliasOfStarted(t *testing.T) {
 	got, err := pveconf.ParseHAResources([]byte("vm: 100\n\tstate enabled\nvm: 101\n"))
 	if err != nil {
 		t.Fatal(err)

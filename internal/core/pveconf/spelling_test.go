@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestSpellingsThatProxmoxVEAcceptsBecomeValid(t *testing.T) {
+func TestNormalizeAcceptsProxmoxVEValueVariants(t *testing.T) {
 	uuid := strings.Repeat("a", 36)
 	for _, test := range [][3]string{
 		{"cpulimit", ".5", "0.5"},

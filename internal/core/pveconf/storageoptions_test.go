@@ -34,7 +34,7 @@ func TestFileOptionsAreReadAndInvalidValuesCountAsAbsent(t *testing.T) {
 	}
 }
 
-func TestStorageSettingsWithoutEffectAreNamed(t *testing.T) {
+func TestIgnoredStorageSettingsAreReported(t *testing.T) {
 	const file = `dir: quiet
 	path /mnt/a
 	format qcow2

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestEachTiePreventsItsOwnMoves(t *testing.T) {
+func TestLocalResourcesBlockMigrationOrRecovery(t *testing.T) {
 	const migrations = Migration | LiveMigration
 	for _, c := range []struct {
 		kind model.GuestKind

@@ -38,7 +38,7 @@ func do(t *testing.T, err error) {
 
 var modTime = time.Unix(1767323045, 0)
 
-func TestASnapshotIsASectionAsProxmoxVEWritesIt(t *testing.T) {
+func TestSnapshotSectionMatchesProxmoxVEFormat(t *testing.T) {
 	g := parsed(t, "#the shop\nmemory: 512\nlock: snapshot\ncores: 2\nunused0: nas:100/vm-100-disk-1.raw\nvirtio0: "+
 		"nas:100/vm-100-disk-0.qcow2,size=1G\n")
 	do(t, g.AddSnapshot("one", modTime, "before the\nupgrade"))

@@ -29,7 +29,7 @@ func same(t *testing.T, what string, want, got any) {
 	}
 }
 
-func TestADiskHasAllOfItsOptions(t *testing.T) {
+func TestAllDiskOptionsAreParsed(t *testing.T) {
 	disks := map[string]pveconf.Disk{}
 	for _, d := range guest(t, "many-disks").Drives() {
 		disks[d.Key] = d
@@ -91,7 +91,7 @@ func TestADiskHasAllOfItsOptions(t *testing.T) {
 	}
 }
 
-func TestNICHasAllItsOptions(t *testing.T) {
+func TestAllNICOptionsAreParsed(t *testing.T) {
 	g := parse(t, "net0: virtio=bc:24:11:00:00:01,bridge=vmbr0,tag=42,trunks=2;10-20,rate=12.5,queues=4,link_down=1,"+
 		"firewall=1,mtu=1\n")
 	same(t, "Nets", []pveconf.Net{{
@@ -228,7 +228,7 @@ func TestSnapshotsAreATree(t *testing.T) {
 	}
 }
 
-func TestABrokenSnapshotIsNamedWhenItIsNeeded(t *testing.T) {
+func TestInvalidSnapshotSectionIsReportedOnAccess(t *testing.T) {
 	g := parse(t, "name: a\n\n[old]\n#x\nmemory: lots\n")
 	_, err := g.Snapshots()
 	var invalid *model.InvalidError

@@ -40,7 +40,7 @@ func TestSettingsWithMissingDependencyAreReported(t *testing.T) {
 	}
 }
 
-func TestAContainersAddressesWithoutEffectAreNamed(t *testing.T) {
+func TestIgnoredContainerNetworkSettingsAreReported(t *testing.T) {
 	const nic, unmanaged = "net0: name=eth0,ip=192.0.2.3/24,ip6=dhcp", "ostype: unmanaged\n"
 	for text, want := range map[string]string{
 		"ostype: centos\ntimezone: host\n" + nic:            "",

@@ -63,7 +63,7 @@ vmstate: fast:vm-100-state-before
 	}
 }
 
-func TestAVolumeIsFoundUnderTheNameOfItsCopy(t *testing.T) {
+func TestVolumeIsMappedToItsCopyOnTargetStorage(t *testing.T) {
 	const clone = "nas:900/base-900-disk-0.raw/100/vm-100-disk-0.qcow2"
 	for _, c := range []struct{ old, present, want string }{
 		{
@@ -92,7 +92,7 @@ func TestAVolumeIsFoundUnderTheNameOfItsCopy(t *testing.T) {
 	}
 }
 
-func TestTwoVolumesNeverBecomeOne(t *testing.T) {
+func TestVolumeNameCollisionsAreReported(t *testing.T) {
 	const one, both = "scsi0: fast:vm-100-disk-0\n", "fast:vm-100-disk-0 and slow:vm-100-disk-0"
 	for want, files := range map[string][]string{
 		both + " would both become nas:100/vm-100-disk-0.raw": {one + "scsi1: slow:vm-100-disk-0\n"},
@@ -143,7 +143,7 @@ func TestSingleVolumesAreMappedOrLeftOut(t *testing.T) {
 	}
 }
 
-func TestSettingsOfTheClusterAreNamedForEachGuest(t *testing.T) {
+func TestAnnotateListsLostClusterSettingsPerGuest(t *testing.T) {
 	cluster := pveimport.Cluster{
 		"ha/resources.cfg": "vm: 100\n\tgroup rack1\n\nnot a section\nct: 101\n",
 		"ha/rules.cfg":     "resource-affinity: apart\n\tresources vm:100,vm:1010\n\taffinity negative\n",

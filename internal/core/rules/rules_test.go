@@ -57,7 +57,7 @@ func parse(t testing.TB, lines ...string) []pveconf.HARule {
 	return rs
 }
 
-func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
+func TestConflictListsSmallestSetOfRules(t *testing.T) {
 	tests := map[string]struct {
 		rules []string
 		want  []rules.Conflict
@@ -295,7 +295,7 @@ func some(rs []pveconf.HARule, ids []string) []pveconf.HARule {
 	return slices.DeleteFunc(slices.Clone(rs), func(r pveconf.HARule) bool { return !slices.Contains(ids, r.ID) })
 }
 
-func TestNoRuleOfAContradictionCouldBeLeftOut(t *testing.T) {
+func TestEveryReportedConflictIsMinimal(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rs := anyRules(t)
 		for _, c := range rules.Check(rs, three()) {
@@ -313,7 +313,7 @@ func TestNoRuleOfAContradictionCouldBeLeftOut(t *testing.T) {
 	})
 }
 
-func TestNoSmallerSetOfRulesContradictsItself(t *testing.T) {
+func TestFirstConflictIsSmallestOfAllRuleSubsets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rs := anyRules(t)
 		smallest := len(rs) + 1

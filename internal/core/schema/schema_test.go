@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestEveryMethodIsKnownByNameAndByPath(t *testing.T) {
+func TestMethodLookupByNameAndPath(t *testing.T) {
 	api := Load()
 	if len(api.Methods) < 600 {
 		t.Fatalf("%d methods", len(api.Methods))

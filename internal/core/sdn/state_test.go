@@ -47,7 +47,7 @@ func wantRefusal(t *testing.T, err error, text string) {
 	}
 }
 
-func TestTheFilesResolveToNetworks(t *testing.T) {
+func TestConfigFilesResolveToNetworks(t *testing.T) {
 	ip, prefix := netip.MustParseAddr, netip.MustParsePrefix
 	want := []sdn.Network{
 		{Name: "va", Zone: "nat", Type: sdn.Simple, DHCP: true, Domain: "lab.example", Subnets: []sdn.Subnet{{
@@ -197,7 +197,7 @@ func TestAPrivateNetworkLeavesPendingChangesPending(t *testing.T) {
 	}
 }
 
-func TestAFileIsCheckedWithoutItsReferencesAndOldProblems(t *testing.T) {
+func TestCheckFileIgnoresReferencesAndExistingErrors(t *testing.T) {
 	for k, text := range sampleFiles() {
 		testutil.Must(t, sdn.CheckFile(sdn.Kind(k), nil, []byte(text)))
 	}

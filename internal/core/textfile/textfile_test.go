@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil/textvariants"
 )
 
-func TestVariantsGiveTheCleanText(t *testing.T) {
+func TestSectionsNormalizesEncodingAndWhitespace(t *testing.T) {
 	const text = "dir: nas\n\tpath /mnt/Größe\n\n\tshared 1\n"
 	for name, variant := range textvariants.All(text) {
 		if got, err := textfile.Sections([]byte(variant)); err != nil || string(got) != text {
@@ -21,7 +21,7 @@ func TestVariantsGiveTheCleanText(t *testing.T) {
 	}
 }
 
-func TestSettingsChangesSyntaxAndKeepsFreeText(t *testing.T) {
+func TestSettingsNormalizesSyntaxButNotFreeText(t *testing.T) {
 	for in, want := range map[string]string{
 		"":                              "",
 		"  Memory : 64\t\n":             "memory: 64\n",
@@ -45,7 +45,7 @@ func TestDataThatIsNotTextIsRefused(t *testing.T) {
 	}
 }
 
-func TestExplainNamesTheLookalikeInTheLineOfTheError(t *testing.T) {
+func TestExplainReportsLookalikeCharacterOnErrorLine(t *testing.T) {
 	data := []byte("# “notes”\nnext–id: 5\nname: “web”\nname\xa0x\ncores：2\ncores: x\n")
 	for line, want := range map[int]string{
 		0: "line 2 contains the typographic dash", 3: "typographic quote “ (U+201C)", 4: "not UTF-8",

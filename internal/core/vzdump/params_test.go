@@ -38,7 +38,7 @@ func TestEveryParameterOfTheSchemaIsKnown(t *testing.T) {
 	}
 }
 
-func TestParametersBecomeOptions(t *testing.T) {
+func TestParseOptions(t *testing.T) {
 	for text, want := range map[string]vzdump.Options{
 		"vmid=101,100;101": {
 			Selection: vzdump.Selection{VMIDs: []model.VMID{100, 101}}, Storage: "local", Mode: vzdump.Snapshot,
@@ -63,7 +63,7 @@ func TestParametersBecomeOptions(t *testing.T) {
 	}
 }
 
-func TestAnInvalidParameterIsNamed(t *testing.T) {
+func TestParseOptionsErrorNamesInvalidParameter(t *testing.T) {
 	for text, param := range map[string]string{
 		"": "vmid", "all=0": "vmid", "vmid=abc": "vmid", "vmid=100 all=1": "all", "vmid=100 pool=p": "pool",
 		"vmid=100 exclude=101": "exclude", "all=maybe": "all", "all=1 compress=xz": "compress",

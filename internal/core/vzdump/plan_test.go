@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestEachTimeOfAScheduleIsDueOnce(t *testing.T) {
+func TestJobIsDueOncePerScheduledTime(t *testing.T) {
 	berlin := testutil.Value(time.LoadLocation("Europe/Berlin"))(t)
 	// Each step is the time in UTC, followed by what the planner must decide then. 02:30 in Berlin is 01:30 in winter.
 	for name, c := range map[string]struct{ settings, steps string }{
@@ -71,7 +71,7 @@ VMID  Name                   Status  Time  Size     Backup
 	}
 }
 
-func TestATemplateGetsTheValuesOfARun(t *testing.T) {
+func TestNotificationTemplateReceivesBackupReport(t *testing.T) {
 	r := vzdump.Report{Node: "n1", Outcomes: []vzdump.Outcome{{VMID: 100, Name: "db", Size: 2048, Error: "full"}}}
 	n := r.Notification()
 	n.Data = r.TemplateData()

@@ -337,7 +337,7 @@ func TestOperationsInsideAContainer(t *testing.T) {
 	})
 }
 
-func TestAContainerDiesWithItsDaemonAndKeepsWhatItSynced(t *testing.T) {
+func TestStorageDaemonExitStopsContainerKeepsSyncedData(t *testing.T) {
 	s := newSpec(t)
 	s.IDMap = nil
 	p := start(t, s)

@@ -68,7 +68,7 @@ func TestAStoppedContainerIsMountedOnTheNode(t *testing.T) {
 	}))
 }
 
-func TestAMountEndsAndWritesNothingWhenItsCgroupIsKilled(t *testing.T) {
+func TestKillingCgroupEndsMountWithoutFlushingCache(t *testing.T) {
 	s := newSpec(t)
 	n, v := nodeMountOf(t, s), stoppedMaintenance(t, s)
 	const late = "written after the freeze"

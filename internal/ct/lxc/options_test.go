@@ -129,7 +129,7 @@ func TestOptionsOfAnUnprivilegedApplication(t *testing.T) {
 	}
 }
 
-func TestOptionsOfAPrivilegedContainerBesideTheUsersOwn(t *testing.T) {
+func TestPrivilegedOptionsApplyAndUserLXCIsUntouched(t *testing.T) {
 	s := newSpec(t)
 	const public = "/var/lib/lxc"
 	testutil.Must(t, unix.Mount("tmpfs", public, "tmpfs", 0, ""))

@@ -141,7 +141,7 @@ func TestKilledProcessReleasesVolume(t *testing.T) {
 	})
 }
 
-func TestANewVolumeStoresLargeAttributesAndNamesThoseThatDoNotFit(t *testing.T) {
+func TestNewVolumeStoresLargeXattrsAndReportsOversizedOnes(t *testing.T) {
 	needVolumes(t)
 	large, modified := strings.Repeat("x", 60_000), time.Unix(1e9, 0)
 	archiveOf := func(count int, value string) io.Reader {

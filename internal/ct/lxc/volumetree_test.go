@@ -23,7 +23,7 @@ func runIn(t *testing.T, root *os.File, script string) string {
 	return string(out)
 }
 
-func TestAViewOfVolumesHasUnshiftedOwnersAndChangesNothing(t *testing.T) {
+func TestViewTreeIsReadOnlyWithUnshiftedOwners(t *testing.T) {
 	needVolumes(t)
 	dir := t.TempDir()
 	volumes := []TreeVolume{
@@ -59,7 +59,7 @@ func TestAViewOfVolumesHasUnshiftedOwnersAndChangesNothing(t *testing.T) {
 	}))
 }
 
-func TestAViewReplaysTheJournal(t *testing.T) {
+func TestViewTreeReplaysFileSystemJournal(t *testing.T) {
 	needVolumes(t)
 	dir := t.TempDir()
 	img, crashed := newImage(t, dir, storage.Raw, "16M"), Image{filepath.Join(dir, "crashed.raw"), storage.Raw}
@@ -76,7 +76,7 @@ func TestAViewReplaysTheJournal(t *testing.T) {
 	}))
 }
 
-func TestAStartPreparesTheVolumesThatHoldTheSystem(t *testing.T) {
+func TestPrepareHookWritesToVolumeMountedAtEtc(t *testing.T) {
 	s := newSpec(t)
 	s.Entrypoint, s.HaltSignal = []string{"/bin/busybox", "sleep", "1000"}, "SIGKILL"
 	s.Mounts = append(s.Mounts, newVolume(t, "mp0", "/etc"))

@@ -119,7 +119,7 @@ func TestEveryCompressionIsDetectedAndEveryTruncationReported(t *testing.T) {
 	}
 }
 
-func TestOtherFilesAreRefused(t *testing.T) {
+func TestNonTemplateFilesAreRejected(t *testing.T) {
 	for want, data := range map[string][]byte{
 		"contains no files":        nil,
 		"not a container template": bytes.Repeat([]byte("<html>"), 200),
@@ -200,7 +200,7 @@ func TestNoEntryChangesAnythingOutsideTheRoot(t *testing.T) {
 	wantInvalid(t, err, `".."`)
 }
 
-func TestAnAbsoluteLinkLeadsIntoTheRoot(t *testing.T) {
+func TestAbsoluteSymlinkResolvesInsideRoot(t *testing.T) {
 	dir, _, err := unpack(t,
 		pack(t, file("usr/lib/a", "1"), special(tar.TypeSymlink, "lib", "/usr/lib"), file("lib/b", "2")))
 	testutil.Must(t, err)

@@ -11,7 +11,7 @@ import (
 
 func followProfiles(c *Config) { c.Params = lease.Params{} }
 
-func TestTheGuardFollowsTheProfileThatTheAgentNames(t *testing.T) {
+func TestGuardUsesLeaseProfileRequestedByAgent(t *testing.T) {
 	r := startRig(t, followProfiles)
 	deadline := r.clock.now() + 40*time.Second
 	if err := r.client.Renew(t.Context(), 1, deadline); !errors.Is(err, model.ErrInvalid) {

@@ -30,7 +30,7 @@ func system(t *testing.T, script string) (ifupdown.System, *netconf.Config) {
 	return s, c
 }
 
-func TestTheCheckAcceptsWrongAndOldWarnings(t *testing.T) {
+func TestCheckIgnoresSpuriousAndPreexistingWarnings(t *testing.T) {
 	const mtu = `echo "warning: vmbr0: bridge inherits mtu from its ports. There is no need to assign mtu on a bridge";`
 	const mako = `echo "warning: unable to set template lookup path: are you sure 'python-mako'is installed?";`
 	for script, want := range map[string]string{

@@ -41,7 +41,7 @@ func TestInterfacesExcludeGuestDevices(t *testing.T) {
 }
 
 // Not every test kernel can create these.
-func TestAVLANNamesItsParentAndABondItsMode(t *testing.T) {
+func TestDescribeReportsVLANParentAndBondMode(t *testing.T) {
 	names := map[int]string{1: "eno1"}
 	vlan := describe(&netlink.Vlan{Name: "eno1.7", ParentIndex: 1, VlanId: 7}, names)
 	bond := describe(&netlink.Bond{Name: "bond0", Mode: netlink.BOND_MODE_802_3AD}, names)

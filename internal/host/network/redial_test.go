@@ -20,7 +20,7 @@ type pipeWithPaths struct {
 	paths int
 }
 
-func TestAConnectionIsReplacedOnlyWhenANewOneGetsASecondPath(t *testing.T) {
+func TestRedialerReplacesConnectionOnlyToGainSecondPath(t *testing.T) {
 	server := httptest.NewTLSServer(nil)
 	server.Close() // only its certificate is needed
 	synctest.Test(t, func(t *testing.T) {

@@ -307,7 +307,7 @@ func TestMalformedPacketsDoNotDisturbTracking(t *testing.T) {
 	r.want("a connection", r.guest.reaches(r.other, 80), true)
 }
 
-func TestAFloodedPacketLeavesAConnectionWithItsGuest(t *testing.T) {
+func TestFloodedPacketDoesNotChangeConnectionOwner(t *testing.T) {
 	r := newLab(t)
 	const accepting, unknownMAC = enabled + "policy_in: ACCEPT\n", "02:00:00:00:00:99"
 	for _, c := range []struct {

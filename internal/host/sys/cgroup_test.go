@@ -146,7 +146,7 @@ func TestWaitEndsWithItsContext(t *testing.T) {
 	}
 }
 
-func TestAMarkStaysWithItsCgroup(t *testing.T) {
+func TestCgroupMarkIsSetReadAndCleared(t *testing.T) {
 	c := newCgroup(t)
 	if _, ok, err := c.Mark("sauh.test"); ok || err != nil {
 		t.Fatalf("Mark() of an unmarked cgroup = %v, %v", ok, err)

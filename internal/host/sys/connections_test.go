@@ -114,7 +114,7 @@ func TestUnsentDataIsDiscardedOnExit(t *testing.T) {
 
 // Only root may list the descriptors of a process that is exiting. That is no error, unlike the refusal to list those
 // of a process that keeps running.
-func TestOnlyAnExitingProcessMayHideItsConnections(t *testing.T) {
+func TestUnreadableFDsAreIgnoredOnlyForExitingProcess(t *testing.T) {
 	// Freeing its buffer makes the exit take some milliseconds.
 	cmd := exec.CommandContext(t.Context(), "dd", "if=/dev/zero", "bs=256M", "count=1")
 	out, err := cmd.StdoutPipe()

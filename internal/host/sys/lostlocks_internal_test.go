@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestLocksAreLostOnlyIfJustTheOldDescriptorFails(t *testing.T) {
+func TestLocksCountAsLostIfOnlyOldDescriptorFails(t *testing.T) {
 	works, fails := func() error { return nil }, func() error { return unix.EIO }
 	reads := 0
 	recovers := func() error {

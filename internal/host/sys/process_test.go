@@ -89,7 +89,7 @@ func TestExitedProcessIsReportedAsDone(t *testing.T) {
 	}
 }
 
-func TestAFileIsLockedOnce(t *testing.T) {
+func TestFileAndRangeLocksAreExclusive(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
 	first, err := sys.TryLockFile(path)
 	if err != nil {

@@ -38,13 +38,13 @@ func TestSetSessionNice(t *testing.T) {
 	}
 }
 
-func TestACgroupWithoutTheController(t *testing.T) {
+func TestWeightFailsWithoutCPUController(t *testing.T) {
 	if _, err := Cgroup(t.TempDir()).Weight(); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("weight without the cpu controller: %v, want fs.ErrNotExist", err)
 	}
 }
 
-func TestACgroupHasAWeight(t *testing.T) {
+func TestCgroupCPUWeightRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "cpu.weight"), []byte("100\n"), 0o600); err != nil {
 		t.Fatal(err)

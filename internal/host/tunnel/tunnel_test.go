@@ -314,7 +314,7 @@ func TestLongOutageEndsStreamAtBothEnds(t *testing.T) {
 }
 
 // A network can be bad enough to connect and carry nothing.
-func TestNetworkThatOnlyConnectsIsAbandoned(t *testing.T) {
+func TestNetworkThatConnectsButDropsDataIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		good := newCable()
 		near, a := local()

@@ -79,7 +79,7 @@ func plan(t *testing.T, s *installertest.Server, text string, reinstall bool) (*
 	return p, err
 }
 
-func TestSpellingsOfAFileGiveTheSamePlan(t *testing.T) {
+func TestEquivalentAnswerFilesGiveSamePlan(t *testing.T) {
 	s := installertest.New(t)
 	want := &installer.Plan{
 		Disk: s.Devices[0], Node: "n2", Domain: "example.com", Password: "top secret", TimeZone: "Asia/Jakarta",
@@ -231,7 +231,7 @@ func TestMachineIsNotReinstalledUnlessRequested(t *testing.T) {
 	testutil.Value(plan(t, s, overwriting, false))(t)
 }
 
-func TestALeaseBecomesTheStaticAddress(t *testing.T) {
+func TestDHCPLeaseBecomesStaticAddress(t *testing.T) {
 	s := installertest.New(t)
 	s.Leases["eno2"] = installer.Lease{Address: netip.MustParsePrefix("10.0.0.5/24")}
 	text := edited(t, static, "", `fqdn = "n2.example.com"`, `fqdn = {source = "from-dhcp", domain = "lan"}`)
@@ -251,7 +251,7 @@ func TestALeaseBecomesTheStaticAddress(t *testing.T) {
 	}
 }
 
-func TestAMembersPasswordIsExchangedForAKey(t *testing.T) {
+func TestMemberPasswordIsExchangedForJoinKey(t *testing.T) {
 	for _, member := range []string{installertest.Member, "https://" + installertest.Member + ":8006/"} {
 		text := edited(t, `create = "demo"`, join, installertest.Member, member)
 		p := testutil.Value(plan(t, installertest.New(t), text, false))(t)
@@ -271,7 +271,7 @@ func TestTheManualsExampleIsValid(t *testing.T) {
 	testutil.Value(answer.Parse([]byte(joining)))(t)
 }
 
-func TestASyntaxErrorNamesEachFieldOfTheManual(t *testing.T) {
+func TestSyntaxErrorNamesAnyDocumentedField(t *testing.T) {
 	page := testutil.Value(os.ReadFile("../../../docs/reference/answer-file.md"))(t)
 	names := 0
 	for _, cell := range regexp.MustCompile("(?m)^\\| `[a-z][^|]*").FindAllString(string(page), -1) {

@@ -100,7 +100,7 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 	}
 }
 
-func TestAFileIsTheSameHoweverItIsRead(t *testing.T) {
+func TestFileContentDoesNotDependOnReadSize(t *testing.T) {
 	f := File{MiB: 1, Seed: 5}
 	whole, err := io.ReadAll(f.Reader())
 	if err != nil || int64(len(whole)) != f.Size() {

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheWorkloadEndsWithTheServices(t *testing.T) {
+func TestIntegrityWorkloadStopsWhenGuestServicesStop(t *testing.T) {
 	var writers *integrity.Writers
 	t.Cleanup(func() { // runs after the services have ended
 		defer writers.Stop()

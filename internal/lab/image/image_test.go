@@ -224,7 +224,7 @@ func TestImageNameDependsOnContent(t *testing.T) {
 	}
 }
 
-func TestAMissingGuestProgramIsNamed(t *testing.T) {
+func TestBuildErrorNamesMissingGuestBinary(t *testing.T) {
 	_, err := Build(t.Context(), Options{Guest: "/nowhere/sauh-guest", CacheDir: t.TempDir()})
 	if err == nil || !strings.Contains(err.Error(), "/nowhere/sauh-guest") {
 		t.Errorf("got %v", err)

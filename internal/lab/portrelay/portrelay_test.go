@@ -72,7 +72,7 @@ func mustEcho(t *testing.T, p Port) {
 	}
 }
 
-func TestAPortIsReportedWhileItIsTakenAndRelayedUntilItsForwardEnds(t *testing.T) {
+func TestBusyPortIsReportedThenRelayedUntilForwardIsRemoved(t *testing.T) {
 	r, c := newRelay(t)
 	occupied := testutil.Value(net.Listen("tcp4", "127.0.0.1:0"))(t)
 	p := Port{"tcp", occupied.Addr().(*net.TCPAddr).Port}

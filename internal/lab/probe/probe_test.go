@@ -208,7 +208,7 @@ func TestAStreamThatEndsIsReportedAsBrokenAndNotReplaced(t *testing.T) {
 	}
 }
 
-func TestADownloadFindsAChangedByteAndAMissingEnd(t *testing.T) {
+func TestDownloadDetectsCorruptionAndTruncation(t *testing.T) {
 	file := guest.File{MiB: 1, Seed: 3}
 	content, err := io.ReadAll(file.Reader())
 	if err != nil {

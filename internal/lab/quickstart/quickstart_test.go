@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestTheProbeGuestNeverTakesAUsersID(t *testing.T) {
+func TestProbeGuestNeverReusesVMIDOfUsersGuest(t *testing.T) {
 	for what, c := range map[string]struct {
 		guests   []model.Guest
 		recorded model.VMID

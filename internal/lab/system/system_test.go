@@ -34,7 +34,7 @@ func newHost(t *testing.T, hostFiles ...string) {
 	}
 }
 
-func TestProgramsComeFromSystemAndNamedPathsFromHost(t *testing.T) {
+func TestOnlyHomeLabAndGivenPathsAreMountedFromHost(t *testing.T) {
 	t.Setenv("HOME", "/var/home/ann")
 	newHost(t, "/var/lib/dpkg/status", "/var/home/ann/key", "/var/images/guest.img", "/var/lib/sauh-lab/room/log")
 	hostVar := testutil.Value(os.OpenRoot("/var"))(t)
@@ -55,7 +55,7 @@ func TestProgramsComeFromSystemAndNamedPathsFromHost(t *testing.T) {
 	}
 }
 
-func TestAPathThatTheSystemNeedsIsRefused(t *testing.T) {
+func TestHostMountOverSystemDirectoryIsRejected(t *testing.T) {
 	newHost(t)
 	if _, err := planMounts([]string{"/var/lib"}); err == nil ||
 		!strings.Contains(err.Error(), "has its own /var/lib") {

@@ -34,7 +34,7 @@ func pass(d time.Duration) {
 	synctest.Wait()
 }
 
-func TestItExpiresOnceWhenItIsNotFed(t *testing.T) {
+func TestUnfedWatchdogExpiresOnce(t *testing.T) {
 	bubble(t, func(t *testing.T, d *Device, expired *atomic.Int32) {
 		pass(time.Hour)
 		if expired.Load() != 0 {
@@ -56,7 +56,7 @@ func TestItExpiresOnceWhenItIsNotFed(t *testing.T) {
 	})
 }
 
-func TestWritesAndKeepAlivesFeedIt(t *testing.T) {
+func TestWritesAndKeepAlivesFeedWatchdog(t *testing.T) {
 	bubble(t, func(t *testing.T, d *Device, expired *atomic.Int32) {
 		open(t, d, 5*time.Second)
 		for range 10 {
@@ -76,7 +76,7 @@ func TestWritesAndKeepAlivesFeedIt(t *testing.T) {
 	})
 }
 
-func TestOnlyAMagicCloseDisarmsIt(t *testing.T) {
+func TestOnlyMagicCloseDisarmsWatchdog(t *testing.T) {
 	bubble(t, func(t *testing.T, d *Device, expired *atomic.Int32) {
 		open(t, d, 5*time.Second)
 		d.Write([]byte("xVx"))
@@ -101,7 +101,7 @@ func TestOnlyAMagicCloseDisarmsIt(t *testing.T) {
 	})
 }
 
-func TestItHasOneHolder(t *testing.T) {
+func TestSecondOpenReturnsEBUSY(t *testing.T) {
 	bubble(t, func(t *testing.T, d *Device, _ *atomic.Int32) {
 		open(t, d, time.Minute)
 		if errno := d.Open(); errno != syscall.EBUSY {

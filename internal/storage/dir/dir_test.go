@@ -94,7 +94,7 @@ func btrfs(t *testing.T) string {
 	return path
 }
 
-func TestDirPassesTheSuiteWhereFilesShareBlocks(t *testing.T) {
+func TestDirPassesTheSuiteWithReflinks(t *testing.T) {
 	testutil.Slow(t, "repeats the suite on another file system")
 	btrfs(t) // skips once instead of in every subtest
 	s := suite(btrfs)
@@ -102,7 +102,7 @@ func TestDirPassesTheSuiteWhereFilesShareBlocks(t *testing.T) {
 	storagetest.Run(t, s)
 }
 
-func TestRawImagesHaveSnapshotsWhereFilesShareBlocks(t *testing.T) {
+func TestRawImagesSupportSnapshotsWithReflinks(t *testing.T) {
 	d := open(t, dir.Config{Name: "nas", Path: btrfs(t)})
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	if err != nil {

@@ -51,7 +51,7 @@ func TestAnFstabEntryThatIsMountedByHandDoesNotCount(t *testing.T) {
 	}
 }
 
-func TestOnlyANetworkFileSystemNeedsNoMarkerAboveTheKnownMount(t *testing.T) {
+func TestUnmarkedParentMountIsAcceptedOnlyIfNetworkFileSystem(t *testing.T) {
 	for source, accepted := range map[string]bool{"nas:/export": true, "//nas/share": true, "/dev/sdb1": false} {
 		point := tmpfs(t, "1m")
 		testutil.Must(t, unix.Mount(source, point, "tmpfs", 0, "size=1m"))

@@ -210,7 +210,7 @@ func TestImageWithExternalDataIsNotImported(t *testing.T) {
 
 // Rejecting an extent after qemu-img has opened it as root is too late: opening a device can have side effects. These
 // files do not exist, so qemu-img would report any attempt to open them.
-func TestNoExtentIsOpenedBeforeItIsRefused(t *testing.T) {
+func TestExternalVMDKExtentIsRejectedWithoutBeingOpened(t *testing.T) {
 	at := t.TempDir()
 	describe := func(extent string) string {
 		return "# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\n" + extent +

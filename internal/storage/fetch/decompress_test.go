@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestADecompressedFileEndsOnlyIfItIsCompleteAndVerified(t *testing.T) {
+func TestDecompressReturnsEOFOnlyIfCompleteAndVerified(t *testing.T) {
 	content := strings.Repeat("a disk image ", 1000)
 	programs := map[string]string{"gz": "gzip", "bz2": "bzip2", "xz": "xz", "zst": "zstd", "lzo": "lzop"}
 	for format, program := range programs {

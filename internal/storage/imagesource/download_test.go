@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAWaitForTheChecksumIsExplained(t *testing.T) {
+func TestSlowChecksumDownloadLogsNotice(t *testing.T) {
 	explained := make(chan struct{})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		select {

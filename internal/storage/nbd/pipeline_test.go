@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestHeadersAreAtTheStartOfAMessage(t *testing.T) {
+func TestNextMessageEndsBatchAfterLargePayload(t *testing.T) {
 	var calls []*call
 	for _, size := range []int{4096, 4096, 4096, 4096, 256 << 10, 512, 32 << 10, 512} {
 		calls = append(calls, &call{payload: make([]byte, size)})

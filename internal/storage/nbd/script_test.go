@@ -175,7 +175,7 @@ func TestARefusedRequestLeavesTheConnectionUsable(t *testing.T) {
 	}
 }
 
-func TestStatusUsesItsContextAndEndsAtTheRequestedLength(t *testing.T) {
+func TestStatusFiltersByMetaContextAndClampsLength(t *testing.T) {
 	c := opened(t, part(0, chunkStatus, allocationID+1, []uint32{50, 1}),
 		part(chunkDone, chunkStatus, allocationID, []uint32{10, 0, 1000, Zero, 5, 0}))
 	got := testutil.Value(c.Status(Allocation, 100, 50))(t)

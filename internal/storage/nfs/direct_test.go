@@ -131,7 +131,7 @@ func TestClientSelection(t *testing.T) {
 }
 
 // A header written by a guest must not make qemu-img open another file.
-func TestAHeaderThatNamesOtherFilesIsRefused(t *testing.T) {
+func TestImageWithForeignBackingFileIsRejected(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
 	make := func(backing, format string) string {

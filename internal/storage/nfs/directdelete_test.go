@@ -61,7 +61,7 @@ func wantInUse(t *testing.T, err error) {
 }
 
 // The ID of a base that is itself a clone starts with its own base, which its clones' headers do not mention.
-func TestABaseThatIsACloneKeepsItsClones(t *testing.T) {
+func TestClonedBaseWithClonesCannotBeDeleted(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	v, err := d.MakeBase(t.Context(), clone(t, d, base(t, d)).ID)
 	if err != nil {
@@ -186,7 +186,7 @@ func TestServerCannotMakeQemuImgReadNodeFiles(t *testing.T) {
 }
 
 // The server may have linked the image although its reply was lost.
-func TestAbandonRemovesPublishedName(t *testing.T) {
+func TestDiscardPublishedRemovesLinkedImage(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
 	kept, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20})

@@ -155,7 +155,7 @@ func TestAMountedStorageNeedsNoNameServer(t *testing.T) {
 	}
 }
 
-func TestACallReturnsInTimeWhileTheKernelWaits(t *testing.T) {
+func TestCallTimesOutWhileKernelMountHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{hang: make(chan struct{})}
 		d := driver(t, f, Config{})

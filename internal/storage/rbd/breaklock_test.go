@@ -40,7 +40,7 @@ func TestOnlyTheLockOfAFencedNodeIsBroken(t *testing.T) {
 }
 
 // Callers fall back to the program, so nothing else would notice a shortcut that never works.
-func TestTheShortcutAndTheCephProgramAgree(t *testing.T) {
+func TestRadosFastPathMatchesCephCLI(t *testing.T) {
 	t.Parallel()
 	ceph := []string{"ceph", "--format", "json", "--connect-timeout", "60", "--id", "admin", "--conf", plain(t).Conf}
 	both := func(command, want string, present bool) {

@@ -181,7 +181,7 @@ func TestMirrorSnapshotsWorkOnTheImageOfARunningGuest(t *testing.T) {
 	do("read -P 1 0 1k")
 }
 
-func TestAGuestGetsNoKeyForAParentThatDoesNotListIt(t *testing.T) {
+func TestGuestKeyIsRefusedForForgedCloneParent(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	d, g := open(t, cfg), guestClient{cfg: cfg}

@@ -36,7 +36,7 @@ func withoutManager(t *testing.T, rbd string) *Driver {
 	return testutil.Value(New(Config{Name: "fast", Pool: "rbd", Conf: os.DevNull}))(t)
 }
 
-func TestARemovalContinuesIfNoManagerTakesOver(t *testing.T) {
+func TestImageRemovalContinuesWithoutCephManager(t *testing.T) {
 	testutil.Slow(t, "waits for the hand-over")
 	d := withoutManager(t, `until [ -e "${0%rbd}ceph.asked" ]; do sleep 0.1; done; sleep 0.5; echo 100% complete >&2`)
 	var done int64
@@ -47,7 +47,7 @@ func TestARemovalContinuesIfNoManagerTakesOver(t *testing.T) {
 	}
 }
 
-func TestACancelledRemovalThatNoManagerTakesOverNamesTheRemedy(t *testing.T) {
+func TestCancelledRemovalWithoutCephManagerNamesRemedy(t *testing.T) {
 	d := withoutManager(t, `echo 1% complete >&2; exec sleep 600`)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -104,7 +104,7 @@ func TestRBDPassesTheSuite(t *testing.T) {
 	})
 }
 
-func TestASentImageReportsItsTotal(t *testing.T) {
+func TestSendReportsProgressWithTotalSize(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	d := open(t, cfg)

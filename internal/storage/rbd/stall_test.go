@@ -23,7 +23,7 @@ func TestARollbackReportsItsProgress(t *testing.T) {
 }
 
 // It pauses the whole cluster, so it is not parallel.
-func TestAClientThatWaitsForCephDoesNotCountAsAdvancing(t *testing.T) {
+func TestClientBlockedOnCephHitsStallTimeout(t *testing.T) {
 	cfg := config(t)
 	large(t, cfg, "1G")
 	output(t, "ceph", "-c", cfg.Conf, "osd", "pause")

@@ -274,7 +274,7 @@ func (f failing) Receive(
 	})
 }
 
-func TestAResumedFirstSyncEndsWithTheWritesBetweenItsAttempts(t *testing.T) {
+func TestResumedInitialSyncIncludesWritesBetweenAttempts(t *testing.T) {
 	j := &job{t: t, id: "100-0"}
 	j.near, j.far = openZFSNodes(t)
 	if os.Getenv(machine) != "" { // a pattern would be compressed to nothing

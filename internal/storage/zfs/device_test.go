@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/storage/storagetest"
 )
 
-func TestFindingADeviceWaitsForThePoolLockAndNamesIt(t *testing.T) {
+func TestDeviceLookupWaitsForPoolLockAndReportsIt(t *testing.T) {
 	if os.Getenv(machine) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}

@@ -112,7 +112,7 @@ func TestInterruptedTransferIsResumed(t *testing.T) {
 	}
 }
 
-func TestStalePartIsDiscarded(t *testing.T) {
+func TestStalePartialReceiveIsDiscarded(t *testing.T) {
 	near, far := openZFSNodes(t)
 	ctx := t.Context()
 	newDisk(t, near)
@@ -146,7 +146,7 @@ func TestStalePartIsDiscarded(t *testing.T) {
 	noParts(t, far)
 }
 
-func TestTakeoverDiscardsPart(t *testing.T) {
+func TestTakeoverDiscardsPartialReceive(t *testing.T) {
 	near, far := openZFSNodes(t)
 	ctx := t.Context()
 	newDisk(t, near)

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestADaemonThatWaitsForAWithdrawnRequestResumes(t *testing.T) {
+func TestStalledZFSFuseDaemonIsResumed(t *testing.T) {
 	library, trigger := preload(t, "stall"), filepath.Join(t.TempDir(), "stall")
 	d := secondDaemon(t, "LD_PRELOAD="+library, "STALL_FILE="+trigger)
 	var mounted []string

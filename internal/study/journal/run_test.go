@@ -191,7 +191,7 @@ func TestTheSummaryOfARunThatFailedHasNullForWhatIsMissing(t *testing.T) {
 	golden.Check(t, "testdata/bad.json", string(got))
 }
 
-func TestTheSummaryOfNothingIsAFailureWithEmptyLists(t *testing.T) {
+func TestSummaryOfEmptyRunFailsWithEmptyLists(t *testing.T) {
 	got, err := Summary(&Run{})
 	if err != nil {
 		t.Fatal(err)
@@ -210,7 +210,7 @@ func TestTheSummaryOfNothingIsAFailureWithEmptyLists(t *testing.T) {
 	}
 }
 
-func TestARunPassesOnlyWithParametersAllMetAndNoFailedStep(t *testing.T) {
+func TestRunPassesOnlyIfAllCriteriaAreMetAndNoStepFails(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(*Run)
 		want   bool
@@ -229,7 +229,7 @@ func TestARunPassesOnlyWithParametersAllMetAndNoFailedStep(t *testing.T) {
 	}
 }
 
-func TestLedgersAddUpOverGuestsAndNotOverChecks(t *testing.T) {
+func TestTotalsSumPerGuestNotPerCheck(t *testing.T) {
 	a, l, w := Totals([]LedgerCheck{
 		{Guest: "a", Acknowledged: 10},
 		{Guest: "a", Acknowledged: 20, Lost: 2},
@@ -241,7 +241,7 @@ func TestLedgersAddUpOverGuestsAndNotOverChecks(t *testing.T) {
 	}
 }
 
-func TestFiguresHaveThreeDigitsAndGroupsOfThousands(t *testing.T) {
+func TestFormatNumberRoundsAndGroupsThousands(t *testing.T) {
 	for v, want := range map[float64]string{
 		0: "0", 1.0834: "1.08", 10.43: "10.4", 548.02: "548", 1432: "1\u2009432", 1234567: "1\u2009234\u2009567",
 		-1500: "-1\u2009500",

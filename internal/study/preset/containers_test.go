@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-func TestEachContainerTargetIsJudgedByItsOwnFigure(t *testing.T) {
+func TestEachContainerTargetChecksItsOwnMetric(t *testing.T) {
 	set := func(name, metric string, values ...float64) func(*result.Study) {
 		return func(s *result.Study) {
 			for i, v := range values {

@@ -29,7 +29,7 @@ func TestDrainMustBeatSerialMigrationsWithDowntimeBelowASecond(t *testing.T) {
 	}
 }
 
-func TestTheBenchmarksTargetAppliesToTheBaselineWithEqualPriority(t *testing.T) {
+func TestBenchmarkComparesAgainstEqualPriorityBaseline(t *testing.T) {
 	e := &result.Experiment{
 		Name: "migration-idle", Kind: result.Migration, Runs: 1, Trials: []result.Trial{{Values: map[string]float64{
 			result.DowntimeMS: 110, result.QMPDowntimeMS: 50, result.TunedDowntimeMS: 100,
@@ -46,7 +46,7 @@ func TestTheBenchmarksTargetAppliesToTheBaselineWithEqualPriority(t *testing.T) 
 	}
 }
 
-func TestTheBenchmarkFailsOnlyIfTheIntervalLiesAboveTheTarget(t *testing.T) {
+func TestBenchmarkFailsOnlyIfConfidenceIntervalExceedsTarget(t *testing.T) {
 	for name, c := range map[string]struct {
 		sauh    []float64 // against 100 ms; 0 is a failed trial
 		outcome result.Outcome

@@ -72,7 +72,7 @@ func verdicts(r *journal.Run) map[string]bool {
 }
 
 // Each row changes a good run in one way and names the parameters that are then not met.
-func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
+func TestEachDefectFailsOnlyItsOwnCriterion(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(*journal.Run)
 		missed []string
@@ -177,7 +177,7 @@ func clearAcknowledged(checks []journal.LedgerCheck) {
 	}
 }
 
-func TestUnmeasuredValuesHaveNoFigure(t *testing.T) {
+func TestUnmeasuredCriteriaHaveNoValueAndFail(t *testing.T) {
 	for _, p := range judge(&journal.Run{}) {
 		if p.Measured != nil || p.Decisive != nil && p.Decisive.Measured != nil || p.Pass || len(p.Checks) == 0 {
 			t.Errorf("%s: measured %v, pass %v, %d checks", p.Name, p.Measured, p.Pass, len(p.Checks))
@@ -202,7 +202,7 @@ func slowRun() *journal.Run {
 }
 
 // Programs find a figure in summary.json by the name or position of its parameter and check.
-func TestASlowRunPassesWithTheReleasedChecks(t *testing.T) {
+func TestSlowRunPassesAndCheckNamesStayStable(t *testing.T) {
 	var got []string
 	for _, p := range slowRun().Parameters {
 		got = append(got, fmt.Sprintf("%s = %s, pass %v", p.Name, journal.Value(p.Measured, p.Unit), p.Pass))
@@ -236,7 +236,7 @@ func TestASlowRunPassesWithTheReleasedChecks(t *testing.T) {
 	}
 }
 
-func TestTheTableShowsInformationAndThePartsOfEachRecovery(t *testing.T) {
+func TestTableShowsInfoRowsAndRecoveryPhases(t *testing.T) {
 	r := slowRun()
 	r.Warnings = []journal.Failure{{At: time.Second, Step: "comparison with bare QMP", Reason: "QEMU exited"}}
 	var out strings.Builder

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-func TestTheReportAndTheSlidesJudgeTheRatioByItsInterval(t *testing.T) {
+func TestReportAndSlidesJudgeRatioByConfidenceInterval(t *testing.T) {
 	for _, c := range []struct {
 		preset    string
 		downtimes []float64 // against 100 ms with equal priority

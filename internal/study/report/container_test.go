@@ -41,14 +41,14 @@ func containerAnswer(s *result.Study) string {
 	return strings.Join(newDocument(s).container(s.Select(isContainer)).answer, "\n") + "\n"
 }
 
-func TestTheAnswerOnContainersInBothLanguages(t *testing.T) {
+func TestContainerConclusionMatchesGoldenFile(t *testing.T) {
 	s := withContainers(t)
 	english := containerAnswer(s)
 	s.Language = "id"
 	golden.Check(t, "testdata/containers.txt", english+"\n"+containerAnswer(s))
 }
 
-func TestContainersChangeNoAnswerOnVMs(t *testing.T) {
+func TestContainerResultsDoNotChangeVMConclusions(t *testing.T) {
 	with := answers(withContainers(t))
 	for line := range strings.Lines(answers(example(t))) {
 		if !strings.Contains(with, line) {
@@ -57,7 +57,7 @@ func TestContainersChangeNoAnswerOnVMs(t *testing.T) {
 	}
 }
 
-func TestTheVerdictSaysThatItsDowntimeLeavesContainersOut(t *testing.T) {
+func TestVerdictNotesDowntimeLimitExcludesContainers(t *testing.T) {
 	const want = "the 1 s criterion for live migration does not apply to it; in 1 migration, it was down for up to " +
 		"1,500 ms"
 	if caption := newDocument(withContainers(t)).sections[0].blocks[0].text; !strings.Contains(caption, want) {
@@ -65,7 +65,7 @@ func TestTheVerdictSaysThatItsDowntimeLeavesContainersOut(t *testing.T) {
 	}
 }
 
-func TestAVMUnderAnotherScheduleIsNotCompared(t *testing.T) {
+func TestVMWithDifferentFaultScheduleIsNotCompared(t *testing.T) {
 	s := withContainers(t)
 	vm := &s.Find("recovery-availability").Trials[0]
 	vm.Events = vm.Events[:1]

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-func TestReleasedResultsSayThatTheyHaveOnlyTheLedger(t *testing.T) {
+func TestOldResultsAreMarkedAsLackingIntegrityWorkload(t *testing.T) {
 	s := example(t)
 	for language, want := range map[string]string{"en": "lost (ledger only)", "id": "hilang (hanya ledger)"} {
 		s.Language = language

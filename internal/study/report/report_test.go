@@ -30,14 +30,14 @@ func answers(s *result.Study) string {
 	return b.String()
 }
 
-func TestTheAnswersOfAStudyInBothLanguages(t *testing.T) {
+func TestConclusionsMatchGoldenFileInBothLanguages(t *testing.T) {
 	s := example(t)
 	english := answers(s)
 	s.Language = "id"
 	golden.Check(t, "testdata/answers.txt", english+"\n"+answers(s))
 }
 
-func TestTheAnswersFollowTheData(t *testing.T) {
+func TestConclusionsReflectMeasuredValues(t *testing.T) {
 	set := func(name, metric string, v float64) func(*result.Study) {
 		return func(s *result.Study) { s.Find(name).Trials[0].Values[metric] = v }
 	}
@@ -120,7 +120,7 @@ func mustBeSound(t *testing.T, name string, s *result.Study) (all string) {
 	return all
 }
 
-func TestAnyPartOfAStudyHasAReport(t *testing.T) {
+func TestReportRendersForPartialStudy(t *testing.T) {
 	whole := example(t)
 	if figures := newDocument(whole).figures(); len(figures) != 12 {
 		t.Errorf("%d charts", len(figures))
@@ -158,7 +158,7 @@ func hostileStudy(t *testing.T) *result.Study {
 	return s
 }
 
-func TestNamesStayText(t *testing.T) {
+func TestNamesAreEscapedInReport(t *testing.T) {
 	all := mustBeSound(t, "hostile names", hostileStudy(t))
 	if strings.Contains(all, "<script") ||
 		!strings.Contains(all, "&lt;script&gt;alert(1)&lt;/script&gt;&#34;&amp; %d*x*") {
@@ -166,7 +166,7 @@ func TestNamesStayText(t *testing.T) {
 	}
 }
 
-func TestNumbersFollowTheLanguage(t *testing.T) {
+func TestNumberFormatDependsOnLanguage(t *testing.T) {
 	en, id := language{}, language{indonesian: true}
 	got := strings.Join([]string{
 		en.number(1234.5), id.number(1234.5), en.number(1.234), id.number(12.34), id.tick(-0.5), en.percent(99.999, 2),
@@ -176,7 +176,7 @@ func TestNumbersFollowTheLanguage(t *testing.T) {
 	}
 }
 
-func TestWithoutTheToolsHTMLAndDataAreStillWritten(t *testing.T) {
+func TestHTMLAndDataAreWrittenWithoutConverters(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	dir := t.TempDir()
 	w, err := Write(t.Context(), dir, example(t))
@@ -192,7 +192,7 @@ func TestWithoutTheToolsHTMLAndDataAreStillWritten(t *testing.T) {
 	}
 }
 
-func TestAFormatThatCannotBeUpdatedIsKeptAndNamed(t *testing.T) {
+func TestStalePDFIsKeptAndReportedWithoutConverter(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	old := filepath.Join(t.TempDir(), "report.pdf")
 	testutil.Must(t, os.WriteFile(old, []byte("old"), 0o600))
@@ -227,7 +227,7 @@ func TestAPresetKeepsItsOwnSummary(t *testing.T) {
 	}
 }
 
-func TestTheToolsWriteAllFormatsWithTheirCharts(t *testing.T) {
+func TestConvertersWriteAllFormatsWithCharts(t *testing.T) {
 	for _, program := range []string{"pandoc", "rsvg-convert", "weasyprint"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("%s is not installed: run `make setup-study`", program)

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/study/journal"
 )
 
-func TestAResumedStudyRecordsOtherSoftware(t *testing.T) {
+func TestResumedStudyRecordsEarlierSoftwareVersions(t *testing.T) {
 	with := func(qemu, commit string) Environment {
 		return Environment{Host: journal.Host{Commit: commit}, Nodes: []Node{{Sauh: "0.2.0", QEMU: qemu, Accel: "tcg"}}}
 	}

@@ -17,7 +17,7 @@ func withIntegrity() *Study {
 	return s
 }
 
-func TestNoDataLostNeedsBothWorkloads(t *testing.T) {
+func TestDataLossCriterionRequiresBothWorkloads(t *testing.T) {
 	set := func(i int, metric string, v float64) func(*Study) {
 		return func(s *Study) { s.Experiments[i].Trials[0].Values[metric] = v }
 	}

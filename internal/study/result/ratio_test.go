@@ -10,7 +10,7 @@ import (
 )
 
 // The ranks are those of the sign test's table of critical values, plus one. The last two are from exact binomial sums.
-func TestTheIntervalHasTheRanksOfTheSignTest(t *testing.T) {
+func TestIntervalRankMatchesSignTestTable(t *testing.T) {
 	for n, want := range map[int]int{
 		0: 0, 1: 0, MinPairs - 1: 0, MinPairs: 1, 8: 1, 9: 2, 11: 2, 12: 3, 16: 4, 17: 5, UsefulPairs: 6, 30: 10,
 		50: 18, 100: 40, 1000: 469, 5000: 2431,
@@ -29,7 +29,7 @@ func against100(values ...float64) (pairs [][2]float64) {
 	return pairs
 }
 
-func TestOnlyTheIntervalDecidesTheOutcome(t *testing.T) {
+func TestOutcomeDependsOnlyOnConfidenceInterval(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		values   []float64
@@ -79,7 +79,7 @@ func TestTheIntervalCoversTheMedianOfSkewedRatios(t *testing.T) {
 	}
 }
 
-func TestARatioPairsTheValuesOfOneTrial(t *testing.T) {
+func TestRatioIsComputedPerTrial(t *testing.T) {
 	e := &Experiment{}
 	// The ratio of the medians would be 2.
 	for _, v := range [][3]float64{{100, 100, 1}, {200, 50, 1}, {300, 300, 1}, {900, 0, 1}} {
@@ -95,7 +95,7 @@ func TestARatioPairsTheValuesOfOneTrial(t *testing.T) {
 	}
 }
 
-func TestAFailedTrialKeepsTheRatioFromBeingMet(t *testing.T) {
+func TestFailedTrialMakesPassingRatioInconclusive(t *testing.T) {
 	for sauh, want := range map[float64][2]Outcome{100: {Met, Inconclusive}, 200: {Missed, Missed}} {
 		e := &Experiment{}
 		for range MinPairs + 1 {

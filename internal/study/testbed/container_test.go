@@ -28,7 +28,7 @@ func TestClusterWithoutContainerSupportReportsWhatIsMissing(t *testing.T) {
 	}
 }
 
-func TestOnlyWholeNamesOfMemoryCountersAreAdded(t *testing.T) {
+func TestSumKiBMatchesExactFieldNames(t *testing.T) {
 	const text = "00400000-7ffd ---p 00000000 00:00 0 [rollup]\nRss: 900 kB\nPss:   12 kB\nPss_Anon: 8 kB\n" +
 		"SwapPss: 1 kB\n"
 	if got := sumKiB(text, "Pss", "SwapPss"); got != 13<<10 {

@@ -52,7 +52,7 @@ func (n *taskNode) measure(t *testing.T) (took time.Duration, err error) {
 	return took, err
 }
 
-func TestATaskIsTimedToHalfAPoll(t *testing.T) {
+func TestTaskTimingIsAccurateToHalfThePollInterval(t *testing.T) {
 	for runs := 3 * time.Millisecond; runs < 20*time.Second; runs += runs / 4 {
 		n := taskNode{runs: runs, status: "OK"}
 		took, err := n.measure(t)

@@ -25,7 +25,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestEchoLinesBecomeASeriesInAnyOrder(t *testing.T) {
+func TestOutOfOrderEchoLinesAreParsedIntoSeries(t *testing.T) {
 	e := &echo{zero: 100, interval: 10}
 	for _, l := range []string{
 		`{"kind":"start","probe":"echo"}`,
@@ -50,7 +50,7 @@ func TestEchoLinesBecomeASeriesInAnyOrder(t *testing.T) {
 	}
 }
 
-func TestAPollBelongsToAFaultIfItOverlapsOne(t *testing.T) {
+func TestPollOverlappingFaultWindowIsMarkedInFault(t *testing.T) {
 	r := NewRecorder(journal.Host{}, t.Logf)
 	r.run.Windows, r.window = []journal.Window{{From: 10, To: 20}}, &journal.Window{From: 40}
 	var got []bool
@@ -158,7 +158,7 @@ func TestSentBytesAreFoundAmongTheCounters(t *testing.T) {
 	}
 }
 
-func TestWaitingEndsWithTheLastReason(t *testing.T) {
+func TestAwaitTimeoutIncludesLastError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		err := Await(t.Context(), "a sync", time.Minute, func(context.Context) error { return errors.New("no space") })
 		if err == nil || err.Error() != "waiting for a sync: timed out after 1m0s: no space" {
@@ -167,7 +167,7 @@ func TestWaitingEndsWithTheLastReason(t *testing.T) {
 	})
 }
 
-func TestAProcessIsReadWhateverItsName(t *testing.T) {
+func TestParseStatHandlesParenthesesInProcessName(t *testing.T) {
 	text := "42 (a (b) c) S 1 42 42 0 -1 4194560 100 0 0 0 7 5 0 0 20 0 1 0 1234 1000000 3 18446744073709551615 1 1 " +
 		"0 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0\n"
 	got, err := parseStat([]byte(text))
@@ -200,7 +200,7 @@ func TestFirstLoadSampleOfANodeIsSkipped(t *testing.T) {
 	}
 }
 
-func TestAnotherIdentityDiffersInOneDigit(t *testing.T) {
+func TestOtherIDChangesLastDigit(t *testing.T) {
 	for id, want := range map[string]string{"": "", "ab-c0": "ab-c1", "ab-c5": "ab-c0"} {
 		if got := otherID(id); got != want {
 			t.Errorf("otherID(%q) = %q, want %q", id, got, want)
@@ -208,7 +208,7 @@ func TestAnotherIdentityDiffersInOneDigit(t *testing.T) {
 	}
 }
 
-func TestAStudyInAGuestFindsItsNode(t *testing.T) {
+func TestHostOfFindsOwnNodeByMACAddress(t *testing.T) {
 	nics := []net.Interface{{Name: "lo"}, {HardwareAddr: net.HardwareAddr{0xbc, 0x24, 0x11, 0, 0, 0x0a}}}
 	guests := []model.Guest{{VMID: 100, Node: "n1", Status: "stopped"}, {VMID: 101, Node: "n2", Status: "running"}}
 	for _, c := range []struct{ key, value, want string }{

@@ -147,7 +147,7 @@ func TestAgentComponentsImportOnlyEarlierOnes(t *testing.T) {
 	})
 }
 
-func TestPackageAgentOnlyWires(t *testing.T) {
+func TestPackageAgentStaysSmall(t *testing.T) {
 	if files := list(t, internal+"agent")[0].GoFiles; len(files) > 15 {
 		t.Errorf("package agent has %d files; give the new code a package of its own", len(files))
 	}

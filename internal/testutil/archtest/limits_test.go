@@ -142,7 +142,7 @@ func limitSources() [][2]string {
 	}
 }
 
-func TestTheLimitsPageHasTheFiguresOfTheCode(t *testing.T) {
+func TestDocumentedLimitsMatchCode(t *testing.T) {
 	page := string(testutil.Value(os.ReadFile("../../../docs/reference/limits.md"))(t))
 	page, _, _ = strings.Cut(page, "## No fixed limit")
 	var got, want []string

@@ -21,7 +21,7 @@ func (f *fakeTest) Log(args ...any)       { f.logged = fmt.Sprint(args...) }
 func (f *fakeTest) Fail()                 { f.failed = true }
 func (f *fakeTest) Errorf(string, ...any) { f.failed = true }
 
-func TestAFigureIsRecordedAndFailsItsTestIfItMissesItsTarget(t *testing.T) {
+func TestReportRecordsMeasurementAndFailsOnMissedTarget(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "figures")
 	t.Setenv(FileVariable, path)
 	all := map[string]Figure{

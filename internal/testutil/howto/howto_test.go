@@ -32,7 +32,7 @@ func (r *recorder) Errorf(format string, args ...any) { r.failure = fmt.Sprintf(
 func (r *recorder) Fatalf(format string, args ...any) { r.Errorf(format, args...); runtime.Goexit() }
 func (r *recorder) Cleanup(f func())                  { r.cleanup = f }
 
-func TestAPageThatDiffersFromItsTestFails(t *testing.T) {
+func TestMismatchBetweenHowToPageAndTestFails(t *testing.T) {
 	for want, use := range map[string]func(testing.TB){
 		"heading is missing":    func(t testing.TB) { parse(t, "p", page, "Leave") },
 		`did not run ["after"]`: func(t testing.TB) { parse(t, "p", page, "Next") },

@@ -62,7 +62,7 @@ func (d *daemon) open(node string) *nbd.Conn {
 	return testutil.Value(nbd.Open(ctx, conns[0], node))(d.t)
 }
 
-func TestReadersShareTheServerUntilTheLastOneLeaves(t *testing.T) {
+func TestNBDServerStopsWhenLastExportIsRemoved(t *testing.T) {
 	d, ctx := startDaemon(t), t.Context()
 	for _, name := range []string{"a", "b"} {
 		testutil.Must(t, d.AddNode(ctx, map[string]any{"driver": "null-co", "node-name": name}))

@@ -137,7 +137,7 @@ func TestNoMirrorStartsOnAVersionThatCanLoseItsFirstWrites(t *testing.T) {
 	}
 }
 
-func TestAnInterruptedStartCanBeDropped(t *testing.T) {
+func TestInterruptedMirrorStartCanBeCleanedUp(t *testing.T) {
 	d, ctx := startDaemon(t), t.Context()
 	m := d.newMirror("raw")
 	for _, command := range []string{"blockdev-mirror", "job-pause", "block-job-set-speed", "job-resume"} {

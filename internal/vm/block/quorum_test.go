@@ -90,7 +90,7 @@ func (p *pair) forward(timeout time.Duration) *nbd.Mirror {
 
 func (p *pair) content(name string) []byte { return testutil.Value(os.ReadFile(p.path(name)))(p.t) }
 
-func TestAWriteWaitsForItsReleaseAfterTheReplicaHasFailed(t *testing.T) {
+func TestWriteIsHeldAfterReplicaFailureUntilReleased(t *testing.T) {
 	p, ctx := startPair(t), t.Context()
 	guest, m, data := p.guest(1)[0], p.forward(time.Minute), bytes.Repeat([]byte{7}, 4096)
 	testutil.Must(t, guest.Write(data, 0))

@@ -58,7 +58,7 @@ func fromText(t *testing.T, text string) (Spec, error) {
 	return FromConfig(t.Context(), 100, g, "/run/sauh/qemu", TCG, node1{})
 }
 
-func TestAConfigurationBecomesASpec(t *testing.T) {
+func TestFromConfigBuildsSpec(t *testing.T) {
 	got, err := fromText(t, `agent: 1
 boot: order=virtio1;net0
 cores: 2
@@ -118,7 +118,7 @@ args: -device 'virtio rng' "a b" c\ d
 	}
 }
 
-func TestAnEmptyConfigurationIsAGuestWithAConsole(t *testing.T) {
+func TestEmptyConfigGetsDefaultsAndSerialConsole(t *testing.T) {
 	got, err := fromText(t, "")
 	if err != nil {
 		t.Fatal(err)

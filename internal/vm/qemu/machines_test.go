@@ -47,7 +47,7 @@ func machines(t *testing.T) map[string]*pveconf.Guest {
 	return all
 }
 
-func TestConfigurationsBecomeTheCommandLinesOfTheGoldenFiles(t *testing.T) {
+func TestMachineCommandLinesMatchGoldenFiles(t *testing.T) {
 	for name, g := range machines(t) {
 		for _, accel := range []string{TCG, KVM} {
 			if accel == KVM && name != "windows" && name != "imported" {

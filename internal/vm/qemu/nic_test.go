@@ -16,7 +16,7 @@ type vhostNode struct {
 
 func (n vhostNode) Host() Host { return Host{VhostRegions: n.regions} }
 
-func TestVhostIsUsedOnlyWhereItServesTheGuest(t *testing.T) {
+func TestVhostRequiresEnoughMemoryRegions(t *testing.T) {
 	const nic, hotplug = "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\n", "hotplug: memory\nnuma: 1\nmemory: 1024\n"
 	for _, c := range []struct {
 		conf           string

@@ -56,7 +56,7 @@ func TestTimeoutDoesNotRuleOutKVM(t *testing.T) {
 	}
 }
 
-func TestOnlyAVerdictOfThisBootIsShared(t *testing.T) {
+func TestShareAccelIgnoresProbeResultOfEarlierBoot(t *testing.T) {
 	reason := "too slow"
 	if _, err := os.Stat(kvmDevice); err != nil {
 		reason = noKVM
@@ -73,7 +73,7 @@ func TestOnlyAVerdictOfThisBootIsShared(t *testing.T) {
 	}
 }
 
-func TestTheOutcomesOfAProbeBoot(t *testing.T) {
+func TestAcceleratorProbeBootOutcomes(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	steps := filepath.Join(dir, KVM+".out")

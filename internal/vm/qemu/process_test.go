@@ -259,7 +259,7 @@ func deadline(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-func TestASecondStartOfAGuestIsBusy(t *testing.T) {
+func TestSecondStartReturnsErrBusy(t *testing.T) {
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
 	_, err := Start(t.Context(), b.spec(100), b.group(100))
@@ -272,7 +272,7 @@ func TestASecondStartOfAGuestIsBusy(t *testing.T) {
 	}
 }
 
-func TestALockedImageIsInUse(t *testing.T) {
+func TestStartWithLockedImageReturnsErrInUse(t *testing.T) {
 	b := newBench(t)
 	b.start(t, b.spec(100))
 	_, err := Start(t.Context(), b.spec(101), b.group(101))
@@ -622,7 +622,7 @@ func TestProbeDiskMatchesItsSource(t *testing.T) {
 	}
 }
 
-func TestThisNodesQEMUIsKnown(t *testing.T) {
+func TestInstalledQEMUVersionAndMachineTypeAreResolved(t *testing.T) {
 	newBench(t)
 	version, err := QEMUVersion(t.Context())
 	if err != nil {

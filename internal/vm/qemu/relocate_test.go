@@ -86,7 +86,7 @@ func (n overNFS) File(context.Context, string) (string, storage.Format, error) {
 	return "nfs://10.0.0.9/vms/disk?uid=0&gid=0", n.format, nil
 }
 
-func TestOnlyAnImageThatCanGrowOnNFSArrivesWithAStaleLength(t *testing.T) {
+func TestRelocateSetsStaleLengthOnlyForWritableQCOW2OnNFS(t *testing.T) {
 	for name, tt := range map[string]struct {
 		resolver       Resolver
 		readOnly, want bool

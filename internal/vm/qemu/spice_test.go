@@ -31,7 +31,7 @@ func TestSPICEIsOfferedForQXLAndVirtioAndAddsNoDevice(t *testing.T) {
 	}
 }
 
-func TestAGuestWithoutASPICEServerGetsARemedy(t *testing.T) {
+func TestMissingSPICEServerErrorNamesRemedy(t *testing.T) {
 	for text, want := range map[string]string{
 		"vga: std\n":                         "sauh vm set 100 --set vga=qxl",
 		"vga: qxl\n":                         "apt install qemu-system-modules-spice",

@@ -41,7 +41,7 @@ func owned(t *testing.T, fd int) *net.UnixConn {
 	return conn
 }
 
-func TestAResponseWaitsForTheWholeState(t *testing.T) {
+func TestResponseIsHeldUntilTPMStateIsFlushed(t *testing.T) {
 	const offset, length = 192, 4000 // the part ends on the second page
 	state := make([]byte, 3*4096)
 	binary.LittleEndian.PutUint32(state[tableAt:], offset)

@@ -18,7 +18,7 @@ func (c *testCluster) move(t *testing.T, i int) []string {
 	return PeerURLs(cfg.Addresses, 0)
 }
 
-func TestMembersThatHaveAllMovedFindEachOtherAfterOneRedirect(t *testing.T) {
+func TestOneRedirectReconnectsMembersAfterAllAddressesChange(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	c.start(t, 0, 1)

@@ -157,7 +157,7 @@ func TestReleaseRemovesOnlyOwnEntriesAfterGuestsAreDead(t *testing.T) {
 	}
 }
 
-func TestRemovingAnEntryEndsBeforeTheNodeCanBeFencedAgain(t *testing.T) {
+func TestBlocklistRemovalTimesOutBeforeNextFencing(t *testing.T) {
 	for profile, want := range map[string]time.Duration{
 		lease.ProfileFast: 1750 * time.Millisecond, lease.ProfileDefault: 3 * time.Second,
 		lease.ProfileSlow: 12 * time.Second,
