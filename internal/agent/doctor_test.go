@@ -28,7 +28,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAMemberExaminesItself(t *testing.T) {
+func TestDoctorCollectsLocalNodeStatus(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	got := n.Member.Backend.Doctor.Examine(t.Context())
@@ -50,7 +50,7 @@ func TestAMemberExaminesItself(t *testing.T) {
 	}
 }
 
-func TestDoctorReportsHAGuestsByTheirVerdictAndWhatAnyGuestLeftBehind(t *testing.T) {
+func TestDoctorReportsHAProtectionAndVolumesLeftOnOtherNodes(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	for _, id := range []model.VMID{200, 201, 202} {
 		n.Put(model.GuestConfigKey("n1", id), "memory: 64\n")
@@ -73,7 +73,7 @@ func TestDoctorReportsHAGuestsByTheirVerdictAndWhatAnyGuestLeftBehind(t *testing
 	}
 }
 
-func TestExamineWorksWithoutAgent(t *testing.T) {
+func TestDoctorWorksWithoutAgent(t *testing.T) {
 	agenttest.ExitingQEMU(t) // a real one would boot to probe the accelerator
 	a := agenttest.NewAgentAt(t)
 	testutil.Must(t, os.Remove(a.Opts.Paths.Config))
@@ -91,7 +91,7 @@ func TestExamineWorksWithoutAgent(t *testing.T) {
 	}
 }
 
-func TestConcurrentCallersShareExamination(t *testing.T) {
+func TestConcurrentCallersShareOneDoctorRun(t *testing.T) {
 	var checks atomic.Int32
 	begun, end := make(chan struct{}), make(chan struct{})
 	c := &agent.Examiner{Check: func(context.Context) core.Node {

@@ -57,7 +57,7 @@ func TestEditGivesUpWithReadableError(t *testing.T) {
 	}
 }
 
-func TestAnEditThatRefusesWritesNothing(t *testing.T) {
+func TestFailedEditCallbackWritesNothing(t *testing.T) {
 	n := agenttest.NewNode(t)
 	want := n.Put("config/x", "old")
 	no := errors.New("no")
@@ -78,7 +78,7 @@ func TestAnEditThatRefusesWritesNothing(t *testing.T) {
 		"for good)")
 }
 
-func TestAConfigurationIsChangedUnderItsDigest(t *testing.T) {
+func TestConfigUpdateRequiresMatchingDigest(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "#web\ncores: 2\nmemory: 512\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0\n")
@@ -129,7 +129,7 @@ func TestDetachedDiskKeepsItsVolume(t *testing.T) {
 		"virtio3: an image must be imported into a new volume; use STORAGE:0,import-from=/image")
 }
 
-func TestAVolumeIsOneDiskOrUnused(t *testing.T) {
+func TestVolumeAppearsOnlyOnceInGuestConfig(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	key := model.GuestConfigKey("n1", 100)

@@ -55,7 +55,7 @@ func TestJoinKeyLifetimeIsOneSecondToSevenDays(t *testing.T) {
 	}
 }
 
-func TestANodeIsAdmitted(t *testing.T) {
+func TestJoinRequestCreatesNodeRecordAndCertificate(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	r := n.JoinRequest(2, now)
@@ -217,7 +217,7 @@ func TestASixthNodeJoinsWithoutAVote(t *testing.T) {
 }
 
 // Two members each admit a node, and both have read the same list of nodes before either writes.
-func TestOfTwoJoinsAtOnceOneStartsOver(t *testing.T) {
+func TestOneOfTwoConcurrentJoinsMustRetry(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	requests := []membership.JoinRequest{n.JoinRequest(2, now), n.JoinRequest(3, now)}
@@ -282,7 +282,7 @@ func TestJoinRefusedByStoreIsRolledBack(t *testing.T) {
 }
 
 // A learner that has not started yet has no name in the store; the joining node's own list must have one for it.
-func TestTheListOfMembersNamesOneThatHasNotStarted(t *testing.T) {
+func TestInitialMemberListNamesUnstartedLearners(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	_, err := n.Member.Membership.Admit(t.Context(), n.JoinRequest(2, now), now)
@@ -385,7 +385,7 @@ func TestLeaveRequiresNoGuestsOrOperations(t *testing.T) {
 	}
 }
 
-func TestAMemberCreatesAndJoinsNoOtherCluster(t *testing.T) {
+func TestMemberCannotCreateOrJoinAnotherCluster(t *testing.T) {
 	n := agenttest.NewNode(t)
 	want := "this node is already a member of cluster test as n1; it is the only node, so delete that cluster first " +
 		"with `sauh cluster destroy test`"
@@ -410,7 +410,7 @@ func TestLearnerWithLostResponseIsRolledBack(t *testing.T) {
 }
 
 // The joining node writes its own record as soon as it has started, which must not erase its vote.
-func TestAVoteIsRecordedAlthoughTheRecordChangesMeanwhile(t *testing.T) {
+func TestVoteIsRecordedDespiteConcurrentNodeRecordUpdate(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	_, err := n.Member.Membership.Admit(t.Context(), n.JoinRequest(2, now), now)

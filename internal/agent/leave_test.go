@@ -102,7 +102,7 @@ func TestInterruptedLeaveIsCompleted(t *testing.T) {
 	}
 }
 
-func TestUnmarkedMemberIsNotRemoved(t *testing.T) {
+func TestMemberNotMarkedAsLeavingIsNotRemoved(t *testing.T) {
 	n := ofTwo(t)
 	if _, err := n.Member.Membership.CompleteLeave(t.Context()); !errors.Is(err, membership.ErrStays) ||
 		n.Member.MigrationTarget.Leaving.Load() {
@@ -111,7 +111,7 @@ func TestUnmarkedMemberIsNotRemoved(t *testing.T) {
 }
 
 // HA or a migration moved a guest here between the first check and the mark.
-func TestGuestArrivingBeforeMarkCancelsLeave(t *testing.T) {
+func TestGuestArrivingDuringLeaveCancelsIt(t *testing.T) {
 	n := ofTwo(t)
 	first := true
 	n.Store.OnTxn(func(store.Txn) error {
@@ -131,7 +131,7 @@ func TestGuestArrivingBeforeMarkCancelsLeave(t *testing.T) {
 	}
 }
 
-func TestOfTwoNodesThatLeaveAtOnceOneStays(t *testing.T) {
+func TestLastTwoNodesCannotLeaveConcurrently(t *testing.T) {
 	n := ofTwo(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Leaving: true})))
 	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) {
@@ -226,7 +226,7 @@ func isTarget(name string, liveRevision int64) func(ha.Member) bool {
 }
 
 // A node that was removed while it was off can replay an earlier leave of its own, which must not count as the cause.
-func TestANodeThatWasRemovedDoesNotSayThatItLeft(t *testing.T) {
+func TestRemovedNodeReportsRemovalRatherThanLeave(t *testing.T) {
 	n := ofTwo(t)
 	marked(n)
 	n.Store.SetQuorate(false)
@@ -248,7 +248,7 @@ func ofThree(t *testing.T) (n *agenttest.Node, up *atomic.Bool) {
 	return n, up
 }
 
-func TestANodeThatTheQuorumDependsOnStays(t *testing.T) {
+func TestLeaveIsRefusedIfItWouldBreakQuorum(t *testing.T) {
 	const refusal = "n1 remains a member, because the cluster would lose quorum without it: the votes of other nodes " +
 		"are missing (n3); bring them back online, or remove them with `sauh cluster remove NODE`, then try again"
 	n, up := ofThree(t)

@@ -26,7 +26,7 @@ func numbered(format string, n int) string {
 	return b.String()
 }
 
-func TestInputBeyondALimitGetsAShortErrorThatNamesIt(t *testing.T) {
+func TestOverLimitInputGetsShortErrorNamingTheLimit(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "cores: 1\n")
 	const config, longName = "PUT /nodes/n1/qemu/100/config", "only be 128 characters"

@@ -164,7 +164,7 @@ func TestARecoveredNodeHasQuorumAndALostNodeJoinsAgain(t *testing.T) {
 	}
 }
 
-func TestARecoveryThatIsInterruptedIsCompleteOrHasNotHappened(t *testing.T) {
+func TestInterruptedClusterRecoveryIsAtomic(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
@@ -253,7 +253,7 @@ func (m *machine) get(key string) string {
 	return string(kv.Value)
 }
 
-func TestARestoreRepeatsNoRollbackAndDeletesNoClone(t *testing.T) {
+func TestClusterRestoreDoesNotRedoRollbackOrDeleteClone(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
@@ -322,7 +322,7 @@ func TestOnlyASurvivorWithoutNewerChangesKeepsItsSharedGuests(t *testing.T) {
 	}
 }
 
-func TestAMemberThatCannotRecoverIsRestored(t *testing.T) {
+func TestRestoreWorksWhenClusterRecoveryIsImpossible(t *testing.T) {
 	if !isolated(t) {
 		return
 	}

@@ -83,7 +83,7 @@ func TestANodeWithAnOldSnapshotRecommendsARecoveryThatWorks(t *testing.T) {
 	}
 }
 
-func TestASupersededNodeLeavesAtOnceAndIsToldOnlyToJoin(t *testing.T) {
+func TestNodeLeavesOldClusterAfterRestoreAndMustRejoin(t *testing.T) {
 	if !isolated(t) {
 		return
 	}

@@ -156,7 +156,7 @@ func TestANodeWithoutAClusterServesOnlyItsSetupToRoot(t *testing.T) {
 	})
 }
 
-func TestTheAPIPortFollowsTheMembership(t *testing.T) {
+func TestAPIPortIsHandedOverWhenMembershipChanges(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
@@ -216,7 +216,7 @@ func TestTheAPIPortFollowsTheMembership(t *testing.T) {
 	}
 }
 
-func TestAMemberThatIsStartingOffersNoSetup(t *testing.T) {
+func TestStartingMemberDoesNotServeSetupAPI(t *testing.T) {
 	if !isolated(t) {
 		return
 	}

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheLeaderRemovesWhatFormerNodesLeftInTheStore(t *testing.T) {
+func TestLeaderDeletesStoreKeysOfFormerNodes(t *testing.T) {
 	n := agenttest.NewNode(t)
 	putState := func(node string) {
 		for _, key := range append(model.NodeStateKeys(node), model.LeftKey(100, node)) {

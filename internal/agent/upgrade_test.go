@@ -70,7 +70,7 @@ func (m *machine) wantWait(names string) {
 	}
 }
 
-func TestNodesThatWereUpgradedTogetherWorkOnceAllHaveStarted(t *testing.T) {
+func TestUpgradedClusterWaitsUntilAllNodesHaveStarted(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
@@ -119,7 +119,7 @@ func TestANodeThatWaitsForAnUpgradeCanRecoverTheCluster(t *testing.T) {
 	n1.setNotes("after")
 }
 
-func TestAJoiningNodeWorksOnlyBesideThePreviousRelease(t *testing.T) {
+func TestJoiningNodeRequiresAtLeastThePreviousRelease(t *testing.T) {
 	if !isolated(t) {
 		return
 	}

@@ -176,7 +176,7 @@ func TestTicketHasItsUsersPrivileges(t *testing.T) {
 	}
 }
 
-func TestAnotherSitesPageCannotUpload(t *testing.T) {
+func TestCrossOriginUploadIsRejected(t *testing.T) {
 	srv, _, _ := newAuthServer(t, joe+"acl:1:/storage:joe@pve:Administrator:\n")
 	cookie, _ := login(t, srv, "joe@pve", "joes password")
 	const upload = "POST /nodes/n1/storage/nas/upload x"

@@ -26,7 +26,7 @@ func newBackupBench(t *testing.T) (*bench, *demotest.Node) {
 	return newBench(n.Backend, n.Fingerprint), n
 }
 
-func TestBackupsRequireTheStorageOrTheirGuest(t *testing.T) {
+func TestBackupAccessNeedsStorageOrGuestPrivileges(t *testing.T) {
 	b, n := newBackupBench(t)
 	const space, guest = "/storage/nas:Datastore.AllocateSpace", "/vms/100:VM.Backup"
 	const allocate, audit = "/storage/nas:Datastore.Allocate", "/storage/nas:Datastore.Audit"

@@ -277,7 +277,7 @@ func TestTheResourceListShowsThatAGuestIsPaused(t *testing.T) {
 	}
 }
 
-func TestABulkActionActsOnTheStateAtEachGuestsTurn(t *testing.T) {
+func TestBulkActionRechecksGuestStateBeforeActing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := demotest.New(t)
 		n.NeedQEMU()

@@ -114,7 +114,7 @@ func TestGuestStatusHasTheOptionalFieldsOfProxmoxVE(t *testing.T) {
 	wantClientRow(t, n, "/nodes/n1/qemu/101/status/current", `{"serial":1,"balloon_min":1048576,"shares":1000}`)
 }
 
-func TestANodesTaskListIsThatOfProxmoxVE(t *testing.T) {
+func TestNodeTaskListMatchesProxmoxVE(t *testing.T) {
 	n := demotest.New(t)
 	startEndlessTask(t, n, "joe@pve!ci")
 	testutil.Must(t, n.Run(n.Agent.Tasks.Start(t.Context(), "qmstart", "101", func(

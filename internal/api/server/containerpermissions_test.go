@@ -162,7 +162,7 @@ func TestContainerRequestsNeedEachOfTheirPrivileges(t *testing.T) {
 	}
 }
 
-func TestOnlyRootLetsAContainerReachItsNode(t *testing.T) {
+func TestOnlyRootCanGiveContainerHostAccess(t *testing.T) {
 	const (
 		privileged   = "unprivileged=0 snapshot:unprivileged=0 "
 		ofPrivileged = "of a privileged container"

@@ -81,7 +81,7 @@ DELETE /nodes/n1/lxc/200?force=1&purge=1
 `)
 }
 
-func TestARouteOfOneKindDoesNotFindAGuestOfTheOther(t *testing.T) {
+func TestVMAndContainerRoutesRejectTheOtherGuestType(t *testing.T) {
 	n := demotest.New(t)
 	n.Put(model.CT.ConfigKey("n1", 200), demotest.ContainerConfig)
 	srv, before := serve(t, n), n.Fingerprint()

@@ -115,7 +115,7 @@ func TestTheShellConsoleOfAPrivilegedContainerIsForRootOnly(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrForbidden, "privileged container 200")
 }
 
-func TestACommandWithUnreadInputEndsWithItsClientOrPrivilege(t *testing.T) {
+func TestExecWithUnreadStdinEndsOnDisconnectOrRevocation(t *testing.T) {
 	for _, revoke := range []bool{false, true} {
 		c, api1 := containerOnN2(t, "PVEVMAdmin", server.ConsoleCheckInterval(20*time.Millisecond))
 		ctx, cancel := context.WithCancel(t.Context())
@@ -185,7 +185,7 @@ func TestAContainersSecretsAreNotLogged(t *testing.T) {
 	}
 }
 
-func TestAContainersConsoleIsATerminalOrADisplay(t *testing.T) {
+func TestContainerConsoleWorksAsTerminalAndVNC(t *testing.T) {
 	c, api1 := containerOnN2(t, "PVEVMUser", server.Options{})
 	open := func(proxy string) (io.ReadWriter, map[string]any) {
 		r := doRequest(t, c.front, "POST /nodes/n2/lxc/200/"+proxy, as("eve"))
@@ -224,7 +224,7 @@ func TestAContainersConsoleIsATerminalOrADisplay(t *testing.T) {
 	}
 }
 
-func TestTheClientUsesTheNamesOfContainers(t *testing.T) {
+func TestClientUsesContainerRoutesAndParameters(t *testing.T) {
 	c, api1 := containerOnN2(t, access.Administrator, server.Options{})
 	ctx, ct := t.Context(), api1.For(model.CT)
 	started := func(upid string, err error) {

@@ -31,7 +31,7 @@ func TestATenantUsesOnlyTheSnippetsThatItWasGiven(t *testing.T) {
 	allowed(userB, set+"meta=nas:snippets/own.yaml")
 }
 
-func TestManagingUsersGivesNoAccountWithMorePrivileges(t *testing.T) {
+func TestUserManagementCannotEscalatePrivileges(t *testing.T) {
 	w := newTenants(t)
 	const helpdesk, operator, boss, customer = "helpdesk@pve", "operator@pve", "boss@pve", "customer@pve"
 	w.must(access.Root, "POST /access/groups groupid=customers", "POST /access/groups groupid=admins",

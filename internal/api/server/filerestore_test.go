@@ -41,7 +41,7 @@ func TestFileRestoreEndpoints(t *testing.T) {
 	}, "\n")+"\n")
 }
 
-func TestFileRestoreRequiresTheStorageOrTheGuest(t *testing.T) {
+func TestFileRestoreNeedsStorageOrGuestPrivileges(t *testing.T) {
 	b, _ := newBackupBench(t)
 	const space, guest = "/storage/nas:Datastore.AllocateSpace", "/vms/100:VM.Backup"
 	for _, action := range []string{"list", "download"} {

@@ -130,7 +130,7 @@ func logIn(t *testing.T, conn io.ReadWriter, password string) {
 	_, _ = conn.Write(challenge)
 }
 
-func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
+func TestVNCConsoleWorksThroughAnotherNode(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
 	c.n2.Display = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
@@ -173,7 +173,7 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 	}
 }
 
-func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
+func TestWrongVNCPasswordClosesConnection(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
 	ws, status := c.dial(address("102", c.proxy("vncproxy", as("joe"))), as("joe"))
 	if ws == nil {

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 )
 
-func TestDisksAndSnapshotsOnTheWire(t *testing.T) {
+func TestDiskAndSnapshotEndpoints(t *testing.T) {
 	n := demotest.New(t)
 	n.AddDisk()
 	transcript(t, "guestdisks", n, `

@@ -45,7 +45,7 @@ func TestTagRulesLimitUsersWithoutSysModify(t *testing.T) {
 	}
 }
 
-func TestAPrivateKeyIsInNoResponseAndNoLog(t *testing.T) {
+func TestPrivateKeyIsNotEchoedInResponseOrLog(t *testing.T) {
 	srv, _, log := newAuthServer(t, tagUsers)
 	const key = "-----BEGIN EC PRIVATE KEY-----\nSECRET\n"
 	for _, value := range []string{key, "SECRET SECRET\n", sshkeys.Encode(key)} {

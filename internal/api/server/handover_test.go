@@ -76,7 +76,7 @@ func TestATenantCannotRollBackIntoTheNetworkThatAllPoolsShared(t *testing.T) {
 	w.must(userA, "POST"+vm+"/snapshot/first/rollback")
 }
 
-func TestARestoredGuestRejoinsNoPoolWithANICInAnotherPoolsNetwork(t *testing.T) {
+func TestRestoredGuestSkipsItsPoolIfNICIsInAnotherPoolsNetwork(t *testing.T) {
 	for network, want := range map[string]string{netA: poolA, netB: ""} {
 		w := newTenants(t)
 		const vm = " /nodes/n1/qemu/" + formerVM
@@ -94,7 +94,7 @@ func TestARestoredGuestRejoinsNoPoolWithANICInAnotherPoolsNetwork(t *testing.T) 
 	}
 }
 
-func TestAnUnavailableStorageKeepsATenantOnlyFromUsedIDs(t *testing.T) {
+func TestUnavailableStorageOnlyBlocksIDReuseByTenants(t *testing.T) {
 	w := newTenants(t)
 	w.createOwnVM(formerVM)
 	w.must(userA, "DELETE /nodes/n1/qemu/"+formerVM)

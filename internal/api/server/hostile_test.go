@@ -209,7 +209,7 @@ func TestTokenNamedUploadNeedsCSRFToken(t *testing.T) {
 }
 
 // Names appear in status lines and in the headers of forwarded requests.
-func TestNoNameReachesTheHeaders(t *testing.T) {
+func TestNamesCannotInjectHTTPHeaders(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	const injection = "x%0d%0aSet-Cookie:%20PVEAuthCookie=stolen%0d%0a%0d%0a<script>"
 	for _, line := range []string{

@@ -22,7 +22,7 @@ func nodeAddress(node string, of map[string]any) string {
 }
 
 // root is logged in directly; other permitted users get the node's login prompt.
-func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
+func TestNodeShellWorksThroughAnotherNode(t *testing.T) {
 	c := openConsoles(t, server.Options{})
 	cookie, csrf := login(t, c.front, "root@pam", demotest.HostPassword)
 	c.n2.Console = func(port net.Conn) {

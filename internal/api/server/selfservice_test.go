@@ -30,7 +30,7 @@ acl:1:/:boss@pve:Administrator:
 acl:1:/sdn/zones/localnetwork/vmbr1:ada@pve:PVESDNUser:
 `
 
-func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
+func TestSelfServiceSetupIsIdempotentAndReversible(t *testing.T) {
 	srv, n := nodeWithUsers(t, school)
 	n.NeedQEMU()
 	want := func(user, line, wantText string) {
@@ -102,7 +102,7 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 	same("the teardown", empty)
 }
 
-func TestRepeatingASetupOfSauh020SeparatesItsPools(t *testing.T) {
+func TestRerunningLegacySetupGivesEachPoolItsOwnNetwork(t *testing.T) {
 	const grants = "acl:1:/sdn/zones/students/students:ada@pve,bob@pve:PVESDNUser:\n" +
 		"acl:1:/pool/class/ada:ada@pve:PVEVMAdmin,PVEPoolUser:\nacl:1:/pool/class/bob:bob@pve:PVEVMAdmin:\n"
 	srv, n := nodeWithUsers(t, school+"pool:class::::\npool:class/ada::100::\npool:class/bob::101::\n"+grants)

@@ -264,7 +264,7 @@ func (emptyLogs) TaskLog(context.Context, string, int, int) ([]api.LogLine, int,
 	return nil, 0, nil
 }
 
-func TestAnEmptyLogHasALine(t *testing.T) {
+func TestEmptyTaskLogReturnsNoContentLine(t *testing.T) {
 	n := demotest.New(t)
 	const upid = "UPID:n1:00001267:00000000:695735A5:qmstart:101:root@pam:"
 	n.Backend.Tasks = emptyLogs{n.Backend.Tasks}

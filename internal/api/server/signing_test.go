@@ -27,7 +27,7 @@ func loginWithOldKey(t *testing.T, n *demotest.Node, logIn func() (string, strin
 	return cookie, old
 }
 
-func TestALoginReplacesAKeyThatHasSignedForADay(t *testing.T) {
+func TestLoginRotatesDayOldSigningKey(t *testing.T) {
 	srv, n, _ := newAuthServer(t, joe)
 	logIn := func() (string, string) { return login(t, srv, "joe@pve", "joes password") }
 	before, old := loginWithOldKey(t, n, logIn)

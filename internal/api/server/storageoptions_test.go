@@ -23,7 +23,7 @@ GET /cluster/jobs/schedule-analyze?schedule=daily&iterations=101
 GET /cluster/jobs/schedule-analyze`)
 }
 
-func TestATargetNodeLeavesTheStoragesSharedWithIt(t *testing.T) {
+func TestTargetFilterListsOnlyStoragesSharedWithTarget(t *testing.T) {
 	n := demotest.New(t)
 	n.Put(state.StorageCfgKey, "")
 	storages := [][2]string{
@@ -61,7 +61,7 @@ func (c copies) CopyVolume(_ context.Context, v api.VolumeCopy) (string, error) 
 	return "UPID:", nil
 }
 
-func TestTheVolumeCopyTakesTheRequestsOfTheCSIDriver(t *testing.T) {
+func TestVolumeCopyAcceptsCSIDriverRequests(t *testing.T) {
 	const content = "POST /nodes/n1/storage/nas/content/"
 	for request, want := range map[string]string{
 		"vm-9999-pvc-1 target=vm-9999-snap": `nas:vm-9999-pvc-1 to ` +
@@ -111,7 +111,7 @@ func TestUploadingASnippetRequiresDatastoreAllocate(t *testing.T) {
 }
 
 // The transcript hides times.
-func TestEachRunOfAScheduleFollowsThePreviousOne(t *testing.T) {
+func TestScheduleAnalyzeReturnsConsecutiveRuns(t *testing.T) {
 	got := doRequest(t, serve(t, demotest.New(t)),
 		"GET /cluster/jobs/schedule-analyze?schedule=*/5&starttime=1200&iterations=2")
 	const want = `{"data":[{"timestamp":1500,"utc":"Thu Jan  1 00:25:00 1970"},` +

@@ -58,7 +58,7 @@ func TestAUserOpensAVNCShellThroughAnotherNode(t *testing.T) {
 	}
 }
 
-func TestAVNCShellEndsWithTheReason(t *testing.T) {
+func TestVNCShellReportsWhyItCloses(t *testing.T) {
 	c := openConsoles(t, server.Options{})
 	c.n2.Console = func(port net.Conn) { _, _ = io.Copy(io.Discard, port) }
 

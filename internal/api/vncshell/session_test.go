@@ -115,7 +115,7 @@ func TestPixelFormatsAndEncodings(t *testing.T) {
 	}
 }
 
-func TestAClientThatDrawsThePointerGetsItsShape(t *testing.T) {
+func TestCursorShapeIsSentToClientsThatSupportIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := connect(t, 90, 34)
 		v.send([]byte{2, 0, 0, 1}, int32(-239))
@@ -170,7 +170,7 @@ func TestAProgramThatReadsNoInputDoesNotStallTheDisplay(t *testing.T) {
 	})
 }
 
-func TestTheSessionEndsWithEitherSide(t *testing.T) {
+func TestSessionEndsWhenClientOrProgramCloses(t *testing.T) {
 	inBubble(t, "program", func(t *testing.T) {
 		v := connect(t, 90, 34)
 		v.program.Close()

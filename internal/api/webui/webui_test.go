@@ -58,7 +58,7 @@ func send(method, path string, headers ...string) *httptest.ResponseRecorder {
 	return w
 }
 
-func TestBrowsersGetThePageForEveryViewAndTheAPIKeepsItsPaths(t *testing.T) {
+func TestBrowserRoutesServeTheUIWithoutShadowingTheAPI(t *testing.T) {
 	const browser = "text/html,*/*"
 	for _, c := range []struct {
 		method, path, accept string

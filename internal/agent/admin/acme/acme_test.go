@@ -98,7 +98,7 @@ func (s *site) nodeSerial(name string) string {
 	return s.trusted(testutil.Value(s.own.For(&tls.ClientHelloInfo{ServerName: name}))(s.t), name)
 }
 
-func TestANodeRenewsByHTTPAndKeepsItsCertificateAfterAFailure(t *testing.T) {
+func TestHTTPChallengeRenewsCertificateOrKeepsOldOneOnFailure(t *testing.T) {
 	s := newSite(t, false)
 	s.run(`
 ! sauh node certificate order n1 => has no ACME domain
@@ -138,7 +138,7 @@ pvesh get /nodes/n1/config => domain=n1.example.test
 	}
 }
 
-func TestANodeIsValidatedByDNSUpdates(t *testing.T) {
+func TestDNSChallengeUsesNSUpdate(t *testing.T) {
 	s := newSite(t, false)
 	const order = "sauh node certificate order n1 --force --plugin dns --domain "
 	s.run(`
@@ -170,7 +170,7 @@ sauh acme plugin set dns --data ` + s.nsupdate("NSUPDATE_TSIG=hmac-sha256:acme:"
 	}
 }
 
-func TestTheClustersNameIsValidatedByAHookAndRenewedByTheHolder(t *testing.T) {
+func TestClusterCertificateUsesDNSHookAndIsRenewedByOneNode(t *testing.T) {
 	s := newSite(t, false)
 	hook := s.file(`#!/bin/sh
 [ "$TOKEN" = ` + tsigSecret + ` ] || { echo "token $TOKEN is refused" >&2; exit 1; }
@@ -213,7 +213,7 @@ sauh cluster certificate show => cloud.example.test.*Pebble.*script`)
 	testutil.WantErrorWith(t, s.service.EditACMEPlugin(admin, "mine", "dns", edit), model.ErrForbidden, "only root@pam")
 }
 
-func TestAccountsAndPluginsKeepTheirSecrets(t *testing.T) {
+func TestAccountAndPluginSecretsAreNotExposed(t *testing.T) {
 	s := newSite(t, true)
 	const add = "sauh acme account add corp --contact admin@example.com --directory "
 	key := base64.RawURLEncoding.EncodeToString([]byte("hush-hush-hush-hush-hush-hush-hush"))

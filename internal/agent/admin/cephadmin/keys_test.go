@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestNodeKeyOpensOnlyItsPools(t *testing.T) {
+func TestNodeKeyGrantsAccessOnlyToItsPools(t *testing.T) {
 	all, err := pveconf.ParseStorages([]byte(`rbd: vms
 	pool vms
 	username sauh.nodes

@@ -32,7 +32,7 @@ func write(n *agenttest.Node, path, text string) error {
 	return err
 }
 
-func TestStoppedGuestTakesTheWrittenFile(t *testing.T) {
+func TestFileWriteReplacesConfigOfStoppedGuest(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	disk, second := n.Allocate("nas", 100), n.Allocate("nas", 100)
@@ -97,7 +97,7 @@ func TestCloudInitDriveRemovedFromAFileCanBeAddedAgain(t *testing.T) {
 	testutil.Must(t, n.Set("", "", "ide2", "nas:cloudinit"))
 }
 
-func TestFileCannotTieAnHAResourceToItsNodeOrExceedTheLimit(t *testing.T) {
+func TestFileWriteCannotBreakHARecoveryOrExceedSizeLimit(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Storage("own", "")

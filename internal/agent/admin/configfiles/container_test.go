@@ -109,7 +109,7 @@ func TestLinesThatAreAppendedToAContainersFileAreSaved(t *testing.T) {
 	}
 }
 
-func TestFilesThatAVersionWithoutContainersStoredRemainPlainFiles(t *testing.T) {
+func TestLXCFilesFromBeforeContainerSupportAreNotTreatedAsGuests(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StorageFor("nas", "images,rootdir")
 	const (

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAFileBeyondALimitIsRefusedAndAStoredOneStillWorks(t *testing.T) {
+func TestOversizedFileIsRejectedButAStoredOneStillWorks(t *testing.T) {
 	n := agenttest.NewNode(t)
 	numbered := func(format string, count int) string {
 		var b strings.Builder
@@ -36,7 +36,7 @@ func TestAFileBeyondALimitIsRefusedAndAStoredOneStillWorks(t *testing.T) {
 	testutil.Must(t, n.Set("", "", "cores", "2"))
 }
 
-func TestTheLimitsOfTheAPIHoldForFilesAndStoredFilesCanShrink(t *testing.T) {
+func TestAPILimitsApplyToFilesAndOversizedFilesCanShrink(t *testing.T) {
 	n := agenttest.NewNode(t)
 	x := func(count int) string { return strings.Repeat("x", count) }
 	tokens := func(count int, comment string) string {

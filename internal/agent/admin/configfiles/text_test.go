@@ -57,7 +57,7 @@ func TestSavingAFileKeepsSpecialSpacesInStoredLines(t *testing.T) {
 	}
 }
 
-func TestTypographicCharactersAreNamed(t *testing.T) {
+func TestTypographicCharactersAreReportedWithTheirLine(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 128\n")
 	for path, text := range map[string]string{

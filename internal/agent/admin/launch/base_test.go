@@ -30,7 +30,7 @@ func (s watchedStore) Get(ctx context.Context, key string, c store.Read) (store.
 	return s.Store.Get(ctx, key, c)
 }
 
-func TestTheClaimOfASlowImportIsRenewedUntilItIsPublished(t *testing.T) {
+func TestSlowTemplateImportKeepsRenewingItsClaim(t *testing.T) {
 	f := newFixture(t)
 	f.service.RenewClaimsEvery(10 * time.Millisecond)
 	st := f.service.Store

@@ -48,7 +48,7 @@ func serveSSH(t *testing.T) (port uint16) {
 	return netip.MustParseAddrPort(ln.Addr().String()).Port()
 }
 
-func TestALaunchEndsWithAWayToLogIn(t *testing.T) {
+func TestLaunchReportsHowToLogIn(t *testing.T) {
 	const mac = "BC:24:11:00:00:01"
 	f := newFixture(t)
 	f.service.SSHPort = serveSSH(t)

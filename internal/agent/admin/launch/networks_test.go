@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
+func TestNewGuestIsPlacedOnANodeThatHasItsBridge(t *testing.T) {
 	f := newFixture(t)
 	f.addNode("n2", 2)
 	snap := f.Member.Cache.Snapshot()
@@ -30,7 +30,7 @@ func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrInvalid, `no node has a network or bridge "vmbr9"`)
 }
 
-func TestAnAdministratorsGuestGetsAPoolsNetworkOnlyInThatPool(t *testing.T) {
+func TestAdminLaunchUsesPoolNetworkOnlyForGuestsInThatPool(t *testing.T) {
 	f := newFixture(t)
 	f.addNetworks("ada", "office", "bob", "lab")
 	f.must("POST /pools poolid=ada", "POST /pools poolid=bob", "POST /pools poolid=bob/lab",

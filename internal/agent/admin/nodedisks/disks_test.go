@@ -141,7 +141,7 @@ func TestAPoolNeedsAnEmptyDiskAndAFreeName(t *testing.T) {
 	r.wantRefusal(r.createTank(), "is not empty (ext4)")
 }
 
-func TestAPoolJoinsAndLeavesTheStorageOfOtherNodes(t *testing.T) {
+func TestPoolCreateAndDestroyUpdateTheStorageNodeList(t *testing.T) {
 	r := newRig(t)
 	const others = "zfspool: tank\n\tpool tank\n\tnodes z2,z3\n"
 	r.Put(state.StorageCfgKey, others)
@@ -252,7 +252,7 @@ func TestAPartitionOfAGuestsDiskIsNotWiped(t *testing.T) {
 	r.wantRefusal(r.Run(r.disks.WipeDisk(t.Context(), r.disk()+"1")), "the configuration of guest 100 refers to it")
 }
 
-func TestDestroyingAPoolSparesUnverifiedData(t *testing.T) {
+func TestPoolDestroyKeepsDataThatItCannotVerify(t *testing.T) {
 	r := newRig(t)
 	destroy := func() error {
 		return r.Run(r.disks.DestroyDiskPool(t.Context(),
@@ -269,7 +269,7 @@ func TestDestroyingAPoolSparesUnverifiedData(t *testing.T) {
 	r.wantChanges("zpool destroy tank")
 }
 
-func TestTheDisksOfATaskAreWatchedWhileItChangesThem(t *testing.T) {
+func TestDisksAreWatchedDuringPoolCreateAndDestroy(t *testing.T) {
 	r := newRig(t)
 	r.disks.WatchWith(func(_ context.Context, path string) func() {
 		r.changes = append(r.changes, "watch "+filepath.Base(path))

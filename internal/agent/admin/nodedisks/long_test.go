@@ -41,7 +41,7 @@ func runSlowly(t *testing.T, programs, minutes int, tick func(context.Context)) 
 	return tasks.Wait(t.Context(), upid)
 }
 
-func TestATaskTakesAsLongAsItAdvances(t *testing.T) {
+func TestTaskDoesNotTimeOutWhileItMakesProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if err := runSlowly(t, 1, 120, storage.ResetStallTimeout); err != nil {
 			t.Errorf("one program with continuous output: %v", err)

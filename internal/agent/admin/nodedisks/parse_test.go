@@ -42,7 +42,7 @@ config:
 errors: No known data errors
 `
 
-func TestPoolStatusBecomesATree(t *testing.T) {
+func TestZpoolStatusIsParsedIntoDeviceTree(t *testing.T) {
 	want := []api.ZFSStatus{{
 		Name: "big", State: "DEGRADED", Scan: "none requested", Errors: "No known data errors",
 		Status: "One or more devices could not be used because the label is missing or invalid.",

@@ -222,7 +222,7 @@ func TestAWorkingChangeIsSavedAlthoughAPeerIsDown(t *testing.T) {
 	})
 }
 
-func TestBridgesArePublishedAfterAChangeThatNeedsNoStore(t *testing.T) {
+func TestApplyPublishesBridgesAndSurvivesAHungStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		published := false
@@ -326,7 +326,7 @@ func TestAnEditByHandIsNotOverwritten(t *testing.T) {
 	})
 }
 
-func TestRefusalsChangeNothing(t *testing.T) {
+func TestRejectedNetworkApplyChangesNothing(t *testing.T) {
 	for want, prepare := range map[string]func(*node){
 		"syntax check failed": func(n *node) { n.checkErr = errors.New("unknown option") },
 		"reaches this node at 10.0.1.1": func(n *node) {
@@ -354,7 +354,7 @@ func TestRefusalsChangeNothing(t *testing.T) {
 	}
 }
 
-func TestABridgeThatHANeedsIsNeitherDeletedNorLeftOutAtBoot(t *testing.T) {
+func TestBridgeNeededByHACannotBeDeletedOrLoseAutostart(t *testing.T) {
 	const bridge = "iface %s inet manual\n\tbridge-ports none\n"
 	n := newNode(t)
 	current := original + fmt.Sprintf("auto vmbr2 vmbr3 vmbr4\n"+bridge+bridge+bridge, "vmbr2", "vmbr3", "vmbr4")

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestFullSegmentsCountAsCarriedOnlyIfThePeerReacts(t *testing.T) {
+func TestMTUProbeSucceedsOnlyIfThePeerResponds(t *testing.T) {
 	for _, arrives := range []bool{true, false} {
 		conn, peer := net.Pipe()
 		ctx, timeOut := context.WithCancel(t.Context())
@@ -28,7 +28,7 @@ func TestFullSegmentsCountAsCarriedOnlyIfThePeerReacts(t *testing.T) {
 	}
 }
 
-func TestTheProbeFitsIntoOneSegment(t *testing.T) {
+func TestMTUProbeIsOneFullTCPSegment(t *testing.T) {
 	const mss = 4000
 	l := testutil.Value(new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0"))(t)
 	defer l.Close()

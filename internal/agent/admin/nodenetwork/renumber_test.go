@@ -33,7 +33,7 @@ func (l *addressLog) Switch(to model.Node) error {
 	return nil
 }
 
-func TestAReplacedAddressIsSwitchedToOnlyAfterItsTrial(t *testing.T) {
+func TestNodeSwitchesToNewAddressOnlyAfterTestingIt(t *testing.T) {
 	from := func(address string) func(nodenetwork.Target) bool {
 		return func(t nodenetwork.Target) bool { return t.From == netip.MustParseAddr(address) && t.To != t.From }
 	}

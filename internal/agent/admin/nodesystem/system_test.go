@@ -214,7 +214,7 @@ func TestPackagesAndRepositories(t *testing.T) {
 	same(t, "line 1: expected a type, a URI and a suite", files[2].Error)
 }
 
-func TestTheReportSurvivesFailuresAndOmitsTheClusterUnlessAllowed(t *testing.T) {
+func TestReportToleratesFailuresAndOmitsClusterUnlessAllowed(t *testing.T) {
 	s, _ := newSystem(t, nil, map[string]string{"uname": "Linux\n"})
 	for _, cluster := range []bool{false, true} {
 		text := testutil.Value(s.Report(t.Context(), cluster))(t)

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestWhatNeedsARebootOrAMigration(t *testing.T) {
+func TestPendingRebootAndOutdatedQEMUAreDetected(t *testing.T) {
 	const replaced = "7f00-7f01 r-xp 00001000 fe:01 42   /usr/lib/libssl.so.3 (deleted)\n"
 	const harmless = "7f00-7f01 rw-s 00000000 00:01 7   /memfd:ram (deleted)\n7f02-7f03 r--p 00000000 fe:01 8   " +
 		"/usr/lib/locale/x (deleted)\n"

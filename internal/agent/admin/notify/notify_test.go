@@ -236,7 +236,7 @@ func TestEachEventIsSentOnceWhicheverNodesRestart(t *testing.T) {
 	}
 }
 
-func TestNothingRunsAndNothingIsStoredWithoutAMatcher(t *testing.T) {
+func TestNotifierIsIdleWithoutAMatcher(t *testing.T) {
 	c := newCluster(t)
 	c.alarm.Store(true)
 	n := c.node("n1")
@@ -256,7 +256,7 @@ func TestNothingRunsAndNothingIsStoredWithoutAMatcher(t *testing.T) {
 	testutil.Eventually(t, "the records are deleted", idle)
 }
 
-func TestAFailingTargetIsReportedAndGetsItsQueueFromTheNextSender(t *testing.T) {
+func TestFailingTargetIsReportedAndNextSenderDeliversItsQueue(t *testing.T) {
 	c := newCluster(t)
 	n1 := c.node("n1").start()
 	c.configure(n1)

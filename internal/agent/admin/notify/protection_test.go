@@ -42,7 +42,7 @@ func watchVerdict(t *testing.T, verdict string) (c *cluster, route func(), queue
 	return c, route, func() int { return n.NotificationStatus().Targets[0].Queued }, checks
 }
 
-func TestOneNodeEvaluatesTheVerdictAndOnlyForATarget(t *testing.T) {
+func TestHAProtectionIsCheckedByOneNodeIfATargetExists(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, route, queued, checks := watchVerdict(t, api.HAUnprotected)
 		time.Sleep(time.Minute)
@@ -62,7 +62,7 @@ func TestOneNodeEvaluatesTheVerdictAndOnlyForATarget(t *testing.T) {
 	})
 }
 
-func TestTheRecordsOfPlannedOperationsDeferTheNotification(t *testing.T) {
+func TestPlannedOperationsDeferHAProtectionNotification(t *testing.T) {
 	const status = model.HAStatusPrefix + "vm:100"
 	syncing := model.ReplicationState{Synchronous: model.SyncState{Status: model.SyncSyncing}}
 	shutdown := func(boot string) ha.NodeMode { return ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: boot} }

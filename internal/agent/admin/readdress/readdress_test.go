@@ -152,7 +152,7 @@ func (n *node) wantRecord(name, want string) {
 	}
 }
 
-func TestAChangeReachesEveryPlaceAfterARestart(t *testing.T) {
+func TestAddressChangeIsFullyAppliedAfterAgentRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, r := newNode(t), api.AddressChange{Mgmt: "10.0.1.11"}
 		n.assign("10.0.1.1", "10.0.2.1", "10.0.1.11")
@@ -186,7 +186,7 @@ func TestAChangeReachesEveryPlaceAfterARestart(t *testing.T) {
 	})
 }
 
-func TestAFormerAddressIsForgottenIfAnotherNodeRecordsTheMoveFirst(t *testing.T) {
+func TestOldAddressIsDroppedIfAnotherNodeRecordsTheChangeFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		moved := state.MustJSON(model.Node{Name: "n1", Mgmt: "10.0.1.1", Cluster: "10.0.2.1", Aliases: "10.0.1.99"})
@@ -271,7 +271,7 @@ func TestAnEditedAddressIsAdoptedOnlyWhenItReplacesTheOldOne(t *testing.T) {
 	}
 }
 
-func TestTheMoveOfAnUnreachableNodeIsRecordedOnceThereIsQuorum(t *testing.T) {
+func TestAddressChangeOfOfflineNodeIsRecordedOnceQuorumReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, r := newNode(t), api.AddressChange{Mgmt: "10.8.1.2", Cluster: "10.8.2.2"}
 		if _, err := n.RecordMove(t.Context(), "n2", r); !errors.Is(err, model.ErrInvalid) {

@@ -62,7 +62,7 @@ func TestARestoreDisablesTheBackupJobsAndARecoveryDoesNot(t *testing.T) {
 	}
 }
 
-func TestARestoreWithoutSecretsAdmitsNoUserWithoutTheirSecondFactor(t *testing.T) {
+func TestRestoreWithoutSecretsLocksOutUsersWithASecondFactor(t *testing.T) {
 	users := []string{"ann@corp", "bob@corp", "eve@pve", "root@pam", "sue@sso"}
 	current := withoutSecrets(clusterWith(t, map[string]string{
 		state.UserCfgKey: "user:" + strings.Join(users, ":1:\nuser:") + ":1:\n",

@@ -43,7 +43,7 @@ func TestOnlyADurableChangeCausesASnapshot(t *testing.T) {
 	}
 }
 
-func TestTheSnapshotsOfAnEarlierClusterOutliveTheNextOne(t *testing.T) {
+func TestSnapshotCleanupKeepsThoseOfAnEarlierCluster(t *testing.T) {
 	paths := nodeconfig.Paths{State: t.TempDir()}
 	s, start := recovery.SnapshotsIn(paths), time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	earlier := dumpAt(start, 1)

@@ -38,7 +38,7 @@ func admit(ctx context.Context, t *testing.T, n *agenttest.Node, w *recovery.Wat
 	return w.Admit(ctx, conf, testutil.Value(n.Member.Storages.Cached())(t), nil, logf)
 }
 
-func TestANewGenerationWaitsForItsClaimAndTheOldOneStartsNothing(t *testing.T) {
+func TestRecoveredClusterDelaysStartsAndOldGenerationCannotStart(t *testing.T) {
 	dir, g := t.TempDir(), generation.Generation{Number: 5, Node: "n1"}
 	old, recovered := nodeOn(t, dir, generation.Generation{}), nodeOn(t, dir, g)
 	recovered.Member.Generation.Cluster = old.Member.Cluster

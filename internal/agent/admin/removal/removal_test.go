@@ -63,7 +63,7 @@ func (n lost) addShared(id model.VMID) (dir, volume string) {
 	return dir, volume
 }
 
-func TestARemovalRefusesANodeThatSendsHeartbeatsAndWaitsOutItsLastOne(t *testing.T) {
+func TestRemovalRefusesLiveNodeAndWaitsAfterItsLastHeartbeat(t *testing.T) {
 	n := newLost(t)
 	removal := n.Member.Removal
 	removal.TakeoverDelay = time.Minute // as long as the node has not renewed
@@ -157,7 +157,7 @@ func TestOnlyAGuestThatIsKnownToBeStoppedIsRestoredWithoutConfirmation(t *testin
 	refused(t, n.restore(102, api.RestoreOrphanRequest{}), "is not orphaned")
 }
 
-func TestARestoreDropsNoDiskOfASharedStorageThatIsOnlyUnreachable(t *testing.T) {
+func TestOrphanRestoreKeepsDisksOnUnreachableSharedStorage(t *testing.T) {
 	n, force := newLost(t), api.RestoreOrphanRequest{AcceptLoss: true, NodeIsOff: true}
 	dir, _ := n.addShared(101)
 	testutil.Must(t, n.remove())
@@ -186,7 +186,7 @@ func TestARestoreSuggestsMountingALocalStorageAndCleansTheBootOrder(t *testing.T
 	}
 }
 
-func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
+func TestNodeRemovalRotatesTicketSigningKeys(t *testing.T) {
 	n, now := newLost(t), time.Now()
 	accepted := func(signer access.Keys) bool {
 		keys := testutil.Value(n.Member.Backend.Access.AccessDB())(t).Keys
@@ -266,7 +266,7 @@ func TestAnOrphanKeepsItsIDDisksAndSettingsUntilItIsDiscarded(t *testing.T) {
 	testutil.Must(t, n.Create(100))
 }
 
-func TestSettingsThatNameTheNodeAreReportedAndItsStateIsDeleted(t *testing.T) {
+func TestRemovalReportsReferencesToNodeAndDeletesItsState(t *testing.T) {
 	n, ctx := newLost(t), t.Context()
 	n.Put(state.HARulesKey, "node-affinity: near\n\tresources vm:300\n\tnodes n2:2,n1:1\n")
 	n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n")

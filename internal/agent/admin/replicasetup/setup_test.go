@@ -91,7 +91,7 @@ const (
 	stopped = "vm: 100 state stopped"
 )
 
-func TestHAAddGivesALocalGuestASynchronousJobToANodeThatFits(t *testing.T) {
+func TestHAAddCreatesSyncReplicationJobToASuitableNode(t *testing.T) {
 	for name, tt := range map[string]struct {
 		free map[string]int64
 		want string
@@ -131,7 +131,7 @@ func TestARefusedHAAddCreatesNothing(t *testing.T) {
 	f.want("", "")
 }
 
-func TestHAAddIgnoresWhatARecoveryLeavesBehind(t *testing.T) {
+func TestHAAddIgnoresLocalVolumesThatRecoveryOmits(t *testing.T) {
 	f := newFixture(t, "nas", "ide2: own:iso/x.iso,media=cdrom\nunused0: own:100/vm-100-disk-5.raw\n"+
 		"hookscript: own:snippets/hook.sh\ncicustom: user=own:snippets/user.yaml\nlock: suspended\n"+
 		"vmstate: own:100/vm-100-state-suspend.raw\n\n[PENDING]\nscsi1: own:100/vm-100-disk-6.raw\n")
@@ -166,7 +166,7 @@ func TestHAAddWaitsForTheFirstSyncOfAnExistingJobWithoutItsClient(t *testing.T) 
 	testutil.Must(t, f.Agent.Tasks.Wait(t.Context(), task.Data))
 }
 
-func TestHAAddNamesTheStepForAJobThatHAWouldNotUse(t *testing.T) {
+func TestHAAddSuggestsFixForUnusableReplicationJob(t *testing.T) {
 	f := newFixture(t, "own", "")
 	f.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n")
 	f.run(`

@@ -28,7 +28,7 @@ func (r *oneJob) RunReplication(context.Context, string) (string, error) {
 	return "", nil
 }
 
-func TestOutdatedReplicaDelaysTheNode(t *testing.T) {
+func TestOutdatedReplicaDelaysNodeUpdate(t *testing.T) {
 	synchronous := func(status string) model.ReplicationState {
 		return model.ReplicationState{Source: "n1", Synchronous: model.SyncState{Status: status}}
 	}

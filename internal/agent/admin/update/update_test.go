@@ -367,7 +367,7 @@ func TestAFailureStopsTheUpdateAndIsReported(t *testing.T) {
 	}
 }
 
-func TestTheOthersGiveUpOnANodeThatStaysOff(t *testing.T) {
+func TestUpdateFailsIfARebootedNodeStaysOff(t *testing.T) {
 	c := newCluster(t)
 	reached := c.holdAt("n2 reboot")
 	c.start(rollout.UpdateOptions{})
@@ -454,7 +454,7 @@ func TestANodeThatDoesNotShutDownCancelsItsReboot(t *testing.T) {
 	}
 }
 
-func TestANodeThatSeemsOnlineMustRenewItsLease(t *testing.T) {
+func TestNodeCountsAsOnlineOnlyIfItRenewsItsLease(t *testing.T) {
 	c := newCluster(t)
 	renew := func(node string, live model.Live) {
 		testutil.Must(t, state.EditRecord(t.Context(), c.store, "renew", model.LivePrefix+
@@ -482,7 +482,7 @@ func TestANodeThatSeemsOnlineMustRenewItsLease(t *testing.T) {
 	}
 }
 
-func TestABackupDelaysTheNode(t *testing.T) {
+func TestRunningBackupDelaysNodeUpdate(t *testing.T) {
 	tasks := testutil.Value(task.Open(t.Context(), t.TempDir(), func() string { return "n1" },
 		slog.New(slog.DiscardHandler)))(t)
 	defer tasks.Stop(context.Canceled)

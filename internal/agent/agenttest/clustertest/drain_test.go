@@ -103,7 +103,7 @@ func TestADrainStopsNoContainerWhoseHookScriptIsGone(t *testing.T) {
 	})
 }
 
-func TestADrainNamesEachTargetsReasonAndSucceedsOnceOneIsRepaired(t *testing.T) {
+func TestDrainReportsWhyEachTargetRefusesAndSucceedsAfterRepair(t *testing.T) {
 	withDrainRig(t, func(r drainRig) {
 		r.decline("n2")
 		repair := r.decline("n3")

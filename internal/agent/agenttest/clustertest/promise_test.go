@@ -198,7 +198,7 @@ func TestExactlyThePromisedGuestsAreRecovered(t *testing.T) {
 	})
 }
 
-func TestADrainLeavesNoGuestDownAndFailsIfOneStays(t *testing.T) {
+func TestDrainLeavesNoGuestDownAndFailsIfAGuestRemains(t *testing.T) {
 	worlds{count: 3, managed: 70, tight: true}.forEach(t, func(w *world) {
 		n, all := w.victim, w.observe()
 		err := n.Task(n.API().Drainer.DrainGuests(w.T.Context(), api.DrainOptions{Parallel: 4}))
@@ -224,7 +224,7 @@ func TestADrainLeavesNoGuestDownAndFailsIfOneStays(t *testing.T) {
 	})
 }
 
-func TestAManualFailoverStartsTheGuestOrLeavesIt(t *testing.T) {
+func TestManualFailoverStartsGuestOrChangesNothing(t *testing.T) {
 	worlds{count: 3, tight: true}.forEach(t, func(w *world) {
 		w.interruptTasks(w.victim)
 		lost := w.on(w.victim)

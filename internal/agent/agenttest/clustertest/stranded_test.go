@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAGuestBelowAnUnmountedShareRunsButIsNotCalledProtected(t *testing.T) {
+func TestGuestOnUnmountedShareRunsButIsReportedUnprotected(t *testing.T) {
 	machine := clustertest.Machine{MemoryMiB: 16384, Bridges: []string{"vmbr0"}}
 	clustertest.Run(t, []clustertest.Machine{machine, machine, machine}, func(c *clustertest.Cluster) {
 		g := &guest{c: c, id: 100, kind: model.VM, layout: onLocal}

@@ -78,7 +78,7 @@ func TestHAMigratesAGuestOnRequestAndDeletesTheRequest(t *testing.T) {
 	})
 }
 
-func TestAMisplacedGuestTakesItsProtectionToItsDisks(t *testing.T) {
+func TestFailoverToNodeWithDisksMovesProtectionRecord(t *testing.T) {
 	withVM(t, onLocal, func(t *testing.T, c *clustertest.Cluster, g *guest) {
 		testutil.Must(t, g.stop())
 		protected := model.ProtectedPrefix + "100"
@@ -127,7 +127,7 @@ func TestAMigrationInvalidatesTheDirectoryReplicasThatItWrites(t *testing.T) {
 	})
 }
 
-func TestTheRecordOfAFormerSynchronousJobGoesWithTheNextCommit(t *testing.T) {
+func TestStateOfFormerSyncJobIsDeletedWithTheNextCommit(t *testing.T) {
 	withVM(t, synchronous, func(t *testing.T, c *clustertest.Cluster, g *guest) {
 		c.StallReplication(g.id)
 		former := jobState(c, "100-0")

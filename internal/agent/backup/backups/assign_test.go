@@ -97,7 +97,7 @@ func TestBackupsOfEarlierReleasesAreAssignedOnlyIfUnambiguous(t *testing.T) {
 	}
 }
 
-func TestAnIdentityEndsWhenAnEarlierReleaseReplacesItsGuest(t *testing.T) {
+func TestGuestRecreatedByOlderReleaseDoesNotInheritBackups(t *testing.T) {
 	n, _ := withArchives(t, "", archiveName(200, 1))
 	testutil.Must(t, n.Create(200))
 	uid := testutil.Value(n.Member.Backups.Identify(t.Context(), 200))(t)
@@ -121,7 +121,7 @@ func withOlderBackups(t *testing.T, guest string, saved ...string) *agenttest.No
 	return n
 }
 
-func TestATenantGetsAnOlderBackupOnlyAfterItWasCompared(t *testing.T) {
+func TestTenantCanUseLegacyBackupOnlyOnceMatchedToGuest(t *testing.T) {
 	n := withOlderBackups(t, mac1, mac2, mac1)
 	clitest.Run(t, n.Member.Backend, `
 sauh user add joe@pve
@@ -151,7 +151,7 @@ func (readOnly) Annotate(context.Context, backup.Location, string, backup.Annota
 	return os.ErrPermission
 }
 
-func TestAMatchCountsWhileTheStorageCannotRecordIt(t *testing.T) {
+func TestBackupIsMatchedToGuestEvenOnReadOnlyStorage(t *testing.T) {
 	n := withOlderBackups(t, mac1, mac2, mac1)
 	writable := n.Member.BackupEngine
 	n.Member.BackupEngine = readOnly{writable}

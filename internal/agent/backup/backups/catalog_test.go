@@ -126,7 +126,7 @@ func TestPruneDeletesOnlyWhatIsSelectedAndNotKept(t *testing.T) {
 	wantArchives(t, n, config2, renamed, a(100, 1), a(100, 3), a(101, 2))
 }
 
-func TestPruningAfterABackupKeepsItAndThoseFromTheFuture(t *testing.T) {
+func TestPruneAfterBackupKeepsNewAndFutureDatedBackups(t *testing.T) {
 	a := archiveName
 	n, dump := withArchives(t, "", a(100, 1), a(100, 2), a(100, 3), a(100, 4), a(101, 1))
 	identify(t, n)
@@ -152,7 +152,7 @@ func TestAMissingOrInvalidRetentionDeletesNothing(t *testing.T) {
 	}
 }
 
-func TestProtectionIsLimitedAndPreventsDeletion(t *testing.T) {
+func TestProtectedBackupsAreLimitedAndCannotBeDeleted(t *testing.T) {
 	var files []string
 	for day := range 7 {
 		files = append(files, archiveName(100, day+1))

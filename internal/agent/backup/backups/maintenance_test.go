@@ -87,7 +87,7 @@ func TestAnInterruptedMaintenanceIsTakenOver(t *testing.T) {
 	}
 }
 
-func TestAFailedMaintenanceIsSentDailyAndShownUntilItSucceeds(t *testing.T) {
+func TestFailedMaintenanceNotifiesDailyUntilItSucceeds(t *testing.T) {
 	n, e := withRepository(t)
 	catalog, now := n.Member.Backups, time.Now()
 	var sent []notify.Notification

@@ -74,7 +74,7 @@ func TestAnInterruptedChangeOfAPasswordLeavesOneThatWorks(t *testing.T) {
 	}
 }
 
-func TestListingThatLoadsAnIndexContinuesAndReportsIt(t *testing.T) {
+func TestSlowListingContinuesInBackgroundWithProgress(t *testing.T) {
 	n, e := withRepository(t)
 	reported, loaded := make(chan struct{}), make(chan struct{})
 	e.set(func(ctx context.Context) error {

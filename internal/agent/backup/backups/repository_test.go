@@ -23,7 +23,7 @@ import (
 
 const passwordKey = "config/priv/storage/vault.pw"
 
-func TestTheSecretsOfARepositoryAreOnlyBelowPriv(t *testing.T) {
+func TestRepositorySecretsAreStoredOnlyUnderPriv(t *testing.T) {
 	n, _ := withRepository(t)
 	visible := n.Get(state.StorageCfgKey) + fmt.Sprint(testutil.Value(n.Member.Storages.ListStorages(t.Context()))(t))
 	if strings.Contains(visible, "-secret") || n.Get(passwordKey) != "repository-secret\n" {

@@ -108,7 +108,7 @@ func download(t *testing.T, s *Service, volid, path string) error {
 	return s.Download(t.Context(), volid, path, backup.Plain, io.Discard)
 }
 
-func TestASlowListingContinuesForTheRetry(t *testing.T) {
+func TestSlowListingContinuesAcrossClientRetries(t *testing.T) {
 	run(t, func(t *testing.T, s *Service, w *workers) {
 		for attempt := 1; attempt <= 3; attempt++ {
 			ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)

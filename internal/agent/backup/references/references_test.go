@@ -122,7 +122,7 @@ func TestADestroyedGuestIsRestoredWithItsSettings(t *testing.T) {
 	f.want(100, "")
 }
 
-func TestACopyOrAReplacementChangesNoSettings(t *testing.T) {
+func TestRestoreAsCopyOrOverwriteKeepsClusterSettings(t *testing.T) {
 	f := newFixture(t)
 	before := f.settings(100)
 	f.run("sauh backup restore VOLUME 200 --unique => guest 100 still exists, so this is a copy; .*tcp/22100")
@@ -186,7 +186,7 @@ sauh user add eve@pve`)
 	}
 }
 
-func TestAGuestDoesNotReturnToAPoolThatHasChangedHands(t *testing.T) {
+func TestRestoredGuestDoesNotRejoinPoolWithNewOwners(t *testing.T) {
 	f := newFixture(t)
 	const admit = "sauh user add joe@pve\nsauh acl add /pool/shop joe@pve PVEVMAdmin\n"
 	f.run(admit + "sauh group add teachers\nsauh acl add /pool/shop @teachers PVEVMAdmin")
@@ -198,7 +198,7 @@ func TestAGuestDoesNotReturnToAPoolThatHasChangedHands(t *testing.T) {
 	}
 }
 
-func TestAnotherClusterRestoresNothingThatANameSelects(t *testing.T) {
+func TestRestoreInAnotherClusterSkipsNameBasedSettings(t *testing.T) {
 	f := newFixture(t)
 	f.run("sauh vm destroy 100 --purge")
 	f.Member.References.Cluster = "another"
@@ -206,7 +206,7 @@ func TestAnotherClusterRestoresNothingThatANameSelects(t *testing.T) {
 	f.want(100, "forward:tcp/22100 ha")
 }
 
-func TestAGuestIsExcludedFromItsPoolsJobAgain(t *testing.T) {
+func TestRestoreKeepsGuestExcludedFromPoolBackupJob(t *testing.T) {
 	f := newFixture(t)
 	f.run("sauh backup job remove rest\nsauh backup job create rest --pool shop --schedule 2060-01-01 --storage local")
 	f.Put(backupjobs.JobsKey,
@@ -219,7 +219,7 @@ func TestAGuestIsExcludedFromItsPoolsJobAgain(t *testing.T) {
 	}
 }
 
-func TestAJobThatRunsOnAnotherNodeIsNamed(t *testing.T) {
+func TestRestoreWarnsIfBackupJobRunsOnAnotherNode(t *testing.T) {
 	f := newFixture(t)
 	f.run(`
 sauh vm destroy 100 --purge
@@ -227,7 +227,7 @@ sauh backup job set both --node n2
 sauh backup restore VOLUME => backup job both skips the guest, because it runs only on node n2`)
 }
 
-func TestAnEditedRecordGainsNothingFromARestoreByRoot(t *testing.T) {
+func TestRestoreByRootRejectsTamperedSettingsRecord(t *testing.T) {
 	f := newFixture(t)
 	record := string(testutil.Value(f.Member.References.Record(100))(t))
 	f.run("sauh vm destroy 100 --purge\nsauh backup restore VOLUME --guest-only")

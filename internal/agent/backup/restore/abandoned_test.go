@@ -126,7 +126,7 @@ func (n *vmNode) disconnectAfter(text string) {
 
 const local, shared = "", "\tshared 1\n"
 
-func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
+func TestCleanupKeepsVolumeReusingNameOfAnIncompleteOne(t *testing.T) {
 	const volid = "all:100/vm-100-disk-0.raw"
 	for _, c := range []struct{ options, use string }{
 		{shared, "none"},
@@ -167,7 +167,7 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 	}
 }
 
-func TestTheCleanupKeepsASharedVolumeOfWhichItKnowsOnlyTheName(t *testing.T) {
+func TestCleanupKeepsSharedVolumeRecordedWithoutIdentity(t *testing.T) {
 	for _, list := range []string{`"new":["all:vm-100-disk-0"]`, `"obsolete":["all:100/vm-100-disk-0.raw"]`} {
 		n := newVMNode(t)
 		n.Storage("all", "\tshared 1\n")
@@ -182,7 +182,7 @@ func TestTheCleanupKeepsASharedVolumeOfWhichItKnowsOnlyTheName(t *testing.T) {
 	}
 }
 
-func TestAVolumeIsDeletedIfItsRestoreCannotListItInTheStore(t *testing.T) {
+func TestNewVolumeIsDeletedIfRestoreCannotRecordIt(t *testing.T) {
 	n := newVMNode(t)
 	n.Storage("all", "\tshared 1\n")
 	archive := n.save(oneDisk, "drive-scsi0")
@@ -196,7 +196,7 @@ func TestAVolumeIsDeletedIfItsRestoreCannotListItInTheStore(t *testing.T) {
 	}
 }
 
-func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
+func TestCleanupKeepsVolumeThatReusesNameOfAReplacedOne(t *testing.T) {
 	for _, c := range []struct {
 		options string
 		reused  bool
@@ -221,7 +221,7 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
 	}
 }
 
-func TestARestoreCleansUpOnAFileSystemWithoutIdentities(t *testing.T) {
+func TestRestoreCleansUpOnFileSystemWithoutFileHandles(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root to mount")
 	}

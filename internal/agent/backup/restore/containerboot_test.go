@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestATestedContainerHasNoAccessToTheNode(t *testing.T) {
+func TestBootTestContainerIsIsolatedFromTheHost(t *testing.T) {
 	const saved = "rootfs: nas:1\nhostname: a\nmp0: /etc,mp=/host\nnet0: name=eth0,bridge=vmbr0\ndev0: /dev/null\n" +
 		"hookscript: local:snippets/a\nfeatures: fuse=1\nlxc.hook.pre-start: /bin/true\n"
 	for more, extra := range map[string]map[string]string{

@@ -208,7 +208,7 @@ args: -x
 	n.wantDisk("200/vm-200-disk-2.raw", "drive-tpmstate0-backup")
 }
 
-func TestASecondCopyWarnsOfItsMACAddressUnlessItIsUnique(t *testing.T) {
+func TestRestoreWarnsOfDuplicateMACUnlessUniqueIsSet(t *testing.T) {
 	n := newVMNode(t)
 	const identity = "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\nsmbios1: uuid=5d1b0d0c-7a0e-4d43-9c57-3e1a2f0c9b11\n"
 	volid := n.save(identity)
@@ -227,7 +227,7 @@ func TestASecondCopyWarnsOfItsMACAddressUnlessItIsUnique(t *testing.T) {
 	}
 }
 
-func TestASecondCopyWarnsOfItsIPAddressAndName(t *testing.T) {
+func TestRestoreWarnsOfDuplicateIPAddressAndName(t *testing.T) {
 	n := newVMNode(t)
 	volid := n.save("name: web\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0\nipconfig0: ip=10.0.0.7/24\n")
 	log := testutil.Value(n.restore(api.GuestRestoreRequest{VMID: 100, Archive: volid}))(t)
@@ -382,7 +382,7 @@ func TestAFailedRestoreChangesNothing(t *testing.T) {
 	fails("")
 }
 
-func TestALostVolumeIsNotReusedForTheRestore(t *testing.T) {
+func TestRestoreDoesNotReuseNameOfMissingVolume(t *testing.T) {
 	n := newVMNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "scsi0: nas:100/vm-100-disk-0.raw\nscsi1: gone:vm-100-disk-0\n")
 	_, err := n.restore(api.GuestRestoreRequest{VMID: 100, Archive: n.save(oneDisk, "drive-scsi0"), Force: true})
@@ -491,7 +491,7 @@ func TestOnlyCorruptionMarksABackupAsFailed(t *testing.T) {
 	}
 }
 
-func TestTheVMOfABootTestHasNothingOfTheNodeOrOfOtherGuests(t *testing.T) {
+func TestBootTestVMIsIsolatedFromHostAndOtherGuests(t *testing.T) {
 	n := newVMNode(t)
 	volid := n.save(`args: -x
 boot: order=ide2;net0;scsi0

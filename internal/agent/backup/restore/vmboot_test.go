@@ -32,7 +32,7 @@ func TestRegistersDistinguishKernelsFromFirmware(t *testing.T) {
 	}
 }
 
-func TestABootNeedsASystemThatStaysAlive(t *testing.T) {
+func TestBootTestPassesOnlyIfTheOSKeepsRunning(t *testing.T) {
 	// Each letter is five seconds: firmware, a busy kernel, idle, a user program. A capital letter writes to the disk.
 	for _, tc := range []struct {
 		history  string

@@ -67,7 +67,7 @@ func (discarding) Begin(context.Context, capture.Request) (*capture.Capture, err
 	}, nil
 }
 
-func TestAGuestIsCapturedAgainIfTheTargetNeedsWhatWasDiscarded(t *testing.T) {
+func TestBackupIsRetriedWithoutDiscardIfDiscardedDataIsNeeded(t *testing.T) {
 	n := newNode(t)
 	n.Member.BackupRuns.Capturers[model.VM] = discarding{}
 	var discards []bool

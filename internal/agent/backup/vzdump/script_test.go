@@ -85,7 +85,7 @@ func (c recording) Begin(ctx context.Context, r capture.Request) (*capture.Captu
 	return c.discarding.Begin(ctx, r)
 }
 
-func TestTheScriptRunsInEveryPhase(t *testing.T) {
+func TestHookScriptRunsInEveryPhase(t *testing.T) {
 	const (
 		start   = "job-init job-start backup-start "
 		instant = "pre-stop CAPTURE pre-restart post-restart "
@@ -131,7 +131,7 @@ func TestTheScriptRunsInEveryPhase(t *testing.T) {
 	}
 }
 
-func TestASuccessfulBackupHasTheLinesAndTheEnvironmentThatScriptsRead(t *testing.T) {
+func TestSuccessfulBackupHasVzdumpLogLinesAndHookEnvironment(t *testing.T) {
 	n := newScripted(t, `echo $1 $VMTYPE $HOSTNAME $STOREID $DUMPDIR $TARGET $LOGFILE >>env
 case $1 in backup-end) mv $TARGET moved;; log-end) cp $LOGFILE log;; esac`)
 	log, err := n.run("compress=gzip")
@@ -148,7 +148,7 @@ case $1 in backup-end) mv $TARGET moved;; log-end) cp $LOGFILE log;; esac`)
 	n.wantLines(n.read("log"), stamp+"INFO: VM Name: web", stamp+"INFO: Finished Backup of VM 100 .*")
 }
 
-func TestAFailedBackupHasTheLinesThatScriptsReadAndIsMailed(t *testing.T) {
+func TestFailedBackupHasVzdumpLogLinesAndIsMailed(t *testing.T) {
 	n := newScripted(t, `case $1 in backup-start) exit 3;; log-end) cp $LOGFILE log;; esac`)
 	n.write("sendmail", "#!/bin/sh\n{ echo $*; cat; } >"+n.dir+"/mail\n")
 	t.Setenv("PATH", n.dir+":"+os.Getenv("PATH"))
@@ -192,7 +192,7 @@ func TestTheNodesDefaultsOverrideTheClusters(t *testing.T) {
 	}
 }
 
-func TestALeftoverFileOfTheNodePrunesNothing(t *testing.T) {
+func TestLeftoverVzdumpConfPrunesNothingWithoutOptIn(t *testing.T) {
 	n := newScripted(t, "")
 	old := filepath.Join(n.dump, "vzdump-qemu-100-2020_01_01-00_00_00.vma")
 	testutil.Must(t, errors.Join(os.MkdirAll(n.dump, 0o700), os.WriteFile(old, []byte("old"), 0o600)))

@@ -124,7 +124,7 @@ func TestReusedGuestIDInheritsNoPermissions(t *testing.T) {
 	}
 }
 
-func TestTheNextChangeHidesTheSecretsThatAnEarlierVersionLeftInDomainsCfg(t *testing.T) {
+func TestNextChangeMovesLegacySecretsOutOfDomainsCfg(t *testing.T) {
 	a, st := openAccounts(t)
 	domains, hidden := model.ConfigPrefix+"domains.cfg", model.ConfigPrefix+"priv/realm/openid.cfg"
 	const old = "openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n"

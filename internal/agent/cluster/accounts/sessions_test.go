@@ -197,7 +197,7 @@ func (p *pair) openStreams(what string, h http.Header) (await func()) {
 	}
 }
 
-func TestSessionsEndOnEveryNodeWithTheirStreams(t *testing.T) {
+func TestRevokedSessionsAndTheirStreamsEndOnEveryNode(t *testing.T) {
 	p := newPair(t)
 	p.addUser("bystander@pve")
 	bystander := p.logIn("bystander@pve", clitest.Stdin)

@@ -78,7 +78,7 @@ func tagged(inner func(string) []byte) func(string) []byte {
 	return func(name string) []byte { return slices.Concat(u16(0x8100), u16(0), inner(name)) }
 }
 
-func TestANICSendsOnlyWithItsOwnAddresses(t *testing.T) {
+func TestNICCannotSpoofSourceAddresses(t *testing.T) {
 	s, n := newSite(t), private("net", 7, "10.50.0.0/24")
 	s.apply(n)
 	sender, neighbor := s.boot("n1", 100, "a", "net", ""), s.boot("n1", 101, "b", "net", "")
@@ -172,7 +172,7 @@ func TestPortBindingFollowsItsCurrentNetwork(t *testing.T) {
 	want("n3", first, "tap101i1[]")
 }
 
-func TestAnUpgradeBindsARunningGuestOnlyFromItsNextStart(t *testing.T) {
+func TestUpgradeAppliesPortBindingOnlyAtNextGuestStart(t *testing.T) {
 	c, n := newCluster(t, nil), private("net", 1, "10.50.0.0/24")
 	c.apply(n)
 	for _, id := range []model.VMID{100, 101} {
@@ -198,7 +198,7 @@ func TestAnUpgradeBindsARunningGuestOnlyFromItsNextStart(t *testing.T) {
 	want("with bind-nics set", "tap100i0", "tap101i0")
 }
 
-func TestAGuestIsNotConnectedWithoutItsBinding(t *testing.T) {
+func TestGuestCannotUseNetworkIfPortBindingFails(t *testing.T) {
 	c := newCluster(t, func(string) func(context.Context, vnet.Spec) map[string]error {
 		return func(_ context.Context, spec vnet.Spec) map[string]error {
 			if len(spec.Bindings) == 0 {

@@ -124,7 +124,7 @@ func TestAReservedAddressGoesToItsMACAddressAndOutlivesTheGuest(t *testing.T) {
 	testutil.WantErrorWith(t, n1.Release(t.Context(), "net", address), model.ErrNotFound, "is not leased")
 }
 
-func TestForwardsHaveUniquePortsAndAreDeletedWithTheGuest(t *testing.T) {
+func TestPortForwardsAreUniqueAndDeletedWithTheGuest(t *testing.T) {
 	c := newCluster(t, nil)
 	c.apply(private("net", 1, "10.50.0.0/24"))
 	c.create("n1", 100, "a", "net", "")
@@ -183,7 +183,7 @@ func TestANICThatWouldNotReachItsGatewayIsRefused(t *testing.T) {
 	testutil.Must(t, check(nic+"net\nipconfig0: ip=10.51.0.7/24\n"))
 }
 
-func TestAForwardFollowsItsNIC(t *testing.T) {
+func TestPortForwardFollowsItsNICToAnotherNetwork(t *testing.T) {
 	c := newCluster(t, nil)
 	c.apply(private("one", 1, "10.50.0.0/24"), private("other", 2, "10.51.0.0/24"),
 		private("second", 3, "10.52.0.0/24"))

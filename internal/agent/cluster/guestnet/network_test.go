@@ -208,7 +208,7 @@ func TestVLANNetworksConnectOnlyTheirOwnGuests(t *testing.T) {
 	a.blocked("10.10.1.102:22", "10.10.1.1:22")
 }
 
-func TestANodeReportsProblemsRepairsDamageAndRemovesEverything(t *testing.T) {
+func TestNodeReportsRepairsAndTearsDownItsNetworks(t *testing.T) {
 	s := newSite(t)
 	const describe = "ip -o link | cut -d: -f2; ip route; nft list ruleset; cat /proc/sys/net/ipv4/conf/*/forwarding"
 	n1 := s.machines["n1"]

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-func TestUnfinishedProbeIsReportedWhileStartsWait(t *testing.T) {
+func TestPendingAcceleratorProbeIsShownAndDelaysStarts(t *testing.T) {
 	h := New()
 	h.SetVersion("10.0.13", nil)
 	h.SetUndecided("slow")

@@ -121,7 +121,7 @@ func TestACachedImageNeedsNoSourceAndIsNeverReplaced(t *testing.T) {
 	s.wantFiles(2)
 }
 
-func TestTasksOnTwoNodesGetOneCopyWithOneDownloadEach(t *testing.T) {
+func TestConcurrentImagePullsDownloadOncePerNode(t *testing.T) {
 	s := newSite(t)
 	deps := s.images.Deps
 	deps.Dir = t.TempDir()

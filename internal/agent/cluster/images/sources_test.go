@@ -33,7 +33,7 @@ func TestDisablingSourceVerificationWarns(t *testing.T) {
 	}
 }
 
-func TestACopyIsNotUsedAfterTheKeyOrURLOfItsSourceWasReplaced(t *testing.T) {
+func TestCachedImageIsNotReusedAfterSourceKeyOrURLChanges(t *testing.T) {
 	s, other := newSite(t), imagetest.New(t)
 	testutil.Value(s.ensure(s.images, ""))(t)
 	change := func(key, value, content string) {

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestOnlyANodeWithLocalStorageCreatesItsClusterWithOne(t *testing.T) {
+func TestNewClusterGetsLocalStorageOnlyIfConfigured(t *testing.T) {
 	if got := (Config{}).InitialStorages(); got != nil {
 		t.Errorf("got %q", got)
 	}

@@ -112,7 +112,7 @@ func (n node) write(file, text string) error {
 	return err
 }
 
-func TestAFullPoolRefusesEachWayToGrowAndLeavesNothing(t *testing.T) {
+func TestPoolAtQuotaRejectsAllGrowthWithoutLeftovers(t *testing.T) {
 	n := newNode(t, "guests 3", "cores 3", "memory 256", "disk 200M")
 	ctx, disks := t.Context(), n.Member.Disks
 	testutil.Must(t, n.create(100, "class/ada", "scsi0", eighth+",format=raw", "cores", "2"))
@@ -239,7 +239,7 @@ func TestAContainerNeedsACoresLimit(t *testing.T) {
 	testutil.Must(t, n.Set("", "", "cores", "2")) // fewer than all
 }
 
-func TestTheClaimsOfAnEarlierAgentAreDropped(t *testing.T) {
+func TestQuotaReservationsAreDroppedAfterAgentRestart(t *testing.T) {
 	n := newNode(t, "guests 1")
 	m := n.Member
 	_, err := m.Quotas.Reserve(t.Context(), quota.Change{ID: 100, Pool: "class", Config: pveconf.NewGuest(model.VM)})

@@ -81,7 +81,7 @@ func (f fixture) refuses(rows ...string) {
 	f.run("sauh ha set vm:100 --state ignored\nsauh " + last)
 }
 
-func TestChangesThatTieAGuestOnSharedStorageToItsNodeAreRefused(t *testing.T) {
+func TestChangesThatPreventRecoveryFromSharedStorageAreRefused(t *testing.T) {
 	f := newFixture(t, "nas", "\n[old]\nsnaptime: 1\nnet0: virtio=02:00:00:00:00:01,bridge=vmbr1\n")
 	f.Put(model.GuestConfigKey("n1", 101), "scsi1: "+f.Allocate("own", 101)+"\n")
 	f.refuses(
@@ -97,7 +97,7 @@ func TestChangesThatTieAGuestOnSharedStorageToItsNodeAreRefused(t *testing.T) {
 	)
 }
 
-func TestChangesThatDefeatTheReplicasAreRefused(t *testing.T) {
+func TestChangesThatPreventReplicaFailoverAreRefused(t *testing.T) {
 	replicated(t, "\tschedule daily\n").refuses(
 		"vm set 100 --scsi1 own:0.01,replicate=0 => scsi1 .*has replicate=0",
 		"vm set 100 --virtio0 own:100/vm-100-disk-0.raw,replicate=0 => virtio0 .*has replicate=0",
@@ -127,7 +127,7 @@ sauh api put /cluster/sdn`)
 	return f
 }
 
-func TestAZoneKeepsANodeThatCanRecoverItsGuests(t *testing.T) {
+func TestSDNZoneCannotDropTheLastRecoveryNode(t *testing.T) {
 	f := inZone(t)
 	f.run(`
 sauh api put /cluster/sdn/zones/lan nodes=n1,n3
@@ -136,7 +136,7 @@ sauh api put /cluster/sdn/zones/lan nodes=n1`)
 	f.refuses("api put /cluster/sdn => n2 would not be in zone lan.*keep the zone on node n3")
 }
 
-func TestTheLastOtherNodeKeepsTheBridgeOfAGuest(t *testing.T) {
+func TestBridgeCannotBeRemovedFromLastRecoveryNode(t *testing.T) {
 	plain := newFixture(t, "nas", "net0: virtio=02:00:00:00:00:01,bridge=vmbr0\n")
 	testutil.Must(t, plain.Member.Recoverable.CheckBridges("n2", []string{"vmbr0"}))
 	plain.Put(model.HABridgesPrefix+"n3", `{"boot_id":"b","bridges":[]}`)
@@ -148,7 +148,7 @@ func TestTheLastOtherNodeKeepsTheBridgeOfAGuest(t *testing.T) {
 	}
 }
 
-func TestFilesAreRefusedLikeCommands(t *testing.T) {
+func TestFileWritesThatPreventRecoveryAreRefused(t *testing.T) {
 	f := replicated(t, "\tschedule daily\n")
 	guest := model.GuestConfigKey("n1", 100)
 	for key, text := range map[string]string{
@@ -181,7 +181,7 @@ sauh storage set nas --nodes n1,n3
 sauh ha rules add node-affinity pin --resources vm:100 --nodes n1 --strict`)
 }
 
-func TestAnEarlierPendingChangeNeitherBlocksNorExcusesAnother(t *testing.T) {
+func TestChangeIsCheckedIndependentlyOfEarlierPendingOnes(t *testing.T) {
 	f := newFixture(t, "nas", "\n[PENDING]\nscsi1: own:100/vm-100-disk-7.raw\n")
 	f.run("! sauh vm set 100 --set scsi2=own:0.01 => " + refused + "scsi2\nsauh vm set 100 --name web")
 }
@@ -196,7 +196,7 @@ func TestUnrecoverableGuestAcceptsAnyChange(t *testing.T) {
 	f.run("sauh replication remove 100-0 --force")
 }
 
-func TestTheRemediesWork(t *testing.T) {
+func TestCommandsSuggestedByRefusalsSucceed(t *testing.T) {
 	replicated(t, "\tschedule daily\n").run(`
 sauh vm set 100 --scsi1 own:0.01
 sauh ha rules add node-affinity near --resources vm:100 --nodes n1,n2,n3 --strict

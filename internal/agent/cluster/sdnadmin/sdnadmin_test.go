@@ -78,7 +78,7 @@ func TestConcurrentRequestsShareNoSubnetOrTag(t *testing.T) {
 	}
 }
 
-func TestANetworkMustFitEveryNode(t *testing.T) {
+func TestNewNetworkMustNotConflictWithAnyNode(t *testing.T) {
 	n, s := newCluster(t)
 	wantError(t, create(t, s, "enon2", ""), "node n2 already has an interface")
 	wantError(t, create(t, s, "office", "192.0.2.128/25"), "overlaps 192.0.2.0/24")
@@ -110,7 +110,7 @@ func TestDeletingANetworkNamesItsGuestsAndRevokesItsPermissions(t *testing.T) {
 	}
 }
 
-func TestFilesTakeEffectWhenAppliedAndTheTaskReportsTheNodes(t *testing.T) {
+func TestSDNFilesTakeEffectOnApplyAndTaskReportsNodeStatus(t *testing.T) {
 	n, s := newCluster(t)
 	write := func(k sdn.Kind, text string) error {
 		_, err := n.Member.ConfigFiles.Put(t.Context(), k.File(), []byte(text), configfs.Any)
@@ -151,7 +151,7 @@ func TestFilesTakeEffectWhenAppliedAndTheTaskReportsTheNodes(t *testing.T) {
 	}
 }
 
-func TestALockHoldsOffEveryChangeWithoutItsToken(t *testing.T) {
+func TestSDNLockRejectsChangesWithoutToken(t *testing.T) {
 	_, s := newCluster(t)
 	token := testutil.Value(s.LockSDN(t.Context(), false))(t)
 	add := func(f *sdn.Files) error { return f.Add(sdn.ZoneKind, "simple", "z1", nil) }
@@ -170,7 +170,7 @@ func TestALockHoldsOffEveryChangeWithoutItsToken(t *testing.T) {
 	}
 }
 
-func TestAForwardNamesAnAddressThatForwardsIt(t *testing.T) {
+func TestPortForwardAddressIsOnANodeReachingTheNetwork(t *testing.T) {
 	n, s := newCluster(t)
 	n.Put(sdn.AppliedKey, string(state.MustJSON(sdn.Applied{Networks: []sdn.Network{
 		{Name: "far", Type: sdn.VXLAN, Nodes: []string{"n2"}},

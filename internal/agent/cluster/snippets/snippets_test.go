@@ -119,7 +119,7 @@ func (c *cluster) keys(prefix string) (n int) {
 	return n
 }
 
-func TestASnippetFollowsAnHAGuestWithItsEdits(t *testing.T) {
+func TestEditedSnippetIsAvailableWhereverHAGuestMoves(t *testing.T) {
 	for name, conf := range map[string]string{"hookscript": hook, "cicustom": userData} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t)
@@ -158,7 +158,7 @@ func TestASnippetFollowsAnHAGuestWithItsEdits(t *testing.T) {
 	}
 }
 
-func TestAGuestOutsideHAPrefersTheFileOfItsNode(t *testing.T) {
+func TestNonHAGuestPrefersSnippetOnItsCurrentNode(t *testing.T) {
 	c := newCluster(t)
 	c.Put(model.GuestConfigKey("n1", 100), hook)
 	c.write("n1", "a", "one")
@@ -170,7 +170,7 @@ func TestAGuestOutsideHAPrefersTheFileOfItsNode(t *testing.T) {
 	}
 }
 
-func TestGuestsWithDifferentFilesOfOneNameKeepTheirOwn(t *testing.T) {
+func TestGuestsKeepTheirOwnVersionOfSameNamedSnippet(t *testing.T) {
 	c := newCluster(t)
 	c.Put(state.HAResourcesKey, "vm: 100\n\nvm: 101\n")
 	c.Put(model.GuestConfigKey("n1", 100), userData)
@@ -203,7 +203,7 @@ func TestACloneOfARecoveredGuestHasItsSnippet(t *testing.T) {
 	wantError(t, err, model.ErrNotFound, "snippets/a' does not exist")
 }
 
-func TestCopiesAreSharedAndDeletedWhenUnused(t *testing.T) {
+func TestSnippetCopiesAreSharedAndDeletedWhenUnused(t *testing.T) {
 	c := newCluster(t)
 	c.write("n1", "a", "old")
 	c.Put(model.GuestConfigKey("n1", 100), hook)
@@ -235,7 +235,7 @@ func TestCopiesAreSharedAndDeletedWhenUnused(t *testing.T) {
 	want(0, 0)
 }
 
-func TestTheAgentCopiesEditsByItselfAndBeforeAMigration(t *testing.T) {
+func TestSnippetIsCopiedAfterEditsAndBeforeMigration(t *testing.T) {
 	c := newCluster(t)
 	stored := func(text string) bool {
 		for key, value := range c.Dump().Keys {
@@ -314,7 +314,7 @@ func TestASnippetAboveALimitIsRefusedForHA(t *testing.T) {
 	wantError(t, c.Set("", "", "hookscript", "local:snippets/a"), model.ErrInvalid, "limit of 16.0 MiB")
 }
 
-func TestACopyGivesCloudInitNothingThatTheStorageWouldRefuse(t *testing.T) {
+func TestSnippetCopyDoesNotBypassCloudInitNameValidation(t *testing.T) {
 	c := newCluster(t)
 	c.write("n1", ".hidden", "secret")
 	c.Put(model.GuestConfigKey("n1", 100), "cicustom: user=local:snippets/.hidden\n")
@@ -325,7 +325,7 @@ func TestACopyGivesCloudInitNothingThatTheStorageWouldRefuse(t *testing.T) {
 	wantError(t, err, model.ErrInvalid, "is not a snippet")
 }
 
-func TestTheOriginalOfAGuestOnAnotherNodeCannotBeDeleted(t *testing.T) {
+func TestSnippetUsedByGuestOnAnotherNodeCannotBeDeleted(t *testing.T) {
 	c := newCluster(t)
 	c.write("n1", "a", "original")
 	c.Put(model.GuestConfigKey("n1", 100), hook)
@@ -335,7 +335,7 @@ func TestTheOriginalOfAGuestOnAnotherNodeCannotBeDeleted(t *testing.T) {
 	wantError(t, err, model.ErrBusy, "guest 100")
 }
 
-func TestAnUploadDoesNotReplaceTheCopyThatAGuestHasBrought(t *testing.T) {
+func TestUploadCannotShadowSnippetOfAMigratedGuest(t *testing.T) {
 	c := newCluster(t)
 	c.write("n2", "a", "original")
 	c.Put(model.GuestConfigKey("n2", 100), hook)

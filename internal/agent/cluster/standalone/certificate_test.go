@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheCertificateIsKeptWhileItFits(t *testing.T) {
+func TestCertificateIsReusedWhileValidForTheNode(t *testing.T) {
 	now := time.Now()
 	first := nodeconfig.Config{Node: "n1", Mgmt: "192.0.2.1", Cluster: "fd00::1"}
 	for name, tc := range map[string]struct {

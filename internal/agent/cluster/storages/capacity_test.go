@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestASlowCephIsMeasuredRarelyAndStillReported(t *testing.T) {
+func TestSlowCephCapacityIsCachedAndStillReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c capacities
 		var calls atomic.Int64

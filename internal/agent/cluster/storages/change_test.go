@@ -139,7 +139,7 @@ func TestStorageWithSavedMemoryIsKept(t *testing.T) {
 	}
 }
 
-func TestAVolumeHasOneName(t *testing.T) {
+func TestTwoStoragesCannotShareALocation(t *testing.T) {
 	const file = `dir: nas
 	path /mnt/nas
 	nodes n1
@@ -200,7 +200,7 @@ func TestDuplicateStorageNameIsReported(t *testing.T) {
 		"create storage failed: storage ID 'nas' already defined")
 }
 
-func TestADirectoryIsOneStorageWhateverItsPath(t *testing.T) {
+func TestTwoStoragesCannotShareADirectoryViaSymlink(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := n.Storage("nas", "")
 	n.Storage("more", "")
@@ -276,7 +276,7 @@ func TestHungStoragesDoNotDelayOthers(t *testing.T) {
 	}
 }
 
-func TestAStorageGetsTheNodesKeysWhileGuestsHaveDisksOnIt(t *testing.T) {
+func TestRBDStorageInUseCanSwitchToPerNodeKeys(t *testing.T) {
 	parse := func(more string) pveconf.Storage {
 		t.Helper()
 		all, err := pveconf.ParseStorages([]byte("rbd: vms\n\tpool vms\n\tcontent images\n" + more))

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAnIncompleteCloneGetsNoVolumeFromAUser(t *testing.T) {
+func TestVolumeCannotBeAllocatedForIncompleteClone(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("all", "\tshared 1\n")
 	source := n.Allocate("all", 100)

@@ -48,7 +48,7 @@ func revokingChanges(t *testing.T, n *agenttest.Node) map[string]func() error {
 
 func writes(txn store.Txn, key string) bool { return len(txn.Then) > 0 && txn.Then[0].Key == key }
 
-func TestAStorageStaysWhileADiskIsCreatedOnIt(t *testing.T) {
+func TestStorageCannotBeRemovedDuringDiskCreation(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	for name, operation := range map[string]func(*agenttest.Node) error{
 		"creation of guest 101":            func(n *agenttest.Node) error { return n.Create(101, "scsi0", "nas:0.01") },
@@ -89,7 +89,7 @@ func TestAStorageStaysWhileADiskIsCreatedOnIt(t *testing.T) {
 	}
 }
 
-func TestAnotherNodesHoldCountsUntilTheCommit(t *testing.T) {
+func TestConcurrentUseOnAnotherNodeBlocksStorageChange(t *testing.T) {
 	for _, way := range []string{"remove", "relocate", "disable", "restrict", "write"} {
 		n := agenttest.NewNode(t)
 		addNode(n, "n2")
@@ -116,7 +116,7 @@ func TestAnotherNodesHoldCountsUntilTheCommit(t *testing.T) {
 	}
 }
 
-func TestAStorageInUseTakesEveryChangeThatHarmsNoGuest(t *testing.T) {
+func TestStorageInUseAcceptsHarmlessChanges(t *testing.T) {
 	const job, resource = "local: 100-0\n\ttarget n2\n", "vm: 100\n"
 	for _, c := range []struct{ key, value, jobs, resources, want string }{
 		{key: "nodes", value: "n1"},

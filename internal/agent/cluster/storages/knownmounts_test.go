@@ -93,7 +93,7 @@ func TestAnExistingStorageIsRefusedWhileItIsNotMounted(t *testing.T) {
 	}
 }
 
-func TestANodeThatHasNeverMountedAShareRefusesItUnlessItExportsIt(t *testing.T) {
+func TestNeverMountedShareIsRefusedUnlessTheNodeExportsIt(t *testing.T) {
 	share, point := t.TempDir(), t.TempDir()
 	unmount := mountOn(t, share, point)
 	first := agenttest.NewNode(t)
@@ -114,7 +114,7 @@ func TestANodeThatHasNeverMountedAShareRefusesItUnlessItExportsIt(t *testing.T) 
 	}
 }
 
-func TestANodeThatHasNeverMountedItsLocalDiskRefusesTheEmptyMountPoint(t *testing.T) {
+func TestEmptyMountPointIsRefusedOnNodeThatNeverMountedItsDisk(t *testing.T) {
 	point := t.TempDir()
 	unmount, path := mountOn(t, t.TempDir(), point), filepath.Join(point, "vms")
 	first := agenttest.NewNode(t)
@@ -136,7 +136,7 @@ func TestANodeThatHasNeverMountedItsLocalDiskRefusesTheEmptyMountPoint(t *testin
 	third.Allocate("nas", 100)
 }
 
-func TestAShareThatWasAddedTooEarlyIsProtectedOnceItWasMounted(t *testing.T) {
+func TestShareAddedBeforeMountingRequiresItsMountAfterwards(t *testing.T) {
 	n, point := agenttest.NewNode(t), t.TempDir()
 	params := map[string]string{"type": "dir", "path": point, "shared": "1", "content": "images,iso,backup"}
 	testutil.Must(t, n.Member.Storages.AddStorage(t.Context(), "nas", params))
@@ -190,7 +190,7 @@ func TestASharedDirectoryOnTheRootDiskIsRefusedUnlessAnotherNodeSeesIt(t *testin
 	wantUse(t, n, "")
 }
 
-func TestANodeWithoutTheSharedDirectoryDoesNotPutItInDoubt(t *testing.T) {
+func TestMissingSharedDirectoryWritesNoMountRecord(t *testing.T) {
 	n := nodeWith(t, filepath.Join(t.TempDir(), "missing"), "\tshared 1\n")
 	n.Member.Storages.RecordMounts(t.Context())
 	if record := n.Get(mountKey); record != "" {
@@ -226,7 +226,7 @@ func TestDisksBelowAnUnmountedShareStayUsableUntilTheyAreMovedAway(t *testing.T)
 	}
 }
 
-func TestNoGuestStartsFromAFileThatTheShareHasHidden(t *testing.T) {
+func TestStaleImageUnderAShareMountPointIsRefused(t *testing.T) {
 	point := t.TempDir()
 	n := nodeWith(t, point, "\tshared 1\n")
 	outdated := n.Allocate("nas", 100)

@@ -47,7 +47,7 @@ func (c clients) Compact(t *testing.T, _ int64) {
 	}
 }
 
-func TestClientsKeepTheContractOfTheStore(t *testing.T) {
+func TestClientsPassStoreConformanceSuite(t *testing.T) {
 	t.Parallel()
 	storetest.Run(t, func(t *testing.T) storetest.Cluster {
 		// Each of many concurrent writers opens a TLS connection. On a busy machine, those handshakes can keep a client

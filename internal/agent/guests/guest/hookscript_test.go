@@ -90,7 +90,7 @@ func TestAHookscriptCanRefuseAStart(t *testing.T) {
 	}
 }
 
-func TestAHookscriptThatCannotRunIsNamed(t *testing.T) {
+func TestHookscriptThatCannotRunReportsWhy(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	dir, _ := script(n, "")
 	testutil.Must(t, os.WriteFile(filepath.Join(dir, "text"), nil, 0o644))

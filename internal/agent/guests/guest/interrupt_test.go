@@ -38,7 +38,7 @@ func TestInterruptibleHolderYieldsOnlyWhenInterrupted(t *testing.T) {
 	}
 }
 
-func TestABorrowerDelaysTheUnlockAndDoesNotInterrupt(t *testing.T) {
+func TestBorrowedLockDelaysUnlockAndDoesNotCancelHolder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLocks(LocksDeps{Released: func() {}})
 		ctx, unlock, err := l.TryLockInterruptible(t.Context(), 100, LockBackup)

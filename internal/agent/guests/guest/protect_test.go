@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheGuardMayBlockInPlaceOfAResetOnlyIfAllLateWritesComeFromQEMU(t *testing.T) {
+func TestGuardBlocksNetworkInsteadOfResettingOnlyIfQEMUDoesAllStorageIO(t *testing.T) {
 	n, guard, _ := agenttest.NewStartNode(t)
 	const nfs = "\tserver 192.0.2.1\n\tcontent images,iso\n"
 	n.Put(state.StorageCfgKey, agenttest.RBDStorages("ceph")+

@@ -61,7 +61,7 @@ func (o *other) Cleanup(context.Context) error {
 	return nil
 }
 
-func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *testing.T) {
+func TestNonQEMURuntimeGetsSameOwnershipLeaseAndGuardChecks(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
 	n.Member.Starter.Runtimes = []guest.Runtime{
 		n.Member.Runtime, &other{record: calls.Record, done: make(chan struct{})},
@@ -92,7 +92,7 @@ func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *t
 	}
 }
 
-func TestAnHAResourceThatIsTiedToItsNodeStartsWithoutTheGuard(t *testing.T) {
+func TestHAGuestWithHostDeviceStartsWithoutTheGuard(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
 	n.Member.Starter.Runtimes = []guest.Runtime{&other{record: calls.Record, done: make(chan struct{})}}
 	n.Put(state.HAResourcesKey, "ct: 200\n")

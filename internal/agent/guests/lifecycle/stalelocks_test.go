@@ -25,7 +25,7 @@ case "$*" in
 esac
 `
 
-func TestOnlyAnAcceptedStartBreaksTheLockOfANodeThatIsStillFenced(t *testing.T) {
+func TestRBDLockIsBrokenOnlyWithALeaseAndWhileItsHolderIsFenced(t *testing.T) {
 	for name, c := range map[string]struct{ lease, fenced, broken bool }{
 		"recovery":              {lease: true, fenced: true, broken: true},
 		"no lease":              {fenced: true},

@@ -99,7 +99,7 @@ func TestAnUnprotectedGuestStartsWithoutGuardAndLease(t *testing.T) {
 	}
 }
 
-func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
+func TestHAGuestIsRegisteredWithGuardBeforeQEMUStarts(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, g, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
@@ -143,7 +143,7 @@ func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
 	}
 }
 
-func TestLateWritesOnOneStorageMeanAReset(t *testing.T) {
+func TestGuardResetsNodeIfAnyStorageHasLateWrites(t *testing.T) {
 	n, g, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
 	n.Storage("nfs", "\tshared 1\n")
@@ -176,7 +176,7 @@ func TestGuardRefusalPreventsProtectionRecordAndStart(t *testing.T) {
 }
 
 // The configuration moved away, or the record changed, between the read and the acknowledgement.
-func TestAnAcknowledgementThatFailsStartsNothing(t *testing.T) {
+func TestStartFailsIfProtectionRecordWriteConflicts(t *testing.T) {
 	for name, key := range map[string]string{
 		"the file": model.GuestConfigKey("n1", 100), "the record": model.ProtectedPrefix + "100",
 	} {
@@ -212,7 +212,7 @@ func TestAGuestThatOnlyThisNodeCanRunIsNotProtected(t *testing.T) {
 	}
 }
 
-func TestAStartWaitsForTheAccelerator(t *testing.T) {
+func TestStartWaitsForAcceleratorProbe(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Member.Runtime.Host = hostinfo.New()
 	n.Member.Runtime.Host.SetVersion("10.0.13", nil)

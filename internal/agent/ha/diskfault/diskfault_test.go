@@ -96,7 +96,7 @@ func (r *rig) run(d time.Duration, held *volumeserver.Failure, readOnly bool) {
 	synctest.Wait()
 }
 
-func TestReactionsToAContainersFault(t *testing.T) {
+func TestContainerDiskFaultHandling(t *testing.T) {
 	const failed = "error of nas for 200"
 	for name, c := range map[string]struct {
 		held                         *volumeserver.Failure
@@ -142,7 +142,7 @@ func TestADamagedFileSystemRestartsItsContainerEveryTenMinutes(t *testing.T) {
 	})
 }
 
-func TestAShortFaultIsReportedOnceWhenTheStoreAllowsIt(t *testing.T) {
+func TestBriefFaultIsReportedOnceAfterStoreRecovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		full := &volumeserver.Failure{NoSpace: true, Reason: "No space left on device"}

@@ -276,7 +276,7 @@ func TestNewGuestIsNotMistakenForFailedOverOne(t *testing.T) {
 	}
 }
 
-func TestReplicasAboutToBeWrittenAreUnusable(t *testing.T) {
+func TestInvalidatedReplicasCannotBeUsedForFailover(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	jobs, err := n.Member.Replication.Jobs()
 	testutil.Must(t, err)
@@ -481,7 +481,7 @@ func TestAGuestOnSharedStorageIsRecoveredWithoutItsUnusedLocalVolume(t *testing.
 	}
 }
 
-func TestSecondRecoveryKeepsTheLeftoverRecordOfTheFirst(t *testing.T) {
+func TestSecondFailoverKeepsRecordOfVolumesLeftByFirst(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	n.Put(model.LeftKey(300, "n2"), `{"ide2":"own:iso/old.iso,media=cdrom","unused0":"tank:vm-300-disk-5"}`)

@@ -16,7 +16,7 @@ import (
 
 const missingDisk = "loc:100/vm-100-disk-7.raw"
 
-func TestANodeReleasesOnlyAStoppedGuestWhoseDisksItLacks(t *testing.T) {
+func TestNodeReleasesOnlyStoppedGuestsWithMissingDisks(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	const misplaced = "virtio0: " + missingDisk + "\n"
 	for name, c := range map[string]struct {
@@ -61,7 +61,7 @@ func TestANodeReleasesOnlyAStoppedGuestWhoseDisksItLacks(t *testing.T) {
 	}
 }
 
-func TestAMisplacedGuestIsNotTakenWithoutItsDisksUnlessAccepted(t *testing.T) {
+func TestFailoverToNodeWithoutTheDisksRequiresAcceptLoss(t *testing.T) {
 	n, owner, _ := agenttest.NewFailoverNode(t)
 	owner.Back = true
 	n.Storage("loc", "")
@@ -80,7 +80,7 @@ func TestAMisplacedGuestIsNotTakenWithoutItsDisksUnlessAccepted(t *testing.T) {
 	}
 }
 
-func TestTheStartOfAMisplacedGuestNamesTheRemedy(t *testing.T) {
+func TestStartWithMissingLocalDiskSuggestsFailover(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("loc", "")
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+missingDisk+"\n")
@@ -90,7 +90,7 @@ func TestTheStartOfAMisplacedGuestNamesTheRemedy(t *testing.T) {
 }
 
 // A restore forgets the guests that are newer than the backup, so their IDs are handed out again.
-func TestANewGuestLeavesTheDiskOfAForgottenGuestAlone(t *testing.T) {
+func TestReusedGuestIDDoesNotTouchOrphanedDisk(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("loc", "")

@@ -94,7 +94,7 @@ type neverSeen struct{ agenttest.AllOnline }
 
 func (neverSeen) Renewed(string) (time.Duration, bool) { return 0, false }
 
-func TestAFailedQueryIsReusedOnlyWithTheOperatorsConfirmation(t *testing.T) {
+func TestFailedBMCQueryIsReusedOnlyIfOperatorConfirmsPowerOff(t *testing.T) {
 	l := newLostNode(t)
 	password := model.ConfigPrefix + "priv/fence/n2-bmc"
 	l.n.Put(password, "wrong\n")
@@ -107,7 +107,7 @@ func TestAFailedQueryIsReusedOnlyWithTheOperatorsConfirmation(t *testing.T) {
 	testutil.Must(t, l.check(t.Context(), false))
 }
 
-func TestACancelledQueryIsNotReusedAndHidesNoBMC(t *testing.T) {
+func TestCancelledBMCQueryIsRetriedNotReused(t *testing.T) {
 	l := newLostNode(t)
 	l.Off.Store(false)
 	ctx, cancel := context.WithCancel(t.Context())

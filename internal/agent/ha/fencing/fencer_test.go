@@ -149,7 +149,7 @@ func TestOutdatedTriggerIsNotSent(t *testing.T) {
 	}
 }
 
-func TestAMethodsOrderReachesTheManager(t *testing.T) {
+func TestManagerSeesFenceMethodOrder(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	_, second := n.StartBMC("n2-pdu", m, "\torder 1\n")
 	n.Put(state.FenceCfgKey, n.Get(state.FenceCfgKey)+"\n"+second)
@@ -305,7 +305,7 @@ func TestPowerOffTestFindingsPersist(t *testing.T) {
 	}
 }
 
-func TestRefutedBMCNeedsPowerOffTest(t *testing.T) {
+func TestPowerOffTestFailureSurvivesAStatusOnlyTest(t *testing.T) {
 	refuted := corefence.TestResult{
 		Method: "a", Digest: "1", At: 2, PowerOffFailed: true, Failed: "a heartbeat arrived",
 	}
@@ -344,7 +344,7 @@ func TestRefutedBMCNeedsPowerOffTest(t *testing.T) {
 	}
 }
 
-func TestAFenceFileThatCannotBeReadLeavesTheLease(t *testing.T) {
+func TestInvalidFenceConfigFallsBackToLeaseExpiry(t *testing.T) {
 	n, _, _ := agenttest.NewFencingNode(t)
 	n.Put(state.FenceCfgKey, "not a section\n")
 	if m := member(n, "n2"); len(m.Fencing) != 0 || !n.Member.Manager.View().Quorate {
@@ -385,7 +385,7 @@ func TestBlockAndUnblockAreExclusive(t *testing.T) {
 	}
 }
 
-func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
+func TestFencedRBDImageNamesIncludeTheirPool(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+
 		"\nrbd: fast\n\tpool tank\n\tcontent images\n\nrbd: slow\n\tnamespace a\n\tcontent images\n")
@@ -542,7 +542,7 @@ func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 	}
 }
 
-func TestOneBMCProofRecoversTwoGuests(t *testing.T) {
+func TestTwoFailoversCanConfirmPowerOffConcurrently(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	m.Off.Store(true)
 	results := make(chan error, 2)

@@ -59,7 +59,7 @@ func TestDoctorAndTheMetricsShowANetworkWithoutHeartbeats(t *testing.T) {
 	})
 }
 
-func TestASendErrorIsReportedWhileItLastsAndItsPeerIsOnline(t *testing.T) {
+func TestHeartbeatSendErrorIsReportedOnlyWhilePeerIsOnline(t *testing.T) {
 	n, _ := startHeartbeats(t, "127.0.3.1")
 	peerAt := func(address string) {
 		peer := model.Node{Name: "n2", ID: 2, Mgmt: address, Cluster: address}

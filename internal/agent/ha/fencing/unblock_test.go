@@ -13,7 +13,7 @@ import (
 )
 
 // The node restarts the guests whose Ceph connections were blocklisted when it sees the record.
-func TestANodeLeavesTheBlocklistOnlyAfterThatIsRecorded(t *testing.T) {
+func TestUnblockIsRecordedBeforeBlocklistEntryIsRemoved(t *testing.T) {
 	n, _, _ := armedNode(t)
 	dir := t.TempDir()
 	removed := filepath.Join(dir, "removed")

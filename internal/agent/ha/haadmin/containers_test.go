@@ -26,7 +26,7 @@ func withContainer(t *testing.T, settings string) *agenttest.Node {
 	return n
 }
 
-func TestAContainerIsAResourceUnderItsOwnType(t *testing.T) {
+func TestContainerHAResourceUsesCTPrefix(t *testing.T) {
 	n := withContainer(t, "lxc.init.cwd: /srv\n")
 	b, ctx := n.Member.Backend, t.Context()
 	invalid(t, b.HA.HAAdd(ctx, api.HAResource{SID: "vm:200"}), "sid", 0, "is a container; use ct:200")
@@ -74,7 +74,7 @@ func TestSettingsThatDoNotFitAContainerAreRefused(t *testing.T) {
 	invalid(t, h.HASet(ctx, "ct:200", set("after", "100")), "after", 0, "vm:100 after ct:200 after vm:100")
 }
 
-func TestATemplateIsNotRequestedToRun(t *testing.T) {
+func TestTemplateCannotBeAddedToHA(t *testing.T) {
 	n := withContainer(t, "template: 1\n")
 	invalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "ct:200"}), "sid", 0, "is a template")
 }
@@ -97,13 +97,13 @@ func TestAContainerThatBypassesItsStorageDaemonIsTiedToItsNode(t *testing.T) {
 	}
 }
 
-func TestAVMWithADiskOfItsNodeIsNotAdvisedToReplicateIt(t *testing.T) {
+func TestHAAddDoesNotSuggestReplicatingAHostDisk(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Put(model.GuestConfigKey("n1", 300), "scsi1: /dev/sdb\n")
 	invalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:300"}), "sid", 0, "remove the setting")
 }
 
-func TestALeftoverContainerResourceDoesNotTakeOverAVM(t *testing.T) {
+func TestStaleCTResourceDoesNotApplyToVMWithSameID(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HAResourcesKey, "ct: 100\n\nct: 101\n\nvm: 101\n\tstate stopped\n")
 	for name, got := range map[string]any{

@@ -49,7 +49,7 @@ func set(pairs ...string) api.Edit {
 	return e
 }
 
-func TestSettingsOfAResourceAreCheckedByNameAndKeepTheFileAsItWas(t *testing.T) {
+func TestResourceEditIsValidatedAndPreservesRestOfFile(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HAResourcesKey, "# ours\nvm: 100\n\tstate started\n\tfuture-key 1\n\nvm: 101\n\tstate started\n")
 	h := n.Member.Backend.HA
@@ -183,7 +183,7 @@ func TestImportedConflictCanBeFixedRuleByRule(t *testing.T) {
 	testutil.Must(t, n.Member.Backend.Rules.RemoveRule(t.Context(), "apart"))
 }
 
-func TestOldGroupsAreReadAndCountAmongTheRules(t *testing.T) {
+func TestLegacyHAGroupsAreListedAndTreatedAsRules(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	n.Put("config/ha/groups.cfg", "group: fast\n\tnodes n1:2,n2\n\trestricted 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\tgroup fast\n")
@@ -198,7 +198,7 @@ func TestOldGroupsAreReadAndCountAmongTheRules(t *testing.T) {
 	invalid(t, err, "rule", 0, "ha-group-fast", "second")
 }
 
-func TestAFileThatCannotBeReadIsNamedAndNotWrittenOver(t *testing.T) {
+func TestInvalidHAFileIsReportedAndNotOverwritten(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	files := map[string]string{
 		state.HAResourcesKey: "vm: 100\n\tstate perhaps\n",
@@ -271,7 +271,7 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 	}
 }
 
-func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
+func TestFailureToleranceIsLimitedByQuorum(t *testing.T) {
 	for _, tt := range []struct {
 		votes []int
 		limit int
@@ -322,7 +322,7 @@ func TestCommandIsRecordedUnlessRulesForbidIt(t *testing.T) {
 	}
 }
 
-func TestMoveReportsThatItWaitsForItsNode(t *testing.T) {
+func TestMoveReportsWaitingForShutDownNode(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	p := func() ha.Assessment {
 		return haadmin.NewServices(haadmin.ServicesDeps{
@@ -470,7 +470,7 @@ func TestEmptyNodeRequestIsDeleted(t *testing.T) {
 	invalid(t, c.Disarm(t.Context(), api.HADisarm{Mode: "sleep"}), "mode", 0, "freeze or ignore")
 }
 
-func TestTheClusterIsDisarmedForATime(t *testing.T) {
+func TestHACanBeDisarmedForALimitedTime(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	c, before := n.Member.Backend.Nodes, time.Now().Unix()
 	testutil.Must(t, c.Disarm(t.Context(), api.HADisarm{Mode: "freeze", For: 10 * time.Minute}))
@@ -506,7 +506,7 @@ func TestLabelsArePartOfTheNodesRecord(t *testing.T) {
 	invalid(t, n.Member.Backend.Nodes.Label(t.Context(), "n2", &bad, nil), "rack", 0, "rack")
 }
 
-func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
+func TestFenceMethodsAreValidatedBeforeTheyAreSaved(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	f := n.Member.Backend.Fencing
 	good := set("node", "n2", "address", "10.0.9.2", "user", "sauh", "password-file", "priv/fence/bmc")
@@ -566,7 +566,7 @@ func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
 	}
 }
 
-func TestAMethodAndItsPasswordAreOneTransaction(t *testing.T) {
+func TestFenceMethodAndPasswordAreSavedAtomically(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	f, line := n.Member.Backend.Fencing, set("node", "n2", "address", "10.0.9.2", "user", "sauh")
 	var writes [][]string
@@ -631,7 +631,7 @@ func TestWhatIfListsUnrecoverableGuests(t *testing.T) {
 	invalid(t, err, "nodes", 0)
 }
 
-func TestAnExplanationHasTheRulesTheDecisionsAndEveryNode(t *testing.T) {
+func TestExplainListsRulesDecisionsAndEveryNode(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HARulesKey, "node-affinity: near\n\tresources vm:100\n\tnodes n1:2,n2\n\tstrict 1\n\n"+
 		"resource-affinity: racks\n\tresources vm:100,vm:101\n\taffinity negative\n\tdomain rack\n\tstrict 0\n"+

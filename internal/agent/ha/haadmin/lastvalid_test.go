@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheLastValidResourcesAreShownAndObeyed(t *testing.T) {
+func TestInvalidResourcesFileFallsBackToLastValidOne(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	b, ctx := n.Member.Backend, t.Context()
 	n.Put(state.HARulesKey, "node-affinity: home\n\tresources vm:100\n\tnodes n1\n")

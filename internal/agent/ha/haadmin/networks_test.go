@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestOnlyCurrentRecordsKeepAGuestFromANodeWithoutItsNetwork(t *testing.T) {
+func TestMissingNetworkExcludesNodeOnlyIfItsReportIsCurrent(t *testing.T) {
 	const (
 		nic     = "net0: virtio=BC:24:11:00:00:01,bridge=lab\n"
 		without = `{"boot_id":"b-n2","bridges":["vmbr0"]}`

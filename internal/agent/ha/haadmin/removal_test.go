@@ -46,7 +46,7 @@ func lagBehind(t *testing.T, n *agenttest.Node) {
 	n.Member.Resources.Store, n.Member.Resources.Cache = s, cache
 }
 
-func TestARemovalOnAnotherNodeCountsAtOnce(t *testing.T) {
+func TestHAResourceRemovalOnAnotherNodeAppliesAtOnce(t *testing.T) {
 	start := func(n *agenttest.Node) error {
 		_, err := n.Member.Power.Start(n.T.Context(), 100, api.PowerRequest{})
 		return err

@@ -134,7 +134,7 @@ func TestGuestViewReportsWhatPreventsAMove(t *testing.T) {
 
 const aRule = "resource-affinity: apart\n\tresources vm:100,vm:200\n\taffinity negative\n"
 
-func TestRulesThatCannotBeReadLeaveTheOldOnesInForce(t *testing.T) {
+func TestInvalidRulesFileKeepsPreviousRules(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	if v := n.Member.Manager.View(); v.Rules != nil || !v.Quorate || n.Member.Worker.View().AwaitManager {
 		t.Fatal("the view has rules although none are configured")
@@ -171,7 +171,7 @@ func TestRulesThatCannotBeReadLeaveTheOldOnesInForce(t *testing.T) {
 	}
 }
 
-func TestGroupsAreReadAsTheRulesThatTheyBecame(t *testing.T) {
+func TestLegacyGroupsAreConvertedToAffinityRules(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.HAGroupsKey, "group: g1\n\tnodes n2\n\trestricted 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tgroup g1\n")
@@ -233,7 +233,7 @@ func TestRecoveryDropsStaleLock(t *testing.T) {
 	}
 }
 
-func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
+func TestHandoverMovesConfigAndProtectionRecord(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 	n.Put(model.HAStatusPrefix+"vm:100", `{"state":"relocate","node":"n1","target":"n2"}`)
@@ -289,7 +289,7 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	}
 }
 
-func TestAMigrationThatTheManagerNoLongerWantsIsNotBegun(t *testing.T) {
+func TestOutdatedMigrateActionIsRejected(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	rev := n.Put(model.HAStatusPrefix+"vm:100", `{"state":"migrate","node":"n1","target":"n2"}`)
 	n.AddRunning(100)
@@ -379,7 +379,7 @@ func TestReturningQuorumWakesManagerAndWorker(t *testing.T) {
 	})
 }
 
-func TestThePolicyOfAnEmptyFileIsProxmoxVEs(t *testing.T) {
+func TestDefaultHAPolicyMatchesProxmoxVE(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	if diff := cmp.Diff(defaultPolicy(), n.Member.Manager.View().Policy); diff != "" {
 		t.Error(diff)

@@ -32,7 +32,7 @@ func TestHAInterruptsABackupToStartOrStopItsGuest(t *testing.T) {
 	}
 }
 
-func TestTheBackupOfAStoppedResourceEndsWithTheLease(t *testing.T) {
+func TestLeaseLossCancelsBackupOfStoppedHAGuest(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")

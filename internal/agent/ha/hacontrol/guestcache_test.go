@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestAReplicaAgesInTheViewWhileOnlyLeasesAreRenewed(t *testing.T) {
+func TestReplicaAgeInViewAdvancesWithLeaseRenewals(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(state.HAResourcesKey, "vm: 300\n")
 	before := n.Member.Cache.Snapshot().Changed()

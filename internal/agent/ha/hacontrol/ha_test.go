@@ -180,7 +180,7 @@ func TestViewFollowsEachResult(t *testing.T) {
 	})
 }
 
-func TestAWakeFiresAndTheNextListReplacesIt(t *testing.T) {
+func TestWakeTimerFiresAndIsReplacedByNextActions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		var at []time.Duration
@@ -236,7 +236,7 @@ func TestChangeTriggersAView(t *testing.T) {
 	})
 }
 
-func TestMachineWaitsForItsRunningActions(t *testing.T) {
+func TestLoopWaitsForRunningActionsBeforeExiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		done := false
 		s := play(t, func(i int, _ ha.Event) []ha.Action {
@@ -568,7 +568,7 @@ func TestWorkerActionDoesNotWaitForLock(t *testing.T) {
 }
 
 // A stray QEMU may have run at the same time as the guest on its owner.
-func TestKillingRunningStrayRaisesAlarm(t *testing.T) {
+func TestKillingRunningStrayQEMURaisesAlarm(t *testing.T) {
 	for name, c := range map[string]struct {
 		status    string
 		incoming  bool

@@ -30,7 +30,7 @@ func snapshotWith(t *testing.T, keys ...string) storecache.Snapshot {
 	return m.Snapshot()
 }
 
-func TestGuestsOutsideHAWakeOnlyTheirOwnWorker(t *testing.T) {
+func TestNonHAGuestChangeWakesOnlyItsNodesWorker(t *testing.T) {
 	s := snapshotWith(t, model.HAStatusPrefix+"vm:101", model.ProtectedPrefix+"102")
 	w := NewWorker(WorkerDeps{Node: "n1"})
 	for key, want := range map[string]struct{ manager, worker bool }{

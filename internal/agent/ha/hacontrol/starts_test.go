@@ -45,7 +45,7 @@ func tryStart(n *agenttest.Node, want ha.FailKind) {
 }
 
 // A node keeps 500 tasks, and a locked guest is retried for hours.
-func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
+func TestStartRetriesOfLockedGuestShareOneTask(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
@@ -120,7 +120,7 @@ func awaitEnd(n *agenttest.Node, upid, words string) {
 	}
 }
 
-func TestHAsAttemptsToStartAGuestEndWithTheMembership(t *testing.T) {
+func TestStartRetryTaskEndsWhenWorkerStops(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	n.Put(state.HAResourcesKey, "vm: 100\n")

@@ -93,7 +93,7 @@ func shutdownNodeOf(t *testing.T, base *agenttest.Node) *shutdownNode {
 	return n
 }
 
-func TestShutdownAnnouncesFirstAndLeavesLast(t *testing.T) {
+func TestShutdownIsAnnouncedFirstAndEndsLeaseLast(t *testing.T) {
 	n := newShutdownNode(t)
 	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), true))
 	testutil.Eventually(t, "the machine powers off or reboots", func() bool { return len(n.events()) == 2 })
@@ -133,7 +133,7 @@ func TestHAGuestsStopAfterUnmanagedOnes(t *testing.T) {
 	}
 }
 
-func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
+func TestNodeShutdownWaitsForHAGuests(t *testing.T) {
 	n := newShutdownNode(t)
 	unlock := n.occupy(100)
 	done := make(chan error, 2)

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestANodePublishesItsBridgesOrNothing(t *testing.T) {
+func TestBridgeListIsPublishedOrClearedOnError(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: n.Agent.BootID})))
 	lacksLab := func(err error, names ...string) bool {
@@ -61,7 +61,7 @@ func TestANewNetworkIsUsableOnceTheNodeReportsIt(t *testing.T) {
 	}
 }
 
-func TestAFlushReplacesAConcurrentUpdate(t *testing.T) {
+func TestBridgeFlushOverwritesConcurrentOlderList(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: n.Agent.BootID})))
 	older, newer := n.Member.Bridges, n.Member.Bridges

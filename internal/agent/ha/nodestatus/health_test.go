@@ -34,7 +34,7 @@ func setHealth(n *agenttest.Node, s health.State, doubts ...string) {
 	*n.Member.Health.Doubts() = func() []string { return doubts }
 }
 
-func TestLossIsPublishedWhenCertainAndClearedAtOnce(t *testing.T) {
+func TestFaultIsPublishedOnceConfirmedAndClearedAtOnce(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	key := model.HAHealthPrefix + "n1"
 	publish := func(reportLosses bool) string {
@@ -82,7 +82,7 @@ func TestLossIsPublishedWhenCertainAndClearedAtOnce(t *testing.T) {
 }
 
 // This holds before the first probe and the first evaluation.
-func TestNewAgentKeepsRecordedLosses(t *testing.T) {
+func TestRestartedAgentKeepsRecordedStorageFaults(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: nas:100/a.raw\n")
@@ -101,7 +101,7 @@ func TestNewAgentKeepsRecordedLosses(t *testing.T) {
 	}
 }
 
-func TestANewlyUsedStorageHasOneStepToAnswerItsFirstProbe(t *testing.T) {
+func TestNewStorageHasOneIntervalToAnswerItsFirstProbe(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
 	h := nodestatus.NewHealth(n.Member.Health.HealthDeps) // it does not run, so no probe answers
@@ -187,7 +187,7 @@ func watched(n *agenttest.Node, id model.VMID) (p *qemuvm.VM, stop func()) {
 }
 
 // QEMU reports a panic only once, and the guest's status stays "running".
-func TestAPanicIsKnownToTheNextAgentUntilTheGuestIsReset(t *testing.T) {
+func TestGuestPanicSurvivesAgentRestartUntilReset(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Member.Processes.Watch = nil
 	n.AddRunningVM(agenttest.RunningSpec())
@@ -310,7 +310,7 @@ func TestReturningStorageIsPublished(t *testing.T) {
 	}
 }
 
-func TestStoragesOfEachKindHaveAPlaceToProbe(t *testing.T) {
+func TestEachStorageTypeHasAProbeTarget(t *testing.T) {
 	s := storages.New(storages.Deps{Node: "n1"})
 	for _, c := range []struct{ section, want string }{
 		{

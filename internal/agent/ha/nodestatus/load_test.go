@@ -145,7 +145,7 @@ func TestTheMemoryOfAGuestIsThatOfItsProcesses(t *testing.T) {
 	}
 }
 
-func TestTheStoreIsWrittenOnlyWhereLoadsCountAndWhenTheyChanged(t *testing.T) {
+func TestLoadIsPublishedOnlyIfUsedAndChanged(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	m := measuredNode(n, "n1")
 	guests := map[model.VMID]float64{100: 0.5}
@@ -217,7 +217,7 @@ func TestIncomingGuestKeepsItsUsage(t *testing.T) {
 	}
 }
 
-func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
+func TestManagerSeesOnlyCurrentLoadsInDynamicMode(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
 	n.Put(model.LivePrefix+"n1", `{"boot_id":"b1","epoch":1,"seq":60000000}`)
@@ -412,7 +412,7 @@ func (r *balancedCluster) where(id model.VMID) (string, store.KV) {
 	return "", store.KV{}
 }
 
-func TestABusyGuestLeavesALoadedNodeAndNothingGoesBackAndForth(t *testing.T) {
+func TestBalancerMovesBusyGuestWithoutOscillating(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seed := testutil.Seed(t)
 		t.Logf("seed %d", seed)
@@ -431,7 +431,7 @@ func TestABusyGuestLeavesALoadedNodeAndNothingGoesBackAndForth(t *testing.T) {
 	})
 }
 
-func TestAnIdleClusterStaysAsItIs(t *testing.T) {
+func TestBalancerMovesNothingInIdleCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seed := testutil.Seed(t)
 		t.Logf("seed %d", seed)
@@ -454,7 +454,7 @@ func TestAnIdleClusterStaysAsItIs(t *testing.T) {
 }
 
 // The run directory is in the node's memory.
-func TestAGuestThatPrintsForEverDoesNotFillTheNode(t *testing.T) {
+func TestSerialLogSizeIsLimited(t *testing.T) {
 	n := agenttest.NewNode(t)
 	spec := qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), Serials: []string{"socket"}}
 	n.AddRunningVM(spec)

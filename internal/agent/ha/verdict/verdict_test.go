@@ -60,7 +60,7 @@ func (c *cluster) after(d time.Duration) api.HAProtection {
 	return testutil.Value(c.Member.Backend.HA.HACheck(c.T.Context(), false))(c.T).Guests[0]
 }
 
-func TestTheVerdictNamesWhatAGuestStartsWithoutOrWhyItStaysDown(t *testing.T) {
+func TestVerdictListsOmittedDevicesOrWhyRecoveryWouldFail(t *testing.T) {
 	for name, tt := range map[string]struct{ config, verdict, text string }{
 		"nothing special": {disk, api.HAProtected, ""},
 		"an unused local volume": {
@@ -124,7 +124,7 @@ func TestTheVerdictNamesWhatAGuestStartsWithoutOrWhyItStaysDown(t *testing.T) {
 	}
 }
 
-func TestNoRecoveryIsPromisedOnAnUnsupportedQEMU(t *testing.T) {
+func TestGuestIsUnprotectedWithUnsupportedQEMU(t *testing.T) {
 	c := newCluster(t, disk)
 	c.Agent.Host.SetVersion("10.0.2", nil)
 	if got := c.after(0); got.Verdict != api.HAUnprotected || !strings.Contains(got.Reason, "to Debian 13") {
@@ -152,7 +152,7 @@ func (c *cluster) allAgree(want api.HAProtection) {
 	}
 }
 
-func TestAVanishedFileShowsWithinAMinuteAndItsReturnTheSame(t *testing.T) {
+func TestVerdictTracksMissingAndRestoredFilesWithinAMinute(t *testing.T) {
 	c := newCluster(t, "ide2: nas:iso/x.iso,media=cdrom\n"+disk)
 	c.after(0)
 	testutil.Must(t, os.Remove(filepath.Join(c.nas, "template/iso/x.iso")))
@@ -183,7 +183,7 @@ func TestFreshCheckRerunsStartChecksAndListsUncheckedNodes(t *testing.T) {
 	}
 }
 
-func TestAGuestGoesToANodeThatCanStartIt(t *testing.T) {
+func TestRecoveryTargetIsANodeThatCanStartTheGuest(t *testing.T) {
 	c := newCluster(t, "net0: virtio,bridge=nosuchbr\n"+disk)
 	c.Delete(model.HARequestPrefix + "n3")
 	if got := c.after(0); got.To != "n3" {

@@ -318,7 +318,7 @@ func TestLeaseRejectedByGuardIsInvalid(t *testing.T) {
 	})
 }
 
-func TestALeaseEndsAFreezeMarginEarly(t *testing.T) {
+func TestLeaseIsInvalidWithinFreezeMarginOfDeadline(t *testing.T) {
 	n := newNode(t)
 	l := n.l
 	for _, c := range []struct {
@@ -334,7 +334,7 @@ func TestALeaseEndsAFreezeMarginEarly(t *testing.T) {
 	}
 }
 
-func TestAPausedRecordIsNotWrittenUntilItIsResumed(t *testing.T) {
+func TestLeaseRecordIsNotWrittenWhilePaused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.l.Pause()
@@ -507,7 +507,7 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 }
 
 // A status that was requested before a group was registered, and arrives afterwards, lacks that group.
-func TestStatusOverlappingChangeDoesNotUpdateGroups(t *testing.T) {
+func TestStaleGuardStatusDoesNotOverwriteGroups(t *testing.T) {
 	n := newNode(t)
 	n.g.has(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{Name: "102", State: lease.Killing})
 	must(t, n.l.Refresh(t.Context()))

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestChangesTurnOneSnapshotIntoTheNext(t *testing.T) {
+func TestChangesReportsTheDiffBetweenSnapshots(t *testing.T) {
 	r := rand.New(rand.NewPCG(testutil.Seed(t), 0))
 	var now, seen Snapshot
 	followed := map[string]int64{}

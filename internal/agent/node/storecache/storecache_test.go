@@ -337,7 +337,7 @@ func TestValueIsDecodedOncePerRevision(t *testing.T) {
 }
 
 // Compare the table with a map, and recheck old tables.
-func TestATableIsASortedMapThatNeverChanges(t *testing.T) {
+func TestTableIsAnImmutableSortedMap(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))

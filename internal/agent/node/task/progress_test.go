@@ -57,7 +57,7 @@ func TestATaskReportsPhaseBytesRateAndTimeLeft(t *testing.T) {
 	})
 }
 
-func TestRareReportsGiveASteadyRate(t *testing.T) {
+func TestInfrequentProgressReportsGiveSteadyRate(t *testing.T) {
 	var m meter
 	now := time.Now()
 	for percent := range int64(5) {
@@ -69,7 +69,7 @@ func TestRareReportsGiveASteadyRate(t *testing.T) {
 	}
 }
 
-func TestAMigrationKeepsItsFiguresAndCountsTheDirtyRate(t *testing.T) {
+func TestMigrationKeepsFinalStatsAndETAUsesDirtyRate(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	done := model.Progress{Phase: "done", Round: 3, DowntimeMS: 80}
 	upid := start(t, ts, "qmigrate", "100", func(ctx context.Context, tk *Task) error {

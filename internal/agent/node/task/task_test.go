@@ -74,7 +74,7 @@ func (ts *List) ended(t *testing.T, upid string) model.Task {
 	return rec
 }
 
-func TestATaskHasALogAnExitStatusAndAProxmoxVEName(t *testing.T) {
+func TestTaskHasLogExitStatusAndUPID(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	ok := start(t, ts, "qmstart", "100", func(_ context.Context, tk *Task) error {
 		tk.Logf("one of %d", 2)
@@ -323,7 +323,7 @@ func TestOneUsersTasksDoNotDisplaceAnothers(t *testing.T) {
 	}
 }
 
-func TestALongTaskIsStillThereWhenItHasEnded(t *testing.T) {
+func TestLongTaskIsNotTrimmedRightAfterItEnds(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	end := make(chan struct{})
 	upid := start(t, ts, "qmigrate", "100", func(context.Context, *Task) error { <-end; return nil })

@@ -23,7 +23,7 @@ func TestOperationIsRefusedIfTheSyncDoesNotStop(t *testing.T) {
 	})
 }
 
-func TestViewIsReleasedWhenTheGuestRunsOutOfSpace(t *testing.T) {
+func TestSyncIsInterruptedWhenGuestRunsOutOfSpace(t *testing.T) {
 	var all arbiter.Guests
 	all.Of(100).SetClean(true)
 	all.OutOfSpace(100) // nothing to end
@@ -38,7 +38,7 @@ func TestViewIsReleasedWhenTheGuestRunsOutOfSpace(t *testing.T) {
 	}
 }
 
-func TestSyncsRunOnlyInTheMiddleOfASharedOperation(t *testing.T) {
+func TestSyncIsRefusedWhileDiskSharingStartsOrEnds(t *testing.T) {
 	var d arbiter.Disks
 	trySync := func() error {
 		_, err := d.BeginSync(func(error) {})

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qga/qgatest"
 )
 
-func TestAFreezeLastsAsLongAsTheGuestWritesOut(t *testing.T) {
+func TestFreezeTimeoutExtendsWhileGuestFlushesData(t *testing.T) {
 	const duration = 10 * time.Minute
 	for name, tc := range map[string]struct {
 		bytesPerSecond int64

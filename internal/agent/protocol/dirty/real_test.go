@@ -541,7 +541,7 @@ func TestReplicationContinuesAfterResizeOrSnapshot(t *testing.T) {
 	r.has(image, 1, 4)
 }
 
-func TestViewWorksOnEveryController(t *testing.T) {
+func TestSnapshotAndSendWorkOnEveryDiskController(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 16<<20)
 	for _, device := range []string{"scsi0", "sata0"} {
 		d := r.disk()

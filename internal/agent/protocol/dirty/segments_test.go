@@ -315,7 +315,7 @@ func TestAReplicaEqualsItsDiskAfterRandomInterruptions(t *testing.T) {
 	}
 }
 
-func TestADiskLargerThanASegmentIsResumedAndCompared(t *testing.T) {
+func TestMultiSegmentDiskSyncResumesAndSendsOnlyChanges(t *testing.T) {
 	testutil.Slow(t, "copies several hundred MiB")
 	r := newFixture(t, storage.QCOW2, 1<<30)
 	r.io("write -P 1 0 300M")

@@ -123,7 +123,7 @@ func TestOnlyThisNodesOwnBackupLockIsRemoved(t *testing.T) {
 	}
 }
 
-func TestACaptureKeepsItsInstantWhileTheGuestWrites(t *testing.T) {
+func TestCaptureIsPointInTimeWhileGuestWrites(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.start(100)
@@ -143,7 +143,7 @@ func TestACaptureKeepsItsInstantWhileTheGuestWrites(t *testing.T) {
 	b.holds(100, 10)
 }
 
-func TestABitmapIsReplacedOnlyByAStoredBackup(t *testing.T) {
+func TestBitmapIsReplacedOnlyAfterSuccessfulBackup(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
@@ -430,7 +430,7 @@ func (b *bench) withGuestAgent(frozen func()) *qgatest.Agent {
 	return inside
 }
 
-func TestFileSystemsAreFrozenForTheInstantOnly(t *testing.T) {
+func TestFileSystemsAreFrozenOnlyWhileCaptureStarts(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
 	b := newBench(t)
 	b.guest(100, storage.Raw, storage.Raw)
@@ -466,7 +466,7 @@ func TestFileSystemsAreFrozenForTheInstantOnly(t *testing.T) {
 	b.viewless(100)
 }
 
-func TestAVMThatAnInterruptedBackupStartedPausedIsResumed(t *testing.T) {
+func TestVMLeftPausedByInterruptedBackupIsResumed(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
 	b := newBench(t)
 	b.guest(100, storage.Raw)
@@ -483,7 +483,7 @@ func TestAVMThatAnInterruptedBackupStartedPausedIsResumed(t *testing.T) {
 	b.runs(100)
 }
 
-func TestTheReaderOfAStoppedHAGuestDoesNotKeepItFromStarting(t *testing.T) {
+func TestBackupReaderDoesNotLockDisksOfStoppedHAGuest(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.set(100, "virtio1", "nas:100/vm-100-disk-1.raw,backup=0")

@@ -160,7 +160,7 @@ func TestReplicationFlushesARunningContainer(t *testing.T) {
 	b.unlocked(200)
 }
 
-func TestARunningContainerIsNeverTakenForStopped(t *testing.T) {
+func TestOfflineOperationsRefuseRunningContainer(t *testing.T) {
 	b, f := containerBench(t)
 	f.running = true
 	ctx := t.Context()

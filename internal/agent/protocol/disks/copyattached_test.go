@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestARunningGuestCopiesOneOfItsVolumes(t *testing.T) {
+func TestAttachedVolumeIsCopiedWhileGuestRuns(t *testing.T) {
 	const volume = "nas:100/vm-100-disk-0.raw"
 	a := storage.Allocation{VMID: 9999, Name: "vm-9999-partial"}
 	b := newBench(t)

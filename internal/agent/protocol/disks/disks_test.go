@@ -197,7 +197,7 @@ func (b *bench) onlyVolumes(id model.VMID, want int) {
 	}
 }
 
-func TestADiskGrows(t *testing.T) {
+func TestResizeGrowsDiskOnlineAndOffline(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.must(b.Resize(t.Context(), 100, "virtio0", disks.Size{Bytes: 2 << 20}, t.Logf))
@@ -241,7 +241,7 @@ func TestADiskGrows(t *testing.T) {
 }
 
 // QEMU cannot enlarge a disk of which the guest sees only the beginning, so its volume must not grow either.
-func TestADiskThatIsShorterThanItsVolumeDoesNotGrowWhileItsGuestRuns(t *testing.T) {
+func TestOnlineResizeIsRefusedIfDiskIsSmallerThanItsVolume(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.Raw)
 	volume := b.conf(100).OwnDisks()[0].Value
@@ -389,7 +389,7 @@ func TestRollbackDeletesANewerCloudInitDrive(t *testing.T) {
 	b.onlyVolumes(100, 1)
 }
 
-func TestACloneIsAnotherGuestWithTheSameDisks(t *testing.T) {
+func TestCloneHasSameDiskContentsAndNewIdentity(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	clone := func(r disks.CloneRequest) {

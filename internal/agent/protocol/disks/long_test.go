@@ -62,7 +62,7 @@ func slowBench(t *testing.T, hangs bool, conf string) *bench {
 
 const withSnapshot = "virtio0: big:vm-100-disk-0\n\n[one]\nvirtio0: big:vm-100-disk-0\n"
 
-func TestARollbackTakesAsLongAsItAdvancesAndIgnoresACancellation(t *testing.T) {
+func TestRollbackWithProgressNeverTimesOutAndIgnoresCancellation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := slowBench(t, false, withSnapshot)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Minute)
@@ -91,7 +91,7 @@ func TestAStalledRollbackKeepsItsLockAndNamesTheRemedy(t *testing.T) {
 	})
 }
 
-func TestADeletionTakesAsLongAsItAdvances(t *testing.T) {
+func TestDeletionDoesNotTimeOutWhileItMakesProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := slowBench(t, false, "lock: clone\nsnapstate: prepare\nvirtio0: big:vm-100-disk-0\n")
 		b.must(b.Reconcile(t.Context(), 100, t.Logf))
@@ -176,7 +176,7 @@ func TestAMoveOutlastsALossOfQuorum(t *testing.T) {
 	b.must(b.Move(ctx, 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf))
 }
 
-func TestAMemoryIsDurableBeforeItsGuestCountsAsHibernated(t *testing.T) {
+func TestSavedMemoryIsFlushedBeforeHibernationIsRecorded(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-func TestASavedMemoryFitsItsDeviceHoweverMuchTheGuestRewrites(t *testing.T) {
+func TestSavedMemoryFitsItsVolumeAtAnyDirtyRate(t *testing.T) {
 	for _, memory := range []int64{units.GiB, 16 * units.GiB, 1024 * units.GiB} {
 		for percent := int64(0); percent <= 100; percent += 5 { // of the memory, in each pass
 			var now memoryTransfer

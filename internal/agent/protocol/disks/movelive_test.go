@@ -117,7 +117,7 @@ func TestAMoveThatFailsLeavesTheDiskWhereItIs(t *testing.T) {
 	b.onlyVolumes(100, 1)
 }
 
-func TestTheConfigurationNamesTheCopyOfAnInterruptedMove(t *testing.T) {
+func TestInterruptedMoveLeavesItsCopyAsUnusedDisk(t *testing.T) {
 	for _, running := range []bool{false, true} {
 		b := newBench(t)
 		if b.guest(100, storage.QCOW2); running {
@@ -267,7 +267,7 @@ func (l *lingering) Delete(ctx context.Context, volume string) error {
 	return l.Driver.Delete(ctx, volume)
 }
 
-func TestAMoveDeletesItsSourceWhenAnExitedClientHasTimedOut(t *testing.T) {
+func TestMoveRetriesDeletingSourceHeldByExitedClient(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.Raw)
 	b.storages["nas"] = &lingering{b.storages["nas"].(*dir.Driver), 2}

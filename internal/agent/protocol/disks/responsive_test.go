@@ -67,7 +67,7 @@ func TestAHangingStorageOfAReadOnlyDriveDoesNotStopASnapshot(t *testing.T) {
 	b.must(b.CheckResponsive(t.Context(), 100))
 }
 
-func TestASyncGivesUpAQEMUThatHangsAndTheLockIsClearedLater(t *testing.T) {
+func TestSyncTimesOutOnHungQEMUAndLockIsClearedLater(t *testing.T) {
 	testutil.Slow(t, "waits for QEMU's timeouts")
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)

@@ -129,7 +129,7 @@ func TestGuestRunsExactlyOnceUnderEveryFaultInPostcopy(t *testing.T) {
 	}
 }
 
-func TestACancelComesTooLateOnceTheGuestRunsOnTheTarget(t *testing.T) {
+func TestPostcopyCannotBeCancelledOnceTargetRuns(t *testing.T) {
 	in(t, postcopy(func(w *world) {
 		w.lab.SetTiming(nonConverging())
 		ctx, cancel := context.WithCancel(w.ctx)

@@ -515,7 +515,7 @@ func TestTargetDoesNotResumeStaleMemory(t *testing.T) {
 	}
 }
 
-func TestAGuestThatDoesNotConvergeGetsALongerPause(t *testing.T) {
+func TestNonConvergingMigrationRaisesDowntimeLimit(t *testing.T) {
 	in(t, func(w *world) {
 		w.lab.SetTiming(qmptest.Timing{Round: 350 * time.Millisecond, Rounds: 3, Downtime: 350 * time.Millisecond})
 		w.migrate(w.ctx)
@@ -528,7 +528,7 @@ func TestAGuestThatDoesNotConvergeGetsALongerPause(t *testing.T) {
 	})
 }
 
-func TestAGuestThatNeverConvergesStays(t *testing.T) {
+func TestMigrationThatNeverConvergesIsAborted(t *testing.T) {
 	in(t, func(w *world) {
 		w.lab.SetTiming(qmptest.Timing{Round: time.Second, Rounds: 3, Downtime: time.Minute})
 		w.migrate(w.ctx)

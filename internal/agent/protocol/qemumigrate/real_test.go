@@ -369,7 +369,7 @@ func TestRealQEMUReportsWhyItCannotListen(t *testing.T) {
 	}
 }
 
-func TestRealQEMUStaysWhenCancelledMidWay(t *testing.T) {
+func TestRealQEMUKeepsRunningOnSourceAfterCancel(t *testing.T) {
 	r := newRealLab(t)
 	a, d := r.pair(t)
 	ctx, cancel := context.WithCancel(t.Context())

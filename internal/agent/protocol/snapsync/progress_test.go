@@ -18,7 +18,7 @@ func (estimating) SendSince(_ context.Context, _, _, _ string, w io.Writer) erro
 	return err
 }
 
-func TestALocalCopyReportsItsEstimateAndEndsAtItsLength(t *testing.T) {
+func TestLocalCopyProgressGoesFromEstimateToActualSize(t *testing.T) {
 	var totals []int64
 	ctx := storage.WithProgress(t.Context(), func(_, total int64) { totals = append(totals, total) })
 	testutil.Must(t, sendWithProgress(ctx, estimating{}, "tank:a", "", "last", io.Discard))

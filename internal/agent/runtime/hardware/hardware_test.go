@@ -69,7 +69,7 @@ func TestDevicesAreReadFromSysfs(t *testing.T) {
 	}
 }
 
-func TestEverythingThatQEMUOffersIsAccepted(t *testing.T) {
+func TestCPUModelsAndMachineTypesFromQEMUAreAccepted(t *testing.T) {
 	ctx := t.Context()
 	testutil.NeedQEMU(t)
 	s := hardware.New(hardware.Deps{

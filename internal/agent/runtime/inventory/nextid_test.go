@@ -17,7 +17,7 @@ func wantNextID(t *testing.T, n *agenttest.Node, want model.VMID) {
 	}
 }
 
-func TestTheDefaultIDIsNotThatOfADestroyedGuest(t *testing.T) {
+func TestNextIDSkipsDestroyedGuests(t *testing.T) {
 	n := agenttest.NewNode(t)
 	for _, id := range []model.VMID{100, 100, 102 + model.DeletedKeys} {
 		n.Put(model.GuestConfigKey("n1", id), "name: web\n")
@@ -28,7 +28,7 @@ func TestTheDefaultIDIsNotThatOfADestroyedGuest(t *testing.T) {
 	wantNextID(t, n, 102)
 }
 
-func TestTheDefaultIDIsNotOneThatOnlyAStorageKnows(t *testing.T) {
+func TestNextIDSkipsIDsWithVolumesOrBackups(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := n.StorageFor("nas", "images,backup")
 	for _, file := range []string{"dump/vzdump-lxc-100-2026_01_01-03_04_05.tar", "images/101/vm-101-disk-0.raw"} {

@@ -19,7 +19,7 @@ func parse(t *testing.T, text string) *pveconf.Guest {
 		"1\n" + text)))(t)
 }
 
-func TestAnApplicationGetsItsArgumentsAddressesAndSignal(t *testing.T) {
+func TestAppContainerGetsArgumentsAddressesAndStopSignal(t *testing.T) {
 	conf := parse(t, `entrypoint: /bin/app -c "two words" '' it's`+"\nostype: unmanaged\n"+
 		"net0: name=eth0,ip=192.0.2.5/24,gw=192.0.2.1,ip6=auto,host-managed=1\nnet3: name=eth1,ip=198.51.100.5/24\n"+
 		"lxc.idmap: u 0 200000 1000\nlxc.idmap: g 0 200000 1000\nlxc.init.cwd: /srv\n"+

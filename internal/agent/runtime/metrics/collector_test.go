@@ -109,7 +109,7 @@ func TestWhileAGuestIsOffItsHistoryHasAGap(t *testing.T) {
 	}
 }
 
-func TestTheNodeMeasuresItself(t *testing.T) {
+func TestNodeMetricsAreSampled(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
 	m.sample()
 	m.sample()

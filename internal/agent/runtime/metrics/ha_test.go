@@ -23,7 +23,7 @@ func (m *meter) haMetrics() (lines []string) {
 	return lines
 }
 
-func TestPrometheusGetsEachVerdictFromOneNode(t *testing.T) {
+func TestHAVerdictMetricIsExportedByExactlyOneNode(t *testing.T) {
 	for manager, ofOfflineNodes := range map[string][]string{
 		"n1": {`verdict{verdict="down",vmid="104"} 1`}, "n2": nil,
 	} {

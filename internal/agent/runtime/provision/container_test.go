@@ -141,7 +141,7 @@ func TestAContainerThatCannotBeCreatedLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestAContainerKeepsItsRootVolumeAndItsPrivileges(t *testing.T) {
+func TestRootfsAndUnprivilegedOptionsCannotBeChanged(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StorageFor("nas", "rootdir")
 	const file = "rootfs: nas:100/vm-100-disk-0.raw,size=1G\nunprivileged: 1\n"
@@ -178,7 +178,7 @@ func TestAContainerDoesNotWriteToAnotherGuestsVolume(t *testing.T) {
 	testutil.Must(t, n.Member.Editor.CheckEdit(t.Context(), 100, edit))
 }
 
-func TestAContainerIsRefusedBesideAnOldResource(t *testing.T) {
+func TestContainerCreationIsRefusedIfHAResourceExists(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StorageFor("nas", "rootdir")
 	n.Put(state.HAResourcesKey, "ct: 100\n\tstate started\n")

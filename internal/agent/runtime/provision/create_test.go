@@ -292,7 +292,7 @@ func TestAVolumeIsDeletedByATask(t *testing.T) {
 	}
 }
 
-func TestADirectoryIsOneStorage(t *testing.T) {
+func TestTwoStoragesCannotShareADirectory(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := n.Storage("nas", "")
 	err := n.Member.Backend.Storages.AddStorage(t.Context(), "two", map[string]string{"type": "dir", "path": dir})
@@ -378,7 +378,7 @@ func TestVolumesAreDeletedWhenTaskIsCancelled(t *testing.T) {
 }
 
 // After a quorum error the guest may still be created, so its disks must be kept.
-func TestVolumesAreKeptWhileItIsNotKnownWhetherTheGuestWasCreated(t *testing.T) {
+func TestVolumesAreKeptIfGuestCreationOutcomeIsUnknown(t *testing.T) {
 	for _, committed := range []bool{true, false} {
 		t.Run(fmt.Sprintf("committed %t", committed), func(t *testing.T) {
 			n := agenttest.NewNode(t)
@@ -509,7 +509,7 @@ func TestDestroyRefusesWhatIsInUse(t *testing.T) {
 }
 
 // Another guest uses the volume, according to its configuration or its running process.
-func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) {
+func TestDestroyChangesNothingIfAnotherGuestUsesAVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	testutil.Must(t, n.Create(100, "virtio0", "nas:1"))
@@ -540,7 +540,7 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	wantIntact()
 }
 
-func TestDestroyNamesTheVolumesThatStay(t *testing.T) {
+func TestDestroyWarnsOfVolumesThatItKeeps(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	testutil.Must(t, n.Create(100, "virtio0", "nas:1"))

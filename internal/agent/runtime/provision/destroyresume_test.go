@@ -134,7 +134,7 @@ func TestAnInterruptedDestroyCanBeRepeatedWithoutItsRecord(t *testing.T) {
 	wantLeft(t, n, false, 0)
 }
 
-func TestADestroyIsNotResumedOnAnotherConfiguration(t *testing.T) {
+func TestDestroyIsNotResumedIfConfigHasChanged(t *testing.T) {
 	for name, edit := range map[string]*strings.Replacer{
 		"unlocked":         strings.NewReplacer("lock: destroyed\n", ""),
 		"locked by a user": strings.NewReplacer("lock: destroyed\n", "lock: destroyed\nname: other\n"),

@@ -152,7 +152,7 @@ func TestStartAppliesPendingChangesFirst(t *testing.T) {
 	}
 }
 
-func TestAnEditIsATask(t *testing.T) {
+func TestConfigEditRunsAsATask(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\n")

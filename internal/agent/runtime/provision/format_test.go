@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestANewVMHasSnapshotsUnlessQCOW2IsUnwanted(t *testing.T) {
+func TestNewVMDisksDefaultToQCOW2(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	image := filepath.Join(t.TempDir(), "image")
 	testutil.Must(t, os.WriteFile(image, make([]byte, 1<<20), 0o600))

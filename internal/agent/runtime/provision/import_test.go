@@ -126,7 +126,7 @@ snaptime: 1700000000
 		"cpu: kvm64\n")
 }
 
-func TestAGuestThatWouldNotStartWithItsDataIsRefused(t *testing.T) {
+func TestImportRefusesGuestWithUnusableImages(t *testing.T) {
 	n := newImportNode(t)
 	n.image("vm-200-good.raw", "raw")
 	n.image("vm-200-is-qcow2.raw", "qcow2")
@@ -263,7 +263,7 @@ func TestWindowsKeepsItsMachineVersionAfterPendingChangesAndRollbacks(t *testing
 			"[s1]\ncpu: max\nmachine: pc-i440fx-5.1\nostype: win10\n")
 }
 
-func TestArgsAreTriedUnlessTheyReachTheNode(t *testing.T) {
+func TestImportTestsQEMUArgsUnlessTheyAccessTheHost(t *testing.T) {
 	n := newImportNode(t)
 	macOS := `args: -device isa-applesmc,osk="` + strings.Repeat("x", 64) + `" -smbios type=2 ` +
 		"-device usb-kbd,bus=ehci.0,port=2 -global nec-usb-xhci.msi=off -cpu Penryn,vendor=GenuineIntel\nmachine: q35\n"

@@ -95,7 +95,7 @@ func TestRunningGuestShowsItsCloudInitSettings(t *testing.T) {
 	}
 }
 
-func TestACloudInitDriveTiesNoGuestToItsNode(t *testing.T) {
+func TestLocalCloudInitDriveDoesNotPreventHA(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n, g, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")

@@ -69,7 +69,7 @@ func TestDiskHotplugAndUnplug(t *testing.T) {
 }
 
 // A guest may release a disk after the request has timed out.
-func TestLateReleaseUpdatesConfiguration(t *testing.T) {
+func TestLateDiskUnplugUpdatesConfiguration(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	const conf = "memory: 16\nkvm: 0\n"

@@ -39,7 +39,7 @@ func TestTheMemoryOfAUsersVMIsNotMerged(t *testing.T) {
 	}
 }
 
-func TestARunningVMLeavesKSMWhenAUserIsGivenIt(t *testing.T) {
+func TestKSMIsDisabledForRunningVMAssignedToAUser(t *testing.T) {
 	if _, err := os.Stat("/sys/kernel/mm/ksm"); err != nil {
 		t.Skip("needs a kernel with KSM")
 	}

@@ -6,7 +6,7 @@ import (
 	"testing/fstest"
 )
 
-func TestGuestsGetNoResolverThatOnlyTheNodeReaches(t *testing.T) {
+func TestGuestsDoNotGetHostLocalResolvers(t *testing.T) {
 	for conf, want := range map[string]string{
 		"nameserver 10.0.0.1\nsearch example.org\n":                         "[10.0.0.1] example.org",
 		"nameserver ::1\nnameserver fe80::1%eth0\nnameserver 10.0.0.1\n":    "[10.0.0.1] ",

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAGuestIsClonedAndBothAreFreeAfterwards(t *testing.T) {
+func TestCloneUnlocksSourceAndNewGuest(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")

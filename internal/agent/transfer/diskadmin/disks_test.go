@@ -29,7 +29,7 @@ func TestHAKeepsAGuestThatCouldNotBeSuspended(t *testing.T) {
 	}
 }
 
-func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
+func TestHAGuestDiskCannotMoveToLocalStorage(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("own", "")
@@ -84,7 +84,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 	testutil.Must(t, move())
 }
 
-func TestAQEMUThatHangsKeepsNoOtherGuestLocked(t *testing.T) {
+func TestHungQEMUDoesNotDelayUnlockingOtherGuests(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	q, release := n.FakeVM(true), make(chan struct{})
 	hang := func(json.RawMessage) (any, error) { <-release; return nil, errors.New("it hung") }

@@ -57,7 +57,7 @@ func (n recovered) wantLeft(node, want string) {
 	}
 }
 
-func TestEachLineIsAttachedUnderItsKeyOrAsUnused(t *testing.T) {
+func TestReattachUsesOriginalSlotOrAddsUnusedDisk(t *testing.T) {
 	n := newRecovered(t,
 		"ide2: none,media=cdrom\nscsi2: nas:100/vm-100-disk-8.raw\nunused0: nas:100/vm-100-disk-9.raw\n")
 	free, taken, unused := n.Allocate("own", 100), n.Allocate("own", 100), n.Allocate("own", 100)
@@ -133,7 +133,7 @@ func TestANewVolumeDoesNotGetTheNameOfOneThatWasLeftBehind(t *testing.T) {
 	}
 }
 
-func TestALineThatCannotBeAttachedStaysReported(t *testing.T) {
+func TestFailedReattachKeepsTheLeftoverRecord(t *testing.T) {
 	n := newRecovered(t, "ide2: own:iso/other.iso,media=cdrom\n")
 	n.leave("n1", map[string]string{
 		"ide2": leftCD, "ide3": "own:iso/gone.iso,media=cdrom", "scsi1": "own:100/vm-100-disk-4.raw",
@@ -144,7 +144,7 @@ func TestALineThatCannotBeAttachedStaysReported(t *testing.T) {
 	n.wantLeft("n1", before)
 }
 
-func TestALaterGuestInheritsNothing(t *testing.T) {
+func TestDestroyDeletesRecordOfLeftBehindDisks(t *testing.T) {
 	n := newRecovered(t, "")
 	n.leave("n2", map[string]string{"unused0": "own:100/vm-100-disk-0.raw"})
 	testutil.Must(t, n.DestroyGuest(100))

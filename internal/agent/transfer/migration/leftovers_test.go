@@ -149,7 +149,7 @@ func TestAVolumeThatWasWrittenAfterItsMigrationWasInterruptedIsKept(t *testing.T
 	}
 }
 
-func TestAVolumeIsDeletedIfItsAgentExitsBeforeItKnowsTheID(t *testing.T) {
+func TestNewVolumeIsDeletedIfAgentExitsBeforeRecordingIt(t *testing.T) {
 	n, drv, other := withVolume(t)
 	l := n.Member.Leftovers
 	want := storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20}
@@ -169,7 +169,7 @@ func TestAVolumeIsDeletedIfItsAgentExitsBeforeItKnowsTheID(t *testing.T) {
 	}
 }
 
-func TestAReattachedDiskLeavesWithItsGuest(t *testing.T) {
+func TestReattachedDiskIsDeletedOnSourceAfterMigration(t *testing.T) {
 	n, drv, volume := withVolume(t)
 	l, line := n.Member.Leftovers, `{"virtio1":"`+volume+`,size=1G"}`
 	n.Put(model.LeftKey(100, "n1"), line)
@@ -208,7 +208,7 @@ func TestLeftoversAreReportedUntilTheyAreObsolete(t *testing.T) {
 	leaves("it was deleted", onlyCD)
 }
 
-func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
+func TestOldImageBecomesReplicaOnMigrationNotFailover(t *testing.T) {
 	for _, failedOver := range []bool{false, true} {
 		n, drv, volume := withVolume(t)
 		if failedOver {

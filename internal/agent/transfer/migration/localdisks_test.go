@@ -259,7 +259,7 @@ func TestPendingLocalDiskIsNotLeftBehind(t *testing.T) {
 }
 
 // The source fails during a migration, and the guest starts on a third node that has its other disks.
-func TestAnUnusedVolumeStaysUntilItsGuestHasLeftWithACopy(t *testing.T) {
+func TestUnusedVolumeIsDeletedOnlyAfterItWasMigrated(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
 	unused := n.Allocate("own", 100)

@@ -46,7 +46,7 @@ func wantIssues(t *testing.T, got []api.MigrationIssue, want ...api.MigrationIss
 	}
 }
 
-func TestTheCheckCoversAllOtherNodesAndStartsNothing(t *testing.T) {
+func TestPreflightCoversAllOtherNodesAndStartsNothing(t *testing.T) {
 	n, requests := preflightNode(t, "")
 	n.Put(model.HARequestPrefix+"n3", string(state.MustJSON(ha.NodeRequest{Maintenance: true})))
 	got := checkNode(t, n, "", "")
@@ -65,7 +65,7 @@ func TestTheCheckCoversAllOtherNodesAndStartsNothing(t *testing.T) {
 	}
 }
 
-func TestTheCheckReportsTheRefusalOfTheTarget(t *testing.T) {
+func TestPreflightReportsTargetRefusal(t *testing.T) {
 	const reason = "net0: bridge 'vmbr7' does not exist on node n2"
 	n, _ := preflightNode(t, "node n2 cannot accept guest 100: "+reason)
 	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{
@@ -105,7 +105,7 @@ func TestLocalDisksNeedAStorageThatTheTargetHas(t *testing.T) {
 	}
 }
 
-func TestTheCheckListsTheLocalResourcesOfAVM(t *testing.T) {
+func TestPreflightListsLocalResourcesOfVM(t *testing.T) {
 	n, _ := preflightNode(t, "")
 	n.Put(model.GuestConfigKey("n1", 100), "scsi1: /dev/sdb\nserial0: socket\nserial1: /dev/ttyS0\n")
 	got := checkNode(t, n, "n2", "")
@@ -117,7 +117,7 @@ func TestTheCheckListsTheLocalResourcesOfAVM(t *testing.T) {
 	})
 }
 
-func TestTheCheckAppliesHARules(t *testing.T) {
+func TestPreflightAppliesHARules(t *testing.T) {
 	n, _ := preflightNode(t, "")
 	n.Delete(model.GuestConfigKey("n1", 101))
 	n.Put(model.GuestConfigKey("n2", 101), "memory: 64\n")
@@ -167,7 +167,7 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons)
 }
 
-func TestTheCheckAppliesRulesOnRacksAndSoftRules(t *testing.T) {
+func TestPreflightAppliesRackRulesAndSoftRules(t *testing.T) {
 	n, _ := preflightNode(t, "")
 	n.Delete(model.GuestConfigKey("n1", 101))
 	n.Put(model.GuestConfigKey("n3", 101), "memory: 64\n")

@@ -211,7 +211,7 @@ func TestCancellingDuringTheShutdownRestartsTheContainerOnTheSource(t *testing.T
 	r.want(checked+"halt, halt, end, start on n1", "n1")
 }
 
-func TestAContainerWaitsUntilItsIntentIsGoneAndIsThenStarted(t *testing.T) {
+func TestContainerRestartsOnceMigrationRecordIsDeleted(t *testing.T) {
 	r := newRestartRig(t)
 	r.withSnapshot()
 	r.before = func(event string) error {
@@ -238,7 +238,7 @@ func TestAContainerWaitsUntilItsIntentIsGoneAndIsThenStarted(t *testing.T) {
 	r.want(checked+"halt, end, volume, clear, start on n1", "n1")
 }
 
-func TestTheCheckOfAContainerReportsBindMountsSnapshotsAndOldNodes(t *testing.T) {
+func TestContainerPreflightReportsBindMountsSnapshotsAndOldNodes(t *testing.T) {
 	r := newRestartRig(t)
 	check := func() api.MigrationCheck {
 		return testutil.Value(r.source.CheckMigration(t.Context(), 200, "n2", ""))(t)

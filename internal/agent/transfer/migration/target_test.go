@@ -67,7 +67,7 @@ func TestIncomingGuestUsesItsRunningConfiguration(t *testing.T) {
 	}
 }
 
-func TestATargetNamesWhatItCannotOfferARunningGuest(t *testing.T) {
+func TestTargetReportsWhatItLacksForRunningGuest(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	refuse := "node n1 cannot accept guest 100: "
@@ -97,7 +97,7 @@ func TestATargetNamesWhatItCannotOfferARunningGuest(t *testing.T) {
 	}
 }
 
-func TestADiskThatOnlyTheProcessHasTiesAGuestToItsNode(t *testing.T) {
+func TestLocalDiskAttachedOnlyInQEMUBlocksMigration(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("here", "")
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
@@ -236,7 +236,7 @@ func TestGuestMigratesBackWhileItsOldProcessExits(t *testing.T) {
 	testutil.Must(t, err)
 }
 
-func TestAnAgentThatStopsDoesNotWaitForAGuestThatCatchesUp(t *testing.T) {
+func TestStoppingAgentDoesNotWaitForCatchUp(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.AddRunningVM(agenttest.RunningSpec())
 	n.Member.Cancel()
@@ -305,7 +305,7 @@ func TestInsufficientMemoryGivesTheSameErrorEverywhere(t *testing.T) {
 }
 
 // A process whose state is damaged may still be running, so the guest must not count as stopped.
-func TestAGuestThatCannotBeAdoptedIsUnknownUntilItIs(t *testing.T) {
+func TestGuestStatusIsUnknownUntilItsProcessIsAdopted(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	state := filepath.Join(n.Paths.QEMURun(), "100.json")

@@ -51,7 +51,7 @@ func TestANewJobIsSynchronousUnlessItAcceptsLoss(t *testing.T) {
 	}
 }
 
-func TestNoChangeLeavesAScheduledJobWithoutAStatedLoss(t *testing.T) {
+func TestScheduledJobRequiresScheduleOrMaxLoss(t *testing.T) {
 	const bare, remedy = "local: 100-0\n\ttarget n2\n",
 		"accept that with a schedule or max-loss, or set the mode to sync"
 	n := nodeWithLocalGuest(t, "tank:vm-100-disk-0")

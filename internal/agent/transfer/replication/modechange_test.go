@@ -69,7 +69,7 @@ func haTrustsAReplica(n *agenttest.Node) bool {
 	return g.Replicas != nil && len(g.Replicas.Usable) > 0
 }
 
-func TestAChangeOfModeWithdrawsTheReplicaInTheSameTransaction(t *testing.T) {
+func TestModeChangeInvalidatesReplicaInSameTransaction(t *testing.T) {
 	for _, tt := range []struct {
 		job  string
 		set  options
@@ -128,7 +128,7 @@ func TestARefusedChangeOfModeKeepsTheReplicaUsable(t *testing.T) {
 	}
 }
 
-func TestTheModeStaysWhileTheGuestsNodeIsDown(t *testing.T) {
+func TestModeChangeIsRefusedWhileGuestsNodeIsDown(t *testing.T) {
 	n := replicatedGuest(t, scheduledJob, http.StatusServiceUnavailable)
 	n.Put(model.GuestConfigKey("n2", 100), n.Get(model.GuestConfigKey("n1", 100)))
 	n.Delete(model.GuestConfigKey("n1", 100))
@@ -155,7 +155,7 @@ func TestASyncThatWasDueBeforeAChangeOfModeDoesNotRun(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrBusy, "has just changed")
 }
 
-func TestAScheduledJobContinuesFromASynchronousReplicaOnceNothingReliesOnIt(t *testing.T) {
+func TestScheduledJobReusesFormerSyncReplicaOnceItIsReleased(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")

@@ -34,7 +34,7 @@ func TestATaskShowsTheProgressOfTheSyncThatItWaitsFor(t *testing.T) {
 	})
 }
 
-func TestOnlyAMigrationWaitsForALongLog(t *testing.T) {
+func TestOnlyMigrationWaitsForSlowLogReplay(t *testing.T) {
 	for _, await := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := storage.WithStallTimeout(t.Context(), storage.StallTimeout)

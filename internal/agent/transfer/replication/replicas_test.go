@@ -110,7 +110,7 @@ func TestCycleReportsTheBytesSent(t *testing.T) {
 }
 
 // A node that has lost power never closes its stream, and the target is not notified.
-func TestGuestDoesNotWaitForTheStreamOfItsFailedNode(t *testing.T) {
+func TestFailoverAbortsOpenStreamFromFailedNode(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	r := n.Member.Failovers.Replicas
 	ended := make(chan error, 1)

@@ -202,7 +202,7 @@ func TestReplicasStayIfTheGuestArrivedWithoutItsDisks(t *testing.T) {
 	}
 }
 
-func TestAJobThatCannotReverseForgetsItsReplicas(t *testing.T) {
+func TestJobThatCannotReverseInvalidatesItsReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\n\tnodes n1\n")
 	arrived(n, k)

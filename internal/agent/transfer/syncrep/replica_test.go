@@ -119,7 +119,7 @@ func TestAFailoverAfterAResyncKeepsItsWrites(t *testing.T) {
 	})
 }
 
-func TestTheFallbackIsDeletedWhenTheReplicaIsInSyncOrTheJobIsGone(t *testing.T) {
+func TestPreResyncSnapshotIsDeletedOnceInSyncOrJobIsRemoved(t *testing.T) {
 	withEachFormat(t, func(t *testing.T, n replicaNode) {
 		for _, end := range []func(){n.catchUp, func() { n.Delete(recordKey) }} {
 			n.beginResync("1")
@@ -133,7 +133,7 @@ func TestTheFallbackIsDeletedWhenTheReplicaIsInSyncOrTheJobIsGone(t *testing.T) 
 	})
 }
 
-func TestALargeImageHasAFallback(t *testing.T) {
+func TestLargeImageGetsPreResyncSnapshot(t *testing.T) {
 	withEachFormat(t, func(t *testing.T, n replicaNode) {
 		size := int64(1 << 20) // without reflinks, only a small raw file has snapshots
 		if n.format == storage.QCOW2 {
@@ -148,7 +148,7 @@ func TestALargeImageHasAFallback(t *testing.T) {
 	})
 }
 
-func TestOnlyAResyncAfterASlowDeletionHasNoFallback(t *testing.T) {
+func TestResyncSkipsSnapshotOnlyAfterSlowDeletion(t *testing.T) {
 	withEachFormat(t, func(t *testing.T, n replicaNode) {
 		s := n.Member.Synchronous
 		s.Timeout = 0                                                        // every deletion outlasts it
@@ -179,7 +179,7 @@ func TestAJobThatIsRemovedDuringAResyncLeavesAConsistentReplica(t *testing.T) {
 	})
 }
 
-func TestAGuestThatHasWrittenRejoinsOnlyAnIntactReplica(t *testing.T) {
+func TestMirrorReconnectsAfterWritesOnlyToIntactReplica(t *testing.T) {
 	withEachFormat(t, func(t *testing.T, n replicaNode) {
 		s, ctx := n.Member.Synchronous, t.Context()
 		mustRefuse := func() {
@@ -209,7 +209,7 @@ func TestAGuestThatHasWrittenRejoinsOnlyAnIntactReplica(t *testing.T) {
 	})
 }
 
-func TestOnlyAStartThatCanRejoinLeavesTheReplicaInSync(t *testing.T) {
+func TestOnlyPausedStartKeepsReplicaInSync(t *testing.T) {
 	for _, paused := range []bool{true, false} {
 		n := newNode(t, "n1", "n2")
 		n.put(replica.Clean(n.record()))

@@ -60,7 +60,7 @@ func (n node) fallBehind() {
 	n.put(replica.Stale(r, r.Source, r.Target, time.Now().Unix()))
 }
 
-func TestOnlyTheDisksOfALosslessFailoverBecomeTheReplica(t *testing.T) {
+func TestOldDisksBecomeReplicaOnlyAfterLosslessFailover(t *testing.T) {
 	for _, stale := range []bool{false, true} {
 		n := newNode(t, "n2", "n1")
 		if stale {
@@ -128,7 +128,7 @@ func TestAReplicaThatFallsBehindCancelsTheMigrationToIt(t *testing.T) {
 	}
 }
 
-func TestAForcedRemovalCancelsTheMigrationToo(t *testing.T) {
+func TestForcedJobRemovalCancelsMigration(t *testing.T) {
 	n := newNode(t, "n1", "n2")
 	n.Put(model.IntentPrefix+"300", string(state.MustJSON(model.Intent{VMID: 300, Source: "n1", Target: "n2"})))
 	testutil.Must(t, n.Member.Replication.RemoveReplication(t.Context(), "300-0", false, true))
@@ -139,7 +139,7 @@ func TestAForcedRemovalCancelsTheMigrationToo(t *testing.T) {
 	}
 }
 
-func TestAnotherGuestCanOnlyReadEitherCopy(t *testing.T) {
+func TestOtherGuestsCanAttachDiskOrReplicaOnlyReadOnly(t *testing.T) {
 	for owner, target := range map[string]string{"n1": "n2", "n2": "n1"} {
 		n := newNode(t, owner, target)
 		start := func(options string) error {
@@ -169,7 +169,7 @@ func TestADiskThatAnotherGuestWritesIsNotSynced(t *testing.T) {
 	}
 }
 
-func TestTheReplicasNodeNamesTheSnapshotsThatItLacks(t *testing.T) {
+func TestReplicaNodeListsItsMissingSnapshots(t *testing.T) {
 	n := newNode(t, "n2", "n1")
 	text := "[own]\nsnaptime: 1\nvirtio0: " + n.volume +
 		"\n\n[shared]\nsnaptime: 2\nvirtio0: nas:300/vm-300-disk-0.raw\n"
@@ -179,7 +179,7 @@ func TestTheReplicasNodeNamesTheSnapshotsThatItLacks(t *testing.T) {
 	}
 }
 
-func TestAReplicaDoesNotCoverADiskThatHasChangedItsKey(t *testing.T) {
+func TestReplicaIsOutOfSyncAfterDiskChangesSlot(t *testing.T) {
 	n := newNode(t, "n1", "n2")
 	before := n.Member.Synchronous.InSync(300)
 	n.Put(model.GuestConfigKey("n1", 300), "memory: 256\nscsi0: "+n.volume+"\n")

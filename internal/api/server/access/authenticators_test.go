@@ -26,7 +26,7 @@ func (d *heldDirectory) Authenticate(context.Context, access.Directory, string, 
 	return nil
 }
 
-func TestOnlyOneDirectoryLoginOfASourceRunsAtOnce(t *testing.T) {
+func TestLDAPLoginsAreSerializedPerClientAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := &access.Database{}
 		db.Config, _ = access.Parse([]byte("user:a@corp:1:0::::::\nuser:b@corp:1:0::::::\n"))

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAUsersConsolesAreLimitedTogetherWithThoseOfTheTokens(t *testing.T) {
+func TestConsoleLimitIsSharedByUserAndTheirTokens(t *testing.T) {
 	var open openCount
 	var release func()
 	for range maxConsoles {

@@ -18,7 +18,7 @@ func (twoUsers) FileUsers(context.Context, string) ([]api.FileUser, error) {
 	return []api.FileUser{{VMID: 100, Name: "mine"}, {VMID: 101, Name: "secret"}}, nil
 }
 
-func TestHiddenFileUsersAreOnlyCounted(t *testing.T) {
+func TestFileUsageOnlyCountsGuestsHiddenFromCaller(t *testing.T) {
 	users, _ := access.Parse([]byte("user:joe@pve:1:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n"))
 	c := &rest.Call{Caller: users.Privileges("joe@pve"), Args: rest.Args{"storage": "nas", "volume": "nas:iso/a.iso"}}
 	got := testutil.Value(NewStorages(twoUsers{}, nil, nil).fileUsers(t.Context(), c))(t)
