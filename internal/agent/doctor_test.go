@@ -106,7 +106,7 @@ func TestConcurrentCallersShareOneDoctorRun(t *testing.T) {
 	<-begun
 	go func() { done <- c.Examine(t.Context()) }()
 	stacks := make([]byte, 1<<20)
-	waiting := regexp.MustCompile(`Mutex\)\.Lock\(.*\n.*\n.*\(\*checkup\)\.Examine`)
+	waiting := regexp.MustCompile(`Mutex\)\.Lock\(.*\n.*\n.*\(\*examiner\)\.Examine`)
 	testutil.Eventually(t, "the second caller waits for the lock", func() bool { // synctest cannot wait for a mutex
 		return waiting.Match(stacks[:runtime.Stack(stacks, true)])
 	})
@@ -115,7 +115,7 @@ func TestConcurrentCallersShareOneDoctorRun(t *testing.T) {
 		t.Errorf("%d examinations", checks.Load())
 	}
 	if c.Examine(t.Context()); checks.Load() != 2 {
-		t.Errorf("a later question has been answered from memory")
+		t.Errorf("a later call returned the cached result")
 	}
 }
 

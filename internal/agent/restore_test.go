@@ -30,7 +30,7 @@ func TestAGuestFailsOverFromAnOnlineNodeThatLacksItsDisk(t *testing.T) {
 	n1.put(state.StorageCfgKey, "dir: loc\n\tpath "+t.TempDir()+"\n\tcontent images\n")
 	n1.put(model.GuestConfigKey("n2", 104), conf)
 	m1 := testutil.Value(n1.agent.Member())(t)
-	m1.Failovers.Liveness = agenttest.AllOnline{} // without a guard, no node renews its lease
+	m1.Failovers.Liveness = agenttest.AllOnline{} // the test runs no guard process, so no lease is renewed
 	testutil.Eventually(t, "both nodes see the guest", func() bool {
 		return n1.get(model.GuestConfigKey("n2", 104)) == conf && n2.get(model.GuestConfigKey("n2", 104)) == conf
 	})
@@ -90,7 +90,8 @@ func TestNodeLeavesOldClusterAfterRestoreAndMustRejoin(t *testing.T) {
 	ctx, nodes := t.Context(), newCluster(t, 2)
 	backup, n2 := testutil.Value(nodes[0].Backup(ctx, ""))(t).Data, nodes[1]
 	old := testutil.Value(n2.agent.Member())(t)
-	defer testutil.Value(old.Tasks.Locks.TryLock(104, guest.LockInterrupted))(t)() // it waits for quorum
+	// The cleanup of an interrupted migration holds this lock while it waits for quorum.
+	defer testutil.Value(old.Tasks.Locks.TryLock(104, guest.LockInterrupted))(t)()
 	nodes[0].stop()
 	n2.awaitMember(false)
 

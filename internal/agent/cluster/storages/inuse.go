@@ -60,8 +60,8 @@ func (s *Service) checkChange(ctx context.Context, old pveconf.Storage, next *pv
 		if loses(g.Node) {
 			return "the guest is on " + g.Node + ": keep that node in the list, or migrate the guest first"
 		}
-		// A disabled storage is no longer probed and gets no fence markers. A newly shared one needs stricter
-		// enforcement by the guard than a running guest was started with.
+		// A disabled storage is no longer probed, and gets no marker files that tell a fenced node to kill its guests.
+		// A newly shared one needs stricter self-fencing than a running guest was started with.
 		managed := slices.ContainsFunc(resources.Value, func(r pveconf.HAResource) bool {
 			return r.VMID == g.ID && r.State != pveconf.HAIgnored
 		})

@@ -17,10 +17,10 @@ import (
 const lockMounted = "mounted"
 
 // nodeMount is a task that keeps a container mounted on the node. It holds the container's lock, and HA cannot
-// interrupt it. So the container's registration with the guard cannot change meanwhile.
+// interrupt it. So its registration with the guard, the node's self-fencing daemon, cannot change meanwhile.
 type nodeMount struct {
 	upid string
-	// ready is closed when the tree is mounted.
+	// ready is closed when the root file system and the mount points are mounted.
 	ready chan struct{}
 	// requests takes a channel for the result of an attempt to unmount.
 	requests chan chan error
