@@ -206,11 +206,11 @@ func Mutations() []Mutation {
 			1196, ruleOneWriter, mutLocalReads,
 		},
 		{
-			"ack-unguarded", "a guest is acknowledged before it is registered with the guard",
+			"ack-unguarded", "a guest is recorded as protected before it is registered with the guard",
 			48, ruleGuarded, mutAckUnguarded,
 		},
 		{
-			"unack-late", "a guest is released from the guard before its acknowledgement is deleted",
+			"unack-late", "a guest is released from the guard before its protection record is deleted",
 			196, ruleLease, mutUnackLate,
 		},
 		{

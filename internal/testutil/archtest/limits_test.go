@@ -91,7 +91,7 @@ func limitSources() [][2]string {
 			"Replication syncs at once on a node",
 			"{agent/transfer/replication.maxConcurrentSyncs}; others wait, except those of migrations",
 		},
-		{"Finished tasks that a node keeps", "The last {agent/node/task.kept}, and each user's last " +
+		{"Finished tasks that a node keeps", "The last {agent/node/task.keptTasks}, and each user's last " +
 			"{agent/node/task.keptPerUser}; at most {agent/node/task.maxKept}"},
 		{"File written to the configuration mount, and `cluster.fw`", "{core/limits.MaxFileBytes bytes}"},
 		{"Other files, when changed through the API", "{cluster/store/etcd.maxRequestBytes bytes} for one change"},

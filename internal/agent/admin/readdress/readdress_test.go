@@ -224,7 +224,7 @@ func TestARefusedChangeLeavesTheNodeAsItWas(t *testing.T) {
 		"is running tasks (qmigrate)": {"10.0.1.11", func(n *node) {
 			n.with(func(w *world) { w.tasks = []model.Task{{Type: "qmigrate"}} })
 		}},
-		"n2 does not respond": {"10.0.1.11", func(n *node) { n.with(func(w *world) { w.unreachable = true }) }},
+		"n2 does not answer": {"10.0.1.11", func(n *node) { n.with(func(w *world) { w.unreachable = true }) }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNode(t)
