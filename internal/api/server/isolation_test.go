@@ -176,8 +176,11 @@ func taskIn(body string) string {
 	return r.Data
 }
 
+// createVM uses a fixed MAC address, which determines the lease. With a random one, B could by chance get the address
+// that A has released, and rightly see it.
 func (w *tenants) createVM(user, pool, id string) {
-	w.must(user, "POST /nodes/n1/qemu memory=64 net0=virtio,bridge=shared vmid="+id+" pool="+pool)
+	mac := "BC:24:11:00:00:" + id[:2]
+	w.must(user, "POST /nodes/n1/qemu memory=64 net0=virtio="+mac+",bridge=shared vmid="+id+" pool="+pool)
 }
 
 // createOwnVM gives A a VM in its own network, with a forward, a snapshot and no marker.
