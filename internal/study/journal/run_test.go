@@ -12,9 +12,6 @@ import (
 
 func sec(v float64) time.Duration { return time.Duration(v * float64(time.Second)) }
 
-//go:fix inline
-func ptr(v float64) *float64 { return new(v) }
-
 // echoAround makes a series with a gap.
 func echoAround(at, gap time.Duration) []Echo {
 	var out []Echo
@@ -50,11 +47,11 @@ func good() *Run {
 		},
 		Parameters: []Parameter{
 			{
-				Name: "cluster stability", Target: "quorate 100 %", Measured: ptr(100), Unit: "%",
+				Name: "cluster stability", Target: "quorate 100 %", Measured: new(100.0), Unit: "%",
 				What: "of the polls quorate", Pass: true,
 				Checks: []Check{
 					{
-						Name: "quorate", Target: "100 %", Measured: ptr(100), Unit: "%", Pass: true,
+						Name: "quorate", Target: "100 %", Measured: new(100.0), Unit: "%", Pass: true,
 						Note: "390 of 390 polls",
 					},
 				},
@@ -62,9 +59,9 @@ func good() *Run {
 			{
 				Name: "live migration", Target: "every downtime < 1000 ms", Measured: new(151.5), Unit: "ms",
 				What: "median gap", Pass: true,
-				Decisive: &Figure{What: "longest downtime", Measured: ptr(160), Unit: "ms"},
+				Decisive: &Figure{What: "longest downtime", Measured: new(160.0), Unit: "ms"},
 				Checks: []Check{
-					{Name: "longest gap", Target: "< 1000 ms", Measured: ptr(160), Unit: "ms", Pass: true},
+					{Name: "longest gap", Target: "< 1000 ms", Measured: new(160.0), Unit: "ms", Pass: true},
 					{
 						Name: "ratio", Target: "none", Measured: new(1.08), Unit: "×", Pass: true,
 						Informational: true, Reference: "≤ 1 ×", WithinReference: new(false),

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// IncompletePrefix, followed by the token of a restore, is the store key that lists that restore's new volumes on
+// IncompletePrefix and the token of a restore form the store key that lists the new volumes of that restore on
 // shared storage. The transaction that commits the restored guest deletes the key, so it never names a restored guest's
 // disk. The key in an older snapshot of the store could, so recovering the store must not bring it back.
 const IncompletePrefix = "restore/"
