@@ -57,7 +57,7 @@ func newUpLab(t *testing.T, kind string) *upLab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", labPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
+	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-%s", labPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
 	for {
 		// below the ports that the cluster and the kernel assign
 		u.port = 10000 + os.Getpid()%10000 + int(upPorts.Add(5))
