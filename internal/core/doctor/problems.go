@@ -345,7 +345,7 @@ func Problems() []Problem {
 		},
 		{
 			NodeQuarantined, Warning,
-			"A node is online but quarantined: no guests are placed on it.",
+			"A node is online but quarantined: it gets only guests that no other node can take.",
 			"Check its network, load and power to find out why it was unresponsive. " +
 				"The quarantine ends automatically once the node is stable.",
 		},
