@@ -19,7 +19,7 @@ const OutsideAddress = "192.0.2.1"
 // outsideRouter is the lab's own address in that network, on the interface outsidePort.
 const outsideRouter, outsidePort = "192.0.2.254", "outside"
 
-// Outside is a network namespace that stands in for the internet in a test. The nodes reach it by their default route.
+// Outside is a network namespace that simulates the internet in a test. The nodes reach it by their default route.
 // It has a route only to the management network, so it can reply to a guest in a private network only through NAT.
 // Nothing connects it to the host's network.
 type Outside struct{ namespace *os.File }
